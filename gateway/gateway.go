@@ -162,8 +162,10 @@ func New(cfg Config) (*Gateway, error) {
 			return nil, fmt.Errorf("gateway: listen for HTTP: %w", err)
 		}
 	}
+	guard := clusterGuard{g.clusterID}
 	opts := []grpc.ServerOption{
 		grpc.MaxRecvMsgSize(maxClientFrame),
+		grpc.ChainUnaryInterceptor(guard.unary), grpc.ChainStreamInterceptor(guard.stream),
 		// A client whose host is gone is noticed by its silence, so that a waiting
 		// unary call keeps no dead session alive for long.
 		grpc.KeepaliveParams(keepalive.ServerParameters{Time: 10 * time.Second, Timeout: 5 * time.Second}),
@@ -228,6 +230,7 @@ func (g *Gateway) Unready() string {
 func (g *Gateway) HTTPHandler() http.Handler {
 	return withPeer(httpjson.New(httpjson.Config{
 		Service: &service{g: g},
+		Cluster: clusterGuard{g.clusterID}.check,
 		Metrics: promhttp.HandlerFor(g.cfg.Registry, promhttp.HandlerOpts{}),
 		Ready: func() (bool, string) {
 			if g.foreignKey() {

@@ -138,12 +138,18 @@ func (f *fakeNode) run(t testing.TB, lis net.Listener) {
 // start runs a fake node and a gateway over it.
 func start(t testing.TB) (*Gateway, *fakeNode) {
 	t.Helper()
+	return startCluster(t, clusterA)
+}
+
+// startCluster is start with a given cluster ID. It returns once the gateway is ready.
+func startCluster(t testing.TB, clusterID string) (*Gateway, *fakeNode) {
+	t.Helper()
 	lis, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
 	f := &fakeNode{regs: map[string]uint64{}, locks: map[string]uint64{}, next: 1000}
-	f.m = &placementv1.Map{ClusterId: "00112233445566778899aabbccddeeff", Generation: 1,
+	f.m = &placementv1.Map{ClusterId: clusterID, Generation: 1,
 		Nodes: []*placementv1.Node{{Id: 1, Name: "n1", Address: lis.Addr().String(), Region: "eu", Zone: "eu-a"}},
 		Shards: []*placementv1.Shard{{Id: 0, Region: "eu", Replicas: []*placementv1.Replica{{Id: 1, Node: 1}}},
 			{Id: 1, Region: "eu", Owns: []*placementv1.Selector{{HashLast: 1<<64 - 1}}, Replicas: []*placementv1.Replica{{Id: 2, Node: 1}}, Generation: 1}},
@@ -163,6 +169,7 @@ func start(t testing.TB) (*Gateway, *fakeNode) {
 			t.Errorf("Serve: %v", err)
 		}
 	})
+	awaitReady(t, g)
 	return g, f
 }
 

@@ -5,6 +5,7 @@ import (
 	"encoding/hex"
 	"errors"
 	"io"
+	"strconv"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -12,6 +13,7 @@ import (
 	"github.com/mortise-lock/mortise/gateway/core"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
 )
 
@@ -261,7 +263,9 @@ func (s *service) Session(stream lockv1.LockService_SessionServer) error {
 	if err != nil {
 		return err
 	}
-	if err := stream.SendHeader(nil); err != nil { // a sign of life, by which clients tell the distance
+	ready := g.Ready() && g.clients.count() < g.cfg.Limits.Streams
+	header := metadata.Pairs(lockv1.ReadyHeader, strconv.FormatBool(ready))
+	if err := stream.SendHeader(header); err != nil { // a sign of life, by which clients tell the distance
 		return err
 	}
 	id := core.StreamID(g.lastID.Add(1))

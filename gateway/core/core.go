@@ -20,6 +20,7 @@ type Core struct {
 
 	router     Router
 	generation uint64
+	cluster    string // ID from the placement map; set together with router
 	shards     map[shard.ID]*shardState
 	shardList  []*shardState // in order of id
 	nodes      map[uint64]*node
@@ -173,7 +174,7 @@ func (c *Core) Routes() uint64 { return c.routes }
 // Ready: a map is known and the leader of every shard of this region can be reached.
 // shards and led count those of all regions.
 func (c *Core) Ready() (ok bool, shards, led int) {
-	ok = c.router != nil
+	ok = c.router != nil && !c.stopping
 	for _, s := range c.shardList {
 		if n := c.nodes[s.leader]; n != nil && n.up {
 			led++
@@ -308,7 +309,7 @@ func (c *Core) mapUpdate(m *placementv1.Map, r Router, now Time, out *Output) {
 	if m == nil || r == nil || (c.router != nil && m.Generation <= c.generation) {
 		return
 	}
-	c.router, c.generation = r, m.Generation
+	c.router, c.generation, c.cluster = r, m.Generation, m.ClusterId
 	c.shardList = c.shardList[:0]
 	for _, ms := range m.Shards {
 		if ms.Id == 0 {

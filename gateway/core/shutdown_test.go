@@ -37,3 +37,13 @@ func TestShutdownGivesUnaryAcquiresUp(t *testing.T) {
 	w.settleFor(300 * time.Millisecond)
 	w.checkEmpty(t)
 }
+
+func TestStoppingGatewayIsNotReady(t *testing.T) {
+	w := newSim(6, 2, 3)
+	w.boot()
+	before, _, _ := w.core.Ready()
+	w.step(Input{Kind: Shutdown})
+	if after, _, _ := w.core.Ready(); !before || after {
+		t.Fatalf("ready before shutdown: %v, after: %v", before, after)
+	}
+}

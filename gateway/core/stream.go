@@ -239,21 +239,16 @@ func (c *Core) streamFrame(st *stream, f *lockv1.SessionRequest, now Time, out *
 func (c *Core) firstOp(st *stream, f *lockv1.SessionRequest, i int, now Time, out *Output) {
 	switch o := f.Ops[i].GetOp().(type) {
 	case *lockv1.SessionOp_Open:
-		fl := checkText("client", o.Open.GetClient(), MaxClientBytes)
-		ttl, fl2 := checkTTL(o.Open.TtlMs)
-		if fl == nil {
-			fl = fl2
-		}
+		id, fl := c.newIdentity(o.Open.GetClient(), o.Open.TtlMs)
 		if fl != nil {
 			c.endStream(st, fl, now, out)
 			return
 		}
-		st.sess = &session{id: c.newSessionID(), ttl: ttl, client: o.Open.GetClient(), attachment: 1, stream: st}
+		st.sess = &session{id: id.Session, ttl: id.TTL, client: id.Client, attachment: 1, stream: st}
 		st.state = streamLive
 		c.bySess[st.sess.id] = st
-		str := c.cfg.Sessions.Mint(Identity{Session: st.sess.id, TTL: ttl, Client: o.Open.GetClient(), OpenedMS: c.cfg.WallMS()})
 		st.emit(c, now, out, &lockv1.SessionEvent{Event: &lockv1.SessionEvent_Opened{Opened: &lockv1.OpenedEvent{
-			SessionId: str, TtlMs: millis(ttl)}}})
+			SessionId: c.cfg.Sessions.Mint(id), TtlMs: millis(id.TTL)}}})
 	case *lockv1.SessionOp_Resume:
 		id, fl := c.verify(o.Resume.GetSessionId())
 		if fl == nil && o.Resume.Attachment == 0 {

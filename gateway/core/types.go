@@ -147,6 +147,8 @@ type Sessions interface {
 
 // Identity is what a session string says.
 type Identity struct {
+	// Cluster is the ID of the cluster that opened the session.
+	Cluster string
 	Session shard.SessionID
 	TTL     time.Duration
 	Client  string

@@ -318,15 +318,11 @@ func (c *Core) sessionIdle(s *session, now Time) {
 }
 
 func (c *Core) openSession(cl *call, r *lockv1.OpenSessionRequest, now Time, out *Output) *lockv1.Failure {
-	if f := checkText("client", r.Client, MaxClientBytes); f != nil {
-		return f
-	}
-	ttl, f := checkTTL(r.TtlMs)
+	id, f := c.newIdentity(r.Client, r.TtlMs)
 	if f != nil {
 		return f
 	}
-	id := Identity{Session: c.newSessionID(), TTL: ttl, Client: r.Client, OpenedMS: c.cfg.WallMS()}
-	c.answer(cl, &lockv1.OpenSessionResponse{SessionId: c.cfg.Sessions.Mint(id), TtlMs: millis(ttl)}, nil, out)
+	c.answer(cl, &lockv1.OpenSessionResponse{SessionId: c.cfg.Sessions.Mint(id), TtlMs: millis(id.TTL)}, nil, out)
 	return nil
 }
 

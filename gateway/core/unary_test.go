@@ -307,27 +307,28 @@ func unaryStorm(t *testing.T, seed uint64, moving bool) {
 	w.checkNoLeaks(t)
 }
 
-// TestBeforeTheMap: what comes before a gateway knows the cluster waits for it.
+// TestBeforeTheMap: reads wait for the first placement map. A session is bound to the cluster ID in
+// that map, so opening one fails with a retryable error.
 func TestBeforeTheMap(t *testing.T) {
 	w := newSim(6, 2, 3)
-	a := w.open(1)
-	a.acquire("x", 0)
+	w.open(1)
+	if f := w.ends[1]; reason(f) != ReasonNoMap || !isRetryable(f) {
+		t.Fatalf("the stream ended with %v", f)
+	}
 	w.step(Input{Kind: CallStarted, Call: 1, Request: &lockv1.DescribeRequest{Name: "x"}})
 	w.settle()
 	w.boot()
 	w.settle()
-	a.poll()
-	if len(a.tokens) != 1 || len(w.answers[1]) != 1 || w.answers[1][0].Failure != nil {
-		t.Fatalf("tokens %v, answers %v", a.tokens, w.answers[1])
+	if len(w.answers[1]) != 1 || w.answers[1][0].Failure != nil {
+		t.Fatalf("answers %v", w.answers[1])
 	}
 	// A client that leaves before the map takes its operations along.
 	w2 := newSim(6, 2, 3)
-	b := w2.open(1)
-	b.acquire("x", 0)
-	w2.step(Input{Kind: StreamClosed, Stream: 1})
+	w2.step(Input{Kind: CallStarted, Call: 1, Request: &lockv1.DescribeRequest{Name: "x"}})
+	w2.step(Input{Kind: CallGone, Call: 1})
 	w2.boot()
-	if len(w2.shards[0].grants)+len(w2.shards[1].grants) != 0 {
-		t.Fatal("an operation outlived its stream")
+	if len(w2.answers[1]) != 0 {
+		t.Fatal("an operation outlived its caller")
 	}
 	w2.checkNoLeaks(t)
 }

@@ -171,6 +171,22 @@ func checkSessionHex(s string) (id shard.SessionID, f *lockv1.Failure) {
 	return id, nil
 }
 
+// newIdentity validates a request to open a session and returns the session's identity.
+func (c *Core) newIdentity(client string, ttlMS *uint64) (Identity, *lockv1.Failure) {
+	if f := checkText("client", client, MaxClientBytes); f != nil {
+		return Identity{}, f
+	}
+	ttl, f := checkTTL(ttlMS)
+	if f != nil {
+		return Identity{}, f
+	}
+	if c.router == nil {
+		return Identity{}, c.noLeader(nil)
+	}
+	return Identity{Cluster: c.cluster, Session: c.newSessionID(), TTL: ttl, Client: client,
+		OpenedMS: c.cfg.WallMS()}, nil
+}
+
 // verify reads a session string; the Identity is what a gateway of this cluster
 // put into it.
 func (c *Core) verify(s string) (Identity, *lockv1.Failure) {
@@ -178,6 +194,13 @@ func (c *Core) verify(s string) (Identity, *lockv1.Failure) {
 		return Identity{}, invalid("session_id", "must be set; OpenSession gives one")
 	}
 	id, err := c.cfg.Sessions.Verify(s)
+	if err == nil && id.Cluster != c.cluster {
+		if c.router == nil {
+			return Identity{}, c.noLeader(nil)
+		}
+		// A rebuilt cluster may reuse the key, but it has none of the session's holds.
+		err = fmt.Errorf("from cluster %s, but this gateway serves cluster %s", id.Cluster, c.cluster)
+	}
 	if err != nil {
 		return Identity{}, fail(codes.InvalidArgument, ReasonBadSession, "session_id",
 			"must be a string that this cluster's OpenSession or session stream returned", "session_id is "+err.Error())

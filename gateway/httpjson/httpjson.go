@@ -57,6 +57,9 @@ type Service interface {
 // Config of the handler.
 type Config struct {
 	Service Service
+	// Cluster returns the gateway's cluster ID ("" if unknown), and an error unless it equals
+	// every ID in the request's Mortise-Cluster-Id headers. Nil disables the header.
+	Cluster func(expected []string) (id string, err error)
 	// Metrics serves /metrics; nil: not found.
 	Metrics http.Handler
 	// Ready answers /readyz; nil: always ready. The text says why.
@@ -135,6 +138,16 @@ func (h *handler) call(w http.ResponseWriter, r *http.Request) {
 	if err := h.origin.Check(r); err != nil {
 		writeError(w, status.Errorf(codes.PermissionDenied, "requests of web pages from other origins are refused: %v", err))
 		return
+	}
+	if h.cfg.Cluster != nil {
+		id, err := h.cfg.Cluster(r.Header.Values(lockv1.ClusterIDHeader))
+		if id != "" {
+			w.Header().Set(lockv1.ClusterIDHeader, id)
+		}
+		if err != nil {
+			writeError(w, err)
+			return
+		}
 	}
 	e.serve(w, r)
 }

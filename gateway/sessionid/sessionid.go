@@ -6,6 +6,7 @@
 //	payload = version 1 (1 byte) | session id (16) | TTL in ms (uvarint) |
 //	          wall clock of opening in ms (uvarint) |
 //	          client name (uvarint length, bytes) |
+//	          cluster ID (uvarint length, bytes) |
 //	          identity that opened it (uvarint length, bytes; empty for now)
 //	MAC     = first 16 bytes of HMAC-SHA256(key, "mortise session" || payload)
 //
@@ -60,13 +61,15 @@ func (c *Codec) mac(payload []byte) []byte {
 
 // Mint makes the string of a session.
 func (c *Codec) Mint(id core.Identity) string {
-	b := make([]byte, 0, 64+len(id.Client))
+	b := make([]byte, 0, 96+len(id.Client))
 	b = append(b, version)
 	b = append(b, id.Session[:]...)
 	b = binary.AppendUvarint(b, uint64(id.TTL/time.Millisecond))
 	b = binary.AppendUvarint(b, uint64(max(id.OpenedMS, 0)))
 	b = binary.AppendUvarint(b, uint64(len(id.Client)))
 	b = append(b, id.Client...)
+	b = binary.AppendUvarint(b, uint64(len(id.Cluster)))
+	b = append(b, id.Cluster...)
 	b = binary.AppendUvarint(b, 0)
 	b = append(b, c.mac(b)...)
 	return prefix + base64.RawURLEncoding.EncodeToString(b)
@@ -107,7 +110,7 @@ func (c *Codec) Verify(s string) (core.Identity, error) {
 	}
 	copy(id.Session[:], b[1:])
 	b = b[17:]
-	var n [3]uint64
+	var n [2]uint64
 	for i := range n {
 		v, k := binary.Uvarint(b)
 		if k <= 0 {
@@ -115,10 +118,13 @@ func (c *Codec) Verify(s string) (core.Identity, error) {
 		}
 		n[i], b = v, b[k:]
 	}
-	if n[2] > uint64(len(b)) {
-		return core.Identity{}, ErrMalformed
-	}
 	id.TTL, id.OpenedMS = time.Duration(n[0])*time.Millisecond, int64(n[1])
-	id.Client = string(b[:n[2]])
+	for _, field := range []*string{&id.Client, &id.Cluster} {
+		size, k := binary.Uvarint(b)
+		if k <= 0 || size > uint64(len(b)-k) {
+			return core.Identity{}, ErrMalformed
+		}
+		*field, b = string(b[k:][:size]), b[k:][size:]
+	}
 	return id, nil
 }

@@ -1,0 +1,26 @@
+package lockv1
+
+import (
+	"fmt"
+	"strings"
+)
+
+const (
+	// ClusterIDHeader is a gRPC metadata key and an HTTP header. In a request it names the cluster
+	// that the client expects; in a response, the cluster that the gateway serves.
+	ClusterIDHeader = "mortise-cluster-id"
+	// ReasonWrongCluster is the ErrorDetail.reason of the FAILED_PRECONDITION error that a gateway
+	// returns when ClusterIDHeader names another cluster. The request had no effect.
+	ReasonWrongCluster = "WRONG_CLUSTER"
+	// ReadyHeader is response metadata of a Session stream: "true" if the gateway is ready and has
+	// capacity for the stream, else "false". Clients should rebalance only to a ready gateway.
+	ReadyHeader = "mortise-ready"
+)
+
+// ValidateClusterID checks the format of a cluster ID. Callers prefix the error with the field name.
+func ValidateClusterID(id string) error {
+	if len(id) != 32 || strings.Trim(id, "0123456789abcdef") != "" {
+		return fmt.Errorf("must be 32 lower-case hexadecimal digits, as shown by mortise cluster status (is %.40q)", id)
+	}
+	return nil
+}
