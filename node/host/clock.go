@@ -11,9 +11,9 @@ import (
 // while the host is suspended, so that a stall is seen whatever caused it.
 func bootTime() worker.Time {
 	var ts unix.Timespec
-	if err := unix.ClockGettime(unix.CLOCK_BOOTTIME, &ts); err != nil {
+	if err := unix.ClockGettime(bootClockID, &ts); err != nil {
 		// Kernels without it are older than any that Go runs on.
-		panic("host: no CLOCK_BOOTTIME: " + err.Error())
+		panic("host: reading the boot clock: " + err.Error())
 	}
 	return worker.Time(ts.Nano())
 }
