@@ -16,7 +16,8 @@ VERSION := $(shell git describe --tags --always --dirty 2>/dev/null || echo unkn
 export GOFLAGS := -buildvcs=false
 # The race detector needs cgo; what that brings in of C (zstd) is compiled
 # without optimisation here, which takes a third of the time.
-RACE := CGO_ENABLED=1 CGO_CFLAGS=-O0 go test -race -parallel 4
+# Without a C compiler the tests run without the detector, which `make deps` reports.
+RACE = $(if $(shell command -v gcc),CGO_ENABLED=1 CGO_CFLAGS=-O0 go test -race,go test) -parallel 4
 # The folder of the tools comes first, so that buf finds its plugins there.
 export PATH := $(BIN):$(PATH)
 
@@ -32,9 +33,10 @@ SERIAL := ./gateway/core ./node/worker ./ops/checker ./ops/crash ./placement/sim
 APART := /ops/(lint|e2e|chaos|demo|sim|wan)$$|$(subst $() ,|,$(patsubst ./%,/%$$,$(SERIAL)))
 # Length of the storm of `make chaos`.
 DURATION := 5m
-# Seeds of the simulator in one `make test`, new ones each time. They take what
-# the tests with real processes, which mostly wait, leave of the processors.
+# `make test` simulates this many seeds, from 0, on the CPU time that the end-to-end tests leave idle.
 TEST_SEEDS := 200
+# Property tests draw a random seed unless this is set.
+test unit: export RAPID_SEED := 1
 
 .PHONY: help
 help: ## Show this text
@@ -44,6 +46,12 @@ help: ## Show this text
 build: ## Build the binary into bin/mortise
 	@mkdir -p bin
 	go build -ldflags '-X main.version=$(VERSION)' -o bin/mortise ./ops/mortise
+
+.PHONY: cross
+cross: ## Check that the binary compiles for darwin/arm64 and linux/arm64, and the SDK for Windows
+	CGO_ENABLED=0 GOOS=darwin GOARCH=arm64 go build -o /dev/null ./ops/mortise
+	CGO_ENABLED=0 GOOS=linux GOARCH=arm64 go build -o /dev/null ./ops/mortise
+	CGO_ENABLED=0 GOOS=windows GOARCH=amd64 go build ./sdk/...
 
 .PHONY: run
 run: build ## Build and run a three-node cluster in one process: gRPC on 127.0.0.1:7420, HTTP on 7421
@@ -75,7 +83,7 @@ e2e: build ## End-to-end tests only, with real processes; ARGS=-long runs the lo
 	MORTISE_BIN=$(CURDIR)/bin/mortise go test -count=1 -v -timeout 180m ./ops/e2e -args $(ARGS)
 
 .PHONY: lint
-lint: tools ## House rules, vet, staticcheck, gofmt, buf, generated code, documents
+lint: tools ## House rules, vet, staticcheck, gofmt, go mod tidy, buf, generated code, documents
 	go test -count=1 ./ops/lint
 
 .PHONY: generate
@@ -112,7 +120,7 @@ sim: ## Live through SEEDS (1000) runs of a simulated cluster with faults, from 
 
 .PHONY: chaos
 chaos: build ## Break a cluster of real processes in network namespaces for DURATION (5m) and judge its clients' history (needs root)
-	MORTISE_BIN=$(CURDIR)/bin/mortise go test -count=1 -v -timeout 0 ./ops/chaos -args -duration $(DURATION) $(ARGS)
+	MORTISE_BIN=$(CURDIR)/bin/mortise go test -count=1 -v -timeout 0 ./ops/chaos -args -seed 0 -duration $(DURATION) $(ARGS)
 
 .PHONY: sim-mutants
 sim-mutants: ## Switch known bugs on, one at a time (MUTANT: names that contain it): the simulator must find each within 2,000 seeds
@@ -120,7 +128,7 @@ sim-mutants: ## Switch known bugs on, one at a time (MUTANT: names that contain 
 
 .PHONY: placement-sim
 placement-sim: ## Compare the planners with doing nothing and with greed, on modelled clusters of 10 to 498 nodes, and time a planning pass
-	go test ./placement/simulator -count=1 -v -timeout 0 -run '^TestTable$$' -bench '^BenchmarkPass$$' -args -table
+	go test ./placement/simulator -count=1 -v -timeout 0 -run '^$$' -bench '^Benchmark(Policies|Pass)$$'
 
 .PHONY: bench
 bench: ## Load an endpoint (ENDPOINTS, default 127.0.0.1:7420) and print pairs/s and latencies; ARGS are passed on
@@ -142,14 +150,17 @@ $(BIN)/.buf: tools/buf/go.mod tools/buf/go.sum
 # PostgreSQL is for the tests of sdk/fence; the race detector needs a C
 # compiler. Nothing is installed that is there already.
 .PHONY: deps
-deps: ## Install the Debian packages that the tests need, if they are missing (needs root)
+deps: ## Install the Debian packages that the tests need, if they are missing; without root, list them
 	@need=""; \
 	command -v postgres >/dev/null || ls /usr/lib/postgresql/*/bin/postgres >/dev/null 2>&1 || need="$$need postgresql"; \
 	command -v ip >/dev/null && command -v tc >/dev/null || need="$$need iproute2"; \
+	command -v mkfs.ext4 >/dev/null || [ -x /sbin/mkfs.ext4 ] || need="$$need e2fsprogs"; \
+	command -v python3 >/dev/null || need="$$need python3"; \
 	command -v gcc >/dev/null || need="$$need gcc libc6-dev"; \
 	if [ -z "$$need" ]; then exit 0; fi; \
-	if ! command -v apt-get >/dev/null; then echo "please install:$$need" >&2; exit 1; fi; \
-	if [ "$$(id -u)" != 0 ]; then echo "please run as root: apt-get install$$need" >&2; exit 1; fi; \
+	if [ "$$(id -u)" != 0 ] || ! command -v apt-get >/dev/null; then \
+	  echo "skipping the checks that need these packages; install them to enable the checks:$$need" >&2; \
+	  [ "$${CI:-}" != true ]; exit; fi; \
 	export DEBIAN_FRONTEND=noninteractive; \
 	apt-get update -q; \
 	case "$$need" in *postgresql*) \

@@ -522,8 +522,11 @@ func TestMoves(t *testing.T) {
 		n = 20
 	}
 	total := map[string]int{}
+	seeds := []int64{3645} // seeds that have failed
 	for i := range n {
-		seed := int64(i + 1)
+		seeds = append(seeds, int64(i+1))
+	}
+	for _, seed := range seeds {
 		if *seedFlag != 0 {
 			seed = *seedFlag
 		}

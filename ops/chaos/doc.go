@@ -7,7 +7,7 @@
 // monotonic clock, with what their libraries hear on their streams of places in
 // queues, and package checker judges the whole.
 //
-//	go test ./ops/chaos -v -timeout 0 -args -duration 1h
+//	go test ./ops/chaos -v -timeout 0 -args -seed 0 -duration 1h
 //
 // It needs root, for the namespaces; they are removed at the end. Which faults
 // happen and when is drawn from -seed; what the machine makes of it is not

@@ -28,7 +28,7 @@ type host struct {
 func newNetwork(t *testing.T) *network {
 	t.Helper()
 	if os.Geteuid() != 0 {
-		t.Fatal("network namespaces need root: run as root")
+		t.Skip("run as root to enable: the test creates network namespaces")
 	}
 	n := &network{t: t, sw: fmt.Sprintf("mortise%d-sw", os.Getpid())}
 	n.must("ip", "netns", "add", n.sw)

@@ -14,7 +14,7 @@ import (
 var (
 	duration = flag.Duration("duration", 40*time.Second, "length of the storm")
 	tail     = flag.Duration("tail", 30*time.Second, "how long the load goes on when all is healed")
-	seedFlag = flag.Uint64("seed", 0, "of the faults; 0: a new one")
+	seedFlag = flag.Uint64("seed", 1, "of the faults; 0: a new one")
 	nodes    = flag.Int("nodes", 3, "nodes of the cluster")
 	keep     = flag.String("keep", "", "file for the history of a failed run; empty: a temporary one")
 )

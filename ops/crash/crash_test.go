@@ -15,7 +15,7 @@ import (
 
 var (
 	clones = flag.Int("clones", 25, "how many crashes TestPowerLoss looks at")
-	seed   = flag.Uint64("seed", 0, "of the choice of what survives; 0: a new one")
+	seed   = flag.Uint64("seed", 1, "of the choice of what survives; 0: a new one")
 )
 
 // TestPowerLoss: whatever the crash of all nodes at once leaves, every hold,

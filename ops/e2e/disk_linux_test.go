@@ -25,7 +25,7 @@ import (
 func freezable(t *testing.T, s *server) (freeze, thaw func()) {
 	t.Helper()
 	if os.Getuid() != 0 {
-		t.Skip("needs root, to mount a file system and to freeze it")
+		t.Skip("run as root to enable: the test mounts and freezes a file system")
 	}
 	image := filepath.Join(filepath.Dir(s.config), "disk")
 	stage := filepath.Join(filepath.Dir(s.config), "stage")
@@ -47,7 +47,7 @@ func freezable(t *testing.T, s *server) (freeze, thaw func()) {
 	}
 	for _, args := range [][]string{{"mkfs.ext4", "-q", image}, {"mount", "-o", "loop", image, stage}} {
 		if err := run(args...); err != nil {
-			t.Skip(err)
+			t.Skip("needs e2fsprogs and permission to mount a loop device:", err)
 		}
 	}
 	t.Cleanup(func() { _ = run("umount", stage) })
@@ -72,7 +72,7 @@ func freezable(t *testing.T, s *server) (freeze, thaw func()) {
 	freeze = func() {
 		t.Helper()
 		if err := request(0xc0045877); err != nil {
-			t.Skip("freezing a file system: ", err)
+			t.Skip("needs CAP_SYS_ADMIN to freeze a file system:", err)
 		}
 	}
 	thaw = func() { _ = request(0xc0045878) } // not frozen: nothing to do

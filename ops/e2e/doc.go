@@ -13,8 +13,8 @@
 // elsewhere their tests are skipped.
 //
 // Tests run one after the other, because many measure time. Figures are log
-// lines that begin with "figure: "; only bounds that are promised are asserted.
-// The flag -long runs the long forms:
+// lines that begin with "figure: ". Limits on latency are asserted only in the
+// long forms, which need an idle machine:
 //
 //	go test ./ops/e2e -timeout 180m -args -long
 package e2e

@@ -68,7 +68,7 @@ func fight(s holderSpec) error {
 func holdTo(t *testing.T, p *process, share float64) {
 	t.Helper()
 	if os.Getuid() != 0 {
-		t.Skip("needs root, to hold a process to a part of a processor")
+		t.Skip("run as root to enable: the test creates a cgroup")
 	}
 	const period = 20_000 // µs: short, so that its clients are slow and never silent
 	quota := int(share * period)
@@ -78,7 +78,7 @@ func holdTo(t *testing.T, p *process, share float64) {
 	}
 	dir = filepath.Join(dir, fmt.Sprintf("mortise-e2e-%d", p.pid))
 	if err := os.Mkdir(dir, 0o755); err != nil {
-		t.Skip("making a control group: ", err)
+		t.Skip("needs a writable /sys/fs/cgroup:", err)
 	}
 	t.Cleanup(func() {
 		p.kill() // a group with processes can't be removed
@@ -89,7 +89,7 @@ func holdTo(t *testing.T, p *process, share float64) {
 	limits["cgroup.procs"] = strconv.Itoa(p.pid)
 	for file, value := range limits {
 		if err := os.WriteFile(filepath.Join(dir, file), []byte(value), 0); err != nil {
-			t.Skip("limiting processor time: ", err)
+			t.Skip("needs the cgroup cpu controller:", err)
 		}
 	}
 }

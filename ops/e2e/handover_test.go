@@ -98,7 +98,7 @@ func TestTransfersKeepNoDeadLockAlive(t *testing.T) {
 			}
 			took := time.Since(killed)
 			figure(t, "TTL %v: a dead holder's lock passed on after %v and %d leader transfers", ttl, took.Round(time.Millisecond), moves)
-			if took > ttl+2*time.Second {
+			if *long && took > ttl+2*time.Second {
 				t.Errorf("the lock passed on after %v; the ceiling is one TTL (%v) and one election", took, ttl)
 			}
 			if moves < 3 {
@@ -168,7 +168,8 @@ func TestRevokedSessionIsTold(t *testing.T) {
 			t.Fatalf("revoke %s: %d %v", client, code, o)
 		}
 	}
-	within := time.After(10*time.Second/3 + time.Second) // one heartbeat interval, and a little
+	// Both limits are below two thirds of the TTL, so that lease expiry cannot pass for the notification.
+	within := time.After(pick(6*time.Second, 10*time.Second/3+time.Second))
 	select {
 	case err := <-waiterErr:
 		if err == nil {

@@ -59,7 +59,7 @@ func TestHolderKilled(t *testing.T) {
 				}
 				took := w.at.Sub(killed)
 				times = append(times, took)
-				if took < ttl-ttl/3 || took > ttl+500*time.Millisecond {
+				if took < ttl-ttl/3 || *long && took > ttl+500*time.Millisecond {
 					t.Errorf("TTL %v: the waiter got %s %v after the kill; promised is %v to %v", ttl, w.g.Name(), took, ttl-ttl/3, ttl+500*time.Millisecond)
 				}
 				if uint64(w.g.Token()) <= tokens[w.g.Name()] {

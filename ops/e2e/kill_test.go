@@ -122,7 +122,7 @@ func killUnderLoad(t *testing.T, c *cluster, rounds int, victims func() []*serve
 	if len(all) < 4*rounds {
 		t.Errorf("%d kills hit only %d leaders", rounds, len(all))
 	}
-	if p50 > killMedianMax || worst > killWorstMax {
+	if *long && (p50 > killMedianMax || worst > killWorstMax) {
 		t.Errorf("kill to first grant: p50 %v, worst %v; promised are %v and %v", p50, worst, killMedianMax, killWorstMax)
 	}
 }

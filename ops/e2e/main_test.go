@@ -9,7 +9,7 @@ import (
 	"testing"
 )
 
-var long = flag.Bool("long", false, "run the long forms: more rounds, more sessions, longer load")
+var long = flag.Bool("long", false, "run the long forms: more rounds, more sessions, longer load, latency limits")
 
 // binary is the path of the program under test.
 var binary string

@@ -40,7 +40,11 @@ func TestMinorityRefuses(t *testing.T) {
 		select {
 		case <-g.Context().Done():
 		case <-time.After(time.Until(stopped.Add(ttl))):
-			t.Fatalf("%s: no word of its loss %v after the majority stopped (TTL %v)", g.Name(), time.Since(stopped), ttl)
+			// A busy machine may delay the notification, but not Err, which reads the clock.
+			if *long || g.Err() == nil {
+				t.Fatalf("%s: not reported lost %v after quorum loss (TTL %v)", g.Name(), time.Since(stopped), ttl)
+			}
+			<-g.Context().Done()
 		}
 		var lost *mortise.LostError
 		if !errors.As(g.Err(), &lost) || !errors.As(context.Cause(g.Context()), &lost) {
@@ -55,7 +59,7 @@ func TestMinorityRefuses(t *testing.T) {
 		if code != http.StatusServiceUnavailable || e["code"] != "UNAVAILABLE" {
 			t.Errorf("%s without a majority: %d %v, want UNAVAILABLE", what, code, o)
 		}
-		if took > 6500*time.Millisecond {
+		if *long && took > 6500*time.Millisecond {
 			t.Errorf("%s without a majority was answered after %v; the deadline is 5 s and the wait", what, took)
 		}
 	}

@@ -30,7 +30,7 @@ type regions struct {
 func startRegions(t *testing.T, nodes int) *regions {
 	t.Helper()
 	if os.Getuid() != 0 {
-		t.Skip("needs root, for network namespaces")
+		t.Skip("run as root to enable: the test creates network namespaces")
 	}
 	net, err := wan.New(nodes, nodes, 2*nodes)
 	if err != nil {

@@ -112,7 +112,8 @@ func TestRegionsCutOff(t *testing.T) {
 	for _, s := range sides {
 		s.stop()
 	}
-	if first, last := quantile(free, 0), quantile(free, 1); first < ttl-ttl/3-roundTrip || last > ttl+time.Second {
+	first, last := quantile(free, 0), quantile(free, 1)
+	if first < ttl-ttl/3-roundTrip || *long && last > ttl+time.Second {
 		t.Errorf("the guests' locks came free %v to %v after the cut, with a TTL of %v", first, last, ttl)
 	}
 	figure(t, "link cut for %v, TTL %v: %d locks of the other region's clients came free after %v to %v; those asked for meanwhile were granted %v after its return at the latest",

@@ -30,14 +30,21 @@ func TestBufLint(t *testing.T) {
 	}
 }
 
-// TestBufBreaking compares the wire contracts with those of the last release,
-// or where there is none yet, with those of the main branch from which this
-// one came.
-func TestBufBreaking(t *testing.T) {
-	base := breakingBase()
-	if base == "" {
-		t.Skip("no tag and no main branch to compare the wire contracts with")
+func TestModuleIsTidy(t *testing.T) {
+	t.Parallel()
+	if out, err := try("go", "mod", "tidy", "-diff"); err != nil {
+		t.Errorf("run `go mod tidy`: %v\n%s", err, out)
 	}
+}
+
+// TestBufBreaking compares the wire contracts with those of the latest release tag that HEAD contains.
+// Before the first release any change is allowed.
+func TestBufBreaking(t *testing.T) {
+	tags := strings.Fields(run(t, "git", "tag", "--merged", "HEAD", "--sort=-version:refname", "--list", "v[0-9]*"))
+	if len(tags) == 0 {
+		return
+	}
+	base := tags[0]
 	before := t.TempDir()
 	archive := exec.Command("git", "archive", base, "proto", "buf.yaml")
 	archive.Dir = root
@@ -53,28 +60,6 @@ func TestBufBreaking(t *testing.T) {
 	if out, err := try(tool(t, "buf"), "breaking", "--against", before); err != nil {
 		t.Errorf("the wire contracts break clients of %s: %v\n%s", base, err, out)
 	}
-}
-
-// breakingBase is the last tag that HEAD contains, else the commit at which
-// HEAD left the main branch, else "".
-func breakingBase() string {
-	if tag, err := try("git", "describe", "--tags", "--abbrev=0"); err == nil {
-		return strings.TrimSpace(tag)
-	}
-	head, err := try("git", "rev-parse", "HEAD")
-	if err != nil {
-		return ""
-	}
-	for _, main := range []string{"origin/main", "main"} {
-		base, err := try("git", "merge-base", "HEAD", main)
-		if err != nil || base == head {
-			continue
-		}
-		if _, err := try("git", "cat-file", "-e", strings.TrimSpace(base)+":buf.yaml"); err == nil {
-			return strings.TrimSpace(base)
-		}
-	}
-	return ""
 }
 
 func TestGeneratedCodeIsFresh(t *testing.T) {

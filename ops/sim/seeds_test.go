@@ -13,7 +13,7 @@ import (
 
 var (
 	seedsFlag  = flag.Int("seeds", 5, "how many seeds TestSeeds runs")
-	firstFlag  = flag.Int64("first", -1, "the first seed; -1: drawn from the clock")
+	firstFlag  = flag.Uint64("first", 0, "the first seed")
 	replayFlag = flag.Int64("replay", -1, "run this seed alone")
 	traceFlag  = flag.Bool("trace", false, "print everything that happens")
 	allFlag    = flag.Bool("all", false, "go on after a failure, and print each in a line")
@@ -82,10 +82,7 @@ func fail(t *testing.T, seed uint64, r Result) {
 }
 
 func TestSeeds(t *testing.T) {
-	first, n := uint64(*firstFlag), *seedsFlag
-	if *firstFlag < 0 {
-		first = uint64(time.Now().UnixNano()) % (1 << 40)
-	}
+	first, n := *firstFlag, *seedsFlag
 	if *replayFlag >= 0 {
 		first, n = uint64(*replayFlag), 1
 	}
@@ -149,6 +146,23 @@ func TestSeeds(t *testing.T) {
 				t.Errorf("fault %q happened in %d of %d seeds, which is less than 1%%", f, with[f], ran)
 			}
 		}
+	}
+}
+
+// regressionSeeds lists every seed that has failed. A seed's schedule changes with the code under test, so a
+// fix also needs a test of its own.
+var regressionSeeds = []uint64{
+	375, 788, 1071, 20000359, 20005619, 40000562, 70001745, 80000919, 90001661, 90009594, 100005839, 200007946,
+	840000567, 1500008581, 1700002231, 469728222578, 576938354282, 949327246468,
+}
+
+func TestRegressionSeeds(t *testing.T) {
+	for _, seed := range regressionSeeds {
+		t.Run(fmt.Sprint(seed), func(t *testing.T) {
+			if r := runSeed(t, seed, nil); len(r.Problems) > 0 {
+				fail(t, seed, r)
+			}
+		})
 	}
 }
 

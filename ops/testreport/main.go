@@ -1,7 +1,8 @@
 // Testreport reads the output of several `go test -json` runs, prints what
 // failed, the figures that tests measured, the slowest packages and tests, and
 // last "N passed, N failed". It fails if a test or package failed, or if
-// nothing was run.
+// nothing was run. Skipped tests are listed with their reasons; with CI=true in
+// the environment they count as failures.
 //
 // A figure is a line of a test's log that begins with "figure: ".
 package main
@@ -13,6 +14,7 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"regexp"
 	"slices"
 	"strings"
 )
@@ -39,6 +41,7 @@ const maxKept = 256 << 10
 
 type report struct {
 	out            io.Writer
+	forbidSkips    bool
 	logs           map[string]string // per package and test, until it ends
 	passed, failed int
 	skipped        []string
@@ -49,7 +52,7 @@ type report struct {
 }
 
 func main() {
-	r := &report{out: os.Stdout, logs: map[string]string{}}
+	r := &report{out: os.Stdout, forbidSkips: os.Getenv("CI") == "true", logs: map[string]string{}}
 	if err := r.read(os.Stdin); err != nil {
 		fmt.Fprintln(os.Stderr, "testreport:", err)
 		os.Exit(1)
@@ -141,19 +144,24 @@ func (r *report) endPackage(e event) {
 	}
 }
 
-// reason finds the text of t.Skip in the log of a skipped test.
+// logEntry matches the first line of a message logged through testing.T.
+var logEntry = regexp.MustCompile(`(?m)^\s*\S+\.go:\d+: .*`)
+
+// reason returns the message of t.Skip, which is the last entry in the log of a skipped test.
 func reason(log string) string {
-	for line := range strings.Lines(log) {
-		line = strings.TrimSpace(line)
-		if line != "" && !strings.HasPrefix(line, "===") && !strings.HasPrefix(line, "---") {
-			return line
-		}
+	entries := logEntry.FindAllString(log, -1)
+	if len(entries) == 0 {
+		return "no reason given"
 	}
-	return "no reason given"
+	return strings.TrimSpace(entries[len(entries)-1])
 }
 
 // finish prints the summary and tells whether all is well.
 func (r *report) finish() bool {
+	if r.forbidSkips && len(r.skipped) > 0 {
+		r.failed += len(r.skipped)
+		r.failures = append(r.failures, "every skipped test, because CI=true forbids skips")
+	}
 	section(r.out, "figures", r.figures)
 	section(r.out, "slowest packages", slowest(r.packages, 8))
 	section(r.out, "slowest tests", slowest(r.tests, 8))

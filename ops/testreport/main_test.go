@@ -64,3 +64,21 @@ func TestNothingRunIsAFailure(t *testing.T) {
 		t.Error("ok")
 	}
 }
+
+func TestSkipFailsInCI(t *testing.T) {
+	var out strings.Builder
+	r := &report{out: &out, forbidSkips: true, logs: map[string]string{}}
+	r.take(event{Action: "skip", Package: "without/tests"})
+	r.take(event{Action: "output", Package: "p", Test: "TestA", Output: "    a_test.go:1: seed 1\n"})
+	r.take(event{Action: "output", Package: "p", Test: "TestA", Output: "    a_test.go:2: run as root\n"})
+	r.take(event{Action: "skip", Package: "p", Test: "TestA"})
+	r.take(event{Action: "pass", Package: "p"})
+	if r.finish() {
+		t.Error("the run passed")
+	}
+	for _, want := range []string{"p TestA: a_test.go:2: run as root", "0 passed, 1 failed"} {
+		if !strings.Contains(out.String(), want) {
+			t.Errorf("no %q in:\n%s", want, &out)
+		}
+	}
+}

@@ -3,6 +3,7 @@ package wan
 import (
 	"bytes"
 	"encoding/binary"
+	"flag"
 	"fmt"
 	"io"
 	"net"
@@ -15,13 +16,15 @@ import (
 	"time"
 )
 
+var long = flag.Bool("long", false, "also assert the precision of delays; needs an idle machine")
+
 const oneWay = 40 * time.Millisecond
 
 // network makes regions that are as far from each other as the link says.
 func network(t *testing.T, l Link, hosts ...int) *Network {
 	t.Helper()
 	if os.Geteuid() != 0 {
-		t.Skip("network namespaces need root")
+		t.Skip("run as root to enable: the test creates network namespaces")
 	}
 	n, err := New(hosts...)
 	if err != nil {
@@ -128,7 +131,7 @@ func TestRoundTrip(t *testing.T) {
 	t.Logf("figure: round trip of %v: at least %v, median %v, p99 %v; %v of processor time per datagram, those who talk included", 2*oneWay,
 		trips[0], trips[200], trips[396], used/800)
 	// A busy machine makes most of them late; a relay that is not precise does it to all.
-	if off := trips[0] - 2*oneWay; off < 0 || off > time.Millisecond {
+	if off := trips[0] - 2*oneWay; off < 0 || *long && off > time.Millisecond {
 		t.Errorf("the shortest is %v off", off)
 	}
 	for _, near := range []*Region{nil, n.Regions[1]} {
@@ -234,7 +237,7 @@ func TestNothingIsLeft(t *testing.T) {
 	}
 	n, err := New(1)
 	if err != nil {
-		t.Skip(err)
+		t.Skip("run as root to enable: the test creates network namespaces:", err)
 	}
 	if err := n.Close(); err != nil {
 		t.Error(err)

@@ -1,7 +1,6 @@
 package simulator
 
 import (
-	"flag"
 	"fmt"
 	"math"
 	"strings"
@@ -11,8 +10,6 @@ import (
 	"github.com/mortise-lock/mortise/placement"
 	"github.com/mortise-lock/mortise/placement/planner"
 )
-
-var table = flag.Bool("table", false, "let TestTable compare the planners with doing nothing and with greed")
 
 // policies are what the table compares. Greed looks at the load of now and moves the
 // busiest shard of the busiest node to the idlest voter's, second by second.
@@ -59,13 +56,10 @@ func greedy(p planner.Picture) planner.Plan {
 	return plan
 }
 
-// TestTable prints how long each policy takes to even out what happens, what it moves
+// BenchmarkPolicies prints how long each policy takes to even out what happens, what it moves
 // for that, and how uneven the work is meanwhile (the busiest node's share of its
 // region's mean). `make placement-sim` runs it.
-func TestTable(t *testing.T) {
-	if !*table {
-		t.Skip("only with -table: it takes minutes")
-	}
+func BenchmarkPolicies(b *testing.B) {
 	type rate = func(shard uint32, now time.Duration, leader uint64, since time.Duration) float64
 	const begin = 3 * time.Minute // everything is at rest until then
 	after := func(before float64, r rate) rate {
@@ -129,7 +123,7 @@ func TestTable(t *testing.T) {
 		}},
 	} {
 		for _, p := range policies {
-			c := start(t, Config{Nodes: s.nodes, Shards: s.shards, Load: s.rate, Plan: p.plan})
+			c := start(b, Config{Nodes: s.nodes, Shards: s.shards, Load: s.rate, Plan: p.plan})
 			c.Run(begin)
 			if s.happen != nil {
 				s.happen(c)
@@ -144,7 +138,7 @@ func TestTable(t *testing.T) {
 			fmt.Printf("| %s | %d, %d | %s | %s | %d | %d | %d | %.2f, %.2f | %s | %s |\n", s.name, len(c.nodes), s.shards*len(s.nodes)+1, p.name, balanced,
 				r.Transfers, r.Moves, r.Handoffs, r.Worst, r.Mean(), minutes(r.Weak), minutes(r.Vacant))
 			for _, v := range r.Violations {
-				t.Errorf("%s, %s: %s", s.name, p.name, v)
+				b.Errorf("%s, %s: %s", s.name, p.name, v)
 			}
 		}
 	}

@@ -13,7 +13,7 @@ import (
 
 // These tests are named by the kinds of docs/traps.md.
 
-func start(t *testing.T, cfg Config) *Cluster {
+func start(t testing.TB, cfg Config) *Cluster {
 	t.Helper()
 	c, err := New(cfg)
 	if err != nil {

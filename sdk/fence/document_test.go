@@ -72,7 +72,7 @@ func TestDocumentedScripts(t *testing.T) {
 		} else {
 			python, err := exec.LookPath("python3")
 			if err != nil {
-				t.Skip(err)
+				t.Skip("install python3 to enable:", err)
 			}
 			if db, err = sql.Open("sqlite", filepath.Join(dir, "invoices.db")); err != nil {
 				t.Fatal(err)

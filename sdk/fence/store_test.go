@@ -30,7 +30,7 @@ func postgresBin(t *testing.T) string {
 			return d
 		}
 	}
-	t.Fatal("PostgreSQL's initdb and postgres were not found; install Debian's package postgresql (apt-get install postgresql)")
+	t.Skip("install PostgreSQL to enable (apt-get install postgresql): initdb and postgres were not found")
 	return ""
 }
 
