@@ -1,31 +1,32 @@
 package gateway
 
 import (
-	"sync"
+	"context"
 	"testing"
+	"testing/synctest"
 
 	"github.com/mortise-lock/mortise/gateway/core"
+	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 )
 
-// Whoever removes a call finds its answer, or nobody will ever send one: so an
-// acquire that was granted while its caller left is always given back.
-func TestAnswerIsNeverLostToARemoval(t *testing.T) {
-	for range 2000 {
-		var table callTable
-		ch := table.add(1)
-		var delivered bool
-		var wg sync.WaitGroup
-		wg.Go(func() {
-			table.deliver(&core.Answer{Call: 1})
-			table.mu.Lock()
-			delivered = len(ch) == 1
-			table.mu.Unlock()
-		})
-		table.remove(1)
-		found := len(ch) == 1
-		wg.Wait()
-		if found != delivered {
-			t.Fatalf("the answer was delivered: %v, but after the removal it was there: %v", delivered, found)
-		}
+// The caller disconnects while its grant is queued in the inbox, so the core sees the grant before the disconnect.
+// The test takes the place of the loop to force that order.
+func TestGrantRacingWithDisconnectIsCancelled(t *testing.T) {
+	g, err := New(Config{ClusterKey: []byte("0123456789abcdef"), Seeds: []string{"127.0.0.1:1"}})
+	if err != nil {
+		t.Fatal(err)
 	}
+	synctest.Test(t, func(t *testing.T) {
+		g.ctx = t.Context()
+		ctx, disconnect := context.WithCancel(t.Context())
+		go (&service{g: g}).Acquire(ctx, &lockv1.AcquireRequest{Name: "x"})
+		synctest.Wait()
+		disconnect()
+		synctest.Wait()
+		g.calls.deliver(&core.Answer{Call: core.CallID(g.lastID.Load()), Response: &lockv1.AcquireResponse{Granted: true}})
+		synctest.Wait()
+		if last := g.loop.inbox[len(g.loop.inbox)-1]; last.Kind != core.CallUndelivered {
+			t.Fatalf("last input has kind %d, want CallUndelivered", last.Kind)
+		}
+	})
 }

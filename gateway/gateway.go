@@ -330,7 +330,7 @@ func (g *Gateway) carryOut(out *core.Output, now core.Time) {
 		g.nodeMu.Lock()
 		for i := range out.Nodes {
 			if nc := g.nodes[out.Nodes[i].Node]; nc != nil {
-				nc.out.put(&out.Nodes[i], g.grants.due(nc.id, now))
+				g.core.Requeue(nc.out.put(&out.Nodes[i], g.grants.due(nc.id, now)), now)
 			}
 		}
 		for _, id := range out.DropNodes {

@@ -10,6 +10,14 @@ import (
 // inboxMax bounds the inputs that wait for the loop; posters wait beyond it.
 const inboxMax = 1 << 16
 
+const (
+	// maxInboxBytes bounds the client inputs in the inbox that are larger than smallInputBytes.
+	maxInboxBytes = 16 << 20
+	// smallInputBytes is the size up to which only inboxMax applies, so that a client that sends large frames does
+	// not delay the heartbeats of other clients.
+	smallInputBytes = 2 << 10
+)
+
 // loop runs the core. post may be called by anybody but the loop itself.
 type loop struct {
 	g     *Gateway
@@ -18,6 +26,7 @@ type loop struct {
 	mu     sync.Mutex
 	room   sync.Cond // signalled when the inbox was emptied or the loop ended
 	inbox  []core.Input
+	bytes  int // of the large inputs in inbox
 	closed bool
 	wake   chan struct{}
 }
@@ -32,9 +41,15 @@ func newLoop(g *Gateway) *loop {
 func (l *loop) now() core.Time { return boottime() - l.start }
 
 // post hands an input to the loop. After the loop's end it does nothing.
-func (l *loop) post(in core.Input) {
+func (l *loop) post(in core.Input) { l.postSized(in, 0) }
+
+// postSized is post for an input whose size, in bytes, a client controls.
+func (l *loop) postSized(in core.Input, size int) {
+	if size <= smallInputBytes {
+		size = 0
+	}
 	l.mu.Lock()
-	for len(l.inbox) >= inboxMax && !l.closed {
+	for (len(l.inbox) >= inboxMax || size > 0 && l.bytes >= maxInboxBytes) && !l.closed {
 		l.room.Wait()
 	}
 	if l.closed {
@@ -43,6 +58,7 @@ func (l *loop) post(in core.Input) {
 	}
 	first := len(l.inbox) == 0
 	l.inbox = append(l.inbox, in)
+	l.bytes += size
 	l.mu.Unlock()
 	if first {
 		select {
@@ -69,7 +85,7 @@ func (l *loop) run(stop <-chan struct{}) {
 	defer timer.Stop()
 	for {
 		l.mu.Lock()
-		batch, l.inbox = l.inbox, batch[:0]
+		batch, l.inbox, l.bytes = l.inbox, batch[:0], 0
 		l.mu.Unlock()
 		if len(batch) > 0 {
 			l.room.Broadcast()

@@ -22,6 +22,8 @@ const (
 	maxFrameBytes  = 1 << 20
 	// maxFrameRequests bounds one frame to a node.
 	maxFrameRequests = 4096
+	// maxNodeQueueBytes bounds the requests queued for one node and, separately, the renewals.
+	maxNodeQueueBytes = 16 << 20
 )
 
 // clientOutbox gathers what the loop has for one client until its writer takes
@@ -123,11 +125,47 @@ func (o *clientOutbox) take() (f *lockv1.SessionResponse, end bool, failure *loc
 	return f, o.end, o.failure
 }
 
+// messageQueue is a FIFO queue of at most maxNodeQueueBytes, plus one message.
+type messageQueue[M proto.Message] struct {
+	messages []M
+	sizes    []int
+	bytes    int
+}
+
+// push appends messages until the queue is full and returns the rest.
+func (q *messageQueue[M]) push(messages []M) (rejected []M) {
+	const overhead = 256 // of the decoded structs
+	for i, m := range messages {
+		if q.bytes >= maxNodeQueueBytes {
+			return messages[i:]
+		}
+		size := overhead + proto.Size(m)
+		q.messages, q.sizes, q.bytes = append(q.messages, m), append(q.sizes, size), q.bytes+size
+	}
+	return nil
+}
+
+// pop removes the messages for one frame.
+func (q *messageQueue[M]) pop() []M {
+	n, size := 0, 0
+	for ; n < len(q.messages) && n < maxFrameRequests && size < maxFrameBytes; n++ {
+		size += q.sizes[n]
+	}
+	frame := q.messages[:n:n]
+	if n == len(q.messages) {
+		q.messages, q.sizes = nil, q.sizes[:0]
+	} else {
+		q.messages, q.sizes = q.messages[n:], q.sizes[n:]
+	}
+	q.bytes -= size
+	return frame
+}
+
 // nodeOutbox gathers what the loop has for one node.
 type nodeOutbox struct {
 	mu       sync.Mutex
-	requests []*nodev1.Request
-	renew    []*nodev1.Renew
+	requests messageQueue[*nodev1.Request]
+	renew    messageQueue[*nodev1.Renew]
 	callers  []*nodev1.CallerSample
 	echo     uint64
 	beat     bool
@@ -136,18 +174,19 @@ type nodeOutbox struct {
 
 func newNodeOutbox() *nodeOutbox { return &nodeOutbox{wake: make(chan struct{}, 1)} }
 
-func (o *nodeOutbox) put(s *core.NodeSend, callers []*nodev1.CallerSample) {
+// put queues a frame and returns the requests that did not fit. Renewals that do not fit are dropped: the core
+// resends them until they are acknowledged.
+func (o *nodeOutbox) put(s *core.NodeSend, callers []*nodev1.CallerSample) (rejected []*nodev1.Request) {
 	o.mu.Lock()
-	if o.requests == nil {
-		o.requests = s.Requests // the loop gives it away
-	} else {
-		o.requests = append(o.requests, s.Requests...)
+	rejected = o.requests.push(s.Requests)
+	o.renew.push(s.Renew)
+	if len(o.callers) == 0 {
+		o.callers = callers // statistics; not worth queueing behind a slow stream
 	}
-	o.renew = append(o.renew, s.Renew...)
-	o.callers = append(o.callers, callers...)
 	o.echo, o.beat = s.Echo, true
 	o.mu.Unlock()
 	wake(o.wake)
+	return rejected
 }
 
 func (o *nodeOutbox) take() *nodev1.ExchangeRequest {
@@ -156,17 +195,12 @@ func (o *nodeOutbox) take() *nodev1.ExchangeRequest {
 	if !o.beat {
 		return nil
 	}
-	f := &nodev1.ExchangeRequest{EchoMs: o.echo, Requests: o.requests, Callers: o.callers}
+	f := &nodev1.ExchangeRequest{EchoMs: o.echo, Requests: o.requests.pop(), Callers: o.callers}
 	o.callers = nil
-	if len(o.renew) > 0 {
-		f.Renew = &nodev1.RenewBatch{Renewals: o.renew}
-		o.renew = nil
+	if renewals := o.renew.pop(); len(renewals) > 0 {
+		f.Renew = &nodev1.RenewBatch{Renewals: renewals}
 	}
-	if len(o.requests) > maxFrameRequests {
-		f.Requests, o.requests = o.requests[:maxFrameRequests:maxFrameRequests], o.requests[maxFrameRequests:]
-		return f
-	}
-	o.requests, o.beat = nil, false
+	o.beat = o.requests.bytes+o.renew.bytes > 0
 	return f
 }
 

@@ -1,12 +1,14 @@
 package gateway
 
 import (
+	"slices"
 	"strings"
 	"testing"
 	"testing/synctest"
 
 	"github.com/mortise-lock/mortise/gateway/core"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 	"google.golang.org/protobuf/proto"
 )
 
@@ -96,4 +98,44 @@ func TestSlowReaderIsCut(t *testing.T) {
 			}
 		})
 	}
+}
+
+func TestNodeOutboxIsBoundedByBytes(t *testing.T) {
+	const offered = 100_000
+	request := &nodev1.Request{Op: &nodev1.Request_Acquire{Acquire: &nodev1.Acquire{Name: strings.Repeat("x", 512)}}}
+	renewal := &nodev1.Renew{SessionId: make([]byte, 32<<10)}
+	o := newNodeOutbox()
+	rejected := o.put(&core.NodeSend{
+		Requests: slices.Repeat([]*nodev1.Request{request}, offered),
+		Renew:    slices.Repeat([]*nodev1.Renew{renewal}, 2000),
+	}, nil)
+	sent, bytes := 0, 0
+	for f := o.take(); f != nil; f = o.take() {
+		size := proto.Size(f)
+		if size > 3*maxFrameBytes {
+			t.Fatalf("frame of %d bytes", size)
+		}
+		sent, bytes = sent+len(f.Requests), bytes+size
+	}
+	if sent == 0 || sent+len(rejected) != offered || bytes > 2*maxNodeQueueBytes {
+		t.Errorf("%d requests sent and %d rejected of %d; %d bytes queued", sent, len(rejected), offered, bytes)
+	}
+}
+
+func TestInboxIsBoundedByBytes(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		l := newLoop(nil)
+		for range 100 {
+			go l.postSized(core.Input{}, maxClientFrame)
+		}
+		synctest.Wait()
+		l.postSized(core.Input{}, 100) // a heartbeat does not wait
+		l.mu.Lock()
+		defer l.mu.Unlock()
+		if want := maxInboxBytes/maxClientFrame + 1; len(l.inbox) != want {
+			t.Errorf("%d inputs queued, want %d", len(l.inbox), want)
+		}
+		l.closed = true
+		l.room.Broadcast()
+	})
 }

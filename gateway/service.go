@@ -15,6 +15,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
 )
 
 // service implements LockService over the loop. Also used by the HTTP edge.
@@ -71,16 +72,15 @@ func (t *callTable) deliver(a *core.Answer) {
 	}
 }
 
-// do runs one unary call through the loop. answered says whether the core gave
-// an answer; without one the caller left first.
-func (s *service) do(ctx context.Context, method string, req any, ownID bool) (resp any, answered bool, err error) {
+// do runs one unary call through the loop.
+func (s *service) do(ctx context.Context, method string, req proto.Message, ownID bool) (resp any, err error) {
 	g := s.g
 	began := time.Now()
 	done, err := g.shares.call(ctx)
 	defer done()
 	if err != nil {
 		g.metrics.called(method, status.Code(err), time.Since(began))
-		return nil, true, err
+		return nil, err
 	}
 	id := core.CallID(g.lastID.Add(1))
 	ch := g.calls.add(id)
@@ -88,37 +88,33 @@ func (s *service) do(ctx context.Context, method string, req any, ownID bool) (r
 	if d, ok := ctx.Deadline(); ok {
 		in.Deadline = max(g.loop.now()+time.Until(d), 1)
 	}
-	g.loop.post(in)
+	req.ProtoReflect().SetUnknown(nil) // a waiting call would retain them for up to a day
+	g.loop.postSized(in, proto.Size(req))
+	// The core answers every call, even after CallGone. Returning without that answer could drop a grant that was
+	// already queued, and the hold would never be cancelled.
+	stop := context.AfterFunc(ctx, func() { g.loop.post(core.Input{Kind: core.CallGone, Call: id}) })
+	defer stop()
 	select {
 	case a := <-ch:
-		err = statusOf(a.Failure)
-		resp, answered = a.Response, true
-	case <-ctx.Done():
-		g.calls.remove(id)
-		select {
-		case a := <-ch: // both at once: the answer exists
-			err = statusOf(a.Failure)
-			resp, answered = a.Response, true
-		default:
-			g.loop.post(core.Input{Kind: core.CallGone, Call: id})
-			err = status.FromContextError(ctx.Err()).Err()
-		}
+		resp, err = a.Response, statusOf(a.Failure)
 	case <-g.ctx.Done():
 		g.calls.remove(id)
 		select {
 		case a := <-ch:
-			err = statusOf(a.Failure)
-			resp, answered = a.Response, true
+			resp, err = a.Response, statusOf(a.Failure)
 		default:
 			err = status.Error(codes.Unavailable, "this gateway is stopping")
 		}
 	}
+	if status.Code(err) == codes.Canceled && ctx.Err() != nil {
+		err = status.FromContextError(ctx.Err()).Err()
+	}
 	g.metrics.called(method, status.Code(err), time.Since(began))
-	return resp, answered, err
+	return resp, err
 }
 
-func unary[R any](s *service, ctx context.Context, method string, req any) (*R, error) {
-	resp, _, err := s.do(ctx, method, req, false)
+func unary[R any](s *service, ctx context.Context, method string, req proto.Message) (*R, error) {
+	resp, err := s.do(ctx, method, req, false)
 	if err != nil {
 		return nil, err
 	}
@@ -196,7 +192,7 @@ func (s *service) AcquireAndDeliver(ctx context.Context, r *lockv1.AcquireReques
 		r.RequestId = hex.EncodeToString(id[:])
 	}
 	arrived := time.Now()
-	resp, answered, err := s.do(ctx, "Acquire", r, ownID)
+	resp, err := s.do(ctx, "Acquire", r, ownID)
 	a, _ := resp.(*lockv1.AcquireResponse)
 	if a != nil && a.Granted {
 		a.LeaseUntilUnixMs = arrived.UnixMilli() + int64(a.LeaseForMs)
@@ -204,7 +200,7 @@ func (s *service) AcquireAndDeliver(ctx context.Context, r *lockv1.AcquireReques
 	if a == nil && err == nil {
 		err = status.Error(codes.Internal, "the node's answer has another shape")
 	}
-	if written := deliver(a, err); !written && answered && ownID && a.GetGranted() {
+	if written := deliver(a, err); !written && ownID && a.GetGranted() {
 		s.g.loop.post(core.Input{Kind: core.CallUndelivered, Request: r})
 	}
 }
@@ -250,6 +246,16 @@ func (t *clientTable) deliver(g *Gateway, s *core.StreamSend) {
 	}
 }
 
+// frameMemory estimates the decoded size of a frame. An empty message takes two bytes on the wire but a whole struct
+// in memory.
+func frameMemory(f *lockv1.SessionRequest) int {
+	messages := len(f.Ops)
+	for _, op := range f.Ops {
+		messages += len(op.GetRenew().GetKnown())
+	}
+	return proto.Size(f) + 64*messages
+}
+
 // writePatience: a client that takes no byte for so long is disconnected.
 const writePatience = 20 * time.Second
 
@@ -288,7 +294,7 @@ func (s *service) Session(stream lockv1.LockService_SessionServer) error {
 			}
 			g.metrics.received(f.Ops)
 			out.waitRoom()
-			g.loop.post(core.Input{Kind: core.StreamFrame, Stream: id, Frame: f})
+			g.loop.postSized(core.Input{Kind: core.StreamFrame, Stream: id, Frame: f}, frameMemory(f))
 		}
 	}()
 	began := time.Now()

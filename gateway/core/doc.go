@@ -55,7 +55,7 @@
 //
 //	G1  A request is in Core.byID exactly while request.node != 0, and in the
 //	    list of its shard exactly while it is outstanding.
-//	G2  A unary call is answered at most once; after Output.Answers names it,
+//	G2  A unary call is answered exactly once; after Output.Answers names it,
 //	    Core.calls does not hold it (background cancels carry no answer).
 //	G3  Nothing of a session stream is sent to a shard before that stream's
 //	    attachment is in force there (Register or Attach was answered), but

@@ -124,13 +124,13 @@ func TestLeavingCallersLeaveNoHeap(t *testing.T) {
 	refused := 0
 	for id := CallID(3); id < 103; id++ {
 		w.step(Input{Kind: CallStarted, Call: id, OwnID: true, Request: &lockv1.AcquireRequest{SessionId: s, Name: "y", RequestId: hexID(uint64(id))}})
-		w.step(Input{Kind: CallGone, Call: id})
 		for _, a := range w.answers[id] {
 			if d := a.Failure.GetDetail(); d.GetLimitName() != "calls" {
 				t.Fatalf("refused with %v", a.Failure)
 			}
 			refused++
 		}
+		w.step(Input{Kind: CallGone, Call: id})
 	}
 	if w.core.cancels > 20 || refused < 80 {
 		t.Errorf("%d cancels in the background, %d calls refused; the limit is 20", w.core.cancels, refused)

@@ -45,6 +45,9 @@ func (c *Core) renewOp(st *stream, r *lockv1.RenewOp, now Time, out *Output) {
 
 // knownOnce bounds what a client claims to know: an entry per shard of the map.
 func (c *Core) knownOnce(known []*lockv1.KnownEpoch) []*lockv1.KnownEpoch {
+	for _, k := range known {
+		k.ProtoReflect().SetUnknown(nil) // the entries are forwarded on streams that all clients share
+	}
 	if len(known) <= 1 {
 		return known
 	}
@@ -312,7 +315,7 @@ func (c *Core) renewedUnary(s *session, r *nodev1.Renewed, now Time, out *Output
 		}
 		for _, e := range cv.Events {
 			if l := e.GetLost(); l != nil && e.Epoch > max(g.epoch, g.heard) {
-				s.addLoss(loss{hold: l})
+				s.addLoss(loss{hold: l, news: true})
 			}
 		}
 		g.heard = max(g.heard, cv.Epoch)

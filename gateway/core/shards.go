@@ -160,6 +160,24 @@ func (c *Core) unsend(r *request) {
 	r.node = 0
 }
 
+// Requeue takes back requests of the last Output that did not fit into a node's outbox. They are sent again, in
+// order, after a backoff. It must be called before the next Step, or a later request could overtake them.
+func (c *Core) Requeue(requests []*nodev1.Request, now Time) {
+	for _, pb := range requests {
+		r := c.byID[pb.Id]
+		if r == nil {
+			continue
+		}
+		c.unsend(r)
+		if a, ok := r.owner.(*locateAsk); ok {
+			a.l.drop(a)
+			c.locateSoon(a.l, now)
+		} else if r.shard.unblock.pos == 0 {
+			c.backOff(r.shard, now, 0)
+		}
+	}
+}
+
 // ready returns the node to send a shard's requests to, or nil.
 func (c *Core) ready(s *shardState) *node {
 	if s.leader == 0 || s.unblock.pos != 0 {

@@ -68,7 +68,7 @@ type sighting struct {
 type loss struct {
 	hold    *lockv1.LostHold
 	unnamed uint64
-	news    bool // its whole registration ended, and that was not told yet
+	news    bool // not reported yet
 	told    bool
 	toldAt  Time // first
 }

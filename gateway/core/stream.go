@@ -350,7 +350,8 @@ func (c *Core) acquireOp(st *stream, a *lockv1.AcquireOp, now Time, out *Output)
 			return
 		}
 		old.told = false // tell the state again
-		if old.request.shard != nil && old.request.node != 0 {
+		// At most one copy is in flight: the response to an unanswered copy serves this repeat too.
+		if old.request.shard != nil && old.request.node != 0 && old.waits {
 			if n := c.ready(old.request.shard); n != nil {
 				old.doubt = true
 				c.send(n, &old.request, now, out)

@@ -34,7 +34,8 @@ const (
 	StreamClosed
 	// CallStarted: a unary call. Call, Request, Deadline (0: none), OwnID.
 	CallStarted
-	// CallGone: the caller of an unanswered call went away. Call.
+	// CallGone: the caller of a call went away. Call. The call is still answered: with CANCELLED, unless its
+	// answer came first.
 	CallGone
 	// CallUndelivered: the answer of an acquire without a request id of the
 	// caller's could not be written. Request (the AcquireRequest, with id).

@@ -245,7 +245,7 @@ func (c *Core) callGone(cl *call, now Time, out *Output) {
 		c.background(cl.ops[0], now)
 		cl.ops = nil
 	}
-	c.endCall(cl)
+	c.answer(cl, nil, fail(codes.Canceled, ReasonCancelled, "", "", "the caller disconnected"), out)
 }
 
 // giveUpAcquires gives up, while nodes still hear us, the acquires that nobody

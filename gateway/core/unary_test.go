@@ -195,7 +195,7 @@ func TestUnaryMinority(t *testing.T) {
 }
 
 // TestUnaryStorm: callers leave at any moment, answers get lost, leaders
-// change. Each call is answered at most once, each that stayed exactly once,
+// change. Each call is answered exactly once,
 // and nothing is held afterwards that nobody was told of (T6, T7).
 func TestUnaryStorm(t *testing.T) {
 	for seed := range uint64(40) {
@@ -298,7 +298,7 @@ func unaryStorm(t *testing.T, seed uint64, moving bool) {
 	w.settle()
 	for _, id := range order {
 		n := len(w.answers[id])
-		if acqs[id].gone && n != 0 || !acqs[id].gone && n != 1 {
+		if n != 1 || acqs[id].gone && w.answers[id][0].Failure == nil {
 			t.Errorf("call %d (gone: %v) was answered %d times", id, acqs[id].gone, n)
 		}
 	}

@@ -201,6 +201,8 @@ func (h *handler) acquire(w http.ResponseWriter, r *http.Request) {
 	ctx := r.Context()
 	h.cfg.Service.AcquireAndDeliver(ctx, q, func(a *lockv1.AcquireResponse, err error) bool {
 		if ctx.Err() != nil {
+			// A client that only half-closed its socket still reads, and must not see an empty 200.
+			writeError(w, status.FromContextError(ctx.Err()).Err())
 			return false
 		}
 		if err != nil {

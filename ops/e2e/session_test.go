@@ -280,7 +280,7 @@ func TestForceReleaseIsTold(t *testing.T) {
 	}
 	_, o = call(t, dev.http, "KeepAlive", object{"session_id": s})
 	lost, _ := o["lost"].([]any)
-	if o["renewed"] != true || len(lost) != 1 {
+	if o["renewed"] != false || o.number(t, "lease_for_ms") == 0 || len(lost) != 1 {
 		t.Fatalf("KeepAlive: %v", o)
 	}
 	l := object(lost[0].(map[string]any))

@@ -366,6 +366,7 @@ type gwCall struct {
 	call *unary
 	req  any
 	own  bool // the gateway chose the request id
+	left bool // the caller disconnected
 }
 
 // callArrives: a unary call reached the gateway.
@@ -401,7 +402,7 @@ func (g *gateway) callLeft(u *unary) {
 		}
 		return
 	}
-	delete(g.calls, u.id)
+	c.left = true
 	g.post(gwcore.Input{Kind: gwcore.CallGone, Call: u.id})
 }
 
@@ -412,5 +413,9 @@ func (g *gateway) answer(a *gwcore.Answer) {
 	}
 	delete(g.calls, a.Call)
 	c.call.answered, c.call.own = a.Response, c.own
+	if c.left {
+		g.callLeft(c.call)
+		return
+	}
 	c.call.back(g, a.Response, a.Failure)
 }
