@@ -146,12 +146,12 @@ func (r *replica) tell(ev *shard.Event, proposed Time) {
 		r.answerAcquire(&op{stream: w.stream, id: w.id}, &nodev1.AcquireResult{State: &nodev1.AcquireResult_Ended{
 			Ended: &lockv1.EndedEvent{Seq: ev.Acquire.Seq, Reason: endReason(ev.Reason), Holders: holders(ev.Holders)}}})
 	case shard.EventLost:
-		r.push(ev, &nodev1.Push{SessionId: ev.Session[:], Event: &nodev1.Push_Lost{Lost: &lockv1.LostEvent{
+		r.push(ev, &nodev1.Push{Event: &nodev1.Push_Lost{Lost: &lockv1.LostEvent{
 			Shard: uint32(r.shard), Registration: uint64(ev.Registration), Epoch: ev.Epoch,
 			Hold: &lockv1.LostHold{Name: ev.Name, Token: uint64(ev.Token), Seq: ev.Acquire.Seq, Reason: lostReason(ev.Reason),
 				By: ev.By, Why: ev.Why}}}})
 	case shard.EventRegistrationEnded:
-		r.push(ev, &nodev1.Push{SessionId: ev.Session[:], Event: &nodev1.Push_RegistrationEnded{
+		r.push(ev, &nodev1.Push{Event: &nodev1.Push_RegistrationEnded{
 			RegistrationEnded: &lockv1.RegistrationEndedEvent{Shard: uint32(r.shard), Registration: uint64(ev.Registration), Reason: lostReason(ev.Reason),
 				By: ev.By, Why: ev.Why, Elsewhere: shardIDs(r.m.Elsewhere(ev.Registration))}}})
 		delete(r.streams, ev.Registration)

@@ -57,9 +57,11 @@ func (l *log) append(es []*raftpb.Entry) {
 	for i := first; i <= l.last(); i++ {
 		l.bytes -= size(l.at(i))
 	}
-	keep := int(first - l.dummyIndex - 1)
-	clear(l.entries[keep:])
-	l.entries = append(l.entries[:keep], es...)
+	if keep := int(first - l.dummyIndex - 1); keep < len(l.entries) {
+		// Force a copy: queued messages may still reference the replaced suffix through Entries.
+		l.entries = l.entries[:keep:keep]
+	}
+	l.entries = append(l.entries, es...)
 	for _, e := range es {
 		l.bytes += size(e)
 	}
