@@ -23,6 +23,25 @@ const (
 // maxContext bounds Message.Context; raft uses 8 bytes, or a word.
 const maxContext = 256
 
+// Costs that the cost function charges in addition to entry data.
+const (
+	messageCost = 64
+	entryCost   = 16
+)
+
+// maxFrameCost bounds the summed message and entry costs of a decoded frame, and so the decoder's allocations. A
+// sender closes a frame at maxFrame; raft's size limit keeps the entries of the last message below another maxFrame.
+const maxFrameCost = 2 * maxFrame
+
+// appendFrame encodes messages until their cost reaches maxFrame, and returns how many it encoded.
+func appendFrame(dst []byte, ms []worker.RaftMessage) (frame []byte, n int) {
+	for sum := 0; n < len(ms) && sum < maxFrame; n++ {
+		dst = appendMessage(dst, &ms[n])
+		sum += cost(ms[n].Msg)
+	}
+	return dst, n
+}
+
 // appendMessage encodes a message. Peer is not part of it: the stream says it.
 func appendMessage(dst []byte, m *worker.RaftMessage) []byte {
 	p := m.Msg
@@ -84,8 +103,16 @@ var errMalformed = errors.New("transport: malformed raft message")
 
 // decoder takes fields off the front of b.
 type decoder struct {
-	b   []byte
-	bad bool
+	b    []byte
+	bad  bool
+	cost uint64
+}
+
+// charge accounts for an allocation before it is made, and reports whether decoding may continue.
+func (d *decoder) charge(cost uint64) bool {
+	d.cost += cost
+	d.bad = d.bad || d.cost > maxFrameCost
+	return !d.bad
 }
 
 func (d *decoder) uvarint() uint64 {
@@ -137,7 +164,7 @@ func decodeMessages(dst []worker.RaftMessage, b []byte, peer worker.NodeID) ([]w
 func (d *decoder) message() (worker.RaftMessage, bool) {
 	id := d.uvarint()
 	typ, flags := raftpb.MessageType(d.byte()), d.byte()
-	if d.bad || id > 1<<32-1 || flags&^flagsKnown != 0 {
+	if !d.charge(messageCost) || id > 1<<32-1 || flags&^flagsKnown != 0 {
 		return worker.RaftMessage{}, false
 	}
 	var n [8]uint64
@@ -165,7 +192,7 @@ func (d *decoder) message() (worker.RaftMessage, bool) {
 	}
 	if flags&flagSnapshot != 0 {
 		md := &raftpb.SnapshotMetadata{Index: new(d.uvarint()), Term: new(d.uvarint()), ConfState: new(raftpb.ConfState)}
-		if proto.Unmarshal(d.bytes(), md.ConfState) != nil {
+		if conf := d.bytes(); !d.charge(uint64(len(conf))*entryCost) || proto.Unmarshal(conf, md.ConfState) != nil {
 			d.bad = true
 		}
 		p.Snapshot = &raftpb.Snapshot{Metadata: md}
@@ -179,7 +206,7 @@ func (d *decoder) message() (worker.RaftMessage, bool) {
 // entries decodes into three allocations, however many entries there are.
 func (d *decoder) entries(logTerm, index uint64) []*raftpb.Entry {
 	count := d.uvarint()
-	if d.bad || count == 0 || count > uint64(len(d.b)) {
+	if count == 0 || count > uint64(len(d.b)) || !d.charge(count*entryCost) {
 		d.bad = true
 		return nil
 	}
@@ -209,9 +236,9 @@ func (d *decoder) entries(logTerm, index uint64) []*raftpb.Entry {
 
 // cost estimates the encoded size, for bounds of queues.
 func cost(m *raftpb.Message) int {
-	n := 64
+	n := messageCost
 	for _, e := range m.GetEntries() {
-		n += len(e.GetData()) + 16
+		n += len(e.GetData()) + entryCost
 	}
 	return n
 }

@@ -2,6 +2,8 @@ package transport
 
 import (
 	"bytes"
+	"runtime"
+	"slices"
 	"testing"
 
 	"github.com/mortise-lock/mortise/node/worker"
@@ -90,4 +92,41 @@ func FuzzDecode(f *testing.F) {
 			}
 		}
 	})
+}
+
+// Decoded messages are up to 100 times larger than their encoding, so the frame size alone does not bound memory.
+func TestDecodeBoundsAllocation(t *testing.T) {
+	const size = 4 << 20
+	encode := func(m *raftpb.Message) []byte { return appendMessage(nil, &worker.RaftMessage{Msg: m}) }
+	fill := func(b []byte) []byte { return bytes.Repeat(b, size/len(b)) }
+	appendOf := func(entries int) []byte {
+		return encode(&raftpb.Message{Type: raftpb.MsgApp.Enum(), Entries: make([]*raftpb.Entry, entries)})
+	}
+	for name, frame := range map[string][]byte{
+		"many entries":  appendOf(size / 3),
+		"many appends":  fill(appendOf(1000)),
+		"many messages": fill(encode(message(raftpb.MsgHeartbeat))),
+		"many voters": encode(&raftpb.Message{Type: raftpb.MsgSnap.Enum(), Snapshot: &raftpb.Snapshot{
+			Metadata: &raftpb.SnapshotMetadata{ConfState: &raftpb.ConfState{Voters: make([]uint64, size/2)}}}}),
+	} {
+		var before, after runtime.MemStats
+		runtime.ReadMemStats(&before)
+		_, err := decodeMessages(nil, frame, 1)
+		runtime.ReadMemStats(&after)
+		if mib := (after.TotalAlloc - before.TotalAlloc) >> 20; err == nil || mib > 40 {
+			t.Errorf("%s: allocated %d MiB, error %v", name, mib, err)
+		}
+	}
+}
+
+func TestFullestFramesDecode(t *testing.T) {
+	beats := slices.Repeat([]worker.RaftMessage{{Msg: message(raftpb.MsgHeartbeat)}}, maxQueue/messageCost)
+	// The worker's log counts at least 32 bytes per entry towards raft's 1 MiB message limit.
+	largest := worker.RaftMessage{Msg: &raftpb.Message{Entries: make([]*raftpb.Entry, 1<<20/32)}}
+	for _, queue := range [][]worker.RaftMessage{beats, append(slices.Clone(beats[:maxFrame/messageCost-1]), largest)} {
+		frame, n := appendFrame(nil, queue)
+		if got, err := decodeMessages(nil, frame, 1); err != nil || len(got) != n {
+			t.Errorf("decoded %d of %d messages: %v", len(got), n, err)
+		}
+	}
 }

@@ -240,12 +240,10 @@ func (p *peer) stream(class int) (opened bool, err error) {
 		}
 		batch := o.take(spare)
 		for i := 0; i < len(batch); {
-			frame = frame[:0]
-			for i < len(batch) && len(frame) < maxFrame {
-				frame = appendMessage(frame, &batch[i])
-				p.t.Stats.Sent.Add(1)
-				i++
-			}
+			var n int
+			frame, n = appendFrame(frame[:0], batch[i:])
+			p.t.Stats.Sent.Add(uint64(n))
+			i += n
 			// gRPC has marshalled the frame when Send returns.
 			if s.Send(&nodev1.RaftRequest{Messages: frame}) != nil {
 				<-ctx.Done() // Recv knows why
