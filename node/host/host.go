@@ -311,7 +311,8 @@ func (n *Node) start(id disk.Identity, states []logstore.ReplicaState) error {
 		}
 	}
 	for _, reps := range byLoop {
-		w, err := worker.New(worker.Config{Node: r.node, Replicas: reps, Tick: tickEvery, Snapshots: n.cfg.Snapshots})
+		w, err := worker.New(worker.Config{Node: r.node, Replicas: reps, Tick: tickEvery, Snapshots: n.cfg.Snapshots,
+			DebugLog: n.log.Enabled(n.ctx, slog.LevelDebug)})
 		if err != nil {
 			return err
 		}

@@ -25,6 +25,8 @@ type Config struct {
 	// DiskStall is how long an append may wait for its sync before this node
 	// gives up the leadership of the shard; unset: 2 s.
 	DiskStall time.Duration
+	// DebugLog adds raft's info and debug messages to Output.Logs, at debug level.
+	DebugLog bool
 
 	Limits    Limits
 	Snapshots SnapshotPolicy

@@ -1,6 +1,8 @@
 package worker
 
 import (
+	"encoding/binary"
+
 	"go.etcd.io/raft/v3"
 	"go.etcd.io/raft/v3/raftpb"
 )
@@ -59,9 +61,9 @@ func (r *replica) sound(rm *RaftMessage) bool {
 		// A leader tells a follower only of commits that the follower acknowledged.
 		return m.GetTerm() < r.term || m.GetCommit() <= r.log.last()
 	case raftpb.MsgHeartbeatResp:
-		return len(m.GetContext()) == 0 || len(m.GetContext()) == 8
+		return len(m.GetContext()) == 0 || m.GetTerm() < r.term || r.lastRead.covers(m)
 	case raftpb.MsgAppResp:
-		return m.GetReject() || m.GetTerm() != r.term || !r.leading || m.GetIndex() <= r.log.last()
+		return m.GetReject() || m.GetTerm() < r.term || m.GetIndex() <= r.log.last()
 	case raftpb.MsgSnap:
 		md := m.GetSnapshot().GetMetadata()
 		return md.GetIndex() > 0 && md.GetTerm() > 0 && md.GetTerm() <= m.GetTerm() && len(md.GetConfState().GetVoters()) > 0 &&
@@ -70,6 +72,21 @@ func (r *replica) sound(rm *RaftMessage) bool {
 		return r.soundAppend(m)
 	}
 	return false
+}
+
+// readPosition is the newest ReadIndex position sent in a heartbeat's context. Raft uses the position that followers
+// echo as a slice bound without checking it.
+type readPosition struct{ term, position uint64 }
+
+func (p *readPosition) sent(heartbeat *raftpb.Message) {
+	if c := heartbeat.GetContext(); len(c) == 8 {
+		*p = readPosition{heartbeat.GetTerm(), binary.LittleEndian.Uint64(c)}
+	}
+}
+
+func (p *readPosition) covers(response *raftpb.Message) bool {
+	c := response.GetContext()
+	return len(c) == 8 && response.GetTerm() == p.term && binary.LittleEndian.Uint64(c) <= p.position
 }
 
 func (rm *RaftMessage) restoredAt() uint64 {

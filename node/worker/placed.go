@@ -54,7 +54,7 @@ func (w *Worker) place(p *Placement) {
 			// back without them.
 			l := Log{Level: levelError, Shard: s.Shard, Message: "the map lists a voter on this node that is not here; it is not made anew",
 				Args: []any{"replica", s.Replicas[j].Replica}}
-			w.out.Logs = append(w.out.Logs, l)
+			w.logs = append(w.logs, l)
 			continue
 		}
 		w.create(s, s.Replicas[j].Replica)

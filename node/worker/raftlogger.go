@@ -2,24 +2,25 @@ package worker
 
 import "fmt"
 
-// raftLogger drops what raft says about every election of every shard; state
-// changes are logged once by the worker itself. Panics must stay panics: raft
-// relies on not going on after them.
-type raftLogger struct{}
+// raftLogger routes the raft library's log to Output.Logs. Its info messages describe every vote of every shard, and
+// the worker logs leader changes itself, so they are demoted to debug level. Fatal and Panic must not return.
+type raftLogger struct{ r *replica }
 
-func (raftLogger) Debug(...any)            {}
-func (raftLogger) Debugf(string, ...any)   {}
-func (raftLogger) Error(...any)            {}
-func (raftLogger) Errorf(string, ...any)   {}
-func (raftLogger) Info(...any)             {}
-func (raftLogger) Infof(string, ...any)    {}
-func (raftLogger) Warning(...any)          {}
-func (raftLogger) Warningf(string, ...any) {}
-func (raftLogger) Fatal(v ...any)          { panic("raft: " + fmt.Sprint(v...)) }
-func (raftLogger) Fatalf(f string, v ...any) {
-	panic("raft: " + fmt.Sprintf(f, v...))
-}
-func (raftLogger) Panic(v ...any) { panic("raft: " + fmt.Sprint(v...)) }
-func (raftLogger) Panicf(f string, v ...any) {
-	panic("raft: " + fmt.Sprintf(f, v...))
+func (l raftLogger) Debug(v ...any)              { l.Debugf("%s", fmt.Sprint(v...)) }
+func (l raftLogger) Debugf(f string, v ...any)   { l.logf(levelDebug, f, v...) }
+func (l raftLogger) Info(v ...any)               { l.Infof("%s", fmt.Sprint(v...)) }
+func (l raftLogger) Infof(f string, v ...any)    { l.logf(levelDebug, f, v...) }
+func (l raftLogger) Warning(v ...any)            { l.Warningf("%s", fmt.Sprint(v...)) }
+func (l raftLogger) Warningf(f string, v ...any) { l.logf(levelWarn, f, v...) }
+func (l raftLogger) Error(v ...any)              { l.Errorf("%s", fmt.Sprint(v...)) }
+func (l raftLogger) Errorf(f string, v ...any)   { l.logf(levelError, f, v...) }
+func (l raftLogger) Fatal(v ...any)              { l.Panic(v...) }
+func (l raftLogger) Fatalf(f string, v ...any)   { l.Panicf(f, v...) }
+func (raftLogger) Panic(v ...any)                { panic("raft: " + fmt.Sprint(v...)) }
+func (raftLogger) Panicf(f string, v ...any)     { panic("raft: " + fmt.Sprintf(f, v...)) }
+
+func (l raftLogger) logf(level int, format string, v ...any) {
+	if w := l.r.w; level > levelDebug || w.cfg.DebugLog {
+		w.log(level, l.r, fmt.Sprintf(format, v...), "from", "raft", "replica", l.r.id)
+	}
 }

@@ -36,6 +36,7 @@ type replica struct {
 	lead     uint64
 	state    raft.StateType
 	reported LeaderChange
+	lastRead readPosition
 
 	// stored is the hard state last submitted; its commit index may lag (W11).
 	stored logstore.HardState
@@ -144,7 +145,7 @@ func newReplica(w *Worker, c *Replica) (*replica, error) {
 		CheckQuorum:               true,
 		PreVote:                   true,
 		ReadOnlyOption:            raft.ReadOnlySafe,
-		Logger:                    raftLogger{},
+		Logger:                    raftLogger{r},
 		DisableProposalForwarding: true,
 		StepDownOnRemoval:         true,
 	})
@@ -305,6 +306,9 @@ func (r *replica) send(m *raftpb.Message) {
 	if node == 0 {
 		r.w.counters.Misdirected++
 		return
+	}
+	if m.GetType() == raftpb.MsgHeartbeat {
+		r.lastRead.sent(m)
 	}
 	out := RaftMessage{Shard: r.shard, Peer: node, Msg: m}
 	if m.GetType() == raftpb.MsgSnap && !r.attachSnapshot(&out) {

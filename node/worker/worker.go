@@ -23,6 +23,8 @@ type Worker struct {
 	wall int64
 	out  *Output
 	in   *Input
+	// logs buffers Output.Logs, because raft also logs outside Step, in New.
+	logs []Log
 
 	dirty []*replica
 	// scanning have lists under way, which go on in the next step.
@@ -218,7 +220,8 @@ func (w *Worker) Step(in *Input, out *Output) {
 	if out.Next = w.timers.next(); len(w.scanning) > 0 {
 		out.Next = w.now
 	}
-	w.in, w.out = nil, nil
+	out.Logs = append(out.Logs, w.logs...)
+	w.in, w.out, w.logs = nil, nil, nil
 }
 
 func (o *Output) reset() {
@@ -321,11 +324,12 @@ func (w *Worker) log(level int, r *replica, msg string, args ...any) {
 	if r != nil {
 		l.Shard = r.shard
 	}
-	w.out.Logs = append(w.out.Logs, l)
+	w.logs = append(w.logs, l)
 }
 
 // Levels of Log, as slog has them.
 const (
+	levelDebug = -4
 	levelInfo  = 0
 	levelWarn  = 4
 	levelError = 8
