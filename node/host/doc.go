@@ -59,7 +59,8 @@
 //	mortise_node_disk_stalled_seconds       how long the disk has not answered
 //	mortise_node_slow_file_operations_total of 0.5 s or longer
 //	mortise_node_syncs_total                syncs of the log
-//	mortise_node_sync_seconds{quantile}     0.5 and 0.99 over the last minute
+//	mortise_node_sync_seconds               histogram of log sync latency
+//	mortise_node_step_seconds               histogram of worker step duration
 //	mortise_node_disk_bytes                 size of the data directory
 //	mortise_node_low_on_space               1 while new locks are refused for want of disk space
 //	mortise_node_gateway_streams            gateways connected

@@ -132,6 +132,7 @@ type Node struct {
 	dead     atomic.Bool // since failed
 	streams  streams
 	callers  *callerCounts
+	latency  latencies
 	leaders  leaderTable
 	waiting  waiting
 	steps    steps
@@ -177,6 +178,7 @@ func Open(cfg Config) (*Node, error) {
 	n.streams = streams{n: n, open: map[worker.StreamID]*stream{}}
 	n.leaders.known = map[shard.ID]worker.LeaderChange{}
 	n.peers.n = n
+	n.latency = newLatencies(cfg.Registry)
 	if err := n.open(); err != nil {
 		n.abandon()
 		return nil, err
@@ -189,6 +191,7 @@ func (n *Node) open() error {
 	o := n.cfg.Store
 	o.Dir, o.Logger, o.OnSynced, o.OnFatal = filepath.Join(n.cfg.DataDir, logFolder), n.log, n.synced, n.fatal
 	o.OnStall = n.diskStalled
+	o.ObserveSync = n.latency.sync.observe
 	if n.store, err = disk.Open(o); err != nil {
 		return err
 	}

@@ -152,6 +152,7 @@ func (l *loop) run() {
 		for _, f := range calls {
 			f(l.w)
 		}
+		l.n.latency.step.observe(time.Since(wall))
 		resetInput(in)
 		spare = in
 		if out.Next != 0 {

@@ -214,12 +214,6 @@ func (n *Node) registerMetrics() {
 	counter("slow_gateways_total", "Gateways disconnected for not reading.", func() float64 { return float64(n.streams.slow.Load()) })
 
 	counter("syncs_total", "Syncs of the log.", func() float64 { return float64(n.store.Stats().Syncs) })
-	sync := prometheus.NewDesc("mortise_node_sync_seconds", "Latency of the log's syncs over the last minute.", []string{"quantile"}, nil)
-	reg.MustRegister(collector{sync, func(ch chan<- prometheus.Metric) {
-		st := n.store.Stats()
-		ch <- prometheus.MustNewConstMetric(sync, prometheus.GaugeValue, st.P50.Seconds(), "0.5")
-		ch <- prometheus.MustNewConstMetric(sync, prometheus.GaugeValue, st.P99.Seconds(), "0.99")
-	}})
 	for _, m := range []struct {
 		name, help string
 		count      func(*transport.Stats) uint64

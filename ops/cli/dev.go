@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"github.com/mortise-lock/mortise/ops/config"
+	"github.com/mortise-lock/mortise/ops/loopback"
 	"github.com/mortise-lock/mortise/ops/server"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 	"github.com/spf13/cobra"
@@ -29,6 +30,7 @@ type devFlags struct {
 	shards     uint32 // per region
 	regions    []string
 	processes  bool
+	pprof      bool
 	data       string
 	grpc, http string
 	strictOnly []string
@@ -72,6 +74,7 @@ mortise node ls lists.
 	fl.Uint32Var(&f.shards, "shards", 16, "lock shards per region, 1 to 4096")
 	fl.StringSliceVar(&f.regions, "regions", []string{"main"}, "names of the regions, separated by commas")
 	fl.BoolVar(&f.processes, "processes", false, "run each node as a process of its own")
+	fl.BoolVar(&f.pprof, "pprof", false, "serve Go profiles of each process on a free loopback port, and print the URLs")
 	fl.StringVar(&f.data, "data", "", "the folder to keep everything in; unset: a temporary one, removed at the end")
 	fl.StringVar(&f.grpc, "grpc", defaultEndpoint, "where clients on this machine reach the cluster by gRPC, host:port on loopback")
 	fl.StringVar(&f.http, "http", "127.0.0.1:7421", "the same for HTTP/JSON")
@@ -150,6 +153,11 @@ func (a *app) dev(ctx context.Context, f *devFlags) (err error) {
 	for _, n := range nodes {
 		gw.Gateway.Seeds = append(gw.Gateway.Seeds, n.loaded.Listen)
 	}
+	if f.pprof {
+		if gw.PprofListen, err = a.pprofAddress("dev"); err != nil {
+			return &Error{Err: err}
+		}
+	}
 	if err := os.MkdirAll(gw.DataDir, 0o700); err != nil {
 		return &Error{Err: err}
 	}
@@ -174,7 +182,7 @@ func (a *app) dev(ctx context.Context, f *devFlags) (err error) {
 	var ended <-chan error
 	if f.processes {
 		defer func() { stopProcesses(nodes) }()
-		ended, err = a.startProcesses(nodes)
+		ended, err = a.startProcesses(nodes, f.pprof)
 	} else {
 		var running []*server.Server
 		defer func() {
@@ -231,13 +239,21 @@ func (a *app) startInside(ctx context.Context, nodes []*devNode, logger func(con
 }
 
 // startProcesses runs each node as a process, with its log in its folder.
-func (a *app) startProcesses(nodes []*devNode) (<-chan error, error) {
+func (a *app) startProcesses(nodes []*devNode, pprof bool) (<-chan error, error) {
 	for _, n := range nodes {
 		var err error
 		if n.log, err = os.OpenFile(filepath.Join(n.folder, "server.log"), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600); err != nil {
 			return nil, err
 		}
 		n.cmd = exec.Command(a.Self, "server", "run", "--config", n.file)
+		if pprof {
+			address, err := a.pprofAddress(n.name)
+			if err != nil {
+				return nil, err
+			}
+			// A flag, so that the stored configuration does not enable profiling in later runs.
+			n.cmd.Args = append(n.cmd.Args, "--set", "pprof_listen="+address)
+		}
 		n.cmd.Stderr, n.cmd.Stdout = n.log, n.log
 		n.cmd.SysProcAttr = childAttributes()
 		if err := startChild(n.cmd); err != nil {
@@ -246,10 +262,20 @@ func (a *app) startProcesses(nodes []*devNode) (<-chan error, error) {
 		if err := os.WriteFile(n.loaded.PIDFile, fmt.Appendf(nil, "%d\n", n.cmd.Process.Pid), 0o600); err != nil {
 			return nil, err
 		}
-		fmt.Fprintf(a.Out, "node %s: %s server run --config %s\n", n.name, a.Self, n.file)
+		fmt.Fprintf(a.Out, "node %s: %s\n", n.name, strings.Join(n.cmd.Args, " "))
 	}
 	// A node that ends is the user's business: it can be started again.
 	return nil, nil
+}
+
+// pprofAddress picks a free address for the named process's pprof listener and prints its URL.
+func (a *app) pprofAddress(process string) (string, error) {
+	at, err := loopback.Addrs(1)
+	if err != nil {
+		return "", err
+	}
+	fmt.Fprintf(a.Out, "pprof %s: http://%s/debug/pprof/\n", process, at[0])
+	return at[0], nil
 }
 
 // startChild starts a process and waits for it in the background, so that a

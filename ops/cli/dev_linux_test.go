@@ -3,6 +3,7 @@ package cli
 import (
 	"bufio"
 	"fmt"
+	"net/http"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -19,9 +20,10 @@ type devProcess struct {
 	cmd   *exec.Cmd
 	data  string
 	lines map[string]string // the command lines that it printed, by node
+	pprof []string          // printed URLs
 }
 
-func startDev(t *testing.T) *devProcess {
+func startDev(t *testing.T, flags ...string) *devProcess {
 	t.Helper()
 	at, err := loopback.Addrs(2)
 	if err != nil {
@@ -33,6 +35,7 @@ func startDev(t *testing.T) *devProcess {
 	}
 	d := &devProcess{data: t.TempDir(), lines: map[string]string{}}
 	d.cmd = exec.Command(self, "dev", "--processes", "--shards", "1", "--data", d.data, "--grpc", at[0], "--http", at[1])
+	d.cmd.Args = append(d.cmd.Args, flags...)
 	d.cmd.Env = append(os.Environ(), asProgram+"=1")
 	d.cmd.Stderr = os.Stderr
 	out, err := d.cmd.StdoutPipe()
@@ -54,6 +57,9 @@ func startDev(t *testing.T) *devProcess {
 	for lines := bufio.NewScanner(out); lines.Scan(); {
 		if node, line, ok := strings.Cut(strings.TrimPrefix(lines.Text(), "node "), ": "); ok && strings.HasPrefix(lines.Text(), "node ") {
 			d.lines[node] = line
+		}
+		if strings.HasPrefix(lines.Text(), "pprof ") {
+			d.pprof = append(d.pprof, strings.Fields(lines.Text())[2])
 		}
 		if strings.Contains(lines.Text(), "ready") {
 			return d
@@ -158,4 +164,23 @@ func TestServerSurvivesHUP(t *testing.T) {
 		t.Fatal(err)
 	}
 	await(t, "the node ended with TERM", func() bool { return !runs(pid, d.file("n1")) })
+}
+
+func TestDevServesProfilesPerProcess(t *testing.T) {
+	d := startDev(t, "--pprof")
+	if len(d.pprof) != 4 {
+		t.Fatalf("got URLs %v, want one for dev and one per node", d.pprof)
+	}
+	for _, url := range d.pprof {
+		for path, want := range map[string]int{"heap": http.StatusOK, "cmdline": http.StatusNotFound} {
+			r, err := http.Get(url + path)
+			if err != nil {
+				t.Fatal(err)
+			}
+			r.Body.Close()
+			if r.StatusCode != want {
+				t.Errorf("GET %s%s: status %d, want %d", url, path, r.StatusCode, want)
+			}
+		}
+	}
 }

@@ -114,6 +114,7 @@ func (l *loader) listeners() {
 		{"gateway.grpc", c.Gateway.GRPC, false, c.Gateway.Enabled},
 		{"gateway.http", c.Gateway.HTTP, true, c.Gateway.Enabled},
 		{"metrics_listen", c.MetricsListen, true, true},
+		{"pprof_listen", c.PprofListen, true, true},
 	} {
 		if !n.on || (n.emptyOK && n.address == "") || !l.address(n.path, n.path, n.address) {
 			continue

@@ -69,6 +69,11 @@ type Config struct {
 	// With a gateway these are on `gateway.http` too. Unset: none.
 	MetricsListen string `yaml:"metrics_listen"`
 
+	// An HTTP listener, host:port, for Go runtime profiles under /debug/pprof/.
+	// It has no authentication, and profiling costs CPU, so keep it on loopback.
+	// Unset: none.
+	PprofListen string `yaml:"pprof_listen"`
+
 	// Allows listeners beyond loopback although their traffic is not encrypted
 	// and clients are not authenticated. Anybody who reaches such a port can take
 	// and release every lock.

@@ -34,7 +34,6 @@ var labels = map[string]string{
 	"code":          "the 17 codes of gRPC, such as `OK` and `Unavailable`",
 	"op":            "the kinds of operations on a session stream, 8 and `unknown`",
 	"event":         "the kinds of events on a session stream, 14 and `unknown`",
-	"quantile":      "`0.5` and `0.99`",
 	"version":       "the one version of the process",
 }
 
@@ -182,6 +181,9 @@ func TestMetricsDocument(t *testing.T) {
 		}
 		m.kind = strings.ToLower(f.GetType().String())
 		all[f.GetName()] = m
+		if h := f.Metric[0].Histogram; h != nil && strings.HasPrefix(f.GetName(), "mortise_node_") && h.GetSampleSum() == 0 {
+			t.Errorf("%s has no observations", f.GetName())
+		}
 	}
 	var rows []string
 	for name, m := range all {
@@ -235,7 +237,8 @@ func TestMetricsDocument(t *testing.T) {
 		t.Errorf("%s is not up to date; go test ./ops/server -run TestMetricsDocument -rewrite. Want:\n%s", file, table)
 	}
 	for _, name := range regexp.MustCompile(`mortise_[a-z0-9_]+`).FindAllString(before+after, -1) {
-		if _, ok := all[name]; !ok {
+		family := strings.TrimSuffix(strings.TrimSuffix(name, "_bucket"), "_sum")
+		if _, ok := all[name]; !ok && all[family].kind != "histogram" {
 			t.Errorf("%s names %s, which does not exist", file, name)
 		}
 	}

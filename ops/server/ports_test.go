@@ -18,11 +18,11 @@ import (
 // TestPortInUse: a port that is taken is told with the setting that names it, in
 // one sentence.
 func TestPortInUse(t *testing.T) {
-	at, err := loopback.Addrs(5)
+	at, err := loopback.Addrs(6)
 	if err != nil {
 		t.Fatal(err)
 	}
-	settings := []string{"listen", "gossip.listen", "gateway.grpc", "gateway.http", "metrics_listen"}
+	settings := []string{"listen", "gossip.listen", "gateway.grpc", "gateway.http", "metrics_listen", "pprof_listen"}
 	set := []string{"name=n1", "data_dir=" + t.TempDir(), "cluster_key=" + strings.Repeat("ab", 32)}
 	for i, s := range settings {
 		set = append(set, s+"="+at[i])

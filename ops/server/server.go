@@ -22,7 +22,6 @@ import (
 	"github.com/mortise-lock/mortise/ops/config"
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/collectors"
-	"github.com/prometheus/client_golang/prometheus/promhttp"
 )
 
 // Server is a started process's worth of service.
@@ -30,7 +29,7 @@ type Server struct {
 	log     *slog.Logger
 	node    *host.Node // nil for a gateway alone
 	gateway *gateway.Gateway
-	metrics *http.Server
+	http    []*http.Server // metrics_listen and pprof_listen
 	fatal   chan error
 	served  chan error // ends of listeners
 	running int
@@ -90,7 +89,7 @@ func awaitPorts(c *config.Loaded, patience time.Time) error {
 		setting, address string
 		udp              bool // too
 	}
-	ports := []port{{"metrics_listen", c.MetricsListen, false}}
+	ports := []port{{"metrics_listen", c.MetricsListen, false}, {"pprof_listen", c.PprofListen, false}}
 	if c.Mode == config.ModeNode {
 		ports = append(ports, port{"listen", c.Listen, false}, port{"gossip.listen", c.Gossip.Listen, true})
 	}
@@ -185,42 +184,15 @@ func (s *Server) start(c *config.Loaded, version string, reg *prometheus.Registr
 		own.Store(s.gateway)
 		s.serve(func() error { return s.gateway.Serve(context.Background()) })
 	}
-	if c.MetricsListen != "" {
-		return s.serveMetrics(c.MetricsListen, reg)
+	if err := s.serveHTTP("metrics_listen", c.MetricsListen, s.probeHandler()); err != nil {
+		return err
 	}
-	return nil
+	return s.serveHTTP("pprof_listen", c.PprofListen, pprofHandler())
 }
 
 func (s *Server) serve(f func() error) {
 	s.running++
 	go func() { s.served <- f() }()
-}
-
-// serveMetrics serves /metrics, /livez and /readyz alone.
-func (s *Server) serveMetrics(address string, reg *prometheus.Registry) error {
-	lis, err := net.Listen("tcp", address)
-	if err != nil {
-		return fmt.Errorf("listen for metrics: %w", err)
-	}
-	mux := http.NewServeMux()
-	mux.Handle("GET /metrics", promhttp.HandlerFor(reg, promhttp.HandlerOpts{}))
-	mux.HandleFunc("GET /livez", func(w http.ResponseWriter, _ *http.Request) { fmt.Fprintln(w, "ok") })
-	mux.HandleFunc("GET /readyz", func(w http.ResponseWriter, _ *http.Request) {
-		if !s.Ready() {
-			w.WriteHeader(http.StatusServiceUnavailable)
-			fmt.Fprintln(w, "not ready: "+s.unready())
-			return
-		}
-		fmt.Fprintln(w, "ok")
-	})
-	s.metrics = &http.Server{Handler: mux, ReadHeaderTimeout: 10 * time.Second}
-	s.serve(func() error {
-		if err := s.metrics.Serve(lis); !errors.Is(err, http.ErrServerClosed) {
-			return err
-		}
-		return nil
-	})
-	return nil
 }
 
 // Ready: everything that runs here can serve.
@@ -269,9 +241,7 @@ func (s *Server) Wait(ctx context.Context) error {
 // cut lets clients go at once. A process with a thread that is stuck in a write
 // to a dead disk does not go away, and neither would its connections.
 func (s *Server) cut() {
-	if s.metrics != nil {
-		_ = s.metrics.Close() // it is over either way
-	}
+	_ = s.closeHTTP() // it is over either way
 	if s.gateway == nil {
 		return
 	}
@@ -301,9 +271,7 @@ func (s *Server) Stop(ctx context.Context) error {
 	if s.node != nil {
 		errs = append(errs, s.node.Shutdown(ctx))
 	}
-	if s.metrics != nil {
-		errs = append(errs, s.metrics.Close())
-	}
+	errs = append(errs, s.closeHTTP())
 	for ; s.running > 0; s.running-- {
 		errs = append(errs, <-s.served)
 	}
@@ -312,6 +280,7 @@ func (s *Server) Stop(ctx context.Context) error {
 
 // abandon frees what a failed Start took.
 func (s *Server) abandon() {
+	_ = s.closeHTTP()
 	if s.gateway != nil && s.running > 0 {
 		ctx, cancel := context.WithCancel(context.Background())
 		cancel()

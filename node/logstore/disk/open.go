@@ -66,6 +66,8 @@ type Options struct {
 	// one goroutine. It must not block for long: the next acknowledgements wait.
 	// Steps without NeedSync come along with the next ones that have it.
 	OnSynced func([]logstore.Append)
+	// ObserveSync, if set, receives the latency of each synced batch. It must not block.
+	ObserveSync func(time.Duration)
 	// OnFatal is called at most once, with the reason why nothing will ever be
 	// acknowledged again. It may be called from within Pebble with its locks
 	// held: it must not call the store, except Failed, and should end the process.

@@ -141,6 +141,9 @@ func (s *Store) sync(b *pebble.Batch, oldest time.Time) error {
 		return err
 	}
 	s.stats.synced(time.Since(begun))
+	if s.opts.ObserveSync != nil {
+		s.opts.ObserveSync(time.Since(begun))
+	}
 	s.marks.durable.Store(s.stats.seq)
 	s.stats.waiting.Store(0)
 	return nil
