@@ -131,8 +131,8 @@ placement-sim: ## Compare the planners with doing nothing and with greed, on mod
 	go test ./placement/simulator -count=1 -v -timeout 0 -run '^$$' -bench '^Benchmark(Policies|Pass)$$'
 
 .PHONY: bench
-bench: ## Load an endpoint (ENDPOINTS, default 127.0.0.1:7420) and print pairs/s and latencies; ARGS are passed on
-	go run ./ops/bench --endpoints $${ENDPOINTS:-127.0.0.1:7420} $(ARGS)
+bench: build ## Load an endpoint (ENDPOINTS, default 127.0.0.1:7420) and print pairs/s and latencies; ARGS are passed on
+	bin/mortise bench pairs --endpoints $${ENDPOINTS:-127.0.0.1:7420} $(ARGS)
 
 .PHONY: tools
 tools: $(BIN)/.tools $(BIN)/.buf ## Build the pinned tools into .cache/bin

@@ -111,7 +111,7 @@ with a unit: 500ms, 30s, 1h30m.
 	root.AddCommand(
 		newLock(a), newSession(a),
 		newCluster(a), newNode(a), newShard(a), newPin(a), newOperator(a), newHot(a),
-		newDev(a), newServer(a), newRecover(a),
+		newDev(a), newServer(a), newRecover(a), newBench(a),
 		newVersion(a), newExitCodes(), newNames(), newGuard(a),
 	)
 	root.Version = a.build().Version

@@ -1,0 +1,56 @@
+package bench
+
+import (
+	"io"
+	"time"
+)
+
+// MinNameBytes leaves room for the prefix and the counters that make lock names unique.
+const MinNameBytes = 32
+
+// Config describes the clients of a Fleet. Counts are totals over all load processes.
+type Config struct {
+	Endpoints []string      // gateways, host:port
+	Processes int           // load processes, at least 1
+	Clients   int           // SDK clients with one connection and session each, at least Processes
+	TTL       time.Duration // session TTL
+	NameBytes int           // length of every lock name, at least MinNameBytes
+	Locks     int           // long-lived locks that Fill acquires
+	InFlight  int           // concurrent acquires during Fill, at least Processes
+	// MaxPending caps the open-loop pairs in flight; at least Processes. A pair that is due at the cap is dropped.
+	MaxPending int
+	// Timeout is the deadline of one pair, counted from its intended start.
+	Timeout time.Duration
+	// ProfileDir, if not empty, receives a CPU profile and a heap profile for each load process and phase.
+	ProfileDir string
+	// Progress, if not nil, receives one line every five seconds while a phase runs.
+	Progress io.Writer `json:"-"`
+}
+
+// FleetRate is the number of acquire+release pairs per second in the fleet workload.
+const FleetRate = 2700
+
+// FleetConfig returns the clients of the fleet workload, the size that Mortise is designed for. Endpoints is unset.
+func FleetConfig() Config {
+	return Config{
+		Processes:  4,
+		Clients:    1200,
+		TTL:        10 * time.Second,
+		NameBytes:  60,
+		Locks:      2_000_000,
+		InFlight:   4096,
+		MaxPending: 32768,
+		Timeout:    10 * time.Second,
+	}
+}
+
+// Load describes one phase of acquire+release pairs. With neither Rate nor Workers, the clients only renew leases.
+type Load struct {
+	Duration time.Duration
+	// Rate is the number of pairs per second of an open loop, each on a fresh name. It is ignored if Workers is set.
+	Rate int
+	// Workers is the size of a closed loop: each worker starts a pair when its previous pair has finished.
+	Workers int
+	// Names is the number of private names that each worker cycles through. With 0, all workers contend for one name.
+	Names int
+}

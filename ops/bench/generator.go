@@ -1,0 +1,326 @@
+package bench
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+	mortise "github.com/mortise-lock/mortise/sdk"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+)
+
+const (
+	// fillTimeout is generous because a fill saturates the cluster by design.
+	fillTimeout = 2 * time.Minute
+	// failureBackoff keeps a closed-loop worker from spinning on an immediate error.
+	failureBackoff = 10 * time.Millisecond
+	// heldSample is the number of long-lived grants checked for each progress report.
+	heldSample = 256
+)
+
+// generator is the load of one process.
+type generator struct {
+	assignment
+	clients []*mortise.Client
+	serial  atomic.Int64 // of the last fresh name
+
+	mu         sync.Mutex
+	tally      *tally // since the last report
+	held       []*mortise.Grant
+	start, end time.Time     // of the phase; end is zero while it runs
+	cpu        time.Duration // process CPU time that has been accounted for
+}
+
+func (g *generator) connect(ctx context.Context) error {
+	for i := range g.share(g.Clients) {
+		c, err := mortise.Open(ctx, mortise.Config{
+			Endpoints:   g.Endpoints,
+			Owner:       fmt.Sprintf("bench-%s-%d-%d", g.Run, g.Index, i),
+			SessionTTL:  g.TTL,
+			DialOptions: []grpc.DialOption{grpc.WithChainStreamInterceptor(g.intercept)},
+		})
+		if err != nil {
+			return err
+		}
+		g.clients = append(g.clients, c)
+	}
+	return nil
+}
+
+func (g *generator) close() {
+	ctx, cancel := context.WithTimeout(context.Background(), min(g.TTL, processTimeout/2))
+	defer cancel()
+	var wg sync.WaitGroup
+	for _, c := range g.clients {
+		wg.Go(func() { _ = c.Close(ctx) }) // on failure the session expires instead
+	}
+	wg.Wait()
+}
+
+func (g *generator) run(ctx context.Context, ph phase) {
+	switch {
+	case ph.Fill:
+		g.fill(ctx)
+	case ph.Load.Workers > 0:
+		g.closedLoop(ctx, ph.Load)
+	default:
+		g.openLoop(ctx, ph.Load)
+	}
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	g.chargeCPULocked()
+	g.end = time.Now()
+	g.sweepHeldLocked()
+}
+
+// name returns a lock name of exactly NameBytes, or longer if the suffix does not fit.
+func (g *generator) name(suffix string) string {
+	padding := g.NameBytes - len("bench///") - len(g.Run) - len(suffix)
+	return "bench/" + g.Run + "/" + suffix + "/" + strings.Repeat("x", max(0, padding))
+}
+
+// fresh returns an unused name and the next client in round-robin order.
+func (g *generator) fresh() (*mortise.Client, string) {
+	n := g.serial.Add(1)
+	return g.clients[n%int64(len(g.clients))], g.name(fmt.Sprintf("%d/%d", g.Index, n))
+}
+
+func (g *generator) fill(ctx context.Context) {
+	var remaining atomic.Int64
+	remaining.Store(int64(g.share(g.Locks)))
+	var wg sync.WaitGroup
+	for range g.share(min(g.InFlight, g.Locks)) {
+		wg.Go(func() {
+			for remaining.Add(-1) >= 0 {
+				if !g.hold(ctx) {
+					remaining.Store(0)
+				}
+			}
+		})
+	}
+	wg.Wait()
+}
+
+// hold acquires one long-lived lock and reports whether it succeeded.
+func (g *generator) hold(ctx context.Context) bool {
+	ctx, cancel := context.WithTimeout(ctx, fillTimeout)
+	defer cancel()
+	c, name := g.fresh()
+	start := time.Now()
+	grant, err := c.Lock(ctx, name)
+	latency := time.Since(start)
+
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	g.recordLocked(latency, err)
+	if err == nil {
+		g.held = append(g.held, grant)
+	}
+	return err == nil
+}
+
+// openLoop starts pairs on a fixed schedule, in which the processes take turns. Goroutines are reused, because growing
+// a new stack for each pair is a significant part of its cost.
+func (g *generator) openLoop(ctx context.Context, load Load) {
+	start := time.Now()
+	idle := make(chan time.Time)
+	var wg sync.WaitGroup
+	workers := 0
+	for n := int64(g.Index); float64(n) < float64(load.Rate)*load.Duration.Seconds(); n += int64(g.Processes) {
+		due := start.Add(time.Duration(float64(n) / float64(load.Rate) * float64(time.Second)))
+		if !sleep(ctx, time.Until(due)) {
+			break
+		}
+		select {
+		case idle <- due:
+			continue
+		default:
+		}
+		if workers == g.share(g.MaxPending) {
+			g.count(Counts{Offered: 1, Dropped: 1})
+			continue
+		}
+		workers++
+		wg.Go(func() {
+			for due, ok := due, true; ok; due, ok = <-idle {
+				c, name := g.fresh()
+				g.pair(ctx, c, name, due)
+			}
+		})
+	}
+	sleep(ctx, load.Duration-time.Since(start))
+	close(idle)
+	wg.Wait()
+}
+
+func (g *generator) closedLoop(ctx context.Context, load Load) {
+	end := time.Now().Add(load.Duration)
+	completed := make([]int, g.share(load.Workers))
+	var wg sync.WaitGroup
+	for i := range completed {
+		wg.Go(func() {
+			for n := 0; ctx.Err() == nil && time.Now().Before(end); n++ {
+				suffix := "contended"
+				if load.Names > 0 {
+					suffix = fmt.Sprintf("%d/%d/%d", g.Index, i, n%load.Names)
+				}
+				if g.pair(ctx, g.clients[i%len(g.clients)], g.name(suffix), time.Now()) {
+					completed[i]++
+				} else {
+					sleep(ctx, failureBackoff)
+				}
+			}
+		})
+	}
+	wg.Wait()
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	g.tally.perWorker = completed
+}
+
+// pair acquires and releases one lock and reports whether both succeeded.
+func (g *generator) pair(ctx context.Context, c *mortise.Client, name string, due time.Time) bool {
+	ctx, cancel := context.WithDeadline(ctx, due.Add(g.Timeout))
+	defer cancel()
+	grant, err := c.Lock(ctx, name)
+	acquired := time.Now()
+	if err == nil {
+		err = grant.Release(ctx)
+	}
+	released := time.Now()
+
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	g.recordLocked(acquired.Sub(due), err)
+	if grant != nil {
+		observe(g.tally.release, released.Sub(acquired))
+	}
+	return err == nil
+}
+
+// recordLocked counts a finished operation, unless an interruption of the phase cut it short.
+func (g *generator) recordLocked(acquireLatency time.Duration, err error) {
+	switch {
+	case err == nil:
+		g.tally.add(Counts{Offered: 1, Completed: 1})
+	case errors.Is(err, mortise.ErrNotHeld):
+		g.tally.add(Counts{Offered: 1, Failed: 1, Lost: 1, FirstError: err.Error()})
+	case errors.Is(err, context.Canceled):
+		return
+	default:
+		g.tally.add(Counts{Offered: 1, Failed: 1, FirstError: err.Error()})
+	}
+	observe(g.tally.acquire, acquireLatency)
+}
+
+func (g *generator) count(c Counts) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	g.tally.add(c)
+}
+
+// sampleHeld detects a mass loss during a phase. Checking every grant each second would cost more than the load, so
+// isolated losses are only certain to be found by the sweep at the end of the phase.
+func (g *generator) sampleHeld() {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	for range min(heldSample, len(g.held)) {
+		if g.held[rand.IntN(len(g.held))].Err() != nil {
+			g.sweepHeldLocked()
+			return
+		}
+	}
+}
+
+// sweepHeldLocked counts and forgets the long-lived grants that were lost.
+func (g *generator) sweepHeldLocked() {
+	g.held = slices.DeleteFunc(g.held, func(grant *mortise.Grant) bool {
+		err := grant.Err()
+		if err == nil {
+			return false
+		}
+		g.tally.Lost++
+		if g.tally.FirstError == "" {
+			g.tally.FirstError = err.Error()
+		}
+		return true
+	})
+}
+
+func (g *generator) resetClocks() {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	g.start, g.end, g.cpu = time.Now(), time.Time{}, cpuTime()
+}
+
+func (g *generator) chargeCPULocked() {
+	now := cpuTime()
+	g.tally.cpu += now - g.cpu
+	g.cpu = now
+}
+
+// report returns the measurements since the previous report.
+func (g *generator) report(done bool) report {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	end := g.end
+	if end.IsZero() {
+		end = time.Now()
+		g.chargeCPULocked()
+	}
+	t := g.tally
+	g.tally = newTally()
+	return report{
+		Counts: t.Counts, Acquire: t.acquire.Export(), Release: t.release.Export(), PerWorker: t.perWorker, CPU: t.cpu,
+		Held: len(g.held), Elapsed: end.Sub(g.start), Done: done,
+	}
+}
+
+// intercept counts rejections on the wire, because the SDK retries them without informing its caller.
+func (g *generator) intercept(
+	ctx context.Context, desc *grpc.StreamDesc, cc *grpc.ClientConn, method string, open grpc.Streamer,
+	opts ...grpc.CallOption,
+) (grpc.ClientStream, error) {
+	s, err := open(ctx, desc, cc, method, opts...)
+	if err != nil {
+		return nil, err
+	}
+	return &countingStream{ClientStream: s, generator: g}, nil
+}
+
+type countingStream struct {
+	grpc.ClientStream
+	generator *generator
+}
+
+func (s *countingStream) RecvMsg(m any) error {
+	if err := s.ClientStream.RecvMsg(m); err != nil {
+		return err
+	}
+	response, _ := m.(*lockv1.SessionResponse)
+	for _, e := range response.GetEvents() {
+		if codes.Code(e.GetEnded().GetFailure().GetCode()) == codes.ResourceExhausted {
+			s.generator.count(Counts{Rejections: 1})
+		}
+	}
+	return nil
+}
+
+// sleep waits for d and reports whether ctx is still live.
+func sleep(ctx context.Context, d time.Duration) bool {
+	if d > 0 {
+		select {
+		case <-ctx.Done():
+		case <-time.After(d):
+		}
+	}
+	return ctx.Err() == nil
+}
