@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"log/slog"
 	"math/rand/v2"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -24,10 +25,9 @@ type Client struct {
 
 // shared is what all views of a client have in common.
 type shared struct {
-	cfg   Config
-	log   *slog.Logger
-	pool  *pool
-	first int // the gateway to begin with
+	cfg  Config
+	log  *slog.Logger
+	pool *pool
 
 	mu       sync.Mutex
 	own      *Session // the default session
@@ -46,9 +46,13 @@ func Open(ctx context.Context, cfg Config) (*Client, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, err
 	}
-	first := rand.IntN(len(cfg.Endpoints))
-	c := &Client{ns: cfg.Namespace, shared: &shared{cfg: cfg, log: cfg.Logger, first: first, prefer: first,
-		pool: &pool{cfg: cfg, conns: make([]*conn, len(cfg.Endpoints))}, sessions: map[*Session]struct{}{}}}
+	// Each client prefers the gateways in its own random order, which spreads clients evenly over
+	// any subset of them.
+	endpoints := slices.Clone(cfg.Endpoints)
+	rand.Shuffle(len(endpoints), func(i, j int) { endpoints[i], endpoints[j] = endpoints[j], endpoints[i] })
+	cfg.Endpoints, cfg.DialOptions = endpoints, slices.Clone(cfg.DialOptions)
+	c := &Client{ns: cfg.Namespace,
+		shared: &shared{cfg: cfg, log: cfg.Logger, pool: newPool(cfg), sessions: map[*Session]struct{}{}}}
 	if _, err := c.session(); err != nil {
 		return nil, err
 	}
@@ -106,6 +110,9 @@ func WithTTL(d time.Duration) SessionOption {
 func (c *Client) NewSession(ctx context.Context, opts ...SessionOption) (*Session, error) {
 	set := sessionSettings{ttl: c.cfg.SessionTTL}
 	for _, o := range opts {
+		if o == nil {
+			return nil, errNilOption
+		}
 		o.applySession(&set)
 	}
 	if set.err != nil {
@@ -170,6 +177,7 @@ const unaryAttempt = 3 * time.Second
 // context ends.
 func (c *shared) unary(ctx context.Context, call func(context.Context, lockv1.LockServiceClient) error) error {
 	var last error
+	foreign := map[int]bool{} // endpoints that serve another cluster
 	for try := 0; ; try++ {
 		if ctx.Err() != nil {
 			return unavailable(ctx, last)
@@ -187,6 +195,10 @@ func (c *shared) unary(ctx context.Context, call func(context.Context, lockv1.Lo
 		}
 		f := failureOf(err)
 		wait, again := c.retry(f, try)
+		if f.GetDetail().GetReason() == lockv1.ReasonWrongCluster {
+			foreign[ep] = true
+			wait, again = c.cfg.Retry.Base, len(foreign) < len(c.cfg.Endpoints)
+		}
 		if !again {
 			if ctx.Err() != nil {
 				return unavailable(ctx, last)
@@ -194,9 +206,7 @@ func (c *shared) unary(ctx context.Context, call func(context.Context, lockv1.Lo
 			return failureError(f)
 		}
 		last = failureError(f)
-		c.mu.Lock()
-		c.prefer = (ep + 1) % len(c.cfg.Endpoints)
-		c.mu.Unlock()
+		c.setPreferred((ep + 1) % len(c.cfg.Endpoints))
 		if try+1 < len(c.cfg.Endpoints) && f.Detail.GetRetryAfterMs() == 0 {
 			continue // the others at once
 		}
@@ -209,15 +219,23 @@ func (c *shared) unary(ctx context.Context, call func(context.Context, lockv1.Lo
 	}
 }
 
+// setPreferred selects the endpoint for unary calls.
+func (c *shared) setPreferred(endpoint int) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.prefer = endpoint
+}
+
 func (c *shared) attempt(ctx context.Context, ep int, call func(context.Context, lockv1.LockServiceClient) error) error {
 	cn, err := c.pool.get(ep, false)
 	if err != nil {
 		return err
 	}
-	defer c.pool.put(cn)
 	ctx, cancel := context.WithTimeout(ctx, unaryAttempt)
 	defer cancel()
-	return call(ctx, lockv1.NewLockServiceClient(cn.cc))
+	err = call(ctx, lockv1.NewLockServiceClient(cn.cc))
+	c.pool.put(cn, err)
+	return err
 }
 
 // retry says whether and when to ask again.

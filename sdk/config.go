@@ -1,17 +1,21 @@
 package mortise
 
 import (
+	"cmp"
+	"context"
 	"crypto/tls"
 	"errors"
 	"fmt"
 	"log/slog"
 	"net"
 	"os"
+	"strconv"
 	"strings"
 	"time"
 	"unicode"
 	"unicode/utf8"
 
+	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials"
 )
@@ -33,9 +37,16 @@ const (
 
 // Config says how to reach the service and as whom.
 type Config struct {
-	// Endpoints are gateways, host:port; at least one. When one fails the
-	// next is tried, and sessions go on there.
+	// Endpoints are gateways, host:port; at least one. Each client prefers them in
+	// its own random order. Sessions fail over to the next one, and move back within
+	// about three minutes after a preferred one is ready again. They also fail over
+	// between the addresses of one host name, but do not move back between those.
 	Endpoints []string
+	// ClusterID is the expected cluster: 32 hexadecimal digits, as shown by "mortise
+	// cluster status". Default: the first cluster that responds. A client never changes
+	// clusters. It skips gateways of other clusters, and calls fail with ErrWrongCluster
+	// if all endpoints are such.
+	ClusterID string
 	// Namespace is put in front of every name, with a slash between.
 	Namespace string
 	// Owner is shown to operators and to those who wait: 1 to 256 bytes.
@@ -58,16 +69,20 @@ type Config struct {
 	// DialOptions are added to each connection's.
 	DialOptions []grpc.DialOption
 
-	clock func() time.Duration // tests
+	clock  func() time.Duration                                     // tests
+	lookup func(ctx context.Context, host string) ([]string, error) // tests
 }
 
 // RetryPolicy says how long to wait before asking again for what was refused
 // with UNAVAILABLE or RESOURCE_EXHAUSTED. The service's own delay goes first.
-// Attempts end with the caller's context.
+// Attempts end with the caller's context. The range is 1 ms <= Base <= Max <= 1 h.
 type RetryPolicy struct {
 	Base time.Duration // first delay, jittered, doubled each time; default 25 ms
 	Max  time.Duration // longest delay; default 2 s
 }
+
+// maxRetryDelay keeps the exponential backoff from overflowing.
+const maxRetryDelay = time.Hour
 
 // WithDefaults fills in what is unset.
 func (c Config) WithDefaults() Config {
@@ -88,7 +103,7 @@ func (c Config) WithDefaults() Config {
 		c.DriftPPM = DefaultDriftPPM
 	}
 	if c.Retry.Base == 0 {
-		c.Retry.Base = 25 * time.Millisecond
+		c.Retry.Base = min(25*time.Millisecond, cmp.Or(c.Retry.Max, maxRetryDelay))
 	}
 	if c.Retry.Max == 0 {
 		c.Retry.Max = max(2*time.Second, c.Retry.Base)
@@ -98,6 +113,9 @@ func (c Config) WithDefaults() Config {
 	}
 	if c.clock == nil {
 		c.clock = bootClock
+	}
+	if c.lookup == nil {
+		c.lookup = net.DefaultResolver.LookupHost
 	}
 	return c
 }
@@ -110,8 +128,16 @@ func (c Config) Validate() error {
 		bad("Endpoints must name at least one gateway as host:port")
 	}
 	for i, e := range c.Endpoints {
-		if host, port, err := net.SplitHostPort(e); err != nil || host == "" || port == "" {
-			bad("Endpoints[%d] must be host:port (is %q)", i, e)
+		if !isHostPort(e) {
+			bad("Endpoints[%d] must be host:port with a port of 1 to 65535 (is %q)", i, e)
+		}
+	}
+	if err := lockv1.ValidateClusterID(c.ClusterID); err != nil && c.ClusterID != "" {
+		bad("ClusterID %v", err)
+	}
+	for i, o := range c.DialOptions {
+		if o == nil {
+			bad("DialOptions[%d] must not be nil", i)
 		}
 	}
 	if c.Namespace != "" {
@@ -130,13 +156,22 @@ func (c Config) Validate() error {
 	if c.DriftPPM < 0 || c.DriftPPM > 200_000 {
 		bad("DriftPPM must be 0 to 200000 (is %d)", c.DriftPPM)
 	}
-	if c.Retry.Base < 0 || c.Retry.Max < c.Retry.Base {
-		bad("Retry must have 0 <= Base <= Max (is %v, %v)", c.Retry.Base, c.Retry.Max)
+	if c.Retry.Base < time.Millisecond || c.Retry.Max < c.Retry.Base || c.Retry.Max > maxRetryDelay {
+		bad("Retry must have 1ms <= Base <= Max <= 1h (is %v, %v)", c.Retry.Base, c.Retry.Max)
 	}
 	if len(errs) == 0 {
 		return nil
 	}
 	return fmt.Errorf("%w: config: %w", ErrInvalid, errors.Join(errs...))
+}
+
+func isHostPort(s string) bool {
+	host, port, err := net.SplitHostPort(s)
+	if err != nil || host == "" || strings.ContainsFunc(host, unicode.IsSpace) {
+		return false
+	}
+	n, err := strconv.ParseUint(port, 10, 16)
+	return err == nil && n > 0
 }
 
 // isUnseen: as gateways see it, format characters, separators of lines and

@@ -31,6 +31,14 @@ var (
 	ErrUnknown = errors.New("mortise: outcome unknown")
 	// ErrInvalid: a name, option or configuration breaks a rule.
 	ErrInvalid = errors.New("mortise: invalid")
+	// ErrWrongCluster means that every endpoint serves another cluster than the client is bound
+	// to. See Config.ClusterID.
+	ErrWrongCluster = errors.New("mortise: wrong cluster")
+)
+
+var (
+	errNilOption = fmt.Errorf("%w: an option must not be nil", ErrInvalid)
+	errNilFunc   = fmt.Errorf("%w: fn must not be nil", ErrInvalid)
 )
 
 // HeldError says who holds the lock that was asked for. errors.Is(err,
@@ -163,6 +171,8 @@ func failureError(f *lockv1.Failure) error {
 			e.kind = ErrNotHeld
 		case core.ReasonSessionEnded, core.ReasonSessionInvalid:
 			e.kind = ErrSessionEnded
+		case lockv1.ReasonWrongCluster:
+			e.kind = ErrWrongCluster
 		}
 	}
 	return e

@@ -1,8 +1,10 @@
 package mortise
 
 import (
+	"cmp"
 	"context"
 	"database/sql/driver"
+	"errors"
 	"fmt"
 	"net/url"
 	"strconv"
@@ -33,6 +35,25 @@ func (t *Token) UnmarshalText(b []byte) error {
 	}
 	*t = Token(n)
 	return nil
+}
+
+// MarshalJSON writes the token as a number, as the HTTP API does.
+func (t Token) MarshalJSON() ([]byte, error) { return t.MarshalText() }
+
+// UnmarshalJSON reads a number, or a decimal string as in protobuf's JSON. It accepts 0, which the
+// HTTP API returns for a lock that was not granted; null leaves t unchanged.
+func (t *Token) UnmarshalJSON(b []byte) error {
+	if string(b) == "null" {
+		return nil
+	}
+	if len(b) >= 2 && b[0] == '"' {
+		b = b[1 : len(b)-1]
+	}
+	if string(b) == "0" {
+		*t = 0
+		return nil
+	}
+	return t.UnmarshalText(b)
 }
 
 // Mode says what other holders a hold tolerates.
@@ -205,11 +226,14 @@ func (g *Grant) logLost(err *LostError) {
 }
 
 // Check asks the service whether the hold is current, linearizably. ErrNotHeld
-// if not.
+// if not. It retries until ctx ends or protection ends; in the latter case it returns Err.
 func (g *Grant) Check(ctx context.Context) error {
 	if err := g.Err(); err != nil {
 		return err
 	}
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	defer context.AfterFunc(g.Context(), cancel)()
 	var current bool
 	err := g.s.c.unary(ctx, func(ctx context.Context, api lockv1.LockServiceClient) error {
 		r, err := api.CheckToken(ctx, &lockv1.CheckTokenRequest{Name: g.name, Token: uint64(g.token)})
@@ -218,22 +242,42 @@ func (g *Grant) Check(ctx context.Context) error {
 	})
 	switch {
 	case err != nil:
-		return err
+		return cmp.Or(g.Err(), err)
 	case !current:
 		return fmt.Errorf("%w: token %d of %q is not current", ErrNotHeld, g.token, g.name)
 	}
 	return g.Err()
 }
 
-// releaseGrace is how long Release waits for the answer after its context
-// ended.
-const releaseGrace = 2 * time.Second
+// ackGrace is the minimum time that Release and Close allow for an acknowledgement. They are
+// usually deferred, and so often run with a context that has already ended.
+const ackGrace = 2 * time.Second
 
-// Release gives the lock back; protection ends at once. It may be repeated, and
-// works with a context that has ended: then it waits up to two seconds for the
-// answer. Its error is ErrNotHeld if protection had ended before, and
-// ErrUnknown if no answer came in time (the release is then repeated in the
-// background until it is answered or the session ends).
+var errLeaseEnded = errors.New("the lease has ended")
+
+// awaitAck waits for acked to close. It fails once ctx ends or the remaining lease has passed,
+// but never before ackGrace.
+func awaitAck(ctx context.Context, acked <-chan struct{}, lease time.Duration) error {
+	select {
+	case <-acked:
+		return nil
+	case <-time.After(ackGrace):
+	}
+	select {
+	case <-acked:
+		return nil
+	case <-ctx.Done():
+		return ctx.Err()
+	case <-time.After(lease - ackGrace):
+		return errLeaseEnded
+	}
+}
+
+// Release gives the lock back; protection ends at once. It may be repeated. It
+// waits for the service's acknowledgement until ctx ends or Deadline passes, but
+// allows at least two seconds, so it works with a cancelled context. Its error is
+// ErrNotHeld if protection had ended before, and ErrUnknown if no acknowledgement
+// came in time (the release is then retried in the background until the session ends).
 func (g *Grant) Release(ctx context.Context) error {
 	g.relOnce.Do(func() {
 		g.compare()
@@ -253,19 +297,11 @@ func (g *Grant) Release(ctx context.Context) error {
 			c.Release(now, g.id, out) // also after a loss: frees what the service may still have
 		})
 	})
-	select {
-	case <-g.relDone:
-		return g.relErr
-	case <-ctx.Done():
+	if err := awaitAck(ctx, g.relDone, g.until()-g.s.clock()); err != nil {
+		return fmt.Errorf("%w: release of %q was not answered yet and goes on in the background: %w",
+			ErrUnknown, g.name, err)
 	}
-	t := time.NewTimer(releaseGrace)
-	defer t.Stop()
-	select {
-	case <-g.relDone:
-		return g.relErr
-	case <-t.C:
-		return fmt.Errorf("%w: release of %q was not answered yet and goes on in the background: %w", ErrUnknown, g.name, ctx.Err())
-	}
+	return g.relErr
 }
 
 // released is the service's answer; under Session.mu.

@@ -52,6 +52,9 @@ func (s *Session) TryAcquire(ctx context.Context, name string, p Permits, opts .
 
 // Do holds the lock while fn runs. See Client.Do.
 func (s *Session) Do(ctx context.Context, name string, fn func(context.Context, *Grant) error, opts ...AcquireOption) error {
+	if fn == nil {
+		return errNilFunc
+	}
 	g, err := s.Lock(ctx, name, opts...)
 	if err != nil {
 		return err
@@ -99,6 +102,9 @@ func (c *Client) TryAcquire(ctx context.Context, name string, p Permits, opts ..
 // with the *LostError if the lock was lost before fn returned, even when fn
 // returned nil.
 func (c *Client) Do(ctx context.Context, name string, fn func(context.Context, *Grant) error, opts ...AcquireOption) error {
+	if fn == nil {
+		return errNilFunc
+	}
 	g, err := c.Lock(ctx, name, opts...)
 	if err != nil {
 		return err
@@ -160,6 +166,9 @@ func (s *Session) acquire(ctx context.Context, ns, name string, w want, opts []A
 	}
 	var set acquireSettings
 	for _, o := range opts {
+		if o == nil {
+			return nil, errNilOption
+		}
 		o.applyAcquire(&set)
 	}
 	req := core.Request{Name: full, Mode: lockv1.Mode(w.mode), LockDelay: set.lockDelay, MaxHold: set.maxHold}
@@ -209,11 +218,24 @@ func (s *Session) acquire(ctx context.Context, ns, name string, w want, opts []A
 			s.mu.Lock()
 			q := g.queued
 			s.mu.Unlock()
-			set.onQueued(Queued{Name: full, Position: int(q.Position), Holder: firstHolder(q.Holders)})
+			g.notifyQueued(ctx, set.onQueued, Queued{Name: full, Position: int(q.Position), Holder: firstHolder(q.Holders)})
 		case <-ctx.Done():
 			return nil, g.giveUp(ctx)
 		}
 	}
+}
+
+// notifyQueued calls fn. If fn panics or exits the goroutine, the acquire is cancelled: otherwise the
+// session would keep renewing a grant that no caller can release.
+func (g *Grant) notifyQueued(ctx context.Context, fn func(Queued), q Queued) {
+	returned := false
+	defer func() {
+		if !returned {
+			_ = g.giveUp(ctx)
+		}
+	}()
+	fn(q)
+	returned = true
 }
 
 func firstHolder(hs []*lockv1.Holder) Holder {

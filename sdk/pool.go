@@ -1,9 +1,12 @@
 package mortise
 
 import (
+	"context"
+	"net/url"
 	"sync"
 	"time"
 
+	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/backoff"
 	"google.golang.org/grpc/connectivity"
@@ -19,10 +22,35 @@ const maxServerFrame = 64 << 20
 // connection that may be dead is replaced; its users leave it at their own
 // time.
 type pool struct {
-	cfg   Config
+	cfg         Config
+	cluster     clusterBinding
+	resolvers   []*hostResolver // by endpoint; nil for an IP address
+	lookups     sync.WaitGroup
+	stopLookups context.CancelFunc
+
 	mu    sync.Mutex
 	conns []*conn // by endpoint; nil: none
-	over  bool
+	// slow has, by endpoint, a connection that was replaced while still connecting. Sessions redial
+	// quickly to recover from packet loss; this lets a slow handshake finish nevertheless.
+	slow []*conn
+	over bool
+}
+
+func newPool(cfg Config) *pool {
+	ctx, cancel := context.WithCancel(context.Background())
+	n := len(cfg.Endpoints)
+	p := &pool{cfg: cfg, stopLookups: cancel, conns: make([]*conn, n), slow: make([]*conn, n)}
+	if cfg.ClusterID != "" {
+		p.cluster.id.Store(&cfg.ClusterID)
+	}
+	for _, endpoint := range cfg.Endpoints {
+		r := newHostResolver(endpoint, cfg.lookup)
+		p.resolvers = append(p.resolvers, r)
+		if r != nil {
+			p.lookups.Go(func() { r.run(ctx) })
+		}
+	}
+	return p
 }
 
 // conn is a counted connection; its fields are under pool.mu.
@@ -33,6 +61,9 @@ type conn struct {
 	stale    bool
 }
 
+// is reports whether c exists and is in the given state.
+func (c *conn) is(state connectivity.State) bool { return c != nil && c.cc.GetState() == state }
+
 func (p *pool) options() []grpc.DialOption {
 	creds := insecure.NewCredentials()
 	if p.cfg.TLS != nil {
@@ -40,8 +71,8 @@ func (p *pool) options() []grpc.DialOption {
 	}
 	opts := []grpc.DialOption{
 		grpc.WithTransportCredentials(creds),
-		// Three round trips of half a second, and a packet that was lost, fit in.
-		grpc.WithConnectParams(grpc.ConnectParams{MinConnectTimeout: 3 * time.Second,
+		grpc.WithChainUnaryInterceptor(p.cluster.intercept),
+		grpc.WithConnectParams(grpc.ConnectParams{MinConnectTimeout: 20 * time.Second,
 			Backoff: backoff.Config{BaseDelay: 25 * time.Millisecond, Multiplier: 1.6, Jitter: 0.2, MaxDelay: time.Second}}),
 		grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: 30 * time.Second, Timeout: 10 * time.Second}),
 		grpc.WithDisableServiceConfig(),
@@ -66,14 +97,23 @@ func (p *pool) get(endpoint int, fresh bool) (*conn, error) {
 	if p.over {
 		return nil, ErrSessionEnded
 	}
-	c := p.conns[endpoint]
-	if c != nil && fresh {
-		c.stale = true
-		p.closeIfUnused(c)
-		c = nil
+	cur, slow := &p.conns[endpoint], &p.slow[endpoint]
+	if (*cur).is(connectivity.Ready) {
+		p.retire(slow)
 	}
+	switch {
+	case (*slow).is(connectivity.Ready):
+		p.retire(cur)
+		*cur, *slow = *slow, nil
+	case fresh && (*cur).is(connectivity.Connecting) && !(*slow).is(connectivity.Connecting):
+		p.retire(slow)
+		*cur, *slow = nil, *cur
+	case fresh:
+		p.retire(cur)
+	}
+	c := *cur
 	if c == nil {
-		cc, err := grpc.NewClient("passthrough:///"+p.cfg.Endpoints[endpoint], p.options()...)
+		cc, err := p.newClient(endpoint)
 		if err != nil {
 			return nil, err
 		}
@@ -87,27 +127,48 @@ func (p *pool) get(endpoint int, fresh bool) (*conn, error) {
 	return c, nil
 }
 
-func (p *pool) put(c *conn) {
+func (p *pool) newClient(endpoint int) (*grpc.ClientConn, error) {
+	target, opts := url.URL{Scheme: "passthrough", Path: "/" + p.cfg.Endpoints[endpoint]}, p.options()
+	if r := p.resolvers[endpoint]; r != nil {
+		target.Scheme, opts = r.Scheme(), append(opts, grpc.WithResolvers(r))
+	}
+	return grpc.NewClient(target.String(), opts...)
+}
+
+// retire empties a slot of conns or slow; its connection closes with its last user. It requires mu.
+func (p *pool) retire(slot **conn) {
+	if c := *slot; c != nil {
+		*slot, c.stale = nil, true
+		p.closeIfUnused(c)
+	}
+}
+
+// put returns a connection after a call that ended with err.
+func (p *pool) put(c *conn, err error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+	if p.conns[c.endpoint] == c && failureOf(err).GetDetail().GetReason() == lockv1.ReasonWrongCluster {
+		p.retire(&p.conns[c.endpoint]) // the address may be outdated
+	}
 	c.users--
 	p.closeIfUnused(c)
 }
 
 // closeIfUnused closes a stale connection that has no user; under mu.
 func (p *pool) closeIfUnused(c *conn) {
-	if c.users == 0 && (c.stale || p.over) {
+	if c.users == 0 && c.stale {
 		c.cc.Close()
 	}
 }
 
 func (p *pool) close() {
+	p.stopLookups()
+	p.lookups.Wait()
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.over = true
-	for _, c := range p.conns {
-		if c != nil {
-			p.closeIfUnused(c)
-		}
+	for i := range p.conns {
+		p.retire(&p.conns[i])
+		p.retire(&p.slow[i])
 	}
 }

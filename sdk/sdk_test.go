@@ -80,14 +80,24 @@ func (b *bed) dial(ctx context.Context, addr string) (net.Conn, error) {
 	return g.lis.DialContext(ctx)
 }
 
+// config connects cfg to the bed's clock and network.
+func (b *bed) config(cfg Config) Config {
+	if cfg.clock == nil {
+		start := time.Now()
+		cfg.clock = func() time.Duration { return time.Since(start) + time.Hour }
+	}
+	if cfg.DialOptions == nil {
+		cfg.DialOptions = []grpc.DialOption{grpc.WithContextDialer(b.dial)}
+	}
+	if cfg.lookup == nil {
+		cfg.lookup = func(context.Context, string) ([]string, error) { return nil, errors.New("no such host") }
+	}
+	return cfg
+}
+
 func (b *bed) client(owner string, clock func() time.Duration, endpoints ...string) *Client {
 	b.t.Helper()
-	if clock == nil {
-		start := time.Now()
-		clock = func() time.Duration { return time.Since(start) + time.Hour }
-	}
-	c, err := Open(b.t.Context(), Config{Endpoints: endpoints, Owner: owner, clock: clock,
-		DialOptions: []grpc.DialOption{grpc.WithContextDialer(b.dial)}})
+	c, err := Open(b.t.Context(), b.config(Config{Endpoints: endpoints, Owner: owner, clock: clock}))
 	if err != nil {
 		b.t.Fatal(err)
 	}

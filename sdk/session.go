@@ -72,7 +72,7 @@ func newSession(c *Client, ns string, ttl time.Duration) *Session {
 	s := &Session{c: c, ns: ns, clock: c.cfg.clock, grants: map[core.ID]*Grant{}, covers: map[core.Registration]*cover{},
 		open: map[core.StreamID]*stream{}, done: make(chan struct{})}
 	s.core = core.New(core.Config{Client: c.cfg.Owner, TTL: ttl, DriftPPM: c.cfg.DriftPPM, Endpoints: len(c.cfg.Endpoints),
-		First: c.first, RetryBase: c.cfg.Retry.Base, RetryMax: c.cfg.Retry.Max, Rand: rand.Uint64}, s.clock())
+		RetryBase: c.cfg.Retry.Base, RetryMax: c.cfg.Retry.Max, Rand: rand.Uint64}, s.clock())
 	s.do(func(c *core.Session, now core.Time, out *core.Output) { c.Tick(now, out) })
 	return s
 }
@@ -253,15 +253,23 @@ func (s *Session) Err() error {
 }
 
 // Close ends the session and frees all that it holds; its grants are lost with
-// LostClosed at once. It waits for the service's answer until ctx ends (the
-// service then frees everything after a TTL), and for the session's goroutines.
+// LostClosed at once. It waits for the service's acknowledgement until ctx or the
+// session's lease ends, but allows at least two seconds, so it works with a cancelled
+// context. Without an acknowledgement it returns ErrUnknown, and the locks expire.
+// The session's goroutines have exited when it returns.
 func (s *Session) Close(ctx context.Context) error {
-	s.do(func(c *core.Session, now core.Time, out *core.Output) { c.Close(now, out) })
-	var err error
-	select {
-	case <-s.done:
-	case <-ctx.Done():
-		err = fmt.Errorf("%w: the end of the session was not acknowledged; its locks are free after a TTL: %w", ErrUnknown, ctx.Err())
+	var lease time.Duration
+	s.do(func(c *core.Session, now core.Time, out *core.Output) {
+		lease = c.TTL()
+		if renewed, ok := c.Renewed(); ok {
+			lease -= now - renewed
+		}
+		c.Close(now, out)
+	})
+	err := awaitAck(ctx, s.done, lease)
+	if err != nil {
+		err = fmt.Errorf("%w: the end of the session was not acknowledged; its locks are free after a TTL: %w",
+			ErrUnknown, err)
 		s.do(func(c *core.Session, now core.Time, out *core.Output) { c.Abandon(now, out) })
 	}
 	s.wg.Wait()

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"runtime"
+	"slices"
 	"sync"
 
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
@@ -75,18 +76,18 @@ func (st *stream) run(d core.Dial) {
 	st.s.c.log.Debug("stream ended", "endpoint", st.s.c.cfg.Endpoints[d.Endpoint], "reason", err)
 }
 
-func (st *stream) receive(d core.Dial) error {
+func (st *stream) receive(d core.Dial) (err error) {
 	cn, err := st.s.c.pool.get(d.Endpoint, d.Fresh)
 	if err != nil {
 		return err
 	}
-	defer st.s.c.pool.put(cn)
-	rpc, err := lockv1.NewLockServiceClient(cn.cc).Session(st.ctx)
+	defer func() { st.s.c.pool.put(cn, err) }()
+	rpc, err := lockv1.NewLockServiceClient(cn.cc).Session(st.s.c.pool.cluster.outgoing(st.ctx))
 	if err != nil {
 		return err
 	}
 	if d.Alive {
-		if _, err := rpc.Header(); err != nil {
+		if err := st.awaitHeader(rpc, d); err != nil {
 			return err
 		}
 	}
@@ -95,9 +96,11 @@ func (st *stream) receive(d core.Dial) error {
 	sender.Go(func() { st.send(rpc) })
 	defer sender.Wait()
 	defer st.cancel()
-	if _, err := rpc.Header(); err == nil {
-		st.s.do(func(c *core.Session, now core.Time, out *core.Output) { c.Heard(now, st.id, out) })
+	if err := st.awaitHeader(rpc, d); err != nil {
+		return err
 	}
+	st.s.c.setPreferred(d.Endpoint)
+	st.s.do(func(c *core.Session, now core.Time, out *core.Output) { c.Heard(now, st.id, out) })
 	for {
 		f, err := rpc.Recv()
 		if err != nil {
@@ -108,6 +111,21 @@ func (st *stream) receive(d core.Dial) error {
 		st.echoMu.Unlock()
 		st.s.do(func(c *core.Session, now core.Time, out *core.Output) { c.Frame(now, st.id, f, out) })
 	}
+}
+
+// awaitHeader waits for the response header and checks that the gateway may carry the session.
+func (st *stream) awaitHeader(rpc lockv1.LockService_SessionClient, d core.Dial) error {
+	header, err := rpc.Header()
+	if header == nil && err == nil {
+		_, err = rpc.Recv() // the stream ended without a header; Recv returns its status
+	}
+	if err != nil {
+		return err
+	}
+	if d.Rebalance && !slices.Contains(header.Get(lockv1.ReadyHeader), "true") {
+		return errors.New("the gateway is not ready")
+	}
+	return st.s.c.pool.cluster.check(header)
 }
 
 // send sends what is pending, as few frames as possible.

@@ -270,7 +270,12 @@ func (a *app) giveBack(src lockSource, held heldLock, ttl time.Duration) {
 			a.sayf("the lock could not be released and ends with its session, within %v: %s", ttl, why)
 		}
 	}
-	_ = src.close(ctx) // the session that can't be closed expires
+	closed := make(chan error, 1)
+	go func() { closed <- src.close(ctx) }() // like Release, it may outlast ctx
+	select {
+	case <-closed:
+	case <-ctx.Done(): // the session expires instead
+	}
 }
 
 // sdkError gives an error of the SDK its kind. gone is what sayIfGone found out:

@@ -1,6 +1,7 @@
 package core
 
 import (
+	"math"
 	"time"
 
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
@@ -87,7 +88,7 @@ func (s *Session) established(ttlMS uint64, now Time) {
 		s.renewAt = min(s.renewAt, now+s.beat()-s.jitter(s.beat()))
 	}
 	s.cur.established = true
-	s.fails, s.refusals = 0, 0
+	s.fails, s.rejectedBy = 0, nil
 	if s.inventoryAt == 0 {
 		s.planInventory(now)
 	}
@@ -180,7 +181,7 @@ func (s *Session) deliver(a *acquire, now Time, out *Output) {
 	a.phase, a.suspect, a.tries, a.toldAt = phaseHeld, false, 0, now
 	s.passDone()
 	if a.req.MaxHold > 0 {
-		a.capAt = now + a.req.MaxHold
+		a.capAt = now + min(a.req.MaxHold, math.MaxInt64-now)
 	}
 	out.Results = append(out.Results, Result{ID: a.id, Kind: ResultGranted, Seq: a.seq, Token: a.token, Registration: a.reg,
 		Deadline: a.own - s.Margin(), CapAt: a.capAt})

@@ -49,7 +49,8 @@ type Session struct {
 	flaps      int           // established streams in a row that were given up without an acknowledged renewal
 	rtt        time.Duration // a decaying maximum of how long acknowledgements of renewals took
 	way        time.Duration // to the gateway and back, by its quickest answer
-	refusals   int           // gateways in a row that did not know the session
+	rejectedBy []int         // endpoints that rejected the session since the last established stream
+	rebalancer rebalancer
 	dialAt     Time
 }
 

@@ -1,6 +1,7 @@
 package core
 
 import (
+	"slices"
 	"time"
 
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
@@ -14,6 +15,7 @@ type stream struct {
 	dialledAt   Time
 	until       Time // the dial is given up then
 	alive       bool // asked for with Dial.Alive
+	rebalance   bool // requested with Dial.Rebalance
 	begunAt     Time
 	heardAt     Time
 	heard       bool
@@ -67,6 +69,12 @@ func (s *Session) doubted(now Time) bool {
 }
 
 func (s *Session) tickStreams(now Time, out *Output) {
+	healthy := s.cur != nil && !s.doubted(now)
+	if s.next != nil && s.next.rebalance && (!healthy || s.closing || now >= s.next.until) {
+		// A probe neither delays a failover nor counts as a failed dial.
+		out.Drop = append(out.Drop, s.next.id)
+		s.next = nil
+	}
 	if s.next != nil {
 		if now < s.next.until {
 			return
@@ -74,21 +82,31 @@ func (s *Session) tickStreams(now Time, out *Output) {
 		out.Drop = append(out.Drop, s.next.id)
 		s.dialFailed(now)
 	}
-	if s.cur != nil && !s.doubted(now) || now < s.dialAt {
+	if healthy && s.cur.established {
+		s.fails, s.endpoint = 0, (s.cur.endpoint+1)%s.cfg.Endpoints
+	}
+	if healthy && !s.closing && s.rtt*moveRoundTrips <= s.ttl/3 {
+		if ep, ok := s.rebalancer.probe(&s.cfg, s.cur, s.ackedAt, now); ok {
+			s.dial(Dial{Endpoint: ep, Rebalance: true}, now, out)
+		}
+	}
+	if healthy || now < s.dialAt {
 		return
 	}
-	s.lastStream++
 	ep := s.endpoint
-	fresh := false
-	if s.cur != nil {
-		if ep == s.cur.endpoint {
-			ep = (ep + 1) % s.cfg.Endpoints
-		}
-		fresh = ep == s.cur.endpoint
-	}
+	// The current endpoint comes last, but is not skipped: only its connection may be broken.
+	fresh := s.cur != nil && ep == s.cur.endpoint
 	s.endpoint = (ep + 1) % s.cfg.Endpoints
-	s.next = &stream{id: s.lastStream, endpoint: ep, dialledAt: now, until: now + s.dialPatience(), alive: s.cur != nil}
-	out.Dial = append(out.Dial, Dial{Stream: s.next.id, Endpoint: ep, Fresh: fresh || s.fails >= s.cfg.Endpoints, Alive: s.next.alive})
+	s.dial(Dial{Endpoint: ep, Fresh: fresh || s.fails >= s.cfg.Endpoints}, now, out)
+}
+
+// dial fills in d.Stream and d.Alive and starts the attempt.
+func (s *Session) dial(d Dial, now Time, out *Output) {
+	s.lastStream++
+	d.Stream, d.Alive = s.lastStream, s.cur != nil
+	s.next = &stream{id: d.Stream, endpoint: d.Endpoint, dialledAt: now, until: now + s.dialPatience(),
+		alive: d.Alive, rebalance: d.Rebalance}
+	out.Dial = append(out.Dial, d)
 }
 
 // dialPatience is how long a dial may take. To connect takes three round trips, and where
@@ -133,7 +151,7 @@ func (s *Session) Connected(now Time, id StreamID, out *Output) {
 	switch {
 	case s.over || s.next == nil || s.next.id != id:
 		out.Drop = append(out.Drop, id)
-	case s.cur != nil && !s.doubted(now):
+	case s.cur != nil && !s.doubted(now) && !s.next.rebalance:
 		// The old one has come back meanwhile.
 		out.Drop = append(out.Drop, id)
 		s.next = nil
@@ -148,6 +166,8 @@ func (s *Session) Connected(now Time, id StreamID, out *Output) {
 			}
 		}
 		s.cur, s.next = s.next, nil
+		s.endpoint = (s.cur.endpoint + 1) % s.cfg.Endpoints
+		s.rebalancer.streamChanged(s.cur)
 		if s.cur.alive {
 			s.cur.heard, s.cur.heardAt, s.way = true, now, now-s.cur.dialledAt
 		}
@@ -224,7 +244,9 @@ func (s *Session) Broken(now Time, id StreamID, f *lockv1.Failure, out *Output) 
 	switch {
 	case s.over:
 	case s.next != nil && s.next.id == id:
-		if s.fatal(f) {
+		if s.next.rebalance {
+			s.next = nil
+		} else if s.fatal(s.next.endpoint, f) {
 			s.end(Loss{Reason: LostSession}, f, out)
 		} else {
 			s.dialFailed(now)
@@ -247,7 +269,7 @@ func (s *Session) lose(f *lockv1.Failure, now Time, out *Output) {
 		s.end(Loss{Reason: LostSession}, nil, out)
 		return
 	}
-	if s.fatal(f) {
+	if s.fatal(c.endpoint, f) {
 		s.end(Loss{Reason: LostSession}, f, out)
 		return
 	}
@@ -262,12 +284,14 @@ func (s *Session) lose(f *lockv1.Failure, now Time, out *Output) {
 }
 
 // fatal: no gateway will ever take this session.
-func (s *Session) fatal(f *lockv1.Failure) bool {
+func (s *Session) fatal(endpoint int, f *lockv1.Failure) bool {
 	switch f.GetDetail().GetReason() {
-	case ReasonSessionInvalid, ReasonSessionEnded:
+	case ReasonSessionInvalid, ReasonSessionEnded, lockv1.ReasonWrongCluster:
 		// One gateway may be misconfigured; all of them are not.
-		s.refusals++
-		return s.id == "" || s.refusals >= s.cfg.Endpoints
+		if !slices.Contains(s.rejectedBy, endpoint) {
+			s.rejectedBy = append(s.rejectedBy, endpoint)
+		}
+		return len(s.rejectedBy) >= s.cfg.Endpoints
 	}
 	switch codes.Code(f.GetCode()) {
 	case codes.Unauthenticated, codes.PermissionDenied, codes.Unimplemented, codes.InvalidArgument:

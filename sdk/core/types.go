@@ -36,7 +36,7 @@ type Config struct {
 	TTL       time.Duration // asked for; the service has the last word
 	DriftPPM  int           // clock-rate margin, in millionths of the TTL
 	Endpoints int           // how many gateways there are, 1 or more
-	First     int           // the one to begin with
+	First     int           // the most preferred one; the others follow in order
 	RetryBase time.Duration // first delay after a refusal that may be retried
 	RetryMax  time.Duration // longest such delay
 	Rand      func() uint64
@@ -74,6 +74,9 @@ type Dial struct {
 	// Alive: there is a stream, which may be no worse than this one. Answer with
 	// Connected only when the gateway has given a sign of life on it.
 	Alive bool
+	// Rebalance means that the current stream is healthy. Report Connected only if the gateway
+	// says that it is ready, else Broken. It implies Alive.
+	Rebalance bool
 }
 
 // Cover moves the deadline of every hold of a registration.

@@ -2,7 +2,9 @@ package fakeservice
 
 import (
 	"context"
+	"strconv"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
@@ -12,6 +14,9 @@ import (
 
 // Service is one model behind any number of gateways. Safe for concurrent use.
 type Service struct {
+	// ClusterID is reported in response headers. Set it before the first request.
+	ClusterID string
+
 	mu     sync.Mutex
 	model  *Model
 	start  time.Time
@@ -62,6 +67,8 @@ func (s *Service) Stop() { close(s.stop) }
 type Gateway struct {
 	lockv1.UnimplementedLockServiceServer
 	Service *Service
+	// Unready is reported in the header of new session streams.
+	Unready atomic.Bool
 
 	mu sync.Mutex
 	// swallow: frames in either direction vanish; nobody is told.
@@ -93,6 +100,11 @@ func (g *Gateway) Streams() (now, ever int) {
 // Register puts the gateway on a gRPC server.
 func (g *Gateway) Register(s *grpc.Server) { lockv1.RegisterLockServiceServer(s, g) }
 
+func (g *Gateway) header() metadata.MD {
+	return metadata.Pairs(lockv1.ClusterIDHeader, g.Service.ClusterID,
+		lockv1.ReadyHeader, strconv.FormatBool(!g.Unready.Load()))
+}
+
 // Session serves a stream.
 func (g *Gateway) Session(rpc grpc.BidiStreamingServer[lockv1.SessionRequest, lockv1.SessionResponse]) error {
 	s := g.Service
@@ -116,7 +128,7 @@ func (g *Gateway) Session(rpc grpc.BidiStreamingServer[lockv1.SessionRequest, lo
 		g.mu.Unlock()
 	}()
 	if !g.swallows() {
-		if err := rpc.SendHeader(metadata.MD{}); err != nil {
+		if err := rpc.SendHeader(g.header()); err != nil {
 			return err
 		}
 	}
@@ -158,9 +170,9 @@ func (g *Gateway) Session(rpc grpc.BidiStreamingServer[lockv1.SessionRequest, lo
 }
 
 // Describe tells who holds a lock.
-func (g *Gateway) Describe(_ context.Context, r *lockv1.DescribeRequest) (d *lockv1.DescribeResponse, _ error) {
+func (g *Gateway) Describe(ctx context.Context, r *lockv1.DescribeRequest) (d *lockv1.DescribeResponse, _ error) {
 	g.Service.With(func(m *Model, _ Time) { d = m.Describe(r.Name) })
-	return d, nil
+	return d, grpc.SetHeader(ctx, g.header())
 }
 
 // CheckToken tells whether a token is current.

@@ -1,0 +1,97 @@
+package mortise
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"testing"
+	"testing/synctest"
+	"time"
+)
+
+// withBed runs test in virtual time against the given gateways.
+func withBed(t *testing.T, gateways []string, test func(t *testing.T, b *bed)) {
+	synctest.Test(t, func(t *testing.T) {
+		b := newBed(t, gateways...)
+		t.Cleanup(b.stop)
+		test(t, b)
+	})
+}
+
+// open returns a client that is closed when the test ends.
+func (b *bed) open(cfg Config) *Client {
+	b.t.Helper()
+	c, err := Open(b.t.Context(), b.config(cfg))
+	if err != nil {
+		b.t.Fatal(err)
+	}
+	b.t.Cleanup(func() { c.Close(b.t.Context()) })
+	return c
+}
+
+func (b *bed) lock(c *Client, name string, opts ...AcquireOption) *Grant {
+	b.t.Helper()
+	g, err := c.TryLock(b.t.Context(), name, opts...)
+	return must(b.t, g, err)
+}
+
+var oneGateway = []string{"g1:1"}
+
+func TestCallsReturnWhenTheLeaseEnds(t *testing.T) {
+	for call, want := range map[string]error{"Release": ErrUnknown, "Close": ErrUnknown, "Check": ErrNotHeld, "Do": nil} {
+		t.Run(call, func(t *testing.T) {
+			withBed(t, oneGateway, func(t *testing.T, b *bed) {
+				c := b.open(Config{Endpoints: oneGateway})
+				ctx, cancel := context.WithTimeout(t.Context(), 6*DefaultSessionTTL)
+				defer cancel()
+				start := time.Now()
+				err := c.Do(ctx, "x", func(_ context.Context, g *Grant) error {
+					b.kill("g1:1")
+					switch call {
+					case "Release":
+						return g.Release(ctx)
+					case "Close":
+						return c.Close(ctx)
+					case "Check":
+						return g.Check(ctx)
+					}
+					return nil
+				})
+				took := time.Since(start)
+				if !errors.Is(err, want) || took < DefaultSessionTTL/2 || took > DefaultSessionTTL {
+					t.Fatalf("returned %v after %v, want %v at the end of the lease", err, took, want)
+				}
+			})
+		})
+	}
+}
+
+func TestCloseWithCancelledContextFreesLocks(t *testing.T) {
+	withBed(t, oneGateway, func(t *testing.T, b *bed) {
+		c, other := b.open(Config{Endpoints: oneGateway}), b.open(Config{Endpoints: oneGateway})
+		for i := range 10 {
+			b.lock(c, fmt.Sprint(i))
+		}
+		ctx, cancel := context.WithCancel(t.Context())
+		cancel()
+		if err := c.Close(ctx); err != nil {
+			t.Error(err)
+		}
+		for i := range 10 {
+			b.lock(other, fmt.Sprint(i))
+		}
+	})
+}
+
+func TestPanicInOnQueuedCancelsTheAcquire(t *testing.T) {
+	withBed(t, oneGateway, func(t *testing.T, b *bed) {
+		c := b.open(Config{Endpoints: oneGateway})
+		g := b.lock(c, "x")
+		func() {
+			defer func() { _ = recover() }()
+			c.Lock(t.Context(), "x", WithOnQueued(func(Queued) { panic("callback") }))
+		}()
+		g.Release(t.Context())
+		b.lock(c, "x")
+	})
+}
