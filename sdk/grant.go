@@ -87,29 +87,46 @@ type Grant struct {
 	name      string
 	mode      Mode
 	onSuspect func(Suspect)
-	asked     time.Duration
 
-	// Written under Session.mu before ready is closed.
-	ready  chan struct{}
-	news   chan struct{} // capacity 1: queued changed; nil unless wanted
-	result core.Result   // how the acquire went
-	queued core.Result   // the newest ResultQueued
-	refuse *lockv1.Failure
-	token  Token
-	capAt  time.Duration // 0: none
+	// Written under Session.mu before the acquire returns.
+	call  *acquireCall // nil once the acquire has a result
+	token Token
+	capAt time.Duration // 0: none
 
 	// Written under Session.mu (belong), read by anybody.
 	own   atomic.Int64 // deadline by the grant itself, in time.Duration
 	cover atomic.Pointer[cover]
 
+	lazy atomic.Pointer[grantEnd] // see end
+}
+
+// grantEnd is the state that signals the end of a grant. It is allocated on first
+// use, since a process may hold millions of grants that it does not watch.
+type grantEnd struct {
 	ctx    leaseContext
 	cancel context.CancelCauseFunc
 
-	// Releasing.
 	releasing bool // under Session.mu
 	relOnce   sync.Once
-	relDone   chan struct{}
-	relErr    error // before relDone is closed
+	relDone   chan struct{} // made under relOnce
+	relErr    error         // before relDone is closed
+}
+
+func (g *Grant) end() *grantEnd {
+	if g.lazy.Load() == nil {
+		e := &grantEnd{ctx: leaseContext{compare: g.compare}}
+		e.ctx.inner, e.cancel = context.WithCancelCause(context.Background())
+		g.lazy.CompareAndSwap(nil, e)
+	}
+	return g.lazy.Load()
+}
+
+// cause returns the recorded reason why protection ended, or nil.
+func (g *Grant) cause() error {
+	if e := g.lazy.Load(); e != nil {
+		return context.Cause(e.ctx.inner)
+	}
+	return nil
 }
 
 // cover is the deadline that renewals of one registration have brought to all
@@ -152,7 +169,7 @@ func ParseSequencer(s string) (name string, mode Mode, token Token, err error) {
 // ErrReleased. Its Err and Done compare the clock, so they tell of a loss at
 // once after the process or host stood still. A context derived from it hears
 // of a loss a moment later, when a timer fires.
-func (g *Grant) Context() context.Context { return &g.ctx }
+func (g *Grant) Context() context.Context { return &g.end().ctx }
 
 // belong puts the grant under the cover of a registration. own is not before what
 // until said.
@@ -183,15 +200,13 @@ func (g *Grant) Deadline() time.Time { return time.Now().Add(g.until() - g.s.clo
 
 // Err is nil while protected; else a *LostError or ErrReleased.
 func (g *Grant) Err() error {
-	if g.ctx.Err() == nil {
-		return nil
-	}
-	return context.Cause(g.ctx.inner)
+	g.compare()
+	return g.cause()
 }
 
 // compare ends the context if the clock says that the lease is over.
 func (g *Grant) compare() {
-	if g.ctx.inner.Err() != nil {
+	if g.cause() != nil {
 		return
 	}
 	now := g.s.clock()
@@ -210,12 +225,12 @@ func (g *Grant) compare() {
 
 // lose ends protection; it returns the loss if it did.
 func (g *Grant) lose(why core.Loss) *LostError {
-	if g.ctx.inner.Err() != nil {
+	if g.cause() != nil {
 		return nil
 	}
 	err := &LostError{Name: g.name, Token: g.token, Reason: why.Reason, By: why.By, Why: why.Why, At: time.Now()}
-	g.cancel(err)
-	if context.Cause(g.ctx.inner) != error(err) {
+	g.end().cancel(err)
+	if g.cause() != error(err) {
 		return nil
 	}
 	return err
@@ -279,17 +294,19 @@ func awaitAck(ctx context.Context, acked <-chan struct{}, lease time.Duration) e
 // ErrNotHeld if protection had ended before, and ErrUnknown if no acknowledgement
 // came in time (the release is then retried in the background until the session ends).
 func (g *Grant) Release(ctx context.Context) error {
-	g.relOnce.Do(func() {
+	e := g.end()
+	e.relOnce.Do(func() {
+		e.relDone = make(chan struct{})
 		g.compare()
-		g.cancel(ErrReleased)
-		cause := context.Cause(g.ctx.inner)
+		e.cancel(ErrReleased)
+		cause := g.cause()
 		if cause != ErrReleased {
-			g.relErr = fmt.Errorf("%w: %w", ErrNotHeld, cause)
-			close(g.relDone)
+			e.relErr = fmt.Errorf("%w: %w", ErrNotHeld, cause)
+			close(e.relDone)
 		}
 		g.s.do(func(c *core.Session, now core.Time, out *core.Output) {
 			if cause == ErrReleased {
-				g.releasing = true
+				e.releasing = true
 				if g.s.grants[g.id] != g {
 					g.released(nil) // it ended a moment before, and with it the hold
 				}
@@ -297,24 +314,25 @@ func (g *Grant) Release(ctx context.Context) error {
 			c.Release(now, g.id, out) // also after a loss: frees what the service may still have
 		})
 	})
-	if err := awaitAck(ctx, g.relDone, g.until()-g.s.clock()); err != nil {
+	if err := awaitAck(ctx, e.relDone, g.until()-g.s.clock()); err != nil {
 		return fmt.Errorf("%w: release of %q was not answered yet and goes on in the background: %w",
 			ErrUnknown, g.name, err)
 	}
-	return g.relErr
+	return e.relErr
 }
 
 // released is the service's answer; under Session.mu.
 func (g *Grant) released(f *lockv1.Failure) {
-	if !g.releasing {
+	e := g.end()
+	if !e.releasing {
 		return
 	}
-	g.releasing = false
+	e.releasing = false
 	if f != nil {
 		err := failureError(f)
-		g.relErr = fmt.Errorf("%w: %w", ErrNotHeld, err)
+		e.relErr = fmt.Errorf("%w: %w", ErrNotHeld, err)
 	}
-	close(g.relDone)
+	close(e.relDone)
 }
 
 // leaseContext is a context that compares the clock whenever it is looked at.

@@ -120,7 +120,7 @@ func hold(ctx context.Context, g *Grant, fn func(context.Context, *Grant) error)
 			cancel(lost)
 		}
 	}
-	stop := context.AfterFunc(g.ctx.inner, end)
+	stop := context.AfterFunc(g.end().ctx.inner, end)
 	defer stop()
 	defer func() {
 		// Also when fn panics.
@@ -143,6 +143,16 @@ func hold(ctx context.Context, g *Grant, fn func(context.Context, *Grant) error)
 const TryLimit = 10 * time.Second
 
 var errTryLimit = fmt.Errorf("mortise: gave up after %v", TryLimit)
+
+// acquireCall is the state of an acquire in progress. Session.mu guards it until ready is closed.
+type acquireCall struct {
+	asked  time.Duration
+	ready  chan struct{}
+	news   chan struct{} // capacity 1: queued changed; nil unless wanted
+	failed *core.Result  // nil if granted
+	queued *core.Result  // the newest ResultQueued
+	refuse *lockv1.Failure
+}
 
 // want is what an acquire asks for.
 type want struct {
@@ -196,12 +206,11 @@ func (s *Session) acquire(ctx context.Context, ns, name string, w want, opts []A
 			req.Wait = min(req.Wait, max(time.Until(d), time.Millisecond))
 		}
 	}
-	g := &Grant{s: s, name: full, mode: w.mode, onSuspect: set.onSuspect, asked: s.clock(), ready: make(chan struct{}), relDone: make(chan struct{})}
+	call := &acquireCall{asked: s.clock(), ready: make(chan struct{})}
 	if set.onQueued != nil {
-		g.news = make(chan struct{}, 1)
+		call.news = make(chan struct{}, 1)
 	}
-	g.ctx.inner, g.cancel = context.WithCancelCause(context.Background())
-	g.ctx.compare = g.compare
+	g := &Grant{s: s, name: full, mode: w.mode, onSuspect: set.onSuspect, call: call}
 
 	s.do(func(c *core.Session, now core.Time, out *core.Output) {
 		g.id = c.Acquire(now, req, out)
@@ -209,29 +218,29 @@ func (s *Session) acquire(ctx context.Context, ns, name string, w want, opts []A
 	})
 	for {
 		select {
-		case <-g.ready:
-			if err := g.outcome(ctx); err != nil {
+		case <-call.ready:
+			if err := g.outcome(call.failed); err != nil {
 				return nil, err
 			}
 			return g, nil
-		case <-g.news:
+		case <-call.news:
 			s.mu.Lock()
-			q := g.queued
+			q := call.queued
 			s.mu.Unlock()
-			g.notifyQueued(ctx, set.onQueued, Queued{Name: full, Position: int(q.Position), Holder: firstHolder(q.Holders)})
+			g.notifyQueued(ctx, call, set.onQueued, Queued{Name: full, Position: int(q.Position), Holder: firstHolder(q.Holders)})
 		case <-ctx.Done():
-			return nil, g.giveUp(ctx)
+			return nil, g.giveUp(ctx, call)
 		}
 	}
 }
 
 // notifyQueued calls fn. If fn panics or exits the goroutine, the acquire is cancelled: otherwise the
 // session would keep renewing a grant that no caller can release.
-func (g *Grant) notifyQueued(ctx context.Context, fn func(Queued), q Queued) {
+func (g *Grant) notifyQueued(ctx context.Context, call *acquireCall, fn func(Queued), q Queued) {
 	returned := false
 	defer func() {
 		if !returned {
-			_ = g.giveUp(ctx)
+			_ = g.giveUp(ctx, call)
 		}
 	}()
 	fn(q)
@@ -246,9 +255,8 @@ func firstHolder(hs []*lockv1.Holder) Holder {
 }
 
 // outcome is why an acquire that is over was not granted; nil if it was.
-func (g *Grant) outcome(ctx context.Context) error {
-	r := &g.result
-	if r.Kind == core.ResultGranted {
+func (g *Grant) outcome(r *core.Result) error {
+	if r == nil {
 		return nil
 	}
 	switch r.Reason {
@@ -274,22 +282,21 @@ func (g *Grant) held(r *core.Result) *HeldError {
 
 // giveUp: the context ended first. Whatever the acquire has or gets is given
 // back in the background.
-func (g *Grant) giveUp(ctx context.Context) error {
+func (g *Grant) giveUp(ctx context.Context, call *acquireCall) error {
 	s := g.s
-	var queued core.Result
+	var queued *core.Result
 	var refused *lockv1.Failure
 	var last error
 	live := false
 	s.do(func(c *core.Session, now core.Time, out *core.Output) {
-		queued, refused, last, live = g.queued, g.refuse, s.last, c.Live()
+		queued, refused, last, live = call.queued, call.refuse, s.last, c.Live()
 		delete(s.grants, g.id)
 		c.Cancel(now, g.id, out)
 	})
-	g.cancel(ErrReleased)
 	cause := context.Cause(ctx)
 	switch {
-	case live && queued.Kind == core.ResultQueued:
-		return fmt.Errorf("%w: %w", cause, g.held(&queued))
+	case live && queued != nil:
+		return fmt.Errorf("%w: %w", cause, g.held(queued))
 	case refused != nil && codes.Code(refused.Code) == codes.ResourceExhausted:
 		return fmt.Errorf("%w: %w", cause, failureError(refused))
 	case refused != nil:

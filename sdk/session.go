@@ -3,6 +3,7 @@ package mortise
 import (
 	"context"
 	"fmt"
+	"log/slog"
 	"math/rand/v2"
 	"sync"
 	"time"
@@ -187,47 +188,52 @@ func (s *Session) result(r *core.Result, now core.Time) {
 	case core.ResultGranted:
 		g.token, g.capAt = Token(r.Token), r.CapAt
 		g.belong(r.Deadline, s.cover(r.Registration))
-		g.result = *r
-		close(g.ready)
-		s.logs = append(s.logs, func() {
-			s.c.log.Info("lock granted", "lock", g.name, "token", int64(g.token), "shard", r2shard(g), "waited", now-g.asked)
-		})
+		close(g.call.ready)
+		if s.logging(slog.LevelInfo) {
+			shard, waited := r.Registration.Shard, now-g.call.asked
+			s.logs = append(s.logs, func() {
+				s.c.log.Info("lock granted", "lock", g.name, "token", int64(g.token), "shard", shard, "waited", waited)
+			})
+		}
+		g.call = nil
 	case core.ResultFailed:
-		g.result = *r
+		g.call.failed = new(*r)
 		delete(s.grants, r.ID)
-		close(g.ready)
+		close(g.call.ready)
 	case core.ResultQueued:
-		g.queued = *r
-		if g.news != nil {
-			select {
-			case g.news <- struct{}{}:
-			default:
-			}
+		g.call.queued = new(*r)
+		select {
+		case g.call.news <- struct{}{}:
+		default:
 		}
 	case core.ResultRetrying:
-		g.refuse = r.Failure
+		g.call.refuse = r.Failure
 	case core.ResultSuspect:
 		d := time.Now().Add(r.Deadline - now)
-		s.logs = append(s.logs, func() {
-			s.c.log.Warn("lock suspect: renewals are late", "lock", g.name, "token", int64(g.token), "left", time.Until(d))
-		})
+		if s.logging(slog.LevelWarn) {
+			s.logs = append(s.logs, func() {
+				s.c.log.Warn("lock suspect: renewals are late", "lock", g.name, "token", int64(g.token), "left", time.Until(d))
+			})
+		}
 		if g.onSuspect != nil {
 			go g.onSuspect(Suspect{Name: g.name, Token: g.token, Deadline: d})
 		}
 	case core.ResultLost:
 		delete(s.grants, r.ID)
-		if err := g.lose(core.Loss{Reason: r.Lost, By: r.By, Why: r.Why}); err != nil {
+		if err := g.lose(core.Loss{Reason: r.Lost, By: r.By, Why: r.Why}); err != nil && s.logging(slog.LevelWarn) {
 			s.logs = append(s.logs, func() { g.logLost(err) })
 		}
 		g.released(nil)
 	case core.ResultReleased:
 		delete(s.grants, r.ID)
 		g.released(r.Failure)
-		s.logs = append(s.logs, func() { s.c.log.Info("lock released", "lock", g.name, "token", int64(g.token)) })
+		if s.logging(slog.LevelInfo) {
+			s.logs = append(s.logs, func() { s.c.log.Info("lock released", "lock", g.name, "token", int64(g.token)) })
+		}
 	}
 }
 
-func r2shard(g *Grant) uint32 { return g.result.Registration.Shard }
+func (s *Session) logging(l slog.Level) bool { return s.c.log.Enabled(context.Background(), l) }
 
 // State says how the session is.
 func (s *Session) State() State {

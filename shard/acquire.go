@@ -35,6 +35,9 @@ func (m *Machine) acquire(c *Command, res *Result) {
 		return
 	}
 	m.inForce(slot, res)
+	if r := m.regs.at(slot); r.attachment != 0 && r.holds+r.waiting == 0 {
+		defer func() { res.Activated = res.State == AcquireGranted || res.State == AcquireWaiting }()
+	}
 	hash := HashName(c.Name)
 	if !m.serves(c.Name, hash, res) {
 		return

@@ -122,6 +122,7 @@ func (m *Machine) enlist(h uint32) {
 	if a.state() == acqGranted {
 		r.holds++
 	}
+	r.checksum += a.checksum()
 	a.prev, a.next = l.tail, none
 	if l.tail != none {
 		m.acqs.mut(&m.cow, l.tail).next = h
@@ -143,6 +144,7 @@ func (m *Machine) unlist(h uint32) {
 	if a.state() == acqGranted {
 		r.holds--
 	}
+	r.checksum -= a.checksum()
 	if prev != none {
 		m.acqs.mut(&m.cow, prev).next = next
 	} else {

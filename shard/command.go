@@ -77,6 +77,8 @@ type Result struct {
 	Reason   Reason // of AcquireEnded; of StatusSessionEnded, with By and Why; Close has these, too
 	By, Why  string
 	Position int
+	// Activated is set if the acquire made an empty registration of a stream session non-empty.
+	Activated bool
 	// Refusals that name the present holders (at most MaxHoldersShown).
 	Holders []HolderView
 	// Mode and limit in force, for ModeConflict and LimitDisagrees.
@@ -236,4 +238,10 @@ type RegistrationView struct {
 	Attachment   uint64
 	Holds        int
 	Waits        int
+	// Checksum is the sum of the seqs of the holds and waits, modulo 2^64.
+	Checksum uint64
 }
+
+// NeedsLease reports whether the registration must expire when its deadline
+// passes. An empty registration of a stream session protects no lock; Leave removes it.
+func (v *RegistrationView) NeedsLease() bool { return v.Attachment == 0 || v.Holds+v.Waits > 0 }

@@ -80,6 +80,14 @@ const (
 
 func (a *acqRec) state() acqState { return acqState(a.bits & stateBits) }
 
+// checksum is the acquire's term in its registration's checksum.
+func (a *acqRec) checksum() uint64 {
+	if a.bits&byRequest != 0 || a.state() == acqOutcome {
+		return 0
+	}
+	return a.id
+}
+
 func (a *acqRec) setState(s acqState) { a.bits = a.bits&^stateBits | uint8(s) }
 
 func (a *acqRec) reason() Reason   { return Reason(a.permits) }
@@ -130,6 +138,7 @@ type regRec struct {
 	epoch      uint64
 	attachment uint64
 	doneBelow  uint64
+	checksum   uint64 // see RegistrationView.Checksum; derived, not in snapshots
 	lastUsed   int64
 	endedAt    int64
 	events     []EpochEvent // newest last; never written below its length

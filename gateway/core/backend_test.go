@@ -369,12 +369,13 @@ type sim struct {
 	// astray replaces the hints of nodes that don't lead.
 	astray func(asked uint64) *nodev1.LeaderHint
 
-	events  map[StreamID][]*lockv1.SessionEvent
-	ends    map[StreamID]*lockv1.Failure
-	endedSt map[StreamID]bool
-	answers map[CallID][]Answer
-	notes   []Note
-	wants   int // maps asked for
+	reported map[[2]uint64]bool // shard and registration of events sent to clients
+	events   map[StreamID][]*lockv1.SessionEvent
+	ends     map[StreamID]*lockv1.Failure
+	endedSt  map[StreamID]bool
+	answers  map[CallID][]Answer
+	notes    []Note
+	wants    int // maps asked for
 	// seen, if set, sees each request.
 	seen func(op any)
 	// region of the gateway; shards are in it unless a test moves them.
@@ -410,6 +411,7 @@ func (plainSessions) Verify(s string) (Identity, error) {
 func newSim(seed uint64, shards, nodes int) *sim {
 	w := &sim{rng: rand.New(rand.NewPCG(seed, 7)), events: map[StreamID][]*lockv1.SessionEvent{}, ends: map[StreamID]*lockv1.Failure{},
 		endedSt: map[StreamID]bool{}, answers: map[CallID][]Answer{}}
+	w.reported = map[[2]uint64]bool{}
 	w.m = &placementv1.Map{Generation: 1, Shards: []*placementv1.Shard{{Id: 0}}}
 	for i := range nodes {
 		w.nodes = append(w.nodes, &mnode{id: uint64(i + 1), waits: map[string]uint64{}, pushFor: map[shard.SessionID]bool{}})
@@ -453,6 +455,14 @@ func (w *sim) step(in Input) {
 	for i := range w.out.Streams {
 		s := &w.out.Streams[i]
 		w.events[s.Stream] = append(w.events[s.Stream], s.Events...)
+		for _, e := range s.Events {
+			for _, r := range []interface {
+				GetShard() uint32
+				GetRegistration() uint64
+			}{e.GetGranted(), e.GetWaiting(), e.GetInventory()} {
+				w.reported[[2]uint64{uint64(r.GetShard()), r.GetRegistration()}] = true
+			}
+		}
 		if s.End {
 			w.endedSt[s.Stream] = true
 			w.ends[s.Stream] = s.Failure

@@ -27,6 +27,7 @@ type Core struct {
 	nodeList   []*node // in order of id
 
 	byID      map[uint64]*request
+	waiting   int // requests in byID that are queued for a lock
 	lastID    uint64
 	lastOrd   uint64
 	lastRenew uint64
@@ -46,6 +47,8 @@ type Core struct {
 	renewList  []*session // sessions with renewals to forward
 	renewTimer timer
 
+	heartbeats heartbeats
+
 	stopping bool
 	routes   uint64
 }
@@ -54,10 +57,12 @@ type Core struct {
 type node struct {
 	id        uint64
 	up        bool
+	upAt      Time
 	heardTime uint64 // largest node_time_ms, to be echoed
 	lastHeard Time
 	lastSent  Time // last beat
 	trip      Time // what its answers take, smoothed; 0: not known
+	minTrip   Time // the smallest trip on this stream, which excludes queueing
 	outAt     int  // where in Output.Nodes
 	beat      timer
 }
@@ -76,6 +81,7 @@ func New(cfg Config) *Core {
 		calls:     map[CallID]*call{},
 		acquiring: map[acquireKey]*call{},
 	}
+	c.heartbeats.c, c.heartbeats.timer.fire = c, c.heartbeats.fire
 	c.homing.fire = c.rehome
 	c.renewTimer.fire = c.forwardRenewals
 	return c
@@ -116,6 +122,7 @@ func (c *Core) Step(in *Input, now Time, out *Output) {
 	case NodeFrame:
 		if n := c.nodes[in.Node]; n != nil && n.up {
 			n.trip = min(cmp.Or(in.RoundTrip, n.trip), longestTrip)
+			n.minTrip = min(cmp.Or(n.minTrip, n.trip), n.trip)
 			c.nodeFrame(n, in.Response, now, out)
 		}
 	case MapUpdate:
@@ -207,7 +214,7 @@ func (c *Core) nodeUp(id uint64, now Time, out *Output) {
 	if n.up {
 		c.nodeDown(id, now, out)
 	}
-	n.up, n.heardTime, n.lastHeard, n.lastSent = true, 0, now, now
+	n.up, n.upAt, n.heardTime, n.lastHeard, n.lastSent = true, now, 0, now, now
 	c.timers.set(&n.beat, now+time.Second)
 	c.nodeOut(n, out) // the first frame makes the node tell its leaders
 	for _, s := range c.shardList {
@@ -256,7 +263,7 @@ func (c *Core) nodeDown(id uint64, now Time, out *Output) {
 	if n == nil || !n.up {
 		return
 	}
-	n.up = false
+	n.up, n.minTrip = false, 0
 	c.timers.stop(&n.beat)
 	for _, s := range c.shardList {
 		if s.leader == id {

@@ -25,6 +25,7 @@ type client struct {
 	tokens  map[uint64]uint64 // held
 	pending map[uint64]bool
 	below   uint64
+	covered []*lockv1.Covered // of the last RenewedEvent
 	finals  map[uint64]int
 }
 
@@ -64,7 +65,20 @@ func (c *client) cancel(seq uint64) {
 
 func (c *client) renewOp() *lockv1.SessionOp {
 	c.renew++
-	return &lockv1.SessionOp{Op: &lockv1.SessionOp_Renew{Renew: &lockv1.RenewOp{Number: c.renew}}}
+	return &lockv1.SessionOp{Op: &lockv1.SessionOp_Renew{Renew: &lockv1.RenewOp{Number: c.renew, Known: c.known()}}}
+}
+
+// known lists the live registrations that the session's streams have reported.
+func (c *client) known() (list []*lockv1.KnownEpoch) {
+	id, _ := plainSessions{}.Verify(c.str)
+	for _, s := range c.w.shards {
+		for _, r := range s.regs {
+			if r.live && r.sess == id.Session && c.w.reported[[2]uint64{uint64(s.id), r.num}] {
+				list = append(list, &lockv1.KnownEpoch{Shard: s.id, Registration: r.num})
+			}
+		}
+	}
+	return list
 }
 
 // poll reads what came and returns it.
@@ -73,6 +87,11 @@ func (c *client) poll() []*lockv1.SessionEvent {
 	c.read += len(evs)
 	for _, e := range evs {
 		switch e := e.Event.(type) {
+		case *lockv1.SessionEvent_Renewed:
+			if e.Renewed.Unchanged {
+				e.Renewed.Covered = c.covered
+			}
+			c.covered = e.Renewed.Covered
 		case *lockv1.SessionEvent_Opened:
 			c.str = e.Opened.SessionId
 		case *lockv1.SessionEvent_Granted:
@@ -110,8 +129,8 @@ func (w *sim) checkNoLeaks(t *testing.T) {
 	if st != (Stats{}) {
 		t.Errorf("tables are not empty at the end: %+v", st)
 	}
-	if w.core.cancels != 0 || w.core.streamOps != 0 || len(w.core.bySess) != 0 || len(w.core.acquiring) != 0 || len(w.core.renewList) != 0 {
-		t.Errorf("leak: %d cancels, %d operations, %d sessions, %d acquires, %d renewals", w.core.cancels, w.core.streamOps, len(w.core.bySess), len(w.core.acquiring), len(w.core.renewList))
+	if w.core.cancels != 0 || w.core.streamOps != 0 || len(w.core.bySess) != 0 || len(w.core.acquiring) != 0 || len(w.core.heartbeats.streams) != 0 {
+		t.Errorf("leak: %d cancels, %d operations, %d sessions, %d acquires, %d renewals", w.core.cancels, w.core.streamOps, len(w.core.bySess), len(w.core.acquiring), len(w.core.heartbeats.streams))
 	}
 }
 
@@ -317,7 +336,7 @@ func TestResumeElsewhere(t *testing.T) {
 		w.step(Input{Kind: StreamClosed, Stream: a.id})
 		b.release(other)
 		w.settle()
-		a2 := &client{w: w, id: 9, att: 2, names: a.names, tokens: map[uint64]uint64{}, pending: map[uint64]bool{wait: true}, finals: map[uint64]int{}, renew: a.renew, seq: a.seq}
+		a2 := &client{w: w, str: a.str, id: 9, att: 2, names: a.names, tokens: map[uint64]uint64{}, pending: map[uint64]bool{wait: true}, finals: map[uint64]int{}, renew: a.renew, seq: a.seq}
 		w.step(Input{Kind: StreamOpened, Stream: 9})
 		a2.send(&lockv1.SessionOp{Op: &lockv1.SessionOp_Resume{Resume: &lockv1.ResumeOp{SessionId: a.str, Attachment: 2}}},
 			a2.renewOp(), a2.acquireOp(wait, 60000))
@@ -329,9 +348,6 @@ func TestResumeElsewhere(t *testing.T) {
 			case *lockv1.SessionEvent_Resumed:
 				resumed = e.Resumed
 			case *lockv1.SessionEvent_Inventory:
-				if resumed == nil {
-					t.Fatal("inventory before resumed")
-				}
 				inv++
 			case *lockv1.SessionEvent_Granted:
 				granted++
@@ -339,14 +355,14 @@ func TestResumeElsewhere(t *testing.T) {
 				covered += len(e.Renewed.Covered)
 			}
 		}
-		if resumed == nil || int(resumed.Registrations) != inv || inv == 0 {
+		if resumed == nil || inv != 0 {
 			t.Fatalf("seed %d: resumed %v with %d inventories", seed, resumed, inv)
 		}
 		if granted != 1 || a2.tokens[wait] == 0 {
 			t.Fatalf("seed %d: the grant of the time between was told %d times", seed, granted)
 		}
-		if covered < inv {
-			t.Fatalf("seed %d: the renewal of the resume covered %d of %d", seed, covered, inv)
+		if covered < len(a2.known()) {
+			t.Fatalf("seed %d: the renewal of the resume covered %d of %d", seed, covered, len(a2.known()))
 		}
 		// A stream with an older attachment is turned away.
 		w.step(Input{Kind: StreamOpened, Stream: 10})
@@ -510,8 +526,8 @@ func TestRenewals(t *testing.T) {
 			t.Fatalf("renewal %d covered %d of %d registrations", a.renew, len(got), regs)
 		}
 	}
-	if len(w.core.renewList) != 0 {
-		t.Errorf("renewals left: %d", len(w.core.renewList))
+	if len(w.core.heartbeats.streams) != 0 {
+		t.Errorf("renewals left: %d", len(w.core.heartbeats.streams))
 	}
 }
 
@@ -563,7 +579,7 @@ func TestAcknowledgementsGoTogether(t *testing.T) {
 	all = heartbeat()
 	hear(0, all[0])
 	hear(1, all[1])
-	w.now += gatherRenewals
+	w.now += maxAckDelay
 	w.step(Input{Kind: Tick})
 	expect("the third is silent", 2)
 	all = heartbeat()

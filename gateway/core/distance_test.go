@@ -278,7 +278,7 @@ func TestFarResume(t *testing.T) {
 			}
 			return false
 		})
-		if most := 2*way + gathers + gatherRenewals; covered == 0 || covered > most || listed != 1 {
+		if most := 2*way + gathers + gatherRenewals; covered == 0 || covered > most || listed != 0 {
 			t.Errorf("%v away: leases were renewed %v after the resume, want at most %v; what is held was listed %d times", way, covered, most, listed)
 		}
 	}

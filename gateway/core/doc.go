@@ -47,8 +47,8 @@
 // under, or a late copy of it could act for a session that has ended since.
 //
 // Names of this region wait for no other one, nor does readiness. After a resume the
-// heartbeat goes at once to the shards that the client names, since a lease may not last
-// for the three round trips in which they are found, attached and listed; a client whose
+// heartbeat goes at once to the shards that the client names, without waiting for
+// their Register commands; a client whose
 // leases are renewed far away hears at once that its gateway is there.
 //
 // # Invariants
@@ -58,9 +58,9 @@
 //	G2  A unary call is answered exactly once; after Output.Answers names it,
 //	    Core.calls does not hold it (background cancels carry no answer).
 //	G3  Nothing of a session stream is sent to a shard before that stream's
-//	    attachment is in force there (Register or Attach was answered), but
+//	    attachment is in force there (Register was answered), but
 //	    heartbeats, which act for no stream.
-//	G4  At most one Register or Attach per (session, shard) is outstanding;
+//	G4  At most one Register per (session, shard) is outstanding;
 //	    what comes meanwhile queues in order behind it.
 //	G5  The leader cache of a shard never goes back to a lower term.
 //	G6  A renewal is forwarded only within TTL/3 of its arrival.

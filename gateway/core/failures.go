@@ -22,6 +22,7 @@ const (
 	ReasonFrameTooLarge   = "FRAME_TOO_LARGE"
 	ReasonSilent          = "STREAM_SILENT"
 	ReasonLimit           = "LIMIT_REACHED"
+	ReasonOverloaded      = "OVERLOADED"
 	ReasonNoLeader        = "NO_LEADER"
 	ReasonNoMap           = "NO_MAP"
 	ReasonFrozen          = "FROZEN"
@@ -101,7 +102,7 @@ func isOldAttachment(f *lockv1.Failure) bool {
 // repetition. For one that was sent before, that says nothing about the first.
 func isNotAdmitted(f *lockv1.Failure) bool {
 	switch reason(f) {
-	case reasonOverloaded, reasonDiskFull:
+	case ReasonOverloaded, reasonOverloaded, reasonDiskFull:
 		return true
 	}
 	return false

@@ -178,12 +178,14 @@ func (c *Core) follow(s *session, to shard.ID, now Time, out *Output) {
 		return
 	}
 	g := s.at(sh)
-	if g.came = true; g.state != regNone {
-		return
-	}
+	g.came = true
 	c.register(g, now, out)
-	if s.stream != nil {
-		c.wantRenewal(s, now) // its deadline there runs already
+	if st := s.stream; st != nil {
+		if now >= g.renewUntil { // the deadline there is already running
+			st.heartbeat.include(uint32(to))
+			c.heartbeats.schedule(st, now)
+		}
+		g.renewUntil = now + s.ttl
 	}
 }
 

@@ -8,7 +8,7 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// TestOldMapLosesNoHold: a session is taken over by a gateway whose map still puts
+// TestOldMapLosesNoHold: a session is closed at a gateway whose map still puts
 // a replica on a node that it has left. That the node says nothing of the shard
 // does not mean that the session has nothing there.
 func TestOldMapLosesNoHold(t *testing.T) {
@@ -16,7 +16,7 @@ func TestOldMapLosesNoHold(t *testing.T) {
 		w := newSim(seed, 4, 3)
 		w.boot()
 		a := w.open(1)
-		held := a.acquire("held", 0)
+		a.acquire("held", 0)
 		w.settle()
 		a.poll()
 		w.step(Input{Kind: StreamClosed, Stream: a.id})
@@ -28,16 +28,11 @@ func TestOldMapLosesNoHold(t *testing.T) {
 		w.m.Shards[s.id].Replicas = []*placementv1.Replica{{Id: s.leader, Node: s.leader}}
 		a2 := &client{w: w, id: 9, att: 2, names: a.names, tokens: map[uint64]uint64{}, pending: map[uint64]bool{}, finals: map[uint64]int{}, renew: a.renew, seq: a.seq}
 		w.step(Input{Kind: StreamOpened, Stream: 9})
-		a2.send(&lockv1.SessionOp{Op: &lockv1.SessionOp_Resume{Resume: &lockv1.ResumeOp{SessionId: a.str, Attachment: 2}}}, a2.renewOp())
+		a2.send(&lockv1.SessionOp{Op: &lockv1.SessionOp_Resume{Resume: &lockv1.ResumeOp{SessionId: a.str, Attachment: 2}}}, a2.renewOp(),
+			&lockv1.SessionOp{Op: &lockv1.SessionOp_Close{Close: &lockv1.CloseOp{}}})
 		w.settle()
 		w.step(Input{Kind: MapUpdate, Map: w.m, Router: hashRouter(len(w.shards))})
 		w.settle()
-		found := false
-		for _, e := range a2.poll() {
-			found = found || len(e.GetInventory().GetHolds()) > 0
-		}
-		if !found {
-			t.Fatalf("seed %d: the hold %d of the session was not found", seed, held)
-		}
+		w.checkEmpty(t)
 	}
 }

@@ -2,6 +2,7 @@ package core
 
 import (
 	"fmt"
+	"slices"
 	"time"
 
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
@@ -9,17 +10,12 @@ import (
 	"google.golang.org/grpc/codes"
 )
 
-// maxLocating is how long a resume waits for shards that don't answer, with a short TTL
-// a tenth of that.
-const maxLocating = time.Second
-
 // maxClosing is how long the end of a session waits for shards that don't answer. What it
 // has there comes free when its lease ends, since nobody renews it.
 const maxClosing = 30 * time.Second
 
-// resume goes on with a session here: find where it is registered, put this
-// stream's attachment in force there, tell the client, list what it has, then
-// pass on what it asked for meanwhile.
+// resume continues a session on this stream. The heartbeat that follows in the same
+// frame puts the attachment in force in the shards that it lists.
 func (c *Core) resume(st *stream, id Identity, attachment uint64, now Time, out *Output) {
 	if old := c.bySess[id.Session]; old != nil {
 		if old.sess.attachment >= attachment {
@@ -29,104 +25,40 @@ func (c *Core) resume(st *stream, id Identity, attachment uint64, now Time, out 
 		c.endStream(old, superseded(), now, out)
 	}
 	st.sess = &session{id: id.Session, ttl: id.TTL, client: id.Client, attachment: attachment, stream: st}
-	st.state = streamResuming
+	st.state = streamLive
 	c.bySess[id.Session] = st
-	st.late.fire = func(now Time, out *Output) { c.resumeKnown(st, now, out) }
-	c.timers.set(&st.late, now+min(id.TTL/10, maxLocating))
-	st.loc = c.locate(id.Session, func(l *nodev1.Located, now Time, out *Output) {
-		c.resumeFound(st, l, now, out)
+	st.emit(c, now, out, &lockv1.SessionEvent{Event: &lockv1.SessionEvent_Resumed{
+		Resumed: &lockv1.ResumedEvent{TtlMs: millis(id.TTL)}}})
+}
+
+// closeUnknown finds the registrations of earlier streams that this one has not used.
+func (c *Core) closeUnknown(st *stream, allListed bool, now Time, out *Output) {
+	s := st.sess
+	if allListed && !slices.ContainsFunc(st.heartbeat.listed, func(k *lockv1.KnownEpoch) bool {
+		return s.find(shardID(k.Shard)) == nil
+	}) {
+		return
+	}
+	st.loc = c.locate(s.id, func(l *nodev1.Located, now Time, out *Output) {
+		if sh := c.shards[shardID(l.Shard)]; sh != nil {
+			c.register(s.at(sh), now, out) // closeStep continues when it is registered
+		}
 	}, func(now Time, out *Output) {
 		st.loc = nil
-		c.resumeStep(st, now, out)
-		if st.state == streamClosing {
-			c.closeStep(st, now, out)
-		}
+		c.closeStep(st, now, out)
 	}, now, out)
 }
 
-// resumeFound: the session is registered in this shard.
-func (c *Core) resumeFound(st *stream, l *nodev1.Located, now Time, out *Output) {
-	if c.streams[st.id] != st {
-		return
-	}
-	s := c.shards[shardID(l.Shard)]
-	if s == nil {
-		return
-	}
-	if l.Attachment > st.sess.attachment {
-		c.endStream(st, superseded(), now, out)
-		return
-	}
-	g := st.sess.at(s)
-	if g.state != regNone {
-		return // an operation was quicker and registered; its answer names the same number
-	}
-	g.num, g.epoch, g.found = l.Registration, 0, l
-	c.attach(g, now, out)
-}
-
-// resumeStep sends Resumed once every shard answered and every registration
-// found is attached.
-func (c *Core) resumeStep(st *stream, now Time, out *Output) {
-	if st.state != streamResuming || st.loc != nil {
-		return
-	}
-	for _, g := range st.sess.regs {
-		if g.state == regAttaching || g.state == regRegistering {
-			return
-		}
-	}
-	c.resumeKnown(st, now, out)
-}
-
-// resumeKnown sends Resumed with what is known: leases are renewed only after it, and
-// those in other shards must not run out because one has no leader. What is found later
-// is attached and listed when it is found.
-func (c *Core) resumeKnown(st *stream, now Time, out *Output) {
-	if st.state != streamResuming {
-		return
-	}
-	st.state = streamLive
-	c.timers.stop(&st.late)
-	n := uint32(0)
-	for _, g := range st.sess.regs {
-		if g.state == regListing {
-			n++
-		}
-	}
-	st.emit(c, now, out, &lockv1.SessionEvent{Event: &lockv1.SessionEvent_Resumed{Resumed: &lockv1.ResumedEvent{
-		TtlMs: millis(st.sess.ttl), Registrations: n}}})
-	for _, g := range st.sess.regs {
-		if g.state == regListing {
-			c.list(g, now, out)
-		}
-	}
-	if n == 0 {
-		c.wantRenewal(st.sess, now)
-	}
-	waiting := st.waiting
-	st.waiting = nil
-	for _, o := range waiting {
-		if c.streams[st.id] == st && !o.over {
-			c.submit(o, now, out)
-		}
-	}
-	if st.closing && c.streams[st.id] == st {
-		c.closeOp(st, now, out)
-	}
-}
-
 // closeOp ends the session in every shard where it is registered.
-func (c *Core) closeOp(st *stream, now Time, out *Output) {
-	st.closing = true
-	if st.state == streamResuming {
-		return // first find out where it is
+func (c *Core) closeOp(st *stream, allListed bool, now Time, out *Output) {
+	if st.sess.attachment > 1 {
+		c.closeUnknown(st, allListed, now, out)
 	}
 	st.state = streamClosing
 	st.late.fire = func(now Time, out *Output) { c.closeLate(st, now, out) }
 	c.timers.set(&st.late, now+maxClosing)
 	s := st.sess
-	c.dropRenewal(s)
+	st.heartbeat.pending = nil
 	// What has not been sent will not be; what is in flight ends with its
 	// registration.
 	for i := 0; i < len(s.reqs); {

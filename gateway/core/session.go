@@ -34,8 +34,7 @@ type regState uint8
 const (
 	regNone        regState = iota
 	regRegistering          // Register is out
-	regAttaching            // Attach is out
-	regListing              // Inventory after a resume is out; the client hears nothing before it
+	regListing              // Inventory of a migration destination is in flight; operations wait for it
 	regLive
 	regClosing // CloseRegistration is out
 	regEnded
@@ -50,17 +49,16 @@ type reg struct {
 	epoch uint64 // newest that the client, or this gateway for unary calls, knows
 	queue []*op
 	held  []*nodev1.Push // pushes that came before the inventory
-	found *nodev1.Located
 	// came: something that the session had in another shard is here, or will be.
 	came bool
+	// renewUntil: until then heartbeats include this migration destination, even if the client does not list it.
+	renewUntil Time
 	// listing: an inventory is asked for; relist: once more after that. So a
 	// client has one list per shard on the way, however often it asks.
 	listing, relist bool
 
 	// Renewals.
-	sentNum   uint64 // newest number forwarded …
-	sentNode  uint64 // … to this node …
-	sentAt    Time   // … at this time
+	sentAt    Time   // of the last retry
 	covered   uint64 // newest number that was acknowledged
 	coveredAt Time   // when that number was sent
 
@@ -101,18 +99,12 @@ func (c *Core) register(g *reg, now Time, out *Output) {
 		return
 	}
 	g.state = regRegistering
+	st := g.sess.stream
+	listed := st != nil && (st.state == streamClosing || st.heartbeat.registration(uint32(g.shard.id)) != 0)
 	r := &request{owner: &regRequest{g}, sess: g.sess}
 	r.pb.Op = &nodev1.Request_Register{Register: &nodev1.Register{SessionId: g.sess.id[:], Client: g.sess.client,
 		TtlMs: uint64(g.sess.ttl / time.Millisecond), Attachment: g.sess.attachment,
-		Follows: g.came || slices.ContainsFunc(g.queue, (*op).hasSomething)}}
-	c.start(g.shard, r, now, out)
-}
-
-// attach makes this stream's attachment the one in force (G3).
-func (c *Core) attach(g *reg, now Time, out *Output) {
-	g.state = regAttaching
-	r := &request{owner: &regRequest{g}, sess: g.sess}
-	r.pb.Op = &nodev1.Request_Attach{Attach: &nodev1.Attach{Registration: g.num, Attachment: g.sess.attachment}}
+		Follows: listed || g.came || slices.ContainsFunc(g.queue, (*op).hasSomething)}}
 	c.start(g.shard, r, now, out)
 }
 
@@ -131,7 +123,7 @@ func (c *Core) list(g *reg, now Time, out *Output) {
 	c.start(g.shard, r, now, out)
 }
 
-// regRequest owns Register, Attach and Inventory of one registration.
+// regRequest owns Register and Inventory of one registration.
 type regRequest struct{ g *reg }
 
 func (q *regRequest) again(c *Core, now Time, out *Output) {}
@@ -156,12 +148,6 @@ func (q *regRequest) answered(c *Core, r *request, resp *nodev1.Response, now Ti
 			c.endStream(g.sess.stream, superseded(), now, out)
 			return
 		}
-		if a.Attachment < g.sess.attachment {
-			c.attach(g, now, out)
-			return
-		}
-		c.regOpen(g, now, out)
-	case r.pb.GetAttach() != nil:
 		c.regOpen(g, now, out)
 	case resp.GetInventory() != nil:
 		inv := resp.GetInventory()
@@ -188,8 +174,8 @@ func (q *regRequest) answered(c *Core, r *request, resp *nodev1.Response, now Ti
 	}
 }
 
-// regOpen: the attachment is in force. Unless the registration is this
-// stream's own, the client gets its inventory first.
+// regOpen: the attachment is in force. At a migration destination the client gets
+// the inventory first.
 func (c *Core) regOpen(g *reg, now Time, out *Output) {
 	st := g.sess.stream
 	if st == nil {
@@ -200,12 +186,8 @@ func (c *Core) regOpen(g *reg, now Time, out *Output) {
 		c.closeStep(st, now, out)
 		return
 	}
-	if st != nil && (g.found != nil || g.came || st.loc.missing(g.shard.id)) {
+	if st != nil && g.came {
 		g.state = regListing
-		if st.state == streamResuming {
-			c.resumeStep(st, now, out) // the inventory is asked for after Resumed
-			return
-		}
 		c.list(g, now, out)
 		return
 	}
@@ -214,7 +196,6 @@ func (c *Core) regOpen(g *reg, now Time, out *Output) {
 
 func (c *Core) regLiveNow(g *reg, now Time, out *Output) {
 	g.state = regLive
-	g.sentNum = 0 // ask for its renewal
 	held := g.held
 	g.held = nil
 	if st := g.sess.stream; st != nil {
@@ -235,7 +216,7 @@ func (c *Core) regLiveNow(g *reg, now Time, out *Output) {
 	}
 	switch {
 	case g.sess.stream != nil:
-		c.wantRenewal(g.sess, now)
+		g.sess.stream.heartbeat.registered(uint32(g.shard.id), g.num)
 	case g.crossing.epoch != 0:
 		c.list(g, now, out)
 	case g.came && len(g.sess.calls) > 0:
@@ -243,7 +224,7 @@ func (c *Core) regLiveNow(g *reg, now Time, out *Output) {
 	}
 }
 
-// regRefused: Register, Attach or Inventory was refused for good.
+// regRefused: Register or Inventory was refused for good.
 func (c *Core) regRefused(g *reg, r *request, resp *nodev1.Response, now Time, out *Output) {
 	st, f := g.sess.stream, resp.Failure
 	switch {
@@ -276,9 +257,7 @@ func (c *Core) regRefused(g *reg, r *request, resp *nodev1.Response, now Time, o
 		if onlyNew && g.came {
 			c.follow(g.sess, g.shard.id, now, out)
 		}
-		if st != nil && st.state == streamResuming {
-			c.resumeStep(st, now, out)
-		} else if st != nil && st.state == streamClosing {
+		if st != nil && st.state == streamClosing {
 			c.closeStep(st, now, out)
 		}
 		if g.came {
@@ -333,9 +312,7 @@ func (c *Core) endRegistration(g *reg, why *lockv1.RegistrationEndedEvent, now T
 	if livesOn {
 		c.followAll(s, why.Elsewhere, now, out)
 	}
-	if st := s.stream; st != nil && st.state == streamResuming {
-		c.resumeStep(st, now, out)
-	} else if st != nil && st.state == streamClosing {
+	if st := s.stream; st != nil && st.state == streamClosing {
 		c.closeStep(st, now, out)
 	}
 	c.checkSessionCalls(s, now, out)

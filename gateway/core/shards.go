@@ -33,6 +33,8 @@ type shardState struct {
 	asking  *request // the question that is out; it may be over
 	unblock timer
 
+	congestion congestion
+
 	resting resting
 	near    bool // in the region of this gateway
 	// spare: it owns no names. source: the shard that hands names over to it.
@@ -155,6 +157,9 @@ func (c *Core) forget(r *request) {
 func (c *Core) unsend(r *request) {
 	if r.node == 0 {
 		return
+	}
+	if r.waits {
+		c.waiting--
 	}
 	delete(c.byID, r.id)
 	r.node = 0
@@ -327,6 +332,9 @@ func (c *Core) response(n *node, resp *nodev1.Response, now Time, out *Output) {
 	}
 	r.from = n.id
 	s := r.shard
+	if _, command := r.owner.(*op); (command || r.pb.GetRegister() != nil) && !r.waits && !isNotAdmitted(resp.Failure) {
+		s.congestion.observe(now-r.sent, targetLatency+2*n.minTrip, now)
+	}
 	if f := resp.Failure; f != nil && s != nil {
 		// An overloaded shard is the caller's to hear of before it gets a lock;
 		// what gives back or closes goes on until it is done.
@@ -354,6 +362,9 @@ func (c *Core) response(n *node, resp *nodev1.Response, now Time, out *Output) {
 	}
 	switch {
 	case resp.GetAcquire().GetWaiting() != nil:
+		if !r.waits {
+			c.waiting++
+		}
 		r.waits = true
 	case resp.GetInventory().GetMore():
 	default:

@@ -25,7 +25,7 @@ func TestResumeBesideSilentShard(t *testing.T) {
 	w.down(w.nodes[3]) // which leads shard 4
 	w.step(Input{Kind: StreamClosed, Stream: 1})
 	begun := w.now
-	b := &client{w: w, id: 9, att: 2, names: a.names, tokens: a.tokens, pending: map[uint64]bool{}, finals: map[uint64]int{}, renew: a.renew, seq: a.seq}
+	b := &client{w: w, str: a.str, id: 9, att: 2, names: a.names, tokens: a.tokens, pending: map[uint64]bool{}, finals: map[uint64]int{}, renew: a.renew, seq: a.seq}
 	w.step(Input{Kind: StreamOpened, Stream: 9})
 	b.send(&lockv1.SessionOp{Op: &lockv1.SessionOp_Resume{Resume: &lockv1.ResumeOp{SessionId: a.str, Attachment: 2}}}, b.renewOp())
 	for covered := 0; covered == 0; {

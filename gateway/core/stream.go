@@ -15,7 +15,6 @@ type streamState uint8
 
 const (
 	streamNew streamState = iota
-	streamResuming
 	streamLive
 	streamClosing
 )
@@ -36,20 +35,14 @@ type stream struct {
 	half    bool
 	settled timer
 
-	// acks gathers what shards acknowledge of one heartbeat, for the next frame.
-	acks    *lockv1.RenewedEvent
-	acksDue timer
+	heartbeat heartbeat
 
 	acquires map[uint64]*op // unanswered, by seq
 	ops      int            // unanswered operations of all kinds
-	lastRn   uint64         // number of the newest RenewOp
 
-	// Resume.
-	loc     *locate
-	late    timer // tells what is known when some shard stays silent
-	waiting []*op // operations that came before Resumed
 	// Close.
-	closing   bool
+	loc       *locate    // the search for unlisted registrations
+	late      timer      // gives up on shards that do not respond
 	elsewhere []shard.ID // to be looked into before it is over
 }
 
@@ -60,7 +53,11 @@ func (c *Core) streamOpened(id StreamID, now Time, out *Output) {
 	c.streams[id] = st
 	st.beat.fire = func(now Time, out *Output) { c.streamBeat(st, now, out) }
 	st.settled.fire = func(now Time, out *Output) { c.endSettled(st, now, out) }
-	st.acksDue.fire = func(now Time, out *Output) { st.tellAcks(now, out) }
+	st.heartbeat.acksDue.fire = func(now Time, out *Output) {
+		if st.heartbeat.acks != nil {
+			st.frame(now, out)
+		}
+	}
 	if c.stopping {
 		c.endStream(st, stopping(), now, out)
 		return
@@ -95,10 +92,10 @@ func (c *Core) settle(st *stream) {
 }
 
 func (c *Core) endSettled(st *stream, now Time, out *Output) {
-	if c.streams[st.id] != st || st.ops > 0 || st.state == streamResuming || st.state == streamClosing {
+	if c.streams[st.id] != st || st.ops > 0 || st.state == streamClosing {
 		return
 	}
-	if s := st.sess; s != nil && (s.renew.listed || slices.ContainsFunc(s.regs, func(g *reg) bool { return g.state != regLive })) {
+	if s := st.sess; s != nil && (st.heartbeat.queued || slices.ContainsFunc(s.regs, func(g *reg) bool { return g.state != regLive })) {
 		return // an acknowledgement or an inventory is to come
 	}
 	c.endStream(st, nil, now, out)
@@ -112,9 +109,8 @@ func (st *stream) frame(now Time, out *Output) *StreamSend {
 		out.Streams = append(out.Streams, StreamSend{Stream: st.id, Time: millis(now)})
 	}
 	f := &out.Streams[st.outAt]
-	if st.acks != nil {
-		f.Events = append(f.Events, &lockv1.SessionEvent{Event: &lockv1.SessionEvent_Renewed{Renewed: st.acks}})
-		st.acks = nil
+	if h := &st.heartbeat; h.acks != nil {
+		f.Events = append(f.Events, &lockv1.SessionEvent{Event: &lockv1.SessionEvent_Renewed{Renewed: h.takeAcks()}})
 	}
 	return f
 }
@@ -148,7 +144,7 @@ func (c *Core) dropStream(st *stream) {
 	st.ops = 0
 	c.timers.stop(&st.beat)
 	c.timers.stop(&st.settled)
-	c.timers.stop(&st.acksDue)
+	c.timers.stop(&st.heartbeat.acksDue)
 	c.timers.stop(&st.late)
 	if st.loc != nil {
 		c.dropLocate(st.loc)
@@ -168,7 +164,7 @@ func (c *Core) dropStream(st *stream) {
 		g.state, g.queue, g.held = regEnded, nil, nil
 	}
 	s.regs = nil
-	c.dropRenewal(s)
+	st.heartbeat.pending = nil
 }
 
 // dropHomeless forgets the session's operations that wait for a route.
@@ -286,12 +282,11 @@ func (c *Core) streamOp(st *stream, o *lockv1.SessionOp, now Time, out *Output) 
 	}
 	switch o := o.GetOp().(type) {
 	case *lockv1.SessionOp_Renew:
-		if o.Renew.Number <= st.lastRn {
+		if o.Renew.Number <= st.heartbeat.number {
 			c.protocol(st, "number", "of a renew op must rise", now, out)
 			return
 		}
-		st.lastRn = o.Renew.Number
-		c.renewOp(st, o.Renew, now, out)
+		c.heartbeats.receive(st, o.Renew, now, out)
 	case *lockv1.SessionOp_Acquire:
 		c.acquireOp(st, o.Acquire, now, out)
 	case *lockv1.SessionOp_Cancel:
@@ -310,18 +305,28 @@ func (c *Core) streamOp(st *stream, o *lockv1.SessionOp, now Time, out *Output) 
 		}
 		c.accept(st, &op{kind: opRelease, sess: st.sess, seq: o.Release.Seq, name: o.Release.Name, token: o.Release.Token}, f, now, out)
 	case *lockv1.SessionOp_Close:
-		c.closeOp(st, now, out)
+		c.closeOp(st, o.Close.GetAllListed(), now, out)
 	case *lockv1.SessionOp_Inventory:
-		only := o.Inventory.GetShards()
-		for _, g := range st.sess.regs {
-			if g.state == regLive && (len(only) == 0 || slices.Contains(only, uint32(g.shard.id))) {
-				c.list(g, now, out)
-			}
-		}
+		c.inventoryOp(st.sess, o.Inventory.GetShards(), now, out)
 	case *lockv1.SessionOp_Open, *lockv1.SessionOp_Resume:
 		c.protocol(st, "ops", "may hold open or resume only as the first operation of a stream", now, out)
 	default:
 		c.protocol(st, "ops", "must each be an operation that this gateway knows", now, out)
+	}
+}
+
+func (c *Core) inventoryOp(s *session, shards []uint32, now Time, out *Output) {
+	if len(shards) == 0 {
+		for _, g := range s.regs {
+			shards = append(shards, uint32(g.shard.id))
+		}
+	}
+	for _, id := range shards {
+		if g := s.find(shardID(id)); g != nil && g.state == regLive {
+			c.list(g, now, out)
+		} else if c.shards[shardID(id)] != nil {
+			c.follow(s, shardID(id), now, out) // lists after registering
+		}
 	}
 }
 
@@ -359,7 +364,14 @@ func (c *Core) acquireOp(st *stream, a *lockv1.AcquireOp, now Time, out *Output)
 		}
 		return
 	}
+	if f == nil && !a.Resent {
+		if f = c.shed(p.name, now); f != nil {
+			st.emit(c, now, out, refusal(opAcquire, a.Seq, f))
+			return
+		}
+	}
 	o := &op{kind: opAcquire, sess: st.sess, seq: a.Seq, name: p.name, p: p}
+	o.doubt = a.Resent
 	if c.accept(st, o, f, now, out) && !o.over {
 		st.acquires[a.Seq] = o
 	}
@@ -378,10 +390,6 @@ func (c *Core) accept(st *stream, o *op, f *lockv1.Failure, now Time, out *Outpu
 	}
 	st.ops++
 	c.streamOps++
-	if st.state == streamResuming {
-		st.waiting = append(st.waiting, o)
-		return true
-	}
 	c.submit(o, now, out)
 	return true
 }
@@ -404,7 +412,12 @@ func (st *stream) pushed(c *Core, p *nodev1.Push, now Time, out *Output) {
 	g := st.sess.find(id)
 	if g == nil || g.num != num {
 		// This stream knows nothing of the registration, but the client may.
-		if e := p.GetRegistrationEnded(); e != nil && st.sess.claims(e.Shard, num) {
+		if st.heartbeat.registration(uint32(id)) != num {
+			return
+		}
+		if e := p.GetRegistrationEnded(); e == nil {
+			st.emit(c, now, out, &lockv1.SessionEvent{Event: &lockv1.SessionEvent_Lost{Lost: p.GetLost()}})
+		} else {
 			st.emitEnd(c, e, now, out)
 			if !isFinalEnd(e.Reason) {
 				c.followAll(st.sess, e.Elsewhere, now, out)
@@ -424,5 +437,6 @@ func (st *stream) pushed(c *Core, p *nodev1.Push, now Time, out *Output) {
 }
 
 func (st *stream) emitEnd(c *Core, e *lockv1.RegistrationEndedEvent, now Time, out *Output) {
+	st.heartbeat.remove(e.Shard)
 	st.emit(c, now, out, &lockv1.SessionEvent{Event: &lockv1.SessionEvent_RegistrationEnded{RegistrationEnded: e}})
 }

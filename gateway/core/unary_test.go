@@ -327,7 +327,7 @@ func TestBeforeTheMap(t *testing.T) {
 	w2.step(Input{Kind: CallStarted, Call: 1, Request: &lockv1.DescribeRequest{Name: "x"}})
 	w2.step(Input{Kind: CallGone, Call: 1})
 	w2.boot()
-	if len(w2.answers[1]) != 0 {
+	if a := w2.answers[1]; len(a) != 1 || reason(a[0].Failure) != ReasonCancelled {
 		t.Fatal("an operation outlived its caller")
 	}
 	w2.checkNoLeaks(t)

@@ -94,6 +94,8 @@ type GossipConfig struct {
 
 // Node is a running node. Open, then Shutdown once.
 type Node struct {
+	pauses pauseDetector
+
 	cfg     Config
 	log     *slog.Logger
 	started time.Time
@@ -426,7 +428,7 @@ func (n *Node) tick() {
 		case <-t.C:
 		}
 		// The ticker drops what it could not deliver; make up for it.
-		at := n.now()
+		at, _ := n.pauses.read(n.now)
 		rest += time.Duration(at - last)
 		last = at
 		ticks := int(rest / tickEvery)

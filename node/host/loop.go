@@ -24,15 +24,17 @@ type loop struct {
 	n *Node
 	w *worker.Worker
 
-	mu     sync.Mutex
-	room   sync.Cond // signalled when the inbox was emptied, or the loop ended
-	inbox  *worker.Input
-	calls  []func(*worker.Worker)
-	ended  bool
-	wake   chan struct{}
-	stop   chan struct{}
-	done   chan struct{}
-	stalls atomic.Uint64
+	mu    sync.Mutex
+	room  sync.Cond // signalled when the inbox was emptied, or the loop ended
+	inbox *worker.Input
+	calls []func(*worker.Worker)
+	// backlog counts the requests taken from the inbox that the worker may still have queued.
+	backlog int
+	ended   bool
+	wake    chan struct{}
+	stop    chan struct{}
+	done    chan struct{}
+	stalls  atomic.Uint64
 	// drained is what the last step said.
 	drained atomic.Bool
 }
@@ -56,7 +58,7 @@ func (l *loop) post(add func(*worker.Input)) {
 // postRequests is post for requests; it waits until there is room for them.
 func (l *loop) postRequests(rs []worker.Request) {
 	l.mu.Lock()
-	for len(l.inbox.Requests) >= inboxMax && !l.ended {
+	for len(l.inbox.Requests)+l.backlog >= inboxMax && !l.ended {
 		l.room.Wait()
 	}
 	if !l.ended {
@@ -117,7 +119,7 @@ func (l *loop) run() {
 	spare, out := new(worker.Input), new(worker.Output)
 	timer := time.NewTimer(time.Hour)
 	defer timer.Stop()
-	last := l.n.now()
+	_, paused := l.n.pauses.read(l.n.now)
 	for {
 		select {
 		case <-l.stop:
@@ -131,19 +133,18 @@ func (l *loop) run() {
 		}
 		l.mu.Lock()
 		in, calls := l.inbox, l.calls
-		l.inbox, l.calls = spare, nil
+		l.inbox, l.calls, l.backlog = spare, nil, l.w.Backlog()+len(in.Requests)
 		l.mu.Unlock()
 		l.room.Broadcast()
 
-		in.Now = l.n.now()
+		now, total := l.n.pauses.read(l.n.now)
+		in.Now, in.Stalled, paused = now, int64(total-paused), total
 		wall := time.Now()
 		in.WallMS = wall.UnixMilli()
-		if gap := time.Duration(in.Now - last); gap > stallAfter {
-			in.Stalled = int64(gap - tickEvery)
+		if in.Stalled > 0 {
 			l.stalls.Add(1)
-			l.n.log.Warn("this process stood still; leases are moved by it", "for", gap.Round(time.Millisecond))
+			l.n.log.Warn("process pause detected; extending lease deadlines", "for", time.Duration(in.Stalled).Round(time.Millisecond))
 		}
-		last = in.Now
 		in.Ticks = min(in.Ticks, ticksMax)
 		in.Draining = l.n.draining.Load()
 		in.DiskStalled = l.n.stalled.Load() != nil
@@ -156,7 +157,7 @@ func (l *loop) run() {
 		resetInput(in)
 		spare = in
 		if out.Next != 0 {
-			timer.Reset(max(time.Duration(out.Next-last)-time.Since(wall), 0)) // l.n.now is a system call
+			timer.Reset(max(time.Duration(out.Next-now)-time.Since(wall), 0)) // l.n.now is a system call
 		}
 	}
 }

@@ -4,11 +4,12 @@
 //
 // # Invariants
 //
-//	L1  A deadline only moves later, by Renew, Extend or Shift; Grant and Hand are
+//	L1  A deadline only moves later, by Renew, Activate, Extend or Shift; Grant and Hand are
 //	    for the moment a leader begins (or a registration does).
 //	L2  A registration is in the heap exactly while it is in the map; its heap
-//	    key is never later than its deadline, except while it is expiring.
-//	L3  Expired names a registration once; again only after Undo.
+//	    key is never later than its deadline, except while it is expiring or idle.
+//	L3  Expired names a registration once; again only after Undo, or after Suspend
+//	    and a later Renew, Activate or Extend.
 //
 // Renewals don't touch the heap: an entry whose deadline has moved is put back
 // when its old key comes up. So a renewal is one map access, and every
@@ -42,7 +43,11 @@ type entry struct {
 	key      Time
 	pos      int
 	expiring bool
+	// recorded is set if Silent may have written the deadline to the log since the last Renew.
+	recorded bool
 }
+
+func (e *entry) idle() bool { return e.key == math.MaxInt64 && !e.expiring }
 
 const never = math.MinInt64
 
@@ -88,6 +93,41 @@ func (t *Table) Hand(reg shard.Registration, left int64, now Time) {
 func (t *Table) Extend(reg shard.Registration, left int64, now Time) {
 	if e := t.entries[reg]; e != nil {
 		e.deadline = max(e.deadline, now-t.shift+min(left, e.ttl))
+		t.arm(e)
+	}
+}
+
+// Activate raises the deadline of a registration that became non-empty to a full
+// TTL from the time at which the acquire was proposed. While the result of Silent
+// is in flight (recording), a deadline that it contains stays unchanged.
+func (t *Table) Activate(reg shard.Registration, proposed Time, recording bool) {
+	e := t.entries[reg]
+	if e == nil {
+		return
+	}
+	if e.recorded = e.recorded && recording; !e.recorded {
+		e.deadline = max(e.deadline, proposed-t.shift+e.ttl)
+	}
+	t.arm(e)
+}
+
+// Suspend makes a registration that Expired returned idle instead of expiring.
+func (t *Table) Suspend(reg shard.Registration) {
+	if e := t.entries[reg]; e != nil {
+		e.expiring, e.recorded = false, false
+	}
+}
+
+// Idle reports whether the registration is suspended.
+func (t *Table) Idle(reg shard.Registration) bool {
+	e := t.entries[reg]
+	return e != nil && e.idle()
+}
+
+// arm makes an idle entry subject to expiry again.
+func (t *Table) arm(e *entry) {
+	if e.idle() {
+		t.move(e, e.deadline)
 	}
 }
 
@@ -100,7 +140,8 @@ func (t *Table) Renew(reg shard.Registration, now Time) bool {
 	}
 	now -= t.shift
 	e.deadline = max(e.deadline, now+e.ttl)
-	e.heard = max(e.heard, now)
+	e.heard, e.recorded = max(e.heard, now), false
+	t.arm(e)
 	return true
 }
 
@@ -185,12 +226,13 @@ type Left struct {
 }
 
 // Silent returns the registrations that were not heard from within a third of
-// their TTL, in order of number.
-func (t *Table) Silent(now Time) []Left {
+// their TTL and that include accepts, in order of number. See also Activate.
+func (t *Table) Silent(now Time, include func(shard.Registration) bool) []Left {
 	now -= t.shift
 	var s []Left
 	for _, e := range t.heap {
-		if e.heard == never || now-e.heard > e.ttl/3 {
+		if (e.heard == never || now-e.heard > e.ttl/3) && include(e.reg) {
+			e.recorded = true
 			s = append(s, Left{e.reg, max(e.deadline-now, 0)})
 		}
 	}

@@ -71,6 +71,9 @@ func (r *replica) answer(p *proposal, o *op, res *shard.Result) {
 			Released: holders(res.EndedHolds), HoldsReleased: uint64(res.Ended)}}
 	case shard.KindAcquire:
 		r.speaks(o.reg, o.stream)
+		if res.Activated && !(mutantIdleAfterAcquire && r.leases.Idle(o.reg)) {
+			r.leases.Activate(o.reg, int64(p.at), r.blockAcks != 0 && !mutantRaisedAfterRecord)
+		}
 		r.acquired(p, o, res)
 		return
 	}

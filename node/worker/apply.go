@@ -46,6 +46,7 @@ func (r *replica) applyEntry(e *raftpb.Entry) error {
 		return err
 	}
 	r.w.counters.AppliedCommands += uint64(len(out.Results))
+	r.w.budget -= len(out.Results)
 	for i := range out.Events {
 		r.applyFirst(&out.Events[i], e.GetIndex())
 	}
@@ -104,7 +105,7 @@ func (r *replica) applyFirst(ev *shard.Event, index uint64) {
 			}
 		}
 	case shard.EventImported:
-		if r.leases != nil {
+		if r.leases != nil && !(mutantIdleAfterImport && r.leases.Idle(ev.Registration)) {
 			r.leases.Extend(ev.Registration, ev.Left, int64(r.w.now))
 		}
 	case shard.EventRegistrationEnded:

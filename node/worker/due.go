@@ -38,6 +38,10 @@ func (r *replica) checkLeases() {
 			r.leases.Forget(reg)
 			continue
 		}
+		if !v.NeedsLease() {
+			r.leases.Suspend(reg)
+			continue
+		}
 		r.pushOwn(shard.Command{Kind: shard.KindExpire, Registration: reg, Epoch: v.Epoch, Term: r.term})
 	}
 }

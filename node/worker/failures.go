@@ -21,6 +21,8 @@ const (
 	ReasonNoQuorum = "NO_QUORUM"
 	// A limit of this node was reached.
 	ReasonOverloaded = "SHARD_OVERLOADED"
+	// An acquire was rejected because of queueing delay; it was not proposed.
+	ReasonShed = "OVERLOADED"
 
 	// What was asked for is on its way to another shard: nothing was done, ask again
 	// in a moment. Or it is there.
@@ -96,6 +98,13 @@ func (r *replica) overloaded(s StreamID, id uint64, limit string, value int) {
 	r.w.counters.Refused++
 	f := fail(codes.ResourceExhausted, ReasonOverloaded, "shard %d has reached the limit %s of %d; ask again in a moment", r.shard, limit, value)
 	f.Detail.Shard, f.Detail.LimitName, f.Detail.LimitValue, f.Detail.RetryAfterMs = uint32(r.shard), limit, uint64(value), 100
+	r.w.refuse(s, id, f, nil)
+}
+
+func (r *replica) shed(s StreamID, id uint64) {
+	r.w.counters.Refused++
+	f := fail(codes.ResourceExhausted, ReasonShed, "shard %d is overloaded; retry later", r.shard)
+	f.Detail.Shard, f.Detail.RetryAfterMs = uint32(r.shard), uint64(maxQueueDelay/ms)
 	r.w.refuse(s, id, f, nil)
 }
 

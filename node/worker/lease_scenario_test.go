@@ -106,6 +106,7 @@ func TestStallMovesDeadlines(t *testing.T) {
 	s := newSim(t, 23, 1, 1) // one replica: nobody takes its office meanwhile
 	n := s.waitLeader(1)
 	c := s.client(1, 1_000)
+	c.mustAcquire(s.nameIn(1, 2)) // an empty registration does not expire
 	c.renew()
 	s.run(300 * milli)
 	n.pause()
@@ -141,9 +142,10 @@ func TestGrantBesideExpiry(t *testing.T) {
 	n := s.waitLeader(1)
 	c := s.client(1, 2_000)
 	name := s.nameIn(1, 1)
+	c.mustAcquire(s.nameIn(1, 2)) // an empty registration does not expire
 	s.runOut(c)
 	asked := s.now
-	id := s.send(n, c.stream, 1, c.acquireReq(1, name, 0))
+	id := s.send(n, c.stream, 1, c.acquireReq(2, name, 0))
 	s.run(40 * milli) // the expiry is proposed behind it
 	c.renew(n)
 	s.until(500*milli, "the grant", func() bool { return len(s.responses[id]) > 0 })
@@ -166,6 +168,7 @@ func TestExpireAgain(t *testing.T) {
 	c := s.client(1, 2_000)
 	name := s.nameIn(1, 1)
 	c.mustAcquire(name)
+	c.mustAcquire(s.nameIn(1, 2)) // an empty registration does not expire
 	s.runOut(c)
 	s.send(n, 99, 1, &nodev1.Request{Op: &nodev1.Request_ForceRelease{ForceRelease: &nodev1.ForceRelease{Name: name, By: "op", Reason: "test"}}})
 	s.run(50 * milli)
@@ -203,6 +206,7 @@ func TestNewAttachment(t *testing.T) {
 	s.waitLeader(1)
 	acks := s.watch()
 	c := s.client(1, 2_000)
+	c.mustAcquire(s.nameIn(1, 2)) // an empty registration does not expire
 	if r := s.do(1, 77, &nodev1.Request{Op: &nodev1.Request_Attach{Attach: &nodev1.Attach{Registration: c.reg, Attachment: 2}}}); r.GetDone() == nil {
 		t.Fatalf("attach: %v", r)
 	}

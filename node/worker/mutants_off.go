@@ -10,6 +10,12 @@ import (
 // Known bugs that test builds can switch on, one at a time, to prove that the
 // simulator finds them (ops/sim). Here they are off, and the compiler drops them.
 const (
+	mutantRaisedAfterRecord = false
+	mutantIdleAfterAcquire  = false
+	mutantIdleAfterImport   = false
+	mutantNoGraceIfEmpty    = false
+	mutantUnchangedEpoch    = false
+
 	mutantAnswerEarly    = false
 	mutantForgottenVote  = false
 	mutantOldOffice      = false

@@ -9,6 +9,12 @@ import (
 
 // Known bugs, off until switched on.
 var (
+	mutantRaisedAfterRecord bool
+	mutantIdleAfterAcquire  bool
+	mutantIdleAfterImport   bool
+	mutantNoGraceIfEmpty    bool
+	mutantUnchangedEpoch    bool
+
 	mutantAnswerEarly    bool
 	mutantForgottenVote  bool
 	mutantOldOffice      bool
@@ -27,6 +33,12 @@ var (
 
 // Mutants are the switches by name. Test builds only.
 var Mutants = map[string]*bool{
+	"acquire raises a deadline that a transfer recorded": &mutantRaisedAfterRecord,
+	"acquire leaves its registration idle":               &mutantIdleAfterAcquire,
+	"import leaves its registration idle":                &mutantIdleAfterImport,
+	"new leader gives empty registrations no grace":      &mutantNoGraceIfEmpty,
+	"renewal reported unchanged despite a new epoch":     &mutantUnchangedEpoch,
+
 	"answer before sync":                                          &mutantAnswerEarly,
 	"forgotten vote":                                              &mutantForgottenVote,
 	"expiry by a deposed leader":                                  &mutantOldOffice,

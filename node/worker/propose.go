@@ -58,8 +58,8 @@ func cost(c *shard.Command) int {
 	return n
 }
 
-// admit queues a command, or refuses it.
-func (r *replica) admit(stream StreamID, id uint64, c *shard.Command) {
+// admit queues a command that has already waited for the given time, or rejects it.
+func (r *replica) admit(stream StreamID, id uint64, c *shard.Command, waited Time) {
 	if !r.leading {
 		r.notLeader(stream, id)
 		return
@@ -78,6 +78,11 @@ func (r *replica) admit(stream StreamID, id uint64, c *shard.Command) {
 		return
 	}
 	if c.Kind == shard.KindAcquire {
+		// Rejecting a duplicate would cost a waiter its queue position.
+		if r.ready && waited+r.queueDelay() > maxQueueDelay && !r.m.Knows(c.Registration, c.Acquire, c.Name) {
+			r.shed(stream, id)
+			return
+		}
 		if r.countName(c.Name); r.overBudget(stream, id, c) {
 			return
 		}
@@ -87,6 +92,16 @@ func (r *replica) admit(stream StreamID, id uint64, c *shard.Command) {
 	r.loadBytes += cost(c)
 	r.queue = append(r.queue, queued{op: op{stream: stream, id: id, kind: c.Kind, reg: c.Registration, acq: c.Acquire, name: c.Name}, cmd: *c, at: r.w.now})
 	r.w.mark(r)
+}
+
+// queueDelay is the age of the oldest command that waits for its proposal. It is 0
+// if the queue is short or stopped for a leader transfer: such a delay is not
+// caused by load, and rejecting acquires would not reduce it.
+func (r *replica) queueDelay() Time {
+	if len(r.queue) < stepRequests || r.move.phase != moveNone {
+		return 0
+	}
+	return r.w.now - r.queue[0].at
 }
 
 // canPropose: raft drops proposals during a transfer, a handover must stay the

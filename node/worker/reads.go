@@ -33,6 +33,8 @@ type readQueue struct {
 	// held are renewals that may not move a deadline yet: the leader's own first
 	// entry has not applied (W3), or a handover is out (W6).
 	held []readItem
+	// inventories are confirmed and wait for a step with budget left.
+	inventories []readItem
 }
 
 // readItem is a read, a share in a Locate, a renewal, or a wish of the driver.
@@ -41,9 +43,9 @@ type readItem struct {
 	req    *nodev1.Request
 	loc    *locating
 
-	renew   *nodev1.Renew
-	session shard.SessionID
-	reg     shard.Registration
+	renew *renewal
+	entry int // index in renew.known, or -1
+	reg   shard.Registration
 
 	members *SetMembers
 	names   *MoveNames
@@ -63,7 +65,7 @@ type locating struct {
 	res     *nodev1.LocateResult
 }
 
-func (q *readQueue) size() int { return len(q.next) + len(q.cur) + len(q.held) }
+func (q *readQueue) size() int { return len(q.next) + len(q.cur) + len(q.held) + len(q.inventories) }
 
 // admitRead queues a read.
 func (r *replica) admitRead(s StreamID, req *nodev1.Request) {
@@ -178,7 +180,23 @@ func (r *replica) serveReads() {
 		items := q.confirmed[0].items
 		q.confirmed = q.confirmed[1:]
 		for i := range items {
-			r.serve(&items[i])
+			if items[i].req.GetInventory() != nil {
+				q.inventories = append(q.inventories, items[i])
+			} else {
+				r.serve(&items[i])
+			}
+		}
+	}
+}
+
+// serveInventories serves at least one waiting inventory, and more while the
+// step's budget lasts.
+func (r *replica) serveInventories() {
+	for q := &r.reads; len(q.inventories) > 0; {
+		r.serve(&q.inventories[0])
+		if q.inventories = q.inventories[1:]; r.w.budget <= 0 {
+			r.w.scanning = append(r.w.scanning, r)
+			return
 		}
 	}
 }
@@ -227,6 +245,9 @@ func (r *replica) serve(it *readItem) {
 		limit := clampMax(op.ListRegistrations.Max, maxRegistrations)
 		res := &nodev1.ListRegistrationsResult{}
 		r.m.Registrations(func(v shard.RegistrationView) bool {
+			if r.leases.Idle(v.Registration) {
+				return true // its client may be dead
+			}
 			res.Registrations = append(res.Registrations, &nodev1.RegistrationInfo{SessionId: append([]byte(nil), v.Session[:]...),
 				Client: v.Client, TtlMs: uint64(v.TTL / ms), Registration: uint64(v.Registration), Holds: uint64(v.Holds), Waits: uint64(v.Waits)})
 			return len(res.Registrations) < limit
@@ -303,6 +324,7 @@ func (r *replica) inventory(s StreamID, reg shard.Registration, resp *nodev1.Res
 		resp.Failure, resp.MovedTo = r.failure(&op{reg: reg}, &res), uint32(res.Shard)
 		return
 	}
+	r.w.budget -= len(holds) + len(waits)
 	elsewhere, frozen := shardIDs(r.m.Elsewhere(reg)), r.m.FrozenSlices()
 	leaves := func(name string) bool {
 		return slices.ContainsFunc(frozen, func(f shard.FrozenSlice) bool { return f.Selector.Contains(name) })
@@ -361,6 +383,7 @@ func (r *replica) failReads() {
 	for i := range q.confirmed {
 		fail(q.confirmed[i].items)
 	}
+	fail(q.inventories)
 	fail(q.cur)
 	fail(q.next)
 	r.failLists()

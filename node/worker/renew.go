@@ -1,39 +1,35 @@
 package worker
 
 import (
+	"slices"
+
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 	"github.com/mortise-lock/mortise/shard"
 )
 
-// renewals takes a batch of heartbeats. Each session is looked up in every
-// shard of this worker where it is registered: led here, the deadline moves and
-// an acknowledgement is queued for the next confirmation round; else the caller
-// is told who leads.
+// renewals takes a batch of heartbeats. In each shard that is led here the deadline
+// moves and an acknowledgement waits for the next ReadIndex round; for the other
+// shards the gateway gets a leader hint.
 func (w *Worker) renewals(b *Renewals) {
 	for _, n := range b.Batch.GetRenewals() {
-		if len(n.SessionId) != len(shard.SessionID{}) {
+		x := w.renewing.begin(b.Stream, n)
+		if x == nil {
 			continue
 		}
-		session := shard.SessionID(n.SessionId)
-		var elsewhere []*nodev1.LeaderHint
-		for _, r := range w.sessions[session] {
-			v, ok := r.m.Lookup(session)
-			switch {
-			case !ok:
-			case !r.leading:
-				if h := r.hint(); h.Node != 0 && h.Node != uint64(w.cfg.Node) {
-					elsewhere = append(elsewhere, h)
+		w.missedEnds(x)
+		if n.ListId != 0 {
+			for i, k := range x.known {
+				if r := w.byShard[shard.ID(k.Shard)]; r != nil && r.m != nil {
+					r.renew(x, i)
 				}
-			default:
-				r.renewal(b.Stream, n, &v)
+			}
+		} else {
+			for _, r := range w.sessions[x.session] {
+				r.renew(x, slices.IndexFunc(x.known, func(k *lockv1.KnownEpoch) bool { return shard.ID(k.Shard) == r.shard }))
 			}
 		}
-		w.missedEnds(b.Stream, n, session)
-		if elsewhere != nil {
-			w.out.Replies = append(w.out.Replies, Reply{Stream: b.Stream, Renewed: &nodev1.Renewed{
-				SessionId: n.SessionId, Number: n.Number, Attachment: n.Attachment, Elsewhere: elsewhere}})
-		}
+		x.flush(w.out) // leader hints
 	}
 }
 
@@ -41,28 +37,40 @@ func (w *Worker) renewals(b *Renewals) {
 // have ended: the news went to the stream that spoke for them at the leader of
 // then, and both may be gone. A number that was given out and is not live has
 // ended for good, so that what is applied here decides it.
-func (w *Worker) missedEnds(s StreamID, n *nodev1.Renew, session shard.SessionID) {
-	for _, k := range n.Known {
+func (w *Worker) missedEnds(x *renewal) {
+	for _, k := range x.known {
 		r := w.byShard[shard.ID(k.Shard)]
 		if r == nil || !r.leading || r.m == nil || !r.m.Over(shard.Registration(k.Registration)) {
 			continue
 		}
 		e := &lockv1.RegistrationEndedEvent{Shard: k.Shard, Registration: k.Registration,
 			Elsewhere: shardIDs(r.m.Elsewhere(shard.Registration(k.Registration)))}
-		if v, ok := r.m.Ended(session); ok && uint64(v.Registration) == k.Registration {
+		if v, ok := r.m.Ended(x.session); ok && uint64(v.Registration) == k.Registration {
 			e.Reason, e.By, e.Why = lostReason(v.Reason), v.By, v.Why
 		}
-		w.out.Replies = append(w.out.Replies, Reply{Stream: s, Push: &nodev1.Push{SessionId: n.SessionId,
+		w.out.Replies = append(w.out.Replies, Reply{Stream: x.stream, Push: &nodev1.Push{SessionId: x.req.SessionId,
 			Event: &nodev1.Push_RegistrationEnded{RegistrationEnded: e}}})
 	}
 }
 
-func (r *replica) renewal(s StreamID, n *nodev1.Renew, v *shard.RegistrationView) {
-	if superseded(n, v) || r.reads.size() >= r.w.cfg.Limits.Reads {
+// renew renews the session's registration in this shard. entry is the shard's
+// index in x.known, or -1.
+func (r *replica) renew(x *renewal, entry int) {
+	if !r.leading {
+		if h := r.hint(); h.Node != 0 && h.Node != uint64(r.w.cfg.Node) {
+			reply := x.response()
+			reply.Elsewhere = append(reply.Elsewhere, h)
+		}
+		return
+	}
+	// Reads are rejected at Limits.Reads, so they cannot crowd out renewals.
+	v, ok := r.m.Lookup(x.session)
+	if !ok || superseded(x.req, &v) || r.reads.size() >= 2*r.w.cfg.Limits.Reads {
 		return // silence never renews
 	}
-	r.speaks(v.Registration, s)
-	it := readItem{stream: s, renew: n, session: v.Session, reg: v.Registration}
+	r.speaks(v.Registration, x.stream)
+	x.pending++
+	it := readItem{renew: x, entry: entry, reg: v.Registration}
 	if mutantEarlyAck && !r.ready {
 		r.acknowledge(&it)
 		return
@@ -77,7 +85,7 @@ func (r *replica) renewal(s StreamID, n *nodev1.Renew, v *shard.RegistrationView
 		return
 	}
 	r.reads.next = append(r.reads.next, it)
-	if n.Attachment == 0 { // a unary caller waits for it
+	if x.req.Attachment == 0 { // a unary caller waits for it
 		r.reads.prompt = true
 		r.w.mark(r)
 	}
@@ -110,22 +118,24 @@ func (r *replica) acknowledge(it *readItem) {
 		r.reads.held = append(r.reads.held, *it)
 		return
 	}
+	x := it.renew
+	defer r.w.renewing.done(x, r.w.out)
 	v, ok := r.m.Get(it.reg)
-	if !ok || superseded(it.renew, &v) || !(mutantEarlyAck && r.leases == nil) && r.leases.Expiring(it.reg) {
-		return
-	}
-	var since uint64
-	for _, k := range it.renew.Known {
-		if k.Shard == uint32(r.shard) && k.Registration == uint64(it.reg) {
-			since = k.Epoch
-		}
-	}
-	epoch, events, dropped, ok := r.m.Events(it.reg, since)
-	if !ok {
+	if !ok || superseded(x.req, &v) || !(mutantEarlyAck && r.leases == nil) && r.leases.Expiring(it.reg) {
 		return
 	}
 	r.w.counters.Renewals++
-	c := &lockv1.Covered{Shard: uint32(r.shard), Registration: uint64(it.reg), Epoch: epoch, EventsDropped: dropped}
+	since, diff := uint64(0), v.Checksum
+	if it.entry >= 0 && x.known[it.entry].Registration == uint64(it.reg) {
+		since, diff = x.known[it.entry].Epoch, v.Checksum-x.known[it.entry].Checksum
+		if x.abbreviated() && (since == v.Epoch && diff == 0 || mutantUnchangedEpoch) {
+			x.markUnchanged(it.entry)
+			return
+		}
+	}
+	epoch, events, dropped, _ := r.m.Events(it.reg, since)
+	c := &lockv1.Covered{Shard: uint32(r.shard), Registration: uint64(it.reg), Epoch: epoch, EventsDropped: dropped,
+		ChecksumDiff: int64(diff)}
 	for _, e := range events {
 		if e.Change != shard.ChangeLost {
 			// Something is on its way, or came: only an inventory says what this covers.
@@ -135,6 +145,6 @@ func (r *replica) acknowledge(it *readItem) {
 		c.Events = append(c.Events, &lockv1.EpochEvent{Epoch: e.Epoch, Kind: &lockv1.EpochEvent_Lost{Lost: &lockv1.LostHold{
 			Name: e.Name, Token: uint64(e.Token), Seq: e.Acquire.Seq, Reason: lostReason(e.Reason), By: e.By, Why: e.Why}}})
 	}
-	r.w.out.Replies = append(r.w.out.Replies, Reply{Stream: it.stream, Renewed: &nodev1.Renewed{
-		SessionId: it.renew.SessionId, Number: it.renew.Number, Attachment: it.renew.Attachment, Covered: []*lockv1.Covered{c}}})
+	reply := x.response()
+	reply.Covered = append(reply.Covered, c)
 }

@@ -138,7 +138,7 @@ func newReplica(w *Worker, c *Replica) (*replica, error) {
 		Applied:                   r.applied(),
 		AsyncStorageWrites:        true,
 		MaxSizePerMsg:             1 << 20,
-		MaxCommittedSizePerReady:  4 << 20,
+		MaxCommittedSizePerReady:  1 << 20,
 		MaxUncommittedEntriesSize: 64 << 20, // above what Limits admit
 		MaxInflightMsgs:           256,
 		MaxInflightBytes:          8 << 20,
@@ -197,7 +197,13 @@ func (r *replica) work() {
 		if r.handleReady(); r.w.failed {
 			return
 		}
+		if r.w.budget <= 0 && !r.leading && r.rn.HasReady() {
+			// A follower's backlog has no bound; a leader's is bounded by admission.
+			r.w.scanning = append(r.w.scanning, r)
+			break
+		}
 	}
+	r.serveInventories()
 	r.scan()
 	r.readOn()
 	r.maybeSnapshot()
@@ -449,6 +455,9 @@ func (r *replica) becomeReady() {
 	r.leases = lease.NewTable(int(r.m.Stats().Registrations))
 	r.m.Registrations(func(v shard.RegistrationView) bool {
 		r.leases.Grant(v.Registration, v.TTL, now)
+		if mutantNoGraceIfEmpty && !v.NeedsLease() {
+			r.leases.Hand(v.Registration, 0, now)
+		}
 		return true
 	})
 	if mutantOldOffice && r.former.table() != nil {

@@ -24,8 +24,8 @@ const (
 	ms           = 1_000_000 // ns
 )
 
-// request takes one command or read in.
-func (w *Worker) request(q *Request) {
+// request takes one command or read from the admission queue.
+func (w *Worker) request(q *arrival) {
 	req := q.Req
 	if op, ok := req.GetOp().(*nodev1.Request_Locate); ok {
 		w.locate(q.Stream, req.Id, op.Locate)
@@ -47,7 +47,7 @@ func (w *Worker) request(q *Request) {
 		w.refuse(q.Stream, req.Id, f, nil)
 		return
 	}
-	r.admit(q.Stream, req.Id, &c)
+	r.admit(q.Stream, req.Id, &c, w.now-q.at)
 }
 
 func isRead(req *nodev1.Request) bool {

@@ -97,9 +97,13 @@ func (r *replica) startTransfer(id, to uint64) error {
 }
 
 // silent lists what the registrations have left that were not heard from
-// within a third of their TTL.
+// within a third of their TTL. It omits empty registrations, so that an acquire
+// in flight can still raise their deadlines.
 func (r *replica) silent() []shard.Remaining {
-	left := r.leases.Silent(int64(r.w.now))
+	left := r.leases.Silent(int64(r.w.now), func(reg shard.Registration) bool {
+		v, ok := r.m.Get(reg)
+		return ok && (v.NeedsLease() || mutantRaisedAfterRecord)
+	})
 	out := make([]shard.Remaining, 0, len(left))
 	for _, l := range left {
 		if v, ok := r.m.Get(l.Registration); ok {

@@ -27,9 +27,13 @@ type Worker struct {
 	logs []Log
 
 	dirty []*replica
-	// scanning have lists under way, which go on in the next step.
+	// scanning are replicas with work that continues in the next step.
 	scanning []*replica
-	timers   timerHeap
+	// budget is the rest of stepRecords in this step.
+	budget    int
+	admission admission
+	renewing  renewalTable
+	timers    timerHeap
 	// down holds nodes whose connection broke, until the tick named.
 	down map[NodeID]uint64
 	tick uint64
@@ -136,6 +140,7 @@ func (w *Worker) Step(in *Input, out *Output) {
 		return
 	}
 	w.in, w.out, w.now, w.wall = in, out, max(w.now, in.Now), in.WallMS
+	w.budget = stepRecords
 	if in.Stalled > 0 {
 		for _, r := range w.replicas {
 			r.shiftTime(in.Stalled)
@@ -172,9 +177,7 @@ func (w *Worker) Step(in *Input, out *Output) {
 	for i := range in.Renewals {
 		w.renewals(&in.Renewals[i])
 	}
-	for i := range in.Requests {
-		w.request(&in.Requests[i])
-	}
+	w.admit(in.Requests)
 	for i := range in.Transfers {
 		w.transfer(&in.Transfers[i])
 	}
@@ -217,7 +220,7 @@ func (w *Worker) Step(in *Input, out *Output) {
 		}
 	}
 	w.drained()
-	if out.Next = w.timers.next(); len(w.scanning) > 0 {
+	if out.Next = w.timers.next(); len(w.scanning) > 0 || w.admission.len() > 0 {
 		out.Next = w.now
 	}
 	out.Logs = append(out.Logs, w.logs...)
@@ -295,6 +298,7 @@ func (w *Worker) isClosed(s StreamID) bool {
 
 func (w *Worker) tickAll() {
 	w.tick++
+	w.renewing.tick(w.now, w.out)
 	for n, until := range w.down {
 		if w.tick >= until {
 			delete(w.down, n)

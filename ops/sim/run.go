@@ -235,7 +235,12 @@ func (w *World) leftOver() string {
 		st, _ := n.loopOf(id).w.Status(id)
 		// Those of which only outcomes came with names from elsewhere are nobody's.
 		sessions := 0
-		n.loopOf(id).w.Machine(id).Registrations(func(shard.RegistrationView) bool { sessions++; return true })
+		n.loopOf(id).w.Machine(id).Registrations(func(v shard.RegistrationView) bool {
+			if v.NeedsLease() { // the others leave after ten minutes; see TestIdleRegistrations
+				sessions++
+			}
+			return true
+		})
 		if st.Holds != 0 || st.Waits != 0 || sessions != 0 || st.Pending != 0 || st.Queued != 0 || st.Waiters != 0 {
 			return fmt.Sprintf("shard %d has %d holds, %d waits, %d sessions, %d pending and %d queued commands, %d callers who wait",
 				id, st.Holds, st.Waits, sessions, st.Pending, st.Queued, st.Waiters)

@@ -21,6 +21,7 @@ func (s *Session) Acquire(now Time, req Request, out *Output) ID {
 	a := &acquire{id: id, req: req, idx: -1}
 	s.byID[id] = a
 	s.enter(a)
+	s.cancels.expedite(s, req.Name, out)
 	s.ask(a, now, out)
 	s.finish(now, out)
 	return id
@@ -39,6 +40,7 @@ func (s *Session) forget(a *acquire) {
 	if a.phase == phaseBacked {
 		s.backed = slices.DeleteFunc(s.backed, func(b *acquire) bool { return b == a })
 	}
+	s.assign(a, Registration{})
 	delete(s.bySeq, a.seq)
 	if a.id != 0 {
 		delete(s.byID, a.id)
@@ -70,7 +72,7 @@ func (s *Session) ask(a *acquire, now Time, out *Output) {
 	} else {
 		a.doubt = true
 	}
-	op := &lockv1.AcquireOp{Seq: a.seq, Name: a.req.Name, Mode: a.req.Mode}
+	op := &lockv1.AcquireOp{Seq: a.seq, Name: a.req.Name, Mode: a.req.Mode, Resent: a.doubt}
 	if a.req.Mode == lockv1.Mode_MODE_COUNTED {
 		op.Permits, op.Limit = &a.req.Permits, &a.req.Limit
 	}
@@ -95,7 +97,8 @@ func (s *Session) again(a *acquire, cancelOld bool, delay time.Duration, now Tim
 	old := a.seq
 	cancelOld = cancelOld || a.doubt
 	s.due.set(a, 0)
-	a.firstSent, a.own, a.token, a.reg, a.doubt = 0, 0, 0, Registration{}, false
+	s.assign(a, Registration{})
+	a.firstSent, a.own, a.token, a.doubt = 0, 0, 0, false
 	a.tries++
 	delete(s.bySeq, old)
 	s.enter(a)
@@ -199,6 +202,10 @@ func (s *Session) lostHere(a *acquire, why LostReason, now Time, out *Output) {
 		s.due.set(a, now+a.req.LockDelay)
 		return
 	}
+	if why == LostDeadline {
+		s.cancels.push(s, a, now, out)
+		return
+	}
 	s.abandon(a, out)
 }
 
@@ -228,7 +235,7 @@ func (s *Session) lostThere(a *acquire, why Loss, now Time, out *Output) {
 // how long the caller may believe it.
 func (s *Session) lease(a *acquire) Time {
 	lease := a.own
-	if r := s.shards[a.reg.Shard]; r != nil && r.number == a.reg.Number && r.isCov {
+	if r := s.registrationOf(a); r != nil && r.isCov {
 		lease = max(lease, r.covered+s.ttl)
 	}
 	return lease
@@ -244,6 +251,11 @@ func (s *Session) deadline(a *acquire) Time {
 
 // watch plans the next look at a hold: to call it suspect, or lost.
 func (s *Session) watch(a *acquire) {
+	if r := s.registrationOf(a); r != nil && r.lateAt != 0 {
+		a.suspect = false
+		s.due.set(a, a.capAt) // watchLate calls again if renewals stop
+		return
+	}
 	d := s.deadline(a)
 	if suspectAt := s.lease(a) - s.ttl/2; !a.suspect && suspectAt < d {
 		d = suspectAt
@@ -278,7 +290,7 @@ func (s *Session) fire(a *acquire, now Time, out *Output) {
 			s.watch(a)
 		}
 	case phaseLingering:
-		s.abandon(a, out)
+		s.cancels.push(s, a, now, out)
 	case phaseCancelling:
 		s.emitCancel(a, out)
 	case phaseReleasing:

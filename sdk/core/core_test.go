@@ -123,7 +123,7 @@ func TestLeaseCountsFromSending(t *testing.T) {
 	sent := r.now
 	r.acquire("acquire 1")
 	r.now += 2 * time.Second // the answer takes long
-	r.granted(1, 7, 8*time.Second, 5, "granted #1")
+	r.granted(1, 7, 8*time.Second, 5, "renew 2", "granted #1")
 	a := r.s.bySeq[1]
 	margin := 210*time.Millisecond + 50*time.Millisecond
 	if got := r.s.deadline(a); got != sent+8*time.Second-margin {
@@ -160,7 +160,7 @@ func TestLostBeforeItsGrant(t *testing.T) {
 	r := newRig(t)
 	r.acquire("acquire 1")
 	r.renewed(1, &lockv1.Covered{Registration: 5, Epoch: 51, Events: []*lockv1.EpochEvent{lostEvent(51, 1, 7)}}, "acquire 2")
-	r.granted(1, 7, ttl, 5, "inventory") // of a seq that is over: is anything held for it?
+	r.granted(1, 7, ttl, 5, "inventory 1") // of a seq that is over: is anything held for it?
 	r.granted(2, 8, ttl, 5, "granted #1")
 	r.event(&lockv1.SessionEvent{Event: &lockv1.SessionEvent_Lost{Lost: &lockv1.LostEvent{Shard: 1, Registration: 5, Epoch: 52,
 		Hold: lostEvent(52, 2, 8).GetLost()}}}, "lost #1 5")

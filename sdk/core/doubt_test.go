@@ -103,8 +103,7 @@ func TestRegistrationEndsUnderARepetition(t *testing.T) {
 	if n := r.s.Len(); n != 1 {
 		t.Fatalf("%d acquires in the table", n)
 	}
-	r.event(waiting(1, 8))
-	r.tick(time.Second, "inventory")
+	r.event(waiting(1, 8), "inventory 1")
 }
 
 // TestEndInDoubt: an acquire was asked for twice, and it is said that it was busy or has

@@ -16,7 +16,7 @@ func (s *Session) Frame(now Time, id StreamID, f *lockv1.SessionResponse, out *O
 		return
 	}
 	if s.cur.ready && s.doubted(now) { // it is back: so may the leases be
-		s.renewAt = min(s.renewAt, max(now, s.lastRenewAt()+s.ttl/10))
+		s.renewBy(now)
 	}
 	s.hear(now)
 	for _, e := range f.Events {
@@ -67,6 +67,7 @@ func (s *Session) event(e *lockv1.SessionEvent, now Time, out *Output) {
 			after = livesOn
 		}
 		s.registrationEnded(r.Shard, r.Registration, Loss{lostReason(r.Reason), r.By, r.Why}, after, now, out)
+		s.expectStrays(r.Elsewhere)
 	case *lockv1.SessionEvent_Inventory:
 		s.inventory(e.Inventory, now, out)
 	case *lockv1.SessionEvent_Closed:
@@ -89,9 +90,6 @@ func (s *Session) established(ttlMS uint64, now Time) {
 	}
 	s.cur.established = true
 	s.fails, s.rejectedBy = 0, nil
-	if s.inventoryAt == 0 {
-		s.planInventory(now)
-	}
 }
 
 func lostReason(r lockv1.LostReason) LostReason {
@@ -116,7 +114,7 @@ func (s *Session) granted(g *lockv1.GrantedEvent, now Time, out *Output) {
 			return
 		}
 		// Nobody has it. If the service still holds it, the list will say so.
-		s.suspectGhost(now)
+		s.suspectGhost(g.Shard, now)
 		return
 	}
 	switch a.phase {
@@ -126,7 +124,7 @@ func (s *Session) granted(g *lockv1.GrantedEvent, now Time, out *Output) {
 			a.own = max(a.own, a.firstSent+leaseOf(g.LeaseMs))
 			s.deliverIfLasting(a, now, out)
 		} else {
-			s.suspectGhost(now)
+			s.suspectGhost(g.Shard, now)
 		}
 		return
 	default:
@@ -141,14 +139,18 @@ func (s *Session) granted(g *lockv1.GrantedEvent, now Time, out *Output) {
 	if s.bySeq[g.Seq] != a || a.phase != phaseAsked && a.phase != phaseWaiting {
 		return // it went with the registration before
 	}
-	a.token, a.reg, a.epoch = g.Token, Registration{g.Shard, g.Registration}, g.Epoch
+	s.retries.admitted(s, a, now, out)
+	s.assign(a, Registration{g.Shard, g.Registration})
+	a.token, a.epoch = g.Token, g.Epoch
 	a.own, a.at = a.firstSent+leaseOf(g.LeaseMs), now
 	a.phase = phaseBacked
 	s.backed = append(s.backed, a)
 	s.due.set(a, now+s.ttl)
 	s.deliverIfLasting(a, now, out)
 	if a.phase == phaseBacked {
-		s.renewAt = min(s.renewAt, max(now, s.lastRenewAt()+s.ttl/10))
+		s.renewBy(now)
+	} else if !s.shards[g.Shard].listed {
+		s.renewBy(s.lease(a) - s.ttl*3/5) // no renewal in flight extends this lease
 	}
 }
 
@@ -191,7 +193,7 @@ func (s *Session) deliver(a *acquire, now Time, out *Output) {
 func (s *Session) waiting(w *lockv1.WaitingEvent, now Time, out *Output) {
 	a := s.bySeq[w.Seq]
 	if a == nil && w.Seq != 0 && w.Seq < s.nextSeq {
-		s.suspectGhost(now)
+		s.suspectGhost(w.Shard, now)
 	}
 	if a == nil || a.phase != phaseAsked && a.phase != phaseWaiting {
 		return
@@ -199,6 +201,7 @@ func (s *Session) waiting(w *lockv1.WaitingEvent, now Time, out *Output) {
 	if s.at(w.Shard, w.Registration, now, out) == nil || s.bySeq[w.Seq] != a {
 		return
 	}
+	s.retries.admitted(s, a, now, out)
 	a.phase, a.tries = phaseWaiting, 0
 	s.settled(a, Registration{w.Shard, w.Registration})
 	if a.at == 0 {
@@ -218,7 +221,7 @@ func (s *Session) ended(e *lockv1.EndedEvent, now Time, out *Output) {
 	case phaseHeld, phaseReleasing, phaseLingering, phaseCancelling:
 		switch {
 		case e.Reason == lockv1.EndReason_END_REASON_REGISTRATION_ENDED && s.livesElsewhere(a):
-			s.suspectGhost(now)
+			s.suspectGhost(a.reg.Shard, now)
 		case e.Reason == lockv1.EndReason_END_REASON_HOLD_OVER || e.Reason == lockv1.EndReason_END_REASON_REGISTRATION_ENDED:
 			s.lostThere(a, Loss{Reason: LostExpired}, now, out)
 		}
@@ -245,9 +248,14 @@ func (s *Session) ended(e *lockv1.EndedEvent, now Time, out *Output) {
 			s.end(Loss{Reason: LostSession}, e.Failure, out)
 			return
 		}
-		if d, ok := s.retryAfter(e.Failure, a.tries); ok {
+		shed := e.Failure.GetDetail().GetReason() == ReasonOverloaded
+		if d, ok := s.retryAfter(e.Failure, a.tries); ok && (!shed || a.req.Wait > 0) {
 			out.Results = append(out.Results, Result{ID: a.id, Kind: ResultRetrying, Failure: e.Failure})
 			s.again(a, unknown(e.Failure), d, now, out)
+			if shed {
+				s.due.set(a, 0)
+				s.retries.push(a, max(d, s.soon(s.retries.failures)), now)
+			}
 			return
 		}
 		s.fail(a, e, out)

@@ -7,61 +7,56 @@ import (
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 )
 
-func (s *Session) planInventory(now Time) {
-	every := max(inventoryEvery, 6*s.ttl)
-	s.allAt = now + every - s.jitter(every/4)
-	s.inventoryAt = s.allAt
-}
-
 // inventorySoon plans a comparison that is needed; not more often than once in
 // inventoryGap, or an eighth of the TTL.
 func (s *Session) inventorySoon(now Time) {
 	s.inventoryAt = earlier(s.inventoryAt, max(now, s.inventoryOn+min(inventoryGap, s.ttl/8), 1))
 }
 
-// suspectGhost: the service may hold something that nobody here has, in whatever
-// shard.
-func (s *Session) suspectGhost(now Time) {
-	s.allAt = min(s.allAt, now)
-	s.inventorySoon(now)
+// suspectGhost requests the inventory of a shard that may have an orphaned hold or wait.
+func (s *Session) suspectGhost(shard uint32, now Time) {
+	if shard != 0 {
+		s.shard(shard).resync = true
+		s.inventorySoon(now)
+	}
 }
 
-// askInventory asks for what is due: all lists, or those without which nothing is
-// credited. While names move that is a few of many, with every renewal.
+// diverged takes the checksum difference of a renewal and reports whether it calls
+// for an inventory. Operations in flight do not cause the same difference twice.
+func (r *registration) diverged(diff int64, number uint64, now Time) bool {
+	if number <= r.diffNumber {
+		return false
+	}
+	previous := r.diff
+	if r.diff, r.diffNumber = diff, number; previous == 0 {
+		r.diffSince = now
+	}
+	return diff != 0 && (diff == previous || now-r.diffSince >= inventoryEvery)
+}
+
+// askInventory requests the inventories that are needed to credit a renewal, find a
+// migrated hold or remove an orphan.
 func (s *Session) askInventory(now Time, out *Output) {
-	stray := false
-	for _, a := range s.bySeq {
-		stray = stray || a.isStray()
-	}
-	all := stray || now >= s.allAt
-	if all {
-		s.planInventory(now)
-	} else {
-		s.inventoryAt = s.allAt
-	}
-	if stray {
+	s.inventoryAt = 0
+	if s.pruneStrays() {
 		s.lookAgain(now)
 	}
-	s.inventoryOn = now
 	op := &lockv1.InventoryOp{}
-	asked := stray
 	for _, id := range s.shardOrder {
-		r := s.shards[id]
-		if r.number == 0 || !all && len(r.owed) == 0 {
-			continue
-		}
-		asked = true
-		if !all {
+		if r := s.shards[id]; r.needsInventory() {
 			op.Shards = append(op.Shards, id)
-		}
-		if !r.pending {
-			r.asked, r.pending = now, true
+			if r.resync = false; !r.pending {
+				r.asked, r.pending = now, true
+			}
 		}
 	}
-	if asked {
+	if len(op.Shards) > 0 {
+		s.inventoryOn = now
 		s.emit(out, &lockv1.SessionOp{Op: &lockv1.SessionOp_Inventory{Inventory: op}})
 	}
 }
+
+func (r *registration) needsInventory() bool { return r.resync || r.mayHaveStrays || len(r.owed) > 0 }
 
 // inventory compares. What the service lists and nobody here has is cancelled.
 // What was believed under another registration belongs to this one now. What was
@@ -80,7 +75,7 @@ func (s *Session) inventory(e *lockv1.InventoryEvent, now Time, out *Output) {
 	if answers {
 		asked = r.asked
 	}
-	r.pending = false
+	r.pending, r.diff = false, 0
 
 	reg := Registration{e.Shard, e.Registration}
 	listed := make(map[uint64]uint64, len(e.Holds)+len(e.Waits)) // seq to token; 0: waits
@@ -107,7 +102,7 @@ func (s *Session) inventory(e *lockv1.InventoryEvent, now Time, out *Output) {
 	// asked for. Whether that is younger than the list or was lost before it, the
 	// events tell, which are therefore not taken for known (K6).
 	complete := true
-	for _, a := range s.inOrder(func(a *acquire) bool { return a.reg == reg }) {
+	for _, a := range r.sortedMembers() {
 		token, ok := listed[a.seq]
 		switch {
 		case s.bySeq[a.seq] != a:
@@ -125,6 +120,9 @@ func (s *Session) inventory(e *lockv1.InventoryEvent, now Time, out *Output) {
 		case a.phase == phaseWaiting && !ok && a.at < asked:
 			s.ask(a, now, out)
 		}
+	}
+	if len(e.Elsewhere) > 0 {
+		s.expectStrays(append([]uint32{e.Shard}, e.Elsewhere...)) // an aborted slice returns to e.Shard
 	}
 	if complete {
 		r.known = max(r.known, e.Epoch)

@@ -1,6 +1,7 @@
 package core
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"time"
@@ -9,17 +10,52 @@ import (
 	"google.golang.org/grpc/codes"
 )
 
+// shard returns the record of a shard, creating an empty one if needed.
+func (s *Session) shard(id uint32) *registration {
+	r := s.shards[id]
+	if r == nil {
+		r = &registration{}
+		s.shards[id] = r
+		i, _ := slices.BinarySearch(s.shardOrder, id)
+		s.shardOrder = slices.Insert(s.shardOrder, i, id)
+	}
+	return r
+}
+
+// registrationOf returns the live registration of which a is a member, or nil.
+func (s *Session) registrationOf(a *acquire) *registration {
+	if r := s.shards[a.reg.Shard]; r != nil && r.number != 0 && r.number == a.reg.Number {
+		return r
+	}
+	return nil
+}
+
+// assign sets a.reg and updates the members of both registrations.
+func (s *Session) assign(a *acquire, reg Registration) {
+	if r := s.registrationOf(a); r != nil {
+		last := len(r.members) - 1
+		r.members[a.member], r.members[last].member = r.members[last], a.member
+		r.members = slices.Delete(r.members, last, last+1)
+		r.checksum -= a.seq
+	}
+	a.reg = reg
+	if r := s.registrationOf(a); r != nil {
+		a.member, r.members = int32(len(r.members)), append(r.members, a)
+		r.checksum += a.seq
+		r.used, s.lastShard = true, reg.Shard
+	}
+}
+
+// sortedMembers returns a copy of the members in seq order.
+func (r *registration) sortedMembers() []*acquire {
+	return slices.SortedFunc(slices.Values(r.members), func(a, b *acquire) int { return cmp.Compare(a.seq, b.seq) })
+}
+
 // at returns what is known of a registration; nil if it is over. A number
 // higher than the known one ends the known one: a session has one live
 // registration per shard.
 func (s *Session) at(shard uint32, number uint64, now Time, out *Output) *registration {
-	r := s.shards[shard]
-	if r == nil {
-		r = &registration{}
-		s.shards[shard] = r
-		i, _ := slices.BinarySearch(s.shardOrder, shard)
-		s.shardOrder = slices.Insert(s.shardOrder, i, shard)
-	}
+	r := s.shard(shard)
 	if number == 0 || number <= r.ended || number < r.number {
 		return nil
 	}
@@ -27,7 +63,7 @@ func (s *Session) at(shard uint32, number uint64, now Time, out *Output) *regist
 		if r.number != 0 {
 			s.registrationEnded(shard, r.number, Loss{Reason: LostExpired}, mayLiveOn, now, out)
 		}
-		*r = registration{number: number, ended: r.ended}
+		*r = registration{number: number, ended: r.ended, mayHaveStrays: r.mayHaveStrays, resync: r.resync}
 	}
 	return r
 }
@@ -62,7 +98,7 @@ func (s *Session) registrationEnded(shard uint32, number uint64, why Loss, after
 		return
 	}
 	reg := Registration{shard, number}
-	of := s.inOrder(func(a *acquire) bool { return a.reg == reg })
+	of := r.sortedMembers()
 	// An expiry comes after every lease that the registration gave. What was closed
 	// is over at once, and everywhere.
 	if why.Reason != LostExpired {
@@ -126,18 +162,71 @@ func (s *Session) renew(now Time, out *Output) {
 	s.lastRenew++
 	s.renewSent[s.lastRenew%rememberedRenewals] = now
 	s.renewAt = now + s.beat() - s.jitter(s.beat()/8)
-	op := &lockv1.RenewOp{Number: s.lastRenew}
-	for _, id := range s.shardOrder {
-		if r := s.shards[id]; r.number != 0 {
-			op.Known = append(op.Known, &lockv1.KnownEpoch{Shard: id, Registration: r.number, Epoch: r.known})
-		}
+	op := &lockv1.RenewOp{Number: s.lastRenew, Known: s.renewalList()}
+	if len(op.Known) > 0 && slices.EqualFunc(op.Known, s.cur.listed, func(a, b *lockv1.KnownEpoch) bool {
+		return a.Shard == b.Shard && a.Registration == b.Registration && a.Epoch == b.Epoch && a.Checksum == b.Checksum
+	}) {
+		op.Known, op.Unchanged = nil, true
+	} else {
+		s.cur.listed = op.Known
 	}
 	s.emit(out, &lockv1.SessionOp{Op: &lockv1.SessionOp_Renew{Renew: op}})
+}
+
+// renewalList returns the registrations that need a lease. Without any it returns the
+// one used last, so that an idle session still detects a revocation or an isolated gateway.
+func (s *Session) renewalList() (list []*lockv1.KnownEpoch) {
+	add := func(id uint32, r *registration) {
+		r.listed = true
+		list = append(list, &lockv1.KnownEpoch{Shard: id, Registration: r.number, Epoch: r.known, Checksum: r.checksum})
+	}
+	s.pruneStrays()
+	for _, id := range s.shardOrder {
+		r := s.shards[id]
+		r.listed = false
+		if r.used || r.needsInventory() || slices.ContainsFunc(r.members, func(a *acquire) bool { return a.id != 0 }) {
+			add(id, r)
+		}
+		r.used = false
+	}
+	if r := s.shards[s.lastShard]; len(list) == 0 && r != nil && r.number != 0 && len(r.members) == 0 {
+		add(s.lastShard, r)
+	}
+	return list
+}
+
+// renewBy advances the next renewal to at, but keeps renewals a tenth of a TTL apart.
+func (s *Session) renewBy(at Time) { s.renewAt = min(s.renewAt, max(at, s.lastRenewAt()+s.ttl/10)) }
+
+// watchLate starts timers for the holds of registrations whose renewals are late,
+// and recomputes s.lateAt.
+func (s *Session) watchLate(now Time) {
+	s.lateAt = 0
+	for _, id := range s.shardOrder {
+		r := s.shards[id]
+		if r.lateAt == 0 || r.lateAt > now {
+			s.lateAt = earlier(s.lateAt, r.lateAt)
+			continue
+		}
+		r.lateAt = 0
+		for _, a := range r.members {
+			if a.phase == phaseHeld && a.id != 0 {
+				s.watch(a)
+			}
+		}
+	}
 }
 
 // renewed takes an acknowledgement: what it covers, and nothing else, has a
 // TTL from the sending of that renewal.
 func (s *Session) renewed(e *lockv1.RenewedEvent, now Time, out *Output) {
+	if !e.Unchanged && !(mutantStaleUnchanged && len(e.Covered) < len(s.cur.covered)) {
+		s.cur.covered = e.Covered
+	}
+	covered := e.Covered
+	if e.Unchanged {
+		covered = s.cur.covered
+	}
 	if e.Number == 0 || e.Number > s.lastRenew || s.lastRenew-e.Number >= rememberedRenewals {
 		return
 	}
@@ -161,7 +250,7 @@ func (s *Session) renewed(e *lockv1.RenewedEvent, now Time, out *Output) {
 			}
 		}
 	}
-	for _, c := range e.Covered {
+	for _, c := range covered {
 		r := s.at(c.Shard, c.Registration, now, out)
 		if r == nil {
 			continue
@@ -177,17 +266,24 @@ func (s *Session) renewed(e *lockv1.RenewedEvent, now Time, out *Output) {
 		}
 		if !dropped && len(r.owed) == 0 {
 			s.credit(c.Shard, r, sent, now, out)
+			if r.diverged(c.ChecksumDiff, e.Number, now) {
+				s.suspectGhost(c.Shard, now)
+			}
 			continue
 		}
 		r.owe(c.Epoch, sent)
 		s.inventorySoon(now)
 	}
+	s.watchLate(now)
 }
 
 // credit moves the lease of every hold of a registration.
 func (s *Session) credit(shard uint32, r *registration, sent Time, now Time, out *Output) {
 	if !r.isCov || sent > r.covered {
 		r.covered, r.isCov = sent, true
+		if late := sent + min(s.ttl/2, s.ttl-s.Margin()); late > now {
+			r.lateAt, s.lateAt = late, earlier(s.lateAt, late)
+		}
 		out.Covers = append(out.Covers, Cover{Registration{shard, r.number}, sent + s.ttl - s.Margin()})
 	}
 	for _, a := range slices.Clone(s.backed) {

@@ -1,5 +1,7 @@
 package core
 
+import "slices"
+
 // Names move between shards while they are held and waited for. What that means
 // for leases is in doc.go ("Holds that move").
 
@@ -20,6 +22,7 @@ func (s *Session) stray(a *acquire, now Time, out *Output) {
 	s.belong(a, Registration{}, now, out)
 	switch {
 	case a.isStray():
+		s.strays = append(s.strays, a)
 		s.lookAgain(now)
 	case a.phase == phaseWaiting:
 		s.due.set(a, max(a.own-s.Margin(), now+1))
@@ -30,9 +33,35 @@ func (s *Session) stray(a *acquire, now Time, out *Output) {
 	}
 }
 
+// expectStrays marks shards to renew and list until every stray hold is found.
+func (s *Session) expectStrays(shards []uint32) {
+	if len(s.strays) > 0 {
+		for _, id := range shards {
+			s.shard(id).mayHaveStrays = true
+		}
+	}
+}
+
+// pruneStrays drops the holds that were found or have ended, and reports whether any remain.
+func (s *Session) pruneStrays() bool {
+	if len(s.strays) == 0 {
+		return false
+	}
+	s.strays = slices.DeleteFunc(s.strays, func(a *acquire) bool { return !a.isStray() || a.id == 0 || s.bySeq[a.seq] != a })
+	if len(s.strays) > 0 {
+		return true
+	}
+	for _, r := range s.shards {
+		r.mayHaveStrays = false
+	}
+	s.strays = nil
+	return false
+}
+
 // settled: a wait was found under a registration.
 func (s *Session) settled(a *acquire, reg Registration) {
-	a.reg, a.own = reg, 0
+	s.assign(a, reg)
+	a.own = 0
 	s.due.set(a, 0)
 }
 
@@ -42,7 +71,8 @@ func (s *Session) lookAgain(now Time) { s.inventoryAt = earlier(s.inventoryAt, n
 
 // belong gives an acquire to another registration, with the lease that it has.
 func (s *Session) belong(a *acquire, reg Registration, now Time, out *Output) {
-	a.own, a.reg = s.lease(a), reg
+	a.own = s.lease(a)
+	s.assign(a, reg)
 	if a.phase != phaseHeld {
 		return
 	}

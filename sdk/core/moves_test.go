@@ -189,7 +189,7 @@ func TestEndOfAnEarlierAsking(t *testing.T) {
 	r.acquire("acquire 1")
 	r.granted(1, 7, ttl, 5, "granted #1")
 	r.step(func() { r.s.Release(r.now, 1, &r.out) }, "release 1 7")
-	r.event(&lockv1.SessionEvent{Event: &lockv1.SessionEvent_Ended{Ended: &lockv1.EndedEvent{Seq: 1, Reason: lockv1.EndReason_END_REASON_REGISTRATION_ENDED}}}, "inventory")
+	r.event(&lockv1.SessionEvent{Event: &lockv1.SessionEvent_Ended{Ended: &lockv1.EndedEvent{Seq: 1, Reason: lockv1.EndReason_END_REASON_REGISTRATION_ENDED}}}, "inventory 1")
 	r.event(&lockv1.SessionEvent{Event: &lockv1.SessionEvent_Released{Released: &lockv1.ReleasedEvent{Seq: 1}}}, "released #1")
 }
 
@@ -217,7 +217,7 @@ func TestStrayHoldEndsWithItsLease(t *testing.T) {
 			events := []*lockv1.SessionEvent{{Event: &lockv1.SessionEvent_Renewed{Renewed: &lockv1.RenewedEvent{Number: r.s.lastRenew}}}}
 			r.s.Frame(r.now, r.id, &lockv1.SessionResponse{Events: events}, &r.out)
 			w := r.words()
-			if slices.Contains(w, "inventory") {
+			if slices.Contains(w, map[string]string{"list": "inventory 1 2", "end": "inventory 2"}[how]) {
 				lists++
 			}
 			if slices.Contains(w, "lost #1 1") {

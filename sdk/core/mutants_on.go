@@ -4,6 +4,7 @@ package core
 
 // Known bugs, off until switched on.
 var (
+	mutantStaleUnchanged  bool
 	mutantLeaseFromAck    bool
 	mutantCreditBySilence bool
 	mutantEndedOnItsWay   bool
@@ -11,7 +12,8 @@ var (
 
 // Mutants are the switches by name. Test builds only.
 var Mutants = map[string]*bool{
-	"lease counted from the acknowledgement":        &mutantLeaseFromAck,
-	"acknowledgement that credits by silence":       &mutantCreditBySilence,
-	"wait called over while its name is on its way": &mutantEndedOnItsWay,
+	"unchanged acknowledgement refers to a stale list": &mutantStaleUnchanged,
+	"lease counted from the acknowledgement":           &mutantLeaseFromAck,
+	"acknowledgement that credits by silence":          &mutantCreditBySilence,
+	"wait called over while its name is on its way":    &mutantEndedOnItsWay,
 }

@@ -27,6 +27,9 @@ type Session struct {
 	byID      map[ID]*acquire
 	due       dueHeap
 	backed    []*acquire
+	strays    []*acquire // may include holds that have been found or have ended
+	cancels   cancelQueue
+	retries   retryQueue
 
 	// Leases.
 	shards      map[uint32]*registration
@@ -36,9 +39,10 @@ type Session struct {
 	renewAt     Time
 	ackedAt     Time // when the newest acknowledged renewal was sent
 	acked       bool
-	inventoryAt Time // next comparison; 0: none planned
-	inventoryOn Time // the last one
-	allAt       Time // when the next one of all shards is due
+	inventoryAt Time   // next comparison; 0: none planned
+	inventoryOn Time   // the last one
+	lateAt      Time   // at most the earliest lateAt of the registrations; 0: none
+	lastShard   uint32 // of the newest hold or wait
 
 	// Streams.
 	lastStream StreamID
@@ -90,10 +94,17 @@ func (s *Session) tick(now Time, out *Output) {
 	if s.over {
 		return
 	}
+	if s.lateAt != 0 && now >= s.lateAt {
+		s.watchLate(now)
+	}
 	for len(s.due) > 0 && s.due[0].due <= now && !s.over {
 		a := s.due[0]
 		s.due.set(a, 0)
 		s.fire(a, now, out)
+	}
+	s.cancels.advance(s, now, out)
+	if at := s.retries.wake(); at != 0 && now >= at {
+		s.retries.retry(s, 1, now, out)
 	}
 	s.tickStreams(now, out)
 	if s.ready() && now >= s.renewAt {
@@ -117,7 +128,9 @@ func (s *Session) finish(now Time, out *Output) {
 	if s.ready() {
 		wake = earlier(wake, s.renewAt)
 		wake = earlier(wake, s.inventoryAt)
+		wake = earlier(wake, s.cancels.wake())
 	}
+	wake = earlier(wake, earlier(s.lateAt, s.retries.wake()))
 	if len(s.due) > 0 {
 		wake = earlier(wake, s.due[0].due)
 	}
@@ -159,9 +172,20 @@ func (s *Session) Close(now Time, out *Output) {
 	if s.id == "" {
 		s.end(Loss{Reason: LostSession}, nil, out)
 	} else if s.ready() {
-		s.emit(out, &lockv1.SessionOp{Op: &lockv1.SessionOp_Close{Close: &lockv1.CloseOp{}}})
+		s.emit(out, &lockv1.SessionOp{Op: &lockv1.SessionOp_Close{Close: &lockv1.CloseOp{AllListed: s.allListed()}}})
 	}
 	s.finish(now, out)
+}
+
+// allListed reports whether the current stream's gateway knows the shards of all acquires.
+func (s *Session) allListed() bool {
+	for _, a := range s.bySeq {
+		held := a.phase == phaseHeld && a.reg.Number != 0
+		if !held && a.phase != phaseQueued && a.phase != phasePaused && a.firstSent <= s.cur.begunAt {
+			return false
+		}
+	}
+	return true
 }
 
 // dismiss tells the caller of an acquire that the session is over. What it
@@ -190,7 +214,7 @@ func (s *Session) end(why Loss, f *lockv1.Failure, out *Output) {
 		s.dismiss(a, why, f, out)
 	}
 	s.over = true
-	s.due, s.backed = nil, nil
+	s.due, s.backed, s.strays, s.cancels, s.retries = nil, nil, nil, cancelQueue{}, retryQueue{}
 	clear(s.bySeq)
 	if s.cur != nil {
 		out.Drop = append(out.Drop, s.cur.id)

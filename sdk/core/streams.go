@@ -24,6 +24,10 @@ type stream struct {
 	acked       uint64 // newest renewal acknowledged on it, or the one before its first
 	renewed     bool   // a renewal was acknowledged on it
 	ready       bool   // operations may be sent
+
+	// The lists that an unchanged RenewOp and RenewedEvent refer to.
+	listed  []*lockv1.KnownEpoch
+	covered []*lockv1.Covered
 }
 
 // ready reports whether operations may be sent.
@@ -199,15 +203,17 @@ func (s *Session) begin(now Time, out *Output) {
 	}
 	for _, id := range s.shardOrder {
 		r := s.shards[id]
-		r.asked, r.pending, r.parts = now, true, nil
+		r.resync, r.pending, r.parts = r.resync || r.pending, false, nil
+		if r.needsInventory() {
+			s.inventorySoon(now)
+		}
 	}
-	s.inventoryOn = now
 	s.sendAll(now, out)
 }
 
 // sendAll sends every operation that is not known to be answered.
 func (s *Session) sendAll(now Time, out *Output) {
-	for _, a := range s.inOrder(func(*acquire) bool { return true }) {
+	for _, a := range s.inOrder(func(a *acquire) bool { return a.phase != phaseHeld }) {
 		switch a.phase {
 		case phaseQueued, phaseAsked, phaseWaiting:
 			s.ask(a, now, out)

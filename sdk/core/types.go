@@ -18,7 +18,7 @@ const (
 	MaxLockDelay = 60 * time.Second
 	// minAllowance is the least scheduling allowance of a deadline.
 	minAllowance = 20 * time.Millisecond
-	// inventoryEvery is the low rate at which holds are compared.
+	// inventoryEvery is how long checksums may fail to match before an inventory is requested.
 	inventoryEvery = 60 * time.Second
 	// inventoryGap is the least time between two comparisons on suspicion, with a
 	// short TTL an eighth of that: while names move, leases wait for comparisons.
@@ -122,6 +122,7 @@ const (
 	ReasonSessionInvalid  = "SESSION_INVALID"
 	ReasonTokenNotCurrent = "TOKEN_NOT_CURRENT"
 	ReasonHoldOver        = "HOLD_OVER"
+	ReasonOverloaded      = "OVERLOADED"
 	// ReasonRevoked is this package's own: an operator ended the session.
 	ReasonRevoked = "SESSION_REVOKED"
 )
@@ -210,6 +211,9 @@ type Output struct {
 func (o *Output) Reset() {
 	clear(o.Ops)
 	clear(o.Results)
+	if cap(o.Results) > 256 {
+		o.Results = nil // a mass loss has one result per hold
+	}
 	*o = Output{Dial: o.Dial[:0], Drop: o.Drop[:0], Ops: o.Ops[:0], Results: o.Results[:0],
 		Moves: o.Moves[:0], Covers: o.Covers[:0], Ended: o.Ended[:0]}
 }
@@ -223,7 +227,7 @@ const (
 	phasePaused                  // refused for now; asks anew when due
 	phaseBacked                  // granted, but its lease is over: waits for a cover
 	phaseHeld                    // the caller has it
-	phaseLingering               // lost here; cancelled when its lock-delay is over
+	phaseLingering               // lost here; cancelled after its lock-delay, or by cancelQueue
 	phaseReleasing               // release is sent, or to be sent again
 	phaseCancelling              // cancel is sent, or to be sent again
 )
@@ -233,7 +237,6 @@ type acquire struct {
 	id        ID
 	seq       uint64
 	req       Request
-	phase     phase
 	firstSent Time
 	at        Time // when it was granted (received) or found under reg, or began to wait
 	toldAt    Time // when its caller was told of the grant
@@ -243,6 +246,9 @@ type acquire struct {
 	token     uint64
 	epoch     uint64 // of reg, when it was granted
 	tries     int
+	member    int32 // index in the members of reg
+	phase     phase
+	shed      bool // rejected because of overload, and not admitted since
 	resent    bool // its release was sent more than once
 	// doubt: it was asked for more than once under this seq, so that an end
 	// may be that of one asking only.
@@ -261,7 +267,23 @@ type registration struct {
 	known   uint64 // newest epoch applied (K6); 0: none
 	covered Time   // sending time of the newest covering renewal
 	isCov   bool
+	// lateAt is when the members need timers of their own; 0 if they have them.
+	lateAt Time
+
+	members  []*acquire // holds and waits, in no particular order
+	checksum uint64     // sum of their seqs
+	used     bool       // a member joined since the last renewal
+	listed   bool       // in the last renewal
+	// mayHaveStrays is set for the source and the destinations of migrating holds.
+	mayHaveStrays bool
+
+	// diff is the checksum difference reported for renewal diffNumber. No checksum has matched since diffSince.
+	diff       int64
+	diffNumber uint64
+	diffSince  Time
+
 	// Inventories.
+	resync  bool // the shard may have an orphan
 	asked   Time // since when the one to come has been asked for
 	pending bool
 	parts   *lockv1.InventoryEvent // of the one that is arriving

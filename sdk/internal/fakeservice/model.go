@@ -46,7 +46,8 @@ type Session struct {
 	attachment uint64
 	stream     uint64 // 0: none
 	regs       map[uint32]*reg
-	over       map[uint64]outcome // by seq
+	listed     []*lockv1.KnownEpoch // by the last RenewOp
+	over       map[uint64]outcome   // by seq
 }
 
 // outcome is how an acquire ended.
@@ -160,8 +161,7 @@ func (m *Model) resume(stream uint64, r *lockv1.ResumeOp, now Time) {
 	}
 	s.attachment, s.stream = r.Attachment, stream
 	m.streams[stream] = s
-	m.Send(stream, ev(&lockv1.SessionEvent{Event: &lockv1.SessionEvent_Resumed{Resumed: &lockv1.ResumedEvent{TtlMs: uint64(s.TTL / time.Millisecond), Registrations: uint32(len(s.regs))}}}))
-	m.inventory(s)
+	m.Send(stream, ev(&lockv1.SessionEvent{Event: &lockv1.SessionEvent_Resumed{Resumed: &lockv1.ResumedEvent{TtlMs: uint64(s.TTL / time.Millisecond)}}}))
 }
 
 func (m *Model) failed(stream uint64, code codes.Code, reason string) {
@@ -219,6 +219,9 @@ func (m *Model) sessionOp(s *Session, op *lockv1.SessionOp, now Time) {
 	}
 	switch o := op.Op.(type) {
 	case *lockv1.SessionOp_Renew:
+		if !o.Renew.Unchanged {
+			s.listed = o.Renew.Known
+		}
 		e := &lockv1.RenewedEvent{Number: o.Renew.Number}
 		for id := uint32(1); id <= m.Shards; id++ {
 			r := s.regs[id]
@@ -231,9 +234,9 @@ func (m *Model) sessionOp(s *Session, op *lockv1.SessionOp, now Time) {
 			}
 			c := &lockv1.Covered{Shard: id, Registration: r.number, Epoch: r.epoch}
 			var known uint64
-			for _, k := range o.Renew.Known {
+			for _, k := range s.listed {
 				if k.Shard == id && k.Registration == r.number {
-					known = k.Epoch
+					known, c.ChecksumDiff = k.Epoch, int64(m.checksum(s, id)-k.Checksum)
 				}
 			}
 			for _, ev := range r.events {
@@ -273,6 +276,20 @@ func (m *Model) sessionOp(s *Session, op *lockv1.SessionOp, now Time) {
 		}
 		m.Send(stream, ev(&lockv1.SessionEvent{Event: &lockv1.SessionEvent_Closed{Closed: &lockv1.ClosedEvent{}}}))
 	}
+}
+
+func (m *Model) checksum(s *Session, shard uint32) (sum uint64) {
+	for _, h := range m.holds {
+		if h.Session == s && h.Shard == shard {
+			sum += h.Seq
+		}
+	}
+	for _, w := range m.waits {
+		if w.Session == s && w.Shard == shard {
+			sum += w.Seq
+		}
+	}
+	return sum
 }
 
 // end remembers how an acquire ended.

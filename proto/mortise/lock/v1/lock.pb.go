@@ -920,9 +920,11 @@ type RenewOp struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Rises by one per RenewOp of the session, over all its streams.
 	Number uint64 `protobuf:"varint,1,opt,name=number,proto3" json:"number,omitempty"`
-	// The newest epoch that the client knows per registration. Events up to
-	// these need not be told again.
-	Known         []*KnownEpoch `protobuf:"bytes,2,rep,name=known,proto3" json:"known,omitempty"`
+	// The registrations to renew, at most one per shard. It must include every
+	// registration with a hold or a wait; an empty one needs no renewal.
+	Known []*KnownEpoch `protobuf:"bytes,2,rep,name=known,proto3" json:"known,omitempty"`
+	// known is omitted, and equal to that of the previous RenewOp on this stream.
+	Unchanged     bool `protobuf:"varint,3,opt,name=unchanged,proto3" json:"unchanged,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -971,12 +973,23 @@ func (x *RenewOp) GetKnown() []*KnownEpoch {
 	return nil
 }
 
-// KnownEpoch names a registration and the newest epoch heard of it.
+func (x *RenewOp) GetUnchanged() bool {
+	if x != nil {
+		return x.Unchanged
+	}
+	return false
+}
+
+// KnownEpoch is the client's view of one registration.
 type KnownEpoch struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Shard         uint32                 `protobuf:"varint,1,opt,name=shard,proto3" json:"shard,omitempty"`
-	Registration  uint64                 `protobuf:"varint,2,opt,name=registration,proto3" json:"registration,omitempty"`
-	Epoch         uint64                 `protobuf:"varint,3,opt,name=epoch,proto3" json:"epoch,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Shard uint32                 `protobuf:"varint,1,opt,name=shard,proto3" json:"shard,omitempty"`
+	// 0: the session's live registration in the shard, if it has one.
+	Registration uint64 `protobuf:"varint,2,opt,name=registration,proto3" json:"registration,omitempty"`
+	// The newest epoch applied. Events up to it are not sent again.
+	Epoch uint64 `protobuf:"varint,3,opt,name=epoch,proto3" json:"epoch,omitempty"`
+	// Sum of the seqs of the registration's holds and waits, modulo 2^64.
+	Checksum      uint64 `protobuf:"varint,4,opt,name=checksum,proto3" json:"checksum,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1032,6 +1045,13 @@ func (x *KnownEpoch) GetEpoch() uint64 {
 	return 0
 }
 
+func (x *KnownEpoch) GetChecksum() uint64 {
+	if x != nil {
+		return x.Checksum
+	}
+	return 0
+}
+
 // AcquireOp asks for a lock. Repeating it with the same seq is harmless: the
 // answer is the present truth of that acquire.
 type AcquireOp struct {
@@ -1048,8 +1068,11 @@ type AcquireOp struct {
 	WaitMs *uint64 `protobuf:"varint,6,opt,name=wait_ms,json=waitMs,proto3,oneof" json:"wait_ms,omitempty"`
 	// After an expiry of this hold the name stays unavailable that long. At
 	// most 60,000.
-	LockDelayMs   *uint64 `protobuf:"varint,7,opt,name=lock_delay_ms,json=lockDelayMs,proto3,oneof" json:"lock_delay_ms,omitempty"`
-	Tier          Tier    `protobuf:"varint,8,opt,name=tier,proto3,enum=mortise.lock.v1.Tier" json:"tier,omitempty"`
+	LockDelayMs *uint64 `protobuf:"varint,7,opt,name=lock_delay_ms,json=lockDelayMs,proto3,oneof" json:"lock_delay_ms,omitempty"`
+	Tier        Tier    `protobuf:"varint,8,opt,name=tier,proto3,enum=mortise.lock.v1.Tier" json:"tier,omitempty"`
+	// This seq was sent before, so it may already hold or wait. An overloaded
+	// gateway forwards it instead of rejecting it.
+	Resent        bool `protobuf:"varint,15,opt,name=resent,proto3" json:"resent,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1138,6 +1161,13 @@ func (x *AcquireOp) GetTier() Tier {
 		return x.Tier
 	}
 	return Tier_TIER_UNSPECIFIED
+}
+
+func (x *AcquireOp) GetResent() bool {
+	if x != nil {
+		return x.Resent
+	}
+	return false
 }
 
 // CancelOp makes sure that the acquire holds nothing, now and later.
@@ -1256,7 +1286,11 @@ func (x *ReleaseOp) GetToken() uint64 {
 
 // CloseOp ends the session and frees all that it holds.
 type CloseOp struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Every hold and wait is in a registration that a RenewOp on this stream
+	// listed, or was requested on this stream only. If unset on a resumed stream,
+	// the gateway searches all shards for the session.
+	AllListed     bool `protobuf:"varint,1,opt,name=all_listed,json=allListed,proto3" json:"all_listed,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1291,13 +1325,19 @@ func (*CloseOp) Descriptor() ([]byte, []int) {
 	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{12}
 }
 
+func (x *CloseOp) GetAllListed() bool {
+	if x != nil {
+		return x.AllListed
+	}
+	return false
+}
+
 // InventoryOp asks for the full list of holds and waits, to compare. One that
 // comes while a registration is being listed asks for one more list after that,
 // however many come.
 type InventoryOp struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Shards in which to list what the session has; empty: all. Where it is not
-	// registered there is nothing to list, and no answer.
+	// Shards to list; empty: all that this stream has used or resumed.
 	Shards        []uint32 `protobuf:"varint,1,rep,packed,name=shards,proto3" json:"shards,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1723,15 +1763,11 @@ func (x *OpenedEvent) GetTtlMs() uint64 {
 	return 0
 }
 
-// ResumedEvent answers ResumeOp once every shard where the session is
-// registered committed the attachment. Inventories follow, one per
-// registration, before anything else of that registration, but for
-// acknowledgements of renewals that named it: those come at any time.
+// ResumedEvent answers ResumeOp. The client then resends its unanswered
+// operations; losses that it missed arrive with the next RenewedEvent.
 type ResumedEvent struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	TtlMs uint64                 `protobuf:"varint,1,opt,name=ttl_ms,json=ttlMs,proto3" json:"ttl_ms,omitempty"`
-	// Registrations found; each sends one InventoryEvent.
-	Registrations uint32 `protobuf:"varint,2,opt,name=registrations,proto3" json:"registrations,omitempty"`
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	TtlMs         uint64                 `protobuf:"varint,1,opt,name=ttl_ms,json=ttlMs,proto3" json:"ttl_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1773,19 +1809,15 @@ func (x *ResumedEvent) GetTtlMs() uint64 {
 	return 0
 }
 
-func (x *ResumedEvent) GetRegistrations() uint32 {
-	if x != nil {
-		return x.Registrations
-	}
-	return 0
-}
-
 // RenewedEvent acknowledges one RenewOp for some registrations; several may
 // come for one number. What is not covered is not renewed.
 type RenewedEvent struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Number        uint64                 `protobuf:"varint,1,opt,name=number,proto3" json:"number,omitempty"`
-	Covered       []*Covered             `protobuf:"bytes,2,rep,name=covered,proto3" json:"covered,omitempty"`
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	Number  uint64                 `protobuf:"varint,1,opt,name=number,proto3" json:"number,omitempty"`
+	Covered []*Covered             `protobuf:"bytes,2,rep,name=covered,proto3" json:"covered,omitempty"`
+	// covered is omitted, and equal to that of the previous RenewedEvent on this
+	// stream.
+	Unchanged     bool `protobuf:"varint,3,opt,name=unchanged,proto3" json:"unchanged,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1834,6 +1866,13 @@ func (x *RenewedEvent) GetCovered() []*Covered {
 	return nil
 }
 
+func (x *RenewedEvent) GetUnchanged() bool {
+	if x != nil {
+		return x.Unchanged
+	}
+	return false
+}
+
 // Covered is one registration that did renew.
 type Covered struct {
 	state        protoimpl.MessageState `protogen:"open.v1"`
@@ -1848,6 +1887,9 @@ type Covered struct {
 	// ask for the inventory before crediting. With one of this epoch or a later one,
 	// this acknowledgement counts for what it lists.
 	EventsDropped bool `protobuf:"varint,5,opt,name=events_dropped,json=eventsDropped,proto3" json:"events_dropped,omitempty"`
+	// The shard's checksum minus KnownEpoch.checksum. Operations in flight cause
+	// transient differences; a stable one calls for an InventoryOp.
+	ChecksumDiff  int64 `protobuf:"zigzag64,15,opt,name=checksum_diff,json=checksumDiff,proto3" json:"checksum_diff,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1915,6 +1957,13 @@ func (x *Covered) GetEventsDropped() bool {
 		return x.EventsDropped
 	}
 	return false
+}
+
+func (x *Covered) GetChecksumDiff() int64 {
+	if x != nil {
+		return x.ChecksumDiff
+	}
+	return 0
 }
 
 // EpochEvent is one numbered change of a registration's holds that was not
@@ -4595,15 +4644,17 @@ const file_mortise_lock_v1_lock_proto_rawDesc = "" +
 	"session_id\x18\x01 \x01(\tR\tsessionId\x12\x1e\n" +
 	"\n" +
 	"attachment\x18\x02 \x01(\x04R\n" +
-	"attachment\"T\n" +
+	"attachment\"r\n" +
 	"\aRenewOp\x12\x16\n" +
 	"\x06number\x18\x01 \x01(\x04R\x06number\x121\n" +
-	"\x05known\x18\x02 \x03(\v2\x1b.mortise.lock.v1.KnownEpochR\x05known\"\\\n" +
+	"\x05known\x18\x02 \x03(\v2\x1b.mortise.lock.v1.KnownEpochR\x05known\x12\x1c\n" +
+	"\tunchanged\x18\x03 \x01(\bR\tunchanged\"x\n" +
 	"\n" +
 	"KnownEpoch\x12\x14\n" +
 	"\x05shard\x18\x01 \x01(\rR\x05shard\x12\"\n" +
 	"\fregistration\x18\x02 \x01(\x04R\fregistration\x12\x14\n" +
-	"\x05epoch\x18\x03 \x01(\x04R\x05epoch\"\xbc\x02\n" +
+	"\x05epoch\x18\x03 \x01(\x04R\x05epoch\x12\x1a\n" +
+	"\bchecksum\x18\x04 \x01(\x04R\bchecksum\"\xd4\x02\n" +
 	"\tAcquireOp\x12\x10\n" +
 	"\x03seq\x18\x01 \x01(\x04R\x03seq\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12)\n" +
@@ -4612,7 +4663,8 @@ const file_mortise_lock_v1_lock_proto_rawDesc = "" +
 	"\x05limit\x18\x05 \x01(\rH\x01R\x05limit\x88\x01\x01\x12\x1c\n" +
 	"\await_ms\x18\x06 \x01(\x04H\x02R\x06waitMs\x88\x01\x01\x12'\n" +
 	"\rlock_delay_ms\x18\a \x01(\x04H\x03R\vlockDelayMs\x88\x01\x01\x12)\n" +
-	"\x04tier\x18\b \x01(\x0e2\x15.mortise.lock.v1.TierR\x04tierB\n" +
+	"\x04tier\x18\b \x01(\x0e2\x15.mortise.lock.v1.TierR\x04tier\x12\x16\n" +
+	"\x06resent\x18\x0f \x01(\bR\x06resentB\n" +
 	"\n" +
 	"\b_permitsB\b\n" +
 	"\x06_limitB\n" +
@@ -4625,8 +4677,10 @@ const file_mortise_lock_v1_lock_proto_rawDesc = "" +
 	"\tReleaseOp\x12\x10\n" +
 	"\x03seq\x18\x01 \x01(\x04R\x03seq\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x14\n" +
-	"\x05token\x18\x03 \x01(\x04R\x05token\"\t\n" +
-	"\aCloseOp\"%\n" +
+	"\x05token\x18\x03 \x01(\x04R\x05token\"(\n" +
+	"\aCloseOp\x12\x1d\n" +
+	"\n" +
+	"all_listed\x18\x01 \x01(\bR\tallListed\"%\n" +
 	"\vInventoryOp\x12\x16\n" +
 	"\x06shards\x18\x01 \x03(\rR\x06shards\"n\n" +
 	"\x0fSessionResponse\x12$\n" +
@@ -4652,19 +4706,20 @@ const file_mortise_lock_v1_lock_proto_rawDesc = "" +
 	"\vOpenedEvent\x12\x1d\n" +
 	"\n" +
 	"session_id\x18\x01 \x01(\tR\tsessionId\x12\x15\n" +
-	"\x06ttl_ms\x18\x02 \x01(\x04R\x05ttlMs\"K\n" +
+	"\x06ttl_ms\x18\x02 \x01(\x04R\x05ttlMs\"+\n" +
 	"\fResumedEvent\x12\x15\n" +
-	"\x06ttl_ms\x18\x01 \x01(\x04R\x05ttlMs\x12$\n" +
-	"\rregistrations\x18\x02 \x01(\rR\rregistrations\"Z\n" +
+	"\x06ttl_ms\x18\x01 \x01(\x04R\x05ttlMsJ\x04\b\x02\x10\x03\"x\n" +
 	"\fRenewedEvent\x12\x16\n" +
 	"\x06number\x18\x01 \x01(\x04R\x06number\x122\n" +
-	"\acovered\x18\x02 \x03(\v2\x18.mortise.lock.v1.CoveredR\acovered\"\xb5\x01\n" +
+	"\acovered\x18\x02 \x03(\v2\x18.mortise.lock.v1.CoveredR\acovered\x12\x1c\n" +
+	"\tunchanged\x18\x03 \x01(\bR\tunchanged\"\xda\x01\n" +
 	"\aCovered\x12\x14\n" +
 	"\x05shard\x18\x01 \x01(\rR\x05shard\x12\"\n" +
 	"\fregistration\x18\x02 \x01(\x04R\fregistration\x12\x14\n" +
 	"\x05epoch\x18\x03 \x01(\x04R\x05epoch\x123\n" +
 	"\x06events\x18\x04 \x03(\v2\x1b.mortise.lock.v1.EpochEventR\x06events\x12%\n" +
-	"\x0eevents_dropped\x18\x05 \x01(\bR\reventsDropped\"[\n" +
+	"\x0eevents_dropped\x18\x05 \x01(\bR\reventsDropped\x12#\n" +
+	"\rchecksum_diff\x18\x0f \x01(\x12R\fchecksumDiff\"[\n" +
 	"\n" +
 	"EpochEvent\x12\x14\n" +
 	"\x05epoch\x18\x01 \x01(\x04R\x05epoch\x12/\n" +

@@ -2664,8 +2664,12 @@ type Renew struct {
 	// The client's KeepAlive number; unary calls use numbers of the gateway.
 	Number uint64 `protobuf:"varint,2,opt,name=number,proto3" json:"number,omitempty"`
 	// 0 for unary calls.
-	Attachment    uint64           `protobuf:"varint,3,opt,name=attachment,proto3" json:"attachment,omitempty"`
-	Known         []*v1.KnownEpoch `protobuf:"bytes,4,rep,name=known,proto3" json:"known,omitempty"`
+	Attachment uint64           `protobuf:"varint,3,opt,name=attachment,proto3" json:"attachment,omitempty"`
+	Known      []*v1.KnownEpoch `protobuf:"bytes,4,rep,name=known,proto3" json:"known,omitempty"`
+	// If set, only the shards in known are renewed, and the node caches known under
+	// this ID for at least 30 s after its last use. A later Renew of the session
+	// and attachment on this stream may then omit known. An unknown ID is ignored.
+	ListId        uint64 `protobuf:"varint,15,opt,name=list_id,json=listId,proto3" json:"list_id,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2728,16 +2732,28 @@ func (x *Renew) GetKnown() []*v1.KnownEpoch {
 	return nil
 }
 
+func (x *Renew) GetListId() uint64 {
+	if x != nil {
+		return x.ListId
+	}
+	return 0
+}
+
 // Renewed acknowledges a renewal for the registrations that it covers. One
 // renewal may get several, one per worker and confirmation round, and none
 // for shards that this node does not lead: those are in elsewhere.
 type Renewed struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	SessionId     []byte                 `protobuf:"bytes,1,opt,name=session_id,json=sessionId,proto3" json:"session_id,omitempty"`
-	Number        uint64                 `protobuf:"varint,2,opt,name=number,proto3" json:"number,omitempty"`
-	Covered       []*v1.Covered          `protobuf:"bytes,3,rep,name=covered,proto3" json:"covered,omitempty"`
-	Elsewhere     []*LeaderHint          `protobuf:"bytes,4,rep,name=elsewhere,proto3" json:"elsewhere,omitempty"`
-	Attachment    uint64                 `protobuf:"varint,5,opt,name=attachment,proto3" json:"attachment,omitempty"`
+	state      protoimpl.MessageState `protogen:"open.v1"`
+	SessionId  []byte                 `protobuf:"bytes,1,opt,name=session_id,json=sessionId,proto3" json:"session_id,omitempty"`
+	Number     uint64                 `protobuf:"varint,2,opt,name=number,proto3" json:"number,omitempty"`
+	Covered    []*v1.Covered          `protobuf:"bytes,3,rep,name=covered,proto3" json:"covered,omitempty"`
+	Elsewhere  []*LeaderHint          `protobuf:"bytes,4,rep,name=elsewhere,proto3" json:"elsewhere,omitempty"`
+	Attachment uint64                 `protobuf:"varint,5,opt,name=attachment,proto3" json:"attachment,omitempty"`
+	// Set in response to a Renew that omitted known. Bit i%8 of unchanged[i/8]
+	// stands for a Covered with the shard, registration and epoch of entry i of
+	// that list, and no other field.
+	ListId        uint64 `protobuf:"varint,14,opt,name=list_id,json=listId,proto3" json:"list_id,omitempty"`
+	Unchanged     []byte `protobuf:"bytes,15,opt,name=unchanged,proto3" json:"unchanged,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2805,6 +2821,20 @@ func (x *Renewed) GetAttachment() uint64 {
 		return x.Attachment
 	}
 	return 0
+}
+
+func (x *Renewed) GetListId() uint64 {
+	if x != nil {
+		return x.ListId
+	}
+	return 0
+}
+
+func (x *Renewed) GetUnchanged() []byte {
+	if x != nil {
+		return x.Unchanged
+	}
+	return nil
 }
 
 // Push is news for a session that nobody asked for.
@@ -5362,7 +5392,7 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"\x05waits\x18\x06 \x01(\x04R\x05waits\"@\n" +
 	"\n" +
 	"RenewBatch\x122\n" +
-	"\brenewals\x18\x01 \x03(\v2\x16.mortise.node.v1.RenewR\brenewals\"\x91\x01\n" +
+	"\brenewals\x18\x01 \x03(\v2\x16.mortise.node.v1.RenewR\brenewals\"\xaa\x01\n" +
 	"\x05Renew\x12\x1d\n" +
 	"\n" +
 	"session_id\x18\x01 \x01(\fR\tsessionId\x12\x16\n" +
@@ -5370,7 +5400,8 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"\n" +
 	"attachment\x18\x03 \x01(\x04R\n" +
 	"attachment\x121\n" +
-	"\x05known\x18\x04 \x03(\v2\x1b.mortise.lock.v1.KnownEpochR\x05known\"\xcf\x01\n" +
+	"\x05known\x18\x04 \x03(\v2\x1b.mortise.lock.v1.KnownEpochR\x05known\x12\x17\n" +
+	"\alist_id\x18\x0f \x01(\x04R\x06listId\"\x86\x02\n" +
 	"\aRenewed\x12\x1d\n" +
 	"\n" +
 	"session_id\x18\x01 \x01(\fR\tsessionId\x12\x16\n" +
@@ -5379,7 +5410,9 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"\telsewhere\x18\x04 \x03(\v2\x1b.mortise.node.v1.LeaderHintR\telsewhere\x12\x1e\n" +
 	"\n" +
 	"attachment\x18\x05 \x01(\x04R\n" +
-	"attachment\"\xea\x01\n" +
+	"attachment\x12\x17\n" +
+	"\alist_id\x18\x0e \x01(\x04R\x06listId\x12\x1c\n" +
+	"\tunchanged\x18\x0f \x01(\fR\tunchanged\"\xea\x01\n" +
 	"\x04Push\x12\x1d\n" +
 	"\n" +
 	"session_id\x18\x01 \x01(\fR\tsessionId\x120\n" +

@@ -1,0 +1,309 @@
+package core
+
+import (
+	"cmp"
+	"slices"
+	"time"
+
+	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
+)
+
+// Renewals of stream sessions; see docs/design/stream-leases.md.
+
+const (
+	// maxUnknownShards bounds the entries of a RenewOp beyond the shards in this gateway's map.
+	maxUnknownShards = 4096
+	// listReuse is how long after its last use a node's cached list is relied on.
+	listReuse = 20 * time.Second
+	// maxAckDelay bounds the wait for the remaining acknowledgements of a heartbeat.
+	// The ReadIndex rounds of different nodes are up to 200 ms apart.
+	maxAckDelay = 300 * time.Millisecond
+)
+
+// heartbeat is the newest RenewOp of a stream and the progress of its forwarding.
+type heartbeat struct {
+	number  uint64
+	arrived Time
+	listed  []*lockv1.KnownEpoch // by the client, sorted by shard
+	pending []renewTarget        // not acknowledged yet, sorted by shard
+	lists   []nodeLists
+	queued  bool // in heartbeats.streams
+
+	acks     *lockv1.RenewedEvent // not sent to the client yet
+	acksDue  timer
+	lastAcks []*lockv1.Covered // of the previous RenewedEvent
+}
+
+// renewTarget is one shard in which a heartbeat must be acknowledged.
+type renewTarget struct {
+	*lockv1.KnownEpoch
+	// node and term describe the last attempt; node is 0 if one is due.
+	node, term uint64
+	sentAt     Time
+	retries    int
+}
+
+// nodeLists are the renewal lists of one session that one node may refer to.
+type nodeLists struct {
+	node   uint64
+	sentAt Time
+	// cached was the last list sent in full, abbreviated the last one sent by ID.
+	cached, abbreviated *nodev1.Renew
+}
+
+func sameEntry(a, b *lockv1.KnownEpoch) bool {
+	return a.Shard == b.Shard && a.Registration == b.Registration && a.Epoch == b.Epoch && a.Checksum == b.Checksum
+}
+
+// setListed stores the client's entries without unknown fields, since they are
+// forwarded on streams that all clients share.
+func (h *heartbeat) setListed(known []*lockv1.KnownEpoch) {
+	for _, k := range known {
+		k.ProtoReflect().SetUnknown(nil)
+	}
+	known = slices.Clone(known)
+	slices.SortStableFunc(known, func(a, b *lockv1.KnownEpoch) int { return cmp.Compare(a.Shard, b.Shard) })
+	h.listed = slices.CompactFunc(known, func(a, b *lockv1.KnownEpoch) bool { return a.Shard == b.Shard })
+}
+
+// registration returns the registration that the client lists for a shard, or 0.
+func (h *heartbeat) registration(shard uint32) uint64 {
+	i, ok := slices.BinarySearchFunc(h.listed, shard, func(k *lockv1.KnownEpoch, s uint32) int { return cmp.Compare(k.Shard, s) })
+	if !ok {
+		return 0
+	}
+	return h.listed[i].Registration
+}
+
+func (h *heartbeat) index(shard uint32) (int, bool) {
+	return slices.BinarySearchFunc(h.pending, shard, func(t renewTarget, s uint32) int { return cmp.Compare(t.Shard, s) })
+}
+
+// include adds a shard in which the session may have state that the client does not know yet.
+func (h *heartbeat) include(shard uint32) {
+	if i, ok := h.index(shard); !ok && h.registration(shard) == 0 {
+		h.pending = slices.Insert(h.pending, i, renewTarget{KnownEpoch: &lockv1.KnownEpoch{Shard: shard}})
+	}
+}
+
+// registered repeats an attempt that may have reached the shard before the registration existed.
+func (h *heartbeat) registered(shard uint32, registration uint64) {
+	if i, ok := h.index(shard); ok && h.pending[i].Registration != registration {
+		h.pending[i].node = 0
+	}
+}
+
+// remove stops waiting for a shard's acknowledgement.
+func (h *heartbeat) remove(shard uint32) {
+	if i, ok := h.index(shard); ok {
+		h.pending = slices.Delete(h.pending, i, i+1)
+	}
+}
+
+func (h *heartbeat) listsOf(node uint64) *nodeLists {
+	for i := range h.lists {
+		if h.lists[i].node == node {
+			return &h.lists[i]
+		}
+	}
+	h.lists = append(h.lists, nodeLists{node: node})
+	return &h.lists[len(h.lists)-1]
+}
+
+// expand returns a node's acknowledgements, including the abbreviated ones.
+func (h *heartbeat) expand(node uint64, r *nodev1.Renewed) []*lockv1.Covered {
+	covered := r.Covered
+	list := h.listsOf(node).abbreviated
+	if list == nil || list.ListId != r.ListId || len(r.Unchanged) != (len(list.Known)+7)/8 {
+		return covered
+	}
+	for i, k := range list.Known {
+		if r.Unchanged[i/8]&(1<<(i%8)) != 0 {
+			covered = append(covered, &lockv1.Covered{Shard: k.Shard, Registration: k.Registration, Epoch: k.Epoch})
+		}
+	}
+	return covered
+}
+
+// takeAcks returns the gathered acknowledgements, abbreviated if they repeat the previous ones.
+func (h *heartbeat) takeAcks() *lockv1.RenewedEvent {
+	e, last := h.acks, h.lastAcks
+	slices.SortStableFunc(e.Covered, func(a, b *lockv1.Covered) int { return cmp.Compare(a.Shard, b.Shard) })
+	h.acks, h.lastAcks = nil, e.Covered
+	plain := func(c *lockv1.Covered) bool { return len(c.Events) == 0 && !c.EventsDropped && c.ChecksumDiff == 0 }
+	if len(last) > 0 && slices.EqualFunc(e.Covered, last, func(a, b *lockv1.Covered) bool {
+		return a.Shard == b.Shard && a.Registration == b.Registration && a.Epoch == b.Epoch && plain(a) && plain(b)
+	}) {
+		e.Covered, e.Unchanged = nil, true
+	}
+	return e
+}
+
+// heartbeats forwards the heartbeats of all streams in batches.
+type heartbeats struct {
+	c        *Core
+	streams  []*stream // with pending shards
+	timer    timer
+	lastList uint64
+}
+
+// receive takes a client's heartbeat.
+func (b *heartbeats) receive(st *stream, r *lockv1.RenewOp, now Time, out *Output) {
+	c, s, h := b.c, st.sess, &st.heartbeat
+	if limit := len(c.shards) + maxUnknownShards; len(r.Known) > limit {
+		c.endStream(st, LimitReached("renew_entries", limit), now, out)
+		return
+	}
+	if !r.Unchanged {
+		h.setListed(r.Known)
+	}
+	h.number, h.arrived, h.pending = r.Number, now, h.pending[:0]
+	for _, k := range h.listed {
+		h.pending = append(h.pending, renewTarget{KnownEpoch: k})
+		if sh := c.shards[shardID(k.Shard)]; sh == nil {
+			out.WantMap = true
+		} else if s.attachment > 1 {
+			c.register(s.at(sh), now, out) // fences the previous stream
+		}
+	}
+	for _, q := range s.reqs {
+		// A Register needs no lease, but an isolated gateway must not acknowledge by itself.
+		if q.pb.GetAcquire() != nil || q.pb.GetRegister() != nil && len(h.pending) == 0 {
+			h.include(uint32(q.shard.id))
+		}
+	}
+	far := false
+	for _, g := range s.regs {
+		if far = far || !g.shard.near; now < g.renewUntil {
+			h.include(uint32(g.shard.id))
+		}
+	}
+	if len(h.pending) == 0 {
+		b.gather(st, r.Number, nil, now, out)
+	} else if far {
+		st.frame(now, out) // shows that the gateway is alive while remote acknowledgements are in flight
+	}
+	b.schedule(st, now)
+}
+
+func (b *heartbeats) schedule(st *stream, now Time) {
+	h := &st.heartbeat
+	if h.number == 0 || len(h.pending) == 0 {
+		return
+	}
+	if !h.queued {
+		h.queued = true
+		b.streams = append(b.streams, st)
+	}
+	b.c.timers.setEarlier(&b.timer, now+gatherRenewals)
+}
+
+// fire forwards the heartbeats that are neither fully acknowledged nor too old (G6).
+func (b *heartbeats) fire(now Time, out *Output) {
+	b.streams = slices.DeleteFunc(b.streams, func(st *stream) bool {
+		h := &st.heartbeat
+		if h.queued = len(h.pending) > 0 && now-h.arrived <= st.sess.ttl/3; h.queued {
+			b.forward(st, now, out)
+		} else {
+			b.c.settle(st)
+		}
+		return !h.queued
+	})
+	if len(b.streams) > 0 {
+		b.c.timers.setEarlier(&b.timer, now+2*gatherRenewals)
+	}
+}
+
+// forward sends each node one record with its due shards. A shard is due again
+// after a leader change, and otherwise with exponential backoff.
+func (b *heartbeats) forward(st *stream, now Time, out *Output) {
+	type record struct {
+		node  *node
+		known []*lockv1.KnownEpoch
+		retry bool
+	}
+	var records []record
+	h := &st.heartbeat
+	for i := range h.pending {
+		t := &h.pending[i]
+		sh := b.c.shards[shardID(t.Shard)]
+		n := b.route(sh, h.number)
+		if n == nil {
+			continue
+		}
+		if t.node == n.id && t.term == sh.term && t.sentAt >= n.upAt {
+			if now-t.sentAt < n.patience(renewRetry)<<t.retries {
+				continue
+			}
+			t.retries++
+		}
+		k := slices.IndexFunc(records, func(r record) bool { return r.node == n })
+		if k < 0 {
+			k, records = len(records), append(records, record{node: n})
+		}
+		records[k].known, records[k].retry = append(records[k].known, t.KnownEpoch), records[k].retry || t.retries > 0
+		t.node, t.term, t.sentAt = n.id, sh.term, now
+	}
+	for _, r := range records {
+		msg := &nodev1.Renew{SessionId: st.sess.id[:], Number: h.number, Attachment: st.sess.attachment}
+		l := h.listsOf(r.node.id)
+		if !r.retry && l.sentAt > r.node.upAt && now-l.sentAt < listReuse && slices.EqualFunc(r.known, l.cached.GetKnown(), sameEntry) {
+			msg.ListId, l.abbreviated = l.cached.ListId, l.cached
+		} else {
+			b.lastList++
+			msg.ListId, msg.Known, l.cached = b.lastList, r.known, msg
+		}
+		l.sentAt = now
+		o := b.c.nodeOut(r.node, out)
+		o.Renew = append(o.Renew, msg)
+	}
+}
+
+// route returns the shard's leader or, if that is unknown or unreachable, a
+// replica that can send a leader hint. It returns nil if there is neither.
+func (b *heartbeats) route(s *shardState, rotation uint64) *node {
+	if s == nil {
+		return nil
+	}
+	if n := b.c.nodes[s.leader]; n != nil && n.up {
+		return n
+	}
+	for i := range uint64(len(s.replicas)) {
+		if n := b.c.nodes[s.replicas[(rotation+i)%uint64(len(s.replicas))]]; n != nil && n.up {
+			return n
+		}
+	}
+	return nil
+}
+
+// acknowledged takes a node's response to one of the stream's heartbeats.
+func (b *heartbeats) acknowledged(st *stream, n *node, r *nodev1.Renewed, now Time, out *Output) {
+	h := &st.heartbeat
+	covered := h.expand(n.id, r)
+	if r.Number == h.number {
+		for _, cv := range covered {
+			h.remove(cv.Shard)
+		}
+	}
+	if len(covered) > 0 {
+		b.gather(st, r.Number, covered, now, out)
+	}
+}
+
+// gather merges the acknowledgements of one heartbeat into one event.
+func (b *heartbeats) gather(st *stream, number uint64, covered []*lockv1.Covered, now Time, out *Output) {
+	h := &st.heartbeat
+	if h.acks != nil && h.acks.Number != number {
+		st.frame(now, out)
+	}
+	if h.acks == nil {
+		h.acks = &lockv1.RenewedEvent{Number: number}
+		b.c.timers.set(&h.acksDue, max(now+gatherRenewals, h.arrived+min(st.sess.ttl/32, maxAckDelay)))
+	}
+	h.acks.Covered = append(h.acks.Covered, covered...)
+	if len(h.pending) == 0 || number != h.number {
+		b.c.timers.stop(&h.acksDue)
+		st.frame(now, out)
+	}
+}

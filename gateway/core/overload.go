@@ -1,0 +1,56 @@
+package core
+
+import (
+	"fmt"
+	"time"
+
+	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+	"google.golang.org/grpc/codes"
+)
+
+const (
+	// targetLatency is the command latency, beyond network time, above which a shard counts as slow.
+	targetLatency = 200 * time.Millisecond
+	// minInFlight is the number of unanswered requests below which a gateway rejects
+	// no acquire: latency at low concurrency is not caused by its queueing.
+	minInFlight = 256
+)
+
+// congestion detects a standing queue on the path to one shard. As in CoDel
+// (RFC 8289), latency must stay above the target for a whole interval, so a burst
+// or a single slow sync is not overload. Neither is a leader that stops responding.
+type congestion struct {
+	// first and last delimit the current run of slow responses.
+	first, last Time
+	latency     Time // of the last response, if it was slow
+}
+
+func (q *congestion) observe(latency, target, now Time) {
+	if latency <= target {
+		*q = congestion{}
+		return
+	}
+	if now-q.last > q.latency+latency || q.latency == 0 {
+		q.first = now
+	}
+	q.last, q.latency = now, latency
+}
+
+func (q *congestion) standing(now Time) bool {
+	return q.last-q.first >= targetLatency && now-q.last <= q.latency
+}
+
+// shed returns the rejection of a new acquire if the name's shard is overloaded, or nil.
+func (c *Core) shed(name string, now Time) *lockv1.Failure {
+	if len(c.byID)-c.waiting < minInFlight || c.router == nil {
+		return nil
+	}
+	id, _ := c.router.Route(name)
+	s := c.shards[id]
+	if s == nil || !s.congestion.standing(now) {
+		return nil
+	}
+	f := fail(codes.ResourceExhausted, ReasonOverloaded, "", "", fmt.Sprintf("shard %d is overloaded; retry later", id))
+	f.Detail.Shard, f.Detail.RetryAfterMs = uint32(id), millis(min(s.congestion.latency, time.Second))
+	return f
+}

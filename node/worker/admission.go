@@ -1,0 +1,140 @@
+package worker
+
+import (
+	"time"
+
+	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
+)
+
+// Raft messages, ticks, renewals and expiries are handled in every step. These
+// limits keep steps short, so that no backlog of other work delays them.
+const (
+	// stepRequests is the number of requests that one step takes from the admission queue.
+	stepRequests = 2048
+	// minShare is the part of stepRequests that is reserved for each lower priority.
+	minShare = stepRequests / 16
+	// stepRecords is the number of applied commands and listed holds after which
+	// a step defers follower applies and inventories.
+	stepRecords = 8192
+	// maxQueueDelay is the time that an acquire may wait for its proposal before it is
+	// rejected. It exceeds the gateways' latency target, since rejecting there is cheaper.
+	maxQueueDelay = Time(500 * time.Millisecond)
+)
+
+type priority int
+
+const (
+	priorityLease   priority = iota // frees a lock, or a lease depends on it
+	priorityNew                     // acquires and point reads
+	priorityListing                 // scans
+	priorities
+)
+
+// arrival is a request with the time at which the worker received it.
+type arrival struct {
+	Request
+	at Time
+}
+
+// orderKey identifies the commands that must stay in FIFO order.
+type orderKey struct {
+	shard        uint32
+	registration uint64
+	name         string
+}
+
+// classify returns the request's priority, and a zero key if it needs no ordering.
+func classify(q *nodev1.Request) (priority, orderKey) {
+	switch op := q.GetOp().(type) {
+	case *nodev1.Request_Acquire:
+		return priorityNew, orderKey{q.Shard, op.Acquire.GetActing().GetRegistration(), op.Acquire.GetName()}
+	case *nodev1.Request_Release:
+		return priorityLease, orderKey{q.Shard, op.Release.GetActing().GetRegistration(), op.Release.GetName()}
+	case *nodev1.Request_Cancel:
+		return priorityLease, orderKey{q.Shard, op.Cancel.GetActing().GetRegistration(), op.Cancel.GetName()}
+	case *nodev1.Request_Describe, *nodev1.Request_CheckToken:
+		return priorityNew, orderKey{}
+	case *nodev1.Request_List, *nodev1.Request_ListRegistrations:
+		return priorityListing, orderKey{}
+	}
+	return priorityLease, orderKey{}
+}
+
+// admission queues the requests that exceed a step's budget. The host bounds it by
+// not reading from gateways while Worker.Backlog is large. The zero value is ready to use.
+type admission struct {
+	queues [priorities][]arrival
+	// keys records the queue of each key's commands. A command joins earlier ones
+	// with its key regardless of its own priority, which keeps them in order.
+	keys map[orderKey]keyQueue
+}
+
+type keyQueue struct {
+	priority priority
+	count    int
+}
+
+func (a *admission) len() (n int) {
+	for _, q := range a.queues {
+		n += len(q)
+	}
+	return n
+}
+
+func (a *admission) push(q arrival) {
+	p, key := classify(q.Req)
+	if key != (orderKey{}) {
+		if a.keys == nil {
+			a.keys = map[orderKey]keyQueue{}
+		}
+		k, queued := a.keys[key]
+		if queued {
+			p = k.priority
+		}
+		a.keys[key] = keyQueue{p, k.count + 1}
+	}
+	a.queues[p] = append(a.queues[p], q)
+}
+
+// pop passes up to stepRequests requests to serve, highest priority first.
+func (a *admission) pop(serve func(*arrival)) {
+	left := stepRequests
+	for p, queue := range a.queues {
+		n := left
+		for _, lower := range a.queues[p+1:] {
+			n -= min(len(lower), minShare)
+		}
+		n = min(n, len(queue))
+		for i := range n {
+			_, key := classify(queue[i].Req)
+			if k := a.keys[key]; k.count > 1 {
+				a.keys[key] = keyQueue{k.priority, k.count - 1}
+			} else {
+				delete(a.keys, key)
+			}
+			serve(&queue[i])
+		}
+		clear(queue[:n])
+		a.queues[p], left = queue[n:], left-n
+	}
+	if a.len() == 0 {
+		*a = admission{} // release the memory of a burst
+	}
+}
+
+// admit handles this step's share of the new and the queued requests.
+func (w *Worker) admit(requests []Request) {
+	if w.admission.len() == 0 && len(requests) <= stepRequests {
+		for _, q := range requests {
+			w.request(&arrival{q, w.now})
+		}
+		return
+	}
+	for _, q := range requests {
+		w.admission.push(arrival{q, w.now})
+	}
+	w.admission.pop(w.request)
+}
+
+// Backlog returns the number of requests that wait for a later step.
+func (w *Worker) Backlog() int { return w.admission.len() }
