@@ -270,7 +270,8 @@ func (b *heartbeats) route(s *shardState, rotation uint64) *node {
 		return n
 	}
 	for i := range uint64(len(s.replicas)) {
-		if n := b.c.nodes[s.replicas[(rotation+i)%uint64(len(s.replicas))]]; n != nil && n.up {
+		// A node's first frame names all leaders anyway.
+		if n := b.c.nodes[s.replicas[(rotation+i)%uint64(len(s.replicas))]]; n != nil && n.up && n.heardTime != 0 {
 			return n
 		}
 	}

@@ -6,16 +6,12 @@ import (
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 )
 
-// Raft messages, ticks, renewals and expiries are handled in every step. These
-// limits keep steps short, so that no backlog of other work delays them.
 const (
-	// stepRequests is the number of requests that one step takes from the admission queue.
-	stepRequests = 2048
-	// minShare is the part of stepRequests that is reserved for each lower priority.
-	minShare = stepRequests / 16
-	// stepRecords is the number of applied commands and listed holds after which
-	// a step defers follower applies and inventories.
-	stepRecords = 8192
+	// minShare: one in so many of a step's requests is reserved for each lower priority.
+	minShare = 16
+	// recordsPerRequest converts Limits.StepRequests to the number of applied commands
+	// and listed holds after which a step defers follower applies and inventories.
+	recordsPerRequest = 4
 	// maxQueueDelay is the time that an acquire may wait for its proposal before it is
 	// rejected. It exceeds the gateways' latency target, since rejecting there is cheaper.
 	maxQueueDelay = Time(500 * time.Millisecond)
@@ -96,15 +92,15 @@ func (a *admission) push(q arrival) {
 	a.queues[p] = append(a.queues[p], q)
 }
 
-// pop passes up to stepRequests requests to serve, highest priority first.
-func (a *admission) pop(serve func(*arrival)) {
-	left := stepRequests
+// pop passes up to limit requests to serve, highest priority first.
+func (a *admission) pop(limit int, serve func(*arrival)) {
+	left := limit
 	for p, queue := range a.queues {
 		n := left
 		for _, lower := range a.queues[p+1:] {
-			n -= min(len(lower), minShare)
+			n -= min(len(lower), max(limit/minShare, 1))
 		}
-		n = min(n, len(queue))
+		n = min(max(n, 1), len(queue))
 		for i := range n {
 			_, key := classify(queue[i].Req)
 			if k := a.keys[key]; k.count > 1 {
@@ -124,7 +120,7 @@ func (a *admission) pop(serve func(*arrival)) {
 
 // admit handles this step's share of the new and the queued requests.
 func (w *Worker) admit(requests []Request) {
-	if w.admission.len() == 0 && len(requests) <= stepRequests {
+	if w.admission.len() == 0 && len(requests) <= w.cfg.Limits.StepRequests {
 		for _, q := range requests {
 			w.request(&arrival{q, w.now})
 		}
@@ -133,7 +129,7 @@ func (w *Worker) admit(requests []Request) {
 	for _, q := range requests {
 		w.admission.push(arrival{q, w.now})
 	}
-	w.admission.pop(w.request)
+	w.admission.pop(w.cfg.Limits.StepRequests, w.request)
 }
 
 // Backlog returns the number of requests that wait for a later step.

@@ -64,6 +64,9 @@ type Limits struct {
 	// from here on, all other commands from 1.25 times that. Unset: 32,768 and
 	// 16 MiB.
 	PendingCommands, PendingBytes int
+	// StepRequests bounds the requests that one step admits, over all shards. Short
+	// steps keep a backlog from delaying raft messages, renewals and expiries. Unset: 2,048.
+	StepRequests int
 	// NameAcquires bounds the acquires per second of one name, while others need its
 	// shard, too. Unset: 1,000, more often than a lock changes hands.
 	NameAcquires int
@@ -116,6 +119,7 @@ func (c *Config) setDefaults() {
 	orDefault(&c.DiskStall, 2*time.Second)
 	orDefault(&c.Limits.PendingCommands, 32768)
 	orDefault(&c.Limits.PendingBytes, 16<<20)
+	orDefault(&c.Limits.StepRequests, 2048)
 	orDefault(&c.Limits.NameAcquires, 1000)
 	orDefault(&c.Limits.Reads, 65536)
 	orDefault(&c.Limits.BatchCommands, 4096)

@@ -13,6 +13,12 @@
 // out in Output.Appends, everything to be sent in Output.Messages: messages
 // leave before the local sync, responses to an append after it, by Synced.
 //
+// # Overload
+//
+// Raft messages, ticks, renewals and expiries are handled in every step. Requests beyond
+// Limits.StepRequests wait in priority queues (admission.go), and an acquire that has
+// waited for too long is rejected before it is proposed. See docs/design/overload.md.
+//
 // # Members
 //
 // The placement map says which replicas there are and where; the group's log says
@@ -95,6 +101,10 @@
 //	W19 A replica that takes over the state of another one here begins in the step
 //	    that destroys that one, which has heard and said nothing since its state was
 //	    taken.
+//	W20 Every registration with a hold or a wait has an armed deadline. An acquire
+//	    raises a deadline only if it makes the registration non-empty, and no
+//	    Handover or Freeze in flight records that deadline.
+//	W21 Commands of one registration and name are proposed in order of arrival.
 //
 // # Time
 //

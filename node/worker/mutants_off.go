@@ -13,7 +13,6 @@ const (
 	mutantRaisedAfterRecord = false
 	mutantIdleAfterAcquire  = false
 	mutantIdleAfterImport   = false
-	mutantNoGraceIfEmpty    = false
 	mutantUnchangedEpoch    = false
 
 	mutantAnswerEarly    = false

@@ -12,7 +12,6 @@ var (
 	mutantRaisedAfterRecord bool
 	mutantIdleAfterAcquire  bool
 	mutantIdleAfterImport   bool
-	mutantNoGraceIfEmpty    bool
 	mutantUnchangedEpoch    bool
 
 	mutantAnswerEarly    bool
@@ -36,7 +35,6 @@ var Mutants = map[string]*bool{
 	"acquire raises a deadline that a transfer recorded": &mutantRaisedAfterRecord,
 	"acquire leaves its registration idle":               &mutantIdleAfterAcquire,
 	"import leaves its registration idle":                &mutantIdleAfterImport,
-	"new leader gives empty registrations no grace":      &mutantNoGraceIfEmpty,
 	"renewal reported unchanged despite a new epoch":     &mutantUnchangedEpoch,
 
 	"answer before sync":                                          &mutantAnswerEarly,

@@ -98,7 +98,7 @@ func (r *replica) admit(stream StreamID, id uint64, c *shard.Command, waited Tim
 // if the queue is short or stopped for a leader transfer: such a delay is not
 // caused by load, and rejecting acquires would not reduce it.
 func (r *replica) queueDelay() Time {
-	if len(r.queue) < stepRequests || r.move.phase != moveNone {
+	if len(r.queue) < r.w.cfg.Limits.StepRequests || r.move.phase != moveNone {
 		return 0
 	}
 	return r.w.now - r.queue[0].at

@@ -455,9 +455,6 @@ func (r *replica) becomeReady() {
 	r.leases = lease.NewTable(int(r.m.Stats().Registrations))
 	r.m.Registrations(func(v shard.RegistrationView) bool {
 		r.leases.Grant(v.Registration, v.TTL, now)
-		if mutantNoGraceIfEmpty && !v.NeedsLease() {
-			r.leases.Hand(v.Registration, 0, now)
-		}
 		return true
 	})
 	if mutantOldOffice && r.former.table() != nil {

@@ -29,7 +29,7 @@ type Worker struct {
 	dirty []*replica
 	// scanning are replicas with work that continues in the next step.
 	scanning []*replica
-	// budget is the rest of stepRecords in this step.
+	// budget is the number of records that this step may still apply or list.
 	budget    int
 	admission admission
 	renewing  renewalTable
@@ -140,7 +140,7 @@ func (w *Worker) Step(in *Input, out *Output) {
 		return
 	}
 	w.in, w.out, w.now, w.wall = in, out, max(w.now, in.Now), in.WallMS
-	w.budget = stepRecords
+	w.budget = recordsPerRequest * w.cfg.Limits.StepRequests
 	if in.Stalled > 0 {
 		for _, r := range w.replicas {
 			r.shiftTime(in.Stalled)

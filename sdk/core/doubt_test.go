@@ -2,7 +2,6 @@ package core
 
 import (
 	"testing"
-	"time"
 
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"google.golang.org/grpc/codes"

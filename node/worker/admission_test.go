@@ -1,0 +1,91 @@
+package worker
+
+import (
+	"fmt"
+	"slices"
+	"testing"
+
+	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
+	"google.golang.org/grpc/codes"
+)
+
+func TestAdmissionOrder(t *testing.T) {
+	var a admission
+	var labels []string
+	push := func(kind, name string) {
+		q := &nodev1.Request{Id: uint64(len(labels)), Shard: 1, Op: &nodev1.Request_List{}}
+		switch kind {
+		case "acquire":
+			q.Op = &nodev1.Request_Acquire{Acquire: &nodev1.Acquire{Name: name}}
+		case "cancel":
+			q.Op = &nodev1.Request_Cancel{Cancel: &nodev1.Cancel{Name: name}}
+		}
+		labels = append(labels, kind+" "+name)
+		a.push(arrival{Request: Request{Req: q}})
+	}
+	push("list", "1")
+	push("list", "2")
+	push("acquire", "a")
+	push("acquire", "b")
+	for _, name := range []string{"b", "c", "d", "e"} {
+		push("cancel", name)
+	}
+	push("acquire", "e")
+	for _, want := range [][]string{
+		{"cancel c", "cancel d", "acquire a", "list 1"},
+		{"cancel e", "acquire e", "acquire b", "list 2"},
+		{"cancel b"},
+	} {
+		var got []string
+		a.pop(4, func(q *arrival) { got = append(got, labels[q.Req.Id]) })
+		if !slices.Equal(got, want) {
+			t.Fatalf("step admitted %q, want %q", got, want)
+		}
+	}
+}
+
+// TestBacklogShedsOnlyNewAcquires queues several seconds of work. The lease must be
+// renewed throughout, and a duplicate of a granted acquire must not be rejected.
+func TestBacklogShedsOnlyNewAcquires(t *testing.T) {
+	s := newSim(t, 31, 3, 1)
+	n := s.waitLeader(1)
+	acks := s.watch()
+	c := s.client(1, 1_000)
+	token := c.mustAcquire("held")
+	n.w.cfg.Limits.StepRequests, n.w.cfg.Limits.BatchCommands, n.w.cfg.Limits.InflightEntries = 4, 1, 1
+	for _, n := range s.nodes {
+		n.syncTime = 50 * milli
+	}
+	names := map[uint64]string{}
+	var duplicate uint64
+	for i := range 60 {
+		for k := 0; k < 5 && i < 20; k++ {
+			c.seq++
+			name := fmt.Sprint("new/", c.seq)
+			names[s.send(n, c.stream, 1, c.acquireReq(c.seq, name, 0))] = name
+		}
+		if i == 19 {
+			duplicate = s.send(n, c.stream, 1, c.acquireReq(1, "held", 0))
+		}
+		number := c.renew(n)
+		if s.run(100 * milli); acks.covered[c.stream]+5 < number {
+			t.Fatalf("renewal %d sent, only %d acknowledged", number, acks.covered[c.stream])
+		}
+	}
+	if got := s.responses[duplicate][0]; got.GetAcquire().GetGranted().GetToken() != token {
+		t.Errorf("duplicate: %v", got)
+	}
+	shed := 0
+	for id, name := range names {
+		f := s.responses[id][0].Failure
+		if held := len(n.w.Machine(1).Describe(name).Holders) > 0; held != (f == nil) {
+			t.Errorf("%s: held %v, failure %v", name, held, f)
+		}
+		if codes.Code(f.GetCode()) == codes.ResourceExhausted && f.Detail.Reason == ReasonShed && f.Detail.RetryAfterMs > 0 {
+			shed++
+		}
+	}
+	if shed == 0 || shed == len(names) {
+		t.Errorf("%d of %d acquires were shed", shed, len(names))
+	}
+}

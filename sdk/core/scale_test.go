@@ -1,0 +1,103 @@
+package core
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+	"google.golang.org/grpc/codes"
+)
+
+// count runs f and returns the number of its operations and results of one kind.
+func (r *rig) count(kind string, f func()) (n int) {
+	r.out.Reset()
+	f()
+	for _, w := range r.words() {
+		if strings.HasPrefix(w, kind) {
+			n++
+		}
+	}
+	return n
+}
+
+func (r *rig) frame(e *lockv1.SessionEvent) {
+	r.s.Frame(r.now, r.id, &lockv1.SessionResponse{Events: []*lockv1.SessionEvent{e}}, &r.out)
+}
+
+// holdMany acquires the locks "1" to n under a renewed registration.
+func (r *rig) holdMany(n uint64) {
+	r.renewed(1, &lockv1.Covered{Registration: 5, Epoch: 50})
+	for seq := uint64(1); seq <= n; seq++ {
+		r.s.Acquire(r.now, Request{Name: fmt.Sprint(seq)}, &r.out)
+		r.granted(seq, seq, ttl, 5, fmt.Sprint("granted #", seq))
+	}
+}
+
+func TestIdleSessionHasNoWorkPerLock(t *testing.T) {
+	r := newRig(t)
+	r.holdMany(1000)
+	for number := uint64(2); number < 60; number++ {
+		r.tick(ttl/3, fmt.Sprint("renew ", number))
+		if op := r.out.Ops[0].GetRenew(); op.Unchanged != (number > 2) || len(r.s.due) != 0 {
+			t.Fatalf("renewal %v with %d timers", op, len(r.s.due))
+		}
+		r.event(&lockv1.SessionEvent{Event: &lockv1.SessionEvent_Renewed{Renewed: &lockv1.RenewedEvent{Number: number, Unchanged: true}}})
+	}
+}
+
+func TestStableChecksumDifferenceResyncs(t *testing.T) {
+	r := newRig(t)
+	r.holdMany(1)
+	for i, diff := range []int64{3, -4, 0, 7} { // operations in flight
+		r.tick(ttl/3, fmt.Sprint("renew ", i+2))
+		r.renewed(uint64(i+2), &lockv1.Covered{Registration: 5, Epoch: 50, ChecksumDiff: diff})
+	}
+	r.tick(ttl/3, "renew 6")
+	r.renewed(6, &lockv1.Covered{Registration: 5, Epoch: 50, ChecksumDiff: 7}, "inventory 1")
+}
+
+func TestMassLossCancelsInBatches(t *testing.T) {
+	const holds = 10 * cancelBatch
+	r := newRig(t)
+	r.holdMany(holds)
+	r.now += ttl
+	sent := r.count("cancel", func() { r.s.Tick(r.now, &r.out) })
+	if sent != cancelBatch || len(r.out.Results) != holds {
+		t.Fatalf("%d cancels and %d losses", sent, len(r.out.Results))
+	}
+	r.step(func() { r.s.Acquire(r.now, Request{Name: fmt.Sprint(holds)}, &r.out) },
+		fmt.Sprint("cancel ", holds), fmt.Sprint("acquire ", holds+1))
+	for seq := 1; seq <= holds; seq++ {
+		sent += r.count("cancel", func() {
+			r.frame(&lockv1.SessionEvent{Event: &lockv1.SessionEvent_Cancelled{Cancelled: &lockv1.CancelledEvent{Seq: uint64(seq)}}})
+		})
+		if sent-seq > cancelBatch {
+			t.Fatalf("%d cancels in flight", sent-seq)
+		}
+	}
+	if sent != holds-1 || r.s.Len() != 1 {
+		t.Errorf("%d cancels sent, %d acquires left", sent+1, r.s.Len())
+	}
+}
+
+func TestOverloadRetriesFollowAdmissions(t *testing.T) {
+	r := newRig(t)
+	shed := func(seq uint64, want string) {
+		r.event(&lockv1.SessionEvent{Event: &lockv1.SessionEvent_Ended{Ended: &lockv1.EndedEvent{
+			Seq: seq, Reason: lockv1.EndReason_END_REASON_REFUSED, Failure: &lockv1.Failure{Code: int32(codes.ResourceExhausted),
+				Detail: &lockv1.ErrorDetail{Reason: ReasonOverloaded, RetryAfterMs: 200}}}}}, want)
+	}
+	r.s.Acquire(r.now, Request{Name: "try"}, &r.out)
+	shed(1, "failed #1")
+	for seq := 2; seq <= 100; seq++ {
+		r.acquire(fmt.Sprint("acquire ", seq))
+	}
+	for seq := uint64(2); seq <= 100; seq++ {
+		shed(seq, fmt.Sprint("retrying #", seq))
+	}
+	r.tick(199 * time.Millisecond)
+	r.tick(time.Second, "acquire 101")
+	r.granted(101, 7, ttl, 5, "acquire 102", "acquire 103", "granted #2")
+}
