@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"math/rand/v2"
-	"net"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -12,19 +11,8 @@ import (
 	"github.com/mortise-lock/mortise/gateway/core"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
+	"github.com/mortise-lock/mortise/proto/nodedial"
 	"google.golang.org/grpc"
-	"google.golang.org/grpc/backoff"
-	"google.golang.org/grpc/credentials"
-	"google.golang.org/grpc/credentials/insecure"
-	"google.golang.org/grpc/keepalive"
-)
-
-const (
-	// maxNodeFrame bounds a frame from a node.
-	maxNodeFrame = 64 << 20
-	// connectPatience has room for the three round trips of half a second that a
-	// connection takes, and for a packet that was lost.
-	connectPatience = 3 * time.Second
 )
 
 // nodeConn keeps one exchange stream to one node open.
@@ -80,28 +68,8 @@ func (nc *nodeConn) hearKey(check string) {
 
 // dial opens a client connection to a node's internal listener.
 func (g *Gateway) dial(addr string) (*grpc.ClientConn, error) {
-	creds := insecure.NewCredentials()
-	if g.cfg.NodeTLS != nil {
-		creds = credentials.NewTLS(g.cfg.NodeTLS)
-	}
-	opts := []grpc.DialOption{
-		grpc.WithTransportCredentials(creds),
-		grpc.WithConnectParams(grpc.ConnectParams{
-			Backoff:           backoff.Config{BaseDelay: 50 * time.Millisecond, Multiplier: 1.6, Jitter: 0.2, MaxDelay: time.Second},
-			MinConnectTimeout: connectPatience,
-		}),
-		// A link that was cut is noticed while it is: TCP alone would go on after up to as
-		// long again as it was cut, which can cost the leases of a third of a TTL. The
-		// timeout is also that of the kernel for what it sent (TCP_USER_TIMEOUT).
-		grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: 10 * time.Second, Timeout: 2 * time.Second}),
-		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(maxNodeFrame), grpc.MaxCallSendMsgSize(maxNodeFrame)),
-		grpc.WithStaticStreamWindowSize(4 << 20), grpc.WithStaticConnWindowSize(8 << 20), // of lists from far away
-	}
-	if g.cfg.Dial != nil {
-		opts = append(opts, grpc.WithContextDialer(func(ctx context.Context, a string) (net.Conn, error) { return g.cfg.Dial(ctx, a) }))
-		addr = "passthrough:///" + addr
-	}
-	return grpc.NewClient(addr, opts...)
+	// The timeout is short because renewals wait on a broken connection until it is detected.
+	return nodedial.New(addr, nodedial.Options{TLS: g.cfg.NodeTLS, AckTimeout: 2 * time.Second, Dialer: g.cfg.Dial})
 }
 
 // nodesOf starts and stops connections so that they match the map. Only the

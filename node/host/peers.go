@@ -10,12 +10,9 @@ import (
 	"github.com/mortise-lock/mortise/node/worker"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
+	"github.com/mortise-lock/mortise/proto/nodedial"
 	"google.golang.org/grpc"
-	"google.golang.org/grpc/backoff"
 	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/credentials"
-	"google.golang.org/grpc/credentials/insecure"
-	"google.golang.org/grpc/keepalive"
 	"google.golang.org/grpc/status"
 )
 
@@ -27,16 +24,6 @@ type peerConns struct {
 	conns map[string]*grpc.ClientConn
 }
 
-// peerConnect tries again soon: with the library's own pauses, which grow to two
-// minutes, a status went on calling a node down long after it was back. To connect takes
-// three round trips, which may be half a second each, and a packet may be lost.
-var peerConnect = grpc.ConnectParams{MinConnectTimeout: 3 * time.Second,
-	Backoff: backoff.Config{BaseDelay: 100 * time.Millisecond, Multiplier: 1.6, Jitter: 0.2, MaxDelay: time.Second}}
-
-// peerAnswer bounds an answer: a load report of thousands of busy shards, or a map of
-// as many, is larger than what gRPC takes by itself.
-const peerAnswer = 64 << 20
-
 // get returns a connection to an address; calls over a bad address fail.
 func (p *peerConns) get(address string) grpc.ClientConnInterface {
 	p.mu.Lock()
@@ -44,14 +31,7 @@ func (p *peerConns) get(address string) grpc.ClientConnInterface {
 	if c := p.conns[address]; c != nil {
 		return c
 	}
-	creds := insecure.NewCredentials()
-	if p.n.cfg.ClientTLS != nil {
-		creds = credentials.NewTLS(p.n.cfg.ClientTLS)
-	}
-	c, err := grpc.NewClient("passthrough:///"+address, grpc.WithTransportCredentials(creds), grpc.WithDisableServiceConfig(),
-		grpc.WithConnectParams(peerConnect), grpc.WithStaticStreamWindowSize(4<<20), grpc.WithStaticConnWindowSize(8<<20), grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(peerAnswer)),
-		// TCP alone finds out about a link that is back after up to as long again as it was cut.
-		grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: 10 * time.Second, Timeout: 5 * time.Second}))
+	c, err := nodedial.New(address, nodedial.Options{TLS: p.n.cfg.ClientTLS, AckTimeout: 5 * time.Second})
 	if err != nil {
 		return failing{err}
 	}

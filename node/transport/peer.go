@@ -8,12 +8,9 @@ import (
 
 	"github.com/mortise-lock/mortise/node/worker"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
+	"github.com/mortise-lock/mortise/proto/nodedial"
 	"google.golang.org/grpc"
-	"google.golang.org/grpc/backoff"
 	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/credentials"
-	"google.golang.org/grpc/credentials/insecure"
-	"google.golang.org/grpc/keepalive"
 	"google.golang.org/grpc/status"
 )
 
@@ -48,26 +45,7 @@ func newOutbox() *outbox {
 }
 
 func (t *Transport) dial(address string) (*grpc.ClientConn, error) {
-	creds := insecure.NewCredentials()
-	if t.cfg.TLS != nil {
-		creds = credentials.NewTLS(t.cfg.TLS)
-	}
-	opts := []grpc.DialOption{
-		grpc.WithTransportCredentials(creds),
-		grpc.WithConnectParams(grpc.ConnectParams{MinConnectTimeout: connectPatience,
-			Backoff: backoff.Config{BaseDelay: redialMin, Multiplier: 1.6, Jitter: 0.2, MaxDelay: connectMax}}),
-		// A link that swallows packets is noticed within 13 s; raft notices sooner
-		// and does not depend on it.
-		grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: 10 * time.Second, Timeout: 3 * time.Second}),
-		// Fixed windows: measuring them costs pings.
-		grpc.WithStaticStreamWindowSize(4 << 20), grpc.WithStaticConnWindowSize(8 << 20),
-		grpc.WithWriteBufferSize(128 << 10),
-		grpc.WithDisableServiceConfig(),
-	}
-	if t.cfg.Dial != nil {
-		opts = append(opts, grpc.WithContextDialer(t.cfg.Dial))
-	}
-	return grpc.NewClient("passthrough:///"+address, opts...)
+	return nodedial.New(address, nodedial.Options{TLS: t.cfg.TLS, AckTimeout: 3 * time.Second, Dialer: t.cfg.Dial})
 }
 
 func (p *peer) closeConns() {
@@ -186,7 +164,7 @@ func (p *peer) run(class int) {
 		select {
 		case <-p.ctx.Done():
 		case <-o.retry:
-			wait = redialMin // the connection may need connectMax to follow
+			wait = redialMin // the connection may need nodedial.MaxBackoff to follow
 		case <-retry.C:
 		}
 		retry.Stop()
