@@ -12,9 +12,7 @@ import (
 	"fmt"
 	"log/slog"
 	"maps"
-	"net"
 	"slices"
-	"strconv"
 	"strings"
 	"sync"
 	"time"
@@ -46,7 +44,7 @@ type Config struct {
 	// Self.Name is unique in the cluster.
 	Self Member
 	// Listen is host:port, for UDP and TCP. Advertise is what others are told;
-	// empty: Listen.
+	// empty: Listen. Host names in both are resolved once, by Start.
 	Listen, Advertise string
 	// Join are gossip addresses of other nodes. Those that are not among the
 	// members are tried again and again, and so are members that were believed
@@ -105,19 +103,17 @@ func Start(cfg Config) (*Gossip, error) {
 	if meta := g.NodeMeta(memberlist.MetaMaxSize); len(meta) == 0 {
 		return nil, fmt.Errorf("gossip: what node %s says of itself has more than %d bytes; use shorter names and addresses", cfg.Self.Name, memberlist.MetaMaxSize-100)
 	}
-	host, port, err := split(cfg.Listen)
+	bind, advertise, err := resolveAddresses(cfg)
 	if err != nil {
 		return nil, err
 	}
 	mc := memberlist.DefaultLANConfig()
-	if ip := net.ParseIP(host); ip != nil && ip.IsLoopback() {
+	if bind.IP.IsLoopback() {
 		mc = memberlist.DefaultLocalConfig()
 	}
-	mc.Name, mc.BindAddr, mc.BindPort, mc.AdvertisePort = cfg.Self.Name, host, port, port
-	if cfg.Advertise != "" {
-		if mc.AdvertiseAddr, mc.AdvertisePort, err = split(cfg.Advertise); err != nil {
-			return nil, err
-		}
+	mc.Name, mc.BindAddr, mc.BindPort, mc.AdvertisePort = cfg.Self.Name, bind.IP.String(), bind.Port, bind.Port
+	if advertise != nil {
+		mc.AdvertiseAddr, mc.AdvertisePort = advertise.IP.String(), advertise.Port
 	}
 	mc.SecretKey = cfg.Key
 	mc.Delegate, mc.Events, mc.Conflict = g, g, g
@@ -140,18 +136,6 @@ func Start(cfg Config) (*Gossip, error) {
 		both.Wait()
 	}()
 	return g, nil
-}
-
-func split(address string) (string, int, error) {
-	host, port, err := net.SplitHostPort(address)
-	if err != nil {
-		return "", 0, fmt.Errorf("gossip: address %q must be host:port: %w", address, err)
-	}
-	n, err := strconv.ParseUint(port, 10, 16)
-	if err != nil {
-		return "", 0, fmt.Errorf("gossip: address %q must have a port from 0 to 65535", address)
-	}
-	return host, int(n), nil
 }
 
 // keepJoined joins the others, and again those that are missing: after all were

@@ -1,0 +1,37 @@
+package gossip
+
+import (
+	"fmt"
+	"net"
+	"time"
+)
+
+// resolveTimeout bounds the retries at startup. Orchestrators often publish a host's name after starting its process.
+const resolveTimeout = 15 * time.Second
+
+// resolveAddresses returns the addresses to bind and to advertise; advertise is nil if it is not configured.
+// Memberlist accepts only IP literals: it binds every interface when given a host name, and refuses to advertise one.
+func resolveAddresses(cfg Config) (bind, advertise *net.TCPAddr, err error) {
+	if bind, err = net.ResolveTCPAddr("tcp", cfg.Listen); err != nil {
+		return nil, nil, fmt.Errorf("gossip.listen must be a host:port that resolves: %w", err)
+	}
+	if bind.IP == nil {
+		bind.IP = net.IPv4zero
+	}
+	if cfg.Advertise == "" {
+		return bind, nil, nil
+	}
+	network := "tcp" // prefers IPv4
+	if bind.IP.To4() == nil && !bind.IP.IsUnspecified() {
+		network = "tcp6"
+	}
+	for deadline := time.Now().Add(resolveTimeout); ; time.Sleep(time.Second) {
+		if advertise, err = net.ResolveTCPAddr(network, cfg.Advertise); err == nil {
+			return bind, advertise, nil
+		}
+		if time.Now().After(deadline) {
+			return nil, nil, fmt.Errorf("gossip.advertise must be a host:port that resolves: %w", err)
+		}
+		cfg.Logger.Warn("gossip.advertise does not resolve; retrying", "error", err)
+	}
+}
