@@ -66,7 +66,7 @@ mortise node ls lists.
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			set := cmd.Flags().Changed
 			f.nodesSet, f.shardsSet, f.regionsSet = set("nodes"), set("shards"), set("regions")
-			return a.dev(cmd.Context(), f)
+			return a.withLogSink(config.Default().Log, func() error { return a.dev(cmd.Context(), f) })
 		},
 	}
 	fl := c.Flags()
@@ -174,6 +174,7 @@ func (a *app) dev(ctx context.Context, f *devFlags) (err error) {
 		levels = append(levels, level)
 		return log
 	}
+	server.RouteGRPCLogs(quiet(gw.Log))
 	front, err := server.Start(gwLoaded, a.build().Version, quiet(gw.Log))
 	if err != nil {
 		return &Error{Err: err, Next: "mortise dev --grpc 127.0.0.1:PORT --http 127.0.0.1:PORT"}

@@ -71,13 +71,14 @@ that needs a restart. A file with problems changes nothing; they are logged.
 		if err != nil {
 			return err
 		}
-		return a.runServer(cmd.Context(), *s, l)
+		return a.withLogSink(l.Log, func() error { return a.runServer(cmd.Context(), *s, l) })
 	}
 	return c
 }
 
 func (a *app) runServer(ctx context.Context, s config.Sources, l *config.Loaded) error {
 	log, level := server.LeveledLogger(l.Log, a.Err)
+	server.RouteGRPCLogs(log)
 	reloads := server.NewReloads(s, l, log, level)
 	// Beside the signals: a file that can't be read for long must not keep TERM
 	// waiting. Signals that come meanwhile are one reload more.

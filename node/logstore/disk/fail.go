@@ -99,13 +99,15 @@ func (s *Store) recovered(err *error) {
 	s.fail(*err)
 }
 
-// pebbleLogger hands Pebble's log on. What it says at Info level is noise.
+// pebbleLogger hands Pebble's log on. Its info level traces routine work, so it maps to debug.
 type pebbleLogger struct{ s *Store }
 
-func (l pebbleLogger) Infof(string, ...any) {}
+func (l pebbleLogger) Infof(format string, args ...any) {
+	l.s.log.Debug(fmt.Sprintf(format, args...), "from", "pebble")
+}
 
 func (l pebbleLogger) Errorf(format string, args ...any) {
-	l.s.log.Warn("pebble: " + fmt.Sprintf(format, args...))
+	l.s.log.Error(fmt.Sprintf(format, args...), "from", "pebble")
 }
 
 // Fatalf must not return. OnFatal normally ends the process; if it does not,
