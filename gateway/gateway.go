@@ -13,6 +13,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/mortise-lock/mortise/gateway/connlimit"
 	"github.com/mortise-lock/mortise/gateway/core"
 	"github.com/mortise-lock/mortise/gateway/httpjson"
 	"github.com/mortise-lock/mortise/gateway/sessionid"
@@ -48,6 +49,10 @@ type Config struct {
 	// out. Port 0 picks a free one; Addr and HTTPAddr tell.
 	Listen     string
 	HTTPListen string
+	// MaxConns and MaxHTTPConns bound the open connections of the two listeners; 0 means unlimited.
+	MaxConns, MaxHTTPConns int
+	// HTTPHosts are additional names accepted in the Host header; see httpjson.CheckHost.
+	HTTPHosts []string
 	// TLS for the two listeners; nil: none.
 	TLS *tls.Config
 	// NodeTLS for the connections to nodes; nil: none.
@@ -148,14 +153,15 @@ func New(cfg Config) (*Gateway, error) {
 	g.conns.g = g
 	g.state.Store(&loopState{})
 	g.metrics = newMetrics(g, cfg.Registry)
+	grpcConns, httpConns := connlimit.New(cfg.MaxConns, g.log), connlimit.New(cfg.MaxHTTPConns, g.log)
 	var err error
 	if cfg.Listen != "" {
-		if g.lis, err = net.Listen("tcp", cfg.Listen); err != nil {
+		if g.lis, err = grpcConns.Listen(cfg.Listen); err != nil {
 			return nil, fmt.Errorf("gateway: listen for gRPC: %w", err)
 		}
 	}
 	if cfg.HTTPListen != "" {
-		if g.httpLis, err = net.Listen("tcp", cfg.HTTPListen); err != nil {
+		if g.httpLis, err = httpConns.Listen(cfg.HTTPListen); err != nil {
 			if g.lis != nil {
 				g.lis.Close()
 			}
@@ -179,6 +185,7 @@ func New(cfg Config) (*Gateway, error) {
 	if cfg.TLS != nil {
 		opts = append(opts, grpc.Creds(credentials.NewTLS(cfg.TLS)))
 	}
+	opts = append(opts, grpcConns.ServerOptions()...)
 	g.server = grpc.NewServer(opts...)
 	g.health = health.NewServer()
 	g.health.SetServingStatus("", healthpb.HealthCheckResponse_NOT_SERVING)
@@ -186,8 +193,11 @@ func New(cfg Config) (*Gateway, error) {
 	lockv1.RegisterLockServiceServer(g.server, &service{g: g})
 	placementv1.RegisterPlacementServiceServer(g.server, &placementProxy{g: g})
 	reflection.Register(g.server)
-	g.http = &http.Server{Handler: g.HTTPHandler(), ReadHeaderTimeout: 10 * time.Second, ReadTimeout: 30 * time.Second,
+	handler := httpjson.CheckHost(g.HTTPHandler(), g.HTTPAddr(), cfg.HTTPHosts)
+	g.http = &http.Server{Handler: handler, ReadHeaderTimeout: 10 * time.Second, ReadTimeout: 30 * time.Second,
 		WriteTimeout: 2 * time.Minute, IdleTimeout: 2 * time.Minute, // the longest wait is 30 s
+		ConnState:      httpConns.ConnState,
+		ErrorLog:       slog.NewLogLogger(g.log.With("from", "net/http").Handler(), slog.LevelWarn),
 		MaxHeaderBytes: 64 << 10, TLSConfig: cfg.TLS}
 	return g, nil
 }

@@ -1,6 +1,7 @@
 package httpjson
 
 import (
+	"net"
 	"net/http"
 	"net/http/httptest"
 	"strings"
@@ -31,6 +32,34 @@ func TestOtherOriginsAreRefused(t *testing.T) {
 		h.ServeHTTP(w, r)
 		if got := w.Code == http.StatusForbidden; got != c.refused {
 			t.Errorf("%s %s: status %d %s", c.header, c.value, w.Code, w.Body)
+		}
+	}
+}
+
+func TestCheckHost(t *testing.T) {
+	for _, c := range []struct {
+		listener, url    string
+		origin, rejected bool
+	}{
+		{"127.0.0.1", "http://evil.test:7421/", true, true},
+		{"127.0.0.1", "http://evil.test/metrics", false, true},
+		{"::1", "http://localhost.evil.test/", false, true},
+		{"127.0.0.1", "http://127.0.0.1.evil.test/", false, true},
+		{"127.0.0.1", "http://evil.test/readyz", false, false},
+		{"127.0.0.1", "http://localhost:9/", true, false},
+		{"::1", "http://[::1]:7421/", true, false},
+		{"127.0.0.1", "http://Locks.Example./", true, false},
+		{"0.0.0.0", "http://evil.test/", true, true},
+		{"0.0.0.0", "http://mortise.svc/", false, false},
+	} {
+		r, w := httptest.NewRequest(http.MethodPost, c.url, nil), httptest.NewRecorder()
+		if c.origin {
+			r.Header.Set("Origin", "http://"+r.Host)
+		}
+		listener := &net.TCPAddr{IP: net.ParseIP(c.listener)}
+		CheckHost(http.NotFoundHandler(), listener, []string{"locks.example:443"}).ServeHTTP(w, r)
+		if (w.Code == http.StatusForbidden) != c.rejected {
+			t.Errorf("%+v: status %d", c, w.Code)
 		}
 	}
 }

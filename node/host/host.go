@@ -264,6 +264,7 @@ func (n *Node) serve() {
 		grpc.MaxRecvMsgSize(16 << 20), grpc.MaxConcurrentStreams(10_000),
 		grpc.StaticStreamWindowSize(4 << 20), grpc.StaticConnWindowSize(8 << 20),
 		grpc.WriteBufferSize(128 << 10),
+		grpc.ConnectionTimeout(10 * time.Second), // by default a silent connection holds a descriptor for two minutes
 		grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{MinTime: 5 * time.Second, PermitWithoutStream: true}),
 		grpc.KeepaliveParams(keepalive.ServerParameters{Time: 10 * time.Second, Timeout: 5 * time.Second}),
 	}

@@ -48,6 +48,11 @@ func (l *loader) check() {
 		l.checkNode()
 	}
 	l.listeners()
+	for i, h := range c.HTTPHosts {
+		if slices.ContainsFunc(strings.Split(h, "."), func(part string) bool { return !IsLabel(part) }) {
+			l.about("http_hosts", "http_hosts[%d] must be a host name without scheme, port or wildcard; %q is not", i, h)
+		}
+	}
 }
 
 func (l *loader) checkNode() {
@@ -107,7 +112,7 @@ func (l *loader) listeners() {
 		emptyOK, on   bool
 	}
 	node := c.Mode != ModeGateway
-	taken := make(map[string]string)
+	var taken []listener
 	for _, n := range []listener{
 		{"listen", c.Listen, false, node},
 		{"gossip.listen", c.Gossip.Listen, false, node},
@@ -119,15 +124,29 @@ func (l *loader) listeners() {
 		if !n.on || (n.emptyOK && n.address == "") || !l.address(n.path, n.path, n.address) {
 			continue
 		}
-		if other := taken[n.address]; other != "" {
-			l.about(n.path, "%s is %s, and so is %s; each needs a port of its own", n.path, n.address, other)
+		if i := slices.IndexFunc(taken, func(o listener) bool { return overlap(o.address, n.address) }); i >= 0 {
+			l.about(n.path, "%s is %s, which conflicts with %s (%s); each needs a port of its own",
+				n.path, n.address, taken[i].path, taken[i].address)
 		}
-		taken[n.address] = n.path
+		taken = append(taken, n)
 		if host, _, _ := net.SplitHostPort(n.address); !IsLoopback(host) && !c.Insecure {
 			l.about(n.path, "%s listens beyond loopback (%s) without TLS; anybody who reaches it can take and release every lock: "+
 				"listen on 127.0.0.1, or accept that with insecure: true (--insecure)", n.path, n.address)
 		}
 	}
+}
+
+// overlap reports whether two valid listen addresses cannot both be bound, without resolving names.
+func overlap(a, b string) bool {
+	split := func(address string) (host, port string) {
+		if host, port, _ = net.SplitHostPort(address); host == "localhost" {
+			host = "127.0.0.1"
+		}
+		return host, port
+	}
+	hostA, portA := split(a)
+	hostB, portB := split(b)
+	return portA == portB && (hostA == hostB || isUnspecified(hostA) || isUnspecified(hostB))
 }
 
 // address checks host:port; what is its name in the message.

@@ -74,6 +74,14 @@ type Config struct {
 	// Unset: none.
 	PprofListen string `yaml:"pprof_listen"`
 
+	// Host names, without a port, that the HTTP listeners accept in the Host
+	// header, such as the name of a reverse proxy. IP addresses, `localhost` and
+	// the hosts of the HTTP listen and advertise settings are always accepted. To
+	// prevent DNS rebinding, a loopback listener rejects every other name; other
+	// listeners reject it only in requests with an Origin header, which browsers
+	// send with every POST. /livez and /readyz accept any name.
+	HTTPHosts []string `yaml:"http_hosts"`
+
 	// Allows listeners beyond loopback although their traffic is not encrypted
 	// and clients are not authenticated. Anybody who reaches such a port can take
 	// and release every lock.
@@ -99,7 +107,8 @@ type Gossip struct {
 	Listen string `yaml:"listen"`
 
 	// What others are told to connect to instead of `gossip.listen`, host:port.
-	// Unset: `gossip.listen`.
+	// A host name is resolved once, at startup; the server exits if it does not
+	// resolve within 15 s. Unset: `gossip.listen`.
 	Advertise string `yaml:"advertise"`
 
 	// Gossip addresses, host:port, of nodes to join. Its own may be among them,

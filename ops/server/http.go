@@ -3,24 +3,33 @@ package server
 import (
 	"errors"
 	"fmt"
-	"net"
+	"log/slog"
 	"net/http"
 	"net/http/pprof"
 	"time"
 
+	"github.com/mortise-lock/mortise/gateway/connlimit"
+	"github.com/mortise-lock/mortise/gateway/httpjson"
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 )
 
 // serveHTTP serves h at the address of the named setting. An empty address disables the listener.
-func (s *Server) serveHTTP(setting, address string, h http.Handler) error {
+func (s *Server) serveHTTP(setting, address string, maxConns int, hosts []string, h http.Handler) error {
 	if address == "" {
 		return nil
 	}
-	lis, err := net.Listen("tcp", address)
+	conns := connlimit.New(maxConns, s.log)
+	lis, err := conns.Listen(address)
 	if err != nil {
 		return &PortError{setting, address, err}
 	}
-	srv := &http.Server{Handler: h, ReadHeaderTimeout: 10 * time.Second}
+	srv := &http.Server{
+		Handler:           httpjson.CheckHost(h, lis.Addr(), hosts),
+		ReadHeaderTimeout: 10 * time.Second,
+		IdleTimeout:       2 * time.Minute,
+		ConnState:         conns.ConnState,
+		ErrorLog:          slog.NewLogLogger(s.log.With("from", "net/http").Handler(), slog.LevelWarn),
+	}
 	s.http = append(s.http, srv)
 	s.serve(func() error {
 		if err := srv.Serve(lis); !errors.Is(err, http.ErrServerClosed) {

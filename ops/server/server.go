@@ -147,6 +147,12 @@ func (s *Server) start(c *config.Loaded, version string, reg *prometheus.Registr
 		Logger: s.log.With("part", "gateway"), Registry: reg,
 		Limits:       core.Limits{Streams: c.Limits.Streams, StreamOps: c.Limits.StreamOps, Calls: c.Limits.Calls, UnarySessions: c.Limits.UnarySessions, Ops: c.Limits.Ops},
 		AddressShare: c.Limits.AddressShare}
+	conns, err := readConnLimits()
+	if err != nil {
+		return err
+	}
+	hosts := append([]string{c.Gateway.HTTP, c.Gateway.HTTPAdvertise, c.MetricsListen, c.PprofListen}, c.HTTPHosts...)
+	g.MaxConns, g.MaxHTTPConns, g.HTTPHosts = conns.grpc, conns.http, hosts
 	if c.DataDir != "" {
 		g.MapPath = filepath.Join(c.DataDir, "gateway-map")
 	}
@@ -170,24 +176,22 @@ func (s *Server) start(c *config.Loaded, version string, reg *prometheus.Registr
 		if c.Gateway.Enabled {
 			h.GatewayAddress, h.HTTPAddress = cmp.Or(c.Gateway.Advertise, c.Gateway.GRPC), cmp.Or(c.Gateway.HTTPAdvertise, c.Gateway.HTTP)
 		}
-		var err error
 		if s.node, err = openNode(h, patience); err != nil {
 			return err
 		}
 		g.Seeds = []string{s.node.Address()}
 	}
 	if c.Gateway.Enabled {
-		var err error
 		if s.gateway, err = gateway.New(g); err != nil {
 			return err
 		}
 		own.Store(s.gateway)
 		s.serve(func() error { return s.gateway.Serve(context.Background()) })
 	}
-	if err := s.serveHTTP("metrics_listen", c.MetricsListen, s.probeHandler()); err != nil {
+	if err := s.serveHTTP("metrics_listen", c.MetricsListen, conns.admin, hosts, s.probeHandler()); err != nil {
 		return err
 	}
-	return s.serveHTTP("pprof_listen", c.PprofListen, pprofHandler())
+	return s.serveHTTP("pprof_listen", c.PprofListen, conns.admin, hosts, pprofHandler())
 }
 
 func (s *Server) serve(f func() error) {

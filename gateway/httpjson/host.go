@@ -1,0 +1,43 @@
+package httpjson
+
+import (
+	"net"
+	"net/http"
+	"net/netip"
+	"net/url"
+	"strings"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+)
+
+// CheckHost protects next, served at listener, against DNS rebinding. A web page whose own name resolves to the
+// listener passes every same-origin check; only the Host header gives it away.
+//
+// IP literals, localhost and the allowed names (host or host:port; the port is ignored) are accepted. Other names get
+// status 403: always on a loopback listener, and elsewhere only with an Origin header, because programs reach such a
+// listener under service names that it cannot know. Health probes are exempt.
+func CheckHost(next http.Handler, listener net.Addr, allowed []string) http.Handler {
+	tcp, ok := listener.(*net.TCPAddr)
+	loopback := ok && tcp.IP.IsLoopback()
+	known := map[string]bool{"localhost": true, "": true} // HTTP/1.0 clients may omit the header; browsers never do
+	for _, name := range allowed {
+		known[hostName(name)] = true
+	}
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		probe := r.URL.Path == "/livez" || r.URL.Path == "/readyz"
+		if !probe && (loopback || r.Header.Get("Origin") != "") {
+			host := hostName(r.Host)
+			if _, err := netip.ParseAddr(host); err != nil && !known[host] {
+				writeError(w, status.Errorf(codes.PermissionDenied,
+					"the Host header must be an IP address, localhost or a name in the setting http_hosts; %q is not", host))
+				return
+			}
+		}
+		next.ServeHTTP(w, r)
+	})
+}
+
+func hostName(hostPort string) string {
+	return strings.ToLower(strings.TrimSuffix((&url.URL{Host: hostPort}).Hostname(), "."))
+}
