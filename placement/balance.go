@@ -5,6 +5,7 @@ import (
 	"time"
 
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
+	"google.golang.org/protobuf/proto"
 )
 
 // Defaults and bounds of Balance.
@@ -15,6 +16,7 @@ const (
 	DefaultIncomingPerNode = 2
 	MaxIncomingPerNode     = 64
 	DefaultOperatorsInAll  = 32
+	DefaultReplicas        = 5
 )
 
 // Balance is what the cluster may do by itself, with defaults filled in.
@@ -24,6 +26,8 @@ type Balance struct {
 	ReplaceAfter          time.Duration
 	IncomingPerNode       int
 	OperatorsInAll        int
+	// Replicas is the replica count of lock shards in regions with enough nodes and zones.
+	Replicas int
 }
 
 // BalanceOf reads the map's settings.
@@ -40,6 +44,7 @@ func BalanceOf(m *placementv1.Map) Balance {
 		ReplaceAfter:    time.Duration(or(int(b.GetReplaceAfterMs()), int(DefaultReplaceAfter.Milliseconds()))) * time.Millisecond,
 		IncomingPerNode: or(int(b.GetIncomingPerNode()), DefaultIncomingPerNode),
 		OperatorsInAll:  or(int(b.GetOperatorsInAll()), DefaultOperatorsInAll),
+		Replicas:        or(int(b.GetReplicas()), DefaultReplicas),
 	}
 }
 
@@ -52,13 +57,14 @@ type UpdateBalance struct {
 	ReplaceAfterMS  *uint64
 	IncomingPerNode *uint64
 	OperatorsInAll  *uint64
+	Replicas        *uint64
 }
 
 func (UpdateBalance) kind() Kind { return KindUpdateBalance }
 
 func (c UpdateBalance) appendTo(dst []byte) []byte {
 	dst = appendOptional(appendOptional(dst, c.PausedBy), c.PauseReason)
-	for _, v := range []*uint64{c.ReplaceAfterMS, c.IncomingPerNode, c.OperatorsInAll} {
+	for _, v := range []*uint64{c.ReplaceAfterMS, c.IncomingPerNode, c.OperatorsInAll, c.Replicas} {
 		dst = appendOptionalUvarint(dst, v)
 	}
 	return dst
@@ -66,7 +72,7 @@ func (c UpdateBalance) appendTo(dst []byte) []byte {
 
 func (c UpdateBalance) apply(m *mutableMap) (bool, error) {
 	b := m.balance()
-	was := [5]any{b.PausedBy, b.PauseReason, b.ReplaceAfterMs, b.IncomingPerNode, b.OperatorsInAll}
+	was := proto.Clone(b)
 	if c.PausedBy != nil {
 		b.PausedBy = *c.PausedBy
 	}
@@ -78,6 +84,12 @@ func (c UpdateBalance) apply(m *mutableMap) (bool, error) {
 	}
 	if c.ReplaceAfterMS != nil {
 		b.ReplaceAfterMs = *c.ReplaceAfterMS
+	}
+	if c.Replicas != nil {
+		if err := CheckReplicas(*c.Replicas); err != nil {
+			return false, err
+		}
+		b.Replicas = uint32(*c.Replicas)
 	}
 	for _, v := range []struct {
 		to   *uint32
@@ -99,7 +111,7 @@ func (c UpdateBalance) apply(m *mutableMap) (bool, error) {
 	if err := validateBalance(b); err != nil {
 		return false, err
 	}
-	return was != [5]any{b.PausedBy, b.PauseReason, b.ReplaceAfterMs, b.IncomingPerNode, b.OperatorsInAll}, nil
+	return !proto.Equal(was, b), nil
 }
 
 func validateBalance(b *placementv1.Balance) error {
@@ -118,6 +130,14 @@ func validateBalance(b *placementv1.Balance) error {
 	}
 	if n := b.GetOperatorsInAll(); n > MaxOperators {
 		return &RuleError{"operators_in_all", fmt.Sprintf("must be 1 to %d, or 0 for the default, not %d", MaxOperators, n)}
+	}
+	return CheckReplicas(uint64(b.GetReplicas()))
+}
+
+// CheckReplicas returns a *RuleError unless n is a valid replica count setting: 3, 5, or 0 for the default.
+func CheckReplicas(n uint64) error {
+	if n != 0 && n != 3 && n != 5 {
+		return &RuleError{"replicas", fmt.Sprintf("must be 3 or 5, or 0 for the default, not %d", n)}
 	}
 	return nil
 }

@@ -106,7 +106,7 @@ func DecodeCommand(data []byte) (Command, error) {
 	case KindUpdateBalance:
 		c = UpdateBalance{
 			PausedBy: r.optional(), PauseReason: r.optional(), ReplaceAfterMS: r.optionalUvarint(),
-			IncomingPerNode: r.optionalUvarint(), OperatorsInAll: r.optionalUvarint(),
+			IncomingPerNode: r.optionalUvarint(), OperatorsInAll: r.optionalUvarint(), Replicas: r.optionalUvarint(),
 		}
 	case KindBeginHandoff:
 		c = BeginHandoff{

@@ -200,7 +200,7 @@ func TestHandoffRefused(t *testing.T) {
 // TestHandoffLimits: the cluster itself may have few in progress, people more, and
 // nobody more than a map may carry. What was called off does not hold up the cluster.
 func TestHandoffLimits(t *testing.T) {
-	initial, err := InitialMap(testCluster, zonesOf("eu", "a", "b", "c"), MaxHandoffs+2)
+	initial, err := InitialMap(testCluster, zonesOf("eu", "a", "b", "c"), MaxHandoffs+2, 0)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -11,8 +11,20 @@ import (
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 )
 
-// DefaultShards is how many lock shards a region gets when nobody says.
-const DefaultShards = 16
+// DefaultShards returns the default number of lock shards per region: two per node of the largest region, and at
+// least four.
+//
+// Every additional shard makes batches smaller, so the count is low. A multiple of the node count gives every node
+// the same load, two per node let two survivors share a failed node's load, and four shards hold two million locks
+// at half the size at which the planner splits them.
+func DefaultShards(nodes []NodeInfo) int {
+	sizes, largest := make(map[string]int), 0
+	for _, n := range nodes {
+		sizes[n.Region]++
+		largest = max(largest, sizes[n.Region])
+	}
+	return min(max(4, 2*largest), MaxShardsPerRegion)
+}
 
 // NodeInfo is one node that joined before the cluster exists.
 type NodeInfo struct {
@@ -41,7 +53,8 @@ type NodeInfo struct {
 // replicas are lost to service with either node, so they are worse than one.
 // So are two zones: no odd number of replicas over two zones survives the loss
 // of either. Where all nodes of a region name the same zone, or none, zones
-// are taken as unknown and replicas spread over nodes only.
+// are taken as unknown and replicas spread over nodes only. The replicas
+// argument (see CheckReplicas) caps the count for lock shards.
 //
 // Each shard's first replica is its prospective leader (PreferredLeader):
 // those are spread so that no two nodes of a region differ by more than one
@@ -50,7 +63,10 @@ type NodeInfo struct {
 // Names: the shards of the home region of the empty prefix (the region of the
 // first node by name) own equal parts of the hash range; shards of
 // other regions own nothing until a pin moves names there.
-func InitialMap(clusterID string, nodes []NodeInfo, shards int) (*placementv1.Map, error) {
+func InitialMap(clusterID string, nodes []NodeInfo, shards, replicas int) (*placementv1.Map, error) {
+	if err := CheckReplicas(uint64(replicas)); err != nil {
+		return nil, err
+	}
 	if shards < 1 || shards > MaxShardsPerRegion {
 		return nil, &RuleError{"shards", fmt.Sprintf("must be 1 to %d per region, not %d", MaxShardsPerRegion, shards)}
 	}
@@ -59,6 +75,9 @@ func InitialMap(clusterID string, nodes []NodeInfo, shards int) (*placementv1.Ma
 		return nil, err
 	}
 	m := &placementv1.Map{ClusterId: clusterID, Generation: 1}
+	if replicas != 0 {
+		m.Balance = &placementv1.Balance{Replicas: uint32(replicas)}
+	}
 	p := planner{m: m, replicas: map[uint64]int{}, zoneReplicas: map[string]int{}}
 	var regions []string
 	byRegion := make(map[string][]NodeInfo)
@@ -85,7 +104,7 @@ func InitialMap(clusterID string, nodes []NodeInfo, shards int) (*placementv1.Ma
 	p.addShard(home, nil, p.choose(sorted, factor, capacity))
 	for _, region := range regions {
 		members := byRegion[region]
-		factor, capacity, err := replicationFactor(region, members)
+		factor, capacity, err := replicationFactor(region, members, BalanceOf(m).Replicas)
 		if err != nil {
 			return nil, err
 		}

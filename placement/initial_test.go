@@ -7,6 +7,7 @@ import (
 	"math"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 
@@ -51,7 +52,7 @@ func TestInitialMapGolden(t *testing.T) {
 		{"2-regions", append(zonesOf("eu", "a", "b", "c"), zonesOf("usa", "a", "b", "c")...), 3},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			m, err := InitialMap(testCluster, c.nodes, c.shards)
+			m, err := InitialMap(testCluster, c.nodes, c.shards, 0)
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -137,13 +138,13 @@ func TestInitialMapRefuses(t *testing.T) {
 		{"some ids", edit(func(n *NodeInfo) { n.ID = 7 }), 1, "must have an id each"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			m, err := InitialMap(testCluster, c.nodes, c.shards)
+			m, err := InitialMap(testCluster, c.nodes, c.shards, 0)
 			if err == nil || !strings.Contains(err.Error(), c.want) {
 				t.Errorf("got map %v, error %v; want an error with %q", m, err, c.want)
 			}
 		})
 	}
-	if _, err := InitialMap("nope", zonesOf("eu", "a"), 1); err == nil {
+	if _, err := InitialMap("nope", zonesOf("eu", "a"), 1, 0); err == nil {
 		t.Error("a malformed cluster id was accepted")
 	}
 }
@@ -166,12 +167,12 @@ func TestInitialMapProperties(t *testing.T) {
 			names = append(names, "a")
 		}
 		nodes := zonesOf("eu", names...)
-		m, err := InitialMap(testCluster, nodes, shards)
+		m, err := InitialMap(testCluster, nodes, shards, 0)
 		if err != nil {
 			t.Fatal(err)
 		}
 		shuffled := rapid.Permutation(nodes).Draw(t, "order")
-		again, err := InitialMap(testCluster, shuffled, shards)
+		again, err := InitialMap(testCluster, shuffled, shards, 0)
 		if err != nil || !proto.Equal(m, again) {
 			t.Fatalf("another order of the same nodes gives another map (%v)", err)
 		}
@@ -240,5 +241,29 @@ func checkCoverage(t *rapid.T, m *placementv1.Map) {
 	}
 	if largest-smallest > 1 {
 		t.Fatalf("ranges differ in size: %x to %x", smallest, largest)
+	}
+}
+
+func TestDefaultLayoutIsEven(t *testing.T) {
+	for _, size := range []int{3, 5, 6, 9, 15} {
+		for _, replicas := range []int{3, 5} {
+			nodes := zonesOf("eu", slices.Repeat([]string{"a", "b", "c"}, 5)[:size]...)
+			m, err := InitialMap(testCluster, nodes, DefaultShards(nodes), replicas)
+			if err != nil {
+				t.Fatal(err)
+			}
+			leads := make(map[uint64]int)
+			for _, s := range m.Shards[1:] {
+				leads[PreferredLeader(s)]++
+				if want := min(size, replicas); len(s.Replicas) != want || SpreadOf(m, "eu", false).Replicas != want {
+					t.Errorf("%d nodes: shard %d has %d replicas, want %d", size, s.Id, len(s.Replicas), want)
+				}
+			}
+			for _, n := range m.Nodes {
+				if leads[n.Id] != 2 {
+					t.Errorf("%d nodes, %d replicas: %s leads %d lock shards", size, replicas, n.Name, leads[n.Id])
+				}
+			}
+		}
 	}
 }

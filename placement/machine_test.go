@@ -14,7 +14,7 @@ import (
 
 func testMachine(t testing.TB) *Machine {
 	t.Helper()
-	m, err := InitialMap(testCluster, zonesOf("eu", "a", "b", "c"), 4)
+	m, err := InitialMap(testCluster, zonesOf("eu", "a", "b", "c"), 4, 0)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -36,7 +36,7 @@ func SpreadOf(m *placementv1.Map, region string, meta bool) Spread {
 	if meta {
 		factor, rule, err = metaFactor(nodes)
 	} else {
-		factor, rule, err = replicationFactor(region, nodes)
+		factor, rule, err = replicationFactor(region, nodes, BalanceOf(m).Replicas)
 	}
 	if err != nil {
 		return Spread{Zones: len(zones) > 1}

@@ -289,7 +289,7 @@ func BenchmarkApply(b *testing.B) {
 		}
 		nodes = append(nodes, zonesOf(region, zones...)...)
 	}
-	initial, err := InitialMap(testCluster, nodes, 3333)
+	initial, err := InitialMap(testCluster, nodes, 3333, 0)
 	if err != nil {
 		b.Fatal(err)
 	}

@@ -19,7 +19,7 @@ func world(t testing.TB, shards int) *Machine {
 	for i := range nodes {
 		nodes[i].Address = nodes[i].Name + ":7422"
 	}
-	initial, err := InitialMap(testCluster, nodes, shards)
+	initial, err := InitialMap(testCluster, nodes, shards, 0)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -121,7 +121,7 @@ func TestWayHome(t *testing.T) {
 	}
 
 	nodes := zonesOf("eu", "a", "b", "c")
-	initial, err := InitialMap(testCluster, nodes, 1)
+	initial, err := InitialMap(testCluster, nodes, 1, 0)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -12,7 +12,7 @@ import (
 func TestRecoverShard(t *testing.T) {
 	nodes := []NodeInfo{{Name: "n1", Address: "h1:1", Region: "eu", Zone: "a"}, {Name: "n2", Address: "h2:1", Region: "eu", Zone: "b"},
 		{Name: "n3", Address: "h3:1", Region: "eu", Zone: "c"}, {Name: "n4", Address: "h4:1", Region: "eu", Zone: "a"}}
-	first, err := InitialMap("00112233445566778899aabbccddeeff", nodes, 2)
+	first, err := InitialMap("00112233445566778899aabbccddeeff", nodes, 2, 0)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -13,7 +13,7 @@ import (
 func TestRouterAgreesWithOwners(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		nodes := append(zonesOf("eu", "a", "b", "c"), zonesOf("usa", "a", "b", "c")...)
-		m, err := InitialMap(testCluster, nodes, rapid.IntRange(1, 40).Draw(t, "shards"))
+		m, err := InitialMap(testCluster, nodes, rapid.IntRange(1, 40).Draw(t, "shards"), 0)
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -13,9 +13,9 @@ type spreadRule struct {
 	perZone, perRegion int
 }
 
-// replicationFactor finds the replicas per shard of one region and the most
+// replicationFactor finds the replicas per shard of one region, up to limit, and the most
 // that one zone may have.
-func replicationFactor(region string, nodes []NodeInfo) (int, spreadRule, error) {
+func replicationFactor(region string, nodes []NodeInfo, limit int) (int, spreadRule, error) {
 	zones := make(map[string]int)
 	for _, n := range nodes {
 		zones[n.Zone]++
@@ -31,7 +31,7 @@ func replicationFactor(region string, nodes []NodeInfo) (int, spreadRule, error)
 			"must be 1, or 3 and more, in region %q: with 2, losing either one stops every lock, which is worse than 1", region)}
 	}
 	for _, factor := range []int{5, 3} {
-		if len(nodes) < factor {
+		if len(nodes) < factor || factor > limit {
 			continue
 		}
 		if len(zones) == 1 {
@@ -61,7 +61,7 @@ func metaFactor(nodes []NodeInfo) (int, spreadRule, error) {
 		regions[n.Region]++
 	}
 	if len(regions) == 1 {
-		return replicationFactor(nodes[0].Region, nodes)
+		return replicationFactor(nodes[0].Region, nodes, DefaultReplicas)
 	}
 	factor := 1
 	if len(nodes) >= 3 {
@@ -178,7 +178,11 @@ func balanceLeaders(m *placementv1.Map) {
 		}
 		lead(s, best, leads)
 	}
-	for shiftLeader(m, leads) {
+	for shiftLeader(m.Nodes, m.Shards, leads) {
+	}
+	// The meta shard carries no lock traffic, so the lock shards must also be even without it.
+	leads[PreferredLeader(m.Shards[0])]--
+	for shiftLeader(m.Nodes, m.Shards[1:], leads) {
 	}
 	for _, s := range m.Shards {
 		slices.SortFunc(s.Replicas[1:], func(a, b *placementv1.Replica) int { return cmp.Compare(a.Id, b.Id) })
@@ -192,12 +196,12 @@ func lead(s *placementv1.Shard, i int, leads map[uint64]int) {
 }
 
 // shiftLeader makes one improvement, or says that there is none.
-func shiftLeader(m *placementv1.Map, leads map[uint64]int) bool {
+func shiftLeader(nodes []*placementv1.Node, shards []*placementv1.Shard, leads map[uint64]int) bool {
 	led := make(map[uint64][]*placementv1.Shard)
-	for _, s := range m.Shards {
+	for _, s := range shards {
 		led[s.Replicas[0].Node] = append(led[s.Replicas[0].Node], s)
 	}
-	from := slices.Clone(m.Nodes)
+	from := slices.Clone(nodes)
 	slices.SortStableFunc(from, func(a, b *placementv1.Node) int { return cmp.Compare(leads[b.Id], leads[a.Id]) })
 	for _, start := range from {
 		// via[n] is the shard whose leadership would move to n, and where from.

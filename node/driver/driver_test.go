@@ -40,7 +40,7 @@ func newCluster(t *testing.T, nodes, shards int) *cluster {
 	for i := range nodes {
 		infos = append(infos, placement.NodeInfo{Name: fmt.Sprintf("n%d", i+1), Address: fmt.Sprintf("n%d:7422", i+1), Region: "eu", Zone: string(rune('a' + i%3))})
 	}
-	m, err := placement.InitialMap("00112233445566778899aabbccddeeff", infos, shards)
+	m, err := placement.InitialMap("00112233445566778899aabbccddeeff", infos, shards, 0)
 	if err != nil {
 		t.Fatal(err)
 	}

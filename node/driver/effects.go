@@ -83,11 +83,13 @@ func reportOf(r *nodev1.LoadResponse) load.Report {
 		MapGeneration: r.MapGeneration, NotReady: r.NotReady, Total: countersOf(r.Total), Leads: make([]load.ShardReport, len(r.Leads))}
 	for i, s := range r.Leads {
 		out.Leads[i] = load.ShardReport{Shard: s.Shard, Term: s.Term, Counters: countersOf(s.Counters), Histogram: s.Histogram,
-			Unfit: s.UnfitNodes, Unsettled: s.Unsettled, OverBelow: s.OverBelow, Busy: load.Busy{Window: time.Duration(s.WindowMs) * time.Millisecond, Counted: s.WindowAcquires}}
+			Unfit: s.UnfitNodes, Unsettled: s.Unsettled, OverBelow: s.OverBelow, Holds: s.Holds,
+			Busy: load.Busy{Window: time.Duration(s.WindowMs) * time.Millisecond, Counted: s.WindowAcquires}}
 		for _, b := range s.Busiest {
 			out.Leads[i].Busiest = append(out.Leads[i].Busiest, sketch.Item{Name: b.Name, Count: b.Count, Error: b.Error})
 		}
 	}
+	out.Overloaded = r.Overloaded
 	decodeCallers(&out, r)
 	return out
 }
@@ -101,9 +103,11 @@ func loadCounters(c load.Counters) *nodev1.LoadCounters {
 func Encode(r load.Report, replicas int) *nodev1.LoadResponse {
 	out := &nodev1.LoadResponse{Node: r.Node, Process: r.Process, ClockUs: uint64(r.Clock / time.Microsecond), MapGeneration: r.MapGeneration,
 		NotReady: r.NotReady, Replicas: uint32(replicas), Total: loadCounters(r.Total), Leads: make([]*nodev1.ShardLoadReport, len(r.Leads))}
+	out.Overloaded = r.Overloaded
 	for i, s := range r.Leads {
 		out.Leads[i] = &nodev1.ShardLoadReport{Shard: s.Shard, Term: s.Term, Counters: loadCounters(s.Counters), Histogram: s.Histogram,
-			WindowMs: uint64(s.Window / time.Millisecond), WindowAcquires: s.Counted, UnfitNodes: s.Unfit, Unsettled: s.Unsettled, OverBelow: s.OverBelow}
+			WindowMs: uint64(s.Window / time.Millisecond), WindowAcquires: s.Counted, UnfitNodes: s.Unfit, Unsettled: s.Unsettled, OverBelow: s.OverBelow,
+			Holds: s.Holds}
 		for _, b := range s.Busiest {
 			out.Leads[i].Busiest = append(out.Leads[i].Busiest, &nodev1.BusyName{Name: b.Name, Count: b.Count, Error: b.Error})
 		}

@@ -62,7 +62,7 @@ func (d *Driver) UpdateBalance(ctx context.Context, q *placementv1.UpdateBalance
 		return new(uint64(*v))
 	}
 	m, err := d.env.Propose(ctx, placement.UpdateBalance{PausedBy: q.PausedBy, PauseReason: q.PauseReason, ReplaceAfterMS: q.ReplaceAfterMs,
-		IncomingPerNode: wide(q.IncomingPerNode), OperatorsInAll: wide(q.OperatorsInAll)})
+		IncomingPerNode: wide(q.IncomingPerNode), OperatorsInAll: wide(q.OperatorsInAll), Replicas: wide(q.Replicas)})
 	if err != nil {
 		return nil, err
 	}

@@ -39,7 +39,8 @@ func (d *Driver) PlacementStatus(context.Context, *placementv1.PlacementStatusRe
 func settings(m *placementv1.Map) *placementv1.Balance {
 	b := placement.BalanceOf(m)
 	return &placementv1.Balance{PausedBy: b.PausedBy, PauseReason: b.PauseReason, ReplaceAfterMs: uint64(b.ReplaceAfter.Milliseconds()),
-		IncomingPerNode: uint32(b.IncomingPerNode), OperatorsInAll: uint32(b.OperatorsInAll)}
+		IncomingPerNode: uint32(b.IncomingPerNode), OperatorsInAll: uint32(b.OperatorsInAll),
+		Replicas: uint32(b.Replicas)}
 }
 
 func (o *office) operator(op *placementv1.Operator) *placementv1.OperatorStatus {

@@ -120,12 +120,7 @@ func (n *Node) load() *nodev1.LoadResponse {
 	for _, l := range r.loops {
 		l.call(func(w *worker.Worker) {
 			replicas += len(w.Shards())
-			report.Leads = append(report.Leads, w.Loads()...)
-			c := w.Counters()
-			report.Total.Commands += c.AppliedCommands
-			report.Total.Acquires += c.Acquires
-			report.Total.Waits += c.Waits
-			report.Total.Bytes += c.AppliedBytes
+			w.AddLoad(&report)
 		})
 	}
 	return driver.Encode(report, replicas)

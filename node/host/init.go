@@ -111,12 +111,15 @@ func (p *initPlan) contradicts(q *placementv1.InitRequest) error {
 		regions[n.Region] = true
 	}
 	shards := uint32((len(p.Shards) - 1) / len(regions))
+	replicas := placement.BalanceOf(p.Map).Replicas
 	what := ""
 	switch {
 	case q.Nodes != nil && int(*q.Nodes) > len(p.Nodes):
 		what = fmt.Sprintf("nodes is %d, but that one is over %d", *q.Nodes, len(p.Nodes))
 	case q.Shards != nil && *q.Shards != shards:
 		what = fmt.Sprintf("shards is %d, but that one has %d per region", *q.Shards, shards)
+	case q.GetReplicas() != 0 && int(*q.Replicas) != replicas:
+		what = fmt.Sprintf("replicas is %d, but that one has %d", *q.Replicas, replicas)
 	case q.TokenFloor != nil && *q.TokenFloor != p.floor:
 		what = fmt.Sprintf("token_floor is %d, but that one has %d", *q.TokenFloor, p.floor)
 	default:
@@ -171,19 +174,19 @@ func (n *Node) loadPlan() (*initPlan, error) {
 
 // planInit plans a cluster over the nodes that joined.
 func (n *Node) planInit(q *placementv1.InitRequest) (*initPlan, error) {
-	want, shards := uint32(3), uint32(placement.DefaultShards)
+	want, shards := uint32(3), int(q.GetShards())
 	if q.Nodes != nil {
 		want = *q.Nodes
-	}
-	if q.Shards != nil {
-		shards = *q.Shards
 	}
 	// What can never work is refused before anybody is waited for.
 	switch {
 	case want == 0, want == 2, want > placement.MaxNodes:
 		return nil, status.Errorf(codes.InvalidArgument, "nodes must be 1, or 3 to %d; %d is not (with two nodes, losing either would stop every lock)", placement.MaxNodes, want)
-	case shards < 1 || shards > placement.MaxShardsPerRegion:
+	case q.Shards != nil && (shards < 1 || shards > placement.MaxShardsPerRegion):
 		return nil, status.Errorf(codes.InvalidArgument, "shards must be 1 to %d; %d is not", placement.MaxShardsPerRegion, shards)
+	}
+	if err := placement.CheckReplicas(uint64(q.GetReplicas())); err != nil {
+		return nil, status.Error(codes.InvalidArgument, err.Error())
 	}
 	floor := n.cfg.TokenFloor
 	if q.TokenFloor != nil {
@@ -216,7 +219,10 @@ func (n *Node) planInit(q *placementv1.InitRequest) (*initPlan, error) {
 	if _, err := rand.Read(id[:]); err != nil {
 		return nil, status.Error(codes.Internal, err.Error())
 	}
-	m, err := placement.InitialMap(hex.EncodeToString(id[:]), infos, int(shards))
+	if q.Shards == nil {
+		shards = placement.DefaultShards(infos)
+	}
+	m, err := placement.InitialMap(hex.EncodeToString(id[:]), infos, shards, int(q.GetReplicas()))
 	if err != nil {
 		return nil, status.Error(codes.InvalidArgument, err.Error())
 	}

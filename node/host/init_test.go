@@ -141,6 +141,7 @@ func TestInitThatMeetsAnother(t *testing.T) {
 	q := &placementv1.InitRequest{Shards: new(uint32(2))}
 	for what, q := range map[string]*placementv1.InitRequest{
 		"nodes": {Nodes: new(uint32(4))}, "shards": {Shards: new(uint32(3))}, "token_floor": {TokenFloor: new(uint64(7))},
+		"replicas": {Replicas: new(uint32(3))},
 	} {
 		if _, err := (admin{n: c.nodes[2]}).Init(t.Context(), q); status.Code(err) != codes.Aborted || !strings.Contains(err.Error(), what+" is") {
 			t.Errorf("a repetition with other %s: %v", what, err)
@@ -205,7 +206,7 @@ func TestBootstrapSaysWhetherTheNodeRuns(t *testing.T) {
 
 func mapOf(t *testing.T, cluster string) *placementv1.Map {
 	t.Helper()
-	m, err := placement.InitialMap(cluster, []placement.NodeInfo{{Name: "n1", Address: "127.0.0.1:1", Region: "eu"}}, 1)
+	m, err := placement.InitialMap(cluster, []placement.NodeInfo{{Name: "n1", Address: "127.0.0.1:1", Region: "eu"}}, 1, 0)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -11,7 +11,7 @@ import (
 // TestNewestMap: a node whose own copy of the map is older than what its meta
 // shard's snapshot says begins with the newer one, and the other way round.
 func TestNewestMap(t *testing.T) {
-	old, err := placement.InitialMap("00112233445566778899aabbccddeeff", []placement.NodeInfo{{ID: 1, Name: "n1", Address: "127.0.0.1:1", Region: "eu"}}, 1)
+	old, err := placement.InitialMap("00112233445566778899aabbccddeeff", []placement.NodeInfo{{ID: 1, Name: "n1", Address: "127.0.0.1:1", Region: "eu"}}, 1, 0)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -60,6 +60,21 @@ func rangeOf(owned []shard.Selector) (first, last uint64) {
 	return first, last
 }
 
+// AddLoad adds this worker's share to a node's load report and starts a new overload interval. Call it only between
+// steps.
+func (w *Worker) AddLoad(r *load.Report) {
+	c := w.Counters()
+	r.Leads = append(r.Leads, w.Loads()...)
+	r.Total.Commands += c.AppliedCommands
+	r.Total.Acquires += c.Acquires
+	r.Total.Waits += c.Waits
+	r.Total.Bytes += c.AppliedBytes
+	// A per-name budget enforces fairness and says nothing about the node's capacity.
+	rejected := c.Refused - c.NameRefused
+	r.Overloaded = r.Overloaded || rejected > w.reportedRejections
+	w.reportedRejections = rejected
+}
+
 // Loads reports on every shard that is led here, in order. Between steps only.
 func (w *Worker) Loads() []load.ShardReport {
 	var out []load.ShardReport
@@ -80,7 +95,7 @@ func (r *replica) loadReport() load.ShardReport {
 		}
 	}
 	if r.m != nil {
-		s.OverBelow = r.m.OverBelow()
+		s.OverBelow, s.Holds = r.m.OverBelow(), uint64(r.m.Stats().Holds)
 	}
 	if t.histogram == nil {
 		return s

@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/mortise-lock/mortise/node/logstore"
+	"github.com/mortise-lock/mortise/placement/load"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 	"github.com/mortise-lock/mortise/shard"
 	"go.etcd.io/raft/v3"
@@ -127,6 +128,12 @@ func TestFlowControl(t *testing.T) {
 	}
 	if refused != 100 {
 		t.Errorf("%d acquires refused, want 100", refused)
+	}
+	var first, next load.Report
+	n.w.AddLoad(&first)
+	n.w.AddLoad(&next)
+	if !first.Overloaded || next.Overloaded {
+		t.Errorf("overloaded: %t, then %t; want it in the first report only", first.Overloaded, next.Overloaded)
 	}
 	if s.responses[rel][0].GetDone() == nil {
 		t.Errorf("the release got %v", s.responses[rel])

@@ -57,7 +57,9 @@ type Worker struct {
 	steps     uint64 // HandoffSteps sent
 	draining  bool
 	counters  Counters
-	failed    bool
+	// reportedRejections is the number of capacity rejections at the previous AddLoad.
+	reportedRejections uint64
+	failed             bool
 }
 
 // Counters count since New. Read them between steps.

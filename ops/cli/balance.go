@@ -26,10 +26,12 @@ type balanceRow struct {
 	ReplaceAfterMS  uint64 `json:"replace_after_ms"`
 	IncomingPerNode uint32 `json:"incoming_per_node"`
 	OperatorsInAll  uint32 `json:"operators_in_all"`
+	Replicas        uint32 `json:"replicas"`
 }
 
 func balanceOf(b *placementv1.Balance) balanceRow {
-	return balanceRow{b.GetPausedBy(), b.GetPauseReason(), b.GetReplaceAfterMs(), b.GetIncomingPerNode(), b.GetOperatorsInAll()}
+	return balanceRow{b.GetPausedBy(), b.GetPauseReason(), b.GetReplaceAfterMs(), b.GetIncomingPerNode(),
+		b.GetOperatorsInAll(), b.GetReplicas()}
 }
 
 func (b balanceRow) String() string {
@@ -37,6 +39,7 @@ func (b balanceRow) String() string {
 	if b.PausedBy != "" {
 		text = "paused by " + b.PausedBy + ": " + orDash(b.PauseReason)
 	}
+	text += fmt.Sprintf("; up to %d replicas per shard", b.Replicas)
 	return fmt.Sprintf("%s; dead nodes are replaced after %v; at most %s at a time go to a node, and %s in all", text,
 		time.Duration(b.ReplaceAfterMS)*time.Millisecond, plural(int(b.IncomingPerNode), "replica"), plural(int(b.OperatorsInAll), "change"))
 }

@@ -71,7 +71,7 @@ mortise node ls lists.
 	}
 	fl := c.Flags()
 	fl.IntVar(&f.nodes, "nodes", 3, "nodes per region: 1, or 3 and more; at most 64 in all; spread over three zones in turn")
-	fl.Uint32Var(&f.shards, "shards", 16, "lock shards per region, 1 to 4096")
+	fl.Uint32Var(&f.shards, "shards", 0, shardsUsage)
 	fl.StringSliceVar(&f.regions, "regions", []string{"main"}, "names of the regions, separated by commas")
 	fl.BoolVar(&f.processes, "processes", false, "run each node as a process of its own")
 	fl.BoolVar(&f.pprof, "pprof", false, "serve Go profiles of each process on a free loopback port, and print the URLs")
@@ -94,7 +94,7 @@ func (f *devFlags) check() error {
 		return usagef("mortise dev --nodes 3 --regions "+strings.Join(f.regions, ","), "--nodes must be 3 or more in two regions; 1 is not: of two nodes in all, losing either would stop every change")
 	case f.all() > maxDevNodes:
 		return usagef("mortise dev --nodes 3 --regions eu,us", "--nodes is %d in each of %d regions, which makes %d; at most %d run on one machine", f.nodes, len(f.regions), f.all(), maxDevNodes)
-	case f.shards < 1 || f.shards > 4096:
+	case f.shardsSet && (f.shards < 1 || f.shards > 4096):
 		return usagef("mortise dev --shards 16", "--shards must be 1 to 4096; %d is not", f.shards)
 	case !isHostPort(f.grpc):
 		return usagef("mortise dev --grpc "+defaultEndpoint, "--grpc must be host:port; %q is not", f.grpc)
@@ -350,7 +350,11 @@ func (a *app) devInit(ctx context.Context, f *devFlags, first *devNode, front *s
 	for initialised, led := false, false; !led; {
 		switch one, cancel := context.WithTimeout(ctx, 10*time.Second); {
 		case !initialised:
-			_, last = api.Init(one, &placementv1.InitRequest{Nodes: &nodes, Shards: &f.shards})
+			req := &placementv1.InitRequest{Nodes: &nodes}
+			if f.shardsSet {
+				req.Shards = &f.shards
+			}
+			_, last = api.Init(one, req)
 			cancel()
 			initialised = last == nil || alreadyInitialised(last)
 			if status.Code(last) == codes.InvalidArgument {

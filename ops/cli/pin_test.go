@@ -22,7 +22,7 @@ func newFakeRegions(t *testing.T, lost string) *fakePlacement {
 		name := "n" + string(rune('1'+i))
 		nodes = append(nodes, placement.NodeInfo{Name: name, Address: name + ":7422", GatewayAddress: name + ":7420", Region: []string{"eu", "us"}[i/3], Zone: "abcabc"[i : i+1]})
 	}
-	m, err := placement.InitialMap("1f2e3d4c"+strings.Repeat("0", 24), nodes, 2)
+	m, err := placement.InitialMap("1f2e3d4c"+strings.Repeat("0", 24), nodes, 2, 0)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -79,8 +79,9 @@ func (f *fakePlacement) PlacementStatus(context.Context, *placementv1.PlacementS
 		return nil, status.Error(codes.Unavailable, "the meta shard has no settled leader just now; try again")
 	}
 	r := &placementv1.PlacementStatusResponse{LeaderNode: 1, LeadingMs: 90_000, MapGeneration: f.m.Generation, Events: slices.Clone(f.events),
-		Balance: &placementv1.Balance{PausedBy: f.m.Balance.GetPausedBy(), PauseReason: f.m.Balance.GetPauseReason(), ReplaceAfterMs: max(f.m.Balance.GetReplaceAfterMs(), 600_000), IncomingPerNode: 2, OperatorsInAll: 32},
-		Notes:   []string{"repair: n9 is dead"}}
+		Balance: &placementv1.Balance{PausedBy: f.m.Balance.GetPausedBy(), PauseReason: f.m.Balance.GetPauseReason(), ReplaceAfterMs: max(f.m.Balance.GetReplaceAfterMs(), 600_000), IncomingPerNode: 2, OperatorsInAll: 32,
+			Replicas: 5},
+		Notes: []string{"repair: n9 is dead"}}
 	for _, n := range f.m.Nodes {
 		p := &placementv1.NodePlacement{Node: n.Id, Reported: true, SilentMs: 300}
 		for _, s := range f.m.Shards {
@@ -147,7 +148,8 @@ func (f *fakePlacement) SetNodeState(_ context.Context, q *placementv1.SetNodeSt
 func (f *fakePlacement) UpdateBalance(_ context.Context, q *placementv1.UpdateBalanceRequest) (*placementv1.UpdateBalanceResponse, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	b := &placementv1.Balance{ReplaceAfterMs: max(q.GetReplaceAfterMs(), 600_000), IncomingPerNode: 2, OperatorsInAll: 32}
+	b := &placementv1.Balance{ReplaceAfterMs: max(q.GetReplaceAfterMs(), 600_000), IncomingPerNode: 2, OperatorsInAll: 32,
+		Replicas: 5}
 	if q.GetPausedBy() != "" {
 		b.PausedBy, b.PauseReason = "alice", q.GetPauseReason()
 	}

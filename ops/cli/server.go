@@ -146,8 +146,14 @@ func (a *app) untilSignal(ctx context.Context, hup func()) (context.Context, con
 	return ctx, cancel
 }
 
+// Descriptions of flags that several commands share.
+const (
+	shardsUsage   = "lock shards per region, 1 to 4096 (default 2 per node, at least 4)"
+	replicasUsage = "replicas per lock shard where nodes and zones allow, 3 or 5 (default 5)"
+)
+
 func newServerInit(a *app) *cobra.Command {
-	var nodes, shards uint32
+	var nodes, shards, replicas uint32
 	var floor uint64
 	var yes bool
 	c := &cobra.Command{
@@ -158,8 +164,8 @@ that have joined by gossip (five replicas where there are five nodes, else
 three, spread over zones; one node alone serves, two can't), tells each node its part, and waits until every shard
 serves. If some node could not take its part, put it right and run the same again
 at the same endpoint. A cluster that is initialised already is left as it is, which
-is no failure unless it has other --shards, fewer --nodes, or was to get a
---token-floor.
+is no failure unless it has other --shards or --replicas, fewer --nodes, or was to
+get a --token-floor.
 
 Of several regions each gets lock shards of its own. The region of the first node by
 name has all names at first; mortise pin set moves some.
@@ -168,7 +174,8 @@ name has all names at first; mortise pin set moves some.
 	}
 	f := c.Flags()
 	f.Uint32Var(&nodes, "nodes", 3, "nodes that must have joined: 1, or 3 and more")
-	f.Uint32Var(&shards, "shards", 16, "lock shards per region, 1 to 4096")
+	f.Uint32Var(&shards, "shards", 0, shardsUsage)
+	f.Uint32Var(&replicas, "replicas", 0, replicasUsage)
 	f.Uint64Var(&floor, "token-floor", 0, "smallest first token; 0: unix seconds << 20")
 	f.BoolVar(&yes, "yes", false, "do not ask; needed without a terminal")
 	f.DurationVar(&a.timeout, "request-timeout", time.Minute, "give up after this time")
@@ -176,16 +183,22 @@ name has all names at first; mortise pin set moves some.
 		switch {
 		case nodes == 0 || nodes == 2:
 			return usagef("mortise server init --nodes 3", "--nodes must be 1, or 3 and more; %d is not (with two, losing either would stop every lock)", nodes)
-		case shards < 1 || shards > placement.MaxShardsPerRegion:
+		case f.Changed("shards") && (shards < 1 || shards > placement.MaxShardsPerRegion):
 			return usagef("mortise server init --shards 16", "--shards must be 1 to %d; %d is not", placement.MaxShardsPerRegion, shards)
 		case floor >= 1<<52:
 			return usagef("mortise server init", "--token-floor must be below 2^52; %d is not", floor)
 		}
+		if err := placement.CheckReplicas(uint64(replicas)); err != nil {
+			return usagef("mortise server init --replicas 3", "--%v", err)
+		}
+		req, layout := &placementv1.InitRequest{Nodes: &nodes, Replicas: &replicas}, "the default number of shards"
+		if shards != 0 {
+			req.Shards, layout = &shards, plural(int(shards), "shard")
+		}
 		if err := a.confirm(cmd, yes, fmt.Sprintf("making a cluster of at least %s with %s per region through %s",
-			plural(int(nodes), "node"), plural(int(shards), "shard"), strings.Join(a.endpoints, ","))); err != nil {
+			plural(int(nodes), "node"), layout, strings.Join(a.endpoints, ","))); err != nil {
 			return err
 		}
-		req := &placementv1.InitRequest{Nodes: &nodes, Shards: &shards}
 		if floor != 0 {
 			req.TokenFloor = &floor
 		}
@@ -219,10 +232,12 @@ func (a *app) initialised(cmd *cobra.Command, q *placementv1.InitRequest) (*plac
 		return nil, err
 	}
 	m, why := r.Map, ""
-	shards := int(shardsPerRegion(m))
+	shards, replicas := int(shardsPerRegion(m)), placement.BalanceOf(m).Replicas
 	switch asked := cmd.Flags().Changed; {
 	case asked("shards") && int(*q.Shards) != shards:
 		why = fmt.Sprintf("it has %s per region, not the %d of --shards", plural(shards, "lock shard"), *q.Shards)
+	case q.GetReplicas() != 0 && int(*q.Replicas) != replicas:
+		why = fmt.Sprintf("it is set to %d replicas, not the %d of --replicas", replicas, *q.Replicas)
 	case asked("nodes") && int(*q.Nodes) > len(m.Nodes):
 		why = fmt.Sprintf("it has %s, not the %d of --nodes", plural(len(m.Nodes), "node"), *q.Nodes)
 	case q.TokenFloor != nil:

@@ -125,6 +125,7 @@ func TestWrongUsage(t *testing.T) {
 		{"server init", "no terminal to ask at", "--yes"},
 		{"server init --yes --nodes 0", "--nodes must be 1, or 3 and more; 0 is not", "mortise server init --nodes 3"},
 		{"server init --yes --nodes 2", "--nodes must be 1, or 3 and more; 2 is not", "mortise server init --nodes 3"},
+		{"server init --yes --replicas 4", "--replicas must be 3 or 5", "mortise server init --replicas 3"},
 		{"server init --yes --shards 0", "--shards must be 1 to 4096; 0 is not", "mortise server init --shards 16"},
 		{"server init --yes --shards 4097", "--shards must be 1 to 4096; 4097 is not", "mortise server init --shards 16"},
 		{"server init --yes --token-floor 4503599627370496", "--token-floor must be below 2^52", "mortise server init"},

@@ -278,12 +278,7 @@ func (n *node) report() (r load.Report, replicas int) {
 	r = load.Report{Node: uint64(n.id), Process: n.p.inc, Clock: n.p.local() - n.born + 1, MapGeneration: n.placed.Generation, NotReady: n.unready()}
 	for _, l := range n.loops {
 		replicas += len(l.w.Shards())
-		r.Leads = append(r.Leads, l.w.Loads()...)
-		c := l.w.Counters()
-		r.Total.Commands += c.AppliedCommands
-		r.Total.Acquires += c.Acquires
-		r.Total.Waits += c.Waits
-		r.Total.Bytes += c.AppliedBytes
+		l.w.AddLoad(&r)
 	}
 	return r, replicas
 }

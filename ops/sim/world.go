@@ -96,7 +96,7 @@ func New(cfg Config) *World {
 	for i := range cfg.Nodes {
 		infos = append(infos, w.nodeInfo(i, w.regionOf(i)))
 	}
-	m, err := placement.InitialMap("00112233445566778899aabbccddeeff", infos, cfg.Shards)
+	m, err := placement.InitialMap("00112233445566778899aabbccddeeff", infos, cfg.Shards, 0)
 	if err != nil {
 		panic(err)
 	}

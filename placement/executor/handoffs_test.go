@@ -37,7 +37,7 @@ func newMover(t *testing.T) *mover {
 	for i := range 3 {
 		infos = append(infos, placement.NodeInfo{Name: fmt.Sprint("n", i+1), Address: fmt.Sprintf("n%d:1", i+1), Region: "eu"})
 	}
-	m, err := placement.InitialMap("00112233445566778899aabbccddeeff", infos, 2)
+	m, err := placement.InitialMap("00112233445566778899aabbccddeeff", infos, 2, 0)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -17,7 +17,7 @@ func beginMove(t *testing.T) (*placementv1.Map, *Group) {
 	for _, n := range []string{"n1", "n2", "n3", "n4"} {
 		infos = append(infos, placement.NodeInfo{Name: n, Address: n + ":1", Region: "eu"})
 	}
-	m, err := placement.InitialMap("00112233445566778899aabbccddeeff", infos, 1)
+	m, err := placement.InitialMap("00112233445566778899aabbccddeeff", infos, 1, 0)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -30,6 +30,8 @@ type Report struct {
 	MapGeneration uint64
 	// NotReady is why the node can take no work over; empty if it can.
 	NotReady string
+	// Overloaded is true if the node rejected requests for a capacity limit since its previous report.
+	Overloaded bool
 	// Total counts what the node did as a leader and as a follower.
 	Total Counters
 	// Leads has every shard that the node leads, without exception: what is missing
@@ -59,6 +61,8 @@ type ShardReport struct {
 	Unsettled bool
 	// OverBelow: handoffs and assignments with lower ids are over for the shard.
 	OverBelow uint64
+	// Holds is the number of holds in the shard.
+	Holds uint64
 }
 
 // Busy has the names that were asked for most.

@@ -24,6 +24,8 @@ type Node struct {
 	NotReady      string
 	// Fast and Slow are the rates of all that it does.
 	Fast, Slow Rates
+	// OverloadedUntil is OverloadCooldown after the latest report of overload, or 0.
+	OverloadedUntil time.Duration
 }
 
 // Shard is what is known of a shard.
@@ -36,15 +38,20 @@ type Shard struct {
 	// time on which they rest.
 	Fast, Slow, Long Rates
 	Seen             time.Duration
-	// Unfit, Unsettled, OverBelow and Busy are of the leader's newest report.
+	// Unfit, Unsettled, OverBelow, Holds and Busy are of the leader's newest report.
 	Unfit     []uint64
 	Unsettled bool
 	OverBelow uint64
+	Holds     uint64
 	Busy
 }
 
 // Absence is how long a node must be silent to count as away.
 const Absence = 5 * time.Second
+
+// OverloadCooldown is how long a node counts as overloaded after reporting it. Rejected clients back off, so one
+// report without rejections does not show that the overload has ended.
+const OverloadCooldown = 30 * time.Second
 
 // MinTrust and MaxTrust bound Node.Trust. A node that stayed for ten times as long
 // as it should is trusted like a new one.
@@ -173,6 +180,9 @@ func (t *Tracker) Add(now time.Duration, r Report) {
 	n.Heard, n.Ever, n.MapGeneration, n.NotReady = now, true, r.MapGeneration, r.NotReady
 	n.process, n.clock, n.total = r.Process, r.Clock, r.Total
 	n.callers, n.distances = r.Callers, r.Distances
+	if r.Overloaded {
+		n.OverloadedUntil = now + OverloadCooldown
+	}
 
 	t.added++
 	led := n.leads
@@ -209,7 +219,7 @@ func (t *Tracker) addShard(now time.Duration, r *Report, sr *ShardReport) bool {
 		}
 	}
 	s.Leader, s.Term, s.Heard = r.Node, sr.Term, now
-	s.Unfit, s.Unsettled, s.OverBelow, s.Busy = sr.Unfit, sr.Unsettled, sr.OverBelow, sr.Busy
+	s.Unfit, s.Unsettled, s.OverBelow, s.Holds, s.Busy = sr.Unfit, sr.Unsettled, sr.OverBelow, sr.Holds, sr.Busy
 	s.last, s.histogram, s.process, s.clock = sr.Counters, sr.Histogram, r.Process, r.Clock
 	s.report = t.added
 	return true

@@ -131,7 +131,7 @@ func (b *board) balanceLeaders() {
 				k := b.at[r.Node]
 				o := &b.nodes[k]
 				if k != i && o.steady && o.Region == n.Region && b.mayLead(s, r, o) && to[o.Id] < max(transferLeast, len(o.led)/transferShare) &&
-					(best < 0 || o.leading.slow < b.nodes[best].leading.slow) {
+					!o.overloaded && (best < 0 || o.leading.slow < b.nodes[best].leading.slow) {
 					best = k
 				}
 			}
@@ -173,12 +173,13 @@ func (b *board) balanceReplicas() {
 					replica = r.Id
 				}
 			}
-			if placement.ReplicaByID(s.Shard, replica) == nil || len(s.load.Unfit) > 0 {
+			if placement.ReplicaByID(s.Shard, replica) == nil || len(s.load.Unfit) > 0 || b.overloaded(s) {
 				continue
 			}
 			excess := b.spreadOf(s).Excess(b.members(s))
 			k := b.target(s, b.members(s, replica), excess, n.stored.slow-s.size.slow, func(o *node) bool {
-				return o.steady && helps(n.stored, o.stored, s.size, l.mean, replicaTolerance) && due(n.stored, o.stored, l.mean, replicaTolerance, far)
+				return o.steady && !o.overloaded && helps(n.stored, o.stored, s.size, l.mean, replicaTolerance) &&
+					due(n.stored, o.stored, l.mean, replicaTolerance, far)
 			})
 			if k < 0 {
 				continue

@@ -60,7 +60,9 @@ type node struct {
 	// ready nodes may get replicas and leaderships, and steady ones, which have been
 	// there for a while, take part in balancing.
 	ready, steady bool
-	zone          int
+	// overloaded nodes recently rejected requests for a capacity limit.
+	overloaded bool
+	zone       int
 	// incoming replicas; hosted and led shards by index, as the map and the reports
 	// have them.
 	incoming    int
@@ -112,6 +114,7 @@ func newBoard(p Picture) *board {
 		silent := p.Loads.Silent(n.Id, p.Now)
 		ready := placement.Active(n) && l.Ever && silent < load.Absence && l.NotReady == ""
 		b.nodes[i] = node{Node: n, silent: silent, ready: ready, steady: ready && p.Now-l.Since >= l.Trust, zone: z}
+		b.nodes[i].overloaded = p.Now < l.OverloadedUntil
 		b.zones[z].nodes = append(b.zones[z].nodes, i)
 		b.at[n.Id] = i
 	}

@@ -22,6 +22,7 @@
 //	balance    evens out replicas, and leaderships by load
 //	heat       splits shards that are still too hot, gives a name that makes most of
 //	           one's work a shard of its own, and merges what was divided when it is cold
+//	size       splits shards that are too large to snapshot and move quickly
 //
 // A shard has one change at a time, and the highest rule has the first choice.
 //
@@ -53,4 +54,8 @@
 //	    it was cold for ten minutes, and only with one that is then far from being
 //	    divided. So a load that comes and goes costs its names two moves in that time
 //	    at most.
+//	B10. A shard is split for load only if another node has spare capacity for a part of
+//	    it and a leader transfer would not do.
+//	B11. Balancing adds no load to an overloaded node, and no optional migration of its
+//	    shards starts. Isolating a contended name is not optional.
 package planner

@@ -24,7 +24,7 @@ const (
 	ColdFor = 10 * time.Minute
 
 	waitWeight = 20
-	// hot is the least heat for which a shard is divided: 500 acquires/s, or 24 that
+	// hot is the least heat for which a name is isolated: 500 acquires/s, or 24 that
 	// queue. Below that another group costs more than it relieves.
 	hot = 500
 	// hotShare is the part of a node's share, which is the region's mean, that a shard
@@ -60,14 +60,19 @@ func (b *board) settles(s *shard) bool {
 	return s.handed || (ok && b.Now-at < Settle)
 }
 
-// limits are the heat above which a shard is divided, by region.
-func (b *board) limits() map[string]scores {
+// heatByLeader returns the heat that each node leads, by index.
+func (b *board) heatByLeader() []scores {
 	shares := make([]scores, len(b.nodes))
 	for i := range b.shards {
 		if s := &b.shards[i]; s.leader >= 0 {
 			shares[s.leader] = shares[s.leader].plus(s.heat())
 		}
 	}
+	return shares
+}
+
+// limits are the heat above which a shard may be divided, by region.
+func (b *board) limits(shares []scores) map[string]scores {
 	limits := make(map[string]scores)
 	for _, n := range b.nodes {
 		limits[n.Region] = scores{}.atLeast(hot)
@@ -89,13 +94,14 @@ func (b *board) heat() {
 	if len(hottest) == 0 && len(b.Cold) == 0 {
 		return
 	}
-	limits := b.limits()
+	led := b.heatByLeader()
+	limits := b.limits(led)
 	slices.SortStableFunc(hottest, func(a, b *shard) int { return cmp.Compare(b.heat().slow, a.heat().slow) })
 	for _, s := range hottest {
 		h, limit := s.heat(), limits[s.Region]
 		if h.fast >= limit.fast && h.slow >= limit.slow && h.slow >= lasting*h.fast && s.load.Seen >= heard &&
 			s.Id != 0 && s.leader >= 0 && !s.busy && !b.settles(s) && b.handoffs < placement.MaxOwnHandoffs {
-			b.divide(s)
+			b.divide(s, led)
 		}
 	}
 	b.merge(limits)
@@ -103,7 +109,7 @@ func (b *board) heat() {
 
 // divide takes off a shard what relieves it the most: its busiest name, or half of its
 // load.
-func (b *board) divide(s *shard) {
+func (b *board) divide(s *shard, led []scores) {
 	owned := placement.Selectors(s.Shard)
 	upper, lighter := halve(owned, b.Loads.Histogram(s.Id))
 	if upper == nil {
@@ -126,7 +132,11 @@ func (b *board) divide(s *shard) {
 	if lighter < worth {
 		return
 	}
-	if to, ok := b.vacant(s); ok {
+	// Isolation protects the shard's other names and moves a single lock, so it needs no spare capacity.
+	if h.Kind == placementv1.HandoffKind_HANDOFF_KIND_SPLIT && (b.overloaded(s) || !b.splitHelps(s, lighter, led)) {
+		return
+	}
+	if to, ok := b.vacant(s, "heat"); ok {
 		h.To, h.Founder = to, b.founder(s)
 		b.handOff(s, h, why)
 	}
@@ -153,8 +163,8 @@ func (b *board) founder(s *shard) uint64 {
 }
 
 // vacant finds a shard without names for some of this one's; 0: one has to be made.
-// false: there is no place for them.
-func (b *board) vacant(s *shard) (uint32, bool) {
+// false: there is no place for them. rule prefixes the note that says why.
+func (b *board) vacant(s *shard, rule string) (uint32, bool) {
 	made, nodes, dead := 0, 0, uint32(0)
 	for i := range b.shards {
 		o := &b.shards[i]
@@ -172,7 +182,7 @@ func (b *board) vacant(s *shard) (uint32, bool) {
 		}
 	}
 	if dead != 0 {
-		b.note("heat: shard %d is hot, and shard %d, which is free to take names, has no leader", s.Id, dead)
+		b.note("%s: cannot split shard %d: spare shard %d has no leader", rule, s.Id, dead)
 		return 0, false
 	}
 	for i := range b.nodes {
@@ -181,7 +191,8 @@ func (b *board) vacant(s *shard) (uint32, bool) {
 		}
 	}
 	if made >= madePerNode*nodes {
-		b.note("heat: shard %d is hot, and region %s has %d shards that were made for others like it; more nodes would help", s.Id, s.Region, made)
+		b.note("%s: cannot split shard %d: region %s already has %d added shards; more nodes would help",
+			rule, s.Id, s.Region, made)
 		return 0, false
 	}
 	founder := b.founder(s)
@@ -191,7 +202,7 @@ func (b *board) vacant(s *shard) (uint32, bool) {
 	// Who is made waits for its replicas, and is given up if they find no place.
 	o := &shard{Shard: &placementv1.Shard{Id: b.Map.NextShardId, Region: s.Region, Replicas: []*placementv1.Replica{{Node: founder}}}}
 	if _, ok := b.places(o, min(3, len(s.Replicas))); !ok {
-		b.note("heat: shard %d is hot, and there is no good place now for the replicas of another", s.Id)
+		b.note("%s: cannot split shard %d: too few nodes are ready to host a new shard", rule, s.Id)
 		return 0, false
 	}
 	return 0, true
@@ -210,7 +221,7 @@ func (b *board) merge(limits map[string]scores) {
 		if !ok || b.Now-since < ColdFor || !Cold(s.Shard, s.load) || s.leader < 0 || s.busy || b.settles(s) {
 			continue
 		}
-		if to := b.origin(s, limits[s.Region]); to != nil {
+		if to := b.origin(s, limits[s.Region]); to != nil && !b.overloaded(s) && !b.overloaded(to) {
 			b.handOff(s, placement.BeginHandoff{Kind: placementv1.HandoffKind_HANDOFF_KIND_MERGE, From: s.Id, To: to.Id, Names: placement.Selectors(s.Shard)},
 				Why{"heat", fmt.Sprintf("hardly anybody has asked for its names for %s", words(b.Now-since)), "it is free to take others", nil})
 			return
@@ -228,6 +239,9 @@ func (b *board) origin(s *shard, limit scores) *shard {
 		if o == s || o.Region != s.Region || !slices.ContainsFunc(o.Owns, func(x *placementv1.Selector) bool {
 			return x.HashLast+1 == first.HashFirst && first.HashFirst > 0 && x.Prefix == first.Prefix && slices.Equal(x.Excluded, first.Excluded)
 		}) {
+			continue
+		}
+		if o.load.Holds+s.load.Holds > maxShardHolds/2 {
 			continue
 		}
 		if h := o.heat().plus(s.heat()); o.leader >= 0 && !o.busy && !b.settles(o) && h.fast < limit.fast/2 && h.slow < limit.slow/2 {

@@ -65,7 +65,8 @@ func TestHeat(t *testing.T) {
 	}{
 		{"as busy as others", 50, 0, 0, 50, 0},
 		{"just busy", 450, 0, 0, 50, 0},
-		{"hot", 2000, 0, 0.01, 50, split},
+		{"far below its capacity", 1750, 0, 0.01, 50, 0},
+		{"hot", 2500, 0, 0.01, 50, split},
 		{"hot by one name", 2000, 0, 0.8, 50, isolate},
 		{"hot as all others are", 2000, 0, 0, 2000, 0},
 		{"a fight", 100, 100, 0.95, 50, isolate},
@@ -164,6 +165,16 @@ func TestMerge(t *testing.T) {
 	}
 	if text := plan.Describe(p.Map); !strings.Contains(text, "shard 4: all its names to shard") {
 		t.Errorf("described as %s", text)
+	}
+	for name, c := range map[string]cluster{
+		"the result would be large": {nodes: 3, shards: 3, holds: 300_000},
+		"a node is overloaded":      {nodes: 3, shards: 3, overloaded: map[uint64]time.Duration{1: time.Hour}},
+	} {
+		p = c.picture(t, ColdFor+time.Minute, made...)
+		p.Cold = map[uint32]time.Duration{4: 0}
+		if plan := Make(p); len(plan.Handoffs) > 0 {
+			t.Errorf("merged although %s: %s", name, plan.Describe(p.Map))
+		}
 	}
 	c.heat = func(s uint32) (float64, float64, float64) { return 260 * truth(s != 4), 0, 0 }
 	p = c.picture(t, ColdFor+time.Minute, made...)

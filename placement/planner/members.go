@@ -220,7 +220,7 @@ func (b *board) shrink(s *shard, want int) {
 			return // not now: those that stay have to be well
 		}
 	}
-	b.move(s, leave, nil, Why{"resize", fmt.Sprintf("the nodes allow %d replicas instead of %d", want, len(s.Replicas)), "", nil})
+	b.move(s, leave, nil, Why{"resize", fmt.Sprintf("the target is %d replicas, not %d", want, len(s.Replicas)), "", nil})
 }
 
 // spread moves replicas out of zones that hold more than can be lost.

@@ -192,9 +192,11 @@ func Make(p Picture) Plan {
 	b.leave()
 	b.resize()
 	b.spread()
+	b.noteOverload()
 	b.balanceReplicas()
 	b.balanceLeaders()
 	b.heat()
+	b.splitLarge()
 	b.forecast()
 	return b.plan
 }

@@ -31,6 +31,9 @@ type cluster struct {
 	heat          func(uint32) (acquires, waits, one float64)
 	silent        map[uint64]time.Duration
 	unfit         map[uint64]bool
+	// holds is the size of every shard. overloaded is the time until which a node reports overload.
+	holds      uint64
+	overloaded map[uint64]time.Duration
 }
 
 func (c cluster) picture(t fatal, length time.Duration, commands ...placement.Command) Picture {
@@ -39,7 +42,7 @@ func (c cluster) picture(t fatal, length time.Duration, commands ...placement.Co
 	for i := range c.nodes {
 		infos = append(infos, placement.NodeInfo{Name: fmt.Sprintf("n%02d", i+1), Address: fmt.Sprintf("n%d:1", i+1), Region: "eu", Zone: string(rune('a' + i%3))})
 	}
-	m, err := placement.InitialMap("00112233445566778899aabbccddeeff", infos, c.shards)
+	m, err := placement.InitialMap("00112233445566778899aabbccddeeff", infos, c.shards, 0)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -64,7 +67,7 @@ func (c cluster) watch(t fatal, m *placementv1.Map, length time.Duration) Pictur
 			if at, dies := c.silent[n.Id]; dies && p.Now >= at {
 				continue
 			}
-			r := load.Report{Node: n.Id, Clock: p.Now + 1}
+			r := load.Report{Node: n.Id, Clock: p.Now + 1, Overloaded: p.Now < c.overloaded[n.Id]}
 			for _, s := range p.Map.Shards {
 				leader := placement.PreferredLeader(s)
 				if c.lead != nil {
@@ -73,7 +76,7 @@ func (c cluster) watch(t fatal, m *placementv1.Map, length time.Duration) Pictur
 				if leader != n.Id {
 					continue
 				}
-				sr := load.ShardReport{Shard: s.Id, Term: 1}
+				sr := load.ShardReport{Shard: s.Id, Term: 1, Holds: c.holds}
 				if c.rate != nil {
 					sr.Commands = uint64(c.rate(s.Id) * p.Now.Seconds())
 				}

@@ -39,7 +39,7 @@ func (b *board) rehome() {
 		found := strays.Of(s.Shard, func(region string) bool { return underway[[2]string{s.Region, region}] < between })
 		for j, x := range found {
 			h := placement.BeginHandoff{Kind: homeward, From: s.Id, By: setBy(x.Pin)}
-			if h.By == "" && (b.settings.PausedBy != "" || b.handoffs >= placement.MaxOwnHandoffs) {
+			if h.By == "" && (b.settings.PausedBy != "" || b.handoffs >= placement.MaxOwnHandoffs || b.overloaded(s)) {
 				continue
 			}
 			// What goes the same way for the same reason, or nearly so, goes along.
@@ -83,7 +83,7 @@ func (b *board) findHome(h *placement.BeginHandoff, x placement.Stray) bool {
 		to := &b.shards[b.index(home.Shard)]
 		led = led || to.leader >= 0
 		names := placement.SelectBetween(x.Names, home.HashFirst, home.HashLast)
-		if len(names) > 0 && !to.handed && !to.busy && to.leader >= 0 {
+		if len(names) > 0 && !to.handed && !to.busy && to.leader >= 0 && (h.By != "" || !b.overloaded(to)) {
 			h.To, h.Names = to.Id, names[:placement.Portion(names)]
 			return true
 		}

@@ -60,7 +60,7 @@ func TestHomesShareTheHashes(t *testing.T) {
 	for _, name := range []string{"e1", "e2", "e3", "u1", "u2", "u3"} {
 		infos = append(infos, placement.NodeInfo{Name: name, Address: name + ":1", Region: map[byte]string{'e': "eu", 'u': "us"}[name[0]]})
 	}
-	m, err := placement.InitialMap("00112233445566778899aabbccddeeff", infos, 6)
+	m, err := placement.InitialMap("00112233445566778899aabbccddeeff", infos, 6, 0)
 	if err != nil {
 		t.Fatal(err)
 	}

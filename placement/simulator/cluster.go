@@ -100,7 +100,7 @@ func New(cfg Config) (*Cluster, error) {
 			infos = append(infos, info(region, len(infos)+1, string(rune('a'+i%3))))
 		}
 	}
-	m, err := placement.InitialMap("00112233445566778899aabbccddeeff", infos, cfg.Shards)
+	m, err := placement.InitialMap("00112233445566778899aabbccddeeff", infos, cfg.Shards, 0)
 	if err != nil {
 		return nil, err
 	}

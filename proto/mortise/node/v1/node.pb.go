@@ -4452,8 +4452,10 @@ type LoadResponse struct {
 	// busiest first; at most 256.
 	Callers         []*CallerCount `protobuf:"bytes,10,rep,name=callers,proto3" json:"callers,omitempty"`
 	CallersWindowMs uint64         `protobuf:"varint,11,opt,name=callers_window_ms,json=callersWindowMs,proto3" json:"callers_window_ms,omitempty"`
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	// The node rejected requests for a capacity limit since its previous report.
+	Overloaded    bool `protobuf:"varint,12,opt,name=overloaded,proto3" json:"overloaded,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *LoadResponse) Reset() {
@@ -4561,6 +4563,13 @@ func (x *LoadResponse) GetCallersWindowMs() uint64 {
 		return x.CallersWindowMs
 	}
 	return 0
+}
+
+func (x *LoadResponse) GetOverloaded() bool {
+	if x != nil {
+		return x.Overloaded
+	}
+	return false
 }
 
 type RegionDistance struct {
@@ -4705,7 +4714,9 @@ type ShardLoadReport struct {
 	// The group's members are not what the map lists, or are changing.
 	Unsettled bool `protobuf:"varint,9,opt,name=unsettled,proto3" json:"unsettled,omitempty"`
 	// Handoffs and assignments with lower ids are over for the shard, by its state.
-	OverBelow     uint64 `protobuf:"varint,10,opt,name=over_below,json=overBelow,proto3" json:"over_below,omitempty"`
+	OverBelow uint64 `protobuf:"varint,10,opt,name=over_below,json=overBelow,proto3" json:"over_below,omitempty"`
+	// Number of holds in the shard.
+	Holds         uint64 `protobuf:"varint,11,opt,name=holds,proto3" json:"holds,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4806,6 +4817,13 @@ func (x *ShardLoadReport) GetUnsettled() bool {
 func (x *ShardLoadReport) GetOverBelow() uint64 {
 	if x != nil {
 		return x.OverBelow
+	}
+	return 0
+}
+
+func (x *ShardLoadReport) GetHolds() uint64 {
+	if x != nil {
+		return x.Holds
 	}
 	return 0
 }
@@ -5539,7 +5557,7 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"limitValue\",\n" +
 	"\vLoadRequest\x12\x1d\n" +
 	"\n" +
-	"cluster_id\x18\x01 \x01(\tR\tclusterId\"\xc7\x03\n" +
+	"cluster_id\x18\x01 \x01(\tR\tclusterId\"\xe7\x03\n" +
 	"\fLoadResponse\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\x04R\x04node\x12\x18\n" +
 	"\aprocess\x18\x02 \x01(\x06R\aprocess\x12\x19\n" +
@@ -5552,7 +5570,10 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"\tdistances\x18\t \x03(\v2\x1f.mortise.node.v1.RegionDistanceR\tdistances\x126\n" +
 	"\acallers\x18\n" +
 	" \x03(\v2\x1c.mortise.node.v1.CallerCountR\acallers\x12*\n" +
-	"\x11callers_window_ms\x18\v \x01(\x04R\x0fcallersWindowMs\"L\n" +
+	"\x11callers_window_ms\x18\v \x01(\x04R\x0fcallersWindowMs\x12\x1e\n" +
+	"\n" +
+	"overloaded\x18\f \x01(\bR\n" +
+	"overloaded\"L\n" +
 	"\x0eRegionDistance\x12\x16\n" +
 	"\x06region\x18\x01 \x01(\tR\x06region\x12\"\n" +
 	"\rround_trip_us\x18\x02 \x01(\x04R\vroundTripUs\"r\n" +
@@ -5560,7 +5581,7 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"\bcommands\x18\x01 \x01(\x04R\bcommands\x12\x1a\n" +
 	"\bacquires\x18\x02 \x01(\x04R\bacquires\x12\x14\n" +
 	"\x05waits\x18\x03 \x01(\x04R\x05waits\x12\x14\n" +
-	"\x05bytes\x18\x04 \x01(\x04R\x05bytes\"\xed\x02\n" +
+	"\x05bytes\x18\x04 \x01(\x04R\x05bytes\"\x83\x03\n" +
 	"\x0fShardLoadReport\x12\x14\n" +
 	"\x05shard\x18\x01 \x01(\rR\x05shard\x12\x12\n" +
 	"\x04term\x18\x02 \x01(\x04R\x04term\x129\n" +
@@ -5574,7 +5595,8 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"\tunsettled\x18\t \x01(\bR\tunsettled\x12\x1d\n" +
 	"\n" +
 	"over_below\x18\n" +
-	" \x01(\x04R\toverBelow\"\x9c\x01\n" +
+	" \x01(\x04R\toverBelow\x12\x14\n" +
+	"\x05holds\x18\v \x01(\x04R\x05holds\"\x9c\x01\n" +
 	"\vCallerCount\x12\x16\n" +
 	"\x06prefix\x18\x01 \x01(\tR\x06prefix\x12\x16\n" +
 	"\x06region\x18\x02 \x01(\tR\x06region\x12\x1a\n" +

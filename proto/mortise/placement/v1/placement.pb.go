@@ -767,8 +767,11 @@ type Balance struct {
 	IncomingPerNode uint32 `protobuf:"varint,4,opt,name=incoming_per_node,json=incomingPerNode,proto3" json:"incoming_per_node,omitempty"`
 	// Operators in progress that the cluster may have begun. 1 to 256, default 32.
 	OperatorsInAll uint32 `protobuf:"varint,5,opt,name=operators_in_all,json=operatorsInAll,proto3" json:"operators_in_all,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// Replicas per lock shard: 3 or 5, default 5. A region with too few nodes or
+	// zones uses fewer. The meta shard always has as many as fit, up to 5.
+	Replicas      uint32 `protobuf:"varint,6,opt,name=replicas,proto3" json:"replicas,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Balance) Reset() {
@@ -832,6 +835,13 @@ func (x *Balance) GetIncomingPerNode() uint32 {
 func (x *Balance) GetOperatorsInAll() uint32 {
 	if x != nil {
 		return x.OperatorsInAll
+	}
+	return 0
+}
+
+func (x *Balance) GetReplicas() uint32 {
+	if x != nil {
+		return x.Replicas
 	}
 	return 0
 }
@@ -2719,10 +2729,13 @@ type InitRequest struct {
 	// Nodes that must have joined; fewer is refused with the list of those
 	// seen. 1 or more; unset: 3.
 	Nodes *uint32 `protobuf:"varint,1,opt,name=nodes,proto3,oneof" json:"nodes,omitempty"`
-	// Lock shards per region, 1 to 4,096; unset: 16.
+	// Lock shards per region, 1 to 4,096; unset: two per node of the largest region,
+	// and at least 4.
 	Shards *uint32 `protobuf:"varint,2,opt,name=shards,proto3,oneof" json:"shards,omitempty"`
 	// Smallest first token; unset: unix seconds << 20.
-	TokenFloor    *uint64 `protobuf:"varint,3,opt,name=token_floor,json=tokenFloor,proto3,oneof" json:"token_floor,omitempty"`
+	TokenFloor *uint64 `protobuf:"varint,3,opt,name=token_floor,json=tokenFloor,proto3,oneof" json:"token_floor,omitempty"`
+	// Initial value of Balance.replicas.
+	Replicas      *uint32 `protobuf:"varint,4,opt,name=replicas,proto3,oneof" json:"replicas,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2774,6 +2787,13 @@ func (x *InitRequest) GetShards() uint32 {
 func (x *InitRequest) GetTokenFloor() uint64 {
 	if x != nil && x.TokenFloor != nil {
 		return *x.TokenFloor
+	}
+	return 0
+}
+
+func (x *InitRequest) GetReplicas() uint32 {
+	if x != nil && x.Replicas != nil {
+		return *x.Replicas
 	}
 	return 0
 }
@@ -4513,6 +4533,7 @@ type UpdateBalanceRequest struct {
 	ReplaceAfterMs  *uint64 `protobuf:"varint,3,opt,name=replace_after_ms,json=replaceAfterMs,proto3,oneof" json:"replace_after_ms,omitempty"`
 	IncomingPerNode *uint32 `protobuf:"varint,4,opt,name=incoming_per_node,json=incomingPerNode,proto3,oneof" json:"incoming_per_node,omitempty"`
 	OperatorsInAll  *uint32 `protobuf:"varint,5,opt,name=operators_in_all,json=operatorsInAll,proto3,oneof" json:"operators_in_all,omitempty"`
+	Replicas        *uint32 `protobuf:"varint,6,opt,name=replicas,proto3,oneof" json:"replicas,omitempty"`
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache
 }
@@ -4578,6 +4599,13 @@ func (x *UpdateBalanceRequest) GetIncomingPerNode() uint32 {
 func (x *UpdateBalanceRequest) GetOperatorsInAll() uint32 {
 	if x != nil && x.OperatorsInAll != nil {
 		return *x.OperatorsInAll
+	}
+	return 0
+}
+
+func (x *UpdateBalanceRequest) GetReplicas() uint32 {
+	if x != nil && x.Replicas != nil {
+		return *x.Replicas
 	}
 	return 0
 }
@@ -5223,13 +5251,14 @@ const file_mortise_placement_v1_placement_proto_rawDesc = "" +
 	"\x06reason\x18\x06 \x01(\tR\x06reason\x12\x0e\n" +
 	"\x02by\x18\a \x01(\tR\x02by\x12&\n" +
 	"\x0fstarted_unix_ms\x18\b \x01(\x04R\rstartedUnixMs\x12\x16\n" +
-	"\x06cancel\x18\t \x01(\tR\x06cancel\"\xc9\x01\n" +
+	"\x06cancel\x18\t \x01(\tR\x06cancel\"\xe5\x01\n" +
 	"\aBalance\x12\x1b\n" +
 	"\tpaused_by\x18\x01 \x01(\tR\bpausedBy\x12!\n" +
 	"\fpause_reason\x18\x02 \x01(\tR\vpauseReason\x12(\n" +
 	"\x10replace_after_ms\x18\x03 \x01(\x04R\x0ereplaceAfterMs\x12*\n" +
 	"\x11incoming_per_node\x18\x04 \x01(\rR\x0fincomingPerNode\x12(\n" +
-	"\x10operators_in_all\x18\x05 \x01(\rR\x0eoperatorsInAll\"\x9a\x02\n" +
+	"\x10operators_in_all\x18\x05 \x01(\rR\x0eoperatorsInAll\x12\x1a\n" +
+	"\breplicas\x18\x06 \x01(\rR\breplicas\"\x9a\x02\n" +
 	"\x05Shard\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\rR\x02id\x12\x16\n" +
 	"\x06region\x18\x02 \x01(\tR\x06region\x122\n" +
@@ -5368,15 +5397,17 @@ const file_mortise_placement_v1_placement_proto_rawDesc = "" +
 	"\vIsolateName\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\"L\n" +
 	"\x11MoveNamesResponse\x127\n" +
-	"\ahandoff\x18\x01 \x01(\v2\x1d.mortise.placement.v1.HandoffR\ahandoff\"\x90\x01\n" +
+	"\ahandoff\x18\x01 \x01(\v2\x1d.mortise.placement.v1.HandoffR\ahandoff\"\xbe\x01\n" +
 	"\vInitRequest\x12\x19\n" +
 	"\x05nodes\x18\x01 \x01(\rH\x00R\x05nodes\x88\x01\x01\x12\x1b\n" +
 	"\x06shards\x18\x02 \x01(\rH\x01R\x06shards\x88\x01\x01\x12$\n" +
 	"\vtoken_floor\x18\x03 \x01(\x04H\x02R\n" +
-	"tokenFloor\x88\x01\x01B\b\n" +
+	"tokenFloor\x88\x01\x01\x12\x1f\n" +
+	"\breplicas\x18\x04 \x01(\rH\x03R\breplicas\x88\x01\x01B\b\n" +
 	"\x06_nodesB\t\n" +
 	"\a_shardsB\x0e\n" +
-	"\f_token_floor\";\n" +
+	"\f_token_floorB\v\n" +
+	"\t_replicas\";\n" +
 	"\fInitResponse\x12+\n" +
 	"\x03map\x18\x01 \x01(\v2\x19.mortise.placement.v1.MapR\x03map\"\x0f\n" +
 	"\rGetMapRequest\"=\n" +
@@ -5517,19 +5548,21 @@ const file_mortise_placement_v1_placement_proto_rawDesc = "" +
 	"\x02by\x18\x03 \x01(\tR\x02by\x12\x16\n" +
 	"\x06reason\x18\x04 \x01(\tR\x06reason\"=\n" +
 	"\x14SetNodeStateResponse\x12%\n" +
-	"\x0emap_generation\x18\x01 \x01(\x04R\rmapGeneration\"\xce\x02\n" +
+	"\x0emap_generation\x18\x01 \x01(\x04R\rmapGeneration\"\xfc\x02\n" +
 	"\x14UpdateBalanceRequest\x12 \n" +
 	"\tpaused_by\x18\x01 \x01(\tH\x00R\bpausedBy\x88\x01\x01\x12&\n" +
 	"\fpause_reason\x18\x02 \x01(\tH\x01R\vpauseReason\x88\x01\x01\x12-\n" +
 	"\x10replace_after_ms\x18\x03 \x01(\x04H\x02R\x0ereplaceAfterMs\x88\x01\x01\x12/\n" +
 	"\x11incoming_per_node\x18\x04 \x01(\rH\x03R\x0fincomingPerNode\x88\x01\x01\x12-\n" +
-	"\x10operators_in_all\x18\x05 \x01(\rH\x04R\x0eoperatorsInAll\x88\x01\x01B\f\n" +
+	"\x10operators_in_all\x18\x05 \x01(\rH\x04R\x0eoperatorsInAll\x88\x01\x01\x12\x1f\n" +
+	"\breplicas\x18\x06 \x01(\rH\x05R\breplicas\x88\x01\x01B\f\n" +
 	"\n" +
 	"_paused_byB\x0f\n" +
 	"\r_pause_reasonB\x13\n" +
 	"\x11_replace_after_msB\x14\n" +
 	"\x12_incoming_per_nodeB\x13\n" +
-	"\x11_operators_in_all\"P\n" +
+	"\x11_operators_in_allB\v\n" +
+	"\t_replicas\"P\n" +
 	"\x15UpdateBalanceResponse\x127\n" +
 	"\abalance\x18\x01 \x01(\v2\x1d.mortise.placement.v1.BalanceR\abalance\"\x88\x01\n" +
 	"\x12MoveReplicaRequest\x12\x14\n" +
