@@ -5,6 +5,7 @@ import (
 	"database/sql"
 	"errors"
 	"fmt"
+	"time"
 
 	mortise "github.com/mortise-lock/mortise/sdk"
 )
@@ -90,7 +91,8 @@ func (t Table) DDL() string {
 
 // Check admits tok for resource inside tx, or returns a *StaleError; then the
 // transaction must be rolled back. It locks the resource's row until tx ends.
-// Call it before the protected write, in the same transaction.
+// Call it before the protected write, in the same transaction. Unlike Tx it sets
+// no timeouts: without them, a caller that pauses inside tx blocks the next holder.
 //
 // In PostgreSQL at REPEATABLE READ or SERIALIZABLE, a Check that met a
 // concurrent one fails with a serialization error (SQLSTATE 40001), as any
@@ -103,8 +105,8 @@ func (t Table) Check(ctx context.Context, tx *sql.Tx, resource string, tok morti
 	if resource == "" || len(resource) > MaxResourceBytes {
 		return fmt.Errorf("fence: resource must have 1 to %d bytes (has %d)", MaxResourceBytes, len(resource))
 	}
-	if tok <= 0 {
-		return fmt.Errorf("fence: token must be above 0 (is %d)", tok)
+	if tok <= 0 || tok >= 1<<53 { // no later grant could pass a larger one
+		return fmt.Errorf("fence: token must be 1 to 2^53-1 (is %d)", tok)
 	}
 	// One statement: the conflicting row is locked before its token is looked
 	// at, and no row is affected when it is higher.
@@ -132,29 +134,55 @@ var ErrNotExclusive = errors.New("fence: only an exclusive lock's token can be c
 // commits. It refuses to commit when the grant's protection has ended, and
 // rolls back when anything fails. The grant must be of an exclusive lock, else
 // the error is ErrNotExclusive.
+//
+// A paused holder must not block the next one on the fence row. On PostgreSQL, Tx
+// therefore limits each statement, and each gap between statements, to the lease that
+// remains when the transaction begins (normally at least 60% of the session's TTL),
+// unless stricter limits are configured. The limits also apply to a healthy holder, so
+// slower steps need a longer TTL. SQLite has no server that could enforce them.
 func (t Table) Tx(ctx context.Context, db *sql.DB, g *mortise.Grant, fn func(*sql.Tx) error) error {
+	if g == nil {
+		return errors.New("fence: the grant must not be nil")
+	}
 	if g.Mode() != mortise.Exclusive {
 		return fmt.Errorf("%w; %s is held %s", ErrNotExclusive, g.Name(), g.Mode())
 	}
-	return t.run(ctx, db, g.Name(), g.Token(), g.Err, fn)
+	if db == nil || fn == nil {
+		return errors.New("fence: db and fn must not be nil")
+	}
+	return t.run(ctx, db, g.Name(), g.Token(), g, fn)
 }
 
-func (t Table) run(ctx context.Context, db *sql.DB, resource string, tok mortise.Token, protected func() error, fn func(*sql.Tx) error) error {
-	if err := protected(); err != nil {
+// lease is the part of a mortise.Grant that bounds a transaction.
+type lease interface {
+	Err() error
+	Deadline() time.Time
+	Context() context.Context
+}
+
+func (t Table) run(ctx context.Context, db *sql.DB, resource string, tok mortise.Token, l lease,
+	fn func(*sql.Tx) error) error {
+	if err := l.Err(); err != nil {
 		return err
 	}
+	// database/sql rolls back when ctx ends, which unlocks the row even if fn keeps running.
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	stop := context.AfterFunc(l.Context(), cancel)
+	defer stop()
 	tx, err := db.BeginTx(ctx, nil)
 	if err != nil {
-		return fmt.Errorf("fence: begin: %w", err)
+		return errors.Join(fmt.Errorf("fence: begin: %w", err), l.Err())
 	}
 	defer tx.Rollback() // without effect after Commit
-	if err := t.Check(ctx, tx, resource, tok); err != nil {
-		return err
+	if err = t.checkWithTimeouts(ctx, tx, resource, tok, l); err == nil {
+		err = fn(tx)
 	}
-	if err := fn(tx); err != nil {
-		return err
+	stop() // interrupting the commit would leave its outcome unknown
+	if lost := l.Err(); lost != nil {
+		return errors.Join(lost, err)
 	}
-	if err := protected(); err != nil {
+	if err != nil {
 		return err
 	}
 	if err := tx.Commit(); err != nil {
@@ -163,9 +191,38 @@ func (t Table) run(ctx context.Context, db *sql.DB, resource string, tok mortise
 	return nil
 }
 
+// checkWithTimeouts is Check, and makes the database abort tx if the client stops responding.
+func (t Table) checkWithTimeouts(ctx context.Context, tx *sql.Tx, resource string, tok mortise.Token, l lease) error {
+	// These must be in force before the row is locked. tcp_user_timeout covers a server that is
+	// blocked sending a result, which neither of the other timeouts interrupts.
+	if err := t.limitToLease(ctx, tx, l, "'idle_in_transaction_session_timeout', 'tcp_user_timeout'"); err != nil {
+		return err
+	}
+	if err := t.Check(ctx, tx, resource, tok); err != nil {
+		return err
+	}
+	// Check is exempt, since it may have to wait for the previous holder's timeout.
+	return t.limitToLease(ctx, tx, l, "'statement_timeout'")
+}
+
+// limitToLease lowers PostgreSQL settings, given as an SQL list, to the remaining lease until tx ends.
+func (t Table) limitToLease(ctx context.Context, tx *sql.Tx, l lease, settings string) error {
+	if t.Dialect != Postgres {
+		return nil
+	}
+	ms := max(time.Until(l.Deadline()).Milliseconds(), 1) // 0 would disable the timeout
+	_, err := tx.ExecContext(ctx, "SELECT set_config(name, LEAST(NULLIF(setting::bigint, 0), $1)::text, true) "+
+		"FROM pg_settings WHERE name IN ("+settings+")", ms)
+	if err != nil {
+		return fmt.Errorf("fence: set timeouts: %w", err)
+	}
+	return nil
+}
+
 // Where is the predicate for a token column on the protected row itself, in
 // place of a Table: `UPDATE … SET …, fence_token = $3 WHERE id = $1 AND ` +
 // Where(d, "fence_token", 3). No affected row means stale (or no such row).
+// A NULL column admits any token.
 // column must be a plain identifier; arg is the number of the token's
 // placeholder, from 1. It panics if they are not.
 func Where(d Dialect, column string, arg int) string {
@@ -176,7 +233,7 @@ func Where(d Dialect, column string, arg int) string {
 		panic(fmt.Sprintf("fence: Where's placeholder must be 1 or more (is %d)", arg))
 	}
 	if d == SQLite {
-		return fmt.Sprintf("%s <= ?%d", column, arg)
+		return fmt.Sprintf("(%[1]s IS NULL OR %[1]s <= ?%[2]d)", column, arg)
 	}
-	return fmt.Sprintf("%s <= $%d", column, arg)
+	return fmt.Sprintf("(%[1]s IS NULL OR %[1]s <= $%[2]d)", column, arg)
 }

@@ -9,6 +9,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	mortise "github.com/mortise-lock/mortise/sdk"
 	"github.com/mortise-lock/mortise/sdk/internal/fakeservice"
@@ -16,7 +17,17 @@ import (
 	"google.golang.org/grpc/test/bufconn"
 )
 
-func protected() error { return nil }
+// testLease is a lease with constant remaining time that ends with its context.
+type testLease struct {
+	ctx       context.Context
+	remaining time.Duration
+}
+
+func (l testLease) Err() error               { return context.Cause(l.ctx) }
+func (l testLease) Deadline() time.Time      { return time.Now().Add(l.remaining) }
+func (l testLease) Context() context.Context { return l.ctx }
+
+var protected = testLease{context.Background(), 10 * time.Minute}
 
 func write(ctx context.Context, tok mortise.Token) func(*sql.Tx) error {
 	return func(tx *sql.Tx) error {
@@ -53,13 +64,11 @@ func TestLostGrantDoesNotCommit(t *testing.T) {
 	stores(t, func(t *testing.T, db *sql.DB, table Table) {
 		ctx := t.Context()
 		lost := &mortise.LostError{Name: "d", Token: 5, Reason: mortise.LostDeadline}
-		calls := 0
-		err := table.run(ctx, db, "d", 5, func() error {
-			if calls++; calls > 1 {
-				return lost
-			}
-			return nil
-		}, write(ctx, 5))
+		held, lose := context.WithCancelCause(ctx)
+		err := table.run(ctx, db, "d", 5, testLease{held, time.Minute}, func(tx *sql.Tx) error {
+			defer lose(lost)
+			return write(ctx, 5)(tx)
+		})
 		if !errors.Is(err, lost) {
 			t.Fatalf("got %v", err)
 		}
@@ -190,13 +199,13 @@ func TestRules(t *testing.T) {
 	if _, err := (Table{}).name(); err == nil {
 		t.Error("a table without a dialect was taken")
 	}
-	if got := Where(Postgres, "fence_token", 3); got != "fence_token <= $3" {
+	if got := Where(Postgres, "fence_token", 3); got != "(fence_token IS NULL OR fence_token <= $3)" {
 		t.Error(got)
 	}
-	if got := Where(SQLite, "fence_token", 1); got != "fence_token <= ?1" {
+	if got := Where(SQLite, "fence_token", 1); got != "(fence_token IS NULL OR fence_token <= ?1)" {
 		t.Error(got)
 	}
-	for _, tok := range []mortise.Token{0, -1} {
+	for _, tok := range []mortise.Token{0, -1, 1 << 53} {
 		if err := (Table{Dialect: SQLite}).Check(t.Context(), nil, "d", tok); err == nil {
 			t.Errorf("token %d was taken", tok)
 		}
@@ -231,4 +240,38 @@ func TestOnlyExclusiveLocksAreFenced(t *testing.T) {
 			t.Errorf("%s: %v", g.Mode(), err)
 		}
 	}
+}
+
+func TestWhere(t *testing.T) {
+	stores(t, func(t *testing.T, db *sql.DB, table Table) {
+		mustExec(t, db, "INSERT INTO doc (id) VALUES ('d'), ('other')")
+		update := "UPDATE doc SET token = $1 WHERE id = 'd' AND " + Where(table.Dialect, "token", 1)
+		for _, step := range []struct{ token, rows int64 }{{10, 1}, {10, 1}, {9, 0}, {1<<53 - 1, 1}} {
+			r, err := db.Exec(update, step.token)
+			if err != nil {
+				t.Fatal(err)
+			}
+			if n, _ := r.RowsAffected(); n != step.rows {
+				t.Errorf("token %d updated %d rows, want %d", step.token, n, step.rows)
+			}
+		}
+	})
+}
+
+func TestLostHolderUnlocksTheRow(t *testing.T) {
+	stores(t, func(t *testing.T, db *sql.DB, table Table) {
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		defer cancel()
+		held, lose := context.WithCancelCause(t.Context())
+		err := table.run(t.Context(), db, "d", 1, testLease{held, time.Hour}, func(*sql.Tx) error {
+			lose(mortise.ErrNotHeld)
+			if err := table.run(ctx, db, "d", 2, protected, write(ctx, 2)); err != nil {
+				t.Errorf("next holder: %v", err)
+			}
+			return nil
+		})
+		if !errors.Is(err, mortise.ErrNotHeld) {
+			t.Errorf("lost holder: %v", err)
+		}
+	})
 }
