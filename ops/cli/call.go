@@ -4,14 +4,17 @@ import (
 	"context"
 	"errors"
 	"net"
+	"net/url"
 	"strconv"
 	"time"
 
+	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/credentials/insecure"
 	healthpb "google.golang.org/grpc/health/grpc_health_v1"
+	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
 )
 
@@ -24,6 +27,9 @@ func call[R any](ctx context.Context, a *app, doing string, do func(context.Cont
 	defer cancel()
 	ctx, release := a.interruptible(ctx)
 	defer release()
+	if a.clusterID != "" {
+		ctx = metadata.AppendToOutgoingContext(ctx, lockv1.ClusterIDHeader, a.clusterID)
+	}
 	var r R
 	var err error
 	var at []string // the endpoints that failed with err
@@ -73,6 +79,8 @@ func knowledge(err error) int {
 	switch c := status.Code(err); {
 	case c == codes.DeadlineExceeded:
 		return knowsSilence
+	case hasReason(status.Convert(err), lockv1.ReasonWrongCluster):
+		return knowsReason
 	case c != codes.Unavailable:
 		return knowsAll
 	case saidByGateway(status.Convert(err).Message()):
@@ -84,7 +92,8 @@ func knowledge(err error) int {
 }
 
 func dial(endpoint string) (*grpc.ClientConn, error) {
-	return grpc.NewClient("passthrough:///"+endpoint,
+	// With the DNS resolver gRPC races a host's addresses, so one that hangs does not block the call.
+	return grpc.NewClient("dns:///"+url.PathEscape(endpoint), grpc.WithDisableServiceConfig(),
 		grpc.WithTransportCredentials(insecure.NewCredentials()),
 		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(64<<20)))
 }

@@ -117,8 +117,10 @@ func words(text string) string {
 		return inTime // gRPC gave the connection up before anything came
 	case strings.Contains(text, "frame too large"), strings.Contains(text, "server preface"):
 		return "it does not speak gRPC; is this the HTTP port? gRPC is on 7420 unless configured otherwise"
-	case strings.Contains(text, "no such host"):
+	case strings.Contains(text, "no such host"), strings.Contains(text, "produced zero addresses"):
 		return "no such host"
+	case strings.Contains(text, "record lookup error"):
+		return "the DNS lookup failed"
 	case strings.Contains(text, "no route to host"), strings.Contains(text, "network is unreachable"):
 		return "the host can't be reached"
 	case text == context.DeadlineExceeded.Error(), text == context.Canceled.Error(), text == "",
@@ -217,16 +219,21 @@ func fromRPC(err error, doing string, endpoints []string) error {
 		e.Kind = Interrupted
 		e.Code = 130
 	}
-	if tokenNotCurrent(s) {
+	if hasReason(s, lockv1.ReasonWrongCluster) {
+		e.Next = afterWrongCluster
+	}
+	if hasReason(s, "TOKEN_NOT_CURRENT") {
 		e.Next = "mortise lock show " + doing[strings.LastIndex(doing, " ")+1:]
 	}
 	return e
 }
 
-// tokenNotCurrent: the hold that was named by its token is over.
-func tokenNotCurrent(s *status.Status) bool {
+const afterWrongCluster = "the same with --endpoints of the expected cluster"
+
+// hasReason reports whether s carries the given ErrorDetail.reason.
+func hasReason(s *status.Status, reason string) bool {
 	for _, d := range s.Details() {
-		if d, ok := d.(*lockv1.ErrorDetail); ok && d.Reason == "TOKEN_NOT_CURRENT" {
+		if d, ok := d.(*lockv1.ErrorDetail); ok && d.Reason == reason {
 			return true
 		}
 	}

@@ -25,6 +25,7 @@ func newLock(a *app) *cobra.Command {
 // lockConfig is what taking a lock needs.
 type lockConfig struct {
 	endpoints []string
+	clusterID string
 	owner     string
 	ttl       time.Duration
 }
@@ -59,7 +60,8 @@ type heldLock interface {
 
 // openSDK is the lock source of real life.
 func openSDK(ctx context.Context, c lockConfig) (lockSource, error) {
-	client, err := mortise.Open(ctx, mortise.Config{Endpoints: c.endpoints, Owner: c.owner, SessionTTL: c.ttl})
+	client, err := mortise.Open(ctx, mortise.Config{Endpoints: c.endpoints, ClusterID: c.clusterID,
+		Owner: c.owner, SessionTTL: c.ttl})
 	if err != nil {
 		return nil, err
 	}
@@ -173,7 +175,7 @@ func (f *acquireFlags) request(cmd *cobra.Command, name string) (lockRequest, er
 
 // take opens a session and acquires. The caller closes what it returns.
 func (a *app) take(ctx context.Context, f *acquireFlags, r lockRequest) (lockSource, heldLock, error) {
-	src, err := a.openLock(ctx, lockConfig{a.endpoints, f.owner, f.ttl})
+	src, err := a.openLock(ctx, lockConfig{a.endpoints, a.clusterID, f.owner, f.ttl})
 	if err != nil {
 		return nil, nil, a.sdkError(err, f, r.name, "")
 	}
@@ -291,6 +293,8 @@ func (a *app) sdkError(err error, f *acquireFlags, name, gone string) error {
 		}
 	case errors.Is(err, mortise.ErrInvalid):
 		e.Kind, e.Next = Usage, "mortise help names" // flags were checked before
+	case errors.Is(err, mortise.ErrWrongCluster):
+		e.Next = afterWrongCluster
 	case errors.Is(err, mortise.ErrDenied), errors.Is(err, mortise.ErrQuota):
 		e.Kind = Denied
 	case errors.Is(err, mortise.ErrUnavailable):

@@ -321,7 +321,7 @@ warning with audit=true. It shows what it is about to end and asks, unless --yes
 			req := &lockv1.ForceReleaseRequest{Name: name, Token: &t, Reason: signed(reason)}
 			res, err := call(cmd.Context(), a, "lock release "+name, func(ctx context.Context, cc *grpc.ClientConn) (*lockv1.ForceReleaseResponse, error) {
 				res, err := locks(cc).ForceRelease(ctx, req)
-				if token == 0 && tokenNotCurrent(status.Convert(err)) {
+				if token == 0 && hasReason(status.Convert(err), "TOKEN_NOT_CURRENT") {
 					return nil, nil // it ended by itself
 				}
 				return res, err

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/mortise-lock/mortise/ops/config"
+	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 )
@@ -55,6 +56,7 @@ func (e *Env) sayf(format string, args ...any) {
 type app struct {
 	*Env
 	endpoints []string
+	clusterID string // expected cluster; "" accepts any
 	output    string
 	timeout   time.Duration
 }
@@ -101,6 +103,7 @@ with a unit: 500ms, 30s, 1h30m.
 	}
 	f := root.PersistentFlags()
 	f.StringSliceVar(&a.endpoints, "endpoints", nil, "gateways, host:port, separated by commas (default $MORTISE_ENDPOINTS or "+defaultEndpoint+")")
+	f.StringVar(&a.clusterID, "cluster-id", "", "use only gateways of this cluster (default $MORTISE_CLUSTER_ID)")
 	root.PersistentPreRunE = func(cmd *cobra.Command, _ []string) error { return a.prepare(cmd) }
 	root.SetFlagErrorFunc(flagError)
 	root.AddGroup(
@@ -129,7 +132,7 @@ with a unit: 500ms, 30s, 1h30m.
 func (a *app) prepare(cmd *cobra.Command) error {
 	for _, kv := range a.Environ {
 		name, _, _ := strings.Cut(kv, "=")
-		if near := config.Misspelt(name, "MORTISE_ENDPOINTS"); near != "" {
+		if near := config.Misspelt(name, "MORTISE_ENDPOINTS", "MORTISE_CLUSTER_ID"); near != "" {
 			a.sayf("the variable %s means nothing here; did you mean %s?", name, near)
 		}
 	}
@@ -147,6 +150,13 @@ func (a *app) prepare(cmd *cobra.Command) error {
 		if !isHostPort(e) {
 			return usagef(cmd.CommandPath()+" --endpoints "+defaultEndpoint, "%s must be host:port, separated by commas; %q is not", from, e)
 		}
+	}
+	from, explicit := "--cluster-id", cmd.Flags().Changed("cluster-id")
+	if !explicit {
+		a.clusterID, from = a.getenv("MORTISE_CLUSTER_ID"), "MORTISE_CLUSTER_ID"
+	}
+	if err := lockv1.ValidateClusterID(a.clusterID); err != nil && (explicit || a.clusterID != "") {
+		return usagef("mortise cluster status, without "+from, "%s %v", from, err)
 	}
 	if cmd.Flags().Lookup("output") != nil && a.output != "table" && a.output != "json" {
 		return usagef(cmd.CommandPath()+" -o json", "-o must be table or json; %q is neither", a.output)
