@@ -73,6 +73,7 @@ func (s *statistics) add(w *worker.Worker) {
 	s.Misdirected += c.Misdirected
 	s.OutcomeUnknown += c.OutcomeUnknown
 	s.LeaderChanges += c.LeaderChanges
+	s.UnplannedElections += c.UnplannedElections
 	s.SnapshotsWritten += c.SnapshotsWritten
 	s.SnapshotsInstalled += c.SnapshotsInstalled
 	s.SnapshotErrors += c.SnapshotErrors
@@ -192,6 +193,8 @@ func (n *Node) registerMetrics() {
 	counter("name_refused_total", "Acquires refused because their name took too much of a busy shard.", stat(func(s *statistics) float64 { return float64(s.NameRefused) }))
 	counter("outcome_unknown_total", "Commands whose leader lost its office.", stat(func(s *statistics) float64 { return float64(s.OutcomeUnknown) }))
 	counter("misdirected_total", "Raft messages dropped as impossible.", stat(func(s *statistics) float64 { return float64(s.Misdirected) }))
+	counter("unplanned_elections_total", "Elections won here, other than by a leader transfer or in a newly added shard.",
+		stat(func(s *statistics) float64 { return float64(s.UnplannedElections) }))
 	counter("leader_changes_total", "Times a replica here came to lead.", stat(func(s *statistics) float64 { return float64(s.LeaderChanges) }))
 	counter("member_changes_total", "Changes of a shard's members that applied while its leader was here.", stat(func(s *statistics) float64 { return float64(s.MembersChanged) }))
 	counter("names_moved_total", "Names in use that leaders here handed to other shards.", stat(func(s *statistics) float64 { return float64(s.NamesMoved) }))

@@ -36,6 +36,7 @@ func (w *Worker) message(m *RaftMessage) {
 		if !r.settle() {
 			return
 		}
+		r.plannedTerm = max(r.plannedTerm, m.Msg.GetTerm()+1)
 		r.step(m.Msg)
 	case raftpb.MsgAppResp, raftpb.MsgHeartbeatResp:
 		r.answered(m.Msg)

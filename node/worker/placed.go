@@ -85,6 +85,7 @@ func (w *Worker) found(s *PlacedShard) {
 	c.Peers = s.Replicas
 	if r := w.add(&c); r != nil {
 		r.indexSessions()
+		r.plannedTerm = r.term + 1
 		_ = r.rn.Campaign()
 		w.mark(r)
 		w.log(levelInfo, r, "shard founded", "replica", r.id)

@@ -48,6 +48,8 @@ type replica struct {
 	// lastHandover is the newest Handover that applied here.
 	lastHandover handover
 	early        earlyCampaign
+	// plannedTerm is the latest term in which this replica was asked to campaign.
+	plannedTerm uint64
 	// leaderless counts the ticks since this replica knew a leader.
 	leaderless int
 	snap       snapshotState
@@ -438,6 +440,9 @@ func (r *replica) beginOffice(entries []*raftpb.Entry) {
 	r.timeLogged = r.w.now
 	r.tally, r.budgets, r.turns = tally{}, nameBudgets{}, turns{}
 	r.w.counters.LeaderChanges++
+	if r.term != r.plannedTerm {
+		r.w.counters.UnplannedElections++
+	}
 }
 
 // becomeReady: the first entry of this leader's term has applied, so the state

@@ -85,6 +85,8 @@ type Counters struct {
 	OutcomeUnknown uint64
 	// LeaderChanges counts terms in which a replica here came to lead.
 	LeaderChanges uint64
+	// UnplannedElections counts those terms that began with neither a leader transfer nor the creation of a shard.
+	UnplannedElections uint64
 	// SnapshotsWritten, SnapshotsInstalled and SnapshotErrors count files.
 	SnapshotsWritten, SnapshotsInstalled, SnapshotErrors uint64
 	// MembersChanged counts changes of membership that applied on a leader here,
