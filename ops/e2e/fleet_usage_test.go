@@ -1,0 +1,143 @@
+package e2e
+
+import (
+	"bytes"
+	"context"
+	"fmt"
+	"io"
+	"net/http"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+)
+
+// usageMonitor samples CPU time and resident memory from /proc, which works even if a process is unresponsive.
+type usageMonitor struct {
+	mu  sync.Mutex
+	rss map[*server][]rssSample
+}
+
+type rssSample struct {
+	at    time.Time
+	bytes int
+}
+
+// monitorUsage prints the usage of each server, and of the load processes together, until the test ends.
+func monitorUsage(t *testing.T, servers []*server, load []*exec.Cmd) *usageMonitor {
+	m := &usageMonitor{rss: map[*server][]rssSample{}}
+	start, last := time.Now(), time.Now()
+	cpuByPID := map[int]time.Duration{}
+	sample := func() string {
+		now := time.Now()
+		line := fmt.Sprintf("usage %v:", now.Sub(start).Round(time.Second))
+		add := func(name string, pids ...int) (totalRSS int) {
+			var cores float64
+			for _, pid := range pids {
+				cpu, rss := processUsage(pid)
+				cores += max(0, cpu-cpuByPID[pid]).Seconds() / now.Sub(last).Seconds()
+				cpuByPID[pid] = cpu
+				totalRSS += rss
+			}
+			line += fmt.Sprintf("  %s %.2f cores %d MiB", name, cores, totalRSS>>20)
+			return totalRSS
+		}
+		m.mu.Lock()
+		defer m.mu.Unlock()
+		for _, s := range servers {
+			s.mu.Lock()
+			m.rss[s] = append(m.rss[s], rssSample{now, add(s.name, s.pid)})
+			s.mu.Unlock()
+		}
+		var pids []int
+		for _, cmd := range load {
+			pids = append(pids, cmd.Process.Pid)
+		}
+		add("load", pids...)
+		last = now
+		return line
+	}
+	sample()
+	repeatDuringTest(t, 5*time.Second, func() { fmt.Println(sample()) })
+	return m
+}
+
+// peakRSS returns the largest sample, in bytes, that was taken before the given time.
+func (m *usageMonitor) peakRSS(s *server, before time.Time) (peak int) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	for _, sample := range m.rss[s] {
+		if sample.at.Before(before) {
+			peak = max(peak, sample.bytes)
+		}
+	}
+	return peak
+}
+
+// processUsage returns zeros for a process that has exited.
+func processUsage(pid int) (cpu time.Duration, rssBytes int) {
+	stat, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
+	if err != nil {
+		return 0, 0
+	}
+	const state, utime, stime, rss = 3, 14, 15, 24 // field numbers in proc(5)
+	fields := strings.Fields(string(stat[bytes.LastIndexByte(stat, ')')+1:]))
+	field := func(number int) int {
+		n, _ := strconv.Atoi(fields[number-state])
+		return n
+	}
+	return time.Duration(field(utime)+field(stime)) * 10 * time.Millisecond, field(rss) * os.Getpagesize()
+}
+
+// collectProfiles saves consecutive CPU and heap profiles of a node, named by their start, and finally its log.
+func collectProfiles(t *testing.T, s *server, addr, dir string) {
+	start := time.Now()
+	save := func(name string, content []byte) {
+		if err := os.WriteFile(filepath.Join(dir, name), content, 0o644); err != nil {
+			t.Error(err)
+		}
+	}
+	fetch := func(kind, path string) {
+		name := fmt.Sprintf("%s-%04.0fs.%s.pprof", s.name, time.Since(start).Seconds(), kind)
+		// An error is expected while the node is down.
+		if b, err := httpGet(t.Context(), "http://"+addr+"/debug/pprof/"+path); err == nil {
+			save(name, b)
+		}
+	}
+	repeatDuringTest(t, time.Second, func() {
+		fetch("cpu", "profile?seconds=19")
+		fetch("heap", "heap")
+	})
+	t.Cleanup(func() { save(s.name+".log", []byte(tail(s.proc.log, 64<<20))) })
+}
+
+func httpGet(ctx context.Context, url string) ([]byte, error) {
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, url, nil)
+	if err != nil {
+		return nil, err
+	}
+	resp, err := http.DefaultClient.Do(req)
+	if err != nil {
+		return nil, err
+	}
+	defer resp.Body.Close()
+	if resp.StatusCode != http.StatusOK {
+		return nil, fmt.Errorf("%s: %s", url, resp.Status)
+	}
+	return io.ReadAll(resp.Body)
+}
+
+// repeatDuringTest calls fn in the background, with a delay before each call, until the test ends.
+func repeatDuringTest(t *testing.T, delay time.Duration, fn func()) {
+	var wg sync.WaitGroup
+	t.Cleanup(wg.Wait)
+	wg.Go(func() {
+		for pause(t.Context(), delay); t.Context().Err() == nil; pause(t.Context(), delay) {
+			fn()
+		}
+	})
+}
