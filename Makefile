@@ -68,8 +68,8 @@ test: deps tools build ## Check everything: house rules, unit tests with -race, 
 	  go test -json -timeout $(UNIT_TIMEOUT) $(SERIAL) || failed=1; \
 	  $(subst go test,go test -json,$(RACE)) -timeout $(UNIT_TIMEOUT) -p 3 $$units || failed=1; \
 	  wait $$lint || failed=1; cat $(BIN)/lint.json; \
-	  nice -n 19 go test -json -count=1 -timeout 20m ./ops/sim -args -seeds $(TEST_SEEDS) > $(BIN)/sim.json & sim=$$!; \
-	  MORTISE_BIN=$(CURDIR)/bin/mortise go test -json -count=1 -timeout $(E2E_TIMEOUT) -p 2 -parallel 4 ./ops/e2e ./ops/chaos ./ops/wan || failed=1; \
+	  nice -n 19 go test -json -count=1 -timeout 20m -skip '^TestScale' ./ops/sim -args -seeds $(TEST_SEEDS) > $(BIN)/sim.json & sim=$$!; \
+	  MORTISE_BIN=$(CURDIR)/bin/mortise go test -json -count=1 -timeout $(E2E_TIMEOUT) -p 2 -parallel 4 -skip '^TestFleet' ./ops/e2e ./ops/chaos ./ops/wan || failed=1; \
 	  wait $$sim || failed=1; cat $(BIN)/sim.json; \
 	  exit $$failed ) | go run ./ops/testreport
 
@@ -129,6 +129,14 @@ sim-mutants: ## Switch known bugs on, one at a time (MUTANT: names that contain 
 .PHONY: placement-sim
 placement-sim: ## Compare the planners with doing nothing and with greed, on modelled clusters of 10 to 498 nodes, and time a planning pass
 	go test ./placement/simulator -count=1 -v -timeout 0 -run '^$$' -bench '^Benchmark(Policies|Pass)$$'
+
+.PHONY: fleet
+fleet: build ## Run the fleet scenarios whose names begin with RUN (all) on real processes; for ARGS see docs/scale.md
+	MORTISE_BIN=$(CURDIR)/bin/mortise go test -count=1 -v -timeout 0 ./ops/e2e -run '^TestFleet$(RUN)' -args -fleet $(ARGS)
+
+.PHONY: sim-scale
+sim-scale: ## Run the simulated scale scenarios whose names begin with RUN (all); for ARGS see docs/scale.md
+	go test -count=1 -v -timeout 0 ./ops/sim -run '^TestScale$(RUN)' -args -scale $(ARGS)
 
 .PHONY: bench
 bench: build ## Load an endpoint (ENDPOINTS, default 127.0.0.1:7420) and print pairs/s and latencies; ARGS are passed on

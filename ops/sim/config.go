@@ -33,6 +33,13 @@ type Config struct {
 	// wait for its turn [50 us]; SnapshotTime what writing or sending a
 	// snapshot may take [200 ms].
 	Sync, StepTime, SnapshotTime Time
+	// CPUCost multiplies the CPU time that steps of workers and gateways take: 1 is the calibrated core of cpu.go, 4 a
+	// quarter of that core. With 0, steps take no time.
+	CPUCost float64
+	// Replicas per lock shard, 3 or 5 [as in a real cluster].
+	Replicas int
+	// NoHistory disables the history and every check that needs it, so that memory does not grow with the operations.
+	NoHistory bool
 	// RaftDrop and RaftDup are the parts of frames between nodes that are lost
 	// or come twice; SnapDamage the part of snapshots damaged on their way.
 	RaftDrop, RaftDup, SnapDamage float64

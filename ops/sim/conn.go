@@ -159,6 +159,9 @@ func (c *conn) handleA(body any) {
 
 // send sends a frame from an end; into a closed one it goes nowhere.
 func (c *conn) send(from side, body any) {
+	if c.w.onFrame != nil {
+		c.w.onFrame(body)
+	}
 	switch {
 	case from == c.sa && c.aOpen:
 		c.up.send(body)

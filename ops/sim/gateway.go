@@ -24,6 +24,7 @@ type gateway struct {
 	out     gwcore.Output
 	inbox   []gwcore.Input
 	batch   []gwcore.Input
+	cpu     cpu
 	armed   bool
 	wakeAt  Time
 	started Time // on the clock that stands still
@@ -60,6 +61,7 @@ func (g *gateway) start() {
 	g.inc, g.started = g.p.inc, g.p.mono()
 	g.core = gwcore.New(gwcore.Config{Sessions: w.codec, Random: w.rng.Uint64, WallMS: g.p.wallMS, Region: regionNames[g.p.region]})
 	g.inbox, g.armed, g.wakeAt = nil, false, 0
+	g.cpu, g.out = cpu{}, gwcore.Output{} // the previous process may have died during a step
 	g.generation, g.follows, g.mapAt, g.named, g.kicked = 0, g.idx, 0, 0, 0
 	g.streams, g.calls, g.order = map[gwcore.StreamID]*gwStream{}, map[gwcore.CallID]*gwCall{}, nil
 	g.nodes = map[uint64]*nodeConn{}
@@ -93,7 +95,7 @@ func (g *gateway) post(in gwcore.Input) {
 }
 
 func (g *gateway) wake() {
-	if g.armed {
+	if g.armed || g.cpu.deferWake() {
 		return
 	}
 	g.armed = true
@@ -127,10 +129,19 @@ func (g *gateway) step() {
 	for i := range g.batch {
 		g.core.Step(&g.batch[i], g.now(), &g.out)
 	}
-	clear(g.batch)
 	if at, ok := g.core.Next(); ok && at <= g.now() {
 		g.core.Step(&gwcore.Input{Kind: gwcore.Tick}, g.now(), &g.out)
 	}
+	if g.w.cfg.CPUCost > 0 {
+		g.cpu.spend(g.p, gatewayStepCost(g.batch, &g.out), g.finishStep, g.wake)
+		return
+	}
+	g.finishStep()
+}
+
+// finishStep executes the output of a step whose CPU time has elapsed.
+func (g *gateway) finishStep() {
+	clear(g.batch)
 	g.w.stats.Steps++
 	g.w.mix(1<<63 ^ uint64(g.idx)<<56 ^ uint64(len(g.out.Nodes))<<40 ^ uint64(len(g.out.Streams))<<20 ^ uint64(len(g.out.Answers)))
 	g.carryOut()

@@ -72,6 +72,7 @@ type loop struct {
 	in      *worker.Input
 	spare   *worker.Input
 	out     worker.Output
+	cpu     cpu
 	armed   bool
 	wakeAt  Time // when the timer is set for; 0: it is not
 	last    worker.Time
@@ -148,7 +149,7 @@ func (n *node) running() bool { return n.p.up && len(n.loops) > 0 }
 
 // wake makes the loop step soon.
 func (l *loop) wake() {
-	if l.armed {
+	if l.armed || l.cpu.deferWake() {
 		return
 	}
 	l.armed = true
@@ -169,7 +170,18 @@ func (l *loop) step() {
 	in.Draining = n.draining
 	in.DiskStalled = n.disk.silence() > diskStallAfter
 	out := &l.out
+	before := l.w.Counters()
 	l.w.Step(in, out)
+	if n.w.cfg.CPUCost > 0 {
+		l.cpu.spend(n.p, workerStepCost(in, out, before, l.w.Counters()), l.finishStep, l.wake)
+		return
+	}
+	l.finishStep()
+}
+
+// finishStep executes the output of a step whose CPU time has elapsed.
+func (l *loop) finishStep() {
+	n, in, out := l.n, l.spare, &l.out
 	n.w.stats.Steps++
 	n.w.mix(uint64(n.idx)<<56 ^ uint64(len(out.Messages))<<40 ^ uint64(len(out.Appends))<<24 ^ uint64(len(out.Replies))<<8 ^ uint64(len(out.Logs)))
 	stage := -1
@@ -341,7 +353,7 @@ func (l *loop) sample() {
 		if id != 0 {
 			l.n.w.sawState(id, l.w.Machine(id))
 		}
-		if at%32 == 0 && at > 0 {
+		if at%32 == 0 && at > 0 && !l.n.w.cfg.NoHistory {
 			_, hash, _ := l.w.Hash(id)
 			l.n.w.record(history.Event{Kind: history.Applied, Client: -1, Node: l.n.idx, Shard: uint32(id), Index: at, Hash: hash})
 		}

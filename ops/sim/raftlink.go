@@ -113,6 +113,9 @@ func (l *raftLink) send(msgs []worker.RaftMessage) {
 	for i := range msgs {
 		m := msgs[i]
 		m.Peer = l.n.id
+		if w.onRaftMessage != nil {
+			w.onRaftMessage(l.n, l.to, m.Msg)
+		}
 		if w.cfg.Encode {
 			m.Msg = recode(m.Msg)
 		}

@@ -42,7 +42,7 @@ func (a *account) close(id uint64, now Time) {
 
 // asks notes an operation that is about to leave.
 func (s *Session) asks(op *lockv1.SessionOp) {
-	if a := op.GetAcquire(); a != nil {
+	if a := op.GetAcquire(); a != nil && !s.w.cfg.NoHistory {
 		if s.askedFor[a.Seq] != nil {
 			s.askedTwice[a.Seq] = true
 		}

@@ -11,6 +11,7 @@ import (
 	"github.com/mortise-lock/mortise/placement"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/shard"
+	"go.etcd.io/raft/v3/raftpb"
 	"google.golang.org/protobuf/proto"
 )
 
@@ -72,6 +73,10 @@ type World struct {
 	onFrozen func(from, to shard.ID)
 	// unheard are shards that do not hear what became of the names which they hand over.
 	unheard map[shard.ID]bool
+	// onFrame, if set, observes the frames sent on established client-gateway and gateway-node streams.
+	onFrame func(frame any)
+	// onRaftMessage, if set, observes the messages sent between nodes, except snapshots.
+	onRaftMessage func(from, to *node, m *raftpb.Message)
 }
 
 // Problem is a promise that was broken.
@@ -96,12 +101,12 @@ func New(cfg Config) *World {
 	for i := range cfg.Nodes {
 		infos = append(infos, w.nodeInfo(i, w.regionOf(i)))
 	}
-	m, err := placement.InitialMap("00112233445566778899aabbccddeeff", infos, cfg.Shards, 0)
+	m, err := placement.InitialMap("00112233445566778899aabbccddeeff", infos, cfg.Shards, cfg.Replicas)
 	if err != nil {
 		panic(err)
 	}
 	if cfg.ReplaceAfter > 0 {
-		m.Balance = &placementv1.Balance{ReplaceAfterMs: uint64(cfg.ReplaceAfter / ms)}
+		m.Balance = &placementv1.Balance{ReplaceAfterMs: uint64(cfg.ReplaceAfter / ms), Replicas: uint32(cfg.Replicas)}
 	}
 	w.placed = m
 	w.sawMap(m)
@@ -238,6 +243,9 @@ func (w *World) violate(promise, text string) {
 func (w *World) record(e history.Event) {
 	e.At = history.Time(w.now)
 	w.mix(uint64(e.Kind)<<56 ^ uint64(e.Op)<<48 ^ uint64(e.Outcome)<<40 ^ e.Token<<8 ^ e.Call ^ e.Index<<20 ^ e.Hash)
+	if w.cfg.NoHistory {
+		return
+	}
 	w.history = append(w.history, e)
 	w.check.see(&w.history[len(w.history)-1])
 	if w.tracing() {

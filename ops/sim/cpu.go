@@ -1,0 +1,97 @@
+package sim
+
+import (
+	gwcore "github.com/mortise-lock/mortise/gateway/core"
+	"github.com/mortise-lock/mortise/node/worker"
+	"google.golang.org/protobuf/proto"
+)
+
+// CPU time per unit of work at a Config.CPUCost of 1. docs/scale.md describes the calibration.
+const (
+	costStep = 5 * us // waking a loop
+	// costByte applies to all traffic of gateways. It makes a list or a renewal cost in proportion to its records.
+	costByte Time = 10
+
+	costRaftMessage = 3 * us // sent or received
+	costEntry       = 8 * us // stored and applied
+	costCommand     = 2 * us // applied
+	costProposal    = 2 * us // per command, on the leader
+	costRead        = 2 * us // a read or a renewal confirmed by one shard
+	costNodeRecord  = 1 * us // a request decoded or a reply encoded
+
+	costGatewayFrame  = 10 * us // sent or received
+	costGatewayRecord = 2 * us  // an operation of a client or a request to a node
+)
+
+// cpu is the core on which one worker or gateway loop runs. The outputs of a step are withheld until its cost has
+// elapsed, and the inputs that arrive in the meantime form the next step.
+type cpu struct {
+	busy  bool
+	woken bool // while busy
+	used  Time
+}
+
+// deferWake reports whether a step is in progress. If so, the loop is woken again after it.
+func (c *cpu) deferWake() bool {
+	c.woken = c.busy
+	return c.busy
+}
+
+// spend occupies the core for a step's cost and then calls finish, unless the process has died.
+func (c *cpu) spend(p *proc, cost Time, finish, wake func()) {
+	cost = Time(float64(cost) * p.w.cfg.CPUCost)
+	c.busy, c.woken = true, false
+	c.used += cost
+	p.later(cost, func() {
+		c.busy = false
+		if c.woken {
+			wake()
+		}
+		finish()
+	})
+}
+
+// workerStepCost charges for the work that a step did. A request that the worker only queued costs just its decoding.
+func workerStepCost(in *worker.Input, out *worker.Output, before, after worker.Counters) Time {
+	bytes := 0
+	for _, r := range in.Requests {
+		bytes += proto.Size(r.Req)
+	}
+	for _, r := range in.Renewals {
+		bytes += proto.Size(r.Batch)
+	}
+	for _, r := range out.Replies {
+		bytes += proto.Size(r.Response) + proto.Size(r.Renewed) + proto.Size(r.Push)
+	}
+	return costStep + costByte*Time(bytes) +
+		costRaftMessage*Time(len(in.Messages)+len(out.Messages)) +
+		costNodeRecord*Time(len(in.Requests)+len(out.Replies)) +
+		costEntry*Time(after.AppliedEntries-before.AppliedEntries) +
+		costCommand*Time(after.AppliedCommands-before.AppliedCommands) +
+		costProposal*Time(after.Commands-before.Commands) +
+		costRead*Time(after.Reads-before.Reads+after.Renewals-before.Renewals)
+}
+
+func gatewayStepCost(in []gwcore.Input, out *gwcore.Output) Time {
+	records, bytes := 0, 0
+	for i := range in {
+		records += len(in[i].Frame.GetOps())
+		bytes += proto.Size(in[i].Frame) + proto.Size(in[i].Response)
+	}
+	for _, s := range out.Nodes {
+		records += len(s.Requests)
+		bytes += encodedSize(s.Requests) + encodedSize(s.Renew)
+	}
+	for _, s := range out.Streams {
+		bytes += encodedSize(s.Events)
+	}
+	frames := len(in) + len(out.Nodes) + len(out.Streams) + len(out.Answers)
+	return costStep + costByte*Time(bytes) + costGatewayFrame*Time(frames) + costGatewayRecord*Time(records)
+}
+
+func encodedSize[M proto.Message](messages []M) (bytes int) {
+	for _, m := range messages {
+		bytes += proto.Size(m)
+	}
+	return bytes
+}
