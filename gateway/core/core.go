@@ -49,6 +49,8 @@ type Core struct {
 
 	heartbeats heartbeats
 
+	listingRows int // reserved by listings in progress
+
 	stopping bool
 	routes   uint64
 }

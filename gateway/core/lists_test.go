@@ -2,11 +2,16 @@ package core
 
 import (
 	"encoding/base64"
+	"fmt"
+	"math"
+	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
+	"github.com/mortise-lock/mortise/shard"
 )
 
 // TestMergedListsSkipNothing: a shard that has more may send fewer names than
@@ -27,16 +32,15 @@ func TestMergedListsSkipNothing(t *testing.T) {
 		{[]string{"", "b c+"}, 2, "b c", "c"},
 		{[]string{"", ""}, 2, "", ""},
 	} {
-		var parts []*part
+		merged := newLockPage("", "", c.n)
 		for i, page := range c.pages {
 			l := &nodev1.ListResult{More: strings.HasSuffix(page, "+")}
 			for _, name := range strings.Fields(strings.TrimSuffix(page, "+")) {
 				l.Locks = append(l.Locks, &lockv1.DescribeResponse{Name: name})
 			}
-			parts = append(parts, &part{to: &shardState{id: shardID(uint32(i + 1))},
-				resp: &nodev1.Response{Result: &nodev1.Response_List{List: l}}})
+			merged.add(shardID(uint32(i+1)), &nodev1.Response{Result: &nodev1.Response_List{List: l}})
 		}
-		got := mergeLists(parts, c.n)
+		got := merged.response(nil).(*lockv1.ListResponse)
 		var names []string
 		for _, d := range got.Locks {
 			names = append(names, d.Name)
@@ -45,5 +49,113 @@ func TestMergedListsSkipNothing(t *testing.T) {
 		if strings.Join(names, " ") != c.want || string(next) != c.next {
 			t.Errorf("%q, %d at most: %q, then after %q; want %q, %q", c.pages, c.n, names, next, c.want, c.next)
 		}
+	}
+}
+
+func TestListingsNameUnreachableShards(t *testing.T) {
+	w := newSim(1, 2, 2)
+	w.boot()
+	a := w.open(1)
+	a.hold(t, nameIn(w, 1))
+	a.hold(t, nameIn(w, 2))
+	// The reachable shard is normally read after the unreachable one.
+	w.core.shards[1].source = w.core.shards[2]
+	w.core.shards[2].owns = []shard.Selector{{HashLast: math.MaxUint64}}
+	w.down(w.nodes[1])
+	list := func(id CallID, req any, wait time.Duration) Answer {
+		t.Helper()
+		w.step(Input{Kind: CallStarted, Call: id, Request: req})
+		if w.run(wait); len(w.answers[id]) != 1 {
+			t.Fatalf("%T: responses after %v: %v", req, wait, w.answers[id])
+		}
+		return w.answers[id][0]
+	}
+	locks, _ := list(1, &lockv1.ListRequest{}, 3*time.Second).Response.(*lockv1.ListResponse)
+	if len(locks.GetLocks()) != 1 || !slices.Equal(locks.UnreachableShards, []uint32{2}) {
+		t.Errorf("locks: %v", locks)
+	}
+	sessions, _ := list(2, &lockv1.ListSessionsRequest{}, 3*time.Second).Response.(*lockv1.ListSessionsResponse)
+	if len(sessions.GetSessions()) != 1 || !slices.Equal(sessions.UnreachableShards, []uint32{2}) {
+		t.Errorf("sessions: %v", sessions)
+	}
+	w.down(w.nodes[0])
+	if got := list(3, &lockv1.ListRequest{}, 6*time.Second); reason(got.Failure) != ReasonNoLeader {
+		t.Errorf("with no shard reachable: %v", got)
+	}
+}
+
+func TestListFillsPagesFromSmallQuotas(t *testing.T) {
+	for _, skewed := range []bool{false, true} {
+		w := newSim(1, 32, 3)
+		w.boot()
+		a := w.open(1)
+		var want, got []string
+		for i := 0; len(want) < 250; i++ {
+			name := fmt.Sprintf("n%06d", i)
+			if id, _ := hashRouter(32).Route(name); !skewed || id == 1 || i%500 == 0 {
+				want = append(want, name)
+				a.acquire(name, 0)
+			}
+		}
+		w.settle()
+		w.seen = func(op any) {
+			if q, ok := op.(*nodev1.Request); ok && !skewed && q.GetList().GetMax() > 20 {
+				t.Fatalf("one of 32 shards was asked for %d of 100 rows", q.GetList().Max)
+			}
+		}
+		token := ""
+		for id := range CallID(3) {
+			r := w.call(t, id+1, &lockv1.ListRequest{PageToken: token}).Response.(*lockv1.ListResponse)
+			for _, d := range r.Locks {
+				got = append(got, d.Name)
+			}
+			token = r.NextPageToken
+		}
+		if !slices.Equal(got, want) || token != "" {
+			t.Errorf("skewed=%v: three pages have %d of %d names, then token %q", skewed, len(got), len(want), token)
+		}
+	}
+}
+
+func TestListingsBoundRowsInFlight(t *testing.T) {
+	w := newSim(1, 256, 3)
+	w.boot()
+	const calls = 20
+	for id := range CallID(calls) {
+		req := &lockv1.ListSessionsRequest{MaxSessions: new(uint32(MaxSessions))}
+		w.step(Input{Kind: CallStarted, Call: id + 1, Request: req})
+	}
+	if rows := w.core.Stats().InFlight * MaxSessions; rows > maxListingRows {
+		t.Errorf("%d rows are in flight", rows)
+	}
+	w.step(Input{Kind: CallGone, Call: 2})
+	w.settle()
+	if r, ok := w.answers[1][0].Response.(*lockv1.ListSessionsResponse); !ok || len(r.UnreachableShards) > 0 {
+		t.Errorf("first call: %v", w.answers[1])
+	}
+	if f := w.answers[calls][0].Failure; f.GetDetail().GetLimitName() != "listing_rows" {
+		t.Errorf("last call: %v", f)
+	}
+	if w.core.listingRows != 0 {
+		t.Errorf("%d rows are still reserved", w.core.listingRows)
+	}
+	w.checkNoLeaks(t)
+}
+
+func TestSessionPageCountsSurviveTrimming(t *testing.T) {
+	p := &sessionPage{size: 2, rows: map[string]*lockv1.SessionInfo{}}
+	for _, clients := range []string{"b x", "y z", "v w", "a x", "b u", "a b"} {
+		l := &nodev1.ListRegistrationsResult{}
+		for _, c := range strings.Fields(clients) {
+			l.Registrations = append(l.Registrations, &nodev1.RegistrationInfo{SessionId: []byte(c), Client: c, Holds: 1})
+		}
+		p.add(1, &nodev1.Response{Result: &nodev1.Response_ListRegistrations{ListRegistrations: l}})
+		if len(p.rows) > 2*p.size {
+			t.Errorf("%d rows are kept", len(p.rows))
+		}
+	}
+	r := p.response(nil).(*lockv1.ListSessionsResponse)
+	if len(r.Sessions) != 2 || r.Sessions[0].Holds != 2 || r.Sessions[1].Holds != 3 || !r.Truncated {
+		t.Errorf("got %v, want a with 2 holds and b with 3, truncated", r)
 	}
 }

@@ -1,6 +1,7 @@
 package core
 
 import (
+	"slices"
 	"testing"
 	"time"
 
@@ -174,7 +175,8 @@ func TestListWithoutARegion(t *testing.T) {
 	}
 	w.step(Input{Kind: CallStarted, Call: 11, Request: &lockv1.ListRequest{}, Deadline: w.now + time.Second})
 	w.run(2 * time.Second)
-	if as := w.answers[11]; len(as) != 1 || as[0].Failure == nil {
-		t.Errorf("a list of everything is not whole: %v", as)
+	r, _ := w.answers[11][0].Response.(*lockv1.ListResponse)
+	if len(r.GetLocks()) != 1 || !slices.Equal(r.UnreachableShards, []uint32{2}) {
+		t.Errorf("a list of everything must name the missing shard: %v", w.answers[11])
 	}
 }

@@ -33,9 +33,7 @@ type call struct {
 	num     uint64 // KeepAlive: number of its renewal
 	partial bool   // KeepAlive: some shards could not be asked
 	parts   []*part
-	rounds  int                   // in which they were asked
-	answers int                   // of parts
-	fill    func(*nodev1.Request) // makes a part's question
+	listing *listing
 	left    int
 	// closes is the session that it closes; elsewhere, where to look for it next.
 	closes    shard.SessionID
@@ -95,9 +93,9 @@ func (c *Core) callStarted(in *Input, now Time, out *Output) {
 	case *lockv1.ForceReleaseRequest:
 		f = c.forceRelease(cl, r, now, out)
 	case *lockv1.ListRequest:
-		f = c.listUnary(cl, r, now, out)
+		f = listLocks(c, cl, r, now, out)
 	case *lockv1.ListSessionsRequest:
-		f = c.listSessions(cl, r, now, out)
+		f = listSessions(c, cl, r, now, out)
 	default:
 		f = fail(codes.Unimplemented, ReasonUnimplemented, "", "", "this gateway does not know the call")
 	}
@@ -123,6 +121,9 @@ func (c *Core) endCall(cl *call) {
 	cl.ended = true
 	delete(c.calls, cl.id)
 	c.timers.stop(&cl.timer)
+	if cl.listing != nil {
+		cl.listing.release(c)
+	}
 	if a := cl.acquire; a != nil {
 		c.timers.stop(&a.beat)
 		if k := cl.acquireKey(); c.acquiring[k] == cl {

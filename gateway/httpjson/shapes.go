@@ -170,7 +170,8 @@ func listOut(a *lockv1.ListResponse) any {
 	out := struct {
 		Locks         []listedJSON `json:"locks"`
 		NextPageToken string       `json:"next_page_token"`
-	}{[]listedJSON{}, a.NextPageToken}
+		Unreachable   []uint32     `json:"unreachable_shards"`
+	}{[]listedJSON{}, a.NextPageToken, append([]uint32{}, a.UnreachableShards...)}
 	for _, l := range a.Locks {
 		h := first(l.Holders)
 		out.Locks = append(out.Locks, listedJSON{l.Name, modeName(l.Mode), h.GetClient(), h.GetToken(), l.Waiters, h.GetHeldForMs()})
@@ -204,9 +205,10 @@ type sessionJSON struct {
 
 func listSessionsOut(a *lockv1.ListSessionsResponse) any {
 	out := struct {
-		Sessions  []sessionJSON `json:"sessions"`
-		Truncated bool          `json:"truncated"`
-	}{[]sessionJSON{}, a.Truncated}
+		Sessions    []sessionJSON `json:"sessions"`
+		Truncated   bool          `json:"truncated"`
+		Unreachable []uint32      `json:"unreachable_shards"`
+	}{[]sessionJSON{}, a.Truncated, append([]uint32{}, a.UnreachableShards...)}
 	for _, s := range a.Sessions {
 		out.Sessions = append(out.Sessions, sessionJSON{s.Id, s.Client, s.TtlMs, s.Holds, s.Waits, s.Shards})
 	}

@@ -1,6 +1,12 @@
 package worker
 
 import (
+	"bytes"
+	"cmp"
+	"iter"
+	"slices"
+	"strings"
+
 	"github.com/mortise-lock/mortise/placement"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 	"github.com/mortise-lock/mortise/shard"
@@ -91,4 +97,38 @@ func (r *replica) failLists() {
 		r.notLeader(x.stream, x.id)
 	}
 	r.lists = nil
+}
+
+// listRegistrations returns the first matches in the order in which gateways merge them, so that a session on the
+// merged page is reported by every shard where it is registered. It buffers at most two pages.
+func listRegistrations(
+	all iter.Seq[shard.RegistrationView], q *nodev1.ListRegistrations,
+) *nodev1.ListRegistrationsResult {
+	limit := clampMax(q.Max, maxRegistrations)
+	compare := func(a, b shard.RegistrationView) int {
+		return cmp.Or(strings.Compare(a.Client, b.Client), bytes.Compare(a.Session[:], b.Session[:]))
+	}
+	res := &nodev1.ListRegistrationsResult{}
+	var page []shard.RegistrationView
+	trim := func() {
+		if slices.SortFunc(page, compare); len(page) > limit {
+			page, res.More = page[:limit], true
+		}
+	}
+	for v := range all {
+		if !strings.HasPrefix(v.Client, q.ClientPrefix) || res.More && compare(v, page[limit-1]) > 0 {
+			continue
+		}
+		if page = append(page, v); len(page) == 2*limit {
+			trim()
+		}
+	}
+	trim()
+	for _, v := range page {
+		res.Registrations = append(res.Registrations, &nodev1.RegistrationInfo{
+			SessionId: bytes.Clone(v.Session[:]), Client: v.Client, TtlMs: uint64(v.TTL / ms),
+			Registration: uint64(v.Registration), Holds: uint64(v.Holds), Waits: uint64(v.Waits),
+		})
+	}
+	return res
 }

@@ -1,10 +1,12 @@
 package worker
 
 import (
+	"fmt"
 	"slices"
 	"testing"
 
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
+	"github.com/mortise-lock/mortise/shard"
 )
 
 // TestListsHoldUpNobody: many lists of a shard with many locks go on a part per
@@ -122,5 +124,25 @@ func TestListsGoOnBehindPassedDelays(t *testing.T) {
 	}
 	if len(seen) != 3 {
 		t.Errorf("it saw %v", seen)
+	}
+}
+
+// The prefix applies before the limit, and the page has the smallest names, not the oldest registrations.
+func TestListRegistrationsFiltersAndOrders(t *testing.T) {
+	var all []shard.RegistrationView
+	for i := range 12_000 {
+		all = append(all, shard.RegistrationView{Client: fmt.Sprintf("%05d", 11_999-i)})
+	}
+	for prefix, want := range map[string]string{
+		"": "[00000 00001 00002] true", "0012": "[00120 00121 00122] true", "00007": "[00007] false", "x": "[] false",
+	} {
+		res := listRegistrations(slices.Values(all), &nodev1.ListRegistrations{Max: 3, ClientPrefix: prefix})
+		var clients []string
+		for _, g := range res.Registrations {
+			clients = append(clients, g.Client)
+		}
+		if got := fmt.Sprint(clients, res.More); got != want {
+			t.Errorf("prefix %q: got %s, want %s", prefix, got, want)
+		}
 	}
 }

@@ -242,16 +242,7 @@ func (r *replica) serve(it *readItem) {
 	case *nodev1.Request_Inventory:
 		r.inventory(it.stream, shard.Registration(op.Inventory.Registration), resp)
 	case *nodev1.Request_ListRegistrations:
-		limit := clampMax(op.ListRegistrations.Max, maxRegistrations)
-		res := &nodev1.ListRegistrationsResult{}
-		r.m.Registrations(func(v shard.RegistrationView) bool {
-			if r.leases.Idle(v.Registration) {
-				return true // its client may be dead
-			}
-			res.Registrations = append(res.Registrations, &nodev1.RegistrationInfo{SessionId: append([]byte(nil), v.Session[:]...),
-				Client: v.Client, TtlMs: uint64(v.TTL / ms), Registration: uint64(v.Registration), Holds: uint64(v.Holds), Waits: uint64(v.Waits)})
-			return len(res.Registrations) < limit
-		})
+		res := listRegistrations(r.m.Registrations, op.ListRegistrations)
 		resp.Result = &nodev1.Response_ListRegistrations{ListRegistrations: res}
 	}
 	r.w.respond(it.stream, resp)

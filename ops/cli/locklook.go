@@ -107,9 +107,10 @@ func locks(cc *grpc.ClientConn) lockv1.LockServiceClient { return lockv1.NewLock
 func newLockLs(a *app) *cobra.Command {
 	var limit int
 	c := &cobra.Command{
-		Use:     "ls [PREFIX]",
-		Short:   "List the locks in use",
-		Long:    example("mortise lock ls invoice/ -o json") + "Lists the locks that are held, waited for or delayed, in order of name; with a\nprefix, those whose names begin with it.\n" + exits(69),
+		Use:   "ls [PREFIX]",
+		Short: "List the locks in use",
+		Long: example("mortise lock ls invoice/ -o json") + "Lists the locks that are held, waited for or delayed, in order of name; with a\nprefix, those whose names begin with it.\n" +
+			partialListHelp + exits(69),
 		Aliases: []string{"list"},
 		Args: func(cmd *cobra.Command, args []string) error {
 			if len(args) > 1 {
@@ -126,6 +127,7 @@ func newLockLs(a *app) *cobra.Command {
 			return usagef("mortise lock ls --limit 1000", "--limit must be 1 or more; %d is not", limit)
 		}
 		rows := []lockRow{}
+		var unreachable []uint32
 		page, more := "", true
 		for more && len(rows) < limit {
 			r, err := call(cmd.Context(), a, "lock ls", func(ctx context.Context, cc *grpc.ClientConn) (*lockv1.ListResponse, error) {
@@ -137,6 +139,7 @@ func newLockLs(a *app) *cobra.Command {
 			for _, d := range r.Locks {
 				rows = append(rows, rowOf(d))
 			}
+			unreachable = append(unreachable, r.UnreachableShards...)
 			page, more = r.NextPageToken, r.NextPageToken != ""
 		}
 		var table [][]string
@@ -146,7 +149,9 @@ func newLockLs(a *app) *cobra.Command {
 		if more {
 			a.sayf("more locks follow; raise --limit above %d, or give a longer prefix", limit)
 		}
-		return a.print(map[string]any{"locks": rows, "truncated": more}, lockHeader, table)
+		unreachable = a.warnUnreachable(unreachable)
+		return a.print(map[string]any{"locks": rows, "truncated": more, "unreachable_shards": unreachable},
+			lockHeader, table)
 	}
 	return c
 }

@@ -61,9 +61,11 @@ func (f *fakeCluster) List(_ context.Context, r *lockv1.ListRequest) (*lockv1.Li
 	case f.fail != nil || f.empty:
 		return &lockv1.ListResponse{}, f.fail
 	case r.PageToken == "":
-		return &lockv1.ListResponse{Locks: []*lockv1.DescribeResponse{f.lock(r.Prefix + "a")}, NextPageToken: "more"}, nil
+		return &lockv1.ListResponse{Locks: []*lockv1.DescribeResponse{f.lock(r.Prefix + "a")}, NextPageToken: "more",
+			UnreachableShards: []uint32{7, 9}}, nil
 	default:
-		return &lockv1.ListResponse{Locks: []*lockv1.DescribeResponse{{Name: r.Prefix + "b", Shard: 5, DelayedMs: 900}}}, nil
+		return &lockv1.ListResponse{Locks: []*lockv1.DescribeResponse{{Name: r.Prefix + "b", Shard: 5, DelayedMs: 900}},
+			UnreachableShards: []uint32{2, 7}}, nil
 	}
 }
 
@@ -71,7 +73,7 @@ func (f *fakeCluster) ListSessions(context.Context, *lockv1.ListSessionsRequest)
 	if f.fail != nil || f.empty {
 		return &lockv1.ListSessionsResponse{}, f.fail
 	}
-	return &lockv1.ListSessionsResponse{Truncated: true, Sessions: []*lockv1.SessionInfo{
+	return &lockv1.ListSessionsResponse{Truncated: true, UnreachableShards: []uint32{7}, Sessions: []*lockv1.SessionInfo{
 		{Id: "7f2c910000000000000000000000beef", Client: "payouts-17", TtlMs: 10_000, Holds: 3, Waits: 1, Shards: 2}}}, nil
 }
 

@@ -36,9 +36,10 @@ func newSessionLs(a *app) *cobra.Command {
 	var client string
 	var limit uint32
 	c := &cobra.Command{
-		Use:     "ls",
-		Short:   "List live sessions",
-		Long:    example("mortise session ls --client payouts-") + "Lists live sessions that have asked for a lock at least once. HOLDS and WAITS are\nwhat they hold and wait for in all shards, SHARDS how many shards know them.\n" + exits(69),
+		Use:   "ls",
+		Short: "List live sessions",
+		Long: example("mortise session ls --client payouts-") + "Lists live sessions that have asked for a lock at least once. HOLDS and WAITS are\nwhat they hold and wait for in all shards, SHARDS how many shards know them.\n" +
+			partialListHelp + exits(69),
 		Aliases: []string{"list"},
 		Args:    exactArgs(0, "no argument"),
 	}
@@ -64,7 +65,9 @@ func newSessionLs(a *app) *cobra.Command {
 		if r.Truncated {
 			a.sayf("more sessions exist; raise --limit above %d, or use --client", limit)
 		}
-		return a.print(map[string]any{"sessions": rows, "truncated": r.Truncated}, "ID CLIENT TTL HOLDS WAITS SHARDS", table)
+		unreachable := a.warnUnreachable(r.UnreachableShards)
+		return a.print(map[string]any{"sessions": rows, "truncated": r.Truncated, "unreachable_shards": unreachable},
+			"ID CLIENT TTL HOLDS WAITS SHARDS", table)
 	}
 	return c
 }

@@ -4001,8 +4001,13 @@ type ListResponse struct {
 	Locks []*DescribeResponse    `protobuf:"bytes,1,rep,name=locks,proto3" json:"locks,omitempty"`
 	// Empty on the last page.
 	NextPageToken string `protobuf:"bytes,2,opt,name=next_page_token,json=nextPageToken,proto3" json:"next_page_token,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	// Shards that had no reachable leader after 2 s or did not respond before the
+	// deadline, ascending. If not empty, the page lacks their locks and may lack
+	// locks that were migrating; later pages do not make up for them. If no shard
+	// responds, the call fails with UNAVAILABLE.
+	UnreachableShards []uint32 `protobuf:"varint,3,rep,packed,name=unreachable_shards,json=unreachableShards,proto3" json:"unreachable_shards,omitempty"`
+	unknownFields     protoimpl.UnknownFields
+	sizeCache         protoimpl.SizeCache
 }
 
 func (x *ListResponse) Reset() {
@@ -4047,6 +4052,13 @@ func (x *ListResponse) GetNextPageToken() string {
 		return x.NextPageToken
 	}
 	return ""
+}
+
+func (x *ListResponse) GetUnreachableShards() []uint32 {
+	if x != nil {
+		return x.UnreachableShards
+	}
+	return nil
 }
 
 type CheckTokenRequest struct {
@@ -4322,9 +4334,12 @@ type ListSessionsResponse struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	Sessions []*SessionInfo         `protobuf:"bytes,1,rep,name=sessions,proto3" json:"sessions,omitempty"`
 	// More sessions exist than were asked for.
-	Truncated     bool `protobuf:"varint,2,opt,name=truncated,proto3" json:"truncated,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Truncated bool `protobuf:"varint,2,opt,name=truncated,proto3" json:"truncated,omitempty"`
+	// As in ListResponse. Sessions registered only in these shards are missing,
+	// and the counts of the others exclude these shards.
+	UnreachableShards []uint32 `protobuf:"varint,3,rep,packed,name=unreachable_shards,json=unreachableShards,proto3" json:"unreachable_shards,omitempty"`
+	unknownFields     protoimpl.UnknownFields
+	sizeCache         protoimpl.SizeCache
 }
 
 func (x *ListSessionsResponse) Reset() {
@@ -4369,6 +4384,13 @@ func (x *ListSessionsResponse) GetTruncated() bool {
 		return x.Truncated
 	}
 	return false
+}
+
+func (x *ListSessionsResponse) GetUnreachableShards() []uint32 {
+	if x != nil {
+		return x.UnreachableShards
+	}
+	return nil
 }
 
 // SessionInfo is one live session over all shards.
@@ -4877,10 +4899,11 @@ const file_mortise_lock_v1_lock_proto_rawDesc = "" +
 	"page_token\x18\x02 \x01(\tR\tpageToken\x12 \n" +
 	"\tpage_size\x18\x03 \x01(\rH\x00R\bpageSize\x88\x01\x01B\f\n" +
 	"\n" +
-	"_page_size\"o\n" +
+	"_page_size\"\x9e\x01\n" +
 	"\fListResponse\x127\n" +
 	"\x05locks\x18\x01 \x03(\v2!.mortise.lock.v1.DescribeResponseR\x05locks\x12&\n" +
-	"\x0fnext_page_token\x18\x02 \x01(\tR\rnextPageToken\"=\n" +
+	"\x0fnext_page_token\x18\x02 \x01(\tR\rnextPageToken\x12-\n" +
+	"\x12unreachable_shards\x18\x03 \x03(\rR\x11unreachableShards\"=\n" +
 	"\x11CheckTokenRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05token\x18\x02 \x01(\x04R\x05token\".\n" +
@@ -4897,10 +4920,11 @@ const file_mortise_lock_v1_lock_proto_rawDesc = "" +
 	"\x13ListSessionsRequest\x12#\n" +
 	"\rclient_prefix\x18\x01 \x01(\tR\fclientPrefix\x12&\n" +
 	"\fmax_sessions\x18\x02 \x01(\rH\x00R\vmaxSessions\x88\x01\x01B\x0f\n" +
-	"\r_max_sessions\"n\n" +
+	"\r_max_sessions\"\x9d\x01\n" +
 	"\x14ListSessionsResponse\x128\n" +
 	"\bsessions\x18\x01 \x03(\v2\x1c.mortise.lock.v1.SessionInfoR\bsessions\x12\x1c\n" +
-	"\ttruncated\x18\x02 \x01(\bR\ttruncated\"\x90\x01\n" +
+	"\ttruncated\x18\x02 \x01(\bR\ttruncated\x12-\n" +
+	"\x12unreachable_shards\x18\x03 \x03(\rR\x11unreachableShards\"\x90\x01\n" +
 	"\vSessionInfo\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x16\n" +
 	"\x06client\x18\x02 \x01(\tR\x06client\x12\x15\n" +

@@ -1575,8 +1575,10 @@ func (x *CheckToken) GetToken() uint64 {
 
 // ListRegistrations reads live registrations of the shard.
 type ListRegistrations struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Max           uint32                 `protobuf:"varint,1,opt,name=max,proto3" json:"max,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Max   uint32                 `protobuf:"varint,1,opt,name=max,proto3" json:"max,omitempty"`
+	// Only registrations whose client name has this prefix.
+	ClientPrefix  string `protobuf:"bytes,2,opt,name=client_prefix,json=clientPrefix,proto3" json:"client_prefix,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1616,6 +1618,13 @@ func (x *ListRegistrations) GetMax() uint32 {
 		return x.Max
 	}
 	return 0
+}
+
+func (x *ListRegistrations) GetClientPrefix() string {
+	if x != nil {
+		return x.ClientPrefix
+	}
+	return ""
 }
 
 // Response answers one request.
@@ -2485,8 +2494,11 @@ func (x *Located) GetAttachment() uint64 {
 }
 
 type ListRegistrationsResult struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Registrations []*RegistrationInfo    `protobuf:"bytes,1,rep,name=registrations,proto3" json:"registrations,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The first max matches, ordered by client name and then session ID.
+	Registrations []*RegistrationInfo `protobuf:"bytes,1,rep,name=registrations,proto3" json:"registrations,omitempty"`
+	// Further matches exist.
+	More          bool `protobuf:"varint,2,opt,name=more,proto3" json:"more,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2526,6 +2538,13 @@ func (x *ListRegistrationsResult) GetRegistrations() []*RegistrationInfo {
 		return x.Registrations
 	}
 	return nil
+}
+
+func (x *ListRegistrationsResult) GetMore() bool {
+	if x != nil {
+		return x.More
+	}
+	return false
 }
 
 type RegistrationInfo struct {
@@ -5329,9 +5348,10 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"\n" +
 	"CheckToken\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
-	"\x05token\x18\x02 \x01(\x04R\x05token\"%\n" +
+	"\x05token\x18\x02 \x01(\x04R\x05token\"J\n" +
 	"\x11ListRegistrations\x12\x10\n" +
-	"\x03max\x18\x01 \x01(\rR\x03max\"\xe5\x06\n" +
+	"\x03max\x18\x01 \x01(\rR\x03max\x12#\n" +
+	"\rclient_prefix\x18\x02 \x01(\tR\fclientPrefix\"\xe5\x06\n" +
 	"\bResponse\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x122\n" +
 	"\afailure\x18\x02 \x01(\v2\x18.mortise.lock.v1.FailureR\afailure\x123\n" +
@@ -5397,9 +5417,10 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"\x05epoch\x18\x03 \x01(\x04R\x05epoch\x12\x1e\n" +
 	"\n" +
 	"attachment\x18\x04 \x01(\x04R\n" +
-	"attachment\"b\n" +
+	"attachment\"v\n" +
 	"\x17ListRegistrationsResult\x12G\n" +
-	"\rregistrations\x18\x01 \x03(\v2!.mortise.node.v1.RegistrationInfoR\rregistrations\"\xb0\x01\n" +
+	"\rregistrations\x18\x01 \x03(\v2!.mortise.node.v1.RegistrationInfoR\rregistrations\x12\x12\n" +
+	"\x04more\x18\x02 \x01(\bR\x04more\"\xb0\x01\n" +
 	"\x10RegistrationInfo\x12\x1d\n" +
 	"\n" +
 	"session_id\x18\x01 \x01(\fR\tsessionId\x12\x16\n" +

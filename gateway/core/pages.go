@@ -1,0 +1,214 @@
+package core
+
+import (
+	"cmp"
+	"encoding/base64"
+	"encoding/hex"
+	"fmt"
+	"maps"
+	"math"
+	"slices"
+	"strings"
+	"unicode/utf8"
+
+	"github.com/mortise-lock/mortise/placement"
+	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
+	"github.com/mortise-lock/mortise/shard"
+)
+
+func listLocks(c *Core, cl *call, r *lockv1.ListRequest, now Time, out *Output) *lockv1.Failure {
+	if r.Prefix != "" && checkName(r.Prefix) != nil {
+		return invalid("prefix", "must be empty or at most 512 bytes of UTF-8 without control characters")
+	}
+	size, f := checkPageSize("page_size", r.PageSize, DefaultPageSize, MaxPageSize)
+	if f != nil {
+		return f
+	}
+	after, f := checkPageToken(r.PageToken)
+	if f != nil {
+		return f
+	}
+	return startListing(c, cl, newLockPage(r.Prefix, after, size), size, now, out)
+}
+
+func listSessions(c *Core, cl *call, r *lockv1.ListSessionsRequest, now Time, out *Output) *lockv1.Failure {
+	size, f := checkPageSize("max_sessions", r.MaxSessions, DefaultSessions, MaxSessions)
+	if f != nil {
+		return f
+	}
+	if len(r.ClientPrefix) > MaxClientBytes || !utf8.ValidString(r.ClientPrefix) {
+		return invalid("client_prefix", fmt.Sprintf("must be at most %d bytes of UTF-8", MaxClientBytes))
+	}
+	p := &sessionPage{prefix: r.ClientPrefix, size: size, rows: map[string]*lockv1.SessionInfo{}}
+	return startListing(c, cl, p, size, now, out)
+}
+
+func checkPageSize(field string, size *uint32, unset, limit uint32) (int, *lockv1.Failure) {
+	if size == nil {
+		return int(unset), nil
+	}
+	if *size < 1 || *size > limit {
+		return 0, invalid(field, fmt.Sprintf("must be 1 to %d (is %d); leave it out for %d", limit, *size, unset))
+	}
+	return int(*size), nil
+}
+
+// lockPage is the page of a List call.
+type lockPage struct {
+	names shard.Selector
+	after string
+	size  int
+	rows  map[string]*lockv1.DescribeResponse
+	// end is the last name that the page may include, or empty if no name was left out. A shard that has more rows
+	// lowers it to its last one, because the names after that are unknown.
+	end string
+	// owned has the selectors that each shard owned when it responded for the current value of after.
+	owned map[shard.ID][]shard.Selector
+	// short is set from the end of a short round to the next response, which reopens the page. Each such refill
+	// quadruples the quota.
+	short   bool
+	refills int
+}
+
+func newLockPage(prefix, after string, size int) *lockPage {
+	return &lockPage{names: shard.Selector{Prefix: prefix, HashLast: math.MaxUint64}, after: after, size: size,
+		rows: map[string]*lockv1.DescribeResponse{}, owned: map[shard.ID][]shard.Selector{}}
+}
+
+// needs skips shards, and thus regions, that own no name with the prefix. endRound detects a wrong skip.
+func (p *lockPage) needs(s *shardState) bool {
+	return s.source != nil || slices.ContainsFunc(s.owns, p.names.Overlaps)
+}
+
+// quota relies on names hashing evenly: twice a shard's share almost always fills the page in one round.
+func (p *lockPage) quota(shards int) int { return min((2*p.size/shards+8)<<(2*p.refills), p.size) }
+
+func (p *lockPage) request(q *nodev1.Request, quota int) {
+	q.Op = &nodev1.Request_List{List: &nodev1.List{Prefix: p.names.Prefix, After: p.after, Max: uint32(quota)}}
+}
+
+func (p *lockPage) add(from shard.ID, resp *nodev1.Response) {
+	if p.short {
+		p.short, p.end = false, ""
+	}
+	list := resp.GetList()
+	p.owned[from] = append(p.owned[from], placement.DecodeSelectors(list.GetOwns())...)
+	for _, d := range list.GetLocks() {
+		d.Shard = uint32(from)
+		p.rows[d.Name] = d // for a name that migrated between two responses, the later one is current
+	}
+	if n := len(list.GetLocks()); list.GetMore() && n > 0 && (p.end == "" || list.Locks[n-1].Name < p.end) {
+		p.end = list.Locks[n-1].Name
+	}
+	if len(p.rows) > 2*p.size {
+		p.trim()
+	}
+}
+
+// trim drops the rows that cannot be on the page and returns the others in order.
+func (p *lockPage) trim() (rows []*lockv1.DescribeResponse) {
+	for _, name := range slices.Sorted(maps.Keys(p.rows)) {
+		if len(rows) == p.size {
+			p.end = rows[p.size-1].Name
+		}
+		if p.end != "" && name > p.end {
+			delete(p.rows, name)
+		} else {
+			rows = append(rows, p.rows[name])
+		}
+	}
+	return rows
+}
+
+func (p *lockPage) endRound(shards []*shardState) roundResult {
+	if !p.covered(shards) {
+		return pageHasGap
+	}
+	if len(p.trim()) == p.size || p.end == "" {
+		return pageComplete
+	}
+	p.after, p.short, p.refills = p.end, true, min(p.refills+1, 4) // 8<<8 exceeds MaxPageSize
+	clear(p.owned)
+	return pageShort
+}
+
+// covered reports whether every name with the prefix was owned by some shard when that shard responded. During a
+// migration, the destination may respond before it has imported a name and the source after it has dropped it.
+func (p *lockPage) covered(shards []*shardState) bool {
+	var all []shard.Selector
+	for _, s := range shards {
+		all = append(all, p.owned[s.id]...)
+	}
+	for _, s := range shards {
+		for _, names := range s.owns {
+			if names.Overlaps(p.names) && !shard.Covers(p.owned[s.id], names) && !shard.Covers(all, names) {
+				return false
+			}
+		}
+	}
+	return true
+}
+
+func (p *lockPage) response(unreachable []uint32) any {
+	resp := &lockv1.ListResponse{Locks: p.trim(), UnreachableShards: unreachable}
+	resp.NextPageToken = base64.RawURLEncoding.EncodeToString([]byte(p.end))
+	return resp
+}
+
+// sessionPage is the page of a ListSessions call. A session among the first size overall is among the first size of
+// each of its shards and is never trimmed, so its counts are exact.
+type sessionPage struct {
+	prefix    string
+	size      int
+	rows      map[string]*lockv1.SessionInfo // by raw session ID
+	truncated bool
+}
+
+func (p *sessionPage) needs(*shardState) bool { return true }
+
+// quota is a whole page, because every shard may have the same sessions.
+func (p *sessionPage) quota(int) int { return p.size }
+
+func (p *sessionPage) request(q *nodev1.Request, quota int) {
+	list := &nodev1.ListRegistrations{Max: uint32(quota), ClientPrefix: p.prefix}
+	q.Op = &nodev1.Request_ListRegistrations{ListRegistrations: list}
+}
+
+func (p *sessionPage) add(_ shard.ID, resp *nodev1.Response) {
+	list := resp.GetListRegistrations()
+	p.truncated = p.truncated || list.GetMore()
+	for _, g := range list.GetRegistrations() {
+		s := p.rows[string(g.SessionId)]
+		if s == nil {
+			s = &lockv1.SessionInfo{Id: hex.EncodeToString(g.SessionId), Client: g.Client, TtlMs: g.TtlMs}
+			p.rows[string(g.SessionId)] = s
+		}
+		s.Holds += g.Holds
+		s.Waits += g.Waits
+		s.Shards++
+	}
+	if len(p.rows) > 2*p.size {
+		p.trim()
+	}
+}
+
+// trim drops the rows that cannot be on the page and returns the others in order.
+func (p *sessionPage) trim() []*lockv1.SessionInfo {
+	compare := func(a, b *lockv1.SessionInfo) int {
+		return cmp.Or(strings.Compare(a.Client, b.Client), strings.Compare(a.Id, b.Id))
+	}
+	rows := slices.SortedFunc(maps.Values(p.rows), compare)
+	if len(rows) > p.size {
+		rows, p.truncated = rows[:p.size], true
+		maps.DeleteFunc(p.rows, func(_ string, s *lockv1.SessionInfo) bool { return compare(s, rows[p.size-1]) > 0 })
+	}
+	return rows
+}
+
+func (p *sessionPage) endRound([]*shardState) roundResult { return pageComplete }
+
+func (p *sessionPage) response(unreachable []uint32) any {
+	rows := p.trim()
+	return &lockv1.ListSessionsResponse{Sessions: rows, Truncated: p.truncated, UnreachableShards: unreachable}
+}
