@@ -75,7 +75,8 @@ func TestEndsWithoutACluster(t *testing.T) {
 		{"hold, input ends", []string{"lock", "hold", "--ttl", "1s", "x"}, ttl, -1, "release close"},
 		{"run, over by its own clock", []string{"lock", "run", "--ttl", "1s", "--grace", "0s", "x", "--", "sleep", "600"}, 0, LockLost, "close"},
 		{"run, lease ends meanwhile", []string{"lock", "run", "--ttl", "1s", "--grace", "100ms", "x", "--", "sleep", "600"}, 300 * time.Millisecond, LockLost, "release close"},
-		{"run, command ends", []string{"lock", "run", "--ttl", "1s", "--grace", "0s", "x", "--", "true"}, ttl, CommandStatus, "release close"},
+		{"run, command ends", []string{"lock", "run", "--ttl", "1s", "--grace", "0s", "x", "--", "true"},
+			time.Hour, CommandStatus, "release close"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			in, keep, err := os.Pipe()

@@ -7,6 +7,7 @@ import (
 	"io"
 	"os"
 	"os/exec"
+	"os/signal"
 	"slices"
 	"strings"
 	"syscall"
@@ -26,17 +27,23 @@ func newLockRun(a *app) *cobra.Command {
 			mortise lock run invoice/7 -- ./pay.sh
 			mortise lock run --try nightly -- ./backup.sh
 			mortise lock run --permits 2/10 gpu -- ./train`) +
-			`Acquires the lock, runs the command without a shell in a process group of its
-own, and releases. The command is stopped before the lease can pass on: TERM at
-the deadline less --grace, KILL at the deadline; the exit code is then 80. Its
-environment has MORTISE_LOCK, MORTISE_TOKEN (the fencing token: give it to the
+			`Acquires the lock, runs the command without a shell, and releases. As under
+flock(1), the command shares the caller's process group, terminal and open files.
+Its environment has MORTISE_LOCK, MORTISE_TOKEN (the fencing token: give it to the
 store), MORTISE_SEQUENCER, and MORTISE_DEADLINE_FILE, a file whose time is the
-present deadline. INT, TERM, HUP, QUIT, USR1, USR2 and WINCH are passed on.
-Otherwise the exit code is the command's own, or 128 + n if signal n killed it.
-If mortise itself is killed, a second process of it stops the command and what it
-started, in time as well. Both reach the command's process group: a daemon that
-leaves it goes on. So does what the command leaves behind when it ends by itself;
-the lock is released then, and mortise warns.
+present deadline. The exit code is the command's, or 128 + n if signal n killed it.
+
+The command and all its descendants are stopped before the lease can pass on: TERM
+at the deadline less --grace, KILL at the deadline; the exit code is then 80. They
+are also stopped in time if mortise is killed, or suspended past the deadline.
+Processes of other users (sudo) cannot be signalled; macOS may miss a daemon.
+
+INT, TERM, HUP, QUIT, USR1, USR2 and WINCH are forwarded; HUP and INT stay ignored
+if the caller ignores them (nohup, & in a script). After one of the first four, or
+if a signal kills the command, the lock is held until every descendant has exited;
+those that outlive the command by --grace get TERM. Otherwise the lock is released
+when the command exits, as with flock -o, and mortise warns of remaining processes.
+
 The deadline file is in the folder for temporary files, $TMPDIR or /tmp, and stays
 behind if KILL ends mortise itself. Where it can't be written the command runs
 without it, and the variable is unset. While no gateway can be reached it says so
@@ -95,6 +102,12 @@ func (a *app) lockRun(ctx context.Context, f *acquireFlags, r lockRequest, argv 
 	if err != nil {
 		return startError(err)
 	}
+	keepIgnored(syscall.SIGINT)
+	// A full pipe or a paused terminal must delay neither stopping the command nor releasing the lock.
+	stderr, messages := file(a.Err), newAsyncWriter(a.Err)
+	defer messages.close()
+	env := *a.Env // the original belongs to the caller of Run
+	env.Err, a.Env = messages, &env
 	src, held, err := a.takeUntilSignal(ctx, f, r)
 	if err != nil {
 		return err
@@ -107,14 +120,13 @@ func (a *app) lockRun(ctx context.Context, f *acquireFlags, r lockRequest, argv 
 	}
 	cmd := exec.Command(path, argv[1:]...)
 	cmd.Args[0] = argv[0]
-	cmd.Stdin, cmd.Stdout, cmd.Stderr = a.In, file(a.Out), file(a.Err)
+	cmd.Stdin, cmd.Stdout, cmd.Stderr = a.In, file(a.Out), stderr
 	cmd.Env = append(slices.DeleteFunc(slices.Clone(a.Environ), func(kv string) bool { return strings.HasPrefix(kv, deadlineVariable) }),
 		"MORTISE_LOCK="+r.name, fmt.Sprintf("MORTISE_TOKEN=%d", held.Token()), "MORTISE_SEQUENCER="+held.Sequencer())
 	if deadlines != "" {
 		cmd.Env = append(cmd.Env, deadlineVariable+deadlines)
 	}
 	o.Signals = a.Signals
-	o.Terminal = supervise.Foreground(a.In)
 	o.Say = a.sayf
 	res, err := supervise.Run(held, cmd, o)
 	switch {
@@ -148,16 +160,6 @@ func (a *app) deadlineFile() string {
 	return f.Name()
 }
 
-// newGuard is what lock run starts beside its command, by itself.
-func newGuard(a *app) *cobra.Command {
-	return &cobra.Command{Use: supervise.GuardArgument, Hidden: true, Args: exactArgs(0, "no argument"),
-		PersistentPreRunE: func(*cobra.Command, []string) error { return nil }, // it asks nobody
-		RunE: func(*cobra.Command, []string) error {
-			supervise.Guard(a.In)
-			return nil
-		}}
-}
-
 // file is the file behind a writer, for a child; nil discards.
 func file(w io.Writer) *os.File {
 	f, _ := w.(*os.File)
@@ -178,6 +180,8 @@ func startError(err error) error {
 
 // takeUntilSignal acquires; a signal that ends processes ends the wait.
 func (a *app) takeUntilSignal(ctx context.Context, f *acquireFlags, r lockRequest) (lockSource, heldLock, error) {
+	// Dying of SIGPIPE would leave the lock held for a TTL. Unlike Ignore, Notify is not inherited by the command.
+	signal.Notify(make(chan os.Signal, 1), syscall.SIGPIPE)
 	ctx, release := a.interruptible(ctx)
 	src, held, err := a.take(ctx, f, r)
 	code := release()

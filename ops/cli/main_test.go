@@ -8,8 +8,6 @@ import (
 	"os/signal"
 	"syscall"
 	"testing"
-
-	"github.com/mortise-lock/mortise/ops/cli/supervise"
 )
 
 // asProgram makes the test binary behave as the program does, in tests that
@@ -17,8 +15,7 @@ import (
 const asProgram = "MORTISE_TEST_AS_PROGRAM"
 
 func TestMain(m *testing.M) {
-	guard := len(os.Args) == 2 && os.Args[1] == supervise.GuardArgument // of a test of lock run
-	if os.Getenv(asProgram) == "" && !guard {
+	if os.Getenv(asProgram) == "" {
 		os.Exit(m.Run())
 	}
 	signals := make(chan os.Signal, 16)

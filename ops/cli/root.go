@@ -7,6 +7,7 @@ import (
 	"io"
 	"os"
 	"strings"
+	"syscall"
 	"time"
 
 	"github.com/mortise-lock/mortise/ops/config"
@@ -115,7 +116,7 @@ with a unit: 500ms, 30s, 1h30m.
 		newLock(a), newSession(a),
 		newCluster(a), newNode(a), newShard(a), newPin(a), newOperator(a), newHot(a),
 		newDev(a), newServer(a), newRecover(a), newBench(a),
-		newVersion(a), newExitCodes(), newNames(), newGuard(a),
+		newVersion(a), newExitCodes(), newNames(),
 	)
 	root.Version = a.build().Version
 	root.SetVersionTemplate("mortise {{.Version}}\n")
@@ -130,6 +131,9 @@ with a unit: 500ms, 30s, 1h30m.
 
 // prepare checks what all commands share.
 func (a *app) prepare(cmd *cobra.Command) error {
+	if cmd.CommandPath() != "mortise server run" { // a server reloads on HUP, also under nohup
+		keepIgnored(syscall.SIGHUP)
+	}
 	for _, kv := range a.Environ {
 		name, _, _ := strings.Cut(kv, "=")
 		if near := config.Misspelt(name, "MORTISE_ENDPOINTS", "MORTISE_CLUSTER_ID"); near != "" {

@@ -3,9 +3,24 @@ package cli
 import (
 	"context"
 	"os"
+	"os/signal"
 	"sync"
 	"syscall"
 )
+
+// ignoredAtStart records the inherited dispositions before main installs its handlers. The Go runtime preserves them
+// only for these two signals.
+var ignoredAtStart = map[syscall.Signal]bool{
+	syscall.SIGHUP: signal.Ignored(syscall.SIGHUP),
+	syscall.SIGINT: signal.Ignored(syscall.SIGINT),
+}
+
+// keepIgnored ignores s, in this process and its children, if the process was started with s ignored.
+func keepIgnored(s syscall.Signal) {
+	if ignoredAtStart[s] {
+		signal.Ignore(s)
+	}
+}
 
 // ends returns the exit code of a command that this signal ends, or 0 if it ends
 // none.

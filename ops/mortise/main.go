@@ -9,6 +9,7 @@ import (
 	"os"
 	"os/signal"
 	"syscall"
+	"time"
 
 	"github.com/mortise-lock/mortise/ops/cli"
 )
@@ -24,6 +25,10 @@ var codes = map[cli.Kind]int{
 var version string
 
 func main() {
+	interrupted := make(chan os.Signal, 1)
+	if !signal.Ignored(syscall.SIGINT) {
+		signal.Notify(interrupted, syscall.SIGINT)
+	}
 	signals := make(chan os.Signal, 16)
 	signal.Notify(signals, syscall.SIGINT, syscall.SIGTERM, syscall.SIGHUP, syscall.SIGQUIT, syscall.SIGUSR1, syscall.SIGUSR2, syscall.SIGWINCH)
 	self, err := os.Executable()
@@ -31,7 +36,15 @@ func main() {
 		self = os.Args[0]
 	}
 	env := &cli.Env{In: os.Stdin, Out: os.Stdout, Err: os.Stderr, Environ: os.Environ(), Signals: signals, Self: self, Version: version}
-	os.Exit(code(cli.Run(context.Background(), env, os.Args[1:])))
+	status := code(cli.Run(context.Background(), env, os.Args[1:]))
+	signal.Stop(interrupted) // waits for a signal in flight
+	if status == 128+int(syscall.SIGINT) && len(interrupted) > 0 {
+		// After Ctrl-C, bash aborts a script only if the child died of the signal; exit code 130 is not enough.
+		signal.Reset(syscall.SIGINT)
+		_ = syscall.Kill(os.Getpid(), syscall.SIGINT)
+		time.Sleep(time.Second) // another thread may handle the signal
+	}
+	os.Exit(status)
 }
 
 func code(err error) int {

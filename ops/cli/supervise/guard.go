@@ -1,8 +1,8 @@
 package supervise
 
 import (
-	"bufio"
-	"fmt"
+	"encoding/json"
+	"errors"
 	"io"
 	"os"
 	"os/exec"
@@ -13,154 +13,155 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// GuardArgument is the one argument with which Run starts the running program
-// once more, as the guard of its command. A program that calls Run calls Guard
-// when it finds itself started so.
-const GuardArgument = "guard"
+// sendTimeout bounds a write to the guard, which blocks only if the guard has been stopped for many renewals.
+const sendTimeout = time.Second
 
-// guardLead is how long before the deadline the guard sends KILL. It is less than
-// killLead: while its supervisor lives and runs, the guard has nothing to do.
-const guardLead = killLead / 2
-
-// told bounds how long a word to the guard may take. A pipe has room for some
-// thousand of them, so only a guard that was stopped for long lets one wait.
-const told = 10 * time.Millisecond
-
-// charge is what a guard must know of the command. It is one line in the pipe.
-type charge struct {
-	// group is the id of the command's process group, and of its leader.
-	group int
-	// start is when the leader was started, as startOf gives it.
-	start uint64
-	// deadline is on the clock of bootTime.
-	deadline, grace time.Duration
+// schedule is the supervisor's message to the guard. The first one starts the command.
+type schedule struct {
+	KillAt time.Duration // on the clock of bootTime
+	Grace  time.Duration
 }
 
-const chargeLine = "%d %d %d %d\n"
-
-// signal reaches the group only while it is the command's. Its number is taken
-// as long as it has members; once it had none, a stranger may have got it, whose
-// leader was started later.
-func (c charge) signal(s syscall.Signal) error {
-	if start := startOf(c.group); start != 0 && start != c.start {
-		return syscall.ESRCH
-	}
-	return syscall.Kill(-c.group, s)
+// jobState is the guard's message to the supervisor, sent on every change.
+type jobState struct {
+	PID        int           // of the command; 0 if it was not started
+	StartError syscall.Errno // the reason it was not started
+	Expired    bool          // KillAt passed
+	Exited     bool          // the command exited with Status
+	Status     syscall.WaitStatus
+	Done       bool // no process of the job remains; this is the last message
 }
 
-// Guard ends a command whose supervisor can't do it any more. in ends when the
-// supervisor was killed: then the command's group gets TERM, and KILL after the
-// grace or before the last deadline that is known, if that is sooner. A deadline
-// that passes while the supervisor is there but does nothing (it was stopped)
-// means KILL as well. It returns when nothing is left to guard; a supervisor
-// whose command has ended ends it.
-func Guard(in io.Reader) {
-	// Who stops all processes of a service, or of a terminal, means the command.
-	signal.Ignore(syscall.SIGHUP, syscall.SIGINT, syscall.SIGQUIT, syscall.SIGTERM)
-	charges := make(chan charge)
+// receive decodes messages until r ends, then closes the channel.
+func receive[T any](r io.Reader) <-chan T {
+	c := make(chan T)
 	go func() {
-		defer close(charges)
-		for lines := bufio.NewScanner(in); lines.Scan(); {
-			var c charge
-			if _, err := fmt.Sscanf(lines.Text()+"\n", chargeLine, &c.group, &c.start, &c.deadline, &c.grace); err != nil {
+		defer close(c)
+		for d := json.NewDecoder(r); ; {
+			var m T
+			if d.Decode(&m) != nil {
 				return
 			}
-			charges <- c
+			c <- m
 		}
 	}()
-	c, there := <-charges
-	if !there {
-		return // no command was started
+	return c
+}
+
+// runGuard starts the command and returns when the whole job has exited. It kills the job when the schedule expires.
+// If the supervisor dies, it sends TERM at once and KILL after the grace period at the latest.
+func runGuard(conn *os.File, path string, argv []string) {
+	signals, childExited := notifyForwarded(), make(chan os.Signal, 1)
+	signal.Notify(childExited, syscall.SIGCHLD)
+	schedules := receive[schedule](conn)
+	report := func(s jobState) { _ = json.NewEncoder(conn).Encode(s) } // a dead supervisor closes schedules
+	current, ok := <-schedules
+	if !ok || bootTime() >= current.KillAt {
+		report(jobState{Expired: true, Done: true, Status: syscall.WaitStatus(syscall.SIGKILL)})
+		return
 	}
-	timer := time.NewTimer(0)
-	defer timer.Stop()
-	for orphaned := false; c.signal(0) == nil || !orphaned; {
-		left := c.deadline - guardLead - bootTime()
-		if left <= 0 {
-			_ = c.signal(syscall.SIGKILL) // gone already, at best
+	group := syscall.Getpgrp()
+	pid, err := startCommand(path, argv)
+	if err != nil {
+		errno, _ := errors.AsType[syscall.Errno](err)
+		report(jobState{StartError: errno, Done: true})
+		return
+	}
+	// Leave the process group to survive KILL or STOP sent to it. A new group in the same session would prevent the
+	// command's group from ever being orphaned, which changes job control.
+	_, _ = syscall.Setsid() // fails only for a group leader
+
+	j := &job{root: os.Getpid(), command: pid}
+	var reported jobState
+	for state := (jobState{PID: pid}); ; {
+		j.track()
+		state.Done = !reap(&state) && (hasSubreaper || !j.running())
+		wait := min(look, current.KillAt-bootTime())
+		if state.Expired = state.Expired || wait <= 0; state.Expired {
+			j.kill()
+			wait = look
+		}
+		if state != reported {
+			report(state)
+			reported = state
+		}
+		if state.Done {
 			return
 		}
-		every := look
-		if orphaned {
-			every = groupLook
-		}
-		timer.Reset(min(every, left))
 		select {
-		case <-timer.C:
-		case next, there := <-charges:
-			if there {
-				c = next
-				continue
+		case <-time.After(wait):
+		case <-childExited:
+		case s := <-signals:
+			// A signal sent to every process of this program reaches the witness, so the supervisor drops it.
+			j.forward(s.(syscall.Signal), group, false)
+		case next, ok := <-schedules:
+			if ok {
+				current = next
+				break
 			}
-			orphaned, charges = true, nil
-			c.deadline = min(c.deadline, bootTime()+c.grace+guardLead)
-			_ = c.signal(syscall.SIGTERM)
-			// A stopped process acts on TERM only when it continues.
-			_ = c.signal(syscall.SIGCONT)
+			schedules = nil
+			current.KillAt = min(current.KillAt, bootTime()+current.Grace)
+			j.terminate()
 		}
 	}
 }
 
-// guard is the supervisor's side of a running Guard.
-type guard struct {
-	cmd  *exec.Cmd
-	pipe *os.File
-	c    charge
+// startCommand starts the command and returns its PID or a syscall.Errno. Like execvp(3), it passes a script without
+// a #! line to the shell.
+func startCommand(path string, argv []string) (int, error) {
+	if err := setSubreaper(true); err != nil {
+		return 0, err
+	}
+	attr := &syscall.ProcAttr{Env: os.Environ(), Files: []uintptr{0, 1, 2}, Sys: commandAttributes()}
+	pid, err := syscall.ForkExec(path, argv, attr)
+	if errors.Is(err, syscall.ENOEXEC) {
+		return syscall.ForkExec("/bin/sh", append([]string{"/bin/sh", path}, argv[1:]...), attr)
+	}
+	return pid, err
 }
 
-// startGuard starts one in a session of its own, which no terminal and no group
-// that somebody kills takes with it. It does not wait until the guard is ready:
-// the pipe keeps what it is told.
-func startGuard(grace time.Duration) (*guard, error) {
-	r, w, err := os.Pipe()
+// reap collects exited children, records the command's status, and reports whether any child remains.
+func reap(state *jobState) bool {
+	for {
+		var status syscall.WaitStatus
+		pid, err := syscall.Wait4(-1, &status, syscall.WNOHANG, nil)
+		if pid <= 0 {
+			return !errors.Is(err, syscall.ECHILD)
+		}
+		if pid == state.PID && !state.Exited {
+			state.Exited, state.Status = true, status
+		}
+	}
+}
+
+// guard is the supervisor's handle on the guard process.
+type guard struct {
+	cmd    *exec.Cmd
+	conn   *os.File
+	states <-chan jobState
+}
+
+func startGuard(c *exec.Cmd) (*guard, error) {
+	cmd := &exec.Cmd{Env: c.Env, Dir: c.Dir, Stdin: c.Stdin, Stdout: c.Stdout, Stderr: c.Stderr}
+	conn, err := startHelper(cmd, guardName, append([]string{c.Path}, c.Args...)...)
 	if err != nil {
 		return nil, err
 	}
-	defer r.Close()
-	path, err := ownProgram()
-	if err == nil {
-		cmd := exec.Command(path, GuardArgument)
-		cmd.Args[0], cmd.Stdin, cmd.SysProcAttr = os.Args[0], r, &syscall.SysProcAttr{Setsid: true}
-		if err = cmd.Start(); err == nil {
-			return &guard{cmd: cmd, pipe: w, c: charge{grace: grace}}, nil
-		}
-	}
-	w.Close()
-	return nil, err
+	return &guard{cmd, conn, receive[jobState](conn)}, nil
 }
 
-// command tells of the command, as soon as it runs: a supervisor that is killed
-// before leaves only what the command starts within microseconds.
-func (g *guard) command(group int, deadline time.Time) {
-	if g == nil {
-		return
-	}
-	g.c.group, g.c.start = group, startOf(group)
-	g.renewed(deadline)
+func (g *guard) schedule(killAt time.Time, grace time.Duration) {
+	_ = g.conn.SetWriteDeadline(time.Now().Add(sendTimeout))
+	_ = json.NewEncoder(g.conn).Encode(schedule{bootTime() + time.Until(killAt), grace}) // a dead guard closes states
 }
 
-// renewed tells a new deadline.
-func (g *guard) renewed(deadline time.Time) {
-	if g == nil {
-		return
-	}
-	g.c.deadline = bootTime() + time.Until(deadline)
-	// A guard that somebody ended hears nothing, and the command need not end for it.
-	_ = g.pipe.SetWriteDeadline(time.Now().Add(told))
-	_, _ = fmt.Fprintf(g.pipe, chargeLine, g.c.group, g.c.start, g.c.deadline, g.c.grace)
-}
-
-// stop ends the guard: there is nothing left to guard. The pipe stays open until
-// the guard is gone, since its end would mean something else; nobody waits for it.
+// stop kills and reaps the guard, leaving any remaining process of the job running. It is idempotent.
 func (g *guard) stop() {
-	if g == nil {
-		return
-	}
 	_ = g.cmd.Process.Kill()
-	go func() {
-		_ = g.cmd.Wait() // its status says that it was killed
-		g.pipe.Close()
-	}()
+	_ = g.cmd.Wait()
+	g.conn.Close()
+	for range g.states { // unblock the decoder
+	}
 }
 
 // bootTime is a clock that both processes read.

@@ -3,26 +3,21 @@
 package supervise
 
 import (
-	"bytes"
-	"fmt"
-	"io"
 	"os"
 	"os/exec"
-	"os/signal"
+	"slices"
 	"strconv"
 	"syscall"
 	"testing"
 	"time"
 )
 
-// orphanLease is the lease of the supervisors that tests kill or stop.
-const orphanLease = 2 * time.Second
-
 // orphan starts a supervisor whose command has a child that ignores TERM, and
 // returns it with the child's process id.
-func orphan(t *testing.T) (supervisor *os.Process, grandchild int) {
+func orphan(t *testing.T, lease string) (supervisor *os.Process, grandchild int) {
 	t.Helper()
-	c := command("supervisor")
+	c := command("supervisor", "LEASE="+lease)
+	c.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	out := lines(t, c)
 	if err := c.Start(); err != nil {
 		t.Fatal(err)
@@ -38,101 +33,110 @@ func orphan(t *testing.T) (supervisor *os.Process, grandchild int) {
 	if err != nil {
 		t.Fatal(err)
 	}
+	t.Cleanup(func() {
+		if alive(pid) {
+			syscall.Kill(pid, syscall.SIGKILL)
+		}
+	})
+	await(t, "the guard to leave the process group", func() bool { return guardOf(t, pid).group != c.Process.Pid })
 	return c.Process, pid
 }
 
-// until waits for the end of a process, and fails if that is later than end.
-func until(t *testing.T, pid int, end time.Time) {
+func guardOf(t *testing.T, grandchild int) process {
 	t.Helper()
-	tick := time.NewTicker(time.Millisecond)
-	defer tick.Stop()
-	for f := statOf(fmt.Sprintf("/proc/%d/stat", pid)); f != nil && string(f[0]) != "Z"; f = statOf(fmt.Sprintf("/proc/%d/stat", pid)) {
-		if time.Now().After(end) {
-			syscall.Kill(pid, syscall.SIGKILL)
-			t.Fatalf("the command's child still runs, state %s", f[0])
+	p, _ := readProcess(grandchild)
+	p, _ = readProcess(p.parent)
+	p, ok := readProcess(p.parent)
+	if !ok {
+		t.Fatal("the job has already exited")
+	}
+	return p
+}
+
+func alive(pid int) bool {
+	p, ok := readProcess(pid)
+	return ok && !p.exited
+}
+
+func await(t *testing.T, event string, done func() bool) {
+	t.Helper()
+	for timeout := time.After(time.Minute); !done(); {
+		select {
+		case <-time.After(5 * time.Millisecond):
+		case <-timeout:
+			t.Fatalf("timed out waiting for %s", event)
 		}
-		<-tick.C
 	}
 }
 
-// A supervisor that is killed takes with it all that its command started, well
-// before anybody else can have the lock.
+// The job and the guard exit long before the lease ends, whichever part of the supervision is killed.
 func TestDiesWithItsSupervisor(t *testing.T) {
-	began := time.Now() // the lease began later
-	supervisor, pid := orphan(t)
-	if err := supervisor.Kill(); err != nil {
-		t.Fatal(err)
-	}
-	until(t, pid, began.Add(orphanLease))
-}
-
-// So does one that was stopped: nobody renews then, and nobody looks at the clock.
-// The guard acts just before the deadline, and a busy machine may let it wait.
-func TestSupervisorStopped(t *testing.T) {
-	supervisor, pid := orphan(t)
-	if err := supervisor.Signal(syscall.SIGSTOP); err != nil {
-		t.Fatal(err)
-	}
-	until(t, pid, time.Now().Add(orphanLease+time.Second))
-}
-
-// guardHere is Guard in this process, which shall not go on without signals: what
-// it ignores, the commands that it starts ignore as well.
-func guardHere(in io.Reader) {
-	defer func() {
-		signal.Notify(make(chan os.Signal, 1)) // Reset alone leaves them ignored
-		signal.Reset()
-	}()
-	Guard(in)
-}
-
-// A group that got the number of the command's after that had ended is left alone.
-func TestGuardSparesStrangers(t *testing.T) {
-	for _, stranger := range []bool{true, false} {
-		c := command("signals")
-		c.SysProcAttr = attributes(nil)
-		out := lines(t, c)
-		if err := c.Start(); err != nil {
-			t.Fatal(err)
-		}
-		out.Scan()
-		of := charge{group: c.Process.Pid, start: startOf(c.Process.Pid), deadline: bootTime() + 300*time.Millisecond, grace: 200 * time.Millisecond}
-		if of.start == 0 {
-			t.Fatal("a process that runs has no start")
-		}
-		if stranger {
-			of.start--
-		}
-		guardHere(bytes.NewReader(fmt.Appendf(nil, chargeLine, of.group, of.start, of.deadline, of.grace)))
-		if !stranger {
-			out.Scan()
-			if c.Wait(); c.ProcessState.ExitCode() != 7 || out.Text() != "15" {
-				t.Errorf("the command ended with %v and heard %q", c.ProcessState, out.Text())
+	for _, victim := range []string{"supervisor", "group", "guard"} {
+		t.Run(victim, func(t *testing.T) {
+			supervisor, pid := orphan(t, "1h")
+			guard := guardOf(t, pid).pid
+			targets := map[string]int{"supervisor": supervisor.Pid, "group": -supervisor.Pid, "guard": guard}
+			if err := syscall.Kill(targets[victim], syscall.SIGKILL); err != nil {
+				t.Fatal(err)
 			}
-			continue
-		}
-		if startOf(c.Process.Pid) == 0 || !lives(c.Process.Pid) {
-			t.Error("it ended a group that was not the command's")
-		}
-		c.Process.Kill()
-		c.Wait()
+			await(t, "all processes to exit", func() bool {
+				return !alive(pid) && !alive(guard) && !alive(supervisor.Pid)
+			})
+		})
 	}
 }
 
-// A guard whose supervisor never started anything ends, and so does one that is
-// no longer needed.
-func TestGuardEnds(t *testing.T) {
-	guardHere(bytes.NewReader(nil))
-	g, err := startGuard(time.Second)
-	if err != nil {
+// The guard enforces the deadline while the supervisor's process group is stopped.
+func TestSupervisorStopped(t *testing.T) {
+	supervisor, pid := orphan(t, "3s")
+	stopped := time.Now()
+	if err := syscall.Kill(-supervisor.Pid, syscall.SIGSTOP); err != nil {
 		t.Fatal(err)
 	}
-	pid := g.cmd.Process.Pid
-	g.stop()
-	until(t, pid, time.Now().Add(10*time.Second))
-	r, w := io.Pipe()
-	go w.Close()
-	guardHere(r)
+	await(t, "the job to exit", func() bool { return !alive(pid) })
+	if took := time.Since(stopped); *long && took > 3*time.Second {
+		t.Errorf("the job ran for %v with a lease of 3s", took)
+	}
+}
+
+func TestJobMembers(t *testing.T) {
+	p := func(pid int, start int64, parent int) process {
+		return process{processID: processID{pid, start}, parent: parent}
+	}
+	j := &job{root: 10, foreign: map[processID]bool{{11, 0}: true}}
+	for _, step := range []struct {
+		name  string
+		table []process
+		want  []int
+	}{
+		{"parents first", []process{p(5, 1, 20), p(10, 0, 1), p(20, 1, 10), p(30, 1, 1)}, []int{20, 5}},
+		{"orphan with a new child", []process{p(5, 1, 1), p(6, 2, 5)}, []int{5, 6}},
+		{"reused PID", []process{p(5, 3, 1), p(6, 2, 1)}, []int{6}},
+		{"child that predates the job", []process{p(11, 0, 10), p(12, 4, 11)}, nil},
+	} {
+		var got []int
+		for _, m := range j.members(step.table) {
+			got = append(got, m.pid)
+		}
+		if !slices.Equal(got, step.want) {
+			t.Errorf("%s: got %v, want %v", step.name, got, step.want)
+		}
+	}
+}
+
+// Run does not return while a descendant of a crashed command is running.
+func TestCrashedCommandLeavesNoWork(t *testing.T) {
+	cmd := exec.Command("/bin/sh", "-c", "setsid sleep 600 & echo $!; kill -9 $$")
+	out := lines(t, cmd)
+	res, err := Run(lease(time.Hour), cmd, Options{})
+	if err != nil || res.Code != 128+9 || res.Stop != NotStopped {
+		t.Errorf("got %+v, %v", res, err)
+	}
+	out.Scan()
+	if pid, _ := strconv.Atoi(out.Text()); alive(pid) {
+		syscall.Kill(pid, syscall.SIGKILL)
+		t.Error("the descendant is still running")
+	}
 }
 
 // What a command leaves behind when it ends by itself goes on, and is told of.
@@ -140,7 +144,7 @@ func TestLeftBehind(t *testing.T) {
 	for _, c := range []struct {
 		script string
 		told   int
-	}{{"sleep 600 & echo $!", 1}, {"sleep 0.01 & echo $!", 0}, {"echo 0", 0}} {
+	}{{"sleep 600 & echo $!", 1}, {"sleep 0.01 & echo $!; wait", 0}, {"echo 0", 0}} {
 		cmd := exec.Command("/bin/sh", "-c", c.script)
 		out := lines(t, cmd)
 		said := 0
@@ -150,7 +154,7 @@ func TestLeftBehind(t *testing.T) {
 		}
 		out.Scan()
 		if pid, _ := strconv.Atoi(out.Text()); c.told > 0 {
-			if startOf(pid) == 0 {
+			if !alive(pid) {
 				t.Error("what it left behind is gone")
 			}
 			syscall.Kill(pid, syscall.SIGKILL)

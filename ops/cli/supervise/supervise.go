@@ -1,20 +1,3 @@
-// Package supervise runs a command that may run only while a lease lasts: the
-// heart of `mortise lock run`.
-//
-// The command gets a process group of its own and no shell. What ends it is
-// planned backwards from the lease's local deadline, so that it is gone before
-// anybody else can hold the lock:
-//
-//	deadline - grace   TERM to the group, unless a renewal moved the deadline
-//	deadline - 50 ms   KILL to the group
-//
-// A lease that is lost earlier (an operator ended it, say) means TERM at once
-// and KILL after the grace, or at the last known deadline if that is sooner. A
-// deadline that has passed already when this process notices (it was stopped,
-// or the host was suspended) means KILL at once.
-//
-// If this process itself is killed, a second one ends the command's group: the
-// guard, see Guard.
 package supervise
 
 import (
@@ -22,7 +5,6 @@ import (
 	"fmt"
 	"os"
 	"os/exec"
-	"runtime"
 	"syscall"
 	"time"
 )
@@ -46,9 +28,12 @@ const (
 	look = 100 * time.Millisecond
 	// renewalStep tells a renewal from the jitter between two clocks.
 	renewalStep = 10 * time.Millisecond
-	// groupLook is how often the group is asked for members when its leader has
-	// ended and it must be empty before the deadline.
-	groupLook = 5 * time.Millisecond
+	// scanCost is added to killLead for each process on the host, up to maxScanCost, because KILL follows a scan of
+	// the process table.
+	scanCost    = 30 * time.Microsecond
+	maxScanCost = 300 * time.Millisecond
+	// guardDelay is how much later than the supervisor the guard sends KILL.
+	guardDelay = killLead / 2
 )
 
 // Options are how to run and stop.
@@ -58,14 +43,11 @@ type Options struct {
 	// MaxHold ends the command after this time even if the lease goes on; 0:
 	// never.
 	MaxHold time.Duration
-	// Signals are passed on to the group.
+	// Signals are forwarded to the job.
 	Signals <-chan os.Signal
-	// Terminal is this process's controlling terminal if the command shall have
-	// it in the foreground; nil when not interactive.
-	Terminal *os.File
 	// Renewed is told each new deadline, the first one included; may be nil.
 	Renewed func(time.Time)
-	// Say tells a person what happens; may be nil.
+	// Say tells a person what happens; may be nil. It must not block.
 	Say func(format string, args ...any)
 }
 
@@ -115,8 +97,10 @@ func Find(name string) (string, error) {
 	return "", &StartError{errors.Is(err, exec.ErrNotFound) || errors.Is(err, os.ErrNotExist), fmt.Errorf("command %s: %w", name, errors.Unwrap(err))}
 }
 
-// Run starts cmd and returns when it has ended and, if it had to be stopped,
-// its whole group with it. cmd's files must be *os.File or nil.
+// Run runs the command that cmd describes and returns when the lock may be released; see the package comment. The
+// error is a *StartError if the command could not be executed. cmd's files must be *os.File or nil.
+//
+// Until Run returns, the calling process is a child subreaper and must not start other processes.
 func Run(lease Lease, cmd *exec.Cmd, o Options) (Result, error) {
 	if o.Say == nil {
 		o.Say = func(string, ...any) {}
@@ -124,106 +108,152 @@ func Run(lease Lease, cmd *exec.Cmd, o Options) (Result, error) {
 	if o.Renewed == nil {
 		o.Renewed = func(time.Time) {}
 	}
-	cmd.SysProcAttr = attributes(o.Terminal)
-	g, err := startGuard(o.Grace)
-	if err != nil {
-		o.Say("the command has no guard (%v): if mortise is killed, what the command started may go on without the lock", err)
+	table := processTable()
+	if len(table) == 0 {
+		return Result{}, errors.New("cannot track the command: the process table (/proc on Linux) is not readable")
 	}
-	defer g.stop()
-	deadline := lease.Deadline()
-	started, exited := make(chan error), make(chan error, 1)
-	go func() {
-		// The parent-death signal comes when the thread that forked ends, so that
-		// thread must last as long as the command.
-		runtime.LockOSThread()
-		err := cmd.Start()
-		if err == nil {
-			g.command(cmd.Process.Pid, deadline)
-		}
-		started <- err
-		if err == nil {
-			exited <- cmd.Wait()
-		}
-		runtime.UnlockOSThread()
-	}()
-	if err := <-started; err != nil {
+	r := &runner{lease: lease, o: o, lead: killLead + min(maxScanCost, time.Duration(len(table))*scanCost)}
+	r.job.foreign = map[processID]bool{}
+	for _, p := range table {
+		r.job.foreign[p.processID] = true
+	}
+	err := setSubreaper(true) // for guardDied
+	if err != nil {
+		return Result{}, fmt.Errorf("cannot track the command: becoming a child subreaper: %w", err)
+	}
+	defer setSubreaper(false)
+	// The guard starts first, so it receives every group signal that the witness sees before the command exists.
+	if r.guard, err = startGuard(cmd); err != nil {
+		return Result{}, fmt.Errorf("starting the guard process: %w", err)
+	}
+	defer r.guard.stop()
+	if r.witness, err = startWitness(); err != nil {
+		return Result{}, fmt.Errorf("starting the witness process: %w", err)
+	}
+	defer r.witness.stop()
+	r.witness.take(0) // wait for its signal handlers
+
+	r.start()
+	if err := r.state.StartError; err != 0 {
 		return Result{}, &StartError{errors.Is(err, os.ErrNotExist), fmt.Errorf("command %s: %w", cmd.Path, err)}
 	}
-	r := &runner{lease: lease, o: o, group: cmd.Process.Pid, deadline: deadline, guard: g}
-	if o.Terminal != nil {
-		t := takeTerminal(o.Terminal, r.group)
-		defer t.giveBack()
-		r.stops = t.stops
-		r.terminal = t
+	r.wait()
+	res := Result{Code: r.state.Status.ExitStatus(), Stop: r.stop, Cause: lease.Err()}
+	if r.state.Status.Signaled() {
+		res.Code = 128 + int(r.state.Status.Signal())
 	}
-	err = r.wait(exited)
-	res := Result{Code: exitCode(cmd.ProcessState), Stop: r.stop, Cause: lease.Err()}
-	if res.Stop == NotStopped && res.Cause != nil {
+	switch {
+	case res.Stop == NotStopped && res.Cause != nil:
 		// It ended by itself in the very moment in which the lease was over: what
 		// it did last was not protected.
 		res.Stop = LeaseLost
-	}
-	var exit *exec.ExitError
-	if err != nil && !errors.As(err, &exit) {
-		return res, err
+	case res.Stop == NotStopped && r.state.Expired:
+		res.Stop = LeaseEnding
 	}
 	return res, nil
 }
 
 type runner struct {
-	lease    Lease
-	o        Options
-	group    int
-	guard    *guard // nil: it could not be started
+	lease   Lease
+	o       Options
+	guard   *guard
+	witness *witness
+	job     job
+	state   jobState
+	// lead is how long before the deadline KILL is sent.
+	lead     time.Duration
 	deadline time.Time
+	received signalSet
 	stop     Stop
 	// killAt is set once TERM was sent.
-	killAt   time.Time
-	killed   bool
-	terminal *terminal
-	stops    <-chan os.Signal
+	killAt time.Time
+	killed bool
 }
 
-// wait goes on until the command has ended.
-func (r *runner) wait(exited <-chan error) error {
-	r.o.Renewed(r.deadline)
+// start has the guard start the command and waits for the result.
+func (r *runner) start() {
+	r.deadline = r.lease.Deadline()
 	if left := time.Until(r.deadline); left < r.o.Grace {
-		r.o.Say("only %v of the lease are left, less than the grace of %v: the command may be stopped at once", left.Round(time.Millisecond), r.o.Grace)
+		r.o.Say("only %v of the lease are left, less than the grace of %v: the command may be stopped at once",
+			left.Round(time.Millisecond), r.o.Grace)
 	}
-	var tooLong <-chan time.Time
+	r.publishDeadline()
+	var ok bool
+	if r.state, ok = <-r.guard.states; !ok {
+		r.guardDied()
+	}
+	r.job.root, r.job.command = r.guard.cmd.Process.Pid, r.state.PID
+}
+
+func (r *runner) publishDeadline() {
+	r.o.Renewed(r.deadline)
+	r.guard.schedule(r.deadline.Add(guardDelay-r.lead), r.o.Grace)
+}
+
+// wait returns when the job has exited, or when the command has exited undisturbed.
+func (r *runner) wait() {
+	var tooLong, lingering, lingeredForGrace <-chan time.Time
 	if r.o.MaxHold > 0 {
-		t := time.NewTimer(r.o.MaxHold)
-		defer t.Stop()
-		tooLong = t.C
+		tooLong = time.After(r.o.MaxHold)
 	}
-	lost := r.lease.Lost()
-	timer := time.NewTimer(0)
-	defer timer.Stop()
-	for {
+	for lost := r.lease.Lost(); !r.state.Done; {
+		r.check()
+		if r.state.Exited && lingering == nil {
+			lingering = time.After(look) // time for the rest of a pipeline to exit
+		}
 		select {
-		case err := <-exited:
-			if r.stop != NotStopped {
-				r.emptyGroup()
-			} else {
-				r.leftBehind()
+		case state, ok := <-r.guard.states:
+			if !ok {
+				r.guardDied()
+				return
 			}
-			return err
+			r.state = state
 		case s := <-r.o.Signals:
 			if n, ok := s.(syscall.Signal); ok {
-				r.signal(n)
+				r.received |= 1 << n
+				r.job.forward(n, syscall.Getpgrp(), r.witness.take(1<<n))
 			}
-		case <-r.stops:
-			r.terminal.commandStopped(func() { r.check() })
+		case <-lingering:
+			if r.undisturbed() {
+				if r.job.running() {
+					r.o.Say("the command has ended, but processes that it started go on, from now on without the lock")
+				}
+				return
+			}
+			lingeredForGrace = time.After(r.o.Grace)
+		case <-lingeredForGrace:
+			if r.stop == NotStopped {
+				r.o.Say("the command was interrupted; holding the lock until its remaining processes exit")
+				if r.received&(1<<syscall.SIGTERM) == 0 {
+					r.job.terminate()
+				}
+			}
 		case <-tooLong:
 			r.begin(HeldTooLong)
 		case <-lost:
 			lost = nil
-			r.check()
-		case <-timer.C:
-			r.check()
+		case <-time.After(r.next()):
+			r.job.track()
 		}
-		timer.Reset(r.next())
 	}
+}
+
+// undisturbed reports whether the command exited without being asked or forced to. The witness covers a group signal
+// that has not reached Options.Signals yet.
+func (r *runner) undisturbed() bool {
+	return r.stop == NotStopped && !r.state.Expired && !r.state.Status.Signaled() &&
+		r.received&interrupts == 0 && !r.witness.take(interrupts)
+}
+
+// guardDied kills the job, which this process has adopted, and substitutes the guard's status for the command's.
+func (r *runner) guardDied() {
+	r.guard.stop()
+	r.o.Say("the guard process died (%v): KILL to the command", r.guard.cmd.ProcessState)
+	r.job.root = os.Getpid()
+	for r.job.kill(); r.job.running(); r.job.kill() {
+		time.Sleep(look)
+	}
+	r.state.Done, r.state.Status = true, r.guard.cmd.ProcessState.Sys().(syscall.WaitStatus)
 }
 
 // check looks at the clock and does what is due.
@@ -235,56 +265,59 @@ func (r *runner) check() {
 		renewed := d.Sub(r.deadline) > renewalStep
 		r.deadline = d
 		if renewed {
-			r.guard.renewed(d)
-			r.o.Renewed(d)
+			r.publishDeadline()
 		}
 	}
-	now := time.Now()
 	switch {
 	case r.lease.Err() != nil:
 		r.begin(LeaseLost)
-	case now.Add(r.o.Grace).After(r.deadline):
+	case !time.Now().Before(r.termAt()):
 		r.begin(LeaseEnding)
 	}
-	if r.stop != NotStopped && r.deadline.Add(-killLead).Before(r.killAt) {
-		r.killAt = r.deadline.Add(-killLead)
+	if r.stop == NotStopped {
+		return
 	}
-	if r.stop != NotStopped && !r.killed && !now.Before(r.killAt) {
+	if latest := r.deadline.Add(-r.lead); latest.Before(r.killAt) {
+		r.killAt = latest
+	}
+	if !time.Now().Before(r.killAt) {
+		r.job.kill()
+		if !r.killed {
+			r.o.Say("KILL to the command: it did not end in time")
+		}
 		r.killed = true
-		r.o.Say("KILL to the command: it did not end in time")
-		r.signal(syscall.SIGKILL)
 	}
 }
 
-// begin stops the command with TERM, once.
+// termAt returns the time at which the job is stopped unless the lease is renewed.
+func (r *runner) termAt() time.Time { return r.deadline.Add(-max(r.o.Grace, r.lead)) }
+
+// begin stops the command with TERM, once. The following check sends KILL when it is due.
 func (r *runner) begin(why Stop) {
 	if r.stop != NotStopped {
-		if why == LeaseLost && r.stop != LeaseLost {
+		if why == LeaseLost {
 			r.stop = LeaseLost
 		}
 		return
 	}
 	r.stop = why
 	now := time.Now()
-	r.killAt = r.deadline.Add(-killLead)
+	r.killAt = r.deadline.Add(-r.lead)
 	if grace := now.Add(r.o.Grace); why != LeaseEnding && grace.Before(r.killAt) {
 		r.killAt = grace
 	}
 	if !now.Before(r.killAt) {
 		r.o.Say("%v: the deadline has passed, KILL to the command", why)
 		r.killed = true
-		r.signal(syscall.SIGKILL)
 		return
 	}
 	r.o.Say("%v: TERM to the command, KILL in %v", why, r.killAt.Sub(now).Round(time.Millisecond))
-	r.signal(syscall.SIGTERM)
-	// A stopped process acts on TERM only when it continues.
-	r.signal(syscall.SIGCONT)
+	r.job.terminate()
 }
 
 // next is how long nothing is due.
 func (r *runner) next() time.Duration {
-	at := r.deadline.Add(-r.o.Grace)
+	at := r.termAt()
 	if r.stop != NotStopped {
 		at = r.killAt
 		if r.killed {
@@ -292,46 +325,4 @@ func (r *runner) next() time.Duration {
 		}
 	}
 	return max(0, min(look, time.Until(at)))
-}
-
-// emptyGroup waits for what the command left behind in its group, and kills it
-// when the time has come.
-func (r *runner) emptyGroup() {
-	t := time.NewTicker(groupLook)
-	defer t.Stop()
-	for r.signal(0) == nil {
-		if r.killed = r.killed || !time.Now().Before(r.killAt); r.killed {
-			// Members that ended but were not reaped by their parent count as members
-			// still, so once is enough.
-			r.signal(syscall.SIGKILL)
-			return
-		}
-		<-t.C
-	}
-}
-
-// leftBehind says so if the command ended by itself and left others in its group:
-// they are as welcome as what a shell leaves behind, but the lock is not theirs.
-func (r *runner) leftBehind() {
-	t := time.NewTicker(groupLook)
-	defer t.Stop()
-	// Who is about to end (the rest of a pipe, say) gets a moment for it.
-	for end := time.Now().Add(look); lives(r.group); <-t.C {
-		if time.Now().After(end) {
-			r.o.Say("the command has ended, but processes that it started go on, from now on without the lock")
-			return
-		}
-	}
-}
-
-func (r *runner) signal(s syscall.Signal) error { return syscall.Kill(-r.group, s) }
-
-func exitCode(s *os.ProcessState) int {
-	if s == nil {
-		return 1
-	}
-	if w, ok := s.Sys().(syscall.WaitStatus); ok && w.Signaled() {
-		return 128 + int(w.Signal())
-	}
-	return s.ExitCode()
 }

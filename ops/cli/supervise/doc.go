@@ -1,0 +1,33 @@
+// Package supervise runs a command for no longer than a lease lasts. It implements `mortise lock run`.
+//
+// # Processes
+//
+//	supervisor       calls Run, follows the lease, forwards signals
+//	├── witness      distinguishes signals sent to the process group from signals sent to the supervisor
+//	└── guard        in its own session; adopts orphans; stops the job if the supervisor is killed or stopped
+//	    └── command  with its descendants: the job
+//
+// The command stays in the supervisor's process group, as it does under flock(1), so terminal access, pipelines and
+// job control need no help from this package. The job is identified by ancestry instead. On Linux the guard is a
+// child subreaper, so no process can leave the job. On macOS the process table is polled, which misses a process
+// that is started and orphaned between two polls.
+//
+// The guard and the witness are the running program executed again; this package's init function takes them over.
+//
+// # Stopping the job
+//
+// Signals are scheduled backwards from the lease's local deadline, so that the job has exited before the next
+// holder starts:
+//
+//	deadline - grace   TERM to the job, unless a renewal moved the deadline
+//	deadline - 50 ms   KILL to the job (earlier on a host with many processes)
+//
+// A lease lost early means TERM at once and KILL after the grace period or at the deadline, whichever comes first.
+// A deadline that has already passed, for example after a suspend, means KILL at once.
+//
+// # Processes that outlive the command
+//
+// If the command exits undisturbed, remaining processes are assumed to be daemons: Run warns and returns. If it was
+// interrupted, they are unfinished work: Run waits for them, and sends TERM after the grace period unless the job
+// has already received it. They are killed only when the lease or MaxHold ends.
+package supervise

@@ -1,0 +1,76 @@
+package supervise
+
+import (
+	"os"
+	"os/exec"
+	"os/signal"
+	"strconv"
+	"syscall"
+
+	"golang.org/x/sys/unix"
+)
+
+// The values of argv[0] that select a helper. argv[1] is the descriptor of its socket to the supervisor.
+const (
+	guardName   = "lock-run-guard"
+	witnessName = "lock-run-witness"
+)
+
+// Helpers run during initialization for two reasons: main has not yet changed the inherited signal dispositions,
+// and the goroutine is locked to the main thread, which the witness and the parent-death signal rely on.
+func init() {
+	if len(os.Args) < 2 || os.Args[0] != guardName && os.Args[0] != witnessName {
+		return
+	}
+	fd, err := strconv.Atoi(os.Args[1])
+	if err != nil {
+		return
+	}
+	syscall.CloseOnExec(fd)
+	conn := os.NewFile(uintptr(fd), "supervisor")
+	if os.Args[0] == guardName {
+		runGuard(conn, os.Args[2], os.Args[3:])
+	} else {
+		runWitness(conn)
+	}
+	syscall.Exit(0) // os.Exit sleeps for a second under the race detector
+}
+
+// startHelper starts this program as the named helper, with the files and environment of cmd, and returns a socket
+// connected to it.
+func startHelper(cmd *exec.Cmd, name string, args ...string) (_ *os.File, err error) {
+	if cmd.Path, err = ownProgram(); err != nil {
+		return nil, err
+	}
+	// The helper inherits its end under the same number. ExtraFiles would overwrite descriptor 3, which the caller
+	// may have opened for the command.
+	fds, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_STREAM, 0)
+	if err != nil {
+		return nil, err
+	}
+	defer unix.Close(fds[1])
+	unix.CloseOnExec(fds[0])
+	cmd.Args = append([]string{name, strconv.Itoa(fds[1])}, args...)
+	if err = unix.SetNonblock(fds[0], true); err == nil { // deadlines need a non-blocking descriptor
+		err = cmd.Start()
+	}
+	if err != nil {
+		unix.Close(fds[0])
+		return nil, err
+	}
+	return os.NewFile(uintptr(fds[0]), name), nil
+}
+
+// notifyForwarded subscribes to the signals that are forwarded to the job. Ignored signals stay ignored, so that the
+// command inherits that disposition.
+func notifyForwarded() chan os.Signal {
+	c := make(chan os.Signal, 64)
+	for _, s := range []os.Signal{
+		unix.SIGHUP, unix.SIGINT, unix.SIGQUIT, unix.SIGTERM, unix.SIGUSR1, unix.SIGUSR2, unix.SIGWINCH,
+	} {
+		if !signal.Ignored(s) {
+			signal.Notify(c, s)
+		}
+	}
+	return c
+}

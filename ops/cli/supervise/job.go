@@ -1,0 +1,104 @@
+package supervise
+
+import "syscall"
+
+// processID identifies a process even after its PID has been reused.
+type processID struct {
+	pid   int
+	start int64 // in a unit that depends on the operating system
+}
+
+// process is an entry of the process table.
+type process struct {
+	processID
+	parent, group int
+	exited        bool // but not yet reaped
+}
+
+// job finds and signals the command and its descendants.
+type job struct {
+	// root is the PID of the process whose descendants form the job; it is not a member.
+	root    int
+	command int
+	// known holds the members at the last scan. They remain members if they are orphaned.
+	known map[processID]bool
+	// foreign holds the processes that predate the job. They and their descendants are never members.
+	foreign map[processID]bool
+}
+
+// members returns the job's running processes in table. Parents precede their children, so that a shell receives a
+// signal before it can react to the death of its child.
+func (j *job) members(table []process) []process {
+	children := map[int][]process{}
+	for _, p := range table {
+		children[p.parent] = append(children[p.parent], p)
+	}
+	var running []process
+	found := map[processID]bool{}
+	var visit func(process)
+	visit = func(p process) {
+		if found[p.processID] || j.foreign[p.processID] {
+			return
+		}
+		found[p.processID] = true
+		if !p.exited {
+			running = append(running, p)
+		}
+		for _, child := range children[p.pid] {
+			visit(child)
+		}
+	}
+	for _, p := range children[j.root] {
+		visit(p)
+	}
+	for _, p := range table {
+		if j.known[p.processID] {
+			visit(p)
+		}
+	}
+	j.known = found
+	return running
+}
+
+func (j *job) running() bool { return len(j.members(processTable())) > 0 }
+
+// track records the current members on systems where an orphan leaves the root's subtree.
+func (j *job) track() {
+	if !hasSubreaper {
+		j.members(processTable())
+	}
+}
+
+// forward delivers TERM to every member. Other signals have meanings specific to a program, so they skip the process
+// groups that the command created for its children. If sentToGroup is set, members of group already have the signal.
+func (j *job) forward(s syscall.Signal, group int, sentToGroup bool) {
+	for _, p := range j.members(processTable()) {
+		if p.group == group && sentToGroup {
+			continue
+		}
+		if s == syscall.SIGTERM || p.group == group || p.group == j.command {
+			_ = syscall.Kill(p.pid, s) // it may have exited since the scan
+		}
+	}
+}
+
+// terminate sends TERM to every member, and CONT so that stopped members can handle it.
+func (j *job) terminate() {
+	for _, p := range j.members(processTable()) {
+		_ = syscall.Kill(p.pid, syscall.SIGTERM)
+		_ = syscall.Kill(p.pid, syscall.SIGCONT)
+	}
+}
+
+// kill sends KILL to every member. Members can fork during a scan, so it repeats until a scan finds no new ones.
+func (j *job) kill() {
+	killed := map[processID]bool{}
+	for again := true; again; {
+		again = false
+		for _, p := range j.members(processTable()) {
+			if !killed[p.processID] && syscall.Kill(p.pid, syscall.SIGKILL) == nil {
+				killed[p.processID], again = true, true
+			}
+		}
+	}
+}

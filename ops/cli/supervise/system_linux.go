@@ -1,0 +1,69 @@
+package supervise
+
+import (
+	"bytes"
+	"os"
+	"strconv"
+	"strings"
+	"syscall"
+
+	"golang.org/x/sys/unix"
+)
+
+const (
+	// bootClock keeps running while the host is suspended.
+	bootClock    = unix.CLOCK_BOOTTIME
+	hasSubreaper = true
+)
+
+// setSubreaper controls whether this process becomes the parent of its orphaned descendants.
+func setSubreaper(on bool) error {
+	var arg uintptr
+	if on {
+		arg = 1
+	}
+	return unix.Prctl(unix.PR_SET_CHILD_SUBREAPER, arg, 0, 0, 0)
+}
+
+// commandAttributes kills at least the command if the guard and the supervisor are killed together.
+func commandAttributes() *syscall.SysProcAttr {
+	return &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
+}
+
+// ownProgram returns a path to the running program that survives the replacement of its file.
+func ownProgram() (string, error) { return "/proc/self/exe", nil }
+
+// processTable lists all visible processes. It is not an atomic snapshot.
+func processTable() []process {
+	entries, _ := os.ReadDir("/proc") // Run rejects an empty table
+	var table []process
+	for _, e := range entries {
+		if pid, err := strconv.Atoi(e.Name()); err == nil {
+			if p, ok := readProcess(pid); ok {
+				table = append(table, p)
+			}
+		}
+	}
+	return table
+}
+
+func readProcess(pid int) (process, bool) {
+	stat, _ := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/stat")
+	// Indexes of the fields after the name, which is in parentheses and may contain any character.
+	const state, parent, group, threads, start = 0, 1, 2, 17, 19
+	fields := strings.Fields(string(stat[bytes.LastIndexByte(stat, ')')+1:]))
+	if len(fields) <= start {
+		return process{}, false
+	}
+	number := func(i int) int64 {
+		n, _ := strconv.ParseInt(fields[i], 10, 64)
+		return n
+	}
+	return process{
+		processID: processID{pid, number(start)},
+		parent:    int(number(parent)),
+		group:     int(number(group)),
+		// The state is that of the main thread, which can exit before the others.
+		exited: (fields[state] == "Z" || fields[state] == "X") && number(threads) <= 1,
+	}, true
+}
