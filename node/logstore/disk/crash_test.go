@@ -188,9 +188,9 @@ func TestBitFlips(t *testing.T) {
 	flip(t, files(t, fs), 10, func(_ string, _ int, got []logstore.ReplicaState) error { return same(got, want) })
 }
 
-// TestBitFlipsAfterKill damages the files of a store that was killed. The last
-// block of its WAL may be taken for torn by the crash, because nothing after it
-// says that it was synced; all else is noticed.
+// TestBitFlipsAfterKill damages the files of a store that was killed. No loss
+// goes unnoticed. After power loss, damage to the last three batches of the WAL may
+// pass as a torn write.
 func TestBitFlipsAfterKill(t *testing.T) {
 	const block = 32 << 10
 	fs, h, a := vfs.NewCrashableMem(), newHistory(rand.New(rand.NewPCG(8, 5))), newAcks()
@@ -211,15 +211,17 @@ func TestBitFlipsAfterKill(t *testing.T) {
 		model.Sync(-1)
 		states = append(states, mustLoad(t, model))
 	}
-	killed := fs.CrashClone(vfs.CrashCloneCfg{})
+	killed := fs.CrashClone(vfs.CrashCloneCfg{UnsyncedDataPercent: 100, RNG: rand.New(rand.NewPCG(1, 1))})
+	all := files(t, fs.CrashClone(vfs.CrashCloneCfg{}))
 	mustClose(t, s)
-	all := files(t, killed)
+	want := states[len(states)-1]
+	flip(t, files(t, killed), 12, func(_ string, _ int, got []logstore.ReplicaState) error { return same(got, want) })
 	flip(t, all, 12, func(name string, at int, got []logstore.ReplicaState) error {
-		err := same(got, states[len(states)-1])
+		err := same(got, want)
 		if last := (len(all[name]) - 1) / block * block; err == nil || !strings.HasSuffix(name, ".log") || at < last {
 			return err
 		}
-		for _, earlier := range states {
+		for _, earlier := range states[len(states)-4:] {
 			if same(got, earlier) == nil {
 				return nil
 			}

@@ -45,10 +45,13 @@
 // rest, format (1 byte, 1), number (8 bytes, little endian). It is replaced
 // (write, sync, rename, sync of the folder) after every flush, at Close, and while
 // nothing else is synced, which shows that the disk still answers. A
-// store whose "seq" is lower is corrupt. What remains: after a kill or a power
-// cut, damage within the last block (32 KiB) of the newest WAL looks like a torn
-// write, because only a later block tells that it had been synced. After Close the
-// WAL is empty.
+// store whose "seq" is lower is corrupt. After Close the WAL is empty.
+//
+// The file "watermark.live" has the same format. It is overwritten, without a sync,
+// between each batch's sync and its acknowledgement. After a process crash it is
+// therefore exact; after power loss it lags by the kernel's writeback delay. For that
+// case Open also scans the newest WAL (wal.go), and accepts damage as a torn write,
+// with a warning, only if no later record proves that it had been synced.
 //
 // # A disk that does not answer
 //

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"runtime"
 	"testing"
+	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/mortise-lock/mortise/node/logstore"
@@ -55,7 +56,18 @@ func TestTruncationForLong(t *testing.T) {
 	live := uint64(shards * (between + keep) * (size + 40))
 	var early uint64
 	var heap runtime.MemStats
-	memory := func() uint64 { runtime.GC(); runtime.ReadMemStats(&heap); return heap.HeapAlloc }
+	memory := func() uint64 {
+		// A running compaction holds its inputs and outputs in the in-memory file system.
+		poll := time.NewTicker(10 * time.Millisecond)
+		defer poll.Stop()
+		for m := s.db.Metrics(); m.Flush.NumInProgress+m.Compact.NumInProgress+m.Table.ObsoleteCount > 0; {
+			<-poll.C
+			m = s.db.Metrics()
+		}
+		runtime.GC()
+		runtime.ReadMemStats(&heap)
+		return heap.HeapAlloc
+	}
 	var before uint64
 	last := uint64(10)
 	for round := range *growthRounds {

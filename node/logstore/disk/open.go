@@ -198,7 +198,7 @@ func (s *Store) open() error {
 		}
 		return err
 	}
-	mark, err := s.readWatermark()
+	mark, used, err := s.readWatermarks()
 	if err != nil {
 		return err
 	}
@@ -209,8 +209,11 @@ func (s *Store) open() error {
 	if d.Exists && d.FormatMajorVersion > pebble.FormatNewest {
 		return fmt.Errorf("%w: storage format %d, this program knows up to %d", ErrNewer, d.FormatMajorVersion, pebble.FormatNewest)
 	}
-	if !d.Exists && mark > 0 {
-		return fmt.Errorf("%w: the log is gone, but the file %q shows that there was one", logstore.ErrCorrupt, watermarkFile)
+	if !d.Exists && used {
+		return fmt.Errorf("%w: the log is gone, but a watermark file shows that there was one", logstore.ErrCorrupt)
+	}
+	if err := s.checkWAL(used); err != nil {
+		return err
 	}
 	if err := s.openPebble(); err != nil {
 		if pebble.IsCorruptionError(err) {
@@ -238,7 +241,10 @@ func (s *Store) open() error {
 		return err
 	}
 	s.measure()
-	return s.checkWatermark(mark)
+	if err := s.checkWatermark(mark); err != nil {
+		return err
+	}
+	return s.openLiveWatermark()
 }
 
 // openPebble opens Pebble's part.

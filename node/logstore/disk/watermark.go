@@ -15,15 +15,17 @@ import (
 )
 
 const (
-	watermarkFile   = "watermark"
-	watermarkTmp    = "watermark.tmp"
-	watermarkFormat = 1
-	watermarkLen    = 13
+	watermarkFile     = "watermark"
+	liveWatermarkFile = "watermark.live"
+	watermarkTmp      = "watermark.tmp"
+	watermarkFormat   = 1
+	watermarkLen      = 13
 )
 
 // watermarks keeps the file that says which batch is known to be durable.
 type watermarks struct {
 	durable atomic.Uint64 // number of the last batch whose sync returned
+	live    vfs.File      // liveWatermarkFile; owned by the writer goroutine
 	asked   chan struct{}
 	stop    chan struct{}
 	done    chan struct{}
@@ -58,24 +60,44 @@ func (s *Store) startWatermarks() {
 			if s.Failed() != nil {
 				return
 			}
-			if err := s.writeWatermark(w.durable.Load()); err != nil {
+			if err := s.writeWatermark(watermarkFile, w.durable.Load()); err != nil {
 				s.fail(fmt.Errorf("the watermark could not be written: %w", err))
 			}
 		}
 	}()
 }
 
-func (s *Store) writeWatermark(seq uint64) error {
+// advance records that a batch is durable. The write to the live file needs no sync: it follows the batch's own
+// sync, so any value that survives a crash is a valid lower bound.
+func (w *watermarks) advance(seq uint64) error {
+	w.durable.Store(seq)
+	_, err := w.live.WriteAt(encodeWatermark(seq), 0)
+	return err
+}
+
+func (s *Store) openLiveWatermark() (err error) {
+	if err := s.writeWatermark(liveWatermarkFile, s.stats.seq); err != nil {
+		return err
+	}
+	s.marks.live, err = s.fs.OpenReadWrite(s.fs.PathJoin(s.opts.Dir, liveWatermarkFile), vfs.WriteCategoryUnspecified)
+	return err
+}
+
+func encodeWatermark(seq uint64) []byte {
 	b := make([]byte, 4, watermarkLen)
 	b = append(b, watermarkFormat)
 	b = binary.LittleEndian.AppendUint64(b, seq)
 	binary.LittleEndian.PutUint32(b, crc32.Checksum(b[4:], castagnoli))
+	return b
+}
+
+func (s *Store) writeWatermark(file string, seq uint64) error {
 	path := func(name string) string { return s.fs.PathJoin(s.opts.Dir, name) }
 	f, err := s.fs.Create(path(watermarkTmp), vfs.WriteCategoryUnspecified)
 	if err != nil {
 		return err
 	}
-	_, err = f.Write(b)
+	_, err = f.Write(encodeWatermark(seq))
 	if err == nil {
 		err = f.Sync()
 	}
@@ -85,7 +107,7 @@ func (s *Store) writeWatermark(seq uint64) error {
 	if err != nil {
 		return err
 	}
-	if err := s.fs.Rename(path(watermarkTmp), path(watermarkFile)); err != nil {
+	if err := s.fs.Rename(path(watermarkTmp), path(file)); err != nil {
 		return err
 	}
 	dir, err := s.fs.OpenDir(s.opts.Dir)
@@ -99,12 +121,25 @@ func (s *Store) writeWatermark(seq uint64) error {
 	return err
 }
 
-// readWatermark returns 0 when there is no file yet.
-func (s *Store) readWatermark() (uint64, error) {
-	f, err := s.fs.Open(s.fs.PathJoin(s.opts.Dir, watermarkFile))
-	if errors.Is(err, fs.ErrNotExist) {
-		return 0, nil
+// readWatermarks returns the last batch known to be durable, and whether the store has been opened before.
+func (s *Store) readWatermarks() (mark uint64, used bool, err error) {
+	for _, file := range []string{watermarkFile, liveWatermarkFile} {
+		seq, err := s.readWatermark(file)
+		switch {
+		case errors.Is(err, fs.ErrNotExist):
+			continue
+		case errors.Is(err, errSum) && file == liveWatermarkFile: // overwritten in place, so power loss can tear it
+			s.log.Warn("ignoring a torn watermark", "file", s.fs.PathJoin(s.opts.Dir, file))
+		case err != nil:
+			return 0, false, err
+		}
+		mark, used = max(mark, seq), true
 	}
+	return mark, used, nil
+}
+
+func (s *Store) readWatermark(file string) (uint64, error) {
+	f, err := s.fs.Open(s.fs.PathJoin(s.opts.Dir, file))
 	if err != nil {
 		return 0, err
 	}
@@ -114,10 +149,10 @@ func (s *Store) readWatermark() (uint64, error) {
 		return 0, err
 	}
 	if len(b) != watermarkLen || binary.LittleEndian.Uint32(b) != crc32.Checksum(b[4:], castagnoli) {
-		return 0, fmt.Errorf("%w: file %q: %w", logstore.ErrCorrupt, watermarkFile, errSum)
+		return 0, fmt.Errorf("%w: file %q: %w", logstore.ErrCorrupt, file, errSum)
 	}
 	if b[4] > watermarkFormat {
-		return 0, fmt.Errorf("%w: file %q has format %d", ErrNewer, watermarkFile, b[4])
+		return 0, fmt.Errorf("%w: file %q has format %d", ErrNewer, file, b[4])
 	}
 	return binary.LittleEndian.Uint64(b[5:]), nil
 }

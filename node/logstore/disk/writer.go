@@ -144,7 +144,9 @@ func (s *Store) sync(b *pebble.Batch, oldest time.Time) error {
 	if s.opts.ObserveSync != nil {
 		s.opts.ObserveSync(time.Since(begun))
 	}
-	s.marks.durable.Store(s.stats.seq)
+	if err := s.marks.advance(s.stats.seq); err != nil {
+		return err
+	}
 	s.stats.waiting.Store(0)
 	return nil
 }
@@ -241,12 +243,13 @@ func (s *Store) closePebble() (err error) {
 	}
 	keep(s.db.Flush())
 	if err == nil {
-		keep(s.writeWatermark(s.stats.seq))
+		keep(s.writeWatermark(watermarkFile, s.stats.seq))
 	}
 	if s.Failed() != nil {
 		return s.Failed()
 	}
 	s.dbGone.Lock() // for good
+	keep(s.marks.live.Close())
 	keep(s.db.Close())
 	keep(s.lock.Close())
 	return err

@@ -1,0 +1,105 @@
+package disk
+
+import (
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"hash/crc32"
+	"io"
+	"math/bits"
+
+	"github.com/cockroachdb/pebble/v2/wal"
+	"github.com/mortise-lock/mortise/node/logstore"
+)
+
+// Pebble's WAL is a sequence of blocks, each holding whole chunks. A chunk header is, in little endian: checksum (4
+// bytes), payload length (2), type (1), log number (4), and a lower bound of the bytes synced before the write (8).
+const (
+	walBlockSize  = 32 << 10
+	walHeaderSize = 19
+	walMinType    = 9
+	walMaxType    = 12
+)
+
+// checkWAL inspects the newest WAL before Pebble replays and deletes it. Pebble accepts a missing WAL, and treats
+// most damage near the end of one as a torn write, without reporting either.
+func (s *Store) checkWAL(mustExist bool) error {
+	logs, err := wal.Scan(wal.Dir{FS: s.fs, Dirname: s.opts.Dir})
+	switch {
+	case err != nil:
+		return err
+	case len(logs) == 0 && mustExist:
+		return fmt.Errorf("%w: the write-ahead log (*.log) is missing", logstore.ErrCorrupt)
+	case len(logs) == 0:
+		return nil
+	}
+	newest := logs[len(logs)-1]
+	_, path := newest.SegmentLocation(0)
+	f, err := s.fs.Open(path)
+	if err != nil {
+		return err
+	}
+	defer func() { _ = f.Close() }()
+	scan := walScan{logNum: uint32(newest.Num)}
+	block := make([]byte, walBlockSize)
+	for offset := uint64(0); err == nil; offset += walBlockSize {
+		var n int
+		n, err = io.ReadFull(f, block)
+		scan.block(block[:n], offset)
+	}
+	switch {
+	case !errors.Is(err, io.EOF) && !errors.Is(err, io.ErrUnexpectedEOF):
+		return err
+	case scan.gapWasSynced():
+		return fmt.Errorf("%w: write-ahead log %s is damaged at offset %d, which had been synced",
+			logstore.ErrCorrupt, s.fs.PathBase(path), scan.gap)
+	case scan.torn:
+		s.log.Warn("the write-ahead log ends in a torn write, which is discarded", "file", path, "offset", scan.gap)
+	}
+	return nil
+}
+
+// walScan finds the first gap in a WAL's chunks and collects evidence from the chunks after it. A gap alone is
+// normal: preallocated and recycled files continue with zeros or with chunks of an older log.
+type walScan struct {
+	logNum uint32
+	hasGap bool
+	gap    uint64 // file offset
+	// torn is set if a chunk header of this log follows the gap's start.
+	torn bool
+	// synced is the largest synced offset in a valid chunk after the gap; syncedValues counts its distinct values.
+	synced       uint64
+	syncedValues int
+}
+
+func (w *walScan) block(b []byte, offset uint64) {
+	for i := 0; i+walHeaderSize <= len(b); {
+		chunk := b[i:]
+		ours := chunk[6] >= walMinType && chunk[6] <= walMaxType && binary.LittleEndian.Uint32(chunk[7:]) == w.logNum
+		size := walHeaderSize + int(binary.LittleEndian.Uint16(chunk[4:]))
+		valid := ours && size <= len(chunk) && binary.LittleEndian.Uint32(chunk) == walChecksum(chunk[6:size])
+		if !valid && !w.hasGap {
+			w.hasGap, w.gap = true, offset+uint64(i)
+		}
+		w.torn = w.torn || w.hasGap && ours
+		if !valid {
+			i++
+			continue
+		}
+		if synced := binary.LittleEndian.Uint64(chunk[11:]); w.hasGap && synced > w.synced {
+			w.synced = synced
+			w.syncedValues++
+		}
+		i += size
+	}
+}
+
+// gapWasSynced reports whether a completed sync covered the gap. Pebble's synced offset falls further behind with
+// every block, so its changes count as well: each one is a completed sync. The first may have started before the
+// gap's data was written; the second cannot have.
+func (w *walScan) gapWasSynced() bool { return w.synced > w.gap || w.syncedValues >= 3 }
+
+// walChecksum is the masked CRC-32C of the LevelDB log format.
+func walChecksum(b []byte) uint32 {
+	return bits.RotateLeft32(crc32.Checksum(b, castagnoli), -15) + 0xa282ead8
+}
