@@ -337,6 +337,7 @@ type Output struct {
 	// Drained: no leadership is left here, or none can be handed over.
 	Drained bool
 	// Fatal: the node must stop at once with this message (corruption, an
-	// unknown command).
+	// unknown command). If it wraps logstore.ErrCorrupt, the node must not restart
+	// on the same storage.
 	Fatal error
 }

@@ -2,7 +2,9 @@ package worker
 
 import (
 	"encoding/binary"
+	"fmt"
 
+	"github.com/mortise-lock/mortise/node/logstore"
 	"go.etcd.io/raft/v3"
 	"go.etcd.io/raft/v3/raftpb"
 )
@@ -17,6 +19,10 @@ func (w *Worker) message(m *RaftMessage) {
 		if m.SnapshotFile != "" {
 			w.out.RemoveFiles = append(w.out.RemoveFiles, m.SnapshotFile)
 		}
+		return
+	}
+	if err := r.log.verify(m.Msg); err != nil {
+		w.fatal(fmt.Errorf("%w: shard %d, led by node %d: %w", logstore.ErrCorrupt, r.shard, m.Peer, err))
 		return
 	}
 	delete(w.down, m.Peer) // it speaks, so it is up again
@@ -56,11 +62,8 @@ func (r *replica) sound(rm *RaftMessage) bool {
 	switch m.GetType() {
 	case raftpb.MsgVote, raftpb.MsgPreVote:
 		return r.initialised() // W13
-	case raftpb.MsgVoteResp, raftpb.MsgPreVoteResp, raftpb.MsgTimeoutNow:
+	case raftpb.MsgVoteResp, raftpb.MsgPreVoteResp, raftpb.MsgTimeoutNow, raftpb.MsgHeartbeat:
 		return true
-	case raftpb.MsgHeartbeat:
-		// A leader tells a follower only of commits that the follower acknowledged.
-		return m.GetTerm() < r.term || m.GetCommit() <= r.log.last()
 	case raftpb.MsgHeartbeatResp:
 		return len(m.GetContext()) == 0 || m.GetTerm() < r.term || r.lastRead.covers(m)
 	case raftpb.MsgAppResp:
@@ -70,7 +73,7 @@ func (r *replica) sound(rm *RaftMessage) bool {
 		return md.GetIndex() > 0 && md.GetTerm() > 0 && md.GetTerm() <= m.GetTerm() && len(md.GetConfState().GetVoters()) > 0 &&
 			rm.SnapshotFile != "" && rm.restoredAt() == md.GetIndex() && (rm.Restored != nil) == (r.m != nil)
 	case raftpb.MsgApp:
-		return r.soundAppend(m)
+		return soundAppend(m)
 	}
 	return false
 }
@@ -100,7 +103,7 @@ func (rm *RaftMessage) restoredAt() uint64 {
 	return 0
 }
 
-func (r *replica) soundAppend(m *raftpb.Message) bool {
+func soundAppend(m *raftpb.Message) bool {
 	if m.GetIndex() == 0 {
 		return false // no log begins there: what is before its first entry comes as a snapshot
 	}
@@ -111,14 +114,6 @@ func (r *replica) soundAppend(m *raftpb.Message) bool {
 			return false
 		}
 		term = e.GetTerm()
-		if index <= r.commit {
-			// Committed entries are the same everywhere.
-			if t, err := r.log.Term(index); err == nil && t != term {
-				r.w.log(levelError, r, "an append contradicts a committed entry; dropped",
-					"index", index, "have_term", t, "got_term", term, "from", m.GetFrom())
-				return false
-			}
-		}
 	}
 	return true
 }

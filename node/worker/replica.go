@@ -317,6 +317,9 @@ func (r *replica) send(m *raftpb.Message) {
 	}
 	if m.GetType() == raftpb.MsgHeartbeat {
 		r.lastRead.sent(m)
+		if term, err := r.log.Term(m.GetCommit()); err == nil {
+			m.LogTerm = &term // for the follower's log.verify; raft ignores this field of a heartbeat
+		}
 	}
 	out := RaftMessage{Shard: r.shard, Peer: node, Msg: m}
 	if m.GetType() == raftpb.MsgSnap && !r.attachSnapshot(&out) {

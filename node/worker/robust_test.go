@@ -79,8 +79,9 @@ func TestForeignMessages(t *testing.T) {
 			l.in.Messages = append(l.in.Messages, RaftMessage{Shard: 1, Peer: f.id, Msg: m})
 		}
 		for _, m := range []*raftpb.Message{
-			{Type: raftpb.MsgHeartbeat.Enum(), Commit: new(uint64(1 << 40))},
-			{Type: raftpb.MsgApp.Enum(), Index: new(uint64(10)), LogTerm: new(uint64(5)), Entries: []*raftpb.Entry{{Index: new(uint64(11)), Term: new(uint64(5))}}},
+			// Well-formed messages that contradict the log stop the replica instead: see integrity_test.go.
+			{Type: raftpb.MsgApp.Enum(), Entries: entriesFrom(1, 6)},
+			{Type: raftpb.MsgApp.Enum(), Index: new(uint64(10)), LogTerm: new(uint64(5)), Entries: entriesFrom(11, 4)},
 			{Type: raftpb.MsgApp.Enum(), Index: new(uint64(10)), LogTerm: new(uint64(5)), Entries: []*raftpb.Entry{{Index: new(uint64(13)), Term: new(uint64(6))}}},
 			{Type: raftpb.MsgSnap.Enum(), Snapshot: &raftpb.Snapshot{Metadata: &raftpb.SnapshotMetadata{Index: new(uint64(1 << 40)), Term: new(uint64(6))}}},
 		} {
