@@ -11,6 +11,9 @@
 // under its id. A node that the map lists no more has nothing left to do, and
 // says so until it is stopped.
 //
+// A directory that a leader proves to be rolled back or diverged never starts again
+// (quarantine.go). Of two processes with one identity, the later exits (clone.go).
+//
 // # Replicas come and go with the map
 //
 // A node hosts what the placement map says. A newer map is kept on disk before the

@@ -75,6 +75,8 @@ type Config struct {
 	Store disk.Options
 
 	now func() worker.Time // nil: bootTime
+	// cloneTimeout overrides cloneProbeTimeout in tests.
+	cloneTimeout time.Duration
 	// drive changes how the driver reaches its cluster; nil: it does not.
 	drive func(*driver.Env)
 }
@@ -117,6 +119,8 @@ type Node struct {
 	ctx    context.Context
 	cancel context.CancelFunc
 	work   sync.WaitGroup
+
+	quarantine *quarantine
 
 	boot   sync.Mutex // one bootstrap or start at a time
 	firsts firstStates
@@ -198,6 +202,14 @@ func (n *Node) open() error {
 		return err
 	}
 	n.fs = n.store.FS()
+	n.quarantine = &quarantine{fs: n.fs, dir: n.cfg.DataDir, node: n.cfg.Name}
+	if err := n.quarantine.check(); err != nil {
+		return err
+	}
+	// Before gossip starts: a clone that joins and leaves would announce the original's departure.
+	if err := n.checkStoredAddress(); err != nil {
+		return err
+	}
 	if n.snapshots, err = snapshot.Open(filepath.Join(n.cfg.DataDir, snapshotFolder), n.fs); err != nil {
 		return err
 	}

@@ -2,12 +2,14 @@ package host
 
 import (
 	"context"
+	"errors"
 	"log/slog"
 	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
 
+	"github.com/mortise-lock/mortise/node/logstore"
 	"github.com/mortise-lock/mortise/node/worker"
 )
 
@@ -220,6 +222,9 @@ func (l *loop) carryOut(out *worker.Output) {
 		n.log.Log(context.Background(), slog.Level(g.Level), g.Message, append([]any{"shard", uint32(g.Shard)}, g.Args...)...)
 	}
 	l.drained.Store(out.Drained)
+	if errors.Is(out.Fatal, logstore.ErrCorrupt) {
+		out.Fatal = n.quarantine.impose(out.Fatal)
+	}
 	if out.Fatal != nil {
 		n.fatal(out.Fatal)
 	}

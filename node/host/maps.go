@@ -144,6 +144,10 @@ func (n *Node) reportAddress() {
 			}
 			continue
 		}
+		if err := n.checkClone(self.Address); err != nil {
+			n.fatal(err)
+			return
+		}
 		ctx, cancel := context.WithTimeout(n.ctx, 2*time.Second)
 		_, err := n.report(ctx, q)
 		if status.Code(err) == codes.FailedPrecondition {

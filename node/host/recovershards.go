@@ -235,7 +235,10 @@ func (n *Node) catchUpMap() error {
 	}
 	if newest := n.askForMap(m); newest != m {
 		n.log.Info("the cluster has a newer map than this node kept", "kept", m.Generation, "newest", newest.Generation)
-		return n.saveMap(newest)
+		if err := n.saveMap(newest); err != nil {
+			return err
+		}
+		return n.checkStoredAddress() // the newer map may list this node elsewhere
 	}
 	return nil
 }

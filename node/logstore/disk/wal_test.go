@@ -41,8 +41,9 @@ func crashAfter(t *testing.T, batches int) crashImages {
 			t.Fatal(err)
 		}
 	}
+	everything := vfs.CrashCloneCfg{UnsyncedDataPercent: 100, RNG: rand.New(rand.NewPCG(1, 1))}
 	c := crashImages{
-		killed:    files(t, fs.CrashClone(vfs.CrashCloneCfg{UnsyncedDataPercent: 100, RNG: rand.New(rand.NewPCG(1, 1))})),
+		killed:    files(t, fs.CrashClone(everything)),
 		powerLoss: files(t, fs.CrashClone(vfs.CrashCloneCfg{})),
 	}
 	for name := range c.killed {

@@ -3569,6 +3569,112 @@ func (x *StatusResponse) GetClusterId() string {
 	return ""
 }
 
+type IdentifyRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *IdentifyRequest) Reset() {
+	*x = IdentifyRequest{}
+	mi := &file_mortise_node_v1_node_proto_msgTypes[46]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *IdentifyRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*IdentifyRequest) ProtoMessage() {}
+
+func (x *IdentifyRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_mortise_node_v1_node_proto_msgTypes[46]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use IdentifyRequest.ProtoReflect.Descriptor instead.
+func (*IdentifyRequest) Descriptor() ([]byte, []int) {
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{46}
+}
+
+type IdentifyResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The identity of the data directory; empty and 0 when uninitialised.
+	ClusterId string `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
+	Node      uint64 `protobuf:"varint,2,opt,name=node,proto3" json:"node,omitempty"`
+	// Drawn at random when the process starts.
+	Process       uint64 `protobuf:"fixed64,3,opt,name=process,proto3" json:"process,omitempty"`
+	UptimeMs      uint64 `protobuf:"varint,4,opt,name=uptime_ms,json=uptimeMs,proto3" json:"uptime_ms,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *IdentifyResponse) Reset() {
+	*x = IdentifyResponse{}
+	mi := &file_mortise_node_v1_node_proto_msgTypes[47]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *IdentifyResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*IdentifyResponse) ProtoMessage() {}
+
+func (x *IdentifyResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_mortise_node_v1_node_proto_msgTypes[47]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use IdentifyResponse.ProtoReflect.Descriptor instead.
+func (*IdentifyResponse) Descriptor() ([]byte, []int) {
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{47}
+}
+
+func (x *IdentifyResponse) GetClusterId() string {
+	if x != nil {
+		return x.ClusterId
+	}
+	return ""
+}
+
+func (x *IdentifyResponse) GetNode() uint64 {
+	if x != nil {
+		return x.Node
+	}
+	return 0
+}
+
+func (x *IdentifyResponse) GetProcess() uint64 {
+	if x != nil {
+		return x.Process
+	}
+	return 0
+}
+
+func (x *IdentifyResponse) GetUptimeMs() uint64 {
+	if x != nil {
+		return x.UptimeMs
+	}
+	return 0
+}
+
 type ReportRequest struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	ClusterId string                 `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
@@ -3583,7 +3689,7 @@ type ReportRequest struct {
 
 func (x *ReportRequest) Reset() {
 	*x = ReportRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[46]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3595,7 +3701,7 @@ func (x *ReportRequest) String() string {
 func (*ReportRequest) ProtoMessage() {}
 
 func (x *ReportRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[46]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3608,7 +3714,7 @@ func (x *ReportRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportRequest.ProtoReflect.Descriptor instead.
 func (*ReportRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{46}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *ReportRequest) GetClusterId() string {
@@ -3656,7 +3762,7 @@ type ReportResponse struct {
 
 func (x *ReportResponse) Reset() {
 	*x = ReportResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[47]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3668,7 +3774,7 @@ func (x *ReportResponse) String() string {
 func (*ReportResponse) ProtoMessage() {}
 
 func (x *ReportResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[47]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3681,7 +3787,7 @@ func (x *ReportResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportResponse.ProtoReflect.Descriptor instead.
 func (*ReportResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{47}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *ReportResponse) GetGeneration() uint64 {
@@ -3710,7 +3816,7 @@ type SetMembersRequest struct {
 
 func (x *SetMembersRequest) Reset() {
 	*x = SetMembersRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[48]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3722,7 +3828,7 @@ func (x *SetMembersRequest) String() string {
 func (*SetMembersRequest) ProtoMessage() {}
 
 func (x *SetMembersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[48]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3735,7 +3841,7 @@ func (x *SetMembersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetMembersRequest.ProtoReflect.Descriptor instead.
 func (*SetMembersRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{48}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *SetMembersRequest) GetClusterId() string {
@@ -3787,7 +3893,7 @@ type SetMembersResponse struct {
 
 func (x *SetMembersResponse) Reset() {
 	*x = SetMembersResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[49]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3799,7 +3905,7 @@ func (x *SetMembersResponse) String() string {
 func (*SetMembersResponse) ProtoMessage() {}
 
 func (x *SetMembersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[49]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3812,7 +3918,7 @@ func (x *SetMembersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetMembersResponse.ProtoReflect.Descriptor instead.
 func (*SetMembersResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{49}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *SetMembersResponse) GetMembers() []*MemberStatus {
@@ -3887,7 +3993,7 @@ type MemberStatus struct {
 
 func (x *MemberStatus) Reset() {
 	*x = MemberStatus{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[50]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3899,7 +4005,7 @@ func (x *MemberStatus) String() string {
 func (*MemberStatus) ProtoMessage() {}
 
 func (x *MemberStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[50]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3912,7 +4018,7 @@ func (x *MemberStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MemberStatus.ProtoReflect.Descriptor instead.
 func (*MemberStatus) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{50}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *MemberStatus) GetReplica() uint64 {
@@ -3989,7 +4095,7 @@ type MoveNamesRequest struct {
 
 func (x *MoveNamesRequest) Reset() {
 	*x = MoveNamesRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[51]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4001,7 +4107,7 @@ func (x *MoveNamesRequest) String() string {
 func (*MoveNamesRequest) ProtoMessage() {}
 
 func (x *MoveNamesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[51]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4014,7 +4120,7 @@ func (x *MoveNamesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveNamesRequest.ProtoReflect.Descriptor instead.
 func (*MoveNamesRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{51}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *MoveNamesRequest) GetClusterId() string {
@@ -4052,7 +4158,7 @@ type MoveNamesResponse struct {
 
 func (x *MoveNamesResponse) Reset() {
 	*x = MoveNamesResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[52]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4064,7 +4170,7 @@ func (x *MoveNamesResponse) String() string {
 func (*MoveNamesResponse) ProtoMessage() {}
 
 func (x *MoveNamesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[52]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4077,7 +4183,7 @@ func (x *MoveNamesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveNamesResponse.ProtoReflect.Descriptor instead.
 func (*MoveNamesResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{52}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *MoveNamesResponse) GetLeaderNode() uint64 {
@@ -4140,7 +4246,7 @@ type CountNamesRequest struct {
 
 func (x *CountNamesRequest) Reset() {
 	*x = CountNamesRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[53]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4152,7 +4258,7 @@ func (x *CountNamesRequest) String() string {
 func (*CountNamesRequest) ProtoMessage() {}
 
 func (x *CountNamesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[53]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4165,7 +4271,7 @@ func (x *CountNamesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CountNamesRequest.ProtoReflect.Descriptor instead.
 func (*CountNamesRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{53}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *CountNamesRequest) GetClusterId() string {
@@ -4200,7 +4306,7 @@ type CountNamesResponse struct {
 
 func (x *CountNamesResponse) Reset() {
 	*x = CountNamesResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[54]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4212,7 +4318,7 @@ func (x *CountNamesResponse) String() string {
 func (*CountNamesResponse) ProtoMessage() {}
 
 func (x *CountNamesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[54]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4225,7 +4331,7 @@ func (x *CountNamesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CountNamesResponse.ProtoReflect.Descriptor instead.
 func (*CountNamesResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{54}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *CountNamesResponse) GetNames() uint64 {
@@ -4261,7 +4367,7 @@ type HandoffStepRequest struct {
 
 func (x *HandoffStepRequest) Reset() {
 	*x = HandoffStepRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[55]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4273,7 +4379,7 @@ func (x *HandoffStepRequest) String() string {
 func (*HandoffStepRequest) ProtoMessage() {}
 
 func (x *HandoffStepRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[55]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4286,7 +4392,7 @@ func (x *HandoffStepRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HandoffStepRequest.ProtoReflect.Descriptor instead.
 func (*HandoffStepRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{55}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *HandoffStepRequest) GetClusterId() string {
@@ -4326,7 +4432,7 @@ type HandoffStepResponse struct {
 
 func (x *HandoffStepResponse) Reset() {
 	*x = HandoffStepResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[56]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4338,7 +4444,7 @@ func (x *HandoffStepResponse) String() string {
 func (*HandoffStepResponse) ProtoMessage() {}
 
 func (x *HandoffStepResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[56]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4351,7 +4457,7 @@ func (x *HandoffStepResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HandoffStepResponse.ProtoReflect.Descriptor instead.
 func (*HandoffStepResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{56}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *HandoffStepResponse) GetStatus() uint32 {
@@ -4412,7 +4518,7 @@ type LoadRequest struct {
 
 func (x *LoadRequest) Reset() {
 	*x = LoadRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[57]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4424,7 +4530,7 @@ func (x *LoadRequest) String() string {
 func (*LoadRequest) ProtoMessage() {}
 
 func (x *LoadRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[57]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4437,7 +4543,7 @@ func (x *LoadRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadRequest.ProtoReflect.Descriptor instead.
 func (*LoadRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{57}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *LoadRequest) GetClusterId() string {
@@ -4479,7 +4585,7 @@ type LoadResponse struct {
 
 func (x *LoadResponse) Reset() {
 	*x = LoadResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[58]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4491,7 +4597,7 @@ func (x *LoadResponse) String() string {
 func (*LoadResponse) ProtoMessage() {}
 
 func (x *LoadResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[58]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4504,7 +4610,7 @@ func (x *LoadResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadResponse.ProtoReflect.Descriptor instead.
 func (*LoadResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{58}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *LoadResponse) GetNode() uint64 {
@@ -4601,7 +4707,7 @@ type RegionDistance struct {
 
 func (x *RegionDistance) Reset() {
 	*x = RegionDistance{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[59]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4613,7 +4719,7 @@ func (x *RegionDistance) String() string {
 func (*RegionDistance) ProtoMessage() {}
 
 func (x *RegionDistance) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[59]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4626,7 +4732,7 @@ func (x *RegionDistance) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegionDistance.ProtoReflect.Descriptor instead.
 func (*RegionDistance) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{59}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *RegionDistance) GetRegion() string {
@@ -4658,7 +4764,7 @@ type LoadCounters struct {
 
 func (x *LoadCounters) Reset() {
 	*x = LoadCounters{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[60]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4670,7 +4776,7 @@ func (x *LoadCounters) String() string {
 func (*LoadCounters) ProtoMessage() {}
 
 func (x *LoadCounters) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[60]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4683,7 +4789,7 @@ func (x *LoadCounters) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadCounters.ProtoReflect.Descriptor instead.
 func (*LoadCounters) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{60}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *LoadCounters) GetCommands() uint64 {
@@ -4742,7 +4848,7 @@ type ShardLoadReport struct {
 
 func (x *ShardLoadReport) Reset() {
 	*x = ShardLoadReport{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[61]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4754,7 +4860,7 @@ func (x *ShardLoadReport) String() string {
 func (*ShardLoadReport) ProtoMessage() {}
 
 func (x *ShardLoadReport) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[61]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4767,7 +4873,7 @@ func (x *ShardLoadReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShardLoadReport.ProtoReflect.Descriptor instead.
 func (*ShardLoadReport) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{61}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *ShardLoadReport) GetShard() uint32 {
@@ -4864,7 +4970,7 @@ type CallerCount struct {
 
 func (x *CallerCount) Reset() {
 	*x = CallerCount{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[62]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4876,7 +4982,7 @@ func (x *CallerCount) String() string {
 func (*CallerCount) ProtoMessage() {}
 
 func (x *CallerCount) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[62]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4889,7 +4995,7 @@ func (x *CallerCount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CallerCount.ProtoReflect.Descriptor instead.
 func (*CallerCount) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{62}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *CallerCount) GetPrefix() string {
@@ -4946,7 +5052,7 @@ type BusyName struct {
 
 func (x *BusyName) Reset() {
 	*x = BusyName{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[63]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4958,7 +5064,7 @@ func (x *BusyName) String() string {
 func (*BusyName) ProtoMessage() {}
 
 func (x *BusyName) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[63]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4971,7 +5077,7 @@ func (x *BusyName) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BusyName.ProtoReflect.Descriptor instead.
 func (*BusyName) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{63}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *BusyName) GetName() string {
@@ -5015,7 +5121,7 @@ type JoinRequest struct {
 
 func (x *JoinRequest) Reset() {
 	*x = JoinRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[64]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5027,7 +5133,7 @@ func (x *JoinRequest) String() string {
 func (*JoinRequest) ProtoMessage() {}
 
 func (x *JoinRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[64]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5040,7 +5146,7 @@ func (x *JoinRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinRequest.ProtoReflect.Descriptor instead.
 func (*JoinRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{64}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *JoinRequest) GetClusterId() string {
@@ -5117,7 +5223,7 @@ type JoinResponse struct {
 
 func (x *JoinResponse) Reset() {
 	*x = JoinResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[65]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5129,7 +5235,7 @@ func (x *JoinResponse) String() string {
 func (*JoinResponse) ProtoMessage() {}
 
 func (x *JoinResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[65]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5142,7 +5248,7 @@ func (x *JoinResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinResponse.ProtoReflect.Descriptor instead.
 func (*JoinResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{65}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *JoinResponse) GetNode() uint64 {
@@ -5172,7 +5278,7 @@ type InitPlan struct {
 
 func (x *InitPlan) Reset() {
 	*x = InitPlan{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[66]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5184,7 +5290,7 @@ func (x *InitPlan) String() string {
 func (*InitPlan) ProtoMessage() {}
 
 func (x *InitPlan) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[66]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5197,7 +5303,7 @@ func (x *InitPlan) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InitPlan.ProtoReflect.Descriptor instead.
 func (*InitPlan) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{66}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *InitPlan) GetMap() *v11.Map {
@@ -5498,7 +5604,14 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"\x0eStatusResponse\x128\n" +
 	"\x06status\x18\x01 \x01(\v2 .mortise.placement.v1.NodeStatusR\x06status\x12\x1d\n" +
 	"\n" +
-	"cluster_id\x18\x02 \x01(\tR\tclusterId\"\xa8\x01\n" +
+	"cluster_id\x18\x02 \x01(\tR\tclusterId\"\x11\n" +
+	"\x0fIdentifyRequest\"|\n" +
+	"\x10IdentifyResponse\x12\x1d\n" +
+	"\n" +
+	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x12\n" +
+	"\x04node\x18\x02 \x01(\x04R\x04node\x12\x18\n" +
+	"\aprocess\x18\x03 \x01(\x06R\aprocess\x12\x1b\n" +
+	"\tuptime_ms\x18\x04 \x01(\x04R\buptimeMs\"\xa8\x01\n" +
 	"\rReportRequest\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x12\n" +
@@ -5649,12 +5762,13 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"tokenFloor\x12\x14\n" +
 	"\x05taken\x18\x03 \x03(\x04R\x05taken2b\n" +
 	"\vNodeService\x12S\n" +
-	"\bExchange\x12 .mortise.node.v1.ExchangeRequest\x1a!.mortise.node.v1.ExchangeResponse(\x010\x012\xf9\x06\n" +
+	"\bExchange\x12 .mortise.node.v1.ExchangeRequest\x1a!.mortise.node.v1.ExchangeResponse(\x010\x012\xca\a\n" +
 	"\vPeerService\x12G\n" +
 	"\x04Raft\x12\x1c.mortise.node.v1.RaftRequest\x1a\x1d.mortise.node.v1.RaftResponse(\x010\x01\x12Q\n" +
 	"\bSnapshot\x12 .mortise.node.v1.SnapshotRequest\x1a!.mortise.node.v1.SnapshotResponse(\x01\x12R\n" +
 	"\tBootstrap\x12!.mortise.node.v1.BootstrapRequest\x1a\".mortise.node.v1.BootstrapResponse\x12I\n" +
-	"\x06Status\x12\x1e.mortise.node.v1.StatusRequest\x1a\x1f.mortise.node.v1.StatusResponse\x12I\n" +
+	"\x06Status\x12\x1e.mortise.node.v1.StatusRequest\x1a\x1f.mortise.node.v1.StatusResponse\x12O\n" +
+	"\bIdentify\x12 .mortise.node.v1.IdentifyRequest\x1a!.mortise.node.v1.IdentifyResponse\x12I\n" +
 	"\x06Report\x12\x1e.mortise.node.v1.ReportRequest\x1a\x1f.mortise.node.v1.ReportResponse\x12U\n" +
 	"\n" +
 	"SetMembers\x12\".mortise.node.v1.SetMembersRequest\x1a#.mortise.node.v1.SetMembersResponse\x12R\n" +
@@ -5677,7 +5791,7 @@ func file_mortise_node_v1_node_proto_rawDescGZIP() []byte {
 	return file_mortise_node_v1_node_proto_rawDescData
 }
 
-var file_mortise_node_v1_node_proto_msgTypes = make([]protoimpl.MessageInfo, 67)
+var file_mortise_node_v1_node_proto_msgTypes = make([]protoimpl.MessageInfo, 69)
 var file_mortise_node_v1_node_proto_goTypes = []any{
 	(*ExchangeRequest)(nil),           // 0: mortise.node.v1.ExchangeRequest
 	(*CallerSample)(nil),              // 1: mortise.node.v1.CallerSample
@@ -5725,47 +5839,49 @@ var file_mortise_node_v1_node_proto_goTypes = []any{
 	(*BootstrapResponse)(nil),         // 43: mortise.node.v1.BootstrapResponse
 	(*StatusRequest)(nil),             // 44: mortise.node.v1.StatusRequest
 	(*StatusResponse)(nil),            // 45: mortise.node.v1.StatusResponse
-	(*ReportRequest)(nil),             // 46: mortise.node.v1.ReportRequest
-	(*ReportResponse)(nil),            // 47: mortise.node.v1.ReportResponse
-	(*SetMembersRequest)(nil),         // 48: mortise.node.v1.SetMembersRequest
-	(*SetMembersResponse)(nil),        // 49: mortise.node.v1.SetMembersResponse
-	(*MemberStatus)(nil),              // 50: mortise.node.v1.MemberStatus
-	(*MoveNamesRequest)(nil),          // 51: mortise.node.v1.MoveNamesRequest
-	(*MoveNamesResponse)(nil),         // 52: mortise.node.v1.MoveNamesResponse
-	(*CountNamesRequest)(nil),         // 53: mortise.node.v1.CountNamesRequest
-	(*CountNamesResponse)(nil),        // 54: mortise.node.v1.CountNamesResponse
-	(*HandoffStepRequest)(nil),        // 55: mortise.node.v1.HandoffStepRequest
-	(*HandoffStepResponse)(nil),       // 56: mortise.node.v1.HandoffStepResponse
-	(*LoadRequest)(nil),               // 57: mortise.node.v1.LoadRequest
-	(*LoadResponse)(nil),              // 58: mortise.node.v1.LoadResponse
-	(*RegionDistance)(nil),            // 59: mortise.node.v1.RegionDistance
-	(*LoadCounters)(nil),              // 60: mortise.node.v1.LoadCounters
-	(*ShardLoadReport)(nil),           // 61: mortise.node.v1.ShardLoadReport
-	(*CallerCount)(nil),               // 62: mortise.node.v1.CallerCount
-	(*BusyName)(nil),                  // 63: mortise.node.v1.BusyName
-	(*JoinRequest)(nil),               // 64: mortise.node.v1.JoinRequest
-	(*JoinResponse)(nil),              // 65: mortise.node.v1.JoinResponse
-	(*InitPlan)(nil),                  // 66: mortise.node.v1.InitPlan
-	(v1.Mode)(0),                      // 67: mortise.lock.v1.Mode
-	(v1.LostReason)(0),                // 68: mortise.lock.v1.LostReason
-	(*v1.Failure)(nil),                // 69: mortise.lock.v1.Failure
-	(*v1.DescribeResponse)(nil),       // 70: mortise.lock.v1.DescribeResponse
-	(*v1.InventoryEvent)(nil),         // 71: mortise.lock.v1.InventoryEvent
-	(*v1.CheckTokenResponse)(nil),     // 72: mortise.lock.v1.CheckTokenResponse
-	(*v1.ForceReleaseResponse)(nil),   // 73: mortise.lock.v1.ForceReleaseResponse
-	(*v1.LostHold)(nil),               // 74: mortise.lock.v1.LostHold
-	(*v1.GrantedEvent)(nil),           // 75: mortise.lock.v1.GrantedEvent
-	(*v1.WaitingEvent)(nil),           // 76: mortise.lock.v1.WaitingEvent
-	(*v1.EndedEvent)(nil),             // 77: mortise.lock.v1.EndedEvent
-	(*v11.Selector)(nil),              // 78: mortise.placement.v1.Selector
-	(*v1.KnownEpoch)(nil),             // 79: mortise.lock.v1.KnownEpoch
-	(*v1.Covered)(nil),                // 80: mortise.lock.v1.Covered
-	(*v1.LostEvent)(nil),              // 81: mortise.lock.v1.LostEvent
-	(*v1.RegistrationEndedEvent)(nil), // 82: mortise.lock.v1.RegistrationEndedEvent
-	(*v11.Map)(nil),                   // 83: mortise.placement.v1.Map
-	(*v11.NodeStatus)(nil),            // 84: mortise.placement.v1.NodeStatus
-	(*v11.Replica)(nil),               // 85: mortise.placement.v1.Replica
-	(*v11.Handoff)(nil),               // 86: mortise.placement.v1.Handoff
+	(*IdentifyRequest)(nil),           // 46: mortise.node.v1.IdentifyRequest
+	(*IdentifyResponse)(nil),          // 47: mortise.node.v1.IdentifyResponse
+	(*ReportRequest)(nil),             // 48: mortise.node.v1.ReportRequest
+	(*ReportResponse)(nil),            // 49: mortise.node.v1.ReportResponse
+	(*SetMembersRequest)(nil),         // 50: mortise.node.v1.SetMembersRequest
+	(*SetMembersResponse)(nil),        // 51: mortise.node.v1.SetMembersResponse
+	(*MemberStatus)(nil),              // 52: mortise.node.v1.MemberStatus
+	(*MoveNamesRequest)(nil),          // 53: mortise.node.v1.MoveNamesRequest
+	(*MoveNamesResponse)(nil),         // 54: mortise.node.v1.MoveNamesResponse
+	(*CountNamesRequest)(nil),         // 55: mortise.node.v1.CountNamesRequest
+	(*CountNamesResponse)(nil),        // 56: mortise.node.v1.CountNamesResponse
+	(*HandoffStepRequest)(nil),        // 57: mortise.node.v1.HandoffStepRequest
+	(*HandoffStepResponse)(nil),       // 58: mortise.node.v1.HandoffStepResponse
+	(*LoadRequest)(nil),               // 59: mortise.node.v1.LoadRequest
+	(*LoadResponse)(nil),              // 60: mortise.node.v1.LoadResponse
+	(*RegionDistance)(nil),            // 61: mortise.node.v1.RegionDistance
+	(*LoadCounters)(nil),              // 62: mortise.node.v1.LoadCounters
+	(*ShardLoadReport)(nil),           // 63: mortise.node.v1.ShardLoadReport
+	(*CallerCount)(nil),               // 64: mortise.node.v1.CallerCount
+	(*BusyName)(nil),                  // 65: mortise.node.v1.BusyName
+	(*JoinRequest)(nil),               // 66: mortise.node.v1.JoinRequest
+	(*JoinResponse)(nil),              // 67: mortise.node.v1.JoinResponse
+	(*InitPlan)(nil),                  // 68: mortise.node.v1.InitPlan
+	(v1.Mode)(0),                      // 69: mortise.lock.v1.Mode
+	(v1.LostReason)(0),                // 70: mortise.lock.v1.LostReason
+	(*v1.Failure)(nil),                // 71: mortise.lock.v1.Failure
+	(*v1.DescribeResponse)(nil),       // 72: mortise.lock.v1.DescribeResponse
+	(*v1.InventoryEvent)(nil),         // 73: mortise.lock.v1.InventoryEvent
+	(*v1.CheckTokenResponse)(nil),     // 74: mortise.lock.v1.CheckTokenResponse
+	(*v1.ForceReleaseResponse)(nil),   // 75: mortise.lock.v1.ForceReleaseResponse
+	(*v1.LostHold)(nil),               // 76: mortise.lock.v1.LostHold
+	(*v1.GrantedEvent)(nil),           // 77: mortise.lock.v1.GrantedEvent
+	(*v1.WaitingEvent)(nil),           // 78: mortise.lock.v1.WaitingEvent
+	(*v1.EndedEvent)(nil),             // 79: mortise.lock.v1.EndedEvent
+	(*v11.Selector)(nil),              // 80: mortise.placement.v1.Selector
+	(*v1.KnownEpoch)(nil),             // 81: mortise.lock.v1.KnownEpoch
+	(*v1.Covered)(nil),                // 82: mortise.lock.v1.Covered
+	(*v1.LostEvent)(nil),              // 83: mortise.lock.v1.LostEvent
+	(*v1.RegistrationEndedEvent)(nil), // 84: mortise.lock.v1.RegistrationEndedEvent
+	(*v11.Map)(nil),                   // 85: mortise.placement.v1.Map
+	(*v11.NodeStatus)(nil),            // 86: mortise.placement.v1.NodeStatus
+	(*v11.Replica)(nil),               // 87: mortise.placement.v1.Replica
+	(*v11.Handoff)(nil),               // 88: mortise.placement.v1.Handoff
 }
 var file_mortise_node_v1_node_proto_depIdxs = []int32{
 	5,  // 0: mortise.node.v1.ExchangeRequest.requests:type_name -> mortise.node.v1.Request
@@ -5790,87 +5906,89 @@ var file_mortise_node_v1_node_proto_depIdxs = []int32{
 	19, // 19: mortise.node.v1.Request.list_registrations:type_name -> mortise.node.v1.ListRegistrations
 	6,  // 20: mortise.node.v1.Acquire.acting:type_name -> mortise.node.v1.Acting
 	4,  // 21: mortise.node.v1.Acquire.id:type_name -> mortise.node.v1.AcquireId
-	67, // 22: mortise.node.v1.Acquire.mode:type_name -> mortise.lock.v1.Mode
+	69, // 22: mortise.node.v1.Acquire.mode:type_name -> mortise.lock.v1.Mode
 	6,  // 23: mortise.node.v1.Cancel.acting:type_name -> mortise.node.v1.Acting
 	4,  // 24: mortise.node.v1.Cancel.id:type_name -> mortise.node.v1.AcquireId
 	6,  // 25: mortise.node.v1.Release.acting:type_name -> mortise.node.v1.Acting
 	4,  // 26: mortise.node.v1.Release.id:type_name -> mortise.node.v1.AcquireId
-	68, // 27: mortise.node.v1.CloseRegistration.reason:type_name -> mortise.lock.v1.LostReason
-	69, // 28: mortise.node.v1.Response.failure:type_name -> mortise.lock.v1.Failure
+	70, // 27: mortise.node.v1.CloseRegistration.reason:type_name -> mortise.lock.v1.LostReason
+	71, // 28: mortise.node.v1.Response.failure:type_name -> mortise.lock.v1.Failure
 	3,  // 29: mortise.node.v1.Response.leader:type_name -> mortise.node.v1.LeaderHint
 	23, // 30: mortise.node.v1.Response.register:type_name -> mortise.node.v1.RegisterResult
 	24, // 31: mortise.node.v1.Response.acquire:type_name -> mortise.node.v1.AcquireResult
 	21, // 32: mortise.node.v1.Response.done:type_name -> mortise.node.v1.Done
-	70, // 33: mortise.node.v1.Response.describe:type_name -> mortise.lock.v1.DescribeResponse
+	72, // 33: mortise.node.v1.Response.describe:type_name -> mortise.lock.v1.DescribeResponse
 	25, // 34: mortise.node.v1.Response.list:type_name -> mortise.node.v1.ListResult
-	71, // 35: mortise.node.v1.Response.inventory:type_name -> mortise.lock.v1.InventoryEvent
+	73, // 35: mortise.node.v1.Response.inventory:type_name -> mortise.lock.v1.InventoryEvent
 	26, // 36: mortise.node.v1.Response.locate:type_name -> mortise.node.v1.LocateResult
-	72, // 37: mortise.node.v1.Response.check_token:type_name -> mortise.lock.v1.CheckTokenResponse
-	73, // 38: mortise.node.v1.Response.force_release:type_name -> mortise.lock.v1.ForceReleaseResponse
+	74, // 37: mortise.node.v1.Response.check_token:type_name -> mortise.lock.v1.CheckTokenResponse
+	75, // 38: mortise.node.v1.Response.force_release:type_name -> mortise.lock.v1.ForceReleaseResponse
 	29, // 39: mortise.node.v1.Response.list_registrations:type_name -> mortise.node.v1.ListRegistrationsResult
 	22, // 40: mortise.node.v1.Response.close:type_name -> mortise.node.v1.CloseResult
-	74, // 41: mortise.node.v1.CloseResult.lost:type_name -> mortise.lock.v1.LostHold
-	75, // 42: mortise.node.v1.AcquireResult.granted:type_name -> mortise.lock.v1.GrantedEvent
-	76, // 43: mortise.node.v1.AcquireResult.waiting:type_name -> mortise.lock.v1.WaitingEvent
-	77, // 44: mortise.node.v1.AcquireResult.ended:type_name -> mortise.lock.v1.EndedEvent
-	70, // 45: mortise.node.v1.ListResult.locks:type_name -> mortise.lock.v1.DescribeResponse
-	78, // 46: mortise.node.v1.ListResult.owns:type_name -> mortise.placement.v1.Selector
+	76, // 41: mortise.node.v1.CloseResult.lost:type_name -> mortise.lock.v1.LostHold
+	77, // 42: mortise.node.v1.AcquireResult.granted:type_name -> mortise.lock.v1.GrantedEvent
+	78, // 43: mortise.node.v1.AcquireResult.waiting:type_name -> mortise.lock.v1.WaitingEvent
+	79, // 44: mortise.node.v1.AcquireResult.ended:type_name -> mortise.lock.v1.EndedEvent
+	72, // 45: mortise.node.v1.ListResult.locks:type_name -> mortise.lock.v1.DescribeResponse
+	80, // 46: mortise.node.v1.ListResult.owns:type_name -> mortise.placement.v1.Selector
 	28, // 47: mortise.node.v1.LocateResult.located:type_name -> mortise.node.v1.Located
 	3,  // 48: mortise.node.v1.LocateResult.elsewhere:type_name -> mortise.node.v1.LeaderHint
 	27, // 49: mortise.node.v1.LocateResult.ended:type_name -> mortise.node.v1.EndedRegistration
-	68, // 50: mortise.node.v1.EndedRegistration.reason:type_name -> mortise.lock.v1.LostReason
-	74, // 51: mortise.node.v1.EndedRegistration.lost:type_name -> mortise.lock.v1.LostHold
+	70, // 50: mortise.node.v1.EndedRegistration.reason:type_name -> mortise.lock.v1.LostReason
+	76, // 51: mortise.node.v1.EndedRegistration.lost:type_name -> mortise.lock.v1.LostHold
 	30, // 52: mortise.node.v1.ListRegistrationsResult.registrations:type_name -> mortise.node.v1.RegistrationInfo
 	32, // 53: mortise.node.v1.RenewBatch.renewals:type_name -> mortise.node.v1.Renew
-	79, // 54: mortise.node.v1.Renew.known:type_name -> mortise.lock.v1.KnownEpoch
-	80, // 55: mortise.node.v1.Renewed.covered:type_name -> mortise.lock.v1.Covered
+	81, // 54: mortise.node.v1.Renew.known:type_name -> mortise.lock.v1.KnownEpoch
+	82, // 55: mortise.node.v1.Renewed.covered:type_name -> mortise.lock.v1.Covered
 	3,  // 56: mortise.node.v1.Renewed.elsewhere:type_name -> mortise.node.v1.LeaderHint
-	81, // 57: mortise.node.v1.Push.lost:type_name -> mortise.lock.v1.LostEvent
-	82, // 58: mortise.node.v1.Push.registration_ended:type_name -> mortise.lock.v1.RegistrationEndedEvent
+	83, // 57: mortise.node.v1.Push.lost:type_name -> mortise.lock.v1.LostEvent
+	84, // 58: mortise.node.v1.Push.registration_ended:type_name -> mortise.lock.v1.RegistrationEndedEvent
 	35, // 59: mortise.node.v1.Push.moved:type_name -> mortise.node.v1.Moved
 	37, // 60: mortise.node.v1.RaftRequest.hello:type_name -> mortise.node.v1.RaftHello
 	40, // 61: mortise.node.v1.SnapshotRequest.header:type_name -> mortise.node.v1.SnapshotHeader
-	83, // 62: mortise.node.v1.BootstrapRequest.map:type_name -> mortise.placement.v1.Map
-	84, // 63: mortise.node.v1.StatusResponse.status:type_name -> mortise.placement.v1.NodeStatus
-	85, // 64: mortise.node.v1.SetMembersRequest.members:type_name -> mortise.placement.v1.Replica
-	50, // 65: mortise.node.v1.SetMembersResponse.members:type_name -> mortise.node.v1.MemberStatus
-	86, // 66: mortise.node.v1.MoveNamesRequest.handoff:type_name -> mortise.placement.v1.Handoff
-	78, // 67: mortise.node.v1.MoveNamesResponse.moved:type_name -> mortise.placement.v1.Selector
-	78, // 68: mortise.node.v1.CountNamesRequest.names:type_name -> mortise.placement.v1.Selector
-	60, // 69: mortise.node.v1.LoadResponse.total:type_name -> mortise.node.v1.LoadCounters
-	61, // 70: mortise.node.v1.LoadResponse.leads:type_name -> mortise.node.v1.ShardLoadReport
-	59, // 71: mortise.node.v1.LoadResponse.distances:type_name -> mortise.node.v1.RegionDistance
-	62, // 72: mortise.node.v1.LoadResponse.callers:type_name -> mortise.node.v1.CallerCount
-	60, // 73: mortise.node.v1.ShardLoadReport.counters:type_name -> mortise.node.v1.LoadCounters
-	63, // 74: mortise.node.v1.ShardLoadReport.busiest:type_name -> mortise.node.v1.BusyName
-	83, // 75: mortise.node.v1.JoinResponse.map:type_name -> mortise.placement.v1.Map
-	83, // 76: mortise.node.v1.InitPlan.map:type_name -> mortise.placement.v1.Map
+	85, // 62: mortise.node.v1.BootstrapRequest.map:type_name -> mortise.placement.v1.Map
+	86, // 63: mortise.node.v1.StatusResponse.status:type_name -> mortise.placement.v1.NodeStatus
+	87, // 64: mortise.node.v1.SetMembersRequest.members:type_name -> mortise.placement.v1.Replica
+	52, // 65: mortise.node.v1.SetMembersResponse.members:type_name -> mortise.node.v1.MemberStatus
+	88, // 66: mortise.node.v1.MoveNamesRequest.handoff:type_name -> mortise.placement.v1.Handoff
+	80, // 67: mortise.node.v1.MoveNamesResponse.moved:type_name -> mortise.placement.v1.Selector
+	80, // 68: mortise.node.v1.CountNamesRequest.names:type_name -> mortise.placement.v1.Selector
+	62, // 69: mortise.node.v1.LoadResponse.total:type_name -> mortise.node.v1.LoadCounters
+	63, // 70: mortise.node.v1.LoadResponse.leads:type_name -> mortise.node.v1.ShardLoadReport
+	61, // 71: mortise.node.v1.LoadResponse.distances:type_name -> mortise.node.v1.RegionDistance
+	64, // 72: mortise.node.v1.LoadResponse.callers:type_name -> mortise.node.v1.CallerCount
+	62, // 73: mortise.node.v1.ShardLoadReport.counters:type_name -> mortise.node.v1.LoadCounters
+	65, // 74: mortise.node.v1.ShardLoadReport.busiest:type_name -> mortise.node.v1.BusyName
+	85, // 75: mortise.node.v1.JoinResponse.map:type_name -> mortise.placement.v1.Map
+	85, // 76: mortise.node.v1.InitPlan.map:type_name -> mortise.placement.v1.Map
 	0,  // 77: mortise.node.v1.NodeService.Exchange:input_type -> mortise.node.v1.ExchangeRequest
 	36, // 78: mortise.node.v1.PeerService.Raft:input_type -> mortise.node.v1.RaftRequest
 	39, // 79: mortise.node.v1.PeerService.Snapshot:input_type -> mortise.node.v1.SnapshotRequest
 	42, // 80: mortise.node.v1.PeerService.Bootstrap:input_type -> mortise.node.v1.BootstrapRequest
 	44, // 81: mortise.node.v1.PeerService.Status:input_type -> mortise.node.v1.StatusRequest
-	46, // 82: mortise.node.v1.PeerService.Report:input_type -> mortise.node.v1.ReportRequest
-	48, // 83: mortise.node.v1.PeerService.SetMembers:input_type -> mortise.node.v1.SetMembersRequest
-	51, // 84: mortise.node.v1.PeerService.MoveNames:input_type -> mortise.node.v1.MoveNamesRequest
-	53, // 85: mortise.node.v1.PeerService.CountNames:input_type -> mortise.node.v1.CountNamesRequest
-	55, // 86: mortise.node.v1.PeerService.HandoffStep:input_type -> mortise.node.v1.HandoffStepRequest
-	57, // 87: mortise.node.v1.PeerService.Load:input_type -> mortise.node.v1.LoadRequest
-	64, // 88: mortise.node.v1.PeerService.Join:input_type -> mortise.node.v1.JoinRequest
-	2,  // 89: mortise.node.v1.NodeService.Exchange:output_type -> mortise.node.v1.ExchangeResponse
-	38, // 90: mortise.node.v1.PeerService.Raft:output_type -> mortise.node.v1.RaftResponse
-	41, // 91: mortise.node.v1.PeerService.Snapshot:output_type -> mortise.node.v1.SnapshotResponse
-	43, // 92: mortise.node.v1.PeerService.Bootstrap:output_type -> mortise.node.v1.BootstrapResponse
-	45, // 93: mortise.node.v1.PeerService.Status:output_type -> mortise.node.v1.StatusResponse
-	47, // 94: mortise.node.v1.PeerService.Report:output_type -> mortise.node.v1.ReportResponse
-	49, // 95: mortise.node.v1.PeerService.SetMembers:output_type -> mortise.node.v1.SetMembersResponse
-	52, // 96: mortise.node.v1.PeerService.MoveNames:output_type -> mortise.node.v1.MoveNamesResponse
-	54, // 97: mortise.node.v1.PeerService.CountNames:output_type -> mortise.node.v1.CountNamesResponse
-	56, // 98: mortise.node.v1.PeerService.HandoffStep:output_type -> mortise.node.v1.HandoffStepResponse
-	58, // 99: mortise.node.v1.PeerService.Load:output_type -> mortise.node.v1.LoadResponse
-	65, // 100: mortise.node.v1.PeerService.Join:output_type -> mortise.node.v1.JoinResponse
-	89, // [89:101] is the sub-list for method output_type
-	77, // [77:89] is the sub-list for method input_type
+	46, // 82: mortise.node.v1.PeerService.Identify:input_type -> mortise.node.v1.IdentifyRequest
+	48, // 83: mortise.node.v1.PeerService.Report:input_type -> mortise.node.v1.ReportRequest
+	50, // 84: mortise.node.v1.PeerService.SetMembers:input_type -> mortise.node.v1.SetMembersRequest
+	53, // 85: mortise.node.v1.PeerService.MoveNames:input_type -> mortise.node.v1.MoveNamesRequest
+	55, // 86: mortise.node.v1.PeerService.CountNames:input_type -> mortise.node.v1.CountNamesRequest
+	57, // 87: mortise.node.v1.PeerService.HandoffStep:input_type -> mortise.node.v1.HandoffStepRequest
+	59, // 88: mortise.node.v1.PeerService.Load:input_type -> mortise.node.v1.LoadRequest
+	66, // 89: mortise.node.v1.PeerService.Join:input_type -> mortise.node.v1.JoinRequest
+	2,  // 90: mortise.node.v1.NodeService.Exchange:output_type -> mortise.node.v1.ExchangeResponse
+	38, // 91: mortise.node.v1.PeerService.Raft:output_type -> mortise.node.v1.RaftResponse
+	41, // 92: mortise.node.v1.PeerService.Snapshot:output_type -> mortise.node.v1.SnapshotResponse
+	43, // 93: mortise.node.v1.PeerService.Bootstrap:output_type -> mortise.node.v1.BootstrapResponse
+	45, // 94: mortise.node.v1.PeerService.Status:output_type -> mortise.node.v1.StatusResponse
+	47, // 95: mortise.node.v1.PeerService.Identify:output_type -> mortise.node.v1.IdentifyResponse
+	49, // 96: mortise.node.v1.PeerService.Report:output_type -> mortise.node.v1.ReportResponse
+	51, // 97: mortise.node.v1.PeerService.SetMembers:output_type -> mortise.node.v1.SetMembersResponse
+	54, // 98: mortise.node.v1.PeerService.MoveNames:output_type -> mortise.node.v1.MoveNamesResponse
+	56, // 99: mortise.node.v1.PeerService.CountNames:output_type -> mortise.node.v1.CountNamesResponse
+	58, // 100: mortise.node.v1.PeerService.HandoffStep:output_type -> mortise.node.v1.HandoffStepResponse
+	60, // 101: mortise.node.v1.PeerService.Load:output_type -> mortise.node.v1.LoadResponse
+	67, // 102: mortise.node.v1.PeerService.Join:output_type -> mortise.node.v1.JoinResponse
+	90, // [90:103] is the sub-list for method output_type
+	77, // [77:90] is the sub-list for method input_type
 	77, // [77:77] is the sub-list for extension type_name
 	77, // [77:77] is the sub-list for extension extendee
 	0,  // [0:77] is the sub-list for field type_name
@@ -5925,7 +6043,7 @@ func file_mortise_node_v1_node_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_mortise_node_v1_node_proto_rawDesc), len(file_mortise_node_v1_node_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   67,
+			NumMessages:   69,
 			NumExtensions: 0,
 			NumServices:   2,
 		},

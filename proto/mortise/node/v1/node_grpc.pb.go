@@ -137,6 +137,7 @@ const (
 	PeerService_Snapshot_FullMethodName    = "/mortise.node.v1.PeerService/Snapshot"
 	PeerService_Bootstrap_FullMethodName   = "/mortise.node.v1.PeerService/Bootstrap"
 	PeerService_Status_FullMethodName      = "/mortise.node.v1.PeerService/Status"
+	PeerService_Identify_FullMethodName    = "/mortise.node.v1.PeerService/Identify"
 	PeerService_Report_FullMethodName      = "/mortise.node.v1.PeerService/Report"
 	PeerService_SetMembers_FullMethodName  = "/mortise.node.v1.PeerService/SetMembers"
 	PeerService_MoveNames_FullMethodName   = "/mortise.node.v1.PeerService/MoveNames"
@@ -162,6 +163,9 @@ type PeerServiceClient interface {
 	Bootstrap(ctx context.Context, in *BootstrapRequest, opts ...grpc.CallOption) (*BootstrapResponse, error)
 	// Status is the node's own part of ClusterStatus.
 	Status(ctx context.Context, in *StatusRequest, opts ...grpc.CallOption) (*StatusResponse, error)
+	// Identify names the process behind an address, so that a clone of its data
+	// directory can detect it. It waits for neither the workers nor the disk.
+	Identify(ctx context.Context, in *IdentifyRequest, opts ...grpc.CallOption) (*IdentifyResponse, error)
 	// Report tells the leader of the meta shard where a node is now. Another
 	// node refuses with FAILED_PRECONDITION; ask the leader.
 	Report(ctx context.Context, in *ReportRequest, opts ...grpc.CallOption) (*ReportResponse, error)
@@ -241,6 +245,16 @@ func (c *peerServiceClient) Status(ctx context.Context, in *StatusRequest, opts 
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(StatusResponse)
 	err := c.cc.Invoke(ctx, PeerService_Status_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *peerServiceClient) Identify(ctx context.Context, in *IdentifyRequest, opts ...grpc.CallOption) (*IdentifyResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(IdentifyResponse)
+	err := c.cc.Invoke(ctx, PeerService_Identify_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -333,6 +347,9 @@ type PeerServiceServer interface {
 	Bootstrap(context.Context, *BootstrapRequest) (*BootstrapResponse, error)
 	// Status is the node's own part of ClusterStatus.
 	Status(context.Context, *StatusRequest) (*StatusResponse, error)
+	// Identify names the process behind an address, so that a clone of its data
+	// directory can detect it. It waits for neither the workers nor the disk.
+	Identify(context.Context, *IdentifyRequest) (*IdentifyResponse, error)
 	// Report tells the leader of the meta shard where a node is now. Another
 	// node refuses with FAILED_PRECONDITION; ask the leader.
 	Report(context.Context, *ReportRequest) (*ReportResponse, error)
@@ -383,6 +400,9 @@ func (UnimplementedPeerServiceServer) Bootstrap(context.Context, *BootstrapReque
 }
 func (UnimplementedPeerServiceServer) Status(context.Context, *StatusRequest) (*StatusResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Status not implemented")
+}
+func (UnimplementedPeerServiceServer) Identify(context.Context, *IdentifyRequest) (*IdentifyResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method Identify not implemented")
 }
 func (UnimplementedPeerServiceServer) Report(context.Context, *ReportRequest) (*ReportResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Report not implemented")
@@ -472,6 +492,24 @@ func _PeerService_Status_Handler(srv interface{}, ctx context.Context, dec func(
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(PeerServiceServer).Status(ctx, req.(*StatusRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _PeerService_Identify_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(IdentifyRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(PeerServiceServer).Identify(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: PeerService_Identify_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(PeerServiceServer).Identify(ctx, req.(*IdentifyRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -616,6 +654,10 @@ var PeerService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Status",
 			Handler:    _PeerService_Status_Handler,
+		},
+		{
+			MethodName: "Identify",
+			Handler:    _PeerService_Identify_Handler,
 		},
 		{
 			MethodName: "Report",

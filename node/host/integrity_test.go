@@ -1,0 +1,117 @@
+package host
+
+import (
+	"fmt"
+	"os"
+	"strings"
+	"testing"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+)
+
+// copyNode stops a node, copies its data directory and restarts it. It returns a configuration for the copy.
+func (c *testCluster) copyNode(i int) Config {
+	c.t.Helper()
+	c.shutDown(i)
+	cfg := c.config(i)
+	if err := os.CopyFS(cfg.DataDir+"-copy", os.DirFS(cfg.DataDir)); err != nil {
+		c.t.Fatal(err)
+	}
+	cfg.DataDir += "-copy"
+	cfg.cloneTimeout = 10 * time.Second
+	c.start(i)
+	c.ready()
+	for _, n := range c.nodes {
+		c.eventually("the map lists the new address", func() bool {
+			return nodeOf(n.placed.Load(), uint64(c.nodes[i].running.Load().node)).Address == c.nodes[i].address
+		})
+	}
+	return cfg
+}
+
+func (c *testCluster) shutDown(i int) {
+	c.t.Helper()
+	n := c.nodes[i]
+	c.nodes[i] = nil
+	if err := n.Shutdown(c.t.Context()); err != nil {
+		c.t.Fatal(err)
+	}
+}
+
+// runUntilFatal runs a node outside the cluster's bookkeeping and checks the error with which it stops.
+func (c *testCluster) runUntilFatal(cfg Config, started func(*Node), want string) {
+	c.t.Helper()
+	fatal := make(chan error, 1)
+	cfg.OnFatal = func(err error) { fatal <- err }
+	n, err := Open(cfg)
+	if err != nil {
+		c.t.Fatal(err)
+	}
+	defer func() { _ = n.Kill() }()
+	started(n)
+	c.eventually("the node stops", func() bool { return len(fatal) > 0 })
+	if err := <-fatal; !strings.Contains(err.Error(), want) {
+		c.t.Fatalf("stopped with %v, want %q", err, want)
+	}
+}
+
+func mustNotOpen(t *testing.T, cfg Config, want string) {
+	t.Helper()
+	n, err := Open(cfg)
+	if err == nil {
+		_ = n.Kill()
+	}
+	if err == nil || !strings.Contains(err.Error(), want) {
+		t.Fatalf("Open: %v, want %q", err, want)
+	}
+}
+
+func TestRestoredDirectoryIsQuarantined(t *testing.T) {
+	t.Parallel()
+	c := newTestCluster(t, 3)
+	m := c.init(4)
+	old := c.copyNode(2)
+	g := &testGateway{c: c}
+	for i := range 16 {
+		g.acquire(m, 1, fmt.Sprint("lock", i))
+	}
+	c.eventually("n3 has applied the grants", func() bool {
+		holds := uint64(0)
+		for _, r := range c.nodes[2].status(false).Replicas {
+			holds += r.Holds
+		}
+		return holds == 16
+	})
+	c.shutDown(2)
+	c.runUntilFatal(old, func(*Node) {}, "lost entries that it acknowledged")
+	mustNotOpen(t, old, "mortise node replace n3")
+	g.acquire(m, 1, "afterwards")
+}
+
+func TestCloneDoesNotStart(t *testing.T) {
+	t.Parallel()
+	c := newTestCluster(t, 3)
+	c.init(1)
+	mustNotOpen(t, c.copyNode(2), "already running at "+c.nodes[2].address)
+}
+
+// The clone's map is too old to lead it to the original, so both run until it receives a newer one.
+func TestLaterCloneExits(t *testing.T) {
+	t.Parallel()
+	c := newTestCluster(t, 1)
+	c.init(1)
+	cfg := c.copyNode(0)
+	original := c.nodes[0]
+	c.runUntilFatal(cfg, func(clone *Node) {
+		if err := original.checkClone(clone.address); err != nil {
+			t.Errorf("the earlier process yields: %v", err)
+		}
+		if err := clone.checkClone(clone.address); err != nil {
+			t.Errorf("a process yields to itself: %v", err)
+		}
+		m := proto.CloneOf(original.placed.Load())
+		m.Generation += 100
+		clone.setMap(m)
+	}, "already running at "+original.address)
+}
