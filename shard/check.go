@@ -86,6 +86,15 @@ func (k *checker) registrations() {
 		if uint32(plain+cont) != r.holds || uint32(cont) != r.contends || uint32(waits) != r.waiting {
 			k.fail(6, "registration %d: counts differ from its lists", r.number)
 		}
+		var checksum uint64
+		for _, l := range []list{r.plain, r.contended, r.waits} {
+			for h := l.head; h != none; h = m.acqs.at(h).next {
+				checksum += m.acquireID(m.acqs.at(h)).Seq
+			}
+		}
+		if checksum != r.checksum {
+			k.fail(6, "registration %d: the checksum differs from its lists", r.number)
+		}
 		for i := range r.outcomes {
 			if k.list(slot, r.outcomes[i], acqOutcome) != int(r.remembered[i]) {
 				k.fail(7, "registration %d: outcomes are miscounted", r.number)

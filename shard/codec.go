@@ -105,8 +105,6 @@ func (c *coder) command(x *Command) {
 		c.varint(&x.TTL)
 		c.uvarint(&x.Attachment)
 		c.uvarint(&x.DoneBelow)
-	case KindAttach:
-		c.acting(x)
 	case KindAcquire:
 		c.acting(x)
 		c.id(&x.Acquire)

@@ -13,7 +13,6 @@ func sampleBatch() Batch {
 	id, rid := AcquireID{Seq: 300}, AcquireID{RequestID: [16]byte{1, 2}}
 	return Batch{Time: 5, WallMS: -3, Commands: []Command{
 		{Kind: KindRegister, Session: SessionID{9}, Client: "c", TTL: 1e10, Attachment: 2, DoneBelow: 4},
-		{Kind: KindAttach, Registration: 1, Attachment: 2, DoneBelow: 3},
 		{Kind: KindAcquire, Registration: 1, Attachment: 2, DoneBelow: 3, Acquire: id, Name: "n", Mode: Counted, Permits: 2, Limit: 3, Wait: 4, LockDelay: 5},
 		{Kind: KindWaitOver, Registration: 1, Acquire: rid, Name: "n"},
 		{Kind: KindCancel, Registration: 1, Attachment: 1, DoneBelow: 1, Acquire: rid, Name: "n"},

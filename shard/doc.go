@@ -17,8 +17,8 @@
 //
 //   - Register finds or makes the session's registration. A session whose last
 //     registration here was closed or revoked, or expired unless it has a stream,
-//     is refused for as long as that is remembered (ended.go). Attach raises the attachment in
-//     force. Every command with an attachment above the one in force raises it;
+//     is refused for as long as that is remembered (ended.go).
+//     Every command with an attachment above the one in force raises it;
 //     below it (and not 0) it is refused.
 //   - Acquire grants, queues or refuses. A duplicate answers the present truth
 //     of its acquire. A refusal is final for that AcquireID: whoever wants to

@@ -96,7 +96,7 @@ func (m *Machine) collect(f *frozenRec) {
 		for _, first := range []uint32{v.holder, v.waiter} {
 			for a := first; a != none; a = m.acqs.at(a).lnext {
 				r := m.acqs.at(a)
-				f.members = append(f.members, member{m.regs.at(r.reg).number, r.token, a, r.state() == acqWaiting})
+				f.members = append(f.members, member{m.regs.at(r.reg).number, r.token, r.checksum(), a, r.state() == acqWaiting})
 				if l.extra == none {
 					break
 				}
@@ -169,7 +169,7 @@ func (m *Machine) tellMembers(f *frozenRec, what Change) {
 		}
 		last = x.reg
 		if slot, ok := m.numbers[x.reg]; ok {
-			m.news(slot, EpochEvent{Change: what, Selector: &sel, Shard: f.to}, 0)
+			m.news(slot, f.seqs(x.reg), EpochEvent{Change: what, Selector: &sel, Shard: f.to}, 0)
 		}
 	}
 }

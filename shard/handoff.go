@@ -107,6 +107,7 @@ type frozenRec struct {
 type member struct {
 	reg   Registration
 	token uint64 // or place among all waits
+	seq   uint64 // 0 for a unary acquire
 	acq   uint32
 	waits bool
 }

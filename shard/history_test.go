@@ -110,9 +110,6 @@ func (h *history) command() Command {
 	switch n := r.Intn(100); {
 	case n < 8 || reg == 0:
 		return Command{Kind: KindRegister, Session: SessionID{byte(1 + r.Intn(5))}, Client: fmt.Sprintf("c%d", r.Intn(9)), TTL: 1e10, Attachment: act.Attachment}
-	case n < 10:
-		act.Kind = KindAttach
-		return act
 	case n < 55:
 		c.Kind, c.Acquire, c.Mode = KindAcquire, h.id(), Mode(1+r.Intn(3))
 		if r.Intn(3) > 0 { // favour one mode per name, so that queues form

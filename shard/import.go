@@ -164,7 +164,7 @@ func (m *Machine) takeIn(t *Machine) {
 		if i, ok := slices.BinarySearchFunc(f.left, r.number, func(x Remaining, n Registration) int { return cmp.Compare(x.Registration, n) }); ok {
 			left = f.left[i].Left
 		}
-		m.news(in.slots[s].slot, EpochEvent{Change: ChangeImported, Selector: &sel, Shard: t.id}, left)
+		m.news(in.slots[s].slot, f.seqs(r.number), EpochEvent{Change: ChangeImported, Selector: &sel, Shard: t.id}, left)
 	}
 	var marked []member
 	for _, x := range f.members {

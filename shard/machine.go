@@ -28,6 +28,7 @@ type Machine struct {
 	leftovers []endedReg
 	movedBare int // moved slices whose registrations have been forgotten
 	crossings []crossing
+	changes   changeLog
 	restored  uint64 // generation of the snapshot that this machine was restored from
 	removals  removals
 
@@ -150,10 +151,6 @@ func (m *Machine) command(c *Command, res *Result) {
 	switch c.Kind {
 	case KindRegister:
 		m.register(c, res)
-	case KindAttach:
-		if slot, ok := m.acting(c, res); ok {
-			m.inForce(slot, res)
-		}
 	case KindAcquire:
 		m.acquire(c, res)
 	case KindWaitOver:
@@ -189,6 +186,7 @@ func (m *Machine) event(e Event) { m.out.Events = append(m.out.Events, e) }
 // tidy removes a bounded part of what is over by rule. Nothing that anyone can
 // observe depends on how far it has come (invariant 9).
 func (m *Machine) tidy() {
+	m.changes.expire(m.time)
 	m.reap(m.removals.holds)
 	for i := 0; i < m.removals.outcomes && m.outcomes.head != none; i++ {
 		if m.remembers(m.acqs.at(m.outcomes.head)) {

@@ -177,8 +177,6 @@ func (m *model) command(c Command) (res Result) {
 		m.regs[r.view.Registration] = r
 		m.inForce(r, &res)
 		m.events = append(m.events, Event{Kind: EventRegistered, Session: c.Session, Registration: res.Registration, Epoch: res.Epoch, TTL: c.TTL})
-	case KindAttach:
-		m.acting(c, &res)
 	case KindAcquire:
 		m.acquire(c, &res)
 	case KindWaitOver:
@@ -264,6 +262,10 @@ func (m *model) acquire(c Command, res *Result) {
 	if c.Acquire.Seq != 0 && c.Acquire.Seq < r.doneBelow {
 		res.Status = StatusStale
 		return
+	}
+	nonEmpty := func() bool { return r.count(AcquireGranted, nil)+r.count(AcquireWaiting, nil) > 0 }
+	if r.view.Attachment != 0 && !nonEmpty() {
+		defer func() { res.Activated = nonEmpty() }()
 	}
 	if a := r.acqs[c.Acquire]; a != nil {
 		if a.name != c.Name || a.mode != 0 && (a.mode != c.Mode || c.Acquire.Seq == 0 && !sameAsked(a.asked, c)) {

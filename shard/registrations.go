@@ -107,10 +107,11 @@ func (m *Machine) enrol(slot uint32) {
 
 // news records an epoch event and tells the session. left is what remains of its
 // deadline, for ChangeImported.
-func (m *Machine) news(slot uint32, e EpochEvent, left int64) {
+func (m *Machine) news(slot uint32, seqs []uint64, e EpochEvent, left int64) {
 	r := m.regs.mut(&m.cow, slot)
 	r.epoch++
 	e.Epoch = r.epoch
+	m.changes.add(changeKey{r.number, r.epoch}, seqs)
 	r.events = append(r.events, e)
 	if n := len(r.events) - int(m.limits.EventsPerRegistration); n > 0 {
 		r.events = r.events[n:]

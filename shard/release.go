@@ -139,7 +139,7 @@ func (m *Machine) letGo(h uint32, hash uint64, why Reason, news bool) {
 	a := m.acqs.at(h)
 	slot := a.reg
 	if news {
-		m.news(slot, EpochEvent{
+		m.news(slot, []uint64{a.checksum()}, EpochEvent{
 			Name: string(m.nameOf(m.locks.at(a.lock))), Token: Token(a.token), Acquire: m.acquireID(a), Reason: why,
 			By: strings.Clone(m.now.By), Why: strings.Clone(m.now.Why),
 		}, 0)

@@ -210,7 +210,7 @@ func (s *story) parse(t *testing.T, d *datadriven.TestData, f []string) Command 
 		}
 	}
 	kinds := map[string]Kind{
-		"register": KindRegister, "attach": KindAttach, "acquire": KindAcquire, "cancel": KindCancel, "release": KindRelease,
+		"register": KindRegister, "acquire": KindAcquire, "cancel": KindCancel, "release": KindRelease,
 		"expire": KindExpire, "close": KindClose, "leave": KindLeave, "wake": KindWake, "force-release": KindForceRelease,
 	}
 	if c.Kind = kinds[f[0]]; c.Kind == 0 {
@@ -283,7 +283,7 @@ func (s *story) command(c Command) string {
 		return showHandoff(c)
 	}
 	name := map[Kind]string{
-		KindRegister: "register", KindAttach: "attach", KindAcquire: "acquire", KindWaitOver: "wait-over", KindCancel: "cancel",
+		KindRegister: "register", KindAcquire: "acquire", KindWaitOver: "wait-over", KindCancel: "cancel",
 		KindRelease: "release", KindExpire: "expire", KindClose: "close", KindLeave: "leave", KindWake: "wake", KindForceRelease: "force-release",
 	}[c.Kind]
 	if c.Client != "" {

@@ -42,7 +42,6 @@ type Kind uint8
 // Kinds of commands; doc.go says what each does.
 const (
 	KindRegister     Kind = 1
-	KindAttach       Kind = 2
 	KindAcquire      Kind = 3
 	KindWaitOver     Kind = 4
 	KindCancel       Kind = 5

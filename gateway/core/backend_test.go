@@ -214,16 +214,6 @@ func (s *mshard) apply(req *nodev1.Request) *nodev1.Response {
 		}
 		r.att = max(r.att, q.Register.Attachment)
 		return &nodev1.Response{Result: &nodev1.Response_Register{Register: &nodev1.RegisterResult{Registration: r.num, Attachment: r.att, Epoch: r.epoch}}}
-	case *nodev1.Request_Attach:
-		r := s.regs[q.Attach.Registration]
-		if r == nil || !r.live {
-			return refuse(codes.FailedPrecondition, reasonNoRegistration)
-		}
-		if q.Attach.Attachment < r.att {
-			return refuse(codes.Aborted, reasonOldAttachment)
-		}
-		r.att = q.Attach.Attachment
-		return done()
 	case *nodev1.Request_Acquire:
 		r, no := s.acting(q.Acquire.Acting)
 		if no != nil {

@@ -50,6 +50,7 @@ func (c *Core) shed(name string, now Time) *lockv1.Failure {
 	if s == nil || !s.congestion.standing(now) {
 		return nil
 	}
+	s.shedding = true
 	f := fail(codes.ResourceExhausted, ReasonOverloaded, "", "", fmt.Sprintf("shard %d is overloaded; retry later", id))
 	f.Detail.Shard, f.Detail.RetryAfterMs = uint32(id), millis(min(s.congestion.latency, time.Second))
 	return f

@@ -56,6 +56,7 @@ type reg struct {
 	// listing: an inventory is asked for; relist: once more after that. So a
 	// client has one list per shard on the way, however often it asks.
 	listing, relist bool
+	since           uint64 // the epoch after which the next inventory must report changes; 0: list everything
 
 	// Renewals.
 	sentAt    Time   // of the last retry
@@ -118,7 +119,7 @@ func (c *Core) list(g *reg, now Time, out *Output) {
 	}
 	g.listing = true
 	r := &request{owner: &regRequest{g}, sess: g.sess}
-	r.pb.Op = &nodev1.Request_Inventory{Inventory: &nodev1.Inventory{Registration: g.num,
+	r.pb.Op = &nodev1.Request_Inventory{Inventory: &nodev1.Inventory{Registration: g.num, SinceEpoch: g.since,
 		Patient: g.state == regLive && g.sess.stream != nil && g.sess.ttl >= patientTTL}}
 	c.start(g.shard, r, now, out)
 }

@@ -34,6 +34,7 @@ type shardState struct {
 	unblock timer
 
 	congestion congestion
+	shedding   bool // an acquire was rejected since the last request was sent
 
 	resting resting
 	near    bool // in the region of this gateway
@@ -217,6 +218,7 @@ func (c *Core) send(n *node, r *request, now Time, out *Output) {
 	pb := &nodev1.Request{Id: r.id, MapGeneration: c.generation, Op: r.pb.Op}
 	if r.shard != nil {
 		pb.Shard, r.term = uint32(r.shard.id), r.shard.term
+		pb.Shedding, r.shard.shedding = r.shard.shedding, false
 	}
 	o := c.nodeOut(n, out)
 	o.Requests = append(o.Requests, pb)

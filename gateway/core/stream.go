@@ -307,7 +307,7 @@ func (c *Core) streamOp(st *stream, o *lockv1.SessionOp, now Time, out *Output) 
 	case *lockv1.SessionOp_Close:
 		c.closeOp(st, o.Close.GetAllListed(), now, out)
 	case *lockv1.SessionOp_Inventory:
-		c.inventoryOp(st.sess, o.Inventory.GetShards(), now, out)
+		c.inventoryOp(st.sess, o.Inventory, now, out)
 	case *lockv1.SessionOp_Open, *lockv1.SessionOp_Resume:
 		c.protocol(st, "ops", "may hold open or resume only as the first operation of a stream", now, out)
 	default:
@@ -315,14 +315,24 @@ func (c *Core) streamOp(st *stream, o *lockv1.SessionOp, now Time, out *Output) 
 	}
 }
 
-func (c *Core) inventoryOp(s *session, shards []uint32, now Time, out *Output) {
+func (c *Core) inventoryOp(s *session, op *lockv1.InventoryOp, now Time, out *Output) {
+	shards, since := op.GetShards(), op.GetSince()
 	if len(shards) == 0 {
 		for _, g := range s.regs {
 			shards = append(shards, uint32(g.shard.id))
 		}
 	}
 	for _, id := range shards {
+		var known *lockv1.KnownEpoch
+		if len(since) > 0 && since[0].Shard == id {
+			known, since = since[0], since[1:]
+		}
 		if g := s.find(shardID(id)); g != nil && g.state == regLive {
+			if known.GetRegistration() != g.num {
+				g.since = 0
+			} else if !g.relist { // else the earlier request includes this one
+				g.since = known.GetEpoch()
+			}
 			c.list(g, now, out)
 		} else if c.shards[shardID(id)] != nil {
 			c.follow(s, shardID(id), now, out) // lists after registering

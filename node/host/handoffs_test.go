@@ -130,7 +130,7 @@ func TestStepsFindTheLeader(t *testing.T) {
 	if d := step(c.nodes[0], 77, 1); !errors.Is(d.Err, worker.ErrNotLeader) {
 		t.Errorf("a shard that is nowhere: %+v", d)
 	}
-	for what, command := range map[string][]shard.Command{"none": nil, "another": {{Kind: shard.KindAttach, Registration: 1}}, "two": {{Kind: shard.KindBegin, Handoff: &shard.Handoff{ID: 1}}, {Kind: shard.KindBegin, Handoff: &shard.Handoff{ID: 1}}}} {
+	for what, command := range map[string][]shard.Command{"none": nil, "another": {{Kind: shard.KindLeave, Registration: 1}}, "two": {{Kind: shard.KindBegin, Handoff: &shard.Handoff{ID: 1}}, {Kind: shard.KindBegin, Handoff: &shard.Handoff{ID: 1}}}} {
 		b := shard.Batch{Commands: command}
 		_, err := peerService{n: c.nodes[0]}.HandoffStep(t.Context(), &nodev1.HandoffStepRequest{ClusterId: m.ClusterId, Shard: 1, Command: b.AppendTo(nil)})
 		if status.Code(err) != codes.InvalidArgument || !strings.HasPrefix(status.Convert(err).Message(), "command") {

@@ -57,9 +57,6 @@ func (r *replica) answer(p *proposal, o *op, res *shard.Result) {
 		r.speaks(res.Registration, o.stream)
 		resp.Result = &nodev1.Response_Register{Register: &nodev1.RegisterResult{
 			Registration: uint64(res.Registration), Epoch: res.Epoch, Attachment: res.Attachment}}
-	case shard.KindAttach:
-		r.speaks(o.reg, o.stream)
-		resp.Result = &nodev1.Response_Done{Done: &nodev1.Done{}}
 	case shard.KindCancel, shard.KindRelease:
 		resp.Result = &nodev1.Response_Done{Done: &nodev1.Done{}}
 	case shard.KindClose:

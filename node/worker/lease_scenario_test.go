@@ -207,9 +207,9 @@ func TestNewAttachment(t *testing.T) {
 	acks := s.watch()
 	c := s.client(1, 2_000)
 	c.mustAcquire(s.nameIn(1, 2)) // an empty registration does not expire
-	if r := s.do(1, 77, &nodev1.Request{Op: &nodev1.Request_Attach{Attach: &nodev1.Attach{Registration: c.reg, Attachment: 2}}}); r.GetDone() == nil {
-		t.Fatalf("attach: %v", r)
-	}
+	resumed := *c
+	resumed.stream, resumed.attach = c.stream+1000, 2
+	resumed.register()
 	for range 30 {
 		c.renew()
 		s.run(100 * milli)

@@ -71,8 +71,8 @@ func (w *Worker) AddLoad(r *load.Report) {
 	r.Total.Bytes += c.AppliedBytes
 	// A per-name budget enforces fairness and says nothing about the node's capacity.
 	rejected := c.Refused - c.NameRefused
-	r.Overloaded = r.Overloaded || rejected > w.reportedRejections
-	w.reportedRejections = rejected
+	r.Overloaded = r.Overloaded || w.gatewayShed || rejected > w.reportedRejections
+	w.reportedRejections, w.gatewayShed = rejected, false
 }
 
 // Loads reports on every shard that is led here, in order. Between steps only.

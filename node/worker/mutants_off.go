@@ -10,6 +10,7 @@ import (
 // Known bugs that test builds can switch on, one at a time, to prove that the
 // simulator finds them (ops/sim). Here they are off, and the compiler drops them.
 const (
+	mutantDeltaWithoutScope = false
 	mutantRaisedAfterRecord = false
 	mutantIdleAfterAcquire  = false
 	mutantIdleAfterImport   = false

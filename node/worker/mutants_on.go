@@ -9,6 +9,7 @@ import (
 
 // Known bugs, off until switched on.
 var (
+	mutantDeltaWithoutScope bool
 	mutantRaisedAfterRecord bool
 	mutantIdleAfterAcquire  bool
 	mutantIdleAfterImport   bool
@@ -32,6 +33,7 @@ var (
 
 // Mutants are the switches by name. Test builds only.
 var Mutants = map[string]*bool{
+	"inventory delta omits departed holds":               &mutantDeltaWithoutScope,
 	"acquire raises a deadline that a transfer recorded": &mutantRaisedAfterRecord,
 	"acquire leaves its registration idle":               &mutantIdleAfterAcquire,
 	"import leaves its registration idle":                &mutantIdleAfterImport,

@@ -240,7 +240,7 @@ func (r *replica) serve(it *readItem) {
 		r.beginList(it.stream, it.req.Id, op.List)
 		return
 	case *nodev1.Request_Inventory:
-		r.inventory(it.stream, shard.Registration(op.Inventory.Registration), resp)
+		r.inventory(it.stream, op.Inventory, resp)
 	case *nodev1.Request_ListRegistrations:
 		res := listRegistrations(r.m.Registrations, op.ListRegistrations)
 		resp.Result = &nodev1.Response_ListRegistrations{ListRegistrations: res}
@@ -305,8 +305,13 @@ const inventoryPart = 256 << 10
 
 // inventory answers with all parts but the last, which it puts into resp. What is
 // in frozen slices is left out: this shard renews it no more.
-func (r *replica) inventory(s StreamID, reg shard.Registration, resp *nodev1.Response) {
-	epoch, holds, waits, ok := r.m.Inventory(reg)
+func (r *replica) inventory(s StreamID, q *nodev1.Inventory, resp *nodev1.Response) {
+	reg := shard.Registration(q.Registration)
+	delta, isDelta := r.m.InventorySince(reg, q.SinceEpoch, inventoryPart/binary.MaxVarintLen64)
+	epoch, holds, waits, ok := delta.Epoch, delta.Holds, delta.Waits, isDelta
+	if !isDelta {
+		epoch, holds, waits, ok = r.m.Inventory(reg)
+	}
 	if !ok {
 		res := shard.Result{Status: shard.StatusNoRegistration}
 		if to := r.m.MovedTo(reg); len(to) > 0 {
@@ -315,7 +320,7 @@ func (r *replica) inventory(s StreamID, reg shard.Registration, resp *nodev1.Res
 		resp.Failure, resp.MovedTo = r.failure(&op{reg: reg}, &res), uint32(res.Shard)
 		return
 	}
-	r.w.budget -= len(holds) + len(waits)
+	r.w.budget -= len(holds) + len(waits) + len(delta.Scope)
 	elsewhere, frozen := shardIDs(r.m.Elsewhere(reg)), r.m.FrozenSlices()
 	leaves := func(name string) bool {
 		return slices.ContainsFunc(frozen, func(f shard.FrozenSlice) bool { return f.Selector.Contains(name) })
@@ -345,6 +350,12 @@ func (r *replica) inventory(s StreamID, reg shard.Registration, resp *nodev1.Res
 	for _, x := range waits {
 		room(x.Name)
 		inv.Waits = append(inv.Waits, &lockv1.InventoryWait{Seq: x.Acquire.Seq, Name: x.Name})
+	}
+	if mutantDeltaWithoutScope {
+		delta.Scope = nil
+	}
+	if isDelta {
+		inv.Delta = &lockv1.InventoryDelta{Scope: delta.Scope, Checksum: delta.Checksum}
 	}
 	resp.Result = &nodev1.Response_Inventory{Inventory: inv}
 }

@@ -27,6 +27,7 @@ const (
 // request takes one command or read from the admission queue.
 func (w *Worker) request(q *arrival) {
 	req := q.Req
+	w.gatewayShed = w.gatewayShed || req.GetShedding()
 	if op, ok := req.GetOp().(*nodev1.Request_Locate); ok {
 		w.locate(q.Stream, req.Id, op.Locate)
 		return
@@ -90,12 +91,6 @@ func command(req *nodev1.Request, c *shard.Command) *lockv1.Failure {
 		}
 		copy(c.Session[:], q.SessionId)
 		return nil
-	case *nodev1.Request_Attach:
-		c.Kind, c.Registration, c.Attachment = shard.KindAttach, shard.Registration(op.Attach.Registration), op.Attach.Attachment
-		if c.Attachment == 0 {
-			return invalid("attachment", "must be 1 or more")
-		}
-		return checkRegistration(c)
 	case *nodev1.Request_Acquire:
 		return acquireCommand(op.Acquire, c)
 	case *nodev1.Request_Cancel:

@@ -59,7 +59,9 @@ type Worker struct {
 	counters  Counters
 	// reportedRejections is the number of capacity rejections at the previous AddLoad.
 	reportedRejections uint64
-	failed             bool
+	// gatewayShed is set if a gateway has rejected acquires for a shard here since then.
+	gatewayShed bool
+	failed      bool
 }
 
 // Counters count since New. Read them between steps.

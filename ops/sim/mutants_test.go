@@ -44,7 +44,7 @@ func TestMutants(t *testing.T) {
 		set(name, true)
 		began, found := time.Now(), false
 		for k := range *withinFlag {
-			seed := uint64(max(*firstFlag, 0) + int64(k))
+			seed := *firstFlag + uint64(k)
 			if !wanted(seed) {
 				continue
 			}

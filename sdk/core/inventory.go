@@ -45,6 +45,9 @@ func (s *Session) askInventory(now Time, out *Output) {
 	for _, id := range s.shardOrder {
 		if r := s.shards[id]; r.needsInventory() {
 			op.Shards = append(op.Shards, id)
+			if !r.resync && r.known != 0 {
+				op.Since = append(op.Since, &lockv1.KnownEpoch{Shard: id, Registration: r.number, Epoch: r.known})
+			}
 			if r.resync = false; !r.pending {
 				r.asked, r.pending = now, true
 			}
@@ -102,7 +105,7 @@ func (s *Session) inventory(e *lockv1.InventoryEvent, now Time, out *Output) {
 	// asked for. Whether that is younger than the list or was lost before it, the
 	// events tell, which are therefore not taken for known (K6).
 	complete := true
-	for _, a := range r.sortedMembers() {
+	for _, a := range s.inScope(r, e.Delta) {
 		token, ok := listed[a.seq]
 		switch {
 		case s.bySeq[a.seq] != a:
@@ -143,10 +146,31 @@ func (s *Session) inventory(e *lockv1.InventoryEvent, now Time, out *Output) {
 			s.ghost(w.Seq, w.Name, 0, out)
 		}
 	}
+	if e.Delta != nil && e.Delta.Checksum != r.checksum {
+		s.suspectGhost(e.Shard, now)
+	} else if e.Delta != nil {
+		for _, a := range s.backed {
+			_, changed := slices.BinarySearch(e.Delta.Scope, a.seq)
+			a.listed = a.listed || a.reg == reg && !changed
+		}
+	}
 	s.settle(e, r, complete, now, out)
 	for _, a := range s.backed {
 		a.listed = false // what ended it since would be told by the next list
 	}
+}
+
+// inScope returns the members of r that an inventory reports on, in seq order.
+func (s *Session) inScope(r *registration, delta *lockv1.InventoryDelta) (members []*acquire) {
+	if delta == nil {
+		return r.sortedMembers()
+	}
+	for _, seq := range delta.Scope {
+		if a := s.bySeq[seq]; a != nil && s.registrationOf(a) == r {
+			members = append(members, a)
+		}
+	}
+	return members
 }
 
 // settle credits what waited for a list, as far as this one tells enough. What was

@@ -1338,7 +1338,10 @@ func (x *CloseOp) GetAllListed() bool {
 type InventoryOp struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Shards to list; empty: all that this stream has used or resumed.
-	Shards        []uint32 `protobuf:"varint,1,rep,packed,name=shards,proto3" json:"shards,omitempty"`
+	Shards []uint32 `protobuf:"varint,1,rep,packed,name=shards,proto3" json:"shards,omitempty"`
+	// For these registrations the changes after the given epoch are enough; see
+	// InventoryEvent.delta. Entries are in the order of shards.
+	Since         []*KnownEpoch `protobuf:"bytes,2,rep,name=since,proto3" json:"since,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1376,6 +1379,13 @@ func (*InventoryOp) Descriptor() ([]byte, []int) {
 func (x *InventoryOp) GetShards() []uint32 {
 	if x != nil {
 		return x.Shards
+	}
+	return nil
+}
+
+func (x *InventoryOp) GetSince() []*KnownEpoch {
+	if x != nil {
+		return x.Since
 	}
 	return nil
 }
@@ -2653,7 +2663,10 @@ type InventoryEvent struct {
 	// Shards to which something of the registration is moving or moved lately. What
 	// is missing here is not lost by that: it keeps the lease that it has, and is
 	// renewed with the registration whose inventory lists it, with the same token.
-	Elsewhere     []uint32 `protobuf:"varint,8,rep,packed,name=elsewhere,proto3" json:"elsewhere,omitempty"`
+	Elsewhere []uint32 `protobuf:"varint,8,rep,packed,name=elsewhere,proto3" json:"elsewhere,omitempty"`
+	// Set in the last part if the list has only the changes that InventoryOp.since
+	// asked for.
+	Delta         *InventoryDelta `protobuf:"bytes,9,opt,name=delta,proto3" json:"delta,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2744,6 +2757,68 @@ func (x *InventoryEvent) GetElsewhere() []uint32 {
 	return nil
 }
 
+func (x *InventoryEvent) GetDelta() *InventoryDelta {
+	if x != nil {
+		return x.Delta
+	}
+	return nil
+}
+
+// InventoryDelta restricts an inventory to the seqs that epoch events affected.
+type InventoryDelta struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Ascending. A seq in scope that is not listed has left the registration.
+	Scope []uint64 `protobuf:"varint,1,rep,packed,name=scope,proto3" json:"scope,omitempty"`
+	// Of the full inventory, as in KnownEpoch.
+	Checksum      uint64 `protobuf:"varint,2,opt,name=checksum,proto3" json:"checksum,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *InventoryDelta) Reset() {
+	*x = InventoryDelta{}
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[30]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *InventoryDelta) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*InventoryDelta) ProtoMessage() {}
+
+func (x *InventoryDelta) ProtoReflect() protoreflect.Message {
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[30]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use InventoryDelta.ProtoReflect.Descriptor instead.
+func (*InventoryDelta) Descriptor() ([]byte, []int) {
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{30}
+}
+
+func (x *InventoryDelta) GetScope() []uint64 {
+	if x != nil {
+		return x.Scope
+	}
+	return nil
+}
+
+func (x *InventoryDelta) GetChecksum() uint64 {
+	if x != nil {
+		return x.Checksum
+	}
+	return 0
+}
+
 // InventoryHold is one hold of the session.
 type InventoryHold struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -2756,7 +2831,7 @@ type InventoryHold struct {
 
 func (x *InventoryHold) Reset() {
 	*x = InventoryHold{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[30]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2768,7 +2843,7 @@ func (x *InventoryHold) String() string {
 func (*InventoryHold) ProtoMessage() {}
 
 func (x *InventoryHold) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[30]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2781,7 +2856,7 @@ func (x *InventoryHold) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InventoryHold.ProtoReflect.Descriptor instead.
 func (*InventoryHold) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{30}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *InventoryHold) GetSeq() uint64 {
@@ -2816,7 +2891,7 @@ type InventoryWait struct {
 
 func (x *InventoryWait) Reset() {
 	*x = InventoryWait{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[31]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2828,7 +2903,7 @@ func (x *InventoryWait) String() string {
 func (*InventoryWait) ProtoMessage() {}
 
 func (x *InventoryWait) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[31]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2841,7 +2916,7 @@ func (x *InventoryWait) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InventoryWait.ProtoReflect.Descriptor instead.
 func (*InventoryWait) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{31}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *InventoryWait) GetSeq() uint64 {
@@ -2868,7 +2943,7 @@ type ClosedEvent struct {
 
 func (x *ClosedEvent) Reset() {
 	*x = ClosedEvent{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[32]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2880,7 +2955,7 @@ func (x *ClosedEvent) String() string {
 func (*ClosedEvent) ProtoMessage() {}
 
 func (x *ClosedEvent) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[32]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2893,7 +2968,7 @@ func (x *ClosedEvent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClosedEvent.ProtoReflect.Descriptor instead.
 func (*ClosedEvent) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{32}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *ClosedEvent) GetFailure() *Failure {
@@ -2912,7 +2987,7 @@ type GoAwayEvent struct {
 
 func (x *GoAwayEvent) Reset() {
 	*x = GoAwayEvent{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[33]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2924,7 +2999,7 @@ func (x *GoAwayEvent) String() string {
 func (*GoAwayEvent) ProtoMessage() {}
 
 func (x *GoAwayEvent) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[33]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2937,7 +3012,7 @@ func (x *GoAwayEvent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GoAwayEvent.ProtoReflect.Descriptor instead.
 func (*GoAwayEvent) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{33}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{34}
 }
 
 // FailedEvent is an error of the stream as a whole (a bad session string,
@@ -2951,7 +3026,7 @@ type FailedEvent struct {
 
 func (x *FailedEvent) Reset() {
 	*x = FailedEvent{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[34]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2963,7 +3038,7 @@ func (x *FailedEvent) String() string {
 func (*FailedEvent) ProtoMessage() {}
 
 func (x *FailedEvent) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[34]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2976,7 +3051,7 @@ func (x *FailedEvent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FailedEvent.ProtoReflect.Descriptor instead.
 func (*FailedEvent) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{34}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *FailedEvent) GetFailure() *Failure {
@@ -2999,7 +3074,7 @@ type OpenSessionRequest struct {
 
 func (x *OpenSessionRequest) Reset() {
 	*x = OpenSessionRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[35]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3011,7 +3086,7 @@ func (x *OpenSessionRequest) String() string {
 func (*OpenSessionRequest) ProtoMessage() {}
 
 func (x *OpenSessionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[35]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3024,7 +3099,7 @@ func (x *OpenSessionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OpenSessionRequest.ProtoReflect.Descriptor instead.
 func (*OpenSessionRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{35}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *OpenSessionRequest) GetClient() string {
@@ -3051,7 +3126,7 @@ type OpenSessionResponse struct {
 
 func (x *OpenSessionResponse) Reset() {
 	*x = OpenSessionResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[36]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3063,7 +3138,7 @@ func (x *OpenSessionResponse) String() string {
 func (*OpenSessionResponse) ProtoMessage() {}
 
 func (x *OpenSessionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[36]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3076,7 +3151,7 @@ func (x *OpenSessionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OpenSessionResponse.ProtoReflect.Descriptor instead.
 func (*OpenSessionResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{36}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *OpenSessionResponse) GetSessionId() string {
@@ -3102,7 +3177,7 @@ type KeepAliveRequest struct {
 
 func (x *KeepAliveRequest) Reset() {
 	*x = KeepAliveRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[37]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3114,7 +3189,7 @@ func (x *KeepAliveRequest) String() string {
 func (*KeepAliveRequest) ProtoMessage() {}
 
 func (x *KeepAliveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[37]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3127,7 +3202,7 @@ func (x *KeepAliveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeepAliveRequest.ProtoReflect.Descriptor instead.
 func (*KeepAliveRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{37}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *KeepAliveRequest) GetSessionId() string {
@@ -3165,7 +3240,7 @@ type KeepAliveResponse struct {
 
 func (x *KeepAliveResponse) Reset() {
 	*x = KeepAliveResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[38]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3177,7 +3252,7 @@ func (x *KeepAliveResponse) String() string {
 func (*KeepAliveResponse) ProtoMessage() {}
 
 func (x *KeepAliveResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[38]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3190,7 +3265,7 @@ func (x *KeepAliveResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeepAliveResponse.ProtoReflect.Descriptor instead.
 func (*KeepAliveResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{38}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *KeepAliveResponse) GetRenewed() bool {
@@ -3230,7 +3305,7 @@ type CloseSessionRequest struct {
 
 func (x *CloseSessionRequest) Reset() {
 	*x = CloseSessionRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[39]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3242,7 +3317,7 @@ func (x *CloseSessionRequest) String() string {
 func (*CloseSessionRequest) ProtoMessage() {}
 
 func (x *CloseSessionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[39]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3255,7 +3330,7 @@ func (x *CloseSessionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CloseSessionRequest.ProtoReflect.Descriptor instead.
 func (*CloseSessionRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{39}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *CloseSessionRequest) GetSessionId() string {
@@ -3273,7 +3348,7 @@ type CloseSessionResponse struct {
 
 func (x *CloseSessionResponse) Reset() {
 	*x = CloseSessionResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[40]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3285,7 +3360,7 @@ func (x *CloseSessionResponse) String() string {
 func (*CloseSessionResponse) ProtoMessage() {}
 
 func (x *CloseSessionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[40]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3298,7 +3373,7 @@ func (x *CloseSessionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CloseSessionResponse.ProtoReflect.Descriptor instead.
 func (*CloseSessionResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{40}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{41}
 }
 
 type AcquireRequest struct {
@@ -3326,7 +3401,7 @@ type AcquireRequest struct {
 
 func (x *AcquireRequest) Reset() {
 	*x = AcquireRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[41]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3338,7 +3413,7 @@ func (x *AcquireRequest) String() string {
 func (*AcquireRequest) ProtoMessage() {}
 
 func (x *AcquireRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[41]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3351,7 +3426,7 @@ func (x *AcquireRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AcquireRequest.ProtoReflect.Descriptor instead.
 func (*AcquireRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{41}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *AcquireRequest) GetSessionId() string {
@@ -3435,7 +3510,7 @@ type AcquireResponse struct {
 
 func (x *AcquireResponse) Reset() {
 	*x = AcquireResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[42]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3447,7 +3522,7 @@ func (x *AcquireResponse) String() string {
 func (*AcquireResponse) ProtoMessage() {}
 
 func (x *AcquireResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[42]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3460,7 +3535,7 @@ func (x *AcquireResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AcquireResponse.ProtoReflect.Descriptor instead.
 func (*AcquireResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{42}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *AcquireResponse) GetGranted() bool {
@@ -3520,7 +3595,7 @@ type ReleaseRequest struct {
 
 func (x *ReleaseRequest) Reset() {
 	*x = ReleaseRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[43]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3532,7 +3607,7 @@ func (x *ReleaseRequest) String() string {
 func (*ReleaseRequest) ProtoMessage() {}
 
 func (x *ReleaseRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[43]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3545,7 +3620,7 @@ func (x *ReleaseRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReleaseRequest.ProtoReflect.Descriptor instead.
 func (*ReleaseRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{43}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *ReleaseRequest) GetName() string {
@@ -3584,7 +3659,7 @@ type ReleaseResponse struct {
 
 func (x *ReleaseResponse) Reset() {
 	*x = ReleaseResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[44]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3596,7 +3671,7 @@ func (x *ReleaseResponse) String() string {
 func (*ReleaseResponse) ProtoMessage() {}
 
 func (x *ReleaseResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[44]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3609,7 +3684,7 @@ func (x *ReleaseResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReleaseResponse.ProtoReflect.Descriptor instead.
 func (*ReleaseResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{44}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{45}
 }
 
 type CancelRequest struct {
@@ -3623,7 +3698,7 @@ type CancelRequest struct {
 
 func (x *CancelRequest) Reset() {
 	*x = CancelRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[45]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3635,7 +3710,7 @@ func (x *CancelRequest) String() string {
 func (*CancelRequest) ProtoMessage() {}
 
 func (x *CancelRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[45]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3648,7 +3723,7 @@ func (x *CancelRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelRequest.ProtoReflect.Descriptor instead.
 func (*CancelRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{45}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *CancelRequest) GetSessionId() string {
@@ -3680,7 +3755,7 @@ type CancelResponse struct {
 
 func (x *CancelResponse) Reset() {
 	*x = CancelResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[46]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3692,7 +3767,7 @@ func (x *CancelResponse) String() string {
 func (*CancelResponse) ProtoMessage() {}
 
 func (x *CancelResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[46]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3705,7 +3780,7 @@ func (x *CancelResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelResponse.ProtoReflect.Descriptor instead.
 func (*CancelResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{46}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{47}
 }
 
 type DescribeRequest struct {
@@ -3717,7 +3792,7 @@ type DescribeRequest struct {
 
 func (x *DescribeRequest) Reset() {
 	*x = DescribeRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[47]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3729,7 +3804,7 @@ func (x *DescribeRequest) String() string {
 func (*DescribeRequest) ProtoMessage() {}
 
 func (x *DescribeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[47]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3742,7 +3817,7 @@ func (x *DescribeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DescribeRequest.ProtoReflect.Descriptor instead.
 func (*DescribeRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{47}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *DescribeRequest) GetName() string {
@@ -3772,7 +3847,7 @@ type DescribeResponse struct {
 
 func (x *DescribeResponse) Reset() {
 	*x = DescribeResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[48]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3784,7 +3859,7 @@ func (x *DescribeResponse) String() string {
 func (*DescribeResponse) ProtoMessage() {}
 
 func (x *DescribeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[48]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3797,7 +3872,7 @@ func (x *DescribeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DescribeResponse.ProtoReflect.Descriptor instead.
 func (*DescribeResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{48}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *DescribeResponse) GetName() string {
@@ -3871,7 +3946,7 @@ type Waiter struct {
 
 func (x *Waiter) Reset() {
 	*x = Waiter{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[49]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3883,7 +3958,7 @@ func (x *Waiter) String() string {
 func (*Waiter) ProtoMessage() {}
 
 func (x *Waiter) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[49]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3896,7 +3971,7 @@ func (x *Waiter) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Waiter.ProtoReflect.Descriptor instead.
 func (*Waiter) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{49}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *Waiter) GetClient() string {
@@ -3947,7 +4022,7 @@ type ListRequest struct {
 
 func (x *ListRequest) Reset() {
 	*x = ListRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[50]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3959,7 +4034,7 @@ func (x *ListRequest) String() string {
 func (*ListRequest) ProtoMessage() {}
 
 func (x *ListRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[50]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3972,7 +4047,7 @@ func (x *ListRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRequest.ProtoReflect.Descriptor instead.
 func (*ListRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{50}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *ListRequest) GetPrefix() string {
@@ -4012,7 +4087,7 @@ type ListResponse struct {
 
 func (x *ListResponse) Reset() {
 	*x = ListResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[51]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4024,7 +4099,7 @@ func (x *ListResponse) String() string {
 func (*ListResponse) ProtoMessage() {}
 
 func (x *ListResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[51]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4037,7 +4112,7 @@ func (x *ListResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListResponse.ProtoReflect.Descriptor instead.
 func (*ListResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{51}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *ListResponse) GetLocks() []*DescribeResponse {
@@ -4071,7 +4146,7 @@ type CheckTokenRequest struct {
 
 func (x *CheckTokenRequest) Reset() {
 	*x = CheckTokenRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[52]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4083,7 +4158,7 @@ func (x *CheckTokenRequest) String() string {
 func (*CheckTokenRequest) ProtoMessage() {}
 
 func (x *CheckTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[52]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4096,7 +4171,7 @@ func (x *CheckTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckTokenRequest.ProtoReflect.Descriptor instead.
 func (*CheckTokenRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{52}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *CheckTokenRequest) GetName() string {
@@ -4122,7 +4197,7 @@ type CheckTokenResponse struct {
 
 func (x *CheckTokenResponse) Reset() {
 	*x = CheckTokenResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[53]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4134,7 +4209,7 @@ func (x *CheckTokenResponse) String() string {
 func (*CheckTokenResponse) ProtoMessage() {}
 
 func (x *CheckTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[53]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4147,7 +4222,7 @@ func (x *CheckTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckTokenResponse.ProtoReflect.Descriptor instead.
 func (*CheckTokenResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{53}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *CheckTokenResponse) GetCurrent() bool {
@@ -4173,7 +4248,7 @@ type ForceReleaseRequest struct {
 
 func (x *ForceReleaseRequest) Reset() {
 	*x = ForceReleaseRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[54]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4185,7 +4260,7 @@ func (x *ForceReleaseRequest) String() string {
 func (*ForceReleaseRequest) ProtoMessage() {}
 
 func (x *ForceReleaseRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[54]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4198,7 +4273,7 @@ func (x *ForceReleaseRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForceReleaseRequest.ProtoReflect.Descriptor instead.
 func (*ForceReleaseRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{54}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *ForceReleaseRequest) GetName() string {
@@ -4234,7 +4309,7 @@ type ForceReleaseResponse struct {
 
 func (x *ForceReleaseResponse) Reset() {
 	*x = ForceReleaseResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[55]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4246,7 +4321,7 @@ func (x *ForceReleaseResponse) String() string {
 func (*ForceReleaseResponse) ProtoMessage() {}
 
 func (x *ForceReleaseResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[55]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4259,7 +4334,7 @@ func (x *ForceReleaseResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForceReleaseResponse.ProtoReflect.Descriptor instead.
 func (*ForceReleaseResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{55}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *ForceReleaseResponse) GetReleased() []*Holder {
@@ -4288,7 +4363,7 @@ type ListSessionsRequest struct {
 
 func (x *ListSessionsRequest) Reset() {
 	*x = ListSessionsRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[56]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4300,7 +4375,7 @@ func (x *ListSessionsRequest) String() string {
 func (*ListSessionsRequest) ProtoMessage() {}
 
 func (x *ListSessionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[56]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4313,7 +4388,7 @@ func (x *ListSessionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSessionsRequest.ProtoReflect.Descriptor instead.
 func (*ListSessionsRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{56}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *ListSessionsRequest) GetClientPrefix() string {
@@ -4344,7 +4419,7 @@ type ListSessionsResponse struct {
 
 func (x *ListSessionsResponse) Reset() {
 	*x = ListSessionsResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[57]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4356,7 +4431,7 @@ func (x *ListSessionsResponse) String() string {
 func (*ListSessionsResponse) ProtoMessage() {}
 
 func (x *ListSessionsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[57]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4369,7 +4444,7 @@ func (x *ListSessionsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSessionsResponse.ProtoReflect.Descriptor instead.
 func (*ListSessionsResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{57}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *ListSessionsResponse) GetSessions() []*SessionInfo {
@@ -4410,7 +4485,7 @@ type SessionInfo struct {
 
 func (x *SessionInfo) Reset() {
 	*x = SessionInfo{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[58]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4422,7 +4497,7 @@ func (x *SessionInfo) String() string {
 func (*SessionInfo) ProtoMessage() {}
 
 func (x *SessionInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[58]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4435,7 +4510,7 @@ func (x *SessionInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SessionInfo.ProtoReflect.Descriptor instead.
 func (*SessionInfo) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{58}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *SessionInfo) GetId() string {
@@ -4492,7 +4567,7 @@ type RevokeSessionRequest struct {
 
 func (x *RevokeSessionRequest) Reset() {
 	*x = RevokeSessionRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[59]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4504,7 +4579,7 @@ func (x *RevokeSessionRequest) String() string {
 func (*RevokeSessionRequest) ProtoMessage() {}
 
 func (x *RevokeSessionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[59]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4517,7 +4592,7 @@ func (x *RevokeSessionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeSessionRequest.ProtoReflect.Descriptor instead.
 func (*RevokeSessionRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{59}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *RevokeSessionRequest) GetId() string {
@@ -4550,7 +4625,7 @@ type RevokeSessionResponse struct {
 
 func (x *RevokeSessionResponse) Reset() {
 	*x = RevokeSessionResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[60]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4562,7 +4637,7 @@ func (x *RevokeSessionResponse) String() string {
 func (*RevokeSessionResponse) ProtoMessage() {}
 
 func (x *RevokeSessionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[60]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4575,7 +4650,7 @@ func (x *RevokeSessionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeSessionResponse.ProtoReflect.Descriptor instead.
 func (*RevokeSessionResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{60}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *RevokeSessionResponse) GetHoldsReleased() uint64 {
@@ -4702,9 +4777,10 @@ const file_mortise_lock_v1_lock_proto_rawDesc = "" +
 	"\x05token\x18\x03 \x01(\x04R\x05token\"(\n" +
 	"\aCloseOp\x12\x1d\n" +
 	"\n" +
-	"all_listed\x18\x01 \x01(\bR\tallListed\"%\n" +
+	"all_listed\x18\x01 \x01(\bR\tallListed\"X\n" +
 	"\vInventoryOp\x12\x16\n" +
-	"\x06shards\x18\x01 \x03(\rR\x06shards\"n\n" +
+	"\x06shards\x18\x01 \x03(\rR\x06shards\x121\n" +
+	"\x05since\x18\x02 \x03(\v2\x1b.mortise.lock.v1.KnownEpochR\x05since\"n\n" +
 	"\x0fSessionResponse\x12$\n" +
 	"\x0eserver_time_ms\x18\x01 \x01(\x04R\fserverTimeMs\x125\n" +
 	"\x06events\x18\x02 \x03(\v2\x1d.mortise.lock.v1.SessionEventR\x06events\"\xe5\x06\n" +
@@ -4790,7 +4866,7 @@ const file_mortise_lock_v1_lock_proto_rawDesc = "" +
 	"\x06reason\x18\x03 \x01(\x0e2\x1b.mortise.lock.v1.LostReasonR\x06reason\x12\x0e\n" +
 	"\x02by\x18\x04 \x01(\tR\x02by\x12\x10\n" +
 	"\x03why\x18\x05 \x01(\tR\x03why\x12\x1c\n" +
-	"\telsewhere\x18\x06 \x03(\rR\telsewhere\"\x92\x02\n" +
+	"\telsewhere\x18\x06 \x03(\rR\telsewhere\"\xc9\x02\n" +
 	"\x0eInventoryEvent\x12\x14\n" +
 	"\x05shard\x18\x01 \x01(\rR\x05shard\x12\"\n" +
 	"\fregistration\x18\x02 \x01(\x04R\fregistration\x12\x14\n" +
@@ -4799,7 +4875,11 @@ const file_mortise_lock_v1_lock_proto_rawDesc = "" +
 	"\x05waits\x18\x05 \x03(\v2\x1e.mortise.lock.v1.InventoryWaitR\x05waits\x12\x12\n" +
 	"\x04part\x18\x06 \x01(\rR\x04part\x12\x12\n" +
 	"\x04more\x18\a \x01(\bR\x04more\x12\x1c\n" +
-	"\telsewhere\x18\b \x03(\rR\telsewhere\"K\n" +
+	"\telsewhere\x18\b \x03(\rR\telsewhere\x125\n" +
+	"\x05delta\x18\t \x01(\v2\x1f.mortise.lock.v1.InventoryDeltaR\x05delta\"B\n" +
+	"\x0eInventoryDelta\x12\x14\n" +
+	"\x05scope\x18\x01 \x03(\x04R\x05scope\x12\x1a\n" +
+	"\bchecksum\x18\x02 \x01(\x04R\bchecksum\"K\n" +
 	"\rInventoryHold\x12\x10\n" +
 	"\x03seq\x18\x01 \x01(\x04R\x03seq\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x14\n" +
@@ -4997,7 +5077,7 @@ func file_mortise_lock_v1_lock_proto_rawDescGZIP() []byte {
 }
 
 var file_mortise_lock_v1_lock_proto_enumTypes = make([]protoimpl.EnumInfo, 4)
-var file_mortise_lock_v1_lock_proto_msgTypes = make([]protoimpl.MessageInfo, 61)
+var file_mortise_lock_v1_lock_proto_msgTypes = make([]protoimpl.MessageInfo, 62)
 var file_mortise_lock_v1_lock_proto_goTypes = []any{
 	(Mode)(0),                      // 0: mortise.lock.v1.Mode
 	(Tier)(0),                      // 1: mortise.lock.v1.Tier
@@ -5033,37 +5113,38 @@ var file_mortise_lock_v1_lock_proto_goTypes = []any{
 	(*LostEvent)(nil),              // 31: mortise.lock.v1.LostEvent
 	(*RegistrationEndedEvent)(nil), // 32: mortise.lock.v1.RegistrationEndedEvent
 	(*InventoryEvent)(nil),         // 33: mortise.lock.v1.InventoryEvent
-	(*InventoryHold)(nil),          // 34: mortise.lock.v1.InventoryHold
-	(*InventoryWait)(nil),          // 35: mortise.lock.v1.InventoryWait
-	(*ClosedEvent)(nil),            // 36: mortise.lock.v1.ClosedEvent
-	(*GoAwayEvent)(nil),            // 37: mortise.lock.v1.GoAwayEvent
-	(*FailedEvent)(nil),            // 38: mortise.lock.v1.FailedEvent
-	(*OpenSessionRequest)(nil),     // 39: mortise.lock.v1.OpenSessionRequest
-	(*OpenSessionResponse)(nil),    // 40: mortise.lock.v1.OpenSessionResponse
-	(*KeepAliveRequest)(nil),       // 41: mortise.lock.v1.KeepAliveRequest
-	(*KeepAliveResponse)(nil),      // 42: mortise.lock.v1.KeepAliveResponse
-	(*CloseSessionRequest)(nil),    // 43: mortise.lock.v1.CloseSessionRequest
-	(*CloseSessionResponse)(nil),   // 44: mortise.lock.v1.CloseSessionResponse
-	(*AcquireRequest)(nil),         // 45: mortise.lock.v1.AcquireRequest
-	(*AcquireResponse)(nil),        // 46: mortise.lock.v1.AcquireResponse
-	(*ReleaseRequest)(nil),         // 47: mortise.lock.v1.ReleaseRequest
-	(*ReleaseResponse)(nil),        // 48: mortise.lock.v1.ReleaseResponse
-	(*CancelRequest)(nil),          // 49: mortise.lock.v1.CancelRequest
-	(*CancelResponse)(nil),         // 50: mortise.lock.v1.CancelResponse
-	(*DescribeRequest)(nil),        // 51: mortise.lock.v1.DescribeRequest
-	(*DescribeResponse)(nil),       // 52: mortise.lock.v1.DescribeResponse
-	(*Waiter)(nil),                 // 53: mortise.lock.v1.Waiter
-	(*ListRequest)(nil),            // 54: mortise.lock.v1.ListRequest
-	(*ListResponse)(nil),           // 55: mortise.lock.v1.ListResponse
-	(*CheckTokenRequest)(nil),      // 56: mortise.lock.v1.CheckTokenRequest
-	(*CheckTokenResponse)(nil),     // 57: mortise.lock.v1.CheckTokenResponse
-	(*ForceReleaseRequest)(nil),    // 58: mortise.lock.v1.ForceReleaseRequest
-	(*ForceReleaseResponse)(nil),   // 59: mortise.lock.v1.ForceReleaseResponse
-	(*ListSessionsRequest)(nil),    // 60: mortise.lock.v1.ListSessionsRequest
-	(*ListSessionsResponse)(nil),   // 61: mortise.lock.v1.ListSessionsResponse
-	(*SessionInfo)(nil),            // 62: mortise.lock.v1.SessionInfo
-	(*RevokeSessionRequest)(nil),   // 63: mortise.lock.v1.RevokeSessionRequest
-	(*RevokeSessionResponse)(nil),  // 64: mortise.lock.v1.RevokeSessionResponse
+	(*InventoryDelta)(nil),         // 34: mortise.lock.v1.InventoryDelta
+	(*InventoryHold)(nil),          // 35: mortise.lock.v1.InventoryHold
+	(*InventoryWait)(nil),          // 36: mortise.lock.v1.InventoryWait
+	(*ClosedEvent)(nil),            // 37: mortise.lock.v1.ClosedEvent
+	(*GoAwayEvent)(nil),            // 38: mortise.lock.v1.GoAwayEvent
+	(*FailedEvent)(nil),            // 39: mortise.lock.v1.FailedEvent
+	(*OpenSessionRequest)(nil),     // 40: mortise.lock.v1.OpenSessionRequest
+	(*OpenSessionResponse)(nil),    // 41: mortise.lock.v1.OpenSessionResponse
+	(*KeepAliveRequest)(nil),       // 42: mortise.lock.v1.KeepAliveRequest
+	(*KeepAliveResponse)(nil),      // 43: mortise.lock.v1.KeepAliveResponse
+	(*CloseSessionRequest)(nil),    // 44: mortise.lock.v1.CloseSessionRequest
+	(*CloseSessionResponse)(nil),   // 45: mortise.lock.v1.CloseSessionResponse
+	(*AcquireRequest)(nil),         // 46: mortise.lock.v1.AcquireRequest
+	(*AcquireResponse)(nil),        // 47: mortise.lock.v1.AcquireResponse
+	(*ReleaseRequest)(nil),         // 48: mortise.lock.v1.ReleaseRequest
+	(*ReleaseResponse)(nil),        // 49: mortise.lock.v1.ReleaseResponse
+	(*CancelRequest)(nil),          // 50: mortise.lock.v1.CancelRequest
+	(*CancelResponse)(nil),         // 51: mortise.lock.v1.CancelResponse
+	(*DescribeRequest)(nil),        // 52: mortise.lock.v1.DescribeRequest
+	(*DescribeResponse)(nil),       // 53: mortise.lock.v1.DescribeResponse
+	(*Waiter)(nil),                 // 54: mortise.lock.v1.Waiter
+	(*ListRequest)(nil),            // 55: mortise.lock.v1.ListRequest
+	(*ListResponse)(nil),           // 56: mortise.lock.v1.ListResponse
+	(*CheckTokenRequest)(nil),      // 57: mortise.lock.v1.CheckTokenRequest
+	(*CheckTokenResponse)(nil),     // 58: mortise.lock.v1.CheckTokenResponse
+	(*ForceReleaseRequest)(nil),    // 59: mortise.lock.v1.ForceReleaseRequest
+	(*ForceReleaseResponse)(nil),   // 60: mortise.lock.v1.ForceReleaseResponse
+	(*ListSessionsRequest)(nil),    // 61: mortise.lock.v1.ListSessionsRequest
+	(*ListSessionsResponse)(nil),   // 62: mortise.lock.v1.ListSessionsResponse
+	(*SessionInfo)(nil),            // 63: mortise.lock.v1.SessionInfo
+	(*RevokeSessionRequest)(nil),   // 64: mortise.lock.v1.RevokeSessionRequest
+	(*RevokeSessionResponse)(nil),  // 65: mortise.lock.v1.RevokeSessionResponse
 }
 var file_mortise_lock_v1_lock_proto_depIdxs = []int32{
 	5,  // 0: mortise.lock.v1.Failure.detail:type_name -> mortise.lock.v1.ErrorDetail
@@ -5081,80 +5162,82 @@ var file_mortise_lock_v1_lock_proto_depIdxs = []int32{
 	12, // 12: mortise.lock.v1.RenewOp.known:type_name -> mortise.lock.v1.KnownEpoch
 	0,  // 13: mortise.lock.v1.AcquireOp.mode:type_name -> mortise.lock.v1.Mode
 	1,  // 14: mortise.lock.v1.AcquireOp.tier:type_name -> mortise.lock.v1.Tier
-	19, // 15: mortise.lock.v1.SessionResponse.events:type_name -> mortise.lock.v1.SessionEvent
-	20, // 16: mortise.lock.v1.SessionEvent.opened:type_name -> mortise.lock.v1.OpenedEvent
-	21, // 17: mortise.lock.v1.SessionEvent.resumed:type_name -> mortise.lock.v1.ResumedEvent
-	22, // 18: mortise.lock.v1.SessionEvent.renewed:type_name -> mortise.lock.v1.RenewedEvent
-	26, // 19: mortise.lock.v1.SessionEvent.granted:type_name -> mortise.lock.v1.GrantedEvent
-	27, // 20: mortise.lock.v1.SessionEvent.waiting:type_name -> mortise.lock.v1.WaitingEvent
-	28, // 21: mortise.lock.v1.SessionEvent.ended:type_name -> mortise.lock.v1.EndedEvent
-	29, // 22: mortise.lock.v1.SessionEvent.cancelled:type_name -> mortise.lock.v1.CancelledEvent
-	30, // 23: mortise.lock.v1.SessionEvent.released:type_name -> mortise.lock.v1.ReleasedEvent
-	31, // 24: mortise.lock.v1.SessionEvent.lost:type_name -> mortise.lock.v1.LostEvent
-	32, // 25: mortise.lock.v1.SessionEvent.registration_ended:type_name -> mortise.lock.v1.RegistrationEndedEvent
-	33, // 26: mortise.lock.v1.SessionEvent.inventory:type_name -> mortise.lock.v1.InventoryEvent
-	36, // 27: mortise.lock.v1.SessionEvent.closed:type_name -> mortise.lock.v1.ClosedEvent
-	37, // 28: mortise.lock.v1.SessionEvent.go_away:type_name -> mortise.lock.v1.GoAwayEvent
-	38, // 29: mortise.lock.v1.SessionEvent.failed:type_name -> mortise.lock.v1.FailedEvent
-	23, // 30: mortise.lock.v1.RenewedEvent.covered:type_name -> mortise.lock.v1.Covered
-	24, // 31: mortise.lock.v1.Covered.events:type_name -> mortise.lock.v1.EpochEvent
-	25, // 32: mortise.lock.v1.EpochEvent.lost:type_name -> mortise.lock.v1.LostHold
-	2,  // 33: mortise.lock.v1.LostHold.reason:type_name -> mortise.lock.v1.LostReason
-	6,  // 34: mortise.lock.v1.WaitingEvent.holders:type_name -> mortise.lock.v1.Holder
-	3,  // 35: mortise.lock.v1.EndedEvent.reason:type_name -> mortise.lock.v1.EndReason
-	6,  // 36: mortise.lock.v1.EndedEvent.holders:type_name -> mortise.lock.v1.Holder
-	4,  // 37: mortise.lock.v1.EndedEvent.failure:type_name -> mortise.lock.v1.Failure
-	4,  // 38: mortise.lock.v1.CancelledEvent.failure:type_name -> mortise.lock.v1.Failure
-	4,  // 39: mortise.lock.v1.ReleasedEvent.failure:type_name -> mortise.lock.v1.Failure
-	25, // 40: mortise.lock.v1.LostEvent.hold:type_name -> mortise.lock.v1.LostHold
-	2,  // 41: mortise.lock.v1.RegistrationEndedEvent.reason:type_name -> mortise.lock.v1.LostReason
-	34, // 42: mortise.lock.v1.InventoryEvent.holds:type_name -> mortise.lock.v1.InventoryHold
-	35, // 43: mortise.lock.v1.InventoryEvent.waits:type_name -> mortise.lock.v1.InventoryWait
-	4,  // 44: mortise.lock.v1.ClosedEvent.failure:type_name -> mortise.lock.v1.Failure
-	4,  // 45: mortise.lock.v1.FailedEvent.failure:type_name -> mortise.lock.v1.Failure
-	25, // 46: mortise.lock.v1.KeepAliveResponse.lost:type_name -> mortise.lock.v1.LostHold
-	0,  // 47: mortise.lock.v1.AcquireRequest.mode:type_name -> mortise.lock.v1.Mode
-	1,  // 48: mortise.lock.v1.AcquireRequest.tier:type_name -> mortise.lock.v1.Tier
-	6,  // 49: mortise.lock.v1.AcquireResponse.holders:type_name -> mortise.lock.v1.Holder
-	6,  // 50: mortise.lock.v1.DescribeResponse.holders:type_name -> mortise.lock.v1.Holder
-	0,  // 51: mortise.lock.v1.DescribeResponse.mode:type_name -> mortise.lock.v1.Mode
-	53, // 52: mortise.lock.v1.DescribeResponse.queue:type_name -> mortise.lock.v1.Waiter
-	0,  // 53: mortise.lock.v1.Waiter.mode:type_name -> mortise.lock.v1.Mode
-	52, // 54: mortise.lock.v1.ListResponse.locks:type_name -> mortise.lock.v1.DescribeResponse
-	6,  // 55: mortise.lock.v1.ForceReleaseResponse.released:type_name -> mortise.lock.v1.Holder
-	62, // 56: mortise.lock.v1.ListSessionsResponse.sessions:type_name -> mortise.lock.v1.SessionInfo
-	25, // 57: mortise.lock.v1.RevokeSessionResponse.released:type_name -> mortise.lock.v1.LostHold
-	7,  // 58: mortise.lock.v1.LockService.Session:input_type -> mortise.lock.v1.SessionRequest
-	39, // 59: mortise.lock.v1.LockService.OpenSession:input_type -> mortise.lock.v1.OpenSessionRequest
-	41, // 60: mortise.lock.v1.LockService.KeepAlive:input_type -> mortise.lock.v1.KeepAliveRequest
-	43, // 61: mortise.lock.v1.LockService.CloseSession:input_type -> mortise.lock.v1.CloseSessionRequest
-	45, // 62: mortise.lock.v1.LockService.Acquire:input_type -> mortise.lock.v1.AcquireRequest
-	47, // 63: mortise.lock.v1.LockService.Release:input_type -> mortise.lock.v1.ReleaseRequest
-	49, // 64: mortise.lock.v1.LockService.Cancel:input_type -> mortise.lock.v1.CancelRequest
-	51, // 65: mortise.lock.v1.LockService.Describe:input_type -> mortise.lock.v1.DescribeRequest
-	54, // 66: mortise.lock.v1.LockService.List:input_type -> mortise.lock.v1.ListRequest
-	56, // 67: mortise.lock.v1.LockService.CheckToken:input_type -> mortise.lock.v1.CheckTokenRequest
-	58, // 68: mortise.lock.v1.LockService.ForceRelease:input_type -> mortise.lock.v1.ForceReleaseRequest
-	60, // 69: mortise.lock.v1.LockService.ListSessions:input_type -> mortise.lock.v1.ListSessionsRequest
-	63, // 70: mortise.lock.v1.LockService.RevokeSession:input_type -> mortise.lock.v1.RevokeSessionRequest
-	18, // 71: mortise.lock.v1.LockService.Session:output_type -> mortise.lock.v1.SessionResponse
-	40, // 72: mortise.lock.v1.LockService.OpenSession:output_type -> mortise.lock.v1.OpenSessionResponse
-	42, // 73: mortise.lock.v1.LockService.KeepAlive:output_type -> mortise.lock.v1.KeepAliveResponse
-	44, // 74: mortise.lock.v1.LockService.CloseSession:output_type -> mortise.lock.v1.CloseSessionResponse
-	46, // 75: mortise.lock.v1.LockService.Acquire:output_type -> mortise.lock.v1.AcquireResponse
-	48, // 76: mortise.lock.v1.LockService.Release:output_type -> mortise.lock.v1.ReleaseResponse
-	50, // 77: mortise.lock.v1.LockService.Cancel:output_type -> mortise.lock.v1.CancelResponse
-	52, // 78: mortise.lock.v1.LockService.Describe:output_type -> mortise.lock.v1.DescribeResponse
-	55, // 79: mortise.lock.v1.LockService.List:output_type -> mortise.lock.v1.ListResponse
-	57, // 80: mortise.lock.v1.LockService.CheckToken:output_type -> mortise.lock.v1.CheckTokenResponse
-	59, // 81: mortise.lock.v1.LockService.ForceRelease:output_type -> mortise.lock.v1.ForceReleaseResponse
-	61, // 82: mortise.lock.v1.LockService.ListSessions:output_type -> mortise.lock.v1.ListSessionsResponse
-	64, // 83: mortise.lock.v1.LockService.RevokeSession:output_type -> mortise.lock.v1.RevokeSessionResponse
-	71, // [71:84] is the sub-list for method output_type
-	58, // [58:71] is the sub-list for method input_type
-	58, // [58:58] is the sub-list for extension type_name
-	58, // [58:58] is the sub-list for extension extendee
-	0,  // [0:58] is the sub-list for field type_name
+	12, // 15: mortise.lock.v1.InventoryOp.since:type_name -> mortise.lock.v1.KnownEpoch
+	19, // 16: mortise.lock.v1.SessionResponse.events:type_name -> mortise.lock.v1.SessionEvent
+	20, // 17: mortise.lock.v1.SessionEvent.opened:type_name -> mortise.lock.v1.OpenedEvent
+	21, // 18: mortise.lock.v1.SessionEvent.resumed:type_name -> mortise.lock.v1.ResumedEvent
+	22, // 19: mortise.lock.v1.SessionEvent.renewed:type_name -> mortise.lock.v1.RenewedEvent
+	26, // 20: mortise.lock.v1.SessionEvent.granted:type_name -> mortise.lock.v1.GrantedEvent
+	27, // 21: mortise.lock.v1.SessionEvent.waiting:type_name -> mortise.lock.v1.WaitingEvent
+	28, // 22: mortise.lock.v1.SessionEvent.ended:type_name -> mortise.lock.v1.EndedEvent
+	29, // 23: mortise.lock.v1.SessionEvent.cancelled:type_name -> mortise.lock.v1.CancelledEvent
+	30, // 24: mortise.lock.v1.SessionEvent.released:type_name -> mortise.lock.v1.ReleasedEvent
+	31, // 25: mortise.lock.v1.SessionEvent.lost:type_name -> mortise.lock.v1.LostEvent
+	32, // 26: mortise.lock.v1.SessionEvent.registration_ended:type_name -> mortise.lock.v1.RegistrationEndedEvent
+	33, // 27: mortise.lock.v1.SessionEvent.inventory:type_name -> mortise.lock.v1.InventoryEvent
+	37, // 28: mortise.lock.v1.SessionEvent.closed:type_name -> mortise.lock.v1.ClosedEvent
+	38, // 29: mortise.lock.v1.SessionEvent.go_away:type_name -> mortise.lock.v1.GoAwayEvent
+	39, // 30: mortise.lock.v1.SessionEvent.failed:type_name -> mortise.lock.v1.FailedEvent
+	23, // 31: mortise.lock.v1.RenewedEvent.covered:type_name -> mortise.lock.v1.Covered
+	24, // 32: mortise.lock.v1.Covered.events:type_name -> mortise.lock.v1.EpochEvent
+	25, // 33: mortise.lock.v1.EpochEvent.lost:type_name -> mortise.lock.v1.LostHold
+	2,  // 34: mortise.lock.v1.LostHold.reason:type_name -> mortise.lock.v1.LostReason
+	6,  // 35: mortise.lock.v1.WaitingEvent.holders:type_name -> mortise.lock.v1.Holder
+	3,  // 36: mortise.lock.v1.EndedEvent.reason:type_name -> mortise.lock.v1.EndReason
+	6,  // 37: mortise.lock.v1.EndedEvent.holders:type_name -> mortise.lock.v1.Holder
+	4,  // 38: mortise.lock.v1.EndedEvent.failure:type_name -> mortise.lock.v1.Failure
+	4,  // 39: mortise.lock.v1.CancelledEvent.failure:type_name -> mortise.lock.v1.Failure
+	4,  // 40: mortise.lock.v1.ReleasedEvent.failure:type_name -> mortise.lock.v1.Failure
+	25, // 41: mortise.lock.v1.LostEvent.hold:type_name -> mortise.lock.v1.LostHold
+	2,  // 42: mortise.lock.v1.RegistrationEndedEvent.reason:type_name -> mortise.lock.v1.LostReason
+	35, // 43: mortise.lock.v1.InventoryEvent.holds:type_name -> mortise.lock.v1.InventoryHold
+	36, // 44: mortise.lock.v1.InventoryEvent.waits:type_name -> mortise.lock.v1.InventoryWait
+	34, // 45: mortise.lock.v1.InventoryEvent.delta:type_name -> mortise.lock.v1.InventoryDelta
+	4,  // 46: mortise.lock.v1.ClosedEvent.failure:type_name -> mortise.lock.v1.Failure
+	4,  // 47: mortise.lock.v1.FailedEvent.failure:type_name -> mortise.lock.v1.Failure
+	25, // 48: mortise.lock.v1.KeepAliveResponse.lost:type_name -> mortise.lock.v1.LostHold
+	0,  // 49: mortise.lock.v1.AcquireRequest.mode:type_name -> mortise.lock.v1.Mode
+	1,  // 50: mortise.lock.v1.AcquireRequest.tier:type_name -> mortise.lock.v1.Tier
+	6,  // 51: mortise.lock.v1.AcquireResponse.holders:type_name -> mortise.lock.v1.Holder
+	6,  // 52: mortise.lock.v1.DescribeResponse.holders:type_name -> mortise.lock.v1.Holder
+	0,  // 53: mortise.lock.v1.DescribeResponse.mode:type_name -> mortise.lock.v1.Mode
+	54, // 54: mortise.lock.v1.DescribeResponse.queue:type_name -> mortise.lock.v1.Waiter
+	0,  // 55: mortise.lock.v1.Waiter.mode:type_name -> mortise.lock.v1.Mode
+	53, // 56: mortise.lock.v1.ListResponse.locks:type_name -> mortise.lock.v1.DescribeResponse
+	6,  // 57: mortise.lock.v1.ForceReleaseResponse.released:type_name -> mortise.lock.v1.Holder
+	63, // 58: mortise.lock.v1.ListSessionsResponse.sessions:type_name -> mortise.lock.v1.SessionInfo
+	25, // 59: mortise.lock.v1.RevokeSessionResponse.released:type_name -> mortise.lock.v1.LostHold
+	7,  // 60: mortise.lock.v1.LockService.Session:input_type -> mortise.lock.v1.SessionRequest
+	40, // 61: mortise.lock.v1.LockService.OpenSession:input_type -> mortise.lock.v1.OpenSessionRequest
+	42, // 62: mortise.lock.v1.LockService.KeepAlive:input_type -> mortise.lock.v1.KeepAliveRequest
+	44, // 63: mortise.lock.v1.LockService.CloseSession:input_type -> mortise.lock.v1.CloseSessionRequest
+	46, // 64: mortise.lock.v1.LockService.Acquire:input_type -> mortise.lock.v1.AcquireRequest
+	48, // 65: mortise.lock.v1.LockService.Release:input_type -> mortise.lock.v1.ReleaseRequest
+	50, // 66: mortise.lock.v1.LockService.Cancel:input_type -> mortise.lock.v1.CancelRequest
+	52, // 67: mortise.lock.v1.LockService.Describe:input_type -> mortise.lock.v1.DescribeRequest
+	55, // 68: mortise.lock.v1.LockService.List:input_type -> mortise.lock.v1.ListRequest
+	57, // 69: mortise.lock.v1.LockService.CheckToken:input_type -> mortise.lock.v1.CheckTokenRequest
+	59, // 70: mortise.lock.v1.LockService.ForceRelease:input_type -> mortise.lock.v1.ForceReleaseRequest
+	61, // 71: mortise.lock.v1.LockService.ListSessions:input_type -> mortise.lock.v1.ListSessionsRequest
+	64, // 72: mortise.lock.v1.LockService.RevokeSession:input_type -> mortise.lock.v1.RevokeSessionRequest
+	18, // 73: mortise.lock.v1.LockService.Session:output_type -> mortise.lock.v1.SessionResponse
+	41, // 74: mortise.lock.v1.LockService.OpenSession:output_type -> mortise.lock.v1.OpenSessionResponse
+	43, // 75: mortise.lock.v1.LockService.KeepAlive:output_type -> mortise.lock.v1.KeepAliveResponse
+	45, // 76: mortise.lock.v1.LockService.CloseSession:output_type -> mortise.lock.v1.CloseSessionResponse
+	47, // 77: mortise.lock.v1.LockService.Acquire:output_type -> mortise.lock.v1.AcquireResponse
+	49, // 78: mortise.lock.v1.LockService.Release:output_type -> mortise.lock.v1.ReleaseResponse
+	51, // 79: mortise.lock.v1.LockService.Cancel:output_type -> mortise.lock.v1.CancelResponse
+	53, // 80: mortise.lock.v1.LockService.Describe:output_type -> mortise.lock.v1.DescribeResponse
+	56, // 81: mortise.lock.v1.LockService.List:output_type -> mortise.lock.v1.ListResponse
+	58, // 82: mortise.lock.v1.LockService.CheckToken:output_type -> mortise.lock.v1.CheckTokenResponse
+	60, // 83: mortise.lock.v1.LockService.ForceRelease:output_type -> mortise.lock.v1.ForceReleaseResponse
+	62, // 84: mortise.lock.v1.LockService.ListSessions:output_type -> mortise.lock.v1.ListSessionsResponse
+	65, // 85: mortise.lock.v1.LockService.RevokeSession:output_type -> mortise.lock.v1.RevokeSessionResponse
+	73, // [73:86] is the sub-list for method output_type
+	60, // [60:73] is the sub-list for method input_type
+	60, // [60:60] is the sub-list for extension type_name
+	60, // [60:60] is the sub-list for extension extendee
+	0,  // [0:60] is the sub-list for field type_name
 }
 
 func init() { file_mortise_lock_v1_lock_proto_init() }
@@ -5193,18 +5276,18 @@ func file_mortise_lock_v1_lock_proto_init() {
 	file_mortise_lock_v1_lock_proto_msgTypes[20].OneofWrappers = []any{
 		(*EpochEvent_Lost)(nil),
 	}
-	file_mortise_lock_v1_lock_proto_msgTypes[35].OneofWrappers = []any{}
-	file_mortise_lock_v1_lock_proto_msgTypes[41].OneofWrappers = []any{}
-	file_mortise_lock_v1_lock_proto_msgTypes[50].OneofWrappers = []any{}
-	file_mortise_lock_v1_lock_proto_msgTypes[54].OneofWrappers = []any{}
-	file_mortise_lock_v1_lock_proto_msgTypes[56].OneofWrappers = []any{}
+	file_mortise_lock_v1_lock_proto_msgTypes[36].OneofWrappers = []any{}
+	file_mortise_lock_v1_lock_proto_msgTypes[42].OneofWrappers = []any{}
+	file_mortise_lock_v1_lock_proto_msgTypes[51].OneofWrappers = []any{}
+	file_mortise_lock_v1_lock_proto_msgTypes[55].OneofWrappers = []any{}
+	file_mortise_lock_v1_lock_proto_msgTypes[57].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_mortise_lock_v1_lock_proto_rawDesc), len(file_mortise_lock_v1_lock_proto_rawDesc)),
 			NumEnums:      4,
-			NumMessages:   61,
+			NumMessages:   62,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

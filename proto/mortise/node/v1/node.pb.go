@@ -433,10 +433,11 @@ type Request struct {
 	Shard uint32 `protobuf:"varint,2,opt,name=shard,proto3" json:"shard,omitempty"`
 	// Generation of the map that the gateway routed by; a hint.
 	MapGeneration uint64 `protobuf:"varint,3,opt,name=map_generation,json=mapGeneration,proto3" json:"map_generation,omitempty"`
+	// The gateway has rejected acquires for this shard since its previous request.
+	Shedding bool `protobuf:"varint,5,opt,name=shedding,proto3" json:"shedding,omitempty"`
 	// Types that are valid to be assigned to Op:
 	//
 	//	*Request_Register
-	//	*Request_Attach
 	//	*Request_Acquire
 	//	*Request_Cancel
 	//	*Request_Release
@@ -504,6 +505,13 @@ func (x *Request) GetMapGeneration() uint64 {
 	return 0
 }
 
+func (x *Request) GetShedding() bool {
+	if x != nil {
+		return x.Shedding
+	}
+	return false
+}
+
 func (x *Request) GetOp() isRequest_Op {
 	if x != nil {
 		return x.Op
@@ -515,15 +523,6 @@ func (x *Request) GetRegister() *Register {
 	if x != nil {
 		if x, ok := x.Op.(*Request_Register); ok {
 			return x.Register
-		}
-	}
-	return nil
-}
-
-func (x *Request) GetAttach() *Attach {
-	if x != nil {
-		if x, ok := x.Op.(*Request_Attach); ok {
-			return x.Attach
 		}
 	}
 	return nil
@@ -636,10 +635,6 @@ type Request_Register struct {
 	Register *Register `protobuf:"bytes,4,opt,name=register,proto3,oneof"`
 }
 
-type Request_Attach struct {
-	Attach *Attach `protobuf:"bytes,5,opt,name=attach,proto3,oneof"`
-}
-
 type Request_Acquire struct {
 	Acquire *Acquire `protobuf:"bytes,6,opt,name=acquire,proto3,oneof"`
 }
@@ -685,8 +680,6 @@ type Request_ListRegistrations struct {
 }
 
 func (*Request_Register) isRequest_Op() {}
-
-func (*Request_Attach) isRequest_Op() {}
 
 func (*Request_Acquire) isRequest_Op() {}
 
@@ -856,59 +849,6 @@ func (x *Register) GetFollows() bool {
 	return false
 }
 
-// Attach raises the attachment of a registration.
-type Attach struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Registration  uint64                 `protobuf:"varint,1,opt,name=registration,proto3" json:"registration,omitempty"`
-	Attachment    uint64                 `protobuf:"varint,2,opt,name=attachment,proto3" json:"attachment,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *Attach) Reset() {
-	*x = Attach{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[8]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *Attach) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*Attach) ProtoMessage() {}
-
-func (x *Attach) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[8]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use Attach.ProtoReflect.Descriptor instead.
-func (*Attach) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{8}
-}
-
-func (x *Attach) GetRegistration() uint64 {
-	if x != nil {
-		return x.Registration
-	}
-	return 0
-}
-
-func (x *Attach) GetAttachment() uint64 {
-	if x != nil {
-		return x.Attachment
-	}
-	return 0
-}
-
 // Acquire is answered by AcquireResult: WAITING at most once, then exactly
 // one final state. A duplicate (same registration and id) takes over: from
 // then on its request id gets the answers, the earlier request gets none.
@@ -928,7 +868,7 @@ type Acquire struct {
 
 func (x *Acquire) Reset() {
 	*x = Acquire{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[9]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -940,7 +880,7 @@ func (x *Acquire) String() string {
 func (*Acquire) ProtoMessage() {}
 
 func (x *Acquire) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[9]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -953,7 +893,7 @@ func (x *Acquire) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Acquire.ProtoReflect.Descriptor instead.
 func (*Acquire) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{9}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *Acquire) GetActing() *Acting {
@@ -1024,7 +964,7 @@ type Cancel struct {
 
 func (x *Cancel) Reset() {
 	*x = Cancel{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[10]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1036,7 +976,7 @@ func (x *Cancel) String() string {
 func (*Cancel) ProtoMessage() {}
 
 func (x *Cancel) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[10]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1049,7 +989,7 @@ func (x *Cancel) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Cancel.ProtoReflect.Descriptor instead.
 func (*Cancel) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{10}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *Cancel) GetActing() *Acting {
@@ -1087,7 +1027,7 @@ type Release struct {
 
 func (x *Release) Reset() {
 	*x = Release{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[11]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1099,7 +1039,7 @@ func (x *Release) String() string {
 func (*Release) ProtoMessage() {}
 
 func (x *Release) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[11]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1112,7 +1052,7 @@ func (x *Release) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Release.ProtoReflect.Descriptor instead.
 func (*Release) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{11}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *Release) GetActing() *Acting {
@@ -1159,7 +1099,7 @@ type CloseRegistration struct {
 
 func (x *CloseRegistration) Reset() {
 	*x = CloseRegistration{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[12]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1171,7 +1111,7 @@ func (x *CloseRegistration) String() string {
 func (*CloseRegistration) ProtoMessage() {}
 
 func (x *CloseRegistration) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[12]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1184,7 +1124,7 @@ func (x *CloseRegistration) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CloseRegistration.ProtoReflect.Descriptor instead.
 func (*CloseRegistration) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{12}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *CloseRegistration) GetRegistration() uint64 {
@@ -1236,7 +1176,7 @@ type ForceRelease struct {
 
 func (x *ForceRelease) Reset() {
 	*x = ForceRelease{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[13]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1248,7 +1188,7 @@ func (x *ForceRelease) String() string {
 func (*ForceRelease) ProtoMessage() {}
 
 func (x *ForceRelease) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[13]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1261,7 +1201,7 @@ func (x *ForceRelease) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForceRelease.ProtoReflect.Descriptor instead.
 func (*ForceRelease) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{13}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *ForceRelease) GetName() string {
@@ -1302,7 +1242,7 @@ type Describe struct {
 
 func (x *Describe) Reset() {
 	*x = Describe{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[14]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1314,7 +1254,7 @@ func (x *Describe) String() string {
 func (*Describe) ProtoMessage() {}
 
 func (x *Describe) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[14]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1327,7 +1267,7 @@ func (x *Describe) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Describe.ProtoReflect.Descriptor instead.
 func (*Describe) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{14}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *Describe) GetName() string {
@@ -1350,7 +1290,7 @@ type List struct {
 
 func (x *List) Reset() {
 	*x = List{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[15]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1362,7 +1302,7 @@ func (x *List) String() string {
 func (*List) ProtoMessage() {}
 
 func (x *List) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[15]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1375,7 +1315,7 @@ func (x *List) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use List.ProtoReflect.Descriptor instead.
 func (*List) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{15}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *List) GetPrefix() string {
@@ -1405,14 +1345,16 @@ type Inventory struct {
 	Registration uint64                 `protobuf:"varint,1,opt,name=registration,proto3" json:"registration,omitempty"`
 	// It can wait for the confirmation that goes with the shard's next heartbeats,
 	// within 200 ms, instead of one of its own.
-	Patient       bool `protobuf:"varint,2,opt,name=patient,proto3" json:"patient,omitempty"`
+	Patient bool `protobuf:"varint,2,opt,name=patient,proto3" json:"patient,omitempty"`
+	// If set, the changes after this epoch are enough.
+	SinceEpoch    uint64 `protobuf:"varint,13,opt,name=since_epoch,json=sinceEpoch,proto3" json:"since_epoch,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Inventory) Reset() {
 	*x = Inventory{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[16]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1424,7 +1366,7 @@ func (x *Inventory) String() string {
 func (*Inventory) ProtoMessage() {}
 
 func (x *Inventory) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[16]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1437,7 +1379,7 @@ func (x *Inventory) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Inventory.ProtoReflect.Descriptor instead.
 func (*Inventory) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{16}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *Inventory) GetRegistration() uint64 {
@@ -1452,6 +1394,13 @@ func (x *Inventory) GetPatient() bool {
 		return x.Patient
 	}
 	return false
+}
+
+func (x *Inventory) GetSinceEpoch() uint64 {
+	if x != nil {
+		return x.SinceEpoch
+	}
+	return 0
 }
 
 // Locate asks where a session is registered among all shards that the node
@@ -1471,7 +1420,7 @@ type Locate struct {
 
 func (x *Locate) Reset() {
 	*x = Locate{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[17]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1483,7 +1432,7 @@ func (x *Locate) String() string {
 func (*Locate) ProtoMessage() {}
 
 func (x *Locate) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[17]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1496,7 +1445,7 @@ func (x *Locate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Locate.ProtoReflect.Descriptor instead.
 func (*Locate) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{17}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *Locate) GetSessionId() []byte {
@@ -1531,7 +1480,7 @@ type CheckToken struct {
 
 func (x *CheckToken) Reset() {
 	*x = CheckToken{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[18]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1543,7 +1492,7 @@ func (x *CheckToken) String() string {
 func (*CheckToken) ProtoMessage() {}
 
 func (x *CheckToken) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[18]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1556,7 +1505,7 @@ func (x *CheckToken) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckToken.ProtoReflect.Descriptor instead.
 func (*CheckToken) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{18}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *CheckToken) GetName() string {
@@ -1585,7 +1534,7 @@ type ListRegistrations struct {
 
 func (x *ListRegistrations) Reset() {
 	*x = ListRegistrations{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[19]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1597,7 +1546,7 @@ func (x *ListRegistrations) String() string {
 func (*ListRegistrations) ProtoMessage() {}
 
 func (x *ListRegistrations) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[19]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1610,7 +1559,7 @@ func (x *ListRegistrations) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRegistrations.ProtoReflect.Descriptor instead.
 func (*ListRegistrations) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{19}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *ListRegistrations) GetMax() uint32 {
@@ -1664,7 +1613,7 @@ type Response struct {
 
 func (x *Response) Reset() {
 	*x = Response{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[20]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1676,7 +1625,7 @@ func (x *Response) String() string {
 func (*Response) ProtoMessage() {}
 
 func (x *Response) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[20]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1689,7 +1638,7 @@ func (x *Response) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Response.ProtoReflect.Descriptor instead.
 func (*Response) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{20}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *Response) GetId() uint64 {
@@ -1896,7 +1845,7 @@ func (*Response_ListRegistrations) isResponse_Result() {}
 
 func (*Response_Close) isResponse_Result() {}
 
-// Done is success of Attach, Cancel and Release.
+// Done is success of Cancel and Release.
 type Done struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	unknownFields protoimpl.UnknownFields
@@ -1905,7 +1854,7 @@ type Done struct {
 
 func (x *Done) Reset() {
 	*x = Done{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[21]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1917,7 +1866,7 @@ func (x *Done) String() string {
 func (*Done) ProtoMessage() {}
 
 func (x *Done) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[21]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1930,7 +1879,7 @@ func (x *Done) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Done.ProtoReflect.Descriptor instead.
 func (*Done) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{21}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{20}
 }
 
 type CloseResult struct {
@@ -1949,7 +1898,7 @@ type CloseResult struct {
 
 func (x *CloseResult) Reset() {
 	*x = CloseResult{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[22]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1961,7 +1910,7 @@ func (x *CloseResult) String() string {
 func (*CloseResult) ProtoMessage() {}
 
 func (x *CloseResult) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[22]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1974,7 +1923,7 @@ func (x *CloseResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CloseResult.ProtoReflect.Descriptor instead.
 func (*CloseResult) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{22}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *CloseResult) GetHoldsReleased() uint64 {
@@ -2024,7 +1973,7 @@ type RegisterResult struct {
 
 func (x *RegisterResult) Reset() {
 	*x = RegisterResult{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[23]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2036,7 +1985,7 @@ func (x *RegisterResult) String() string {
 func (*RegisterResult) ProtoMessage() {}
 
 func (x *RegisterResult) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[23]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2049,7 +1998,7 @@ func (x *RegisterResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegisterResult.ProtoReflect.Descriptor instead.
 func (*RegisterResult) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{23}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *RegisterResult) GetRegistration() uint64 {
@@ -2088,7 +2037,7 @@ type AcquireResult struct {
 
 func (x *AcquireResult) Reset() {
 	*x = AcquireResult{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[24]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2100,7 +2049,7 @@ func (x *AcquireResult) String() string {
 func (*AcquireResult) ProtoMessage() {}
 
 func (x *AcquireResult) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[24]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2113,7 +2062,7 @@ func (x *AcquireResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AcquireResult.ProtoReflect.Descriptor instead.
 func (*AcquireResult) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{24}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *AcquireResult) GetState() isAcquireResult_State {
@@ -2189,7 +2138,7 @@ type ListResult struct {
 
 func (x *ListResult) Reset() {
 	*x = ListResult{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[25]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2201,7 +2150,7 @@ func (x *ListResult) String() string {
 func (*ListResult) ProtoMessage() {}
 
 func (x *ListResult) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[25]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2214,7 +2163,7 @@ func (x *ListResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListResult.ProtoReflect.Descriptor instead.
 func (*ListResult) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{25}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *ListResult) GetLocks() []*v1.DescribeResponse {
@@ -2256,7 +2205,7 @@ type LocateResult struct {
 
 func (x *LocateResult) Reset() {
 	*x = LocateResult{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[26]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2268,7 +2217,7 @@ func (x *LocateResult) String() string {
 func (*LocateResult) ProtoMessage() {}
 
 func (x *LocateResult) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[26]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2281,7 +2230,7 @@ func (x *LocateResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LocateResult.ProtoReflect.Descriptor instead.
 func (*LocateResult) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{26}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *LocateResult) GetLocated() []*Located {
@@ -2333,7 +2282,7 @@ type EndedRegistration struct {
 
 func (x *EndedRegistration) Reset() {
 	*x = EndedRegistration{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[27]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2345,7 +2294,7 @@ func (x *EndedRegistration) String() string {
 func (*EndedRegistration) ProtoMessage() {}
 
 func (x *EndedRegistration) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[27]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2358,7 +2307,7 @@ func (x *EndedRegistration) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EndedRegistration.ProtoReflect.Descriptor instead.
 func (*EndedRegistration) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{27}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *EndedRegistration) GetShard() uint32 {
@@ -2437,7 +2386,7 @@ type Located struct {
 
 func (x *Located) Reset() {
 	*x = Located{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[28]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2449,7 +2398,7 @@ func (x *Located) String() string {
 func (*Located) ProtoMessage() {}
 
 func (x *Located) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[28]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2462,7 +2411,7 @@ func (x *Located) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Located.ProtoReflect.Descriptor instead.
 func (*Located) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{28}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *Located) GetShard() uint32 {
@@ -2505,7 +2454,7 @@ type ListRegistrationsResult struct {
 
 func (x *ListRegistrationsResult) Reset() {
 	*x = ListRegistrationsResult{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[29]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2517,7 +2466,7 @@ func (x *ListRegistrationsResult) String() string {
 func (*ListRegistrationsResult) ProtoMessage() {}
 
 func (x *ListRegistrationsResult) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[29]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2530,7 +2479,7 @@ func (x *ListRegistrationsResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRegistrationsResult.ProtoReflect.Descriptor instead.
 func (*ListRegistrationsResult) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{29}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *ListRegistrationsResult) GetRegistrations() []*RegistrationInfo {
@@ -2561,7 +2510,7 @@ type RegistrationInfo struct {
 
 func (x *RegistrationInfo) Reset() {
 	*x = RegistrationInfo{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[30]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2573,7 +2522,7 @@ func (x *RegistrationInfo) String() string {
 func (*RegistrationInfo) ProtoMessage() {}
 
 func (x *RegistrationInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[30]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2586,7 +2535,7 @@ func (x *RegistrationInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegistrationInfo.ProtoReflect.Descriptor instead.
 func (*RegistrationInfo) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{30}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *RegistrationInfo) GetSessionId() []byte {
@@ -2642,7 +2591,7 @@ type RenewBatch struct {
 
 func (x *RenewBatch) Reset() {
 	*x = RenewBatch{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[31]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2654,7 +2603,7 @@ func (x *RenewBatch) String() string {
 func (*RenewBatch) ProtoMessage() {}
 
 func (x *RenewBatch) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[31]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2667,7 +2616,7 @@ func (x *RenewBatch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewBatch.ProtoReflect.Descriptor instead.
 func (*RenewBatch) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{31}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *RenewBatch) GetRenewals() []*Renew {
@@ -2695,7 +2644,7 @@ type Renew struct {
 
 func (x *Renew) Reset() {
 	*x = Renew{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[32]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2707,7 +2656,7 @@ func (x *Renew) String() string {
 func (*Renew) ProtoMessage() {}
 
 func (x *Renew) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[32]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2720,7 +2669,7 @@ func (x *Renew) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Renew.ProtoReflect.Descriptor instead.
 func (*Renew) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{32}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *Renew) GetSessionId() []byte {
@@ -2779,7 +2728,7 @@ type Renewed struct {
 
 func (x *Renewed) Reset() {
 	*x = Renewed{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[33]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2791,7 +2740,7 @@ func (x *Renewed) String() string {
 func (*Renewed) ProtoMessage() {}
 
 func (x *Renewed) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[33]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2804,7 +2753,7 @@ func (x *Renewed) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Renewed.ProtoReflect.Descriptor instead.
 func (*Renewed) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{33}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *Renewed) GetSessionId() []byte {
@@ -2872,7 +2821,7 @@ type Push struct {
 
 func (x *Push) Reset() {
 	*x = Push{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[34]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2884,7 +2833,7 @@ func (x *Push) String() string {
 func (*Push) ProtoMessage() {}
 
 func (x *Push) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[34]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2897,7 +2846,7 @@ func (x *Push) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Push.ProtoReflect.Descriptor instead.
 func (*Push) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{34}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *Push) GetSessionId() []byte {
@@ -2977,7 +2926,7 @@ type Moved struct {
 
 func (x *Moved) Reset() {
 	*x = Moved{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[35]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2989,7 +2938,7 @@ func (x *Moved) String() string {
 func (*Moved) ProtoMessage() {}
 
 func (x *Moved) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[35]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3002,7 +2951,7 @@ func (x *Moved) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Moved.ProtoReflect.Descriptor instead.
 func (*Moved) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{35}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *Moved) GetShard() uint32 {
@@ -3038,7 +2987,7 @@ type RaftRequest struct {
 
 func (x *RaftRequest) Reset() {
 	*x = RaftRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[36]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3050,7 +2999,7 @@ func (x *RaftRequest) String() string {
 func (*RaftRequest) ProtoMessage() {}
 
 func (x *RaftRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[36]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3063,7 +3012,7 @@ func (x *RaftRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RaftRequest.ProtoReflect.Descriptor instead.
 func (*RaftRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{36}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *RaftRequest) GetHello() *RaftHello {
@@ -3093,7 +3042,7 @@ type RaftHello struct {
 
 func (x *RaftHello) Reset() {
 	*x = RaftHello{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[37]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3105,7 +3054,7 @@ func (x *RaftHello) String() string {
 func (*RaftHello) ProtoMessage() {}
 
 func (x *RaftHello) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[37]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3118,7 +3067,7 @@ func (x *RaftHello) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RaftHello.ProtoReflect.Descriptor instead.
 func (*RaftHello) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{37}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *RaftHello) GetClusterId() string {
@@ -3158,7 +3107,7 @@ type RaftResponse struct {
 
 func (x *RaftResponse) Reset() {
 	*x = RaftResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[38]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3170,7 +3119,7 @@ func (x *RaftResponse) String() string {
 func (*RaftResponse) ProtoMessage() {}
 
 func (x *RaftResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[38]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3183,7 +3132,7 @@ func (x *RaftResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RaftResponse.ProtoReflect.Descriptor instead.
 func (*RaftResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{38}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *RaftResponse) GetAccepted() bool {
@@ -3205,7 +3154,7 @@ type SnapshotRequest struct {
 
 func (x *SnapshotRequest) Reset() {
 	*x = SnapshotRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[39]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3217,7 +3166,7 @@ func (x *SnapshotRequest) String() string {
 func (*SnapshotRequest) ProtoMessage() {}
 
 func (x *SnapshotRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[39]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3230,7 +3179,7 @@ func (x *SnapshotRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotRequest.ProtoReflect.Descriptor instead.
 func (*SnapshotRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{39}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *SnapshotRequest) GetHeader() *SnapshotHeader {
@@ -3269,7 +3218,7 @@ type SnapshotHeader struct {
 
 func (x *SnapshotHeader) Reset() {
 	*x = SnapshotHeader{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[40]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3281,7 +3230,7 @@ func (x *SnapshotHeader) String() string {
 func (*SnapshotHeader) ProtoMessage() {}
 
 func (x *SnapshotHeader) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[40]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3294,7 +3243,7 @@ func (x *SnapshotHeader) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotHeader.ProtoReflect.Descriptor instead.
 func (*SnapshotHeader) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{40}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *SnapshotHeader) GetClusterId() string {
@@ -3347,7 +3296,7 @@ type SnapshotResponse struct {
 
 func (x *SnapshotResponse) Reset() {
 	*x = SnapshotResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[41]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3359,7 +3308,7 @@ func (x *SnapshotResponse) String() string {
 func (*SnapshotResponse) ProtoMessage() {}
 
 func (x *SnapshotResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[41]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3372,7 +3321,7 @@ func (x *SnapshotResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotResponse.ProtoReflect.Descriptor instead.
 func (*SnapshotResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{41}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{40}
 }
 
 type BootstrapRequest struct {
@@ -3387,7 +3336,7 @@ type BootstrapRequest struct {
 
 func (x *BootstrapRequest) Reset() {
 	*x = BootstrapRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[42]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3399,7 +3348,7 @@ func (x *BootstrapRequest) String() string {
 func (*BootstrapRequest) ProtoMessage() {}
 
 func (x *BootstrapRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[42]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3412,7 +3361,7 @@ func (x *BootstrapRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BootstrapRequest.ProtoReflect.Descriptor instead.
 func (*BootstrapRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{42}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *BootstrapRequest) GetMap() *v11.Map {
@@ -3444,7 +3393,7 @@ type BootstrapResponse struct {
 
 func (x *BootstrapResponse) Reset() {
 	*x = BootstrapResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[43]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3456,7 +3405,7 @@ func (x *BootstrapResponse) String() string {
 func (*BootstrapResponse) ProtoMessage() {}
 
 func (x *BootstrapResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[43]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3469,7 +3418,7 @@ func (x *BootstrapResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BootstrapResponse.ProtoReflect.Descriptor instead.
 func (*BootstrapResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{43}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{42}
 }
 
 type StatusRequest struct {
@@ -3481,7 +3430,7 @@ type StatusRequest struct {
 
 func (x *StatusRequest) Reset() {
 	*x = StatusRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[44]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3493,7 +3442,7 @@ func (x *StatusRequest) String() string {
 func (*StatusRequest) ProtoMessage() {}
 
 func (x *StatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[44]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3506,7 +3455,7 @@ func (x *StatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatusRequest.ProtoReflect.Descriptor instead.
 func (*StatusRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{44}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *StatusRequest) GetStateHashes() bool {
@@ -3527,7 +3476,7 @@ type StatusResponse struct {
 
 func (x *StatusResponse) Reset() {
 	*x = StatusResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[45]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3539,7 +3488,7 @@ func (x *StatusResponse) String() string {
 func (*StatusResponse) ProtoMessage() {}
 
 func (x *StatusResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[45]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3552,7 +3501,7 @@ func (x *StatusResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatusResponse.ProtoReflect.Descriptor instead.
 func (*StatusResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{45}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *StatusResponse) GetStatus() *v11.NodeStatus {
@@ -3577,7 +3526,7 @@ type IdentifyRequest struct {
 
 func (x *IdentifyRequest) Reset() {
 	*x = IdentifyRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[46]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3589,7 +3538,7 @@ func (x *IdentifyRequest) String() string {
 func (*IdentifyRequest) ProtoMessage() {}
 
 func (x *IdentifyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[46]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3602,7 +3551,7 @@ func (x *IdentifyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IdentifyRequest.ProtoReflect.Descriptor instead.
 func (*IdentifyRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{46}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{45}
 }
 
 type IdentifyResponse struct {
@@ -3619,7 +3568,7 @@ type IdentifyResponse struct {
 
 func (x *IdentifyResponse) Reset() {
 	*x = IdentifyResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[47]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3631,7 +3580,7 @@ func (x *IdentifyResponse) String() string {
 func (*IdentifyResponse) ProtoMessage() {}
 
 func (x *IdentifyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[47]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3644,7 +3593,7 @@ func (x *IdentifyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IdentifyResponse.ProtoReflect.Descriptor instead.
 func (*IdentifyResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{47}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *IdentifyResponse) GetClusterId() string {
@@ -3689,7 +3638,7 @@ type ReportRequest struct {
 
 func (x *ReportRequest) Reset() {
 	*x = ReportRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[48]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3701,7 +3650,7 @@ func (x *ReportRequest) String() string {
 func (*ReportRequest) ProtoMessage() {}
 
 func (x *ReportRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[48]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3714,7 +3663,7 @@ func (x *ReportRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportRequest.ProtoReflect.Descriptor instead.
 func (*ReportRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{48}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *ReportRequest) GetClusterId() string {
@@ -3762,7 +3711,7 @@ type ReportResponse struct {
 
 func (x *ReportResponse) Reset() {
 	*x = ReportResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[49]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3774,7 +3723,7 @@ func (x *ReportResponse) String() string {
 func (*ReportResponse) ProtoMessage() {}
 
 func (x *ReportResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[49]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3787,7 +3736,7 @@ func (x *ReportResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportResponse.ProtoReflect.Descriptor instead.
 func (*ReportResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{49}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *ReportResponse) GetGeneration() uint64 {
@@ -3816,7 +3765,7 @@ type SetMembersRequest struct {
 
 func (x *SetMembersRequest) Reset() {
 	*x = SetMembersRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[50]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3828,7 +3777,7 @@ func (x *SetMembersRequest) String() string {
 func (*SetMembersRequest) ProtoMessage() {}
 
 func (x *SetMembersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[50]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3841,7 +3790,7 @@ func (x *SetMembersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetMembersRequest.ProtoReflect.Descriptor instead.
 func (*SetMembersRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{50}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *SetMembersRequest) GetClusterId() string {
@@ -3893,7 +3842,7 @@ type SetMembersResponse struct {
 
 func (x *SetMembersResponse) Reset() {
 	*x = SetMembersResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[51]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3905,7 +3854,7 @@ func (x *SetMembersResponse) String() string {
 func (*SetMembersResponse) ProtoMessage() {}
 
 func (x *SetMembersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[51]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3918,7 +3867,7 @@ func (x *SetMembersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetMembersResponse.ProtoReflect.Descriptor instead.
 func (*SetMembersResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{51}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *SetMembersResponse) GetMembers() []*MemberStatus {
@@ -3993,7 +3942,7 @@ type MemberStatus struct {
 
 func (x *MemberStatus) Reset() {
 	*x = MemberStatus{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[52]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4005,7 +3954,7 @@ func (x *MemberStatus) String() string {
 func (*MemberStatus) ProtoMessage() {}
 
 func (x *MemberStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[52]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4018,7 +3967,7 @@ func (x *MemberStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MemberStatus.ProtoReflect.Descriptor instead.
 func (*MemberStatus) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{52}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *MemberStatus) GetReplica() uint64 {
@@ -4095,7 +4044,7 @@ type MoveNamesRequest struct {
 
 func (x *MoveNamesRequest) Reset() {
 	*x = MoveNamesRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[53]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4107,7 +4056,7 @@ func (x *MoveNamesRequest) String() string {
 func (*MoveNamesRequest) ProtoMessage() {}
 
 func (x *MoveNamesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[53]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4120,7 +4069,7 @@ func (x *MoveNamesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveNamesRequest.ProtoReflect.Descriptor instead.
 func (*MoveNamesRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{53}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *MoveNamesRequest) GetClusterId() string {
@@ -4158,7 +4107,7 @@ type MoveNamesResponse struct {
 
 func (x *MoveNamesResponse) Reset() {
 	*x = MoveNamesResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[54]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4170,7 +4119,7 @@ func (x *MoveNamesResponse) String() string {
 func (*MoveNamesResponse) ProtoMessage() {}
 
 func (x *MoveNamesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[54]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4183,7 +4132,7 @@ func (x *MoveNamesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveNamesResponse.ProtoReflect.Descriptor instead.
 func (*MoveNamesResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{54}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *MoveNamesResponse) GetLeaderNode() uint64 {
@@ -4246,7 +4195,7 @@ type CountNamesRequest struct {
 
 func (x *CountNamesRequest) Reset() {
 	*x = CountNamesRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[55]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4258,7 +4207,7 @@ func (x *CountNamesRequest) String() string {
 func (*CountNamesRequest) ProtoMessage() {}
 
 func (x *CountNamesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[55]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4271,7 +4220,7 @@ func (x *CountNamesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CountNamesRequest.ProtoReflect.Descriptor instead.
 func (*CountNamesRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{55}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *CountNamesRequest) GetClusterId() string {
@@ -4306,7 +4255,7 @@ type CountNamesResponse struct {
 
 func (x *CountNamesResponse) Reset() {
 	*x = CountNamesResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[56]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4318,7 +4267,7 @@ func (x *CountNamesResponse) String() string {
 func (*CountNamesResponse) ProtoMessage() {}
 
 func (x *CountNamesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[56]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4331,7 +4280,7 @@ func (x *CountNamesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CountNamesResponse.ProtoReflect.Descriptor instead.
 func (*CountNamesResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{56}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *CountNamesResponse) GetNames() uint64 {
@@ -4367,7 +4316,7 @@ type HandoffStepRequest struct {
 
 func (x *HandoffStepRequest) Reset() {
 	*x = HandoffStepRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[57]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4379,7 +4328,7 @@ func (x *HandoffStepRequest) String() string {
 func (*HandoffStepRequest) ProtoMessage() {}
 
 func (x *HandoffStepRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[57]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4392,7 +4341,7 @@ func (x *HandoffStepRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HandoffStepRequest.ProtoReflect.Descriptor instead.
 func (*HandoffStepRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{57}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *HandoffStepRequest) GetClusterId() string {
@@ -4432,7 +4381,7 @@ type HandoffStepResponse struct {
 
 func (x *HandoffStepResponse) Reset() {
 	*x = HandoffStepResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[58]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4444,7 +4393,7 @@ func (x *HandoffStepResponse) String() string {
 func (*HandoffStepResponse) ProtoMessage() {}
 
 func (x *HandoffStepResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[58]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4457,7 +4406,7 @@ func (x *HandoffStepResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HandoffStepResponse.ProtoReflect.Descriptor instead.
 func (*HandoffStepResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{58}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *HandoffStepResponse) GetStatus() uint32 {
@@ -4518,7 +4467,7 @@ type LoadRequest struct {
 
 func (x *LoadRequest) Reset() {
 	*x = LoadRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[59]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4530,7 +4479,7 @@ func (x *LoadRequest) String() string {
 func (*LoadRequest) ProtoMessage() {}
 
 func (x *LoadRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[59]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4543,7 +4492,7 @@ func (x *LoadRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadRequest.ProtoReflect.Descriptor instead.
 func (*LoadRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{59}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *LoadRequest) GetClusterId() string {
@@ -4585,7 +4534,7 @@ type LoadResponse struct {
 
 func (x *LoadResponse) Reset() {
 	*x = LoadResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[60]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4597,7 +4546,7 @@ func (x *LoadResponse) String() string {
 func (*LoadResponse) ProtoMessage() {}
 
 func (x *LoadResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[60]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4610,7 +4559,7 @@ func (x *LoadResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadResponse.ProtoReflect.Descriptor instead.
 func (*LoadResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{60}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *LoadResponse) GetNode() uint64 {
@@ -4707,7 +4656,7 @@ type RegionDistance struct {
 
 func (x *RegionDistance) Reset() {
 	*x = RegionDistance{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[61]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4719,7 +4668,7 @@ func (x *RegionDistance) String() string {
 func (*RegionDistance) ProtoMessage() {}
 
 func (x *RegionDistance) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[61]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4732,7 +4681,7 @@ func (x *RegionDistance) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegionDistance.ProtoReflect.Descriptor instead.
 func (*RegionDistance) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{61}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *RegionDistance) GetRegion() string {
@@ -4764,7 +4713,7 @@ type LoadCounters struct {
 
 func (x *LoadCounters) Reset() {
 	*x = LoadCounters{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[62]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4776,7 +4725,7 @@ func (x *LoadCounters) String() string {
 func (*LoadCounters) ProtoMessage() {}
 
 func (x *LoadCounters) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[62]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4789,7 +4738,7 @@ func (x *LoadCounters) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadCounters.ProtoReflect.Descriptor instead.
 func (*LoadCounters) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{62}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *LoadCounters) GetCommands() uint64 {
@@ -4848,7 +4797,7 @@ type ShardLoadReport struct {
 
 func (x *ShardLoadReport) Reset() {
 	*x = ShardLoadReport{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[63]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4860,7 +4809,7 @@ func (x *ShardLoadReport) String() string {
 func (*ShardLoadReport) ProtoMessage() {}
 
 func (x *ShardLoadReport) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[63]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4873,7 +4822,7 @@ func (x *ShardLoadReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShardLoadReport.ProtoReflect.Descriptor instead.
 func (*ShardLoadReport) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{63}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *ShardLoadReport) GetShard() uint32 {
@@ -4970,7 +4919,7 @@ type CallerCount struct {
 
 func (x *CallerCount) Reset() {
 	*x = CallerCount{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[64]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4982,7 +4931,7 @@ func (x *CallerCount) String() string {
 func (*CallerCount) ProtoMessage() {}
 
 func (x *CallerCount) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[64]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4995,7 +4944,7 @@ func (x *CallerCount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CallerCount.ProtoReflect.Descriptor instead.
 func (*CallerCount) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{64}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *CallerCount) GetPrefix() string {
@@ -5052,7 +5001,7 @@ type BusyName struct {
 
 func (x *BusyName) Reset() {
 	*x = BusyName{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[65]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5064,7 +5013,7 @@ func (x *BusyName) String() string {
 func (*BusyName) ProtoMessage() {}
 
 func (x *BusyName) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[65]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5077,7 +5026,7 @@ func (x *BusyName) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BusyName.ProtoReflect.Descriptor instead.
 func (*BusyName) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{65}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *BusyName) GetName() string {
@@ -5121,7 +5070,7 @@ type JoinRequest struct {
 
 func (x *JoinRequest) Reset() {
 	*x = JoinRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[66]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5133,7 +5082,7 @@ func (x *JoinRequest) String() string {
 func (*JoinRequest) ProtoMessage() {}
 
 func (x *JoinRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[66]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5146,7 +5095,7 @@ func (x *JoinRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinRequest.ProtoReflect.Descriptor instead.
 func (*JoinRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{66}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *JoinRequest) GetClusterId() string {
@@ -5223,7 +5172,7 @@ type JoinResponse struct {
 
 func (x *JoinResponse) Reset() {
 	*x = JoinResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[67]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5235,7 +5184,7 @@ func (x *JoinResponse) String() string {
 func (*JoinResponse) ProtoMessage() {}
 
 func (x *JoinResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[67]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5248,7 +5197,7 @@ func (x *JoinResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinResponse.ProtoReflect.Descriptor instead.
 func (*JoinResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{67}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *JoinResponse) GetNode() uint64 {
@@ -5278,7 +5227,7 @@ type InitPlan struct {
 
 func (x *InitPlan) Reset() {
 	*x = InitPlan{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[68]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5290,7 +5239,7 @@ func (x *InitPlan) String() string {
 func (*InitPlan) ProtoMessage() {}
 
 func (x *InitPlan) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[68]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5303,7 +5252,7 @@ func (x *InitPlan) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InitPlan.ProtoReflect.Descriptor instead.
 func (*InitPlan) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{68}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *InitPlan) GetMap() *v11.Map {
@@ -5364,13 +5313,13 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"\tAcquireId\x12\x10\n" +
 	"\x03seq\x18\x01 \x01(\x04R\x03seq\x12\x1d\n" +
 	"\n" +
-	"request_id\x18\x02 \x01(\fR\trequestId\"\xd3\x06\n" +
+	"request_id\x18\x02 \x01(\fR\trequestId\"\xbc\x06\n" +
 	"\aRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x14\n" +
 	"\x05shard\x18\x02 \x01(\rR\x05shard\x12%\n" +
-	"\x0emap_generation\x18\x03 \x01(\x04R\rmapGeneration\x127\n" +
-	"\bregister\x18\x04 \x01(\v2\x19.mortise.node.v1.RegisterH\x00R\bregister\x121\n" +
-	"\x06attach\x18\x05 \x01(\v2\x17.mortise.node.v1.AttachH\x00R\x06attach\x124\n" +
+	"\x0emap_generation\x18\x03 \x01(\x04R\rmapGeneration\x12\x1a\n" +
+	"\bshedding\x18\x05 \x01(\bR\bshedding\x127\n" +
+	"\bregister\x18\x04 \x01(\v2\x19.mortise.node.v1.RegisterH\x00R\bregister\x124\n" +
 	"\aacquire\x18\x06 \x01(\v2\x18.mortise.node.v1.AcquireH\x00R\aacquire\x121\n" +
 	"\x06cancel\x18\a \x01(\v2\x17.mortise.node.v1.CancelH\x00R\x06cancel\x124\n" +
 	"\arelease\x18\b \x01(\v2\x18.mortise.node.v1.ReleaseH\x00R\arelease\x12:\n" +
@@ -5400,12 +5349,7 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"\n" +
 	"attachment\x18\x04 \x01(\x04R\n" +
 	"attachment\x12\x18\n" +
-	"\afollows\x18\x05 \x01(\bR\afollows\"L\n" +
-	"\x06Attach\x12\"\n" +
-	"\fregistration\x18\x01 \x01(\x04R\fregistration\x12\x1e\n" +
-	"\n" +
-	"attachment\x18\x02 \x01(\x04R\n" +
-	"attachment\"\x92\x02\n" +
+	"\afollows\x18\x05 \x01(\bR\afollows\"\x92\x02\n" +
 	"\aAcquire\x12/\n" +
 	"\x06acting\x18\x01 \x01(\v2\x17.mortise.node.v1.ActingR\x06acting\x12*\n" +
 	"\x02id\x18\x02 \x01(\v2\x1a.mortise.node.v1.AcquireIdR\x02id\x12\x12\n" +
@@ -5442,10 +5386,12 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"\x04List\x12\x16\n" +
 	"\x06prefix\x18\x01 \x01(\tR\x06prefix\x12\x14\n" +
 	"\x05after\x18\x02 \x01(\tR\x05after\x12\x10\n" +
-	"\x03max\x18\x03 \x01(\rR\x03max\"I\n" +
+	"\x03max\x18\x03 \x01(\rR\x03max\"j\n" +
 	"\tInventory\x12\"\n" +
 	"\fregistration\x18\x01 \x01(\x04R\fregistration\x12\x18\n" +
-	"\apatient\x18\x02 \x01(\bR\apatient\"\\\n" +
+	"\apatient\x18\x02 \x01(\bR\apatient\x12\x1f\n" +
+	"\vsince_epoch\x18\r \x01(\x04R\n" +
+	"sinceEpoch\"\\\n" +
 	"\x06Locate\x12\x1d\n" +
 	"\n" +
 	"session_id\x18\x01 \x01(\fR\tsessionId\x12\x18\n" +
@@ -5791,7 +5737,7 @@ func file_mortise_node_v1_node_proto_rawDescGZIP() []byte {
 	return file_mortise_node_v1_node_proto_rawDescData
 }
 
-var file_mortise_node_v1_node_proto_msgTypes = make([]protoimpl.MessageInfo, 69)
+var file_mortise_node_v1_node_proto_msgTypes = make([]protoimpl.MessageInfo, 68)
 var file_mortise_node_v1_node_proto_goTypes = []any{
 	(*ExchangeRequest)(nil),           // 0: mortise.node.v1.ExchangeRequest
 	(*CallerSample)(nil),              // 1: mortise.node.v1.CallerSample
@@ -5801,197 +5747,195 @@ var file_mortise_node_v1_node_proto_goTypes = []any{
 	(*Request)(nil),                   // 5: mortise.node.v1.Request
 	(*Acting)(nil),                    // 6: mortise.node.v1.Acting
 	(*Register)(nil),                  // 7: mortise.node.v1.Register
-	(*Attach)(nil),                    // 8: mortise.node.v1.Attach
-	(*Acquire)(nil),                   // 9: mortise.node.v1.Acquire
-	(*Cancel)(nil),                    // 10: mortise.node.v1.Cancel
-	(*Release)(nil),                   // 11: mortise.node.v1.Release
-	(*CloseRegistration)(nil),         // 12: mortise.node.v1.CloseRegistration
-	(*ForceRelease)(nil),              // 13: mortise.node.v1.ForceRelease
-	(*Describe)(nil),                  // 14: mortise.node.v1.Describe
-	(*List)(nil),                      // 15: mortise.node.v1.List
-	(*Inventory)(nil),                 // 16: mortise.node.v1.Inventory
-	(*Locate)(nil),                    // 17: mortise.node.v1.Locate
-	(*CheckToken)(nil),                // 18: mortise.node.v1.CheckToken
-	(*ListRegistrations)(nil),         // 19: mortise.node.v1.ListRegistrations
-	(*Response)(nil),                  // 20: mortise.node.v1.Response
-	(*Done)(nil),                      // 21: mortise.node.v1.Done
-	(*CloseResult)(nil),               // 22: mortise.node.v1.CloseResult
-	(*RegisterResult)(nil),            // 23: mortise.node.v1.RegisterResult
-	(*AcquireResult)(nil),             // 24: mortise.node.v1.AcquireResult
-	(*ListResult)(nil),                // 25: mortise.node.v1.ListResult
-	(*LocateResult)(nil),              // 26: mortise.node.v1.LocateResult
-	(*EndedRegistration)(nil),         // 27: mortise.node.v1.EndedRegistration
-	(*Located)(nil),                   // 28: mortise.node.v1.Located
-	(*ListRegistrationsResult)(nil),   // 29: mortise.node.v1.ListRegistrationsResult
-	(*RegistrationInfo)(nil),          // 30: mortise.node.v1.RegistrationInfo
-	(*RenewBatch)(nil),                // 31: mortise.node.v1.RenewBatch
-	(*Renew)(nil),                     // 32: mortise.node.v1.Renew
-	(*Renewed)(nil),                   // 33: mortise.node.v1.Renewed
-	(*Push)(nil),                      // 34: mortise.node.v1.Push
-	(*Moved)(nil),                     // 35: mortise.node.v1.Moved
-	(*RaftRequest)(nil),               // 36: mortise.node.v1.RaftRequest
-	(*RaftHello)(nil),                 // 37: mortise.node.v1.RaftHello
-	(*RaftResponse)(nil),              // 38: mortise.node.v1.RaftResponse
-	(*SnapshotRequest)(nil),           // 39: mortise.node.v1.SnapshotRequest
-	(*SnapshotHeader)(nil),            // 40: mortise.node.v1.SnapshotHeader
-	(*SnapshotResponse)(nil),          // 41: mortise.node.v1.SnapshotResponse
-	(*BootstrapRequest)(nil),          // 42: mortise.node.v1.BootstrapRequest
-	(*BootstrapResponse)(nil),         // 43: mortise.node.v1.BootstrapResponse
-	(*StatusRequest)(nil),             // 44: mortise.node.v1.StatusRequest
-	(*StatusResponse)(nil),            // 45: mortise.node.v1.StatusResponse
-	(*IdentifyRequest)(nil),           // 46: mortise.node.v1.IdentifyRequest
-	(*IdentifyResponse)(nil),          // 47: mortise.node.v1.IdentifyResponse
-	(*ReportRequest)(nil),             // 48: mortise.node.v1.ReportRequest
-	(*ReportResponse)(nil),            // 49: mortise.node.v1.ReportResponse
-	(*SetMembersRequest)(nil),         // 50: mortise.node.v1.SetMembersRequest
-	(*SetMembersResponse)(nil),        // 51: mortise.node.v1.SetMembersResponse
-	(*MemberStatus)(nil),              // 52: mortise.node.v1.MemberStatus
-	(*MoveNamesRequest)(nil),          // 53: mortise.node.v1.MoveNamesRequest
-	(*MoveNamesResponse)(nil),         // 54: mortise.node.v1.MoveNamesResponse
-	(*CountNamesRequest)(nil),         // 55: mortise.node.v1.CountNamesRequest
-	(*CountNamesResponse)(nil),        // 56: mortise.node.v1.CountNamesResponse
-	(*HandoffStepRequest)(nil),        // 57: mortise.node.v1.HandoffStepRequest
-	(*HandoffStepResponse)(nil),       // 58: mortise.node.v1.HandoffStepResponse
-	(*LoadRequest)(nil),               // 59: mortise.node.v1.LoadRequest
-	(*LoadResponse)(nil),              // 60: mortise.node.v1.LoadResponse
-	(*RegionDistance)(nil),            // 61: mortise.node.v1.RegionDistance
-	(*LoadCounters)(nil),              // 62: mortise.node.v1.LoadCounters
-	(*ShardLoadReport)(nil),           // 63: mortise.node.v1.ShardLoadReport
-	(*CallerCount)(nil),               // 64: mortise.node.v1.CallerCount
-	(*BusyName)(nil),                  // 65: mortise.node.v1.BusyName
-	(*JoinRequest)(nil),               // 66: mortise.node.v1.JoinRequest
-	(*JoinResponse)(nil),              // 67: mortise.node.v1.JoinResponse
-	(*InitPlan)(nil),                  // 68: mortise.node.v1.InitPlan
-	(v1.Mode)(0),                      // 69: mortise.lock.v1.Mode
-	(v1.LostReason)(0),                // 70: mortise.lock.v1.LostReason
-	(*v1.Failure)(nil),                // 71: mortise.lock.v1.Failure
-	(*v1.DescribeResponse)(nil),       // 72: mortise.lock.v1.DescribeResponse
-	(*v1.InventoryEvent)(nil),         // 73: mortise.lock.v1.InventoryEvent
-	(*v1.CheckTokenResponse)(nil),     // 74: mortise.lock.v1.CheckTokenResponse
-	(*v1.ForceReleaseResponse)(nil),   // 75: mortise.lock.v1.ForceReleaseResponse
-	(*v1.LostHold)(nil),               // 76: mortise.lock.v1.LostHold
-	(*v1.GrantedEvent)(nil),           // 77: mortise.lock.v1.GrantedEvent
-	(*v1.WaitingEvent)(nil),           // 78: mortise.lock.v1.WaitingEvent
-	(*v1.EndedEvent)(nil),             // 79: mortise.lock.v1.EndedEvent
-	(*v11.Selector)(nil),              // 80: mortise.placement.v1.Selector
-	(*v1.KnownEpoch)(nil),             // 81: mortise.lock.v1.KnownEpoch
-	(*v1.Covered)(nil),                // 82: mortise.lock.v1.Covered
-	(*v1.LostEvent)(nil),              // 83: mortise.lock.v1.LostEvent
-	(*v1.RegistrationEndedEvent)(nil), // 84: mortise.lock.v1.RegistrationEndedEvent
-	(*v11.Map)(nil),                   // 85: mortise.placement.v1.Map
-	(*v11.NodeStatus)(nil),            // 86: mortise.placement.v1.NodeStatus
-	(*v11.Replica)(nil),               // 87: mortise.placement.v1.Replica
-	(*v11.Handoff)(nil),               // 88: mortise.placement.v1.Handoff
+	(*Acquire)(nil),                   // 8: mortise.node.v1.Acquire
+	(*Cancel)(nil),                    // 9: mortise.node.v1.Cancel
+	(*Release)(nil),                   // 10: mortise.node.v1.Release
+	(*CloseRegistration)(nil),         // 11: mortise.node.v1.CloseRegistration
+	(*ForceRelease)(nil),              // 12: mortise.node.v1.ForceRelease
+	(*Describe)(nil),                  // 13: mortise.node.v1.Describe
+	(*List)(nil),                      // 14: mortise.node.v1.List
+	(*Inventory)(nil),                 // 15: mortise.node.v1.Inventory
+	(*Locate)(nil),                    // 16: mortise.node.v1.Locate
+	(*CheckToken)(nil),                // 17: mortise.node.v1.CheckToken
+	(*ListRegistrations)(nil),         // 18: mortise.node.v1.ListRegistrations
+	(*Response)(nil),                  // 19: mortise.node.v1.Response
+	(*Done)(nil),                      // 20: mortise.node.v1.Done
+	(*CloseResult)(nil),               // 21: mortise.node.v1.CloseResult
+	(*RegisterResult)(nil),            // 22: mortise.node.v1.RegisterResult
+	(*AcquireResult)(nil),             // 23: mortise.node.v1.AcquireResult
+	(*ListResult)(nil),                // 24: mortise.node.v1.ListResult
+	(*LocateResult)(nil),              // 25: mortise.node.v1.LocateResult
+	(*EndedRegistration)(nil),         // 26: mortise.node.v1.EndedRegistration
+	(*Located)(nil),                   // 27: mortise.node.v1.Located
+	(*ListRegistrationsResult)(nil),   // 28: mortise.node.v1.ListRegistrationsResult
+	(*RegistrationInfo)(nil),          // 29: mortise.node.v1.RegistrationInfo
+	(*RenewBatch)(nil),                // 30: mortise.node.v1.RenewBatch
+	(*Renew)(nil),                     // 31: mortise.node.v1.Renew
+	(*Renewed)(nil),                   // 32: mortise.node.v1.Renewed
+	(*Push)(nil),                      // 33: mortise.node.v1.Push
+	(*Moved)(nil),                     // 34: mortise.node.v1.Moved
+	(*RaftRequest)(nil),               // 35: mortise.node.v1.RaftRequest
+	(*RaftHello)(nil),                 // 36: mortise.node.v1.RaftHello
+	(*RaftResponse)(nil),              // 37: mortise.node.v1.RaftResponse
+	(*SnapshotRequest)(nil),           // 38: mortise.node.v1.SnapshotRequest
+	(*SnapshotHeader)(nil),            // 39: mortise.node.v1.SnapshotHeader
+	(*SnapshotResponse)(nil),          // 40: mortise.node.v1.SnapshotResponse
+	(*BootstrapRequest)(nil),          // 41: mortise.node.v1.BootstrapRequest
+	(*BootstrapResponse)(nil),         // 42: mortise.node.v1.BootstrapResponse
+	(*StatusRequest)(nil),             // 43: mortise.node.v1.StatusRequest
+	(*StatusResponse)(nil),            // 44: mortise.node.v1.StatusResponse
+	(*IdentifyRequest)(nil),           // 45: mortise.node.v1.IdentifyRequest
+	(*IdentifyResponse)(nil),          // 46: mortise.node.v1.IdentifyResponse
+	(*ReportRequest)(nil),             // 47: mortise.node.v1.ReportRequest
+	(*ReportResponse)(nil),            // 48: mortise.node.v1.ReportResponse
+	(*SetMembersRequest)(nil),         // 49: mortise.node.v1.SetMembersRequest
+	(*SetMembersResponse)(nil),        // 50: mortise.node.v1.SetMembersResponse
+	(*MemberStatus)(nil),              // 51: mortise.node.v1.MemberStatus
+	(*MoveNamesRequest)(nil),          // 52: mortise.node.v1.MoveNamesRequest
+	(*MoveNamesResponse)(nil),         // 53: mortise.node.v1.MoveNamesResponse
+	(*CountNamesRequest)(nil),         // 54: mortise.node.v1.CountNamesRequest
+	(*CountNamesResponse)(nil),        // 55: mortise.node.v1.CountNamesResponse
+	(*HandoffStepRequest)(nil),        // 56: mortise.node.v1.HandoffStepRequest
+	(*HandoffStepResponse)(nil),       // 57: mortise.node.v1.HandoffStepResponse
+	(*LoadRequest)(nil),               // 58: mortise.node.v1.LoadRequest
+	(*LoadResponse)(nil),              // 59: mortise.node.v1.LoadResponse
+	(*RegionDistance)(nil),            // 60: mortise.node.v1.RegionDistance
+	(*LoadCounters)(nil),              // 61: mortise.node.v1.LoadCounters
+	(*ShardLoadReport)(nil),           // 62: mortise.node.v1.ShardLoadReport
+	(*CallerCount)(nil),               // 63: mortise.node.v1.CallerCount
+	(*BusyName)(nil),                  // 64: mortise.node.v1.BusyName
+	(*JoinRequest)(nil),               // 65: mortise.node.v1.JoinRequest
+	(*JoinResponse)(nil),              // 66: mortise.node.v1.JoinResponse
+	(*InitPlan)(nil),                  // 67: mortise.node.v1.InitPlan
+	(v1.Mode)(0),                      // 68: mortise.lock.v1.Mode
+	(v1.LostReason)(0),                // 69: mortise.lock.v1.LostReason
+	(*v1.Failure)(nil),                // 70: mortise.lock.v1.Failure
+	(*v1.DescribeResponse)(nil),       // 71: mortise.lock.v1.DescribeResponse
+	(*v1.InventoryEvent)(nil),         // 72: mortise.lock.v1.InventoryEvent
+	(*v1.CheckTokenResponse)(nil),     // 73: mortise.lock.v1.CheckTokenResponse
+	(*v1.ForceReleaseResponse)(nil),   // 74: mortise.lock.v1.ForceReleaseResponse
+	(*v1.LostHold)(nil),               // 75: mortise.lock.v1.LostHold
+	(*v1.GrantedEvent)(nil),           // 76: mortise.lock.v1.GrantedEvent
+	(*v1.WaitingEvent)(nil),           // 77: mortise.lock.v1.WaitingEvent
+	(*v1.EndedEvent)(nil),             // 78: mortise.lock.v1.EndedEvent
+	(*v11.Selector)(nil),              // 79: mortise.placement.v1.Selector
+	(*v1.KnownEpoch)(nil),             // 80: mortise.lock.v1.KnownEpoch
+	(*v1.Covered)(nil),                // 81: mortise.lock.v1.Covered
+	(*v1.LostEvent)(nil),              // 82: mortise.lock.v1.LostEvent
+	(*v1.RegistrationEndedEvent)(nil), // 83: mortise.lock.v1.RegistrationEndedEvent
+	(*v11.Map)(nil),                   // 84: mortise.placement.v1.Map
+	(*v11.NodeStatus)(nil),            // 85: mortise.placement.v1.NodeStatus
+	(*v11.Replica)(nil),               // 86: mortise.placement.v1.Replica
+	(*v11.Handoff)(nil),               // 87: mortise.placement.v1.Handoff
 }
 var file_mortise_node_v1_node_proto_depIdxs = []int32{
 	5,  // 0: mortise.node.v1.ExchangeRequest.requests:type_name -> mortise.node.v1.Request
-	31, // 1: mortise.node.v1.ExchangeRequest.renew:type_name -> mortise.node.v1.RenewBatch
+	30, // 1: mortise.node.v1.ExchangeRequest.renew:type_name -> mortise.node.v1.RenewBatch
 	1,  // 2: mortise.node.v1.ExchangeRequest.callers:type_name -> mortise.node.v1.CallerSample
-	20, // 3: mortise.node.v1.ExchangeResponse.responses:type_name -> mortise.node.v1.Response
-	33, // 4: mortise.node.v1.ExchangeResponse.renewed:type_name -> mortise.node.v1.Renewed
-	34, // 5: mortise.node.v1.ExchangeResponse.pushes:type_name -> mortise.node.v1.Push
+	19, // 3: mortise.node.v1.ExchangeResponse.responses:type_name -> mortise.node.v1.Response
+	32, // 4: mortise.node.v1.ExchangeResponse.renewed:type_name -> mortise.node.v1.Renewed
+	33, // 5: mortise.node.v1.ExchangeResponse.pushes:type_name -> mortise.node.v1.Push
 	3,  // 6: mortise.node.v1.ExchangeResponse.leaders:type_name -> mortise.node.v1.LeaderHint
 	7,  // 7: mortise.node.v1.Request.register:type_name -> mortise.node.v1.Register
-	8,  // 8: mortise.node.v1.Request.attach:type_name -> mortise.node.v1.Attach
-	9,  // 9: mortise.node.v1.Request.acquire:type_name -> mortise.node.v1.Acquire
-	10, // 10: mortise.node.v1.Request.cancel:type_name -> mortise.node.v1.Cancel
-	11, // 11: mortise.node.v1.Request.release:type_name -> mortise.node.v1.Release
-	12, // 12: mortise.node.v1.Request.close:type_name -> mortise.node.v1.CloseRegistration
-	13, // 13: mortise.node.v1.Request.force_release:type_name -> mortise.node.v1.ForceRelease
-	14, // 14: mortise.node.v1.Request.describe:type_name -> mortise.node.v1.Describe
-	15, // 15: mortise.node.v1.Request.list:type_name -> mortise.node.v1.List
-	16, // 16: mortise.node.v1.Request.inventory:type_name -> mortise.node.v1.Inventory
-	17, // 17: mortise.node.v1.Request.locate:type_name -> mortise.node.v1.Locate
-	18, // 18: mortise.node.v1.Request.check_token:type_name -> mortise.node.v1.CheckToken
-	19, // 19: mortise.node.v1.Request.list_registrations:type_name -> mortise.node.v1.ListRegistrations
-	6,  // 20: mortise.node.v1.Acquire.acting:type_name -> mortise.node.v1.Acting
-	4,  // 21: mortise.node.v1.Acquire.id:type_name -> mortise.node.v1.AcquireId
-	69, // 22: mortise.node.v1.Acquire.mode:type_name -> mortise.lock.v1.Mode
-	6,  // 23: mortise.node.v1.Cancel.acting:type_name -> mortise.node.v1.Acting
-	4,  // 24: mortise.node.v1.Cancel.id:type_name -> mortise.node.v1.AcquireId
-	6,  // 25: mortise.node.v1.Release.acting:type_name -> mortise.node.v1.Acting
-	4,  // 26: mortise.node.v1.Release.id:type_name -> mortise.node.v1.AcquireId
-	70, // 27: mortise.node.v1.CloseRegistration.reason:type_name -> mortise.lock.v1.LostReason
-	71, // 28: mortise.node.v1.Response.failure:type_name -> mortise.lock.v1.Failure
-	3,  // 29: mortise.node.v1.Response.leader:type_name -> mortise.node.v1.LeaderHint
-	23, // 30: mortise.node.v1.Response.register:type_name -> mortise.node.v1.RegisterResult
-	24, // 31: mortise.node.v1.Response.acquire:type_name -> mortise.node.v1.AcquireResult
-	21, // 32: mortise.node.v1.Response.done:type_name -> mortise.node.v1.Done
-	72, // 33: mortise.node.v1.Response.describe:type_name -> mortise.lock.v1.DescribeResponse
-	25, // 34: mortise.node.v1.Response.list:type_name -> mortise.node.v1.ListResult
-	73, // 35: mortise.node.v1.Response.inventory:type_name -> mortise.lock.v1.InventoryEvent
-	26, // 36: mortise.node.v1.Response.locate:type_name -> mortise.node.v1.LocateResult
-	74, // 37: mortise.node.v1.Response.check_token:type_name -> mortise.lock.v1.CheckTokenResponse
-	75, // 38: mortise.node.v1.Response.force_release:type_name -> mortise.lock.v1.ForceReleaseResponse
-	29, // 39: mortise.node.v1.Response.list_registrations:type_name -> mortise.node.v1.ListRegistrationsResult
-	22, // 40: mortise.node.v1.Response.close:type_name -> mortise.node.v1.CloseResult
-	76, // 41: mortise.node.v1.CloseResult.lost:type_name -> mortise.lock.v1.LostHold
-	77, // 42: mortise.node.v1.AcquireResult.granted:type_name -> mortise.lock.v1.GrantedEvent
-	78, // 43: mortise.node.v1.AcquireResult.waiting:type_name -> mortise.lock.v1.WaitingEvent
-	79, // 44: mortise.node.v1.AcquireResult.ended:type_name -> mortise.lock.v1.EndedEvent
-	72, // 45: mortise.node.v1.ListResult.locks:type_name -> mortise.lock.v1.DescribeResponse
-	80, // 46: mortise.node.v1.ListResult.owns:type_name -> mortise.placement.v1.Selector
-	28, // 47: mortise.node.v1.LocateResult.located:type_name -> mortise.node.v1.Located
-	3,  // 48: mortise.node.v1.LocateResult.elsewhere:type_name -> mortise.node.v1.LeaderHint
-	27, // 49: mortise.node.v1.LocateResult.ended:type_name -> mortise.node.v1.EndedRegistration
-	70, // 50: mortise.node.v1.EndedRegistration.reason:type_name -> mortise.lock.v1.LostReason
-	76, // 51: mortise.node.v1.EndedRegistration.lost:type_name -> mortise.lock.v1.LostHold
-	30, // 52: mortise.node.v1.ListRegistrationsResult.registrations:type_name -> mortise.node.v1.RegistrationInfo
-	32, // 53: mortise.node.v1.RenewBatch.renewals:type_name -> mortise.node.v1.Renew
-	81, // 54: mortise.node.v1.Renew.known:type_name -> mortise.lock.v1.KnownEpoch
-	82, // 55: mortise.node.v1.Renewed.covered:type_name -> mortise.lock.v1.Covered
-	3,  // 56: mortise.node.v1.Renewed.elsewhere:type_name -> mortise.node.v1.LeaderHint
-	83, // 57: mortise.node.v1.Push.lost:type_name -> mortise.lock.v1.LostEvent
-	84, // 58: mortise.node.v1.Push.registration_ended:type_name -> mortise.lock.v1.RegistrationEndedEvent
-	35, // 59: mortise.node.v1.Push.moved:type_name -> mortise.node.v1.Moved
-	37, // 60: mortise.node.v1.RaftRequest.hello:type_name -> mortise.node.v1.RaftHello
-	40, // 61: mortise.node.v1.SnapshotRequest.header:type_name -> mortise.node.v1.SnapshotHeader
-	85, // 62: mortise.node.v1.BootstrapRequest.map:type_name -> mortise.placement.v1.Map
-	86, // 63: mortise.node.v1.StatusResponse.status:type_name -> mortise.placement.v1.NodeStatus
-	87, // 64: mortise.node.v1.SetMembersRequest.members:type_name -> mortise.placement.v1.Replica
-	52, // 65: mortise.node.v1.SetMembersResponse.members:type_name -> mortise.node.v1.MemberStatus
-	88, // 66: mortise.node.v1.MoveNamesRequest.handoff:type_name -> mortise.placement.v1.Handoff
-	80, // 67: mortise.node.v1.MoveNamesResponse.moved:type_name -> mortise.placement.v1.Selector
-	80, // 68: mortise.node.v1.CountNamesRequest.names:type_name -> mortise.placement.v1.Selector
-	62, // 69: mortise.node.v1.LoadResponse.total:type_name -> mortise.node.v1.LoadCounters
-	63, // 70: mortise.node.v1.LoadResponse.leads:type_name -> mortise.node.v1.ShardLoadReport
-	61, // 71: mortise.node.v1.LoadResponse.distances:type_name -> mortise.node.v1.RegionDistance
-	64, // 72: mortise.node.v1.LoadResponse.callers:type_name -> mortise.node.v1.CallerCount
-	62, // 73: mortise.node.v1.ShardLoadReport.counters:type_name -> mortise.node.v1.LoadCounters
-	65, // 74: mortise.node.v1.ShardLoadReport.busiest:type_name -> mortise.node.v1.BusyName
-	85, // 75: mortise.node.v1.JoinResponse.map:type_name -> mortise.placement.v1.Map
-	85, // 76: mortise.node.v1.InitPlan.map:type_name -> mortise.placement.v1.Map
-	0,  // 77: mortise.node.v1.NodeService.Exchange:input_type -> mortise.node.v1.ExchangeRequest
-	36, // 78: mortise.node.v1.PeerService.Raft:input_type -> mortise.node.v1.RaftRequest
-	39, // 79: mortise.node.v1.PeerService.Snapshot:input_type -> mortise.node.v1.SnapshotRequest
-	42, // 80: mortise.node.v1.PeerService.Bootstrap:input_type -> mortise.node.v1.BootstrapRequest
-	44, // 81: mortise.node.v1.PeerService.Status:input_type -> mortise.node.v1.StatusRequest
-	46, // 82: mortise.node.v1.PeerService.Identify:input_type -> mortise.node.v1.IdentifyRequest
-	48, // 83: mortise.node.v1.PeerService.Report:input_type -> mortise.node.v1.ReportRequest
-	50, // 84: mortise.node.v1.PeerService.SetMembers:input_type -> mortise.node.v1.SetMembersRequest
-	53, // 85: mortise.node.v1.PeerService.MoveNames:input_type -> mortise.node.v1.MoveNamesRequest
-	55, // 86: mortise.node.v1.PeerService.CountNames:input_type -> mortise.node.v1.CountNamesRequest
-	57, // 87: mortise.node.v1.PeerService.HandoffStep:input_type -> mortise.node.v1.HandoffStepRequest
-	59, // 88: mortise.node.v1.PeerService.Load:input_type -> mortise.node.v1.LoadRequest
-	66, // 89: mortise.node.v1.PeerService.Join:input_type -> mortise.node.v1.JoinRequest
-	2,  // 90: mortise.node.v1.NodeService.Exchange:output_type -> mortise.node.v1.ExchangeResponse
-	38, // 91: mortise.node.v1.PeerService.Raft:output_type -> mortise.node.v1.RaftResponse
-	41, // 92: mortise.node.v1.PeerService.Snapshot:output_type -> mortise.node.v1.SnapshotResponse
-	43, // 93: mortise.node.v1.PeerService.Bootstrap:output_type -> mortise.node.v1.BootstrapResponse
-	45, // 94: mortise.node.v1.PeerService.Status:output_type -> mortise.node.v1.StatusResponse
-	47, // 95: mortise.node.v1.PeerService.Identify:output_type -> mortise.node.v1.IdentifyResponse
-	49, // 96: mortise.node.v1.PeerService.Report:output_type -> mortise.node.v1.ReportResponse
-	51, // 97: mortise.node.v1.PeerService.SetMembers:output_type -> mortise.node.v1.SetMembersResponse
-	54, // 98: mortise.node.v1.PeerService.MoveNames:output_type -> mortise.node.v1.MoveNamesResponse
-	56, // 99: mortise.node.v1.PeerService.CountNames:output_type -> mortise.node.v1.CountNamesResponse
-	58, // 100: mortise.node.v1.PeerService.HandoffStep:output_type -> mortise.node.v1.HandoffStepResponse
-	60, // 101: mortise.node.v1.PeerService.Load:output_type -> mortise.node.v1.LoadResponse
-	67, // 102: mortise.node.v1.PeerService.Join:output_type -> mortise.node.v1.JoinResponse
-	90, // [90:103] is the sub-list for method output_type
-	77, // [77:90] is the sub-list for method input_type
-	77, // [77:77] is the sub-list for extension type_name
-	77, // [77:77] is the sub-list for extension extendee
-	0,  // [0:77] is the sub-list for field type_name
+	8,  // 8: mortise.node.v1.Request.acquire:type_name -> mortise.node.v1.Acquire
+	9,  // 9: mortise.node.v1.Request.cancel:type_name -> mortise.node.v1.Cancel
+	10, // 10: mortise.node.v1.Request.release:type_name -> mortise.node.v1.Release
+	11, // 11: mortise.node.v1.Request.close:type_name -> mortise.node.v1.CloseRegistration
+	12, // 12: mortise.node.v1.Request.force_release:type_name -> mortise.node.v1.ForceRelease
+	13, // 13: mortise.node.v1.Request.describe:type_name -> mortise.node.v1.Describe
+	14, // 14: mortise.node.v1.Request.list:type_name -> mortise.node.v1.List
+	15, // 15: mortise.node.v1.Request.inventory:type_name -> mortise.node.v1.Inventory
+	16, // 16: mortise.node.v1.Request.locate:type_name -> mortise.node.v1.Locate
+	17, // 17: mortise.node.v1.Request.check_token:type_name -> mortise.node.v1.CheckToken
+	18, // 18: mortise.node.v1.Request.list_registrations:type_name -> mortise.node.v1.ListRegistrations
+	6,  // 19: mortise.node.v1.Acquire.acting:type_name -> mortise.node.v1.Acting
+	4,  // 20: mortise.node.v1.Acquire.id:type_name -> mortise.node.v1.AcquireId
+	68, // 21: mortise.node.v1.Acquire.mode:type_name -> mortise.lock.v1.Mode
+	6,  // 22: mortise.node.v1.Cancel.acting:type_name -> mortise.node.v1.Acting
+	4,  // 23: mortise.node.v1.Cancel.id:type_name -> mortise.node.v1.AcquireId
+	6,  // 24: mortise.node.v1.Release.acting:type_name -> mortise.node.v1.Acting
+	4,  // 25: mortise.node.v1.Release.id:type_name -> mortise.node.v1.AcquireId
+	69, // 26: mortise.node.v1.CloseRegistration.reason:type_name -> mortise.lock.v1.LostReason
+	70, // 27: mortise.node.v1.Response.failure:type_name -> mortise.lock.v1.Failure
+	3,  // 28: mortise.node.v1.Response.leader:type_name -> mortise.node.v1.LeaderHint
+	22, // 29: mortise.node.v1.Response.register:type_name -> mortise.node.v1.RegisterResult
+	23, // 30: mortise.node.v1.Response.acquire:type_name -> mortise.node.v1.AcquireResult
+	20, // 31: mortise.node.v1.Response.done:type_name -> mortise.node.v1.Done
+	71, // 32: mortise.node.v1.Response.describe:type_name -> mortise.lock.v1.DescribeResponse
+	24, // 33: mortise.node.v1.Response.list:type_name -> mortise.node.v1.ListResult
+	72, // 34: mortise.node.v1.Response.inventory:type_name -> mortise.lock.v1.InventoryEvent
+	25, // 35: mortise.node.v1.Response.locate:type_name -> mortise.node.v1.LocateResult
+	73, // 36: mortise.node.v1.Response.check_token:type_name -> mortise.lock.v1.CheckTokenResponse
+	74, // 37: mortise.node.v1.Response.force_release:type_name -> mortise.lock.v1.ForceReleaseResponse
+	28, // 38: mortise.node.v1.Response.list_registrations:type_name -> mortise.node.v1.ListRegistrationsResult
+	21, // 39: mortise.node.v1.Response.close:type_name -> mortise.node.v1.CloseResult
+	75, // 40: mortise.node.v1.CloseResult.lost:type_name -> mortise.lock.v1.LostHold
+	76, // 41: mortise.node.v1.AcquireResult.granted:type_name -> mortise.lock.v1.GrantedEvent
+	77, // 42: mortise.node.v1.AcquireResult.waiting:type_name -> mortise.lock.v1.WaitingEvent
+	78, // 43: mortise.node.v1.AcquireResult.ended:type_name -> mortise.lock.v1.EndedEvent
+	71, // 44: mortise.node.v1.ListResult.locks:type_name -> mortise.lock.v1.DescribeResponse
+	79, // 45: mortise.node.v1.ListResult.owns:type_name -> mortise.placement.v1.Selector
+	27, // 46: mortise.node.v1.LocateResult.located:type_name -> mortise.node.v1.Located
+	3,  // 47: mortise.node.v1.LocateResult.elsewhere:type_name -> mortise.node.v1.LeaderHint
+	26, // 48: mortise.node.v1.LocateResult.ended:type_name -> mortise.node.v1.EndedRegistration
+	69, // 49: mortise.node.v1.EndedRegistration.reason:type_name -> mortise.lock.v1.LostReason
+	75, // 50: mortise.node.v1.EndedRegistration.lost:type_name -> mortise.lock.v1.LostHold
+	29, // 51: mortise.node.v1.ListRegistrationsResult.registrations:type_name -> mortise.node.v1.RegistrationInfo
+	31, // 52: mortise.node.v1.RenewBatch.renewals:type_name -> mortise.node.v1.Renew
+	80, // 53: mortise.node.v1.Renew.known:type_name -> mortise.lock.v1.KnownEpoch
+	81, // 54: mortise.node.v1.Renewed.covered:type_name -> mortise.lock.v1.Covered
+	3,  // 55: mortise.node.v1.Renewed.elsewhere:type_name -> mortise.node.v1.LeaderHint
+	82, // 56: mortise.node.v1.Push.lost:type_name -> mortise.lock.v1.LostEvent
+	83, // 57: mortise.node.v1.Push.registration_ended:type_name -> mortise.lock.v1.RegistrationEndedEvent
+	34, // 58: mortise.node.v1.Push.moved:type_name -> mortise.node.v1.Moved
+	36, // 59: mortise.node.v1.RaftRequest.hello:type_name -> mortise.node.v1.RaftHello
+	39, // 60: mortise.node.v1.SnapshotRequest.header:type_name -> mortise.node.v1.SnapshotHeader
+	84, // 61: mortise.node.v1.BootstrapRequest.map:type_name -> mortise.placement.v1.Map
+	85, // 62: mortise.node.v1.StatusResponse.status:type_name -> mortise.placement.v1.NodeStatus
+	86, // 63: mortise.node.v1.SetMembersRequest.members:type_name -> mortise.placement.v1.Replica
+	51, // 64: mortise.node.v1.SetMembersResponse.members:type_name -> mortise.node.v1.MemberStatus
+	87, // 65: mortise.node.v1.MoveNamesRequest.handoff:type_name -> mortise.placement.v1.Handoff
+	79, // 66: mortise.node.v1.MoveNamesResponse.moved:type_name -> mortise.placement.v1.Selector
+	79, // 67: mortise.node.v1.CountNamesRequest.names:type_name -> mortise.placement.v1.Selector
+	61, // 68: mortise.node.v1.LoadResponse.total:type_name -> mortise.node.v1.LoadCounters
+	62, // 69: mortise.node.v1.LoadResponse.leads:type_name -> mortise.node.v1.ShardLoadReport
+	60, // 70: mortise.node.v1.LoadResponse.distances:type_name -> mortise.node.v1.RegionDistance
+	63, // 71: mortise.node.v1.LoadResponse.callers:type_name -> mortise.node.v1.CallerCount
+	61, // 72: mortise.node.v1.ShardLoadReport.counters:type_name -> mortise.node.v1.LoadCounters
+	64, // 73: mortise.node.v1.ShardLoadReport.busiest:type_name -> mortise.node.v1.BusyName
+	84, // 74: mortise.node.v1.JoinResponse.map:type_name -> mortise.placement.v1.Map
+	84, // 75: mortise.node.v1.InitPlan.map:type_name -> mortise.placement.v1.Map
+	0,  // 76: mortise.node.v1.NodeService.Exchange:input_type -> mortise.node.v1.ExchangeRequest
+	35, // 77: mortise.node.v1.PeerService.Raft:input_type -> mortise.node.v1.RaftRequest
+	38, // 78: mortise.node.v1.PeerService.Snapshot:input_type -> mortise.node.v1.SnapshotRequest
+	41, // 79: mortise.node.v1.PeerService.Bootstrap:input_type -> mortise.node.v1.BootstrapRequest
+	43, // 80: mortise.node.v1.PeerService.Status:input_type -> mortise.node.v1.StatusRequest
+	45, // 81: mortise.node.v1.PeerService.Identify:input_type -> mortise.node.v1.IdentifyRequest
+	47, // 82: mortise.node.v1.PeerService.Report:input_type -> mortise.node.v1.ReportRequest
+	49, // 83: mortise.node.v1.PeerService.SetMembers:input_type -> mortise.node.v1.SetMembersRequest
+	52, // 84: mortise.node.v1.PeerService.MoveNames:input_type -> mortise.node.v1.MoveNamesRequest
+	54, // 85: mortise.node.v1.PeerService.CountNames:input_type -> mortise.node.v1.CountNamesRequest
+	56, // 86: mortise.node.v1.PeerService.HandoffStep:input_type -> mortise.node.v1.HandoffStepRequest
+	58, // 87: mortise.node.v1.PeerService.Load:input_type -> mortise.node.v1.LoadRequest
+	65, // 88: mortise.node.v1.PeerService.Join:input_type -> mortise.node.v1.JoinRequest
+	2,  // 89: mortise.node.v1.NodeService.Exchange:output_type -> mortise.node.v1.ExchangeResponse
+	37, // 90: mortise.node.v1.PeerService.Raft:output_type -> mortise.node.v1.RaftResponse
+	40, // 91: mortise.node.v1.PeerService.Snapshot:output_type -> mortise.node.v1.SnapshotResponse
+	42, // 92: mortise.node.v1.PeerService.Bootstrap:output_type -> mortise.node.v1.BootstrapResponse
+	44, // 93: mortise.node.v1.PeerService.Status:output_type -> mortise.node.v1.StatusResponse
+	46, // 94: mortise.node.v1.PeerService.Identify:output_type -> mortise.node.v1.IdentifyResponse
+	48, // 95: mortise.node.v1.PeerService.Report:output_type -> mortise.node.v1.ReportResponse
+	50, // 96: mortise.node.v1.PeerService.SetMembers:output_type -> mortise.node.v1.SetMembersResponse
+	53, // 97: mortise.node.v1.PeerService.MoveNames:output_type -> mortise.node.v1.MoveNamesResponse
+	55, // 98: mortise.node.v1.PeerService.CountNames:output_type -> mortise.node.v1.CountNamesResponse
+	57, // 99: mortise.node.v1.PeerService.HandoffStep:output_type -> mortise.node.v1.HandoffStepResponse
+	59, // 100: mortise.node.v1.PeerService.Load:output_type -> mortise.node.v1.LoadResponse
+	66, // 101: mortise.node.v1.PeerService.Join:output_type -> mortise.node.v1.JoinResponse
+	89, // [89:102] is the sub-list for method output_type
+	76, // [76:89] is the sub-list for method input_type
+	76, // [76:76] is the sub-list for extension type_name
+	76, // [76:76] is the sub-list for extension extendee
+	0,  // [0:76] is the sub-list for field type_name
 }
 
 func init() { file_mortise_node_v1_node_proto_init() }
@@ -6001,7 +5945,6 @@ func file_mortise_node_v1_node_proto_init() {
 	}
 	file_mortise_node_v1_node_proto_msgTypes[5].OneofWrappers = []any{
 		(*Request_Register)(nil),
-		(*Request_Attach)(nil),
 		(*Request_Acquire)(nil),
 		(*Request_Cancel)(nil),
 		(*Request_Release)(nil),
@@ -6014,7 +5957,7 @@ func file_mortise_node_v1_node_proto_init() {
 		(*Request_CheckToken)(nil),
 		(*Request_ListRegistrations)(nil),
 	}
-	file_mortise_node_v1_node_proto_msgTypes[20].OneofWrappers = []any{
+	file_mortise_node_v1_node_proto_msgTypes[19].OneofWrappers = []any{
 		(*Response_Register)(nil),
 		(*Response_Acquire)(nil),
 		(*Response_Done)(nil),
@@ -6027,12 +5970,12 @@ func file_mortise_node_v1_node_proto_init() {
 		(*Response_ListRegistrations)(nil),
 		(*Response_Close)(nil),
 	}
-	file_mortise_node_v1_node_proto_msgTypes[24].OneofWrappers = []any{
+	file_mortise_node_v1_node_proto_msgTypes[23].OneofWrappers = []any{
 		(*AcquireResult_Granted)(nil),
 		(*AcquireResult_Waiting)(nil),
 		(*AcquireResult_Ended)(nil),
 	}
-	file_mortise_node_v1_node_proto_msgTypes[34].OneofWrappers = []any{
+	file_mortise_node_v1_node_proto_msgTypes[33].OneofWrappers = []any{
 		(*Push_Lost)(nil),
 		(*Push_RegistrationEnded)(nil),
 		(*Push_Moved)(nil),
@@ -6043,7 +5986,7 @@ func file_mortise_node_v1_node_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_mortise_node_v1_node_proto_rawDesc), len(file_mortise_node_v1_node_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   69,
+			NumMessages:   68,
 			NumExtensions: 0,
 			NumServices:   2,
 		},

@@ -1,0 +1,42 @@
+package sim
+
+import (
+	"fmt"
+	"testing"
+
+	"github.com/mortise-lock/mortise/placement"
+	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
+)
+
+// TestMigrationListsOnlyMovedHolds moves one of a session's 1,000 holds, and then resumes the session.
+func TestMigrationListsOnlyMovedHolds(t *testing.T) {
+	w := scenario(t, Config{Seed: 1, Shards: 2, Driver: true, NoHistory: true})
+	s := w.AddClient().Open(10 * second)
+	var grants []*Grant
+	for i := range 1000 {
+		grants = append(grants, s.Acquire(excl(fmt.Sprint("job/", i), Wait)))
+	}
+	w.Run(10 * second)
+	listed := 0
+	w.onFrame = func(frame any) {
+		response, _ := frame.(*lockv1.SessionResponse)
+		for _, e := range response.GetEvents() {
+			listed += len(e.GetInventory().GetHolds()) + len(e.GetInventory().GetDelta().GetScope())
+		}
+	}
+	from := w.shardOf("job/0")
+	w.propose(placement.BeginHandoff{From: uint32(from), To: uint32(3 - from), Names: only("job/0"),
+		Kind: placementv1.HandoffKind_HANDOFF_KIND_ISOLATE, Reason: "test", By: "test", StartedUnixMS: 1}, nil)
+	w.Run(20 * second)
+	s.cur.c.timeOut()
+	w.Run(70 * second)
+	if w.shardOf("job/0") == from || listed == 0 || listed > 10 {
+		t.Errorf("moved from shard %d to %d; inventories had %d entries", from, w.shardOf("job/0"), listed)
+	}
+	for _, g := range grants {
+		if !g.Protected() {
+			t.Fatalf("%s was lost", g.Req.Name)
+		}
+	}
+}
