@@ -227,7 +227,8 @@ func (s *Session) acquire(ctx context.Context, ns, name string, w want, opts []A
 			s.mu.Lock()
 			q := call.queued
 			s.mu.Unlock()
-			g.notifyQueued(ctx, call, set.onQueued, Queued{Name: full, Position: int(q.Position), Holder: firstHolder(q.Holders)})
+			g.notifyQueued(ctx, call, set.onQueued,
+				Queued{Name: full, Position: int(q.Position), Holder: firstHolder(q.Holders)})
 		case <-ctx.Done():
 			return nil, g.giveUp(ctx, call)
 		}

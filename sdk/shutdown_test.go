@@ -38,7 +38,9 @@ func (b *bed) lock(c *Client, name string, opts ...AcquireOption) *Grant {
 var oneGateway = []string{"g1:1"}
 
 func TestCallsReturnWhenTheLeaseEnds(t *testing.T) {
-	for call, want := range map[string]error{"Release": ErrUnknown, "Close": ErrUnknown, "Check": ErrNotHeld, "Do": nil} {
+	for call, want := range map[string]error{
+		"Release": ErrUnknown, "Close": ErrUnknown, "Check": ErrNotHeld, "Do": nil,
+	} {
 		t.Run(call, func(t *testing.T) {
 			withBed(t, oneGateway, func(t *testing.T, b *bed) {
 				c := b.open(Config{Endpoints: oneGateway})

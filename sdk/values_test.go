@@ -40,7 +40,8 @@ func TestExtremeConfig(t *testing.T) {
 		"DialOptions[0]": {{DialOptions: []grpc.DialOption{nil}}},
 	} {
 		for i, cfg := range configs {
-			if err := cfg.WithDefaults().Validate(); !errors.Is(err, ErrInvalid) || !strings.Contains(err.Error(), field) {
+			err := cfg.WithDefaults().Validate()
+			if !errors.Is(err, ErrInvalid) || !strings.Contains(err.Error(), field) {
 				t.Errorf("%s, case %d: %v", field, i, err)
 			}
 		}
