@@ -120,13 +120,23 @@ func (p *placementProxy) Init(ctx context.Context, r *placementv1.InitRequest) (
 	return resp, err
 }
 
+// latestMapTimeout bounds the wait for the latest map before the gateway's copy is used.
+const latestMapTimeout = 2 * time.Second
+
 func (p *placementProxy) GetMap(ctx context.Context, r *placementv1.GetMapRequest) (*placementv1.GetMapResponse, error) {
-	if m, _ := p.g.maps.get(); m != nil {
-		return &placementv1.GetMapResponse{Map: m}, nil
+	m, _ := p.g.maps.get()
+	if m == nil {
+		return passOn(ctx, p, r, placementv1.PlacementServiceClient.GetMap)
 	}
-	return pass(ctx, p.g, func(ctx context.Context, c placementv1.PlacementServiceClient) (*placementv1.GetMapResponse, error) {
-		return c.GetMap(ctx, r)
-	})
+	if r.GetLatest() {
+		ctx, cancel := context.WithTimeout(ctx, latestMapTimeout)
+		defer cancel()
+		resp, err := passOn(ctx, p, r, placementv1.PlacementServiceClient.GetMap)
+		if err == nil && resp.Map.GetClusterId() == m.ClusterId && resp.Map.Generation >= m.Generation {
+			return resp, nil
+		}
+	}
+	return &placementv1.GetMapResponse{Map: m, PossiblyStale: r.GetLatest()}, nil
 }
 
 func (p *placementProxy) WatchMap(r *placementv1.WatchMapRequest, stream placementv1.PlacementService_WatchMapServer) error {

@@ -128,7 +128,7 @@ func (c *cluster) load(ctx context.Context, node uint64) (*nodev1.LoadResponse, 
 		}
 		if g.LeaderNode == node {
 			x := &nodev1.ShardLoadReport{Shard: s.Id, Term: g.Term, Counters: &nodev1.LoadCounters{Acquires: r.ClockUs / 10_000}, WindowMs: 30_000, WindowAcquires: 3000,
-				Busiest: []*nodev1.BusyName{{Name: fmt.Sprintf("hot/%d", s.Id), Count: 300 * uint64(s.Id), Error: 30}}}
+				Busiest: []*nodev1.BusyName{{Name: hotName(s), Count: 300 * uint64(s.Id), Error: 30}}}
 			for _, m := range g.Members {
 				if c.down[m.Node] {
 					x.UnfitNodes = append(x.UnfitNodes, m.Node)
@@ -448,11 +448,45 @@ func TestLoads(t *testing.T) {
 		if err != nil || len(r.Nodes) != 3 || len(r.Shards) != 4 || len(r.Names) != 2 {
 			t.Fatal(r, err)
 		}
-		if n := r.Names[0]; n.Name != "hot/3" || n.Shard != 3 || n.Rate != 30 || n.Error != 1 || n.Share != 0.3 {
+		if n := r.Names[0]; n.Name != hotName(c.placed().Shards[3]) || n.Shard != 3 || n.Rate != 30 || n.Error != 1 || n.Share != 0.3 {
 			t.Errorf("the busiest name: %v", n)
 		}
 		if a := r.Shards[1].Now.Acquires; a < 99 || a > 101 {
 			t.Errorf("shard 1 has %v acquires/s, not 100", a)
+		}
+	})
+}
+
+// hotName returns a name that the shard owns, if it owns a sizable hash range.
+func hotName(s *placementv1.Shard) (name string) {
+	owned := placement.Selectors(s)
+	for i := range 100 {
+		name = fmt.Sprint("hot/", i)
+		if _, ok := placement.SelectName(owned, name); ok {
+			break
+		}
+	}
+	return name
+}
+
+func TestDownNodeHasNoLoad(t *testing.T) {
+	run(t, 3, 3, func(c *cluster, d *Driver) {
+		pass(20 * time.Second)
+		unlock := c.lock()
+		c.down[3] = true
+		unlock()
+		pass(8 * time.Second)
+		if n := c.status(d).Nodes[2]; !n.Down || n.Leaders != 0 {
+			t.Errorf("status of the stopped node: %v", n)
+		}
+		r, err := d.Loads(t.Context(), &placementv1.LoadsRequest{})
+		if err != nil || len(r.Names) != 2 {
+			t.Fatalf("want the names of the two shards with a live leader, got %v, %v", r.GetNames(), err)
+		}
+		for _, s := range r.Shards {
+			if s.LeaderNode == 3 || (s.LeaderNode == 0 && s.Now.Acquires > 0) {
+				t.Errorf("stale load: %v", s)
+			}
 		}
 	})
 }

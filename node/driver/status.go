@@ -35,6 +35,23 @@ func (d *Driver) PlacementStatus(context.Context, *placementv1.PlacementStatusRe
 	return r, err
 }
 
+// GetMap returns the map if this node leads the meta shard, and UNAVAILABLE otherwise.
+func (d *Driver) GetMap(context.Context, *placementv1.GetMapRequest) (r *placementv1.GetMapResponse, err error) {
+	err = d.inOffice(func(o *office) error {
+		r = &placementv1.GetMapResponse{Map: o.m}
+		return nil
+	})
+	return r, err
+}
+
+// currentLoad returns a shard's load, or the zero value if no leader has reported it recently.
+func (o *office) currentLoad(id uint32, now time.Duration) load.Shard {
+	if l := o.loads.Shard(id); now-l.Heard < load.Absence {
+		return l
+	}
+	return load.Shard{}
+}
+
 // settings are those in force.
 func settings(m *placementv1.Map) *placementv1.Balance {
 	b := placement.BalanceOf(m)
@@ -66,13 +83,14 @@ func (o *office) nodes(now time.Duration) []*placementv1.NodePlacement {
 	picture := o.executor.Picture(now, o.m, o.loads)
 	listed, leads := replicasListed(o.m), make(map[uint64]uint32)
 	for _, s := range o.m.Shards {
-		leads[o.loads.Shard(s.Id).Leader]++
+		leads[o.currentLoad(s.Id, now).Leader]++
 	}
 	out := make([]*placementv1.NodePlacement, len(o.m.Nodes))
 	for i, n := range o.m.Nodes {
 		safe, why := planner.SafeToStop(picture, n.Id)
 		out[i] = &placementv1.NodePlacement{Node: n.Id, SilentMs: uint64(o.loads.Silent(n.Id, now) / time.Millisecond), Reported: o.loads.Node(n.Id).Ever,
-			Leaders: leads[n.Id], Replicas: o.stored[n.Id], ReplicasListed: listed[n.Id], SafeToStop: safe, UnsafeReason: strings.Join(why, "; ")}
+			Leaders: leads[n.Id], Replicas: o.stored[n.Id], ReplicasListed: listed[n.Id], SafeToStop: safe, UnsafeReason: strings.Join(why, "; "),
+			Down: o.loads.Silent(n.Id, now) >= load.Absence}
 	}
 	return out
 }
@@ -94,17 +112,23 @@ func (d *Driver) Loads(_ context.Context, q *placementv1.LoadsRequest) (r *place
 		r = new(placementv1.LoadsResponse)
 		for _, n := range o.m.Nodes {
 			l := o.loads.Node(n.Id)
+			if now-l.Heard >= load.Absence {
+				l = load.Node{} // averages do not decay without reports
+			}
 			r.Nodes = append(r.Nodes, &placementv1.NodeLoad{Node: n.Id, Now: ratesOf(l.Fast), Minute: ratesOf(l.Slow),
-				Reporting: l.Ever && now-l.Heard < load.Absence})
+				Reporting: l.Ever})
 		}
 		for _, s := range o.m.Shards {
-			l := o.loads.Shard(s.Id)
+			l, owned := o.currentLoad(s.Id, now), placement.Selectors(s)
 			x := &placementv1.ShardLoad{Shard: s.Id, LeaderNode: l.Leader, Now: ratesOf(l.Fast), Minute: ratesOf(l.Slow)}
-			if h := o.loads.Histogram(s.Id); h != [load.Buckets]float64{} {
+			if h := o.loads.Histogram(s.Id); l.Seen > 0 && h != [load.Buckets]float64{} {
 				x.Buckets = h[:]
 			}
 			r.Shards = append(r.Shards, x)
 			for _, b := range l.Busiest {
+				if _, ok := placement.SelectName(owned, b.Name); !ok {
+					continue // a name stays in its former shard's counts for a minute after a migration
+				}
 				// What was counted within a moment would make rates of nothing.
 				per := 1 / max(l.Window, time.Second).Seconds()
 				r.Names = append(r.Names, &placementv1.NameLoad{Name: b.Name, Shard: s.Id, Rate: float64(b.Count) * per, Error: float64(b.Error) * per,

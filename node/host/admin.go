@@ -8,8 +8,10 @@ import (
 	"sync"
 	"time"
 
+	"github.com/mortise-lock/mortise/node/driver"
 	"github.com/mortise-lock/mortise/node/worker"
 	"github.com/mortise-lock/mortise/placement"
+	"github.com/mortise-lock/mortise/placement/health"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/shard"
@@ -19,6 +21,13 @@ import (
 	"google.golang.org/grpc/status"
 )
 
+const (
+	// latestMapTimeout bounds the wait for the meta shard's leader before the local map is used.
+	latestMapTimeout = time.Second
+	// statusTimeout bounds the wait for a node's status. It must be below worker.CommitSampleInterval.
+	statusTimeout = 2 * time.Second
+)
+
 // admin serves PlacementService.
 type admin struct {
 	placementv1.UnimplementedPlacementServiceServer
@@ -26,12 +35,25 @@ type admin struct {
 }
 
 // GetMap implements PlacementService.
-func (a admin) GetMap(context.Context, *placementv1.GetMapRequest) (*placementv1.GetMapResponse, error) {
+func (a admin) GetMap(ctx context.Context, q *placementv1.GetMapRequest) (*placementv1.GetMapResponse, error) {
 	m, _ := a.n.watchMap()
 	if m == nil {
 		return nil, a.n.noCluster()
 	}
-	return &placementv1.GetMapResponse{Map: m}, nil
+	if q.GetLatest() {
+		ctx, cancel := context.WithTimeout(ctx, latestMapTimeout)
+		defer cancel()
+		r, err := atDriver(ctx, a.n, q, (*driver.Driver).GetMap, placementv1.NewPlacementServiceClient,
+			placementv1.PlacementServiceClient.GetMap)
+		// Only the first node may fall back to its copy: it takes any response for the leader's.
+		if len(metadata.ValueFromIncomingContext(ctx, hopKey)) > 0 {
+			return r, err
+		}
+		if err == nil && r.Map.GetClusterId() == m.ClusterId && r.Map.Generation >= m.Generation {
+			return r, nil
+		}
+	}
+	return &placementv1.GetMapResponse{Map: m, PossiblyStale: q.GetLatest()}, nil
 }
 
 // WatchMap implements PlacementService.
@@ -60,11 +82,12 @@ func (a admin) WatchMap(q *placementv1.WatchMapRequest, s grpc.ServerStreamingSe
 
 // ClusterStatus implements PlacementService: it asks every node of the map.
 func (a admin) ClusterStatus(ctx context.Context, _ *placementv1.ClusterStatusRequest) (*placementv1.ClusterStatusResponse, error) {
-	m, _ := a.n.watchMap()
-	if m == nil {
-		return nil, a.n.noCluster()
+	latest, err := a.GetMap(ctx, &placementv1.GetMapRequest{Latest: true})
+	if err != nil {
+		return nil, err
 	}
-	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
+	m := latest.Map
+	ctx, cancel := context.WithTimeout(ctx, statusTimeout)
 	defer cancel()
 	all := make([]*placementv1.NodeStatus, len(m.Nodes))
 	var asked sync.WaitGroup
@@ -86,7 +109,7 @@ func (a admin) ClusterStatus(ctx context.Context, _ *placementv1.ClusterStatusRe
 		})
 	}
 	asked.Wait()
-	return &placementv1.ClusterStatusResponse{Map: m, Nodes: all}, nil
+	return health.Evaluate(m, all), nil
 }
 
 // hopKey marks calls that a node passed on, so that they are not passed on

@@ -33,6 +33,7 @@
 //
 // # Metrics
 //
+//	mortise_cluster_*                       cluster health; see healthMonitor
 //	mortise_node_info{version}              1
 //	mortise_node_replicas                   replicas hosted
 //	mortise_node_leaders                    of these, leading and ready

@@ -254,6 +254,7 @@ func (n *Node) open() error {
 	n.work.Go(n.tick)
 	n.work.Go(n.followMap)
 	n.work.Go(n.keepStatistics)
+	n.work.Go(newHealthMonitor(n).run)
 	return nil
 }
 

@@ -24,7 +24,8 @@ func atDriver[Q, R, C any](ctx context.Context, n *Node, q Q, here func(*driver.
 	if r.driver.Leads() {
 		return here(r.driver, ctx, q)
 	}
-	err := status.Error(codes.Unavailable, "the meta shard has no settled leader just now: nothing can be changed, and locks are served all the same; try again")
+	err := status.Error(codes.Unavailable, "the meta shard has no settled leader just now: "+
+		"placement is unavailable; mortise cluster status shows whether lock shards are affected")
 	if md, _ := metadata.FromIncomingContext(ctx); len(md.Get(hopKey)) > 0 {
 		return none, err
 	}
@@ -57,7 +58,8 @@ func atDriver[Q, R, C any](ctx context.Context, n *Node, q Q, here func(*driver.
 				return a.v, a.err
 			}
 		case <-ctx.Done():
-			return none, status.Error(codes.Unavailable, "the meta shard has no settled leader that answers from here: most likely nothing was changed, and locks are served all the same; try again")
+			return none, status.Error(codes.Unavailable, "the meta shard has no settled leader that answers from here: "+
+				"most likely nothing was changed; mortise cluster status shows whether lock shards are affected")
 		}
 	}
 	return none, err

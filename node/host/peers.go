@@ -152,6 +152,7 @@ func (n *Node) status(hashes bool) *placementv1.NodeStatus {
 				rep := &placementv1.ReplicaStatus{Shard: uint32(id), Replica: x.Replica, Role: x.Role, Term: x.Term, LeaderNode: uint64(x.Leader),
 					CommitIndex: x.Commit, AppliedIndex: x.Applied, Holds: uint64(x.Holds), Waits: uint64(x.Waits), Registrations: uint64(x.Sessions),
 					FirstIndex: x.FirstIndex, LastIndex: x.LastIndex, LastTerm: x.LastTerm, LeaderlessMs: uint64(x.LeaderlessMS)}
+				rep.PastCommitIndex, rep.Voters = x.PastCommit, voterProgress(w.Members(id))
 				if hashes {
 					rep.AppliedIndex, rep.StateHash, _ = w.Hash(id)
 				}

@@ -77,6 +77,7 @@ func (r *replica) tryCampaign(budget *int) {
 
 // ticked is what a replica does at every tick besides raft's own.
 func (r *replica) ticked(campaigns *int) {
+	r.commits.observe(r.w.now, r.commit)
 	if r.leaderless++; r.lead != raft.None {
 		r.leaderless = 0
 	}

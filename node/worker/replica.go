@@ -52,6 +52,7 @@ type replica struct {
 	plannedTerm uint64
 	// leaderless counts the ticks since this replica knew a leader.
 	leaderless int
+	commits    commitHistory
 	snap       snapshotState
 	incoming   *RaftMessage // MsgSnap being stepped
 

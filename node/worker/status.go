@@ -1,6 +1,8 @@
 package worker
 
 import (
+	"time"
+
 	"github.com/mortise-lock/mortise/shard"
 	"go.etcd.io/raft/v3"
 )
@@ -28,6 +30,32 @@ type Status struct {
 	Pending, Queued, Waiters int
 	// StalledNS is how long the oldest append has waited for its sync.
 	StalledNS int64
+	// PastCommit is the commit index of one to two CommitSampleInterval ago; 0 just after a start.
+	PastCommit uint64
+}
+
+// CommitSampleInterval is the minimum age of Status.PastCommit.
+const CommitSampleInterval = 3 * time.Second
+
+// commitHistory samples a commit index, so that replication lag can be judged by time at any write rate.
+type commitHistory struct {
+	past, recent uint64
+	sampled      Time // when recent was taken
+}
+
+func (h *commitHistory) observe(now Time, commit uint64) {
+	if time.Duration(now-h.sampled) >= CommitSampleInterval {
+		*h = commitHistory{past: h.recent, recent: commit, sampled: now}
+	}
+}
+
+// Members returns the replication progress of a shard's members, or nil unless this worker leads the shard. Call
+// it only between steps.
+func (w *Worker) Members(id shard.ID) []Member {
+	if r := w.byShard[id]; r != nil && r.state == raft.StateLeader {
+		return r.members()
+	}
+	return nil
 }
 
 // Status returns the status of a shard's replica; false if it is not here.
@@ -40,6 +68,7 @@ func (w *Worker) Status(id shard.ID) (Status, bool) {
 	s := Status{Shard: id, Replica: r.id, Term: r.term, Leader: r.node(r.lead), Ready: r.leading && r.ready, Commit: r.commit,
 		Applied: r.applied(), FirstIndex: r.log.dummyIndex + 1, LastIndex: r.log.last(), LogBytes: r.log.bytes,
 		Pending: len(r.pending), Queued: len(r.queue), Waiters: len(r.waiters), StalledNS: int64(r.stalledFor())}
+	s.PastCommit = r.commits.past
 	s.LastTerm, _ = r.log.Term(s.LastIndex)
 	s.LeaderlessMS = int64(r.leaderless) * w.cfg.Tick.Milliseconds()
 	switch r.state {

@@ -13,7 +13,7 @@ func newBalanceStatus(a *app) *cobra.Command {
 		Long: example("mortise shard balance status --watch") + `Shows the settings, what is due and can't be done now, each node with how far it is
 from being free to go, and the changes of shards in progress. HEARD is the time since
 a node's last report to the node that decides, which leads the meta shard. STOP tells of nodes that drain or leave whether anybody would notice if they
-stopped now.
+stopped now. STATE is down after 5 s without a report, and unknown before the first.
 ` + exits(69),
 		Args: exactArgs(0, "no argument"),
 	}
@@ -32,16 +32,23 @@ stopped now.
 			switch {
 			case !r.Reported:
 				heard = "never"
-			case r.SilentMS >= silentMS:
+			case r.Down:
 				heard = ms(r.SilentMS/1000*1000) + " ago"
 			}
+			state := r.State
 			switch {
+			case r.Down && r.State == "active":
+				state, stop = "down", "-"
+			case r.Down:
+				state, stop = "down,"+r.State, "-"
+			case !r.Reported && r.State == "active":
+				state, stop = "unknown", "-"
 			case r.State == "active": // shards may come to it at any time
 				stop = "drain it first"
 			case !r.SafeToStop:
 				stop = "no: " + r.UnsafeReason
 			}
-			table = append(table, []string{r.Name, r.State, heard, fmt.Sprint(r.Leaders), fmt.Sprint(r.Replicas), stop})
+			table = append(table, []string{r.Name, state, heard, fmt.Sprint(r.Leaders), fmt.Sprint(r.Replicas), stop})
 		}
 		balance, decides, notes := balanceOf(p.PlacementStatusResponse.Balance), nameOf(p.Map, p.LeaderNode), append([]string{}, p.Notes...)
 		operators, handoffs := p.operators(), p.handoffs()

@@ -40,7 +40,11 @@ func newShard(a *app) *cobra.Command {
 
 func (a *app) clusterStatus(ctx context.Context, doing string) (*placementv1.ClusterStatusResponse, error) {
 	return call(ctx, a, doing, func(ctx context.Context, cc *grpc.ClientConn) (*placementv1.ClusterStatusResponse, error) {
-		return placementv1.NewPlacementServiceClient(cc).ClusterStatus(ctx, &placementv1.ClusterStatusRequest{})
+		st, err := placementv1.NewPlacementServiceClient(cc).ClusterStatus(ctx, &placementv1.ClusterStatusRequest{})
+		if err == nil && (st.Health == nil || len(st.Shards) != len(st.Map.GetShards())) {
+			return nil, status.Error(codes.FailedPrecondition, "the server reports no health; it is older than this CLI")
+		}
+		return st, err
 	})
 }
 
@@ -78,6 +82,8 @@ type replicaRow struct {
 	Applied uint64 `json:"applied_index"`
 	First   uint64 `json:"first_index"`
 	Last    uint64 `json:"last_index"`
+	// Problem is down or lagging for a voter that does not count towards the quorum, and empty otherwise.
+	Problem string `json:"problem"`
 }
 
 type shardRow struct {
@@ -91,6 +97,8 @@ type shardRow struct {
 	Waits    uint64       `json:"waits"`
 	Sessions uint64       `json:"sessions"`
 	Replicas []replicaRow `json:"replicas"`
+	// State is healthy, lagging, under_replicated, no_quorum or no_leader.
+	State string `json:"state"`
 }
 
 // unreachable is the role of a replica whose node does not answer.
@@ -110,25 +118,30 @@ func view(st *placementv1.ClusterStatusResponse) (nodes []nodeRow, shards []shar
 		r := nodeRow{ID: n.Id, Name: n.Name, Region: n.Region, Zone: n.Zone, Address: n.Address, GatewayAddress: n.GatewayAddress, HTTPAddress: n.HttpAddress,
 			Reachable: s.GetReachable(), Error: s.GetError(), Version: s.GetVersion(), PID: s.GetPid(), UptimeMS: s.GetUptimeMs(),
 			Replicas: len(s.GetReplicas()), DiskBytes: s.GetDiskBytes(), LowOnSpace: s.GetLowOnSpace(), NotReady: s.GetNotReady(), FsyncP50US: s.GetFsyncP50Us(), FsyncP99US: s.GetFsyncP99Us(), State: stateName(n.State)}
-		for _, x := range s.GetReplicas() {
-			if x.Role == "LEADER" {
+		for _, x := range st.Shards {
+			if x.LeaderNode == n.Id {
 				r.Leaders++
 			}
 		}
 		nodes = append(nodes, r)
 	}
-	for _, m := range st.Map.Shards {
-		row := shardRow{ID: m.Id, Region: m.Region, Replicas: []replicaRow{}}
+	for i, m := range st.Map.Shards {
+		h := st.Shards[i]
+		row := shardRow{ID: m.Id, Region: m.Region, Replicas: []replicaRow{}, State: shardStateName(h.State)}
 		for _, rep := range m.Replicas {
 			on := places[rep.Node]
 			r := replicaRow{Replica: rep.Id, Node: on.GetName(), Region: on.GetRegion(), Zone: on.GetZone(), Role: unreachable}
+			if slices.Contains(h.DownNodes, rep.Node) {
+				r.Problem = "down"
+			} else if slices.Contains(h.LaggingNodes, rep.Node) {
+				r.Problem = "lagging"
+			}
 			for _, x := range said[rep.Node].GetReplicas() {
 				if x.Shard != m.Id {
 					continue
 				}
 				r.Role, r.Applied, r.First, r.Last = x.Role, x.AppliedIndex, x.FirstIndex, x.LastIndex
-				// A deposed leader may not know it yet: the higher term is right.
-				if x.Role == "LEADER" && x.Term >= row.Term {
+				if rep.Node == h.LeaderNode {
 					row.Leader, row.Term, row.Commit = on.GetName(), x.Term, x.CommitIndex
 					row.Holds, row.Waits, row.Sessions = x.Holds, x.Waits, x.Registrations
 				}
@@ -193,9 +206,10 @@ func newNodeLs(a *app) *cobra.Command {
 
 func newShardLs(a *app) *cobra.Command {
 	c := &cobra.Command{
-		Use:     "ls",
-		Short:   "List shards",
-		Long:    example("mortise shard ls -o json") + "Lists the Raft groups with their leaders and replicas. Shard 0 is the meta shard,\nwhich holds the placement map, with replicas in all regions; the others hold the locks\nof one region, each those whose names hash to it. NODES are the nodes with a replica.\nWhile nobody leads a shard, its term and counts are unknown: - in the table, and 0\nin JSON beside an empty leader.\n" + exits(69),
+		Use:   "ls",
+		Short: "List shards",
+		Long: example("mortise shard ls -o json") + "Lists the Raft groups with their leaders and replicas. Shard 0 is the meta shard,\nwhich holds the placement map, with replicas in all regions; the others hold the locks\nof one region, each those whose names hash to it. NODES are the nodes with a replica.\nWhile nobody leads a shard, its term and counts are unknown: - in the table, and 0\nin JSON beside an empty leader.\n" +
+			"STATE is healthy, lagging, under_replicated, no_quorum or no_leader.\n" + exits(69),
 		Aliases: []string{"list"},
 		Args:    exactArgs(0, "no argument"),
 	}
@@ -221,9 +235,10 @@ func newShardLs(a *app) *cobra.Command {
 			if s.Leader != "" {
 				term, holds, waits, sessions = fmt.Sprint(s.Term), fmt.Sprint(s.Holds), fmt.Sprint(s.Waits), fmt.Sprint(s.Sessions)
 			}
-			table = append(table, []string{fmt.Sprint(s.ID), list(s.regions()), orDash(s.Leader), term, strings.Join(on, ","), holds, waits, sessions})
+			table = append(table, []string{fmt.Sprint(s.ID), list(s.regions()), orDash(s.Leader), term, strings.Join(on, ","),
+				holds, waits, sessions, s.State})
 		}
-		return a.print(map[string]any{"shards": shards}, "ID REGION LEADER TERM NODES HOLDS WAITS SESSIONS", table)
+		return a.print(map[string]any{"shards": shards}, "ID REGION LEADER TERM NODES HOLDS WAITS SESSIONS STATE", table)
 	}
 	return a.watchable(c)
 }

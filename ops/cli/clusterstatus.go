@@ -17,14 +17,17 @@ func newClusterStatus(a *app) *cobra.Command {
 		Short: "Say in words how the cluster is",
 		Long: example(`
 			mortise cluster status
-			mortise cluster status --wait 5m             # between the steps of a rolling restart`) + `Says in words what is wrong, if anything. A shard without a leader counts as a
-cluster without quorum, unless it has no names; so does one whose leader stands alone, because most of its
-replicas don't answer: ask again, since it gives up within seconds, or they do.
-Holds and waiters are those of the shards that have a leader: nobody else knows.
-In JSON, counts_complete is false while a shard has none, and state is one word:
-healthy, degraded (it serves, but a node is down, not ready or full) or unavailable
-(some shard does not serve). Unavailable ends with 69; degraded with 0, or after
---wait with 3.
+			mortise cluster status --wait 5m             # between the steps of a rolling restart`) + `Reports the cluster's health. In JSON, state is one of:
+
+  healthy      every node is ready and every replica is up to date
+  degraded     all names are served, but a node is down, not ready or full, or a shard
+               is under-replicated or has a lagging replica
+  unavailable  the meta shard or a shard with names has no leader or no quorum
+
+Unavailable exits with 69; degraded with 0, or after --wait with 3. A paused balancer
+is reported but does not change the state. Holds and waiters are counted only in
+shards with a leader; counts_complete is false while a shard has none.
+shards_in_doubt counts shards with a leader but no quorum of up-to-date replicas.
 
 Of several regions it tells each by itself, as seen from the gateway that is asked: a
 region that is cut off goes on with its own locks, and says the same of the others.
@@ -41,15 +44,20 @@ region that is cut off goes on with its own locks, and says the same of the othe
 		if err != nil {
 			return err
 		}
-		c, regions := conditionOf(st), byRegion(st)
+		h, regions := st.Health, regionRows(st.Regions)
 		if a.output == "json" {
-			err = a.printJSON(map[string]any{"cluster_id": st.Map.ClusterId, "state": c.state(), "health": c.words(), "map_generation": st.Map.Generation, "nodes": len(c.nodes),
-				"nodes_down": len(c.down), "nodes_low_on_space": len(c.full), "nodes_not_ready": len(c.unready), "shards": len(c.shards), "shards_without_leader": len(c.leaderless),
-				"shards_in_doubt": len(c.doubtful), "holds": c.holds, "waits": c.waits, "counts_complete": len(c.leaderless) == 0,
-				"regions": regions}, "  ")
+			err = a.printJSON(map[string]any{
+				"cluster_id": st.Map.ClusterId, "map_generation": st.Map.Generation, "regions": regions,
+				"state": healthStateName(h.State), "health": h.Summary, "balancer_paused": h.BalancerPaused,
+				"nodes": h.Nodes, "nodes_down": len(h.NodesDown), "nodes_low_on_space": len(h.NodesLowOnSpace),
+				"nodes_not_ready": len(h.NodesNotReady), "shards": h.Shards,
+				"shards_without_leader": len(h.ShardsWithoutLeader), "shards_in_doubt": len(h.ShardsWithoutQuorum),
+				"shards_under_replicated": len(h.ShardsUnderReplicated), "shards_lagging": len(h.ShardsLagging),
+				"holds": h.Holds, "waits": h.Waits, "counts_complete": len(h.ShardsWithoutLeader) == 0,
+			}, "  ")
 		} else {
-			_, err = fmt.Fprintf(a.Out, "cluster %s: %s\n%s, %s, map generation %d\n%s\n", st.Map.ClusterId, c.words(), plural(len(c.nodes), "node"),
-				plural(len(c.shards), "shard"), st.Map.Generation, c.counts())
+			_, err = fmt.Fprintf(a.Out, "cluster %s: %s\n%s, %s, map generation %d\n%s\n", st.Map.ClusterId, h.Summary,
+				plural(int(h.Nodes), "node"), plural(int(h.Shards), "shard"), st.Map.Generation, holdCounts(h))
 			if len(regions) > 1 && err == nil {
 				var table [][]string
 				for _, r := range regions {
@@ -60,7 +68,10 @@ region that is cut off goes on with its own locks, and says the same of the othe
 			}
 		}
 		next := "mortise node ls"
-		if len(c.down) > 0 {
+		if len(h.NodesNotReady)+len(h.NodesLowOnSpace) == 0 {
+			next = "mortise shard ls"
+		}
+		if len(h.NodesDown) > 0 {
 			next = "start the nodes that don't answer; mortise node ls shows where they are"
 			for _, r := range regions {
 				if r.NodesDown == r.Nodes && len(regions) > 1 {
@@ -68,15 +79,16 @@ region that is cut off goes on with its own locks, and says the same of the othe
 				}
 			}
 		}
-		switch broken := c.broken(); {
+		switch {
 		case err != nil:
 			return err
-		case broken != "":
-			if len(c.down) == 0 {
+		case h.State == placementv1.HealthState_HEALTH_STATE_UNAVAILABLE:
+			if len(h.NodesDown) == 0 {
 				next = "mortise shard ls"
 			}
-			return &Error{Kind: Unreachable, Err: errors.New(broken), Next: next}
-		case waits() && c.state() != healthy:
+			n := len(h.ShardsWithoutLeader) + len(h.ShardsWithoutQuorum)
+			return &Error{Kind: Unreachable, Err: fmt.Errorf("%d of %d shards are unavailable", n, h.Shards), Next: next}
+		case waits() && h.State != placementv1.HealthState_HEALTH_STATE_HEALTHY:
 			return &Error{Kind: Degraded, Err: fmt.Errorf("the cluster serves, but was not healthy within %v", wait), Next: next}
 		}
 		return nil
@@ -96,10 +108,10 @@ func (a *app) untilHealthy(ctx context.Context, st *placementv1.ClusterStatusRes
 			return nil, err
 		case err != nil:
 			why = own.Err.Error()
-		case conditionOf(st).state() == healthy:
+		case st.Health.State == placementv1.HealthState_HEALTH_STATE_HEALTHY:
 			return st, nil
 		default:
-			why = conditionOf(st).words()
+			why = st.Health.Summary
 		}
 		pause := nextLook(begun, limit)
 		if pause == 0 {

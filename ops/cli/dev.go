@@ -363,7 +363,7 @@ func (a *app) devInit(ctx context.Context, f *devFlags, first *devNode, front *s
 		case front.Ready(): // for names of its region
 			st, last = api.ClusterStatus(one, &placementv1.ClusterStatusRequest{})
 			cancel()
-			if led = last == nil && len(conditionOf(st).leaderless) == 0; led {
+			if led = last == nil && len(st.Health.GetShardsWithoutLeader()) == 0; led {
 				continue
 			}
 		default:

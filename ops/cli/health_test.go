@@ -7,6 +7,7 @@ import (
 	"sync/atomic"
 	"testing"
 
+	clusterhealth "github.com/mortise-lock/mortise/placement/health"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
@@ -43,46 +44,33 @@ func statusOf(leads map[uint32]bool, down map[uint64]bool) *placementv1.ClusterS
 		}
 		st.Nodes = append(st.Nodes, x)
 	}
-	return st
+	return evaluated(st)
 }
 
-// The words about a cluster name what is broken and the nodes that are to blame,
-// never call serving what has no majority, and count nothing that nobody knows.
-func TestConditions(t *testing.T) {
-	type shards = map[uint32]bool
-	type nodes = map[uint64]bool
-	for _, c := range []struct {
-		leads  shards
-		down   nodes
-		words  string
-		counts string
-		broken string
-		state  string
-	}{
-		{leads: shards{0: true, 1: true}, words: "healthy", counts: "4 holds, 2 waiters", state: "healthy"},
-		{leads: shards{0: true, 1: true}, down: nodes{3: true}, words: "serving; 1 of 3 nodes don't answer: n3", counts: "4 holds, 2 waiters", state: "degraded"},
-		{down: nodes{2: true, 3: true}, words: "2 of 2 shards have no leader: 0, 1; 2 of 3 nodes don't answer: n2, n3",
-			counts: "holds and waiters: unknown while no shard has a leader", broken: "2 of 2 shards have no leader", state: "unavailable"},
-		{leads: shards{0: true}, words: "1 of 2 shards have no leader: 1",
-			counts: "2 holds, 1 waiter, not counting those of 1 shard without a leader", broken: "1 of 2 shards have no leader", state: "unavailable"},
-		{leads: shards{0: true, 1: true}, down: nodes{2: true, 3: true},
-			words:  "2 of 2 shards name a leader, but most of their replicas don't answer: 0, 1; 2 of 3 nodes don't answer: n2, n3",
-			counts: "4 holds, 2 waiters", broken: "2 of 2 shards name a leader, but most of their replicas don't answer", state: "unavailable"},
-	} {
-		got := conditionOf(statusOf(c.leads, c.down))
-		if got.words() != c.words || got.counts() != c.counts || got.broken() != c.broken || got.state() != c.state {
-			t.Errorf("got %q, %q, %q, %s\nwant %q, %q, %q, %s", got.words(), got.counts(), got.broken(), got.state(), c.words, c.counts, c.broken, c.state)
+// evaluated completes a fake status as a server would, with leaders that report all voters as replicating.
+func evaluated(st *placementv1.ClusterStatusResponse) *placementv1.ClusterStatusResponse {
+	for _, n := range st.Nodes {
+		for _, r := range n.Replicas {
+			for _, v := range st.Map.Shards[r.Shard].Replicas {
+				if r.Role == "LEADER" && !v.Learner {
+					r.Voters = append(r.Voters,
+						&placementv1.VoterProgress{Replica: v.Id, Node: v.Node, Active: true, Replicating: true})
+				}
+			}
 		}
 	}
+	return clusterhealth.Evaluate(st.Map, st.Nodes)
 }
 
-// Nobody misses a shard that has no names: those of a region that was lost for good,
-// after others got its names.
-func TestIdleShards(t *testing.T) {
-	st := statusOf(map[uint32]bool{0: true}, nil)
-	st.Map.Shards[1].Owns = nil
-	if c := conditionOf(st); c.state() != degraded || c.words() != "serving; 1 shard without names can't serve: 1" {
-		t.Errorf("%s: %s", c.state(), c.words())
+func TestHoldCounts(t *testing.T) {
+	for want, leads := range map[string]map[uint32]bool{
+		"4 holds, 2 waiters": {0: true, 1: true},
+		"2 holds, 1 waiter, not counting those of 1 shard without a leader": {0: true},
+		"holds and waiters: unknown while no shard has a leader":            nil,
+	} {
+		if got := holdCounts(statusOf(leads, nil).Health); got != want {
+			t.Errorf("got %q, want %q", got, want)
+		}
 	}
 }
 

@@ -33,6 +33,9 @@ type hotName struct {
 	Hint string `json:"hint"`
 }
 
+// migrating replaces the advice to split or isolate while the shard already takes part in a migration.
+const migrating = "a migration is in progress: mortise operator ls"
+
 // nameHint: one name can't be divided. It can be kept from holding up others, and a
 // shard that is hot by many can be divided.
 func nameHint(m *placementv1.Map, n *placementv1.NameLoad) string {
@@ -42,6 +45,8 @@ func nameHint(m *placementv1.Map, n *placementv1.NameLoad) string {
 		return ""
 	case isolated(m, n.Shard):
 		return finer + ": it has a shard of its own, and one name can't be divided"
+	case handoffOf(m, n.Shard) != 0:
+		return migrating
 	case surely(n) >= most:
 		return finer + ", or keep it out of the way of others: mortise shard isolate " + n.Name
 	}

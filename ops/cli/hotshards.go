@@ -28,6 +28,9 @@ func shardHint(m *placementv1.Map, s *placementv1.ShardLoad, share float64, shar
 	if s.Minute.GetCommands() < warm {
 		return ""
 	}
+	if handoffOf(m, s.Shard) != 0 {
+		return migrating
+	}
 	for _, n := range names {
 		switch {
 		case n.Shard != s.Shard:

@@ -41,7 +41,7 @@ cluster's choice; a new node has the most room.
 				return false, by + " has not joined; start it with an empty data_dir"
 			}
 			r := p.node(node.Id)
-			return r.Reported && r.SilentMS < silentMS, by + " has joined, but is not heard"
+			return r.Reported && !r.Down, by + " has joined, but is not heard"
 		}
 		if is, why := joined(p); !is && !n.on() {
 			return &Error{Kind: NotFound, Err: fmt.Errorf("--by: %s", why), Next: again + " --wait"}

@@ -17,6 +17,8 @@ type placedNode struct {
 	// Since its last report, or with reported false since anybody listened.
 	SilentMS uint64 `json:"silent_ms"`
 	Reported bool   `json:"reported"`
+	// Down is true after 5 s without a report.
+	Down bool `json:"down"`
 	// By its own last report; listed are the replicas that the map has on it.
 	Leaders  uint32 `json:"leaders"`
 	Replicas uint32 `json:"replicas"`
@@ -25,10 +27,6 @@ type placedNode struct {
 	SafeToStop   bool   `json:"safe_to_stop"`
 	UnsafeReason string `json:"unsafe_reason"`
 }
-
-// silentMS is how long a node must be silent to count as absent; it reports once a
-// second.
-const silentMS = 5000
 
 // node finds what is known of a node; one that has left the map is removed.
 func (p placed) node(id uint64) placedNode {
@@ -44,6 +42,7 @@ func (p placed) node(id uint64) placedNode {
 	for _, n := range p.PlacementStatusResponse.Nodes {
 		if n.Node == id {
 			r.SilentMS, r.Reported, r.Leaders, r.Replicas, r.Listed = n.SilentMs, n.Reported, n.Leaders, n.Replicas, n.ReplicasListed
+			r.Down = n.Down
 			r.SafeToStop, r.UnsafeReason = n.SafeToStop, n.UnsafeReason
 		}
 	}

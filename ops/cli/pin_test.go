@@ -58,7 +58,7 @@ func (f *fakePlacement) ClusterStatus(context.Context, *placementv1.ClusterStatu
 		}
 		st.Nodes = append(st.Nodes, x)
 	}
-	return st, nil
+	return evaluated(st), nil
 }
 
 // rehome changes a pin, unless it is a dry run, and tells what moves. Names arrive shard

@@ -62,8 +62,11 @@ func (a *app) placement(ctx context.Context, doing string) (placed, error) {
 
 func (a *app) placementMap(ctx context.Context, doing string) (*placementv1.Map, error) {
 	r, err := call(ctx, a, doing, func(ctx context.Context, cc *grpc.ClientConn) (*placementv1.GetMapResponse, error) {
-		return placementv1.NewPlacementServiceClient(cc).GetMap(ctx, &placementv1.GetMapRequest{})
+		return placementv1.NewPlacementServiceClient(cc).GetMap(ctx, &placementv1.GetMapRequest{Latest: true})
 	})
+	if r.GetPossiblyStale() {
+		a.sayf("the meta shard's leader is unreachable; map generation %d may be out of date", r.Map.GetGeneration())
+	}
 	return r.GetMap(), err
 }
 

@@ -82,10 +82,10 @@ func (f *fakeCluster) ClusterStatus(context.Context, *placementv1.ClusterStatusR
 		return nil, f.fail
 	}
 	if f.empty {
-		return &placementv1.ClusterStatusResponse{Map: &placementv1.Map{ClusterId: "c1", Generation: 1}}, nil
+		return evaluated(&placementv1.ClusterStatusResponse{Map: &placementv1.Map{ClusterId: "c1", Generation: 1}}), nil
 	}
 	replicas := []*placementv1.Replica{{Id: 11, Node: 1}, {Id: 12, Node: 2}}
-	return &placementv1.ClusterStatusResponse{
+	return evaluated(&placementv1.ClusterStatusResponse{
 		Map: &placementv1.Map{ClusterId: "c1", Generation: 7,
 			Nodes: []*placementv1.Node{
 				{Id: 1, Name: "n1", Address: "10.0.0.1:7422", Region: "main", Zone: "a", HttpAddress: "10.0.0.1:7421", GatewayAddress: "10.0.0.1:7420"},
@@ -97,7 +97,7 @@ func (f *fakeCluster) ClusterStatus(context.Context, *placementv1.ClusterStatusR
 				{Shard: 0, Replica: 11, Role: "LEADER", Term: 3, LeaderNode: 1, CommitIndex: 20, AppliedIndex: 20, FirstIndex: 1, LastIndex: 20},
 				{Shard: 1, Replica: 11, Role: "FOLLOWER", Term: 2, CommitIndex: 9, AppliedIndex: 9, FirstIndex: 1, LastIndex: 9}}},
 			{Node: 2, Error: "connection refused"},
-		}}, nil
+		}}), nil
 }
 
 func (f *fakeCluster) GetMap(ctx context.Context, _ *placementv1.GetMapRequest) (*placementv1.GetMapResponse, error) {

@@ -157,9 +157,12 @@ func (a *app) recover(ctx context.Context, r recovery, reason string) error {
 		if err != nil {
 			return err
 		}
-		waits := slices.DeleteFunc(conditionOf(st).leaderless, func(id string) bool {
-			return !slices.ContainsFunc(r.best(), func(s survivorRow) bool { return fmt.Sprint(s.Shard) == id })
-		})
+		var waits []string
+		for _, s := range r.best() {
+			if slices.Contains(st.Health.ShardsWithoutLeader, s.Shard) {
+				waits = append(waits, fmt.Sprint(s.Shard))
+			}
+		}
 		if len(waits) == 0 {
 			break
 		}

@@ -262,7 +262,7 @@ func (a *app) waitServing(ctx context.Context, cluster string) error {
 	defer said.Stop()
 	for {
 		if serving, err := health(ctx, a.endpoints[0]); err == nil && serving {
-			if st, err := a.clusterStatus(ctx, "server init"); err == nil && len(conditionOf(st).leaderless) == 0 {
+			if st, err := a.clusterStatus(ctx, "server init"); err == nil && len(st.Health.GetShardsWithoutLeader()) == 0 {
 				a.sayf("every shard serves")
 				return nil
 			}

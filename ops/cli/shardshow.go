@@ -121,9 +121,10 @@ how far). mortise shard map shows the names of all.
 			if r.Role == unreachable {
 				applied = "-"
 			}
-			table = append(table, []string{fmt.Sprint(r.Replica), r.Node, r.Region, orDash(r.Zone), strings.ToLower(r.Role), applied})
+			table = append(table, []string{fmt.Sprint(r.Replica), r.Node, r.Region, orDash(r.Zone), strings.ToLower(r.Role),
+				applied, orDash(r.Problem)})
 		}
-		return a.print(nil, "REPLICA NODE REGION ZONE ROLE APPLIED", table)
+		return a.print(nil, "REPLICA NODE REGION ZONE ROLE APPLIED PROBLEM", table)
 	}
 	return a.watchable(c)
 }

@@ -39,10 +39,12 @@ var labels = map[string]string{
 
 // units of metrics whose name does not end with theirs.
 var units = map[string]string{
-	"mortise_node_info":              "always 1",
-	"mortise_node_low_on_space":      "0 or 1",
-	"mortise_node_map_generation":    "number",
-	"mortise_gateway_map_generation": "number",
+	"mortise_cluster_state":           "1 to 3",
+	"mortise_cluster_balancer_paused": "0 or 1",
+	"mortise_node_info":               "always 1",
+	"mortise_node_low_on_space":       "0 or 1",
+	"mortise_node_map_generation":     "number",
+	"mortise_gateway_map_generation":  "number",
 }
 
 // startOne runs a node with its gateway, made a cluster of one node.
@@ -169,6 +171,15 @@ type metric struct {
 func TestMetricsDocument(t *testing.T) {
 	s, cc := startOne(t)
 	use(t, cc, "x")
+	until(t, "the first evaluation of the cluster's health", func() bool {
+		families, _ := s.registry.Gather()
+		for _, f := range families {
+			if f.GetName() == "mortise_cluster_state" {
+				return true
+			}
+		}
+		return false
+	})
 	all := described(t, s.registry)
 	families, err := s.registry.Gather()
 	if err != nil {

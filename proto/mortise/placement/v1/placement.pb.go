@@ -194,6 +194,122 @@ func (HandoffKind) EnumDescriptor() ([]byte, []int) {
 	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{2}
 }
 
+type HealthState int32
+
+const (
+	HealthState_HEALTH_STATE_UNSPECIFIED HealthState = 0
+	HealthState_HEALTH_STATE_HEALTHY     HealthState = 1
+	// All names are served, but a node or a shard needs attention.
+	HealthState_HEALTH_STATE_DEGRADED HealthState = 2
+	// The meta shard, or a shard that owns names, has no leader or no quorum.
+	HealthState_HEALTH_STATE_UNAVAILABLE HealthState = 3
+)
+
+// Enum value maps for HealthState.
+var (
+	HealthState_name = map[int32]string{
+		0: "HEALTH_STATE_UNSPECIFIED",
+		1: "HEALTH_STATE_HEALTHY",
+		2: "HEALTH_STATE_DEGRADED",
+		3: "HEALTH_STATE_UNAVAILABLE",
+	}
+	HealthState_value = map[string]int32{
+		"HEALTH_STATE_UNSPECIFIED": 0,
+		"HEALTH_STATE_HEALTHY":     1,
+		"HEALTH_STATE_DEGRADED":    2,
+		"HEALTH_STATE_UNAVAILABLE": 3,
+	}
+)
+
+func (x HealthState) Enum() *HealthState {
+	p := new(HealthState)
+	*p = x
+	return p
+}
+
+func (x HealthState) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (HealthState) Descriptor() protoreflect.EnumDescriptor {
+	return file_mortise_placement_v1_placement_proto_enumTypes[3].Descriptor()
+}
+
+func (HealthState) Type() protoreflect.EnumType {
+	return &file_mortise_placement_v1_placement_proto_enumTypes[3]
+}
+
+func (x HealthState) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use HealthState.Descriptor instead.
+func (HealthState) EnumDescriptor() ([]byte, []int) {
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{3}
+}
+
+// ShardState values are in order of severity; the most severe one applies.
+type ShardState int32
+
+const (
+	ShardState_SHARD_STATE_UNSPECIFIED ShardState = 0
+	ShardState_SHARD_STATE_HEALTHY     ShardState = 1
+	// A voter responds, but does not accept appends or is several seconds behind.
+	ShardState_SHARD_STATE_LAGGING ShardState = 2
+	// A voter is down, or the shard has fewer voters than its target.
+	ShardState_SHARD_STATE_UNDER_REPLICATED ShardState = 3
+	// There is a leader, but no majority of voters is reachable and up to date.
+	ShardState_SHARD_STATE_NO_QUORUM ShardState = 4
+	ShardState_SHARD_STATE_NO_LEADER ShardState = 5
+)
+
+// Enum value maps for ShardState.
+var (
+	ShardState_name = map[int32]string{
+		0: "SHARD_STATE_UNSPECIFIED",
+		1: "SHARD_STATE_HEALTHY",
+		2: "SHARD_STATE_LAGGING",
+		3: "SHARD_STATE_UNDER_REPLICATED",
+		4: "SHARD_STATE_NO_QUORUM",
+		5: "SHARD_STATE_NO_LEADER",
+	}
+	ShardState_value = map[string]int32{
+		"SHARD_STATE_UNSPECIFIED":      0,
+		"SHARD_STATE_HEALTHY":          1,
+		"SHARD_STATE_LAGGING":          2,
+		"SHARD_STATE_UNDER_REPLICATED": 3,
+		"SHARD_STATE_NO_QUORUM":        4,
+		"SHARD_STATE_NO_LEADER":        5,
+	}
+)
+
+func (x ShardState) Enum() *ShardState {
+	p := new(ShardState)
+	*p = x
+	return p
+}
+
+func (x ShardState) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (ShardState) Descriptor() protoreflect.EnumDescriptor {
+	return file_mortise_placement_v1_placement_proto_enumTypes[4].Descriptor()
+}
+
+func (ShardState) Type() protoreflect.EnumType {
+	return &file_mortise_placement_v1_placement_proto_enumTypes[4]
+}
+
+func (x ShardState) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use ShardState.Descriptor instead.
+func (ShardState) EnumDescriptor() ([]byte, []int) {
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{4}
+}
+
 type PlannedKind int32
 
 const (
@@ -235,11 +351,11 @@ func (x PlannedKind) String() string {
 }
 
 func (PlannedKind) Descriptor() protoreflect.EnumDescriptor {
-	return file_mortise_placement_v1_placement_proto_enumTypes[3].Descriptor()
+	return file_mortise_placement_v1_placement_proto_enumTypes[5].Descriptor()
 }
 
 func (PlannedKind) Type() protoreflect.EnumType {
-	return &file_mortise_placement_v1_placement_proto_enumTypes[3]
+	return &file_mortise_placement_v1_placement_proto_enumTypes[5]
 }
 
 func (x PlannedKind) Number() protoreflect.EnumNumber {
@@ -248,7 +364,7 @@ func (x PlannedKind) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use PlannedKind.Descriptor instead.
 func (PlannedKind) EnumDescriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{3}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{5}
 }
 
 // Map says which shard owns which names and where its replicas are. It is the
@@ -2843,7 +2959,10 @@ func (x *InitResponse) GetMap() *Map {
 }
 
 type GetMapRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Read from the meta shard's leader, so that the map reflects completed admin
+	// writes. Without a reachable leader the local copy is returned within 2 s.
+	Latest        bool `protobuf:"varint,1,opt,name=latest,proto3" json:"latest,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2878,9 +2997,18 @@ func (*GetMapRequest) Descriptor() ([]byte, []int) {
 	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{35}
 }
 
+func (x *GetMapRequest) GetLatest() bool {
+	if x != nil {
+		return x.Latest
+	}
+	return false
+}
+
 type GetMapResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Map           *Map                   `protobuf:"bytes,1,opt,name=map,proto3" json:"map,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Map   *Map                   `protobuf:"bytes,1,opt,name=map,proto3" json:"map,omitempty"`
+	// The latest map was requested, but this is a local copy.
+	PossiblyStale bool `protobuf:"varint,2,opt,name=possibly_stale,json=possiblyStale,proto3" json:"possibly_stale,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2920,6 +3048,13 @@ func (x *GetMapResponse) GetMap() *Map {
 		return x.Map
 	}
 	return nil
+}
+
+func (x *GetMapResponse) GetPossiblyStale() bool {
+	if x != nil {
+		return x.PossiblyStale
+	}
+	return false
 }
 
 type WatchMapRequest struct {
@@ -3048,9 +3183,14 @@ func (*ClusterStatusRequest) Descriptor() ([]byte, []int) {
 }
 
 type ClusterStatusResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Map           *Map                   `protobuf:"bytes,1,opt,name=map,proto3" json:"map,omitempty"`
-	Nodes         []*NodeStatus          `protobuf:"bytes,2,rep,name=nodes,proto3" json:"nodes,omitempty"`
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Map    *Map                   `protobuf:"bytes,1,opt,name=map,proto3" json:"map,omitempty"`
+	Nodes  []*NodeStatus          `protobuf:"bytes,2,rep,name=nodes,proto3" json:"nodes,omitempty"`
+	Health *Health                `protobuf:"bytes,3,opt,name=health,proto3" json:"health,omitempty"`
+	// Health of each region's nodes and lock shards, in order of name.
+	Regions []*Health `protobuf:"bytes,4,rep,name=regions,proto3" json:"regions,omitempty"`
+	// One entry per shard, in the order of map.shards.
+	Shards        []*ShardHealth `protobuf:"bytes,5,rep,name=shards,proto3" json:"shards,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3099,6 +3239,270 @@ func (x *ClusterStatusResponse) GetNodes() []*NodeStatus {
 	return nil
 }
 
+func (x *ClusterStatusResponse) GetHealth() *Health {
+	if x != nil {
+		return x.Health
+	}
+	return nil
+}
+
+func (x *ClusterStatusResponse) GetRegions() []*Health {
+	if x != nil {
+		return x.Regions
+	}
+	return nil
+}
+
+func (x *ClusterStatusResponse) GetShards() []*ShardHealth {
+	if x != nil {
+		return x.Shards
+	}
+	return nil
+}
+
+// Health summarizes a cluster or a region, as seen from the responding node.
+type Health struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Empty for the whole cluster.
+	Region string      `protobuf:"bytes,1,opt,name=region,proto3" json:"region,omitempty"`
+	State  HealthState `protobuf:"varint,2,opt,name=state,proto3,enum=mortise.placement.v1.HealthState" json:"state,omitempty"`
+	// One line for humans: findings separated by "; ", the most severe first.
+	Summary string `protobuf:"bytes,3,opt,name=summary,proto3" json:"summary,omitempty"`
+	// Total counts.
+	Nodes  uint32 `protobuf:"varint,4,opt,name=nodes,proto3" json:"nodes,omitempty"`
+	Shards uint32 `protobuf:"varint,5,opt,name=shards,proto3" json:"shards,omitempty"`
+	// Node names.
+	NodesDown       []string `protobuf:"bytes,6,rep,name=nodes_down,json=nodesDown,proto3" json:"nodes_down,omitempty"`
+	NodesLowOnSpace []string `protobuf:"bytes,7,rep,name=nodes_low_on_space,json=nodesLowOnSpace,proto3" json:"nodes_low_on_space,omitempty"`
+	NodesNotReady   []string `protobuf:"bytes,8,rep,name=nodes_not_ready,json=nodesNotReady,proto3" json:"nodes_not_ready,omitempty"`
+	// Shard IDs by ShardState, ascending. A shard is in at most one list.
+	ShardsWithoutLeader   []uint32 `protobuf:"varint,9,rep,packed,name=shards_without_leader,json=shardsWithoutLeader,proto3" json:"shards_without_leader,omitempty"`
+	ShardsWithoutQuorum   []uint32 `protobuf:"varint,10,rep,packed,name=shards_without_quorum,json=shardsWithoutQuorum,proto3" json:"shards_without_quorum,omitempty"`
+	ShardsUnderReplicated []uint32 `protobuf:"varint,11,rep,packed,name=shards_under_replicated,json=shardsUnderReplicated,proto3" json:"shards_under_replicated,omitempty"`
+	ShardsLagging         []uint32 `protobuf:"varint,12,rep,packed,name=shards_lagging,json=shardsLagging,proto3" json:"shards_lagging,omitempty"`
+	// Totals over the shards that have a leader.
+	Holds uint64 `protobuf:"varint,13,opt,name=holds,proto3" json:"holds,omitempty"`
+	Waits uint64 `protobuf:"varint,14,opt,name=waits,proto3" json:"waits,omitempty"`
+	// Set only for the whole cluster. A pause does not affect state.
+	BalancerPaused bool `protobuf:"varint,15,opt,name=balancer_paused,json=balancerPaused,proto3" json:"balancer_paused,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
+}
+
+func (x *Health) Reset() {
+	*x = Health{}
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[41]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Health) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Health) ProtoMessage() {}
+
+func (x *Health) ProtoReflect() protoreflect.Message {
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[41]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Health.ProtoReflect.Descriptor instead.
+func (*Health) Descriptor() ([]byte, []int) {
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{41}
+}
+
+func (x *Health) GetRegion() string {
+	if x != nil {
+		return x.Region
+	}
+	return ""
+}
+
+func (x *Health) GetState() HealthState {
+	if x != nil {
+		return x.State
+	}
+	return HealthState_HEALTH_STATE_UNSPECIFIED
+}
+
+func (x *Health) GetSummary() string {
+	if x != nil {
+		return x.Summary
+	}
+	return ""
+}
+
+func (x *Health) GetNodes() uint32 {
+	if x != nil {
+		return x.Nodes
+	}
+	return 0
+}
+
+func (x *Health) GetShards() uint32 {
+	if x != nil {
+		return x.Shards
+	}
+	return 0
+}
+
+func (x *Health) GetNodesDown() []string {
+	if x != nil {
+		return x.NodesDown
+	}
+	return nil
+}
+
+func (x *Health) GetNodesLowOnSpace() []string {
+	if x != nil {
+		return x.NodesLowOnSpace
+	}
+	return nil
+}
+
+func (x *Health) GetNodesNotReady() []string {
+	if x != nil {
+		return x.NodesNotReady
+	}
+	return nil
+}
+
+func (x *Health) GetShardsWithoutLeader() []uint32 {
+	if x != nil {
+		return x.ShardsWithoutLeader
+	}
+	return nil
+}
+
+func (x *Health) GetShardsWithoutQuorum() []uint32 {
+	if x != nil {
+		return x.ShardsWithoutQuorum
+	}
+	return nil
+}
+
+func (x *Health) GetShardsUnderReplicated() []uint32 {
+	if x != nil {
+		return x.ShardsUnderReplicated
+	}
+	return nil
+}
+
+func (x *Health) GetShardsLagging() []uint32 {
+	if x != nil {
+		return x.ShardsLagging
+	}
+	return nil
+}
+
+func (x *Health) GetHolds() uint64 {
+	if x != nil {
+		return x.Holds
+	}
+	return 0
+}
+
+func (x *Health) GetWaits() uint64 {
+	if x != nil {
+		return x.Waits
+	}
+	return 0
+}
+
+func (x *Health) GetBalancerPaused() bool {
+	if x != nil {
+		return x.BalancerPaused
+	}
+	return false
+}
+
+// ShardHealth is the replication state of one shard.
+type ShardHealth struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Shard uint32                 `protobuf:"varint,1,opt,name=shard,proto3" json:"shard,omitempty"`
+	State ShardState             `protobuf:"varint,2,opt,name=state,proto3,enum=mortise.placement.v1.ShardState" json:"state,omitempty"`
+	// 0 if no reachable replica is leader.
+	LeaderNode uint64 `protobuf:"varint,3,opt,name=leader_node,json=leaderNode,proto3" json:"leader_node,omitempty"`
+	// Nodes of the voters that are down and that lag; empty without a leader.
+	DownNodes     []uint64 `protobuf:"varint,4,rep,packed,name=down_nodes,json=downNodes,proto3" json:"down_nodes,omitempty"`
+	LaggingNodes  []uint64 `protobuf:"varint,5,rep,packed,name=lagging_nodes,json=laggingNodes,proto3" json:"lagging_nodes,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ShardHealth) Reset() {
+	*x = ShardHealth{}
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[42]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ShardHealth) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ShardHealth) ProtoMessage() {}
+
+func (x *ShardHealth) ProtoReflect() protoreflect.Message {
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[42]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ShardHealth.ProtoReflect.Descriptor instead.
+func (*ShardHealth) Descriptor() ([]byte, []int) {
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{42}
+}
+
+func (x *ShardHealth) GetShard() uint32 {
+	if x != nil {
+		return x.Shard
+	}
+	return 0
+}
+
+func (x *ShardHealth) GetState() ShardState {
+	if x != nil {
+		return x.State
+	}
+	return ShardState_SHARD_STATE_UNSPECIFIED
+}
+
+func (x *ShardHealth) GetLeaderNode() uint64 {
+	if x != nil {
+		return x.LeaderNode
+	}
+	return 0
+}
+
+func (x *ShardHealth) GetDownNodes() []uint64 {
+	if x != nil {
+		return x.DownNodes
+	}
+	return nil
+}
+
+func (x *ShardHealth) GetLaggingNodes() []uint64 {
+	if x != nil {
+		return x.LaggingNodes
+	}
+	return nil
+}
+
 // NodeStatus is what a node says of itself, or that it did not answer.
 type NodeStatus struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
@@ -3126,7 +3530,7 @@ type NodeStatus struct {
 
 func (x *NodeStatus) Reset() {
 	*x = NodeStatus{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[41]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3138,7 +3542,7 @@ func (x *NodeStatus) String() string {
 func (*NodeStatus) ProtoMessage() {}
 
 func (x *NodeStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[41]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3151,7 +3555,7 @@ func (x *NodeStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeStatus.ProtoReflect.Descriptor instead.
 func (*NodeStatus) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{41}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *NodeStatus) GetNode() uint64 {
@@ -3262,14 +3666,18 @@ type ReplicaStatus struct {
 	// knows more, and of equal ones that with the higher last_index.
 	LastTerm uint64 `protobuf:"varint,14,opt,name=last_term,json=lastTerm,proto3" json:"last_term,omitempty"`
 	// For how long this replica has known no leader; 0 while it knows one.
-	LeaderlessMs  uint64 `protobuf:"varint,15,opt,name=leaderless_ms,json=leaderlessMs,proto3" json:"leaderless_ms,omitempty"`
+	LeaderlessMs uint64 `protobuf:"varint,15,opt,name=leaderless_ms,json=leaderlessMs,proto3" json:"leaderless_ms,omitempty"`
+	// The commit index of 3 to 6 s ago; 0 just after a start.
+	PastCommitIndex uint64 `protobuf:"varint,16,opt,name=past_commit_index,json=pastCommitIndex,proto3" json:"past_commit_index,omitempty"`
+	// Set on a leader: every voter of the raft configuration, itself included.
+	Voters        []*VoterProgress `protobuf:"bytes,17,rep,name=voters,proto3" json:"voters,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ReplicaStatus) Reset() {
 	*x = ReplicaStatus{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[42]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3281,7 +3689,7 @@ func (x *ReplicaStatus) String() string {
 func (*ReplicaStatus) ProtoMessage() {}
 
 func (x *ReplicaStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[42]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3294,7 +3702,7 @@ func (x *ReplicaStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplicaStatus.ProtoReflect.Descriptor instead.
 func (*ReplicaStatus) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{42}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *ReplicaStatus) GetShard() uint32 {
@@ -3402,6 +3810,91 @@ func (x *ReplicaStatus) GetLeaderlessMs() uint64 {
 	return 0
 }
 
+func (x *ReplicaStatus) GetPastCommitIndex() uint64 {
+	if x != nil {
+		return x.PastCommitIndex
+	}
+	return 0
+}
+
+func (x *ReplicaStatus) GetVoters() []*VoterProgress {
+	if x != nil {
+		return x.Voters
+	}
+	return nil
+}
+
+// VoterProgress is a leader's view of one voter.
+type VoterProgress struct {
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	Replica uint64                 `protobuf:"varint,1,opt,name=replica,proto3" json:"replica,omitempty"`
+	Node    uint64                 `protobuf:"varint,2,opt,name=node,proto3" json:"node,omitempty"`
+	// The voter responded within the election timeout.
+	Active bool `protobuf:"varint,3,opt,name=active,proto3" json:"active,omitempty"`
+	// The voter accepts appends: it is not being probed and needs no snapshot.
+	Replicating   bool `protobuf:"varint,4,opt,name=replicating,proto3" json:"replicating,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *VoterProgress) Reset() {
+	*x = VoterProgress{}
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[45]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *VoterProgress) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*VoterProgress) ProtoMessage() {}
+
+func (x *VoterProgress) ProtoReflect() protoreflect.Message {
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[45]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use VoterProgress.ProtoReflect.Descriptor instead.
+func (*VoterProgress) Descriptor() ([]byte, []int) {
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{45}
+}
+
+func (x *VoterProgress) GetReplica() uint64 {
+	if x != nil {
+		return x.Replica
+	}
+	return 0
+}
+
+func (x *VoterProgress) GetNode() uint64 {
+	if x != nil {
+		return x.Node
+	}
+	return 0
+}
+
+func (x *VoterProgress) GetActive() bool {
+	if x != nil {
+		return x.Active
+	}
+	return false
+}
+
+func (x *VoterProgress) GetReplicating() bool {
+	if x != nil {
+		return x.Replicating
+	}
+	return false
+}
+
 type TransferLeaderRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Shard         uint32                 `protobuf:"varint,1,opt,name=shard,proto3" json:"shard,omitempty"`
@@ -3412,7 +3905,7 @@ type TransferLeaderRequest struct {
 
 func (x *TransferLeaderRequest) Reset() {
 	*x = TransferLeaderRequest{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[43]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3424,7 +3917,7 @@ func (x *TransferLeaderRequest) String() string {
 func (*TransferLeaderRequest) ProtoMessage() {}
 
 func (x *TransferLeaderRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[43]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3437,7 +3930,7 @@ func (x *TransferLeaderRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferLeaderRequest.ProtoReflect.Descriptor instead.
 func (*TransferLeaderRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{43}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *TransferLeaderRequest) GetShard() uint32 {
@@ -3463,7 +3956,7 @@ type TransferLeaderResponse struct {
 
 func (x *TransferLeaderResponse) Reset() {
 	*x = TransferLeaderResponse{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[44]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3475,7 +3968,7 @@ func (x *TransferLeaderResponse) String() string {
 func (*TransferLeaderResponse) ProtoMessage() {}
 
 func (x *TransferLeaderResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[44]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3488,7 +3981,7 @@ func (x *TransferLeaderResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferLeaderResponse.ProtoReflect.Descriptor instead.
 func (*TransferLeaderResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{44}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *TransferLeaderResponse) GetLeaderNode() uint64 {
@@ -3506,7 +3999,7 @@ type PlacementStatusRequest struct {
 
 func (x *PlacementStatusRequest) Reset() {
 	*x = PlacementStatusRequest{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[45]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3518,7 +4011,7 @@ func (x *PlacementStatusRequest) String() string {
 func (*PlacementStatusRequest) ProtoMessage() {}
 
 func (x *PlacementStatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[45]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3531,7 +4024,7 @@ func (x *PlacementStatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlacementStatusRequest.ProtoReflect.Descriptor instead.
 func (*PlacementStatusRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{45}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{48}
 }
 
 type PlacementStatusResponse struct {
@@ -3562,7 +4055,7 @@ type PlacementStatusResponse struct {
 
 func (x *PlacementStatusResponse) Reset() {
 	*x = PlacementStatusResponse{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[46]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3574,7 +4067,7 @@ func (x *PlacementStatusResponse) String() string {
 func (*PlacementStatusResponse) ProtoMessage() {}
 
 func (x *PlacementStatusResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[46]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3587,7 +4080,7 @@ func (x *PlacementStatusResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlacementStatusResponse.ProtoReflect.Descriptor instead.
 func (*PlacementStatusResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{46}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *PlacementStatusResponse) GetLeaderNode() uint64 {
@@ -3675,7 +4168,7 @@ type HandoffStatus struct {
 
 func (x *HandoffStatus) Reset() {
 	*x = HandoffStatus{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[47]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3687,7 +4180,7 @@ func (x *HandoffStatus) String() string {
 func (*HandoffStatus) ProtoMessage() {}
 
 func (x *HandoffStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[47]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3700,7 +4193,7 @@ func (x *HandoffStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HandoffStatus.ProtoReflect.Descriptor instead.
 func (*HandoffStatus) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{47}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *HandoffStatus) GetHandoff() *Handoff {
@@ -3750,7 +4243,7 @@ type OperatorStatus struct {
 
 func (x *OperatorStatus) Reset() {
 	*x = OperatorStatus{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[48]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3762,7 +4255,7 @@ func (x *OperatorStatus) String() string {
 func (*OperatorStatus) ProtoMessage() {}
 
 func (x *OperatorStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[48]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3775,7 +4268,7 @@ func (x *OperatorStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OperatorStatus.ProtoReflect.Descriptor instead.
 func (*OperatorStatus) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{48}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *OperatorStatus) GetOperator() *Operator {
@@ -3834,7 +4327,7 @@ type PlacementEvent struct {
 
 func (x *PlacementEvent) Reset() {
 	*x = PlacementEvent{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[49]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3846,7 +4339,7 @@ func (x *PlacementEvent) String() string {
 func (*PlacementEvent) ProtoMessage() {}
 
 func (x *PlacementEvent) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[49]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3859,7 +4352,7 @@ func (x *PlacementEvent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlacementEvent.ProtoReflect.Descriptor instead.
 func (*PlacementEvent) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{49}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *PlacementEvent) GetUnixMs() uint64 {
@@ -3907,14 +4400,16 @@ type NodePlacement struct {
 	// without it, by the nodes' own answers: nobody notices when it stops.
 	SafeToStop bool `protobuf:"varint,7,opt,name=safe_to_stop,json=safeToStop,proto3" json:"safe_to_stop,omitempty"`
 	// Why it is not safe, in words.
-	UnsafeReason  string `protobuf:"bytes,8,opt,name=unsafe_reason,json=unsafeReason,proto3" json:"unsafe_reason,omitempty"`
+	UnsafeReason string `protobuf:"bytes,8,opt,name=unsafe_reason,json=unsafeReason,proto3" json:"unsafe_reason,omitempty"`
+	// No report has arrived for 5 s.
+	Down          bool `protobuf:"varint,9,opt,name=down,proto3" json:"down,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *NodePlacement) Reset() {
 	*x = NodePlacement{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[50]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3926,7 +4421,7 @@ func (x *NodePlacement) String() string {
 func (*NodePlacement) ProtoMessage() {}
 
 func (x *NodePlacement) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[50]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3939,7 +4434,7 @@ func (x *NodePlacement) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodePlacement.ProtoReflect.Descriptor instead.
 func (*NodePlacement) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{50}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *NodePlacement) GetNode() uint64 {
@@ -3998,6 +4493,13 @@ func (x *NodePlacement) GetUnsafeReason() string {
 	return ""
 }
 
+func (x *NodePlacement) GetDown() bool {
+	if x != nil {
+		return x.Down
+	}
+	return false
+}
+
 type LoadsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Names to tell of, the busiest first: at most 1,000; 0: 20.
@@ -4008,7 +4510,7 @@ type LoadsRequest struct {
 
 func (x *LoadsRequest) Reset() {
 	*x = LoadsRequest{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[51]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4020,7 +4522,7 @@ func (x *LoadsRequest) String() string {
 func (*LoadsRequest) ProtoMessage() {}
 
 func (x *LoadsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[51]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4033,7 +4535,7 @@ func (x *LoadsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadsRequest.ProtoReflect.Descriptor instead.
 func (*LoadsRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{51}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *LoadsRequest) GetNames() uint32 {
@@ -4056,7 +4558,7 @@ type LoadsResponse struct {
 
 func (x *LoadsResponse) Reset() {
 	*x = LoadsResponse{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[52]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4068,7 +4570,7 @@ func (x *LoadsResponse) String() string {
 func (*LoadsResponse) ProtoMessage() {}
 
 func (x *LoadsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[52]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4081,7 +4583,7 @@ func (x *LoadsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadsResponse.ProtoReflect.Descriptor instead.
 func (*LoadsResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{52}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *LoadsResponse) GetNodes() []*NodeLoad {
@@ -4121,7 +4623,7 @@ type Rates struct {
 
 func (x *Rates) Reset() {
 	*x = Rates{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[53]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4133,7 +4635,7 @@ func (x *Rates) String() string {
 func (*Rates) ProtoMessage() {}
 
 func (x *Rates) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[53]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4146,7 +4648,7 @@ func (x *Rates) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Rates.ProtoReflect.Descriptor instead.
 func (*Rates) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{53}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *Rates) GetCommands() float64 {
@@ -4192,7 +4694,7 @@ type NodeLoad struct {
 
 func (x *NodeLoad) Reset() {
 	*x = NodeLoad{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[54]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4204,7 +4706,7 @@ func (x *NodeLoad) String() string {
 func (*NodeLoad) ProtoMessage() {}
 
 func (x *NodeLoad) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[54]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4217,7 +4719,7 @@ func (x *NodeLoad) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeLoad.ProtoReflect.Descriptor instead.
 func (*NodeLoad) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{54}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *NodeLoad) GetNode() uint64 {
@@ -4264,7 +4766,7 @@ type ShardLoad struct {
 
 func (x *ShardLoad) Reset() {
 	*x = ShardLoad{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[55]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4276,7 +4778,7 @@ func (x *ShardLoad) String() string {
 func (*ShardLoad) ProtoMessage() {}
 
 func (x *ShardLoad) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[55]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4289,7 +4791,7 @@ func (x *ShardLoad) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShardLoad.ProtoReflect.Descriptor instead.
 func (*ShardLoad) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{55}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *ShardLoad) GetShard() uint32 {
@@ -4344,7 +4846,7 @@ type NameLoad struct {
 
 func (x *NameLoad) Reset() {
 	*x = NameLoad{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[56]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4356,7 +4858,7 @@ func (x *NameLoad) String() string {
 func (*NameLoad) ProtoMessage() {}
 
 func (x *NameLoad) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[56]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4369,7 +4871,7 @@ func (x *NameLoad) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NameLoad.ProtoReflect.Descriptor instead.
 func (*NameLoad) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{56}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *NameLoad) GetName() string {
@@ -4422,7 +4924,7 @@ type SetNodeStateRequest struct {
 
 func (x *SetNodeStateRequest) Reset() {
 	*x = SetNodeStateRequest{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[57]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4434,7 +4936,7 @@ func (x *SetNodeStateRequest) String() string {
 func (*SetNodeStateRequest) ProtoMessage() {}
 
 func (x *SetNodeStateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[57]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4447,7 +4949,7 @@ func (x *SetNodeStateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetNodeStateRequest.ProtoReflect.Descriptor instead.
 func (*SetNodeStateRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{57}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *SetNodeStateRequest) GetNode() uint64 {
@@ -4488,7 +4990,7 @@ type SetNodeStateResponse struct {
 
 func (x *SetNodeStateResponse) Reset() {
 	*x = SetNodeStateResponse{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[58]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4500,7 +5002,7 @@ func (x *SetNodeStateResponse) String() string {
 func (*SetNodeStateResponse) ProtoMessage() {}
 
 func (x *SetNodeStateResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[58]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4513,7 +5015,7 @@ func (x *SetNodeStateResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetNodeStateResponse.ProtoReflect.Descriptor instead.
 func (*SetNodeStateResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{58}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *SetNodeStateResponse) GetMapGeneration() uint64 {
@@ -4540,7 +5042,7 @@ type UpdateBalanceRequest struct {
 
 func (x *UpdateBalanceRequest) Reset() {
 	*x = UpdateBalanceRequest{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[59]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4552,7 +5054,7 @@ func (x *UpdateBalanceRequest) String() string {
 func (*UpdateBalanceRequest) ProtoMessage() {}
 
 func (x *UpdateBalanceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[59]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4565,7 +5067,7 @@ func (x *UpdateBalanceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateBalanceRequest.ProtoReflect.Descriptor instead.
 func (*UpdateBalanceRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{59}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *UpdateBalanceRequest) GetPausedBy() string {
@@ -4620,7 +5122,7 @@ type UpdateBalanceResponse struct {
 
 func (x *UpdateBalanceResponse) Reset() {
 	*x = UpdateBalanceResponse{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[60]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4632,7 +5134,7 @@ func (x *UpdateBalanceResponse) String() string {
 func (*UpdateBalanceResponse) ProtoMessage() {}
 
 func (x *UpdateBalanceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[60]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4645,7 +5147,7 @@ func (x *UpdateBalanceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateBalanceResponse.ProtoReflect.Descriptor instead.
 func (*UpdateBalanceResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{60}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *UpdateBalanceResponse) GetBalance() *Balance {
@@ -4670,7 +5172,7 @@ type MoveReplicaRequest struct {
 
 func (x *MoveReplicaRequest) Reset() {
 	*x = MoveReplicaRequest{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[61]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4682,7 +5184,7 @@ func (x *MoveReplicaRequest) String() string {
 func (*MoveReplicaRequest) ProtoMessage() {}
 
 func (x *MoveReplicaRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[61]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4695,7 +5197,7 @@ func (x *MoveReplicaRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveReplicaRequest.ProtoReflect.Descriptor instead.
 func (*MoveReplicaRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{61}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *MoveReplicaRequest) GetShard() uint32 {
@@ -4743,7 +5245,7 @@ type MoveReplicaResponse struct {
 
 func (x *MoveReplicaResponse) Reset() {
 	*x = MoveReplicaResponse{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[62]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4755,7 +5257,7 @@ func (x *MoveReplicaResponse) String() string {
 func (*MoveReplicaResponse) ProtoMessage() {}
 
 func (x *MoveReplicaResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[62]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4768,7 +5270,7 @@ func (x *MoveReplicaResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveReplicaResponse.ProtoReflect.Descriptor instead.
 func (*MoveReplicaResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{62}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *MoveReplicaResponse) GetOperator() uint64 {
@@ -4789,7 +5291,7 @@ type CancelOperatorRequest struct {
 
 func (x *CancelOperatorRequest) Reset() {
 	*x = CancelOperatorRequest{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[63]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4801,7 +5303,7 @@ func (x *CancelOperatorRequest) String() string {
 func (*CancelOperatorRequest) ProtoMessage() {}
 
 func (x *CancelOperatorRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[63]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4814,7 +5316,7 @@ func (x *CancelOperatorRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelOperatorRequest.ProtoReflect.Descriptor instead.
 func (*CancelOperatorRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{63}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *CancelOperatorRequest) GetOperator() uint64 {
@@ -4839,7 +5341,7 @@ type CancelOperatorResponse struct {
 
 func (x *CancelOperatorResponse) Reset() {
 	*x = CancelOperatorResponse{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[64]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4851,7 +5353,7 @@ func (x *CancelOperatorResponse) String() string {
 func (*CancelOperatorResponse) ProtoMessage() {}
 
 func (x *CancelOperatorResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[64]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4864,7 +5366,7 @@ func (x *CancelOperatorResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelOperatorResponse.ProtoReflect.Descriptor instead.
 func (*CancelOperatorResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{64}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{67}
 }
 
 type PlanBalanceRequest struct {
@@ -4875,7 +5377,7 @@ type PlanBalanceRequest struct {
 
 func (x *PlanBalanceRequest) Reset() {
 	*x = PlanBalanceRequest{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[65]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4887,7 +5389,7 @@ func (x *PlanBalanceRequest) String() string {
 func (*PlanBalanceRequest) ProtoMessage() {}
 
 func (x *PlanBalanceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[65]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4900,7 +5402,7 @@ func (x *PlanBalanceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanBalanceRequest.ProtoReflect.Descriptor instead.
 func (*PlanBalanceRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{65}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{68}
 }
 
 type PlanBalanceResponse struct {
@@ -4917,7 +5419,7 @@ type PlanBalanceResponse struct {
 
 func (x *PlanBalanceResponse) Reset() {
 	*x = PlanBalanceResponse{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[66]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4929,7 +5431,7 @@ func (x *PlanBalanceResponse) String() string {
 func (*PlanBalanceResponse) ProtoMessage() {}
 
 func (x *PlanBalanceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[66]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4942,7 +5444,7 @@ func (x *PlanBalanceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanBalanceResponse.ProtoReflect.Descriptor instead.
 func (*PlanBalanceResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{66}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *PlanBalanceResponse) GetId() string {
@@ -4997,7 +5499,7 @@ type PlannedChange struct {
 
 func (x *PlannedChange) Reset() {
 	*x = PlannedChange{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[67]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5009,7 +5511,7 @@ func (x *PlannedChange) String() string {
 func (*PlannedChange) ProtoMessage() {}
 
 func (x *PlannedChange) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[67]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5022,7 +5524,7 @@ func (x *PlannedChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlannedChange.ProtoReflect.Descriptor instead.
 func (*PlannedChange) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{67}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *PlannedChange) GetKind() PlannedKind {
@@ -5101,7 +5603,7 @@ type ApplyPlanRequest struct {
 
 func (x *ApplyPlanRequest) Reset() {
 	*x = ApplyPlanRequest{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[68]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5113,7 +5615,7 @@ func (x *ApplyPlanRequest) String() string {
 func (*ApplyPlanRequest) ProtoMessage() {}
 
 func (x *ApplyPlanRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[68]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5126,7 +5628,7 @@ func (x *ApplyPlanRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ApplyPlanRequest.ProtoReflect.Descriptor instead.
 func (*ApplyPlanRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{68}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *ApplyPlanRequest) GetId() string {
@@ -5155,7 +5657,7 @@ type ApplyPlanResponse struct {
 
 func (x *ApplyPlanResponse) Reset() {
 	*x = ApplyPlanResponse{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[69]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5167,7 +5669,7 @@ func (x *ApplyPlanResponse) String() string {
 func (*ApplyPlanResponse) ProtoMessage() {}
 
 func (x *ApplyPlanResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[69]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5180,7 +5682,7 @@ func (x *ApplyPlanResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ApplyPlanResponse.ProtoReflect.Descriptor instead.
 func (*ApplyPlanResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{69}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *ApplyPlanResponse) GetBegun() uint32 {
@@ -5409,18 +5911,49 @@ const file_mortise_placement_v1_placement_proto_rawDesc = "" +
 	"\f_token_floorB\v\n" +
 	"\t_replicas\";\n" +
 	"\fInitResponse\x12+\n" +
-	"\x03map\x18\x01 \x01(\v2\x19.mortise.placement.v1.MapR\x03map\"\x0f\n" +
-	"\rGetMapRequest\"=\n" +
+	"\x03map\x18\x01 \x01(\v2\x19.mortise.placement.v1.MapR\x03map\"'\n" +
+	"\rGetMapRequest\x12\x16\n" +
+	"\x06latest\x18\x01 \x01(\bR\x06latest\"d\n" +
 	"\x0eGetMapResponse\x12+\n" +
-	"\x03map\x18\x01 \x01(\v2\x19.mortise.placement.v1.MapR\x03map\"<\n" +
+	"\x03map\x18\x01 \x01(\v2\x19.mortise.placement.v1.MapR\x03map\x12%\n" +
+	"\x0epossibly_stale\x18\x02 \x01(\bR\rpossiblyStale\"<\n" +
 	"\x0fWatchMapRequest\x12)\n" +
 	"\x10after_generation\x18\x01 \x01(\x04R\x0fafterGeneration\"?\n" +
 	"\x10WatchMapResponse\x12+\n" +
 	"\x03map\x18\x01 \x01(\v2\x19.mortise.placement.v1.MapR\x03map\"\x16\n" +
-	"\x14ClusterStatusRequest\"|\n" +
+	"\x14ClusterStatusRequest\"\xa5\x02\n" +
 	"\x15ClusterStatusResponse\x12+\n" +
 	"\x03map\x18\x01 \x01(\v2\x19.mortise.placement.v1.MapR\x03map\x126\n" +
-	"\x05nodes\x18\x02 \x03(\v2 .mortise.placement.v1.NodeStatusR\x05nodes\"\x80\x03\n" +
+	"\x05nodes\x18\x02 \x03(\v2 .mortise.placement.v1.NodeStatusR\x05nodes\x124\n" +
+	"\x06health\x18\x03 \x01(\v2\x1c.mortise.placement.v1.HealthR\x06health\x126\n" +
+	"\aregions\x18\x04 \x03(\v2\x1c.mortise.placement.v1.HealthR\aregions\x129\n" +
+	"\x06shards\x18\x05 \x03(\v2!.mortise.placement.v1.ShardHealthR\x06shards\"\xb1\x04\n" +
+	"\x06Health\x12\x16\n" +
+	"\x06region\x18\x01 \x01(\tR\x06region\x127\n" +
+	"\x05state\x18\x02 \x01(\x0e2!.mortise.placement.v1.HealthStateR\x05state\x12\x18\n" +
+	"\asummary\x18\x03 \x01(\tR\asummary\x12\x14\n" +
+	"\x05nodes\x18\x04 \x01(\rR\x05nodes\x12\x16\n" +
+	"\x06shards\x18\x05 \x01(\rR\x06shards\x12\x1d\n" +
+	"\n" +
+	"nodes_down\x18\x06 \x03(\tR\tnodesDown\x12+\n" +
+	"\x12nodes_low_on_space\x18\a \x03(\tR\x0fnodesLowOnSpace\x12&\n" +
+	"\x0fnodes_not_ready\x18\b \x03(\tR\rnodesNotReady\x122\n" +
+	"\x15shards_without_leader\x18\t \x03(\rR\x13shardsWithoutLeader\x122\n" +
+	"\x15shards_without_quorum\x18\n" +
+	" \x03(\rR\x13shardsWithoutQuorum\x126\n" +
+	"\x17shards_under_replicated\x18\v \x03(\rR\x15shardsUnderReplicated\x12%\n" +
+	"\x0eshards_lagging\x18\f \x03(\rR\rshardsLagging\x12\x14\n" +
+	"\x05holds\x18\r \x01(\x04R\x05holds\x12\x14\n" +
+	"\x05waits\x18\x0e \x01(\x04R\x05waits\x12'\n" +
+	"\x0fbalancer_paused\x18\x0f \x01(\bR\x0ebalancerPaused\"\xc0\x01\n" +
+	"\vShardHealth\x12\x14\n" +
+	"\x05shard\x18\x01 \x01(\rR\x05shard\x126\n" +
+	"\x05state\x18\x02 \x01(\x0e2 .mortise.placement.v1.ShardStateR\x05state\x12\x1f\n" +
+	"\vleader_node\x18\x03 \x01(\x04R\n" +
+	"leaderNode\x12\x1d\n" +
+	"\n" +
+	"down_nodes\x18\x04 \x03(\x04R\tdownNodes\x12#\n" +
+	"\rlagging_nodes\x18\x05 \x03(\x04R\flaggingNodes\"\x80\x03\n" +
 	"\n" +
 	"NodeStatus\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\x04R\x04node\x12\x1c\n" +
@@ -5439,7 +5972,7 @@ const file_mortise_placement_v1_placement_proto_rawDesc = "" +
 	" \x01(\x04R\x03pid\x12 \n" +
 	"\flow_on_space\x18\v \x01(\bR\n" +
 	"lowOnSpace\x12\x1b\n" +
-	"\tnot_ready\x18\f \x01(\tR\bnotReady\"\xc3\x03\n" +
+	"\tnot_ready\x18\f \x01(\tR\bnotReady\"\xac\x04\n" +
 	"\rReplicaStatus\x12\x14\n" +
 	"\x05shard\x18\x01 \x01(\rR\x05shard\x12\x18\n" +
 	"\areplica\x18\x02 \x01(\x04R\areplica\x12\x12\n" +
@@ -5460,7 +5993,14 @@ const file_mortise_placement_v1_placement_proto_rawDesc = "" +
 	"\n" +
 	"state_hash\x18\r \x01(\x04R\tstateHash\x12\x1b\n" +
 	"\tlast_term\x18\x0e \x01(\x04R\blastTerm\x12#\n" +
-	"\rleaderless_ms\x18\x0f \x01(\x04R\fleaderlessMs\"F\n" +
+	"\rleaderless_ms\x18\x0f \x01(\x04R\fleaderlessMs\x12*\n" +
+	"\x11past_commit_index\x18\x10 \x01(\x04R\x0fpastCommitIndex\x12;\n" +
+	"\x06voters\x18\x11 \x03(\v2#.mortise.placement.v1.VoterProgressR\x06voters\"w\n" +
+	"\rVoterProgress\x12\x18\n" +
+	"\areplica\x18\x01 \x01(\x04R\areplica\x12\x12\n" +
+	"\x04node\x18\x02 \x01(\x04R\x04node\x12\x16\n" +
+	"\x06active\x18\x03 \x01(\bR\x06active\x12 \n" +
+	"\vreplicating\x18\x04 \x01(\bR\vreplicating\"F\n" +
 	"\x15TransferLeaderRequest\x12\x14\n" +
 	"\x05shard\x18\x01 \x01(\rR\x05shard\x12\x17\n" +
 	"\ato_node\x18\x02 \x01(\x04R\x06toNode\"9\n" +
@@ -5502,7 +6042,7 @@ const file_mortise_placement_v1_placement_proto_rawDesc = "" +
 	"\x05shard\x18\x02 \x01(\rH\x00R\x05shard\x88\x01\x01\x12\x1a\n" +
 	"\boperator\x18\x03 \x01(\x04R\boperator\x12\x12\n" +
 	"\x04text\x18\x04 \x01(\tR\x04textB\b\n" +
-	"\x06_shard\"\x82\x02\n" +
+	"\x06_shard\"\x96\x02\n" +
 	"\rNodePlacement\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\x04R\x04node\x12\x1b\n" +
 	"\tsilent_ms\x18\x02 \x01(\x04R\bsilentMs\x12\x1a\n" +
@@ -5512,7 +6052,8 @@ const file_mortise_placement_v1_placement_proto_rawDesc = "" +
 	"\x0freplicas_listed\x18\x06 \x01(\rR\x0ereplicasListed\x12 \n" +
 	"\fsafe_to_stop\x18\a \x01(\bR\n" +
 	"safeToStop\x12#\n" +
-	"\runsafe_reason\x18\b \x01(\tR\funsafeReason\"$\n" +
+	"\runsafe_reason\x18\b \x01(\tR\funsafeReason\x12\x12\n" +
+	"\x04down\x18\t \x01(\bR\x04down\"$\n" +
 	"\fLoadsRequest\x12\x14\n" +
 	"\x05names\x18\x01 \x01(\rR\x05names\"\xb4\x01\n" +
 	"\rLoadsResponse\x124\n" +
@@ -5615,7 +6156,20 @@ const file_mortise_placement_v1_placement_proto_rawDesc = "" +
 	"\x12HANDOFF_KIND_SPLIT\x10\x01\x12\x16\n" +
 	"\x12HANDOFF_KIND_MERGE\x10\x02\x12\x18\n" +
 	"\x14HANDOFF_KIND_ISOLATE\x10\x03\x12\x15\n" +
-	"\x11HANDOFF_KIND_HOME\x10\x04*\x8f\x01\n" +
+	"\x11HANDOFF_KIND_HOME\x10\x04*~\n" +
+	"\vHealthState\x12\x1c\n" +
+	"\x18HEALTH_STATE_UNSPECIFIED\x10\x00\x12\x18\n" +
+	"\x14HEALTH_STATE_HEALTHY\x10\x01\x12\x19\n" +
+	"\x15HEALTH_STATE_DEGRADED\x10\x02\x12\x1c\n" +
+	"\x18HEALTH_STATE_UNAVAILABLE\x10\x03*\xb3\x01\n" +
+	"\n" +
+	"ShardState\x12\x1b\n" +
+	"\x17SHARD_STATE_UNSPECIFIED\x10\x00\x12\x17\n" +
+	"\x13SHARD_STATE_HEALTHY\x10\x01\x12\x17\n" +
+	"\x13SHARD_STATE_LAGGING\x10\x02\x12 \n" +
+	"\x1cSHARD_STATE_UNDER_REPLICATED\x10\x03\x12\x19\n" +
+	"\x15SHARD_STATE_NO_QUORUM\x10\x04\x12\x19\n" +
+	"\x15SHARD_STATE_NO_LEADER\x10\x05*\x8f\x01\n" +
 	"\vPlannedKind\x12\x1c\n" +
 	"\x18PLANNED_KIND_UNSPECIFIED\x10\x00\x12\x18\n" +
 	"\x14PLANNED_KIND_MEMBERS\x10\x01\x12\x17\n" +
@@ -5656,180 +6210,191 @@ func file_mortise_placement_v1_placement_proto_rawDescGZIP() []byte {
 	return file_mortise_placement_v1_placement_proto_rawDescData
 }
 
-var file_mortise_placement_v1_placement_proto_enumTypes = make([]protoimpl.EnumInfo, 4)
-var file_mortise_placement_v1_placement_proto_msgTypes = make([]protoimpl.MessageInfo, 70)
+var file_mortise_placement_v1_placement_proto_enumTypes = make([]protoimpl.EnumInfo, 6)
+var file_mortise_placement_v1_placement_proto_msgTypes = make([]protoimpl.MessageInfo, 73)
 var file_mortise_placement_v1_placement_proto_goTypes = []any{
 	(NodeState)(0),                  // 0: mortise.placement.v1.NodeState
 	(OperatorKind)(0),               // 1: mortise.placement.v1.OperatorKind
 	(HandoffKind)(0),                // 2: mortise.placement.v1.HandoffKind
-	(PlannedKind)(0),                // 3: mortise.placement.v1.PlannedKind
-	(*Map)(nil),                     // 4: mortise.placement.v1.Map
-	(*Node)(nil),                    // 5: mortise.placement.v1.Node
-	(*Operator)(nil),                // 6: mortise.placement.v1.Operator
-	(*Handoff)(nil),                 // 7: mortise.placement.v1.Handoff
-	(*Balance)(nil),                 // 8: mortise.placement.v1.Balance
-	(*Shard)(nil),                   // 9: mortise.placement.v1.Shard
-	(*Assignment)(nil),              // 10: mortise.placement.v1.Assignment
-	(*Selector)(nil),                // 11: mortise.placement.v1.Selector
-	(*Replica)(nil),                 // 12: mortise.placement.v1.Replica
-	(*Pin)(nil),                     // 13: mortise.placement.v1.Pin
-	(*SetPinRequest)(nil),           // 14: mortise.placement.v1.SetPinRequest
-	(*Fallbacks)(nil),               // 15: mortise.placement.v1.Fallbacks
-	(*SetPinResponse)(nil),          // 16: mortise.placement.v1.SetPinResponse
-	(*RemovePinRequest)(nil),        // 17: mortise.placement.v1.RemovePinRequest
-	(*RemovePinResponse)(nil),       // 18: mortise.placement.v1.RemovePinResponse
-	(*PromotePinRequest)(nil),       // 19: mortise.placement.v1.PromotePinRequest
-	(*PromotePinResponse)(nil),      // 20: mortise.placement.v1.PromotePinResponse
-	(*Rehoming)(nil),                // 21: mortise.placement.v1.Rehoming
-	(*ListPinsRequest)(nil),         // 22: mortise.placement.v1.ListPinsRequest
-	(*ListPinsResponse)(nil),        // 23: mortise.placement.v1.ListPinsResponse
-	(*PinStatus)(nil),               // 24: mortise.placement.v1.PinStatus
-	(*PrefixCallers)(nil),           // 25: mortise.placement.v1.PrefixCallers
-	(*RegionCallers)(nil),           // 26: mortise.placement.v1.RegionCallers
-	(*PinSuggestion)(nil),           // 27: mortise.placement.v1.PinSuggestion
-	(*Distance)(nil),                // 28: mortise.placement.v1.Distance
-	(*RecoverShardsRequest)(nil),    // 29: mortise.placement.v1.RecoverShardsRequest
-	(*Survivor)(nil),                // 30: mortise.placement.v1.Survivor
-	(*RecoverShardsResponse)(nil),   // 31: mortise.placement.v1.RecoverShardsResponse
-	(*MoveNamesRequest)(nil),        // 32: mortise.placement.v1.MoveNamesRequest
-	(*SplitShard)(nil),              // 33: mortise.placement.v1.SplitShard
-	(*MergeShards)(nil),             // 34: mortise.placement.v1.MergeShards
-	(*IsolateName)(nil),             // 35: mortise.placement.v1.IsolateName
-	(*MoveNamesResponse)(nil),       // 36: mortise.placement.v1.MoveNamesResponse
-	(*InitRequest)(nil),             // 37: mortise.placement.v1.InitRequest
-	(*InitResponse)(nil),            // 38: mortise.placement.v1.InitResponse
-	(*GetMapRequest)(nil),           // 39: mortise.placement.v1.GetMapRequest
-	(*GetMapResponse)(nil),          // 40: mortise.placement.v1.GetMapResponse
-	(*WatchMapRequest)(nil),         // 41: mortise.placement.v1.WatchMapRequest
-	(*WatchMapResponse)(nil),        // 42: mortise.placement.v1.WatchMapResponse
-	(*ClusterStatusRequest)(nil),    // 43: mortise.placement.v1.ClusterStatusRequest
-	(*ClusterStatusResponse)(nil),   // 44: mortise.placement.v1.ClusterStatusResponse
-	(*NodeStatus)(nil),              // 45: mortise.placement.v1.NodeStatus
-	(*ReplicaStatus)(nil),           // 46: mortise.placement.v1.ReplicaStatus
-	(*TransferLeaderRequest)(nil),   // 47: mortise.placement.v1.TransferLeaderRequest
-	(*TransferLeaderResponse)(nil),  // 48: mortise.placement.v1.TransferLeaderResponse
-	(*PlacementStatusRequest)(nil),  // 49: mortise.placement.v1.PlacementStatusRequest
-	(*PlacementStatusResponse)(nil), // 50: mortise.placement.v1.PlacementStatusResponse
-	(*HandoffStatus)(nil),           // 51: mortise.placement.v1.HandoffStatus
-	(*OperatorStatus)(nil),          // 52: mortise.placement.v1.OperatorStatus
-	(*PlacementEvent)(nil),          // 53: mortise.placement.v1.PlacementEvent
-	(*NodePlacement)(nil),           // 54: mortise.placement.v1.NodePlacement
-	(*LoadsRequest)(nil),            // 55: mortise.placement.v1.LoadsRequest
-	(*LoadsResponse)(nil),           // 56: mortise.placement.v1.LoadsResponse
-	(*Rates)(nil),                   // 57: mortise.placement.v1.Rates
-	(*NodeLoad)(nil),                // 58: mortise.placement.v1.NodeLoad
-	(*ShardLoad)(nil),               // 59: mortise.placement.v1.ShardLoad
-	(*NameLoad)(nil),                // 60: mortise.placement.v1.NameLoad
-	(*SetNodeStateRequest)(nil),     // 61: mortise.placement.v1.SetNodeStateRequest
-	(*SetNodeStateResponse)(nil),    // 62: mortise.placement.v1.SetNodeStateResponse
-	(*UpdateBalanceRequest)(nil),    // 63: mortise.placement.v1.UpdateBalanceRequest
-	(*UpdateBalanceResponse)(nil),   // 64: mortise.placement.v1.UpdateBalanceResponse
-	(*MoveReplicaRequest)(nil),      // 65: mortise.placement.v1.MoveReplicaRequest
-	(*MoveReplicaResponse)(nil),     // 66: mortise.placement.v1.MoveReplicaResponse
-	(*CancelOperatorRequest)(nil),   // 67: mortise.placement.v1.CancelOperatorRequest
-	(*CancelOperatorResponse)(nil),  // 68: mortise.placement.v1.CancelOperatorResponse
-	(*PlanBalanceRequest)(nil),      // 69: mortise.placement.v1.PlanBalanceRequest
-	(*PlanBalanceResponse)(nil),     // 70: mortise.placement.v1.PlanBalanceResponse
-	(*PlannedChange)(nil),           // 71: mortise.placement.v1.PlannedChange
-	(*ApplyPlanRequest)(nil),        // 72: mortise.placement.v1.ApplyPlanRequest
-	(*ApplyPlanResponse)(nil),       // 73: mortise.placement.v1.ApplyPlanResponse
+	(HealthState)(0),                // 3: mortise.placement.v1.HealthState
+	(ShardState)(0),                 // 4: mortise.placement.v1.ShardState
+	(PlannedKind)(0),                // 5: mortise.placement.v1.PlannedKind
+	(*Map)(nil),                     // 6: mortise.placement.v1.Map
+	(*Node)(nil),                    // 7: mortise.placement.v1.Node
+	(*Operator)(nil),                // 8: mortise.placement.v1.Operator
+	(*Handoff)(nil),                 // 9: mortise.placement.v1.Handoff
+	(*Balance)(nil),                 // 10: mortise.placement.v1.Balance
+	(*Shard)(nil),                   // 11: mortise.placement.v1.Shard
+	(*Assignment)(nil),              // 12: mortise.placement.v1.Assignment
+	(*Selector)(nil),                // 13: mortise.placement.v1.Selector
+	(*Replica)(nil),                 // 14: mortise.placement.v1.Replica
+	(*Pin)(nil),                     // 15: mortise.placement.v1.Pin
+	(*SetPinRequest)(nil),           // 16: mortise.placement.v1.SetPinRequest
+	(*Fallbacks)(nil),               // 17: mortise.placement.v1.Fallbacks
+	(*SetPinResponse)(nil),          // 18: mortise.placement.v1.SetPinResponse
+	(*RemovePinRequest)(nil),        // 19: mortise.placement.v1.RemovePinRequest
+	(*RemovePinResponse)(nil),       // 20: mortise.placement.v1.RemovePinResponse
+	(*PromotePinRequest)(nil),       // 21: mortise.placement.v1.PromotePinRequest
+	(*PromotePinResponse)(nil),      // 22: mortise.placement.v1.PromotePinResponse
+	(*Rehoming)(nil),                // 23: mortise.placement.v1.Rehoming
+	(*ListPinsRequest)(nil),         // 24: mortise.placement.v1.ListPinsRequest
+	(*ListPinsResponse)(nil),        // 25: mortise.placement.v1.ListPinsResponse
+	(*PinStatus)(nil),               // 26: mortise.placement.v1.PinStatus
+	(*PrefixCallers)(nil),           // 27: mortise.placement.v1.PrefixCallers
+	(*RegionCallers)(nil),           // 28: mortise.placement.v1.RegionCallers
+	(*PinSuggestion)(nil),           // 29: mortise.placement.v1.PinSuggestion
+	(*Distance)(nil),                // 30: mortise.placement.v1.Distance
+	(*RecoverShardsRequest)(nil),    // 31: mortise.placement.v1.RecoverShardsRequest
+	(*Survivor)(nil),                // 32: mortise.placement.v1.Survivor
+	(*RecoverShardsResponse)(nil),   // 33: mortise.placement.v1.RecoverShardsResponse
+	(*MoveNamesRequest)(nil),        // 34: mortise.placement.v1.MoveNamesRequest
+	(*SplitShard)(nil),              // 35: mortise.placement.v1.SplitShard
+	(*MergeShards)(nil),             // 36: mortise.placement.v1.MergeShards
+	(*IsolateName)(nil),             // 37: mortise.placement.v1.IsolateName
+	(*MoveNamesResponse)(nil),       // 38: mortise.placement.v1.MoveNamesResponse
+	(*InitRequest)(nil),             // 39: mortise.placement.v1.InitRequest
+	(*InitResponse)(nil),            // 40: mortise.placement.v1.InitResponse
+	(*GetMapRequest)(nil),           // 41: mortise.placement.v1.GetMapRequest
+	(*GetMapResponse)(nil),          // 42: mortise.placement.v1.GetMapResponse
+	(*WatchMapRequest)(nil),         // 43: mortise.placement.v1.WatchMapRequest
+	(*WatchMapResponse)(nil),        // 44: mortise.placement.v1.WatchMapResponse
+	(*ClusterStatusRequest)(nil),    // 45: mortise.placement.v1.ClusterStatusRequest
+	(*ClusterStatusResponse)(nil),   // 46: mortise.placement.v1.ClusterStatusResponse
+	(*Health)(nil),                  // 47: mortise.placement.v1.Health
+	(*ShardHealth)(nil),             // 48: mortise.placement.v1.ShardHealth
+	(*NodeStatus)(nil),              // 49: mortise.placement.v1.NodeStatus
+	(*ReplicaStatus)(nil),           // 50: mortise.placement.v1.ReplicaStatus
+	(*VoterProgress)(nil),           // 51: mortise.placement.v1.VoterProgress
+	(*TransferLeaderRequest)(nil),   // 52: mortise.placement.v1.TransferLeaderRequest
+	(*TransferLeaderResponse)(nil),  // 53: mortise.placement.v1.TransferLeaderResponse
+	(*PlacementStatusRequest)(nil),  // 54: mortise.placement.v1.PlacementStatusRequest
+	(*PlacementStatusResponse)(nil), // 55: mortise.placement.v1.PlacementStatusResponse
+	(*HandoffStatus)(nil),           // 56: mortise.placement.v1.HandoffStatus
+	(*OperatorStatus)(nil),          // 57: mortise.placement.v1.OperatorStatus
+	(*PlacementEvent)(nil),          // 58: mortise.placement.v1.PlacementEvent
+	(*NodePlacement)(nil),           // 59: mortise.placement.v1.NodePlacement
+	(*LoadsRequest)(nil),            // 60: mortise.placement.v1.LoadsRequest
+	(*LoadsResponse)(nil),           // 61: mortise.placement.v1.LoadsResponse
+	(*Rates)(nil),                   // 62: mortise.placement.v1.Rates
+	(*NodeLoad)(nil),                // 63: mortise.placement.v1.NodeLoad
+	(*ShardLoad)(nil),               // 64: mortise.placement.v1.ShardLoad
+	(*NameLoad)(nil),                // 65: mortise.placement.v1.NameLoad
+	(*SetNodeStateRequest)(nil),     // 66: mortise.placement.v1.SetNodeStateRequest
+	(*SetNodeStateResponse)(nil),    // 67: mortise.placement.v1.SetNodeStateResponse
+	(*UpdateBalanceRequest)(nil),    // 68: mortise.placement.v1.UpdateBalanceRequest
+	(*UpdateBalanceResponse)(nil),   // 69: mortise.placement.v1.UpdateBalanceResponse
+	(*MoveReplicaRequest)(nil),      // 70: mortise.placement.v1.MoveReplicaRequest
+	(*MoveReplicaResponse)(nil),     // 71: mortise.placement.v1.MoveReplicaResponse
+	(*CancelOperatorRequest)(nil),   // 72: mortise.placement.v1.CancelOperatorRequest
+	(*CancelOperatorResponse)(nil),  // 73: mortise.placement.v1.CancelOperatorResponse
+	(*PlanBalanceRequest)(nil),      // 74: mortise.placement.v1.PlanBalanceRequest
+	(*PlanBalanceResponse)(nil),     // 75: mortise.placement.v1.PlanBalanceResponse
+	(*PlannedChange)(nil),           // 76: mortise.placement.v1.PlannedChange
+	(*ApplyPlanRequest)(nil),        // 77: mortise.placement.v1.ApplyPlanRequest
+	(*ApplyPlanResponse)(nil),       // 78: mortise.placement.v1.ApplyPlanResponse
 }
 var file_mortise_placement_v1_placement_proto_depIdxs = []int32{
-	5,  // 0: mortise.placement.v1.Map.nodes:type_name -> mortise.placement.v1.Node
-	9,  // 1: mortise.placement.v1.Map.shards:type_name -> mortise.placement.v1.Shard
-	13, // 2: mortise.placement.v1.Map.pins:type_name -> mortise.placement.v1.Pin
-	6,  // 3: mortise.placement.v1.Map.operators:type_name -> mortise.placement.v1.Operator
-	8,  // 4: mortise.placement.v1.Map.balance:type_name -> mortise.placement.v1.Balance
-	7,  // 5: mortise.placement.v1.Map.handoffs:type_name -> mortise.placement.v1.Handoff
+	7,  // 0: mortise.placement.v1.Map.nodes:type_name -> mortise.placement.v1.Node
+	11, // 1: mortise.placement.v1.Map.shards:type_name -> mortise.placement.v1.Shard
+	15, // 2: mortise.placement.v1.Map.pins:type_name -> mortise.placement.v1.Pin
+	8,  // 3: mortise.placement.v1.Map.operators:type_name -> mortise.placement.v1.Operator
+	10, // 4: mortise.placement.v1.Map.balance:type_name -> mortise.placement.v1.Balance
+	9,  // 5: mortise.placement.v1.Map.handoffs:type_name -> mortise.placement.v1.Handoff
 	0,  // 6: mortise.placement.v1.Node.state:type_name -> mortise.placement.v1.NodeState
 	1,  // 7: mortise.placement.v1.Operator.kind:type_name -> mortise.placement.v1.OperatorKind
 	2,  // 8: mortise.placement.v1.Handoff.kind:type_name -> mortise.placement.v1.HandoffKind
-	11, // 9: mortise.placement.v1.Handoff.names:type_name -> mortise.placement.v1.Selector
-	11, // 10: mortise.placement.v1.Shard.owns:type_name -> mortise.placement.v1.Selector
-	12, // 11: mortise.placement.v1.Shard.replicas:type_name -> mortise.placement.v1.Replica
-	10, // 12: mortise.placement.v1.Shard.assignment:type_name -> mortise.placement.v1.Assignment
-	15, // 13: mortise.placement.v1.SetPinRequest.fallbacks:type_name -> mortise.placement.v1.Fallbacks
-	21, // 14: mortise.placement.v1.SetPinResponse.moves:type_name -> mortise.placement.v1.Rehoming
-	21, // 15: mortise.placement.v1.RemovePinResponse.moves:type_name -> mortise.placement.v1.Rehoming
-	24, // 16: mortise.placement.v1.ListPinsResponse.pins:type_name -> mortise.placement.v1.PinStatus
-	25, // 17: mortise.placement.v1.ListPinsResponse.callers:type_name -> mortise.placement.v1.PrefixCallers
-	27, // 18: mortise.placement.v1.ListPinsResponse.suggestions:type_name -> mortise.placement.v1.PinSuggestion
-	28, // 19: mortise.placement.v1.ListPinsResponse.distances:type_name -> mortise.placement.v1.Distance
-	13, // 20: mortise.placement.v1.PinStatus.pin:type_name -> mortise.placement.v1.Pin
-	26, // 21: mortise.placement.v1.PrefixCallers.from:type_name -> mortise.placement.v1.RegionCallers
-	30, // 22: mortise.placement.v1.RecoverShardsRequest.survivors:type_name -> mortise.placement.v1.Survivor
-	33, // 23: mortise.placement.v1.MoveNamesRequest.split:type_name -> mortise.placement.v1.SplitShard
-	34, // 24: mortise.placement.v1.MoveNamesRequest.merge:type_name -> mortise.placement.v1.MergeShards
-	35, // 25: mortise.placement.v1.MoveNamesRequest.isolate:type_name -> mortise.placement.v1.IsolateName
-	7,  // 26: mortise.placement.v1.MoveNamesResponse.handoff:type_name -> mortise.placement.v1.Handoff
-	4,  // 27: mortise.placement.v1.InitResponse.map:type_name -> mortise.placement.v1.Map
-	4,  // 28: mortise.placement.v1.GetMapResponse.map:type_name -> mortise.placement.v1.Map
-	4,  // 29: mortise.placement.v1.WatchMapResponse.map:type_name -> mortise.placement.v1.Map
-	4,  // 30: mortise.placement.v1.ClusterStatusResponse.map:type_name -> mortise.placement.v1.Map
-	45, // 31: mortise.placement.v1.ClusterStatusResponse.nodes:type_name -> mortise.placement.v1.NodeStatus
-	46, // 32: mortise.placement.v1.NodeStatus.replicas:type_name -> mortise.placement.v1.ReplicaStatus
-	8,  // 33: mortise.placement.v1.PlacementStatusResponse.balance:type_name -> mortise.placement.v1.Balance
-	52, // 34: mortise.placement.v1.PlacementStatusResponse.operators:type_name -> mortise.placement.v1.OperatorStatus
-	71, // 35: mortise.placement.v1.PlacementStatusResponse.transfers:type_name -> mortise.placement.v1.PlannedChange
-	53, // 36: mortise.placement.v1.PlacementStatusResponse.events:type_name -> mortise.placement.v1.PlacementEvent
-	54, // 37: mortise.placement.v1.PlacementStatusResponse.nodes:type_name -> mortise.placement.v1.NodePlacement
-	51, // 38: mortise.placement.v1.PlacementStatusResponse.handoffs:type_name -> mortise.placement.v1.HandoffStatus
-	7,  // 39: mortise.placement.v1.HandoffStatus.handoff:type_name -> mortise.placement.v1.Handoff
-	6,  // 40: mortise.placement.v1.OperatorStatus.operator:type_name -> mortise.placement.v1.Operator
-	58, // 41: mortise.placement.v1.LoadsResponse.nodes:type_name -> mortise.placement.v1.NodeLoad
-	59, // 42: mortise.placement.v1.LoadsResponse.shards:type_name -> mortise.placement.v1.ShardLoad
-	60, // 43: mortise.placement.v1.LoadsResponse.names:type_name -> mortise.placement.v1.NameLoad
-	57, // 44: mortise.placement.v1.NodeLoad.now:type_name -> mortise.placement.v1.Rates
-	57, // 45: mortise.placement.v1.NodeLoad.minute:type_name -> mortise.placement.v1.Rates
-	57, // 46: mortise.placement.v1.ShardLoad.now:type_name -> mortise.placement.v1.Rates
-	57, // 47: mortise.placement.v1.ShardLoad.minute:type_name -> mortise.placement.v1.Rates
-	0,  // 48: mortise.placement.v1.SetNodeStateRequest.state:type_name -> mortise.placement.v1.NodeState
-	8,  // 49: mortise.placement.v1.UpdateBalanceResponse.balance:type_name -> mortise.placement.v1.Balance
-	71, // 50: mortise.placement.v1.PlanBalanceResponse.changes:type_name -> mortise.placement.v1.PlannedChange
-	3,  // 51: mortise.placement.v1.PlannedChange.kind:type_name -> mortise.placement.v1.PlannedKind
-	37, // 52: mortise.placement.v1.PlacementService.Init:input_type -> mortise.placement.v1.InitRequest
-	39, // 53: mortise.placement.v1.PlacementService.GetMap:input_type -> mortise.placement.v1.GetMapRequest
-	41, // 54: mortise.placement.v1.PlacementService.WatchMap:input_type -> mortise.placement.v1.WatchMapRequest
-	43, // 55: mortise.placement.v1.PlacementService.ClusterStatus:input_type -> mortise.placement.v1.ClusterStatusRequest
-	47, // 56: mortise.placement.v1.PlacementService.TransferLeader:input_type -> mortise.placement.v1.TransferLeaderRequest
-	49, // 57: mortise.placement.v1.PlacementService.PlacementStatus:input_type -> mortise.placement.v1.PlacementStatusRequest
-	55, // 58: mortise.placement.v1.PlacementService.Loads:input_type -> mortise.placement.v1.LoadsRequest
-	61, // 59: mortise.placement.v1.PlacementService.SetNodeState:input_type -> mortise.placement.v1.SetNodeStateRequest
-	63, // 60: mortise.placement.v1.PlacementService.UpdateBalance:input_type -> mortise.placement.v1.UpdateBalanceRequest
-	65, // 61: mortise.placement.v1.PlacementService.MoveReplica:input_type -> mortise.placement.v1.MoveReplicaRequest
-	67, // 62: mortise.placement.v1.PlacementService.CancelOperator:input_type -> mortise.placement.v1.CancelOperatorRequest
-	69, // 63: mortise.placement.v1.PlacementService.PlanBalance:input_type -> mortise.placement.v1.PlanBalanceRequest
-	72, // 64: mortise.placement.v1.PlacementService.ApplyPlan:input_type -> mortise.placement.v1.ApplyPlanRequest
-	32, // 65: mortise.placement.v1.PlacementService.MoveNames:input_type -> mortise.placement.v1.MoveNamesRequest
-	14, // 66: mortise.placement.v1.PlacementService.SetPin:input_type -> mortise.placement.v1.SetPinRequest
-	17, // 67: mortise.placement.v1.PlacementService.RemovePin:input_type -> mortise.placement.v1.RemovePinRequest
-	19, // 68: mortise.placement.v1.PlacementService.PromotePin:input_type -> mortise.placement.v1.PromotePinRequest
-	22, // 69: mortise.placement.v1.PlacementService.ListPins:input_type -> mortise.placement.v1.ListPinsRequest
-	29, // 70: mortise.placement.v1.PlacementService.RecoverShards:input_type -> mortise.placement.v1.RecoverShardsRequest
-	38, // 71: mortise.placement.v1.PlacementService.Init:output_type -> mortise.placement.v1.InitResponse
-	40, // 72: mortise.placement.v1.PlacementService.GetMap:output_type -> mortise.placement.v1.GetMapResponse
-	42, // 73: mortise.placement.v1.PlacementService.WatchMap:output_type -> mortise.placement.v1.WatchMapResponse
-	44, // 74: mortise.placement.v1.PlacementService.ClusterStatus:output_type -> mortise.placement.v1.ClusterStatusResponse
-	48, // 75: mortise.placement.v1.PlacementService.TransferLeader:output_type -> mortise.placement.v1.TransferLeaderResponse
-	50, // 76: mortise.placement.v1.PlacementService.PlacementStatus:output_type -> mortise.placement.v1.PlacementStatusResponse
-	56, // 77: mortise.placement.v1.PlacementService.Loads:output_type -> mortise.placement.v1.LoadsResponse
-	62, // 78: mortise.placement.v1.PlacementService.SetNodeState:output_type -> mortise.placement.v1.SetNodeStateResponse
-	64, // 79: mortise.placement.v1.PlacementService.UpdateBalance:output_type -> mortise.placement.v1.UpdateBalanceResponse
-	66, // 80: mortise.placement.v1.PlacementService.MoveReplica:output_type -> mortise.placement.v1.MoveReplicaResponse
-	68, // 81: mortise.placement.v1.PlacementService.CancelOperator:output_type -> mortise.placement.v1.CancelOperatorResponse
-	70, // 82: mortise.placement.v1.PlacementService.PlanBalance:output_type -> mortise.placement.v1.PlanBalanceResponse
-	73, // 83: mortise.placement.v1.PlacementService.ApplyPlan:output_type -> mortise.placement.v1.ApplyPlanResponse
-	36, // 84: mortise.placement.v1.PlacementService.MoveNames:output_type -> mortise.placement.v1.MoveNamesResponse
-	16, // 85: mortise.placement.v1.PlacementService.SetPin:output_type -> mortise.placement.v1.SetPinResponse
-	18, // 86: mortise.placement.v1.PlacementService.RemovePin:output_type -> mortise.placement.v1.RemovePinResponse
-	20, // 87: mortise.placement.v1.PlacementService.PromotePin:output_type -> mortise.placement.v1.PromotePinResponse
-	23, // 88: mortise.placement.v1.PlacementService.ListPins:output_type -> mortise.placement.v1.ListPinsResponse
-	31, // 89: mortise.placement.v1.PlacementService.RecoverShards:output_type -> mortise.placement.v1.RecoverShardsResponse
-	71, // [71:90] is the sub-list for method output_type
-	52, // [52:71] is the sub-list for method input_type
-	52, // [52:52] is the sub-list for extension type_name
-	52, // [52:52] is the sub-list for extension extendee
-	0,  // [0:52] is the sub-list for field type_name
+	13, // 9: mortise.placement.v1.Handoff.names:type_name -> mortise.placement.v1.Selector
+	13, // 10: mortise.placement.v1.Shard.owns:type_name -> mortise.placement.v1.Selector
+	14, // 11: mortise.placement.v1.Shard.replicas:type_name -> mortise.placement.v1.Replica
+	12, // 12: mortise.placement.v1.Shard.assignment:type_name -> mortise.placement.v1.Assignment
+	17, // 13: mortise.placement.v1.SetPinRequest.fallbacks:type_name -> mortise.placement.v1.Fallbacks
+	23, // 14: mortise.placement.v1.SetPinResponse.moves:type_name -> mortise.placement.v1.Rehoming
+	23, // 15: mortise.placement.v1.RemovePinResponse.moves:type_name -> mortise.placement.v1.Rehoming
+	26, // 16: mortise.placement.v1.ListPinsResponse.pins:type_name -> mortise.placement.v1.PinStatus
+	27, // 17: mortise.placement.v1.ListPinsResponse.callers:type_name -> mortise.placement.v1.PrefixCallers
+	29, // 18: mortise.placement.v1.ListPinsResponse.suggestions:type_name -> mortise.placement.v1.PinSuggestion
+	30, // 19: mortise.placement.v1.ListPinsResponse.distances:type_name -> mortise.placement.v1.Distance
+	15, // 20: mortise.placement.v1.PinStatus.pin:type_name -> mortise.placement.v1.Pin
+	28, // 21: mortise.placement.v1.PrefixCallers.from:type_name -> mortise.placement.v1.RegionCallers
+	32, // 22: mortise.placement.v1.RecoverShardsRequest.survivors:type_name -> mortise.placement.v1.Survivor
+	35, // 23: mortise.placement.v1.MoveNamesRequest.split:type_name -> mortise.placement.v1.SplitShard
+	36, // 24: mortise.placement.v1.MoveNamesRequest.merge:type_name -> mortise.placement.v1.MergeShards
+	37, // 25: mortise.placement.v1.MoveNamesRequest.isolate:type_name -> mortise.placement.v1.IsolateName
+	9,  // 26: mortise.placement.v1.MoveNamesResponse.handoff:type_name -> mortise.placement.v1.Handoff
+	6,  // 27: mortise.placement.v1.InitResponse.map:type_name -> mortise.placement.v1.Map
+	6,  // 28: mortise.placement.v1.GetMapResponse.map:type_name -> mortise.placement.v1.Map
+	6,  // 29: mortise.placement.v1.WatchMapResponse.map:type_name -> mortise.placement.v1.Map
+	6,  // 30: mortise.placement.v1.ClusterStatusResponse.map:type_name -> mortise.placement.v1.Map
+	49, // 31: mortise.placement.v1.ClusterStatusResponse.nodes:type_name -> mortise.placement.v1.NodeStatus
+	47, // 32: mortise.placement.v1.ClusterStatusResponse.health:type_name -> mortise.placement.v1.Health
+	47, // 33: mortise.placement.v1.ClusterStatusResponse.regions:type_name -> mortise.placement.v1.Health
+	48, // 34: mortise.placement.v1.ClusterStatusResponse.shards:type_name -> mortise.placement.v1.ShardHealth
+	3,  // 35: mortise.placement.v1.Health.state:type_name -> mortise.placement.v1.HealthState
+	4,  // 36: mortise.placement.v1.ShardHealth.state:type_name -> mortise.placement.v1.ShardState
+	50, // 37: mortise.placement.v1.NodeStatus.replicas:type_name -> mortise.placement.v1.ReplicaStatus
+	51, // 38: mortise.placement.v1.ReplicaStatus.voters:type_name -> mortise.placement.v1.VoterProgress
+	10, // 39: mortise.placement.v1.PlacementStatusResponse.balance:type_name -> mortise.placement.v1.Balance
+	57, // 40: mortise.placement.v1.PlacementStatusResponse.operators:type_name -> mortise.placement.v1.OperatorStatus
+	76, // 41: mortise.placement.v1.PlacementStatusResponse.transfers:type_name -> mortise.placement.v1.PlannedChange
+	58, // 42: mortise.placement.v1.PlacementStatusResponse.events:type_name -> mortise.placement.v1.PlacementEvent
+	59, // 43: mortise.placement.v1.PlacementStatusResponse.nodes:type_name -> mortise.placement.v1.NodePlacement
+	56, // 44: mortise.placement.v1.PlacementStatusResponse.handoffs:type_name -> mortise.placement.v1.HandoffStatus
+	9,  // 45: mortise.placement.v1.HandoffStatus.handoff:type_name -> mortise.placement.v1.Handoff
+	8,  // 46: mortise.placement.v1.OperatorStatus.operator:type_name -> mortise.placement.v1.Operator
+	63, // 47: mortise.placement.v1.LoadsResponse.nodes:type_name -> mortise.placement.v1.NodeLoad
+	64, // 48: mortise.placement.v1.LoadsResponse.shards:type_name -> mortise.placement.v1.ShardLoad
+	65, // 49: mortise.placement.v1.LoadsResponse.names:type_name -> mortise.placement.v1.NameLoad
+	62, // 50: mortise.placement.v1.NodeLoad.now:type_name -> mortise.placement.v1.Rates
+	62, // 51: mortise.placement.v1.NodeLoad.minute:type_name -> mortise.placement.v1.Rates
+	62, // 52: mortise.placement.v1.ShardLoad.now:type_name -> mortise.placement.v1.Rates
+	62, // 53: mortise.placement.v1.ShardLoad.minute:type_name -> mortise.placement.v1.Rates
+	0,  // 54: mortise.placement.v1.SetNodeStateRequest.state:type_name -> mortise.placement.v1.NodeState
+	10, // 55: mortise.placement.v1.UpdateBalanceResponse.balance:type_name -> mortise.placement.v1.Balance
+	76, // 56: mortise.placement.v1.PlanBalanceResponse.changes:type_name -> mortise.placement.v1.PlannedChange
+	5,  // 57: mortise.placement.v1.PlannedChange.kind:type_name -> mortise.placement.v1.PlannedKind
+	39, // 58: mortise.placement.v1.PlacementService.Init:input_type -> mortise.placement.v1.InitRequest
+	41, // 59: mortise.placement.v1.PlacementService.GetMap:input_type -> mortise.placement.v1.GetMapRequest
+	43, // 60: mortise.placement.v1.PlacementService.WatchMap:input_type -> mortise.placement.v1.WatchMapRequest
+	45, // 61: mortise.placement.v1.PlacementService.ClusterStatus:input_type -> mortise.placement.v1.ClusterStatusRequest
+	52, // 62: mortise.placement.v1.PlacementService.TransferLeader:input_type -> mortise.placement.v1.TransferLeaderRequest
+	54, // 63: mortise.placement.v1.PlacementService.PlacementStatus:input_type -> mortise.placement.v1.PlacementStatusRequest
+	60, // 64: mortise.placement.v1.PlacementService.Loads:input_type -> mortise.placement.v1.LoadsRequest
+	66, // 65: mortise.placement.v1.PlacementService.SetNodeState:input_type -> mortise.placement.v1.SetNodeStateRequest
+	68, // 66: mortise.placement.v1.PlacementService.UpdateBalance:input_type -> mortise.placement.v1.UpdateBalanceRequest
+	70, // 67: mortise.placement.v1.PlacementService.MoveReplica:input_type -> mortise.placement.v1.MoveReplicaRequest
+	72, // 68: mortise.placement.v1.PlacementService.CancelOperator:input_type -> mortise.placement.v1.CancelOperatorRequest
+	74, // 69: mortise.placement.v1.PlacementService.PlanBalance:input_type -> mortise.placement.v1.PlanBalanceRequest
+	77, // 70: mortise.placement.v1.PlacementService.ApplyPlan:input_type -> mortise.placement.v1.ApplyPlanRequest
+	34, // 71: mortise.placement.v1.PlacementService.MoveNames:input_type -> mortise.placement.v1.MoveNamesRequest
+	16, // 72: mortise.placement.v1.PlacementService.SetPin:input_type -> mortise.placement.v1.SetPinRequest
+	19, // 73: mortise.placement.v1.PlacementService.RemovePin:input_type -> mortise.placement.v1.RemovePinRequest
+	21, // 74: mortise.placement.v1.PlacementService.PromotePin:input_type -> mortise.placement.v1.PromotePinRequest
+	24, // 75: mortise.placement.v1.PlacementService.ListPins:input_type -> mortise.placement.v1.ListPinsRequest
+	31, // 76: mortise.placement.v1.PlacementService.RecoverShards:input_type -> mortise.placement.v1.RecoverShardsRequest
+	40, // 77: mortise.placement.v1.PlacementService.Init:output_type -> mortise.placement.v1.InitResponse
+	42, // 78: mortise.placement.v1.PlacementService.GetMap:output_type -> mortise.placement.v1.GetMapResponse
+	44, // 79: mortise.placement.v1.PlacementService.WatchMap:output_type -> mortise.placement.v1.WatchMapResponse
+	46, // 80: mortise.placement.v1.PlacementService.ClusterStatus:output_type -> mortise.placement.v1.ClusterStatusResponse
+	53, // 81: mortise.placement.v1.PlacementService.TransferLeader:output_type -> mortise.placement.v1.TransferLeaderResponse
+	55, // 82: mortise.placement.v1.PlacementService.PlacementStatus:output_type -> mortise.placement.v1.PlacementStatusResponse
+	61, // 83: mortise.placement.v1.PlacementService.Loads:output_type -> mortise.placement.v1.LoadsResponse
+	67, // 84: mortise.placement.v1.PlacementService.SetNodeState:output_type -> mortise.placement.v1.SetNodeStateResponse
+	69, // 85: mortise.placement.v1.PlacementService.UpdateBalance:output_type -> mortise.placement.v1.UpdateBalanceResponse
+	71, // 86: mortise.placement.v1.PlacementService.MoveReplica:output_type -> mortise.placement.v1.MoveReplicaResponse
+	73, // 87: mortise.placement.v1.PlacementService.CancelOperator:output_type -> mortise.placement.v1.CancelOperatorResponse
+	75, // 88: mortise.placement.v1.PlacementService.PlanBalance:output_type -> mortise.placement.v1.PlanBalanceResponse
+	78, // 89: mortise.placement.v1.PlacementService.ApplyPlan:output_type -> mortise.placement.v1.ApplyPlanResponse
+	38, // 90: mortise.placement.v1.PlacementService.MoveNames:output_type -> mortise.placement.v1.MoveNamesResponse
+	18, // 91: mortise.placement.v1.PlacementService.SetPin:output_type -> mortise.placement.v1.SetPinResponse
+	20, // 92: mortise.placement.v1.PlacementService.RemovePin:output_type -> mortise.placement.v1.RemovePinResponse
+	22, // 93: mortise.placement.v1.PlacementService.PromotePin:output_type -> mortise.placement.v1.PromotePinResponse
+	25, // 94: mortise.placement.v1.PlacementService.ListPins:output_type -> mortise.placement.v1.ListPinsResponse
+	33, // 95: mortise.placement.v1.PlacementService.RecoverShards:output_type -> mortise.placement.v1.RecoverShardsResponse
+	77, // [77:96] is the sub-list for method output_type
+	58, // [58:77] is the sub-list for method input_type
+	58, // [58:58] is the sub-list for extension type_name
+	58, // [58:58] is the sub-list for extension extendee
+	0,  // [0:58] is the sub-list for field type_name
 }
 
 func init() { file_mortise_placement_v1_placement_proto_init() }
@@ -5845,15 +6410,15 @@ func file_mortise_placement_v1_placement_proto_init() {
 	}
 	file_mortise_placement_v1_placement_proto_msgTypes[29].OneofWrappers = []any{}
 	file_mortise_placement_v1_placement_proto_msgTypes[33].OneofWrappers = []any{}
-	file_mortise_placement_v1_placement_proto_msgTypes[49].OneofWrappers = []any{}
-	file_mortise_placement_v1_placement_proto_msgTypes[59].OneofWrappers = []any{}
+	file_mortise_placement_v1_placement_proto_msgTypes[52].OneofWrappers = []any{}
+	file_mortise_placement_v1_placement_proto_msgTypes[62].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_mortise_placement_v1_placement_proto_rawDesc), len(file_mortise_placement_v1_placement_proto_rawDesc)),
-			NumEnums:      4,
-			NumMessages:   70,
+			NumEnums:      6,
+			NumMessages:   73,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

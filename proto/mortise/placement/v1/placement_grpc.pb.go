@@ -56,7 +56,8 @@ type PlacementServiceClient interface {
 	GetMap(ctx context.Context, in *GetMapRequest, opts ...grpc.CallOption) (*GetMapResponse, error)
 	// WatchMap sends the map and then every newer one.
 	WatchMap(ctx context.Context, in *WatchMapRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[WatchMapResponse], error)
-	// ClusterStatus gathers what each node says of itself.
+	// ClusterStatus gathers what each node says of itself and evaluates the
+	// cluster's health. It needs no quorum of any shard.
 	ClusterStatus(ctx context.Context, in *ClusterStatusRequest, opts ...grpc.CallOption) (*ClusterStatusResponse, error)
 	// TransferLeader moves the leadership of a shard to a node that has one of
 	// its voters, with the remaining times of silent sessions handed over.
@@ -333,7 +334,8 @@ type PlacementServiceServer interface {
 	GetMap(context.Context, *GetMapRequest) (*GetMapResponse, error)
 	// WatchMap sends the map and then every newer one.
 	WatchMap(*WatchMapRequest, grpc.ServerStreamingServer[WatchMapResponse]) error
-	// ClusterStatus gathers what each node says of itself.
+	// ClusterStatus gathers what each node says of itself and evaluates the
+	// cluster's health. It needs no quorum of any shard.
 	ClusterStatus(context.Context, *ClusterStatusRequest) (*ClusterStatusResponse, error)
 	// TransferLeader moves the leadership of a shard to a node that has one of
 	// its voters, with the remaining times of silent sessions handed over.

@@ -1,0 +1,78 @@
+package e2e
+
+import (
+	"fmt"
+	"io"
+	"net/http"
+	"regexp"
+	"strings"
+	"testing"
+	"time"
+)
+
+// TestStatusIsTruthful checks the CLI and the metrics after admin writes, with one node down, and without any quorum.
+func TestStatusIsTruthful(t *testing.T) {
+	mostlyWaits(t)
+	c := startServers(t, 3)
+	n1 := c.servers[0]
+	o := operator{t, []string{n1.grpc}}
+	cli := func(line string) func() string {
+		return func() string {
+			out, err := o.try(line)
+			return fmt.Sprintln(out, err)
+		}
+	}
+	metrics := func() string {
+		resp, err := http.Get("http://" + n1.http + "/metrics")
+		if err != nil {
+			return err.Error()
+		}
+		defer resp.Body.Close()
+		body, _ := io.ReadAll(resp.Body)
+		return string(body)
+	}
+	await := func(read func() string, pattern string) (out string) {
+		t.Helper()
+		eventually(t, time.Minute, pattern, func() error {
+			if out = read(); !regexp.MustCompile(pattern).MatchString(out) {
+				return fmt.Errorf("got %s", out)
+			}
+			return nil
+		})
+		return out
+	}
+	o.do("cluster status --wait 1m", "healthy")
+
+	client := open(t, "client", time.Minute, n1.grpc)
+	release(t, lock(t, client, "busy", time.Minute))
+	await(cli("hot names"), "busy")
+	o.do("shard isolate busy --yes --wait 2m", "")
+	release(t, lock(t, client, "busy", time.Minute))
+	isolated := len(c.status().Map.Shards) - 1
+	if out := await(cli("hot names"), fmt.Sprintf("busy +%d ", isolated)); strings.Count(out, "busy") != 1 {
+		t.Errorf("the isolated name is listed more than once:\n%s", out)
+	}
+	if err := client.Close(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	o.do("shard balance pause --yes --reason test", "")
+	await(cli("cluster status"), "healthy; the balancer is paused")
+
+	c.kill(c.servers[2])
+	await(cli("cluster status"), "serving; 1 of 3 nodes.*shards are under-replicated")
+	await(cli("shard show 1"), c.servers[2].name+" .* down")
+	await(cli("shard balance status"), c.servers[2].name+" +down ")
+	await(metrics, "(?s)\nmortise_cluster_balancer_paused 1\n.*\nmortise_cluster_state 2\n")
+
+	c.kill(c.servers[1])
+	for line, want := range map[string]string{
+		"cluster status":                 "exit status 69.*shards have no ",
+		"hot names --request-timeout 1s": "the meta shard has no settled leader",
+		"shard map":                      "SHARD",
+	} {
+		if out := await(cli(line), want); strings.Contains(out, "locks are served") {
+			t.Errorf("mortise %s without any quorum: %s", line, out)
+		}
+	}
+	await(metrics, fmt.Sprintf("\nmortise_cluster_shards_unavailable %d\n", isolated+1))
+}
