@@ -121,13 +121,18 @@ func (f *fleet) checkDrained() {
 	}
 }
 
-// state returns the holds at the leaders, and the unfinished requests in leaders and gateways.
+// state returns the holds at the leaders, and the unfinished requests in nodes and gateways.
 func (f *fleet) state() (holds, backlog int) {
 	for _, id := range f.w.locks() {
 		if n := f.w.leader(id); n != nil {
 			st, _ := n.loopOf(id).w.Status(id)
 			holds += st.Holds
 			backlog += st.Waits + st.Pending + st.Queued
+		}
+	}
+	for _, n := range f.w.nodes {
+		for _, l := range n.loops {
+			backlog += l.w.Backlog()
 		}
 	}
 	for _, g := range f.w.gws {

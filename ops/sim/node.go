@@ -173,7 +173,8 @@ func (l *loop) step() {
 	before := l.w.Counters()
 	l.w.Step(in, out)
 	if n.w.cfg.CPUCost > 0 {
-		l.cpu.spend(n.p, workerStepCost(in, out, before, l.w.Counters()), l.finishStep, l.wake)
+		busy := l.cpu.spend(n.p, workerStepCost(in, out, before, l.w.Counters()), l.finishStep, l.wake)
+		l.last += worker.Time(busy) // a long step is not a process pause
 		return
 	}
 	l.finishStep()
