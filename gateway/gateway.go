@@ -144,7 +144,6 @@ func New(cfg Config) (*Gateway, error) {
 	g.core = core.New(core.Config{
 		Sessions: sessionid.New(cfg.ClusterKey),
 		Random:   secureRandom(),
-		WallMS:   func() int64 { return time.Now().UnixMilli() },
 		Limits:   cfg.Limits,
 		Region:   cfg.Region,
 	})

@@ -92,12 +92,11 @@ func (f *fakeNode) serve(q *nodev1.Request) *nodev1.Response {
 			f.regs[k] = f.next
 		}
 		r.Result = &nodev1.Response_Register{Register: &nodev1.RegisterResult{Registration: f.regs[k], Attachment: op.Register.Attachment}}
-	case *nodev1.Request_Locate:
-		l := &nodev1.LocateResult{}
-		if g := f.regs[string(op.Locate.SessionId)]; g != 0 {
-			l.Located = append(l.Located, &nodev1.Located{Shard: 1, Registration: g})
-		}
-		r.Result = &nodev1.Response_Locate{Locate: l}
+	case *nodev1.Request_Probe:
+		p := &nodev1.ProbeResult{Registration: f.regs[string(op.Probe.SessionId)], LeaseMs: 10000}
+		r.Result = &nodev1.Response_Probe{Probe: p}
+	case *nodev1.Request_UpdateLinks:
+		r.Result = &nodev1.Response_UpdateLinks{UpdateLinks: &nodev1.UpdateLinksResult{LeaseMs: 10000}}
 	case *nodev1.Request_Acquire:
 		a := &nodev1.AcquireResult{}
 		if f.locks[op.Acquire.Name] != 0 {

@@ -8,7 +8,7 @@ import (
 
 // acquireOK checks the rules that gateways check too.
 func acquireOK(c *Command) bool {
-	if ValidateName(c.Name) != nil || !oneID(c.Acquire) {
+	if ValidateName(c.Name) != nil || !oneID(c.Acquire) || c.Poll && c.Acquire.Seq != 0 {
 		return false
 	}
 	if c.Wait < 0 || c.Wait > MaxWait || c.LockDelay < 0 || c.LockDelay > MaxLockDelay {
@@ -51,6 +51,9 @@ func (m *Machine) acquire(c *Command, res *Result) {
 		if !m.isNamed(a, c.Name, hash) || a.mode != 0 && (a.mode != c.Mode || !m.isShaped(a, c)) {
 			res.Status = StatusMismatch
 			return
+		}
+		if c.Poll {
+			m.poll(h, c)
 		}
 		m.present(h, c.Name, hash, res)
 		return
@@ -101,7 +104,7 @@ func (m *Machine) acquire(c *Command, res *Result) {
 		m.granted(h, res)
 		return
 	}
-	if c.Wait == 0 {
+	if c.Wait == 0 && !c.Poll {
 		m.refuse(slot, c, hash, ReasonBusy, StatusOK, limitNone, res)
 		return
 	}
@@ -112,6 +115,9 @@ func (m *Machine) acquire(c *Command, res *Result) {
 	h := m.newAcquire(slot, c.Acquire)
 	m.shape(h, c)
 	m.enqueue(lock, h, permitsOf(c), m.time+c.Wait)
+	if c.Poll {
+		m.poll(h, c)
+	}
 	// A name that is only delayed takes its mode from its first waiter.
 	if y := m.extras.mut(&m.cow, m.locks.at(lock).extra); y.waiters == 1 {
 		if y.holders == 0 {
@@ -171,7 +177,11 @@ func shapeOf(c *Command) uint32 {
 	var b [24]byte
 	binary.LittleEndian.PutUint32(b[0:], permitsOf(c))
 	binary.LittleEndian.PutUint32(b[4:], c.Limit)
-	binary.LittleEndian.PutUint64(b[8:], uint64(c.Wait))
+	wait := c.Wait
+	if c.Poll {
+		wait = -1 // polls may differ in length, but must not be mixed with plain requests
+	}
+	binary.LittleEndian.PutUint64(b[8:], uint64(wait))
 	binary.LittleEndian.PutUint64(b[16:], uint64(c.LockDelay))
 	return max(uint32(xxhash.Sum64(b[:])), 1)
 }

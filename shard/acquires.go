@@ -121,6 +121,7 @@ func (m *Machine) enlist(h uint32) {
 	}
 	if a.state() == acqGranted {
 		r.holds++
+		m.armCollection(h)
 	}
 	r.checksum += a.checksum()
 	a.prev, a.next = l.tail, none
@@ -143,6 +144,7 @@ func (m *Machine) unlist(h uint32) {
 	}
 	if a.state() == acqGranted {
 		r.holds--
+		m.uncollected.drop(h)
 	}
 	r.checksum -= a.checksum()
 	if prev != none {
@@ -184,6 +186,7 @@ func (m *Machine) remember(h uint32, hash uint64, why Reason, status Status, cod
 		return
 	}
 	a.setState(acqOutcome)
+	m.setPollDeadline(h, 0)
 	a.bits &^= contended
 	a.at, a.wall = m.time, int64(hash)
 	a.lock, a.delay = none, 0

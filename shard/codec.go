@@ -20,7 +20,7 @@ import (
 // its value. Only the fields that count for a kind are stored. A later format
 // gets another version byte; a kind that a reader does not know is an error,
 // because a replica that skipped it would differ from the others.
-const batchVersion = 1
+const batchVersion = 2
 
 // maxTime bounds leader time: a century and a half, so that adding a wait
 // limit can't overflow.
@@ -35,7 +35,7 @@ func (b *Batch) AppendTo(dst []byte) []byte {
 	dst = binary.AppendVarint(dst, int64(b.Time))
 	dst = binary.AppendVarint(dst, b.WallMS)
 	dst = binary.AppendUvarint(dst, uint64(len(b.Commands)))
-	c := coder{out: dst}
+	c := coder{out: dst, format: batchVersion}
 	for i := range b.Commands {
 		c.out = append(c.out, byte(b.Commands[i].Kind))
 		c.command(&b.Commands[i])
@@ -54,8 +54,8 @@ func DecodeBatch(data []byte) (Batch, error) {
 func decodeBatch(data []byte, b *Batch) error {
 	b.Commands = b.Commands[:0]
 	c := coder{in: string(data), reading: true}
-	if v := c.byte(); c.err == nil && v != batchVersion {
-		return fmt.Errorf("%w: version %d, this build knows %d", ErrBadBatch, v, batchVersion)
+	if c.format = uint32(c.byte()); c.err == nil && (c.format == 0 || c.format > batchVersion) {
+		return fmt.Errorf("%w: version %d, this build knows %d", ErrBadBatch, c.format, batchVersion)
 	}
 	c.varint((*int64)(&b.Time))
 	if b.Time < 0 || b.Time > maxTime {
@@ -84,7 +84,7 @@ func decodeBatch(data []byte, b *Batch) error {
 // share the list of fields.
 type coder struct {
 	reading bool
-	format  uint32 // of a snapshot
+	format  uint32 // of a snapshot or batch
 	in      string
 	out     []byte
 	err     error
@@ -105,6 +105,13 @@ func (c *coder) command(x *Command) {
 		c.varint(&x.TTL)
 		c.uvarint(&x.Attachment)
 		c.uvarint(&x.DoneBelow)
+		if c.format >= 2 {
+			c.flag(&x.Home)
+		}
+	case KindUpdateLinks:
+		c.raw16((*[16]byte)(&x.Session))
+		c.uvarint((*uint64)(&x.Registration))
+		c.linkUpdates(&x.Links)
 	case KindAcquire:
 		c.acting(x)
 		c.id(&x.Acquire)
@@ -114,6 +121,9 @@ func (c *coder) command(x *Command) {
 		c.uvarint32(&x.Limit)
 		c.varint(&x.Wait)
 		c.varint(&x.LockDelay)
+		if c.format >= 2 {
+			c.flag(&x.Poll)
+		}
 	case KindWaitOver:
 		c.uvarint((*uint64)(&x.Registration))
 		c.id(&x.Acquire)

@@ -61,7 +61,7 @@ func TestUnknownIsNeverSkipped(t *testing.T) {
 	good := sampleBatch()
 	data := good.AppendTo(nil)
 	for name, bad := range map[string][]byte{
-		"version": append([]byte{2}, data[1:]...),
+		"version": append([]byte{batchVersion + 1}, data[1:]...),
 		"kind":    (&Batch{Time: 1}).AppendTo(nil)[:3:3],
 		"garbage": []byte("hello"),
 	} {

@@ -19,6 +19,7 @@ type Command struct {
 	Limit     uint32
 	Wait      int64 // ns of leader time; 0: do not queue
 	LockDelay int64 // ns of leader time
+	Poll      bool  // stay queued for Wait plus one TTL; a duplicate extends the wait or collects the grant
 
 	// Release, ForceRelease (0: every hold), Wake (the ended token).
 	Token Token
@@ -27,6 +28,10 @@ type Command struct {
 	Session SessionID
 	Client  string
 	TTL     int64 // ns
+	Home    bool  // create the home registration of a unary session
+
+	// UpdateLinks, with Session.
+	Links []LinkUpdate
 
 	// Expire: the epoch it was decided at and the term of the deciding leader.
 	// An entry of another term has no effect.

@@ -23,11 +23,12 @@
 //   - Acquire grants, queues or refuses. A duplicate answers the present truth
 //     of its acquire. A refusal is final for that AcquireID: whoever wants to
 //     try again asks under a new one.
-//   - WaitOver ends a wait, never a hold. Cancel makes sure that an acquire
+//   - WaitOver ends a wait or an uncollected grant (poll.go). Cancel makes sure that an acquire
 //     holds nothing now and later. Release frees the hold with that token.
 //   - Expire, Close and Leave end a registration with all that it has. A
 //     lock-delay follows an expiry and a revocation, not a close or release.
 //   - Wake ends a lock-delay. ForceRelease ends holds for an operator.
+//   - UpdateLinks records in a unary session's home registration which shards it uses (links.go).
 //   - Handover changes nothing; its content is reported to the host.
 //   - Begin, Freeze, Import, Purge, Refuse and Unfreeze move names from one shard
 //     to another; see Handoffs.

@@ -9,14 +9,18 @@ func (m *Machine) Due(now LeaderTime, max int) []Command {
 	if max <= 0 {
 		return nil
 	}
-	m.deadlines.due(int64(now), func(w uint32) bool {
-		a := m.acqs.at(m.waits.at(w).acq)
+	waitOver := func(h uint32) bool {
+		a := m.acqs.at(h)
 		out = append(out, Command{
 			Kind: KindWaitOver, Registration: m.regs.at(a.reg).number,
 			Acquire: m.acquireID(a), Name: string(m.nameOf(m.locks.at(a.lock))),
 		})
 		return len(out) < max
-	})
+	}
+	m.deadlines.due(int64(now), func(w uint32) bool { return waitOver(m.waits.at(w).acq) })
+	if len(out) < max {
+		m.uncollected.due(int64(now), waitOver)
+	}
 	if len(out) >= max {
 		return out
 	}
@@ -38,7 +42,7 @@ func (m *Machine) Due(now LeaderTime, max int) []Command {
 			out = append(out, Command{Kind: KindLeave, Registration: r.number})
 			m.leaves.drop(t.h)
 			again = append(again, t.h)
-		case r.holds == 0 && r.waiting == 0:
+		case r.holds == 0 && r.waiting == 0 && !r.isHome():
 			m.leaves.set(t.h, r.lastUsed+LeaveAfter)
 		default:
 			m.leaves.set(t.h, int64(now)+LeaveAfter)
@@ -56,7 +60,8 @@ func (m *Machine) Due(now LeaderTime, max int) []Command {
 func (m *Machine) Awaited() bool {
 	_, wait := m.deadlines.first()
 	_, delay := m.delays.first()
-	return wait || delay
+	_, grant := m.uncollected.first()
+	return wait || delay || grant
 }
 
 // NextDue is the earliest time at which Due may return something. It may be
@@ -64,7 +69,7 @@ func (m *Machine) Awaited() bool {
 // lock-delays.
 func (m *Machine) NextDue() (LeaderTime, bool) {
 	at, found := int64(never), false
-	for _, t := range []*timers{&m.deadlines, &m.delays, &m.leaves} {
+	for _, t := range []*timers{&m.deadlines, &m.delays, &m.leaves, &m.uncollected} {
 		if f, ok := t.first(); ok && f.at < at {
 			at, found = f.at, true
 		}

@@ -8,9 +8,8 @@ import (
 
 // What the shard remembers of registrations that have ended: the last one of
 // each session, for EndedRetention of leader time after its end, with the
-// reason and the holds that it lost. A caller without a stream (attachment 0)
-// learns nothing by push, so that a session string of its own that came back
-// after an end would be taken for a new one: Register refuses it. A stream is
+// reason and the holds that it lost. Register rejects a caller without a stream (attachment 0)
+// after an expiry, because the outcomes that deduplicate its requests are gone. A stream is
 // told of an expiry and registers anew; what was closed or revoked is over for
 // streams as well. A stream that was superseded before that end registers nothing: a
 // gateway that was cut off may still have what its client asked for long ago.
@@ -29,6 +28,7 @@ type endedRec struct {
 	by, why    string // of a revocation
 	holds      uint32 // that it lost
 	lost       []LostHold
+	links      []Link // of a home registration, for a retried close
 	next       uint32 // in order of end
 	prev       uint32
 }
@@ -182,6 +182,7 @@ func (c *coder) endedRecord(e *endedRec) {
 	if c.format >= 4 {
 		c.uvarint(&e.attachment)
 	}
+	c.links(&e.links)
 	c.text(&e.by)
 	c.text(&e.why)
 	c.uvarint32(&e.holds)

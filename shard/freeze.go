@@ -137,6 +137,7 @@ func (m *Machine) suspend(f *frozenRec) {
 		}
 	}
 	for _, x := range f.members {
+		m.uncollected.drop(x.acq)
 		if x.waits {
 			m.deadlines.drop(uint32(m.acqs.at(x.acq).wall))
 		}
@@ -151,6 +152,7 @@ func (m *Machine) resume(f *frozenRec) {
 		}
 	}
 	for _, x := range f.members {
+		m.armCollection(x.acq)
 		if x.waits {
 			w := uint32(m.acqs.at(x.acq).wall)
 			m.deadlines.set(w, m.waits.at(w).deadline)

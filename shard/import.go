@@ -266,6 +266,9 @@ func (in *intake) lock(l *lockRec) {
 			a := t.acqs.at(h)
 			r := t.acquireRecord(a)
 			r.at = in.shift(r.at)
+			if r.pollDeadline != 0 {
+				r.pollDeadline = max(in.shift(r.pollDeadline), 1)
+			}
 			if list.kind == recWait {
 				w := t.waits.at(uint32(a.wall))
 				r.wall, r.deadline, r.place = 0, in.shift(w.deadline), w.place

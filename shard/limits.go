@@ -169,8 +169,7 @@ const (
 	// after its hold or wait is over.
 	OutcomeRetention = 240_000_000_000
 	// EndedRetention is how long the end of a registration is remembered: longer
-	// than any TTL, and than the time for which a session that is registered
-	// nowhere may be taken for a new one.
+	// than any TTL.
 	EndedRetention = 900_000_000_000
 	// MaxLostNamed is how many lost holds are named at the end of a registration;
 	// of one that had more, they are only counted.

@@ -24,6 +24,8 @@ type Machine struct {
 	idle      timers // extras with a lock-delay and no waiters
 	leaves    timers // registrations, by the earliest time they may leave
 
+	uncollected timers // grants of polled acquires, by poll deadline
+
 	// leftovers are ended registrations of which something is still to be removed.
 	leftovers []endedReg
 	movedBare int // moved slices whose registrations have been forgotten
@@ -151,6 +153,8 @@ func (m *Machine) command(c *Command, res *Result) {
 	switch c.Kind {
 	case KindRegister:
 		m.register(c, res)
+	case KindUpdateLinks:
+		m.updateLinks(c, res)
 	case KindAcquire:
 		m.acquire(c, res)
 	case KindWaitOver:

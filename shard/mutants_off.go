@@ -20,6 +20,8 @@ const (
 	mutantFrozenTwice        = false
 	mutantOverwritingImport  = false
 	mutantLatePurge          = false
+	mutantStaleDeactivation  = false
+	mutantUncollectedGrant   = false
 )
 
 func (*Machine) freezeAnew()                {}

@@ -22,6 +22,8 @@ var (
 	mutantFrozenTwice        bool
 	mutantOverwritingImport  bool
 	mutantLatePurge          bool
+	mutantStaleDeactivation  bool
+	mutantUncollectedGrant   bool
 )
 
 // Mutants are the switches by name. Test builds only.
@@ -41,6 +43,8 @@ var Mutants = map[string]*bool{
 	"overlapping selectors frozen twice":             &mutantFrozenTwice,
 	"import that overwrites a live registration":     &mutantOverwritingImport,
 	"late purge after names came back":               &mutantLatePurge,
+	"unary link deactivated by a stale probe":        &mutantStaleDeactivation,
+	"unary grant that is never collected stays":      &mutantUncollectedGrant,
 }
 
 // freezeAnew makes the lists of what is frozen fit what mutantFrozenExpiry did.

@@ -202,7 +202,7 @@ func (m *Machine) Queue(name string) (waiters int, taken bool) {
 // Stats returns figures about the state.
 func (m *Machine) Stats() Stats {
 	b := len(m.locks.pages)*pageSize*20 + len(m.extras.pages)*pageSize*72 + len(m.acqs.pages)*pageSize*64 +
-		len(m.waits.pages)*pageSize*24 + len(m.rids.pages)*pageSize*20 + len(m.regs.pages)*pageSize*240 +
+		len(m.waits.pages)*pageSize*24 + len(m.rids.pages)*pageSize*32 + len(m.regs.pages)*pageSize*240 +
 		len(m.endeds.pages)*pageSize*136 + int(m.lostN)*96 + int(m.endedN)*32 +
 		4*(cap(m.locks.free)+cap(m.acqs.free)+cap(m.extras.free)+cap(m.waits.free)+cap(m.rids.free)) +
 		m.byName.bytes() + m.byID.bytes() + m.byToken.bytes() +

@@ -86,6 +86,7 @@ func (c *coder) registration(r *regRec) {
 	if c.format >= 3 {
 		c.flag(&r.dormant)
 	}
+	c.links(&r.links)
 	n := c.count(len(r.events))
 	if c.reading && n > 0 && c.err == nil {
 		r.events = make([]EpochEvent, n)
@@ -151,6 +152,8 @@ type acquireRecord struct {
 	deadline int64
 	place    uint64
 	shape    uint32
+
+	pollDeadline int64
 }
 
 func (c *coder) acquireRecord(k recordKind, x *acquireRecord) {
@@ -162,6 +165,9 @@ func (c *coder) acquireRecord(k recordKind, x *acquireRecord) {
 	c.uvarint32(&x.permits)
 	if c.format >= 2 && x.id.Seq == 0 {
 		c.uvarint32(&x.shape)
+	}
+	if c.format >= 5 && x.id.Seq == 0 && k != recOutcome {
+		c.varint(&x.pollDeadline)
 	}
 	switch k {
 	case recHold:
@@ -255,7 +261,7 @@ func (s *state) writeLock(c *coder, h uint32, n *endRecord, flush func()) bool {
 func (s *state) acquireRecord(a *acqRec) acquireRecord {
 	r := acquireRecord{
 		reg: s.regs.at(a.reg).number, id: s.acquireID(a), token: a.token, at: a.at, wall: a.wall,
-		permits: a.permits, delay: uint32(a.delay), mode: a.mode,
+		permits: a.permits, delay: uint32(a.delay), mode: a.mode, pollDeadline: s.pollDeadline(a),
 	}
 	if a.bits&byRequest != 0 {
 		r.shape = s.rids.at(uint32(a.id)).shape

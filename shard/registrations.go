@@ -69,6 +69,9 @@ func (m *Machine) register(c *Command, res *Result) {
 		number: Registration(m.nextReg), session: c.Session, client: strings.Clone(c.Client), ttl: c.TTL,
 		epoch: m.epoch0, attachment: c.Attachment, doneBelow: c.DoneBelow, lastUsed: m.time, state: regLive,
 	}
+	if c.Home {
+		m.regs.mut(&m.cow, slot).links = []Link{{Shard: m.id, Active: true}}
+	}
 	m.nextReg++
 	m.enrol(slot)
 	m.inForce(slot, res)
@@ -167,7 +170,7 @@ func (m *Machine) leave(c *Command, res *Result) {
 }
 
 func (m *Machine) mayLeave(r *regRec, now int64) bool {
-	return r.holds == 0 && r.waiting == 0 && now-r.lastUsed >= LeaveAfter
+	return r.holds == 0 && r.waiting == 0 && !r.isHome() && now-r.lastUsed >= LeaveAfter
 }
 
 // endRegistration ends a registration with all that it has, in this entry:
@@ -181,7 +184,8 @@ func (m *Machine) endRegistration(slot uint32, why Reason) int {
 	ended := int(r.holds)
 	m.event(Event{Kind: EventRegistrationEnded, Session: r.session, Registration: r.number, Epoch: r.epoch, Reason: why, By: m.now.By, Why: m.now.Why})
 	m.rememberEnded(endedRec{session: r.session, number: r.number, at: m.time, reason: why, attachment: r.attachment,
-		by: strings.Clone(m.now.By), why: strings.Clone(m.now.Why), holds: r.holds, lost: m.losses(r, why)})
+		by: strings.Clone(m.now.By), why: strings.Clone(m.now.Why), holds: r.holds, lost: m.losses(r, why),
+		links: m.Links(r.session)})
 	r.state, r.endedAt, r.reason = regEnded, m.time, why
 	r.events = nil
 	m.holds -= uint64(r.holds)

@@ -216,7 +216,7 @@ func (m *Machine) cancelUnseen(slot uint32, c *Command, hash uint64, res *Result
 	m.remember(m.newAcquire(slot, c.Acquire), hash, ReasonCancelled, StatusOK, limitNone)
 }
 
-// waitOver ends a wait whose limit has passed; it never touches a hold.
+// waitOver ends a wait or an uncollected grant whose deadline has passed; it touches no other hold.
 func (m *Machine) waitOver(c *Command, res *Result) {
 	res.Status = StatusNoEffect
 	slot, ok := m.numbers[c.Registration]
@@ -234,6 +234,11 @@ func (m *Machine) waitOver(c *Command, res *Result) {
 	a := m.acqs.at(h)
 	if mutantWaitOverFrees && a.state() == acqGranted {
 		m.endHold(h, hash, ReasonWaitOver, true)
+		res.Status = StatusOK
+		return
+	}
+	if at := m.pollDeadline(a); a.state() == acqGranted && at != 0 && at <= m.time && m.isNamed(a, c.Name, hash) {
+		m.endHold(h, hash, ReasonWaitOver, false)
 		res.Status = StatusOK
 		return
 	}

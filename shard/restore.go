@@ -307,6 +307,7 @@ func (l *loader) place(k recordKind, slot uint32, x *acquireRecord) (uint32, err
 	a := m.acqs.mut(&m.cow, h)
 	a.token, a.at, a.permits, a.mode, a.delay, a.lock = x.token, x.at, x.permits, x.mode, uint16(x.delay), l.current
 	m.setShape(h, x.shape)
+	m.setPollDeadline(h, x.pollDeadline)
 	if k == recHold {
 		return h, l.hold(h, x)
 	}

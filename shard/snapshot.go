@@ -19,12 +19,12 @@ import (
 // registrations in order of number; locks, each followed by its holds and its
 // waits; outcomes in order of their end; ended registrations in order of their
 // end; an end record with the counts of all of them. Nothing may follow. Format
-// 3, which is still read, knew no attachments of ended registrations; format 2 no
+// 4, which is still read, knew no links and no polls; format 3 no attachments of ended registrations; format 2 no
 // handoffs; format 1 no ended registrations, no texts of operators, and of a request
 // id only its name and mode.
 const (
 	snapshotMagic  = "mortshrd"
-	snapshotFormat = 4
+	snapshotFormat = 5
 	chunkTarget    = 256 << 10
 	maxChunk       = 4 << 20
 )

@@ -106,6 +106,8 @@ type ridRec struct {
 	id [16]byte
 	// shape is a hash of what was asked for beside name and mode; 0: not known.
 	shape uint32
+	// pollDeadline is set for a polled wait and its uncollected grant; see poll.go.
+	pollDeadline int64
 }
 
 // list is a doubly linked list of records, by their next and prev.
@@ -142,6 +144,7 @@ type regRec struct {
 	lastUsed   int64
 	endedAt    int64
 	events     []EpochEvent // newest last; never written below its length
+	links      []Link       // replaced, never modified: snapshots share it
 	plain      list         // exclusive holds without waiters, no order
 	contended  list         // the other holds, no order
 	waits      list         // in no particular order

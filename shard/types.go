@@ -63,6 +63,8 @@ const (
 	KindUnfreeze Kind = 18
 	// KindAssign lets the shard own what the placement map says.
 	KindAssign Kind = 19
+	// KindUpdateLinks changes the links of a unary session's home registration.
+	KindUpdateLinks Kind = 20
 )
 
 // Reason says why a hold, a wait or a registration ended. The numbers are

@@ -1,8 +1,6 @@
 package core
 
 import (
-	"time"
-
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 	"github.com/mortise-lock/mortise/shard"
@@ -11,14 +9,15 @@ import (
 
 // acquireCall is the part of a call that only Acquire has.
 type acquireCall struct {
-	reqID   []byte
-	ownID   bool // the caller gave no request id
-	op      *op
-	holders []*lockv1.Holder
-	grant   *lockv1.GrantedEvent
-	beat    timer // renewals while it waits
-	cancel  *op   // given up; answered when the cancel is acknowledged
-	retried bool
+	reqID    []byte
+	ownID    bool // the caller gave no request id
+	op       *op
+	holders  []*lockv1.Holder
+	grant    *lockv1.GrantedEvent
+	leaseEnd Time  // of the grant; set once its link is active
+	pollEnd  timer // answers a poll that is still queued
+	cancel   *op   // given up; answered when the cancel is acknowledged
+	retried  bool
 }
 
 // acquireKey tells repetitions of one unary acquire.
@@ -34,7 +33,7 @@ func (cl *call) acquireKey() (k acquireKey) {
 }
 
 func (c *Core) acquireUnary(cl *call, r *lockv1.AcquireRequest, ownID bool, now Time, out *Output) *lockv1.Failure {
-	id, f := c.verify(r.SessionId)
+	id, f := c.verifyUnary(r.SessionId)
 	if f != nil {
 		return f
 	}
@@ -50,15 +49,21 @@ func (c *Core) acquireUnary(cl *call, r *lockv1.AcquireRequest, ownID bool, now 
 	if f != nil {
 		return f
 	}
+	if p.poll = r.Poll; p.poll && ownID {
+		return invalid("request_id", "must be set when poll is")
+	}
+	if s.over != nil {
+		return s.over
+	}
 	cl.sess = s
 	a := &acquireCall{reqID: reqID, ownID: ownID}
 	cl.acquire = a
 	// A repetition takes over: the shard answers the newest request only.
 	if old := c.acquiring[cl.acquireKey()]; old != nil {
-		if old.acquire.op.name != r.Name || old.acquire.op.p != p {
+		if !old.acquire.op.p.repeats(p) {
 			cl.acquire = nil
 			return fail(codes.InvalidArgument, ReasonReused, "request_id", "must not be used for two acquires",
-				"request_id is that of an acquire in progress that asks for something else (name, mode, permits, limit, wait_ms, lock_delay_ms)")
+				"request_id is that of an acquire in progress that asks for something else (name, mode, permits, limit, wait_ms, lock_delay_ms, poll)")
 		}
 		c.answer(old, nil, fail(codes.Aborted, ReasonRepeated, "request_id", "",
 			"the same acquire was asked again, and that call gets the answer"), out)
@@ -67,10 +72,6 @@ func (c *Core) acquireUnary(cl *call, r *lockv1.AcquireRequest, ownID bool, now 
 	s.calls = append(s.calls, cl)
 	a.op = &op{kind: opAcquire, sess: s, reqID: reqID, name: r.Name, p: p, call: cl}
 	cl.ops = append(cl.ops, a.op)
-	a.beat.fire = func(now Time, out *Output) {
-		c.renewUnary(s, now)
-		c.timers.set(&a.beat, now+s.ttl/3)
-	}
 	c.timers.set(&cl.timer, cl.soft)
 	c.submit(a.op, now, out)
 	return nil
@@ -87,14 +88,10 @@ func (c *Core) unaryAnswered(o *op, resp *nodev1.Response, now Time, out *Output
 		switch st := resp.GetAcquire().GetState().(type) {
 		case *nodev1.AcquireResult_Waiting:
 			a.holders = st.Waiting.Holders
-			if !o.told {
-				o.told = true
-				a.beat.fire(now, out)
-			}
+			o.told = true
+			c.acquireQueued(cl, now, out)
 		case *nodev1.AcquireResult_Granted:
-			o.over = true
-			a.grant = st.Granted
-			c.grantStep(cl, now, out)
+			c.acquireGranted(cl, st.Granted, now, out)
 		case *nodev1.AcquireResult_Ended:
 			o.over = true
 			c.acquireEnded(cl, o, st.Ended, now, out)
@@ -110,6 +107,12 @@ func (c *Core) unaryAnswered(o *op, resp *nodev1.Response, now Time, out *Output
 	switch cl.req.(type) {
 	case *lockv1.ReleaseRequest:
 		c.answer(cl, &lockv1.ReleaseResponse{}, nil, out)
+		if !o.reg.shard.near && o.sess.home != (Home{}) {
+			// Deactivate the link while the other region is reachable.
+			w := &sweep{c: c, sess: o.sess, mode: readOnly}
+			w.start(now, out)
+			w.detach()
+		}
 	case *lockv1.CancelRequest:
 		c.answer(cl, &lockv1.CancelResponse{}, nil, out)
 	case *lockv1.AcquireRequest:
@@ -119,6 +122,7 @@ func (c *Core) unaryAnswered(o *op, resp *nodev1.Response, now Time, out *Output
 
 func (c *Core) opDone(o *op) {
 	o.over = true
+	o.check.stop(c)
 	c.timers.stop(&o.giveUp)
 	if o.behind {
 		o.behind = false
@@ -151,47 +155,90 @@ func (c *Core) acquireEnded(cl *call, o *op, e *lockv1.EndedEvent, now Time, out
 	}
 }
 
-// lease is how long the grant is protected, counted from the call's arrival,
-// which is not before its sending: what the granting leader's deadline had
-// left, or a full TTL from the newest renewal that covers it.
-func (cl *call) lease() Time {
+// acquireQueued activates the link to a wait's shard, so that renewals and CloseSession reach it.
+func (c *Core) acquireQueued(cl *call, now Time, out *Output) {
 	a := cl.acquire
-	l := Time(a.grant.LeaseMs) * time.Millisecond
-	if g := a.op.reg; g.num == a.op.num && g.covered != 0 && g.coveredAt >= cl.arrived {
-		l = max(l, g.coveredAt-cl.arrived+cl.sess.ttl)
-	}
-	return l
+	c.link(a.op, nodev1.LinkOp_LINK_OP_ACTIVATE, now, out, func(_, now Time, out *Output) {
+		c.renewWaiting(cl.sess, now, out)
+		if a.op.p.poll {
+			a.pollEnd.fire = func(_ Time, out *Output) {
+				// A resent request may collect a grant, so its response decides instead.
+				if a.op.waits && a.op.node != 0 {
+					c.answer(cl, &lockv1.AcquireResponse{Queued: true, Holders: a.holders, Fenced: true}, nil, out)
+				}
+			}
+			c.timers.set(&a.pollEnd, min(cl.arrived+fromMillis(a.op.p.waitMS), cl.soft))
+		}
+	})
 }
 
-// grantStep answers a granted acquire as soon as its lease is worth something.
-func (c *Core) grantStep(cl *call, now Time, out *Output) {
+// acquireGranted activates the link to a grant's shard before the caller learns of the grant.
+func (c *Core) acquireGranted(cl *call, grant *lockv1.GrantedEvent, now Time, out *Output) {
+	a, o := cl.acquire, cl.acquire.op
+	o.check.stop(c)
+	if o.p.poll && o.waits && !mutantSkippedCollect {
+		o.doubt = true // the grant was pushed; repeating the request collects it
+		c.submit(o, now, out)
+		return
+	}
+	o.over, a.grant = true, grant
+	how := nodev1.LinkOp_LINK_OP_ACTIVATE
+	if mutantInactiveLink {
+		how = nodev1.LinkOp_LINK_OP_ADD
+	}
+	c.link(o, how, now, out, func(homeDeadline, now Time, out *Output) {
+		a.leaseEnd = min(cl.arrived+fromMillis(grant.LeaseMs), homeDeadline)
+		if a.leaseEnd-now >= cl.sess.ttl/2 || now >= cl.soft {
+			c.answerGrant(cl, now, out)
+		} else {
+			c.confirmLease(cl, now, out)
+		}
+	})
+}
+
+// confirmLease obtains a longer lease for a grant. After a wait the client may be frozen, so the call is no reason
+// to renew its other holds; the grant then gets the lease that the client's own KeepAlives have earned.
+func (c *Core) confirmLease(cl *call, now Time, out *Output) {
+	a, s := cl.acquire, cl.sess
+	w := &sweep{c: c, sess: s, mode: renewAlways, named: []*lockv1.HoldRef{{Name: a.op.name, Token: a.grant.Token}}}
+	if a.op.told {
+		w.mode = renewUnlessHolding
+	}
+	w.done = func(now Time, out *Output) {
+		hold, home := w.holds[0], w.shards[s.home.Shard]
+		switch {
+		case s.over != nil:
+			c.failAcquire(cl, s.over, now, out)
+		case hold != nil && !hold.Held:
+			c.acquireEnded(cl, a.op, &lockv1.EndedEvent{Reason: lockv1.EndReason_END_REASON_HOLD_OVER}, now, out)
+		default:
+			a.leaseEnd = max(a.leaseEnd, w.started+fromMillis(min(hold.GetLeaseMs(), home.GetLeaseMs())))
+			c.answerGrant(cl, now, out)
+		}
+	}
+	cl.sweep = w
+	w.start(now, out)
+}
+
+func (c *Core) answerGrant(cl *call, now Time, out *Output) {
 	a := cl.acquire
-	if a == nil || a.grant == nil || cl.ended {
+	if a.leaseEnd > now {
+		c.answer(cl, &lockv1.AcquireResponse{Granted: true, Token: a.grant.Token, Fenced: true,
+			LeaseForMs: millis(a.leaseEnd - cl.arrived)}, nil, out)
 		return
 	}
-	if a.op.reg.state == regEnded {
-		c.answer(cl, nil, cl.sess.ended(), out) // while a renewal was waited for
-		return
+	rest := "it was given back"
+	if !a.ownID {
+		rest = "ask again under the same request_id, or cancel it"
 	}
-	left := cl.lease() - (now - cl.arrived)
-	if left < cl.sess.ttl/2 && now < cl.soft {
-		// A long wait ate the lease: renew first. The beat goes on.
-		if a.beat.pos == 0 || cl.sess.renew.arrived < now-cl.sess.ttl/6 {
-			a.beat.fire(now, out)
-		}
-		return
-	}
-	if left <= 0 {
-		c.abandonAcquire(cl, now, out)
-		rest := "it was given back"
-		if !a.ownID {
-			rest = "ask again under the same request_id, or cancel it"
-		}
-		c.answer(cl, nil, fail(codes.Unavailable, ReasonLeaseOver, "", "",
-			"the lock was granted, but its lease could not be confirmed in time; "+rest), out)
-		return
-	}
-	c.answer(cl, &lockv1.AcquireResponse{Granted: true, Token: a.grant.Token, LeaseForMs: millis(cl.lease()), Fenced: true}, nil, out)
+	c.failAcquire(cl, fail(codes.Unavailable, ReasonLeaseOver, "", "",
+		"the lock was granted, but its lease could not be confirmed in time; "+rest), now, out)
+}
+
+// failAcquire rejects an acquire that may be queued or granted.
+func (c *Core) failAcquire(cl *call, f *lockv1.Failure, now Time, out *Output) {
+	c.abandonAcquire(cl, now, out)
+	c.answer(cl, nil, f, out)
 }
 
 // acquireGivenUp: no outcome until the soft limit. Cancel, then answer. An
@@ -201,7 +248,9 @@ func (c *Core) acquireGivenUp(cl *call, now Time, out *Output) {
 	a := cl.acquire
 	c.timers.set(&cl.timer, cl.hard)
 	if a.grant != nil {
-		c.grantStep(cl, now, out)
+		if !a.op.check.pending() {
+			c.answerGrant(cl, now, out)
+		}
 		return
 	}
 	if !a.ownID {
@@ -283,33 +332,18 @@ func (c *Core) undelivered(r *lockv1.AcquireRequest, now Time, out *Output) {
 
 // unaryRefused: the shard refused an operation for good.
 func (c *Core) unaryRefused(o *op, f *lockv1.Failure, now Time, out *Output) {
-	if c.trace(o, f, now, out) {
+	if o.kind != opAcquire && o.admitted != 0 && reason(f) == ReasonSessionEnded {
+		c.lookAgain(o, now, out) // a registration ended between the probe and the Register
 		return
 	}
 	cl := o.call
 	c.opDone(o)
-	if reason(f) == ReasonSessionEnded && o.sess.over == nil {
-		o.sess.live = -1
-	}
 	if cl == nil || cl.ended {
 		return
 	}
-	if o.kind == opEnrol && reason(f) == ReasonSessionEnded {
-		c.enrolAgain(cl, now, out)
+	if o.kind == opCancel && reason(f) == ReasonSessionEnded && cl.acquire != nil {
+		c.acquireCancelled(cl, out) // under an id of ours, which came by no other way
 		return
-	}
-	if o.kind == opCancel && reason(f) == ReasonSessionEnded {
-		if cl.acquire != nil { // under an id of ours, which came by no other way
-			c.acquireCancelled(cl, out)
-			return
-		}
-		if o.reg != nil && o.sess.isBarred(uint32(o.reg.shard.id)) {
-			// It holds nothing there, now and later.
-			c.answer(cl, &lockv1.CancelResponse{}, nil, out)
-			return
-		}
-		// An acquire that travels by another gateway may register it there yet, for
-		// a TTL: no promise.
 	}
 	if o.kind == opRelease && o.doubt && o.reqID == nil && reason(f) == ReasonTokenNotCurrent {
 		// It may have been this very release, sent twice, that ended the hold;
@@ -323,42 +357,9 @@ func (c *Core) unaryRefused(o *op, f *lockv1.Failure, now Time, out *Output) {
 	c.answer(cl, nil, f, out)
 }
 
-// trace: the session has ended in the shard where something was to be given back, but
-// lives on elsewhere. The name may have gone there before that end, by a map that this
-// gateway doesn't have yet: under the registration that has ended, the shard tells.
-func (c *Core) trace(o *op, f *lockv1.Failure, now Time, out *Output) bool {
-	if o.kind != opCancel && o.kind != opRelease || o.reg == nil || o.traced == o.reg.shard.id || o.sess.over != nil || reason(f) != ReasonSessionEnded {
-		return false
-	}
-	shard := uint32(o.reg.shard.id)
-	ended := o.sess.sighting(shard).ended
-	if ended == 0 && !o.retried {
-		// It has ended since the session was looked up: another look finds its number.
-		o.retried = true
-		c.lookAgain(o, now, out)
-		return true
-	}
-	if ended == 0 || o.kind == opCancel && !o.sess.isBarred(shard) {
-		// Where it left by itself, the acquire may be on its way still, with a
-		// registration of its own: to find nothing there says nothing of later.
-		return false
-	}
-	o.traced, o.retried = o.reg.shard.id, true
-	o.reg = &reg{sess: o.sess, shard: o.reg.shard, state: regEnded, num: ended}
-	c.sendOp(o, now, out)
-	return true
-}
-
 // unaryRegistrationGone: the registration that it acted under has ended.
 func (c *Core) unaryRegistrationGone(o *op, now Time, out *Output) {
 	cl := o.call
-	if o.kind == opEnrol {
-		c.opDone(o)
-		if cl != nil && !cl.ended {
-			c.enrolAgain(cl, now, out)
-		}
-		return
-	}
 	if o.kind == opAcquire && cl != nil && !cl.ended && !o.told && !cl.acquire.retried && cl.acquire.cancel == nil {
 		// The number was remembered from earlier calls: look what became of the
 		// session, and register it anew if it is live, once. Only one that had left
@@ -368,10 +369,10 @@ func (c *Core) unaryRegistrationGone(o *op, now Time, out *Output) {
 		c.lookAgain(o, now, out)
 		return
 	}
-	if o.kind != opAcquire && !o.retried && (cl == nil || !cl.ended) {
+	if o.kind != opAcquire && o.reg != o.traced && (cl == nil || !cl.ended) {
 		// The number was remembered from earlier calls. Another gateway may have
 		// registered the session anew since, and what is to be given back is held
-		// there; to register tells the present number.
+		// there; a probe tells the present number.
 		o.retried = true
 		c.lookAgain(o, now, out)
 		return
@@ -396,7 +397,7 @@ func (c *Core) unaryRegistrationGone(o *op, now Time, out *Output) {
 
 // lookAgain submits an operation anew, as if nothing were known of how its session stands.
 func (c *Core) lookAgain(o *op, now Time, out *Output) {
-	o.sess.live, o.over, o.reg = -1, false, nil
+	o.admitted, o.over, o.reg = 0, false, nil
 	c.submit(o, now, out)
 }
 

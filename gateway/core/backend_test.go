@@ -37,8 +37,8 @@ type mreg struct {
 	out      map[string]*outcome
 	live     bool
 	why      lockv1.LostReason // it ended for
-	endedAt  Time
 	lost     []*lockv1.LostHold
+	links    []shard.Link
 	tide
 }
 
@@ -105,9 +105,6 @@ func (s *mshard) grant(l *mlock, o *outcome) {
 
 func (s *mshard) end(r *mreg, why lockv1.LostReason) {
 	r.live, r.why = false, why
-	if s.clock != nil {
-		r.endedAt = s.clock()
-	}
 	keys := make([]string, 0, len(r.out))
 	for k := range r.out {
 		keys = append(keys, k)
@@ -207,6 +204,9 @@ func (s *mshard) apply(req *nodev1.Request) *nodev1.Response {
 			s.next++
 			r = &mreg{num: s.next, sess: id, out: map[string]*outcome{}, live: true}
 			s.regs[r.num] = r
+			if q.Register.Home {
+				r.links = []shard.Link{{Shard: shard.ID(s.id), Active: true}}
+			}
 			r.renewed(s)
 		}
 		if q.Register.Attachment != 0 && q.Register.Attachment < r.att {
@@ -214,6 +214,10 @@ func (s *mshard) apply(req *nodev1.Request) *nodev1.Response {
 		}
 		r.att = max(r.att, q.Register.Attachment)
 		return &nodev1.Response{Result: &nodev1.Response_Register{Register: &nodev1.RegisterResult{Registration: r.num, Attachment: r.att, Epoch: r.epoch}}}
+	case *nodev1.Request_Probe:
+		return s.probe(q.Probe)
+	case *nodev1.Request_UpdateLinks:
+		return s.updateLinks(q.UpdateLinks)
 	case *nodev1.Request_Acquire:
 		r, no := s.acting(q.Acquire.Acting)
 		if no != nil {
@@ -385,13 +389,13 @@ func (r hashRouter) Route(name string) (shard.ID, bool) {
 type plainSessions struct{}
 
 func (plainSessions) Mint(id Identity) string {
-	return fmt.Sprintf("%x:%d:%d:%s", id.Session[:], id.TTL, id.OpenedMS, id.Client)
+	return fmt.Sprintf("%x:%d:%d:%d:%s", id.Session[:], id.TTL, id.Home.Shard, id.Home.Registration, id.Client)
 }
 
 func (plainSessions) Verify(s string) (Identity, error) {
 	var id Identity
 	var b []byte
-	if _, err := fmt.Sscanf(s, "%32x:%d:%d:%s", &b, &id.TTL, &id.OpenedMS, &id.Client); err != nil {
+	if _, err := fmt.Sscanf(s, "%32x:%d:%d:%d:%s", &b, &id.TTL, &id.Home.Shard, &id.Home.Registration, &id.Client); err != nil {
 		return id, fmt.Errorf("malformed")
 	}
 	copy(id.Session[:], b)
@@ -421,7 +425,7 @@ func newSim(seed uint64, shards, nodes int) *sim {
 }
 
 func (w *sim) newCore() *Core {
-	return New(Config{Sessions: plainSessions{}, Random: w.rng.Uint64, WallMS: func() int64 { return 1e12 + w.now.Milliseconds() }, Region: w.region})
+	return New(Config{Sessions: plainSessions{}, Random: w.rng.Uint64, Region: w.region})
 }
 
 // boot gives the core its map and nodes.
@@ -508,19 +512,6 @@ func (w *sim) lead(s *mshard, node uint64) {
 	}
 }
 
-// lastEnd tells how a session's last registration in a shard ended.
-func (w *sim) lastEnd(s *mshard, id shard.SessionID, led bool, res *nodev1.LocateResult) {
-	e, ago := s.lastEnd(id), uint64(0)
-	if e == nil {
-		return
-	}
-	if led {
-		ago = millis(w.now - e.endedAt)
-	}
-	res.Ended = append(res.Ended, &nodev1.EndedRegistration{Shard: s.id, Registration: e.num, Reason: e.why, By: "op", Why: "test",
-		Led: led, EndedForMs: ago, Holds: uint64(len(e.lost)), Lost: e.lost})
-}
-
 func (w *sim) serve(n *mnode, req *nodev1.Request) {
 	reply := func(r *nodev1.Response) {
 		r.Id = req.Id
@@ -546,17 +537,6 @@ func (w *sim) serve(n *mnode, req *nodev1.Request) {
 			if !slices.ContainsFunc(w.m.Shards[s.id].Replicas, func(r *placementv1.Replica) bool { return r.Node == n.id }) {
 				continue
 			}
-			if q.Applied {
-				for _, r := range s.regs {
-					if r.live && r.sess == id {
-						res.Located = append(res.Located, &nodev1.Located{Shard: s.id, Registration: r.num, Attachment: r.att})
-					}
-				}
-				if len(q.EndedIn) == 0 || slices.Contains(q.EndedIn, s.id) {
-					w.lastEnd(s, id, s.leader == n.id, res)
-				}
-				continue
-			}
 			if s.leader != n.id || w.rng.IntN(10) == 0 {
 				res.Elsewhere = append(res.Elsewhere, w.hint(s))
 				continue
@@ -567,7 +547,6 @@ func (w *sim) serve(n *mnode, req *nodev1.Request) {
 					res.Located = append(res.Located, &nodev1.Located{Shard: s.id, Registration: r.num, Attachment: r.att})
 				}
 			}
-			w.lastEnd(s, id, true, res)
 		}
 		reply(&nodev1.Response{Result: &nodev1.Response_Locate{Locate: res}})
 		return

@@ -1,8 +1,8 @@
 package core
 
 import (
+	"cmp"
 	"slices"
-	"time"
 
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
@@ -19,156 +19,213 @@ func (c *Core) closeSession(cl *call, r *lockv1.CloseSessionRequest, now Time, o
 	if f != nil {
 		return f
 	}
-	if cl.sess, f = c.unarySession(id, now); f != nil {
-		return f
-	}
-	cl.sess.calls = append(cl.sess.calls, cl)
-	c.closeEverywhere(cl, id.Session, now, out)
+	(&closer{c: c, cl: cl, id: id}).start(now, out)
 	return nil
 }
 
 func (c *Core) revoke(cl *call, r *lockv1.RevokeSessionRequest, now Time, out *Output) *lockv1.Failure {
-	id, f := checkSessionHex(r.Id)
+	session, f := checkSessionHex(r.Id)
 	if f != nil {
 		return f
 	}
 	if f := checkText("reason", r.Reason, MaxReasonBytes); f != nil {
 		return f
 	}
-	c.closeEverywhere(cl, id, now, out)
+	if c.router == nil {
+		return c.noLeader(nil)
+	}
+	// The TTL and client name are used only for registrations that are closed at once.
+	id := Identity{Session: session, TTL: DefaultTTL, Client: operator}
+	(&closer{c: c, cl: cl, id: id, revoke: r}).start(now, out)
 	return nil
 }
 
-// closeEverywhere finds a session's registrations and closes each.
-func (c *Core) closeEverywhere(cl *call, id shard.SessionID, now Time, out *Output) {
-	cl.closes = id
-	ended := false
-	cl.loc = c.locate(id, func(l *nodev1.Located, now Time, out *Output) { cl.addFound(l) }, func(now Time, out *Output) {
-		cl.loc = nil
-		if len(cl.found) == 0 && !ended && cl.sess != nil && cl.sess.isNew(c) {
-			// Unknown everywhere: it would be taken for new for a while yet. What
-			// is registered and closed is remembered.
-			c.enrol(cl, now, out)
-			return
-		}
-		c.closeFound(cl, now, out)
+// closer ends a session's registrations, each as soon as it is found. It runs until the call's deadline even if the
+// caller disconnects, and counts against Limits.Calls until then.
+type closer struct {
+	c      *Core
+	cl     *call
+	id     Identity
+	revoke *lockv1.RevokeSessionRequest // nil for CloseSession
+
+	search   *locate // nil once the home is known or all shards have responded
+	steps    []*closeStep
+	timeout  timer
+	answered bool
+	total    lockv1.RevokeSessionResponse
+}
+
+// closeStep ends the session in one shard: Register unless the number is known, Close, then Probe for further shards.
+// Registering first leaves a record of the end, which rejects a Register or an import that is still in flight.
+type closeStep struct {
+	shard shard.ID
+	// source is the shard that migrated holds here, or 0. Each source gets its own step, because its import may
+	// have created a registration after an earlier step.
+	source   shard.ID
+	optional bool // the response does not wait for it
+	rpc      *rpc
+	failure  *lockv1.Failure
+}
+
+func (x *closer) start(now Time, out *Output) {
+	c := x.c
+	c.cancels++
+	c.timers.stop(&x.cl.timer)
+	c.timers.set(&x.timeout, x.cl.soft)
+	x.timeout.fire = func(_ Time, out *Output) {
+		x.answer(out)
+		x.stop()
+	}
+	if home := x.id.Home; home != (Home{}) {
+		x.add(&closeStep{shard: home.Shard}, home.Registration, now, out)
+		return
+	}
+	x.search = c.locate(x.id.Session, func(l *nodev1.Located, now Time, out *Output) {
+		x.add(&closeStep{shard: shardID(l.Shard)}, l.Registration, now, out)
+	}, func(_ Time, out *Output) {
+		x.search = nil
+		x.progress(out)
 	}, now, out)
-	cl.loc.ended = func(e *nodev1.EndedRegistration) {
-		ended = ended || e.Reason == lockv1.LostReason_LOST_REASON_CLOSED || e.Reason == lockv1.LostReason_LOST_REASON_REVOKED
+}
+
+func (x *closer) add(s *closeStep, registration uint64, now Time, out *Output) {
+	if slices.ContainsFunc(x.steps, func(t *closeStep) bool { return t.shard == s.shard && t.source == s.source }) {
+		return
+	}
+	x.steps = append(x.steps, s)
+	if registration != 0 {
+		x.close(s, registration, now, out)
+		return
+	}
+	q := followRequest(x.id.Session, x.id.Client, x.id.TTL)
+	x.send(s, q, now, out, func(resp *nodev1.Response, now Time, out *Output) {
+		if r := resp.GetRegister(); r != nil {
+			x.close(s, r.Registration, now, out)
+		} else {
+			x.probe(s, now, out)
+		}
+	})
+}
+
+func (x *closer) send(s *closeStep, q *nodev1.Request, now Time, out *Output, next rpcDone) {
+	s.rpc = x.c.startRPC(s.shard, q, now, out, func(resp *nodev1.Response, now Time, out *Output) {
+		// A full shard rejects a Register only if the session has no registration there.
+		if f := resp.Failure; f == nil || isRegistrationGone(f) || reason(f) == ReasonLimit {
+			next(resp, now, out)
+		} else {
+			s.failure = f
+		}
+		x.progress(out)
+	})
+}
+
+func (x *closer) close(s *closeStep, registration uint64, now Time, out *Output) {
+	op := &nodev1.CloseRegistration{Registration: registration, Reason: lockv1.LostReason_LOST_REASON_CLOSED}
+	if x.revoke != nil {
+		op.Reason, op.By, op.Why = lockv1.LostReason_LOST_REASON_REVOKED, operator, x.revoke.Reason
+	}
+	q := &nodev1.Request{Op: &nodev1.Request_Close{Close: op}}
+	x.send(s, q, now, out, func(resp *nodev1.Response, now Time, out *Output) {
+		if r, t := resp.GetClose(), &x.total; r != nil {
+			t.Shards++
+			t.HoldsReleased += r.HoldsReleased
+			t.WaitsEnded += r.WaitsEnded
+			t.Released, t.Client = append(t.Released, r.Lost...), cmp.Or(t.Client, r.Client)
+		}
+		x.probe(s, now, out)
+	})
+}
+
+func (x *closer) probe(s *closeStep, now Time, out *Output) {
+	q := probeRequest(&nodev1.Probe{SessionId: x.id.Session[:]})
+	x.send(s, q, now, out, func(resp *nodev1.Response, now Time, out *Output) {
+		p := resp.GetProbe()
+		if p.GetRegistration() != 0 { // created by an import after the previous one expired
+			x.close(s, p.Registration, now, out)
+		}
+		for _, l := range p.GetLinks() {
+			x.stopSearch()
+			sh := x.c.shards[shardID(l.Shard)]
+			quick := sh != nil && sh.near && x.c.ready(sh) != nil
+			x.add(&closeStep{shard: shardID(l.Shard), optional: !l.Active && !quick}, 0, now, out)
+		}
+		for _, to := range slices.Concat(p.GetMovedTo(), p.GetFrozenTo()) {
+			x.add(&closeStep{shard: shardID(to), source: s.shard}, 0, now, out)
+		}
+	})
+}
+
+func (x *closer) progress(out *Output) {
+	awaited := func(s *closeStep) bool { return s.rpc.pending() && !s.optional }
+	if x.search != nil || slices.ContainsFunc(x.steps, awaited) {
+		return
+	}
+	x.answer(out)
+	if !slices.ContainsFunc(x.steps, func(s *closeStep) bool { return s.rpc.pending() }) {
+		x.stop()
 	}
 }
 
-// isNew: a session that no shard knows would be taken for a new one.
-func (s *session) isNew(c *Core) bool {
-	age := time.Duration(c.cfg.WallMS()-s.openedMS) * time.Millisecond
-	return age >= -clockSkew && age <= s.ttl+clockSkew
+func (x *closer) stopSearch() {
+	if x.search != nil {
+		x.c.dropLocate(x.search)
+		x.search = nil
+	}
 }
 
-func (c *Core) closeFound(cl *call, now Time, out *Output) {
-	for _, l := range cl.found {
-		if s := c.shards[shardID(l.Shard)]; s != nil {
-			cl.left++
-			c.closePart(cl, s, l.Registration, now, out)
+func (x *closer) stop() {
+	x.c.cancels--
+	x.c.timers.stop(&x.timeout)
+	x.stopSearch()
+	for _, s := range x.steps {
+		s.rpc.stop(x.c)
+	}
+}
+
+// unfinished returns the shards in which the session may still have holds, and the error for one of them.
+func (x *closer) unfinished() (shards []uint32, f *lockv1.Failure) {
+	for _, s := range x.steps {
+		if !s.optional && (s.rpc.pending() || s.failure != nil) {
+			shards, f = append(shards, uint32(s.shard)), cmp.Or(f, s.failure)
 		}
 	}
-	if cl.left == 0 {
-		c.closedEverywhere(cl, out)
-	}
-}
-
-// closePart closes one registration. cl.left counts it already.
-func (c *Core) closePart(cl *call, s *shardState, registration uint64, now Time, out *Output) {
-	p := &part{cl: cl, to: s}
-	p.owner = p
-	q := &nodev1.CloseRegistration{Registration: registration, Reason: lockv1.LostReason_LOST_REASON_CLOSED}
-	if r, ok := cl.req.(*lockv1.RevokeSessionRequest); ok {
-		q.Reason, q.By, q.Why = lockv1.LostReason_LOST_REASON_REVOKED, operator, r.Reason
-	}
-	p.pb.Op = &nodev1.Request_Close{Close: q}
-	cl.parts = append(cl.parts, p)
-	cl.reqs = append(cl.reqs, &p.request)
-	c.start(s, &p.request, now, out)
-}
-
-// closeElsewhere looks where something of the session went while it was closed, as
-// closeThere does for a stream, and ends the call when there is no such place.
-func (c *Core) closeElsewhere(cl *call, now Time, out *Output) {
-	list := cl.elsewhere
-	cl.elsewhere = nil
-	slices.Sort(list)
-	for _, id := range slices.Compact(list) {
-		s := c.shards[shardID(id)]
-		if s == nil {
-			out.WantMap = true
-			c.answer(cl, nil, c.noLeader(&shardState{id: shardID(id)}), out)
-			return
-		}
-		v := &visit{cl: cl, to: s}
-		v.owner = v
-		ttl, client := DefaultTTL, operator // of a registration that is closed at once
-		if cl.sess != nil {
-			ttl, client = cl.sess.ttl, cl.sess.client
-		}
-		v.pb.Op = &nodev1.Request_Register{Register: &nodev1.Register{SessionId: cl.closes[:], Client: client, TtlMs: millis(ttl), Follows: true}}
-		cl.left++
-		cl.reqs = append(cl.reqs, &v.request)
-		c.start(s, &v.request, now, out)
-	}
-	if cl.left == 0 {
-		c.closedEverywhere(cl, out)
-	}
-}
-
-// visit is a closing call's Register in a shard where something of the session may
-// have come.
-type visit struct {
-	request
-	cl *call
-	to *shardState
-}
-
-func (v *visit) again(c *Core, now Time, out *Output) {}
-
-func (v *visit) answered(c *Core, r *request, resp *nodev1.Response, now Time, out *Output) {
-	cl := v.cl
-	switch f := resp.Failure; {
-	case cl.ended:
-	case f == nil:
-		c.closePart(cl, v.to, resp.GetRegister().GetRegistration(), now, out)
-	case !isRegistrationGone(f):
-		c.answer(cl, nil, f, out)
-	default:
-		if cl.left--; cl.left == 0 {
-			c.closeElsewhere(cl, now, out)
-		}
-	}
-}
-
-func (c *Core) closedEverywhere(cl *call, out *Output) {
-	switch q := cl.req.(type) {
-	case *lockv1.CloseSessionRequest:
-		if cl.sess.over == nil {
-			cl.sess.over = overBecause(lockv1.LostReason_LOST_REASON_CLOSED, "", "")
-		}
-		c.answer(cl, &lockv1.CloseSessionResponse{}, nil, out)
-	case *lockv1.RevokeSessionRequest:
-		if len(cl.found) == 0 {
-			c.answer(cl, nil, fail(codes.NotFound, ReasonSessionEnded, "id", "must be a live session",
-				"no shard knows a live session with this id"), out)
-			return
-		}
-		resp := &lockv1.RevokeSessionResponse{Shards: uint32(len(cl.parts))}
-		for _, p := range cl.parts {
-			r := p.resp.GetClose()
-			resp.HoldsReleased += r.GetHoldsReleased()
-			resp.WaitsEnded += r.GetWaitsEnded()
-			resp.Released = append(resp.Released, r.GetLost()...)
-			if r.GetClient() != "" {
-				resp.Client = r.Client
+	if x.search != nil {
+		for _, s := range x.c.shardList {
+			if _, left := slices.BinarySearch(x.search.left, s.id); left || !x.search.known {
+				shards = append(shards, uint32(s.id))
 			}
 		}
-		c.note(out, true, "revoke session", "session", q.Id, "client", resp.Client, "by", operator, "reason", q.Reason,
-			"holds_released", resp.HoldsReleased, "waits_ended", resp.WaitsEnded, "shards", resp.Shards, "lost", lostText(resp.Released))
-		c.answer(cl, resp, nil, out)
+	}
+	if slices.Sort(shards); f == nil && len(shards) > 0 {
+		f = x.c.unreachable(shardID(shards[0]))
+	}
+	return slices.Compact(shards), f
+}
+
+func (x *closer) answer(out *Output) {
+	if x.answered {
+		return
+	}
+	x.answered = true
+	c, t := x.c, &x.total
+	unfinished, f := x.unfinished()
+	switch {
+	case x.revoke == nil:
+		if s := c.unary[x.id.Session]; s != nil && s.over == nil && f == nil {
+			s.over = overBecause(lockv1.LostReason_LOST_REASON_CLOSED, "", "")
+		}
+		c.answer(x.cl, &lockv1.CloseSessionResponse{}, f, out)
+	case f != nil && t.Shards == 0:
+		c.answer(x.cl, nil, f, out)
+	case len(x.steps) == 0:
+		c.answer(x.cl, nil, fail(codes.NotFound, ReasonSessionEnded, "id", "must be a live session",
+			"no shard knows a live session with this id"), out)
+	default:
+		c.note(out, true, "revoke session", "session", x.revoke.Id, "client", t.Client, "by", operator,
+			"reason", x.revoke.Reason, "holds_released", t.HoldsReleased, "waits_ended", t.WaitsEnded,
+			"shards", t.Shards, "lost", lostText(t.Released), "unreachable_shards", unfinished)
+		// A copy, because optional steps may still add to the total while another goroutine encodes the response.
+		c.answer(x.cl, &lockv1.RevokeSessionResponse{HoldsReleased: t.HoldsReleased, Client: t.Client, Shards: t.Shards,
+			WaitsEnded: t.WaitsEnded, Released: slices.Clone(t.Released), UnreachableShards: unfinished}, nil, out)
 	}
 }

@@ -26,26 +26,22 @@ type Core struct {
 	nodes      map[uint64]*node
 	nodeList   []*node // in order of id
 
-	byID      map[uint64]*request
-	waiting   int // requests in byID that are queued for a lock
-	lastID    uint64
-	lastOrd   uint64
-	lastRenew uint64
+	byID    map[uint64]*request
+	waiting int // requests in byID that are queued for a lock
+	lastID  uint64
+	lastOrd uint64
 
 	homeless []owner // to be routed anew
 	homing   timer
 
 	streams   map[StreamID]*stream
 	streamOps int                         // unanswered operations of all streams
-	cancels   int                         // in the background
+	cancels   int                         // cancels and closers in the background
 	bySess    map[shard.SessionID]*stream // the newest stream of each session here
 	unary     map[shard.SessionID]*session
 	calls     map[CallID]*call
 	acquiring map[acquireKey]*call // unary acquires in progress
 	locates   []*locate
-
-	renewList  []*session // sessions with renewals to forward
-	renewTimer timer
 
 	heartbeats heartbeats
 
@@ -85,7 +81,6 @@ func New(cfg Config) *Core {
 	}
 	c.heartbeats.c, c.heartbeats.timer.fire = c, c.heartbeats.fire
 	c.homing.fire = c.rehome
-	c.renewTimer.fire = c.forwardRenewals
 	return c
 }
 
@@ -306,7 +301,13 @@ func (c *Core) nodeFrame(n *node, f *nodev1.ExchangeResponse, now Time, out *Out
 		c.response(n, resp, now, out)
 	}
 	for _, r := range f.Renewed {
-		c.renewed(n, r, now, out)
+		for _, h := range r.Elsewhere {
+			c.learn(h, now, out)
+		}
+		id, _ := sessionID(r.SessionId)
+		if st := c.bySess[id]; st != nil && st.sess.attachment == r.Attachment {
+			c.heartbeats.acknowledged(st, n, r, now, out)
+		}
 	}
 	if len(f.Leaders) > 0 {
 		c.locatesMoved(now, out)
@@ -333,12 +334,8 @@ func (c *Core) mapUpdate(m *placementv1.Map, r Router, now Time, out *Output) {
 		s.spare, s.source, s.near = len(ms.Owns) == 0, nil, ms.Region == c.cfg.Region
 		s.unborn = placement.Founds(ms, placement.ReplicaByID(ms, ms.Founder))
 		s.owns = placement.Selectors(ms)
-		s.replicas, s.listed, s.voters = s.replicas[:0], s.listed[:0], len(ms.Replicas)
-		if o := placement.OperatorOf(m, ms.Id); o != nil {
-			s.voters -= max(len(o.OldReplicas), len(o.NewReplicas))
-		}
+		s.replicas = s.replicas[:0]
 		for _, rep := range ms.Replicas {
-			s.listed = append(s.listed, rep.Node)
 			if !rep.Learner {
 				s.replicas = append(s.replicas, rep.Node)
 			}
@@ -376,7 +373,7 @@ func (c *Core) mapUpdate(m *placementv1.Map, r Router, now Time, out *Output) {
 func (c *Core) reassigned(s *shardState) {
 	gone := func(o *op) bool {
 		id, ok := c.router.Route(o.name)
-		return !o.over && o.kind != opEnrol && (o.to == 0 || o.to == s.id) && ok && id != s.id
+		return !o.over && (o.to == 0 || o.to == s.id) && ok && id != s.id
 	}
 	for r, next := s.first, (*request)(nil); r != nil; r = next {
 		next = r.next
@@ -438,9 +435,6 @@ func (c *Core) pushed(p *nodev1.Push, now Time, out *Output) {
 	if u := c.unary[id]; u != nil {
 		if e := p.GetRegistrationEnded(); e != nil {
 			c.unaryEnded(u, e, now, out)
-		}
-		if e := p.GetMoved(); e != nil {
-			u.sighting(e.ToShard) // its KeepAlives look there, too
 		}
 	}
 }

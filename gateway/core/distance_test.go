@@ -381,11 +381,14 @@ func TestNearNamesDontWait(t *testing.T) {
 		}
 		return d
 	}
-	if d := acquire(0); d > 2*far+20*near {
-		t.Errorf("the first acquire took %v", d) // a new session is known to nobody, far or near
+	if d := acquire(0); d > 20*near {
+		t.Errorf("the first acquire took %v", d)
 	}
 	if d := acquire(2); d > 20*near {
 		t.Errorf("an acquire in another shard of this region took %v", d)
+	}
+	if _, d := do(&lockv1.KeepAliveRequest{SessionId: id.(*lockv1.OpenSessionResponse).SessionId}); d > 20*near {
+		t.Errorf("a KeepAlive took %v", d)
 	}
 	if d := acquire(1); d < 4*far || d > 6*far+20*near {
 		t.Errorf("an acquire in a far shard took %v", d)

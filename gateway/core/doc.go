@@ -32,11 +32,10 @@
 //   - The session follows (Core.follow) wherever a push, an inventory or the end of
 //     a registration says that something of it is. The client compares what the
 //     inventory there lists with what it has.
-//   - To close a session is to close it there, too (closeThere, closeElsewhere).
+//   - To close a session is to close it there, too (closeThere, closer).
 //   - An acknowledgement with events_dropped may say nothing of some holds. Clients
-//     of streams compare by themselves; for sessions of unary calls the gateway asks
-//     for the list, and counts the acknowledgement once everything that the list
-//     names, here and elsewhere, is covered (crossing).
+//     of streams compare by themselves.
+//   - Unary sessions find migrated holds with each sweep (docs/design/unary-sessions.md).
 //
 // # Distance
 //
@@ -63,7 +62,7 @@
 //	G4  At most one Register per (session, shard) is outstanding;
 //	    what comes meanwhile queues in order behind it.
 //	G5  The leader cache of a shard never goes back to a lower term.
-//	G6  A renewal is forwarded only within TTL/3 of its arrival.
+//	G6  A renewal is forwarded only within TTL/3 of its arrival (a sweep: at least 1 s).
 //	G7  The end of a client stream cancels nothing; it only forgets.
 //	G8  A unary acquire under a request id of the gateway's, whose caller was
 //	    not told "granted", leaves behind a Cancel that is repeated until it
@@ -72,9 +71,8 @@
 //	    but by the caller: a repetition at another gateway may have been
 //	    granted meanwhile, and a Cancel would take that grant away.
 //	G9  No effect depends on the order of a map's iteration.
-//	G10 A session of unary calls is registered in one more shard only after it
-//	    was looked up and is live (standing.go), or a live registration of it
-//	    says that something of it goes there.
+//	G10 A session of unary calls is registered in one more shard only after its
+//	    home accepted the link (home.go), or to follow a migration, or to close it.
 //	G11 What rests because its name is on its way is passed by nothing that the
 //	    same session asks about that name in that shard.
 //	G12 An operation changes its shard only by the word of a shard that did

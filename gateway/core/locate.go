@@ -2,7 +2,6 @@ package core
 
 import (
 	"slices"
-	"time"
 
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 	"github.com/mortise-lock/mortise/shard"
@@ -23,8 +22,6 @@ type locate struct {
 	found   func(l *nodev1.Located, now Time, out *Output)
 	done    func(now Time, out *Output)
 	over    bool
-	ended   func(*nodev1.EndedRegistration) // nil: not wanted
-	applied *appliedLocate                  // instead of left and done
 }
 
 // locateAsk is the question to one node.
@@ -80,10 +77,6 @@ func (l *locate) missing(id shard.ID) bool {
 // shard without a leader that is known and can be reached, all its replicas if wide.
 func (c *Core) locateRound(l *locate, wide bool, now Time, out *Output) {
 	if l.over {
-		return
-	}
-	if l.applied != nil {
-		c.appliedRound(l, now, out)
 		return
 	}
 	if !l.known && c.router != nil {
@@ -145,21 +138,9 @@ func (a *locateAsk) answered(c *Core, r *request, resp *nodev1.Response, now Tim
 	for _, h := range res.Elsewhere {
 		c.learn(h, now, out)
 	}
-	if l.ended != nil {
-		for _, e := range res.Ended {
-			l.ended(e)
-		}
-	}
 	old := res.MapGeneration > c.generation
 	if old {
 		out.WantMap, out.MapAt = true, node // replicas may have left the node, which says nothing of them
-	}
-	if l.applied != nil {
-		if !old {
-			l.applied.heard = append(l.applied.heard, node)
-		}
-		c.appliedHeard(l, res, now, out)
-		return
 	}
 	for _, f := range res.Located {
 		l.found(f, now, out)
@@ -218,68 +199,4 @@ func (c *Core) locatesNodeDown(id uint64, now Time, out *Output) {
 		}
 		c.locateSoon(l, now)
 	}
-}
-
-// appliedLocate asks every node for what it has applied.
-type appliedLocate struct {
-	begun   Time
-	endedIn []uint32
-	heard   []uint64 // nodes
-	here    bool     // the leaders of all shards of this region were heard
-	step    func(complete, quiet bool, now Time, out *Output)
-}
-
-// silentAfter is how long a look-up waits for a node that is within reach and does
-// not answer.
-const silentAfter = 500 * time.Millisecond
-
-func (c *Core) appliedRound(l *locate, now Time, out *Output) {
-	for _, n := range c.nodeList {
-		if n.up && !slices.Contains(l.applied.heard, n.id) && !slices.ContainsFunc(l.asked, func(a *locateAsk) bool { return a.node == n.id }) {
-			a := &locateAsk{l: l}
-			a.owner = a
-			a.pb.Op = &nodev1.Request_Locate{Locate: &nodev1.Locate{SessionId: l.session[:], Applied: true, EndedIn: l.applied.endedIn}}
-			l.asked = append(l.asked, a)
-			c.send(n, &a.request, now, out)
-		}
-	}
-	l.backoff = min(max(l.backoff*2, backoffMin), backoffMax)
-	c.timers.set(&l.retry, now+l.backoff)
-	c.appliedStep(l, now, out)
-}
-
-func (c *Core) appliedHeard(l *locate, res *nodev1.LocateResult, now Time, out *Output) {
-	for _, f := range res.Located {
-		l.found(f, now, out)
-	}
-	c.appliedStep(l, now, out)
-}
-
-// appliedStep: complete, if of each shard the leader was heard or, once nobody
-// is waited for, so many of its replicas that the others are no majority of its
-// group, whose members may be changing.
-func (c *Core) appliedStep(l *locate, now Time, out *Output) {
-	a := l.applied
-	if len(a.heard) == 0 || c.router == nil {
-		return
-	}
-	quiet := !slices.ContainsFunc(l.asked, func(q *locateAsk) bool { return now-a.begun < c.nodes[q.node].patience(silentAfter) })
-	complete := true
-	a.here = true
-	for _, s := range c.shardList {
-		if slices.Contains(a.heard, s.leader) || c.nobody(s) {
-			continue
-		}
-		a.here = a.here && !s.near
-		missing := 0
-		for _, id := range s.listed {
-			if !slices.Contains(a.heard, id) {
-				missing++
-			}
-		}
-		if !quiet || missing > s.voters/2 {
-			complete = false
-		}
-	}
-	a.step(complete, quiet, now, out)
 }

@@ -164,9 +164,9 @@ func (c *Core) onItsWay(s *shardState, to shard.ID) *lockv1.Failure {
 // there from now on. Where the session is at home already, the epoch of its next
 // acknowledgement tells the client to compare.
 func (c *Core) follow(s *session, to shard.ID, now Time, out *Output) {
-	if st := s.stream; st != nil && c.streams[st.id] != st {
-		return
-	} else if st != nil && st.state == streamClosing {
+	if st := s.stream; st == nil || c.streams[st.id] != st {
+		return // unary sessions follow migrations in their sweeps
+	} else if st.state == streamClosing {
 		if !slices.Contains(st.elsewhere, to) {
 			st.elsewhere = append(st.elsewhere, to) // closeStep looks there
 		}
@@ -208,8 +208,7 @@ func (f *follower) answered(c *Core, r *request, resp *nodev1.Response, now Time
 func (f *follower) again(c *Core, now Time, out *Output) {
 	s := f.sess
 	switch {
-	case s.stream == nil && c.unary[s.id] != s:
-	case s.stream != nil && s.stream.state == streamClosing:
+	case s.stream.state == streamClosing:
 		c.closeStep(s.stream, now, out)
 	default:
 		c.follow(s, f.to, now, out)
@@ -229,51 +228,4 @@ func elsewhere(resp *nodev1.Response) []uint32 {
 		return []uint32{resp.MovedTo}
 	}
 	return resp.GetClose().GetElsewhere()
-}
-
-// ---- acknowledgements of sessions of unary calls ------------------------------
-
-// crossing is an acknowledgement that says nothing of some holds: since the epoch
-// known here, something of the registration went to another shard, or came from
-// one. It counts once a list of that epoch or a later one told where the rest is.
-type crossing struct {
-	epoch  uint64 // that the list must have; 0: none is needed
-	number uint64 // of the newest such acknowledgement
-	at     Time   // when that number was sent
-}
-
-// crossed takes such an acknowledgement.
-func (c *Core) crossed(g *reg, epoch, number uint64, at Time, now Time, out *Output) {
-	x := &g.crossing
-	x.epoch = max(x.epoch, epoch)
-	if number >= x.number {
-		x.number, x.at = number, at
-	}
-	if g.state == regLive {
-		c.list(g, now, out)
-	}
-}
-
-// listed takes the list: what it names is covered, and what it doesn't is where it
-// says, under registrations that a KeepAlive waits for as well. They keep what is
-// still on its way there, too: it joins them with the later deadline of both.
-func (c *Core) listed(g *reg, epoch uint64, now Time, out *Output) {
-	x := &g.crossing
-	g.epoch = max(g.epoch, epoch)
-	if x.epoch > epoch {
-		g.relist = true
-		return
-	}
-	if x.epoch != 0 && x.number >= g.covered {
-		g.covered, g.coveredAt = x.number, x.at
-	}
-	*x = crossing{}
-	for _, cl := range slices.Clone(g.sess.calls) {
-		// A grant that waits for its lease may be elsewhere, too: ask it again.
-		if a := cl.acquire; a != nil && !cl.ended && a.grant != nil && a.op.reg == g {
-			a.grant, a.op.over = nil, false
-			c.submit(a.op, now, out)
-		}
-	}
-	c.checkSessionCalls(g.sess, now, out)
 }

@@ -394,11 +394,10 @@ func TestGivenBackWhereItIs(t *testing.T) {
 
 // TestGivenBackAfterAnEnd: the same by unary calls, at a gateway that knows nothing yet of
 // the session: it has expired where the old map says that the name is, and wherever the
-// name has been since, and lives where the name has gone. Or the gateway has just looked
-// the session up, at replicas that did not know of its end yet.
+// name has been since, and lives where the name has gone.
 func TestGivenBackAfterAnEnd(t *testing.T) {
-	for i := range 4 {
-		moves, looked := 1+i/2, i%2 == 1
+	for i := range 2 {
+		moves := 1 + i
 		w := newSim(8, 3, 3)
 		mv := w.movable()
 		w.boot()
@@ -416,14 +415,9 @@ func TestGivenBackAfterAnEnd(t *testing.T) {
 		}
 		w = w.second()
 		w.boot()
-		if looked {
-			id, _ := plainSessions{}.Verify(session)
-			s, _ := w.core.unarySession(id, w.now)
-			s.live = w.now
-		}
 		r := w.call(t, 3, &lockv1.ReleaseRequest{SessionId: session, Name: name, Token: a.Response.(*lockv1.AcquireResponse).Token})
 		if r.Failure != nil {
-			t.Errorf("after %d moves, looked up before %v: the release was refused: %v", moves, looked, r.Failure)
+			t.Errorf("after %d moves: the release was refused: %v", moves, r.Failure)
 		}
 		w.checkEmpty(t)
 	}
@@ -436,7 +430,7 @@ func TestNoPromiseAfterLeaving(t *testing.T) {
 	w := newSim(8, 2, 3)
 	w.movable()
 	w.boot()
-	session := w.openSession(t, 1)
+	session := w.openAt(2)
 	for i, why := range []lockv1.LostReason{lockv1.LostReason_LOST_REASON_LEFT, lockv1.LostReason_LOST_REASON_EXPIRED} {
 		w.call(t, CallID(2+i), &lockv1.AcquireRequest{SessionId: session, Name: nameIn(w, uint32(i+1)), RequestId: hexID(uint64(2 + i))})
 		for _, r := range w.shards[i].sorted() {

@@ -105,6 +105,10 @@ func (m *moves) away(s *mshard, req *nodev1.Request) *nodev1.Response {
 		name = q.ForceRelease.Name
 	case *nodev1.Request_Describe:
 		name = q.Describe.Name
+	case *nodev1.Request_Probe:
+		if name = q.Probe.Name; name == "" {
+			return nil
+		}
 	case *nodev1.Request_List:
 		if slices.ContainsFunc(m.slices, func(x *slice) bool { return x.from == s }) {
 			return refuse(codes.Unavailable, "FROZEN")

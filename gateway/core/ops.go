@@ -13,7 +13,6 @@ const (
 	opAcquire opKind = iota + 1
 	opCancel
 	opRelease
-	opEnrol // of a session of unary calls: to be registered is all it wants
 )
 
 // op is one operation of a session in one shard: acquire, cancel or release,
@@ -33,14 +32,15 @@ type op struct {
 	call  *call // unary; nil for background cancels
 	// told: the client has heard that it waits.
 	told bool
-	// judged: it waited for a look-up when the leaders were asked.
-	judged bool
-	over   bool
+	over bool
 	// retried: its registration had ended, and it was submitted under another.
 	retried bool
-	// traced is the last shard where it was asked for under a registration that has
-	// ended; see trace.
-	traced shard.ID
+	// Unary only; see admit. check is the probe or link update in flight, admitted the shard in which the operation
+	// may register the session, and traced the ended registration under which it was sent on purpose.
+	check    *rpc
+	admitted shard.ID
+	traced   *reg
+
 	giveUp timer // cancels in the background
 	behind bool  // it is one of those
 	// withdrawn is why an acquire was refused whose earlier sending may have
@@ -68,8 +68,6 @@ func (o *op) again(c *Core, now Time, out *Output) {
 	}
 	if o.sess.stream != nil {
 		o.told = false // its client is to hear under which registration it waits
-	} else if o.told && o.call != nil && o.call.acquire != nil {
-		c.timers.set(&o.call.acquire.beat, now) // that needs a heartbeat now
 	}
 	c.submit(o, now, out)
 }
@@ -90,7 +88,8 @@ func (c *Core) submit(o *op, now Time, out *Output) {
 		c.sendOp(o, now, out)
 		return
 	}
-	if o.sess.stream == nil && g.state == regNone && c.mustLook(o, now, out) {
+	if o.sess.stream == nil && g.state == regNone && o.admitted != s.id {
+		c.admit(o, now, out)
 		return
 	}
 	g.queue = append(g.queue, o)
@@ -103,17 +102,13 @@ func (c *Core) submit(o *op, now Time, out *Output) {
 
 func (c *Core) sendOp(o *op, now Time, out *Output) {
 	o.num = o.reg.num
-	if o.kind == opEnrol {
-		c.enrolled(o, now, out)
-		return
-	}
 	acting := &nodev1.Acting{Registration: o.num, Attachment: o.sess.attachment, DoneBelow: o.sess.doneBelow}
 	switch {
 	case o.kind == opCancel || o.withdrawn != nil:
 		o.pb.Op = &nodev1.Request_Cancel{Cancel: &nodev1.Cancel{Acting: acting, Id: o.id(), Name: o.name}}
 	case o.kind == opAcquire:
 		o.pb.Op = &nodev1.Request_Acquire{Acquire: &nodev1.Acquire{Acting: acting, Id: o.id(), Name: o.name, Mode: o.p.mode,
-			Permits: o.p.permits, Limit: o.p.limit, WaitMs: o.p.waitMS, LockDelayMs: o.p.delayMS}}
+			Permits: o.p.permits, Limit: o.p.limit, WaitMs: o.p.waitMS, LockDelayMs: o.p.delayMS, Poll: o.p.poll}}
 	default:
 		o.pb.Op = &nodev1.Request_Release{Release: &nodev1.Release{Acting: acting, Id: o.id(), Name: o.name, Token: o.token}}
 	}

@@ -116,32 +116,3 @@ func (c *Core) forceRelease(cl *call, r *lockv1.ForceReleaseRequest, now Time, o
 	c.named(cl, r.Name, now, out)
 	return nil
 }
-
-// ---- calls to all shards ---------------------------------------------------
-
-// part is a call's question to one shard.
-type part struct {
-	request
-	cl   *call
-	to   *shardState
-	resp *nodev1.Response
-}
-
-func (p *part) again(c *Core, now Time, out *Output) {}
-
-func (p *part) answered(c *Core, r *request, resp *nodev1.Response, now Time, out *Output) {
-	cl := p.cl
-	if cl.ended {
-		return
-	}
-	if f := resp.Failure; f != nil && !(p.pb.GetClose() != nil && isRegistrationGone(f)) {
-		c.answer(cl, nil, f, out)
-		return
-	}
-	p.resp = resp
-	cl.elsewhere = append(cl.elsewhere, elsewhere(resp)...)
-	if cl.left--; cl.left > 0 {
-		return
-	}
-	c.closeElsewhere(cl, now, out)
-}

@@ -21,12 +21,11 @@ type session struct {
 	doneBelow  uint64
 	regs       []*reg // in order of shard
 	reqs       []*request
-	renew      renewal
 
 	// Unary only.
 	calls []*call // those that wait for something of this session
 	idle  timer
-	standing
+	unaryState
 }
 
 type regState uint8
@@ -46,7 +45,6 @@ type reg struct {
 	shard *shardState
 	state regState
 	num   uint64
-	epoch uint64 // newest that the client, or this gateway for unary calls, knows
 	queue []*op
 	held  []*nodev1.Push // pushes that came before the inventory
 	// came: something that the session had in another shard is here, or will be.
@@ -57,15 +55,6 @@ type reg struct {
 	// client has one list per shard on the way, however often it asks.
 	listing, relist bool
 	since           uint64 // the epoch after which the next inventory must report changes; 0: list everything
-
-	// Renewals.
-	sentAt    Time   // of the last retry
-	covered   uint64 // newest number that was acknowledged
-	coveredAt Time   // when that number was sent
-
-	// Unary only.
-	heard    uint64 // newest epoch whose losses are known
-	crossing crossing
 }
 
 func (s *session) index(id shard.ID) (int, bool) {
@@ -144,7 +133,7 @@ func (q *regRequest) answered(c *Core, r *request, resp *nodev1.Response, now Ti
 		if g.state != regRegistering {
 			return
 		}
-		g.num, g.epoch = a.Registration, max(g.epoch, a.Epoch)
+		g.num = a.Registration
 		if a.Attachment > g.sess.attachment && g.sess.stream != nil {
 			c.endStream(g.sess.stream, superseded(), now, out)
 			return
@@ -154,15 +143,11 @@ func (q *regRequest) answered(c *Core, r *request, resp *nodev1.Response, now Ti
 		inv := resp.GetInventory()
 		inv.Shard, inv.Registration = uint32(g.shard.id), g.num
 		if st := g.sess.stream; st != nil {
-			g.epoch = max(g.epoch, inv.Epoch)
 			st.emit(c, now, out, &lockv1.SessionEvent{Event: &lockv1.SessionEvent_Inventory{Inventory: inv}})
 		}
 		c.followAll(g.sess, inv.Elsewhere, now, out)
 		if inv.More {
 			return
-		}
-		if g.sess.stream == nil {
-			c.listed(g, inv.Epoch, now, out)
 		}
 		again := g.relist
 		g.listing, g.relist = false, false
@@ -179,9 +164,6 @@ func (q *regRequest) answered(c *Core, r *request, resp *nodev1.Response, now Ti
 // the inventory first.
 func (c *Core) regOpen(g *reg, now Time, out *Output) {
 	st := g.sess.stream
-	if st == nil {
-		g.sess.sighting(uint32(g.shard.id))
-	}
 	if st != nil && st.state == streamClosing {
 		g.state = regLive
 		c.closeStep(st, now, out)
@@ -215,13 +197,8 @@ func (c *Core) regLiveNow(g *reg, now Time, out *Output) {
 			c.sendOp(o, now, out)
 		}
 	}
-	switch {
-	case g.sess.stream != nil:
+	if g.sess.stream != nil {
 		g.sess.stream.heartbeat.registered(uint32(g.shard.id), g.num)
-	case g.crossing.epoch != 0:
-		c.list(g, now, out)
-	case g.came && len(g.sess.calls) > 0:
-		c.renewUnary(g.sess, now) // the last one may have been there too early
 	}
 }
 
@@ -261,9 +238,6 @@ func (c *Core) regRefused(g *reg, r *request, resp *nodev1.Response, now Time, o
 		if st != nil && st.state == streamClosing {
 			c.closeStep(st, now, out)
 		}
-		if g.came {
-			c.checkSessionCalls(g.sess, now, out)
-		}
 	}
 }
 
@@ -277,7 +251,6 @@ func (c *Core) endRegistration(g *reg, why *lockv1.RegistrationEndedEvent, now T
 	g.state = regEnded
 	s := g.sess
 	s.remove(g)
-	s.sawEnd(uint32(g.shard.id), g.num)
 	if st := s.stream; st != nil {
 		st.emitEnd(c, &lockv1.RegistrationEndedEvent{Shard: uint32(g.shard.id), Registration: g.num,
 			Reason: why.GetReason(), By: why.GetBy(), Why: why.GetWhy(), Elsewhere: why.GetElsewhere()}, now, out)
@@ -304,7 +277,7 @@ func (c *Core) endRegistration(g *reg, why *lockv1.RegistrationEndedEvent, now T
 	for _, o := range append(ops, queue...) {
 		switch {
 		case o.over:
-		case livesOn && o.kind != opEnrol:
+		case livesOn:
 			c.submit(o, now, out) // it was not sent yet
 		default:
 			c.opRegistrationGone(o, now, out)
@@ -316,5 +289,4 @@ func (c *Core) endRegistration(g *reg, why *lockv1.RegistrationEndedEvent, now T
 	if st := s.stream; st != nil && st.state == streamClosing {
 		c.closeStep(st, now, out)
 	}
-	c.checkSessionCalls(s, now, out)
 }

@@ -15,8 +15,6 @@ import (
 type shardState struct {
 	id       shard.ID
 	replicas []uint64 // nodes of voters, from the map
-	listed   []uint64 // nodes of all replicas
-	voters   int      // the least that its group may have while it changes
 
 	// Leader cache (G5). leader 0: unknown, or suspected not to lead.
 	leader uint64
@@ -322,7 +320,6 @@ func (c *Core) learn(h *nodev1.LeaderHint, now Time, out *Output) {
 		c.timers.stop(&s.unblock)
 	}
 	c.dispatch(s, now, out)
-	c.renewalsMoved(now)
 }
 
 // response handles one answer of a node.

@@ -247,6 +247,9 @@ func (c *Core) firstOp(st *stream, f *lockv1.SessionRequest, i int, now Time, ou
 			SessionId: c.cfg.Sessions.Mint(id), TtlMs: millis(id.TTL)}}})
 	case *lockv1.SessionOp_Resume:
 		id, fl := c.verify(o.Resume.GetSessionId())
+		if fl == nil && id.Home != (Home{}) {
+			fl = invalid("session_id", "must come from a stream; a session from OpenSession cannot be resumed")
+		}
 		if fl == nil && o.Resume.Attachment == 0 {
 			fl = invalid("attachment", "must be 1 plus the number of streams that the session had before")
 		}

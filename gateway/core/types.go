@@ -153,8 +153,7 @@ type Identity struct {
 	Session shard.SessionID
 	TTL     time.Duration
 	Client  string
-	// OpenedMS is the wall clock of the opening gateway.
-	OpenedMS int64
+	Home    Home
 }
 
 // Config of a Core. Everything is required except Region and Limits' zero fields.
@@ -162,9 +161,6 @@ type Config struct {
 	Sessions Sessions
 	// Random returns 64 random bits; for jitter and session ids.
 	Random func() uint64
-	// WallMS is the wall clock, stamped into session strings; it decides only
-	// whether a session that is registered nowhere may be a fresh one.
-	WallMS func() int64
 	Limits Limits
 	// Region of the gateway; "", or one without shards: all are near.
 	Region string

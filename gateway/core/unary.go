@@ -5,8 +5,6 @@ import (
 	"time"
 
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
-	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
-	"github.com/mortise-lock/mortise/shard"
 	"google.golang.org/grpc/codes"
 )
 
@@ -28,16 +26,9 @@ type call struct {
 	name    string
 
 	acquire *acquireCall
-	loc     *locate
-	found   []*nodev1.Located
-	num     uint64 // KeepAlive: number of its renewal
-	partial bool   // KeepAlive: some shards could not be asked
-	parts   []*part
+	rpc     *rpc   // OpenSession
+	sweep   *sweep // KeepAlive, or the lease confirmation of a grant
 	listing *listing
-	left    int
-	// closes is the session that it closes; elsewhere, where to look for it next.
-	closes    shard.SessionID
-	elsewhere []uint32
 }
 
 // callStarted begins a unary call.
@@ -125,15 +116,13 @@ func (c *Core) endCall(cl *call) {
 		cl.listing.release(c)
 	}
 	if a := cl.acquire; a != nil {
-		c.timers.stop(&a.beat)
+		c.timers.stop(&a.pollEnd)
 		if k := cl.acquireKey(); c.acquiring[k] == cl {
 			delete(c.acquiring, k)
 		}
 	}
-	if cl.loc != nil {
-		c.dropLocate(cl.loc)
-		cl.loc = nil
-	}
+	cl.rpc.stop(c)
+	cl.sweep.detach()
 	for _, o := range cl.ops {
 		c.dropOp(o)
 		c.unqueue(o)
@@ -144,7 +133,7 @@ func (c *Core) endCall(cl *call) {
 		}
 	}
 	c.homeless = slices.DeleteFunc(c.homeless, func(o owner) bool { return o == owner(cl) })
-	cl.ops, cl.reqs, cl.parts = nil, nil, nil
+	cl.ops, cl.reqs = nil, nil
 	if s := cl.sess; s != nil {
 		if i := slices.Index(s.calls, cl); i >= 0 {
 			s.calls = slices.Delete(s.calls, i, i+1)
@@ -161,7 +150,6 @@ func (c *Core) unqueue(o *op) {
 	if len(c.homeless) > 0 {
 		c.homeless = slices.DeleteFunc(c.homeless, func(p owner) bool { return p == owner(o) })
 	}
-	c.forgetUnsure(o)
 }
 
 // callTimer: the soft limit of an acquire, or the hard limit of any call.
@@ -190,6 +178,9 @@ func (c *Core) outOfTime(cl *call) *lockv1.Failure {
 		}
 	}
 	for _, o := range cl.ops {
+		if o.check.pending() {
+			return c.unreachable(o.check.target)
+		}
 		if o.reg != nil && o.frozen {
 			return c.onItsWay(o.reg.shard, o.dest)
 		}
@@ -207,29 +198,6 @@ func (c *Core) silentShard(cl *call) *shardState {
 	for _, o := range cl.ops {
 		if o.reg != nil {
 			return o.reg.shard
-		}
-	}
-	for _, l := range cl.found {
-		s := c.shards[shardID(l.Shard)]
-		if cl.sess == nil || s == nil {
-			continue // of a revocation
-		}
-		if g := cl.sess.find(s.id); g != nil && g.covered < cl.num {
-			return s
-		}
-	}
-	if cl.sess != nil {
-		for _, g := range cl.sess.regs {
-			if g.came && g.covered < cl.num {
-				return g.shard
-			}
-		}
-	}
-	if cl.shard == nil && cl.loc != nil {
-		for _, s := range c.shardList {
-			if cl.loc.missing(s.id) || c.ready(s) == nil {
-				return s
-			}
 		}
 	}
 	return cl.shard
@@ -293,7 +261,7 @@ func (c *Core) unarySession(id Identity, now Time) (*session, *lockv1.Failure) {
 		if len(c.unary) >= c.cfg.Limits.UnarySessions {
 			return nil, LimitReached("unary_sessions", c.cfg.Limits.UnarySessions)
 		}
-		s = &session{id: id.Session, ttl: id.TTL, client: id.Client, standing: standing{openedMS: id.OpenedMS, live: -1}}
+		s = &session{id: id.Session, ttl: id.TTL, client: id.Client, unaryState: unaryState{home: id.Home}}
 		c.unary[id.Session] = s
 		s.idle.fire = func(now Time, out *Output) { c.sessionIdle(s, now) }
 	}
@@ -303,7 +271,7 @@ func (c *Core) unarySession(id Identity, now Time) (*session, *lockv1.Failure) {
 
 func (c *Core) sessionIdle(s *session, now Time) {
 	wanted := func(r *request) bool { _, ok := r.owner.(*op); return ok }
-	if len(s.calls) > 0 || len(s.unsure) > 0 || slices.ContainsFunc(s.reqs, wanted) || slices.ContainsFunc(s.regs, func(g *reg) bool { return len(g.queue) > 0 }) {
+	if len(s.calls) > 0 || slices.ContainsFunc(s.reqs, wanted) || slices.ContainsFunc(s.regs, func(g *reg) bool { return len(g.queue) > 0 }) {
 		c.timers.set(&s.idle, now+max(2*s.ttl, time.Minute))
 		return
 	}
@@ -315,195 +283,4 @@ func (c *Core) sessionIdle(s *session, now Time) {
 		g.state = regEnded
 	}
 	s.regs = nil
-	c.dropRenewal(s)
-}
-
-func (c *Core) openSession(cl *call, r *lockv1.OpenSessionRequest, now Time, out *Output) *lockv1.Failure {
-	id, f := c.newIdentity(r.Client, r.TtlMs)
-	if f != nil {
-		return f
-	}
-	c.answer(cl, &lockv1.OpenSessionResponse{SessionId: c.cfg.Sessions.Mint(id), TtlMs: millis(id.TTL)}, nil, out)
-	return nil
-}
-
-// keepAlive: renew the session wherever it is registered, look up where that
-// is, answer when all of it is covered.
-func (c *Core) keepAlive(cl *call, r *lockv1.KeepAliveRequest, now Time, out *Output) *lockv1.Failure {
-	id, f := c.verify(r.SessionId)
-	if f != nil {
-		return f
-	}
-	s, f := c.unarySession(id, now)
-	if f != nil {
-		return f
-	}
-	cl.sess = s
-	s.calls = append(s.calls, cl)
-	// The heartbeat goes to every node at once, so that it is never later than
-	// it must be; the question where the session is runs beside it.
-	if s.over == nil {
-		c.renewUnary(s, now)
-	}
-	cl.num = s.renew.number
-	c.keepAliveLook(cl, s.over != nil, now, out) // all that it lost is told each time
-	return nil
-}
-
-func (c *Core) keepAliveLook(cl *call, all bool, now Time, out *Output) {
-	s := cl.sess
-	cl.loc = c.lookUp(s, all, now, out, func(v *view, complete, quiet bool, now Time, out *Output) {
-		st, f := c.judge(s, v)
-		// A part of the cluster that is out of reach holds up only who knows
-		// nothing: elsewhere the lease goes on, but that is not all of it.
-		if !complete && !(quiet && (st != isIdle || s.full)) {
-			return
-		}
-		c.dropLocate(cl.loc)
-		cl.loc, cl.partial = nil, !complete
-		if s.isPartial(v, st) {
-			c.keepAliveLook(cl, true, now, out)
-			return
-		}
-		if st == isUnclear || st == isOver && !isFinal(v) {
-			cl.loc = c.confirm(s, v, now, out, func(st verdict, f *lockv1.Failure, now Time, out *Output) {
-				cl.loc, cl.partial = nil, false
-				c.keepAliveFound(cl, v, st, f, now, out)
-			})
-			return
-		}
-		c.keepAliveFound(cl, v, st, f, now, out)
-	})
-}
-
-// keepAliveFound: it is known how the session stands.
-func (c *Core) keepAliveFound(cl *call, v *view, st verdict, f *lockv1.Failure, now Time, out *Output) {
-	s := cl.sess
-	c.take(s, v, !cl.partial, now, out)
-	switch st {
-	case isOver:
-		if isFinal(v) {
-			s.over = f
-		}
-		c.keepAliveOver(cl, v, f, now, out)
-	case isIdle:
-		s.live = now
-		c.enrol(cl, now, out)
-	case isLive:
-		s.live = now
-		cl.found = cl.found[:0]
-		for i := range v.in {
-			p := &v.in[i]
-			switch {
-			case !p.isLive() || p.live <= s.sighting(p.shard).ended:
-			case c.shards[shardID(p.shard)] == nil:
-				out.WantMap, cl.partial = true, true // a new shard
-			default:
-				cl.found = append(cl.found, &nodev1.Located{Shard: p.shard, Registration: p.live})
-			}
-		}
-		for _, g := range s.regs { // that replicas which lag did not know of yet
-			if !cl.partial && g.state == regLive && !slices.ContainsFunc(cl.found, func(l *nodev1.Located) bool { return l.Shard == uint32(g.shard.id) }) {
-				cl.found = append(cl.found, &nodev1.Located{Shard: uint32(g.shard.id), Registration: g.num})
-			}
-		}
-		// What was covered before it was found counts; the rest is asked again.
-		c.wantRenewal(s, now)
-		c.keepAliveStep(cl, now, out)
-	}
-}
-
-// keepAliveOver tells a session that has ended what it lost, for as long as
-// that is remembered.
-func (c *Core) keepAliveOver(cl *call, v *view, f *lockv1.Failure, now Time, out *Output) {
-	s := cl.sess
-	resp := &lockv1.KeepAliveResponse{}
-	s.tell(resp, now)
-	unnamed := uint64(0)
-	for i := range v.in {
-		e := v.in[i].end
-		unnamed += e.GetHolds() - min(e.GetHolds(), uint64(len(e.GetLost())))
-		for _, h := range e.GetLost() {
-			if !slices.ContainsFunc(resp.Lost, func(l *lockv1.LostHold) bool { return l.Name == h.Name && l.Token == h.Token }) {
-				resp.Lost = append(resp.Lost, h)
-			}
-		}
-	}
-	resp.LostUnnamed = max(resp.LostUnnamed, unnamed)
-	if len(resp.Lost) == 0 && resp.LostUnnamed == 0 {
-		c.answer(cl, nil, f, out)
-		return
-	}
-	c.answer(cl, resp, nil, out)
-}
-
-// met learns of a registration that this gateway did not make, or whose answer
-// to Register is under way.
-func (s *session) met(g *reg, num uint64) {
-	if g.num == 0 {
-		s.sighting(uint32(g.shard.id))
-		g.num = num
-		if g.state == regNone {
-			g.state = regLive
-		}
-	}
-}
-
-func (cl *call) addFound(l *nodev1.Located) {
-	for i, f := range cl.found {
-		if f.Shard == l.Shard {
-			cl.found[i] = l
-			return
-		}
-	}
-	cl.found = append(cl.found, l)
-}
-
-// keepAliveStep answers a KeepAlive when every registration is covered by a
-// renewal that is not older than the call.
-func (c *Core) keepAliveStep(cl *call, now Time, out *Output) {
-	s := cl.sess
-	if cl.loc != nil || cl.ended || len(cl.found) == 0 {
-		return
-	}
-	for _, g := range s.regs { // what followed names that moved meanwhile
-		if g.came && cl.partial && c.ready(g.shard) == nil {
-			continue
-		} else if g.came && g.state != regLive {
-			return
-		} else if g.came {
-			cl.addFound(&nodev1.Located{Shard: uint32(g.shard.id), Registration: g.num})
-		}
-	}
-	lease := s.ttl
-	for _, l := range cl.found {
-		g := s.find(shardID(l.Shard))
-		if g == nil || g.num != l.Registration {
-			cl.found = nil
-			c.keepAliveLook(cl, false, now, out) // it ended while we asked
-			return
-		}
-		if g.covered < cl.num {
-			return // not yet
-		}
-		lease = min(lease, g.coveredAt-cl.arrived+s.ttl)
-	}
-	resp := &lockv1.KeepAliveResponse{LeaseForMs: millis(max(lease, 0))}
-	resp.Renewed = !s.tell(resp, now) && !cl.partial
-	c.answer(cl, resp, nil, out)
-}
-
-// checkSessionCalls looks at the calls that wait for something of a session.
-func (c *Core) checkSessionCalls(s *session, now Time, out *Output) {
-	for _, cl := range slices.Clone(s.calls) {
-		if cl.ended {
-			continue
-		}
-		switch cl.req.(type) {
-		case *lockv1.KeepAliveRequest:
-			c.keepAliveStep(cl, now, out)
-		case *lockv1.AcquireRequest:
-			c.grantStep(cl, now, out)
-		}
-	}
 }

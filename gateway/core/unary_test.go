@@ -351,11 +351,11 @@ func TestUndelivered(t *testing.T) {
 func TestOtherGateway(t *testing.T) {
 	w := newSim(9, 4, 3)
 	w.boot()
-	s := w.openSession(t, 1)
-	id, _ := plainSessions{}.Verify(s)
-	for _, sh := range w.shards { // registered by somebody else
-		sh.next++
-		sh.regs[sh.next] = &mreg{num: sh.next, sess: id.Session, out: map[string]*outcome{}, live: true}
+	s := w.openAt(4)
+	other := w.second()
+	other.boot()
+	for i := range uint32(4) {
+		other.call(t, CallID(i), &lockv1.AcquireRequest{SessionId: s, Name: nameIn(w, i+1), RequestId: hexID(9)})
 	}
 	ka := w.call(t, 2, &lockv1.KeepAliveRequest{SessionId: s}).Response.(*lockv1.KeepAliveResponse)
 	if !ka.Renewed || ka.LeaseForMs != 10000 {
@@ -368,9 +368,6 @@ func TestOtherGateway(t *testing.T) {
 		w.news(sh)
 	}
 	w.settle()
-	if n := len(w.core.unary[id.Session].regs); n != 4 && n != 3 {
-		t.Fatalf("%d registrations", n)
-	}
 	for name, ends := range map[string]bool{nameIn(w, 1): true, nameIn(w, 2): false} {
 		a := w.call(t, CallID(3+len(w.answers)), &lockv1.AcquireRequest{SessionId: s, Name: name, RequestId: hexID(3)})
 		if ended := reason(a.Failure) == ReasonSessionEnded; ended != ends {

@@ -83,6 +83,15 @@ type acquireParams struct {
 	limit   uint32
 	waitMS  uint64
 	delayMS uint64
+	poll    bool // unary only
+}
+
+// repeats reports whether q may use the same request id as p.
+func (p acquireParams) repeats(q acquireParams) bool {
+	if p.poll {
+		q.waitMS = p.waitMS
+	}
+	return p == q
 }
 
 // acquireFields is what both kinds of acquire messages offer.
@@ -183,8 +192,7 @@ func (c *Core) newIdentity(client string, ttlMS *uint64) (Identity, *lockv1.Fail
 	if c.router == nil {
 		return Identity{}, c.noLeader(nil)
 	}
-	return Identity{Cluster: c.cluster, Session: c.newSessionID(), TTL: ttl, Client: client,
-		OpenedMS: c.cfg.WallMS()}, nil
+	return Identity{Cluster: c.cluster, Session: c.newSessionID(), TTL: ttl, Client: client}, nil
 }
 
 // verify reads a session string; the Identity is what a gateway of this cluster

@@ -151,6 +151,35 @@ func optU32(p **uint32, b bounds) field {
 	}
 }
 
+func boolean(p *bool) field {
+	return func(v value) string {
+		if json.Unmarshal(v.raw, p) != nil {
+			return fmt.Sprintf("must be true or false (is %s)", clip(string(v.raw)))
+		}
+		return ""
+	}
+}
+
+func holdRefs(p *[]*lockv1.HoldRef) field {
+	return func(v value) string {
+		var entries []map[string]json.RawMessage
+		if json.Unmarshal(v.raw, &entries) != nil {
+			return "must be an array of objects with name and token"
+		}
+		for i, entry := range entries {
+			h := &lockv1.HoldRef{}
+			fs := fields{"name": text(&h.Name), "token": u64(&h.Token, tokenBounds)}
+			for _, key := range slices.Sorted(maps.Keys(entry)) {
+				if err := fs.set(key, value{raw: entry[key]}, map[string]bool{}); err != nil {
+					return fmt.Sprintf("entry %d: %v", i, err)
+				}
+			}
+			*p = append(*p, h)
+		}
+		return ""
+	}
+}
+
 var modeNames = map[string]lockv1.Mode{"exclusive": lockv1.Mode_MODE_EXCLUSIVE, "shared": lockv1.Mode_MODE_SHARED, "counted": lockv1.Mode_MODE_COUNTED}
 
 func mode(p *lockv1.Mode) field {

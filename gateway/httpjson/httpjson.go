@@ -2,11 +2,13 @@
 // /v1/LockService/…, beside /livez, /readyz and /metrics.
 //
 // Names are snake_case, numbers are numbers, and every field of an answer is
-// always there. Calls that change something are POST with a JSON object;
+// always there, except that "holds" and "queued" appear only if the request opted in.
+// Calls that change something are POST with a JSON object;
 // Describe and List are GET with a query. An unknown field or parameter is
 // refused by name. Errors look like
 //
-//	{"error":{"code":"FAILED_PRECONDITION","message":"…","field":"token"}}
+//	{"error":{"code":"FAILED_PRECONDITION","message":"…","field":"token",
+//		"reason":"TOKEN_NOT_CURRENT","retry_after_ms":0}}
 //
 // with the usual HTTP status of that gRPC code. A wait is at most 30,000 ms; a
 // call takes at most its wait and 5 s. When the client leaves before any byte
@@ -15,6 +17,7 @@
 package httpjson
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -22,6 +25,7 @@ import (
 	"net/http"
 	"strconv"
 
+	"github.com/mortise-lock/mortise/gateway/core"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
@@ -209,7 +213,7 @@ func (h *handler) acquire(w http.ResponseWriter, r *http.Request) {
 			writeError(w, err)
 			return true
 		}
-		writeJSON(w, http.StatusOK, acquireOut(a))
+		writeJSON(w, http.StatusOK, acquireOut(a, q.Poll))
 		// A failed flush may have sent a part: the caller may know its token.
 		_ = http.NewResponseController(w).Flush()
 		return true
@@ -219,7 +223,8 @@ func (h *handler) acquire(w http.ResponseWriter, r *http.Request) {
 func writeJSON(w http.ResponseWriter, code int, v any) {
 	b, err := json.Marshal(v)
 	if err != nil {
-		code, b = http.StatusInternalServerError, []byte(`{"error":{"code":"INTERNAL","message":"the answer has no JSON form","field":""}}`)
+		code, b = http.StatusInternalServerError, []byte(`{"error":{"code":"INTERNAL","message":"the answer has no JSON form",`+
+			`"field":"","reason":"INTERNAL","retry_after_ms":0}}`)
 	}
 	b = append(b, '\n')
 	w.Header().Set("Content-Type", "application/json")
@@ -235,6 +240,9 @@ type errorBody struct {
 		Code    string `json:"code"`
 		Message string `json:"message"`
 		Field   string `json:"field"`
+		// Reason is ErrorDetail.reason, or the code if the error has no detail.
+		Reason       string `json:"reason"`
+		RetryAfterMS uint64 `json:"retry_after_ms"`
 	} `json:"error"`
 }
 
@@ -252,6 +260,7 @@ func writeErrorStatus(w http.ResponseWriter, code int, err error) {
 	var fe *fieldErr
 	if errors.As(err, &fe) {
 		body.Error.Code, body.Error.Message, body.Error.Field = "INVALID_ARGUMENT", fe.message, fe.field
+		body.Error.Reason = core.ReasonInvalid
 		writeJSON(w, http.StatusBadRequest, body)
 		return
 	}
@@ -260,10 +269,11 @@ func writeErrorStatus(w http.ResponseWriter, code int, err error) {
 	if code == 0 {
 		code = c
 	}
-	body.Error.Code, body.Error.Message = name, st.Message()
+	body.Error.Code, body.Error.Message, body.Error.Reason = name, st.Message(), name
 	for _, d := range st.Details() {
 		if d, ok := d.(*lockv1.ErrorDetail); ok {
-			body.Error.Field = d.Field
+			body.Error.Field, body.Error.RetryAfterMS = d.Field, d.RetryAfterMs
+			body.Error.Reason = cmp.Or(d.Reason, name)
 			if d.RetryAfterMs > 0 {
 				w.Header().Set("Retry-After", strconv.FormatUint((d.RetryAfterMs+999)/1000, 10))
 			}

@@ -124,6 +124,9 @@ func TestRefusals(t *testing.T) {
 		{"POST", p + "Acquire", `{"nmae":"x"}`, 400, `"field":"nmae"`},
 		{"POST", p + "Acquire", `{"name":7}`, 400, `name must be a string`},
 		{"POST", p + "Acquire", `{"mode":"excl"}`, 400, `"field":"mode"`},
+		{"POST", p + "Acquire", `{"poll":1}`, 400, `"field":"poll","reason":"INVALID_FIELD"`},
+		{"POST", p + "KeepAlive", `{"holds":["x"]}`, 400, `"field":"holds"`},
+		{"POST", p + "KeepAlive", `{"holds":[{"name":"x","token":-1}]}`, 400, `holds entry 0: token must be`},
 		{"POST", p + "Acquire", `{"tier":1}`, 400, `"field":"tier"`},
 		{"POST", p + "Acquire", `{"wait_ms":30001}`, 400, `wait_ms must be a whole number, 0 to 30000 over HTTP (is 30001)`},
 		{"POST", p + "Acquire", `{"wait_ms":-1}`, 400, `wait_ms must be a whole number, 0 to 30000 over HTTP (is -1)`},
@@ -157,7 +160,8 @@ func TestErrorOfTheService(t *testing.T) {
 		&lockv1.ErrorDetail{Reason: "TOKEN_NOT_CURRENT", Field: "token", RetryAfterMs: 1500})
 	h := New(Config{Service: &fake{err: st.Err()}})
 	code, body, head := do(t, h, "POST", "/v1/LockService/Release", `{"name":"x","token":1}`)
-	if code != 400 || body != `{"error":{"code":"FAILED_PRECONDITION","message":"the token is not current","field":"token"}}` {
+	if code != 400 || body != `{"error":{"code":"FAILED_PRECONDITION","message":"the token is not current","field":"token",`+
+		`"reason":"TOKEN_NOT_CURRENT","retry_after_ms":1500}}` {
 		t.Errorf("%d %s", code, body)
 	}
 	if head.Get("Retry-After") != "2" {

@@ -6,8 +6,8 @@ import (
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 )
 
-// The JSON shapes of requests and answers. No field of an answer is ever left
-// out.
+// The JSON shapes of requests and answers. No field of an answer is left
+// out, unless it belongs to an option that the request did not use.
 
 type emptyJSON struct{}
 
@@ -24,7 +24,7 @@ func openSessionOut(a *lockv1.OpenSessionResponse) any {
 }
 
 func keepAliveIn(q *lockv1.KeepAliveRequest) fields {
-	return fields{"session_id": text(&q.SessionId)}
+	return fields{"session_id": text(&q.SessionId), "holds": holdRefs(&q.Holds)}
 }
 
 type lostJSON struct {
@@ -44,13 +44,25 @@ func lostOut(ls []*lockv1.LostHold) []lostJSON {
 	return out
 }
 
+type holdJSON struct {
+	Name  string `json:"name"`
+	Token uint64 `json:"token"`
+	State string `json:"state"`
+}
+
 func keepAliveOut(a *lockv1.KeepAliveResponse) any {
+	var holds []holdJSON
+	for _, h := range a.Holds {
+		state := strings.ToLower(strings.TrimPrefix(h.State.String(), "HOLD_STATE_"))
+		holds = append(holds, holdJSON{h.Name, h.Token, state})
+	}
 	return struct {
 		Renewed     bool       `json:"renewed"`
 		LeaseForMS  uint64     `json:"lease_for_ms"`
 		Lost        []lostJSON `json:"lost"`
 		LostUnnamed uint64     `json:"lost_unnamed"`
-	}{a.Renewed, a.LeaseForMs, lostOut(a.Lost), a.LostUnnamed}
+		Holds       []holdJSON `json:"holds,omitempty"`
+	}{a.Renewed, a.LeaseForMs, lostOut(a.Lost), a.LostUnnamed, holds}
 }
 
 func closeSessionIn(q *lockv1.CloseSessionRequest) fields {
@@ -60,22 +72,28 @@ func closeSessionIn(q *lockv1.CloseSessionRequest) fields {
 func acquireIn(q *lockv1.AcquireRequest) fields {
 	return fields{"session_id": text(&q.SessionId), "name": text(&q.Name), "mode": mode(&q.Mode), "tier": tier(&q.Tier),
 		"permits": optU32(&q.Permits, permitsBounds), "limit": optU32(&q.Limit, permitsBounds), "wait_ms": optU64(&q.WaitMs, waitBounds),
-		"lock_delay_ms": optU64(&q.LockDelayMs, delayBounds), "request_id": text(&q.RequestId)}
+		"lock_delay_ms": optU64(&q.LockDelayMs, delayBounds), "request_id": text(&q.RequestId), "poll": boolean(&q.Poll)}
 }
 
-func acquireOut(a *lockv1.AcquireResponse) any {
+func acquireOut(a *lockv1.AcquireResponse, poll bool) any {
+	var queued *bool
+	if poll {
+		queued = &a.Queued
+	}
 	if !a.Granted {
 		return struct {
 			Granted bool   `json:"granted"`
 			Holder  string `json:"holder"`
-		}{false, first(a.Holders).GetClient()}
+			Queued  *bool  `json:"queued,omitempty"`
+		}{false, first(a.Holders).GetClient(), queued}
 	}
 	return struct {
 		Granted      bool   `json:"granted"`
 		Token        uint64 `json:"token"`
 		LeaseUntilMS int64  `json:"lease_until_ms"`
 		LeaseForMS   uint64 `json:"lease_for_ms"`
-	}{true, a.Token, a.LeaseUntilUnixMs, a.LeaseForMs}
+		Queued       *bool  `json:"queued,omitempty"`
+	}{true, a.Token, a.LeaseUntilUnixMs, a.LeaseForMs, queued}
 }
 
 func releaseIn(q *lockv1.ReleaseRequest) fields {
@@ -226,5 +244,6 @@ func revokeSessionOut(a *lockv1.RevokeSessionResponse) any {
 		WaitsEnded    uint64     `json:"waits_ended"`
 		Shards        uint32     `json:"shards"`
 		Released      []lostJSON `json:"released"`
-	}{a.HoldsReleased, a.Client, a.WaitsEnded, a.Shards, lostOut(a.Released)}
+		Unreachable   []uint32   `json:"unreachable_shards"`
+	}{a.HoldsReleased, a.Client, a.WaitsEnded, a.Shards, lostOut(a.Released), append([]uint32{}, a.UnreachableShards...)}
 }

@@ -4,7 +4,7 @@
 // Format: "s_" + base64url(payload || MAC), without padding.
 //
 //	payload = version 1 (1 byte) | session id (16) | TTL in ms (uvarint) |
-//	          wall clock of opening in ms (uvarint) |
+//	          home shard and registration (uvarint each; 0 for a stream) |
 //	          client name (uvarint length, bytes) |
 //	          cluster ID (uvarint length, bytes) |
 //	          identity that opened it (uvarint length, bytes; empty for now)
@@ -65,7 +65,8 @@ func (c *Codec) Mint(id core.Identity) string {
 	b = append(b, version)
 	b = append(b, id.Session[:]...)
 	b = binary.AppendUvarint(b, uint64(id.TTL/time.Millisecond))
-	b = binary.AppendUvarint(b, uint64(max(id.OpenedMS, 0)))
+	b = binary.AppendUvarint(b, uint64(id.Home.Shard))
+	b = binary.AppendUvarint(b, id.Home.Registration)
 	b = binary.AppendUvarint(b, uint64(len(id.Client)))
 	b = append(b, id.Client...)
 	b = binary.AppendUvarint(b, uint64(len(id.Cluster)))
@@ -110,7 +111,7 @@ func (c *Codec) Verify(s string) (core.Identity, error) {
 	}
 	copy(id.Session[:], b[1:])
 	b = b[17:]
-	var n [2]uint64
+	var n [3]uint64
 	for i := range n {
 		v, k := binary.Uvarint(b)
 		if k <= 0 {
@@ -118,7 +119,7 @@ func (c *Codec) Verify(s string) (core.Identity, error) {
 		}
 		n[i], b = v, b[k:]
 	}
-	id.TTL, id.OpenedMS = time.Duration(n[0])*time.Millisecond, int64(n[1])
+	id.TTL, id.Home = time.Duration(n[0])*time.Millisecond, core.Home{Shard: shard.ID(n[1]), Registration: n[2]}
 	for _, field := range []*string{&id.Client, &id.Cluster} {
 		size, k := binary.Uvarint(b)
 		if k <= 0 || size > uint64(len(b)-k) {

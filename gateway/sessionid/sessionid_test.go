@@ -11,7 +11,8 @@ import (
 
 func TestRoundTripAndRefusals(t *testing.T) {
 	c := New([]byte("k1"))
-	id := core.Identity{Session: [16]byte{1, 2, 15: 9}, TTL: 10 * time.Second, Client: "payouts-worker-17", OpenedMS: 1790000000000}
+	id := core.Identity{Session: [16]byte{1, 2, 15: 9}, TTL: 10 * time.Second, Client: "payouts-worker-17"}
+	id.Home = core.Home{Shard: 7, Registration: 1790000000000}
 	id.Cluster = "00112233445566778899aabbccddeeff"
 	s := c.Mint(id)
 	got, err := c.Verify(s)

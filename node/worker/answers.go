@@ -59,6 +59,9 @@ func (r *replica) answer(p *proposal, o *op, res *shard.Result) {
 			Registration: uint64(res.Registration), Epoch: res.Epoch, Attachment: res.Attachment}}
 	case shard.KindCancel, shard.KindRelease:
 		resp.Result = &nodev1.Response_Done{Done: &nodev1.Done{}}
+	case shard.KindUpdateLinks:
+		left, _ := r.leases.Remaining(o.reg, int64(p.at))
+		resp.Result = &nodev1.Response_UpdateLinks{UpdateLinks: &nodev1.UpdateLinksResult{LeaseMs: uint64(left / ms)}}
 	case shard.KindClose:
 		resp.Result = &nodev1.Response_Close{Close: &nodev1.CloseResult{HoldsReleased: uint64(res.Ended),
 			Client: res.Client, WaitsEnded: uint64(res.Waits), Lost: lostHolds(res.Lost, shard.ReasonRevoked, res.By, res.Why),
@@ -235,7 +238,7 @@ func (r *replica) failure(o *op, res *shard.Result) *lockv1.Failure {
 		if o.acq.Seq != 0 {
 			field = "seq"
 		}
-		f = fail(codes.InvalidArgument, ReasonReused, "%s is that of an acquire that asked for something else (name, mode, permits, limit, wait_ms, lock_delay_ms)", field)
+		f = fail(codes.InvalidArgument, ReasonReused, "%s is that of an acquire that asked for something else (name, mode, permits, limit, wait_ms, lock_delay_ms, poll)", field)
 		f.Detail.Field, f.Detail.Rule = field, "must not be used for two acquires"
 	case shard.StatusNotOwner:
 		f = fail(codes.FailedPrecondition, ReasonNotOwner, "shard %d does not own the name", r.shard)
@@ -273,6 +276,8 @@ func (r *replica) failure(o *op, res *shard.Result) *lockv1.Failure {
 func sessionEnded(res *shard.Result) *lockv1.Failure {
 	how := "it expired, since no renewal came in time"
 	switch res.Reason {
+	case shard.ReasonNone:
+		how = "it expired, or was closed or revoked"
 	case shard.ReasonClosed:
 		how = "it was closed"
 	case shard.ReasonRevoked:

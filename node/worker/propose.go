@@ -48,7 +48,7 @@ type proposal struct {
 }
 
 func cost(c *shard.Command) int {
-	n := 96 + len(c.Name) + len(c.Client) + len(c.By) + len(c.Why) + 24*len(c.Handover)
+	n := 96 + len(c.Name) + len(c.Client) + len(c.By) + len(c.Why) + 24*len(c.Handover) + 16*len(c.Links)
 	if h := c.Handoff; h != nil {
 		n += len(h.Data) + 24*len(h.Left) + len(h.Selector.Prefix)
 		for _, x := range h.Selector.Excluded {

@@ -97,10 +97,6 @@ func (w *Worker) locate(s StreamID, id uint64, q *nodev1.Locate) {
 		return
 	}
 	copy(l.session[:], q.SessionId)
-	if q.Applied {
-		w.locateApplied(l, q)
-		return
-	}
 	for _, r := range w.replicas {
 		switch {
 		case r.m == nil || !r.initialised():
@@ -214,9 +210,9 @@ func (r *replica) serve(it *readItem) {
 		return
 	case it.loc != nil:
 		if v, ok := r.m.Lookup(it.loc.session); ok {
-			it.loc.live(r, &v)
+			it.loc.res.Located = append(it.loc.res.Located, &nodev1.Located{
+				Shard: uint32(r.shard), Registration: uint64(v.Registration), Epoch: v.Epoch, Attachment: v.Attachment})
 		}
-		it.loc.ended(r)
 		if it.loc.left--; it.loc.left == 0 {
 			it.loc.done(r.w)
 		}
@@ -236,6 +232,8 @@ func (r *replica) serve(it *readItem) {
 		}
 		resp.Result = &nodev1.Response_CheckToken{CheckToken: &lockv1.CheckTokenResponse{
 			Current: r.m.CheckToken(op.CheckToken.Name, shard.Token(op.CheckToken.Token))}}
+	case *nodev1.Request_Probe:
+		r.serveProbe(op.Probe, it.reg, resp)
 	case *nodev1.Request_List:
 		r.beginList(it.stream, it.req.Id, op.List)
 		return

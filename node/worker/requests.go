@@ -39,6 +39,10 @@ func (w *Worker) request(q *arrival) {
 		w.refuse(q.Stream, req.GetId(), f, &nodev1.LeaderHint{Shard: req.GetShard()})
 		return
 	}
+	if req.GetProbe() != nil {
+		r.admitProbe(q.Stream, req)
+		return
+	}
 	if isRead(req) {
 		r.admitRead(q.Stream, req)
 		return
@@ -90,7 +94,10 @@ func command(req *nodev1.Request, c *shard.Command) *lockv1.Failure {
 			return invalid("client", "must be 1 to 256 bytes of UTF-8 without control characters")
 		}
 		copy(c.Session[:], q.SessionId)
+		c.Home = q.Home
 		return nil
+	case *nodev1.Request_UpdateLinks:
+		return updateLinksCommand(op.UpdateLinks, c)
 	case *nodev1.Request_Acquire:
 		return acquireCommand(op.Acquire, c)
 	case *nodev1.Request_Cancel:
@@ -155,7 +162,7 @@ func checkWords(c *shard.Command) *lockv1.Failure {
 
 func acquireCommand(q *nodev1.Acquire, c *shard.Command) *lockv1.Failure {
 	c.Kind, c.Name, c.Mode = shard.KindAcquire, q.Name, shard.Mode(q.Mode)
-	c.Wait, c.LockDelay = int64(q.WaitMs)*ms, int64(q.LockDelayMs)*ms
+	c.Wait, c.LockDelay, c.Poll = int64(q.WaitMs)*ms, int64(q.LockDelayMs)*ms, q.Poll
 	acting(q.Acting, c)
 	if f := checkRegistration(c); f != nil {
 		return f

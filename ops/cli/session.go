@@ -101,6 +101,11 @@ func newSessionRevoke(a *app) *cobra.Command {
 		if err != nil {
 			return err
 		}
+		if len(r.UnreachableShards) > 0 {
+			return &Error{Kind: Unreachable, Next: "the same command again once those shards are available",
+				Err: fmt.Errorf("session revoked in part: %s freed, but shards %v did not respond and may have more",
+					plural(int(r.HoldsReleased), "hold"), r.UnreachableShards)}
+		}
 		a.sayf("session ended; %s freed", plural(int(r.HoldsReleased), "hold"))
 		return nil
 	}

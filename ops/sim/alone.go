@@ -58,8 +58,7 @@ func (w *World) regionsAlone() {
 	w.Run(stay + w.upTo(5*second))
 }
 
-// askOwn lets a client ask again and again for names that its region has. A session of
-// unary calls is looked up when it is used first, also in regions that don't answer.
+// askOwn lets a client ask again and again for names that its region has.
 func (w *World) askOwn(c *Client, until, within Time) {
 	if w.now >= until || c.Session == nil && c.un == nil {
 		return
@@ -74,7 +73,7 @@ func (w *World) askOwn(c *Client, until, within Time) {
 			q.Wait = Wait
 			c.Session.Acquire(q).granted = func(g *Grant) { granted(); g.Release() }
 		} else {
-			limit += second + 4*w.farthest()
+			limit += second
 			c.un.patience = limit
 			h := c.un.acquire(q, true)
 			h.granted = func(h *unaryHold) { granted(); h.release() }

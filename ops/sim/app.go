@@ -184,22 +184,34 @@ func (c *Client) unaryWork(l *Load) {
 	u := c.un
 	switch {
 	case u == nil:
-		c.openUnary(w.ttl(l))
+		c.openUnary(w.ttl(l)).roams = w.rng.IntN(2) == 0
 	case u.id == "" || len(u.holds) >= 4:
 	case w.chance(l.Reopen):
 		u.close()
 	default:
 		r := w.someRequest(l)
 		r.Wait = min(r.Wait, 3*second)
-		h := u.acquire(r, w.rng.IntN(4) > 0)
+		ownID, polls := w.rng.IntN(4) > 0, 0
+		if ownID && w.rng.IntN(3) == 0 {
+			polls = 1 + w.rng.IntN(4)
+		}
+		h := u.request(r, ownID, polls)
+		h.named = w.rng.IntN(3) == 0
 		h.granted = func(h *unaryHold) {
 			hold := w.exp(l.HoldFor)
+			if w.chance(l.LongHold) {
+				hold += 2 * u.ttl
+			}
 			if h.req.Mode == lockv1.Mode_MODE_EXCLUSIVE {
 				c.p.later(w.upTo(hold), func() {
 					if h.belief && c.p.local() < h.until {
 						c.write(h.req.Name, h.token)
 					}
 				})
+			}
+			if h.req.Mode == lockv1.Mode_MODE_EXCLUSIVE && w.rng.IntN(30) == 0 {
+				c.p.later(hold, h.freeze)
+				return
 			}
 			c.p.later(hold, h.release)
 		}

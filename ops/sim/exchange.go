@@ -179,7 +179,6 @@ func (s *nodeStream) join(r *nodev1.Response) *nodev1.Response {
 		sum := l.sum.GetLocate()
 		sum.Located = append(sum.Located, r.GetLocate().GetLocated()...)
 		sum.Elsewhere = append(sum.Elsewhere, r.GetLocate().GetElsewhere()...)
-		sum.Ended = append(sum.Ended, r.GetLocate().GetEnded()...)
 	}
 	if l.missing--; l.missing > 0 {
 		return nil

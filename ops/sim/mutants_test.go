@@ -11,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	gwcore "github.com/mortise-lock/mortise/gateway/core"
 	"github.com/mortise-lock/mortise/node/worker"
 	"github.com/mortise-lock/mortise/placement"
 	"github.com/mortise-lock/mortise/sdk/core"
@@ -25,7 +26,7 @@ var (
 // TestMutants switches known bugs on, one at a time: each must be found.
 func TestMutants(t *testing.T) {
 	all := map[string][]*bool{"reused replica id": {&mutantReusedReplica}}
-	for _, m := range []map[string]*bool{shard.Mutants, worker.Mutants, core.Mutants, placement.Mutants} {
+	for _, m := range []map[string]*bool{shard.Mutants, worker.Mutants, core.Mutants, placement.Mutants, gwcore.Mutants} {
 		for name, m := range m { // some need both sides
 			all[name] = append(all[name], m)
 		}

@@ -145,7 +145,7 @@ func (c *Client) Revoke(id, client string) {
 	w.record(history.Event{Kind: history.Invoke, Client: c.Index, Node: -1, Op: history.Revoke, Call: call, Session: client})
 	c.unary(c.someGateway(), &lockv1.RevokeSessionRequest{Id: id, Reason: "the simulator says so"}, 3*second, func(resp any, f *lockv1.Failure) {
 		e := history.Event{Kind: history.Return, Client: c.Index, Node: -1, Op: history.Revoke, Call: call, Session: client}
-		if f == nil {
+		if f == nil && len(resp.(*lockv1.RevokeSessionResponse).UnreachableShards) == 0 {
 			e.Outcome = history.OK
 		}
 		w.record(e)

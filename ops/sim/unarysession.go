@@ -7,6 +7,7 @@ import (
 	"github.com/mortise-lock/mortise/ops/history"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"github.com/mortise-lock/mortise/sdk/core"
+	"github.com/mortise-lock/mortise/shard"
 	"google.golang.org/grpc/codes"
 )
 
@@ -22,6 +23,7 @@ type unarySession struct {
 	holds []*unaryHold
 	over  bool
 	gw    int
+	roams bool // sends each KeepAlive to the next gateway
 	// patience is how much longer than its wait an acquire may take before the client
 	// gives up; 0: that is drawn for each.
 	patience Time
@@ -42,6 +44,8 @@ type unaryHold struct {
 	token      uint64
 	until      Time // on the client's clock
 	gotAt      Time // on the client's clock
+	named      bool // in KeepAlives
+	polls      int  // left before the client stops polling without a Cancel
 	belief     bool
 	over       bool // given back or given up: later answers are the past
 	granted    func(*unaryHold)
@@ -56,15 +60,18 @@ func (u *unarySession) gateway() *gateway { return u.c.gws[u.gw%len(u.c.gws)] }
 // openUnary begins a session by unary calls.
 func (c *Client) openUnary(ttl Time) *unarySession {
 	w := c.w
-	c.sessions++
-	u := &unarySession{c: c, w: w, Name: fmt.Sprintf("u%d.%d", c.Index, c.sessions), ttl: ttl, inc: c.p.inc, gw: w.rng.IntN(len(c.gws))}
+	u := &unarySession{c: c, w: w, ttl: ttl, inc: c.p.inc, gw: w.rng.IntN(len(c.gws))}
 	c.un = u
-	w.record(history.Event{Kind: history.SessionOpened, Client: c.Index, Node: -1, Session: u.Name, TTL: history.Time(ttl)})
 	u.open()
 	return u
 }
 
 func (u *unarySession) open() {
+	// An attempt without a response may have opened a session too, so each gets its own name.
+	u.c.sessions++
+	u.Name = fmt.Sprintf("u%d.%d", u.c.Index, u.c.sessions)
+	u.w.record(history.Event{Kind: history.SessionOpened, Client: u.c.Index, Node: -1, Session: u.Name,
+		TTL: history.Time(u.ttl)})
 	ms := uint64(u.ttl / ms)
 	u.c.unary(u.gateway(), &lockv1.OpenSessionRequest{Client: u.Name, TtlMs: &ms}, 2*second, func(resp any, f *lockv1.Failure) {
 		if !u.live() {
@@ -76,7 +83,11 @@ func (u *unarySession) open() {
 			return
 		}
 		u.gw++
-		u.c.p.later(200_000_000, u.open)
+		u.c.p.later(200_000_000, func() {
+			if u.live() {
+				u.open()
+			}
+		})
 	})
 }
 
@@ -89,7 +100,17 @@ func (u *unarySession) keepAlive() {
 	}
 	sent := u.c.p.local()
 	u.w.stats.KeepAlives++
-	u.c.unary(u.gateway(), &lockv1.KeepAliveRequest{SessionId: u.id}, u.ttl/3, func(resp any, f *lockv1.Failure) {
+	q := &lockv1.KeepAliveRequest{SessionId: u.id}
+	var named []*unaryHold
+	for _, h := range u.holds {
+		if h.token != 0 && h.named {
+			named, q.Holds = append(named, h), append(q.Holds, &lockv1.HoldRef{Name: h.req.Name, Token: h.token})
+		}
+	}
+	if u.roams {
+		u.gw++
+	}
+	u.c.unary(u.gateway(), q, u.ttl/3, func(resp any, f *lockv1.Failure) {
 		r, _ := resp.(*lockv1.KeepAliveResponse)
 		if u.w.tracing() {
 			u.w.note(u.c.p, fmt.Sprintf("keepalive of %s sent %v ago: %v %v", u.Name, u.c.p.local()-sent, r, f))
@@ -100,10 +121,18 @@ func (u *unarySession) keepAlive() {
 		}
 		for _, l := range r.Lost {
 			for _, h := range slices.Clone(u.holds) {
-				if h.token == l.Token {
+				if h.token == l.Token && h.req.Name == l.Name {
 					h.endBelief()
 					u.drop(h)
 				}
+			}
+		}
+		for i, h := range named {
+			switch r.Holds[i].State {
+			case lockv1.HoldState_HOLD_STATE_HELD:
+				h.until = max(h.until, sent+Time(r.LeaseForMs)*ms-u.margin())
+			case lockv1.HoldState_HOLD_STATE_LOST:
+				h.endBelief()
 			}
 		}
 		if !r.Renewed {
@@ -126,8 +155,13 @@ func (u *unarySession) drop(h *unaryHold) {
 
 // acquire asks; unanswered calls are repeated under the same request id.
 func (u *unarySession) acquire(req core.Request, ownID bool) *unaryHold {
+	return u.request(req, ownID, 0)
+}
+
+// request is acquire with up to the given number of polls; 0 does not poll.
+func (u *unarySession) request(req core.Request, ownID bool, polls int) *unaryHold {
 	w := u.w
-	r := &lockv1.AcquireRequest{SessionId: u.id, Name: req.Name, Mode: req.Mode}
+	r := &lockv1.AcquireRequest{SessionId: u.id, Name: req.Name, Mode: req.Mode, Poll: polls > 0}
 	if ownID {
 		r.RequestId = w.newRequestID()
 	}
@@ -138,7 +172,10 @@ func (u *unarySession) acquire(req core.Request, ownID bool) *unaryHold {
 		ms := uint64(req.Wait / ms)
 		r.WaitMs = &ms
 	}
-	h := &unaryHold{u: u, req: r, call: w.newCall(), wait: req.Wait}
+	h := &unaryHold{u: u, req: r, call: w.newCall(), wait: req.Wait, polls: polls}
+	if r.Poll {
+		req.Wait = Wait
+	}
 	h.account = w.opens(u.Name, req.Name, h.call)
 	u.holds = append(u.holds, h)
 	w.stats.Ops++
@@ -154,7 +191,7 @@ func (h *unaryHold) ask() {
 	sent := u.c.p.local()
 	h.tries++
 	r := &lockv1.AcquireRequest{SessionId: h.req.SessionId, Name: h.req.Name, Mode: h.req.Mode, Permits: h.req.Permits, Limit: h.req.Limit,
-		WaitMs: h.req.WaitMs, RequestId: h.req.RequestId}
+		WaitMs: h.req.WaitMs, RequestId: h.req.RequestId, Poll: h.req.Poll}
 	patience := u.patience
 	if patience == 0 {
 		patience = 2*second + u.w.upTo(4*second)
@@ -168,6 +205,10 @@ func (h *unaryHold) answered(sent Time, resp any, f *lockv1.Failure) {
 		return
 	}
 	if r, ok := resp.(*lockv1.AcquireResponse); ok && f == nil {
+		if r.Queued {
+			h.queued()
+			return
+		}
 		if !r.Granted {
 			h.finish(history.Busy)
 			h.settled()
@@ -201,7 +242,7 @@ func (h *unaryHold) answered(sent Time, resp any, f *lockv1.Failure) {
 	case codes.Code(f.Code) == codes.InvalidArgument || reason == "HOLD_OVER" || reason == "CANCELLED" || codes.Code(f.Code) == codes.ResourceExhausted:
 		// Refused; but an earlier try may have been granted and lost since.
 		o := history.Refused
-		if h.tries > 1 || reason == "HOLD_OVER" || reason == "CANCELLED" {
+		if h.tries > 1 || h.req.Poll || reason == "HOLD_OVER" || reason == "CANCELLED" {
 			o = history.OutcomeUnknown
 		}
 		h.finish(o)
@@ -227,6 +268,60 @@ func (h *unaryHold) answered(sent Time, resp any, f *lockv1.Failure) {
 		} else {
 			u.orphans++
 		}
+	}
+}
+
+// queued polls again, sometimes too late, or leaves it to the service to end the acquire.
+func (h *unaryHold) queued() {
+	u := h.u
+	h.tries--
+	if h.polls--; h.polls > 0 {
+		u.c.p.later(u.w.upTo(u.w.upTo(2*u.ttl)), func() {
+			if u.live() && !h.over {
+				h.ask()
+			}
+		})
+		return
+	}
+	h.finish(history.OutcomeUnknown)
+	u.drop(h)
+	if h.tries > 0 { // an unanswered poll may still collect the grant
+		h.cancel(0)
+	}
+}
+
+// freeze stops the session's client for good while a call waits for a lock that the session itself holds. The
+// connection stays open, so the hold expires only if the wait does not renew it.
+func (h *unaryHold) freeze() {
+	u := h.u
+	if u.live() && h.belief {
+		wait := u.acquire(exclusive(h.req.Name, hour), true)
+		h.disconnectOnceLost(u.gateway(), wait.req.RequestId, 0)
+		u.end()
+		return
+	}
+	h.release()
+}
+
+// disconnectOnceLost ends a frozen client's waiting call once its hold is gone, because the call would then rightly
+// keep the session alive. It keeps looking for a while, since the call may reach the gateway late.
+func (h *unaryHold) disconnectOnceLost(g *gateway, requestID string, sinceLost Time) {
+	w := h.u.w
+	held := slices.ContainsFunc(w.locks(), func(id shard.ID) bool {
+		n := w.leader(id)
+		return n != nil && n.loopOf(id).w.Machine(id).CheckToken(h.req.Name, shard.Token(h.token))
+	})
+	if !held {
+		sinceLost += second
+		for _, c := range g.calls {
+			if q, ok := c.req.(*lockv1.AcquireRequest); ok && q.RequestId == requestID {
+				g.callLeft(c.call)
+				return
+			}
+		}
+	}
+	if sinceLost < 600*second {
+		w.after(second, func() { h.disconnectOnceLost(g, requestID, sinceLost) })
 	}
 }
 

@@ -276,6 +276,61 @@ func (EndReason) EnumDescriptor() ([]byte, []int) {
 	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{3}
 }
 
+type HoldState int32
+
+const (
+	HoldState_HOLD_STATE_UNSPECIFIED HoldState = 0
+	// Renewed for lease_for_ms, even if renewed is false.
+	HoldState_HOLD_STATE_HELD HoldState = 1
+	// The session does not have this hold, or has ended.
+	HoldState_HOLD_STATE_LOST HoldState = 2
+	// The lock's shard did not respond in time. The previous lease still applies.
+	HoldState_HOLD_STATE_UNKNOWN HoldState = 3
+)
+
+// Enum value maps for HoldState.
+var (
+	HoldState_name = map[int32]string{
+		0: "HOLD_STATE_UNSPECIFIED",
+		1: "HOLD_STATE_HELD",
+		2: "HOLD_STATE_LOST",
+		3: "HOLD_STATE_UNKNOWN",
+	}
+	HoldState_value = map[string]int32{
+		"HOLD_STATE_UNSPECIFIED": 0,
+		"HOLD_STATE_HELD":        1,
+		"HOLD_STATE_LOST":        2,
+		"HOLD_STATE_UNKNOWN":     3,
+	}
+)
+
+func (x HoldState) Enum() *HoldState {
+	p := new(HoldState)
+	*p = x
+	return p
+}
+
+func (x HoldState) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (HoldState) Descriptor() protoreflect.EnumDescriptor {
+	return file_mortise_lock_v1_lock_proto_enumTypes[4].Descriptor()
+}
+
+func (HoldState) Type() protoreflect.EnumType {
+	return &file_mortise_lock_v1_lock_proto_enumTypes[4]
+}
+
+func (x HoldState) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use HoldState.Descriptor instead.
+func (HoldState) EnumDescriptor() ([]byte, []int) {
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{4}
+}
+
 // Failure is an error inside a frame; unary calls carry the same as a gRPC
 // status with one ErrorDetail.
 type Failure struct {
@@ -3169,8 +3224,10 @@ func (x *OpenSessionResponse) GetTtlMs() uint64 {
 }
 
 type KeepAliveRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	SessionId     string                 `protobuf:"bytes,1,opt,name=session_id,json=sessionId,proto3" json:"session_id,omitempty"`
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	SessionId string                 `protobuf:"bytes,1,opt,name=session_id,json=sessionId,proto3" json:"session_id,omitempty"`
+	// Optional: at most 256 holds to report on individually. Holds that are not named are renewed too.
+	Holds         []*HoldRef `protobuf:"bytes,2,rep,name=holds,proto3" json:"holds,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3212,19 +3269,139 @@ func (x *KeepAliveRequest) GetSessionId() string {
 	return ""
 }
 
+func (x *KeepAliveRequest) GetHolds() []*HoldRef {
+	if x != nil {
+		return x.Holds
+	}
+	return nil
+}
+
+// HoldRef identifies a hold by its lock's name and the token of its grant.
+type HoldRef struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Token         uint64                 `protobuf:"varint,2,opt,name=token,proto3" json:"token,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *HoldRef) Reset() {
+	*x = HoldRef{}
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[39]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *HoldRef) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*HoldRef) ProtoMessage() {}
+
+func (x *HoldRef) ProtoReflect() protoreflect.Message {
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[39]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use HoldRef.ProtoReflect.Descriptor instead.
+func (*HoldRef) Descriptor() ([]byte, []int) {
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{39}
+}
+
+func (x *HoldRef) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *HoldRef) GetToken() uint64 {
+	if x != nil {
+		return x.Token
+	}
+	return 0
+}
+
+// HoldStatus is the result for one HoldRef.
+type HoldStatus struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Token         uint64                 `protobuf:"varint,2,opt,name=token,proto3" json:"token,omitempty"`
+	State         HoldState              `protobuf:"varint,3,opt,name=state,proto3,enum=mortise.lock.v1.HoldState" json:"state,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *HoldStatus) Reset() {
+	*x = HoldStatus{}
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[40]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *HoldStatus) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*HoldStatus) ProtoMessage() {}
+
+func (x *HoldStatus) ProtoReflect() protoreflect.Message {
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[40]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use HoldStatus.ProtoReflect.Descriptor instead.
+func (*HoldStatus) Descriptor() ([]byte, []int) {
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{40}
+}
+
+func (x *HoldStatus) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *HoldStatus) GetToken() uint64 {
+	if x != nil {
+		return x.Token
+	}
+	return 0
+}
+
+func (x *HoldStatus) GetState() HoldState {
+	if x != nil {
+		return x.State
+	}
+	return HoldState_HOLD_STATE_UNSPECIFIED
+}
+
 type KeepAliveResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// True only if every shard that holds something for the session renewed, and
-	// no shard is told for the first time to have lost all that it held for it.
+	// True only if every hold granted before the request was sent is renewed or listed in lost, every named hold is
+	// HELD, and no loss is reported for the first time. A Release without session_id is listed in lost but does not
+	// clear this field, because holders use that form themselves; name a hold to detect it.
 	Renewed bool `protobuf:"varint,1,opt,name=renewed,proto3" json:"renewed,omitempty"`
 	// The smallest lease over the shards that renewed, counted from the sending of
 	// the request. 0 if none did.
 	LeaseForMs uint64 `protobuf:"varint,2,opt,name=lease_for_ms,json=leaseForMs,proto3" json:"lease_for_ms,omitempty"`
-	// Holds that ended otherwise than by the session's own act. Each gateway tells
-	// a loss by the first KeepAlive that comes to it, and again by all others in
-	// the TTL after that, since an answer may get lost: go by the tokens. (One
-	// that had nothing to do with the session in that shard tells it within ten
-	// TTLs.) Remembered are losses by the end of a registration for 15 minutes
+	// Holds that ended otherwise than by the session's own act. A loss is reported by every KeepAlive
+	// for at least one TTL after its first report, since a response may get lost: go by the tokens.
+	// Remembered are losses by the end of a registration for 15 minutes
 	// (see CloseSession), and others, of a registration that lives, as long as it
 	// lives, the last 128 of them.
 	// A session that has ended is told what it lost by that for as long as it is
@@ -3233,14 +3410,16 @@ type KeepAliveResponse struct {
 	Lost []*LostHold `protobuf:"bytes,3,rep,name=lost,proto3" json:"lost,omitempty"`
 	// Lost holds that are not named: a registration that ended with more than
 	// 1,024 holds only counts them.
-	LostUnnamed   uint64 `protobuf:"varint,4,opt,name=lost_unnamed,json=lostUnnamed,proto3" json:"lost_unnamed,omitempty"`
+	LostUnnamed uint64 `protobuf:"varint,4,opt,name=lost_unnamed,json=lostUnnamed,proto3" json:"lost_unnamed,omitempty"`
+	// One entry for each hold of the request, in the same order.
+	Holds         []*HoldStatus `protobuf:"bytes,5,rep,name=holds,proto3" json:"holds,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *KeepAliveResponse) Reset() {
 	*x = KeepAliveResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[39]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3252,7 +3431,7 @@ func (x *KeepAliveResponse) String() string {
 func (*KeepAliveResponse) ProtoMessage() {}
 
 func (x *KeepAliveResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[39]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3265,7 +3444,7 @@ func (x *KeepAliveResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeepAliveResponse.ProtoReflect.Descriptor instead.
 func (*KeepAliveResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{39}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *KeepAliveResponse) GetRenewed() bool {
@@ -3296,6 +3475,13 @@ func (x *KeepAliveResponse) GetLostUnnamed() uint64 {
 	return 0
 }
 
+func (x *KeepAliveResponse) GetHolds() []*HoldStatus {
+	if x != nil {
+		return x.Holds
+	}
+	return nil
+}
+
 type CloseSessionRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	SessionId     string                 `protobuf:"bytes,1,opt,name=session_id,json=sessionId,proto3" json:"session_id,omitempty"`
@@ -3305,7 +3491,7 @@ type CloseSessionRequest struct {
 
 func (x *CloseSessionRequest) Reset() {
 	*x = CloseSessionRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[40]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3317,7 +3503,7 @@ func (x *CloseSessionRequest) String() string {
 func (*CloseSessionRequest) ProtoMessage() {}
 
 func (x *CloseSessionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[40]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3330,7 +3516,7 @@ func (x *CloseSessionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CloseSessionRequest.ProtoReflect.Descriptor instead.
 func (*CloseSessionRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{40}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *CloseSessionRequest) GetSessionId() string {
@@ -3348,7 +3534,7 @@ type CloseSessionResponse struct {
 
 func (x *CloseSessionResponse) Reset() {
 	*x = CloseSessionResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[41]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3360,7 +3546,7 @@ func (x *CloseSessionResponse) String() string {
 func (*CloseSessionResponse) ProtoMessage() {}
 
 func (x *CloseSessionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[41]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3373,7 +3559,7 @@ func (x *CloseSessionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CloseSessionResponse.ProtoReflect.Descriptor instead.
 func (*CloseSessionResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{41}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{43}
 }
 
 type AcquireRequest struct {
@@ -3394,14 +3580,18 @@ type AcquireRequest struct {
 	// under an id of the caller's own: when the connection breaks or the call runs
 	// out of time, it may hold or wait all the same; repeat or Cancel it. Without a
 	// request_id a connection that breaks cancels what it asked for.
-	RequestId     string `protobuf:"bytes,9,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
+	RequestId string `protobuf:"bytes,9,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
+	// Stay in the queue when wait_ms has passed, and respond with queued. Repeat the request to keep the position or
+	// collect the grant; only wait_ms may differ. Requires request_id. The wait, or an uncollected grant, ends one TTL
+	// after the last request's wait_ms has passed. A wait lasts at most a day.
+	Poll          bool `protobuf:"varint,10,opt,name=poll,proto3" json:"poll,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *AcquireRequest) Reset() {
 	*x = AcquireRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[42]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3413,7 +3603,7 @@ func (x *AcquireRequest) String() string {
 func (*AcquireRequest) ProtoMessage() {}
 
 func (x *AcquireRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[42]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3426,7 +3616,7 @@ func (x *AcquireRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AcquireRequest.ProtoReflect.Descriptor instead.
 func (*AcquireRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{42}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *AcquireRequest) GetSessionId() string {
@@ -3492,6 +3682,13 @@ func (x *AcquireRequest) GetRequestId() string {
 	return ""
 }
 
+func (x *AcquireRequest) GetPoll() bool {
+	if x != nil {
+		return x.Poll
+	}
+	return false
+}
+
 type AcquireResponse struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Granted bool                   `protobuf:"varint,1,opt,name=granted,proto3" json:"granted,omitempty"`
@@ -3503,14 +3700,16 @@ type AcquireResponse struct {
 	// Present holders when not granted.
 	Holders []*Holder `protobuf:"bytes,5,rep,name=holders,proto3" json:"holders,omitempty"`
 	// Whether the token is ordered (strict tier).
-	Fenced        bool `protobuf:"varint,6,opt,name=fenced,proto3" json:"fenced,omitempty"`
+	Fenced bool `protobuf:"varint,6,opt,name=fenced,proto3" json:"fenced,omitempty"`
+	// With poll: not granted yet, and still in the queue.
+	Queued        bool `protobuf:"varint,7,opt,name=queued,proto3" json:"queued,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *AcquireResponse) Reset() {
 	*x = AcquireResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[43]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3522,7 +3721,7 @@ func (x *AcquireResponse) String() string {
 func (*AcquireResponse) ProtoMessage() {}
 
 func (x *AcquireResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[43]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3535,7 +3734,7 @@ func (x *AcquireResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AcquireResponse.ProtoReflect.Descriptor instead.
 func (*AcquireResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{43}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *AcquireResponse) GetGranted() bool {
@@ -3580,6 +3779,13 @@ func (x *AcquireResponse) GetFenced() bool {
 	return false
 }
 
+func (x *AcquireResponse) GetQueued() bool {
+	if x != nil {
+		return x.Queued
+	}
+	return false
+}
+
 type ReleaseRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
@@ -3595,7 +3801,7 @@ type ReleaseRequest struct {
 
 func (x *ReleaseRequest) Reset() {
 	*x = ReleaseRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[44]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3607,7 +3813,7 @@ func (x *ReleaseRequest) String() string {
 func (*ReleaseRequest) ProtoMessage() {}
 
 func (x *ReleaseRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[44]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3620,7 +3826,7 @@ func (x *ReleaseRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReleaseRequest.ProtoReflect.Descriptor instead.
 func (*ReleaseRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{44}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *ReleaseRequest) GetName() string {
@@ -3659,7 +3865,7 @@ type ReleaseResponse struct {
 
 func (x *ReleaseResponse) Reset() {
 	*x = ReleaseResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[45]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3671,7 +3877,7 @@ func (x *ReleaseResponse) String() string {
 func (*ReleaseResponse) ProtoMessage() {}
 
 func (x *ReleaseResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[45]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3684,7 +3890,7 @@ func (x *ReleaseResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReleaseResponse.ProtoReflect.Descriptor instead.
 func (*ReleaseResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{45}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{47}
 }
 
 type CancelRequest struct {
@@ -3698,7 +3904,7 @@ type CancelRequest struct {
 
 func (x *CancelRequest) Reset() {
 	*x = CancelRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[46]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3710,7 +3916,7 @@ func (x *CancelRequest) String() string {
 func (*CancelRequest) ProtoMessage() {}
 
 func (x *CancelRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[46]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3723,7 +3929,7 @@ func (x *CancelRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelRequest.ProtoReflect.Descriptor instead.
 func (*CancelRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{46}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *CancelRequest) GetSessionId() string {
@@ -3755,7 +3961,7 @@ type CancelResponse struct {
 
 func (x *CancelResponse) Reset() {
 	*x = CancelResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[47]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3767,7 +3973,7 @@ func (x *CancelResponse) String() string {
 func (*CancelResponse) ProtoMessage() {}
 
 func (x *CancelResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[47]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3780,7 +3986,7 @@ func (x *CancelResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelResponse.ProtoReflect.Descriptor instead.
 func (*CancelResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{47}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{49}
 }
 
 type DescribeRequest struct {
@@ -3792,7 +3998,7 @@ type DescribeRequest struct {
 
 func (x *DescribeRequest) Reset() {
 	*x = DescribeRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[48]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3804,7 +4010,7 @@ func (x *DescribeRequest) String() string {
 func (*DescribeRequest) ProtoMessage() {}
 
 func (x *DescribeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[48]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3817,7 +4023,7 @@ func (x *DescribeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DescribeRequest.ProtoReflect.Descriptor instead.
 func (*DescribeRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{48}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *DescribeRequest) GetName() string {
@@ -3847,7 +4053,7 @@ type DescribeResponse struct {
 
 func (x *DescribeResponse) Reset() {
 	*x = DescribeResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[49]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3859,7 +4065,7 @@ func (x *DescribeResponse) String() string {
 func (*DescribeResponse) ProtoMessage() {}
 
 func (x *DescribeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[49]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3872,7 +4078,7 @@ func (x *DescribeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DescribeResponse.ProtoReflect.Descriptor instead.
 func (*DescribeResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{49}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *DescribeResponse) GetName() string {
@@ -3946,7 +4152,7 @@ type Waiter struct {
 
 func (x *Waiter) Reset() {
 	*x = Waiter{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[50]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3958,7 +4164,7 @@ func (x *Waiter) String() string {
 func (*Waiter) ProtoMessage() {}
 
 func (x *Waiter) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[50]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3971,7 +4177,7 @@ func (x *Waiter) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Waiter.ProtoReflect.Descriptor instead.
 func (*Waiter) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{50}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *Waiter) GetClient() string {
@@ -4022,7 +4228,7 @@ type ListRequest struct {
 
 func (x *ListRequest) Reset() {
 	*x = ListRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[51]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4034,7 +4240,7 @@ func (x *ListRequest) String() string {
 func (*ListRequest) ProtoMessage() {}
 
 func (x *ListRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[51]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4047,7 +4253,7 @@ func (x *ListRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRequest.ProtoReflect.Descriptor instead.
 func (*ListRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{51}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *ListRequest) GetPrefix() string {
@@ -4087,7 +4293,7 @@ type ListResponse struct {
 
 func (x *ListResponse) Reset() {
 	*x = ListResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[52]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4099,7 +4305,7 @@ func (x *ListResponse) String() string {
 func (*ListResponse) ProtoMessage() {}
 
 func (x *ListResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[52]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4112,7 +4318,7 @@ func (x *ListResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListResponse.ProtoReflect.Descriptor instead.
 func (*ListResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{52}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *ListResponse) GetLocks() []*DescribeResponse {
@@ -4146,7 +4352,7 @@ type CheckTokenRequest struct {
 
 func (x *CheckTokenRequest) Reset() {
 	*x = CheckTokenRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[53]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4158,7 +4364,7 @@ func (x *CheckTokenRequest) String() string {
 func (*CheckTokenRequest) ProtoMessage() {}
 
 func (x *CheckTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[53]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4171,7 +4377,7 @@ func (x *CheckTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckTokenRequest.ProtoReflect.Descriptor instead.
 func (*CheckTokenRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{53}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *CheckTokenRequest) GetName() string {
@@ -4197,7 +4403,7 @@ type CheckTokenResponse struct {
 
 func (x *CheckTokenResponse) Reset() {
 	*x = CheckTokenResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[54]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4209,7 +4415,7 @@ func (x *CheckTokenResponse) String() string {
 func (*CheckTokenResponse) ProtoMessage() {}
 
 func (x *CheckTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[54]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4222,7 +4428,7 @@ func (x *CheckTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckTokenResponse.ProtoReflect.Descriptor instead.
 func (*CheckTokenResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{54}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *CheckTokenResponse) GetCurrent() bool {
@@ -4248,7 +4454,7 @@ type ForceReleaseRequest struct {
 
 func (x *ForceReleaseRequest) Reset() {
 	*x = ForceReleaseRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[55]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4260,7 +4466,7 @@ func (x *ForceReleaseRequest) String() string {
 func (*ForceReleaseRequest) ProtoMessage() {}
 
 func (x *ForceReleaseRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[55]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4273,7 +4479,7 @@ func (x *ForceReleaseRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForceReleaseRequest.ProtoReflect.Descriptor instead.
 func (*ForceReleaseRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{55}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *ForceReleaseRequest) GetName() string {
@@ -4309,7 +4515,7 @@ type ForceReleaseResponse struct {
 
 func (x *ForceReleaseResponse) Reset() {
 	*x = ForceReleaseResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[56]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4321,7 +4527,7 @@ func (x *ForceReleaseResponse) String() string {
 func (*ForceReleaseResponse) ProtoMessage() {}
 
 func (x *ForceReleaseResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[56]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4334,7 +4540,7 @@ func (x *ForceReleaseResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForceReleaseResponse.ProtoReflect.Descriptor instead.
 func (*ForceReleaseResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{56}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *ForceReleaseResponse) GetReleased() []*Holder {
@@ -4363,7 +4569,7 @@ type ListSessionsRequest struct {
 
 func (x *ListSessionsRequest) Reset() {
 	*x = ListSessionsRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[57]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4375,7 +4581,7 @@ func (x *ListSessionsRequest) String() string {
 func (*ListSessionsRequest) ProtoMessage() {}
 
 func (x *ListSessionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[57]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4388,7 +4594,7 @@ func (x *ListSessionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSessionsRequest.ProtoReflect.Descriptor instead.
 func (*ListSessionsRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{57}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *ListSessionsRequest) GetClientPrefix() string {
@@ -4419,7 +4625,7 @@ type ListSessionsResponse struct {
 
 func (x *ListSessionsResponse) Reset() {
 	*x = ListSessionsResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[58]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4431,7 +4637,7 @@ func (x *ListSessionsResponse) String() string {
 func (*ListSessionsResponse) ProtoMessage() {}
 
 func (x *ListSessionsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[58]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4444,7 +4650,7 @@ func (x *ListSessionsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSessionsResponse.ProtoReflect.Descriptor instead.
 func (*ListSessionsResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{58}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *ListSessionsResponse) GetSessions() []*SessionInfo {
@@ -4485,7 +4691,7 @@ type SessionInfo struct {
 
 func (x *SessionInfo) Reset() {
 	*x = SessionInfo{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[59]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4497,7 +4703,7 @@ func (x *SessionInfo) String() string {
 func (*SessionInfo) ProtoMessage() {}
 
 func (x *SessionInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[59]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4510,7 +4716,7 @@ func (x *SessionInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SessionInfo.ProtoReflect.Descriptor instead.
 func (*SessionInfo) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{59}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *SessionInfo) GetId() string {
@@ -4567,7 +4773,7 @@ type RevokeSessionRequest struct {
 
 func (x *RevokeSessionRequest) Reset() {
 	*x = RevokeSessionRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[60]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4579,7 +4785,7 @@ func (x *RevokeSessionRequest) String() string {
 func (*RevokeSessionRequest) ProtoMessage() {}
 
 func (x *RevokeSessionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[60]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4592,7 +4798,7 @@ func (x *RevokeSessionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeSessionRequest.ProtoReflect.Descriptor instead.
 func (*RevokeSessionRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{60}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *RevokeSessionRequest) GetId() string {
@@ -4618,14 +4824,16 @@ type RevokeSessionResponse struct {
 	// Shards where the session was registered.
 	Shards uint32 `protobuf:"varint,4,opt,name=shards,proto3" json:"shards,omitempty"`
 	// The holds, but for those of a shard where there were more than 1,024.
-	Released      []*LostHold `protobuf:"bytes,5,rep,name=released,proto3" json:"released,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Released []*LostHold `protobuf:"bytes,5,rep,name=released,proto3" json:"released,omitempty"`
+	// Shards that did not respond, in ascending order. The session may still have holds there.
+	UnreachableShards []uint32 `protobuf:"varint,6,rep,packed,name=unreachable_shards,json=unreachableShards,proto3" json:"unreachable_shards,omitempty"`
+	unknownFields     protoimpl.UnknownFields
+	sizeCache         protoimpl.SizeCache
 }
 
 func (x *RevokeSessionResponse) Reset() {
 	*x = RevokeSessionResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[61]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4637,7 +4845,7 @@ func (x *RevokeSessionResponse) String() string {
 func (*RevokeSessionResponse) ProtoMessage() {}
 
 func (x *RevokeSessionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[61]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4650,7 +4858,7 @@ func (x *RevokeSessionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeSessionResponse.ProtoReflect.Descriptor instead.
 func (*RevokeSessionResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{61}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *RevokeSessionResponse) GetHoldsReleased() uint64 {
@@ -4684,6 +4892,13 @@ func (x *RevokeSessionResponse) GetShards() uint32 {
 func (x *RevokeSessionResponse) GetReleased() []*LostHold {
 	if x != nil {
 		return x.Released
+	}
+	return nil
+}
+
+func (x *RevokeSessionResponse) GetUnreachableShards() []uint32 {
+	if x != nil {
+		return x.UnreachableShards
 	}
 	return nil
 }
@@ -4899,20 +5114,30 @@ const file_mortise_lock_v1_lock_proto_rawDesc = "" +
 	"\x13OpenSessionResponse\x12\x1d\n" +
 	"\n" +
 	"session_id\x18\x01 \x01(\tR\tsessionId\x12\x15\n" +
-	"\x06ttl_ms\x18\x02 \x01(\x04R\x05ttlMs\"1\n" +
+	"\x06ttl_ms\x18\x02 \x01(\x04R\x05ttlMs\"a\n" +
 	"\x10KeepAliveRequest\x12\x1d\n" +
 	"\n" +
-	"session_id\x18\x01 \x01(\tR\tsessionId\"\xa1\x01\n" +
+	"session_id\x18\x01 \x01(\tR\tsessionId\x12.\n" +
+	"\x05holds\x18\x02 \x03(\v2\x18.mortise.lock.v1.HoldRefR\x05holds\"3\n" +
+	"\aHoldRef\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
+	"\x05token\x18\x02 \x01(\x04R\x05token\"h\n" +
+	"\n" +
+	"HoldStatus\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
+	"\x05token\x18\x02 \x01(\x04R\x05token\x120\n" +
+	"\x05state\x18\x03 \x01(\x0e2\x1a.mortise.lock.v1.HoldStateR\x05state\"\xd4\x01\n" +
 	"\x11KeepAliveResponse\x12\x18\n" +
 	"\arenewed\x18\x01 \x01(\bR\arenewed\x12 \n" +
 	"\flease_for_ms\x18\x02 \x01(\x04R\n" +
 	"leaseForMs\x12-\n" +
 	"\x04lost\x18\x03 \x03(\v2\x19.mortise.lock.v1.LostHoldR\x04lost\x12!\n" +
-	"\flost_unnamed\x18\x04 \x01(\x04R\vlostUnnamed\"4\n" +
+	"\flost_unnamed\x18\x04 \x01(\x04R\vlostUnnamed\x121\n" +
+	"\x05holds\x18\x05 \x03(\v2\x1b.mortise.lock.v1.HoldStatusR\x05holds\"4\n" +
 	"\x13CloseSessionRequest\x12\x1d\n" +
 	"\n" +
 	"session_id\x18\x01 \x01(\tR\tsessionId\"\x16\n" +
-	"\x14CloseSessionResponse\"\xed\x02\n" +
+	"\x14CloseSessionResponse\"\x81\x03\n" +
 	"\x0eAcquireRequest\x12\x1d\n" +
 	"\n" +
 	"session_id\x18\x01 \x01(\tR\tsessionId\x12\x12\n" +
@@ -4924,13 +5149,15 @@ const file_mortise_lock_v1_lock_proto_rawDesc = "" +
 	"\rlock_delay_ms\x18\a \x01(\x04H\x03R\vlockDelayMs\x88\x01\x01\x12)\n" +
 	"\x04tier\x18\b \x01(\x0e2\x15.mortise.lock.v1.TierR\x04tier\x12\x1d\n" +
 	"\n" +
-	"request_id\x18\t \x01(\tR\trequestIdB\n" +
+	"request_id\x18\t \x01(\tR\trequestId\x12\x12\n" +
+	"\x04poll\x18\n" +
+	" \x01(\bR\x04pollB\n" +
 	"\n" +
 	"\b_permitsB\b\n" +
 	"\x06_limitB\n" +
 	"\n" +
 	"\b_wait_msB\x10\n" +
-	"\x0e_lock_delay_ms\"\xdd\x01\n" +
+	"\x0e_lock_delay_ms\"\xf5\x01\n" +
 	"\x0fAcquireResponse\x12\x18\n" +
 	"\agranted\x18\x01 \x01(\bR\agranted\x12\x14\n" +
 	"\x05token\x18\x02 \x01(\x04R\x05token\x12 \n" +
@@ -4938,7 +5165,8 @@ const file_mortise_lock_v1_lock_proto_rawDesc = "" +
 	"leaseForMs\x12-\n" +
 	"\x13lease_until_unix_ms\x18\x04 \x01(\x03R\x10leaseUntilUnixMs\x121\n" +
 	"\aholders\x18\x05 \x03(\v2\x17.mortise.lock.v1.HolderR\aholders\x12\x16\n" +
-	"\x06fenced\x18\x06 \x01(\bR\x06fenced\"x\n" +
+	"\x06fenced\x18\x06 \x01(\bR\x06fenced\x12\x16\n" +
+	"\x06queued\x18\a \x01(\bR\x06queued\"x\n" +
 	"\x0eReleaseRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05token\x18\x02 \x01(\x04R\x05token\x12\x1d\n" +
@@ -5014,14 +5242,15 @@ const file_mortise_lock_v1_lock_proto_rawDesc = "" +
 	"\x06shards\x18\x06 \x01(\rR\x06shards\">\n" +
 	"\x14RevokeSessionRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x16\n" +
-	"\x06reason\x18\x02 \x01(\tR\x06reason\"\xc6\x01\n" +
+	"\x06reason\x18\x02 \x01(\tR\x06reason\"\xf5\x01\n" +
 	"\x15RevokeSessionResponse\x12%\n" +
 	"\x0eholds_released\x18\x01 \x01(\x04R\rholdsReleased\x12\x16\n" +
 	"\x06client\x18\x02 \x01(\tR\x06client\x12\x1f\n" +
 	"\vwaits_ended\x18\x03 \x01(\x04R\n" +
 	"waitsEnded\x12\x16\n" +
 	"\x06shards\x18\x04 \x01(\rR\x06shards\x125\n" +
-	"\breleased\x18\x05 \x03(\v2\x19.mortise.lock.v1.LostHoldR\breleased*S\n" +
+	"\breleased\x18\x05 \x03(\v2\x19.mortise.lock.v1.LostHoldR\breleased\x12-\n" +
+	"\x12unreachable_shards\x18\x06 \x03(\rR\x11unreachableShards*S\n" +
 	"\x04Mode\x12\x14\n" +
 	"\x10MODE_UNSPECIFIED\x10\x00\x12\x12\n" +
 	"\x0eMODE_EXCLUSIVE\x10\x01\x12\x0f\n" +
@@ -5047,7 +5276,12 @@ const file_mortise_lock_v1_lock_proto_rawDesc = "" +
 	"\x14END_REASON_CANCELLED\x10\x03\x12\x18\n" +
 	"\x14END_REASON_HOLD_OVER\x10\x04\x12!\n" +
 	"\x1dEND_REASON_REGISTRATION_ENDED\x10\x05\x12\x16\n" +
-	"\x12END_REASON_REFUSED\x10\x062\xd8\b\n" +
+	"\x12END_REASON_REFUSED\x10\x06*i\n" +
+	"\tHoldState\x12\x1a\n" +
+	"\x16HOLD_STATE_UNSPECIFIED\x10\x00\x12\x13\n" +
+	"\x0fHOLD_STATE_HELD\x10\x01\x12\x13\n" +
+	"\x0fHOLD_STATE_LOST\x10\x02\x12\x16\n" +
+	"\x12HOLD_STATE_UNKNOWN\x10\x032\xd8\b\n" +
 	"\vLockService\x12P\n" +
 	"\aSession\x12\x1f.mortise.lock.v1.SessionRequest\x1a .mortise.lock.v1.SessionResponse(\x010\x01\x12X\n" +
 	"\vOpenSession\x12#.mortise.lock.v1.OpenSessionRequest\x1a$.mortise.lock.v1.OpenSessionResponse\x12R\n" +
@@ -5076,168 +5310,174 @@ func file_mortise_lock_v1_lock_proto_rawDescGZIP() []byte {
 	return file_mortise_lock_v1_lock_proto_rawDescData
 }
 
-var file_mortise_lock_v1_lock_proto_enumTypes = make([]protoimpl.EnumInfo, 4)
-var file_mortise_lock_v1_lock_proto_msgTypes = make([]protoimpl.MessageInfo, 62)
+var file_mortise_lock_v1_lock_proto_enumTypes = make([]protoimpl.EnumInfo, 5)
+var file_mortise_lock_v1_lock_proto_msgTypes = make([]protoimpl.MessageInfo, 64)
 var file_mortise_lock_v1_lock_proto_goTypes = []any{
 	(Mode)(0),                      // 0: mortise.lock.v1.Mode
 	(Tier)(0),                      // 1: mortise.lock.v1.Tier
 	(LostReason)(0),                // 2: mortise.lock.v1.LostReason
 	(EndReason)(0),                 // 3: mortise.lock.v1.EndReason
-	(*Failure)(nil),                // 4: mortise.lock.v1.Failure
-	(*ErrorDetail)(nil),            // 5: mortise.lock.v1.ErrorDetail
-	(*Holder)(nil),                 // 6: mortise.lock.v1.Holder
-	(*SessionRequest)(nil),         // 7: mortise.lock.v1.SessionRequest
-	(*SessionOp)(nil),              // 8: mortise.lock.v1.SessionOp
-	(*OpenOp)(nil),                 // 9: mortise.lock.v1.OpenOp
-	(*ResumeOp)(nil),               // 10: mortise.lock.v1.ResumeOp
-	(*RenewOp)(nil),                // 11: mortise.lock.v1.RenewOp
-	(*KnownEpoch)(nil),             // 12: mortise.lock.v1.KnownEpoch
-	(*AcquireOp)(nil),              // 13: mortise.lock.v1.AcquireOp
-	(*CancelOp)(nil),               // 14: mortise.lock.v1.CancelOp
-	(*ReleaseOp)(nil),              // 15: mortise.lock.v1.ReleaseOp
-	(*CloseOp)(nil),                // 16: mortise.lock.v1.CloseOp
-	(*InventoryOp)(nil),            // 17: mortise.lock.v1.InventoryOp
-	(*SessionResponse)(nil),        // 18: mortise.lock.v1.SessionResponse
-	(*SessionEvent)(nil),           // 19: mortise.lock.v1.SessionEvent
-	(*OpenedEvent)(nil),            // 20: mortise.lock.v1.OpenedEvent
-	(*ResumedEvent)(nil),           // 21: mortise.lock.v1.ResumedEvent
-	(*RenewedEvent)(nil),           // 22: mortise.lock.v1.RenewedEvent
-	(*Covered)(nil),                // 23: mortise.lock.v1.Covered
-	(*EpochEvent)(nil),             // 24: mortise.lock.v1.EpochEvent
-	(*LostHold)(nil),               // 25: mortise.lock.v1.LostHold
-	(*GrantedEvent)(nil),           // 26: mortise.lock.v1.GrantedEvent
-	(*WaitingEvent)(nil),           // 27: mortise.lock.v1.WaitingEvent
-	(*EndedEvent)(nil),             // 28: mortise.lock.v1.EndedEvent
-	(*CancelledEvent)(nil),         // 29: mortise.lock.v1.CancelledEvent
-	(*ReleasedEvent)(nil),          // 30: mortise.lock.v1.ReleasedEvent
-	(*LostEvent)(nil),              // 31: mortise.lock.v1.LostEvent
-	(*RegistrationEndedEvent)(nil), // 32: mortise.lock.v1.RegistrationEndedEvent
-	(*InventoryEvent)(nil),         // 33: mortise.lock.v1.InventoryEvent
-	(*InventoryDelta)(nil),         // 34: mortise.lock.v1.InventoryDelta
-	(*InventoryHold)(nil),          // 35: mortise.lock.v1.InventoryHold
-	(*InventoryWait)(nil),          // 36: mortise.lock.v1.InventoryWait
-	(*ClosedEvent)(nil),            // 37: mortise.lock.v1.ClosedEvent
-	(*GoAwayEvent)(nil),            // 38: mortise.lock.v1.GoAwayEvent
-	(*FailedEvent)(nil),            // 39: mortise.lock.v1.FailedEvent
-	(*OpenSessionRequest)(nil),     // 40: mortise.lock.v1.OpenSessionRequest
-	(*OpenSessionResponse)(nil),    // 41: mortise.lock.v1.OpenSessionResponse
-	(*KeepAliveRequest)(nil),       // 42: mortise.lock.v1.KeepAliveRequest
-	(*KeepAliveResponse)(nil),      // 43: mortise.lock.v1.KeepAliveResponse
-	(*CloseSessionRequest)(nil),    // 44: mortise.lock.v1.CloseSessionRequest
-	(*CloseSessionResponse)(nil),   // 45: mortise.lock.v1.CloseSessionResponse
-	(*AcquireRequest)(nil),         // 46: mortise.lock.v1.AcquireRequest
-	(*AcquireResponse)(nil),        // 47: mortise.lock.v1.AcquireResponse
-	(*ReleaseRequest)(nil),         // 48: mortise.lock.v1.ReleaseRequest
-	(*ReleaseResponse)(nil),        // 49: mortise.lock.v1.ReleaseResponse
-	(*CancelRequest)(nil),          // 50: mortise.lock.v1.CancelRequest
-	(*CancelResponse)(nil),         // 51: mortise.lock.v1.CancelResponse
-	(*DescribeRequest)(nil),        // 52: mortise.lock.v1.DescribeRequest
-	(*DescribeResponse)(nil),       // 53: mortise.lock.v1.DescribeResponse
-	(*Waiter)(nil),                 // 54: mortise.lock.v1.Waiter
-	(*ListRequest)(nil),            // 55: mortise.lock.v1.ListRequest
-	(*ListResponse)(nil),           // 56: mortise.lock.v1.ListResponse
-	(*CheckTokenRequest)(nil),      // 57: mortise.lock.v1.CheckTokenRequest
-	(*CheckTokenResponse)(nil),     // 58: mortise.lock.v1.CheckTokenResponse
-	(*ForceReleaseRequest)(nil),    // 59: mortise.lock.v1.ForceReleaseRequest
-	(*ForceReleaseResponse)(nil),   // 60: mortise.lock.v1.ForceReleaseResponse
-	(*ListSessionsRequest)(nil),    // 61: mortise.lock.v1.ListSessionsRequest
-	(*ListSessionsResponse)(nil),   // 62: mortise.lock.v1.ListSessionsResponse
-	(*SessionInfo)(nil),            // 63: mortise.lock.v1.SessionInfo
-	(*RevokeSessionRequest)(nil),   // 64: mortise.lock.v1.RevokeSessionRequest
-	(*RevokeSessionResponse)(nil),  // 65: mortise.lock.v1.RevokeSessionResponse
+	(HoldState)(0),                 // 4: mortise.lock.v1.HoldState
+	(*Failure)(nil),                // 5: mortise.lock.v1.Failure
+	(*ErrorDetail)(nil),            // 6: mortise.lock.v1.ErrorDetail
+	(*Holder)(nil),                 // 7: mortise.lock.v1.Holder
+	(*SessionRequest)(nil),         // 8: mortise.lock.v1.SessionRequest
+	(*SessionOp)(nil),              // 9: mortise.lock.v1.SessionOp
+	(*OpenOp)(nil),                 // 10: mortise.lock.v1.OpenOp
+	(*ResumeOp)(nil),               // 11: mortise.lock.v1.ResumeOp
+	(*RenewOp)(nil),                // 12: mortise.lock.v1.RenewOp
+	(*KnownEpoch)(nil),             // 13: mortise.lock.v1.KnownEpoch
+	(*AcquireOp)(nil),              // 14: mortise.lock.v1.AcquireOp
+	(*CancelOp)(nil),               // 15: mortise.lock.v1.CancelOp
+	(*ReleaseOp)(nil),              // 16: mortise.lock.v1.ReleaseOp
+	(*CloseOp)(nil),                // 17: mortise.lock.v1.CloseOp
+	(*InventoryOp)(nil),            // 18: mortise.lock.v1.InventoryOp
+	(*SessionResponse)(nil),        // 19: mortise.lock.v1.SessionResponse
+	(*SessionEvent)(nil),           // 20: mortise.lock.v1.SessionEvent
+	(*OpenedEvent)(nil),            // 21: mortise.lock.v1.OpenedEvent
+	(*ResumedEvent)(nil),           // 22: mortise.lock.v1.ResumedEvent
+	(*RenewedEvent)(nil),           // 23: mortise.lock.v1.RenewedEvent
+	(*Covered)(nil),                // 24: mortise.lock.v1.Covered
+	(*EpochEvent)(nil),             // 25: mortise.lock.v1.EpochEvent
+	(*LostHold)(nil),               // 26: mortise.lock.v1.LostHold
+	(*GrantedEvent)(nil),           // 27: mortise.lock.v1.GrantedEvent
+	(*WaitingEvent)(nil),           // 28: mortise.lock.v1.WaitingEvent
+	(*EndedEvent)(nil),             // 29: mortise.lock.v1.EndedEvent
+	(*CancelledEvent)(nil),         // 30: mortise.lock.v1.CancelledEvent
+	(*ReleasedEvent)(nil),          // 31: mortise.lock.v1.ReleasedEvent
+	(*LostEvent)(nil),              // 32: mortise.lock.v1.LostEvent
+	(*RegistrationEndedEvent)(nil), // 33: mortise.lock.v1.RegistrationEndedEvent
+	(*InventoryEvent)(nil),         // 34: mortise.lock.v1.InventoryEvent
+	(*InventoryDelta)(nil),         // 35: mortise.lock.v1.InventoryDelta
+	(*InventoryHold)(nil),          // 36: mortise.lock.v1.InventoryHold
+	(*InventoryWait)(nil),          // 37: mortise.lock.v1.InventoryWait
+	(*ClosedEvent)(nil),            // 38: mortise.lock.v1.ClosedEvent
+	(*GoAwayEvent)(nil),            // 39: mortise.lock.v1.GoAwayEvent
+	(*FailedEvent)(nil),            // 40: mortise.lock.v1.FailedEvent
+	(*OpenSessionRequest)(nil),     // 41: mortise.lock.v1.OpenSessionRequest
+	(*OpenSessionResponse)(nil),    // 42: mortise.lock.v1.OpenSessionResponse
+	(*KeepAliveRequest)(nil),       // 43: mortise.lock.v1.KeepAliveRequest
+	(*HoldRef)(nil),                // 44: mortise.lock.v1.HoldRef
+	(*HoldStatus)(nil),             // 45: mortise.lock.v1.HoldStatus
+	(*KeepAliveResponse)(nil),      // 46: mortise.lock.v1.KeepAliveResponse
+	(*CloseSessionRequest)(nil),    // 47: mortise.lock.v1.CloseSessionRequest
+	(*CloseSessionResponse)(nil),   // 48: mortise.lock.v1.CloseSessionResponse
+	(*AcquireRequest)(nil),         // 49: mortise.lock.v1.AcquireRequest
+	(*AcquireResponse)(nil),        // 50: mortise.lock.v1.AcquireResponse
+	(*ReleaseRequest)(nil),         // 51: mortise.lock.v1.ReleaseRequest
+	(*ReleaseResponse)(nil),        // 52: mortise.lock.v1.ReleaseResponse
+	(*CancelRequest)(nil),          // 53: mortise.lock.v1.CancelRequest
+	(*CancelResponse)(nil),         // 54: mortise.lock.v1.CancelResponse
+	(*DescribeRequest)(nil),        // 55: mortise.lock.v1.DescribeRequest
+	(*DescribeResponse)(nil),       // 56: mortise.lock.v1.DescribeResponse
+	(*Waiter)(nil),                 // 57: mortise.lock.v1.Waiter
+	(*ListRequest)(nil),            // 58: mortise.lock.v1.ListRequest
+	(*ListResponse)(nil),           // 59: mortise.lock.v1.ListResponse
+	(*CheckTokenRequest)(nil),      // 60: mortise.lock.v1.CheckTokenRequest
+	(*CheckTokenResponse)(nil),     // 61: mortise.lock.v1.CheckTokenResponse
+	(*ForceReleaseRequest)(nil),    // 62: mortise.lock.v1.ForceReleaseRequest
+	(*ForceReleaseResponse)(nil),   // 63: mortise.lock.v1.ForceReleaseResponse
+	(*ListSessionsRequest)(nil),    // 64: mortise.lock.v1.ListSessionsRequest
+	(*ListSessionsResponse)(nil),   // 65: mortise.lock.v1.ListSessionsResponse
+	(*SessionInfo)(nil),            // 66: mortise.lock.v1.SessionInfo
+	(*RevokeSessionRequest)(nil),   // 67: mortise.lock.v1.RevokeSessionRequest
+	(*RevokeSessionResponse)(nil),  // 68: mortise.lock.v1.RevokeSessionResponse
 }
 var file_mortise_lock_v1_lock_proto_depIdxs = []int32{
-	5,  // 0: mortise.lock.v1.Failure.detail:type_name -> mortise.lock.v1.ErrorDetail
-	6,  // 1: mortise.lock.v1.ErrorDetail.holders:type_name -> mortise.lock.v1.Holder
+	6,  // 0: mortise.lock.v1.Failure.detail:type_name -> mortise.lock.v1.ErrorDetail
+	7,  // 1: mortise.lock.v1.ErrorDetail.holders:type_name -> mortise.lock.v1.Holder
 	0,  // 2: mortise.lock.v1.Holder.mode:type_name -> mortise.lock.v1.Mode
-	8,  // 3: mortise.lock.v1.SessionRequest.ops:type_name -> mortise.lock.v1.SessionOp
-	9,  // 4: mortise.lock.v1.SessionOp.open:type_name -> mortise.lock.v1.OpenOp
-	10, // 5: mortise.lock.v1.SessionOp.resume:type_name -> mortise.lock.v1.ResumeOp
-	11, // 6: mortise.lock.v1.SessionOp.renew:type_name -> mortise.lock.v1.RenewOp
-	13, // 7: mortise.lock.v1.SessionOp.acquire:type_name -> mortise.lock.v1.AcquireOp
-	14, // 8: mortise.lock.v1.SessionOp.cancel:type_name -> mortise.lock.v1.CancelOp
-	15, // 9: mortise.lock.v1.SessionOp.release:type_name -> mortise.lock.v1.ReleaseOp
-	16, // 10: mortise.lock.v1.SessionOp.close:type_name -> mortise.lock.v1.CloseOp
-	17, // 11: mortise.lock.v1.SessionOp.inventory:type_name -> mortise.lock.v1.InventoryOp
-	12, // 12: mortise.lock.v1.RenewOp.known:type_name -> mortise.lock.v1.KnownEpoch
+	9,  // 3: mortise.lock.v1.SessionRequest.ops:type_name -> mortise.lock.v1.SessionOp
+	10, // 4: mortise.lock.v1.SessionOp.open:type_name -> mortise.lock.v1.OpenOp
+	11, // 5: mortise.lock.v1.SessionOp.resume:type_name -> mortise.lock.v1.ResumeOp
+	12, // 6: mortise.lock.v1.SessionOp.renew:type_name -> mortise.lock.v1.RenewOp
+	14, // 7: mortise.lock.v1.SessionOp.acquire:type_name -> mortise.lock.v1.AcquireOp
+	15, // 8: mortise.lock.v1.SessionOp.cancel:type_name -> mortise.lock.v1.CancelOp
+	16, // 9: mortise.lock.v1.SessionOp.release:type_name -> mortise.lock.v1.ReleaseOp
+	17, // 10: mortise.lock.v1.SessionOp.close:type_name -> mortise.lock.v1.CloseOp
+	18, // 11: mortise.lock.v1.SessionOp.inventory:type_name -> mortise.lock.v1.InventoryOp
+	13, // 12: mortise.lock.v1.RenewOp.known:type_name -> mortise.lock.v1.KnownEpoch
 	0,  // 13: mortise.lock.v1.AcquireOp.mode:type_name -> mortise.lock.v1.Mode
 	1,  // 14: mortise.lock.v1.AcquireOp.tier:type_name -> mortise.lock.v1.Tier
-	12, // 15: mortise.lock.v1.InventoryOp.since:type_name -> mortise.lock.v1.KnownEpoch
-	19, // 16: mortise.lock.v1.SessionResponse.events:type_name -> mortise.lock.v1.SessionEvent
-	20, // 17: mortise.lock.v1.SessionEvent.opened:type_name -> mortise.lock.v1.OpenedEvent
-	21, // 18: mortise.lock.v1.SessionEvent.resumed:type_name -> mortise.lock.v1.ResumedEvent
-	22, // 19: mortise.lock.v1.SessionEvent.renewed:type_name -> mortise.lock.v1.RenewedEvent
-	26, // 20: mortise.lock.v1.SessionEvent.granted:type_name -> mortise.lock.v1.GrantedEvent
-	27, // 21: mortise.lock.v1.SessionEvent.waiting:type_name -> mortise.lock.v1.WaitingEvent
-	28, // 22: mortise.lock.v1.SessionEvent.ended:type_name -> mortise.lock.v1.EndedEvent
-	29, // 23: mortise.lock.v1.SessionEvent.cancelled:type_name -> mortise.lock.v1.CancelledEvent
-	30, // 24: mortise.lock.v1.SessionEvent.released:type_name -> mortise.lock.v1.ReleasedEvent
-	31, // 25: mortise.lock.v1.SessionEvent.lost:type_name -> mortise.lock.v1.LostEvent
-	32, // 26: mortise.lock.v1.SessionEvent.registration_ended:type_name -> mortise.lock.v1.RegistrationEndedEvent
-	33, // 27: mortise.lock.v1.SessionEvent.inventory:type_name -> mortise.lock.v1.InventoryEvent
-	37, // 28: mortise.lock.v1.SessionEvent.closed:type_name -> mortise.lock.v1.ClosedEvent
-	38, // 29: mortise.lock.v1.SessionEvent.go_away:type_name -> mortise.lock.v1.GoAwayEvent
-	39, // 30: mortise.lock.v1.SessionEvent.failed:type_name -> mortise.lock.v1.FailedEvent
-	23, // 31: mortise.lock.v1.RenewedEvent.covered:type_name -> mortise.lock.v1.Covered
-	24, // 32: mortise.lock.v1.Covered.events:type_name -> mortise.lock.v1.EpochEvent
-	25, // 33: mortise.lock.v1.EpochEvent.lost:type_name -> mortise.lock.v1.LostHold
+	13, // 15: mortise.lock.v1.InventoryOp.since:type_name -> mortise.lock.v1.KnownEpoch
+	20, // 16: mortise.lock.v1.SessionResponse.events:type_name -> mortise.lock.v1.SessionEvent
+	21, // 17: mortise.lock.v1.SessionEvent.opened:type_name -> mortise.lock.v1.OpenedEvent
+	22, // 18: mortise.lock.v1.SessionEvent.resumed:type_name -> mortise.lock.v1.ResumedEvent
+	23, // 19: mortise.lock.v1.SessionEvent.renewed:type_name -> mortise.lock.v1.RenewedEvent
+	27, // 20: mortise.lock.v1.SessionEvent.granted:type_name -> mortise.lock.v1.GrantedEvent
+	28, // 21: mortise.lock.v1.SessionEvent.waiting:type_name -> mortise.lock.v1.WaitingEvent
+	29, // 22: mortise.lock.v1.SessionEvent.ended:type_name -> mortise.lock.v1.EndedEvent
+	30, // 23: mortise.lock.v1.SessionEvent.cancelled:type_name -> mortise.lock.v1.CancelledEvent
+	31, // 24: mortise.lock.v1.SessionEvent.released:type_name -> mortise.lock.v1.ReleasedEvent
+	32, // 25: mortise.lock.v1.SessionEvent.lost:type_name -> mortise.lock.v1.LostEvent
+	33, // 26: mortise.lock.v1.SessionEvent.registration_ended:type_name -> mortise.lock.v1.RegistrationEndedEvent
+	34, // 27: mortise.lock.v1.SessionEvent.inventory:type_name -> mortise.lock.v1.InventoryEvent
+	38, // 28: mortise.lock.v1.SessionEvent.closed:type_name -> mortise.lock.v1.ClosedEvent
+	39, // 29: mortise.lock.v1.SessionEvent.go_away:type_name -> mortise.lock.v1.GoAwayEvent
+	40, // 30: mortise.lock.v1.SessionEvent.failed:type_name -> mortise.lock.v1.FailedEvent
+	24, // 31: mortise.lock.v1.RenewedEvent.covered:type_name -> mortise.lock.v1.Covered
+	25, // 32: mortise.lock.v1.Covered.events:type_name -> mortise.lock.v1.EpochEvent
+	26, // 33: mortise.lock.v1.EpochEvent.lost:type_name -> mortise.lock.v1.LostHold
 	2,  // 34: mortise.lock.v1.LostHold.reason:type_name -> mortise.lock.v1.LostReason
-	6,  // 35: mortise.lock.v1.WaitingEvent.holders:type_name -> mortise.lock.v1.Holder
+	7,  // 35: mortise.lock.v1.WaitingEvent.holders:type_name -> mortise.lock.v1.Holder
 	3,  // 36: mortise.lock.v1.EndedEvent.reason:type_name -> mortise.lock.v1.EndReason
-	6,  // 37: mortise.lock.v1.EndedEvent.holders:type_name -> mortise.lock.v1.Holder
-	4,  // 38: mortise.lock.v1.EndedEvent.failure:type_name -> mortise.lock.v1.Failure
-	4,  // 39: mortise.lock.v1.CancelledEvent.failure:type_name -> mortise.lock.v1.Failure
-	4,  // 40: mortise.lock.v1.ReleasedEvent.failure:type_name -> mortise.lock.v1.Failure
-	25, // 41: mortise.lock.v1.LostEvent.hold:type_name -> mortise.lock.v1.LostHold
+	7,  // 37: mortise.lock.v1.EndedEvent.holders:type_name -> mortise.lock.v1.Holder
+	5,  // 38: mortise.lock.v1.EndedEvent.failure:type_name -> mortise.lock.v1.Failure
+	5,  // 39: mortise.lock.v1.CancelledEvent.failure:type_name -> mortise.lock.v1.Failure
+	5,  // 40: mortise.lock.v1.ReleasedEvent.failure:type_name -> mortise.lock.v1.Failure
+	26, // 41: mortise.lock.v1.LostEvent.hold:type_name -> mortise.lock.v1.LostHold
 	2,  // 42: mortise.lock.v1.RegistrationEndedEvent.reason:type_name -> mortise.lock.v1.LostReason
-	35, // 43: mortise.lock.v1.InventoryEvent.holds:type_name -> mortise.lock.v1.InventoryHold
-	36, // 44: mortise.lock.v1.InventoryEvent.waits:type_name -> mortise.lock.v1.InventoryWait
-	34, // 45: mortise.lock.v1.InventoryEvent.delta:type_name -> mortise.lock.v1.InventoryDelta
-	4,  // 46: mortise.lock.v1.ClosedEvent.failure:type_name -> mortise.lock.v1.Failure
-	4,  // 47: mortise.lock.v1.FailedEvent.failure:type_name -> mortise.lock.v1.Failure
-	25, // 48: mortise.lock.v1.KeepAliveResponse.lost:type_name -> mortise.lock.v1.LostHold
-	0,  // 49: mortise.lock.v1.AcquireRequest.mode:type_name -> mortise.lock.v1.Mode
-	1,  // 50: mortise.lock.v1.AcquireRequest.tier:type_name -> mortise.lock.v1.Tier
-	6,  // 51: mortise.lock.v1.AcquireResponse.holders:type_name -> mortise.lock.v1.Holder
-	6,  // 52: mortise.lock.v1.DescribeResponse.holders:type_name -> mortise.lock.v1.Holder
-	0,  // 53: mortise.lock.v1.DescribeResponse.mode:type_name -> mortise.lock.v1.Mode
-	54, // 54: mortise.lock.v1.DescribeResponse.queue:type_name -> mortise.lock.v1.Waiter
-	0,  // 55: mortise.lock.v1.Waiter.mode:type_name -> mortise.lock.v1.Mode
-	53, // 56: mortise.lock.v1.ListResponse.locks:type_name -> mortise.lock.v1.DescribeResponse
-	6,  // 57: mortise.lock.v1.ForceReleaseResponse.released:type_name -> mortise.lock.v1.Holder
-	63, // 58: mortise.lock.v1.ListSessionsResponse.sessions:type_name -> mortise.lock.v1.SessionInfo
-	25, // 59: mortise.lock.v1.RevokeSessionResponse.released:type_name -> mortise.lock.v1.LostHold
-	7,  // 60: mortise.lock.v1.LockService.Session:input_type -> mortise.lock.v1.SessionRequest
-	40, // 61: mortise.lock.v1.LockService.OpenSession:input_type -> mortise.lock.v1.OpenSessionRequest
-	42, // 62: mortise.lock.v1.LockService.KeepAlive:input_type -> mortise.lock.v1.KeepAliveRequest
-	44, // 63: mortise.lock.v1.LockService.CloseSession:input_type -> mortise.lock.v1.CloseSessionRequest
-	46, // 64: mortise.lock.v1.LockService.Acquire:input_type -> mortise.lock.v1.AcquireRequest
-	48, // 65: mortise.lock.v1.LockService.Release:input_type -> mortise.lock.v1.ReleaseRequest
-	50, // 66: mortise.lock.v1.LockService.Cancel:input_type -> mortise.lock.v1.CancelRequest
-	52, // 67: mortise.lock.v1.LockService.Describe:input_type -> mortise.lock.v1.DescribeRequest
-	55, // 68: mortise.lock.v1.LockService.List:input_type -> mortise.lock.v1.ListRequest
-	57, // 69: mortise.lock.v1.LockService.CheckToken:input_type -> mortise.lock.v1.CheckTokenRequest
-	59, // 70: mortise.lock.v1.LockService.ForceRelease:input_type -> mortise.lock.v1.ForceReleaseRequest
-	61, // 71: mortise.lock.v1.LockService.ListSessions:input_type -> mortise.lock.v1.ListSessionsRequest
-	64, // 72: mortise.lock.v1.LockService.RevokeSession:input_type -> mortise.lock.v1.RevokeSessionRequest
-	18, // 73: mortise.lock.v1.LockService.Session:output_type -> mortise.lock.v1.SessionResponse
-	41, // 74: mortise.lock.v1.LockService.OpenSession:output_type -> mortise.lock.v1.OpenSessionResponse
-	43, // 75: mortise.lock.v1.LockService.KeepAlive:output_type -> mortise.lock.v1.KeepAliveResponse
-	45, // 76: mortise.lock.v1.LockService.CloseSession:output_type -> mortise.lock.v1.CloseSessionResponse
-	47, // 77: mortise.lock.v1.LockService.Acquire:output_type -> mortise.lock.v1.AcquireResponse
-	49, // 78: mortise.lock.v1.LockService.Release:output_type -> mortise.lock.v1.ReleaseResponse
-	51, // 79: mortise.lock.v1.LockService.Cancel:output_type -> mortise.lock.v1.CancelResponse
-	53, // 80: mortise.lock.v1.LockService.Describe:output_type -> mortise.lock.v1.DescribeResponse
-	56, // 81: mortise.lock.v1.LockService.List:output_type -> mortise.lock.v1.ListResponse
-	58, // 82: mortise.lock.v1.LockService.CheckToken:output_type -> mortise.lock.v1.CheckTokenResponse
-	60, // 83: mortise.lock.v1.LockService.ForceRelease:output_type -> mortise.lock.v1.ForceReleaseResponse
-	62, // 84: mortise.lock.v1.LockService.ListSessions:output_type -> mortise.lock.v1.ListSessionsResponse
-	65, // 85: mortise.lock.v1.LockService.RevokeSession:output_type -> mortise.lock.v1.RevokeSessionResponse
-	73, // [73:86] is the sub-list for method output_type
-	60, // [60:73] is the sub-list for method input_type
-	60, // [60:60] is the sub-list for extension type_name
-	60, // [60:60] is the sub-list for extension extendee
-	0,  // [0:60] is the sub-list for field type_name
+	36, // 43: mortise.lock.v1.InventoryEvent.holds:type_name -> mortise.lock.v1.InventoryHold
+	37, // 44: mortise.lock.v1.InventoryEvent.waits:type_name -> mortise.lock.v1.InventoryWait
+	35, // 45: mortise.lock.v1.InventoryEvent.delta:type_name -> mortise.lock.v1.InventoryDelta
+	5,  // 46: mortise.lock.v1.ClosedEvent.failure:type_name -> mortise.lock.v1.Failure
+	5,  // 47: mortise.lock.v1.FailedEvent.failure:type_name -> mortise.lock.v1.Failure
+	44, // 48: mortise.lock.v1.KeepAliveRequest.holds:type_name -> mortise.lock.v1.HoldRef
+	4,  // 49: mortise.lock.v1.HoldStatus.state:type_name -> mortise.lock.v1.HoldState
+	26, // 50: mortise.lock.v1.KeepAliveResponse.lost:type_name -> mortise.lock.v1.LostHold
+	45, // 51: mortise.lock.v1.KeepAliveResponse.holds:type_name -> mortise.lock.v1.HoldStatus
+	0,  // 52: mortise.lock.v1.AcquireRequest.mode:type_name -> mortise.lock.v1.Mode
+	1,  // 53: mortise.lock.v1.AcquireRequest.tier:type_name -> mortise.lock.v1.Tier
+	7,  // 54: mortise.lock.v1.AcquireResponse.holders:type_name -> mortise.lock.v1.Holder
+	7,  // 55: mortise.lock.v1.DescribeResponse.holders:type_name -> mortise.lock.v1.Holder
+	0,  // 56: mortise.lock.v1.DescribeResponse.mode:type_name -> mortise.lock.v1.Mode
+	57, // 57: mortise.lock.v1.DescribeResponse.queue:type_name -> mortise.lock.v1.Waiter
+	0,  // 58: mortise.lock.v1.Waiter.mode:type_name -> mortise.lock.v1.Mode
+	56, // 59: mortise.lock.v1.ListResponse.locks:type_name -> mortise.lock.v1.DescribeResponse
+	7,  // 60: mortise.lock.v1.ForceReleaseResponse.released:type_name -> mortise.lock.v1.Holder
+	66, // 61: mortise.lock.v1.ListSessionsResponse.sessions:type_name -> mortise.lock.v1.SessionInfo
+	26, // 62: mortise.lock.v1.RevokeSessionResponse.released:type_name -> mortise.lock.v1.LostHold
+	8,  // 63: mortise.lock.v1.LockService.Session:input_type -> mortise.lock.v1.SessionRequest
+	41, // 64: mortise.lock.v1.LockService.OpenSession:input_type -> mortise.lock.v1.OpenSessionRequest
+	43, // 65: mortise.lock.v1.LockService.KeepAlive:input_type -> mortise.lock.v1.KeepAliveRequest
+	47, // 66: mortise.lock.v1.LockService.CloseSession:input_type -> mortise.lock.v1.CloseSessionRequest
+	49, // 67: mortise.lock.v1.LockService.Acquire:input_type -> mortise.lock.v1.AcquireRequest
+	51, // 68: mortise.lock.v1.LockService.Release:input_type -> mortise.lock.v1.ReleaseRequest
+	53, // 69: mortise.lock.v1.LockService.Cancel:input_type -> mortise.lock.v1.CancelRequest
+	55, // 70: mortise.lock.v1.LockService.Describe:input_type -> mortise.lock.v1.DescribeRequest
+	58, // 71: mortise.lock.v1.LockService.List:input_type -> mortise.lock.v1.ListRequest
+	60, // 72: mortise.lock.v1.LockService.CheckToken:input_type -> mortise.lock.v1.CheckTokenRequest
+	62, // 73: mortise.lock.v1.LockService.ForceRelease:input_type -> mortise.lock.v1.ForceReleaseRequest
+	64, // 74: mortise.lock.v1.LockService.ListSessions:input_type -> mortise.lock.v1.ListSessionsRequest
+	67, // 75: mortise.lock.v1.LockService.RevokeSession:input_type -> mortise.lock.v1.RevokeSessionRequest
+	19, // 76: mortise.lock.v1.LockService.Session:output_type -> mortise.lock.v1.SessionResponse
+	42, // 77: mortise.lock.v1.LockService.OpenSession:output_type -> mortise.lock.v1.OpenSessionResponse
+	46, // 78: mortise.lock.v1.LockService.KeepAlive:output_type -> mortise.lock.v1.KeepAliveResponse
+	48, // 79: mortise.lock.v1.LockService.CloseSession:output_type -> mortise.lock.v1.CloseSessionResponse
+	50, // 80: mortise.lock.v1.LockService.Acquire:output_type -> mortise.lock.v1.AcquireResponse
+	52, // 81: mortise.lock.v1.LockService.Release:output_type -> mortise.lock.v1.ReleaseResponse
+	54, // 82: mortise.lock.v1.LockService.Cancel:output_type -> mortise.lock.v1.CancelResponse
+	56, // 83: mortise.lock.v1.LockService.Describe:output_type -> mortise.lock.v1.DescribeResponse
+	59, // 84: mortise.lock.v1.LockService.List:output_type -> mortise.lock.v1.ListResponse
+	61, // 85: mortise.lock.v1.LockService.CheckToken:output_type -> mortise.lock.v1.CheckTokenResponse
+	63, // 86: mortise.lock.v1.LockService.ForceRelease:output_type -> mortise.lock.v1.ForceReleaseResponse
+	65, // 87: mortise.lock.v1.LockService.ListSessions:output_type -> mortise.lock.v1.ListSessionsResponse
+	68, // 88: mortise.lock.v1.LockService.RevokeSession:output_type -> mortise.lock.v1.RevokeSessionResponse
+	76, // [76:89] is the sub-list for method output_type
+	63, // [63:76] is the sub-list for method input_type
+	63, // [63:63] is the sub-list for extension type_name
+	63, // [63:63] is the sub-list for extension extendee
+	0,  // [0:63] is the sub-list for field type_name
 }
 
 func init() { file_mortise_lock_v1_lock_proto_init() }
@@ -5277,17 +5517,17 @@ func file_mortise_lock_v1_lock_proto_init() {
 		(*EpochEvent_Lost)(nil),
 	}
 	file_mortise_lock_v1_lock_proto_msgTypes[36].OneofWrappers = []any{}
-	file_mortise_lock_v1_lock_proto_msgTypes[42].OneofWrappers = []any{}
-	file_mortise_lock_v1_lock_proto_msgTypes[51].OneofWrappers = []any{}
-	file_mortise_lock_v1_lock_proto_msgTypes[55].OneofWrappers = []any{}
+	file_mortise_lock_v1_lock_proto_msgTypes[44].OneofWrappers = []any{}
+	file_mortise_lock_v1_lock_proto_msgTypes[53].OneofWrappers = []any{}
 	file_mortise_lock_v1_lock_proto_msgTypes[57].OneofWrappers = []any{}
+	file_mortise_lock_v1_lock_proto_msgTypes[59].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_mortise_lock_v1_lock_proto_rawDesc), len(file_mortise_lock_v1_lock_proto_rawDesc)),
-			NumEnums:      4,
-			NumMessages:   62,
+			NumEnums:      5,
+			NumMessages:   64,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -53,8 +53,8 @@ type LockServiceClient interface {
 	// ended by Close. Every frame may hold many operations. A frame that is too
 	// large or malformed ends this stream alone.
 	Session(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[SessionRequest, SessionResponse], error)
-	// OpenSession makes a session for unary callers. It costs no consensus and
-	// registers nowhere until the first acquire.
+	// OpenSession makes a session for unary callers and registers it in one shard of the gateway's region, its home.
+	// The TTL runs from now. Acquire and KeepAlive accept only such sessions, and a stream cannot resume one.
 	OpenSession(ctx context.Context, in *OpenSessionRequest, opts ...grpc.CallOption) (*OpenSessionResponse, error)
 	// KeepAlive renews a session in every shard where it is registered, and tells
 	// of holds that it lost.
@@ -62,18 +62,15 @@ type LockServiceClient interface {
 	// CloseSession ends a session at once and frees all that it holds. Closing it
 	// again is OK.
 	//
-	// Ended is ended. Once a session was closed or revoked, or expired in every
-	// shard where it was registered, unary calls with its string are refused with
-	// FAILED_PRECONDITION and reason SESSION_ENDED, through any gateway: the shards
-	// where it was registered remember its end for 15 minutes (each up to 65,536
-	// ends, the oldest go first), and a session that was opened longer ago than
-	// its TTL and two minutes and is registered nowhere counts as ended, too. A
-	// session that expired in one shard alone, because that shard could not be
+	// Once a session was closed or revoked, or expired in its home shard, calls with it fail at every gateway with
+	// FAILED_PRECONDITION and reason SESSION_ENDED. Shards remember the cause for 15 minutes (65,536 ends each). If a
+	// shard with holds is unreachable, CloseSession frees the others and fails with UNAVAILABLE; it can be retried. A
+	// session that expired in another shard, because that shard could not be
 	// reached for a TTL, goes on elsewhere, but acquires nothing in that shard for
 	// 15 minutes.
 	CloseSession(ctx context.Context, in *CloseSessionRequest, opts ...grpc.CallOption) (*CloseSessionResponse, error)
-	// Acquire waits up to wait_ms for a lock. While it waits it keeps the
-	// session alive.
+	// Acquire waits up to wait_ms for a lock. While it waits it renews the session, but only if the session holds
+	// no lock: a holder must keep calling KeepAlive.
 	Acquire(ctx context.Context, in *AcquireRequest, opts ...grpc.CallOption) (*AcquireResponse, error)
 	// Release frees exactly the hold that the token names. With a session_id it
 	// must be a hold of that session; without, knowing the token is enough.
@@ -259,8 +256,8 @@ type LockServiceServer interface {
 	// ended by Close. Every frame may hold many operations. A frame that is too
 	// large or malformed ends this stream alone.
 	Session(grpc.BidiStreamingServer[SessionRequest, SessionResponse]) error
-	// OpenSession makes a session for unary callers. It costs no consensus and
-	// registers nowhere until the first acquire.
+	// OpenSession makes a session for unary callers and registers it in one shard of the gateway's region, its home.
+	// The TTL runs from now. Acquire and KeepAlive accept only such sessions, and a stream cannot resume one.
 	OpenSession(context.Context, *OpenSessionRequest) (*OpenSessionResponse, error)
 	// KeepAlive renews a session in every shard where it is registered, and tells
 	// of holds that it lost.
@@ -268,18 +265,15 @@ type LockServiceServer interface {
 	// CloseSession ends a session at once and frees all that it holds. Closing it
 	// again is OK.
 	//
-	// Ended is ended. Once a session was closed or revoked, or expired in every
-	// shard where it was registered, unary calls with its string are refused with
-	// FAILED_PRECONDITION and reason SESSION_ENDED, through any gateway: the shards
-	// where it was registered remember its end for 15 minutes (each up to 65,536
-	// ends, the oldest go first), and a session that was opened longer ago than
-	// its TTL and two minutes and is registered nowhere counts as ended, too. A
-	// session that expired in one shard alone, because that shard could not be
+	// Once a session was closed or revoked, or expired in its home shard, calls with it fail at every gateway with
+	// FAILED_PRECONDITION and reason SESSION_ENDED. Shards remember the cause for 15 minutes (65,536 ends each). If a
+	// shard with holds is unreachable, CloseSession frees the others and fails with UNAVAILABLE; it can be retried. A
+	// session that expired in another shard, because that shard could not be
 	// reached for a TTL, goes on elsewhere, but acquires nothing in that shard for
 	// 15 minutes.
 	CloseSession(context.Context, *CloseSessionRequest) (*CloseSessionResponse, error)
-	// Acquire waits up to wait_ms for a lock. While it waits it keeps the
-	// session alive.
+	// Acquire waits up to wait_ms for a lock. While it waits it renews the session, but only if the session holds
+	// no lock: a holder must keep calling KeepAlive.
 	Acquire(context.Context, *AcquireRequest) (*AcquireResponse, error)
 	// Release frees exactly the hold that the token names. With a session_id it
 	// must be a hold of that session; without, knowing the token is enough.

@@ -25,6 +25,61 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
+type LinkOp int32
+
+const (
+	LinkOp_LINK_OP_UNSPECIFIED LinkOp = 0
+	LinkOp_LINK_OP_ADD         LinkOp = 1
+	LinkOp_LINK_OP_ACTIVATE    LinkOp = 2
+	LinkOp_LINK_OP_DEACTIVATE  LinkOp = 3
+	LinkOp_LINK_OP_REMOVE      LinkOp = 4
+)
+
+// Enum value maps for LinkOp.
+var (
+	LinkOp_name = map[int32]string{
+		0: "LINK_OP_UNSPECIFIED",
+		1: "LINK_OP_ADD",
+		2: "LINK_OP_ACTIVATE",
+		3: "LINK_OP_DEACTIVATE",
+		4: "LINK_OP_REMOVE",
+	}
+	LinkOp_value = map[string]int32{
+		"LINK_OP_UNSPECIFIED": 0,
+		"LINK_OP_ADD":         1,
+		"LINK_OP_ACTIVATE":    2,
+		"LINK_OP_DEACTIVATE":  3,
+		"LINK_OP_REMOVE":      4,
+	}
+)
+
+func (x LinkOp) Enum() *LinkOp {
+	p := new(LinkOp)
+	*p = x
+	return p
+}
+
+func (x LinkOp) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (LinkOp) Descriptor() protoreflect.EnumDescriptor {
+	return file_mortise_node_v1_node_proto_enumTypes[0].Descriptor()
+}
+
+func (LinkOp) Type() protoreflect.EnumType {
+	return &file_mortise_node_v1_node_proto_enumTypes[0]
+}
+
+func (x LinkOp) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use LinkOp.Descriptor instead.
+func (LinkOp) EnumDescriptor() ([]byte, []int) {
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{0}
+}
+
 type ExchangeRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The largest node_time_ms heard on this stream, 0 at first. The node drops
@@ -449,6 +504,8 @@ type Request struct {
 	//	*Request_Locate
 	//	*Request_CheckToken
 	//	*Request_ListRegistrations
+	//	*Request_Probe
+	//	*Request_UpdateLinks
 	Op            isRequest_Op `protobuf_oneof:"op"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -627,6 +684,24 @@ func (x *Request) GetListRegistrations() *ListRegistrations {
 	return nil
 }
 
+func (x *Request) GetProbe() *Probe {
+	if x != nil {
+		if x, ok := x.Op.(*Request_Probe); ok {
+			return x.Probe
+		}
+	}
+	return nil
+}
+
+func (x *Request) GetUpdateLinks() *UpdateLinks {
+	if x != nil {
+		if x, ok := x.Op.(*Request_UpdateLinks); ok {
+			return x.UpdateLinks
+		}
+	}
+	return nil
+}
+
 type isRequest_Op interface {
 	isRequest_Op()
 }
@@ -679,6 +754,14 @@ type Request_ListRegistrations struct {
 	ListRegistrations *ListRegistrations `protobuf:"bytes,16,opt,name=list_registrations,json=listRegistrations,proto3,oneof"`
 }
 
+type Request_Probe struct {
+	Probe *Probe `protobuf:"bytes,20,opt,name=probe,proto3,oneof"`
+}
+
+type Request_UpdateLinks struct {
+	UpdateLinks *UpdateLinks `protobuf:"bytes,21,opt,name=update_links,json=updateLinks,proto3,oneof"`
+}
+
 func (*Request_Register) isRequest_Op() {}
 
 func (*Request_Acquire) isRequest_Op() {}
@@ -702,6 +785,10 @@ func (*Request_Locate) isRequest_Op() {}
 func (*Request_CheckToken) isRequest_Op() {}
 
 func (*Request_ListRegistrations) isRequest_Op() {}
+
+func (*Request_Probe) isRequest_Op() {}
+
+func (*Request_UpdateLinks) isRequest_Op() {}
 
 // Command context: what each command of a session carries.
 type Acting struct {
@@ -779,7 +866,9 @@ type Register struct {
 	// The session has, or may have, something in the shard already: it came with names
 	// from another one, or is to be given back. Such a registration goes on where new work
 	// is refused (DISK_FULL).
-	Follows       bool `protobuf:"varint,5,opt,name=follows,proto3" json:"follows,omitempty"`
+	Follows bool `protobuf:"varint,5,opt,name=follows,proto3" json:"follows,omitempty"`
+	// Create the home registration of a unary session.
+	Home          bool `protobuf:"varint,10,opt,name=home,proto3" json:"home,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -849,19 +938,28 @@ func (x *Register) GetFollows() bool {
 	return false
 }
 
+func (x *Register) GetHome() bool {
+	if x != nil {
+		return x.Home
+	}
+	return false
+}
+
 // Acquire is answered by AcquireResult: WAITING at most once, then exactly
 // one final state. A duplicate (same registration and id) takes over: from
 // then on its request id gets the answers, the earlier request gets none.
 type Acquire struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Acting        *Acting                `protobuf:"bytes,1,opt,name=acting,proto3" json:"acting,omitempty"`
-	Id            *AcquireId             `protobuf:"bytes,2,opt,name=id,proto3" json:"id,omitempty"`
-	Name          string                 `protobuf:"bytes,3,opt,name=name,proto3" json:"name,omitempty"`
-	Mode          v1.Mode                `protobuf:"varint,4,opt,name=mode,proto3,enum=mortise.lock.v1.Mode" json:"mode,omitempty"`
-	Permits       uint32                 `protobuf:"varint,5,opt,name=permits,proto3" json:"permits,omitempty"`
-	Limit         uint32                 `protobuf:"varint,6,opt,name=limit,proto3" json:"limit,omitempty"`
-	WaitMs        uint64                 `protobuf:"varint,7,opt,name=wait_ms,json=waitMs,proto3" json:"wait_ms,omitempty"`
-	LockDelayMs   uint64                 `protobuf:"varint,8,opt,name=lock_delay_ms,json=lockDelayMs,proto3" json:"lock_delay_ms,omitempty"`
+	state       protoimpl.MessageState `protogen:"open.v1"`
+	Acting      *Acting                `protobuf:"bytes,1,opt,name=acting,proto3" json:"acting,omitempty"`
+	Id          *AcquireId             `protobuf:"bytes,2,opt,name=id,proto3" json:"id,omitempty"`
+	Name        string                 `protobuf:"bytes,3,opt,name=name,proto3" json:"name,omitempty"`
+	Mode        v1.Mode                `protobuf:"varint,4,opt,name=mode,proto3,enum=mortise.lock.v1.Mode" json:"mode,omitempty"`
+	Permits     uint32                 `protobuf:"varint,5,opt,name=permits,proto3" json:"permits,omitempty"`
+	Limit       uint32                 `protobuf:"varint,6,opt,name=limit,proto3" json:"limit,omitempty"`
+	WaitMs      uint64                 `protobuf:"varint,7,opt,name=wait_ms,json=waitMs,proto3" json:"wait_ms,omitempty"`
+	LockDelayMs uint64                 `protobuf:"varint,8,opt,name=lock_delay_ms,json=lockDelayMs,proto3" json:"lock_delay_ms,omitempty"`
+	// As in AcquireRequest. A grant that follows WAITING is uncollected until the request is sent again.
+	Poll          bool `protobuf:"varint,12,opt,name=poll,proto3" json:"poll,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -950,6 +1048,13 @@ func (x *Acquire) GetLockDelayMs() uint64 {
 		return x.LockDelayMs
 	}
 	return 0
+}
+
+func (x *Acquire) GetPoll() bool {
+	if x != nil {
+		return x.Poll
+	}
+	return false
 }
 
 // Cancel makes sure that the acquire holds nothing, now and later.
@@ -1406,14 +1511,8 @@ func (x *Inventory) GetSinceEpoch() uint64 {
 // Locate asks where a session is registered among all shards that the node
 // leads; shard is ignored. Linearizable per shard.
 type Locate struct {
-	state     protoimpl.MessageState `protogen:"open.v1"`
-	SessionId []byte                 `protobuf:"bytes,1,opt,name=session_id,json=sessionId,proto3" json:"session_id,omitempty"`
-	// Answer from what this node has applied, in any of its shards, without
-	// confirming it; nothing is elsewhere then. What was answered anywhere before
-	// is known at the node that answered it, or at its successor.
-	Applied bool `protobuf:"varint,2,opt,name=applied,proto3" json:"applied,omitempty"`
-	// With applied: tell of ends in these shards only; empty: in all.
-	EndedIn       []uint32 `protobuf:"varint,3,rep,packed,name=ended_in,json=endedIn,proto3" json:"ended_in,omitempty"`
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	SessionId     []byte                 `protobuf:"bytes,1,opt,name=session_id,json=sessionId,proto3" json:"session_id,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1451,20 +1550,6 @@ func (*Locate) Descriptor() ([]byte, []int) {
 func (x *Locate) GetSessionId() []byte {
 	if x != nil {
 		return x.SessionId
-	}
-	return nil
-}
-
-func (x *Locate) GetApplied() bool {
-	if x != nil {
-		return x.Applied
-	}
-	return false
-}
-
-func (x *Locate) GetEndedIn() []uint32 {
-	if x != nil {
-		return x.EndedIn
 	}
 	return nil
 }
@@ -1606,6 +1691,8 @@ type Response struct {
 	//	*Response_ForceRelease
 	//	*Response_ListRegistrations
 	//	*Response_Close
+	//	*Response_Probe
+	//	*Response_UpdateLinks
 	Result        isResponse_Result `protobuf_oneof:"result"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1775,6 +1862,24 @@ func (x *Response) GetClose() *CloseResult {
 	return nil
 }
 
+func (x *Response) GetProbe() *ProbeResult {
+	if x != nil {
+		if x, ok := x.Result.(*Response_Probe); ok {
+			return x.Probe
+		}
+	}
+	return nil
+}
+
+func (x *Response) GetUpdateLinks() *UpdateLinksResult {
+	if x != nil {
+		if x, ok := x.Result.(*Response_UpdateLinks); ok {
+			return x.UpdateLinks
+		}
+	}
+	return nil
+}
+
 type isResponse_Result interface {
 	isResponse_Result()
 }
@@ -1823,6 +1928,14 @@ type Response_Close struct {
 	Close *CloseResult `protobuf:"bytes,14,opt,name=close,proto3,oneof"`
 }
 
+type Response_Probe struct {
+	Probe *ProbeResult `protobuf:"bytes,20,opt,name=probe,proto3,oneof"`
+}
+
+type Response_UpdateLinks struct {
+	UpdateLinks *UpdateLinksResult `protobuf:"bytes,21,opt,name=update_links,json=updateLinks,proto3,oneof"`
+}
+
 func (*Response_Register) isResponse_Result() {}
 
 func (*Response_Acquire) isResponse_Result() {}
@@ -1844,6 +1957,10 @@ func (*Response_ForceRelease) isResponse_Result() {}
 func (*Response_ListRegistrations) isResponse_Result() {}
 
 func (*Response_Close) isResponse_Result() {}
+
+func (*Response_Probe) isResponse_Result() {}
+
+func (*Response_UpdateLinks) isResponse_Result() {}
 
 // Done is success of Cancel and Release.
 type Done struct {
@@ -2193,8 +2310,6 @@ type LocateResult struct {
 	// Shards that this node hosts but does not lead, or whose read could not be
 	// confirmed: ask their leaders.
 	Elsewhere []*LeaderHint `protobuf:"bytes,2,rep,name=elsewhere,proto3" json:"elsewhere,omitempty"`
-	// How the session's last registration ended in each shard that remembers one.
-	Ended []*EndedRegistration `protobuf:"bytes,3,rep,name=ended,proto3" json:"ended,omitempty"`
 	// Generation of the newest map that this node knows. What the answer leaves out
 	// of the shards that the caller's map puts here is led here, or has applied here,
 	// only if that map is no older: else the replica may have left.
@@ -2247,13 +2362,6 @@ func (x *LocateResult) GetElsewhere() []*LeaderHint {
 	return nil
 }
 
-func (x *LocateResult) GetEnded() []*EndedRegistration {
-	if x != nil {
-		return x.Ended
-	}
-	return nil
-}
-
 func (x *LocateResult) GetMapGeneration() uint64 {
 	if x != nil {
 		return x.MapGeneration
@@ -2264,18 +2372,14 @@ func (x *LocateResult) GetMapGeneration() uint64 {
 // EndedRegistration is the end of a registration.
 type EndedRegistration struct {
 	state        protoimpl.MessageState `protogen:"open.v1"`
-	Shard        uint32                 `protobuf:"varint,1,opt,name=shard,proto3" json:"shard,omitempty"`
 	Registration uint64                 `protobuf:"varint,2,opt,name=registration,proto3" json:"registration,omitempty"`
 	Reason       v1.LostReason          `protobuf:"varint,3,opt,name=reason,proto3,enum=mortise.lock.v1.LostReason" json:"reason,omitempty"`
 	By           string                 `protobuf:"bytes,4,opt,name=by,proto3" json:"by,omitempty"`
 	Why          string                 `protobuf:"bytes,5,opt,name=why,proto3" json:"why,omitempty"`
-	// Leader time since the end, if this node leads the shard (led).
-	EndedForMs uint64 `protobuf:"varint,6,opt,name=ended_for_ms,json=endedForMs,proto3" json:"ended_for_ms,omitempty"`
 	// Holds that were lost (not by a close); lost names them, or none of them if
 	// there were more than 1,024.
 	Holds         uint64         `protobuf:"varint,7,opt,name=holds,proto3" json:"holds,omitempty"`
 	Lost          []*v1.LostHold `protobuf:"bytes,8,rep,name=lost,proto3" json:"lost,omitempty"`
-	Led           bool           `protobuf:"varint,9,opt,name=led,proto3" json:"led,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2310,13 +2414,6 @@ func (*EndedRegistration) Descriptor() ([]byte, []int) {
 	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{26}
 }
 
-func (x *EndedRegistration) GetShard() uint32 {
-	if x != nil {
-		return x.Shard
-	}
-	return 0
-}
-
 func (x *EndedRegistration) GetRegistration() uint64 {
 	if x != nil {
 		return x.Registration
@@ -2345,13 +2442,6 @@ func (x *EndedRegistration) GetWhy() string {
 	return ""
 }
 
-func (x *EndedRegistration) GetEndedForMs() uint64 {
-	if x != nil {
-		return x.EndedForMs
-	}
-	return 0
-}
-
 func (x *EndedRegistration) GetHolds() uint64 {
 	if x != nil {
 		return x.Holds
@@ -2366,11 +2456,453 @@ func (x *EndedRegistration) GetLost() []*v1.LostHold {
 	return nil
 }
 
-func (x *EndedRegistration) GetLed() bool {
+// Probe reads a session's state in one shard, linearizably. See docs/design/unary-sessions.md.
+type Probe struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// 16 bytes.
+	SessionId []byte `protobuf:"bytes,1,opt,name=session_id,json=sessionId,proto3" json:"session_id,omitempty"`
+	// Renew the session's registration, if it has one.
+	Renew bool `protobuf:"varint,2,opt,name=renew,proto3" json:"renew,omitempty"`
+	// Report lost holds, except those of this registration up to this epoch. Unset: report none.
+	LossesAfter *v1.KnownEpoch `protobuf:"bytes,3,opt,name=losses_after,json=lossesAfter,proto3" json:"losses_after,omitempty"`
+	// If set, check this hold and omit ended, losses, destinations and links. Fails with FROZEN or MOVED like a read.
+	Name          string `protobuf:"bytes,4,opt,name=name,proto3" json:"name,omitempty"`
+	Token         uint64 `protobuf:"varint,5,opt,name=token,proto3" json:"token,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Probe) Reset() {
+	*x = Probe{}
+	mi := &file_mortise_node_v1_node_proto_msgTypes[27]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Probe) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Probe) ProtoMessage() {}
+
+func (x *Probe) ProtoReflect() protoreflect.Message {
+	mi := &file_mortise_node_v1_node_proto_msgTypes[27]
 	if x != nil {
-		return x.Led
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Probe.ProtoReflect.Descriptor instead.
+func (*Probe) Descriptor() ([]byte, []int) {
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{27}
+}
+
+func (x *Probe) GetSessionId() []byte {
+	if x != nil {
+		return x.SessionId
+	}
+	return nil
+}
+
+func (x *Probe) GetRenew() bool {
+	if x != nil {
+		return x.Renew
 	}
 	return false
+}
+
+func (x *Probe) GetLossesAfter() *v1.KnownEpoch {
+	if x != nil {
+		return x.LossesAfter
+	}
+	return nil
+}
+
+func (x *Probe) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *Probe) GetToken() uint64 {
+	if x != nil {
+		return x.Token
+	}
+	return 0
+}
+
+type ProbeResult struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The live registration, or 0.
+	Registration uint64 `protobuf:"varint,1,opt,name=registration,proto3" json:"registration,omitempty"`
+	Epoch        uint64 `protobuf:"varint,2,opt,name=epoch,proto3" json:"epoch,omitempty"`
+	// Remaining lease, counted from the sending of the probe.
+	LeaseMs uint64 `protobuf:"varint,3,opt,name=lease_ms,json=leaseMs,proto3" json:"lease_ms,omitempty"`
+	Holds   uint64 `protobuf:"varint,4,opt,name=holds,proto3" json:"holds,omitempty"`
+	Waits   uint64 `protobuf:"varint,5,opt,name=waits,proto3" json:"waits,omitempty"`
+	// The registration has the hold that the probe named.
+	Held bool `protobuf:"varint,6,opt,name=held,proto3" json:"held,omitempty"`
+	// The session's last ended registration, if the shard remembers it.
+	Ended  *EndedRegistration `protobuf:"bytes,7,opt,name=ended,proto3" json:"ended,omitempty"`
+	Losses []*v1.EpochEvent   `protobuf:"bytes,8,rep,name=losses,proto3" json:"losses,omitempty"`
+	// Destinations of recent and of in-flight migrations of the live and the ended registration.
+	MovedTo  []uint32 `protobuf:"varint,9,rep,packed,name=moved_to,json=movedTo,proto3" json:"moved_to,omitempty"`
+	FrozenTo []uint32 `protobuf:"varint,10,rep,packed,name=frozen_to,json=frozenTo,proto3" json:"frozen_to,omitempty"`
+	// Non-empty if this shard is the session's home, even after the session ended.
+	Links         []*Link `protobuf:"bytes,11,rep,name=links,proto3" json:"links,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ProbeResult) Reset() {
+	*x = ProbeResult{}
+	mi := &file_mortise_node_v1_node_proto_msgTypes[28]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ProbeResult) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ProbeResult) ProtoMessage() {}
+
+func (x *ProbeResult) ProtoReflect() protoreflect.Message {
+	mi := &file_mortise_node_v1_node_proto_msgTypes[28]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ProbeResult.ProtoReflect.Descriptor instead.
+func (*ProbeResult) Descriptor() ([]byte, []int) {
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{28}
+}
+
+func (x *ProbeResult) GetRegistration() uint64 {
+	if x != nil {
+		return x.Registration
+	}
+	return 0
+}
+
+func (x *ProbeResult) GetEpoch() uint64 {
+	if x != nil {
+		return x.Epoch
+	}
+	return 0
+}
+
+func (x *ProbeResult) GetLeaseMs() uint64 {
+	if x != nil {
+		return x.LeaseMs
+	}
+	return 0
+}
+
+func (x *ProbeResult) GetHolds() uint64 {
+	if x != nil {
+		return x.Holds
+	}
+	return 0
+}
+
+func (x *ProbeResult) GetWaits() uint64 {
+	if x != nil {
+		return x.Waits
+	}
+	return 0
+}
+
+func (x *ProbeResult) GetHeld() bool {
+	if x != nil {
+		return x.Held
+	}
+	return false
+}
+
+func (x *ProbeResult) GetEnded() *EndedRegistration {
+	if x != nil {
+		return x.Ended
+	}
+	return nil
+}
+
+func (x *ProbeResult) GetLosses() []*v1.EpochEvent {
+	if x != nil {
+		return x.Losses
+	}
+	return nil
+}
+
+func (x *ProbeResult) GetMovedTo() []uint32 {
+	if x != nil {
+		return x.MovedTo
+	}
+	return nil
+}
+
+func (x *ProbeResult) GetFrozenTo() []uint32 {
+	if x != nil {
+		return x.FrozenTo
+	}
+	return nil
+}
+
+func (x *ProbeResult) GetLinks() []*Link {
+	if x != nil {
+		return x.Links
+	}
+	return nil
+}
+
+// Link is a shard that a unary session uses.
+type Link struct {
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	Shard   uint32                 `protobuf:"varint,1,opt,name=shard,proto3" json:"shard,omitempty"`
+	Version int64                  `protobuf:"varint,2,opt,name=version,proto3" json:"version,omitempty"`
+	// The shard may have a hold or wait that the client knows about.
+	Active bool `protobuf:"varint,3,opt,name=active,proto3" json:"active,omitempty"`
+	// Last added or activated so long ago that no Register can still be in flight.
+	Old           bool `protobuf:"varint,4,opt,name=old,proto3" json:"old,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Link) Reset() {
+	*x = Link{}
+	mi := &file_mortise_node_v1_node_proto_msgTypes[29]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Link) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Link) ProtoMessage() {}
+
+func (x *Link) ProtoReflect() protoreflect.Message {
+	mi := &file_mortise_node_v1_node_proto_msgTypes[29]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Link.ProtoReflect.Descriptor instead.
+func (*Link) Descriptor() ([]byte, []int) {
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{29}
+}
+
+func (x *Link) GetShard() uint32 {
+	if x != nil {
+		return x.Shard
+	}
+	return 0
+}
+
+func (x *Link) GetVersion() int64 {
+	if x != nil {
+		return x.Version
+	}
+	return 0
+}
+
+func (x *Link) GetActive() bool {
+	if x != nil {
+		return x.Active
+	}
+	return false
+}
+
+func (x *Link) GetOld() bool {
+	if x != nil {
+		return x.Old
+	}
+	return false
+}
+
+// UpdateLinks changes the links of a home registration, in order. It fails with SESSION_ENDED unless that is live.
+type UpdateLinks struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	SessionId     []byte                 `protobuf:"bytes,1,opt,name=session_id,json=sessionId,proto3" json:"session_id,omitempty"`
+	Registration  uint64                 `protobuf:"varint,2,opt,name=registration,proto3" json:"registration,omitempty"`
+	Updates       []*LinkUpdate          `protobuf:"bytes,3,rep,name=updates,proto3" json:"updates,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *UpdateLinks) Reset() {
+	*x = UpdateLinks{}
+	mi := &file_mortise_node_v1_node_proto_msgTypes[30]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *UpdateLinks) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*UpdateLinks) ProtoMessage() {}
+
+func (x *UpdateLinks) ProtoReflect() protoreflect.Message {
+	mi := &file_mortise_node_v1_node_proto_msgTypes[30]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use UpdateLinks.ProtoReflect.Descriptor instead.
+func (*UpdateLinks) Descriptor() ([]byte, []int) {
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{30}
+}
+
+func (x *UpdateLinks) GetSessionId() []byte {
+	if x != nil {
+		return x.SessionId
+	}
+	return nil
+}
+
+func (x *UpdateLinks) GetRegistration() uint64 {
+	if x != nil {
+		return x.Registration
+	}
+	return 0
+}
+
+func (x *UpdateLinks) GetUpdates() []*LinkUpdate {
+	if x != nil {
+		return x.Updates
+	}
+	return nil
+}
+
+type LinkUpdate struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Shard uint32                 `protobuf:"varint,1,opt,name=shard,proto3" json:"shard,omitempty"`
+	Op    LinkOp                 `protobuf:"varint,2,opt,name=op,proto3,enum=mortise.node.v1.LinkOp" json:"op,omitempty"`
+	// DEACTIVATE and REMOVE have no effect unless the link has this version.
+	Version       int64 `protobuf:"varint,3,opt,name=version,proto3" json:"version,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LinkUpdate) Reset() {
+	*x = LinkUpdate{}
+	mi := &file_mortise_node_v1_node_proto_msgTypes[31]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LinkUpdate) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LinkUpdate) ProtoMessage() {}
+
+func (x *LinkUpdate) ProtoReflect() protoreflect.Message {
+	mi := &file_mortise_node_v1_node_proto_msgTypes[31]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LinkUpdate.ProtoReflect.Descriptor instead.
+func (*LinkUpdate) Descriptor() ([]byte, []int) {
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{31}
+}
+
+func (x *LinkUpdate) GetShard() uint32 {
+	if x != nil {
+		return x.Shard
+	}
+	return 0
+}
+
+func (x *LinkUpdate) GetOp() LinkOp {
+	if x != nil {
+		return x.Op
+	}
+	return LinkOp_LINK_OP_UNSPECIFIED
+}
+
+func (x *LinkUpdate) GetVersion() int64 {
+	if x != nil {
+		return x.Version
+	}
+	return 0
+}
+
+type UpdateLinksResult struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Remaining lease of the home registration.
+	LeaseMs       uint64 `protobuf:"varint,1,opt,name=lease_ms,json=leaseMs,proto3" json:"lease_ms,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *UpdateLinksResult) Reset() {
+	*x = UpdateLinksResult{}
+	mi := &file_mortise_node_v1_node_proto_msgTypes[32]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *UpdateLinksResult) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*UpdateLinksResult) ProtoMessage() {}
+
+func (x *UpdateLinksResult) ProtoReflect() protoreflect.Message {
+	mi := &file_mortise_node_v1_node_proto_msgTypes[32]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use UpdateLinksResult.ProtoReflect.Descriptor instead.
+func (*UpdateLinksResult) Descriptor() ([]byte, []int) {
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{32}
+}
+
+func (x *UpdateLinksResult) GetLeaseMs() uint64 {
+	if x != nil {
+		return x.LeaseMs
+	}
+	return 0
 }
 
 // Located is one live registration of the session.
@@ -2386,7 +2918,7 @@ type Located struct {
 
 func (x *Located) Reset() {
 	*x = Located{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[27]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2398,7 +2930,7 @@ func (x *Located) String() string {
 func (*Located) ProtoMessage() {}
 
 func (x *Located) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[27]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2411,7 +2943,7 @@ func (x *Located) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Located.ProtoReflect.Descriptor instead.
 func (*Located) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{27}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *Located) GetShard() uint32 {
@@ -2454,7 +2986,7 @@ type ListRegistrationsResult struct {
 
 func (x *ListRegistrationsResult) Reset() {
 	*x = ListRegistrationsResult{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[28]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2466,7 +2998,7 @@ func (x *ListRegistrationsResult) String() string {
 func (*ListRegistrationsResult) ProtoMessage() {}
 
 func (x *ListRegistrationsResult) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[28]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2479,7 +3011,7 @@ func (x *ListRegistrationsResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRegistrationsResult.ProtoReflect.Descriptor instead.
 func (*ListRegistrationsResult) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{28}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *ListRegistrationsResult) GetRegistrations() []*RegistrationInfo {
@@ -2510,7 +3042,7 @@ type RegistrationInfo struct {
 
 func (x *RegistrationInfo) Reset() {
 	*x = RegistrationInfo{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[29]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2522,7 +3054,7 @@ func (x *RegistrationInfo) String() string {
 func (*RegistrationInfo) ProtoMessage() {}
 
 func (x *RegistrationInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[29]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2535,7 +3067,7 @@ func (x *RegistrationInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegistrationInfo.ProtoReflect.Descriptor instead.
 func (*RegistrationInfo) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{29}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *RegistrationInfo) GetSessionId() []byte {
@@ -2591,7 +3123,7 @@ type RenewBatch struct {
 
 func (x *RenewBatch) Reset() {
 	*x = RenewBatch{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[30]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2603,7 +3135,7 @@ func (x *RenewBatch) String() string {
 func (*RenewBatch) ProtoMessage() {}
 
 func (x *RenewBatch) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[30]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2616,7 +3148,7 @@ func (x *RenewBatch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewBatch.ProtoReflect.Descriptor instead.
 func (*RenewBatch) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{30}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *RenewBatch) GetRenewals() []*Renew {
@@ -2644,7 +3176,7 @@ type Renew struct {
 
 func (x *Renew) Reset() {
 	*x = Renew{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[31]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2656,7 +3188,7 @@ func (x *Renew) String() string {
 func (*Renew) ProtoMessage() {}
 
 func (x *Renew) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[31]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2669,7 +3201,7 @@ func (x *Renew) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Renew.ProtoReflect.Descriptor instead.
 func (*Renew) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{31}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *Renew) GetSessionId() []byte {
@@ -2728,7 +3260,7 @@ type Renewed struct {
 
 func (x *Renewed) Reset() {
 	*x = Renewed{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[32]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2740,7 +3272,7 @@ func (x *Renewed) String() string {
 func (*Renewed) ProtoMessage() {}
 
 func (x *Renewed) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[32]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2753,7 +3285,7 @@ func (x *Renewed) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Renewed.ProtoReflect.Descriptor instead.
 func (*Renewed) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{32}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *Renewed) GetSessionId() []byte {
@@ -2821,7 +3353,7 @@ type Push struct {
 
 func (x *Push) Reset() {
 	*x = Push{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[33]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2833,7 +3365,7 @@ func (x *Push) String() string {
 func (*Push) ProtoMessage() {}
 
 func (x *Push) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[33]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2846,7 +3378,7 @@ func (x *Push) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Push.ProtoReflect.Descriptor instead.
 func (*Push) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{33}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *Push) GetSessionId() []byte {
@@ -2926,7 +3458,7 @@ type Moved struct {
 
 func (x *Moved) Reset() {
 	*x = Moved{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[34]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2938,7 +3470,7 @@ func (x *Moved) String() string {
 func (*Moved) ProtoMessage() {}
 
 func (x *Moved) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[34]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2951,7 +3483,7 @@ func (x *Moved) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Moved.ProtoReflect.Descriptor instead.
 func (*Moved) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{34}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *Moved) GetShard() uint32 {
@@ -2987,7 +3519,7 @@ type RaftRequest struct {
 
 func (x *RaftRequest) Reset() {
 	*x = RaftRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[35]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2999,7 +3531,7 @@ func (x *RaftRequest) String() string {
 func (*RaftRequest) ProtoMessage() {}
 
 func (x *RaftRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[35]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3012,7 +3544,7 @@ func (x *RaftRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RaftRequest.ProtoReflect.Descriptor instead.
 func (*RaftRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{35}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *RaftRequest) GetHello() *RaftHello {
@@ -3042,7 +3574,7 @@ type RaftHello struct {
 
 func (x *RaftHello) Reset() {
 	*x = RaftHello{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[36]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3054,7 +3586,7 @@ func (x *RaftHello) String() string {
 func (*RaftHello) ProtoMessage() {}
 
 func (x *RaftHello) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[36]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3067,7 +3599,7 @@ func (x *RaftHello) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RaftHello.ProtoReflect.Descriptor instead.
 func (*RaftHello) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{36}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *RaftHello) GetClusterId() string {
@@ -3107,7 +3639,7 @@ type RaftResponse struct {
 
 func (x *RaftResponse) Reset() {
 	*x = RaftResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[37]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3119,7 +3651,7 @@ func (x *RaftResponse) String() string {
 func (*RaftResponse) ProtoMessage() {}
 
 func (x *RaftResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[37]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3132,7 +3664,7 @@ func (x *RaftResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RaftResponse.ProtoReflect.Descriptor instead.
 func (*RaftResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{37}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *RaftResponse) GetAccepted() bool {
@@ -3154,7 +3686,7 @@ type SnapshotRequest struct {
 
 func (x *SnapshotRequest) Reset() {
 	*x = SnapshotRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[38]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3166,7 +3698,7 @@ func (x *SnapshotRequest) String() string {
 func (*SnapshotRequest) ProtoMessage() {}
 
 func (x *SnapshotRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[38]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3179,7 +3711,7 @@ func (x *SnapshotRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotRequest.ProtoReflect.Descriptor instead.
 func (*SnapshotRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{38}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *SnapshotRequest) GetHeader() *SnapshotHeader {
@@ -3218,7 +3750,7 @@ type SnapshotHeader struct {
 
 func (x *SnapshotHeader) Reset() {
 	*x = SnapshotHeader{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[39]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3230,7 +3762,7 @@ func (x *SnapshotHeader) String() string {
 func (*SnapshotHeader) ProtoMessage() {}
 
 func (x *SnapshotHeader) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[39]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3243,7 +3775,7 @@ func (x *SnapshotHeader) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotHeader.ProtoReflect.Descriptor instead.
 func (*SnapshotHeader) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{39}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *SnapshotHeader) GetClusterId() string {
@@ -3296,7 +3828,7 @@ type SnapshotResponse struct {
 
 func (x *SnapshotResponse) Reset() {
 	*x = SnapshotResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[40]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3308,7 +3840,7 @@ func (x *SnapshotResponse) String() string {
 func (*SnapshotResponse) ProtoMessage() {}
 
 func (x *SnapshotResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[40]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3321,7 +3853,7 @@ func (x *SnapshotResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotResponse.ProtoReflect.Descriptor instead.
 func (*SnapshotResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{40}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{46}
 }
 
 type BootstrapRequest struct {
@@ -3336,7 +3868,7 @@ type BootstrapRequest struct {
 
 func (x *BootstrapRequest) Reset() {
 	*x = BootstrapRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[41]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3348,7 +3880,7 @@ func (x *BootstrapRequest) String() string {
 func (*BootstrapRequest) ProtoMessage() {}
 
 func (x *BootstrapRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[41]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3361,7 +3893,7 @@ func (x *BootstrapRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BootstrapRequest.ProtoReflect.Descriptor instead.
 func (*BootstrapRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{41}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *BootstrapRequest) GetMap() *v11.Map {
@@ -3393,7 +3925,7 @@ type BootstrapResponse struct {
 
 func (x *BootstrapResponse) Reset() {
 	*x = BootstrapResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[42]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3405,7 +3937,7 @@ func (x *BootstrapResponse) String() string {
 func (*BootstrapResponse) ProtoMessage() {}
 
 func (x *BootstrapResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[42]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3418,7 +3950,7 @@ func (x *BootstrapResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BootstrapResponse.ProtoReflect.Descriptor instead.
 func (*BootstrapResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{42}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{48}
 }
 
 type StatusRequest struct {
@@ -3430,7 +3962,7 @@ type StatusRequest struct {
 
 func (x *StatusRequest) Reset() {
 	*x = StatusRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[43]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3442,7 +3974,7 @@ func (x *StatusRequest) String() string {
 func (*StatusRequest) ProtoMessage() {}
 
 func (x *StatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[43]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3455,7 +3987,7 @@ func (x *StatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatusRequest.ProtoReflect.Descriptor instead.
 func (*StatusRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{43}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *StatusRequest) GetStateHashes() bool {
@@ -3476,7 +4008,7 @@ type StatusResponse struct {
 
 func (x *StatusResponse) Reset() {
 	*x = StatusResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[44]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3488,7 +4020,7 @@ func (x *StatusResponse) String() string {
 func (*StatusResponse) ProtoMessage() {}
 
 func (x *StatusResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[44]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3501,7 +4033,7 @@ func (x *StatusResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatusResponse.ProtoReflect.Descriptor instead.
 func (*StatusResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{44}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *StatusResponse) GetStatus() *v11.NodeStatus {
@@ -3526,7 +4058,7 @@ type IdentifyRequest struct {
 
 func (x *IdentifyRequest) Reset() {
 	*x = IdentifyRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[45]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3538,7 +4070,7 @@ func (x *IdentifyRequest) String() string {
 func (*IdentifyRequest) ProtoMessage() {}
 
 func (x *IdentifyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[45]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3551,7 +4083,7 @@ func (x *IdentifyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IdentifyRequest.ProtoReflect.Descriptor instead.
 func (*IdentifyRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{45}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{51}
 }
 
 type IdentifyResponse struct {
@@ -3568,7 +4100,7 @@ type IdentifyResponse struct {
 
 func (x *IdentifyResponse) Reset() {
 	*x = IdentifyResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[46]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3580,7 +4112,7 @@ func (x *IdentifyResponse) String() string {
 func (*IdentifyResponse) ProtoMessage() {}
 
 func (x *IdentifyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[46]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3593,7 +4125,7 @@ func (x *IdentifyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IdentifyResponse.ProtoReflect.Descriptor instead.
 func (*IdentifyResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{46}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *IdentifyResponse) GetClusterId() string {
@@ -3638,7 +4170,7 @@ type ReportRequest struct {
 
 func (x *ReportRequest) Reset() {
 	*x = ReportRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[47]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3650,7 +4182,7 @@ func (x *ReportRequest) String() string {
 func (*ReportRequest) ProtoMessage() {}
 
 func (x *ReportRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[47]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3663,7 +4195,7 @@ func (x *ReportRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportRequest.ProtoReflect.Descriptor instead.
 func (*ReportRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{47}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *ReportRequest) GetClusterId() string {
@@ -3711,7 +4243,7 @@ type ReportResponse struct {
 
 func (x *ReportResponse) Reset() {
 	*x = ReportResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[48]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3723,7 +4255,7 @@ func (x *ReportResponse) String() string {
 func (*ReportResponse) ProtoMessage() {}
 
 func (x *ReportResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[48]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3736,7 +4268,7 @@ func (x *ReportResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportResponse.ProtoReflect.Descriptor instead.
 func (*ReportResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{48}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *ReportResponse) GetGeneration() uint64 {
@@ -3765,7 +4297,7 @@ type SetMembersRequest struct {
 
 func (x *SetMembersRequest) Reset() {
 	*x = SetMembersRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[49]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3777,7 +4309,7 @@ func (x *SetMembersRequest) String() string {
 func (*SetMembersRequest) ProtoMessage() {}
 
 func (x *SetMembersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[49]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3790,7 +4322,7 @@ func (x *SetMembersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetMembersRequest.ProtoReflect.Descriptor instead.
 func (*SetMembersRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{49}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *SetMembersRequest) GetClusterId() string {
@@ -3842,7 +4374,7 @@ type SetMembersResponse struct {
 
 func (x *SetMembersResponse) Reset() {
 	*x = SetMembersResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[50]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3854,7 +4386,7 @@ func (x *SetMembersResponse) String() string {
 func (*SetMembersResponse) ProtoMessage() {}
 
 func (x *SetMembersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[50]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3867,7 +4399,7 @@ func (x *SetMembersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetMembersResponse.ProtoReflect.Descriptor instead.
 func (*SetMembersResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{50}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *SetMembersResponse) GetMembers() []*MemberStatus {
@@ -3942,7 +4474,7 @@ type MemberStatus struct {
 
 func (x *MemberStatus) Reset() {
 	*x = MemberStatus{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[51]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3954,7 +4486,7 @@ func (x *MemberStatus) String() string {
 func (*MemberStatus) ProtoMessage() {}
 
 func (x *MemberStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[51]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3967,7 +4499,7 @@ func (x *MemberStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MemberStatus.ProtoReflect.Descriptor instead.
 func (*MemberStatus) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{51}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *MemberStatus) GetReplica() uint64 {
@@ -4044,7 +4576,7 @@ type MoveNamesRequest struct {
 
 func (x *MoveNamesRequest) Reset() {
 	*x = MoveNamesRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[52]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4056,7 +4588,7 @@ func (x *MoveNamesRequest) String() string {
 func (*MoveNamesRequest) ProtoMessage() {}
 
 func (x *MoveNamesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[52]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4069,7 +4601,7 @@ func (x *MoveNamesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveNamesRequest.ProtoReflect.Descriptor instead.
 func (*MoveNamesRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{52}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *MoveNamesRequest) GetClusterId() string {
@@ -4107,7 +4639,7 @@ type MoveNamesResponse struct {
 
 func (x *MoveNamesResponse) Reset() {
 	*x = MoveNamesResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[53]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4119,7 +4651,7 @@ func (x *MoveNamesResponse) String() string {
 func (*MoveNamesResponse) ProtoMessage() {}
 
 func (x *MoveNamesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[53]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4132,7 +4664,7 @@ func (x *MoveNamesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveNamesResponse.ProtoReflect.Descriptor instead.
 func (*MoveNamesResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{53}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *MoveNamesResponse) GetLeaderNode() uint64 {
@@ -4195,7 +4727,7 @@ type CountNamesRequest struct {
 
 func (x *CountNamesRequest) Reset() {
 	*x = CountNamesRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[54]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4207,7 +4739,7 @@ func (x *CountNamesRequest) String() string {
 func (*CountNamesRequest) ProtoMessage() {}
 
 func (x *CountNamesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[54]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4220,7 +4752,7 @@ func (x *CountNamesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CountNamesRequest.ProtoReflect.Descriptor instead.
 func (*CountNamesRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{54}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *CountNamesRequest) GetClusterId() string {
@@ -4255,7 +4787,7 @@ type CountNamesResponse struct {
 
 func (x *CountNamesResponse) Reset() {
 	*x = CountNamesResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[55]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4267,7 +4799,7 @@ func (x *CountNamesResponse) String() string {
 func (*CountNamesResponse) ProtoMessage() {}
 
 func (x *CountNamesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[55]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4280,7 +4812,7 @@ func (x *CountNamesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CountNamesResponse.ProtoReflect.Descriptor instead.
 func (*CountNamesResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{55}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *CountNamesResponse) GetNames() uint64 {
@@ -4316,7 +4848,7 @@ type HandoffStepRequest struct {
 
 func (x *HandoffStepRequest) Reset() {
 	*x = HandoffStepRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[56]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4328,7 +4860,7 @@ func (x *HandoffStepRequest) String() string {
 func (*HandoffStepRequest) ProtoMessage() {}
 
 func (x *HandoffStepRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[56]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4341,7 +4873,7 @@ func (x *HandoffStepRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HandoffStepRequest.ProtoReflect.Descriptor instead.
 func (*HandoffStepRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{56}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *HandoffStepRequest) GetClusterId() string {
@@ -4381,7 +4913,7 @@ type HandoffStepResponse struct {
 
 func (x *HandoffStepResponse) Reset() {
 	*x = HandoffStepResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[57]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4393,7 +4925,7 @@ func (x *HandoffStepResponse) String() string {
 func (*HandoffStepResponse) ProtoMessage() {}
 
 func (x *HandoffStepResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[57]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4406,7 +4938,7 @@ func (x *HandoffStepResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HandoffStepResponse.ProtoReflect.Descriptor instead.
 func (*HandoffStepResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{57}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *HandoffStepResponse) GetStatus() uint32 {
@@ -4467,7 +4999,7 @@ type LoadRequest struct {
 
 func (x *LoadRequest) Reset() {
 	*x = LoadRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[58]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4479,7 +5011,7 @@ func (x *LoadRequest) String() string {
 func (*LoadRequest) ProtoMessage() {}
 
 func (x *LoadRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[58]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4492,7 +5024,7 @@ func (x *LoadRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadRequest.ProtoReflect.Descriptor instead.
 func (*LoadRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{58}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *LoadRequest) GetClusterId() string {
@@ -4534,7 +5066,7 @@ type LoadResponse struct {
 
 func (x *LoadResponse) Reset() {
 	*x = LoadResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[59]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4546,7 +5078,7 @@ func (x *LoadResponse) String() string {
 func (*LoadResponse) ProtoMessage() {}
 
 func (x *LoadResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[59]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4559,7 +5091,7 @@ func (x *LoadResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadResponse.ProtoReflect.Descriptor instead.
 func (*LoadResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{59}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *LoadResponse) GetNode() uint64 {
@@ -4656,7 +5188,7 @@ type RegionDistance struct {
 
 func (x *RegionDistance) Reset() {
 	*x = RegionDistance{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[60]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4668,7 +5200,7 @@ func (x *RegionDistance) String() string {
 func (*RegionDistance) ProtoMessage() {}
 
 func (x *RegionDistance) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[60]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4681,7 +5213,7 @@ func (x *RegionDistance) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegionDistance.ProtoReflect.Descriptor instead.
 func (*RegionDistance) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{60}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *RegionDistance) GetRegion() string {
@@ -4713,7 +5245,7 @@ type LoadCounters struct {
 
 func (x *LoadCounters) Reset() {
 	*x = LoadCounters{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[61]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4725,7 +5257,7 @@ func (x *LoadCounters) String() string {
 func (*LoadCounters) ProtoMessage() {}
 
 func (x *LoadCounters) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[61]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4738,7 +5270,7 @@ func (x *LoadCounters) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadCounters.ProtoReflect.Descriptor instead.
 func (*LoadCounters) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{61}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *LoadCounters) GetCommands() uint64 {
@@ -4797,7 +5329,7 @@ type ShardLoadReport struct {
 
 func (x *ShardLoadReport) Reset() {
 	*x = ShardLoadReport{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[62]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4809,7 +5341,7 @@ func (x *ShardLoadReport) String() string {
 func (*ShardLoadReport) ProtoMessage() {}
 
 func (x *ShardLoadReport) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[62]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4822,7 +5354,7 @@ func (x *ShardLoadReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShardLoadReport.ProtoReflect.Descriptor instead.
 func (*ShardLoadReport) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{62}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *ShardLoadReport) GetShard() uint32 {
@@ -4919,7 +5451,7 @@ type CallerCount struct {
 
 func (x *CallerCount) Reset() {
 	*x = CallerCount{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[63]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4931,7 +5463,7 @@ func (x *CallerCount) String() string {
 func (*CallerCount) ProtoMessage() {}
 
 func (x *CallerCount) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[63]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4944,7 +5476,7 @@ func (x *CallerCount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CallerCount.ProtoReflect.Descriptor instead.
 func (*CallerCount) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{63}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *CallerCount) GetPrefix() string {
@@ -5001,7 +5533,7 @@ type BusyName struct {
 
 func (x *BusyName) Reset() {
 	*x = BusyName{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[64]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5013,7 +5545,7 @@ func (x *BusyName) String() string {
 func (*BusyName) ProtoMessage() {}
 
 func (x *BusyName) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[64]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5026,7 +5558,7 @@ func (x *BusyName) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BusyName.ProtoReflect.Descriptor instead.
 func (*BusyName) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{64}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *BusyName) GetName() string {
@@ -5070,7 +5602,7 @@ type JoinRequest struct {
 
 func (x *JoinRequest) Reset() {
 	*x = JoinRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[65]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5082,7 +5614,7 @@ func (x *JoinRequest) String() string {
 func (*JoinRequest) ProtoMessage() {}
 
 func (x *JoinRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[65]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5095,7 +5627,7 @@ func (x *JoinRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinRequest.ProtoReflect.Descriptor instead.
 func (*JoinRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{65}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *JoinRequest) GetClusterId() string {
@@ -5172,7 +5704,7 @@ type JoinResponse struct {
 
 func (x *JoinResponse) Reset() {
 	*x = JoinResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[66]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5184,7 +5716,7 @@ func (x *JoinResponse) String() string {
 func (*JoinResponse) ProtoMessage() {}
 
 func (x *JoinResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[66]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5197,7 +5729,7 @@ func (x *JoinResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinResponse.ProtoReflect.Descriptor instead.
 func (*JoinResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{66}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *JoinResponse) GetNode() uint64 {
@@ -5227,7 +5759,7 @@ type InitPlan struct {
 
 func (x *InitPlan) Reset() {
 	*x = InitPlan{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[67]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5239,7 +5771,7 @@ func (x *InitPlan) String() string {
 func (*InitPlan) ProtoMessage() {}
 
 func (x *InitPlan) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[67]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5252,7 +5784,7 @@ func (x *InitPlan) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InitPlan.ProtoReflect.Descriptor instead.
 func (*InitPlan) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{67}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *InitPlan) GetMap() *v11.Map {
@@ -5313,7 +5845,7 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"\tAcquireId\x12\x10\n" +
 	"\x03seq\x18\x01 \x01(\x04R\x03seq\x12\x1d\n" +
 	"\n" +
-	"request_id\x18\x02 \x01(\fR\trequestId\"\xbc\x06\n" +
+	"request_id\x18\x02 \x01(\fR\trequestId\"\xaf\a\n" +
 	"\aRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x14\n" +
 	"\x05shard\x18\x02 \x01(\rR\x05shard\x12%\n" +
@@ -5332,7 +5864,9 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"\x06locate\x18\x0e \x01(\v2\x17.mortise.node.v1.LocateH\x00R\x06locate\x12>\n" +
 	"\vcheck_token\x18\x0f \x01(\v2\x1b.mortise.node.v1.CheckTokenH\x00R\n" +
 	"checkToken\x12S\n" +
-	"\x12list_registrations\x18\x10 \x01(\v2\".mortise.node.v1.ListRegistrationsH\x00R\x11listRegistrationsB\x04\n" +
+	"\x12list_registrations\x18\x10 \x01(\v2\".mortise.node.v1.ListRegistrationsH\x00R\x11listRegistrations\x12.\n" +
+	"\x05probe\x18\x14 \x01(\v2\x16.mortise.node.v1.ProbeH\x00R\x05probe\x12A\n" +
+	"\fupdate_links\x18\x15 \x01(\v2\x1c.mortise.node.v1.UpdateLinksH\x00R\vupdateLinksB\x04\n" +
 	"\x02op\"k\n" +
 	"\x06Acting\x12\"\n" +
 	"\fregistration\x18\x01 \x01(\x04R\fregistration\x12\x1e\n" +
@@ -5340,7 +5874,7 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"attachment\x18\x02 \x01(\x04R\n" +
 	"attachment\x12\x1d\n" +
 	"\n" +
-	"done_below\x18\x03 \x01(\x04R\tdoneBelow\"\x92\x01\n" +
+	"done_below\x18\x03 \x01(\x04R\tdoneBelow\"\xa6\x01\n" +
 	"\bRegister\x12\x1d\n" +
 	"\n" +
 	"session_id\x18\x01 \x01(\fR\tsessionId\x12\x16\n" +
@@ -5349,7 +5883,9 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"\n" +
 	"attachment\x18\x04 \x01(\x04R\n" +
 	"attachment\x12\x18\n" +
-	"\afollows\x18\x05 \x01(\bR\afollows\"\x92\x02\n" +
+	"\afollows\x18\x05 \x01(\bR\afollows\x12\x12\n" +
+	"\x04home\x18\n" +
+	" \x01(\bR\x04home\"\xa6\x02\n" +
 	"\aAcquire\x12/\n" +
 	"\x06acting\x18\x01 \x01(\v2\x17.mortise.node.v1.ActingR\x06acting\x12*\n" +
 	"\x02id\x18\x02 \x01(\v2\x1a.mortise.node.v1.AcquireIdR\x02id\x12\x12\n" +
@@ -5358,7 +5894,8 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"\apermits\x18\x05 \x01(\rR\apermits\x12\x14\n" +
 	"\x05limit\x18\x06 \x01(\rR\x05limit\x12\x17\n" +
 	"\await_ms\x18\a \x01(\x04R\x06waitMs\x12\"\n" +
-	"\rlock_delay_ms\x18\b \x01(\x04R\vlockDelayMs\"y\n" +
+	"\rlock_delay_ms\x18\b \x01(\x04R\vlockDelayMs\x12\x12\n" +
+	"\x04poll\x18\f \x01(\bR\x04poll\"y\n" +
 	"\x06Cancel\x12/\n" +
 	"\x06acting\x18\x01 \x01(\v2\x17.mortise.node.v1.ActingR\x06acting\x12*\n" +
 	"\x02id\x18\x02 \x01(\v2\x1a.mortise.node.v1.AcquireIdR\x02id\x12\x12\n" +
@@ -5391,19 +5928,17 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"\fregistration\x18\x01 \x01(\x04R\fregistration\x12\x18\n" +
 	"\apatient\x18\x02 \x01(\bR\apatient\x12\x1f\n" +
 	"\vsince_epoch\x18\r \x01(\x04R\n" +
-	"sinceEpoch\"\\\n" +
+	"sinceEpoch\"F\n" +
 	"\x06Locate\x12\x1d\n" +
 	"\n" +
-	"session_id\x18\x01 \x01(\fR\tsessionId\x12\x18\n" +
-	"\aapplied\x18\x02 \x01(\bR\aapplied\x12\x19\n" +
-	"\bended_in\x18\x03 \x03(\rR\aendedIn\"6\n" +
+	"session_id\x18\x01 \x01(\fR\tsessionIdJ\x04\b\x02\x10\x03J\x04\b\x03\x10\x04R\aappliedR\bended_in\"6\n" +
 	"\n" +
 	"CheckToken\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05token\x18\x02 \x01(\x04R\x05token\"J\n" +
 	"\x11ListRegistrations\x12\x10\n" +
 	"\x03max\x18\x01 \x01(\rR\x03max\x12#\n" +
-	"\rclient_prefix\x18\x02 \x01(\tR\fclientPrefix\"\xe5\x06\n" +
+	"\rclient_prefix\x18\x02 \x01(\tR\fclientPrefix\"\xe4\a\n" +
 	"\bResponse\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x122\n" +
 	"\afailure\x18\x02 \x01(\v2\x18.mortise.lock.v1.FailureR\afailure\x123\n" +
@@ -5421,7 +5956,9 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"checkToken\x12L\n" +
 	"\rforce_release\x18\f \x01(\v2%.mortise.lock.v1.ForceReleaseResponseH\x00R\fforceRelease\x12Y\n" +
 	"\x12list_registrations\x18\r \x01(\v2(.mortise.node.v1.ListRegistrationsResultH\x00R\x11listRegistrations\x124\n" +
-	"\x05close\x18\x0e \x01(\v2\x1c.mortise.node.v1.CloseResultH\x00R\x05closeB\b\n" +
+	"\x05close\x18\x0e \x01(\v2\x1c.mortise.node.v1.CloseResultH\x00R\x05close\x124\n" +
+	"\x05probe\x18\x14 \x01(\v2\x1c.mortise.node.v1.ProbeResultH\x00R\x05probe\x12G\n" +
+	"\fupdate_links\x18\x15 \x01(\v2\".mortise.node.v1.UpdateLinksResultH\x00R\vupdateLinksB\b\n" +
 	"\x06result\"\x06\n" +
 	"\x04Done\"\xba\x01\n" +
 	"\vCloseResult\x12%\n" +
@@ -5446,23 +5983,56 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"ListResult\x127\n" +
 	"\x05locks\x18\x01 \x03(\v2!.mortise.lock.v1.DescribeResponseR\x05locks\x12\x12\n" +
 	"\x04more\x18\x02 \x01(\bR\x04more\x122\n" +
-	"\x04owns\x18\x03 \x03(\v2\x1e.mortise.placement.v1.SelectorR\x04owns\"\xde\x01\n" +
+	"\x04owns\x18\x03 \x03(\v2\x1e.mortise.placement.v1.SelectorR\x04owns\"\xb1\x01\n" +
 	"\fLocateResult\x122\n" +
 	"\alocated\x18\x01 \x03(\v2\x18.mortise.node.v1.LocatedR\alocated\x129\n" +
-	"\telsewhere\x18\x02 \x03(\v2\x1b.mortise.node.v1.LeaderHintR\telsewhere\x128\n" +
-	"\x05ended\x18\x03 \x03(\v2\".mortise.node.v1.EndedRegistrationR\x05ended\x12%\n" +
-	"\x0emap_generation\x18\x04 \x01(\x04R\rmapGeneration\"\x9d\x02\n" +
-	"\x11EndedRegistration\x12\x14\n" +
-	"\x05shard\x18\x01 \x01(\rR\x05shard\x12\"\n" +
+	"\telsewhere\x18\x02 \x03(\v2\x1b.mortise.node.v1.LeaderHintR\telsewhere\x12%\n" +
+	"\x0emap_generation\x18\x04 \x01(\x04R\rmapGenerationJ\x04\b\x03\x10\x04R\x05ended\"\xff\x01\n" +
+	"\x11EndedRegistration\x12\"\n" +
 	"\fregistration\x18\x02 \x01(\x04R\fregistration\x123\n" +
 	"\x06reason\x18\x03 \x01(\x0e2\x1b.mortise.lock.v1.LostReasonR\x06reason\x12\x0e\n" +
 	"\x02by\x18\x04 \x01(\tR\x02by\x12\x10\n" +
-	"\x03why\x18\x05 \x01(\tR\x03why\x12 \n" +
-	"\fended_for_ms\x18\x06 \x01(\x04R\n" +
-	"endedForMs\x12\x14\n" +
+	"\x03why\x18\x05 \x01(\tR\x03why\x12\x14\n" +
 	"\x05holds\x18\a \x01(\x04R\x05holds\x12-\n" +
-	"\x04lost\x18\b \x03(\v2\x19.mortise.lock.v1.LostHoldR\x04lost\x12\x10\n" +
-	"\x03led\x18\t \x01(\bR\x03led\"y\n" +
+	"\x04lost\x18\b \x03(\v2\x19.mortise.lock.v1.LostHoldR\x04lostJ\x04\b\x01\x10\x02J\x04\b\x06\x10\aJ\x04\b\t\x10\n" +
+	"R\x05shardR\fended_for_msR\x03led\"\xa6\x01\n" +
+	"\x05Probe\x12\x1d\n" +
+	"\n" +
+	"session_id\x18\x01 \x01(\fR\tsessionId\x12\x14\n" +
+	"\x05renew\x18\x02 \x01(\bR\x05renew\x12>\n" +
+	"\flosses_after\x18\x03 \x01(\v2\x1b.mortise.lock.v1.KnownEpochR\vlossesAfter\x12\x12\n" +
+	"\x04name\x18\x04 \x01(\tR\x04name\x12\x14\n" +
+	"\x05token\x18\x05 \x01(\x04R\x05token\"\xf6\x02\n" +
+	"\vProbeResult\x12\"\n" +
+	"\fregistration\x18\x01 \x01(\x04R\fregistration\x12\x14\n" +
+	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\x12\x19\n" +
+	"\blease_ms\x18\x03 \x01(\x04R\aleaseMs\x12\x14\n" +
+	"\x05holds\x18\x04 \x01(\x04R\x05holds\x12\x14\n" +
+	"\x05waits\x18\x05 \x01(\x04R\x05waits\x12\x12\n" +
+	"\x04held\x18\x06 \x01(\bR\x04held\x128\n" +
+	"\x05ended\x18\a \x01(\v2\".mortise.node.v1.EndedRegistrationR\x05ended\x123\n" +
+	"\x06losses\x18\b \x03(\v2\x1b.mortise.lock.v1.EpochEventR\x06losses\x12\x19\n" +
+	"\bmoved_to\x18\t \x03(\rR\amovedTo\x12\x1b\n" +
+	"\tfrozen_to\x18\n" +
+	" \x03(\rR\bfrozenTo\x12+\n" +
+	"\x05links\x18\v \x03(\v2\x15.mortise.node.v1.LinkR\x05links\"`\n" +
+	"\x04Link\x12\x14\n" +
+	"\x05shard\x18\x01 \x01(\rR\x05shard\x12\x18\n" +
+	"\aversion\x18\x02 \x01(\x03R\aversion\x12\x16\n" +
+	"\x06active\x18\x03 \x01(\bR\x06active\x12\x10\n" +
+	"\x03old\x18\x04 \x01(\bR\x03old\"\x87\x01\n" +
+	"\vUpdateLinks\x12\x1d\n" +
+	"\n" +
+	"session_id\x18\x01 \x01(\fR\tsessionId\x12\"\n" +
+	"\fregistration\x18\x02 \x01(\x04R\fregistration\x125\n" +
+	"\aupdates\x18\x03 \x03(\v2\x1b.mortise.node.v1.LinkUpdateR\aupdates\"e\n" +
+	"\n" +
+	"LinkUpdate\x12\x14\n" +
+	"\x05shard\x18\x01 \x01(\rR\x05shard\x12'\n" +
+	"\x02op\x18\x02 \x01(\x0e2\x17.mortise.node.v1.LinkOpR\x02op\x12\x18\n" +
+	"\aversion\x18\x03 \x01(\x03R\aversion\".\n" +
+	"\x11UpdateLinksResult\x12\x19\n" +
+	"\blease_ms\x18\x01 \x01(\x04R\aleaseMs\"y\n" +
 	"\aLocated\x12\x14\n" +
 	"\x05shard\x18\x01 \x01(\rR\x05shard\x12\"\n" +
 	"\fregistration\x18\x02 \x01(\x04R\fregistration\x12\x14\n" +
@@ -5706,7 +6276,13 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"\x03map\x18\x01 \x01(\v2\x19.mortise.placement.v1.MapR\x03map\x12\x1f\n" +
 	"\vtoken_floor\x18\x02 \x01(\x04R\n" +
 	"tokenFloor\x12\x14\n" +
-	"\x05taken\x18\x03 \x03(\x04R\x05taken2b\n" +
+	"\x05taken\x18\x03 \x03(\x04R\x05taken*t\n" +
+	"\x06LinkOp\x12\x17\n" +
+	"\x13LINK_OP_UNSPECIFIED\x10\x00\x12\x0f\n" +
+	"\vLINK_OP_ADD\x10\x01\x12\x14\n" +
+	"\x10LINK_OP_ACTIVATE\x10\x02\x12\x16\n" +
+	"\x12LINK_OP_DEACTIVATE\x10\x03\x12\x12\n" +
+	"\x0eLINK_OP_REMOVE\x10\x042b\n" +
 	"\vNodeService\x12S\n" +
 	"\bExchange\x12 .mortise.node.v1.ExchangeRequest\x1a!.mortise.node.v1.ExchangeResponse(\x010\x012\xca\a\n" +
 	"\vPeerService\x12G\n" +
@@ -5737,205 +6313,223 @@ func file_mortise_node_v1_node_proto_rawDescGZIP() []byte {
 	return file_mortise_node_v1_node_proto_rawDescData
 }
 
-var file_mortise_node_v1_node_proto_msgTypes = make([]protoimpl.MessageInfo, 68)
+var file_mortise_node_v1_node_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
+var file_mortise_node_v1_node_proto_msgTypes = make([]protoimpl.MessageInfo, 74)
 var file_mortise_node_v1_node_proto_goTypes = []any{
-	(*ExchangeRequest)(nil),           // 0: mortise.node.v1.ExchangeRequest
-	(*CallerSample)(nil),              // 1: mortise.node.v1.CallerSample
-	(*ExchangeResponse)(nil),          // 2: mortise.node.v1.ExchangeResponse
-	(*LeaderHint)(nil),                // 3: mortise.node.v1.LeaderHint
-	(*AcquireId)(nil),                 // 4: mortise.node.v1.AcquireId
-	(*Request)(nil),                   // 5: mortise.node.v1.Request
-	(*Acting)(nil),                    // 6: mortise.node.v1.Acting
-	(*Register)(nil),                  // 7: mortise.node.v1.Register
-	(*Acquire)(nil),                   // 8: mortise.node.v1.Acquire
-	(*Cancel)(nil),                    // 9: mortise.node.v1.Cancel
-	(*Release)(nil),                   // 10: mortise.node.v1.Release
-	(*CloseRegistration)(nil),         // 11: mortise.node.v1.CloseRegistration
-	(*ForceRelease)(nil),              // 12: mortise.node.v1.ForceRelease
-	(*Describe)(nil),                  // 13: mortise.node.v1.Describe
-	(*List)(nil),                      // 14: mortise.node.v1.List
-	(*Inventory)(nil),                 // 15: mortise.node.v1.Inventory
-	(*Locate)(nil),                    // 16: mortise.node.v1.Locate
-	(*CheckToken)(nil),                // 17: mortise.node.v1.CheckToken
-	(*ListRegistrations)(nil),         // 18: mortise.node.v1.ListRegistrations
-	(*Response)(nil),                  // 19: mortise.node.v1.Response
-	(*Done)(nil),                      // 20: mortise.node.v1.Done
-	(*CloseResult)(nil),               // 21: mortise.node.v1.CloseResult
-	(*RegisterResult)(nil),            // 22: mortise.node.v1.RegisterResult
-	(*AcquireResult)(nil),             // 23: mortise.node.v1.AcquireResult
-	(*ListResult)(nil),                // 24: mortise.node.v1.ListResult
-	(*LocateResult)(nil),              // 25: mortise.node.v1.LocateResult
-	(*EndedRegistration)(nil),         // 26: mortise.node.v1.EndedRegistration
-	(*Located)(nil),                   // 27: mortise.node.v1.Located
-	(*ListRegistrationsResult)(nil),   // 28: mortise.node.v1.ListRegistrationsResult
-	(*RegistrationInfo)(nil),          // 29: mortise.node.v1.RegistrationInfo
-	(*RenewBatch)(nil),                // 30: mortise.node.v1.RenewBatch
-	(*Renew)(nil),                     // 31: mortise.node.v1.Renew
-	(*Renewed)(nil),                   // 32: mortise.node.v1.Renewed
-	(*Push)(nil),                      // 33: mortise.node.v1.Push
-	(*Moved)(nil),                     // 34: mortise.node.v1.Moved
-	(*RaftRequest)(nil),               // 35: mortise.node.v1.RaftRequest
-	(*RaftHello)(nil),                 // 36: mortise.node.v1.RaftHello
-	(*RaftResponse)(nil),              // 37: mortise.node.v1.RaftResponse
-	(*SnapshotRequest)(nil),           // 38: mortise.node.v1.SnapshotRequest
-	(*SnapshotHeader)(nil),            // 39: mortise.node.v1.SnapshotHeader
-	(*SnapshotResponse)(nil),          // 40: mortise.node.v1.SnapshotResponse
-	(*BootstrapRequest)(nil),          // 41: mortise.node.v1.BootstrapRequest
-	(*BootstrapResponse)(nil),         // 42: mortise.node.v1.BootstrapResponse
-	(*StatusRequest)(nil),             // 43: mortise.node.v1.StatusRequest
-	(*StatusResponse)(nil),            // 44: mortise.node.v1.StatusResponse
-	(*IdentifyRequest)(nil),           // 45: mortise.node.v1.IdentifyRequest
-	(*IdentifyResponse)(nil),          // 46: mortise.node.v1.IdentifyResponse
-	(*ReportRequest)(nil),             // 47: mortise.node.v1.ReportRequest
-	(*ReportResponse)(nil),            // 48: mortise.node.v1.ReportResponse
-	(*SetMembersRequest)(nil),         // 49: mortise.node.v1.SetMembersRequest
-	(*SetMembersResponse)(nil),        // 50: mortise.node.v1.SetMembersResponse
-	(*MemberStatus)(nil),              // 51: mortise.node.v1.MemberStatus
-	(*MoveNamesRequest)(nil),          // 52: mortise.node.v1.MoveNamesRequest
-	(*MoveNamesResponse)(nil),         // 53: mortise.node.v1.MoveNamesResponse
-	(*CountNamesRequest)(nil),         // 54: mortise.node.v1.CountNamesRequest
-	(*CountNamesResponse)(nil),        // 55: mortise.node.v1.CountNamesResponse
-	(*HandoffStepRequest)(nil),        // 56: mortise.node.v1.HandoffStepRequest
-	(*HandoffStepResponse)(nil),       // 57: mortise.node.v1.HandoffStepResponse
-	(*LoadRequest)(nil),               // 58: mortise.node.v1.LoadRequest
-	(*LoadResponse)(nil),              // 59: mortise.node.v1.LoadResponse
-	(*RegionDistance)(nil),            // 60: mortise.node.v1.RegionDistance
-	(*LoadCounters)(nil),              // 61: mortise.node.v1.LoadCounters
-	(*ShardLoadReport)(nil),           // 62: mortise.node.v1.ShardLoadReport
-	(*CallerCount)(nil),               // 63: mortise.node.v1.CallerCount
-	(*BusyName)(nil),                  // 64: mortise.node.v1.BusyName
-	(*JoinRequest)(nil),               // 65: mortise.node.v1.JoinRequest
-	(*JoinResponse)(nil),              // 66: mortise.node.v1.JoinResponse
-	(*InitPlan)(nil),                  // 67: mortise.node.v1.InitPlan
-	(v1.Mode)(0),                      // 68: mortise.lock.v1.Mode
-	(v1.LostReason)(0),                // 69: mortise.lock.v1.LostReason
-	(*v1.Failure)(nil),                // 70: mortise.lock.v1.Failure
-	(*v1.DescribeResponse)(nil),       // 71: mortise.lock.v1.DescribeResponse
-	(*v1.InventoryEvent)(nil),         // 72: mortise.lock.v1.InventoryEvent
-	(*v1.CheckTokenResponse)(nil),     // 73: mortise.lock.v1.CheckTokenResponse
-	(*v1.ForceReleaseResponse)(nil),   // 74: mortise.lock.v1.ForceReleaseResponse
-	(*v1.LostHold)(nil),               // 75: mortise.lock.v1.LostHold
-	(*v1.GrantedEvent)(nil),           // 76: mortise.lock.v1.GrantedEvent
-	(*v1.WaitingEvent)(nil),           // 77: mortise.lock.v1.WaitingEvent
-	(*v1.EndedEvent)(nil),             // 78: mortise.lock.v1.EndedEvent
-	(*v11.Selector)(nil),              // 79: mortise.placement.v1.Selector
-	(*v1.KnownEpoch)(nil),             // 80: mortise.lock.v1.KnownEpoch
-	(*v1.Covered)(nil),                // 81: mortise.lock.v1.Covered
-	(*v1.LostEvent)(nil),              // 82: mortise.lock.v1.LostEvent
-	(*v1.RegistrationEndedEvent)(nil), // 83: mortise.lock.v1.RegistrationEndedEvent
-	(*v11.Map)(nil),                   // 84: mortise.placement.v1.Map
-	(*v11.NodeStatus)(nil),            // 85: mortise.placement.v1.NodeStatus
-	(*v11.Replica)(nil),               // 86: mortise.placement.v1.Replica
-	(*v11.Handoff)(nil),               // 87: mortise.placement.v1.Handoff
+	(LinkOp)(0),                       // 0: mortise.node.v1.LinkOp
+	(*ExchangeRequest)(nil),           // 1: mortise.node.v1.ExchangeRequest
+	(*CallerSample)(nil),              // 2: mortise.node.v1.CallerSample
+	(*ExchangeResponse)(nil),          // 3: mortise.node.v1.ExchangeResponse
+	(*LeaderHint)(nil),                // 4: mortise.node.v1.LeaderHint
+	(*AcquireId)(nil),                 // 5: mortise.node.v1.AcquireId
+	(*Request)(nil),                   // 6: mortise.node.v1.Request
+	(*Acting)(nil),                    // 7: mortise.node.v1.Acting
+	(*Register)(nil),                  // 8: mortise.node.v1.Register
+	(*Acquire)(nil),                   // 9: mortise.node.v1.Acquire
+	(*Cancel)(nil),                    // 10: mortise.node.v1.Cancel
+	(*Release)(nil),                   // 11: mortise.node.v1.Release
+	(*CloseRegistration)(nil),         // 12: mortise.node.v1.CloseRegistration
+	(*ForceRelease)(nil),              // 13: mortise.node.v1.ForceRelease
+	(*Describe)(nil),                  // 14: mortise.node.v1.Describe
+	(*List)(nil),                      // 15: mortise.node.v1.List
+	(*Inventory)(nil),                 // 16: mortise.node.v1.Inventory
+	(*Locate)(nil),                    // 17: mortise.node.v1.Locate
+	(*CheckToken)(nil),                // 18: mortise.node.v1.CheckToken
+	(*ListRegistrations)(nil),         // 19: mortise.node.v1.ListRegistrations
+	(*Response)(nil),                  // 20: mortise.node.v1.Response
+	(*Done)(nil),                      // 21: mortise.node.v1.Done
+	(*CloseResult)(nil),               // 22: mortise.node.v1.CloseResult
+	(*RegisterResult)(nil),            // 23: mortise.node.v1.RegisterResult
+	(*AcquireResult)(nil),             // 24: mortise.node.v1.AcquireResult
+	(*ListResult)(nil),                // 25: mortise.node.v1.ListResult
+	(*LocateResult)(nil),              // 26: mortise.node.v1.LocateResult
+	(*EndedRegistration)(nil),         // 27: mortise.node.v1.EndedRegistration
+	(*Probe)(nil),                     // 28: mortise.node.v1.Probe
+	(*ProbeResult)(nil),               // 29: mortise.node.v1.ProbeResult
+	(*Link)(nil),                      // 30: mortise.node.v1.Link
+	(*UpdateLinks)(nil),               // 31: mortise.node.v1.UpdateLinks
+	(*LinkUpdate)(nil),                // 32: mortise.node.v1.LinkUpdate
+	(*UpdateLinksResult)(nil),         // 33: mortise.node.v1.UpdateLinksResult
+	(*Located)(nil),                   // 34: mortise.node.v1.Located
+	(*ListRegistrationsResult)(nil),   // 35: mortise.node.v1.ListRegistrationsResult
+	(*RegistrationInfo)(nil),          // 36: mortise.node.v1.RegistrationInfo
+	(*RenewBatch)(nil),                // 37: mortise.node.v1.RenewBatch
+	(*Renew)(nil),                     // 38: mortise.node.v1.Renew
+	(*Renewed)(nil),                   // 39: mortise.node.v1.Renewed
+	(*Push)(nil),                      // 40: mortise.node.v1.Push
+	(*Moved)(nil),                     // 41: mortise.node.v1.Moved
+	(*RaftRequest)(nil),               // 42: mortise.node.v1.RaftRequest
+	(*RaftHello)(nil),                 // 43: mortise.node.v1.RaftHello
+	(*RaftResponse)(nil),              // 44: mortise.node.v1.RaftResponse
+	(*SnapshotRequest)(nil),           // 45: mortise.node.v1.SnapshotRequest
+	(*SnapshotHeader)(nil),            // 46: mortise.node.v1.SnapshotHeader
+	(*SnapshotResponse)(nil),          // 47: mortise.node.v1.SnapshotResponse
+	(*BootstrapRequest)(nil),          // 48: mortise.node.v1.BootstrapRequest
+	(*BootstrapResponse)(nil),         // 49: mortise.node.v1.BootstrapResponse
+	(*StatusRequest)(nil),             // 50: mortise.node.v1.StatusRequest
+	(*StatusResponse)(nil),            // 51: mortise.node.v1.StatusResponse
+	(*IdentifyRequest)(nil),           // 52: mortise.node.v1.IdentifyRequest
+	(*IdentifyResponse)(nil),          // 53: mortise.node.v1.IdentifyResponse
+	(*ReportRequest)(nil),             // 54: mortise.node.v1.ReportRequest
+	(*ReportResponse)(nil),            // 55: mortise.node.v1.ReportResponse
+	(*SetMembersRequest)(nil),         // 56: mortise.node.v1.SetMembersRequest
+	(*SetMembersResponse)(nil),        // 57: mortise.node.v1.SetMembersResponse
+	(*MemberStatus)(nil),              // 58: mortise.node.v1.MemberStatus
+	(*MoveNamesRequest)(nil),          // 59: mortise.node.v1.MoveNamesRequest
+	(*MoveNamesResponse)(nil),         // 60: mortise.node.v1.MoveNamesResponse
+	(*CountNamesRequest)(nil),         // 61: mortise.node.v1.CountNamesRequest
+	(*CountNamesResponse)(nil),        // 62: mortise.node.v1.CountNamesResponse
+	(*HandoffStepRequest)(nil),        // 63: mortise.node.v1.HandoffStepRequest
+	(*HandoffStepResponse)(nil),       // 64: mortise.node.v1.HandoffStepResponse
+	(*LoadRequest)(nil),               // 65: mortise.node.v1.LoadRequest
+	(*LoadResponse)(nil),              // 66: mortise.node.v1.LoadResponse
+	(*RegionDistance)(nil),            // 67: mortise.node.v1.RegionDistance
+	(*LoadCounters)(nil),              // 68: mortise.node.v1.LoadCounters
+	(*ShardLoadReport)(nil),           // 69: mortise.node.v1.ShardLoadReport
+	(*CallerCount)(nil),               // 70: mortise.node.v1.CallerCount
+	(*BusyName)(nil),                  // 71: mortise.node.v1.BusyName
+	(*JoinRequest)(nil),               // 72: mortise.node.v1.JoinRequest
+	(*JoinResponse)(nil),              // 73: mortise.node.v1.JoinResponse
+	(*InitPlan)(nil),                  // 74: mortise.node.v1.InitPlan
+	(v1.Mode)(0),                      // 75: mortise.lock.v1.Mode
+	(v1.LostReason)(0),                // 76: mortise.lock.v1.LostReason
+	(*v1.Failure)(nil),                // 77: mortise.lock.v1.Failure
+	(*v1.DescribeResponse)(nil),       // 78: mortise.lock.v1.DescribeResponse
+	(*v1.InventoryEvent)(nil),         // 79: mortise.lock.v1.InventoryEvent
+	(*v1.CheckTokenResponse)(nil),     // 80: mortise.lock.v1.CheckTokenResponse
+	(*v1.ForceReleaseResponse)(nil),   // 81: mortise.lock.v1.ForceReleaseResponse
+	(*v1.LostHold)(nil),               // 82: mortise.lock.v1.LostHold
+	(*v1.GrantedEvent)(nil),           // 83: mortise.lock.v1.GrantedEvent
+	(*v1.WaitingEvent)(nil),           // 84: mortise.lock.v1.WaitingEvent
+	(*v1.EndedEvent)(nil),             // 85: mortise.lock.v1.EndedEvent
+	(*v11.Selector)(nil),              // 86: mortise.placement.v1.Selector
+	(*v1.KnownEpoch)(nil),             // 87: mortise.lock.v1.KnownEpoch
+	(*v1.EpochEvent)(nil),             // 88: mortise.lock.v1.EpochEvent
+	(*v1.Covered)(nil),                // 89: mortise.lock.v1.Covered
+	(*v1.LostEvent)(nil),              // 90: mortise.lock.v1.LostEvent
+	(*v1.RegistrationEndedEvent)(nil), // 91: mortise.lock.v1.RegistrationEndedEvent
+	(*v11.Map)(nil),                   // 92: mortise.placement.v1.Map
+	(*v11.NodeStatus)(nil),            // 93: mortise.placement.v1.NodeStatus
+	(*v11.Replica)(nil),               // 94: mortise.placement.v1.Replica
+	(*v11.Handoff)(nil),               // 95: mortise.placement.v1.Handoff
 }
 var file_mortise_node_v1_node_proto_depIdxs = []int32{
-	5,  // 0: mortise.node.v1.ExchangeRequest.requests:type_name -> mortise.node.v1.Request
-	30, // 1: mortise.node.v1.ExchangeRequest.renew:type_name -> mortise.node.v1.RenewBatch
-	1,  // 2: mortise.node.v1.ExchangeRequest.callers:type_name -> mortise.node.v1.CallerSample
-	19, // 3: mortise.node.v1.ExchangeResponse.responses:type_name -> mortise.node.v1.Response
-	32, // 4: mortise.node.v1.ExchangeResponse.renewed:type_name -> mortise.node.v1.Renewed
-	33, // 5: mortise.node.v1.ExchangeResponse.pushes:type_name -> mortise.node.v1.Push
-	3,  // 6: mortise.node.v1.ExchangeResponse.leaders:type_name -> mortise.node.v1.LeaderHint
-	7,  // 7: mortise.node.v1.Request.register:type_name -> mortise.node.v1.Register
-	8,  // 8: mortise.node.v1.Request.acquire:type_name -> mortise.node.v1.Acquire
-	9,  // 9: mortise.node.v1.Request.cancel:type_name -> mortise.node.v1.Cancel
-	10, // 10: mortise.node.v1.Request.release:type_name -> mortise.node.v1.Release
-	11, // 11: mortise.node.v1.Request.close:type_name -> mortise.node.v1.CloseRegistration
-	12, // 12: mortise.node.v1.Request.force_release:type_name -> mortise.node.v1.ForceRelease
-	13, // 13: mortise.node.v1.Request.describe:type_name -> mortise.node.v1.Describe
-	14, // 14: mortise.node.v1.Request.list:type_name -> mortise.node.v1.List
-	15, // 15: mortise.node.v1.Request.inventory:type_name -> mortise.node.v1.Inventory
-	16, // 16: mortise.node.v1.Request.locate:type_name -> mortise.node.v1.Locate
-	17, // 17: mortise.node.v1.Request.check_token:type_name -> mortise.node.v1.CheckToken
-	18, // 18: mortise.node.v1.Request.list_registrations:type_name -> mortise.node.v1.ListRegistrations
-	6,  // 19: mortise.node.v1.Acquire.acting:type_name -> mortise.node.v1.Acting
-	4,  // 20: mortise.node.v1.Acquire.id:type_name -> mortise.node.v1.AcquireId
-	68, // 21: mortise.node.v1.Acquire.mode:type_name -> mortise.lock.v1.Mode
-	6,  // 22: mortise.node.v1.Cancel.acting:type_name -> mortise.node.v1.Acting
-	4,  // 23: mortise.node.v1.Cancel.id:type_name -> mortise.node.v1.AcquireId
-	6,  // 24: mortise.node.v1.Release.acting:type_name -> mortise.node.v1.Acting
-	4,  // 25: mortise.node.v1.Release.id:type_name -> mortise.node.v1.AcquireId
-	69, // 26: mortise.node.v1.CloseRegistration.reason:type_name -> mortise.lock.v1.LostReason
-	70, // 27: mortise.node.v1.Response.failure:type_name -> mortise.lock.v1.Failure
-	3,  // 28: mortise.node.v1.Response.leader:type_name -> mortise.node.v1.LeaderHint
-	22, // 29: mortise.node.v1.Response.register:type_name -> mortise.node.v1.RegisterResult
-	23, // 30: mortise.node.v1.Response.acquire:type_name -> mortise.node.v1.AcquireResult
-	20, // 31: mortise.node.v1.Response.done:type_name -> mortise.node.v1.Done
-	71, // 32: mortise.node.v1.Response.describe:type_name -> mortise.lock.v1.DescribeResponse
-	24, // 33: mortise.node.v1.Response.list:type_name -> mortise.node.v1.ListResult
-	72, // 34: mortise.node.v1.Response.inventory:type_name -> mortise.lock.v1.InventoryEvent
-	25, // 35: mortise.node.v1.Response.locate:type_name -> mortise.node.v1.LocateResult
-	73, // 36: mortise.node.v1.Response.check_token:type_name -> mortise.lock.v1.CheckTokenResponse
-	74, // 37: mortise.node.v1.Response.force_release:type_name -> mortise.lock.v1.ForceReleaseResponse
-	28, // 38: mortise.node.v1.Response.list_registrations:type_name -> mortise.node.v1.ListRegistrationsResult
-	21, // 39: mortise.node.v1.Response.close:type_name -> mortise.node.v1.CloseResult
-	75, // 40: mortise.node.v1.CloseResult.lost:type_name -> mortise.lock.v1.LostHold
-	76, // 41: mortise.node.v1.AcquireResult.granted:type_name -> mortise.lock.v1.GrantedEvent
-	77, // 42: mortise.node.v1.AcquireResult.waiting:type_name -> mortise.lock.v1.WaitingEvent
-	78, // 43: mortise.node.v1.AcquireResult.ended:type_name -> mortise.lock.v1.EndedEvent
-	71, // 44: mortise.node.v1.ListResult.locks:type_name -> mortise.lock.v1.DescribeResponse
-	79, // 45: mortise.node.v1.ListResult.owns:type_name -> mortise.placement.v1.Selector
-	27, // 46: mortise.node.v1.LocateResult.located:type_name -> mortise.node.v1.Located
-	3,  // 47: mortise.node.v1.LocateResult.elsewhere:type_name -> mortise.node.v1.LeaderHint
-	26, // 48: mortise.node.v1.LocateResult.ended:type_name -> mortise.node.v1.EndedRegistration
-	69, // 49: mortise.node.v1.EndedRegistration.reason:type_name -> mortise.lock.v1.LostReason
-	75, // 50: mortise.node.v1.EndedRegistration.lost:type_name -> mortise.lock.v1.LostHold
-	29, // 51: mortise.node.v1.ListRegistrationsResult.registrations:type_name -> mortise.node.v1.RegistrationInfo
-	31, // 52: mortise.node.v1.RenewBatch.renewals:type_name -> mortise.node.v1.Renew
-	80, // 53: mortise.node.v1.Renew.known:type_name -> mortise.lock.v1.KnownEpoch
-	81, // 54: mortise.node.v1.Renewed.covered:type_name -> mortise.lock.v1.Covered
-	3,  // 55: mortise.node.v1.Renewed.elsewhere:type_name -> mortise.node.v1.LeaderHint
-	82, // 56: mortise.node.v1.Push.lost:type_name -> mortise.lock.v1.LostEvent
-	83, // 57: mortise.node.v1.Push.registration_ended:type_name -> mortise.lock.v1.RegistrationEndedEvent
-	34, // 58: mortise.node.v1.Push.moved:type_name -> mortise.node.v1.Moved
-	36, // 59: mortise.node.v1.RaftRequest.hello:type_name -> mortise.node.v1.RaftHello
-	39, // 60: mortise.node.v1.SnapshotRequest.header:type_name -> mortise.node.v1.SnapshotHeader
-	84, // 61: mortise.node.v1.BootstrapRequest.map:type_name -> mortise.placement.v1.Map
-	85, // 62: mortise.node.v1.StatusResponse.status:type_name -> mortise.placement.v1.NodeStatus
-	86, // 63: mortise.node.v1.SetMembersRequest.members:type_name -> mortise.placement.v1.Replica
-	51, // 64: mortise.node.v1.SetMembersResponse.members:type_name -> mortise.node.v1.MemberStatus
-	87, // 65: mortise.node.v1.MoveNamesRequest.handoff:type_name -> mortise.placement.v1.Handoff
-	79, // 66: mortise.node.v1.MoveNamesResponse.moved:type_name -> mortise.placement.v1.Selector
-	79, // 67: mortise.node.v1.CountNamesRequest.names:type_name -> mortise.placement.v1.Selector
-	61, // 68: mortise.node.v1.LoadResponse.total:type_name -> mortise.node.v1.LoadCounters
-	62, // 69: mortise.node.v1.LoadResponse.leads:type_name -> mortise.node.v1.ShardLoadReport
-	60, // 70: mortise.node.v1.LoadResponse.distances:type_name -> mortise.node.v1.RegionDistance
-	63, // 71: mortise.node.v1.LoadResponse.callers:type_name -> mortise.node.v1.CallerCount
-	61, // 72: mortise.node.v1.ShardLoadReport.counters:type_name -> mortise.node.v1.LoadCounters
-	64, // 73: mortise.node.v1.ShardLoadReport.busiest:type_name -> mortise.node.v1.BusyName
-	84, // 74: mortise.node.v1.JoinResponse.map:type_name -> mortise.placement.v1.Map
-	84, // 75: mortise.node.v1.InitPlan.map:type_name -> mortise.placement.v1.Map
-	0,  // 76: mortise.node.v1.NodeService.Exchange:input_type -> mortise.node.v1.ExchangeRequest
-	35, // 77: mortise.node.v1.PeerService.Raft:input_type -> mortise.node.v1.RaftRequest
-	38, // 78: mortise.node.v1.PeerService.Snapshot:input_type -> mortise.node.v1.SnapshotRequest
-	41, // 79: mortise.node.v1.PeerService.Bootstrap:input_type -> mortise.node.v1.BootstrapRequest
-	43, // 80: mortise.node.v1.PeerService.Status:input_type -> mortise.node.v1.StatusRequest
-	45, // 81: mortise.node.v1.PeerService.Identify:input_type -> mortise.node.v1.IdentifyRequest
-	47, // 82: mortise.node.v1.PeerService.Report:input_type -> mortise.node.v1.ReportRequest
-	49, // 83: mortise.node.v1.PeerService.SetMembers:input_type -> mortise.node.v1.SetMembersRequest
-	52, // 84: mortise.node.v1.PeerService.MoveNames:input_type -> mortise.node.v1.MoveNamesRequest
-	54, // 85: mortise.node.v1.PeerService.CountNames:input_type -> mortise.node.v1.CountNamesRequest
-	56, // 86: mortise.node.v1.PeerService.HandoffStep:input_type -> mortise.node.v1.HandoffStepRequest
-	58, // 87: mortise.node.v1.PeerService.Load:input_type -> mortise.node.v1.LoadRequest
-	65, // 88: mortise.node.v1.PeerService.Join:input_type -> mortise.node.v1.JoinRequest
-	2,  // 89: mortise.node.v1.NodeService.Exchange:output_type -> mortise.node.v1.ExchangeResponse
-	37, // 90: mortise.node.v1.PeerService.Raft:output_type -> mortise.node.v1.RaftResponse
-	40, // 91: mortise.node.v1.PeerService.Snapshot:output_type -> mortise.node.v1.SnapshotResponse
-	42, // 92: mortise.node.v1.PeerService.Bootstrap:output_type -> mortise.node.v1.BootstrapResponse
-	44, // 93: mortise.node.v1.PeerService.Status:output_type -> mortise.node.v1.StatusResponse
-	46, // 94: mortise.node.v1.PeerService.Identify:output_type -> mortise.node.v1.IdentifyResponse
-	48, // 95: mortise.node.v1.PeerService.Report:output_type -> mortise.node.v1.ReportResponse
-	50, // 96: mortise.node.v1.PeerService.SetMembers:output_type -> mortise.node.v1.SetMembersResponse
-	53, // 97: mortise.node.v1.PeerService.MoveNames:output_type -> mortise.node.v1.MoveNamesResponse
-	55, // 98: mortise.node.v1.PeerService.CountNames:output_type -> mortise.node.v1.CountNamesResponse
-	57, // 99: mortise.node.v1.PeerService.HandoffStep:output_type -> mortise.node.v1.HandoffStepResponse
-	59, // 100: mortise.node.v1.PeerService.Load:output_type -> mortise.node.v1.LoadResponse
-	66, // 101: mortise.node.v1.PeerService.Join:output_type -> mortise.node.v1.JoinResponse
-	89, // [89:102] is the sub-list for method output_type
-	76, // [76:89] is the sub-list for method input_type
-	76, // [76:76] is the sub-list for extension type_name
-	76, // [76:76] is the sub-list for extension extendee
-	0,  // [0:76] is the sub-list for field type_name
+	6,  // 0: mortise.node.v1.ExchangeRequest.requests:type_name -> mortise.node.v1.Request
+	37, // 1: mortise.node.v1.ExchangeRequest.renew:type_name -> mortise.node.v1.RenewBatch
+	2,  // 2: mortise.node.v1.ExchangeRequest.callers:type_name -> mortise.node.v1.CallerSample
+	20, // 3: mortise.node.v1.ExchangeResponse.responses:type_name -> mortise.node.v1.Response
+	39, // 4: mortise.node.v1.ExchangeResponse.renewed:type_name -> mortise.node.v1.Renewed
+	40, // 5: mortise.node.v1.ExchangeResponse.pushes:type_name -> mortise.node.v1.Push
+	4,  // 6: mortise.node.v1.ExchangeResponse.leaders:type_name -> mortise.node.v1.LeaderHint
+	8,  // 7: mortise.node.v1.Request.register:type_name -> mortise.node.v1.Register
+	9,  // 8: mortise.node.v1.Request.acquire:type_name -> mortise.node.v1.Acquire
+	10, // 9: mortise.node.v1.Request.cancel:type_name -> mortise.node.v1.Cancel
+	11, // 10: mortise.node.v1.Request.release:type_name -> mortise.node.v1.Release
+	12, // 11: mortise.node.v1.Request.close:type_name -> mortise.node.v1.CloseRegistration
+	13, // 12: mortise.node.v1.Request.force_release:type_name -> mortise.node.v1.ForceRelease
+	14, // 13: mortise.node.v1.Request.describe:type_name -> mortise.node.v1.Describe
+	15, // 14: mortise.node.v1.Request.list:type_name -> mortise.node.v1.List
+	16, // 15: mortise.node.v1.Request.inventory:type_name -> mortise.node.v1.Inventory
+	17, // 16: mortise.node.v1.Request.locate:type_name -> mortise.node.v1.Locate
+	18, // 17: mortise.node.v1.Request.check_token:type_name -> mortise.node.v1.CheckToken
+	19, // 18: mortise.node.v1.Request.list_registrations:type_name -> mortise.node.v1.ListRegistrations
+	28, // 19: mortise.node.v1.Request.probe:type_name -> mortise.node.v1.Probe
+	31, // 20: mortise.node.v1.Request.update_links:type_name -> mortise.node.v1.UpdateLinks
+	7,  // 21: mortise.node.v1.Acquire.acting:type_name -> mortise.node.v1.Acting
+	5,  // 22: mortise.node.v1.Acquire.id:type_name -> mortise.node.v1.AcquireId
+	75, // 23: mortise.node.v1.Acquire.mode:type_name -> mortise.lock.v1.Mode
+	7,  // 24: mortise.node.v1.Cancel.acting:type_name -> mortise.node.v1.Acting
+	5,  // 25: mortise.node.v1.Cancel.id:type_name -> mortise.node.v1.AcquireId
+	7,  // 26: mortise.node.v1.Release.acting:type_name -> mortise.node.v1.Acting
+	5,  // 27: mortise.node.v1.Release.id:type_name -> mortise.node.v1.AcquireId
+	76, // 28: mortise.node.v1.CloseRegistration.reason:type_name -> mortise.lock.v1.LostReason
+	77, // 29: mortise.node.v1.Response.failure:type_name -> mortise.lock.v1.Failure
+	4,  // 30: mortise.node.v1.Response.leader:type_name -> mortise.node.v1.LeaderHint
+	23, // 31: mortise.node.v1.Response.register:type_name -> mortise.node.v1.RegisterResult
+	24, // 32: mortise.node.v1.Response.acquire:type_name -> mortise.node.v1.AcquireResult
+	21, // 33: mortise.node.v1.Response.done:type_name -> mortise.node.v1.Done
+	78, // 34: mortise.node.v1.Response.describe:type_name -> mortise.lock.v1.DescribeResponse
+	25, // 35: mortise.node.v1.Response.list:type_name -> mortise.node.v1.ListResult
+	79, // 36: mortise.node.v1.Response.inventory:type_name -> mortise.lock.v1.InventoryEvent
+	26, // 37: mortise.node.v1.Response.locate:type_name -> mortise.node.v1.LocateResult
+	80, // 38: mortise.node.v1.Response.check_token:type_name -> mortise.lock.v1.CheckTokenResponse
+	81, // 39: mortise.node.v1.Response.force_release:type_name -> mortise.lock.v1.ForceReleaseResponse
+	35, // 40: mortise.node.v1.Response.list_registrations:type_name -> mortise.node.v1.ListRegistrationsResult
+	22, // 41: mortise.node.v1.Response.close:type_name -> mortise.node.v1.CloseResult
+	29, // 42: mortise.node.v1.Response.probe:type_name -> mortise.node.v1.ProbeResult
+	33, // 43: mortise.node.v1.Response.update_links:type_name -> mortise.node.v1.UpdateLinksResult
+	82, // 44: mortise.node.v1.CloseResult.lost:type_name -> mortise.lock.v1.LostHold
+	83, // 45: mortise.node.v1.AcquireResult.granted:type_name -> mortise.lock.v1.GrantedEvent
+	84, // 46: mortise.node.v1.AcquireResult.waiting:type_name -> mortise.lock.v1.WaitingEvent
+	85, // 47: mortise.node.v1.AcquireResult.ended:type_name -> mortise.lock.v1.EndedEvent
+	78, // 48: mortise.node.v1.ListResult.locks:type_name -> mortise.lock.v1.DescribeResponse
+	86, // 49: mortise.node.v1.ListResult.owns:type_name -> mortise.placement.v1.Selector
+	34, // 50: mortise.node.v1.LocateResult.located:type_name -> mortise.node.v1.Located
+	4,  // 51: mortise.node.v1.LocateResult.elsewhere:type_name -> mortise.node.v1.LeaderHint
+	76, // 52: mortise.node.v1.EndedRegistration.reason:type_name -> mortise.lock.v1.LostReason
+	82, // 53: mortise.node.v1.EndedRegistration.lost:type_name -> mortise.lock.v1.LostHold
+	87, // 54: mortise.node.v1.Probe.losses_after:type_name -> mortise.lock.v1.KnownEpoch
+	27, // 55: mortise.node.v1.ProbeResult.ended:type_name -> mortise.node.v1.EndedRegistration
+	88, // 56: mortise.node.v1.ProbeResult.losses:type_name -> mortise.lock.v1.EpochEvent
+	30, // 57: mortise.node.v1.ProbeResult.links:type_name -> mortise.node.v1.Link
+	32, // 58: mortise.node.v1.UpdateLinks.updates:type_name -> mortise.node.v1.LinkUpdate
+	0,  // 59: mortise.node.v1.LinkUpdate.op:type_name -> mortise.node.v1.LinkOp
+	36, // 60: mortise.node.v1.ListRegistrationsResult.registrations:type_name -> mortise.node.v1.RegistrationInfo
+	38, // 61: mortise.node.v1.RenewBatch.renewals:type_name -> mortise.node.v1.Renew
+	87, // 62: mortise.node.v1.Renew.known:type_name -> mortise.lock.v1.KnownEpoch
+	89, // 63: mortise.node.v1.Renewed.covered:type_name -> mortise.lock.v1.Covered
+	4,  // 64: mortise.node.v1.Renewed.elsewhere:type_name -> mortise.node.v1.LeaderHint
+	90, // 65: mortise.node.v1.Push.lost:type_name -> mortise.lock.v1.LostEvent
+	91, // 66: mortise.node.v1.Push.registration_ended:type_name -> mortise.lock.v1.RegistrationEndedEvent
+	41, // 67: mortise.node.v1.Push.moved:type_name -> mortise.node.v1.Moved
+	43, // 68: mortise.node.v1.RaftRequest.hello:type_name -> mortise.node.v1.RaftHello
+	46, // 69: mortise.node.v1.SnapshotRequest.header:type_name -> mortise.node.v1.SnapshotHeader
+	92, // 70: mortise.node.v1.BootstrapRequest.map:type_name -> mortise.placement.v1.Map
+	93, // 71: mortise.node.v1.StatusResponse.status:type_name -> mortise.placement.v1.NodeStatus
+	94, // 72: mortise.node.v1.SetMembersRequest.members:type_name -> mortise.placement.v1.Replica
+	58, // 73: mortise.node.v1.SetMembersResponse.members:type_name -> mortise.node.v1.MemberStatus
+	95, // 74: mortise.node.v1.MoveNamesRequest.handoff:type_name -> mortise.placement.v1.Handoff
+	86, // 75: mortise.node.v1.MoveNamesResponse.moved:type_name -> mortise.placement.v1.Selector
+	86, // 76: mortise.node.v1.CountNamesRequest.names:type_name -> mortise.placement.v1.Selector
+	68, // 77: mortise.node.v1.LoadResponse.total:type_name -> mortise.node.v1.LoadCounters
+	69, // 78: mortise.node.v1.LoadResponse.leads:type_name -> mortise.node.v1.ShardLoadReport
+	67, // 79: mortise.node.v1.LoadResponse.distances:type_name -> mortise.node.v1.RegionDistance
+	70, // 80: mortise.node.v1.LoadResponse.callers:type_name -> mortise.node.v1.CallerCount
+	68, // 81: mortise.node.v1.ShardLoadReport.counters:type_name -> mortise.node.v1.LoadCounters
+	71, // 82: mortise.node.v1.ShardLoadReport.busiest:type_name -> mortise.node.v1.BusyName
+	92, // 83: mortise.node.v1.JoinResponse.map:type_name -> mortise.placement.v1.Map
+	92, // 84: mortise.node.v1.InitPlan.map:type_name -> mortise.placement.v1.Map
+	1,  // 85: mortise.node.v1.NodeService.Exchange:input_type -> mortise.node.v1.ExchangeRequest
+	42, // 86: mortise.node.v1.PeerService.Raft:input_type -> mortise.node.v1.RaftRequest
+	45, // 87: mortise.node.v1.PeerService.Snapshot:input_type -> mortise.node.v1.SnapshotRequest
+	48, // 88: mortise.node.v1.PeerService.Bootstrap:input_type -> mortise.node.v1.BootstrapRequest
+	50, // 89: mortise.node.v1.PeerService.Status:input_type -> mortise.node.v1.StatusRequest
+	52, // 90: mortise.node.v1.PeerService.Identify:input_type -> mortise.node.v1.IdentifyRequest
+	54, // 91: mortise.node.v1.PeerService.Report:input_type -> mortise.node.v1.ReportRequest
+	56, // 92: mortise.node.v1.PeerService.SetMembers:input_type -> mortise.node.v1.SetMembersRequest
+	59, // 93: mortise.node.v1.PeerService.MoveNames:input_type -> mortise.node.v1.MoveNamesRequest
+	61, // 94: mortise.node.v1.PeerService.CountNames:input_type -> mortise.node.v1.CountNamesRequest
+	63, // 95: mortise.node.v1.PeerService.HandoffStep:input_type -> mortise.node.v1.HandoffStepRequest
+	65, // 96: mortise.node.v1.PeerService.Load:input_type -> mortise.node.v1.LoadRequest
+	72, // 97: mortise.node.v1.PeerService.Join:input_type -> mortise.node.v1.JoinRequest
+	3,  // 98: mortise.node.v1.NodeService.Exchange:output_type -> mortise.node.v1.ExchangeResponse
+	44, // 99: mortise.node.v1.PeerService.Raft:output_type -> mortise.node.v1.RaftResponse
+	47, // 100: mortise.node.v1.PeerService.Snapshot:output_type -> mortise.node.v1.SnapshotResponse
+	49, // 101: mortise.node.v1.PeerService.Bootstrap:output_type -> mortise.node.v1.BootstrapResponse
+	51, // 102: mortise.node.v1.PeerService.Status:output_type -> mortise.node.v1.StatusResponse
+	53, // 103: mortise.node.v1.PeerService.Identify:output_type -> mortise.node.v1.IdentifyResponse
+	55, // 104: mortise.node.v1.PeerService.Report:output_type -> mortise.node.v1.ReportResponse
+	57, // 105: mortise.node.v1.PeerService.SetMembers:output_type -> mortise.node.v1.SetMembersResponse
+	60, // 106: mortise.node.v1.PeerService.MoveNames:output_type -> mortise.node.v1.MoveNamesResponse
+	62, // 107: mortise.node.v1.PeerService.CountNames:output_type -> mortise.node.v1.CountNamesResponse
+	64, // 108: mortise.node.v1.PeerService.HandoffStep:output_type -> mortise.node.v1.HandoffStepResponse
+	66, // 109: mortise.node.v1.PeerService.Load:output_type -> mortise.node.v1.LoadResponse
+	73, // 110: mortise.node.v1.PeerService.Join:output_type -> mortise.node.v1.JoinResponse
+	98, // [98:111] is the sub-list for method output_type
+	85, // [85:98] is the sub-list for method input_type
+	85, // [85:85] is the sub-list for extension type_name
+	85, // [85:85] is the sub-list for extension extendee
+	0,  // [0:85] is the sub-list for field type_name
 }
 
 func init() { file_mortise_node_v1_node_proto_init() }
@@ -5956,6 +6550,8 @@ func file_mortise_node_v1_node_proto_init() {
 		(*Request_Locate)(nil),
 		(*Request_CheckToken)(nil),
 		(*Request_ListRegistrations)(nil),
+		(*Request_Probe)(nil),
+		(*Request_UpdateLinks)(nil),
 	}
 	file_mortise_node_v1_node_proto_msgTypes[19].OneofWrappers = []any{
 		(*Response_Register)(nil),
@@ -5969,13 +6565,15 @@ func file_mortise_node_v1_node_proto_init() {
 		(*Response_ForceRelease)(nil),
 		(*Response_ListRegistrations)(nil),
 		(*Response_Close)(nil),
+		(*Response_Probe)(nil),
+		(*Response_UpdateLinks)(nil),
 	}
 	file_mortise_node_v1_node_proto_msgTypes[23].OneofWrappers = []any{
 		(*AcquireResult_Granted)(nil),
 		(*AcquireResult_Waiting)(nil),
 		(*AcquireResult_Ended)(nil),
 	}
-	file_mortise_node_v1_node_proto_msgTypes[33].OneofWrappers = []any{
+	file_mortise_node_v1_node_proto_msgTypes[39].OneofWrappers = []any{
 		(*Push_Lost)(nil),
 		(*Push_RegistrationEnded)(nil),
 		(*Push_Moved)(nil),
@@ -5985,13 +6583,14 @@ func file_mortise_node_v1_node_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_mortise_node_v1_node_proto_rawDesc), len(file_mortise_node_v1_node_proto_rawDesc)),
-			NumEnums:      0,
-			NumMessages:   68,
+			NumEnums:      1,
+			NumMessages:   74,
 			NumExtensions: 0,
 			NumServices:   2,
 		},
 		GoTypes:           file_mortise_node_v1_node_proto_goTypes,
 		DependencyIndexes: file_mortise_node_v1_node_proto_depIdxs,
+		EnumInfos:         file_mortise_node_v1_node_proto_enumTypes,
 		MessageInfos:      file_mortise_node_v1_node_proto_msgTypes,
 	}.Build()
 	File_mortise_node_v1_node_proto = out.File

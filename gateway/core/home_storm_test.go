@@ -24,21 +24,21 @@ type stormSession struct {
 	expired map[uint32]bool   // shards where a registration expired
 }
 
-// TestStandingStorm uses sessions through three gateways in turn, while
+// TestHomeStorm uses sessions through three gateways in turn, while
 // registrations expire and leave, sessions are closed and revoked, leaders move
 // and gateways lose nodes. A naive observer checks that what has ended stays
 // ended, that what lives is not called ended, that a request id is granted once,
 // that KeepAlive renews what is held and tells what was lost. Half of the time names
 // move between the shards all the while.
-func TestStandingStorm(t *testing.T) {
+func TestHomeStorm(t *testing.T) {
 	for seed := range uint64(160) {
-		if !t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) { standingStorm(t, seed/2, seed%2 == 1) }) {
+		if !t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) { homeStorm(t, seed/2, seed%2 == 1) }) {
 			return
 		}
 	}
 }
 
-func standingStorm(t *testing.T, seed uint64, moving bool) {
+func homeStorm(t *testing.T, seed uint64, moving bool) {
 	rng := rand.New(rand.NewPCG(seed, 99))
 	w := newSim(seed, 4, 3)
 	mv := w.movable()
@@ -83,7 +83,8 @@ func standingStorm(t *testing.T, seed uint64, moving bool) {
 		resp, _ := a.Response.(*lockv1.AcquireResponse)
 		sh := shardOf(name)
 		switch {
-		case s.over && resp != nil:
+		// A registration that outlives an expired home may still answer "busy".
+		case s.over && resp != nil && (resp.Granted || len(s.expired) == 0):
 			t.Fatalf("an acquire of a session that has ended: %v", a)
 		case resp.GetGranted():
 			hold := holdKey(name, resp.Token)
@@ -134,13 +135,13 @@ func standingStorm(t *testing.T, seed uint64, moving bool) {
 			t.Fatalf("a live session: %v", resp)
 		}
 	}
-	end := func(s *stormSession, why lockv1.LostReason, fits func(*mshard, *mreg) bool) (n int) {
+	end := func(s *stormSession, why lockv1.LostReason, fits func(*mshard, *mreg) bool) {
 		id, _ := plainSessions{}.Verify(s.id)
 		for _, sh := range w.shards {
 			for _, r := range sh.regs {
 				if r.live && r.sess == id.Session && fits(sh, r) {
 					sh.end(r, why)
-					n++
+					s.over = s.over || r.links != nil
 					for _, l := range r.lost {
 						delete(s.held, holdKey(l.Name, l.Token))
 						s.lost[holdKey(l.Name, l.Token)] = true
@@ -152,7 +153,6 @@ func standingStorm(t *testing.T, seed uint64, moving bool) {
 			}
 			w.news(sh)
 		}
-		return n
 	}
 	live := func(s *stormSession) (n int) {
 		id, _ := plainSessions{}.Verify(s.id)
@@ -199,10 +199,7 @@ func standingStorm(t *testing.T, seed uint64, moving bool) {
 			one := rng.IntN(2) == 0
 			which := uint32(rng.IntN(4) + 1)
 			w.now += 10 * time.Millisecond
-			n := end(s, lockv1.LostReason_LOST_REASON_EXPIRED, func(sh *mshard, _ *mreg) bool { return !one || sh.id == which })
-			if n > 0 && live(s) == 0 {
-				s.over = true
-			}
+			end(s, lockv1.LostReason_LOST_REASON_EXPIRED, func(sh *mshard, _ *mreg) bool { return !one || sh.id == which })
 		case 11: // what is empty leaves; the session goes on
 			w.now += 10 * time.Millisecond
 			end(s, lockv1.LostReason_LOST_REASON_LEFT, func(_ *mshard, r *mreg) bool {
@@ -211,7 +208,7 @@ func standingStorm(t *testing.T, seed uint64, moving bool) {
 						return false
 					}
 				}
-				return true
+				return r.links == nil
 			})
 			keepAlive(s, k)
 		case 12:
@@ -226,7 +223,7 @@ func standingStorm(t *testing.T, seed uint64, moving bool) {
 			}
 		}
 	}
-	// What was lost is told in the end, by each gateway.
+	// What was lost is told in the end.
 	for _, s := range ss {
 		for k := range gs {
 			w.now += 11 * ttlOf(s)
@@ -239,8 +236,8 @@ func standingStorm(t *testing.T, seed uint64, moving bool) {
 			}
 			keepAlive(s, k)
 			for hold := range s.lost {
-				if !s.told[k][hold] && !moving { // what came to that shard since may have taken the place of that end
-					t.Errorf("gateway %d never told the loss of %s", k, hold)
+				if !s.told[0][hold] && !s.told[1][hold] && !s.told[2][hold] && !moving { // what came to that shard since may have taken the place of that end
+					t.Errorf("no gateway told the loss of %s", hold)
 				}
 			}
 		}

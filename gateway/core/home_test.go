@@ -35,7 +35,7 @@ func TestEndedIsEnded(t *testing.T) {
 			t.Run(fmt.Sprint(how, registered), func(t *testing.T) {
 				w := newSim(21, 4, 3)
 				w.boot()
-				s := w.openSession(t, 1)
+				s := w.openAt(1)
 				id, _ := plainSessions{}.Verify(s)
 				next := CallID(10)
 				call := func(g *sim, req any) Answer {
@@ -165,7 +165,7 @@ func TestEndedIsEnded(t *testing.T) {
 func TestLossesAreTold(t *testing.T) {
 	w := newSim(22, 4, 3)
 	w.boot()
-	s := w.openSession(t, 1)
+	s := w.openAt(3)
 	for i := range 3 {
 		if a := w.call(t, CallID(2+i), &lockv1.AcquireRequest{SessionId: s, Name: nameIn(w, uint32(i+1)), RequestId: hexID(uint64(i))}); a.Failure != nil {
 			t.Fatal(a.Failure)
@@ -203,88 +203,63 @@ func TestLossesAreTold(t *testing.T) {
 		if r := keepAlive(w); !r.Renewed || r.LeaseForMs < 9000 || len(r.Lost) == 0 {
 			t.Errorf("again: %v", r)
 		}
+		// Another gateway reports it too, since the first responses may have been lost.
+		g := w.second()
+		g.boot()
+		for _, renewed := range []bool{false, true} {
+			if r := keepAlive(g); r.Renewed != renewed || r.LeaseForMs < 9000 || len(r.Lost) != 1 {
+				t.Errorf("another gateway: %v, want renewed %v", r, renewed)
+			}
+		}
 		w.settleFor(11 * time.Second)
 		if r := keepAlive(w); !r.Renewed || len(r.Lost) != 0 {
 			t.Errorf("after a TTL: %v", r)
 		}
 	}
-	// Another gateway tells it once, too, and renews what is left.
-	g := w.second()
-	g.boot()
-	if r := keepAlive(g); r.Renewed || r.LeaseForMs < 9000 || len(r.Lost) != 2 {
-		t.Errorf("another gateway, first: %v", r)
-	}
-	if r := keepAlive(g); !r.Renewed || r.LeaseForMs < 9000 || len(r.Lost) != 2 {
-		t.Errorf("another gateway, again: %v", r)
-	}
 }
 
-// TestIdleSessions: a session without holds stays live by its KeepAlives,
-// through any gateway, also when its registrations leave; without them it ends.
-func TestIdleSessions(t *testing.T) {
-	w := newSim(23, 4, 3)
+// A link goes from active to idle to removed, and the session can use its shard again afterwards.
+func TestLinkLifecycle(t *testing.T) {
+	w := newSim(23, 2, 3)
 	w.boot()
-	s := w.openSession(t, 1)
-	gs := []*sim{w, w.second(), w.second()}
-	gs[1].boot()
-	gs[2].boot()
-	next := CallID(10)
-	call := func(g *sim, req any) Answer {
-		next++
-		g.now = max(g.now, w.now)
-		a := g.call(t, next, req)
-		w.now = max(g.now, w.now)
-		return a
-	}
-	for i := range 300 {
-		a := call(gs[i%3], &lockv1.KeepAliveRequest{SessionId: s})
-		if r, _ := a.Response.(*lockv1.KeepAliveResponse); r == nil || !r.Renewed || r.LeaseForMs == 0 || len(r.Lost) != 0 {
-			t.Fatalf("keep-alive %d: %v", i, a)
+	s, name := w.openAt(1), nameIn(w, 2)
+	home := w.shards[0].sorted()[0]
+	expect := func(call CallID, want string) {
+		t.Helper()
+		if a := w.call(t, call, &lockv1.KeepAliveRequest{SessionId: s}); !a.Response.(*lockv1.KeepAliveResponse).Renewed {
+			t.Fatalf("KeepAlive: %v", a)
 		}
-		w.now += 3 * time.Second
-		if i%100 == 99 { // it leaves
-			for _, sh := range w.shards {
-				for _, r := range sh.regs {
-					if r.live {
-						sh.end(r, lockv1.LostReason_LOST_REASON_LEFT)
-					}
-				}
-			}
+		got := "removed"
+		if len(home.links) == 2 {
+			got = map[bool]string{true: "active", false: "idle"}[home.links[1].Active]
+		}
+		if got != want {
+			t.Fatalf("call %d: link is %s, want %s", call, got, want)
 		}
 	}
-	if a := call(gs[1], &lockv1.AcquireRequest{SessionId: s, Name: "x", RequestId: hexID(1)}); a.Failure != nil {
-		t.Fatalf("acquire of an idle session: %v", a)
-	}
-	unused := w.openSession(t, 2)
-	w.now += 15 * time.Minute
-	for i, g := range gs {
-		g.now = w.now
-		g.boot() // its streams were silent
-		if a := call(g, &lockv1.AcquireRequest{SessionId: unused, Name: "x", RequestId: hexID(uint64(i))}); reason(a.Failure) != ReasonSessionEnded {
-			t.Errorf("a session that was opened long ago and never used: %v", a)
-		}
-	}
+	w.call(t, 1, &lockv1.AcquireRequest{SessionId: s, Name: name, RequestId: hexID(1)})
+	expect(2, "active")
+	w.call(t, 3, &lockv1.CancelRequest{SessionId: s, Name: name, RequestId: hexID(1)})
+	expect(4, "idle")
+	w.shards[1].end(w.shards[1].sorted()[0], lockv1.LostReason_LOST_REASON_LEFT)
+	expect(5, "idle") // a Register may be in flight
+	w.settleFor(11 * time.Minute)
+	expect(6, "removed")
+	w.call(t, 7, &lockv1.AcquireRequest{SessionId: s, Name: name, RequestId: hexID(2)})
+	expect(8, "active")
 }
 
-// TestKeepAliveCostsItsShards: a KeepAlive asks nodes, not shards, once the
-// gateway knows where the session is.
+// A KeepAlive sends one request per shard that the session uses, even at a gateway that has never seen the session.
 func TestKeepAliveCostsItsShards(t *testing.T) {
-	w := newSim(24, 64, 3)
+	w := newSim(24, 64, 9)
 	w.boot()
-	s := w.openSession(t, 1)
-	w.call(t, 2, &lockv1.AcquireRequest{SessionId: s, Name: "x", RequestId: hexID(2)})
-	w.call(t, 3, &lockv1.KeepAliveRequest{SessionId: s})
-	n := 0
-	w.refuse = nil
-	w.seen = func(q any) {
-		if l, ok := q.(interface{ GetEndedIn() []uint32 }); ok && len(l.GetEndedIn()) != 1 {
-			t.Errorf("ends are looked for in shards %v", l.GetEndedIn())
-		}
-		n++
-	}
-	w.call(t, 4, &lockv1.KeepAliveRequest{SessionId: s})
-	if n != 3 {
-		t.Errorf("%d requests for a KeepAlive, want one per node", n)
+	s := w.openAt(1)
+	w.call(t, 2, &lockv1.AcquireRequest{SessionId: s, Name: nameIn(w, 2), RequestId: hexID(2)})
+	g, n := w.second(), 0
+	g.boot()
+	g.seen = func(any) { n++ }
+	if g.call(t, 3, &lockv1.KeepAliveRequest{SessionId: s}); n != 2 {
+		t.Errorf("%d requests, want 2", n)
 	}
 }
 
@@ -293,7 +268,7 @@ func TestKeepAliveCostsItsShards(t *testing.T) {
 func TestOneShardOut(t *testing.T) {
 	w := newSim(25, 4, 3)
 	w.boot()
-	s := w.openSession(t, 1)
+	s := w.openAt(2)
 	g := w.second()
 	g.boot()
 	g.down(g.nodes[2]) // and a shard that it leads is out with it
@@ -367,7 +342,7 @@ func TestStreamOfAnEndedSession(t *testing.T) {
 func TestRevokeOutOfTime(t *testing.T) {
 	w := newSim(29, 2, 3)
 	w.boot()
-	s := w.openSession(t, 1)
+	s := w.openAt(1)
 	id, _ := plainSessions{}.Verify(s)
 	for i := range 2 {
 		if a := w.call(t, CallID(2+i), &lockv1.AcquireRequest{SessionId: s, Name: nameIn(w, uint32(i+1)), RequestId: hexID(uint64(i))}); a.Failure != nil {
@@ -375,42 +350,14 @@ func TestRevokeOutOfTime(t *testing.T) {
 		}
 	}
 	w.down(w.nodes[w.shards[1].leader-1])
-	for i, q := range []any{&lockv1.RevokeSessionRequest{Id: fmt.Sprintf("%x", id.Session[:]), Reason: "test"}, &lockv1.CloseSessionRequest{SessionId: s}} {
-		if a := w.call(t, CallID(10+i), q); reason(a.Failure) != ReasonNoLeader || a.Failure.Detail.Shard != 2 {
-			t.Errorf("%T: %v", q, a)
-		}
+	a := w.call(t, 10, &lockv1.RevokeSessionRequest{Id: fmt.Sprintf("%x", id.Session[:]), Reason: "test"})
+	r, _ := a.Response.(*lockv1.RevokeSessionResponse)
+	if r.GetHoldsReleased() != 1 || fmt.Sprint(r.GetUnreachableShards()) != "[2]" {
+		t.Errorf("revoke: %v", a)
 	}
-}
-
-// TestWrongClock: a gateway whose clock is far off takes a session that no shard
-// knows for an old one. It promises nothing by that, and what another gateway
-// registers meanwhile is served here as well.
-func TestWrongClock(t *testing.T) {
-	w := newSim(26, 4, 3)
-	w.boot()
-	s := w.openSession(t, 1)
-	other := w.second()
-	other.now = w.now + 20*time.Minute
-	other.boot()
-	if a := other.call(t, 2, &lockv1.KeepAliveRequest{SessionId: s}); reason(a.Failure) != ReasonSessionEnded {
-		t.Fatalf("a keep-alive by a wrong clock: %v", a)
-	}
-	if a := other.call(t, 3, &lockv1.CancelRequest{SessionId: s, Name: "x", RequestId: hexID(1)}); reason(a.Failure) != ReasonSessionEnded {
-		t.Fatalf("a cancel, while the acquire may travel by another gateway: %v", a)
-	}
-	a := w.call(t, 4, &lockv1.AcquireRequest{SessionId: s, Name: "x", RequestId: hexID(1)})
-	r, _ := a.Response.(*lockv1.AcquireResponse)
-	if !r.GetGranted() {
-		t.Fatalf("an acquire at a gateway whose clock is right: %v", a)
-	}
-	if a := other.call(t, 5, &lockv1.KeepAliveRequest{SessionId: s}); !a.Response.(*lockv1.KeepAliveResponse).GetRenewed() {
-		t.Errorf("a keep-alive of a session that is registered: %v", a)
-	}
-	if a := other.call(t, 6, &lockv1.ReleaseRequest{SessionId: s, Name: "x", Token: r.Token}); a.Failure != nil {
-		t.Errorf("a release: %v", a)
-	}
-	if a := w.call(t, 7, &lockv1.DescribeRequest{Name: "x"}); len(a.Response.(*lockv1.DescribeResponse).Holders) != 0 {
-		t.Errorf("after the release: %v", a)
+	a = w.call(t, 11, &lockv1.CloseSessionRequest{SessionId: s})
+	if reason(a.Failure) != ReasonNoLeader || a.Failure.Detail.Shard != 2 {
+		t.Errorf("close: %v", a)
 	}
 }
 
@@ -433,7 +380,7 @@ func TestPartOutOfReach(t *testing.T) {
 			w.shards[i].leader = nodes[i%3]
 		}
 		w.boot()
-		s := w.openSession(t, 1)
+		s := w.openAt(3)
 		g := w
 		for i := range 2 {
 			if a := w.call(t, CallID(2+i), &lockv1.AcquireRequest{SessionId: s, Name: nameIn(w, uint32(i+1)), RequestId: hexID(uint64(i))}); a.Failure != nil {

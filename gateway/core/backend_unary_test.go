@@ -1,0 +1,72 @@
+package core
+
+import (
+	"time"
+
+	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
+	"github.com/mortise-lock/mortise/shard"
+)
+
+// The modelled cluster's probes and links.
+
+func (s *mshard) probe(q *nodev1.Probe) *nodev1.Response {
+	p := &nodev1.ProbeResult{}
+	for _, r := range sortedRegs(s) {
+		if r.sess != shard.SessionID(q.SessionId) {
+			continue
+		}
+		for _, l := range r.links {
+			p.Links = append(p.Links, &nodev1.Link{Shard: uint32(l.Shard), Version: l.Version, Active: l.Active,
+				Old: s.clock()-Time(l.Version) > 10*time.Minute})
+		}
+		p.MovedTo = append(p.MovedTo, r.gone...)
+		if s.moves != nil {
+			for _, x := range s.moves.slices {
+				if _, ok := x.left[r]; ok {
+					p.FrozenTo = append(p.FrozenTo, x.to.id)
+				}
+			}
+		}
+		if !r.live {
+			p.Ended = &nodev1.EndedRegistration{Registration: r.num, Reason: r.why, By: "op", Why: "test",
+				Holds: uint64(len(r.lost)), Lost: r.lost}
+			continue
+		}
+		if p.Registration = r.num; q.Renew {
+			r.renewed(s)
+			p.LeaseMs = millis(DefaultTTL)
+		}
+		for _, o := range r.out {
+			switch o.state {
+			case 1:
+				p.Holds++
+				p.Held = p.Held || o.name == q.Name && o.token == q.Token
+			case 2:
+				p.Waits++
+			}
+		}
+	}
+	return &nodev1.Response{Result: &nodev1.Response_Probe{Probe: p}}
+}
+
+func (s *mshard) updateLinks(q *nodev1.UpdateLinks) *nodev1.Response {
+	r := s.regs[q.Registration]
+	if r == nil || !r.live {
+		return &nodev1.Response{Failure: overBecause(lockv1.LostReason_LOST_REASON_UNSPECIFIED, "", "")}
+	}
+	for _, u := range q.Updates {
+		update := shard.LinkUpdate{Shard: shard.ID(u.Shard), Op: shard.LinkOp(u.Op), Version: u.Version}
+		r.links = shard.ApplyLinkUpdates(r.links, []shard.LinkUpdate{update}, shard.LeaderTime(s.clock()))
+	}
+	return &nodev1.Response{Result: &nodev1.Response_UpdateLinks{UpdateLinks: &nodev1.UpdateLinksResult{LeaseMs: 9000}}}
+}
+
+// openAt opens a unary session whose home is the given shard.
+func (w *sim) openAt(home uint32) string {
+	id := Identity{Session: w.core.newSessionID(), TTL: DefaultTTL, Client: "c"}
+	q := &nodev1.Register{SessionId: id.Session[:], Home: true}
+	resp := w.shards[home-1].apply(&nodev1.Request{Op: &nodev1.Request_Register{Register: q}})
+	id.Home = Home{shard.ID(home), resp.GetRegister().Registration}
+	return plainSessions{}.Mint(id)
+}

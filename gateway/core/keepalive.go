@@ -1,0 +1,191 @@
+package core
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+
+	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
+	"github.com/mortise-lock/mortise/shard"
+)
+
+const (
+	// maxNamedHolds bounds the holds that one KeepAlive names.
+	maxNamedHolds = 256
+	// maxLosses bounds the losses remembered per session.
+	maxLosses = 1024
+)
+
+func (c *Core) keepAlive(cl *call, r *lockv1.KeepAliveRequest, now Time, out *Output) *lockv1.Failure {
+	id, f := c.verifyUnary(r.SessionId)
+	if f != nil {
+		return f
+	}
+	if f := checkHolds(r.Holds); f != nil {
+		return f
+	}
+	if cl.sess, f = c.unarySession(id, now); f != nil {
+		return f
+	}
+	w := &sweep{c: c, sess: cl.sess, mode: renewAlways, named: r.Holds}
+	w.done = func(now Time, out *Output) {
+		resp, f := keepAliveResponse(w, now)
+		c.answer(cl, resp, f, out)
+	}
+	cl.sweep, cl.timer.fire = w, w.done // the caller's deadline also gets the partial result
+	w.start(now, out)
+	return nil
+}
+
+func checkHolds(holds []*lockv1.HoldRef) *lockv1.Failure {
+	if len(holds) > maxNamedHolds {
+		return invalid("holds", fmt.Sprintf("must have at most %d entries (has %d)", maxNamedHolds, len(holds)))
+	}
+	for i, h := range holds {
+		for _, f := range []*lockv1.Failure{checkName(h.GetName()), checkToken(h.GetToken())} {
+			if f != nil {
+				return invalid(fmt.Sprintf("holds[%d].%s", i, f.Detail.Field), f.Detail.Rule)
+			}
+		}
+	}
+	return nil
+}
+
+func keepAliveResponse(w *sweep, now Time) (*lockv1.KeepAliveResponse, *lockv1.Failure) {
+	s := w.sess
+	responded := len(w.shards) > 0 || slices.ContainsFunc(w.holds, func(p *nodev1.ProbeResult) bool { return p != nil })
+	if !responded && s.over == nil {
+		return nil, w.c.unreachable(s.home.Shard)
+	}
+	resp := &lockv1.KeepAliveResponse{}
+	fresh := s.losses.report(resp, now, s.ttl)
+	resp.Renewed = s.over == nil && !fresh && (w.complete() || mutantPartialRenewal)
+	for i, h := range w.named {
+		state := lockv1.HoldState_HOLD_STATE_LOST
+		switch p := w.holds[i]; {
+		case s.over != nil:
+		case p == nil:
+			state = lockv1.HoldState_HOLD_STATE_UNKNOWN
+		case p.Held:
+			state = lockv1.HoldState_HOLD_STATE_HELD
+		}
+		resp.Renewed = resp.Renewed && state == lockv1.HoldState_HOLD_STATE_HELD
+		resp.Holds = append(resp.Holds, &lockv1.HoldStatus{Name: h.Name, Token: h.Token, State: state})
+	}
+	if s.over == nil {
+		resp.LeaseForMs = millis(s.ttl)
+		return resp, nil
+	}
+	if addFinalLosses(resp, w.shards); len(resp.Lost) == 0 && resp.LostUnnamed == 0 {
+		return nil, s.over
+	}
+	return resp, nil
+}
+
+// addFinalLosses reports the losses of an ended session for as long as the shards remember them. Holds that outlive
+// the home are about to expire, and are counted as lost.
+func addFinalLosses(resp *lockv1.KeepAliveResponse, shards map[shard.ID]*nodev1.ProbeResult) {
+	type key struct {
+		name  string
+		token uint64
+	}
+	reported := map[key]bool{}
+	for _, h := range resp.Lost {
+		reported[key{h.Name, h.Token}] = true
+	}
+	unnamed := uint64(0)
+	for _, id := range slices.Sorted(maps.Keys(shards)) {
+		e := shards[id].GetEnded()
+		unnamed += shards[id].GetHolds() + unnamedLosses(e)
+		for _, h := range e.GetLost() {
+			if !reported[key{h.Name, h.Token}] {
+				resp.Lost = append(resp.Lost, h)
+			}
+		}
+	}
+	resp.LostUnnamed = max(resp.LostUnnamed, unnamed)
+}
+
+func unnamedLosses(e *nodev1.EndedRegistration) uint64 {
+	return e.GetHolds() - min(e.GetHolds(), uint64(len(e.GetLost())))
+}
+
+// lossLog keeps a session's lost holds until they have been reported for one TTL. By then a client that missed every
+// report has no lease left on them. The zero value is ready to use.
+type lossLog struct {
+	cursors map[shard.ID]lossCursor
+	losses  []loss
+}
+
+// lossCursor is the position up to which a shard's losses are in the log.
+type lossCursor struct{ registration, epoch, ended uint64 }
+
+// loss is one hold or, if hold is nil, a count of holds.
+type loss struct {
+	shard      shard.ID
+	hold       *lockv1.LostHold
+	unnamed    uint64
+	reported   bool
+	reportedAt Time // the first time
+}
+
+// involuntary is false for a Release without a session, which holders use themselves.
+func (l *loss) involuntary() bool {
+	return l.hold.GetReason() != lockv1.LostReason_LOST_REASON_RELEASED_BY_TOKEN
+}
+
+func (g *lossLog) cursor(id shard.ID) *lockv1.KnownEpoch {
+	return &lockv1.KnownEpoch{Registration: g.cursors[id].registration, Epoch: g.cursors[id].epoch}
+}
+
+func (g *lossLog) add(id shard.ID, p *nodev1.ProbeResult) {
+	cur := g.cursors[id]
+	if e := p.GetEnded(); e.GetRegistration() > cur.ended {
+		cur.ended = e.Registration
+		for _, h := range e.Lost {
+			g.losses = append(g.losses, loss{shard: id, hold: h})
+		}
+		if n := unnamedLosses(e); n > 0 {
+			g.losses = append(g.losses, loss{shard: id, unnamed: n})
+		}
+	}
+	if p.GetRegistration() != cur.registration {
+		cur.registration, cur.epoch = p.GetRegistration(), 0
+	}
+	for _, e := range p.GetLosses() {
+		if e.Epoch > cur.epoch {
+			g.losses = append(g.losses, loss{shard: id, hold: e.GetLost()})
+		}
+	}
+	cur.epoch = max(cur.epoch, p.GetEpoch())
+	if g.cursors == nil {
+		g.cursors = map[shard.ID]lossCursor{}
+	}
+	g.cursors[id] = cur
+	g.losses = slices.Delete(g.losses, 0, max(len(g.losses)-maxLosses, 0))
+}
+
+// due reports whether the shard has an involuntary loss that was not reported before cutoff. Its link must then stay
+// active, so that other gateways find the loss too.
+func (g *lossLog) due(id shard.ID, cutoff Time) bool {
+	return slices.ContainsFunc(g.losses, func(l loss) bool {
+		return l.shard == id && l.involuntary() && (!l.reported || l.reportedAt >= cutoff)
+	})
+}
+
+// report adds the losses to resp. It returns true if an involuntary one is reported for the first time.
+func (g *lossLog) report(resp *lockv1.KeepAliveResponse, now, ttl Time) (fresh bool) {
+	g.losses = slices.DeleteFunc(g.losses, func(l loss) bool { return l.reported && now-l.reportedAt > ttl })
+	for i := range g.losses {
+		l := &g.losses[i]
+		if !l.reported {
+			l.reported, l.reportedAt, fresh = true, now, fresh || l.involuntary()
+		}
+		if l.hold != nil {
+			resp.Lost = append(resp.Lost, l.hold)
+		}
+		resp.LostUnnamed += l.unnamed
+	}
+	return fresh
+}

@@ -1,0 +1,111 @@
+package worker
+
+import (
+	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
+	"github.com/mortise-lock/mortise/shard"
+	"google.golang.org/grpc/codes"
+)
+
+// admitProbe moves the deadline, if requested, and queues the probe for the next ReadIndex round.
+func (r *replica) admitProbe(s StreamID, req *nodev1.Request) {
+	q := req.GetProbe()
+	switch {
+	case len(q.SessionId) != len(shard.SessionID{}):
+		r.w.refuse(s, req.Id, invalid("session_id", "must be 16 bytes"), nil)
+	case !r.leading:
+		r.notLeader(s, req.Id)
+	case r.reads.size() >= 2*r.w.cfg.Limits.Reads: // above the limit of plain reads, which must not crowd it out
+		r.overloaded(s, req.Id, "pending_reads", 2*r.w.cfg.Limits.Reads)
+	case !r.ready || r.blockAcks != 0:
+		// A proposed Handover or Freeze has already recorded the deadlines (W6).
+		r.w.refuse(s, req.Id, retryProbe(), nil)
+	default:
+		v, live := r.m.Lookup(shard.SessionID(q.SessionId))
+		if live && q.Renew {
+			r.leases.Renew(v.Registration, int64(r.w.now))
+		}
+		r.reads.next, r.reads.prompt = append(r.reads.next, readItem{stream: s, req: req, reg: v.Registration}), true
+		r.w.mark(r)
+	}
+}
+
+// retryProbe makes the gateway resend one probe shortly, without backing off the whole shard.
+func retryProbe() *lockv1.Failure {
+	return fail(codes.Unavailable, ReasonFrozen, "a change to the session's lease is in flight; retry")
+}
+
+// serveProbe answers a confirmed probe. admitted is the registration that was live when the probe arrived, or 0.
+func (r *replica) serveProbe(q *nodev1.Probe, admitted shard.Registration, resp *nodev1.Response) {
+	if q.Name != "" && r.notHere(q.Name, resp) {
+		return
+	}
+	session := shard.SessionID(q.SessionId)
+	v, live := r.m.Lookup(session)
+	if live && (v.Registration != admitted || r.leases.Expiring(admitted)) {
+		resp.Failure = retryProbe()
+		return
+	}
+	left, _ := r.leases.Remaining(v.Registration, int64(r.w.now))
+	if live && q.Renew {
+		left = v.TTL
+		r.w.counters.Renewals++
+	}
+	res := &nodev1.ProbeResult{Registration: uint64(v.Registration), Epoch: v.Epoch, LeaseMs: uint64(left / ms),
+		Holds: uint64(v.Holds), Waits: uint64(v.Waits)}
+	resp.Result = &nodev1.Response_Probe{Probe: res}
+	if q.Name != "" {
+		res.Held = r.m.Holds(v.Registration, q.Name, shard.Token(q.Token))
+		return
+	}
+	e, ended := r.m.Ended(session)
+	if ended {
+		res.Ended = &nodev1.EndedRegistration{Registration: uint64(e.Registration), Reason: lostReason(e.Reason),
+			By: e.By, Why: e.Why}
+		if q.LossesAfter != nil && (e.Reason == shard.ReasonExpired || e.Reason == shard.ReasonRevoked) {
+			res.Ended.Holds, res.Ended.Lost = uint64(e.Holds), lostHolds(e.Lost, e.Reason, e.By, e.Why)
+		}
+	}
+	for _, reg := range []shard.Registration{v.Registration, e.Registration} {
+		moved, frozen := r.m.Destinations(reg)
+		res.MovedTo, res.FrozenTo = append(res.MovedTo, shardIDs(moved)...), append(res.FrozenTo, shardIDs(frozen)...)
+	}
+	for _, l := range r.m.Links(session) {
+		res.Links = append(res.Links, &nodev1.Link{Shard: uint32(l.Shard), Version: l.Version, Active: l.Active,
+			Old: int64(r.leaderTime())-l.Version >= shard.LeaveAfter})
+	}
+	if q.LossesAfter != nil {
+		res.Losses = lossesAfter(r.m, v.Registration, q.LossesAfter)
+	}
+}
+
+func lossesAfter(m *shard.Machine, reg shard.Registration, known *lockv1.KnownEpoch) (losses []*lockv1.EpochEvent) {
+	var since uint64
+	if known.Registration == uint64(reg) {
+		since = known.Epoch
+	}
+	_, events, _, _ := m.Events(reg, since)
+	for _, e := range events {
+		if e.Change == shard.ChangeLost {
+			hold := &lockv1.LostHold{Name: e.Name, Token: uint64(e.Token), Reason: lostReason(e.Reason),
+				By: e.By, Why: e.Why}
+			losses = append(losses, &lockv1.EpochEvent{Epoch: e.Epoch, Kind: &lockv1.EpochEvent_Lost{Lost: hold}})
+		}
+	}
+	return losses
+}
+
+func updateLinksCommand(q *nodev1.UpdateLinks, c *shard.Command) *lockv1.Failure {
+	if len(q.GetSessionId()) != len(c.Session) {
+		return invalid("session_id", "must be 16 bytes")
+	}
+	c.Kind, c.Session = shard.KindUpdateLinks, shard.SessionID(q.SessionId)
+	c.Registration = shard.Registration(q.Registration)
+	for _, u := range q.Updates {
+		if u.Op < nodev1.LinkOp_LINK_OP_ADD || u.Op > nodev1.LinkOp_LINK_OP_REMOVE {
+			return invalid("op", "must be add, activate, deactivate or remove")
+		}
+		c.Links = append(c.Links, shard.LinkUpdate{Shard: shard.ID(u.Shard), Op: shard.LinkOp(u.Op), Version: u.Version})
+	}
+	return checkRegistration(c)
+}

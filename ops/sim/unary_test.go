@@ -1,0 +1,297 @@
+package sim
+
+import (
+	"fmt"
+	"testing"
+
+	gwcore "github.com/mortise-lock/mortise/gateway/core"
+	"github.com/mortise-lock/mortise/placement"
+	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
+	"github.com/mortise-lock/mortise/shard"
+)
+
+// script is a unary session that makes only the calls that a test asks for.
+type script struct {
+	gwcore.Identity
+	t     *testing.T
+	w     *World
+	c     *Client
+	via   *gateway
+	token string
+	// latency and failure are those of the last call.
+	latency Time
+	failure *lockv1.Failure
+}
+
+func openScript(t *testing.T, c *Client, ttl Time) *script {
+	t.Helper()
+	s := &script{t: t, w: c.w, c: c, via: c.gws[0]}
+	s.w.Run(second) // the gateways learn the leaders
+	q := &lockv1.OpenSessionRequest{Client: "script", TtlMs: new(uint64(ttl / ms))}
+	s.token = invoke[lockv1.OpenSessionResponse](s, q).GetSessionId()
+	var err error
+	if s.Identity, err = s.w.codec.Verify(s.token); err != nil {
+		t.Fatalf("OpenSession: %v, %v", s.failure, err)
+	}
+	return s
+}
+
+func invoke[R any](s *script, req any) (resp *R) {
+	s.t.Helper()
+	start, done := s.w.now, false
+	s.c.unary(s.via, req, 0, func(r any, f *lockv1.Failure) {
+		resp, _ = r.(*R)
+		s.latency, s.failure, done = s.w.now-start, f, true
+	})
+	if !s.w.Until(60*second, func() bool { return done }) {
+		s.t.Fatalf("no response to %T; %v", req, s.w.problems)
+	}
+	return resp
+}
+
+func (s *script) acquire(name string, wait Time) *lockv1.AcquireResponse {
+	q := &lockv1.AcquireRequest{SessionId: s.token, Name: name, WaitMs: new(uint64(wait / ms))}
+	return invoke[lockv1.AcquireResponse](s, q)
+}
+
+func (s *script) poll(name string, wait Time) *lockv1.AcquireResponse {
+	return invoke[lockv1.AcquireResponse](s, &lockv1.AcquireRequest{SessionId: s.token, Name: name,
+		WaitMs: new(uint64(wait / ms)), RequestId: fmt.Sprintf("%032x", 1), Poll: true})
+}
+
+func (s *script) lock(name string) *lockv1.HoldRef {
+	s.t.Helper()
+	r := s.acquire(name, 0)
+	if !r.GetGranted() {
+		s.t.Fatalf("Acquire %s: %v, %v", name, r, s.failure)
+	}
+	return &lockv1.HoldRef{Name: name, Token: r.Token}
+}
+
+func (s *script) release(h *lockv1.HoldRef) {
+	s.t.Helper()
+	if invoke[lockv1.ReleaseResponse](s, &lockv1.ReleaseRequest{SessionId: s.token, Name: h.Name, Token: h.Token}) == nil {
+		s.t.Fatalf("Release %s: %v", h.Name, s.failure)
+	}
+}
+
+func (s *script) keepAlive(holds ...*lockv1.HoldRef) *lockv1.KeepAliveResponse {
+	return invoke[lockv1.KeepAliveResponse](s, &lockv1.KeepAliveRequest{SessionId: s.token, Holds: holds})
+}
+
+// renewFor sends KeepAlives for a while and requires all of them to succeed.
+func (s *script) renewFor(d Time) {
+	s.t.Helper()
+	for end := s.w.now + d; s.w.now < end; s.w.Run(s.TTL / 4) {
+		if r := s.keepAlive(); !r.GetRenewed() {
+			s.t.Fatalf("KeepAlive at %v: %v, %v", s.w.now, r, s.failure)
+		}
+	}
+}
+
+func (s *script) close() bool {
+	return invoke[lockv1.CloseSessionResponse](s, &lockv1.CloseSessionRequest{SessionId: s.token}) != nil
+}
+
+func (s *script) expectHeld(name string, want bool) {
+	s.t.Helper()
+	r := invoke[lockv1.DescribeResponse](s, &lockv1.DescribeRequest{Name: name})
+	if r == nil || (len(r.Holders) > 0) != want {
+		s.t.Fatalf("at %v, want held %v: %v, %v", s.w.now, want, r, s.failure)
+	}
+}
+
+// merge starts migrating all names of one shard to another.
+func (w *World) merge(from, to shard.ID) {
+	w.insist(0, placement.BeginHandoff{Kind: placementv1.HandoffKind_HANDOFF_KIND_MERGE, From: uint32(from),
+		To: uint32(to), By: "test", Names: placement.Selectors(placement.ShardByID(w.maps.newest, uint32(from)))})
+}
+
+func (w *World) expectMerged(t *testing.T, id shard.ID) {
+	t.Helper()
+	if len(placement.ShardByID(w.maps.newest, uint32(id)).Owns) > 0 {
+		t.Fatalf("shard %d still has names", id)
+	}
+}
+
+func twoRegions(t *testing.T) *World {
+	w := scenario(t, Config{Seed: 400, Regions: 2, Driver: true})
+	w.pin(t, "us/", 1)
+	w.home(t, 20*second)
+	w.Run(3 * second)
+	return w
+}
+
+func TestUnaryLocalSessionIgnoresOtherRegion(t *testing.T) {
+	w := twoRegions(t)
+	past := openScript(t, w.AddClientIn(0), 60*second)
+	remote := past.lock("us/past")
+	past.release(remote)
+	roundTrip := past.latency
+	for _, down := range []bool{false, true} {
+		if down {
+			w.CutRegion(1, true, true)
+		}
+		s, revoked := openScript(t, past.c, 10*second), openScript(t, past.c, 10*second)
+		local := func(s *script, call string) {
+			t.Helper()
+			if s.failure != nil || s.latency > roundTrip/2 {
+				t.Errorf("region down %v: %s took %v (remote call: %v): %v", down, call, s.latency, roundTrip, s.failure)
+			}
+		}
+		local(s, "OpenSession")
+		revoked.lock("eu/revoked")
+		q := &lockv1.RevokeSessionRequest{Id: fmt.Sprintf("%x", revoked.Session[:]), Reason: "test"}
+		if r := invoke[lockv1.RevokeSessionResponse](s, q); r.GetHoldsReleased() != 1 || len(r.UnreachableShards) > 0 {
+			t.Errorf("RevokeSession: %v, %v", r, s.failure)
+		}
+		for i := range 4 {
+			s.lock(fmt.Sprint("eu/", i))
+			local(s, "Acquire")
+		}
+		s.renewFor(25 * second)
+		local(s, "KeepAlive")
+		s.close()
+		local(s, "CloseSession")
+		for i := range 4 {
+			s.expectHeld(fmt.Sprint("eu/", i), false)
+		}
+		past.renewFor(second)
+		local(past, "KeepAlive after a remote lock was released")
+	}
+	if !past.close() {
+		t.Errorf("CloseSession after a remote lock was released: %v", past.failure)
+	}
+}
+
+func TestUnaryNamedHoldsAndRetriedClose(t *testing.T) {
+	w := twoRegions(t)
+	s := openScript(t, w.AddClientIn(0), 120*second)
+	near, forced, far := s.lock("eu/near"), s.lock("eu/forced"), s.lock("us/far")
+	invoke[lockv1.ForceReleaseResponse](s, &lockv1.ForceReleaseRequest{Name: forced.Name, Reason: "test"})
+	for _, renewed := range []bool{false, true} {
+		if r := s.keepAlive(); r.GetRenewed() != renewed || len(r.GetLost()) != 1 {
+			t.Errorf("after a forced release: %v, want renewed %v", r, renewed)
+		}
+	}
+	heal := w.CutRegion(1, true, true)
+	if r := s.keepAlive(); r == nil || r.Renewed {
+		t.Errorf("with an unreachable hold: %v, %v", r, s.failure)
+	}
+	var states []lockv1.HoldState
+	for _, h := range s.keepAlive(near, forced, far).GetHolds() {
+		states = append(states, h.State)
+	}
+	if fmt.Sprint(states) != "[HOLD_STATE_HELD HOLD_STATE_LOST HOLD_STATE_UNKNOWN]" {
+		t.Errorf("states: %v", states)
+	}
+	if s.close() {
+		t.Error("CloseSession succeeded without reaching a hold")
+	}
+	s.expectHeld(near.Name, false)
+	s.via.die(true)
+	heal()
+	s.via.p.born()
+	s.via.start()
+	w.Run(5 * second)
+	s.expectHeld(far.Name, true)
+	if !s.close() {
+		t.Errorf("retried CloseSession: %v", s.failure)
+	}
+	s.expectHeld(far.Name, false)
+}
+
+// The home outlives a merge of its shard, and an idle period after which other empty registrations are dropped.
+func TestUnarySessionSurvivesMergeOfItsHome(t *testing.T) {
+	w := scenario(t, Config{Seed: 310, Shards: 3, Gateways: 2, Driver: true})
+	s := openScript(t, w.AddClient(), 10*second)
+	h := s.lock(w.NameIn(s.Home.Shard, 0))
+	w.merge(s.Home.Shard, s.Home.Shard%3+1)
+	s.via = w.gws[1]
+	s.renewFor(30 * second)
+	w.expectMerged(t, s.Home.Shard)
+	s.renewFor(shard.LeaveAfter + 60*second)
+	s.expectHeld(h.Name, true)
+	s.close()
+	s.expectHeld(h.Name, false)
+}
+
+func TestUnaryNoGrantAfterHomeExpired(t *testing.T) {
+	w := scenario(t, Config{Seed: 1, Shards: 2, Gateways: 2})
+	s := openScript(t, w.AddClient(), 10*second)
+	name := w.NameIn(3-s.Home.Shard, 0)
+	s.via = s.c.gws[1] // the expiry is pushed to the other gateway
+	w.Run(4 * second)
+	s.release(s.lock(name)) // this registration expires 4 s after the home
+	w.Run(7 * second)
+	if r := s.acquire(name, 0); s.failure.GetDetail().GetReason() != gwcore.ReasonSessionEnded {
+		t.Fatalf("Acquire: %v, %v", r, s.failure)
+	}
+	w.Run(100 * ms)
+	s.expectHeld(name, false)
+}
+
+func TestUnaryWaitRenewsOnlyWithoutHolds(t *testing.T) {
+	w := scenario(t, Config{Seed: 1, Shards: 2})
+	holder := w.Lock(w.AddClient().Open(10*second), excl("busy", 0), 5*second)
+	frozen := openScript(t, w.AddClient(), 2*second)
+	frozen.lock("other")
+	if r := frozen.acquire("busy", 30*second); r != nil || frozen.latency > 3*second {
+		t.Errorf("a holder without KeepAlives waited %v: %v", frozen.latency, r)
+	}
+	w.Run(100 * ms)
+	frozen.expectHeld("other", false)
+
+	s := openScript(t, frozen.c, 2*second)
+	w.after(25*second, holder.Release)
+	if r := s.acquire("busy", 30*second); Time(r.GetLeaseForMs())*ms < s.latency+second {
+		t.Errorf("after waiting %v: %v, %v", s.latency, r, s.failure)
+	}
+}
+
+func TestUnaryPollKeepsItsPosition(t *testing.T) {
+	w := scenario(t, Config{Seed: 1, Shards: 2, Gateways: 2, Driver: true})
+	name := w.NameIn(1, 0)
+	holder := w.Lock(w.AddClient().Open(10*second), excl(name, 0), 5*second)
+	s := openScript(t, w.AddClient(), 10*second)
+	s.poll(name, 0)
+	behind := w.AddClient().Open(10 * second).Acquire(excl(name, Wait))
+	w.merge(1, 2)
+	for i := range 4 {
+		s.via = w.gws[i%2]
+		if r := s.poll(name, Time(i)*10*second); !r.GetQueued() {
+			t.Fatalf("poll %d: %v, %v", i, r, s.failure)
+		}
+		w.Run(2 * second)
+	}
+	w.expectMerged(t, 1)
+	w.after(second, holder.Release)
+	if r := s.poll(name, 5*second); !r.GetGranted() {
+		t.Fatalf("last poll: %v, %v", r, s.failure)
+	}
+	if s.renewFor(30 * second); behind.State == Held {
+		t.Error("a collected grant timed out")
+	}
+}
+
+func TestUnaryAbandonedPollEnds(t *testing.T) {
+	for _, granted := range []bool{false, true} {
+		w := scenario(t, Config{Seed: 1, Shards: 2, Driver: true})
+		name := w.NameIn(1, 0)
+		holder := w.Lock(w.AddClient().Open(10*second), excl(name, 0), 5*second)
+		s := openScript(t, w.AddClient(), 20*second)
+		if s.poll(name, 0); granted {
+			holder.Release()
+		}
+		w.merge(1, 2)
+		s.renewFor(15 * second)
+		w.expectMerged(t, 1)
+		s.expectHeld(name, true)
+		s.renewFor(10 * second)
+		s.expectHeld(name, !granted)
+		if r := s.poll(name, 0); r == nil || r.Granted || r.Queued {
+			t.Errorf("granted %v: late poll: %v, %v", granted, r, s.failure)
+		}
+	}
+}
