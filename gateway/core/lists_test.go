@@ -147,7 +147,8 @@ func TestSessionPageCountsSurviveTrimming(t *testing.T) {
 	for _, clients := range []string{"b x", "y z", "v w", "a x", "b u", "a b"} {
 		l := &nodev1.ListRegistrationsResult{}
 		for _, c := range strings.Fields(clients) {
-			l.Registrations = append(l.Registrations, &nodev1.RegistrationInfo{SessionId: []byte(c), Client: c, Holds: 1})
+			g := &nodev1.RegistrationInfo{SessionId: []byte(c), Client: c, Holds: 1}
+			l.Registrations = append(l.Registrations, g)
 		}
 		p.add(1, &nodev1.Response{Result: &nodev1.Response_ListRegistrations{ListRegistrations: l}})
 		if len(p.rows) > 2*p.size {

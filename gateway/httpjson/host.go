@@ -30,7 +30,8 @@ func CheckHost(next http.Handler, listener net.Addr, allowed []string) http.Hand
 			host := hostName(r.Host)
 			if _, err := netip.ParseAddr(host); err != nil && !known[host] {
 				writeError(w, status.Errorf(codes.PermissionDenied,
-					"the Host header must be an IP address, localhost or a name in the setting http_hosts; %q is not", host))
+					"the Host header must be an IP address, localhost or a name in the setting http_hosts; %q is not",
+					host))
 				return
 			}
 		}

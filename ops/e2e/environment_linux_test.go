@@ -90,7 +90,8 @@ func TestEnvGossipAdvertisesHostName(t *testing.T) {
 func TestEnvProxyIsIgnored(t *testing.T) {
 	n := newSingleNode(t)
 	// Only the lower-case spelling is exempt from proxying.
-	n.start("unset NO_PROXY no_proxy; export HTTPS_PROXY=http://127.0.0.1:1", "advertise="+withHost("LOCALHOST", n.Listen))
+	n.start("unset NO_PROXY no_proxy; export HTTPS_PROXY=http://127.0.0.1:1",
+		"advertise="+withHost("LOCALHOST", n.Listen))
 }
 
 func TestEnvBrokenStderr(t *testing.T) {

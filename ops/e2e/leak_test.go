@@ -187,8 +187,8 @@ func TestBrokenClients(t *testing.T) {
 				}
 				body := fmt.Sprintf(`{"session_id":%q,"name":%q,"wait_ms":30000}`, o["session_id"], name)
 				for _, text := range []string{
-					fmt.Sprintf("POST /v1/LockService/Acquire HTTP/1.1\r\nHost: x\r\nContent-Type: application/json\r\nContent-Length: %d\r\n\r\n%s", len(body), body),
-					fmt.Sprintf("POST /v1/LockService/Acquire HTTP/1.1\r\nHost: x\r\nContent-Length: %d\r\n\r\n%s", len(body)+1, body),
+					fmt.Sprintf("POST /v1/LockService/Acquire HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\nContent-Length: %d\r\n\r\n%s", len(body), body),
+					fmt.Sprintf("POST /v1/LockService/Acquire HTTP/1.1\r\nHost: localhost\r\nContent-Length: %d\r\n\r\n%s", len(body)+1, body),
 					"\x16\x03\x01 not HTTP at all\r\n\r\n", "",
 				} {
 					n, err := net.Dial("tcp", httpAddr)

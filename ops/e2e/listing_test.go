@@ -9,7 +9,7 @@ import (
 
 func TestListingsWithARegionDown(t *testing.T) {
 	mostlyWaits(t)
-	c := startDev(t, 1, "--regions", "a,b,c", "--shards", "1")
+	c := startDev(t, 3, "--regions", "a,b,c", "--nodes", "1", "--shards", "1") // three nodes in all
 	mortise := func(args ...string) (stdout, stderr string, status int) {
 		return output(t, nil, append(args, "--endpoints", c.grpc)...)
 	}

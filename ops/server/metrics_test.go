@@ -192,7 +192,8 @@ func TestMetricsDocument(t *testing.T) {
 		}
 		m.kind = strings.ToLower(f.GetType().String())
 		all[f.GetName()] = m
-		if h := f.Metric[0].Histogram; h != nil && strings.HasPrefix(f.GetName(), "mortise_node_") && h.GetSampleSum() == 0 {
+		h := f.Metric[0].Histogram
+		if h != nil && strings.HasPrefix(f.GetName(), "mortise_node_") && h.GetSampleSum() == 0 {
 			t.Errorf("%s has no observations", f.GetName())
 		}
 	}
