@@ -184,7 +184,7 @@ func Open(cfg Config) (*Node, error) {
 	n.streams = streams{n: n, open: map[worker.StreamID]*stream{}}
 	n.leaders.known = map[shard.ID]worker.LeaderChange{}
 	n.peers.n = n
-	n.latency = newLatencies(cfg.Registry)
+	n.latency = newLatencies()
 	if err := n.open(); err != nil {
 		n.abandon()
 		return nil, err
@@ -224,6 +224,8 @@ func (n *Node) open() error {
 	if n.address == "" {
 		n.address = n.lis.Addr().String()
 	}
+	// Not earlier: callers retry Open with the same registry while the directory is in use.
+	n.cfg.Registry.MustRegister(n.latency.sync.seconds, n.latency.step.seconds)
 	n.registerMetrics()
 	self := gossip.Member{Name: n.cfg.Name, Address: n.address, GatewayAddress: n.cfg.GatewayAddress, HTTPAddress: n.cfg.HTTPAddress,
 		Region: n.cfg.Region, Zone: n.cfg.Zone}

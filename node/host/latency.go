@@ -11,13 +11,12 @@ type latencies struct {
 	sync, step latencyHistogram
 }
 
-func newLatencies(reg prometheus.Registerer) latencies {
+func newLatencies() latencies {
 	histogram := func(name, help string) latencyHistogram {
 		h := prometheus.NewHistogram(prometheus.HistogramOpts{
 			Namespace: "mortise", Subsystem: "node", Name: name, Help: help,
 			Buckets: prometheus.ExponentialBuckets(62.5e-6, 2, 18), // up to 8.192 s
 		})
-		reg.MustRegister(h)
 		return latencyHistogram{h}
 	}
 	return latencies{
