@@ -14,6 +14,8 @@ import (
 	"time"
 
 	"github.com/mortise-lock/mortise/ops/cli/supervise"
+	"github.com/mortise-lock/mortise/ops/config"
+	"github.com/mortise-lock/mortise/ops/server"
 	"github.com/spf13/cobra"
 )
 
@@ -104,8 +106,8 @@ func (a *app) lockRun(ctx context.Context, f *acquireFlags, r lockRequest, argv 
 	}
 	keepIgnored(syscall.SIGINT)
 	// A full pipe or a paused terminal must delay neither stopping the command nor releasing the lock.
-	stderr, messages := file(a.Err), newAsyncWriter(a.Err)
-	defer messages.close()
+	stderr, messages := file(a.Err), server.NewLogSink(config.Log{}, a.Err)
+	defer messages.Close()
 	env := *a.Env // the original belongs to the caller of Run
 	env.Err, a.Env = messages, &env
 	src, held, err := a.takeUntilSignal(ctx, f, r)
