@@ -35,8 +35,6 @@ APART := /ops/(lint|e2e|chaos|demo|sim|wan)$$|$(subst $() ,|,$(patsubst ./%,/%$$
 DURATION := 5m
 # `make test` simulates this many seeds, from 0, on the CPU time that the end-to-end tests leave idle.
 TEST_SEEDS := 200
-# Scenarios with targets of their own (fleet, sim-scale). Unlike t.Skip, -skip does not report a skipped test.
-OMIT_LONG := -skip '^Test(Fleet|Scale)'
 # Property tests draw a random seed unless this is set.
 test unit: export RAPID_SEED := 1
 
