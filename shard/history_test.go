@@ -330,6 +330,11 @@ func (h *history) compareReads() {
 		}
 		w := r.view
 		w.Holds, w.Waits = int(r.count(AcquireGranted, nil)), int(r.count(AcquireWaiting, nil))
+		for _, a := range r.acqs {
+			if a.state != AcquireEnded {
+				w.Checksum += a.id.Seq
+			}
+		}
 		if v != w {
 			t.Fatalf("registration\n got %+v\nwant %+v", v, w)
 		}
