@@ -55,6 +55,11 @@ func (c *Core) acquireUnary(cl *call, r *lockv1.AcquireRequest, ownID bool, now 
 	if s.over != nil {
 		return s.over
 	}
+	if ownID { // an ID of the caller may belong to an acquire that was proposed before
+		if f := c.shed(r.Name, now); f != nil {
+			return f
+		}
+	}
 	cl.sess = s
 	a := &acquireCall{reqID: reqID, ownID: ownID}
 	cl.acquire = a

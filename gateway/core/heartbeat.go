@@ -29,6 +29,9 @@ type heartbeat struct {
 	pending []renewTarget        // not acknowledged yet, sorted by shard
 	lists   []nodeLists
 	queued  bool // in heartbeats.streams
+	// unplanned is set while pending has not been computed; that happens at most once per batch.
+	unplanned bool
+	nextPlan  Time
 
 	acks     *lockv1.RenewedEvent // not sent to the client yet
 	acksDue  timer
@@ -42,6 +45,7 @@ type renewTarget struct {
 	node, term uint64
 	sentAt     Time
 	retries    int
+	acked      bool
 }
 
 // nodeLists are the renewal lists of one session that one node may refer to.
@@ -101,6 +105,8 @@ func (h *heartbeat) remove(shard uint32) {
 	}
 }
 
+func (h *heartbeat) stop() { h.pending, h.unplanned = nil, false }
+
 func (h *heartbeat) listsOf(node uint64) *nodeLists {
 	for i := range h.lists {
 		if h.lists[i].node == node {
@@ -150,7 +156,7 @@ type heartbeats struct {
 
 // receive takes a client's heartbeat.
 func (b *heartbeats) receive(st *stream, r *lockv1.RenewOp, now Time, out *Output) {
-	c, s, h := b.c, st.sess, &st.heartbeat
+	c, h := b.c, &st.heartbeat
 	if limit := len(c.shards) + maxUnknownShards; len(r.Known) > limit {
 		c.endStream(st, LimitReached("renew_entries", limit), now, out)
 		return
@@ -158,7 +164,17 @@ func (b *heartbeats) receive(st *stream, r *lockv1.RenewOp, now Time, out *Outpu
 	if !r.Unchanged {
 		h.setListed(r.Known)
 	}
-	h.number, h.arrived, h.pending = r.Number, now, h.pending[:0]
+	h.number, h.arrived, h.pending, h.unplanned = r.Number, now, h.pending[:0], true
+	if now >= h.nextPlan { // else fire plans it, so that a flood of heartbeats is cheap
+		b.plan(st, now, out)
+	}
+	b.schedule(st, now)
+}
+
+// plan determines the shards that must acknowledge the newest heartbeat.
+func (b *heartbeats) plan(st *stream, now Time, out *Output) {
+	c, s, h := b.c, st.sess, &st.heartbeat
+	h.pending, h.unplanned, h.nextPlan = h.pending[:0], false, now+gatherRenewals
 	for _, k := range h.listed {
 		h.pending = append(h.pending, renewTarget{KnownEpoch: k})
 		if sh := c.shards[shardID(k.Shard)]; sh == nil {
@@ -180,16 +196,15 @@ func (b *heartbeats) receive(st *stream, r *lockv1.RenewOp, now Time, out *Outpu
 		}
 	}
 	if len(h.pending) == 0 {
-		b.gather(st, r.Number, nil, now, out)
+		b.gather(st, h.number, nil, now, out)
 	} else if far {
 		st.frame(now, out) // shows that the gateway is alive while remote acknowledgements are in flight
 	}
-	b.schedule(st, now)
 }
 
 func (b *heartbeats) schedule(st *stream, now Time) {
 	h := &st.heartbeat
-	if h.number == 0 || len(h.pending) == 0 {
+	if h.number == 0 || len(h.pending) == 0 && !h.unplanned {
 		return
 	}
 	if !h.queued {
@@ -203,6 +218,9 @@ func (b *heartbeats) schedule(st *stream, now Time) {
 func (b *heartbeats) fire(now Time, out *Output) {
 	b.streams = slices.DeleteFunc(b.streams, func(st *stream) bool {
 		h := &st.heartbeat
+		if h.unplanned {
+			b.plan(st, now, out)
+		}
 		if h.queued = len(h.pending) > 0 && now-h.arrived <= st.sess.ttl/3; h.queued {
 			b.forward(st, now, out)
 		} else {
@@ -284,8 +302,11 @@ func (b *heartbeats) acknowledged(st *stream, n *node, r *nodev1.Renewed, now Ti
 	covered := h.expand(n.id, r)
 	if r.Number == h.number {
 		for _, cv := range covered {
-			h.remove(cv.Shard)
+			if i, ok := h.index(cv.Shard); ok {
+				h.pending[i].acked = true
+			}
 		}
+		h.pending = slices.DeleteFunc(h.pending, func(t renewTarget) bool { return t.acked })
 	}
 	if len(covered) > 0 {
 		b.gather(st, r.Number, covered, now, out)

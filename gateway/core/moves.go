@@ -179,6 +179,7 @@ func (c *Core) follow(s *session, to shard.ID, now Time, out *Output) {
 	}
 	g := s.at(sh)
 	g.came = true
+	g.invalidateIfIdle(now)
 	c.register(g, now, out)
 	if st := s.stream; st != nil {
 		if now >= g.renewUntil { // the deadline there is already running

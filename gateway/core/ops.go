@@ -84,7 +84,7 @@ func (c *Core) submit(o *op, now Time, out *Output) {
 		g = o.sess.at(s)
 		o.reg = g
 	}
-	if g.state == regLive {
+	if g.invalidateIfIdle(now); g.state == regLive {
 		c.sendOp(o, now, out)
 		return
 	}
@@ -101,7 +101,7 @@ func (c *Core) submit(o *op, now Time, out *Output) {
 }
 
 func (c *Core) sendOp(o *op, now Time, out *Output) {
-	o.num = o.reg.num
+	o.num, o.reg.usedAt = o.reg.num, now
 	acting := &nodev1.Acting{Registration: o.num, Attachment: o.sess.attachment, DoneBelow: o.sess.doneBelow}
 	switch {
 	case o.kind == opCancel || o.withdrawn != nil:

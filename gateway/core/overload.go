@@ -25,11 +25,7 @@ type congestion struct {
 	latency     Time // of the last response, if it was slow
 }
 
-func (q *congestion) observe(latency, target, now Time) {
-	if latency <= target {
-		*q = congestion{}
-		return
-	}
+func (q *congestion) slow(latency, now Time) {
 	if now-q.last > q.latency+latency || q.latency == 0 {
 		q.first = now
 	}

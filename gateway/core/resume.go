@@ -58,7 +58,7 @@ func (c *Core) closeOp(st *stream, allListed bool, now Time, out *Output) {
 	st.late.fire = func(now Time, out *Output) { c.closeLate(st, now, out) }
 	c.timers.set(&st.late, now+maxClosing)
 	s := st.sess
-	st.heartbeat.pending = nil
+	st.heartbeat.stop()
 	// What has not been sent will not be; what is in flight ends with its
 	// registration.
 	for i := 0; i < len(s.reqs); {

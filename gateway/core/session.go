@@ -51,6 +51,7 @@ type reg struct {
 	came bool
 	// renewUntil: until then heartbeats include this migration destination, even if the client does not list it.
 	renewUntil Time
+	usedAt     Time // when the last command was sent
 	// listing: an inventory is asked for; relist: once more after that. So a
 	// client has one list per shard on the way, however often it asks.
 	listing, relist bool
@@ -83,12 +84,22 @@ func (s *session) remove(g *reg) {
 	}
 }
 
+// invalidateIfIdle makes the next use of a long unused registration repeat Register.
+// The shard may have removed it, and only listed registrations are sure to learn that.
+func (g *reg) invalidateIfIdle(now Time) {
+	st := g.sess.stream
+	if st != nil && g.state == regLive && now-g.usedAt > shard.LeaveAfter/2 && !g.listing &&
+		st.heartbeat.registration(uint32(g.shard.id)) != g.num {
+		g.state, g.num, g.since = regNone, 0, 0
+	}
+}
+
 // register begins a registration unless one is under way (G4).
 func (c *Core) register(g *reg, now Time, out *Output) {
 	if g.state != regNone {
 		return
 	}
-	g.state = regRegistering
+	g.state, g.usedAt = regRegistering, now
 	st := g.sess.stream
 	listed := st != nil && (st.state == streamClosing || st.heartbeat.registration(uint32(g.shard.id)) != 0)
 	r := &request{owner: &regRequest{g}, sess: g.sess}

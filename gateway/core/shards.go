@@ -331,8 +331,13 @@ func (c *Core) response(n *node, resp *nodev1.Response, now Time, out *Output) {
 	}
 	r.from = n.id
 	s := r.shard
-	if _, command := r.owner.(*op); (command || r.pb.GetRegister() != nil) && !r.waits && !isNotAdmitted(resp.Failure) {
-		s.congestion.observe(now-r.sent, targetLatency+2*n.minTrip, now)
+	if _, command := r.owner.(*op); (command || r.pb.GetRegister() != nil) && !r.waits {
+		latency := now - r.sent
+		if latency > targetLatency+2*n.minTrip || reason(resp.Failure) == ReasonOverloaded {
+			s.congestion.slow(max(latency, targetLatency), now)
+		} else if r.pb.GetAcquire() != nil && resp.Failure == nil { // other commands may overtake the queue
+			s.congestion = congestion{}
+		}
 	}
 	if f := resp.Failure; f != nil && s != nil {
 		// An overloaded shard is the caller's to hear of before it gets a lock;

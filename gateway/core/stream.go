@@ -164,7 +164,7 @@ func (c *Core) dropStream(st *stream) {
 		g.state, g.queue, g.held = regEnded, nil, nil
 	}
 	s.regs = nil
-	st.heartbeat.pending = nil
+	st.heartbeat.stop()
 }
 
 // dropHomeless forgets the session's operations that wait for a route.

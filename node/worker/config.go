@@ -70,8 +70,8 @@ type Limits struct {
 	// NameAcquires bounds the acquires per second of one name, while others need its
 	// shard, too. Unset: 1,000, more often than a lock changes hands.
 	NameAcquires int
-	// Reads bounds the reads and renewals of one shard that wait for a
-	// confirmation; unset: 65,536.
+	// Reads bounds the reads of one shard that wait for a confirmation; renewals
+	// may use twice as much. Unset: 65,536.
 	Reads int
 	// BatchCommands and BatchBytes bound one log entry; unset: 4,096 and
 	// 256 KiB.

@@ -14,6 +14,9 @@ const (
 	logTimeEvery = Time(5_000_000_000)
 	// duePerEntry bounds the timed commands of one entry.
 	duePerEntry = 1024
+	// maxIdleRegistrations is the shard size from which empty registrations expire, so
+	// that those of dead clients cannot exhaust shard.Limits.Registrations.
+	maxIdleRegistrations = 150_000
 	// blockedRetry is when to look again at what is due but can't be proposed.
 	blockedRetry = Time(10_000_000)
 )
@@ -38,7 +41,7 @@ func (r *replica) checkLeases() {
 			r.leases.Forget(reg)
 			continue
 		}
-		if !v.NeedsLease() {
+		if !v.NeedsLease() && r.leases.Len() < maxIdleRegistrations {
 			r.leases.Suspend(reg)
 			continue
 		}

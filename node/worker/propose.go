@@ -65,7 +65,11 @@ func (r *replica) admit(stream StreamID, id uint64, c *shard.Command, waited Tim
 		return
 	}
 	commands, bytes := r.w.cfg.Limits.PendingCommands, r.w.cfg.Limits.PendingBytes
-	if c.Kind != shard.KindAcquire {
+	late := waited+r.queueDelay() > maxQueueDelay
+	// Rejecting a resent wait would cost it its queue position, here or at its destination.
+	sheddable := c.Kind == shard.KindAcquire && (late || r.load >= commands || r.loadBytes >= bytes) &&
+		r.m.Owns(c.Name) && !r.m.Knows(c.Registration, c.Acquire, c.Name)
+	if !sheddable {
 		// What makes room is let in longer.
 		commands, bytes = commands+commands/4, bytes+bytes/4
 	}
@@ -76,13 +80,11 @@ func (r *replica) admit(stream StreamID, id uint64, c *shard.Command, waited Tim
 	case r.loadBytes >= bytes:
 		r.overloaded(stream, id, "pending_bytes", r.w.cfg.Limits.PendingBytes)
 		return
+	case sheddable && r.ready:
+		r.shed(stream, id)
+		return
 	}
 	if c.Kind == shard.KindAcquire {
-		// Rejecting a duplicate would cost a waiter its queue position.
-		if r.ready && waited+r.queueDelay() > maxQueueDelay && !r.m.Knows(c.Registration, c.Acquire, c.Name) {
-			r.shed(stream, id)
-			return
-		}
 		if r.countName(c.Name); r.overBudget(stream, id, c) {
 			return
 		}

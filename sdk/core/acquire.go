@@ -161,8 +161,7 @@ func (s *Session) emitCancel(a *acquire, out *Output) {
 }
 
 // Release: the caller is done with its hold. Answered by ResultReleased, or by
-// ResultLost from before. A release of what was lost here frees at once what
-// the service may still have.
+// ResultLost from before. Releasing a lost hold skips the rest of its lock-delay.
 func (s *Session) Release(now Time, id ID, out *Output) {
 	s.tick(now, out)
 	if a := s.byID[id]; a != nil {
@@ -189,6 +188,7 @@ func (s *Session) ConcludeLost(now Time, id ID, why LostReason, out *Output) {
 	s.tick(now, out)
 	if a := s.byID[id]; a != nil && a.phase == phaseHeld {
 		s.lostHere(a, why, now, out)
+		s.cancels.advance(s, now, out)
 	}
 	s.finish(now, out)
 }
@@ -203,7 +203,7 @@ func (s *Session) lostHere(a *acquire, why LostReason, now Time, out *Output) {
 		return
 	}
 	if why == LostDeadline {
-		s.cancels.push(s, a, now, out)
+		s.cancels.push(s, a, out)
 		return
 	}
 	s.abandon(a, out)
@@ -290,7 +290,7 @@ func (s *Session) fire(a *acquire, now Time, out *Output) {
 			s.watch(a)
 		}
 	case phaseLingering:
-		s.cancels.push(s, a, now, out)
+		s.cancels.push(s, a, out)
 	case phaseCancelling:
 		s.emitCancel(a, out)
 	case phaseReleasing:

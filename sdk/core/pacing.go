@@ -1,6 +1,9 @@
 package core
 
-import "time"
+import (
+	"slices"
+	"time"
+)
 
 // cancelBatch is the number of lost holds that a session cancels at a time.
 const cancelBatch = 32
@@ -15,7 +18,7 @@ type cancelQueue struct {
 	timeout Time
 }
 
-func (q *cancelQueue) push(s *Session, a *acquire, now Time, out *Output) {
+func (q *cancelQueue) push(s *Session, a *acquire, out *Output) {
 	q.expedite(s, a.req.Name, out)
 	delete(s.byID, a.id)
 	a.id, a.phase = 0, phaseLingering
@@ -24,7 +27,6 @@ func (q *cancelQueue) push(s *Session, a *acquire, now Time, out *Output) {
 		q.byName = map[string]*acquire{}
 	}
 	q.queue, q.byName[a.req.Name] = append(q.queue, a), a
-	q.advance(s, now, out)
 }
 
 // expedite sends a name's queued cancel now, so that a new acquire of the name follows it.
@@ -37,17 +39,13 @@ func (q *cancelQueue) expedite(s *Session, name string, out *Output) {
 	}
 }
 
-// advance fills the batch. A full batch must complete or time out first.
+// advance replaces the cancels that have completed, or all of them after the timeout.
 func (q *cancelQueue) advance(s *Session, now Time, out *Output) {
 	if len(q.queue) == 0 {
 		return
 	}
-	if len(q.batch) == cancelBatch {
-		for _, a := range q.batch {
-			if s.bySeq[a.seq] == a && (now < q.timeout || !s.ready()) {
-				return
-			}
-		}
+	q.batch = slices.DeleteFunc(q.batch, func(a *acquire) bool { return s.bySeq[a.seq] != a })
+	if now >= q.timeout && s.ready() {
 		q.batch = nil
 	}
 	for len(q.queue) > 0 && len(q.batch) < cancelBatch {

@@ -1387,7 +1387,7 @@ func (x *CloseOp) GetAllListed() bool {
 	return false
 }
 
-// InventoryOp asks for the full list of holds and waits, to compare. One that
+// InventoryOp asks for the list of holds and waits, to compare. One that
 // comes while a registration is being listed asks for one more list after that,
 // however many come.
 type InventoryOp struct {

@@ -7,6 +7,7 @@ import (
 	"github.com/mortise-lock/mortise/placement"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
+	"github.com/mortise-lock/mortise/shard"
 )
 
 // TestMigrationListsOnlyMovedHolds moves one of a session's 1,000 holds, and then resumes the session.
@@ -38,5 +39,27 @@ func TestMigrationListsOnlyMovedHolds(t *testing.T) {
 		if !g.Protected() {
 			t.Fatalf("%s was lost", g.Req.Name)
 		}
+	}
+}
+
+// TestWaitMigratesToRemovedRegistration moves a queue to a shard that removed the first
+// waiter's idle registration without being able to notify its gateway.
+func TestWaitMigratesToRemovedRegistration(t *testing.T) {
+	w := scenario(t, Config{Seed: 1, Shards: 2, Driver: true})
+	open := func() *Session { return w.AddClient().Open(30 * second) }
+	name, s := w.nameIn("x", 1, 0), open()
+	held := w.Lock(open(), excl(name, 0), 5*second)
+	w.Lock(s, excl(w.nameIn("y", 2, 0), 0), 5*second).Release()
+	first := w.Lock(s, excl(name, Wait), second)
+	w.Lock(open(), excl(name, Wait), second)
+	w.Run(30 * second)
+	w.Transfer(2, w.Leader(2)%3+1)
+	w.Run(shard.LeaveAfter)
+	w.propose(placement.BeginHandoff{From: 1, To: 2, Names: only(name),
+		Kind: placementv1.HandoffKind_HANDOFF_KIND_ISOLATE, Reason: "test", By: "test", StartedUnixMS: 1}, nil)
+	w.Run(10 * second)
+	held.Release()
+	if !w.Until(15*second, func() bool { return first.State == Held }) || w.shardOf(name) != 2 {
+		t.Errorf("the first waiter was not granted the lock in shard %d", w.shardOf(name))
 	}
 }
