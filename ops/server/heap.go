@@ -36,5 +36,6 @@ func liveHeap() uint64 {
 	return live[0].Value.Uint64()
 }
 
-// gcPercent is how much a heap may grow before the next collection.
-func gcPercent(live uint64) int { return int(max(100, heapRoom*100/max(live, 1<<20))) }
+// gcPercent is how much a heap may grow before the next collection. The runtime also applies the percentage to its
+// minimum heap of 4 MiB, so a smaller divisor would exceed heapRoom.
+func gcPercent(live uint64) int { return int(max(100, heapRoom*100/max(live, 4<<20))) }

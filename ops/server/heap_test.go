@@ -10,7 +10,7 @@ import (
 // TestHeapRoom: small heaps are collected rarely, large ones as always, and each
 // collection looks anew.
 func TestHeapRoom(t *testing.T) {
-	for live, want := range map[uint64]int{0: 12800, 32 << 20: 400, 128 << 20: 100, 4 << 30: 100} {
+	for live, want := range map[uint64]int{0: 3200, 32 << 20: 400, 128 << 20: 100, 4 << 30: 100} {
 		if got := gcPercent(live); got != want {
 			t.Errorf("a heap of %d MiB may grow by %d%%, want %d%%", live>>20, got, want)
 		}
