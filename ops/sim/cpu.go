@@ -8,19 +8,20 @@ import (
 
 // CPU time per unit of work at a Config.CPUCost of 1. docs/scale.md describes the calibration.
 const (
-	costStep = 5 * us // waking a loop
+	costStep = 8 * us // waking a loop
 	// costByte applies to all traffic of gateways. It makes a list or a renewal cost in proportion to its records.
 	costByte Time = 10
 
-	costRaftMessage = 3 * us // sent or received
-	costEntry       = 8 * us // stored and applied
-	costCommand     = 2 * us // applied
-	costProposal    = 2 * us // per command, on the leader
-	costRead        = 2 * us // a read or a renewal confirmed by one shard
-	costNodeRecord  = 1 * us // a request decoded or a reply encoded
+	costRaftMessage = 4 * us  // sent or received
+	costEntry       = 15 * us // stored and applied
+	costCommand     = 3 * us  // applied
+	costProposal    = 4 * us  // per command, on the leader
+	costRead        = 3 * us  // a read or a renewal confirmed by one shard
+	costNodeRecord  = 4 * us  // a request decoded or a reply encoded
 
-	costGatewayFrame  = 10 * us // sent or received
-	costGatewayRecord = 2 * us  // an operation of a client or a request to a node
+	costGatewayFrame   = 6 * us  // sent or received
+	costGatewayOp      = 2 * us  // received from a client
+	costGatewayRequest = 14 * us // sent to a node, including the handling of its response
 )
 
 // cpu is the core on which one worker or gateway loop runs. The outputs of a step are withheld until its cost has
@@ -75,20 +76,21 @@ func workerStepCost(in *worker.Input, out *worker.Output, before, after worker.C
 }
 
 func gatewayStepCost(in []gwcore.Input, out *gwcore.Output) Time {
-	records, bytes := 0, 0
+	ops, requests, bytes := 0, 0, 0
 	for i := range in {
-		records += len(in[i].Frame.GetOps())
+		ops += len(in[i].Frame.GetOps())
 		bytes += proto.Size(in[i].Frame) + proto.Size(in[i].Response)
 	}
 	for _, s := range out.Nodes {
-		records += len(s.Requests)
+		requests += len(s.Requests)
 		bytes += encodedSize(s.Requests) + encodedSize(s.Renew)
 	}
 	for _, s := range out.Streams {
 		bytes += encodedSize(s.Events)
 	}
 	frames := len(in) + len(out.Nodes) + len(out.Streams) + len(out.Answers)
-	return costStep + costByte*Time(bytes) + costGatewayFrame*Time(frames) + costGatewayRecord*Time(records)
+	return costStep + costByte*Time(bytes) + costGatewayFrame*Time(frames) +
+		costGatewayOp*Time(ops) + costGatewayRequest*Time(requests)
 }
 
 func encodedSize[M proto.Message](messages []M) (bytes int) {

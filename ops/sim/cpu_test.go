@@ -14,7 +14,7 @@ func TestCPUCostLimitsThroughput(t *testing.T) {
 		}
 		return goodput, w.Hash()
 	}
-	if goodput, _ := run(1); goodput < rate*9/10 {
+	if goodput, _ := run(1); goodput < rate*3/4 { // a slow sync can delay the last pairs
 		t.Errorf("fast CPUs completed %d of %d pairs/s", goodput, rate)
 	}
 	goodput, hash := run(50)

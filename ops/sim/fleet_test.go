@@ -26,7 +26,7 @@ type fleet struct {
 // newFleet opens sessions with a TTL of 10 s, spread over one renewal interval, and acquires their long-lived locks.
 func newFleet(t *testing.T, w *World, sessions, locksPerSession int) *fleet {
 	t.Helper()
-	const ttl, inFlight = 10 * second, 512
+	const ttl, inFlight = 10 * second, 4096
 	f := &fleet{t: t, w: w, locks: sessions * locksPerSession}
 	for range sessions {
 		f.sessions = append(f.sessions, w.AddClient().Open(ttl))

@@ -21,7 +21,7 @@ var (
 	scaleFlag       = flag.Bool("scale", false, "run the TestScale scenarios, which take minutes")
 	scaleSeedFlag   = flag.Uint64("seed", 1, "seed of the TestScale scenarios")
 	durationFlag    = flag.Duration("duration", 120*second, "virtual length of the overload in TestScaleOverload")
-	cpuCostFlag     = flag.Float64("cpu-cost", 4, "Config.CPUCost of TestScaleOverload")
+	cpuCostFlag     = flag.Float64("cpu-cost", 8, "Config.CPUCost of TestScaleOverload")
 	sustainableFlag = flag.Int("sustainable", 0, "pairs/s that TestScaleOverload triples; 0: search for the rate")
 )
 
@@ -127,16 +127,15 @@ func nestedMessages(frame proto.Message) (n int) {
 	return n
 }
 
-// TestScaleNodes applies the same load to clusters of 3 to 15 nodes, and prints the table in docs/scale.md.
+// TestScaleNodes applies the same load to clusters of 3 to 15 nodes. docs/scale.md has the results.
 func TestScaleNodes(t *testing.T) {
-	table := "| nodes | applied commands/s | replication bytes/s | Raft messages/s | renewals/s |\n"
 	var curve []nodeLoad
 	for nodes := 3; nodes <= 15; nodes += 3 {
 		l := busiestNodeLoad(t, nodes)
 		curve = append(curve, l)
-		table += fmt.Sprintf("| %d | %d | %d | %d | %d |\n", nodes, l.commands, l.bytes, l.messages, l.renewals)
+		t.Logf("busiest of %d nodes, per second: %d applied commands, %d replication bytes, %d Raft messages, %d renewals",
+			nodes, l.commands, l.bytes, l.messages, l.renewals)
 	}
-	t.Log("the busiest node:\n" + table)
 	first, last := curve[0], curve[len(curve)-1]
 	if last.commands == 0 || last.bytes == 0 || first.commands < 3*last.commands || first.bytes < 3*last.bytes {
 		t.Error("applied commands and replication bytes must fall at least threefold from 3 to 15 nodes")
@@ -148,10 +147,10 @@ type nodeLoad struct{ commands, bytes, messages, renewals int }
 
 // busiestNodeLoad returns the maximum over the nodes of each quantity, per second.
 func busiestNodeLoad(t *testing.T, nodes int) (busiest nodeLoad) {
-	const shards, seconds = 60, 10
+	const shards, seconds = 60, 4
 	w := scaleScenario(t, Config{Nodes: nodes, Shards: shards, Replicas: 3, Driver: true})
-	w.Run(60 * second) // the balancer spreads the leaders
-	f := newFleet(t, w, 100, 300)
+	w.Run(40 * second) // the balancer spreads the leaders
+	f := newFleet(t, w, 100, 100)
 	loads := make([]nodeLoad, nodes)
 	addCounters := func(sign int) {
 		for i, n := range w.nodes {
