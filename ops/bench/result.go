@@ -62,7 +62,8 @@ type Result struct {
 
 // String formats the result as one line.
 func (r Result) String() string {
-	return fmt.Sprintf("%.0f/s, acquire p50 %.1f ms, p99 %.1f ms; %d held, %d lost, %d rejections, %d failed, %d dropped",
+	return fmt.Sprintf(
+		"%.0f/s, acquire p50 %.1f ms, p99 %.1f ms; %d held, %d lost, %d rejections, %d failed, %d dropped",
 		r.PerSecond, r.Acquire.P50, r.Acquire.P99, r.Held, r.Lost, r.Rejections, r.Failed, r.Dropped)
 }
 

@@ -48,7 +48,8 @@ each pair. The defaults need several gigabytes of memory and can saturate a clus
 	}
 	b.addFlags(c)
 	c.Flags().IntVar(&b.load.Rate, "rate", bench.FleetRate, "pairs per second; 0 only holds the locks")
-	c.Flags().IntVar(&b.cfg.MaxPending, "max-pending", b.cfg.MaxPending, "pairs in flight at which new ones are dropped")
+	c.Flags().IntVar(&b.cfg.MaxPending, "max-pending", b.cfg.MaxPending,
+		"pairs in flight at which new ones are dropped")
 	c.RunE = func(cmd *cobra.Command, _ []string) error {
 		return b.run(cmd, flagAtLeast("rate", b.load.Rate, 0), flagAtLeast("max-pending", b.cfg.MaxPending, 1))
 	}

@@ -17,7 +17,8 @@ func TestBenchRejectsInvalidFlags(t *testing.T) {
 	} {
 		args := strings.Fields("bench " + line)
 		err := Run(t.Context(), &Env{Out: io.Discard, Err: io.Discard}, args)
-		if e, ok := errors.AsType[*Error](err); !ok || e.Kind != Usage || !strings.Contains(e.Error(), args[2]+" must") {
+		e, ok := errors.AsType[*Error](err)
+		if !ok || e.Kind != Usage || !strings.Contains(e.Error(), args[2]+" must") {
 			t.Errorf("%s: got %v, want a usage error that names the flag", line, err)
 		}
 	}

@@ -62,13 +62,15 @@ func startFleetCluster(t *testing.T, nodes int, initArgs ...string) *fleetCluste
 		s := f.add(file, 0, nil)
 		f.run(s)
 		f.nodes = append(f.nodes, s)
-		t.Logf("%s: gRPC %s, http://%s/metrics, http://%s/debug/pprof/, log %s", s.name, s.grpc, s.http, pprof, s.proc.log)
+		t.Logf("%s: gRPC %s, http://%s/metrics, http://%s/debug/pprof/, log %s",
+			s.name, s.grpc, s.http, pprof, s.proc.log)
 		if f.profiles != "" {
 			collectProfiles(t, s, pprof, f.profiles)
 		}
 	}
 	f.grpc, f.http = f.nodes[0].grpc, f.nodes[0].http
-	args := append([]string{"server", "init", "--endpoints", f.grpc, "--nodes", fmt.Sprint(nodes), "--yes"}, initArgs...)
+	args := append([]string{"server", "init", "--endpoints", f.grpc, "--nodes", fmt.Sprint(nodes), "--yes"},
+		initArgs...)
 	eventually(t, time.Minute, "mortise server init", func() error {
 		if out, errs, status := output(t, nil, args...); status != 0 {
 			return fmt.Errorf("exit status %d: %s%s", status, out, errs)

@@ -84,8 +84,9 @@ func (f *fleet) offer(rate int, duration Time) (counts bench.Counts, goodput int
 	node, gateway := f.cpuUsed()
 	w.Run(pairTimeout)
 	counts.Failed = counts.Offered - counts.Completed
-	f.t.Logf("%d pairs/s for %v: goodput %d/s, %d rejections, %d failed; workers %d%% busy, gateways %d%%", rate, duration,
-		goodput, counts.Rejections, counts.Failed, 100*(node-nodeBefore)/duration, 100*(gateway-gatewayBefore)/duration)
+	f.t.Logf("%d pairs/s for %v: goodput %d/s, %d rejections, %d failed; workers %d%% busy, gateways %d%%",
+		rate, duration, goodput, counts.Rejections, counts.Failed,
+		100*(node-nodeBefore)/duration, 100*(gateway-gatewayBefore)/duration)
 	return counts, goodput
 }
 

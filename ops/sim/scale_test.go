@@ -133,7 +133,7 @@ func TestScaleNodes(t *testing.T) {
 	for nodes := 3; nodes <= 15; nodes += 3 {
 		l := busiestNodeLoad(t, nodes)
 		curve = append(curve, l)
-		t.Logf("busiest of %d nodes, per second: %d applied commands, %d replication bytes, %d Raft messages, %d renewals",
+		t.Logf("busiest of %d nodes, per second: %d commands, %d replication bytes, %d Raft messages, %d renewals",
 			nodes, l.commands, l.bytes, l.messages, l.renewals)
 	}
 	first, last := curve[0], curve[len(curve)-1]
