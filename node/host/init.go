@@ -74,6 +74,7 @@ func (a admin) Init(ctx context.Context, q *placementv1.InitRequest) (*placement
 		return nil, status.Errorf(codes.Unavailable, "%d of %d nodes did not take their part; put them right and run the same init again: %s",
 			len(plan.left()), len(plan.Map.Nodes), strings.Join(failures, "; "))
 	}
+	a.spreadLeaders(ctx, plan.Map)
 	return &placementv1.InitResponse{Map: plan.Map}, nil
 }
 

@@ -90,7 +90,8 @@ func newWorld(t *testing.T, seed uint64) *world {
 		}
 	})
 	eventually(t, 30*time.Second, "mortise server init", func() error {
-		if out, err := cli(w.offices[0], w.servers[0].gateway(), "server", "init", "--nodes", fmt.Sprint(*nodes), "--yes"); err != nil {
+		if out, err := cli(w.offices[0], w.servers[0].gateway(), "server", "init", "--nodes", fmt.Sprint(*nodes),
+			"--shards", fmt.Sprint(lockShards), "--yes"); err != nil {
 			return fmt.Errorf("%w: %s", err, out)
 		}
 		return nil
