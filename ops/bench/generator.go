@@ -20,6 +20,8 @@ import (
 const (
 	// fillTimeout is generous because a fill saturates the cluster by design.
 	fillTimeout = 2 * time.Minute
+	// fillBurst is the number of long-lived locks that one client requests in a row, as an instance does at startup.
+	fillBurst = 64
 	// failureBackoff keeps a closed-loop worker from spinning on an immediate error.
 	failureBackoff = 10 * time.Millisecond
 	// heldSample is the number of long-lived grants checked for each progress report.
@@ -31,6 +33,8 @@ type generator struct {
 	assignment
 	clients []*mortise.Client
 	serial  atomic.Int64 // of the last fresh name
+	// rejections is not guarded by mu: waiting for mu in a stream's receiver would delay its renewals.
+	rejections atomic.Int64
 
 	mu         sync.Mutex
 	tally      *tally // since the last report
@@ -87,10 +91,10 @@ func (g *generator) name(suffix string) string {
 	return "bench/" + g.Run + "/" + suffix + "/" + strings.Repeat("x", max(0, padding))
 }
 
-// fresh returns an unused name and the next client in round-robin order.
-func (g *generator) fresh() (*mortise.Client, string) {
+// fresh returns an unused name and the client to use. Clients take turns with burst names each.
+func (g *generator) fresh(burst int) (*mortise.Client, string) {
 	n := g.serial.Add(1)
-	return g.clients[n%int64(len(g.clients))], g.name(fmt.Sprintf("%d/%d", g.Index, n))
+	return g.clients[(n-1)/int64(burst)%int64(len(g.clients))], g.name(fmt.Sprintf("%d/%d", g.Index, n))
 }
 
 func (g *generator) fill(ctx context.Context) {
@@ -113,7 +117,7 @@ func (g *generator) fill(ctx context.Context) {
 func (g *generator) hold(ctx context.Context) bool {
 	ctx, cancel := context.WithTimeout(ctx, fillTimeout)
 	defer cancel()
-	c, name := g.fresh()
+	c, name := g.fresh(min(max(g.Locks/g.Clients/8, 1), fillBurst))
 	start := time.Now()
 	grant, err := c.Lock(ctx, name)
 	latency := time.Since(start)
@@ -151,7 +155,7 @@ func (g *generator) openLoop(ctx context.Context, load Load) {
 		workers++
 		wg.Go(func() {
 			for due, ok := due, true; ok; due, ok = <-idle {
-				c, name := g.fresh()
+				c, name := g.fresh(1)
 				g.pair(ctx, c, name, due)
 			}
 		})
@@ -277,6 +281,7 @@ func (g *generator) report(done bool) report {
 		g.chargeCPULocked()
 	}
 	t := g.tally
+	t.Rejections += int(g.rejections.Swap(0))
 	g.tally = newTally()
 	return report{
 		Counts: t.Counts, Acquire: t.acquire.Export(), Release: t.release.Export(), PerWorker: t.perWorker, CPU: t.cpu,
@@ -308,7 +313,7 @@ func (s *countingStream) RecvMsg(m any) error {
 	response, _ := m.(*lockv1.SessionResponse)
 	for _, e := range response.GetEvents() {
 		if codes.Code(e.GetEnded().GetFailure().GetCode()) == codes.ResourceExhausted {
-			s.generator.count(Counts{Rejections: 1})
+			s.generator.rejections.Add(1)
 		}
 	}
 	return nil
