@@ -325,7 +325,7 @@ func (s *service) Session(stream lockv1.LockService_SessionServer) error {
 			}
 		}
 	}()
-	watch := time.NewTicker(writePatience / 8)
+	watch := time.NewTicker(writePatience / 2)
 	defer watch.Stop()
 	for {
 		select {

@@ -181,7 +181,8 @@ func (s *Session) acquire(ctx context.Context, ns, name string, w want, opts []A
 		}
 		o.applyAcquire(&set)
 	}
-	req := core.Request{Name: full, Mode: lockv1.Mode(w.mode), LockDelay: set.lockDelay, MaxHold: set.maxHold}
+	req := core.Request{Name: full, Mode: lockv1.Mode(w.mode), LockDelay: set.lockDelay, MaxHold: set.maxHold,
+		NoSuspect: set.onSuspect == nil}
 	if w.mode == Counted {
 		if w.permits.Of < 1 || w.permits.Of > MaxPermits || w.permits.Take < 1 || w.permits.Take > w.permits.Of {
 			set.errs = append(set.errs, fmt.Errorf("%w: permits must have 1 <= Take <= Of <= %d (is %d of %d)",

@@ -106,6 +106,9 @@ func (s *Session) carryOut(now core.Time) {
 	for i := range out.Results {
 		s.result(&out.Results[i], now)
 	}
+	if late := out.Late; late > 0 {
+		s.logs = append(s.logs, func() { s.c.log.Warn("renewals are late", "locks", late) })
+	}
 	for _, r := range out.Ended {
 		delete(s.covers, r)
 	}
@@ -209,15 +212,7 @@ func (s *Session) result(r *core.Result, now core.Time) {
 	case core.ResultRetrying:
 		g.call.refuse = r.Failure
 	case core.ResultSuspect:
-		d := time.Now().Add(r.Deadline - now)
-		if s.logging(slog.LevelWarn) {
-			s.logs = append(s.logs, func() {
-				s.c.log.Warn("lock suspect: renewals are late", "lock", g.name, "token", int64(g.token), "left", time.Until(d))
-			})
-		}
-		if g.onSuspect != nil {
-			go g.onSuspect(Suspect{Name: g.name, Token: g.token, Deadline: d})
-		}
+		go g.onSuspect(Suspect{Name: g.name, Token: g.token, Deadline: time.Now().Add(r.Deadline - now)})
 	case core.ResultLost:
 		delete(s.grants, r.ID)
 		if err := g.lose(core.Loss{Reason: r.Lost, By: r.By, Why: r.Why}); err != nil && s.logging(slog.LevelWarn) {

@@ -53,7 +53,7 @@ func TestSilentAndHand(t *testing.T) {
 	}
 	tab.Renew(1, 3*sec)
 	tab.Renew(2, 1*sec)
-	got := tab.Silent(5 * sec, func(shard.Registration) bool { return true })
+	got := tab.Silent(5*sec, func(shard.Registration) bool { return true })
 	want := []Left{{2, 5 * sec}, {3, 4 * sec}}
 	if !slices.Equal(got, want) {
 		t.Fatalf("silent %v, want %v", got, want)
@@ -69,7 +69,7 @@ func TestSilentAndHand(t *testing.T) {
 		t.Fatalf("expired %v, want [3 2]", exp)
 	}
 	// Nobody was heard from by the new leader yet: all are silent.
-	if s := next.Silent(100*sec + 1, func(shard.Registration) bool { return true }); len(s) != 3 {
+	if s := next.Silent(100*sec+1, func(shard.Registration) bool { return true }); len(s) != 3 {
 		t.Fatalf("%d silent at a new leader, want all 3", len(s))
 	}
 }

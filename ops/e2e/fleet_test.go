@@ -7,6 +7,7 @@ import (
 	"maps"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"testing"
 	"time"
@@ -53,8 +54,19 @@ func (f *fleetCluster) killClient(t *testing.T) {
 	}
 	successor := open(t, "successor", f.cfg.TTL, f.endpoints()...)
 	victim, _ := startHolder(t, holderSpec{Endpoints: f.endpoints(), Owner: "victim", TTL: f.cfg.TTL, Names: names})
-	victim.kill()
-	took := lockAll(t, successor, names, time.Minute)
+	// The successor queues first, so that admission control does not count towards the time.
+	var queued atomic.Int64
+	killed := make(chan time.Time, 1)
+	lockAll(t, successor, names, 3*time.Minute, mortise.WithOnQueued(func(mortise.Queued) {
+		if queued.Add(1) == int64(len(names)) {
+			killed <- time.Now()
+			victim.kill()
+		}
+	}))
+	if len(killed) == 0 {
+		t.Fatal("the successor did not queue for all locks")
+	}
+	took := time.Since(<-killed).Round(time.Millisecond)
 	figure(t, "%d locks of a killed client had a new holder after %v", len(names), took)
 	if limit := f.cfg.TTL + 2*time.Second; took > limit {
 		t.Errorf("the killed client's locks were freed after %v, want at most %v", took, limit)
@@ -63,7 +75,7 @@ func (f *fleetCluster) killClient(t *testing.T) {
 }
 
 // lockAll returns the time that c takes to acquire all names concurrently, and then closes c.
-func lockAll(t *testing.T, c *mortise.Client, names []string, timeout time.Duration) time.Duration {
+func lockAll(t *testing.T, c *mortise.Client, names []string, timeout time.Duration, opts ...mortise.AcquireOption) time.Duration {
 	t.Helper()
 	start := time.Now()
 	ctx, cancel := context.WithTimeout(t.Context(), timeout)
@@ -71,7 +83,7 @@ func lockAll(t *testing.T, c *mortise.Client, names []string, timeout time.Durat
 	errs := make([]error, len(names))
 	var wg sync.WaitGroup
 	for i, name := range names {
-		wg.Go(func() { _, errs[i] = c.Lock(ctx, name) })
+		wg.Go(func() { _, errs[i] = c.Lock(ctx, name, opts...) })
 	}
 	wg.Wait()
 	took := time.Since(start).Round(time.Millisecond)

@@ -25,6 +25,7 @@ func (s *Session) Acquire(req core.Request) *Grant {
 	s.list = append(s.list, g)
 	s.do(func(now core.Time) {
 		// The core's answer may come within the call.
+		req.NoSuspect = len(s.list)%4 != 0 // both kinds of timers
 		g.id = s.core.Acquire(now, req, &s.out)
 		s.grants[g.id] = g
 	})

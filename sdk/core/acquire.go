@@ -22,7 +22,9 @@ func (s *Session) Acquire(now Time, req Request, out *Output) ID {
 	s.byID[id] = a
 	s.enter(a)
 	s.cancels.expedite(s, req.Name, out)
-	s.ask(a, now, out)
+	if !s.retries.holdBack(a, out) {
+		s.ask(a, now, out)
+	}
 	s.finish(now, out)
 	return id
 }
@@ -251,13 +253,13 @@ func (s *Session) deadline(a *acquire) Time {
 
 // watch plans the next look at a hold: to call it suspect, or lost.
 func (s *Session) watch(a *acquire) {
-	if r := s.registrationOf(a); r != nil && r.lateAt != 0 {
+	if r := s.registrationOf(a); r != nil && (r.lateAt != 0 || a.req.NoSuspect && r.deadline != 0) {
 		a.suspect = false
 		s.due.set(a, a.capAt) // watchLate calls again if renewals stop
 		return
 	}
 	d := s.deadline(a)
-	if suspectAt := s.lease(a) - s.ttl/2; !a.suspect && suspectAt < d {
+	if suspectAt := s.lease(a) - s.ttl/2; !a.suspect && !a.req.NoSuspect && suspectAt < d {
 		d = suspectAt
 	}
 	s.due.set(a, max(d, 1))
@@ -283,7 +285,7 @@ func (s *Session) fire(a *acquire, now Time, out *Output) {
 			s.lostHere(a, LostDeadline, now, out)
 		default:
 			late := now >= s.lease(a)-s.ttl/2
-			if late && !a.suspect {
+			if late && !a.suspect && !a.req.NoSuspect {
 				out.Results = append(out.Results, Result{ID: a.id, Kind: ResultSuspect, Deadline: d})
 			}
 			a.suspect = late

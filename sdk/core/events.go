@@ -254,7 +254,7 @@ func (s *Session) ended(e *lockv1.EndedEvent, now Time, out *Output) {
 			s.again(a, unknown(e.Failure), d, now, out)
 			if shed {
 				s.due.set(a, 0)
-				s.retries.push(a, max(d, s.soon(s.retries.failures)), now)
+				s.retries.push(a, e.Failure, max(d, s.soon(s.retries.failures)), now)
 			}
 			return
 		}

@@ -200,20 +200,25 @@ func (s *Session) renewBy(at Time) { s.renewAt = min(s.renewAt, max(at, s.lastRe
 
 // watchLate starts timers for the holds of registrations whose renewals are late,
 // and recomputes s.lateAt.
-func (s *Session) watchLate(now Time) {
+func (s *Session) watchLate(now Time, out *Output) {
 	s.lateAt = 0
 	for _, id := range s.shardOrder {
 		r := s.shards[id]
-		if r.lateAt == 0 || r.lateAt > now {
-			s.lateAt = earlier(s.lateAt, r.lateAt)
-			continue
-		}
-		r.lateAt = 0
-		for _, a := range r.members {
-			if a.phase == phaseHeld && a.id != 0 {
-				s.watch(a)
+		if at := earlier(r.lateAt, r.deadline); at != 0 && at <= now {
+			if r.lateAt != 0 && r.listed {
+				out.Late += len(r.members)
+			}
+			if r.lateAt = 0; r.deadline <= now {
+				r.deadline = 0
+				out.Results = slices.Grow(out.Results, len(r.members))
+			}
+			for _, a := range r.members {
+				if a.phase == phaseHeld && a.id != 0 && (!a.req.NoSuspect || r.deadline == 0) {
+					s.watch(a)
+				}
 			}
 		}
+		s.lateAt = earlier(s.lateAt, earlier(r.lateAt, r.deadline))
 	}
 }
 
@@ -274,17 +279,18 @@ func (s *Session) renewed(e *lockv1.RenewedEvent, now Time, out *Output) {
 		r.owe(c.Epoch, sent)
 		s.inventorySoon(now)
 	}
-	s.watchLate(now)
+	s.watchLate(now, out)
 }
 
 // credit moves the lease of every hold of a registration.
 func (s *Session) credit(shard uint32, r *registration, sent Time, now Time, out *Output) {
 	if !r.isCov || sent > r.covered {
 		r.covered, r.isCov = sent, true
-		if late := sent + min(s.ttl/2, s.ttl-s.Margin()); late > now {
-			r.lateAt, s.lateAt = late, earlier(s.lateAt, late)
+		if r.deadline = sent + s.ttl - s.Margin(); sent+s.ttl/2 > now {
+			r.lateAt = sent + s.ttl/2
 		}
-		out.Covers = append(out.Covers, Cover{Registration{shard, r.number}, sent + s.ttl - s.Margin()})
+		s.lateAt = earlier(s.lateAt, earlier(r.lateAt, r.deadline))
+		out.Covers = append(out.Covers, Cover{Registration{shard, r.number}, r.deadline})
 	}
 	for _, a := range slices.Clone(s.backed) {
 		if a.reg.Shard == shard {

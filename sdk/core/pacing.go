@@ -3,6 +3,8 @@ package core
 import (
 	"slices"
 	"time"
+
+	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 )
 
 // cancelBatch is the number of lost holds that a session cancels at a time.
@@ -68,29 +70,41 @@ func (q *cancelQueue) wake() Time {
 }
 
 // retryQueue holds the blocking acquires that were rejected because of overload.
-// One is retried per backoff interval, and two more for each retry that is admitted,
-// as in TCP slow start. The retry rate thus follows the service's capacity, not the
-// number of blocked callers.
+// An eighth of them is retried per backoff interval, and two more for each retry that
+// is admitted, as in TCP slow start, so the retry rate follows the service's capacity.
 type retryQueue struct {
-	queue    []*acquire // in phasePaused, unless they have been cancelled since
-	next     Time
-	backoff  time.Duration
-	failures int // rejections since the last admitted retry
+	queue     []*acquire // in phasePaused, unless they have been cancelled since
+	next      Time
+	backoff   time.Duration
+	rejection *lockv1.Failure // the last one
+	failures  int             // rejections since the last admitted acquire
 }
 
-func (q *retryQueue) push(a *acquire, backoff time.Duration, now Time) {
+func (q *retryQueue) push(a *acquire, f *lockv1.Failure, backoff time.Duration, now Time) {
 	if len(q.queue) == 0 {
 		q.next = now + backoff
 	}
 	a.shed = true
-	q.queue, q.backoff = append(q.queue, a), backoff
+	q.queue, q.backoff, q.rejection = append(q.queue, a), backoff, f
 	q.failures++
+}
+
+// holdBack queues a new blocking acquire without sending it while the service rejects
+// all of the session's acquires, since a rejection costs almost as much as a grant.
+func (q *retryQueue) holdBack(a *acquire, out *Output) bool {
+	if len(q.queue) == 0 || q.failures < 2 || a.req.Wait == 0 {
+		return false
+	}
+	a.phase, a.shed = phasePaused, true
+	q.queue = append(q.queue, a)
+	out.Results = append(out.Results, Result{ID: a.id, Kind: ResultRetrying, Failure: q.rejection})
+	return true
 }
 
 // admitted records that the service has accepted an acquire.
 func (q *retryQueue) admitted(s *Session, a *acquire, now Time, out *Output) {
-	if a.shed {
-		a.shed, q.failures = false, 0
+	if q.failures = 0; a.shed {
+		a.shed = false
 		q.retry(s, 2, now, out)
 	}
 }

@@ -30,7 +30,7 @@ func (r *rig) frame(e *lockv1.SessionEvent) {
 func (r *rig) holdMany(n uint64) {
 	r.renewed(1, &lockv1.Covered{Registration: 5, Epoch: 50})
 	for seq := uint64(1); seq <= n; seq++ {
-		r.s.Acquire(r.now, Request{Name: fmt.Sprint(seq)}, &r.out)
+		r.s.Acquire(r.now, Request{Name: fmt.Sprint(seq), NoSuspect: true}, &r.out)
 		r.granted(seq, seq, ttl, 5, fmt.Sprint("granted #", seq))
 	}
 }
@@ -44,6 +44,9 @@ func TestIdleSessionHasNoWorkPerLock(t *testing.T) {
 			t.Fatalf("renewal %v with %d timers", op, len(r.s.due))
 		}
 		r.event(&lockv1.SessionEvent{Event: &lockv1.SessionEvent_Renewed{Renewed: &lockv1.RenewedEvent{Number: number, Unchanged: true}}})
+	}
+	if r.tick(ttl*2/3, "renew 60"); r.out.Late != 1000 || len(r.s.due) != 0 {
+		t.Errorf("late renewals: %d holds reported, %d timers", r.out.Late, len(r.s.due))
 	}
 }
 
@@ -97,7 +100,12 @@ func TestOverloadRetriesFollowAdmissions(t *testing.T) {
 	for seq := uint64(2); seq <= 100; seq++ {
 		shed(seq, fmt.Sprint("retrying #", seq))
 	}
+	r.acquire("retrying #101")
 	r.tick(199 * time.Millisecond)
-	r.tick(time.Second, "acquire 101")
-	r.granted(101, 7, ttl, 5, "acquire 102", "acquire 103", "granted #2")
+	r.now += time.Second
+	if n := r.count("acquire", func() { r.s.Tick(r.now, &r.out) }); n != 13 {
+		t.Fatalf("%d of 100 blocked acquires were retried at once", n)
+	}
+	r.granted(101, 7, ttl, 5, "acquire 114", "acquire 115", "granted #2")
+	r.acquire("acquire 201")
 }

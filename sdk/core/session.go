@@ -41,7 +41,7 @@ type Session struct {
 	acked       bool
 	inventoryAt Time   // next comparison; 0: none planned
 	inventoryOn Time   // the last one
-	lateAt      Time   // at most the earliest lateAt of the registrations; 0: none
+	lateAt      Time   // at most the earliest lateAt or deadline of the registrations; 0: none
 	lastShard   uint32 // of the newest hold or wait
 
 	// Streams.
@@ -95,7 +95,7 @@ func (s *Session) tick(now Time, out *Output) {
 		return
 	}
 	if s.lateAt != 0 && now >= s.lateAt {
-		s.watchLate(now)
+		s.watchLate(now, out)
 	}
 	for len(s.due) > 0 && s.due[0].due <= now && !s.over {
 		a := s.due[0]
@@ -104,7 +104,7 @@ func (s *Session) tick(now Time, out *Output) {
 	}
 	s.cancels.advance(s, now, out)
 	if at := s.retries.wake(); at != 0 && now >= at {
-		s.retries.retry(s, 1, now, out)
+		s.retries.retry(s, 1+len(s.retries.queue)/8, now, out)
 	}
 	s.tickStreams(now, out)
 	if s.ready() && now >= s.renewAt {

@@ -50,10 +50,13 @@ type ID uint64
 
 // Request is what a caller wants.
 type Request struct {
-	Name      string
-	Mode      lockv1.Mode
-	Permits   uint32 // counted only
-	Limit     uint32 // counted only
+	Name    string
+	Mode    lockv1.Mode
+	Permits uint32 // counted only
+	Limit   uint32 // counted only
+	// NoSuspect suppresses ResultSuspect. Late renewals then cost no timer per hold,
+	// work that would delay them further.
+	NoSuspect bool
 	Wait      time.Duration
 	LockDelay time.Duration
 	MaxHold   time.Duration // 0: no cap
@@ -200,6 +203,7 @@ type Output struct {
 	Moves   []Move
 	Covers  []Cover
 	Ended   []Registration // no cover will follow
+	Late    int            // holds and waits whose renewals have just become late
 	// Closed: the session is over, by Close (Failure nil) or by refusal.
 	Closed  bool
 	Failure *lockv1.Failure
@@ -267,8 +271,9 @@ type registration struct {
 	known   uint64 // newest epoch applied (K6); 0: none
 	covered Time   // sending time of the newest covering renewal
 	isCov   bool
-	// lateAt is when the members need timers of their own; 0 if they have them.
-	lateAt Time
+	// The members need timers of their own from lateAt, or with NoSuspect from
+	// deadline. Each is 0 once it has passed.
+	lateAt, deadline Time
 
 	members  []*acquire // holds and waits, in no particular order
 	checksum uint64     // sum of their seqs
