@@ -28,6 +28,6 @@
 // # Processes that outlive the command
 //
 // If the command exits undisturbed, remaining processes are assumed to be daemons: Run warns and returns. If it was
-// interrupted, they are unfinished work: Run waits for them, and sends TERM after the grace period unless the job
-// has already received it. They are killed only when the lease or MaxHold ends.
+// interrupted, they are unfinished work: Run waits for them, and after each grace period sends TERM to those that
+// have not yet received it. They are killed only when the lease or MaxHold ends.
 package supervise

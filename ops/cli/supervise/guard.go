@@ -20,6 +20,9 @@ const sendTimeout = time.Second
 type schedule struct {
 	KillAt time.Duration // on the clock of bootTime
 	Grace  time.Duration
+	// Command is the path followed by argv, in the first message only. In the guard's own arguments it would make
+	// `pkill -f` for the command match the guard. JSON strings would corrupt invalid UTF-8.
+	Command [][]byte
 }
 
 // jobState is the guard's message to the supervisor, sent on every change.
@@ -50,7 +53,7 @@ func receive[T any](r io.Reader) <-chan T {
 
 // runGuard starts the command and returns when the whole job has exited. It kills the job when the schedule expires.
 // If the supervisor dies, it sends TERM at once and KILL after the grace period at the latest.
-func runGuard(conn *os.File, path string, argv []string) {
+func runGuard(conn *os.File) {
 	signals, childExited := notifyForwarded(), make(chan os.Signal, 1)
 	signal.Notify(childExited, syscall.SIGCHLD)
 	schedules := receive[schedule](conn)
@@ -61,7 +64,11 @@ func runGuard(conn *os.File, path string, argv []string) {
 		return
 	}
 	group := syscall.Getpgrp()
-	pid, err := startCommand(path, argv)
+	var words []string
+	for _, word := range current.Command {
+		words = append(words, string(word))
+	}
+	pid, err := startCommand(words[0], words[1:])
 	if err != nil {
 		errno, _ := errors.AsType[syscall.Errno](err)
 		report(jobState{StartError: errno, Done: true})
@@ -136,23 +143,33 @@ func reap(state *jobState) bool {
 
 // guard is the supervisor's handle on the guard process.
 type guard struct {
-	cmd    *exec.Cmd
-	conn   *os.File
-	states <-chan jobState
+	cmd     *exec.Cmd
+	conn    *os.File
+	states  <-chan jobState
+	command [][]byte // nil once sent
 }
 
 func startGuard(c *exec.Cmd) (*guard, error) {
 	cmd := &exec.Cmd{Env: c.Env, Dir: c.Dir, Stdin: c.Stdin, Stdout: c.Stdout, Stderr: c.Stderr}
-	conn, err := startHelper(cmd, guardName, append([]string{c.Path}, c.Args...)...)
+	conn, err := startHelper(cmd, guardName)
 	if err != nil {
 		return nil, err
 	}
-	return &guard{cmd, conn, receive[jobState](conn)}, nil
+	command := [][]byte{[]byte(c.Path)}
+	for _, arg := range c.Args {
+		command = append(command, []byte(arg))
+	}
+	return &guard{cmd, conn, receive[jobState](conn), command}, nil
 }
 
 func (g *guard) schedule(killAt time.Time, grace time.Duration) {
-	_ = g.conn.SetWriteDeadline(time.Now().Add(sendTimeout))
-	_ = json.NewEncoder(g.conn).Encode(schedule{bootTime() + time.Until(killAt), grace}) // a dead guard closes states
+	// A long command line can exceed the socket buffer, and the guard cannot start without all of it.
+	if g.command == nil {
+		_ = g.conn.SetWriteDeadline(time.Now().Add(sendTimeout))
+	}
+	message := schedule{bootTime() + time.Until(killAt), grace, g.command}
+	_ = json.NewEncoder(g.conn).Encode(message) // a dead guard closes states
+	g.command = nil
 }
 
 // stop kills and reaps the guard, leaving any remaining process of the job running. It is idempotent.

@@ -7,6 +7,7 @@ import (
 	"os/exec"
 	"slices"
 	"strconv"
+	"strings"
 	"syscall"
 	"testing"
 	"time"
@@ -159,5 +160,44 @@ func TestLeftBehind(t *testing.T) {
 			}
 			syscall.Kill(pid, syscall.SIGKILL)
 		}
+	}
+}
+
+// The arguments arrive unchanged, even beyond the size of the socket buffer, and are absent from the guard's own.
+func TestGuardHidesCommandLine(t *testing.T) {
+	large := strings.Repeat("x", 100<<10)
+	cmd := exec.Command("/bin/sh", "-c", `echo "$0,$1,${#4}"; head -c 200 /proc/$PPID/cmdline; echo`,
+		"backup\xff", "", large, large, large)
+	out := lines(t, cmd)
+	if _, err := Run(lease(time.Hour), cmd, Options{MaxHold: time.Minute}); err != nil {
+		t.Fatal(err)
+	}
+	if out.Scan(); out.Text() != "backup\xff,,102400" {
+		t.Errorf("the command received %q", out.Text())
+	}
+	if out.Scan(); !strings.HasPrefix(out.Text(), guardName) || strings.Contains(out.Text(), "backup") {
+		t.Errorf("the guard's command line is %q", out.Text())
+	}
+}
+
+func TestProcessForkedAfterTERMIsTerminated(t *testing.T) {
+	cmd := exec.Command("/bin/sh", "-c", `trap 'trap - TERM; sleep 600 & exit' TERM; echo; while :; do sleep 0.1; done`)
+	out, signals := lines(t, cmd), make(chan os.Signal, 1)
+	go func() { out.Scan(); signals <- syscall.SIGTERM }()
+	res, err := Run(lease(time.Hour), cmd, Options{Signals: signals, MaxHold: 30 * time.Second})
+	if err != nil || res.Stop != NotStopped {
+		t.Errorf("got %+v, %v", res, err)
+	}
+}
+
+func TestRejectsProcOfAnotherNamespace(t *testing.T) {
+	cmd := command("try")
+	cmd.SysProcAttr = &syscall.SysProcAttr{Cloneflags: syscall.CLONE_NEWUSER | syscall.CLONE_NEWPID}
+	out, err := cmd.Output()
+	if cmd.Process == nil {
+		t.Skipf("cannot create a PID namespace: %v", err)
+	}
+	if !strings.Contains(string(out), "another PID namespace") {
+		t.Errorf("got %q, %v", out, err)
 	}
 }

@@ -29,7 +29,7 @@ func init() {
 	syscall.CloseOnExec(fd)
 	conn := os.NewFile(uintptr(fd), "supervisor")
 	if os.Args[0] == guardName {
-		runGuard(conn, os.Args[2], os.Args[3:])
+		runGuard(conn)
 	} else {
 		runWitness(conn)
 	}
@@ -38,7 +38,7 @@ func init() {
 
 // startHelper starts this program as the named helper, with the files and environment of cmd, and returns a socket
 // connected to it.
-func startHelper(cmd *exec.Cmd, name string, args ...string) (_ *os.File, err error) {
+func startHelper(cmd *exec.Cmd, name string) (_ *os.File, err error) {
 	if cmd.Path, err = ownProgram(); err != nil {
 		return nil, err
 	}
@@ -50,7 +50,7 @@ func startHelper(cmd *exec.Cmd, name string, args ...string) (_ *os.File, err er
 	}
 	defer unix.Close(fds[1])
 	unix.CloseOnExec(fds[0])
-	cmd.Args = append([]string{name, strconv.Itoa(fds[1])}, args...)
+	cmd.Args = []string{name, strconv.Itoa(fds[1])}
 	if err = unix.SetNonblock(fds[0], true); err == nil { // deadlines need a non-blocking descriptor
 		err = cmd.Start()
 	}

@@ -24,6 +24,8 @@ type job struct {
 	known map[processID]bool
 	// foreign holds the processes that predate the job. They and their descendants are never members.
 	foreign map[processID]bool
+	// terminated holds the members at the last TERM. Every scan builds a new known map, so the two can share one.
+	terminated map[processID]bool
 }
 
 // members returns the job's running processes in table. Parents precede their children, so that a shell receives a
@@ -80,14 +82,26 @@ func (j *job) forward(s syscall.Signal, group int, sentToGroup bool) {
 			_ = syscall.Kill(p.pid, s) // it may have exited since the scan
 		}
 	}
+	if s == syscall.SIGTERM {
+		j.terminated = j.known
+	}
 }
 
 // terminate sends TERM to every member, and CONT so that stopped members can handle it.
 func (j *job) terminate() {
+	j.terminated = nil
+	j.terminateRemaining()
+}
+
+// terminateRemaining is terminate for the members that have not received TERM, such as one forked during a scan.
+func (j *job) terminateRemaining() {
 	for _, p := range j.members(processTable()) {
-		_ = syscall.Kill(p.pid, syscall.SIGTERM)
-		_ = syscall.Kill(p.pid, syscall.SIGCONT)
+		if !j.terminated[p.processID] {
+			_ = syscall.Kill(p.pid, syscall.SIGTERM)
+			_ = syscall.Kill(p.pid, syscall.SIGCONT)
+		}
 	}
+	j.terminated = j.known
 }
 
 // kill sends KILL to every member. Members can fork during a scan, so it repeats until a scan finds no new ones.

@@ -108,6 +108,9 @@ func Run(lease Lease, cmd *exec.Cmd, o Options) (Result, error) {
 	if o.Renewed == nil {
 		o.Renewed = func(time.Time) {}
 	}
+	if err := checkPIDNamespace(); err != nil {
+		return Result{}, fmt.Errorf("cannot track the command: %w", err)
+	}
 	table := processTable()
 	if len(table) == 0 {
 		return Result{}, errors.New("cannot track the command: the process table (/proc on Linux) is not readable")
@@ -192,7 +195,7 @@ func (r *runner) publishDeadline() {
 
 // wait returns when the job has exited, or when the command has exited undisturbed.
 func (r *runner) wait() {
-	var tooLong, lingering, lingeredForGrace <-chan time.Time
+	var tooLong, lingering, lingeredForGrace, rescan <-chan time.Time
 	if r.o.MaxHold > 0 {
 		tooLong = time.After(r.o.MaxHold)
 	}
@@ -224,10 +227,11 @@ func (r *runner) wait() {
 		case <-lingeredForGrace:
 			if r.stop == NotStopped {
 				r.o.Say("the command was interrupted; holding the lock until its remaining processes exit")
-				if r.received&(1<<syscall.SIGTERM) == 0 {
-					r.job.terminate()
-				}
+				rescan = time.After(0)
 			}
+		case <-rescan:
+			r.job.terminateRemaining()
+			rescan = time.After(max(r.o.Grace, look)) // this scan can miss a process too
 		case <-tooLong:
 			r.begin(HeldTooLong)
 		case <-lost:

@@ -57,6 +57,10 @@ func TestMain(m *testing.M) {
 		d, _ := time.ParseDuration(os.Getenv("LEASE"))
 		res, _ := Run(lease(d), c, Options{Grace: 300 * time.Millisecond})
 		os.Exit(res.Code)
+	case "try": // prints the error of Run
+		if _, err := Run(lease(time.Hour), command("exit"), Options{}); err != nil {
+			os.Stdout.WriteString(err.Error())
+		}
 	case "exit":
 		n, _ := strconv.Atoi(os.Getenv("STATUS"))
 		os.Exit(n)

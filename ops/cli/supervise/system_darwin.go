@@ -19,6 +19,8 @@ func commandAttributes() *syscall.SysProcAttr { return nil }
 
 func ownProgram() (string, error) { return os.Executable() }
 
+func checkPIDNamespace() error { return nil }
+
 func processTable() []process {
 	const zombie = 5 // SZOMB in sys/proc.h
 

@@ -2,6 +2,7 @@ package supervise
 
 import (
 	"bytes"
+	"errors"
 	"os"
 	"strconv"
 	"strings"
@@ -32,6 +33,14 @@ func commandAttributes() *syscall.SysProcAttr {
 
 // ownProgram returns a path to the running program that survives the replacement of its file.
 func ownProgram() (string, error) { return "/proc/self/exe", nil }
+
+// checkPIDNamespace returns an error unless the PIDs in /proc are the ones that kill(2) takes.
+func checkPIDNamespace() error {
+	if self, _ := os.Readlink("/proc/self"); self != strconv.Itoa(os.Getpid()) {
+		return errors.New("/proc is missing or belongs to another PID namespace; mount it, as unshare --mount-proc does")
+	}
+	return nil
+}
 
 // processTable lists all visible processes. It is not an atomic snapshot.
 func processTable() []process {
