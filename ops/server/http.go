@@ -24,11 +24,12 @@ func (s *Server) serveHTTP(setting, address string, maxConns int, hosts []string
 		return &PortError{setting, address, err}
 	}
 	srv := &http.Server{
-		Handler:           httpjson.CheckHost(h, lis.Addr(), hosts),
-		ReadHeaderTimeout: 10 * time.Second,
-		IdleTimeout:       2 * time.Minute,
-		ConnState:         conns.ConnState,
-		ErrorLog:          slog.NewLogLogger(s.log.With("from", "net/http").Handler(), slog.LevelWarn),
+		Handler:      ignoreBody(httpjson.CheckHost(h, lis.Addr(), hosts)),
+		ReadTimeout:  10 * time.Second,
+		WriteTimeout: 10 * time.Second, // pprof adds the duration of a profile
+		IdleTimeout:  2 * time.Minute,
+		ConnState:    conns.ConnState,
+		ErrorLog:     slog.NewLogLogger(s.log.With("from", "net/http").Handler(), slog.LevelWarn),
 	}
 	s.http = append(s.http, srv)
 	s.serve(func() error {
@@ -38,6 +39,18 @@ func (s *Server) serveHTTP(setting, address string, maxConns int, hosts []string
 		return nil
 	})
 	return nil
+}
+
+// ignoreBody stops net/http from waiting for a request body. No handler reads one, and the connection cannot be
+// evicted during the wait.
+func ignoreBody(h http.Handler) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if r.ContentLength != 0 {
+			w.Header().Set("Connection", "close")
+			_ = http.NewResponseController(w).SetReadDeadline(time.Now()) // ReadTimeout is the fallback
+		}
+		h.ServeHTTP(w, r)
+	})
 }
 
 func (s *Server) closeHTTP() (err error) {
