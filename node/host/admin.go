@@ -26,6 +26,9 @@ const (
 	latestMapTimeout = time.Second
 	// statusTimeout bounds the wait for a node's status. It must be below worker.CommitSampleInterval.
 	statusTimeout = 2 * time.Second
+	// resampleDelay allows a leader transfer to complete between two samples of the cluster's status.
+	resampleDelay = 200 * time.Millisecond
+	maxResamples  = 2
 )
 
 // admin serves PlacementService.
@@ -86,12 +89,41 @@ func (a admin) ClusterStatus(ctx context.Context, _ *placementv1.ClusterStatusRe
 	if err != nil {
 		return nil, err
 	}
-	m := latest.Map
+	nodes := make([]*placementv1.NodeStatus, len(latest.Map.Nodes))
+	return confirmOutage(ctx, func() *placementv1.ClusterStatusResponse {
+		a.refreshStatus(ctx, latest.Map, nodes)
+		return health.Evaluate(latest.Map, nodes)
+	}), nil
+}
+
+// confirmOutage samples again if a shard has no leader or no quorum, which also happens briefly during a routine
+// leader transfer. It returns the last sample.
+func confirmOutage(
+	ctx context.Context, sample func() *placementv1.ClusterStatusResponse,
+) *placementv1.ClusterStatusResponse {
+	for i := 0; ; i++ {
+		st := sample()
+		if i == maxResamples || len(st.Health.ShardsWithoutLeader)+len(st.Health.ShardsWithoutQuorum) == 0 {
+			return st
+		}
+		select {
+		case <-ctx.Done():
+			return st
+		case <-time.After(resampleDelay):
+		}
+	}
+}
+
+// refreshStatus stores the status of m.Nodes[i] in all[i]. It skips nodes that have already failed, so that each
+// costs at most one timeout.
+func (a admin) refreshStatus(ctx context.Context, m *placementv1.Map, all []*placementv1.NodeStatus) {
 	ctx, cancel := context.WithTimeout(ctx, statusTimeout)
 	defer cancel()
-	all := make([]*placementv1.NodeStatus, len(m.Nodes))
 	var asked sync.WaitGroup
 	for i, p := range m.Nodes {
+		if all[i] != nil && !all[i].Reachable {
+			continue
+		}
 		asked.Go(func() {
 			if worker.NodeID(p.Id) == a.n.running.Load().node {
 				all[i] = a.n.status(false)
@@ -109,7 +141,6 @@ func (a admin) ClusterStatus(ctx context.Context, _ *placementv1.ClusterStatusRe
 		})
 	}
 	asked.Wait()
-	return health.Evaluate(m, all), nil
 }
 
 // hopKey marks calls that a node passed on, so that they are not passed on
