@@ -9,16 +9,20 @@ import (
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 )
 
-// cloneProbeTimeout is short because it delays the start of a node whose previous address drops packets.
-const cloneProbeTimeout = 500 * time.Millisecond
+const (
+	// cloneProbeTimeout is short because it delays the start of a node whose previous address drops packets.
+	cloneProbeTimeout = 500 * time.Millisecond
+	// backgroundCloneProbeTimeout allows for a slow or distant original. It delays only the report of a new address.
+	backgroundCloneProbeTimeout = 10 * time.Second
+)
 
 // checkClone returns an error if an earlier process with this node's identity responds at address. Uptimes decide
 // which one is earlier, so clock offsets do not matter; within one RTT the caller yields.
-func (n *Node) checkClone(address string) error {
+func (n *Node) checkClone(address string, timeout time.Duration) error {
 	// A failed probe must not leave a shared connection to this node's own address in backoff.
 	conns := peerConns{n: n}
 	defer conns.close()
-	ctx, cancel := context.WithTimeout(n.ctx, cmp.Or(n.cfg.cloneTimeout, cloneProbeTimeout))
+	ctx, cancel := context.WithTimeout(n.ctx, timeout)
 	defer cancel()
 	id, _ := n.store.Identity()
 	uptime := n.uptimeMS()
@@ -40,7 +44,7 @@ func (n *Node) checkStoredAddress() error {
 	}
 	m, err := n.loadMap()
 	if self := nodeOf(m, id.NodeID); self != nil {
-		return n.checkClone(self.Address)
+		return n.checkClone(self.Address, cmp.Or(n.cfg.cloneTimeout, cloneProbeTimeout))
 	}
 	return err
 }

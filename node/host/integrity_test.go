@@ -104,10 +104,10 @@ func TestLaterCloneExits(t *testing.T) {
 	cfg := c.copyNode(0)
 	original := c.nodes[0]
 	c.runUntilFatal(cfg, func(clone *Node) {
-		if err := original.checkClone(clone.address); err != nil {
+		if err := original.checkClone(clone.address, time.Minute); err != nil {
 			t.Errorf("the earlier process yields: %v", err)
 		}
-		if err := clone.checkClone(clone.address); err != nil {
+		if err := clone.checkClone(clone.address, time.Minute); err != nil {
 			t.Errorf("a process yields to itself: %v", err)
 		}
 		m := proto.CloneOf(original.placed.Load())

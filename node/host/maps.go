@@ -144,7 +144,7 @@ func (n *Node) reportAddress() {
 			}
 			continue
 		}
-		if err := n.checkClone(self.Address); err != nil {
+		if err := n.checkClone(self.Address, backgroundCloneProbeTimeout); err != nil {
 			n.fatal(err)
 			return
 		}
