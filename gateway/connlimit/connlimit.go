@@ -23,6 +23,8 @@ import (
 const (
 	// flushGrace protects a gRPC connection after a handler returns, because the response is written asynchronously.
 	flushGrace = time.Second
+	// handshakeGrace protects a new connection until its first request, on a listener with few idle connections.
+	handshakeGrace = time.Second
 	// sweepCost is a generous estimate of a sweep's duration per connection. It paces sweeps that free nothing.
 	sweepCost    = time.Microsecond
 	warnInterval = time.Minute
@@ -45,6 +47,7 @@ type Limiter struct {
 type conn struct {
 	tcp       *net.TCPConn
 	inFlight  int
+	used      bool      // a request has arrived
 	idleSince time.Time // in the future during flushGrace
 }
 
@@ -116,6 +119,11 @@ func (l *Limiter) evict(now time.Time) bool {
 			idle = append(idle, c)
 		}
 	}
+	// With few candidates, new connections would evict each other before any completes its handshake. With many,
+	// the eviction order protects them, and a grace period would let a flood of idle sockets block probes.
+	if len(idle) <= l.limit/16 {
+		idle = slices.DeleteFunc(idle, func(c *conn) bool { return !c.used && now.Sub(c.idleSince) < handshakeGrace })
+	}
 	slices.SortFunc(idle, func(a, b *conn) int { return a.idleSince.Compare(b.idleSince) })
 	for _, c := range idle[:min(len(idle), l.limit/64+1)] {
 		_ = c.tcp.Close()
@@ -130,7 +138,7 @@ func (l *Limiter) addInFlight(remote net.Addr, delta int, grace time.Duration) {
 	defer l.mu.Unlock()
 	if c := l.conns[remote]; c != nil {
 		c.inFlight = max(c.inFlight+delta, 0) // net/http does not report the start of a pipelined request
-		c.idleSince = time.Now().Add(grace)
+		c.used, c.idleSince = true, time.Now().Add(grace)
 	}
 }
 

@@ -112,3 +112,29 @@ func TestForgetsClosedConnections(t *testing.T) {
 		t.Errorf("%d closed connections are still tracked", len(l.conns))
 	}
 }
+
+func TestHandshakeGrace(t *testing.T) {
+	for _, c := range []struct {
+		busy   int
+		age    time.Duration
+		evicts bool
+	}{{15, 0, false}, {15, handshakeGrace, true}, {0, 0, true}} {
+		l, lis := listen(t, 16)
+		var accepted time.Time
+		for i := range 16 {
+			dial(t, lis)
+			conn, err := lis.Accept()
+			if err != nil {
+				t.Fatal(err)
+			}
+			defer conn.Close()
+			accepted = l.conns[conn.RemoteAddr()].idleSince
+			if i < c.busy {
+				l.ConnState(conn, http.StateActive)
+			}
+		}
+		if got := l.evict(accepted.Add(c.age)); got != c.evicts {
+			t.Errorf("%+v: evict returned %v", c, got)
+		}
+	}
+}
