@@ -69,8 +69,10 @@ type nodeRow struct {
 	NotReady   string `json:"not_ready"`
 	FsyncP50US uint64 `json:"fsync_p50_us"`
 	FsyncP99US uint64 `json:"fsync_p99_us"`
-	// What it is for: active, draining or decommissioning.
+	// State is down, full or unready if the node has that problem, and AdminState otherwise.
 	State string `json:"state"`
+	// AdminState is active, draining or decommissioning.
+	AdminState string `json:"admin_state"`
 }
 
 type replicaRow struct {
@@ -117,7 +119,19 @@ func view(st *placementv1.ClusterStatusResponse) (nodes []nodeRow, shards []shar
 		s := said[n.Id]
 		r := nodeRow{ID: n.Id, Name: n.Name, Region: n.Region, Zone: n.Zone, Address: n.Address, GatewayAddress: n.GatewayAddress, HTTPAddress: n.HttpAddress,
 			Reachable: s.GetReachable(), Error: s.GetError(), Version: s.GetVersion(), PID: s.GetPid(), UptimeMS: s.GetUptimeMs(),
-			Replicas: len(s.GetReplicas()), DiskBytes: s.GetDiskBytes(), LowOnSpace: s.GetLowOnSpace(), NotReady: s.GetNotReady(), FsyncP50US: s.GetFsyncP50Us(), FsyncP99US: s.GetFsyncP99Us(), State: stateName(n.State)}
+			Replicas: len(s.GetReplicas()), DiskBytes: s.GetDiskBytes(), LowOnSpace: s.GetLowOnSpace(),
+			NotReady: s.GetNotReady(), FsyncP50US: s.GetFsyncP50Us(), FsyncP99US: s.GetFsyncP99Us(),
+			AdminState: stateName(n.State)}
+		switch {
+		case !r.Reachable:
+			r.State = "down"
+		case r.LowOnSpace:
+			r.State = "full"
+		case r.NotReady != "":
+			r.State = "unready"
+		default:
+			r.State = r.AdminState
+		}
 		for _, x := range st.Shards {
 			if x.LeaderNode == n.Id {
 				r.Leaders++
@@ -188,12 +202,9 @@ func newNodeLs(a *app) *cobra.Command {
 		for _, n := range nodes {
 			state, pid, leads, fsync := "up", fmt.Sprint(n.PID), fmt.Sprintf("%d/%d", n.Leaders, n.Replicas), (time.Duration(n.FsyncP99US) * time.Microsecond).String()
 			if !n.Reachable {
-				state, pid, leads, fsync = "down", "-", "-", "-"
-			} else if n.LowOnSpace {
-				state = "full"
-			} else if n.NotReady != "" {
-				state = "unready"
-			} else if n.State != "active" {
+				pid, leads, fsync = "-", "-", "-"
+			}
+			if n.State != "active" {
 				state = n.State
 			}
 			table = append(table, []string{fmt.Sprint(n.ID), n.Name, n.Region, orDash(n.Zone), state, n.Address, orDash(n.GatewayAddress), orDash(n.HTTPAddress),

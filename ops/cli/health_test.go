@@ -115,3 +115,10 @@ func TestStatusWaits(t *testing.T) {
 		}
 	}
 }
+
+func TestNodeRowOfUnreachableNode(t *testing.T) {
+	nodes, _ := view(statusOf(nil, map[uint64]bool{3: true}))
+	if nodes[0].State != "active" || nodes[2].State != "down" || nodes[2].AdminState != "active" {
+		t.Errorf("got %+v", nodes)
+	}
+}
