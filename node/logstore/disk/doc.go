@@ -51,7 +51,7 @@
 // between each batch's sync and its acknowledgement. After a process crash it is
 // therefore exact; after power loss it lags by the kernel's writeback delay. For that
 // case Open also scans the newest WAL (wal.go), and accepts damage as a torn write,
-// with a warning, only if no later record proves that it had been synced.
+// with a warning, only if no later sync marker proves that it had been synced.
 //
 // # A disk that does not answer
 //

@@ -196,7 +196,7 @@ func (s *Store) set(key, value []byte) error {
 	}
 	defer s.dbGone.RUnlock()
 	return s.guard(func() error {
-		err := s.db.Set(key, seal(key, value), pebble.Sync)
+		err := s.wal.write(s.db, true, func() error { return s.db.Set(key, seal(key, value), pebble.Sync) })
 		if err != nil {
 			s.fail(err)
 		}

@@ -126,6 +126,7 @@ type Store struct {
 	failure failure
 	stats   stats
 	marks   watermarks
+	wal     walWriter
 	sizes   sizes
 }
 

@@ -7,7 +7,9 @@ import (
 	"hash/crc32"
 	"io"
 	"math/bits"
+	"sync"
 
+	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/wal"
 	"github.com/mortise-lock/mortise/node/logstore"
 )
@@ -18,8 +20,39 @@ const (
 	walBlockSize  = 32 << 10
 	walHeaderSize = 19
 	walMinType    = 9
+	walFirstType  = 10 // types up to this one start a record
 	walMaxType    = 12
 )
+
+// A sync marker is a WAL record that is written only when all earlier records are durable, so damage before an intact
+// marker is not a torn write. Pebble's synced offset cannot prove that: it falls further behind with every block.
+const (
+	// syncMarker follows the 8-byte sequence number of a batch: a count of zero keys, and empty log data.
+	syncMarker     = "\x00\x00\x00\x00\x03\x00"
+	syncMarkerSize = 8 + len(syncMarker)
+)
+
+// walWriter serializes all writes to Pebble, so that no record comes between a sync and its marker.
+type walWriter struct {
+	mu     sync.Mutex
+	synced bool // the last write was synced
+}
+
+// write calls commit, which must write one batch to db and, if syncs is set, wait until it is durable. The marker
+// for the previous sync reaches the disk with that batch and needs no sync of its own.
+func (w *walWriter) write(db *pebble.DB, syncs bool, commit func() error) error {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if w.synced {
+		w.synced = false
+		if err := db.LogData(nil, pebble.NoSync); err != nil {
+			return err
+		}
+	}
+	err := commit()
+	w.synced = syncs && err == nil
+	return err
+}
 
 // checkWAL inspects the newest WAL before Pebble replays and deletes it. Pebble accepts a missing WAL, and treats
 // most damage near the end of one as a torn write, without reporting either.
@@ -50,7 +83,7 @@ func (s *Store) checkWAL(mustExist bool) error {
 	switch {
 	case !errors.Is(err, io.EOF) && !errors.Is(err, io.ErrUnexpectedEOF):
 		return err
-	case scan.gapWasSynced():
+	case scan.gapWasSynced:
 		return fmt.Errorf("%w: write-ahead log %s is damaged at offset %d, which had been synced",
 			logstore.ErrCorrupt, s.fs.PathBase(path), scan.gap)
 	case scan.torn:
@@ -67,9 +100,10 @@ type walScan struct {
 	gap    uint64 // file offset
 	// torn is set if a chunk header of this log follows the gap's start.
 	torn bool
-	// synced is the largest synced offset in a valid chunk after the gap; syncedValues counts its distinct values.
-	synced       uint64
-	syncedValues int
+	// gapWasSynced is set if a sync marker follows the gap.
+	gapWasSynced bool
+	// record is the current record so far, if it starts after the gap and is short enough to be a marker; else nil.
+	record []byte
 }
 
 func (w *walScan) block(b []byte, offset uint64) {
@@ -83,21 +117,31 @@ func (w *walScan) block(b []byte, offset uint64) {
 		}
 		w.torn = w.torn || w.hasGap && ours
 		if !valid {
+			w.record = nil
 			i++
 			continue
 		}
-		if synced := binary.LittleEndian.Uint64(chunk[11:]); w.hasGap && synced > w.synced {
-			w.synced = synced
-			w.syncedValues++
+		if w.hasGap {
+			w.findMarker(chunk[6], chunk[walHeaderSize:size])
 		}
 		i += size
 	}
 }
 
-// gapWasSynced reports whether a completed sync covered the gap. Pebble's synced offset falls further behind with
-// every block, so its changes count as well: each one is a completed sync. The first may have started before the
-// gap's data was written; the second cannot have.
-func (w *walScan) gapWasSynced() bool { return w.synced > w.gap || w.syncedValues >= 3 }
+// findMarker inspects a valid chunk after the gap. A marker at the end of a block is split into two chunks.
+func (w *walScan) findMarker(chunkType byte, payload []byte) {
+	if chunkType <= walFirstType {
+		w.record = []byte{}
+	}
+	if w.record == nil || len(w.record)+len(payload) > syncMarkerSize {
+		w.record = nil
+		return
+	}
+	w.record = append(w.record, payload...)
+	if len(w.record) == syncMarkerSize && string(w.record[8:]) == syncMarker {
+		w.gapWasSynced = true
+	}
+}
 
 // walChecksum is the masked CRC-32C of the LevelDB log format.
 func walChecksum(b []byte) uint32 {

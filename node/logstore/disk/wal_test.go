@@ -18,6 +18,7 @@ type crashImages struct {
 	killed    map[string][]byte // with all unsynced data, as after kill -9
 	powerLoss map[string][]byte // with none
 	wal       string
+	lastBatch int // offset in the WAL
 }
 
 func crashAfter(t *testing.T, batches int) crashImages {
@@ -32,7 +33,11 @@ func crashAfter(t *testing.T, batches int) crashImages {
 	}
 	defer mustClose(t, s)
 	mustLoad(t, s)
-	for range batches {
+	var previous *vfs.MemFS
+	for i := range batches {
+		if i == batches-1 {
+			previous = fs.CrashClone(vfs.CrashCloneCfg{})
+		}
 		steps := h.submit()
 		steps[0].NeedSync = true
 		want := a.count() + len(steps)
@@ -51,6 +56,7 @@ func crashAfter(t *testing.T, batches int) crashImages {
 			c.wal = max(c.wal, name)
 		}
 	}
+	c.lastBatch = len(files(t, previous)[c.wal])
 	return c
 }
 
@@ -85,6 +91,7 @@ func TestDamagedWALIsRejected(t *testing.T) {
 			"power loss, first byte":  withFile(c.powerLoss, c.wal, flipped(wal, 0)),
 			"power loss, middle byte": withFile(c.powerLoss, c.wal, flipped(wal, len(wal)/2)),
 			"power loss, late byte":   withFile(c.powerLoss, c.wal, flipped(wal, len(wal)-4000)),
+			"power loss, penultimate": withFile(c.powerLoss, c.wal, flipped(wal, c.lastBatch-walHeaderSize)),
 			"power loss, deleted":     withoutWALs(c.powerLoss),
 		} {
 			fs := write(t, image)
@@ -114,6 +121,7 @@ func TestTornWriteIsLoggedAndTolerated(t *testing.T) {
 		"preallocated":   {c.wal, append(bytes.Clone(wal), make([]byte, 100<<10)...), false},
 		"short write":    {c.wal, wal[:len(wal)-5], true},
 		"garbled write":  {c.wal, flipped(wal, len(wal)-5), true},
+		"garbled marker": {c.wal, flipped(wal, c.lastBatch), true},
 		"torn watermark": {liveWatermarkFile, []byte("torn"), true},
 	} {
 		var log bytes.Buffer
@@ -127,6 +135,21 @@ func TestTornWriteIsLoggedAndTolerated(t *testing.T) {
 		mustClose(t, s)
 		if strings.Contains(log.String(), "torn") != x.warns {
 			t.Errorf("%s: logged %q", name, &log)
+		}
+	}
+}
+
+func TestSyncMarkerAcrossBlocks(t *testing.T) {
+	marker := append(make([]byte, 8), syncMarker...)
+	for split := range marker {
+		for _, hasStart := range []bool{true, false} {
+			var w walScan
+			if hasStart {
+				w.findMarker(walFirstType, marker[:split])
+			}
+			if w.findMarker(walMaxType, marker[split:]); w.gapWasSynced != hasStart {
+				t.Errorf("split at %d, first chunk %v: found %v", split, hasStart, w.gapWasSynced)
+			}
 		}
 	}
 }

@@ -105,7 +105,7 @@ func (s *Store) writeAll() error {
 		}
 		lazy = append(lazy, steps...)
 		if !sync {
-			if err := s.db.Apply(b, pebble.NoSync); err != nil {
+			if err := s.wal.write(s.db, false, func() error { return s.db.Apply(b, pebble.NoSync) }); err != nil {
 				return err
 			}
 			if err := b.Close(); err != nil {
@@ -131,13 +131,16 @@ func (s *Store) writeAll() error {
 func (s *Store) sync(b *pebble.Batch, oldest time.Time) error {
 	begun := time.Now()
 	s.stats.waiting.Store(int64(oldest.Sub(s.stats.start)) + 1)
-	if err := s.db.ApplyNoSyncWait(b, pebble.Sync); err != nil {
-		return err
-	}
-	if err := b.SyncWait(); err != nil {
-		return fmt.Errorf("the log could not be synced to disk: %w", err)
-	}
-	if err := s.Failed(); err != nil {
+	err := s.wal.write(s.db, true, func() error {
+		if err := s.db.ApplyNoSyncWait(b, pebble.Sync); err != nil {
+			return err
+		}
+		if err := b.SyncWait(); err != nil {
+			return fmt.Errorf("the log could not be synced to disk: %w", err)
+		}
+		return s.Failed()
+	})
+	if err != nil {
 		return err
 	}
 	s.stats.synced(time.Since(begun))
