@@ -29,5 +29,6 @@
 //
 // If the command exits undisturbed, remaining processes are assumed to be daemons: Run warns and returns. If it was
 // interrupted, they are unfinished work: Run waits for them, and after each grace period sends TERM to those that
-// have not yet received it. They are killed only when the lease or MaxHold ends.
+// have not yet received it and have no running ancestor that has. They are killed only when the lease or
+// MaxHold ends.
 package supervise

@@ -24,7 +24,7 @@ type job struct {
 	known map[processID]bool
 	// foreign holds the processes that predate the job. They and their descendants are never members.
 	foreign map[processID]bool
-	// terminated holds the members at the last TERM. Every scan builds a new known map, so the two can share one.
+	// terminated holds the members that have received TERM.
 	terminated map[processID]bool
 }
 
@@ -94,14 +94,18 @@ func (j *job) terminate() {
 }
 
 // terminateRemaining is terminate for the members that have not received TERM, such as one forked during a scan.
+// It spares the descendants of a running member that has, because they may be performing its cleanup.
 func (j *job) terminateRemaining() {
+	terminated, spared := map[processID]bool{}, map[int]bool{}
 	for _, p := range j.members(processTable()) {
-		if !j.terminated[p.processID] {
+		spared[p.pid] = j.terminated[p.processID] || spared[p.parent]
+		terminated[p.processID] = j.terminated[p.processID] || !spared[p.pid]
+		if !spared[p.pid] {
 			_ = syscall.Kill(p.pid, syscall.SIGTERM)
 			_ = syscall.Kill(p.pid, syscall.SIGCONT)
 		}
 	}
-	j.terminated = j.known
+	j.terminated = terminated
 }
 
 // kill sends KILL to every member. Members can fork during a scan, so it repeats until a scan finds no new ones.
