@@ -28,6 +28,7 @@ func (m *Machine) assign(h *Handoff, res *Result) {
 		m.clearLeftovers(&f.sel)
 		m.collect(&f)
 		m.suspend(&f)
+		m.reportDiscarded(&f)
 		m.sendOff(&f)
 	}
 	if come := withoutAll(h.Owns, m.owns); len(come) > 0 {
@@ -39,6 +40,17 @@ func (m *Machine) assign(h *Handoff, res *Result) {
 	}
 	m.generation++
 	m.forgetHandoffs(h.ID + 1)
+}
+
+// reportDiscarded records the unary holds of a slice as lost. Unlike a stream session, a unary session has no inventory
+// from which to learn that a hold never reached the destination.
+func (m *Machine) reportDiscarded(f *frozenRec) {
+	for _, x := range f.members {
+		if a := m.acqs.at(x.acq); !x.waits && a.bits&byRequest != 0 {
+			m.news(a.reg, nil, EpochEvent{Name: string(m.nameOf(m.locks.at(a.lock))), Token: Token(a.token),
+				Acquire: m.acquireID(a), Reason: ReasonForced, By: "operator", Why: "promoted to another region"}, 0)
+		}
+	}
 }
 
 // OverBelow: handoffs and assignments with lower ids are over.

@@ -128,7 +128,7 @@ func (x *Export) step() {
 			return
 		}
 		r := *s.regs.at(x.regs[x.next])
-		r.events, r.links = nil, nil // they are about this shard
+		r.events, r.links, r.lossEpoch = nil, nil, 0 // they are about this shard
 		if r.state == regLive {
 			c.kind(recRegistration)
 			c.registration(&r)

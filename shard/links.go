@@ -101,6 +101,18 @@ func (m *Machine) Destinations(r Registration) (moved, frozen []ID) {
 	return moved, frozen
 }
 
+// forced reports whether the event is a loss that the holder cannot have caused.
+func (e *EpochEvent) forced() bool { return e.Change == ChangeLost && e.Reason == ReasonForced }
+
+// UnnamedLoss returns the latest epoch at which a live registration may have lost a hold involuntarily without Events
+// listing it, because the event was evicted or the shard was recovered. It returns 0 if there is none.
+func (m *Machine) UnnamedLoss(r Registration) uint64 {
+	if slot, live := m.numbers[r]; live {
+		return m.regs.at(slot).lossEpoch
+	}
+	return 0
+}
+
 // Holds reports whether the live registration holds the name with that token, and has collected the grant.
 func (m *Machine) Holds(r Registration, name string, t Token) bool {
 	slot, live := m.numbers[r]

@@ -77,3 +77,57 @@ func TestCollectionRacesWithTimeout(t *testing.T) {
 		}
 	}
 }
+
+func (r *rig) holdUnary(reg Registration, id byte) Token {
+	return r.apply(Command{Kind: KindAcquire, Registration: reg, Name: "x", Mode: Exclusive,
+		Acquire: AcquireID{RequestID: [16]byte{1, id}}})[0].Token
+}
+
+func TestEvictedLoss(t *testing.T) {
+	for _, first := range []Kind{KindRelease, KindForceRelease} {
+		r := newRig(t)
+		reg := r.register(1)
+		r.apply(Command{Kind: first, Name: "x", Token: r.holdUnary(reg, 0), By: "op", Why: "test"})
+		for i := range byte(200) {
+			r.apply(Command{Kind: KindRelease, Name: "x", Token: r.holdUnary(reg, i+1)})
+		}
+		if r.reload(t); (r.m.UnnamedLoss(reg) != 0) != (first == KindForceRelease) {
+			t.Errorf("kind %d: unnamed loss at epoch %d", first, r.m.UnnamedLoss(reg))
+		}
+	}
+}
+
+// The hold is older than LeaveAfter, so only the unreported loss keeps the registration from leaving.
+func TestUnaryLossIsKept(t *testing.T) {
+	for _, c := range []Command{
+		{Kind: KindForceRelease, Name: "x", By: "op", Why: "test"},
+		{Kind: KindAssign, Handoff: &Handoff{ID: 5, Below: 5, Peer: 99}},
+	} {
+		r := newRig(t)
+		reg := r.register(1)
+		token := r.holdUnary(reg, 0)
+		b := Batch{Time: 2 * LeaveAfter, Commands: []Command{c, {Kind: KindLeave, Registration: reg}}}
+		if err := r.m.Apply(r.m.Applied()+1, 1, b.AppendTo(nil), &r.out); err != nil {
+			t.Fatal(err)
+		}
+		r.reload(t)
+		if _, events, _, _ := r.m.Events(reg, 0); len(events) == 0 || !events[0].forced() || events[0].Token != token {
+			t.Errorf("kind %d: events %v", c.Kind, events)
+		}
+	}
+}
+
+func TestRecoverHome(t *testing.T) {
+	r, session := newRig(t), SessionID{1}
+	home := r.apply(Command{Kind: KindRegister, Session: session, Client: "c", TTL: MinTTL, Home: true})[0].Registration
+	token := r.holdUnary(home, 0)
+	r.m.Recover(1, everything(), nil)
+	r.m.RecoverLinks([]ID{99})
+	r.reload(t)
+	if links := r.m.Links(session); len(links) != 2 || !links[1].Active {
+		t.Errorf("links: %v", links)
+	}
+	if held, epoch := r.m.Holds(home, "x", token), r.m.UnnamedLoss(home); !held || epoch == 0 {
+		t.Errorf("held %v, unnamed loss at epoch %d", held, epoch)
+	}
+}

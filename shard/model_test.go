@@ -451,6 +451,9 @@ func (m *model) over(a *mAcq, why Reason, news bool) *mLock {
 		if why == ReasonForced {
 			by = m.by
 		}
+		if why == ReasonForced && v.Attachment == 0 {
+			a.reg.lastUsed = m.time
+		}
 		a.reg.events = append(a.reg.events, EpochEvent{Epoch: v.Epoch, Name: a.name, Token: a.token, Acquire: a.id, Reason: why, By: by.By, Why: by.Why})
 		m.emit(EventLost, a, why)
 		last := &m.events[len(m.events)-1]

@@ -87,6 +87,9 @@ func (c *coder) registration(r *regRec) {
 		c.flag(&r.dormant)
 	}
 	c.links(&r.links)
+	if c.format >= 6 {
+		c.uvarint(&r.lossEpoch)
+	}
 	n := c.count(len(r.events))
 	if c.reading && n > 0 && c.err == nil {
 		r.events = make([]EpochEvent, n)

@@ -36,7 +36,21 @@ func (m *Machine) Recover(floor uint64, owns, undecided []Selector) {
 	m.restored = m.generation
 	for slot := m.firstReg; slot != none; slot = m.regs.at(slot).next {
 		r := m.regs.mut(&m.cow, slot)
-		r.epoch, r.events = m.epoch0+1, nil
+		r.epoch, r.lossEpoch, r.events = m.epoch0+1, m.epoch0+1, nil
+	}
+}
+
+// RecoverLinks activates a link from every home registration to each of the shards, because the replica may have missed
+// activations. The session's next sweep deactivates the unused ones. Call it together with Recover.
+func (m *Machine) RecoverLinks(shards []ID) {
+	var updates []LinkUpdate
+	for _, id := range shards {
+		updates = append(updates, LinkUpdate{Shard: id, Op: LinkActivate})
+	}
+	for slot := m.firstReg; slot != none; slot = m.regs.at(slot).next {
+		if r := m.regs.mut(&m.cow, slot); r.isHome() {
+			r.links = ApplyLinkUpdates(r.links, updates, m.Time())
+		}
 	}
 }
 

@@ -117,7 +117,15 @@ func (m *Machine) news(slot uint32, seqs []uint64, e EpochEvent, left int64) {
 	m.changes.add(changeKey{r.number, r.epoch}, seqs)
 	r.events = append(r.events, e)
 	if n := len(r.events) - int(m.limits.EventsPerRegistration); n > 0 {
+		for _, evicted := range r.events[:n] {
+			if evicted.forced() {
+				r.lossEpoch = evicted.Epoch
+			}
+		}
 		r.events = r.events[n:]
+	}
+	if e.forced() && r.attachment == 0 {
+		r.lastUsed = m.time // a Leave would discard the loss before the next KeepAlive
 	}
 	m.event(Event{
 		Kind:    [changes]EventKind{EventLost, EventFrozen, EventUnfrozen, EventMoved, EventImported}[e.Change],

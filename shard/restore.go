@@ -203,7 +203,7 @@ func (l *loader) registration(x *regRec) error {
 		return errors.New("a session is registered twice, or has no id")
 	}
 	if validateText("client", x.client, MaxClient) != nil || x.ttl < MinTTL || x.ttl > MaxTTL ||
-		x.lastUsed < 0 || x.lastUsed > m.time || x.epoch < m.epoch0 {
+		x.lastUsed < 0 || x.lastUsed > m.time || x.epoch < m.epoch0 || x.lossEpoch > x.epoch {
 		return errors.New("a value of a registration is out of range")
 	}
 	if uint64(len(x.events)) > min(uint64(m.limits.EventsPerRegistration), x.epoch-m.epoch0) {

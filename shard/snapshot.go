@@ -19,12 +19,13 @@ import (
 // registrations in order of number; locks, each followed by its holds and its
 // waits; outcomes in order of their end; ended registrations in order of their
 // end; an end record with the counts of all of them. Nothing may follow. Format
-// 4, which is still read, knew no links and no polls; format 3 no attachments of ended registrations; format 2 no
+// 5, which is still read, had no epoch of unnamed losses;
+// format 4 no links and no polls; format 3 no attachments of ended registrations; format 2 no
 // handoffs; format 1 no ended registrations, no texts of operators, and of a request
 // id only its name and mode.
 const (
 	snapshotMagic  = "mortshrd"
-	snapshotFormat = 5
+	snapshotFormat = 6
 	chunkTarget    = 256 << 10
 	maxChunk       = 4 << 20
 )

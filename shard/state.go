@@ -140,6 +140,7 @@ type regRec struct {
 	epoch      uint64
 	attachment uint64
 	doneBelow  uint64
+	lossEpoch  uint64 // see Machine.UnnamedLoss
 	checksum   uint64 // see RegistrationView.Checksum; derived, not in snapshots
 	lastUsed   int64
 	endedAt    int64

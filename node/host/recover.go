@@ -124,6 +124,7 @@ func (n *Node) succeed(m *placementv1.Map, s *placementv1.Shard, r *placementv1.
 		content = next.Meta.Snapshot()
 	} else {
 		lock.Recover(uint64(time.Now().Unix())<<20, placement.Selectors(s), undecided(m, s.Id))
+		lock.RecoverLinks(shardsWithNames(m))
 		sn := lock.Snapshot()
 		defer sn.Close()
 		content = sn
@@ -198,4 +199,13 @@ func (n *Node) replay(old logstore.ReplicaState) (lock *shard.Machine, meta *pla
 		}
 	}
 	return lock, meta, nil
+}
+
+func shardsWithNames(m *placementv1.Map) (ids []shard.ID) {
+	for _, s := range m.Shards {
+		if len(placement.Selectors(s)) > 0 {
+			ids = append(ids, shard.ID(s.Id))
+		}
+	}
+	return ids
 }
