@@ -127,7 +127,11 @@ func (w *Worker) admit(requests []Request) {
 		return
 	}
 	for _, q := range requests {
-		w.admission.push(arrival{q, w.now})
+		if p := q.Req.GetProbe(); p.GetRenew() && p.Name == "" {
+			w.request(&arrival{q, w.now}) // an expiry would overtake a queued renewal
+		} else {
+			w.admission.push(arrival{q, w.now})
+		}
 	}
 	w.admission.pop(w.cfg.Limits.StepRequests, w.request)
 }

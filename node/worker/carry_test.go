@@ -332,9 +332,10 @@ func TestAckAfterFreeze(t *testing.T) {
 	}
 	h.moves.lose = func(st *HandoffStep, _ *HandoffStepDone) bool { return st.Kind == shard.KindImport }
 	n := h.leader(1)
-	h.c.attach = 0 // whose renewals are confirmed at once
 	h.until(2*second, "a Freeze on its way", func() bool { h.act(); return n.w.byShard[1].source.proposed })
 	num := h.c.renew(n)
+	// A read starts a ReadIndex round at once, which would also confirm the renewal.
+	h.send(n, 9, 1, &nodev1.Request{Op: &nodev1.Request_Describe{Describe: &nodev1.Describe{Name: h.names[0]}}})
 	h.until(2*second, "the acknowledgement", func() bool {
 		if acks.covered[h.c.stream] == num && len(h.frozen()) == 0 {
 			t.Fatal("acknowledged before the names were frozen")

@@ -116,7 +116,7 @@ func (c *client) renew(nodes ...*simNode) uint64 {
 	for _, n := range nodes {
 		if n.up {
 			n.in.Renewals = append(n.in.Renewals, Renewals{Stream: c.stream, Batch: &nodev1.RenewBatch{Renewals: []*nodev1.Renew{{
-				SessionId: c.session[:], Number: c.number, Attachment: c.attach,
+				SessionId: c.session[:], Number: c.number, ListId: c.number, Attachment: c.attach,
 				Known: []*lockv1.KnownEpoch{{Shard: uint32(c.shard), Registration: c.reg, Epoch: c.epoch}}}}}})
 		}
 	}

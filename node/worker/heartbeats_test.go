@@ -47,11 +47,10 @@ func TestRenewalsShareHeartbeats(t *testing.T) {
 		}
 	}
 	u := cs[0]
-	u.attach, u.stream = 0, 9999
 	for range 10 {
-		num := u.renew(n)
+		id := u.probe(n, "")
 		s.run(10 * milli)
-		if acks.covered[u.stream] != num {
+		if len(s.responses[id]) == 0 || s.responses[id][0].Failure != nil {
 			t.Fatal("a unary caller's renewal waited")
 		}
 		s.run(37 * milli)

@@ -10,13 +10,18 @@ import (
 // admitProbe moves the deadline, if requested, and queues the probe for the next ReadIndex round.
 func (r *replica) admitProbe(s StreamID, req *nodev1.Request) {
 	q := req.GetProbe()
+	// Plain reads and named probes, of which one KeepAlive sends many, must not crowd out renewals.
+	limit := r.w.cfg.Limits.Reads
+	if q.Name == "" {
+		limit *= 2
+	}
 	switch {
 	case len(q.SessionId) != len(shard.SessionID{}):
 		r.w.refuse(s, req.Id, invalid("session_id", "must be 16 bytes"), nil)
 	case !r.leading:
 		r.notLeader(s, req.Id)
-	case r.reads.size() >= 2*r.w.cfg.Limits.Reads: // above the limit of plain reads, which must not crowd it out
-		r.overloaded(s, req.Id, "pending_reads", 2*r.w.cfg.Limits.Reads)
+	case r.reads.size() >= limit:
+		r.overloaded(s, req.Id, "pending_reads", limit)
 	case !r.ready || r.blockAcks != 0:
 		// A proposed Handover or Freeze has already recorded the deadlines (W6).
 		r.w.refuse(s, req.Id, retryProbe(), nil)
@@ -76,6 +81,7 @@ func (r *replica) serveProbe(q *nodev1.Probe, admitted shard.Registration, resp 
 	}
 	if q.LossesAfter != nil {
 		res.Losses = lossesAfter(r.m, v.Registration, q.LossesAfter)
+		res.UnnamedLossEpoch = r.m.UnnamedLoss(v.Registration)
 	}
 }
 

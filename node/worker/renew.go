@@ -1,8 +1,6 @@
 package worker
 
 import (
-	"slices"
-
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 	"github.com/mortise-lock/mortise/shard"
@@ -18,15 +16,9 @@ func (w *Worker) renewals(b *Renewals) {
 			continue
 		}
 		w.missedEnds(x)
-		if n.ListId != 0 {
-			for i, k := range x.known {
-				if r := w.byShard[shard.ID(k.Shard)]; r != nil && r.m != nil {
-					r.renew(x, i)
-				}
-			}
-		} else {
-			for _, r := range w.sessions[x.session] {
-				r.renew(x, slices.IndexFunc(x.known, func(k *lockv1.KnownEpoch) bool { return shard.ID(k.Shard) == r.shard }))
+		for i, k := range x.known {
+			if r := w.byShard[shard.ID(k.Shard)]; r != nil && r.m != nil {
+				r.renew(x, i)
 			}
 		}
 		x.flush(w.out) // leader hints
@@ -54,7 +46,7 @@ func (w *Worker) missedEnds(x *renewal) {
 }
 
 // renew renews the session's registration in this shard. entry is the shard's
-// index in x.known, or -1.
+// index in x.known.
 func (r *replica) renew(x *renewal, entry int) {
 	if !r.leading {
 		if h := r.hint(); h.Node != 0 && h.Node != uint64(r.w.cfg.Node) {
@@ -85,16 +77,12 @@ func (r *replica) renew(x *renewal, entry int) {
 		return
 	}
 	r.reads.next = append(r.reads.next, it)
-	if x.req.Attachment == 0 { // a unary caller waits for it
-		r.reads.prompt = true
-		r.w.mark(r)
-	}
 }
 
 // superseded: the session was resumed by a newer stream than the one that this
-// renewal came by. Unary callers (0) have no attachment.
+// renewal came by.
 func superseded(n *nodev1.Renew, v *shard.RegistrationView) bool {
-	return n.Attachment != 0 && n.Attachment < v.Attachment
+	return n.Attachment < v.Attachment
 }
 
 // releaseHeld lets the renewals in that had to wait. They count from now: the
@@ -126,7 +114,7 @@ func (r *replica) acknowledge(it *readItem) {
 	}
 	r.w.counters.Renewals++
 	since, diff := uint64(0), v.Checksum
-	if it.entry >= 0 && x.known[it.entry].Registration == uint64(it.reg) {
+	if x.known[it.entry].Registration == uint64(it.reg) {
 		since, diff = x.known[it.entry].Epoch, v.Checksum-x.known[it.entry].Checksum
 		if x.abbreviated() && (since == v.Epoch && diff == 0 || mutantUnchangedEpoch) {
 			x.markUnchanged(it.entry)

@@ -23,7 +23,7 @@ type renewal struct {
 	partial bool                 // in renewalTable.partial
 }
 
-func (x *renewal) abbreviated() bool { return x.req.ListId != 0 && len(x.req.Known) == 0 }
+func (x *renewal) abbreviated() bool { return len(x.req.Known) == 0 }
 
 func (x *renewal) response() *nodev1.Renewed {
 	if x.reply == nil {
@@ -69,16 +69,13 @@ func (t *renewalTable) begin(stream StreamID, req *nodev1.Renew) *renewal {
 	if len(req.SessionId) != len(shard.SessionID{}) {
 		return nil
 	}
-	x := &renewal{stream: stream, session: shard.SessionID(req.SessionId), req: req, known: req.Known}
-	if req.ListId == 0 {
-		return x
-	}
+	x := &renewal{stream: stream, session: shard.SessionID(req.SessionId), req: req}
 	key, full := listKey{stream, x.session, req.Attachment}, req
 	if x.abbreviated() {
 		if full = t.recent[key]; full == nil {
 			full = t.old[key]
 		}
-		if full.GetListId() != req.ListId {
+		if full == nil || full.ListId != req.ListId {
 			return nil
 		}
 	}
@@ -89,10 +86,9 @@ func (t *renewalTable) begin(stream StreamID, req *nodev1.Renew) *renewal {
 	return x
 }
 
-// done records that one shard has finished with x. A unary caller waits for the
-// response, so its acknowledgements are not delayed.
+// done records that one shard has finished with x.
 func (t *renewalTable) done(x *renewal, out *Output) {
-	if x.pending--; x.pending == 0 || x.req.Attachment == 0 {
+	if x.pending--; x.pending == 0 {
 		x.flush(out)
 	} else if !x.partial {
 		x.partial = true

@@ -170,7 +170,7 @@ func (r *roamer) act() {
 func (r *roamer) renew() {
 	r.number++
 	r.sent[r.number] = r.k.now
-	n := &nodev1.Renew{SessionId: r.session[:], Number: r.number, Attachment: 1}
+	n := &nodev1.Renew{SessionId: r.session[:], Number: r.number, ListId: r.number, Attachment: 1}
 	for _, id := range r.k.shards {
 		if p := r.regs[id]; p.reg != 0 {
 			n.Known = append(n.Known, &lockv1.KnownEpoch{Shard: uint32(id), Registration: p.reg, Epoch: p.known})

@@ -3409,7 +3409,8 @@ type KeepAliveResponse struct {
 	// SESSION_ENDED.
 	Lost []*LostHold `protobuf:"bytes,3,rep,name=lost,proto3" json:"lost,omitempty"`
 	// Lost holds that are not named: a registration that ended with more than
-	// 1,024 holds only counts them.
+	// 1,024 holds only counts them. Losses that are no longer remembered count as at least one, and so does the recovery
+	// of a shard from a minority, which may have lost grants. Name the holds to learn which remain.
 	LostUnnamed uint64 `protobuf:"varint,4,opt,name=lost_unnamed,json=lostUnnamed,proto3" json:"lost_unnamed,omitempty"`
 	// One entry for each hold of the request, in the same order.
 	Holds         []*HoldStatus `protobuf:"bytes,5,rep,name=holds,proto3" json:"holds,omitempty"`

@@ -2555,9 +2555,11 @@ type ProbeResult struct {
 	MovedTo  []uint32 `protobuf:"varint,9,rep,packed,name=moved_to,json=movedTo,proto3" json:"moved_to,omitempty"`
 	FrozenTo []uint32 `protobuf:"varint,10,rep,packed,name=frozen_to,json=frozenTo,proto3" json:"frozen_to,omitempty"`
 	// Non-empty if this shard is the session's home, even after the session ended.
-	Links         []*Link `protobuf:"bytes,11,rep,name=links,proto3" json:"links,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Links []*Link `protobuf:"bytes,11,rep,name=links,proto3" json:"links,omitempty"`
+	// The latest epoch with a possible involuntary loss that the shard cannot list, or 0.
+	UnnamedLossEpoch uint64 `protobuf:"varint,12,opt,name=unnamed_loss_epoch,json=unnamedLossEpoch,proto3" json:"unnamed_loss_epoch,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *ProbeResult) Reset() {
@@ -2665,6 +2667,13 @@ func (x *ProbeResult) GetLinks() []*Link {
 		return x.Links
 	}
 	return nil
+}
+
+func (x *ProbeResult) GetUnnamedLossEpoch() uint64 {
+	if x != nil {
+		return x.UnnamedLossEpoch
+	}
+	return 0
 }
 
 // Link is a shard that a unary session uses.
@@ -3161,12 +3170,11 @@ func (x *RenewBatch) GetRenewals() []*Renew {
 type Renew struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	SessionId []byte                 `protobuf:"bytes,1,opt,name=session_id,json=sessionId,proto3" json:"session_id,omitempty"`
-	// The client's KeepAlive number; unary calls use numbers of the gateway.
-	Number uint64 `protobuf:"varint,2,opt,name=number,proto3" json:"number,omitempty"`
-	// 0 for unary calls.
+	// The client's KeepAlive number.
+	Number     uint64           `protobuf:"varint,2,opt,name=number,proto3" json:"number,omitempty"`
 	Attachment uint64           `protobuf:"varint,3,opt,name=attachment,proto3" json:"attachment,omitempty"`
 	Known      []*v1.KnownEpoch `protobuf:"bytes,4,rep,name=known,proto3" json:"known,omitempty"`
-	// If set, only the shards in known are renewed, and the node caches known under
+	// Only the shards in known are renewed, and the node caches known under
 	// this ID for at least 30 s after its last use. A later Renew of the session
 	// and attachment on this stream may then omit known. An unknown ID is ignored.
 	ListId        uint64 `protobuf:"varint,15,opt,name=list_id,json=listId,proto3" json:"list_id,omitempty"`
@@ -6002,7 +6010,7 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"\x05renew\x18\x02 \x01(\bR\x05renew\x12>\n" +
 	"\flosses_after\x18\x03 \x01(\v2\x1b.mortise.lock.v1.KnownEpochR\vlossesAfter\x12\x12\n" +
 	"\x04name\x18\x04 \x01(\tR\x04name\x12\x14\n" +
-	"\x05token\x18\x05 \x01(\x04R\x05token\"\xf6\x02\n" +
+	"\x05token\x18\x05 \x01(\x04R\x05token\"\xa4\x03\n" +
 	"\vProbeResult\x12\"\n" +
 	"\fregistration\x18\x01 \x01(\x04R\fregistration\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\x12\x19\n" +
@@ -6015,7 +6023,8 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"\bmoved_to\x18\t \x03(\rR\amovedTo\x12\x1b\n" +
 	"\tfrozen_to\x18\n" +
 	" \x03(\rR\bfrozenTo\x12+\n" +
-	"\x05links\x18\v \x03(\v2\x15.mortise.node.v1.LinkR\x05links\"`\n" +
+	"\x05links\x18\v \x03(\v2\x15.mortise.node.v1.LinkR\x05links\x12,\n" +
+	"\x12unnamed_loss_epoch\x18\f \x01(\x04R\x10unnamedLossEpoch\"`\n" +
 	"\x04Link\x12\x14\n" +
 	"\x05shard\x18\x01 \x01(\rR\x05shard\x12\x18\n" +
 	"\aversion\x18\x02 \x01(\x03R\aversion\x12\x16\n" +
