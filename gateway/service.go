@@ -76,7 +76,7 @@ func (t *callTable) deliver(a *core.Answer) {
 func (s *service) do(ctx context.Context, method string, req proto.Message, ownID bool) (resp any, err error) {
 	g := s.g
 	began := time.Now()
-	done, err := g.shares.call(ctx)
+	done, err := g.shares.call(ctx, req)
 	defer done()
 	if err != nil {
 		g.metrics.called(method, status.Code(err), time.Since(began))

@@ -38,8 +38,8 @@ func (s *shares) stream(ctx context.Context) (done func(), err error) {
 	return s.take(ctx, "streams_per_address", s.streams, func(u *use) *int { return &u.streams })
 }
 
-func (s *shares) call(ctx context.Context) (done func(), err error) {
-	return s.take(ctx, "calls_per_address", s.calls, func(u *use) *int { return &u.calls })
+func (s *shares) call(ctx context.Context, request any) (done func(), err error) {
+	return s.take(ctx, "calls_per_address", core.CallLimit(request, s.calls), func(u *use) *int { return &u.calls })
 }
 
 func (s *shares) take(ctx context.Context, limit string, most int, count func(*use) *int) (func(), error) {

@@ -46,7 +46,7 @@ func TestOneAddressLeavesRoom(t *testing.T) {
 	if _, err := s.stream(from("10.0.0.2", 0)); err != nil {
 		t.Errorf("another address: %v", err)
 	}
-	call, err := s.call(from("10.0.0.1", 0))
+	call, err := s.call(from("10.0.0.1", 0), nil)
 	if err != nil {
 		t.Errorf("calls are counted apart: %v", err)
 	}
@@ -58,7 +58,7 @@ func TestOneAddressLeavesRoom(t *testing.T) {
 		t.Error("an address that uses nothing is remembered")
 	}
 	for range 100 {
-		if _, err := s.call(context.Background()); err != nil {
+		if _, err := s.call(context.Background(), nil); err != nil {
 			t.Fatal("calls within this process have no address and no share")
 		}
 	}
@@ -90,5 +90,17 @@ func TestHTTPCallersHaveAddresses(t *testing.T) {
 	resp.Body.Close()
 	if got != "127.0.0.1" {
 		t.Errorf("the handler sees %q", got)
+	}
+}
+
+func TestAddressShareReservesKeepAlives(t *testing.T) {
+	s, ctx := newShares(core.Limits{Calls: 20}, 50), from("10.0.0.1", 0)
+	for i := range 10 {
+		if _, err := s.call(ctx, &lockv1.AcquireRequest{}); (err == nil) != (i < 9) {
+			t.Errorf("acquire %d: %v", i, err)
+		}
+	}
+	if _, err := s.call(ctx, &lockv1.KeepAliveRequest{}); err != nil {
+		t.Error(err)
 	}
 }

@@ -3,6 +3,7 @@ package core
 import (
 	"cmp"
 	"slices"
+	"time"
 
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
@@ -13,6 +14,9 @@ import (
 // operator is who commands of operators come from, as long as nobody has to
 // prove an identity.
 const operator = "operator"
+
+// homeTimeout is how long CloseSession waits for the home's links before it asks all shards.
+const homeTimeout = time.Second
 
 func (c *Core) closeSession(cl *call, r *lockv1.CloseSessionRequest, now Time, out *Output) *lockv1.Failure {
 	id, f := c.verify(r.SessionId)
@@ -51,6 +55,7 @@ type closer struct {
 	search   *locate // nil once the home is known or all shards have responded
 	steps    []*closeStep
 	timeout  timer
+	fallback timer // starts the search if the home does not respond
 	answered bool
 	total    lockv1.RevokeSessionResponse
 }
@@ -78,9 +83,15 @@ func (x *closer) start(now Time, out *Output) {
 	}
 	if home := x.id.Home; home != (Home{}) {
 		x.add(&closeStep{shard: home.Shard}, home.Registration, now, out)
+		x.fallback.fire = x.startSearch
+		c.timers.set(&x.fallback, now+min(homeTimeout, (x.cl.soft-now)/2))
 		return
 	}
-	x.search = c.locate(x.id.Session, func(l *nodev1.Located, now Time, out *Output) {
+	x.startSearch(now, out)
+}
+
+func (x *closer) startSearch(now Time, out *Output) {
+	x.search = x.c.locate(x.id.Session, func(l *nodev1.Located, now Time, out *Output) {
 		x.add(&closeStep{shard: shardID(l.Shard)}, l.Registration, now, out)
 	}, func(_ Time, out *Output) {
 		x.search = nil
@@ -143,8 +154,10 @@ func (x *closer) probe(s *closeStep, now Time, out *Output) {
 		if p.GetRegistration() != 0 { // created by an import after the previous one expired
 			x.close(s, p.Registration, now, out)
 		}
-		for _, l := range p.GetLinks() {
+		if len(p.GetLinks()) > 0 || s.shard == x.id.Home.Shard {
 			x.stopSearch()
+		}
+		for _, l := range p.GetLinks() {
 			sh := x.c.shards[shardID(l.Shard)]
 			quick := sh != nil && sh.near && x.c.ready(sh) != nil
 			x.add(&closeStep{shard: shardID(l.Shard), optional: !l.Active && !quick}, 0, now, out)
@@ -167,6 +180,7 @@ func (x *closer) progress(out *Output) {
 }
 
 func (x *closer) stopSearch() {
+	x.c.timers.stop(&x.fallback)
 	if x.search != nil {
 		x.c.dropLocate(x.search)
 		x.search = nil

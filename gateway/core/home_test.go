@@ -404,3 +404,59 @@ func TestPartOutOfReach(t *testing.T) {
 		}
 	}
 }
+
+func TestEvictedLossesAreCounted(t *testing.T) {
+	for _, unnamed := range []uint64{0, 1} {
+		p := &nodev1.ProbeResult{Registration: 1, Epoch: 1, UnnamedLossEpoch: unnamed}
+		released := &lockv1.LostHold{Reason: lockv1.LostReason_LOST_REASON_RELEASED_BY_TOKEN}
+		for range 2 * maxLosses {
+			p.Epoch++
+			p.Losses = append(p.Losses, &lockv1.EpochEvent{Epoch: p.Epoch, Kind: &lockv1.EpochEvent_Lost{Lost: released}})
+		}
+		var g lossLog
+		for _, want := range []bool{unnamed > 0, false} {
+			g.add(1, p)
+			resp := &lockv1.KeepAliveResponse{}
+			if fresh := g.report(resp, 0, DefaultTTL); fresh != want || resp.LostUnnamed != unnamed {
+				t.Errorf("fresh %v with %d unnamed, want %v with %d", fresh, resp.LostUnnamed, want, unnamed)
+			}
+		}
+	}
+}
+
+func TestHomeUnreachable(t *testing.T) {
+	w := newSim(29, 2, 3)
+	w.boot()
+	s, name := w.openAt(2), nameIn(w, 1)
+	a := w.call(t, 1, &lockv1.AcquireRequest{SessionId: s, Name: name, RequestId: hexID(1)})
+	holds := []*lockv1.HoldRef{{Name: name, Token: a.Response.(*lockv1.AcquireResponse).Token}}
+	unused := w.openAt(2)
+	w.down(w.nodes[w.shards[1].leader-1])
+	for i, session := range []string{s, unused} {
+		a = w.call(t, CallID(2+i), &lockv1.KeepAliveRequest{SessionId: session, Holds: holds})
+		if r := a.Response.(*lockv1.KeepAliveResponse); (r.LeaseForMs > 0) != (session == s) {
+			t.Errorf("KeepAlive %d: %v", i, r)
+		}
+	}
+	if a = w.call(t, 4, &lockv1.CloseSessionRequest{SessionId: s}); reason(a.Failure) != ReasonNoLeader {
+		t.Errorf("close: %v", a)
+	}
+	if sortedRegs(w.shards[0])[0].live {
+		t.Error("the reachable registration was not closed")
+	}
+}
+
+func TestWaitersLeaveRoomForKeepAlive(t *testing.T) {
+	w := newSim(30, 1, 3)
+	w.core.cfg.Limits.Calls = 10
+	w.boot()
+	holder, wait := w.openAt(1), uint64(20_000)
+	w.call(t, 1, &lockv1.AcquireRequest{SessionId: holder, Name: "x", RequestId: hexID(1)})
+	for id := range CallID(10) {
+		q := &lockv1.AcquireRequest{SessionId: w.openAt(1), Name: "x", RequestId: hexID(1), WaitMs: &wait}
+		w.step(Input{Kind: CallStarted, Call: 10 + id, Request: q})
+	}
+	if a := w.call(t, 2, &lockv1.KeepAliveRequest{SessionId: holder}); a.Failure != nil {
+		t.Error(a.Failure)
+	}
+}

@@ -74,7 +74,10 @@ func keepAliveResponse(w *sweep, now Time) (*lockv1.KeepAliveResponse, *lockv1.F
 		resp.Holds = append(resp.Holds, &lockv1.HoldStatus{Name: h.Name, Token: h.Token, State: state})
 	}
 	if s.over == nil {
-		resp.LeaseForMs = millis(s.ttl)
+		registered := func(p *nodev1.ProbeResult) bool { return p.GetRegistration() != 0 }
+		if registered(w.shards[s.home.Shard]) || slices.ContainsFunc(w.holds, registered) {
+			resp.LeaseForMs = millis(s.ttl)
+		}
 		return resp, nil
 	}
 	if addFinalLosses(resp, w.shards); len(resp.Lost) == 0 && resp.LostUnnamed == 0 {
@@ -153,6 +156,9 @@ func (g *lossLog) add(id shard.ID, p *nodev1.ProbeResult) {
 	if p.GetRegistration() != cur.registration {
 		cur.registration, cur.epoch = p.GetRegistration(), 0
 	}
+	if p.GetUnnamedLossEpoch() > cur.epoch {
+		g.losses = append(g.losses, loss{shard: id, unnamed: 1})
+	}
 	for _, e := range p.GetLosses() {
 		if e.Epoch > cur.epoch {
 			g.losses = append(g.losses, loss{shard: id, hold: e.GetLost()})
@@ -163,7 +169,26 @@ func (g *lossLog) add(id shard.ID, p *nodev1.ProbeResult) {
 		g.cursors = map[shard.ID]lossCursor{}
 	}
 	g.cursors[id] = cur
-	g.losses = slices.Delete(g.losses, 0, max(len(g.losses)-maxLosses, 0))
+	g.trim()
+}
+
+// trim evicts all but the newest maxLosses entries. It keeps one count per shard of the involuntary ones.
+func (g *lossLog) trim() {
+	excess := max(len(g.losses)-maxLosses, 0)
+	var counts []loss
+	for _, l := range g.losses[:excess] {
+		if !l.involuntary() {
+			continue
+		}
+		i := slices.IndexFunc(counts, func(c loss) bool { return c.shard == l.shard })
+		if i < 0 {
+			i, counts = len(counts), append(counts, loss{shard: l.shard, reported: true})
+		}
+		c := &counts[i]
+		c.unnamed += max(l.unnamed, 1)
+		c.reported, c.reportedAt = c.reported && l.reported, max(c.reportedAt, l.reportedAt)
+	}
+	g.losses = slices.Replace(g.losses, 0, excess, counts...)
 }
 
 // due reports whether the shard has an involuntary loss that was not reported before cutoff. Its link must then stay

@@ -61,18 +61,6 @@ func (c *Core) dropLocate(l *locate) {
 	}
 }
 
-// missing: the shard has not answered yet (or, before a map is there, any).
-func (l *locate) missing(id shard.ID) bool {
-	if l == nil {
-		return false
-	}
-	if !l.known {
-		return true
-	}
-	_, ok := slices.BinarySearch(l.left, id)
-	return ok
-}
-
 // locateRound asks each node that leads a shard which has not answered; for a
 // shard without a leader that is known and can be reached, all its replicas if wide.
 func (c *Core) locateRound(l *locate, wide bool, now Time, out *Output) {

@@ -51,3 +51,14 @@ func (c *Core) shed(name string, now Time) *lockv1.Failure {
 	f.Detail.Shard, f.Detail.RetryAfterMs = uint32(id), millis(min(s.congestion.latency, time.Second))
 	return f
 }
+
+// CallLimit returns the part of a limit on concurrent calls that applies to a request. The last tenth is reserved for
+// calls that renew or free locks, so that waiting acquires cannot starve them.
+func CallLimit(request any, limit int) int {
+	switch request.(type) {
+	case *lockv1.KeepAliveRequest, *lockv1.ReleaseRequest, *lockv1.CancelRequest, *lockv1.CloseSessionRequest,
+		*lockv1.ForceReleaseRequest, *lockv1.RevokeSessionRequest:
+		return limit
+	}
+	return max(limit*9/10, 1)
+}

@@ -48,8 +48,9 @@ func (c *Core) callStarted(in *Input, now Time, out *Output) {
 		return
 	}
 	// Each acquire whose caller leaves goes on as a cancel, so these count, too.
-	if len(c.calls) > c.cfg.Limits.Calls || acquires && len(c.calls)+c.cancels > c.cfg.Limits.Calls {
-		c.answer(cl, nil, LimitReached("calls", c.cfg.Limits.Calls), out)
+	limit := CallLimit(in.Request, c.cfg.Limits.Calls)
+	if len(c.calls) > limit || acquires && len(c.calls)+c.cancels > limit {
+		c.answer(cl, nil, LimitReached("calls", limit), out)
 		return
 	}
 	cl.timer.fire = func(now Time, out *Output) { c.callTimer(cl, now, out) }
