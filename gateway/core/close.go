@@ -23,8 +23,7 @@ func (c *Core) closeSession(cl *call, r *lockv1.CloseSessionRequest, now Time, o
 	if f != nil {
 		return f
 	}
-	(&closer{c: c, cl: cl, id: id}).start(now, out)
-	return nil
+	return (&closer{c: c, cl: cl, id: id}).start(now, out)
 }
 
 func (c *Core) revoke(cl *call, r *lockv1.RevokeSessionRequest, now Time, out *Output) *lockv1.Failure {
@@ -40,12 +39,11 @@ func (c *Core) revoke(cl *call, r *lockv1.RevokeSessionRequest, now Time, out *O
 	}
 	// The TTL and client name are used only for registrations that are closed at once.
 	id := Identity{Session: session, TTL: DefaultTTL, Client: operator}
-	(&closer{c: c, cl: cl, id: id, revoke: r}).start(now, out)
-	return nil
+	return (&closer{c: c, cl: cl, id: id, revoke: r}).start(now, out)
 }
 
 // closer ends a session's registrations, each as soon as it is found. It runs until the call's deadline even if the
-// caller disconnects, and counts against Limits.Calls until then.
+// caller disconnects, so closers are counted separately from calls.
 type closer struct {
 	c      *Core
 	cl     *call
@@ -72,9 +70,12 @@ type closeStep struct {
 	failure  *lockv1.Failure
 }
 
-func (x *closer) start(now Time, out *Output) {
+func (x *closer) start(now Time, out *Output) *lockv1.Failure {
 	c := x.c
-	c.cancels++
+	if c.closers >= c.cfg.Limits.Calls {
+		return LimitReached("calls", c.cfg.Limits.Calls)
+	}
+	c.closers++
 	c.timers.stop(&x.cl.timer)
 	c.timers.set(&x.timeout, x.cl.soft)
 	x.timeout.fire = func(_ Time, out *Output) {
@@ -85,9 +86,10 @@ func (x *closer) start(now Time, out *Output) {
 		x.add(&closeStep{shard: home.Shard}, home.Registration, now, out)
 		x.fallback.fire = x.startSearch
 		c.timers.set(&x.fallback, now+min(homeTimeout, (x.cl.soft-now)/2))
-		return
+		return nil
 	}
 	x.startSearch(now, out)
+	return nil
 }
 
 func (x *closer) startSearch(now Time, out *Output) {
@@ -188,7 +190,7 @@ func (x *closer) stopSearch() {
 }
 
 func (x *closer) stop() {
-	x.c.cancels--
+	x.c.closers--
 	x.c.timers.stop(&x.timeout)
 	x.stopSearch()
 	for _, s := range x.steps {

@@ -35,8 +35,9 @@ type Core struct {
 	homing   timer
 
 	streams   map[StreamID]*stream
-	streamOps int                         // unanswered operations of all streams
-	cancels   int                         // cancels and closers in the background
+	streamOps int // unanswered operations of all streams
+	cancels   int // in the background
+	closers   int
 	bySess    map[shard.SessionID]*stream // the newest stream of each session here
 	unary     map[shard.SessionID]*session
 	calls     map[CallID]*call

@@ -126,6 +126,7 @@ func (w *sim) checkNoLeaks(t *testing.T) {
 	t.Helper()
 	st := w.core.Stats()
 	st.Timers, st.Nodes = 0, 0
+	st.Calls += w.core.closers
 	if st != (Stats{}) {
 		t.Errorf("tables are not empty at the end: %+v", st)
 	}

@@ -55,16 +55,9 @@ func (c *Core) chooseHome() *shardState {
 	var best []*shardState
 	bestRank := 0
 	for _, s := range c.shardList {
-		connected := 0
-		for _, id := range s.replicas {
-			if n := c.nodes[id]; n != nil && n.up {
-				connected++
-			}
-		}
 		permanent := !s.spare || len(s.replicas) > 1 // the map may drop a new shard that has only one voter
-		ready := c.ready(s) != nil
 		rank := 0
-		for _, ok := range []bool{permanent, ready || 2*connected > len(s.replicas), s.near, ready, !s.spare} {
+		for _, ok := range []bool{permanent, c.connected(s), s.near, c.ready(s) != nil, !s.spare} {
 			if rank *= 2; ok {
 				rank++
 			}
@@ -80,6 +73,18 @@ func (c *Core) chooseHome() *shardState {
 		return nil
 	}
 	return best[c.cfg.Random()%uint64(len(best))]
+}
+
+// connected reports whether this gateway has a stream to the shard's leader or to a quorum of its voters.
+func (c *Core) connected(s *shardState) bool {
+	up := 0
+	for _, id := range s.replicas {
+		if n := c.nodes[id]; n != nil && n.up {
+			up++
+		}
+	}
+	leader := c.nodes[s.leader]
+	return 2*up > len(s.replicas) || leader != nil && leader.up
 }
 
 // verifyUnary is verify for the calls that need a home.

@@ -89,7 +89,7 @@ func TestKeepAliveWithACutRegion(t *testing.T) {
 				}
 			}
 			a := w.answers[call][0]
-			if a.Failure != nil {
+			if a.Failure != nil || w.now-begun > time.Second {
 				t.Errorf("moved %v: after %v: %v", moved, w.now-begun, a.Failure)
 			}
 			w.run(2 * time.Second)

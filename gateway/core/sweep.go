@@ -10,6 +10,9 @@ import (
 	"github.com/mortise-lock/mortise/shard"
 )
 
+// reconnectGrace is how long a sweep waits for disconnected shards. Waiting uses up the leases that it has renewed.
+const reconnectGrace = 500 * time.Millisecond
+
 type sweepMode uint8
 
 const (
@@ -59,8 +62,14 @@ func (w *sweep) start(now Time, out *Output) {
 	w.sweepPass = sweepPass{started: now, shards: map[shard.ID]*nodev1.ProbeResult{},
 		holds: make([]*nodev1.ProbeResult, len(w.named))}
 	// The timeout also bounds how long a retried probe can extend the lease of a dead client (G6).
-	w.c.timers.set(&w.timeout, now+min(max(s.ttl/3, time.Second), DefaultCall-time.Second))
+	deadline := now + min(max(s.ttl/3, time.Second), DefaultCall-time.Second)
+	w.c.timers.set(&w.timeout, now+min(s.ttl/4, reconnectGrace))
 	w.timeout.fire = func(now Time, out *Output) {
+		mayRespond := func(r *rpc) bool { return r.pending() && (r.shard == nil || w.c.connected(r.shard)) }
+		if now < deadline && slices.ContainsFunc(w.rpcs, mayRespond) {
+			w.c.timers.set(&w.timeout, deadline)
+			return
+		}
 		w.flush(now, out)
 		w.stop()
 		w.finish(now, out)

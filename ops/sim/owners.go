@@ -19,11 +19,14 @@ type owners struct {
 	frozen map[sliceID]Time
 	// calm is from when on nothing is broken and nothing late arrives any more.
 	calm Time
+	// changes counts the steps of migrations.
+	changes int
 }
 
 type owned struct {
 	id         shard.ID
 	generation uint64
+	applied    uint64 // the highest index that any replica has applied
 	owns       []shard.Selector
 	serves     []shard.Selector // without what is frozen
 	slices     map[uint64][]shard.SliceState
@@ -63,9 +66,13 @@ func (o *owners) get(id shard.ID) *owned {
 // sawState looks at the state of a replica that has applied something.
 func (w *World) sawState(id shard.ID, m *shard.Machine) {
 	o := w.owners.get(id)
-	if m == nil || m.Generation() <= o.generation {
+	if m == nil {
 		return
 	}
+	if o.applied = max(o.applied, m.Applied()); m.Generation() <= o.generation {
+		return
+	}
+	w.owners.changes++
 	o.generation = m.Generation()
 	w.sawSlices(o, m)
 	o.owns, o.serves = m.Selectors(), m.Selectors()

@@ -39,6 +39,7 @@ type unaryHold struct {
 	call uint64
 	// cancelCall is that of the cancel, if there was one.
 	cancelCall uint64
+	migrations int // owners.changes when it was requested
 	wait       Time
 	tries      int
 	token      uint64
@@ -172,7 +173,7 @@ func (u *unarySession) request(req core.Request, ownID bool, polls int) *unaryHo
 		ms := uint64(req.Wait / ms)
 		r.WaitMs = &ms
 	}
-	h := &unaryHold{u: u, req: r, call: w.newCall(), wait: req.Wait, polls: polls}
+	h := &unaryHold{u: u, req: r, call: w.newCall(), wait: req.Wait, polls: polls, migrations: w.owners.changes}
 	if r.Poll {
 		req.Wait = Wait
 	}
@@ -228,6 +229,7 @@ func (h *unaryHold) answered(sent Time, resp any, f *lockv1.Failure) {
 				Mode: modeOf(h.req.Mode), Permits: h.req.GetPermits(), Limit: h.req.GetLimit(), Token: h.token})
 			u.w.q.push(u.c.p.at(h.until), unaryCheck{h}, u.inc)
 		}
+		h.checkLink()
 		h.granted(h)
 		return
 	}
@@ -267,6 +269,33 @@ func (h *unaryHold) answered(sent Time, resp any, f *lockv1.Failure) {
 			h.cancel(0)
 		} else {
 			u.orphans++
+		}
+	}
+}
+
+// checkLink verifies that the session's home has an active link to a hold that never migrated. Idle links are
+// renewed too, so without this check a missing activation shows only if a partition follows.
+func (h *unaryHold) checkLink() {
+	w := h.u.w
+	current := func(id shard.ID) *shard.Machine {
+		if n := w.leader(id); n != nil && n.loopOf(id).w.Machine(id).Applied() >= w.owners.get(id).applied {
+			return n.loopOf(id).w.Machine(id)
+		}
+		return nil
+	}
+	id, err := w.codec.Verify(h.u.id)
+	if err != nil || h.migrations != w.owners.changes {
+		return
+	}
+	home := current(id.Home.Shard)
+	if home == nil || home.Over(shard.Registration(id.Home.Registration)) {
+		return
+	}
+	for _, s := range w.locks() {
+		active := func(l shard.Link) bool { return l.Shard == s && l.Active }
+		if m := current(s); m != nil && m.CheckToken(h.req.Name, shard.Token(h.token)) &&
+			!slices.ContainsFunc(home.Links(id.Session), active) {
+			w.violate("P7", fmt.Sprintf("%s holds %s in shard %d without an active link", h.u.Name, h.req.Name, s))
 		}
 	}
 }
@@ -399,6 +428,7 @@ func (h *unaryHold) release() {
 	if h.over {
 		return
 	}
+	h.checkLink()
 	h.over = true
 	if h.belief && u.c.p.local() >= h.until {
 		h.endBelief()
