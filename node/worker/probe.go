@@ -115,3 +115,14 @@ func updateLinksCommand(q *nodev1.UpdateLinks, c *shard.Command) *lockv1.Failure
 	}
 	return checkRegistration(c)
 }
+
+// LeaseLeft returns the remaining lease of a session as of the last step. ok is false unless the worker leads the shard
+// and the session is registered there. The simulator compares it with the lease that clients were promised.
+func (w *Worker) LeaseLeft(id shard.ID, s shard.SessionID) (left int64, ok bool) {
+	r := w.byShard[id]
+	if r == nil || r.m == nil || r.leases == nil {
+		return 0, false
+	}
+	v, _ := r.m.Lookup(s)
+	return r.leases.Remaining(v.Registration, int64(w.now))
+}

@@ -213,7 +213,10 @@ func (c *Client) unaryWork(l *Load) {
 				c.p.later(hold, h.freeze)
 				return
 			}
-			c.p.later(hold, h.release)
+			c.p.later(hold, func() {
+				h.release()
+				u.released = h.req.Name
+			})
 		}
 	}
 }

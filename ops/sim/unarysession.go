@@ -24,6 +24,8 @@ type unarySession struct {
 	over  bool
 	gw    int
 	roams bool // sends each KeepAlive to the next gateway
+	// released is set by the random workload; see reacquire.
+	released string
 	// patience is how much longer than its wait an acquire may take before the client
 	// gives up; 0: that is drawn for each.
 	patience Time
@@ -108,6 +110,9 @@ func (u *unarySession) keepAlive() {
 			named, q.Holds = append(named, h), append(q.Holds, &lockv1.HoldRef{Name: h.req.Name, Token: h.token})
 		}
 	}
+	if u.released != "" {
+		u.c.p.later(u.w.upTo(10*ms), u.reacquire)
+	}
 	if u.roams {
 		u.gw++
 	}
@@ -131,7 +136,7 @@ func (u *unarySession) keepAlive() {
 		for i, h := range named {
 			switch r.Holds[i].State {
 			case lockv1.HoldState_HOLD_STATE_HELD:
-				h.until = max(h.until, sent+Time(r.LeaseForMs)*ms-u.margin())
+				h.extend(sent + Time(r.LeaseForMs)*ms - u.margin())
 			case lockv1.HoldState_HOLD_STATE_LOST:
 				h.endBelief()
 			}
@@ -141,7 +146,7 @@ func (u *unarySession) keepAlive() {
 		}
 		for _, h := range u.holds {
 			if h.token != 0 && h.gotAt < sent {
-				h.until = max(h.until, sent+Time(r.LeaseForMs)*ms-u.margin())
+				h.extend(sent + Time(r.LeaseForMs)*ms - u.margin())
 			}
 		}
 	})
@@ -273,27 +278,57 @@ func (h *unaryHold) answered(sent Time, resp any, f *lockv1.Failure) {
 	}
 }
 
+// currentState returns the state of a shard's leader, or nil if there is no leader or it lags.
+func (w *World) currentState(id shard.ID) *shard.Machine {
+	if n := w.leader(id); n != nil && n.loopOf(id).w.Machine(id).Applied() >= w.owners.get(id).applied {
+		return n.loopOf(id).w.Machine(id)
+	}
+	return nil
+}
+
+// extend credits a renewal, and verifies that the shard that serves the hold honours it.
+func (h *unaryHold) extend(until Time) {
+	h.until = max(h.until, until)
+	w := h.u.w
+	id, _ := w.codec.Verify(h.u.id)
+	for _, s := range w.locks() {
+		m := w.currentState(s)
+		if !h.belief || m == nil || !m.CheckToken(h.req.Name, shard.Token(h.token)) {
+			continue
+		}
+		place, _ := m.Where(h.req.Name)
+		left, ok := w.leader(s).loopOf(s).w.LeaseLeft(s, id.Session)
+		if promised := until - h.u.c.p.local(); ok && place == shard.Here && Time(left) < promised {
+			w.violate("P7", fmt.Sprintf("%s was promised %s for %v, but its lease in shard %d has %v left",
+				h.u.Name, h.req.Name, promised, s, Time(left)))
+		}
+	}
+}
+
+// reacquire races an acquire with the KeepAlive that deactivates the link of the lock released last.
+func (u *unarySession) reacquire() {
+	if u.live() && u.released != "" && !u.w.stopApps {
+		h := u.acquire(exclusive(u.w.neighbour(u.released), 0), true)
+		h.granted = func(*unaryHold) { u.c.p.later(second, h.release) }
+		u.released = ""
+	}
+}
+
 // checkLink verifies that the session's home has an active link to a hold that never migrated. Idle links are
 // renewed too, so without this check a missing activation shows only if a partition follows.
 func (h *unaryHold) checkLink() {
 	w := h.u.w
-	current := func(id shard.ID) *shard.Machine {
-		if n := w.leader(id); n != nil && n.loopOf(id).w.Machine(id).Applied() >= w.owners.get(id).applied {
-			return n.loopOf(id).w.Machine(id)
-		}
-		return nil
-	}
 	id, err := w.codec.Verify(h.u.id)
 	if err != nil || h.migrations != w.owners.changes {
 		return
 	}
-	home := current(id.Home.Shard)
+	home := w.currentState(id.Home.Shard)
 	if home == nil || home.Over(shard.Registration(id.Home.Registration)) {
 		return
 	}
 	for _, s := range w.locks() {
 		active := func(l shard.Link) bool { return l.Shard == s && l.Active }
-		if m := current(s); m != nil && m.CheckToken(h.req.Name, shard.Token(h.token)) &&
+		if m := w.currentState(s); m != nil && m.CheckToken(h.req.Name, shard.Token(h.token)) &&
 			!slices.ContainsFunc(home.Links(id.Session), active) {
 			w.violate("P7", fmt.Sprintf("%s holds %s in shard %d without an active link", h.u.Name, h.req.Name, s))
 		}
