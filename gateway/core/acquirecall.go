@@ -77,6 +77,9 @@ func (c *Core) acquireUnary(cl *call, r *lockv1.AcquireRequest, ownID bool, now 
 	s.calls = append(s.calls, cl)
 	a.op = &op{kind: opAcquire, sess: s, reqID: reqID, name: r.Name, p: p, call: cl}
 	cl.ops = append(cl.ops, a.op)
+	if s.waitBeat.pos == 0 { // reaching the queue takes several commits, which may outlast a short TTL
+		c.timers.set(&s.waitBeat, now+s.ttl/10)
+	}
 	c.timers.set(&cl.timer, cl.soft)
 	c.submit(a.op, now, out)
 	return nil

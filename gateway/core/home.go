@@ -24,6 +24,7 @@ type unaryState struct {
 	losses lossLog
 	// waitBeat schedules the renewals on behalf of waiting calls.
 	waitBeat timer
+	nextBeat Time // the earliest time of the next one
 	// detached is the latest sweep that no call waits for. Keeping only one bounds the work left by finished calls.
 	detached *sweep
 }
@@ -158,14 +159,14 @@ func (c *Core) admit(o *op, now Time, out *Output) {
 	})
 }
 
-// renewWaiting keeps a session alive while one of its calls is queued.
+// renewWaiting keeps a session alive while one of its acquires is queued or in flight.
 func (c *Core) renewWaiting(s *session, now Time, out *Output) {
-	waiting := func(cl *call) bool { return cl.acquire != nil && cl.acquire.op.told && !cl.acquire.op.over }
-	if s.waitBeat.pos != 0 || !slices.ContainsFunc(s.calls, waiting) {
+	waiting := func(cl *call) bool { return cl.acquire != nil && !cl.acquire.op.over }
+	if now < s.nextBeat || !slices.ContainsFunc(s.calls, waiting) {
 		return
 	}
-	s.waitBeat.fire = func(now Time, out *Output) { c.renewWaiting(s, now, out) }
-	c.timers.set(&s.waitBeat, now+s.ttl/3)
+	s.nextBeat = now + s.ttl/3
+	c.timers.set(&s.waitBeat, s.nextBeat)
 	w := &sweep{c: c, sess: s, mode: renewUnlessHolding}
 	w.done = func(now Time, out *Output) {
 		if s.over == nil {

@@ -264,6 +264,7 @@ func (c *Core) unarySession(id Identity, now Time) (*session, *lockv1.Failure) {
 		}
 		s = &session{id: id.Session, ttl: id.TTL, client: id.Client, unaryState: unaryState{home: id.Home}}
 		c.unary[id.Session] = s
+		s.waitBeat.fire = func(now Time, out *Output) { c.renewWaiting(s, now, out) }
 		s.idle.fire = func(now Time, out *Output) { c.sessionIdle(s, now) }
 	}
 	c.timers.set(&s.idle, now+max(2*s.ttl, time.Minute))

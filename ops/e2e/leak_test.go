@@ -101,6 +101,7 @@ func TestBrokenClients(t *testing.T) {
 		t.Fatalf("%v, %v", g, err)
 	}
 	wait, short := uint64(60_000), uint64(1_000)
+	unaryTTL := uint64(5_000) // runs from OpenSession, and must last until the Acquire on a saturated machine
 
 	// Each opens a session of its own and waits for the held lock.
 	stream := func(ctx context.Context, l lockv1.LockServiceClient) error {
@@ -134,7 +135,7 @@ func TestBrokenClients(t *testing.T) {
 		ready := make(chan error, perRound)
 		for range perRound {
 			all.Go(func() { ready <- stream(ctx, l) })
-			s, err := l.OpenSession(ctx, &lockv1.OpenSessionRequest{Client: "broken", TtlMs: &short})
+			s, err := l.OpenSession(ctx, &lockv1.OpenSessionRequest{Client: "broken", TtlMs: &unaryTTL})
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -164,7 +165,7 @@ func TestBrokenClients(t *testing.T) {
 				stop()
 			})
 			all.Go(func() {
-				s, err := well.OpenSession(ctx, &lockv1.OpenSessionRequest{Client: "broken", TtlMs: &short})
+				s, err := well.OpenSession(ctx, &lockv1.OpenSessionRequest{Client: "broken", TtlMs: &unaryTTL})
 				if err != nil {
 					t.Error(err)
 					return

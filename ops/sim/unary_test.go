@@ -295,3 +295,12 @@ func TestUnaryAbandonedPollEnds(t *testing.T) {
 		}
 	}
 }
+
+func TestUnaryAcquireOutlastsShortTTL(t *testing.T) {
+	w := twoRegions(t)
+	s := openScript(t, w.AddClientIn(0), second)
+	w.after(1200*ms, w.CutRegion(1, true, true))
+	if r := s.acquire("us/slow", 10*second); !r.GetGranted() {
+		t.Errorf("after %v: %v, %v", s.latency, r, s.failure)
+	}
+}
