@@ -69,10 +69,13 @@ func (w *World) askOwn(c *Client, until, within Time) {
 			free = true
 			w.stats.Alone = max(w.stats.Alone, w.now-asked)
 		}
+		var session string
 		if c.un == nil {
+			session = c.Session.Name
 			q.Wait = Wait
 			c.Session.Acquire(q).granted = func(g *Grant) { granted(); g.Release() }
 		} else {
+			session = c.un.Name
 			limit += second
 			c.un.patience = limit
 			h := c.un.acquire(q, true)
@@ -81,7 +84,7 @@ func (w *World) askOwn(c *Client, until, within Time) {
 			w.after(q.Wait/2, func() { free = free || h.cancelCall != 0 })
 		}
 		w.after(limit, func() {
-			if !free && w.hasAlone(o, name, c) {
+			if revoked := w.check.forces[session] > 0; !free && !revoked && w.hasAlone(o, name, c) {
 				w.violate("region", fmt.Sprintf("%v after client %d asked for %s, which nobody has and shard %d of its region %s owns, it is not granted",
 					limit, c.Index, name, o.id, regionNames[c.p.region]))
 			}
