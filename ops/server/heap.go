@@ -15,7 +15,7 @@ import (
 const heapRoom = 128 << 20
 
 // giveHeapRoom applies heapRoom to this process, unless GOGC is set. GOMEMLIMIT goes on
-// to be obeyed. Collections of heaps that are larger than heapRoom stay as they are.
+// to be obeyed.
 var giveHeapRoom = sync.OnceFunc(func() {
 	if os.Getenv("GOGC") != "" {
 		return
@@ -29,13 +29,16 @@ var giveHeapRoom = sync.OnceFunc(func() {
 	collected(new(cycle))
 })
 
-// liveHeap is what the last collection left, in bytes.
-func liveHeap() uint64 {
-	live := []metrics.Sample{{Name: "/gc/heap/live:bytes"}}
-	metrics.Read(live)
-	return live[0].Value.Uint64()
+// liveHeap returns the bytes that the last collection left, and the bytes that it had to scan.
+func liveHeap() (live, scanned uint64) {
+	s := []metrics.Sample{{Name: "/gc/heap/live:bytes"}, {Name: "/gc/scan/total:bytes"}}
+	metrics.Read(s)
+	return s[0].Value.Uint64(), s[1].Value.Uint64()
 }
 
-// gcPercent is how much a heap may grow before the next collection. The runtime also applies the percentage to its
-// minimum heap of 4 MiB, so a smaller divisor would exceed heapRoom.
-func gcPercent(live uint64) int { return int(max(100, heapRoom*100/max(live, 4<<20))) }
+// gcPercent is how much a heap may grow before the next collection. A collection costs in proportion to the scanned
+// bytes, and lock tables have no pointers, so a heap that consists of them need not double. The runtime also applies
+// the percentage to its minimum heap of 4 MiB, so a smaller divisor would exceed heapRoom.
+func gcPercent(live, scanned uint64) int {
+	return int(max(heapRoom, min(2*scanned, live), live/4) * 100 / max(live, 4<<20))
+}

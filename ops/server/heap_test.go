@@ -11,9 +11,12 @@ import (
 // collection looks anew.
 func TestHeapRoom(t *testing.T) {
 	for live, want := range map[uint64]int{0: 3200, 32 << 20: 400, 128 << 20: 100, 4 << 30: 100} {
-		if got := gcPercent(live); got != want {
+		if got := gcPercent(live, live); got != want {
 			t.Errorf("a heap of %d MiB may grow by %d%%, want %d%%", live>>20, got, want)
 		}
+	}
+	if got := gcPercent(4<<30, 1<<20); got != 25 {
+		t.Errorf("a large heap without pointers may grow by %d%%, want 25%%", got)
 	}
 	t.Setenv("GOGC", "")
 	giveHeapRoom()
