@@ -44,8 +44,12 @@
 // Session without contact does not end: grants are lost at their deadlines,
 // and acquires go on when the service is back. Client.Close frees everything.
 //
-// While a session holds or waits for some lock for minutes, it can take about 270
-// others a second in each shard (65,536 in four minutes): more are put off until it lets
-// go of the old one, with ErrQuota where the call does not wait for as long. A worker
-// that takes many gives its long-lived locks a session of their own.
+// While a session waits for one lock for minutes, it can take about 270 others per
+// second in each shard (65,536 in four minutes). Further acquires are delayed or fail
+// with ErrQuota, so a busy worker should give long waits a session of their own.
+//
+// # Overload
+//
+// An overloaded cluster rejects new acquires and keeps renewing leases. Try methods
+// return the rejection as ErrQuota; blocking methods retry until their context ends.
 package mortise

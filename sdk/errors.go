@@ -22,7 +22,7 @@ var (
 	ErrSessionEnded = errors.New("mortise: session ended")
 	// ErrDenied: the service does not permit it.
 	ErrDenied = errors.New("mortise: not permitted")
-	// ErrQuota: a limit was reached, and asking again is useless for now.
+	// ErrQuota: a limit was reached or the cluster is overloaded; retry later.
 	ErrQuota = errors.New("mortise: over quota")
 	// ErrUnavailable: no answer from the cluster.
 	ErrUnavailable = errors.New("mortise: no answer from the cluster")

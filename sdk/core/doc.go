@@ -18,6 +18,8 @@
 // less Config.DriftPPM of the TTL (each of two clocks may be 1% off) and an
 // allowance for scheduling (20 ms or 0.5% of the TTL, whichever is more).
 //
+// docs/design/stream-leases.md describes which registrations a renewal lists.
+//
 // # Distance
 //
 // How long acknowledgements take, and how far away the gateway is, decide how patient a
