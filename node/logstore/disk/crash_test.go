@@ -159,7 +159,7 @@ func write(t *testing.T, files map[string][]byte) *vfs.MemFS {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if _, err := f.Write(b); err != nil {
+		if _, err := f.Write(append([]byte(nil), b...)); err != nil { // under -race, MemFS overwrites its input
 			t.Fatal(err)
 		}
 		if err := f.Close(); err != nil {
