@@ -119,7 +119,7 @@ func killUnderLoad(t *testing.T, c *cluster, rounds int, victims func() []*serve
 	p50, worst := quantile(all, 0.5), quantile(all, 1)
 	figure(t, "kill to first grant per affected shard: p50 %v, worst %v of %d in %d kills; %d pairs meanwhile",
 		p50.Round(time.Millisecond), worst.Round(time.Millisecond), len(all), rounds, l.pairs.Load())
-	if len(all) < 4*rounds {
+	if 4*len(all) < len(names)*rounds { // a quarter of the shards per kill
 		t.Errorf("%d kills hit only %d leaders", rounds, len(all))
 	}
 	if *long && (p50 > killMedianMax || worst > killWorstMax) {

@@ -104,6 +104,9 @@ func (p *process) ended(t *testing.T, within time.Duration) int {
 	case p.err == nil:
 		return 0
 	case errors.As(p.err, &exit):
+		if s, ok := exit.Sys().(syscall.WaitStatus); ok && s.Signal() == syscall.SIGINT {
+			return 130 // as a shell reports it
+		}
 		return exit.ExitCode()
 	}
 	t.Fatalf("%s: %v", p.name, p.err)
