@@ -59,6 +59,8 @@ type conn struct {
 	cc       *grpc.ClientConn
 	users    int
 	stale    bool
+	// abandoned is set if its last user gave up before the handshake completed.
+	abandoned bool
 }
 
 // is reports whether c exists and is in the given state.
@@ -75,6 +77,8 @@ func (p *pool) options() []grpc.DialOption {
 		grpc.WithConnectParams(grpc.ConnectParams{MinConnectTimeout: 20 * time.Second,
 			Backoff: backoff.Config{BaseDelay: 25 * time.Millisecond, Multiplier: 1.6, Jitter: 0.2, MaxDelay: time.Second}}),
 		grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: 30 * time.Second, Timeout: 10 * time.Second}),
+		// After a failover, unused connections would otherwise stay open or keep redialing.
+		grpc.WithIdleTimeout(30 * time.Second),
 		grpc.WithDisableServiceConfig(),
 		// Static: else gRPC pings about each time that something comes, to estimate what
 		// the connection carries.
@@ -108,6 +112,8 @@ func (p *pool) get(endpoint int, fresh bool) (*conn, error) {
 	case fresh && (*cur).is(connectivity.Connecting) && !(*slow).is(connectivity.Connecting):
 		p.retire(slow)
 		*cur, *slow = nil, *cur
+	case (*cur).is(connectivity.Ready) && (*cur).abandoned:
+		// It is as good as new. Replacing it would make slow handshakes cause more handshakes.
 	case fresh:
 		p.retire(cur)
 	}
@@ -124,6 +130,7 @@ func (p *pool) get(endpoint int, fresh bool) (*conn, error) {
 		c.cc.ResetConnectBackoff()
 	}
 	c.users++
+	c.abandoned = false
 	return c, nil
 }
 
@@ -151,6 +158,7 @@ func (p *pool) put(c *conn, err error) {
 		p.retire(&p.conns[c.endpoint]) // the address may be outdated
 	}
 	c.users--
+	c.abandoned = !c.is(connectivity.Ready)
 	p.closeIfUnused(c)
 }
 

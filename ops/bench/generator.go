@@ -22,6 +22,8 @@ const (
 	fillTimeout = 2 * time.Minute
 	// fillBurst is the number of long-lived locks that one client requests in a row, as an instance does at startup.
 	fillBurst = 64
+	// connectInterval paces the handshakes of one process, which stands in for many machines.
+	connectInterval = 4 * time.Millisecond
 	// failureBackoff keeps a closed-loop worker from spinning on an immediate error.
 	failureBackoff = 10 * time.Millisecond
 	// heldSample is the number of long-lived grants checked for each progress report.
@@ -55,6 +57,7 @@ func (g *generator) connect(ctx context.Context) error {
 			return err
 		}
 		g.clients = append(g.clients, c)
+		sleep(ctx, connectInterval)
 	}
 	return nil
 }

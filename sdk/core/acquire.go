@@ -63,7 +63,7 @@ func (s *Session) passDone() {
 
 // ask sends the acquire; without a stream it waits for one.
 func (s *Session) ask(a *acquire, now Time, out *Output) {
-	if !s.ready() {
+	if s.dialNow(); !s.ready() {
 		return
 	}
 	if a.firstSent == 0 {
@@ -157,7 +157,7 @@ func (s *Session) abandon(a *acquire, out *Output) {
 }
 
 func (s *Session) emitCancel(a *acquire, out *Output) {
-	if s.ready() {
+	if s.dialNow(); s.ready() {
 		s.emit(out, &lockv1.SessionOp{Op: &lockv1.SessionOp_Cancel{Cancel: &lockv1.CancelOp{Seq: a.seq, Name: a.req.Name}}})
 	}
 }
@@ -180,7 +180,7 @@ func (s *Session) Release(now Time, id ID, out *Output) {
 }
 
 func (s *Session) emitRelease(a *acquire, out *Output) {
-	if s.ready() {
+	if s.dialNow(); s.ready() {
 		s.emit(out, &lockv1.SessionOp{Op: &lockv1.SessionOp_Release{Release: &lockv1.ReleaseOp{Seq: a.seq, Name: a.req.Name, Token: a.token}}})
 	}
 }

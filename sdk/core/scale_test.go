@@ -109,3 +109,18 @@ func TestOverloadRetriesFollowAdmissions(t *testing.T) {
 	r.granted(101, 7, ttl, 5, "acquire 114", "acquire 115", "granted #2")
 	r.acquire("acquire 201")
 }
+
+func TestIdleSessionDefersItsReconnect(t *testing.T) {
+	for _, release := range []bool{false, true} {
+		r := newRig(t)
+		r.holdMany(1)
+		r.s.cfg.Rand = func() uint64 { return uint64(ttl - 1) }
+		r.step(func() { r.s.Broken(r.now, r.id, nil, &r.out) })
+		if r.tick(time.Second); release {
+			r.s.Release(r.now, 1, &r.out)
+			r.tick(0, "dial 1")
+		} else {
+			r.tick(ttl/3-time.Second, "dial 1")
+		}
+	}
+}

@@ -56,6 +56,8 @@ type Session struct {
 	rejectedBy []int         // endpoints that rejected the session since the last established stream
 	rebalancer rebalancer
 	dialAt     Time
+	// dialDeferred is set while an idle session delays its reconnect.
+	dialDeferred bool
 }
 
 // New makes a session that wants a stream from now on.
@@ -166,6 +168,7 @@ func (s *Session) Close(now Time, out *Output) {
 	}
 	s.tick(now, out)
 	s.closing = true
+	s.dialNow()
 	for _, a := range s.inOrder(func(a *acquire) bool { return a.id != 0 }) {
 		s.dismiss(a, Loss{Reason: LostClosed}, nil, out)
 	}

@@ -107,6 +107,7 @@ func (s *Session) tickStreams(now Time, out *Output) {
 // dial fills in d.Stream and d.Alive and starts the attempt.
 func (s *Session) dial(d Dial, now Time, out *Output) {
 	s.lastStream++
+	s.dialDeferred = false
 	d.Stream, d.Alive = s.lastStream, s.cur != nil
 	s.next = &stream{id: d.Stream, endpoint: d.Endpoint, dialledAt: now, until: now + s.dialPatience(),
 		alive: d.Alive, rebalance: d.Rebalance}
@@ -284,9 +285,31 @@ func (s *Session) lose(f *lockv1.Failure, now Time, out *Output) {
 	}
 	if c.established {
 		s.dialAt = now + s.jitter(10*time.Millisecond)
+		// All clients of a failed gateway reconnect at once. An idle one needs no stream
+		// before its next renewal, which spreads their handshakes over a renewal interval.
+		if s.dialDeferred = s.idle(); s.dialDeferred {
+			s.dialAt = max(s.dialAt, min(s.renewAt, now+s.jitter(s.ttl)))
+		}
 		return
 	}
 	s.dialFailed(now)
+}
+
+// idle reports whether the session only has holds, and the last renewal covered them all.
+func (s *Session) idle() bool {
+	for _, a := range s.bySeq {
+		if a.phase != phaseHeld || s.lease(a) < s.lastRenewAt()+s.ttl {
+			return false
+		}
+	}
+	return !s.closing
+}
+
+// dialNow ends the delay of a reconnect, because an operation needs the stream.
+func (s *Session) dialNow() {
+	if s.dialDeferred {
+		s.dialAt, s.dialDeferred = 0, false
+	}
 }
 
 // fatal: no gateway will ever take this session.
