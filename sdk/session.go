@@ -147,9 +147,9 @@ func (s *Session) cover(r core.Registration) *cover {
 	return c
 }
 
-// arm makes the timer fire at the latest then.
+// arm sets the timer. Postponing it after an acknowledgement saves a wakeup per renewal.
 func (s *Session) arm(wake, now core.Time) {
-	if s.armed != 0 && s.armed <= wake {
+	if s.armed == wake {
 		return
 	}
 	s.armed = wake

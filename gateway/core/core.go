@@ -64,6 +64,8 @@ type node struct {
 	minTrip   Time // the smallest trip on this stream, which excludes queueing
 	outAt     int  // where in Output.Nodes
 	beat      timer
+
+	congestion congestion
 }
 
 // New returns a Core that knows no map and no node.

@@ -251,7 +251,7 @@ func (b *heartbeats) forward(st *stream, now Time, out *Output) {
 			continue
 		}
 		if t.node == n.id && t.term == sh.term && t.sentAt >= n.upAt {
-			if now-t.sentAt < n.patience(renewRetry)<<t.retries {
+			if now-t.sentAt < n.patience(max(renewRetry, min(st.sess.ttl/8, 2*time.Second)))<<t.retries {
 				continue
 			}
 			t.retries++

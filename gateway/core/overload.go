@@ -9,14 +9,14 @@ import (
 )
 
 const (
-	// targetLatency is the command latency, beyond network time, above which a shard counts as slow.
+	// targetLatency is the command latency, beyond network time, above which a response counts as slow.
 	targetLatency = 200 * time.Millisecond
 	// minInFlight is the number of unanswered requests below which a gateway rejects
 	// no acquire: latency at low concurrency is not caused by its queueing.
 	minInFlight = 256
 )
 
-// congestion detects a standing queue on the path to one shard. As in CoDel
+// congestion detects a standing queue on the path to one node. As in CoDel
 // (RFC 8289), latency must stay above the target for a whole interval, so a burst
 // or a single slow sync is not overload. Neither is a leader that stops responding.
 type congestion struct {
@@ -36,19 +36,23 @@ func (q *congestion) standing(now Time) bool {
 	return q.last-q.first >= targetLatency && now-q.last <= q.latency
 }
 
-// shed returns the rejection of a new acquire if the name's shard is overloaded, or nil.
+// shed returns the rejection of a new acquire if the leader of the name's shard is overloaded, or nil.
 func (c *Core) shed(name string, now Time) *lockv1.Failure {
 	if len(c.byID)-c.waiting < minInFlight || c.router == nil {
 		return nil
 	}
 	id, _ := c.router.Route(name)
 	s := c.shards[id]
-	if s == nil || !s.congestion.standing(now) {
+	if s == nil {
+		return nil
+	}
+	n := c.nodes[s.leader]
+	if n == nil || !n.congestion.standing(now) {
 		return nil
 	}
 	s.shedding = true
 	f := fail(codes.ResourceExhausted, ReasonOverloaded, "", "", fmt.Sprintf("shard %d is overloaded; retry later", id))
-	f.Detail.Shard, f.Detail.RetryAfterMs = uint32(id), millis(min(s.congestion.latency, time.Second))
+	f.Detail.Shard, f.Detail.RetryAfterMs = uint32(id), millis(min(n.congestion.latency, time.Second))
 	return f
 }
 

@@ -31,8 +31,7 @@ type shardState struct {
 	asking  *request // the question that is out; it may be over
 	unblock timer
 
-	congestion congestion
-	shedding   bool // an acquire was rejected since the last request was sent
+	shedding bool // an acquire was rejected since the last request was sent
 
 	resting resting
 	near    bool // in the region of this gateway
@@ -334,9 +333,9 @@ func (c *Core) response(n *node, resp *nodev1.Response, now Time, out *Output) {
 	if _, command := r.owner.(*op); (command || r.pb.GetRegister() != nil) && !r.waits {
 		latency := now - r.sent
 		if latency > targetLatency+2*n.minTrip || reason(resp.Failure) == ReasonOverloaded {
-			s.congestion.slow(max(latency, targetLatency), now)
+			n.congestion.slow(max(latency, targetLatency), now)
 		} else if r.pb.GetAcquire() != nil && resp.Failure == nil { // other commands may overtake the queue
-			s.congestion = congestion{}
+			n.congestion = congestion{}
 		}
 	}
 	if f := resp.Failure; f != nil && s != nil {

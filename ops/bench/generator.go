@@ -120,7 +120,7 @@ func (g *generator) fill(ctx context.Context) {
 func (g *generator) hold(ctx context.Context) bool {
 	ctx, cancel := context.WithTimeout(ctx, fillTimeout)
 	defer cancel()
-	c, name := g.fresh(min(max(g.Locks/g.Clients/8, 1), fillBurst))
+	c, name := g.fresh(min(max(g.Locks/g.Clients, 1), fillBurst))
 	start := time.Now()
 	grant, err := c.Lock(ctx, name)
 	latency := time.Since(start)

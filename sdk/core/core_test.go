@@ -123,7 +123,7 @@ func TestLeaseCountsFromSending(t *testing.T) {
 	sent := r.now
 	r.acquire("acquire 1")
 	r.now += 2 * time.Second // the answer takes long
-	r.granted(1, 7, 8*time.Second, 5, "renew 2", "granted #1")
+	r.granted(1, 7, 8*time.Second, 5, "granted #1")
 	a := r.s.bySeq[1]
 	margin := 210*time.Millisecond + 50*time.Millisecond
 	if got := r.s.deadline(a); got != sent+8*time.Second-margin {

@@ -150,7 +150,7 @@ func (s *Session) granted(g *lockv1.GrantedEvent, now Time, out *Output) {
 	if a.phase == phaseBacked {
 		s.renewBy(now)
 	} else if !s.shards[g.Shard].listed {
-		s.renewBy(s.lease(a) - s.ttl*3/5) // no renewal in flight extends this lease
+		s.renewBy(s.lease(a) - s.ttl/2) // no renewal in flight extends this lease
 	}
 }
 
