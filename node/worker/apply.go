@@ -58,7 +58,13 @@ func (r *replica) applyEntry(e *raftpb.Entry) error {
 	if e.GetIndex() == r.firstOwn && e.GetTerm() == r.term {
 		r.becomeReady()
 	}
-	p, mine := r.takeProposal(e)
+	// A leader that is deposed before it is ready has no lease table to respond from,
+	// although its proposals may apply in the same step. They fail as OUTCOME_UNKNOWN.
+	var p proposal
+	var mine bool
+	if r.ready {
+		p, mine = r.takeProposal(e)
+	}
 	if mine {
 		if slices.ContainsFunc(out.Events, func(ev shard.Event) bool { return ev.Kind == shard.EventGranted }) {
 			r.turns.applied(r.w.now, p.at, r.tally.Commands, r.w.counters.AppliedCommands)

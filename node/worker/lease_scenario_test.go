@@ -274,3 +274,24 @@ func TestRestoredFileSurvivesCrash(t *testing.T) {
 	}
 	s.checkReplicas()
 }
+
+// TestDeposedBeforeReady checks a leader that learns in one step of its successor and of
+// the commit of its own proposals.
+func TestDeposedBeforeReady(t *testing.T) {
+	s := newSim(t, 28, 3, 1)
+	n := s.waitLeader(1)
+	c := s.client(1, 60_000)
+	n.syncTime = 50 * milli
+	id := s.send(n, c.stream, 1, c.acquireReq(1, "x", 0))
+	s.run(10 * milli)
+	r := n.w.byShard[1]
+	r.ready, r.leases = false, nil // as if the first entry of its term had not applied
+	s.run(200 * milli)
+	n.pause()
+	s.run(5 * second)
+	n.resume()
+	s.run(second)
+	if rs := s.responses[id]; len(rs) != 1 || rs[0].GetFailure().GetDetail().GetReason() != ReasonOutcomeUnknown {
+		t.Fatalf("responses: %v", rs)
+	}
+}

@@ -167,3 +167,48 @@ func (w *World) outlived() bool {
 	})
 	return true
 }
+
+// idleAcquire lets a registration become idle and then acquires in it. While the acquire
+// is in flight, a leader transfer starts or the client dies.
+func (w *World) idleAcquire() bool {
+	cs, name, other := w.cast(2), w.freshName(), w.freshName()
+	id := w.shardOf(name)
+	if len(cs) < 2 || w.shardOf(other) == id {
+		return false
+	}
+	c, rival, ttl, dies := cs[0], cs[1], cs[0].Session.core.TTL(), w.rng.IntN(3) == 0
+	c.play(6 * ttl)
+	var onProposal func(polls int)
+	onProposal = func(polls int) {
+		l := w.leader(id)
+		if l == nil || w.storm == nil || polls == 0 {
+			return
+		}
+		if st, _ := l.loopOf(id).w.Status(id); st.Pending == 0 {
+			w.after(200*us, func() { onProposal(polls - 1) })
+		} else if !dies {
+			w.transfer(l, id, w.someHost(id).id)
+		} else if !c.dead && !c.p.paused {
+			c.Kill(false)
+		}
+	}
+	w.ask(c, name, ms, func(*Grant) {
+		w.ask(c, other, ms, nil) // a session keeps renewing the registration that it used last
+		w.after(2*ttl, func() {
+			if w.storm == nil {
+				return
+			}
+			w.ask(c, name, ttl, func(*Grant) {
+				w.ask(rival, name, 200*ms, nil)
+				w.after(us, func() {
+					if w.storm != nil && !c.dead && !c.p.paused {
+						c.p.pause(false)
+						w.stay(ttl/2, c.p.resume)
+					}
+				})
+			})
+			onProposal(500)
+		})
+	})
+	return true
+}

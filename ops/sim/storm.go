@@ -74,6 +74,7 @@ const (
 	FaultPinDriver     // the driver dies while names go home
 	FaultNewRegion     // a region without shards joins
 	FaultOutlived      // a wait goes to another shard, and its session expires in the old one
+	FaultIdleAcquire   // an acquire in an idle registration races with a transfer or the client's death
 	faults
 
 	// nearFaults are those that one region has, too.
@@ -89,7 +90,7 @@ var faultNames = [faults]string{"crash", "crash within a step", "host lost witho
 	"split shard", "merged shards", "isolated name", "handoff called off", "lost, late or doubled step of a handoff", "trouble while names are frozen",
 	"region cut off", "region cut off one way", "regions without a majority of the meta shard", "slow and lossy way between regions",
 	"pin changed in a region", "driver's death while names change their region", "new region",
-	"wait that outlives its registration"}
+	"wait that outlives its registration", "acquire in an idle registration"}
 
 func (f Fault) String() string { return faultNames[f] }
 
@@ -496,6 +497,10 @@ func (w *World) inject(f Fault) {
 		}
 	case FaultRegionCut, FaultRegionDeaf, FaultNoMeta, FaultFarLink, FaultPin, FaultPinDriver, FaultNewRegion:
 		if w.cfg.Regions == 1 || !w.regional(f) {
+			return
+		}
+	case FaultIdleAcquire:
+		if !w.idleAcquire() {
 			return
 		}
 	case FaultOutlived:

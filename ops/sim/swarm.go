@@ -125,6 +125,9 @@ func Swarm(seed uint64) Config {
 			c.Storm.Weights[more.IntN(int(nearFaults))] += 0.1
 		}
 	}
+	if idle := rand.New(rand.NewPCG(seed, 0x69646c65)); c.Shards > 1 && idle.IntN(8) == 0 {
+		c.Storm.Weights[FaultIdleAcquire] = 2
+	}
 	if small := rand.New(rand.NewPCG(seed, 0x73746570)); small.IntN(4) == 0 {
 		c.Limits.StepRequests = 1 + small.IntN(4) // requests queue, overtake each other and are shed
 	}
