@@ -83,8 +83,8 @@ func TestEveryPromiseHasItsProof(t *testing.T) {
 			t.Errorf("ARCHITECTURE.md's promise %s names no test and no check of ops/checker that exists, nor is it pending", m[1])
 		}
 	}
-	if len(rows) != 10 {
-		t.Errorf("ARCHITECTURE.md has %d promises, want P1 to P10", len(rows))
+	if len(rows) != 11 {
+		t.Errorf("ARCHITECTURE.md has %d promises, want P1 to P11", len(rows))
 	}
 }
 
