@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"math/rand/v2"
 	"net"
 	"os"
 	"strconv"
@@ -69,6 +70,7 @@ type Config struct {
 	// DialOptions are added to each connection's.
 	DialOptions []grpc.DialOption
 
+	rand   func() uint64                                            // tests
 	clock  func() time.Duration                                     // tests
 	lookup func(ctx context.Context, host string) ([]string, error) // tests
 }
@@ -110,6 +112,9 @@ func (c Config) WithDefaults() Config {
 	}
 	if c.Logger == nil {
 		c.Logger = slog.New(slog.DiscardHandler)
+	}
+	if c.rand == nil {
+		c.rand = rand.Uint64
 	}
 	if c.clock == nil {
 		c.clock = bootClock

@@ -15,7 +15,11 @@ import (
 func TestDeadlineFollowsTheHold(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := newBed(t, "g1:1")
-		a := b.client("a", nil, "g1:1")
+		// No jitter: a renewal that falls into a freeze does not cover the frozen hold.
+		a, err := Open(t.Context(), b.config(Config{Endpoints: []string{"g1:1"}, Owner: "a", rand: func() uint64 { return 0 }}))
+		if err != nil {
+			t.Fatal(err)
+		}
 		g, err := a.Lock(t.Context(), "job")
 		must(t, g, err)
 		stays, err := a.Lock(t.Context(), "jab") // of the same shard

@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
-	"math/rand/v2"
 	"sync"
 	"time"
 
@@ -73,7 +72,7 @@ func newSession(c *Client, ns string, ttl time.Duration) *Session {
 	s := &Session{c: c, ns: ns, clock: c.cfg.clock, grants: map[core.ID]*Grant{}, covers: map[core.Registration]*cover{},
 		open: map[core.StreamID]*stream{}, done: make(chan struct{})}
 	s.core = core.New(core.Config{Client: c.cfg.Owner, TTL: ttl, DriftPPM: c.cfg.DriftPPM, Endpoints: len(c.cfg.Endpoints),
-		RetryBase: c.cfg.Retry.Base, RetryMax: c.cfg.Retry.Max, Rand: rand.Uint64}, s.clock())
+		RetryBase: c.cfg.Retry.Base, RetryMax: c.cfg.Retry.Max, Rand: c.cfg.rand}, s.clock())
 	s.do(func(c *core.Session, now core.Time, out *core.Output) { c.Tick(now, out) })
 	return s
 }
