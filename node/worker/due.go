@@ -41,7 +41,9 @@ func (r *replica) checkLeases() {
 			r.leases.Forget(reg)
 			continue
 		}
-		if !v.NeedsLease() && r.leases.Len() < maxIdleRegistrations {
+		// The source of a recent migration expires even if it is empty: that tells a client
+		// that missed the migration that its waits may have lost their positions.
+		if !v.NeedsLease() && r.leases.Len() < maxIdleRegistrations && len(r.m.MovedTo(reg)) == 0 {
 			r.leases.Suspend(reg)
 			continue
 		}

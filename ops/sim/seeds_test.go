@@ -152,7 +152,7 @@ func TestSeeds(t *testing.T) {
 // regressionSeeds lists every seed that has failed. A seed's schedule changes with the code under test, so a
 // fix also needs a test of its own.
 var regressionSeeds = []uint64{
-	2026000387,
+	2026000387, 2026201628,
 	375, 788, 1071, 20000359, 20005619, 40000562, 70001745, 80000919, 90001661, 90009594, 100005839, 200007946,
 	840000567, 1500008581, 1700002231, 469728222578, 576938354282, 949327246468,
 }
