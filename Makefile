@@ -27,10 +27,10 @@ E2E_TIMEOUT := 20m
 FUZZTIME := 20s
 # Packages without concurrency of their own (TestPurePackages sees to that, or they
 # are single-threaded tests), for which the race detector would cost minutes; and
-# ops/crash, whose nodes run under it in node/host.
-SERIAL := ./gateway/core ./node/worker ./ops/checker ./ops/crash ./placement/simulator ./sdk/core ./sdk/fence
+# ops/test/crash, whose nodes run under it in node/host.
+SERIAL := ./gateway/core ./node/worker ./ops/test/checker ./ops/test/crash ./ops/test/placementsim ./sdk/core ./sdk/fence
 # The race detector is not for those, nor for checks of the tree and real processes.
-APART := /ops/(lint|e2e|chaos|demo|sim|wan)$$|$(subst $() ,|,$(patsubst ./%,/%$$,$(SERIAL)))
+APART := /ops/(demo|test/(lint|e2e|chaos|sim|wan))$$|$(subst $() ,|,$(patsubst ./%,/%$$,$(SERIAL)))
 # Length of the storm of `make chaos`.
 DURATION := 5m
 # `make test` simulates this many seeds, from 0, on the CPU time that the end-to-end tests leave idle.
@@ -64,14 +64,14 @@ demo: build ## Freeze a lock holder, let another take over, and watch the fence 
 .PHONY: test
 test: deps tools build ## Check everything: house rules, unit tests with -race, end-to-end with real processes
 	( units=$$(go list ./... | grep -vE '$(APART)'); failed=0; \
-	  go test -json -count=1 -timeout $(UNIT_TIMEOUT) ./ops/lint > $(BIN)/lint.json & lint=$$!; \
+	  go test -json -count=1 -timeout $(UNIT_TIMEOUT) ./ops/test/lint > $(BIN)/lint.json & lint=$$!; \
 	  go test -json -timeout $(UNIT_TIMEOUT) $(SERIAL) || failed=1; \
 	  $(subst go test,go test -json,$(RACE)) -timeout $(UNIT_TIMEOUT) -p 3 $$units || failed=1; \
 	  wait $$lint || failed=1; cat $(BIN)/lint.json; \
-	  nice -n 19 go test -json -count=1 -timeout 20m -skip '^TestScale' ./ops/sim -args -seeds $(TEST_SEEDS) > $(BIN)/sim.json & sim=$$!; \
-	  MORTISE_BIN=$(CURDIR)/bin/mortise go test -json -count=1 -timeout $(E2E_TIMEOUT) -p 2 -parallel 4 -skip '^TestFleet' ./ops/e2e ./ops/chaos ./ops/wan || failed=1; \
+	  nice -n 19 go test -json -count=1 -timeout 20m -skip '^TestScale' ./ops/test/sim -args -seeds $(TEST_SEEDS) > $(BIN)/sim.json & sim=$$!; \
+	  MORTISE_BIN=$(CURDIR)/bin/mortise go test -json -count=1 -timeout $(E2E_TIMEOUT) -p 2 -parallel 4 -skip '^TestFleet' ./ops/test/e2e ./ops/test/chaos ./ops/test/wan || failed=1; \
 	  wait $$sim || failed=1; cat $(BIN)/sim.json; \
-	  exit $$failed ) | go run ./ops/testreport
+	  exit $$failed ) | go run ./ops/test/report
 
 .PHONY: unit
 unit: ## Unit tests only, with -race where there is concurrency
@@ -80,15 +80,15 @@ unit: ## Unit tests only, with -race where there is concurrency
 
 .PHONY: e2e
 e2e: build ## End-to-end tests only, with real processes; ARGS=-long runs the long forms
-	MORTISE_BIN=$(CURDIR)/bin/mortise go test -count=1 -v -timeout 180m ./ops/e2e -args $(ARGS)
+	MORTISE_BIN=$(CURDIR)/bin/mortise go test -count=1 -v -timeout 180m ./ops/test/e2e -args $(ARGS)
 
 .PHONY: lint
 lint: tools ## House rules, vet, staticcheck, gofmt, go mod tidy, buf, generated code, documents
-	go test -count=1 ./ops/lint
+	go test -count=1 ./ops/test/lint
 
 .PHONY: generate
 generate: tools ## Regenerate the code that comes from proto/ and from go:generate lines
-	buf generate
+	cd proto && buf generate
 	go generate ./...
 
 .PHONY: fmt
@@ -111,7 +111,7 @@ JOBS := $(shell nproc)
 .PHONY: sim
 sim: ## Live through SEEDS (1000) runs of a simulated cluster with faults, from seed FIRST (random), in JOBS processes
 	@mkdir -p $(BIN)
-	@go test -c -o $(BIN)/sim.test ./ops/sim
+	@go test -c -o $(BIN)/sim.test ./ops/test/sim
 	@per=$$(( ($(SEEDS) + $(JOBS) - 1) / $(JOBS) )); left=$(SEEDS); first=$(FIRST); failed=0; pids=; \
 	while [ $$left -gt 0 ]; do n=$$(( left < per ? left : per )); \
 	  GOMAXPROCS=1 $(BIN)/sim.test -test.run '^TestSeeds$$' -test.timeout 0 -seeds $$n -first $$first & \
@@ -120,23 +120,23 @@ sim: ## Live through SEEDS (1000) runs of a simulated cluster with faults, from 
 
 .PHONY: chaos
 chaos: build ## Break a cluster of real processes in network namespaces for DURATION (5m) and judge its clients' history (needs root)
-	MORTISE_BIN=$(CURDIR)/bin/mortise go test -count=1 -v -timeout 0 ./ops/chaos -args -seed 0 -duration $(DURATION) $(ARGS)
+	MORTISE_BIN=$(CURDIR)/bin/mortise go test -count=1 -v -timeout 0 ./ops/test/chaos -args -seed 0 -duration $(DURATION) $(ARGS)
 
 .PHONY: sim-mutants
 sim-mutants: ## Switch known bugs on, one at a time (MUTANT: names that contain it): the simulator must find each within 2,000 seeds
-	go test -tags mutants ./ops/sim -v -count=1 -timeout 0 -run '^TestMutants$$' -args -mutant '$(MUTANT)'
+	go test -tags mutants ./ops/test/sim -v -count=1 -timeout 0 -run '^TestMutants$$' -args -mutant '$(MUTANT)'
 
 .PHONY: placement-sim
 placement-sim: ## Compare the planners with doing nothing and with greed, on modelled clusters of 10 to 498 nodes, and time a planning pass
-	go test ./placement/simulator -count=1 -v -timeout 0 -run '^$$' -bench '^Benchmark(Policies|Pass)$$'
+	go test ./ops/test/placementsim -count=1 -v -timeout 0 -run '^$$' -bench '^Benchmark(Policies|Pass)$$'
 
 .PHONY: fleet
 fleet: build ## Run the fleet scenarios whose names begin with RUN (all) on real processes; for ARGS see docs/scale.md
-	MORTISE_BIN=$(CURDIR)/bin/mortise go test -count=1 -v -timeout 0 ./ops/e2e -run '^TestFleet$(RUN)' -args -fleet $(ARGS)
+	MORTISE_BIN=$(CURDIR)/bin/mortise go test -count=1 -v -timeout 0 ./ops/test/e2e -run '^TestFleet$(RUN)' -args -fleet $(ARGS)
 
 .PHONY: sim-scale
 sim-scale: ## Run the simulated scale scenarios whose names begin with RUN (all); for ARGS see docs/scale.md
-	go test -count=1 -v -timeout 0 ./ops/sim -run '^TestScale$(RUN)' -args -scale $(ARGS)
+	go test -count=1 -v -timeout 0 ./ops/test/sim -run '^TestScale$(RUN)' -args -scale $(ARGS)
 
 .PHONY: bench
 bench: build ## Load an endpoint (ENDPOINTS, default 127.0.0.1:7420) and print pairs/s and latencies; ARGS are passed on
@@ -145,14 +145,14 @@ bench: build ## Load an endpoint (ENDPOINTS, default 127.0.0.1:7420) and print p
 .PHONY: tools
 tools: $(BIN)/.tools $(BIN)/.buf ## Build the pinned tools into .cache/bin
 
-$(BIN)/.tools: tools/go.mod tools/go.sum
+$(BIN)/.tools: ops/tools/go.mod ops/tools/go.sum
 	@mkdir -p $(BIN)
-	cd tools && GOBIN=$(BIN) go install tool
+	cd ops/tools && GOBIN=$(BIN) go install tool
 	@touch $@
 
-$(BIN)/.buf: tools/buf/go.mod tools/buf/go.sum
+$(BIN)/.buf: ops/tools/buf/go.mod ops/tools/buf/go.sum
 	@mkdir -p $(BIN)
-	cd tools/buf && GOBIN=$(BIN) go install tool
+	cd ops/tools/buf && GOBIN=$(BIN) go install tool
 	@touch $@
 
 # PostgreSQL is for the tests of sdk/fence; the race detector needs a C

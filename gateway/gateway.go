@@ -35,7 +35,7 @@ type Config struct {
 	// cluster. Required.
 	ClusterKey []byte
 	// KeyCheck is what nodes with the same key say of it (see KeyCheck of
-	// ops/config); "" compares nothing.
+	// ops/internal/config); "" compares nothing.
 	KeyCheck string
 	// Seeds are internal addresses (host:port) of nodes, to learn the map
 	// from. At least one, unless MapPath holds a map.

@@ -10,7 +10,7 @@ import (
 
 // TestWaitMovesToAFullDisk: an acquire waits, and its name moves to a shard whose leader's
 // disk is nearly full. The session has something there now, so it is registered, and the
-// acquire is refused only when it waits no more (seed 949327246468 of ops/sim).
+// acquire is refused only when it waits no more (seed 949327246468 of ops/test/sim).
 func TestWaitMovesToAFullDisk(t *testing.T) {
 	for _, by := range []string{"stream", "unary", "unary, named"} {
 		w := newSim(14, 2, 3)

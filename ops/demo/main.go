@@ -25,7 +25,7 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/mortise-lock/mortise/ops/loopback"
+	"github.com/mortise-lock/mortise/ops/internal/loopback"
 	mortise "github.com/mortise-lock/mortise/sdk"
 	"github.com/mortise-lock/mortise/sdk/fence"
 

@@ -11,7 +11,7 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/mortise-lock/mortise/ops/cli"
+	"github.com/mortise-lock/mortise/ops/internal/cli"
 )
 
 // codes are the exit codes of mortise help exit-codes. Only this file ends the

@@ -2,7 +2,7 @@
 // renew, what to send again after a reconnect, how long each lease can be
 // believed, when a hold is lost, when to try another gateway.
 //
-// It is exported for the simulator (ops/sim); no compatibility promise.
+// It is exported for the simulator (ops/test/sim); no compatibility promise.
 //
 // It is a function of its inputs and of the time that comes with each: no
 // clock, no goroutine, no I/O; randomness is handed in. Every method takes the

@@ -1,9 +1,0 @@
-# Local plugins, built from tools/go.mod, so that generating needs no network.
-version: v2
-plugins:
-  - local: protoc-gen-go
-    out: proto
-    opt: paths=source_relative
-  - local: protoc-gen-go-grpc
-    out: proto
-    opt: paths=source_relative

@@ -1,0 +1,125 @@
+package e2e
+
+import (
+	"bytes"
+	"encoding/json"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/mortise-lock/mortise/ops/internal/bench"
+)
+
+// awaitHolds waits until the shard leaders count exactly want holds and no waits.
+func (c *cluster) awaitHolds(t *testing.T, want int) {
+	t.Helper()
+	eventually(t, time.Minute, fmt.Sprintf("the servers to count %d holds", want), func() error {
+		st := c.status()
+		var leaders, holds, waits int
+		for _, n := range st.Nodes {
+			for _, r := range n.Replicas {
+				if r.Role == "LEADER" {
+					leaders, holds, waits = leaders+1, holds+int(r.Holds), waits+int(r.Waits)
+				}
+			}
+		}
+		if leaders == len(st.Map.Shards) && holds == want && waits == 0 {
+			return nil
+		}
+		time.Sleep(100 * time.Millisecond) // a status request visits every replica
+		return fmt.Errorf("%d holds, %d waits, %d leaders for %d shards", holds, waits, leaders, len(st.Map.Shards))
+	})
+}
+
+type benchCommand struct {
+	*process
+	stdout bytes.Buffer
+}
+
+type benchOutput struct {
+	Phases          []bench.Result
+	Lost, Elections int
+}
+
+// startBench runs `mortise bench`. The default TTL is so long that only a clean shutdown frees its locks in time.
+func startBench(t *testing.T, c *cluster, args string) *benchCommand {
+	b := &benchCommand{}
+	command, flags, _ := strings.Cut(args, " ")
+	line := fmt.Sprintf("bench %s --clients 5 --processes 2 --ttl 5m --request-timeout 1m -o json --endpoints %s %s",
+		command, c.grpc, flags)
+	cmd := exec.Command(binary, strings.Fields(line)...)
+	cmd.Stdout = &b.stdout
+	b.process = start(t, "mortise bench", cmd)
+	return b
+}
+
+func (b *benchCommand) wait(t *testing.T, wantStatus int) (out benchOutput) {
+	t.Helper()
+	if status := b.ended(t, 2*time.Minute); status != wantStatus {
+		t.Fatalf("exit status %d, want %d: %s", status, wantStatus, &b.stdout)
+	}
+	if err := json.Unmarshal(b.stdout.Bytes(), &out); err != nil {
+		t.Fatal(err)
+	}
+	return out
+}
+
+func TestBench(t *testing.T) {
+	mostlyWaits(t)
+	c := startServers(t, 1)
+	run := func(name string, test func(*testing.T)) {
+		t.Run(name, func(t *testing.T) {
+			test(t)
+			c.awaitHolds(t, 0)
+		})
+	}
+	run("Fleet", func(t *testing.T) {
+		dir := t.TempDir()
+		out := startBench(t, c, "fleet --locks 101 --rate 50 --duration 500ms --profile-dir "+dir).wait(t, 0)
+		fill, pairs := out.Phases[0], out.Phases[1]
+		if fill.Completed != 101 || pairs.Held != 101 || pairs.Completed != 25 || pairs.Acquire.P50 == 0 {
+			t.Errorf("got %+v, want 101 locks and 25 pairs", out)
+		}
+		for _, name := range []string{"load0-fill.heap.pprof", "load1-pairs.cpu.pprof"} {
+			if b, err := os.ReadFile(filepath.Join(dir, name)); len(b) == 0 {
+				t.Errorf("%s is empty: %v", name, err)
+			}
+		}
+	})
+	run("ContendedPairs", func(t *testing.T) {
+		r := startBench(t, c, "pairs --workers 3 --names 0 --warm-up 0s --duration 1s").wait(t, 0).Phases[0]
+		if r.Completed == 0 || r.Fairness < 0.33 || r.Fairness > 1 {
+			t.Errorf("%d pairs with fairness %v", r.Completed, r.Fairness)
+		}
+	})
+	run("ExcessIsDropped", func(t *testing.T) {
+		r := startBench(t, c, "fleet --locks 0 --rate 1000000 --duration 100ms --max-pending 2").wait(t, 1).Phases[0]
+		if r.Offered != 100_000 || r.Dropped == 0 || r.Completed+r.Dropped != r.Offered {
+			t.Errorf("got %+v, want 100000 pairs, each completed or dropped", r.Counts)
+		}
+	})
+	run("ParentKilled", func(t *testing.T) {
+		b := startBench(t, c, "fleet --locks 10 --rate 0")
+		c.awaitHolds(t, 10)
+		b.kill()
+	})
+	run("LossesAndElections", func(t *testing.T) {
+		b := startBench(t, c, "fleet --locks 10 --rate 0 --ttl 4s")
+		b.waitLog(t, `pairs \d+s`, time.Minute)
+		c.kill(c.servers...)
+		b.waitLog(t, `pairs .*; 0 held`, time.Minute)
+		c.restart(c.servers...)
+		shards := len(c.leaders())
+		if err := syscall.Kill(b.pid, syscall.SIGINT); err != nil {
+			t.Fatal(err)
+		}
+		if out := b.wait(t, 130); out.Lost != 10 || out.Elections < shards {
+			t.Errorf("%d locks lost and %d elections, want 10 and at least %d", out.Lost, out.Elections, shards)
+		}
+	})
+}

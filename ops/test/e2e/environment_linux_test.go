@@ -1,0 +1,171 @@
+package e2e
+
+import (
+	"errors"
+	"fmt"
+	"net"
+	"net/http"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/mortise-lock/mortise/ops/internal/config"
+)
+
+// singleNode is a one-node cluster whose environment a test can change before starting it.
+type singleNode struct {
+	config.Config
+	*process
+	t    *testing.T
+	file string
+}
+
+func newSingleNode(t *testing.T) *singleNode {
+	mostlyWaits(t)
+	file := writeConfig(t, t.TempDir(), "n1", "z1", freeAddr(t), nil)
+	appendTo(t, file, "metrics_listen: "+freeAddr(t)+"\n")
+	return &singleNode{Config: configOf(t, file), t: t, file: file}
+}
+
+// start runs the shell command setup, then the server with the extra settings, and initializes the cluster.
+func (n *singleNode) start(setup string, settings ...string) {
+	n.t.Helper()
+	cmd := exec.Command("sh", "-ec", setup+"\n"+`exec "$@"`, "sh", binary, "server", "run", "--config", n.file)
+	for _, s := range settings {
+		cmd.Args = append(cmd.Args, "--set", s)
+	}
+	n.process = start(n.t, "n1", cmd)
+	eventually(n.t, 30*time.Second, "the server to listen", func() error {
+		_, err := httpStatus(http.MethodGet, n.MetricsListen+"/livez", "", "")
+		return err
+	})
+	eventually(n.t, 30*time.Second, "server init", func() error {
+		_, stderr, status := output(n.t, nil,
+			"server", "init", "--endpoints", n.Gateway.GRPC, "--nodes=1", "--shards=1", "--yes")
+		if status != 0 {
+			return errors.New(stderr)
+		}
+		return nil
+	})
+}
+
+// httpStatus sends a request on a new connection. With a host, it has the headers of a web page of that host.
+func httpStatus(method, url, host, body string) (int, error) {
+	r, err := http.NewRequest(method, "http://"+url, strings.NewReader(body))
+	if err != nil {
+		return 0, err
+	}
+	r.Close, r.Host = true, host
+	if host != "" && method == http.MethodPost {
+		r.Header.Set("Origin", "http://"+host)
+	}
+	resp, err := (&http.Client{Timeout: 30 * time.Second}).Do(r)
+	if err != nil {
+		return 0, err
+	}
+	return resp.StatusCode, resp.Body.Close()
+}
+
+func withHost(host, address string) string { return strings.Replace(address, "127.0.0.1", host, 1) }
+
+func TestEnvGossipListensOnNamedHostOnly(t *testing.T) {
+	n := newSingleNode(t)
+	n.start("", "gossip.listen="+withHost("localhost", n.Gossip.Listen))
+	if c, err := net.Dial("tcp", withHost("127.0.0.2", n.Gossip.Listen)); err == nil {
+		c.Close()
+		t.Error("gossip listens on all interfaces")
+	}
+}
+
+func TestEnvGossipAdvertisesHostName(t *testing.T) {
+	n := newSingleNode(t)
+	n.start("", "gossip.advertise="+withHost("localhost", n.Gossip.Listen))
+	n.waitLog(t, "gossip="+n.Gossip.Listen, time.Minute)
+}
+
+func TestEnvProxyIsIgnored(t *testing.T) {
+	n := newSingleNode(t)
+	// Only the lower-case spelling is exempt from proxying.
+	n.start("unset NO_PROXY no_proxy; export HTTPS_PROXY=http://127.0.0.1:1",
+		"advertise="+withHost("LOCALHOST", n.Listen))
+}
+
+func TestEnvBrokenStderr(t *testing.T) {
+	// Descriptor 3 is a reader that never reads.
+	const pipe = `mkfifo "$fifo"; exec 3<>"$fifo" 2>"$fifo"; `
+	for name, setup := range map[string]string{
+		"reader exited":  pipe + "exec 3<&-",
+		"reader stalled": pipe + `dd if=/dev/zero of="$fifo" oflag=nonblock 2>/dev/null || true`,
+		"disk full":      "exec 2>/dev/full",
+		"closed":         "exec 2>&-",
+	} {
+		t.Run(name, func(t *testing.T) {
+			n := newSingleNode(t)
+			n.start(fmt.Sprintf("fifo=%q; %s", filepath.Join(t.TempDir(), "fifo"), setup))
+			if err := signal(n.pid, n.file, syscall.SIGTERM); err != nil {
+				t.Fatal(err)
+			}
+			if status := n.ended(t, time.Minute); status != 0 {
+				t.Errorf("exit status %d", status)
+			}
+		})
+	}
+}
+
+func TestEnvIdleConnectionsLeaveDescriptors(t *testing.T) {
+	n := newSingleNode(t)
+	n.start("ulimit -n 256")
+	for _, address := range []string{n.Gateway.GRPC, n.Gateway.HTTP, n.MetricsListen} {
+		for range 300 {
+			c, err := net.Dial("tcp", address)
+			if err != nil {
+				t.Fatal(err)
+			}
+			defer c.Close()
+		}
+	}
+	for _, address := range []string{n.Gateway.HTTP, n.MetricsListen} {
+		if code, err := httpStatus(http.MethodGet, address+"/livez", "", ""); code != http.StatusOK {
+			t.Fatalf("probe at %s: status %d, error %v", address, code, err)
+		}
+	}
+	lock(t, open(t, "late", time.Minute, n.Gateway.GRPC), "x", time.Minute)
+	if fds, err := os.ReadDir(fmt.Sprintf("/proc/%d/fd", n.pid)); err != nil || len(fds) > 192 {
+		t.Errorf("%d of 256 descriptors are in use (error %v)", len(fds), err)
+	}
+}
+
+func TestEnvDNSRebinding(t *testing.T) {
+	n := newSingleNode(t)
+	n.start("export MORTISE_HTTP_HOSTS=locks.example")
+	lock(t, open(t, "holder", time.Minute, n.Gateway.GRPC), "x", time.Minute)
+	for _, c := range []struct{ method, url, body string }{
+		{http.MethodGet, n.Gateway.HTTP + "/v1/LockService/List", ""},
+		{http.MethodGet, n.MetricsListen + "/metrics", ""},
+		{http.MethodPost, n.Gateway.HTTP + "/v1/LockService/ForceRelease", `{"name":"x","reason":"test"}`},
+	} {
+		if code, err := httpStatus(c.method, c.url, "evil.test", c.body); code != http.StatusForbidden {
+			t.Errorf("%s with a foreign host: status %d, error %v", c.url, code, err)
+		}
+		if code, err := httpStatus(c.method, c.url, "locks.example", c.body); code != http.StatusOK {
+			t.Errorf("%s with an allowed host: status %d, error %v", c.url, code, err)
+		}
+	}
+}
+
+func TestEnvLibrariesLogThroughSlog(t *testing.T) {
+	n := newSingleNode(t)
+	n.start("", "log.level=debug", "log.format=json")
+	c, err := net.Dial("tcp", n.Gossip.Listen)
+	if err != nil {
+		t.Fatal(err)
+	}
+	c.Close()
+	for _, library := range []string{"grpc", "pebble", "memberlist"} {
+		n.waitLog(t, `"from":"`+library+`"`, 30*time.Second)
+	}
+}

@@ -1,0 +1,206 @@
+package e2e
+
+import (
+	"cmp"
+	"context"
+	"flag"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"testing"
+	"time"
+
+	"github.com/mortise-lock/mortise/ops/internal/bench"
+)
+
+var (
+	fleetFlag            = flag.Bool("fleet", false, "run the TestFleet scenarios, which need the whole machine")
+	fleetDurationFlag    = flag.Duration("duration", 0, "length of each fleet scenario's load; 0: its full length")
+	fleetScaleFlag       = flag.Float64("scale", 1, "factor for the clients, locks and rate of the fleet scenarios")
+	fleetProfilesFlag    = flag.String("profiles", "", "directory for profiles and node logs of the fleet scenarios")
+	fleetSustainableFlag = flag.Int("sustainable", 0, "pairs/s that TestFleetOverload triples; 0: search for the rate")
+)
+
+func fleetDuration(full time.Duration) time.Duration { return cmp.Or(*fleetDurationFlag, full) }
+
+func scaled(n int) int { return max(1, int(float64(n)**fleetScaleFlag)) }
+
+// fleetCluster is a cluster under the load of a bench.Fleet.
+type fleetCluster struct {
+	*cluster
+	nodes    []*server // the servers other than standalone gateways
+	profiles string    // directory; empty if profiling is off
+	cfg      bench.Config
+	fleet    *bench.Fleet
+	usage    *usageMonitor
+
+	initialElections int
+	allowedExpiries  int // registrations of clients that the test killed
+}
+
+func startFleetCluster(t *testing.T, nodes int, initArgs ...string) *fleetCluster {
+	if !*fleetFlag {
+		t.Skip("needs the whole machine: run make fleet")
+	}
+	f := &fleetCluster{cluster: &cluster{t: t, dir: t.TempDir()}}
+	t.Cleanup(f.killAll)
+	if *fleetProfilesFlag != "" {
+		f.profiles = filepath.Join(*fleetProfilesFlag, t.Name())
+		if err := os.MkdirAll(f.profiles, 0o755); err != nil {
+			t.Fatal(err)
+		}
+	}
+	gossip := make([]string, nodes)
+	for i := range gossip {
+		gossip[i] = freeAddr(t)
+	}
+	for i, addr := range gossip {
+		file := writeConfig(t, f.dir, fmt.Sprint("n", i+1), fmt.Sprint("z", i%3+1), addr, gossip)
+		pprof := freeAddr(t)
+		appendTo(t, file, "pprof_listen: "+pprof+"\n")
+		s := f.add(file, 0, nil)
+		f.run(s)
+		f.nodes = append(f.nodes, s)
+		t.Logf("%s: gRPC %s, http://%s/metrics, http://%s/debug/pprof/, log %s",
+			s.name, s.grpc, s.http, pprof, s.proc.log)
+		if f.profiles != "" {
+			collectProfiles(t, s, pprof, f.profiles)
+		}
+	}
+	f.grpc, f.http = f.nodes[0].grpc, f.nodes[0].http
+	args := append([]string{"server", "init", "--endpoints", f.grpc, "--nodes", fmt.Sprint(nodes), "--yes"},
+		initArgs...)
+	eventually(t, time.Minute, "mortise server init", func() error {
+		if out, errs, status := output(t, nil, args...); status != 0 {
+			return fmt.Errorf("exit status %d: %s%s", status, out, errs)
+		}
+		return nil
+	})
+	for _, s := range f.nodes {
+		f.waitReady(s)
+	}
+	f.initialElections = f.unplannedLeaderChanges(t)
+	return f
+}
+
+// fill starts the clients, scaled by -scale, and acquires their long-lived locks.
+func (f *fleetCluster) fill(t *testing.T, cfg bench.Config) {
+	cfg.Clients, cfg.Locks = max(cfg.Processes, scaled(cfg.Clients)), scaled(cfg.Locks)
+	cfg.Endpoints, cfg.Progress, cfg.ProfileDir = f.endpoints(), os.Stdout, f.profiles
+	var commands []*exec.Cmd
+	fleet, err := bench.Start(cfg, func() *exec.Cmd {
+		cmd := exec.Command(binary, "bench", "load-process")
+		cmd.Stderr = os.Stderr
+		commands = append(commands, cmd)
+		return cmd
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() {
+		if err := fleet.Close(); err != nil {
+			t.Error(err)
+		}
+	})
+	f.cfg, f.fleet, f.usage = cfg, fleet, monitorUsage(t, f.servers, commands)
+	r, err := fleet.Fill(t.Context())
+	f.report(t, "fill", r, err)
+	f.checkNoLoss(t, r)
+}
+
+// offer starts rate pairs per second for the duration.
+func (f *fleetCluster) offer(t *testing.T, name string, rate int, duration time.Duration) bench.Result {
+	t.Helper()
+	r, err := f.fleet.Run(t.Context(), name, bench.Load{Rate: rate, Duration: duration})
+	f.report(t, name, r, err)
+	return r
+}
+
+// offerWithFault offers load for half of the duration, during the fault, and for the other half. The second half lasts
+// at least one TTL, so that every lease that the fault interrupted has time to run out.
+func (f *fleetCluster) offerWithFault(
+	t *testing.T, name string, rate int, duration time.Duration, fault func(),
+) (r bench.Result) {
+	ctx, stop := context.WithCancel(t.Context())
+	done := make(chan error)
+	go func() {
+		var err error
+		r, err = f.fleet.Run(ctx, name, bench.Load{Rate: rate, Duration: 1000 * time.Hour})
+		done <- err
+	}()
+	defer func() { // also if the fault ends the test
+		stop()
+		err := <-done
+		f.report(t, name, r, err)
+	}()
+	time.Sleep(duration / 2)
+	t.Logf("injecting the fault: %s", name)
+	fault()
+	time.Sleep(max(duration/2, f.cfg.TTL))
+	return
+}
+
+func (f *fleetCluster) report(t *testing.T, name string, r bench.Result, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+	figure(t, "%s, %.0f s: %v", name, r.Seconds, r)
+	if r.FirstError != "" {
+		t.Logf("first error: %s", r.FirstError)
+	}
+	if r.Offered > 0 && r.Completed == 0 {
+		t.Errorf("%s: none of %d operations completed", name, r.Offered)
+	}
+}
+
+// checkNoLoss requires the clients and the servers to agree that exactly the long-lived locks are held.
+func (f *fleetCluster) checkNoLoss(t *testing.T, r bench.Result) {
+	t.Helper()
+	if r.Lost > 0 || r.Held != f.cfg.Locks {
+		t.Errorf("the clients lost %d locks and hold %d of %d", r.Lost, r.Held, f.cfg.Locks)
+		t.Fatalf("the servers count %d expiries and %d unplanned leader changes",
+			f.sum(t, "mortise_node_expired_total"), f.unplannedLeaderChanges(t))
+	}
+	f.awaitHolds(t, f.cfg.Locks)
+	f.checkExpiries(t)
+}
+
+func (f *fleetCluster) checkExpiries(t *testing.T) {
+	t.Helper()
+	if n := f.sum(t, "mortise_node_expired_total"); n > f.allowedExpiries {
+		t.Errorf("%d registrations expired, want at most %d", n, f.allowedExpiries)
+	}
+}
+
+func (f *fleetCluster) checkStableLeaders(t *testing.T) {
+	t.Helper()
+	if n := f.unplannedLeaderChanges(t); n != 0 {
+		t.Errorf("%d unplanned leader changes since the cluster started", n)
+	}
+}
+
+// checkRecovered requires the cluster to serve a moderate load in full.
+func (f *fleetCluster) checkRecovered(t *testing.T, rate int) {
+	t.Helper()
+	if r := f.offer(t, "recovered", rate, 5*time.Second); r.Completed != r.Offered || r.Lost > 0 {
+		t.Errorf("the cluster has not recovered: %v", r)
+	}
+}
+
+// unplannedLeaderChanges includes transfers away from a slow disk, which overload can provoke.
+func (f *fleetCluster) unplannedLeaderChanges(t *testing.T) int {
+	time.Sleep(1500 * time.Millisecond) // nodes refresh their metrics once per second
+	elections := f.sum(t, "mortise_node_unplanned_elections_total")
+	return elections + f.sum(t, "mortise_node_disk_stalls_total") - f.initialElections
+}
+
+// sum adds up a metric over the nodes.
+func (f *fleetCluster) sum(t *testing.T, name string) (total int) {
+	t.Helper()
+	for _, n := range f.nodes {
+		total += int(metric(t, n.http, name))
+	}
+	return total
+}

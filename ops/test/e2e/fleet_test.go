@@ -1,0 +1,176 @@
+package e2e
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/mortise-lock/mortise/ops/internal/bench"
+	mortise "github.com/mortise-lock/mortise/sdk"
+)
+
+// TestFleetThreeNodes runs the fleet workload on default settings. The subtests share one fill.
+func TestFleetThreeNodes(t *testing.T) {
+	f := startFleetCluster(t, 3)
+	f.fill(t, bench.FleetConfig())
+	rate := scaled(bench.FleetRate)
+
+	t.Run("Idle", func(t *testing.T) {
+		f.checkNoLoss(t, f.offer(t, "idle", 0, min(fleetDuration(30*time.Second), 30*time.Second)))
+		f.checkStableLeaders(t)
+	})
+	t.Run("ClientKilled", func(t *testing.T) {
+		r := f.offerWithFault(t, "client-killed", rate, fleetDuration(10*time.Minute), func() { f.killClient(t) })
+		f.checkNoLoss(t, r)
+		f.checkStableLeaders(t)
+	})
+	t.Run("AllPaused", func(t *testing.T) { // last, because it loses the locks
+		names := slices.Collect(maps.Values(f.namesOf()))
+		r := f.offerWithFault(t, "all-paused", rate, min(fleetDuration(20*time.Second), 20*time.Second), func() {
+			f.signal(syscall.SIGSTOP, f.nodes...)
+			time.Sleep(2 * f.cfg.TTL)
+			f.signal(syscall.SIGCONT, f.nodes...)
+			took := lockAll(t, open(t, "probe", f.cfg.TTL, f.endpoints()...), names, time.Minute)
+			figure(t, "every shard served %v after the pause", took)
+		})
+		// The clients are still running, so expiry alone cannot remove a hold that its client has given up.
+		f.awaitHolds(t, r.Held)
+		f.checkRecovered(t, rate/2)
+	})
+}
+
+// killClient kills a process that holds as many locks as a client of the fleet.
+func (f *fleetCluster) killClient(t *testing.T) {
+	names := make([]string, f.cfg.Locks/f.cfg.Clients)
+	for i := range names {
+		names[i] = fmt.Sprint("victim/", i)
+	}
+	successor := open(t, "successor", f.cfg.TTL, f.endpoints()...)
+	victim, _ := startHolder(t, holderSpec{Endpoints: f.endpoints(), Owner: "victim", TTL: f.cfg.TTL, Names: names})
+	// The successor queues first, so that admission control does not count towards the time.
+	var queued atomic.Int64
+	killed := make(chan time.Time, 1)
+	lockAll(t, successor, names, 3*time.Minute, mortise.WithOnQueued(func(mortise.Queued) {
+		if queued.Add(1) == int64(len(names)) {
+			killed <- time.Now()
+			victim.kill()
+		}
+	}))
+	if len(killed) == 0 {
+		t.Fatal("the successor did not queue for all locks")
+	}
+	took := time.Since(<-killed).Round(time.Millisecond)
+	figure(t, "%d locks of a killed client had a new holder after %v", len(names), took)
+	if limit := f.cfg.TTL + 2*time.Second; took > limit {
+		t.Errorf("the killed client's locks were freed after %v, want at most %v", took, limit)
+	}
+	f.allowedExpiries += len(f.status().Map.Shards) - 1 // one registration per lock shard
+}
+
+// lockAll returns the time that c takes to acquire all names concurrently, and then closes c.
+func lockAll(t *testing.T, c *mortise.Client, names []string, timeout time.Duration, opts ...mortise.AcquireOption) time.Duration {
+	t.Helper()
+	start := time.Now()
+	ctx, cancel := context.WithTimeout(t.Context(), timeout)
+	defer cancel()
+	errs := make([]error, len(names))
+	var wg sync.WaitGroup
+	for i, name := range names {
+		wg.Go(func() { _, errs[i] = c.Lock(ctx, name, opts...) })
+	}
+	wg.Wait()
+	took := time.Since(start).Round(time.Millisecond)
+	_ = c.Close(ctx) // on failure the session expires instead
+	if errs = slices.DeleteFunc(errs, func(err error) bool { return err == nil }); len(errs) > 0 {
+		t.Errorf("%d of %d locks were not granted within %v: %v", len(errs), len(names), timeout, errs[0])
+	}
+	return took
+}
+
+// TestFleetFiveNodes injects faults that must not cost a lock. The subtests share one fill.
+func TestFleetFiveNodes(t *testing.T) {
+	f := startFleetCluster(t, 5)
+	f.fill(t, bench.FleetConfig())
+	rate, duration := scaled(bench.FleetRate), fleetDuration(2*time.Minute)
+
+	t.Run("NodeRestart", func(t *testing.T) {
+		f.checkNoLoss(t, f.offerWithFault(t, "node-restart", rate, duration, func() {
+			victim, _ := f.busiest()
+			f.checkExpiries(t) // the restart resets the victim's counter
+			f.kill(victim)
+			time.Sleep(2 * f.cfg.TTL)
+			f.restart(victim)
+			f.caughtUp(5 * time.Minute)
+		}))
+	})
+	t.Run("Split", func(t *testing.T) {
+		f.checkNoLoss(t, f.offerWithFault(t, "split", rate, duration, func() {
+			operator{t, f.endpoints()}.do("shard split 1 --yes --wait=10m", "")
+		}))
+	})
+}
+
+// TestFleetOverload offers three times the sustainable rate while 60,000 locks are held.
+func TestFleetOverload(t *testing.T) {
+	f := startFleetCluster(t, 3)
+	cfg := bench.FleetConfig()
+	// With a short deadline and a high cap, the excess reaches the cluster instead of being dropped by the generator.
+	cfg.Locks, cfg.Timeout, cfg.MaxPending = 60_000, 2*time.Second, 1<<17
+	f.fill(t, cfg)
+	sustainable := *fleetSustainableFlag
+	if sustainable == 0 {
+		sustainable = bench.SustainableRate(1000, func(rate int) bool {
+			r := f.offer(t, fmt.Sprint("probe-", rate), rate, 8*time.Second)
+			f.checkNoLoss(t, r)
+			return r.Sustained()
+		})
+	}
+	if sustainable == 0 {
+		t.Fatal("the cluster sustains no load")
+	}
+
+	start, duration := time.Now(), fleetDuration(2*time.Minute)
+	r := f.offer(t, "overload", 3*sustainable, duration)
+	figure(t, "%d pairs/s are sustainable; %.0f completed at three times that rate", sustainable, r.PerSecond)
+	for _, n := range f.nodes {
+		early, late := f.usage.peakRSS(n, start.Add(duration*2/3)), f.usage.peakRSS(n, start.Add(duration))
+		if late > early+early/10+32<<20 { // the margin covers the phase of the garbage collector
+			t.Errorf("%s: peak RSS grew from %d to %d MiB in the last third", n.name, early>>20, late>>20)
+		}
+	}
+	f.checkNoLoss(t, r)
+	f.checkStableLeaders(t)
+	eventually(t, 30*time.Second, "the gateways' queues to drain", func() error {
+		if f.sum(t, "mortise_gateway_outstanding_requests") > 0 {
+			return errors.New("requests are outstanding")
+		}
+		return nil
+	})
+	f.checkRecovered(t, sustainable/2)
+}
+
+// TestFleetManySessions holds ten locks in each of 10,000 sessions on 256 shards. A quarter of the sessions use a
+// standalone gateway, which is killed and restarted.
+func TestFleetManySessions(t *testing.T) {
+	f := startFleetCluster(t, 3, "--shards", fmt.Sprint(scaled(256)))
+	gateway := f.startGateway("g1")
+	cfg := bench.FleetConfig()
+	cfg.Clients, cfg.Locks = 10_000, 100_000
+	f.fill(t, cfg)
+	f.checkNoLoss(t, f.offerWithFault(t, "gateway-restart", 0, fleetDuration(5*time.Minute), func() {
+		streams := metric(t, gateway.http, "mortise_gateway_streams")
+		if streams == 0 {
+			t.Error("no session uses the gateway")
+		}
+		figure(t, "killing a gateway with %.0f sessions; %d lock shards", streams, len(f.status().Map.Shards)-1)
+		f.kill(gateway)
+		f.restart(gateway)
+	}))
+}

@@ -1,0 +1,104 @@
+package lint
+
+import (
+	"bytes"
+	"io/fs"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+)
+
+func TestVet(t *testing.T) {
+	t.Parallel()
+	if out, err := try("go", "vet", "./..."); err != nil {
+		t.Errorf("go vet: %v\n%s", err, out)
+	}
+}
+
+func TestStaticcheck(t *testing.T) {
+	t.Parallel()
+	if out, err := try(tool(t, "staticcheck"), "./..."); err != nil {
+		t.Errorf("staticcheck: %v\n%s", err, out)
+	}
+}
+
+func TestBufLint(t *testing.T) {
+	if out, err := try(tool(t, "buf"), "lint", "proto"); err != nil {
+		t.Errorf("buf lint: %v\n%s", err, out)
+	}
+}
+
+func TestModuleIsTidy(t *testing.T) {
+	t.Parallel()
+	if out, err := try("go", "mod", "tidy", "-diff"); err != nil {
+		t.Errorf("run `go mod tidy`: %v\n%s", err, out)
+	}
+}
+
+// TestBufBreaking compares the wire contracts with those of the latest release tag that HEAD contains.
+// Before the first release any change is allowed.
+func TestBufBreaking(t *testing.T) {
+	tags := strings.Fields(run(t, "git", "tag", "--merged", "HEAD", "--sort=-version:refname", "--list", "v[0-9]*"))
+	if len(tags) == 0 {
+		return
+	}
+	base := tags[0]
+	before := t.TempDir()
+	archive := exec.Command("git", "archive", base, "proto")
+	archive.Dir = root
+	tar, err := archive.Output()
+	if err != nil {
+		t.Fatalf("git archive %s: %v", base, err)
+	}
+	unpack := exec.Command("tar", "-x", "-C", before)
+	unpack.Stdin = bytes.NewReader(tar)
+	if out, err := unpack.CombinedOutput(); err != nil {
+		t.Fatalf("tar: %v\n%s", err, out)
+	}
+	if out, err := try(tool(t, "buf"), "breaking", "proto", "--against", filepath.Join(before, "proto")); err != nil {
+		t.Errorf("the wire contracts break clients of %s: %v\n%s", base, err, out)
+	}
+}
+
+func TestGeneratedCodeIsFresh(t *testing.T) {
+	out := t.TempDir()
+	cmd := exec.Command(tool(t, "buf"), "generate", "-o", filepath.Join(out, "proto"))
+	cmd.Dir = filepath.Join(root, "proto")
+	cmd.Env = append(os.Environ(), "PATH="+filepath.Dir(tool(t, "protoc-gen-go"))+string(os.PathListSeparator)+os.Getenv("PATH"))
+	if msg, err := cmd.CombinedOutput(); err != nil {
+		t.Fatalf("buf generate: %v\n%s", err, msg)
+	}
+	fresh := map[string]bool{}
+	err := filepath.WalkDir(out, func(full string, d fs.DirEntry, err error) error {
+		if err != nil || d.IsDir() {
+			return err
+		}
+		rel, err := filepath.Rel(out, full)
+		if err != nil {
+			return err
+		}
+		fresh[filepath.ToSlash(rel)] = true
+		want, err := os.ReadFile(full)
+		if err != nil {
+			return err
+		}
+		got, err := os.ReadFile(filepath.Join(root, rel))
+		if err != nil || !bytes.Equal(got, want) {
+			t.Errorf("%s does not match its .proto file: run `make generate`", filepath.ToSlash(rel))
+		}
+		return nil
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	if len(fresh) == 0 {
+		t.Fatal("buf generated nothing")
+	}
+	for _, f := range goFiles(t) {
+		if strings.HasSuffix(f.path, ".pb.go") && !fresh[f.path] {
+			t.Errorf("%s comes from no .proto file any more: remove it", f.path)
+		}
+	}
+}

@@ -1,0 +1,119 @@
+package placementsim
+
+import (
+	"fmt"
+	"time"
+
+	"github.com/mortise-lock/mortise/placement"
+	"github.com/mortise-lock/mortise/placement/executor"
+	"github.com/mortise-lock/mortise/placement/load"
+	"github.com/mortise-lock/mortise/placement/planner"
+)
+
+// driver is what runs on the meta shard's leader, as node/ will do it.
+type driver struct {
+	node, term uint64
+	loads      *load.Tracker
+	executor   *executor.Executor
+	answers    []executor.Answer
+	next       time.Duration
+}
+
+func (c *Cluster) drive(second bool) {
+	meta := c.groups[0]
+	if meta.leader == 0 {
+		c.driver = nil
+		return
+	}
+	d := c.driver
+	if d == nil || d.node != meta.leader || d.term != meta.term {
+		d = &driver{node: meta.leader, term: meta.term, loads: load.NewTracker(c.now), executor: executor.New()}
+		c.driver = d
+	}
+	var plan planner.Plan
+	if second {
+		c.report(d.loads)
+		plan = c.cfg.Plan(d.executor.Picture(c.now, c.Map(), d.loads))
+	}
+	if !second && len(d.answers) == 0 && c.now < d.next {
+		return
+	}
+	out := d.executor.Step(executor.Input{Now: c.now, Map: c.Map(), Loads: d.loads, Answers: d.answers, Plan: plan})
+	d.answers, d.next = nil, out.Next
+	for _, e := range out.Events {
+		c.Events = append(c.Events, fmt.Sprintf("%v shard %d: %s", c.now, e.Shard, e.Text))
+	}
+	for _, e := range out.Effects {
+		c.later(answerDelay, func() { c.carryOut(d, e) })
+	}
+}
+
+// carryOut does what an effect asks for, whether or not its driver still leads, and
+// answers unless the answer is lost.
+func (c *Cluster) carryOut(d *driver, e executor.Effect) {
+	a := executor.Answer{}
+	switch {
+	case e.Propose != nil:
+		if c.driver != d {
+			return // it does not lead the meta shard any more
+		}
+		if err := c.Apply(e.Propose); err != nil {
+			a.Err = err.Error()
+			c.Result.Refused = append(c.Result.Refused, a.Err)
+		} else if _, ok := e.Propose.(placement.BeginMove); ok {
+			c.Result.Moves++
+			c.Result.LastChange = c.now
+		} else if _, ok := e.Propose.(placement.BeginHandoff); ok {
+			c.Result.Handoffs++
+			c.Result.LastChange = c.now
+		}
+	case e.SetMembers != nil:
+		if !c.up(e.SetMembers.Node) {
+			return
+		}
+		a = c.setMembers(e.SetMembers)
+	case e.MoveNames != nil:
+		if !c.up(e.MoveNames.Node) {
+			return
+		}
+		a = c.moveNames(e.MoveNames)
+	case e.Transfer != nil:
+		if !c.up(e.Transfer.Node) {
+			return
+		}
+		if a.Err = c.transfer(e.Transfer); a.Err == "" {
+			c.Result.Transfers++
+			c.Result.LastChange = c.now
+		}
+	}
+	a.ID = e.ID
+	if c.rand(100) >= c.cfg.LostAnswers {
+		c.later(answerDelay, func() { d.answers = append(d.answers, a) })
+	}
+}
+
+// report sends what every living node says to the driver.
+func (c *Cluster) report(t *load.Tracker) {
+	leads := make(map[uint64][]load.ShardReport, len(c.nodes))
+	for _, g := range c.groups {
+		if g.leader == 0 {
+			continue
+		}
+		r := load.ShardReport{Shard: g.id, Term: g.term}
+		g.tell(&r, c.now)
+		listed := placement.ShardByID(c.Map(), g.id).Replicas
+		r.Unsettled = g.changing || len(g.members) != len(listed)
+		for _, m := range g.members {
+			if m.voter && (!c.up(m.node) || m.ready > c.now) && !g.hidden {
+				r.Unfit = append(r.Unfit, m.node)
+			}
+			r.Unsettled = r.Unsettled || !m.voter
+		}
+		leads[g.leader] = append(leads[g.leader], r)
+	}
+	for _, n := range c.Map().Nodes {
+		if m := c.nodes[n.Id]; m.up && !m.mute {
+			t.Add(c.now, load.Report{Node: n.Id, Process: m.process, Clock: c.now - m.since + 1, MapGeneration: c.Map().Generation, Leads: leads[n.Id]})
+		}
+	}
+}

@@ -1,0 +1,197 @@
+package placementsim
+
+import (
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/mortise-lock/mortise/placement"
+	"github.com/mortise-lock/mortise/placement/executor"
+)
+
+// group is one shard's Raft group.
+type group struct {
+	id      uint32
+	term    uint64
+	leader  uint64 // node; 0: none
+	since   time.Duration
+	vacant  time.Duration // since when there is no leader
+	members []*member
+	// changing: a change is under way.
+	changing bool
+	// hidden: its leader takes all other voters for fit, whatever they are.
+	hidden bool
+	// gone: the map has dropped it.
+	gone bool
+	work
+	names
+}
+
+type member struct {
+	replica, node uint64
+	voter         bool
+	// ready is when it has caught up.
+	ready time.Duration
+}
+
+func (g *group) voters() (n int) {
+	for _, m := range g.members {
+		if m.voter {
+			n++
+		}
+	}
+	return n
+}
+
+func (c *Cluster) up(node uint64) bool { return c.nodes[node] != nil && c.nodes[node].up }
+
+// majority says whether most voters of the group are up.
+func (c *Cluster) majority(members []*member) bool {
+	up, voters := 0, 0
+	for _, m := range members {
+		if m.voter {
+			voters++
+			if c.up(m.node) {
+				up++
+			}
+		}
+	}
+	return up > voters/2
+}
+
+// elect ends the office of dead leaders, and fills it an election later. Nobody
+// chooses who wins.
+func (c *Cluster) elect() {
+	if !c.unrest {
+		return
+	}
+	c.unrest = false
+	for _, g := range c.groups {
+		if g.gone {
+			continue
+		}
+		if g.leader != 0 {
+			if c.up(g.leader) && c.majority(g.members) {
+				continue
+			}
+			g.leader, g.vacant = 0, c.now
+		}
+		c.unrest = true
+		if !c.majority(g.members) {
+			g.vacant = c.now // an election begins when there are enough to hold one
+		}
+		if c.now-g.vacant < electionDelay {
+			continue
+		}
+		var able []uint64
+		for _, m := range g.members {
+			if m.voter && c.up(m.node) && m.ready <= c.now {
+				able = append(able, m.node)
+			}
+		}
+		if len(able) > 0 {
+			c.lead(g, able[c.rand(len(able))])
+		}
+	}
+}
+
+func (c *Cluster) lead(g *group, node uint64) {
+	g.leader, g.since = node, c.now
+	g.term++
+}
+
+// setMembers answers as a leader does, and lets the change happen a moment later.
+func (c *Cluster) setMembers(q *executor.SetMembers) executor.Answer {
+	g := c.groups[q.Shard]
+	if g.leader != q.Node {
+		return executor.Answer{Err: "it does not lead", Leader: g.leader}
+	}
+	a := &executor.Group{Leader: g.leader}
+	for _, m := range g.members {
+		lag := uint64(0)
+		if m.ready > c.now {
+			lag = uint64(min(m.ready-c.now, time.Hour) / time.Millisecond)
+		}
+		a.Members = append(a.Members, executor.Member{
+			Replica: m.replica, Node: m.node, Voter: m.voter, Replicating: lag == 0 && c.up(m.node), Active: c.up(m.node), Match: 1<<30 - lag, Lag: lag,
+		})
+	}
+	if g.changing {
+		return executor.Answer{Group: a}
+	}
+	var wish []*member
+	came, stayed := 0, 0
+	for _, r := range q.Members {
+		m := &member{replica: r.Id, node: r.Node, voter: !r.Learner}
+		i := slices.IndexFunc(g.members, func(o *member) bool { return o.replica == r.Id })
+		listed := placement.ReplicaByID(placement.ShardByID(c.Map(), g.id), r.Id)
+		switch {
+		case listed == nil || listed.Node != r.Node:
+			a.Refused = fmt.Sprintf("the map does not list replica %d there", r.Id)
+		case i < 0 && m.voter:
+			a.Refused = fmt.Sprintf("replica %d must be a learner first", r.Id)
+		case i < 0:
+			m.ready = c.now + catchUp
+			if !c.up(m.node) || c.nodes[m.node].slow {
+				m.ready = 1 << 62
+			}
+		default:
+			m.ready = g.members[i].ready
+			if m.voter && !g.members[i].voter {
+				came++
+				if m.ready > c.now || !c.up(m.node) {
+					a.Refused = fmt.Sprintf("replica %d has not caught up", r.Id)
+				}
+			} else if m.voter {
+				stayed++
+			}
+		}
+		wish = append(wish, m)
+	}
+	went := -stayed
+	leads := false
+	for _, m := range g.members {
+		if m.voter {
+			went++
+		}
+		leads = leads || slices.ContainsFunc(wish, func(o *member) bool { return o.node == g.leader && o.voter })
+	}
+	switch {
+	case a.Refused != "":
+	case !leads:
+		a.Refused = "the leader must stay a voter"
+	case came+went > 2:
+		a.Refused = "at most two voters may change at a time"
+	case !c.majority(wish):
+		a.Refused = "too few voters would be up"
+	}
+	same := len(wish) == len(g.members)
+	for _, m := range wish {
+		same = same && slices.ContainsFunc(g.members, func(o *member) bool { return o.replica == m.replica && o.voter == m.voter })
+	}
+	if same {
+		a.Refused, a.Settled = "", true
+	} else if a.Refused == "" {
+		g.changing = true
+		c.later(Tick, func() {
+			// Without a majority, or with another leader, it is lost.
+			if g.changing = false; g.leader == q.Node && c.majority(g.members) {
+				g.members, c.unrest = wish, true
+			}
+		})
+	}
+	return executor.Answer{Group: a}
+}
+
+func (c *Cluster) transfer(q *executor.Transfer) string {
+	g := c.groups[q.Shard]
+	if g.leader != q.Node {
+		return "it does not lead"
+	}
+	i := slices.IndexFunc(g.members, func(m *member) bool { return m.node == q.To && m.voter && m.ready <= c.now })
+	if i < 0 || !c.up(q.To) {
+		return "the target can't take over"
+	}
+	c.lead(g, q.To)
+	return ""
+}

@@ -1,0 +1,26 @@
+package placementsim
+
+import (
+	"testing"
+	"time"
+
+	"github.com/mortise-lock/mortise/placement"
+)
+
+func TestReplicaSettingResizesLockShards(t *testing.T) {
+	c := start(t, Config{Nodes: map[string]int{"eu": 5}, Shards: 10})
+	for _, step := range []struct{ setting, want uint64 }{{3, 3}, {0, 5}} {
+		if err := c.Apply(placement.UpdateBalance{Replicas: &step.setting}); err != nil {
+			t.Fatal(err)
+		}
+		c.Run(10 * time.Minute)
+		if n := len(c.groups[0].members); n != 5 {
+			t.Errorf("replicas=%d: the meta shard has %d members, want 5", step.setting, n)
+		}
+		for i, g := range c.groups[1:] {
+			if len(g.members) != int(step.want) {
+				t.Errorf("replicas=%d: shard %d has %d members, want %d", step.setting, i+1, len(g.members), step.want)
+			}
+		}
+	}
+}

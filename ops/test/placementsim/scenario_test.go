@@ -1,0 +1,257 @@
+package placementsim
+
+import (
+	"cmp"
+	"fmt"
+	"strconv"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/cockroachdb/datadriven"
+	"github.com/mortise-lock/mortise/placement"
+	"github.com/mortise-lock/mortise/placement/planner"
+	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
+)
+
+// TestScenarios plays the stories of testdata: what people do to a cluster, and
+// what it does by itself. Each command has a handler below; -rewrite writes the
+// answers anew.
+func TestScenarios(t *testing.T) {
+	datadriven.Walk(t, "testdata", func(t *testing.T, path string) {
+		s := &scenario{rates: make(map[uint32]float64)}
+		datadriven.RunTest(t, path, func(t *testing.T, d *datadriven.TestData) string {
+			out := s.command(t, d)
+			if s.c != nil {
+				for _, v := range s.c.Result.Violations {
+					t.Errorf("%s: %s", d.Pos, v)
+				}
+				s.c.Result.Violations = nil
+			}
+			if out == "" {
+				return "ok\n"
+			}
+			return out
+		})
+	})
+}
+
+type scenario struct {
+	c     *Cluster
+	rates map[uint32]float64
+	rest  float64
+	told  int
+	fight []Fight
+}
+
+func (s *scenario) load(shard uint32, _ time.Duration, _ uint64, _ time.Duration) float64 {
+	if r, ok := s.rates[shard]; ok {
+		return r
+	}
+	return s.rest
+}
+
+func (s *scenario) command(t *testing.T, d *datadriven.TestData) string {
+	state := func(to placementv1.NodeState) string {
+		return s.each(d, func(id uint64) error { return s.c.Apply(placement.SetNodeState{Node: id, State: to}) })
+	}
+	switch d.Cmd {
+	case "cluster": // region=nodes ... shards=n
+		cfg := Config{Nodes: make(map[string]int), Seed: 1, Load: s.load, Fights: func(time.Duration) []Fight { return s.fight }}
+		for _, a := range d.CmdArgs {
+			n, err := strconv.Atoi(a.Vals[0])
+			if err != nil {
+				t.Fatal(err)
+			}
+			if a.Key == "shards" {
+				cfg.Shards = n
+			} else {
+				cfg.Nodes[a.Key] = n
+			}
+		}
+		c, err := New(cfg)
+		if err != nil {
+			return err.Error() + "\n"
+		}
+		s.c = c
+	case "load": // shard=commands/s ... all=commands/s for those never named
+		for _, a := range d.CmdArgs {
+			rate, err := strconv.ParseFloat(a.Vals[0], 64)
+			if err != nil {
+				t.Fatal(err)
+			}
+			if id, err := strconv.Atoi(a.Key); err == nil {
+				s.rates[uint32(id)] = rate
+			} else {
+				s.rest = rate
+			}
+		}
+	case "fight": // name=acquires/s ...; nothing: all fights are over
+		s.fight = nil
+		for _, a := range d.CmdArgs {
+			rate, err := strconv.ParseFloat(a.Vals[0], 64)
+			if err != nil {
+				t.Fatal(err)
+			}
+			s.fight = append(s.fight, Fight{a.Key, rate})
+		}
+	case "names": // prefix=part of all names ...
+		s.c.cfg.Shares = make(map[string]float64)
+		for _, a := range d.CmdArgs {
+			s.c.cfg.Shares[a.Key], _ = strconv.ParseFloat(a.Vals[0], 64)
+		}
+	case "pin": // prefix=region ...; the line below says why
+		for _, a := range d.CmdArgs {
+			if err := s.c.Apply(placement.SetPin{Prefix: a.Key, Region: a.Vals[0], By: "ann", Reason: strings.TrimSpace(d.Input)}); err != nil {
+				return err.Error() + "\n"
+			}
+		}
+	case "promote": // prefix=region, from all shards of other regions that have no leader; all: the empty prefix
+		c := placement.PromotePin{Prefix: strings.TrimPrefix(d.CmdArgs[0].Key, "all"), Region: d.CmdArgs[0].Vals[0], By: "ann"}
+		for _, g := range s.c.groups[1:] {
+			if x := placement.ShardByID(s.c.Map(), g.id); x != nil && g.leader == 0 && x.Region != c.Region && len(x.Owns) > 0 {
+				c.From = append(c.From, g.id)
+			}
+		}
+		return result(s.c.Apply(c))
+	case "unpin": // prefix
+		return result(s.c.Apply(placement.RemovePin{Prefix: d.CmdArgs[0].Key}))
+	case "astray":
+		out := ""
+		for _, x := range placement.Astray(s.c.Map()) {
+			out += fmt.Sprintf("shard %d has names of %q, which belong in %s\n", x.Shard, x.Pin.Prefix, x.Region)
+		}
+		return cmp.Or(out, "all names are at home\n")
+	case "run": // for how long; prints what the cluster did
+		length, err := time.ParseDuration(d.CmdArgs[0].Key)
+		if err != nil {
+			t.Fatal(err)
+		}
+		s.c.Run(length)
+		events := s.c.Events[s.told:]
+		s.told = len(s.c.Events)
+		const most = 12
+		out := strings.Join(events[:min(most, len(events))], "\n") + "\n"
+		if len(events) > most {
+			out += fmt.Sprintf("and %d more\n", len(events)-most)
+		}
+		if len(events) == 0 {
+			return "nothing happened\n"
+		}
+		return out
+	case "kill":
+		return s.each(d, func(id uint64) error { s.c.Kill(id); return nil })
+	case "slow":
+		return s.each(d, func(id uint64) error { s.c.Slow(id); return nil })
+	case "start":
+		return s.each(d, func(id uint64) error { s.c.Start(id); return nil })
+	case "join": // region=zone ...
+		for _, a := range d.CmdArgs {
+			if err := s.c.Join(a.Key, a.Vals[0]); err != nil {
+				return err.Error() + "\n"
+			}
+		}
+	case "activate":
+		return state(placementv1.NodeState_NODE_STATE_ACTIVE)
+	case "drain":
+		return state(placementv1.NodeState_NODE_STATE_DRAINING)
+	case "decommission":
+		return state(placementv1.NodeState_NODE_STATE_DECOMMISSIONING)
+	case "remove":
+		return s.each(d, func(id uint64) error { return s.c.Apply(placement.RemoveNode{Node: id}) })
+	case "cancel":
+		return s.each(d, func(id uint64) error { return s.c.Apply(placement.CancelOperator{Operator: id, Reason: "by hand"}) })
+	case "pause":
+		return result(s.c.Apply(placement.UpdateBalance{PausedBy: new("ann"), PauseReason: new(strings.TrimSpace(d.Input))}))
+	case "resume":
+		return result(s.c.Apply(placement.UpdateBalance{PausedBy: new("")}))
+	case "move": // shard replica node, asked for by a person
+		a := [3]uint64{}
+		for i := range a {
+			a[i], _ = strconv.ParseUint(d.CmdArgs[i].Key, 10, 64)
+		}
+		return result(s.c.Apply(placement.BeginMove{Shard: uint32(a[0]), Leave: a[1:2], Join: a[2:3], By: "ann", Reason: "by hand"}))
+	case "plan": // a dry run
+		if out := planner.Make(s.c.driver.executor.Picture(s.c.now, s.c.Map(), s.c.driver.loads)).Describe(s.c.Map()); out != "" {
+			return out
+		}
+		return "nothing is due\n"
+	case "safe":
+		return s.each(d, func(id uint64) error {
+			ok, why := planner.SafeToStop(s.c.driver.executor.Picture(s.c.now, s.c.Map(), s.c.driver.loads), id)
+			if ok {
+				return fmt.Errorf("node %d is safe to stop", id)
+			}
+			return fmt.Errorf("node %d is not safe to stop: %s", id, strings.Join(why, "; "))
+		})
+	case "shard": // id ...
+		return s.each(d, func(id uint64) error {
+			var members []string
+			l := placement.ShardByID(s.c.Map(), uint32(id))
+			for _, r := range l.GetReplicas() {
+				members = append(members, fmt.Sprintf("%d on node %d", r.Id, r.Node))
+			}
+			owns := ""
+			for _, o := range l.GetOwns() {
+				owns += fmt.Sprintf(", %s%016x-%016x", o.Prefix, o.HashFirst, o.HashLast)
+				if len(o.Excluded) > 0 {
+					owns += " without " + strings.Join(o.Excluded, ", ")
+				}
+			}
+			return fmt.Errorf("shard %d, led by node %d with %.0f commands/s: replicas %s; names %s", id, s.c.groups[id].leader, s.c.groups[id].rate,
+				strings.Join(members, ", "), cmp.Or(strings.TrimPrefix(owns, ", "), "none"))
+		})
+	case "nodes":
+		return s.c.draw()
+	default:
+		t.Fatalf("%s: unknown command %s", d.Pos, d.Cmd)
+	}
+	return ""
+}
+
+func (s *scenario) each(d *datadriven.TestData, do func(uint64) error) string {
+	out := ""
+	for _, a := range d.CmdArgs {
+		id, _ := strconv.ParseUint(a.Key, 10, 64)
+		if err := do(id); err != nil {
+			out += err.Error() + "\n"
+		}
+	}
+	return out
+}
+
+func result(err error) string {
+	if err != nil {
+		return err.Error() + "\n"
+	}
+	return ""
+}
+
+// draw writes what each node has.
+func (c *Cluster) draw() string {
+	replicas, leads, work := make(map[uint64]int), make(map[uint64]int), make(map[uint64]float64)
+	for _, s := range c.Map().Shards {
+		for _, r := range s.Replicas {
+			replicas[r.Node]++
+		}
+	}
+	for _, g := range c.groups {
+		leads[g.leader]++
+		work[g.leader] += g.rate
+	}
+	var b strings.Builder
+	for _, n := range c.Map().Nodes {
+		state := strings.ToLower(strings.TrimPrefix(n.State.String(), "NODE_STATE_"))
+		if placement.Active(n) {
+			state = "active"
+		}
+		if !c.up(n.Id) {
+			state += ", dead"
+		}
+		fmt.Fprintf(&b, "%s in %s/%s (%s): %d replicas, leads %d with %.0f commands/s\n", n.Name, n.Region, n.Zone, state, replicas[n.Id], leads[n.Id], work[n.Id])
+	}
+	if n := len(c.Map().Operators) + len(c.Map().Handoffs); n > 0 {
+		fmt.Fprintf(&b, "%d operators in progress\n", n)
+	}
+	return b.String()
+}

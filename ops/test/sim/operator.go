@@ -1,0 +1,170 @@
+package sim
+
+import (
+	"encoding/base64"
+	"slices"
+	"strings"
+
+	"github.com/mortise-lock/mortise/ops/test/history"
+	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+	"github.com/mortise-lock/mortise/shard"
+)
+
+// What operators do besides describing: lists, forced releases, revocations.
+
+// operate does one of them at random.
+func (c *Client) operate() {
+	w := c.w
+	switch w.rng.IntN(4) {
+	case 0:
+		c.List(namePrefix, "")
+	case 1:
+		c.ListSessions(nil)
+	case 2:
+		name := w.someName().name
+		c.describe(name, func(holders []*lockv1.Holder) {
+			switch {
+			case w.rng.IntN(3) == 0:
+				c.ForceRelease(name, 0)
+			case len(holders) > 0:
+				c.ForceRelease(name, holders[w.rng.IntN(len(holders))].Token)
+			}
+		})
+	case 3:
+		c.ListSessions(func(all []*lockv1.SessionInfo) {
+			all = slices.DeleteFunc(all, func(s *lockv1.SessionInfo) bool { return s.Client == w.prober })
+			if len(all) > 0 && !w.stopApps {
+				s := all[w.rng.IntN(len(all))]
+				c.Revoke(s.Id, s.Client)
+			}
+		})
+	}
+}
+
+// someGateway is where a call goes.
+func (c *Client) someGateway() *gateway { return pick(c.w, c.gws) }
+
+// List asks for a page of names after a page token, and for the pages that
+// follow. Each page is as good as a describe of every name on it, and of every
+// name that it leaves out.
+func (c *Client) List(prefix, token string) {
+	w := c.w
+	w.stats.Ops++
+	w.stats.Lists++
+	size := uint32(1 + w.rng.IntN(8))
+	asked := w.now
+	calls := map[string]uint64{}
+	for _, n := range w.names {
+		id := w.newCall()
+		calls[n.name] = id
+		w.record(history.Event{Kind: history.Invoke, Client: c.Index, Node: -1, Op: history.Describe, Call: id, Name: n.name})
+	}
+	c.unary(c.someGateway(), &lockv1.ListRequest{Prefix: prefix, PageToken: token, PageSize: &size}, 3*second, func(resp any, f *lockv1.Failure) {
+		r, ok := resp.(*lockv1.ListResponse)
+		if !ok || f != nil {
+			return
+		}
+		if len(r.Locks) > int(size) {
+			w.violate("list", "a page has more names than were asked for")
+		}
+		listed := map[string]*lockv1.DescribeResponse{}
+		last := ""
+		for _, d := range r.Locks {
+			if d.Name <= last || !strings.HasPrefix(d.Name, prefix) {
+				w.violate("list", "a page is out of order or has foreign names: "+d.Name+" after "+last)
+			}
+			listed[d.Name], last = d, d.Name
+		}
+		from := pageStart(token)
+		for _, n := range w.names {
+			if n.name <= from || r.NextPageToken != "" && n.name > last || !strings.HasPrefix(n.name, prefix) {
+				continue
+			}
+			d := listed[n.name]
+			switch {
+			case d == nil && len(r.UnreachableShards) > 0:
+				continue // a partial page does not claim that the name is free
+			case d == nil:
+				d = &lockv1.DescribeResponse{Name: n.name}
+			case len(d.Holders) >= shard.MaxHoldersShown:
+				continue // lists don't show more
+			}
+			c.described(calls[n.name], asked, n.name, d)
+		}
+		if r.NextPageToken != "" && !c.quiet {
+			c.List(prefix, r.NextPageToken)
+		}
+	})
+}
+
+// ListSessions asks for all live sessions.
+func (c *Client) ListSessions(then func([]*lockv1.SessionInfo)) {
+	w := c.w
+	w.stats.Ops++
+	w.stats.Lists++
+	c.unary(c.someGateway(), &lockv1.ListSessionsRequest{}, 3*second, func(resp any, f *lockv1.Failure) {
+		r, ok := resp.(*lockv1.ListSessionsResponse)
+		if !ok || f != nil {
+			return
+		}
+		if !slices.IsSortedFunc(r.Sessions, func(a, b *lockv1.SessionInfo) int { return strings.Compare(a.Client, b.Client) }) {
+			w.violate("list", "sessions are not in the order of their clients' names")
+		}
+		if then != nil {
+			then(r.Sessions)
+		}
+	})
+}
+
+// ForceRelease ends holds of a name against their holders' will; token 0: all.
+func (c *Client) ForceRelease(name string, token uint64) {
+	w := c.w
+	w.stats.Ops++
+	w.stats.Forced++
+	id := w.newCall()
+	q := &lockv1.ForceReleaseRequest{Name: name, Reason: "the simulator says so"}
+	if token != 0 {
+		q.Token = &token
+	}
+	w.record(history.Event{Kind: history.Invoke, Client: c.Index, Node: -1, Op: history.ForceRelease, Call: id, Name: name, Token: token})
+	c.unary(c.someGateway(), q, 3*second, func(resp any, f *lockv1.Failure) {
+		e := history.Event{Kind: history.Return, Client: c.Index, Node: -1, Op: history.ForceRelease, Call: id, Name: name, Token: token}
+		if r, ok := resp.(*lockv1.ForceReleaseResponse); ok && f == nil {
+			e.Outcome, e.Holders = history.OK, holdersOf(r.Released)
+		}
+		w.record(e)
+	})
+}
+
+// Revoke ends a session from outside, by the id that ListSessions shows.
+func (c *Client) Revoke(id, client string) {
+	w := c.w
+	w.stats.Ops++
+	w.stats.Forced++
+	call := w.newCall()
+	w.record(history.Event{Kind: history.Invoke, Client: c.Index, Node: -1, Op: history.Revoke, Call: call, Session: client})
+	c.unary(c.someGateway(), &lockv1.RevokeSessionRequest{Id: id, Reason: "the simulator says so"}, 3*second, func(resp any, f *lockv1.Failure) {
+		e := history.Event{Kind: history.Return, Client: c.Index, Node: -1, Op: history.Revoke, Call: call, Session: client}
+		if f == nil && len(resp.(*lockv1.RevokeSessionResponse).UnreachableShards) == 0 {
+			e.Outcome = history.OK
+		}
+		w.record(e)
+	})
+}
+
+// pageStart is the name after which a page begins.
+func pageStart(token string) string {
+	b, err := base64.RawURLEncoding.DecodeString(token)
+	if err != nil {
+		panic(err) // the service made it
+	}
+	return string(b)
+}
+
+func holdersOf(hs []*lockv1.Holder) []history.Holder {
+	var all []history.Holder
+	for _, h := range hs {
+		all = append(all, history.Holder{Session: h.Client, Client: h.Client, Token: h.Token, Mode: modeOf(h.Mode), Permits: h.Permits})
+	}
+	return all
+}

@@ -1,0 +1,185 @@
+package sim
+
+import (
+	"flag"
+	"fmt"
+	"runtime"
+	"runtime/debug"
+	"slices"
+	"testing"
+
+	"github.com/mortise-lock/mortise/node/worker"
+	"github.com/mortise-lock/mortise/ops/internal/bench"
+	"go.etcd.io/raft/v3/raftpb"
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protopath"
+	"google.golang.org/protobuf/reflect/protorange"
+	"google.golang.org/protobuf/reflect/protoreflect"
+)
+
+var (
+	scaleFlag       = flag.Bool("scale", false, "run the TestScale scenarios, which take minutes")
+	scaleSeedFlag   = flag.Uint64("seed", 1, "seed of the TestScale scenarios")
+	durationFlag    = flag.Duration("duration", 120*second, "virtual length of the overload in TestScaleOverload")
+	cpuCostFlag     = flag.Float64("cpu-cost", 8, "Config.CPUCost of TestScaleOverload")
+	sustainableFlag = flag.Int("sustainable", 0, "pairs/s that TestScaleOverload triples; 0: search for the rate")
+)
+
+func scaleScenario(t *testing.T, c Config) *World {
+	t.Helper()
+	if !*scaleFlag {
+		t.Skip("takes minutes: run make sim-scale")
+	}
+	previous := debug.SetGCPercent(200) // the setting of TestMain assumes small worlds
+	t.Cleanup(func() { debug.SetGCPercent(previous) })
+	c.Seed, c.Embedded, c.NoHistory = *scaleSeedFlag, true, true
+	return scenario(t, c)
+}
+
+// TestScaleOverload offers three times the sustainable rate while 1,200 sessions hold 60,000 locks.
+func TestScaleOverload(t *testing.T) {
+	w := scaleScenario(t, Config{Shards: 6, Driver: true, CPUCost: *cpuCostFlag})
+	elections := unplannedLeaderChanges(w)
+	f := newFleet(t, w, 1200, 50)
+	sustainable, peak := *sustainableFlag, *sustainableFlag
+	if sustainable == 0 {
+		sustainable = bench.SustainableRate(2000, func(rate int) bool {
+			counts, goodput := f.offer(rate, 5*second)
+			f.checkDrained()
+			peak = max(peak, goodput)
+			return counts.Sustained()
+		})
+	}
+	if sustainable == 0 {
+		t.Fatal("the cluster sustains no load")
+	}
+
+	// Without a history, the live heap is the state of the simulated processes and disks, every queue included.
+	const samples = 12
+	var heapMiB [samples]uint64
+	for i := range samples {
+		w.after(*durationFlag*Time(i+1)/samples, func() {
+			var m runtime.MemStats
+			runtime.GC()
+			runtime.ReadMemStats(&m)
+			heapMiB[i] = m.HeapAlloc >> 20
+			holds, backlog := f.state()
+			t.Logf("%v: %d grants so far, %d holds, %d requests queued, heap %d MiB",
+				w.now.Round(second), w.stats.Grants, holds, backlog, heapMiB[i])
+		})
+	}
+	_, goodput := f.offer(3*sustainable, *durationFlag)
+	t.Logf("sustainable %d pairs/s, peak goodput %d, under overload %d", sustainable, peak, goodput)
+	if goodput*100 <= peak*70 {
+		t.Errorf("goodput fell to %d%% of the peak, want more than 70%%", goodput*100/peak)
+	}
+	if early, late := slices.Max(heapMiB[:samples*2/3]), slices.Max(heapMiB[:]); late > early+early/10 {
+		t.Errorf("the peak heap grew from %d to %d MiB in the last third", early, late)
+	}
+	if n := unplannedLeaderChanges(w) - elections; n > 0 {
+		t.Errorf("%d unplanned leader changes", n)
+	}
+	f.checkDrained()
+	if counts, _ := f.offer(sustainable/2, 2*second); !counts.Sustained() {
+		t.Errorf("the cluster has not recovered: %+v", counts)
+	}
+}
+
+// TestScaleIdleTraffic counts all traffic between idle clients, gateways and nodes, whatever its type.
+func TestScaleIdleTraffic(t *testing.T) {
+	const sessions, window = 100, 120 * second
+	rates := map[string][]float64{}
+	for _, size := range []struct{ shards, locks int }{{16, 100}, {256, 100}, {16, 2000}, {256, 2000}} {
+		w := scaleScenario(t, Config{Shards: size.shards})
+		f := newFleet(t, w, sessions, size.locks)
+		w.Run(30 * second)
+		totals := map[string]int{}
+		w.onFrame = func(frame any) {
+			totals["frames"]++
+			totals["messages"] += nestedMessages(frame.(proto.Message))
+			totals["bytes"] += proto.Size(frame.(proto.Message))
+		}
+		w.Run(window)
+		line := ""
+		for _, unit := range []string{"frames", "messages", "bytes"} {
+			rate := float64(totals[unit]) / sessions / window.Seconds()
+			rates[unit] = append(rates[unit], rate)
+			line += fmt.Sprintf(" %8.1f %s", rate, unit)
+		}
+		t.Logf("%3d shards, %4d locks per session:%s per session and second", size.shards, size.locks, line)
+		f.checkDrained()
+	}
+	for unit, r := range rates {
+		if low, high := slices.Min(r), slices.Max(r); low == 0 || high > 1.5*low {
+			t.Errorf("%s vary by a factor of %.2f, want at most 1.5", unit, high/low)
+		}
+	}
+}
+
+// nestedMessages counts the protobuf messages inside a frame at any depth, so that batching does not hide them.
+func nestedMessages(frame proto.Message) (n int) {
+	_ = protorange.Range(frame.ProtoReflect(), func(v protopath.Values) error {
+		if _, ok := v.Index(-1).Value.Interface().(protoreflect.Message); ok && v.Len() > 1 {
+			n++
+		}
+		return nil
+	})
+	return n
+}
+
+// TestScaleNodes applies the same load to clusters of 3 to 15 nodes. docs/scale.md has the results.
+func TestScaleNodes(t *testing.T) {
+	var curve []nodeLoad
+	for nodes := 3; nodes <= 15; nodes += 3 {
+		l := busiestNodeLoad(t, nodes)
+		curve = append(curve, l)
+		t.Logf("busiest of %d nodes, per second: %d commands, %d replication bytes, %d Raft messages, %d renewals",
+			nodes, l.commands, l.bytes, l.messages, l.renewals)
+	}
+	first, last := curve[0], curve[len(curve)-1]
+	if last.commands == 0 || last.bytes == 0 || first.commands < 3*last.commands || first.bytes < 3*last.bytes {
+		t.Error("applied commands and replication bytes must fall at least threefold from 3 to 15 nodes")
+	}
+}
+
+// nodeLoad is the work of one node. Bytes of appends and Raft messages of all types count both sent and received.
+type nodeLoad struct{ commands, bytes, messages, renewals int }
+
+// busiestNodeLoad returns the maximum over the nodes of each quantity, per second.
+func busiestNodeLoad(t *testing.T, nodes int) (busiest nodeLoad) {
+	const shards, seconds = 60, 4
+	w := scaleScenario(t, Config{Nodes: nodes, Shards: shards, Replicas: 3, Driver: true})
+	w.Run(40 * second) // the balancer spreads the leaders
+	f := newFleet(t, w, 100, 100)
+	loads := make([]nodeLoad, nodes)
+	addCounters := func(sign int) {
+		for i, n := range w.nodes {
+			loads[i].commands += sign * sumCounter(func(c worker.Counters) uint64 { return c.AppliedCommands }, n)
+			loads[i].renewals += sign * sumCounter(func(c worker.Counters) uint64 { return c.Renewals }, n)
+		}
+	}
+	addCounters(-1)
+	w.onRaftMessage = func(from, to *node, m *raftpb.Message) {
+		for _, l := range []*nodeLoad{&loads[from.idx], &loads[to.idx]} {
+			l.messages++
+			if m.GetType() == raftpb.MsgApp {
+				l.bytes += proto.Size(m)
+			}
+		}
+	}
+	w.after(seconds*second, func() {
+		addCounters(1)
+		w.onRaftMessage = nil
+	})
+	if counts, _ := f.offer(bench.FleetRate, seconds*second); !counts.Sustained() || len(w.locks()) != shards {
+		t.Fatalf("%d nodes: the load is not comparable: %d shards, %+v", nodes, len(w.locks()), counts)
+	}
+	f.checkDrained()
+	for _, l := range loads {
+		busiest.commands = max(busiest.commands, l.commands/seconds)
+		busiest.bytes = max(busiest.bytes, l.bytes/seconds)
+		busiest.messages = max(busiest.messages, l.messages/seconds)
+		busiest.renewals = max(busiest.renewals, l.renewals/seconds)
+	}
+	return busiest
+}

@@ -1,0 +1,192 @@
+package sim
+
+import (
+	"flag"
+	"fmt"
+	"strings"
+	"testing"
+	"testing/cryptotest"
+	"time"
+
+	"github.com/mortise-lock/mortise/shard"
+)
+
+var (
+	seedsFlag  = flag.Int("seeds", 5, "how many seeds TestSeeds runs")
+	firstFlag  = flag.Uint64("first", 0, "the first seed")
+	replayFlag = flag.Int64("replay", -1, "run this seed alone")
+	traceFlag  = flag.Bool("trace", false, "print everything that happens")
+	allFlag    = flag.Bool("all", false, "go on after a failure, and print each in a line")
+	onlyFlag   = flag.String("only", "", "only kinds of faults whose names contain this, in every seed")
+	withFlag   = flag.String("with", "", "only seeds that have a kind of fault whose name contains this")
+	tailFlag   = flag.Int("tail", 80, "lines of the trace that a failure prints")
+)
+
+// runSeed pins all randomness and runs a seed.
+func runSeed(t *testing.T, seed uint64, trace func(string)) Result {
+	cryptotest.SetGlobalRandom(t, seed) // raft's election jitter
+	c := Swarm(seed)
+	if *onlyFlag != "" {
+		for f := range c.Storm.Weights {
+			c.Storm.Weights[f] = 0
+			if strings.Contains(faultNames[f], *onlyFlag) {
+				c.Storm.Weights[f] = 1
+			}
+		}
+	}
+	c.Trace = trace
+	return Run(c)
+}
+
+// wanted: the seed may have what -with asks for.
+func wanted(seed uint64) bool {
+	c := Swarm(seed)
+	for f, weight := range c.Storm.Weights {
+		if weight > 0 && strings.Contains(faultNames[f], *withFlag) && (c.Driver || f < int(FaultMove)) {
+			return true
+		}
+	}
+	return *withFlag == ""
+}
+
+// tail keeps the last lines.
+type tail struct {
+	lines []string
+	next  int
+}
+
+func (l *tail) add(s string) {
+	if len(l.lines) < *tailFlag {
+		l.lines = append(l.lines, s)
+		return
+	}
+	l.lines[l.next] = s
+	l.next = (l.next + 1) % len(l.lines)
+}
+
+func (l *tail) String() string {
+	return strings.Join(append(append([]string(nil), l.lines[l.next:]...), l.lines[:l.next]...), "\n")
+}
+
+// fail prints what went wrong, how to see it again, and its last moments, which
+// come from a second run of the same seed.
+func fail(t *testing.T, seed uint64, r Result) {
+	t.Helper()
+	last := &tail{}
+	again := runSeed(t, seed, last.add)
+	same := "the same to the last event"
+	if again.Hash != r.Hash {
+		same = "NOT the same: something in the run is not pinned by the seed"
+	}
+	t.Fatalf("seed %d: %v\nreplay (%s): go test ./ops/test/sim -count=1 -run TestSeeds -args -replay %d -trace\nlast events:\n%s", seed, r.Problems[0], same, seed, last)
+}
+
+func TestSeeds(t *testing.T) {
+	first, n := *firstFlag, *seedsFlag
+	if *replayFlag >= 0 {
+		first, n = uint64(*replayFlag), 1
+	}
+	var trace func(string)
+	if *traceFlag {
+		trace = func(s string) { fmt.Println(s) }
+	}
+	var sum Stats
+	var virtual time.Duration
+	var with [faults]int
+	ran, began, told := 0, time.Now(), time.Now()
+	for seed := first; seed < first+uint64(n); seed++ {
+		if n > 1 && !wanted(seed) {
+			continue
+		}
+		ran++
+		t.Run(fmt.Sprint(seed), func(t *testing.T) {
+			r := runSeed(t, seed, trace)
+			sum.add(&r.Stats)
+			virtual += r.Took
+			for f, k := range r.Stats.Faults {
+				if k > 0 {
+					with[f]++
+				}
+			}
+			if len(r.Problems) > 0 {
+				if *allFlag {
+					fmt.Printf("seed %d: %v\n", seed, r.Problems[0])
+					t.FailNow()
+				}
+				if trace != nil {
+					t.Fatal(r.Problems[0])
+				}
+				fail(t, seed, r)
+			}
+		})
+		if t.Failed() && !*allFlag {
+			break
+		}
+		if time.Since(told) > time.Minute {
+			told = time.Now()
+			fmt.Printf("sim: %d of %d seeds from %d, %v simulated\n", seed-first+1, n, first, virtual.Round(time.Second))
+		}
+	}
+	took := time.Since(began)
+	fmt.Printf("sim: %d seeds from %d: %v simulated in %v (%.0f times real time), %d events (%.0f a second), %d operations, %d grants, %d describes, %d writes (%d refused)\n",
+		ran, first, virtual.Round(time.Second), took.Round(time.Millisecond), virtual.Seconds()/took.Seconds(), sum.Events, float64(sum.Events)/took.Seconds(),
+		sum.Ops, sum.Grants, sum.Describes, sum.Writes, sum.WritesRefused)
+	fmt.Printf("sim: %d snapshots, %d installed, %d transfers, %d changes of members, %d stalls, %d stale frames, %d damaged disks found; failed acquires %v; lost by %v\n",
+		sum.Snapshots, sum.Installed, sum.Transfers, sum.Moves, sum.Stalls, sum.Stale, sum.DamageFound, sum.Failed, sum.LostBy)
+	fmt.Printf("sim: %d slices of handoffs purged, %d unfrozen, %d imported, %d refused; names waited for one for %v at most in calm times; in regions that were cut off free names took up to %v\n",
+		sum.Slices[shard.SlicePurged], sum.Slices[shard.SliceUnfrozen], sum.Slices[shard.SliceImported], sum.Slices[shard.SliceRefused], sum.Pause, sum.Alone)
+	var b strings.Builder
+	for f := range faults {
+		fmt.Fprintf(&b, "; %s %d in %d seeds", f, sum.Faults[f], with[f])
+	}
+	fmt.Printf("sim: faults%s\n", b.String()[1:])
+	if ran >= 500 && *withFlag == "" {
+		for f := range faults {
+			if with[f]*100 < ran {
+				t.Errorf("fault %q happened in %d of %d seeds, which is less than 1%%", f, with[f], ran)
+			}
+		}
+	}
+}
+
+// regressionSeeds lists every seed that has failed. A seed's schedule changes with the code under test, so a
+// fix also needs a test of its own.
+var regressionSeeds = []uint64{
+	2026000387, 2026201628,
+	375, 788, 1071, 20000359, 20005619, 40000562, 70001745, 80000919, 90001661, 90009594, 100005839, 200007946,
+	840000567, 1500008581, 1700002231, 469728222578, 576938354282, 949327246468,
+}
+
+func TestRegressionSeeds(t *testing.T) {
+	for _, seed := range regressionSeeds {
+		t.Run(fmt.Sprint(seed), func(t *testing.T) {
+			if r := runSeed(t, seed, nil); len(r.Problems) > 0 {
+				fail(t, seed, r)
+			}
+		})
+	}
+}
+
+// TestSame: a seed run twice gives the same run.
+func TestSame(t *testing.T) {
+	for seed := uint64(100); seed < 103; seed++ {
+		t.Run(fmt.Sprint(seed), func(t *testing.T) {
+			a, b := runSeed(t, seed, nil), runSeed(t, seed, nil)
+			if a.Hash != b.Hash || a.Stats != b.Stats {
+				t.Fatalf("two runs differ: %x and %x", a.Hash, b.Hash)
+			}
+		})
+	}
+}
+
+// TestTraceChangesNothing: a run that is traced is the run that was not.
+func TestTraceChangesNothing(t *testing.T) {
+	for seed := uint64(200); seed < 203; seed++ {
+		t.Run(fmt.Sprint(seed), func(t *testing.T) {
+			a, b := runSeed(t, seed, nil), runSeed(t, seed, func(string) {})
+			if a.Hash != b.Hash {
+				t.Fatalf("hashes %x and %x", a.Hash, b.Hash)
+			}
+		})
+	}
+}

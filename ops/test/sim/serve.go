@@ -1,0 +1,104 @@
+package sim
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+
+	"github.com/mortise-lock/mortise/ops/test/history"
+	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+	"github.com/mortise-lock/mortise/sdk/core"
+	"github.com/mortise-lock/mortise/shard"
+)
+
+// namesTried bounds the search for a name of a shard: one that has a single name
+// has no other.
+const namesTried = 5000
+
+// NameIn returns the k-th name that belongs to a shard.
+func (w *World) NameIn(id shard.ID, k int) string { return w.nameIn("name", id, k) }
+
+// nameIn is "" if the shard has too few of such names.
+func (w *World) nameIn(prefix string, id shard.ID, k int) string {
+	for i := range namesTried {
+		name := fmt.Sprintf("%s/%d", prefix, i)
+		if w.shardOf(name) == id {
+			if k--; k < 0 {
+				return name
+			}
+		}
+	}
+	return ""
+}
+
+// neighbour is a fresh name in the same shard as another, if there is one.
+func (w *World) neighbour(name string) string {
+	return cmp.Or(w.nameIn(name+"/kept", w.shardOf(name), 0), name+"/kept")
+}
+
+// serve asks every shard that has names for a fresh lock after the healing.
+func (w *World) serve() {
+	if len(w.problems) > 0 {
+		return
+	}
+	c := w.AddClient()
+	c.quiet = true
+	s := c.Open(5 * second)
+	w.prober = s.Name
+	var left []shard.ID
+	w.probed = []uint32{}
+	for _, x := range w.maps.newest.Shards {
+		id := shard.ID(x.Id)
+		served := func() {
+			w.record(history.Event{Kind: history.Served, Client: c.Index, Node: -1, Shard: x.Id})
+			left = slices.DeleteFunc(left, func(o shard.ID) bool { return o == id })
+		}
+		if len(x.Owns) > 0 && w.probe(s, id, served) {
+			left = append(left, id)
+			w.probed = append(w.probed, x.Id)
+		}
+	}
+	if !w.Until(serveWithin, func() bool { return len(left) == 0 }) {
+		w.stuck("liveness", fmt.Sprintf("shards %d of %d granted nothing within %v after the healing: %s", left, w.locks(), serveWithin, w.describe()))
+	}
+}
+
+// probe calls served when a shard has granted a fresh lock. Its names may move on
+// meanwhile: then whoever has them serves for it. One that has but a name or two,
+// which are in use, only has to say who holds them. False if no name is known.
+func (w *World) probe(s *Session, id shard.ID, served func()) bool {
+	name := w.nameIn("probe", id, 0)
+	if name == "" {
+		i := slices.IndexFunc(w.names, func(n lockName) bool { return w.shardOf(n.name) == id })
+		if i < 0 {
+			return false
+		}
+		answered := false
+		var ask func()
+		ask = func() {
+			if answered {
+				return
+			}
+			s.c.describe(w.names[i].name, func([]*lockv1.Holder) {
+				if !answered {
+					answered = true
+					served()
+				}
+			})
+			s.c.p.later(second, ask)
+		}
+		ask()
+		return true
+	}
+	g := s.Acquire(core.Request{Name: name, Wait: 48 * hour})
+	g.granted = func(g *Grant) {
+		served()
+		g.Release()
+	}
+	g.ended = func(g *Grant) {
+		if g.Outcome != history.OK {
+			w.stuck("liveness", fmt.Sprintf("the probe of shard %d ended with %s", id, outcomeNames[g.Outcome]))
+		}
+	}
+	return true
+}

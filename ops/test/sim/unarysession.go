@@ -1,0 +1,582 @@
+package sim
+
+import (
+	"fmt"
+	"slices"
+
+	"github.com/mortise-lock/mortise/ops/test/history"
+	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+	"github.com/mortise-lock/mortise/sdk/core"
+	"github.com/mortise-lock/mortise/shard"
+	"google.golang.org/grpc/codes"
+)
+
+// unarySession is a session of a client that uses unary calls only, as a
+// program without the SDK does: it keeps its own account of leases.
+type unarySession struct {
+	c     *Client
+	w     *World
+	Name  string
+	id    string // session string; "" until opened
+	ttl   Time
+	inc   uint64
+	holds []*unaryHold
+	over  bool
+	gw    int
+	roams bool // sends each KeepAlive to the next gateway
+	// released is set by the random workload; see reacquire.
+	released string
+	// patience is how much longer than its wait an acquire may take before the client
+	// gives up; 0: that is drawn for each.
+	patience Time
+	// cancels under way; orphans are acquires without an answer whose request id
+	// only a gateway knew, so that nobody can cancel them if it died.
+	cancels, orphans int
+}
+
+// unaryHold is a unary acquire and what it was granted.
+type unaryHold struct {
+	u    *unarySession
+	req  *lockv1.AcquireRequest
+	call uint64
+	// cancelCall is that of the cancel, if there was one.
+	cancelCall uint64
+	migrations int // owners.changes when it was requested
+	wait       Time
+	tries      int
+	token      uint64
+	until      Time // on the client's clock
+	gotAt      Time // on the client's clock
+	named      bool // in KeepAlives
+	polls      int  // left before the client stops polling without a Cancel
+	belief     bool
+	over       bool // given back or given up: later answers are the past
+	granted    func(*unaryHold)
+	account    *account
+}
+
+func (u *unarySession) live() bool { return !u.over && u.c.p.inc == u.inc && !u.c.dead }
+
+// gateway is the one to call; after a failure another.
+func (u *unarySession) gateway() *gateway { return u.c.gws[u.gw%len(u.c.gws)] }
+
+// openUnary begins a session by unary calls.
+func (c *Client) openUnary(ttl Time) *unarySession {
+	w := c.w
+	u := &unarySession{c: c, w: w, ttl: ttl, inc: c.p.inc, gw: w.rng.IntN(len(c.gws))}
+	c.un = u
+	u.open()
+	return u
+}
+
+func (u *unarySession) open() {
+	// An attempt without a response may have opened a session too, so each gets its own name.
+	u.c.sessions++
+	u.Name = fmt.Sprintf("u%d.%d", u.c.Index, u.c.sessions)
+	u.w.record(history.Event{Kind: history.SessionOpened, Client: u.c.Index, Node: -1, Session: u.Name,
+		TTL: history.Time(u.ttl)})
+	ms := uint64(u.ttl / ms)
+	u.c.unary(u.gateway(), &lockv1.OpenSessionRequest{Client: u.Name, TtlMs: &ms}, 2*second, func(resp any, f *lockv1.Failure) {
+		if !u.live() {
+			return
+		}
+		if r, ok := resp.(*lockv1.OpenSessionResponse); ok && f == nil {
+			u.id = r.SessionId
+			u.c.p.later(u.ttl/3, u.keepAlive)
+			return
+		}
+		u.gw++
+		u.c.p.later(200_000_000, func() {
+			if u.live() {
+				u.open()
+			}
+		})
+	})
+}
+
+// margin is what a careful caller takes off a lease: both clocks may be 1% off.
+func (u *unarySession) margin() Time { return u.ttl*21/1000 + 20*ms }
+
+func (u *unarySession) keepAlive() {
+	if !u.live() {
+		return
+	}
+	sent := u.c.p.local()
+	u.w.stats.KeepAlives++
+	q := &lockv1.KeepAliveRequest{SessionId: u.id}
+	var named []*unaryHold
+	for _, h := range u.holds {
+		if h.token != 0 && h.named {
+			named, q.Holds = append(named, h), append(q.Holds, &lockv1.HoldRef{Name: h.req.Name, Token: h.token})
+		}
+	}
+	if u.released != "" {
+		u.c.p.later(u.w.upTo(10*ms), u.reacquire)
+	}
+	if u.roams {
+		u.gw++
+	}
+	u.c.unary(u.gateway(), q, u.ttl/3, func(resp any, f *lockv1.Failure) {
+		r, _ := resp.(*lockv1.KeepAliveResponse)
+		if u.w.tracing() {
+			u.w.note(u.c.p, fmt.Sprintf("keepalive of %s sent %v ago: %v %v", u.Name, u.c.p.local()-sent, r, f))
+		}
+		if r == nil || f != nil {
+			u.gw++
+			return
+		}
+		for _, l := range r.Lost {
+			for _, h := range slices.Clone(u.holds) {
+				if h.token == l.Token && h.req.Name == l.Name {
+					h.endBelief()
+					u.drop(h)
+				}
+			}
+		}
+		for i, h := range named {
+			switch r.Holds[i].State {
+			case lockv1.HoldState_HOLD_STATE_HELD:
+				h.extend(sent + Time(r.LeaseForMs)*ms - u.margin())
+			case lockv1.HoldState_HOLD_STATE_LOST:
+				h.endBelief()
+			}
+		}
+		if !r.Renewed {
+			return
+		}
+		for _, h := range u.holds {
+			if h.token != 0 && h.gotAt < sent {
+				h.extend(sent + Time(r.LeaseForMs)*ms - u.margin())
+			}
+		}
+	})
+	u.c.p.later(u.ttl/3, u.keepAlive)
+}
+
+func (u *unarySession) drop(h *unaryHold) {
+	if i := slices.Index(u.holds, h); i >= 0 {
+		u.holds = slices.Delete(u.holds, i, i+1)
+	}
+}
+
+// acquire asks; unanswered calls are repeated under the same request id.
+func (u *unarySession) acquire(req core.Request, ownID bool) *unaryHold {
+	return u.request(req, ownID, 0)
+}
+
+// request is acquire with up to the given number of polls; 0 does not poll.
+func (u *unarySession) request(req core.Request, ownID bool, polls int) *unaryHold {
+	w := u.w
+	r := &lockv1.AcquireRequest{SessionId: u.id, Name: req.Name, Mode: req.Mode, Poll: polls > 0}
+	if ownID {
+		r.RequestId = w.newRequestID()
+	}
+	if req.Mode == lockv1.Mode_MODE_COUNTED {
+		r.Permits, r.Limit = &req.Permits, &req.Limit
+	}
+	if req.Wait > 0 {
+		ms := uint64(req.Wait / ms)
+		r.WaitMs = &ms
+	}
+	h := &unaryHold{u: u, req: r, call: w.newCall(), wait: req.Wait, polls: polls, migrations: w.owners.changes}
+	if r.Poll {
+		req.Wait = Wait
+	}
+	h.account = w.opens(u.Name, req.Name, h.call)
+	u.holds = append(u.holds, h)
+	w.stats.Ops++
+	w.stats.Unary++
+	w.record(history.Event{Kind: history.Invoke, Client: u.c.Index, Node: -1, Op: history.Acquire, Call: h.call, Session: u.Name, Name: r.Name,
+		Mode: modeOf(req.Mode), Permits: req.Permits, Limit: req.Limit, WaitFor: history.Time(req.Wait)})
+	h.ask()
+	return h
+}
+
+func (h *unaryHold) ask() {
+	u := h.u
+	sent := u.c.p.local()
+	h.tries++
+	r := &lockv1.AcquireRequest{SessionId: h.req.SessionId, Name: h.req.Name, Mode: h.req.Mode, Permits: h.req.Permits, Limit: h.req.Limit,
+		WaitMs: h.req.WaitMs, RequestId: h.req.RequestId, Poll: h.req.Poll}
+	patience := u.patience
+	if patience == 0 {
+		patience = 2*second + u.w.upTo(4*second)
+	}
+	u.c.unary(u.gateway(), r, h.wait+patience, func(resp any, f *lockv1.Failure) { h.answered(sent, resp, f) })
+}
+
+func (h *unaryHold) answered(sent Time, resp any, f *lockv1.Failure) {
+	u := h.u
+	if !u.live() || h.over {
+		return
+	}
+	if r, ok := resp.(*lockv1.AcquireResponse); ok && f == nil {
+		if r.Queued {
+			h.queued()
+			return
+		}
+		if !r.Granted {
+			h.finish(history.Busy)
+			h.settled()
+			u.drop(h)
+			return
+		}
+		h.token, h.gotAt = r.Token, u.c.p.local()
+		h.until = sent + Time(r.LeaseForMs)*ms - u.margin()
+		h.finish(history.OK)
+		u.w.stats.Grants++
+		if u.w.tracing() {
+			u.w.note(u.c.p, fmt.Sprintf("call %d: lease of %d ms from %v ago", h.call, r.LeaseForMs, u.c.p.local()-sent))
+		}
+		if u.c.p.local() < h.until {
+			h.belief = true
+			u.w.record(history.Event{Kind: history.BeliefBegins, Client: u.c.Index, Node: -1, Call: h.call, Session: u.Name, Name: h.req.Name,
+				Mode: modeOf(h.req.Mode), Permits: h.req.GetPermits(), Limit: h.req.GetLimit(), Token: h.token})
+			u.w.q.push(u.c.p.at(h.until), unaryCheck{h}, u.inc)
+		}
+		h.checkLink()
+		h.granted(h)
+		return
+	}
+	if u.w.tracing() {
+		u.w.note(u.c.p, fmt.Sprintf("call %d under request id %q: %v", h.call, h.req.RequestId, f))
+	}
+	switch reason := f.GetDetail().GetReason(); {
+	case reason == "SESSION_ENDED":
+		h.finish(history.Lost)
+		u.drop(h)
+		u.end()
+	case codes.Code(f.Code) == codes.InvalidArgument || reason == "HOLD_OVER" || reason == "CANCELLED" || codes.Code(f.Code) == codes.ResourceExhausted:
+		// Refused; but an earlier try may have been granted and lost since.
+		o := history.Refused
+		if h.tries > 1 || h.req.Poll || reason == "HOLD_OVER" || reason == "CANCELLED" {
+			o = history.OutcomeUnknown
+		}
+		h.finish(o)
+		u.drop(h)
+		if o == history.OutcomeUnknown && h.req.RequestId != "" {
+			h.cancel(0)
+		} else if o == history.OutcomeUnknown {
+			u.orphans++
+		}
+	case h.req.RequestId != "" && h.tries < 3 && u.w.rng.IntN(4) > 0:
+		u.gw++
+		u.c.p.later(u.w.upTo(300*ms), func() {
+			if u.live() && !h.over {
+				h.ask()
+			}
+		})
+	default:
+		u.gw++
+		h.finish(history.OutcomeUnknown)
+		u.drop(h)
+		if h.req.RequestId != "" {
+			h.cancel(0)
+		} else {
+			u.orphans++
+		}
+	}
+}
+
+// currentState returns the state of a shard's leader, or nil if there is no leader or it lags.
+func (w *World) currentState(id shard.ID) *shard.Machine {
+	if n := w.leader(id); n != nil && n.loopOf(id).w.Machine(id).Applied() >= w.owners.get(id).applied {
+		return n.loopOf(id).w.Machine(id)
+	}
+	return nil
+}
+
+// extend credits a renewal, and verifies that the shard that serves the hold honours it.
+func (h *unaryHold) extend(until Time) {
+	h.until = max(h.until, until)
+	w := h.u.w
+	id, _ := w.codec.Verify(h.u.id)
+	for _, s := range w.locks() {
+		m := w.currentState(s)
+		if !h.belief || m == nil || !m.CheckToken(h.req.Name, shard.Token(h.token)) {
+			continue
+		}
+		place, _ := m.Where(h.req.Name)
+		left, ok := w.leader(s).loopOf(s).w.LeaseLeft(s, id.Session)
+		if promised := until - h.u.c.p.local(); ok && place == shard.Here && Time(left) < promised {
+			w.violate("P7", fmt.Sprintf("%s was promised %s for %v, but its lease in shard %d has %v left",
+				h.u.Name, h.req.Name, promised, s, Time(left)))
+		}
+	}
+}
+
+// reacquire races an acquire with the KeepAlive that deactivates the link of the lock released last.
+func (u *unarySession) reacquire() {
+	if u.live() && u.released != "" && !u.w.stopApps {
+		h := u.acquire(exclusive(u.w.neighbour(u.released), 0), true)
+		h.granted = func(*unaryHold) { u.c.p.later(second, h.release) }
+		u.released = ""
+	}
+}
+
+// checkLink verifies that the session's home has an active link to a hold that never migrated. Idle links are
+// renewed too, so without this check a missing activation shows only if a partition follows.
+func (h *unaryHold) checkLink() {
+	w := h.u.w
+	id, err := w.codec.Verify(h.u.id)
+	if err != nil || h.migrations != w.owners.changes {
+		return
+	}
+	home := w.currentState(id.Home.Shard)
+	if home == nil || home.Over(shard.Registration(id.Home.Registration)) {
+		return
+	}
+	for _, s := range w.locks() {
+		active := func(l shard.Link) bool { return l.Shard == s && l.Active }
+		if m := w.currentState(s); m != nil && m.CheckToken(h.req.Name, shard.Token(h.token)) &&
+			!slices.ContainsFunc(home.Links(id.Session), active) {
+			w.violate("P7", fmt.Sprintf("%s holds %s in shard %d without an active link", h.u.Name, h.req.Name, s))
+		}
+	}
+}
+
+// queued polls again, sometimes too late, or leaves it to the service to end the acquire.
+func (h *unaryHold) queued() {
+	u := h.u
+	h.tries--
+	if h.polls--; h.polls > 0 {
+		u.c.p.later(u.w.upTo(u.w.upTo(2*u.ttl)), func() {
+			if u.live() && !h.over {
+				h.ask()
+			}
+		})
+		return
+	}
+	h.finish(history.OutcomeUnknown)
+	u.drop(h)
+	if h.tries > 0 { // an unanswered poll may still collect the grant
+		h.cancel(0)
+	}
+}
+
+// freeze stops the session's client for good while a call waits for a lock that the session itself holds. The
+// connection stays open, so the hold expires only if the wait does not renew it.
+func (h *unaryHold) freeze() {
+	u := h.u
+	if u.live() && h.belief {
+		wait := u.acquire(exclusive(h.req.Name, hour), true)
+		h.disconnectOnceLost(u.gateway(), wait.req.RequestId, 0)
+		u.end()
+		return
+	}
+	h.release()
+}
+
+// disconnectOnceLost ends a frozen client's waiting call once its hold is gone, because the call would then rightly
+// keep the session alive. It keeps looking for a while, since the call may reach the gateway late.
+func (h *unaryHold) disconnectOnceLost(g *gateway, requestID string, sinceLost Time) {
+	w := h.u.w
+	held := slices.ContainsFunc(w.locks(), func(id shard.ID) bool {
+		n := w.leader(id)
+		return n != nil && n.loopOf(id).w.Machine(id).CheckToken(h.req.Name, shard.Token(h.token))
+	})
+	if !held {
+		sinceLost += second
+		for _, c := range g.calls {
+			if q, ok := c.req.(*lockv1.AcquireRequest); ok && q.RequestId == requestID {
+				g.callLeft(c.call)
+				return
+			}
+		}
+	}
+	if sinceLost < 600*second {
+		w.after(second, func() { h.disconnectOnceLost(g, requestID, sinceLost) })
+	}
+}
+
+func (h *unaryHold) finish(o history.Outcome) {
+	u := h.u
+	u.w.record(history.Event{Kind: history.Return, Client: u.c.Index, Node: -1, Op: history.Acquire, Call: h.call, Session: u.Name, Name: h.req.Name,
+		Mode: modeOf(h.req.Mode), Permits: h.req.GetPermits(), Limit: h.req.GetLimit(), Token: h.token, Outcome: o})
+}
+
+// cancel makes sure that nothing is held for an acquire without an answer.
+func (h *unaryHold) cancel(tries int) {
+	u := h.u
+	if !u.live() {
+		return
+	}
+	e := history.Event{Kind: history.Invoke, Client: u.c.Index, Node: -1, Op: history.Cancel, Of: h.call, Session: u.Name, Name: h.req.Name}
+	if tries == 0 {
+		h.cancelCall = u.w.newCall()
+		e.Call = h.cancelCall
+		u.w.record(e)
+		u.cancels++
+	}
+	u.c.unary(u.gateway(), &lockv1.CancelRequest{SessionId: u.id, Name: h.req.Name, RequestId: h.req.RequestId}, 3*second,
+		func(resp any, f *lockv1.Failure) {
+			if f == nil && !u.c.dead {
+				e.Kind, e.Call, e.Outcome = history.Return, h.cancelCall, history.OK
+				u.w.record(e)
+				u.cancels--
+				h.settled()
+			}
+			if !u.live() || f == nil {
+				return
+			}
+			if tries > 50 {
+				u.orphans++ // it gives up, and may hold what it does not know of
+				return
+			}
+			if f.GetDetail().GetReason() == "SESSION_ENDED" {
+				u.end() // nobody renews what may come yet
+				return
+			}
+			u.gw++
+			u.c.p.later(u.w.upTo(500*ms), func() { h.cancel(tries + 1) })
+		})
+}
+
+func (h *unaryHold) endBelief() {
+	if !h.belief {
+		return
+	}
+	h.belief = false
+	u := h.u
+	u.w.record(history.Event{Kind: history.BeliefEnds, Client: u.c.Index, Node: -1, Call: h.call, Session: u.Name, Name: h.req.Name, Token: h.token,
+		Mode: modeOf(h.req.Mode)})
+}
+
+type unaryCheck struct{ *unaryHold }
+
+func (b unaryCheck) fire(inc uint64) {
+	h := b.unaryHold
+	p := h.u.c.p
+	if !h.belief || p.inc != inc {
+		return
+	}
+	if p.local() < h.until {
+		p.w.q.push(p.at(h.until), b, inc)
+		return
+	}
+	h.endBelief()
+}
+
+// release gives it back, repeating until there is an answer.
+func (h *unaryHold) release() {
+	u := h.u
+	if h.over {
+		return
+	}
+	h.checkLink()
+	h.over = true
+	if h.belief && u.c.p.local() >= h.until {
+		h.endBelief()
+	}
+	h.endBelief()
+	u.drop(h)
+	call := u.w.newCall()
+	u.w.stats.Ops++
+	u.w.record(history.Event{Kind: history.Invoke, Client: u.c.Index, Node: -1, Op: history.Release, Call: call, Session: u.Name, Name: h.req.Name, Token: h.token})
+	h.giveBack(call, 0)
+}
+
+func (h *unaryHold) giveBack(call uint64, tries int) {
+	u := h.u
+	if !u.live() {
+		return
+	}
+	u.c.unary(u.gateway(), &lockv1.ReleaseRequest{SessionId: u.id, Name: h.req.Name, Token: h.token, RequestId: h.req.RequestId}, 3*second,
+		func(resp any, f *lockv1.Failure) {
+			if !u.live() {
+				return
+			}
+			if u.w.tracing() && f != nil {
+				u.w.note(u.c.p, fmt.Sprintf("call %d gives token %d back: %v", call, h.token, f))
+			}
+			ret := history.Event{Kind: history.Return, Client: u.c.Index, Node: -1, Op: history.Release, Call: call, Session: u.Name, Name: h.req.Name, Token: h.token}
+			switch reason := f.GetDetail().GetReason(); {
+			case f == nil:
+				ret.Outcome = history.OK
+				u.w.record(ret)
+				h.settled()
+			case reason == "SESSION_ENDED" || reason == "TOKEN_NOT_CURRENT" || reason == "HOLD_OVER":
+				ret.Outcome = history.Lost
+				u.w.record(ret)
+			case tries < 50:
+				u.gw++
+				u.c.p.later(u.w.upTo(500*ms), func() { h.giveBack(call, tries+1) })
+			default:
+				u.orphans++
+			}
+		})
+}
+
+// end: the service says that the session is over.
+func (u *unarySession) end() {
+	if u.over {
+		return
+	}
+	u.over = true
+	for _, h := range u.holds {
+		h.endBelief()
+	}
+	u.holds = nil
+	u.w.record(history.Event{Kind: history.SessionOver, Client: u.c.Index, Node: -1, Session: u.Name})
+	if u.c.un == u {
+		u.c.un = nil
+	}
+}
+
+func (u *unarySession) killed() {
+	for _, h := range u.holds {
+		h.endBelief()
+	}
+	u.over = true
+}
+
+// close ends the session.
+func (u *unarySession) close() {
+	if u.over {
+		return
+	}
+	id := u.id
+	call := u.w.newCall()
+	u.w.record(history.Event{Kind: history.Invoke, Client: u.c.Index, Node: -1, Op: history.CloseSession, Call: call, Session: u.Name})
+	u.end()
+	if id != "" {
+		u.closing(id, call, 0)
+	}
+}
+
+func (u *unarySession) closing(id string, call uint64, tries int) {
+	u.c.unary(u.gateway(), &lockv1.CloseSessionRequest{SessionId: id}, 3*second, func(resp any, f *lockv1.Failure) {
+		if u.c.dead {
+			return
+		}
+		if f == nil {
+			u.w.record(history.Event{Kind: history.Return, Client: u.c.Index, Node: -1, Op: history.CloseSession, Call: call, Outcome: history.OK, Session: u.Name})
+			return
+		}
+		if tries < 20 {
+			u.gw++
+			u.c.p.later(u.w.upTo(500*ms), func() { u.closing(id, call, tries+1) })
+		}
+	})
+}
+
+// settle gives back what the session has. One that may hold something which it
+// can't know of is closed.
+func (u *unarySession) settle() {
+	for _, h := range slices.Clone(u.holds) {
+		switch {
+		case h.token != 0:
+			h.release()
+		case h.req.RequestId == "":
+			u.orphans++
+		default:
+			h.over = true
+			h.finish(history.Cancelled)
+			u.drop(h)
+			h.cancel(0)
+		}
+	}
+	if u.orphans > 0 {
+		u.close()
+	}
+}

@@ -1,0 +1,9 @@
+# Local plugins, built from ops/tools/go.mod, so that generating needs no network.
+version: v2
+plugins:
+  - local: protoc-gen-go
+    out: .
+    opt: paths=source_relative
+  - local: protoc-gen-go-grpc
+    out: .
+    opt: paths=source_relative
