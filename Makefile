@@ -58,7 +58,7 @@ run: build ## Build and run a three-node cluster in one process: gRPC on 127.0.0
 	bin/mortise dev
 
 .PHONY: demo
-demo: build ## Freeze a lock holder, let another take over, and watch the fence refuse the first one's write
+demo: build ## Freeze a lock holder, let another take over, and watch the fence reject the first one's write
 	MORTISE_BIN=$(CURDIR)/bin/mortise go run ./ops/demo
 
 .PHONY: test

@@ -95,12 +95,12 @@ func (g *grants) count(n *granted, name string, took time.Duration) {
 		s = n.at[prefix]
 	}
 	if s == nil {
-		s = &nodev1.CallerSample{Prefix: strings.Clone(prefix), Took: make([]uint64, callers.Buckets)}
+		s = &nodev1.CallerSample{Prefix: strings.Clone(prefix), LatencyBuckets: make([]uint64, callers.Buckets)}
 		n.at[s.Prefix], n.samples = s, append(n.samples, s)
 	}
 	s.Acquires++
-	s.Took[callers.BucketOf(took)]++
-	s.TookUs += uint64(took / time.Microsecond)
+	s.LatencyBuckets[callers.BucketOf(took)]++
+	s.LatencySumUs += uint64(took / time.Microsecond)
 }
 
 // due returns what a node is to be told with the frame that goes to it at time now.
@@ -111,7 +111,7 @@ func (g *grants) due(node uint64, now core.Time) []*nodev1.CallerSample {
 	}
 	samples := n.samples
 	for _, s := range samples {
-		s.Took = callers.Trim(s.Took)
+		s.LatencyBuckets = callers.Trim(s.LatencyBuckets)
 	}
 	n.told, n.samples = now, nil
 	clear(n.at)

@@ -47,21 +47,21 @@ var (
 // second.
 func TestGrants(t *testing.T) {
 	tr := newTraffic(&placementv1.Pin{}, &placementv1.Pin{Prefix: "jobs/eu/"})
-	first, waits, refused := tr.ask("orders/1"), tr.ask("orders/2"), tr.ask("orders/3")
+	first, waits, rejected := tr.ask("orders/1"), tr.ask("orders/2"), tr.ask("orders/3")
 	pinned := tr.ask("jobs/eu/1")
 	tr.now += 80 * time.Millisecond
 	tr.answer(first, grantedAnswer)
 	tr.answer(first, grantedAnswer) // a repetition
 	tr.answer(waits, waitingAnswer)
-	tr.answer(refused, endedAnswer)
+	tr.answer(rejected, endedAnswer)
 	tr.now += time.Second
 	tr.answer(waits, grantedAnswer)
 	tr.answer(pinned, grantedAnswer)
 	got := tr.due(1, tr.now)
-	if len(got) != 2 || got[0].Prefix != "orders/" || got[0].Acquires != 1 || got[0].TookUs != 80_000 || got[1].Prefix != "jobs/eu/" || got[1].Acquires != 1 {
+	if len(got) != 2 || got[0].Prefix != "orders/" || got[0].Acquires != 1 || got[0].LatencySumUs != 80_000 || got[1].Prefix != "jobs/eu/" || got[1].Acquires != 1 {
 		t.Fatalf("told %v", got)
 	}
-	if k := callers.TookOf(got[0].Took, got[0].TookUs); k.Total() != 1 || k.Mean() != 80*time.Millisecond {
+	if k := callers.TookOf(got[0].LatencyBuckets, got[0].LatencySumUs); k.Total() != 1 || k.Mean() != 80*time.Millisecond {
 		t.Errorf("it took %v", k)
 	}
 	tr.answer(tr.ask("orders/4"), grantedAnswer)

@@ -66,10 +66,10 @@ func (f *fakeNode) Exchange(s nodev1.NodeService_ExchangeServer) error {
 			out.Responses = append(out.Responses, f.serve(q))
 		}
 		for _, r := range in.GetRenew().GetRenewals() {
-			a := &nodev1.Renewed{SessionId: r.SessionId, Number: r.Number, Attachment: r.Attachment}
+			a := &nodev1.Renewed{SessionId: r.SessionId, Number: r.Number, StreamGen: r.StreamGen}
 			f.mu.Lock()
 			if g, ok := f.regs[string(r.SessionId)]; ok {
-				a.Covered = append(a.Covered, &lockv1.Covered{Shard: 1, Registration: g})
+				a.Acks = append(a.Acks, &lockv1.RenewAck{Shard: 1, Registration: g})
 			}
 			f.mu.Unlock()
 			out.Renewed = append(out.Renewed, a)
@@ -91,7 +91,7 @@ func (f *fakeNode) serve(q *nodev1.Request) *nodev1.Response {
 			f.next++
 			f.regs[k] = f.next
 		}
-		r.Result = &nodev1.Response_Register{Register: &nodev1.RegisterResult{Registration: f.regs[k], Attachment: op.Register.Attachment}}
+		r.Result = &nodev1.Response_Register{Register: &nodev1.RegisterResult{Registration: f.regs[k], StreamGen: op.Register.StreamGen}}
 	case *nodev1.Request_Probe:
 		p := &nodev1.ProbeResult{Registration: f.regs[string(op.Probe.SessionId)], LeaseMs: 10000}
 		r.Result = &nodev1.Response_Probe{Probe: p}
@@ -307,7 +307,7 @@ func BenchmarkPairs(b *testing.B) {
 			}
 			for left > 0 {
 				if len(ops) > 0 {
-					st.Send(&lockv1.SessionRequest{EchoMs: 0, DoneBelow: 0, Ops: ops})
+					st.Send(&lockv1.SessionRequest{EchoMs: 0, FirstIncompleteSeq: 0, Ops: ops})
 					ops = nil
 				}
 				f, err := st.Recv()

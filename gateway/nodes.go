@@ -175,7 +175,7 @@ func (nc *nodeConn) exchange(ctx context.Context, client nodev1.NodeServiceClien
 					f.ClusterId, f.Region, first = nc.g.clusterID(), nc.g.cfg.Region, false
 				}
 				if f.Ping = distance.next(); f.Ping != 0 {
-					f.RoundTripUs = uint64(distance.distance().Smallest / time.Microsecond)
+					f.RttUs = uint64(distance.distance().Smallest / time.Microsecond)
 				}
 				if stream.Send(f) != nil {
 					cancel(nil) // Recv tells why

@@ -56,7 +56,7 @@ func eventSize(e *lockv1.SessionEvent) int {
 		return small + proto.Size(e)
 	case *lockv1.SessionEvent_Renewed:
 		n := small
-		for _, c := range v.Renewed.Covered {
+		for _, c := range v.Renewed.Acks {
 			n += 32 + small*len(c.Events)
 		}
 		return n

@@ -208,8 +208,8 @@ func (p *placementProxy) ApplyPlan(ctx context.Context, r *placementv1.ApplyPlan
 	return passOn(ctx, p, r, placementv1.PlacementServiceClient.ApplyPlan)
 }
 
-func (p *placementProxy) MoveNames(ctx context.Context, r *placementv1.MoveNamesRequest) (*placementv1.MoveNamesResponse, error) {
-	return passOn(ctx, p, r, placementv1.PlacementServiceClient.MoveNames)
+func (p *placementProxy) StartMigration(ctx context.Context, r *placementv1.StartMigrationRequest) (*placementv1.StartMigrationResponse, error) {
+	return passOn(ctx, p, r, placementv1.PlacementServiceClient.StartMigration)
 }
 
 func (p *placementProxy) SetPin(ctx context.Context, r *placementv1.SetPinRequest) (*placementv1.SetPinResponse, error) {

@@ -36,12 +36,12 @@ func TestOneAddressLeavesRoom(t *testing.T) {
 	if status.Code(err) != codes.ResourceExhausted {
 		t.Fatalf("a sixth of five streams: %v", err)
 	}
-	done() // of a refusal; gives nothing back
+	done() // of a rejection; gives nothing back
 	if d, ok := status.Convert(err).Details()[0].(*lockv1.ErrorDetail); !ok || d.LimitName != "streams_per_address" || d.LimitValue != 5 {
-		t.Errorf("the refusal doesn't tell the limit: %v", status.Convert(err).Details())
+		t.Errorf("the rejection doesn't tell the limit: %v", status.Convert(err).Details())
 	}
 	if _, err := s.stream(from("10.0.0.1", 0)); err == nil {
-		t.Error("a refused stream gave something back")
+		t.Error("a rejected stream gave something back")
 	}
 	if _, err := s.stream(from("10.0.0.2", 0)); err != nil {
 		t.Errorf("another address: %v", err)

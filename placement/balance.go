@@ -42,8 +42,8 @@ func BalanceOf(m *placementv1.Map) Balance {
 	return Balance{
 		PausedBy: b.GetPausedBy(), PauseReason: b.GetPauseReason(),
 		ReplaceAfter:    time.Duration(or(int(b.GetReplaceAfterMs()), int(DefaultReplaceAfter.Milliseconds()))) * time.Millisecond,
-		IncomingPerNode: or(int(b.GetIncomingPerNode()), DefaultIncomingPerNode),
-		OperatorsInAll:  or(int(b.GetOperatorsInAll()), DefaultOperatorsInAll),
+		IncomingPerNode: or(int(b.GetMaxIncomingPerNode()), DefaultIncomingPerNode),
+		OperatorsInAll:  or(int(b.GetMaxOperators()), DefaultOperatorsInAll),
 		Replicas:        or(int(b.GetReplicas()), DefaultReplicas),
 	}
 }
@@ -97,8 +97,8 @@ func (c UpdateBalance) apply(m *mutableMap) (bool, error) {
 		max  uint64
 		name string
 	}{
-		{&b.IncomingPerNode, c.IncomingPerNode, MaxIncomingPerNode, "incoming_per_node"},
-		{&b.OperatorsInAll, c.OperatorsInAll, MaxOperators, "operators_in_all"},
+		{&b.MaxIncomingPerNode, c.IncomingPerNode, MaxIncomingPerNode, "incoming_per_node"},
+		{&b.MaxOperators, c.OperatorsInAll, MaxOperators, "operators_in_all"},
 	} {
 		if v.from == nil {
 			continue
@@ -125,10 +125,10 @@ func validateBalance(b *placementv1.Balance) error {
 	if ms := b.GetReplaceAfterMs(); ms != 0 && (ms < lo || ms > hi) {
 		return &RuleError{"replace_after_ms", fmt.Sprintf("must be %d to %d, or 0 for the default, not %d", lo, hi, ms)}
 	}
-	if n := b.GetIncomingPerNode(); n > MaxIncomingPerNode {
+	if n := b.GetMaxIncomingPerNode(); n > MaxIncomingPerNode {
 		return &RuleError{"incoming_per_node", fmt.Sprintf("must be 1 to %d, or 0 for the default, not %d", MaxIncomingPerNode, n)}
 	}
-	if n := b.GetOperatorsInAll(); n > MaxOperators {
+	if n := b.GetMaxOperators(); n > MaxOperators {
 		return &RuleError{"operators_in_all", fmt.Sprintf("must be 1 to %d, or 0 for the default, not %d", MaxOperators, n)}
 	}
 	return CheckReplicas(uint64(b.GetReplicas()))

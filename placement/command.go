@@ -20,28 +20,28 @@ type Kind uint8
 
 // Kinds of commands.
 const (
-	KindUpdateNode     Kind = 1
-	KindAddNode        Kind = 2
-	KindRemoveNode     Kind = 3
-	KindSetNodeState   Kind = 4
-	KindBeginMove      Kind = 5
-	KindEndMove        Kind = 6
-	KindCancelOperator Kind = 7
-	KindUpdateBalance  Kind = 8
-	KindBeginHandoff   Kind = 9
-	KindRecordHandoff  Kind = 10
-	KindRecoverShard   Kind = 11
-	KindSetPin         Kind = 12
-	KindRemovePin      Kind = 13
-	KindPromotePin     Kind = 14
-	KindEndAssignment  Kind = 15
+	KindUpdateNode      Kind = 1
+	KindAddNode         Kind = 2
+	KindRemoveNode      Kind = 3
+	KindSetNodeState    Kind = 4
+	KindBeginMove       Kind = 5
+	KindEndMove         Kind = 6
+	KindCancelOperator  Kind = 7
+	KindUpdateBalance   Kind = 8
+	KindBeginMigration  Kind = 9
+	KindRecordMigration Kind = 10
+	KindRecoverShard    Kind = 11
+	KindSetPin          Kind = 12
+	KindRemovePin       Kind = 13
+	KindPromotePin      Kind = 14
+	KindEndAssignment   Kind = 15
 )
 
 // Command is one change of the map.
 type Command interface {
 	kind() Kind
 	appendTo(dst []byte) []byte
-	// apply changes m, or refuses with a *RuleError and leaves m to be thrown
+	// apply changes m, or rejects with a *RuleError and leaves m to be thrown
 	// away. changed false: nothing to do.
 	apply(m *mutableMap) (changed bool, err error)
 }
@@ -108,13 +108,13 @@ func DecodeCommand(data []byte) (Command, error) {
 			PausedBy: r.optional(), PauseReason: r.optional(), ReplaceAfterMS: r.optionalUvarint(),
 			IncomingPerNode: r.optionalUvarint(), OperatorsInAll: r.optionalUvarint(), Replicas: r.optionalUvarint(),
 		}
-	case KindBeginHandoff:
-		c = BeginHandoff{
-			Kind: placementv1.HandoffKind(r.uint32()), From: r.uint32(), To: r.uint32(), Names: r.selectors(), Founder: r.uvarint(),
+	case KindBeginMigration:
+		c = BeginMigration{
+			Kind: placementv1.MigrationKind(r.uint32()), From: r.uint32(), To: r.uint32(), Names: r.selectors(), Founder: r.uvarint(),
 			Reason: r.string(), By: r.string(), StartedUnixMS: r.uvarint(),
 		}
-	case KindRecordHandoff:
-		c = RecordHandoff{Handoff: r.uvarint(), Moved: r.selectors(), Over: r.set()}
+	case KindRecordMigration:
+		c = RecordMigration{Migration: r.uvarint(), Moved: r.selectors(), Over: r.set()}
 	case KindRecoverShard:
 		c = RecoverShard{Shard: r.uint32(), Replica: r.uvarint()}
 	case KindSetPin:

@@ -33,24 +33,24 @@
 //	P12. A replica comes to an active node of the right region only, never so that
 //	     a zone holds more than can be lost where it did not before, and a shard
 //	     has an odd number of replicas once its operator went well.
-//	P13. While it is paused, the cluster itself begins no operator and no handoff.
-//	P14. Handoffs in progress are in strictly rising order of id, which they count
+//	P13. While it is paused, the cluster itself begins no operator and no migration.
+//	P14. Migrations in progress are in strictly rising order of id, which they count
 //	     with operators. Each is between two lock shards, of which neither
 //	     takes part in another, and which together own all its names. They are in one
 //	     region, unless names go home: to the region that their pin said when it
 //	     began. Validate checks this, but for the pin.
-//	P15. Ownership follows what the source of a handoff said: names pass from one of
+//	P15. Ownership follows what the source of a migration said: names pass from one of
 //	     its shards to the other in one command, so that each name has exactly one
 //	     owner in every map. Both shards' generations rise.
-//	P16. A shard that was made for a handoff has one voter, its founder, until it
+//	P16. A shard that was made for a migration has one voter, its founder, until it
 //	     grows. If it got neither names nor a second voter, it leaves the map with
-//	     its handoff; every other shard stays, also without names, for the next one.
+//	     its migration; every other shard stays, also without names, for the next one.
 //	P17. A shard that goes on after its majority was lost has one replica, under an id
 //	     that the lost ones have never seen; none of theirs is listed any more. Its
-//	     handoff, if it takes part in one, is called off.
+//	     migration, if it takes part in one, is called off.
 //	P18. Where names were taken from a region that was lost for good, shards follow the
 //	     map, and not the map the shards: each that lost or got some has an assignment,
-//	     and takes part in no handoff, until it said that it owns what the map says.
+//	     and takes part in no migration, until it said that it owns what the map says.
 //
 // # Commands
 //
@@ -73,12 +73,12 @@
 //	BeginMove       shard id, list of replica ids that leave, list of node ids
 //	                that get one, reason, by whom, unix ms
 //	EndMove         operator id, list of replica ids that are gone
-//	CancelOperator  id of an operator or a handoff, reason
+//	CancelOperator  id of an operator or a migration, reason
 //	UpdateBalance   optional by whom, optional reason, optional ms, optional
 //	                incoming per node, optional operators in all
-//	BeginHandoff    kind, source, destination (0: a spare or new one), selectors,
+//	BeginMigration    kind, source, destination (0: a spare or new one), selectors,
 //	                founder's node id, reason, by whom, unix ms
-//	RecordHandoff   handoff id, selectors that have moved, one byte: 1 if it is over
+//	RecordMigration   migration id, selectors that have moved, one byte: 1 if it is over
 //	RecoverShard    shard id, replica id
 //	SetPin          prefix, region, optional list of fall-backs, optional bool, by
 //	                whom, reason
@@ -89,8 +89,8 @@
 // Bytes after the last field, an unknown format or an unknown kind are errors
 // on which the host stops: skipping a command would make replicas differ. An
 // empty entry is raft's own and changes nothing. A command that is well formed
-// but breaks a rule is refused: it changes nothing on every replica alike, and
-// Apply reports the refusal in Result.
+// but breaks a rule is rejected: it changes nothing on every replica alike, and
+// Apply reports the rejection in Result.
 //
 // # Snapshots
 //

@@ -8,7 +8,7 @@ import (
 )
 
 // mutableMap is a map that a command may change, while others read the one that
-// it was made of. Both share nodes, shards, pins, operators, handoffs and settings until
+// it was made of. Both share nodes, shards, pins, operators, migrations and settings until
 // the methods below copy one: a map has many shards, and a command touches one. To
 // look without changing, use NodeByID, ShardByID and the like.
 type mutableMap struct{ *placementv1.Map }
@@ -26,7 +26,7 @@ func edit(m *placementv1.Map) *mutableMap {
 		Operators:      slices.Clone(m.Operators),
 		NextOperatorId: m.NextOperatorId,
 		Balance:        m.Balance,
-		Handoffs:       slices.Clone(m.Handoffs),
+		Migrations:     slices.Clone(m.Migrations),
 	}
 	next.ProtoReflect().SetUnknown(m.ProtoReflect().GetUnknown())
 	return &mutableMap{next}
@@ -52,9 +52,9 @@ func (m *mutableMap) operator(id uint64) *placementv1.Operator {
 	return own(m.Operators, func(o *placementv1.Operator) bool { return o.Id == id })
 }
 
-// handoff returns the handoff in progress to change it, or nil.
-func (m *mutableMap) handoff(id uint64) *placementv1.Handoff {
-	return own(m.Handoffs, func(h *placementv1.Handoff) bool { return h.Id == id })
+// migration returns the migration in progress to change it, or nil.
+func (m *mutableMap) migration(id uint64) *placementv1.Migration {
+	return own(m.Migrations, func(h *placementv1.Migration) bool { return h.Id == id })
 }
 
 // balance returns the settings to change them.

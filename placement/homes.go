@@ -171,7 +171,7 @@ func Homes(m *placementv1.Map, region string) []Home {
 	for _, s := range m.GetShards() {
 		switch {
 		case s.Id == 0 || s.Region != region:
-		case s.Founder == 0:
+		case s.BootstrapReplica == 0:
 			first = append(first, s.Id)
 		default:
 			made = append(made, s.Id)

@@ -49,7 +49,7 @@ type NodeInfo struct {
 //
 // Replicas per shard: five where five nodes can be chosen such that no zone
 // has more than two of them, else three such that no zone has more than one,
-// else, on a single node, one. A region with two nodes is refused: two
+// else, on a single node, one. A region with two nodes is rejected: two
 // replicas are lost to service with either node, so they are worse than one.
 // So are two zones: no odd number of replicas over two zones survives the loss
 // of either. Where all nodes of a region name the same zone, or none, zones

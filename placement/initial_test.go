@@ -111,7 +111,7 @@ func draw(m *placementv1.Map) string {
 	return b.String()
 }
 
-func TestInitialMapRefuses(t *testing.T) {
+func TestInitialMapRejects(t *testing.T) {
 	edit := func(f func(*NodeInfo)) []NodeInfo {
 		n := zonesOf("eu", "a", "b", "c")
 		f(&n[1])

@@ -44,8 +44,8 @@ type Result struct {
 	Map *placementv1.Map
 	// Changed is set when the entry made a new generation.
 	Changed bool
-	// Refused is a *RuleError when the command breaks a rule; nothing changed.
-	Refused error
+	// Rejected is a *RuleError when the command breaks a rule; nothing changed.
+	Rejected error
 }
 
 // NewMachine starts from a map that is contained in everything up to index
@@ -80,14 +80,14 @@ func (m *Machine) Apply(index, term uint64, data []byte) (Result, error) {
 	m.applied = index
 	next, err := Preview(m.m, c)
 	if err != nil || next == m.m {
-		return Result{Map: m.m, Refused: err}, nil
+		return Result{Map: m.m, Rejected: err}, nil
 	}
 	m.m = next
 	return Result{Map: m.m, Changed: true}, nil
 }
 
 // Preview returns the map to which a command leads, or the same one if there is
-// nothing to do. The error is a *RuleError: the command would be refused.
+// nothing to do. The error is a *RuleError: the command would be rejected.
 func Preview(m *placementv1.Map, c Command) (*placementv1.Map, error) {
 	next := edit(m)
 	changed, err := c.apply(next)
@@ -95,7 +95,7 @@ func Preview(m *placementv1.Map, c Command) (*placementv1.Map, error) {
 		return m, err
 	}
 	next.Generation++
-	// Most commands can't lead from a valid map to an invalid one; refusing alike on
+	// Most commands can't lead from a valid map to an invalid one; rejecting alike on
 	// every replica is safe all the same.
 	if err := Validate(next.Map); err != nil {
 		return m, err
@@ -195,7 +195,7 @@ func Restore(r io.Reader) (*Machine, error) {
 func marshal(m *placementv1.Map) []byte {
 	b, err := proto.MarshalOptions{Deterministic: true}.Marshal(m)
 	if err != nil {
-		// Only a string that is no UTF-8 can do this, and Validate refuses those.
+		// Only a string that is no UTF-8 can do this, and Validate rejects those.
 		panic(fmt.Sprintf("placement: a valid map does not marshal: %v", err))
 	}
 	return b

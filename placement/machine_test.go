@@ -29,7 +29,7 @@ func TestUpdateNode(t *testing.T) {
 	m := testMachine(t)
 	before, copied := m.Map(), proto.CloneOf(m.Map())
 	res, err := m.Apply(11, 6, EncodeCommand(UpdateNode{Node: 2, Address: new("10.9.9.9:1"), Zone: new("d")}))
-	if err != nil || !res.Changed || res.Refused != nil || res.Map != m.Map() {
+	if err != nil || !res.Changed || res.Rejected != nil || res.Map != m.Map() {
 		t.Fatalf("got %+v, %v", res, err)
 	}
 	if n := m.Map().Nodes[1]; n.Address != "10.9.9.9:1" || n.Zone != "d" || n.HttpAddress != "10.0.2.2:7421" || m.Map().Generation != 2 {
@@ -40,7 +40,7 @@ func TestUpdateNode(t *testing.T) {
 	}
 	present := m.Map()
 	res, err = m.Apply(12, 6, EncodeCommand(UpdateNode{Node: 2, Zone: new("d")}))
-	if err != nil || res.Changed || res.Refused != nil || m.Map() != present {
+	if err != nil || res.Changed || res.Rejected != nil || m.Map() != present {
 		t.Errorf("a repetition gave %+v, %v", res, err)
 	}
 	res, err = m.Apply(13, 6, nil)
@@ -49,7 +49,7 @@ func TestUpdateNode(t *testing.T) {
 	}
 }
 
-func TestUpdateNodeRefused(t *testing.T) {
+func TestUpdateNodeRejected(t *testing.T) {
 	for _, c := range []struct {
 		name, want string
 		cmd        UpdateNode
@@ -67,11 +67,11 @@ func TestUpdateNodeRefused(t *testing.T) {
 			before := m.Map()
 			res, err := m.Apply(11, 6, EncodeCommand(c.cmd))
 			var rule *RuleError
-			if err != nil || !errors.As(res.Refused, &rule) || !strings.Contains(res.Refused.Error(), c.want) {
+			if err != nil || !errors.As(res.Rejected, &rule) || !strings.Contains(res.Rejected.Error(), c.want) {
 				t.Fatalf("got %+v, %v; want %q", res, err, c.want)
 			}
 			if m.Map() != before || m.Applied() != 11 {
-				t.Error("a refused command changed the map or was not counted")
+				t.Error("a rejected command changed the map or was not counted")
 			}
 		})
 	}
@@ -159,7 +159,7 @@ func TestReplicasAgree(t *testing.T) {
 			})
 			ra, ea := a.Apply(uint64(11+i), 6, data)
 			rb, eb := b.Apply(uint64(11+i), 6, data)
-			if ea != nil || eb != nil || (ra.Refused == nil) != (rb.Refused == nil) || a.Hash() != b.Hash() {
+			if ea != nil || eb != nil || (ra.Rejected == nil) != (rb.Rejected == nil) || a.Hash() != b.Hash() {
 				rt.Fatalf("replicas differ: %+v %v, %+v %v", ra, ea, rb, eb)
 			}
 			if err := Validate(a.Map()); err != nil {
@@ -180,8 +180,8 @@ func FuzzDecodeCommand(f *testing.F) {
 		join("n4", "a"), RemoveNode{300}, SetNodeState{2, placementv1.NodeState_NODE_STATE_DRAINING},
 		BeginMove{Shard: 3, Leave: []uint64{4}, Join: []uint64{5}, Reason: "why", By: "ann", StartedUnixMS: 1 << 40},
 		EndMove{1, []uint64{2, 3}}, CancelOperator{1, "why"}, UpdateBalance{PausedBy: new("ann"), OperatorsInAll: new(uint64(7))},
-		BeginHandoff{Kind: 1, From: 1, To: 2, Names: []shard.Selector{{Prefix: "a", Excluded: []string{"ab"}, HashLast: 1 << 63}}, Founder: 1, Reason: "why", By: "ann", StartedUnixMS: 1 << 40},
-		RecordHandoff{Handoff: 1, Moved: []shard.Selector{{HashFirst: 7, HashLast: 9}}, Over: true},
+		BeginMigration{Kind: 1, From: 1, To: 2, Names: []shard.Selector{{Prefix: "a", Excluded: []string{"ab"}, HashLast: 1 << 63}}, Founder: 1, Reason: "why", By: "ann", StartedUnixMS: 1 << 40},
+		RecordMigration{Migration: 1, Moved: []shard.Selector{{HashFirst: 7, HashLast: 9}}, Over: true},
 	} {
 		f.Add(EncodeCommand(c))
 	}
@@ -211,9 +211,9 @@ func FuzzRestore(f *testing.F) {
 	})
 }
 
-// handoff is one of all names of a shard.
-func handoff(m *placementv1.Map, id uint64, from, to uint32) *placementv1.Handoff {
-	return &placementv1.Handoff{Id: id, FromShard: from, ToShard: to, Names: ShardByID(m, from).Owns}
+// migration is one of all names of a shard.
+func migration(m *placementv1.Map, id uint64, from, to uint32) *placementv1.Migration {
+	return &placementv1.Migration{Id: id, FromShard: from, ToShard: to, Names: ShardByID(m, from).Owns}
 }
 
 func TestValidate(t *testing.T) {
@@ -245,28 +245,28 @@ func TestValidate(t *testing.T) {
 		"what leaves": func(m *placementv1.Map) {
 			m.NextOperatorId, m.Operators = 2, []*placementv1.Operator{{Id: 1, OldReplicas: []uint64{9}}}
 		},
-		"handoff id": func(m *placementv1.Map) { m.Handoffs = []*placementv1.Handoff{handoff(m, 1, 1, 2)} },
-		"handoff with an operator's id": func(m *placementv1.Map) {
-			m.NextOperatorId, m.Operators, m.Handoffs = 2, []*placementv1.Operator{{Id: 1}}, []*placementv1.Handoff{handoff(m, 1, 1, 2)}
+		"migration id": func(m *placementv1.Map) { m.Migrations = []*placementv1.Migration{migration(m, 1, 1, 2)} },
+		"migration with an operator's id": func(m *placementv1.Map) {
+			m.NextOperatorId, m.Operators, m.Migrations = 2, []*placementv1.Operator{{Id: 1}}, []*placementv1.Migration{migration(m, 1, 1, 2)}
 		},
-		"handoff within a shard": func(m *placementv1.Map) {
-			m.NextOperatorId, m.Handoffs = 2, []*placementv1.Handoff{handoff(m, 1, 1, 1)}
+		"migration within a shard": func(m *placementv1.Map) {
+			m.NextOperatorId, m.Migrations = 2, []*placementv1.Migration{migration(m, 1, 1, 1)}
 		},
-		"handoff to the meta shard": func(m *placementv1.Map) {
-			m.NextOperatorId, m.Handoffs = 2, []*placementv1.Handoff{handoff(m, 1, 1, 0)}
+		"migration to the meta shard": func(m *placementv1.Map) {
+			m.NextOperatorId, m.Migrations = 2, []*placementv1.Migration{migration(m, 1, 1, 0)}
 		},
-		"handoff to nowhere": func(m *placementv1.Map) {
-			m.NextOperatorId, m.Handoffs = 2, []*placementv1.Handoff{handoff(m, 1, 1, 77)}
+		"migration to nowhere": func(m *placementv1.Map) {
+			m.NextOperatorId, m.Migrations = 2, []*placementv1.Migration{migration(m, 1, 1, 77)}
 		},
-		"two handoffs of a shard": func(m *placementv1.Map) {
-			m.NextOperatorId, m.Handoffs = 3, []*placementv1.Handoff{handoff(m, 1, 1, 2), handoff(m, 2, 3, 2)}
+		"two migrations of a shard": func(m *placementv1.Map) {
+			m.NextOperatorId, m.Migrations = 3, []*placementv1.Migration{migration(m, 1, 1, 2), migration(m, 2, 3, 2)}
 		},
-		"handoff of others' names": func(m *placementv1.Map) {
-			m.NextOperatorId, m.Handoffs = 2, []*placementv1.Handoff{handoff(m, 1, 1, 2)}
-			m.Handoffs[0].Names = m.Shards[3].Owns
+		"migration of others' names": func(m *placementv1.Map) {
+			m.NextOperatorId, m.Migrations = 2, []*placementv1.Migration{migration(m, 1, 1, 2)}
+			m.Migrations[0].Names = m.Shards[3].Owns
 		},
-		"handoff of nothing": func(m *placementv1.Map) {
-			m.NextOperatorId, m.Handoffs = 2, []*placementv1.Handoff{{Id: 1, FromShard: 1, ToShard: 2}}
+		"migration of nothing": func(m *placementv1.Map) {
+			m.NextOperatorId, m.Migrations = 2, []*placementv1.Migration{{Id: 1, FromShard: 1, ToShard: 2}}
 		},
 		"pause":      func(m *placementv1.Map) { m.Balance = &placementv1.Balance{PausedBy: "a\x00"} },
 		"pin region": func(m *placementv1.Map) { m.Pins[0].Region = "us" },

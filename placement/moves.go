@@ -12,7 +12,7 @@ import (
 
 // BeginMove records an operator and lists the replicas that come, as learners.
 // Its rules are checked against the map as it is when the entry applies, so a
-// plan that something overtook is refused.
+// plan that something overtook is rejected.
 type BeginMove struct {
 	Shard uint32
 	// Leave are ids of replicas; Join are ids of nodes that get one each. At most
@@ -38,7 +38,7 @@ type EndMove struct {
 	Gone []uint64
 }
 
-// CancelOperator asks for an operator, or a handoff, to be called off.
+// CancelOperator asks for an operator, or a migration, to be called off.
 type CancelOperator struct {
 	Operator uint64
 	// Reason is for people: 1 to MaxReasonBytes.
@@ -122,7 +122,7 @@ func (c BeginMove) apply(m *mutableMap) (bool, error) {
 
 	o := &placementv1.Operator{
 		Id: max(1, m.NextOperatorId), Kind: kind, Shard: c.Shard, OldReplicas: slices.Clone(c.Leave),
-		Reason: c.Reason, By: c.By, StartedUnixMs: c.StartedUnixMS,
+		Reason: c.Reason, Actor: c.By, StartedUnixMs: c.StartedUnixMS,
 	}
 	s = m.shard(c.Shard)
 	for _, id := range c.Join {
@@ -178,7 +178,7 @@ func (c BeginMove) checkLimits(m *placementv1.Map) error {
 // not keep other shards from being repaired.
 func Running(m *placementv1.Map) (n int) {
 	for _, o := range m.GetOperators() {
-		if o.Cancel == "" {
+		if o.CancelReason == "" {
 			n++
 		}
 	}
@@ -190,7 +190,7 @@ func Running(m *placementv1.Map) (n int) {
 func Incoming(m *placementv1.Map) map[uint64]int {
 	incoming := make(map[uint64]int)
 	for _, o := range m.GetOperators() {
-		if o.Cancel != "" {
+		if o.CancelReason != "" {
 			continue
 		}
 		s := ShardByID(m, o.Shard)
@@ -227,9 +227,9 @@ func (c EndMove) apply(m *mutableMap) (bool, error) {
 func (c CancelOperator) apply(m *mutableMap) (bool, error) {
 	var cancel *string
 	if o := m.operator(c.Operator); o != nil {
-		cancel = &o.Cancel
-	} else if h := m.handoff(c.Operator); h != nil {
-		cancel = &h.Cancel
+		cancel = &o.CancelReason
+	} else if h := m.migration(c.Operator); h != nil {
+		cancel = &h.CancelReason
 	} else {
 		return false, noSuchOperator(c.Operator)
 	}

@@ -27,7 +27,7 @@ func must(t testing.TB, m *Machine, cs ...Command) {
 	t.Helper()
 	for _, c := range cs {
 		if res := apply(t, m, c); !res.Changed {
-			t.Fatalf("%T%+v changed nothing: %v", c, c, res.Refused)
+			t.Fatalf("%T%+v changed nothing: %v", c, c, res.Rejected)
 		}
 	}
 }
@@ -43,19 +43,19 @@ func TestAddNode(t *testing.T) {
 	if n == nil || n.Id != 4 || n.Name != "n4" || !Active(n) {
 		t.Fatalf("joined as %v", n)
 	}
-	if res := apply(t, m, join("n4", "a")); res.Changed || res.Refused != nil {
+	if res := apply(t, m, join("n4", "a")); res.Changed || res.Rejected != nil {
 		t.Errorf("a repetition gave %+v", res)
 	}
 	wiped := join("n4", "a")
 	wiped.Nonce++
-	if res := apply(t, m, wiped); res.Refused == nil || !strings.Contains(res.Refused.Error(), "decommission and remove that one first") {
+	if res := apply(t, m, wiped); res.Rejected == nil || !strings.Contains(res.Rejected.Error(), "decommission and remove that one first") {
 		t.Errorf("a node that came back without its disk: %+v", res)
 	}
 	must(t, m, SetNodeState{4, placementv1.NodeState_NODE_STATE_DECOMMISSIONING}, RemoveNode{4}, wiped)
 	if n := NodeByNonce(m.Map(), wiped.Nonce); n.Id != 5 {
 		t.Errorf("the id of a removed node was given out again: %v", n)
 	}
-	if res := apply(t, m, RemoveNode{4}); res.Changed || res.Refused != nil {
+	if res := apply(t, m, RemoveNode{4}); res.Changed || res.Rejected != nil {
 		t.Errorf("a repeated removal gave %+v", res)
 	}
 }
@@ -72,11 +72,11 @@ func TestMove(t *testing.T) {
 	if s := m.Map().Shards[1]; len(s.Replicas) != 3 || s.Replicas[2].Node != 4 || s.Replicas[2].Learner || len(m.Map().Operators) != 0 {
 		t.Fatalf("after the move: %v", s)
 	}
-	if res := apply(t, m, EndMove{1, o.OldReplicas}); res.Changed || res.Refused != nil {
+	if res := apply(t, m, EndMove{1, o.OldReplicas}); res.Changed || res.Rejected != nil {
 		t.Errorf("a repeated end gave %+v", res)
 	}
 	must(t, m, join("n5", "b"), BeginMove{Shard: 1, Join: []uint64{1, 5}}, CancelOperator{2, "no more"})
-	if o := m.Map().Operators[0]; o.Kind != placementv1.OperatorKind_OPERATOR_KIND_GROW || o.Cancel != "no more" {
+	if o := m.Map().Operators[0]; o.Kind != placementv1.OperatorKind_OPERATOR_KIND_GROW || o.CancelReason != "no more" {
 		t.Errorf("got %v", o)
 	}
 	must(t, m, EndMove{2, m.Map().Operators[0].NewReplicas})
@@ -85,7 +85,7 @@ func TestMove(t *testing.T) {
 	}
 }
 
-func TestMoveRefused(t *testing.T) {
+func TestMoveRejected(t *testing.T) {
 	move := func(shard uint32, leave, join uint64) BeginMove {
 		return BeginMove{Shard: shard, Leave: []uint64{leave}, Join: []uint64{join}}
 	}
@@ -131,7 +131,7 @@ func TestMoveRefused(t *testing.T) {
 			before := m.Map()
 			res := apply(t, m, c.cmd)
 			var rule *RuleError
-			if !errors.As(res.Refused, &rule) || !strings.Contains(res.Refused.Error(), c.want) || m.Map() != before {
+			if !errors.As(res.Rejected, &rule) || !strings.Contains(res.Rejected.Error(), c.want) || m.Map() != before {
 				t.Fatalf("got %+v; want %q", res, c.want)
 			}
 		})
@@ -179,12 +179,12 @@ func drawCommand(t *rapid.T, m *placementv1.Map) Command {
 		}
 		return EndMove{operator, some("gone", known)}
 	case 8, 9, 10:
-		return drawBeginHandoff(t, m)
+		return drawBeginMigration(t, m)
 	case 11, 12, 13:
-		c := RecordHandoff{Handoff: operator, Over: rapid.Bool().Draw(t, "over")}
-		if len(m.Handoffs) > 0 {
-			h := rapid.SampledFrom(m.Handoffs).Draw(t, "handoff")
-			c.Handoff, c.Moved = h.Id, drawParts(t, DecodeSelectors(h.Names))
+		c := RecordMigration{Migration: operator, Over: rapid.Bool().Draw(t, "over")}
+		if len(m.Migrations) > 0 {
+			h := rapid.SampledFrom(m.Migrations).Draw(t, "migration")
+			c.Migration, c.Moved = h.Id, drawParts(t, DecodeSelectors(h.Names))
 		}
 		return c
 	case 14:
@@ -228,7 +228,7 @@ func TestCommands(t *testing.T) {
 			data := EncodeCommand(c)
 			ra, ea := a.Apply(a.Applied()+1, 6, data)
 			rb, eb := b.Apply(b.Applied()+1, 6, data)
-			if ea != nil || eb != nil || (ra.Refused == nil) != (rb.Refused == nil) || a.Hash() != b.Hash() {
+			if ea != nil || eb != nil || (ra.Rejected == nil) != (rb.Rejected == nil) || a.Hash() != b.Hash() {
 				rt.Fatalf("replicas differ: %+v %v, %+v %v", ra, ea, rb, eb)
 			}
 			if !proto.Equal(before, copied) {
@@ -265,7 +265,7 @@ func TestCommands(t *testing.T) {
 func TestEditKeepsEverything(t *testing.T) {
 	m := proto.CloneOf(testMachine(t).Map())
 	m.NextOperatorId, m.Operators, m.Balance = 9, []*placementv1.Operator{{Id: 1}}, &placementv1.Balance{PausedBy: "ann"}
-	m.Handoffs = []*placementv1.Handoff{{Id: 2}}
+	m.Migrations = []*placementv1.Migration{{Id: 2}}
 	m.ProtoReflect().SetUnknown([]byte{0xf8, 0x07, 1})
 	fields := m.ProtoReflect().Descriptor().Fields()
 	for i := range fields.Len() {

@@ -10,7 +10,7 @@ import (
 
 // AddNode lets a node join a cluster that exists. It gets the next id, which
 // NodeByNonce finds in the map afterwards. Repeating it with the same Nonce
-// changes nothing; with another one it is another node, and refused while the
+// changes nothing; with another one it is another node, and rejected while the
 // name or the address is taken: a node whose disk was wiped votes under a new
 // id or not at all.
 type AddNode struct {
@@ -166,7 +166,7 @@ func (c SetNodeState) apply(m *mutableMap) (bool, error) {
 	return true, nil
 }
 
-// checkRoomWithout refuses to decommission a node whose replicas would have
+// checkRoomWithout rejects to decommission a node whose replicas would have
 // nowhere to go.
 func checkRoomWithout(m *placementv1.Map, n *placementv1.Node) error {
 	for _, s := range m.Shards {

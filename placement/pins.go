@@ -11,7 +11,7 @@ import (
 )
 
 // SetPin says in which region the names of a prefix belong. Those that exist move
-// there by handoffs, which planners begin.
+// there by migrations, which planners begin.
 type SetPin struct {
 	// Prefix is empty, or as a lock's name.
 	Prefix string
@@ -55,9 +55,9 @@ func (c SetPin) apply(m *mutableMap) (bool, error) {
 		m.Pins = slices.Insert(m.Pins, at, &placementv1.Pin{Prefix: c.Prefix, Region: c.Region})
 	}
 	was := m.Pins[at]
-	if c.By == "" && was.By != "" && !was.Automatic {
+	if c.By == "" && was.Actor != "" && !was.Automatic {
 		// The cluster may have decided before somebody set it.
-		return false, &RuleError{"by", fmt.Sprintf("must say who asks: %s set the pin of %.64q, and did not let the cluster choose", was.By, c.Prefix)}
+		return false, &RuleError{"by", fmt.Sprintf("must say who asks: %s set the pin of %.64q, and did not let the cluster choose", was.Actor, c.Prefix)}
 	}
 	p := m.pin(c.Prefix)
 	if i := slices.Index(p.Fallbacks, c.Region); i >= 0 {
@@ -69,7 +69,7 @@ func (c SetPin) apply(m *mutableMap) (bool, error) {
 	if c.Automatic != nil {
 		p.Automatic = *c.Automatic
 	}
-	p.Region, p.By, p.Reason = c.Region, c.By, c.Reason
+	p.Region, p.Actor, p.Reason = c.Region, c.By, c.Reason
 	return !known || !proto.Equal(was, p), validatePins(m.Map, nil)
 }
 
@@ -123,7 +123,7 @@ func validatePins(m *placementv1.Map, regions map[string]bool) error {
 				return bad("fallbacks", "must be different regions, and not the home of the names; %s is there twice", region)
 			}
 		}
-		if err := CheckAuthor(p.By, p.Reason); err != nil {
+		if err := CheckAuthor(p.Actor, p.Reason); err != nil {
 			return err
 		}
 	}

@@ -42,11 +42,11 @@ func TestPins(t *testing.T) {
 	if HomeOf(nil, "x") != "" {
 		t.Error("no map has a home for a name")
 	}
-	if res := apply(t, m, SetPin{Prefix: "pay/us/", Region: "us"}); res.Changed || res.Refused != nil {
+	if res := apply(t, m, SetPin{Prefix: "pay/us/", Region: "us"}); res.Changed || res.Rejected != nil {
 		t.Errorf("a repetition gave %+v", res)
 	}
 	must(t, m, SetPin{Prefix: "pay/", Region: "us", By: "bob"})
-	if p := PinOf(m.Map(), "pay/1"); p.Region != "us" || !slices.Equal(p.Fallbacks, []string{"eu", "ap"}) || p.By != "bob" || p.Reason != "" {
+	if p := PinOf(m.Map(), "pay/1"); p.Region != "us" || !slices.Equal(p.Fallbacks, []string{"eu", "ap"}) || p.Actor != "bob" || p.Reason != "" {
 		t.Errorf("after it has changed: %v", p)
 	}
 	must(t, m, SetPin{Prefix: "pay/", Region: "us", By: "bob", Fallbacks: []string{}}, RemovePin{"pay/us/"}, SetPin{Region: "eu"})
@@ -55,7 +55,7 @@ func TestPins(t *testing.T) {
 	}
 }
 
-func TestPinsRefused(t *testing.T) {
+func TestPinsRejected(t *testing.T) {
 	for _, c := range []struct {
 		want string
 		cmd  Command
@@ -75,7 +75,7 @@ func TestPinsRefused(t *testing.T) {
 		before := m.Map()
 		res := apply(t, m, c.cmd)
 		var rule *RuleError
-		if !errors.As(res.Refused, &rule) || !strings.Contains(res.Refused.Error(), c.want) || m.Map() != before {
+		if !errors.As(res.Rejected, &rule) || !strings.Contains(res.Rejected.Error(), c.want) || m.Map() != before {
 			t.Errorf("got %+v; want %q", res, c.want)
 		}
 	}
@@ -83,14 +83,14 @@ func TestPinsRefused(t *testing.T) {
 	for i := range MaxPins - 1 {
 		must(t, m, SetPin{Prefix: string(rune(0x100 + i)), Region: "eu"})
 	}
-	if res := apply(t, m, SetPin{Prefix: "a", Region: "eu"}); res.Refused == nil || !strings.Contains(res.Refused.Error(), "pins must be at most 1024") {
+	if res := apply(t, m, SetPin{Prefix: "a", Region: "eu"}); res.Rejected == nil || !strings.Contains(res.Rejected.Error(), "pins must be at most 1024") {
 		t.Errorf("one pin more: %+v", res)
 	}
 	m = world(t, 1)
 	for i := range MaxPinBytes / 512 {
 		res := apply(t, m, SetPin{Prefix: string(rune('a'+i)) + strings.Repeat("x", 511), Region: "eu"})
-		if full := i == MaxPinBytes/512-1; full != (res.Refused != nil) {
-			t.Errorf("long pin %d: %v", i, res.Refused)
+		if full := i == MaxPinBytes/512-1; full != (res.Rejected != nil) {
+			t.Errorf("long pin %d: %v", i, res.Rejected)
 		}
 	}
 }
@@ -101,23 +101,23 @@ func TestWayHome(t *testing.T) {
 	m := world(t, 2)
 	all := Selectors(m.Map().Shards[1])
 	pay := []shard.Selector{{Prefix: "pay/", HashLast: all[0].HashLast}}
-	begin := BeginHandoff{Kind: home, From: 1, To: 3, Names: pay, Founder: 4, By: "ann"}
-	refused := func(c BeginHandoff, want string) {
+	begin := BeginMigration{Kind: home, From: 1, To: 3, Names: pay, Founder: 4, By: "ann"}
+	rejected := func(c BeginMigration, want string) {
 		t.Helper()
-		if res := apply(t, m, c); res.Refused == nil || !strings.Contains(res.Refused.Error(), want) {
+		if res := apply(t, m, c); res.Rejected == nil || !strings.Contains(res.Rejected.Error(), want) {
 			t.Errorf("got %+v; want %q", res, want)
 		}
 	}
-	refused(begin, "names must all belong in the region to which they go")
+	rejected(begin, "names must all belong in the region to which they go")
 	must(t, m, SetPin{Prefix: "pay/", Region: "eu"})
-	for _, c := range []BeginHandoff{{Kind: home, From: 1, To: 5, Names: pay}, {Kind: home, From: 1, To: 2, Names: pay}, {Kind: home, From: 1, To: 3, Names: all}, {Kind: home, From: 1, Names: pay}} {
-		refused(c, "names must all belong in the region to which they go")
+	for _, c := range []BeginMigration{{Kind: home, From: 1, To: 5, Names: pay}, {Kind: home, From: 1, To: 2, Names: pay}, {Kind: home, From: 1, To: 3, Names: all}, {Kind: home, From: 1, Names: pay}} {
+		rejected(c, "names must all belong in the region to which they go")
 	}
-	refused(BeginHandoff{Kind: split, From: 1, To: 3, Names: pay}, "to must be in the region of shard 1")
+	rejected(BeginMigration{Kind: split, From: 1, To: 3, Names: pay}, "to must be in the region of shard 1")
 	begin.To = 0
-	must(t, m, begin, RecordHandoff{Handoff: 1, Moved: pay, Over: true})
+	must(t, m, begin, RecordMigration{Migration: 1, Moved: pay, Over: true})
 	if s := ShardByID(m.Map(), 3); !slices.Equal([]string{s.Owns[0].Prefix}, []string{"pay/"}) || ShardByID(m.Map(), 1).Owns[0].Excluded[0] != "pay/" {
-		t.Errorf("after the handoff: %v", m.Map().Shards)
+		t.Errorf("after the migration: %v", m.Map().Shards)
 	}
 
 	nodes := zonesOf("eu", "a", "b", "c")
@@ -129,11 +129,11 @@ func TestWayHome(t *testing.T) {
 		t.Fatal(err)
 	}
 	must(t, m, AddNode{Nonce: 1, Name: "x", Address: "x:1", Region: "us"}, SetPin{Prefix: "pay/", Region: "us"},
-		BeginHandoff{Kind: home, From: 1, Names: []shard.Selector{{Prefix: "pay/", HashLast: math.MaxUint64}}, Founder: 4})
-	if s := ShardByID(m.Map(), 2); s.Region != "us" || len(s.Replicas) != 1 || s.Replicas[0].Node != 4 || s.Founder == 0 {
+		BeginMigration{Kind: home, From: 1, Names: []shard.Selector{{Prefix: "pay/", HashLast: math.MaxUint64}}, Founder: 4})
+	if s := ShardByID(m.Map(), 2); s.Region != "us" || len(s.Replicas) != 1 || s.Replicas[0].Node != 4 || s.BootstrapReplica == 0 {
 		t.Errorf("the new shard is %v", s)
 	}
-	if has, wants := DestinationVoters(m.Map(), m.Map().Handoffs[0]); has != 1 || wants != 1 {
+	if has, wants := DestinationVoters(m.Map(), m.Map().Migrations[0]); has != 1 || wants != 1 {
 		t.Errorf("it has %d voters and wants %d, in a region of one node", has, wants)
 	}
 }
@@ -161,15 +161,15 @@ func TestAstray(t *testing.T) {
 				left--
 				x := rapid.SampledFrom(strays).Draw(rt, "stray")
 				i := slices.IndexFunc(m.Map().Shards, func(s *placementv1.Shard) bool { return s.Id != 0 && s.Region == x.Region })
-				must(t, m, BeginHandoff{Kind: home, From: x.Shard, To: m.Map().Shards[i].Id, Names: x.Names, By: "ann"})
-				h := m.Map().Handoffs[0]
-				must(t, m, RecordHandoff{Handoff: h.Id, Moved: drawParts(rt, x.Names), Over: true})
+				must(t, m, BeginMigration{Kind: home, From: x.Shard, To: m.Map().Shards[i].Id, Names: x.Names, By: "ann"})
+				h := m.Map().Migrations[0]
+				must(t, m, RecordMigration{Migration: h.Id, Moved: drawParts(rt, x.Names), Over: true})
 			}
 		}
 		for strays := Astray(m.Map()); len(strays) > 0; strays = Astray(m.Map()) {
 			i := slices.IndexFunc(m.Map().Shards, func(s *placementv1.Shard) bool { return s.Id != 0 && s.Region == strays[0].Region })
-			must(t, m, BeginHandoff{Kind: home, From: strays[0].Shard, To: m.Map().Shards[i].Id, Names: strays[0].Names, By: "ann"})
-			must(t, m, RecordHandoff{Handoff: m.Map().Handoffs[0].Id, Moved: strays[0].Names, Over: true})
+			must(t, m, BeginMigration{Kind: home, From: strays[0].Shard, To: m.Map().Shards[i].Id, Names: strays[0].Names, By: "ann"})
+			must(t, m, RecordMigration{Migration: m.Map().Migrations[0].Id, Moved: strays[0].Names, Over: true})
 		}
 		checkStrays(rt, m.Map(), nil, names)
 	})
@@ -206,8 +206,8 @@ func TestSignedPin(t *testing.T) {
 	for _, automatic := range []bool{false, true} {
 		m := world(t, 2)
 		must(t, m, SetPin{Prefix: "pay/", Region: "eu", By: "ana", Automatic: new(automatic)})
-		if res := apply(t, m, SetPin{Prefix: "pay/", Region: "us"}); (res.Refused == nil) != automatic {
-			t.Errorf("automatic %t: %v", automatic, res.Refused)
+		if res := apply(t, m, SetPin{Prefix: "pay/", Region: "us"}); (res.Rejected == nil) != automatic {
+			t.Errorf("automatic %t: %v", automatic, res.Rejected)
 		}
 	}
 }

@@ -19,7 +19,7 @@ import (
 type PromotePin struct {
 	// Prefix is that of a pin.
 	Prefix string
-	// Region has nodes and a shard that takes part in no handoff with a living one.
+	// Region has nodes and a shard that takes part in no migration with a living one.
 	Region string
 	// From are the lost shards, of other regions.
 	From []uint32
@@ -27,10 +27,10 @@ type PromotePin struct {
 	By, Reason string
 }
 
-// Concerns reports whether a shard has some of the names, or a handoff brings it some or
+// Concerns reports whether a shard has some of the names, or a migration brings it some or
 // takes some from it.
 func Concerns(m *placementv1.Map, s *placementv1.Shard, names shard.Selector) bool {
-	h := HandoffOf(m, s.Id)
+	h := MigrationOf(m, s.Id)
 	return slices.ContainsFunc(Selectors(s), names.Overlaps) || h != nil && slices.ContainsFunc(DecodeSelectors(h.Names), names.Overlaps)
 }
 
@@ -78,7 +78,7 @@ func (c PromotePin) apply(m *mutableMap) (bool, error) {
 	// has it. But a living destination may have taken names in that the map does not know
 	// of, and has renewed their holders until now. So it gets all that was meant for it.
 	var full error
-	m.Handoffs = slices.DeleteFunc(m.Handoffs, func(h *placementv1.Handoff) bool {
+	m.Migrations = slices.DeleteFunc(m.Migrations, func(h *placementv1.Migration) bool {
 		lost := slices.Contains(c.From, h.FromShard) || slices.Contains(c.From, h.ToShard)
 		if lost {
 			if !slices.Contains(c.From, h.ToShard) {
@@ -93,9 +93,9 @@ func (c PromotePin) apply(m *mutableMap) (bool, error) {
 	if full != nil {
 		return false, full
 	}
-	homes := slices.DeleteFunc(Homes(m.Map, c.Region), func(h Home) bool { return HandoffOf(m.Map, h.Shard) != nil })
+	homes := slices.DeleteFunc(Homes(m.Map, c.Region), func(h Home) bool { return MigrationOf(m.Map, h.Shard) != nil })
 	if len(homes) == 0 {
-		return false, &RuleError{"region", fmt.Sprintf("must have a shard that takes part in no handoff; %s has none: wait, or pin other names there first", c.Region)}
+		return false, &RuleError{"region", fmt.Sprintf("must have a shard that takes part in no migration; %s has none: wait, or pin other names there first", c.Region)}
 	}
 	for _, lost := range c.From {
 		assign(lost, homes[0].Shard)

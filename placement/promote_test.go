@@ -12,16 +12,16 @@ import (
 
 // TestPromotePin: whatever is pinned and on its way where, the names of the pin leave the
 // lost shards and no others, every name keeps one owner, and each shard of which the map
-// decided has to say that it follows before it takes part in another handoff.
+// decided has to say that it follows before it takes part in another migration.
 func TestPromotePin(t *testing.T) {
 	rapid.Check(t, func(rt *rapid.T) {
 		m := world(t, rapid.IntRange(1, 4).Draw(rt, "shards"))
 		must(t, m, SetPin{Prefix: "pay/", Region: "eu"}, SetPin{Prefix: "pay/us/", Region: "us"})
 		for _, x := range Astray(m.Map()) {
-			h := BeginHandoff{Kind: home, From: x.Shard, To: Homes(m.Map(), x.Region)[0].Shard, Names: x.Names, By: "ann"}
+			h := BeginMigration{Kind: home, From: x.Shard, To: Homes(m.Map(), x.Region)[0].Shard, Names: x.Names, By: "ann"}
 			if rapid.Bool().Draw(rt, "moves") && apply(t, m, h).Changed {
 				over := rapid.Bool().Draw(rt, "over")
-				apply(t, m, RecordHandoff{Handoff: m.Map().Handoffs[len(m.Map().Handoffs)-1].Id, Moved: drawParts(rt, x.Names), Over: over})
+				apply(t, m, RecordMigration{Migration: m.Map().Migrations[len(m.Map().Migrations)-1].Id, Moved: drawParts(rt, x.Names), Over: over})
 			}
 		}
 		before := m.Map()
@@ -33,9 +33,9 @@ func TestPromotePin(t *testing.T) {
 			}
 		}
 		res := apply(t, m, c)
-		if res.Refused != nil {
-			if !strings.Contains(res.Refused.Error(), "takes part in no handoff") {
-				rt.Fatal(res.Refused)
+		if res.Rejected != nil {
+			if !strings.Contains(res.Rejected.Error(), "takes part in no migration") {
+				rt.Fatal(res.Rejected)
 			}
 			return
 		}
@@ -51,7 +51,7 @@ func TestPromotePin(t *testing.T) {
 			old, _ := was.Route(name)
 			now, _ := r.Route(name)
 			lost := slices.Contains(c.From, uint32(old))
-			if h := HandoffOf(before, uint32(old)); lost && h != nil && !slices.Contains(c.From, h.ToShard) && slices.ContainsFunc(DecodeSelectors(h.Names), func(s shard.Selector) bool { return s.Contains(name) }) {
+			if h := MigrationOf(before, uint32(old)); lost && h != nil && !slices.Contains(c.From, h.ToShard) && slices.ContainsFunc(DecodeSelectors(h.Names), func(s shard.Selector) bool { return s.Contains(name) }) {
 				if uint32(now) != h.ToShard {
 					rt.Fatalf("%s was on its way from shard %d to %d and went to %d", name, old, h.ToShard, now)
 				}
@@ -70,17 +70,17 @@ func TestPromotePin(t *testing.T) {
 			if s.Assignment == nil {
 				continue
 			}
-			if HandoffOf(m.Map(), s.Id) != nil {
-				rt.Fatalf("shard %d is still in a handoff", s.Id)
+			if MigrationOf(m.Map(), s.Id) != nil {
+				rt.Fatalf("shard %d is still in a migration", s.Id)
 			}
 			if len(s.Owns) > 0 {
-				split := BeginHandoff{Kind: split, From: s.Id, Names: []shard.Selector{Selectors(s)[0]}, Founder: s.Replicas[0].Node, By: "ann"}
-				if res := apply(t, m, split); res.Refused == nil || !strings.Contains(res.Refused.Error(), "must own what the map says") {
+				split := BeginMigration{Kind: split, From: s.Id, Names: []shard.Selector{Selectors(s)[0]}, Founder: s.Replicas[0].Node, By: "ann"}
+				if res := apply(t, m, split); res.Rejected == nil || !strings.Contains(res.Rejected.Error(), "must own what the map says") {
 					rt.Fatalf("it takes part in another: %+v", res)
 				}
 			}
 			must(t, m, EndAssignment{Shard: s.Id, Assignment: s.Assignment.Id})
-			if res := apply(t, m, EndAssignment{Shard: s.Id, Assignment: s.Assignment.Id}); res.Changed || res.Refused != nil {
+			if res := apply(t, m, EndAssignment{Shard: s.Id, Assignment: s.Assignment.Id}); res.Changed || res.Rejected != nil {
 				rt.Fatalf("a repetition gave %+v", res)
 			}
 		}
@@ -92,7 +92,7 @@ func TestPromotePin(t *testing.T) {
 		"from must be lock shards of other":       {Region: "us", From: []uint32{3}},
 		"region must be a region that has nodes;": {Region: "mars", From: []uint32{1}},
 	} {
-		if res := apply(t, m, c); res.Refused == nil || !strings.Contains(res.Refused.Error(), want) {
+		if res := apply(t, m, c); res.Rejected == nil || !strings.Contains(res.Rejected.Error(), want) {
 			t.Errorf("%+v; want %q", res, want)
 		}
 	}
@@ -107,19 +107,19 @@ func TestPromoteWhileNamesArrive(t *testing.T) {
 	st := Astray(m.Map())
 	// One is home, and is being split into a spare shard.
 	last := st[3]
-	must(t, m, BeginHandoff{Kind: home, From: last.Shard, To: homes[3].Shard, Names: last.Names, By: "ann"})
-	must(t, m, RecordHandoff{Handoff: m.Map().Handoffs[0].Id, Moved: last.Names, Over: true})
+	must(t, m, BeginMigration{Kind: home, From: last.Shard, To: homes[3].Shard, Names: last.Names, By: "ann"})
+	must(t, m, RecordMigration{Migration: m.Map().Migrations[0].Id, Moved: last.Names, Over: true})
 	// Two more are on their way.
 	for i := range 2 {
-		must(t, m, BeginHandoff{Kind: home, From: st[i].Shard, To: homes[i].Shard, Names: st[i].Names, By: "ann"})
+		must(t, m, BeginMigration{Kind: home, From: st[i].Shard, To: homes[i].Shard, Names: st[i].Names, By: "ann"})
 	}
 	s := ShardByID(m.Map(), homes[3].Shard)
 	own := Selectors(s)[0]
-	must(t, m, BeginHandoff{Kind: split, From: s.Id, Names: []shard.Selector{{Prefix: own.Prefix, Excluded: own.Excluded, HashFirst: own.HashFirst + 1<<60, HashLast: own.HashLast}},
+	must(t, m, BeginMigration{Kind: split, From: s.Id, Names: []shard.Selector{{Prefix: own.Prefix, Excluded: own.Excluded, HashFirst: own.HashFirst + 1<<60, HashLast: own.HashLast}},
 		Founder: s.Replicas[0].Node, By: "ann"})
 	c := PromotePin{Prefix: "pay/", Region: "us", By: "ann", From: []uint32{1, 2, 3, 4}}
 	before, _ := RouterFromMap(m.Map())
-	hs := m.Map().Handoffs
+	hs := m.Map().Migrations
 	must(t, m, c)
 	r, _ := RouterFromMap(m.Map())
 	for i := range 100 {

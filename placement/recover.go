@@ -11,7 +11,7 @@ import (
 // RecoverShard lets one replica of a shard go on alone, after a majority of them was
 // lost for good. It does so under a new id, as the shard's only replica: whatever is
 // left of the old group has no member in common with the new one, can't vote with it,
-// and is destroyed by the nodes that come to see this map. A handoff of the shard is
+// and is destroyed by the nodes that come to see this map. A migration of the shard is
 // called off: it may have forgotten slices, whose numbers must not come again.
 //
 // Nothing here can tell whether a majority is lost; whoever proposes it has looked.
@@ -32,7 +32,7 @@ func (c RecoverShard) apply(m *mutableMap) (bool, error) {
 	if s == nil {
 		return false, &RuleError{"shard", fmt.Sprintf("must be a shard of the cluster; %d is not", c.Shard)}
 	}
-	if len(s.Replicas) == 1 && c.Replica != 0 && s.Replicas[0].Succeeds == c.Replica {
+	if len(s.Replicas) == 1 && c.Replica != 0 && s.Replicas[0].RecoveredFrom == c.Replica {
 		return false, nil // as was asked
 	}
 	r := ReplicaByID(s, c.Replica)
@@ -40,12 +40,12 @@ func (c RecoverShard) apply(m *mutableMap) (bool, error) {
 		return false, &RuleError{"replica", fmt.Sprintf("must be one of shard %d; %d is not", c.Shard, c.Replica)}
 	}
 	m.Operators = slices.DeleteFunc(m.Operators, func(o *placementv1.Operator) bool { return o.Shard == c.Shard })
-	if h := HandoffOf(m.Map, c.Shard); h != nil && h.Cancel == "" {
-		m.handoff(h.Id).Cancel = fmt.Sprintf("shard %d lost its majority", c.Shard)
+	if h := MigrationOf(m.Map, c.Shard); h != nil && h.CancelReason == "" {
+		m.migration(h.Id).CancelReason = fmt.Sprintf("shard %d lost its majority", c.Shard)
 	}
 	s = m.shard(c.Shard)
-	s.Replicas = []*placementv1.Replica{{Id: m.NextReplicaId, Node: r.Node, Succeeds: r.Id}}
-	s.Founder = 0 // it does not begin empty
+	s.Replicas = []*placementv1.Replica{{Id: m.NextReplicaId, Node: r.Node, RecoveredFrom: r.Id}}
+	s.BootstrapReplica = 0 // it does not begin empty
 	m.NextReplicaId++
 	return true, nil
 }

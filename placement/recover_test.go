@@ -50,31 +50,31 @@ func TestRecoverShard(t *testing.T) {
 			leaves = r
 		}
 	}
-	if r := apply(BeginMove{Shard: 1, Leave: []uint64{leaves.Id}, Join: []uint64{free}, By: "ops"}); r.Refused != nil {
-		t.Fatal(r.Refused)
+	if r := apply(BeginMove{Shard: 1, Leave: []uint64{leaves.Id}, Join: []uint64{free}, By: "ops"}); r.Rejected != nil {
+		t.Fatal(r.Rejected)
 	}
-	if r := apply(BeginHandoff{Kind: placementv1.HandoffKind_HANDOFF_KIND_MERGE, From: 2, To: 1, Names: Selectors(first.Shards[2]), By: "ops"}); r.Refused != nil {
-		t.Fatal(r.Refused)
+	if r := apply(BeginMigration{Kind: placementv1.MigrationKind_MIGRATION_KIND_MERGE, From: 2, To: 1, Names: Selectors(first.Shards[2]), By: "ops"}); r.Rejected != nil {
+		t.Fatal(r.Rejected)
 	}
 	chosen := s.Replicas[1]
 	before := machine.Map()
 	r := apply(RecoverShard{Shard: 1, Replica: chosen.Id})
-	if r.Refused != nil || !r.Changed {
+	if r.Rejected != nil || !r.Changed {
 		t.Fatalf("%+v", r)
 	}
 	got := r.Map.Shards[1].Replicas
-	if len(got) != 1 || got[0].Id != before.NextReplicaId || got[0].Node != chosen.Node || got[0].Succeeds != chosen.Id || OperatorOf(r.Map, 1) != nil {
+	if len(got) != 1 || got[0].Id != before.NextReplicaId || got[0].Node != chosen.Node || got[0].RecoveredFrom != chosen.Id || OperatorOf(r.Map, 1) != nil {
 		t.Errorf("%v, operators %v", got, r.Map.Operators)
 	}
-	if h := HandoffOf(r.Map, 1); h == nil || h.Cancel == "" || HandoffOf(before, 1).Cancel != "" {
-		t.Errorf("its handoff goes on: %v", h)
+	if h := MigrationOf(r.Map, 1); h == nil || h.CancelReason == "" || MigrationOf(before, 1).CancelReason != "" {
+		t.Errorf("its migration goes on: %v", h)
 	}
-	if r := apply(RecoverShard{Shard: 1, Replica: chosen.Id}); r.Refused != nil || r.Changed {
+	if r := apply(RecoverShard{Shard: 1, Replica: chosen.Id}); r.Rejected != nil || r.Changed {
 		t.Errorf("a repetition: %+v", r)
 	}
 	for _, c := range []RecoverShard{{Shard: 9, Replica: 1}, {Shard: 2, Replica: chosen.Id}, {Shard: 1}} {
-		if r := apply(c); r.Refused == nil {
-			t.Errorf("%+v was not refused", c)
+		if r := apply(c); r.Rejected == nil {
+			t.Errorf("%+v was not rejected", c)
 		}
 	}
 
@@ -84,7 +84,7 @@ func TestRecoverShard(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if r := next.Shards[0].Replicas; len(r) != 1 || r[0].Succeeds != own.Id || r[0].Id < m.NextReplicaId+lostSteps {
+	if r := next.Shards[0].Replicas; len(r) != 1 || r[0].RecoveredFrom != own.Id || r[0].Id < m.NextReplicaId+lostSteps {
 		t.Errorf("%v", r)
 	}
 	if next.Generation < m.Generation+lostSteps || next.NextNodeId < m.NextNodeId+lostIDs || len(m.Shards[0].Replicas) != 3 {

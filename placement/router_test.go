@@ -42,7 +42,7 @@ func TestRouterAgreesWithOwners(t *testing.T) {
 	})
 }
 
-func TestRouterRefuses(t *testing.T) {
+func TestRouterRejects(t *testing.T) {
 	m := proto.CloneOf(testMachine(t).Map())
 	m.Shards[2].Owns = nil
 	if _, err := RouterFromMap(m); err == nil {

@@ -61,7 +61,7 @@ func checkLabel(field, s string, emptyOK bool) error {
 }
 
 // checkAddress: host:port with a host and a port from 1 to 65535. An
-// unspecified host such as 0.0.0.0 reaches nobody and is refused.
+// unspecified host such as 0.0.0.0 reaches nobody and is rejected.
 func checkAddress(field, s string, emptyOK bool) error {
 	if s == "" && emptyOK {
 		return nil
@@ -125,7 +125,7 @@ func Validate(m *placementv1.Map) error {
 	if err := validateOperators(m); err != nil {
 		return err
 	}
-	if err := validateHandoffs(m); err != nil {
+	if err := validateMigrations(m); err != nil {
 		return err
 	}
 	if err := validateBalance(m.Balance); err != nil {

@@ -17,7 +17,7 @@ import (
 
 // Client takes and looks at locks. Safe for concurrent use; one per process is
 // enough. It has a session of its own, begun by Open and replaced when the
-// service refuses it.
+// service rejects it.
 type Client struct {
 	*shared
 	ns string
@@ -131,7 +131,7 @@ func (c *Client) NewSession(ctx context.Context, opts ...SessionOption) (*Sessio
 	return s, nil
 }
 
-// session is the default one; a new one if the service refused the last.
+// session is the default one; a new one if the service rejected the last.
 func (c *Client) session() (*Session, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -75,7 +75,7 @@ type Config struct {
 	lookup func(ctx context.Context, host string) ([]string, error) // tests
 }
 
-// RetryPolicy says how long to wait before asking again for what was refused
+// RetryPolicy says how long to wait before asking again for what was rejected
 // with UNAVAILABLE or RESOURCE_EXHAUSTED. The service's own delay goes first.
 // Attempts end with the caller's context. The range is 1 ms <= Base <= Max <= 1 h.
 type RetryPolicy struct {

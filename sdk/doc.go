@@ -30,7 +30,7 @@
 // the session's TTL, and go on with its next write without having looked at
 // anything, while another client has the lock. No lock service can prevent
 // that write. A token can: each grant of a name has a larger one, so a store
-// that refuses a smaller token than it has seen refuses that write. What the
+// that rejects a smaller token than it has seen rejects that write. What the
 // SDK does is to tell of the loss before the service can grant the lock to
 // another, by a clock that runs on while the host is suspended, whenever
 // Grant.Err, Grant.Context or a context's Err is looked at.

@@ -18,7 +18,7 @@ var (
 	ErrNotHeld = errors.New("mortise: not held")
 	// ErrHeld: another holds the lock. See HeldError.
 	ErrHeld = errors.New("mortise: held by another")
-	// ErrSessionEnded: the session was closed, or refused by the service.
+	// ErrSessionEnded: the session was closed, or rejected by the service.
 	ErrSessionEnded = errors.New("mortise: session ended")
 	// ErrDenied: the service does not permit it.
 	ErrDenied = errors.New("mortise: not permitted")
@@ -107,7 +107,7 @@ func (e *LostError) Error() string {
 // Is lets errors.Is(err, ErrNotHeld) hold for a loss.
 func (e *LostError) Is(target error) bool { return target == ErrNotHeld }
 
-// serviceError carries a refusal in the service's own words.
+// serviceError carries a rejection in the service's own words.
 type serviceError struct {
 	kind    error // one of the Err values; nil if none fits
 	code    codes.Code
@@ -118,7 +118,7 @@ type serviceError struct {
 func (e *serviceError) Error() string {
 	s := e.message
 	if s == "" {
-		s = "refused with code " + e.code.String()
+		s = "rejected with code " + e.code.String()
 	}
 	if r := e.detail.GetReason(); r != "" {
 		s += " (" + r + ")"
@@ -141,7 +141,7 @@ func FromServer(err error) bool {
 	return ok
 }
 
-// Reason returns the stable upper-case word with which the service refused, or
+// Reason returns the stable upper-case word with which the service rejected, or
 // "".
 func Reason(err error) string {
 	if e, ok := errors.AsType[*serviceError](err); ok {
@@ -150,7 +150,7 @@ func Reason(err error) string {
 	return ""
 }
 
-// failureError translates a refusal.
+// failureError translates a rejection.
 func failureError(f *lockv1.Failure) error {
 	if f == nil {
 		return nil

@@ -151,7 +151,7 @@ type acquireCall struct {
 	news   chan struct{} // capacity 1: queued changed; nil unless wanted
 	failed *core.Result  // nil if granted
 	queued *core.Result  // the newest ResultQueued
-	refuse *lockv1.Failure
+	reject *lockv1.Failure
 }
 
 // want is what an acquire asks for.
@@ -264,10 +264,10 @@ func (g *Grant) outcome(r *core.Result) error {
 	switch r.Reason {
 	case lockv1.EndReason_END_REASON_BUSY:
 		return g.held(r)
-	case lockv1.EndReason_END_REASON_WAIT_OVER:
+	case lockv1.EndReason_END_REASON_WAIT_TIMEOUT:
 		// The wait limit was the context's own deadline.
 		return fmt.Errorf("%w: %w", context.DeadlineExceeded, g.held(r))
-	case lockv1.EndReason_END_REASON_REFUSED:
+	case lockv1.EndReason_END_REASON_REJECTED:
 		return failureError(r.Failure)
 	}
 	if err := g.s.Err(); err != nil {
@@ -287,11 +287,11 @@ func (g *Grant) held(r *core.Result) *HeldError {
 func (g *Grant) giveUp(ctx context.Context, call *acquireCall) error {
 	s := g.s
 	var queued *core.Result
-	var refused *lockv1.Failure
+	var rejected *lockv1.Failure
 	var last error
 	live := false
 	s.do(func(c *core.Session, now core.Time, out *core.Output) {
-		queued, refused, last, live = call.queued, call.refuse, s.last, c.Live()
+		queued, rejected, last, live = call.queued, call.reject, s.last, c.Live()
 		delete(s.grants, g.id)
 		c.Cancel(now, g.id, out)
 	})
@@ -299,10 +299,10 @@ func (g *Grant) giveUp(ctx context.Context, call *acquireCall) error {
 	switch {
 	case live && queued != nil:
 		return fmt.Errorf("%w: %w", cause, g.held(queued))
-	case refused != nil && codes.Code(refused.Code) == codes.ResourceExhausted:
-		return fmt.Errorf("%w: %w", cause, failureError(refused))
-	case refused != nil:
-		return fmt.Errorf("%w: %w: %w", cause, ErrUnavailable, failureError(refused))
+	case rejected != nil && codes.Code(rejected.Code) == codes.ResourceExhausted:
+		return fmt.Errorf("%w: %w", cause, failureError(rejected))
+	case rejected != nil:
+		return fmt.Errorf("%w: %w: %w", cause, ErrUnavailable, failureError(rejected))
 	case errors.Is(ctx.Err(), context.Canceled):
 		return cause
 	case !live && last != nil:

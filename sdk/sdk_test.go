@@ -296,7 +296,7 @@ func TestLossByTheClock(t *testing.T) {
 	})
 }
 
-// Permits that don't fit are refused at once, and taken once they fit.
+// Permits that don't fit are rejected at once, and taken once they fit.
 func TestTryAcquire(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := newBed(t, "g1:1")

@@ -21,7 +21,7 @@ const (
 	Healthy State = iota + 1
 	// Suspect: not connected yet, or renewals are late.
 	Suspicious
-	// Lost: the service refused the session for good.
+	// Lost: the service rejected the session for good.
 	Lost
 	// Closed: by Close.
 	Closed
@@ -172,7 +172,7 @@ func (s *Session) over(f *lockv1.Failure) {
 	s.state, s.err = Closed, fmt.Errorf("%w: closed", ErrSessionEnded)
 	if f != nil {
 		s.state, s.err = Lost, fmt.Errorf("%w: %w", ErrSessionEnded, failureError(f))
-		s.logs = append(s.logs, func() { s.c.log.Error("session refused", "reason", s.err) })
+		s.logs = append(s.logs, func() { s.c.log.Error("session rejected", "reason", s.err) })
 	}
 	if s.timer != nil {
 		s.timer.Stop()
@@ -209,7 +209,7 @@ func (s *Session) result(r *core.Result, now core.Time) {
 		default:
 		}
 	case core.ResultRetrying:
-		g.call.refuse = r.Failure
+		g.call.reject = r.Failure
 	case core.ResultSuspect:
 		go g.onSuspect(Suspect{Name: g.name, Token: g.token, Deadline: time.Now().Add(r.Deadline - now)})
 	case core.ResultLost:
@@ -242,7 +242,7 @@ func (s *Session) State() State {
 	return Healthy
 }
 
-// Done is closed when the session is over: closed, or refused by the service.
+// Done is closed when the session is over: closed, or rejected by the service.
 func (s *Session) Done() <-chan struct{} { return s.done }
 
 // Err is nil until Done is closed, then it wraps ErrSessionEnded.

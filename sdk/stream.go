@@ -140,13 +140,13 @@ func (st *stream) send(rpc lockv1.LockService_SessionClient) {
 		runtime.Gosched() // let those who are about to ask join this frame
 		st.s.mu.Lock()
 		ops, st.pending = st.pending, ops[:0]
-		done := st.s.core.DoneBelow()
+		done := st.s.core.FirstIncompleteSeq()
 		st.s.mu.Unlock()
 		for i := 0; i < len(ops); i += maxFrameOps {
 			st.echoMu.Lock()
 			echo := st.echo
 			st.echoMu.Unlock()
-			if rpc.Send(&lockv1.SessionRequest{EchoMs: echo, DoneBelow: done, Ops: ops[i:min(i+maxFrameOps, len(ops))]}) != nil {
+			if rpc.Send(&lockv1.SessionRequest{EchoMs: echo, FirstIncompleteSeq: done, Ops: ops[i:min(i+maxFrameOps, len(ops))]}) != nil {
 				return // Recv tells why
 			}
 		}
@@ -154,7 +154,7 @@ func (st *stream) send(rpc lockv1.LockService_SessionClient) {
 	}
 }
 
-// failureOf reads the refusal out of a stream's end. Nil: an orderly end.
+// failureOf reads the rejection out of a stream's end. Nil: an orderly end.
 func failureOf(err error) *lockv1.Failure {
 	if err == nil || errors.Is(err, io.EOF) {
 		return nil

@@ -42,7 +42,7 @@ func (m *Machine) acquire(c *Command, res *Result) {
 	if !m.serves(c.Name, hash, res) {
 		return
 	}
-	if c.Acquire.Seq != 0 && c.Acquire.Seq < m.regs.at(slot).doneBelow {
+	if c.Acquire.Seq != 0 && c.Acquire.Seq < m.regs.at(slot).firstIncompleteSeq {
 		res.Status = StatusStale
 		return
 	}
@@ -59,20 +59,20 @@ func (m *Machine) acquire(c *Command, res *Result) {
 		return
 	}
 	if n := m.limits.OutcomesPerRegistration; m.rememberedBy(slot, n) >= n {
-		m.refuse(slot, c, hash, ReasonNone, StatusLimit, limitOutcomesPerRegistration, res)
+		m.reject(slot, c, hash, ReasonNone, StatusLimit, limitOutcomesPerRegistration, res)
 		return
 	}
 	if m.holds+m.waitN >= uint64(m.limits.Holds) {
-		m.refuse(slot, c, hash, ReasonNone, StatusLimit, limitHolds, res)
+		m.reject(slot, c, hash, ReasonNone, StatusLimit, limitHolds, res)
 		return
 	}
 	r := m.regs.at(slot)
 	if r.holds+r.waiting >= m.limits.HoldsPerRegistration {
-		m.refuse(slot, c, hash, ReasonNone, StatusLimit, limitHoldsPerRegistration, res)
+		m.reject(slot, c, hash, ReasonNone, StatusLimit, limitHoldsPerRegistration, res)
 		return
 	}
 	if m.limits.ContendedPerRegistration <= r.contends+r.waiting && c.Mode != Exclusive {
-		m.refuse(slot, c, hash, ReasonNone, StatusLimit, limitContendedPerRegistration, res)
+		m.reject(slot, c, hash, ReasonNone, StatusLimit, limitContendedPerRegistration, res)
 		return
 	}
 	lock := m.touch(c.Name, hash)
@@ -88,11 +88,11 @@ func (m *Machine) acquire(c *Command, res *Result) {
 	}
 	if x.holders+x.waiters > 0 {
 		if (l.mode == Counted) != (c.Mode == Counted) {
-			m.refuse(slot, c, hash, ReasonNone, StatusModeConflict, limitNone, res)
+			m.reject(slot, c, hash, ReasonNone, StatusModeConflict, limitNone, res)
 			return
 		}
 		if c.Mode == Counted && x.limit != c.Limit {
-			m.refuse(slot, c, hash, ReasonNone, StatusLimitDisagrees, limitNone, res)
+			m.reject(slot, c, hash, ReasonNone, StatusLimitDisagrees, limitNone, res)
 			return
 		}
 	}
@@ -105,11 +105,11 @@ func (m *Machine) acquire(c *Command, res *Result) {
 		return
 	}
 	if c.Wait == 0 && !c.Poll {
-		m.refuse(slot, c, hash, ReasonBusy, StatusOK, limitNone, res)
+		m.reject(slot, c, hash, ReasonBusy, StatusOK, limitNone, res)
 		return
 	}
 	if code := m.mayWait(slot, l, x); code != limitNone {
-		m.refuse(slot, c, hash, ReasonNone, StatusLimit, code, res)
+		m.reject(slot, c, hash, ReasonNone, StatusLimit, code, res)
 		return
 	}
 	h := m.newAcquire(slot, c.Acquire)
@@ -215,9 +215,9 @@ func (m *Machine) granted(h uint32, res *Result) {
 	res.Token = Token(m.acqs.at(h).token)
 }
 
-// refuse ends an acquire that was not seen before, and remembers that: a late
+// reject ends an acquire that was not seen before, and remembers that: a late
 // duplicate must not be granted after the caller was told otherwise.
-func (m *Machine) refuse(slot uint32, c *Command, hash uint64, why Reason, status Status, code limitCode, res *Result) {
+func (m *Machine) reject(slot uint32, c *Command, hash uint64, why Reason, status Status, code limitCode, res *Result) {
 	if code != limitOutcomesPerRegistration || m.spareOutcome(slot) {
 		h := m.newAcquire(slot, c.Acquire)
 		m.shape(h, c)

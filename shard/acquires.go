@@ -180,7 +180,7 @@ func (s *state) remembers(a *acqRec) bool {
 // nothing to do with its name any more into an outcome.
 func (m *Machine) remember(h uint32, hash uint64, why Reason, status Status, code limitCode) {
 	a := m.acqs.mut(&m.cow, h)
-	if a.bits&byRequest == 0 && isDone(a.id, m.regs.at(a.reg).doneBelow, a.token, why) {
+	if a.bits&byRequest == 0 && isDone(a.id, m.regs.at(a.reg).firstIncompleteSeq, a.token, why) {
 		m.byID.remove(idHash(a.reg, m.acquireID(a)), h)
 		m.acqs.remove(&m.cow, h)
 		return
@@ -204,12 +204,12 @@ func (m *Machine) remember(h uint32, hash uint64, why Reason, status Status, cod
 	}
 }
 
-// isDone reports whether done_below lets the outcome of an acquire with that seq go.
+// isDone reports whether first_incomplete_seq lets the outcome of an acquire with that seq go.
 // It does not where the acquire held its name until somebody else ended that: since
-// done_below passes holds, its session may not know yet, and a release that comes then
+// first_incomplete_seq passes holds, its session may not know yet, and a release that comes then
 // must not be told that it was in time.
-func isDone(seq, doneBelow, token uint64, why Reason) bool {
-	return seq != 0 && seq < doneBelow && (token == 0 || releasedFor(why))
+func isDone(seq, firstIncompleteSeq, token uint64, why Reason) bool {
+	return seq != 0 && seq < firstIncompleteSeq && (token == 0 || releasedFor(why))
 }
 
 // tokenRemembered: the outcome of a hold that a unary call had, to be found by
@@ -236,16 +236,16 @@ func (m *Machine) forget(h uint32) {
 	m.freeIfEmpty(slot)
 }
 
-// raiseDoneBelow forgets the outcomes of seqs that a session is done with, but for
+// raiseFirstIncompleteSeq forgets the outcomes of seqs that a session is done with, but for
 // what it may not know yet: by looking each up, or by going through the list,
 // whichever is shorter.
-func (m *Machine) raiseDoneBelow(slot uint32, to uint64) {
+func (m *Machine) raiseFirstIncompleteSeq(slot uint32, to uint64) {
 	r := m.regs.at(slot)
-	from := r.doneBelow
+	from := r.firstIncompleteSeq
 	if to <= from {
 		return
 	}
-	m.regs.mut(&m.cow, slot).doneBelow = to
+	m.regs.mut(&m.cow, slot).firstIncompleteSeq = to
 	n := uint64(m.regs.at(slot).remembered[bySeqList])
 	if n == 0 {
 		return
@@ -266,12 +266,12 @@ func (m *Machine) raiseDoneBelow(slot uint32, to uint64) {
 	}
 }
 
-// forgetDone forgets every outcome with that identity that done_below lets go.
-func (m *Machine) forgetDone(slot uint32, id AcquireID, doneBelow uint64) {
+// forgetDone forgets every outcome with that identity that first_incomplete_seq lets go.
+func (m *Machine) forgetDone(slot uint32, id AcquireID, firstIncompleteSeq uint64) {
 	for {
 		h := m.byID.find(idHash(slot, id), func(h uint32) bool {
 			a := m.acqs.at(h)
-			return a.state() == acqOutcome && m.identified(a, slot, id) && isDone(id.Seq, doneBelow, a.token, a.reason())
+			return a.state() == acqOutcome && m.identified(a, slot, id) && isDone(id.Seq, firstIncompleteSeq, a.token, a.reason())
 		})
 		if h == none {
 			return

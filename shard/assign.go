@@ -9,11 +9,11 @@ const newcomersLeap = 1 << 40
 // region that was lost for good. What it owned beside that is forgotten, and whoever had
 // something there is sent to the other shard, which does not know of it. What is new is
 // free, with tokens above all former ones. What was on its way stays where the map has
-// it. An assignment is taken once, and not after a later handoff began.
-func (m *Machine) assign(h *Handoff, res *Result) {
-	defer func() { res.Handoff = &HandoffResult{Generation: m.generation} }()
+// it. An assignment is taken once, and not after a later migration began.
+func (m *Machine) assign(h *Migration, res *Result) {
+	defer func() { res.Migration = &MigrationResult{Generation: m.generation} }()
 	switch {
-	case h.ID < m.handoffsBelow, h.Peer == m.id:
+	case h.ID < m.migrationsBelow, h.Peer == m.id:
 		res.Status = StatusNoEffect
 		return
 	case m.tooMany(len(h.Owns), limitSelectors, res):
@@ -21,10 +21,10 @@ func (m *Machine) assign(h *Handoff, res *Result) {
 	}
 	for len(m.frozen) > 0 {
 		f := &m.frozen[0]
-		m.unfreeze(&Handoff{ID: f.handoff, Slice: f.slice, Peer: f.to})
+		m.unfreeze(&Migration{ID: f.migration, Slice: f.slice, Peer: f.to})
 	}
 	for i, s := range withoutAll(m.owns, h.Owns) {
-		f := frozenRec{handoff: h.ID, slice: uint32(i + 1), to: h.Peer, sel: s}
+		f := frozenRec{migration: h.ID, slice: uint32(i + 1), to: h.Peer, sel: s}
 		m.clearLeftovers(&f.sel)
 		m.collect(&f)
 		m.suspend(&f)
@@ -39,7 +39,7 @@ func (m *Machine) assign(h *Handoff, res *Result) {
 		m.nextTok = min(max(m.nextTok, h.Floor)+newcomersLeap, MaxCounter)
 	}
 	m.generation++
-	m.forgetHandoffs(h.ID + 1)
+	m.forgetMigrations(h.ID + 1)
 }
 
 // reportDiscarded records the unary holds of a slice as lost. Unlike a stream session, a unary session has no inventory
@@ -53,5 +53,5 @@ func (m *Machine) reportDiscarded(f *frozenRec) {
 	}
 }
 
-// OverBelow: handoffs and assignments with lower ids are over.
-func (m *Machine) OverBelow() uint64 { return m.handoffsBelow }
+// OverBelow: migrations and assignments with lower ids are over.
+func (m *Machine) OverBelow() uint64 { return m.migrationsBelow }

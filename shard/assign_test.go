@@ -38,16 +38,16 @@ func TestAssign(t *testing.T) {
 			names[name] = uint64(r.m.Describe(name).Holders[0].Token)
 		}
 		for i := range uint32(2) {
-			r.step(KindFreeze, Handoff{ID: 1, Slice: i + 1, Peer: 2, Selector: eighth(rng.IntN(8))})
+			r.step(KindFreeze, Migration{ID: 1, Slice: i + 1, Peer: 2, Selector: eighth(rng.IntN(8))})
 		}
 		closed := rng.IntN(3)
 		r.apply(Command{Kind: KindClose, Registration: regs[closed]})
 		was := slices.Clone(r.m.Selectors())
 
 		owns, floor := draw(), uint64(seed)<<45
-		h := Handoff{ID: 5, Below: 5, Peer: 3, Owns: owns, Floor: floor}
+		h := Migration{ID: 5, Below: 5, Peer: 3, Owns: owns, Floor: floor}
 		before := r.m.nextTok
-		if res := r.apply(Command{Kind: KindAssign, Handoff: &h})[0]; res.Status != StatusOK {
+		if res := r.apply(Command{Kind: KindAssign, Migration: &h})[0]; res.Status != StatusOK {
 			t.Fatalf("seed %d: %+v", seed, res)
 		}
 		if err := r.m.Check(); err != nil {
@@ -71,7 +71,7 @@ func TestAssign(t *testing.T) {
 		}
 		got := slices.Clone(r.m.Selectors())
 		h.Owns = nil
-		if res := r.apply(Command{Kind: KindAssign, Handoff: &h})[0]; res.Status != StatusNoEffect || len(r.m.Selectors()) != len(got) {
+		if res := r.apply(Command{Kind: KindAssign, Migration: &h})[0]; res.Status != StatusNoEffect || len(r.m.Selectors()) != len(got) {
 			t.Errorf("seed %d: taken twice: %+v", seed, res)
 		}
 		var b bytes.Buffer

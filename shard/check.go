@@ -10,7 +10,7 @@ import (
 // meant for tests and for a host that suspects damage.
 func (m *Machine) Check() error {
 	k := checker{m: m, kept: make(map[uint32]uint32)}
-	k.handoffs()
+	k.migrations()
 	k.registrations()
 	k.locks()
 	k.marked()
@@ -240,8 +240,8 @@ func (k *checker) outcomes() {
 			k.fail(7, "outcomes are out of order")
 			return
 		}
-		if r := m.regs.at(a.reg); r.state == regLive && a.bits&byRequest == 0 && isDone(a.id, r.doneBelow, a.token, a.reason()) {
-			k.fail(7, "registration %d: an outcome below done_below", r.number)
+		if r := m.regs.at(a.reg); r.state == regLive && a.bits&byRequest == 0 && isDone(a.id, r.firstIncompleteSeq, a.token, a.reason()) {
+			k.fail(7, "registration %d: an outcome below first_incomplete_seq", r.number)
 		}
 		if tokenRemembered(a) {
 			k.tokens++

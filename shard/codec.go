@@ -103,8 +103,8 @@ func (c *coder) command(x *Command) {
 		c.raw16((*[16]byte)(&x.Session))
 		c.text(&x.Client)
 		c.varint(&x.TTL)
-		c.uvarint(&x.Attachment)
-		c.uvarint(&x.DoneBelow)
+		c.uvarint(&x.StreamGen)
+		c.uvarint(&x.FirstIncompleteSeq)
 		if c.format >= 2 {
 			c.flag(&x.Home)
 		}
@@ -156,13 +156,13 @@ func (c *coder) command(x *Command) {
 		c.uvarint((*uint64)(&x.Token))
 		c.text(&x.By)
 		c.text(&x.Why)
-	case KindHandover:
-		c.remaining(&x.Handover)
-	case KindBegin, KindFreeze, KindImport, KindPurge, KindRefuse, KindUnfreeze, KindAssign:
+	case KindLeaseCheckpoint:
+		c.remaining(&x.LeaseCheckpoint)
+	case KindBegin, KindFreeze, KindImport, KindPurge, KindReject, KindUnfreeze, KindAssign:
 		if c.reading {
-			x.Handoff = new(Handoff)
+			x.Migration = new(Migration)
 		}
-		c.handoff(x.Kind, x.Handoff)
+		c.migration(x.Kind, x.Migration)
 	default:
 		c.fail(fmt.Sprintf("unknown command kind %d", x.Kind))
 	}
@@ -181,7 +181,7 @@ func (c *coder) remaining(x *[]Remaining) {
 	}
 }
 
-func (c *coder) handoff(k Kind, h *Handoff) {
+func (c *coder) migration(k Kind, h *Migration) {
 	c.uvarint(&h.ID)
 	c.uvarint(&h.Below)
 	c.uvarint32((*uint32)(&h.Peer))
@@ -240,8 +240,8 @@ func (c *coder) count(n int) int {
 
 func (c *coder) acting(x *Command) {
 	c.uvarint((*uint64)(&x.Registration))
-	c.uvarint(&x.Attachment)
-	c.uvarint(&x.DoneBelow)
+	c.uvarint(&x.StreamGen)
+	c.uvarint(&x.FirstIncompleteSeq)
 }
 
 func (c *coder) id(x *AcquireID) {

@@ -12,27 +12,27 @@ import (
 func sampleBatch() Batch {
 	id, rid := AcquireID{Seq: 300}, AcquireID{RequestID: [16]byte{1, 2}}
 	return Batch{Time: 5, WallMS: -3, Commands: []Command{
-		{Kind: KindRegister, Session: SessionID{9}, Client: "c", TTL: 1e10, Attachment: 2, DoneBelow: 4},
-		{Kind: KindAcquire, Registration: 1, Attachment: 2, DoneBelow: 3, Acquire: id, Name: "n", Mode: Counted, Permits: 2, Limit: 3, Wait: 4, LockDelay: 5},
+		{Kind: KindRegister, Session: SessionID{9}, Client: "c", TTL: 1e10, StreamGen: 2, FirstIncompleteSeq: 4},
+		{Kind: KindAcquire, Registration: 1, StreamGen: 2, FirstIncompleteSeq: 3, Acquire: id, Name: "n", Mode: Counted, Permits: 2, Limit: 3, Wait: 4, LockDelay: 5},
 		{Kind: KindWaitOver, Registration: 1, Acquire: rid, Name: "n"},
-		{Kind: KindCancel, Registration: 1, Attachment: 1, DoneBelow: 1, Acquire: rid, Name: "n"},
-		{Kind: KindRelease, Registration: 1, Attachment: 1, DoneBelow: 1, Acquire: id, Name: "n", Token: 1 << 52},
+		{Kind: KindCancel, Registration: 1, StreamGen: 1, FirstIncompleteSeq: 1, Acquire: rid, Name: "n"},
+		{Kind: KindRelease, Registration: 1, StreamGen: 1, FirstIncompleteSeq: 1, Acquire: id, Name: "n", Token: 1 << 52},
 		{Kind: KindExpire, Registration: 1, Epoch: 2, Term: 3},
-		{Kind: KindClose, Registration: 1, Attachment: 2, DoneBelow: 3, Reason: ReasonRevoked, By: "op", Why: "gone"},
+		{Kind: KindClose, Registration: 1, StreamGen: 2, FirstIncompleteSeq: 3, Reason: ReasonRevoked, By: "op", Why: "gone"},
 		{Kind: KindLeave, Registration: 1},
 		{Kind: KindWake, Name: "n", Token: 7},
 		{Kind: KindForceRelease, Name: "n", Token: 7, By: "op", Why: "stuck"},
-		{Kind: KindHandover, Handover: []Remaining{{1, 2, 3}, {4, 5, -6}}},
-		{Kind: KindBegin, Handoff: &Handoff{ID: 1, Peer: 2}},
-		{Kind: KindFreeze, Handoff: &Handoff{
+		{Kind: KindLeaseCheckpoint, LeaseCheckpoint: []Remaining{{1, 2, 3}, {4, 5, -6}}},
+		{Kind: KindBegin, Migration: &Migration{ID: 1, Peer: 2}},
+		{Kind: KindFreeze, Migration: &Migration{
 			ID: 1, Below: 1, Peer: 2, Slice: 1, Generation: 2, Left: []Remaining{{1, 1, 5}},
 			Selector: Selector{Prefix: "n", Excluded: []string{"na", "nb"}, HashFirst: 1, HashLast: top},
 		}},
-		{Kind: KindRefuse, Handoff: &Handoff{ID: 1, Peer: 2, Slice: 2, Generation: 3}},
-		{Kind: KindImport, Handoff: &Handoff{ID: 1, Peer: 2, Slice: 3, Generation: 4, Read: 5, Chunk: 1, Data: "\x03rest"}},
-		{Kind: KindUnfreeze, Handoff: &Handoff{ID: 1, Peer: 2, Slice: 1, Generation: 3}},
-		{Kind: KindPurge, Handoff: &Handoff{ID: 1, Peer: 2, Slice: 1, Generation: 3}},
-		{Kind: KindAssign, Handoff: &Handoff{ID: 4, Below: 4, Peer: 2, Floor: 1 << 51, Owns: []Selector{{Prefix: "n", HashLast: 5}, {HashFirst: 6, HashLast: top}}}},
+		{Kind: KindReject, Migration: &Migration{ID: 1, Peer: 2, Slice: 2, Generation: 3}},
+		{Kind: KindImport, Migration: &Migration{ID: 1, Peer: 2, Slice: 3, Generation: 4, Read: 5, Chunk: 1, Data: "\x03rest"}},
+		{Kind: KindUnfreeze, Migration: &Migration{ID: 1, Peer: 2, Slice: 1, Generation: 3}},
+		{Kind: KindPurge, Migration: &Migration{ID: 1, Peer: 2, Slice: 1, Generation: 3}},
+		{Kind: KindAssign, Migration: &Migration{ID: 4, Below: 4, Peer: 2, Floor: 1 << 51, Owns: []Selector{{Prefix: "n", HashLast: 5}, {HashFirst: 6, HashLast: top}}}},
 	}}
 }
 
@@ -80,7 +80,7 @@ func TestUnknownIsNeverSkipped(t *testing.T) {
 		t.Fatal("a gap between entries is accepted")
 	}
 	if err := r.m.Apply(r.m.Applied()+1, 1, nil, &r.out); err != nil {
-		t.Fatal("raft's own entries are refused:", err)
+		t.Fatal("raft's own entries are rejected:", err)
 	}
 }
 
@@ -138,7 +138,7 @@ func snapshotSamples(t testing.TB) [][]byte {
 		s.Close()
 		out = append(out, buf.Bytes())
 	}
-	// And of shards in the middle of handoffs.
+	// And of shards in the middle of migrations.
 	w := newWorld(t, 3)
 	for i := 0; i < 400 || i < 4000 && len(out) < 6; i++ {
 		w.step()
@@ -155,7 +155,7 @@ func snapshotSamples(t testing.TB) [][]byte {
 		}
 	}
 	if len(out) < 6 {
-		t.Fatal("no samples of handoffs")
+		t.Fatal("no samples of migrations")
 	}
 	return out
 }

@@ -5,13 +5,13 @@ package shard
 type Command struct {
 	Kind         Kind
 	Registration Registration
-	// Attachment of the stream it came by; 0 for unary calls and for the
+	// StreamGen of the stream it came by; 0 for unary calls and for the
 	// leader's own commands.
-	Attachment uint64
-	// DoneBelow lets the registration forget outcomes below it.
-	DoneBelow uint64
-	Acquire   AcquireID
-	Name      string
+	StreamGen uint64
+	// FirstIncompleteSeq lets the registration forget outcomes below it.
+	FirstIncompleteSeq uint64
+	Acquire            AcquireID
+	Name               string
 
 	// Acquire.
 	Mode      Mode
@@ -44,11 +44,11 @@ type Command struct {
 	By     string
 	Why    string
 
-	// Handover.
-	Handover []Remaining
+	// LeaseCheckpoint.
+	LeaseCheckpoint []Remaining
 
-	// Begin, Freeze, Import, Purge, Refuse, Unfreeze, Assign.
-	Handoff *Handoff
+	// Begin, Freeze, Import, Purge, Reject, Unfreeze, Assign.
+	Migration *Migration
 }
 
 // Remaining is what was left of a registration's deadline when a planned
@@ -74,7 +74,7 @@ type Result struct {
 	Status Status
 	// Register: the registration and the attachment in force.
 	Registration Registration
-	Attachment   uint64
+	StreamGen    uint64
 	Epoch        uint64
 	// Acquire: its present truth. Position counts the waiters in front.
 	State    AcquireState
@@ -84,7 +84,7 @@ type Result struct {
 	Position int
 	// Activated is set if the acquire made an empty registration of a stream session non-empty.
 	Activated bool
-	// Refusals that name the present holders (at most MaxHoldersShown).
+	// Rejections that name the present holders (at most MaxHoldersShown).
 	Holders []HolderView
 	// Mode and limit in force, for ModeConflict and LimitDisagrees.
 	Mode  Mode
@@ -108,8 +108,8 @@ type Result struct {
 	// The session must be closed there, too, before the Close is answered; for a
 	// frozen slice, until EventUnfrozen or its Purge settles it.
 	Elsewhere []ID
-	// Commands of handoffs.
-	Handoff *HandoffResult
+	// Commands of migrations.
+	Migration *MigrationResult
 }
 
 // EventKind is the kind of an event.
@@ -129,8 +129,8 @@ const (
 	// EventRegistrationEnded: a registration ended with all it had. No
 	// EventLost is emitted for its holds; EventEnded is emitted for its waits.
 	EventRegistrationEnded EventKind = 5
-	// EventHandover: a Handover command was applied.
-	EventHandover EventKind = 6
+	// EventLeaseCheckpoint: a LeaseCheckpoint command was applied.
+	EventLeaseCheckpoint EventKind = 6
 	// The next four tell a registration that all it has in Selector is being
 	// moved to Shard, stays after all, is at Shard now, or came here from Shard.
 	EventFrozen   EventKind = 7
@@ -141,20 +141,20 @@ const (
 
 // Event is news for a session or for the host.
 type Event struct {
-	Kind         EventKind
-	Session      SessionID
-	Registration Registration
-	Epoch        uint64
-	Acquire      AcquireID
-	Name         string
-	Token        Token
-	Reason       Reason
-	By, Why      string // of EventLost and EventRegistrationEnded, where somebody did it
-	TTL          int64  // EventRegistered
-	Holders      []HolderView
-	Handover     []Remaining
-	Selector     *Selector // not to be changed, like that of EpochEvent
-	Shard        ID
+	Kind            EventKind
+	Session         SessionID
+	Registration    Registration
+	Epoch           uint64
+	Acquire         AcquireID
+	Name            string
+	Token           Token
+	Reason          Reason
+	By, Why         string // of EventLost and EventRegistrationEnded, where somebody did it
+	TTL             int64  // EventRegistered
+	Holders         []HolderView
+	LeaseCheckpoint []Remaining
+	Selector        *Selector // not to be changed, like that of EpochEvent
+	Shard           ID
 	// Left of EventImported is what remains of the session's deadline for what
 	// came, counted from here; the later one counts.
 	Left int64
@@ -240,7 +240,7 @@ type RegistrationView struct {
 	TTL          int64
 	Registration Registration
 	Epoch        uint64
-	Attachment   uint64
+	StreamGen    uint64
 	Holds        int
 	Waits        int
 	// Checksum is the sum of the seqs of the holds and waits, modulo 2^64.
@@ -249,4 +249,4 @@ type RegistrationView struct {
 
 // NeedsLease reports whether the registration must expire when its deadline
 // passes. An empty registration of a stream session protects no lock; Leave removes it.
-func (v *RegistrationView) NeedsLease() bool { return v.Attachment == 0 || v.Holds+v.Waits > 0 }
+func (v *RegistrationView) NeedsLease() bool { return v.StreamGen == 0 || v.Holds+v.Waits > 0 }

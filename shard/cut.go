@@ -5,7 +5,7 @@ import "github.com/cespare/xxhash/v2"
 // cutParts is into how many parts of equal width a Cutting divides its hashes.
 const cutParts = 1 << 16
 
-// Cutting divides a selector into slices for a handoff. It counts the names in use
+// Cutting divides a selector into slices for a migration. It counts the names in use
 // by parts of the hash range, some of the shard's records at a time.
 type Cutting struct {
 	sel    Selector

@@ -17,11 +17,11 @@
 //
 //   - Register finds or makes the session's registration. A session whose last
 //     registration here was closed or revoked, or expired unless it has a stream,
-//     is refused for as long as that is remembered (ended.go).
+//     is rejected for as long as that is remembered (ended.go).
 //     Every command with an attachment above the one in force raises it;
-//     below it (and not 0) it is refused.
-//   - Acquire grants, queues or refuses. A duplicate answers the present truth
-//     of its acquire. A refusal is final for that AcquireID: whoever wants to
+//     below it (and not 0) it is rejected.
+//   - Acquire grants, queues or rejects. A duplicate answers the present truth
+//     of its acquire. A rejection is final for that AcquireID: whoever wants to
 //     try again asks under a new one.
 //   - WaitOver ends a wait or an uncollected grant (poll.go). Cancel makes sure that an acquire
 //     holds nothing now and later. Release frees the hold with that token.
@@ -29,9 +29,9 @@
 //     lock-delay follows an expiry and a revocation, not a close or release.
 //   - Wake ends a lock-delay. ForceRelease ends holds for an operator.
 //   - UpdateLinks records in a unary session's home registration which shards it uses (links.go).
-//   - Handover changes nothing; its content is reported to the host.
-//   - Begin, Freeze, Import, Purge, Refuse and Unfreeze move names from one shard
-//     to another; see Handoffs.
+//   - LeaseCheckpoint changes nothing; its content is reported to the host.
+//   - Begin, Freeze, Import, Purge, Reject and Unfreeze move names from one shard
+//     to another; see Migrations.
 //   - Assign lets the shard own what the placement map says, after another region was
 //     lost for good.
 //
@@ -59,7 +59,7 @@
 //     exclusive holds of registrations that have ended, which are free by
 //     rule, and what 13 keeps.
 //  7. An AcquireID of a registration is, for one name, at most one of hold, wait,
-//     outcome. An outcome of a seq below done_below is that of a hold that others ended.
+//     outcome. An outcome of a seq below first_incomplete_seq is that of a hold that others ended.
 //  8. No limit is exceeded: contended holds and waits of one registration
 //     together stay within ContendedPerRegistration.
 //  9. Results, events, reads, hashes and snapshots do not depend on how much of
@@ -77,15 +77,15 @@
 //  13. Nothing in a frozen slice changes until it is unfrozen or purged. Holds and
 //     waits there of a registration that ends meanwhile are kept, marked, and end
 //     when the slice is served again, here or at its destination.
-//  14. Each step of a slice is taken once and recorded until the handoff is over;
+//  14. Each step of a slice is taken once and recorded until the migration is over;
 //     a step that is new needs the present generation.
 //
-// # Handoffs
+// # Migrations
 //
-// A handoff moves names from a source shard to a destination shard in slices, each
+// A migration moves names from a source shard to a destination shard in slices, each
 // a Selector of its own (Cutting makes them; 5,000 names in use are a good size). What the leaders and the driver do:
 //
-//  1. Begin at the destination, and again while the handoff lasts. Its answer, or
+//  1. Begin at the destination, and again while the migration lasts. Its answer, or
 //     that to an Import, shows that the destination can commit.
 //  2. Freeze at the source, only if such an answer belongs to a request that was
 //     sent less than a second ago, beside the time of the way. From proposing it on, the source's leader covers
@@ -93,15 +93,15 @@
 //     that it has not heard from within a third of their TTL.
 //  3. Export at the source, and propose each command at the destination, in order.
 //     After StatusGeneration, propose the same with the generation of the answer.
-//     HandoffResult says which chunk is next.
+//     MigrationResult says which chunk is next.
 //  4. Purge at the source once the destination says SliceImported.
-//  5. If that takes more than a second, Refuse at the destination. Its answer
-//     decides: SliceRefused allows Unfreeze, SliceImported asks for Purge. Unfreeze
+//  5. If that takes more than a second, Reject at the destination. Its answer
+//     decides: SliceRejected allows Unfreeze, SliceImported asks for Purge. Unfreeze
 //     and Purge follow nothing but such an answer.
 //
 // Whoever finds something in FrozenSlices that nobody cares for goes on with 3 or
 // 5. Begin needs no generation; all commands may be repeated at any time. Below is
-// the oldest handoff that is not over: one is over when its source, asked after
+// the oldest migration that is not over: one is over when its source, asked after
 // its last command, has nothing frozen for it.
 //
 // What else the hosts of both shards must do:

@@ -46,7 +46,7 @@ type EndedView struct {
 	Registration Registration
 	At           LeaderTime
 	Reason       Reason
-	Attachment   uint64 // that was in force
+	StreamGen    uint64 // that was in force
 	By, Why      string
 	// Holds that were lost; Lost names them in order of token, or none of them
 	// if there were more than MaxLostNamed.
@@ -62,7 +62,7 @@ func (m *Machine) Ended(s SessionID) (EndedView, bool) {
 		return EndedView{}, false
 	}
 	e := m.endeds.at(h)
-	return EndedView{Session: s, Registration: e.number, At: LeaderTime(e.at), Reason: e.reason, Attachment: e.attachment,
+	return EndedView{Session: s, Registration: e.number, At: LeaderTime(e.at), Reason: e.reason, StreamGen: e.attachment,
 		By: e.by, Why: e.why, Holds: int(e.holds), Lost: e.lost}, true
 }
 
@@ -85,18 +85,18 @@ func (m *Machine) wasClosed(s SessionID) bool {
 	return h != none && (m.endeds.at(h).reason == ReasonClosed || m.endeds.at(h).reason == ReasonRevoked)
 }
 
-// mayRegister refuses a session that has ended; see the top of this file.
+// mayRegister rejects a session that has ended; see the top of this file.
 func (m *Machine) mayRegister(c *Command, res *Result) bool {
 	h := m.findEnded(c.Session)
 	if h == none {
 		return true
 	}
 	e := m.endeds.at(h)
-	if c.Attachment != 0 && c.Attachment < e.attachment && !mutantOldAttachment && (e.reason == ReasonLeft || e.reason == ReasonExpired) {
-		res.Status, res.Attachment = StatusOldAttachment, e.attachment
+	if c.StreamGen != 0 && c.StreamGen < e.attachment && !mutantOldStreamGen && (e.reason == ReasonLeft || e.reason == ReasonExpired) {
+		res.Status, res.StreamGen = StatusOldStreamGen, e.attachment
 		return false
 	}
-	if e.reason == ReasonLeft || e.reason == ReasonExpired && c.Attachment != 0 {
+	if e.reason == ReasonLeft || e.reason == ReasonExpired && c.StreamGen != 0 {
 		return true
 	}
 	res.Status, res.Reason, res.By, res.Why = StatusSessionEnded, e.reason, e.by, e.why

@@ -42,20 +42,20 @@ type exportLock struct {
 // Export begins to read a slice that is frozen now. Close it; until then the
 // machine copies what it changes, as with a snapshot. It is nil if the slice is
 // not frozen.
-func (m *Machine) Export(handoff uint64, slice uint32) *Export {
-	if m.findHandoff(handoff).state(slice) != SliceFrozen {
+func (m *Machine) Export(migration uint64, slice uint32) *Export {
+	if m.findMigration(migration).state(slice) != SliceFrozen {
 		return nil
 	}
 	s := m.Snapshot()
-	x := s.Export(handoff, slice)
+	x := s.Export(migration, slice)
 	x.own = true
 	return x
 }
 
 // Export begins to read a slice that was frozen when the snapshot was taken, or
 // returns nil.
-func (s *Snapshot) Export(handoff uint64, slice uint32) *Export {
-	i := slices.IndexFunc(s.frozen, func(f frozenRec) bool { return f.handoff == handoff && f.slice == slice })
+func (s *Snapshot) Export(migration uint64, slice uint32) *Export {
+	i := slices.IndexFunc(s.frozen, func(f frozenRec) bool { return f.migration == migration && f.slice == slice })
 	if i < 0 {
 		return nil
 	}
@@ -93,7 +93,7 @@ const (
 )
 
 // Next reads on, at most about most records, and returns the next command if one
-// is complete. Its Handoff.Generation, of the destination, and Handoff.Below are
+// is complete. Its Migration.Generation, of the destination, and Migration.Below are
 // the caller's to set. done says that nothing follows.
 func (x *Export) Next(most int) (c *Command, done bool) {
 	for ; most > 0 && len(x.ready) == 0 && x.stage != exportDone; most-- {
@@ -101,8 +101,8 @@ func (x *Export) Next(most int) (c *Command, done bool) {
 	}
 	if len(x.ready) > 0 {
 		x.chunk++
-		c = &Command{Kind: KindImport, Handoff: &Handoff{
-			ID: x.f.handoff, Slice: x.f.slice, Peer: x.s.id, Read: x.s.index, Chunk: x.chunk, Data: x.ready[0],
+		c = &Command{Kind: KindImport, Migration: &Migration{
+			ID: x.f.migration, Slice: x.f.slice, Peer: x.s.id, Read: x.s.index, Chunk: x.chunk, Data: x.ready[0],
 		}}
 		x.ready = x.ready[1:]
 	}

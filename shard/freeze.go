@@ -7,14 +7,14 @@ import (
 	"github.com/cespare/xxhash/v2"
 )
 
-// The source's side of a handoff. Freezing writes nothing to the names of the
+// The source's side of a migration. Freezing writes nothing to the names of the
 // slice: it finds them, by a scan over the lock records, and takes their timers
 // away. From then on every command that names one of them is answered before it
 // looks at it, and what ends a registration leaves its holds and waits there as
 // they are, marked (keep). So the lists made when the slice was frozen stay
 // valid until it is unfrozen or purged.
 
-func (m *Machine) freeze(h *Handoff, res *Result) {
+func (m *Machine) freeze(h *Migration, res *Result) {
 	sel := h.Selector.clone()
 	i := slices.IndexFunc(m.frozen, func(f frozenRec) bool { return f.sel.Overlaps(sel) })
 	switch {
@@ -28,7 +28,7 @@ func (m *Machine) freeze(h *Handoff, res *Result) {
 		m.tooMany(len(Without(m.owns, sel)), limitSelectors, res):
 		return
 	}
-	f := frozenRec{handoff: h.ID, slice: h.Slice, to: h.Peer, sel: sel}
+	f := frozenRec{migration: h.ID, slice: h.Slice, to: h.Peer, sel: sel}
 	m.clearLeftovers(&f.sel)
 	m.collect(&f)
 	for _, l := range h.Left {
@@ -221,15 +221,15 @@ func (m *Machine) endMarked(members []member) {
 }
 
 // takeFrozen takes a slice out of the list of those that are frozen.
-func (m *Machine) takeFrozen(h *Handoff) frozenRec {
-	i := slices.IndexFunc(m.frozen, func(f frozenRec) bool { return f.handoff == h.ID && f.slice == h.Slice })
+func (m *Machine) takeFrozen(h *Migration) frozenRec {
+	i := slices.IndexFunc(m.frozen, func(f frozenRec) bool { return f.migration == h.ID && f.slice == h.Slice })
 	f := m.frozen[i]
 	m.frozen = slices.Delete(slices.Clone(m.frozen), i, i+1)
 	return f
 }
 
-// unfreeze serves a slice again that its destination has refused.
-func (m *Machine) unfreeze(h *Handoff) {
+// unfreeze serves a slice again that its destination has rejected.
+func (m *Machine) unfreeze(h *Migration) {
 	f := m.takeFrozen(h)
 	m.settleSlice(h, SliceUnfrozen)
 	m.resume(&f)
@@ -238,7 +238,7 @@ func (m *Machine) unfreeze(h *Handoff) {
 }
 
 // purge removes a slice that its destination has imported.
-func (m *Machine) purge(h *Handoff) {
+func (m *Machine) purge(h *Migration) {
 	f := m.takeFrozen(h)
 	m.settleSlice(h, SlicePurged)
 	m.sendOff(&f)
@@ -248,7 +248,7 @@ func (m *Machine) purge(h *Handoff) {
 func (m *Machine) sendOff(f *frozenRec) {
 	m.crossed(f.sel)
 	m.owns = Without(m.owns, f.sel)
-	v := movedRec{handoff: f.handoff, slice: f.slice, to: f.to, sel: f.sel, at: m.time}
+	v := movedRec{migration: f.migration, slice: f.slice, to: f.to, sel: f.sel, at: m.time}
 	for _, x := range f.members {
 		// Also those that have ended since: the slice may have been taken in before that.
 		if n := len(v.regs); n == 0 || v.regs[n-1] != x.reg {

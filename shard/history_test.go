@@ -98,18 +98,18 @@ func (h *history) command() Command {
 	}
 	act := Command{Registration: reg}
 	if r.Intn(3) == 0 {
-		act.Attachment = uint64(r.Intn(4))
+		act.StreamGen = uint64(r.Intn(4))
 	} else if v, ok := h.rep[0].Get(reg); ok {
-		act.Attachment = v.Attachment
+		act.StreamGen = v.StreamGen
 	}
 	if r.Intn(10) == 0 && h.seq > 4 {
-		act.DoneBelow = h.seq - uint64(r.Intn(4))
+		act.FirstIncompleteSeq = h.seq - uint64(r.Intn(4))
 	}
 	c := act
 	c.Name = pick(h, h.names)
 	switch n := r.Intn(100); {
 	case n < 8 || reg == 0:
-		return Command{Kind: KindRegister, Session: SessionID{byte(1 + r.Intn(5))}, Client: fmt.Sprintf("c%d", r.Intn(9)), TTL: 1e10, Attachment: act.Attachment}
+		return Command{Kind: KindRegister, Session: SessionID{byte(1 + r.Intn(5))}, Client: fmt.Sprintf("c%d", r.Intn(9)), TTL: 1e10, StreamGen: act.StreamGen}
 	case n < 55:
 		c.Kind, c.Acquire, c.Mode = KindAcquire, h.id(), Mode(1+r.Intn(3))
 		if r.Intn(3) > 0 { // favour one mode per name, so that queues form
@@ -130,7 +130,7 @@ func (h *history) command() Command {
 		}
 		if r.Intn(5) == 0 && len(h.old) > 0 { // an identity that asks for something else
 			if o := pick(h, h.old); o.Kind == KindAcquire {
-				o.Registration, o.Attachment = c.Registration, c.Attachment
+				o.Registration, o.StreamGen = c.Registration, c.StreamGen
 				switch r.Intn(4) {
 				case 0:
 					o.Wait += 1e9
@@ -184,7 +184,7 @@ func (h *history) command() Command {
 			c.Token = pick(h, h.tokens)
 		}
 	case n < 96:
-		return Command{Kind: KindHandover, Handover: []Remaining{{Registration: reg, Epoch: 3, Left: 7}}}
+		return Command{Kind: KindLeaseCheckpoint, LeaseCheckpoint: []Remaining{{Registration: reg, Epoch: 3, Left: 7}}}
 	default:
 		if due := h.rep[0].Due(h.time, 3); len(due) > 0 {
 			return pick(h, due)

@@ -7,17 +7,17 @@ import (
 	"strings"
 )
 
-// The destination's side of a handoff. A slice arrives in chunks, which are
+// The destination's side of a migration. A slice arrives in chunks, which are
 // records of a snapshot that has nothing but the slice. They are restored into a
 // machine of their own, with all checks of a restore, and nobody sees anything of
 // it. With the last chunk, that machine's content becomes part of this one.
 
 // stagedAt returns the place of an arriving slice among them, or -1.
-func (m *Machine) stagedAt(h *Handoff) int {
-	return slices.IndexFunc(m.staged, func(s stagedRec) bool { return s.handoff == h.ID && s.slice == h.Slice })
+func (m *Machine) stagedAt(h *Migration) int {
+	return slices.IndexFunc(m.staged, func(s stagedRec) bool { return s.migration == h.ID && s.slice == h.Slice })
 }
 
-func (m *Machine) unstage(h *Handoff) {
+func (m *Machine) unstage(h *Migration) {
 	if i := m.stagedAt(h); i >= 0 {
 		m.staged = slices.Delete(slices.Clone(m.staged), i, i+1)
 	}
@@ -25,8 +25,8 @@ func (m *Machine) unstage(h *Handoff) {
 
 // importChunk takes one chunk. Chunks of one reading of the source belong
 // together; a later reading replaces what came of an earlier one.
-func (m *Machine) importChunk(h *Handoff, res *Result) {
-	st := stagedRec{handoff: h.ID, slice: h.Slice, read: h.Read}
+func (m *Machine) importChunk(h *Migration, res *Result) {
+	st := stagedRec{migration: h.ID, slice: h.Slice, read: h.Read}
 	if i := m.stagedAt(h); i >= 0 && m.staged[i].read >= h.Read {
 		st = m.staged[i]
 	}
@@ -38,7 +38,7 @@ func (m *Machine) importChunk(h *Handoff, res *Result) {
 	case int(h.Chunk) <= n:
 		return
 	}
-	m.changeHandoff(h).alive = m.time
+	m.changeMigration(h).alive = m.time
 	m.unstage(h)
 	var held uint64
 	for i := range m.staged {
@@ -79,13 +79,13 @@ func (l *loader) chunk(data string) error {
 }
 
 // mayTakeIn checks what the records of the slice alone can't show.
-func (m *Machine) mayTakeIn(t *Machine, h *Handoff, res *Result) bool {
+func (m *Machine) mayTakeIn(t *Machine, h *Migration, res *Result) bool {
 	if t.id != h.Peer || len(t.frozen) != 1 || len(t.owns) != 1 {
 		res.Status = StatusInvalid
 		return false
 	}
 	f := &t.frozen[0]
-	if f.handoff != h.ID || f.slice != h.Slice || f.to != m.id || !f.sel.equal(&t.owns[0]) {
+	if f.migration != h.ID || f.slice != h.Slice || f.to != m.id || !f.sel.equal(&t.owns[0]) {
 		res.Status = StatusInvalid
 		return false
 	}
@@ -215,7 +215,7 @@ func (in *intake) registrations() {
 		}
 		d := in.regs.mut(&in.cow, slot)
 		d.attachment = max(d.attachment, r.attachment)
-		in.raiseDoneBelow(slot, r.doneBelow)
+		in.raiseFirstIncompleteSeq(slot, r.firstIncompleteSeq)
 	}
 	for s := uint32(1); s < t.regs.next; s++ {
 		r := t.regs.at(s)
@@ -312,7 +312,7 @@ func (in *intake) outcome(a *acqRec) {
 		return
 	}
 	slot := in.slots[a.reg].slot
-	if isDone(r.id.Seq, in.regs.at(slot).doneBelow, r.token, Reason(r.permits)) || !in.replace(slot, r.id, uint64(r.wall)) {
+	if isDone(r.id.Seq, in.regs.at(slot).firstIncompleteSeq, r.token, Reason(r.permits)) || !in.replace(slot, r.id, uint64(r.wall)) {
 		return
 	}
 	r.at = in.time

@@ -10,7 +10,7 @@ import (
 type exported struct {
 	dst  []byte
 	data string
-	h    Handoff
+	h    Migration
 }
 
 func exports(t testing.TB) (out []exported) {
@@ -19,19 +19,19 @@ func exports(t testing.TB) (out []exported) {
 		w.step()
 		for _, src := range w.sites {
 			for _, f := range src.frozen {
-				x := src.rep[0].Export(f.handoff, f.slice)
+				x := src.rep[0].Export(f.migration, f.slice)
 				c, _ := x.Next(1 << 30)
 				x.Close()
 				dst := w.sites[f.to-1].rep[0]
-				if len(out) < 6 && len(src.rep[0].FrozenSlices()) > 0 && dst.findHandoff(f.handoff).state(f.slice) == SliceUnknown {
+				if len(out) < 6 && len(src.rep[0].FrozenSlices()) > 0 && dst.findMigration(f.migration).state(f.slice) == SliceUnknown {
 					var buf bytes.Buffer
 					s := dst.Snapshot()
 					if _, err := s.WriteTo(&buf); err != nil {
 						t.Fatal(err)
 					}
 					s.Close()
-					c.Handoff.Read += 1 << 20
-					out = append(out, exported{buf.Bytes(), c.Handoff.Data, *c.Handoff})
+					c.Migration.Read += 1 << 20
+					out = append(out, exported{buf.Bytes(), c.Migration.Data, *c.Migration})
 				}
 			}
 		}
@@ -62,8 +62,8 @@ func (e *exported) arrive(t testing.TB, data string) (imported bool) {
 	}
 	h := e.h
 	h.Data, h.Generation = data, m.Generation()
-	apply(Command{Kind: KindImport, Handoff: &h})
-	if len(out.Results) == 0 || out.Results[0].Handoff.Slice != SliceImported {
+	apply(Command{Kind: KindImport, Migration: &h})
+	if len(out.Results) == 0 || out.Results[0].Migration.Slice != SliceImported {
 		return false
 	}
 	var all []RegistrationView
@@ -81,12 +81,12 @@ func (e *exported) arrive(t testing.TB, data string) (imported bool) {
 }
 
 // TestDamagedImports: what arrives is checked like a snapshot. A damaged slice is
-// refused as a whole, or what it says is taken in and harms nothing.
+// rejected as a whole, or what it says is taken in and harms nothing.
 func TestDamagedImports(t *testing.T) {
-	imported, refused := 0, 0
+	imported, rejected := 0, 0
 	for _, e := range exports(t) {
 		if !e.arrive(t, e.data) {
-			t.Fatal("an undamaged slice is refused")
+			t.Fatal("an undamaged slice is rejected")
 		}
 		for i := range len(e.data) {
 			for _, x := range []byte{1, 2, 0x80} {
@@ -95,13 +95,13 @@ func TestDamagedImports(t *testing.T) {
 				if e.arrive(t, string(bad)) {
 					imported++
 				} else {
-					refused++
+					rejected++
 				}
 			}
 		}
 	}
-	if imported == 0 || refused == 0 {
-		t.Fatal(imported, refused)
+	if imported == 0 || rejected == 0 {
+		t.Fatal(imported, rejected)
 	}
 }
 

@@ -3,7 +3,7 @@ package shard
 import "math"
 
 // Limits bound what one shard keeps. They are part of the replicated state:
-// each replica refuses the same command, whatever binary it runs. A refusal is
+// each replica rejects the same command, whatever binary it runs. A rejection is
 // StatusLimit with the name given here.
 type Limits struct {
 	// Registrations that are live at once ("registrations").
@@ -21,16 +21,16 @@ type Limits struct {
 	// its exclusive holds with waiters ("contended_per_registration").
 	ContendedPerRegistration uint32
 	// OutcomesPerRegistration is how many remembered outcomes stop a
-	// registration from acquiring more ("outcomes_per_registration"). Refusals
+	// registration from acquiring more ("outcomes_per_registration"). Rejections
 	// for that reason, and cancels of acquires not seen yet, are themselves
 	// remembered up to twice as many; the ends of holds and waits always are.
 	OutcomesPerRegistration uint32
 	// EventsPerRegistration bounds the epoch events kept per registration;
-	// older ones are dropped and reported as such. It refuses nothing.
+	// older ones are dropped and reported as such. It rejects nothing.
 	EventsPerRegistration uint32
 	// EndedRegistrations is how many ends of registrations are remembered
 	// ("ended_registrations"), and LostHolds how many holds they name together
-	// ("lost_holds"); beyond that the oldest ends are forgotten. They refuse
+	// ("lost_holds"); beyond that the oldest ends are forgotten. They reject
 	// nothing.
 	EndedRegistrations uint32
 	LostHolds          uint32
@@ -38,18 +38,18 @@ type Limits struct {
 	// towards Holds, since it may be granted.
 	Holds uint32
 	Waits uint32
-	// Handoffs that are not over ("handoffs"), slices of one of them
-	// ("slices_per_handoff"), and slices frozen at once ("frozen_slices").
-	Handoffs         uint32
-	SlicesPerHandoff uint32
-	FrozenSlices     uint32
+	// Migrations that are not over ("migrations"), slices of one of them
+	// ("slices_per_migration"), and slices frozen at once ("frozen_slices").
+	Migrations         uint32
+	SlicesPerMigration uint32
+	FrozenSlices       uint32
 	// StagedBytes bounds what has arrived of slices that are not complete
 	// ("staged_bytes").
 	StagedBytes uint32
 	// Selectors of which the names that a shard owns may consist ("selectors").
 	Selectors uint32
 	// MovedSlices is how many slices that went elsewhere are remembered; beyond
-	// that the oldest are forgotten. It refuses nothing.
+	// that the oldest are forgotten. It rejects nothing.
 	MovedSlices uint32
 }
 
@@ -67,8 +67,8 @@ func DefaultLimits() Limits {
 		LostHolds:                65_536,
 		Holds:                    10_000_000,
 		Waits:                    1_000_000,
-		Handoffs:                 64,
-		SlicesPerHandoff:         16_384,
+		Migrations:               64,
+		SlicesPerMigration:       16_384,
 		FrozenSlices:             8,
 		StagedBytes:              64 << 20,
 		Selectors:                1_024,
@@ -82,7 +82,7 @@ func (l *Limits) fields() []*uint32 {
 		&l.Registrations, &l.WaitersPerName, &l.WaitsPerRegistration, &l.HoldsPerRegistration,
 		&l.ContendedPerRegistration, &l.OutcomesPerRegistration, &l.EventsPerRegistration,
 		&l.EndedRegistrations, &l.LostHolds,
-		&l.Holds, &l.Waits, &l.Handoffs, &l.SlicesPerHandoff, &l.FrozenSlices, &l.StagedBytes, &l.Selectors, &l.MovedSlices,
+		&l.Holds, &l.Waits, &l.Migrations, &l.SlicesPerMigration, &l.FrozenSlices, &l.StagedBytes, &l.Selectors, &l.MovedSlices,
 	}
 }
 
@@ -96,7 +96,7 @@ func (l *Limits) setDefaults() {
 	}
 }
 
-// limitCode is stored with remembered refusals; never renumber.
+// limitCode is stored with remembered rejections; never renumber.
 type limitCode uint8
 
 const (
@@ -109,8 +109,8 @@ const (
 	limitOutcomesPerRegistration
 	limitHolds
 	limitWaits
-	limitHandoffs
-	limitSlicesPerHandoff
+	limitMigrations
+	limitSlicesPerMigration
 	limitFrozenSlices
 	limitStagedBytes
 	limitSelectors
@@ -135,10 +135,10 @@ func (l *Limits) name(c limitCode) (string, uint64) {
 		return "holds", uint64(l.Holds)
 	case limitWaits:
 		return "waits", uint64(l.Waits)
-	case limitHandoffs:
-		return "handoffs", uint64(l.Handoffs)
-	case limitSlicesPerHandoff:
-		return "slices_per_handoff", uint64(l.SlicesPerHandoff)
+	case limitMigrations:
+		return "migrations", uint64(l.Migrations)
+	case limitSlicesPerMigration:
+		return "slices_per_migration", uint64(l.SlicesPerMigration)
 	case limitFrozenSlices:
 		return "frozen_slices", uint64(l.FrozenSlices)
 	case limitStagedBytes:

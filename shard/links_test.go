@@ -101,7 +101,7 @@ func TestEvictedLoss(t *testing.T) {
 func TestUnaryLossIsKept(t *testing.T) {
 	for _, c := range []Command{
 		{Kind: KindForceRelease, Name: "x", By: "op", Why: "test"},
-		{Kind: KindAssign, Handoff: &Handoff{ID: 5, Below: 5, Peer: 99}},
+		{Kind: KindAssign, Migration: &Migration{ID: 5, Below: 5, Peer: 99}},
 	} {
 		r := newRig(t)
 		reg := r.register(1)

@@ -173,14 +173,14 @@ func (m *Machine) command(c *Command, res *Result) {
 		m.wake(c, res)
 	case KindForceRelease:
 		m.forceRelease(c, res)
-	case KindHandover:
-		m.event(Event{Kind: EventHandover, Handover: c.Handover})
-	case KindBegin, KindFreeze, KindImport, KindPurge, KindRefuse, KindUnfreeze:
-		m.handoff(c, res)
+	case KindLeaseCheckpoint:
+		m.event(Event{Kind: EventLeaseCheckpoint, LeaseCheckpoint: c.LeaseCheckpoint})
+	case KindBegin, KindFreeze, KindImport, KindPurge, KindReject, KindUnfreeze:
+		m.migration(c, res)
 	case KindAssign:
-		m.assign(c.Handoff, res)
+		m.assign(c.Migration, res)
 	default:
-		// decodeBatch refused it already.
+		// decodeBatch rejected it already.
 		panic(fmt.Sprintf("shard: unknown command kind %d", c.Kind))
 	}
 }

@@ -34,12 +34,12 @@ type mLock struct {
 }
 
 type mReg struct {
-	view      RegistrationView
-	doneBelow uint64
-	lastUsed  int64
-	events    []EpochEvent
-	acqs      map[AcquireID]*mAcq
-	order     []*mAcq
+	view               RegistrationView
+	firstIncompleteSeq uint64
+	lastUsed           int64
+	events             []EpochEvent
+	acqs               map[AcquireID]*mAcq
+	order              []*mAcq
 }
 
 type mAcq struct {
@@ -82,7 +82,7 @@ func (m *model) apply(term uint64, b Batch) {
 func (m *model) clean() {
 	for _, r := range m.regs {
 		for id, a := range r.acqs {
-			if a.state == AcquireEnded && (a.at+OutcomeRetention <= m.time || id.Seq != 0 && id.Seq < r.doneBelow && (a.token == 0 || releasedFor(a.reason))) {
+			if a.state == AcquireEnded && (a.at+OutcomeRetention <= m.time || id.Seq != 0 && id.Seq < r.firstIncompleteSeq && (a.token == 0 || releasedFor(a.reason))) {
 				delete(r.acqs, id)
 			}
 		}
@@ -134,19 +134,19 @@ func (m *model) acting(c Command, res *Result) *mReg {
 		return nil
 	}
 	defer m.inForce(r, res)
-	if c.Attachment != 0 && c.Attachment < r.view.Attachment {
-		res.Status = StatusOldAttachment
+	if c.StreamGen != 0 && c.StreamGen < r.view.StreamGen {
+		res.Status = StatusOldStreamGen
 		return nil
 	}
-	r.view.Attachment = max(r.view.Attachment, c.Attachment)
-	r.doneBelow = max(r.doneBelow, c.DoneBelow)
+	r.view.StreamGen = max(r.view.StreamGen, c.StreamGen)
+	r.firstIncompleteSeq = max(r.firstIncompleteSeq, c.FirstIncompleteSeq)
 	r.lastUsed = m.time
 	m.clean()
 	return r
 }
 
 func (m *model) inForce(r *mReg, res *Result) {
-	res.Registration, res.Epoch, res.Attachment = r.view.Registration, r.view.Epoch, r.view.Attachment
+	res.Registration, res.Epoch, res.StreamGen = r.view.Registration, r.view.Epoch, r.view.StreamGen
 }
 
 func (m *model) command(c Command) (res Result) {
@@ -162,17 +162,17 @@ func (m *model) command(c Command) (res Result) {
 			}
 		}
 		e := m.ended(c.Session)
-		if e != nil && (e.Reason == ReasonLeft || e.Reason == ReasonExpired) && c.Attachment != 0 && c.Attachment < e.Attachment {
-			return Result{Status: StatusOldAttachment, Attachment: e.Attachment}
+		if e != nil && (e.Reason == ReasonLeft || e.Reason == ReasonExpired) && c.StreamGen != 0 && c.StreamGen < e.StreamGen {
+			return Result{Status: StatusOldStreamGen, StreamGen: e.StreamGen}
 		}
-		if e != nil && e.Reason != ReasonLeft && (c.Attachment == 0 || e.Reason != ReasonExpired) {
+		if e != nil && e.Reason != ReasonLeft && (c.StreamGen == 0 || e.Reason != ReasonExpired) {
 			return Result{Status: StatusSessionEnded, Reason: e.Reason, By: e.By, Why: e.Why}
 		}
 		if uint32(len(m.regs)) >= m.limits.Registrations {
 			return Result{Status: StatusLimit, LimitName: "registrations", LimitValue: uint64(m.limits.Registrations)}
 		}
-		r := &mReg{acqs: map[AcquireID]*mAcq{}, doneBelow: c.DoneBelow, lastUsed: m.time}
-		r.view = RegistrationView{Session: c.Session, Client: c.Client, TTL: c.TTL, Registration: Registration(m.reg), Epoch: m.epoch0, Attachment: c.Attachment}
+		r := &mReg{acqs: map[AcquireID]*mAcq{}, firstIncompleteSeq: c.FirstIncompleteSeq, lastUsed: m.time}
+		r.view = RegistrationView{Session: c.Session, Client: c.Client, TTL: c.TTL, Registration: Registration(m.reg), Epoch: m.epoch0, StreamGen: c.StreamGen}
 		m.reg++
 		m.regs[r.view.Registration] = r
 		m.inForce(r, &res)
@@ -230,8 +230,8 @@ func (m *model) command(c Command) (res Result) {
 		m.pass(l)
 	case KindForceRelease:
 		m.force(c, &res)
-	case KindHandover:
-		m.events = append(m.events, Event{Kind: EventHandover, Handover: c.Handover})
+	case KindLeaseCheckpoint:
+		m.events = append(m.events, Event{Kind: EventLeaseCheckpoint, LeaseCheckpoint: c.LeaseCheckpoint})
 	}
 	return res
 }
@@ -259,12 +259,12 @@ func (m *model) acquire(c Command, res *Result) {
 		res.Status = StatusNotOwner
 		return
 	}
-	if c.Acquire.Seq != 0 && c.Acquire.Seq < r.doneBelow {
+	if c.Acquire.Seq != 0 && c.Acquire.Seq < r.firstIncompleteSeq {
 		res.Status = StatusStale
 		return
 	}
 	nonEmpty := func() bool { return r.count(AcquireGranted, nil)+r.count(AcquireWaiting, nil) > 0 }
-	if r.view.Attachment != 0 && !nonEmpty() {
+	if r.view.StreamGen != 0 && !nonEmpty() {
 		defer func() { res.Activated = nonEmpty() }()
 	}
 	if a := r.acqs[c.Acquire]; a != nil {
@@ -276,7 +276,7 @@ func (m *model) acquire(c Command, res *Result) {
 		return
 	}
 	a := &mAcq{reg: r, id: c.Acquire, name: c.Name, mode: c.Mode, permits: max(c.Permits, 1), delay: c.LockDelay, at: m.time, asked: c}
-	refuse := func(st Status, why Reason, limit string, v uint32) {
+	reject := func(st Status, why Reason, limit string, v uint32) {
 		a.state, a.status, a.reason, a.limit, a.limitVal = AcquireEnded, st, why, limit, uint64(v)
 		if limit != "outcomes_per_registration" || r.count(AcquireEnded, nil) < 2*m.limits.OutcomesPerRegistration {
 			r.acqs[a.id] = a
@@ -293,22 +293,22 @@ func (m *model) acquire(c Command, res *Result) {
 	lim := m.limits
 	switch {
 	case r.count(AcquireEnded, nil) >= lim.OutcomesPerRegistration:
-		refuse(StatusLimit, 0, "outcomes_per_registration", lim.OutcomesPerRegistration)
+		reject(StatusLimit, 0, "outcomes_per_registration", lim.OutcomesPerRegistration)
 		return
 	case m.count(AcquireGranted)+m.count(AcquireWaiting) >= lim.Holds:
-		refuse(StatusLimit, 0, "holds", lim.Holds)
+		reject(StatusLimit, 0, "holds", lim.Holds)
 		return
 	case r.count(AcquireGranted, nil)+r.count(AcquireWaiting, nil) >= lim.HoldsPerRegistration:
-		refuse(StatusLimit, 0, "holds_per_registration", lim.HoldsPerRegistration)
+		reject(StatusLimit, 0, "holds_per_registration", lim.HoldsPerRegistration)
 		return
 	case m.contends(r) >= lim.ContendedPerRegistration && c.Mode != Exclusive:
-		refuse(StatusLimit, 0, "contended_per_registration", lim.ContendedPerRegistration)
+		reject(StatusLimit, 0, "contended_per_registration", lim.ContendedPerRegistration)
 		return
 	case inUse && (in.mode() == Counted) != (c.Mode == Counted):
-		refuse(StatusModeConflict, 0, "", 0)
+		reject(StatusModeConflict, 0, "", 0)
 		return
 	case inUse && c.Mode == Counted && in.limit != c.Limit:
-		refuse(StatusLimitDisagrees, 0, "", 0)
+		reject(StatusLimitDisagrees, 0, "", 0)
 		return
 	}
 	if !inUse {
@@ -322,21 +322,21 @@ func (m *model) acquire(c Command, res *Result) {
 		return
 	}
 	if c.Wait == 0 {
-		refuse(StatusOK, ReasonBusy, "", 0)
+		reject(StatusOK, ReasonBusy, "", 0)
 		return
 	}
 	switch {
 	case m.count(AcquireWaiting) >= lim.Waits:
-		refuse(StatusLimit, 0, "waits", lim.Waits)
+		reject(StatusLimit, 0, "waits", lim.Waits)
 		return
 	case uint32(len(in.queue)) >= lim.WaitersPerName:
-		refuse(StatusLimit, 0, "waiters_per_name", lim.WaitersPerName)
+		reject(StatusLimit, 0, "waiters_per_name", lim.WaitersPerName)
 		return
 	case r.count(AcquireWaiting, nil) >= lim.WaitsPerRegistration:
-		refuse(StatusLimit, 0, "waits_per_registration", lim.WaitsPerRegistration)
+		reject(StatusLimit, 0, "waits_per_registration", lim.WaitsPerRegistration)
 		return
 	case m.contends(r) >= lim.ContendedPerRegistration:
-		refuse(StatusLimit, 0, "contended_per_registration", lim.ContendedPerRegistration)
+		reject(StatusLimit, 0, "contended_per_registration", lim.ContendedPerRegistration)
 		return
 	}
 	if len(in.queue) == 0 && len(in.holds) == 1 && in.holds[0].mode == Exclusive {
@@ -345,7 +345,7 @@ func (m *model) acquire(c Command, res *Result) {
 			n++
 		}
 		if n >= lim.ContendedPerRegistration {
-			refuse(StatusLimit, 0, "contended_per_registration", lim.ContendedPerRegistration)
+			reject(StatusLimit, 0, "contended_per_registration", lim.ContendedPerRegistration)
 			return
 		}
 	}
@@ -451,7 +451,7 @@ func (m *model) over(a *mAcq, why Reason, news bool) *mLock {
 		if why == ReasonForced {
 			by = m.by
 		}
-		if why == ReasonForced && v.Attachment == 0 {
+		if why == ReasonForced && v.StreamGen == 0 {
 			a.reg.lastUsed = m.time
 		}
 		a.reg.events = append(a.reg.events, EpochEvent{Epoch: v.Epoch, Name: a.name, Token: a.token, Acquire: a.id, Reason: why, By: by.By, Why: by.Why})
@@ -480,7 +480,7 @@ func (m *model) cancel(c Command, res *Result) {
 	switch {
 	case !m.owns.Contains(c.Name):
 		res.Status = StatusNotOwner
-	case a == nil && c.Acquire.Seq != 0 && c.Acquire.Seq < r.doneBelow:
+	case a == nil && c.Acquire.Seq != 0 && c.Acquire.Seq < r.firstIncompleteSeq:
 	case a == nil && r.count(AcquireEnded, nil) >= 2*m.limits.OutcomesPerRegistration:
 		res.Status, res.LimitName, res.LimitValue = StatusLimit, "outcomes_per_registration", uint64(m.limits.OutcomesPerRegistration)
 	case a == nil:
@@ -489,7 +489,7 @@ func (m *model) cancel(c Command, res *Result) {
 		res.Status = StatusMismatch
 	case a.state == AcquireGranted:
 		res.Ended = 1
-		m.pass(m.over(a, ReasonCancelled, c.Attachment != r.view.Attachment))
+		m.pass(m.over(a, ReasonCancelled, c.StreamGen != r.view.StreamGen))
 	case a.state == AcquireWaiting:
 		m.endWait(a, ReasonCancelled)
 	}
@@ -514,7 +514,7 @@ func (m *model) release(c Command, res *Result) {
 					res.Status = StatusNotHolder
 					return
 				}
-				if h.token == c.Token && r != nil && c.Attachment == 0 && r.view.Attachment == 0 {
+				if h.token == c.Token && r != nil && c.StreamGen == 0 && r.view.StreamGen == 0 {
 					m.pass(m.over(h, ReasonReleased, false))
 					return
 				}
@@ -538,7 +538,7 @@ func (m *model) release(c Command, res *Result) {
 	right := a != nil && (c.Token == 0 || c.Token == a.token)
 	switch {
 	case a == nil:
-		if c.Acquire.Seq == 0 || c.Acquire.Seq >= r.doneBelow {
+		if c.Acquire.Seq == 0 || c.Acquire.Seq >= r.firstIncompleteSeq {
 			res.Status = StatusTokenNotCurrent
 			if l := m.locks[c.Name]; l != nil && slices.ContainsFunc(l.holds, func(h *mAcq) bool { return h.token == c.Token && h.reg != r }) {
 				res.Status = StatusNotHolder
@@ -547,7 +547,7 @@ func (m *model) release(c Command, res *Result) {
 	case a.name != c.Name:
 		res.Status = StatusMismatch
 	case a.state == AcquireGranted && right:
-		if c.Attachment == r.view.Attachment {
+		if c.StreamGen == r.view.StreamGen {
 			m.pass(m.over(a, ReasonReleased, false))
 		} else {
 			m.pass(m.over(a, ReasonReleasedByToken, true))
@@ -595,7 +595,7 @@ func (m *model) end(r *mReg, why Reason, by Command) int {
 	}
 	sort.Slice(holds, func(i, j int) bool { return holds[i].token < holds[j].token })
 	m.ends = slices.DeleteFunc(m.ends, func(e EndedView) bool { return e.Session == r.view.Session })
-	e := EndedView{Session: r.view.Session, Registration: r.view.Registration, At: LeaderTime(m.time), Reason: why, Attachment: r.view.Attachment, By: by.By, Why: by.Why, Holds: len(holds)}
+	e := EndedView{Session: r.view.Session, Registration: r.view.Registration, At: LeaderTime(m.time), Reason: why, StreamGen: r.view.StreamGen, By: by.By, Why: by.Why, Holds: len(holds)}
 	if why == ReasonExpired || why == ReasonRevoked {
 		for _, a := range holds {
 			e.Lost = append(e.Lost, LostHold{a.name, a.token, a.id})

@@ -30,12 +30,12 @@ func (w *world) drive() {
 }
 
 // send delivers a command, mostly; ok is false if there is no answer.
-func (w *world) send(to *site, k Kind, h Handoff) (r Result, ok bool) {
+func (w *world) send(to *site, k Kind, h Migration) (r Result, ok bool) {
 	h.Generation = to.rep[0].Generation()
 	if w.rng.Intn(20) == 0 {
 		h.Generation -= uint64(w.rng.Intn(3))
 	}
-	c := Command{Kind: k, Handoff: &h}
+	c := Command{Kind: k, Migration: &h}
 	if w.rng.Intn(5) == 0 {
 		w.late = append(w.late, letter{to, c})
 		if w.rng.Intn(2) == 0 {
@@ -60,7 +60,7 @@ func randomSlice(rng *rand.Rand, of Selector) Selector {
 	return s
 }
 
-// begin starts a handoff, or a further slice of one, without asking whether that
+// begin starts a migration, or a further slice of one, without asking whether that
 // can be.
 func (w *world) begin() {
 	src := w.sites[w.rng.Intn(len(w.sites))]
@@ -69,10 +69,10 @@ func (w *world) begin() {
 		return
 	}
 	dst := w.sites[w.rng.Intn(len(w.sites))]
-	h := Handoff{ID: w.handoffs, Peer: src.id}
+	h := Migration{ID: w.migrations, Peer: src.id}
 	if w.rng.Intn(2) == 0 || h.ID == 0 {
-		w.handoffs++
-		h.ID = w.handoffs
+		w.migrations++
+		h.ID = w.migrations
 	}
 	if w.rng.Intn(5) == 0 {
 		h.Below = w.oldest()
@@ -91,12 +91,12 @@ func (w *world) begin() {
 	w.send(src, KindFreeze, h)
 }
 
-// oldest is the first handoff that is not over.
+// oldest is the first migration that is not over.
 func (w *world) oldest() uint64 {
-	first := w.handoffs
+	first := w.migrations
 	for _, s := range w.sites {
 		for _, f := range s.frozen {
-			first = min(first, f.handoff)
+			first = min(first, f.migration)
 		}
 	}
 	return first
@@ -111,21 +111,21 @@ func (w *world) goOn(src *site, f frozenRec) {
 		state = w.carry(src, dst, f)
 	}
 	if state == SliceUnknown && w.rng.Intn(2) == 0 {
-		if r, ok := w.send(dst, KindRefuse, Handoff{ID: f.handoff, Slice: f.slice, Peer: src.id}); ok {
-			state = r.Handoff.Slice
+		if r, ok := w.send(dst, KindReject, Migration{ID: f.migration, Slice: f.slice, Peer: src.id}); ok {
+			state = r.Migration.Slice
 		}
 	}
-	end := Handoff{ID: f.handoff, Slice: f.slice, Peer: dst.id}
+	end := Migration{ID: f.migration, Slice: f.slice, Peer: dst.id}
 	switch state {
 	case SliceImported:
 		w.send(src, KindPurge, end)
-	case SliceRefused:
+	case SliceRejected:
 		w.send(src, KindUnfreeze, end)
 	}
 }
 
 func (w *world) carry(src, dst *site, f frozenRec) SliceState {
-	x, y := src.rep[0].Export(f.handoff, f.slice), src.rep[1].Export(f.handoff, f.slice)
+	x, y := src.rep[0].Export(f.migration, f.slice), src.rep[1].Export(f.migration, f.slice)
 	defer x.Close()
 	defer y.Close()
 	x.cap = 1 + w.rng.Intn(500)
@@ -148,9 +148,9 @@ func (w *world) carry(src, dst *site, f frozenRec) SliceState {
 		if !reflect.DeepEqual(c, d) {
 			w.t.Fatal("two replicas export different bytes")
 		}
-		w.readings[reading{f.handoff, f.slice, c.Handoff.Read}] = saw
-		if r, ok := w.send(dst, KindImport, *c.Handoff); ok && r.Handoff.Slice != SliceUnknown {
-			return r.Handoff.Slice
+		w.readings[reading{f.migration, f.slice, c.Migration.Read}] = saw
+		if r, ok := w.send(dst, KindImport, *c.Migration); ok && r.Migration.Slice != SliceUnknown {
+			return r.Migration.Slice
 		}
 		if w.rng.Intn(40) == 0 {
 			return SliceUnknown // the driver is lost
@@ -159,22 +159,22 @@ func (w *world) carry(src, dst *site, f frozenRec) SliceState {
 	return SliceUnknown
 }
 
-// deliver applies a command of a handoff and lets the model follow what the shard
+// deliver applies a command of a migration and lets the model follow what the shard
 // says it did.
 func (w *world) deliver(s *site, c Command) Result {
-	h := c.Handoff
+	h := c.Migration
 	before := s.rep[0].Generation()
 	return s.apply(c, func(r Result) {
-		if r.Handoff == nil || r.Handoff.Generation == before {
+		if r.Migration == nil || r.Migration.Generation == before {
 			return
 		}
 		mustBe(w.t, r.Status == StatusOK && (c.Kind == KindBegin || h.Generation == before), c, r)
 		now := int64(s.time)
-		i := slices.IndexFunc(s.frozen, func(f frozenRec) bool { return f.handoff == h.ID && f.slice == h.Slice })
+		i := slices.IndexFunc(s.frozen, func(f frozenRec) bool { return f.migration == h.ID && f.slice == h.Slice })
 		switch c.Kind {
 		case KindFreeze:
 			mustBe(w.t, i < 0, c, r)
-			s.frozen = append(s.frozen, frozenRec{handoff: h.ID, slice: h.Slice, to: h.Peer, sel: h.Selector})
+			s.frozen = append(s.frozen, frozenRec{migration: h.ID, slice: h.Slice, to: h.Peer, sel: h.Selector})
 		case KindPurge, KindUnfreeze:
 			mustBe(w.t, i >= 0, c, r)
 			f := s.frozen[i]
@@ -206,7 +206,7 @@ func (w *world) deliver(s *site, c Command) Result {
 	})
 }
 
-// settle ends every handoff and every session: nothing is left then, and each name
+// settle ends every migration and every session: nothing is left then, and each name
 // has one owner.
 func (w *world) settle() {
 	w.late = nil

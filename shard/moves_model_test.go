@@ -201,6 +201,6 @@ func (w *world) oneOwner() {
 func mustBe(t testing.TB, ok bool, c Command, r Result) {
 	t.Helper()
 	if !ok {
-		t.Fatalf("unexpected answer\n  %+v\n  %+v %+v\n  %+v", c, c.Handoff, r, r.Handoff)
+		t.Fatalf("unexpected answer\n  %+v\n  %+v %+v\n  %+v", c, c.Migration, r, r.Migration)
 	}
 }

@@ -14,23 +14,23 @@ import (
 // drivers forget what they did, and everything that was ever sent may arrive
 // again or late.
 type world struct {
-	t        testing.TB
-	rng      *rand.Rand
-	sites    []*site
-	names    []string
-	last     map[string]Token // the last token granted for each name
-	sessions []SessionID
-	born     byte
-	seq      uint64
-	sent     []asked // acquires that may be repeated
-	done     []asked // below done_below, and still in the network
-	over     map[uint64]bool
-	closed   map[SessionID]bool
-	handoffs uint64
-	slices   map[uint64]uint32
-	late     []letter
-	readings map[reading]view
-	count    map[string]int
+	t          testing.TB
+	rng        *rand.Rand
+	sites      []*site
+	names      []string
+	last       map[string]Token // the last token granted for each name
+	sessions   []SessionID
+	born       byte
+	seq        uint64
+	sent       []asked // acquires that may be repeated
+	done       []asked // below first_incomplete_seq, and still in the network
+	over       map[uint64]bool
+	closed     map[SessionID]bool
+	migrations uint64
+	slices     map[uint64]uint32
+	late       []letter
+	readings   map[reading]view
+	count      map[string]int
 }
 
 type asked struct {
@@ -45,9 +45,9 @@ type letter struct {
 
 // reading is what an export saw.
 type reading struct {
-	handoff uint64
-	slice   uint32
-	read    uint64
+	migration uint64
+	slice     uint32
+	read      uint64
 }
 
 type view struct {
@@ -113,14 +113,14 @@ func (s *site) apply(c Command, foresee func(r Result)) Result {
 			t.Fatal(err)
 		}
 		if err := m.Check(); err != nil {
-			t.Fatalf("shard %d, replica %d after %+v %+v: %v", s.id, i, c, c.Handoff, err)
+			t.Fatalf("shard %d, replica %d after %+v %+v: %v", s.id, i, c, c.Migration, err)
 		}
 	}
 	if !reflect.DeepEqual(outs[0], outs[1]) {
-		t.Fatalf("shard %d: replicas answer differently to %+v %+v\n%+v\n%+v", s.id, c, c.Handoff, outs[0], outs[1])
+		t.Fatalf("shard %d: replicas answer differently to %+v %+v\n%+v\n%+v", s.id, c, c.Migration, outs[0], outs[1])
 	}
 	if s.rep[0].Hash() != s.rep[1].Hash() {
-		t.Fatalf("shard %d: replicas differ after %+v %+v", s.id, c, c.Handoff)
+		t.Fatalf("shard %d: replicas differ after %+v %+v", s.id, c, c.Migration)
 	}
 	r := outs[0].Results[0]
 	foresee(r)
@@ -187,7 +187,7 @@ func (s *site) register(id SessionID) bool {
 	if s.regs[id] != 0 {
 		return true
 	}
-	c := Command{Kind: KindRegister, Session: id, Client: s.w.client(id), TTL: 1e10, Attachment: 1}
+	c := Command{Kind: KindRegister, Session: id, Client: s.w.client(id), TTL: 1e10, StreamGen: 1}
 	r := s.apply(c, func(Result) {})
 	if r.Status == StatusOK {
 		s.regs[id] = r.Registration
@@ -225,9 +225,9 @@ func number(id AcquireID) uint64 {
 	return binary.BigEndian.Uint64(id.RequestID[8:])
 }
 
-// doneBelow is what a session may say: everything of it under that number is
+// firstIncompleteSeq is what a session may say: everything of it under that number is
 // finished. It is never asked again.
-func (w *world) doneBelow(id SessionID) uint64 {
+func (w *world) firstIncompleteSeq(id SessionID) uint64 {
 	done := w.seq
 	for _, s := range w.sites {
 		for _, p := range s.spots {
@@ -243,7 +243,7 @@ func (w *world) doneBelow(id SessionID) uint64 {
 			return false
 		}
 		if w.over[number(a.cmd.Acquire)] {
-			a.cmd.DoneBelow = done // whoever sends it knows
+			a.cmd.FirstIncompleteSeq = done // whoever sends it knows
 			w.done = append(w.done, a)
 		}
 		return true
@@ -254,7 +254,7 @@ func (w *world) doneBelow(id SessionID) uint64 {
 func (w *world) acquire() {
 	id, name := w.sessions[w.rng.Intn(len(w.sessions))], w.names[w.rng.Intn(len(w.names))]
 	w.seq++
-	c := Command{Kind: KindAcquire, Acquire: identity(w.seq), Name: name, Mode: Exclusive, Attachment: 1}
+	c := Command{Kind: KindAcquire, Acquire: identity(w.seq), Name: name, Mode: Exclusive, StreamGen: 1}
 	if w.rng.Intn(4) == 0 {
 		c.Mode = Shared
 	}
@@ -281,7 +281,7 @@ func (w *world) ask(id SessionID, c Command) {
 	c.Registration = s.regs[id]
 	seq := number(c.Acquire)
 	if seq == w.seq && w.rng.Intn(5) == 0 {
-		c.DoneBelow = w.doneBelow(id)
+		c.FirstIncompleteSeq = w.firstIncompleteSeq(id)
 	}
 	r := s.apply(c, func(r Result) {
 		if s.away(c, r) {
@@ -332,7 +332,7 @@ func (w *world) giveUp() {
 		return
 	}
 	seq := number(a.cmd.Acquire)
-	c := Command{Kind: KindCancel, Registration: s.regs[a.session], Acquire: a.cmd.Acquire, Name: a.cmd.Name, Attachment: 1}
+	c := Command{Kind: KindCancel, Registration: s.regs[a.session], Acquire: a.cmd.Acquire, Name: a.cmd.Name, StreamGen: 1}
 	if w.rng.Intn(2) == 0 {
 		c.Kind = KindRelease
 	}
@@ -384,7 +384,7 @@ func (w *world) closeAll() {
 			if s.regs[id] == 0 || !w.closed[id] {
 				continue
 			}
-			c := Command{Kind: KindClose, Registration: s.regs[id], Attachment: 1}
+			c := Command{Kind: KindClose, Registration: s.regs[id], StreamGen: 1}
 			s.apply(c, func(r Result) {
 				mustBe(w.t, r.Status == StatusOK, c, r)
 				s.closed[id] = true
@@ -471,22 +471,22 @@ func (s *site) session(r Registration) SessionID {
 // happens to list them.
 func TestEqualTokens(t *testing.T) {
 	dst := &rig{t: t, m: New(Config{ID: 9})}
-	do := func(r *rig, k Kind, h Handoff) {
+	do := func(r *rig, k Kind, h Migration) {
 		h.Generation = r.m.Generation()
-		if res := r.apply(Command{Kind: k, Handoff: &h}); res[0].Status != StatusOK {
+		if res := r.apply(Command{Kind: k, Migration: &h}); res[0].Status != StatusOK {
 			t.Fatal(k, res[0].Status)
 		}
 	}
 	for i, name := range []string{"x", "y", "z"} {
 		src := &rig{t: t, m: New(Config{ID: ID(i + 1), Owns: []Selector{{Prefix: name, HashLast: top}}})}
 		src.apply(Command{Kind: KindAcquire, Registration: src.register(1), Acquire: AcquireID{Seq: uint64(i + 1)}, Name: name, Mode: Exclusive})
-		h := Handoff{ID: uint64(i + 1), Slice: 1, Peer: 9, Selector: src.m.Selectors()[0]}
+		h := Migration{ID: uint64(i + 1), Slice: 1, Peer: 9, Selector: src.m.Selectors()[0]}
 		do(src, KindFreeze, h)
-		do(dst, KindBegin, Handoff{ID: h.ID, Peer: src.m.ID()})
+		do(dst, KindBegin, Migration{ID: h.ID, Peer: src.m.ID()})
 		x := src.m.Export(h.ID, 1)
 		c, _ := x.Next(1000)
 		x.Close()
-		do(dst, KindImport, *c.Handoff)
+		do(dst, KindImport, *c.Migration)
 	}
 	ben := dst.register(2)
 	for i, name := range []string{"z", "x", "y"} {

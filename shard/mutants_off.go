@@ -12,7 +12,7 @@ const (
 	mutantForgetfulSnapshot  = false
 	mutantReusedRegistration = false
 	mutantWaitOverFrees      = false
-	mutantOldAttachment      = false
+	mutantOldStreamGen       = false
 	mutantUnseenCancel       = false
 	mutantMixedRequests      = false
 	mutantFrozenExpiry       = false
@@ -24,5 +24,5 @@ const (
 	mutantUncollectedGrant   = false
 )
 
-func (*Machine) freezeAnew()                {}
-func (*Machine) purgeAgain(h *Handoff) bool { return false }
+func (*Machine) freezeAnew()                  {}
+func (*Machine) purgeAgain(h *Migration) bool { return false }

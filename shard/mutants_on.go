@@ -4,7 +4,7 @@ package shard
 
 import "slices"
 
-// Known bugs, off until switched on. mutantOldAttachment also forgets cancels of
+// Known bugs, off until switched on. mutantOldStreamGen also forgets cancels of
 // acquires not seen yet: they alone would make up for it.
 var (
 	mutantRebuiltToken       bool
@@ -14,7 +14,7 @@ var (
 	mutantForgetfulSnapshot  bool
 	mutantReusedRegistration bool
 	mutantWaitOverFrees      bool
-	mutantOldAttachment      bool
+	mutantOldStreamGen       bool
 	mutantUnseenCancel       bool
 	mutantMixedRequests      bool
 	mutantFrozenExpiry       bool
@@ -35,7 +35,7 @@ var Mutants = map[string]*bool{
 	"snapshot that misses the dedup table":           &mutantForgetfulSnapshot,
 	"registration number that is reused":             &mutantReusedRegistration,
 	"wait limit that frees a hold granted meanwhile": &mutantWaitOverFrees,
-	"command of an old attachment accepted":          &mutantOldAttachment,
+	"command of an old attachment accepted":          &mutantOldStreamGen,
 	"cancel that overtakes its acquire":              &mutantUnseenCancel,
 	"two unary acquires taken for one":               &mutantMixedRequests,
 	"expiry that touches a frozen slice":             &mutantFrozenExpiry,
@@ -57,12 +57,12 @@ func (m *Machine) freezeAnew() {
 }
 
 // purgeAgain lets a repeated Purge act on names that have come back meanwhile.
-func (m *Machine) purgeAgain(h *Handoff) bool {
-	i := slices.IndexFunc(m.moved, func(v movedRec) bool { return v.handoff == h.ID && v.slice == h.Slice })
+func (m *Machine) purgeAgain(h *Migration) bool {
+	i := slices.IndexFunc(m.moved, func(v movedRec) bool { return v.migration == h.ID && v.slice == h.Slice })
 	if i < 0 || !Covers(m.owns, m.moved[i].sel) || slices.ContainsFunc(m.frozen, func(f frozenRec) bool { return f.sel.Overlaps(m.moved[i].sel) }) {
 		return false
 	}
-	f := frozenRec{handoff: h.ID, slice: h.Slice, to: m.moved[i].to, sel: m.moved[i].sel}
+	f := frozenRec{migration: h.ID, slice: h.Slice, to: m.moved[i].to, sel: m.moved[i].sel}
 	m.clearLeftovers(&f.sel)
 	m.collect(&f)
 	m.frozen = append(slices.Clone(m.frozen), f)

@@ -171,7 +171,7 @@ func (m *Machine) registrationView(slot uint32) RegistrationView {
 	r := m.regs.at(slot)
 	return RegistrationView{
 		Session: r.session, Client: r.client, TTL: r.ttl, Registration: r.number, Epoch: r.epoch,
-		Attachment: r.attachment, Holds: int(r.holds), Waits: int(r.waiting), Checksum: r.checksum,
+		StreamGen: r.attachment, Holds: int(r.holds), Waits: int(r.waiting), Checksum: r.checksum,
 	}
 }
 

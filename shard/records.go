@@ -14,13 +14,13 @@ const (
 	recOutcome      recordKind = 6 // in order of their end
 	recEnd          recordKind = 7
 	recEnded        recordKind = 8 // in order of their end, between outcomes and the end record
-	// Before registrations: handoffs and their slices.
-	recHandoff recordKind = 9
-	recFrozen  recordKind = 10
-	recLeft    recordKind = 11 // of the frozen slice before it, in order of registration
-	recMoved   recordKind = 12 // oldest first
-	recStaged  recordKind = 13
-	recChunk   recordKind = 14 // of the arriving slice before it
+	// Before registrations: migrations and their slices.
+	recMigration recordKind = 9
+	recFrozen    recordKind = 10
+	recLeft      recordKind = 11 // of the frozen slice before it, in order of registration
+	recMoved     recordKind = 12 // oldest first
+	recStaged    recordKind = 13
+	recChunk     recordKind = 14 // of the arriving slice before it
 	// Behind registrations: ended ones that have something in frozen slices.
 	recMarked recordKind = 15
 )
@@ -35,7 +35,7 @@ type headerRecord struct {
 	time                            int64
 	nextTok, nextReg, epoch0, order uint64
 	limits                          Limits
-	generation, handoffsBelow       uint64
+	generation, migrationsBelow     uint64
 	owns                            []Selector
 }
 
@@ -61,7 +61,7 @@ func (c *coder) header(x *headerRecord) {
 	x.limits.setDefaults()
 	if c.format >= 3 {
 		c.uvarint(&x.generation)
-		c.uvarint(&x.handoffsBelow)
+		c.uvarint(&x.migrationsBelow)
 	} else {
 		x.generation = 1
 	}
@@ -81,7 +81,7 @@ func (c *coder) registration(r *regRec) {
 	c.varint(&r.ttl)
 	c.uvarint(&r.epoch)
 	c.uvarint(&r.attachment)
-	c.uvarint(&r.doneBelow)
+	c.uvarint(&r.firstIncompleteSeq)
 	c.varint(&r.lastUsed)
 	if c.format >= 3 {
 		c.flag(&r.dormant)
@@ -185,7 +185,7 @@ func (c *coder) acquireRecord(k recordKind, x *acquireRecord) {
 	}
 }
 
-type endRecord struct{ registrations, locks, holds, waits, outcomes, ended, handoffs uint64 }
+type endRecord struct{ registrations, locks, holds, waits, outcomes, ended, migrations uint64 }
 
 func (c *coder) end(x *endRecord) {
 	for _, f := range []*uint64{&x.registrations, &x.locks, &x.holds, &x.waits, &x.outcomes} {
@@ -195,7 +195,7 @@ func (c *coder) end(x *endRecord) {
 		c.uvarint(&x.ended)
 	}
 	if c.format >= 3 {
-		c.uvarint(&x.handoffs)
+		c.uvarint(&x.migrations)
 	}
 }
 
@@ -205,7 +205,7 @@ func (s *state) headerRecord() headerRecord {
 	return headerRecord{
 		id: uint64(s.id), index: s.index, term: s.term, time: s.time,
 		nextTok: s.nextTok, nextReg: s.nextReg, epoch0: s.epoch0, order: s.nextOrd, limits: s.limits, owns: s.owns,
-		generation: s.generation, handoffsBelow: s.handoffsBelow,
+		generation: s.generation, migrationsBelow: s.migrationsBelow,
 	}
 }
 
@@ -295,7 +295,7 @@ func (s *state) hash() uint64 {
 	}
 	s.writeHeader(&c)
 	add()
-	s.writeHandoffs(&c, &n, add)
+	s.writeMigrations(&c, &n, add)
 	for slot := s.firstReg; slot != none; slot = s.regs.at(slot).next {
 		s.writeRegistration(&c, slot)
 		add()

@@ -6,7 +6,7 @@ const recoverLeap = 1 << 32
 
 // Recover prepares the state of a replica that goes on alone, after a majority of its
 // group was lost with entries that nobody else has. Tokens, registration numbers,
-// epochs and steps of handoffs that were given out in those must not come again, so
+// epochs and steps of migrations that were given out in those must not come again, so
 // every counter rises by 2^32, and at least to floor. Sessions are told that news was
 // dropped, and compare what they hold with what is held here.
 //
@@ -22,7 +22,7 @@ func (m *Machine) Recover(floor uint64, owns, undecided []Selector) {
 	m.out, m.now = new(Outcome), new(Command) // nobody hears of what ends here
 	for _, f := range m.frozen {
 		if !Covers(undecided, f.sel) { // it was settled, and its destination may be gone
-			m.unfreeze(&Handoff{ID: f.handoff, Slice: f.slice, Peer: f.to})
+			m.unfreeze(&Migration{ID: f.migration, Slice: f.slice, Peer: f.to})
 		}
 	}
 	for _, s := range withoutAll(withoutAll(m.owns, owns), undecided) {

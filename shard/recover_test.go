@@ -70,8 +70,8 @@ func TestRecoverOwnership(t *testing.T) {
 		r.apply(Command{Kind: KindAcquire, Registration: reg, Acquire: id, Name: name, Mode: Exclusive},
 			Command{Kind: KindAcquire, Registration: other, Acquire: id, Name: name, Mode: Exclusive, Wait: 60e9})
 	}
-	r.step(KindFreeze, Handoff{ID: 1, Slice: 1, Peer: 2, Selector: quarter(frozen)})
-	r.step(KindFreeze, Handoff{ID: 1, Slice: 2, Peer: 2, Selector: quarter(here)})
+	r.step(KindFreeze, Migration{ID: 1, Slice: 1, Peer: 2, Selector: quarter(frozen)})
+	r.step(KindFreeze, Migration{ID: 1, Slice: 2, Peer: 2, Selector: quarter(here)})
 	r.apply(Command{Kind: KindClose, Registration: reg}) // who waits gets them, but not what is frozen
 
 	before := r.m.nextTok
@@ -80,7 +80,7 @@ func TestRecoverOwnership(t *testing.T) {
 		t.Fatal(err)
 	}
 	if len(r.m.FrozenSlices()) != 0 {
-		t.Error("something is still frozen for a handoff that is over")
+		t.Error("something is still frozen for a migration that is over")
 	}
 	for name, q := range names {
 		kept := q == here || q == moving

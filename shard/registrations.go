@@ -5,7 +5,7 @@ import (
 	"strings"
 )
 
-// acting finds the registration that a command acts for, refuses superseded
+// acting finds the registration that a command acts for, rejects superseded
 // streams, and notes what every command of a session carries along.
 func (m *Machine) acting(c *Command, res *Result) (slot uint32, ok bool) {
 	slot, ok = m.numbers[c.Registration]
@@ -14,28 +14,28 @@ func (m *Machine) acting(c *Command, res *Result) (slot uint32, ok bool) {
 		return none, false
 	}
 	r := m.regs.at(slot)
-	if c.Attachment > 0 && c.Attachment < r.attachment && !mutantOldAttachment {
-		res.Status = StatusOldAttachment
+	if c.StreamGen > 0 && c.StreamGen < r.attachment && !mutantOldStreamGen {
+		res.Status = StatusOldStreamGen
 		m.inForce(slot, res)
 		return none, false
 	}
 	r = m.regs.mut(&m.cow, slot)
-	r.attachment = max(r.attachment, c.Attachment)
+	r.attachment = max(r.attachment, c.StreamGen)
 	r.lastUsed = m.time
-	m.raiseDoneBelow(slot, c.DoneBelow)
+	m.raiseFirstIncompleteSeq(slot, c.FirstIncompleteSeq)
 	return slot, true
 }
 
 // inForce tells the caller what it needs to know of its registration.
 func (m *Machine) inForce(slot uint32, res *Result) {
 	r := m.regs.at(slot)
-	res.Registration, res.Epoch, res.Attachment = r.number, r.epoch, r.attachment
+	res.Registration, res.Epoch, res.StreamGen = r.number, r.epoch, r.attachment
 }
 
 // own reports whether the command counts as the session's own act: it names
 // its acquire and came by the attachment in force.
 func (m *Machine) own(slot uint32, c *Command) bool {
-	return c.Acquire != (AcquireID{}) && c.Attachment == m.regs.at(slot).attachment
+	return c.Acquire != (AcquireID{}) && c.StreamGen == m.regs.at(slot).attachment
 }
 
 func (m *Machine) register(c *Command, res *Result) {
@@ -50,7 +50,7 @@ func (m *Machine) register(c *Command, res *Result) {
 			}
 			m.wakeUp(slot, 0)
 		}
-		as := Command{Registration: m.regs.at(slot).number, Attachment: c.Attachment, DoneBelow: c.DoneBelow}
+		as := Command{Registration: m.regs.at(slot).number, StreamGen: c.StreamGen, FirstIncompleteSeq: c.FirstIncompleteSeq}
 		if _, ok := m.acting(&as, res); ok {
 			m.inForce(slot, res)
 		}
@@ -67,7 +67,7 @@ func (m *Machine) register(c *Command, res *Result) {
 	slot := m.regs.add(&m.cow)
 	*m.regs.mut(&m.cow, slot) = regRec{
 		number: Registration(m.nextReg), session: c.Session, client: strings.Clone(c.Client), ttl: c.TTL,
-		epoch: m.epoch0, attachment: c.Attachment, doneBelow: c.DoneBelow, lastUsed: m.time, state: regLive,
+		epoch: m.epoch0, attachment: c.StreamGen, firstIncompleteSeq: c.FirstIncompleteSeq, lastUsed: m.time, state: regLive,
 	}
 	if c.Home {
 		m.regs.mut(&m.cow, slot).links = []Link{{Shard: m.id, Active: true}}

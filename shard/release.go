@@ -36,7 +36,7 @@ func (m *Machine) release(c *Command, res *Result) {
 	}
 	// A session of unary calls alone may name its hold by the token; it needs
 	// no news of what it did itself.
-	if slot != none && c.Attachment == 0 && m.regs.at(slot).attachment == 0 {
+	if slot != none && c.StreamGen == 0 && m.regs.at(slot).attachment == 0 {
 		m.endHold(h, hash, ReasonReleased, false)
 		return
 	}
@@ -64,8 +64,8 @@ func releasedFor(why Reason) bool {
 func (m *Machine) releaseOf(slot uint32, c *Command, hash uint64, res *Result) {
 	h := m.findAcquire(slot, c.Acquire, c.Name, hash)
 	if h == none {
-		// Under done_below nothing is held any more, whatever the reason.
-		if c.Acquire.Seq == 0 || c.Acquire.Seq >= m.regs.at(slot).doneBelow {
+		// Under first_incomplete_seq nothing is held any more, whatever the reason.
+		if c.Acquire.Seq == 0 || c.Acquire.Seq >= m.regs.at(slot).firstIncompleteSeq {
 			res.Status = StatusTokenNotCurrent
 			if h := m.findHold(c.Name, hash, c.Token); h != none && m.acqs.at(h).reg != slot {
 				res.Status = StatusNotHolder
@@ -202,10 +202,10 @@ func (m *Machine) cancel(c *Command, res *Result) {
 
 // cancelUnseen remembers a cancel that came before its acquire.
 func (m *Machine) cancelUnseen(slot uint32, c *Command, hash uint64, res *Result) {
-	if c.Acquire.Seq != 0 && c.Acquire.Seq < m.regs.at(slot).doneBelow {
+	if c.Acquire.Seq != 0 && c.Acquire.Seq < m.regs.at(slot).firstIncompleteSeq {
 		return
 	}
-	if mutantUnseenCancel || mutantOldAttachment {
+	if mutantUnseenCancel || mutantOldStreamGen {
 		return
 	}
 	if !m.spareOutcome(slot) {

@@ -100,10 +100,10 @@ func (l *loader) order(k recordKind) error {
 // rank is the place of a kind among the others.
 func rank(k recordKind) int {
 	if k > recMarked {
-		return 0 // refused as unknown
+		return 0 // rejected as unknown
 	}
 	return [...]int{
-		recHeader: 1, recHandoff: 2, recFrozen: 3, recLeft: 3, recMoved: 4, recStaged: 5, recChunk: 5, recRegistration: 6, recMarked: 7,
+		recHeader: 1, recMigration: 2, recFrozen: 3, recLeft: 3, recMoved: 4, recStaged: 5, recChunk: 5, recRegistration: 6, recMarked: 7,
 		recLock: 8, recHold: 8, recWait: 8, recOutcome: 9, recEnded: 10, recEnd: 11,
 	}[k]
 }
@@ -161,9 +161,9 @@ func (l *loader) record(k recordKind, c *coder) error {
 			return errors.New("the counts of the end record differ")
 		}
 		l.done = true
-		return l.finishHandoffs()
-	case recHandoff, recFrozen, recLeft, recMoved, recStaged, recChunk, recMarked:
-		return l.handoffs(k, c)
+		return l.finishMigrations()
+	case recMigration, recFrozen, recLeft, recMoved, recStaged, recChunk, recMarked:
+		return l.migrations(k, c)
 	}
 	return fmt.Errorf("unknown kind of record %d", k)
 }
@@ -179,7 +179,7 @@ func (l *loader) header(x *headerRecord) error {
 	m.id, m.index, m.term, m.time = ID(x.id), x.index, x.term, x.time
 	m.nextTok, m.nextReg, m.epoch0, m.nextOrd = x.nextTok, x.nextReg, x.epoch0, x.order
 	m.limits = x.limits
-	m.generation, m.handoffsBelow = x.generation, x.handoffsBelow
+	m.generation, m.migrationsBelow = x.generation, x.migrationsBelow
 	m.restored = x.generation
 	for _, s := range x.owns {
 		if s.wellFormed() != nil || slices.ContainsFunc(m.owns, s.Overlaps) {
@@ -407,8 +407,8 @@ func (l *loader) outcome(slot uint32, x *acquireRecord) error {
 	if x.at < 0 || x.at <= m.time-OutcomeRetention || m.outcomes.tail != none && m.acqs.at(m.outcomes.tail).at > x.at {
 		return errors.New("outcomes out of order, or too old")
 	}
-	if isDone(x.id.Seq, m.regs.at(slot).doneBelow, x.token, Reason(x.permits)) {
-		return errors.New("an outcome below done_below")
+	if isDone(x.id.Seq, m.regs.at(slot).firstIncompleteSeq, x.token, Reason(x.permits)) {
+		return errors.New("an outcome below first_incomplete_seq")
 	}
 	h := m.newAcquire(slot, x.id)
 	a := m.acqs.mut(&m.cow, h)

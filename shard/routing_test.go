@@ -77,7 +77,7 @@ func TestRouterOneHotName(t *testing.T) {
 	}
 }
 
-func TestRouterRefuses(t *testing.T) {
+func TestRouterRejects(t *testing.T) {
 	whole := Selector{HashLast: top}
 	for _, c := range []struct {
 		routes []Route

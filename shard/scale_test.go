@@ -114,7 +114,7 @@ func BenchmarkAcquireRelease(b *testing.B) {
 	b.ReportAllocs()
 	for i := range b.N {
 		seq := AcquireID{Seq: uint64(i + 1)}
-		r.apply(Command{Kind: KindAcquire, Registration: reg, Acquire: seq, DoneBelow: uint64(i), Name: "a/name", Mode: Exclusive})
+		r.apply(Command{Kind: KindAcquire, Registration: reg, Acquire: seq, FirstIncompleteSeq: uint64(i), Name: "a/name", Mode: Exclusive})
 		r.apply(Command{Kind: KindRelease, Registration: reg, Acquire: seq, Name: "a/name"})
 	}
 }

@@ -8,16 +8,16 @@ import (
 )
 
 // Sets of selectors. What a shard owns is a list of selectors that share no
-// name; a handoff takes a selector out of one list and puts it into another.
+// name; a migration takes a selector out of one list and puts it into another.
 // Two selectors count as overlapping, and a difference as not empty, also where
 // only names that break the rules of ValidateName would be left: the errors are
-// on the side that refuses a handoff.
+// on the side that rejects a migration.
 
 // MaxSelector is the most that the prefixes of a selector may have together, in
 // bytes.
 const MaxSelector = 16 << 10
 
-// Validate reports whether a handoff may name the selector. The error is a
+// Validate reports whether a migration may name the selector. The error is a
 // *RuleError.
 func (s Selector) Validate() error {
 	n := len(s.Prefix)

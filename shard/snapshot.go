@@ -15,13 +15,13 @@ import (
 //	         uint32, payload: whole records, each a kind byte and its fields
 //	end      length 0 uint32, CRC-32C of everything before this field uint32
 //
-// The records are: one header; handoffs with their slices (handoffrecords.go);
+// The records are: one header; migrations with their slices (migrationrecords.go);
 // registrations in order of number; locks, each followed by its holds and its
 // waits; outcomes in order of their end; ended registrations in order of their
 // end; an end record with the counts of all of them. Nothing may follow. Format
 // 5, which is still read, had no epoch of unnamed losses;
 // format 4 no links and no polls; format 3 no attachments of ended registrations; format 2 no
-// handoffs; format 1 no ended registrations, no texts of operators, and of a request
+// migrations; format 1 no ended registrations, no texts of operators, and of a request
 // id only its name and mode.
 const (
 	snapshotMagic  = "mortshrd"
@@ -83,7 +83,7 @@ func (s *Snapshot) WriteTo(w io.Writer) (int64, error) {
 	c := &k.c
 	var n endRecord
 	s.writeHeader(c)
-	s.writeHandoffs(c, &n, k.mayFlush)
+	s.writeMigrations(c, &n, k.mayFlush)
 	for slot := s.firstReg; slot != none && k.err == nil; slot = s.regs.at(slot).next {
 		s.writeRegistration(c, slot)
 		n.registrations++

@@ -61,7 +61,7 @@ func TestOldSnapshotIsRead(t *testing.T) {
 }
 
 // TestFormat2IsRead: testdata/snapshot-format-2 was written by a build that knew no
-// handoffs. Its names can move all the same.
+// migrations. Its names can move all the same.
 func TestFormat2IsRead(t *testing.T) {
 	data, err := os.ReadFile("testdata/snapshot-format-2")
 	if err != nil {
@@ -78,17 +78,17 @@ func TestFormat2IsRead(t *testing.T) {
 		t.Errorf("what it says is not all there: %+v, %+v", e, m.Describe("lost"))
 	}
 	dst := &rig{t: t, m: New(Config{ID: 8})}
-	h := Handoff{ID: 1, Slice: 1, Generation: 1, Peer: 8, Selector: Selector{HashLast: top, Excluded: []string{"not/"}}}
-	dst.apply(Command{Kind: KindBegin, Handoff: &Handoff{ID: 1, Peer: 7}})
-	b := Batch{Time: 4e9, Commands: []Command{{Kind: KindFreeze, Handoff: &h}}}
+	h := Migration{ID: 1, Slice: 1, Generation: 1, Peer: 8, Selector: Selector{HashLast: top, Excluded: []string{"not/"}}}
+	dst.apply(Command{Kind: KindBegin, Migration: &Migration{ID: 1, Peer: 7}})
+	b := Batch{Time: 4e9, Commands: []Command{{Kind: KindFreeze, Migration: &h}}}
 	if err := m.Apply(m.Applied()+1, 5, b.AppendTo(nil), &dst.out); err != nil {
 		t.Fatal(err)
 	}
 	x := m.Export(1, 1)
 	defer x.Close()
 	c, _ := x.Next(1000)
-	c.Handoff.Generation = 2
-	if r := dst.apply(*c)[0]; r.Handoff.Slice != SliceImported || dst.m.Stats().Holds != 2 || dst.m.Describe("lost").Delayed != 29e9 {
+	c.Migration.Generation = 2
+	if r := dst.apply(*c)[0]; r.Migration.Slice != SliceImported || dst.m.Stats().Holds != 2 || dst.m.Describe("lost").Delayed != 29e9 {
 		t.Errorf("%+v, %+v", r, dst.m.Stats())
 	}
 }
@@ -104,11 +104,11 @@ func TestFormat3IsRead(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if e, ok := m.Ended(SessionID{3}); !ok || e.Reason != ReasonExpired || e.Attachment != 0 {
+	if e, ok := m.Ended(SessionID{3}); !ok || e.Reason != ReasonExpired || e.StreamGen != 0 {
 		t.Errorf("what it says is not all there: %+v", e)
 	}
 	r := &rig{t: t, m: m}
-	if res := r.apply(Command{Kind: KindRegister, Session: SessionID{3}, Client: "a", TTL: 1e10, Attachment: 1})[0]; res.Status != StatusOK {
+	if res := r.apply(Command{Kind: KindRegister, Session: SessionID{3}, Client: "a", TTL: 1e10, StreamGen: 1})[0]; res.Status != StatusOK {
 		t.Errorf("%+v", res)
 	}
 }

@@ -14,7 +14,7 @@ type lockRec struct {
 	extra  uint32
 	length uint16 // of the name
 	mode   Mode   // of the holds; of the first waiter if there are only waiters; 0 if neither
-	top    uint8  // upper byte of HashName, by which handoffs find names
+	top    uint8  // upper byte of HashName, by which migrations find names
 }
 
 // extraRec is what a name needs beyond one exclusive hold.
@@ -114,7 +114,7 @@ type ridRec struct {
 type list struct{ head, tail uint32 }
 
 // outcomeKinds: outcomes of seqs and of request ids are listed apart, because
-// only the former end with done_below.
+// only the former end with first_incomplete_seq.
 const (
 	bySeqList = 0
 	byRIDList = 1
@@ -133,32 +133,32 @@ const (
 
 // regRec is one registration.
 type regRec struct {
-	number     Registration
-	session    SessionID
-	client     string
-	ttl        int64
-	epoch      uint64
-	attachment uint64
-	doneBelow  uint64
-	lossEpoch  uint64 // see Machine.UnnamedLoss
-	checksum   uint64 // see RegistrationView.Checksum; derived, not in snapshots
-	lastUsed   int64
-	endedAt    int64
-	events     []EpochEvent // newest last; never written below its length
-	links      []Link       // replaced, never modified: snapshots share it
-	plain      list         // exclusive holds without waiters, no order
-	contended  list         // the other holds, no order
-	waits      list         // in no particular order
-	outcomes   [2]list      // in order of their end
-	remembered [2]uint32    // lengths of outcomes
-	next, prev uint32       // registrations in order of number
-	holds      uint32
-	contends   uint32
-	waiting    uint32
-	kept       uint32 // holds and waits in frozen slices, after its end
-	state      regState
-	reason     Reason // why it ended
-	dormant    bool   // only outcomes came here with a handoff; its session doesn't know of it
+	number             Registration
+	session            SessionID
+	client             string
+	ttl                int64
+	epoch              uint64
+	attachment         uint64
+	firstIncompleteSeq uint64
+	lossEpoch          uint64 // see Machine.UnnamedLoss
+	checksum           uint64 // see RegistrationView.Checksum; derived, not in snapshots
+	lastUsed           int64
+	endedAt            int64
+	events             []EpochEvent // newest last; never written below its length
+	links              []Link       // replaced, never modified: snapshots share it
+	plain              list         // exclusive holds without waiters, no order
+	contended          list         // the other holds, no order
+	waits              list         // in no particular order
+	outcomes           [2]list      // in order of their end
+	remembered         [2]uint32    // lengths of outcomes
+	next, prev         uint32       // registrations in order of number
+	holds              uint32
+	contends           uint32
+	waiting            uint32
+	kept               uint32 // holds and waits in frozen slices, after its end
+	state              regState
+	reason             Reason // why it ended
+	dormant            bool   // only outcomes came here with a migration; its session doesn't know of it
 }
 
 // state is all that the shard's replicas agree on, in slabs. A snapshot is a
@@ -176,12 +176,12 @@ type state struct {
 	epoch0  uint64 // first epoch of a registration
 	nextOrd uint64 // order number of the next wait
 
-	generation    uint64 // rises with each step of a handoff
-	handoffsBelow uint64 // those below are over
-	handoffs      []handoffRec
-	frozen        []frozenRec
-	moved         []movedRec // oldest first
-	staged        []stagedRec
+	generation      uint64 // rises with each step of a migration
+	migrationsBelow uint64 // those below are over
+	migrations      []migrationRec
+	frozen          []frozenRec
+	moved           []movedRec // oldest first
+	staged          []stagedRec
 
 	locks  slab[lockRec]
 	extras slab[extraRec]

@@ -29,8 +29,8 @@ import (
 // Commands: register C; attach C attachment=N; acquire C NAME ...;
 // cancel C NAME ...; release C NAME ... or release NAME token=N; expire C;
 // close C; leave C; wake NAME token=N; force-release NAME [token=N]; those of
-// handoff H, slice S: begin H from=SHARD; freeze H/S to=SHARD prefix=P [left=C:TIME];
-// purge H/S to=SHARD; unfreeze H/S to=SHARD; refuse H/S from=SHARD; all with
+// migration H, slice S: begin H from=SHARD; freeze H/S to=SHARD prefix=P [left=C:TIME];
+// purge H/S to=SHARD; unfreeze H/S to=SHARD; reject H/S from=SHARD; all with
 // generation=N if it is not the present one.
 // Rewrite with: go test ./shard -run TestStories -rewrite
 func TestStories(t *testing.T) {
@@ -161,7 +161,7 @@ func (s *story) verb(t *testing.T, d *datadriven.TestData) string {
 }
 
 func (s *story) parse(t *testing.T, d *datadriven.TestData, f []string) Command {
-	if c, ok := s.handoff(f); ok {
+	if c, ok := s.migration(f); ok {
 		return c
 	}
 	c := Command{}
@@ -182,9 +182,9 @@ func (s *story) parse(t *testing.T, d *datadriven.TestData, f []string) Command 
 		case "token":
 			c.Token = Token(n)
 		case "attachment":
-			c.Attachment = n
+			c.StreamGen = n
 		case "done-below":
-			c.DoneBelow = n
+			c.FirstIncompleteSeq = n
 		case "permits":
 			c.Permits = uint32(n)
 		case "limit":
@@ -279,8 +279,8 @@ func (s *story) client(r Registration) string {
 }
 
 func (s *story) command(c Command) string {
-	if c.Handoff != nil {
-		return showHandoff(c)
+	if c.Migration != nil {
+		return showMigration(c)
 	}
 	name := map[Kind]string{
 		KindRegister: "register", KindAcquire: "acquire", KindWaitOver: "wait-over", KindCancel: "cancel",
@@ -343,12 +343,12 @@ func showResult(k Kind, r Result) string {
 	s := [...]string{
 		"ok", "no registration", "old attachment", "stale", "mismatch", "not owner", "token not current", "mode conflict", "limit disagrees",
 		"limit", "no effect", "invalid", "session ended", "not the holder",
-		"frozen, on its way to ", "moved to ", "another generation", "no such handoff", "overlap",
+		"frozen, on its way to ", "moved to ", "another generation", "no such migration", "overlap",
 	}[r.Status]
 	if r.Shard != 0 {
 		s += shardName(r.Shard)
 	}
-	if r.Handoff != nil {
+	if r.Migration != nil {
 		return s + showSlice(r)
 	}
 	for _, id := range r.Elsewhere {
@@ -359,8 +359,8 @@ func showResult(k Kind, r Result) string {
 		s += fmt.Sprintf(", registration %d", r.Registration)
 	case r.Status == StatusSessionEnded:
 		s += ": " + showReason(r.Reason) + showBy(r.By, r.Why)
-	case r.Status == StatusOldAttachment:
-		s += fmt.Sprintf(", in force %d", r.Attachment)
+	case r.Status == StatusOldStreamGen:
+		s += fmt.Sprintf(", in force %d", r.StreamGen)
 	case r.State == AcquireGranted:
 		s = fmt.Sprintf("granted, token %d", r.Token)
 	case r.State == AcquireWaiting:

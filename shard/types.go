@@ -51,15 +51,15 @@ const (
 	KindLeave        Kind = 9
 	KindWake         Kind = 10
 	KindForceRelease Kind = 11
-	// KindHandover carries the remaining times of silent sessions over a
+	// KindLeaseCheckpoint carries the remaining times of silent sessions over a
 	// planned leader transfer. It changes no state; Apply reports it.
-	KindHandover Kind = 12
-	// Commands of handoffs; see Handoff.
+	KindLeaseCheckpoint Kind = 12
+	// Commands of migrations; see Migration.
 	KindBegin    Kind = 13
 	KindFreeze   Kind = 14
 	KindImport   Kind = 15
 	KindPurge    Kind = 16
-	KindRefuse   Kind = 17
+	KindReject   Kind = 17
 	KindUnfreeze Kind = 18
 	// KindAssign lets the shard own what the placement map says.
 	KindAssign Kind = 19
@@ -96,9 +96,9 @@ const (
 	StatusOK Status = 0
 	// StatusNoRegistration: the registration is not live.
 	StatusNoRegistration Status = 1
-	// StatusOldAttachment: the command came by a stream that was superseded.
-	StatusOldAttachment Status = 2
-	// StatusStale: the acquire is below done_below.
+	// StatusOldStreamGen: the command came by a stream that was superseded.
+	StatusOldStreamGen Status = 2
+	// StatusStale: the acquire is below first_incomplete_seq.
 	StatusStale Status = 3
 	// StatusMismatch: a known identity returned with another name or mode, or a
 	// known request id with other permits, limit, wait or lock-delay.
@@ -127,12 +127,12 @@ const (
 	StatusFrozen Status = 14
 	// StatusMoved: what the command names is at Result.Shard now.
 	StatusMoved Status = 15
-	// StatusGeneration: a command of a handoff expected another generation of the
+	// StatusGeneration: a command of a migration expected another generation of the
 	// shard, and changed nothing.
 	StatusGeneration Status = 16
-	// StatusNoHandoff: the handoff has not begun here, is over, or has another
+	// StatusNoMigration: the migration has not begun here, is over, or has another
 	// peer.
-	StatusNoHandoff Status = 17
+	StatusNoMigration Status = 17
 	// StatusOverlap: Import of names that the shard owns already.
 	StatusOverlap Status = 18
 )

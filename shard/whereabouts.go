@@ -34,7 +34,7 @@ func (m *Machine) Where(name string) (Place, ID) {
 	return Elsewhere, 0
 }
 
-// Generation rises with each step of a handoff here.
+// Generation rises with each step of a migration here.
 func (m *Machine) Generation() uint64 { return m.generation }
 
 // crossing is a slice that came or went at a generation.

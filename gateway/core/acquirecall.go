@@ -104,7 +104,7 @@ func (c *Core) unaryAnswered(o *op, resp *nodev1.Response, now Time, out *Output
 			o.over = true
 			c.acquireEnded(cl, o, st.Ended, now, out)
 		default:
-			c.opRefused(o, fail(codes.Internal, ReasonInternal, "", "", "the shard answered an acquire with something else"), now, out)
+			c.opRejected(o, fail(codes.Internal, ReasonInternal, "", "", "the shard answered an acquire with something else"), now, out)
 		}
 		return
 	}
@@ -141,11 +141,11 @@ func (c *Core) opDone(o *op) {
 // acquireEnded: the acquire holds nothing and never will.
 func (c *Core) acquireEnded(cl *call, o *op, e *lockv1.EndedEvent, now Time, out *Output) {
 	switch e.Reason {
-	case lockv1.EndReason_END_REASON_BUSY, lockv1.EndReason_END_REASON_WAIT_OVER:
+	case lockv1.EndReason_END_REASON_BUSY, lockv1.EndReason_END_REASON_WAIT_TIMEOUT:
 		c.answer(cl, &lockv1.AcquireResponse{Holders: e.Holders, Fenced: true}, nil, out)
 	case lockv1.EndReason_END_REASON_CANCELLED:
 		c.answer(cl, nil, fail(codes.Aborted, ReasonCancelled, "request_id", "", "this acquire was cancelled; ask anew under another request_id"), out)
-	case lockv1.EndReason_END_REASON_HOLD_OVER:
+	case lockv1.EndReason_END_REASON_HOLD_ENDED:
 		c.answer(cl, nil, fail(codes.FailedPrecondition, ReasonHoldOver, "request_id", "",
 			"this acquire was granted and its hold is over; ask anew under another request_id"), out)
 	case lockv1.EndReason_END_REASON_REGISTRATION_ENDED:
@@ -157,7 +157,7 @@ func (c *Core) acquireEnded(cl *call, o *op, e *lockv1.EndedEvent, now Time, out
 	default:
 		f := e.Failure
 		if f == nil {
-			f = fail(codes.Internal, ReasonInternal, "", "", "the shard refused the acquire without a reason")
+			f = fail(codes.Internal, ReasonInternal, "", "", "the shard rejected the acquire without a reason")
 		}
 		c.answer(cl, nil, f, out)
 	}
@@ -218,7 +218,7 @@ func (c *Core) confirmLease(cl *call, now Time, out *Output) {
 		case s.over != nil:
 			c.failAcquire(cl, s.over, now, out)
 		case hold != nil && !hold.Held:
-			c.acquireEnded(cl, a.op, &lockv1.EndedEvent{Reason: lockv1.EndReason_END_REASON_HOLD_OVER}, now, out)
+			c.acquireEnded(cl, a.op, &lockv1.EndedEvent{Reason: lockv1.EndReason_END_REASON_HOLD_ENDED}, now, out)
 		default:
 			a.leaseEnd = max(a.leaseEnd, w.started+fromMillis(min(hold.GetLeaseMs(), home.GetLeaseMs())))
 			c.answerGrant(cl, now, out)
@@ -338,8 +338,8 @@ func (c *Core) undelivered(r *lockv1.AcquireRequest, now Time, out *Output) {
 	c.submit(o, now, out)
 }
 
-// unaryRefused: the shard refused an operation for good.
-func (c *Core) unaryRefused(o *op, f *lockv1.Failure, now Time, out *Output) {
+// unaryRejected: the shard rejected an operation for good.
+func (c *Core) unaryRejected(o *op, f *lockv1.Failure, now Time, out *Output) {
 	if o.kind != opAcquire && o.admitted != 0 && reason(f) == ReasonSessionEnded {
 		c.lookAgain(o, now, out) // a registration ended between the probe and the Register
 		return

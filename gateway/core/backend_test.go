@@ -134,7 +134,7 @@ func (s *mshard) lastEnd(id shard.SessionID) (e *mreg) {
 	return e
 }
 
-func refuse(code codes.Code, reason string) *nodev1.Response {
+func reject(code codes.Code, reason string) *nodev1.Response {
 	return &nodev1.Response{Failure: fail(code, reason, "", "", reason)}
 }
 
@@ -145,15 +145,15 @@ func idKey(id *nodev1.AcquireId) string {
 	return fmt.Sprint(id.Seq, hex.EncodeToString(id.RequestId))
 }
 
-func (s *mshard) acting(a *nodev1.Acting) (*mreg, *nodev1.Response) {
+func (s *mshard) acting(a *nodev1.SessionHeader) (*mreg, *nodev1.Response) {
 	r := s.regs[a.GetRegistration()]
 	if r == nil || !r.live {
-		return nil, refuse(codes.FailedPrecondition, reasonNoRegistration)
+		return nil, reject(codes.FailedPrecondition, reasonNoRegistration)
 	}
-	if a.Attachment != 0 && a.Attachment < r.att {
-		return nil, refuse(codes.Aborted, reasonOldAttachment)
+	if a.StreamGen != 0 && a.StreamGen < r.att {
+		return nil, reject(codes.Aborted, reasonOldStreamGen)
 	}
-	r.att = max(r.att, a.Attachment)
+	r.att = max(r.att, a.StreamGen)
 	return r, nil
 }
 
@@ -194,11 +194,11 @@ func (s *mshard) apply(req *nodev1.Request) *nodev1.Response {
 				r = x
 			}
 		}
-		if e := s.lastEnd(id); r == nil && e != nil && (q.Register.Attachment == 0 && e.why != lockv1.LostReason_LOST_REASON_LEFT || isFinalEnd(e.why)) {
+		if e := s.lastEnd(id); r == nil && e != nil && (q.Register.StreamGen == 0 && e.why != lockv1.LostReason_LOST_REASON_IDLE || isFinalEnd(e.why)) {
 			return &nodev1.Response{Failure: overBecause(e.why, "op", "test")}
 		}
-		if e := s.lastEnd(id); r == nil && e != nil && q.Register.Attachment != 0 && q.Register.Attachment < e.att {
-			return refuse(codes.Aborted, reasonOldAttachment)
+		if e := s.lastEnd(id); r == nil && e != nil && q.Register.StreamGen != 0 && q.Register.StreamGen < e.att {
+			return reject(codes.Aborted, reasonOldStreamGen)
 		}
 		if r == nil {
 			s.next++
@@ -209,17 +209,17 @@ func (s *mshard) apply(req *nodev1.Request) *nodev1.Response {
 			}
 			r.renewed(s)
 		}
-		if q.Register.Attachment != 0 && q.Register.Attachment < r.att {
-			return refuse(codes.Aborted, reasonOldAttachment)
+		if q.Register.StreamGen != 0 && q.Register.StreamGen < r.att {
+			return reject(codes.Aborted, reasonOldStreamGen)
 		}
-		r.att = max(r.att, q.Register.Attachment)
-		return &nodev1.Response{Result: &nodev1.Response_Register{Register: &nodev1.RegisterResult{Registration: r.num, Attachment: r.att, Epoch: r.epoch}}}
+		r.att = max(r.att, q.Register.StreamGen)
+		return &nodev1.Response{Result: &nodev1.Response_Register{Register: &nodev1.RegisterResult{Registration: r.num, StreamGen: r.att, Epoch: r.epoch}}}
 	case *nodev1.Request_Probe:
 		return s.probe(q.Probe)
 	case *nodev1.Request_UpdateLinks:
 		return s.updateLinks(q.UpdateLinks)
 	case *nodev1.Request_Acquire:
-		r, no := s.acting(q.Acquire.Acting)
+		r, no := s.acting(q.Acquire.Header)
 		if no != nil {
 			return no
 		}
@@ -241,7 +241,7 @@ func (s *mshard) apply(req *nodev1.Request) *nodev1.Response {
 		}
 		return s.result(o)
 	case *nodev1.Request_Cancel:
-		r, no := s.acting(q.Cancel.Acting)
+		r, no := s.acting(q.Cancel.Header)
 		if no != nil {
 			return no
 		}
@@ -254,39 +254,39 @@ func (s *mshard) apply(req *nodev1.Request) *nodev1.Response {
 		}
 		return done()
 	case *nodev1.Request_Release:
-		if q.Release.Acting != nil {
-			r, no := s.acting(q.Release.Acting)
+		if q.Release.Header != nil {
+			r, no := s.acting(q.Release.Header)
 			if no != nil {
 				return no
 			}
 			if o := r.out[idKey(q.Release.Id)]; o != nil && o.token == q.Release.Token {
 				if o.state == 1 {
-					s.free(o, lockv1.EndReason_END_REASON_HOLD_OVER)
+					s.free(o, lockv1.EndReason_END_REASON_HOLD_ENDED)
 				}
 				return done()
 			}
 		}
 		o := s.byToken(q.Release.Name, q.Release.Token)
 		if o == nil {
-			return refuse(codes.FailedPrecondition, ReasonTokenNotCurrent)
+			return reject(codes.FailedPrecondition, ReasonTokenNotCurrent)
 		}
-		s.free(o, lockv1.EndReason_END_REASON_HOLD_OVER)
+		s.free(o, lockv1.EndReason_END_REASON_HOLD_ENDED)
 		return done()
 	case *nodev1.Request_Close:
 		r := s.regs[q.Close.Registration]
 		if r == nil || !r.live {
-			return refuse(codes.FailedPrecondition, reasonNoRegistration)
+			return reject(codes.FailedPrecondition, reasonNoRegistration)
 		}
 		elsewhere := s.moves.elsewhere(r)
 		s.end(r, q.Close.Reason)
 		return &nodev1.Response{Result: &nodev1.Response_Close{Close: &nodev1.CloseResult{Client: "c", HoldsReleased: uint64(len(r.lost)), Lost: r.lost,
-			Elsewhere: elsewhere}}}
+			MovedToShards: elsewhere}}}
 	case *nodev1.Request_Inventory:
 		r := s.regs[q.Inventory.Registration]
 		if r == nil || !r.live {
-			return refuse(codes.FailedPrecondition, reasonNoRegistration)
+			return reject(codes.FailedPrecondition, reasonNoRegistration)
 		}
-		inv := &lockv1.InventoryEvent{Epoch: r.epoch, Elsewhere: s.moves.elsewhere(r)}
+		inv := &lockv1.InventoryEvent{Epoch: r.epoch, MovedToShards: s.moves.elsewhere(r)}
 		for _, o := range r.out {
 			if s.moves.leaves(s, o.name) {
 				continue
@@ -332,7 +332,7 @@ func (s *mshard) apply(req *nodev1.Request) *nodev1.Response {
 		}
 		return &nodev1.Response{Result: &nodev1.Response_ListRegistrations{ListRegistrations: l}}
 	}
-	return refuse(codes.Internal, "UNKNOWN_OP")
+	return reject(codes.Internal, "UNKNOWN_OP")
 }
 
 // ---- the cluster and its streams to one gateway ---------------------------
@@ -358,8 +358,8 @@ type sim struct {
 	m      *placementv1.Map
 	// faults, per mille
 	unknown, reorder, duplicate int
-	// refuse, if set, answers in place of the shard where it returns something.
-	refuse func(req *nodev1.Request) *nodev1.Response
+	// reject, if set, answers in place of the shard where it returns something.
+	reject func(req *nodev1.Request) *nodev1.Response
 	// astray replaces the hints of nodes that don't lead.
 	astray func(asked uint64) *nodev1.LeaderHint
 
@@ -538,13 +538,13 @@ func (w *sim) serve(n *mnode, req *nodev1.Request) {
 				continue
 			}
 			if s.leader != n.id || w.rng.IntN(10) == 0 {
-				res.Elsewhere = append(res.Elsewhere, w.hint(s))
+				res.LeaderHints = append(res.LeaderHints, w.hint(s))
 				continue
 			}
 			for _, r := range s.regs {
 				if r.live && r.sess == id {
 					n.pushFor[id] = true
-					res.Located = append(res.Located, &nodev1.Located{Shard: s.id, Registration: r.num, Attachment: r.att})
+					res.Located = append(res.Located, &nodev1.Located{Shard: s.id, Registration: r.num, StreamGen: r.att})
 				}
 			}
 		}
@@ -553,7 +553,7 @@ func (w *sim) serve(n *mnode, req *nodev1.Request) {
 	}
 	s := w.shards[req.Shard-1]
 	if s.leader != n.id {
-		r := refuse(codes.Unavailable, "NOT_LEADER")
+		r := reject(codes.Unavailable, "NOT_LEADER")
 		if w.rng.IntN(3) > 0 {
 			r.Leader = w.hint(s)
 		}
@@ -563,8 +563,8 @@ func (w *sim) serve(n *mnode, req *nodev1.Request) {
 		reply(r)
 		return
 	}
-	if w.refuse != nil {
-		if r := w.refuse(req); r != nil {
+	if w.reject != nil {
+		if r := w.reject(req); r != nil {
 			reply(r)
 			return
 		}
@@ -574,11 +574,11 @@ func (w *sim) serve(n *mnode, req *nodev1.Request) {
 			s.apply(req)
 			w.news(s)
 		}
-		reply(refuse(codes.Unavailable, "OUTCOME_UNKNOWN"))
+		reply(reject(codes.Unavailable, "OUTCOME_UNKNOWN"))
 		return
 	}
 	if req.GetAcquire() == nil && w.rng.IntN(1000) < w.unknown {
-		reply(refuse(codes.ResourceExhausted, "SHARD_OVERLOADED"))
+		reply(reject(codes.ResourceExhausted, "SHARD_OVERLOADED"))
 		return
 	}
 	if q := req.GetRegister(); q != nil {
@@ -587,7 +587,7 @@ func (w *sim) serve(n *mnode, req *nodev1.Request) {
 	}
 	r := s.apply(req)
 	if q := req.GetAcquire(); q != nil && r.GetAcquire().GetWaiting() != nil {
-		n.waits[fmt.Sprint(s.id, "/", q.Acting.Registration, "/", idKey(q.Id))] = req.Id
+		n.waits[fmt.Sprint(s.id, "/", q.Header.Registration, "/", idKey(q.Id))] = req.Id
 	}
 	reply(r)
 	if w.rng.IntN(1000) < w.duplicate {
@@ -613,8 +613,8 @@ func (w *sim) news(s *mshard) {
 	for _, r := range s.ended {
 		if n := w.nodes[s.leader-1]; n.up && n.pushFor[r.sess] {
 			n.out = append(n.out, &nodev1.ExchangeResponse{NodeTimeMs: millis(w.now), Pushes: []*nodev1.Push{{SessionId: r.sess[:],
-				Event: &nodev1.Push_RegistrationEnded{RegistrationEnded: &lockv1.RegistrationEndedEvent{Shard: s.id, Registration: r.num, Reason: r.why, By: "op", Why: "test",
-					Elsewhere: s.moves.elsewhere(r)}}}}})
+				Event: &nodev1.Push_RegistrationEnded{RegistrationEnded: &lockv1.RegistrationEndedEvent{Shard: s.id, Registration: r.num, Reason: r.why, Actor: "op", Comment: "test",
+					MovedToShards: s.moves.elsewhere(r)}}}}})
 		}
 	}
 	s.ended = nil
@@ -659,17 +659,17 @@ func (w *sim) pass() bool {
 }
 
 func (w *sim) serveRenew(n *mnode, r *nodev1.Renew) {
-	a := &nodev1.Renewed{SessionId: r.SessionId, Number: r.Number, Attachment: r.Attachment}
+	a := &nodev1.Renewed{SessionId: r.SessionId, Number: r.Number, StreamGen: r.StreamGen}
 	id, _ := sessionID(r.SessionId)
 	for _, s := range w.shards {
 		if s.leader != n.id {
-			a.Elsewhere = append(a.Elsewhere, w.hint(s))
+			a.LeaderHints = append(a.LeaderHints, w.hint(s))
 			continue
 		}
 		for _, g := range s.regs {
-			if g.live && g.sess == id && (r.Attachment == 0 || r.Attachment >= g.att) {
+			if g.live && g.sess == id && (r.StreamGen == 0 || r.StreamGen >= g.att) {
 				g.renewed(s)
-				a.Covered = append(a.Covered, &lockv1.Covered{Shard: s.id, Registration: g.num, Epoch: g.epoch, EventsDropped: g.dropped(s.id, r.Known)})
+				a.Acks = append(a.Acks, &lockv1.RenewAck{Shard: s.id, Registration: g.num, Epoch: g.epoch, EventsDropped: g.dropped(s.id, r.Known)})
 			}
 		}
 	}

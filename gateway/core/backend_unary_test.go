@@ -29,7 +29,7 @@ func (s *mshard) probe(q *nodev1.Probe) *nodev1.Response {
 			}
 		}
 		if !r.live {
-			p.Ended = &nodev1.EndedRegistration{Registration: r.num, Reason: r.why, By: "op", Why: "test",
+			p.Ended = &nodev1.EndedRegistration{Registration: r.num, Reason: r.why, Actor: "op", Comment: "test",
 				Holds: uint64(len(r.lost)), Lost: r.lost}
 			continue
 		}

@@ -135,7 +135,7 @@ func (x *closer) send(s *closeStep, q *nodev1.Request, now Time, out *Output, ne
 func (x *closer) close(s *closeStep, registration uint64, now Time, out *Output) {
 	op := &nodev1.CloseRegistration{Registration: registration, Reason: lockv1.LostReason_LOST_REASON_CLOSED}
 	if x.revoke != nil {
-		op.Reason, op.By, op.Why = lockv1.LostReason_LOST_REASON_REVOKED, operator, x.revoke.Reason
+		op.Reason, op.Actor, op.Comment = lockv1.LostReason_LOST_REASON_REVOKED, operator, x.revoke.Reason
 	}
 	q := &nodev1.Request{Op: &nodev1.Request_Close{Close: op}}
 	x.send(s, q, now, out, func(resp *nodev1.Response, now Time, out *Output) {

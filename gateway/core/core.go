@@ -304,11 +304,11 @@ func (c *Core) nodeFrame(n *node, f *nodev1.ExchangeResponse, now Time, out *Out
 		c.response(n, resp, now, out)
 	}
 	for _, r := range f.Renewed {
-		for _, h := range r.Elsewhere {
+		for _, h := range r.LeaderHints {
 			c.learn(h, now, out)
 		}
 		id, _ := sessionID(r.SessionId)
-		if st := c.bySess[id]; st != nil && st.sess.attachment == r.Attachment {
+		if st := c.bySess[id]; st != nil && st.sess.attachment == r.StreamGen {
 			c.heartbeats.acknowledged(st, n, r, now, out)
 		}
 	}
@@ -335,7 +335,7 @@ func (c *Core) mapUpdate(m *placementv1.Map, r Router, now Time, out *Output) {
 			c.locatesNew(s.id)
 		}
 		s.spare, s.source, s.near = len(ms.Owns) == 0, nil, ms.Region == c.cfg.Region
-		s.unborn = placement.Founds(ms, placement.ReplicaByID(ms, ms.Founder))
+		s.unborn = placement.Founds(ms, placement.ReplicaByID(ms, ms.BootstrapReplica))
 		s.owns = placement.Selectors(ms)
 		s.replicas = s.replicas[:0]
 		for _, rep := range ms.Replicas {
@@ -357,7 +357,7 @@ func (c *Core) mapUpdate(m *placementv1.Map, r Router, now Time, out *Output) {
 			return !listed
 		})
 	}
-	for _, h := range m.Handoffs {
+	for _, h := range m.Migrations {
 		if to := c.shards[shardID(h.ToShard)]; to != nil {
 			to.source = c.shards[shardID(h.FromShard)]
 		}

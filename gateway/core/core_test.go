@@ -25,7 +25,7 @@ type client struct {
 	tokens  map[uint64]uint64 // held
 	pending map[uint64]bool
 	below   uint64
-	covered []*lockv1.Covered // of the last RenewedEvent
+	covered []*lockv1.RenewAck // of the last RenewedEvent
 	finals  map[uint64]int
 }
 
@@ -38,7 +38,7 @@ func (w *sim) open(id StreamID) *client {
 }
 
 func (c *client) send(ops ...*lockv1.SessionOp) {
-	c.w.step(Input{Kind: StreamFrame, Stream: c.id, Frame: &lockv1.SessionRequest{EchoMs: c.echo, DoneBelow: c.below, Ops: ops}})
+	c.w.step(Input{Kind: StreamFrame, Stream: c.id, Frame: &lockv1.SessionRequest{EchoMs: c.echo, FirstIncompleteSeq: c.below, Ops: ops}})
 	c.echo = millis(c.w.now)
 }
 
@@ -89,9 +89,9 @@ func (c *client) poll() []*lockv1.SessionEvent {
 		switch e := e.Event.(type) {
 		case *lockv1.SessionEvent_Renewed:
 			if e.Renewed.Unchanged {
-				e.Renewed.Covered = c.covered
+				e.Renewed.Acks = c.covered
 			}
-			c.covered = e.Renewed.Covered
+			c.covered = e.Renewed.Acks
 		case *lockv1.SessionEvent_Opened:
 			c.str = e.Opened.SessionId
 		case *lockv1.SessionEvent_Granted:
@@ -317,7 +317,7 @@ func storm(t *testing.T, seed uint64, moving bool) {
 }
 
 // TestResumeElsewhere: another gateway takes a session over; its holds and
-// waits are listed, old traffic is refused, and a grant that happened in
+// waits are listed, old traffic is rejected, and a grant that happened in
 // between is not missed (T31).
 func TestResumeElsewhere(t *testing.T) {
 	for seed := range uint64(30) {
@@ -339,7 +339,7 @@ func TestResumeElsewhere(t *testing.T) {
 		w.settle()
 		a2 := &client{w: w, str: a.str, id: 9, att: 2, names: a.names, tokens: map[uint64]uint64{}, pending: map[uint64]bool{wait: true}, finals: map[uint64]int{}, renew: a.renew, seq: a.seq}
 		w.step(Input{Kind: StreamOpened, Stream: 9})
-		a2.send(&lockv1.SessionOp{Op: &lockv1.SessionOp_Resume{Resume: &lockv1.ResumeOp{SessionId: a.str, Attachment: 2}}},
+		a2.send(&lockv1.SessionOp{Op: &lockv1.SessionOp_Resume{Resume: &lockv1.ResumeOp{SessionId: a.str, StreamGen: 2}}},
 			a2.renewOp(), a2.acquireOp(wait, 60000))
 		w.settle()
 		var resumed *lockv1.ResumedEvent
@@ -353,7 +353,7 @@ func TestResumeElsewhere(t *testing.T) {
 			case *lockv1.SessionEvent_Granted:
 				granted++
 			case *lockv1.SessionEvent_Renewed:
-				covered += len(e.Renewed.Covered)
+				covered += len(e.Renewed.Acks)
 			}
 		}
 		if resumed == nil || inv != 0 {
@@ -368,7 +368,7 @@ func TestResumeElsewhere(t *testing.T) {
 		// A stream with an older attachment is turned away.
 		w.step(Input{Kind: StreamOpened, Stream: 10})
 		old := &client{w: w, id: 10}
-		old.send(&lockv1.SessionOp{Op: &lockv1.SessionOp_Resume{Resume: &lockv1.ResumeOp{SessionId: a.str, Attachment: 1}}}, old.renewOp())
+		old.send(&lockv1.SessionOp{Op: &lockv1.SessionOp_Resume{Resume: &lockv1.ResumeOp{SessionId: a.str, StreamGen: 1}}}, old.renewOp())
 		w.settle()
 		if !w.endedSt[10] || reason(w.ends[10]) != ReasonSuperseded {
 			t.Fatalf("an older attachment was let in: %v", w.ends[10])
@@ -446,7 +446,7 @@ func TestFrozenFramesActOnNothing(t *testing.T) {
 	w.checkNoLeaks(t)
 }
 
-func TestRefusalsNameTheField(t *testing.T) {
+func TestRejectionsNameTheField(t *testing.T) {
 	w := newSim(1, 1, 3)
 	w.boot()
 	a := w.open(1)
@@ -470,17 +470,17 @@ func TestRefusalsNameTheField(t *testing.T) {
 	} {
 		a.send(&lockv1.SessionOp{Op: &lockv1.SessionOp_Acquire{Acquire: tc.op}})
 		evs := a.poll()
-		if len(evs) != 1 || evs[0].GetEnded().GetReason() != lockv1.EndReason_END_REASON_REFUSED {
+		if len(evs) != 1 || evs[0].GetEnded().GetReason() != lockv1.EndReason_END_REASON_REJECTED {
 			t.Errorf("%v: events %v", tc.op, evs)
 			continue
 		}
 		f := evs[0].GetEnded().Failure
 		if codes.Code(f.Code) != tc.code || f.Detail.Field != tc.field || f.Detail.Rule == "" {
-			t.Errorf("%v: refused with %v", tc.op, f)
+			t.Errorf("%v: rejected with %v", tc.op, f)
 		}
 	}
 	if w.endedSt[1] {
-		t.Errorf("refusals ended the stream: %v", w.ends[1])
+		t.Errorf("rejections ended the stream: %v", w.ends[1])
 	}
 	ops := make([]*lockv1.SessionOp, MaxFrameOps+1)
 	for i := range ops {
@@ -499,7 +499,7 @@ func TestRenewals(t *testing.T) {
 	a := w.open(1)
 	a.send(a.renewOp())
 	evs := a.poll()
-	if len(evs) != 1 || evs[0].GetRenewed().GetNumber() != 1 || len(evs[0].GetRenewed().Covered) != 0 {
+	if len(evs) != 1 || evs[0].GetRenewed().GetNumber() != 1 || len(evs[0].GetRenewed().Acks) != 0 {
 		t.Fatalf("a session that is registered nowhere is acknowledged at once: %v", evs)
 	}
 	for _, n := range []string{"a", "b", "c", "d", "e", "f"} {
@@ -517,7 +517,7 @@ func TestRenewals(t *testing.T) {
 		w.settle()
 		got := map[uint32]bool{}
 		for _, e := range a.poll() {
-			for _, c := range e.GetRenewed().GetCovered() {
+			for _, c := range e.GetRenewed().GetAcks() {
 				if e.GetRenewed().Number == a.renew {
 					got[c.Shard] = true
 				}
@@ -562,7 +562,7 @@ func TestAcknowledgementsGoTogether(t *testing.T) {
 		evs := a.poll()
 		var got []int
 		for _, e := range evs {
-			got = append(got, len(e.GetRenewed().GetCovered()))
+			got = append(got, len(e.GetRenewed().GetAcks()))
 		}
 		if !slices.Equal(got, covered) {
 			t.Fatalf("%s: %v", what, evs)
@@ -586,7 +586,7 @@ func TestAcknowledgementsGoTogether(t *testing.T) {
 	all = heartbeat()
 	hear(0, all[0])
 	a.send(&lockv1.SessionOp{Op: &lockv1.SessionOp_Acquire{Acquire: &lockv1.AcquireOp{Seq: 1000}}})
-	expect("a refusal comes after it", 1, 0)
+	expect("a rejection comes after it", 1, 0)
 	w.settle()
 }
 

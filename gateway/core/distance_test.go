@@ -211,7 +211,7 @@ func TestFarRenewals(t *testing.T) {
 			c.send(c.renewOp())
 			l.runFor(DefaultTTL / 3)
 			for _, e := range c.poll() {
-				covered += len(e.GetRenewed().GetCovered())
+				covered += len(e.GetRenewed().GetAcks())
 			}
 		}
 		if l.acts["renewal"] != beats || covered != beats {
@@ -263,11 +263,11 @@ func TestFarResume(t *testing.T) {
 		renew := r.renewOp()
 		renew.GetRenew().Known = known
 		begun := l.now
-		r.send(&lockv1.SessionOp{Op: &lockv1.SessionOp_Resume{Resume: &lockv1.ResumeOp{SessionId: c.str, Attachment: 2}}}, renew)
+		r.send(&lockv1.SessionOp{Op: &lockv1.SessionOp_Resume{Resume: &lockv1.ResumeOp{SessionId: c.str, StreamGen: 2}}}, renew)
 		covered, listed := Time(0), 0
 		l.run(begun+10*time.Second, func() bool {
 			for _, e := range r.poll() {
-				if len(e.GetRenewed().GetCovered()) > 0 && covered == 0 {
+				if len(e.GetRenewed().GetAcks()) > 0 && covered == 0 {
 					covered = l.now - begun
 				}
 				for _, h := range e.GetInventory().GetHolds() {

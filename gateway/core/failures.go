@@ -14,7 +14,7 @@ const (
 	ReasonFastTierOff     = "FAST_TIER_OFF"
 	ReasonBadSession      = "SESSION_INVALID"
 	ReasonSessionEnded    = "SESSION_ENDED"
-	ReasonSuperseded      = "ATTACHMENT_SUPERSEDED"
+	ReasonSuperseded      = "STREAM_GEN_SUPERSEDED"
 	ReasonStale           = "STALE_REQUEST"
 	ReasonSeqReused       = "SEQ_REUSED"
 	ReasonReused          = "REQUEST_ID_REUSED"
@@ -29,7 +29,7 @@ const (
 	ReasonShuttingDown    = "SHUTTING_DOWN"
 	ReasonTokenNotCurrent = "TOKEN_NOT_CURRENT"
 	ReasonCancelled       = "CANCELLED"
-	ReasonHoldOver        = "HOLD_OVER"
+	ReasonHoldOver        = "HOLD_ENDED"
 	ReasonLeaseOver       = "LEASE_OVER"
 	ReasonRepeated        = "REPEATED"
 	ReasonUnimplemented   = "UNIMPLEMENTED"
@@ -44,7 +44,7 @@ const (
 	reasonTransferring   = "TRANSFERRING"
 	reasonDiskFull       = "DISK_FULL"
 	reasonNoRegistration = "NO_REGISTRATION"
-	reasonOldAttachment  = "OLD_ATTACHMENT"
+	reasonOldStreamGen   = "OLD_STREAM_GEN"
 )
 
 // fail builds a Failure.
@@ -53,12 +53,12 @@ func fail(code codes.Code, reason, field, rule, message string) *lockv1.Failure 
 		Detail: &lockv1.ErrorDetail{Reason: reason, Field: field, Rule: rule}}
 }
 
-// invalid is the refusal of one field.
+// invalid is the rejection of one field.
 func invalid(field, rule string) *lockv1.Failure {
 	return fail(codes.InvalidArgument, ReasonInvalid, field, rule, field+" "+rule)
 }
 
-// LimitReached is the refusal because of a limit of this gateway.
+// LimitReached is the rejection because of a limit of this gateway.
 func LimitReached(name string, value int) *lockv1.Failure {
 	f := fail(codes.ResourceExhausted, ReasonLimit, "", fmt.Sprintf("at most %d", value),
 		fmt.Sprintf("this gateway's limit %s of %d is reached; retry later or at another gateway", name, value))
@@ -89,16 +89,16 @@ func isRegistrationGone(f *lockv1.Failure) bool {
 	return false
 }
 
-// isOldAttachment: a newer stream of the session is in force.
-func isOldAttachment(f *lockv1.Failure) bool {
+// isOldStreamGen: a newer stream of the session is in force.
+func isOldStreamGen(f *lockv1.Failure) bool {
 	switch reason(f) {
-	case reasonOldAttachment, ReasonSuperseded:
+	case reasonOldStreamGen, ReasonSuperseded:
 		return true
 	}
 	return false
 }
 
-// isNotAdmitted: the node refused before it looked whether the request is a
+// isNotAdmitted: the node rejected before it looked whether the request is a
 // repetition. For one that was sent before, that says nothing about the first.
 func isNotAdmitted(f *lockv1.Failure) bool {
 	switch reason(f) {

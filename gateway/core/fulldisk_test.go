@@ -10,7 +10,7 @@ import (
 
 // TestWaitMovesToAFullDisk: an acquire waits, and its name moves to a shard whose leader's
 // disk is nearly full. The session has something there now, so it is registered, and the
-// acquire is refused only when it waits no more (seed 949327246468 of ops/test/sim).
+// acquire is rejected only when it waits no more (seed 949327246468 of ops/test/sim).
 func TestWaitMovesToAFullDisk(t *testing.T) {
 	for _, by := range []string{"stream", "unary", "unary, named"} {
 		w := newSim(14, 2, 3)
@@ -20,9 +20,9 @@ func TestWaitMovesToAFullDisk(t *testing.T) {
 		holder := w.open(1)
 		holder.acquire(name, 0)
 		w.settle()
-		w.refuse = func(req *nodev1.Request) *nodev1.Response {
-			if r := req.GetRegister(); req.Shard == 2 && (req.GetAcquire() != nil || r != nil && !r.Follows) {
-				return refuse(codes.ResourceExhausted, "DISK_FULL")
+		w.reject = func(req *nodev1.Request) *nodev1.Response {
+			if r := req.GetRegister(); req.Shard == 2 && (req.GetAcquire() != nil || r != nil && !r.HasState) {
+				return reject(codes.ResourceExhausted, "DISK_FULL")
 			}
 			return nil
 		}
@@ -66,15 +66,15 @@ func TestWaitMovesToAFullDisk(t *testing.T) {
 
 // TestGivenBackToAFullDisk: what gives something back needs a registration first, and
 // the disk of the leader is nearly full. That of new work, which it may have to wait for,
-// is refused.
+// is rejected.
 func TestGivenBackToAFullDisk(t *testing.T) {
 	w := newSim(15, 2, 3)
 	w.boot()
 	session := w.openSession(t, 1)
 	w.call(t, 2, &lockv1.AcquireRequest{SessionId: session, Name: nameIn(w, 1), RequestId: hexID(2)})
-	w.refuse = func(req *nodev1.Request) *nodev1.Response {
-		if r := req.GetRegister(); req.GetAcquire() != nil || r != nil && !r.Follows {
-			return refuse(codes.ResourceExhausted, "DISK_FULL")
+	w.reject = func(req *nodev1.Request) *nodev1.Response {
+		if r := req.GetRegister(); req.GetAcquire() != nil || r != nil && !r.HasState {
+			return reject(codes.ResourceExhausted, "DISK_FULL")
 		}
 		return nil
 	}

@@ -78,7 +78,7 @@ func TestHalfClosedStreamHearsEveryAnswer(t *testing.T) {
 	}
 	w.step(Input{Kind: StreamOpened, Stream: 6})
 	w.step(Input{Kind: StreamFrame, Stream: 6, Frame: &lockv1.SessionRequest{Ops: []*lockv1.SessionOp{
-		{Op: &lockv1.SessionOp_Resume{Resume: &lockv1.ResumeOp{SessionId: a.str, Attachment: 2}}},
+		{Op: &lockv1.SessionOp_Resume{Resume: &lockv1.ResumeOp{SessionId: a.str, StreamGen: 2}}},
 		{Op: &lockv1.SessionOp_Renew{Renew: &lockv1.RenewOp{Number: 2, Known: a.known()}}},
 		{Op: &lockv1.SessionOp_Inventory{Inventory: &lockv1.InventoryOp{}}}}}})
 	w.step(Input{Kind: StreamHalfClosed, Stream: 6})

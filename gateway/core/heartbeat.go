@@ -35,7 +35,7 @@ type heartbeat struct {
 
 	acks     *lockv1.RenewedEvent // not sent to the client yet
 	acksDue  timer
-	lastAcks []*lockv1.Covered // of the previous RenewedEvent
+	lastAcks []*lockv1.RenewAck // of the previous RenewedEvent
 }
 
 // renewTarget is one shard in which a heartbeat must be acknowledged.
@@ -118,15 +118,15 @@ func (h *heartbeat) listsOf(node uint64) *nodeLists {
 }
 
 // expand returns a node's acknowledgements, including the abbreviated ones.
-func (h *heartbeat) expand(node uint64, r *nodev1.Renewed) []*lockv1.Covered {
-	covered := r.Covered
+func (h *heartbeat) expand(node uint64, r *nodev1.Renewed) []*lockv1.RenewAck {
+	covered := r.Acks
 	list := h.listsOf(node).abbreviated
 	if list == nil || list.ListId != r.ListId || len(r.Unchanged) != (len(list.Known)+7)/8 {
 		return covered
 	}
 	for i, k := range list.Known {
 		if r.Unchanged[i/8]&(1<<(i%8)) != 0 {
-			covered = append(covered, &lockv1.Covered{Shard: k.Shard, Registration: k.Registration, Epoch: k.Epoch})
+			covered = append(covered, &lockv1.RenewAck{Shard: k.Shard, Registration: k.Registration, Epoch: k.Epoch})
 		}
 	}
 	return covered
@@ -135,13 +135,13 @@ func (h *heartbeat) expand(node uint64, r *nodev1.Renewed) []*lockv1.Covered {
 // takeAcks returns the gathered acknowledgements, abbreviated if they repeat the previous ones.
 func (h *heartbeat) takeAcks() *lockv1.RenewedEvent {
 	e, last := h.acks, h.lastAcks
-	slices.SortStableFunc(e.Covered, func(a, b *lockv1.Covered) int { return cmp.Compare(a.Shard, b.Shard) })
-	h.acks, h.lastAcks = nil, e.Covered
-	plain := func(c *lockv1.Covered) bool { return len(c.Events) == 0 && !c.EventsDropped && c.ChecksumDiff == 0 }
-	if len(last) > 0 && slices.EqualFunc(e.Covered, last, func(a, b *lockv1.Covered) bool {
+	slices.SortStableFunc(e.Acks, func(a, b *lockv1.RenewAck) int { return cmp.Compare(a.Shard, b.Shard) })
+	h.acks, h.lastAcks = nil, e.Acks
+	plain := func(c *lockv1.RenewAck) bool { return len(c.Events) == 0 && !c.EventsDropped && c.ChecksumDiff == 0 }
+	if len(last) > 0 && slices.EqualFunc(e.Acks, last, func(a, b *lockv1.RenewAck) bool {
 		return a.Shard == b.Shard && a.Registration == b.Registration && a.Epoch == b.Epoch && plain(a) && plain(b)
 	}) {
-		e.Covered, e.Unchanged = nil, true
+		e.Acks, e.Unchanged = nil, true
 	}
 	return e
 }
@@ -264,7 +264,7 @@ func (b *heartbeats) forward(st *stream, now Time, out *Output) {
 		t.node, t.term, t.sentAt = n.id, sh.term, now
 	}
 	for _, r := range records {
-		msg := &nodev1.Renew{SessionId: st.sess.id[:], Number: h.number, Attachment: st.sess.attachment}
+		msg := &nodev1.Renew{SessionId: st.sess.id[:], Number: h.number, StreamGen: st.sess.attachment}
 		l := h.listsOf(r.node.id)
 		if !r.retry && l.sentAt > r.node.upAt && now-l.sentAt < listReuse && slices.EqualFunc(r.known, l.cached.GetKnown(), sameEntry) {
 			msg.ListId, l.abbreviated = l.cached.ListId, l.cached
@@ -314,7 +314,7 @@ func (b *heartbeats) acknowledged(st *stream, n *node, r *nodev1.Renewed, now Ti
 }
 
 // gather merges the acknowledgements of one heartbeat into one event.
-func (b *heartbeats) gather(st *stream, number uint64, covered []*lockv1.Covered, now Time, out *Output) {
+func (b *heartbeats) gather(st *stream, number uint64, covered []*lockv1.RenewAck, now Time, out *Output) {
 	h := &st.heartbeat
 	if h.acks != nil && h.acks.Number != number {
 		st.frame(now, out)
@@ -323,7 +323,7 @@ func (b *heartbeats) gather(st *stream, number uint64, covered []*lockv1.Covered
 		h.acks = &lockv1.RenewedEvent{Number: number}
 		b.c.timers.set(&h.acksDue, max(now+gatherRenewals, h.arrived+min(st.sess.ttl/32, maxAckDelay)))
 	}
-	h.acks.Covered = append(h.acks.Covered, covered...)
+	h.acks.Acks = append(h.acks.Acks, covered...)
 	if len(h.pending) == 0 || number != h.number {
 		b.c.timers.stop(&h.acksDue)
 		st.frame(now, out)

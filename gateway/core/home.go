@@ -119,7 +119,7 @@ func (c *Core) link(o *op, how nodev1.LinkOp, now Time, out *Output, done func(d
 		case o.kind == opAcquire:
 			c.failAcquire(o.call, f, now, out)
 		default:
-			c.opRefused(o, f, now, out)
+			c.opRejected(o, f, now, out)
 		}
 	})
 }
@@ -145,7 +145,7 @@ func (c *Core) admit(o *op, now Time, out *Output) {
 				g.state, g.num = regLive, p.Registration
 			}
 			c.submit(o, now, out)
-		case p.GetEnded() != nil && p.Ended.Reason != lockv1.LostReason_LOST_REASON_LEFT:
+		case p.GetEnded() != nil && p.Ended.Reason != lockv1.LostReason_LOST_REASON_IDLE:
 			// The session cannot register here again, but the name may have migrated before the registration
 			// ended. The shard answers that question under the old number.
 			o.reg = &reg{sess: s, shard: sh, state: regEnded, num: p.Ended.Registration}
@@ -184,7 +184,7 @@ func (c *Core) renewWaiting(s *session, now Time, out *Output) {
 // unaryEnded handles the pushed end of one of a unary session's registrations.
 func (c *Core) unaryEnded(s *session, e *lockv1.RegistrationEndedEvent, now Time, out *Output) {
 	if isFinalEnd(e.Reason) || s.home == (Home{shardID(e.Shard), e.Registration}) {
-		s.over = overBecause(e.Reason, e.By, e.Why)
+		s.over = overBecause(e.Reason, e.Actor, e.Comment)
 	}
 	if g := s.find(shardID(e.Shard)); g != nil && g.num == e.Registration {
 		c.endRegistration(g, e, now, out)

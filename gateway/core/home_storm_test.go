@@ -95,7 +95,7 @@ func homeStorm(t *testing.T, seed uint64, moving bool) {
 			}
 			s.granted[r], s.held[hold] = hold, true
 		// Gateways have the first map all the time, and ask their way through shards
-		// where the name was, which may refuse the session.
+		// where the name was, which may reject the session.
 		case !s.over && !s.expired[sh.id] && (!moving || len(s.expired) == 0) && reason(a.Failure) == ReasonSessionEnded:
 			t.Fatalf("gateway %d: an acquire in shard %d of a live session: %v", k, sh.id, a.Failure)
 		}
@@ -202,7 +202,7 @@ func homeStorm(t *testing.T, seed uint64, moving bool) {
 			end(s, lockv1.LostReason_LOST_REASON_EXPIRED, func(sh *mshard, _ *mreg) bool { return !one || sh.id == which })
 		case 11: // what is empty leaves; the session goes on
 			w.now += 10 * time.Millisecond
-			end(s, lockv1.LostReason_LOST_REASON_LEFT, func(_ *mshard, r *mreg) bool {
+			end(s, lockv1.LostReason_LOST_REASON_IDLE, func(_ *mshard, r *mreg) bool {
 				for _, o := range r.out {
 					if o.state != 3 {
 						return false

@@ -26,7 +26,7 @@ func (w *sim) second() *sim {
 }
 
 // TestEndedIsEnded: once a session was closed, revoked or expired, everything
-// that a caller may try with its string is refused, in shards where it was and
+// that a caller may try with its string is rejected, in shards where it was and
 // in others, at the same gateway and at one that never heard of it, at once, and
 // after the shards have forgotten. A request id is granted once.
 func TestEndedIsEnded(t *testing.T) {
@@ -241,7 +241,7 @@ func TestLinkLifecycle(t *testing.T) {
 	expect(2, "active")
 	w.call(t, 3, &lockv1.CancelRequest{SessionId: s, Name: name, RequestId: hexID(1)})
 	expect(4, "idle")
-	w.shards[1].end(w.shards[1].sorted()[0], lockv1.LostReason_LOST_REASON_LEFT)
+	w.shards[1].end(w.shards[1].sorted()[0], lockv1.LostReason_LOST_REASON_IDLE)
 	expect(5, "idle") // a Register may be in flight
 	w.settleFor(11 * time.Minute)
 	expect(6, "removed")
@@ -280,7 +280,7 @@ func TestOneShardOut(t *testing.T) {
 }
 
 // TestRepeatedWithOtherWishes: a request id in progress that asks for something
-// else is refused, and does not disturb the first.
+// else is rejected, and does not disturb the first.
 func TestRepeatedWithOtherWishes(t *testing.T) {
 	w := newSim(26, 2, 3)
 	w.boot()
@@ -308,12 +308,12 @@ func TestRepeatedWithOtherWishes(t *testing.T) {
 }
 
 // TestStreamOfAnEndedSession: an acquire on a stream whose session may not
-// register any more is refused; the stream can be closed.
+// register any more is rejected; the stream can be closed.
 func TestStreamOfAnEndedSession(t *testing.T) {
 	w := newSim(27, 1, 3)
 	w.boot()
 	a := w.open(1)
-	w.refuse = func(req *nodev1.Request) *nodev1.Response {
+	w.reject = func(req *nodev1.Request) *nodev1.Response {
 		if req.GetRegister() != nil {
 			return &nodev1.Response{Failure: overBecause(lockv1.LostReason_LOST_REASON_REVOKED, "op", "test")}
 		}

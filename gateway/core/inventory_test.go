@@ -85,17 +85,17 @@ func TestOpsLimit(t *testing.T) {
 		b.acquire("x", 60_000)
 	}
 	w.settle()
-	refused := 0
+	rejected := 0
 	for _, e := range b.poll() {
 		if f := e.GetEnded().GetFailure(); f != nil {
-			refused++
+			rejected++
 			if d := f.Detail; d.LimitName != "ops" || d.LimitValue != 10 || d.RetryAfterMs == 0 {
-				t.Errorf("the refusal doesn't tell the limit: %v", f)
+				t.Errorf("the rejection doesn't tell the limit: %v", f)
 			}
 		}
 	}
-	if refused != 2 {
-		t.Errorf("%d of 12 waits were refused beyond a limit of 10", refused)
+	if rejected != 2 {
+		t.Errorf("%d of 12 waits were rejected beyond a limit of 10", rejected)
 	}
 	a.release(held)
 	b.cancel(2)
@@ -121,19 +121,19 @@ func TestLeavingCallersLeaveNoHeap(t *testing.T) {
 	for _, n := range w.nodes {
 		w.down(n)
 	}
-	refused := 0
+	rejected := 0
 	for id := CallID(3); id < 103; id++ {
 		w.step(Input{Kind: CallStarted, Call: id, OwnID: true, Request: &lockv1.AcquireRequest{SessionId: s, Name: "y", RequestId: hexID(uint64(id))}})
 		for _, a := range w.answers[id] {
 			if d := a.Failure.GetDetail(); d.GetLimitName() != "calls" {
-				t.Fatalf("refused with %v", a.Failure)
+				t.Fatalf("rejected with %v", a.Failure)
 			}
-			refused++
+			rejected++
 		}
 		w.step(Input{Kind: CallGone, Call: id})
 	}
-	if w.core.cancels > 20 || refused < 80 {
-		t.Errorf("%d cancels in the background, %d calls refused; the limit is 20", w.core.cancels, refused)
+	if w.core.cancels > 20 || rejected < 80 {
+		t.Errorf("%d cancels in the background, %d calls rejected; the limit is 20", w.core.cancels, rejected)
 	}
 	for _, n := range w.nodes {
 		w.up(n)
@@ -143,6 +143,6 @@ func TestLeavingCallersLeaveNoHeap(t *testing.T) {
 		t.Errorf("%d cancels are counted when none is left", w.core.cancels)
 	}
 	if a := w.call(t, 200, &lockv1.AcquireRequest{SessionId: s, Name: "z", RequestId: hexID(200)}); a.Failure.GetDetail().GetLimitName() != "" {
-		t.Errorf("still refused: %v", a.Failure)
+		t.Errorf("still rejected: %v", a.Failure)
 	}
 }

@@ -123,7 +123,7 @@ func (a *locateAsk) answered(c *Core, r *request, resp *nodev1.Response, now Tim
 	if res == nil {
 		return // the retry asks again
 	}
-	for _, h := range res.Elsewhere {
+	for _, h := range res.LeaderHints {
 		c.learn(h, now, out)
 	}
 	old := res.MapGeneration > c.generation
@@ -141,7 +141,7 @@ func (a *locateAsk) answered(c *Core, r *request, resp *nodev1.Response, now Tim
 	l.left = slices.DeleteFunc(l.left, func(id shard.ID) bool {
 		s := c.shards[id]
 		return s == nil || (!old && slices.Contains(s.replicas, node) &&
-			!slices.ContainsFunc(res.Elsewhere, func(h *nodev1.LeaderHint) bool { return shard.ID(h.Shard) == id }))
+			!slices.ContainsFunc(res.LeaderHints, func(h *nodev1.LeaderHint) bool { return shard.ID(h.Shard) == id }))
 	})
 	if len(l.left) == 0 {
 		c.located(l, now, out)

@@ -129,7 +129,7 @@ func (w *sim) resumed(id StreamID, a *client) *client {
 	w.step(Input{Kind: StreamClosed, Stream: a.id})
 	b := &client{w: w, id: id, att: 2, names: a.names, tokens: a.tokens, pending: map[uint64]bool{}, finals: map[uint64]int{}, renew: a.renew, seq: a.seq}
 	w.step(Input{Kind: StreamOpened, Stream: id})
-	b.send(&lockv1.SessionOp{Op: &lockv1.SessionOp_Resume{Resume: &lockv1.ResumeOp{SessionId: a.str, Attachment: 2}}}, b.renewOp())
+	b.send(&lockv1.SessionOp{Op: &lockv1.SessionOp_Resume{Resume: &lockv1.ResumeOp{SessionId: a.str, StreamGen: 2}}}, b.renewOp())
 	return b
 }
 

@@ -228,5 +228,5 @@ func elsewhere(resp *nodev1.Response) []uint32 {
 	if reason(resp.Failure) == reasonMoved {
 		return []uint32{resp.MovedTo}
 	}
-	return resp.GetClose().GetElsewhere()
+	return resp.GetClose().GetMovedToShards()
 }

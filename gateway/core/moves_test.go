@@ -127,7 +127,7 @@ func TestRenewalsFollow(t *testing.T) {
 				if inv := e.GetInventory(); inv != nil {
 					known[inv.Shard] = &lockv1.KnownEpoch{Shard: inv.Shard, Registration: inv.Registration, Epoch: inv.Epoch}
 				}
-				if slices.ContainsFunc(e.GetRenewed().GetCovered(), func(c *lockv1.Covered) bool { return c.EventsDropped }) {
+				if slices.ContainsFunc(e.GetRenewed().GetAcks(), func(c *lockv1.RenewAck) bool { return c.EventsDropped }) {
 					lists++
 					a.send(&lockv1.SessionOp{Op: &lockv1.SessionOp_Inventory{Inventory: &lockv1.InventoryOp{}}})
 				}
@@ -312,11 +312,11 @@ func TestSessionGoesAhead(t *testing.T) {
 	}
 }
 
-// TestRefusedWhereItWaits: a wait moves with its name, and the other shard's node
-// refuses new locks without a look at those it has. The caller does not hear that its
-// acquire was refused, for it may be granted yet; under an id of the gateway's it is
+// TestRejectedWhereItWaits: a wait moves with its name, and the other shard's node
+// rejects new locks without a look at those it has. The caller does not hear that its
+// acquire was rejected, for it may be granted yet; under an id of the gateway's it is
 // cancelled.
-func TestRefusedWhereItWaits(t *testing.T) {
+func TestRejectedWhereItWaits(t *testing.T) {
 	for _, ownID := range []bool{false, true} {
 		w := newSim(14, 2, 3)
 		mv := w.movable()
@@ -331,11 +331,11 @@ func TestRefusedWhereItWaits(t *testing.T) {
 		w.settle()
 		x := mv.freeze([]string{name}, w.shards[1])
 		mv.arrive(x)
-		w.refuse = func(req *nodev1.Request) *nodev1.Response {
+		w.reject = func(req *nodev1.Request) *nodev1.Response {
 			if req.GetAcquire() == nil || req.Shard != w.shards[1].id {
 				return nil
 			}
-			return refuse(codes.ResourceExhausted, "DISK_FULL")
+			return reject(codes.ResourceExhausted, "DISK_FULL")
 		}
 		mv.leave(x)
 		w.settle()
@@ -417,7 +417,7 @@ func TestGivenBackAfterAnEnd(t *testing.T) {
 		w.boot()
 		r := w.call(t, 3, &lockv1.ReleaseRequest{SessionId: session, Name: name, Token: a.Response.(*lockv1.AcquireResponse).Token})
 		if r.Failure != nil {
-			t.Errorf("after %d moves: the release was refused: %v", moves, r.Failure)
+			t.Errorf("after %d moves: the release was rejected: %v", moves, r.Failure)
 		}
 		w.checkEmpty(t)
 	}
@@ -431,7 +431,7 @@ func TestNoPromiseAfterLeaving(t *testing.T) {
 	w.movable()
 	w.boot()
 	session := w.openAt(2)
-	for i, why := range []lockv1.LostReason{lockv1.LostReason_LOST_REASON_LEFT, lockv1.LostReason_LOST_REASON_EXPIRED} {
+	for i, why := range []lockv1.LostReason{lockv1.LostReason_LOST_REASON_IDLE, lockv1.LostReason_LOST_REASON_EXPIRED} {
 		w.call(t, CallID(2+i), &lockv1.AcquireRequest{SessionId: session, Name: nameIn(w, uint32(i+1)), RequestId: hexID(uint64(2 + i))})
 		for _, r := range w.shards[i].sorted() {
 			w.shards[i].end(r, why)
@@ -544,12 +544,12 @@ func TestCircle(t *testing.T) {
 	w := newSim(4, 2, 3)
 	w.boot()
 	asked := 0
-	w.refuse = func(req *nodev1.Request) *nodev1.Response {
+	w.reject = func(req *nodev1.Request) *nodev1.Response {
 		if req.GetDescribe() == nil && req.GetAcquire() == nil {
 			return nil
 		}
 		asked++
-		r := refuse(codes.FailedPrecondition, "MOVED")
+		r := reject(codes.FailedPrecondition, "MOVED")
 		r.MovedTo = 3 - req.Shard
 		return r
 	}
@@ -560,7 +560,7 @@ func TestCircle(t *testing.T) {
 	if most := 2 * 5 * (maxMoves + 1); asked > most || asked < 2*maxMoves {
 		t.Errorf("%d attempts in a second, want at most %d", asked, most)
 	}
-	w.refuse = nil
+	w.reject = nil
 	w.settle()
 	if a.poll(); a.tokens[seq] == 0 || len(w.answers[1]) != 1 || w.answers[1][0].Failure != nil {
 		t.Errorf("after that: %v, %v", a.tokens, w.answers[1])
@@ -631,7 +631,7 @@ func TestListsMissNothingThatMoves(t *testing.T) {
 			if k >= 0 && told {
 				w.m = proto.CloneOf(w.m)
 				w.m.Generation++
-				w.m.Handoffs = []*placementv1.Handoff{{Id: uint64(i + 1), FromShard: uint32(from + 1), ToShard: uint32(to + 1)}}
+				w.m.Migrations = []*placementv1.Migration{{Id: uint64(i + 1), FromShard: uint32(from + 1), ToShard: uint32(to + 1)}}
 				w.step(Input{Kind: MapUpdate, Map: w.m, Router: hashRouter(4)})
 			}
 			w.step(Input{Kind: CallStarted, Call: i + 1, Request: &lockv1.ListRequest{}})

@@ -111,14 +111,14 @@ func (m *moves) away(s *mshard, req *nodev1.Request) *nodev1.Response {
 		}
 	case *nodev1.Request_List:
 		if slices.ContainsFunc(m.slices, func(x *slice) bool { return x.from == s }) {
-			return refuse(codes.Unavailable, "FROZEN")
+			return reject(codes.Unavailable, "FROZEN")
 		}
 		return nil
 	default:
 		return nil
 	}
 	if x := m.of(name); x != nil && x.from == s {
-		r := refuse(codes.Unavailable, "FROZEN")
+		r := reject(codes.Unavailable, "FROZEN")
 		r.MovedTo = x.to.id
 		return r
 	}
@@ -126,11 +126,11 @@ func (m *moves) away(s *mshard, req *nodev1.Request) *nodev1.Response {
 		return nil
 	}
 	if to := m.gone[name][s.id]; to != 0 {
-		r := refuse(codes.FailedPrecondition, "MOVED")
+		r := reject(codes.FailedPrecondition, "MOVED")
 		r.MovedTo = to
 		return r
 	}
-	return refuse(codes.FailedPrecondition, "NOT_OWNER")
+	return reject(codes.FailedPrecondition, "NOT_OWNER")
 }
 
 // marks: what ends with its registration while its name is on its way ends when that
@@ -337,7 +337,7 @@ func (m *moves) leave(x *slice) {
 	for _, k := range x.waits {
 		if id, ok := n.waits[k]; ok && n.up {
 			delete(n.waits, k)
-			r := refuse(codes.FailedPrecondition, "MOVED")
+			r := reject(codes.FailedPrecondition, "MOVED")
 			r.Id, r.MovedTo = id, x.to.id
 			n.out = append(n.out, &nodev1.ExchangeResponse{NodeTimeMs: millis(m.w.now), Responses: []*nodev1.Response{r}})
 		}
@@ -393,9 +393,9 @@ func (m *moves) publish() {
 	}
 	m.w.m = proto.CloneOf(m.w.m)
 	m.w.m.Generation++
-	m.w.m.Handoffs = nil
+	m.w.m.Migrations = nil
 	for i, x := range m.slices {
-		m.w.m.Handoffs = append(m.w.m.Handoffs, &placementv1.Handoff{Id: uint64(i + 1), FromShard: x.from.id, ToShard: x.to.id})
+		m.w.m.Migrations = append(m.w.m.Migrations, &placementv1.Migration{Id: uint64(i + 1), FromShard: x.from.id, ToShard: x.to.id})
 	}
 	m.w.step(Input{Kind: MapUpdate, Map: m.w.m, Router: movedRouter{hashRouter(len(m.w.shards)), place}})
 }

@@ -9,17 +9,17 @@ import (
 	"google.golang.org/grpc/codes"
 )
 
-// TestRegisterRefusedForMany: several unary calls wait for one registration,
-// which is refused for good; each is answered, and none in the others' way.
-func TestRegisterRefusedForMany(t *testing.T) {
+// TestRegisterRejectedForMany: several unary calls wait for one registration,
+// which is rejected for good; each is answered, and none in the others' way.
+func TestRegisterRejectedForMany(t *testing.T) {
 	w := newSim(11, 1, 3)
 	w.boot()
 	s := w.openSession(t, 1)
-	w.refuse = func(req *nodev1.Request) *nodev1.Response {
+	w.reject = func(req *nodev1.Request) *nodev1.Response {
 		if req.GetRegister() == nil {
 			return nil
 		}
-		return refuse(codes.ResourceExhausted, "DISK_FULL")
+		return reject(codes.ResourceExhausted, "DISK_FULL")
 	}
 	const calls = 5
 	for i := range CallID(calls) {
@@ -49,12 +49,12 @@ func TestNamedAcquireIsNotCancelled(t *testing.T) {
 				t.Fatal("not granted")
 			}
 			cancels, silent := 0, false
-			w.refuse = func(req *nodev1.Request) *nodev1.Response {
+			w.reject = func(req *nodev1.Request) *nodev1.Response {
 				if req.GetCancel() != nil {
 					cancels++
 				}
 				if silent {
-					return refuse(codes.Unavailable, "OUTCOME_UNKNOWN")
+					return reject(codes.Unavailable, "OUTCOME_UNKNOWN")
 				}
 				return nil
 			}
@@ -82,25 +82,25 @@ func TestNamedAcquireIsNotCancelled(t *testing.T) {
 	}
 }
 
-// TestRefusalOfARepetition: the first sending of an acquire was applied and its
-// answer lost; the second is refused without a look at what was. A caller who
+// TestRejectionOfARepetition: the first sending of an acquire was applied and its
+// answer lost; the second is rejected without a look at what was. A caller who
 // knows it by a seq or a request id hears that the outcome is not known. Under
-// an id of the gateway's it is cancelled, and the refusal is the answer.
-func TestRefusalOfARepetition(t *testing.T) {
+// an id of the gateway's it is cancelled, and the rejection is the answer.
+func TestRejectionOfARepetition(t *testing.T) {
 	for _, why := range []string{"DISK_FULL", "SHARD_OVERLOADED"} {
 		for _, by := range []string{"stream", "unary", "unary, named"} {
 			w := newSim(13, 1, 3)
 			w.boot()
 			asked := 0
-			w.refuse = func(req *nodev1.Request) *nodev1.Response {
+			w.reject = func(req *nodev1.Request) *nodev1.Response {
 				if req.GetAcquire() == nil {
 					return nil
 				}
 				if asked++; asked == 1 {
 					w.shards[0].apply(req)
-					return refuse(codes.Unavailable, "OUTCOME_UNKNOWN")
+					return reject(codes.Unavailable, "OUTCOME_UNKNOWN")
 				}
-				return refuse(codes.ResourceExhausted, why)
+				return reject(codes.ResourceExhausted, why)
 			}
 			var got *lockv1.Failure
 			if by == "stream" {
@@ -157,7 +157,7 @@ func TestGivesBackUnderThePresentRegistration(t *testing.T) {
 		sh.regs[sh.next] = &mreg{num: sh.next, sess: id.Session, out: map[string]*outcome{}, live: true}
 		rid := make([]byte, 16)
 		rid[15] = 4 // hexID(3)
-		resp := sh.apply(&nodev1.Request{Op: &nodev1.Request_Acquire{Acquire: &nodev1.Acquire{Acting: &nodev1.Acting{Registration: sh.next},
+		resp := sh.apply(&nodev1.Request{Op: &nodev1.Request_Acquire{Acquire: &nodev1.Acquire{Header: &nodev1.SessionHeader{Registration: sh.next},
 			Id: &nodev1.AcquireId{RequestId: rid}, Name: "y", Mode: lockv1.Mode_MODE_EXCLUSIVE}}})
 		token := resp.GetAcquire().GetGranted().GetToken()
 		if token == 0 {
@@ -195,7 +195,7 @@ func TestForceReleaseOnce(t *testing.T) {
 			w := newSim(14, 1, 3)
 			w.boot()
 			leader, asked := w.nodes[w.shards[0].leader-1], 0
-			w.refuse = func(req *nodev1.Request) *nodev1.Response {
+			w.reject = func(req *nodev1.Request) *nodev1.Response {
 				f := req.GetForceRelease()
 				switch {
 				case f == nil:
@@ -209,7 +209,7 @@ func TestForceReleaseOnce(t *testing.T) {
 				if how != "outcome unknown" {
 					w.lead(w.shards[0], w.shards[0].leader%3+1)
 				}
-				return refuse(codes.Unavailable, "OUTCOME_UNKNOWN")
+				return reject(codes.Unavailable, "OUTCOME_UNKNOWN")
 			}
 			q := &lockv1.ForceReleaseRequest{Name: "x", Reason: "its host is gone"}
 			if token != 0 {

@@ -28,7 +28,7 @@ func TestOldMapLosesNoHold(t *testing.T) {
 		w.m.Shards[s.id].Replicas = []*placementv1.Replica{{Id: s.leader, Node: s.leader}}
 		a2 := &client{w: w, id: 9, att: 2, names: a.names, tokens: map[uint64]uint64{}, pending: map[uint64]bool{}, finals: map[uint64]int{}, renew: a.renew, seq: a.seq}
 		w.step(Input{Kind: StreamOpened, Stream: 9})
-		a2.send(&lockv1.SessionOp{Op: &lockv1.SessionOp_Resume{Resume: &lockv1.ResumeOp{SessionId: a.str, Attachment: 2}}}, a2.renewOp(),
+		a2.send(&lockv1.SessionOp{Op: &lockv1.SessionOp_Resume{Resume: &lockv1.ResumeOp{SessionId: a.str, StreamGen: 2}}}, a2.renewOp(),
 			&lockv1.SessionOp{Op: &lockv1.SessionOp_Close{Close: &lockv1.CloseOp{}}})
 		w.settle()
 		w.step(Input{Kind: MapUpdate, Map: w.m, Router: hashRouter(len(w.shards))})

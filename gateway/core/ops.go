@@ -43,7 +43,7 @@ type op struct {
 
 	giveUp timer // cancels in the background
 	behind bool  // it is one of those
-	// withdrawn is why an acquire was refused whose earlier sending may have
+	// withdrawn is why an acquire was rejected whose earlier sending may have
 	// been applied: a Cancel in its place is under way, and then this is the
 	// answer.
 	withdrawn *lockv1.Failure
@@ -102,15 +102,15 @@ func (c *Core) submit(o *op, now Time, out *Output) {
 
 func (c *Core) sendOp(o *op, now Time, out *Output) {
 	o.num, o.reg.usedAt = o.reg.num, now
-	acting := &nodev1.Acting{Registration: o.num, Attachment: o.sess.attachment, DoneBelow: o.sess.doneBelow}
+	acting := &nodev1.SessionHeader{Registration: o.num, StreamGen: o.sess.attachment, FirstIncompleteSeq: o.sess.firstIncompleteSeq}
 	switch {
 	case o.kind == opCancel || o.withdrawn != nil:
-		o.pb.Op = &nodev1.Request_Cancel{Cancel: &nodev1.Cancel{Acting: acting, Id: o.id(), Name: o.name}}
+		o.pb.Op = &nodev1.Request_Cancel{Cancel: &nodev1.Cancel{Header: acting, Id: o.id(), Name: o.name}}
 	case o.kind == opAcquire:
-		o.pb.Op = &nodev1.Request_Acquire{Acquire: &nodev1.Acquire{Acting: acting, Id: o.id(), Name: o.name, Mode: o.p.mode,
+		o.pb.Op = &nodev1.Request_Acquire{Acquire: &nodev1.Acquire{Header: acting, Id: o.id(), Name: o.name, Mode: o.p.mode,
 			Permits: o.p.permits, Limit: o.p.limit, WaitMs: o.p.waitMS, LockDelayMs: o.p.delayMS, Poll: o.p.poll}}
 	default:
-		o.pb.Op = &nodev1.Request_Release{Release: &nodev1.Release{Acting: acting, Id: o.id(), Name: o.name, Token: o.token}}
+		o.pb.Op = &nodev1.Request_Release{Release: &nodev1.Release{Header: acting, Id: o.id(), Name: o.name, Token: o.token}}
 	}
 	o.owner = o
 	o.request.sess = o.sess
@@ -125,23 +125,23 @@ func (c *Core) dropOp(o *op) {
 	}
 }
 
-// withdraw ends an acquire that was refused only at its second sending. Where
+// withdraw ends an acquire that was rejected only at its second sending. Where
 // the caller knows the acquire by a seq or a request id of its own, it hears
 // that the outcome is not known (code UNAVAILABLE), and cancels it or asks again
 // by itself: it may have learned of a grant meanwhile, which a Cancel of ours
-// would take away. Under an id of ours it is cancelled, and then the refusal is
+// would take away. Under an id of ours it is cancelled, and then the rejection is
 // passed on.
 func (c *Core) withdraw(o *op, f *lockv1.Failure, now Time, out *Output) {
 	if cl := o.call; cl == nil || !cl.acquire.ownID {
 		c.forget(&o.request)
 		unknown := fail(codes.Unavailable, reason(f), "", "", f.Message+"; an earlier try may have had an effect: ask again under the same id, or cancel it")
 		unknown.Detail.RetryAfterMs = f.GetDetail().GetRetryAfterMs()
-		c.opRefused(o, unknown, now, out)
+		c.opRejected(o, unknown, now, out)
 		return
 	}
 	o.withdrawn = f
-	acting := &nodev1.Acting{Registration: o.num, Attachment: o.sess.attachment, DoneBelow: o.sess.doneBelow}
-	o.pb.Op = &nodev1.Request_Cancel{Cancel: &nodev1.Cancel{Acting: acting, Id: o.id(), Name: o.name}}
+	acting := &nodev1.SessionHeader{Registration: o.num, StreamGen: o.sess.attachment, FirstIncompleteSeq: o.sess.firstIncompleteSeq}
+	o.pb.Op = &nodev1.Request_Cancel{Cancel: &nodev1.Cancel{Header: acting, Id: o.id(), Name: o.name}}
 	c.dispatch(o.request.shard, now, out)
 }
 
@@ -149,8 +149,8 @@ func (o *op) answered(c *Core, r *request, resp *nodev1.Response, now Time, out 
 	if o.over {
 		return
 	}
-	if o.withdrawn != nil && (resp.Failure == nil || !isRegistrationGone(resp.Failure) && !isOldAttachment(resp.Failure)) {
-		c.opRefused(o, o.withdrawn, now, out)
+	if o.withdrawn != nil && (resp.Failure == nil || !isRegistrationGone(resp.Failure) && !isOldStreamGen(resp.Failure)) {
+		c.opRejected(o, o.withdrawn, now, out)
 		return
 	}
 	if f := resp.Failure; f != nil {
@@ -163,10 +163,10 @@ func (o *op) answered(c *Core, r *request, resp *nodev1.Response, now Time, out 
 			if !o.over {
 				c.opRegistrationGone(o, now, out)
 			}
-		case isOldAttachment(f) && o.sess.stream != nil:
+		case isOldStreamGen(f) && o.sess.stream != nil:
 			c.endStream(o.sess.stream, superseded(), now, out)
 		default:
-			c.opRefused(o, f, now, out)
+			c.opRejected(o, f, now, out)
 		}
 		return
 	}
@@ -201,7 +201,7 @@ func (o *op) answered(c *Core, r *request, resp *nodev1.Response, now Time, out 
 				return
 			}
 		default:
-			c.opRefused(o, fail(codes.Internal, ReasonInternal, "", "", "the shard answered an acquire with something else"), now, out)
+			c.opRejected(o, fail(codes.Internal, ReasonInternal, "", "", "the shard answered an acquire with something else"), now, out)
 			return
 		}
 	case opCancel:
@@ -218,26 +218,26 @@ func (o *op) answered(c *Core, r *request, resp *nodev1.Response, now Time, out 
 	st.finish(c, o)
 }
 
-// opRefused: refused for good.
-func (c *Core) opRefused(o *op, f *lockv1.Failure, now Time, out *Output) {
+// opRejected: rejected for good.
+func (c *Core) opRejected(o *op, f *lockv1.Failure, now Time, out *Output) {
 	if o.over {
 		return
 	}
 	if o.sess.stream == nil {
-		c.unaryRefused(o, f, now, out)
+		c.unaryRejected(o, f, now, out)
 		return
 	}
 	st := o.sess.stream
-	st.emit(c, now, out, refusal(o.kind, o.seq, f))
+	st.emit(c, now, out, rejection(o.kind, o.seq, f))
 	st.finish(c, o)
 }
 
-// refusal is the event by which an operation is refused.
-func refusal(kind opKind, seq uint64, f *lockv1.Failure) *lockv1.SessionEvent {
+// rejection is the event by which an operation is rejected.
+func rejection(kind opKind, seq uint64, f *lockv1.Failure) *lockv1.SessionEvent {
 	switch kind {
 	case opAcquire:
 		return &lockv1.SessionEvent{Event: &lockv1.SessionEvent_Ended{Ended: &lockv1.EndedEvent{Seq: seq,
-			Reason: lockv1.EndReason_END_REASON_REFUSED, Holders: f.GetDetail().GetHolders(), Failure: f}}}
+			Reason: lockv1.EndReason_END_REASON_REJECTED, Holders: f.GetDetail().GetHolders(), Failure: f}}}
 	case opCancel:
 		return &lockv1.SessionEvent{Event: &lockv1.SessionEvent_Cancelled{Cancelled: &lockv1.CancelledEvent{Seq: seq, Failure: f}}}
 	default:
@@ -266,9 +266,9 @@ func (c *Core) opRegistrationGone(o *op, now Time, out *Output) {
 		e = &lockv1.SessionEvent{Event: &lockv1.SessionEvent_Ended{Ended: &lockv1.EndedEvent{Seq: o.seq,
 			Reason: lockv1.EndReason_END_REASON_REGISTRATION_ENDED}}}
 	case opCancel:
-		e = refusal(o.kind, o.seq, nil)
+		e = rejection(o.kind, o.seq, nil)
 	case opRelease:
-		e = refusal(o.kind, o.seq, sessionEnded())
+		e = rejection(o.kind, o.seq, sessionEnded())
 	}
 	st.emit(c, now, out, e)
 	st.finish(c, o)

@@ -27,7 +27,7 @@ func (c *Core) named(cl *call, name string, now Time, out *Output) {
 		q.pb.Op = &nodev1.Request_Release{Release: &nodev1.Release{Name: r.Name, Token: r.Token}}
 	case *lockv1.ForceReleaseRequest:
 		q.pb.Op = &nodev1.Request_ForceRelease{ForceRelease: &nodev1.ForceRelease{Name: r.Name, Token: r.GetToken(),
-			By: operator, Reason: r.Reason}}
+			Actor: operator, Reason: r.Reason}}
 	}
 	cl.reqs = append(cl.reqs[:0], q)
 	c.start(s, q, now, out)
@@ -56,7 +56,7 @@ func (cl *call) answered(c *Core, r *request, resp *nodev1.Response, now Time, o
 		c.answer(cl, resp.GetCheckToken(), f, out)
 	case *lockv1.ReleaseRequest:
 		if r.doubt && reason(f) == ReasonTokenNotCurrent {
-			f = nil // see unaryRefused
+			f = nil // see unaryRejected
 		}
 		c.answer(cl, &lockv1.ReleaseResponse{}, f, out)
 	case *lockv1.ForceReleaseRequest:

@@ -91,7 +91,7 @@ func (c *Core) closeStep(st *stream, now Time, out *Output) {
 			g.state = regClosing
 			r := &request{owner: &closeRequest{st, g}, sess: st.sess}
 			r.pb.Op = &nodev1.Request_Close{Close: &nodev1.CloseRegistration{Registration: g.num,
-				Attachment: st.sess.attachment, Reason: lockv1.LostReason_LOST_REASON_CLOSED}}
+				StreamGen: st.sess.attachment, Reason: lockv1.LostReason_LOST_REASON_CLOSED}}
 			c.start(g.shard, r, now, out)
 		}
 	}
@@ -115,7 +115,7 @@ func (c *Core) closeLate(st *stream, now Time, out *Output) {
 
 // closeThere looks for the session where something of it went while it was closed.
 // To register finds what came there, also to a shard that closed it before. Where
-// nothing came, a shard that has closed the session refuses, and any other makes a
+// nothing came, a shard that has closed the session rejects, and any other makes a
 // registration that is closed at once, and remembers that.
 func (c *Core) closeThere(st *stream, now Time, out *Output) {
 	list := st.elsewhere
@@ -140,7 +140,7 @@ func (q *closeRequest) again(c *Core, now Time, out *Output) {}
 
 func (q *closeRequest) answered(c *Core, r *request, resp *nodev1.Response, now Time, out *Output) {
 	if f := resp.Failure; f != nil && !isRegistrationGone(f) {
-		if isOldAttachment(f) {
+		if isOldStreamGen(f) {
 			f = superseded()
 		}
 		q.st.emit(c, now, out, &lockv1.SessionEvent{Event: &lockv1.SessionEvent_Closed{Closed: &lockv1.ClosedEvent{Failure: f}}})

@@ -82,7 +82,7 @@ func probeRequest(q *nodev1.Probe) *nodev1.Request {
 // followRequest registers a session even in a shard that rejects new work.
 func followRequest(id shard.SessionID, client string, ttl Time) *nodev1.Request {
 	return &nodev1.Request{Op: &nodev1.Request_Register{Register: &nodev1.Register{
-		SessionId: id[:], Client: client, TtlMs: millis(ttl), Follows: true}}}
+		SessionId: id[:], Client: client, TtlMs: millis(ttl), HasState: true}}}
 }
 
 // unreachable is noLeader for a shard that the map may not have yet.

@@ -13,14 +13,14 @@ import (
 // calls (stream nil, attachment 0). The two never share registrations' state,
 // since what they send carries different attachments.
 type session struct {
-	id         shard.SessionID
-	ttl        time.Duration
-	client     string
-	attachment uint64
-	stream     *stream
-	doneBelow  uint64
-	regs       []*reg // in order of shard
-	reqs       []*request
+	id                 shard.SessionID
+	ttl                time.Duration
+	client             string
+	attachment         uint64
+	stream             *stream
+	firstIncompleteSeq uint64
+	regs               []*reg // in order of shard
+	reqs               []*request
 
 	// Unary only.
 	calls []*call // those that wait for something of this session
@@ -104,8 +104,8 @@ func (c *Core) register(g *reg, now Time, out *Output) {
 	listed := st != nil && (st.state == streamClosing || st.heartbeat.registration(uint32(g.shard.id)) != 0)
 	r := &request{owner: &regRequest{g}, sess: g.sess}
 	r.pb.Op = &nodev1.Request_Register{Register: &nodev1.Register{SessionId: g.sess.id[:], Client: g.sess.client,
-		TtlMs: uint64(g.sess.ttl / time.Millisecond), Attachment: g.sess.attachment,
-		Follows: listed || g.came || slices.ContainsFunc(g.queue, (*op).hasSomething)}}
+		TtlMs: uint64(g.sess.ttl / time.Millisecond), StreamGen: g.sess.attachment,
+		HasState: listed || g.came || slices.ContainsFunc(g.queue, (*op).hasSomething)}}
 	c.start(g.shard, r, now, out)
 }
 
@@ -120,7 +120,7 @@ func (c *Core) list(g *reg, now Time, out *Output) {
 	g.listing = true
 	r := &request{owner: &regRequest{g}, sess: g.sess}
 	r.pb.Op = &nodev1.Request_Inventory{Inventory: &nodev1.Inventory{Registration: g.num, SinceEpoch: g.since,
-		Patient: g.state == regLive && g.sess.stream != nil && g.sess.ttl >= patientTTL}}
+		Batchable: g.state == regLive && g.sess.stream != nil && g.sess.ttl >= patientTTL}}
 	c.start(g.shard, r, now, out)
 }
 
@@ -135,7 +135,7 @@ func (q *regRequest) answered(c *Core, r *request, resp *nodev1.Response, now Ti
 		return
 	}
 	if f := resp.Failure; f != nil {
-		c.regRefused(g, r, resp, now, out)
+		c.regRejected(g, r, resp, now, out)
 		return
 	}
 	switch {
@@ -145,7 +145,7 @@ func (q *regRequest) answered(c *Core, r *request, resp *nodev1.Response, now Ti
 			return
 		}
 		g.num = a.Registration
-		if a.Attachment > g.sess.attachment && g.sess.stream != nil {
+		if a.StreamGen > g.sess.attachment && g.sess.stream != nil {
 			c.endStream(g.sess.stream, superseded(), now, out)
 			return
 		}
@@ -156,7 +156,7 @@ func (q *regRequest) answered(c *Core, r *request, resp *nodev1.Response, now Ti
 		if st := g.sess.stream; st != nil {
 			st.emit(c, now, out, &lockv1.SessionEvent{Event: &lockv1.SessionEvent_Inventory{Inventory: inv}})
 		}
-		c.followAll(g.sess, inv.Elsewhere, now, out)
+		c.followAll(g.sess, inv.MovedToShards, now, out)
 		if inv.More {
 			return
 		}
@@ -213,34 +213,34 @@ func (c *Core) regLiveNow(g *reg, now Time, out *Output) {
 	}
 }
 
-// regRefused: Register or Inventory was refused for good.
-func (c *Core) regRefused(g *reg, r *request, resp *nodev1.Response, now Time, out *Output) {
+// regRejected: Register or Inventory was rejected for good.
+func (c *Core) regRejected(g *reg, r *request, resp *nodev1.Response, now Time, out *Output) {
 	st, f := g.sess.stream, resp.Failure
 	switch {
-	case isOldAttachment(f) && st != nil:
+	case isOldStreamGen(f) && st != nil:
 		c.endStream(st, superseded(), now, out)
 	case isRegistrationGone(f) && r.pb.GetRegister() == nil:
 		if g.num != 0 {
-			c.endRegistration(g, &lockv1.RegistrationEndedEvent{Elsewhere: elsewhere(resp)}, now, out)
+			c.endRegistration(g, &lockv1.RegistrationEndedEvent{MovedToShards: elsewhere(resp)}, now, out)
 		}
 	case r.pb.GetInventory() != nil && g.state == regLive:
 		// An inventory for comparison: the client will ask again.
 		g.listing, g.relist = false, false
 	default:
-		// No registration: everything queued behind it is refused likewise. Where only
-		// new work is refused, the rest asks for one of its own.
+		// No registration: everything queued behind it is rejected likewise. Where only
+		// new work is rejected, the rest asks for one of its own.
 		g.state = regEnded
 		g.sess.remove(g)
 		queue := g.queue
 		g.queue = nil // the end of a unary call takes its operations out of it
-		onlyNew := isNotAdmitted(f) && r.pb.GetRegister() != nil && !r.pb.GetRegister().Follows
+		onlyNew := isNotAdmitted(f) && r.pb.GetRegister() != nil && !r.pb.GetRegister().HasState
 		for _, o := range queue {
 			switch {
 			case o.over:
 			case onlyNew && o.hasSomething():
 				c.submit(o, now, out)
 			default:
-				c.opRefused(o, f, now, out)
+				c.opRejected(o, f, now, out)
 			}
 		}
 		if onlyNew && g.came {
@@ -264,9 +264,9 @@ func (c *Core) endRegistration(g *reg, why *lockv1.RegistrationEndedEvent, now T
 	s.remove(g)
 	if st := s.stream; st != nil {
 		st.emitEnd(c, &lockv1.RegistrationEndedEvent{Shard: uint32(g.shard.id), Registration: g.num,
-			Reason: why.GetReason(), By: why.GetBy(), Why: why.GetWhy(), Elsewhere: why.GetElsewhere()}, now, out)
+			Reason: why.GetReason(), Actor: why.GetActor(), Comment: why.GetComment(), MovedToShards: why.GetMovedToShards()}, now, out)
 	}
-	livesOn := len(why.GetElsewhere()) > 0 && !isFinalEnd(why.GetReason())
+	livesOn := len(why.GetMovedToShards()) > 0 && !isFinalEnd(why.GetReason())
 	// In order of acceptance, so that the client hears it in its own order.
 	var ops []*op
 	for _, r := range slices.Clone(s.reqs) {
@@ -295,7 +295,7 @@ func (c *Core) endRegistration(g *reg, why *lockv1.RegistrationEndedEvent, now T
 		}
 	}
 	if livesOn {
-		c.followAll(s, why.Elsewhere, now, out)
+		c.followAll(s, why.MovedToShards, now, out)
 	}
 	if st := s.stream; st != nil && st.state == streamClosing {
 		c.closeStep(st, now, out)

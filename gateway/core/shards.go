@@ -46,7 +46,7 @@ type shardState struct {
 
 // nobody: the shard was made for names that have not come, and the only node that has it
 // can't be reached. Nothing is asked of it: if that node is dead for good, the shard goes
-// with its handoff, minutes later.
+// with its migration, minutes later.
 func (c *Core) nobody(s *shardState) bool {
 	return s.unborn && !slices.ContainsFunc(s.replicas, func(id uint64) bool { n := c.nodes[id]; return n != nil && n.up })
 }
@@ -77,7 +77,7 @@ type request struct {
 }
 
 // owner gets a request's answer: final, but for an acquire that waits. It is
-// never a refusal that is worth a retry; those stay in here.
+// never a rejection that is worth a retry; those stay in here.
 type owner interface {
 	answered(c *Core, r *request, resp *nodev1.Response, now Time, out *Output)
 	// again routes anew after a shard said that it does not own the name.
@@ -344,7 +344,7 @@ func (c *Core) response(n *node, resp *nodev1.Response, now Time, out *Output) {
 		overloaded := reason(f) == reasonOverloaded && r.pb.GetAcquire() == nil
 		_, travels := r.owner.(traveller)
 		if isRetryable(f) || reason(f) == reasonNotOwner || travels && reason(f) == reasonMoved || overloaded {
-			c.refused(n, r, resp, now, out)
+			c.rejected(n, r, resp, now, out)
 			return
 		}
 		if o, ok := r.owner.(*op); ok && r.doubt && o.kind == opAcquire && isNotAdmitted(f) {
@@ -379,8 +379,8 @@ func (c *Core) response(n *node, resp *nodev1.Response, now Time, out *Output) {
 	}
 }
 
-// refused handles an answer that asks for another try.
-func (c *Core) refused(n *node, r *request, resp *nodev1.Response, now Time, out *Output) {
+// rejected handles an answer that asks for another try.
+func (c *Core) rejected(n *node, r *request, resp *nodev1.Response, now Time, out *Output) {
 	s, f := r.shard, resp.Failure
 	c.unsend(r)
 	switch reason(f) {

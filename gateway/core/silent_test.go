@@ -27,14 +27,14 @@ func TestResumeBesideSilentShard(t *testing.T) {
 	begun := w.now
 	b := &client{w: w, str: a.str, id: 9, att: 2, names: a.names, tokens: a.tokens, pending: map[uint64]bool{}, finals: map[uint64]int{}, renew: a.renew, seq: a.seq}
 	w.step(Input{Kind: StreamOpened, Stream: 9})
-	b.send(&lockv1.SessionOp{Op: &lockv1.SessionOp_Resume{Resume: &lockv1.ResumeOp{SessionId: a.str, Attachment: 2}}}, b.renewOp())
+	b.send(&lockv1.SessionOp{Op: &lockv1.SessionOp_Resume{Resume: &lockv1.ResumeOp{SessionId: a.str, StreamGen: 2}}}, b.renewOp())
 	for covered := 0; covered == 0; {
 		w.run(10 * time.Millisecond)
 		if w.now-begun > DefaultTTL/3 {
 			t.Fatalf("no lease was renewed %v after the resume", w.now-begun)
 		}
 		for _, e := range b.poll() {
-			covered += len(e.GetRenewed().GetCovered())
+			covered += len(e.GetRenewed().GetAcks())
 		}
 	}
 

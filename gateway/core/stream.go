@@ -224,8 +224,8 @@ func (c *Core) streamFrame(st *stream, f *lockv1.SessionRequest, now Time, out *
 			c.firstOp(st, f, i, now, out)
 			continue
 		}
-		if s := st.sess; f.DoneBelow > s.doneBelow {
-			s.doneBelow = f.DoneBelow
+		if s := st.sess; f.FirstIncompleteSeq > s.firstIncompleteSeq {
+			s.firstIncompleteSeq = f.FirstIncompleteSeq
 		}
 		c.streamOp(st, o, now, out)
 	}
@@ -250,7 +250,7 @@ func (c *Core) firstOp(st *stream, f *lockv1.SessionRequest, i int, now Time, ou
 		if fl == nil && id.Home != (Home{}) {
 			fl = invalid("session_id", "must come from a stream; a session from OpenSession cannot be resumed")
 		}
-		if fl == nil && o.Resume.Attachment == 0 {
+		if fl == nil && o.Resume.StreamGen == 0 {
 			fl = invalid("attachment", "must be 1 plus the number of streams that the session had before")
 		}
 		if fl != nil {
@@ -261,7 +261,7 @@ func (c *Core) firstOp(st *stream, f *lockv1.SessionRequest, i int, now Time, ou
 			c.protocol(st, "ops", "of a resuming frame must hold a renew op", now, out)
 			return
 		}
-		c.resume(st, id, o.Resume.Attachment, now, out)
+		c.resume(st, id, o.Resume.StreamGen, now, out)
 	default:
 		c.protocol(st, "ops", "must begin with open or resume on a new stream", now, out)
 	}
@@ -356,15 +356,15 @@ func (c *Core) acquireOp(st *stream, a *lockv1.AcquireOp, now Time, out *Output)
 	if f == nil {
 		p, f = checkAcquire(a, a.Permits, a.Limit)
 	}
-	if f == nil && a.Seq < st.sess.doneBelow {
-		f = fail(codes.FailedPrecondition, ReasonStale, "seq", "must not be below done_below",
-			fmt.Sprintf("seq %d is below done_below, which is %d: that acquire was declared finished", a.Seq, st.sess.doneBelow))
+	if f == nil && a.Seq < st.sess.firstIncompleteSeq {
+		f = fail(codes.FailedPrecondition, ReasonStale, "seq", "must not be below first_incomplete_seq",
+			fmt.Sprintf("seq %d is below first_incomplete_seq, which is %d: that acquire was declared finished", a.Seq, st.sess.firstIncompleteSeq))
 	}
 	if old := st.acquires[a.Seq]; f == nil && old != nil {
 		if old.name != p.name || old.p.mode != p.mode {
 			f = fail(codes.InvalidArgument, ReasonSeqReused, "seq", "must not be used for two acquires",
 				fmt.Sprintf("seq %d is in use for an acquire of another name or mode", a.Seq))
-			st.emit(c, now, out, refusal(opAcquire, a.Seq, f))
+			st.emit(c, now, out, rejection(opAcquire, a.Seq, f))
 			return
 		}
 		old.told = false // tell the state again
@@ -379,7 +379,7 @@ func (c *Core) acquireOp(st *stream, a *lockv1.AcquireOp, now Time, out *Output)
 	}
 	if f == nil && !a.Resent {
 		if f = c.shed(p.name, now); f != nil {
-			st.emit(c, now, out, refusal(opAcquire, a.Seq, f))
+			st.emit(c, now, out, rejection(opAcquire, a.Seq, f))
 			return
 		}
 	}
@@ -390,7 +390,7 @@ func (c *Core) acquireOp(st *stream, a *lockv1.AcquireOp, now Time, out *Output)
 	}
 }
 
-// accept takes an operation in, unless it was refused by a rule.
+// accept takes an operation in, unless it was rejected by a rule.
 func (c *Core) accept(st *stream, o *op, f *lockv1.Failure, now Time, out *Output) bool {
 	if l := &c.cfg.Limits; f == nil && st.ops >= l.StreamOps {
 		f = LimitReached("stream_ops", l.StreamOps)
@@ -398,7 +398,7 @@ func (c *Core) accept(st *stream, o *op, f *lockv1.Failure, now Time, out *Outpu
 		f = LimitReached("ops", l.Ops)
 	}
 	if f != nil {
-		st.emit(c, now, out, refusal(o.kind, o.seq, f))
+		st.emit(c, now, out, rejection(o.kind, o.seq, f))
 		return false
 	}
 	st.ops++
@@ -433,7 +433,7 @@ func (st *stream) pushed(c *Core, p *nodev1.Push, now Time, out *Output) {
 		} else {
 			st.emitEnd(c, e, now, out)
 			if !isFinalEnd(e.Reason) {
-				c.followAll(st.sess, e.Elsewhere, now, out)
+				c.followAll(st.sess, e.MovedToShards, now, out)
 			}
 		}
 		return

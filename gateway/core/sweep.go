@@ -120,7 +120,7 @@ func (w *sweep) probe(id shard.ID, now Time, out *Output, then func(*nodev1.Prob
 		w.shards[id] = p
 		s.losses.add(id, p)
 		if e := p.GetEnded(); isFinalEnd(e.GetReason()) {
-			s.over = overBecause(e.Reason, e.By, e.Why)
+			s.over = overBecause(e.Reason, e.Actor, e.Comment)
 		}
 		then(p, now, out)
 		registration := cmp.Or(p.GetRegistration(), p.GetEnded().GetRegistration())
@@ -133,7 +133,7 @@ func (w *sweep) probe(id shard.ID, now Time, out *Output, then func(*nodev1.Prob
 func (w *sweep) homeProbed(p *nodev1.ProbeResult, now Time, out *Output) {
 	s := w.sess
 	if e := p.GetEnded(); p.GetRegistration() != s.home.Registration {
-		s.over = overBecause(e.GetReason(), e.GetBy(), e.GetWhy())
+		s.over = overBecause(e.GetReason(), e.GetActor(), e.GetComment())
 	}
 	for _, l := range p.GetLinks() {
 		switch id := shardID(l.Shard); {

@@ -50,7 +50,7 @@ const (
 	MapUpdate
 	// Tick: the time that Core.Next named has come.
 	Tick
-	// Shutdown: ask every client to resume elsewhere and refuse new ones.
+	// Shutdown: ask every client to resume elsewhere and reject new ones.
 	Shutdown
 )
 

@@ -101,7 +101,7 @@ func TestUnaryCalls(t *testing.T) {
 	w.checkNoLeaks(t)
 }
 
-func TestUnaryRefusals(t *testing.T) {
+func TestUnaryRejections(t *testing.T) {
 	w := newSim(2, 2, 3)
 	w.boot()
 	s := w.openSession(t, 1)
@@ -371,7 +371,7 @@ func TestOtherGateway(t *testing.T) {
 	for name, ends := range map[string]bool{nameIn(w, 1): true, nameIn(w, 2): false} {
 		a := w.call(t, CallID(3+len(w.answers)), &lockv1.AcquireRequest{SessionId: s, Name: name, RequestId: hexID(3)})
 		if ended := reason(a.Failure) == ReasonSessionEnded; ended != ends {
-			t.Errorf("an acquire after one registration of four has expired: %v, want refused: %v", a, ends)
+			t.Errorf("an acquire after one registration of four has expired: %v, want rejected: %v", a, ends)
 		}
 	}
 }

@@ -54,7 +54,7 @@ func isUnseen(r rune) bool {
 	return unicode.In(r, unicode.Cf, unicode.Zl, unicode.Zp)
 }
 
-// checkTTL returns the TTL asked for; unset is the default, zero is refused.
+// checkTTL returns the TTL asked for; unset is the default, zero is rejected.
 func checkTTL(ms *uint64) (time.Duration, *lockv1.Failure) {
 	if ms == nil {
 		return DefaultTTL, nil

@@ -19,7 +19,7 @@ import (
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 )
 
-// field reads one JSON value into a request; a non-empty rule refuses it.
+// field reads one JSON value into a request; a non-empty rule rejects it.
 type field func(v value) (rule string)
 
 // fields are the fields of a call, by name.
@@ -75,7 +75,7 @@ func hasLoneSurrogate(raw []byte) bool {
 	return high
 }
 
-// bounds of a whole number, for the text of a refusal. What lies within 64 (or
+// bounds of a whole number, for the text of a rejection. What lies within 64 (or
 // 32) bits is checked where all callers' fields are; here is what JSON can say
 // beyond that.
 type bounds struct {

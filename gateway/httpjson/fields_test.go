@@ -12,7 +12,7 @@ import (
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 )
 
-// everything accepts every call, so that only the edge refuses.
+// everything accepts every call, so that only the edge rejects.
 type everything struct{ Service }
 
 func (everything) OpenSession(context.Context, *lockv1.OpenSessionRequest) (*lockv1.OpenSessionResponse, error) {
@@ -77,10 +77,10 @@ var allCalls = []callFields{
 }
 
 // TestEveryField sends every field of every call what it can't take: each
-// refusal names the field and, for numbers, its range.
+// rejection names the field and, for numbers, its range.
 func TestEveryField(t *testing.T) {
 	h := New(Config{Service: everything{}})
-	refused := func(c callFields, field, raw, part string) {
+	rejected := func(c callFields, field, raw, part string) {
 		t.Helper()
 		method, path, body := "POST", "/v1/LockService/"+c.name, fmt.Sprintf(`{%q:%s}`, field, raw)
 		if c.query {
@@ -97,15 +97,15 @@ func TestEveryField(t *testing.T) {
 		for _, f := range c.texts {
 			if c.query {
 				for _, raw := range []string{"%zz", "a%", "%ff", "%ed%a0%80"} {
-					refused(c, f, raw, "percent-encoded UTF-8")
+					rejected(c, f, raw, "percent-encoded UTF-8")
 				}
 				continue
 			}
 			for _, raw := range []string{`7`, `true`, `["a"]`, `{}`} {
-				refused(c, f, raw, "must be a string")
+				rejected(c, f, raw, "must be a string")
 			}
 			for _, raw := range []string{`"\ud800"`, `"a\udc00b"`, `"\ud800\ud800"`, `"\udc00\ud800"`, `"\ud83dx\ude00"`, `"\ud83d\n\ude00"`, `"\uD83D\u0041"`} {
-				refused(c, f, raw, "surrogate")
+				rejected(c, f, raw, "surrogate")
 			}
 		}
 		for f, r := range c.numbers {
@@ -113,14 +113,14 @@ func TestEveryField(t *testing.T) {
 				if raw == "0x10" && !c.query {
 					continue // no JSON
 				}
-				refused(c, f, raw, "must be a whole number, "+r)
+				rejected(c, f, raw, "must be a whole number, "+r)
 			}
 			if c.query {
-				refused(c, f, "", "must be a whole number, "+r)
+				rejected(c, f, "", "must be a whole number, "+r)
 				continue
 			}
 			for _, raw := range []string{`"5"`, `true`, `[]`, `{}`, `""`} {
-				refused(c, f, raw, "must be a whole number, "+r)
+				rejected(c, f, raw, "must be a whole number, "+r)
 			}
 		}
 	}
@@ -137,7 +137,7 @@ func TestWholeText(t *testing.T) {
 	}
 }
 
-// TestQueries: what a query says is what is read, or it is refused.
+// TestQueries: what a query says is what is read, or it is rejected.
 func TestQueries(t *testing.T) {
 	h := New(Config{Service: everything{}})
 	for query, part := range map[string]string{

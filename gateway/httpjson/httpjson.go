@@ -5,7 +5,7 @@
 // always there, except that "holds" and "queued" appear only if the request opted in.
 // Calls that change something are POST with a JSON object;
 // Describe and List are GET with a query. An unknown field or parameter is
-// refused by name. Errors look like
+// rejected by name. Errors look like
 //
 //	{"error":{"code":"FAILED_PRECONDITION","message":"…","field":"token",
 //		"reason":"TOKEN_NOT_CURRENT","retry_after_ms":0}}
@@ -140,7 +140,7 @@ func (h *handler) call(w http.ResponseWriter, r *http.Request) {
 	}
 	// A page from elsewhere in an operator's browser may not take or free locks.
 	if err := h.origin.Check(r); err != nil {
-		writeError(w, status.Errorf(codes.PermissionDenied, "requests of web pages from other origins are refused: %v", err))
+		writeError(w, status.Errorf(codes.PermissionDenied, "requests of web pages from other origins are rejected: %v", err))
 		return
 	}
 	if h.cfg.Cluster != nil {
@@ -234,7 +234,7 @@ func writeJSON(w http.ResponseWriter, code int, v any) {
 	w.Write(b)
 }
 
-// errorBody is the body of every refusal.
+// errorBody is the body of every rejection.
 type errorBody struct {
 	Error struct {
 		Code    string `json:"code"`
@@ -246,7 +246,7 @@ type errorBody struct {
 	} `json:"error"`
 }
 
-// fieldErr is a refusal of one field, found here.
+// fieldErr is a rejection of one field, found here.
 type fieldErr struct{ field, message string }
 
 func (e *fieldErr) Error() string { return e.message }

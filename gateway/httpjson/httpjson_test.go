@@ -113,7 +113,7 @@ func TestShapes(t *testing.T) {
 	}
 }
 
-func TestRefusals(t *testing.T) {
+func TestRejections(t *testing.T) {
 	h := New(Config{Service: &fake{acquire: &lockv1.AcquireResponse{}}})
 	const p = "/v1/LockService/"
 	for _, tc := range []struct {

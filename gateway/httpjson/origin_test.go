@@ -11,12 +11,12 @@ import (
 )
 
 // A page of another site in an operator's browser can send a POST without
-// asking first; it is refused. Programs and pages of the gateway itself are not.
-func TestOtherOriginsAreRefused(t *testing.T) {
+// asking first; it is rejected. Programs and pages of the gateway itself are not.
+func TestOtherOriginsAreRejected(t *testing.T) {
 	h := New(Config{Service: &fake{acquire: &lockv1.AcquireResponse{}}})
 	for _, c := range []struct {
 		header, value string
-		refused       bool
+		rejected      bool
 	}{
 		{"", "", false},
 		{"Origin", "http://example.com", false}, // the server's own
@@ -30,7 +30,7 @@ func TestOtherOriginsAreRefused(t *testing.T) {
 		}
 		w := httptest.NewRecorder()
 		h.ServeHTTP(w, r)
-		if got := w.Code == http.StatusForbidden; got != c.refused {
+		if got := w.Code == http.StatusForbidden; got != c.rejected {
 			t.Errorf("%s %s: status %d %s", c.header, c.value, w.Code, w.Body)
 		}
 	}

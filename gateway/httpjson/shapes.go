@@ -39,7 +39,7 @@ func lostOut(ls []*lockv1.LostHold) []lostJSON {
 	out := []lostJSON{}
 	for _, l := range ls {
 		out = append(out, lostJSON{l.Name, l.Token,
-			strings.ToLower(strings.TrimPrefix(l.Reason.String(), "LOST_REASON_")), l.By, l.Why})
+			strings.ToLower(strings.TrimPrefix(l.Reason.String(), "LOST_REASON_")), l.Actor, l.Comment})
 	}
 	return out
 }

@@ -9,7 +9,7 @@ import (
 	"github.com/mortise-lock/mortise/gateway/core"
 )
 
-func TestRoundTripAndRefusals(t *testing.T) {
+func TestRoundTripAndRejections(t *testing.T) {
 	c := New([]byte("k1"))
 	id := core.Identity{Session: [16]byte{1, 2, 15: 9}, TTL: 10 * time.Second, Client: "payouts-worker-17"}
 	id.Home = core.Home{Shard: 7, Registration: 1790000000000}
@@ -33,7 +33,7 @@ func TestRoundTripAndRefusals(t *testing.T) {
 	}
 	for i := range len(s) + 1 { // another spelling is another string
 		for _, x := range []string{"\n", "\r", "\r\n", " ", "=", "\x00"} {
-			if bad := s[:i] + x + s[i:]; !refused(c, bad) {
+			if bad := s[:i] + x + s[i:]; !rejected(c, bad) {
 				t.Errorf("%q was accepted", bad)
 			}
 		}
@@ -45,7 +45,7 @@ func TestRoundTripAndRefusals(t *testing.T) {
 	}
 }
 
-func refused(c *Codec, s string) bool {
+func rejected(c *Codec, s string) bool {
 	_, err := c.Verify(s)
 	return err != nil
 }

@@ -83,21 +83,21 @@ func (o *office) tellCallers(r *placementv1.ListPinsResponse) {
 		x := &placementv1.PrefixCallers{Prefix: t.Prefix, Region: t.Region}
 		for j := range t.From {
 			c := &t.From[j]
-			x.From = append(x.From, &placementv1.RegionCallers{Region: c.Region, Acquires: c.Rate, Error: c.Error,
+			x.From = append(x.From, &placementv1.RegionCallers{Region: c.Region, Acquires: c.Rate, ErrorBound: c.Error,
 				P50Us: uint64(c.Took.Quantile(0.5) / time.Microsecond), P99Us: uint64(c.Took.Quantile(0.99) / time.Microsecond)})
 		}
 		r.Callers = append(r.Callers, x)
 	}
 	for _, s := range callers.Suggest(p) {
 		r.Suggestions = append(r.Suggestions, &placementv1.PinSuggestion{Prefix: s.Prefix, FromRegion: s.From, ToRegion: s.To,
-			Faster: s.Faster, Slower: s.Slower, NowMs: s.Now.Seconds() * 1e3, ThenMs: s.Then.Seconds() * 1e3, Text: s.Text()})
+			FasterRate: s.Faster, SlowerRate: s.Slower, CurrentLatencyMs: s.Now.Seconds() * 1e3, ProjectedLatencyMs: s.Then.Seconds() * 1e3, Text: s.Text()})
 	}
 	for w, trip := range p.Distances {
 		for _, x := range [][2]string{{w.From, w.To}, {w.To, w.From}} {
-			r.Distances = append(r.Distances, &placementv1.Distance{FromRegion: x[0], ToRegion: x[1], RoundTripUs: uint64(trip / time.Microsecond)})
+			r.Rtts = append(r.Rtts, &placementv1.RegionPairRTT{FromRegion: x[0], ToRegion: x[1], RttUs: uint64(trip / time.Microsecond)})
 		}
 	}
-	slices.SortFunc(r.Distances, func(a, b *placementv1.Distance) int {
+	slices.SortFunc(r.Rtts, func(a, b *placementv1.RegionPairRTT) int {
 		return cmp.Or(cmp.Compare(a.FromRegion, b.FromRegion), cmp.Compare(a.ToRegion, b.ToRegion))
 	})
 }
@@ -107,11 +107,11 @@ func encodeCallers(out *nodev1.LoadResponse, r *load.Report) {
 	out.CallersWindowMs = uint64(r.Callers.Window / time.Millisecond)
 	for i := range r.Callers.Counts {
 		c := &r.Callers.Counts[i]
-		out.Callers = append(out.Callers, &nodev1.CallerCount{Prefix: c.Prefix, Region: c.Region, Acquires: c.Acquires, Error: c.Error,
-			Took: callers.Trim(c.Took.Counts[:]), TookUs: uint64(c.Took.Sum / time.Microsecond)})
+		out.Callers = append(out.Callers, &nodev1.CallerCount{Prefix: c.Prefix, Region: c.Region, Acquires: c.Acquires, ErrorBound: c.Error,
+			LatencyBuckets: callers.Trim(c.Took.Counts[:]), LatencySumUs: uint64(c.Took.Sum / time.Microsecond)})
 	}
 	for _, region := range slices.Sorted(maps.Keys(r.Distances)) {
-		out.Distances = append(out.Distances, &nodev1.RegionDistance{Region: region, RoundTripUs: uint64(r.Distances[region] / time.Microsecond)})
+		out.Rtts = append(out.Rtts, &nodev1.RegionRTT{Region: region, RttUs: uint64(r.Distances[region] / time.Microsecond)})
 	}
 }
 
@@ -119,10 +119,10 @@ func encodeCallers(out *nodev1.LoadResponse, r *load.Report) {
 func decodeCallers(out *load.Report, r *nodev1.LoadResponse) {
 	out.Callers = callers.Report{Window: time.Duration(r.CallersWindowMs) * time.Millisecond, Counts: make([]callers.Count, len(r.Callers))}
 	for i, c := range r.Callers {
-		out.Callers.Counts[i] = callers.Count{Prefix: c.Prefix, Region: c.Region, Acquires: c.Acquires, Error: c.Error, Took: callers.TookOf(c.Took, c.TookUs)}
+		out.Callers.Counts[i] = callers.Count{Prefix: c.Prefix, Region: c.Region, Acquires: c.Acquires, Error: c.ErrorBound, Took: callers.TookOf(c.LatencyBuckets, c.LatencySumUs)}
 	}
-	out.Distances = make(map[string]time.Duration, len(r.Distances))
-	for _, d := range r.Distances {
-		out.Distances[d.Region] = time.Duration(d.RoundTripUs) * time.Microsecond
+	out.Distances = make(map[string]time.Duration, len(r.Rtts))
+	for _, d := range r.Rtts {
+		out.Distances[d.Region] = time.Duration(d.RttUs) * time.Microsecond
 	}
 }

@@ -69,18 +69,18 @@ func TestCallersAreTold(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if len(r.Callers) != 1 || len(r.Suggestions) != 1 || len(r.Distances) != 2 {
+		if len(r.Callers) != 1 || len(r.Suggestions) != 1 || len(r.Rtts) != 2 {
 			t.Fatalf("got %v", r)
 		}
 		x := r.Callers[0]
-		if x.Prefix != "orders/" || x.Region != "eu" || len(x.From) != 1 || x.From[0].Region != "us" || x.From[0].Acquires != 100 || x.From[0].Error != 1 ||
+		if x.Prefix != "orders/" || x.Region != "eu" || len(x.From) != 1 || x.From[0].Region != "us" || x.From[0].Acquires != 100 || x.From[0].ErrorBound != 1 ||
 			x.From[0].P50Us < 80_000 || x.From[0].P99Us > 100_000 {
 			t.Errorf("callers: %v", x)
 		}
-		if s := r.Suggestions[0]; s.Prefix != "orders/" || s.FromRegion != "eu" || s.ToRegion != "us" || s.Faster != 99 || s.Slower != 0 || s.NowMs != 84 || s.ThenMs != 4 || s.Text == "" {
+		if s := r.Suggestions[0]; s.Prefix != "orders/" || s.FromRegion != "eu" || s.ToRegion != "us" || s.FasterRate != 99 || s.SlowerRate != 0 || s.CurrentLatencyMs != 84 || s.ProjectedLatencyMs != 4 || s.Text == "" {
 			t.Errorf("suggestion: %v", s)
 		}
-		if w := r.Distances[1]; w.FromRegion != "us" || w.ToRegion != "eu" || w.RoundTripUs != 80_000 {
+		if w := r.Rtts[1]; w.FromRegion != "us" || w.ToRegion != "eu" || w.RttUs != 80_000 {
 			t.Errorf("distance: %v", w)
 		}
 	})
@@ -121,7 +121,7 @@ func TestAutomaticPin(t *testing.T) {
 		}
 		pause("")
 		pass(callers.Held + time.Minute)
-		if p := home(); p.Region != "us" || !p.Automatic || p.By != "" || p.Reason == "" {
+		if p := home(); p.Region != "us" || !p.Automatic || p.Actor != "" || p.Reason == "" {
 			t.Errorf("the pin is %v", p)
 		}
 		if s := c.status(d); !slices.ContainsFunc(s.Events, func(e *placementv1.PlacementEvent) bool { return strings.Contains(e.Text, `pins "orders/" to us`) }) {

@@ -14,7 +14,7 @@
 // That is all that happens in a cluster at rest. Locks never depend on it.
 //
 //	V1. What an office began may end after it. Each effect is idempotent, and the
-//	    map and the groups refuse what has been overtaken.
+//	    map and the groups reject what has been overtaken.
 //	V2. A node leaves the map only when it is decommissioned, the map lists no
 //	    replica on it, and it said that it has none, or is silent.
 package driver

@@ -26,13 +26,13 @@ type Env struct {
 	Map func() (*placementv1.Map, <-chan struct{})
 	// Propose changes the map. INVALID_ARGUMENT: a rule forbids it.
 	Propose func(context.Context, placement.Command) (*placementv1.Map, error)
-	// Load, SetMembers, MoveNames, CountNames and Transfer ask a node, which may be this
+	// Load, SetMembers, DriveMigration, CountNames and Transfer ask a node, which may be this
 	// one.
-	Load       func(ctx context.Context, node uint64) (*nodev1.LoadResponse, error)
-	SetMembers func(ctx context.Context, node uint64, q *nodev1.SetMembersRequest) (*nodev1.SetMembersResponse, error)
-	MoveNames  func(ctx context.Context, node uint64, q *nodev1.MoveNamesRequest) (*nodev1.MoveNamesResponse, error)
-	CountNames func(ctx context.Context, node uint64, q *nodev1.CountNamesRequest) (*nodev1.CountNamesResponse, error)
-	Transfer   func(ctx context.Context, node uint64, shard uint32, to uint64) error
+	Load           func(ctx context.Context, node uint64) (*nodev1.LoadResponse, error)
+	SetMembers     func(ctx context.Context, node uint64, q *nodev1.SetMembersRequest) (*nodev1.SetMembersResponse, error)
+	DriveMigration func(ctx context.Context, node uint64, q *nodev1.DriveMigrationRequest) (*nodev1.DriveMigrationResponse, error)
+	CountNames     func(ctx context.Context, node uint64, q *nodev1.CountNamesRequest) (*nodev1.CountNamesResponse, error)
+	Transfer       func(ctx context.Context, node uint64, shard uint32, to uint64) error
 	// Now is a clock that only rises; nil: the time since New.
 	Now func() time.Duration
 	// Every is the pause between two rounds of reports; unset: a second.

@@ -51,7 +51,7 @@ func newCluster(t *testing.T, nodes, shards int) *cluster {
 	c := &cluster{t: t, machine: machine, moved: make(chan struct{}), term: 1, groups: make(map[uint32]*nodev1.SetMembersResponse),
 		down: make(map[uint64]bool), asked: make(map[string]int), start: time.Now()}
 	for _, s := range m.Shards {
-		g := &nodev1.SetMembersResponse{LeaderNode: placement.PreferredLeader(s), Term: 1, Settled: true}
+		g := &nodev1.SetMembersResponse{LeaderNode: placement.PreferredLeader(s), Term: 1, Converged: true}
 		for _, r := range s.Replicas {
 			g.Members = append(g.Members, &nodev1.MemberStatus{Replica: r.Id, Node: r.Node, Voter: true, Replicating: true, Active: true, Match: 100})
 		}
@@ -73,7 +73,7 @@ func (c *cluster) env() Env {
 			defer c.lock()()
 			return c.machine.Map(), c.moved
 		},
-		Propose: c.propose, Load: c.load, SetMembers: c.setMembers, MoveNames: c.moveNames, CountNames: c.countNames, Transfer: c.transfer,
+		Propose: c.propose, Load: c.load, SetMembers: c.setMembers, DriveMigration: c.moveNames, CountNames: c.countNames, Transfer: c.transfer,
 	}
 }
 
@@ -84,13 +84,13 @@ func (c *cluster) propose(_ context.Context, cmd placement.Command) (*placementv
 	if err != nil {
 		c.t.Error(err)
 	}
-	if res.Refused != nil {
-		return nil, status.Error(codes.InvalidArgument, res.Refused.Error())
+	if res.Rejected != nil {
+		return nil, status.Error(codes.InvalidArgument, res.Rejected.Error())
 	}
 	for _, s := range res.Map.Shards {
 		if c.groups[s.Id] == nil { // its founder begins at once
-			c.groups[s.Id] = &nodev1.SetMembersResponse{LeaderNode: s.Replicas[0].Node, Term: 1, Settled: true,
-				Members: []*nodev1.MemberStatus{{Replica: s.Founder, Node: s.Replicas[0].Node, Voter: true, Replicating: true, Active: true, Match: 100}}}
+			c.groups[s.Id] = &nodev1.SetMembersResponse{LeaderNode: s.Replicas[0].Node, Term: 1, Converged: true,
+				Members: []*nodev1.MemberStatus{{Replica: s.BootstrapReplica, Node: s.Replicas[0].Node, Voter: true, Replicating: true, Active: true, Match: 100}}}
 		}
 	}
 	if res.Changed {
@@ -128,13 +128,13 @@ func (c *cluster) load(ctx context.Context, node uint64) (*nodev1.LoadResponse, 
 		}
 		if g.LeaderNode == node {
 			x := &nodev1.ShardLoadReport{Shard: s.Id, Term: g.Term, Counters: &nodev1.LoadCounters{Acquires: r.ClockUs / 10_000}, WindowMs: 30_000, WindowAcquires: 3000,
-				Busiest: []*nodev1.BusyName{{Name: hotName(s), Count: 300 * uint64(s.Id), Error: 30}}}
+				HotNames: []*nodev1.HotName{{Name: hotName(s), Count: 300 * uint64(s.Id), ErrorBound: 30}}}
 			for _, m := range g.Members {
 				if c.down[m.Node] {
-					x.UnfitNodes = append(x.UnfitNodes, m.Node)
+					x.IneligibleNodes = append(x.IneligibleNodes, m.Node)
 				}
 			}
-			r.Leads = append(r.Leads, x)
+			r.LedShards = append(r.LedShards, x)
 		}
 	}
 	return r, nil
@@ -157,7 +157,7 @@ func (c *cluster) setMembers(ctx context.Context, node uint64, q *nodev1.SetMemb
 				Replicating: !c.down[r.Node], Active: !c.down[r.Node], Match: 100})
 		}
 	}
-	return &nodev1.SetMembersResponse{Members: g.Members, Settled: len(q.Members) > 0, LeaderNode: node, Term: g.Term}, nil
+	return &nodev1.SetMembersResponse{Members: g.Members, Converged: len(q.Members) > 0, LeaderNode: node, Term: g.Term}, nil
 }
 
 func (c *cluster) transfer(ctx context.Context, node uint64, shard uint32, to uint64) error {
@@ -253,7 +253,7 @@ func TestOffices(t *testing.T) {
 		c.mu.Unlock()
 		d.Wake()
 		pass(3 * time.Second)
-		if r := c.status(d); r.LeadingMs != 3000 || len(r.Nodes) != 4 {
+		if r := c.status(d); r.LeaderUptimeMs != 3000 || len(r.Nodes) != 4 {
 			t.Errorf("a new office: %v", r)
 		}
 	})
@@ -278,8 +278,8 @@ func TestSilentNodeHoldsUpNobody(t *testing.T) {
 		pass(20 * time.Second)
 		r := c.status(d)
 		for _, n := range r.Nodes {
-			if silent := n.SilentMs > 3000; silent != (n.Node == 4) {
-				t.Errorf("node %d is silent for %d ms", n.Node, n.SilentMs)
+			if silent := n.HeartbeatAgeMs > 3000; silent != (n.Node == 4) {
+				t.Errorf("node %d is silent for %d ms", n.Node, n.HeartbeatAgeMs)
 			}
 			if n.SafeToStop {
 				t.Errorf("node %d could be stopped, with another one down", n.Node)
@@ -370,17 +370,17 @@ func TestPlans(t *testing.T) {
 				t.Errorf("change %v", ch)
 			}
 		}
-		r, err := d.ApplyPlan(ctx, &placementv1.ApplyPlanRequest{Id: p.Id, By: "bob"})
-		if err != nil || int(r.Begun) != len(p.Changes) || len(r.Refused) > 0 {
+		r, err := d.ApplyPlan(ctx, &placementv1.ApplyPlanRequest{Id: p.Id, Actor: "bob"})
+		if err != nil || int(r.Started) != len(p.Changes) || len(r.Rejected) > 0 {
 			t.Fatalf("%v %v", r, err)
 		}
-		if ops := c.status(d).Operators; len(ops) == 0 || ops[0].Operator.By != "bob" || ops[0].ToNodes[0] != 4 || ops[0].Step == "" {
+		if ops := c.status(d).Operators; len(ops) == 0 || ops[0].Operator.Actor != "bob" || ops[0].ToNodes[0] != 4 || ops[0].Step == "" {
 			t.Errorf("operators %v", ops)
 		}
-		if _, err := d.ApplyPlan(ctx, &placementv1.ApplyPlanRequest{Id: old.Id, By: "bob"}); status.Code(err) != codes.FailedPrecondition {
+		if _, err := d.ApplyPlan(ctx, &placementv1.ApplyPlanRequest{Id: old.Id, Actor: "bob"}); status.Code(err) != codes.FailedPrecondition {
 			t.Errorf("a plan of an old map: %v", err)
 		}
-		if _, err := d.ApplyPlan(ctx, &placementv1.ApplyPlanRequest{Id: p.Id, By: "bob"}); status.Code(err) != codes.NotFound {
+		if _, err := d.ApplyPlan(ctx, &placementv1.ApplyPlanRequest{Id: p.Id, Actor: "bob"}); status.Code(err) != codes.NotFound {
 			t.Errorf("the same plan again: %v", err)
 		}
 		if _, err := d.ApplyPlan(ctx, &placementv1.ApplyPlanRequest{Id: old.Id}); status.Code(err) != codes.InvalidArgument {
@@ -393,7 +393,7 @@ func TestPlans(t *testing.T) {
 	})
 }
 
-// TestByHand: what people ask for is done or refused with a reason, and told.
+// TestByHand: what people ask for is done or rejected with a reason, and told.
 func TestByHand(t *testing.T) {
 	run(t, 4, 3, func(c *cluster, d *Driver) {
 		ctx := t.Context()
@@ -407,7 +407,7 @@ func TestByHand(t *testing.T) {
 				to = n
 			}
 		}
-		move := &placementv1.MoveReplicaRequest{Shard: 1, FromNode: from, ToNode: to, By: "alice", Reason: "a test"}
+		move := &placementv1.MoveReplicaRequest{Shard: 1, FromNode: from, ToNode: to, Actor: "alice", Reason: "a test"}
 		r, err := d.MoveReplica(ctx, move)
 		if err != nil || r.Operator == 0 {
 			t.Fatal(r, err)
@@ -430,9 +430,9 @@ func TestByHand(t *testing.T) {
 		}
 		for field, change := range map[string]func(*placementv1.MoveReplicaRequest){
 			"shard": func(q *placementv1.MoveReplicaRequest) { q.Shard = 99 }, "from_node": func(q *placementv1.MoveReplicaRequest) { q.FromNode = to },
-			"node": func(q *placementv1.MoveReplicaRequest) { q.ToNode = from }, "by": func(q *placementv1.MoveReplicaRequest) { q.By = "" },
+			"node": func(q *placementv1.MoveReplicaRequest) { q.ToNode = from }, "by": func(q *placementv1.MoveReplicaRequest) { q.Actor = "" },
 		} {
-			q := &placementv1.MoveReplicaRequest{Shard: 1, FromNode: from, ToNode: to, By: "alice"}
+			q := &placementv1.MoveReplicaRequest{Shard: 1, FromNode: from, ToNode: to, Actor: "alice"}
 			change(q)
 			if _, err := d.MoveReplica(ctx, q); status.Code(err) != codes.InvalidArgument || !strings.HasPrefix(status.Convert(err).Message(), field) {
 				t.Errorf("a wrong %s: %v", field, err)
@@ -448,10 +448,10 @@ func TestLoads(t *testing.T) {
 		if err != nil || len(r.Nodes) != 3 || len(r.Shards) != 4 || len(r.Names) != 2 {
 			t.Fatal(r, err)
 		}
-		if n := r.Names[0]; n.Name != hotName(c.placed().Shards[3]) || n.Shard != 3 || n.Rate != 30 || n.Error != 1 || n.Share != 0.3 {
+		if n := r.Names[0]; n.Name != hotName(c.placed().Shards[3]) || n.Shard != 3 || n.Rate != 30 || n.ErrorBound != 1 || n.Share != 0.3 {
 			t.Errorf("the busiest name: %v", n)
 		}
-		if a := r.Shards[1].Now.Acquires; a < 99 || a > 101 {
+		if a := r.Shards[1].Recent.Acquires; a < 99 || a > 101 {
 			t.Errorf("shard 1 has %v acquires/s, not 100", a)
 		}
 	})
@@ -484,7 +484,7 @@ func TestDownNodeHasNoLoad(t *testing.T) {
 			t.Fatalf("want the names of the two shards with a live leader, got %v, %v", r.GetNames(), err)
 		}
 		for _, s := range r.Shards {
-			if s.LeaderNode == 3 || (s.LeaderNode == 0 && s.Now.Acquires > 0) {
+			if s.LeaderNode == 3 || (s.LeaderNode == 0 && s.Recent.Acquires > 0) {
 				t.Errorf("stale load: %v", s)
 			}
 		}

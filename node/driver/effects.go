@@ -38,10 +38,10 @@ func (o *office) carryOut(e executor.Effect) executor.Answer {
 		if r, err = o.d.env.SetMembers(ctx, e.SetMembers.Node, q); err == nil {
 			a.Group = groupOf(r)
 		}
-	case e.MoveNames != nil:
-		var r *nodev1.MoveNamesResponse
-		if r, err = o.d.env.MoveNames(ctx, e.MoveNames.Node, &nodev1.MoveNamesRequest{ClusterId: o.clusterID(), Handoff: e.MoveNames.Handoff}); err == nil {
-			a.Moved = &executor.Moved{Leader: r.LeaderNode, Names: r.Moved, Over: r.Over, Moved: r.NamesMoved, Found: r.Names, Waits: r.Waits}
+	case e.DriveMigration != nil:
+		var r *nodev1.DriveMigrationResponse
+		if r, err = o.d.env.DriveMigration(ctx, e.DriveMigration.Node, &nodev1.DriveMigrationRequest{ClusterId: o.clusterID(), Migration: e.DriveMigration.Migration}); err == nil {
+			a.Moved = &executor.Moved{Leader: r.LeaderNode, Names: r.Moved, Over: r.Completed, Moved: r.NamesMoved, Found: r.Names, Waits: r.BlockedOn}
 		}
 	}
 	if err != nil {
@@ -50,7 +50,7 @@ func (o *office) carryOut(e executor.Effect) executor.Answer {
 	return a
 }
 
-// leaderNamed is the node that a refusal names as the shard's leader; 0: none.
+// leaderNamed is the node that a rejection names as the shard's leader; 0: none.
 func leaderNamed(err error) uint64 {
 	for _, d := range status.Convert(err).Details() {
 		if hint, ok := d.(*nodev1.LeaderHint); ok {
@@ -66,7 +66,7 @@ func (o *office) clusterID() string {
 }
 
 func groupOf(r *nodev1.SetMembersResponse) *executor.Group {
-	g := &executor.Group{Leader: r.LeaderNode, Joint: r.Joint, Settled: r.Settled, Refused: r.Refused, Configuration: r.Configuration}
+	g := &executor.Group{Leader: r.LeaderNode, Joint: r.Joint, Settled: r.Converged, Rejected: r.RejectReason, Configuration: r.Configuration}
 	for _, m := range r.Members {
 		g.Members = append(g.Members, executor.Member{Replica: m.Replica, Node: m.Node, Voter: m.Voter,
 			Replicating: m.Replicating, Active: m.Active, Match: m.Match, Lag: m.LagEntries})
@@ -80,13 +80,13 @@ func countersOf(c *nodev1.LoadCounters) load.Counters {
 
 func reportOf(r *nodev1.LoadResponse) load.Report {
 	out := load.Report{Node: r.Node, Process: r.Process, Clock: time.Duration(r.ClockUs) * time.Microsecond,
-		MapGeneration: r.MapGeneration, NotReady: r.NotReady, Total: countersOf(r.Total), Leads: make([]load.ShardReport, len(r.Leads))}
-	for i, s := range r.Leads {
+		MapGeneration: r.MapGeneration, NotReady: r.NotReady, Total: countersOf(r.Total), Leads: make([]load.ShardReport, len(r.LedShards))}
+	for i, s := range r.LedShards {
 		out.Leads[i] = load.ShardReport{Shard: s.Shard, Term: s.Term, Counters: countersOf(s.Counters), Histogram: s.Histogram,
-			Unfit: s.UnfitNodes, Unsettled: s.Unsettled, OverBelow: s.OverBelow, Holds: s.Holds,
+			Unfit: s.IneligibleNodes, Unsettled: s.ConfChangePending, OverBelow: s.CompletedBelow, Holds: s.Holds,
 			Busy: load.Busy{Window: time.Duration(s.WindowMs) * time.Millisecond, Counted: s.WindowAcquires}}
-		for _, b := range s.Busiest {
-			out.Leads[i].Busiest = append(out.Leads[i].Busiest, sketch.Item{Name: b.Name, Count: b.Count, Error: b.Error})
+		for _, b := range s.HotNames {
+			out.Leads[i].Busiest = append(out.Leads[i].Busiest, sketch.Item{Name: b.Name, Count: b.Count, Error: b.ErrorBound})
 		}
 	}
 	out.Overloaded = r.Overloaded
@@ -102,14 +102,14 @@ func loadCounters(c load.Counters) *nodev1.LoadCounters {
 // disk.
 func Encode(r load.Report, replicas int) *nodev1.LoadResponse {
 	out := &nodev1.LoadResponse{Node: r.Node, Process: r.Process, ClockUs: uint64(r.Clock / time.Microsecond), MapGeneration: r.MapGeneration,
-		NotReady: r.NotReady, Replicas: uint32(replicas), Total: loadCounters(r.Total), Leads: make([]*nodev1.ShardLoadReport, len(r.Leads))}
+		NotReady: r.NotReady, Replicas: uint32(replicas), Total: loadCounters(r.Total), LedShards: make([]*nodev1.ShardLoadReport, len(r.Leads))}
 	out.Overloaded = r.Overloaded
 	for i, s := range r.Leads {
-		out.Leads[i] = &nodev1.ShardLoadReport{Shard: s.Shard, Term: s.Term, Counters: loadCounters(s.Counters), Histogram: s.Histogram,
-			WindowMs: uint64(s.Window / time.Millisecond), WindowAcquires: s.Counted, UnfitNodes: s.Unfit, Unsettled: s.Unsettled, OverBelow: s.OverBelow,
+		out.LedShards[i] = &nodev1.ShardLoadReport{Shard: s.Shard, Term: s.Term, Counters: loadCounters(s.Counters), Histogram: s.Histogram,
+			WindowMs: uint64(s.Window / time.Millisecond), WindowAcquires: s.Counted, IneligibleNodes: s.Unfit, ConfChangePending: s.Unsettled, CompletedBelow: s.OverBelow,
 			Holds: s.Holds}
 		for _, b := range s.Busiest {
-			out.Leads[i].Busiest = append(out.Leads[i].Busiest, &nodev1.BusyName{Name: b.Name, Count: b.Count, Error: b.Error})
+			out.LedShards[i].HotNames = append(out.LedShards[i].HotNames, &nodev1.HotName{Name: b.Name, Count: b.Count, ErrorBound: b.Error})
 		}
 	}
 	encodeCallers(out, &r)

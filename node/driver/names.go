@@ -14,19 +14,19 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// MoveNames answers the call of that name.
-func (d *Driver) MoveNames(ctx context.Context, q *placementv1.MoveNamesRequest) (*placementv1.MoveNamesResponse, error) {
-	if err := author(q.By, q.Reason, true); err != nil {
+// StartMigration answers the call of that name.
+func (d *Driver) StartMigration(ctx context.Context, q *placementv1.StartMigrationRequest) (*placementv1.StartMigrationResponse, error) {
+	if err := author(q.Actor, q.Reason, true); err != nil {
 		return nil, err
 	}
-	var c placement.BeginHandoff
+	var c placement.BeginMigration
 	err := d.inOffice(func(o *office) (err error) {
-		switch what := q.What.(type) {
-		case *placementv1.MoveNamesRequest_Split:
+		switch what := q.Kind.(type) {
+		case *placementv1.StartMigrationRequest_Split:
 			c, err = o.split(what.Split)
-		case *placementv1.MoveNamesRequest_Merge:
+		case *placementv1.StartMigrationRequest_Merge:
 			c, err = o.merge(what.Merge)
-		case *placementv1.MoveNamesRequest_Isolate:
+		case *placementv1.StartMigrationRequest_Isolate:
 			c, err = o.isolate(what.Isolate.GetName())
 		default:
 			err = invalid("what", "must be split, merge or isolate")
@@ -36,21 +36,21 @@ func (d *Driver) MoveNames(ctx context.Context, q *placementv1.MoveNamesRequest)
 	if err != nil {
 		return nil, err
 	}
-	c.By, c.Reason, c.StartedUnixMS = q.By, q.Reason, unixMS()
+	c.By, c.Reason, c.StartedUnixMS = q.Actor, q.Reason, unixMS()
 	m, err := d.env.Propose(ctx, c)
 	if err != nil {
 		return nil, err
 	}
-	h := placement.HandoffOf(m, c.From)
+	h := placement.MigrationOf(m, c.From)
 	if h == nil { // a later change of the map was seen at once
-		return nil, status.Errorf(codes.Aborted, "shard %d: the handoff was begun and is over already; mortise shard balance history tells how", c.From)
+		return nil, status.Errorf(codes.Aborted, "shard %d: the migration was begun and is over already; mortise shard balance history tells how", c.From)
 	}
 	text := fmt.Sprintf("moves names to shard %d", h.ToShard)
 	if name := q.GetIsolate().GetName(); name != "" {
 		text = fmt.Sprintf("moves the name %s to shard %d, for itself", name, h.ToShard)
 	}
-	d.told(&c.From, h.Id, q.By, text, q.Reason)
-	return &placementv1.MoveNamesResponse{Handoff: h}, nil
+	d.told(&c.From, h.Id, q.Actor, text, q.Reason)
+	return &placementv1.StartMigrationResponse{Migration: h}, nil
 }
 
 func invalid(field, format string, args ...any) error {
@@ -71,7 +71,7 @@ func (o *office) owner(field string, id uint32) (*placementv1.Shard, error) {
 	return s, nil
 }
 
-func (o *office) split(q *placementv1.SplitShard) (c placement.BeginHandoff, err error) {
+func (o *office) split(q *placementv1.SplitShard) (c placement.BeginMigration, err error) {
 	s, err := o.owner("shard", q.GetShard())
 	if err != nil {
 		return c, err
@@ -86,10 +86,10 @@ func (o *office) split(q *placementv1.SplitShard) (c placement.BeginHandoff, err
 			return c, invalid("at_hash", "must divide the hashes of shard %d; %016x does not", s.Id, *q.AtHash)
 		}
 	}
-	return placement.BeginHandoff{Kind: placementv1.HandoffKind_HANDOFF_KIND_SPLIT, From: s.Id, Names: names, Founder: o.founder(s)}, nil
+	return placement.BeginMigration{Kind: placementv1.MigrationKind_MIGRATION_KIND_SPLIT, From: s.Id, Names: names, Founder: o.founder(s)}, nil
 }
 
-func (o *office) merge(q *placementv1.MergeShards) (c placement.BeginHandoff, err error) {
+func (o *office) merge(q *placementv1.MergeShards) (c placement.BeginMigration, err error) {
 	from, err := o.owner("from_shard", q.GetFromShard())
 	if err != nil {
 		return c, err
@@ -97,10 +97,10 @@ func (o *office) merge(q *placementv1.MergeShards) (c placement.BeginHandoff, er
 	if q.GetToShard() == 0 {
 		return c, invalid("to_shard", "must be a lock shard, from 1")
 	}
-	return placement.BeginHandoff{Kind: placementv1.HandoffKind_HANDOFF_KIND_MERGE, From: from.Id, To: q.GetToShard(), Names: placement.Selectors(from)}, nil
+	return placement.BeginMigration{Kind: placementv1.MigrationKind_MIGRATION_KIND_MERGE, From: from.Id, To: q.GetToShard(), Names: placement.Selectors(from)}, nil
 }
 
-func (o *office) isolate(name string) (c placement.BeginHandoff, err error) {
+func (o *office) isolate(name string) (c placement.BeginMigration, err error) {
 	if err := shard.ValidateName(name); err != nil {
 		return c, status.Error(codes.InvalidArgument, err.Error())
 	}
@@ -118,13 +118,13 @@ func (o *office) isolate(name string) (c placement.BeginHandoff, err error) {
 	if len(owned) == 1 && owned[0].HashFirst == owned[0].HashLast {
 		return c, invalid("name", "must share its shard with others; %q has shard %d to itself", name, s.Id)
 	}
-	return placement.BeginHandoff{Kind: placementv1.HandoffKind_HANDOFF_KIND_ISOLATE, From: s.Id, Names: []shard.Selector{alone}, Founder: o.founder(s)}, nil
+	return placement.BeginMigration{Kind: placementv1.MigrationKind_MIGRATION_KIND_ISOLATE, From: s.Id, Names: []shard.Selector{alone}, Founder: o.founder(s)}, nil
 }
 
 // founder is the node that begins a shard which is made for names of this one: its
 // leader's, so that they go nowhere but through memory, or else one that has a
 // replica of it. The leader of late may be dead by now, and with it a shard that has
-// nobody else yet. The map refuses a node that is about to leave.
+// nobody else yet. The map rejects a node that is about to leave.
 func (o *office) founder(s *placementv1.Shard) (best uint64) {
 	lead, now, top := o.loads.Shard(s.Id).Leader, o.d.env.Now(), 0
 	for _, r := range s.Replicas {

@@ -16,59 +16,59 @@ import (
 
 // moveNames moves all that is asked for at the third call, and nothing once it was
 // called off.
-func (c *cluster) moveNames(ctx context.Context, node uint64, q *nodev1.MoveNamesRequest) (*nodev1.MoveNamesResponse, error) {
+func (c *cluster) moveNames(ctx context.Context, node uint64, q *nodev1.DriveMigrationRequest) (*nodev1.DriveMigrationResponse, error) {
 	if err := c.answers(ctx, "names", node); err != nil {
 		return nil, err
 	}
 	defer c.lock()()
-	r := &nodev1.MoveNamesResponse{LeaderNode: node, Term: 1, Names: 40}
+	r := &nodev1.DriveMigrationResponse{LeaderNode: node, Term: 1, Names: 40}
 	switch {
-	case q.Handoff.Cancel != "":
-		r.Over = true
+	case q.Migration.CancelReason != "":
+		r.Completed = true
 	case c.asked["names"]%3 == 0:
-		r.Over, r.Moved, r.NamesMoved = true, q.Handoff.Names, 40
+		r.Completed, r.Moved, r.NamesMoved = true, q.Migration.Names, 40
 	}
 	return r, nil
 }
 
 // TestNamesByHand: people split shards, merge them and isolate names; what they see of
-// it agrees with the map, and what can't be is refused with the field at fault.
+// it agrees with the map, and what can't be is rejected with the field at fault.
 func TestNamesByHand(t *testing.T) {
 	run(t, 3, 3, func(c *cluster, d *Driver) {
 		ctx := t.Context()
 		pass(time.Second)
 		owns := func(id uint32) []shard.Selector { return placement.Selectors(placement.ShardByID(c.placed(), id)) }
-		ask := func(q *placementv1.MoveNamesRequest) *placementv1.Handoff {
+		ask := func(q *placementv1.StartMigrationRequest) *placementv1.Migration {
 			t.Helper()
-			q.By = "alice"
-			r, err := d.MoveNames(ctx, q)
+			q.Actor = "alice"
+			r, err := d.StartMigration(ctx, q)
 			if err != nil {
 				t.Fatal(err)
 			}
-			if st := c.status(d).Handoffs; len(st) != 1 || st[0].Handoff.Id != r.Handoff.Id || st[0].Step == "" {
-				t.Errorf("the status shows %v instead of %v", st, r.Handoff)
+			if st := c.status(d).Migrations; len(st) != 1 || st[0].Migration.Id != r.Migration.Id || st[0].Step == "" {
+				t.Errorf("the status shows %v instead of %v", st, r.Migration)
 			}
-			return r.Handoff
+			return r.Migration
 		}
 		before := owns(1)
-		split := &placementv1.MoveNamesRequest{Reason: "sale", What: &placementv1.MoveNamesRequest_Split{Split: &placementv1.SplitShard{Shard: 1}}}
+		split := &placementv1.StartMigrationRequest{Reason: "sale", Kind: &placementv1.StartMigrationRequest_Split{Split: &placementv1.SplitShard{Shard: 1}}}
 		h := ask(split)
-		if _, err := d.MoveNames(ctx, split); status.Code(err) != codes.InvalidArgument || !strings.Contains(err.Error(), "no other handoff") {
+		if _, err := d.StartMigration(ctx, split); status.Code(err) != codes.InvalidArgument || !strings.Contains(err.Error(), "no other migration") {
 			t.Errorf("a second split at once: %v", err)
 		}
 		pass(time.Minute)
 		if got := placement.ShardByID(c.placed(), h.ToShard); len(got.Replicas) != 3 || !shard.Covers(owns(h.ToShard), placement.DecodeSelectors(h.Names)[0]) || shard.Covers(owns(1), before[0]) {
 			t.Fatalf("after a minute the new shard is %v; %v", got, c.status(d))
 		}
-		if ask(&placementv1.MoveNamesRequest{What: &placementv1.MoveNamesRequest_Merge{Merge: &placementv1.MergeShards{FromShard: h.ToShard, ToShard: 1}}}); len(owns(1)) == 0 {
+		if ask(&placementv1.StartMigrationRequest{Kind: &placementv1.StartMigrationRequest_Merge{Merge: &placementv1.MergeShards{FromShard: h.ToShard, ToShard: 1}}}); len(owns(1)) == 0 {
 			t.Fatal("the destination lost its names")
 		}
 		pass(10 * time.Second)
 		if len(owns(h.ToShard)) != 0 || !shard.Covers(owns(1), before[0]) {
 			t.Fatalf("after the merge shard %d has %v", h.ToShard, owns(h.ToShard))
 		}
-		isolate := func(name string) *placementv1.MoveNamesRequest {
-			return &placementv1.MoveNamesRequest{What: &placementv1.MoveNamesRequest_Isolate{Isolate: &placementv1.IsolateName{Name: name}}}
+		isolate := func(name string) *placementv1.StartMigrationRequest {
+			return &placementv1.StartMigrationRequest{Kind: &placementv1.StartMigrationRequest_Isolate{Isolate: &placementv1.IsolateName{Name: name}}}
 		}
 		if again := ask(isolate("jobs")); again.ToShard != h.ToShard {
 			t.Errorf("shard %d was to spare, but %d was taken", h.ToShard, again.ToShard)
@@ -82,29 +82,29 @@ func TestNamesByHand(t *testing.T) {
 			t.Fatal(err)
 		}
 		pass(10 * time.Second)
-		if st := c.status(d); len(st.Handoffs) > 0 || placement.ShardByID(c.placed(), h.ToShard) != nil && len(owns(h.ToShard)) > 0 {
-			t.Errorf("the handoff that was called off: %v", st)
+		if st := c.status(d); len(st.Migrations) > 0 || placement.ShardByID(c.placed(), h.ToShard) != nil && len(owns(h.ToShard)) > 0 {
+			t.Errorf("the migration that was called off: %v", st)
 		}
 
-		at := func(id uint32, hash uint64) *placementv1.MoveNamesRequest {
-			return &placementv1.MoveNamesRequest{What: &placementv1.MoveNamesRequest_Split{Split: &placementv1.SplitShard{Shard: id, AtHash: &hash}}}
+		at := func(id uint32, hash uint64) *placementv1.StartMigrationRequest {
+			return &placementv1.StartMigrationRequest{Kind: &placementv1.StartMigrationRequest_Split{Split: &placementv1.SplitShard{Shard: id, AtHash: &hash}}}
 		}
-		merge := func(from, to uint32) *placementv1.MoveNamesRequest {
-			return &placementv1.MoveNamesRequest{What: &placementv1.MoveNamesRequest_Merge{Merge: &placementv1.MergeShards{FromShard: from, ToShard: to}}}
+		merge := func(from, to uint32) *placementv1.StartMigrationRequest {
+			return &placementv1.StartMigrationRequest{Kind: &placementv1.StartMigrationRequest_Merge{Merge: &placementv1.MergeShards{FromShard: from, ToShard: to}}}
 		}
 		for _, bad := range []struct {
 			field string
-			q     *placementv1.MoveNamesRequest
+			q     *placementv1.StartMigrationRequest
 		}{
-			{"what", new(placementv1.MoveNamesRequest)}, {"shard", at(0, 1)}, {"shard", at(99, 1)}, {"at_hash", at(1, 0)}, {"at_hash", at(1, 1<<64-1)},
+			{"what", new(placementv1.StartMigrationRequest)}, {"shard", at(0, 1)}, {"shard", at(99, 1)}, {"at_hash", at(1, 0)}, {"at_hash", at(1, 1<<64-1)},
 			{"from_shard", merge(0, 1)}, {"to_shard", merge(1, 0)}, {"to", merge(1, 1)}, {"to", merge(1, 99)}, {"name", isolate("")}, {"name", isolate("jobs")},
 		} {
-			bad.q.By = "alice"
-			if _, err := d.MoveNames(ctx, bad.q); status.Code(err) != codes.InvalidArgument || !strings.HasPrefix(status.Convert(err).Message(), bad.field) {
+			bad.q.Actor = "alice"
+			if _, err := d.StartMigration(ctx, bad.q); status.Code(err) != codes.InvalidArgument || !strings.HasPrefix(status.Convert(err).Message(), bad.field) {
 				t.Errorf("%v: %v, want a complaint about %s", bad.q, err, bad.field)
 			}
 		}
-		if _, err := d.MoveNames(ctx, isolate("x")); status.Code(err) != codes.InvalidArgument {
+		if _, err := d.StartMigration(ctx, isolate("x")); status.Code(err) != codes.InvalidArgument {
 			t.Errorf("nobody asks: %v", err)
 		}
 	})

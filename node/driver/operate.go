@@ -41,7 +41,7 @@ func (d *Driver) told(shard *uint32, operator uint64, by, text, reason string) {
 
 // SetNodeState answers the call of that name.
 func (d *Driver) SetNodeState(ctx context.Context, q *placementv1.SetNodeStateRequest) (*placementv1.SetNodeStateResponse, error) {
-	if err := author(q.By, q.Reason, false); err != nil {
+	if err := author(q.Actor, q.Reason, false); err != nil {
 		return nil, err
 	}
 	m, err := d.env.Propose(ctx, placement.SetNodeState{Node: q.Node, State: q.State})
@@ -49,7 +49,7 @@ func (d *Driver) SetNodeState(ctx context.Context, q *placementv1.SetNodeStateRe
 		return nil, err
 	}
 	state := strings.ToLower(strings.TrimPrefix(q.State.String(), "NODE_STATE_"))
-	d.told(nil, 0, q.By, fmt.Sprintf("set node %s to %s", placement.NodeByID(m, q.Node).GetName(), state), q.Reason)
+	d.told(nil, 0, q.Actor, fmt.Sprintf("set node %s to %s", placement.NodeByID(m, q.Node).GetName(), state), q.Reason)
 	return &placementv1.SetNodeStateResponse{MapGeneration: m.Generation}, nil
 }
 
@@ -62,7 +62,7 @@ func (d *Driver) UpdateBalance(ctx context.Context, q *placementv1.UpdateBalance
 		return new(uint64(*v))
 	}
 	m, err := d.env.Propose(ctx, placement.UpdateBalance{PausedBy: q.PausedBy, PauseReason: q.PauseReason, ReplaceAfterMS: q.ReplaceAfterMs,
-		IncomingPerNode: wide(q.IncomingPerNode), OperatorsInAll: wide(q.OperatorsInAll), Replicas: wide(q.Replicas)})
+		IncomingPerNode: wide(q.MaxIncomingPerNode), OperatorsInAll: wide(q.MaxOperators), Replicas: wide(q.Replicas)})
 	if err != nil {
 		return nil, err
 	}
@@ -78,7 +78,7 @@ func (d *Driver) UpdateBalance(ctx context.Context, q *placementv1.UpdateBalance
 
 // MoveReplica answers the call of that name.
 func (d *Driver) MoveReplica(ctx context.Context, q *placementv1.MoveReplicaRequest) (*placementv1.MoveReplicaResponse, error) {
-	if err := author(q.By, q.Reason, true); err != nil {
+	if err := author(q.Actor, q.Reason, true); err != nil {
 		return nil, err
 	}
 	m, _ := d.env.Map()
@@ -91,12 +91,12 @@ func (d *Driver) MoveReplica(ctx context.Context, q *placementv1.MoveReplicaRequ
 		return nil, status.Errorf(codes.InvalidArgument, "from_node: node %d has no replica of shard %d", q.FromNode, q.Shard)
 	}
 	m, err := d.env.Propose(ctx, placement.BeginMove{Shard: q.Shard, Leave: []uint64{s.Replicas[i].Id}, Join: []uint64{q.ToNode},
-		Reason: q.Reason, By: q.By, StartedUnixMS: unixMS()})
+		Reason: q.Reason, By: q.Actor, StartedUnixMS: unixMS()})
 	if err != nil {
 		return nil, err
 	}
 	op := placement.OperatorOf(m, q.Shard)
-	d.told(&q.Shard, op.GetId(), q.By, fmt.Sprintf("moves a replica from node %d to node %d", q.FromNode, q.ToNode), q.Reason)
+	d.told(&q.Shard, op.GetId(), q.Actor, fmt.Sprintf("moves a replica from node %d to node %d", q.FromNode, q.ToNode), q.Reason)
 	return &placementv1.MoveReplicaResponse{Operator: op.GetId()}, nil
 }
 

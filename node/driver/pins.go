@@ -27,11 +27,11 @@ const (
 
 // SetPin answers the call of that name.
 func (d *Driver) SetPin(ctx context.Context, q *placementv1.SetPinRequest) (*placementv1.SetPinResponse, error) {
-	c := placement.SetPin{Prefix: q.Prefix, Region: q.Region, Automatic: q.Automatic, By: q.By, Reason: q.Reason}
+	c := placement.SetPin{Prefix: q.Prefix, Region: q.Region, Automatic: q.Automatic, By: q.Actor, Reason: q.Reason}
 	if q.Fallbacks != nil {
 		c.Fallbacks = append([]string{}, q.Fallbacks.Regions...) // not nil, which would keep the old ones
 	}
-	generation, moves, err := d.changePin(ctx, c, q.Prefix, q.By, q.Reason, q.DryRun, fmt.Sprintf("pins %s to %s", wordsOf(q.Prefix), q.Region))
+	generation, moves, err := d.changePin(ctx, c, q.Prefix, q.Actor, q.Reason, q.DryRun, fmt.Sprintf("pins %s to %s", wordsOf(q.Prefix), q.Region))
 	if err != nil {
 		return nil, err
 	}
@@ -40,7 +40,7 @@ func (d *Driver) SetPin(ctx context.Context, q *placementv1.SetPinRequest) (*pla
 
 // RemovePin answers the call of that name.
 func (d *Driver) RemovePin(ctx context.Context, q *placementv1.RemovePinRequest) (*placementv1.RemovePinResponse, error) {
-	generation, moves, err := d.changePin(ctx, placement.RemovePin{Prefix: q.Prefix}, q.Prefix, q.By, q.Reason, q.DryRun, "removes the pin of "+wordsOf(q.Prefix))
+	generation, moves, err := d.changePin(ctx, placement.RemovePin{Prefix: q.Prefix}, q.Prefix, q.Actor, q.Reason, q.DryRun, "removes the pin of "+wordsOf(q.Prefix))
 	if err != nil {
 		return nil, err
 	}
@@ -128,7 +128,7 @@ func (d *Driver) count(ctx context.Context, m *placementv1.Map, strays []placeme
 	return out
 }
 
-// countAt asks the likely leader of a shard, then whom refusals name, then the others.
+// countAt asks the likely leader of a shard, then whom rejections name, then the others.
 func (d *Driver) countAt(ctx context.Context, m *placementv1.Map, likely uint64, x placement.Stray) (r *nodev1.CountNamesResponse, err error) {
 	q := &nodev1.CountNamesRequest{ClusterId: m.ClusterId, Shard: x.Shard, Names: placement.EncodeSelectors(x.Names)}
 	var asked []uint64
@@ -158,7 +158,7 @@ func (d *Driver) ListPins(context.Context, *placementv1.ListPinsRequest) (r *pla
 			elsewhere[x.Pin.Prefix] = append(elsewhere[x.Pin.Prefix], x.Shard)
 		}
 		for _, p := range o.m.Pins {
-			r.Pins = append(r.Pins, &placementv1.PinStatus{Pin: p, Elsewhere: elsewhere[p.Prefix]})
+			r.Pins = append(r.Pins, &placementv1.PinStatus{Pin: p, MisplacedShards: elsewhere[p.Prefix]})
 		}
 		o.tellCallers(r)
 		return nil

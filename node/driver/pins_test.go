@@ -38,7 +38,7 @@ func TestPinsByHand(t *testing.T) {
 			}
 		}
 		pass(2 * time.Second)
-		q := &placementv1.SetPinRequest{Prefix: "pay/", Region: "us", By: "ann", DryRun: true}
+		q := &placementv1.SetPinRequest{Prefix: "pay/", Region: "us", Actor: "ann", DryRun: true}
 		before := c.placed()
 		r, err := d.SetPin(ctx, q)
 		if err != nil || c.placed() != before || r.MapGeneration != before.Generation {
@@ -68,7 +68,7 @@ func TestPinsByHand(t *testing.T) {
 				t.Fatal(err)
 			}
 			for _, p := range l.Pins {
-				shards = append(shards, p.Elsewhere...)
+				shards = append(shards, p.MisplacedShards...)
 			}
 			return shards
 		}
@@ -84,7 +84,7 @@ func TestPinsByHand(t *testing.T) {
 		}) {
 			t.Errorf("nobody hears of it: %v", c.status(d).Events)
 		}
-		back, err := d.RemovePin(ctx, &placementv1.RemovePinRequest{Prefix: "pay/", By: "ann"})
+		back, err := d.RemovePin(ctx, &placementv1.RemovePinRequest{Prefix: "pay/", Actor: "ann"})
 		if err != nil || back.Moves.Names != 10 || len(back.Moves.FromShards) != 1 {
 			t.Fatalf("removed: %v %v", back, err)
 		}
@@ -92,7 +92,7 @@ func TestPinsByHand(t *testing.T) {
 		if got := elsewhere(); len(got) != 0 {
 			t.Errorf("after it was removed %v are elsewhere", got)
 		}
-		for field, q := range map[string]*placementv1.SetPinRequest{"by": {Region: "us"}, "region": {Region: "mars", By: "ann"}, "fallbacks": {Region: "us", By: "ann", Fallbacks: &placementv1.Fallbacks{Regions: []string{"us"}}}} {
+		for field, q := range map[string]*placementv1.SetPinRequest{"by": {Region: "us"}, "region": {Region: "mars", Actor: "ann"}, "fallbacks": {Region: "us", Actor: "ann", Fallbacks: &placementv1.Fallbacks{Regions: []string{"us"}}}} {
 			if _, err := d.SetPin(ctx, q); status.Code(err) != codes.InvalidArgument || !strings.HasPrefix(status.Convert(err).Message(), field) {
 				t.Errorf("%v: %v, want a complaint about %s", q, err, field)
 			}
@@ -112,33 +112,33 @@ func TestPromotePin(t *testing.T) {
 		}
 		pass(2 * time.Second)
 		for _, prefix := range []string{"pay/", "x/"} { // so that both have shards
-			if _, err := d.SetPin(ctx, &placementv1.SetPinRequest{Prefix: prefix, Region: map[string]string{"pay/": "u", "x/": "a"}[prefix], By: "ann",
+			if _, err := d.SetPin(ctx, &placementv1.SetPinRequest{Prefix: prefix, Region: map[string]string{"pay/": "u", "x/": "a"}[prefix], Actor: "ann",
 				Fallbacks: &placementv1.Fallbacks{Regions: []string{"eu"}}}); err != nil {
 				t.Fatal(err)
 			}
 		}
 		pass(time.Minute)
-		if _, err := d.SetPin(ctx, &placementv1.SetPinRequest{Prefix: "x/", Region: "a", By: "ann", Fallbacks: &placementv1.Fallbacks{}}); err != nil || len(placement.PinOf(c.placed(), "x/").Fallbacks) > 0 {
+		if _, err := d.SetPin(ctx, &placementv1.SetPinRequest{Prefix: "x/", Region: "a", Actor: "ann", Fallbacks: &placementv1.Fallbacks{}}); err != nil || len(placement.PinOf(c.placed(), "x/").Fallbacks) > 0 {
 			t.Errorf("fallbacks can't be cleared: %v, %v", placement.PinOf(c.placed(), "x/"), err)
 		}
 		promote := func(prefix, region string) (*placementv1.PromotePinResponse, error) {
-			return d.PromotePin(ctx, &placementv1.PromotePinRequest{Prefix: prefix, Region: region, By: "ann", Reason: "flood"})
+			return d.PromotePin(ctx, &placementv1.PromotePinRequest{Prefix: prefix, Region: region, Actor: "ann", Reason: "flood"})
 		}
-		refused := func(code codes.Code, prefix, region, want string) {
+		rejected := func(code codes.Code, prefix, region, want string) {
 			t.Helper()
 			if _, err := promote(prefix, region); status.Code(err) != code || !strings.Contains(err.Error(), want) {
 				t.Errorf("%q to %q: %v, want %q", prefix, region, err, want)
 			}
 		}
-		refused(codes.FailedPrecondition, "pay/", "", "set the pin instead")
-		refused(codes.InvalidArgument, "nope", "", "prefix")
-		refused(codes.InvalidArgument, "", "", "region: must be given")
+		rejected(codes.FailedPrecondition, "pay/", "", "set the pin instead")
+		rejected(codes.InvalidArgument, "nope", "", "prefix")
+		rejected(codes.InvalidArgument, "", "", "region: must be given")
 		c.mu.Lock()
 		c.down[4] = true // u1
 		c.mu.Unlock()
 		pass(7 * time.Second)
-		refused(codes.FailedPrecondition, "pay/", "", "set the pin instead")
-		refused(codes.FailedPrecondition, "x/", "u", "no node of")
+		rejected(codes.FailedPrecondition, "pay/", "", "set the pin instead")
+		rejected(codes.FailedPrecondition, "x/", "u", "no node of")
 		pass(6 * time.Second)
 		r, err := promote("pay/", "")
 		if err != nil || r.Region != "eu" || len(r.FromShards) != 1 {

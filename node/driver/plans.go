@@ -60,8 +60,8 @@ func (d *Driver) PlanBalance(context.Context, *placementv1.PlanBalanceRequest) (
 			c.FromNodes, c.ToNodes = o.nodesOf(mv.Shard, mv.Leave), mv.Join
 			r.Changes = append(r.Changes, c)
 		}
-		for _, h := range p.Handoffs {
-			c := plannedOf(placementv1.PlannedKind_PLANNED_KIND_NAMES, h.From, h.Why)
+		for _, h := range p.Migrations {
+			c := plannedOf(placementv1.PlannedKind_PLANNED_KIND_MIGRATION, h.From, h.Why)
 			c.ToShard = h.To
 			r.Changes = append(r.Changes, c)
 		}
@@ -72,7 +72,7 @@ func (d *Driver) PlanBalance(context.Context, *placementv1.PlanBalanceRequest) (
 
 // ApplyPlan answers the call of that name.
 func (d *Driver) ApplyPlan(ctx context.Context, q *placementv1.ApplyPlanRequest) (*placementv1.ApplyPlanResponse, error) {
-	if err := author(q.By, "", true); err != nil {
+	if err := author(q.Actor, "", true); err != nil {
 		return nil, err
 	}
 	var p madePlan
@@ -86,31 +86,31 @@ func (d *Driver) ApplyPlan(ctx context.Context, q *placementv1.ApplyPlanRequest)
 		}
 		o.plans = slices.Delete(o.plans, i, i+1)
 		o.applied = append(o.applied, p.Transfers...)
-		o.event(nil, 0, fmt.Sprintf("%s applies plan %s", q.By, q.Id))
+		o.event(nil, 0, fmt.Sprintf("%s applies plan %s", q.Actor, q.Id))
 		return nil
 	})
 	if err != nil {
 		return nil, err
 	}
 	d.Wake()
-	r := &placementv1.ApplyPlanResponse{Begun: uint32(len(p.Transfers))}
+	r := &placementv1.ApplyPlanResponse{Started: uint32(len(p.Transfers))}
 	propose := func(c placement.Command, what string) {
 		if _, err := d.env.Propose(ctx, c); err != nil {
-			r.Refused = append(r.Refused, what+": "+message(err))
+			r.Rejected = append(r.Rejected, what+": "+message(err))
 			return
 		}
-		r.Begun++
+		r.Started++
 	}
 	for _, c := range p.Cancels {
 		propose(c, fmt.Sprintf("cancel operator %d", c.Operator))
 	}
 	for _, mv := range p.Moves {
-		mv.BeginMove.By, mv.StartedUnixMS = q.By, unixMS()
+		mv.BeginMove.By, mv.StartedUnixMS = q.Actor, unixMS()
 		propose(mv.BeginMove, fmt.Sprintf("change members of shard %d", mv.Shard))
 	}
-	for _, h := range p.Handoffs {
-		h.BeginHandoff.By, h.StartedUnixMS = q.By, unixMS()
-		propose(h.BeginHandoff, fmt.Sprintf("move names of shard %d", h.From))
+	for _, h := range p.Migrations {
+		h.BeginMigration.By, h.StartedUnixMS = q.Actor, unixMS()
+		propose(h.BeginMigration, fmt.Sprintf("move names of shard %d", h.From))
 	}
 	return r, nil
 }

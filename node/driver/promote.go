@@ -21,10 +21,10 @@ const lostAfter = 10 * time.Second
 
 // PromotePin answers the call of that name.
 func (d *Driver) PromotePin(ctx context.Context, q *placementv1.PromotePinRequest) (*placementv1.PromotePinResponse, error) {
-	if err := author(q.By, q.Reason, true); err != nil {
+	if err := author(q.Actor, q.Reason, true); err != nil {
 		return nil, err
 	}
-	c := placement.PromotePin{Prefix: q.Prefix, Region: q.Region, By: q.By, Reason: q.Reason}
+	c := placement.PromotePin{Prefix: q.Prefix, Region: q.Region, By: q.Actor, Reason: q.Reason}
 	if err := d.inOffice(func(o *office) error { return o.promotion(&c) }); err != nil {
 		return nil, err
 	}
@@ -32,13 +32,13 @@ func (d *Driver) PromotePin(ctx context.Context, q *placementv1.PromotePinReques
 	if err != nil {
 		return nil, err
 	}
-	d.env.Logger.Warn("names of a lost region go on elsewhere", "audit", true, "by", q.By, "reason", q.Reason, "prefix", q.Prefix, "region", c.Region, "from_shards", c.From)
-	d.told(nil, 0, q.By, fmt.Sprintf("lets %s go on in %s, without what the lost shards %v knew", wordsOf(q.Prefix), c.Region, c.From), q.Reason)
+	d.env.Logger.Warn("names of a lost region go on elsewhere", "audit", true, "by", q.Actor, "reason", q.Reason, "prefix", q.Prefix, "region", c.Region, "from_shards", c.From)
+	d.told(nil, 0, q.Actor, fmt.Sprintf("lets %s go on in %s, without what the lost shards %v knew", wordsOf(q.Prefix), c.Region, c.From), q.Reason)
 	d.Wake()
 	return &placementv1.PromotePinResponse{MapGeneration: m.Generation, Region: c.Region, FromShards: c.From}, nil
 }
 
-// promotion finds the region and the lost shards, or refuses because a region that has
+// promotion finds the region and the lost shards, or rejects because a region that has
 // some of the names still answers.
 func (o *office) promotion(c *placement.PromotePin) error {
 	now := o.d.env.Now()
@@ -75,7 +75,7 @@ func (o *office) promotion(c *placement.PromotePin) error {
 		return status.Errorf(codes.FailedPrecondition, "region %s has the names, and a leader of shard %d was heard there less than %v ago: "+
 			"set the pin instead, and they move without any loss; if single shards have no majority, see mortise recover", region, heard[region], lostAfter)
 	}
-	c.From = lost // those of regions that answer move by handoff
+	c.From = lost // those of regions that answer move by migration
 	return nil
 }
 

@@ -18,10 +18,10 @@ func TestRegionBurnsWhileNamesGoThere(t *testing.T) {
 		c := newCluster(t, 3, 2)
 		ctx, cancel := context.WithCancel(t.Context())
 		e, stuck := c.env(), false
-		moves := e.MoveNames
-		e.MoveNames = func(ctx context.Context, node uint64, q *nodev1.MoveNamesRequest) (*nodev1.MoveNamesResponse, error) {
+		moves := e.DriveMigration
+		e.DriveMigration = func(ctx context.Context, node uint64, q *nodev1.DriveMigrationRequest) (*nodev1.DriveMigrationResponse, error) {
 			if stuck { // as source.go answers: nothing has gone, the slice is frozen
-				return &nodev1.MoveNamesResponse{LeaderNode: node, Waits: "shard 3 did not take names in in time"}, nil
+				return &nodev1.DriveMigrationResponse{LeaderNode: node, BlockedOn: "shard 3 did not take names in in time"}, nil
 			}
 			return moves(ctx, node, q)
 		}
@@ -34,7 +34,7 @@ func TestRegionBurnsWhileNamesGoThere(t *testing.T) {
 		}
 		pass(2 * time.Second)
 		set := func(prefix string) {
-			if _, err := d.SetPin(ctx, &placementv1.SetPinRequest{Prefix: prefix, Region: "u", By: "ann", Fallbacks: &placementv1.Fallbacks{Regions: []string{"eu"}}}); err != nil {
+			if _, err := d.SetPin(ctx, &placementv1.SetPinRequest{Prefix: prefix, Region: "u", Actor: "ann", Fallbacks: &placementv1.Fallbacks{Regions: []string{"eu"}}}); err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -43,18 +43,18 @@ func TestRegionBurnsWhileNamesGoThere(t *testing.T) {
 		stuck = true
 		set("pay/")
 		pass(1500 * time.Millisecond)
-		if len(c.placed().Handoffs) == 0 {
-			t.Fatal("no handoff")
+		if len(c.placed().Migrations) == 0 {
+			t.Fatal("no migration")
 		}
 		c.mu.Lock()
 		c.down[4] = true
 		c.mu.Unlock()
 		pass(time.Minute)
-		if _, err := d.PromotePin(ctx, &placementv1.PromotePinRequest{Prefix: "pay/", Region: "eu", By: "ann", Reason: "flood"}); err != nil {
+		if _, err := d.PromotePin(ctx, &placementv1.PromotePinRequest{Prefix: "pay/", Region: "eu", Actor: "ann", Reason: "flood"}); err != nil {
 			t.Error(err)
 		}
 		pass(time.Second)
-		for _, h := range c.placed().Handoffs {
+		for _, h := range c.placed().Migrations {
 			t.Errorf("still in progress: %v", h)
 		}
 		cancel()

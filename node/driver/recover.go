@@ -19,7 +19,7 @@ func (d *Driver) RecoverShards(ctx context.Context, q *placementv1.RecoverShards
 		}
 		r.MapGeneration = m.Generation
 		on := placement.NodeByID(m, placement.ShardByID(m, s.Shard).Replicas[0].Node)
-		d.told(&s.Shard, 0, q.By, fmt.Sprintf("let the replica on %s go on alone, without what only the lost ones knew", on.GetName()), q.Reason)
+		d.told(&s.Shard, 0, q.Actor, fmt.Sprintf("let the replica on %s go on alone, without what only the lost ones knew", on.GetName()), q.Reason)
 	}
 	return r, nil
 }

@@ -17,14 +17,14 @@ import (
 func (d *Driver) PlacementStatus(context.Context, *placementv1.PlacementStatusRequest) (r *placementv1.PlacementStatusResponse, err error) {
 	err = d.inOffice(func(o *office) error {
 		now := d.env.Now()
-		r = &placementv1.PlacementStatusResponse{LeaderNode: d.env.Node, LeadingMs: uint64((now - o.loads.Since()) / time.Millisecond),
+		r = &placementv1.PlacementStatusResponse{LeaderNode: d.env.Node, LeaderUptimeMs: uint64((now - o.loads.Since()) / time.Millisecond),
 			MapGeneration: o.m.Generation, Balance: settings(o.m), Notes: slices.Clone(o.notes), Events: slices.Clone(o.events)}
 		for _, op := range o.m.Operators {
 			r.Operators = append(r.Operators, o.operator(op))
 		}
-		for _, h := range o.m.Handoffs {
-			p := o.executor.HandoffProgress(o.m, h)
-			r.Handoffs = append(r.Handoffs, &placementv1.HandoffStatus{Handoff: h, Step: p.Step, NamesMoved: p.Moved, Names: p.Found})
+		for _, h := range o.m.Migrations {
+			p := o.executor.MigrationProgress(o.m, h)
+			r.Migrations = append(r.Migrations, &placementv1.MigrationStatus{Migration: h, Step: p.Step, NamesMoved: p.Moved, Names: p.Found})
 		}
 		for _, t := range o.executor.Transfers() {
 			r.Transfers = append(r.Transfers, transferOf(t))
@@ -56,7 +56,7 @@ func (o *office) currentLoad(id uint32, now time.Duration) load.Shard {
 func settings(m *placementv1.Map) *placementv1.Balance {
 	b := placement.BalanceOf(m)
 	return &placementv1.Balance{PausedBy: b.PausedBy, PauseReason: b.PauseReason, ReplaceAfterMs: uint64(b.ReplaceAfter.Milliseconds()),
-		IncomingPerNode: uint32(b.IncomingPerNode), OperatorsInAll: uint32(b.OperatorsInAll),
+		MaxIncomingPerNode: uint32(b.IncomingPerNode), MaxOperators: uint32(b.OperatorsInAll),
 		Replicas: uint32(b.Replicas)}
 }
 
@@ -88,7 +88,7 @@ func (o *office) nodes(now time.Duration) []*placementv1.NodePlacement {
 	out := make([]*placementv1.NodePlacement, len(o.m.Nodes))
 	for i, n := range o.m.Nodes {
 		safe, why := planner.SafeToStop(picture, n.Id)
-		out[i] = &placementv1.NodePlacement{Node: n.Id, SilentMs: uint64(o.loads.Silent(n.Id, now) / time.Millisecond), Reported: o.loads.Node(n.Id).Ever,
+		out[i] = &placementv1.NodePlacement{Node: n.Id, HeartbeatAgeMs: uint64(o.loads.Silent(n.Id, now) / time.Millisecond), Reported: o.loads.Node(n.Id).Ever,
 			Leaders: leads[n.Id], Replicas: o.stored[n.Id], ReplicasListed: listed[n.Id], SafeToStop: safe, UnsafeReason: strings.Join(why, "; "),
 			Down: o.loads.Silent(n.Id, now) >= load.Absence}
 	}
@@ -115,12 +115,12 @@ func (d *Driver) Loads(_ context.Context, q *placementv1.LoadsRequest) (r *place
 			if now-l.Heard >= load.Absence {
 				l = load.Node{} // averages do not decay without reports
 			}
-			r.Nodes = append(r.Nodes, &placementv1.NodeLoad{Node: n.Id, Now: ratesOf(l.Fast), Minute: ratesOf(l.Slow),
+			r.Nodes = append(r.Nodes, &placementv1.NodeLoad{Node: n.Id, Recent: ratesOf(l.Fast), Minute: ratesOf(l.Slow),
 				Reporting: l.Ever})
 		}
 		for _, s := range o.m.Shards {
 			l, owned := o.currentLoad(s.Id, now), placement.Selectors(s)
-			x := &placementv1.ShardLoad{Shard: s.Id, LeaderNode: l.Leader, Now: ratesOf(l.Fast), Minute: ratesOf(l.Slow)}
+			x := &placementv1.ShardLoad{Shard: s.Id, LeaderNode: l.Leader, Recent: ratesOf(l.Fast), Minute: ratesOf(l.Slow)}
 			if h := o.loads.Histogram(s.Id); l.Seen > 0 && h != [load.Buckets]float64{} {
 				x.Buckets = h[:]
 			}
@@ -131,7 +131,7 @@ func (d *Driver) Loads(_ context.Context, q *placementv1.LoadsRequest) (r *place
 				}
 				// What was counted within a moment would make rates of nothing.
 				per := 1 / max(l.Window, time.Second).Seconds()
-				r.Names = append(r.Names, &placementv1.NameLoad{Name: b.Name, Shard: s.Id, Rate: float64(b.Count) * per, Error: float64(b.Error) * per,
+				r.Names = append(r.Names, &placementv1.NameLoad{Name: b.Name, Shard: s.Id, Rate: float64(b.Count) * per, ErrorBound: float64(b.Error) * per,
 					Share: float64(b.Count) / float64(max(l.Counted, b.Count))})
 			}
 		}

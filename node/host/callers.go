@@ -42,7 +42,7 @@ func (c *callerCounts) add(now time.Duration, region string, samples []*nodev1.C
 		label = otherRegions
 	}
 	for _, s := range samples {
-		took := callers.TookOf(s.Took, s.TookUs)
+		took := callers.TookOf(s.LatencyBuckets, s.LatencySumUs)
 		c.window.Add(now, s.Prefix, region, &took)
 		c.total[label] += took.Total()
 	}
@@ -72,10 +72,10 @@ func (c *callerCounts) register(reg *prometheus.Registry) {
 
 // hearCallers takes from a gateway's frame where it is and what its callers see.
 func (n *Node) hearCallers(s *stream, f *nodev1.ExchangeRequest) {
-	if f.Region != "" || f.RoundTripUs != 0 {
+	if f.Region != "" || f.RttUs != 0 {
 		s.mu.Lock()
 		s.region = cmp.Or(f.Region, s.region)
-		s.trip = cmp.Or(time.Duration(f.RoundTripUs)*time.Microsecond, s.trip)
+		s.trip = cmp.Or(time.Duration(f.RttUs)*time.Microsecond, s.trip)
 		s.mu.Unlock()
 	}
 	if len(f.Callers) > 0 {

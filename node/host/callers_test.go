@@ -15,7 +15,7 @@ import (
 func TestCallersOfGateways(t *testing.T) {
 	n := &Node{now: bootTime, born: bootTime(), callers: newCallerCounts("eu")}
 	n.streams = streams{n: n, open: map[worker.StreamID]*stream{}}
-	sample := []*nodev1.CallerSample{{Prefix: "a/", Took: []uint64{0, 3}, TookUs: 900}}
+	sample := []*nodev1.CallerSample{{Prefix: "a/", LatencyBuckets: []uint64{0, 3}, LatencySumUs: 900}}
 	for i, g := range []struct {
 		region string
 		trips  []time.Duration
@@ -24,7 +24,7 @@ func TestCallersOfGateways(t *testing.T) {
 		n.streams.open[s.id] = s
 		n.hearCallers(s, &nodev1.ExchangeRequest{Region: g.region})
 		for _, trip := range g.trips {
-			n.hearCallers(s, &nodev1.ExchangeRequest{RoundTripUs: uint64(trip.Microseconds())})
+			n.hearCallers(s, &nodev1.ExchangeRequest{RttUs: uint64(trip.Microseconds())})
 		}
 		n.hearCallers(s, &nodev1.ExchangeRequest{Callers: sample})
 	}

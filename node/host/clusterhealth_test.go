@@ -13,7 +13,7 @@ func TestLatestMapReflectsCompletedWrites(t *testing.T) {
 	for limit := uint32(1); limit <= 9; limit++ {
 		a := admin{n: c.nodes[limit%3]}
 		c.eventually("a write", func() bool {
-			_, err := a.UpdateBalance(t.Context(), &placementv1.UpdateBalanceRequest{OperatorsInAll: &limit})
+			_, err := a.UpdateBalance(t.Context(), &placementv1.UpdateBalanceRequest{MaxOperators: &limit})
 			return err == nil
 		})
 		var r *placementv1.GetMapResponse
@@ -21,7 +21,7 @@ func TestLatestMapReflectsCompletedWrites(t *testing.T) {
 			r, _ = a.GetMap(t.Context(), &placementv1.GetMapRequest{Latest: true})
 			return r != nil && !r.PossiblyStale
 		})
-		if got := r.Map.Balance.GetOperatorsInAll(); got != limit {
+		if got := r.Map.Balance.GetMaxOperators(); got != limit {
 			t.Errorf("read %d after writing %d", got, limit)
 		}
 	}

@@ -7,7 +7,7 @@
 // identity joins the cluster that gossip finds, or waits for Bootstrap (asked for
 // by `mortise server init` at any node); one with an identity starts its replicas
 // at once. A directory that is empty although the cluster's map knows a node of
-// that name is refused: a replica that has forgotten its votes must not come back
+// that name is rejected: a replica that has forgotten its votes must not come back
 // under its id. A node that the map lists no more has nothing left to do, and
 // says so until it is stopped.
 //
@@ -48,8 +48,8 @@
 //	mortise_node_renewals_total             renewals acknowledged
 //	mortise_node_reads_total, _read_rounds_total
 //	mortise_node_expired_total              registrations that missed their deadline
-//	mortise_node_refused_total              commands refused because of a limit
-//	mortise_node_name_refused_total         of them, acquires of a name that took too much of a busy shard
+//	mortise_node_rejected_total              commands rejected because of a limit
+//	mortise_node_name_rejected_total         of them, acquires of a name that took too much of a busy shard
 //	mortise_node_outcome_unknown_total      commands whose leader lost its office
 //	mortise_node_misdirected_total          raft messages dropped as impossible
 //	mortise_node_leader_changes_total       times a replica here came to lead
@@ -66,14 +66,14 @@
 //	mortise_node_sync_seconds               histogram of log sync latency
 //	mortise_node_step_seconds               histogram of worker step duration
 //	mortise_node_disk_bytes                 size of the data directory
-//	mortise_node_low_on_space               1 while new locks are refused for want of disk space
+//	mortise_node_low_on_space               1 while new locks are rejected for want of disk space
 //	mortise_node_gateway_streams            gateways connected
 //	mortise_node_slow_gateways_total        disconnected for not reading
-//	mortise_node_transport_{sent,received,dropped,breaks,refused,malformed}_total
+//	mortise_node_transport_{sent,received,dropped,breaks,rejected,malformed}_total
 //	mortise_node_transport_snapshots_{sent,received,failed,damaged}_total
 //	mortise_node_transport_snapshot_bytes_{sent,received}_total
 //	mortise_node_map_generation             generation of the placement map in use
 //	mortise_node_places_shards              1 on the node that places shards on nodes
 //	mortise_node_operators                  changes of members in progress in the cluster
-//	mortise_node_handoffs                   moves of names in progress in the cluster
+//	mortise_node_migrations                   moves of names in progress in the cluster
 package host

@@ -46,7 +46,7 @@ func (n *Node) newDriver(id uint64) *driver.Driver {
 			}
 			return c.SetMembers(ctx, q)
 		},
-		MoveNames: func(ctx context.Context, node uint64, q *nodev1.MoveNamesRequest) (*nodev1.MoveNamesResponse, error) {
+		DriveMigration: func(ctx context.Context, node uint64, q *nodev1.DriveMigrationRequest) (*nodev1.DriveMigrationResponse, error) {
 			if node == id {
 				return n.moveNames(ctx, q)
 			}
@@ -54,7 +54,7 @@ func (n *Node) newDriver(id uint64) *driver.Driver {
 			if err != nil {
 				return nil, err
 			}
-			return c.MoveNames(ctx, q)
+			return c.DriveMigration(ctx, q)
 		},
 		CountNames: func(ctx context.Context, node uint64, q *nodev1.CountNamesRequest) (*nodev1.CountNamesResponse, error) {
 			if node == id {

@@ -162,7 +162,7 @@ func TestLifeOfANode(t *testing.T) {
 	check()
 
 	state := func(node uint64, s placementv1.NodeState) error {
-		_, err := admin{n: added}.SetNodeState(t.Context(), &placementv1.SetNodeStateRequest{Node: node, State: s, By: "alice", Reason: "kernel"})
+		_, err := admin{n: added}.SetNodeState(t.Context(), &placementv1.SetNodeStateRequest{Node: node, State: s, Actor: "alice", Reason: "kernel"})
 		return err
 	}
 	c.eventually("the second node is to be drained", func() bool { return state(2, placementv1.NodeState_NODE_STATE_DRAINING) == nil })
@@ -191,7 +191,7 @@ func TestDeadNodeIsReplaced(t *testing.T) {
 	c.dump()
 	c.eventually("dead nodes are replaced soon", func() bool {
 		r, err := admin{n: c.nodes[1]}.UpdateBalance(t.Context(), &placementv1.UpdateBalanceRequest{ReplaceAfterMs: new(uint64(10_000))})
-		return err == nil && r.Balance.ReplaceAfterMs == 10_000 && r.Balance.OperatorsInAll > 0
+		return err == nil && r.Balance.ReplaceAfterMs == 10_000 && r.Balance.MaxOperators > 0
 	})
 	if err := c.nodes[0].Kill(); err != nil {
 		t.Fatal(err)
@@ -242,7 +242,7 @@ func TestDriverMovesMeanwhile(t *testing.T) {
 			}
 		}
 		c.eventually("the move has begun", func() bool {
-			r, err := admin{n: c.nodes[0]}.MoveReplica(t.Context(), &placementv1.MoveReplicaRequest{Shard: 1, FromNode: from, ToNode: to, By: "alice"})
+			r, err := admin{n: c.nodes[0]}.MoveReplica(t.Context(), &placementv1.MoveReplicaRequest{Shard: 1, FromNode: from, ToNode: to, Actor: "alice"})
 			return err == nil && r.Operator > 0
 		})
 		handedOver := 0

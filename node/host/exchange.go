@@ -27,7 +27,7 @@ const (
 	outboxMax   = 1 << 18
 	outboxBytes = 512 << 20
 	// bulkBytes: while more waits, lists of holds, locks and sessions are
-	// refused, to be asked for again, so that they never get a gateway
+	// rejected, to be asked for again, so that they never get a gateway
 	// disconnected.
 	bulkBytes = 64 << 20
 	// frameMax and frameBytes bound the answers in one frame; a gateway takes
@@ -158,7 +158,7 @@ func replySize(r *worker.Reply) (size int, bulk bool) {
 
 func answersWait() *lockv1.Failure {
 	return &lockv1.Failure{Code: int32(codes.ResourceExhausted),
-		Message: "too much waits to be read by the gateway; lists are refused until it caught up",
+		Message: "too much waits to be read by the gateway; lists are rejected until it caught up",
 		Detail:  &lockv1.ErrorDetail{Reason: worker.ReasonOverloaded, LimitName: "answers_bytes", LimitValue: bulkBytes, RetryAfterMs: 100}}
 }
 
@@ -175,7 +175,7 @@ func (s *stream) join(r *nodev1.Response) *nodev1.Response {
 	default:
 		sum := l.sum.GetLocate()
 		sum.Located = append(sum.Located, r.GetLocate().GetLocated()...)
-		sum.Elsewhere = append(sum.Elsewhere, r.GetLocate().GetElsewhere()...)
+		sum.LeaderHints = append(sum.LeaderHints, r.GetLocate().GetLeaderHints()...)
 	}
 	if l.missing--; l.missing > 0 {
 		return nil

@@ -21,7 +21,7 @@ func inventoryReply(bytes int) worker.Reply {
 	return worker.Reply{Response: &nodev1.Response{Id: 7, Result: &nodev1.Response_Inventory{Inventory: inv}}}
 }
 
-// TestListsWaitForReaders: lists that a gateway does not read are refused, to
+// TestListsWaitForReaders: lists that a gateway does not read are rejected, to
 // be asked for again, before they fill this node's memory; answers to
 // everything else go on.
 func TestListsWaitForReaders(t *testing.T) {
@@ -31,19 +31,19 @@ func TestListsWaitForReaders(t *testing.T) {
 	for range 3 * bulkBytes / part {
 		s.put([]worker.Reply{inventoryReply(part)})
 	}
-	lists, refused := 0, 0
+	lists, rejected := 0, 0
 	for _, r := range s.replies {
 		switch f := r.Response.Failure; {
 		case f == nil:
 			lists++
 		case f.Detail.Reason == worker.ReasonOverloaded && f.Detail.RetryAfterMs > 0 && r.Response.Id == 7:
-			refused++
+			rejected++
 		default:
-			t.Fatalf("refused with %v", f)
+			t.Fatalf("rejected with %v", f)
 		}
 	}
-	if lists*part < bulkBytes || lists*part > bulkBytes+2*part || refused == 0 {
-		t.Errorf("%d lists of 1 MiB wait, %d were refused; the bound is %d bytes", lists, refused, bulkBytes)
+	if lists*part < bulkBytes || lists*part > bulkBytes+2*part || rejected == 0 {
+		t.Errorf("%d lists of 1 MiB wait, %d were rejected; the bound is %d bytes", lists, rejected, bulkBytes)
 	}
 	s.put([]worker.Reply{{Response: &nodev1.Response{Id: 8, Result: &nodev1.Response_Done{Done: &nodev1.Done{}}}}})
 	if last := s.replies[len(s.replies)-1].Response; last.GetDone() == nil {

@@ -22,7 +22,7 @@ func neverRan(st *logstore.ReplicaState) bool {
 // none is. The worker makes it durable with the replica, so that a node which ends
 // before has a file too many, which its next start removes.
 func (n *Node) founder(m *placementv1.Map, s *placementv1.Shard) (*worker.Replica, error) {
-	r, id := placement.ReplicaByID(s, s.Founder), shard.ID(s.Id)
+	r, id := placement.ReplicaByID(s, s.BootstrapReplica), shard.ID(s.Id)
 	if !placement.Founds(s, r) || worker.NodeID(r.Node) != n.running.Load().node || n.store.Destroyed(id, r.Id) {
 		return nil, nil
 	}

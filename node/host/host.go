@@ -260,7 +260,7 @@ func (n *Node) open() error {
 	return nil
 }
 
-// checkName refuses a directory that the map gives another name.
+// checkName rejects a directory that the map gives another name.
 func (n *Node) checkName() error {
 	m, err := n.loadMap()
 	if err != nil {

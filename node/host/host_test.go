@@ -197,7 +197,7 @@ func (g *testGateway) acquire(m *placementv1.Map, session byte, name string) *lo
 	reg := g.register(shard, session)
 	rid := make([]byte, 16)
 	copy(rid, name)
-	r := g.ask(&nodev1.Request{Shard: shard, Op: &nodev1.Request_Acquire{Acquire: &nodev1.Acquire{Acting: &nodev1.Acting{Registration: reg},
+	r := g.ask(&nodev1.Request{Shard: shard, Op: &nodev1.Request_Acquire{Acquire: &nodev1.Acquire{Header: &nodev1.SessionHeader{Registration: reg},
 		Id: &nodev1.AcquireId{RequestId: rid}, Name: name, Mode: lockv1.Mode_MODE_EXCLUSIVE, Permits: 1}}})
 	if r.GetAcquire().GetGranted() == nil {
 		g.c.t.Fatalf("acquire of %s: %v", name, r)
@@ -346,11 +346,11 @@ func TestTransferLeaderIsPassedOn(t *testing.T) {
 	}
 }
 
-func TestStartsThatAreRefused(t *testing.T) {
+func TestStartsThatAreRejected(t *testing.T) {
 	t.Parallel()
 	c := newTestCluster(t, 3)
 	c.init(1)
-	refused := func(what, want string, change func(*Config)) {
+	rejected := func(what, want string, change func(*Config)) {
 		t.Helper()
 		cfg := c.config(0)
 		change(&cfg)
@@ -363,14 +363,14 @@ func TestStartsThatAreRefused(t *testing.T) {
 			t.Errorf("%s: %v", what, err)
 		}
 	}
-	refused("a directory in use", "in use by another process", func(*Config) {})
+	rejected("a directory in use", "in use by another process", func(*Config) {})
 	dir := c.config(2).DataDir
 	if err := c.nodes[2].Kill(); err != nil {
 		t.Fatal(err)
 	}
 	c.nodes[2] = nil
-	refused("a port in use", "address already in use", func(cfg *Config) { cfg.DataDir, cfg.Listen = dir, c.nodes[0].Address() })
-	refused("another node's directory", "belongs to node n3", func(cfg *Config) { cfg.DataDir = dir })
+	rejected("a port in use", "address already in use", func(cfg *Config) { cfg.DataDir, cfg.Listen = dir, c.nodes[0].Address() })
+	rejected("another node's directory", "belongs to node n3", func(cfg *Config) { cfg.DataDir = dir })
 
 	// A disk that was lost.
 	if err := os.RemoveAll(dir); err != nil {

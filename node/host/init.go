@@ -105,7 +105,7 @@ type initPlan struct {
 	taken map[uint64]bool
 }
 
-// contradicts refuses a repetition that asks for something else.
+// contradicts rejects a repetition that asks for something else.
 func (p *initPlan) contradicts(q *placementv1.InitRequest) error {
 	regions := map[string]bool{}
 	for _, n := range p.Nodes {
@@ -141,7 +141,7 @@ func (p *initPlan) left() []*placementv1.Node {
 }
 
 func (n *Node) savePlan(p *initPlan) error {
-	b, err := proto.Marshal(&nodev1.InitPlan{Map: p.Map, TokenFloor: p.floor, Taken: takenList(p)})
+	b, err := proto.Marshal(&nodev1.InitPlan{Map: p.Map, TokenFloor: p.floor, BootstrappedNodes: takenList(p)})
 	if err != nil {
 		return err
 	}
@@ -167,7 +167,7 @@ func (n *Node) loadPlan() (*initPlan, error) {
 		return nil, fmt.Errorf("the stored plan of an init does not decode: %w", err)
 	}
 	p := &initPlan{Map: s.Map, floor: s.TokenFloor, taken: map[uint64]bool{}}
-	for _, id := range s.Taken {
+	for _, id := range s.BootstrappedNodes {
 		p.taken[id] = true
 	}
 	return p, nil
@@ -179,7 +179,7 @@ func (n *Node) planInit(q *placementv1.InitRequest) (*initPlan, error) {
 	if q.Nodes != nil {
 		want = *q.Nodes
 	}
-	// What can never work is refused before anybody is waited for.
+	// What can never work is rejected before anybody is waited for.
 	switch {
 	case want == 0, want == 2, want > placement.MaxNodes:
 		return nil, status.Errorf(codes.InvalidArgument, "nodes must be 1, or 3 to %d; %d is not (with two nodes, losing either would stop every lock)", placement.MaxNodes, want)

@@ -68,7 +68,7 @@ func TestInitsAtOnce(t *testing.T) {
 	}
 }
 
-// TestInitChecksFirst: what can never work is refused whoever has joined, before
+// TestInitChecksFirst: what can never work is rejected whoever has joined, before
 // anybody is waited for.
 func TestInitChecksFirst(t *testing.T) {
 	c := newTestCluster(t, 1)
@@ -103,7 +103,7 @@ func TestIdleNodeBesideACluster(t *testing.T) {
 	c.init(1)
 	c.nodes, c.gossip = append(c.nodes, nil), append(c.gossip, "")
 	c.start(3)
-	c.eventually("the cluster has refused it", func() bool {
+	c.eventually("the cluster has rejected it", func() bool {
 		m, err := c.nodes[3].foreignMap()
 		if err != nil || m == nil {
 			return false

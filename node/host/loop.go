@@ -191,10 +191,10 @@ func (l *loop) carryOut(out *worker.Output) {
 	if len(out.Leaders) > 0 {
 		n.leadersChanged(out.Leaders)
 	}
-	for _, s := range out.HandoffSteps {
+	for _, s := range out.MigrationSteps {
 		n.carryStep(l, s)
 	}
-	for _, d := range out.HandoffStepsDone {
+	for _, d := range out.MigrationStepsDone {
 		n.waiting.end(d.ID, d)
 	}
 	for i := range out.Snapshots {

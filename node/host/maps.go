@@ -240,7 +240,7 @@ func (n *Node) vacate(ctx context.Context, address string, node uint64) {
 	defer cancel()
 	r, err := nodev1.NewPeerServiceClient(n.peers.get(address)).Status(ask, &nodev1.StatusRequest{})
 	if err != nil || r.Status.GetNode() != node {
-		return // the map's rules refuse it
+		return // the map's rules reject it
 	}
 	_, err = n.proposeMap(ctx, placement.UpdateNode{Node: old.Id, Address: new(old.Name + ".invalid:1"), HTTPAddress: new(""), GatewayAddress: new("")})
 	n.log.Info("a node's address is another's now", "node", old.Name, "address", address, "error", err)

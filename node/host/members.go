@@ -63,12 +63,12 @@ func (n *Node) place(m *placementv1.Map) error {
 }
 
 // assignment is the command by which a shard owns what the map says; nil: it does.
-func assignment(s *placementv1.Shard) *shard.Handoff {
+func assignment(s *placementv1.Shard) *shard.Migration {
 	a := s.Assignment
 	if a == nil {
 		return nil
 	}
-	return &shard.Handoff{ID: a.Id, Below: a.Id, Peer: shard.ID(a.Peer), Owns: placement.Selectors(s), Floor: uint64(time.Now().Unix()) << 20}
+	return &shard.Migration{ID: a.Id, Below: a.Id, Peer: shard.ID(a.Peer), Owns: placement.Selectors(s), Floor: uint64(time.Now().Unix()) << 20}
 }
 
 // destroyUnlisted ends the replicas that the node has and the map does not list:
@@ -114,7 +114,7 @@ func (n *Node) setMembers(ctx context.Context, q *nodev1.SetMembersRequest) (*no
 	case a.Err != nil:
 		return nil, status.Error(codes.Unavailable, a.Err.Error())
 	}
-	r := &nodev1.SetMembersResponse{Joint: a.Joint, Settled: a.Settled, LeaderNode: uint64(a.Leader), Term: a.Term, Refused: a.Refused, Configuration: a.Configuration}
+	r := &nodev1.SetMembersResponse{Joint: a.Joint, Converged: a.Settled, LeaderNode: uint64(a.Leader), Term: a.Term, RejectReason: a.Rejected, Configuration: a.Configuration}
 	for _, m := range a.Members {
 		r.Members = append(r.Members, &nodev1.MemberStatus{Replica: m.Replica, Node: uint64(m.Node), Voter: m.Voter, Learner: m.Learner,
 			Replicating: m.Replicating, Active: m.Active, Match: m.Match, LagEntries: m.Lag, NeedsSnapshot: m.NeedsSnapshot})
@@ -122,7 +122,7 @@ func (n *Node) setMembers(ctx context.Context, q *nodev1.SetMembersRequest) (*no
 	return r, nil
 }
 
-// sameCluster refuses callers of another cluster, and everybody before there is one.
+// sameCluster rejects callers of another cluster, and everybody before there is one.
 func (n *Node) sameCluster(id string) error {
 	if id != n.clusterID() || id == "" {
 		return status.Errorf(codes.PermissionDenied, "this node belongs to cluster %q, not %q", n.clusterID(), id)
@@ -130,7 +130,7 @@ func (n *Node) sameCluster(id string) error {
 	return nil
 }
 
-// notLeading refuses a call that only a shard's leader serves, and says who that
+// notLeading rejects a call that only a shard's leader serves, and says who that
 // is.
 func notLeading(hint *nodev1.LeaderHint) error {
 	st := status.Newf(codes.FailedPrecondition, "this node does not lead shard %d; node %d does", hint.Shard, hint.Node)
@@ -143,7 +143,7 @@ func notLeading(hint *nodev1.LeaderHint) error {
 	return st.Err()
 }
 
-// leaderNamed is the node that such a refusal names; 0: none.
+// leaderNamed is the node that such a rejection names; 0: none.
 func leaderNamed(err error) uint64 {
 	for _, d := range status.Convert(err).Details() {
 		if hint, ok := d.(*nodev1.LeaderHint); ok {

@@ -118,7 +118,7 @@ func TestMoveToAnotherNode(t *testing.T) {
 		c.eventually("the learner has caught up", func() bool {
 			take()
 			r := c.setMembers(m, shard, append(slices.Clone(before), add))
-			return r.Settled && slices.ContainsFunc(r.Members, func(x *nodev1.MemberStatus) bool {
+			return r.Converged && slices.ContainsFunc(r.Members, func(x *nodev1.MemberStatus) bool {
 				return x.Replica == add.Id && x.Learner && x.Replicating && x.LagEntries == 0
 			})
 		})
@@ -128,12 +128,12 @@ func TestMoveToAnotherNode(t *testing.T) {
 		c.eventually("it has taken the place of the old one", func() bool {
 			take()
 			r := c.setMembers(m, shard, append(slices.Clone(rest), &placementv1.Replica{Id: old.Id, Node: old.Node, Learner: true}))
-			if strings.Contains(r.Refused, "transfer the leadership first") {
+			if strings.Contains(r.RejectReason, "transfer the leadership first") {
 				_, _ = admin{n: c.nodes[0]}.TransferLeader(t.Context(), &placementv1.TransferLeaderRequest{Shard: shard, ToNode: rest[0].Node})
 			}
-			return r.Settled && !r.Joint
+			return r.Converged && !r.Joint
 		})
-		c.eventually("the old one is no member", func() bool { take(); return c.setMembers(m, shard, rest).Settled })
+		c.eventually("the old one is no member", func() bool { take(); return c.setMembers(m, shard, rest).Converged })
 		m = relist(c.nodes[1], m, shard, func([]*placementv1.Replica) []*placementv1.Replica { return rest })
 		gone := c.nodes[old.Node-1]
 		c.eventually("the old one is gone with its files", func() bool {
@@ -240,6 +240,6 @@ func TestLeftoversOfAnInit(t *testing.T) {
 	m = relist(c.nodes[i], m, 1, func(rs []*placementv1.Replica) []*placementv1.Replica { return append(rs, add) })
 	c.eventually("the new replica has caught up", func() bool {
 		r := c.setMembers(m, 1, append(slices.Clone(old), add))
-		return r.Settled && slices.ContainsFunc(r.Members, func(x *nodev1.MemberStatus) bool { return x.Replica == add.Id && x.Replicating })
+		return r.Converged && slices.ContainsFunc(r.Members, func(x *nodev1.MemberStatus) bool { return x.Replica == add.Id && x.Replicating })
 	})
 }

@@ -116,9 +116,9 @@ func (a admin) ApplyPlan(ctx context.Context, q *placementv1.ApplyPlanRequest) (
 	return atDriver(ctx, a.n, q, (*driver.Driver).ApplyPlan, placementv1.NewPlacementServiceClient, placementv1.PlacementServiceClient.ApplyPlan)
 }
 
-// MoveNames implements PlacementService.
-func (a admin) MoveNames(ctx context.Context, q *placementv1.MoveNamesRequest) (*placementv1.MoveNamesResponse, error) {
-	return atDriver(ctx, a.n, q, (*driver.Driver).MoveNames, placementv1.NewPlacementServiceClient, placementv1.PlacementServiceClient.MoveNames)
+// StartMigration implements PlacementService.
+func (a admin) StartMigration(ctx context.Context, q *placementv1.StartMigrationRequest) (*placementv1.StartMigrationResponse, error) {
+	return atDriver(ctx, a.n, q, (*driver.Driver).StartMigration, placementv1.NewPlacementServiceClient, placementv1.PlacementServiceClient.StartMigration)
 }
 
 // SetPin implements PlacementService.

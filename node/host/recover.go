@@ -30,7 +30,7 @@ const lostTerms = 1 << 20
 // succession finds what this node's replica of a shard is to begin with; nil if it
 // begins like any other.
 func succession(s *placementv1.Shard, node uint64) *placementv1.Replica {
-	i := slices.IndexFunc(s.Replicas, func(r *placementv1.Replica) bool { return r.Node == node && r.Succeeds != 0 })
+	i := slices.IndexFunc(s.Replicas, func(r *placementv1.Replica) bool { return r.Node == node && r.RecoveredFrom != 0 })
 	if i < 0 {
 		return nil
 	}
@@ -51,14 +51,14 @@ func (n *Node) survivors(m *placementv1.Map) (map[uint32]*worker.Replica, error)
 		here, ok := false, false
 		n.loops()[n.loopOf(shard.ID(s.Id))].call(func(w *worker.Worker) {
 			x, _ := w.Status(shard.ID(s.Id))
-			here = x.Replica == r.Succeeds
-			old, ok = w.Survivor(shard.ID(s.Id), r.Succeeds, true)
+			here = x.Replica == r.RecoveredFrom
+			old, ok = w.Survivor(shard.ID(s.Id), r.RecoveredFrom, true)
 		})
 		if !here {
 			continue // it has been done
 		}
 		if !ok {
-			return nil, fmt.Errorf("shard %d: replica %d leads, or has no state", s.Id, r.Succeeds)
+			return nil, fmt.Errorf("shard %d: replica %d leads, or has no state", s.Id, r.RecoveredFrom)
 		}
 		var err error
 		if made[s.Id], err = n.succeed(m, s, r, old); err != nil {
@@ -76,7 +76,7 @@ func (n *Node) succeedStored(m *placementv1.Map, node uint64, states []logstore.
 		if r == nil {
 			continue
 		}
-		i := slices.IndexFunc(states, func(st logstore.ReplicaState) bool { return uint32(st.Shard) == s.Id && st.Replica == r.Succeeds })
+		i := slices.IndexFunc(states, func(st logstore.ReplicaState) bool { return uint32(st.Shard) == s.Id && st.Replica == r.RecoveredFrom })
 		if i < 0 {
 			continue // it has been done
 		}
@@ -84,7 +84,7 @@ func (n *Node) succeedStored(m *placementv1.Map, node uint64, states []logstore.
 		if err != nil {
 			return err
 		}
-		steps = append(steps, logstore.Append{Shard: next.Shard, Replica: r.Succeeds, Destroy: true, NeedSync: true},
+		steps = append(steps, logstore.Append{Shard: next.Shard, Replica: r.RecoveredFrom, Destroy: true, NeedSync: true},
 			logstore.Append{Shard: next.Shard, Replica: r.Id, Base: new(next.State.Base), HardState: new(next.State.HardState), ResetLog: true, NeedSync: true})
 		states[i] = next.State
 	}
@@ -104,7 +104,7 @@ func (n *Node) succeedStored(m *placementv1.Map, node uint64, states []logstore.
 // succeed makes the replica that begins with all that another one had.
 func (n *Node) succeed(m *placementv1.Map, s *placementv1.Shard, r *placementv1.Replica, old logstore.ReplicaState) (*worker.Replica, error) {
 	fail := func(err error) (*worker.Replica, error) {
-		return nil, fmt.Errorf("shard %d: replica %d can't go on as replica %d: %w", s.Id, r.Succeeds, r.Id, err)
+		return nil, fmt.Errorf("shard %d: replica %d can't go on as replica %d: %w", s.Id, r.RecoveredFrom, r.Id, err)
 	}
 	lock, meta, err := n.replay(old)
 	if err != nil {
@@ -141,14 +141,14 @@ func (n *Node) succeed(m *placementv1.Map, s *placementv1.Shard, r *placementv1.
 		return fail(err)
 	}
 	n.log.Warn("a shard goes on with one replica and without what only the lost ones knew", "audit", true, "shard", s.Id,
-		"replica", r.Id, "was", r.Succeeds, "index", last, "known_committed", old.HardState.Commit)
+		"replica", r.Id, "was", r.RecoveredFrom, "index", last, "known_committed", old.HardState.Commit)
 	return next, nil
 }
 
 // undecided are the names on their way from or to a shard of which the map has not
 // heard that they have moved.
 func undecided(m *placementv1.Map, id uint32) []shard.Selector {
-	h := placement.HandoffOf(m, id)
+	h := placement.MigrationOf(m, id)
 	if h == nil {
 		return nil
 	}

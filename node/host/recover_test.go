@@ -44,7 +44,7 @@ func TestGoesOnAlone(t *testing.T) {
 	n := c.nodes[0]
 	old := func(shard uint32) uint64 { return placementReplica(n, shard).Id }
 	ask := func() error {
-		_, err := admin{n: n}.RecoverShards(t.Context(), &placementv1.RecoverShardsRequest{Survivors: []*placementv1.Survivor{{Replica: old(0)}}, By: "ops", Reason: "test"})
+		_, err := admin{n: n}.RecoverShards(t.Context(), &placementv1.RecoverShardsRequest{Survivors: []*placementv1.Survivor{{Replica: old(0)}}, Actor: "ops", Reason: "test"})
 		return err
 	}
 	if ask() == nil {
@@ -61,7 +61,7 @@ func TestGoesOnAlone(t *testing.T) {
 	// all that the node has when it ends.
 	next := proto.CloneOf(m)
 	next.Generation++
-	next.Shards[1].Replicas = []*placementv1.Replica{{Id: next.NextReplicaId, Node: 1, Succeeds: old(1)}}
+	next.Shards[1].Replicas = []*placementv1.Replica{{Id: next.NextReplicaId, Node: 1, RecoveredFrom: old(1)}}
 	next.NextReplicaId++
 	if err := n.saveMap(next); err != nil {
 		t.Fatal(err)
@@ -72,7 +72,7 @@ func TestGoesOnAlone(t *testing.T) {
 	c.start(0)
 	n = c.nodes[0]
 	c.eventually("both lead", func() bool { return n.leaders.get(0).Ready && n.leaders.get(1).Ready })
-	if !n.store.Destroyed(1, next.Shards[1].Replicas[0].Succeeds) {
+	if !n.store.Destroyed(1, next.Shards[1].Replicas[0].RecoveredFrom) {
 		t.Error("the old replica may come back")
 	}
 	if d := g.describe(next, names[0]); len(d.Holders) != 1 || d.Holders[0].Token != held {

@@ -27,12 +27,12 @@ func (a admin) RecoverShards(ctx context.Context, q *placementv1.RecoverShardsRe
 	if m == nil {
 		return nil, n.noCluster()
 	}
-	if err := placement.CheckAuthor(q.By, q.Reason); err != nil {
+	if err := placement.CheckAuthor(q.Actor, q.Reason); err != nil {
 		return nil, status.Error(codes.InvalidArgument, err.Error())
 	}
 	meta := slices.ContainsFunc(q.Survivors, func(s *placementv1.Survivor) bool { return s.GetShard() == 0 })
 	switch {
-	case q.By == "":
+	case q.Actor == "":
 		return nil, status.Error(codes.InvalidArgument, "by must say who asks")
 	case len(q.Survivors) == 0:
 		return nil, status.Error(codes.InvalidArgument, "survivors must name a replica")
@@ -60,7 +60,7 @@ func (a admin) RecoverShards(ctx context.Context, q *placementv1.RecoverShardsRe
 	return placementv1.NewPlacementServiceClient(n.peers.get(n.addressOf(nodeOf(m, r.Node)))).RecoverShards(ctx, q)
 }
 
-// mayRecover refuses unless most replicas of each shard stay silent, and none that
+// mayRecover rejects unless most replicas of each shard stay silent, and none that
 // answers knows more than the one that is to go on. It returns the map that it went by.
 func (a admin) mayRecover(ctx context.Context, survivors []*placementv1.Survivor) (*placementv1.Map, error) {
 	st, err := a.ClusterStatus(ctx, nil)
@@ -98,7 +98,7 @@ const leaderlessFor = 5 * time.Second
 
 // recoverable judges the answers of a shard's replicas, in the map's order; nil: silence.
 func recoverable(m *placementv1.Map, s *placementv1.Shard, chosen uint64, answers []*placementv1.ReplicaStatus) error {
-	refuse := func(format string, args ...any) error {
+	reject := func(format string, args ...any) error {
 		return status.Errorf(codes.FailedPrecondition, "shard %d: "+format, append([]any{s.Id}, args...)...)
 	}
 	var best, own *placementv1.ReplicaStatus
@@ -125,15 +125,15 @@ func recoverable(m *placementv1.Map, s *placementv1.Shard, chosen uint64, answer
 	}
 	switch {
 	case len(there) > voters/2:
-		return refuse("%d of %d replicas answer (%s): that is a majority, which needs no force", len(there), voters, strings.Join(there, ", "))
+		return reject("%d of %d replicas answer (%s): that is a majority, which needs no force", len(there), voters, strings.Join(there, ", "))
 	case own == nil:
-		return refuse("replica %d does not answer", chosen)
+		return reject("replica %d does not answer", chosen)
 	case own.LastIndex == 0:
-		return refuse("replica %d has nothing yet: it waited for its first snapshot", chosen)
+		return reject("replica %d has nothing yet: it waited for its first snapshot", chosen)
 	case leaderless < uint64(leaderlessFor.Milliseconds()):
-		return refuse("it had a leader less than %v ago: try again in a moment", leaderlessFor)
+		return reject("it had a leader less than %v ago: try again in a moment", leaderlessFor)
 	case own.LastTerm != best.LastTerm || own.LastIndex != best.LastIndex:
-		return refuse("replica %d knows more than replica %d: it ends at index %d of term %d, the other at %d of %d",
+		return reject("replica %d knows more than replica %d: it ends at index %d of term %d, the other at %d of %d",
 			best.Replica, chosen, best.LastIndex, best.LastTerm, own.LastIndex, own.LastTerm)
 	}
 	return nil
@@ -167,7 +167,7 @@ func (a admin) recoverMeta(ctx context.Context, q *placementv1.RecoverShardsRequ
 	if err != nil {
 		return nil, status.Errorf(codes.FailedPrecondition, "the meta shard can't be recovered: %v", err)
 	}
-	n.log.Warn("the meta shard lost its majority; its replica here goes on alone", "audit", true, "by", q.By, "reason", q.Reason,
+	n.log.Warn("the meta shard lost its majority; its replica here goes on alone", "audit", true, "by", q.Actor, "reason", q.Reason,
 		"replica", replica, "map_generation", newest.Generation, "next_generation", next.Generation)
 	n.setMap(next)
 	for !n.leaders.get(0).Ready {
@@ -216,7 +216,7 @@ func (n *Node) askForMap(m *placementv1.Map) *placementv1.Map {
 }
 
 // mapPatience bounds how long a node that starts waits for others to tell it of a newer
-// map. Those that are down refuse at once; of those behind a dead network nobody hears.
+// map. Those that are down reject at once; of those behind a dead network nobody hears.
 // A connection to another region takes three round trips before it carries the question,
 // and only there may it be known that names of this region are served elsewhere now.
 const (

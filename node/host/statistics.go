@@ -35,7 +35,7 @@ func (n *Node) keepStatistics() {
 		}
 		s := &statistics{diskBytes: n.diskBytes(), lowOnSpace: n.store.LowOnSpace()}
 		if was := n.reported.Load(); s.lowOnSpace && (was == nil || !was.lowOnSpace) {
-			n.log.Warn("the disk is nearly full: the shards that this node leads refuse new locks until space is freed", "data_dir", n.cfg.DataDir)
+			n.log.Warn("the disk is nearly full: the shards that this node leads reject new locks until space is freed", "data_dir", n.cfg.DataDir)
 		} else if was != nil && was.lowOnSpace && !s.lowOnSpace {
 			n.log.Info("the disk has room again: new locks are granted", "data_dir", n.cfg.DataDir)
 		}
@@ -68,8 +68,8 @@ func (s *statistics) add(w *worker.Worker) {
 	s.Renewals += c.Renewals
 	s.Reads += c.Reads
 	s.Rounds += c.Rounds
-	s.Refused += c.Refused
-	s.NameRefused += c.NameRefused
+	s.Rejected += c.Rejected
+	s.NameRejected += c.NameRejected
 	s.Misdirected += c.Misdirected
 	s.OutcomeUnknown += c.OutcomeUnknown
 	s.LeaderChanges += c.LeaderChanges
@@ -163,7 +163,7 @@ func (n *Node) registerMetrics() {
 	gauge("state_bytes", "Memory of all state machines.", stat(func(s *statistics) float64 { return float64(s.stateBytes) }))
 	gauge("log_bytes", "Memory of all live logs.", stat(func(s *statistics) float64 { return float64(s.logBytes) }))
 	gauge("disk_bytes", "Size of the log store on disk.", stat(func(s *statistics) float64 { return float64(s.diskBytes) }))
-	gauge("low_on_space", "1 while new locks are refused because the disk is nearly full.", stat(func(s *statistics) float64 {
+	gauge("low_on_space", "1 while new locks are rejected because the disk is nearly full.", stat(func(s *statistics) float64 {
 		if s.lowOnSpace {
 			return 1
 		}
@@ -177,7 +177,7 @@ func (n *Node) registerMetrics() {
 		return 0
 	})
 	gauge("operators", "Changes of shards' members in progress in the whole cluster.", func() float64 { return float64(len(n.placed.Load().GetOperators())) })
-	gauge("handoffs", "Names on their way from one shard to another, as handoffs in progress in the whole cluster.", func() float64 { return float64(len(n.placed.Load().GetHandoffs())) })
+	gauge("migrations", "Names on their way from one shard to another, as migrations in progress in the whole cluster.", func() float64 { return float64(len(n.placed.Load().GetMigrations())) })
 	gauge("map_generation", "Generation of the placement map in use.", func() float64 { return float64(n.placed.Load().GetGeneration()) })
 
 	n.callers.register(reg)
@@ -189,8 +189,8 @@ func (n *Node) registerMetrics() {
 	counter("reads_total", "Reads served.", stat(func(s *statistics) float64 { return float64(s.Reads) }))
 	counter("read_rounds_total", "Confirmations of leadership begun.", stat(func(s *statistics) float64 { return float64(s.Rounds) }))
 	counter("expired_total", "Registrations that missed their deadline.", stat(func(s *statistics) float64 { return float64(s.Expired) }))
-	counter("refused_total", "Commands refused because of a limit.", stat(func(s *statistics) float64 { return float64(s.Refused) }))
-	counter("name_refused_total", "Acquires refused because their name took too much of a busy shard.", stat(func(s *statistics) float64 { return float64(s.NameRefused) }))
+	counter("rejected_total", "Commands rejected because of a limit.", stat(func(s *statistics) float64 { return float64(s.Rejected) }))
+	counter("name_rejected_total", "Acquires rejected because their name took too much of a busy shard.", stat(func(s *statistics) float64 { return float64(s.NameRejected) }))
 	counter("outcome_unknown_total", "Commands whose leader lost its office.", stat(func(s *statistics) float64 { return float64(s.OutcomeUnknown) }))
 	counter("misdirected_total", "Raft messages dropped as impossible.", stat(func(s *statistics) float64 { return float64(s.Misdirected) }))
 	counter("unplanned_elections_total", "Elections won here, other than by a leader transfer or in a newly added shard.",
@@ -225,7 +225,7 @@ func (n *Node) registerMetrics() {
 		{"received", "Raft messages received from peers.", func(s *transport.Stats) uint64 { return s.Received.Load() }},
 		{"dropped", "Raft messages dropped for want of room or of a connection.", func(s *transport.Stats) uint64 { return s.Dropped.Load() }},
 		{"breaks", "Streams to peers that broke.", func(s *transport.Stats) uint64 { return s.Breaks.Load() }},
-		{"refused", "Streams and snapshots of peers refused, those of another cluster, say.", func(s *transport.Stats) uint64 { return s.Refused.Load() }},
+		{"rejected", "Streams and snapshots of peers rejected, those of another cluster, say.", func(s *transport.Stats) uint64 { return s.Rejected.Load() }},
 		{"malformed", "Frames of peers that could not be decoded.", func(s *transport.Stats) uint64 { return s.Malformed.Load() }},
 		{"snapshots_sent", "Snapshots that a peer installed.", func(s *transport.Stats) uint64 { return s.SnapshotsSent.Load() }},
 		{"snapshots_received", "Snapshots received whole from peers.", func(s *transport.Stats) uint64 { return s.SnapshotsReceived.Load() }},

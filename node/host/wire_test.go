@@ -140,7 +140,7 @@ func fill(t *testing.T, leader *Node, id uint32, names []string, reg uint64) {
 			rid := make([]byte, 16)
 			copy(rid, fmt.Sprint(i))
 			f.Requests = append(f.Requests, &nodev1.Request{Id: uint64(i + 1), Shard: id, Op: &nodev1.Request_Acquire{Acquire: &nodev1.Acquire{
-				Acting: &nodev1.Acting{Registration: reg}, Id: &nodev1.AcquireId{RequestId: rid}, Name: names[i], Mode: lockv1.Mode_MODE_EXCLUSIVE, Permits: 1}}})
+				Header: &nodev1.SessionHeader{Registration: reg}, Id: &nodev1.AcquireId{RequestId: rid}, Name: names[i], Mode: lockv1.Mode_MODE_EXCLUSIVE, Permits: 1}}})
 		}
 		if err := s.Send(f); err != nil {
 			t.Fatal(err)
@@ -302,9 +302,9 @@ func (busyPeer) Load(context.Context, *nodev1.LoadRequest) (*nodev1.LoadResponse
 	for id := range uint32(1000) {
 		s := &nodev1.ShardLoadReport{Shard: id}
 		for range 32 {
-			s.Busiest = append(s.Busiest, &nodev1.BusyName{Name: strings.Repeat("n", 200), Count: 1})
+			s.HotNames = append(s.HotNames, &nodev1.HotName{Name: strings.Repeat("n", 200), Count: 1})
 		}
-		r.Leads = append(r.Leads, s)
+		r.LedShards = append(r.LedShards, s)
 	}
 	return r, nil
 }
@@ -322,7 +322,7 @@ func TestLargeReport(t *testing.T) {
 	conns := peerConns{n: &Node{}}
 	defer conns.close()
 	r, err := nodev1.NewPeerServiceClient(conns.get(lis.Addr().String())).Load(t.Context(), &nodev1.LoadRequest{})
-	if err != nil || len(r.Leads) != 1000 {
-		t.Errorf("%d shards, %v", len(r.GetLeads()), err)
+	if err != nil || len(r.LedShards) != 1000 {
+		t.Errorf("%d shards, %v", len(r.GetLedShards()), err)
 	}
 }

@@ -89,7 +89,7 @@ func (f *Folder) sync(dir string) error {
 	return nil
 }
 
-// CheckName refuses what is not the plain name of a snapshot file. Names from
+// CheckName rejects what is not the plain name of a snapshot file. Names from
 // peers go through it.
 func CheckName(name string) error {
 	ok := strings.HasSuffix(name, suffix) && len(name) > len(suffix) && len(name) <= maxName && name[0] != '.'

@@ -103,7 +103,7 @@ func TestWriteReadSendReceive(t *testing.T) {
 	}
 }
 
-func TestReceiveRefuses(t *testing.T) {
+func TestReceiveRejects(t *testing.T) {
 	f := folder(t, vfs.NewMem())
 	if _, err := put(f, "a.snap", 5, []byte("state")); err != nil {
 		t.Fatal(err)

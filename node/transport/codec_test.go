@@ -58,7 +58,7 @@ func TestMessagesSurviveTheWire(t *testing.T) {
 	}
 }
 
-func TestTruncatedFramesAreRefused(t *testing.T) {
+func TestTruncatedFramesAreRejected(t *testing.T) {
 	for _, m := range samples() {
 		b := appendMessage(nil, &m)
 		for n := 1; n < len(b); n++ {

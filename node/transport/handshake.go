@@ -14,7 +14,7 @@ import (
 )
 
 // Versions of what two nodes say to each other. The sender's is in a header
-// that precedes the first frame, so that a receiver can refuse a version whose
+// that precedes the first frame, so that a receiver can reject a version whose
 // frames it could not even decode. A stream without the header speaks 1.
 const (
 	wireVersion   = 1
@@ -27,7 +27,7 @@ func outgoingContext(ctx context.Context) context.Context {
 	return metadata.AppendToOutgoingContext(ctx, versionHeader, strconv.Itoa(wireVersion))
 }
 
-// check refuses a stream that is not meant for this node (T1) or that it would
+// check rejects a stream that is not meant for this node (T1) or that it would
 // not understand. The message is for whoever runs the two nodes.
 func (t *Transport) check(ctx context.Context, cluster string, from, to uint64) error {
 	err := t.checkVersion(ctx, from)
@@ -46,9 +46,9 @@ func (t *Transport) check(ctx context.Context, cluster string, from, to uint64) 
 		err = status.Error(codes.InvalidArgument, "from_node is 0: it must be the id of a node")
 	}
 	if err != nil {
-		t.Stats.Refused.Add(1)
-		if t.refusals.first(fmt.Sprint(from, " ", err)) {
-			t.log.Warn("refused a stream of another node", "cluster", cluster, "from", from, "to", to, "error", err)
+		t.Stats.Rejected.Add(1)
+		if t.rejections.first(fmt.Sprint(from, " ", err)) {
+			t.log.Warn("rejected a stream of another node", "cluster", cluster, "from", from, "to", to, "error", err)
 		}
 	}
 	return err
@@ -107,9 +107,9 @@ func (t *Transport) checkVersion(ctx context.Context, from uint64) error {
 	return nil
 }
 
-// refused tells that trying again soon is of no use: somebody has to do
+// rejected tells that trying again soon is of no use: somebody has to do
 // something.
-func refused(err error) bool {
+func rejected(err error) bool {
 	c := status.Code(err)
 	return c == codes.FailedPrecondition || c == codes.InvalidArgument || c == codes.Unimplemented
 }

@@ -18,7 +18,7 @@ import (
 
 // Two nodes that should not talk: neither does, each says once a minute at
 // most what is wrong, and neither asks more than a few times a minute.
-func TestRefusalsDontSpin(t *testing.T) {
+func TestRejectionsDontSpin(t *testing.T) {
 	for name, c := range map[string]struct {
 		change func(a, b *node)
 		says   string
@@ -35,11 +35,11 @@ func TestRefusalsDontSpin(t *testing.T) {
 					t.Fatal(err)
 				}
 				settle(10 * time.Minute)
-				refusals := b.tr.Stats.Refused.Load()
-				if most := uint64(2*10*time.Minute/refusedMax) + 20; refusals == 0 || refusals > most {
-					t.Errorf("%d refusals in 10 minutes, want up to %d", refusals, most)
+				rejections := b.tr.Stats.Rejected.Load()
+				if most := uint64(2*10*time.Minute/rejectedMax) + 20; rejections == 0 || rejections > most {
+					t.Errorf("%d rejections in 10 minutes, want up to %d", rejections, most)
 				}
-				for n, what := range map[*node]string{a: "a peer refuses our streams", b: "refused a stream"} {
+				for n, what := range map[*node]string{a: "a peer rejects our streams", b: "rejected a stream"} {
 					if lines := n.logs.count(what); lines == 0 || lines > 11 {
 						t.Errorf("node %d logged %q %d times in 10 minutes", n.id, what, lines)
 					}
@@ -56,8 +56,8 @@ func TestRefusalsDontSpin(t *testing.T) {
 }
 
 // A peer that was put right opens its own streams; ours follow at once, not
-// when the pause after a refusal is over.
-func TestRefusedPeerIsPutRight(t *testing.T) {
+// when the pause after a rejection is over.
+func TestRejectedPeerIsPutRight(t *testing.T) {
 	inBubble(t, func(t *testing.T, net *network, a, b *node) {
 		b.cluster = "c2"
 		pair(a, b)

@@ -42,7 +42,7 @@ type linkMode int
 
 const (
 	reachable linkMode = iota
-	refusing           // dials fail at once
+	rejecting          // dials fail at once
 	blackhole          // dials hang
 )
 
@@ -59,7 +59,7 @@ func (n *network) dial(ctx context.Context, address string) (net.Conn, error) {
 		<-ctx.Done()
 		return nil, ctx.Err()
 	}
-	if lis == nil || mode == refusing {
+	if lis == nil || mode == rejecting {
 		return nil, errors.New("connection refused")
 	}
 	c, err := lis.DialContext(ctx)

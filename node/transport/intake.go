@@ -101,7 +101,7 @@ func (t *Transport) ServeSnapshot(s grpc.ClientStreamingServer[nodev1.SnapshotRe
 		if status.Code(err) == codes.DataLoss {
 			t.Stats.SnapshotsDamaged.Add(1)
 		}
-		if t.refusals.first(fmt.Sprint("snapshot ", h.FromNode, " ", status.Code(err))) {
+		if t.rejections.first(fmt.Sprint("snapshot ", h.FromNode, " ", status.Code(err))) {
 			t.log.Warn("a snapshot could not be received; the peer sends it again", "shard", h.Shard, "peer", h.FromNode, "error", status.Convert(err).Message())
 		}
 		return err

@@ -155,7 +155,7 @@ func TestDeadPeerGetsFewSnapshots(t *testing.T) {
 	inBubble(t, func(t *testing.T, net *network, a, b *node) {
 		put(t, a, 1, snapSize)
 		pair(a, b)
-		net.set(b.addr, refusing)
+		net.set(b.addr, rejecting)
 		tries := 0
 		for range 600 {
 			if sent := a.sentSnapshots(); len(sent) == tries {

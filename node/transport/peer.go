@@ -152,10 +152,10 @@ func (p *peer) run(class int) {
 			t.log.Info("peer is down", "peer", uint64(p.node), "address", p.address, "class", classNames[class], "error", err)
 			t.cfg.PeerDown(p.node)
 		}
-		if refused(err) {
-			limit = refusedMax
-			if t.refusals.first(p.address + err.Error()) {
-				t.log.Warn("a peer refuses our streams", "peer", uint64(p.node), "address", p.address, "error", status.Convert(err).Message())
+		if rejected(err) {
+			limit = rejectedMax
+			if t.rejections.first(p.address + err.Error()) {
+				t.log.Warn("a peer rejects our streams", "peer", uint64(p.node), "address", p.address, "error", status.Convert(err).Message())
 			}
 		}
 		wait = min(wait, limit)

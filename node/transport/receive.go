@@ -92,7 +92,7 @@ func (t *Transport) ServeRaft(s grpc.BidiStreamingServer[nodev1.RaftRequest, nod
 		batch, err := decodeMessages(nil, f.Messages, from)
 		if err != nil {
 			t.Stats.Malformed.Add(1)
-			if t.refusals.first(fmt.Sprint("malformed ", h.FromNode, h.Class)) {
+			if t.rejections.first(fmt.Sprint("malformed ", h.FromNode, h.Class)) {
 				t.log.Warn("malformed raft message", "peer", h.FromNode, "class", h.Class, "bytes", len(f.Messages))
 			}
 			return status.Error(codes.InvalidArgument, err.Error())

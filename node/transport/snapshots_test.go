@@ -366,7 +366,7 @@ func TestAnswerToSnapshotIsLost(t *testing.T) {
 	inBubble(t, func(t *testing.T, net *network, a, b *node) {
 		put(t, a, 1, snapSize)
 		pair(a, b)
-		b.install = func(worker.RaftMessage) error { net.set(b.addr, refusing); return nil }
+		b.install = func(worker.RaftMessage) error { net.set(b.addr, rejecting); return nil }
 		a.tr.Send([]worker.RaftMessage{snapshotOf(1, b)})
 		settle(10 * time.Second)
 		if sent := a.sentSnapshots(); len(sent) != 1 || sent[0].Err == nil {

@@ -47,7 +47,7 @@ func TestPeerRestarts(t *testing.T) {
 }
 
 func TestPeerUnreachableThenBack(t *testing.T) {
-	for name, mode := range map[string]linkMode{"refusing": refusing, "blackhole": blackhole} {
+	for name, mode := range map[string]linkMode{"rejecting": rejecting, "blackhole": blackhole} {
 		t.Run(name, func(t *testing.T) {
 			inBubble(t, func(t *testing.T, net *network, a, b *node) {
 				pair(a, b)
@@ -96,7 +96,7 @@ func TestCutWithinFrames(t *testing.T) {
 		next := uint64(0)
 		for at := int64(1); at < 5_000; at += 97 {
 			cut = at
-			net.set(b.addr, refusing)
+			net.set(b.addr, rejecting)
 			net.set(b.addr, reachable)
 			a.peer(b)
 			settle(2 * time.Second)
@@ -121,7 +121,7 @@ func TestCutWithinFrames(t *testing.T) {
 			t.Error("no break was reported")
 		}
 		cut = 0
-		net.set(b.addr, refusing)
+		net.set(b.addr, rejecting)
 		net.set(b.addr, reachable)
 		b.peer(a)
 		settle(3 * time.Second)
@@ -214,7 +214,7 @@ func TestSilentPeer(t *testing.T) {
 				l.stallAfter = 60
 			}
 		}
-		net.set(b.addr, refusing)
+		net.set(b.addr, rejecting)
 		net.set(b.addr, reachable)
 		settle(30 * time.Second)
 		if _, down := a.counts(b.id); down == 0 {
@@ -223,7 +223,7 @@ func TestSilentPeer(t *testing.T) {
 		net.mu.Lock()
 		net.fault = nil
 		net.mu.Unlock()
-		net.set(b.addr, refusing)
+		net.set(b.addr, rejecting)
 		net.set(b.addr, reachable)
 		settle(10 * time.Second)
 		exchange(t, a, b)
@@ -249,8 +249,8 @@ func TestPeerLeaves(t *testing.T) {
 		settle(time.Second)
 		calls := net.dialled(b.addr)
 		settle(10 * time.Minute)
-		if more := net.dialled(b.addr) - calls; more != 0 || a.logs.count("a peer refuses our streams") != 0 {
-			t.Errorf("%d calls to a peer that has left, %d refusals", more, a.logs.count("a peer refuses our streams"))
+		if more := net.dialled(b.addr) - calls; more != 0 || a.logs.count("a peer rejects our streams") != 0 {
+			t.Errorf("%d calls to a peer that has left, %d rejections", more, a.logs.count("a peer rejects our streams"))
 		}
 	})
 }

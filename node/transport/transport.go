@@ -24,9 +24,9 @@ const (
 	maxFrame  = 1 << 20
 	redialMin = 50 * time.Millisecond
 	redialMax = time.Second
-	// refusedMax replaces redialMax when the peer refuses us: only a person can
+	// rejectedMax replaces redialMax when the peer rejects us: only a person can
 	// change that. A peer that was put right opens its streams, which ends the wait.
-	refusedMax = 10 * time.Second
+	rejectedMax = 10 * time.Second
 	// helloPatience bounds the wait for the peer's answer to a hello.
 	helloPatience = 5 * time.Second
 )
@@ -87,10 +87,10 @@ type Config struct {
 // Stats count since New.
 type Stats struct {
 	// Sent and Received messages, Frames sent, Dropped for want of room or of a
-	// connection, Refused streams (of a foreign cluster, say), Breaks of streams.
+	// connection, Rejected streams (of a foreign cluster, say), Breaks of streams.
 	// Malformed frames, snapshots Received whole or Damaged; SnapshotsFailed, which
 	// includes those, counts both directions.
-	Sent, Received, Frames, Dropped, Refused, Breaks  atomic.Uint64
+	Sent, Received, Frames, Dropped, Rejected, Breaks atomic.Uint64
 	Malformed                                         atomic.Uint64
 	SnapshotsSent, SnapshotsReceived, SnapshotsFailed atomic.Uint64
 	SnapshotsDamaged                                  atomic.Uint64
@@ -110,12 +110,12 @@ type Transport struct {
 	peers  map[worker.NodeID]*peer
 	inlets map[worker.NodeID]*inlets
 
-	outgoing chan struct{} // slots for snapshots
-	incoming incoming
-	sendPace *Pacer        // of all snapshots together
-	received atomic.Uint64 // names files
-	refusals repeats
-	Stats    Stats
+	outgoing   chan struct{} // slots for snapshots
+	incoming   incoming
+	sendPace   *Pacer        // of all snapshots together
+	received   atomic.Uint64 // names files
+	rejections repeats
+	Stats      Stats
 }
 
 // New returns a transport that knows no peer.

@@ -43,11 +43,11 @@ type orderKey struct {
 func classify(q *nodev1.Request) (priority, orderKey) {
 	switch op := q.GetOp().(type) {
 	case *nodev1.Request_Acquire:
-		return priorityNew, orderKey{q.Shard, op.Acquire.GetActing().GetRegistration(), op.Acquire.GetName()}
+		return priorityNew, orderKey{q.Shard, op.Acquire.GetHeader().GetRegistration(), op.Acquire.GetName()}
 	case *nodev1.Request_Release:
-		return priorityLease, orderKey{q.Shard, op.Release.GetActing().GetRegistration(), op.Release.GetName()}
+		return priorityLease, orderKey{q.Shard, op.Release.GetHeader().GetRegistration(), op.Release.GetName()}
 	case *nodev1.Request_Cancel:
-		return priorityLease, orderKey{q.Shard, op.Cancel.GetActing().GetRegistration(), op.Cancel.GetName()}
+		return priorityLease, orderKey{q.Shard, op.Cancel.GetHeader().GetRegistration(), op.Cancel.GetName()}
 	case *nodev1.Request_Describe, *nodev1.Request_CheckToken:
 		return priorityNew, orderKey{}
 	case *nodev1.Request_List, *nodev1.Request_ListRegistrations:

@@ -32,13 +32,13 @@ func (r *replica) answer(p *proposal, o *op, res *shard.Result) {
 	case shard.KindWaitOver, shard.KindLeave, shard.KindWake:
 		r.dueInLog--
 		return
-	case shard.KindHandover:
+	case shard.KindLeaseCheckpoint:
 		return
 	case shard.KindFreeze, shard.KindPurge, shard.KindUnfreeze, shard.KindAssign:
 		r.stepApplied(p, o, res)
 		return
-	case shard.KindBegin, shard.KindImport, shard.KindRefuse:
-		r.w.out.HandoffStepsDone = append(r.w.out.HandoffStepsDone, HandoffStepDone{ID: o.id, Result: *res})
+	case shard.KindBegin, shard.KindImport, shard.KindReject:
+		r.w.out.MigrationStepsDone = append(r.w.out.MigrationStepsDone, MigrationStepDone{ID: o.id, Result: *res})
 		return
 	}
 	switch {
@@ -56,7 +56,7 @@ func (r *replica) answer(p *proposal, o *op, res *shard.Result) {
 	case shard.KindRegister:
 		r.speaks(res.Registration, o.stream)
 		resp.Result = &nodev1.Response_Register{Register: &nodev1.RegisterResult{
-			Registration: uint64(res.Registration), Epoch: res.Epoch, Attachment: res.Attachment}}
+			Registration: uint64(res.Registration), Epoch: res.Epoch, StreamGen: res.StreamGen}}
 	case shard.KindCancel, shard.KindRelease:
 		resp.Result = &nodev1.Response_Done{Done: &nodev1.Done{}}
 	case shard.KindUpdateLinks:
@@ -65,7 +65,7 @@ func (r *replica) answer(p *proposal, o *op, res *shard.Result) {
 	case shard.KindClose:
 		resp.Result = &nodev1.Response_Close{Close: &nodev1.CloseResult{HoldsReleased: uint64(res.Ended),
 			Client: res.Client, WaitsEnded: uint64(res.Waits), Lost: lostHolds(res.Lost, shard.ReasonRevoked, res.By, res.Why),
-			Elsewhere: shardIDs(res.Elsewhere)}}
+			MovedToShards: shardIDs(res.Elsewhere)}}
 	case shard.KindForceRelease:
 		resp.Result = &nodev1.Response_ForceRelease{ForceRelease: &lockv1.ForceReleaseResponse{
 			Released: holders(res.EndedHolds), HoldsReleased: uint64(res.Ended)}}
@@ -152,11 +152,11 @@ func (r *replica) tell(ev *shard.Event, proposed Time) {
 		r.push(ev, &nodev1.Push{Event: &nodev1.Push_Lost{Lost: &lockv1.LostEvent{
 			Shard: uint32(r.shard), Registration: uint64(ev.Registration), Epoch: ev.Epoch,
 			Hold: &lockv1.LostHold{Name: ev.Name, Token: uint64(ev.Token), Seq: ev.Acquire.Seq, Reason: lostReason(ev.Reason),
-				By: ev.By, Why: ev.Why}}}})
+				Actor: ev.By, Comment: ev.Why}}}})
 	case shard.EventRegistrationEnded:
 		r.push(ev, &nodev1.Push{Event: &nodev1.Push_RegistrationEnded{
 			RegistrationEnded: &lockv1.RegistrationEndedEvent{Shard: uint32(r.shard), Registration: uint64(ev.Registration), Reason: lostReason(ev.Reason),
-				By: ev.By, Why: ev.Why, Elsewhere: shardIDs(r.m.Elsewhere(ev.Registration))}}})
+				Actor: ev.By, Comment: ev.Why, MovedToShards: shardIDs(r.m.Elsewhere(ev.Registration))}}})
 		delete(r.streams, ev.Registration)
 	case shard.EventMoved:
 		if r.swept != ev.Selector { // one for all events of a Purge
@@ -227,12 +227,12 @@ func (r *replica) failure(o *op, res *shard.Result) *lockv1.Failure {
 	switch res.Status {
 	case shard.StatusNoRegistration:
 		f = fail(codes.FailedPrecondition, ReasonNoRegistration, "registration %d of shard %d is not live", o.reg, r.shard)
-	case shard.StatusOldAttachment:
-		f = fail(codes.Aborted, ReasonOldAttachment, "the session was resumed by a newer stream")
+	case shard.StatusOldStreamGen:
+		f = fail(codes.Aborted, ReasonOldStreamGen, "the session was resumed by a newer stream")
 		f.Detail.Field = "attachment"
 	case shard.StatusStale:
-		f = fail(codes.FailedPrecondition, ReasonStale, "seq is below done_below: that acquire was declared finished")
-		f.Detail.Field, f.Detail.Rule = "seq", "must not be below done_below"
+		f = fail(codes.FailedPrecondition, ReasonStale, "seq is below first_incomplete_seq: that acquire was declared finished")
+		f.Detail.Field, f.Detail.Rule = "seq", "must not be below first_incomplete_seq"
 	case shard.StatusMismatch:
 		field := "request_id"
 		if o.acq.Seq != 0 {
@@ -265,14 +265,14 @@ func (r *replica) failure(o *op, res *shard.Result) *lockv1.Failure {
 		f = fail(codes.ResourceExhausted, ReasonLimit, "shard %d has reached the limit %s of %d", r.shard, res.LimitName, res.LimitValue)
 		f.Detail.LimitName, f.Detail.LimitValue, f.Detail.RetryAfterMs = res.LimitName, res.LimitValue, 1000
 	default:
-		f = fail(codes.InvalidArgument, ReasonInvalid, "shard %d refused the command as invalid", r.shard)
+		f = fail(codes.InvalidArgument, ReasonInvalid, "shard %d rejected the command as invalid", r.shard)
 	}
 	f.Detail.Shard = uint32(r.shard)
 	f.Detail.Holders = holders(res.Holders)
 	return f
 }
 
-// sessionEnded refuses a session that has ended in the shard.
+// sessionEnded rejects a session that has ended in the shard.
 func sessionEnded(res *shard.Result) *lockv1.Failure {
 	how := "it expired, since no renewal came in time"
 	switch res.Reason {
@@ -292,7 +292,7 @@ func sessionEnded(res *shard.Result) *lockv1.Failure {
 func lostHolds(hs []shard.LostHold, why shard.Reason, by, words string) []*lockv1.LostHold {
 	out := make([]*lockv1.LostHold, len(hs))
 	for i, h := range hs {
-		out[i] = &lockv1.LostHold{Name: h.Name, Token: uint64(h.Token), Seq: h.Acquire.Seq, Reason: lostReason(why), By: by, Why: words}
+		out[i] = &lockv1.LostHold{Name: h.Name, Token: uint64(h.Token), Seq: h.Acquire.Seq, Reason: lostReason(why), Actor: by, Comment: words}
 	}
 	return out
 }
@@ -334,14 +334,14 @@ func endReason(x shard.Reason) lockv1.EndReason {
 	case shard.ReasonBusy:
 		return lockv1.EndReason_END_REASON_BUSY
 	case shard.ReasonWaitOver:
-		return lockv1.EndReason_END_REASON_WAIT_OVER
+		return lockv1.EndReason_END_REASON_WAIT_TIMEOUT
 	case shard.ReasonCancelled:
 		return lockv1.EndReason_END_REASON_CANCELLED
 	case shard.ReasonRegistrationEnded:
 		return lockv1.EndReason_END_REASON_REGISTRATION_ENDED
 	}
 	// Whatever else ended it: it was granted, and the hold is over.
-	return lockv1.EndReason_END_REASON_HOLD_OVER
+	return lockv1.EndReason_END_REASON_HOLD_ENDED
 }
 
 func lostReason(x shard.Reason) lockv1.LostReason {
@@ -357,7 +357,7 @@ func lostReason(x shard.Reason) lockv1.LostReason {
 	case shard.ReasonClosed:
 		return lockv1.LostReason_LOST_REASON_CLOSED
 	case shard.ReasonLeft:
-		return lockv1.LostReason_LOST_REASON_LEFT
+		return lockv1.LostReason_LOST_REASON_IDLE
 	}
 	return lockv1.LostReason_LOST_REASON_UNSPECIFIED
 }

@@ -122,8 +122,8 @@ func (r *replica) applyFirst(ev *shard.Event, index uint64) {
 		if r.leading && ev.Reason == shard.ReasonExpired {
 			r.w.counters.Expired++
 		}
-	case shard.EventHandover:
-		r.lastHandover = handover{index: index, left: slices.Clone(ev.Handover)}
+	case shard.EventLeaseCheckpoint:
+		r.lastLeaseCheckpoint = handover{index: index, left: slices.Clone(ev.LeaseCheckpoint)}
 	}
 }
 
@@ -143,7 +143,7 @@ func (r *replica) applyMap(e *raftpb.Entry, data []byte) error {
 	}
 	if p, mine := r.takeProposal(e); mine {
 		for _, o := range p.ops {
-			r.w.out.MapProposed = append(r.w.out.MapProposed, MapProposed{ID: o.mapID, Map: res.Map, Err: res.Refused})
+			r.w.out.MapProposed = append(r.w.out.MapProposed, MapProposed{ID: o.mapID, Map: res.Map, Err: res.Rejected})
 		}
 	}
 	r.ownEntryApplied(e)

@@ -10,7 +10,7 @@ import (
 
 // TestAssigned: when a map says who owns what after a region was lost, each shard's leader
 // goes by it before it serves anybody, also with names on their way and after restarts,
-// and once only: handoffs that follow are not undone.
+// and once only: migrations that follow are not undone.
 func TestAssigned(t *testing.T) {
 	h := newHanding(t, 44, 60_000)
 	d := h.client(1, 60_000)
@@ -24,9 +24,9 @@ func TestAssigned(t *testing.T) {
 	for i := range placed.Shards {
 		switch s := &placed.Shards[i]; s.Shard {
 		case 1:
-			s.Assign = &shard.Handoff{ID: 9, Below: 9, Peer: 2}
+			s.Assign = &shard.Migration{ID: 9, Below: 9, Peer: 2}
 		case 2:
-			s.Assign = &shard.Handoff{ID: 9, Below: 9, Peer: 1, Owns: all}
+			s.Assign = &shard.Migration{ID: 9, Below: 9, Peer: 1, Owns: all}
 		}
 	}
 	h.placed = &placed
@@ -68,14 +68,14 @@ func TestAssigned(t *testing.T) {
 	h.waitLeader(1)
 	h.run(2 * second)
 	if len(h.owned(1)) != 1 {
-		t.Errorf("after a handoff back it owns %v", h.owned(1))
+		t.Errorf("after a migration back it owns %v", h.owned(1))
 	}
 	h.oneOwner()
 }
 
-// TestHandoffAfterAnAssignment: the destination of a frozen slice is lost for good, and the
+// TestMigrationAfterAnAssignment: the destination of a frozen slice is lost for good, and the
 // source is assigned its names. It can hand some over to a third shard then.
-func TestHandoffAfterAnAssignment(t *testing.T) {
+func TestMigrationAfterAnAssignment(t *testing.T) {
 	for _, lost := range []bool{false, true} {
 		s := newSim(t, 44, 3, 3)
 		for i := range 3 {
@@ -87,9 +87,9 @@ func TestHandoffAfterAnAssignment(t *testing.T) {
 		}
 		all := s.owned(1)
 		m := s.handOver(5, 1, 2, all...)
-		s.moves.lose = func(st *HandoffStep, _ *HandoffStepDone) bool { return st.Kind == shard.KindImport }
+		s.moves.lose = func(st *MigrationStep, _ *MigrationStepDone) bool { return st.Kind == shard.KindImport }
 		s.until(2*second, "a frozen slice", func() bool { m.act(); return len(s.leader(1).w.byShard[1].m.FrozenSlices()) > 0 })
-		s.moves.lose = func(st *HandoffStep, _ *HandoffStepDone) bool { return st.Shard == 2 } // its region burns
+		s.moves.lose = func(st *MigrationStep, _ *MigrationStepDone) bool { return st.Shard == 2 } // its region burns
 		for end := s.now + 5*second; s.now < end; s.run(milli) {
 			m.act()
 		}
@@ -97,7 +97,7 @@ func TestHandoffAfterAnAssignment(t *testing.T) {
 		placed.Generation, placed.Shards = placed.Generation+1, slices.Clone(placed.Shards)
 		for i := range placed.Shards {
 			if p := &placed.Shards[i]; p.Shard == 1 {
-				p.Assign = &shard.Handoff{ID: 9, Below: 9, Peer: 2, Owns: all}
+				p.Assign = &shard.Migration{ID: 9, Below: 9, Peer: 2, Owns: all}
 			}
 		}
 		s.placed = &placed
@@ -112,7 +112,7 @@ func TestHandoffAfterAnAssignment(t *testing.T) {
 			s.run(milli)
 		}
 		if !next.last.Over {
-			t.Errorf("lost for good %v: the next handoff is at %+v, step %+v", lost, next.last, s.leader(1).w.byShard[1].source.step)
+			t.Errorf("lost for good %v: the next migration is at %+v, step %+v", lost, next.last, s.leader(1).w.byShard[1].source.step)
 		}
 	}
 }

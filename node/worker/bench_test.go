@@ -49,7 +49,7 @@ func BenchmarkPairs(b *testing.B) {
 				if g := r.Response.GetAcquire().GetGranted(); g != nil {
 					id++
 					ins[l.id-1].Requests = append(ins[l.id-1].Requests, Request{Stream: r.Stream, Req: &nodev1.Request{Id: id, Shard: 1, Op: &nodev1.Request_Release{Release: &nodev1.Release{
-						Acting: &nodev1.Acting{Registration: cs[c].reg, Attachment: 1, DoneBelow: g.Seq}, Id: &nodev1.AcquireId{Seq: g.Seq}, Name: names[c], Token: g.Token}}}})
+						Header: &nodev1.SessionHeader{Registration: cs[c].reg, StreamGen: 1, FirstIncompleteSeq: g.Seq}, Id: &nodev1.AcquireId{Seq: g.Seq}, Name: names[c], Token: g.Token}}}})
 				} else if r.Response.GetDone() != nil {
 					pairs++
 					cs[c].seq++

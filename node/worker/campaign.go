@@ -29,7 +29,7 @@ const (
 	downTicks = 20
 )
 
-// peerDown: the connection to a node was refused or reset. Followers of
+// peerDown: the connection to a node was rejected or reset. Followers of
 // leaders there forget them; the first live voter in map order campaigns at
 // once, the others in turn.
 func (w *Worker) peerDown(n NodeID) {

@@ -7,15 +7,15 @@ import (
 )
 
 // callOffAfter is how long a slice may be frozen until its destination, if it is near,
-// is asked to refuse it.
+// is asked to reject it.
 const callOffAfter = Time(1_000_000_000)
 
 // carry is a frozen slice on its way to its destination.
 type carry struct {
-	handoff uint64
-	slice   uint32
-	to      shard.ID
-	names   int
+	migration uint64
+	slice     uint32
+	to        shard.ID
+	names     int
 	// paused is since when its names wait, since when this leader cares for it, and sent
 	// when its first chunk left.
 	paused, since, sent Time
@@ -24,9 +24,9 @@ type carry struct {
 	export *shard.Export
 	whole  bool
 	have   uint32
-	// calledOff: nothing but a refusal is asked for.
+	// calledOff: nothing but a rejection is asked for.
 	calledOff bool
-	// fate is what became of it at the destination: imported or refused.
+	// fate is what became of it at the destination: imported or rejected.
 	fate shard.SliceState
 }
 
@@ -34,19 +34,19 @@ type carry struct {
 func (r *replica) carryOn(f *shard.FrozenSlice) {
 	s := &r.source
 	c := &s.carry
-	if c.handoff != f.Handoff || c.slice != f.Slice {
+	if c.migration != f.Migration || c.slice != f.Slice {
 		c.close()
-		*c = carry{handoff: f.Handoff, slice: f.Slice, to: f.To, names: f.Names, paused: r.w.now, since: r.w.now}
+		*c = carry{migration: f.Migration, slice: f.Slice, to: f.To, names: f.Names, paused: r.w.now, since: r.w.now}
 		if s.frozeAt != 0 {
 			c.paused = s.frozeAt
 		}
 		s.frozeAt, s.step, s.why = 0, nil, ""
 	}
-	h := &shard.Handoff{ID: f.Handoff, Below: f.Handoff, Slice: f.Slice, Peer: f.To}
+	h := &shard.Migration{ID: f.Migration, Below: f.Migration, Slice: f.Slice, Peer: f.To}
 	switch {
 	case c.fate == shard.SliceImported:
 		r.proposeStep(shard.KindPurge, h)
-	case c.fate == shard.SliceRefused:
+	case c.fate == shard.SliceRejected:
 		r.proposeStep(shard.KindUnfreeze, h)
 	case mutantHastyCallOff && r.w.now-c.since >= callOffAfter:
 		r.proposeStep(shard.KindUnfreeze, h)
@@ -68,9 +68,9 @@ func (r *replica) readOn() {
 	switch {
 	case !r.leading || !r.ready || s.proposed || s.step != nil:
 		return
-	case c.handoff != 0 && c.fate == shard.SliceUnknown && !c.calledOff:
+	case c.migration != 0 && c.fate == shard.SliceUnknown && !c.calledOff:
 		r.exportOn()
-	case c.handoff == 0 && s.trip != 0 && len(s.uncut) > 0:
+	case c.migration == 0 && s.trip != 0 && len(s.uncut) > 0:
 		r.cutOn()
 	default:
 		return
@@ -85,10 +85,10 @@ func (r *replica) exportOn() {
 	s := &r.source
 	c := &s.carry
 	if c.export == nil {
-		c.export = r.m.Export(c.handoff, c.slice)
+		c.export = r.m.Export(c.migration, c.slice)
 	}
 	cmd, done := c.export.Next(scanPerStep)
-	if cmd == nil || cmd.Handoff.Chunk <= c.have {
+	if cmd == nil || cmd.Migration.Chunk <= c.have {
 		return
 	}
 	if c.whole = done; done {
@@ -97,8 +97,8 @@ func (r *replica) exportOn() {
 	if c.sent == 0 {
 		c.sent = r.w.now
 	}
-	cmd.Handoff.Generation, cmd.Handoff.Below = s.generation, c.handoff
-	r.ask(c.to, shard.KindImport, cmd.Handoff)
+	cmd.Migration.Generation, cmd.Migration.Below = s.generation, c.migration
+	r.ask(c.to, shard.KindImport, cmd.Migration)
 }
 
 func (c *carry) close() {
@@ -108,17 +108,17 @@ func (c *carry) close() {
 	}
 }
 
-// callOff asks the destination to refuse the slice. Its answer decides.
+// callOff asks the destination to reject the slice. Its answer decides.
 func (r *replica) callOff() {
 	c := &r.source.carry
 	c.close()
 	c.calledOff = true
-	r.ask(c.to, shard.KindRefuse, &shard.Handoff{ID: c.handoff, Below: c.handoff, Slice: c.slice, Peer: r.shard, Generation: r.source.generation})
+	r.ask(c.to, shard.KindReject, &shard.Migration{ID: c.migration, Below: c.migration, Slice: c.slice, Peer: r.shard, Generation: r.source.generation})
 }
 
-// carried takes the destination's answer to an Import or a Refuse.
+// carried takes the destination's answer to an Import or a Reject.
 func (r *replica) carried(x *step, res *shard.Result) {
-	s, h := &r.source, res.Handoff
+	s, h := &r.source, res.Migration
 	c := &s.carry
 	switch {
 	case h.Slice == shard.SliceImported:
@@ -128,12 +128,12 @@ func (r *replica) carried(x *step, res *shard.Result) {
 		pause := uint64(r.w.now - c.paused)
 		r.w.counters.PauseSum += pause
 		r.w.counters.PauseLongest = max(r.w.counters.PauseLongest, pause)
-	case h.Slice == shard.SliceRefused:
+	case h.Slice == shard.SliceRejected:
 		c.close()
 		c.fate = h.Slice
-	case x.kind == shard.KindRefuse:
+	case x.kind == shard.KindReject:
 		s.step = x // until it says one or the other
-		s.why = fmt.Sprintf("shard %d does not settle a slice: %s", x.to, refusal(res))
+		s.why = fmt.Sprintf("shard %d does not settle a slice: %s", x.to, rejection(res))
 	case res.Status == shard.StatusOK && h.Read == x.h.Read && !c.whole:
 		c.have = h.Chunks
 	case res.Status == shard.StatusOK || res.Status == shard.StatusNoEffect:
@@ -141,7 +141,7 @@ func (r *replica) carried(x *step, res *shard.Result) {
 		c.close()
 		c.whole, c.have = false, 0
 	default:
-		s.why = fmt.Sprintf("shard %d can't take names in: %s", x.to, refusal(res))
+		s.why = fmt.Sprintf("shard %d can't take names in: %s", x.to, rejection(res))
 		r.callOff()
 	}
 }
@@ -159,13 +159,13 @@ func (r *replica) purged(wished bool) {
 	}
 }
 
-// refusal says in words why a shard did not do what a handoff needs.
-func refusal(res *shard.Result) string {
+// rejection says in words why a shard did not do what a migration needs.
+func rejection(res *shard.Result) string {
 	switch res.Status {
 	case shard.StatusLimit:
 		return fmt.Sprintf("it has reached its limit %s of %d", res.LimitName, res.LimitValue)
-	case shard.StatusNoHandoff:
-		return "it takes no part in the handoff"
+	case shard.StatusNoMigration:
+		return "it takes no part in the migration"
 	case shard.StatusNotOwner:
 		return "it does not own them"
 	case shard.StatusOverlap:

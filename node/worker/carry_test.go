@@ -33,7 +33,7 @@ func newHanding(t *testing.T, seed uint64, ttlMS uint64) *handing {
 // freeze runs until the names are frozen, and lets no Import through.
 func (h *handing) freeze() *simNode {
 	h.t.Helper()
-	h.moves.lose = func(st *HandoffStep, _ *HandoffStepDone) bool { return st.Kind == shard.KindImport }
+	h.moves.lose = func(st *MigrationStep, _ *MigrationStepDone) bool { return st.Kind == shard.KindImport }
 	h.until(2*second, "a frozen slice", func() bool { h.act(); return len(h.frozen()) > 0 })
 	return h.leader(1)
 }
@@ -91,7 +91,7 @@ func TestWhileFrozen(t *testing.T) {
 			t.Errorf("the inventory lists %s", x.Name)
 		}
 	}
-	if len(inv.GetHolds()) == 0 || len(inv.Holds) == len(h.names) || len(inv.Elsewhere) != 1 || inv.Elsewhere[0] != 2 {
+	if len(inv.GetHolds()) == 0 || len(inv.Holds) == len(h.names) || len(inv.MovedToShards) != 1 || inv.MovedToShards[0] != 2 {
 		t.Errorf("%v", inv)
 	}
 	if r := h.ask(&nodev1.Request{Op: &nodev1.Request_List{List: &nodev1.List{}}}); r.GetFailure().GetDetail().GetReason() != ReasonFrozen {
@@ -100,8 +100,8 @@ func TestWhileFrozen(t *testing.T) {
 	if len(h.frozen()) == 0 {
 		t.Fatal("the slice was not frozen any more")
 	}
-	r := h.ask(&nodev1.Request{Op: &nodev1.Request_Close{Close: &nodev1.CloseRegistration{Registration: h.c.reg, Attachment: h.c.attach}}})
-	if e := r.GetClose().GetElsewhere(); len(e) != 1 || e[0] != 2 {
+	r := h.ask(&nodev1.Request{Op: &nodev1.Request_Close{Close: &nodev1.CloseRegistration{Registration: h.c.reg, StreamGen: h.c.attach}}})
+	if e := r.GetClose().GetMovedToShards(); len(e) != 1 || e[0] != 2 {
 		t.Errorf("close: %v", r)
 	}
 	h.moves.lose = nil
@@ -117,7 +117,7 @@ func TestWaitOutlivesItsRegistration(t *testing.T) {
 	b := h.client(1, 2_000)
 	b.seq++
 	wait := h.send(h.leader(1), b.stream, 1, b.acquireReq(b.seq, h.names[0], 60_000))
-	h.moves.lose = func(st *HandoffStep, answer *HandoffStepDone) bool {
+	h.moves.lose = func(st *MigrationStep, answer *MigrationStepDone) bool {
 		return answer != nil && st.Kind != shard.KindBegin
 	}
 	h.until(10*second, "the end of the registration", func() bool { h.act(); return len(h.responses[wait]) > 1 })
@@ -137,7 +137,7 @@ func TestWaitOutlivesItsRegistration(t *testing.T) {
 }
 
 // TestSliceComesBack: a destination that can't take a slice in within a second is
-// asked to refuse it, and the names are served here again. Whoever holds them keeps
+// asked to reject it, and the names are served here again. Whoever holds them keeps
 // them; the slice is tried again later, and later.
 func TestSliceComesBack(t *testing.T) {
 	h := newHanding(t, 52, 60_000)
@@ -171,7 +171,7 @@ func TestSliceComesBack(t *testing.T) {
 // TestDeadDestination (W15): names are not frozen for a shard that does not answer.
 func TestDeadDestination(t *testing.T) {
 	h := newHanding(t, 50, 60_000)
-	h.moves.lose = func(*HandoffStep, *HandoffStepDone) bool { return true }
+	h.moves.lose = func(*MigrationStep, *MigrationStepDone) bool { return true }
 	for end := h.now + 4*second; h.now < end; h.run(milli) {
 		if h.act(); len(h.frozen()) > 0 {
 			t.Fatal("a slice was frozen")
@@ -183,13 +183,13 @@ func TestDeadDestination(t *testing.T) {
 }
 
 // TestLostAnswers: the destination took the slice in, and its answers get lost until
-// it was asked to refuse: it says that it has it, and the source lets go.
+// it was asked to reject: it says that it has it, and the source lets go.
 func TestLostAnswers(t *testing.T) {
 	h := newHanding(t, 53, 60_000)
-	h.moves.lose = func(st *HandoffStep, d *HandoffStepDone) bool { return st.Kind == shard.KindImport && d != nil }
+	h.moves.lose = func(st *MigrationStep, d *MigrationStepDone) bool { return st.Kind == shard.KindImport && d != nil }
 	h.finish(5 * second)
 	h.settled(2)
-	if h.moves.log[shard.KindRefuse] == 0 {
+	if h.moves.log[shard.KindReject] == 0 {
 		t.Error("nothing was called off")
 	}
 }
@@ -198,14 +198,14 @@ func TestLostAnswers(t *testing.T) {
 func TestLostAndDoubledSteps(t *testing.T) {
 	for seed := range uint64(10) {
 		h := newHanding(t, 60+seed, 60_000)
-		h.moves.lose = func(*HandoffStep, *HandoffStepDone) bool { return h.rng.IntN(2) == 0 }
+		h.moves.lose = func(*MigrationStep, *MigrationStepDone) bool { return h.rng.IntN(2) == 0 }
 		h.dup = 0.5
 		h.finish(120 * second)
 		h.settled(2)
 	}
 }
 
-// TestLeadersChange crashes the leader of either shard at every moment of a handoff.
+// TestLeadersChange crashes the leader of either shard at every moment of a migration.
 // Its successor settles what it finds frozen, asked or not.
 func TestLeadersChange(t *testing.T) {
 	for _, victim := range []shard.ID{1, 2} {
@@ -225,8 +225,8 @@ func TestLeadersChange(t *testing.T) {
 	}
 }
 
-// TestOver: once a handoff is over, nothing that comes late freezes anything for it,
-// not even at a new leader. A handoff that is stopped is over with what has moved.
+// TestOver: once a migration is over, nothing that comes late freezes anything for it,
+// not even at a new leader. A migration that is stopped is over with what has moved.
 func TestOver(t *testing.T) {
 	h := newHanding(t, 54, 60_000)
 	h.freeze()
@@ -241,7 +241,7 @@ func TestOver(t *testing.T) {
 	n := h.waitLeader(1)
 	for range 20 {
 		late.ID = 1 << 40
-		n.in.MoveNames = append(n.in.MoveNames, late)
+		n.in.DriveMigration = append(n.in.DriveMigration, late)
 		h.run(100 * milli)
 		if len(h.frozen()) > 0 {
 			t.Fatal("a request that came late froze something")
@@ -291,7 +291,7 @@ func TestNoSliceWhileDraining(t *testing.T) {
 }
 
 // TestDeadSessionMoves: what moves takes the rest of its session's deadline along:
-// handoffs prolong nobody's life, and cut nobody's short.
+// migrations prolong nobody's life, and cut nobody's short.
 func TestDeadSessionMoves(t *testing.T) {
 	h := newHanding(t, 56, 5_000)
 	alive := h.client(1, 5_000)
@@ -330,7 +330,7 @@ func TestAckAfterFreeze(t *testing.T) {
 	for _, n := range h.nodes {
 		n.syncTime = 50 * milli
 	}
-	h.moves.lose = func(st *HandoffStep, _ *HandoffStepDone) bool { return st.Kind == shard.KindImport }
+	h.moves.lose = func(st *MigrationStep, _ *MigrationStepDone) bool { return st.Kind == shard.KindImport }
 	n := h.leader(1)
 	h.until(2*second, "a Freeze on its way", func() bool { h.act(); return n.w.byShard[1].source.proposed })
 	num := h.c.renew(n)
@@ -351,9 +351,9 @@ func TestAckAfterFreeze(t *testing.T) {
 // a renewal covers nothing before an inventory was asked for.
 func TestCrossingsAreTold(t *testing.T) {
 	h := newHanding(t, 49, 60_000)
-	var last *lockv1.Covered
+	var last *lockv1.RenewAck
 	h.onReply = func(_ *simNode, r Reply) {
-		for _, c := range r.Renewed.GetCovered() {
+		for _, c := range r.Renewed.GetAcks() {
 			if c.Shard == 1 && r.Renewed.Number == h.c.number {
 				last = c
 			}
@@ -399,7 +399,7 @@ func TestManySlices(t *testing.T) {
 	s.run(second)
 	m := s.handOver(5, 1, 2, s.owned(1)...)
 	begun, lists, list, next := s.now, 0, uint64(0), Time(0)
-	s.until(10*second, "the handoff", func() bool {
+	s.until(10*second, "the migration", func() bool {
 		switch rs := s.responses[list]; {
 		case len(rs) == 0 && list != 0:
 		case list != 0 && rs[0].GetList() != nil:

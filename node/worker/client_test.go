@@ -37,7 +37,7 @@ func (s *sim) client(id shard.ID, ttlMS uint64) *client {
 
 func (c *client) register() {
 	resp := c.s.do(c.shard, c.stream, &nodev1.Request{Op: &nodev1.Request_Register{Register: &nodev1.Register{
-		SessionId: c.session[:], Client: fmt.Sprintf("c%d", c.stream), TtlMs: c.ttl, Attachment: c.attach}}})
+		SessionId: c.session[:], Client: fmt.Sprintf("c%d", c.stream), TtlMs: c.ttl, StreamGen: c.attach}}})
 	c.reg = resp.GetRegister().GetRegistration()
 	if c.reg == 0 {
 		c.s.t.Fatalf("register: %v", resp)
@@ -79,7 +79,7 @@ func (s *sim) do(id shard.ID, stream StreamID, req *nodev1.Request) *nodev1.Resp
 }
 
 func (c *client) acquireReq(seq uint64, name string, waitMS uint64) *nodev1.Request {
-	return &nodev1.Request{Op: &nodev1.Request_Acquire{Acquire: &nodev1.Acquire{Acting: &nodev1.Acting{Registration: c.reg, Attachment: c.attach},
+	return &nodev1.Request{Op: &nodev1.Request_Acquire{Acquire: &nodev1.Acquire{Header: &nodev1.SessionHeader{Registration: c.reg, StreamGen: c.attach},
 		Id: &nodev1.AcquireId{Seq: seq}, Name: name, Mode: lockv1.Mode_MODE_EXCLUSIVE, WaitMs: waitMS}}}
 }
 
@@ -103,7 +103,7 @@ func (c *client) mustAcquire(name string) uint64 {
 func (c *client) release(seq uint64, name string, token uint64) *nodev1.Response {
 	c.s.t.Helper()
 	return c.s.do(c.shard, c.stream, &nodev1.Request{Op: &nodev1.Request_Release{Release: &nodev1.Release{
-		Acting: &nodev1.Acting{Registration: c.reg, Attachment: c.attach}, Id: &nodev1.AcquireId{Seq: seq}, Name: name, Token: token}}})
+		Header: &nodev1.SessionHeader{Registration: c.reg, StreamGen: c.attach}, Id: &nodev1.AcquireId{Seq: seq}, Name: name, Token: token}}})
 }
 
 // renew sends one heartbeat to the nodes given, or to all that are up.
@@ -116,7 +116,7 @@ func (c *client) renew(nodes ...*simNode) uint64 {
 	for _, n := range nodes {
 		if n.up {
 			n.in.Renewals = append(n.in.Renewals, Renewals{Stream: c.stream, Batch: &nodev1.RenewBatch{Renewals: []*nodev1.Renew{{
-				SessionId: c.session[:], Number: c.number, ListId: c.number, Attachment: c.attach,
+				SessionId: c.session[:], Number: c.number, ListId: c.number, StreamGen: c.attach,
 				Known: []*lockv1.KnownEpoch{{Shard: uint32(c.shard), Registration: c.reg, Epoch: c.epoch}}}}}})
 		}
 	}
@@ -139,7 +139,7 @@ func (s *sim) watch() *acks {
 		if prev != nil {
 			prev(n, r)
 		}
-		if r.Renewed != nil && len(r.Renewed.Covered) > 0 {
+		if r.Renewed != nil && len(r.Renewed.Acks) > 0 {
 			a.covered[r.Stream] = max(a.covered[r.Stream], r.Renewed.Number)
 			a.coverAt[r.Stream] = s.now
 			a.byNode[n.id]++

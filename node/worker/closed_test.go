@@ -14,7 +14,7 @@ func TestClosedStreamTakesNoAnswersOver(t *testing.T) {
 	s.run(100 * milli)
 	ask := func(c *client, stream StreamID) *nodev1.Request {
 		return &nodev1.Request{Op: &nodev1.Request_Acquire{Acquire: &nodev1.Acquire{
-			Acting: &nodev1.Acting{Registration: c.reg, Attachment: c.attach}, Id: &nodev1.AcquireId{Seq: 1}, Name: "x", Mode: 1, WaitMs: 60_000}}}
+			Header: &nodev1.SessionHeader{Registration: c.reg, StreamGen: c.attach}, Id: &nodev1.AcquireId{Seq: 1}, Name: "x", Mode: 1, WaitMs: 60_000}}}
 	}
 	granted := s.do(1, a.stream, ask(a, a.stream)).GetAcquire().GetGranted()
 	if granted == nil {
@@ -31,7 +31,7 @@ func TestClosedStreamTakesNoAnswersOver(t *testing.T) {
 	late := s.send(n, old, 1, ask(b, old)) // what was stuck in front of a full inbox
 	s.run(100 * milli)
 	s.do(1, a.stream, &nodev1.Request{Op: &nodev1.Request_Release{Release: &nodev1.Release{
-		Acting: &nodev1.Acting{Registration: a.reg, Attachment: a.attach}, Id: &nodev1.AcquireId{Seq: 1}, Name: "x", Token: granted.Token}}})
+		Header: &nodev1.SessionHeader{Registration: a.reg, StreamGen: a.attach}, Id: &nodev1.AcquireId{Seq: 1}, Name: "x", Token: granted.Token}}})
 	s.run(500 * milli)
 	told := func(id uint64) bool {
 		for _, r := range s.responses[id] {

@@ -60,7 +60,7 @@ type Peer struct {
 // Limits bound what a worker holds per shard. Unset ones have defaults.
 type Limits struct {
 	// PendingCommands and PendingBytes bound the commands of one shard that
-	// wait for their proposal or for their entry to apply. Acquires are refused
+	// wait for their proposal or for their entry to apply. Acquires are rejected
 	// from here on, all other commands from 1.25 times that. Unset: 32,768 and
 	// 16 MiB.
 	PendingCommands, PendingBytes int

@@ -37,13 +37,13 @@
 // A shard that begins later has one member at first, its founder, which comes with
 // the first state and leads at once.
 //
-// # Handoffs
+// # Migrations
 //
 // Names move to another shard by package shard's commands. The source's leader drives
-// that (source.go, carry.go), for as long as Input.MoveNames asks for it: it cuts what
+// that (source.go, carry.go), for as long as Input.DriveMigration asks for it: it cuts what
 // is to move into slices and carries one after the other. What it asks of the
-// destination leaves as Output.HandoffSteps, one at a time, and comes in at the
-// destination's leader as Input.HandoffSteps (steps.go). Between the Freeze and the
+// destination leaves as Output.MigrationSteps, one at a time, and comes in at the
+// destination's leader as Input.MigrationSteps (steps.go). Between the Freeze and the
 // Import nothing waits for a tick; timers are for answers that don't come. They know
 // what the destination took to answer the Begin: one in another region has smaller
 // slices, so that a name waits for two or three of its round trips, and more patience.
@@ -67,10 +67,10 @@
 //	W5  An Expire carries the epoch and term it was decided at; from its proposal
 //	    on the registration gets no acknowledgement until it is known to have had
 //	    no effect.
-//	W6  From the proposal of a Handover on no deadline moves, not even by a stall,
+//	W6  From the proposal of a LeaseCheckpoint on no deadline moves, not even by a stall,
 //	    and nothing is acknowledged, until a later entry of the same term has
 //	    applied. From the proposal of a Freeze on the same, until it has applied.
-//	W7  A new leader uses a Handover only if its own first entry directly follows
+//	W7  A new leader uses a LeaseCheckpoint only if its own first entry directly follows
 //	    it; otherwise every registration gets a full TTL from then on.
 //	W8  Every request that was admitted is answered: by its entry's apply, or
 //	    with NOT_LEADER if it was never proposed, or with OUTCOME_UNKNOWN.
@@ -91,9 +91,9 @@
 //	W15 A Freeze names what was left of deadlines when it was proposed, and is
 //	    proposed only within a second, and the time that an answer takes, after a request
 //	    was sent that its destination answered from its log.
-//	W16 Unfreeze and Purge follow nothing but the destination's word: refused, or
+//	W16 Unfreeze and Purge follow nothing but the destination's word: rejected, or
 //	    imported.
-//	W17 A handoff is said to be over only after an entry has applied behind which no
+//	W17 A migration is said to be over only after an entry has applied behind which no
 //	    command can freeze anything for it.
 //	W18 Behind each step that froze, returned, took or brought something of a
 //	    registration, an acknowledgement covers nothing until its inventory was asked
@@ -103,7 +103,7 @@
 //	    taken.
 //	W20 Every registration with a hold or a wait has an armed deadline. An acquire
 //	    raises a deadline only if it makes the registration non-empty, and no
-//	    Handover or Freeze in flight records that deadline.
+//	    LeaseCheckpoint or Freeze in flight records that deadline.
 //	W21 Commands of one registration and name are proposed in order of arrival.
 //
 // # Time

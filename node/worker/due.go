@@ -24,7 +24,7 @@ const (
 func (r *replica) pushOwn(c shard.Command) {
 	r.load++
 	r.loadBytes += cost(&c)
-	r.own = append(r.own, own{op: op{kind: c.Kind, reg: c.Registration, acq: c.Acquire, handoff: c.Handoff}, cmd: c})
+	r.own = append(r.own, own{op: op{kind: c.Kind, reg: c.Registration, acq: c.Acquire, migration: c.Migration}, cmd: c})
 }
 
 // checkLeases proposes to expire the registrations whose deadline has passed,

@@ -31,7 +31,7 @@ const (
 
 	ReasonNotOwner        = "NOT_OWNER"
 	ReasonNoRegistration  = "NO_REGISTRATION"
-	ReasonOldAttachment   = "OLD_ATTACHMENT"
+	ReasonOldStreamGen    = "OLD_STREAM_GEN"
 	ReasonStale           = "STALE_REQUEST"
 	ReasonReused          = "REQUEST_ID_REUSED"
 	ReasonTokenNotCurrent = "TOKEN_NOT_CURRENT"
@@ -57,8 +57,8 @@ func (r *replica) hint() *nodev1.LeaderHint {
 	return &nodev1.LeaderHint{Shard: uint32(r.shard), Term: r.term, Node: uint64(r.node(r.lead))}
 }
 
-// refuse answers a request with a failure.
-func (w *Worker) refuse(s StreamID, id uint64, f *lockv1.Failure, leader *nodev1.LeaderHint) {
+// reject answers a request with a failure.
+func (w *Worker) reject(s StreamID, id uint64, f *lockv1.Failure, leader *nodev1.LeaderHint) {
 	w.respond(s, &nodev1.Response{Id: id, Failure: f, Leader: leader})
 }
 
@@ -84,28 +84,28 @@ func (r *replica) notLeader(s StreamID, id uint64) {
 	if hint.Node == 0 {
 		f.Detail.RetryAfterMs = 50
 	}
-	r.w.refuse(s, id, f, hint)
+	r.w.reject(s, id, f, hint)
 }
 
 func (r *replica) outcomeUnknown(s StreamID, id uint64) {
 	r.w.counters.OutcomeUnknown++
 	f := fail(codes.Unavailable, ReasonOutcomeUnknown, "shard %d changed its leader before the outcome was known; ask the same again", r.shard)
 	f.Detail.Shard = uint32(r.shard)
-	r.w.refuse(s, id, f, r.hint())
+	r.w.reject(s, id, f, r.hint())
 }
 
 func (r *replica) overloaded(s StreamID, id uint64, limit string, value int) {
-	r.w.counters.Refused++
+	r.w.counters.Rejected++
 	f := fail(codes.ResourceExhausted, ReasonOverloaded, "shard %d has reached the limit %s of %d; ask again in a moment", r.shard, limit, value)
 	f.Detail.Shard, f.Detail.LimitName, f.Detail.LimitValue, f.Detail.RetryAfterMs = uint32(r.shard), limit, uint64(value), 100
-	r.w.refuse(s, id, f, nil)
+	r.w.reject(s, id, f, nil)
 }
 
 func (r *replica) shed(s StreamID, id uint64) {
-	r.w.counters.Refused++
+	r.w.counters.Rejected++
 	f := fail(codes.ResourceExhausted, ReasonShed, "shard %d is overloaded; retry later", r.shard)
 	f.Detail.Shard, f.Detail.RetryAfterMs = uint32(r.shard), uint64(maxQueueDelay/ms)
-	r.w.refuse(s, id, f, nil)
+	r.w.reject(s, id, f, nil)
 }
 
 // Errors of MapProposed and TransferDone.

@@ -73,7 +73,7 @@ func TestPatientInventoriesShareHeartbeats(t *testing.T) {
 		}
 	}
 	ask := func(patient bool) uint64 {
-		return s.send(n, c.stream, 1, &nodev1.Request{Op: &nodev1.Request_Inventory{Inventory: &nodev1.Inventory{Registration: c.reg, Patient: patient}}})
+		return s.send(n, c.stream, 1, &nodev1.Request{Op: &nodev1.Request_Inventory{Inventory: &nodev1.Inventory{Registration: c.reg, Batchable: patient}}})
 	}
 	rounds, asked := n.w.Counters().Rounds, map[uint64]Time{}
 	const load = 4 * second

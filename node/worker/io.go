@@ -104,7 +104,7 @@ type PlacedShard struct {
 	Founder *Replica
 	// Assign is the command by which the shard owns what the map says; nil: it does. Its
 	// leader proposes it before it serves anything else.
-	Assign *shard.Handoff
+	Assign *shard.Migration
 }
 
 // SetMembers says who the members of a shard's group shall be. The leader
@@ -131,9 +131,9 @@ type MembersSet struct {
 	Joint bool
 	// Settled: the members are those wished for, and no change is under way.
 	Settled bool
-	// Refused says why nothing was proposed although something is to be changed
+	// Rejected says why nothing was proposed although something is to be changed
 	// and nothing is under way.
-	Refused string
+	Rejected string
 	// Configuration stands for who votes and who learns.
 	Configuration uint64
 }
@@ -150,23 +150,23 @@ type Member struct {
 	Match, Lag uint64
 }
 
-// MoveNames asks a shard to hand names over to another shard, slice by slice. Its
+// DriveMigration asks a shard to hand names over to another shard, slice by slice. Its
 // leader goes on by itself for as long as it is asked again every few seconds, and
 // answers with how far it is (through Output.NamesMoved) once it is sure to lead.
-type MoveNames struct {
+type DriveMigration struct {
 	ID    uint64
 	Shard shard.ID
-	// Handoff is the handoff's id, To its destination. A shard takes part in one
-	// handoff at a time, so all with lower ids that this one took part in are over.
-	Handoff uint64
-	To      shard.ID
+	// Migration is the migration's id, To its destination. A shard takes part in one
+	// migration at a time, so all with lower ids that this one took part in are over.
+	Migration uint64
+	To        shard.ID
 	// Names share no name.
 	Names []shard.Selector
 	// Stop: no more slices begin.
 	Stop bool
 }
 
-// NamesMoved answers a MoveNames.
+// NamesMoved answers a DriveMigration.
 type NamesMoved struct {
 	ID uint64
 	// Err is ErrNotLeader or ErrOverloaded; then only Leader and Term are set.
@@ -174,7 +174,7 @@ type NamesMoved struct {
 	Leader NodeID
 	Term   uint64
 	// Moved is what of the names the shard does not own any more. Over: nothing of
-	// the handoff is frozen, and nothing will be, whatever arrives late.
+	// the migration is frozen, and nothing will be, whatever arrives late.
 	Moved []shard.Selector
 	Over  bool
 	// NamesMoved and Names count those in use that this leader moved, and found when
@@ -184,24 +184,24 @@ type NamesMoved struct {
 	Waits string
 }
 
-// HandoffStep is a command of a handoff for its destination: Begin, Import or
-// Refuse. It comes out of the source's leader (Output.HandoffSteps), and the host
+// MigrationStep is a command of a migration for its destination: Begin, Import or
+// Reject. It comes out of the source's leader (Output.MigrationSteps), and the host
 // takes it to the leader of Shard, trying one replica after the other; there it goes
-// in (Input.HandoffSteps). Lost ones are sent again.
-type HandoffStep struct {
+// in (Input.MigrationSteps). Lost ones are sent again.
+type MigrationStep struct {
 	// ID is unique among the steps of one worker since its start.
-	ID      uint64
-	Shard   shard.ID
-	Kind    shard.Kind
-	Handoff *shard.Handoff
+	ID        uint64
+	Shard     shard.ID
+	Kind      shard.Kind
+	Migration *shard.Migration
 }
 
-// HandoffStepDone answers a HandoffStep.
-type HandoffStepDone struct {
+// MigrationStepDone answers a MigrationStep.
+type MigrationStepDone struct {
 	ID uint64
 	// Err: ErrNotLeader (Leader says who is, if known), ErrOverloaded: not proposed.
 	// ErrOutcomeUnknown: ask again. Else the step applied with this result, or was
-	// refused as StatusInvalid. Its Handoff is never nil.
+	// rejected as StatusInvalid. Its Migration is never nil.
 	Err    error
 	Leader NodeID
 	Result shard.Result
@@ -243,17 +243,17 @@ type Input struct {
 	SnapshotsSent    []SnapshotSent
 	// Unreachable are peers to which a message was dropped.
 	Unreachable []NodeID
-	// PeersDown are nodes whose connection was refused or reset just now: a
+	// PeersDown are nodes whose connection was rejected or reset just now: a
 	// hint that lets followers of leaders there campaign early.
-	PeersDown    []NodeID
-	Transfers    []Transfer
-	MapProposals []MapProposal
-	SetMembers   []SetMembers
-	MoveNames    []MoveNames
-	// HandoffSteps are those of other workers, or of this one, for shards that are
-	// led here; HandoffStepsDone answer this worker's own.
-	HandoffSteps     []HandoffStep
-	HandoffStepsDone []HandoffStepDone
+	PeersDown      []NodeID
+	Transfers      []Transfer
+	MapProposals   []MapProposal
+	SetMembers     []SetMembers
+	DriveMigration []DriveMigration
+	// MigrationSteps are those of other workers, or of this one, for shards that are
+	// led here; MigrationStepsDone answer this worker's own.
+	MigrationSteps     []MigrationStep
+	MigrationStepsDone []MigrationStepDone
 	// Placement is nil when there is no newer map.
 	Placement *Placement
 	// Draining: the node is about to stop; hand every leadership over.
@@ -324,10 +324,10 @@ type Output struct {
 	MapProposed []MapProposed
 	MembersSet  []MembersSet
 	NamesMoved  []NamesMoved
-	// HandoffSteps are to be taken to the leaders of their shards, which may be on
-	// this node; HandoffStepsDone answer those of Input.
-	HandoffSteps     []HandoffStep
-	HandoffStepsDone []HandoffStepDone
+	// MigrationSteps are to be taken to the leaders of their shards, which may be on
+	// this node; MigrationStepsDone answer those of Input.
+	MigrationSteps     []MigrationStep
+	MigrationStepsDone []MigrationStepDone
 	// Map is set when a newer placement map was applied (meta shard).
 	Map  *placementv1.Map
 	Logs []Log

@@ -7,10 +7,10 @@ import (
 	"github.com/mortise-lock/mortise/shard"
 )
 
-// TestAckAfterHandover (W6): a leader whose transfer gets stuck acknowledges no
+// TestAckAfterLeaseCheckpoint (W6): a leader whose transfer gets stuck acknowledges no
 // renewal that a successor, which takes the handover for the last word, would
 // not honour.
-func TestAckAfterHandover(t *testing.T) {
+func TestAckAfterLeaseCheckpoint(t *testing.T) {
 	s := newSim(t, 21, 3, 1)
 	n := s.waitLeader(1)
 	acks := s.watch()
@@ -30,8 +30,8 @@ func TestAckAfterHandover(t *testing.T) {
 	acked := acks.covered[c.stream] == num
 	n.crash()
 	s.until(5*second, "a new leader", func() bool { return s.leader(1) != nil })
-	if l := s.leader(1).w.byShard[1]; l.lastHandover.index != l.firstOwn-1 {
-		t.Fatalf("the handover at %d does not directly precede the new leader's first entry %d", l.lastHandover.index, l.firstOwn)
+	if l := s.leader(1).w.byShard[1]; l.lastLeaseCheckpoint.index != l.firstOwn-1 {
+		t.Fatalf("the handover at %d does not directly precede the new leader's first entry %d", l.lastLeaseCheckpoint.index, l.firstOwn)
 	}
 	for c.live() && s.now-sent < 5*second {
 		s.run(10 * milli)
@@ -44,10 +44,10 @@ func TestAckAfterHandover(t *testing.T) {
 	}
 }
 
-// TestStallAfterHandover (W6): a leader that stood still after it had handed its
+// TestStallAfterLeaseCheckpoint (W6): a leader that stood still after it had handed its
 // deadlines over moves none of them, nor may a grant that applies then promise
 // more: the successor may have what was handed over.
-func TestStallAfterHandover(t *testing.T) {
+func TestStallAfterLeaseCheckpoint(t *testing.T) {
 	s := newSim(t, 28, 3, 1)
 	n := s.waitLeader(1)
 	c := s.client(1, 5_000)
@@ -76,9 +76,9 @@ func (r *replica) left(c *client) Time {
 	return Time(left)
 }
 
-// TestOldHandover (W7): a handover that was followed by other entries says
+// TestOldLeaseCheckpoint (W7): a handover that was followed by other entries says
 // nothing to later leaders.
-func TestOldHandover(t *testing.T) {
+func TestOldLeaseCheckpoint(t *testing.T) {
 	s := newSim(t, 22, 3, 1)
 	n := s.waitLeader(1)
 	acks := s.watch()
@@ -170,7 +170,7 @@ func TestExpireAgain(t *testing.T) {
 	c.mustAcquire(name)
 	c.mustAcquire(s.nameIn(1, 2)) // an empty registration does not expire
 	s.runOut(c)
-	s.send(n, 99, 1, &nodev1.Request{Op: &nodev1.Request_ForceRelease{ForceRelease: &nodev1.ForceRelease{Name: name, By: "op", Reason: "test"}}})
+	s.send(n, 99, 1, &nodev1.Request{Op: &nodev1.Request_ForceRelease{ForceRelease: &nodev1.ForceRelease{Name: name, Actor: "op", Reason: "test"}}})
 	s.run(50 * milli)
 	if !c.live() {
 		t.Fatal("expired too early for this test")
@@ -199,9 +199,9 @@ func TestWaitersTold(t *testing.T) {
 	}
 }
 
-// TestNewAttachment: once a newer stream of the session is in force, renewals
+// TestNewStreamGen: once a newer stream of the session is in force, renewals
 // of the older one do nothing.
-func TestNewAttachment(t *testing.T) {
+func TestNewStreamGen(t *testing.T) {
 	s := newSim(t, 26, 3, 1)
 	s.waitLeader(1)
 	acks := s.watch()

@@ -15,7 +15,7 @@ import (
 const (
 	// maxList bounds the locks of one answer.
 	maxList = 1000
-	// maxLists bounds the lists that one shard makes at a time; more are refused.
+	// maxLists bounds the lists that one shard makes at a time; more are rejected.
 	maxLists = 16
 	// scanPerStep is how many records of locks one step looks at for a list: a
 	// millisecond or less, so that lists hold up nobody.
@@ -45,7 +45,7 @@ func (r *replica) beginList(s StreamID, id uint64, q *nodev1.List) {
 }
 
 // whole reports whether none of the names concerned is on its way, or came or went
-// since the list began. If not, the list has been refused: it must begin anew.
+// since the list began. If not, the list has been rejected: it must begin anew.
 func (r *replica) whole(x *listing) bool {
 	ok, _ := r.m.Listable(x.prefix, x.since)
 	if !ok {

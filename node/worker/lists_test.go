@@ -10,7 +10,7 @@ import (
 )
 
 // TestListsHoldUpNobody: many lists of a shard with many locks go on a part per
-// step, in turn; more than a few at a time are refused; everything else is
+// step, in turn; more than a few at a time are rejected; everything else is
 // answered meanwhile.
 func TestListsHoldUpNobody(t *testing.T) {
 	s := newSim(t, 34, 3, 1)

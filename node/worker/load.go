@@ -27,7 +27,7 @@ type tally struct {
 	names       *sketch.Window
 }
 
-// countName counts an acquire, also one that its name's budget refuses: what a name
+// countName counts an acquire, also one that its name's budget rejects: what a name
 // is asked for is what it would take in a shard of its own.
 func (r *replica) countName(name string) {
 	t := &r.tally
@@ -70,7 +70,7 @@ func (w *Worker) AddLoad(r *load.Report) {
 	r.Total.Waits += c.Waits
 	r.Total.Bytes += c.AppliedBytes
 	// A per-name budget enforces fairness and says nothing about the node's capacity.
-	rejected := c.Refused - c.NameRefused
+	rejected := c.Rejected - c.NameRejected
 	r.Overloaded = r.Overloaded || w.gatewayShed || rejected > w.reportedRejections
 	w.reportedRejections, w.gatewayShed = rejected, false
 }

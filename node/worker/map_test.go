@@ -9,7 +9,7 @@ import (
 )
 
 // TestMapProposal: a change of the placement map commits in the meta shard,
-// reaches every node, and is refused or not proposed with a reason.
+// reaches every node, and is rejected or not proposed with a reason.
 func TestMapProposal(t *testing.T) {
 	s := newSim(t, 41, 3, 1, func(s *sim) { s.policy = SnapshotPolicy{Entries: 10, KeepEntries: 2} })
 	n := s.waitLeader(0)

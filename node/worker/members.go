@@ -64,7 +64,7 @@ func (r *replica) countLeave(es []*raftpb.Entry) {
 	}
 }
 
-// changeApplied ends a change that this leader proposed. Raft refuses one by
+// changeApplied ends a change that this leader proposed. Raft rejects one by
 // putting an empty entry in its place, and tells nobody.
 func (r *replica) changeApplied(e *raftpb.Entry) {
 	if r.changing == 0 || e.GetIndex() < r.changing {
@@ -74,8 +74,8 @@ func (r *replica) changeApplied(e *raftpb.Entry) {
 		return // the end of the office, which is about to come, forgets it
 	}
 	if e.GetType() == raftpb.EntryNormal {
-		r.w.counters.MembersRefused++
-		r.w.log(levelWarn, r, "raft refused a change of members; it has to be asked for again", "index", e.GetIndex())
+		r.w.counters.MembersRejected++
+		r.w.log(levelWarn, r, "raft rejected a change of members; it has to be asked for again", "index", e.GetIndex())
 	} else {
 		r.w.counters.MembersChanged++
 	}
@@ -162,8 +162,8 @@ func (r *replica) changeMembers(q *SetMembers) {
 	if !r.membersMoving() {
 		cc := changeTo(r.log.conf, q.Members)
 		if a.Settled = len(cc.Changes) == 0; !a.Settled && q.Configuration == a.Configuration {
-			if a.Refused = r.refuseMembers(q.Members, a.Members); a.Refused == "" && !r.proposeChange(cc) {
-				a.Refused = "this leader is about to lose its office"
+			if a.Rejected = r.rejectMembers(q.Members, a.Members); a.Rejected == "" && !r.proposeChange(cc) {
+				a.Rejected = "this leader is about to lose its office"
 			}
 		}
 	}
@@ -217,9 +217,9 @@ func changeTo(c *raftpb.ConfState, wish []Peer) *raftpb.ConfChangeV2 {
 	return cc
 }
 
-// refuseMembers says why a change to the wish must not be proposed now; empty
+// rejectMembers says why a change to the wish must not be proposed now; empty
 // if it may.
-func (r *replica) refuseMembers(wish []Peer, now []Member) string {
+func (r *replica) rejectMembers(wish []Peer, now []Member) string {
 	if r.move.phase != moveNone || r.giveUp != 0 {
 		return "the leadership is being handed over"
 	}

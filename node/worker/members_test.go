@@ -164,7 +164,7 @@ func TestLearnerThatNeverCatchesUp(t *testing.T) {
 	m.step = moveSwap
 	id := s.setMembers(n, 1, m.wish())
 	s.run(100 * milli)
-	if a := s.membersSet[id]; !strings.Contains(a.Refused, "has not caught up") && !strings.Contains(a.Refused, "transfer the leadership first") {
+	if a := s.membersSet[id]; !strings.Contains(a.Rejected, "has not caught up") && !strings.Contains(a.Rejected, "transfer the leadership first") {
 		t.Fatalf("%+v", a)
 	}
 	(&move{s: s, id: 1, from: m.to, step: moveRemove}).finish()
@@ -218,8 +218,8 @@ func TestSnapshotOvertakesAChange(t *testing.T) {
 	s.checkMembers(1)
 }
 
-// TestRefusedMembers: what would end in trouble is refused with the reason.
-func TestRefusedMembers(t *testing.T) {
+// TestRejectedMembers: what would end in trouble is rejected with the reason.
+func TestRejectedMembers(t *testing.T) {
 	s := newSim(t, 7, 6, 1, withSpare(3))
 	s.waitLeader(1)
 	m := s.move(1, 0, 4)
@@ -246,7 +246,7 @@ func TestRefusedMembers(t *testing.T) {
 		id := s.setMembers(n, 1, c.wish)
 		s.run(50 * milli)
 		a, ok := s.membersSet[id]
-		if !ok || a.Err != nil || a.Leader != n.id || a.Settled != (c.want == "") || (c.want == "") != (a.Refused == "") || !strings.Contains(a.Refused, c.want) {
+		if !ok || a.Err != nil || a.Leader != n.id || a.Settled != (c.want == "") || (c.want == "") != (a.Rejected == "") || !strings.Contains(a.Rejected, c.want) {
 			t.Errorf("%v: %+v, want %q", c.wish, a, c.want)
 		}
 	}
@@ -257,7 +257,7 @@ func TestRefusedMembers(t *testing.T) {
 	other := s.nodes[others[1].Node-1]
 	oid := s.setMembers(other, 1, voters)
 	s.run(50 * milli)
-	if a := s.membersSet[id]; !strings.Contains(a.Refused, "only 1 of the 2 voters") {
+	if a := s.membersSet[id]; !strings.Contains(a.Rejected, "only 1 of the 2 voters") {
 		t.Errorf("%+v", a)
 	}
 	if a := s.membersSet[oid]; a.Err != ErrNotLeader || a.Leader != n.id {
@@ -265,7 +265,7 @@ func TestRefusedMembers(t *testing.T) {
 	}
 	id = s.setMembers(n, 1, append(slices.Clone(voters), promoted))
 	s.run(50 * milli)
-	if a := s.membersSet[id]; a.Refused != "" || a.Settled {
+	if a := s.membersSet[id]; a.Rejected != "" || a.Settled {
 		t.Errorf("a fourth voter: %+v", a)
 	}
 }
@@ -287,7 +287,7 @@ func TestLateWish(t *testing.T) {
 	n.in.SetMembers = append(n.in.SetMembers, SetMembers{ID: s.nextID, Shard: 1, Members: wish, Configuration: late})
 	s.run(100 * milli)
 	a := s.membersSet[s.nextID]
-	if a.Err != nil || a.Settled || a.Refused != "" || a.Configuration == late || len(a.Members) != 4 {
+	if a.Err != nil || a.Settled || a.Rejected != "" || a.Configuration == late || len(a.Members) != 4 {
 		t.Errorf("%+v", a)
 	}
 	if c := n.w.byShard[1].log.conf; len(c.Voters) != 3 {
@@ -300,9 +300,9 @@ func TestLateWish(t *testing.T) {
 	}
 }
 
-// TestSilentRefusal: raft puts an empty entry in the place of a change that it
+// TestSilentRejection: raft puts an empty entry in the place of a change that it
 // does not want. The worker notices, and its books stay right.
-func TestSilentRefusal(t *testing.T) {
+func TestSilentRejection(t *testing.T) {
 	s := newSim(t, 8, 4, 1, withSpare(1))
 	s.waitLeader(1)
 	m := s.move(1, 0, 4)
@@ -316,7 +316,7 @@ func TestSilentRefusal(t *testing.T) {
 		}
 	}
 	s.run(100 * milli)
-	if c := n.w.counters; c.MembersRefused != 1 || r.membersMoving() {
+	if c := n.w.counters; c.MembersRejected != 1 || r.membersMoving() {
 		t.Fatalf("%+v, moving %v", c, r.membersMoving())
 	}
 	m.step = moveLearner
@@ -468,7 +468,7 @@ func TestNobodyNeedsTheRemoved(t *testing.T) {
 			id := s.setMembers(n, 1, wish)
 			s.run(milli)
 			s.until(second, "an answer", func() bool { _, ok := s.membersSet[id]; return ok })
-			if a := s.membersSet[id]; a.Refused != "" && a.Leader == m.from.Node {
+			if a := s.membersSet[id]; a.Rejected != "" && a.Leader == m.from.Node {
 				n.in.Transfers = append(n.in.Transfers, Transfer{ID: id, Shard: 1, To: 4})
 			}
 			return s.membersSet[id].Settled
@@ -502,7 +502,7 @@ func TestUnlistedMember(t *testing.T) {
 	}
 	settle := func(wish []Peer) {
 		t.Helper()
-		if a := ask(wish); a.Refused != "" || a.Err != nil {
+		if a := ask(wish); a.Rejected != "" || a.Err != nil {
 			t.Fatalf("%v: %+v", wish, a)
 		}
 		if a := ask(wish); !a.Settled {

@@ -45,10 +45,10 @@ type move struct {
 	from, to Peer
 	step     moveStep
 	// stop is the step before which it stays; 0: none.
-	stop    moveStep
-	asked   uint64
-	askedAt Time
-	refused string // the last reason
+	stop     moveStep
+	asked    uint64
+	askedAt  Time
+	rejected string // the last reason
 }
 
 type moveStep int
@@ -130,9 +130,9 @@ func (m *move) answered(a *MembersSet) {
 	if a.Err != nil {
 		return
 	}
-	m.refused = a.Refused
+	m.rejected = a.Rejected
 	if !a.Settled {
-		if a.Refused != "" && a.Leader == m.from.Node && !a.Joint {
+		if a.Rejected != "" && a.Leader == m.from.Node && !a.Joint {
 			for _, p := range a.Members { // the leader can't go
 				if n := s.nodes[a.Leader-1]; p.Voter && p.Node != a.Leader && n.up {
 					s.nextID++

@@ -8,7 +8,7 @@ import (
 	"github.com/mortise-lock/mortise/shard"
 )
 
-// moves is the part of the simulated hosts that takes steps of handoffs to the
+// moves is the part of the simulated hosts that takes steps of migrations to the
 // leaders of their shards, and answers back. Both get lost, late and twice like
 // everything else.
 type moves struct {
@@ -17,7 +17,7 @@ type moves struct {
 	nextID uint64
 	moved  map[uint64]NamesMoved
 	// lose decides about single steps (answer is nil) and answers.
-	lose func(st *HandoffStep, answer *HandoffStepDone) bool
+	lose func(st *MigrationStep, answer *MigrationStepDone) bool
 	// log counts steps by kind, as they leave.
 	log map[shard.Kind]int
 	// far is how long a step, or an answer, is on its way beyond what it is next door.
@@ -32,7 +32,7 @@ type mail struct {
 type sender struct {
 	n    *simNode
 	w    *Worker // of a process that may have died since
-	step HandoffStep
+	step MigrationStep
 }
 
 func (m *moves) after(s *sim, d Time, do func()) { m.mail = append(m.mail, mail{s.now + d, do}) }
@@ -59,7 +59,7 @@ func (m *moves) take(s *sim, n *simNode, o *Output) {
 	for _, a := range o.NamesMoved {
 		m.moved[a.ID] = a
 	}
-	for _, st := range o.HandoffSteps {
+	for _, st := range o.MigrationSteps {
 		m.log[st.Kind]++
 		for {
 			if s.rng.Float64() >= s.drop && (m.lose == nil || !m.lose(&st, nil)) {
@@ -70,7 +70,7 @@ func (m *moves) take(s *sim, n *simNode, o *Output) {
 			}
 		}
 	}
-	for _, d := range o.HandoffStepsDone {
+	for _, d := range o.MigrationStepsDone {
 		from, ok := m.from[d.ID]
 		if !ok {
 			s.t.Fatalf("node %d answers a step that nobody sent: %+v", n.id, d)
@@ -80,16 +80,16 @@ func (m *moves) take(s *sim, n *simNode, o *Output) {
 		if s.isCut(n.id, from.n.id) || s.rng.Float64() < s.drop || m.lose != nil && m.lose(&from.step, &d) {
 			continue
 		}
-		if d.Err == nil && d.Result.Handoff == nil {
-			s.t.Fatalf("an answer without a handoff: %+v", d)
+		if d.Err == nil && d.Result.Migration == nil {
+			s.t.Fatalf("an answer without a migration: %+v", d)
 		}
 		m.after(s, m.delay(s), func() { m.answer(from, d) })
 	}
 }
 
-func (m *moves) answer(from sender, d HandoffStepDone) {
+func (m *moves) answer(from sender, d MigrationStepDone) {
 	if from.n.up && from.n.w == from.w {
-		from.n.in.HandoffStepsDone = append(from.n.in.HandoffStepsDone, d)
+		from.n.in.MigrationStepsDone = append(from.n.in.MigrationStepsDone, d)
 	}
 }
 
@@ -99,7 +99,7 @@ func (m *moves) arrive(s *sim, from sender, tries int) {
 	n := s.leader(from.step.Shard)
 	if n == nil || s.isCut(from.n.id, n.id) {
 		if tries == 0 {
-			m.answer(from, HandoffStepDone{ID: from.step.ID, Err: errors.New("nobody leads it")})
+			m.answer(from, MigrationStepDone{ID: from.step.ID, Err: errors.New("nobody leads it")})
 			return
 		}
 		m.after(s, 20*milli, func() { m.arrive(s, from, tries-1) })
@@ -109,14 +109,14 @@ func (m *moves) arrive(s *sim, from sender, tries int) {
 	m.from[m.nextID] = from
 	st := from.step
 	st.ID = m.nextID
-	n.in.HandoffSteps = append(n.in.HandoffSteps, st)
+	n.in.MigrationSteps = append(n.in.MigrationSteps, st)
 }
 
-// mover asks for a handoff as the driver does.
+// mover asks for a migration as the driver does.
 type mover struct {
 	s     *sim
 	from  shard.ID
-	q     MoveNames
+	q     DriveMigration
 	asked Time
 	ids   []uint64
 	last  NamesMoved
@@ -124,8 +124,8 @@ type mover struct {
 
 var moverID uint64
 
-func (s *sim) handOver(handoff uint64, from, to shard.ID, names ...shard.Selector) *mover {
-	return &mover{s: s, from: from, q: MoveNames{Shard: from, Handoff: handoff, To: to, Names: names}}
+func (s *sim) handOver(migration uint64, from, to shard.ID, names ...shard.Selector) *mover {
+	return &mover{s: s, from: from, q: DriveMigration{Shard: from, Migration: migration, To: to, Names: names}}
 }
 
 // act asks again every 100 ms and reports whether it is over.
@@ -146,7 +146,7 @@ func (m *mover) act() bool {
 		moverID++
 		q := m.q
 		q.ID = moverID
-		n.in.MoveNames = append(n.in.MoveNames, q)
+		n.in.DriveMigration = append(n.in.DriveMigration, q)
 		m.asked, m.ids = m.s.now, append(m.ids, q.ID)
 		m.ids = m.ids[max(len(m.ids)-3, 0):]
 	}
@@ -155,7 +155,7 @@ func (m *mover) act() bool {
 
 func (m *mover) finish(d Time) {
 	m.s.t.Helper()
-	m.s.until(d, "the handoff", m.act)
+	m.s.until(d, "the migration", m.act)
 }
 
 func covered(list, all []shard.Selector) bool {

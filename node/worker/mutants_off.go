@@ -16,19 +16,19 @@ const (
 	mutantIdleAfterImport   = false
 	mutantUnchangedEpoch    = false
 
-	mutantAnswerEarly    = false
-	mutantForgottenVote  = false
-	mutantOldOffice      = false
-	mutantUnconfirmedAck = false
-	mutantEarlyAck       = false
-	mutantStaleHandover  = false
-	mutantOldMembers     = false
-	mutantLateMembers    = false
-	mutantAckInTransit   = false
-	mutantHastyCallOff   = false
-	mutantFrozenTwice    = false
-	mutantEarlyOwner     = false
-	mutantEndedOnItsWay  = false
+	mutantAnswerEarly          = false
+	mutantForgottenVote        = false
+	mutantOldOffice            = false
+	mutantUnconfirmedAck       = false
+	mutantEarlyAck             = false
+	mutantStaleLeaseCheckpoint = false
+	mutantOldMembers           = false
+	mutantLateMembers          = false
+	mutantAckInTransit         = false
+	mutantHastyCallOff         = false
+	mutantFrozenTwice          = false
+	mutantEarlyOwner           = false
+	mutantEndedOnItsWay        = false
 )
 
 // formerOffice keeps nothing of a lost office.
@@ -40,5 +40,5 @@ func (formerOffice) table() *lease.Table { return nil }
 // repeatedPurge repeats nothing.
 type repeatedPurge struct{}
 
-func (repeatedPurge) keep(*shard.Handoff, Time) {}
-func (repeatedPurge) due(Time) *shard.Handoff   { return nil }
+func (repeatedPurge) keep(*shard.Migration, Time) {}
+func (repeatedPurge) due(Time) *shard.Migration   { return nil }

@@ -15,20 +15,20 @@ var (
 	mutantIdleAfterImport   bool
 	mutantUnchangedEpoch    bool
 
-	mutantAnswerEarly    bool
-	mutantForgottenVote  bool
-	mutantOldOffice      bool
-	mutantUnconfirmedAck bool
-	mutantEarlyAck       bool
-	mutantStaleHandover  bool
-	mutantOldMembers     bool
-	mutantLateMembers    bool
-	mutantAckInTransit   bool
-	mutantHastyCallOff   bool
-	mutantFrozenTwice    bool
-	mutantEarlyOwner     bool
-	mutantLatePurge      bool
-	mutantEndedOnItsWay  bool
+	mutantAnswerEarly          bool
+	mutantForgottenVote        bool
+	mutantOldOffice            bool
+	mutantUnconfirmedAck       bool
+	mutantEarlyAck             bool
+	mutantStaleLeaseCheckpoint bool
+	mutantOldMembers           bool
+	mutantLateMembers          bool
+	mutantAckInTransit         bool
+	mutantHastyCallOff         bool
+	mutantFrozenTwice          bool
+	mutantEarlyOwner           bool
+	mutantLatePurge            bool
+	mutantEndedOnItsWay        bool
 )
 
 // Mutants are the switches by name. Test builds only.
@@ -44,7 +44,7 @@ var Mutants = map[string]*bool{
 	"expiry by a deposed leader":                                  &mutantOldOffice,
 	"renewal acknowledged without confirmation":                   &mutantUnconfirmedAck,
 	"acknowledgement before the leader's own first entry applied": &mutantEarlyAck,
-	"handed-over deadlines used after a failed transfer":          &mutantStaleHandover,
+	"handed-over deadlines used after a failed transfer":          &mutantStaleLeaseCheckpoint,
 	"removed replica whose vote still counts":                     &mutantOldMembers,
 	"base with members newer than its index":                      &mutantLateMembers,
 	"renewal acknowledged for names in transit":                   &mutantAckInTransit,
@@ -63,17 +63,17 @@ func (f *formerOffice) table() *lease.Table { return f.t }
 
 // repeatedPurge repeats the last Purge again and again, for mutantLatePurge.
 type repeatedPurge struct {
-	h  *shard.Handoff
+	h  *shard.Migration
 	at Time
 }
 
-func (p *repeatedPurge) keep(h *shard.Handoff, now Time) {
+func (p *repeatedPurge) keep(h *shard.Migration, now Time) {
 	if mutantLatePurge {
 		p.h, p.at = h, now+3_000_000_000
 	}
 }
 
-func (p *repeatedPurge) due(now Time) *shard.Handoff {
+func (p *repeatedPurge) due(now Time) *shard.Migration {
 	if p.h == nil || now < p.at {
 		return nil
 	}

@@ -30,7 +30,7 @@ const (
 	nameCompany = 10
 	// nameShare: a name may always have a nameShare-th of what the others get.
 	nameShare = 4
-	// Those who are refused come again one after the other, within these bounds.
+	// Those who are rejected come again one after the other, within these bounds.
 	minNameTurn, maxNameTurn = Time(20 * time.Millisecond), Time(time.Second)
 )
 
@@ -47,7 +47,7 @@ type nameBudget struct {
 	// paidAt is when all that was admitted will be paid off.
 	paidAt      Time
 	now, before int
-	// turn is when the last one who was refused is to come again.
+	// turn is when the last one who was rejected is to come again.
 	turn Time
 }
 
@@ -121,7 +121,7 @@ func (b *nameBudgets) find(at Time, name uint64) *nameBudget {
 	return free
 }
 
-// overBudget refuses an acquire of a name that takes too much of a busy shard. What
+// overBudget rejects an acquire of a name that takes too much of a busy shard. What
 // the state knows already is let in: to repeat it after a change of leader must not
 // cost anybody a place in the queue.
 func (r *replica) overBudget(stream StreamID, id uint64, c *shard.Command) bool {
@@ -133,13 +133,13 @@ func (r *replica) overBudget(stream StreamID, id uint64, c *shard.Command) bool 
 	if limit == 0 || r.m.Knows(c.Registration, c.Acquire, c.Name) {
 		return false
 	}
-	r.w.counters.Refused++
-	r.w.counters.NameRefused++
+	r.w.counters.Rejected++
+	r.w.counters.NameRejected++
 	f := fail(codes.ResourceExhausted, ReasonOverloaded, "this name is asked for more than %d times a second (limit name_acquires) in a shard that others need, too: "+
 		"queue for it with a wait instead of trying again and again, or spread the work over several finer names", limit)
 	f.Detail.Field, f.Detail.Rule = "name", "must not take the shard from all other names"
 	f.Detail.Shard, f.Detail.LimitName, f.Detail.LimitValue = uint32(r.shard), "name_acquires", uint64(limit)
 	f.Detail.RetryAfterMs = uint64(after / time.Millisecond)
-	r.w.refuse(stream, id, f, nil)
+	r.w.reject(stream, id, f, nil)
 	return true
 }

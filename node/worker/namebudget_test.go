@@ -55,11 +55,11 @@ func TestNameBudget(t *testing.T) {
 			}
 			for i := range c.others {
 				if !ask(uint64(1000+int(at)*100+i), false) {
-					t.Fatalf("%s: another name was refused", c.what)
+					t.Fatalf("%s: another name was rejected", c.what)
 				}
 			}
 			if c.sparse != 0 && int(at)%c.sparse == 0 && !ask(uint64(1000+at), false) {
-				t.Fatalf("%s: another name was refused", c.what)
+				t.Fatalf("%s: another name was rejected", c.what)
 			}
 		}
 		if n := admitted / (seconds - 1); n < c.least || n > c.most {
@@ -96,7 +96,7 @@ func TestFightLeavesRoom(t *testing.T) {
 			for range fight {
 				many.seq++
 				q := many.acquireReq(many.seq, "fought over", 0)
-				q.GetAcquire().Acting.DoneBelow = many.seq
+				q.GetAcquire().Header.FirstIncompleteSeq = many.seq
 				s.send(l, many.stream, 1, q)
 			}
 			others.seq++
@@ -122,7 +122,7 @@ func TestFightLeavesRoom(t *testing.T) {
 	}
 }
 
-// TestNameOverBudget: the refusal says what to do, and who waits already is known.
+// TestNameOverBudget: the rejection says what to do, and who waits already is known.
 func TestNameOverBudget(t *testing.T) {
 	s := newSim(t, 4, 3, 1, func(s *sim) { s.limits = Limits{NameAcquires: 10} })
 	s.waitLeader(1)
@@ -135,24 +135,24 @@ func TestNameOverBudget(t *testing.T) {
 	for i := range 2 * nameCompany {
 		c.mustAcquire(fmt.Sprint("other ", i))
 	}
-	var refused *lockv1.Failure
+	var rejected *lockv1.Failure
 	for range 30 {
 		if r := c.acquire("hot", 0); r.Failure != nil {
-			refused = r.Failure
+			rejected = r.Failure
 		}
 	}
-	d := refused.GetDetail()
-	if codes.Code(refused.GetCode()) != codes.ResourceExhausted || d.GetLimitName() != "name_acquires" || d.LimitValue != 10 || d.RetryAfterMs < 20 || d.RetryAfterMs > 1000 {
-		t.Fatalf("%v", refused)
+	d := rejected.GetDetail()
+	if codes.Code(rejected.GetCode()) != codes.ResourceExhausted || d.GetLimitName() != "name_acquires" || d.LimitValue != 10 || d.RetryAfterMs < 20 || d.RetryAfterMs > 1000 {
+		t.Fatalf("%v", rejected)
 	}
 	// The gateway repeats the wait, as after a change of leader.
 	if r := s.do(1, c.stream, c.acquireReq(waits, "hot", 60_000)); r.GetAcquire().GetWaiting() == nil {
-		t.Errorf("a wait that is known was refused: %v", r)
+		t.Errorf("a wait that is known was rejected: %v", r)
 	}
 	if r := s.do(1, c.stream, &nodev1.Request{Op: c.acquireReq(c.seq+1, "hot", 60_000).Op}); r.GetAcquire().GetWaiting() == nil {
 		t.Errorf("who queues finds no room beside those who try: %v", r)
 	}
-	if n := s.leader(1).w.Counters().NameRefused; n == 0 {
+	if n := s.leader(1).w.Counters().NameRejected; n == 0 {
 		t.Error("nothing was counted")
 	}
 }

@@ -17,14 +17,14 @@ func (r *replica) admitProbe(s StreamID, req *nodev1.Request) {
 	}
 	switch {
 	case len(q.SessionId) != len(shard.SessionID{}):
-		r.w.refuse(s, req.Id, invalid("session_id", "must be 16 bytes"), nil)
+		r.w.reject(s, req.Id, invalid("session_id", "must be 16 bytes"), nil)
 	case !r.leading:
 		r.notLeader(s, req.Id)
 	case r.reads.size() >= limit:
 		r.overloaded(s, req.Id, "pending_reads", limit)
 	case !r.ready || r.blockAcks != 0:
-		// A proposed Handover or Freeze has already recorded the deadlines (W6).
-		r.w.refuse(s, req.Id, retryProbe(), nil)
+		// A proposed LeaseCheckpoint or Freeze has already recorded the deadlines (W6).
+		r.w.reject(s, req.Id, retryProbe(), nil)
 	default:
 		v, live := r.m.Lookup(shard.SessionID(q.SessionId))
 		if live && q.Renew {
@@ -66,7 +66,7 @@ func (r *replica) serveProbe(q *nodev1.Probe, admitted shard.Registration, resp 
 	e, ended := r.m.Ended(session)
 	if ended {
 		res.Ended = &nodev1.EndedRegistration{Registration: uint64(e.Registration), Reason: lostReason(e.Reason),
-			By: e.By, Why: e.Why}
+			Actor: e.By, Comment: e.Why}
 		if q.LossesAfter != nil && (e.Reason == shard.ReasonExpired || e.Reason == shard.ReasonRevoked) {
 			res.Ended.Holds, res.Ended.Lost = uint64(e.Holds), lostHolds(e.Lost, e.Reason, e.By, e.Why)
 		}
@@ -94,7 +94,7 @@ func lossesAfter(m *shard.Machine, reg shard.Registration, known *lockv1.KnownEp
 	for _, e := range events {
 		if e.Change == shard.ChangeLost {
 			hold := &lockv1.LostHold{Name: e.Name, Token: uint64(e.Token), Reason: lostReason(e.Reason),
-				By: e.By, Why: e.Why}
+				Actor: e.By, Comment: e.Why}
 			losses = append(losses, &lockv1.EpochEvent{Epoch: e.Epoch, Kind: &lockv1.EpochEvent_Lost{Lost: hold}})
 		}
 	}

@@ -17,7 +17,7 @@ func TestProbeReportsEvictedLoss(t *testing.T) {
 	s := newSim(t, 31, 3, 1)
 	n, c := s.waitLeader(1), s.client(1, 60_000)
 	for range 129 {
-		q := &nodev1.ForceRelease{Name: "x", Token: c.mustAcquire("x"), By: "op", Reason: "test"}
+		q := &nodev1.ForceRelease{Name: "x", Token: c.mustAcquire("x"), Actor: "op", Reason: "test"}
 		s.do(1, 9, &nodev1.Request{Op: &nodev1.Request_ForceRelease{ForceRelease: q}})
 	}
 	id := c.probe(n, "")

@@ -18,9 +18,9 @@ type op struct {
 	name   string // Acquire
 	// mapID answers a MapProposal.
 	mapID uint64
-	// handoff is the command's; id is then that of the HandoffStep, 0 for this
+	// migration is the command's; id is then that of the MigrationStep, 0 for this
 	// shard's own.
-	handoff *shard.Handoff
+	migration *shard.Migration
 }
 
 // queued is a command that waits for its proposal.
@@ -48,8 +48,8 @@ type proposal struct {
 }
 
 func cost(c *shard.Command) int {
-	n := 96 + len(c.Name) + len(c.Client) + len(c.By) + len(c.Why) + 24*len(c.Handover) + 16*len(c.Links)
-	if h := c.Handoff; h != nil {
+	n := 96 + len(c.Name) + len(c.Client) + len(c.By) + len(c.Why) + 24*len(c.LeaseCheckpoint) + 16*len(c.Links)
+	if h := c.Migration; h != nil {
 		n += len(h.Data) + 24*len(h.Left) + len(h.Selector.Prefix)
 		for _, x := range h.Selector.Excluded {
 			n += len(x) + 1
@@ -272,11 +272,11 @@ func (r *replica) failOp(o *op, notProposed bool) {
 		}
 		r.w.out.MapProposed = append(r.w.out.MapProposed, MapProposed{ID: o.mapID, Err: err})
 	case o.isStep():
-		d := HandoffStepDone{ID: o.id, Err: ErrOutcomeUnknown}
+		d := MigrationStepDone{ID: o.id, Err: ErrOutcomeUnknown}
 		if notProposed {
 			d.Err, d.Leader = ErrNotLeader, r.otherLeader()
 		}
-		r.w.out.HandoffStepsDone = append(r.w.out.HandoffStepsDone, d)
+		r.w.out.MigrationStepsDone = append(r.w.out.MigrationStepsDone, d)
 	case o.stream == 0:
 	case notProposed:
 		r.notLeader(o.stream, o.id)

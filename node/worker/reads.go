@@ -48,7 +48,7 @@ type readItem struct {
 	reg   shard.Registration
 
 	members *SetMembers
-	names   *MoveNames
+	names   *DriveMigration
 }
 
 type confirmedRound struct {
@@ -82,7 +82,7 @@ func (r *replica) admitRead(s StreamID, req *nodev1.Request) {
 		r.overloaded(s, req.Id, "pending_reads", r.w.cfg.Limits.Reads)
 	default:
 		r.reads.next = append(r.reads.next, readItem{stream: s, req: req})
-		if !req.GetInventory().GetPatient() {
+		if !req.GetInventory().GetBatchable() {
 			r.reads.prompt = true
 			r.w.mark(r)
 		}
@@ -93,7 +93,7 @@ func (r *replica) admitRead(s StreamID, req *nodev1.Request) {
 func (w *Worker) locate(s StreamID, id uint64, q *nodev1.Locate) {
 	l := &locating{stream: s, id: id, res: &nodev1.LocateResult{}}
 	if len(q.GetSessionId()) != len(l.session) {
-		w.refuse(s, id, invalid("session_id", "must be 16 bytes"), nil)
+		w.reject(s, id, invalid("session_id", "must be 16 bytes"), nil)
 		return
 	}
 	copy(l.session[:], q.SessionId)
@@ -118,7 +118,7 @@ func (l *locating) elsewhere(r *replica) {
 	if h.Node == uint64(r.w.cfg.Node) {
 		h.Node = 0
 	}
-	l.res.Elsewhere = append(l.res.Elsewhere, h)
+	l.res.LeaderHints = append(l.res.LeaderHints, h)
 }
 
 func (l *locating) done(w *Worker) {
@@ -211,7 +211,7 @@ func (r *replica) serve(it *readItem) {
 	case it.loc != nil:
 		if v, ok := r.m.Lookup(it.loc.session); ok {
 			it.loc.res.Located = append(it.loc.res.Located, &nodev1.Located{
-				Shard: uint32(r.shard), Registration: uint64(v.Registration), Epoch: v.Epoch, Attachment: v.Attachment})
+				Shard: uint32(r.shard), Registration: uint64(v.Registration), Epoch: v.Epoch, StreamGen: v.StreamGen})
 		}
 		if it.loc.left--; it.loc.left == 0 {
 			it.loc.done(r.w)
@@ -256,7 +256,7 @@ func clampMax(v uint32, limit int) int {
 	return int(v)
 }
 
-// notHere refuses a read of a name that is not served here. It is asked together
+// notHere rejects a read of a name that is not served here. It is asked together
 // with the read, after the read index applied.
 func (r *replica) notHere(name string, resp *nodev1.Response) bool {
 	if resp.Failure = checkName(name); resp.Failure != nil {
@@ -329,7 +329,7 @@ func (r *replica) inventory(s StreamID, q *nodev1.Inventory, resp *nodev1.Respon
 	var part uint32
 	size := 0
 	begin := func() {
-		inv, size = &lockv1.InventoryEvent{Shard: uint32(r.shard), Registration: uint64(reg), Epoch: epoch, Part: part, Elsewhere: elsewhere}, 0
+		inv, size = &lockv1.InventoryEvent{Shard: uint32(r.shard), Registration: uint64(reg), Epoch: epoch, Part: part, MovedToShards: elsewhere}, 0
 		part++
 	}
 	room := func(name string) {

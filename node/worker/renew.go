@@ -36,9 +36,9 @@ func (w *Worker) missedEnds(x *renewal) {
 			continue
 		}
 		e := &lockv1.RegistrationEndedEvent{Shard: k.Shard, Registration: k.Registration,
-			Elsewhere: shardIDs(r.m.Elsewhere(shard.Registration(k.Registration)))}
+			MovedToShards: shardIDs(r.m.Elsewhere(shard.Registration(k.Registration)))}
 		if v, ok := r.m.Ended(x.session); ok && uint64(v.Registration) == k.Registration {
-			e.Reason, e.By, e.Why = lostReason(v.Reason), v.By, v.Why
+			e.Reason, e.Actor, e.Comment = lostReason(v.Reason), v.By, v.Why
 		}
 		w.out.Replies = append(w.out.Replies, Reply{Stream: x.stream, Push: &nodev1.Push{SessionId: x.req.SessionId,
 			Event: &nodev1.Push_RegistrationEnded{RegistrationEnded: e}}})
@@ -51,7 +51,7 @@ func (r *replica) renew(x *renewal, entry int) {
 	if !r.leading {
 		if h := r.hint(); h.Node != 0 && h.Node != uint64(r.w.cfg.Node) {
 			reply := x.response()
-			reply.Elsewhere = append(reply.Elsewhere, h)
+			reply.LeaderHints = append(reply.LeaderHints, h)
 		}
 		return
 	}
@@ -82,7 +82,7 @@ func (r *replica) renew(x *renewal, entry int) {
 // superseded: the session was resumed by a newer stream than the one that this
 // renewal came by.
 func superseded(n *nodev1.Renew, v *shard.RegistrationView) bool {
-	return n.Attachment < v.Attachment
+	return n.StreamGen < v.StreamGen
 }
 
 // releaseHeld lets the renewals in that had to wait. They count from now: the
@@ -122,7 +122,7 @@ func (r *replica) acknowledge(it *readItem) {
 		}
 	}
 	epoch, events, dropped, _ := r.m.Events(it.reg, since)
-	c := &lockv1.Covered{Shard: uint32(r.shard), Registration: uint64(it.reg), Epoch: epoch, EventsDropped: dropped,
+	c := &lockv1.RenewAck{Shard: uint32(r.shard), Registration: uint64(it.reg), Epoch: epoch, EventsDropped: dropped,
 		ChecksumDiff: int64(diff)}
 	for _, e := range events {
 		if e.Change != shard.ChangeLost {
@@ -131,8 +131,8 @@ func (r *replica) acknowledge(it *readItem) {
 			continue
 		}
 		c.Events = append(c.Events, &lockv1.EpochEvent{Epoch: e.Epoch, Kind: &lockv1.EpochEvent_Lost{Lost: &lockv1.LostHold{
-			Name: e.Name, Token: uint64(e.Token), Seq: e.Acquire.Seq, Reason: lostReason(e.Reason), By: e.By, Why: e.Why}}})
+			Name: e.Name, Token: uint64(e.Token), Seq: e.Acquire.Seq, Reason: lostReason(e.Reason), Actor: e.By, Comment: e.Why}}})
 	}
 	reply := x.response()
-	reply.Covered = append(reply.Covered, c)
+	reply.Acks = append(reply.Acks, c)
 }

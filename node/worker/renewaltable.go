@@ -27,7 +27,7 @@ func (x *renewal) abbreviated() bool { return len(x.req.Known) == 0 }
 
 func (x *renewal) response() *nodev1.Renewed {
 	if x.reply == nil {
-		x.reply = &nodev1.Renewed{SessionId: x.req.SessionId, Number: x.req.Number, Attachment: x.req.Attachment}
+		x.reply = &nodev1.Renewed{SessionId: x.req.SessionId, Number: x.req.Number, StreamGen: x.req.StreamGen}
 	}
 	return x.reply
 }
@@ -70,7 +70,7 @@ func (t *renewalTable) begin(stream StreamID, req *nodev1.Renew) *renewal {
 		return nil
 	}
 	x := &renewal{stream: stream, session: shard.SessionID(req.SessionId), req: req}
-	key, full := listKey{stream, x.session, req.Attachment}, req
+	key, full := listKey{stream, x.session, req.StreamGen}, req
 	if x.abbreviated() {
 		if full = t.recent[key]; full == nil {
 			full = t.old[key]

@@ -45,9 +45,9 @@ type replica struct {
 	changing uint64
 	// syncing holds when each append was submitted that waits for its sync.
 	syncing []Time
-	// lastHandover is the newest Handover that applied here.
-	lastHandover handover
-	early        earlyCampaign
+	// lastLeaseCheckpoint is the newest LeaseCheckpoint that applied here.
+	lastLeaseCheckpoint handover
+	early               earlyCampaign
 	// plannedTerm is the latest term in which this replica was asked to campaign.
 	plannedTerm uint64
 	// leaderless counts the ticks since this replica knew a leader.
@@ -94,14 +94,14 @@ type replica struct {
 	lists   []listing
 	source  source
 	// assign is the command of the map's last assignment until it has applied here.
-	assign *shard.Handoff
+	assign *shard.Migration
 	// repeated is for a known bug.
 	repeated repeatedPurge
 	// swept is the selector of the last Purge whose waiters were sent on.
 	swept *shard.Selector
 	news  map[uint64]*followerNews // by replica
 	// blockAcks is an index after which no entry of this term has applied yet: that
-	// of a Handover, or the one before a Freeze (W6); 0: none.
+	// of a LeaseCheckpoint, or the one before a Freeze (W6); 0: none.
 	blockAcks uint64
 	// owedShift is for how long the node stood still meanwhile.
 	owedShift int64
@@ -469,7 +469,7 @@ func (r *replica) becomeReady() {
 	if mutantOldOffice && r.former.table() != nil {
 		r.leases = r.former.table()
 	}
-	if h := r.lastHandover; h.index != 0 && (h.index == r.firstOwn-1 || mutantStaleHandover) {
+	if h := r.lastLeaseCheckpoint; h.index != 0 && (h.index == r.firstOwn-1 || mutantStaleLeaseCheckpoint) {
 		for _, l := range h.left {
 			if v, ok := r.m.Get(l.Registration); ok && v.Epoch == l.Epoch {
 				r.leases.Hand(l.Registration, l.Left, now)

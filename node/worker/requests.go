@@ -36,7 +36,7 @@ func (w *Worker) request(q *arrival) {
 	if r == nil || r.m == nil {
 		f := fail(codes.Unavailable, ReasonNotLeader, "node %d has no replica of lock shard %d", w.cfg.Node, req.GetShard())
 		f.Detail.Shard, f.Detail.RetryAfterMs = req.GetShard(), 100
-		w.refuse(q.Stream, req.GetId(), f, &nodev1.LeaderHint{Shard: req.GetShard()})
+		w.reject(q.Stream, req.GetId(), f, &nodev1.LeaderHint{Shard: req.GetShard()})
 		return
 	}
 	if req.GetProbe() != nil {
@@ -49,7 +49,7 @@ func (w *Worker) request(q *arrival) {
 	}
 	var c shard.Command
 	if f := command(req, &c); f != nil {
-		w.refuse(q.Stream, req.Id, f, nil)
+		w.reject(q.Stream, req.Id, f, nil)
 		return
 	}
 	r.admit(q.Stream, req.Id, &c, w.now-q.at)
@@ -64,27 +64,27 @@ func isRead(req *nodev1.Request) bool {
 	return false
 }
 
-// NeedsRoom tells whether a request asks for new work, which a node refuses while its
+// NeedsRoom tells whether a request asks for new work, which a node rejects while its
 // disk is nearly full. What ends something or gives it back goes on, and so does the
 // registration that it needs.
 func NeedsRoom(q *nodev1.Request) bool {
 	r := q.GetRegister()
-	return q.GetAcquire() != nil || r != nil && !r.Follows
+	return q.GetAcquire() != nil || r != nil && !r.HasState
 }
 
-// DiskFull is that refusal.
+// DiskFull is that rejection.
 func DiskFull() *lockv1.Failure {
 	return &lockv1.Failure{Code: int32(codes.ResourceExhausted),
-		Message: "the disk of this shard's leader is nearly full; new locks are refused until space is freed",
+		Message: "the disk of this shard's leader is nearly full; new locks are rejected until space is freed",
 		Detail:  &lockv1.ErrorDetail{Reason: "DISK_FULL", RetryAfterMs: 1000}}
 }
 
-// command turns a request into a state machine command, or refuses it.
+// command turns a request into a state machine command, or rejects it.
 func command(req *nodev1.Request, c *shard.Command) *lockv1.Failure {
 	switch op := req.Op.(type) {
 	case *nodev1.Request_Register:
 		q := op.Register
-		c.Kind, c.Client, c.TTL, c.Attachment = shard.KindRegister, q.Client, int64(q.TtlMs)*ms, q.Attachment
+		c.Kind, c.Client, c.TTL, c.StreamGen = shard.KindRegister, q.Client, int64(q.TtlMs)*ms, q.StreamGen
 		switch {
 		case len(q.SessionId) != len(c.Session):
 			return invalid("session_id", "must be 16 bytes")
@@ -102,7 +102,7 @@ func command(req *nodev1.Request, c *shard.Command) *lockv1.Failure {
 		return acquireCommand(op.Acquire, c)
 	case *nodev1.Request_Cancel:
 		c.Kind, c.Name = shard.KindCancel, op.Cancel.Name
-		acting(op.Cancel.Acting, c)
+		acting(op.Cancel.Header, c)
 		if f := checkRegistration(c); f != nil {
 			return f
 		}
@@ -113,7 +113,7 @@ func command(req *nodev1.Request, c *shard.Command) *lockv1.Failure {
 	case *nodev1.Request_Release:
 		q := op.Release
 		c.Kind, c.Name, c.Token = shard.KindRelease, q.Name, shard.Token(q.Token)
-		acting(q.Acting, c)
+		acting(q.Header, c)
 		if q.Token == 0 || q.Token > maxToken {
 			return invalid("token", "must be 1 to 9007199254740991")
 		}
@@ -122,7 +122,7 @@ func command(req *nodev1.Request, c *shard.Command) *lockv1.Failure {
 		}
 		return acquireID(q.Id, c, false)
 	case *nodev1.Request_Close:
-		c.Kind, c.Registration, c.Attachment = shard.KindClose, shard.Registration(op.Close.Registration), op.Close.Attachment
+		c.Kind, c.Registration, c.StreamGen = shard.KindClose, shard.Registration(op.Close.Registration), op.Close.StreamGen
 		switch op.Close.Reason {
 		case lockv1.LostReason_LOST_REASON_REVOKED:
 			c.Reason = shard.ReasonRevoked
@@ -130,7 +130,7 @@ func command(req *nodev1.Request, c *shard.Command) *lockv1.Failure {
 			c.Reason = shard.ReasonClosed
 		}
 		if c.Reason == shard.ReasonRevoked {
-			c.By, c.Why = op.Close.By, op.Close.Why
+			c.By, c.Why = op.Close.Actor, op.Close.Comment
 			if f := checkWords(c); f != nil {
 				return f
 			}
@@ -138,7 +138,7 @@ func command(req *nodev1.Request, c *shard.Command) *lockv1.Failure {
 		return checkRegistration(c)
 	case *nodev1.Request_ForceRelease:
 		q := op.ForceRelease
-		c.Kind, c.Name, c.Token, c.By, c.Why = shard.KindForceRelease, q.Name, shard.Token(q.Token), q.By, q.Reason
+		c.Kind, c.Name, c.Token, c.By, c.Why = shard.KindForceRelease, q.Name, shard.Token(q.Token), q.Actor, q.Reason
 		if q.Token > maxToken {
 			return invalid("token", "must be at most 9007199254740991")
 		}
@@ -163,7 +163,7 @@ func checkWords(c *shard.Command) *lockv1.Failure {
 func acquireCommand(q *nodev1.Acquire, c *shard.Command) *lockv1.Failure {
 	c.Kind, c.Name, c.Mode = shard.KindAcquire, q.Name, shard.Mode(q.Mode)
 	c.Wait, c.LockDelay, c.Poll = int64(q.WaitMs)*ms, int64(q.LockDelayMs)*ms, q.Poll
-	acting(q.Acting, c)
+	acting(q.Header, c)
 	if f := checkRegistration(c); f != nil {
 		return f
 	}
@@ -190,8 +190,8 @@ func acquireCommand(q *nodev1.Acquire, c *shard.Command) *lockv1.Failure {
 	return acquireID(q.Id, c, true)
 }
 
-func acting(a *nodev1.Acting, c *shard.Command) {
-	c.Registration, c.Attachment, c.DoneBelow = shard.Registration(a.GetRegistration()), a.GetAttachment(), a.GetDoneBelow()
+func acting(a *nodev1.SessionHeader, c *shard.Command) {
+	c.Registration, c.StreamGen, c.FirstIncompleteSeq = shard.Registration(a.GetRegistration()), a.GetStreamGen(), a.GetFirstIncompleteSeq()
 }
 
 func acquireID(id *nodev1.AcquireId, c *shard.Command, need bool) *lockv1.Failure {

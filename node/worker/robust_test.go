@@ -97,7 +97,7 @@ func TestForeignMessages(t *testing.T) {
 	}
 }
 
-// TestFlowControl: a shard that can't keep up refuses acquires with a hint,
+// TestFlowControl: a shard that can't keep up rejects acquires with a hint,
 // lets releases in longer, and recovers.
 func TestFlowControl(t *testing.T) {
 	s := newSim(t, 31, 3, 1, func(s *sim) {
@@ -113,9 +113,9 @@ func TestFlowControl(t *testing.T) {
 		ids = append(ids, s.send(n, c.stream, 1, c.acquireReq(c.seq, s.nameIn(1, 2), 0)))
 	}
 	rel := s.send(n, c.stream, 1, &nodev1.Request{Op: &nodev1.Request_Release{Release: &nodev1.Release{
-		Acting: &nodev1.Acting{Registration: c.reg, Attachment: 1}, Id: &nodev1.AcquireId{Seq: 1}, Name: name, Token: token}}})
+		Header: &nodev1.SessionHeader{Registration: c.reg, StreamGen: 1}, Id: &nodev1.AcquireId{Seq: 1}, Name: name, Token: token}}})
 	s.run(second)
-	refused := 0
+	rejected := 0
 	for _, id := range ids {
 		if len(s.responses[id]) != 1 {
 			t.Fatalf("request %d: %v", id, s.responses[id])
@@ -124,11 +124,11 @@ func TestFlowControl(t *testing.T) {
 			if d := f.Detail; d.Reason != ReasonOverloaded || d.RetryAfterMs == 0 || d.LimitName != "pending_commands" {
 				t.Fatalf("%v", f)
 			}
-			refused++
+			rejected++
 		}
 	}
-	if refused != 100 {
-		t.Errorf("%d acquires refused, want 100", refused)
+	if rejected != 100 {
+		t.Errorf("%d acquires rejected, want 100", rejected)
 	}
 	var first, next load.Report
 	n.w.AddLoad(&first)
@@ -166,7 +166,7 @@ func TestInvalidRequests(t *testing.T) {
 		id := s.send(n, 1, 1, q)
 		s.run(20 * milli)
 		if rs := s.responses[id]; len(rs) != 1 || rs[0].GetFailure().GetDetail().GetField() == "" {
-			t.Errorf("request %d: %v, want a refusal that names the field", i, rs)
+			t.Errorf("request %d: %v, want a rejection that names the field", i, rs)
 		}
 	}
 	if r := s.send(n, 1, 77, c.acquireReq(1, "x", 0)); true {
@@ -177,7 +177,7 @@ func TestInvalidRequests(t *testing.T) {
 	}
 }
 
-// TestDamagedState: New refuses what can't be.
+// TestDamagedState: New rejects what can't be.
 func TestDamagedState(t *testing.T) {
 	s := newSim(t, 33, 3, 1)
 	n := s.nodes[0]

@@ -68,12 +68,12 @@ func (s *sim) crowd(id shard.ID, n int, ttlMS uint64) {
 			var session [16]byte
 			binary.BigEndian.PutUint64(session[:], uint64(left-i))
 			ids[i] = s.send(lead, stream, id, &nodev1.Request{Op: &nodev1.Request_Register{Register: &nodev1.Register{
-				SessionId: session[:], Client: "crowd", TtlMs: ttlMS, Attachment: 1}}})
+				SessionId: session[:], Client: "crowd", TtlMs: ttlMS, StreamGen: 1}}})
 		}
 		registered := answered(ids)
 		for i := range ids {
 			ids[i] = s.send(lead, stream, id, &nodev1.Request{Op: &nodev1.Request_Acquire{Acquire: &nodev1.Acquire{
-				Acting: &nodev1.Acting{Registration: registered[i].GetRegister().GetRegistration(), Attachment: 1},
+				Header: &nodev1.SessionHeader{Registration: registered[i].GetRegister().GetRegistration(), StreamGen: 1},
 				Id:     &nodev1.AcquireId{Seq: 1}, Name: s.nameIn(id, left-i), Mode: lockv1.Mode_MODE_EXCLUSIVE}}})
 		}
 		for _, r := range answered(ids) {

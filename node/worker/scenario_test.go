@@ -34,7 +34,7 @@ func TestElectionAndFirstGrant(t *testing.T) {
 			}
 			// Busy.
 			if e := c.acquire(name, 0).GetAcquire().GetEnded(); e == nil || len(e.Holders) != 1 {
-				t.Fatal("a held lock must be refused with its holder")
+				t.Fatal("a held lock must be rejected with its holder")
 			}
 		}
 		s.checkReplicas()
@@ -79,7 +79,7 @@ func TestWaitLimit(t *testing.T) {
 	at := s.now
 	id := s.send(n, b.stream, 1, b.acquireReq(1, name, 1500))
 	s.until(3*second, "the end of the wait", func() bool { return len(s.responses[id]) == 2 })
-	if e := s.responses[id][1].GetAcquire().GetEnded(); e == nil || e.Reason.String() != "END_REASON_WAIT_OVER" || len(e.Holders) != 1 {
+	if e := s.responses[id][1].GetAcquire().GetEnded(); e == nil || e.Reason.String() != "END_REASON_WAIT_TIMEOUT" || len(e.Holders) != 1 {
 		t.Fatalf("%v", s.responses[id][1])
 	}
 	if took := s.now - at; took < 1500*milli || took > 1600*milli {
@@ -92,7 +92,7 @@ func TestWaitLimit(t *testing.T) {
 	m := s.waitLeader(1)
 	id = s.send(m, b.stream, 1, b.acquireReq(2, name, 4000))
 	s.until(6*second, "the end of the wait", func() bool { return len(s.responses[id]) == 2 })
-	if e := s.responses[id][1].GetAcquire().GetEnded(); e == nil || e.Reason.String() != "END_REASON_WAIT_OVER" {
+	if e := s.responses[id][1].GetAcquire().GetEnded(); e == nil || e.Reason.String() != "END_REASON_WAIT_TIMEOUT" {
 		t.Fatalf("%v", s.responses[id][1])
 	}
 }
@@ -487,7 +487,7 @@ func TestLocate(t *testing.T) {
 		s.until(second, "the answer", func() bool { return len(s.responses[id]) == 1 })
 		l := s.responses[id][0].GetLocate()
 		found += len(l.GetLocated())
-		elsewhere += len(l.GetElsewhere())
+		elsewhere += len(l.GetLeaderHints())
 		for _, x := range l.GetLocated() {
 			if x.Registration != c.reg || x.Shard != 1 {
 				t.Fatalf("%v", x)

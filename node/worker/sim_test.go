@@ -456,7 +456,7 @@ func (n *simNode) pending() bool {
 	i := &n.in
 	return len(i.Messages)+i.Ticks+len(i.Requests)+len(i.Renewals)+len(i.Synced)+len(i.StreamsClosed)+len(i.SnapshotsSent)+
 		len(i.SnapshotsWritten)+len(i.PeersDown)+len(i.Unreachable)+len(i.Transfers)+len(i.MapProposals)+len(i.SetMembers)+
-		len(i.MoveNames)+len(i.HandoffSteps)+len(i.HandoffStepsDone) > 0 || i.Stalled > 0 || i.Placement != nil
+		len(i.DriveMigration)+len(i.MigrationSteps)+len(i.MigrationStepsDone) > 0 || i.Stalled > 0 || i.Placement != nil
 }
 
 func (n *simNode) step() {

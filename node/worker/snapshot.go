@@ -257,7 +257,7 @@ func (r *replica) install(s *raftpb.Snapshot, a *logstore.Append) {
 	r.rebase(base)
 	r.log.reset(base)
 	r.snap.bytes, r.snap.lastIndex, r.snap.damaged = 0, base.Index, false
-	r.lastHandover = handover{}
+	r.lastLeaseCheckpoint = handover{}
 	a.Base, a.ResetLog, a.NeedSync = new(base), true, true
 	if r.meta != nil {
 		r.w.out.Map = r.meta.Map()

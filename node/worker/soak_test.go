@@ -133,7 +133,7 @@ func (k *soak) reply(_ *simNode, r Reply) {
 			if c.stream != r.Stream {
 				continue
 			}
-			for _, cv := range r.Renewed.Covered {
+			for _, cv := range r.Renewed.Acks {
 				if cv.Registration != c.reg || cv.Shard != uint32(c.shard) {
 					continue
 				}
@@ -242,7 +242,7 @@ func (c *soaker) act() {
 		if k.now >= c.dead && k.now-c.regAt > 500*milli {
 			c.regAt = k.now
 			c.regID = send(&nodev1.Request{Op: &nodev1.Request_Register{Register: &nodev1.Register{
-				SessionId: c.session[:], Client: "soak", TtlMs: c.ttl, Attachment: c.attach}}})
+				SessionId: c.session[:], Client: "soak", TtlMs: c.ttl, StreamGen: c.attach}}})
 		}
 	case idle:
 		if k.now < c.dead || k.rng.IntN(50) != 0 {
@@ -269,7 +269,7 @@ func (c *soaker) act() {
 	case releasing:
 		if again {
 			c.asked = send(&nodev1.Request{Op: &nodev1.Request_Release{Release: &nodev1.Release{
-				Acting: &nodev1.Acting{Registration: c.reg, Attachment: c.attach}, Id: &nodev1.AcquireId{Seq: c.seq}, Name: c.name, Token: c.token}}})
+				Header: &nodev1.SessionHeader{Registration: c.reg, StreamGen: c.attach}, Id: &nodev1.AcquireId{Seq: c.seq}, Name: c.name, Token: c.token}}})
 		}
 	}
 }
@@ -405,7 +405,7 @@ func runSoak(t *testing.T, seed uint64, opts ...func(*sim)) {
 
 // TestDeterminism (W9): the same inputs give the same outputs, byte for byte.
 func TestDeterminism(t *testing.T) {
-	for what, run := range map[string]func(*testing.T, uint64, ...func(*sim)){"soak": runSoak, "handoffs": runRoam} {
+	for what, run := range map[string]func(*testing.T, uint64, ...func(*sim)){"soak": runSoak, "migrations": runRoam} {
 		var sums [2]uint64
 		for i := range sums {
 			h := fnv.New64a()
@@ -430,10 +430,10 @@ func traceTo(h io.Writer) func(*simNode, *Input, *Output) {
 		for _, a := range o.Appends {
 			fmt.Fprint(h, a.Shard, len(a.Entries), a.HardState, a.NeedSync, a.TruncateTo, len(a.Responses))
 		}
-		for _, st := range o.HandoffSteps {
-			fmt.Fprint(h, st.ID, st.Shard, st.Kind, *st.Handoff)
+		for _, st := range o.MigrationSteps {
+			fmt.Fprint(h, st.ID, st.Shard, st.Kind, *st.Migration)
 		}
-		for _, d := range o.HandoffStepsDone {
+		for _, d := range o.MigrationStepsDone {
 			fmt.Fprint(h, d.ID, d.Err, d.Leader, d.Result.Status)
 		}
 		for _, r := range o.Replies {

@@ -8,7 +8,7 @@ import (
 	"github.com/mortise-lock/mortise/shard"
 )
 
-// The source's side of a handoff (package shard, Handoffs): the leader moves names
+// The source's side of a migration (package shard, Migrations): the leader moves names
 // to another shard, one slice after the other. What has happened is in the states
 // of both shards; what is kept here begins anew with each office.
 
@@ -39,7 +39,7 @@ const (
 // source is what a leader knows of the names that it hands over.
 type source struct {
 	// wish is the newest one, asked when it last came; nil: none.
-	wish  *MoveNames
+	wish  *DriveMigration
 	asked Time
 	// over: nothing can be frozen for the wish any more.
 	over bool
@@ -60,12 +60,12 @@ type source struct {
 	// pause is the last one after a slice that came back, why its reason.
 	pause, notBefore Time
 	why              string
-	// brokeList is when a list was last refused because names moved; 0: never.
+	// brokeList is when a list was last rejected because names moved; 0: never.
 	brokeList Time
 
 	// freeze: the next proposal is to begin with a Freeze of rest[0].
 	freeze bool
-	// proposed: a command of this shard's own for a handoff has not applied.
+	// proposed: a command of this shard's own for a migration has not applied.
 	proposed bool
 	// frozeAt is when the Freeze was proposed that applied last; 0: nobody looked.
 	frozeAt Time
@@ -79,7 +79,7 @@ type source struct {
 // moveNames takes a wish in. It waits for a confirmation, as SetMembers does: a leader
 // that was deposed may not know of names that came since, and would say that they have
 // gone.
-func (w *Worker) moveNames(q *MoveNames) {
+func (w *Worker) moveNames(q *DriveMigration) {
 	r := w.byShard[q.Shard]
 	switch {
 	case r == nil:
@@ -94,18 +94,18 @@ func (w *Worker) moveNames(q *MoveNames) {
 	}
 }
 
-func (r *replica) namesNotLed(q *MoveNames, err error) {
+func (r *replica) namesNotLed(q *DriveMigration, err error) {
 	r.w.out.NamesMoved = append(r.w.out.NamesMoved, NamesMoved{ID: q.ID, Err: err, Leader: r.otherLeader(), Term: r.term})
 }
 
 // wishNames goes on with a wish and answers with how far it is.
-func (r *replica) wishNames(q *MoveNames) {
+func (r *replica) wishNames(q *DriveMigration) {
 	s := &r.source
-	if s.wish == nil || s.wish.Handoff < q.Handoff {
+	if s.wish == nil || s.wish.Migration < q.Migration {
 		*s = source{wish: q, proposed: s.proposed, frozeAt: s.frozeAt, carry: s.carry, step: s.step, generation: s.generation}
 	}
 	a := NamesMoved{ID: q.ID, Leader: r.w.cfg.Node, Term: r.term, Moved: r.notOwned(q.Names)}
-	if s.wish.Handoff == q.Handoff {
+	if s.wish.Migration == q.Migration {
 		s.asked = r.w.now
 		s.wish.Stop = s.wish.Stop || q.Stop // an older request that comes late does not take it back
 		a.Over, a.NamesMoved, a.Names, a.Waits = s.over, s.moved, s.names, r.waitsFor()
@@ -155,7 +155,7 @@ func (r *replica) moveOn() {
 		r.proposeStep(shard.KindPurge, h)
 		return
 	}
-	if fs := r.m.FrozenSlices(); len(fs) > 0 && !(mutantFrozenTwice && len(fs) == 1 && s.carry.handoff == 0 && s.wish != nil && !s.over) {
+	if fs := r.m.FrozenSlices(); len(fs) > 0 && !(mutantFrozenTwice && len(fs) == 1 && s.carry.migration == 0 && s.wish != nil && !s.over) {
 		r.carryOn(&fs[0])
 		return
 	}
@@ -172,7 +172,7 @@ func (s *source) wake(now Time) Time {
 	if s.step != nil {
 		at = s.step.again
 	}
-	if c := &s.carry; c.handoff != 0 && !c.calledOff && c.fate == shard.SliceUnknown {
+	if c := &s.carry; c.migration != 0 && !c.calledOff && c.fate == shard.SliceUnknown {
 		if due := c.since + s.patience(callOffAfter); at == 0 || due < at {
 			at = due
 		}
@@ -185,7 +185,7 @@ func (s *source) wake(now Time) Time {
 	return at
 }
 
-// nextSlice begins one if it is time, or ends the handoff.
+// nextSlice begins one if it is time, or ends the migration.
 func (r *replica) nextSlice() {
 	s, w := &r.source, r.source.wish
 	if len(s.uncut)+len(s.rest) == 0 {
@@ -197,16 +197,16 @@ func (r *replica) nextSlice() {
 	}
 	switch {
 	case w.Stop || len(s.uncut)+len(s.rest) == 0:
-		// The seal: whatever arrives late begins nothing for this handoff any more.
+		// The seal: whatever arrives late begins nothing for this migration any more.
 		s.uncut, s.cut, s.rest, s.step = nil, nil, nil, nil
-		r.proposeStep(shard.KindUnfreeze, &shard.Handoff{ID: w.Handoff, Below: w.Handoff + 1, Slice: sealSlice, Peer: w.To})
+		r.proposeStep(shard.KindUnfreeze, &shard.Migration{ID: w.Migration, Below: w.Migration + 1, Slice: sealSlice, Peer: w.To})
 	case !r.mayFreeze(), r.w.now-s.asked > askedFor, r.w.now < s.notBefore, r.listsGoFirst():
 		s.step = nil
 	case s.step != nil:
 		r.askAgain()
 	case s.trip != 0 && len(s.uncut) > 0: // readOn cuts it, by how far it has to go
 	case s.trip == 0 || s.proven == 0 || r.w.now-s.proven >= provenFor+s.trip:
-		r.ask(w.To, shard.KindBegin, &shard.Handoff{ID: w.Handoff, Below: w.Handoff, Peer: r.shard})
+		r.ask(w.To, shard.KindBegin, &shard.Migration{ID: w.Migration, Below: w.Migration, Peer: r.shard})
 	default:
 		s.freeze = r.canPropose()
 	}
@@ -269,8 +269,8 @@ func (r *replica) takeFreeze() bool {
 	if !s.freeze {
 		return false
 	}
-	h := &shard.Handoff{ID: s.wish.Handoff, Below: s.wish.Handoff, Slice: 1, Peer: s.wish.To, Selector: s.nextOf(), Left: r.leftOfSilent()}
-	for _, v := range r.m.Handoffs() {
+	h := &shard.Migration{ID: s.wish.Migration, Below: s.wish.Migration, Slice: 1, Peer: s.wish.To, Selector: s.nextOf(), Left: r.leftOfSilent()}
+	for _, v := range r.m.Migrations() {
 		if v.ID == h.ID {
 			h.Slice = uint32(len(v.Slices)) + 1
 		}
@@ -301,20 +301,20 @@ func (r *replica) leftOfSilent() []shard.Remaining {
 	return left
 }
 
-// proposeStep queues a command of this shard's own for a handoff. It goes before what
+// proposeStep queues a command of this shard's own for a migration. It goes before what
 // sessions ask for.
-func (r *replica) proposeStep(k shard.Kind, h *shard.Handoff) {
+func (r *replica) proposeStep(k shard.Kind, h *shard.Migration) {
 	h.Generation = r.m.Generation()
 	r.source.proposed, r.source.freeze = true, false
-	r.pushOwn(shard.Command{Kind: k, Handoff: h})
+	r.pushOwn(shard.Command{Kind: k, Migration: h})
 }
 
 // stepApplied takes the result of a command of proposeStep. What it did is in the
 // state, from which moveOn goes on.
 func (r *replica) stepApplied(p *proposal, o *op, res *shard.Result) {
-	s, h := &r.source, o.handoff
+	s, h := &r.source, o.migration
 	s.proposed = false
-	wished := s.wish != nil && s.wish.Handoff == h.ID
+	wished := s.wish != nil && s.wish.Migration == h.ID
 	switch {
 	case o.kind == shard.KindAssign:
 		s.step = nil                // of a slice that is not frozen any more
@@ -324,7 +324,7 @@ func (r *replica) stepApplied(p *proposal, o *op, res *shard.Result) {
 	case h.Slice == sealSlice:
 		if wished {
 			s.over = true
-			r.w.log(levelInfo, r, "handoff over", "handoff", h.ID, "to_shard", uint32(h.Peer), "names_moved", s.moved)
+			r.w.log(levelInfo, r, "migration over", "migration", h.ID, "to_shard", uint32(h.Peer), "names_moved", s.moved)
 		}
 	case o.kind == shard.KindPurge:
 		r.repeated.keep(h, r.w.now)
@@ -337,11 +337,11 @@ func (r *replica) stepApplied(p *proposal, o *op, res *shard.Result) {
 		if wished {
 			s.rest = s.rest[s.going:]
 		}
-	case wished && res.Status == shard.StatusNoHandoff:
+	case wished && res.Status == shard.StatusNoMigration:
 		s.wish.Stop = true // an earlier leader has ended it
 	case wished:
 		s.rest = nil // it is cut anew
-		r.holdOff(fmt.Sprintf("shard %d can't freeze names: %s", r.shard, refusal(res)))
+		r.holdOff(fmt.Sprintf("shard %d can't freeze names: %s", r.shard, rejection(res)))
 	}
 }
 

@@ -13,7 +13,7 @@ import (
 	"github.com/mortise-lock/mortise/shard"
 )
 
-var roamSeeds = flag.Int("roam.seeds", 4, "seeds of the randomised soak of handoffs")
+var roamSeeds = flag.Int("roam.seeds", 4, "seeds of the randomised soak of migrations")
 
 // roamer is a session whose names wander from shard to shard. It follows the rules
 // by which gateways and clients do: requests go where MOVED says, under the
@@ -118,7 +118,7 @@ func (r *roamer) present(id shard.ID) bool {
 	p.askedAt = r.k.now
 	if p.reg == 0 {
 		p.asked = r.send(id, &nodev1.Request{Op: &nodev1.Request_Register{Register: &nodev1.Register{
-			SessionId: r.session[:], Client: "roamer", TtlMs: uint64(r.ttl / milli), Attachment: 1}}})
+			SessionId: r.session[:], Client: "roamer", TtlMs: uint64(r.ttl / milli), StreamGen: 1}}})
 	} else {
 		p.asked = r.send(id, &nodev1.Request{Op: &nodev1.Request_Inventory{Inventory: &nodev1.Inventory{Registration: p.reg}}})
 	}
@@ -155,22 +155,22 @@ func (r *roamer) act() {
 		return
 	}
 	r.again = k.now + 700*milli
-	acting, id := &nodev1.Acting{Registration: r.regs[r.at].reg, Attachment: 1}, &nodev1.AcquireId{Seq: r.seq}
+	acting, id := &nodev1.SessionHeader{Registration: r.regs[r.at].reg, StreamGen: 1}, &nodev1.AcquireId{Seq: r.seq}
 	if r.state == releasing {
-		r.asked = r.send(r.at, &nodev1.Request{Op: &nodev1.Request_Release{Release: &nodev1.Release{Acting: acting, Id: id, Name: r.name, Token: r.token}}})
+		r.asked = r.send(r.at, &nodev1.Request{Op: &nodev1.Request_Release{Release: &nodev1.Release{Header: acting, Id: id, Name: r.name, Token: r.token}}})
 		return
 	}
 	if r.sentAt == 0 {
 		r.sentAt = k.now
 	}
-	r.asked = r.send(r.at, &nodev1.Request{Op: &nodev1.Request_Acquire{Acquire: &nodev1.Acquire{Acting: acting, Id: id, Name: r.name,
+	r.asked = r.send(r.at, &nodev1.Request{Op: &nodev1.Request_Acquire{Acquire: &nodev1.Acquire{Header: acting, Id: id, Name: r.name,
 		Mode: lockv1.Mode_MODE_EXCLUSIVE, WaitMs: 3000}}})
 }
 
 func (r *roamer) renew() {
 	r.number++
 	r.sent[r.number] = r.k.now
-	n := &nodev1.Renew{SessionId: r.session[:], Number: r.number, ListId: r.number, Attachment: 1}
+	n := &nodev1.Renew{SessionId: r.session[:], Number: r.number, ListId: r.number, StreamGen: 1}
 	for _, id := range r.k.shards {
 		if p := r.regs[id]; p.reg != 0 {
 			n.Known = append(n.Known, &lockv1.KnownEpoch{Shard: uint32(id), Registration: p.reg, Epoch: p.known})
@@ -202,7 +202,7 @@ func (k *roam) reply(n *simNode, x Reply) {
 		}
 		switch {
 		case x.Renewed != nil:
-			for _, c := range x.Renewed.Covered {
+			for _, c := range x.Renewed.Acks {
 				r.coverage(c, r.sent[x.Renewed.Number])
 			}
 		case x.Push.GetMoved() != nil:
@@ -210,7 +210,7 @@ func (k *roam) reply(n *simNode, x Reply) {
 			r.regs[x.Push.GetMoved().ToShard].wanted = true
 		case x.Push.GetRegistrationEnded() != nil:
 			e := x.Push.GetRegistrationEnded()
-			r.ended(shard.ID(e.Shard), e.Registration, e.Elsewhere)
+			r.ended(shard.ID(e.Shard), e.Registration, e.MovedToShards)
 		case x.Response != nil:
 			r.answered(x.Response)
 		}
@@ -234,7 +234,7 @@ func (r *roamer) ended(id shard.ID, reg uint64, elsewhere []uint32) {
 	}
 }
 
-func (r *roamer) coverage(c *lockv1.Covered, sent Time) {
+func (r *roamer) coverage(c *lockv1.RenewAck, sent Time) {
 	id := shard.ID(c.Shard)
 	p := &r.regs[id]
 	if p.reg != c.Registration {
@@ -267,7 +267,7 @@ func (r *roamer) inventory(inv *lockv1.InventoryEvent) {
 		return
 	}
 	p.known, p.wanted = inv.Epoch, false
-	for _, to := range inv.Elsewhere {
+	for _, to := range inv.MovedToShards {
 		if r.regs[to].reg == 0 {
 			r.regs[to].wanted = true
 		}
@@ -283,7 +283,7 @@ func (r *roamer) inventory(inv *lockv1.InventoryEvent) {
 		return
 	}
 	if r.owner == id {
-		if r.owner = 0; len(inv.Elsewhere) == 0 {
+		if r.owner = 0; len(inv.MovedToShards) == 0 {
 			r.lost("missing in an inventory")
 		}
 	}
@@ -310,7 +310,7 @@ func (r *roamer) answered(resp *nodev1.Response) {
 				r.regs[to].wanted = true
 			}
 		case f.Detail.Reason == ReasonSessionEnded:
-			k.t.Fatalf("a session that has a stream was refused: %v", f)
+			k.t.Fatalf("a session that has a stream was rejected: %v", f)
 		}
 		return
 	}
@@ -385,7 +385,7 @@ func (k *roam) readAnswered(q roamRead, resp *nodev1.Response) {
 	}
 }
 
-// wander begins handoffs of anything to anywhere, one at a time, calls some of them
+// wander begins migrations of anything to anywhere, one at a time, calls some of them
 // off, and forgets others for a while.
 func (k *roam) wander(m *mover, last uint64) *mover {
 	if m != nil {
@@ -396,7 +396,7 @@ func (k *roam) wander(m *mover, last uint64) *mover {
 		if !m.act() {
 			return m
 		}
-		k.counts["handoffs"]++
+		k.counts["migrations"]++
 		return nil
 	}
 	from := k.shards[k.rng.IntN(len(k.shards))]
@@ -450,12 +450,12 @@ func runRoam(t *testing.T, seed uint64, opts ...func(*sim)) {
 	}
 	s.onReply = k.reply
 	var m *mover
-	var handoff, transferID uint64
+	var migration, transferID uint64
 	var fix []func()
 	for end := s.now + 60*second; s.now < end; {
 		s.run(5 * milli)
-		if m = k.wander(m, handoff); m != nil {
-			handoff = m.q.Handoff
+		if m = k.wander(m, migration); m != nil {
+			migration = m.q.Migration
 		}
 		holders := map[string]*roamer{}
 		for _, r := range k.rs {
@@ -518,7 +518,7 @@ func runRoam(t *testing.T, seed uint64, opts ...func(*sim)) {
 			s.drop = 0.2
 			fix = append(fix, func() { s.drop = 0.01 })
 		case 5: // nobody takes names in for a while
-			s.moves.lose = func(*HandoffStep, *HandoffStepDone) bool { return true }
+			s.moves.lose = func(*MigrationStep, *MigrationStepDone) bool { return true }
 			fix = append(fix, func() { s.moves.lose = nil })
 		}
 	}
@@ -542,7 +542,7 @@ func runRoam(t *testing.T, seed uint64, opts ...func(*sim)) {
 	if testing.Verbose() {
 		t.Logf("seed %d: %d moved, %d came back, longest pause %d ms, %v", seed, c.SlicesMoved, c.SlicesUnfrozen, c.PauseLongest/1e6, k.counts)
 	}
-	if k.counts["grants"] < 100 || k.counts["handoffs"] < 8 || k.counts["found elsewhere"] == 0 {
+	if k.counts["grants"] < 100 || k.counts["migrations"] < 8 || k.counts["found elsewhere"] == 0 {
 		t.Errorf("seed %d: too little happened", seed)
 	}
 }

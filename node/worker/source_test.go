@@ -10,7 +10,7 @@ import (
 
 // TestNamesMove: half of a shard's names go to another shard while they are held
 // and waited for. Tokens stay, who waits is sent on and keeps its place, and the
-// handoff is over when all is there.
+// migration is over when all is there.
 func TestNamesMove(t *testing.T) {
 	s := newSim(t, 41, 3, 2)
 	n := s.waitLeader(1)
@@ -80,8 +80,8 @@ func TestStaleSource(t *testing.T) {
 
 	s.partition(n.id)
 	s.net = nil // nothing tells it before it is asked
-	q := MoveNames{ID: 1 << 40, Shard: 1, Handoff: 6, To: 2, Names: slices.Clone(names)}
-	n.in.MoveNames = append(n.in.MoveNames, q)
+	q := DriveMigration{ID: 1 << 40, Shard: 1, Migration: 6, To: 2, Names: slices.Clone(names)}
+	n.in.DriveMigration = append(n.in.DriveMigration, q)
 	n.resume()
 	s.run(5 * second)
 	if a, ok := s.moves.moved[q.ID]; !ok || a.Err == nil {
@@ -122,7 +122,7 @@ func TestNamesMoveFar(t *testing.T) {
 	if pause := Time(k.PauseLongest); pause < 2*away || pause > 3*away {
 		t.Errorf("names waited for %d ms, %d round trips", pause/milli, pause/(2*away))
 	}
-	if steps[shard.KindImport] != int(k.SlicesMoved) || steps[shard.KindRefuse] > 0 || steps[shard.KindBegin] > 3 {
+	if steps[shard.KindImport] != int(k.SlicesMoved) || steps[shard.KindReject] > 0 || steps[shard.KindBegin] > 3 {
 		t.Errorf("%d slices took these steps: %v", k.SlicesMoved, steps)
 	}
 	if k.SlicesMoved < 4 || k.SlicesMoved > 8 {

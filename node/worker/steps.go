@@ -7,7 +7,7 @@ import (
 	"github.com/mortise-lock/mortise/shard"
 )
 
-// Steps of a handoff at its destination: how the source's leader asks for them, and
+// Steps of a migration at its destination: how the source's leader asks for them, and
 // how the destination's leader carries them out.
 
 const (
@@ -22,7 +22,7 @@ const (
 type step struct {
 	to     shard.ID
 	kind   shard.Kind
-	h      *shard.Handoff
+	h      *shard.Migration
 	copies []stepCopy // the newest last
 	sent   Time       // when the first one left
 	again  Time       // when to send the next one
@@ -34,7 +34,7 @@ type stepCopy struct {
 }
 
 // ask sends a step; the one before it is not waited for any more.
-func (r *replica) ask(to shard.ID, k shard.Kind, h *shard.Handoff) {
+func (r *replica) ask(to shard.ID, k shard.Kind, h *shard.Migration) {
 	r.source.step = &step{to: to, kind: k, h: h, sent: r.w.now}
 	r.askAgain()
 }
@@ -50,11 +50,11 @@ func (r *replica) askAgain() {
 		x.copies = x.copies[1:]
 	}
 	x.again = r.w.now + r.source.patience(stepRetry)
-	r.w.out.HandoffSteps = append(r.w.out.HandoffSteps, HandoffStep{ID: r.w.steps, Shard: x.to, Kind: x.kind, Handoff: x.h})
+	r.w.out.MigrationSteps = append(r.w.out.MigrationSteps, MigrationStep{ID: r.w.steps, Shard: x.to, Kind: x.kind, Migration: x.h})
 }
 
 // stepDone takes an answer to a step of one of the shards led here.
-func (w *Worker) stepDone(d *HandoffStepDone) {
+func (w *Worker) stepDone(d *MigrationStepDone) {
 	for _, r := range w.replicas {
 		x := r.source.step
 		if x == nil {
@@ -71,7 +71,7 @@ func (w *Worker) stepDone(d *HandoffStepDone) {
 	}
 }
 
-func (r *replica) stepAnswered(x *step, d *HandoffStepDone) {
+func (r *replica) stepAnswered(x *step, d *MigrationStepDone) {
 	s, res := &r.source, &d.Result
 	switch {
 	case d.Err != nil:
@@ -79,14 +79,14 @@ func (r *replica) stepAnswered(x *step, d *HandoffStepDone) {
 		x.again = min(x.again, r.w.now+stepPause)
 		return
 	case res.Status == shard.StatusGeneration:
-		s.generation = res.Handoff.Generation
+		s.generation = res.Migration.Generation
 		h := *x.h // the host may still read the other one
 		h.Generation = s.generation
 		r.ask(x.to, x.kind, &h)
 		return
 	}
-	s.step, s.generation = nil, res.Handoff.Generation
-	if x.kind != shard.KindRefuse && res.Status == shard.StatusOK && s.wish != nil && s.wish.Handoff == x.h.ID {
+	s.step, s.generation = nil, res.Migration.Generation
+	if x.kind != shard.KindReject && res.Status == shard.StatusOK && s.wish != nil && s.wish.Migration == x.h.ID {
 		s.proven = x.sent
 	}
 	switch {
@@ -95,32 +95,32 @@ func (r *replica) stepAnswered(x *step, d *HandoffStepDone) {
 	case res.Status == shard.StatusOK:
 		s.why = ""
 	default:
-		r.holdOff(fmt.Sprintf("shard %d can't take names in: %s", x.to, refusal(res)))
+		r.holdOff(fmt.Sprintf("shard %d can't take names in: %s", x.to, rejection(res)))
 	}
 }
 
-// handoffStep takes in a step for a shard that is led here. It goes before what
+// migrationStep takes in a step for a shard that is led here. It goes before what
 // sessions ask for: names wait for it.
-func (w *Worker) handoffStep(q *HandoffStep) {
+func (w *Worker) migrationStep(q *MigrationStep) {
 	r := w.byShard[q.Shard]
-	d := HandoffStepDone{ID: q.ID}
+	d := MigrationStepDone{ID: q.ID}
 	switch {
 	case r == nil || r.m == nil:
 		d.Err = ErrNotLeader
 	case !r.leading:
 		d.Err, d.Leader = ErrNotLeader, r.otherLeader()
-	case q.Kind != shard.KindBegin && q.Kind != shard.KindImport && q.Kind != shard.KindRefuse || q.Handoff.Validate(q.Kind, q.Shard) != nil:
-		d.Result = shard.Result{Status: shard.StatusInvalid, Handoff: &shard.HandoffResult{Generation: r.m.Generation()}}
+	case q.Kind != shard.KindBegin && q.Kind != shard.KindImport && q.Kind != shard.KindReject || q.Migration.Validate(q.Kind, q.Shard) != nil:
+		d.Result = shard.Result{Status: shard.StatusInvalid, Migration: &shard.MigrationResult{Generation: r.m.Generation()}}
 	case r.load >= w.cfg.Limits.PendingCommands*5/4 || r.loadBytes >= w.cfg.Limits.PendingBytes*5/4:
-		w.counters.Refused++
+		w.counters.Rejected++
 		d.Err = ErrOverloaded
 	default:
-		r.pushOwn(shard.Command{Kind: q.Kind, Handoff: q.Handoff})
+		r.pushOwn(shard.Command{Kind: q.Kind, Migration: q.Migration})
 		r.own[len(r.own)-1].op.id = q.ID
 		w.mark(r)
 		return
 	}
-	w.out.HandoffStepsDone = append(w.out.HandoffStepsDone, d)
+	w.out.MigrationStepsDone = append(w.out.MigrationStepsDone, d)
 }
 
 // otherLeader is who leads by the word of a replica that does not; 0: unknown.
@@ -133,5 +133,5 @@ func (r *replica) otherLeader() NodeID {
 
 // isStep: a command that another shard's leader asked for.
 func (o *op) isStep() bool {
-	return o.kind == shard.KindBegin || o.kind == shard.KindImport || o.kind == shard.KindRefuse
+	return o.kind == shard.KindBegin || o.kind == shard.KindImport || o.kind == shard.KindReject
 }

@@ -9,7 +9,7 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 )
 
-// A planned transfer goes: nothing new is proposed; a Handover with what silent
+// A planned transfer goes: nothing new is proposed; a LeaseCheckpoint with what silent
 // registrations have left, as the last entry; once it applied and the target
 // has everything, raft's transfer; then whoever leads is reported. Commands that
 // arrive meanwhile wait in the queue. If it fails, the old leader goes on, after
@@ -19,24 +19,24 @@ type transfer struct {
 	id       uint64 // 0: the worker's own wish
 	to       uint64 // replica
 	deadline Time
-	handover uint64 // index of the Handover, 0 if none was needed
+	handover uint64 // index of the LeaseCheckpoint, 0 if none was needed
 }
 
 type movePhase uint8
 
 const (
 	moveNone movePhase = iota
-	// moveHandover: waiting for the Handover to apply and the target to have it.
-	moveHandover
+	// moveLeaseCheckpoint: waiting for the LeaseCheckpoint to apply and the target to have it.
+	moveLeaseCheckpoint
 	// moveSent: raft's own transfer is in progress.
 	moveSent
 	// moveWatching: this replica leads no more, the new leader is not known.
 	moveWatching
 )
 
-// maxHandover bounds the registrations named in one Handover; with more silent
+// maxLeaseCheckpoint bounds the registrations named in one LeaseCheckpoint; with more silent
 // ones the transfer goes without, and they get a full TTL.
-const maxHandover = 16384
+const maxLeaseCheckpoint = 16384
 
 func (w *Worker) transfer(t *Transfer) {
 	done := func(leader NodeID, err error) {
@@ -76,9 +76,9 @@ func (r *replica) startTransfer(id, to uint64) error {
 	if !ok || !p.voter || !p.replicating || !p.active || to == r.id {
 		return ErrTransferTarget
 	}
-	m := transfer{phase: moveHandover, id: id, to: to, deadline: r.w.now + r.w.electionTimeout()}
+	m := transfer{phase: moveLeaseCheckpoint, id: id, to: to, deadline: r.w.now + r.w.electionTimeout()}
 	if r.m != nil {
-		if c := (shard.Command{Kind: shard.KindHandover, Handover: r.silent()}); len(c.Handover) > 0 && len(c.Handover) <= maxHandover {
+		if c := (shard.Command{Kind: shard.KindLeaseCheckpoint, LeaseCheckpoint: r.silent()}); len(c.LeaseCheckpoint) > 0 && len(c.LeaseCheckpoint) <= maxLeaseCheckpoint {
 			b := shard.Batch{Time: r.leaderTime(), WallMS: r.w.wall, Commands: []shard.Command{c}}
 			data := b.AppendTo(nil)
 			if r.rn.Step(&raftpb.Message{Type: raftpb.MsgProp.Enum(), From: new(r.id), Entries: []*raftpb.Entry{{Data: data}}}) != nil {
@@ -88,7 +88,7 @@ func (r *replica) startTransfer(id, to uint64) error {
 			m.handover, r.blockAcks = r.proposed, r.proposed
 			r.load++
 			r.loadBytes += cost(&c)
-			r.pending = append(r.pending, proposal{index: r.proposed, term: r.term, at: r.w.now, ops: []op{{kind: shard.KindHandover}}, bytes: cost(&c)})
+			r.pending = append(r.pending, proposal{index: r.proposed, term: r.term, at: r.w.now, ops: []op{{kind: shard.KindLeaseCheckpoint}}, bytes: cost(&c)})
 		}
 	}
 	r.move = m
@@ -117,7 +117,7 @@ func (r *replica) silent() []shard.Remaining {
 func (r *replica) advanceTransfer() {
 	m := &r.move
 	switch m.phase {
-	case moveHandover:
+	case moveLeaseCheckpoint:
 		if !r.leading {
 			return
 		}
@@ -151,7 +151,7 @@ func (r *replica) advanceTransfer() {
 }
 
 // failTransfer: this leader goes on. Acknowledgements resume once an entry
-// behind the Handover has applied, so that no later leader can take it for the
+// behind the LeaseCheckpoint has applied, so that no later leader can take it for the
 // last word.
 func (r *replica) failTransfer(err error) {
 	r.finishTransfer(r.w.cfg.Node, err)
@@ -202,7 +202,7 @@ func (r *replica) ownEntryApplied(e *raftpb.Entry) {
 
 // giveUpTransfer ends a transfer that can't go on, because nothing applies here.
 func (r *replica) giveUpTransfer() {
-	if r.move.phase == moveHandover || r.move.phase == moveSent {
+	if r.move.phase == moveLeaseCheckpoint || r.move.phase == moveSent {
 		r.failTransfer(ErrTransferFailed)
 	}
 }

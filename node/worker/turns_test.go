@@ -53,7 +53,7 @@ func TestAcquiresJoinWithReleases(t *testing.T) {
 	name = other
 	s.run(100 * milli)
 	s.send(n, holder.stream, 1, &nodev1.Request{Op: &nodev1.Request_Release{Release: &nodev1.Release{
-		Acting: &nodev1.Acting{Registration: holder.reg, Attachment: holder.attach}, Id: &nodev1.AcquireId{Seq: holder.seq}, Name: other, Token: token}}})
+		Header: &nodev1.SessionHeader{Registration: holder.reg, StreamGen: holder.attach}, Id: &nodev1.AcquireId{Seq: holder.seq}, Name: other, Token: token}}})
 	s.run(1)
 	id, sent := ask(30_000), s.now
 	s.until(second, "the grant", func() bool { return len(s.responses[id]) > 0 })

@@ -54,7 +54,7 @@ type Worker struct {
 	scratch   []byte
 	expired   []shard.Registration
 	snapshots int    // being written
-	steps     uint64 // HandoffSteps sent
+	steps     uint64 // MigrationSteps sent
 	draining  bool
 	counters  Counters
 	// reportedRejections is the number of capacity rejections at the previous AddLoad.
@@ -76,10 +76,10 @@ type Counters struct {
 	Expired uint64
 	// Renewals confirmed, Reads served, ReadIndex rounds begun.
 	Renewals, Reads, Rounds uint64
-	// Refused commands because of a limit.
-	Refused uint64
-	// NameRefused are those of them that one name's budget refused.
-	NameRefused uint64
+	// Rejected commands because of a limit.
+	Rejected uint64
+	// NameRejected are those of them that one name's budget rejected.
+	NameRejected uint64
 	// Misdirected messages: a shard or replica that is not here, a sender that
 	// is no member, a type or content that no replica sends.
 	Misdirected uint64
@@ -92,8 +92,8 @@ type Counters struct {
 	// SnapshotsWritten, SnapshotsInstalled and SnapshotErrors count files.
 	SnapshotsWritten, SnapshotsInstalled, SnapshotErrors uint64
 	// MembersChanged counts changes of membership that applied on a leader here,
-	// MembersRefused those that raft turned into entries without effect.
-	MembersChanged, MembersRefused uint64
+	// MembersRejected those that raft turned into entries without effect.
+	MembersChanged, MembersRejected uint64
 	// DiskStalls counts leaderships given up because of a slow disk.
 	DiskStalls uint64
 	// Slices of names that leaders here handed to other shards, with NamesMoved names
@@ -104,7 +104,7 @@ type Counters struct {
 	PauseSum, PauseLongest uint64
 }
 
-// New builds a worker over restored replicas. It refuses impossible
+// New builds a worker over restored replicas. It rejects impossible
 // combinations of stored state, which mean damage.
 func New(cfg Config) (*Worker, error) {
 	cfg.setDefaults()
@@ -193,14 +193,14 @@ func (w *Worker) Step(in *Input, out *Output) {
 	for i := range in.SetMembers {
 		w.setMembers(&in.SetMembers[i])
 	}
-	for i := range in.MoveNames {
-		w.moveNames(&in.MoveNames[i])
+	for i := range in.DriveMigration {
+		w.moveNames(&in.DriveMigration[i])
 	}
-	for i := range in.HandoffSteps {
-		w.handoffStep(&in.HandoffSteps[i])
+	for i := range in.MigrationSteps {
+		w.migrationStep(&in.MigrationSteps[i])
 	}
-	for i := range in.HandoffStepsDone {
-		w.stepDone(&in.HandoffStepsDone[i])
+	for i := range in.MigrationStepsDone {
+		w.stepDone(&in.MigrationStepsDone[i])
 	}
 	for _, r := range w.scanning {
 		w.mark(r)
@@ -241,12 +241,12 @@ func (o *Output) reset() {
 	clear(o.MapProposed)
 	clear(o.MembersSet)
 	clear(o.NamesMoved)
-	clear(o.HandoffSteps)
-	clear(o.HandoffStepsDone)
+	clear(o.MigrationSteps)
+	clear(o.MigrationStepsDone)
 	*o = Output{Appends: o.Appends[:0], Messages: o.Messages[:0], Replies: o.Replies[:0], Snapshots: o.Snapshots[:0],
 		RemoveFiles: o.RemoveFiles[:0], Leaders: o.Leaders[:0], Transfers: o.Transfers[:0], MapProposed: o.MapProposed[:0],
-		MembersSet: o.MembersSet[:0], NamesMoved: o.NamesMoved[:0], HandoffSteps: o.HandoffSteps[:0],
-		HandoffStepsDone: o.HandoffStepsDone[:0], Logs: o.Logs[:0]}
+		MembersSet: o.MembersSet[:0], NamesMoved: o.NamesMoved[:0], MigrationSteps: o.MigrationSteps[:0],
+		MigrationStepsDone: o.MigrationStepsDone[:0], Logs: o.Logs[:0]}
 }
 
 // mark queues a replica for work in this step (or the next one).

@@ -1,7 +1,7 @@
 // Demo plays the story of the frozen holder with real processes: worker A takes
 // a lock and is frozen in the middle of a payment, worker B gets the lock and
 // pays, A wakes up. A's grant reports its loss at once; and a write that did
-// not look is refused by the fence in the database.
+// not look is rejected by the fence in the database.
 //
 //	go run ./ops/demo                              # SQLite, a frozen time of 25 s
 //	go run ./ops/demo --postgres postgres://…      # the same over PostgreSQL
@@ -215,7 +215,7 @@ func workerA(s settings) error {
 	if !errors.Is(err, fence.ErrStale) {
 		return fmt.Errorf("the fence let the frozen holder's write through (%v)", err)
 	}
-	say("A", "writes all the same; the store refuses: %v", err)
+	say("A", "writes all the same; the store rejects: %v", err)
 	return nil
 }
 

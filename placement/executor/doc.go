@@ -19,20 +19,20 @@
 // where it still makes sense.
 //
 //   - Propose: propose the command in the meta shard. What came of it shows in the
-//     map; the answer says only that it was applied or refused.
+//     map; the answer says only that it was applied or rejected.
 //   - SetMembers: send the wish to Node, which leads the shard as far as is known. No
-//     members: a question, which the leader refuses and answers all the same
+//     members: a question, which the leader rejects and answers all the same
 //     with the members that it has.
 //   - Transfer: ask Node to hand its leadership to To, and answer when that happened
 //     or failed.
-//   - MoveNames: send the handoff, as it is in the map, to Node, which leads its source
+//   - DriveMigration: send the migration, as it is in the map, to Node, which leads its source
 //     as far as is known, and answer with how far that is.
 //
 // All of this belongs on one goroutine, which is not the worker's: a pass takes tens of
 // milliseconds in the largest clusters.
 //
 // A driver that loses its leadership throws both away. Nothing needs to be handed
-// over: the next one finds the operators and handoffs in the map, asks the groups how
+// over: the next one finds the operators and migrations in the map, asks the groups how
 // far they are, and goes on from there.
 //
 // # Invariants
@@ -48,10 +48,10 @@
 //	    carried to its end. What gets nowhere is called off after CatchUpStall, or
 //	    CatchUpLimit in any case.
 //	X5. While the cluster is paused, its own operators stand still where they can be
-//	    called off, and its handoffs where their destination still lacks replicas.
+//	    called off, and its migrations where their destination still lacks replicas.
 //	X6. Names go to a shard only when it has as many voters as the one that has them, or
 //	    three if there is no place for more.
-//	X7. A handoff leaves the map when its source says that it is over, and in no other
+//	X7. A migration leaves the map when its source says that it is over, and in no other
 //	    way, also if it is called off before anything moved: an earlier driver may
 //	    have let it begin.
 package executor

@@ -34,11 +34,11 @@ type Output struct {
 
 // Effect has exactly one of its pointers or its command set.
 type Effect struct {
-	ID         uint64
-	Propose    placement.Command
-	SetMembers *SetMembers
-	Transfer   *Transfer
-	MoveNames  *MoveNames
+	ID             uint64
+	Propose        placement.Command
+	SetMembers     *SetMembers
+	Transfer       *Transfer
+	DriveMigration *DriveMigration
 }
 
 // SetMembers asks Node, the leader of the shard, to bring the group to these
@@ -58,11 +58,11 @@ type Transfer struct {
 	To    uint64
 }
 
-// MoveNames asks Node, the leader of the handoff's source, to go on with it, or, with
+// DriveMigration asks Node, the leader of the migration's source, to go on with it, or, with
 // its cancel set, to settle what it has begun.
-type MoveNames struct {
-	Node    uint64
-	Handoff *placementv1.Handoff
+type DriveMigration struct {
+	Node      uint64
+	Migration *placementv1.Migration
 }
 
 // Answer ends the effect of the same ID.
@@ -73,12 +73,12 @@ type Answer struct {
 	Err string
 	// Leader is the node that leads by the word of a node that does not; 0: unknown.
 	Leader uint64
-	// Group answers SetMembers, Moved answers MoveNames.
+	// Group answers SetMembers, Moved answers DriveMigration.
 	Group *Group
 	Moved *Moved
 }
 
-// Moved is how far a handoff is by the word of its source's leader.
+// Moved is how far a migration is by the word of its source's leader.
 type Moved struct {
 	Leader uint64
 	// Names are what the source does not own any more, of those that are to move.
@@ -99,8 +99,8 @@ type Group struct {
 	Joint bool
 	// Settled: the members are those that were asked for, and nothing is under way.
 	Settled bool
-	// Refused says why nothing is done about a difference.
-	Refused string
+	// Rejected says why nothing is done about a difference.
+	Rejected string
 	// Configuration stands for who votes and who learns.
 	Configuration uint64
 }

@@ -42,22 +42,22 @@ const (
 // Executor remembers what it asked for. Not safe for concurrent use. Make it with
 // New.
 type Executor struct {
-	lastID    uint64
-	memory    planner.Memory
-	tasks     map[uint32]*task
-	handoffs  map[uint64]*handoff
-	transfers []*transfer
-	proposals map[uint64]*proposal
-	reviews   []review
-	out       Output
-	in        Input
+	lastID     uint64
+	memory     planner.Memory
+	tasks      map[uint32]*task
+	migrations map[uint64]*migration
+	transfers  []*transfer
+	proposals  map[uint64]*proposal
+	reviews    []review
+	out        Output
+	in         Input
 }
 
 // proposal is a command that was proposed and has no answer yet.
 type proposal struct {
 	at    time.Duration
 	shard uint32
-	// begins is set for BeginMove and BeginHandoff.
+	// begins is set for BeginMove and BeginMigration.
 	begins bool
 }
 
@@ -72,9 +72,9 @@ func New() *Executor {
 	return &Executor{
 		memory: planner.Memory{Balanced: make(map[uint32]time.Duration), Led: make(map[uint32]time.Duration), Failed: make(map[planner.Target]time.Duration),
 			Handed: make(map[uint32]time.Duration), Cold: make(map[uint32]time.Duration)},
-		tasks:     make(map[uint32]*task),
-		handoffs:  make(map[uint64]*handoff),
-		proposals: make(map[uint64]*proposal),
+		tasks:      make(map[uint32]*task),
+		migrations: make(map[uint64]*migration),
+		proposals:  make(map[uint64]*proposal),
 	}
 }
 
@@ -97,7 +97,7 @@ func (e *Executor) Step(in Input) Output {
 	e.begin(in.Plan)
 	e.driveTransfers()
 	e.driveTasks()
-	e.driveHandoffs()
+	e.driveMigrations()
 	e.endAssignments()
 	e.review()
 	e.forget()
@@ -128,7 +128,7 @@ func (e *Executor) propose(c placement.Command, p proposal) uint64 {
 }
 
 // begin takes over what a plan wants. A plan was made from the map without what is
-// still being proposed, so moves and handoffs wait until that is known.
+// still being proposed, so moves and migrations wait until that is known.
 func (e *Executor) begin(p planner.Plan) {
 	for _, c := range p.Cancels {
 		if shard, ok := underWay(e.in.Map, c.Operator); ok && !e.proposing(shard) {
@@ -155,13 +155,13 @@ func (e *Executor) begin(p planner.Plan) {
 		e.propose(m.BeginMove, proposal{begins: true, shard: m.Shard})
 		e.balanced(m.Shard, m.Why)
 	}
-	for _, h := range p.Handoffs {
+	for _, h := range p.Migrations {
 		if e.transferring(h.From) || e.proposing(h.From) {
 			continue
 		}
 		h.StartedUnixMS = e.in.UnixMS
 		e.event(h.From, 0, "to hand names over (%s)", h.Why)
-		e.propose(h.BeginHandoff, proposal{begins: true, shard: h.From})
+		e.propose(h.BeginMigration, proposal{begins: true, shard: h.From})
 	}
 }
 
@@ -198,9 +198,9 @@ func (e *Executor) answer(a Answer) {
 			return
 		}
 	}
-	for _, t := range e.handoffs {
+	for _, t := range e.migrations {
 		if t.asked == a.ID && a.ID != 0 {
-			e.handoffAnswered(t, a)
+			e.migrationAnswered(t, a)
 			return
 		}
 	}
@@ -247,7 +247,7 @@ func (e *Executor) review() {
 // forget drops memories that mean nothing any more, and notices which shards are cold.
 func (e *Executor) forget() {
 	for _, s := range e.in.Map.Shards {
-		if s.Founder == 0 {
+		if s.BootstrapReplica == 0 {
 			continue
 		}
 		if !planner.Cold(s, e.in.Loads.Shard(s.Id)) {
@@ -273,15 +273,15 @@ func (e *Executor) endAssignments() {
 	}
 }
 
-// underWay finds the shard of an operator, or the source of a handoff, that was not
+// underWay finds the shard of an operator, or the source of a migration, that was not
 // called off.
 func underWay(m *placementv1.Map, id uint64) (uint32, bool) {
 	if o := operator(m, id); o != nil {
-		return o.Shard, o.Cancel == ""
+		return o.Shard, o.CancelReason == ""
 	}
-	for _, h := range m.GetHandoffs() {
+	for _, h := range m.GetMigrations() {
 		if h.Id == id {
-			return h.FromShard, h.Cancel == ""
+			return h.FromShard, h.CancelReason == ""
 		}
 	}
 	return 0, false

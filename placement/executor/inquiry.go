@@ -6,11 +6,11 @@ import (
 	"github.com/mortise-lock/mortise/placement"
 )
 
-// inquiry is what tasks and handoffs have in common: the leader of a shard has to be
+// inquiry is what tasks and migrations have in common: the leader of a shard has to be
 // found, and is asked until it says that all is done.
 type inquiry struct {
 	shard uint32
-	// operator is that of the map's list, or the handoff; 0: neither.
+	// operator is that of the map's list, or the migration; 0: neither.
 	operator uint64
 	// began and progressed are when it began and when it last came closer to its end.
 	began, progressed time.Duration

@@ -8,7 +8,7 @@ import (
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 )
 
-// Progress is how far an operator or a handoff is, for people.
+// Progress is how far an operator or a migration is, for people.
 type Progress struct {
 	// Step is what it does or waits for, in words.
 	Step string
@@ -16,7 +16,7 @@ type Progress struct {
 	// entries that one still needs. Of operators.
 	Match, Lag uint64
 	// Moved and Found count names in use: those that were moved, and those that were
-	// to be moved when the source's present leader began. Of handoffs.
+	// to be moved when the source's present leader began. Of migrations.
 	Moved, Found uint64
 }
 
@@ -48,7 +48,7 @@ func (e *Executor) Progress(m *placementv1.Map, o *placementv1.Operator) Progres
 			p.Match, p.Lag = r.Match, r.Lag
 		}
 	}
-	if b := placement.BalanceOf(m); o.By == "" && o.Cancel == "" && b.PausedBy != "" && !committed(o, t.group) {
+	if b := placement.BalanceOf(m); o.Actor == "" && o.CancelReason == "" && b.PausedBy != "" && !committed(o, t.group) {
 		p.Step = "stands still: " + b.PausedBy + " paused the cluster's own changes"
 		return p
 	}
@@ -71,9 +71,9 @@ func (e *Executor) Progress(m *placementv1.Map, o *placementv1.Operator) Progres
 	return p
 }
 
-// HandoffProgress tells of a handoff of the map.
-func (e *Executor) HandoffProgress(m *placementv1.Map, h *placementv1.Handoff) Progress {
-	t := e.handoffs[h.Id]
+// MigrationProgress tells of a migration of the map.
+func (e *Executor) MigrationProgress(m *placementv1.Map, h *placementv1.Migration) Progress {
+	t := e.migrations[h.Id]
 	if t == nil {
 		return Progress{Step: "about to begin"}
 	}
@@ -82,17 +82,17 @@ func (e *Executor) HandoffProgress(m *placementv1.Map, h *placementv1.Handoff) P
 		p.Moved, p.Found = t.moved.Moved, t.moved.Found
 	}
 	has, wants := placement.DestinationVoters(m, h)
-	grows := h.Cancel == "" && t.moved == nil && has < wants && !begun(m, h)
+	grows := h.CancelReason == "" && t.moved == nil && has < wants && !begun(m, h)
 	switch b := placement.BalanceOf(m); {
 	case t.moved != nil && t.moved.Over:
 		p.Step = "done; the map is about to say so"
-	case grows && h.By == "" && b.PausedBy != "":
+	case grows && h.Actor == "" && b.PausedBy != "":
 		p.Step = "stands still: " + b.PausedBy + " paused the cluster's own changes"
 	case grows:
 		p.Step = fmt.Sprintf("shard %d gets its replicas first: it has %d of %d", h.ToShard, has, wants)
 	case t.failures > 0:
 		p.Step = fmt.Sprintf("no leader of shard %d answers; it is asked again", h.FromShard)
-	case h.Cancel != "":
+	case h.CancelReason != "":
 		p.Step = "settles what it has begun"
 	case t.moved == nil:
 		p.Step = "asks the shard's leader to begin"

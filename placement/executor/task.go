@@ -22,8 +22,8 @@ type task struct {
 	heir uint64
 	// match is how far learners had come when they last made progress.
 	match uint64
-	// refused: the leader would not do what it was asked for last.
-	refused bool
+	// rejected: the leader would not do what it was asked for last.
+	rejected bool
 }
 
 // driveTasks goes through groups in order of shard.
@@ -67,7 +67,7 @@ func (e *Executor) drive(t *task) {
 		return
 	}
 	o := operator(e.in.Map, t.operator)
-	if o != nil && o.By == "" && o.Cancel == "" && placement.BalanceOf(e.in.Map).PausedBy != "" && !committed(o, t.group) {
+	if o != nil && o.Actor == "" && o.CancelReason == "" && placement.BalanceOf(e.in.Map).PausedBy != "" && !committed(o, t.group) {
 		t.progressed, t.began = e.in.Now, e.in.Now
 		return
 	}
@@ -84,7 +84,7 @@ func (e *Executor) drive(t *task) {
 		}
 	case next.done:
 		e.ask(t, next.wish, pollSlow)
-	case t.refused && e.stuck(t, o):
+	case t.rejected && e.stuck(t, o):
 	default:
 		e.ask(t, next.wish, pollFast)
 	}
@@ -101,13 +101,13 @@ func destination(s *placementv1.Shard, o *placementv1.Operator, g *Group) goal {
 	if o == nil {
 		return s.Replicas
 	}
-	back := o.Cancel != "" && !committed(o, g)
+	back := o.CancelReason != "" && !committed(o, g)
 	var to goal
 	for _, r := range s.Replicas {
 		switch {
 		case slices.Contains(o.NewReplicas, r.Id):
 			// What became a voter stays one, also of an operator that is called off.
-			if o.Cancel == "" || g.voter(r.Id) {
+			if o.CancelReason == "" || g.voter(r.Id) {
 				to = append(to, &placementv1.Replica{Id: r.Id, Node: r.Node})
 			}
 		case slices.Contains(o.OldReplicas, r.Id):
@@ -144,8 +144,8 @@ func (e *Executor) end(t *task, o *placementv1.Operator, to goal) {
 			e.memory.Failed[planner.Target{Shard: t.shard, Node: placement.ReplicaByID(s, id).GetNode()}] = e.in.Now
 		}
 	}
-	if o.Cancel != "" {
-		e.event(t.shard, o.Id, "ended after it was called off: %s", o.Cancel)
+	if o.CancelReason != "" {
+		e.event(t.shard, o.Id, "ended after it was called off: %s", o.CancelReason)
 	} else {
 		e.event(t.shard, o.Id, "done after %s", (e.in.Now - t.began).Round(100*time.Millisecond))
 	}
@@ -203,12 +203,12 @@ func (e *Executor) taskAnswered(t *task, a Answer) {
 	if match > t.match {
 		t.match, t.progressed = match, e.in.Now
 	}
-	was := t.refused
-	if t.refused = a.Group.Refused != "" && len(t.wish) > 0; t.refused {
+	was := t.rejected
+	if t.rejected = a.Group.Rejected != "" && len(t.wish) > 0; t.rejected {
 		if !was {
 			t.progressed = e.in.Now // it came as far as this
 		}
-		e.tell(&t.inquiry, "its leader waits: "+a.Group.Refused)
+		e.tell(&t.inquiry, "its leader waits: "+a.Group.Rejected)
 	}
 }
 
@@ -244,5 +244,5 @@ func (e *Executor) handOver(t *task, o *placementv1.Operator, to goal) {
 
 // stuck says whether an operator was called off because it gets nowhere.
 func (e *Executor) stuck(t *task, o *placementv1.Operator) bool {
-	return o != nil && o.Cancel == "" && e.hopeless(&t.inquiry)
+	return o != nil && o.CancelReason == "" && e.hopeless(&t.inquiry)
 }

@@ -33,8 +33,8 @@ func beginMove(t *testing.T) (*placementv1.Map, *Group) {
 		group.Members = append(group.Members, Member{Replica: r.Id, Node: r.Node, Voter: true, Replicating: true, Active: true, Match: 10})
 	}
 	res, err := machine.Apply(1, 1, placement.EncodeCommand(placement.BeginMove{Shard: 1, Leave: []uint64{s.Replicas[2].Id}, Join: []uint64{free}, By: "alice"}))
-	if err != nil || res.Refused != nil {
-		t.Fatal(err, res.Refused)
+	if err != nil || res.Rejected != nil {
+		t.Fatal(err, res.Rejected)
 	}
 	return machine.Map(), group
 }
@@ -59,11 +59,11 @@ func until(t *testing.T, limit time.Duration, m *placementv1.Map, answer func(wi
 	return nil, now
 }
 
-// TestLeaderRefuses: an operator to whose steps the shard's leader never agrees is
+// TestLeaderRejects: an operator to whose steps the shard's leader never agrees is
 // called off like one that never catches up (X4), and not before.
-func TestLeaderRefuses(t *testing.T) {
+func TestLeaderRejects(t *testing.T) {
 	m, group := beginMove(t)
-	group.Refused = "not now"
+	group.Rejected = "not now"
 	c, now := until(t, 2*CatchUpStall, m, func([]*placementv1.Replica) *Group { return group })
 	if _, ok := c.(placement.CancelOperator); !ok || now < CatchUpStall {
 		t.Errorf("%T after %s", c, now)
@@ -77,7 +77,7 @@ func TestLostVote(t *testing.T) {
 	for _, calledOff := range []bool{false, true} {
 		m, group := beginMove(t)
 		if calledOff {
-			m.Operators[0].Cancel = "changed my mind"
+			m.Operators[0].CancelReason = "changed my mind"
 		}
 		lost := &group.Members[1]
 		lost.Voter, lost.Active = false, false

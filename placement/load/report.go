@@ -59,7 +59,7 @@ type ShardReport struct {
 	// Unsettled is set while the group's configuration is not what the map lists: a
 	// joint one, or one with other members.
 	Unsettled bool
-	// OverBelow: handoffs and assignments with lower ids are over for the shard.
+	// OverBelow: migrations and assignments with lower ids are over for the shard.
 	OverBelow uint64
 	// Holds is the number of holds in the shard.
 	Holds uint64

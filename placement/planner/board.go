@@ -25,9 +25,9 @@ type board struct {
 	zones  []zone
 	// spreads by region; that of the meta shard under "".
 	spreads map[string]placement.Spread
-	// begun counts the operators in progress that were not called off, handoffs the
-	// cluster's own handoffs.
-	begun, handoffs int
+	// begun counts the operators in progress that were not called off, migrations the
+	// cluster's own migrations.
+	begun, migrations int
 }
 
 // scores are work per node on the time scales of load.
@@ -86,7 +86,7 @@ type shard struct {
 	// no more than twice the average, because followers do little of a hot
 	// shard's work, and carrying others away from it would be many moves for little.
 	work, size scores
-	// busy: an operator or a transfer is in progress, or was planned. handed: a handoff,
+	// busy: an operator or a transfer is in progress, or was planned. handed: a migration,
 	// or an assignment.
 	busy, handed bool
 }
@@ -99,7 +99,7 @@ func newBoard(p Picture) *board {
 	b := &board{
 		Picture: p, settings: placement.BalanceOf(p.Map),
 		nodes: make([]node, len(p.Map.Nodes)), at: make(map[uint64]int, len(p.Map.Nodes)), shards: make([]shard, len(p.Map.Shards)),
-		spreads: make(map[string]placement.Spread), begun: placement.Running(p.Map), handoffs: placement.OwnHandoffs(p.Map),
+		spreads: make(map[string]placement.Spread), begun: placement.Running(p.Map), migrations: placement.OwnMigrations(p.Map),
 	}
 	zones := make(map[[2]string]int)
 	for i, n := range p.Map.Nodes {
@@ -143,14 +143,14 @@ func (b *board) layOut() {
 		most = most.plus(s.work)
 	}
 	most = most.times(2 / float64(len(b.shards)))
-	for _, h := range b.Map.Handoffs {
+	for _, h := range b.Map.Migrations {
 		b.shards[b.index(h.FromShard)].handed, b.shards[b.index(h.ToShard)].handed = true, true
 	}
 	for i, ms := range b.Map.Shards {
 		s := &b.shards[i]
 		s.handed = s.handed || ms.Assignment != nil
 		s.size = s.work.atMost(most)
-		if ms.Founder != 0 && len(ms.Owns) == 0 {
+		if ms.BootstrapReplica != 0 && len(ms.Owns) == 0 {
 			s.work = scores{} // it is kept for names to come, and does not matter to who leads it
 		}
 		leader := s.load.Leader
@@ -162,7 +162,7 @@ func (b *board) layOut() {
 			n := &b.nodes[b.at[r.Node]]
 			if o != nil {
 				s.busy = true
-				if o.Cancel == "" && slices.Contains(o.NewReplicas, r.Id) {
+				if o.CancelReason == "" && slices.Contains(o.NewReplicas, r.Id) {
 					n.incoming++
 				}
 				if slices.Contains(o.OldReplicas, r.Id) {
@@ -276,7 +276,7 @@ func (b *board) avoids(shard uint32, node uint64) bool {
 }
 
 // rests says whether the shard was balanced lately, by one of the two memories of
-// that, or takes part in a handoff.
+// that, or takes part in a migration.
 func (b *board) rests(s *shard, balanced map[uint32]time.Duration) bool {
 	at, ok := balanced[s.Id]
 	return s.handed || (ok && b.Now-at < Rest)

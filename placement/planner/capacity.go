@@ -58,7 +58,7 @@ func (b *board) splitHelps(s *shard, fraction float64, led []scores) bool {
 // splitLarge splits one shard that exceeds maxShardHolds. Hashing fills all shards at the same rate, so they reach
 // the limit together; splitting one at a time bounds the extra load.
 func (b *board) splitLarge() {
-	for i := 1; i < len(b.shards) && b.handoffs == 0; i++ {
+	for i := 1; i < len(b.shards) && b.migrations == 0; i++ {
 		s := &b.shards[i]
 		if s.load.Holds <= maxShardHolds || s.leader < 0 || s.busy || b.settles(s) || b.overloaded(s) {
 			continue
@@ -69,7 +69,7 @@ func (b *board) splitLarge() {
 			continue
 		}
 		if to, ok := b.vacant(s, "size"); ok {
-			h := placement.BeginHandoff{Kind: placementv1.HandoffKind_HANDOFF_KIND_SPLIT, From: s.Id, To: to,
+			h := placement.BeginMigration{Kind: placementv1.MigrationKind_MIGRATION_KIND_SPLIT, From: s.Id, To: to,
 				Names: upper, Founder: b.founder(s)}
 			reason := fmt.Sprintf("%d holds are too many to snapshot and move quickly", s.load.Holds)
 			b.handOff(s, h, Why{Rule: "size", Reason: reason})

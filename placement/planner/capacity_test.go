@@ -23,7 +23,7 @@ func TestUniformLoadChangesNothing(t *testing.T) {
 			// No node is steady yet at 20 s.
 			for _, age := range []time.Duration{20 * time.Second, 3 * time.Minute} {
 				p := uniform(nodes, shards).picture(t, age)
-				if plan := Make(p); len(plan.Handoffs)+len(plan.Transfers) > 0 {
+				if plan := Make(p); len(plan.Migrations)+len(plan.Transfers) > 0 {
 					t.Errorf("%d nodes, %d shards, after %v:\n%s", nodes, shards, age, plan.Describe(p.Map))
 				}
 			}
@@ -39,7 +39,7 @@ func TestRestartCausesNoSplit(t *testing.T) {
 			c.silent = silent
 			c.lead = func(s *placementv1.Shard) uint64 { return min(4, placement.PreferredLeader(s)) }
 			p := c.picture(t, 2*time.Minute)
-			if plan := Make(p); len(plan.Handoffs) > 0 {
+			if plan := Make(p); len(plan.Migrations) > 0 {
 				t.Errorf("%d shards, down %v:\n%s", shards, silent, plan.Describe(p.Map))
 			}
 		}
@@ -50,11 +50,11 @@ func TestLargeShardsSplitOneAtATime(t *testing.T) {
 	c := cluster{nodes: 3, shards: 3, holds: 1_000_001}
 	p := c.picture(t, time.Minute)
 	plan := Make(p)
-	if len(plan.Handoffs) != 1 || plan.Handoffs[0].Rule != "size" {
+	if len(plan.Migrations) != 1 || plan.Migrations[0].Rule != "size" {
 		t.Fatalf("want one split for size, got:\n%s", plan.Describe(p.Map))
 	}
-	p = c.picture(t, time.Minute, plan.Handoffs[0].BeginHandoff)
-	if plan := Make(p); len(plan.Handoffs) > 0 {
+	p = c.picture(t, time.Minute, plan.Migrations[0].BeginMigration)
+	if plan := Make(p); len(plan.Migrations) > 0 {
 		t.Errorf("second split while one is in flight:\n%s", plan.Describe(p.Map))
 	}
 }
@@ -79,7 +79,7 @@ func TestOverloadPausesOptionalChanges(t *testing.T) {
 		for _, after := range []time.Duration{0, load.OverloadCooldown / 2, load.OverloadCooldown} {
 			p := c.picture(t, end+after, c.commands...)
 			plan, want := Make(p), after < load.OverloadCooldown
-			paused, text := len(plan.Handoffs)+len(plan.Moves)+len(plan.Transfers) == 0, plan.Describe(p.Map)
+			paused, text := len(plan.Migrations)+len(plan.Moves)+len(plan.Transfers) == 0, plan.Describe(p.Map)
 			if paused != want || strings.Contains(text, "overloaded") != want {
 				t.Errorf("%s, %v after the overload: want paused=%t, got:\n%s", name, after, want, text)
 			}

@@ -45,12 +45,12 @@
 //	    for a while.
 //	B6. While the cluster is paused, only drain, home and overtaken act, and found and
 //	    rehome for what people asked for.
-//	B7. Shards that take part in a handoff are left alone, but for what drain, repair,
+//	B7. Shards that take part in a migration are left alone, but for what drain, repair,
 //	    leave and found do. After it, heat leaves them alone until their averages speak
 //	    of what they have now.
 //	B8. Names change their region only to go where their pin says: heat divides, isolates
 //	    and merges within one.
-//	B9. Only a shard that was made for a handoff is merged by the cluster itself, after
+//	B9. Only a shard that was made for a migration is merged by the cluster itself, after
 //	    it was cold for ten minutes, and only with one that is then far from being
 //	    divided. So a load that comes and goes costs its names two moves in that time
 //	    at most.

@@ -16,7 +16,7 @@ import (
 // and a name that is fought over changes hands only some tens of times a second,
 // however many clients wait for it.
 const (
-	// Settle is how long shards are left alone after a handoff: until their averages
+	// Settle is how long shards are left alone after a migration: until their averages
 	// speak of the names that they have now.
 	Settle = 2 * time.Minute
 	// ColdFor is how long a shard that was made for some names must be cold before
@@ -34,7 +34,7 @@ const (
 	cold = hot / 10
 	// lasting is the part of the fast average that the slow one has 17 s after a load
 	// appeared from nothing, and heard the time on which both must rest. What is over
-	// sooner is not worth a handoff.
+	// sooner is not worth a migration.
 	lasting = 0.3
 	heard   = 15 * time.Second
 	// worth is the least part of a shard's load that has to go elsewhere.
@@ -51,10 +51,10 @@ func (s *shard) heat() scores {
 
 // Cold says whether a shard was made for names that hardly anybody asks for now.
 func Cold(s *placementv1.Shard, l load.Shard) bool {
-	return s.Founder != 0 && len(s.Owns) > 0 && heatOf(l.Fast) < cold && heatOf(l.Slow) < cold
+	return s.BootstrapReplica != 0 && len(s.Owns) > 0 && heatOf(l.Fast) < cold && heatOf(l.Slow) < cold
 }
 
-// settles says whether a handoff of the shard is in progress, or ended lately.
+// settles says whether a migration of the shard is in progress, or ended lately.
 func (b *board) settles(s *shard) bool {
 	at, ok := b.Handed[s.Id]
 	return s.handed || (ok && b.Now-at < Settle)
@@ -100,7 +100,7 @@ func (b *board) heat() {
 	for _, s := range hottest {
 		h, limit := s.heat(), limits[s.Region]
 		if h.fast >= limit.fast && h.slow >= limit.slow && h.slow >= lasting*h.fast && s.load.Seen >= heard &&
-			s.Id != 0 && s.leader >= 0 && !s.busy && !b.settles(s) && b.handoffs < placement.MaxOwnHandoffs {
+			s.Id != 0 && s.leader >= 0 && !s.busy && !b.settles(s) && b.migrations < placement.MaxOwnMigrations {
 			b.divide(s, led)
 		}
 	}
@@ -115,7 +115,7 @@ func (b *board) divide(s *shard, led []scores) {
 	if upper == nil {
 		return // one name, which is alone already
 	}
-	h := placement.BeginHandoff{Kind: placementv1.HandoffKind_HANDOFF_KIND_SPLIT, From: s.Id, Names: upper}
+	h := placement.BeginMigration{Kind: placementv1.MigrationKind_MIGRATION_KIND_SPLIT, From: s.Id, Names: upper}
 	why := Why{"heat", fmt.Sprintf("%.0f acquires/s are too many for one shard", s.load.Slow.Acquires), "two nodes can share them", nil}
 	for _, it := range s.load.Busiest {
 		name, ok := placement.SelectName(owned, it.Name)
@@ -123,7 +123,7 @@ func (b *board) divide(s *shard, led []scores) {
 			continue // it has moved
 		}
 		if share := s.shareOf(float64(it.Count-it.Error) / float64(max(1, s.load.Counted))); share >= max(lighter, worth) {
-			h.Kind, h.Names = placementv1.HandoffKind_HANDOFF_KIND_ISOLATE, append(h.Names[:0], name)
+			h.Kind, h.Names = placementv1.MigrationKind_MIGRATION_KIND_ISOLATE, append(h.Names[:0], name)
 			why = Why{"heat", fmt.Sprintf("%.24q makes %.0f%% of the shard's work", it.Name, 100*share), "other names have nothing to do with it any more", nil}
 			lighter = share
 		}
@@ -133,7 +133,7 @@ func (b *board) divide(s *shard, led []scores) {
 		return
 	}
 	// Isolation protects the shard's other names and moves a single lock, so it needs no spare capacity.
-	if h.Kind == placementv1.HandoffKind_HANDOFF_KIND_SPLIT && (b.overloaded(s) || !b.splitHelps(s, lighter, led)) {
+	if h.Kind == placementv1.MigrationKind_MIGRATION_KIND_SPLIT && (b.overloaded(s) || !b.splitHelps(s, lighter, led)) {
 		return
 	}
 	if to, ok := b.vacant(s, "heat"); ok {
@@ -171,7 +171,7 @@ func (b *board) vacant(s *shard, rule string) (uint32, bool) {
 		if o.Id == 0 || o.Region != s.Region {
 			continue
 		}
-		if o.Founder != 0 {
+		if o.BootstrapReplica != 0 {
 			made++
 		}
 		if len(o.Owns) == 0 && !o.handed {
@@ -210,8 +210,8 @@ func (b *board) vacant(s *shard, rule string) (uint32, bool) {
 
 // merge gives the names of a cold shard back, one shard at a time.
 func (b *board) merge(limits map[string]scores) {
-	if len(b.Cold) == 0 || b.handoffs >= placement.MaxOwnHandoffs || slices.ContainsFunc(b.Map.Handoffs, func(h *placementv1.Handoff) bool {
-		return h.By == "" && h.Cancel == "" && h.Kind == placementv1.HandoffKind_HANDOFF_KIND_MERGE
+	if len(b.Cold) == 0 || b.migrations >= placement.MaxOwnMigrations || slices.ContainsFunc(b.Map.Migrations, func(h *placementv1.Migration) bool {
+		return h.Actor == "" && h.CancelReason == "" && h.Kind == placementv1.MigrationKind_MIGRATION_KIND_MERGE
 	}) {
 		return
 	}
@@ -222,7 +222,7 @@ func (b *board) merge(limits map[string]scores) {
 			continue
 		}
 		if to := b.origin(s, limits[s.Region]); to != nil && !b.overloaded(s) && !b.overloaded(to) {
-			b.handOff(s, placement.BeginHandoff{Kind: placementv1.HandoffKind_HANDOFF_KIND_MERGE, From: s.Id, To: to.Id, Names: placement.Selectors(s.Shard)},
+			b.handOff(s, placement.BeginMigration{Kind: placementv1.MigrationKind_MIGRATION_KIND_MERGE, From: s.Id, To: to.Id, Names: placement.Selectors(s.Shard)},
 				Why{"heat", fmt.Sprintf("hardly anybody has asked for its names for %s", words(b.Now-since)), "it is free to take others", nil})
 			return
 		}
@@ -251,13 +251,13 @@ func (b *board) origin(s *shard, limit scores) *shard {
 	return nil
 }
 
-// handOff plans a handoff and counts it as begun.
-func (b *board) handOff(s *shard, h placement.BeginHandoff, why Why) {
+// handOff plans a migration and counts it as begun.
+func (b *board) handOff(s *shard, h placement.BeginMigration, why Why) {
 	h.Reason = why.short()
-	b.plan.Handoffs = append(b.plan.Handoffs, Handoff{h, why})
+	b.plan.Migrations = append(b.plan.Migrations, Migration{h, why})
 	s.handed = true
 	if h.To != 0 {
 		b.shards[b.index(h.To)].handed = true
 	}
-	b.handoffs++
+	b.migrations++
 }

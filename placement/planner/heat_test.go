@@ -56,12 +56,12 @@ func TestHalve(t *testing.T) {
 
 // TestHeat: what is done about one shard among others that have 50 acquires/s each.
 func TestHeat(t *testing.T) {
-	const split, isolate = placementv1.HandoffKind_HANDOFF_KIND_SPLIT, placementv1.HandoffKind_HANDOFF_KIND_ISOLATE
+	const split, isolate = placementv1.MigrationKind_MIGRATION_KIND_SPLIT, placementv1.MigrationKind_MIGRATION_KIND_ISOLATE
 	for _, c := range []struct {
 		name                 string
 		acquires, waits, one float64
 		others               float64
-		want                 placementv1.HandoffKind
+		want                 placementv1.MigrationKind
 	}{
 		{"as busy as others", 50, 0, 0, 50, 0},
 		{"just busy", 450, 0, 0, 50, 0},
@@ -97,20 +97,20 @@ func TestHeat(t *testing.T) {
 			}
 			plan := Make(p)
 			if c.want == 0 {
-				if len(plan.Handoffs) > 0 {
+				if len(plan.Migrations) > 0 {
 					t.Errorf("planned: %s", plan.Describe(p.Map))
 				}
 				return
 			}
-			if len(plan.Handoffs) != 1 || plan.Handoffs[0].Kind != c.want || plan.Handoffs[0].From != 4 {
+			if len(plan.Migrations) != 1 || plan.Migrations[0].Kind != c.want || plan.Migrations[0].From != 4 {
 				t.Fatalf("planned: %s", plan.Describe(p.Map))
 			}
-			if h := plan.Handoffs[0]; c.want == isolate && (len(h.Names) != 1 || !h.Names[0].Contains(name) || h.Names[0].HashFirst != h.Names[0].HashLast) {
+			if h := plan.Migrations[0]; c.want == isolate && (len(h.Names) != 1 || !h.Names[0].Contains(name) || h.Names[0].HashFirst != h.Names[0].HashLast) {
 				t.Errorf("isolated %+v", h.Names)
 			}
 			p.Handed = map[uint32]time.Duration{4: p.Now - Settle + time.Second}
-			if again := Make(p); len(again.Handoffs) > 0 {
-				t.Errorf("right after a handoff: %s", again.Describe(p.Map))
+			if again := Make(p); len(again.Migrations) > 0 {
+				t.Errorf("right after a migration: %s", again.Describe(p.Map))
 			}
 		})
 	}
@@ -121,7 +121,7 @@ func TestHeat(t *testing.T) {
 func TestFound(t *testing.T) {
 	c := cluster{nodes: 5, shards: 3}
 	m := c.picture(t, 0).Map
-	begin := placement.BeginHandoff{Kind: placementv1.HandoffKind_HANDOFF_KIND_SPLIT, From: 1, Names: placement.Selectors(m.Shards[1]), Founder: m.Shards[1].Replicas[0].Node}
+	begin := placement.BeginMigration{Kind: placementv1.MigrationKind_MIGRATION_KIND_SPLIT, From: 1, Names: placement.Selectors(m.Shards[1]), Founder: m.Shards[1].Replicas[0].Node}
 	pause := placement.UpdateBalance{PausedBy: new("bob")}
 	for _, by := range []string{"", "ann"} {
 		begin.By = by
@@ -137,20 +137,20 @@ func TestFound(t *testing.T) {
 	}
 }
 
-// TestMerge: only what was made for a handoff goes back, when it was cold for long, to a
+// TestMerge: only what was made for a migration goes back, when it was cold for long, to a
 // where it came from if there is room.
 func TestMerge(t *testing.T) {
 	c := cluster{nodes: 3, shards: 3}
 	m := c.picture(t, 0).Map
 	upper := placement.SelectFrom(placement.Selectors(m.Shards[2]), math.MaxUint64/2)
 	made := []placement.Command{
-		placement.BeginHandoff{Kind: placementv1.HandoffKind_HANDOFF_KIND_SPLIT, From: 2, Names: upper, Founder: m.Shards[2].Replicas[0].Node},
+		placement.BeginMigration{Kind: placementv1.MigrationKind_MIGRATION_KIND_SPLIT, From: 2, Names: upper, Founder: m.Shards[2].Replicas[0].Node},
 		placement.BeginMove{Shard: 4, Join: []uint64{m.Shards[2].Replicas[1].Node, m.Shards[2].Replicas[2].Node}},
-		placement.EndMove{Operator: 2}, placement.RecordHandoff{Handoff: 1, Moved: upper, Over: true},
+		placement.EndMove{Operator: 2}, placement.RecordMigration{Migration: 1, Moved: upper, Over: true},
 	}
 	all := map[uint32]time.Duration{1: 0, 2: 0, 3: 0, 4: 0}
 	p := c.picture(t, ColdFor+time.Minute, made...)
-	if plan := Make(p); len(plan.Handoffs) > 0 {
+	if plan := Make(p); len(plan.Migrations) > 0 {
 		t.Errorf("nobody said that it is cold: %s", plan.Describe(p.Map))
 	}
 	for id := range all {
@@ -160,7 +160,7 @@ func TestMerge(t *testing.T) {
 	}
 	p.Cold = map[uint32]time.Duration{4: 0}
 	plan := Make(p)
-	if len(plan.Handoffs) != 1 || plan.Handoffs[0].From != 4 || plan.Handoffs[0].To != 2 {
+	if len(plan.Migrations) != 1 || plan.Migrations[0].From != 4 || plan.Migrations[0].To != 2 {
 		t.Fatalf("planned: %s", plan.Describe(p.Map))
 	}
 	if text := plan.Describe(p.Map); !strings.Contains(text, "shard 4: all its names to shard") {
@@ -172,14 +172,14 @@ func TestMerge(t *testing.T) {
 	} {
 		p = c.picture(t, ColdFor+time.Minute, made...)
 		p.Cold = map[uint32]time.Duration{4: 0}
-		if plan := Make(p); len(plan.Handoffs) > 0 {
+		if plan := Make(p); len(plan.Migrations) > 0 {
 			t.Errorf("merged although %s: %s", name, plan.Describe(p.Map))
 		}
 	}
 	c.heat = func(s uint32) (float64, float64, float64) { return 260 * truth(s != 4), 0, 0 }
 	p = c.picture(t, ColdFor+time.Minute, made...)
 	p.Cold = map[uint32]time.Duration{4: 0}
-	if plan := Make(p); len(plan.Handoffs) > 0 {
+	if plan := Make(p); len(plan.Migrations) > 0 {
 		t.Errorf("where it came from there is too much to do: %s", plan.Describe(p.Map))
 	}
 }

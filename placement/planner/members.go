@@ -18,7 +18,7 @@ import (
 // asked for is theirs to cancel; the executor gives it up if it gets nowhere.
 func (b *board) overtaken() {
 	for _, o := range b.Map.Operators {
-		if o.By != "" || o.Cancel != "" {
+		if o.Actor != "" || o.CancelReason != "" {
 			continue
 		}
 		if alone := b.Now - max(b.Loads.Shard(o.Shard).Heard, b.Loads.Since()); alone >= 6*load.Absence {
@@ -124,11 +124,11 @@ func (b *board) replace(rule string, from func(*node) bool, only func(*shard, *n
 }
 
 // found gives shards that are to get names their replicas, on behalf of whoever
-// asked for the handoff: a pause of the cluster does not hold up what people want.
+// asked for the migration: a pause of the cluster does not hold up what people want.
 func (b *board) found() {
-	for _, h := range b.Map.Handoffs {
+	for _, h := range b.Map.Migrations {
 		s := &b.shards[b.index(h.ToShard)]
-		if h.Cancel != "" || s.busy || s.leader < 0 || (h.By == "" && (b.settings.PausedBy != "" || !b.room(true))) {
+		if h.CancelReason != "" || s.busy || s.leader < 0 || (h.Actor == "" && (b.settings.PausedBy != "" || !b.room(true))) {
 			continue
 		}
 		has, wants := placement.DestinationVoters(b.Map, h)
@@ -139,7 +139,7 @@ func (b *board) found() {
 			b.note("found: shard %d needs %d replicas before it gets names, and there is no good place for more than %d now", s.Id, wants, has)
 			continue
 		}
-		b.plan.Moves[len(b.plan.Moves)-1].By = h.By
+		b.plan.Moves[len(b.plan.Moves)-1].By = h.Actor
 	}
 }
 

@@ -48,7 +48,7 @@ type Memory struct {
 	// Transfers of leadership that are under way.
 	Transfers []Transfer
 	// Balanced is when each shard was last moved to balance load, Led when its leadership
-	// was, and Handed when it last took part in a handoff.
+	// was, and Handed when it last took part in a migration.
 	Balanced, Led, Handed map[uint32]time.Duration
 	// Cold is since when shards have been what the function of that name says.
 	Cold map[uint32]time.Duration
@@ -64,10 +64,10 @@ type Target struct {
 
 // Plan is what is due now.
 type Plan struct {
-	Cancels   []placement.CancelOperator
-	Transfers []Transfer
-	Moves     []Move
-	Handoffs  []Handoff
+	Cancels    []placement.CancelOperator
+	Transfers  []Transfer
+	Moves      []Move
+	Migrations []Migration
 	// Notes say what is due and can't be done, and why.
 	Notes []string
 }
@@ -85,9 +85,9 @@ type Move struct {
 	Why
 }
 
-// Handoff begins a handoff of names to another shard.
-type Handoff struct {
-	placement.BeginHandoff
+// Migration begins a migration of names to another shard.
+type Migration struct {
+	placement.BeginMigration
 	Why
 }
 
@@ -151,12 +151,12 @@ func (p Plan) Describe(m *placementv1.Map) string {
 		}
 		fmt.Fprintf(&b, " (%s)\n", mv.Why)
 	}
-	for _, h := range p.Handoffs {
+	for _, h := range p.Migrations {
 		what, to := "half of its load", "a new shard"
 		switch h.Kind {
-		case placementv1.HandoffKind_HANDOFF_KIND_MERGE:
+		case placementv1.MigrationKind_MIGRATION_KIND_MERGE:
 			what = "all its names"
-		case placementv1.HandoffKind_HANDOFF_KIND_ISOLATE:
+		case placementv1.MigrationKind_MIGRATION_KIND_ISOLATE:
 			what = "one name"
 		case homeward:
 			what = "names that belong elsewhere"

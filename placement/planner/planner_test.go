@@ -51,8 +51,8 @@ func (c cluster) picture(t fatal, length time.Duration, commands ...placement.Co
 		t.Fatal(err)
 	}
 	for i, cmd := range commands {
-		if res, err := machine.Apply(uint64(i+1), 1, placement.EncodeCommand(cmd)); err != nil || res.Refused != nil {
-			t.Fatal(err, res.Refused)
+		if res, err := machine.Apply(uint64(i+1), 1, placement.EncodeCommand(cmd)); err != nil || res.Rejected != nil {
+			t.Fatal(err, res.Rejected)
 		}
 	}
 	return c.watch(t, machine.Map(), length)
@@ -142,7 +142,7 @@ func TestPlansAreLegal(t *testing.T) {
 		if a, b := plan.Describe(p.Map), Make(p).Describe(p.Map); a != b {
 			t.Fatalf("one picture, two plans:\n%s\n%s", a, b)
 		}
-		if paused && len(plan.Moves)+len(plan.Handoffs) > 0 {
+		if paused && len(plan.Moves)+len(plan.Migrations) > 0 {
 			t.Fatalf("moves while paused: %s", plan.Describe(p.Map))
 		}
 		machine, err := placement.NewMachine(p.Map, 0)
@@ -152,16 +152,16 @@ func TestPlansAreLegal(t *testing.T) {
 		touched := make(map[uint32]bool)
 		for i, m := range plan.Moves {
 			res, err := machine.Apply(uint64(i+1), 1, placement.EncodeCommand(m.BeginMove))
-			if err != nil || res.Refused != nil || touched[m.Shard] {
-				t.Fatalf("move %+v: %v %v", m, err, res.Refused)
+			if err != nil || res.Rejected != nil || touched[m.Shard] {
+				t.Fatalf("move %+v: %v %v", m, err, res.Rejected)
 			}
 			touched[m.Shard] = true
 		}
 		handed := make(map[uint32]bool)
-		for i, h := range plan.Handoffs {
-			res, err := machine.Apply(uint64(len(plan.Moves)+i+1), 1, placement.EncodeCommand(h.BeginHandoff))
-			if err != nil || res.Refused != nil || touched[h.From] || handed[h.From] {
-				t.Fatalf("handoff %+v: %v %v", h, err, res.Refused)
+		for i, h := range plan.Migrations {
+			res, err := machine.Apply(uint64(len(plan.Moves)+i+1), 1, placement.EncodeCommand(h.BeginMigration))
+			if err != nil || res.Rejected != nil || touched[h.From] || handed[h.From] {
+				t.Fatalf("migration %+v: %v %v", h, err, res.Rejected)
 			}
 			handed[h.From] = true
 		}

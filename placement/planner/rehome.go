@@ -9,19 +9,19 @@ import (
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 )
 
-// between bounds the handoffs at a time that bring names from one region to another:
+// between bounds the migrations at a time that bring names from one region to another:
 // they share a long and often narrow way with all that callers there ask for.
 const between = 4
 
-const homeward = placementv1.HandoffKind_HANDOFF_KIND_HOME
+const homeward = placementv1.MigrationKind_MIGRATION_KIND_HOME
 
 // rehome brings names to the region that their pin says, and calls off what would bring
 // them to one that it does not say any more. It acts for whoever set the pin, also while
 // the cluster is paused.
 func (b *board) rehome() {
 	underway := make(map[[2]string]int)
-	for _, h := range b.Map.Handoffs {
-		if h.Kind != homeward || h.Cancel != "" {
+	for _, h := range b.Map.Migrations {
+		if h.Kind != homeward || h.CancelReason != "" {
 			continue
 		}
 		from, to := placement.ShardByID(b.Map, h.FromShard).Region, placement.ShardByID(b.Map, h.ToShard).Region
@@ -30,16 +30,16 @@ func (b *board) rehome() {
 		}
 		underway[[2]string{from, to}]++
 	}
-	begun, strays := len(b.Map.Handoffs), placement.NewStrays(b.Map)
+	begun, strays := len(b.Map.Migrations), placement.NewStrays(b.Map)
 	for i := range b.shards {
 		s := &b.shards[i]
-		if s.Id == 0 || s.handed || s.busy || s.leader < 0 || begun >= placement.MaxHandoffs {
+		if s.Id == 0 || s.handed || s.busy || s.leader < 0 || begun >= placement.MaxMigrations {
 			continue
 		}
 		found := strays.Of(s.Shard, func(region string) bool { return underway[[2]string{s.Region, region}] < between })
 		for j, x := range found {
-			h := placement.BeginHandoff{Kind: homeward, From: s.Id, By: setBy(x.Pin)}
-			if h.By == "" && (b.settings.PausedBy != "" || b.handoffs >= placement.MaxOwnHandoffs || b.overloaded(s)) {
+			h := placement.BeginMigration{Kind: homeward, From: s.Id, By: setBy(x.Pin)}
+			if h.By == "" && (b.settings.PausedBy != "" || b.migrations >= placement.MaxOwnMigrations || b.overloaded(s)) {
 				continue
 			}
 			// What goes the same way for the same reason, or nearly so, goes along.
@@ -62,10 +62,10 @@ func (b *board) rehome() {
 // a cluster begins with: names that come under it again do so because somebody removed
 // or changed another one.
 func setBy(p *placementv1.Pin) string {
-	if p.By == "" && !p.Automatic {
+	if p.Actor == "" && !p.Automatic {
 		return "init"
 	}
-	return p.By
+	return p.Actor
 }
 
 func wordsOf(prefix string) string {
@@ -77,7 +77,7 @@ func wordsOf(prefix string) string {
 
 // findHome finds a shard of the region for some of the names, or a node that begins one
 // if the region has none.
-func (b *board) findHome(h *placement.BeginHandoff, x placement.Stray) bool {
+func (b *board) findHome(h *placement.BeginMigration, x placement.Stray) bool {
 	homes, led := placement.Homes(b.Map, x.Region), false
 	for _, home := range homes {
 		to := &b.shards[b.index(home.Shard)]
@@ -91,7 +91,7 @@ func (b *board) findHome(h *placement.BeginHandoff, x placement.Stray) bool {
 	if !led && len(homes) > 0 {
 		b.note("rehome: %s belong in %s, where no shard has a leader", wordsOf(x.Pin.Prefix), x.Region)
 	}
-	if len(homes) > 0 || slices.ContainsFunc(b.plan.Handoffs, func(o Handoff) bool { return o.To == 0 && o.Kind == homeward }) {
+	if len(homes) > 0 || slices.ContainsFunc(b.plan.Migrations, func(o Migration) bool { return o.To == 0 && o.Kind == homeward }) {
 		return false
 	}
 	made := &shard{Shard: &placementv1.Shard{Id: b.Map.NextShardId, Region: x.Region}}

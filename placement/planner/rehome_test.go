@@ -21,12 +21,12 @@ func TestRehome(t *testing.T) {
 
 	p := with(pin)
 	plan := Make(p)
-	if len(plan.Handoffs) != 1 || plan.Handoffs[0].To != 0 || placement.NodeByID(p.Map, plan.Handoffs[0].Founder).Region != "us" || plan.Handoffs[0].By != "ann" {
+	if len(plan.Migrations) != 1 || plan.Migrations[0].To != 0 || placement.NodeByID(p.Map, plan.Migrations[0].Founder).Region != "us" || plan.Migrations[0].By != "ann" {
 		t.Fatalf("a region without shards: %s", plan.Describe(p.Map))
 	}
-	begin := plan.Handoffs[0].BeginHandoff
+	begin := plan.Migrations[0].BeginMigration
 	p = with(pin, begin)
-	if plan = Make(p); len(plan.Handoffs) > 0 {
+	if plan = Make(p); len(plan.Migrations) > 0 {
 		t.Errorf("its only shard is busy: %s", plan.Describe(p.Map))
 	}
 	p = with(pin, begin, placement.SetPin{Prefix: "pay/", Region: "eu", By: "ann"})
@@ -47,7 +47,7 @@ func TestRehome(t *testing.T) {
 		{[]placement.Command{placement.SetPin{Region: "us"}, paused}, "init", true},
 	} {
 		p := with(c.commands...)
-		if plan := Make(p); (len(plan.Handoffs) == 1) != c.begins || c.begins && plan.Handoffs[0].By != c.by {
+		if plan := Make(p); (len(plan.Migrations) == 1) != c.begins || c.begins && plan.Migrations[0].By != c.by {
 			t.Errorf("%d: %s", i, plan.Describe(p.Map))
 		}
 	}
@@ -67,11 +67,11 @@ func TestHomesShareTheHashes(t *testing.T) {
 	m.Pins[0].Region = "us"
 	p := cluster{}.watch(t, m, 2*time.Minute)
 	plan := Make(p)
-	if len(plan.Handoffs) != between {
+	if len(plan.Migrations) != between {
 		t.Fatalf("planned: %s", plan.Describe(m))
 	}
-	for _, h := range plan.Handoffs {
-		if h.To != h.From+6 || h.Kind != placementv1.HandoffKind_HANDOFF_KIND_HOME || len(h.Names) != 1 {
+	for _, h := range plan.Migrations {
+		if h.To != h.From+6 || h.Kind != placementv1.MigrationKind_MIGRATION_KIND_HOME || len(h.Names) != 1 {
 			t.Errorf("planned: %+v", h)
 		}
 	}

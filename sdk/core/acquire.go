@@ -50,12 +50,12 @@ func (s *Session) forget(a *acquire) {
 	s.passDone()
 }
 
-// passDone raises done_below over everything that will not be asked for again: what is
+// passDone raises first_incomplete_seq over everything that will not be asked for again: what is
 // over, and what is held. If it stopped at holds, one long hold would keep the outcomes
 // of all later acquires at the service.
 func (s *Session) passDone() {
-	for ; s.doneBelow < s.nextSeq; s.doneBelow++ {
-		if a := s.bySeq[s.doneBelow]; a != nil && a.phase != phaseHeld && a.phase != phaseReleasing && a.phase != phaseLingering {
+	for ; s.firstIncompleteSeq < s.nextSeq; s.firstIncompleteSeq++ {
+		if a := s.bySeq[s.firstIncompleteSeq]; a != nil && a.phase != phaseHeld && a.phase != phaseReleasing && a.phase != phaseLingering {
 			return
 		}
 	}

@@ -51,7 +51,7 @@ func (r *rig) words() (w []string) {
 		case *lockv1.SessionOp_Open:
 			w = append(w, "open")
 		case *lockv1.SessionOp_Resume:
-			w = append(w, fmt.Sprint("resume ", o.Resume.Attachment))
+			w = append(w, fmt.Sprint("resume ", o.Resume.StreamGen))
 		case *lockv1.SessionOp_Renew:
 			w = append(w, fmt.Sprint("renew ", o.Renew.Number))
 		case *lockv1.SessionOp_Acquire:
@@ -72,7 +72,7 @@ func (r *rig) words() (w []string) {
 			s += fmt.Sprint(" ", int(x.Lost))
 		}
 		if x.Kind == ResultReleased && x.Failure != nil {
-			s += " refused"
+			s += " rejected"
 		}
 		w = append(w, s)
 	}
@@ -97,12 +97,12 @@ func (r *rig) granted(seq, token uint64, lease time.Duration, reg uint64, want .
 		LeaseMs: uint64(lease / time.Millisecond), Shard: 1, Registration: reg, Epoch: 50}}}, want...)
 }
 
-func (r *rig) renewed(number uint64, c *lockv1.Covered, want ...string) {
+func (r *rig) renewed(number uint64, c *lockv1.RenewAck, want ...string) {
 	r.t.Helper()
 	e := &lockv1.RenewedEvent{Number: number}
 	if c != nil {
 		c.Shard = 1
-		e.Covered = []*lockv1.Covered{c}
+		e.Acks = []*lockv1.RenewAck{c}
 	}
 	r.event(&lockv1.SessionEvent{Event: &lockv1.SessionEvent_Renewed{Renewed: e}}, want...)
 }
@@ -129,13 +129,13 @@ func TestLeaseCountsFromSending(t *testing.T) {
 	if got := r.s.deadline(a); got != sent+8*time.Second-margin {
 		t.Fatalf("deadline %v after sending", got-sent)
 	}
-	r.renewed(1, &lockv1.Covered{Registration: 5, Epoch: 50})
+	r.renewed(1, &lockv1.RenewAck{Registration: 5, Epoch: 50})
 	if got := r.s.deadline(a); got != sent+ttl-margin {
 		t.Fatalf("deadline %v after the renewal", got-sent)
 	}
 	// A new registration ended the old one. The hold may be at another shard, so that
 	// it keeps the lease that it has, and nothing more.
-	r.renewed(1, &lockv1.Covered{Registration: 6, Epoch: 60})
+	r.renewed(1, &lockv1.RenewAck{Registration: 6, Epoch: 60})
 	if got := r.s.deadline(a); got != sent+ttl-margin || !a.isStray() {
 		t.Fatalf("deadline %v after its registration ended", got-sent)
 	}
@@ -148,23 +148,23 @@ func TestLocalLossCancelsAndIsFinal(t *testing.T) {
 	r.now += ttl - 261*time.Millisecond // stood still, just not too long
 	r.step(func() { r.s.Tick(r.now, &r.out) }, "dial 1", "renew 2", "suspect #1")
 	r.now += 2 * time.Millisecond // an acknowledgement that was in the buffer comes too late
-	r.renewed(2, &lockv1.Covered{Registration: 5, Epoch: 50}, "cancel 1", "lost #1 1")
+	r.renewed(2, &lockv1.RenewAck{Registration: 5, Epoch: 50}, "cancel 1", "lost #1 1")
 	r.granted(1, 7, ttl, 5) // a duplicate changes nothing
 	r.event(&lockv1.SessionEvent{Event: &lockv1.SessionEvent_Cancelled{Cancelled: &lockv1.CancelledEvent{Seq: 1}}})
-	if r.s.DoneBelow() != 2 || r.s.Len() != 0 {
-		t.Fatal(r.s.DoneBelow(), r.s.Len())
+	if r.s.FirstIncompleteSeq() != 2 || r.s.Len() != 0 {
+		t.Fatal(r.s.FirstIncompleteSeq(), r.s.Len())
 	}
 }
 
 func TestLostBeforeItsGrant(t *testing.T) {
 	r := newRig(t)
 	r.acquire("acquire 1")
-	r.renewed(1, &lockv1.Covered{Registration: 5, Epoch: 51, Events: []*lockv1.EpochEvent{lostEvent(51, 1, 7)}}, "acquire 2")
+	r.renewed(1, &lockv1.RenewAck{Registration: 5, Epoch: 51, Events: []*lockv1.EpochEvent{lostEvent(51, 1, 7)}}, "acquire 2")
 	r.granted(1, 7, ttl, 5, "inventory 1") // of a seq that is over: is anything held for it?
 	r.granted(2, 8, ttl, 5, "granted #1")
 	r.event(&lockv1.SessionEvent{Event: &lockv1.SessionEvent_Lost{Lost: &lockv1.LostEvent{Shard: 1, Registration: 5, Epoch: 52,
 		Hold: lostEvent(52, 2, 8).GetLost()}}}, "lost #1 5")
-	r.renewed(1, &lockv1.Covered{Registration: 5, Epoch: 52, Events: []*lockv1.EpochEvent{lostEvent(52, 2, 8)}}) // told again
+	r.renewed(1, &lockv1.RenewAck{Registration: 5, Epoch: 52, Events: []*lockv1.EpochEvent{lostEvent(52, 2, 8)}}) // told again
 }
 
 func TestGrantWhoseLeaseIsOverIsHeldBack(t *testing.T) {
@@ -172,7 +172,7 @@ func TestGrantWhoseLeaseIsOverIsHeldBack(t *testing.T) {
 	r.acquire("acquire 1")
 	r.granted(1, 7, 0, 5)
 	r.tick(ttl/10, "renew 2") // sooner than its turn
-	r.renewed(2, &lockv1.Covered{Registration: 5, Epoch: 50}, "granted #1")
+	r.renewed(2, &lockv1.RenewAck{Registration: 5, Epoch: 50}, "granted #1")
 
 	r = newRig(t)
 	r.acquire("acquire 1")
@@ -194,14 +194,14 @@ func TestEventsDroppedNeedTheInventory(t *testing.T) {
 	r.acquire("acquire 1")
 	r.granted(1, 7, ttl, 5, "granted #1")
 	r.now += 2 * time.Second
-	r.renewed(1, &lockv1.Covered{Registration: 5, Epoch: 90, EventsDropped: true}, "inventory 1") // of this shard only
+	r.renewed(1, &lockv1.RenewAck{Registration: 5, Epoch: 90, EventsDropped: true}, "inventory 1") // of this shard only
 	if r.s.shards[1].isCov {
 		t.Fatal("credited before the inventory")
 	}
 	r.now++
 	inv := &lockv1.InventoryEvent{Shard: 1, Registration: 5, Epoch: 90, Holds: []*lockv1.InventoryHold{{Seq: 1, Name: "n", Token: 7}}}
 	r.event(&lockv1.SessionEvent{Event: &lockv1.SessionEvent_Inventory{Inventory: inv}})
-	r.renewed(1, &lockv1.Covered{Registration: 5, Epoch: 90})
+	r.renewed(1, &lockv1.RenewAck{Registration: 5, Epoch: 90})
 	if !r.s.shards[1].isCov {
 		t.Fatal("not credited after the inventory")
 	}
@@ -242,13 +242,13 @@ func TestReleaseIsRepeatedUntilAnswered(t *testing.T) {
 	r.event(released(nil))
 }
 
-// TestDoneBelowPassesHolds: one long hold doesn't keep what is remembered of all that
+// TestFirstIncompleteSeqPassesHolds: one long hold doesn't keep what is remembered of all that
 // came after it. It stops at what may be asked for again.
-func TestDoneBelowPassesHolds(t *testing.T) {
+func TestFirstIncompleteSeqPassesHolds(t *testing.T) {
 	r := newRig(t)
 	below := func(want uint64) {
 		t.Helper()
-		if got := r.s.DoneBelow(); got != want {
+		if got := r.s.FirstIncompleteSeq(); got != want {
 			t.Fatalf("done below %d, want %d", got, want)
 		}
 	}
@@ -263,15 +263,15 @@ func TestDoneBelowPassesHolds(t *testing.T) {
 	r.granted(2, 9, 0, 5) // its lease is over: nobody was told yet, and it may be asked for anew
 	below(2)
 	r.tick(ttl/10, "renew 2")
-	r.renewed(2, &lockv1.Covered{Registration: 5, Epoch: 50}, "granted #2")
+	r.renewed(2, &lockv1.RenewAck{Registration: 5, Epoch: 50}, "granted #2")
 	below(4)
 }
 
-func TestRefusalsAreRetriedWithTheirDelay(t *testing.T) {
+func TestRejectionsAreRetriedWithTheirDelay(t *testing.T) {
 	r := newRig(t)
 	r.acquire("acquire 1")
 	end := func(seq uint64, code int32, ms uint64) *lockv1.SessionEvent {
-		return &lockv1.SessionEvent{Event: &lockv1.SessionEvent_Ended{Ended: &lockv1.EndedEvent{Seq: seq, Reason: lockv1.EndReason_END_REASON_REFUSED,
+		return &lockv1.SessionEvent{Event: &lockv1.SessionEvent_Ended{Ended: &lockv1.EndedEvent{Seq: seq, Reason: lockv1.EndReason_END_REASON_REJECTED,
 			Failure: &lockv1.Failure{Code: code, Detail: &lockv1.ErrorDetail{RetryAfterMs: ms}}}}}
 	}
 	r.event(end(1, 8, 200), "retrying #1")
@@ -281,8 +281,8 @@ func TestRefusalsAreRetriedWithTheirDelay(t *testing.T) {
 	r.event(&lockv1.SessionEvent{Event: &lockv1.SessionEvent_Cancelled{Cancelled: &lockv1.CancelledEvent{Seq: 2}}})
 	r.tick(time.Second, "acquire 3")
 	r.event(end(3, 8, 0), "failed #1")
-	if r.s.DoneBelow() != 4 {
-		t.Fatal(r.s.DoneBelow())
+	if r.s.FirstIncompleteSeq() != 4 {
+		t.Fatal(r.s.FirstIncompleteSeq())
 	}
 }
 
@@ -292,7 +292,7 @@ func TestLockDelayHoldsTheCancelBack(t *testing.T) {
 		r.s.Acquire(r.now, Request{Name: "n", Mode: lockv1.Mode_MODE_EXCLUSIVE, LockDelay: 3 * time.Second, MaxHold: time.Second}, &r.out)
 	}, "acquire 1")
 	r.granted(1, 7, ttl, 5, "granted #1")
-	r.renewed(1, &lockv1.Covered{Registration: 5, Epoch: 50})
+	r.renewed(1, &lockv1.RenewAck{Registration: 5, Epoch: 50})
 	r.tick(time.Second, "lost #1 2")
 	r.tick(3*time.Second-1, "renew 2")
 	r.tick(1, "cancel 1")

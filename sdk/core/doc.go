@@ -73,13 +73,13 @@
 //	    that it holds nothing (ended, cancelled, released, lost). The expiry of its
 //	    registration does not say so of a wait, whose name may have gone to another
 //	    shard before, nor does the end of what was asked for twice under one seq: then
-//	    it is cancelled. done_below passes no acquire in the table but such as were
+//	    it is cancelled. first_incomplete_seq passes no acquire in the table but such as were
 //	    granted to their callers.
 //	K5  A seq names one acquire for ever. Asking anew takes a new one.
 //	K6  The known epoch of a registration rises only with events that were
 //	    applied, or with an inventory. An acknowledgement of a higher epoch
 //	    counts only after an inventory of that epoch, or a later one.
-//	K7  Attachments rise by one with every stream that carries a Resume.
+//	K7  StreamGens rise by one with every stream that carries a Resume.
 //	K8  While a stream is up a renewal is due within TTL/3, and while none is
 //	    up a dial is under way or due within a second.
 //	K9  No effect depends on the order of a map's iteration.

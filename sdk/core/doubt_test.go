@@ -7,10 +7,10 @@ import (
 	"google.golang.org/grpc/codes"
 )
 
-func refusedEvent(seq uint64, code codes.Code, retryMS uint64) *lockv1.SessionEvent {
+func rejectedEvent(seq uint64, code codes.Code, retryMS uint64) *lockv1.SessionEvent {
 	f := &lockv1.Failure{Code: int32(code), Message: "full", Detail: &lockv1.ErrorDetail{Reason: "DISK_FULL", RetryAfterMs: retryMS}}
 	return &lockv1.SessionEvent{Event: &lockv1.SessionEvent_Ended{Ended: &lockv1.EndedEvent{Seq: seq,
-		Reason: lockv1.EndReason_END_REASON_REFUSED, Failure: f}}}
+		Reason: lockv1.EndReason_END_REASON_REJECTED, Failure: f}}}
 }
 
 // resumed breaks the stream in use and resumes on another, where the acquire
@@ -24,11 +24,11 @@ func (r *rig) resumed() {
 	r.id = 2
 }
 
-// TestRefusalInDoubt: an acquire was sent twice, by this session on two streams
+// TestRejectionInDoubt: an acquire was sent twice, by this session on two streams
 // or by the gateway (which then says UNAVAILABLE). That the second sending is
-// refused says nothing about the first, so it is cancelled, whether or not it
+// rejected says nothing about the first, so it is cancelled, whether or not it
 // is asked for anew.
-func TestRefusalInDoubt(t *testing.T) {
+func TestRejectionInDoubt(t *testing.T) {
 	for _, again := range []bool{false, true} {
 		for _, twice := range []string{"", "by the session", "by the gateway"} {
 			r := newRig(t)
@@ -51,7 +51,7 @@ func TestRefusalInDoubt(t *testing.T) {
 			if twice != "" {
 				want = append([]string{"cancel 1"}, want...)
 			}
-			r.event(refusedEvent(1, code, ms), want...)
+			r.event(rejectedEvent(1, code, ms), want...)
 			if twice == "" {
 				if n := r.s.Len(); n != left {
 					t.Errorf("asked anew %v: %d acquires in the table", again, n)
@@ -69,16 +69,16 @@ func TestRefusalInDoubt(t *testing.T) {
 	}
 }
 
-// TestRefusalAfterInventory: the inventory said that the acquire is granted; a
-// refusal of its repetition changes nothing.
-func TestRefusalAfterInventory(t *testing.T) {
+// TestRejectionAfterInventory: the inventory said that the acquire is granted; a
+// rejection of its repetition changes nothing.
+func TestRejectionAfterInventory(t *testing.T) {
 	r := newRig(t)
 	r.acquire("acquire 1")
 	r.resumed()
 	r.event(&lockv1.SessionEvent{Event: &lockv1.SessionEvent_Inventory{Inventory: &lockv1.InventoryEvent{Shard: 1, Registration: 7, Epoch: 50,
 		Holds: []*lockv1.InventoryHold{{Seq: 1, Name: "n", Token: 30}}}}})
-	r.event(refusedEvent(1, codes.Unavailable, 100))
-	r.renewed(2, &lockv1.Covered{Registration: 7, Epoch: 50}, "granted #1")
+	r.event(rejectedEvent(1, codes.Unavailable, 100))
+	r.renewed(2, &lockv1.RenewAck{Registration: 7, Epoch: 50}, "granted #1")
 }
 
 // TestRegistrationEndsUnderARepetition: the registration under which an acquire
@@ -109,7 +109,7 @@ func TestRegistrationEndsUnderARepetition(t *testing.T) {
 // waited for long enough. The other asking may come to a shard that does not know that,
 // since the name moved meanwhile: it is cancelled, and the caller has his answer.
 func TestEndInDoubt(t *testing.T) {
-	for _, reason := range []lockv1.EndReason{lockv1.EndReason_END_REASON_BUSY, lockv1.EndReason_END_REASON_WAIT_OVER} {
+	for _, reason := range []lockv1.EndReason{lockv1.EndReason_END_REASON_BUSY, lockv1.EndReason_END_REASON_WAIT_TIMEOUT} {
 		r := newRig(t)
 		r.acquire("acquire 1")
 		r.resumed()

@@ -63,11 +63,11 @@ func (s *Session) event(e *lockv1.SessionEvent, now Time, out *Output) {
 	case *lockv1.SessionEvent_RegistrationEnded:
 		r := e.RegistrationEnded
 		after := isGone
-		if len(r.Elsewhere) > 0 {
+		if len(r.MovedToShards) > 0 {
 			after = livesOn
 		}
-		s.registrationEnded(r.Shard, r.Registration, Loss{lostReason(r.Reason), r.By, r.Why}, after, now, out)
-		s.expectStrays(r.Elsewhere)
+		s.registrationEnded(r.Shard, r.Registration, Loss{lostReason(r.Reason), r.Actor, r.Comment}, after, now, out)
+		s.expectStrays(r.MovedToShards)
 	case *lockv1.SessionEvent_Inventory:
 		s.inventory(e.Inventory, now, out)
 	case *lockv1.SessionEvent_Closed:
@@ -222,26 +222,26 @@ func (s *Session) ended(e *lockv1.EndedEvent, now Time, out *Output) {
 		switch {
 		case e.Reason == lockv1.EndReason_END_REASON_REGISTRATION_ENDED && s.livesElsewhere(a):
 			s.suspectGhost(a.reg.Shard, now)
-		case e.Reason == lockv1.EndReason_END_REASON_HOLD_OVER || e.Reason == lockv1.EndReason_END_REASON_REGISTRATION_ENDED:
+		case e.Reason == lockv1.EndReason_END_REASON_HOLD_ENDED || e.Reason == lockv1.EndReason_END_REASON_REGISTRATION_ENDED:
 			s.lostThere(a, Loss{Reason: LostExpired}, now, out)
 		}
 		return
 	default:
 		return
 	}
-	if a.phase == phaseBacked && e.Reason == lockv1.EndReason_END_REASON_REFUSED {
+	if a.phase == phaseBacked && e.Reason == lockv1.EndReason_END_REASON_REJECTED {
 		return // of another asking; the inventory said that it is granted
 	}
 	switch e.Reason {
 	case lockv1.EndReason_END_REASON_BUSY:
 		s.fail(a, e, out)
-	case lockv1.EndReason_END_REASON_WAIT_OVER:
+	case lockv1.EndReason_END_REASON_WAIT_TIMEOUT:
 		if a.req.Wait > MaxWait {
 			s.again(a, false, 0, now, out)
 			return
 		}
 		s.fail(a, e, out)
-	case lockv1.EndReason_END_REASON_REFUSED:
+	case lockv1.EndReason_END_REASON_REJECTED:
 		if e.Failure.GetDetail().GetReason() == ReasonSessionEnded {
 			// A shard remembers that the session was closed or revoked, although the
 			// news of it did not come: it can't go on there, nor is it to elsewhere.
@@ -282,7 +282,7 @@ func (s *Session) fail(a *acquire, e *lockv1.EndedEvent, out *Output) {
 	s.forget(a)
 }
 
-// unknown: what was refused is a repetition by the gateway; its first sending
+// unknown: what was rejected is a repetition by the gateway; its first sending
 // may have been applied.
 func unknown(f *lockv1.Failure) bool { return codes.Code(f.GetCode()) == codes.Unavailable }
 

@@ -113,19 +113,19 @@ func (s *Session) inventory(e *lockv1.InventoryEvent, now Time, out *Output) {
 			switch {
 			case a.at >= asked:
 				complete = false
-			case len(e.Elsewhere) > 0:
+			case len(e.MovedToShards) > 0:
 				s.stray(a, now, out)
 			default:
 				s.lostThere(a, Loss{Reason: LostExpired}, now, out)
 			}
-		case a.phase == phaseWaiting && !ok && a.at < asked && len(e.Elsewhere) > 0:
+		case a.phase == phaseWaiting && !ok && a.at < asked && len(e.MovedToShards) > 0:
 			s.stray(a, now, out)
 		case a.phase == phaseWaiting && !ok && a.at < asked:
 			s.ask(a, now, out)
 		}
 	}
-	if len(e.Elsewhere) > 0 {
-		s.expectStrays(append([]uint32{e.Shard}, e.Elsewhere...)) // an aborted slice returns to e.Shard
+	if len(e.MovedToShards) > 0 {
+		s.expectStrays(append([]uint32{e.Shard}, e.MovedToShards...)) // an aborted slice returns to e.Shard
 	}
 	if complete {
 		r.known = max(r.known, e.Epoch)
@@ -208,7 +208,7 @@ func (r *registration) join(e *lockv1.InventoryEvent) *lockv1.InventoryEvent {
 		return nil
 	default:
 		e.Holds, e.Waits = append(r.parts.Holds, e.Holds...), append(r.parts.Waits, e.Waits...)
-		e.Elsewhere = append(r.parts.Elsewhere, e.Elsewhere...)
+		e.MovedToShards = append(r.parts.MovedToShards, e.MovedToShards...)
 		r.parts = e
 	}
 	if e.More {

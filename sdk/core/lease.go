@@ -137,7 +137,7 @@ func (s *Session) lostHold(shard uint32, number uint64, h *lockv1.LostHold, now 
 		// Its answer is on the way; a release that came too late says so.
 		return
 	}
-	s.lostThere(a, Loss{lostReason(h.Reason), h.By, h.Why}, now, out)
+	s.lostThere(a, Loss{lostReason(h.Reason), h.Actor, h.Comment}, now, out)
 }
 
 func (s *Session) lastRenewAt() Time { return s.renewSent[s.lastRenew%rememberedRenewals] }
@@ -225,10 +225,10 @@ func (s *Session) watchLate(now Time, out *Output) {
 // renewed takes an acknowledgement: what it covers, and nothing else, has a
 // TTL from the sending of that renewal.
 func (s *Session) renewed(e *lockv1.RenewedEvent, now Time, out *Output) {
-	if !e.Unchanged && !(mutantStaleUnchanged && len(e.Covered) < len(s.cur.covered)) {
-		s.cur.covered = e.Covered
+	if !e.Unchanged && !(mutantStaleUnchanged && len(e.Acks) < len(s.cur.covered)) {
+		s.cur.covered = e.Acks
 	}
-	covered := e.Covered
+	covered := e.Acks
 	if e.Unchanged {
 		covered = s.cur.covered
 	}

@@ -10,13 +10,13 @@ import (
 // TestOperatorsWordsArrive: by whom and why a hold was taken away reaches its
 // caller, by whichever way the news comes.
 func TestOperatorsWordsArrive(t *testing.T) {
-	hold := &lockv1.LostHold{Name: "n", Token: 9, Seq: 1, Reason: lockv1.LostReason_LOST_REASON_FORCED, By: "ops", Why: "stuck"}
+	hold := &lockv1.LostHold{Name: "n", Token: 9, Seq: 1, Reason: lockv1.LostReason_LOST_REASON_FORCED, Actor: "ops", Comment: "stuck"}
 	for way, e := range map[string]*lockv1.SessionEvent{
 		"push": {Event: &lockv1.SessionEvent_Lost{Lost: &lockv1.LostEvent{Shard: 1, Registration: 7, Epoch: 51, Hold: hold}}},
-		"renewal": {Event: &lockv1.SessionEvent_Renewed{Renewed: &lockv1.RenewedEvent{Number: 1, Covered: []*lockv1.Covered{{Shard: 1, Registration: 7,
+		"renewal": {Event: &lockv1.SessionEvent_Renewed{Renewed: &lockv1.RenewedEvent{Number: 1, Acks: []*lockv1.RenewAck{{Shard: 1, Registration: 7,
 			Epoch: 51, Events: []*lockv1.EpochEvent{{Epoch: 51, Kind: &lockv1.EpochEvent_Lost{Lost: hold}}}}}}}},
 		"revocation": {Event: &lockv1.SessionEvent_RegistrationEnded{RegistrationEnded: &lockv1.RegistrationEndedEvent{Shard: 1, Registration: 7,
-			Reason: lockv1.LostReason_LOST_REASON_REVOKED, By: "ops", Why: "stuck"}}},
+			Reason: lockv1.LostReason_LOST_REASON_REVOKED, Actor: "ops", Comment: "stuck"}}},
 	} {
 		t.Run(way, func(t *testing.T) {
 			r := newRig(t)
@@ -43,7 +43,7 @@ func TestOperatorsWordsArrive(t *testing.T) {
 }
 
 // TestSessionEndedInOneShard: a shard that remembers the end of the session
-// refuses its acquires; the session is over then, also if the news of that end
+// rejects its acquires; the session is over then, also if the news of that end
 // got lost.
 func TestSessionEndedInOneShard(t *testing.T) {
 	r := newRig(t)
@@ -52,7 +52,7 @@ func TestSessionEndedInOneShard(t *testing.T) {
 	r.acquire("acquire 2")
 	r.out.Reset()
 	r.s.Frame(r.now, r.id, &lockv1.SessionResponse{Events: []*lockv1.SessionEvent{{Event: &lockv1.SessionEvent_Ended{Ended: &lockv1.EndedEvent{Seq: 2,
-		Reason:  lockv1.EndReason_END_REASON_REFUSED,
+		Reason:  lockv1.EndReason_END_REASON_REJECTED,
 		Failure: &lockv1.Failure{Code: 9, Message: "revoked", Detail: &lockv1.ErrorDetail{Reason: ReasonSessionEnded}}}}}}}, &r.out)
 	if !r.out.Closed || r.out.Failure.GetMessage() != "revoked" {
 		t.Fatalf("the session goes on: %q", r.words())

@@ -12,7 +12,7 @@ import (
 )
 
 func listEvent(shard uint32, reg, epoch uint64, elsewhere []uint32, seqsAndTokens ...uint64) *lockv1.SessionEvent {
-	e := &lockv1.InventoryEvent{Shard: shard, Registration: reg, Epoch: epoch, Elsewhere: elsewhere}
+	e := &lockv1.InventoryEvent{Shard: shard, Registration: reg, Epoch: epoch, MovedToShards: elsewhere}
 	for i := 0; i < len(seqsAndTokens); i += 2 {
 		if token := seqsAndTokens[i+1]; token != 0 {
 			e.Holds = append(e.Holds, &lockv1.InventoryHold{Seq: seqsAndTokens[i], Name: "n", Token: token})
@@ -25,7 +25,7 @@ func listEvent(shard uint32, reg, epoch uint64, elsewhere []uint32, seqsAndToken
 
 func coverEvent(number uint64, shard uint32, reg, epoch uint64, dropped bool) *lockv1.SessionEvent {
 	return &lockv1.SessionEvent{Event: &lockv1.SessionEvent_Renewed{Renewed: &lockv1.RenewedEvent{Number: number,
-		Covered: []*lockv1.Covered{{Shard: shard, Registration: reg, Epoch: epoch, EventsDropped: dropped}}}}}
+		Acks: []*lockv1.RenewAck{{Shard: shard, Registration: reg, Epoch: epoch, EventsDropped: dropped}}}}}
 }
 
 // deadline checks what the core believes and what the shell was told.
@@ -79,7 +79,7 @@ func TestHoldMoves(t *testing.T) {
 			r.event(listEvent(1, 5, 62, nil, 1, 7))
 			r.deadline(1, second+ttl, to)
 			r.event(&lockv1.SessionEvent{Event: &lockv1.SessionEvent_RegistrationEnded{RegistrationEnded: &lockv1.RegistrationEndedEvent{Shard: 1, Registration: 5,
-				Reason: lockv1.LostReason_LOST_REASON_LEFT, Elsewhere: []uint32{2}}}})
+				Reason: lockv1.LostReason_LOST_REASON_IDLE, MovedToShards: []uint32{2}}}})
 			r.deadline(1, second+ttl, to)
 		})
 	}
@@ -207,7 +207,7 @@ func TestStrayHoldEndsWithItsLease(t *testing.T) {
 			r.event(listEvent(1, 5, 61, []uint32{2}))
 		} else {
 			r.event(&lockv1.SessionEvent{Event: &lockv1.SessionEvent_RegistrationEnded{RegistrationEnded: &lockv1.RegistrationEndedEvent{Shard: 1, Registration: 5,
-				Reason: lockv1.LostReason_LOST_REASON_EXPIRED, Elsewhere: []uint32{2}}}})
+				Reason: lockv1.LostReason_LOST_REASON_EXPIRED, MovedToShards: []uint32{2}}}})
 		}
 		lists, lost := 0, Time(0)
 		for lost == 0 && r.now < begun+2*ttl {
@@ -243,7 +243,7 @@ func TestWaitMoves(t *testing.T) {
 	r.s.shards[1].pending, r.s.shards[1].asked = true, r.now
 	r.event(listEvent(1, 5, 61, []uint32{2}), "acquire 1")
 	r.event(&lockv1.SessionEvent{Event: &lockv1.SessionEvent_RegistrationEnded{RegistrationEnded: &lockv1.RegistrationEndedEvent{Shard: 1, Registration: 5,
-		Reason: lockv1.LostReason_LOST_REASON_LEFT, Elsewhere: []uint32{2}}}})
+		Reason: lockv1.LostReason_LOST_REASON_IDLE, MovedToShards: []uint32{2}}}})
 	r.event(listEvent(2, 6, 80, nil, 1, 0))
 	if a := r.s.bySeq[1]; a == nil || a.reg != (Registration{2, 6}) || a.due != 0 {
 		t.Fatalf("the wait is %+v", a)
@@ -398,8 +398,8 @@ func TestEndedHereMayWaitElsewhere(t *testing.T) {
 				t.Fatalf("the first asking is %+v", a)
 			}
 			r.event(&lockv1.SessionEvent{Event: &lockv1.SessionEvent_Cancelled{Cancelled: &lockv1.CancelledEvent{Seq: 1}}})
-			if r.s.DoneBelow() != 2 {
-				t.Fatalf("done below %d", r.s.DoneBelow())
+			if r.s.FirstIncompleteSeq() != 2 {
+				t.Fatalf("done below %d", r.s.FirstIncompleteSeq())
 			}
 		})
 	}

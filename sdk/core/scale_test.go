@@ -28,7 +28,7 @@ func (r *rig) frame(e *lockv1.SessionEvent) {
 
 // holdMany acquires the locks "1" to n under a renewed registration.
 func (r *rig) holdMany(n uint64) {
-	r.renewed(1, &lockv1.Covered{Registration: 5, Epoch: 50})
+	r.renewed(1, &lockv1.RenewAck{Registration: 5, Epoch: 50})
 	for seq := uint64(1); seq <= n; seq++ {
 		r.s.Acquire(r.now, Request{Name: fmt.Sprint(seq), NoSuspect: true}, &r.out)
 		r.granted(seq, seq, ttl, 5, fmt.Sprint("granted #", seq))
@@ -55,10 +55,10 @@ func TestStableChecksumDifferenceResyncs(t *testing.T) {
 	r.holdMany(1)
 	for i, diff := range []int64{3, -4, 0, 7} { // operations in flight
 		r.tick(ttl/3, fmt.Sprint("renew ", i+2))
-		r.renewed(uint64(i+2), &lockv1.Covered{Registration: 5, Epoch: 50, ChecksumDiff: diff})
+		r.renewed(uint64(i+2), &lockv1.RenewAck{Registration: 5, Epoch: 50, ChecksumDiff: diff})
 	}
 	r.tick(ttl/3, "renew 6")
-	r.renewed(6, &lockv1.Covered{Registration: 5, Epoch: 50, ChecksumDiff: 7}, "inventory 1")
+	r.renewed(6, &lockv1.RenewAck{Registration: 5, Epoch: 50, ChecksumDiff: 7}, "inventory 1")
 }
 
 func TestMassLossCancelsInBatches(t *testing.T) {
@@ -89,7 +89,7 @@ func TestOverloadRetriesFollowAdmissions(t *testing.T) {
 	r := newRig(t)
 	shed := func(seq uint64, want string) {
 		r.event(&lockv1.SessionEvent{Event: &lockv1.SessionEvent_Ended{Ended: &lockv1.EndedEvent{
-			Seq: seq, Reason: lockv1.EndReason_END_REASON_REFUSED, Failure: &lockv1.Failure{Code: int32(codes.ResourceExhausted),
+			Seq: seq, Reason: lockv1.EndReason_END_REASON_REJECTED, Failure: &lockv1.Failure{Code: int32(codes.ResourceExhausted),
 				Detail: &lockv1.ErrorDetail{Reason: ReasonOverloaded, RetryAfterMs: 200}}}}}, want)
 	}
 	r.s.Acquire(r.now, Request{Name: "try"}, &r.out)

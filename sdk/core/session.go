@@ -20,16 +20,16 @@ type Session struct {
 	closing    bool
 
 	// Acquires.
-	lastID    ID
-	nextSeq   uint64
-	doneBelow uint64
-	bySeq     map[uint64]*acquire
-	byID      map[ID]*acquire
-	due       dueHeap
-	backed    []*acquire
-	strays    []*acquire // may include holds that have been found or have ended
-	cancels   cancelQueue
-	retries   retryQueue
+	lastID             ID
+	nextSeq            uint64
+	firstIncompleteSeq uint64
+	bySeq              map[uint64]*acquire
+	byID               map[ID]*acquire
+	due                dueHeap
+	backed             []*acquire
+	strays             []*acquire // may include holds that have been found or have ended
+	cancels            cancelQueue
+	retries            retryQueue
 
 	// Leases.
 	shards      map[uint32]*registration
@@ -62,15 +62,15 @@ type Session struct {
 
 // New makes a session that wants a stream from now on.
 func New(cfg Config, now Time) *Session {
-	return &Session{cfg: cfg, ttl: cfg.TTL, nextSeq: 1, doneBelow: 1, bySeq: map[uint64]*acquire{}, byID: map[ID]*acquire{},
+	return &Session{cfg: cfg, ttl: cfg.TTL, nextSeq: 1, firstIncompleteSeq: 1, bySeq: map[uint64]*acquire{}, byID: map[ID]*acquire{},
 		shards: map[uint32]*registration{}, endpoint: cfg.First % cfg.Endpoints, dialAt: now}
 }
 
 // TTL returns the TTL in force.
 func (s *Session) TTL() time.Duration { return s.ttl }
 
-// DoneBelow is the done_below of the next frame.
-func (s *Session) DoneBelow() uint64 { return s.doneBelow }
+// FirstIncompleteSeq is the first_incomplete_seq of the next frame.
+func (s *Session) FirstIncompleteSeq() uint64 { return s.firstIncompleteSeq }
 
 // Renewed returns when the newest acknowledged renewal was sent.
 func (s *Session) Renewed() (Time, bool) { return s.ackedAt, s.acked }
@@ -237,7 +237,7 @@ func (s *Session) retryAfter(f *lockv1.Failure, tries int) (time.Duration, bool)
 	case codes.Unavailable, codes.Aborted:
 	case codes.ResourceExhausted:
 		if hint == 0 {
-			return 0, false // the refusal says that a retry is useless
+			return 0, false // the rejection says that a retry is useless
 		}
 	default:
 		return 0, false

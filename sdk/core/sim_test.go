@@ -160,7 +160,7 @@ func (c *simClient) carryOut() {
 			s.stats[fmt.Sprint("lost ", r.Lost)]++
 		case ResultReleased:
 			if r.Failure != nil {
-				s.stats["release refused"]++
+				s.stats["release rejected"]++
 			}
 		}
 		v.state = r.Kind
@@ -179,7 +179,7 @@ func (c *simClient) carryOut() {
 		}
 	}
 	if l := c.links[out.Stream]; l != nil && len(out.Ops) > 0 {
-		s.up(l, &lockv1.SessionRequest{DoneBelow: c.core.DoneBelow(), Ops: append([]*lockv1.SessionOp(nil), out.Ops...)})
+		s.up(l, &lockv1.SessionRequest{FirstIncompleteSeq: c.core.FirstIncompleteSeq(), Ops: append([]*lockv1.SessionOp(nil), out.Ops...)})
 	}
 	for _, d := range out.Dial {
 		c.dial(d)
@@ -308,7 +308,7 @@ func (s *sim) client(rate float64, endpoints int, ttl time.Duration) *simClient 
 
 func runSim(t *testing.T, seed uint64) map[string]int {
 	s := newSim(t, seed)
-	s.svc.Refuse = func(op *lockv1.AcquireOp) *lockv1.Failure {
+	s.svc.Reject = func(op *lockv1.AcquireOp) *lockv1.Failure {
 		if !s.calm && s.rnd.IntN(20) == 0 {
 			return &lockv1.Failure{Code: 14, Message: "not now", Detail: &lockv1.ErrorDetail{RetryAfterMs: uint64(s.rnd.IntN(100))}}
 		}

@@ -27,7 +27,7 @@ type stream struct {
 
 	// The lists that an unchanged RenewOp and RenewedEvent refer to.
 	listed  []*lockv1.KnownEpoch
-	covered []*lockv1.Covered
+	covered []*lockv1.RenewAck
 }
 
 // ready reports whether operations may be sent.
@@ -195,7 +195,7 @@ func (s *Session) begin(now Time, out *Output) {
 		return // acquires wait for Opened: a session that we never hear of must hold nothing
 	}
 	s.attachment++
-	s.emit(out, &lockv1.SessionOp{Op: &lockv1.SessionOp_Resume{Resume: &lockv1.ResumeOp{SessionId: s.id, Attachment: s.attachment}}})
+	s.emit(out, &lockv1.SessionOp{Op: &lockv1.SessionOp_Resume{Resume: &lockv1.ResumeOp{SessionId: s.id, StreamGen: s.attachment}}})
 	s.renew(now, out)
 	c.ready = true
 	if s.closing {

@@ -37,7 +37,7 @@ type Config struct {
 	DriftPPM  int           // clock-rate margin, in millionths of the TTL
 	Endpoints int           // how many gateways there are, 1 or more
 	First     int           // the most preferred one; the others follow in order
-	RetryBase time.Duration // first delay after a refusal that may be retried
+	RetryBase time.Duration // first delay after a rejection that may be retried
 	RetryMax  time.Duration // longest such delay
 	Rand      func() uint64
 }
@@ -109,7 +109,7 @@ const (
 	ResultFailed
 	// ResultQueued: waiting. Position, Holders.
 	ResultQueued
-	// ResultRetrying: refused for now and asked anew later. Failure.
+	// ResultRetrying: rejected for now and asked anew later. Failure.
 	ResultRetrying
 	// ResultSuspect: renewals are late. Deadline.
 	ResultSuspect
@@ -124,7 +124,7 @@ const (
 	ReasonSessionEnded    = "SESSION_ENDED"
 	ReasonSessionInvalid  = "SESSION_INVALID"
 	ReasonTokenNotCurrent = "TOKEN_NOT_CURRENT"
-	ReasonHoldOver        = "HOLD_OVER"
+	ReasonHoldOver        = "HOLD_ENDED"
 	ReasonOverloaded      = "OVERLOADED"
 	// ReasonRevoked is this package's own: an operator ended the session.
 	ReasonRevoked = "SESSION_REVOKED"
@@ -149,13 +149,13 @@ const (
 	LostRevoked
 	// LostReleasedByToken: somebody who knew the token released it.
 	LostReleasedByToken
-	// LostSession: the service refused the session.
+	// LostSession: the service rejected the session.
 	LostSession
 )
 
 var lostWords = [...]string{"for an unknown reason", "deadline passed without an acknowledged renewal", "maximum hold time passed",
 	"session closed", "expired at the service", "released by an operator", "session revoked by an operator",
-	"released by another who knew the token", "session refused by the service"}
+	"released by another who knew the token", "session rejected by the service"}
 
 // String says it in words.
 func (r LostReason) String() string {
@@ -204,7 +204,7 @@ type Output struct {
 	Covers  []Cover
 	Ended   []Registration // no cover will follow
 	Late    int            // holds and waits whose renewals have just become late
-	// Closed: the session is over, by Close (Failure nil) or by refusal.
+	// Closed: the session is over, by Close (Failure nil) or by rejection.
 	Closed  bool
 	Failure *lockv1.Failure
 	// Wake is when to call Tick at the latest; 0: no need.
@@ -228,7 +228,7 @@ const (
 	phaseQueued     phase = iota // not sent under this seq
 	phaseAsked                   // sent, not answered
 	phaseWaiting                 // queued at the shard
-	phasePaused                  // refused for now; asks anew when due
+	phasePaused                  // rejected for now; asks anew when due
 	phaseBacked                  // granted, but its lease is over: waits for a cover
 	phaseHeld                    // the caller has it
 	phaseLingering               // lost here; cancelled after its lock-delay, or by cancelQueue

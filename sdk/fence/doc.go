@@ -1,5 +1,5 @@
 // Package fence is the half of fencing that lives at the store: a table that
-// remembers, per protected resource, the largest token seen, and refuses
+// remembers, per protected resource, the largest token seen, and rejects
 // smaller ones inside the transaction of the protected write.
 //
 //	table := fence.Table{Dialect: fence.Postgres}
@@ -11,7 +11,7 @@
 //
 // Check locks the resource's row until the transaction ends, so a stale and a
 // fresh holder cannot interleave: either the stale one commits before the fresh
-// one's Check, or it is refused. Equal tokens pass, so one holder may write
+// one's Check, or it is rejected. Equal tokens pass, so one holder may write
 // often. SQLite has one writer at a time; there Check takes the write lock.
 //
 // Only exclusive locks can be fenced: the holders of a shared or counted one

@@ -20,7 +20,7 @@ const MaxResourceBytes = 1024
 // holder was here; the transaction must not commit.
 var ErrStale = errors.New("fence: stale token")
 
-// StaleError says what was refused. errors.Is(err, ErrStale) holds for it.
+// StaleError says what was rejected. errors.Is(err, ErrStale) holds for it.
 type StaleError struct {
 	Resource string
 	Token    mortise.Token
@@ -131,7 +131,7 @@ func (t Table) Check(ctx context.Context, tx *sql.Tx, resource string, tok morti
 var ErrNotExclusive = errors.New("fence: only an exclusive lock's token can be checked")
 
 // Tx begins a transaction, checks the grant's token for its name, runs fn and
-// commits. It refuses to commit when the grant's protection has ended, and
+// commits. It rejects to commit when the grant's protection has ended, and
 // rolls back when anything fails. The grant must be of an exclusive lock, else
 // the error is ErrNotExclusive.
 //

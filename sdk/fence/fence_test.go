@@ -37,7 +37,7 @@ func write(ctx context.Context, tok mortise.Token) func(*sql.Tx) error {
 	}
 }
 
-func TestStaleTokenIsRefused(t *testing.T) {
+func TestStaleTokenIsRejected(t *testing.T) {
 	stores(t, func(t *testing.T, db *sql.DB, table Table) {
 		ctx := t.Context()
 		run := func(tok mortise.Token) error { return table.run(ctx, db, "d", tok, protected, write(ctx, tok)) }
@@ -52,7 +52,7 @@ func TestStaleTokenIsRefused(t *testing.T) {
 		}
 		var tok, n int64
 		if err := db.QueryRow("SELECT token, n FROM doc").Scan(&tok, &n); err != nil || tok != 1<<53-1 || n != 4 {
-			t.Fatalf("the refused writes left a trace: token %d, n %d, %v", tok, n, err)
+			t.Fatalf("the rejected writes left a trace: token %d, n %d, %v", tok, n, err)
 		}
 		if err := table.run(ctx, db, "other", 1, protected, write(ctx, 1)); err != nil {
 			t.Fatalf("resources are independent: %v", err)

@@ -55,7 +55,7 @@ func TestMain(m *testing.M) {
 }
 
 // startPostgres runs a private server in a temporary directory, on a free port
-// of loopback, as a user that is not root: the server refuses root.
+// of loopback, as a user that is not root: the server rejects root.
 func startPostgres(bin string) (err error) {
 	if pg.dir, err = os.MkdirTemp("", "fence-pg-"); err != nil {
 		return err

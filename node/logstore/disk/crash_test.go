@@ -170,7 +170,7 @@ func write(t *testing.T, files map[string][]byte) *vfs.MemFS {
 }
 
 // TestBitFlips damages the files of a store that was closed: either the start
-// is refused, or nothing is missing.
+// is rejected, or nothing is missing.
 func TestBitFlips(t *testing.T) {
 	fs, h := vfs.NewMem(), newHistory(rand.New(rand.NewPCG(5, 5)))
 	h.maxData = 100
@@ -235,7 +235,7 @@ func TestBitFlipsAfterKill(t *testing.T) {
 func flip(t *testing.T, all map[string][]byte, n int, right func(name string, at int, got []logstore.ReplicaState) error) {
 	t.Helper()
 	rng := rand.New(rand.NewPCG(9, 5))
-	refused, harmless := 0, 0
+	rejected, harmless := 0, 0
 	for name, content := range all {
 		for i := range n {
 			if len(content) == 0 {
@@ -251,7 +251,7 @@ func flip(t *testing.T, all map[string][]byte, n int, right func(name string, at
 			damaged[name] = b
 			s, err := Open(testOptions(write(t, damaged), newAcks()))
 			if err != nil {
-				refused++
+				rejected++
 				continue
 			}
 			got, err := s.Load()
@@ -260,7 +260,7 @@ func flip(t *testing.T, all map[string][]byte, n int, right func(name string, at
 			}
 			switch {
 			case err != nil:
-				refused++
+				rejected++
 				if !errors.Is(err, logstore.ErrCorrupt) {
 					t.Errorf("%s, byte %d of %d: %v, want ErrCorrupt", name, at, len(b), err)
 				}
@@ -272,9 +272,9 @@ func flip(t *testing.T, all map[string][]byte, n int, right func(name string, at
 			_ = s.Close()
 		}
 	}
-	t.Logf("%d damages were refused, %d did no harm", refused, harmless)
-	if refused == 0 {
-		t.Error("nothing was refused")
+	t.Logf("%d damages were rejected, %d did no harm", rejected, harmless)
+	if rejected == 0 {
+		t.Error("nothing was rejected")
 	}
 }
 

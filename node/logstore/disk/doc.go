@@ -68,7 +68,7 @@
 //  2. Entries and the HardState that speaks of them share a batch; every change
 //     of the Base, and with it every truncation, carries the HardState.
 //  3. After each step Base.Index <= Commit <= last index; a step that would
-//     break this is refused (logstore.ErrInvalid) before it is written.
+//     break this is rejected (logstore.ErrInvalid) before it is written.
 //  4. A replica is destroyed in one batch: its keys go and the tombstone is set.
 //     No id below a tombstone has any other key, and tombstones only rise.
 //  5. After the first error of a write or sync, and after the first sign of

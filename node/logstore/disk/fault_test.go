@@ -190,7 +190,7 @@ func TestOpenFails(t *testing.T) {
 	}
 }
 
-func TestOpenRefuses(t *testing.T) {
+func TestOpenRejects(t *testing.T) {
 	dir := t.TempDir()
 	o := Options{Dir: filepath.Join(dir, "a"), MemTableSize: 256 << 10}
 	s, err := Open(o)

@@ -58,7 +58,7 @@ func (s *Store) getNumber(key []byte) (n uint64, found bool, err error) {
 	return n, true, nil
 }
 
-// checkFormat refuses newer layouts and other people's stores, and marks a new
+// checkFormat rejects newer layouts and other people's stores, and marks a new
 // one; made tells that it did so.
 func (s *Store) checkFormat(existed bool) (made bool, err error) {
 	format, found, err := s.getNumber(keyFormat)
@@ -134,7 +134,7 @@ func (s *Store) PutIdentity(id Identity) error {
 	return nil
 }
 
-// CheckIdentity refuses a directory of another cluster or node (ErrForeign). An
+// CheckIdentity rejects a directory of another cluster or node (ErrForeign). An
 // empty ClusterID or a NodeID of 0 fits any. A new directory fits all.
 func (s *Store) CheckIdentity(want Identity) error {
 	have, ok := s.Identity()

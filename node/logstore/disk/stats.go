@@ -177,7 +177,7 @@ func (s *Store) DiskFree() (uint64, error) {
 }
 
 // LowOnSpace tells whether less than Options.LowSpace is free: new work should
-// be refused, while releases and expiries still go on. When the file system
+// be rejected, while releases and expiries still go on. When the file system
 // does not tell, it is false.
 func (s *Store) LowOnSpace() bool {
 	free, err := s.DiskFree()

@@ -30,8 +30,8 @@ type balanceRow struct {
 }
 
 func balanceOf(b *placementv1.Balance) balanceRow {
-	return balanceRow{b.GetPausedBy(), b.GetPauseReason(), b.GetReplaceAfterMs(), b.GetIncomingPerNode(),
-		b.GetOperatorsInAll(), b.GetReplicas()}
+	return balanceRow{b.GetPausedBy(), b.GetPauseReason(), b.GetReplaceAfterMs(), b.GetMaxIncomingPerNode(),
+		b.GetMaxOperators(), b.GetReplicas()}
 }
 
 func (b balanceRow) String() string {

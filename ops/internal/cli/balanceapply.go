@@ -15,7 +15,7 @@ func newBalanceApply(a *app) *cobra.Command {
 		Use:   "apply PLAN",
 		Short: "Begin exactly the changes of a plan",
 		Long: example("mortise shard balance apply 7-3 --wait") + `Begins the changes that mortise shard balance plan showed under this id, also while
-the cluster's own changes are paused. It refuses when the placement map has changed
+the cluster's own changes are paused. It rejects when the placement map has changed
 since: make a new plan then. With --wait it returns when they are over.
 ` + exits(66, 69),
 		Args: exactArgs(1, "one id, as balance plan shows it"),
@@ -32,11 +32,11 @@ since: make a new plan then. With --wait it returns when they are over.
 		if err != nil {
 			return err
 		}
-		r, err := placing(cmd.Context(), a, doing, &placementv1.ApplyPlanRequest{Id: args[0], By: by}, placementv1.PlacementServiceClient.ApplyPlan)
+		r, err := placing(cmd.Context(), a, doing, &placementv1.ApplyPlanRequest{Id: args[0], Actor: by}, placementv1.PlacementServiceClient.ApplyPlan)
 		if err != nil {
 			return orNext(err, "mortise shard balance plan")
 		}
-		for _, why := range r.Refused {
+		for _, why := range r.Rejected {
 			a.sayf("something was in the way: %s", why)
 		}
 		if w.on() {
@@ -46,11 +46,11 @@ since: make a new plan then. With --wait it returns when they are over.
 			}
 		}
 		if a.output == "json" {
-			err = a.printJSON(map[string]any{"begun": r.Begun, "refused": append([]string{}, r.Refused...)}, "  ")
+			err = a.printJSON(map[string]any{"begun": r.Started, "rejected": append([]string{}, r.Rejected...)}, "  ")
 		} else {
-			_, err = fmt.Fprintf(a.Out, "%s begun\n", plural(int(r.Begun), "change"))
+			_, err = fmt.Fprintf(a.Out, "%s begun\n", plural(int(r.Started), "change"))
 		}
-		if err == nil && r.Begun == 0 && len(r.Refused) > 0 {
+		if err == nil && r.Started == 0 && len(r.Rejected) > 0 {
 			err = &Error{Kind: Failed, Err: errors.New("nothing was changed"), Next: "mortise shard balance plan"}
 		}
 		return err

@@ -51,7 +51,7 @@ that led before are in that node's log only.
 			rows = append(rows, r)
 			table = append(table, []string{time.UnixMilli(int64(e.UnixMs)).Format(time.DateTime), shard, operator, e.Text})
 		}
-		return a.print(map[string]any{"events": rows, "decides": nameOf(p.Map, p.LeaderNode), "deciding_ms": p.LeadingMs}, "TIME SHARD OPERATOR WHAT", table)
+		return a.print(map[string]any{"events": rows, "decides": nameOf(p.Map, p.LeaderNode), "deciding_ms": p.LeaderUptimeMs}, "TIME SHARD OPERATOR WHAT", table)
 	}
 	return a.watchable(c)
 }

@@ -29,7 +29,7 @@ type changeRow struct {
 func (p placed) changes(cs []*placementv1.PlannedChange) []changeRow {
 	kinds := map[placementv1.PlannedKind]string{placementv1.PlannedKind_PLANNED_KIND_MEMBERS: "members",
 		placementv1.PlannedKind_PLANNED_KIND_LEADER: "leader", placementv1.PlannedKind_PLANNED_KIND_CANCEL: "cancel",
-		placementv1.PlannedKind_PLANNED_KIND_NAMES: "names"}
+		placementv1.PlannedKind_PLANNED_KIND_MIGRATION: "names"}
 	rows := []changeRow{}
 	for _, c := range cs {
 		rows = append(rows, changeRow{kinds[c.Kind], c.Shard, namesOf(p.Map, c.FromNodes), namesOf(p.Map, c.ToNodes), c.Operator, c.Rule, c.Reason, c.Effect, c.ToShard})

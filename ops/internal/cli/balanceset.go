@@ -38,8 +38,8 @@ After a change of --replicas, existing shards are resized while they serve.
 			}
 		}
 		set("replace-after", func() { q.ReplaceAfterMs = new(uint64(after.Milliseconds())) })
-		set("incoming-per-node", func() { q.IncomingPerNode = &incoming })
-		set("operators-in-all", func() { q.OperatorsInAll = &all })
+		set("incoming-per-node", func() { q.MaxIncomingPerNode = &incoming })
+		set("operators-in-all", func() { q.MaxOperators = &all })
 		set("replicas", func() { q.Replicas = &replicas })
 		switch {
 		case len(plan) == 0:

@@ -51,21 +51,21 @@ stopped now. STATE is down after 5 s without a report, and unknown before the fi
 			table = append(table, []string{r.Name, state, heard, fmt.Sprint(r.Leaders), fmt.Sprint(r.Replicas), stop})
 		}
 		balance, decides, notes := balanceOf(p.PlacementStatusResponse.Balance), nameOf(p.Map, p.LeaderNode), append([]string{}, p.Notes...)
-		operators, handoffs := p.operators(), p.handoffs()
+		operators, migrations := p.operators(), p.migrations()
 		if a.output == "json" {
-			return a.printJSON(map[string]any{"decides": decides, "deciding_ms": p.LeadingMs, "map_generation": p.MapGeneration, "balance": balance,
-				"nodes": nodes, "operators": operators, "handoffs": handoffs, "transfers": p.changes(p.Transfers), "notes": notes}, "  ")
+			return a.printJSON(map[string]any{"decides": decides, "deciding_ms": p.LeaderUptimeMs, "map_generation": p.MapGeneration, "balance": balance,
+				"nodes": nodes, "operators": operators, "migrations": migrations, "transfers": p.changes(p.Transfers), "notes": notes}, "  ")
 		}
 		fmt.Fprintf(a.Out, "%s\n%s decides; map generation %d\n", balance, decides, p.MapGeneration)
 		for _, n := range notes {
 			fmt.Fprintln(a.Out, "note: "+n)
 		}
 		fmt.Fprintln(a.Out)
-		if err := a.print(nil, "NODE STATE HEARD LEADS REPLICAS STOP", table); err != nil || len(operators)+len(handoffs) == 0 {
+		if err := a.print(nil, "NODE STATE HEARD LEADS REPLICAS STOP", table); err != nil || len(operators)+len(migrations) == 0 {
 			return err
 		}
 		fmt.Fprintln(a.Out)
-		return a.print(nil, operatorHeader, operatorTable(operators, handoffs))
+		return a.print(nil, operatorHeader, operatorTable(operators, migrations))
 	}
 	return a.watchable(c)
 }

@@ -12,7 +12,7 @@ import (
 var errNotConfirmed = errors.New("nothing was changed")
 
 // confirm shows what is about to happen and asks, unless yes. Without a
-// terminal to ask at, it refuses.
+// terminal to ask at, it rejects.
 func (a *app) confirm(cmd *cobra.Command, yes bool, plan string) error {
 	a.sayf("%s", plan)
 	if yes {
@@ -25,7 +25,7 @@ func (a *app) confirm(cmd *cobra.Command, yes bool, plan string) error {
 	return err
 }
 
-// ask returns what is typed at the terminal, in lower case. Without one it refuses
+// ask returns what is typed at the terminal, in lower case. Without one it rejects
 // and names the flag that answers instead.
 func (a *app) ask(cmd *cobra.Command, question, flag string) (string, error) {
 	if _, err := unix.IoctlGetWinsize(int(a.In.Fd()), unix.TIOCGWINSZ); err != nil {

@@ -78,7 +78,7 @@ mortise node ls lists.
 	fl.StringVar(&f.data, "data", "", "the folder to keep everything in; unset: a temporary one, removed at the end")
 	fl.StringVar(&f.grpc, "grpc", defaultEndpoint, "where clients on this machine reach the cluster by gRPC, host:port on loopback")
 	fl.StringVar(&f.http, "http", "127.0.0.1:7421", "the same for HTTP/JSON")
-	fl.StringSliceVar(&f.strictOnly, "strict-only", nil, "has no effect yet: patterns of names for which tier fast will be refused; there is no fast tier so far, and it is refused for all names")
+	fl.StringSliceVar(&f.strictOnly, "strict-only", nil, "has no effect yet: patterns of names for which tier fast will be rejected; there is no fast tier so far, and it is rejected for all names")
 	return c
 }
 

@@ -178,7 +178,7 @@ func (f *devFlags) extent(nodes []*devNode) string {
 // Those that were made later have a founder, and their regions may have come later.
 func shardsPerRegion(m *placementv1.Map) (n uint32) {
 	for _, s := range m.GetShards() {
-		if s.Id != 0 && s.Founder == 0 && s.Region == m.Shards[0].Region {
+		if s.Id != 0 && s.BootstrapReplica == 0 && s.Region == m.Shards[0].Region {
 			n++
 		}
 	}

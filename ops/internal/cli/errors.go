@@ -157,9 +157,9 @@ func afterNoAnswer(why, at string) string {
 	return "mortise cluster status --endpoints " + at
 }
 
-// afterRefusal is what to try after a call that named something that is not
+// afterRejection is what to try after a call that named something that is not
 // there, or was wrong in itself: the list of what there is, else the help.
-func afterRefusal(doing string, c codes.Code) string {
+func afterRejection(doing string, c codes.Code) string {
 	words := strings.Fields(doing)
 	if len(words) < 2 {
 		return "mortise help"
@@ -205,12 +205,12 @@ func fromRPC(err error, doing string, endpoints []string) error {
 			e.Next = "mortise cluster status --endpoints with another gateway, or start one: mortise dev"
 		}
 	case codes.NotFound:
-		e.Kind, e.Next = NotFound, afterRefusal(doing, s.Code())
+		e.Kind, e.Next = NotFound, afterRejection(doing, s.Code())
 	case codes.PermissionDenied, codes.Unauthenticated, codes.ResourceExhausted:
 		e.Kind = Denied
 	case codes.InvalidArgument:
 		e.Kind = Usage
-		e.Next = afterRefusal(doing, s.Code())
+		e.Next = afterRejection(doing, s.Code())
 	case codes.FailedPrecondition:
 		if doing == "server init" { // a status would only ask for an init
 			e.Next = "the same again, when all nodes run"

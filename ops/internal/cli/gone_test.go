@@ -133,7 +133,7 @@ func TestReleaseWithoutAnswer(t *testing.T) {
 	}
 }
 
-// A forced release of a token that nobody holds is refused before anything is
+// A forced release of a token that nobody holds is rejected before anything is
 // asked, with the tokens that there are.
 func TestReleaseOfAnotherToken(t *testing.T) {
 	s := run(t, serveFake(t, &fakeCluster{}), strings.Fields("lock release --force --reason x --token 5 --yes job/1")...)

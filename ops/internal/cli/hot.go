@@ -76,7 +76,7 @@ func surely(n *placementv1.NameLoad) float64 {
 	if n.Rate <= 0 {
 		return 0
 	}
-	return n.Share * (n.Rate - n.Error) / n.Rate
+	return n.Share * (n.Rate - n.ErrorBound) / n.Rate
 }
 
 // hotLimit adds --limit to a command that shows the busiest.

@@ -41,11 +41,11 @@ const migrating = "a migration is in progress: mortise operator ls"
 func nameHint(m *placementv1.Map, n *placementv1.NameLoad) string {
 	finer := fmt.Sprintf("spread it over finer names, such as %s/0 to %s/7", n.Name, n.Name)
 	switch {
-	case n.Rate-n.Error < warm:
+	case n.Rate-n.ErrorBound < warm:
 		return ""
 	case isolated(m, n.Shard):
 		return finer + ": it has a shard of its own, and one name can't be divided"
-	case handoffOf(m, n.Shard) != 0:
+	case migrationOf(m, n.Shard) != 0:
 		return migrating
 	case surely(n) >= most:
 		return finer + ", or keep it out of the way of others: mortise shard isolate " + n.Name
@@ -140,7 +140,7 @@ has them.
 			return err
 		}
 		for i, n := range r.Names {
-			h := hotName{n.Name, n.Shard, leaders[n.Shard], n.Rate, n.Error, waiters[i], n.Share, nameHint(m, n)}
+			h := hotName{n.Name, n.Shard, leaders[n.Shard], n.Rate, n.ErrorBound, waiters[i], n.Share, nameHint(m, n)}
 			rows = append(rows, h)
 			waits := "-"
 			if h.Waiters >= 0 {

@@ -64,7 +64,7 @@ those of these shards. The balancer evens out what differs by more than a sixth.
 		rows := []hotNode{}
 		var table [][]string
 		for _, n := range r.Nodes {
-			h := hotNode{n.Node, nameOf(m, n.Node), leads[n.Node], ratesOf(n.Now), ratesOf(n.Minute), n.Reporting, nodeHint(n, sum/float64(max(1, reporting)), patience(m))}
+			h := hotNode{n.Node, nameOf(m, n.Node), leads[n.Node], ratesOf(n.Recent), ratesOf(n.Minute), n.Reporting, nodeHint(n, sum/float64(max(1, reporting)), patience(m))}
 			rows = append(rows, h)
 			table = append(table, slices.Concat([]string{h.Name, fmt.Sprint(h.Leads)}, h.Minute.cells(), []string{orDash(h.Hint)}))
 		}

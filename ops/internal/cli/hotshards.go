@@ -28,7 +28,7 @@ func shardHint(m *placementv1.Map, s *placementv1.ShardLoad, share float64, shar
 	if s.Minute.GetCommands() < warm {
 		return ""
 	}
-	if handoffOf(m, s.Shard) != 0 {
+	if migrationOf(m, s.Shard) != 0 {
 		return migrating
 	}
 	for _, n := range names {
@@ -78,7 +78,7 @@ the cluster does by itself where that lasts.
 		rows := []hotShard{}
 		var table [][]string
 		for _, s := range r.Shards[:min(int(limit), len(r.Shards))] {
-			h := hotShard{Shard: s.Shard, Now: ratesOf(s.Now), Minute: ratesOf(s.Minute), Buckets: append([]float64{}, s.Buckets...)}
+			h := hotShard{Shard: s.Shard, Now: ratesOf(s.Recent), Minute: ratesOf(s.Minute), Buckets: append([]float64{}, s.Buckets...)}
 			if s.LeaderNode != 0 {
 				h.Leader = nameOf(m, s.LeaderNode)
 			}

@@ -350,7 +350,7 @@ func heldBy(e *mortise.HeldError) string {
 	return fmt.Sprintf(": %q held it", e.Holder.Client)
 }
 
-// interrupted says what was waited for and, if the service refused it
+// interrupted says what was waited for and, if the service rejected it
 // meanwhile, why.
 func interrupted(name string, err error) error {
 	why := ""

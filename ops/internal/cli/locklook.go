@@ -268,7 +268,7 @@ func newLockRelease(a *app) *cobra.Command {
 		Short: "End a hold against its holder's will",
 		Long: example("mortise lock release --force --reason 'worker 17 is gone' invoice/7") + `Ends the holds that it shows (at most 1,000), or the one with --token; whoever
 gets the lock next keeps it. The holder is told, but it may still be running, and
-until it hears of it, it goes on: only a store that checks fencing tokens refuses
+until it hears of it, it goes on: only a store that checks fencing tokens rejects
 its writes. The gateway that is asked logs the release, with its reason, as a
 warning with audit=true. It shows what it is about to end and asks, unless --yes.
 ` + exits(66, 69),

@@ -14,7 +14,7 @@ func newNodeDecommission(a *app) *cobra.Command {
 		Short: "Move all that a node has elsewhere and let it leave for good",
 		Long: example("mortise node decommission n2 --wait") + `Moves the node's replicas to others, one after the other, while everything is
 served. When it has none left it leaves the cluster, and can be stopped and its
-disk emptied. A node that is dead can be decommissioned, too. It is refused where
+disk emptied. A node that is dead can be decommissioned, too. It is rejected where
 the others have no room for three replicas of each shard: add a node first. With
 --wait it returns when the node has left. mortise node undrain calls it off.
 ` + exits(66, 69),

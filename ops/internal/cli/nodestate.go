@@ -41,7 +41,7 @@ func (p placed) node(id uint64) placedNode {
 	}
 	for _, n := range p.PlacementStatusResponse.Nodes {
 		if n.Node == id {
-			r.SilentMS, r.Reported, r.Leaders, r.Replicas, r.Listed = n.SilentMs, n.Reported, n.Leaders, n.Replicas, n.ReplicasListed
+			r.SilentMS, r.Reported, r.Leaders, r.Replicas, r.Listed = n.HeartbeatAgeMs, n.Reported, n.Leaders, n.Replicas, n.ReplicasListed
 			r.Down = n.Down
 			r.SafeToStop, r.UnsafeReason = n.SafeToStop, n.UnsafeReason
 		}
@@ -82,7 +82,7 @@ func (n *nodeChange) find(ctx context.Context, doing, name string) (*placementv1
 
 // set records the state. What is asked for next sees it.
 func (n *nodeChange) set(ctx context.Context, doing string, node *placementv1.Node, s placementv1.NodeState) error {
-	_, err := placing(ctx, n.app, doing, &placementv1.SetNodeStateRequest{Node: node.Id, State: s, By: author(), Reason: n.reason},
+	_, err := placing(ctx, n.app, doing, &placementv1.SetNodeStateRequest{Node: node.Id, State: s, Actor: author(), Reason: n.reason},
 		placementv1.PlacementServiceClient.SetNodeState)
 	return err
 }

@@ -41,8 +41,8 @@ func (p placed) operators() []operatorRow {
 	rows := []operatorRow{}
 	for _, o := range p.PlacementStatusResponse.Operators {
 		rows = append(rows, operatorRow{ID: o.Operator.Id, Shard: o.Operator.Shard, From: namesOf(p.Map, o.FromNodes), To: namesOf(p.Map, o.ToNodes),
-			By: o.Operator.By, Reason: o.Operator.Reason, StartedAt: at(o.Operator.StartedUnixMs), Step: o.Step,
-			CaughtUpPercent: o.CaughtUpPercent, LagEntries: o.LagEntries, Cancel: o.Operator.Cancel})
+			By: o.Operator.Actor, Reason: o.Operator.Reason, StartedAt: at(o.Operator.StartedUnixMs), Step: o.Step,
+			CaughtUpPercent: o.CaughtUpPercent, LagEntries: o.LagEntries, Cancel: o.Operator.CancelReason})
 	}
 	return rows
 }
@@ -50,10 +50,10 @@ func (p placed) operators() []operatorRow {
 const operatorHeader = "ID SHARD FROM TO BY DONE STEP WHY"
 
 // operatorTable lists both kinds in order of id.
-func operatorTable(operators []operatorRow, handoffs []handoffRow) (table [][]string) {
+func operatorTable(operators []operatorRow, migrations []migrationRow) (table [][]string) {
 	for _, o := range operators {
-		for len(handoffs) > 0 && handoffs[0].ID < o.ID {
-			table, handoffs = append(table, handoffs[0].cells()), handoffs[1:]
+		for len(migrations) > 0 && migrations[0].ID < o.ID {
+			table, migrations = append(table, migrations[0].cells()), migrations[1:]
 		}
 		done := "-"
 		if len(o.To) > 0 {
@@ -61,7 +61,7 @@ func operatorTable(operators []operatorRow, handoffs []handoffRow) (table [][]st
 		}
 		table = append(table, changeCells(o.ID, o.Shard, list(o.From), list(o.To), o.By, done, o.Step, o.Reason, o.Cancel))
 	}
-	for _, h := range handoffs {
+	for _, h := range migrations {
 		table = append(table, h.cells())
 	}
 	return table
@@ -90,7 +90,7 @@ func inBrackets(reason string) string {
 // at is a time of the wall clock as JSON has it.
 func at(unixMS uint64) string { return time.UnixMilli(int64(unixMS)).UTC().Format(time.RFC3339Nano) }
 
-// change is an operator or a handoff in progress.
+// change is an operator or a migration in progress.
 type change struct {
 	id    uint64
 	shard uint32
@@ -100,10 +100,10 @@ type change struct {
 
 func (p placed) inProgress() (all []change) {
 	for _, o := range p.PlacementStatusResponse.Operators {
-		all = append(all, change{o.Operator.Id, o.Operator.Shard, o.Operator.By, o.Step})
+		all = append(all, change{o.Operator.Id, o.Operator.Shard, o.Operator.Actor, o.Step})
 	}
-	for _, h := range p.PlacementStatusResponse.Handoffs {
-		all = append(all, change{h.Handoff.Id, h.Handoff.FromShard, h.Handoff.By, h.Step})
+	for _, h := range p.PlacementStatusResponse.Migrations {
+		all = append(all, change{h.Migration.Id, h.Migration.FromShard, h.Migration.Actor, h.Step})
 	}
 	return all
 }
@@ -153,8 +153,8 @@ have moved. Leaderships move in milliseconds and are not listed.
 		if err != nil {
 			return err
 		}
-		operators, handoffs := p.operators(), p.handoffs()
-		return a.print(map[string]any{"operators": operators, "handoffs": handoffs}, operatorHeader, operatorTable(operators, handoffs))
+		operators, migrations := p.operators(), p.migrations()
+		return a.print(map[string]any{"operators": operators, "migrations": migrations}, operatorHeader, operatorTable(operators, migrations))
 	}
 	return a.watchable(c)
 }
@@ -197,7 +197,7 @@ cluster began it may begin again: mortise shard balance pause keeps it from that
 				plan = fmt.Sprintf("this calls off operator %d of shard %d, from %s to %s%s", id, o.Shard, list(o.From), list(o.To), inBrackets(o.Reason))
 			}
 		}
-		for _, h := range p.handoffs() {
+		for _, h := range p.migrations() {
 			if h.ID == id {
 				plan = fmt.Sprintf("this calls off operator %d, which moves names from shard %d to shard %d%s; what has moved stays there", id, h.FromShard, h.ToShard, inBrackets(h.Reason))
 			}

@@ -54,7 +54,7 @@ func typed(s string) string {
 	return "'" + strings.ReplaceAll(s, "'", `'\''`) + "'"
 }
 
-// checkPrefix refuses what no name begins with.
+// checkPrefix rejects what no name begins with.
 func checkPrefix(prefix string) error {
 	if err := shard.ValidateName(prefix); prefix != "" && err != nil {
 		return usagef("mortise help names", "a prefix follows the rule of names: %v", err)
@@ -207,7 +207,7 @@ func (p *pinChange) untilHome(ctx context.Context, doing, prefix string) error {
 		if text != was {
 			was, since = text, time.Now()
 		}
-		for _, h := range now.handoffs() {
+		for _, h := range now.migrations() {
 			if time.Since(since) > stuckAfter && slices.Contains(left, h.FromShard) {
 				text += fmt.Sprintf("; shard %d: %s", h.FromShard, h.Step)
 			}

@@ -84,15 +84,15 @@ func (f *fakePlacement) rehome(dry bool, prefix string, c placement.Command) (*p
 
 // bringHome moves the names of one shard after the other.
 func (f *fakePlacement) bringHome() {
-	f.m.Handoffs = nil
+	f.m.Migrations = nil
 	strays := placement.Astray(f.m)
 	if len(strays) == 0 {
 		return
 	}
 	x := strays[0]
 	from, to := f.m.Shards[x.Shard], f.m.Shards[placement.Homes(f.m, x.Region)[0].Shard]
-	f.m.Handoffs = []*placementv1.Handoff{{Id: f.m.NextOperatorId, Kind: placementv1.HandoffKind_HANDOFF_KIND_HOME, FromShard: from.Id, ToShard: to.Id,
-		Names: placement.EncodeSelectors(x.Names), By: x.Pin.By, Reason: x.Pin.Reason, StartedUnixMs: 1790000000123}}
+	f.m.Migrations = []*placementv1.Migration{{Id: f.m.NextOperatorId, Kind: placementv1.MigrationKind_MIGRATION_KIND_HOME, FromShard: from.Id, ToShard: to.Id,
+		Names: placement.EncodeSelectors(x.Names), Actor: x.Pin.Actor, Reason: x.Pin.Reason, StartedUnixMs: 1790000000123}}
 	f.m.NextOperatorId++
 	f.next = func() {
 		for _, s := range x.Names {
@@ -138,17 +138,17 @@ func (f *fakePlacement) ListPins(context.Context, *placementv1.ListPinsRequest) 
 	}
 	r := &placementv1.ListPinsResponse{}
 	for _, p := range f.m.Pins {
-		r.Pins = append(r.Pins, &placementv1.PinStatus{Pin: proto.CloneOf(p), Elsewhere: astray(f.m, p.Prefix)})
+		r.Pins = append(r.Pins, &placementv1.PinStatus{Pin: proto.CloneOf(p), MisplacedShards: astray(f.m, p.Prefix)})
 	}
 	if f.lost != "" {
 		return r, nil
 	}
 	r.Callers = []*placementv1.PrefixCallers{
-		{Prefix: "ledger/", Region: "eu", From: []*placementv1.RegionCallers{{Region: "eu", Acquires: 4, P50Us: 1240, P99Us: 8000}, {Region: "us", Acquires: 120, Error: 2, P50Us: 82_345, P99Us: 95_000}}},
+		{Prefix: "ledger/", Region: "eu", From: []*placementv1.RegionCallers{{Region: "eu", Acquires: 4, P50Us: 1240, P99Us: 8000}, {Region: "us", Acquires: 120, ErrorBound: 2, P50Us: 82_345, P99Us: 95_000}}},
 		{Prefix: "it's/", Region: "eu", From: []*placementv1.RegionCallers{{Region: "us", Acquires: 1}}}}
-	r.Distances = []*placementv1.Distance{{FromRegion: "eu", ToRegion: "us", RoundTripUs: 80_100}}
-	r.Suggestions = []*placementv1.PinSuggestion{{Prefix: "ledger/", FromRegion: "eu", ToRegion: "us", Faster: 120, Slower: 4, NowMs: 79.7, ThenMs: 3.8, Text: "in words"},
-		{Prefix: "it's/", FromRegion: "eu", ToRegion: "us", Faster: 1, NowMs: 80, ThenMs: 1.2, Text: "in words"}}
+	r.Rtts = []*placementv1.RegionPairRTT{{FromRegion: "eu", ToRegion: "us", RttUs: 80_100}}
+	r.Suggestions = []*placementv1.PinSuggestion{{Prefix: "ledger/", FromRegion: "eu", ToRegion: "us", FasterRate: 120, SlowerRate: 4, CurrentLatencyMs: 79.7, ProjectedLatencyMs: 3.8, Text: "in words"},
+		{Prefix: "it's/", FromRegion: "eu", ToRegion: "us", FasterRate: 1, CurrentLatencyMs: 80, ProjectedLatencyMs: 1.2, Text: "in words"}}
 	return r, nil
 }
 

@@ -61,7 +61,7 @@ func (a *app) lastPins(ctx context.Context) (*placementv1.ListPinsResponse, erro
 	m, err := a.placementMap(ctx, "pin ls")
 	r := new(placementv1.ListPinsResponse)
 	for _, p := range m.GetPins() {
-		r.Pins = append(r.Pins, &placementv1.PinStatus{Pin: p, Elsewhere: astray(m, p.Prefix)})
+		r.Pins = append(r.Pins, &placementv1.PinStatus{Pin: p, MisplacedShards: astray(m, p.Prefix)})
 	}
 	return r, err
 }
@@ -114,7 +114,7 @@ afar might be better off with another home: mortise pin suggest.
 		pins, callers, distances := []pinRow{}, []callersRow{}, []distanceRow{}
 		var table, calls, ways [][]string
 		for _, s := range r.Pins {
-			p := pinRow{s.Pin.Prefix, s.Pin.Region, append([]string{}, s.Pin.Fallbacks...), s.Pin.Automatic, s.Pin.By, s.Pin.Reason, append([]uint32{}, s.Elsewhere...)}
+			p := pinRow{s.Pin.Prefix, s.Pin.Region, append([]string{}, s.Pin.Fallbacks...), s.Pin.Automatic, s.Pin.Actor, s.Pin.Reason, append([]uint32{}, s.MisplacedShards...)}
 			pins = append(pins, p)
 			auto, left := "no", "-"
 			if p.Automatic {
@@ -128,7 +128,7 @@ afar might be better off with another home: mortise pin suggest.
 		for _, c := range r.Callers {
 			of := callersRow{c.Prefix, c.Region, []callerRow{}}
 			for i, f := range c.From {
-				of.From = append(of.From, callerRow{f.Region, f.Acquires, f.Error, f.P50Us, f.P99Us})
+				of.From = append(of.From, callerRow{f.Region, f.Acquires, f.ErrorBound, f.P50Us, f.P99Us})
 				cells := []string{typed(c.Prefix), c.Region}
 				if i > 0 {
 					cells = []string{"", ""}
@@ -137,10 +137,10 @@ afar might be better off with another home: mortise pin suggest.
 			}
 			callers = append(callers, of)
 		}
-		for _, d := range r.Distances {
-			distances = append(distances, distanceRow{d.FromRegion, d.ToRegion, d.RoundTripUs})
+		for _, d := range r.Rtts {
+			distances = append(distances, distanceRow{d.FromRegion, d.ToRegion, d.RttUs})
 			if d.FromRegion < d.ToRegion { // the way back is as long
-				ways = append(ways, []string{d.FromRegion, d.ToRegion, took(d.RoundTripUs)})
+				ways = append(ways, []string{d.FromRegion, d.ToRegion, took(d.RttUs)})
 			}
 		}
 		if a.output == "json" {
@@ -200,8 +200,8 @@ that were set with --automatic.
 		var table [][]string
 		for _, s := range r.Suggestions {
 			do := "mortise pin set " + typed(s.Prefix) + " " + typed(s.ToRegion)
-			rows = append(rows, suggestionRow{s.Prefix, s.FromRegion, s.ToRegion, s.NowMs, s.ThenMs, s.Faster, s.Slower, s.Text, do})
-			table = append(table, []string{typed(s.Prefix), s.FromRegion, took(uint64(1000 * s.NowMs)), took(uint64(1000 * s.ThenMs)), rate(s.Faster), rate(s.Slower), do})
+			rows = append(rows, suggestionRow{s.Prefix, s.FromRegion, s.ToRegion, s.CurrentLatencyMs, s.ProjectedLatencyMs, s.FasterRate, s.SlowerRate, s.Text, do})
+			table = append(table, []string{typed(s.Prefix), s.FromRegion, took(uint64(1000 * s.CurrentLatencyMs)), took(uint64(1000 * s.ProjectedLatencyMs)), rate(s.FasterRate), rate(s.SlowerRate), do})
 		}
 		if len(rows) == 0 && a.output != "json" {
 			_, err := fmt.Fprintln(a.Out, "no name that is asked for would be closer to its callers elsewhere")

@@ -44,7 +44,7 @@ func elsewhere(m *placementv1.Map, prefix, region string) (ids []uint32) {
 	return ids
 }
 
-// promotionOf finds out what a promotion is about; region may be empty. It refuses what
+// promotionOf finds out what a promotion is about; region may be empty. It rejects what
 // would lose something without need.
 func promotionOf(st *placementv1.ClusterStatusResponse, prefix, region string) (promotionRow, error) {
 	r := promotionRow{Prefix: prefix, Region: region, FromShards: []uint32{}, FromRegions: []string{}, SilentNodes: []string{}}
@@ -112,7 +112,7 @@ If these can come back, stop here and start them, or wait for the network: nothi
 Else the names go on in region %s, where nobody has a copy of who held them. Every lock on
 them is lost, and can be granted again while its holder believes in it, until that holder's
 lease ends. Who waited must ask again. New tokens are higher than all old ones, so that
-stores which check them refuse the old holders`,
+stores which check them reject the old holders`,
 		namesOfPrefix(r.Prefix), list(r.FromRegions), len(r.SilentNodes), r.Nodes, strings.Join(r.SilentNodes, ", "), r.Region)
 }
 
@@ -175,7 +175,7 @@ drops these names before it serves anything.
 		if err := a.confirmCluster(cmd, st.Map.ClusterId, cluster, "mortise pin promote "+typed(prefix)+" --dry-run"); err != nil {
 			return err
 		}
-		done, err := a.promote(cmd.Context(), doing, &placementv1.PromotePinRequest{Prefix: prefix, Region: r.Region, By: author(), Reason: reason})
+		done, err := a.promote(cmd.Context(), doing, &placementv1.PromotePinRequest{Prefix: prefix, Region: r.Region, Actor: author(), Reason: reason})
 		if err != nil {
 			return orNext(err, "mortise cluster status")
 		}

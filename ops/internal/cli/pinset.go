@@ -56,7 +56,7 @@ are, at most once an hour.
 				return err
 			}
 		}
-		q := &placementv1.SetPinRequest{Prefix: prefix, Region: region, By: author(), Reason: p.reason}
+		q := &placementv1.SetPinRequest{Prefix: prefix, Region: region, Actor: author(), Reason: p.reason}
 		plan := fmt.Sprintf("this makes region %s the home of %s", region, namesOfPrefix(prefix))
 		if old := pinOf(m, prefix); old != nil && old.Region != region {
 			plan += ", in place of " + old.Region
@@ -105,7 +105,7 @@ pin of "" can't be removed.
 			return usagef(`mortise pin set "" REGION`, `the pin of "" can't be removed: all names need a home`)
 		}
 		next := placement.PinOf(m, prefix[:len(prefix)-1]) // none is longer, but for this one
-		q := &placementv1.RemovePinRequest{Prefix: prefix, By: author(), Reason: p.reason}
+		q := &placementv1.RemovePinRequest{Prefix: prefix, Actor: author(), Reason: p.reason}
 		plan := fmt.Sprintf("this removes the pin of %s; region %s is the home of its names then, as the pin of %s says", typed(prefix), next.Region, typed(next.Prefix))
 		return p.carryOut(cmd, doing, plan, prefix, next.Region, func(dry bool) (*placementv1.Rehoming, error) {
 			q.DryRun = dry

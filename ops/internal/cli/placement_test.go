@@ -78,12 +78,12 @@ func (f *fakePlacement) PlacementStatus(context.Context, *placementv1.PlacementS
 	if f.away--; f.away >= 0 {
 		return nil, status.Error(codes.Unavailable, "the meta shard has no settled leader just now; try again")
 	}
-	r := &placementv1.PlacementStatusResponse{LeaderNode: 1, LeadingMs: 90_000, MapGeneration: f.m.Generation, Events: slices.Clone(f.events),
-		Balance: &placementv1.Balance{PausedBy: f.m.Balance.GetPausedBy(), PauseReason: f.m.Balance.GetPauseReason(), ReplaceAfterMs: max(f.m.Balance.GetReplaceAfterMs(), 600_000), IncomingPerNode: 2, OperatorsInAll: 32,
+	r := &placementv1.PlacementStatusResponse{LeaderNode: 1, LeaderUptimeMs: 90_000, MapGeneration: f.m.Generation, Events: slices.Clone(f.events),
+		Balance: &placementv1.Balance{PausedBy: f.m.Balance.GetPausedBy(), PauseReason: f.m.Balance.GetPauseReason(), ReplaceAfterMs: max(f.m.Balance.GetReplaceAfterMs(), 600_000), MaxIncomingPerNode: 2, MaxOperators: 32,
 			Replicas: 5},
 		Notes: []string{"repair: n9 is dead"}}
 	for _, n := range f.m.Nodes {
-		p := &placementv1.NodePlacement{Node: n.Id, Reported: true, SilentMs: 300}
+		p := &placementv1.NodePlacement{Node: n.Id, Reported: true, HeartbeatAgeMs: 300}
 		for _, s := range f.m.Shards {
 			for _, x := range s.Replicas {
 				if x.Node == n.Id {
@@ -100,8 +100,8 @@ func (f *fakePlacement) PlacementStatus(context.Context, *placementv1.PlacementS
 	for _, o := range f.m.Operators {
 		r.Operators = append(r.Operators, &placementv1.OperatorStatus{Operator: proto.CloneOf(o), FromNodes: []uint64{1}, ToNodes: []uint64{4}, Step: "catching up", CaughtUpPercent: 45, LagEntries: 1200})
 	}
-	for _, h := range f.m.Handoffs {
-		r.Handoffs = append(r.Handoffs, &placementv1.HandoffStatus{Handoff: proto.CloneOf(h), Step: "names move", NamesMoved: 30, Names: 40})
+	for _, h := range f.m.Migrations {
+		r.Migrations = append(r.Migrations, &placementv1.MigrationStatus{Migration: proto.CloneOf(h), Step: "names move", NamesMoved: 30, Names: 40})
 	}
 	if f.next != nil {
 		f.step()
@@ -121,7 +121,7 @@ func (f *fakePlacement) SetNodeState(_ context.Context, q *placementv1.SetNodeSt
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	n := nodeNamed(f.m, "n"+string(rune('0'+q.Node)))
-	if q.By == "" {
+	if q.Actor == "" {
 		return nil, status.Error(codes.InvalidArgument, "by must say who asks")
 	}
 	if len(f.m.Nodes) == 3 && q.State == placementv1.NodeState_NODE_STATE_DECOMMISSIONING {
@@ -148,7 +148,7 @@ func (f *fakePlacement) SetNodeState(_ context.Context, q *placementv1.SetNodeSt
 func (f *fakePlacement) UpdateBalance(_ context.Context, q *placementv1.UpdateBalanceRequest) (*placementv1.UpdateBalanceResponse, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	b := &placementv1.Balance{ReplaceAfterMs: max(q.GetReplaceAfterMs(), 600_000), IncomingPerNode: 2, OperatorsInAll: 32,
+	b := &placementv1.Balance{ReplaceAfterMs: max(q.GetReplaceAfterMs(), 600_000), MaxIncomingPerNode: 2, MaxOperators: 32,
 		Replicas: 5}
 	if q.GetPausedBy() != "" {
 		b.PausedBy, b.PauseReason = "alice", q.GetPauseReason()
@@ -159,7 +159,7 @@ func (f *fakePlacement) UpdateBalance(_ context.Context, q *placementv1.UpdateBa
 }
 
 func (f *fakePlacement) begin(shard uint32, by string) uint64 {
-	o := &placementv1.Operator{Id: f.m.NextOperatorId, Kind: placementv1.OperatorKind_OPERATOR_KIND_MOVE, Shard: shard, By: by, Reason: "because", StartedUnixMs: 1790000000123}
+	o := &placementv1.Operator{Id: f.m.NextOperatorId, Kind: placementv1.OperatorKind_OPERATOR_KIND_MOVE, Shard: shard, Actor: by, Reason: "because", StartedUnixMs: 1790000000123}
 	f.m.Operators = []*placementv1.Operator{o}
 	f.m.NextOperatorId++
 	f.m.Generation++
@@ -194,7 +194,7 @@ func (f *fakePlacement) CancelOperator(_ context.Context, q *placementv1.CancelO
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.next = func() {
-		f.m.Operators, f.m.Handoffs = nil, nil
+		f.m.Operators, f.m.Migrations = nil, nil
 		f.tell(q.Operator, "ended after it was called off: wrong")
 	}
 	return &placementv1.CancelOperatorResponse{}, nil
@@ -208,7 +208,7 @@ func (f *fakePlacement) PlanBalance(context.Context, *placementv1.PlanBalanceReq
 		{Kind: placementv1.PlannedKind_PLANNED_KIND_CANCEL, Shard: 2, Operator: 16, Rule: "overtaken", Reason: "n3 is about to leave"},
 		{Kind: placementv1.PlannedKind_PLANNED_KIND_LEADER, Shard: 2, FromNodes: []uint64{2}, ToNodes: []uint64{1}, Rule: "balance", Reason: "n2 leads more than others", Effect: "n2 400/s less"},
 		{Kind: placementv1.PlannedKind_PLANNED_KIND_MEMBERS, Shard: 1, FromNodes: []uint64{1}, ToNodes: []uint64{4}, Rule: "balance", Reason: "n4 is empty"},
-		{Kind: placementv1.PlannedKind_PLANNED_KIND_NAMES, Shard: 2, Rule: "heat", Reason: "shard 2 has more to do than a node", Effect: "half of it goes elsewhere"},
+		{Kind: placementv1.PlannedKind_PLANNED_KIND_MIGRATION, Shard: 2, Rule: "heat", Reason: "shard 2 has more to do than a node", Effect: "half of it goes elsewhere"},
 	}}, nil
 }
 
@@ -222,12 +222,12 @@ func (f *fakePlacement) ApplyPlan(_ context.Context, q *placementv1.ApplyPlanReq
 		return nil, status.Error(codes.FailedPrecondition, "id: the map has changed since")
 	}
 	f.plan = 0
-	id := f.begin(1, q.By)
+	id := f.begin(1, q.Actor)
 	f.next = func() {
 		f.m.Operators = nil
 		f.tell(id, "done after 1.2s")
 	}
-	return &placementv1.ApplyPlanResponse{Begun: 2, Refused: []string{"cancel operator 16: it has ended"}}, nil
+	return &placementv1.ApplyPlanResponse{Started: 2, Rejected: []string{"cancel operator 16: it has ended"}}, nil
 }
 
 func (f *fakePlacement) Loads(_ context.Context, q *placementv1.LoadsRequest) (*placementv1.LoadsResponse, error) {
@@ -237,10 +237,10 @@ func (f *fakePlacement) Loads(_ context.Context, q *placementv1.LoadsRequest) (*
 		return &placementv1.Rates{Commands: 2 * r, Acquires: r, Waits: r / 10, Bytes: 300 * r}
 	}
 	r := &placementv1.LoadsResponse{
-		Nodes: []*placementv1.NodeLoad{{Node: 1, Now: rates(300), Minute: rates(320), Reporting: true}, {Node: 2, Now: rates(2000), Minute: rates(1500), Reporting: true}, {Node: 3}},
-		Shards: []*placementv1.ShardLoad{{Shard: 0, LeaderNode: 1}, {Shard: 1, LeaderNode: 2, Now: rates(1900), Minute: rates(1400), Buckets: []float64{0, 1400}},
-			{Shard: 2, Now: rates(200), Minute: rates(210)}, {Shard: 3, LeaderNode: 2, Now: rates(1900), Minute: rates(1800)}},
-		Names: []*placementv1.NameLoad{{Name: "jobs", Shard: 1, Rate: 1300, Error: 20, Share: 0.93}, {Name: "a/7", Shard: 2, Rate: 180, Error: 10, Share: 0.4}, {Name: "a/8", Shard: 2, Rate: 9, Share: 0.04}},
+		Nodes: []*placementv1.NodeLoad{{Node: 1, Recent: rates(300), Minute: rates(320), Reporting: true}, {Node: 2, Recent: rates(2000), Minute: rates(1500), Reporting: true}, {Node: 3}},
+		Shards: []*placementv1.ShardLoad{{Shard: 0, LeaderNode: 1}, {Shard: 1, LeaderNode: 2, Recent: rates(1900), Minute: rates(1400), Buckets: []float64{0, 1400}},
+			{Shard: 2, Recent: rates(200), Minute: rates(210)}, {Shard: 3, LeaderNode: 2, Recent: rates(1900), Minute: rates(1800)}},
+		Names: []*placementv1.NameLoad{{Name: "jobs", Shard: 1, Rate: 1300, ErrorBound: 20, Share: 0.93}, {Name: "a/7", Shard: 2, Rate: 180, ErrorBound: 10, Share: 0.4}, {Name: "a/8", Shard: 2, Rate: 9, Share: 0.04}},
 	}
 	r.Names = r.Names[:min(int(q.Names), len(r.Names))]
 	return r, nil

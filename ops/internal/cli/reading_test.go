@@ -202,8 +202,8 @@ func TestVersionJSON(t *testing.T) {
 	}
 }
 
-// What a gateway refuses becomes a kind of failure.
-func TestRefusals(t *testing.T) {
+// What a gateway rejects becomes a kind of failure.
+func TestRejections(t *testing.T) {
 	for code, want := range map[codes.Code]Kind{
 		codes.Unavailable: Unreachable, codes.DeadlineExceeded: Unreachable, codes.NotFound: NotFound, codes.PermissionDenied: Denied,
 		codes.Unauthenticated: Denied, codes.ResourceExhausted: Denied, codes.InvalidArgument: Usage, codes.Internal: Failed, codes.FailedPrecondition: Failed,

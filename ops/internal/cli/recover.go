@@ -32,7 +32,7 @@ If they are gone for good, the replica that knows most can go on alone, under a 
 id. Lost is what only the others knew, the last moments before they went:
 - A lock that was granted then may be granted again while its holder believes in
   it, until that holder's lease ends. Its token is lower than every new one, so
-  stores that check tokens refuse it.
+  stores that check tokens reject it.
 - A lock that was released then is held until its session ends.
 Locks that the survivor knows stay held, waiters keep their places, and every
 session gets a full TTL to come back. New tokens begin far above all old ones.
@@ -41,7 +41,7 @@ Without --unsafe it shows what is left of each shard that has no majority: the
 term and index of the last entry (more is better), for how long there has been no
 leader, and which replica would go on. With --unsafe it asks twice, and does that;
 the second answer is the beginning of the cluster's id, which --cluster gives in
-scripts. It refuses while a majority answers.
+scripts. It rejects while a majority answers.
 
 Afterwards each shard has one replica, until the cluster has made more on other
 nodes. Start those that were lost only where they reach the others: they then
@@ -139,7 +139,7 @@ func (a *app) recover(ctx context.Context, r recovery, reason string) error {
 		if all[0].Shard == 0 {
 			n = 1
 		}
-		q := &placementv1.RecoverShardsRequest{By: author(), Reason: reason}
+		q := &placementv1.RecoverShardsRequest{Actor: author(), Reason: reason}
 		for _, s := range all[:n] {
 			q.Survivors = append(q.Survivors, &placementv1.Survivor{Shard: s.Shard, Replica: s.Replica})
 		}

@@ -36,7 +36,7 @@ func TestRecovery(t *testing.T) {
 	say(2, 1, "LEARNER", 3, 4)
 	say(1, 2, "FOLLOWER", 3, 90)
 	say(2, 2, "FOLLOWER", 4, 80)
-	st.Map.Handoffs = []*placementv1.Handoff{{Id: 1, FromShard: 0, ToShard: 2}}
+	st.Map.Migrations = []*placementv1.Migration{{Id: 1, FromShard: 0, ToShard: 2}}
 	say(2, 3, "LEARNER", 0, 0)
 
 	r := recoveryOf(st)

@@ -30,7 +30,7 @@ type recovery struct {
 	survivors []survivorRow
 	gone      []uint32 // those of lost without any replica that answers
 	silent    []string // nodes that don't answer
-	moving    []uint32 // those of lost that take part in a handoff
+	moving    []uint32 // those of lost that take part in a migration
 }
 
 // recoveryOf finds the shards of which most replicas don't answer.
@@ -64,7 +64,7 @@ func recoveryOf(st *placementv1.ClusterStatusResponse) recovery {
 			continue
 		}
 		r.lost = append(r.lost, s.Id)
-		if handoffOf(st.Map, s.Id) != 0 {
+		if migrationOf(st.Map, s.Id) != 0 {
 			r.moving = append(r.moving, s.Id)
 		}
 		if len(rows) == 0 {

@@ -25,7 +25,7 @@ func (a *app) regions(ctx context.Context, _ string) ([]string, error) {
 	return regionsOf(m), err
 }
 
-// knownRegion refuses a region that has no nodes.
+// knownRegion rejects a region that has no nodes.
 func knownRegion(m *placementv1.Map, region string) error {
 	if all := regionsOf(m); !slices.Contains(all, region) {
 		return &Error{Kind: NotFound, Err: fmt.Errorf("there is no region %s; nodes are in %s", typed(region), strings.Join(all, ", ")), Next: "mortise node ls"}

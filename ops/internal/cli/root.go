@@ -77,7 +77,7 @@ func Run(ctx context.Context, env *Env, args []string) error {
 	if err == nil || errors.As(err, &own) {
 		return err
 	}
-	// What cobra itself refuses is always a mistake of the command line.
+	// What cobra itself rejects is always a mistake of the command line.
 	return &Error{Kind: Usage, Err: err, Next: "mortise help"}
 }
 
@@ -91,7 +91,7 @@ func newRoot(env *Env) *cobra.Command {
 			mortise lock run invoice/7 -- ./pay.sh       # run a command while holding a lock
 			mortise lock ls`) +
 			`Mortise is a distributed lock service. Whoever gets a lock also gets a fencing
-token, a number that only rises, by which a store can refuse the writes of a
+token, a number that only rises, by which a store can reject the writes of a
 holder that no longer holds. Commands find the cluster by --endpoints, else by
 the variable MORTISE_ENDPOINTS, else at ` + defaultEndpoint + `. Durations are written
 with a unit: 500ms, 30s, 1h30m.

@@ -29,7 +29,7 @@ undo it: mortise shard merge.
 			return usagef("mortise help names", "%v", err)
 		}
 		return n.begin(cmd, "shard isolate "+args[0], "this moves the name "+args[0]+" to a shard of its own", "mortise hot names",
-			&placementv1.MoveNamesRequest{What: &placementv1.MoveNamesRequest_Isolate{Isolate: &placementv1.IsolateName{Name: args[0]}}})
+			&placementv1.StartMigrationRequest{Kind: &placementv1.StartMigrationRequest_Isolate{Isolate: &placementv1.IsolateName{Name: args[0]}}})
 	}
 	return c
 }

@@ -14,7 +14,7 @@ type ownerRow struct {
 	// Empty: the shard is the meta shard, 0, or a spare for the next split.
 	Owns []selectorRow `json:"owns"`
 	// 0: no names move from it or to it.
-	Handoff uint64 `json:"handoff"`
+	Migration uint64 `json:"migration"`
 	// Prefixes of pins whose home is another region: these names are to move there.
 	Astray []string `json:"astray"`
 }
@@ -50,11 +50,11 @@ brings some. Names whose pin says another region stay in use until they move the
 			if s.Id == 0 || only.out(s.Region) {
 				continue
 			}
-			r := ownerRow{s.Id, s.Region, selectorRows(s.Owns), handoffOf(m, s.Id), append([]string{}, strays[s.Id]...)}
+			r := ownerRow{s.Id, s.Region, selectorRows(s.Owns), migrationOf(m, s.Id), append([]string{}, strays[s.Id]...)}
 			rows = append(rows, r)
 			moving, owns := "-", []string{spare}
-			if r.Handoff != 0 {
-				moving = fmt.Sprintf("operator %d", r.Handoff)
+			if r.Migration != 0 {
+				moving = fmt.Sprintf("operator %d", r.Migration)
 			}
 			if len(r.Owns) > 0 {
 				owns = nil

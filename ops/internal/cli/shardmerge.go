@@ -35,7 +35,7 @@ mortise operator cancel calls it off: what has moved by then stays where it is.
 			return err
 		}
 		return n.begin(cmd, doing, fmt.Sprintf("this moves all names of shard %d to shard %d", from.Id, to.Id), "mortise shard map",
-			&placementv1.MoveNamesRequest{What: &placementv1.MoveNamesRequest_Merge{Merge: &placementv1.MergeShards{FromShard: from.Id, ToShard: to.Id}}})
+			&placementv1.StartMigrationRequest{Kind: &placementv1.StartMigrationRequest_Merge{Merge: &placementv1.MergeShards{FromShard: from.Id, ToShard: to.Id}}})
 	}
 	return c
 }

@@ -16,7 +16,7 @@ func newShardMove(a *app) *cobra.Command {
 		Use:   "move SHARD --from NODE --to NODE",
 		Short: "Move a replica of a shard to another node",
 		Long: example("mortise shard move 3 --from n1 --to n4 --wait") + `Moves one replica; holders and waiters notice nothing but a pause of milliseconds
-if it led. What the zones forbid is refused. It prints the operator's id, by which
+if it led. What the zones forbid is rejected. It prints the operator's id, by which
 mortise operator ls shows how far it is; with --wait it returns when it is over.
 The cluster may move the replica again to even things out: mortise shard balance
 pause keeps it from that.
@@ -52,7 +52,7 @@ pause keeps it from that.
 		if err := a.confirm(cmd, yes, fmt.Sprintf("this moves the replica of shard %d on %s to %s", id, source.Name, target.Name)); err != nil {
 			return err
 		}
-		r, err := placing(cmd.Context(), a, doing, &placementv1.MoveReplicaRequest{Shard: id, FromNode: source.Id, ToNode: target.Id, By: author(), Reason: reason},
+		r, err := placing(cmd.Context(), a, doing, &placementv1.MoveReplicaRequest{Shard: id, FromNode: source.Id, ToNode: target.Id, Actor: author(), Reason: reason},
 			placementv1.PlacementServiceClient.MoveReplica)
 		if err != nil {
 			return orNext(err, "mortise shard show "+args[0])

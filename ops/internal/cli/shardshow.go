@@ -79,7 +79,7 @@ how far). mortise shard map shows the names of all.
 		if i < 0 {
 			return &Error{Kind: NotFound, Err: fmt.Errorf("there is no shard %d", id), Next: "mortise shard ls"}
 		}
-		s, owns, changing, moving := shards[i], selectorRows(st.Map.Shards[i].Owns), uint64(0), handoffOf(st.Map, id)
+		s, owns, changing, moving := shards[i], selectorRows(st.Map.Shards[i].Owns), uint64(0), migrationOf(st.Map, id)
 		for _, o := range st.Map.Operators {
 			if o.Shard == id {
 				changing = o.Id
@@ -92,7 +92,7 @@ how far). mortise shard map shows the names of all.
 				// 0: its members are not changing.
 				Operator uint64 `json:"operator"`
 				// 0: no names move from it or to it.
-				Handoff uint64 `json:"handoff"`
+				Migration uint64 `json:"migration"`
 			}{s, owns, changing, moving}, "  ")
 		}
 		about := []string{fmt.Sprintf("shard %d in region %s", id, strings.Join(s.regions(), ", ")), "no leader"}

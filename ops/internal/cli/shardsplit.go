@@ -49,7 +49,7 @@ mortise shard merge.
 		if at != "" {
 			plan = fmt.Sprintf("this moves the names of shard %d from hash %016x on to another shard", s.Id, *split.AtHash)
 		}
-		return n.begin(cmd, doing, plan, "mortise shard show "+args[0], &placementv1.MoveNamesRequest{What: &placementv1.MoveNamesRequest_Split{Split: split}})
+		return n.begin(cmd, doing, plan, "mortise shard show "+args[0], &placementv1.StartMigrationRequest{Kind: &placementv1.StartMigrationRequest_Split{Split: split}})
 	}
 	return c
 }

@@ -96,7 +96,7 @@ type Config struct {
 	// Log lines, on standard error.
 	Log Log `yaml:"log"`
 
-	// Bounds on what clients may use. A gateway over a bound refuses with
+	// Bounds on what clients may use. A gateway over a bound rejects with
 	// RESOURCE_EXHAUSTED and a delay.
 	Limits Limits `yaml:"limits"`
 }
@@ -166,7 +166,7 @@ type Limits struct {
 	UnarySessions int `yaml:"unary_sessions"`
 
 	// Unanswered operations of all session streams together; beyond it, new
-	// acquires are refused. 1 to 10,000,000.
+	// acquires are rejected. 1 to 10,000,000.
 	Ops int `yaml:"ops"`
 
 	// The share of streams and of calls, in percent, that the clients of one

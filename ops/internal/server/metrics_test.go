@@ -118,7 +118,7 @@ func use(t *testing.T, cc *grpc.ClientConn, name string) {
 		t.Fatal(err)
 	}
 	if _, err := c.Release(ctx, &lockv1.ReleaseRequest{Name: "lock-" + name, Token: g.Token}); err == nil {
-		t.Fatal("a second release of the same hold was not refused")
+		t.Fatal("a second release of the same hold was not rejected")
 	}
 	if _, err := c.CloseSession(ctx, &lockv1.CloseSessionRequest{SessionId: s.SessionId}); err != nil {
 		t.Fatal(err)

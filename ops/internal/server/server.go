@@ -135,7 +135,7 @@ func openNode(h host.Config, patience time.Time) (*host.Node, error) {
 		case !errors.Is(err, disk.ErrInUse):
 			return n, err
 		case time.Now().After(patience):
-			// How the lock was refused tells nobody more.
+			// How the lock was rejected tells nobody more.
 			return nil, fmt.Errorf("data_dir %s: %w; stop that one, or give each node a directory of its own", h.DataDir, disk.ErrInUse)
 		}
 		time.Sleep(busyPause)

@@ -76,7 +76,7 @@ type server struct {
 }
 
 // diskSize is that of a node's disk: enough to be above the bound under which
-// a node refuses new locks.
+// a node rejects new locks.
 const diskSize = "700m"
 
 func newServer(t *testing.T, h *host, key string, peers []string) *server {

@@ -310,7 +310,7 @@ var faults = []fault{
 	{"move leaders", func(w *world) (func(), bool) {
 		to := pick(w, w.servers)
 		for range 4 {
-			// It may be refused or fail: the cluster is under fire.
+			// It may be rejected or fail: the cluster is under fire.
 			_, _ = cli(w.offices[0], pick(w, w.servers).gateway(), "shard", "transfer-leader", fmt.Sprint(1+w.rng.IntN(lockShards)), "--to", to.host.name, "--yes")
 		}
 		return func() {}, true
@@ -427,11 +427,11 @@ func (w *world) judge() {
 	if len(found) > 0 {
 		w.save(events)
 	}
-	refused, unknown, served, kept := 0, 0, 0, 0
+	rejected, unknown, served, kept := 0, 0, 0, 0
 	waits := map[uint64]uint64{} // seq by call
 	for _, e := range events {
 		if e.Kind == history.Write && !e.Accepted {
-			refused++
+			rejected++
 		}
 		switch e.Kind {
 		case history.Waiting:
@@ -450,8 +450,8 @@ func (w *world) judge() {
 	for _, f := range faults {
 		done = append(done, fmt.Sprintf("%s %d", f.name, w.faults[f.name]))
 	}
-	w.t.Logf("figure: %v of storm: %d events, %d grants, %d beliefs, %d writes (%d refused), %d describes, %d waits (%d granted in their place in the queue), %d outcomes unknown; faults: %s",
-		*duration, len(events), stats.Grants, stats.Beliefs, stats.Writes, refused, stats.Describes, len(waits), kept, unknown, strings.Join(done, ", "))
+	w.t.Logf("figure: %v of storm: %d events, %d grants, %d beliefs, %d writes (%d rejected), %d describes, %d waits (%d granted in their place in the queue), %d outcomes unknown; faults: %s",
+		*duration, len(events), stats.Grants, stats.Beliefs, stats.Writes, rejected, stats.Describes, len(waits), kept, unknown, strings.Join(done, ", "))
 	if served < lockShards {
 		w.t.Errorf("%d of %d shards were seen to serve after the storm", served, lockShards)
 	}

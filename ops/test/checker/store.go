@@ -22,10 +22,10 @@ func (x *index) store() {
 		should := !ok || e.Token >= s.token
 		switch {
 		case e.Accepted && !should:
-			x.report("P2", "fence", i, []int{s.event, i}, "store of %q: at %v a write of client %d with token %d was accepted, though client %d wrote with token %d at %s; it had to be refused",
+			x.report("P2", "fence", i, []int{s.event, i}, "store of %q: at %v a write of client %d with token %d was accepted, though client %d wrote with token %d at %s; it had to be rejected",
 				e.Name, when(e.At), e.Client, e.Token, x.ev[s.event].Client, s.token, x.at(s.event))
 		case !e.Accepted && should:
-			x.report("P2", "fence", i, []int{i}, "store of %q: at %v a write of client %d with token %d was refused, though no greater token was seen (the greatest is %d); it had to be accepted",
+			x.report("P2", "fence", i, []int{i}, "store of %q: at %v a write of client %d with token %d was rejected, though no greater token was seen (the greatest is %d); it had to be accepted",
 				e.Name, when(e.At), e.Client, e.Token, s.token)
 		}
 		if e.Accepted && should {

@@ -31,10 +31,10 @@ func TestPowerLoss(t *testing.T) {
 		t.Error(f)
 	}
 	t.Logf("%d crashes under load in %v: %d grants acknowledged; compared %d holds, %d places in queues, %d ended holds; "+
-		"after %d restarts %d leaders refused %d names that were held and granted %d that were free",
-		s.crashes, time.Since(began).Round(time.Second), s.grants, s.holds, s.waits, s.ended, s.restarts, s.leaders, s.refused, s.fresh)
+		"after %d restarts %d leaders rejected %d names that were held and granted %d that were free",
+		s.crashes, time.Since(began).Round(time.Second), s.grants, s.holds, s.waits, s.ended, s.restarts, s.leaders, s.rejected, s.fresh)
 	t.Logf("measured at %d crashes: %v", s.measured, s.lost)
-	if s.holds == 0 || s.waits == 0 || s.ended == 0 || s.refused == 0 || s.fresh == 0 {
+	if s.holds == 0 || s.waits == 0 || s.ended == 0 || s.rejected == 0 || s.fresh == 0 {
 		t.Error("some kind of acknowledgement was never looked for")
 	}
 	if s.lost.bytes == 0 || s.lost.entries == 0 {
@@ -77,7 +77,7 @@ func TestLostSyncsAreFound(t *testing.T) {
 // summary of the crashes looked at.
 type summary struct {
 	crashes, grants, holds, waits, ended int
-	restarts, leaders, refused, fresh    int
+	restarts, leaders, rejected, fresh   int
 	measured                             int // crashes whose loss was measured
 	lost                                 loss
 	// largest is the largest token acknowledged in each shard before the crash.

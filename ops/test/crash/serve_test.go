@@ -38,7 +38,7 @@ func (v *verdict) restart(all []*recovered) error {
 			return fmt.Errorf("shard %d: %w", id, err)
 		}
 		if s.registered[id], err = c.ask(id, &nodev1.Request{Op: &nodev1.Request_Register{Register: &nodev1.Register{
-			SessionId: bytes.Repeat([]byte{1}, 16), Client: "newcomer", TtlMs: 60_000, Attachment: 1}}}); err != nil {
+			SessionId: bytes.Repeat([]byte{1}, 16), Client: "newcomer", TtlMs: 60_000, StreamGen: 1}}}); err != nil {
 			return err
 		}
 	}
@@ -104,7 +104,7 @@ func (s *newcomer) acquireAll() error {
 			if r := resp.GetAcquire().GetEnded().GetReason(); r != lockv1.EndReason_END_REASON_BUSY {
 				return fmt.Errorf("%s is held, but an acquire got %v", a.name, resp)
 			}
-			s.v.refused++
+			s.v.rejected++
 		case token == 0:
 			return fmt.Errorf("%s is free, but an acquire got %v", a.name, resp)
 		default:
@@ -124,5 +124,5 @@ func (s *newcomer) acquire(id shard.ID, name string) (uint64, error) {
 		return 0, fmt.Errorf("shard %d registers nobody: %v", id, s.c.answers[s.registered[id]])
 	}
 	return s.c.ask(id, &nodev1.Request{Op: &nodev1.Request_Acquire{Acquire: &nodev1.Acquire{
-		Acting: &nodev1.Acting{Registration: reg, Attachment: 1}, Id: &nodev1.AcquireId{Seq: s.seq}, Name: name, Mode: lockv1.Mode_MODE_EXCLUSIVE}}})
+		Header: &nodev1.SessionHeader{Registration: reg, StreamGen: 1}, Id: &nodev1.AcquireId{Seq: s.seq}, Name: name, Mode: lockv1.Mode_MODE_EXCLUSIVE}}})
 }

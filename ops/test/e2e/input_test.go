@@ -13,7 +13,7 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// TestBadInput sends requests that must be refused: each answer has the usual
+// TestBadInput sends requests that must be rejected: each answer has the usual
 // HTTP status, the code, the field at fault and the rule.
 func TestBadInput(t *testing.T) {
 	dev := shared.use(t)
@@ -85,7 +85,7 @@ func TestBadInput(t *testing.T) {
 	}
 	// Nothing of all this took the lock.
 	if o := describe(t, dev.http, "bad/input"); o.text(t, "holder") != "" {
-		t.Errorf("a refused request holds the lock: %v", o)
+		t.Errorf("a rejected request holds the lock: %v", o)
 	}
 	status, o := call(t, dev.http, "Nonsense", "{}")
 	if e, _ := o["error"].(map[string]any); status != http.StatusNotFound && status != http.StatusNotImplemented || e["code"] == nil {
@@ -118,7 +118,7 @@ func tamper(s string) string {
 }
 
 // TestCountedLimitsDisagree: another limit, or another mode, than the one in
-// force is refused, and the answer says what is in force.
+// force is rejected, and the answer says what is in force.
 func TestCountedLimitsDisagree(t *testing.T) {
 	dev := shared.use(t)
 	session := dev.session(t, "counted")

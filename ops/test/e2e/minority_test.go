@@ -15,10 +15,10 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// TestMinorityRefuses stops two of three nodes: the third serves neither
+// TestMinorityRejects stops two of three nodes: the third serves neither
 // grants nor reads nor renewals, within their deadlines, and the SDK reports
 // its holds lost in time. After the two go on, all is well.
-func TestMinorityRefuses(t *testing.T) {
+func TestMinorityRejects(t *testing.T) {
 	mostlyWaits(t)
 	c := startServers(t, 3)
 	const ttl = 3 * time.Second
@@ -53,7 +53,7 @@ func TestMinorityRefuses(t *testing.T) {
 	}
 	t.Logf("all %d holds were reported lost within %v of the stop (TTL %v)", len(grants), time.Since(stopped).Round(time.Millisecond), ttl)
 
-	refused := func(what string, code int, o object, took time.Duration) {
+	rejected := func(what string, code int, o object, took time.Duration) {
 		t.Helper()
 		e, _ := o["error"].(map[string]any)
 		if code != http.StatusServiceUnavailable || e["code"] != "UNAVAILABLE" {
@@ -79,7 +79,7 @@ func TestMinorityRefuses(t *testing.T) {
 			if what == "KeepAlive" && code == http.StatusOK && o["renewed"] == false {
 				return // says as clearly that nothing was renewed
 			}
-			refused(what, code, o, time.Since(begun))
+			rejected(what, code, o, time.Since(begun))
 		})
 	}
 	for shard, name := range names {

@@ -92,7 +92,7 @@ func (m *mover) change(kind string, do func(context.Context) error, over func(*p
 	eventually(m.t, time.Minute, "the end of a "+kind, func() error {
 		pause(m.t.Context(), 80*time.Millisecond) // who asks for the map more often is a load of its own
 		if after = m.newestMap(); !over(after) {
-			return fmt.Errorf("operators: %v, handoffs: %v", after.Operators, after.Handoffs)
+			return fmt.Errorf("operators: %v, migrations: %v", after.Operators, after.Migrations)
 		}
 		return nil
 	})
@@ -130,16 +130,16 @@ func (m *mover) router(of *placementv1.Map) *shard.Router {
 }
 
 // hand has names handed over, and returns the shard that has them then.
-func (m *mover) hand(kind string, q *placementv1.MoveNamesRequest) uint32 {
+func (m *mover) hand(kind string, q *placementv1.StartMigrationRequest) uint32 {
 	m.t.Helper()
-	var h *placementv1.Handoff
-	q.By = "test"
+	var h *placementv1.Migration
+	q.Actor = "test"
 	m.change(kind, func(ctx context.Context) error {
-		r, err := m.api.MoveNames(ctx, q)
-		h = r.GetHandoff()
+		r, err := m.api.StartMigration(ctx, q)
+		h = r.GetMigration()
 		return err
 	}, func(now *placementv1.Map) bool {
-		return now.NextOperatorId > h.Id && !slices.ContainsFunc(now.Handoffs, func(o *placementv1.Handoff) bool { return o.Id == h.Id })
+		return now.NextOperatorId > h.Id && !slices.ContainsFunc(now.Migrations, func(o *placementv1.Migration) bool { return o.Id == h.Id })
 	})
 	return h.ToShard
 }
@@ -149,10 +149,10 @@ func (m *mover) hand(kind string, q *placementv1.MoveNamesRequest) uint32 {
 func (m *mover) round(id uint32) {
 	m.t.Helper()
 	merge := func(from uint32) {
-		m.hand("merge", &placementv1.MoveNamesRequest{What: &placementv1.MoveNamesRequest_Merge{Merge: &placementv1.MergeShards{FromShard: from, ToShard: id}}})
+		m.hand("merge", &placementv1.StartMigrationRequest{Kind: &placementv1.StartMigrationRequest_Merge{Merge: &placementv1.MergeShards{FromShard: from, ToShard: id}}})
 	}
-	merge(m.hand("split", &placementv1.MoveNamesRequest{What: &placementv1.MoveNamesRequest_Split{Split: &placementv1.SplitShard{Shard: id}}}))
-	merge(m.hand("isolate", &placementv1.MoveNamesRequest{What: &placementv1.MoveNamesRequest_Isolate{Isolate: &placementv1.IsolateName{Name: m.names[0]}}}))
+	merge(m.hand("split", &placementv1.StartMigrationRequest{Kind: &placementv1.StartMigrationRequest_Split{Split: &placementv1.SplitShard{Shard: id}}}))
+	merge(m.hand("isolate", &placementv1.StartMigrationRequest{Kind: &placementv1.StartMigrationRequest_Isolate{Isolate: &placementv1.IsolateName{Name: m.names[0]}}}))
 
 	now := m.newestMap()
 	replicas := placement.ShardByID(now, id).Replicas
@@ -169,7 +169,7 @@ func (m *mover) round(id uint32) {
 	}
 	operator := uint64(0)
 	m.change("move", func(ctx context.Context) error {
-		r, err := m.api.MoveReplica(ctx, &placementv1.MoveReplicaRequest{Shard: id, FromNode: from.Id, ToNode: to.Id, By: "test"})
+		r, err := m.api.MoveReplica(ctx, &placementv1.MoveReplicaRequest{Shard: id, FromNode: from.Id, ToNode: to.Id, Actor: "test"})
 		operator = r.GetOperator()
 		return err
 	}, func(now *placementv1.Map) bool {

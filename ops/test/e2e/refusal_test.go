@@ -11,9 +11,9 @@ import (
 	"time"
 )
 
-// refused runs a server that must not start, and returns what it said. It must
+// rejected runs a server that must not start, and returns what it said. It must
 // be short and no stack trace, and must match the pattern.
-func (c *cluster) refused(t *testing.T, why, file, pattern string) {
+func (c *cluster) rejected(t *testing.T, why, file, pattern string) {
 	t.Helper()
 	p := start(t, why, exec.Command(binary, "server", "run", "--config", file))
 	if status := p.ended(t, 20*time.Second); status == 0 {
@@ -50,7 +50,7 @@ func edit(t *testing.T, file string, oldnew ...string) string {
 	return out
 }
 
-// TestServersThatMustNotStart: each refusal is one clear line and a non-zero
+// TestServersThatMustNotStart: each rejection is one clear line and a non-zero
 // exit status.
 func TestServersThatMustNotStart(t *testing.T) {
 	c := startServers(t, 3)
@@ -60,7 +60,7 @@ func TestServersThatMustNotStart(t *testing.T) {
 	}
 
 	busy := configOf(t, fresh("n4"))
-	c.refused(t, "data directory in use", edit(t, filepath.Join(c.dir, "n4", "mortise.yaml"), busy.DataDir, n1.data),
+	c.rejected(t, "data directory in use", edit(t, filepath.Join(c.dir, "n4", "mortise.yaml"), busy.DataDir, n1.data),
 		regexp.QuoteMeta(n1.data)+`.*(in use|used by|another process|locked)`)
 	for what, ports := range map[string][2]string{
 		"internal port in use":     {busy.Listen, configOf(t, n1.config).Listen},
@@ -68,7 +68,7 @@ func TestServersThatMustNotStart(t *testing.T) {
 		"gateway's port in use":    {busy.Gateway.GRPC, n1.grpc},
 		"gateway's HTTP port used": {busy.Gateway.HTTP, n1.http},
 	} {
-		c.refused(t, what, edit(t, filepath.Join(c.dir, "n4", "mortise.yaml"), ports[0], ports[1]),
+		c.rejected(t, what, edit(t, filepath.Join(c.dir, "n4", "mortise.yaml"), ports[0], ports[1]),
 			regexp.QuoteMeta(ports[1])+`.*in use`)
 	}
 
@@ -76,24 +76,24 @@ func TestServersThatMustNotStart(t *testing.T) {
 	if err := os.WriteFile(file, nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	c.refused(t, "data directory that can't be made", edit(t, fresh("n5"), filepath.Join(c.dir, "n5", "data"), filepath.Join(file, "data")),
+	c.rejected(t, "data directory that can't be made", edit(t, fresh("n5"), filepath.Join(c.dir, "n5", "data"), filepath.Join(file, "data")),
 		regexp.QuoteMeta(file))
 
 	c.kill(n3)
 	if err := os.RemoveAll(n3.data); err != nil {
 		t.Fatal(err)
 	}
-	c.refused(t, "wiped disk", n3.config, `(?i)(wiped|empty|lost|no data|new name|another name)`)
+	c.rejected(t, "wiped disk", n3.config, `(?i)(wiped|empty|lost|no data|new name|another name)`)
 	// It did no harm: the others go on.
 	release(t, lock(t, open(t, "after-wipe", 10*time.Second, n1.grpc), "after/wipe", 10*time.Second))
 }
 
-// TestForeignClusterIsRefused points a node of another cluster at this one.
-func TestForeignClusterIsRefused(t *testing.T) {
+// TestForeignClusterIsRejected points a node of another cluster at this one.
+func TestForeignClusterIsRejected(t *testing.T) {
 	c, other := startServers(t, 1), startNamed(t, "stranger", "")
 	stranger := other.servers[0]
 	other.kill(stranger)
-	c.refused(t, "data directory of another cluster",
+	c.rejected(t, "data directory of another cluster",
 		edit(t, stranger.config, "join: ["+configOf(t, stranger.config).Gossip.Join[0]+"]", "join: ["+configOf(t, c.servers[0].config).Gossip.Listen+"]"),
 		`(?i)another cluster|other cluster|cluster id`)
 	other.restart(stranger) // and its own cluster still has it

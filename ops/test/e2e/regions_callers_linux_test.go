@@ -31,7 +31,7 @@ func TestSuggestionKeepsItsWord(t *testing.T) {
 	before := quantile(took.during(func() { time.Sleep(10 * time.Second) }), 0.5)
 	var s *placementv1.PinSuggestion
 	pins(func(r *placementv1.ListPinsResponse) error {
-		t.Logf("callers %v, distances %v", r.Callers, r.Distances)
+		t.Logf("callers %v, distances %v", r.Callers, r.Rtts)
 		if len(r.Suggestions) == 0 {
 			return errors.New("nothing is suggested")
 		}
@@ -46,10 +46,10 @@ func TestSuggestionKeepsItsWord(t *testing.T) {
 	after := quantile(took.during(func() { time.Sleep(10 * time.Second) }), 0.5)
 	l.stop()
 	figure(t, "callers %v away: an acquire took %v at the median, told as %.0f ms; %.0f ms were foretold for the other home, it takes %v",
-		roundTrip, before.Round(time.Millisecond), s.NowMs, s.ThenMs, after.Round(time.Millisecond))
+		roundTrip, before.Round(time.Millisecond), s.CurrentLatencyMs, s.ProjectedLatencyMs, after.Round(time.Millisecond))
 	// What is foretold is the distance; what is gained has the load of the machine in it.
 	trip := float64(roundTrip.Milliseconds())
-	if foretold := s.NowMs - s.ThenMs; *long && math.Abs(foretold-trip) > 20 {
+	if foretold := s.CurrentLatencyMs - s.ProjectedLatencyMs; *long && math.Abs(foretold-trip) > 20 {
 		t.Errorf("%.0f ms were foretold to be gained, where the regions are %.0f ms apart", foretold, trip)
 	}
 	if gain := float64((before - after).Milliseconds()); *long && gain < trip/2 {

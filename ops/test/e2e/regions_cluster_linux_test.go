@@ -102,7 +102,7 @@ func (w *regions) pin(prefix, region string) {
 	w.t.Helper()
 	begun := time.Now()
 	w.do("SetPin", func(ctx context.Context, api placementv1.PlacementServiceClient) error {
-		_, err := api.SetPin(ctx, &placementv1.SetPinRequest{Prefix: prefix, Region: region, By: "test"})
+		_, err := api.SetPin(ctx, &placementv1.SetPinRequest{Prefix: prefix, Region: region, Actor: "test"})
 		return err
 	})
 	eventually(w.t, time.Minute, fmt.Sprintf("the names of %q to be in %s", prefix, region), func() error { return atHome(w.status().Map, prefix, region) })
@@ -124,8 +124,8 @@ func atHome(m *placementv1.Map, prefix, region string) error {
 	if pin := placement.PinOf(m, prefix); pin.Prefix != prefix || pin.Region != region {
 		return fmt.Errorf("this map, of generation %d, has no such pin yet", m.Generation)
 	}
-	if len(m.Handoffs) > 0 {
-		return fmt.Errorf("%d handoffs are under way", len(m.Handoffs))
+	if len(m.Migrations) > 0 {
+		return fmt.Errorf("%d migrations are under way", len(m.Migrations))
 	}
 	if astray := placement.Astray(m); len(astray) > 0 {
 		return fmt.Errorf("shard %d has names that belong in %s", astray[0].Shard, astray[0].Region)

@@ -48,7 +48,7 @@ func TestRehomingUnderLoad(t *testing.T) {
 		for _, region := range []string{"us", "eu"} {
 			begun := time.Now()
 			m.change("to "+region, func(ctx context.Context) error {
-				_, err := m.api.SetPin(ctx, &placementv1.SetPinRequest{Prefix: "moving/", Region: region, By: "test"})
+				_, err := m.api.SetPin(ctx, &placementv1.SetPinRequest{Prefix: "moving/", Region: region, Actor: "test"})
 				return err
 			}, func(now *placementv1.Map) bool { return atHome(now, "moving/", region) == nil })
 			took = append(took, time.Since(begun))

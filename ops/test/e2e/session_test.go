@@ -28,8 +28,8 @@ func grantHTTP(t *testing.T, addr string, fields object) uint64 {
 	return o.number(t, "token")
 }
 
-// refusal is the error of an answer, empty if it is none.
-func refusal(o object) (code, field, message string) {
+// rejection is the error of an answer, empty if it is none.
+func rejection(o object) (code, field, message string) {
 	e, _ := o["error"].(map[string]any)
 	code, _ = e["code"].(string)
 	field, _ = e["field"].(string)
@@ -101,7 +101,7 @@ func TestEndedSessions(t *testing.T) {
 							fields["request_id"] = fmt.Sprintf("%032x", id)
 						}
 						code, o := call(t, g.http, "Acquire", fields)
-						e, field, message := refusal(o)
+						e, field, message := rejection(o)
 						if code != http.StatusBadRequest || e != "FAILED_PRECONDITION" || field != "session_id" || !strings.Contains(message, "has ended") {
 							t.Errorf("Acquire at gateway %d in shard %d: %d %v", i, id, code, o)
 						}
@@ -112,7 +112,7 @@ func TestEndedSessions(t *testing.T) {
 				}
 				code, o := call(t, g.http, "KeepAlive", object{"session_id": s})
 				if how == "closed" || how == "closed unused" {
-					if e, field, _ := refusal(o); e != "FAILED_PRECONDITION" || field != "session_id" {
+					if e, field, _ := rejection(o); e != "FAILED_PRECONDITION" || field != "session_id" {
 						t.Errorf("KeepAlive at gateway %d: %d %v", i, code, o)
 					}
 				} else {
@@ -140,7 +140,7 @@ func TestEndedSessions(t *testing.T) {
 					}
 				}
 				code, o = call(t, g.http, "Cancel", object{"session_id": s, "name": "ended/cancel", "request_id": fmt.Sprintf("%032x", 99)})
-				if e, field, _ := refusal(o); code != http.StatusOK && (e != "FAILED_PRECONDITION" || field != "session_id") {
+				if e, field, _ := rejection(o); code != http.StatusOK && (e != "FAILED_PRECONDITION" || field != "session_id") {
 					t.Errorf("Cancel at gateway %d: %d %v", i, code, o)
 				}
 			}
@@ -203,7 +203,7 @@ func TestRepeatedRequests(t *testing.T) {
 		"mode":          {"lock_delay_ms": 1000},
 	} {
 		code, o := acquire("repeat/counted", id(1), other)
-		if e, field, message := refusal(o); code != http.StatusBadRequest || e != "INVALID_ARGUMENT" || field != "request_id" || !strings.Contains(message, what) {
+		if e, field, message := rejection(o); code != http.StatusBadRequest || e != "INVALID_ARGUMENT" || field != "request_id" || !strings.Contains(message, what) {
 			t.Errorf("another %s: %d %v", what, code, o)
 		}
 	}
@@ -247,7 +247,7 @@ func TestStrangersRelease(t *testing.T) {
 	token := grantHTTP(t, dev.http, object{"session_id": holder, "name": "stranger/lock"})
 	for range 2 { // also once it is known in the lock's shard
 		code, o := call(t, dev.http, "Release", object{"session_id": stranger, "name": "stranger/lock", "token": token})
-		if e, field, _ := refusal(o); code != http.StatusBadRequest || e != "FAILED_PRECONDITION" || field != "session_id" {
+		if e, field, _ := rejection(o); code != http.StatusBadRequest || e != "FAILED_PRECONDITION" || field != "session_id" {
 			t.Errorf("a stranger's release: %d %v", code, o)
 		}
 	}

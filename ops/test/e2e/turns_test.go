@@ -122,7 +122,7 @@ func (l *load) covet(ctx context.Context, held []*mortise.Grant, every time.Dura
 	}
 }
 
-// giveBack releases what was kept. The service refuses what it does not know to be
+// giveBack releases what was kept. The service rejects what it does not know to be
 // held, so nothing that was lost goes unnoticed.
 func (l *load) giveBack(held []*mortise.Grant) {
 	l.t.Helper()

@@ -58,7 +58,7 @@ func TestHTTPPollAndNamedHolds(t *testing.T) {
 	first := object{"name": "poll/x", "token": grantHTTP(t, dev.http, object{"session_id": holder, "name": "poll/x"})}
 	poll := object{"session_id": poller, "name": "poll/x", "poll": true, "wait_ms": 50}
 	_, o := call(t, dev.http, "Acquire", poll)
-	if _, field, _ := refusal(o); field != "request_id" {
+	if _, field, _ := rejection(o); field != "request_id" {
 		t.Errorf("poll without request_id: %v", o)
 	}
 	poll["request_id"] = fmt.Sprintf("%032x", 1)

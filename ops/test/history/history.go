@@ -108,8 +108,8 @@ const (
 	Busy
 	// Cancelled: an acquire ended by the caller's own word.
 	Cancelled
-	// Refused: the service said no, nothing has happened and never will.
-	Refused
+	// Rejected: the service said no, nothing has happened and never will.
+	Rejected
 	// Lost: the hold (of a release) or the session was over.
 	Lost
 )

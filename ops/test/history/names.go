@@ -6,7 +6,7 @@ var (
 	kindNames    = [...]string{"", "invoke", "return", "belief begins", "belief ends", "paused", "resumed", "client died", "session opened", "session over", "write", "applied", "fault", "healed", "served", "baseline", "waiting", "forced"}
 	opNames      = [...]string{"", "acquire", "release", "cancel", "describe", "close", "force release", "revoke"}
 	modeNames    = [...]string{"", "exclusive", "shared", "counted"}
-	outcomeNames = [...]string{"unknown", "ok", "busy", "cancelled", "refused", "lost"}
+	outcomeNames = [...]string{"unknown", "ok", "busy", "cancelled", "rejected", "lost"}
 )
 
 func (k Kind) String() string    { return name(kindNames[:], "kind", uint8(k)) }

@@ -143,7 +143,7 @@ func (c *Cluster) follow() {
 	for id := uint32(len(c.groups)); id < c.Map().NextShardId; id++ {
 		g := &group{id: id, term: 1, vacant: c.now}
 		if s := placement.ShardByID(c.Map(), id); s != nil {
-			g.members = []*member{{replica: s.Founder, node: placement.ReplicaByID(s, s.Founder).Node, voter: true}}
+			g.members = []*member{{replica: s.BootstrapReplica, node: placement.ReplicaByID(s, s.BootstrapReplica).Node, voter: true}}
 		}
 		c.groups, c.unrest = append(c.groups, g), true
 	}
@@ -161,14 +161,14 @@ func (c *Cluster) follow() {
 }
 
 // Apply applies a command as if somebody had proposed it, and returns why it was
-// refused, if it was.
+// rejected, if it was.
 func (c *Cluster) Apply(cmd placement.Command) error {
 	res, err := c.machine.Apply(c.machine.Applied()+1, 1, placement.EncodeCommand(cmd))
 	if err != nil {
 		return err
 	}
 	c.follow()
-	return res.Refused
+	return res.Rejected
 }
 
 // Join adds a node.

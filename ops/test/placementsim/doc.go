@@ -5,7 +5,7 @@
 // what ops/test/sim is for. No clock, and no randomness but that of its seed.
 //
 // The model is kept to what decisions depend on. A group knows its members, its
-// leader and how far its learners are; it answers SetMembers and MoveNames by the
+// leader and how far its learners are; it answers SetMembers and DriveMigration by the
 // rules of a real leader. Nodes report once a second. The driver lives on the meta shard's
 // leader and starts anew with each. Steps of time are Tick.
 //
@@ -16,7 +16,7 @@
 //	S2. No zone holds more voters of a shard than can be lost, where it did not at the
 //	    start; but for the moments in which a shard that grows has an even number of
 //	    them, which are counted apart.
-//	S3. What the map says that the destination of a handoff owns, it owns.
+//	S3. What the map says that the destination of a migration owns, it owns.
 //	S4. Names go to a shard only when it has three voters, or as many as the one they
 //	    leave, or as its region's shards should have.
 package placementsim

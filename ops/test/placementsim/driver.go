@@ -59,12 +59,12 @@ func (c *Cluster) carryOut(d *driver, e executor.Effect) {
 		}
 		if err := c.Apply(e.Propose); err != nil {
 			a.Err = err.Error()
-			c.Result.Refused = append(c.Result.Refused, a.Err)
+			c.Result.Rejected = append(c.Result.Rejected, a.Err)
 		} else if _, ok := e.Propose.(placement.BeginMove); ok {
 			c.Result.Moves++
 			c.Result.LastChange = c.now
-		} else if _, ok := e.Propose.(placement.BeginHandoff); ok {
-			c.Result.Handoffs++
+		} else if _, ok := e.Propose.(placement.BeginMigration); ok {
+			c.Result.Migrations++
 			c.Result.LastChange = c.now
 		}
 	case e.SetMembers != nil:
@@ -72,11 +72,11 @@ func (c *Cluster) carryOut(d *driver, e executor.Effect) {
 			return
 		}
 		a = c.setMembers(e.SetMembers)
-	case e.MoveNames != nil:
-		if !c.up(e.MoveNames.Node) {
+	case e.DriveMigration != nil:
+		if !c.up(e.DriveMigration.Node) {
 			return
 		}
-		a = c.moveNames(e.MoveNames)
+		a = c.moveNames(e.DriveMigration)
 	case e.Transfer != nil:
 		if !c.up(e.Transfer.Node) {
 			return

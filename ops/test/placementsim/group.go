@@ -127,9 +127,9 @@ func (c *Cluster) setMembers(q *executor.SetMembers) executor.Answer {
 		listed := placement.ReplicaByID(placement.ShardByID(c.Map(), g.id), r.Id)
 		switch {
 		case listed == nil || listed.Node != r.Node:
-			a.Refused = fmt.Sprintf("the map does not list replica %d there", r.Id)
+			a.Rejected = fmt.Sprintf("the map does not list replica %d there", r.Id)
 		case i < 0 && m.voter:
-			a.Refused = fmt.Sprintf("replica %d must be a learner first", r.Id)
+			a.Rejected = fmt.Sprintf("replica %d must be a learner first", r.Id)
 		case i < 0:
 			m.ready = c.now + catchUp
 			if !c.up(m.node) || c.nodes[m.node].slow {
@@ -140,7 +140,7 @@ func (c *Cluster) setMembers(q *executor.SetMembers) executor.Answer {
 			if m.voter && !g.members[i].voter {
 				came++
 				if m.ready > c.now || !c.up(m.node) {
-					a.Refused = fmt.Sprintf("replica %d has not caught up", r.Id)
+					a.Rejected = fmt.Sprintf("replica %d has not caught up", r.Id)
 				}
 			} else if m.voter {
 				stayed++
@@ -157,21 +157,21 @@ func (c *Cluster) setMembers(q *executor.SetMembers) executor.Answer {
 		leads = leads || slices.ContainsFunc(wish, func(o *member) bool { return o.node == g.leader && o.voter })
 	}
 	switch {
-	case a.Refused != "":
+	case a.Rejected != "":
 	case !leads:
-		a.Refused = "the leader must stay a voter"
+		a.Rejected = "the leader must stay a voter"
 	case came+went > 2:
-		a.Refused = "at most two voters may change at a time"
+		a.Rejected = "at most two voters may change at a time"
 	case !c.majority(wish):
-		a.Refused = "too few voters would be up"
+		a.Rejected = "too few voters would be up"
 	}
 	same := len(wish) == len(g.members)
 	for _, m := range wish {
 		same = same && slices.ContainsFunc(g.members, func(o *member) bool { return o.replica == m.replica && o.voter == m.voter })
 	}
 	if same {
-		a.Refused, a.Settled = "", true
-	} else if a.Refused == "" {
+		a.Rejected, a.Settled = "", true
+	} else if a.Rejected == "" {
 		g.changing = true
 		c.later(Tick, func() {
 			// Without a majority, or with another leader, it is lost.

@@ -12,13 +12,13 @@ func TestQuietShardsStay(t *testing.T) {
 		return 100 + 5000*truth((s == 1 || s == 2) && uint32(now/(20*time.Second))%2 == s-1)
 	}})
 	c.Run(time.Hour)
-	if r := c.Result; r.Handoffs == 0 || r.Transfers > 50 {
-		t.Errorf("%d handoffs and %d transfers in the first hour", r.Handoffs, r.Transfers)
+	if r := c.Result; r.Migrations == 0 || r.Transfers > 50 {
+		t.Errorf("%d migrations and %d transfers in the first hour", r.Migrations, r.Transfers)
 	}
 	c.Result.Reset()
 	c.Run(time.Hour)
-	if r := c.Result; r.Handoffs+r.Transfers+r.Moves > 0 {
-		t.Errorf("%d handoffs, %d transfers and %d moves in the second hour", r.Handoffs, r.Transfers, r.Moves)
+	if r := c.Result; r.Migrations+r.Transfers+r.Moves > 0 {
+		t.Errorf("%d migrations, %d transfers and %d moves in the second hour", r.Migrations, r.Transfers, r.Moves)
 	}
 }
 
@@ -30,12 +30,12 @@ func TestNoShardWithoutReplicas(t *testing.T) {
 	}})
 	c.Kill(3)
 	c.Run(20 * time.Minute)
-	if c.Result.Handoffs > 0 {
-		t.Errorf("%d handoffs were begun while a node was dead", c.Result.Handoffs)
+	if c.Result.Migrations > 0 {
+		t.Errorf("%d migrations were begun while a node was dead", c.Result.Migrations)
 	}
 	c.Start(3)
 	c.Run(20 * time.Minute)
-	if c.Result.Handoffs == 0 {
+	if c.Result.Migrations == 0 {
 		t.Error("the hot shard was not divided when all nodes were there")
 	}
 }

@@ -26,13 +26,13 @@ type names struct {
 	owns []shard.Selector
 	// parts is how much it has of what the first groups began with.
 	parts []part
-	// handoff is the one that it is asked for, left what is still to move, sealed the
+	// migration is the one that it is asked for, left what is still to move, sealed the
 	// last one that is over.
-	handoff, sealed uint64
-	left            []shard.Selector
-	to              uint32
-	asked, next     time.Duration
-	moved           uint64
+	migration, sealed uint64
+	left              []shard.Selector
+	to                uint32
+	asked, next       time.Duration
+	moved             uint64
 	// over: what has lower ids is over, by the last assignment.
 	over uint64
 }
@@ -46,28 +46,28 @@ type part struct {
 func (c *Cluster) assign() {
 	for _, s := range c.Map().Shards {
 		if g := c.groups[s.Id]; s.Assignment != nil && g.leader != 0 && g.over <= s.Assignment.Id {
-			g.owns, g.handoff, g.left, g.over = placement.Selectors(s), 0, nil, s.Assignment.Id+1
+			g.owns, g.migration, g.left, g.over = placement.Selectors(s), 0, nil, s.Assignment.Id+1
 			c.measureParts(g)
 		}
 	}
 }
 
 // moveNames answers as the leader of a source does.
-func (c *Cluster) moveNames(q *executor.MoveNames) executor.Answer {
-	h := q.Handoff
+func (c *Cluster) moveNames(q *executor.DriveMigration) executor.Answer {
+	h := q.Migration
 	g := c.groups[h.FromShard]
 	if g.leader != q.Node {
 		return executor.Answer{Err: "it does not lead", Leader: g.leader}
 	}
 	all := placement.DecodeSelectors(h.Names)
 	if h.Id > g.sealed {
-		if g.handoff != h.Id {
-			g.handoff, g.to, g.moved, g.left = h.Id, h.ToShard, 0, nil
+		if g.migration != h.Id {
+			g.migration, g.to, g.moved, g.left = h.Id, h.ToShard, 0, nil
 			for _, s := range all {
 				g.left = append(g.left, cut(s)...)
 			}
 		}
-		if g.asked = c.now; h.Cancel != "" {
+		if g.asked = c.now; h.CancelReason != "" {
 			g.left = nil
 		}
 		if len(g.left) == 0 {
@@ -94,9 +94,9 @@ func cut(s shard.Selector) (out []shard.Selector) {
 
 // passNames lets groups hand over the next slice.
 func (c *Cluster) passNames() {
-	for _, h := range c.Map().Handoffs {
+	for _, h := range c.Map().Migrations {
 		g := c.groups[h.FromShard]
-		if g.handoff != h.Id || len(g.left) == 0 || g.leader == 0 || c.now-g.asked >= goesOn || c.now < g.next || c.groups[g.to].leader == 0 {
+		if g.migration != h.Id || len(g.left) == 0 || g.leader == 0 || c.now-g.asked >= goesOn || c.now < g.next || c.groups[g.to].leader == 0 {
 			continue
 		}
 		to := c.groups[g.to]
@@ -147,9 +147,9 @@ func (c *Cluster) weight(s shard.Selector) float64 {
 	return in
 }
 
-// checkNames compares the map's handoffs with the truth.
+// checkNames compares the map's migrations with the truth.
 func (c *Cluster) checkNames() {
-	for _, h := range c.Map().Handoffs {
+	for _, h := range c.Map().Migrations {
 		for _, s := range placement.Selectors(placement.ShardByID(c.Map(), h.ToShard)) {
 			if !shard.Covers(c.groups[h.ToShard].owns, s) {
 				c.violation("S3: shard %d does not own %+v, which the map says", h.ToShard, s)

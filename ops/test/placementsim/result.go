@@ -17,10 +17,10 @@ const idle = 10
 
 // Result is what came of a run.
 type Result struct {
-	// Transfers that were carried out, Moves and Handoffs that were begun, and when the
+	// Transfers that were carried out, Moves and Migrations that were begun, and when the
 	// last one was.
-	Transfers, Moves, Handoffs int
-	LastChange                 time.Duration
+	Transfers, Moves, Migrations int
+	LastChange                   time.Duration
 	// Worst and mean of the busiest node's share of its region's mean, second by
 	// second.
 	Worst, sum float64
@@ -36,9 +36,9 @@ type Result struct {
 	Even int
 	// Violations of what must always hold, in words, one per shard and second.
 	Violations []string
-	// Refused are commands of the executor that the map refused.
-	Refused []string
-	excess  map[uint32]int
+	// Rejected are commands of the executor that the map rejected.
+	Rejected []string
+	excess   map[uint32]int
 }
 
 // Mean is the average over time of the busiest node's share.

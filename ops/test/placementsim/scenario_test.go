@@ -250,7 +250,7 @@ func (c *Cluster) draw() string {
 		}
 		fmt.Fprintf(&b, "%s in %s/%s (%s): %d replicas, leads %d with %.0f commands/s\n", n.Name, n.Region, n.Zone, state, replicas[n.Id], leads[n.Id], work[n.Id])
 	}
-	if n := len(c.Map().Operators) + len(c.Map().Handoffs); n > 0 {
+	if n := len(c.Map().Operators) + len(c.Map().Migrations); n > 0 {
 		fmt.Fprintf(&b, "%d operators in progress\n", n)
 	}
 	return b.String()

@@ -93,7 +93,7 @@ func soak(t *testing.T, seed uint64) {
 				o := ops[fate.rand(len(ops))]
 				tell("cancel %v: %v", o, c.Apply(placement.CancelOperator{Operator: o.Id, Reason: "fate"}))
 			}
-			for _, h := range c.Map().Handoffs {
+			for _, h := range c.Map().Migrations {
 				tell("cancel %v: %v", h, c.Apply(placement.CancelOperator{Operator: h.Id, Reason: "fate"}))
 				break
 			}
@@ -125,7 +125,7 @@ func soak(t *testing.T, seed uint64) {
 	}
 	c.Result.Reset()
 	c.Run(time.Hour)
-	if r := c.Result; r.Moves+r.Transfers+r.Handoffs > 0 || r.Vacant+r.Even > 0 {
+	if r := c.Result; r.Moves+r.Transfers+r.Migrations > 0 || r.Vacant+r.Even > 0 {
 		t.Errorf("in full health and under a steady load: %+v", r)
 	}
 	checkOrder(t, c)
@@ -141,8 +141,8 @@ func checkOrder(t *testing.T, c *Cluster) {
 	if strays := placement.Astray(c.Map()); len(strays) > 0 {
 		t.Errorf("not at home: %v", strays)
 	}
-	if len(c.Map().Handoffs) > 0 {
-		t.Errorf("left over: %v", c.Map().Handoffs)
+	if len(c.Map().Migrations) > 0 {
+		t.Errorf("left over: %v", c.Map().Migrations)
 	}
 	for _, g := range c.groups {
 		if g.gone {

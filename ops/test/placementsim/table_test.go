@@ -72,7 +72,7 @@ func BenchmarkPolicies(b *testing.B) {
 	}
 	hot := func(is bool) float64 { return 100 + 5000*truth(is) }
 	small, medium, large := map[string]int{"eu": 10}, map[string]int{"ap": 33, "eu": 33, "us": 33}, map[string]int{"ap": 166, "eu": 166, "us": 166}
-	fmt.Println("| what happens | nodes, shards | policy | uneven for | transfers | moves | handoffs | uneven: worst, mean | dead replicas | without leader |")
+	fmt.Println("| what happens | nodes, shards | policy | uneven for | transfers | moves | migrations | uneven: worst, mean | dead replicas | without leader |")
 	fmt.Println("|---|---|---|---|---|---|---|---|---|---|")
 	for _, s := range []struct {
 		name   string
@@ -136,7 +136,7 @@ func BenchmarkPolicies(b *testing.B) {
 				balanced = max(0, r.Uneven-begin).Round(time.Second).String()
 			}
 			fmt.Printf("| %s | %d, %d | %s | %s | %d | %d | %d | %.2f, %.2f | %s | %s |\n", s.name, len(c.nodes), s.shards*len(s.nodes)+1, p.name, balanced,
-				r.Transfers, r.Moves, r.Handoffs, r.Worst, r.Mean(), minutes(r.Weak), minutes(r.Vacant))
+				r.Transfers, r.Moves, r.Migrations, r.Worst, r.Mean(), minutes(r.Weak), minutes(r.Vacant))
 			for _, v := range r.Violations {
 				b.Errorf("%s, %s: %s", s.name, p.name, v)
 			}

@@ -38,8 +38,8 @@ func TestHotShardsDontBounce(t *testing.T) {
 		name     string
 		rate     rate
 		from, to int // transfers in an hour, if nothing can be divided
-		// handoffs that are enough otherwise, and transfers in the second hour
-		handoffs, later int
+		// migrations that are enough otherwise, and transfers in the second hour
+		migrations, later int
 	}{
 		{"one hot shard", func(s uint32, _ time.Duration, _ uint64, _ time.Duration) float64 { return hot * truth(s == 1) }, 0, 0, 7, 0},
 		{"two hot shards of one node", func(s uint32, _ time.Duration, _ uint64, _ time.Duration) float64 {
@@ -73,13 +73,13 @@ func TestHotShardsDontBounce(t *testing.T) {
 			first := c.Result
 			c.Result.Reset()
 			c.Run(time.Hour)
-			if n := first.Handoffs + c.Result.Handoffs; n > s.handoffs || c.Result.Transfers > s.later || len(c.Result.Violations) > 0 {
-				t.Errorf("%d handoffs, and %d transfers in the second hour, are more than %d and %d:\n%v", n, c.Result.Transfers, s.handoffs, s.later, c.Events)
+			if n := first.Migrations + c.Result.Migrations; n > s.migrations || c.Result.Transfers > s.later || len(c.Result.Violations) > 0 {
+				t.Errorf("%d migrations, and %d transfers in the second hour, are more than %d and %d:\n%v", n, c.Result.Transfers, s.migrations, s.later, c.Events)
 			}
 
 			cfg.Plan = func(p planner.Picture) planner.Plan {
 				plan := planner.Make(p)
-				plan.Handoffs = nil
+				plan.Migrations = nil
 				return plan
 			}
 			c = start(t, cfg)

@@ -144,7 +144,7 @@ func (c *Client) write(name string, token uint64) {
 		if ok {
 			w.store[name] = token
 		} else {
-			w.stats.WritesRefused++
+			w.stats.WritesRejected++
 		}
 		w.stats.Writes++
 		w.record(history.Event{Kind: history.Write, Client: c.Index, Node: -1, Name: name, Token: token, Accepted: ok})

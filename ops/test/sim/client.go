@@ -222,7 +222,7 @@ func (s *Session) flushSoon() {
 	s.c.p.later(s.w.upTo(200*us), func() {
 		s.flushing = false
 		if st := s.cur; st != nil && len(st.pending) > 0 {
-			f := &lockv1.SessionRequest{EchoMs: st.echo, DoneBelow: s.core.DoneBelow(), Ops: st.pending}
+			f := &lockv1.SessionRequest{EchoMs: st.echo, FirstIncompleteSeq: s.core.FirstIncompleteSeq(), Ops: st.pending}
 			st.pending = nil
 			if s.w.tracing() {
 				s.w.note(s.c.p, fmt.Sprintf("%s stream %d: sends %v", s.Name, st.id, f.Ops))
@@ -272,7 +272,7 @@ func (st *clientStream) ended(_ *conn, f *lockv1.Failure) {
 	}
 }
 
-// ended: the session is over, by a close or by refusal.
+// ended: the session is over, by a close or by rejection.
 func (s *Session) ended() {
 	s.over = true
 	if s.closeCall != 0 {

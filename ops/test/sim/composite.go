@@ -130,7 +130,7 @@ func (w *World) outlived() bool {
 			others = append(others, s)
 		}
 	}
-	if len(others) == 0 || placement.HandoffOf(m, from.Id) != nil {
+	if len(others) == 0 || placement.MigrationOf(m, from.Id) != nil {
 		return false
 	}
 	to, ttl := pick(w, others), c.Session.core.TTL()
@@ -145,8 +145,8 @@ func (w *World) outlived() bool {
 		w.ask(c, name, second, nil)
 		w.after(300*ms+w.upTo(300*ms), func() {
 			l := w.leader(shard.ID(from.Id))
-			if w.storm == nil || l == nil || l == w.leader(shard.ID(to.Id)) || !w.propose(placement.BeginHandoff{
-				From: from.Id, To: to.Id, Names: only(name), Kind: placementv1.HandoffKind_HANDOFF_KIND_ISOLATE,
+			if w.storm == nil || l == nil || l == w.leader(shard.ID(to.Id)) || !w.propose(placement.BeginMigration{
+				From: from.Id, To: to.Id, Names: only(name), Kind: placementv1.MigrationKind_MIGRATION_KIND_ISOLATE,
 				Reason: "the simulator says so", By: "somebody", StartedUnixMS: uint64(w.procs[0].wallMS())}, nil) {
 				return
 			}

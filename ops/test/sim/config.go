@@ -114,9 +114,9 @@ type Load struct {
 // Stats count what happened in a run.
 type Stats struct {
 	Events, Steps, Ops, Grants, Queued, Cancels, Unary, KeepAlives, Describes, Lists, Forced, Writes uint64
-	WritesRefused, Snapshots, Installed, Transfers, Stalls, Stale, DamageFound, MapChanges, Told     uint64
+	WritesRejected, Snapshots, Installed, Transfers, Stalls, Stale, DamageFound, MapChanges, Told    uint64
 	Moves                                                                                            uint64
-	// Slices of handoffs by what became of them, and how long names waited for one
+	// Slices of migrations by what became of them, and how long names waited for one
 	// at most while nothing was broken.
 	Slices [6]uint64
 	Pause  Time
@@ -131,7 +131,7 @@ func (s *Stats) add(o *Stats) {
 	for _, f := range []struct{ a, b *uint64 }{{&s.Events, &o.Events}, {&s.Steps, &o.Steps}, {&s.Ops, &o.Ops}, {&s.Grants, &o.Grants},
 		{&s.Queued, &o.Queued}, {&s.Cancels, &o.Cancels}, {&s.Unary, &o.Unary}, {&s.KeepAlives, &o.KeepAlives}, {&s.Describes, &o.Describes},
 		{&s.Lists, &o.Lists}, {&s.Forced, &o.Forced},
-		{&s.Writes, &o.Writes}, {&s.WritesRefused, &o.WritesRefused}, {&s.Snapshots, &o.Snapshots}, {&s.Installed, &o.Installed},
+		{&s.Writes, &o.Writes}, {&s.WritesRejected, &o.WritesRejected}, {&s.Snapshots, &o.Snapshots}, {&s.Installed, &o.Installed},
 		{&s.Transfers, &o.Transfers}, {&s.Stalls, &o.Stalls}, {&s.Stale, &o.Stale}, {&s.DamageFound, &o.DamageFound}, {&s.MapChanges, &o.MapChanges}, {&s.Told, &o.Told}, {&s.Moves, &o.Moves}} {
 		*f.a += *f.b
 	}

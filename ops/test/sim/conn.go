@@ -24,8 +24,8 @@ type side interface {
 	ended(c *conn, f *lockv1.Failure)
 }
 
-// refusal is why a stream was not taken.
-type refusal struct{ f *lockv1.Failure }
+// rejection is why a stream was not taken.
+type rejection struct{ f *lockv1.Failure }
 
 type (
 	syn struct{}

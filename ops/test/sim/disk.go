@@ -30,7 +30,7 @@ type disk struct {
 	batch   int
 	extra   Time // added to every sync
 	failing bool // the next sync fails
-	low     bool // nearly full: new work is refused
+	low     bool // nearly full: new work is rejected
 	full    bool // snapshots can't be written
 	// damage, if set, is done to what is read at the next start.
 	damage  func(states []logstore.ReplicaState) (what string)

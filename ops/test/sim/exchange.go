@@ -34,9 +34,9 @@ type joining struct {
 
 func (n *node) uptimeMS() uint64 { return uint64((n.p.mono()-n.started)/ms) + 1 }
 
-func (n *node) acceptExchange(c *conn) (side, *refusal) {
+func (n *node) acceptExchange(c *conn) (side, *rejection) {
 	if n.draining || len(n.loops) == 0 {
-		return nil, &refusal{&lockv1.Failure{Code: int32(codes.Unavailable), Message: "this node is stopping"}}
+		return nil, &rejection{&lockv1.Failure{Code: int32(codes.Unavailable), Message: "this node is stopping"}}
 	}
 	n.lastStream++
 	s := &nodeStream{n: n, c: c, id: n.lastStream, began: n.uptimeMS(), locates: map[uint64]*joining{}, beatAt: n.p.local() + beatEvery}
@@ -178,7 +178,7 @@ func (s *nodeStream) join(r *nodev1.Response) *nodev1.Response {
 	} else {
 		sum := l.sum.GetLocate()
 		sum.Located = append(sum.Located, r.GetLocate().GetLocated()...)
-		sum.Elsewhere = append(sum.Elsewhere, r.GetLocate().GetElsewhere()...)
+		sum.LeaderHints = append(sum.LeaderHints, r.GetLocate().GetLeaderHints()...)
 	}
 	if l.missing--; l.missing > 0 {
 		return nil

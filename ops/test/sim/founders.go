@@ -18,7 +18,7 @@ func neverRan(st *logstore.ReplicaState) bool {
 // founder makes the first state of the group that is to begin on this node; nil:
 // none is.
 func (n *node) founder(m *placementv1.Map, s *placementv1.Shard) *worker.Replica {
-	r, id := placement.ReplicaByID(s, s.Founder), shard.ID(s.Id)
+	r, id := placement.ReplicaByID(s, s.BootstrapReplica), shard.ID(s.Id)
 	if !placement.Founds(s, r) || worker.NodeID(r.Node) != n.id || n.disk.store.Destroyed(id, r.Id) {
 		return nil
 	}

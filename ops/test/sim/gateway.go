@@ -215,9 +215,9 @@ type gwStream struct {
 	id gwcore.StreamID
 }
 
-func (g *gateway) acceptSession(c *conn) (side, *refusal) {
+func (g *gateway) acceptSession(c *conn) (side, *rejection) {
 	if g.core == nil {
-		return nil, &refusal{resetFailure}
+		return nil, &rejection{resetFailure}
 	}
 	g.lastID++
 	st := &gwStream{g: g, c: c, id: gwcore.StreamID(g.lastID)}

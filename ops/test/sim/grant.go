@@ -57,9 +57,9 @@ func (s *Session) result(r *core.Result) {
 			})
 		}
 	case core.ResultFailed:
-		o := history.Refused
+		o := history.Rejected
 		switch {
-		case r.Reason == lockv1.EndReason_END_REASON_BUSY || r.Reason == lockv1.EndReason_END_REASON_WAIT_OVER:
+		case r.Reason == lockv1.EndReason_END_REASON_BUSY || r.Reason == lockv1.EndReason_END_REASON_WAIT_TIMEOUT:
 			o = history.Busy
 		case r.Reason == lockv1.EndReason_END_REASON_REGISTRATION_ENDED:
 			o = history.Lost

@@ -27,8 +27,8 @@ func TestMigrationListsOnlyMovedHolds(t *testing.T) {
 		}
 	}
 	from := w.shardOf("job/0")
-	w.propose(placement.BeginHandoff{From: uint32(from), To: uint32(3 - from), Names: only("job/0"),
-		Kind: placementv1.HandoffKind_HANDOFF_KIND_ISOLATE, Reason: "test", By: "test", StartedUnixMS: 1}, nil)
+	w.propose(placement.BeginMigration{From: uint32(from), To: uint32(3 - from), Names: only("job/0"),
+		Kind: placementv1.MigrationKind_MIGRATION_KIND_ISOLATE, Reason: "test", By: "test", StartedUnixMS: 1}, nil)
 	w.Run(20 * second)
 	s.cur.c.timeOut()
 	w.Run(70 * second)
@@ -55,8 +55,8 @@ func TestWaitMigratesToRemovedRegistration(t *testing.T) {
 	w.Run(30 * second)
 	w.Transfer(2, w.Leader(2)%3+1)
 	w.Run(shard.LeaveAfter)
-	w.propose(placement.BeginHandoff{From: 1, To: 2, Names: only(name),
-		Kind: placementv1.HandoffKind_HANDOFF_KIND_ISOLATE, Reason: "test", By: "test", StartedUnixMS: 1}, nil)
+	w.propose(placement.BeginMigration{From: 1, To: 2, Names: only(name),
+		Kind: placementv1.MigrationKind_MIGRATION_KIND_ISOLATE, Reason: "test", By: "test", StartedUnixMS: 1}, nil)
 	w.Run(10 * second)
 	held.Release()
 	if !w.Until(15*second, func() bool { return first.State == Held }) || w.shardOf(name) != 2 {

@@ -19,14 +19,14 @@ const moreShards = 6
 func (w *World) movers(f Fault) bool {
 	m := w.maps.newest
 	if f == FaultMoveOff {
-		if len(m.Handoffs) == 0 {
+		if len(m.Migrations) == 0 {
 			return false
 		}
-		return w.propose(placement.CancelOperator{Operator: pick(w, m.Handoffs).Id, Reason: "the simulator says so"}, nil)
+		return w.propose(placement.CancelOperator{Operator: pick(w, m.Migrations).Id, Reason: "the simulator says so"}, nil)
 	}
-	var named []*placementv1.Shard // with names, and in no handoff
+	var named []*placementv1.Shard // with names, and in no migration
 	for _, s := range m.Shards[1:] {
-		if len(s.Owns) > 0 && placement.HandoffOf(m, s.Id) == nil {
+		if len(s.Owns) > 0 && placement.MigrationOf(m, s.Id) == nil {
 			named = append(named, s)
 		}
 	}
@@ -34,7 +34,7 @@ func (w *World) movers(f Fault) bool {
 		return false
 	}
 	from := pick(w, named)
-	c := placement.BeginHandoff{From: from.Id, Reason: "the simulator says so", By: "somebody", StartedUnixMS: uint64(w.procs[0].wallMS())}
+	c := placement.BeginMigration{From: from.Id, Reason: "the simulator says so", By: "somebody", StartedUnixMS: uint64(w.procs[0].wallMS())}
 	if f == FaultIsolate {
 		name := w.someName().name
 		i := slices.IndexFunc(named, func(s *placementv1.Shard) bool { return shard.ID(s.Id) == w.shardOf(name) })
@@ -42,18 +42,18 @@ func (w *World) movers(f Fault) bool {
 			return false
 		}
 		from = named[i]
-		c.From, c.Kind, c.Names = from.Id, placementv1.HandoffKind_HANDOFF_KIND_ISOLATE, only(name)
+		c.From, c.Kind, c.Names = from.Id, placementv1.MigrationKind_MIGRATION_KIND_ISOLATE, only(name)
 	}
 	others := slices.DeleteFunc(named, func(s *placementv1.Shard) bool { return s == from || s.Region != from.Region })
 	enough := len(w.locks()) >= w.cfg.Shards*w.cfg.Regions+moreShards
 	switch f {
 	case FaultSplit:
-		c.Kind, c.Names = placementv1.HandoffKind_HANDOFF_KIND_SPLIT, w.part(placement.Selectors(from))
+		c.Kind, c.Names = placementv1.MigrationKind_MIGRATION_KIND_SPLIT, w.part(placement.Selectors(from))
 	case FaultMerge:
 		if len(others) == 0 {
 			return false
 		}
-		c.Kind, c.Names, c.To = placementv1.HandoffKind_HANDOFF_KIND_MERGE, placement.Selectors(from), pick(w, others).Id
+		c.Kind, c.Names, c.To = placementv1.MigrationKind_MIGRATION_KIND_MERGE, placement.Selectors(from), pick(w, others).Id
 		return w.propose(c, nil)
 	}
 	switch l := w.leader(shard.ID(c.From)); {

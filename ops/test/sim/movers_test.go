@@ -8,10 +8,10 @@ import (
 	"github.com/mortise-lock/mortise/shard"
 )
 
-// TestHoldersNoticeNoHandoffs: names go from shard to shard and back to where they
+// TestHoldersNoticeNoMigrations: names go from shard to shard and back to where they
 // were, are split off and get a shard of their own, while they are held and waited
 // for. Holders keep their locks, waiters their places, and nobody waits for long.
-func TestHoldersNoticeNoHandoffs(t *testing.T) {
+func TestHoldersNoticeNoMigrations(t *testing.T) {
 	w := scenario(t, Config{Seed: 310, Shards: 3, Gateways: 2, Driver: true, Slice: 3})
 	w.owners.calm = 0
 	var held, next, last []*Grant
@@ -24,12 +24,12 @@ func TestHoldersNoticeNoHandoffs(t *testing.T) {
 	name := held[0].Req.Name
 	h := shard.HashName(name)
 	all := func(id uint32) []shard.Selector { return placement.Selectors(placement.ShardByID(w.maps.newest, id)) }
-	for i, c := range []placement.BeginHandoff{
-		{Kind: placementv1.HandoffKind_HANDOFF_KIND_MERGE, From: 1, To: 2},
-		{Kind: placementv1.HandoffKind_HANDOFF_KIND_MERGE, From: 2, To: 3},
-		{Kind: placementv1.HandoffKind_HANDOFF_KIND_MERGE, From: 3, To: 1},
-		{Kind: placementv1.HandoffKind_HANDOFF_KIND_ISOLATE, From: 1, Names: []shard.Selector{{Prefix: name, HashFirst: h, HashLast: h}}},
-		{Kind: placementv1.HandoffKind_HANDOFF_KIND_SPLIT, From: 1, Names: []shard.Selector{{HashFirst: 1 << 63, HashLast: 1<<64 - 1, Excluded: []string{name}}}},
+	for i, c := range []placement.BeginMigration{
+		{Kind: placementv1.MigrationKind_MIGRATION_KIND_MERGE, From: 1, To: 2},
+		{Kind: placementv1.MigrationKind_MIGRATION_KIND_MERGE, From: 2, To: 3},
+		{Kind: placementv1.MigrationKind_MIGRATION_KIND_MERGE, From: 3, To: 1},
+		{Kind: placementv1.MigrationKind_MIGRATION_KIND_ISOLATE, From: 1, Names: []shard.Selector{{Prefix: name, HashFirst: h, HashLast: h}}},
+		{Kind: placementv1.MigrationKind_MIGRATION_KIND_SPLIT, From: 1, Names: []shard.Selector{{HashFirst: 1 << 63, HashLast: 1<<64 - 1, Excluded: []string{name}}}},
 	} {
 		if c.Names == nil {
 			c.Names = all(c.From)
@@ -37,8 +37,8 @@ func TestHoldersNoticeNoHandoffs(t *testing.T) {
 		c.By, c.Founder = "somebody", uint64(w.leader(shard.ID(c.From)).id)
 		begun := w.maps.newest.NextOperatorId
 		w.insist(0, c)
-		if !w.Until(60*second, func() bool { return w.maps.newest.NextOperatorId > begun && len(w.maps.newest.Handoffs) == 0 }) {
-			t.Fatalf("handoff %d: %s; %v", i, w.restless(), w.problems)
+		if !w.Until(60*second, func() bool { return w.maps.newest.NextOperatorId > begun && len(w.maps.newest.Migrations) == 0 }) {
+			t.Fatalf("migration %d: %s; %v", i, w.restless(), w.problems)
 		}
 	}
 	for _, g := range held {

@@ -275,10 +275,10 @@ func (l *loop) carryOut(out *worker.Output, dieAfter int) {
 	if len(out.Leaders) > 0 {
 		n.leadersChanged(out.Leaders)
 	}
-	for _, s := range out.HandoffSteps {
+	for _, s := range out.MigrationSteps {
 		l.carryStep(s)
 	}
-	for _, d := range out.HandoffStepsDone {
+	for _, d := range out.MigrationStepsDone {
 		n.end(d.ID, d)
 	}
 	if die(stageAnswered) {

@@ -185,7 +185,7 @@ func (o *office) carryOut(e *executor.Effect) {
 		}
 		o.call(e.SetMembers.Node, func(to *node, answer func(func())) {
 			if !to.running() {
-				answer(func() { o.answer(failed(errRefused)) })
+				answer(func() { o.answer(failed(errRejected)) })
 				return
 			}
 			q.ID = to.begin(func(v any) { answer(func() { o.answer(groupAnswer(id, v.(worker.MembersSet))) }) })
@@ -196,7 +196,7 @@ func (o *office) carryOut(e *executor.Effect) {
 	case e.Transfer != nil:
 		o.call(e.Transfer.Node, func(to *node, answer func(func())) {
 			if !to.running() {
-				answer(func() { o.answer(failed(errRefused)) })
+				answer(func() { o.answer(failed(errRejected)) })
 				return
 			}
 			t := worker.Transfer{Shard: shard.ID(e.Transfer.Shard), To: worker.NodeID(e.Transfer.To)}
@@ -211,30 +211,30 @@ func (o *office) carryOut(e *executor.Effect) {
 			l.in.Transfers = append(l.in.Transfers, t)
 			l.wake()
 		})
-	case e.MoveNames != nil:
-		h := e.MoveNames.Handoff
-		q := worker.MoveNames{Shard: shard.ID(h.FromShard), Handoff: h.Id, To: shard.ID(h.ToShard),
-			Names: placement.DecodeSelectors(h.Names), Stop: h.Cancel != ""}
-		o.call(e.MoveNames.Node, func(to *node, answer func(func())) {
+	case e.DriveMigration != nil:
+		h := e.DriveMigration.Migration
+		q := worker.DriveMigration{Shard: shard.ID(h.FromShard), Migration: h.Id, To: shard.ID(h.ToShard),
+			Names: placement.DecodeSelectors(h.Names), Stop: h.CancelReason != ""}
+		o.call(e.DriveMigration.Node, func(to *node, answer func(func())) {
 			if !to.running() {
-				answer(func() { o.answer(failed(errRefused)) })
+				answer(func() { o.answer(failed(errRejected)) })
 				return
 			}
 			q.ID = to.begin(func(v any) { answer(func() { o.answer(movedAnswer(id, v.(worker.NamesMoved))) }) })
 			l := to.loopOf(q.Shard)
-			l.in.MoveNames = append(l.in.MoveNames, q)
+			l.in.DriveMigration = append(l.in.DriveMigration, q)
 			l.wake()
 		})
 	}
 }
 
-var errRefused = errors.New("connection refused")
+var errRejected = errors.New("connection refused")
 
 func groupAnswer(id uint64, s worker.MembersSet) executor.Answer {
 	if s.Err != nil {
 		return executor.Answer{ID: id, Err: s.Err.Error(), Leader: uint64(s.Leader)}
 	}
-	g := &executor.Group{Leader: uint64(s.Leader), Joint: s.Joint, Settled: s.Settled, Refused: s.Refused, Configuration: s.Configuration}
+	g := &executor.Group{Leader: uint64(s.Leader), Joint: s.Joint, Settled: s.Settled, Rejected: s.Rejected, Configuration: s.Configuration}
 	for _, m := range s.Members {
 		g.Members = append(g.Members, executor.Member{Replica: m.Replica, Node: uint64(m.Node), Voter: m.Voter,
 			Replicating: m.Replicating, Active: m.Active, Match: m.Match, Lag: m.Lag})

@@ -33,9 +33,9 @@ type owned struct {
 }
 
 type sliceID struct {
-	from    shard.ID
-	handoff uint64
-	slice   uint32
+	from      shard.ID
+	migration uint64
+	slice     uint32
 }
 
 // pauseWithin is how long a slice may be frozen in calm times, beside ten round trips to
@@ -101,7 +101,7 @@ var everything = shard.Selector{HashLast: 1<<64 - 1}
 // sawSlices counts what became of slices, and how long names had to wait.
 func (w *World) sawSlices(o *owned, m *shard.Machine) {
 	now := map[uint64][]shard.SliceState{}
-	for _, h := range m.Handoffs() {
+	for _, h := range m.Migrations() {
 		now[h.ID] = h.Slices
 		for i, state := range h.Slices {
 			before := shard.SliceUnknown
@@ -134,15 +134,15 @@ func (w *World) thawed(k sliceID, since Time) {
 	}
 	w.stats.Pause = max(w.stats.Pause, w.now-since)
 	if w.now-since > pauseWithin+10*w.farthest() {
-		w.violate("pause", fmt.Sprintf("slice %d of handoff %d of shard %d was frozen for %v while nothing was broken", k.slice, k.handoff, k.from, w.now-since))
+		w.violate("pause", fmt.Sprintf("slice %d of migration %d of shard %d was frozen for %v while nothing was broken", k.slice, k.migration, k.from, w.now-since))
 	}
 }
 
 // astray names what the map and the shards don't agree on, or what is on its way;
 // "" if nothing is.
 func (w *World) astray(m *placementv1.Map) string {
-	for _, h := range m.Handoffs {
-		return fmt.Sprintf("handoff %d from shard %d to %d has not ended", h.Id, h.FromShard, h.ToShard)
+	for _, h := range m.Migrations {
+		return fmt.Sprintf("migration %d from shard %d to %d has not ended", h.Id, h.FromShard, h.ToShard)
 	}
 	for _, o := range w.owners.all {
 		listed := placement.Selectors(placement.ShardByID(m, uint32(o.id)))

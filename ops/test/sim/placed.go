@@ -72,12 +72,12 @@ func (n *node) place(m *placementv1.Map) {
 }
 
 // assignment is the command by which a shard owns what the map says; nil: it does.
-func (n *node) assignment(s *placementv1.Shard) *shard.Handoff {
+func (n *node) assignment(s *placementv1.Shard) *shard.Migration {
 	a := s.Assignment
 	if a == nil {
 		return nil
 	}
-	return &shard.Handoff{ID: a.Id, Below: a.Id, Peer: shard.ID(a.Peer), Owns: placement.Selectors(s), Floor: uint64(n.p.wallMS()/1000) << 20}
+	return &shard.Migration{ID: a.Id, Below: a.Id, Peer: shard.ID(a.Peer), Owns: placement.Selectors(s), Floor: uint64(n.p.wallMS()/1000) << 20}
 }
 
 // pullMap asks a node that gossip says has a newer map: this one may have no

@@ -31,8 +31,8 @@ type proc struct {
 	client, node int
 
 	conns []*conn // open ends here, in order of opening
-	// accept takes a stream of a kind; nil: refused.
-	accept [connKinds]func(c *conn) (side, *refusal)
+	// accept takes a stream of a kind; nil: rejected.
+	accept [connKinds]func(c *conn) (side, *rejection)
 }
 
 // letter is something that came while the process stood still.

@@ -204,11 +204,11 @@ func (w *World) heldOrQueued() string {
 }
 
 // born are the lock shards, but for those without a leader that were made for names that
-// never came, and have their founder alone. If that is dead, they go with their handoff.
+// never came, and have their founder alone. If that is dead, they go with their migration.
 func (w *World) born() []shard.ID {
 	return slices.DeleteFunc(w.locks(), func(id shard.ID) bool {
 		s := placement.ShardByID(w.maps.newest, uint32(id))
-		return placement.Founds(s, placement.ReplicaByID(s, s.Founder)) && w.leader(id) == nil
+		return placement.Founds(s, placement.ReplicaByID(s, s.BootstrapReplica)) && w.leader(id) == nil
 	})
 }
 

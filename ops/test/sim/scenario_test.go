@@ -208,9 +208,9 @@ func TestWaiterSurvivesGateway(t *testing.T) {
 	}
 }
 
-// TestMinorityRefuses (P8): a leader that is cut off from the others answers no
+// TestMinorityRejects (P8): a leader that is cut off from the others answers no
 // read.
-func TestMinorityRefuses(t *testing.T) {
+func TestMinorityRejects(t *testing.T) {
 	w := scenario(t, Config{Seed: 30})
 	a := w.AddClient()
 	g := w.Lock(a.Open(5*second), excl("x", 0), 5*second)
@@ -226,10 +226,10 @@ func TestMinorityRefuses(t *testing.T) {
 	end(t, w)
 }
 
-// TestRefusalAfterGrant: the leader dies after it proposed an acquire, and the
-// next one, whose disk is nearly full, refuses it without a look at what the
+// TestRejectionAfterGrant: the leader dies after it proposed an acquire, and the
+// next one, whose disk is nearly full, rejects it without a look at what the
 // first did. The holder that nobody knows of must not stay.
-func TestRefusalAfterGrant(t *testing.T) {
+func TestRejectionAfterGrant(t *testing.T) {
 	for seed := range uint64(10) {
 		w := scenario(t, Config{Seed: 40 + seed, Sync: 100 * us})
 		a := w.AddClient()

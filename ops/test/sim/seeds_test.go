@@ -128,13 +128,13 @@ func TestSeeds(t *testing.T) {
 		}
 	}
 	took := time.Since(began)
-	fmt.Printf("sim: %d seeds from %d: %v simulated in %v (%.0f times real time), %d events (%.0f a second), %d operations, %d grants, %d describes, %d writes (%d refused)\n",
+	fmt.Printf("sim: %d seeds from %d: %v simulated in %v (%.0f times real time), %d events (%.0f a second), %d operations, %d grants, %d describes, %d writes (%d rejected)\n",
 		ran, first, virtual.Round(time.Second), took.Round(time.Millisecond), virtual.Seconds()/took.Seconds(), sum.Events, float64(sum.Events)/took.Seconds(),
-		sum.Ops, sum.Grants, sum.Describes, sum.Writes, sum.WritesRefused)
+		sum.Ops, sum.Grants, sum.Describes, sum.Writes, sum.WritesRejected)
 	fmt.Printf("sim: %d snapshots, %d installed, %d transfers, %d changes of members, %d stalls, %d stale frames, %d damaged disks found; failed acquires %v; lost by %v\n",
 		sum.Snapshots, sum.Installed, sum.Transfers, sum.Moves, sum.Stalls, sum.Stale, sum.DamageFound, sum.Failed, sum.LostBy)
-	fmt.Printf("sim: %d slices of handoffs purged, %d unfrozen, %d imported, %d refused; names waited for one for %v at most in calm times; in regions that were cut off free names took up to %v\n",
-		sum.Slices[shard.SlicePurged], sum.Slices[shard.SliceUnfrozen], sum.Slices[shard.SliceImported], sum.Slices[shard.SliceRefused], sum.Pause, sum.Alone)
+	fmt.Printf("sim: %d slices of migrations purged, %d unfrozen, %d imported, %d rejected; names waited for one for %v at most in calm times; in regions that were cut off free names took up to %v\n",
+		sum.Slices[shard.SlicePurged], sum.Slices[shard.SliceUnfrozen], sum.Slices[shard.SliceImported], sum.Slices[shard.SliceRejected], sum.Pause, sum.Alone)
 	var b strings.Builder
 	for f := range faults {
 		fmt.Fprintf(&b, "; %s %d in %d seeds", f, sum.Faults[f], with[f])

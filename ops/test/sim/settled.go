@@ -65,7 +65,7 @@ func (s *Session) told(e *lockv1.SessionEvent) {
 			seq = e.Released.Seq
 		}
 	case *lockv1.SessionEvent_Ended:
-		if r := e.Ended.Reason; (r == lockv1.EndReason_END_REASON_BUSY || r == lockv1.EndReason_END_REASON_WAIT_OVER) && !s.askedTwice[e.Ended.Seq] {
+		if r := e.Ended.Reason; (r == lockv1.EndReason_END_REASON_BUSY || r == lockv1.EndReason_END_REASON_WAIT_TIMEOUT) && !s.askedTwice[e.Ended.Seq] {
 			seq = e.Ended.Seq
 		}
 	case *lockv1.SessionEvent_Waiting:
@@ -73,7 +73,7 @@ func (s *Session) told(e *lockv1.SessionEvent) {
 	case *lockv1.SessionEvent_Granted:
 		s.grantedElsewhere(e.Granted)
 	case *lockv1.SessionEvent_RegistrationEnded:
-		if len(e.RegistrationEnded.Elsewhere) > 0 {
+		if len(e.RegistrationEnded.MovedToShards) > 0 {
 			s.mayWaitAnew()
 		}
 	}

@@ -63,7 +63,7 @@ const (
 	FaultSplit         // a part of a shard's names goes to another
 	FaultMerge         // all names of a shard go to another
 	FaultIsolate       // a name gets a shard of its own
-	FaultMoveOff       // a handoff is called off
+	FaultMoveOff       // a migration is called off
 	FaultLostStep      // a command from shard to shard is lost, late or doubled
 	FaultMidway        // trouble while names are frozen
 	FaultRegionCut     // a region and the others don't hear each other
@@ -87,7 +87,7 @@ var faultNames = [faults]string{"crash", "crash within a step", "host lost witho
 	"damaged snapshot transfer", "wiped disk", "gateway death", "client death", "wall clock jump", "leader transfer", "drained node", "leader change at a lease's end", "leader cut off with clients", "inherited expiry", "death of a swing voter",
 	"holder cut off with its leader", "leader's death after a handover", "acquire that comes late", "change of the map",
 	"replica moved by hand", "node put aside", "node decommissioned", "new node", "node lost and replaced", "balance paused", "lost or late call of the driver",
-	"split shard", "merged shards", "isolated name", "handoff called off", "lost, late or doubled step of a handoff", "trouble while names are frozen",
+	"split shard", "merged shards", "isolated name", "migration called off", "lost, late or doubled step of a migration", "trouble while names are frozen",
 	"region cut off", "region cut off one way", "regions without a majority of the meta shard", "slow and lossy way between regions",
 	"pin changed in a region", "driver's death while names change their region", "new region",
 	"wait that outlives its registration", "acquire in an idle registration"}

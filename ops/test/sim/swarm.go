@@ -71,7 +71,7 @@ func Swarm(seed uint64) Config {
 	if chance(0.1) {
 		c.Limits = worker.Limits{PendingCommands: 8 + r.IntN(50), InflightEntries: 1 + r.IntN(8), BatchCommands: 1 + r.IntN(16), ExpirePerEntry: 1 + r.IntN(4)}
 		// Tight, but wide enough for the load: a shard that can't serve it on its best
-		// day refuses some caller for ever, and rightly (seed 90009594).
+		// day rejects some caller for ever, and rightly (seed 90009594).
 		places := 4
 		if c.Latency+c.Jitter > 10*ms {
 			places = 16
@@ -94,7 +94,7 @@ func Swarm(seed uint64) Config {
 		}
 	}
 	if c.Driver && chance(0.25) {
-		// Others are full of handoffs, in slices of a name or two.
+		// Others are full of migrations, in slices of a name or two.
 		clear(c.Storm.Weights[:])
 		c.Storm.Every = 300*ms + Time(r.Int64N(int64(3*second)))
 		c.Slice, c.Names = 1+r.IntN(2), 8+r.IntN(17)

@@ -22,7 +22,7 @@ func (w *World) note(p *proc, text string) {
 	w.trace(fmt.Sprintf("%12v %-12s %s", w.now, who, text))
 }
 
-var outcomeNames = []string{"unknown", "ok", "busy", "cancelled", "refused", "lost"}
+var outcomeNames = []string{"unknown", "ok", "busy", "cancelled", "rejected", "lost"}
 
 func (w *World) traceEvent(e *history.Event) {
 	if e.Kind != history.Applied {

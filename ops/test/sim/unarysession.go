@@ -246,10 +246,10 @@ func (h *unaryHold) answered(sent Time, resp any, f *lockv1.Failure) {
 		h.finish(history.Lost)
 		u.drop(h)
 		u.end()
-	case codes.Code(f.Code) == codes.InvalidArgument || reason == "HOLD_OVER" || reason == "CANCELLED" || codes.Code(f.Code) == codes.ResourceExhausted:
-		// Refused; but an earlier try may have been granted and lost since.
-		o := history.Refused
-		if h.tries > 1 || h.req.Poll || reason == "HOLD_OVER" || reason == "CANCELLED" {
+	case codes.Code(f.Code) == codes.InvalidArgument || reason == "HOLD_ENDED" || reason == "CANCELLED" || codes.Code(f.Code) == codes.ResourceExhausted:
+		// Rejected; but an earlier try may have been granted and lost since.
+		o := history.Rejected
+		if h.tries > 1 || h.req.Poll || reason == "HOLD_ENDED" || reason == "CANCELLED" {
 			o = history.OutcomeUnknown
 		}
 		h.finish(o)
@@ -495,7 +495,7 @@ func (h *unaryHold) giveBack(call uint64, tries int) {
 				ret.Outcome = history.OK
 				u.w.record(ret)
 				h.settled()
-			case reason == "SESSION_ENDED" || reason == "TOKEN_NOT_CURRENT" || reason == "HOLD_OVER":
+			case reason == "SESSION_ENDED" || reason == "TOKEN_NOT_CURRENT" || reason == "HOLD_ENDED":
 				ret.Outcome = history.Lost
 				u.w.record(ret)
 			case tries < 50:

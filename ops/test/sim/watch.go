@@ -65,7 +65,7 @@ func (k *watch) see(e *history.Event) {
 		}
 		k.granted[t] = e.Call
 	case history.Write:
-		// A holder's write may be refused only if it relies on its hold no more.
+		// A holder's write may be rejected only if it relies on its hold no more.
 		if e.Accepted {
 			return
 		}

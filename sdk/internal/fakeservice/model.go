@@ -71,8 +71,8 @@ type Model struct {
 	Shards  uint32
 	Send    func(stream uint64, events ...*lockv1.SessionEvent)
 	OnGrant func(h *Hold, now Time)
-	// Refuse, if set, may refuse an acquire.
-	Refuse func(op *lockv1.AcquireOp) *lockv1.Failure
+	// Reject, if set, may reject an acquire.
+	Reject func(op *lockv1.AcquireOp) *lockv1.Failure
 
 	// Soon, if set, runs what the gateway does by itself a moment later.
 	Soon func(func(now Time))
@@ -152,14 +152,14 @@ func (m *Model) resume(stream uint64, r *lockv1.ResumeOp, now Time) {
 		m.failed(stream, codes.FailedPrecondition, "SESSION_INVALID")
 		return
 	}
-	if r.Attachment <= s.attachment {
-		m.failed(stream, codes.Aborted, "ATTACHMENT_SUPERSEDED")
+	if r.StreamGen <= s.attachment {
+		m.failed(stream, codes.Aborted, "STREAM_GEN_SUPERSEDED")
 		return
 	}
 	if s.stream != 0 {
-		m.failed(s.stream, codes.Aborted, "ATTACHMENT_SUPERSEDED")
+		m.failed(s.stream, codes.Aborted, "STREAM_GEN_SUPERSEDED")
 	}
-	s.attachment, s.stream = r.Attachment, stream
+	s.attachment, s.stream = r.StreamGen, stream
 	m.streams[stream] = s
 	m.Send(stream, ev(&lockv1.SessionEvent{Event: &lockv1.SessionEvent_Resumed{Resumed: &lockv1.ResumedEvent{TtlMs: uint64(s.TTL / time.Millisecond)}}}))
 }
@@ -182,7 +182,7 @@ func (m *Model) list(s *Session, id uint32) {
 		return
 	}
 	r.attached = true
-	inv := &lockv1.InventoryEvent{Shard: id, Registration: r.number, Epoch: r.epoch, Elsewhere: m.elsewhere(s, id)}
+	inv := &lockv1.InventoryEvent{Shard: id, Registration: r.number, Epoch: r.epoch, MovedToShards: m.elsewhere(s, id)}
 	for _, h := range m.holds {
 		if h.Session == s && h.Shard == id && m.transits[h.Name] == nil {
 			inv.Holds = append(inv.Holds, &lockv1.InventoryHold{Seq: h.Seq, Name: h.Name, Token: h.Token})
@@ -232,7 +232,7 @@ func (m *Model) sessionOp(s *Session, op *lockv1.SessionOp, now Time) {
 			if !r.attached {
 				continue
 			}
-			c := &lockv1.Covered{Shard: id, Registration: r.number, Epoch: r.epoch}
+			c := &lockv1.RenewAck{Shard: id, Registration: r.number, Epoch: r.epoch}
 			var known uint64
 			for _, k := range s.listed {
 				if k.Shard == id && k.Registration == r.number {
@@ -248,7 +248,7 @@ func (m *Model) sessionOp(s *Session, op *lockv1.SessionOp, now Time) {
 					c.Events = append(c.Events, ev)
 				}
 			}
-			e.Covered = append(e.Covered, c)
+			e.Acks = append(e.Acks, c)
 		}
 		m.Send(s.stream, ev(&lockv1.SessionEvent{Event: &lockv1.SessionEvent_Renewed{Renewed: e}}))
 	case *lockv1.SessionOp_Acquire:
@@ -261,10 +261,10 @@ func (m *Model) sessionOp(s *Session, op *lockv1.SessionOp, now Time) {
 	case *lockv1.SessionOp_Release:
 		m.at(s, m.shard(o.Release.Name), now)
 		e := &lockv1.ReleasedEvent{Seq: o.Release.Seq}
-		if !m.drop(s, o.Release.Seq, now) && s.over[o.Release.Seq].why != lockv1.EndReason_END_REASON_HOLD_OVER {
+		if !m.drop(s, o.Release.Seq, now) && s.over[o.Release.Seq].why != lockv1.EndReason_END_REASON_HOLD_ENDED {
 			e.Failure = &lockv1.Failure{Code: int32(codes.FailedPrecondition), Message: "not current", Detail: &lockv1.ErrorDetail{Reason: "TOKEN_NOT_CURRENT"}}
 		}
-		m.end(s, o.Release.Seq, o.Release.Name, lockv1.EndReason_END_REASON_HOLD_OVER)
+		m.end(s, o.Release.Seq, o.Release.Name, lockv1.EndReason_END_REASON_HOLD_ENDED)
 		m.Send(s.stream, ev(&lockv1.SessionEvent{Event: &lockv1.SessionEvent_Released{Released: e}}))
 	case *lockv1.SessionOp_Inventory:
 		m.inventory(s)
@@ -316,9 +316,9 @@ func (m *Model) acquire(s *Session, a *lockv1.AcquireOp, now Time) {
 		m.ended(s, a.Seq, o.why, nil)
 		return
 	}
-	if m.Refuse != nil {
-		if f := m.Refuse(a); f != nil {
-			m.ended(s, a.Seq, lockv1.EndReason_END_REASON_REFUSED, f)
+	if m.Reject != nil {
+		if f := m.Reject(a); f != nil {
+			m.ended(s, a.Seq, lockv1.EndReason_END_REASON_REJECTED, f)
 			return
 		}
 	}
@@ -457,7 +457,7 @@ func (m *Model) endReg(s *Session, id uint32, why lockv1.LostReason, now Time) {
 		return false
 	})
 	m.Send(s.stream, ev(&lockv1.SessionEvent{Event: &lockv1.SessionEvent_RegistrationEnded{RegistrationEnded: &lockv1.RegistrationEndedEvent{
-		Shard: id, Registration: r.number, Reason: why, Elsewhere: elsewhere}}}))
+		Shard: id, Registration: r.number, Reason: why, MovedToShards: elsewhere}}}))
 	for _, h := range gone {
 		if h.delay > 0 && why == lockv1.LostReason_LOST_REASON_EXPIRED {
 			m.delayed[h.Name] = now + h.delay
@@ -478,8 +478,8 @@ func (m *Model) Tick(now Time) {
 	for _, w := range slices.Clone(m.waits) {
 		if w.until < now && m.transits[w.Name] == nil && slices.Contains(m.waits, w) {
 			m.waits = slices.DeleteFunc(m.waits, func(x *wait) bool { return x == w })
-			m.end(w.Session, w.Seq, w.Name, lockv1.EndReason_END_REASON_WAIT_OVER)
-			m.ended(w.Session, w.Seq, lockv1.EndReason_END_REASON_WAIT_OVER, nil)
+			m.end(w.Session, w.Seq, w.Name, lockv1.EndReason_END_REASON_WAIT_TIMEOUT)
+			m.ended(w.Session, w.Seq, lockv1.EndReason_END_REASON_WAIT_TIMEOUT, nil)
 		}
 	}
 	m.advanceAll(now)
@@ -498,7 +498,7 @@ func (m *Model) Force(name string, now Time) {
 		r.epoch++
 		lost := &lockv1.LostHold{Name: name, Token: h.Token, Seq: h.Seq, Reason: lockv1.LostReason_LOST_REASON_FORCED}
 		r.events = append(r.events, &lockv1.EpochEvent{Epoch: r.epoch, Kind: &lockv1.EpochEvent_Lost{Lost: lost}})
-		m.end(h.Session, h.Seq, name, lockv1.EndReason_END_REASON_HOLD_OVER)
+		m.end(h.Session, h.Seq, name, lockv1.EndReason_END_REASON_HOLD_ENDED)
 		m.Send(h.Session.stream, ev(&lockv1.SessionEvent{Event: &lockv1.SessionEvent_Lost{Lost: &lockv1.LostEvent{Shard: h.Shard, Registration: r.number, Epoch: r.epoch, Hold: lost}}}))
 		m.holds = slices.DeleteFunc(m.holds, func(x *Hold) bool { return x == h })
 	}

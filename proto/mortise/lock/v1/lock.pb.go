@@ -156,7 +156,7 @@ const (
 	LostReason_LOST_REASON_CLOSED LostReason = 5
 	// It held and waited for nothing and was not used for ten minutes. Never the
 	// reason of a lost hold.
-	LostReason_LOST_REASON_LEFT LostReason = 6
+	LostReason_LOST_REASON_IDLE LostReason = 6
 )
 
 // Enum value maps for LostReason.
@@ -168,7 +168,7 @@ var (
 		3: "LOST_REASON_REVOKED",
 		4: "LOST_REASON_RELEASED_BY_TOKEN",
 		5: "LOST_REASON_CLOSED",
-		6: "LOST_REASON_LEFT",
+		6: "LOST_REASON_IDLE",
 	}
 	LostReason_value = map[string]int32{
 		"LOST_REASON_UNSPECIFIED":       0,
@@ -177,7 +177,7 @@ var (
 		"LOST_REASON_REVOKED":           3,
 		"LOST_REASON_RELEASED_BY_TOKEN": 4,
 		"LOST_REASON_CLOSED":            5,
-		"LOST_REASON_LEFT":              6,
+		"LOST_REASON_IDLE":              6,
 	}
 )
 
@@ -216,15 +216,15 @@ const (
 	// Not free, and wait_ms was 0.
 	EndReason_END_REASON_BUSY EndReason = 1
 	// The wait limit passed.
-	EndReason_END_REASON_WAIT_OVER EndReason = 2
+	EndReason_END_REASON_WAIT_TIMEOUT EndReason = 2
 	// The caller cancelled it.
 	EndReason_END_REASON_CANCELLED EndReason = 3
 	// It was granted and its hold has ended since (answers to duplicates).
-	EndReason_END_REASON_HOLD_OVER EndReason = 4
+	EndReason_END_REASON_HOLD_ENDED EndReason = 4
 	// Its registration ended; only a new acquire under a new seq may follow.
 	EndReason_END_REASON_REGISTRATION_ENDED EndReason = 5
-	// Refused: see failure.
-	EndReason_END_REASON_REFUSED EndReason = 6
+	// Rejected: see failure.
+	EndReason_END_REASON_REJECTED EndReason = 6
 )
 
 // Enum value maps for EndReason.
@@ -232,20 +232,20 @@ var (
 	EndReason_name = map[int32]string{
 		0: "END_REASON_UNSPECIFIED",
 		1: "END_REASON_BUSY",
-		2: "END_REASON_WAIT_OVER",
+		2: "END_REASON_WAIT_TIMEOUT",
 		3: "END_REASON_CANCELLED",
-		4: "END_REASON_HOLD_OVER",
+		4: "END_REASON_HOLD_ENDED",
 		5: "END_REASON_REGISTRATION_ENDED",
-		6: "END_REASON_REFUSED",
+		6: "END_REASON_REJECTED",
 	}
 	EndReason_value = map[string]int32{
 		"END_REASON_UNSPECIFIED":        0,
 		"END_REASON_BUSY":               1,
-		"END_REASON_WAIT_OVER":          2,
+		"END_REASON_WAIT_TIMEOUT":       2,
 		"END_REASON_CANCELLED":          3,
-		"END_REASON_HOLD_OVER":          4,
+		"END_REASON_HOLD_ENDED":         4,
 		"END_REASON_REGISTRATION_ENDED": 5,
-		"END_REASON_REFUSED":            6,
+		"END_REASON_REJECTED":           6,
 	}
 )
 
@@ -395,7 +395,7 @@ func (x *Failure) GetDetail() *ErrorDetail {
 	return nil
 }
 
-// ErrorDetail is the machine-readable part of every refusal.
+// ErrorDetail is the machine-readable part of every rejection.
 type ErrorDetail struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Stable upper-case word, such as NAME_TOO_LONG, LIMIT_DISAGREES,
@@ -411,7 +411,7 @@ type ErrorDetail struct {
 	RetryAfterMs uint64 `protobuf:"varint,5,opt,name=retry_after_ms,json=retryAfterMs,proto3" json:"retry_after_ms,omitempty"`
 	// The shard concerned; 0 if none is (0 is the meta shard, which owns no name).
 	Shard uint32 `protobuf:"varint,6,opt,name=shard,proto3" json:"shard,omitempty"`
-	// The generation of the placement map that the refusing side knows.
+	// The generation of the placement map that the rejecting side knows.
 	MapGeneration uint64 `protobuf:"varint,7,opt,name=map_generation,json=mapGeneration,proto3" json:"map_generation,omitempty"`
 	// Name of the limit that was reached and its value.
 	LimitName     string `protobuf:"bytes,8,opt,name=limit_name,json=limitName,proto3" json:"limit_name,omitempty"`
@@ -527,7 +527,7 @@ type Holder struct {
 	// Wall clock of the granting leader, for people.
 	GrantedUnixMs int64 `protobuf:"varint,6,opt,name=granted_unix_ms,json=grantedUnixMs,proto3" json:"granted_unix_ms,omitempty"`
 	// The holder's session, as ListSessions names it and RevokeSession takes it.
-	// Describe and List say it; refusals and events leave it empty.
+	// Describe and List say it; rejections and events leave it empty.
 	Session       string `protobuf:"bytes,7,opt,name=session,proto3" json:"session,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -621,7 +621,7 @@ type SessionRequest struct {
 	EchoMs uint64 `protobuf:"varint,1,opt,name=echo_ms,json=echoMs,proto3" json:"echo_ms,omitempty"`
 	// Every acquire with a seq below this is finished, or known to be granted, and
 	// will never be sent again. Never falls.
-	DoneBelow uint64 `protobuf:"varint,2,opt,name=done_below,json=doneBelow,proto3" json:"done_below,omitempty"`
+	FirstIncompleteSeq uint64 `protobuf:"varint,2,opt,name=first_incomplete_seq,json=firstIncompleteSeq,proto3" json:"first_incomplete_seq,omitempty"`
 	// At most 1,024 operations; a frame has at most 1 MiB.
 	Ops           []*SessionOp `protobuf:"bytes,3,rep,name=ops,proto3" json:"ops,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -665,9 +665,9 @@ func (x *SessionRequest) GetEchoMs() uint64 {
 	return 0
 }
 
-func (x *SessionRequest) GetDoneBelow() uint64 {
+func (x *SessionRequest) GetFirstIncompleteSeq() uint64 {
 	if x != nil {
-		return x.DoneBelow
+		return x.FirstIncompleteSeq
 	}
 	return 0
 }
@@ -921,7 +921,7 @@ type ResumeOp struct {
 	SessionId string                 `protobuf:"bytes,1,opt,name=session_id,json=sessionId,proto3" json:"session_id,omitempty"`
 	// How many streams this session has had before this one, plus 1; the one
 	// that opened it had attachment 1.
-	Attachment    uint64 `protobuf:"varint,2,opt,name=attachment,proto3" json:"attachment,omitempty"`
+	StreamGen     uint64 `protobuf:"varint,2,opt,name=stream_gen,json=streamGen,proto3" json:"stream_gen,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -963,9 +963,9 @@ func (x *ResumeOp) GetSessionId() string {
 	return ""
 }
 
-func (x *ResumeOp) GetAttachment() uint64 {
+func (x *ResumeOp) GetStreamGen() uint64 {
 	if x != nil {
-		return x.Attachment
+		return x.StreamGen
 	}
 	return 0
 }
@@ -1877,9 +1877,9 @@ func (x *ResumedEvent) GetTtlMs() uint64 {
 // RenewedEvent acknowledges one RenewOp for some registrations; several may
 // come for one number. What is not covered is not renewed.
 type RenewedEvent struct {
-	state   protoimpl.MessageState `protogen:"open.v1"`
-	Number  uint64                 `protobuf:"varint,1,opt,name=number,proto3" json:"number,omitempty"`
-	Covered []*Covered             `protobuf:"bytes,2,rep,name=covered,proto3" json:"covered,omitempty"`
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Number uint64                 `protobuf:"varint,1,opt,name=number,proto3" json:"number,omitempty"`
+	Acks   []*RenewAck            `protobuf:"bytes,2,rep,name=acks,proto3" json:"acks,omitempty"`
 	// covered is omitted, and equal to that of the previous RenewedEvent on this
 	// stream.
 	Unchanged     bool `protobuf:"varint,3,opt,name=unchanged,proto3" json:"unchanged,omitempty"`
@@ -1924,9 +1924,9 @@ func (x *RenewedEvent) GetNumber() uint64 {
 	return 0
 }
 
-func (x *RenewedEvent) GetCovered() []*Covered {
+func (x *RenewedEvent) GetAcks() []*RenewAck {
 	if x != nil {
-		return x.Covered
+		return x.Acks
 	}
 	return nil
 }
@@ -1938,8 +1938,8 @@ func (x *RenewedEvent) GetUnchanged() bool {
 	return false
 }
 
-// Covered is one registration that did renew.
-type Covered struct {
+// RenewAck is one registration that did renew.
+type RenewAck struct {
 	state        protoimpl.MessageState `protogen:"open.v1"`
 	Shard        uint32                 `protobuf:"varint,1,opt,name=shard,proto3" json:"shard,omitempty"`
 	Registration uint64                 `protobuf:"varint,2,opt,name=registration,proto3" json:"registration,omitempty"`
@@ -1959,20 +1959,20 @@ type Covered struct {
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *Covered) Reset() {
-	*x = Covered{}
+func (x *RenewAck) Reset() {
+	*x = RenewAck{}
 	mi := &file_mortise_lock_v1_lock_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *Covered) String() string {
+func (x *RenewAck) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*Covered) ProtoMessage() {}
+func (*RenewAck) ProtoMessage() {}
 
-func (x *Covered) ProtoReflect() protoreflect.Message {
+func (x *RenewAck) ProtoReflect() protoreflect.Message {
 	mi := &file_mortise_lock_v1_lock_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -1984,47 +1984,47 @@ func (x *Covered) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use Covered.ProtoReflect.Descriptor instead.
-func (*Covered) Descriptor() ([]byte, []int) {
+// Deprecated: Use RenewAck.ProtoReflect.Descriptor instead.
+func (*RenewAck) Descriptor() ([]byte, []int) {
 	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{19}
 }
 
-func (x *Covered) GetShard() uint32 {
+func (x *RenewAck) GetShard() uint32 {
 	if x != nil {
 		return x.Shard
 	}
 	return 0
 }
 
-func (x *Covered) GetRegistration() uint64 {
+func (x *RenewAck) GetRegistration() uint64 {
 	if x != nil {
 		return x.Registration
 	}
 	return 0
 }
 
-func (x *Covered) GetEpoch() uint64 {
+func (x *RenewAck) GetEpoch() uint64 {
 	if x != nil {
 		return x.Epoch
 	}
 	return 0
 }
 
-func (x *Covered) GetEvents() []*EpochEvent {
+func (x *RenewAck) GetEvents() []*EpochEvent {
 	if x != nil {
 		return x.Events
 	}
 	return nil
 }
 
-func (x *Covered) GetEventsDropped() bool {
+func (x *RenewAck) GetEventsDropped() bool {
 	if x != nil {
 		return x.EventsDropped
 	}
 	return false
 }
 
-func (x *Covered) GetChecksumDiff() int64 {
+func (x *RenewAck) GetChecksumDiff() int64 {
 	if x != nil {
 		return x.ChecksumDiff
 	}
@@ -2115,8 +2115,8 @@ type LostHold struct {
 	Seq    uint64                 `protobuf:"varint,3,opt,name=seq,proto3" json:"seq,omitempty"`
 	Reason LostReason             `protobuf:"varint,4,opt,name=reason,proto3,enum=mortise.lock.v1.LostReason" json:"reason,omitempty"`
 	// By whom and why, where an operator did it (FORCED, REVOKED).
-	By            string `protobuf:"bytes,5,opt,name=by,proto3" json:"by,omitempty"`
-	Why           string `protobuf:"bytes,6,opt,name=why,proto3" json:"why,omitempty"`
+	Actor         string `protobuf:"bytes,5,opt,name=actor,proto3" json:"actor,omitempty"`
+	Comment       string `protobuf:"bytes,6,opt,name=comment,proto3" json:"comment,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2179,16 +2179,16 @@ func (x *LostHold) GetReason() LostReason {
 	return LostReason_LOST_REASON_UNSPECIFIED
 }
 
-func (x *LostHold) GetBy() string {
+func (x *LostHold) GetActor() string {
 	if x != nil {
-		return x.By
+		return x.Actor
 	}
 	return ""
 }
 
-func (x *LostHold) GetWhy() string {
+func (x *LostHold) GetComment() string {
 	if x != nil {
-		return x.Why
+		return x.Comment
 	}
 	return ""
 }
@@ -2364,9 +2364,9 @@ type EndedEvent struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Seq    uint64                 `protobuf:"varint,1,opt,name=seq,proto3" json:"seq,omitempty"`
 	Reason EndReason              `protobuf:"varint,2,opt,name=reason,proto3,enum=mortise.lock.v1.EndReason" json:"reason,omitempty"`
-	// Present holders, for BUSY and WAIT_OVER.
+	// Present holders, for BUSY and WAIT_TIMEOUT.
 	Holders []*Holder `protobuf:"bytes,3,rep,name=holders,proto3" json:"holders,omitempty"`
-	// For REFUSED.
+	// For REJECTED.
 	Failure       *Failure `protobuf:"bytes,4,opt,name=failure,proto3" json:"failure,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2615,10 +2615,10 @@ type RegistrationEndedEvent struct {
 	Registration uint64                 `protobuf:"varint,2,opt,name=registration,proto3" json:"registration,omitempty"`
 	Reason       LostReason             `protobuf:"varint,3,opt,name=reason,proto3,enum=mortise.lock.v1.LostReason" json:"reason,omitempty"`
 	// By whom and why, for REVOKED.
-	By  string `protobuf:"bytes,4,opt,name=by,proto3" json:"by,omitempty"`
-	Why string `protobuf:"bytes,5,opt,name=why,proto3" json:"why,omitempty"`
+	Actor   string `protobuf:"bytes,4,opt,name=actor,proto3" json:"actor,omitempty"`
+	Comment string `protobuf:"bytes,5,opt,name=comment,proto3" json:"comment,omitempty"`
 	// As in InventoryEvent, for EXPIRED and LEFT: then some of it may live on.
-	Elsewhere     []uint32 `protobuf:"varint,6,rep,packed,name=elsewhere,proto3" json:"elsewhere,omitempty"`
+	MovedToShards []uint32 `protobuf:"varint,6,rep,packed,name=moved_to_shards,json=movedToShards,proto3" json:"moved_to_shards,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2674,23 +2674,23 @@ func (x *RegistrationEndedEvent) GetReason() LostReason {
 	return LostReason_LOST_REASON_UNSPECIFIED
 }
 
-func (x *RegistrationEndedEvent) GetBy() string {
+func (x *RegistrationEndedEvent) GetActor() string {
 	if x != nil {
-		return x.By
+		return x.Actor
 	}
 	return ""
 }
 
-func (x *RegistrationEndedEvent) GetWhy() string {
+func (x *RegistrationEndedEvent) GetComment() string {
 	if x != nil {
-		return x.Why
+		return x.Comment
 	}
 	return ""
 }
 
-func (x *RegistrationEndedEvent) GetElsewhere() []uint32 {
+func (x *RegistrationEndedEvent) GetMovedToShards() []uint32 {
 	if x != nil {
-		return x.Elsewhere
+		return x.MovedToShards
 	}
 	return nil
 }
@@ -2718,7 +2718,7 @@ type InventoryEvent struct {
 	// Shards to which something of the registration is moving or moved lately. What
 	// is missing here is not lost by that: it keeps the lease that it has, and is
 	// renewed with the registration whose inventory lists it, with the same token.
-	Elsewhere []uint32 `protobuf:"varint,8,rep,packed,name=elsewhere,proto3" json:"elsewhere,omitempty"`
+	MovedToShards []uint32 `protobuf:"varint,8,rep,packed,name=moved_to_shards,json=movedToShards,proto3" json:"moved_to_shards,omitempty"`
 	// Set in the last part if the list has only the changes that InventoryOp.since
 	// asked for.
 	Delta         *InventoryDelta `protobuf:"bytes,9,opt,name=delta,proto3" json:"delta,omitempty"`
@@ -2805,9 +2805,9 @@ func (x *InventoryEvent) GetMore() bool {
 	return false
 }
 
-func (x *InventoryEvent) GetElsewhere() []uint32 {
+func (x *InventoryEvent) GetMovedToShards() []uint32 {
 	if x != nil {
-		return x.Elsewhere
+		return x.MovedToShards
 	}
 	return nil
 }
@@ -4932,11 +4932,10 @@ const file_mortise_lock_v1_lock_proto_rawDesc = "" +
 	"\apermits\x18\x04 \x01(\rR\apermits\x12\x1e\n" +
 	"\vheld_for_ms\x18\x05 \x01(\x04R\theldForMs\x12&\n" +
 	"\x0fgranted_unix_ms\x18\x06 \x01(\x03R\rgrantedUnixMs\x12\x18\n" +
-	"\asession\x18\a \x01(\tR\asession\"v\n" +
+	"\asession\x18\a \x01(\tR\asession\"\x89\x01\n" +
 	"\x0eSessionRequest\x12\x17\n" +
-	"\aecho_ms\x18\x01 \x01(\x04R\x06echoMs\x12\x1d\n" +
-	"\n" +
-	"done_below\x18\x02 \x01(\x04R\tdoneBelow\x12,\n" +
+	"\aecho_ms\x18\x01 \x01(\x04R\x06echoMs\x120\n" +
+	"\x14first_incomplete_seq\x18\x02 \x01(\x04R\x12firstIncompleteSeq\x12,\n" +
 	"\x03ops\x18\x03 \x03(\v2\x1a.mortise.lock.v1.SessionOpR\x03ops\"\xbc\x03\n" +
 	"\tSessionOp\x12-\n" +
 	"\x04open\x18\x01 \x01(\v2\x17.mortise.lock.v1.OpenOpH\x00R\x04open\x123\n" +
@@ -4951,13 +4950,12 @@ const file_mortise_lock_v1_lock_proto_rawDesc = "" +
 	"\x06OpenOp\x12\x16\n" +
 	"\x06client\x18\x01 \x01(\tR\x06client\x12\x1a\n" +
 	"\x06ttl_ms\x18\x02 \x01(\x04H\x00R\x05ttlMs\x88\x01\x01B\t\n" +
-	"\a_ttl_ms\"I\n" +
+	"\a_ttl_ms\"H\n" +
 	"\bResumeOp\x12\x1d\n" +
 	"\n" +
-	"session_id\x18\x01 \x01(\tR\tsessionId\x12\x1e\n" +
+	"session_id\x18\x01 \x01(\tR\tsessionId\x12\x1d\n" +
 	"\n" +
-	"attachment\x18\x02 \x01(\x04R\n" +
-	"attachment\"r\n" +
+	"stream_gen\x18\x02 \x01(\x04R\tstreamGen\"r\n" +
 	"\aRenewOp\x12\x16\n" +
 	"\x06number\x18\x01 \x01(\x04R\x06number\x121\n" +
 	"\x05known\x18\x02 \x03(\v2\x1b.mortise.lock.v1.KnownEpochR\x05known\x12\x1c\n" +
@@ -5020,14 +5018,14 @@ const file_mortise_lock_v1_lock_proto_rawDesc = "" +
 	"\vOpenedEvent\x12\x1d\n" +
 	"\n" +
 	"session_id\x18\x01 \x01(\tR\tsessionId\x12\x15\n" +
-	"\x06ttl_ms\x18\x02 \x01(\x04R\x05ttlMs\"+\n" +
+	"\x06ttl_ms\x18\x02 \x01(\x04R\x05ttlMs\"%\n" +
 	"\fResumedEvent\x12\x15\n" +
-	"\x06ttl_ms\x18\x01 \x01(\x04R\x05ttlMsJ\x04\b\x02\x10\x03\"x\n" +
+	"\x06ttl_ms\x18\x01 \x01(\x04R\x05ttlMs\"s\n" +
 	"\fRenewedEvent\x12\x16\n" +
-	"\x06number\x18\x01 \x01(\x04R\x06number\x122\n" +
-	"\acovered\x18\x02 \x03(\v2\x18.mortise.lock.v1.CoveredR\acovered\x12\x1c\n" +
-	"\tunchanged\x18\x03 \x01(\bR\tunchanged\"\xda\x01\n" +
-	"\aCovered\x12\x14\n" +
+	"\x06number\x18\x01 \x01(\x04R\x06number\x12-\n" +
+	"\x04acks\x18\x02 \x03(\v2\x19.mortise.lock.v1.RenewAckR\x04acks\x12\x1c\n" +
+	"\tunchanged\x18\x03 \x01(\bR\tunchanged\"\xdb\x01\n" +
+	"\bRenewAck\x12\x14\n" +
 	"\x05shard\x18\x01 \x01(\rR\x05shard\x12\"\n" +
 	"\fregistration\x18\x02 \x01(\x04R\fregistration\x12\x14\n" +
 	"\x05epoch\x18\x03 \x01(\x04R\x05epoch\x123\n" +
@@ -5038,14 +5036,14 @@ const file_mortise_lock_v1_lock_proto_rawDesc = "" +
 	"EpochEvent\x12\x14\n" +
 	"\x05epoch\x18\x01 \x01(\x04R\x05epoch\x12/\n" +
 	"\x04lost\x18\x02 \x01(\v2\x19.mortise.lock.v1.LostHoldH\x00R\x04lostB\x06\n" +
-	"\x04kind\"\x9d\x01\n" +
+	"\x04kind\"\xab\x01\n" +
 	"\bLostHold\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05token\x18\x02 \x01(\x04R\x05token\x12\x10\n" +
 	"\x03seq\x18\x03 \x01(\x04R\x03seq\x123\n" +
-	"\x06reason\x18\x04 \x01(\x0e2\x1b.mortise.lock.v1.LostReasonR\x06reason\x12\x0e\n" +
-	"\x02by\x18\x05 \x01(\tR\x02by\x12\x10\n" +
-	"\x03why\x18\x06 \x01(\tR\x03why\"\xa1\x01\n" +
+	"\x06reason\x18\x04 \x01(\x0e2\x1b.mortise.lock.v1.LostReasonR\x06reason\x12\x14\n" +
+	"\x05actor\x18\x05 \x01(\tR\x05actor\x12\x18\n" +
+	"\acomment\x18\x06 \x01(\tR\acomment\"\xa1\x01\n" +
 	"\fGrantedEvent\x12\x10\n" +
 	"\x03seq\x18\x01 \x01(\x04R\x03seq\x12\x14\n" +
 	"\x05token\x18\x02 \x01(\x04R\x05token\x12\x19\n" +
@@ -5075,14 +5073,14 @@ const file_mortise_lock_v1_lock_proto_rawDesc = "" +
 	"\x05shard\x18\x01 \x01(\rR\x05shard\x12\"\n" +
 	"\fregistration\x18\x02 \x01(\x04R\fregistration\x12\x14\n" +
 	"\x05epoch\x18\x03 \x01(\x04R\x05epoch\x12-\n" +
-	"\x04hold\x18\x04 \x01(\v2\x19.mortise.lock.v1.LostHoldR\x04hold\"\xc7\x01\n" +
+	"\x04hold\x18\x04 \x01(\v2\x19.mortise.lock.v1.LostHoldR\x04hold\"\xdf\x01\n" +
 	"\x16RegistrationEndedEvent\x12\x14\n" +
 	"\x05shard\x18\x01 \x01(\rR\x05shard\x12\"\n" +
 	"\fregistration\x18\x02 \x01(\x04R\fregistration\x123\n" +
-	"\x06reason\x18\x03 \x01(\x0e2\x1b.mortise.lock.v1.LostReasonR\x06reason\x12\x0e\n" +
-	"\x02by\x18\x04 \x01(\tR\x02by\x12\x10\n" +
-	"\x03why\x18\x05 \x01(\tR\x03why\x12\x1c\n" +
-	"\telsewhere\x18\x06 \x03(\rR\telsewhere\"\xc9\x02\n" +
+	"\x06reason\x18\x03 \x01(\x0e2\x1b.mortise.lock.v1.LostReasonR\x06reason\x12\x14\n" +
+	"\x05actor\x18\x04 \x01(\tR\x05actor\x12\x18\n" +
+	"\acomment\x18\x05 \x01(\tR\acomment\x12&\n" +
+	"\x0fmoved_to_shards\x18\x06 \x03(\rR\rmovedToShards\"\xd3\x02\n" +
 	"\x0eInventoryEvent\x12\x14\n" +
 	"\x05shard\x18\x01 \x01(\rR\x05shard\x12\"\n" +
 	"\fregistration\x18\x02 \x01(\x04R\fregistration\x12\x14\n" +
@@ -5090,8 +5088,8 @@ const file_mortise_lock_v1_lock_proto_rawDesc = "" +
 	"\x05holds\x18\x04 \x03(\v2\x1e.mortise.lock.v1.InventoryHoldR\x05holds\x124\n" +
 	"\x05waits\x18\x05 \x03(\v2\x1e.mortise.lock.v1.InventoryWaitR\x05waits\x12\x12\n" +
 	"\x04part\x18\x06 \x01(\rR\x04part\x12\x12\n" +
-	"\x04more\x18\a \x01(\bR\x04more\x12\x1c\n" +
-	"\telsewhere\x18\b \x03(\rR\telsewhere\x125\n" +
+	"\x04more\x18\a \x01(\bR\x04more\x12&\n" +
+	"\x0fmoved_to_shards\x18\b \x03(\rR\rmovedToShards\x125\n" +
 	"\x05delta\x18\t \x01(\v2\x1f.mortise.lock.v1.InventoryDeltaR\x05delta\"B\n" +
 	"\x0eInventoryDelta\x12\x14\n" +
 	"\x05scope\x18\x01 \x03(\x04R\x05scope\x12\x1a\n" +
@@ -5269,15 +5267,15 @@ const file_mortise_lock_v1_lock_proto_rawDesc = "" +
 	"\x13LOST_REASON_REVOKED\x10\x03\x12!\n" +
 	"\x1dLOST_REASON_RELEASED_BY_TOKEN\x10\x04\x12\x16\n" +
 	"\x12LOST_REASON_CLOSED\x10\x05\x12\x14\n" +
-	"\x10LOST_REASON_LEFT\x10\x06*\xc5\x01\n" +
+	"\x10LOST_REASON_IDLE\x10\x06*\xca\x01\n" +
 	"\tEndReason\x12\x1a\n" +
 	"\x16END_REASON_UNSPECIFIED\x10\x00\x12\x13\n" +
-	"\x0fEND_REASON_BUSY\x10\x01\x12\x18\n" +
-	"\x14END_REASON_WAIT_OVER\x10\x02\x12\x18\n" +
-	"\x14END_REASON_CANCELLED\x10\x03\x12\x18\n" +
-	"\x14END_REASON_HOLD_OVER\x10\x04\x12!\n" +
-	"\x1dEND_REASON_REGISTRATION_ENDED\x10\x05\x12\x16\n" +
-	"\x12END_REASON_REFUSED\x10\x06*i\n" +
+	"\x0fEND_REASON_BUSY\x10\x01\x12\x1b\n" +
+	"\x17END_REASON_WAIT_TIMEOUT\x10\x02\x12\x18\n" +
+	"\x14END_REASON_CANCELLED\x10\x03\x12\x19\n" +
+	"\x15END_REASON_HOLD_ENDED\x10\x04\x12!\n" +
+	"\x1dEND_REASON_REGISTRATION_ENDED\x10\x05\x12\x17\n" +
+	"\x13END_REASON_REJECTED\x10\x06*i\n" +
 	"\tHoldState\x12\x1a\n" +
 	"\x16HOLD_STATE_UNSPECIFIED\x10\x00\x12\x13\n" +
 	"\x0fHOLD_STATE_HELD\x10\x01\x12\x13\n" +
@@ -5338,7 +5336,7 @@ var file_mortise_lock_v1_lock_proto_goTypes = []any{
 	(*OpenedEvent)(nil),            // 21: mortise.lock.v1.OpenedEvent
 	(*ResumedEvent)(nil),           // 22: mortise.lock.v1.ResumedEvent
 	(*RenewedEvent)(nil),           // 23: mortise.lock.v1.RenewedEvent
-	(*Covered)(nil),                // 24: mortise.lock.v1.Covered
+	(*RenewAck)(nil),               // 24: mortise.lock.v1.RenewAck
 	(*EpochEvent)(nil),             // 25: mortise.lock.v1.EpochEvent
 	(*LostHold)(nil),               // 26: mortise.lock.v1.LostHold
 	(*GrantedEvent)(nil),           // 27: mortise.lock.v1.GrantedEvent
@@ -5416,8 +5414,8 @@ var file_mortise_lock_v1_lock_proto_depIdxs = []int32{
 	38, // 28: mortise.lock.v1.SessionEvent.closed:type_name -> mortise.lock.v1.ClosedEvent
 	39, // 29: mortise.lock.v1.SessionEvent.go_away:type_name -> mortise.lock.v1.GoAwayEvent
 	40, // 30: mortise.lock.v1.SessionEvent.failed:type_name -> mortise.lock.v1.FailedEvent
-	24, // 31: mortise.lock.v1.RenewedEvent.covered:type_name -> mortise.lock.v1.Covered
-	25, // 32: mortise.lock.v1.Covered.events:type_name -> mortise.lock.v1.EpochEvent
+	24, // 31: mortise.lock.v1.RenewedEvent.acks:type_name -> mortise.lock.v1.RenewAck
+	25, // 32: mortise.lock.v1.RenewAck.events:type_name -> mortise.lock.v1.EpochEvent
 	26, // 33: mortise.lock.v1.EpochEvent.lost:type_name -> mortise.lock.v1.LostHold
 	2,  // 34: mortise.lock.v1.LostHold.reason:type_name -> mortise.lock.v1.LostReason
 	7,  // 35: mortise.lock.v1.WaitingEvent.holders:type_name -> mortise.lock.v1.Holder

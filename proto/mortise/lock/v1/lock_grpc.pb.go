@@ -97,7 +97,7 @@ type LockServiceClient interface {
 	// ListSessions lists live registrations, grouped by session.
 	ListSessions(ctx context.Context, in *ListSessionsRequest, opts ...grpc.CallOption) (*ListSessionsResponse, error)
 	// RevokeSession ends a session from outside, with the lock-delays of an expiry.
-	// Unary calls are refused from then on (see CloseSession); a stream hears of it
+	// Unary calls are rejected from then on (see CloseSession); a stream hears of it
 	// by RegistrationEndedEvent, can't register anew where the session was, and is
 	// to give the session up.
 	RevokeSession(ctx context.Context, in *RevokeSessionRequest, opts ...grpc.CallOption) (*RevokeSessionResponse, error)
@@ -300,7 +300,7 @@ type LockServiceServer interface {
 	// ListSessions lists live registrations, grouped by session.
 	ListSessions(context.Context, *ListSessionsRequest) (*ListSessionsResponse, error)
 	// RevokeSession ends a session from outside, with the lock-delays of an expiry.
-	// Unary calls are refused from then on (see CloseSession); a stream hears of it
+	// Unary calls are rejected from then on (see CloseSession); a stream hears of it
 	// by RegistrationEndedEvent, can't register anew where the session was, and is
 	// to give the session up.
 	RevokeSession(context.Context, *RevokeSessionRequest) (*RevokeSessionResponse, error)

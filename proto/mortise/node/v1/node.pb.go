@@ -86,7 +86,7 @@ type ExchangeRequest struct {
 	// frames (and the stream) whose echo is older than 30 s.
 	EchoMs uint64 `protobuf:"varint,1,opt,name=echo_ms,json=echoMs,proto3" json:"echo_ms,omitempty"`
 	// First frame only: the cluster that the gateway belongs to; another one is
-	// refused.
+	// rejected.
 	ClusterId string      `protobuf:"bytes,2,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
 	Requests  []*Request  `protobuf:"bytes,3,rep,name=requests,proto3" json:"requests,omitempty"`
 	Renew     *RenewBatch `protobuf:"bytes,4,opt,name=renew,proto3" json:"renew,omitempty"`
@@ -100,7 +100,7 @@ type ExchangeRequest struct {
 	Callers []*CallerSample `protobuf:"bytes,7,rep,name=callers,proto3" json:"callers,omitempty"`
 	// With a ping: the smallest round trip that the gateway measured on this stream
 	// lately; 0: none yet.
-	RoundTripUs   uint64 `protobuf:"varint,8,opt,name=round_trip_us,json=roundTripUs,proto3" json:"round_trip_us,omitempty"`
+	RttUs         uint64 `protobuf:"varint,8,opt,name=rtt_us,json=rttUs,proto3" json:"rtt_us,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -184,9 +184,9 @@ func (x *ExchangeRequest) GetCallers() []*CallerSample {
 	return nil
 }
 
-func (x *ExchangeRequest) GetRoundTripUs() uint64 {
+func (x *ExchangeRequest) GetRttUs() uint64 {
 	if x != nil {
-		return x.RoundTripUs
+		return x.RttUs
 	}
 	return 0
 }
@@ -201,9 +201,9 @@ type CallerSample struct {
 	// Counts by duration, at most 64: the first is of those that took less than 256 us;
 	// from there on each doubling is divided into four equal parts, and the last one has
 	// all that took longer. Trailing zeros are left out.
-	Took []uint64 `protobuf:"varint,3,rep,packed,name=took,proto3" json:"took,omitempty"`
+	LatencyBuckets []uint64 `protobuf:"varint,3,rep,packed,name=latency_buckets,json=latencyBuckets,proto3" json:"latency_buckets,omitempty"`
 	// What all of them took together.
-	TookUs        uint64 `protobuf:"varint,4,opt,name=took_us,json=tookUs,proto3" json:"took_us,omitempty"`
+	LatencySumUs  uint64 `protobuf:"varint,4,opt,name=latency_sum_us,json=latencySumUs,proto3" json:"latency_sum_us,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -252,16 +252,16 @@ func (x *CallerSample) GetAcquires() uint64 {
 	return 0
 }
 
-func (x *CallerSample) GetTook() []uint64 {
+func (x *CallerSample) GetLatencyBuckets() []uint64 {
 	if x != nil {
-		return x.Took
+		return x.LatencyBuckets
 	}
 	return nil
 }
 
-func (x *CallerSample) GetTookUs() uint64 {
+func (x *CallerSample) GetLatencySumUs() uint64 {
 	if x != nil {
-		return x.TookUs
+		return x.LatencySumUs
 	}
 	return 0
 }
@@ -791,33 +791,33 @@ func (*Request_Probe) isRequest_Op() {}
 func (*Request_UpdateLinks) isRequest_Op() {}
 
 // Command context: what each command of a session carries.
-type Acting struct {
+type SessionHeader struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Counter of the registration in this shard.
 	Registration uint64 `protobuf:"varint,1,opt,name=registration,proto3" json:"registration,omitempty"`
-	// Attachment of the stream that it came by; 0 for unary calls. Lower than
-	// the one in force: refused at apply.
-	Attachment uint64 `protobuf:"varint,2,opt,name=attachment,proto3" json:"attachment,omitempty"`
+	// StreamGen of the stream that it came by; 0 for unary calls. Lower than
+	// the one in force: rejected at apply.
+	StreamGen uint64 `protobuf:"varint,2,opt,name=stream_gen,json=streamGen,proto3" json:"stream_gen,omitempty"`
 	// Outcomes below this seq may be forgotten.
-	DoneBelow     uint64 `protobuf:"varint,3,opt,name=done_below,json=doneBelow,proto3" json:"done_below,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	FirstIncompleteSeq uint64 `protobuf:"varint,3,opt,name=first_incomplete_seq,json=firstIncompleteSeq,proto3" json:"first_incomplete_seq,omitempty"`
+	unknownFields      protoimpl.UnknownFields
+	sizeCache          protoimpl.SizeCache
 }
 
-func (x *Acting) Reset() {
-	*x = Acting{}
+func (x *SessionHeader) Reset() {
+	*x = SessionHeader{}
 	mi := &file_mortise_node_v1_node_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *Acting) String() string {
+func (x *SessionHeader) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*Acting) ProtoMessage() {}
+func (*SessionHeader) ProtoMessage() {}
 
-func (x *Acting) ProtoReflect() protoreflect.Message {
+func (x *SessionHeader) ProtoReflect() protoreflect.Message {
 	mi := &file_mortise_node_v1_node_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -829,28 +829,28 @@ func (x *Acting) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use Acting.ProtoReflect.Descriptor instead.
-func (*Acting) Descriptor() ([]byte, []int) {
+// Deprecated: Use SessionHeader.ProtoReflect.Descriptor instead.
+func (*SessionHeader) Descriptor() ([]byte, []int) {
 	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{6}
 }
 
-func (x *Acting) GetRegistration() uint64 {
+func (x *SessionHeader) GetRegistration() uint64 {
 	if x != nil {
 		return x.Registration
 	}
 	return 0
 }
 
-func (x *Acting) GetAttachment() uint64 {
+func (x *SessionHeader) GetStreamGen() uint64 {
 	if x != nil {
-		return x.Attachment
+		return x.StreamGen
 	}
 	return 0
 }
 
-func (x *Acting) GetDoneBelow() uint64 {
+func (x *SessionHeader) GetFirstIncompleteSeq() uint64 {
 	if x != nil {
-		return x.DoneBelow
+		return x.FirstIncompleteSeq
 	}
 	return 0
 }
@@ -859,14 +859,14 @@ func (x *Acting) GetDoneBelow() uint64 {
 type Register struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// 16 bytes.
-	SessionId  []byte `protobuf:"bytes,1,opt,name=session_id,json=sessionId,proto3" json:"session_id,omitempty"`
-	Client     string `protobuf:"bytes,2,opt,name=client,proto3" json:"client,omitempty"`
-	TtlMs      uint64 `protobuf:"varint,3,opt,name=ttl_ms,json=ttlMs,proto3" json:"ttl_ms,omitempty"`
-	Attachment uint64 `protobuf:"varint,4,opt,name=attachment,proto3" json:"attachment,omitempty"`
+	SessionId []byte `protobuf:"bytes,1,opt,name=session_id,json=sessionId,proto3" json:"session_id,omitempty"`
+	Client    string `protobuf:"bytes,2,opt,name=client,proto3" json:"client,omitempty"`
+	TtlMs     uint64 `protobuf:"varint,3,opt,name=ttl_ms,json=ttlMs,proto3" json:"ttl_ms,omitempty"`
+	StreamGen uint64 `protobuf:"varint,4,opt,name=stream_gen,json=streamGen,proto3" json:"stream_gen,omitempty"`
 	// The session has, or may have, something in the shard already: it came with names
 	// from another one, or is to be given back. Such a registration goes on where new work
-	// is refused (DISK_FULL).
-	Follows bool `protobuf:"varint,5,opt,name=follows,proto3" json:"follows,omitempty"`
+	// is rejected (DISK_FULL).
+	HasState bool `protobuf:"varint,5,opt,name=has_state,json=hasState,proto3" json:"has_state,omitempty"`
 	// Create the home registration of a unary session.
 	Home          bool `protobuf:"varint,10,opt,name=home,proto3" json:"home,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -924,16 +924,16 @@ func (x *Register) GetTtlMs() uint64 {
 	return 0
 }
 
-func (x *Register) GetAttachment() uint64 {
+func (x *Register) GetStreamGen() uint64 {
 	if x != nil {
-		return x.Attachment
+		return x.StreamGen
 	}
 	return 0
 }
 
-func (x *Register) GetFollows() bool {
+func (x *Register) GetHasState() bool {
 	if x != nil {
-		return x.Follows
+		return x.HasState
 	}
 	return false
 }
@@ -950,7 +950,7 @@ func (x *Register) GetHome() bool {
 // then on its request id gets the answers, the earlier request gets none.
 type Acquire struct {
 	state       protoimpl.MessageState `protogen:"open.v1"`
-	Acting      *Acting                `protobuf:"bytes,1,opt,name=acting,proto3" json:"acting,omitempty"`
+	Header      *SessionHeader         `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
 	Id          *AcquireId             `protobuf:"bytes,2,opt,name=id,proto3" json:"id,omitempty"`
 	Name        string                 `protobuf:"bytes,3,opt,name=name,proto3" json:"name,omitempty"`
 	Mode        v1.Mode                `protobuf:"varint,4,opt,name=mode,proto3,enum=mortise.lock.v1.Mode" json:"mode,omitempty"`
@@ -994,9 +994,9 @@ func (*Acquire) Descriptor() ([]byte, []int) {
 	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{8}
 }
 
-func (x *Acquire) GetActing() *Acting {
+func (x *Acquire) GetHeader() *SessionHeader {
 	if x != nil {
-		return x.Acting
+		return x.Header
 	}
 	return nil
 }
@@ -1060,7 +1060,7 @@ func (x *Acquire) GetPoll() bool {
 // Cancel makes sure that the acquire holds nothing, now and later.
 type Cancel struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Acting        *Acting                `protobuf:"bytes,1,opt,name=acting,proto3" json:"acting,omitempty"`
+	Header        *SessionHeader         `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
 	Id            *AcquireId             `protobuf:"bytes,2,opt,name=id,proto3" json:"id,omitempty"`
 	Name          string                 `protobuf:"bytes,3,opt,name=name,proto3" json:"name,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -1097,9 +1097,9 @@ func (*Cancel) Descriptor() ([]byte, []int) {
 	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{9}
 }
 
-func (x *Cancel) GetActing() *Acting {
+func (x *Cancel) GetHeader() *SessionHeader {
 	if x != nil {
-		return x.Acting
+		return x.Header
 	}
 	return nil
 }
@@ -1122,7 +1122,7 @@ func (x *Cancel) GetName() string {
 // may be repeated.
 type Release struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Acting        *Acting                `protobuf:"bytes,1,opt,name=acting,proto3" json:"acting,omitempty"`
+	Header        *SessionHeader         `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
 	Id            *AcquireId             `protobuf:"bytes,2,opt,name=id,proto3" json:"id,omitempty"`
 	Name          string                 `protobuf:"bytes,3,opt,name=name,proto3" json:"name,omitempty"`
 	Token         uint64                 `protobuf:"varint,4,opt,name=token,proto3" json:"token,omitempty"`
@@ -1160,9 +1160,9 @@ func (*Release) Descriptor() ([]byte, []int) {
 	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{10}
 }
 
-func (x *Release) GetActing() *Acting {
+func (x *Release) GetHeader() *SessionHeader {
 	if x != nil {
-		return x.Acting
+		return x.Header
 	}
 	return nil
 }
@@ -1193,11 +1193,11 @@ type CloseRegistration struct {
 	state        protoimpl.MessageState `protogen:"open.v1"`
 	Registration uint64                 `protobuf:"varint,1,opt,name=registration,proto3" json:"registration,omitempty"`
 	// 0: not by stream, any attachment may be in force.
-	Attachment uint64        `protobuf:"varint,2,opt,name=attachment,proto3" json:"attachment,omitempty"`
-	Reason     v1.LostReason `protobuf:"varint,3,opt,name=reason,proto3,enum=mortise.lock.v1.LostReason" json:"reason,omitempty"`
+	StreamGen uint64        `protobuf:"varint,2,opt,name=stream_gen,json=streamGen,proto3" json:"stream_gen,omitempty"`
+	Reason    v1.LostReason `protobuf:"varint,3,opt,name=reason,proto3,enum=mortise.lock.v1.LostReason" json:"reason,omitempty"`
 	// REVOKED: by whom and why, at most 512 bytes each.
-	By            string `protobuf:"bytes,4,opt,name=by,proto3" json:"by,omitempty"`
-	Why           string `protobuf:"bytes,5,opt,name=why,proto3" json:"why,omitempty"`
+	Actor         string `protobuf:"bytes,4,opt,name=actor,proto3" json:"actor,omitempty"`
+	Comment       string `protobuf:"bytes,5,opt,name=comment,proto3" json:"comment,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1239,9 +1239,9 @@ func (x *CloseRegistration) GetRegistration() uint64 {
 	return 0
 }
 
-func (x *CloseRegistration) GetAttachment() uint64 {
+func (x *CloseRegistration) GetStreamGen() uint64 {
 	if x != nil {
-		return x.Attachment
+		return x.StreamGen
 	}
 	return 0
 }
@@ -1253,16 +1253,16 @@ func (x *CloseRegistration) GetReason() v1.LostReason {
 	return v1.LostReason(0)
 }
 
-func (x *CloseRegistration) GetBy() string {
+func (x *CloseRegistration) GetActor() string {
 	if x != nil {
-		return x.By
+		return x.Actor
 	}
 	return ""
 }
 
-func (x *CloseRegistration) GetWhy() string {
+func (x *CloseRegistration) GetComment() string {
 	if x != nil {
-		return x.Why
+		return x.Comment
 	}
 	return ""
 }
@@ -1273,7 +1273,7 @@ type ForceRelease struct {
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	// 0: every hold of the name.
 	Token         uint64 `protobuf:"varint,2,opt,name=token,proto3" json:"token,omitempty"`
-	By            string `protobuf:"bytes,3,opt,name=by,proto3" json:"by,omitempty"`
+	Actor         string `protobuf:"bytes,3,opt,name=actor,proto3" json:"actor,omitempty"`
 	Reason        string `protobuf:"bytes,4,opt,name=reason,proto3" json:"reason,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1323,9 +1323,9 @@ func (x *ForceRelease) GetToken() uint64 {
 	return 0
 }
 
-func (x *ForceRelease) GetBy() string {
+func (x *ForceRelease) GetActor() string {
 	if x != nil {
-		return x.By
+		return x.Actor
 	}
 	return ""
 }
@@ -1450,7 +1450,7 @@ type Inventory struct {
 	Registration uint64                 `protobuf:"varint,1,opt,name=registration,proto3" json:"registration,omitempty"`
 	// It can wait for the confirmation that goes with the shard's next heartbeats,
 	// within 200 ms, instead of one of its own.
-	Patient bool `protobuf:"varint,2,opt,name=patient,proto3" json:"patient,omitempty"`
+	Batchable bool `protobuf:"varint,2,opt,name=batchable,proto3" json:"batchable,omitempty"`
 	// If set, the changes after this epoch are enough.
 	SinceEpoch    uint64 `protobuf:"varint,13,opt,name=since_epoch,json=sinceEpoch,proto3" json:"since_epoch,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -1494,9 +1494,9 @@ func (x *Inventory) GetRegistration() uint64 {
 	return 0
 }
 
-func (x *Inventory) GetPatient() bool {
+func (x *Inventory) GetBatchable() bool {
 	if x != nil {
-		return x.Patient
+		return x.Batchable
 	}
 	return false
 }
@@ -1665,7 +1665,7 @@ func (x *ListRegistrations) GetClientPrefix() string {
 type Response struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Id    uint64                 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
-	// Set instead of a result when the shard refused or could not decide.
+	// Set instead of a result when the shard rejected or could not decide.
 	// UNAVAILABLE with reason NO_LEADER or NOT_LEADER means that nothing was
 	// proposed; with reason OUTCOME_UNKNOWN the same request must be asked
 	// again. FAILED_PRECONDITION with NOT_OWNER means that the shard does not
@@ -2008,7 +2008,7 @@ type CloseResult struct {
 	Lost []*v1.LostHold `protobuf:"bytes,4,rep,name=lost,proto3" json:"lost,omitempty"`
 	// Shards to which something of the registration is moving or moved lately. The
 	// session is closed only when it is closed there, too.
-	Elsewhere     []uint32 `protobuf:"varint,5,rep,packed,name=elsewhere,proto3" json:"elsewhere,omitempty"`
+	MovedToShards []uint32 `protobuf:"varint,5,rep,packed,name=moved_to_shards,json=movedToShards,proto3" json:"moved_to_shards,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2071,9 +2071,9 @@ func (x *CloseResult) GetLost() []*v1.LostHold {
 	return nil
 }
 
-func (x *CloseResult) GetElsewhere() []uint32 {
+func (x *CloseResult) GetMovedToShards() []uint32 {
 	if x != nil {
-		return x.Elsewhere
+		return x.MovedToShards
 	}
 	return nil
 }
@@ -2083,7 +2083,7 @@ type RegisterResult struct {
 	Registration uint64                 `protobuf:"varint,1,opt,name=registration,proto3" json:"registration,omitempty"`
 	Epoch        uint64                 `protobuf:"varint,2,opt,name=epoch,proto3" json:"epoch,omitempty"`
 	// The attachment in force; above the request's, the stream is an old one.
-	Attachment    uint64 `protobuf:"varint,3,opt,name=attachment,proto3" json:"attachment,omitempty"`
+	StreamGen     uint64 `protobuf:"varint,3,opt,name=stream_gen,json=streamGen,proto3" json:"stream_gen,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2132,9 +2132,9 @@ func (x *RegisterResult) GetEpoch() uint64 {
 	return 0
 }
 
-func (x *RegisterResult) GetAttachment() uint64 {
+func (x *RegisterResult) GetStreamGen() uint64 {
 	if x != nil {
-		return x.Attachment
+		return x.StreamGen
 	}
 	return 0
 }
@@ -2309,7 +2309,7 @@ type LocateResult struct {
 	Located []*Located             `protobuf:"bytes,1,rep,name=located,proto3" json:"located,omitempty"`
 	// Shards that this node hosts but does not lead, or whose read could not be
 	// confirmed: ask their leaders.
-	Elsewhere []*LeaderHint `protobuf:"bytes,2,rep,name=elsewhere,proto3" json:"elsewhere,omitempty"`
+	LeaderHints []*LeaderHint `protobuf:"bytes,2,rep,name=leader_hints,json=leaderHints,proto3" json:"leader_hints,omitempty"`
 	// Generation of the newest map that this node knows. What the answer leaves out
 	// of the shards that the caller's map puts here is led here, or has applied here,
 	// only if that map is no older: else the replica may have left.
@@ -2355,9 +2355,9 @@ func (x *LocateResult) GetLocated() []*Located {
 	return nil
 }
 
-func (x *LocateResult) GetElsewhere() []*LeaderHint {
+func (x *LocateResult) GetLeaderHints() []*LeaderHint {
 	if x != nil {
-		return x.Elsewhere
+		return x.LeaderHints
 	}
 	return nil
 }
@@ -2374,8 +2374,8 @@ type EndedRegistration struct {
 	state        protoimpl.MessageState `protogen:"open.v1"`
 	Registration uint64                 `protobuf:"varint,2,opt,name=registration,proto3" json:"registration,omitempty"`
 	Reason       v1.LostReason          `protobuf:"varint,3,opt,name=reason,proto3,enum=mortise.lock.v1.LostReason" json:"reason,omitempty"`
-	By           string                 `protobuf:"bytes,4,opt,name=by,proto3" json:"by,omitempty"`
-	Why          string                 `protobuf:"bytes,5,opt,name=why,proto3" json:"why,omitempty"`
+	Actor        string                 `protobuf:"bytes,4,opt,name=actor,proto3" json:"actor,omitempty"`
+	Comment      string                 `protobuf:"bytes,5,opt,name=comment,proto3" json:"comment,omitempty"`
 	// Holds that were lost (not by a close); lost names them, or none of them if
 	// there were more than 1,024.
 	Holds         uint64         `protobuf:"varint,7,opt,name=holds,proto3" json:"holds,omitempty"`
@@ -2428,16 +2428,16 @@ func (x *EndedRegistration) GetReason() v1.LostReason {
 	return v1.LostReason(0)
 }
 
-func (x *EndedRegistration) GetBy() string {
+func (x *EndedRegistration) GetActor() string {
 	if x != nil {
-		return x.By
+		return x.Actor
 	}
 	return ""
 }
 
-func (x *EndedRegistration) GetWhy() string {
+func (x *EndedRegistration) GetComment() string {
 	if x != nil {
-		return x.Why
+		return x.Comment
 	}
 	return ""
 }
@@ -2920,7 +2920,7 @@ type Located struct {
 	Shard         uint32                 `protobuf:"varint,1,opt,name=shard,proto3" json:"shard,omitempty"`
 	Registration  uint64                 `protobuf:"varint,2,opt,name=registration,proto3" json:"registration,omitempty"`
 	Epoch         uint64                 `protobuf:"varint,3,opt,name=epoch,proto3" json:"epoch,omitempty"`
-	Attachment    uint64                 `protobuf:"varint,4,opt,name=attachment,proto3" json:"attachment,omitempty"`
+	StreamGen     uint64                 `protobuf:"varint,4,opt,name=stream_gen,json=streamGen,proto3" json:"stream_gen,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2976,9 +2976,9 @@ func (x *Located) GetEpoch() uint64 {
 	return 0
 }
 
-func (x *Located) GetAttachment() uint64 {
+func (x *Located) GetStreamGen() uint64 {
 	if x != nil {
-		return x.Attachment
+		return x.StreamGen
 	}
 	return 0
 }
@@ -3171,9 +3171,9 @@ type Renew struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	SessionId []byte                 `protobuf:"bytes,1,opt,name=session_id,json=sessionId,proto3" json:"session_id,omitempty"`
 	// The client's KeepAlive number.
-	Number     uint64           `protobuf:"varint,2,opt,name=number,proto3" json:"number,omitempty"`
-	Attachment uint64           `protobuf:"varint,3,opt,name=attachment,proto3" json:"attachment,omitempty"`
-	Known      []*v1.KnownEpoch `protobuf:"bytes,4,rep,name=known,proto3" json:"known,omitempty"`
+	Number    uint64           `protobuf:"varint,2,opt,name=number,proto3" json:"number,omitempty"`
+	StreamGen uint64           `protobuf:"varint,3,opt,name=stream_gen,json=streamGen,proto3" json:"stream_gen,omitempty"`
+	Known     []*v1.KnownEpoch `protobuf:"bytes,4,rep,name=known,proto3" json:"known,omitempty"`
 	// Only the shards in known are renewed, and the node caches known under
 	// this ID for at least 30 s after its last use. A later Renew of the session
 	// and attachment on this stream may then omit known. An unknown ID is ignored.
@@ -3226,9 +3226,9 @@ func (x *Renew) GetNumber() uint64 {
 	return 0
 }
 
-func (x *Renew) GetAttachment() uint64 {
+func (x *Renew) GetStreamGen() uint64 {
 	if x != nil {
-		return x.Attachment
+		return x.StreamGen
 	}
 	return 0
 }
@@ -3251,14 +3251,14 @@ func (x *Renew) GetListId() uint64 {
 // renewal may get several, one per worker and confirmation round, and none
 // for shards that this node does not lead: those are in elsewhere.
 type Renewed struct {
-	state      protoimpl.MessageState `protogen:"open.v1"`
-	SessionId  []byte                 `protobuf:"bytes,1,opt,name=session_id,json=sessionId,proto3" json:"session_id,omitempty"`
-	Number     uint64                 `protobuf:"varint,2,opt,name=number,proto3" json:"number,omitempty"`
-	Covered    []*v1.Covered          `protobuf:"bytes,3,rep,name=covered,proto3" json:"covered,omitempty"`
-	Elsewhere  []*LeaderHint          `protobuf:"bytes,4,rep,name=elsewhere,proto3" json:"elsewhere,omitempty"`
-	Attachment uint64                 `protobuf:"varint,5,opt,name=attachment,proto3" json:"attachment,omitempty"`
+	state       protoimpl.MessageState `protogen:"open.v1"`
+	SessionId   []byte                 `protobuf:"bytes,1,opt,name=session_id,json=sessionId,proto3" json:"session_id,omitempty"`
+	Number      uint64                 `protobuf:"varint,2,opt,name=number,proto3" json:"number,omitempty"`
+	Acks        []*v1.RenewAck         `protobuf:"bytes,3,rep,name=acks,proto3" json:"acks,omitempty"`
+	LeaderHints []*LeaderHint          `protobuf:"bytes,4,rep,name=leader_hints,json=leaderHints,proto3" json:"leader_hints,omitempty"`
+	StreamGen   uint64                 `protobuf:"varint,5,opt,name=stream_gen,json=streamGen,proto3" json:"stream_gen,omitempty"`
 	// Set in response to a Renew that omitted known. Bit i%8 of unchanged[i/8]
-	// stands for a Covered with the shard, registration and epoch of entry i of
+	// stands for a RenewAck with the shard, registration and epoch of entry i of
 	// that list, and no other field.
 	ListId        uint64 `protobuf:"varint,14,opt,name=list_id,json=listId,proto3" json:"list_id,omitempty"`
 	Unchanged     []byte `protobuf:"bytes,15,opt,name=unchanged,proto3" json:"unchanged,omitempty"`
@@ -3310,23 +3310,23 @@ func (x *Renewed) GetNumber() uint64 {
 	return 0
 }
 
-func (x *Renewed) GetCovered() []*v1.Covered {
+func (x *Renewed) GetAcks() []*v1.RenewAck {
 	if x != nil {
-		return x.Covered
+		return x.Acks
 	}
 	return nil
 }
 
-func (x *Renewed) GetElsewhere() []*LeaderHint {
+func (x *Renewed) GetLeaderHints() []*LeaderHint {
 	if x != nil {
-		return x.Elsewhere
+		return x.LeaderHints
 	}
 	return nil
 }
 
-func (x *Renewed) GetAttachment() uint64 {
+func (x *Renewed) GetStreamGen() uint64 {
 	if x != nil {
-		return x.Attachment
+		return x.StreamGen
 	}
 	return 0
 }
@@ -3517,7 +3517,7 @@ func (x *Moved) GetToShard() uint32 {
 
 type RaftRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// First frame: who speaks to whom. Anything that does not fit is refused.
+	// First frame: who speaks to whom. Anything that does not fit is rejected.
 	Hello *RaftHello `protobuf:"bytes,1,opt,name=hello,proto3" json:"hello,omitempty"`
 	// Messages in the transport's own encoding (node/transport documents it).
 	Messages      []byte `protobuf:"bytes,2,opt,name=messages,proto3" json:"messages,omitempty"`
@@ -4368,12 +4368,12 @@ type SetMembersResponse struct {
 	// The group is between two configurations; it leaves that by itself.
 	Joint bool `protobuf:"varint,2,opt,name=joint,proto3" json:"joint,omitempty"`
 	// The members are those asked for, and no change is under way.
-	Settled    bool   `protobuf:"varint,3,opt,name=settled,proto3" json:"settled,omitempty"`
+	Converged  bool   `protobuf:"varint,3,opt,name=converged,proto3" json:"converged,omitempty"`
 	LeaderNode uint64 `protobuf:"varint,4,opt,name=leader_node,json=leaderNode,proto3" json:"leader_node,omitempty"`
 	Term       uint64 `protobuf:"varint,5,opt,name=term,proto3" json:"term,omitempty"`
 	// Why nothing is done about a difference; empty if something is, or if there
 	// is none.
-	Refused string `protobuf:"bytes,6,opt,name=refused,proto3" json:"refused,omitempty"`
+	RejectReason string `protobuf:"bytes,6,opt,name=reject_reason,json=rejectReason,proto3" json:"reject_reason,omitempty"`
 	// Stands for who votes and who learns.
 	Configuration uint64 `protobuf:"fixed64,7,opt,name=configuration,proto3" json:"configuration,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -4424,9 +4424,9 @@ func (x *SetMembersResponse) GetJoint() bool {
 	return false
 }
 
-func (x *SetMembersResponse) GetSettled() bool {
+func (x *SetMembersResponse) GetConverged() bool {
 	if x != nil {
-		return x.Settled
+		return x.Converged
 	}
 	return false
 }
@@ -4445,9 +4445,9 @@ func (x *SetMembersResponse) GetTerm() uint64 {
 	return 0
 }
 
-func (x *SetMembersResponse) GetRefused() string {
+func (x *SetMembersResponse) GetRejectReason() string {
 	if x != nil {
-		return x.Refused
+		return x.RejectReason
 	}
 	return ""
 }
@@ -4573,29 +4573,29 @@ func (x *MemberStatus) GetNeedsSnapshot() bool {
 	return false
 }
 
-type MoveNamesRequest struct {
+type DriveMigrationRequest struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	ClusterId string                 `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
 	// As the map has it. With cancel set, no more slices begin.
-	Handoff       *v11.Handoff `protobuf:"bytes,2,opt,name=handoff,proto3" json:"handoff,omitempty"`
+	Migration     *v11.Migration `protobuf:"bytes,2,opt,name=migration,proto3" json:"migration,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *MoveNamesRequest) Reset() {
-	*x = MoveNamesRequest{}
+func (x *DriveMigrationRequest) Reset() {
+	*x = DriveMigrationRequest{}
 	mi := &file_mortise_node_v1_node_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *MoveNamesRequest) String() string {
+func (x *DriveMigrationRequest) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*MoveNamesRequest) ProtoMessage() {}
+func (*DriveMigrationRequest) ProtoMessage() {}
 
-func (x *MoveNamesRequest) ProtoReflect() protoreflect.Message {
+func (x *DriveMigrationRequest) ProtoReflect() protoreflect.Message {
 	mi := &file_mortise_node_v1_node_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -4607,58 +4607,58 @@ func (x *MoveNamesRequest) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use MoveNamesRequest.ProtoReflect.Descriptor instead.
-func (*MoveNamesRequest) Descriptor() ([]byte, []int) {
+// Deprecated: Use DriveMigrationRequest.ProtoReflect.Descriptor instead.
+func (*DriveMigrationRequest) Descriptor() ([]byte, []int) {
 	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{58}
 }
 
-func (x *MoveNamesRequest) GetClusterId() string {
+func (x *DriveMigrationRequest) GetClusterId() string {
 	if x != nil {
 		return x.ClusterId
 	}
 	return ""
 }
 
-func (x *MoveNamesRequest) GetHandoff() *v11.Handoff {
+func (x *DriveMigrationRequest) GetMigration() *v11.Migration {
 	if x != nil {
-		return x.Handoff
+		return x.Migration
 	}
 	return nil
 }
 
-type MoveNamesResponse struct {
+type DriveMigrationResponse struct {
 	state      protoimpl.MessageState `protogen:"open.v1"`
 	LeaderNode uint64                 `protobuf:"varint,1,opt,name=leader_node,json=leaderNode,proto3" json:"leader_node,omitempty"`
 	Term       uint64                 `protobuf:"varint,2,opt,name=term,proto3" json:"term,omitempty"`
-	// Of the handoff's names, what the shard does not own any more: the other one
+	// Of the migration's names, what the shard does not own any more: the other one
 	// does.
 	Moved []*v11.Selector `protobuf:"bytes,3,rep,name=moved,proto3" json:"moved,omitempty"`
 	// Nothing of it is frozen, and nothing will be, whatever arrives late: the map
 	// can forget it.
-	Over bool `protobuf:"varint,4,opt,name=over,proto3" json:"over,omitempty"`
+	Completed bool `protobuf:"varint,4,opt,name=completed,proto3" json:"completed,omitempty"`
 	// Names in use that were moved, and that were found when it began, by this leader.
 	NamesMoved uint64 `protobuf:"varint,5,opt,name=names_moved,json=namesMoved,proto3" json:"names_moved,omitempty"`
 	Names      uint64 `protobuf:"varint,6,opt,name=names,proto3" json:"names,omitempty"`
 	// What it waits for, in words; empty: it goes on.
-	Waits         string `protobuf:"bytes,7,opt,name=waits,proto3" json:"waits,omitempty"`
+	BlockedOn     string `protobuf:"bytes,7,opt,name=blocked_on,json=blockedOn,proto3" json:"blocked_on,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *MoveNamesResponse) Reset() {
-	*x = MoveNamesResponse{}
+func (x *DriveMigrationResponse) Reset() {
+	*x = DriveMigrationResponse{}
 	mi := &file_mortise_node_v1_node_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *MoveNamesResponse) String() string {
+func (x *DriveMigrationResponse) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*MoveNamesResponse) ProtoMessage() {}
+func (*DriveMigrationResponse) ProtoMessage() {}
 
-func (x *MoveNamesResponse) ProtoReflect() protoreflect.Message {
+func (x *DriveMigrationResponse) ProtoReflect() protoreflect.Message {
 	mi := &file_mortise_node_v1_node_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -4670,56 +4670,56 @@ func (x *MoveNamesResponse) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use MoveNamesResponse.ProtoReflect.Descriptor instead.
-func (*MoveNamesResponse) Descriptor() ([]byte, []int) {
+// Deprecated: Use DriveMigrationResponse.ProtoReflect.Descriptor instead.
+func (*DriveMigrationResponse) Descriptor() ([]byte, []int) {
 	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{59}
 }
 
-func (x *MoveNamesResponse) GetLeaderNode() uint64 {
+func (x *DriveMigrationResponse) GetLeaderNode() uint64 {
 	if x != nil {
 		return x.LeaderNode
 	}
 	return 0
 }
 
-func (x *MoveNamesResponse) GetTerm() uint64 {
+func (x *DriveMigrationResponse) GetTerm() uint64 {
 	if x != nil {
 		return x.Term
 	}
 	return 0
 }
 
-func (x *MoveNamesResponse) GetMoved() []*v11.Selector {
+func (x *DriveMigrationResponse) GetMoved() []*v11.Selector {
 	if x != nil {
 		return x.Moved
 	}
 	return nil
 }
 
-func (x *MoveNamesResponse) GetOver() bool {
+func (x *DriveMigrationResponse) GetCompleted() bool {
 	if x != nil {
-		return x.Over
+		return x.Completed
 	}
 	return false
 }
 
-func (x *MoveNamesResponse) GetNamesMoved() uint64 {
+func (x *DriveMigrationResponse) GetNamesMoved() uint64 {
 	if x != nil {
 		return x.NamesMoved
 	}
 	return 0
 }
 
-func (x *MoveNamesResponse) GetNames() uint64 {
+func (x *DriveMigrationResponse) GetNames() uint64 {
 	if x != nil {
 		return x.Names
 	}
 	return 0
 }
 
-func (x *MoveNamesResponse) GetWaits() string {
+func (x *DriveMigrationResponse) GetBlockedOn() string {
 	if x != nil {
-		return x.Waits
+		return x.BlockedOn
 	}
 	return ""
 }
@@ -4844,30 +4844,30 @@ func (x *CountNamesResponse) GetWaits() uint64 {
 	return 0
 }
 
-type HandoffStepRequest struct {
+type MigrationStepRequest struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	ClusterId string                 `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
 	Shard     uint32                 `protobuf:"varint,2,opt,name=shard,proto3" json:"shard,omitempty"`
-	// A batch of package shard with one command: Begin, Import or Refuse.
+	// A batch of package shard with one command: Begin, Import or Reject.
 	Command       []byte `protobuf:"bytes,3,opt,name=command,proto3" json:"command,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *HandoffStepRequest) Reset() {
-	*x = HandoffStepRequest{}
+func (x *MigrationStepRequest) Reset() {
+	*x = MigrationStepRequest{}
 	mi := &file_mortise_node_v1_node_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *HandoffStepRequest) String() string {
+func (x *MigrationStepRequest) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*HandoffStepRequest) ProtoMessage() {}
+func (*MigrationStepRequest) ProtoMessage() {}
 
-func (x *HandoffStepRequest) ProtoReflect() protoreflect.Message {
+func (x *MigrationStepRequest) ProtoReflect() protoreflect.Message {
 	mi := &file_mortise_node_v1_node_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -4879,38 +4879,38 @@ func (x *HandoffStepRequest) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use HandoffStepRequest.ProtoReflect.Descriptor instead.
-func (*HandoffStepRequest) Descriptor() ([]byte, []int) {
+// Deprecated: Use MigrationStepRequest.ProtoReflect.Descriptor instead.
+func (*MigrationStepRequest) Descriptor() ([]byte, []int) {
 	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{62}
 }
 
-func (x *HandoffStepRequest) GetClusterId() string {
+func (x *MigrationStepRequest) GetClusterId() string {
 	if x != nil {
 		return x.ClusterId
 	}
 	return ""
 }
 
-func (x *HandoffStepRequest) GetShard() uint32 {
+func (x *MigrationStepRequest) GetShard() uint32 {
 	if x != nil {
 		return x.Shard
 	}
 	return 0
 }
 
-func (x *HandoffStepRequest) GetCommand() []byte {
+func (x *MigrationStepRequest) GetCommand() []byte {
 	if x != nil {
 		return x.Command
 	}
 	return nil
 }
 
-// HandoffStepResponse has the numbers of package shard's Status and SliceState.
-type HandoffStepResponse struct {
+// MigrationStepResponse has the numbers of package shard's Status and SliceState.
+type MigrationStepResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Status        uint32                 `protobuf:"varint,1,opt,name=status,proto3" json:"status,omitempty"`
 	Generation    uint64                 `protobuf:"varint,2,opt,name=generation,proto3" json:"generation,omitempty"`
-	Slice         uint32                 `protobuf:"varint,3,opt,name=slice,proto3" json:"slice,omitempty"`
+	Span          uint32                 `protobuf:"varint,3,opt,name=span,proto3" json:"span,omitempty"`
 	Read          uint64                 `protobuf:"varint,4,opt,name=read,proto3" json:"read,omitempty"`
 	Chunks        uint32                 `protobuf:"varint,5,opt,name=chunks,proto3" json:"chunks,omitempty"`
 	LimitName     string                 `protobuf:"bytes,6,opt,name=limit_name,json=limitName,proto3" json:"limit_name,omitempty"`
@@ -4919,20 +4919,20 @@ type HandoffStepResponse struct {
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *HandoffStepResponse) Reset() {
-	*x = HandoffStepResponse{}
+func (x *MigrationStepResponse) Reset() {
+	*x = MigrationStepResponse{}
 	mi := &file_mortise_node_v1_node_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *HandoffStepResponse) String() string {
+func (x *MigrationStepResponse) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*HandoffStepResponse) ProtoMessage() {}
+func (*MigrationStepResponse) ProtoMessage() {}
 
-func (x *HandoffStepResponse) ProtoReflect() protoreflect.Message {
+func (x *MigrationStepResponse) ProtoReflect() protoreflect.Message {
 	mi := &file_mortise_node_v1_node_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -4944,54 +4944,54 @@ func (x *HandoffStepResponse) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use HandoffStepResponse.ProtoReflect.Descriptor instead.
-func (*HandoffStepResponse) Descriptor() ([]byte, []int) {
+// Deprecated: Use MigrationStepResponse.ProtoReflect.Descriptor instead.
+func (*MigrationStepResponse) Descriptor() ([]byte, []int) {
 	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{63}
 }
 
-func (x *HandoffStepResponse) GetStatus() uint32 {
+func (x *MigrationStepResponse) GetStatus() uint32 {
 	if x != nil {
 		return x.Status
 	}
 	return 0
 }
 
-func (x *HandoffStepResponse) GetGeneration() uint64 {
+func (x *MigrationStepResponse) GetGeneration() uint64 {
 	if x != nil {
 		return x.Generation
 	}
 	return 0
 }
 
-func (x *HandoffStepResponse) GetSlice() uint32 {
+func (x *MigrationStepResponse) GetSpan() uint32 {
 	if x != nil {
-		return x.Slice
+		return x.Span
 	}
 	return 0
 }
 
-func (x *HandoffStepResponse) GetRead() uint64 {
+func (x *MigrationStepResponse) GetRead() uint64 {
 	if x != nil {
 		return x.Read
 	}
 	return 0
 }
 
-func (x *HandoffStepResponse) GetChunks() uint32 {
+func (x *MigrationStepResponse) GetChunks() uint32 {
 	if x != nil {
 		return x.Chunks
 	}
 	return 0
 }
 
-func (x *HandoffStepResponse) GetLimitName() string {
+func (x *MigrationStepResponse) GetLimitName() string {
 	if x != nil {
 		return x.LimitName
 	}
 	return ""
 }
 
-func (x *HandoffStepResponse) GetLimitValue() uint64 {
+func (x *MigrationStepResponse) GetLimitValue() uint64 {
 	if x != nil {
 		return x.LimitValue
 	}
@@ -5058,10 +5058,10 @@ type LoadResponse struct {
 	// What it did as a leader and as a follower.
 	Total *LoadCounters `protobuf:"bytes,7,opt,name=total,proto3" json:"total,omitempty"`
 	// Every shard that it leads, without exception.
-	Leads []*ShardLoadReport `protobuf:"bytes,8,rep,name=leads,proto3" json:"leads,omitempty"`
+	LedShards []*ShardLoadReport `protobuf:"bytes,8,rep,name=led_shards,json=ledShards,proto3" json:"led_shards,omitempty"`
 	// Round trips between this node and the gateways connected to it, by their region: the
 	// smallest that they measured lately.
-	Distances []*RegionDistance `protobuf:"bytes,9,rep,name=distances,proto3" json:"distances,omitempty"`
+	Rtts []*RegionRTT `protobuf:"bytes,9,rep,name=rtts,proto3" json:"rtts,omitempty"`
 	// Who asked for names that this node answered for in the last callers_window_ms, the
 	// busiest first; at most 256.
 	Callers         []*CallerCount `protobuf:"bytes,10,rep,name=callers,proto3" json:"callers,omitempty"`
@@ -5151,16 +5151,16 @@ func (x *LoadResponse) GetTotal() *LoadCounters {
 	return nil
 }
 
-func (x *LoadResponse) GetLeads() []*ShardLoadReport {
+func (x *LoadResponse) GetLedShards() []*ShardLoadReport {
 	if x != nil {
-		return x.Leads
+		return x.LedShards
 	}
 	return nil
 }
 
-func (x *LoadResponse) GetDistances() []*RegionDistance {
+func (x *LoadResponse) GetRtts() []*RegionRTT {
 	if x != nil {
-		return x.Distances
+		return x.Rtts
 	}
 	return nil
 }
@@ -5186,28 +5186,28 @@ func (x *LoadResponse) GetOverloaded() bool {
 	return false
 }
 
-type RegionDistance struct {
+type RegionRTT struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Region        string                 `protobuf:"bytes,1,opt,name=region,proto3" json:"region,omitempty"`
-	RoundTripUs   uint64                 `protobuf:"varint,2,opt,name=round_trip_us,json=roundTripUs,proto3" json:"round_trip_us,omitempty"`
+	RttUs         uint64                 `protobuf:"varint,2,opt,name=rtt_us,json=rttUs,proto3" json:"rtt_us,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *RegionDistance) Reset() {
-	*x = RegionDistance{}
+func (x *RegionRTT) Reset() {
+	*x = RegionRTT{}
 	mi := &file_mortise_node_v1_node_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *RegionDistance) String() string {
+func (x *RegionRTT) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*RegionDistance) ProtoMessage() {}
+func (*RegionRTT) ProtoMessage() {}
 
-func (x *RegionDistance) ProtoReflect() protoreflect.Message {
+func (x *RegionRTT) ProtoReflect() protoreflect.Message {
 	mi := &file_mortise_node_v1_node_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -5219,21 +5219,21 @@ func (x *RegionDistance) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use RegionDistance.ProtoReflect.Descriptor instead.
-func (*RegionDistance) Descriptor() ([]byte, []int) {
+// Deprecated: Use RegionRTT.ProtoReflect.Descriptor instead.
+func (*RegionRTT) Descriptor() ([]byte, []int) {
 	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{66}
 }
 
-func (x *RegionDistance) GetRegion() string {
+func (x *RegionRTT) GetRegion() string {
 	if x != nil {
 		return x.Region
 	}
 	return ""
 }
 
-func (x *RegionDistance) GetRoundTripUs() uint64 {
+func (x *RegionRTT) GetRttUs() uint64 {
 	if x != nil {
-		return x.RoundTripUs
+		return x.RttUs
 	}
 	return 0
 }
@@ -5320,15 +5320,15 @@ type ShardLoadReport struct {
 	Histogram []uint64 `protobuf:"varint,4,rep,packed,name=histogram,proto3" json:"histogram,omitempty"`
 	// Names with the most acquires in the last window_ms, in which all names had
 	// window_acquires; at most 32.
-	Busiest        []*BusyName `protobuf:"bytes,5,rep,name=busiest,proto3" json:"busiest,omitempty"`
-	WindowMs       uint64      `protobuf:"varint,6,opt,name=window_ms,json=windowMs,proto3" json:"window_ms,omitempty"`
-	WindowAcquires uint64      `protobuf:"varint,7,opt,name=window_acquires,json=windowAcquires,proto3" json:"window_acquires,omitempty"`
+	HotNames       []*HotName `protobuf:"bytes,5,rep,name=hot_names,json=hotNames,proto3" json:"hot_names,omitempty"`
+	WindowMs       uint64     `protobuf:"varint,6,opt,name=window_ms,json=windowMs,proto3" json:"window_ms,omitempty"`
+	WindowAcquires uint64     `protobuf:"varint,7,opt,name=window_acquires,json=windowAcquires,proto3" json:"window_acquires,omitempty"`
 	// Nodes whose voters could not take over now.
-	UnfitNodes []uint64 `protobuf:"varint,8,rep,packed,name=unfit_nodes,json=unfitNodes,proto3" json:"unfit_nodes,omitempty"`
+	IneligibleNodes []uint64 `protobuf:"varint,8,rep,packed,name=ineligible_nodes,json=ineligibleNodes,proto3" json:"ineligible_nodes,omitempty"`
 	// The group's members are not what the map lists, or are changing.
-	Unsettled bool `protobuf:"varint,9,opt,name=unsettled,proto3" json:"unsettled,omitempty"`
-	// Handoffs and assignments with lower ids are over for the shard, by its state.
-	OverBelow uint64 `protobuf:"varint,10,opt,name=over_below,json=overBelow,proto3" json:"over_below,omitempty"`
+	ConfChangePending bool `protobuf:"varint,9,opt,name=conf_change_pending,json=confChangePending,proto3" json:"conf_change_pending,omitempty"`
+	// Migrations and assignments with lower ids are over for the shard, by its state.
+	CompletedBelow uint64 `protobuf:"varint,10,opt,name=completed_below,json=completedBelow,proto3" json:"completed_below,omitempty"`
 	// Number of holds in the shard.
 	Holds         uint64 `protobuf:"varint,11,opt,name=holds,proto3" json:"holds,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -5393,9 +5393,9 @@ func (x *ShardLoadReport) GetHistogram() []uint64 {
 	return nil
 }
 
-func (x *ShardLoadReport) GetBusiest() []*BusyName {
+func (x *ShardLoadReport) GetHotNames() []*HotName {
 	if x != nil {
-		return x.Busiest
+		return x.HotNames
 	}
 	return nil
 }
@@ -5414,23 +5414,23 @@ func (x *ShardLoadReport) GetWindowAcquires() uint64 {
 	return 0
 }
 
-func (x *ShardLoadReport) GetUnfitNodes() []uint64 {
+func (x *ShardLoadReport) GetIneligibleNodes() []uint64 {
 	if x != nil {
-		return x.UnfitNodes
+		return x.IneligibleNodes
 	}
 	return nil
 }
 
-func (x *ShardLoadReport) GetUnsettled() bool {
+func (x *ShardLoadReport) GetConfChangePending() bool {
 	if x != nil {
-		return x.Unsettled
+		return x.ConfChangePending
 	}
 	return false
 }
 
-func (x *ShardLoadReport) GetOverBelow() uint64 {
+func (x *ShardLoadReport) GetCompletedBelow() uint64 {
 	if x != nil {
-		return x.OverBelow
+		return x.CompletedBelow
 	}
 	return 0
 }
@@ -5448,13 +5448,13 @@ type CallerCount struct {
 	Prefix string                 `protobuf:"bytes,1,opt,name=prefix,proto3" json:"prefix,omitempty"`
 	Region string                 `protobuf:"bytes,2,opt,name=region,proto3" json:"region,omitempty"`
 	// The true count is at most error lower, and never higher.
-	Acquires uint64 `protobuf:"varint,3,opt,name=acquires,proto3" json:"acquires,omitempty"`
-	Error    uint64 `protobuf:"varint,4,opt,name=error,proto3" json:"error,omitempty"`
+	Acquires   uint64 `protobuf:"varint,3,opt,name=acquires,proto3" json:"acquires,omitempty"`
+	ErrorBound uint64 `protobuf:"varint,4,opt,name=error_bound,json=errorBound,proto3" json:"error_bound,omitempty"`
 	// As in CallerSample, of those whose duration is known.
-	Took          []uint64 `protobuf:"varint,5,rep,packed,name=took,proto3" json:"took,omitempty"`
-	TookUs        uint64   `protobuf:"varint,6,opt,name=took_us,json=tookUs,proto3" json:"took_us,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	LatencyBuckets []uint64 `protobuf:"varint,5,rep,packed,name=latency_buckets,json=latencyBuckets,proto3" json:"latency_buckets,omitempty"`
+	LatencySumUs   uint64   `protobuf:"varint,6,opt,name=latency_sum_us,json=latencySumUs,proto3" json:"latency_sum_us,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *CallerCount) Reset() {
@@ -5508,51 +5508,51 @@ func (x *CallerCount) GetAcquires() uint64 {
 	return 0
 }
 
-func (x *CallerCount) GetError() uint64 {
+func (x *CallerCount) GetErrorBound() uint64 {
 	if x != nil {
-		return x.Error
+		return x.ErrorBound
 	}
 	return 0
 }
 
-func (x *CallerCount) GetTook() []uint64 {
+func (x *CallerCount) GetLatencyBuckets() []uint64 {
 	if x != nil {
-		return x.Took
+		return x.LatencyBuckets
 	}
 	return nil
 }
 
-func (x *CallerCount) GetTookUs() uint64 {
+func (x *CallerCount) GetLatencySumUs() uint64 {
 	if x != nil {
-		return x.TookUs
+		return x.LatencySumUs
 	}
 	return 0
 }
 
-type BusyName struct {
+type HotName struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	// The true count is at most error lower, and never higher.
 	Count         uint64 `protobuf:"varint,2,opt,name=count,proto3" json:"count,omitempty"`
-	Error         uint64 `protobuf:"varint,3,opt,name=error,proto3" json:"error,omitempty"`
+	ErrorBound    uint64 `protobuf:"varint,3,opt,name=error_bound,json=errorBound,proto3" json:"error_bound,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *BusyName) Reset() {
-	*x = BusyName{}
+func (x *HotName) Reset() {
+	*x = HotName{}
 	mi := &file_mortise_node_v1_node_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *BusyName) String() string {
+func (x *HotName) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*BusyName) ProtoMessage() {}
+func (*HotName) ProtoMessage() {}
 
-func (x *BusyName) ProtoReflect() protoreflect.Message {
+func (x *HotName) ProtoReflect() protoreflect.Message {
 	mi := &file_mortise_node_v1_node_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -5564,28 +5564,28 @@ func (x *BusyName) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use BusyName.ProtoReflect.Descriptor instead.
-func (*BusyName) Descriptor() ([]byte, []int) {
+// Deprecated: Use HotName.ProtoReflect.Descriptor instead.
+func (*HotName) Descriptor() ([]byte, []int) {
 	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{70}
 }
 
-func (x *BusyName) GetName() string {
+func (x *HotName) GetName() string {
 	if x != nil {
 		return x.Name
 	}
 	return ""
 }
 
-func (x *BusyName) GetCount() uint64 {
+func (x *HotName) GetCount() uint64 {
 	if x != nil {
 		return x.Count
 	}
 	return 0
 }
 
-func (x *BusyName) GetError() uint64 {
+func (x *HotName) GetErrorBound() uint64 {
 	if x != nil {
-		return x.Error
+		return x.ErrorBound
 	}
 	return 0
 }
@@ -5760,9 +5760,9 @@ type InitPlan struct {
 	Map        *v11.Map               `protobuf:"bytes,1,opt,name=map,proto3" json:"map,omitempty"`
 	TokenFloor uint64                 `protobuf:"varint,2,opt,name=token_floor,json=tokenFloor,proto3" json:"token_floor,omitempty"`
 	// Ids of the nodes that took their part.
-	Taken         []uint64 `protobuf:"varint,3,rep,packed,name=taken,proto3" json:"taken,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	BootstrappedNodes []uint64 `protobuf:"varint,3,rep,packed,name=bootstrapped_nodes,json=bootstrappedNodes,proto3" json:"bootstrapped_nodes,omitempty"`
+	unknownFields     protoimpl.UnknownFields
+	sizeCache         protoimpl.SizeCache
 }
 
 func (x *InitPlan) Reset() {
@@ -5809,9 +5809,9 @@ func (x *InitPlan) GetTokenFloor() uint64 {
 	return 0
 }
 
-func (x *InitPlan) GetTaken() []uint64 {
+func (x *InitPlan) GetBootstrappedNodes() []uint64 {
 	if x != nil {
-		return x.Taken
+		return x.BootstrappedNodes
 	}
 	return nil
 }
@@ -5820,7 +5820,7 @@ var File_mortise_node_v1_node_proto protoreflect.FileDescriptor
 
 const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"\n" +
-	"\x1amortise/node/v1/node.proto\x12\x0fmortise.node.v1\x1a\x1amortise/lock/v1/lock.proto\x1a$mortise/placement/v1/placement.proto\"\xbb\x02\n" +
+	"\x1amortise/node/v1/node.proto\x12\x0fmortise.node.v1\x1a\x1amortise/lock/v1/lock.proto\x1a$mortise/placement/v1/placement.proto\"\xae\x02\n" +
 	"\x0fExchangeRequest\x12\x17\n" +
 	"\aecho_ms\x18\x01 \x01(\x04R\x06echoMs\x12\x1d\n" +
 	"\n" +
@@ -5829,13 +5829,13 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"\x05renew\x18\x04 \x01(\v2\x1b.mortise.node.v1.RenewBatchR\x05renew\x12\x16\n" +
 	"\x06region\x18\x05 \x01(\tR\x06region\x12\x12\n" +
 	"\x04ping\x18\x06 \x01(\x04R\x04ping\x127\n" +
-	"\acallers\x18\a \x03(\v2\x1d.mortise.node.v1.CallerSampleR\acallers\x12\"\n" +
-	"\rround_trip_us\x18\b \x01(\x04R\vroundTripUs\"o\n" +
+	"\acallers\x18\a \x03(\v2\x1d.mortise.node.v1.CallerSampleR\acallers\x12\x15\n" +
+	"\x06rtt_us\x18\b \x01(\x04R\x05rttUs\"\x91\x01\n" +
 	"\fCallerSample\x12\x16\n" +
 	"\x06prefix\x18\x01 \x01(\tR\x06prefix\x12\x1a\n" +
-	"\bacquires\x18\x02 \x01(\x04R\bacquires\x12\x12\n" +
-	"\x04took\x18\x03 \x03(\x04R\x04took\x12\x17\n" +
-	"\atook_us\x18\x04 \x01(\x04R\x06tookUs\"\xb8\x02\n" +
+	"\bacquires\x18\x02 \x01(\x04R\bacquires\x12'\n" +
+	"\x0flatency_buckets\x18\x03 \x03(\x04R\x0elatencyBuckets\x12$\n" +
+	"\x0elatency_sum_us\x18\x04 \x01(\x04R\flatencySumUs\"\xb8\x02\n" +
 	"\x10ExchangeResponse\x12 \n" +
 	"\fnode_time_ms\x18\x01 \x01(\x04R\n" +
 	"nodeTimeMs\x127\n" +
@@ -5875,27 +5875,24 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"\x12list_registrations\x18\x10 \x01(\v2\".mortise.node.v1.ListRegistrationsH\x00R\x11listRegistrations\x12.\n" +
 	"\x05probe\x18\x14 \x01(\v2\x16.mortise.node.v1.ProbeH\x00R\x05probe\x12A\n" +
 	"\fupdate_links\x18\x15 \x01(\v2\x1c.mortise.node.v1.UpdateLinksH\x00R\vupdateLinksB\x04\n" +
-	"\x02op\"k\n" +
-	"\x06Acting\x12\"\n" +
-	"\fregistration\x18\x01 \x01(\x04R\fregistration\x12\x1e\n" +
+	"\x02op\"\x84\x01\n" +
+	"\rSessionHeader\x12\"\n" +
+	"\fregistration\x18\x01 \x01(\x04R\fregistration\x12\x1d\n" +
 	"\n" +
-	"attachment\x18\x02 \x01(\x04R\n" +
-	"attachment\x12\x1d\n" +
-	"\n" +
-	"done_below\x18\x03 \x01(\x04R\tdoneBelow\"\xa6\x01\n" +
+	"stream_gen\x18\x02 \x01(\x04R\tstreamGen\x120\n" +
+	"\x14first_incomplete_seq\x18\x03 \x01(\x04R\x12firstIncompleteSeq\"\xa8\x01\n" +
 	"\bRegister\x12\x1d\n" +
 	"\n" +
 	"session_id\x18\x01 \x01(\fR\tsessionId\x12\x16\n" +
 	"\x06client\x18\x02 \x01(\tR\x06client\x12\x15\n" +
-	"\x06ttl_ms\x18\x03 \x01(\x04R\x05ttlMs\x12\x1e\n" +
+	"\x06ttl_ms\x18\x03 \x01(\x04R\x05ttlMs\x12\x1d\n" +
 	"\n" +
-	"attachment\x18\x04 \x01(\x04R\n" +
-	"attachment\x12\x18\n" +
-	"\afollows\x18\x05 \x01(\bR\afollows\x12\x12\n" +
+	"stream_gen\x18\x04 \x01(\x04R\tstreamGen\x12\x1b\n" +
+	"\thas_state\x18\x05 \x01(\bR\bhasState\x12\x12\n" +
 	"\x04home\x18\n" +
-	" \x01(\bR\x04home\"\xa6\x02\n" +
-	"\aAcquire\x12/\n" +
-	"\x06acting\x18\x01 \x01(\v2\x17.mortise.node.v1.ActingR\x06acting\x12*\n" +
+	" \x01(\bR\x04home\"\xad\x02\n" +
+	"\aAcquire\x126\n" +
+	"\x06header\x18\x01 \x01(\v2\x1e.mortise.node.v1.SessionHeaderR\x06header\x12*\n" +
 	"\x02id\x18\x02 \x01(\v2\x1a.mortise.node.v1.AcquireIdR\x02id\x12\x12\n" +
 	"\x04name\x18\x03 \x01(\tR\x04name\x12)\n" +
 	"\x04mode\x18\x04 \x01(\x0e2\x15.mortise.lock.v1.ModeR\x04mode\x12\x18\n" +
@@ -5903,43 +5900,42 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"\x05limit\x18\x06 \x01(\rR\x05limit\x12\x17\n" +
 	"\await_ms\x18\a \x01(\x04R\x06waitMs\x12\"\n" +
 	"\rlock_delay_ms\x18\b \x01(\x04R\vlockDelayMs\x12\x12\n" +
-	"\x04poll\x18\f \x01(\bR\x04poll\"y\n" +
-	"\x06Cancel\x12/\n" +
-	"\x06acting\x18\x01 \x01(\v2\x17.mortise.node.v1.ActingR\x06acting\x12*\n" +
+	"\x04poll\x18\f \x01(\bR\x04poll\"\x80\x01\n" +
+	"\x06Cancel\x126\n" +
+	"\x06header\x18\x01 \x01(\v2\x1e.mortise.node.v1.SessionHeaderR\x06header\x12*\n" +
 	"\x02id\x18\x02 \x01(\v2\x1a.mortise.node.v1.AcquireIdR\x02id\x12\x12\n" +
-	"\x04name\x18\x03 \x01(\tR\x04name\"\x90\x01\n" +
-	"\aRelease\x12/\n" +
-	"\x06acting\x18\x01 \x01(\v2\x17.mortise.node.v1.ActingR\x06acting\x12*\n" +
+	"\x04name\x18\x03 \x01(\tR\x04name\"\x97\x01\n" +
+	"\aRelease\x126\n" +
+	"\x06header\x18\x01 \x01(\v2\x1e.mortise.node.v1.SessionHeaderR\x06header\x12*\n" +
 	"\x02id\x18\x02 \x01(\v2\x1a.mortise.node.v1.AcquireIdR\x02id\x12\x12\n" +
 	"\x04name\x18\x03 \x01(\tR\x04name\x12\x14\n" +
-	"\x05token\x18\x04 \x01(\x04R\x05token\"\xae\x01\n" +
+	"\x05token\x18\x04 \x01(\x04R\x05token\"\xbb\x01\n" +
 	"\x11CloseRegistration\x12\"\n" +
-	"\fregistration\x18\x01 \x01(\x04R\fregistration\x12\x1e\n" +
+	"\fregistration\x18\x01 \x01(\x04R\fregistration\x12\x1d\n" +
 	"\n" +
-	"attachment\x18\x02 \x01(\x04R\n" +
-	"attachment\x123\n" +
-	"\x06reason\x18\x03 \x01(\x0e2\x1b.mortise.lock.v1.LostReasonR\x06reason\x12\x0e\n" +
-	"\x02by\x18\x04 \x01(\tR\x02by\x12\x10\n" +
-	"\x03why\x18\x05 \x01(\tR\x03why\"`\n" +
+	"stream_gen\x18\x02 \x01(\x04R\tstreamGen\x123\n" +
+	"\x06reason\x18\x03 \x01(\x0e2\x1b.mortise.lock.v1.LostReasonR\x06reason\x12\x14\n" +
+	"\x05actor\x18\x04 \x01(\tR\x05actor\x12\x18\n" +
+	"\acomment\x18\x05 \x01(\tR\acomment\"f\n" +
 	"\fForceRelease\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
-	"\x05token\x18\x02 \x01(\x04R\x05token\x12\x0e\n" +
-	"\x02by\x18\x03 \x01(\tR\x02by\x12\x16\n" +
+	"\x05token\x18\x02 \x01(\x04R\x05token\x12\x14\n" +
+	"\x05actor\x18\x03 \x01(\tR\x05actor\x12\x16\n" +
 	"\x06reason\x18\x04 \x01(\tR\x06reason\"\x1e\n" +
 	"\bDescribe\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\"F\n" +
 	"\x04List\x12\x16\n" +
 	"\x06prefix\x18\x01 \x01(\tR\x06prefix\x12\x14\n" +
 	"\x05after\x18\x02 \x01(\tR\x05after\x12\x10\n" +
-	"\x03max\x18\x03 \x01(\rR\x03max\"j\n" +
+	"\x03max\x18\x03 \x01(\rR\x03max\"n\n" +
 	"\tInventory\x12\"\n" +
-	"\fregistration\x18\x01 \x01(\x04R\fregistration\x12\x18\n" +
-	"\apatient\x18\x02 \x01(\bR\apatient\x12\x1f\n" +
+	"\fregistration\x18\x01 \x01(\x04R\fregistration\x12\x1c\n" +
+	"\tbatchable\x18\x02 \x01(\bR\tbatchable\x12\x1f\n" +
 	"\vsince_epoch\x18\r \x01(\x04R\n" +
-	"sinceEpoch\"F\n" +
+	"sinceEpoch\"'\n" +
 	"\x06Locate\x12\x1d\n" +
 	"\n" +
-	"session_id\x18\x01 \x01(\fR\tsessionIdJ\x04\b\x02\x10\x03J\x04\b\x03\x10\x04R\aappliedR\bended_in\"6\n" +
+	"session_id\x18\x01 \x01(\fR\tsessionId\"6\n" +
 	"\n" +
 	"CheckToken\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
@@ -5968,20 +5964,19 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"\x05probe\x18\x14 \x01(\v2\x1c.mortise.node.v1.ProbeResultH\x00R\x05probe\x12G\n" +
 	"\fupdate_links\x18\x15 \x01(\v2\".mortise.node.v1.UpdateLinksResultH\x00R\vupdateLinksB\b\n" +
 	"\x06result\"\x06\n" +
-	"\x04Done\"\xba\x01\n" +
+	"\x04Done\"\xc4\x01\n" +
 	"\vCloseResult\x12%\n" +
 	"\x0eholds_released\x18\x01 \x01(\x04R\rholdsReleased\x12\x16\n" +
 	"\x06client\x18\x02 \x01(\tR\x06client\x12\x1f\n" +
 	"\vwaits_ended\x18\x03 \x01(\x04R\n" +
 	"waitsEnded\x12-\n" +
-	"\x04lost\x18\x04 \x03(\v2\x19.mortise.lock.v1.LostHoldR\x04lost\x12\x1c\n" +
-	"\telsewhere\x18\x05 \x03(\rR\telsewhere\"j\n" +
+	"\x04lost\x18\x04 \x03(\v2\x19.mortise.lock.v1.LostHoldR\x04lost\x12&\n" +
+	"\x0fmoved_to_shards\x18\x05 \x03(\rR\rmovedToShards\"i\n" +
 	"\x0eRegisterResult\x12\"\n" +
 	"\fregistration\x18\x01 \x01(\x04R\fregistration\x12\x14\n" +
-	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\x12\x1e\n" +
+	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\x12\x1d\n" +
 	"\n" +
-	"attachment\x18\x03 \x01(\x04R\n" +
-	"attachment\"\xc3\x01\n" +
+	"stream_gen\x18\x03 \x01(\x04R\tstreamGen\"\xc3\x01\n" +
 	"\rAcquireResult\x129\n" +
 	"\agranted\x18\x01 \x01(\v2\x1d.mortise.lock.v1.GrantedEventH\x00R\agranted\x129\n" +
 	"\awaiting\x18\x02 \x01(\v2\x1d.mortise.lock.v1.WaitingEventH\x00R\awaiting\x123\n" +
@@ -5991,19 +5986,18 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"ListResult\x127\n" +
 	"\x05locks\x18\x01 \x03(\v2!.mortise.lock.v1.DescribeResponseR\x05locks\x12\x12\n" +
 	"\x04more\x18\x02 \x01(\bR\x04more\x122\n" +
-	"\x04owns\x18\x03 \x03(\v2\x1e.mortise.placement.v1.SelectorR\x04owns\"\xb1\x01\n" +
+	"\x04owns\x18\x03 \x03(\v2\x1e.mortise.placement.v1.SelectorR\x04owns\"\xa9\x01\n" +
 	"\fLocateResult\x122\n" +
-	"\alocated\x18\x01 \x03(\v2\x18.mortise.node.v1.LocatedR\alocated\x129\n" +
-	"\telsewhere\x18\x02 \x03(\v2\x1b.mortise.node.v1.LeaderHintR\telsewhere\x12%\n" +
-	"\x0emap_generation\x18\x04 \x01(\x04R\rmapGenerationJ\x04\b\x03\x10\x04R\x05ended\"\xff\x01\n" +
+	"\alocated\x18\x01 \x03(\v2\x18.mortise.node.v1.LocatedR\alocated\x12>\n" +
+	"\fleader_hints\x18\x02 \x03(\v2\x1b.mortise.node.v1.LeaderHintR\vleaderHints\x12%\n" +
+	"\x0emap_generation\x18\x04 \x01(\x04R\rmapGeneration\"\xe1\x01\n" +
 	"\x11EndedRegistration\x12\"\n" +
 	"\fregistration\x18\x02 \x01(\x04R\fregistration\x123\n" +
-	"\x06reason\x18\x03 \x01(\x0e2\x1b.mortise.lock.v1.LostReasonR\x06reason\x12\x0e\n" +
-	"\x02by\x18\x04 \x01(\tR\x02by\x12\x10\n" +
-	"\x03why\x18\x05 \x01(\tR\x03why\x12\x14\n" +
+	"\x06reason\x18\x03 \x01(\x0e2\x1b.mortise.lock.v1.LostReasonR\x06reason\x12\x14\n" +
+	"\x05actor\x18\x04 \x01(\tR\x05actor\x12\x18\n" +
+	"\acomment\x18\x05 \x01(\tR\acomment\x12\x14\n" +
 	"\x05holds\x18\a \x01(\x04R\x05holds\x12-\n" +
-	"\x04lost\x18\b \x03(\v2\x19.mortise.lock.v1.LostHoldR\x04lostJ\x04\b\x01\x10\x02J\x04\b\x06\x10\aJ\x04\b\t\x10\n" +
-	"R\x05shardR\fended_for_msR\x03led\"\xa6\x01\n" +
+	"\x04lost\x18\b \x03(\v2\x19.mortise.lock.v1.LostHoldR\x04lost\"\xa6\x01\n" +
 	"\x05Probe\x12\x1d\n" +
 	"\n" +
 	"session_id\x18\x01 \x01(\fR\tsessionId\x12\x14\n" +
@@ -6041,14 +6035,13 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"\x02op\x18\x02 \x01(\x0e2\x17.mortise.node.v1.LinkOpR\x02op\x12\x18\n" +
 	"\aversion\x18\x03 \x01(\x03R\aversion\".\n" +
 	"\x11UpdateLinksResult\x12\x19\n" +
-	"\blease_ms\x18\x01 \x01(\x04R\aleaseMs\"y\n" +
+	"\blease_ms\x18\x01 \x01(\x04R\aleaseMs\"x\n" +
 	"\aLocated\x12\x14\n" +
 	"\x05shard\x18\x01 \x01(\rR\x05shard\x12\"\n" +
 	"\fregistration\x18\x02 \x01(\x04R\fregistration\x12\x14\n" +
-	"\x05epoch\x18\x03 \x01(\x04R\x05epoch\x12\x1e\n" +
+	"\x05epoch\x18\x03 \x01(\x04R\x05epoch\x12\x1d\n" +
 	"\n" +
-	"attachment\x18\x04 \x01(\x04R\n" +
-	"attachment\"v\n" +
+	"stream_gen\x18\x04 \x01(\x04R\tstreamGen\"v\n" +
 	"\x17ListRegistrationsResult\x12G\n" +
 	"\rregistrations\x18\x01 \x03(\v2!.mortise.node.v1.RegistrationInfoR\rregistrations\x12\x12\n" +
 	"\x04more\x18\x02 \x01(\bR\x04more\"\xb0\x01\n" +
@@ -6062,25 +6055,23 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"\x05waits\x18\x06 \x01(\x04R\x05waits\"@\n" +
 	"\n" +
 	"RenewBatch\x122\n" +
-	"\brenewals\x18\x01 \x03(\v2\x16.mortise.node.v1.RenewR\brenewals\"\xaa\x01\n" +
+	"\brenewals\x18\x01 \x03(\v2\x16.mortise.node.v1.RenewR\brenewals\"\xa9\x01\n" +
 	"\x05Renew\x12\x1d\n" +
 	"\n" +
 	"session_id\x18\x01 \x01(\fR\tsessionId\x12\x16\n" +
-	"\x06number\x18\x02 \x01(\x04R\x06number\x12\x1e\n" +
+	"\x06number\x18\x02 \x01(\x04R\x06number\x12\x1d\n" +
 	"\n" +
-	"attachment\x18\x03 \x01(\x04R\n" +
-	"attachment\x121\n" +
+	"stream_gen\x18\x03 \x01(\x04R\tstreamGen\x121\n" +
 	"\x05known\x18\x04 \x03(\v2\x1b.mortise.lock.v1.KnownEpochR\x05known\x12\x17\n" +
-	"\alist_id\x18\x0f \x01(\x04R\x06listId\"\x86\x02\n" +
+	"\alist_id\x18\x0f \x01(\x04R\x06listId\"\x85\x02\n" +
 	"\aRenewed\x12\x1d\n" +
 	"\n" +
 	"session_id\x18\x01 \x01(\fR\tsessionId\x12\x16\n" +
-	"\x06number\x18\x02 \x01(\x04R\x06number\x122\n" +
-	"\acovered\x18\x03 \x03(\v2\x18.mortise.lock.v1.CoveredR\acovered\x129\n" +
-	"\telsewhere\x18\x04 \x03(\v2\x1b.mortise.node.v1.LeaderHintR\telsewhere\x12\x1e\n" +
+	"\x06number\x18\x02 \x01(\x04R\x06number\x12-\n" +
+	"\x04acks\x18\x03 \x03(\v2\x19.mortise.lock.v1.RenewAckR\x04acks\x12>\n" +
+	"\fleader_hints\x18\x04 \x03(\v2\x1b.mortise.node.v1.LeaderHintR\vleaderHints\x12\x1d\n" +
 	"\n" +
-	"attachment\x18\x05 \x01(\x04R\n" +
-	"attachment\x12\x17\n" +
+	"stream_gen\x18\x05 \x01(\x04R\tstreamGen\x12\x17\n" +
 	"\alist_id\x18\x0e \x01(\x04R\x06listId\x12\x1c\n" +
 	"\tunchanged\x18\x0f \x01(\fR\tunchanged\"\xea\x01\n" +
 	"\x04Push\x12\x1d\n" +
@@ -6153,15 +6144,15 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x14\n" +
 	"\x05shard\x18\x02 \x01(\rR\x05shard\x127\n" +
 	"\amembers\x18\x03 \x03(\v2\x1d.mortise.placement.v1.ReplicaR\amembers\x12$\n" +
-	"\rconfiguration\x18\x04 \x01(\x06R\rconfiguration\"\xf2\x01\n" +
+	"\rconfiguration\x18\x04 \x01(\x06R\rconfiguration\"\x81\x02\n" +
 	"\x12SetMembersResponse\x127\n" +
 	"\amembers\x18\x01 \x03(\v2\x1d.mortise.node.v1.MemberStatusR\amembers\x12\x14\n" +
-	"\x05joint\x18\x02 \x01(\bR\x05joint\x12\x18\n" +
-	"\asettled\x18\x03 \x01(\bR\asettled\x12\x1f\n" +
+	"\x05joint\x18\x02 \x01(\bR\x05joint\x12\x1c\n" +
+	"\tconverged\x18\x03 \x01(\bR\tconverged\x12\x1f\n" +
 	"\vleader_node\x18\x04 \x01(\x04R\n" +
 	"leaderNode\x12\x12\n" +
-	"\x04term\x18\x05 \x01(\x04R\x04term\x12\x18\n" +
-	"\arefused\x18\x06 \x01(\tR\arefused\x12$\n" +
+	"\x04term\x18\x05 \x01(\x04R\x04term\x12#\n" +
+	"\rreject_reason\x18\x06 \x01(\tR\frejectReason\x12$\n" +
 	"\rconfiguration\x18\a \x01(\x06R\rconfiguration\"\x84\x02\n" +
 	"\fMemberStatus\x12\x18\n" +
 	"\areplica\x18\x01 \x01(\x04R\areplica\x12\x12\n" +
@@ -6173,21 +6164,22 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"\x05match\x18\a \x01(\x04R\x05match\x12\x1f\n" +
 	"\vlag_entries\x18\b \x01(\x04R\n" +
 	"lagEntries\x12%\n" +
-	"\x0eneeds_snapshot\x18\t \x01(\bR\rneedsSnapshot\"j\n" +
-	"\x10MoveNamesRequest\x12\x1d\n" +
+	"\x0eneeds_snapshot\x18\t \x01(\bR\rneedsSnapshot\"u\n" +
+	"\x15DriveMigrationRequest\x12\x1d\n" +
 	"\n" +
-	"cluster_id\x18\x01 \x01(\tR\tclusterId\x127\n" +
-	"\ahandoff\x18\x02 \x01(\v2\x1d.mortise.placement.v1.HandoffR\ahandoff\"\xdf\x01\n" +
-	"\x11MoveNamesResponse\x12\x1f\n" +
+	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12=\n" +
+	"\tmigration\x18\x02 \x01(\v2\x1f.mortise.placement.v1.MigrationR\tmigration\"\xf7\x01\n" +
+	"\x16DriveMigrationResponse\x12\x1f\n" +
 	"\vleader_node\x18\x01 \x01(\x04R\n" +
 	"leaderNode\x12\x12\n" +
 	"\x04term\x18\x02 \x01(\x04R\x04term\x124\n" +
-	"\x05moved\x18\x03 \x03(\v2\x1e.mortise.placement.v1.SelectorR\x05moved\x12\x12\n" +
-	"\x04over\x18\x04 \x01(\bR\x04over\x12\x1f\n" +
+	"\x05moved\x18\x03 \x03(\v2\x1e.mortise.placement.v1.SelectorR\x05moved\x12\x1c\n" +
+	"\tcompleted\x18\x04 \x01(\bR\tcompleted\x12\x1f\n" +
 	"\vnames_moved\x18\x05 \x01(\x04R\n" +
 	"namesMoved\x12\x14\n" +
-	"\x05names\x18\x06 \x01(\x04R\x05names\x12\x14\n" +
-	"\x05waits\x18\a \x01(\tR\x05waits\"~\n" +
+	"\x05names\x18\x06 \x01(\x04R\x05names\x12\x1d\n" +
+	"\n" +
+	"blocked_on\x18\a \x01(\tR\tblockedOn\"~\n" +
 	"\x11CountNamesRequest\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x14\n" +
@@ -6196,18 +6188,18 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"\x12CountNamesResponse\x12\x14\n" +
 	"\x05names\x18\x01 \x01(\x04R\x05names\x12\x14\n" +
 	"\x05holds\x18\x02 \x01(\x04R\x05holds\x12\x14\n" +
-	"\x05waits\x18\x03 \x01(\x04R\x05waits\"c\n" +
-	"\x12HandoffStepRequest\x12\x1d\n" +
+	"\x05waits\x18\x03 \x01(\x04R\x05waits\"e\n" +
+	"\x14MigrationStepRequest\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x14\n" +
 	"\x05shard\x18\x02 \x01(\rR\x05shard\x12\x18\n" +
 	"\acommand\x18\x03 \x01(\fR\acommand\"\xcf\x01\n" +
-	"\x13HandoffStepResponse\x12\x16\n" +
+	"\x15MigrationStepResponse\x12\x16\n" +
 	"\x06status\x18\x01 \x01(\rR\x06status\x12\x1e\n" +
 	"\n" +
 	"generation\x18\x02 \x01(\x04R\n" +
-	"generation\x12\x14\n" +
-	"\x05slice\x18\x03 \x01(\rR\x05slice\x12\x12\n" +
+	"generation\x12\x12\n" +
+	"\x04span\x18\x03 \x01(\rR\x04span\x12\x12\n" +
 	"\x04read\x18\x04 \x01(\x04R\x04read\x12\x16\n" +
 	"\x06chunks\x18\x05 \x01(\rR\x06chunks\x12\x1d\n" +
 	"\n" +
@@ -6216,7 +6208,7 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"limitValue\",\n" +
 	"\vLoadRequest\x12\x1d\n" +
 	"\n" +
-	"cluster_id\x18\x01 \x01(\tR\tclusterId\"\xe7\x03\n" +
+	"cluster_id\x18\x01 \x01(\tR\tclusterId\"\xe1\x03\n" +
 	"\fLoadResponse\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\x04R\x04node\x12\x18\n" +
 	"\aprocess\x18\x02 \x01(\x06R\aprocess\x12\x19\n" +
@@ -6224,49 +6216,50 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"\x0emap_generation\x18\x04 \x01(\x04R\rmapGeneration\x12\x1b\n" +
 	"\tnot_ready\x18\x05 \x01(\tR\bnotReady\x12\x1a\n" +
 	"\breplicas\x18\x06 \x01(\rR\breplicas\x123\n" +
-	"\x05total\x18\a \x01(\v2\x1d.mortise.node.v1.LoadCountersR\x05total\x126\n" +
-	"\x05leads\x18\b \x03(\v2 .mortise.node.v1.ShardLoadReportR\x05leads\x12=\n" +
-	"\tdistances\x18\t \x03(\v2\x1f.mortise.node.v1.RegionDistanceR\tdistances\x126\n" +
+	"\x05total\x18\a \x01(\v2\x1d.mortise.node.v1.LoadCountersR\x05total\x12?\n" +
+	"\n" +
+	"led_shards\x18\b \x03(\v2 .mortise.node.v1.ShardLoadReportR\tledShards\x12.\n" +
+	"\x04rtts\x18\t \x03(\v2\x1a.mortise.node.v1.RegionRTTR\x04rtts\x126\n" +
 	"\acallers\x18\n" +
 	" \x03(\v2\x1c.mortise.node.v1.CallerCountR\acallers\x12*\n" +
 	"\x11callers_window_ms\x18\v \x01(\x04R\x0fcallersWindowMs\x12\x1e\n" +
 	"\n" +
 	"overloaded\x18\f \x01(\bR\n" +
-	"overloaded\"L\n" +
-	"\x0eRegionDistance\x12\x16\n" +
-	"\x06region\x18\x01 \x01(\tR\x06region\x12\"\n" +
-	"\rround_trip_us\x18\x02 \x01(\x04R\vroundTripUs\"r\n" +
+	"overloaded\":\n" +
+	"\tRegionRTT\x12\x16\n" +
+	"\x06region\x18\x01 \x01(\tR\x06region\x12\x15\n" +
+	"\x06rtt_us\x18\x02 \x01(\x04R\x05rttUs\"r\n" +
 	"\fLoadCounters\x12\x1a\n" +
 	"\bcommands\x18\x01 \x01(\x04R\bcommands\x12\x1a\n" +
 	"\bacquires\x18\x02 \x01(\x04R\bacquires\x12\x14\n" +
 	"\x05waits\x18\x03 \x01(\x04R\x05waits\x12\x14\n" +
-	"\x05bytes\x18\x04 \x01(\x04R\x05bytes\"\x83\x03\n" +
+	"\x05bytes\x18\x04 \x01(\x04R\x05bytes\"\xab\x03\n" +
 	"\x0fShardLoadReport\x12\x14\n" +
 	"\x05shard\x18\x01 \x01(\rR\x05shard\x12\x12\n" +
 	"\x04term\x18\x02 \x01(\x04R\x04term\x129\n" +
 	"\bcounters\x18\x03 \x01(\v2\x1d.mortise.node.v1.LoadCountersR\bcounters\x12\x1c\n" +
-	"\thistogram\x18\x04 \x03(\x04R\thistogram\x123\n" +
-	"\abusiest\x18\x05 \x03(\v2\x19.mortise.node.v1.BusyNameR\abusiest\x12\x1b\n" +
+	"\thistogram\x18\x04 \x03(\x04R\thistogram\x125\n" +
+	"\thot_names\x18\x05 \x03(\v2\x18.mortise.node.v1.HotNameR\bhotNames\x12\x1b\n" +
 	"\twindow_ms\x18\x06 \x01(\x04R\bwindowMs\x12'\n" +
-	"\x0fwindow_acquires\x18\a \x01(\x04R\x0ewindowAcquires\x12\x1f\n" +
-	"\vunfit_nodes\x18\b \x03(\x04R\n" +
-	"unfitNodes\x12\x1c\n" +
-	"\tunsettled\x18\t \x01(\bR\tunsettled\x12\x1d\n" +
-	"\n" +
-	"over_below\x18\n" +
-	" \x01(\x04R\toverBelow\x12\x14\n" +
-	"\x05holds\x18\v \x01(\x04R\x05holds\"\x9c\x01\n" +
+	"\x0fwindow_acquires\x18\a \x01(\x04R\x0ewindowAcquires\x12)\n" +
+	"\x10ineligible_nodes\x18\b \x03(\x04R\x0fineligibleNodes\x12.\n" +
+	"\x13conf_change_pending\x18\t \x01(\bR\x11confChangePending\x12'\n" +
+	"\x0fcompleted_below\x18\n" +
+	" \x01(\x04R\x0ecompletedBelow\x12\x14\n" +
+	"\x05holds\x18\v \x01(\x04R\x05holds\"\xc9\x01\n" +
 	"\vCallerCount\x12\x16\n" +
 	"\x06prefix\x18\x01 \x01(\tR\x06prefix\x12\x16\n" +
 	"\x06region\x18\x02 \x01(\tR\x06region\x12\x1a\n" +
-	"\bacquires\x18\x03 \x01(\x04R\bacquires\x12\x14\n" +
-	"\x05error\x18\x04 \x01(\x04R\x05error\x12\x12\n" +
-	"\x04took\x18\x05 \x03(\x04R\x04took\x12\x17\n" +
-	"\atook_us\x18\x06 \x01(\x04R\x06tookUs\"J\n" +
-	"\bBusyName\x12\x12\n" +
+	"\bacquires\x18\x03 \x01(\x04R\bacquires\x12\x1f\n" +
+	"\verror_bound\x18\x04 \x01(\x04R\n" +
+	"errorBound\x12'\n" +
+	"\x0flatency_buckets\x18\x05 \x03(\x04R\x0elatencyBuckets\x12$\n" +
+	"\x0elatency_sum_us\x18\x06 \x01(\x04R\flatencySumUs\"T\n" +
+	"\aHotName\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
-	"\x05count\x18\x02 \x01(\x04R\x05count\x12\x14\n" +
-	"\x05error\x18\x03 \x01(\x04R\x05error\"\x85\x02\n" +
+	"\x05count\x18\x02 \x01(\x04R\x05count\x12\x1f\n" +
+	"\verror_bound\x18\x03 \x01(\x04R\n" +
+	"errorBound\"\x85\x02\n" +
 	"\vJoinRequest\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x14\n" +
@@ -6280,12 +6273,12 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"\x04zone\x18\t \x01(\tR\x04zone\"O\n" +
 	"\fJoinResponse\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\x04R\x04node\x12+\n" +
-	"\x03map\x18\x02 \x01(\v2\x19.mortise.placement.v1.MapR\x03map\"n\n" +
+	"\x03map\x18\x02 \x01(\v2\x19.mortise.placement.v1.MapR\x03map\"\x87\x01\n" +
 	"\bInitPlan\x12+\n" +
 	"\x03map\x18\x01 \x01(\v2\x19.mortise.placement.v1.MapR\x03map\x12\x1f\n" +
 	"\vtoken_floor\x18\x02 \x01(\x04R\n" +
-	"tokenFloor\x12\x14\n" +
-	"\x05taken\x18\x03 \x03(\x04R\x05taken*t\n" +
+	"tokenFloor\x12-\n" +
+	"\x12bootstrapped_nodes\x18\x03 \x03(\x04R\x11bootstrappedNodes*t\n" +
 	"\x06LinkOp\x12\x17\n" +
 	"\x13LINK_OP_UNSPECIFIED\x10\x00\x12\x0f\n" +
 	"\vLINK_OP_ADD\x10\x01\x12\x14\n" +
@@ -6293,7 +6286,7 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"\x12LINK_OP_DEACTIVATE\x10\x03\x12\x12\n" +
 	"\x0eLINK_OP_REMOVE\x10\x042b\n" +
 	"\vNodeService\x12S\n" +
-	"\bExchange\x12 .mortise.node.v1.ExchangeRequest\x1a!.mortise.node.v1.ExchangeResponse(\x010\x012\xca\a\n" +
+	"\bExchange\x12 .mortise.node.v1.ExchangeRequest\x1a!.mortise.node.v1.ExchangeResponse(\x010\x012\xdf\a\n" +
 	"\vPeerService\x12G\n" +
 	"\x04Raft\x12\x1c.mortise.node.v1.RaftRequest\x1a\x1d.mortise.node.v1.RaftResponse(\x010\x01\x12Q\n" +
 	"\bSnapshot\x12 .mortise.node.v1.SnapshotRequest\x1a!.mortise.node.v1.SnapshotResponse(\x01\x12R\n" +
@@ -6302,11 +6295,11 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"\bIdentify\x12 .mortise.node.v1.IdentifyRequest\x1a!.mortise.node.v1.IdentifyResponse\x12I\n" +
 	"\x06Report\x12\x1e.mortise.node.v1.ReportRequest\x1a\x1f.mortise.node.v1.ReportResponse\x12U\n" +
 	"\n" +
-	"SetMembers\x12\".mortise.node.v1.SetMembersRequest\x1a#.mortise.node.v1.SetMembersResponse\x12R\n" +
-	"\tMoveNames\x12!.mortise.node.v1.MoveNamesRequest\x1a\".mortise.node.v1.MoveNamesResponse\x12U\n" +
+	"SetMembers\x12\".mortise.node.v1.SetMembersRequest\x1a#.mortise.node.v1.SetMembersResponse\x12a\n" +
+	"\x0eDriveMigration\x12&.mortise.node.v1.DriveMigrationRequest\x1a'.mortise.node.v1.DriveMigrationResponse\x12U\n" +
 	"\n" +
-	"CountNames\x12\".mortise.node.v1.CountNamesRequest\x1a#.mortise.node.v1.CountNamesResponse\x12X\n" +
-	"\vHandoffStep\x12#.mortise.node.v1.HandoffStepRequest\x1a$.mortise.node.v1.HandoffStepResponse\x12C\n" +
+	"CountNames\x12\".mortise.node.v1.CountNamesRequest\x1a#.mortise.node.v1.CountNamesResponse\x12^\n" +
+	"\rMigrationStep\x12%.mortise.node.v1.MigrationStepRequest\x1a&.mortise.node.v1.MigrationStepResponse\x12C\n" +
 	"\x04Load\x12\x1c.mortise.node.v1.LoadRequest\x1a\x1d.mortise.node.v1.LoadResponse\x12C\n" +
 	"\x04Join\x12\x1c.mortise.node.v1.JoinRequest\x1a\x1d.mortise.node.v1.JoinResponseB>Z<github.com/mortise-lock/mortise/proto/mortise/node/v1;nodev1b\x06proto3"
 
@@ -6332,7 +6325,7 @@ var file_mortise_node_v1_node_proto_goTypes = []any{
 	(*LeaderHint)(nil),                // 4: mortise.node.v1.LeaderHint
 	(*AcquireId)(nil),                 // 5: mortise.node.v1.AcquireId
 	(*Request)(nil),                   // 6: mortise.node.v1.Request
-	(*Acting)(nil),                    // 7: mortise.node.v1.Acting
+	(*SessionHeader)(nil),             // 7: mortise.node.v1.SessionHeader
 	(*Register)(nil),                  // 8: mortise.node.v1.Register
 	(*Acquire)(nil),                   // 9: mortise.node.v1.Acquire
 	(*Cancel)(nil),                    // 10: mortise.node.v1.Cancel
@@ -6384,19 +6377,19 @@ var file_mortise_node_v1_node_proto_goTypes = []any{
 	(*SetMembersRequest)(nil),         // 56: mortise.node.v1.SetMembersRequest
 	(*SetMembersResponse)(nil),        // 57: mortise.node.v1.SetMembersResponse
 	(*MemberStatus)(nil),              // 58: mortise.node.v1.MemberStatus
-	(*MoveNamesRequest)(nil),          // 59: mortise.node.v1.MoveNamesRequest
-	(*MoveNamesResponse)(nil),         // 60: mortise.node.v1.MoveNamesResponse
+	(*DriveMigrationRequest)(nil),     // 59: mortise.node.v1.DriveMigrationRequest
+	(*DriveMigrationResponse)(nil),    // 60: mortise.node.v1.DriveMigrationResponse
 	(*CountNamesRequest)(nil),         // 61: mortise.node.v1.CountNamesRequest
 	(*CountNamesResponse)(nil),        // 62: mortise.node.v1.CountNamesResponse
-	(*HandoffStepRequest)(nil),        // 63: mortise.node.v1.HandoffStepRequest
-	(*HandoffStepResponse)(nil),       // 64: mortise.node.v1.HandoffStepResponse
+	(*MigrationStepRequest)(nil),      // 63: mortise.node.v1.MigrationStepRequest
+	(*MigrationStepResponse)(nil),     // 64: mortise.node.v1.MigrationStepResponse
 	(*LoadRequest)(nil),               // 65: mortise.node.v1.LoadRequest
 	(*LoadResponse)(nil),              // 66: mortise.node.v1.LoadResponse
-	(*RegionDistance)(nil),            // 67: mortise.node.v1.RegionDistance
+	(*RegionRTT)(nil),                 // 67: mortise.node.v1.RegionRTT
 	(*LoadCounters)(nil),              // 68: mortise.node.v1.LoadCounters
 	(*ShardLoadReport)(nil),           // 69: mortise.node.v1.ShardLoadReport
 	(*CallerCount)(nil),               // 70: mortise.node.v1.CallerCount
-	(*BusyName)(nil),                  // 71: mortise.node.v1.BusyName
+	(*HotName)(nil),                   // 71: mortise.node.v1.HotName
 	(*JoinRequest)(nil),               // 72: mortise.node.v1.JoinRequest
 	(*JoinResponse)(nil),              // 73: mortise.node.v1.JoinResponse
 	(*InitPlan)(nil),                  // 74: mortise.node.v1.InitPlan
@@ -6414,13 +6407,13 @@ var file_mortise_node_v1_node_proto_goTypes = []any{
 	(*v11.Selector)(nil),              // 86: mortise.placement.v1.Selector
 	(*v1.KnownEpoch)(nil),             // 87: mortise.lock.v1.KnownEpoch
 	(*v1.EpochEvent)(nil),             // 88: mortise.lock.v1.EpochEvent
-	(*v1.Covered)(nil),                // 89: mortise.lock.v1.Covered
+	(*v1.RenewAck)(nil),               // 89: mortise.lock.v1.RenewAck
 	(*v1.LostEvent)(nil),              // 90: mortise.lock.v1.LostEvent
 	(*v1.RegistrationEndedEvent)(nil), // 91: mortise.lock.v1.RegistrationEndedEvent
 	(*v11.Map)(nil),                   // 92: mortise.placement.v1.Map
 	(*v11.NodeStatus)(nil),            // 93: mortise.placement.v1.NodeStatus
 	(*v11.Replica)(nil),               // 94: mortise.placement.v1.Replica
-	(*v11.Handoff)(nil),               // 95: mortise.placement.v1.Handoff
+	(*v11.Migration)(nil),             // 95: mortise.placement.v1.Migration
 }
 var file_mortise_node_v1_node_proto_depIdxs = []int32{
 	6,  // 0: mortise.node.v1.ExchangeRequest.requests:type_name -> mortise.node.v1.Request
@@ -6444,12 +6437,12 @@ var file_mortise_node_v1_node_proto_depIdxs = []int32{
 	19, // 18: mortise.node.v1.Request.list_registrations:type_name -> mortise.node.v1.ListRegistrations
 	28, // 19: mortise.node.v1.Request.probe:type_name -> mortise.node.v1.Probe
 	31, // 20: mortise.node.v1.Request.update_links:type_name -> mortise.node.v1.UpdateLinks
-	7,  // 21: mortise.node.v1.Acquire.acting:type_name -> mortise.node.v1.Acting
+	7,  // 21: mortise.node.v1.Acquire.header:type_name -> mortise.node.v1.SessionHeader
 	5,  // 22: mortise.node.v1.Acquire.id:type_name -> mortise.node.v1.AcquireId
 	75, // 23: mortise.node.v1.Acquire.mode:type_name -> mortise.lock.v1.Mode
-	7,  // 24: mortise.node.v1.Cancel.acting:type_name -> mortise.node.v1.Acting
+	7,  // 24: mortise.node.v1.Cancel.header:type_name -> mortise.node.v1.SessionHeader
 	5,  // 25: mortise.node.v1.Cancel.id:type_name -> mortise.node.v1.AcquireId
-	7,  // 26: mortise.node.v1.Release.acting:type_name -> mortise.node.v1.Acting
+	7,  // 26: mortise.node.v1.Release.header:type_name -> mortise.node.v1.SessionHeader
 	5,  // 27: mortise.node.v1.Release.id:type_name -> mortise.node.v1.AcquireId
 	76, // 28: mortise.node.v1.CloseRegistration.reason:type_name -> mortise.lock.v1.LostReason
 	77, // 29: mortise.node.v1.Response.failure:type_name -> mortise.lock.v1.Failure
@@ -6474,7 +6467,7 @@ var file_mortise_node_v1_node_proto_depIdxs = []int32{
 	78, // 48: mortise.node.v1.ListResult.locks:type_name -> mortise.lock.v1.DescribeResponse
 	86, // 49: mortise.node.v1.ListResult.owns:type_name -> mortise.placement.v1.Selector
 	34, // 50: mortise.node.v1.LocateResult.located:type_name -> mortise.node.v1.Located
-	4,  // 51: mortise.node.v1.LocateResult.elsewhere:type_name -> mortise.node.v1.LeaderHint
+	4,  // 51: mortise.node.v1.LocateResult.leader_hints:type_name -> mortise.node.v1.LeaderHint
 	76, // 52: mortise.node.v1.EndedRegistration.reason:type_name -> mortise.lock.v1.LostReason
 	82, // 53: mortise.node.v1.EndedRegistration.lost:type_name -> mortise.lock.v1.LostHold
 	87, // 54: mortise.node.v1.Probe.losses_after:type_name -> mortise.lock.v1.KnownEpoch
@@ -6486,8 +6479,8 @@ var file_mortise_node_v1_node_proto_depIdxs = []int32{
 	36, // 60: mortise.node.v1.ListRegistrationsResult.registrations:type_name -> mortise.node.v1.RegistrationInfo
 	38, // 61: mortise.node.v1.RenewBatch.renewals:type_name -> mortise.node.v1.Renew
 	87, // 62: mortise.node.v1.Renew.known:type_name -> mortise.lock.v1.KnownEpoch
-	89, // 63: mortise.node.v1.Renewed.covered:type_name -> mortise.lock.v1.Covered
-	4,  // 64: mortise.node.v1.Renewed.elsewhere:type_name -> mortise.node.v1.LeaderHint
+	89, // 63: mortise.node.v1.Renewed.acks:type_name -> mortise.lock.v1.RenewAck
+	4,  // 64: mortise.node.v1.Renewed.leader_hints:type_name -> mortise.node.v1.LeaderHint
 	90, // 65: mortise.node.v1.Push.lost:type_name -> mortise.lock.v1.LostEvent
 	91, // 66: mortise.node.v1.Push.registration_ended:type_name -> mortise.lock.v1.RegistrationEndedEvent
 	41, // 67: mortise.node.v1.Push.moved:type_name -> mortise.node.v1.Moved
@@ -6497,15 +6490,15 @@ var file_mortise_node_v1_node_proto_depIdxs = []int32{
 	93, // 71: mortise.node.v1.StatusResponse.status:type_name -> mortise.placement.v1.NodeStatus
 	94, // 72: mortise.node.v1.SetMembersRequest.members:type_name -> mortise.placement.v1.Replica
 	58, // 73: mortise.node.v1.SetMembersResponse.members:type_name -> mortise.node.v1.MemberStatus
-	95, // 74: mortise.node.v1.MoveNamesRequest.handoff:type_name -> mortise.placement.v1.Handoff
-	86, // 75: mortise.node.v1.MoveNamesResponse.moved:type_name -> mortise.placement.v1.Selector
+	95, // 74: mortise.node.v1.DriveMigrationRequest.migration:type_name -> mortise.placement.v1.Migration
+	86, // 75: mortise.node.v1.DriveMigrationResponse.moved:type_name -> mortise.placement.v1.Selector
 	86, // 76: mortise.node.v1.CountNamesRequest.names:type_name -> mortise.placement.v1.Selector
 	68, // 77: mortise.node.v1.LoadResponse.total:type_name -> mortise.node.v1.LoadCounters
-	69, // 78: mortise.node.v1.LoadResponse.leads:type_name -> mortise.node.v1.ShardLoadReport
-	67, // 79: mortise.node.v1.LoadResponse.distances:type_name -> mortise.node.v1.RegionDistance
+	69, // 78: mortise.node.v1.LoadResponse.led_shards:type_name -> mortise.node.v1.ShardLoadReport
+	67, // 79: mortise.node.v1.LoadResponse.rtts:type_name -> mortise.node.v1.RegionRTT
 	70, // 80: mortise.node.v1.LoadResponse.callers:type_name -> mortise.node.v1.CallerCount
 	68, // 81: mortise.node.v1.ShardLoadReport.counters:type_name -> mortise.node.v1.LoadCounters
-	71, // 82: mortise.node.v1.ShardLoadReport.busiest:type_name -> mortise.node.v1.BusyName
+	71, // 82: mortise.node.v1.ShardLoadReport.hot_names:type_name -> mortise.node.v1.HotName
 	92, // 83: mortise.node.v1.JoinResponse.map:type_name -> mortise.placement.v1.Map
 	92, // 84: mortise.node.v1.InitPlan.map:type_name -> mortise.placement.v1.Map
 	1,  // 85: mortise.node.v1.NodeService.Exchange:input_type -> mortise.node.v1.ExchangeRequest
@@ -6516,9 +6509,9 @@ var file_mortise_node_v1_node_proto_depIdxs = []int32{
 	52, // 90: mortise.node.v1.PeerService.Identify:input_type -> mortise.node.v1.IdentifyRequest
 	54, // 91: mortise.node.v1.PeerService.Report:input_type -> mortise.node.v1.ReportRequest
 	56, // 92: mortise.node.v1.PeerService.SetMembers:input_type -> mortise.node.v1.SetMembersRequest
-	59, // 93: mortise.node.v1.PeerService.MoveNames:input_type -> mortise.node.v1.MoveNamesRequest
+	59, // 93: mortise.node.v1.PeerService.DriveMigration:input_type -> mortise.node.v1.DriveMigrationRequest
 	61, // 94: mortise.node.v1.PeerService.CountNames:input_type -> mortise.node.v1.CountNamesRequest
-	63, // 95: mortise.node.v1.PeerService.HandoffStep:input_type -> mortise.node.v1.HandoffStepRequest
+	63, // 95: mortise.node.v1.PeerService.MigrationStep:input_type -> mortise.node.v1.MigrationStepRequest
 	65, // 96: mortise.node.v1.PeerService.Load:input_type -> mortise.node.v1.LoadRequest
 	72, // 97: mortise.node.v1.PeerService.Join:input_type -> mortise.node.v1.JoinRequest
 	3,  // 98: mortise.node.v1.NodeService.Exchange:output_type -> mortise.node.v1.ExchangeResponse
@@ -6529,9 +6522,9 @@ var file_mortise_node_v1_node_proto_depIdxs = []int32{
 	53, // 103: mortise.node.v1.PeerService.Identify:output_type -> mortise.node.v1.IdentifyResponse
 	55, // 104: mortise.node.v1.PeerService.Report:output_type -> mortise.node.v1.ReportResponse
 	57, // 105: mortise.node.v1.PeerService.SetMembers:output_type -> mortise.node.v1.SetMembersResponse
-	60, // 106: mortise.node.v1.PeerService.MoveNames:output_type -> mortise.node.v1.MoveNamesResponse
+	60, // 106: mortise.node.v1.PeerService.DriveMigration:output_type -> mortise.node.v1.DriveMigrationResponse
 	62, // 107: mortise.node.v1.PeerService.CountNames:output_type -> mortise.node.v1.CountNamesResponse
-	64, // 108: mortise.node.v1.PeerService.HandoffStep:output_type -> mortise.node.v1.HandoffStepResponse
+	64, // 108: mortise.node.v1.PeerService.MigrationStep:output_type -> mortise.node.v1.MigrationStepResponse
 	66, // 109: mortise.node.v1.PeerService.Load:output_type -> mortise.node.v1.LoadResponse
 	73, // 110: mortise.node.v1.PeerService.Join:output_type -> mortise.node.v1.JoinResponse
 	98, // [98:111] is the sub-list for method output_type

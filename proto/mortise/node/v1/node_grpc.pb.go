@@ -133,18 +133,18 @@ var NodeService_ServiceDesc = grpc.ServiceDesc{
 }
 
 const (
-	PeerService_Raft_FullMethodName        = "/mortise.node.v1.PeerService/Raft"
-	PeerService_Snapshot_FullMethodName    = "/mortise.node.v1.PeerService/Snapshot"
-	PeerService_Bootstrap_FullMethodName   = "/mortise.node.v1.PeerService/Bootstrap"
-	PeerService_Status_FullMethodName      = "/mortise.node.v1.PeerService/Status"
-	PeerService_Identify_FullMethodName    = "/mortise.node.v1.PeerService/Identify"
-	PeerService_Report_FullMethodName      = "/mortise.node.v1.PeerService/Report"
-	PeerService_SetMembers_FullMethodName  = "/mortise.node.v1.PeerService/SetMembers"
-	PeerService_MoveNames_FullMethodName   = "/mortise.node.v1.PeerService/MoveNames"
-	PeerService_CountNames_FullMethodName  = "/mortise.node.v1.PeerService/CountNames"
-	PeerService_HandoffStep_FullMethodName = "/mortise.node.v1.PeerService/HandoffStep"
-	PeerService_Load_FullMethodName        = "/mortise.node.v1.PeerService/Load"
-	PeerService_Join_FullMethodName        = "/mortise.node.v1.PeerService/Join"
+	PeerService_Raft_FullMethodName           = "/mortise.node.v1.PeerService/Raft"
+	PeerService_Snapshot_FullMethodName       = "/mortise.node.v1.PeerService/Snapshot"
+	PeerService_Bootstrap_FullMethodName      = "/mortise.node.v1.PeerService/Bootstrap"
+	PeerService_Status_FullMethodName         = "/mortise.node.v1.PeerService/Status"
+	PeerService_Identify_FullMethodName       = "/mortise.node.v1.PeerService/Identify"
+	PeerService_Report_FullMethodName         = "/mortise.node.v1.PeerService/Report"
+	PeerService_SetMembers_FullMethodName     = "/mortise.node.v1.PeerService/SetMembers"
+	PeerService_DriveMigration_FullMethodName = "/mortise.node.v1.PeerService/DriveMigration"
+	PeerService_CountNames_FullMethodName     = "/mortise.node.v1.PeerService/CountNames"
+	PeerService_MigrationStep_FullMethodName  = "/mortise.node.v1.PeerService/MigrationStep"
+	PeerService_Load_FullMethodName           = "/mortise.node.v1.PeerService/Load"
+	PeerService_Join_FullMethodName           = "/mortise.node.v1.PeerService/Join"
 )
 
 // PeerServiceClient is the client API for PeerService service.
@@ -159,7 +159,7 @@ type PeerServiceClient interface {
 	// Snapshot carries one state machine snapshot.
 	Snapshot(ctx context.Context, opts ...grpc.CallOption) (grpc.ClientStreamingClient[SnapshotRequest, SnapshotResponse], error)
 	// Bootstrap tells an uninitialised node its identity and replicas. A node
-	// that belongs to another cluster refuses; the same plan again is OK.
+	// that belongs to another cluster rejects; the same plan again is OK.
 	Bootstrap(ctx context.Context, in *BootstrapRequest, opts ...grpc.CallOption) (*BootstrapResponse, error)
 	// Status is the node's own part of ClusterStatus.
 	Status(ctx context.Context, in *StatusRequest, opts ...grpc.CallOption) (*StatusResponse, error)
@@ -167,26 +167,26 @@ type PeerServiceClient interface {
 	// directory can detect it. It waits for neither the workers nor the disk.
 	Identify(ctx context.Context, in *IdentifyRequest, opts ...grpc.CallOption) (*IdentifyResponse, error)
 	// Report tells the leader of the meta shard where a node is now. Another
-	// node refuses with FAILED_PRECONDITION; ask the leader.
+	// node rejects with FAILED_PRECONDITION; ask the leader.
 	Report(ctx context.Context, in *ReportRequest, opts ...grpc.CallOption) (*ReportResponse, error)
 	// SetMembers says who the members of a shard's group shall be. The leader
 	// proposes the one change that leads there, if none is under way, and answers
 	// at once with what is; ask again until it is settled. A node that does not
-	// lead the shard refuses with FAILED_PRECONDITION and a LeaderHint in the
+	// lead the shard rejects with FAILED_PRECONDITION and a LeaderHint in the
 	// status's details.
 	SetMembers(ctx context.Context, in *SetMembersRequest, opts ...grpc.CallOption) (*SetMembersResponse, error)
-	// MoveNames tells the leader of a shard to hand names over to another shard. It
+	// DriveMigration tells the leader of a shard to hand names over to another shard. It
 	// goes on by itself and answers at once with how far it is; ask again until it is
 	// over, at least every 5 s: without that it stops between two slices. Others
-	// refuse as with SetMembers.
-	MoveNames(ctx context.Context, in *MoveNamesRequest, opts ...grpc.CallOption) (*MoveNamesResponse, error)
-	// CountNames counts what of some names is in use in a shard. Others refuse as with
+	// reject as with SetMembers.
+	DriveMigration(ctx context.Context, in *DriveMigrationRequest, opts ...grpc.CallOption) (*DriveMigrationResponse, error)
+	// CountNames counts what of some names is in use in a shard. Others reject as with
 	// SetMembers.
 	CountNames(ctx context.Context, in *CountNamesRequest, opts ...grpc.CallOption) (*CountNamesResponse, error)
-	// HandoffStep proposes one command of a handoff at the shard's leader, for the
+	// MigrationStep proposes one command of a migration at the shard's leader, for the
 	// leader of the other shard, and answers when it applied. It may be repeated at
-	// any time. Others refuse as with SetMembers; UNAVAILABLE: the outcome is unknown.
-	HandoffStep(ctx context.Context, in *HandoffStepRequest, opts ...grpc.CallOption) (*HandoffStepResponse, error)
+	// any time. Others reject as with SetMembers; UNAVAILABLE: the outcome is unknown.
+	MigrationStep(ctx context.Context, in *MigrationStepRequest, opts ...grpc.CallOption) (*MigrationStepResponse, error)
 	// Load is a node's report to the leader of the meta shard, which asks every node
 	// for it once a second.
 	Load(ctx context.Context, in *LoadRequest, opts ...grpc.CallOption) (*LoadResponse, error)
@@ -281,10 +281,10 @@ func (c *peerServiceClient) SetMembers(ctx context.Context, in *SetMembersReques
 	return out, nil
 }
 
-func (c *peerServiceClient) MoveNames(ctx context.Context, in *MoveNamesRequest, opts ...grpc.CallOption) (*MoveNamesResponse, error) {
+func (c *peerServiceClient) DriveMigration(ctx context.Context, in *DriveMigrationRequest, opts ...grpc.CallOption) (*DriveMigrationResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	out := new(MoveNamesResponse)
-	err := c.cc.Invoke(ctx, PeerService_MoveNames_FullMethodName, in, out, cOpts...)
+	out := new(DriveMigrationResponse)
+	err := c.cc.Invoke(ctx, PeerService_DriveMigration_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -301,10 +301,10 @@ func (c *peerServiceClient) CountNames(ctx context.Context, in *CountNamesReques
 	return out, nil
 }
 
-func (c *peerServiceClient) HandoffStep(ctx context.Context, in *HandoffStepRequest, opts ...grpc.CallOption) (*HandoffStepResponse, error) {
+func (c *peerServiceClient) MigrationStep(ctx context.Context, in *MigrationStepRequest, opts ...grpc.CallOption) (*MigrationStepResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	out := new(HandoffStepResponse)
-	err := c.cc.Invoke(ctx, PeerService_HandoffStep_FullMethodName, in, out, cOpts...)
+	out := new(MigrationStepResponse)
+	err := c.cc.Invoke(ctx, PeerService_MigrationStep_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -343,7 +343,7 @@ type PeerServiceServer interface {
 	// Snapshot carries one state machine snapshot.
 	Snapshot(grpc.ClientStreamingServer[SnapshotRequest, SnapshotResponse]) error
 	// Bootstrap tells an uninitialised node its identity and replicas. A node
-	// that belongs to another cluster refuses; the same plan again is OK.
+	// that belongs to another cluster rejects; the same plan again is OK.
 	Bootstrap(context.Context, *BootstrapRequest) (*BootstrapResponse, error)
 	// Status is the node's own part of ClusterStatus.
 	Status(context.Context, *StatusRequest) (*StatusResponse, error)
@@ -351,26 +351,26 @@ type PeerServiceServer interface {
 	// directory can detect it. It waits for neither the workers nor the disk.
 	Identify(context.Context, *IdentifyRequest) (*IdentifyResponse, error)
 	// Report tells the leader of the meta shard where a node is now. Another
-	// node refuses with FAILED_PRECONDITION; ask the leader.
+	// node rejects with FAILED_PRECONDITION; ask the leader.
 	Report(context.Context, *ReportRequest) (*ReportResponse, error)
 	// SetMembers says who the members of a shard's group shall be. The leader
 	// proposes the one change that leads there, if none is under way, and answers
 	// at once with what is; ask again until it is settled. A node that does not
-	// lead the shard refuses with FAILED_PRECONDITION and a LeaderHint in the
+	// lead the shard rejects with FAILED_PRECONDITION and a LeaderHint in the
 	// status's details.
 	SetMembers(context.Context, *SetMembersRequest) (*SetMembersResponse, error)
-	// MoveNames tells the leader of a shard to hand names over to another shard. It
+	// DriveMigration tells the leader of a shard to hand names over to another shard. It
 	// goes on by itself and answers at once with how far it is; ask again until it is
 	// over, at least every 5 s: without that it stops between two slices. Others
-	// refuse as with SetMembers.
-	MoveNames(context.Context, *MoveNamesRequest) (*MoveNamesResponse, error)
-	// CountNames counts what of some names is in use in a shard. Others refuse as with
+	// reject as with SetMembers.
+	DriveMigration(context.Context, *DriveMigrationRequest) (*DriveMigrationResponse, error)
+	// CountNames counts what of some names is in use in a shard. Others reject as with
 	// SetMembers.
 	CountNames(context.Context, *CountNamesRequest) (*CountNamesResponse, error)
-	// HandoffStep proposes one command of a handoff at the shard's leader, for the
+	// MigrationStep proposes one command of a migration at the shard's leader, for the
 	// leader of the other shard, and answers when it applied. It may be repeated at
-	// any time. Others refuse as with SetMembers; UNAVAILABLE: the outcome is unknown.
-	HandoffStep(context.Context, *HandoffStepRequest) (*HandoffStepResponse, error)
+	// any time. Others reject as with SetMembers; UNAVAILABLE: the outcome is unknown.
+	MigrationStep(context.Context, *MigrationStepRequest) (*MigrationStepResponse, error)
 	// Load is a node's report to the leader of the meta shard, which asks every node
 	// for it once a second.
 	Load(context.Context, *LoadRequest) (*LoadResponse, error)
@@ -410,14 +410,14 @@ func (UnimplementedPeerServiceServer) Report(context.Context, *ReportRequest) (*
 func (UnimplementedPeerServiceServer) SetMembers(context.Context, *SetMembersRequest) (*SetMembersResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method SetMembers not implemented")
 }
-func (UnimplementedPeerServiceServer) MoveNames(context.Context, *MoveNamesRequest) (*MoveNamesResponse, error) {
-	return nil, status.Error(codes.Unimplemented, "method MoveNames not implemented")
+func (UnimplementedPeerServiceServer) DriveMigration(context.Context, *DriveMigrationRequest) (*DriveMigrationResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method DriveMigration not implemented")
 }
 func (UnimplementedPeerServiceServer) CountNames(context.Context, *CountNamesRequest) (*CountNamesResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method CountNames not implemented")
 }
-func (UnimplementedPeerServiceServer) HandoffStep(context.Context, *HandoffStepRequest) (*HandoffStepResponse, error) {
-	return nil, status.Error(codes.Unimplemented, "method HandoffStep not implemented")
+func (UnimplementedPeerServiceServer) MigrationStep(context.Context, *MigrationStepRequest) (*MigrationStepResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method MigrationStep not implemented")
 }
 func (UnimplementedPeerServiceServer) Load(context.Context, *LoadRequest) (*LoadResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Load not implemented")
@@ -550,20 +550,20 @@ func _PeerService_SetMembers_Handler(srv interface{}, ctx context.Context, dec f
 	return interceptor(ctx, in, info, handler)
 }
 
-func _PeerService_MoveNames_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
-	in := new(MoveNamesRequest)
+func _PeerService_DriveMigration_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(DriveMigrationRequest)
 	if err := dec(in); err != nil {
 		return nil, err
 	}
 	if interceptor == nil {
-		return srv.(PeerServiceServer).MoveNames(ctx, in)
+		return srv.(PeerServiceServer).DriveMigration(ctx, in)
 	}
 	info := &grpc.UnaryServerInfo{
 		Server:     srv,
-		FullMethod: PeerService_MoveNames_FullMethodName,
+		FullMethod: PeerService_DriveMigration_FullMethodName,
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
-		return srv.(PeerServiceServer).MoveNames(ctx, req.(*MoveNamesRequest))
+		return srv.(PeerServiceServer).DriveMigration(ctx, req.(*DriveMigrationRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -586,20 +586,20 @@ func _PeerService_CountNames_Handler(srv interface{}, ctx context.Context, dec f
 	return interceptor(ctx, in, info, handler)
 }
 
-func _PeerService_HandoffStep_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
-	in := new(HandoffStepRequest)
+func _PeerService_MigrationStep_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(MigrationStepRequest)
 	if err := dec(in); err != nil {
 		return nil, err
 	}
 	if interceptor == nil {
-		return srv.(PeerServiceServer).HandoffStep(ctx, in)
+		return srv.(PeerServiceServer).MigrationStep(ctx, in)
 	}
 	info := &grpc.UnaryServerInfo{
 		Server:     srv,
-		FullMethod: PeerService_HandoffStep_FullMethodName,
+		FullMethod: PeerService_MigrationStep_FullMethodName,
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
-		return srv.(PeerServiceServer).HandoffStep(ctx, req.(*HandoffStepRequest))
+		return srv.(PeerServiceServer).MigrationStep(ctx, req.(*MigrationStepRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -668,16 +668,16 @@ var PeerService_ServiceDesc = grpc.ServiceDesc{
 			Handler:    _PeerService_SetMembers_Handler,
 		},
 		{
-			MethodName: "MoveNames",
-			Handler:    _PeerService_MoveNames_Handler,
+			MethodName: "DriveMigration",
+			Handler:    _PeerService_DriveMigration_Handler,
 		},
 		{
 			MethodName: "CountNames",
 			Handler:    _PeerService_CountNames_Handler,
 		},
 		{
-			MethodName: "HandoffStep",
-			Handler:    _PeerService_HandoffStep_Handler,
+			MethodName: "MigrationStep",
+			Handler:    _PeerService_MigrationStep_Handler,
 		},
 		{
 			MethodName: "Load",

@@ -135,62 +135,62 @@ func (OperatorKind) EnumDescriptor() ([]byte, []int) {
 	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{1}
 }
 
-type HandoffKind int32
+type MigrationKind int32
 
 const (
-	HandoffKind_HANDOFF_KIND_UNSPECIFIED HandoffKind = 0
+	MigrationKind_MIGRATION_KIND_UNSPECIFIED MigrationKind = 0
 	// A part of a shard's names goes to a shard that has none.
-	HandoffKind_HANDOFF_KIND_SPLIT HandoffKind = 1
+	MigrationKind_MIGRATION_KIND_SPLIT MigrationKind = 1
 	// All that a shard has goes to another.
-	HandoffKind_HANDOFF_KIND_MERGE HandoffKind = 2
+	MigrationKind_MIGRATION_KIND_MERGE MigrationKind = 2
 	// One name goes to a shard of its own.
-	HandoffKind_HANDOFF_KIND_ISOLATE HandoffKind = 3
+	MigrationKind_MIGRATION_KIND_ISOLATE MigrationKind = 3
 	// Names go to a shard of the region that their pin says.
-	HandoffKind_HANDOFF_KIND_HOME HandoffKind = 4
+	MigrationKind_MIGRATION_KIND_HOME MigrationKind = 4
 )
 
-// Enum value maps for HandoffKind.
+// Enum value maps for MigrationKind.
 var (
-	HandoffKind_name = map[int32]string{
-		0: "HANDOFF_KIND_UNSPECIFIED",
-		1: "HANDOFF_KIND_SPLIT",
-		2: "HANDOFF_KIND_MERGE",
-		3: "HANDOFF_KIND_ISOLATE",
-		4: "HANDOFF_KIND_HOME",
+	MigrationKind_name = map[int32]string{
+		0: "MIGRATION_KIND_UNSPECIFIED",
+		1: "MIGRATION_KIND_SPLIT",
+		2: "MIGRATION_KIND_MERGE",
+		3: "MIGRATION_KIND_ISOLATE",
+		4: "MIGRATION_KIND_HOME",
 	}
-	HandoffKind_value = map[string]int32{
-		"HANDOFF_KIND_UNSPECIFIED": 0,
-		"HANDOFF_KIND_SPLIT":       1,
-		"HANDOFF_KIND_MERGE":       2,
-		"HANDOFF_KIND_ISOLATE":     3,
-		"HANDOFF_KIND_HOME":        4,
+	MigrationKind_value = map[string]int32{
+		"MIGRATION_KIND_UNSPECIFIED": 0,
+		"MIGRATION_KIND_SPLIT":       1,
+		"MIGRATION_KIND_MERGE":       2,
+		"MIGRATION_KIND_ISOLATE":     3,
+		"MIGRATION_KIND_HOME":        4,
 	}
 )
 
-func (x HandoffKind) Enum() *HandoffKind {
-	p := new(HandoffKind)
+func (x MigrationKind) Enum() *MigrationKind {
+	p := new(MigrationKind)
 	*p = x
 	return p
 }
 
-func (x HandoffKind) String() string {
+func (x MigrationKind) String() string {
 	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
 }
 
-func (HandoffKind) Descriptor() protoreflect.EnumDescriptor {
+func (MigrationKind) Descriptor() protoreflect.EnumDescriptor {
 	return file_mortise_placement_v1_placement_proto_enumTypes[2].Descriptor()
 }
 
-func (HandoffKind) Type() protoreflect.EnumType {
+func (MigrationKind) Type() protoreflect.EnumType {
 	return &file_mortise_placement_v1_placement_proto_enumTypes[2]
 }
 
-func (x HandoffKind) Number() protoreflect.EnumNumber {
+func (x MigrationKind) Number() protoreflect.EnumNumber {
 	return protoreflect.EnumNumber(x)
 }
 
-// Deprecated: Use HandoffKind.Descriptor instead.
-func (HandoffKind) EnumDescriptor() ([]byte, []int) {
+// Deprecated: Use MigrationKind.Descriptor instead.
+func (MigrationKind) EnumDescriptor() ([]byte, []int) {
 	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{2}
 }
 
@@ -319,7 +319,7 @@ const (
 	PlannedKind_PLANNED_KIND_LEADER  PlannedKind = 2
 	PlannedKind_PLANNED_KIND_CANCEL  PlannedKind = 3
 	// Names go from the shard to another one.
-	PlannedKind_PLANNED_KIND_NAMES PlannedKind = 4
+	PlannedKind_PLANNED_KIND_MIGRATION PlannedKind = 4
 )
 
 // Enum value maps for PlannedKind.
@@ -329,14 +329,14 @@ var (
 		1: "PLANNED_KIND_MEMBERS",
 		2: "PLANNED_KIND_LEADER",
 		3: "PLANNED_KIND_CANCEL",
-		4: "PLANNED_KIND_NAMES",
+		4: "PLANNED_KIND_MIGRATION",
 	}
 	PlannedKind_value = map[string]int32{
 		"PLANNED_KIND_UNSPECIFIED": 0,
 		"PLANNED_KIND_MEMBERS":     1,
 		"PLANNED_KIND_LEADER":      2,
 		"PLANNED_KIND_CANCEL":      3,
-		"PLANNED_KIND_NAMES":       4,
+		"PLANNED_KIND_MIGRATION":   4,
 	}
 )
 
@@ -394,7 +394,7 @@ type Map struct {
 	Balance *Balance `protobuf:"bytes,11,opt,name=balance,proto3" json:"balance,omitempty"`
 	// Names on their way from one shard to another, in order of id; a shard takes
 	// part in one at most.
-	Handoffs      []*Handoff `protobuf:"bytes,12,rep,name=handoffs,proto3" json:"handoffs,omitempty"`
+	Migrations    []*Migration `protobuf:"bytes,12,rep,name=migrations,proto3" json:"migrations,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -506,9 +506,9 @@ func (x *Map) GetBalance() *Balance {
 	return nil
 }
 
-func (x *Map) GetHandoffs() []*Handoff {
+func (x *Map) GetMigrations() []*Migration {
 	if x != nil {
-		return x.Handoffs
+		return x.Migrations
 	}
 	return nil
 }
@@ -646,12 +646,12 @@ type Operator struct {
 	// Why, in words, at most 256 bytes.
 	Reason string `protobuf:"bytes,6,opt,name=reason,proto3" json:"reason,omitempty"`
 	// Who asked for it; empty: the cluster itself.
-	By string `protobuf:"bytes,7,opt,name=by,proto3" json:"by,omitempty"`
+	Actor string `protobuf:"bytes,7,opt,name=actor,proto3" json:"actor,omitempty"`
 	// Wall clock, for people.
 	StartedUnixMs uint64 `protobuf:"varint,8,opt,name=started_unix_ms,json=startedUnixMs,proto3" json:"started_unix_ms,omitempty"`
 	// Why it is to be called off, in words; empty: it is not. Once the group
 	// changed a voter, an operator is carried to its end all the same.
-	Cancel        string `protobuf:"bytes,9,opt,name=cancel,proto3" json:"cancel,omitempty"`
+	CancelReason  string `protobuf:"bytes,9,opt,name=cancel_reason,json=cancelReason,proto3" json:"cancel_reason,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -728,9 +728,9 @@ func (x *Operator) GetReason() string {
 	return ""
 }
 
-func (x *Operator) GetBy() string {
+func (x *Operator) GetActor() string {
 	if x != nil {
-		return x.By
+		return x.Actor
 	}
 	return ""
 }
@@ -742,51 +742,51 @@ func (x *Operator) GetStartedUnixMs() uint64 {
 	return 0
 }
 
-func (x *Operator) GetCancel() string {
+func (x *Operator) GetCancelReason() string {
 	if x != nil {
-		return x.Cancel
+		return x.CancelReason
 	}
 	return ""
 }
 
-// Handoff moves names, with their holders and queues, from one shard to another.
+// Migration moves names, with their holders and queues, from one shard to another.
 // The shards alone decide who owns a name at any moment; the map follows them.
-type Handoff struct {
+type Migration struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Of the same count as operators' ids; never reused.
-	Id        uint64      `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
-	Kind      HandoffKind `protobuf:"varint,2,opt,name=kind,proto3,enum=mortise.placement.v1.HandoffKind" json:"kind,omitempty"`
-	FromShard uint32      `protobuf:"varint,3,opt,name=from_shard,json=fromShard,proto3" json:"from_shard,omitempty"`
-	ToShard   uint32      `protobuf:"varint,4,opt,name=to_shard,json=toShard,proto3" json:"to_shard,omitempty"`
+	Id        uint64        `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
+	Kind      MigrationKind `protobuf:"varint,2,opt,name=kind,proto3,enum=mortise.placement.v1.MigrationKind" json:"kind,omitempty"`
+	FromShard uint32        `protobuf:"varint,3,opt,name=from_shard,json=fromShard,proto3" json:"from_shard,omitempty"`
+	ToShard   uint32        `protobuf:"varint,4,opt,name=to_shard,json=toShard,proto3" json:"to_shard,omitempty"`
 	// What is to move, all of it owned by from_shard when this began.
 	Names []*Selector `protobuf:"bytes,5,rep,name=names,proto3" json:"names,omitempty"`
 	// Why, in words, at most 256 bytes.
 	Reason string `protobuf:"bytes,6,opt,name=reason,proto3" json:"reason,omitempty"`
 	// Who asked for it; empty: the cluster itself.
-	By string `protobuf:"bytes,7,opt,name=by,proto3" json:"by,omitempty"`
+	Actor string `protobuf:"bytes,7,opt,name=actor,proto3" json:"actor,omitempty"`
 	// Wall clock, for people.
 	StartedUnixMs uint64 `protobuf:"varint,8,opt,name=started_unix_ms,json=startedUnixMs,proto3" json:"started_unix_ms,omitempty"`
 	// Why it is to be called off, in words; empty: it is not. What has moved by then
 	// stays where it is.
-	Cancel        string `protobuf:"bytes,9,opt,name=cancel,proto3" json:"cancel,omitempty"`
+	CancelReason  string `protobuf:"bytes,9,opt,name=cancel_reason,json=cancelReason,proto3" json:"cancel_reason,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *Handoff) Reset() {
-	*x = Handoff{}
+func (x *Migration) Reset() {
+	*x = Migration{}
 	mi := &file_mortise_placement_v1_placement_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *Handoff) String() string {
+func (x *Migration) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*Handoff) ProtoMessage() {}
+func (*Migration) ProtoMessage() {}
 
-func (x *Handoff) ProtoReflect() protoreflect.Message {
+func (x *Migration) ProtoReflect() protoreflect.Message {
 	mi := &file_mortise_placement_v1_placement_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -798,70 +798,70 @@ func (x *Handoff) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use Handoff.ProtoReflect.Descriptor instead.
-func (*Handoff) Descriptor() ([]byte, []int) {
+// Deprecated: Use Migration.ProtoReflect.Descriptor instead.
+func (*Migration) Descriptor() ([]byte, []int) {
 	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{3}
 }
 
-func (x *Handoff) GetId() uint64 {
+func (x *Migration) GetId() uint64 {
 	if x != nil {
 		return x.Id
 	}
 	return 0
 }
 
-func (x *Handoff) GetKind() HandoffKind {
+func (x *Migration) GetKind() MigrationKind {
 	if x != nil {
 		return x.Kind
 	}
-	return HandoffKind_HANDOFF_KIND_UNSPECIFIED
+	return MigrationKind_MIGRATION_KIND_UNSPECIFIED
 }
 
-func (x *Handoff) GetFromShard() uint32 {
+func (x *Migration) GetFromShard() uint32 {
 	if x != nil {
 		return x.FromShard
 	}
 	return 0
 }
 
-func (x *Handoff) GetToShard() uint32 {
+func (x *Migration) GetToShard() uint32 {
 	if x != nil {
 		return x.ToShard
 	}
 	return 0
 }
 
-func (x *Handoff) GetNames() []*Selector {
+func (x *Migration) GetNames() []*Selector {
 	if x != nil {
 		return x.Names
 	}
 	return nil
 }
 
-func (x *Handoff) GetReason() string {
+func (x *Migration) GetReason() string {
 	if x != nil {
 		return x.Reason
 	}
 	return ""
 }
 
-func (x *Handoff) GetBy() string {
+func (x *Migration) GetActor() string {
 	if x != nil {
-		return x.By
+		return x.Actor
 	}
 	return ""
 }
 
-func (x *Handoff) GetStartedUnixMs() uint64 {
+func (x *Migration) GetStartedUnixMs() uint64 {
 	if x != nil {
 		return x.StartedUnixMs
 	}
 	return 0
 }
 
-func (x *Handoff) GetCancel() string {
+func (x *Migration) GetCancelReason() string {
 	if x != nil {
-		return x.Cancel
+		return x.CancelReason
 	}
 	return ""
 }
@@ -880,9 +880,9 @@ type Balance struct {
 	// 10,000 to 604,800,000 (a week); default 600,000.
 	ReplaceAfterMs uint64 `protobuf:"varint,3,opt,name=replace_after_ms,json=replaceAfterMs,proto3" json:"replace_after_ms,omitempty"`
 	// Replicas that may be on their way to one node at a time. 1 to 64, default 2.
-	IncomingPerNode uint32 `protobuf:"varint,4,opt,name=incoming_per_node,json=incomingPerNode,proto3" json:"incoming_per_node,omitempty"`
+	MaxIncomingPerNode uint32 `protobuf:"varint,4,opt,name=max_incoming_per_node,json=maxIncomingPerNode,proto3" json:"max_incoming_per_node,omitempty"`
 	// Operators in progress that the cluster may have begun. 1 to 256, default 32.
-	OperatorsInAll uint32 `protobuf:"varint,5,opt,name=operators_in_all,json=operatorsInAll,proto3" json:"operators_in_all,omitempty"`
+	MaxOperators uint32 `protobuf:"varint,5,opt,name=max_operators,json=maxOperators,proto3" json:"max_operators,omitempty"`
 	// Replicas per lock shard: 3 or 5, default 5. A region with too few nodes or
 	// zones uses fewer. The meta shard always has as many as fit, up to 5.
 	Replicas      uint32 `protobuf:"varint,6,opt,name=replicas,proto3" json:"replicas,omitempty"`
@@ -941,16 +941,16 @@ func (x *Balance) GetReplaceAfterMs() uint64 {
 	return 0
 }
 
-func (x *Balance) GetIncomingPerNode() uint32 {
+func (x *Balance) GetMaxIncomingPerNode() uint32 {
 	if x != nil {
-		return x.IncomingPerNode
+		return x.MaxIncomingPerNode
 	}
 	return 0
 }
 
-func (x *Balance) GetOperatorsInAll() uint32 {
+func (x *Balance) GetMaxOperators() uint32 {
 	if x != nil {
-		return x.OperatorsInAll
+		return x.MaxOperators
 	}
 	return 0
 }
@@ -975,7 +975,7 @@ type Shard struct {
 	// Id of the replica that began the group, as its only member and without any
 	// state; 0 for shards that are as old as the cluster. Its node makes it when it
 	// first sees it here; every other replica comes as a learner.
-	Founder uint64 `protobuf:"varint,6,opt,name=founder,proto3" json:"founder,omitempty"`
+	BootstrapReplica uint64 `protobuf:"varint,6,opt,name=bootstrap_replica,json=bootstrapReplica,proto3" json:"bootstrap_replica,omitempty"`
 	// Set after names were taken from a region that was lost for good, until the
 	// shard's leader has said that it owns what this map says.
 	Assignment    *Assignment `protobuf:"bytes,7,opt,name=assignment,proto3" json:"assignment,omitempty"`
@@ -1048,9 +1048,9 @@ func (x *Shard) GetGeneration() uint64 {
 	return 0
 }
 
-func (x *Shard) GetFounder() uint64 {
+func (x *Shard) GetBootstrapReplica() uint64 {
 	if x != nil {
-		return x.Founder
+		return x.BootstrapReplica
 	}
 	return 0
 }
@@ -1198,7 +1198,7 @@ type Replica struct {
 	Learner bool                   `protobuf:"varint,3,opt,name=learner,proto3" json:"learner,omitempty"`
 	// Id of the replica on the same node whose state this one began with, alone,
 	// after that one's group had lost its majority for good; 0 otherwise.
-	Succeeds      uint64 `protobuf:"varint,4,opt,name=succeeds,proto3" json:"succeeds,omitempty"`
+	RecoveredFrom uint64 `protobuf:"varint,4,opt,name=recovered_from,json=recoveredFrom,proto3" json:"recovered_from,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1254,9 +1254,9 @@ func (x *Replica) GetLearner() bool {
 	return false
 }
 
-func (x *Replica) GetSucceeds() uint64 {
+func (x *Replica) GetRecoveredFrom() uint64 {
 	if x != nil {
-		return x.Succeeds
+		return x.RecoveredFrom
 	}
 	return 0
 }
@@ -1276,7 +1276,7 @@ type Pin struct {
 	Automatic bool `protobuf:"varint,4,opt,name=automatic,proto3" json:"automatic,omitempty"`
 	// Who set it, 1 to 64 bytes, and why, at most 256; empty on the pins of a new
 	// cluster.
-	By            string `protobuf:"bytes,5,opt,name=by,proto3" json:"by,omitempty"`
+	Actor         string `protobuf:"bytes,5,opt,name=actor,proto3" json:"actor,omitempty"`
 	Reason        string `protobuf:"bytes,6,opt,name=reason,proto3" json:"reason,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1340,9 +1340,9 @@ func (x *Pin) GetAutomatic() bool {
 	return false
 }
 
-func (x *Pin) GetBy() string {
+func (x *Pin) GetActor() string {
 	if x != nil {
-		return x.By
+		return x.Actor
 	}
 	return ""
 }
@@ -1364,7 +1364,7 @@ type SetPinRequest struct {
 	Fallbacks *Fallbacks `protobuf:"bytes,3,opt,name=fallbacks,proto3" json:"fallbacks,omitempty"`
 	Automatic *bool      `protobuf:"varint,4,opt,name=automatic,proto3,oneof" json:"automatic,omitempty"`
 	// Who asks: 1 to 64 bytes.
-	By string `protobuf:"bytes,5,opt,name=by,proto3" json:"by,omitempty"`
+	Actor string `protobuf:"bytes,5,opt,name=actor,proto3" json:"actor,omitempty"`
 	// Why; at most 256 bytes.
 	Reason string `protobuf:"bytes,6,opt,name=reason,proto3" json:"reason,omitempty"`
 	// Change nothing, and tell what would move.
@@ -1431,9 +1431,9 @@ func (x *SetPinRequest) GetAutomatic() bool {
 	return false
 }
 
-func (x *SetPinRequest) GetBy() string {
+func (x *SetPinRequest) GetActor() string {
 	if x != nil {
-		return x.By
+		return x.Actor
 	}
 	return ""
 }
@@ -1553,7 +1553,7 @@ type RemovePinRequest struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Prefix string                 `protobuf:"bytes,1,opt,name=prefix,proto3" json:"prefix,omitempty"`
 	// Who asks: 1 to 64 bytes.
-	By string `protobuf:"bytes,2,opt,name=by,proto3" json:"by,omitempty"`
+	Actor string `protobuf:"bytes,2,opt,name=actor,proto3" json:"actor,omitempty"`
 	// Why; at most 256 bytes.
 	Reason        string `protobuf:"bytes,3,opt,name=reason,proto3" json:"reason,omitempty"`
 	DryRun        bool   `protobuf:"varint,4,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
@@ -1598,9 +1598,9 @@ func (x *RemovePinRequest) GetPrefix() string {
 	return ""
 }
 
-func (x *RemovePinRequest) GetBy() string {
+func (x *RemovePinRequest) GetActor() string {
 	if x != nil {
-		return x.By
+		return x.Actor
 	}
 	return ""
 }
@@ -1678,7 +1678,7 @@ type PromotePinRequest struct {
 	// Empty: the first of the pin's fallbacks whose nodes answer.
 	Region string `protobuf:"bytes,2,opt,name=region,proto3" json:"region,omitempty"`
 	// Who asks: 1 to 64 bytes.
-	By string `protobuf:"bytes,3,opt,name=by,proto3" json:"by,omitempty"`
+	Actor string `protobuf:"bytes,3,opt,name=actor,proto3" json:"actor,omitempty"`
 	// Why; at most 256 bytes.
 	Reason        string `protobuf:"bytes,4,opt,name=reason,proto3" json:"reason,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -1729,9 +1729,9 @@ func (x *PromotePinRequest) GetRegion() string {
 	return ""
 }
 
-func (x *PromotePinRequest) GetBy() string {
+func (x *PromotePinRequest) GetActor() string {
 	if x != nil {
-		return x.By
+		return x.Actor
 	}
 	return ""
 }
@@ -1940,7 +1940,7 @@ type ListPinsResponse struct {
 	// What would bring names closer to their callers, the largest gain first.
 	Suggestions []*PinSuggestion `protobuf:"bytes,3,rep,name=suggestions,proto3" json:"suggestions,omitempty"`
 	// Measured round trips between regions, in order of the names.
-	Distances     []*Distance `protobuf:"bytes,4,rep,name=distances,proto3" json:"distances,omitempty"`
+	Rtts          []*RegionPairRTT `protobuf:"bytes,4,rep,name=rtts,proto3" json:"rtts,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1996,9 +1996,9 @@ func (x *ListPinsResponse) GetSuggestions() []*PinSuggestion {
 	return nil
 }
 
-func (x *ListPinsResponse) GetDistances() []*Distance {
+func (x *ListPinsResponse) GetRtts() []*RegionPairRTT {
 	if x != nil {
-		return x.Distances
+		return x.Rtts
 	}
 	return nil
 }
@@ -2007,9 +2007,9 @@ type PinStatus struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Pin   *Pin                   `protobuf:"bytes,1,opt,name=pin,proto3" json:"pin,omitempty"`
 	// Shards outside of the home region that still have names of it.
-	Elsewhere     []uint32 `protobuf:"varint,2,rep,packed,name=elsewhere,proto3" json:"elsewhere,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	MisplacedShards []uint32 `protobuf:"varint,2,rep,packed,name=misplaced_shards,json=misplacedShards,proto3" json:"misplaced_shards,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *PinStatus) Reset() {
@@ -2049,9 +2049,9 @@ func (x *PinStatus) GetPin() *Pin {
 	return nil
 }
 
-func (x *PinStatus) GetElsewhere() []uint32 {
+func (x *PinStatus) GetMisplacedShards() []uint32 {
 	if x != nil {
-		return x.Elsewhere
+		return x.MisplacedShards
 	}
 	return nil
 }
@@ -2125,8 +2125,8 @@ type RegionCallers struct {
 	// Region of the callers' gateway.
 	Region string `protobuf:"bytes,1,opt,name=region,proto3" json:"region,omitempty"`
 	// The true rate is at most error lower, and never higher.
-	Acquires float64 `protobuf:"fixed64,2,opt,name=acquires,proto3" json:"acquires,omitempty"`
-	Error    float64 `protobuf:"fixed64,3,opt,name=error,proto3" json:"error,omitempty"`
+	Acquires   float64 `protobuf:"fixed64,2,opt,name=acquires,proto3" json:"acquires,omitempty"`
+	ErrorBound float64 `protobuf:"fixed64,3,opt,name=error_bound,json=errorBound,proto3" json:"error_bound,omitempty"`
 	// Median and 99th percentile of what an acquire takes that is granted at once, as
 	// the gateway sees it; 0: not known.
 	P50Us         uint64 `protobuf:"varint,4,opt,name=p50_us,json=p50Us,proto3" json:"p50_us,omitempty"`
@@ -2179,9 +2179,9 @@ func (x *RegionCallers) GetAcquires() float64 {
 	return 0
 }
 
-func (x *RegionCallers) GetError() float64 {
+func (x *RegionCallers) GetErrorBound() float64 {
 	if x != nil {
-		return x.Error
+		return x.ErrorBound
 	}
 	return 0
 }
@@ -2206,11 +2206,11 @@ type PinSuggestion struct {
 	FromRegion string                 `protobuf:"bytes,2,opt,name=from_region,json=fromRegion,proto3" json:"from_region,omitempty"`
 	ToRegion   string                 `protobuf:"bytes,3,opt,name=to_region,json=toRegion,proto3" json:"to_region,omitempty"`
 	// Acquires/s that would become faster, and slower.
-	Faster float64 `protobuf:"fixed64,4,opt,name=faster,proto3" json:"faster,omitempty"`
-	Slower float64 `protobuf:"fixed64,5,opt,name=slower,proto3" json:"slower,omitempty"`
+	FasterRate float64 `protobuf:"fixed64,4,opt,name=faster_rate,json=fasterRate,proto3" json:"faster_rate,omitempty"`
+	SlowerRate float64 `protobuf:"fixed64,5,opt,name=slower_rate,json=slowerRate,proto3" json:"slower_rate,omitempty"`
 	// What an acquire takes on average now, and what it would take.
-	NowMs  float64 `protobuf:"fixed64,6,opt,name=now_ms,json=nowMs,proto3" json:"now_ms,omitempty"`
-	ThenMs float64 `protobuf:"fixed64,7,opt,name=then_ms,json=thenMs,proto3" json:"then_ms,omitempty"`
+	CurrentLatencyMs   float64 `protobuf:"fixed64,6,opt,name=current_latency_ms,json=currentLatencyMs,proto3" json:"current_latency_ms,omitempty"`
+	ProjectedLatencyMs float64 `protobuf:"fixed64,7,opt,name=projected_latency_ms,json=projectedLatencyMs,proto3" json:"projected_latency_ms,omitempty"`
 	// All of it in words.
 	Text          string `protobuf:"bytes,8,opt,name=text,proto3" json:"text,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -2268,30 +2268,30 @@ func (x *PinSuggestion) GetToRegion() string {
 	return ""
 }
 
-func (x *PinSuggestion) GetFaster() float64 {
+func (x *PinSuggestion) GetFasterRate() float64 {
 	if x != nil {
-		return x.Faster
+		return x.FasterRate
 	}
 	return 0
 }
 
-func (x *PinSuggestion) GetSlower() float64 {
+func (x *PinSuggestion) GetSlowerRate() float64 {
 	if x != nil {
-		return x.Slower
+		return x.SlowerRate
 	}
 	return 0
 }
 
-func (x *PinSuggestion) GetNowMs() float64 {
+func (x *PinSuggestion) GetCurrentLatencyMs() float64 {
 	if x != nil {
-		return x.NowMs
+		return x.CurrentLatencyMs
 	}
 	return 0
 }
 
-func (x *PinSuggestion) GetThenMs() float64 {
+func (x *PinSuggestion) GetProjectedLatencyMs() float64 {
 	if x != nil {
-		return x.ThenMs
+		return x.ProjectedLatencyMs
 	}
 	return 0
 }
@@ -2303,30 +2303,30 @@ func (x *PinSuggestion) GetText() string {
 	return ""
 }
 
-// Distance is the round trip between two regions.
-type Distance struct {
+// RegionPairRTT is the round trip between two regions.
+type RegionPairRTT struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	FromRegion    string                 `protobuf:"bytes,1,opt,name=from_region,json=fromRegion,proto3" json:"from_region,omitempty"`
 	ToRegion      string                 `protobuf:"bytes,2,opt,name=to_region,json=toRegion,proto3" json:"to_region,omitempty"`
-	RoundTripUs   uint64                 `protobuf:"varint,3,opt,name=round_trip_us,json=roundTripUs,proto3" json:"round_trip_us,omitempty"`
+	RttUs         uint64                 `protobuf:"varint,3,opt,name=rtt_us,json=rttUs,proto3" json:"rtt_us,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *Distance) Reset() {
-	*x = Distance{}
+func (x *RegionPairRTT) Reset() {
+	*x = RegionPairRTT{}
 	mi := &file_mortise_placement_v1_placement_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *Distance) String() string {
+func (x *RegionPairRTT) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*Distance) ProtoMessage() {}
+func (*RegionPairRTT) ProtoMessage() {}
 
-func (x *Distance) ProtoReflect() protoreflect.Message {
+func (x *RegionPairRTT) ProtoReflect() protoreflect.Message {
 	mi := &file_mortise_placement_v1_placement_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -2338,28 +2338,28 @@ func (x *Distance) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use Distance.ProtoReflect.Descriptor instead.
-func (*Distance) Descriptor() ([]byte, []int) {
+// Deprecated: Use RegionPairRTT.ProtoReflect.Descriptor instead.
+func (*RegionPairRTT) Descriptor() ([]byte, []int) {
 	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{24}
 }
 
-func (x *Distance) GetFromRegion() string {
+func (x *RegionPairRTT) GetFromRegion() string {
 	if x != nil {
 		return x.FromRegion
 	}
 	return ""
 }
 
-func (x *Distance) GetToRegion() string {
+func (x *RegionPairRTT) GetToRegion() string {
 	if x != nil {
 		return x.ToRegion
 	}
 	return ""
 }
 
-func (x *Distance) GetRoundTripUs() uint64 {
+func (x *RegionPairRTT) GetRttUs() uint64 {
 	if x != nil {
-		return x.RoundTripUs
+		return x.RttUs
 	}
 	return 0
 }
@@ -2368,7 +2368,7 @@ type RecoverShardsRequest struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	Survivors []*Survivor            `protobuf:"bytes,1,rep,name=survivors,proto3" json:"survivors,omitempty"`
 	// Who asks: 1 to 64 bytes.
-	By string `protobuf:"bytes,2,opt,name=by,proto3" json:"by,omitempty"`
+	Actor string `protobuf:"bytes,2,opt,name=actor,proto3" json:"actor,omitempty"`
 	// Why; at most 256 bytes.
 	Reason        string `protobuf:"bytes,3,opt,name=reason,proto3" json:"reason,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -2412,9 +2412,9 @@ func (x *RecoverShardsRequest) GetSurvivors() []*Survivor {
 	return nil
 }
 
-func (x *RecoverShardsRequest) GetBy() string {
+func (x *RecoverShardsRequest) GetActor() string {
 	if x != nil {
-		return x.By
+		return x.Actor
 	}
 	return ""
 }
@@ -2525,36 +2525,36 @@ func (x *RecoverShardsResponse) GetMapGeneration() uint64 {
 	return 0
 }
 
-type MoveNamesRequest struct {
+type StartMigrationRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Types that are valid to be assigned to What:
+	// Types that are valid to be assigned to Kind:
 	//
-	//	*MoveNamesRequest_Split
-	//	*MoveNamesRequest_Merge
-	//	*MoveNamesRequest_Isolate
-	What isMoveNamesRequest_What `protobuf_oneof:"what"`
+	//	*StartMigrationRequest_Split
+	//	*StartMigrationRequest_Merge
+	//	*StartMigrationRequest_Isolate
+	Kind isStartMigrationRequest_Kind `protobuf_oneof:"kind"`
 	// Who asks: 1 to 64 bytes.
-	By string `protobuf:"bytes,4,opt,name=by,proto3" json:"by,omitempty"`
+	Actor string `protobuf:"bytes,4,opt,name=actor,proto3" json:"actor,omitempty"`
 	// Why; at most 256 bytes.
 	Reason        string `protobuf:"bytes,5,opt,name=reason,proto3" json:"reason,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *MoveNamesRequest) Reset() {
-	*x = MoveNamesRequest{}
+func (x *StartMigrationRequest) Reset() {
+	*x = StartMigrationRequest{}
 	mi := &file_mortise_placement_v1_placement_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *MoveNamesRequest) String() string {
+func (x *StartMigrationRequest) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*MoveNamesRequest) ProtoMessage() {}
+func (*StartMigrationRequest) ProtoMessage() {}
 
-func (x *MoveNamesRequest) ProtoReflect() protoreflect.Message {
+func (x *StartMigrationRequest) ProtoReflect() protoreflect.Message {
 	mi := &file_mortise_placement_v1_placement_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -2566,80 +2566,80 @@ func (x *MoveNamesRequest) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use MoveNamesRequest.ProtoReflect.Descriptor instead.
-func (*MoveNamesRequest) Descriptor() ([]byte, []int) {
+// Deprecated: Use StartMigrationRequest.ProtoReflect.Descriptor instead.
+func (*StartMigrationRequest) Descriptor() ([]byte, []int) {
 	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{28}
 }
 
-func (x *MoveNamesRequest) GetWhat() isMoveNamesRequest_What {
+func (x *StartMigrationRequest) GetKind() isStartMigrationRequest_Kind {
 	if x != nil {
-		return x.What
+		return x.Kind
 	}
 	return nil
 }
 
-func (x *MoveNamesRequest) GetSplit() *SplitShard {
+func (x *StartMigrationRequest) GetSplit() *SplitShard {
 	if x != nil {
-		if x, ok := x.What.(*MoveNamesRequest_Split); ok {
+		if x, ok := x.Kind.(*StartMigrationRequest_Split); ok {
 			return x.Split
 		}
 	}
 	return nil
 }
 
-func (x *MoveNamesRequest) GetMerge() *MergeShards {
+func (x *StartMigrationRequest) GetMerge() *MergeShards {
 	if x != nil {
-		if x, ok := x.What.(*MoveNamesRequest_Merge); ok {
+		if x, ok := x.Kind.(*StartMigrationRequest_Merge); ok {
 			return x.Merge
 		}
 	}
 	return nil
 }
 
-func (x *MoveNamesRequest) GetIsolate() *IsolateName {
+func (x *StartMigrationRequest) GetIsolate() *IsolateName {
 	if x != nil {
-		if x, ok := x.What.(*MoveNamesRequest_Isolate); ok {
+		if x, ok := x.Kind.(*StartMigrationRequest_Isolate); ok {
 			return x.Isolate
 		}
 	}
 	return nil
 }
 
-func (x *MoveNamesRequest) GetBy() string {
+func (x *StartMigrationRequest) GetActor() string {
 	if x != nil {
-		return x.By
+		return x.Actor
 	}
 	return ""
 }
 
-func (x *MoveNamesRequest) GetReason() string {
+func (x *StartMigrationRequest) GetReason() string {
 	if x != nil {
 		return x.Reason
 	}
 	return ""
 }
 
-type isMoveNamesRequest_What interface {
-	isMoveNamesRequest_What()
+type isStartMigrationRequest_Kind interface {
+	isStartMigrationRequest_Kind()
 }
 
-type MoveNamesRequest_Split struct {
+type StartMigrationRequest_Split struct {
 	Split *SplitShard `protobuf:"bytes,1,opt,name=split,proto3,oneof"`
 }
 
-type MoveNamesRequest_Merge struct {
+type StartMigrationRequest_Merge struct {
 	Merge *MergeShards `protobuf:"bytes,2,opt,name=merge,proto3,oneof"`
 }
 
-type MoveNamesRequest_Isolate struct {
+type StartMigrationRequest_Isolate struct {
 	Isolate *IsolateName `protobuf:"bytes,3,opt,name=isolate,proto3,oneof"`
 }
 
-func (*MoveNamesRequest_Split) isMoveNamesRequest_What() {}
+func (*StartMigrationRequest_Split) isStartMigrationRequest_Kind() {}
 
-func (*MoveNamesRequest_Merge) isMoveNamesRequest_What() {}
+func (*StartMigrationRequest_Merge) isStartMigrationRequest_Kind() {}
 
-func (*MoveNamesRequest_Isolate) isMoveNamesRequest_What() {}
+func (*StartMigrationRequest_Isolate) isStartMigrationRequest_Kind() {}
 
 // SplitShard moves a part of a shard's names to a shard without names, which is
 // made if there is none.
@@ -2795,28 +2795,28 @@ func (x *IsolateName) GetName() string {
 	return ""
 }
 
-type MoveNamesResponse struct {
+type StartMigrationResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The handoff as it was recorded.
-	Handoff       *Handoff `protobuf:"bytes,1,opt,name=handoff,proto3" json:"handoff,omitempty"`
+	// The migration as it was recorded.
+	Migration     *Migration `protobuf:"bytes,1,opt,name=migration,proto3" json:"migration,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *MoveNamesResponse) Reset() {
-	*x = MoveNamesResponse{}
+func (x *StartMigrationResponse) Reset() {
+	*x = StartMigrationResponse{}
 	mi := &file_mortise_placement_v1_placement_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *MoveNamesResponse) String() string {
+func (x *StartMigrationResponse) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*MoveNamesResponse) ProtoMessage() {}
+func (*StartMigrationResponse) ProtoMessage() {}
 
-func (x *MoveNamesResponse) ProtoReflect() protoreflect.Message {
+func (x *StartMigrationResponse) ProtoReflect() protoreflect.Message {
 	mi := &file_mortise_placement_v1_placement_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -2828,21 +2828,21 @@ func (x *MoveNamesResponse) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use MoveNamesResponse.ProtoReflect.Descriptor instead.
-func (*MoveNamesResponse) Descriptor() ([]byte, []int) {
+// Deprecated: Use StartMigrationResponse.ProtoReflect.Descriptor instead.
+func (*StartMigrationResponse) Descriptor() ([]byte, []int) {
 	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{32}
 }
 
-func (x *MoveNamesResponse) GetHandoff() *Handoff {
+func (x *StartMigrationResponse) GetMigration() *Migration {
 	if x != nil {
-		return x.Handoff
+		return x.Migration
 	}
 	return nil
 }
 
 type InitRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Nodes that must have joined; fewer is refused with the list of those
+	// Nodes that must have joined; fewer is rejected with the list of those
 	// seen. 1 or more; unset: 3.
 	Nodes *uint32 `protobuf:"varint,1,opt,name=nodes,proto3,oneof" json:"nodes,omitempty"`
 	// Lock shards per region, 1 to 4,096; unset: two per node of the largest region,
@@ -3519,7 +3519,7 @@ type NodeStatus struct {
 	FsyncP50Us uint64 `protobuf:"varint,8,opt,name=fsync_p50_us,json=fsyncP50Us,proto3" json:"fsync_p50_us,omitempty"`
 	FsyncP99Us uint64 `protobuf:"varint,9,opt,name=fsync_p99_us,json=fsyncP99Us,proto3" json:"fsync_p99_us,omitempty"`
 	Pid        uint64 `protobuf:"varint,10,opt,name=pid,proto3" json:"pid,omitempty"`
-	// The disk is nearly full: the shards that this node leads refuse new locks.
+	// The disk is nearly full: the shards that this node leads reject new locks.
 	LowOnSpace bool `protobuf:"varint,11,opt,name=low_on_space,json=lowOnSpace,proto3" json:"low_on_space,omitempty"`
 	// Why it is not ready to serve, by its own word (as /readyz says); empty if it
 	// is.
@@ -4031,8 +4031,8 @@ type PlacementStatusResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Node that leads the meta shard and decides, and for how long it has done so.
 	// What is told of nodes and loads rests on what it heard since.
-	LeaderNode uint64 `protobuf:"varint,1,opt,name=leader_node,json=leaderNode,proto3" json:"leader_node,omitempty"`
-	LeadingMs  uint64 `protobuf:"varint,2,opt,name=leading_ms,json=leadingMs,proto3" json:"leading_ms,omitempty"`
+	LeaderNode     uint64 `protobuf:"varint,1,opt,name=leader_node,json=leaderNode,proto3" json:"leader_node,omitempty"`
+	LeaderUptimeMs uint64 `protobuf:"varint,2,opt,name=leader_uptime_ms,json=leaderUptimeMs,proto3" json:"leader_uptime_ms,omitempty"`
 	// Of the map that all this is about.
 	MapGeneration uint64 `protobuf:"varint,3,opt,name=map_generation,json=mapGeneration,proto3" json:"map_generation,omitempty"`
 	// The settings in force, with defaults filled in.
@@ -4048,7 +4048,7 @@ type PlacementStatusResponse struct {
 	// In order of id: every node of the map.
 	Nodes []*NodePlacement `protobuf:"bytes,9,rep,name=nodes,proto3" json:"nodes,omitempty"`
 	// In order of id.
-	Handoffs      []*HandoffStatus `protobuf:"bytes,10,rep,name=handoffs,proto3" json:"handoffs,omitempty"`
+	Migrations    []*MigrationStatus `protobuf:"bytes,10,rep,name=migrations,proto3" json:"migrations,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4090,9 +4090,9 @@ func (x *PlacementStatusResponse) GetLeaderNode() uint64 {
 	return 0
 }
 
-func (x *PlacementStatusResponse) GetLeadingMs() uint64 {
+func (x *PlacementStatusResponse) GetLeaderUptimeMs() uint64 {
 	if x != nil {
-		return x.LeadingMs
+		return x.LeaderUptimeMs
 	}
 	return 0
 }
@@ -4146,17 +4146,17 @@ func (x *PlacementStatusResponse) GetNodes() []*NodePlacement {
 	return nil
 }
 
-func (x *PlacementStatusResponse) GetHandoffs() []*HandoffStatus {
+func (x *PlacementStatusResponse) GetMigrations() []*MigrationStatus {
 	if x != nil {
-		return x.Handoffs
+		return x.Migrations
 	}
 	return nil
 }
 
-// HandoffStatus is a handoff with how far it is.
-type HandoffStatus struct {
-	state   protoimpl.MessageState `protogen:"open.v1"`
-	Handoff *Handoff               `protobuf:"bytes,1,opt,name=handoff,proto3" json:"handoff,omitempty"`
+// MigrationStatus is a migration with how far it is.
+type MigrationStatus struct {
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	Migration *Migration             `protobuf:"bytes,1,opt,name=migration,proto3" json:"migration,omitempty"`
 	// What it does or waits for now, in words.
 	Step string `protobuf:"bytes,2,opt,name=step,proto3" json:"step,omitempty"`
 	// Names in use that it has moved, and that it found to be moved when it began.
@@ -4166,20 +4166,20 @@ type HandoffStatus struct {
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *HandoffStatus) Reset() {
-	*x = HandoffStatus{}
+func (x *MigrationStatus) Reset() {
+	*x = MigrationStatus{}
 	mi := &file_mortise_placement_v1_placement_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *HandoffStatus) String() string {
+func (x *MigrationStatus) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*HandoffStatus) ProtoMessage() {}
+func (*MigrationStatus) ProtoMessage() {}
 
-func (x *HandoffStatus) ProtoReflect() protoreflect.Message {
+func (x *MigrationStatus) ProtoReflect() protoreflect.Message {
 	mi := &file_mortise_placement_v1_placement_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -4191,33 +4191,33 @@ func (x *HandoffStatus) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use HandoffStatus.ProtoReflect.Descriptor instead.
-func (*HandoffStatus) Descriptor() ([]byte, []int) {
+// Deprecated: Use MigrationStatus.ProtoReflect.Descriptor instead.
+func (*MigrationStatus) Descriptor() ([]byte, []int) {
 	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{50}
 }
 
-func (x *HandoffStatus) GetHandoff() *Handoff {
+func (x *MigrationStatus) GetMigration() *Migration {
 	if x != nil {
-		return x.Handoff
+		return x.Migration
 	}
 	return nil
 }
 
-func (x *HandoffStatus) GetStep() string {
+func (x *MigrationStatus) GetStep() string {
 	if x != nil {
 		return x.Step
 	}
 	return ""
 }
 
-func (x *HandoffStatus) GetNamesMoved() uint64 {
+func (x *MigrationStatus) GetNamesMoved() uint64 {
 	if x != nil {
 		return x.NamesMoved
 	}
 	return 0
 }
 
-func (x *HandoffStatus) GetNames() uint64 {
+func (x *MigrationStatus) GetNames() uint64 {
 	if x != nil {
 		return x.Names
 	}
@@ -4388,8 +4388,8 @@ type NodePlacement struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Node  uint64                 `protobuf:"varint,1,opt,name=node,proto3" json:"node,omitempty"`
 	// Time since its last report; with reported false, since anybody listened.
-	SilentMs uint64 `protobuf:"varint,2,opt,name=silent_ms,json=silentMs,proto3" json:"silent_ms,omitempty"`
-	Reported bool   `protobuf:"varint,3,opt,name=reported,proto3" json:"reported,omitempty"`
+	HeartbeatAgeMs uint64 `protobuf:"varint,2,opt,name=heartbeat_age_ms,json=heartbeatAgeMs,proto3" json:"heartbeat_age_ms,omitempty"`
+	Reported       bool   `protobuf:"varint,3,opt,name=reported,proto3" json:"reported,omitempty"`
 	// Shards that it leads and replicas that it has on its disk, by its own last
 	// report.
 	Leaders  uint32 `protobuf:"varint,4,opt,name=leaders,proto3" json:"leaders,omitempty"`
@@ -4444,9 +4444,9 @@ func (x *NodePlacement) GetNode() uint64 {
 	return 0
 }
 
-func (x *NodePlacement) GetSilentMs() uint64 {
+func (x *NodePlacement) GetHeartbeatAgeMs() uint64 {
 	if x != nil {
-		return x.SilentMs
+		return x.HeartbeatAgeMs
 	}
 	return 0
 }
@@ -4684,7 +4684,7 @@ type NodeLoad struct {
 	Node  uint64                 `protobuf:"varint,1,opt,name=node,proto3" json:"node,omitempty"`
 	// Averages of all that it does, as a leader and as a follower: the last 10
 	// seconds weigh most in the first, the last minute in the second.
-	Now    *Rates `protobuf:"bytes,2,opt,name=now,proto3" json:"now,omitempty"`
+	Recent *Rates `protobuf:"bytes,2,opt,name=recent,proto3" json:"recent,omitempty"`
 	Minute *Rates `protobuf:"bytes,3,opt,name=minute,proto3" json:"minute,omitempty"`
 	// Its last report is younger than 5 s.
 	Reporting     bool `protobuf:"varint,4,opt,name=reporting,proto3" json:"reporting,omitempty"`
@@ -4729,9 +4729,9 @@ func (x *NodeLoad) GetNode() uint64 {
 	return 0
 }
 
-func (x *NodeLoad) GetNow() *Rates {
+func (x *NodeLoad) GetRecent() *Rates {
 	if x != nil {
-		return x.Now
+		return x.Recent
 	}
 	return nil
 }
@@ -4755,7 +4755,7 @@ type ShardLoad struct {
 	Shard uint32                 `protobuf:"varint,1,opt,name=shard,proto3" json:"shard,omitempty"`
 	// 0: none is known.
 	LeaderNode uint64 `protobuf:"varint,2,opt,name=leader_node,json=leaderNode,proto3" json:"leader_node,omitempty"`
-	Now        *Rates `protobuf:"bytes,3,opt,name=now,proto3" json:"now,omitempty"`
+	Recent     *Rates `protobuf:"bytes,3,opt,name=recent,proto3" json:"recent,omitempty"`
 	Minute     *Rates `protobuf:"bytes,4,opt,name=minute,proto3" json:"minute,omitempty"`
 	// Acquires/s over the last minute in 64 equal parts of the shard's hash range.
 	// Empty if there were none.
@@ -4808,9 +4808,9 @@ func (x *ShardLoad) GetLeaderNode() uint64 {
 	return 0
 }
 
-func (x *ShardLoad) GetNow() *Rates {
+func (x *ShardLoad) GetRecent() *Rates {
 	if x != nil {
-		return x.Now
+		return x.Recent
 	}
 	return nil
 }
@@ -4836,8 +4836,8 @@ type NameLoad struct {
 	Shard uint32                 `protobuf:"varint,2,opt,name=shard,proto3" json:"shard,omitempty"`
 	// Acquires/s over the last minute. The true rate is at most error lower, and
 	// never higher.
-	Rate  float64 `protobuf:"fixed64,3,opt,name=rate,proto3" json:"rate,omitempty"`
-	Error float64 `protobuf:"fixed64,4,opt,name=error,proto3" json:"error,omitempty"`
+	Rate       float64 `protobuf:"fixed64,3,opt,name=rate,proto3" json:"rate,omitempty"`
+	ErrorBound float64 `protobuf:"fixed64,4,opt,name=error_bound,json=errorBound,proto3" json:"error_bound,omitempty"`
 	// Its part of all acquires of the shard, 0 to 1; by the same rule.
 	Share         float64 `protobuf:"fixed64,5,opt,name=share,proto3" json:"share,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -4895,9 +4895,9 @@ func (x *NameLoad) GetRate() float64 {
 	return 0
 }
 
-func (x *NameLoad) GetError() float64 {
+func (x *NameLoad) GetErrorBound() float64 {
 	if x != nil {
-		return x.Error
+		return x.ErrorBound
 	}
 	return 0
 }
@@ -4916,7 +4916,7 @@ type SetNodeStateRequest struct {
 	// any more leaves the map, for good.
 	State NodeState `protobuf:"varint,2,opt,name=state,proto3,enum=mortise.placement.v1.NodeState" json:"state,omitempty"`
 	// Who asks, at most 64 bytes, and why, at most 256, for those who read the events.
-	By            string `protobuf:"bytes,3,opt,name=by,proto3" json:"by,omitempty"`
+	Actor         string `protobuf:"bytes,3,opt,name=actor,proto3" json:"actor,omitempty"`
 	Reason        string `protobuf:"bytes,4,opt,name=reason,proto3" json:"reason,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -4966,9 +4966,9 @@ func (x *SetNodeStateRequest) GetState() NodeState {
 	return NodeState_NODE_STATE_UNSPECIFIED
 }
 
-func (x *SetNodeStateRequest) GetBy() string {
+func (x *SetNodeStateRequest) GetActor() string {
 	if x != nil {
-		return x.By
+		return x.Actor
 	}
 	return ""
 }
@@ -5030,14 +5030,14 @@ type UpdateBalanceRequest struct {
 	// What is unset stays as it is; 0 stands for the default. Fields, limits and
 	// defaults are those of Balance. To pause, set paused_by; to resume, set it to
 	// the empty string.
-	PausedBy        *string `protobuf:"bytes,1,opt,name=paused_by,json=pausedBy,proto3,oneof" json:"paused_by,omitempty"`
-	PauseReason     *string `protobuf:"bytes,2,opt,name=pause_reason,json=pauseReason,proto3,oneof" json:"pause_reason,omitempty"`
-	ReplaceAfterMs  *uint64 `protobuf:"varint,3,opt,name=replace_after_ms,json=replaceAfterMs,proto3,oneof" json:"replace_after_ms,omitempty"`
-	IncomingPerNode *uint32 `protobuf:"varint,4,opt,name=incoming_per_node,json=incomingPerNode,proto3,oneof" json:"incoming_per_node,omitempty"`
-	OperatorsInAll  *uint32 `protobuf:"varint,5,opt,name=operators_in_all,json=operatorsInAll,proto3,oneof" json:"operators_in_all,omitempty"`
-	Replicas        *uint32 `protobuf:"varint,6,opt,name=replicas,proto3,oneof" json:"replicas,omitempty"`
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	PausedBy           *string `protobuf:"bytes,1,opt,name=paused_by,json=pausedBy,proto3,oneof" json:"paused_by,omitempty"`
+	PauseReason        *string `protobuf:"bytes,2,opt,name=pause_reason,json=pauseReason,proto3,oneof" json:"pause_reason,omitempty"`
+	ReplaceAfterMs     *uint64 `protobuf:"varint,3,opt,name=replace_after_ms,json=replaceAfterMs,proto3,oneof" json:"replace_after_ms,omitempty"`
+	MaxIncomingPerNode *uint32 `protobuf:"varint,4,opt,name=max_incoming_per_node,json=maxIncomingPerNode,proto3,oneof" json:"max_incoming_per_node,omitempty"`
+	MaxOperators       *uint32 `protobuf:"varint,5,opt,name=max_operators,json=maxOperators,proto3,oneof" json:"max_operators,omitempty"`
+	Replicas           *uint32 `protobuf:"varint,6,opt,name=replicas,proto3,oneof" json:"replicas,omitempty"`
+	unknownFields      protoimpl.UnknownFields
+	sizeCache          protoimpl.SizeCache
 }
 
 func (x *UpdateBalanceRequest) Reset() {
@@ -5091,16 +5091,16 @@ func (x *UpdateBalanceRequest) GetReplaceAfterMs() uint64 {
 	return 0
 }
 
-func (x *UpdateBalanceRequest) GetIncomingPerNode() uint32 {
-	if x != nil && x.IncomingPerNode != nil {
-		return *x.IncomingPerNode
+func (x *UpdateBalanceRequest) GetMaxIncomingPerNode() uint32 {
+	if x != nil && x.MaxIncomingPerNode != nil {
+		return *x.MaxIncomingPerNode
 	}
 	return 0
 }
 
-func (x *UpdateBalanceRequest) GetOperatorsInAll() uint32 {
-	if x != nil && x.OperatorsInAll != nil {
-		return *x.OperatorsInAll
+func (x *UpdateBalanceRequest) GetMaxOperators() uint32 {
+	if x != nil && x.MaxOperators != nil {
+		return *x.MaxOperators
 	}
 	return 0
 }
@@ -5163,7 +5163,7 @@ type MoveReplicaRequest struct {
 	FromNode uint64                 `protobuf:"varint,2,opt,name=from_node,json=fromNode,proto3" json:"from_node,omitempty"`
 	ToNode   uint64                 `protobuf:"varint,3,opt,name=to_node,json=toNode,proto3" json:"to_node,omitempty"`
 	// Who asks: 1 to 64 bytes.
-	By string `protobuf:"bytes,4,opt,name=by,proto3" json:"by,omitempty"`
+	Actor string `protobuf:"bytes,4,opt,name=actor,proto3" json:"actor,omitempty"`
 	// Why; at most 256 bytes.
 	Reason        string `protobuf:"bytes,5,opt,name=reason,proto3" json:"reason,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -5221,9 +5221,9 @@ func (x *MoveReplicaRequest) GetToNode() uint64 {
 	return 0
 }
 
-func (x *MoveReplicaRequest) GetBy() string {
+func (x *MoveReplicaRequest) GetActor() string {
 	if x != nil {
-		return x.By
+		return x.Actor
 	}
 	return ""
 }
@@ -5596,7 +5596,7 @@ type ApplyPlanRequest struct {
 	// FAILED_PRECONDITION if the map has changed since: make a new plan.
 	Id string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
 	// Who asks: 1 to 64 bytes.
-	By            string `protobuf:"bytes,2,opt,name=by,proto3" json:"by,omitempty"`
+	Actor         string `protobuf:"bytes,2,opt,name=actor,proto3" json:"actor,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5638,9 +5638,9 @@ func (x *ApplyPlanRequest) GetId() string {
 	return ""
 }
 
-func (x *ApplyPlanRequest) GetBy() string {
+func (x *ApplyPlanRequest) GetActor() string {
 	if x != nil {
-		return x.By
+		return x.Actor
 	}
 	return ""
 }
@@ -5648,9 +5648,9 @@ func (x *ApplyPlanRequest) GetBy() string {
 type ApplyPlanResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Changes that were begun.
-	Begun uint32 `protobuf:"varint,1,opt,name=begun,proto3" json:"begun,omitempty"`
+	Started uint32 `protobuf:"varint,1,opt,name=started,proto3" json:"started,omitempty"`
 	// Changes that something overtook, with the reason, in words.
-	Refused       []string `protobuf:"bytes,2,rep,name=refused,proto3" json:"refused,omitempty"`
+	Rejected      []string `protobuf:"bytes,2,rep,name=rejected,proto3" json:"rejected,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5685,16 +5685,16 @@ func (*ApplyPlanResponse) Descriptor() ([]byte, []int) {
 	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{72}
 }
 
-func (x *ApplyPlanResponse) GetBegun() uint32 {
+func (x *ApplyPlanResponse) GetStarted() uint32 {
 	if x != nil {
-		return x.Begun
+		return x.Started
 	}
 	return 0
 }
 
-func (x *ApplyPlanResponse) GetRefused() []string {
+func (x *ApplyPlanResponse) GetRejected() []string {
 	if x != nil {
-		return x.Refused
+		return x.Rejected
 	}
 	return nil
 }
@@ -5703,7 +5703,7 @@ var File_mortise_placement_v1_placement_proto protoreflect.FileDescriptor
 
 const file_mortise_placement_v1_placement_proto_rawDesc = "" +
 	"\n" +
-	"$mortise/placement/v1/placement.proto\x12\x14mortise.placement.v1\"\xa4\x04\n" +
+	"$mortise/placement/v1/placement.proto\x12\x14mortise.placement.v1\"\xaa\x04\n" +
 	"\x03Map\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x1e\n" +
@@ -5720,8 +5720,10 @@ const file_mortise_placement_v1_placement_proto_rawDesc = "" +
 	"\toperators\x18\t \x03(\v2\x1e.mortise.placement.v1.OperatorR\toperators\x12(\n" +
 	"\x10next_operator_id\x18\n" +
 	" \x01(\x04R\x0enextOperatorId\x127\n" +
-	"\abalance\x18\v \x01(\v2\x1d.mortise.placement.v1.BalanceR\abalance\x129\n" +
-	"\bhandoffs\x18\f \x03(\v2\x1d.mortise.placement.v1.HandoffR\bhandoffs\"\x92\x02\n" +
+	"\abalance\x18\v \x01(\v2\x1d.mortise.placement.v1.BalanceR\abalance\x12?\n" +
+	"\n" +
+	"migrations\x18\f \x03(\v2\x1f.mortise.placement.v1.MigrationR\n" +
+	"migrations\"\x92\x02\n" +
 	"\x04Node\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x18\n" +
@@ -5732,35 +5734,35 @@ const file_mortise_placement_v1_placement_proto_rawDesc = "" +
 	"\x0fgateway_address\x18\a \x01(\tR\x0egatewayAddress\x125\n" +
 	"\x05state\x18\b \x01(\x0e2\x1f.mortise.placement.v1.NodeStateR\x05state\x12\x1d\n" +
 	"\n" +
-	"join_nonce\x18\t \x01(\x06R\tjoinNonce\"\x96\x02\n" +
+	"join_nonce\x18\t \x01(\x06R\tjoinNonce\"\xa9\x02\n" +
 	"\bOperator\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x126\n" +
 	"\x04kind\x18\x02 \x01(\x0e2\".mortise.placement.v1.OperatorKindR\x04kind\x12\x14\n" +
 	"\x05shard\x18\x03 \x01(\rR\x05shard\x12!\n" +
 	"\fnew_replicas\x18\x04 \x03(\x04R\vnewReplicas\x12!\n" +
 	"\fold_replicas\x18\x05 \x03(\x04R\voldReplicas\x12\x16\n" +
-	"\x06reason\x18\x06 \x01(\tR\x06reason\x12\x0e\n" +
-	"\x02by\x18\a \x01(\tR\x02by\x12&\n" +
-	"\x0fstarted_unix_ms\x18\b \x01(\x04R\rstartedUnixMs\x12\x16\n" +
-	"\x06cancel\x18\t \x01(\tR\x06cancel\"\xa8\x02\n" +
-	"\aHandoff\x12\x0e\n" +
-	"\x02id\x18\x01 \x01(\x04R\x02id\x125\n" +
-	"\x04kind\x18\x02 \x01(\x0e2!.mortise.placement.v1.HandoffKindR\x04kind\x12\x1d\n" +
+	"\x06reason\x18\x06 \x01(\tR\x06reason\x12\x14\n" +
+	"\x05actor\x18\a \x01(\tR\x05actor\x12&\n" +
+	"\x0fstarted_unix_ms\x18\b \x01(\x04R\rstartedUnixMs\x12#\n" +
+	"\rcancel_reason\x18\t \x01(\tR\fcancelReason\"\xbf\x02\n" +
+	"\tMigration\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\x04R\x02id\x127\n" +
+	"\x04kind\x18\x02 \x01(\x0e2#.mortise.placement.v1.MigrationKindR\x04kind\x12\x1d\n" +
 	"\n" +
 	"from_shard\x18\x03 \x01(\rR\tfromShard\x12\x19\n" +
 	"\bto_shard\x18\x04 \x01(\rR\atoShard\x124\n" +
 	"\x05names\x18\x05 \x03(\v2\x1e.mortise.placement.v1.SelectorR\x05names\x12\x16\n" +
-	"\x06reason\x18\x06 \x01(\tR\x06reason\x12\x0e\n" +
-	"\x02by\x18\a \x01(\tR\x02by\x12&\n" +
-	"\x0fstarted_unix_ms\x18\b \x01(\x04R\rstartedUnixMs\x12\x16\n" +
-	"\x06cancel\x18\t \x01(\tR\x06cancel\"\xe5\x01\n" +
+	"\x06reason\x18\x06 \x01(\tR\x06reason\x12\x14\n" +
+	"\x05actor\x18\a \x01(\tR\x05actor\x12&\n" +
+	"\x0fstarted_unix_ms\x18\b \x01(\x04R\rstartedUnixMs\x12#\n" +
+	"\rcancel_reason\x18\t \x01(\tR\fcancelReason\"\xe7\x01\n" +
 	"\aBalance\x12\x1b\n" +
 	"\tpaused_by\x18\x01 \x01(\tR\bpausedBy\x12!\n" +
 	"\fpause_reason\x18\x02 \x01(\tR\vpauseReason\x12(\n" +
-	"\x10replace_after_ms\x18\x03 \x01(\x04R\x0ereplaceAfterMs\x12*\n" +
-	"\x11incoming_per_node\x18\x04 \x01(\rR\x0fincomingPerNode\x12(\n" +
-	"\x10operators_in_all\x18\x05 \x01(\rR\x0eoperatorsInAll\x12\x1a\n" +
-	"\breplicas\x18\x06 \x01(\rR\breplicas\"\x9a\x02\n" +
+	"\x10replace_after_ms\x18\x03 \x01(\x04R\x0ereplaceAfterMs\x121\n" +
+	"\x15max_incoming_per_node\x18\x04 \x01(\rR\x12maxIncomingPerNode\x12#\n" +
+	"\rmax_operators\x18\x05 \x01(\rR\fmaxOperators\x12\x1a\n" +
+	"\breplicas\x18\x06 \x01(\rR\breplicas\"\xad\x02\n" +
 	"\x05Shard\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\rR\x02id\x12\x16\n" +
 	"\x06region\x18\x02 \x01(\tR\x06region\x122\n" +
@@ -5768,8 +5770,8 @@ const file_mortise_placement_v1_placement_proto_rawDesc = "" +
 	"\breplicas\x18\x04 \x03(\v2\x1d.mortise.placement.v1.ReplicaR\breplicas\x12\x1e\n" +
 	"\n" +
 	"generation\x18\x05 \x01(\x04R\n" +
-	"generation\x12\x18\n" +
-	"\afounder\x18\x06 \x01(\x04R\afounder\x12@\n" +
+	"generation\x12+\n" +
+	"\x11bootstrap_replica\x18\x06 \x01(\x04R\x10bootstrapReplica\x12@\n" +
 	"\n" +
 	"assignment\x18\a \x01(\v2 .mortise.placement.v1.AssignmentR\n" +
 	"assignment\"0\n" +
@@ -5782,25 +5784,25 @@ const file_mortise_placement_v1_placement_proto_rawDesc = "" +
 	"\bexcluded\x18\x02 \x03(\tR\bexcluded\x12\x1d\n" +
 	"\n" +
 	"hash_first\x18\x03 \x01(\x04R\thashFirst\x12\x1b\n" +
-	"\thash_last\x18\x04 \x01(\x04R\bhashLast\"c\n" +
+	"\thash_last\x18\x04 \x01(\x04R\bhashLast\"n\n" +
 	"\aReplica\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x12\n" +
 	"\x04node\x18\x02 \x01(\x04R\x04node\x12\x18\n" +
-	"\alearner\x18\x03 \x01(\bR\alearner\x12\x1a\n" +
-	"\bsucceeds\x18\x04 \x01(\x04R\bsucceeds\"\x99\x01\n" +
+	"\alearner\x18\x03 \x01(\bR\alearner\x12%\n" +
+	"\x0erecovered_from\x18\x04 \x01(\x04R\rrecoveredFrom\"\x9f\x01\n" +
 	"\x03Pin\x12\x16\n" +
 	"\x06prefix\x18\x01 \x01(\tR\x06prefix\x12\x16\n" +
 	"\x06region\x18\x02 \x01(\tR\x06region\x12\x1c\n" +
 	"\tfallbacks\x18\x03 \x03(\tR\tfallbacks\x12\x1c\n" +
-	"\tautomatic\x18\x04 \x01(\bR\tautomatic\x12\x0e\n" +
-	"\x02by\x18\x05 \x01(\tR\x02by\x12\x16\n" +
-	"\x06reason\x18\x06 \x01(\tR\x06reason\"\xf0\x01\n" +
+	"\tautomatic\x18\x04 \x01(\bR\tautomatic\x12\x14\n" +
+	"\x05actor\x18\x05 \x01(\tR\x05actor\x12\x16\n" +
+	"\x06reason\x18\x06 \x01(\tR\x06reason\"\xf6\x01\n" +
 	"\rSetPinRequest\x12\x16\n" +
 	"\x06prefix\x18\x01 \x01(\tR\x06prefix\x12\x16\n" +
 	"\x06region\x18\x02 \x01(\tR\x06region\x12=\n" +
 	"\tfallbacks\x18\x03 \x01(\v2\x1f.mortise.placement.v1.FallbacksR\tfallbacks\x12!\n" +
-	"\tautomatic\x18\x04 \x01(\bH\x00R\tautomatic\x88\x01\x01\x12\x0e\n" +
-	"\x02by\x18\x05 \x01(\tR\x02by\x12\x16\n" +
+	"\tautomatic\x18\x04 \x01(\bH\x00R\tautomatic\x88\x01\x01\x12\x14\n" +
+	"\x05actor\x18\x05 \x01(\tR\x05actor\x12\x16\n" +
 	"\x06reason\x18\x06 \x01(\tR\x06reason\x12\x17\n" +
 	"\adry_run\x18\a \x01(\bR\x06dryRunB\f\n" +
 	"\n" +
@@ -5809,19 +5811,19 @@ const file_mortise_placement_v1_placement_proto_rawDesc = "" +
 	"\aregions\x18\x01 \x03(\tR\aregions\"m\n" +
 	"\x0eSetPinResponse\x12%\n" +
 	"\x0emap_generation\x18\x01 \x01(\x04R\rmapGeneration\x124\n" +
-	"\x05moves\x18\x02 \x01(\v2\x1e.mortise.placement.v1.RehomingR\x05moves\"k\n" +
+	"\x05moves\x18\x02 \x01(\v2\x1e.mortise.placement.v1.RehomingR\x05moves\"q\n" +
 	"\x10RemovePinRequest\x12\x16\n" +
-	"\x06prefix\x18\x01 \x01(\tR\x06prefix\x12\x0e\n" +
-	"\x02by\x18\x02 \x01(\tR\x02by\x12\x16\n" +
+	"\x06prefix\x18\x01 \x01(\tR\x06prefix\x12\x14\n" +
+	"\x05actor\x18\x02 \x01(\tR\x05actor\x12\x16\n" +
 	"\x06reason\x18\x03 \x01(\tR\x06reason\x12\x17\n" +
 	"\adry_run\x18\x04 \x01(\bR\x06dryRun\"p\n" +
 	"\x11RemovePinResponse\x12%\n" +
 	"\x0emap_generation\x18\x01 \x01(\x04R\rmapGeneration\x124\n" +
-	"\x05moves\x18\x02 \x01(\v2\x1e.mortise.placement.v1.RehomingR\x05moves\"k\n" +
+	"\x05moves\x18\x02 \x01(\v2\x1e.mortise.placement.v1.RehomingR\x05moves\"q\n" +
 	"\x11PromotePinRequest\x12\x16\n" +
 	"\x06prefix\x18\x01 \x01(\tR\x06prefix\x12\x16\n" +
-	"\x06region\x18\x02 \x01(\tR\x06region\x12\x0e\n" +
-	"\x02by\x18\x03 \x01(\tR\x02by\x12\x16\n" +
+	"\x06region\x18\x02 \x01(\tR\x06region\x12\x14\n" +
+	"\x05actor\x18\x03 \x01(\tR\x05actor\x12\x16\n" +
 	"\x06reason\x18\x04 \x01(\tR\x06reason\"t\n" +
 	"\x12PromotePinResponse\x12%\n" +
 	"\x0emap_generation\x18\x01 \x01(\x04R\rmapGeneration\x12\x16\n" +
@@ -5836,56 +5838,59 @@ const file_mortise_placement_v1_placement_proto_rawDesc = "" +
 	"fromShards\x12\x19\n" +
 	"\bpause_ms\x18\x05 \x01(\x04R\apauseMs\x12)\n" +
 	"\x10uncounted_shards\x18\x06 \x03(\rR\x0funcountedShards\"\x11\n" +
-	"\x0fListPinsRequest\"\x8b\x02\n" +
+	"\x0fListPinsRequest\"\x86\x02\n" +
 	"\x10ListPinsResponse\x123\n" +
 	"\x04pins\x18\x01 \x03(\v2\x1f.mortise.placement.v1.PinStatusR\x04pins\x12=\n" +
 	"\acallers\x18\x02 \x03(\v2#.mortise.placement.v1.PrefixCallersR\acallers\x12E\n" +
-	"\vsuggestions\x18\x03 \x03(\v2#.mortise.placement.v1.PinSuggestionR\vsuggestions\x12<\n" +
-	"\tdistances\x18\x04 \x03(\v2\x1e.mortise.placement.v1.DistanceR\tdistances\"V\n" +
+	"\vsuggestions\x18\x03 \x03(\v2#.mortise.placement.v1.PinSuggestionR\vsuggestions\x127\n" +
+	"\x04rtts\x18\x04 \x03(\v2#.mortise.placement.v1.RegionPairRTTR\x04rtts\"c\n" +
 	"\tPinStatus\x12+\n" +
-	"\x03pin\x18\x01 \x01(\v2\x19.mortise.placement.v1.PinR\x03pin\x12\x1c\n" +
-	"\telsewhere\x18\x02 \x03(\rR\telsewhere\"x\n" +
+	"\x03pin\x18\x01 \x01(\v2\x19.mortise.placement.v1.PinR\x03pin\x12)\n" +
+	"\x10misplaced_shards\x18\x02 \x03(\rR\x0fmisplacedShards\"x\n" +
 	"\rPrefixCallers\x12\x16\n" +
 	"\x06prefix\x18\x01 \x01(\tR\x06prefix\x12\x16\n" +
 	"\x06region\x18\x02 \x01(\tR\x06region\x127\n" +
-	"\x04from\x18\x03 \x03(\v2#.mortise.placement.v1.RegionCallersR\x04from\"\x87\x01\n" +
+	"\x04from\x18\x03 \x03(\v2#.mortise.placement.v1.RegionCallersR\x04from\"\x92\x01\n" +
 	"\rRegionCallers\x12\x16\n" +
 	"\x06region\x18\x01 \x01(\tR\x06region\x12\x1a\n" +
-	"\bacquires\x18\x02 \x01(\x01R\bacquires\x12\x14\n" +
-	"\x05error\x18\x03 \x01(\x01R\x05error\x12\x15\n" +
+	"\bacquires\x18\x02 \x01(\x01R\bacquires\x12\x1f\n" +
+	"\verror_bound\x18\x03 \x01(\x01R\n" +
+	"errorBound\x12\x15\n" +
 	"\x06p50_us\x18\x04 \x01(\x04R\x05p50Us\x12\x15\n" +
-	"\x06p99_us\x18\x05 \x01(\x04R\x05p99Us\"\xd9\x01\n" +
+	"\x06p99_us\x18\x05 \x01(\x04R\x05p99Us\"\x9b\x02\n" +
 	"\rPinSuggestion\x12\x16\n" +
 	"\x06prefix\x18\x01 \x01(\tR\x06prefix\x12\x1f\n" +
 	"\vfrom_region\x18\x02 \x01(\tR\n" +
 	"fromRegion\x12\x1b\n" +
-	"\tto_region\x18\x03 \x01(\tR\btoRegion\x12\x16\n" +
-	"\x06faster\x18\x04 \x01(\x01R\x06faster\x12\x16\n" +
-	"\x06slower\x18\x05 \x01(\x01R\x06slower\x12\x15\n" +
-	"\x06now_ms\x18\x06 \x01(\x01R\x05nowMs\x12\x17\n" +
-	"\athen_ms\x18\a \x01(\x01R\x06thenMs\x12\x12\n" +
-	"\x04text\x18\b \x01(\tR\x04text\"l\n" +
-	"\bDistance\x12\x1f\n" +
+	"\tto_region\x18\x03 \x01(\tR\btoRegion\x12\x1f\n" +
+	"\vfaster_rate\x18\x04 \x01(\x01R\n" +
+	"fasterRate\x12\x1f\n" +
+	"\vslower_rate\x18\x05 \x01(\x01R\n" +
+	"slowerRate\x12,\n" +
+	"\x12current_latency_ms\x18\x06 \x01(\x01R\x10currentLatencyMs\x120\n" +
+	"\x14projected_latency_ms\x18\a \x01(\x01R\x12projectedLatencyMs\x12\x12\n" +
+	"\x04text\x18\b \x01(\tR\x04text\"d\n" +
+	"\rRegionPairRTT\x12\x1f\n" +
 	"\vfrom_region\x18\x01 \x01(\tR\n" +
 	"fromRegion\x12\x1b\n" +
-	"\tto_region\x18\x02 \x01(\tR\btoRegion\x12\"\n" +
-	"\rround_trip_us\x18\x03 \x01(\x04R\vroundTripUs\"|\n" +
+	"\tto_region\x18\x02 \x01(\tR\btoRegion\x12\x15\n" +
+	"\x06rtt_us\x18\x03 \x01(\x04R\x05rttUs\"\x82\x01\n" +
 	"\x14RecoverShardsRequest\x12<\n" +
-	"\tsurvivors\x18\x01 \x03(\v2\x1e.mortise.placement.v1.SurvivorR\tsurvivors\x12\x0e\n" +
-	"\x02by\x18\x02 \x01(\tR\x02by\x12\x16\n" +
+	"\tsurvivors\x18\x01 \x03(\v2\x1e.mortise.placement.v1.SurvivorR\tsurvivors\x12\x14\n" +
+	"\x05actor\x18\x02 \x01(\tR\x05actor\x12\x16\n" +
 	"\x06reason\x18\x03 \x01(\tR\x06reason\":\n" +
 	"\bSurvivor\x12\x14\n" +
 	"\x05shard\x18\x01 \x01(\rR\x05shard\x12\x18\n" +
 	"\areplica\x18\x02 \x01(\x04R\areplica\">\n" +
 	"\x15RecoverShardsResponse\x12%\n" +
-	"\x0emap_generation\x18\x01 \x01(\x04R\rmapGeneration\"\xf6\x01\n" +
-	"\x10MoveNamesRequest\x128\n" +
+	"\x0emap_generation\x18\x01 \x01(\x04R\rmapGeneration\"\x81\x02\n" +
+	"\x15StartMigrationRequest\x128\n" +
 	"\x05split\x18\x01 \x01(\v2 .mortise.placement.v1.SplitShardH\x00R\x05split\x129\n" +
 	"\x05merge\x18\x02 \x01(\v2!.mortise.placement.v1.MergeShardsH\x00R\x05merge\x12=\n" +
-	"\aisolate\x18\x03 \x01(\v2!.mortise.placement.v1.IsolateNameH\x00R\aisolate\x12\x0e\n" +
-	"\x02by\x18\x04 \x01(\tR\x02by\x12\x16\n" +
+	"\aisolate\x18\x03 \x01(\v2!.mortise.placement.v1.IsolateNameH\x00R\aisolate\x12\x14\n" +
+	"\x05actor\x18\x04 \x01(\tR\x05actor\x12\x16\n" +
 	"\x06reason\x18\x05 \x01(\tR\x06reasonB\x06\n" +
-	"\x04what\"L\n" +
+	"\x04kind\"L\n" +
 	"\n" +
 	"SplitShard\x12\x14\n" +
 	"\x05shard\x18\x01 \x01(\rR\x05shard\x12\x1c\n" +
@@ -5897,9 +5902,9 @@ const file_mortise_placement_v1_placement_proto_rawDesc = "" +
 	"from_shard\x18\x01 \x01(\rR\tfromShard\x12\x19\n" +
 	"\bto_shard\x18\x02 \x01(\rR\atoShard\"!\n" +
 	"\vIsolateName\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\"L\n" +
-	"\x11MoveNamesResponse\x127\n" +
-	"\ahandoff\x18\x01 \x01(\v2\x1d.mortise.placement.v1.HandoffR\ahandoff\"\xbe\x01\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\"W\n" +
+	"\x16StartMigrationResponse\x12=\n" +
+	"\tmigration\x18\x01 \x01(\v2\x1f.mortise.placement.v1.MigrationR\tmigration\"\xbe\x01\n" +
 	"\vInitRequest\x12\x19\n" +
 	"\x05nodes\x18\x01 \x01(\rH\x00R\x05nodes\x88\x01\x01\x12\x1b\n" +
 	"\x06shards\x18\x02 \x01(\rH\x01R\x06shards\x88\x01\x01\x12$\n" +
@@ -6007,23 +6012,24 @@ const file_mortise_placement_v1_placement_proto_rawDesc = "" +
 	"\x16TransferLeaderResponse\x12\x1f\n" +
 	"\vleader_node\x18\x01 \x01(\x04R\n" +
 	"leaderNode\"\x18\n" +
-	"\x16PlacementStatusRequest\"\x90\x04\n" +
+	"\x16PlacementStatusRequest\"\xa1\x04\n" +
 	"\x17PlacementStatusResponse\x12\x1f\n" +
 	"\vleader_node\x18\x01 \x01(\x04R\n" +
-	"leaderNode\x12\x1d\n" +
-	"\n" +
-	"leading_ms\x18\x02 \x01(\x04R\tleadingMs\x12%\n" +
+	"leaderNode\x12(\n" +
+	"\x10leader_uptime_ms\x18\x02 \x01(\x04R\x0eleaderUptimeMs\x12%\n" +
 	"\x0emap_generation\x18\x03 \x01(\x04R\rmapGeneration\x127\n" +
 	"\abalance\x18\x04 \x01(\v2\x1d.mortise.placement.v1.BalanceR\abalance\x12B\n" +
 	"\toperators\x18\x05 \x03(\v2$.mortise.placement.v1.OperatorStatusR\toperators\x12A\n" +
 	"\ttransfers\x18\x06 \x03(\v2#.mortise.placement.v1.PlannedChangeR\ttransfers\x12\x14\n" +
 	"\x05notes\x18\a \x03(\tR\x05notes\x12<\n" +
 	"\x06events\x18\b \x03(\v2$.mortise.placement.v1.PlacementEventR\x06events\x129\n" +
-	"\x05nodes\x18\t \x03(\v2#.mortise.placement.v1.NodePlacementR\x05nodes\x12?\n" +
-	"\bhandoffs\x18\n" +
-	" \x03(\v2#.mortise.placement.v1.HandoffStatusR\bhandoffs\"\x93\x01\n" +
-	"\rHandoffStatus\x127\n" +
-	"\ahandoff\x18\x01 \x01(\v2\x1d.mortise.placement.v1.HandoffR\ahandoff\x12\x12\n" +
+	"\x05nodes\x18\t \x03(\v2#.mortise.placement.v1.NodePlacementR\x05nodes\x12E\n" +
+	"\n" +
+	"migrations\x18\n" +
+	" \x03(\v2%.mortise.placement.v1.MigrationStatusR\n" +
+	"migrations\"\x9b\x01\n" +
+	"\x0fMigrationStatus\x12=\n" +
+	"\tmigration\x18\x01 \x01(\v2\x1f.mortise.placement.v1.MigrationR\tmigration\x12\x12\n" +
 	"\x04step\x18\x02 \x01(\tR\x04step\x12\x1f\n" +
 	"\vnames_moved\x18\x03 \x01(\x04R\n" +
 	"namesMoved\x12\x14\n" +
@@ -6042,10 +6048,10 @@ const file_mortise_placement_v1_placement_proto_rawDesc = "" +
 	"\x05shard\x18\x02 \x01(\rH\x00R\x05shard\x88\x01\x01\x12\x1a\n" +
 	"\boperator\x18\x03 \x01(\x04R\boperator\x12\x12\n" +
 	"\x04text\x18\x04 \x01(\tR\x04textB\b\n" +
-	"\x06_shard\"\x96\x02\n" +
+	"\x06_shard\"\xa3\x02\n" +
 	"\rNodePlacement\x12\x12\n" +
-	"\x04node\x18\x01 \x01(\x04R\x04node\x12\x1b\n" +
-	"\tsilent_ms\x18\x02 \x01(\x04R\bsilentMs\x12\x1a\n" +
+	"\x04node\x18\x01 \x01(\x04R\x04node\x12(\n" +
+	"\x10heartbeat_age_ms\x18\x02 \x01(\x04R\x0eheartbeatAgeMs\x12\x1a\n" +
 	"\breported\x18\x03 \x01(\bR\breported\x12\x18\n" +
 	"\aleaders\x18\x04 \x01(\rR\aleaders\x12\x1a\n" +
 	"\breplicas\x18\x05 \x01(\rR\breplicas\x12'\n" +
@@ -6064,53 +6070,54 @@ const file_mortise_placement_v1_placement_proto_rawDesc = "" +
 	"\bcommands\x18\x01 \x01(\x01R\bcommands\x12\x1a\n" +
 	"\bacquires\x18\x02 \x01(\x01R\bacquires\x12\x14\n" +
 	"\x05waits\x18\x03 \x01(\x01R\x05waits\x12\x14\n" +
-	"\x05bytes\x18\x04 \x01(\x01R\x05bytes\"\xa0\x01\n" +
+	"\x05bytes\x18\x04 \x01(\x01R\x05bytes\"\xa6\x01\n" +
 	"\bNodeLoad\x12\x12\n" +
-	"\x04node\x18\x01 \x01(\x04R\x04node\x12-\n" +
-	"\x03now\x18\x02 \x01(\v2\x1b.mortise.placement.v1.RatesR\x03now\x123\n" +
+	"\x04node\x18\x01 \x01(\x04R\x04node\x123\n" +
+	"\x06recent\x18\x02 \x01(\v2\x1b.mortise.placement.v1.RatesR\x06recent\x123\n" +
 	"\x06minute\x18\x03 \x01(\v2\x1b.mortise.placement.v1.RatesR\x06minute\x12\x1c\n" +
-	"\treporting\x18\x04 \x01(\bR\treporting\"\xc0\x01\n" +
+	"\treporting\x18\x04 \x01(\bR\treporting\"\xc6\x01\n" +
 	"\tShardLoad\x12\x14\n" +
 	"\x05shard\x18\x01 \x01(\rR\x05shard\x12\x1f\n" +
 	"\vleader_node\x18\x02 \x01(\x04R\n" +
-	"leaderNode\x12-\n" +
-	"\x03now\x18\x03 \x01(\v2\x1b.mortise.placement.v1.RatesR\x03now\x123\n" +
+	"leaderNode\x123\n" +
+	"\x06recent\x18\x03 \x01(\v2\x1b.mortise.placement.v1.RatesR\x06recent\x123\n" +
 	"\x06minute\x18\x04 \x01(\v2\x1b.mortise.placement.v1.RatesR\x06minute\x12\x18\n" +
-	"\abuckets\x18\x05 \x03(\x01R\abuckets\"t\n" +
+	"\abuckets\x18\x05 \x03(\x01R\abuckets\"\x7f\n" +
 	"\bNameLoad\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05shard\x18\x02 \x01(\rR\x05shard\x12\x12\n" +
-	"\x04rate\x18\x03 \x01(\x01R\x04rate\x12\x14\n" +
-	"\x05error\x18\x04 \x01(\x01R\x05error\x12\x14\n" +
-	"\x05share\x18\x05 \x01(\x01R\x05share\"\x88\x01\n" +
+	"\x04rate\x18\x03 \x01(\x01R\x04rate\x12\x1f\n" +
+	"\verror_bound\x18\x04 \x01(\x01R\n" +
+	"errorBound\x12\x14\n" +
+	"\x05share\x18\x05 \x01(\x01R\x05share\"\x8e\x01\n" +
 	"\x13SetNodeStateRequest\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\x04R\x04node\x125\n" +
-	"\x05state\x18\x02 \x01(\x0e2\x1f.mortise.placement.v1.NodeStateR\x05state\x12\x0e\n" +
-	"\x02by\x18\x03 \x01(\tR\x02by\x12\x16\n" +
+	"\x05state\x18\x02 \x01(\x0e2\x1f.mortise.placement.v1.NodeStateR\x05state\x12\x14\n" +
+	"\x05actor\x18\x03 \x01(\tR\x05actor\x12\x16\n" +
 	"\x06reason\x18\x04 \x01(\tR\x06reason\"=\n" +
 	"\x14SetNodeStateResponse\x12%\n" +
-	"\x0emap_generation\x18\x01 \x01(\x04R\rmapGeneration\"\xfc\x02\n" +
+	"\x0emap_generation\x18\x01 \x01(\x04R\rmapGeneration\"\xff\x02\n" +
 	"\x14UpdateBalanceRequest\x12 \n" +
 	"\tpaused_by\x18\x01 \x01(\tH\x00R\bpausedBy\x88\x01\x01\x12&\n" +
 	"\fpause_reason\x18\x02 \x01(\tH\x01R\vpauseReason\x88\x01\x01\x12-\n" +
-	"\x10replace_after_ms\x18\x03 \x01(\x04H\x02R\x0ereplaceAfterMs\x88\x01\x01\x12/\n" +
-	"\x11incoming_per_node\x18\x04 \x01(\rH\x03R\x0fincomingPerNode\x88\x01\x01\x12-\n" +
-	"\x10operators_in_all\x18\x05 \x01(\rH\x04R\x0eoperatorsInAll\x88\x01\x01\x12\x1f\n" +
+	"\x10replace_after_ms\x18\x03 \x01(\x04H\x02R\x0ereplaceAfterMs\x88\x01\x01\x126\n" +
+	"\x15max_incoming_per_node\x18\x04 \x01(\rH\x03R\x12maxIncomingPerNode\x88\x01\x01\x12(\n" +
+	"\rmax_operators\x18\x05 \x01(\rH\x04R\fmaxOperators\x88\x01\x01\x12\x1f\n" +
 	"\breplicas\x18\x06 \x01(\rH\x05R\breplicas\x88\x01\x01B\f\n" +
 	"\n" +
 	"_paused_byB\x0f\n" +
 	"\r_pause_reasonB\x13\n" +
-	"\x11_replace_after_msB\x14\n" +
-	"\x12_incoming_per_nodeB\x13\n" +
-	"\x11_operators_in_allB\v\n" +
+	"\x11_replace_after_msB\x18\n" +
+	"\x16_max_incoming_per_nodeB\x10\n" +
+	"\x0e_max_operatorsB\v\n" +
 	"\t_replicas\"P\n" +
 	"\x15UpdateBalanceResponse\x127\n" +
-	"\abalance\x18\x01 \x01(\v2\x1d.mortise.placement.v1.BalanceR\abalance\"\x88\x01\n" +
+	"\abalance\x18\x01 \x01(\v2\x1d.mortise.placement.v1.BalanceR\abalance\"\x8e\x01\n" +
 	"\x12MoveReplicaRequest\x12\x14\n" +
 	"\x05shard\x18\x01 \x01(\rR\x05shard\x12\x1b\n" +
 	"\tfrom_node\x18\x02 \x01(\x04R\bfromNode\x12\x17\n" +
-	"\ato_node\x18\x03 \x01(\x04R\x06toNode\x12\x0e\n" +
-	"\x02by\x18\x04 \x01(\tR\x02by\x12\x16\n" +
+	"\ato_node\x18\x03 \x01(\x04R\x06toNode\x12\x14\n" +
+	"\x05actor\x18\x04 \x01(\tR\x05actor\x12\x16\n" +
 	"\x06reason\x18\x05 \x01(\tR\x06reason\"1\n" +
 	"\x13MoveReplicaResponse\x12\x1a\n" +
 	"\boperator\x18\x01 \x01(\x04R\boperator\"K\n" +
@@ -6134,13 +6141,13 @@ const file_mortise_placement_v1_placement_proto_rawDesc = "" +
 	"\x04rule\x18\x06 \x01(\tR\x04rule\x12\x16\n" +
 	"\x06reason\x18\a \x01(\tR\x06reason\x12\x16\n" +
 	"\x06effect\x18\b \x01(\tR\x06effect\x12\x19\n" +
-	"\bto_shard\x18\t \x01(\rR\atoShard\"2\n" +
+	"\bto_shard\x18\t \x01(\rR\atoShard\"8\n" +
 	"\x10ApplyPlanRequest\x12\x0e\n" +
-	"\x02id\x18\x01 \x01(\tR\x02id\x12\x0e\n" +
-	"\x02by\x18\x02 \x01(\tR\x02by\"C\n" +
-	"\x11ApplyPlanResponse\x12\x14\n" +
-	"\x05begun\x18\x01 \x01(\rR\x05begun\x12\x18\n" +
-	"\arefused\x18\x02 \x03(\tR\arefused*w\n" +
+	"\x02id\x18\x01 \x01(\tR\x02id\x12\x14\n" +
+	"\x05actor\x18\x02 \x01(\tR\x05actor\"I\n" +
+	"\x11ApplyPlanResponse\x12\x18\n" +
+	"\astarted\x18\x01 \x01(\rR\astarted\x12\x1a\n" +
+	"\brejected\x18\x02 \x03(\tR\brejected*w\n" +
 	"\tNodeState\x12\x1a\n" +
 	"\x16NODE_STATE_UNSPECIFIED\x10\x00\x12\x15\n" +
 	"\x11NODE_STATE_ACTIVE\x10\x01\x12\x17\n" +
@@ -6150,13 +6157,13 @@ const file_mortise_placement_v1_placement_proto_rawDesc = "" +
 	"\x19OPERATOR_KIND_UNSPECIFIED\x10\x00\x12\x16\n" +
 	"\x12OPERATOR_KIND_MOVE\x10\x01\x12\x16\n" +
 	"\x12OPERATOR_KIND_GROW\x10\x02\x12\x18\n" +
-	"\x14OPERATOR_KIND_SHRINK\x10\x03*\x8c\x01\n" +
-	"\vHandoffKind\x12\x1c\n" +
-	"\x18HANDOFF_KIND_UNSPECIFIED\x10\x00\x12\x16\n" +
-	"\x12HANDOFF_KIND_SPLIT\x10\x01\x12\x16\n" +
-	"\x12HANDOFF_KIND_MERGE\x10\x02\x12\x18\n" +
-	"\x14HANDOFF_KIND_ISOLATE\x10\x03\x12\x15\n" +
-	"\x11HANDOFF_KIND_HOME\x10\x04*~\n" +
+	"\x14OPERATOR_KIND_SHRINK\x10\x03*\x98\x01\n" +
+	"\rMigrationKind\x12\x1e\n" +
+	"\x1aMIGRATION_KIND_UNSPECIFIED\x10\x00\x12\x18\n" +
+	"\x14MIGRATION_KIND_SPLIT\x10\x01\x12\x18\n" +
+	"\x14MIGRATION_KIND_MERGE\x10\x02\x12\x1a\n" +
+	"\x16MIGRATION_KIND_ISOLATE\x10\x03\x12\x17\n" +
+	"\x13MIGRATION_KIND_HOME\x10\x04*~\n" +
 	"\vHealthState\x12\x1c\n" +
 	"\x18HEALTH_STATE_UNSPECIFIED\x10\x00\x12\x18\n" +
 	"\x14HEALTH_STATE_HEALTHY\x10\x01\x12\x19\n" +
@@ -6169,13 +6176,13 @@ const file_mortise_placement_v1_placement_proto_rawDesc = "" +
 	"\x13SHARD_STATE_LAGGING\x10\x02\x12 \n" +
 	"\x1cSHARD_STATE_UNDER_REPLICATED\x10\x03\x12\x19\n" +
 	"\x15SHARD_STATE_NO_QUORUM\x10\x04\x12\x19\n" +
-	"\x15SHARD_STATE_NO_LEADER\x10\x05*\x8f\x01\n" +
+	"\x15SHARD_STATE_NO_LEADER\x10\x05*\x93\x01\n" +
 	"\vPlannedKind\x12\x1c\n" +
 	"\x18PLANNED_KIND_UNSPECIFIED\x10\x00\x12\x18\n" +
 	"\x14PLANNED_KIND_MEMBERS\x10\x01\x12\x17\n" +
 	"\x13PLANNED_KIND_LEADER\x10\x02\x12\x17\n" +
-	"\x13PLANNED_KIND_CANCEL\x10\x03\x12\x16\n" +
-	"\x12PLANNED_KIND_NAMES\x10\x042\xc7\x0e\n" +
+	"\x13PLANNED_KIND_CANCEL\x10\x03\x12\x1a\n" +
+	"\x16PLANNED_KIND_MIGRATION\x10\x042\xd6\x0e\n" +
 	"\x10PlacementService\x12M\n" +
 	"\x04Init\x12!.mortise.placement.v1.InitRequest\x1a\".mortise.placement.v1.InitResponse\x12S\n" +
 	"\x06GetMap\x12#.mortise.placement.v1.GetMapRequest\x1a$.mortise.placement.v1.GetMapResponse\x12[\n" +
@@ -6189,8 +6196,8 @@ const file_mortise_placement_v1_placement_proto_rawDesc = "" +
 	"\vMoveReplica\x12(.mortise.placement.v1.MoveReplicaRequest\x1a).mortise.placement.v1.MoveReplicaResponse\x12k\n" +
 	"\x0eCancelOperator\x12+.mortise.placement.v1.CancelOperatorRequest\x1a,.mortise.placement.v1.CancelOperatorResponse\x12b\n" +
 	"\vPlanBalance\x12(.mortise.placement.v1.PlanBalanceRequest\x1a).mortise.placement.v1.PlanBalanceResponse\x12\\\n" +
-	"\tApplyPlan\x12&.mortise.placement.v1.ApplyPlanRequest\x1a'.mortise.placement.v1.ApplyPlanResponse\x12\\\n" +
-	"\tMoveNames\x12&.mortise.placement.v1.MoveNamesRequest\x1a'.mortise.placement.v1.MoveNamesResponse\x12S\n" +
+	"\tApplyPlan\x12&.mortise.placement.v1.ApplyPlanRequest\x1a'.mortise.placement.v1.ApplyPlanResponse\x12k\n" +
+	"\x0eStartMigration\x12+.mortise.placement.v1.StartMigrationRequest\x1a,.mortise.placement.v1.StartMigrationResponse\x12S\n" +
 	"\x06SetPin\x12#.mortise.placement.v1.SetPinRequest\x1a$.mortise.placement.v1.SetPinResponse\x12\\\n" +
 	"\tRemovePin\x12&.mortise.placement.v1.RemovePinRequest\x1a'.mortise.placement.v1.RemovePinResponse\x12_\n" +
 	"\n" +
@@ -6215,14 +6222,14 @@ var file_mortise_placement_v1_placement_proto_msgTypes = make([]protoimpl.Messag
 var file_mortise_placement_v1_placement_proto_goTypes = []any{
 	(NodeState)(0),                  // 0: mortise.placement.v1.NodeState
 	(OperatorKind)(0),               // 1: mortise.placement.v1.OperatorKind
-	(HandoffKind)(0),                // 2: mortise.placement.v1.HandoffKind
+	(MigrationKind)(0),              // 2: mortise.placement.v1.MigrationKind
 	(HealthState)(0),                // 3: mortise.placement.v1.HealthState
 	(ShardState)(0),                 // 4: mortise.placement.v1.ShardState
 	(PlannedKind)(0),                // 5: mortise.placement.v1.PlannedKind
 	(*Map)(nil),                     // 6: mortise.placement.v1.Map
 	(*Node)(nil),                    // 7: mortise.placement.v1.Node
 	(*Operator)(nil),                // 8: mortise.placement.v1.Operator
-	(*Handoff)(nil),                 // 9: mortise.placement.v1.Handoff
+	(*Migration)(nil),               // 9: mortise.placement.v1.Migration
 	(*Balance)(nil),                 // 10: mortise.placement.v1.Balance
 	(*Shard)(nil),                   // 11: mortise.placement.v1.Shard
 	(*Assignment)(nil),              // 12: mortise.placement.v1.Assignment
@@ -6243,15 +6250,15 @@ var file_mortise_placement_v1_placement_proto_goTypes = []any{
 	(*PrefixCallers)(nil),           // 27: mortise.placement.v1.PrefixCallers
 	(*RegionCallers)(nil),           // 28: mortise.placement.v1.RegionCallers
 	(*PinSuggestion)(nil),           // 29: mortise.placement.v1.PinSuggestion
-	(*Distance)(nil),                // 30: mortise.placement.v1.Distance
+	(*RegionPairRTT)(nil),           // 30: mortise.placement.v1.RegionPairRTT
 	(*RecoverShardsRequest)(nil),    // 31: mortise.placement.v1.RecoverShardsRequest
 	(*Survivor)(nil),                // 32: mortise.placement.v1.Survivor
 	(*RecoverShardsResponse)(nil),   // 33: mortise.placement.v1.RecoverShardsResponse
-	(*MoveNamesRequest)(nil),        // 34: mortise.placement.v1.MoveNamesRequest
+	(*StartMigrationRequest)(nil),   // 34: mortise.placement.v1.StartMigrationRequest
 	(*SplitShard)(nil),              // 35: mortise.placement.v1.SplitShard
 	(*MergeShards)(nil),             // 36: mortise.placement.v1.MergeShards
 	(*IsolateName)(nil),             // 37: mortise.placement.v1.IsolateName
-	(*MoveNamesResponse)(nil),       // 38: mortise.placement.v1.MoveNamesResponse
+	(*StartMigrationResponse)(nil),  // 38: mortise.placement.v1.StartMigrationResponse
 	(*InitRequest)(nil),             // 39: mortise.placement.v1.InitRequest
 	(*InitResponse)(nil),            // 40: mortise.placement.v1.InitResponse
 	(*GetMapRequest)(nil),           // 41: mortise.placement.v1.GetMapRequest
@@ -6269,7 +6276,7 @@ var file_mortise_placement_v1_placement_proto_goTypes = []any{
 	(*TransferLeaderResponse)(nil),  // 53: mortise.placement.v1.TransferLeaderResponse
 	(*PlacementStatusRequest)(nil),  // 54: mortise.placement.v1.PlacementStatusRequest
 	(*PlacementStatusResponse)(nil), // 55: mortise.placement.v1.PlacementStatusResponse
-	(*HandoffStatus)(nil),           // 56: mortise.placement.v1.HandoffStatus
+	(*MigrationStatus)(nil),         // 56: mortise.placement.v1.MigrationStatus
 	(*OperatorStatus)(nil),          // 57: mortise.placement.v1.OperatorStatus
 	(*PlacementEvent)(nil),          // 58: mortise.placement.v1.PlacementEvent
 	(*NodePlacement)(nil),           // 59: mortise.placement.v1.NodePlacement
@@ -6299,11 +6306,11 @@ var file_mortise_placement_v1_placement_proto_depIdxs = []int32{
 	15, // 2: mortise.placement.v1.Map.pins:type_name -> mortise.placement.v1.Pin
 	8,  // 3: mortise.placement.v1.Map.operators:type_name -> mortise.placement.v1.Operator
 	10, // 4: mortise.placement.v1.Map.balance:type_name -> mortise.placement.v1.Balance
-	9,  // 5: mortise.placement.v1.Map.handoffs:type_name -> mortise.placement.v1.Handoff
+	9,  // 5: mortise.placement.v1.Map.migrations:type_name -> mortise.placement.v1.Migration
 	0,  // 6: mortise.placement.v1.Node.state:type_name -> mortise.placement.v1.NodeState
 	1,  // 7: mortise.placement.v1.Operator.kind:type_name -> mortise.placement.v1.OperatorKind
-	2,  // 8: mortise.placement.v1.Handoff.kind:type_name -> mortise.placement.v1.HandoffKind
-	13, // 9: mortise.placement.v1.Handoff.names:type_name -> mortise.placement.v1.Selector
+	2,  // 8: mortise.placement.v1.Migration.kind:type_name -> mortise.placement.v1.MigrationKind
+	13, // 9: mortise.placement.v1.Migration.names:type_name -> mortise.placement.v1.Selector
 	13, // 10: mortise.placement.v1.Shard.owns:type_name -> mortise.placement.v1.Selector
 	14, // 11: mortise.placement.v1.Shard.replicas:type_name -> mortise.placement.v1.Replica
 	12, // 12: mortise.placement.v1.Shard.assignment:type_name -> mortise.placement.v1.Assignment
@@ -6313,14 +6320,14 @@ var file_mortise_placement_v1_placement_proto_depIdxs = []int32{
 	26, // 16: mortise.placement.v1.ListPinsResponse.pins:type_name -> mortise.placement.v1.PinStatus
 	27, // 17: mortise.placement.v1.ListPinsResponse.callers:type_name -> mortise.placement.v1.PrefixCallers
 	29, // 18: mortise.placement.v1.ListPinsResponse.suggestions:type_name -> mortise.placement.v1.PinSuggestion
-	30, // 19: mortise.placement.v1.ListPinsResponse.distances:type_name -> mortise.placement.v1.Distance
+	30, // 19: mortise.placement.v1.ListPinsResponse.rtts:type_name -> mortise.placement.v1.RegionPairRTT
 	15, // 20: mortise.placement.v1.PinStatus.pin:type_name -> mortise.placement.v1.Pin
 	28, // 21: mortise.placement.v1.PrefixCallers.from:type_name -> mortise.placement.v1.RegionCallers
 	32, // 22: mortise.placement.v1.RecoverShardsRequest.survivors:type_name -> mortise.placement.v1.Survivor
-	35, // 23: mortise.placement.v1.MoveNamesRequest.split:type_name -> mortise.placement.v1.SplitShard
-	36, // 24: mortise.placement.v1.MoveNamesRequest.merge:type_name -> mortise.placement.v1.MergeShards
-	37, // 25: mortise.placement.v1.MoveNamesRequest.isolate:type_name -> mortise.placement.v1.IsolateName
-	9,  // 26: mortise.placement.v1.MoveNamesResponse.handoff:type_name -> mortise.placement.v1.Handoff
+	35, // 23: mortise.placement.v1.StartMigrationRequest.split:type_name -> mortise.placement.v1.SplitShard
+	36, // 24: mortise.placement.v1.StartMigrationRequest.merge:type_name -> mortise.placement.v1.MergeShards
+	37, // 25: mortise.placement.v1.StartMigrationRequest.isolate:type_name -> mortise.placement.v1.IsolateName
+	9,  // 26: mortise.placement.v1.StartMigrationResponse.migration:type_name -> mortise.placement.v1.Migration
 	6,  // 27: mortise.placement.v1.InitResponse.map:type_name -> mortise.placement.v1.Map
 	6,  // 28: mortise.placement.v1.GetMapResponse.map:type_name -> mortise.placement.v1.Map
 	6,  // 29: mortise.placement.v1.WatchMapResponse.map:type_name -> mortise.placement.v1.Map
@@ -6338,15 +6345,15 @@ var file_mortise_placement_v1_placement_proto_depIdxs = []int32{
 	76, // 41: mortise.placement.v1.PlacementStatusResponse.transfers:type_name -> mortise.placement.v1.PlannedChange
 	58, // 42: mortise.placement.v1.PlacementStatusResponse.events:type_name -> mortise.placement.v1.PlacementEvent
 	59, // 43: mortise.placement.v1.PlacementStatusResponse.nodes:type_name -> mortise.placement.v1.NodePlacement
-	56, // 44: mortise.placement.v1.PlacementStatusResponse.handoffs:type_name -> mortise.placement.v1.HandoffStatus
-	9,  // 45: mortise.placement.v1.HandoffStatus.handoff:type_name -> mortise.placement.v1.Handoff
+	56, // 44: mortise.placement.v1.PlacementStatusResponse.migrations:type_name -> mortise.placement.v1.MigrationStatus
+	9,  // 45: mortise.placement.v1.MigrationStatus.migration:type_name -> mortise.placement.v1.Migration
 	8,  // 46: mortise.placement.v1.OperatorStatus.operator:type_name -> mortise.placement.v1.Operator
 	63, // 47: mortise.placement.v1.LoadsResponse.nodes:type_name -> mortise.placement.v1.NodeLoad
 	64, // 48: mortise.placement.v1.LoadsResponse.shards:type_name -> mortise.placement.v1.ShardLoad
 	65, // 49: mortise.placement.v1.LoadsResponse.names:type_name -> mortise.placement.v1.NameLoad
-	62, // 50: mortise.placement.v1.NodeLoad.now:type_name -> mortise.placement.v1.Rates
+	62, // 50: mortise.placement.v1.NodeLoad.recent:type_name -> mortise.placement.v1.Rates
 	62, // 51: mortise.placement.v1.NodeLoad.minute:type_name -> mortise.placement.v1.Rates
-	62, // 52: mortise.placement.v1.ShardLoad.now:type_name -> mortise.placement.v1.Rates
+	62, // 52: mortise.placement.v1.ShardLoad.recent:type_name -> mortise.placement.v1.Rates
 	62, // 53: mortise.placement.v1.ShardLoad.minute:type_name -> mortise.placement.v1.Rates
 	0,  // 54: mortise.placement.v1.SetNodeStateRequest.state:type_name -> mortise.placement.v1.NodeState
 	10, // 55: mortise.placement.v1.UpdateBalanceResponse.balance:type_name -> mortise.placement.v1.Balance
@@ -6365,7 +6372,7 @@ var file_mortise_placement_v1_placement_proto_depIdxs = []int32{
 	72, // 68: mortise.placement.v1.PlacementService.CancelOperator:input_type -> mortise.placement.v1.CancelOperatorRequest
 	74, // 69: mortise.placement.v1.PlacementService.PlanBalance:input_type -> mortise.placement.v1.PlanBalanceRequest
 	77, // 70: mortise.placement.v1.PlacementService.ApplyPlan:input_type -> mortise.placement.v1.ApplyPlanRequest
-	34, // 71: mortise.placement.v1.PlacementService.MoveNames:input_type -> mortise.placement.v1.MoveNamesRequest
+	34, // 71: mortise.placement.v1.PlacementService.StartMigration:input_type -> mortise.placement.v1.StartMigrationRequest
 	16, // 72: mortise.placement.v1.PlacementService.SetPin:input_type -> mortise.placement.v1.SetPinRequest
 	19, // 73: mortise.placement.v1.PlacementService.RemovePin:input_type -> mortise.placement.v1.RemovePinRequest
 	21, // 74: mortise.placement.v1.PlacementService.PromotePin:input_type -> mortise.placement.v1.PromotePinRequest
@@ -6384,7 +6391,7 @@ var file_mortise_placement_v1_placement_proto_depIdxs = []int32{
 	73, // 87: mortise.placement.v1.PlacementService.CancelOperator:output_type -> mortise.placement.v1.CancelOperatorResponse
 	75, // 88: mortise.placement.v1.PlacementService.PlanBalance:output_type -> mortise.placement.v1.PlanBalanceResponse
 	78, // 89: mortise.placement.v1.PlacementService.ApplyPlan:output_type -> mortise.placement.v1.ApplyPlanResponse
-	38, // 90: mortise.placement.v1.PlacementService.MoveNames:output_type -> mortise.placement.v1.MoveNamesResponse
+	38, // 90: mortise.placement.v1.PlacementService.StartMigration:output_type -> mortise.placement.v1.StartMigrationResponse
 	18, // 91: mortise.placement.v1.PlacementService.SetPin:output_type -> mortise.placement.v1.SetPinResponse
 	20, // 92: mortise.placement.v1.PlacementService.RemovePin:output_type -> mortise.placement.v1.RemovePinResponse
 	22, // 93: mortise.placement.v1.PlacementService.PromotePin:output_type -> mortise.placement.v1.PromotePinResponse
@@ -6404,9 +6411,9 @@ func file_mortise_placement_v1_placement_proto_init() {
 	}
 	file_mortise_placement_v1_placement_proto_msgTypes[10].OneofWrappers = []any{}
 	file_mortise_placement_v1_placement_proto_msgTypes[28].OneofWrappers = []any{
-		(*MoveNamesRequest_Split)(nil),
-		(*MoveNamesRequest_Merge)(nil),
-		(*MoveNamesRequest_Isolate)(nil),
+		(*StartMigrationRequest_Split)(nil),
+		(*StartMigrationRequest_Merge)(nil),
+		(*StartMigrationRequest_Isolate)(nil),
 	}
 	file_mortise_placement_v1_placement_proto_msgTypes[29].OneofWrappers = []any{}
 	file_mortise_placement_v1_placement_proto_msgTypes[33].OneofWrappers = []any{}

@@ -34,7 +34,7 @@ const (
 	PlacementService_CancelOperator_FullMethodName  = "/mortise.placement.v1.PlacementService/CancelOperator"
 	PlacementService_PlanBalance_FullMethodName     = "/mortise.placement.v1.PlacementService/PlanBalance"
 	PlacementService_ApplyPlan_FullMethodName       = "/mortise.placement.v1.PlacementService/ApplyPlan"
-	PlacementService_MoveNames_FullMethodName       = "/mortise.placement.v1.PlacementService/MoveNames"
+	PlacementService_StartMigration_FullMethodName  = "/mortise.placement.v1.PlacementService/StartMigration"
 	PlacementService_SetPin_FullMethodName          = "/mortise.placement.v1.PlacementService/SetPin"
 	PlacementService_RemovePin_FullMethodName       = "/mortise.placement.v1.PlacementService/RemovePin"
 	PlacementService_PromotePin_FullMethodName      = "/mortise.placement.v1.PlacementService/PromotePin"
@@ -85,11 +85,11 @@ type PlacementServiceClient interface {
 	// ApplyPlan begins exactly the changes of a plan, also while the cluster is
 	// paused.
 	ApplyPlan(ctx context.Context, in *ApplyPlanRequest, opts ...grpc.CallOption) (*ApplyPlanResponse, error)
-	// MoveNames moves names from shard to shard while they are in use: it splits a
+	// StartMigration moves names from shard to shard while they are in use: it splits a
 	// shard, merges two, or gives one name a shard of its own. It returns when the
-	// handoff is recorded; PlacementStatus tells how far it is, CancelOperator calls
+	// migration is recorded; PlacementStatus tells how far it is, CancelOperator calls
 	// it off.
-	MoveNames(ctx context.Context, in *MoveNamesRequest, opts ...grpc.CallOption) (*MoveNamesResponse, error)
+	StartMigration(ctx context.Context, in *StartMigrationRequest, opts ...grpc.CallOption) (*StartMigrationResponse, error)
 	// SetPin gives the names of a prefix a home region, and moves those that exist
 	// there while they are in use. It returns when the pin is recorded;
 	// PlacementStatus tells how far the moves are.
@@ -260,10 +260,10 @@ func (c *placementServiceClient) ApplyPlan(ctx context.Context, in *ApplyPlanReq
 	return out, nil
 }
 
-func (c *placementServiceClient) MoveNames(ctx context.Context, in *MoveNamesRequest, opts ...grpc.CallOption) (*MoveNamesResponse, error) {
+func (c *placementServiceClient) StartMigration(ctx context.Context, in *StartMigrationRequest, opts ...grpc.CallOption) (*StartMigrationResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	out := new(MoveNamesResponse)
-	err := c.cc.Invoke(ctx, PlacementService_MoveNames_FullMethodName, in, out, cOpts...)
+	out := new(StartMigrationResponse)
+	err := c.cc.Invoke(ctx, PlacementService_StartMigration_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -363,11 +363,11 @@ type PlacementServiceServer interface {
 	// ApplyPlan begins exactly the changes of a plan, also while the cluster is
 	// paused.
 	ApplyPlan(context.Context, *ApplyPlanRequest) (*ApplyPlanResponse, error)
-	// MoveNames moves names from shard to shard while they are in use: it splits a
+	// StartMigration moves names from shard to shard while they are in use: it splits a
 	// shard, merges two, or gives one name a shard of its own. It returns when the
-	// handoff is recorded; PlacementStatus tells how far it is, CancelOperator calls
+	// migration is recorded; PlacementStatus tells how far it is, CancelOperator calls
 	// it off.
-	MoveNames(context.Context, *MoveNamesRequest) (*MoveNamesResponse, error)
+	StartMigration(context.Context, *StartMigrationRequest) (*StartMigrationResponse, error)
 	// SetPin gives the names of a prefix a home region, and moves those that exist
 	// there while they are in use. It returns when the pin is recorded;
 	// PlacementStatus tells how far the moves are.
@@ -438,8 +438,8 @@ func (UnimplementedPlacementServiceServer) PlanBalance(context.Context, *PlanBal
 func (UnimplementedPlacementServiceServer) ApplyPlan(context.Context, *ApplyPlanRequest) (*ApplyPlanResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method ApplyPlan not implemented")
 }
-func (UnimplementedPlacementServiceServer) MoveNames(context.Context, *MoveNamesRequest) (*MoveNamesResponse, error) {
-	return nil, status.Error(codes.Unimplemented, "method MoveNames not implemented")
+func (UnimplementedPlacementServiceServer) StartMigration(context.Context, *StartMigrationRequest) (*StartMigrationResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method StartMigration not implemented")
 }
 func (UnimplementedPlacementServiceServer) SetPin(context.Context, *SetPinRequest) (*SetPinResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method SetPin not implemented")
@@ -704,20 +704,20 @@ func _PlacementService_ApplyPlan_Handler(srv interface{}, ctx context.Context, d
 	return interceptor(ctx, in, info, handler)
 }
 
-func _PlacementService_MoveNames_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
-	in := new(MoveNamesRequest)
+func _PlacementService_StartMigration_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(StartMigrationRequest)
 	if err := dec(in); err != nil {
 		return nil, err
 	}
 	if interceptor == nil {
-		return srv.(PlacementServiceServer).MoveNames(ctx, in)
+		return srv.(PlacementServiceServer).StartMigration(ctx, in)
 	}
 	info := &grpc.UnaryServerInfo{
 		Server:     srv,
-		FullMethod: PlacementService_MoveNames_FullMethodName,
+		FullMethod: PlacementService_StartMigration_FullMethodName,
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
-		return srv.(PlacementServiceServer).MoveNames(ctx, req.(*MoveNamesRequest))
+		return srv.(PlacementServiceServer).StartMigration(ctx, req.(*StartMigrationRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -868,8 +868,8 @@ var PlacementService_ServiceDesc = grpc.ServiceDesc{
 			Handler:    _PlacementService_ApplyPlan_Handler,
 		},
 		{
-			MethodName: "MoveNames",
-			Handler:    _PlacementService_MoveNames_Handler,
+			MethodName: "StartMigration",
+			Handler:    _PlacementService_StartMigration_Handler,
 		},
 		{
 			MethodName: "SetPin",

@@ -13,37 +13,37 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// MoveNames: names arrive at the destination, but those of shard 2, which are called
+// StartMigration: names arrive at the destination, but those of shard 2, which are called
 // off at once. What is not a merge goes to a new shard.
-func (f *fakePlacement) MoveNames(_ context.Context, q *placementv1.MoveNamesRequest) (*placementv1.MoveNamesResponse, error) {
+func (f *fakePlacement) StartMigration(_ context.Context, q *placementv1.StartMigrationRequest) (*placementv1.StartMigrationResponse, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	h := &placementv1.Handoff{Id: f.m.NextOperatorId, By: "alice", Reason: q.Reason, StartedUnixMs: 1790000000123}
+	h := &placementv1.Migration{Id: f.m.NextOperatorId, Actor: "alice", Reason: q.Reason, StartedUnixMs: 1790000000123}
 	f.m.NextOperatorId++
 	switch {
 	case q.GetSplit() != nil:
-		h.Kind, h.FromShard = placementv1.HandoffKind_HANDOFF_KIND_SPLIT, q.GetSplit().Shard
+		h.Kind, h.FromShard = placementv1.MigrationKind_MIGRATION_KIND_SPLIT, q.GetSplit().Shard
 		if h.FromShard == 0 {
 			return nil, status.Error(codes.InvalidArgument, "shard: must not be 0, the meta shard: it has no names")
 		}
 		all := f.m.Shards[h.FromShard].Owns[0]
 		h.Names = []*placementv1.Selector{{HashFirst: cmp.Or(q.GetSplit().GetAtHash(), all.HashFirst+(all.HashLast-all.HashFirst)/2+1), HashLast: all.HashLast}}
 	case q.GetMerge() != nil:
-		h.Kind, h.FromShard, h.ToShard = placementv1.HandoffKind_HANDOFF_KIND_MERGE, q.GetMerge().FromShard, q.GetMerge().ToShard
+		h.Kind, h.FromShard, h.ToShard = placementv1.MigrationKind_MIGRATION_KIND_MERGE, q.GetMerge().FromShard, q.GetMerge().ToShard
 		h.Names = f.m.Shards[h.FromShard].Owns
 	default:
 		name := q.GetIsolate().Name
 		hash := shard.HashName(name)
-		h.Kind, h.FromShard, h.Names = placementv1.HandoffKind_HANDOFF_KIND_ISOLATE, uint32(hash>>63)+1, []*placementv1.Selector{{HashFirst: hash, HashLast: hash}}
+		h.Kind, h.FromShard, h.Names = placementv1.MigrationKind_MIGRATION_KIND_ISOLATE, uint32(hash>>63)+1, []*placementv1.Selector{{HashFirst: hash, HashLast: hash}}
 	}
 	if h.ToShard == 0 {
 		h.ToShard = uint32(len(f.m.Shards))
 		f.m.Shards = append(f.m.Shards, &placementv1.Shard{Id: h.ToShard, Region: "main", Replicas: f.m.Shards[1].Replicas})
 	}
-	f.m.Handoffs = []*placementv1.Handoff{h}
+	f.m.Migrations = []*placementv1.Migration{h}
 	f.m.Generation++
 	f.next = func() {
-		f.m.Handoffs = nil
+		f.m.Migrations = nil
 		if h.FromShard == 2 {
 			f.tell(h.Id, "ended after it was called off: no progress")
 			return
@@ -56,7 +56,7 @@ func (f *fakePlacement) MoveNames(_ context.Context, q *placementv1.MoveNamesReq
 		from.Owns, to.Owns = placement.EncodeSelectors(owns), append(to.Owns, h.Names...)
 		f.tell(h.Id, "done after 1.2s")
 	}
-	return &placementv1.MoveNamesResponse{Handoff: proto.CloneOf(h)}, nil
+	return &placementv1.StartMigrationResponse{Migration: proto.CloneOf(h)}, nil
 }
 
 // queues answers what hot names asks of each name.

@@ -2,9 +2,9 @@ package shard
 
 import "slices"
 
-// handoffs checks that frozen slices are owned, apart, recorded, and that what was
+// migrations checks that frozen slices are owned, apart, recorded, and that what was
 // found in them is still there.
-func (k *checker) handoffs() {
+func (k *checker) migrations() {
 	m := k.m
 	for i := range m.owns {
 		for j := range m.owns[:i] {
@@ -16,12 +16,12 @@ func (k *checker) handoffs() {
 	for i := range m.frozen {
 		f := &m.frozen[i]
 		if !Covers(m.owns, f.sel) || slices.ContainsFunc(m.frozen[:i], func(o frozenRec) bool { return o.sel.Overlaps(f.sel) }) {
-			k.fail(12, "slice %d of handoff %d is frozen but not owned, or overlaps another", f.slice, f.handoff)
+			k.fail(12, "slice %d of migration %d is frozen but not owned, or overlaps another", f.slice, f.migration)
 		}
 		again := frozenRec{sel: f.sel}
 		m.collect(&again)
 		if !slices.Equal(again.members, f.members) {
-			k.fail(13, "slice %d of handoff %d: something in it has changed", f.slice, f.handoff)
+			k.fail(13, "slice %d of migration %d: something in it has changed", f.slice, f.migration)
 		}
 		for _, x := range f.members {
 			if x.waits {

@@ -22,7 +22,7 @@ import (
 // founded is a map with one more shard, which is to begin on a node.
 func founded(m *placementv1.Map, node uint64) (*placementv1.Map, *placementv1.Shard) {
 	m = proto.CloneOf(m)
-	s := &placementv1.Shard{Id: m.NextShardId, Region: "eu", Generation: 1, Founder: m.NextReplicaId,
+	s := &placementv1.Shard{Id: m.NextShardId, Region: "eu", Generation: 1, BootstrapReplica: m.NextReplicaId,
 		Replicas: []*placementv1.Replica{{Id: m.NextReplicaId, Node: node}}}
 	m.Shards = append(m.Shards, s)
 	m.Generation++
@@ -67,8 +67,8 @@ func TestFounder(t *testing.T) {
 
 	m, second := founded(m, 3)
 	n := c.nodes[2]
-	n.store.Submit([]logstore.Append{{Shard: shardID(second.Id), Replica: second.Founder, HardState: &logstore.HardState{Term: firstTerm, Commit: firstIndex}, ResetLog: true, NeedSync: true,
-		Base: &logstore.Base{Index: firstIndex, Term: firstTerm, Snapshot: "gone.snap", ConfState: &raftpb.ConfState{Voters: []uint64{98, second.Founder}}}}})
+	n.store.Submit([]logstore.Append{{Shard: shardID(second.Id), Replica: second.BootstrapReplica, HardState: &logstore.HardState{Term: firstTerm, Commit: firstIndex}, ResetLog: true, NeedSync: true,
+		Base: &logstore.Base{Index: firstIndex, Term: firstTerm, Snapshot: "gone.snap", ConfState: &raftpb.ConfState{Voters: []uint64{98, second.BootstrapReplica}}}}})
 	if err := n.saveMap(m); err != nil {
 		t.Fatal(err)
 	}
@@ -76,16 +76,16 @@ func TestFounder(t *testing.T) {
 	begun(2, second)
 }
 
-// TestStepsFindTheLeader: a step of a handoff gets to the leader of its shard from any
+// TestStepsFindTheLeader: a step of a migration gets to the leader of its shard from any
 // node, whatever that one knows of it, and says who leads where it can't.
 func TestStepsFindTheLeader(t *testing.T) {
 	t.Parallel()
 	c := steadyCluster(t, 4)
 	m := c.init(2)
-	step := func(n *Node, id uint32, handoff uint64) worker.HandoffStepDone {
+	step := func(n *Node, id uint32, migration uint64) worker.MigrationStepDone {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
-		d, leader := n.stepAtLeader(ctx, worker.HandoffStep{Shard: shard.ID(id), Kind: shard.KindBegin, Handoff: &shard.Handoff{ID: handoff, Peer: 99}})
+		d, leader := n.stepAtLeader(ctx, worker.MigrationStep{Shard: shard.ID(id), Kind: shard.KindBegin, Migration: &shard.Migration{ID: migration, Peer: 99}})
 		n.steps.begin()
 		n.steps.end(shard.ID(id), leader)
 		return d
@@ -93,12 +93,12 @@ func TestStepsFindTheLeader(t *testing.T) {
 	for round := range uint64(2) {
 		for i, n := range c.nodes {
 			for id := uint32(1); id <= 2; id++ {
-				var d worker.HandoffStepDone
+				var d worker.MigrationStepDone
 				c.eventually("a step gets there", func() bool {
 					d = step(n, id, 10+round)
 					return d.Err == nil
 				})
-				if d.Result.Status != shard.StatusOK || d.Result.Handoff == nil || d.Result.Handoff.Generation == 0 {
+				if d.Result.Status != shard.StatusOK || d.Result.Migration == nil || d.Result.Migration.Generation == 0 {
 					t.Fatalf("node %d, shard %d: %+v", i+1, id, d)
 				}
 			}
@@ -130,14 +130,14 @@ func TestStepsFindTheLeader(t *testing.T) {
 	if d := step(c.nodes[0], 77, 1); !errors.Is(d.Err, worker.ErrNotLeader) {
 		t.Errorf("a shard that is nowhere: %+v", d)
 	}
-	for what, command := range map[string][]shard.Command{"none": nil, "another": {{Kind: shard.KindLeave, Registration: 1}}, "two": {{Kind: shard.KindBegin, Handoff: &shard.Handoff{ID: 1}}, {Kind: shard.KindBegin, Handoff: &shard.Handoff{ID: 1}}}} {
+	for what, command := range map[string][]shard.Command{"none": nil, "another": {{Kind: shard.KindLeave, Registration: 1}}, "two": {{Kind: shard.KindBegin, Migration: &shard.Migration{ID: 1}}, {Kind: shard.KindBegin, Migration: &shard.Migration{ID: 1}}}} {
 		b := shard.Batch{Commands: command}
-		_, err := peerService{n: c.nodes[0]}.HandoffStep(t.Context(), &nodev1.HandoffStepRequest{ClusterId: m.ClusterId, Shard: 1, Command: b.AppendTo(nil)})
+		_, err := peerService{n: c.nodes[0]}.MigrationStep(t.Context(), &nodev1.MigrationStepRequest{ClusterId: m.ClusterId, Shard: 1, Command: b.AppendTo(nil)})
 		if status.Code(err) != codes.InvalidArgument || !strings.HasPrefix(status.Convert(err).Message(), "command") {
 			t.Errorf("%s instead of a step: %v", what, err)
 		}
 	}
-	if _, err := (peerService{n: c.nodes[0]}).MoveNames(t.Context(), &nodev1.MoveNamesRequest{ClusterId: "other"}); status.Code(err) != codes.PermissionDenied {
+	if _, err := (peerService{n: c.nodes[0]}).DriveMigration(t.Context(), &nodev1.DriveMigrationRequest{ClusterId: "other"}); status.Code(err) != codes.PermissionDenied {
 		t.Errorf("a foreign caller gets %v", err)
 	}
 }

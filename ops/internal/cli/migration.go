@@ -11,8 +11,8 @@ import (
 	"github.com/spf13/cobra"
 )
 
-// handoffRow is the documented JSON of names on their way from shard to shard.
-type handoffRow struct {
+// migrationRow is the documented JSON of names on their way from shard to shard.
+type migrationRow struct {
 	// Of the same count as the ids of operators.
 	ID uint64 `json:"id"`
 	// split, merge or isolate.
@@ -32,18 +32,18 @@ type handoffRow struct {
 	Cancel string `json:"cancel"`
 }
 
-func (p placed) handoffs() []handoffRow {
-	rows := []handoffRow{}
-	for _, s := range p.PlacementStatusResponse.Handoffs {
-		h := s.Handoff
-		rows = append(rows, handoffRow{ID: h.Id, Kind: strings.ToLower(strings.TrimPrefix(h.Kind.String(), "HANDOFF_KIND_")), FromShard: h.FromShard, ToShard: h.ToShard,
-			Names: selectorRows(h.Names), By: h.By, Reason: h.Reason, StartedAt: at(h.StartedUnixMs), Step: s.Step, NamesMoved: s.NamesMoved, NamesFound: s.Names, Cancel: h.Cancel})
+func (p placed) migrations() []migrationRow {
+	rows := []migrationRow{}
+	for _, s := range p.PlacementStatusResponse.Migrations {
+		h := s.Migration
+		rows = append(rows, migrationRow{ID: h.Id, Kind: strings.ToLower(strings.TrimPrefix(h.Kind.String(), "MIGRATION_KIND_")), FromShard: h.FromShard, ToShard: h.ToShard,
+			Names: selectorRows(h.Names), By: h.Actor, Reason: h.Reason, StartedAt: at(h.StartedUnixMs), Step: s.Step, NamesMoved: s.NamesMoved, NamesFound: s.Names, Cancel: h.CancelReason})
 	}
 	return rows
 }
 
 // cells are those of operatorHeader.
-func (h handoffRow) cells() []string {
+func (h migrationRow) cells() []string {
 	done := "-"
 	if h.NamesFound > 0 {
 		done = fmt.Sprintf("%d%%", 100*min(h.NamesMoved, h.NamesFound)/h.NamesFound)
@@ -51,9 +51,9 @@ func (h handoffRow) cells() []string {
 	return changeCells(h.ID, h.FromShard, "names", fmt.Sprintf("shard %d", h.ToShard), h.By, done, h.Step, h.Reason, h.Cancel)
 }
 
-// handoffOf is the handoff that a shard takes part in; 0: none.
-func handoffOf(m *placementv1.Map, id uint32) uint64 {
-	for _, h := range m.GetHandoffs() {
+// migrationOf is the migration that a shard takes part in; 0: none.
+func migrationOf(m *placementv1.Map, id uint32) uint64 {
+	for _, h := range m.GetMigrations() {
 		if h.FromShard == id || h.ToShard == id {
 			return h.Id
 		}
@@ -94,17 +94,17 @@ func (n *namesMove) shard(cmd *cobra.Command, doing, number string) (*placementv
 }
 
 // begin asks for the move and, with --wait, waits for its end. plan says what is
-// about to happen, next what to look at if it is refused.
-func (n *namesMove) begin(cmd *cobra.Command, doing, plan, next string, q *placementv1.MoveNamesRequest) error {
+// about to happen, next what to look at if it is rejected.
+func (n *namesMove) begin(cmd *cobra.Command, doing, plan, next string, q *placementv1.StartMigrationRequest) error {
 	if err := n.confirm(cmd, n.yes, plan); err != nil {
 		return err
 	}
-	q.By, q.Reason = author(), n.reason
-	r, err := placing(cmd.Context(), n.app, doing, q, placementv1.PlacementServiceClient.MoveNames)
+	q.Actor, q.Reason = author(), n.reason
+	r, err := placing(cmd.Context(), n.app, doing, q, placementv1.PlacementServiceClient.StartMigration)
 	if err != nil {
 		return orNext(err, next)
 	}
-	h, moved := r.Handoff, false
+	h, moved := r.Migration, false
 	if n.on() {
 		p, err := n.untilEnded(cmd.Context(), &n.waiting, doing, func(c change) bool { return c.id == h.Id })
 		if err != nil {
@@ -127,7 +127,7 @@ func (n *namesMove) begin(cmd *cobra.Command, doing, plan, next string, q *place
 }
 
 // left tells whether the source still owns something that was to move.
-func (p placed) left(h *placementv1.Handoff) bool {
+func (p placed) left(h *placementv1.Migration) bool {
 	for _, s := range p.Shards {
 		for _, o := range placement.Selectors(s) {
 			if s.Id == h.FromShard && slices.ContainsFunc(placement.DecodeSelectors(h.Names), o.Overlaps) {

@@ -16,7 +16,7 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// Steps of handoffs travel from the leader of the shard that names leave to that of
+// Steps of migrations travel from the leader of the shard that names leave to that of
 // the one that gets them. Names are frozen meanwhile: a step is sent when the loop
 // has it, over a connection that is there, to whoever led last.
 const (
@@ -103,13 +103,13 @@ func (n *Node) trip(id shard.ID) (region string, trip time.Duration) {
 
 // carryStep takes a step to the leader of its shard, and the answer back to the
 // loop. What fails is the worker's to repeat.
-func (n *Node) carryStep(l *loop, s worker.HandoffStep) {
-	answer := func(d worker.HandoffStepDone) {
+func (n *Node) carryStep(l *loop, s worker.MigrationStep) {
+	answer := func(d worker.MigrationStepDone) {
 		d.ID = s.ID
-		l.post(func(in *worker.Input) { in.HandoffStepsDone = append(in.HandoffStepsDone, d) })
+		l.post(func(in *worker.Input) { in.MigrationStepsDone = append(in.MigrationStepsDone, d) })
 	}
 	if !n.steps.begin() {
-		answer(worker.HandoffStepDone{Err: worker.ErrOverloaded})
+		answer(worker.MigrationStepDone{Err: worker.ErrOverloaded})
 		return
 	}
 	n.work.Go(func() {
@@ -122,14 +122,14 @@ func (n *Node) carryStep(l *loop, s worker.HandoffStep) {
 	})
 }
 
-// stepAtLeader asks the likely leader, then whom refusals name, then the other
+// stepAtLeader asks the likely leader, then whom rejections name, then the other
 // replicas of the shard, each node once. It returns who answered, too.
-func (n *Node) stepAtLeader(ctx context.Context, s worker.HandoffStep) (worker.HandoffStepDone, worker.NodeID) {
+func (n *Node) stepAtLeader(ctx context.Context, s worker.MigrationStep) (worker.MigrationStepDone, worker.NodeID) {
 	likely := n.leaders.get(s.Shard).Leader
 	if likely == 0 {
 		likely = n.steps.leader(s.Shard)
 	}
-	refused := worker.HandoffStepDone{Err: worker.ErrNotLeader}
+	rejected := worker.MigrationStepDone{Err: worker.ErrNotLeader}
 	var asked []worker.NodeID
 	for ctx.Err() == nil {
 		to := likely
@@ -148,69 +148,69 @@ func (n *Node) stepAtLeader(ctx context.Context, s worker.HandoffStep) (worker.H
 		d := n.stepAt(ctx, to, s)
 		switch {
 		case errors.Is(d.Err, worker.ErrNotLeader):
-			likely, refused.Leader = d.Leader, d.Leader
+			likely, rejected.Leader = d.Leader, d.Leader
 		case errors.Is(d.Err, worker.ErrOutcomeUnknown):
-			refused.Err = d.Err // and what the others say changes nothing about that
+			rejected.Err = d.Err // and what the others say changes nothing about that
 		default:
 			return d, to
 		}
 	}
-	return refused, 0
+	return rejected, 0
 }
 
 // stepAt asks one node, which may be this one.
-func (n *Node) stepAt(ctx context.Context, to worker.NodeID, s worker.HandoffStep) worker.HandoffStepDone {
+func (n *Node) stepAt(ctx context.Context, to worker.NodeID, s worker.MigrationStep) worker.MigrationStepDone {
 	region, trip := n.trip(s.Shard)
 	ctx, cancel := context.WithTimeout(ctx, stepPatience+tripsMore*trip)
 	defer cancel()
 	if to == n.running.Load().node {
 		return n.stepHere(ctx, s)
 	}
-	b := shard.Batch{Commands: []shard.Command{{Kind: s.Kind, Handoff: s.Handoff}}}
-	q := &nodev1.HandoffStepRequest{ClusterId: n.clusterID(), Shard: uint32(s.Shard), Command: b.AppendTo(nil)}
+	b := shard.Batch{Commands: []shard.Command{{Kind: s.Kind, Migration: s.Migration}}}
+	q := &nodev1.MigrationStepRequest{ClusterId: n.clusterID(), Shard: uint32(s.Shard), Command: b.AppendTo(nil)}
 	c, err := n.peerClient(uint64(to))
 	if err != nil {
-		return worker.HandoffStepDone{Err: worker.ErrNotLeader}
+		return worker.MigrationStepDone{Err: worker.ErrNotLeader}
 	}
 	asked := time.Now()
-	r, err := c.HandoffStep(ctx, q)
+	r, err := c.MigrationStep(ctx, q)
 	switch status.Code(err) {
 	case codes.OK:
 		if trip > 0 {
 			n.steps.took(region, time.Since(asked))
 		}
-		return worker.HandoffStepDone{Result: shard.Result{Status: shard.Status(r.Status), LimitName: r.LimitName, LimitValue: r.LimitValue,
-			Handoff: &shard.HandoffResult{Generation: r.Generation, Slice: shard.SliceState(r.Slice), Read: r.Read, Chunks: r.Chunks}}}
+		return worker.MigrationStepDone{Result: shard.Result{Status: shard.Status(r.Status), LimitName: r.LimitName, LimitValue: r.LimitValue,
+			Migration: &shard.MigrationResult{Generation: r.Generation, Slice: shard.SliceState(r.Span), Read: r.Read, Chunks: r.Chunks}}}
 	case codes.FailedPrecondition:
-		return worker.HandoffStepDone{Err: worker.ErrNotLeader, Leader: worker.NodeID(leaderNamed(err))}
+		return worker.MigrationStepDone{Err: worker.ErrNotLeader, Leader: worker.NodeID(leaderNamed(err))}
 	case codes.ResourceExhausted:
-		return worker.HandoffStepDone{Err: worker.ErrOverloaded}
+		return worker.MigrationStepDone{Err: worker.ErrOverloaded}
 	}
-	return worker.HandoffStepDone{Err: worker.ErrOutcomeUnknown}
+	return worker.MigrationStepDone{Err: worker.ErrOutcomeUnknown}
 }
 
 // stepHere asks this node's own replica.
-func (n *Node) stepHere(ctx context.Context, s worker.HandoffStep) worker.HandoffStepDone {
+func (n *Node) stepHere(ctx context.Context, s worker.MigrationStep) worker.MigrationStepDone {
 	id, wait := n.waiting.begin()
 	s.ID = id
-	n.loops()[n.loopOf(s.Shard)].post(func(in *worker.Input) { in.HandoffSteps = append(in.HandoffSteps, s) })
+	n.loops()[n.loopOf(s.Shard)].post(func(in *worker.Input) { in.MigrationSteps = append(in.MigrationSteps, s) })
 	v, err := wait(ctx)
 	if err != nil {
-		return worker.HandoffStepDone{Err: worker.ErrOutcomeUnknown}
+		return worker.MigrationStepDone{Err: worker.ErrOutcomeUnknown}
 	}
-	return v.(worker.HandoffStepDone)
+	return v.(worker.MigrationStepDone)
 }
 
-// HandoffStep implements PeerService.
-func (s peerService) HandoffStep(ctx context.Context, q *nodev1.HandoffStepRequest) (*nodev1.HandoffStepResponse, error) {
+// MigrationStep implements PeerService.
+func (s peerService) MigrationStep(ctx context.Context, q *nodev1.MigrationStepRequest) (*nodev1.MigrationStepResponse, error) {
 	if err := s.n.sameCluster(q.ClusterId); err != nil {
 		return nil, err
 	}
 	b, err := shard.DecodeBatch(q.Command)
-	if err != nil || len(b.Commands) != 1 || !slices.Contains([]shard.Kind{shard.KindBegin, shard.KindImport, shard.KindRefuse}, b.Commands[0].Kind) {
-		return nil, status.Errorf(codes.InvalidArgument, "command must be one Begin, Import or Refuse; it is another, or of a newer version: %v", err)
+	if err != nil || len(b.Commands) != 1 || !slices.Contains([]shard.Kind{shard.KindBegin, shard.KindImport, shard.KindReject}, b.Commands[0].Kind) {
+		return nil, status.Errorf(codes.InvalidArgument, "command must be one Begin, Import or Reject; it is another, or of a newer version: %v", err)
 	}
-	d := s.n.stepHere(ctx, worker.HandoffStep{Shard: shard.ID(q.Shard), Kind: b.Commands[0].Kind, Handoff: b.Commands[0].Handoff})
+	d := s.n.stepHere(ctx, worker.MigrationStep{Shard: shard.ID(q.Shard), Kind: b.Commands[0].Kind, Migration: b.Commands[0].Migration})
 	switch {
 	case errors.Is(d.Err, worker.ErrNotLeader):
 		return nil, notLeading(&nodev1.LeaderHint{Shard: q.Shard, Node: uint64(d.Leader)})
@@ -219,21 +219,21 @@ func (s peerService) HandoffStep(ctx context.Context, q *nodev1.HandoffStepReque
 	case d.Err != nil:
 		return nil, status.Error(codes.Unavailable, d.Err.Error())
 	}
-	h := d.Result.Handoff
-	return &nodev1.HandoffStepResponse{Status: uint32(d.Result.Status), Generation: h.Generation, Slice: uint32(h.Slice), Read: h.Read, Chunks: h.Chunks,
+	h := d.Result.Migration
+	return &nodev1.MigrationStepResponse{Status: uint32(d.Result.Status), Generation: h.Generation, Span: uint32(h.Slice), Read: h.Read, Chunks: h.Chunks,
 		LimitName: d.Result.LimitName, LimitValue: d.Result.LimitValue}, nil
 }
 
 // moveNames asks the worker of the source.
-func (n *Node) moveNames(ctx context.Context, q *nodev1.MoveNamesRequest) (*nodev1.MoveNamesResponse, error) {
+func (n *Node) moveNames(ctx context.Context, q *nodev1.DriveMigrationRequest) (*nodev1.DriveMigrationResponse, error) {
 	if err := n.sameCluster(q.ClusterId); err != nil {
 		return nil, err
 	}
-	h := q.Handoff
+	h := q.Migration
 	id, wait := n.waiting.begin()
-	ask := worker.MoveNames{ID: id, Shard: shard.ID(h.GetFromShard()), Handoff: h.GetId(), To: shard.ID(h.GetToShard()),
-		Names: placement.DecodeSelectors(h.GetNames()), Stop: h.GetCancel() != ""}
-	n.loops()[n.loopOf(ask.Shard)].post(func(in *worker.Input) { in.MoveNames = append(in.MoveNames, ask) })
+	ask := worker.DriveMigration{ID: id, Shard: shard.ID(h.GetFromShard()), Migration: h.GetId(), To: shard.ID(h.GetToShard()),
+		Names: placement.DecodeSelectors(h.GetNames()), Stop: h.GetCancelReason() != ""}
+	n.loops()[n.loopOf(ask.Shard)].post(func(in *worker.Input) { in.DriveMigration = append(in.DriveMigration, ask) })
 	v, err := wait(ctx)
 	if err != nil {
 		return nil, status.FromContextError(err).Err()
@@ -245,11 +245,11 @@ func (n *Node) moveNames(ctx context.Context, q *nodev1.MoveNamesRequest) (*node
 	case a.Err != nil:
 		return nil, status.Error(codes.Unavailable, a.Err.Error())
 	}
-	return &nodev1.MoveNamesResponse{LeaderNode: uint64(a.Leader), Term: a.Term, Moved: placement.EncodeSelectors(a.Moved), Over: a.Over,
-		NamesMoved: a.NamesMoved, Names: a.Names, Waits: a.Waits}, nil
+	return &nodev1.DriveMigrationResponse{LeaderNode: uint64(a.Leader), Term: a.Term, Moved: placement.EncodeSelectors(a.Moved), Completed: a.Over,
+		NamesMoved: a.NamesMoved, Names: a.Names, BlockedOn: a.Waits}, nil
 }
 
-// MoveNames implements PeerService.
-func (s peerService) MoveNames(ctx context.Context, q *nodev1.MoveNamesRequest) (*nodev1.MoveNamesResponse, error) {
+// DriveMigration implements PeerService.
+func (s peerService) DriveMigration(ctx context.Context, q *nodev1.DriveMigrationRequest) (*nodev1.DriveMigrationResponse, error) {
 	return s.n.moveNames(ctx, q)
 }

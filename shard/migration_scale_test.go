@@ -7,10 +7,10 @@ import (
 	"time"
 )
 
-// BenchmarkHandoff moves a slice of 20,000 held locks out of a shard with more of
+// BenchmarkMigration moves a slice of 20,000 held locks out of a shard with more of
 // them, and reports what each step takes from the loop of its shard. The best of
 // several runs is least disturbed by the machine's other work.
-func BenchmarkHandoff(b *testing.B) {
+func BenchmarkMigration(b *testing.B) {
 	for _, c := range []struct{ held, sessions int }{{100_000, 20}, {100_000, 5_000}, {2_000_000, 20}} {
 		b.Run(fmt.Sprintf("held=%d/sessions=%d", c.held, c.sessions), func(b *testing.B) {
 			src := newRig(b)
@@ -30,9 +30,9 @@ func BenchmarkHandoff(b *testing.B) {
 					best[what] = d
 				}
 			}
-			do := func(r *rig, k Kind, h Handoff) {
+			do := func(r *rig, k Kind, h Migration) {
 				h.Generation = r.m.Generation()
-				if res := r.apply(Command{Kind: k, Handoff: &h}); res[0].Status != StatusOK {
+				if res := r.apply(Command{Kind: k, Migration: &h}); res[0].Status != StatusOK {
 					b.Fatal(k, res[0].Status, res[0].LimitName)
 				}
 			}
@@ -40,8 +40,8 @@ func BenchmarkHandoff(b *testing.B) {
 			for i := range b.N {
 				id := uint64(i + 1)
 				dst := &rig{t: b, m: New(Config{ID: 2})}
-				do(dst, KindBegin, Handoff{ID: id, Peer: 1, Below: id})
-				h := Handoff{ID: id, Slice: 1, Peer: 2, Selector: cuts[0], Below: id}
+				do(dst, KindBegin, Migration{ID: id, Peer: 1, Below: id})
+				h := Migration{ID: id, Slice: 1, Peer: 2, Selector: cuts[0], Below: id}
 				clock("freeze-us", func() { do(src, KindFreeze, h) })
 				var chunks []*Command
 				clock("export-us", func() {
@@ -56,10 +56,10 @@ func BenchmarkHandoff(b *testing.B) {
 				})
 				clock("import-us", func() {
 					for _, c := range chunks[:len(chunks)-1] {
-						do(dst, KindImport, *c.Handoff)
+						do(dst, KindImport, *c.Migration)
 					}
 				})
-				clock("import-last-us", func() { do(dst, KindImport, *chunks[len(chunks)-1].Handoff) })
+				clock("import-last-us", func() { do(dst, KindImport, *chunks[len(chunks)-1].Migration) })
 				if got := dst.m.Stats().Holds; got < 19_900 || got > 20_000 {
 					b.Fatal(got)
 				}

@@ -5,22 +5,22 @@ import (
 	"slices"
 )
 
-// Handoff is the part of a command that belongs to a handoff: names go from a
+// Migration is the part of a command that belongs to a migration: names go from a
 // source shard to a destination shard, slice by slice. doc.go says who proposes
 // what when.
-type Handoff struct {
-	// ID names the handoff. IDs are issued in rising order and never reused.
+type Migration struct {
+	// ID names the migration. IDs are issued in rising order and never reused.
 	ID uint64
-	// Below: every handoff under it is over, which means that no shard has
+	// Below: every migration under it is over, which means that no shard has
 	// anything frozen for it. What was recorded of those is forgotten.
 	Below uint64
-	// Slice counts from 1 within the handoff; a number is never used for other
+	// Slice counts from 1 within the migration; a number is never used for other
 	// names.
 	Slice uint32
 	// Generation of the shard that the command expects. KindBegin needs none.
 	Generation uint64
 	// Peer is the other shard: of Freeze, Purge and Unfreeze the destination, of
-	// Begin, Import and Refuse the source.
+	// Begin, Import and Reject the source.
 	Peer ID
 	// Selector of the slice, for Freeze.
 	Selector Selector
@@ -42,19 +42,19 @@ type Handoff struct {
 type SliceState uint8
 
 // States of a slice: at its source it is frozen, then purged or unfrozen; at its
-// destination it is imported or refused.
+// destination it is imported or rejected.
 const (
 	SliceUnknown  SliceState = 0
 	SliceFrozen   SliceState = 1
 	SlicePurged   SliceState = 2
 	SliceUnfrozen SliceState = 3
 	SliceImported SliceState = 4
-	SliceRefused  SliceState = 5
+	SliceRejected SliceState = 5
 	sliceStates   SliceState = 6
 )
 
-// HandoffResult answers each command of a handoff, whatever its status.
-type HandoffResult struct {
+// MigrationResult answers each command of a migration, whatever its status.
+type MigrationResult struct {
 	// Generation of the shard after the command.
 	Generation uint64
 	// Slice is what is recorded of it.
@@ -79,8 +79,8 @@ const (
 	changes        Change = 5
 )
 
-// handoffRec is what a shard remembers of a handoff until it is over.
-type handoffRec struct {
+// migrationRec is what a shard remembers of a migration until it is over.
+type migrationRec struct {
 	id     uint64
 	peer   ID
 	begun  bool         // at the destination
@@ -90,11 +90,11 @@ type handoffRec struct {
 
 // frozenRec is a slice that is frozen here.
 type frozenRec struct {
-	handoff uint64
-	slice   uint32
-	to      ID
-	sel     Selector
-	left    []Remaining // in order of registration
+	migration uint64
+	slice     uint32
+	to        ID
+	sel       Selector
+	left      []Remaining // in order of registration
 
 	// Derived: the names in use and their holds and waits when it was frozen.
 	// Both stay valid, since nothing touches them.
@@ -114,45 +114,45 @@ type member struct {
 
 // movedRec is a slice that has gone to another shard.
 type movedRec struct {
-	handoff uint64
-	slice   uint32
-	to      ID
-	sel     Selector
-	at      int64
-	regs    []Registration // whose holds and waits moved, in order
+	migration uint64
+	slice     uint32
+	to        ID
+	sel       Selector
+	at        int64
+	regs      []Registration // whose holds and waits moved, in order
 }
 
 // stagedRec is a slice that is arriving.
 type stagedRec struct {
-	handoff uint64
-	slice   uint32
-	read    uint64
-	bytes   uint64
-	chunks  []string
-	load    *loader // derived from chunks
+	migration uint64
+	slice     uint32
+	read      uint64
+	bytes     uint64
+	chunks    []string
+	load      *loader // derived from chunks
 }
 
 // The lists of these records are shared with snapshots: whoever changes one
 // replaces it.
 
-// valid checks the rules that all commands of a handoff share.
-func (h *Handoff) valid(k Kind, self ID) bool {
+// valid checks the rules that all commands of a migration share.
+func (h *Migration) valid(k Kind, self ID) bool {
 	if h == nil || h.ID == 0 || h.Peer == self || (h.Slice == 0) != (k == KindBegin) {
 		return false
 	}
 	return k != KindFreeze || len(h.Left) <= MaxLeft && h.Selector.Validate() == nil
 }
 
-// Validate says why a command of a handoff that came from another shard's leader
+// Validate says why a command of a migration that came from another shard's leader
 // must not be proposed at shard self; nil if it may. What can't be decoded here
 // would stop every replica.
-func (h *Handoff) Validate(k Kind, self ID) error {
+func (h *Migration) Validate(k Kind, self ID) error {
 	if h == nil {
-		h = new(Handoff)
+		h = new(Migration)
 	}
 	switch {
 	case !h.valid(k, self):
-		return &RuleError{Field: "handoff", Rule: "must have an id, another shard, and a slice unless it begins",
+		return &RuleError{Field: "migration", Rule: "must have an id, another shard, and a slice unless it begins",
 			Got: fmt.Sprintf("id %d, shard %d, slice %d", h.ID, h.Peer, h.Slice)}
 	case k == KindImport && (len(h.Data) == 0 || len(h.Data) > MaxImport):
 		return &RuleError{Field: "data", Rule: fmt.Sprintf("must have 1 to %d bytes", MaxImport), Got: fmt.Sprintf("%d", len(h.Data))}
@@ -162,21 +162,21 @@ func (h *Handoff) Validate(k Kind, self ID) error {
 	return nil
 }
 
-// handoff applies a command of a handoff. What was done before is answered from
+// migration applies a command of a migration. What was done before is answered from
 // the record, whatever generation the command expects; what is new needs the
 // present one, so that nothing delayed acts on a state that it does not know.
-func (m *Machine) handoff(c *Command, res *Result) {
-	h := c.Handoff
+func (m *Machine) migration(c *Command, res *Result) {
+	h := c.Migration
 	if !h.valid(c.Kind, m.id) {
 		res.Status = StatusInvalid
 		return
 	}
-	m.forgetHandoffs(h.Below)
-	defer func() { res.Handoff = m.handoffResult(h, c.Kind) }()
+	m.forgetMigrations(h.Below)
+	defer func() { res.Migration = m.migrationResult(h, c.Kind) }()
 	want := [...]SliceState{
-		KindFreeze: SliceFrozen, KindPurge: SlicePurged, KindUnfreeze: SliceUnfrozen, KindImport: SliceImported, KindRefuse: SliceRefused,
+		KindFreeze: SliceFrozen, KindPurge: SlicePurged, KindUnfreeze: SliceUnfrozen, KindImport: SliceImported, KindReject: SliceRejected,
 	}[c.Kind]
-	rec := m.findHandoff(h.ID)
+	rec := m.findMigration(h.ID)
 	state := rec.state(h.Slice)
 	leaves := c.Kind == KindPurge || c.Kind == KindUnfreeze
 	switch {
@@ -188,15 +188,15 @@ func (m *Machine) handoff(c *Command, res *Result) {
 	case state != SliceUnknown && !(leaves && state == SliceFrozen), leaves && state == SliceUnknown:
 		res.Status = StatusNoEffect
 		return
-	case rec == nil && h.ID < m.handoffsBelow && c.Kind == KindRefuse:
+	case rec == nil && h.ID < m.migrationsBelow && c.Kind == KindReject:
 		return
-	case rec == nil && h.ID < m.handoffsBelow, rec != nil && rec.peer != h.Peer, c.Kind == KindImport && (rec == nil || !rec.begun):
-		res.Status = StatusNoHandoff
+	case rec == nil && h.ID < m.migrationsBelow, rec != nil && rec.peer != h.Peer, c.Kind == KindImport && (rec == nil || !rec.begun):
+		res.Status = StatusNoMigration
 		return
 	case h.Generation != m.generation:
 		res.Status = StatusGeneration
 		return
-	case rec == nil && m.tooMany(len(m.handoffs)+1, limitHandoffs, res), m.tooMany(int(h.Slice), limitSlicesPerHandoff, res):
+	case rec == nil && m.tooMany(len(m.migrations)+1, limitMigrations, res), m.tooMany(int(h.Slice), limitSlicesPerMigration, res):
 		return
 	}
 	switch c.Kind {
@@ -204,9 +204,9 @@ func (m *Machine) handoff(c *Command, res *Result) {
 		m.freeze(h, res)
 	case KindImport:
 		m.importChunk(h, res)
-	case KindRefuse:
+	case KindReject:
 		m.unstage(h)
-		m.settleSlice(h, SliceRefused)
+		m.settleSlice(h, SliceRejected)
 	case KindPurge:
 		m.purge(h)
 	case KindUnfreeze:
@@ -214,7 +214,7 @@ func (m *Machine) handoff(c *Command, res *Result) {
 	}
 }
 
-// tooMany refuses what would exceed a limit.
+// tooMany rejects what would exceed a limit.
 func (m *Machine) tooMany(n int, code limitCode, res *Result) bool {
 	name, most := m.limits.name(code)
 	if uint64(n) <= most {
@@ -224,12 +224,12 @@ func (m *Machine) tooMany(n int, code limitCode, res *Result) bool {
 	return true
 }
 
-func (m *Machine) handoffResult(h *Handoff, k Kind) *HandoffResult {
-	out := &HandoffResult{Generation: m.generation, Slice: m.findHandoff(h.ID).state(h.Slice)}
-	if out.Slice == SliceUnknown && h.ID < m.handoffsBelow && (k == KindRefuse || k == KindImport) {
-		// The handoff is over and forgotten. What was imported has been purged at
+func (m *Machine) migrationResult(h *Migration, k Kind) *MigrationResult {
+	out := &MigrationResult{Generation: m.generation, Slice: m.findMigration(h.ID).state(h.Slice)}
+	if out.Slice == SliceUnknown && h.ID < m.migrationsBelow && (k == KindReject || k == KindImport) {
+		// The migration is over and forgotten. What was imported has been purged at
 		// its source; nothing else of it will ever be imported.
-		out.Slice = SliceRefused
+		out.Slice = SliceRejected
 	}
 	if i := m.stagedAt(h); i >= 0 {
 		out.Read, out.Chunks = m.staged[i].read, uint32(len(m.staged[i].chunks))
@@ -237,53 +237,53 @@ func (m *Machine) handoffResult(h *Handoff, k Kind) *HandoffResult {
 	return out
 }
 
-func (m *Machine) findHandoff(id uint64) *handoffRec {
-	for i := range m.handoffs {
-		if m.handoffs[i].id == id {
-			return &m.handoffs[i]
+func (m *Machine) findMigration(id uint64) *migrationRec {
+	for i := range m.migrations {
+		if m.migrations[i].id == id {
+			return &m.migrations[i]
 		}
 	}
 	return nil
 }
 
-func (r *handoffRec) state(slice uint32) SliceState {
+func (r *migrationRec) state(slice uint32) SliceState {
 	if r == nil || slice == 0 || int(slice) > len(r.slices) {
 		return SliceUnknown
 	}
 	return r.slices[slice-1]
 }
 
-// begin makes this shard the destination of a handoff, or notes that it still
+// begin makes this shard the destination of a migration, or notes that it still
 // is: its leader can commit.
-func (m *Machine) begin(h *Handoff, rec *handoffRec, res *Result) {
+func (m *Machine) begin(h *Migration, rec *migrationRec, res *Result) {
 	switch {
-	case rec == nil && h.ID < m.handoffsBelow, rec != nil && rec.peer != h.Peer:
-		res.Status = StatusNoHandoff
+	case rec == nil && h.ID < m.migrationsBelow, rec != nil && rec.peer != h.Peer:
+		res.Status = StatusNoMigration
 		return
-	case rec == nil && m.tooMany(len(m.handoffs)+1, limitHandoffs, res):
+	case rec == nil && m.tooMany(len(m.migrations)+1, limitMigrations, res):
 		return
 	}
 	if rec == nil || !rec.begun {
 		m.generation++
 	}
-	rec = m.changeHandoff(h)
+	rec = m.changeMigration(h)
 	rec.begun, rec.alive = true, m.time
 }
 
-// changeHandoff returns the record for writing, after making one if there is
+// changeMigration returns the record for writing, after making one if there is
 // none.
-func (m *Machine) changeHandoff(h *Handoff) *handoffRec {
-	m.handoffs = slices.Clone(m.handoffs)
-	if rec := m.findHandoff(h.ID); rec != nil {
+func (m *Machine) changeMigration(h *Migration) *migrationRec {
+	m.migrations = slices.Clone(m.migrations)
+	if rec := m.findMigration(h.ID); rec != nil {
 		return rec
 	}
-	m.handoffs = append(m.handoffs, handoffRec{id: h.ID, peer: h.Peer})
-	return &m.handoffs[len(m.handoffs)-1]
+	m.migrations = append(m.migrations, migrationRec{id: h.ID, peer: h.Peer})
+	return &m.migrations[len(m.migrations)-1]
 }
 
 // settleSlice records what became of a slice and raises the generation.
-func (m *Machine) settleSlice(h *Handoff, to SliceState) {
-	rec := m.changeHandoff(h)
+func (m *Machine) settleSlice(h *Migration, to SliceState) {
+	rec := m.changeMigration(h)
 	rec.slices = slices.Clone(rec.slices)
 	for len(rec.slices) < int(h.Slice) {
 		rec.slices = append(rec.slices, SliceUnknown)
@@ -292,21 +292,21 @@ func (m *Machine) settleSlice(h *Handoff, to SliceState) {
 	m.generation++
 }
 
-// forgetHandoffs forgets what is over everywhere. One that has something frozen
+// forgetMigrations forgets what is over everywhere. One that has something frozen
 // here is not, whatever the command says.
-func (m *Machine) forgetHandoffs(below uint64) {
-	if below <= m.handoffsBelow {
+func (m *Machine) forgetMigrations(below uint64) {
+	if below <= m.migrationsBelow {
 		return
 	}
-	m.handoffsBelow = below
-	m.handoffs = slices.DeleteFunc(slices.Clone(m.handoffs), func(r handoffRec) bool {
-		return r.id < below && !slices.ContainsFunc(m.frozen, func(f frozenRec) bool { return f.handoff == r.id })
+	m.migrationsBelow = below
+	m.migrations = slices.DeleteFunc(slices.Clone(m.migrations), func(r migrationRec) bool {
+		return r.id < below && !slices.ContainsFunc(m.frozen, func(f frozenRec) bool { return f.migration == r.id })
 	})
-	m.staged = slices.DeleteFunc(slices.Clone(m.staged), func(s stagedRec) bool { return s.handoff < below })
+	m.staged = slices.DeleteFunc(slices.Clone(m.staged), func(s stagedRec) bool { return s.migration < below })
 }
 
-// HandoffView is a handoff as its source or its destination remembers it.
-type HandoffView struct {
+// MigrationView is a migration as its source or its destination remembers it.
+type MigrationView struct {
 	ID   uint64
 	Peer ID
 	// Incoming: this shard is the destination, and Alive the leader time of the
@@ -316,30 +316,30 @@ type HandoffView struct {
 	Slices   []SliceState // of slice 1, 2, ...; not to be changed
 }
 
-// Handoffs lists the handoffs that are not known to be over, in the order in
+// Migrations lists the migrations that are not known to be over, in the order in
 // which they began here.
-func (m *Machine) Handoffs() []HandoffView {
-	out := make([]HandoffView, len(m.handoffs))
-	for i, r := range m.handoffs {
-		out[i] = HandoffView{r.id, r.peer, r.begun, LeaderTime(r.alive), r.slices}
+func (m *Machine) Migrations() []MigrationView {
+	out := make([]MigrationView, len(m.migrations))
+	for i, r := range m.migrations {
+		out[i] = MigrationView{r.id, r.peer, r.begun, LeaderTime(r.alive), r.slices}
 	}
 	return out
 }
 
 // FrozenSlice is a slice that is frozen here: something is owed for it.
 type FrozenSlice struct {
-	Handoff  uint64
-	Slice    uint32
-	To       ID
-	Selector Selector
-	Names    int // in use
+	Migration uint64
+	Slice     uint32
+	To        ID
+	Selector  Selector
+	Names     int // in use
 }
 
 // FrozenSlices lists them, oldest first.
 func (m *Machine) FrozenSlices() []FrozenSlice {
 	out := make([]FrozenSlice, len(m.frozen))
 	for i, f := range m.frozen {
-		out[i] = FrozenSlice{f.handoff, f.slice, f.to, f.sel, len(f.locks)}
+		out[i] = FrozenSlice{f.migration, f.slice, f.to, f.sel, len(f.locks)}
 	}
 	return out
 }

@@ -46,14 +46,14 @@ func newMover(t *testing.T) *mover {
 		t.Fatal(err)
 	}
 	w := &mover{t: t, machine: machine, e: New(), leader: 2, left: 8}
-	w.apply(placement.BeginHandoff{Kind: placementv1.HandoffKind_HANDOFF_KIND_SPLIT, From: 1, Names: placement.Selectors(m.Shards[1]), Founder: 1, By: "ann"})
+	w.apply(placement.BeginMigration{Kind: placementv1.MigrationKind_MIGRATION_KIND_SPLIT, From: 1, Names: placement.Selectors(m.Shards[1]), Founder: 1, By: "ann"})
 	return w
 }
 
 func (w *mover) apply(c placement.Command) {
 	w.t.Helper()
-	if res, err := w.machine.Apply(w.machine.Applied()+1, 1, placement.EncodeCommand(c)); err != nil || res.Refused != nil {
-		w.t.Fatalf("%T%+v: %v %v", c, c, err, res.Refused)
+	if res, err := w.machine.Apply(w.machine.Applied()+1, 1, placement.EncodeCommand(c)); err != nil || res.Rejected != nil {
+		w.t.Fatalf("%T%+v: %v %v", c, c, err, res.Rejected)
 	}
 }
 
@@ -67,7 +67,7 @@ func (w *mover) grow() {
 func (w *mover) run(d, change time.Duration) {
 	w.t.Helper()
 	began := w.now
-	for w.now < began+d && len(w.machine.Map().Handoffs) > 0 {
+	for w.now < began+d && len(w.machine.Map().Migrations) > 0 {
 		if change > 0 && (w.now-began)/change != (w.now-began-50*time.Millisecond)/change {
 			w.e, w.answers = New(), nil
 		}
@@ -75,8 +75,8 @@ func (w *mover) run(d, change time.Duration) {
 		w.answers = nil
 		for _, f := range out.Effects {
 			switch {
-			case f.MoveNames != nil:
-				if a, ok := w.moveNames(f.MoveNames); ok {
+			case f.DriveMigration != nil:
+				if a, ok := w.moveNames(f.DriveMigration); ok {
 					a.ID = f.ID
 					w.answers = append(w.answers, a)
 				}
@@ -92,7 +92,7 @@ func (w *mover) run(d, change time.Duration) {
 	}
 }
 
-func (w *mover) moveNames(q *MoveNames) (Answer, bool) {
+func (w *mover) moveNames(q *DriveMigration) (Answer, bool) {
 	if w.lose > 0 {
 		w.lose--
 		return Answer{}, false
@@ -104,29 +104,29 @@ func (w *mover) moveNames(q *MoveNames) (Answer, bool) {
 		w.since = w.now
 	}
 	w.asked = append(w.asked, w.now)
-	all := placement.DecodeSelectors(q.Handoff.Names)[0]
-	if q.Handoff.Cancel == "" && w.waits == "" {
+	all := placement.DecodeSelectors(q.Migration.Names)[0]
+	if q.Migration.CancelReason == "" && w.waits == "" {
 		w.left = min(w.left, max(0, 8-int((w.now-w.since)/time.Second)))
 	}
-	a := &Moved{Leader: w.leader, Over: w.left == 0 || q.Handoff.Cancel != "", Moved: uint64(8 - w.left), Found: 8, Waits: w.waits}
+	a := &Moved{Leader: w.leader, Over: w.left == 0 || q.Migration.CancelReason != "", Moved: uint64(8 - w.left), Found: 8, Waits: w.waits}
 	if w.left < 8 {
 		all.HashLast = all.HashFirst + (all.HashLast-all.HashFirst)/8*uint64(8-w.left)
 		if w.left == 0 {
-			all = placement.DecodeSelectors(q.Handoff.Names)[0]
+			all = placement.DecodeSelectors(q.Migration.Names)[0]
 		}
 		a.Names = placement.EncodeSelectors([]shard.Selector{all})
 	}
 	return Answer{Moved: a}, true
 }
 
-// TestHandoff: names move only when their new shard has its replicas, the map hears of it
+// TestMigration: names move only when their new shard has its replicas, the map hears of it
 // every two seconds and at the end, and the source is asked often enough to go on,
 // whoever drives.
-func TestHandoff(t *testing.T) {
+func TestMigration(t *testing.T) {
 	for _, change := range []time.Duration{0, 300 * time.Millisecond, 2500 * time.Millisecond} {
 		t.Run(fmt.Sprint("new driver every ", change), func(t *testing.T) {
 			w := newMover(t)
-			names := w.machine.Map().Handoffs[0].Names
+			names := w.machine.Map().Migrations[0].Names
 			w.run(5*time.Second, change)
 			if len(w.asked) > 0 {
 				t.Fatalf("asked at %v, before there were replicas", w.asked)
@@ -134,8 +134,8 @@ func TestHandoff(t *testing.T) {
 			w.grow()
 			w.lose = 1
 			w.run(30*time.Second, change)
-			if len(w.machine.Map().Handoffs) > 0 {
-				t.Fatalf("not over after %v: %v", w.now, w.machine.Map().Handoffs)
+			if len(w.machine.Map().Migrations) > 0 {
+				t.Fatalf("not over after %v: %v", w.now, w.machine.Map().Migrations)
 			}
 			m := w.machine.Map()
 			if len(m.Shards[1].Owns) != 0 || !shard.Covers(placement.Selectors(m.Shards[3]), placement.DecodeSelectors(names)[0]) {
@@ -153,14 +153,14 @@ func TestHandoff(t *testing.T) {
 	}
 }
 
-// TestHandoffCalledOff: also before anything can have moved, the source has the last
+// TestMigrationCalledOff: also before anything can have moved, the source has the last
 // word; what has moved stays.
-func TestHandoffCalledOff(t *testing.T) {
+func TestMigrationCalledOff(t *testing.T) {
 	w := newMover(t)
 	w.run(3*time.Second, 0)
 	w.apply(placement.CancelOperator{Operator: 1, Reason: "why"})
 	w.run(5*time.Second, 0)
-	if m := w.machine.Map(); len(m.Handoffs) > 0 || len(w.asked) != 1 || len(m.Shards) != 3 {
+	if m := w.machine.Map(); len(m.Migrations) > 0 || len(w.asked) != 1 || len(m.Shards) != 3 {
 		t.Errorf("called off early: asked at %v, left %v", w.asked, m)
 	}
 
@@ -169,14 +169,14 @@ func TestHandoffCalledOff(t *testing.T) {
 	w.run(4*time.Second, 0)
 	w.apply(placement.CancelOperator{Operator: 1, Reason: "why"})
 	w.run(5*time.Second, 0)
-	if m := w.machine.Map(); len(m.Handoffs) > 0 || len(m.Shards[1].Owns) != 1 || len(m.Shards[3].Owns) != 1 {
+	if m := w.machine.Map(); len(m.Migrations) > 0 || len(m.Shards[1].Owns) != 1 || len(m.Shards[3].Owns) != 1 {
 		t.Errorf("called off halfway: %v", m)
 	}
 }
 
-// TestHandoffGetsNowhere: it is called off after CatchUpStall, not before, and says
+// TestMigrationGetsNowhere: it is called off after CatchUpStall, not before, and says
 // meanwhile what it waits for.
-func TestHandoffGetsNowhere(t *testing.T) {
+func TestMigrationGetsNowhere(t *testing.T) {
 	for _, grown := range []bool{false, true} {
 		w := newMover(t)
 		if grown {
@@ -184,14 +184,14 @@ func TestHandoffGetsNowhere(t *testing.T) {
 			w.waits = "nobody answers"
 		}
 		w.run(CatchUpStall-time.Second, 0)
-		h := w.machine.Map().Handoffs[0]
-		if p := w.e.HandoffProgress(w.machine.Map(), h); h.Cancel != "" || p.Step != map[bool]string{
+		h := w.machine.Map().Migrations[0]
+		if p := w.e.MigrationProgress(w.machine.Map(), h); h.CancelReason != "" || p.Step != map[bool]string{
 			false: "shard 3 gets its replicas first: it has 1 of 3", true: "its leader waits: nobody answers"}[grown] {
 			t.Errorf("after a while: %v, %+v", h, p)
 		}
 		w.run(10*time.Second, 0)
-		if m := w.machine.Map(); len(m.Handoffs) > 0 {
-			t.Errorf("still there: %v", m.Handoffs)
+		if m := w.machine.Map(); len(m.Migrations) > 0 {
+			t.Errorf("still there: %v", m.Migrations)
 		}
 	}
 }
@@ -205,15 +205,15 @@ func TestLongRecords(t *testing.T) {
 		moved = append(moved, shard.Selector{HashFirst: first, HashLast: first + 1})
 	}
 	m := w.machine.Map()
-	news, all := unrecorded(m, m.Handoffs[0], placement.EncodeSelectors(moved))
+	news, all := unrecorded(m, m.Migrations[0], placement.EncodeSelectors(moved))
 	if all || len(news) != placement.MaxSelectors {
 		t.Errorf("%d selectors, all %v", len(news), all)
 	}
-	c := placement.EncodeCommand(placement.RecordHandoff{Handoff: 1, Moved: news})
+	c := placement.EncodeCommand(placement.RecordMigration{Migration: 1, Moved: news})
 	if _, err := placement.DecodeCommand(c); err != nil {
 		t.Error(err)
 	}
-	if news, all = unrecorded(m, m.Handoffs[0], placement.EncodeSelectors(slices.Clone(moved[:3]))); !all || len(news) != 3 {
+	if news, all = unrecorded(m, m.Migrations[0], placement.EncodeSelectors(slices.Clone(moved[:3]))); !all || len(news) != 3 {
 		t.Errorf("%v, all %v", news, all)
 	}
 }

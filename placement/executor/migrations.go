@@ -9,7 +9,7 @@ import (
 	"github.com/mortise-lock/mortise/shard"
 )
 
-// Times and limits of handoffs.
+// Times and limits of migrations.
 const (
 	// movePatience is how long an answer may take. A leader answers at once, and stops
 	// moving names if it is not asked again for some seconds.
@@ -26,8 +26,8 @@ const (
 	growPatience = 15 * time.Second
 )
 
-// handoff follows one of the map's. Only its source knows how far it is.
-type handoff struct {
+// migration follows one of the map's. Only its source knows how far it is.
+type migration struct {
 	inquiry
 	to uint32
 	// moved is the last answer; nil: there was none yet.
@@ -40,38 +40,38 @@ type handoff struct {
 	reached [2]uint64
 }
 
-// driveHandoffs goes through the map's handoffs in order of id.
-func (e *Executor) driveHandoffs() {
-	listed := make(map[uint64]bool, len(e.in.Map.Handoffs))
-	for _, h := range e.in.Map.Handoffs {
+// driveMigrations goes through the map's migrations in order of id.
+func (e *Executor) driveMigrations() {
+	listed := make(map[uint64]bool, len(e.in.Map.Migrations))
+	for _, h := range e.in.Map.Migrations {
 		listed[h.Id] = true
-		t := e.handoffs[h.Id]
+		t := e.migrations[h.Id]
 		if t == nil {
-			t = &handoff{inquiry: inquiry{shard: h.FromShard, operator: h.Id, began: e.in.Now, progressed: e.in.Now}, to: h.ToShard}
-			e.handoffs[h.Id] = t
+			t = &migration{inquiry: inquiry{shard: h.FromShard, operator: h.Id, began: e.in.Now, progressed: e.in.Now}, to: h.ToShard}
+			e.migrations[h.Id] = t
 		}
-		e.driveHandoff(t, h)
+		e.driveMigration(t, h)
 	}
-	for id, t := range e.handoffs {
+	for id, t := range e.migrations {
 		if !listed[id] {
 			e.memory.Handed[t.shard], e.memory.Handed[t.to] = e.in.Now, e.in.Now
-			delete(e.handoffs, id)
+			delete(e.migrations, id)
 		}
 	}
 }
 
-func (e *Executor) driveHandoff(t *handoff, h *placementv1.Handoff) {
+func (e *Executor) driveMigration(t *migration, h *placementv1.Migration) {
 	if e.lost(&t.inquiry, movePatience) {
 		e.again(&t.inquiry, 0)
 	}
 	if !e.free(&t.inquiry, movePatience) || e.recordMoved(t, h) {
 		return
 	}
-	if h.Cancel == "" {
+	if h.CancelReason == "" {
 		has, wants := placement.DestinationVoters(e.in.Map, h)
 		t.reach(e.in.Now, uint64(has), t.reached[1])
 		waits := has < wants && t.moved == nil && !begun(e.in.Map, h) && (has < enough || e.in.Now-t.progressed < growPatience)
-		if waits && h.By == "" && placement.BalanceOf(e.in.Map).PausedBy != "" {
+		if waits && h.Actor == "" && placement.BalanceOf(e.in.Map).PausedBy != "" {
 			t.progressed, t.began = e.in.Now, e.in.Now
 		}
 		if e.hopeless(&t.inquiry) {
@@ -85,25 +85,25 @@ func (e *Executor) driveHandoff(t *handoff, h *placementv1.Handoff) {
 		}
 	}
 	t.askedAt = e.in.Now
-	t.asked = e.effect(Effect{MoveNames: &MoveNames{Node: e.whom(&t.inquiry), Handoff: h}})
+	t.asked = e.effect(Effect{DriveMigration: &DriveMigration{Node: e.whom(&t.inquiry), Migration: h}})
 	e.wake(t.askedAt + movePatience)
 }
 
 // begun says whether some of the names are at the destination by the map. From then on
 // the others follow, however many replicas it has.
-func begun(m *placementv1.Map, h *placementv1.Handoff) bool {
+func begun(m *placementv1.Map, h *placementv1.Migration) bool {
 	come := placement.Selectors(placement.ShardByID(m, h.ToShard))
 	return slices.ContainsFunc(placement.DecodeSelectors(h.Names), func(s shard.Selector) bool { return slices.ContainsFunc(come, s.Overlaps) })
 }
 
 // reach notices progress.
-func (t *handoff) reach(now time.Duration, voters, names uint64) {
+func (t *migration) reach(now time.Duration, voters, names uint64) {
 	if r := [2]uint64{voters, names}; r != t.reached {
 		t.reached, t.progressed = r, now
 	}
 }
 
-func (e *Executor) handoffAnswered(t *handoff, a Answer) {
+func (e *Executor) migrationAnswered(t *migration, a Answer) {
 	if a.Err != "" || a.Moved == nil {
 		e.again(&t.inquiry, a.Leader)
 		return
@@ -126,7 +126,7 @@ func (e *Executor) handoffAnswered(t *handoff, a Answer) {
 
 // recordMoved tells the map what the source said, when that is due, and returns
 // whether nothing is left to ask for.
-func (e *Executor) recordMoved(t *handoff, h *placementv1.Handoff) bool {
+func (e *Executor) recordMoved(t *migration, h *placementv1.Migration) bool {
 	if t.moved == nil {
 		return false
 	}
@@ -137,13 +137,13 @@ func (e *Executor) recordMoved(t *handoff, h *placementv1.Handoff) bool {
 	if !t.moved.Over && (len(news) == 0 || e.in.Now < t.recorded+recordEvery) {
 		return false
 	}
-	c := placement.RecordHandoff{Handoff: h.Id, Moved: news, Over: t.moved.Over && all}
+	c := placement.RecordMigration{Migration: h.Id, Moved: news, Over: t.moved.Over && all}
 	t.recorded = e.in.Now
 	t.record = e.propose(c, proposal{shard: t.shard})
 	if c.Over {
 		t.due = e.in.Now + pollSlow
-		if h.Cancel != "" {
-			e.event(t.shard, h.Id, "ended after it was called off: %s", h.Cancel)
+		if h.CancelReason != "" {
+			e.event(t.shard, h.Id, "ended after it was called off: %s", h.CancelReason)
 		} else {
 			e.event(t.shard, h.Id, "done after %s", (e.in.Now - t.began).Round(100*time.Millisecond))
 		}
@@ -153,7 +153,7 @@ func (e *Executor) recordMoved(t *handoff, h *placementv1.Handoff) bool {
 
 // unrecorded returns what has moved and is not in the map, as much of it as one
 // command may carry, and whether that is all.
-func unrecorded(m *placementv1.Map, h *placementv1.Handoff, moved []*placementv1.Selector) (news []shard.Selector, all bool) {
+func unrecorded(m *placementv1.Map, h *placementv1.Migration, moved []*placementv1.Selector) (news []shard.Selector, all bool) {
 	come := placement.Selectors(placement.ShardByID(m, h.ToShard))
 	news = slices.DeleteFunc(placement.DecodeSelectors(moved), func(s shard.Selector) bool { return shard.Covers(come, s) })
 	n := placement.Portion(news)

@@ -7,7 +7,7 @@ import (
 	"strings"
 )
 
-// Handoffs in snapshots. Handoffs come first, then frozen slices with what was
+// Migrations in snapshots. Migrations come first, then frozen slices with what was
 // left of deadlines, then moved slices, then arriving ones with their chunks. What is
 // derived from them is made again at the end of the restore.
 
@@ -25,7 +25,7 @@ func (c *coder) flag(x *bool) {
 	}
 }
 
-func (c *coder) handoffRecord(r *handoffRec) {
+func (c *coder) migrationRecord(r *migrationRec) {
 	c.uvarint(&r.id)
 	c.uvarint32((*uint32)(&r.peer))
 	c.flag(&r.begun)
@@ -40,15 +40,15 @@ func (c *coder) handoffRecord(r *handoffRec) {
 }
 
 // slice codes what frozen and moved slices have in common.
-func (c *coder) slice(handoff *uint64, slice *uint32, to *ID, sel *Selector) {
-	c.uvarint(handoff)
+func (c *coder) slice(migration *uint64, slice *uint32, to *ID, sel *Selector) {
+	c.uvarint(migration)
 	c.uvarint32(slice)
 	c.uvarint32((*uint32)(to))
 	c.selector(sel)
 }
 
 func (c *coder) movedRecord(r *movedRec) {
-	c.slice(&r.handoff, &r.slice, &r.to, &r.sel)
+	c.slice(&r.migration, &r.slice, &r.to, &r.sel)
 	c.varint(&r.at)
 	n := c.count(len(r.regs))
 	if c.reading && n > 0 {
@@ -60,7 +60,7 @@ func (c *coder) movedRecord(r *movedRec) {
 }
 
 func (c *coder) stagedRecord(r *stagedRec) {
-	c.uvarint(&r.handoff)
+	c.uvarint(&r.migration)
 	c.uvarint32(&r.slice)
 	c.uvarint(&r.read)
 }
@@ -73,8 +73,8 @@ func (c *coder) marked(r *regRec) {
 
 func (s *state) writeFrozen(c *coder, f *frozenRec, n *endRecord, flush func()) {
 	c.kind(recFrozen)
-	c.slice(&f.handoff, &f.slice, &f.to, &f.sel)
-	n.handoffs++
+	c.slice(&f.migration, &f.slice, &f.to, &f.sel)
+	n.migrations++
 	flush()
 	for _, l := range f.left {
 		c.kind(recLeft)
@@ -84,11 +84,11 @@ func (s *state) writeFrozen(c *coder, f *frozenRec, n *endRecord, flush func()) 
 	}
 }
 
-func (s *state) writeHandoffs(c *coder, n *endRecord, flush func()) {
-	for i := range s.handoffs {
-		c.kind(recHandoff)
-		c.handoffRecord(&s.handoffs[i])
-		n.handoffs++
+func (s *state) writeMigrations(c *coder, n *endRecord, flush func()) {
+	for i := range s.migrations {
+		c.kind(recMigration)
+		c.migrationRecord(&s.migrations[i])
+		n.migrations++
 		flush()
 	}
 	for i := range s.frozen {
@@ -100,13 +100,13 @@ func (s *state) writeHandoffs(c *coder, n *endRecord, flush func()) {
 		}
 		c.kind(recMoved)
 		c.movedRecord(&v)
-		n.handoffs++
+		n.migrations++
 		flush()
 	}
 	for i := range s.staged {
 		c.kind(recStaged)
 		c.stagedRecord(&s.staged[i])
-		n.handoffs++
+		n.migrations++
 		flush()
 		for _, data := range s.staged[i].chunks {
 			c.kind(recChunk)
@@ -136,33 +136,33 @@ func (s *state) writeMarked(c *coder, n *endRecord, flush func()) {
 	}
 }
 
-var errHandoffs = errors.New("handoffs that don't fit together")
+var errMigrations = errors.New("migrations that don't fit together")
 
-// handoffs restores one of these records.
-func (l *loader) handoffs(k recordKind, c *coder) error {
+// migrations restores one of these records.
+func (l *loader) migrations(k recordKind, c *coder) error {
 	m := l.m
 	if c.format < 3 || l.slice && k != recFrozen && k != recLeft && k != recMarked {
-		return errors.New("a record of a handoff where there can't be one")
+		return errors.New("a record of a migration where there can't be one")
 	}
 	var err error
 	switch k {
-	case recHandoff:
-		var r handoffRec
-		c.handoffRecord(&r)
+	case recMigration:
+		var r migrationRec
+		c.migrationRecord(&r)
 		for _, s := range r.slices {
 			if s >= sliceStates {
-				err = errHandoffs
+				err = errMigrations
 			}
 		}
-		if r.id == 0 || m.findHandoff(r.id) != nil || r.alive < 0 || r.alive > m.time ||
-			len(m.handoffs) >= int(m.limits.Handoffs) || len(r.slices) > int(m.limits.SlicesPerHandoff) {
-			err = errHandoffs
+		if r.id == 0 || m.findMigration(r.id) != nil || r.alive < 0 || r.alive > m.time ||
+			len(m.migrations) >= int(m.limits.Migrations) || len(r.slices) > int(m.limits.SlicesPerMigration) {
+			err = errMigrations
 		}
-		m.handoffs = append(m.handoffs, r)
-		l.n.handoffs++
+		m.migrations = append(m.migrations, r)
+		l.n.migrations++
 	case recFrozen:
 		var f frozenRec
-		c.slice(&f.handoff, &f.slice, &f.to, &f.sel)
+		c.slice(&f.migration, &f.slice, &f.to, &f.sel)
 		if c.err == nil {
 			err = l.frozen(&f)
 		}
@@ -172,7 +172,7 @@ func (l *loader) handoffs(k recordKind, c *coder) error {
 		c.varint(&r.Left)
 		f := &m.frozen[len(m.frozen)-1]
 		if n := len(f.left); n >= MaxLeft || n > 0 && f.left[n-1].Registration >= r.Registration || r.Left < 0 || r.Left > MaxTTL {
-			err = errHandoffs
+			err = errMigrations
 		}
 		f.left = append(f.left, r)
 	case recMoved:
@@ -180,20 +180,20 @@ func (l *loader) handoffs(k recordKind, c *coder) error {
 		c.movedRecord(&v)
 		if c.err == nil && (!v.sel.isNormal() || v.at < 0 || v.at > m.time || len(m.moved) > 0 && m.moved[len(m.moved)-1].at > v.at ||
 			len(m.moved) >= int(m.limits.MovedSlices) || !slices.IsSorted(v.regs)) {
-			err = errHandoffs
+			err = errMigrations
 		}
 		v.sel = v.sel.clone()
 		m.moved = append(m.moved, v)
-		l.n.handoffs++
+		l.n.migrations++
 	case recStaged:
 		var s stagedRec
 		c.stagedRecord(&s)
-		if h := (Handoff{ID: s.handoff, Slice: s.slice}); m.stagedAt(&h) >= 0 || m.findHandoff(h.ID).state(h.Slice) != SliceUnknown {
-			err = errHandoffs
+		if h := (Migration{ID: s.migration, Slice: s.slice}); m.stagedAt(&h) >= 0 || m.findMigration(h.ID).state(h.Slice) != SliceUnknown {
+			err = errMigrations
 		}
 		s.load = newSliceLoader()
 		m.staged = append(m.staged, s)
-		l.n.handoffs++
+		l.n.migrations++
 	case recChunk:
 		var data string
 		c.text(&data)
@@ -213,7 +213,7 @@ func (l *loader) handoffs(k recordKind, c *coder) error {
 	return cmp.Or(c.err, err)
 }
 
-// isNormal reports whether a selector is one that a handoff may name, in the form
+// isNormal reports whether a selector is one that a migration may name, in the form
 // of clone.
 func (s *Selector) isNormal() bool {
 	n := s.clone()
@@ -223,15 +223,15 @@ func (s *Selector) isNormal() bool {
 func (l *loader) frozen(f *frozenRec) error {
 	m := l.m
 	if !f.sel.isNormal() || f.slice == 0 || !Covers(m.owns, f.sel) || len(m.frozen) >= int(m.limits.FrozenSlices) ||
-		!l.slice && m.findHandoff(f.handoff).state(f.slice) != SliceFrozen ||
+		!l.slice && m.findMigration(f.migration).state(f.slice) != SliceFrozen ||
 		slices.ContainsFunc(m.frozen, func(o frozenRec) bool {
-			return o.sel.Overlaps(f.sel) || o.handoff == f.handoff && o.slice == f.slice
+			return o.sel.Overlaps(f.sel) || o.migration == f.migration && o.slice == f.slice
 		}) {
-		return errHandoffs
+		return errMigrations
 	}
 	f.sel = f.sel.clone()
 	m.frozen = append(m.frozen, *f)
-	l.n.handoffs++
+	l.n.migrations++
 	return nil
 }
 
@@ -254,20 +254,20 @@ func (l *loader) markedRegistration(r *regRec) error {
 	return nil
 }
 
-// finishHandoffs derives what frozen slices need, and checks what only the whole
+// finishMigrations derives what frozen slices need, and checks what only the whole
 // can show.
-func (l *loader) finishHandoffs() error {
+func (l *loader) finishMigrations() error {
 	m := l.m
 	frozen := 0
-	for i := range m.handoffs {
-		for _, s := range m.handoffs[i].slices {
+	for i := range m.migrations {
+		for _, s := range m.migrations[i].slices {
 			if s == SliceFrozen {
 				frozen++
 			}
 		}
 	}
 	if !l.slice && frozen != len(m.frozen) {
-		return errHandoffs
+		return errMigrations
 	}
 	for _, slot := range l.marked {
 		if m.regs.at(slot).kept == 0 {

@@ -10,7 +10,7 @@ import (
 	"github.com/cockroachdb/datadriven"
 )
 
-// The verbs and commands of TestStories that concern handoffs.
+// The verbs and commands of TestStories that concern migrations.
 
 type shardOfStory struct {
 	rig  *rig
@@ -30,16 +30,16 @@ func (s *story) goTo(name string) {
 	s.rig, s.regs = x.rig, x.regs
 }
 
-// handoff reads a command like "freeze 1/2 to=b prefix=jobs/".
-func (s *story) handoff(f []string) (Command, bool) {
+// migration reads a command like "freeze 1/2 to=b prefix=jobs/".
+func (s *story) migration(f []string) (Command, bool) {
 	kind := map[string]Kind{
-		"begin": KindBegin, "freeze": KindFreeze, "purge": KindPurge, "refuse": KindRefuse, "unfreeze": KindUnfreeze,
+		"begin": KindBegin, "freeze": KindFreeze, "purge": KindPurge, "reject": KindReject, "unfreeze": KindUnfreeze,
 	}[f[0]]
 	if kind == 0 {
 		return Command{}, false
 	}
-	h := &Handoff{Generation: s.m.Generation()}
-	h.ID, h.Slice = handoffAndSlice(f[1])
+	h := &Migration{Generation: s.m.Generation()}
+	h.ID, h.Slice = migrationAndSlice(f[1])
 	if kind == KindFreeze {
 		h.Selector.HashLast = top
 	}
@@ -61,31 +61,31 @@ func (s *story) handoff(f []string) (Command, bool) {
 			h.Left = append(h.Left, Remaining{r.Registration, r.Epoch, int64(d)})
 		}
 	}
-	return Command{Kind: kind, Handoff: h}, true
+	return Command{Kind: kind, Migration: h}, true
 }
 
-func handoffAndSlice(s string) (uint64, uint32) {
+func migrationAndSlice(s string) (uint64, uint32) {
 	h, n, _ := strings.Cut(s, "/")
 	id, _ := strconv.ParseUint(h, 10, 64)
 	slice, _ := strconv.ParseUint(n, 10, 32)
 	return id, uint32(slice)
 }
 
-func showHandoff(c Command) string {
+func showMigration(c Command) string {
 	name := map[Kind]string{
-		KindBegin: "begin", KindFreeze: "freeze", KindImport: "import", KindPurge: "purge", KindRefuse: "refuse", KindUnfreeze: "unfreeze",
+		KindBegin: "begin", KindFreeze: "freeze", KindImport: "import", KindPurge: "purge", KindReject: "reject", KindUnfreeze: "unfreeze",
 	}[c.Kind]
 	if c.Kind == KindBegin {
-		return fmt.Sprintf("%s %d", name, c.Handoff.ID)
+		return fmt.Sprintf("%s %d", name, c.Migration.ID)
 	}
-	return fmt.Sprintf("%s %d/%d", name, c.Handoff.ID, c.Handoff.Slice)
+	return fmt.Sprintf("%s %d/%d", name, c.Migration.ID, c.Migration.Slice)
 }
 
 func showSlice(r Result) string {
-	h := r.Handoff
+	h := r.Migration
 	s := fmt.Sprintf(", generation %d", h.Generation)
 	if h.Slice != SliceUnknown {
-		s = fmt.Sprintf(", slice %s", [...]string{"", "frozen", "purged", "unfrozen", "imported", "refused"}[h.Slice]) + s
+		s = fmt.Sprintf(", slice %s", [...]string{"", "frozen", "purged", "unfrozen", "imported", "rejected"}[h.Slice]) + s
 	}
 	if h.Chunks > 0 {
 		s += fmt.Sprintf(", %d chunks are here", h.Chunks)
@@ -118,7 +118,7 @@ func (s *story) carry(t *testing.T, d *datadriven.TestData, out *strings.Builder
 	if d.HasArg("chunks") {
 		d.ScanArgs(t, "chunks", &most)
 	}
-	x := s.shards[from].rig.m.Export(handoffAndSlice(d.CmdArgs[0].Key))
+	x := s.shards[from].rig.m.Export(migrationAndSlice(d.CmdArgs[0].Key))
 	if x == nil {
 		fmt.Fprintf(out, "not frozen at %s\n", from)
 		return
@@ -130,7 +130,7 @@ func (s *story) carry(t *testing.T, d *datadriven.TestData, out *strings.Builder
 		for c == nil {
 			c, done = x.Next(10)
 		}
-		c.Handoff.Generation = s.m.Generation()
+		c.Migration.Generation = s.m.Generation()
 		if done || most == 1 {
 			s.run(out, []Command{*c})
 			return

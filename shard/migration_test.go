@@ -18,12 +18,12 @@ func newPair(t testing.TB, limits Limits) pair {
 	}
 }
 
-func (r *rig) step(k Kind, h Handoff) Result {
+func (r *rig) step(k Kind, h Migration) Result {
 	r.t.Helper()
 	if h.Generation == 0 {
 		h.Generation = r.m.Generation()
 	}
-	res := r.apply(Command{Kind: k, Handoff: &h})[0]
+	res := r.apply(Command{Kind: k, Migration: &h})[0]
 	if err := r.m.Check(); err != nil {
 		r.t.Fatal(err)
 	}
@@ -38,7 +38,7 @@ func (p pair) carry(id uint64, slice uint32) (r Result) {
 	for done := false; !done; {
 		var c *Command
 		if c, done = x.Next(100); c != nil {
-			r = p.dst.step(KindImport, *c.Handoff)
+			r = p.dst.step(KindImport, *c.Migration)
 			if r.Status != StatusOK {
 				return r
 			}
@@ -47,12 +47,12 @@ func (p pair) carry(id uint64, slice uint32) (r Result) {
 	return r
 }
 
-// TestHandoffLimits: each limit refuses with its name, and changes nothing.
-func TestHandoffLimits(t *testing.T) {
+// TestMigrationLimits: each limit rejects with its name, and changes nothing.
+func TestMigrationLimits(t *testing.T) {
 	names := func(s string) Selector { return Selector{Prefix: s, HashLast: top} }
-	begin := func(p pair) { p.dst.step(KindBegin, Handoff{ID: 1, Peer: 1}) }
+	begin := func(p pair) { p.dst.step(KindBegin, Migration{ID: 1, Peer: 1}) }
 	freeze := func(p pair, n uint32, s string) Result {
-		return p.src.step(KindFreeze, Handoff{ID: 1, Slice: n, Peer: 2, Selector: names(s)})
+		return p.src.step(KindFreeze, Migration{ID: 1, Slice: n, Peer: 2, Selector: names(s)})
 	}
 	hold := func(p pair, n int, wait int64) {
 		for i := range n {
@@ -63,19 +63,19 @@ func TestHandoffLimits(t *testing.T) {
 		l   Limits
 		run func(p pair) Result
 	}{
-		"handoffs": {Limits{Handoffs: 2}, func(p pair) Result {
+		"migrations": {Limits{Migrations: 2}, func(p pair) Result {
 			begin(p)
-			p.dst.step(KindBegin, Handoff{ID: 2, Peer: 1})
-			return p.dst.step(KindBegin, Handoff{ID: 3, Peer: 1})
+			p.dst.step(KindBegin, Migration{ID: 2, Peer: 1})
+			return p.dst.step(KindBegin, Migration{ID: 3, Peer: 1})
 		}},
-		"slices_per_handoff": {Limits{SlicesPerHandoff: 3}, func(p pair) Result { return freeze(p, 4, "x") }},
+		"slices_per_migration": {Limits{SlicesPerMigration: 3}, func(p pair) Result { return freeze(p, 4, "x") }},
 		"frozen_slices": {Limits{FrozenSlices: 2}, func(p pair) Result {
 			freeze(p, 1, "x")
 			freeze(p, 2, "y")
 			return freeze(p, 3, "z")
 		}},
 		"selectors": {Limits{Selectors: 1}, func(p pair) Result {
-			return p.src.step(KindFreeze, Handoff{ID: 1, Slice: 1, Peer: 2, Selector: Selector{HashFirst: 5, HashLast: 9}})
+			return p.src.step(KindFreeze, Migration{ID: 1, Slice: 1, Peer: 2, Selector: Selector{HashFirst: 5, HashLast: 9}})
 		}},
 		"staged_bytes": {Limits{StagedBytes: 700}, func(p pair) Result {
 			begin(p)
@@ -107,7 +107,7 @@ func TestHandoffLimits(t *testing.T) {
 	} {
 		p := newPair(t, c.l)
 		r := c.run(p)
-		if r.Status != StatusLimit || r.LimitName != want || r.LimitValue == 0 || r.Handoff == nil {
+		if r.Status != StatusLimit || r.LimitName != want || r.LimitValue == 0 || r.Migration == nil {
 			t.Errorf("%s: %+v", want, r)
 		}
 		if n := len(p.dst.m.Selectors()); n != 0 {
@@ -127,9 +127,9 @@ func TestListable(t *testing.T) {
 			t.Errorf("%q since %d: %v, %v", prefix, since, a, b)
 		}
 	}
-	p.dst.step(KindBegin, Handoff{ID: 1, Peer: 1})
+	p.dst.step(KindBegin, Migration{ID: 1, Peer: 1})
 	here := p.dst.m.Generation()
-	h := Handoff{ID: 1, Slice: 1, Peer: 2, Selector: Selector{Prefix: "x/", HashLast: top}}
+	h := Migration{ID: 1, Slice: 1, Peer: 2, Selector: Selector{Prefix: "x/", HashLast: top}}
 	p.src.step(KindFreeze, h)
 	expect(p.src, "", at, false, true)
 	expect(p.src, "x", at, false, true)
@@ -160,7 +160,7 @@ func TestMovedTo(t *testing.T) {
 	for i := range 3 {
 		name := fmt.Sprintf("%d/", i)
 		p.src.apply(Command{Kind: KindAcquire, Registration: ann, Acquire: AcquireID{Seq: uint64(i + 1)}, Name: name, Mode: Exclusive})
-		h := Handoff{ID: 1, Slice: uint32(i + 1), Peer: 2, Selector: Selector{Prefix: name, HashLast: top}}
+		h := Migration{ID: 1, Slice: uint32(i + 1), Peer: 2, Selector: Selector{Prefix: name, HashLast: top}}
 		p.src.step(KindFreeze, h)
 		p.src.step(KindPurge, h)
 		if got := p.src.m.MovedTo(ann); !slices.Equal(got, []ID{2}) || p.src.m.MovedTo(ben) != nil {
@@ -238,7 +238,7 @@ func TestExportBesideTheMachine(t *testing.T) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	for i := range 12 {
-		h := Handoff{ID: uint64(i + 1), Slice: 1, Peer: 2, Selector: Selector{HashFirst: uint64(i) << 60, HashLast: uint64(i)<<60 + (1<<60 - 1)}}
+		h := Migration{ID: uint64(i + 1), Slice: 1, Peer: 2, Selector: Selector{HashFirst: uint64(i) << 60, HashLast: uint64(i)<<60 + (1<<60 - 1)}}
 		p.src.step(KindFreeze, h)
 		want, snapshot, hash := read(p.src.m.Export(h.ID, 1)), p.src.m.Snapshot(), p.src.m.Hash()
 		x := p.src.m.Export(h.ID, 1)
@@ -271,8 +271,8 @@ func TestBackToALeftover(t *testing.T) {
 	hold(p.src, ann, 1e9)
 	p.src.apply(Command{Kind: KindExpire, Registration: ann, Epoch: 1, Term: 1})
 	p.src.time += 2e9
-	h := Handoff{ID: 1, Slice: 1, Peer: 2, Selector: Selector{Prefix: "x", HashLast: top}}
-	p.dst.step(KindBegin, Handoff{ID: 1, Peer: 1})
+	h := Migration{ID: 1, Slice: 1, Peer: 2, Selector: Selector{Prefix: "x", HashLast: top}}
+	p.dst.step(KindBegin, Migration{ID: 1, Peer: 1})
 	p.src.step(KindFreeze, h)
 	p.carry(1, 1)
 	p.src.step(KindPurge, h)
@@ -281,10 +281,10 @@ func TestBackToALeftover(t *testing.T) {
 	}
 	hold(p.dst, p.dst.register(2), 0)
 	h.ID, h.Peer = 2, 1
-	p.src.step(KindBegin, Handoff{ID: 2, Peer: 2})
+	p.src.step(KindBegin, Migration{ID: 2, Peer: 2})
 	p.dst.step(KindFreeze, h)
 	back := pair{p.dst, p.src}
-	if r := back.carry(2, 1); r.Handoff.Slice != SliceImported || len(p.src.m.Describe("x").Holders) != 1 {
+	if r := back.carry(2, 1); r.Migration.Slice != SliceImported || len(p.src.m.Describe("x").Holders) != 1 {
 		t.Fatalf("%+v", r)
 	}
 }
@@ -304,8 +304,8 @@ func TestRegistrationsMove(t *testing.T) {
 		}
 	}
 	where()
-	h := Handoff{ID: 1, Slice: 1, Peer: 2, Selector: everything()[0]}
-	p.dst.step(KindBegin, Handoff{ID: 1, Peer: 1})
+	h := Migration{ID: 1, Slice: 1, Peer: 2, Selector: everything()[0]}
+	p.dst.step(KindBegin, Migration{ID: 1, Peer: 1})
 	p.src.step(KindFreeze, h)
 	where(2)
 	if got := p.src.m.MovedTo(ann); got != nil {
@@ -330,23 +330,23 @@ func TestRegistrationsMove(t *testing.T) {
 	where(2)
 }
 
-// TestValidateHandoff: what would stop a replica, or do nothing, is not proposed.
-func TestValidateHandoff(t *testing.T) {
+// TestValidateMigration: what would stop a replica, or do nothing, is not proposed.
+func TestValidateMigration(t *testing.T) {
 	for _, c := range []struct {
 		k  Kind
-		h  *Handoff
+		h  *Migration
 		ok bool
 	}{
 		{KindBegin, nil, false},
-		{KindBegin, &Handoff{ID: 1, Peer: 2}, true},
-		{KindBegin, &Handoff{ID: 1, Peer: 1}, false},
-		{KindBegin, &Handoff{ID: 1, Peer: 2, Slice: 1}, false},
-		{KindRefuse, &Handoff{ID: 1, Peer: 2, Slice: 1}, true},
-		{KindRefuse, &Handoff{Peer: 2, Slice: 1}, false},
-		{KindImport, &Handoff{ID: 1, Peer: 2, Slice: 1}, false},
-		{KindImport, &Handoff{ID: 1, Peer: 2, Slice: 1, Data: string([]byte{snapshotFormat})}, true},
-		{KindImport, &Handoff{ID: 1, Peer: 2, Slice: 1, Data: string([]byte{snapshotFormat + 1})}, false},
-		{KindImport, &Handoff{ID: 1, Peer: 2, Slice: 1, Data: string(make([]byte, MaxImport+1))}, false},
+		{KindBegin, &Migration{ID: 1, Peer: 2}, true},
+		{KindBegin, &Migration{ID: 1, Peer: 1}, false},
+		{KindBegin, &Migration{ID: 1, Peer: 2, Slice: 1}, false},
+		{KindReject, &Migration{ID: 1, Peer: 2, Slice: 1}, true},
+		{KindReject, &Migration{Peer: 2, Slice: 1}, false},
+		{KindImport, &Migration{ID: 1, Peer: 2, Slice: 1}, false},
+		{KindImport, &Migration{ID: 1, Peer: 2, Slice: 1, Data: string([]byte{snapshotFormat})}, true},
+		{KindImport, &Migration{ID: 1, Peer: 2, Slice: 1, Data: string([]byte{snapshotFormat + 1})}, false},
+		{KindImport, &Migration{ID: 1, Peer: 2, Slice: 1, Data: string(make([]byte, MaxImport+1))}, false},
 	} {
 		if err := c.h.Validate(c.k, 1); (err == nil) != c.ok {
 			t.Errorf("%d %+v: %v", c.k, c.h, err)
@@ -362,8 +362,8 @@ func TestClosedOnTheWay(t *testing.T) {
 	for i, reg := range []Registration{ann, ben} {
 		p.src.apply(Command{Kind: KindAcquire, Registration: reg, Acquire: AcquireID{Seq: uint64(i + 1)}, Name: "x", Mode: Exclusive, Wait: 1e9})
 	}
-	h := Handoff{ID: 1, Slice: 1, Peer: 2, Selector: Selector{HashLast: top}}
-	p.dst.step(KindBegin, Handoff{ID: 1, Peer: 1})
+	h := Migration{ID: 1, Slice: 1, Peer: 2, Selector: Selector{HashLast: top}}
+	p.dst.step(KindBegin, Migration{ID: 1, Peer: 1})
 	p.src.step(KindFreeze, h)
 	x := p.src.m.Export(1, 1)
 	defer x.Close()
@@ -372,7 +372,7 @@ func TestClosedOnTheWay(t *testing.T) {
 		t.Fatalf("%+v", res)
 	}
 	p.dst.apply(Command{Kind: KindClose, Registration: p.dst.register(1)})
-	if r := p.dst.step(KindImport, *read.Handoff); r.Handoff.Slice != SliceImported {
+	if r := p.dst.step(KindImport, *read.Migration); r.Migration.Slice != SliceImported {
 		t.Fatalf("%+v", r)
 	}
 	if v := p.dst.m.Describe("x"); len(v.Holders) != 1 || v.Holders[0].Session != (SessionID{1, 2}) || v.Waiters != 0 {
