@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"github.com/mortise-lock/mortise/gateway/core"
-	"github.com/mortise-lock/mortise/placement/callers"
+	"github.com/mortise-lock/mortise/placement/locality"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 )
 
@@ -25,7 +25,7 @@ const (
 // and by what they took. It is the loop's own, which counts when everything else is on
 // its way, so that no acquire waits for it.
 type grants struct {
-	pins *callers.Pins
+	pins *locality.Pins
 	// asked has the last acquires, at the lower bits of their request's id.
 	asked []asked
 	nodes map[uint64]*granted
@@ -45,7 +45,7 @@ type granted struct {
 }
 
 func newGrants() *grants {
-	return &grants{pins: callers.NewPins(nil), asked: make([]asked, acquiresKept), nodes: map[uint64]*granted{}}
+	return &grants{pins: locality.NewPins(nil), asked: make([]asked, acquiresKept), nodes: map[uint64]*granted{}}
 }
 
 // follow takes in what the loop heard and sent in a pass that began at time now.
@@ -55,7 +55,7 @@ func (g *grants) follow(heard []core.Input, sent []core.NodeSend, now core.Time)
 		case core.NodeFrame:
 			g.answered(in.Node, in.Response.Responses, now)
 		case core.MapUpdate:
-			g.pins = callers.NewPins(in.Map.GetPins())
+			g.pins = locality.NewPins(in.Map.GetPins())
 		case core.NodeDown:
 			delete(g.nodes, in.Node)
 		}
@@ -95,11 +95,11 @@ func (g *grants) count(n *granted, name string, took time.Duration) {
 		s = n.at[prefix]
 	}
 	if s == nil {
-		s = &nodev1.CallerSample{Prefix: strings.Clone(prefix), LatencyBuckets: make([]uint64, callers.Buckets)}
+		s = &nodev1.CallerSample{Prefix: strings.Clone(prefix), LatencyBuckets: make([]uint64, locality.Buckets)}
 		n.at[s.Prefix], n.samples = s, append(n.samples, s)
 	}
 	s.Acquires++
-	s.LatencyBuckets[callers.BucketOf(took)]++
+	s.LatencyBuckets[locality.BucketOf(took)]++
 	s.LatencySumUs += uint64(took / time.Microsecond)
 }
 
@@ -111,7 +111,7 @@ func (g *grants) due(node uint64, now core.Time) []*nodev1.CallerSample {
 	}
 	samples := n.samples
 	for _, s := range samples {
-		s.LatencyBuckets = callers.Trim(s.LatencyBuckets)
+		s.LatencyBuckets = locality.Trim(s.LatencyBuckets)
 	}
 	n.told, n.samples = now, nil
 	clear(n.at)

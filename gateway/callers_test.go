@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/mortise-lock/mortise/gateway/core"
-	"github.com/mortise-lock/mortise/placement/callers"
+	"github.com/mortise-lock/mortise/placement/locality"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
@@ -61,7 +61,7 @@ func TestGrants(t *testing.T) {
 	if len(got) != 2 || got[0].Prefix != "orders/" || got[0].Acquires != 1 || got[0].LatencySumUs != 80_000 || got[1].Prefix != "jobs/eu/" || got[1].Acquires != 1 {
 		t.Fatalf("told %v", got)
 	}
-	if k := callers.TookOf(got[0].LatencyBuckets, got[0].LatencySumUs); k.Total() != 1 || k.Mean() != 80*time.Millisecond {
+	if k := locality.TookOf(got[0].LatencyBuckets, got[0].LatencySumUs); k.Total() != 1 || k.Mean() != 80*time.Millisecond {
 		t.Errorf("it took %v", k)
 	}
 	tr.answer(tr.ask("orders/4"), grantedAnswer)

@@ -9,9 +9,9 @@ import (
 	"time"
 
 	"github.com/mortise-lock/mortise/placement"
-	"github.com/mortise-lock/mortise/placement/callers"
 	"github.com/mortise-lock/mortise/placement/executor"
 	"github.com/mortise-lock/mortise/placement/load"
+	"github.com/mortise-lock/mortise/placement/locality"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 )
@@ -21,14 +21,14 @@ const homesEvery = 10 * time.Second
 
 // homes decides on pins that the cluster may move by itself.
 type homes struct {
-	callers.Chooser
+	locality.Chooser
 	next time.Duration
 }
 
 // callers is what is known of who asks for names from where.
-func (o *office) callers(now time.Duration) callers.Picture {
+func (o *office) callers(now time.Duration) locality.Picture {
 	traffic, distances := o.loads.Callers(now, o.m)
-	p := callers.Picture{Pins: o.m.Pins, Traffic: traffic, Distances: distances}
+	p := locality.Picture{Pins: o.m.Pins, Traffic: traffic, Distances: distances}
 	for _, n := range o.m.Nodes {
 		if n.State != placementv1.NodeState_NODE_STATE_DECOMMISSIONING {
 			p.Regions = append(p.Regions, n.Region)
@@ -88,7 +88,7 @@ func (o *office) tellCallers(r *placementv1.ListPinsResponse) {
 		}
 		r.Callers = append(r.Callers, x)
 	}
-	for _, s := range callers.Suggest(p) {
+	for _, s := range locality.Suggest(p) {
 		r.Suggestions = append(r.Suggestions, &placementv1.PinSuggestion{Prefix: s.Prefix, FromRegion: s.From, ToRegion: s.To,
 			FasterRate: s.Faster, SlowerRate: s.Slower, CurrentLatencyMs: s.Now.Seconds() * 1e3, ProjectedLatencyMs: s.Then.Seconds() * 1e3, Text: s.Text()})
 	}
@@ -108,7 +108,7 @@ func encodeCallers(out *nodev1.LoadResponse, r *load.Report) {
 	for i := range r.Callers.Counts {
 		c := &r.Callers.Counts[i]
 		out.Callers = append(out.Callers, &nodev1.CallerCount{Prefix: c.Prefix, Region: c.Region, Acquires: c.Acquires, ErrorBound: c.Error,
-			LatencyBuckets: callers.Trim(c.Took.Counts[:]), LatencySumUs: uint64(c.Took.Sum / time.Microsecond)})
+			LatencyBuckets: locality.Trim(c.Took.Counts[:]), LatencySumUs: uint64(c.Took.Sum / time.Microsecond)})
 	}
 	for _, region := range slices.Sorted(maps.Keys(r.Distances)) {
 		out.Rtts = append(out.Rtts, &nodev1.RegionRTT{Region: region, RttUs: uint64(r.Distances[region] / time.Microsecond)})
@@ -117,9 +117,9 @@ func encodeCallers(out *nodev1.LoadResponse, r *load.Report) {
 
 // decodeCallers reads what encodeCallers wrote.
 func decodeCallers(out *load.Report, r *nodev1.LoadResponse) {
-	out.Callers = callers.Report{Window: time.Duration(r.CallersWindowMs) * time.Millisecond, Counts: make([]callers.Count, len(r.Callers))}
+	out.Callers = locality.Report{Window: time.Duration(r.CallersWindowMs) * time.Millisecond, Counts: make([]locality.Count, len(r.Callers))}
 	for i, c := range r.Callers {
-		out.Callers.Counts[i] = callers.Count{Prefix: c.Prefix, Region: c.Region, Acquires: c.Acquires, Error: c.ErrorBound, Took: callers.TookOf(c.LatencyBuckets, c.LatencySumUs)}
+		out.Callers.Counts[i] = locality.Count{Prefix: c.Prefix, Region: c.Region, Acquires: c.Acquires, Error: c.ErrorBound, Took: locality.TookOf(c.LatencyBuckets, c.LatencySumUs)}
 	}
 	out.Distances = make(map[string]time.Duration, len(r.Rtts))
 	for _, d := range r.Rtts {

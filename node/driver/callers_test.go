@@ -9,8 +9,8 @@ import (
 	"time"
 
 	"github.com/mortise-lock/mortise/placement"
-	"github.com/mortise-lock/mortise/placement/callers"
 	"github.com/mortise-lock/mortise/placement/load"
+	"github.com/mortise-lock/mortise/placement/locality"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 )
@@ -36,7 +36,7 @@ func (c *cluster) fromAfar(ctx context.Context) Env {
 			return r, err
 		}
 		report := load.Report{Distances: map[string]time.Duration{"eu": time.Millisecond, "us": 80 * time.Millisecond},
-			Callers: callers.Report{Window: time.Minute, Counts: []callers.Count{{Prefix: "orders/", Region: "us", Acquires: 6000, Error: 60}}}}
+			Callers: locality.Report{Window: time.Minute, Counts: []locality.Count{{Prefix: "orders/", Region: "us", Acquires: 6000, Error: 60}}}}
 		report.Callers.Counts[0].Took.Note(84*time.Millisecond, 6000)
 		encodeCallers(r, &report)
 		return r, nil
@@ -115,12 +115,12 @@ func TestAutomaticPin(t *testing.T) {
 			return placement.PinOf(c.placed(), "orders/1")
 		}
 		pause("ana")
-		pass(callers.Rest + time.Minute)
+		pass(locality.Rest + time.Minute)
 		if p := home(); p.Region != "eu" {
 			t.Fatalf("moved while paused: %v", p)
 		}
 		pause("")
-		pass(callers.Held + time.Minute)
+		pass(locality.Held + time.Minute)
 		if p := home(); p.Region != "us" || !p.Automatic || p.Actor != "" || p.Reason == "" {
 			t.Errorf("the pin is %v", p)
 		}

@@ -7,7 +7,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/mortise-lock/mortise/placement/callers"
+	"github.com/mortise-lock/mortise/placement/locality"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 	"github.com/prometheus/client_golang/prometheus"
 )
@@ -25,12 +25,12 @@ const (
 // callerCounts is what gateways say of their callers. Safe for concurrent use.
 type callerCounts struct {
 	mu     sync.Mutex
-	window *callers.Window
+	window *locality.Window
 	total  map[string]uint64 // acquires by region, since the start
 }
 
 func newCallerCounts(region string) *callerCounts {
-	return &callerCounts{window: callers.NewWindow(callersWindow, 0), total: map[string]uint64{cmp.Or(region, unknownRegion): 0}}
+	return &callerCounts{window: locality.NewWindow(callersWindow, 0), total: map[string]uint64{cmp.Or(region, unknownRegion): 0}}
 }
 
 // add takes in what a gateway of a region tells, at a time since the start.
@@ -42,13 +42,13 @@ func (c *callerCounts) add(now time.Duration, region string, samples []*nodev1.C
 		label = otherRegions
 	}
 	for _, s := range samples {
-		took := callers.TookOf(s.LatencyBuckets, s.LatencySumUs)
+		took := locality.TookOf(s.LatencyBuckets, s.LatencySumUs)
 		c.window.Add(now, s.Prefix, region, &took)
 		c.total[label] += took.Total()
 	}
 }
 
-func (c *callerCounts) report(now time.Duration) callers.Report {
+func (c *callerCounts) report(now time.Duration) locality.Report {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.window.Report(now)

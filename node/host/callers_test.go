@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/mortise-lock/mortise/node/worker"
-	"github.com/mortise-lock/mortise/placement/callers"
+	"github.com/mortise-lock/mortise/placement/locality"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 )
 
@@ -44,7 +44,7 @@ func TestCallersOfGateways(t *testing.T) {
 	for i := range 2 * callerRegionsMax {
 		n.callers.add(0, fmt.Sprint("region", i), sample)
 	}
-	if got := n.callers.totals(); len(got) != callerRegionsMax+1 || got[otherRegions] != 3*(callerRegionsMax+3) || len(n.callers.report(0).Counts) > callers.Most {
+	if got := n.callers.totals(); len(got) != callerRegionsMax+1 || got[otherRegions] != 3*(callerRegionsMax+3) || len(n.callers.report(0).Counts) > locality.Most {
 		t.Errorf("%d regions, %d acquires of others", len(got), got[otherRegions])
 	}
 }

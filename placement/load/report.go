@@ -4,7 +4,7 @@ import (
 	"math/bits"
 	"time"
 
-	"github.com/mortise-lock/mortise/placement/callers"
+	"github.com/mortise-lock/mortise/placement/locality"
 	"github.com/mortise-lock/mortise/placement/sketch"
 )
 
@@ -39,7 +39,7 @@ type Report struct {
 	Leads []ShardReport
 	// Callers are those that gateways told it of. Distances are round trips between the
 	// node and gateways, by their region.
-	Callers   callers.Report
+	Callers   locality.Report
 	Distances map[string]time.Duration
 }
 

@@ -5,7 +5,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/mortise-lock/mortise/placement/callers"
+	"github.com/mortise-lock/mortise/placement/locality"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 )
 
@@ -77,7 +77,7 @@ type node struct {
 	averages averages
 	leads    []uint32
 	// Of the newest report.
-	callers   callers.Report
+	callers   locality.Report
 	distances map[string]time.Duration
 }
 
@@ -238,20 +238,20 @@ func (s *shard) addHistogram(h []uint64, interval time.Duration) {
 
 // Callers says who asks for names from where, by the nodes of the map that were heard
 // lately, and how far apart regions are.
-func (t *Tracker) Callers(now time.Duration, m *placementv1.Map) ([]callers.Traffic, callers.Distances) {
-	var sources []callers.Source
-	distances := make(callers.Distances)
+func (t *Tracker) Callers(now time.Duration, m *placementv1.Map) ([]locality.Traffic, locality.Distances) {
+	var sources []locality.Source
+	distances := make(locality.Distances)
 	for _, x := range m.GetNodes() {
 		n := t.nodes[x.Id]
 		if n == nil || now-n.Heard >= Absence {
 			continue
 		}
-		sources = append(sources, callers.Source{Region: x.Region, Report: n.callers})
+		sources = append(sources, locality.Source{Region: x.Region, Report: n.callers})
 		for region, trip := range n.distances {
 			distances.Add(region, x.Region, trip)
 		}
 	}
-	return callers.Gather(sources), distances
+	return locality.Gather(sources), distances
 }
 
 // Silent says for how long nothing was heard from a node: since the tracker began,

@@ -6,7 +6,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/mortise-lock/mortise/placement/callers"
+	"github.com/mortise-lock/mortise/placement/locality"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 	"pgregory.net/rapid"
 )
@@ -147,7 +147,7 @@ func TestCallersOfSilentNodes(t *testing.T) {
 	m := &placementv1.Map{Nodes: []*placementv1.Node{{Id: 1, Region: "eu"}, {Id: 2, Region: "us"}}}
 	for i, node := range []uint64{1, 2} {
 		tr.Add(time.Duration(i)*time.Second, Report{Node: node, Clock: 1, Distances: map[string]time.Duration{"ap": time.Duration(node)},
-			Callers: callers.Report{Window: time.Second, Counts: []callers.Count{{Prefix: "a/", Region: "ap", Acquires: node}}}})
+			Callers: locality.Report{Window: time.Second, Counts: []locality.Count{{Prefix: "a/", Region: "ap", Acquires: node}}}})
 	}
 	for now, want := range map[time.Duration][2]float64{time.Second: {3, 2}, Absence: {2, 1}, Absence + time.Second: {0, 0}} {
 		traffic, distances := tr.Callers(now, m)

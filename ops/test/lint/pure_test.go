@@ -13,7 +13,7 @@ import (
 var pure = []string{
 	"shard",
 	"placement",
-	"placement/callers",
+	"placement/locality",
 	"placement/executor",
 	"placement/load",
 	"placement/planner",

@@ -1,4 +1,4 @@
-// Package callers says from where names are asked for, and whether another home
+// Package locality says from where names are asked for, and whether another home
 // would suit those who ask. It must not know how that is measured, nor how names move.
 //
 // # From an acquire to a suggestion
@@ -22,4 +22,4 @@
 //
 // Only acquires that were granted at once are counted: what others took is the time
 // for which somebody held the lock, and says nothing about the way.
-package callers
+package locality
