@@ -4,8 +4,8 @@ import (
 	"context"
 	"fmt"
 
-	"github.com/mortise-lock/mortise/gateway/core"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+	"github.com/mortise-lock/mortise/proto/reason"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/metadata"
@@ -19,7 +19,7 @@ type clusterGuard struct {
 }
 
 var errClusterUnknown = statusOf(&lockv1.Failure{Code: int32(codes.Unavailable), Message: noMapText,
-	Detail: &lockv1.ErrorDetail{Reason: core.ReasonNoMap, RetryAfterMs: 250}})
+	Detail: &lockv1.ErrorDetail{Reason: reason.NoMap, RetryAfterMs: 250}})
 
 // check returns the cluster ID, and an error unless it equals every expected ID.
 func (c clusterGuard) check(expected []string) (string, error) {
@@ -28,7 +28,7 @@ func (c clusterGuard) check(expected []string) (string, error) {
 		if err := lockv1.ValidateClusterID(want); err != nil {
 			return id, statusOf(&lockv1.Failure{Code: int32(codes.InvalidArgument),
 				Message: fmt.Sprintf("%s %v", lockv1.ClusterIDHeader, err),
-				Detail:  &lockv1.ErrorDetail{Reason: core.ReasonInvalid, Field: lockv1.ClusterIDHeader}})
+				Detail:  &lockv1.ErrorDetail{Reason: reason.InvalidField, Field: lockv1.ClusterIDHeader}})
 		}
 		if id == "" {
 			return id, errClusterUnknown
@@ -36,7 +36,7 @@ func (c clusterGuard) check(expected []string) (string, error) {
 		if id != want {
 			return id, statusOf(&lockv1.Failure{Code: int32(codes.FailedPrecondition),
 				Message: fmt.Sprintf("the gateway serves cluster %s, but the client expects cluster %s", id, want),
-				Detail:  &lockv1.ErrorDetail{Reason: lockv1.ReasonWrongCluster, Field: lockv1.ClusterIDHeader}})
+				Detail:  &lockv1.ErrorDetail{Reason: reason.WrongCluster, Field: lockv1.ClusterIDHeader}})
 		}
 	}
 	return id, nil

@@ -19,13 +19,12 @@ import (
 	"github.com/mortise-lock/mortise/gateway/sessionid"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
+	"github.com/mortise-lock/mortise/proto/rpc"
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 	"google.golang.org/grpc"
-	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/health"
 	healthpb "google.golang.org/grpc/health/grpc_health_v1"
-	"google.golang.org/grpc/keepalive"
 	"google.golang.org/grpc/reflection"
 )
 
@@ -168,24 +167,9 @@ func New(cfg Config) (*Gateway, error) {
 		}
 	}
 	guard := clusterGuard{g.clusterID}
-	opts := []grpc.ServerOption{
-		grpc.MaxRecvMsgSize(maxClientFrame),
+	g.server = rpc.NewGatewayServer(cfg.TLS, append([]grpc.ServerOption{
 		grpc.ChainUnaryInterceptor(guard.unary), grpc.ChainStreamInterceptor(guard.stream),
-		// A client whose host is gone is noticed by its silence, so that a waiting
-		// unary call keeps no dead session alive for long.
-		grpc.KeepaliveParams(keepalive.ServerParameters{Time: 10 * time.Second, Timeout: 5 * time.Second}),
-		grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{MinTime: 5 * time.Second, PermitWithoutStream: true}),
-		grpc.MaxConcurrentStreams(100_000),
-		grpc.WaitForHandlers(true), // Serve returns when nobody uses the gateway any more
-		// Static: to estimate what a connection carries, gRPC answers about each small
-		// frame with a ping, which costs as much as the frame.
-		grpc.StaticStreamWindowSize(1 << 20), grpc.StaticConnWindowSize(4 << 20),
-	}
-	if cfg.TLS != nil {
-		opts = append(opts, grpc.Creds(credentials.NewTLS(cfg.TLS)))
-	}
-	opts = append(opts, grpcConns.ServerOptions()...)
-	g.server = grpc.NewServer(opts...)
+	}, grpcConns.ServerOptions()...)...)
 	g.health = health.NewServer()
 	g.health.SetServingStatus("", healthpb.HealthCheckResponse_NOT_SERVING)
 	healthpb.RegisterHealthServer(g.server, g.health)

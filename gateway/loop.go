@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/mortise-lock/mortise/gateway/core"
+	"github.com/mortise-lock/mortise/proto/bootclock"
 )
 
 // inboxMax bounds the inputs that wait for the loop; posters wait beyond it.
@@ -32,13 +33,13 @@ type loop struct {
 }
 
 func newLoop(g *Gateway) *loop {
-	l := &loop{g: g, start: boottime(), wake: make(chan struct{}, 1)}
+	l := &loop{g: g, start: bootclock.Now(), wake: make(chan struct{}, 1)}
 	l.room.L = &l.mu
 	return l
 }
 
 // now is the core's clock.
-func (l *loop) now() core.Time { return boottime() - l.start }
+func (l *loop) now() core.Time { return bootclock.Now() - l.start }
 
 // post hands an input to the loop. After the loop's end it does nothing.
 func (l *loop) post(in core.Input) { l.postSized(in, 0) }

@@ -11,7 +11,7 @@ import (
 	"github.com/mortise-lock/mortise/gateway/core"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
-	"github.com/mortise-lock/mortise/proto/nodedial"
+	"github.com/mortise-lock/mortise/proto/rpc"
 	"google.golang.org/grpc"
 )
 
@@ -69,7 +69,7 @@ func (nc *nodeConn) hearKey(check string) {
 // dial opens a client connection to a node's internal listener.
 func (g *Gateway) dial(addr string) (*grpc.ClientConn, error) {
 	// The timeout is short because renewals wait on a broken connection until it is detected.
-	return nodedial.New(addr, nodedial.Options{TLS: g.cfg.NodeTLS, AckTimeout: 2 * time.Second, Dialer: g.cfg.Dial})
+	return rpc.DialNode(addr, rpc.NodeOptions{TLS: g.cfg.NodeTLS, AckTimeout: 2 * time.Second, Dialer: g.cfg.Dial})
 }
 
 // nodesOf starts and stops connections so that they match the map. Only the

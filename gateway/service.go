@@ -84,7 +84,10 @@ func (s *service) do(ctx context.Context, method string, req proto.Message, ownI
 	}
 	id := core.CallID(g.lastID.Add(1))
 	ch := g.calls.add(id)
-	in := core.Input{Kind: core.CallStarted, Call: id, Request: req, OwnID: ownID}
+	in := core.Input{Kind: core.CallStarted, Call: id, Caller: "local", Request: req, OwnID: ownID}
+	if addr, ok := addressOf(ctx); ok {
+		in.Caller = addr.String()
+	}
 	if d, ok := ctx.Deadline(); ok {
 		in.Deadline = max(g.loop.now()+time.Until(d), 1)
 	}

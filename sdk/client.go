@@ -12,6 +12,7 @@ import (
 	"time"
 
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+	"github.com/mortise-lock/mortise/proto/reason"
 	"google.golang.org/grpc/codes"
 )
 
@@ -195,7 +196,7 @@ func (c *shared) unary(ctx context.Context, call func(context.Context, lockv1.Lo
 		}
 		f := failureOf(err)
 		wait, again := c.retry(f, try)
-		if f.GetDetail().GetReason() == lockv1.ReasonWrongCluster {
+		if f.GetDetail().GetReason() == reason.WrongCluster {
 			foreign[ep] = true
 			wait, again = c.cfg.Retry.Base, len(foreign) < len(c.cfg.Endpoints)
 		}

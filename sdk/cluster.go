@@ -5,6 +5,7 @@ import (
 	"sync/atomic"
 
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+	"github.com/mortise-lock/mortise/proto/reason"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/metadata"
@@ -31,7 +32,7 @@ func (b *clusterBinding) check(header metadata.MD) error {
 		if want := *b.id.Load(); got != want {
 			st, err := status.Newf(codes.FailedPrecondition,
 				"the gateway serves cluster %s, but the client expects cluster %s", got, want).
-				WithDetails(&lockv1.ErrorDetail{Reason: lockv1.ReasonWrongCluster})
+				WithDetails(&lockv1.ErrorDetail{Reason: reason.WrongCluster})
 			if err != nil {
 				return err
 			}

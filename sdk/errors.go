@@ -6,6 +6,7 @@ import (
 	"time"
 
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+	"github.com/mortise-lock/mortise/proto/reason"
 	"github.com/mortise-lock/mortise/sdk/core"
 	"google.golang.org/grpc/codes"
 )
@@ -167,11 +168,11 @@ func failureError(f *lockv1.Failure) error {
 		e.kind = ErrInvalid
 	case codes.FailedPrecondition:
 		switch f.Detail.GetReason() {
-		case core.ReasonTokenNotCurrent, core.ReasonHoldOver:
+		case reason.TokenNotCurrent, reason.HoldEnded:
 			e.kind = ErrNotHeld
-		case core.ReasonSessionEnded, core.ReasonSessionInvalid:
+		case reason.SessionEnded, reason.SessionInvalid:
 			e.kind = ErrSessionEnded
-		case lockv1.ReasonWrongCluster:
+		case reason.WrongCluster:
 			e.kind = ErrWrongCluster
 		}
 	}

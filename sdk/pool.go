@@ -6,7 +6,7 @@ import (
 	"sync"
 	"time"
 
-	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+	"github.com/mortise-lock/mortise/proto/reason"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/backoff"
 	"google.golang.org/grpc/connectivity"
@@ -154,7 +154,7 @@ func (p *pool) retire(slot **conn) {
 func (p *pool) put(c *conn, err error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.conns[c.endpoint] == c && failureOf(err).GetDetail().GetReason() == lockv1.ReasonWrongCluster {
+	if p.conns[c.endpoint] == c && failureOf(err).GetDetail().GetReason() == reason.WrongCluster {
 		p.retire(&p.conns[c.endpoint]) // the address may be outdated
 	}
 	c.users--

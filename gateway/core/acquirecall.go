@@ -3,6 +3,7 @@ package core
 import (
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
+	"github.com/mortise-lock/mortise/proto/reason"
 	"github.com/mortise-lock/mortise/shard"
 	"google.golang.org/grpc/codes"
 )
@@ -67,10 +68,10 @@ func (c *Core) acquireUnary(cl *call, r *lockv1.AcquireRequest, ownID bool, now 
 	if old := c.acquiring[cl.acquireKey()]; old != nil {
 		if !old.acquire.op.p.repeats(p) {
 			cl.acquire = nil
-			return fail(codes.InvalidArgument, ReasonReused, "request_id", "must not be used for two acquires",
+			return fail(codes.InvalidArgument, reason.RequestIDReused, "request_id", "must not be used for two acquires",
 				"request_id is that of an acquire in progress that asks for something else (name, mode, permits, limit, wait_ms, lock_delay_ms, poll)")
 		}
-		c.answer(old, nil, fail(codes.Aborted, ReasonRepeated, "request_id", "",
+		c.answer(old, nil, fail(codes.Aborted, reason.CallSuperseded, "request_id", "",
 			"the same acquire was asked again, and that call gets the answer"), out)
 	}
 	c.acquiring[cl.acquireKey()] = cl
@@ -104,7 +105,7 @@ func (c *Core) unaryAnswered(o *op, resp *nodev1.Response, now Time, out *Output
 			o.over = true
 			c.acquireEnded(cl, o, st.Ended, now, out)
 		default:
-			c.opRejected(o, fail(codes.Internal, ReasonInternal, "", "", "the shard answered an acquire with something else"), now, out)
+			c.opRejected(o, fail(codes.Internal, reason.Internal, "", "", "the shard answered an acquire with something else"), now, out)
 		}
 		return
 	}
@@ -144,9 +145,9 @@ func (c *Core) acquireEnded(cl *call, o *op, e *lockv1.EndedEvent, now Time, out
 	case lockv1.EndReason_END_REASON_BUSY, lockv1.EndReason_END_REASON_WAIT_TIMEOUT:
 		c.answer(cl, &lockv1.AcquireResponse{Holders: e.Holders, Fenced: true}, nil, out)
 	case lockv1.EndReason_END_REASON_CANCELLED:
-		c.answer(cl, nil, fail(codes.Aborted, ReasonCancelled, "request_id", "", "this acquire was cancelled; ask anew under another request_id"), out)
+		c.answer(cl, nil, fail(codes.Aborted, reason.Cancelled, "request_id", "", "this acquire was cancelled; ask anew under another request_id"), out)
 	case lockv1.EndReason_END_REASON_HOLD_ENDED:
-		c.answer(cl, nil, fail(codes.FailedPrecondition, ReasonHoldOver, "request_id", "",
+		c.answer(cl, nil, fail(codes.FailedPrecondition, reason.HoldEnded, "request_id", "",
 			"this acquire was granted and its hold is over; ask anew under another request_id"), out)
 	case lockv1.EndReason_END_REASON_REGISTRATION_ENDED:
 		if o.reg.num == o.num {
@@ -157,7 +158,7 @@ func (c *Core) acquireEnded(cl *call, o *op, e *lockv1.EndedEvent, now Time, out
 	default:
 		f := e.Failure
 		if f == nil {
-			f = fail(codes.Internal, ReasonInternal, "", "", "the shard rejected the acquire without a reason")
+			f = fail(codes.Internal, reason.Internal, "", "", "the shard rejected the acquire without a reason")
 		}
 		c.answer(cl, nil, f, out)
 	}
@@ -239,7 +240,7 @@ func (c *Core) answerGrant(cl *call, now Time, out *Output) {
 	if !a.ownID {
 		rest = "ask again under the same request_id, or cancel it"
 	}
-	c.failAcquire(cl, fail(codes.Unavailable, ReasonLeaseOver, "", "",
+	c.failAcquire(cl, fail(codes.Unavailable, reason.LeaseUnconfirmed, "", "",
 		"the lock was granted, but its lease could not be confirmed in time; "+rest), now, out)
 }
 
@@ -340,7 +341,7 @@ func (c *Core) undelivered(r *lockv1.AcquireRequest, now Time, out *Output) {
 
 // unaryRejected: the shard rejected an operation for good.
 func (c *Core) unaryRejected(o *op, f *lockv1.Failure, now Time, out *Output) {
-	if o.kind != opAcquire && o.admitted != 0 && reason(f) == ReasonSessionEnded {
+	if o.kind != opAcquire && o.admitted != 0 && reason.Of(f) == reason.SessionEnded {
 		c.lookAgain(o, now, out) // a registration ended between the probe and the Register
 		return
 	}
@@ -349,17 +350,17 @@ func (c *Core) unaryRejected(o *op, f *lockv1.Failure, now Time, out *Output) {
 	if cl == nil || cl.ended {
 		return
 	}
-	if o.kind == opCancel && reason(f) == ReasonSessionEnded && cl.acquire != nil {
+	if o.kind == opCancel && reason.Of(f) == reason.SessionEnded && cl.acquire != nil {
 		c.acquireCancelled(cl, out) // under an id of ours, which came by no other way
 		return
 	}
-	if o.kind == opRelease && o.doubt && o.reqID == nil && reason(f) == ReasonTokenNotCurrent {
+	if o.kind == opRelease && o.doubt && o.reqID == nil && reason.Of(f) == reason.TokenNotCurrent {
 		// It may have been this very release, sent twice, that ended the hold;
 		// what the caller wanted is so.
 		c.answer(cl, &lockv1.ReleaseResponse{}, nil, out)
 		return
 	}
-	if o.kind == opRelease && o.retried && o.to == 0 && reason(f) == ReasonTokenNotCurrent {
+	if o.kind == opRelease && o.retried && o.to == 0 && reason.Of(f) == reason.TokenNotCurrent {
 		f = o.sess.ended() // the registration that held it is not the present one
 	}
 	c.answer(cl, nil, f, out)

@@ -11,6 +11,7 @@ import (
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
+	"github.com/mortise-lock/mortise/proto/reason"
 	"github.com/mortise-lock/mortise/shard"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/protobuf/proto"
@@ -148,10 +149,10 @@ func idKey(id *nodev1.AcquireId) string {
 func (s *mshard) acting(a *nodev1.SessionHeader) (*mreg, *nodev1.Response) {
 	r := s.regs[a.GetRegistration()]
 	if r == nil || !r.live {
-		return nil, reject(codes.FailedPrecondition, reasonNoRegistration)
+		return nil, reject(codes.FailedPrecondition, reason.NoRegistration)
 	}
 	if a.StreamGen != 0 && a.StreamGen < r.att {
-		return nil, reject(codes.Aborted, reasonOldStreamGen)
+		return nil, reject(codes.Aborted, reason.OldStreamGen)
 	}
 	r.att = max(r.att, a.StreamGen)
 	return r, nil
@@ -198,7 +199,7 @@ func (s *mshard) apply(req *nodev1.Request) *nodev1.Response {
 			return &nodev1.Response{Failure: overBecause(e.why, "op", "test")}
 		}
 		if e := s.lastEnd(id); r == nil && e != nil && q.Register.StreamGen != 0 && q.Register.StreamGen < e.att {
-			return reject(codes.Aborted, reasonOldStreamGen)
+			return reject(codes.Aborted, reason.OldStreamGen)
 		}
 		if r == nil {
 			s.next++
@@ -210,7 +211,7 @@ func (s *mshard) apply(req *nodev1.Request) *nodev1.Response {
 			r.renewed(s)
 		}
 		if q.Register.StreamGen != 0 && q.Register.StreamGen < r.att {
-			return reject(codes.Aborted, reasonOldStreamGen)
+			return reject(codes.Aborted, reason.OldStreamGen)
 		}
 		r.att = max(r.att, q.Register.StreamGen)
 		return &nodev1.Response{Result: &nodev1.Response_Register{Register: &nodev1.RegisterResult{Registration: r.num, StreamGen: r.att, Epoch: r.epoch}}}
@@ -268,14 +269,14 @@ func (s *mshard) apply(req *nodev1.Request) *nodev1.Response {
 		}
 		o := s.byToken(q.Release.Name, q.Release.Token)
 		if o == nil {
-			return reject(codes.FailedPrecondition, ReasonTokenNotCurrent)
+			return reject(codes.FailedPrecondition, reason.TokenNotCurrent)
 		}
 		s.free(o, lockv1.EndReason_END_REASON_HOLD_ENDED)
 		return done()
 	case *nodev1.Request_Close:
 		r := s.regs[q.Close.Registration]
 		if r == nil || !r.live {
-			return reject(codes.FailedPrecondition, reasonNoRegistration)
+			return reject(codes.FailedPrecondition, reason.NoRegistration)
 		}
 		elsewhere := s.moves.elsewhere(r)
 		s.end(r, q.Close.Reason)
@@ -284,7 +285,7 @@ func (s *mshard) apply(req *nodev1.Request) *nodev1.Response {
 	case *nodev1.Request_Inventory:
 		r := s.regs[q.Inventory.Registration]
 		if r == nil || !r.live {
-			return reject(codes.FailedPrecondition, reasonNoRegistration)
+			return reject(codes.FailedPrecondition, reason.NoRegistration)
 		}
 		inv := &lockv1.InventoryEvent{Epoch: r.epoch, MovedToShards: s.moves.elsewhere(r)}
 		for _, o := range r.out {

@@ -7,13 +7,10 @@ import (
 
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
+	"github.com/mortise-lock/mortise/proto/reason"
 	"github.com/mortise-lock/mortise/shard"
 	"google.golang.org/grpc/codes"
 )
-
-// operator is who commands of operators come from, as long as nobody has to
-// prove an identity.
-const operator = "operator"
 
 // homeTimeout is how long CloseSession waits for the home's links before it asks all shards.
 const homeTimeout = time.Second
@@ -38,7 +35,7 @@ func (c *Core) revoke(cl *call, r *lockv1.RevokeSessionRequest, now Time, out *O
 		return c.noLeader(nil)
 	}
 	// The TTL and client name are used only for registrations that are closed at once.
-	id := Identity{Session: session, TTL: DefaultTTL, Client: operator}
+	id := Identity{Session: session, TTL: DefaultTTL, Client: cl.caller}
 	return (&closer{c: c, cl: cl, id: id, revoke: r}).start(now, out)
 }
 
@@ -123,7 +120,7 @@ func (x *closer) add(s *closeStep, registration uint64, now Time, out *Output) {
 func (x *closer) send(s *closeStep, q *nodev1.Request, now Time, out *Output, next rpcDone) {
 	s.rpc = x.c.startRPC(s.shard, q, now, out, func(resp *nodev1.Response, now Time, out *Output) {
 		// A full shard rejects a Register only if the session has no registration there.
-		if f := resp.Failure; f == nil || isRegistrationGone(f) || reason(f) == ReasonLimit {
+		if f := resp.Failure; f == nil || isRegistrationGone(f) || reason.Of(f) == reason.LimitReached {
 			next(resp, now, out)
 		} else {
 			s.failure = f
@@ -135,7 +132,7 @@ func (x *closer) send(s *closeStep, q *nodev1.Request, now Time, out *Output, ne
 func (x *closer) close(s *closeStep, registration uint64, now Time, out *Output) {
 	op := &nodev1.CloseRegistration{Registration: registration, Reason: lockv1.LostReason_LOST_REASON_CLOSED}
 	if x.revoke != nil {
-		op.Reason, op.Actor, op.Comment = lockv1.LostReason_LOST_REASON_REVOKED, operator, x.revoke.Reason
+		op.Reason, op.Actor, op.Comment = lockv1.LostReason_LOST_REASON_REVOKED, x.cl.caller, x.revoke.Reason
 	}
 	q := &nodev1.Request{Op: &nodev1.Request_Close{Close: op}}
 	x.send(s, q, now, out, func(resp *nodev1.Response, now Time, out *Output) {
@@ -234,10 +231,10 @@ func (x *closer) answer(out *Output) {
 	case f != nil && t.Shards == 0:
 		c.answer(x.cl, nil, f, out)
 	case len(x.steps) == 0:
-		c.answer(x.cl, nil, fail(codes.NotFound, ReasonSessionEnded, "id", "must be a live session",
+		c.answer(x.cl, nil, fail(codes.NotFound, reason.SessionEnded, "id", "must be a live session",
 			"no shard knows a live session with this id"), out)
 	default:
-		c.note(out, true, "revoke session", "session", x.revoke.Id, "client", t.Client, "by", operator,
+		c.note(out, true, "revoke session", "session", x.revoke.Id, "client", t.Client, "by", x.cl.caller,
 			"reason", x.revoke.Reason, "holds_released", t.HoldsReleased, "waits_ended", t.WaitsEnded,
 			"shards", t.Shards, "lost", lostText(t.Released), "unreachable_shards", unfinished)
 		// A copy, because optional steps may still add to the total while another goroutine encodes the response.

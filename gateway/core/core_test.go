@@ -8,6 +8,7 @@ import (
 
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
+	"github.com/mortise-lock/mortise/proto/reason"
 	"google.golang.org/grpc/codes"
 )
 
@@ -370,7 +371,7 @@ func TestResumeElsewhere(t *testing.T) {
 		old := &client{w: w, id: 10}
 		old.send(&lockv1.SessionOp{Op: &lockv1.SessionOp_Resume{Resume: &lockv1.ResumeOp{SessionId: a.str, StreamGen: 1}}}, old.renewOp())
 		w.settle()
-		if !w.endedSt[10] || reason(w.ends[10]) != ReasonSuperseded {
+		if !w.endedSt[10] || reason.Of(w.ends[10]) != reason.StreamGenSuperseded {
 			t.Fatalf("an older attachment was let in: %v", w.ends[10])
 		}
 		a2.tokens[held] = a.tokens[held]
@@ -435,12 +436,12 @@ func TestFrozenFramesActOnNothing(t *testing.T) {
 	a.names[1] = "x"
 	a.send(a.acquireOp(1, 0))
 	w.settle()
-	if !w.endedSt[1] || reason(w.ends[1]) != ReasonStale || len(w.shards[0].grants) != 0 {
+	if !w.endedSt[1] || reason.Of(w.ends[1]) != reason.StaleRequest || len(w.shards[0].grants) != 0 {
 		t.Fatalf("a frame with an echo 40 s old was acted upon: %v %v", w.ends[1], w.shards[0].grants)
 	}
 	b := w.open(2)
 	w.settleFor(40 * time.Second)
-	if !w.endedSt[b.id] || reason(w.ends[b.id]) != ReasonSilent {
+	if !w.endedSt[b.id] || reason.Of(w.ends[b.id]) != reason.StreamIdleTimeout {
 		t.Fatalf("a silent stream must end: %v", w.ends[b.id])
 	}
 	w.checkNoLeaks(t)

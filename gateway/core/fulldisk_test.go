@@ -5,6 +5,7 @@ import (
 
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
+	"github.com/mortise-lock/mortise/proto/reason"
 	"google.golang.org/grpc/codes"
 )
 
@@ -53,7 +54,7 @@ func TestWaitMovesToAFullDisk(t *testing.T) {
 		} else if len(w.answers[3]) == 1 {
 			got = w.answers[3][0].Failure
 		}
-		if reason(got) != "DISK_FULL" {
+		if reason.Of(got) != "DISK_FULL" {
 			t.Errorf("by %s: answered %v", by, got)
 		}
 		waiting := len(w.shards[1].lock(name).queue)
@@ -82,7 +83,7 @@ func TestGivenBackToAFullDisk(t *testing.T) {
 	w.step(Input{Kind: CallStarted, Call: 3, Request: &lockv1.AcquireRequest{SessionId: session, Name: name, RequestId: hexID(3)}})
 	w.step(Input{Kind: CallStarted, Call: 4, Request: &lockv1.CancelRequest{SessionId: session, Name: name, RequestId: hexID(4)}})
 	w.settle()
-	if a := w.answers[3]; len(a) != 1 || reason(a[0].Failure) != "DISK_FULL" {
+	if a := w.answers[3]; len(a) != 1 || reason.Of(a[0].Failure) != "DISK_FULL" {
 		t.Errorf("the acquire was answered with %v", a)
 	}
 	if a := w.answers[4]; len(a) != 1 || a[0].Failure != nil {

@@ -6,6 +6,7 @@ import (
 
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
+	"github.com/mortise-lock/mortise/proto/reason"
 	"github.com/mortise-lock/mortise/shard"
 	"google.golang.org/grpc/codes"
 )
@@ -42,7 +43,7 @@ func (c *Core) openSession(cl *call, r *lockv1.OpenSessionRequest, now Time, out
 	q.GetRegister().Home = true
 	cl.rpc = c.startRPC(cl.shard.id, q, now, out, func(resp *nodev1.Response, now Time, out *Output) {
 		f := resp.Failure
-		if reason(f) == ReasonSessionEnded { // an earlier copy registered the session, which then expired
+		if reason.Of(f) == reason.SessionEnded { // an earlier copy registered the session, which then expired
 			f = c.noLeader(cl.shard)
 		}
 		id.Home = Home{cl.shard.id, resp.GetRegister().GetRegistration()}
@@ -110,7 +111,7 @@ func (c *Core) link(o *op, how nodev1.LinkOp, now Time, out *Output, done func(d
 	q := s.linkRequest(&nodev1.LinkUpdate{Shard: uint32(o.reg.shard.id), Op: how})
 	o.check = c.startRPC(s.home.Shard, q, now, out, func(resp *nodev1.Response, now Time, out *Output) {
 		f := resp.Failure
-		if reason(f) == ReasonSessionEnded {
+		if reason.Of(f) == reason.SessionEnded {
 			s.over = f
 		}
 		switch {
@@ -207,7 +208,7 @@ func overBecause(why lockv1.LostReason, by, words string) *lockv1.Failure {
 	case lockv1.LostReason_LOST_REASON_REVOKED:
 		how = fmt.Sprintf("it was revoked by %s: %s", by, words)
 	}
-	return fail(codes.FailedPrecondition, ReasonSessionEnded, "session_id", "must be live",
+	return fail(codes.FailedPrecondition, reason.SessionEnded, "session_id", "must be live",
 		"the session of session_id has ended: "+how+"; its locks are lost; open a new one")
 }
 

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+	"github.com/mortise-lock/mortise/proto/reason"
 )
 
 // stormSession is what a naive observer knows of a session: what was granted,
@@ -96,7 +97,7 @@ func homeStorm(t *testing.T, seed uint64, moving bool) {
 			s.granted[r], s.held[hold] = hold, true
 		// Gateways have the first map all the time, and ask their way through shards
 		// where the name was, which may reject the session.
-		case !s.over && !s.expired[sh.id] && (!moving || len(s.expired) == 0) && reason(a.Failure) == ReasonSessionEnded:
+		case !s.over && !s.expired[sh.id] && (!moving || len(s.expired) == 0) && reason.Of(a.Failure) == reason.SessionEnded:
 			t.Fatalf("gateway %d: an acquire in shard %d of a live session: %v", k, sh.id, a.Failure)
 		}
 	}
@@ -110,7 +111,7 @@ func homeStorm(t *testing.T, seed uint64, moving bool) {
 			return
 		}
 		if resp == nil {
-			if reason(a.Failure) == ReasonSessionEnded {
+			if reason.Of(a.Failure) == reason.SessionEnded {
 				t.Fatalf("gateway %d: keep-alive of a live session: %v", k, a.Failure)
 			}
 			return

@@ -9,6 +9,7 @@ import (
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
+	"github.com/mortise-lock/mortise/proto/reason"
 )
 
 // gateways is a cluster with several gateways, each used in turn: the others
@@ -96,7 +97,7 @@ func TestEndedIsEnded(t *testing.T) {
 					t.Helper()
 					for i := range w.shards {
 						a := acquire(g, nameIn(w, uint32(i+1)), uint64(i))
-						if reason(a.Failure) != ReasonSessionEnded || a.Failure.Detail.Field != "session_id" {
+						if reason.Of(a.Failure) != reason.SessionEnded || a.Failure.Detail.Field != "session_id" {
 							t.Errorf("acquire in shard %d: %v", i+1, a)
 						}
 					}
@@ -106,20 +107,20 @@ func TestEndedIsEnded(t *testing.T) {
 						if r == nil || r.Renewed || r.LeaseForMs != 0 || len(r.Lost) != registered {
 							t.Errorf("keep-alive: %v, want %d lost", ka, registered)
 						}
-					} else if reason(ka.Failure) != ReasonSessionEnded {
+					} else if reason.Of(ka.Failure) != reason.SessionEnded {
 						t.Errorf("keep-alive: %v", ka)
 					}
-					if a := call(g, &lockv1.ReleaseRequest{SessionId: s, Name: "x", Token: 5}); reason(a.Failure) != ReasonSessionEnded {
+					if a := call(g, &lockv1.ReleaseRequest{SessionId: s, Name: "x", Token: 5}); reason.Of(a.Failure) != reason.SessionEnded {
 						t.Errorf("release: %v", a)
 					}
 					// A close has its aim. So has a cancel where the shard remembers the
 					// end and lets nothing register any more; elsewhere it promises nothing.
 					if a := call(g, &lockv1.CancelRequest{SessionId: s, Name: nameIn(w, 1), RequestId: hexID(9)}); a.Failure != nil &&
-						(registered > 0 && remembered || reason(a.Failure) != ReasonSessionEnded) {
+						(registered > 0 && remembered || reason.Of(a.Failure) != reason.SessionEnded) {
 						t.Errorf("cancel: %v", a)
 					}
 					// (A repeated close may have barred another shard since.)
-					if a := call(g, &lockv1.CancelRequest{SessionId: s, Name: nameIn(w, 4), RequestId: hexID(9)}); g == w && registered > 0 && reason(a.Failure) != ReasonSessionEnded {
+					if a := call(g, &lockv1.CancelRequest{SessionId: s, Name: nameIn(w, 4), RequestId: hexID(9)}); g == w && registered > 0 && reason.Of(a.Failure) != reason.SessionEnded {
 						t.Errorf("a cancel in a shard where the session never was: %v", a)
 					}
 					if a := call(g, &lockv1.CloseSessionRequest{SessionId: s}); a.Failure != nil {
@@ -296,7 +297,7 @@ func TestRepeatedWithOtherWishes(t *testing.T) {
 		{SessionId: s2, Name: "x", RequestId: hexID(4), WaitMs: &wait, Mode: lockv1.Mode_MODE_SHARED},
 		{SessionId: s2, Name: "x", RequestId: hexID(4), WaitMs: &wait, LockDelayMs: &wait},
 	} {
-		if a := w.call(t, CallID(10+i), r); reason(a.Failure) != ReasonReused || a.Failure.Detail.Field != "request_id" {
+		if a := w.call(t, CallID(10+i), r); reason.Of(a.Failure) != reason.RequestIDReused || a.Failure.Detail.Field != "request_id" {
 			t.Errorf("%v: %v", r, a)
 		}
 	}
@@ -327,7 +328,7 @@ func TestStreamOfAnEndedSession(t *testing.T) {
 			ended = e.GetEnded()
 		}
 	}
-	if reason(ended.GetFailure()) != ReasonSessionEnded {
+	if reason.Of(ended.GetFailure()) != reason.SessionEnded {
 		t.Errorf("the acquire ended with %v", ended)
 	}
 	w.step(Input{Kind: StreamFrame, Stream: 1, Frame: &lockv1.SessionRequest{Ops: []*lockv1.SessionOp{{Op: &lockv1.SessionOp_Close{Close: &lockv1.CloseOp{}}}}}})
@@ -356,7 +357,7 @@ func TestRevokeOutOfTime(t *testing.T) {
 		t.Errorf("revoke: %v", a)
 	}
 	a = w.call(t, 11, &lockv1.CloseSessionRequest{SessionId: s})
-	if reason(a.Failure) != ReasonNoLeader || a.Failure.Detail.Shard != 2 {
+	if reason.Of(a.Failure) != reason.NoLeader || a.Failure.Detail.Shard != 2 {
 		t.Errorf("close: %v", a)
 	}
 }
@@ -438,7 +439,7 @@ func TestHomeUnreachable(t *testing.T) {
 			t.Errorf("KeepAlive %d: %v", i, r)
 		}
 	}
-	if a = w.call(t, 4, &lockv1.CloseSessionRequest{SessionId: s}); reason(a.Failure) != ReasonNoLeader {
+	if a = w.call(t, 4, &lockv1.CloseSessionRequest{SessionId: s}); reason.Of(a.Failure) != reason.NoLeader {
 		t.Errorf("close: %v", a)
 	}
 	if sortedRegs(w.shards[0])[0].live {

@@ -11,6 +11,7 @@ import (
 
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
+	"github.com/mortise-lock/mortise/proto/reason"
 	"github.com/mortise-lock/mortise/shard"
 )
 
@@ -79,7 +80,7 @@ func TestListingsNameUnreachableShards(t *testing.T) {
 		t.Errorf("sessions: %v", sessions)
 	}
 	w.down(w.nodes[0])
-	if got := list(3, &lockv1.ListRequest{}, 6*time.Second); reason(got.Failure) != ReasonNoLeader {
+	if got := list(3, &lockv1.ListRequest{}, 6*time.Second); reason.Of(got.Failure) != reason.NoLeader {
 		t.Errorf("with no shard reachable: %v", got)
 	}
 }

@@ -7,6 +7,7 @@ import (
 
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
+	"github.com/mortise-lock/mortise/proto/reason"
 	"github.com/mortise-lock/mortise/shard"
 	"google.golang.org/grpc/codes"
 )
@@ -150,7 +151,7 @@ func (c *Core) onItsWay(s *shardState, to shard.ID) *lockv1.Failure {
 	if to != 0 {
 		there = fmt.Sprintf("shard %d", to)
 	}
-	f := fail(codes.Unavailable, ReasonFrozen, "", "",
+	f := fail(codes.Unavailable, reason.Frozen, "", "",
 		fmt.Sprintf("names are on their way from shard %d to %s, which takes longer than this call had; ask again", s.id, there))
 	f.Detail.Shard, f.Detail.MapGeneration, f.Detail.RetryAfterMs = uint32(s.id), c.generation, 250
 	return f
@@ -225,7 +226,7 @@ func (c *Core) followAll(s *session, to []uint32, now Time, out *Output) {
 // elsewhere is where something of a registration is, or may be, that this answer
 // says to be over.
 func elsewhere(resp *nodev1.Response) []uint32 {
-	if reason(resp.Failure) == reasonMoved {
+	if reason.Of(resp.Failure) == reason.Moved {
 		return []uint32{resp.MovedTo}
 	}
 	return resp.GetClose().GetMovedToShards()

@@ -9,6 +9,7 @@ import (
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
+	"github.com/mortise-lock/mortise/proto/reason"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/protobuf/proto"
 )
@@ -339,7 +340,7 @@ func TestRejectedWhereItWaits(t *testing.T) {
 		}
 		mv.leave(x)
 		w.settle()
-		if got := w.answers[2]; len(got) != 1 || reason(got[0].Failure) != "DISK_FULL" || !ownID && codes.Code(got[0].Failure.Code) != codes.Unavailable {
+		if got := w.answers[2]; len(got) != 1 || reason.Of(got[0].Failure) != "DISK_FULL" || !ownID && codes.Code(got[0].Failure.Code) != codes.Unavailable {
 			t.Errorf("own id %v: %v", ownID, got)
 		}
 		a.release(held)
@@ -440,7 +441,7 @@ func TestNoPromiseAfterLeaving(t *testing.T) {
 	name := nameIn(w, 1)
 	w = w.second()
 	w.boot()
-	if a := w.call(t, 4, &lockv1.CancelRequest{SessionId: session, Name: name, RequestId: hexID(9)}); reason(a.Failure) != ReasonSessionEnded {
+	if a := w.call(t, 4, &lockv1.CancelRequest{SessionId: session, Name: name, RequestId: hexID(9)}); reason.Of(a.Failure) != reason.SessionEnded {
 		t.Errorf("the cancel was answered with %v", a)
 	}
 }
@@ -463,7 +464,7 @@ func TestFrozenForTooLong(t *testing.T) {
 		w.step(Input{Kind: CallStarted, Call: CallID(10 + i), Request: req, OwnID: true, Deadline: w.now + time.Second})
 		w.run(2 * time.Second)
 		as := w.answers[CallID(10+i)]
-		if len(as) != 1 || reason(as[0].Failure) != ReasonFrozen || codes.Code(as[0].Failure.Code) != codes.Unavailable || as[0].Failure.Detail.RetryAfterMs == 0 {
+		if len(as) != 1 || reason.Of(as[0].Failure) != reason.Frozen || codes.Code(as[0].Failure.Code) != codes.Unavailable || as[0].Failure.Detail.RetryAfterMs == 0 {
 			t.Errorf("%T after %v: %v", req, w.now-begun, as)
 		}
 	}

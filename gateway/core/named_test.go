@@ -6,6 +6,7 @@ import (
 
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
+	"github.com/mortise-lock/mortise/proto/reason"
 	"google.golang.org/grpc/codes"
 )
 
@@ -28,7 +29,7 @@ func TestRegisterRejectedForMany(t *testing.T) {
 	}
 	w.settleFor(time.Minute)
 	for i := range CallID(calls) {
-		if a := w.answers[10+i]; len(a) != 1 || reason(a[0].Failure) != "DISK_FULL" {
+		if a := w.answers[10+i]; len(a) != 1 || reason.Of(a[0].Failure) != "DISK_FULL" {
 			t.Errorf("call %d: %v", 10+i, a)
 		}
 	}
@@ -120,7 +121,7 @@ func TestRejectionOfARepetition(t *testing.T) {
 					got = w.answers[2][0].Failure
 				}
 			}
-			if asked != 2 || reason(got) != why {
+			if asked != 2 || reason.Of(got) != why {
 				t.Errorf("%s by %s: asked %d times, answered %v", why, by, asked, got)
 			}
 			if by != "unary" {
@@ -226,7 +227,7 @@ func TestForceReleaseOnce(t *testing.T) {
 			if len(w.answers[5]) != 1 {
 				t.Fatalf("%s, token %d: %d answers", how, token, len(w.answers[5]))
 			}
-			if f := w.answers[5][0].Failure; token != 0 && f != nil || token == 0 && (codes.Code(f.GetCode()) != codes.Unknown || reason(f) != "OUTCOME_UNKNOWN") {
+			if f := w.answers[5][0].Failure; token != 0 && f != nil || token == 0 && (codes.Code(f.GetCode()) != codes.Unknown || reason.Of(f) != "OUTCOME_UNKNOWN") {
 				t.Errorf("%s, token %d: answered %v", how, token, f)
 			}
 			if want := min(token, 1) + 1; uint64(asked) != want {

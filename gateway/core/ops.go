@@ -3,6 +3,7 @@ package core
 import (
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
+	"github.com/mortise-lock/mortise/proto/reason"
 	"github.com/mortise-lock/mortise/shard"
 	"google.golang.org/grpc/codes"
 )
@@ -134,7 +135,7 @@ func (c *Core) dropOp(o *op) {
 func (c *Core) withdraw(o *op, f *lockv1.Failure, now Time, out *Output) {
 	if cl := o.call; cl == nil || !cl.acquire.ownID {
 		c.forget(&o.request)
-		unknown := fail(codes.Unavailable, reason(f), "", "", f.Message+"; an earlier try may have had an effect: ask again under the same id, or cancel it")
+		unknown := fail(codes.Unavailable, reason.Of(f), "", "", f.Message+"; an earlier try may have had an effect: ask again under the same id, or cancel it")
 		unknown.Detail.RetryAfterMs = f.GetDetail().GetRetryAfterMs()
 		c.opRejected(o, unknown, now, out)
 		return
@@ -201,7 +202,7 @@ func (o *op) answered(c *Core, r *request, resp *nodev1.Response, now Time, out 
 				return
 			}
 		default:
-			c.opRejected(o, fail(codes.Internal, ReasonInternal, "", "", "the shard answered an acquire with something else"), now, out)
+			c.opRejected(o, fail(codes.Internal, reason.Internal, "", "", "the shard answered an acquire with something else"), now, out)
 			return
 		}
 	case opCancel:

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+	"github.com/mortise-lock/mortise/proto/reason"
 	"google.golang.org/grpc/codes"
 )
 
@@ -51,7 +52,7 @@ func (c *Core) shed(name string, now Time) *lockv1.Failure {
 		return nil
 	}
 	s.shedding = true
-	f := fail(codes.ResourceExhausted, ReasonOverloaded, "", "", fmt.Sprintf("shard %d is overloaded; retry later", id))
+	f := fail(codes.ResourceExhausted, reason.Overloaded, "", "", fmt.Sprintf("shard %d is overloaded; retry later", id))
 	f.Detail.Shard, f.Detail.RetryAfterMs = uint32(id), millis(min(n.congestion.latency, time.Second))
 	return f
 }

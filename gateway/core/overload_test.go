@@ -6,6 +6,7 @@ import (
 	"time"
 
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+	"github.com/mortise-lock/mortise/proto/reason"
 )
 
 func TestShedOnlyUnderStandingQueue(t *testing.T) {
@@ -33,7 +34,7 @@ func TestShedOnlyUnderStandingQueue(t *testing.T) {
 		for _, e := range c.poll() {
 			f = e.GetEnded().GetFailure()
 		}
-		if (len(n.in) > before) != forwarded || (reason(f) == ReasonOverloaded && f.Detail.RetryAfterMs > 0) == forwarded {
+		if (len(n.in) > before) != forwarded || (reason.Of(f) == reason.Overloaded && f.Detail.RetryAfterMs > 0) == forwarded {
 			t.Fatalf("%s: %d requests forwarded, failure %v", when, len(n.in)-before, f)
 		}
 	}

@@ -6,6 +6,7 @@ import (
 
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
+	"github.com/mortise-lock/mortise/proto/reason"
 )
 
 // named sends a call that concerns one name and no session.
@@ -27,7 +28,7 @@ func (c *Core) named(cl *call, name string, now Time, out *Output) {
 		q.pb.Op = &nodev1.Request_Release{Release: &nodev1.Release{Name: r.Name, Token: r.Token}}
 	case *lockv1.ForceReleaseRequest:
 		q.pb.Op = &nodev1.Request_ForceRelease{ForceRelease: &nodev1.ForceRelease{Name: r.Name, Token: r.GetToken(),
-			Actor: operator, Reason: r.Reason}}
+			Actor: cl.caller, Reason: r.Reason}}
 	}
 	cl.reqs = append(cl.reqs[:0], q)
 	c.start(s, q, now, out)
@@ -55,17 +56,17 @@ func (cl *call) answered(c *Core, r *request, resp *nodev1.Response, now Time, o
 	case *lockv1.CheckTokenRequest:
 		c.answer(cl, resp.GetCheckToken(), f, out)
 	case *lockv1.ReleaseRequest:
-		if r.doubt && reason(f) == ReasonTokenNotCurrent {
+		if r.doubt && reason.Of(f) == reason.TokenNotCurrent {
 			f = nil // see unaryRejected
 		}
 		c.answer(cl, &lockv1.ReleaseResponse{}, f, out)
 	case *lockv1.ForceReleaseRequest:
 		fr := resp.GetForceRelease()
-		if r.doubt && reason(f) == ReasonTokenNotCurrent {
+		if r.doubt && reason.Of(f) == reason.TokenNotCurrent {
 			f, fr = nil, &lockv1.ForceReleaseResponse{}
 		}
 		if f == nil {
-			c.note(out, true, "force release", "name", q.Name, "token", q.GetToken(), "by", operator, "reason", q.Reason,
+			c.note(out, true, "force release", "name", q.Name, "token", q.GetToken(), "by", cl.caller, "reason", q.Reason,
 				"released", fr.GetHoldsReleased(), "holders", holdersText(fr.GetReleased()), "shard", uint32(cl.shard.id))
 		}
 		c.answer(cl, fr, f, out)

@@ -7,6 +7,7 @@ import (
 
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
+	"github.com/mortise-lock/mortise/proto/reason"
 	"google.golang.org/grpc/codes"
 )
 
@@ -108,7 +109,7 @@ func (c *Core) closeStep(st *stream, now Time, out *Output) {
 
 // closeLate gives up on shards that don't answer: their region may be lost for good.
 func (c *Core) closeLate(st *stream, now Time, out *Output) {
-	f := fail(codes.Unavailable, ReasonNoLeader, "", "", fmt.Sprintf("some shards did not answer within %v; what the session has there comes free when its lease ends", maxClosing))
+	f := fail(codes.Unavailable, reason.NoLeader, "", "", fmt.Sprintf("some shards did not answer within %v; what the session has there comes free when its lease ends", maxClosing))
 	st.emit(c, now, out, &lockv1.SessionEvent{Event: &lockv1.SessionEvent_Closed{Closed: &lockv1.ClosedEvent{Failure: f}}})
 	c.endStream(st, nil, now, out)
 }

@@ -7,6 +7,7 @@ import (
 
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
+	"github.com/mortise-lock/mortise/proto/reason"
 	"github.com/mortise-lock/mortise/shard"
 	"google.golang.org/grpc/codes"
 )
@@ -332,7 +333,7 @@ func (c *Core) response(n *node, resp *nodev1.Response, now Time, out *Output) {
 	s := r.shard
 	if _, command := r.owner.(*op); (command || r.pb.GetRegister() != nil) && !r.waits {
 		latency := now - r.sent
-		if latency > targetLatency+2*n.minTrip || reason(resp.Failure) == ReasonOverloaded {
+		if latency > targetLatency+2*n.minTrip || reason.Of(resp.Failure) == reason.Overloaded {
 			n.congestion.slow(max(latency, targetLatency), now)
 		} else if r.pb.GetAcquire() != nil && resp.Failure == nil { // other commands may overtake the queue
 			n.congestion = congestion{}
@@ -341,9 +342,9 @@ func (c *Core) response(n *node, resp *nodev1.Response, now Time, out *Output) {
 	if f := resp.Failure; f != nil && s != nil {
 		// An overloaded shard is the caller's to hear of before it gets a lock;
 		// what gives back or closes goes on until it is done.
-		overloaded := reason(f) == reasonOverloaded && r.pb.GetAcquire() == nil
+		overloaded := reason.Of(f) == reason.ShardOverloaded && r.pb.GetAcquire() == nil
 		_, travels := r.owner.(traveller)
-		if isRetryable(f) || reason(f) == reasonNotOwner || travels && reason(f) == reasonMoved || overloaded {
+		if isRetryable(f) || reason.Of(f) == reason.NotOwner || travels && reason.Of(f) == reason.Moved || overloaded {
 			c.rejected(n, r, resp, now, out)
 			return
 		}
@@ -383,25 +384,25 @@ func (c *Core) response(n *node, resp *nodev1.Response, now Time, out *Output) {
 func (c *Core) rejected(n *node, r *request, resp *nodev1.Response, now Time, out *Output) {
 	s, f := r.shard, resp.Failure
 	c.unsend(r)
-	switch reason(f) {
-	case reasonNotOwner:
+	switch reason.Of(f) {
+	case reason.NotOwner:
 		c.astray(r, now, out)
 		return
-	case reasonMoved:
+	case reason.Moved:
 		r.doubt = r.doubt || r.waits // it waits where the name is now
 		c.sendOn(r, shardID(resp.MovedTo), now, out)
 		return
-	case ReasonFrozen:
+	case reason.Frozen:
 		s.backoff, s.hops, r.frozen, r.dest = 0, 0, true, shardID(resp.MovedTo)
 		c.rest(r, now)
 		c.goAhead(r, now, out)
 		return
-	case reasonNotLeader, ReasonNoLeader:
+	case reason.NotLeader, reason.NoLeader:
 		if s.leader == n.id {
 			s.leader = 0 // suspected; a hint may restore it
 			c.routes++
 		}
-	case reasonOverloaded, reasonTransferring:
+	case reason.ShardOverloaded, reason.Transferring:
 		// Nothing was proposed.
 	default:
 		r.doubt = true
@@ -422,7 +423,7 @@ func (c *Core) rejected(n *node, r *request, resp *nodev1.Response, now Time, ou
 // outcomeUnknown is what the caller of a request is told that may have been
 // carried out, and can't be asked again.
 func (c *Core) outcomeUnknown(s *shardState) *lockv1.Failure {
-	f := fail(codes.Unknown, reasonOutcomeUnknown, "", "",
+	f := fail(codes.Unknown, reason.OutcomeUnknown, "", "",
 		fmt.Sprintf("shard %d may have ended the holds, but its answer did not arrive; see who holds the name now, and end that hold by its token", s.id))
 	f.Detail.Shard, f.Detail.MapGeneration = uint32(s.id), c.generation
 	return f
@@ -431,7 +432,7 @@ func (c *Core) outcomeUnknown(s *shardState) *lockv1.Failure {
 // noLeader is what a caller is told whose time is over.
 func (c *Core) noLeader(s *shardState) *lockv1.Failure {
 	if s == nil {
-		f := fail(codes.Unavailable, ReasonNoMap, "", "", "this gateway has no placement map yet: it reached no node of the cluster")
+		f := fail(codes.Unavailable, reason.NoMap, "", "", "this gateway has no placement map yet: it reached no node of the cluster")
 		f.Detail.RetryAfterMs = 250
 		return f
 	}
@@ -439,7 +440,7 @@ func (c *Core) noLeader(s *shardState) *lockv1.Failure {
 	if s.leader != 0 {
 		who = fmt.Sprintf("its leader, node %d, did not answer", s.leader)
 	}
-	f := fail(codes.Unavailable, ReasonNoLeader, "", "",
+	f := fail(codes.Unavailable, reason.NoLeader, "", "",
 		fmt.Sprintf("shard %d did not answer in time: %s (term %d, map generation %d)", s.id, who, s.term, c.generation))
 	f.Detail.Shard, f.Detail.MapGeneration, f.Detail.RetryAfterMs = uint32(s.id), c.generation, 250
 	return f

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+	"github.com/mortise-lock/mortise/proto/reason"
 )
 
 // A gateway that stops takes back the unary acquires that only it could
@@ -24,10 +25,10 @@ func TestShutdownGivesUnaryAcquiresUp(t *testing.T) {
 		t.Fatalf("it must wait: %v", w.answers[4])
 	}
 	w.step(Input{Kind: Shutdown})
-	if len(w.answers[4]) != 1 || reason(w.answers[4][0].Failure) != ReasonShuttingDown {
+	if len(w.answers[4]) != 1 || reason.Of(w.answers[4][0].Failure) != reason.ShuttingDown {
 		t.Errorf("the waiting caller was told %v", w.answers[4])
 	}
-	if a := w.call(t, 5, &lockv1.AcquireRequest{SessionId: s2, Name: "y", RequestId: hexID(5)}); reason(a.Failure) != ReasonShuttingDown {
+	if a := w.call(t, 5, &lockv1.AcquireRequest{SessionId: s2, Name: "y", RequestId: hexID(5)}); reason.Of(a.Failure) != reason.ShuttingDown {
 		t.Errorf("a new acquire was told %v", a)
 	}
 	w.settleFor(300 * time.Millisecond)

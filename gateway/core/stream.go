@@ -7,6 +7,7 @@ import (
 
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
+	"github.com/mortise-lock/mortise/proto/reason"
 	"github.com/mortise-lock/mortise/shard"
 	"google.golang.org/grpc/codes"
 )
@@ -72,7 +73,7 @@ func (c *Core) streamOpened(id StreamID, now Time, out *Output) {
 // streamBeat lets the client hear our time, and drops it when it is silent.
 func (c *Core) streamBeat(st *stream, now Time, out *Output) {
 	if now-st.heardAt > staleAfter {
-		c.endStream(st, fail(codes.DeadlineExceeded, ReasonSilent, "", "a frame at least every 30 s",
+		c.endStream(st, fail(codes.DeadlineExceeded, reason.StreamIdleTimeout, "", "a frame at least every 30 s",
 			"nothing was heard on this stream for 30 s; resume the session on a new one"), now, out)
 		return
 	}
@@ -197,12 +198,12 @@ func (st *stream) finish(c *Core, o *op) {
 }
 
 func (c *Core) protocol(st *stream, field, rule string, now Time, out *Output) {
-	c.endStream(st, fail(codes.InvalidArgument, ReasonProtocol, field, rule, field+" "+rule), now, out)
+	c.endStream(st, fail(codes.InvalidArgument, reason.Protocol, field, rule, field+" "+rule), now, out)
 }
 
 func (c *Core) streamFrame(st *stream, f *lockv1.SessionRequest, now Time, out *Output) {
 	if echo := max(f.EchoMs, millis(st.openedAt)); millis(now) > echo+uint64(staleAfter/time.Millisecond) {
-		c.endStream(st, fail(codes.DeadlineExceeded, ReasonStale, "echo_ms", "must be at most 30 s old",
+		c.endStream(st, fail(codes.DeadlineExceeded, reason.StaleRequest, "echo_ms", "must be at most 30 s old",
 			"the frame was on its way for more than 30 s, so it acts on nothing; resume the session on a new stream"), now, out)
 		return
 	}
@@ -212,7 +213,7 @@ func (c *Core) streamFrame(st *stream, f *lockv1.SessionRequest, now Time, out *
 	}
 	st.heardAt = now
 	if len(f.Ops) > MaxFrameOps {
-		c.endStream(st, fail(codes.InvalidArgument, ReasonFrameTooLarge, "ops", "must be at most 1024 in a frame",
+		c.endStream(st, fail(codes.InvalidArgument, reason.FrameTooLarge, "ops", "must be at most 1024 in a frame",
 			fmt.Sprintf("a frame has at most %d ops (has %d)", MaxFrameOps, len(f.Ops))), now, out)
 		return
 	}
@@ -357,12 +358,12 @@ func (c *Core) acquireOp(st *stream, a *lockv1.AcquireOp, now Time, out *Output)
 		p, f = checkAcquire(a, a.Permits, a.Limit)
 	}
 	if f == nil && a.Seq < st.sess.firstIncompleteSeq {
-		f = fail(codes.FailedPrecondition, ReasonStale, "seq", "must not be below first_incomplete_seq",
+		f = fail(codes.FailedPrecondition, reason.StaleRequest, "seq", "must not be below first_incomplete_seq",
 			fmt.Sprintf("seq %d is below first_incomplete_seq, which is %d: that acquire was declared finished", a.Seq, st.sess.firstIncompleteSeq))
 	}
 	if old := st.acquires[a.Seq]; f == nil && old != nil {
 		if old.name != p.name || old.p.mode != p.mode {
-			f = fail(codes.InvalidArgument, ReasonSeqReused, "seq", "must not be used for two acquires",
+			f = fail(codes.InvalidArgument, reason.SeqReused, "seq", "must not be used for two acquires",
 				fmt.Sprintf("seq %d is in use for an acquire of another name or mode", a.Seq))
 			st.emit(c, now, out, rejection(opAcquire, a.Seq, f))
 			return

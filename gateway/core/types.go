@@ -32,7 +32,7 @@ const (
 	StreamHalfClosed
 	// StreamClosed: it ended from the client's side or broke. Stream.
 	StreamClosed
-	// CallStarted: a unary call. Call, Request, Deadline (0: none), OwnID.
+	// CallStarted: a unary call. Call, Caller, Request, Deadline (0: none), OwnID.
 	CallStarted
 	// CallGone: the caller of a call went away. Call. The call is still answered: with CANCELLED, unless its
 	// answer came first.
@@ -62,6 +62,8 @@ type Input struct {
 	Call     CallID
 	Request  any
 	Deadline Time
+	// Caller identifies the client of a unary call. It is recorded as the actor of a forced release or revocation.
+	Caller string
 	// OwnID: the caller named no request id; the shell chose one.
 	OwnID    bool
 	Node     uint64

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+	"github.com/mortise-lock/mortise/proto/reason"
 	"google.golang.org/grpc/codes"
 )
 
@@ -14,6 +15,7 @@ type call struct {
 	detour
 	id      CallID
 	req     any
+	caller  string
 	arrived Time
 	soft    Time // when an acquire is given up and cancelled
 	hard    Time // when the caller is answered in any case
@@ -33,7 +35,7 @@ type call struct {
 
 // callStarted begins a unary call.
 func (c *Core) callStarted(in *Input, now Time, out *Output) {
-	cl := &call{id: in.Call, req: in.Request, arrived: now, hard: now + DefaultCall}
+	cl := &call{id: in.Call, req: in.Request, caller: in.Caller, arrived: now, hard: now + DefaultCall}
 	if a, ok := in.Request.(*lockv1.AcquireRequest); ok && a.GetWaitMs() <= MaxWaitMS {
 		cl.hard += Time(a.GetWaitMs()) * time.Millisecond
 	}
@@ -89,7 +91,7 @@ func (c *Core) callStarted(in *Input, now Time, out *Output) {
 	case *lockv1.ListSessionsRequest:
 		f = listSessions(c, cl, r, now, out)
 	default:
-		f = fail(codes.Unimplemented, ReasonUnimplemented, "", "", "this gateway does not know the call")
+		f = fail(codes.Unimplemented, reason.Unimplemented, "", "", "this gateway does not know the call")
 	}
 	if f != nil {
 		c.answer(cl, nil, f, out)
@@ -215,7 +217,7 @@ func (c *Core) callGone(cl *call, now Time, out *Output) {
 		c.background(cl.ops[0], now)
 		cl.ops = nil
 	}
-	c.answer(cl, nil, fail(codes.Canceled, ReasonCancelled, "", "", "the caller disconnected"), out)
+	c.answer(cl, nil, fail(codes.Canceled, reason.Cancelled, "", "", "the caller disconnected"), out)
 }
 
 // giveUpAcquires gives up, while nodes still hear us, the acquires that nobody
@@ -236,7 +238,7 @@ func (c *Core) giveUpAcquires(now Time, out *Output) {
 }
 
 func stopping() *lockv1.Failure {
-	return fail(codes.Unavailable, ReasonShuttingDown, "", "", "this gateway is stopping; use another one")
+	return fail(codes.Unavailable, reason.ShuttingDown, "", "", "this gateway is stopping; use another one")
 }
 
 // background lets a cancel go on without a caller, for a bounded time (G8).

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+	"github.com/mortise-lock/mortise/proto/reason"
 	"google.golang.org/grpc/codes"
 )
 
@@ -61,7 +62,7 @@ func TestUnaryCalls(t *testing.T) {
 		t.Errorf("describe: %v", d)
 	}
 	a := w.call(t, 9, &lockv1.ReleaseRequest{Name: "x", Token: g.Token + 1})
-	if a.Failure == nil || reason(a.Failure) != ReasonTokenNotCurrent {
+	if a.Failure == nil || reason.Of(a.Failure) != reason.TokenNotCurrent {
 		t.Errorf("release with a wrong token: %v", a)
 	}
 	for i := range CallID(2) { // with its identity, a repeated release is fine
@@ -94,7 +95,7 @@ func TestUnaryCalls(t *testing.T) {
 		t.Errorf("close: %v", a)
 	}
 	w.checkEmpty(t)
-	if a := w.call(t, 42, &lockv1.KeepAliveRequest{SessionId: s1}); a.Failure == nil || reason(a.Failure) != ReasonSessionEnded {
+	if a := w.call(t, 42, &lockv1.KeepAliveRequest{SessionId: s1}); a.Failure == nil || reason.Of(a.Failure) != reason.SessionEnded {
 		t.Errorf("keep-alive of a closed session: %v", a)
 	}
 	w.settleFor(3 * time.Minute)
@@ -312,7 +313,7 @@ func unaryStorm(t *testing.T, seed uint64, moving bool) {
 func TestBeforeTheMap(t *testing.T) {
 	w := newSim(6, 2, 3)
 	w.open(1)
-	if f := w.ends[1]; reason(f) != ReasonNoMap || !isRetryable(f) {
+	if f := w.ends[1]; reason.Of(f) != reason.NoMap || !isRetryable(f) {
 		t.Fatalf("the stream ended with %v", f)
 	}
 	w.step(Input{Kind: CallStarted, Call: 1, Request: &lockv1.DescribeRequest{Name: "x"}})
@@ -327,7 +328,7 @@ func TestBeforeTheMap(t *testing.T) {
 	w2.step(Input{Kind: CallStarted, Call: 1, Request: &lockv1.DescribeRequest{Name: "x"}})
 	w2.step(Input{Kind: CallGone, Call: 1})
 	w2.boot()
-	if a := w2.answers[1]; len(a) != 1 || reason(a[0].Failure) != ReasonCancelled {
+	if a := w2.answers[1]; len(a) != 1 || reason.Of(a[0].Failure) != reason.Cancelled {
 		t.Fatal("an operation outlived its caller")
 	}
 	w2.checkNoLeaks(t)
@@ -370,7 +371,7 @@ func TestOtherGateway(t *testing.T) {
 	w.settle()
 	for name, ends := range map[string]bool{nameIn(w, 1): true, nameIn(w, 2): false} {
 		a := w.call(t, CallID(3+len(w.answers)), &lockv1.AcquireRequest{SessionId: s, Name: name, RequestId: hexID(3)})
-		if ended := reason(a.Failure) == ReasonSessionEnded; ended != ends {
+		if ended := reason.Of(a.Failure) == reason.SessionEnded; ended != ends {
 			t.Errorf("an acquire after one registration of four has expired: %v, want rejected: %v", a, ends)
 		}
 	}

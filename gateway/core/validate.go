@@ -11,6 +11,7 @@ import (
 	"unicode/utf8"
 
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+	"github.com/mortise-lock/mortise/proto/reason"
 	"github.com/mortise-lock/mortise/shard"
 	"google.golang.org/grpc/codes"
 )
@@ -118,7 +119,7 @@ func checkAcquire(m acquireFields, permits, limit *uint32) (acquireParams, *lock
 	switch m.GetTier() {
 	case lockv1.Tier_TIER_UNSPECIFIED, lockv1.Tier_TIER_STRICT:
 	case lockv1.Tier_TIER_FAST:
-		return p, fail(codes.FailedPrecondition, ReasonFastTierOff, "tier", "must be strict",
+		return p, fail(codes.FailedPrecondition, reason.FastTierOff, "tier", "must be strict",
 			"this version has no fast tier; leave tier out or ask for strict")
 	default:
 		return p, invalid("tier", fmt.Sprintf("must be strict (1) or fast (2) (is %d)", m.GetTier()))
@@ -210,7 +211,7 @@ func (c *Core) verify(s string) (Identity, *lockv1.Failure) {
 		err = fmt.Errorf("from cluster %s, but this gateway serves cluster %s", id.Cluster, c.cluster)
 	}
 	if err != nil {
-		return Identity{}, fail(codes.InvalidArgument, ReasonBadSession, "session_id",
+		return Identity{}, fail(codes.InvalidArgument, reason.SessionInvalid, "session_id",
 			"must be a string that this cluster's OpenSession or session stream returned", "session_id is "+err.Error())
 	}
 	return id, nil

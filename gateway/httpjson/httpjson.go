@@ -25,8 +25,8 @@ import (
 	"net/http"
 	"strconv"
 
-	"github.com/mortise-lock/mortise/gateway/core"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+	"github.com/mortise-lock/mortise/proto/reason"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 )
@@ -260,7 +260,7 @@ func writeErrorStatus(w http.ResponseWriter, code int, err error) {
 	var fe *fieldErr
 	if errors.As(err, &fe) {
 		body.Error.Code, body.Error.Message, body.Error.Field = "INVALID_ARGUMENT", fe.message, fe.field
-		body.Error.Reason = core.ReasonInvalid
+		body.Error.Reason = reason.InvalidField
 		writeJSON(w, http.StatusBadRequest, body)
 		return
 	}

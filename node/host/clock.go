@@ -4,19 +4,12 @@ import (
 	"time"
 
 	"github.com/mortise-lock/mortise/node/worker"
-	"golang.org/x/sys/unix"
+	"github.com/mortise-lock/mortise/proto/bootclock"
 )
 
 // bootTime reads the clock that leases and the age of frames run on. It goes on
 // while the host is suspended, so that a stall is seen whatever caused it.
-func bootTime() worker.Time {
-	var ts unix.Timespec
-	if err := unix.ClockGettime(bootClockID, &ts); err != nil {
-		// Kernels without it are older than any that Go runs on.
-		panic("host: reading the boot clock: " + err.Error())
-	}
-	return worker.Time(ts.Nano())
-}
+func bootTime() worker.Time { return worker.Time(bootclock.Now()) }
 
 const (
 	tickEvery = 100 * time.Millisecond

@@ -10,6 +10,7 @@ import (
 	"github.com/mortise-lock/mortise/node/worker"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
+	"github.com/mortise-lock/mortise/proto/reason"
 	"github.com/mortise-lock/mortise/shard"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
@@ -159,7 +160,7 @@ func replySize(r *worker.Reply) (size int, bulk bool) {
 func answersWait() *lockv1.Failure {
 	return &lockv1.Failure{Code: int32(codes.ResourceExhausted),
 		Message: "too much waits to be read by the gateway; lists are rejected until it caught up",
-		Detail:  &lockv1.ErrorDetail{Reason: worker.ReasonOverloaded, LimitName: "answers_bytes", LimitValue: bulkBytes, RetryAfterMs: 100}}
+		Detail:  &lockv1.ErrorDetail{Reason: reason.ShardOverloaded, LimitName: "answers_bytes", LimitValue: bulkBytes, RetryAfterMs: 100}}
 }
 
 // join returns the answer to send: the sum, for a Locate whose last part this
@@ -214,7 +215,7 @@ func (n *Node) exchange(g grpc.BidiStreamingServer[nodev1.ExchangeRequest, nodev
 		return status.Error(codes.Unavailable, "this node is stopping")
 	}
 	if n.loops() == nil {
-		return status.Error(codes.Unavailable, "this node belongs to no cluster yet: run mortise server init")
+		return errNoCluster
 	}
 	ctx, cancel := context.WithCancelCause(g.Context())
 	defer cancel(nil)

@@ -8,6 +8,7 @@ import (
 	"github.com/mortise-lock/mortise/node/worker"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
+	"github.com/mortise-lock/mortise/proto/reason"
 	"github.com/mortise-lock/mortise/shard"
 	"google.golang.org/grpc"
 	"google.golang.org/protobuf/proto"
@@ -36,7 +37,7 @@ func TestListsWaitForReaders(t *testing.T) {
 		switch f := r.Response.Failure; {
 		case f == nil:
 			lists++
-		case f.Detail.Reason == worker.ReasonOverloaded && f.Detail.RetryAfterMs > 0 && r.Response.Id == 7:
+		case f.Detail.Reason == reason.ShardOverloaded && f.Detail.RetryAfterMs > 0 && r.Response.Id == 7:
 			rejected++
 		default:
 			t.Fatalf("rejected with %v", f)

@@ -16,21 +16,20 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/mortise-lock/mortise/node/driver"
-	"github.com/mortise-lock/mortise/node/gossip"
+	"github.com/mortise-lock/mortise/node/internal/gossip"
+	"github.com/mortise-lock/mortise/node/internal/transport"
 	"github.com/mortise-lock/mortise/node/logstore"
 	"github.com/mortise-lock/mortise/node/logstore/disk"
 	"github.com/mortise-lock/mortise/node/snapshot"
-	"github.com/mortise-lock/mortise/node/transport"
 	"github.com/mortise-lock/mortise/node/worker"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
+	"github.com/mortise-lock/mortise/proto/rpc"
 	"github.com/mortise-lock/mortise/shard"
 	"github.com/prometheus/client_golang/prometheus"
 	"google.golang.org/grpc"
-	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/health"
 	healthpb "google.golang.org/grpc/health/grpc_health_v1"
-	"google.golang.org/grpc/keepalive"
 	"google.golang.org/grpc/reflection"
 )
 
@@ -275,18 +274,7 @@ func (n *Node) checkName() error {
 }
 
 func (n *Node) serve() {
-	opts := []grpc.ServerOption{
-		grpc.MaxRecvMsgSize(16 << 20), grpc.MaxConcurrentStreams(10_000),
-		grpc.StaticStreamWindowSize(4 << 20), grpc.StaticConnWindowSize(8 << 20),
-		grpc.WriteBufferSize(128 << 10),
-		grpc.ConnectionTimeout(10 * time.Second), // by default a silent connection holds a descriptor for two minutes
-		grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{MinTime: 5 * time.Second, PermitWithoutStream: true}),
-		grpc.KeepaliveParams(keepalive.ServerParameters{Time: 10 * time.Second, Timeout: 5 * time.Second}),
-	}
-	if n.cfg.ServerTLS != nil {
-		opts = append(opts, grpc.Creds(credentials.NewTLS(n.cfg.ServerTLS)))
-	}
-	n.server = grpc.NewServer(opts...)
+	n.server = rpc.NewNodeServer(n.cfg.ServerTLS)
 	healthpb.RegisterHealthServer(n.server, n.health)
 	nodev1.RegisterNodeServiceServer(n.server, nodeService{n: n})
 	nodev1.RegisterPeerServiceServer(n.server, peerService{n: n})

@@ -7,7 +7,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/mortise-lock/mortise/node/gossip"
+	"github.com/mortise-lock/mortise/node/internal/gossip"
 	"github.com/mortise-lock/mortise/node/worker"
 	"github.com/mortise-lock/mortise/placement"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"

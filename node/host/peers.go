@@ -10,7 +10,8 @@ import (
 	"github.com/mortise-lock/mortise/node/worker"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
-	"github.com/mortise-lock/mortise/proto/nodedial"
+	"github.com/mortise-lock/mortise/proto/reason"
+	"github.com/mortise-lock/mortise/proto/rpc"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
@@ -31,7 +32,7 @@ func (p *peerConns) get(address string) grpc.ClientConnInterface {
 	if c := p.conns[address]; c != nil {
 		return c
 	}
-	c, err := nodedial.New(address, nodedial.Options{TLS: p.n.cfg.ClientTLS, AckTimeout: 5 * time.Second})
+	c, err := rpc.DialNode(address, rpc.NodeOptions{TLS: p.n.cfg.ClientTLS, AckTimeout: 5 * time.Second})
 	if err != nil {
 		return failing{err}
 	}
@@ -75,7 +76,7 @@ type peerService struct {
 	n *Node
 }
 
-var errNoCluster = status.Error(codes.Unavailable, "this node belongs to no cluster yet: run mortise server init")
+var errNoCluster = reason.Error(codes.Unavailable, reason.NotInitialized, "this node belongs to no cluster yet: run mortise server init")
 
 // noCluster is the error of a node without a cluster. To one that hears nodes
 // of a cluster an init would be wrong.

@@ -8,9 +8,9 @@ import (
 	"slices"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
+	"github.com/mortise-lock/mortise/node/internal/transport"
 	"github.com/mortise-lock/mortise/node/logstore"
 	"github.com/mortise-lock/mortise/node/snapshot"
-	"github.com/mortise-lock/mortise/node/transport"
 	"github.com/mortise-lock/mortise/node/worker"
 	"github.com/mortise-lock/mortise/placement"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"

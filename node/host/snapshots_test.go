@@ -13,8 +13,8 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
+	"github.com/mortise-lock/mortise/node/internal/transport"
 	"github.com/mortise-lock/mortise/node/snapshot"
-	"github.com/mortise-lock/mortise/node/transport"
 	"google.golang.org/grpc/health"
 )
 

@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/mortise-lock/mortise/node/transport"
+	"github.com/mortise-lock/mortise/node/internal/transport"
 	"github.com/mortise-lock/mortise/node/worker"
 	"github.com/prometheus/client_golang/prometheus"
 	healthpb "google.golang.org/grpc/health/grpc_health_v1"

@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
+	"github.com/mortise-lock/mortise/proto/reason"
 	"google.golang.org/grpc/codes"
 )
 
@@ -81,7 +82,7 @@ func TestBacklogShedsOnlyNewAcquires(t *testing.T) {
 		if held := len(n.w.Machine(1).Describe(name).Holders) > 0; held != (f == nil) {
 			t.Errorf("%s: held %v, failure %v", name, held, f)
 		}
-		if codes.Code(f.GetCode()) == codes.ResourceExhausted && f.Detail.Reason == ReasonShed && f.Detail.RetryAfterMs > 0 {
+		if codes.Code(f.GetCode()) == codes.ResourceExhausted && f.Detail.Reason == reason.Overloaded && f.Detail.RetryAfterMs > 0 {
 			shed++
 		}
 	}

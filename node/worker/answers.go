@@ -5,6 +5,7 @@ import (
 
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
+	"github.com/mortise-lock/mortise/proto/reason"
 	"github.com/mortise-lock/mortise/shard"
 	"google.golang.org/grpc/codes"
 )
@@ -226,46 +227,46 @@ func (r *replica) failure(o *op, res *shard.Result) *lockv1.Failure {
 	var f *lockv1.Failure
 	switch res.Status {
 	case shard.StatusNoRegistration:
-		f = fail(codes.FailedPrecondition, ReasonNoRegistration, "registration %d of shard %d is not live", o.reg, r.shard)
+		f = fail(codes.FailedPrecondition, reason.NoRegistration, "registration %d of shard %d is not live", o.reg, r.shard)
 	case shard.StatusOldStreamGen:
-		f = fail(codes.Aborted, ReasonOldStreamGen, "the session was resumed by a newer stream")
+		f = fail(codes.Aborted, reason.OldStreamGen, "the session was resumed by a newer stream")
 		f.Detail.Field = "attachment"
 	case shard.StatusStale:
-		f = fail(codes.FailedPrecondition, ReasonStale, "seq is below first_incomplete_seq: that acquire was declared finished")
+		f = fail(codes.FailedPrecondition, reason.StaleRequest, "seq is below first_incomplete_seq: that acquire was declared finished")
 		f.Detail.Field, f.Detail.Rule = "seq", "must not be below first_incomplete_seq"
 	case shard.StatusMismatch:
 		field := "request_id"
 		if o.acq.Seq != 0 {
 			field = "seq"
 		}
-		f = fail(codes.InvalidArgument, ReasonReused, "%s is that of an acquire that asked for something else (name, mode, permits, limit, wait_ms, lock_delay_ms, poll)", field)
+		f = fail(codes.InvalidArgument, reason.RequestIDReused, "%s is that of an acquire that asked for something else (name, mode, permits, limit, wait_ms, lock_delay_ms, poll)", field)
 		f.Detail.Field, f.Detail.Rule = field, "must not be used for two acquires"
 	case shard.StatusNotOwner:
-		f = fail(codes.FailedPrecondition, ReasonNotOwner, "shard %d does not own the name", r.shard)
+		f = fail(codes.FailedPrecondition, reason.NotOwner, "shard %d does not own the name", r.shard)
 	case shard.StatusFrozen:
-		f = fail(codes.Unavailable, ReasonFrozen, "names of shard %d are on their way to another shard; ask again in a moment", r.shard)
+		f = fail(codes.Unavailable, reason.Frozen, "names of shard %d are on their way to another shard; ask again in a moment", r.shard)
 		f.Detail.RetryAfterMs = 10
 	case shard.StatusMoved:
-		f = fail(codes.FailedPrecondition, ReasonMoved, "shard %d has handed that over to shard %d", r.shard, res.Shard)
+		f = fail(codes.FailedPrecondition, reason.Moved, "shard %d has handed that over to shard %d", r.shard, res.Shard)
 	case shard.StatusTokenNotCurrent:
-		f = fail(codes.FailedPrecondition, ReasonTokenNotCurrent, "the token is not that of a present hold")
+		f = fail(codes.FailedPrecondition, reason.TokenNotCurrent, "the token is not that of a present hold")
 		f.Detail.Field, f.Detail.Rule = "token", "must be that of a present hold"
 	case shard.StatusNotHolder:
-		f = fail(codes.FailedPrecondition, ReasonNotHolder, "session_id must be that of the hold's own session, or be left out; the token is another's")
+		f = fail(codes.FailedPrecondition, reason.NotHolder, "session_id must be that of the hold's own session, or be left out; the token is another's")
 		f.Detail.Field, f.Detail.Rule = "session_id", "must be the session that has the hold"
 	case shard.StatusSessionEnded:
 		f = sessionEnded(res)
 	case shard.StatusModeConflict:
-		f = fail(codes.FailedPrecondition, ReasonModeConflict, "the lock is in use in mode %s", modeName(res.Mode))
+		f = fail(codes.FailedPrecondition, reason.ModeConflict, "the lock is in use in mode %s", modeName(res.Mode))
 		f.Detail.Field, f.Detail.Rule = "mode", "must fit the mode in use"
 	case shard.StatusLimitDisagrees:
-		f = fail(codes.FailedPrecondition, ReasonLimitDisagrees, "the lock is in use with limit %d", res.Limit)
+		f = fail(codes.FailedPrecondition, reason.LimitMismatch, "the lock is in use with limit %d", res.Limit)
 		f.Detail.Field, f.Detail.Rule, f.Detail.LimitValue = "limit", "must be that in use", uint64(res.Limit)
 	case shard.StatusLimit:
-		f = fail(codes.ResourceExhausted, ReasonLimit, "shard %d has reached the limit %s of %d", r.shard, res.LimitName, res.LimitValue)
+		f = fail(codes.ResourceExhausted, reason.LimitReached, "shard %d has reached the limit %s of %d", r.shard, res.LimitName, res.LimitValue)
 		f.Detail.LimitName, f.Detail.LimitValue, f.Detail.RetryAfterMs = res.LimitName, res.LimitValue, 1000
 	default:
-		f = fail(codes.InvalidArgument, ReasonInvalid, "shard %d rejected the command as invalid", r.shard)
+		f = fail(codes.InvalidArgument, reason.InvalidField, "shard %d rejected the command as invalid", r.shard)
 	}
 	f.Detail.Shard = uint32(r.shard)
 	f.Detail.Holders = holders(res.Holders)
@@ -283,7 +284,7 @@ func sessionEnded(res *shard.Result) *lockv1.Failure {
 	case shard.ReasonRevoked:
 		how = fmt.Sprintf("it was revoked by %s: %s", res.By, res.Why)
 	}
-	f := fail(codes.FailedPrecondition, ReasonSessionEnded, "the session of session_id has ended: %s; open a new one", how)
+	f := fail(codes.FailedPrecondition, reason.SessionEnded, "the session of session_id has ended: %s; open a new one", how)
 	f.Detail.Field, f.Detail.Rule = "session_id", "must be live"
 	return f
 }

@@ -6,6 +6,7 @@ import (
 
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
+	"github.com/mortise-lock/mortise/proto/reason"
 	"github.com/mortise-lock/mortise/shard"
 )
 
@@ -79,7 +80,7 @@ func TestWhileFrozen(t *testing.T) {
 			h.ask(&nodev1.Request{Op: &nodev1.Request_Describe{Describe: &nodev1.Describe{Name: name}}}),
 			h.ask(&nodev1.Request{Op: &nodev1.Request_CheckToken{CheckToken: &nodev1.CheckToken{Name: name, Token: h.held[i]}}}),
 		} {
-			told := r.GetFailure().GetDetail().GetReason() == ReasonFrozen && r.MovedTo == 2 && r.Failure.Detail.RetryAfterMs > 0
+			told := r.GetFailure().GetDetail().GetReason() == reason.Frozen && r.MovedTo == 2 && r.Failure.Detail.RetryAfterMs > 0
 			if told != frozen(name) {
 				t.Errorf("%s, frozen %v: %v", name, frozen(name), r)
 			}
@@ -94,7 +95,7 @@ func TestWhileFrozen(t *testing.T) {
 	if len(inv.GetHolds()) == 0 || len(inv.Holds) == len(h.names) || len(inv.MovedToShards) != 1 || inv.MovedToShards[0] != 2 {
 		t.Errorf("%v", inv)
 	}
-	if r := h.ask(&nodev1.Request{Op: &nodev1.Request_List{List: &nodev1.List{}}}); r.GetFailure().GetDetail().GetReason() != ReasonFrozen {
+	if r := h.ask(&nodev1.Request{Op: &nodev1.Request_List{List: &nodev1.List{}}}); r.GetFailure().GetDetail().GetReason() != reason.Frozen {
 		t.Errorf("list: %v", r)
 	}
 	if len(h.frozen()) == 0 {
@@ -127,7 +128,7 @@ func TestWaitOutlivesItsRegistration(t *testing.T) {
 		t.Fatal("the name is not on its way")
 	}
 	for _, rs := range [][]*nodev1.Response{h.responses[wait][1:], h.responses[again]} {
-		if len(rs) != 1 || rs[0].GetFailure().GetDetail().GetReason() != ReasonMoved || rs[0].MovedTo != 2 {
+		if len(rs) != 1 || rs[0].GetFailure().GetDetail().GetReason() != reason.Moved || rs[0].MovedTo != 2 {
 			t.Errorf("who waits was told %v", rs)
 		}
 	}

@@ -6,6 +6,7 @@ import (
 
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
+	"github.com/mortise-lock/mortise/proto/reason"
 	"github.com/mortise-lock/mortise/shard"
 )
 
@@ -67,7 +68,7 @@ func (s *sim) do(id shard.ID, stream StreamID, req *nodev1.Request) *nodev1.Resp
 		}
 		if rs := s.responses[rid]; len(rs) > 0 {
 			switch rs[0].GetFailure().GetDetail().GetReason() {
-			case ReasonNotLeader, ReasonOutcomeUnknown:
+			case reason.NotLeader, reason.OutcomeUnknown:
 			default:
 				return rs[0]
 			}

@@ -6,41 +6,9 @@ import (
 
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
+	"github.com/mortise-lock/mortise/proto/reason"
 	"github.com/mortise-lock/mortise/shard"
 	"google.golang.org/grpc/codes"
-)
-
-// Reasons are the stable words of ErrorDetail.reason that a node uses.
-const (
-	// Nothing was proposed; ask the leader (or later).
-	ReasonNotLeader    = "NOT_LEADER"
-	ReasonTransferring = "TRANSFERRING"
-	// The same request must be asked again.
-	ReasonOutcomeUnknown = "OUTCOME_UNKNOWN"
-	// A read could not be confirmed in time.
-	ReasonNoQuorum = "NO_QUORUM"
-	// A limit of this node was reached.
-	ReasonOverloaded = "SHARD_OVERLOADED"
-	// An acquire was rejected because of queueing delay; it was not proposed.
-	ReasonShed = "OVERLOADED"
-
-	// What was asked for is on its way to another shard: nothing was done, ask again
-	// in a moment. Or it is there.
-	ReasonFrozen = "FROZEN"
-	ReasonMoved  = "MOVED"
-
-	ReasonNotOwner        = "NOT_OWNER"
-	ReasonNoRegistration  = "NO_REGISTRATION"
-	ReasonOldStreamGen    = "OLD_STREAM_GEN"
-	ReasonStale           = "STALE_REQUEST"
-	ReasonReused          = "REQUEST_ID_REUSED"
-	ReasonTokenNotCurrent = "TOKEN_NOT_CURRENT"
-	ReasonNotHolder       = "NOT_HOLDER"
-	ReasonSessionEnded    = "SESSION_ENDED"
-	ReasonModeConflict    = "MODE_CONFLICT"
-	ReasonLimitDisagrees  = "LIMIT_DISAGREES"
-	ReasonLimit           = "LIMIT_REACHED"
-	ReasonInvalid         = "INVALID_FIELD"
 )
 
 func fail(code codes.Code, reason, format string, args ...any) *lockv1.Failure {
@@ -48,7 +16,7 @@ func fail(code codes.Code, reason, format string, args ...any) *lockv1.Failure {
 }
 
 func invalid(field, rule string) *lockv1.Failure {
-	f := fail(codes.InvalidArgument, ReasonInvalid, "%s %s", field, rule)
+	f := fail(codes.InvalidArgument, reason.InvalidField, "%s %s", field, rule)
 	f.Detail.Field, f.Detail.Rule = field, rule
 	return f
 }
@@ -75,7 +43,7 @@ func (r *replica) failed(o *op, res *shard.Result) *nodev1.Response {
 }
 
 func (r *replica) notLeader(s StreamID, id uint64) {
-	f := fail(codes.Unavailable, ReasonNotLeader, "node %d does not lead shard %d", r.w.cfg.Node, r.shard)
+	f := fail(codes.Unavailable, reason.NotLeader, "node %d does not lead shard %d", r.w.cfg.Node, r.shard)
 	f.Detail.Shard = uint32(r.shard)
 	hint := r.hint()
 	if hint.Node == uint64(r.w.cfg.Node) {
@@ -89,21 +57,21 @@ func (r *replica) notLeader(s StreamID, id uint64) {
 
 func (r *replica) outcomeUnknown(s StreamID, id uint64) {
 	r.w.counters.OutcomeUnknown++
-	f := fail(codes.Unavailable, ReasonOutcomeUnknown, "shard %d changed its leader before the outcome was known; ask the same again", r.shard)
+	f := fail(codes.Unavailable, reason.OutcomeUnknown, "shard %d changed its leader before the outcome was known; ask the same again", r.shard)
 	f.Detail.Shard = uint32(r.shard)
 	r.w.reject(s, id, f, r.hint())
 }
 
 func (r *replica) overloaded(s StreamID, id uint64, limit string, value int) {
 	r.w.counters.Rejected++
-	f := fail(codes.ResourceExhausted, ReasonOverloaded, "shard %d has reached the limit %s of %d; ask again in a moment", r.shard, limit, value)
+	f := fail(codes.ResourceExhausted, reason.ShardOverloaded, "shard %d has reached the limit %s of %d; ask again in a moment", r.shard, limit, value)
 	f.Detail.Shard, f.Detail.LimitName, f.Detail.LimitValue, f.Detail.RetryAfterMs = uint32(r.shard), limit, uint64(value), 100
 	r.w.reject(s, id, f, nil)
 }
 
 func (r *replica) shed(s StreamID, id uint64) {
 	r.w.counters.Rejected++
-	f := fail(codes.ResourceExhausted, ReasonShed, "shard %d is overloaded; retry later", r.shard)
+	f := fail(codes.ResourceExhausted, reason.Overloaded, "shard %d is overloaded; retry later", r.shard)
 	f.Detail.Shard, f.Detail.RetryAfterMs = uint32(r.shard), uint64(maxQueueDelay/ms)
 	r.w.reject(s, id, f, nil)
 }

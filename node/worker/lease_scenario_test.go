@@ -4,6 +4,7 @@ import (
 	"testing"
 
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
+	"github.com/mortise-lock/mortise/proto/reason"
 	"github.com/mortise-lock/mortise/shard"
 )
 
@@ -194,7 +195,7 @@ func TestWaitersTold(t *testing.T) {
 	n.in.Transfers = append(n.in.Transfers, Transfer{ID: 1, Shard: 1, To: s.nodes[int(n.id)%3].id})
 	s.run(second)
 	rs := s.responses[id]
-	if len(rs) != 2 || rs[1].GetFailure().GetDetail().GetReason() != ReasonOutcomeUnknown {
+	if len(rs) != 2 || rs[1].GetFailure().GetDetail().GetReason() != reason.OutcomeUnknown {
 		t.Fatalf("the waiter was told %v", rs)
 	}
 }
@@ -291,7 +292,7 @@ func TestDeposedBeforeReady(t *testing.T) {
 	s.run(5 * second)
 	n.resume()
 	s.run(second)
-	if rs := s.responses[id]; len(rs) != 1 || rs[0].GetFailure().GetDetail().GetReason() != ReasonOutcomeUnknown {
+	if rs := s.responses[id]; len(rs) != 1 || rs[0].GetFailure().GetDetail().GetReason() != reason.OutcomeUnknown {
 		t.Fatalf("responses: %v", rs)
 	}
 }

@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
+	"github.com/mortise-lock/mortise/proto/reason"
 	"github.com/mortise-lock/mortise/shard"
 )
 
@@ -47,7 +48,7 @@ func TestListsHoldUpNobody(t *testing.T) {
 			if res := resp.GetList(); len(res.GetLocks()) != 1000 || !res.More {
 				t.Fatalf("list %d: %d locks, more %v, %v", i, len(res.GetLocks()), res.GetMore(), resp.GetFailure())
 			}
-		} else if d := resp.GetFailure().GetDetail(); d.GetReason() != ReasonOverloaded || d.GetLimitName() != "lists" {
+		} else if d := resp.GetFailure().GetDetail(); d.GetReason() != reason.ShardOverloaded || d.GetLimitName() != "lists" {
 			t.Errorf("list %d, beyond the bound, was answered with %v", i, resp)
 		}
 	}
@@ -56,7 +57,7 @@ func TestListsHoldUpNobody(t *testing.T) {
 	s.until(second, "a list under way", func() bool { return len(n.w.byShard[1].lists) > 0 })
 	s.partition(n.id)
 	s.until(5*second, "an answer", func() bool { return len(s.responses[id]) > 0 })
-	if d := s.responses[id][0].GetFailure().GetDetail(); s.responses[id][0].GetList() == nil && d.GetReason() != ReasonNotLeader {
+	if d := s.responses[id][0].GetFailure().GetDetail(); s.responses[id][0].GetList() == nil && d.GetReason() != reason.NotLeader {
 		t.Errorf("answered with %v", s.responses[id][0])
 	}
 }

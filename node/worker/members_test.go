@@ -5,6 +5,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/mortise-lock/mortise/proto/reason"
 	"github.com/mortise-lock/mortise/shard"
 	"go.etcd.io/raft/v3/raftpb"
 )
@@ -435,7 +436,7 @@ func TestDestroyedAnswersEverybody(t *testing.T) {
 	gone := slices.DeleteFunc(slices.Clone(s.listed(1)), func(p Peer) bool { return p.Node == n.id })
 	s.relist(1, gone)
 	s.until(200*milli, "it is gone", func() bool { return n.w.byShard[1] == nil })
-	for id, want := range map[uint64]string{waits: ReasonOutcomeUnknown, proposed: ReasonOutcomeUnknown, queued: ReasonNotLeader} {
+	for id, want := range map[uint64]string{waits: reason.OutcomeUnknown, proposed: reason.OutcomeUnknown, queued: reason.NotLeader} {
 		rs := s.responses[id]
 		if len(rs) == 0 || rs[len(rs)-1].GetFailure().GetDetail().GetReason() != want {
 			t.Errorf("request %d: %v, want %s", id, rs, want)

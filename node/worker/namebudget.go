@@ -3,6 +3,7 @@ package worker
 import (
 	"time"
 
+	"github.com/mortise-lock/mortise/proto/reason"
 	"github.com/mortise-lock/mortise/shard"
 	"google.golang.org/grpc/codes"
 )
@@ -135,7 +136,7 @@ func (r *replica) overBudget(stream StreamID, id uint64, c *shard.Command) bool 
 	}
 	r.w.counters.Rejected++
 	r.w.counters.NameRejected++
-	f := fail(codes.ResourceExhausted, ReasonOverloaded, "this name is asked for more than %d times a second (limit name_acquires) in a shard that others need, too: "+
+	f := fail(codes.ResourceExhausted, reason.ShardOverloaded, "this name is asked for more than %d times a second (limit name_acquires) in a shard that others need, too: "+
 		"queue for it with a wait instead of trying again and again, or spread the work over several finer names", limit)
 	f.Detail.Field, f.Detail.Rule = "name", "must not take the shard from all other names"
 	f.Detail.Shard, f.Detail.LimitName, f.Detail.LimitValue = uint32(r.shard), "name_acquires", uint64(limit)

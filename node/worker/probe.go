@@ -3,6 +3,7 @@ package worker
 import (
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
+	"github.com/mortise-lock/mortise/proto/reason"
 	"github.com/mortise-lock/mortise/shard"
 	"google.golang.org/grpc/codes"
 )
@@ -37,7 +38,7 @@ func (r *replica) admitProbe(s StreamID, req *nodev1.Request) {
 
 // retryProbe makes the gateway resend one probe shortly, without backing off the whole shard.
 func retryProbe() *lockv1.Failure {
-	return fail(codes.Unavailable, ReasonFrozen, "a change to the session's lease is in flight; retry")
+	return fail(codes.Unavailable, reason.Frozen, "a change to the session's lease is in flight; retry")
 }
 
 // serveProbe answers a confirmed probe. admitted is the registration that was live when the probe arrived, or 0.

@@ -6,6 +6,7 @@ import (
 
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
+	"github.com/mortise-lock/mortise/proto/reason"
 	"github.com/mortise-lock/mortise/shard"
 	"google.golang.org/grpc/codes"
 )
@@ -34,7 +35,7 @@ func (w *Worker) request(q *arrival) {
 	}
 	r := w.byShard[shard.ID(req.GetShard())]
 	if r == nil || r.m == nil {
-		f := fail(codes.Unavailable, ReasonNotLeader, "node %d has no replica of lock shard %d", w.cfg.Node, req.GetShard())
+		f := fail(codes.Unavailable, reason.NotLeader, "node %d has no replica of lock shard %d", w.cfg.Node, req.GetShard())
 		f.Detail.Shard, f.Detail.RetryAfterMs = req.GetShard(), 100
 		w.reject(q.Stream, req.GetId(), f, &nodev1.LeaderHint{Shard: req.GetShard()})
 		return
@@ -76,7 +77,7 @@ func NeedsRoom(q *nodev1.Request) bool {
 func DiskFull() *lockv1.Failure {
 	return &lockv1.Failure{Code: int32(codes.ResourceExhausted),
 		Message: "the disk of this shard's leader is nearly full; new locks are rejected until space is freed",
-		Detail:  &lockv1.ErrorDetail{Reason: "DISK_FULL", RetryAfterMs: 1000}}
+		Detail:  &lockv1.ErrorDetail{Reason: reason.DiskFull, RetryAfterMs: 1000}}
 }
 
 // command turns a request into a state machine command, or rejects it.

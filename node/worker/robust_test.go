@@ -8,6 +8,7 @@ import (
 	"github.com/mortise-lock/mortise/node/logstore"
 	"github.com/mortise-lock/mortise/placement/load"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
+	"github.com/mortise-lock/mortise/proto/reason"
 	"github.com/mortise-lock/mortise/shard"
 	"go.etcd.io/raft/v3"
 	"go.etcd.io/raft/v3/raftpb"
@@ -121,7 +122,7 @@ func TestFlowControl(t *testing.T) {
 			t.Fatalf("request %d: %v", id, s.responses[id])
 		}
 		if f := s.responses[id][0].Failure; f != nil {
-			if d := f.Detail; d.Reason != ReasonOverloaded || d.RetryAfterMs == 0 || d.LimitName != "pending_commands" {
+			if d := f.Detail; d.Reason != reason.ShardOverloaded || d.RetryAfterMs == 0 || d.LimitName != "pending_commands" {
 				t.Fatalf("%v", f)
 			}
 			rejected++
@@ -171,7 +172,7 @@ func TestInvalidRequests(t *testing.T) {
 	}
 	if r := s.send(n, 1, 77, c.acquireReq(1, "x", 0)); true {
 		s.run(20 * milli)
-		if f := s.responses[r][0].Failure; f.GetDetail().GetReason() != ReasonNotLeader {
+		if f := s.responses[r][0].Failure; f.GetDetail().GetReason() != reason.NotLeader {
 			t.Errorf("unknown shard: %v", f)
 		}
 	}

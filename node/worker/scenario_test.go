@@ -4,6 +4,7 @@ import (
 	"testing"
 
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
+	"github.com/mortise-lock/mortise/proto/reason"
 )
 
 func TestElectionAndFirstGrant(t *testing.T) {
@@ -510,7 +511,7 @@ func TestLocate(t *testing.T) {
 		t.Fatalf("registrations %v", rs)
 	}
 	other := s.nameIn(2, 1)
-	if r := s.do(1, 1, &nodev1.Request{Op: &nodev1.Request_Describe{Describe: &nodev1.Describe{Name: other}}}); r.GetFailure().GetDetail().GetReason() != ReasonNotOwner {
+	if r := s.do(1, 1, &nodev1.Request{Op: &nodev1.Request_Describe{Describe: &nodev1.Describe{Name: other}}}); r.GetFailure().GetDetail().GetReason() != reason.NotOwner {
 		t.Fatalf("describe of a foreign name: %v", r)
 	}
 }

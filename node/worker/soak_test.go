@@ -10,6 +10,7 @@ import (
 
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
+	"github.com/mortise-lock/mortise/proto/reason"
 	"github.com/mortise-lock/mortise/shard"
 	"google.golang.org/protobuf/proto"
 )
@@ -173,11 +174,11 @@ func (c *soaker) gone() {
 func (c *soaker) answered(resp *nodev1.Response) {
 	if f := resp.Failure; f != nil {
 		switch f.Detail.Reason {
-		case ReasonNotLeader, ReasonOutcomeUnknown, ReasonOverloaded:
+		case reason.NotLeader, reason.OutcomeUnknown, reason.ShardOverloaded:
 			c.askedAt = 0 // again, soon
-		case ReasonNoRegistration:
+		case reason.NoRegistration:
 			c.gone()
-		case ReasonTokenNotCurrent:
+		case reason.TokenNotCurrent:
 			c.state = idle
 		default:
 			c.k.t.Fatalf("client %d: %v", c.stream, f)

@@ -10,6 +10,7 @@ import (
 
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
+	"github.com/mortise-lock/mortise/proto/reason"
 	"github.com/mortise-lock/mortise/shard"
 )
 
@@ -304,12 +305,12 @@ func (r *roamer) answered(resp *nodev1.Response) {
 			p.reg, p.known, p.wanted, p.askedAt = resp.GetRegister().Registration, 0, true, 0
 		case resp.GetInventory() != nil:
 			r.inventory(resp.GetInventory())
-		case f.Detail.Reason == ReasonNoRegistration || f.Detail.Reason == ReasonMoved:
+		case f.Detail.Reason == reason.NoRegistration || f.Detail.Reason == reason.Moved:
 			r.ended(shard.ID(id), p.reg, nil)
 			if to := resp.MovedTo; to != 0 {
 				r.regs[to].wanted = true
 			}
-		case f.Detail.Reason == ReasonSessionEnded:
+		case f.Detail.Reason == reason.SessionEnded:
 			k.t.Fatalf("a session that has a stream was rejected: %v", f)
 		}
 		return
@@ -320,18 +321,18 @@ func (r *roamer) answered(resp *nodev1.Response) {
 	if f != nil {
 		k.counts[f.Detail.Reason]++
 		switch f.Detail.Reason {
-		case ReasonFrozen:
+		case reason.Frozen:
 			r.again = k.now + 10*milli
-		case ReasonMoved:
+		case reason.Moved:
 			r.at, r.again = shard.ID(resp.MovedTo), 0
-		case ReasonNotOwner:
+		case reason.NotOwner:
 			r.at, r.again = k.ownerOf(r.name), k.now+20*milli
-		case ReasonNotLeader, ReasonOutcomeUnknown, ReasonOverloaded:
+		case reason.NotLeader, reason.OutcomeUnknown, reason.ShardOverloaded:
 			r.again = k.now + 20*milli
-		case ReasonNoRegistration:
+		case reason.NoRegistration:
 			r.ended(r.at, r.regs[r.at].reg, nil)
 			r.state = idle
-		case ReasonTokenNotCurrent, ReasonNotHolder:
+		case reason.TokenNotCurrent, reason.NotHolder:
 			r.state = idle
 		default:
 			k.t.Fatalf("%v", f)

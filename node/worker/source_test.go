@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
+	"github.com/mortise-lock/mortise/proto/reason"
 	"github.com/mortise-lock/mortise/shard"
 )
 
@@ -45,7 +46,7 @@ func TestNamesMove(t *testing.T) {
 			continue
 		}
 		moved++
-		if len(rs) != 2 || rs[1].GetFailure().GetDetail().GetReason() != ReasonMoved || rs[1].MovedTo != 2 {
+		if len(rs) != 2 || rs[1].GetFailure().GetDetail().GetReason() != reason.Moved || rs[1].MovedTo != 2 {
 			t.Fatalf("the waiter for %s was told %v", name, rs)
 		}
 		r := s.do(2, 9, &nodev1.Request{Op: &nodev1.Request_Describe{Describe: &nodev1.Describe{Name: name}}}).GetDescribe()

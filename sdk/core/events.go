@@ -5,6 +5,7 @@ import (
 	"time"
 
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+	"github.com/mortise-lock/mortise/proto/reason"
 	"google.golang.org/grpc/codes"
 )
 
@@ -242,13 +243,13 @@ func (s *Session) ended(e *lockv1.EndedEvent, now Time, out *Output) {
 		}
 		s.fail(a, e, out)
 	case lockv1.EndReason_END_REASON_REJECTED:
-		if e.Failure.GetDetail().GetReason() == ReasonSessionEnded {
+		if e.Failure.GetDetail().GetReason() == reason.SessionEnded {
 			// A shard remembers that the session was closed or revoked, although the
 			// news of it did not come: it can't go on there, nor is it to elsewhere.
 			s.end(Loss{Reason: LostSession}, e.Failure, out)
 			return
 		}
-		shed := e.Failure.GetDetail().GetReason() == ReasonOverloaded
+		shed := e.Failure.GetDetail().GetReason() == reason.Overloaded
 		if d, ok := s.retryAfter(e.Failure, a.tries); ok && (!shed || a.req.Wait > 0) {
 			out.Results = append(out.Results, Result{ID: a.id, Kind: ResultRetrying, Failure: e.Failure})
 			s.again(a, unknown(e.Failure), d, now, out)

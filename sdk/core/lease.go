@@ -7,6 +7,7 @@ import (
 	"time"
 
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+	"github.com/mortise-lock/mortise/proto/reason"
 	"google.golang.org/grpc/codes"
 )
 
@@ -94,7 +95,7 @@ func (s *Session) registrationEnded(shard uint32, number uint64, why Loss, after
 			message = fmt.Sprintf("%s revoked the session: %s", why.By, why.Why)
 		}
 		s.end(why, &lockv1.Failure{Code: int32(codes.Aborted), Message: message,
-			Detail: &lockv1.ErrorDetail{Reason: ReasonRevoked}}, out)
+			Detail: &lockv1.ErrorDetail{Reason: reason.SessionRevoked}}, out)
 		return
 	}
 	reg := Registration{shard, number}

@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+	"github.com/mortise-lock/mortise/proto/reason"
 )
 
 // TestOperatorsWordsArrive: by whom and why a hold was taken away reaches its
@@ -53,7 +54,7 @@ func TestSessionEndedInOneShard(t *testing.T) {
 	r.out.Reset()
 	r.s.Frame(r.now, r.id, &lockv1.SessionResponse{Events: []*lockv1.SessionEvent{{Event: &lockv1.SessionEvent_Ended{Ended: &lockv1.EndedEvent{Seq: 2,
 		Reason:  lockv1.EndReason_END_REASON_REJECTED,
-		Failure: &lockv1.Failure{Code: 9, Message: "revoked", Detail: &lockv1.ErrorDetail{Reason: ReasonSessionEnded}}}}}}}, &r.out)
+		Failure: &lockv1.Failure{Code: 9, Message: "revoked", Detail: &lockv1.ErrorDetail{Reason: reason.SessionEnded}}}}}}}, &r.out)
 	if !r.out.Closed || r.out.Failure.GetMessage() != "revoked" {
 		t.Fatalf("the session goes on: %q", r.words())
 	}

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+	"github.com/mortise-lock/mortise/proto/reason"
 	"google.golang.org/grpc/codes"
 )
 
@@ -90,7 +91,7 @@ func TestOverloadRetriesFollowAdmissions(t *testing.T) {
 	shed := func(seq uint64, want string) {
 		r.event(&lockv1.SessionEvent{Event: &lockv1.SessionEvent_Ended{Ended: &lockv1.EndedEvent{
 			Seq: seq, Reason: lockv1.EndReason_END_REASON_REJECTED, Failure: &lockv1.Failure{Code: int32(codes.ResourceExhausted),
-				Detail: &lockv1.ErrorDetail{Reason: ReasonOverloaded, RetryAfterMs: 200}}}}}, want)
+				Detail: &lockv1.ErrorDetail{Reason: reason.Overloaded, RetryAfterMs: 200}}}}}, want)
 	}
 	r.s.Acquire(r.now, Request{Name: "try"}, &r.out)
 	shed(1, "failed #1")

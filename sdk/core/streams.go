@@ -5,6 +5,7 @@ import (
 	"time"
 
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+	"github.com/mortise-lock/mortise/proto/reason"
 	"google.golang.org/grpc/codes"
 )
 
@@ -315,7 +316,7 @@ func (s *Session) dialNow() {
 // fatal: no gateway will ever take this session.
 func (s *Session) fatal(endpoint int, f *lockv1.Failure) bool {
 	switch f.GetDetail().GetReason() {
-	case ReasonSessionInvalid, ReasonSessionEnded, lockv1.ReasonWrongCluster:
+	case reason.SessionInvalid, reason.SessionEnded, reason.WrongCluster:
 		// One gateway may be misconfigured; all of them are not.
 		if !slices.Contains(s.rejectedBy, endpoint) {
 			s.rejectedBy = append(s.rejectedBy, endpoint)

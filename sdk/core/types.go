@@ -119,17 +119,6 @@ const (
 	ResultReleased
 )
 
-// Stable words of ErrorDetail.reason that clients act on.
-const (
-	ReasonSessionEnded    = "SESSION_ENDED"
-	ReasonSessionInvalid  = "SESSION_INVALID"
-	ReasonTokenNotCurrent = "TOKEN_NOT_CURRENT"
-	ReasonHoldOver        = "HOLD_ENDED"
-	ReasonOverloaded      = "OVERLOADED"
-	// ReasonRevoked is this package's own: an operator ended the session.
-	ReasonRevoked = "SESSION_REVOKED"
-)
-
 // LostReason says why a hold ended without a release.
 type LostReason uint8
 

@@ -4,15 +4,15 @@ import (
 	"context"
 	"errors"
 	"net"
-	"net/url"
 	"strconv"
 	"time"
 
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
+	"github.com/mortise-lock/mortise/proto/reason"
+	"github.com/mortise-lock/mortise/proto/rpc"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/credentials/insecure"
 	healthpb "google.golang.org/grpc/health/grpc_health_v1"
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
@@ -34,7 +34,7 @@ func call[R any](ctx context.Context, a *app, doing string, do func(context.Cont
 	var err error
 	var at []string // the endpoints that failed with err
 	for i, endpoint := range a.endpoints {
-		cc, failed := dial(endpoint)
+		cc, failed := rpc.DialGateway(endpoint)
 		if failed == nil {
 			// A dead gateway may not answer at all: leave time for the others.
 			one, stop := ctx, context.CancelFunc(func() {})
@@ -57,7 +57,7 @@ func call[R any](ctx context.Context, a *app, doing string, do func(context.Cont
 	}
 	if knowledge(err) == knowsReason { // before there is a cluster, every other reason misleads
 		if why := unserving(ctx, at[0]); needsInit(why) {
-			err = status.Error(codes.Unavailable, why)
+			err = why
 		}
 	}
 	if code := release(); code != 0 {
@@ -79,7 +79,7 @@ func knowledge(err error) int {
 	switch c := status.Code(err); {
 	case c == codes.DeadlineExceeded:
 		return knowsSilence
-	case hasReason(status.Convert(err), lockv1.ReasonWrongCluster):
+	case reason.FromError(err) == reason.WrongCluster:
 		return knowsReason
 	case c != codes.Unavailable:
 		return knowsAll
@@ -91,16 +91,9 @@ func knowledge(err error) int {
 	return knowsNothing
 }
 
-func dial(endpoint string) (*grpc.ClientConn, error) {
-	// With the DNS resolver gRPC races a host's addresses, so one that hangs does not block the call.
-	return grpc.NewClient("dns:///"+url.PathEscape(endpoint), grpc.WithDisableServiceConfig(),
-		grpc.WithTransportCredentials(insecure.NewCredentials()),
-		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(64<<20)))
-}
-
 // health asks a gateway whether it can serve; an error means that none answers.
 func health(ctx context.Context, endpoint string) (serving bool, err error) {
-	cc, err := dial(endpoint)
+	cc, err := rpc.DialGateway(endpoint)
 	if err != nil {
 		return false, err
 	}
@@ -112,9 +105,9 @@ func health(ctx context.Context, endpoint string) (serving bool, err error) {
 }
 
 // unserving says why a gateway that answers can't serve.
-func unserving(ctx context.Context, endpoint string) string {
-	most := "the one at " + endpoint + " does not reach every shard's leader"
-	cc, err := dial(endpoint)
+func unserving(ctx context.Context, endpoint string) error {
+	most := errors.New("the one at " + endpoint + " does not reach every shard's leader")
+	cc, err := rpc.DialGateway(endpoint)
 	if err != nil {
 		return most
 	}
@@ -123,8 +116,8 @@ func unserving(ctx context.Context, endpoint string) string {
 	defer cancel()
 	// Before there is a cluster there is no map, and whoever is asked for it says so.
 	_, err = placementv1.NewPlacementServiceClient(cc).GetMap(ctx, &placementv1.GetMapRequest{})
-	if text := status.Convert(err).Message(); status.Code(err) == codes.Unavailable && needsInit(text) {
-		return text
+	if needsInit(err) {
+		return err
 	}
 	return most
 }

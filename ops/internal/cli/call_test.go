@@ -11,6 +11,7 @@ import (
 	"testing"
 
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
+	"github.com/mortise-lock/mortise/proto/reason"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 )
@@ -47,7 +48,7 @@ func TestWhoAnswersIsHeard(t *testing.T) {
 type uninitialised struct{ *fakeCluster }
 
 func (uninitialised) GetMap(context.Context, *placementv1.GetMapRequest) (*placementv1.GetMapResponse, error) {
-	return nil, status.Error(codes.Unavailable, "this node belongs to no cluster yet: run mortise server init")
+	return nil, reason.Error(codes.Unavailable, reason.NotInitialized, "this node belongs to no cluster yet: run mortise server init")
 }
 
 // Before there is a cluster every command says what to do first.

@@ -19,6 +19,7 @@ import (
 	"github.com/mortise-lock/mortise/ops/internal/loopback"
 	"github.com/mortise-lock/mortise/ops/internal/server"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
+	"github.com/mortise-lock/mortise/proto/rpc"
 	"github.com/spf13/cobra"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
@@ -338,7 +339,7 @@ func runs(pid int, file string) bool {
 // devInit initialises a new cluster and waits until all shards serve.
 func (a *app) devInit(ctx context.Context, f *devFlags, first *devNode, front *server.Server, ended <-chan error) error {
 	deadline := time.Now().Add(time.Minute)
-	cc, err := dial(first.loaded.Listen)
+	cc, err := rpc.DialGateway(first.loaded.Listen)
 	if err != nil {
 		return &Error{Err: err}
 	}

@@ -6,7 +6,7 @@ import (
 	"fmt"
 	"strings"
 
-	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+	"github.com/mortise-lock/mortise/proto/reason"
 	mortise "github.com/mortise-lock/mortise/sdk"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
@@ -146,12 +146,14 @@ func noAnswer(doing, at, why string) error {
 	return fmt.Errorf("%s: no answer from %s: %s", doing, at, why)
 }
 
-// needsInit tells whether a node asks for an init.
-func needsInit(why string) bool { return strings.Contains(why, "mortise server init") }
+// needsInit reports whether err comes from a node that belongs to no cluster yet.
+func needsInit(err error) bool { return reason.FromError(err) == reason.NotInitialized }
+
+func tokenNotCurrent(err error) bool { return reason.FromError(err) == reason.TokenNotCurrent }
 
 // afterNoAnswer is what to try after a call that nobody could serve.
-func afterNoAnswer(why, at string) string {
-	if needsInit(why) {
+func afterNoAnswer(err error, at string) string {
+	if needsInit(err) {
 		return "mortise server init --endpoints " + at
 	}
 	return "mortise cluster status --endpoints " + at
@@ -197,11 +199,11 @@ func fromRPC(err error, doing string, endpoints []string) error {
 	case codes.Unavailable, codes.DeadlineExceeded:
 		e.Kind = Unreachable
 		why := rpcText(s.Err())
-		e.Err, e.Next = noAnswer(doing, at, why), afterNoAnswer(why, at)
+		e.Err, e.Next = noAnswer(doing, at, why), afterNoAnswer(err, at)
 		if s.Code() == codes.Unavailable && saidByGateway(s.Message()) {
 			e.Err = fmt.Errorf("%s: %s answers: %s", doing, at, why)
 		}
-		if strings.HasPrefix(doing, "cluster status") && !needsInit(why) {
+		if strings.HasPrefix(doing, "cluster status") && !needsInit(err) {
 			e.Next = "mortise cluster status --endpoints with another gateway, or start one: mortise dev"
 		}
 	case codes.NotFound:
@@ -219,23 +221,13 @@ func fromRPC(err error, doing string, endpoints []string) error {
 		e.Kind = Interrupted
 		e.Code = 130
 	}
-	if hasReason(s, lockv1.ReasonWrongCluster) {
+	if reason.FromError(err) == reason.WrongCluster {
 		e.Next = afterWrongCluster
 	}
-	if hasReason(s, "TOKEN_NOT_CURRENT") {
+	if tokenNotCurrent(err) {
 		e.Next = "mortise lock show " + doing[strings.LastIndex(doing, " ")+1:]
 	}
 	return e
 }
 
 const afterWrongCluster = "the same with --endpoints of the expected cluster"
-
-// hasReason reports whether s carries the given ErrorDetail.reason.
-func hasReason(s *status.Status, reason string) bool {
-	for _, d := range s.Details() {
-		if d, ok := d.(*lockv1.ErrorDetail); ok && d.Reason == reason {
-			return true
-		}
-	}
-	return false
-}

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
+	"github.com/mortise-lock/mortise/proto/reason"
 	mortise "github.com/mortise-lock/mortise/sdk"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
@@ -27,7 +28,7 @@ type nascent struct {
 	placementv1.UnimplementedPlacementServiceServer
 }
 
-var errNascent = status.Error(codes.Unavailable, "this node belongs to no cluster yet: run mortise server init")
+var errNascent = reason.Error(codes.Unavailable, reason.NotInitialized, "this node belongs to no cluster yet: run mortise server init")
 
 func (nascent) GetMap(context.Context, *placementv1.GetMapRequest) (*placementv1.GetMapResponse, error) {
 	return nil, errNascent

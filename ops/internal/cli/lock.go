@@ -9,6 +9,7 @@ import (
 	"time"
 
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+	"github.com/mortise-lock/mortise/proto/rpc"
 	mortise "github.com/mortise-lock/mortise/sdk"
 	"github.com/spf13/cobra"
 )
@@ -177,11 +178,11 @@ func (f *acquireFlags) request(cmd *cobra.Command, name string) (lockRequest, er
 func (a *app) take(ctx context.Context, f *acquireFlags, r lockRequest) (lockSource, heldLock, error) {
 	src, err := a.openLock(ctx, lockConfig{a.endpoints, a.clusterID, f.owner, f.ttl})
 	if err != nil {
-		return nil, nil, a.sdkError(err, f, r.name, "")
+		return nil, nil, a.sdkError(err, f, r.name, nil)
 	}
 	looking, found := context.WithCancel(ctx)
 	defer found()
-	gone := make(chan string, 1)
+	gone := make(chan error, 1)
 	go func() { gone <- a.sayIfGone(looking, f) }()
 	if f.verbose {
 		r.queued = func(q mortise.Queued) { a.sayf("waiting for %s: %d in front", r.name, q.Position) }
@@ -209,32 +210,32 @@ const noticeAfter = 1500 * time.Millisecond
 // sayIfGone says, once, that no gateway can serve, to people who would wait for
 // a lock without knowing, and returns why. It never ends the wait: gateways come
 // back. Empty: one can serve, or ctx ended first.
-func (a *app) sayIfGone(ctx context.Context, f *acquireFlags) string {
+func (a *app) sayIfGone(ctx context.Context, f *acquireFlags) error {
 	select {
 	case <-ctx.Done():
-		return ""
+		return nil
 	case <-time.After(noticeAfter):
 	}
-	why := ""
+	var why error
 	for _, endpoint := range a.endpoints {
 		state, err := health(ctx, endpoint)
 		switch {
 		case err == nil && state:
-			return ""
+			return nil
 		case err == nil:
 			why = unserving(ctx, endpoint)
-		case why == "":
-			why = rpcText(err)
+		case why == nil:
+			why = err
 		}
 	}
 	if ctx.Err() != nil {
-		return ""
+		return nil
 	}
 	then := "trying on"
 	if f.try {
 		then = fmt.Sprintf("--try gives up after %v", f.patience())
 	}
-	a.sayf("no gateway at %s can serve (%s); %s", strings.Join(a.endpoints, ","), why, then)
+	a.sayf("no gateway at %s can serve (%s); %s", strings.Join(a.endpoints, ","), rpcText(why), then)
 	return why
 }
 
@@ -282,7 +283,7 @@ func (a *app) giveBack(src lockSource, held heldLock, ttl time.Duration) {
 
 // sdkError gives an error of the SDK its kind. gone is what sayIfGone found out:
 // where nobody answered, it says more than that.
-func (a *app) sdkError(err error, f *acquireFlags, name, gone string) error {
+func (a *app) sdkError(err error, f *acquireFlags, name string, gone error) error {
 	e := &Error{Kind: Failed, Err: errors.New(sdkText(err)), Next: "mortise lock show " + name}
 	var held *mortise.HeldError
 	switch {
@@ -300,11 +301,12 @@ func (a *app) sdkError(err error, f *acquireFlags, name, gone string) error {
 	case errors.Is(err, mortise.ErrUnavailable):
 		why := strings.TrimPrefix(strings.TrimPrefix(sdkText(err), "no answer from the cluster"), ": ")
 		at := strings.Join(a.endpoints, ",")
-		if words(why) == inTime && gone != "" {
-			why = gone
+		cause := err
+		if words(why) == inTime && gone != nil {
+			why, cause = rpcText(gone), gone
 		}
 		answered := mortise.Reason(err) != "" // a gateway said so
-		if words(why) == inTime && gone == "" {
+		if words(why) == inTime && gone == nil {
 			if silent := a.silentShard(name); silent != "" {
 				why, answered = silent, true
 			}
@@ -313,7 +315,7 @@ func (a *app) sdkError(err error, f *acquireFlags, name, gone string) error {
 		if answered {
 			e.Err = fmt.Errorf("lock %s: %s", name, why)
 		}
-		e.Kind, e.Next = Unreachable, afterNoAnswer(why, at)
+		e.Kind, e.Next = Unreachable, afterNoAnswer(cause, at)
 	case errors.Is(err, context.DeadlineExceeded):
 		e.Kind, e.Code = NotAcquired, f.busyCode
 		e.Err = fmt.Errorf("lock %s was not acquired within %v", name, f.patience())
@@ -329,7 +331,7 @@ func (a *app) silentShard(name string) string {
 	ctx, cancel := context.WithTimeout(context.Background(), 500*time.Millisecond)
 	defer cancel()
 	for _, endpoint := range a.endpoints {
-		cc, err := dial(endpoint)
+		cc, err := rpc.DialGateway(endpoint)
 		if err != nil {
 			continue
 		}

@@ -12,7 +12,6 @@ import (
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"github.com/spf13/cobra"
 	"google.golang.org/grpc"
-	"google.golang.org/grpc/status"
 )
 
 // holderRow and lockRow are the documented JSON of lock ls, show and watch.
@@ -326,7 +325,7 @@ warning with audit=true. It shows what it is about to end and asks, unless --yes
 			req := &lockv1.ForceReleaseRequest{Name: name, Token: &t, Reason: signed(reason)}
 			res, err := call(cmd.Context(), a, "lock release "+name, func(ctx context.Context, cc *grpc.ClientConn) (*lockv1.ForceReleaseResponse, error) {
 				res, err := locks(cc).ForceRelease(ctx, req)
-				if token == 0 && hasReason(status.Convert(err), "TOKEN_NOT_CURRENT") {
+				if token == 0 && tokenNotCurrent(err) {
 					return nil, nil // it ended by itself
 				}
 				return res, err

@@ -26,7 +26,7 @@ func placing[Q, R any](ctx context.Context, a *app, doing string, q Q, ask func(
 			return r, answer
 		})
 		text := status.Convert(answer).Message()
-		again := status.Code(answer) == codes.Unavailable && words(text) == text && !needsInit(text) // a gateway's own words
+		again := status.Code(answer) == codes.Unavailable && words(text) == text && !needsInit(answer) // a gateway's own words
 		if !again || time.Now().Add(lookEvery).After(end) {
 			return r, err
 		}

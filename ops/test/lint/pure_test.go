@@ -55,6 +55,8 @@ var bannedImports = map[string]string{
 	"syscall":                            "effects are returned; the shell does I/O",
 	"golang.org/x/sys":                   "effects are returned; the shell does I/O",
 	"golang.org/x/net":                   "effects are returned; the shell does I/O",
+	module + "/proto/bootclock":          "take the time as an argument",
+	module + "/proto/rpc":                "effects are returned; the shell does I/O",
 	"io/ioutil":                          "effects are returned; the shell does I/O",
 	"log":                                "return what is to be logged",
 	"math/rand":                          "take random numbers as an argument",

@@ -394,7 +394,7 @@ func (g *gateway) callArrives(u *unary) {
 		own, a.RequestId = true, g.w.newRequestID()
 	}
 	g.calls[id] = &gwCall{call: u, req: u.req, own: own}
-	in := gwcore.Input{Kind: gwcore.CallStarted, Call: id, Request: u.req, OwnID: own}
+	in := gwcore.Input{Kind: gwcore.CallStarted, Call: id, Caller: "operator", Request: u.req, OwnID: own}
 	if u.timeout > 0 {
 		in.Deadline = max(g.now()+u.timeout, 1)
 	}

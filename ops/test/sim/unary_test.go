@@ -8,6 +8,7 @@ import (
 	"github.com/mortise-lock/mortise/placement"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
+	"github.com/mortise-lock/mortise/proto/reason"
 	"github.com/mortise-lock/mortise/shard"
 )
 
@@ -225,7 +226,7 @@ func TestUnaryNoGrantAfterHomeExpired(t *testing.T) {
 	w.Run(4 * second)
 	s.release(s.lock(name)) // this registration expires 4 s after the home
 	w.Run(7 * second)
-	if r := s.acquire(name, 0); s.failure.GetDetail().GetReason() != gwcore.ReasonSessionEnded {
+	if r := s.acquire(name, 0); s.failure.GetDetail().GetReason() != reason.SessionEnded {
 		t.Fatalf("Acquire: %v, %v", r, s.failure)
 	}
 	w.Run(100 * ms)

@@ -6,6 +6,7 @@ import (
 
 	"github.com/mortise-lock/mortise/ops/test/history"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+	"github.com/mortise-lock/mortise/proto/reason"
 	"github.com/mortise-lock/mortise/sdk/core"
 	"github.com/mortise-lock/mortise/shard"
 	"google.golang.org/grpc/codes"
@@ -241,15 +242,15 @@ func (h *unaryHold) answered(sent Time, resp any, f *lockv1.Failure) {
 	if u.w.tracing() {
 		u.w.note(u.c.p, fmt.Sprintf("call %d under request id %q: %v", h.call, h.req.RequestId, f))
 	}
-	switch reason := f.GetDetail().GetReason(); {
-	case reason == "SESSION_ENDED":
+	switch cause := f.GetDetail().GetReason(); {
+	case cause == reason.SessionEnded:
 		h.finish(history.Lost)
 		u.drop(h)
 		u.end()
-	case codes.Code(f.Code) == codes.InvalidArgument || reason == "HOLD_ENDED" || reason == "CANCELLED" || codes.Code(f.Code) == codes.ResourceExhausted:
+	case codes.Code(f.Code) == codes.InvalidArgument || cause == reason.HoldEnded || cause == reason.Cancelled || codes.Code(f.Code) == codes.ResourceExhausted:
 		// Rejected; but an earlier try may have been granted and lost since.
 		o := history.Rejected
-		if h.tries > 1 || h.req.Poll || reason == "HOLD_ENDED" || reason == "CANCELLED" {
+		if h.tries > 1 || h.req.Poll || cause == reason.HoldEnded || cause == reason.Cancelled {
 			o = history.OutcomeUnknown
 		}
 		h.finish(o)
@@ -423,7 +424,7 @@ func (h *unaryHold) cancel(tries int) {
 				u.orphans++ // it gives up, and may hold what it does not know of
 				return
 			}
-			if f.GetDetail().GetReason() == "SESSION_ENDED" {
+			if f.GetDetail().GetReason() == reason.SessionEnded {
 				u.end() // nobody renews what may come yet
 				return
 			}
@@ -490,12 +491,12 @@ func (h *unaryHold) giveBack(call uint64, tries int) {
 				u.w.note(u.c.p, fmt.Sprintf("call %d gives token %d back: %v", call, h.token, f))
 			}
 			ret := history.Event{Kind: history.Return, Client: u.c.Index, Node: -1, Op: history.Release, Call: call, Session: u.Name, Name: h.req.Name, Token: h.token}
-			switch reason := f.GetDetail().GetReason(); {
+			switch cause := f.GetDetail().GetReason(); {
 			case f == nil:
 				ret.Outcome = history.OK
 				u.w.record(ret)
 				h.settled()
-			case reason == "SESSION_ENDED" || reason == "TOKEN_NOT_CURRENT" || reason == "HOLD_ENDED":
+			case cause == reason.SessionEnded || cause == reason.TokenNotCurrent || cause == reason.HoldEnded:
 				ret.Outcome = history.Lost
 				u.w.record(ret)
 			case tries < 50:

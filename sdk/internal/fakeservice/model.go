@@ -11,6 +11,7 @@ import (
 	"time"
 
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+	"github.com/mortise-lock/mortise/proto/reason"
 	"google.golang.org/grpc/codes"
 )
 
@@ -149,15 +150,15 @@ func (m *Model) op(stream uint64, op *lockv1.SessionOp, now Time) {
 func (m *Model) resume(stream uint64, r *lockv1.ResumeOp, now Time) {
 	s := m.sessions[r.SessionId]
 	if s == nil {
-		m.failed(stream, codes.FailedPrecondition, "SESSION_INVALID")
+		m.failed(stream, codes.FailedPrecondition, reason.SessionInvalid)
 		return
 	}
 	if r.StreamGen <= s.attachment {
-		m.failed(stream, codes.Aborted, "STREAM_GEN_SUPERSEDED")
+		m.failed(stream, codes.Aborted, reason.StreamGenSuperseded)
 		return
 	}
 	if s.stream != 0 {
-		m.failed(s.stream, codes.Aborted, "STREAM_GEN_SUPERSEDED")
+		m.failed(s.stream, codes.Aborted, reason.StreamGenSuperseded)
 	}
 	s.attachment, s.stream = r.StreamGen, stream
 	m.streams[stream] = s
@@ -262,7 +263,7 @@ func (m *Model) sessionOp(s *Session, op *lockv1.SessionOp, now Time) {
 		m.at(s, m.shard(o.Release.Name), now)
 		e := &lockv1.ReleasedEvent{Seq: o.Release.Seq}
 		if !m.drop(s, o.Release.Seq, now) && s.over[o.Release.Seq].why != lockv1.EndReason_END_REASON_HOLD_ENDED {
-			e.Failure = &lockv1.Failure{Code: int32(codes.FailedPrecondition), Message: "not current", Detail: &lockv1.ErrorDetail{Reason: "TOKEN_NOT_CURRENT"}}
+			e.Failure = &lockv1.Failure{Code: int32(codes.FailedPrecondition), Message: "not current", Detail: &lockv1.ErrorDetail{Reason: reason.TokenNotCurrent}}
 		}
 		m.end(s, o.Release.Seq, o.Release.Name, lockv1.EndReason_END_REASON_HOLD_ENDED)
 		m.Send(s.stream, ev(&lockv1.SessionEvent{Event: &lockv1.SessionEvent_Released{Released: e}}))

@@ -9,9 +9,6 @@ const (
 	// ClusterIDHeader is a gRPC metadata key and an HTTP header. In a request it names the cluster
 	// that the client expects; in a response, the cluster that the gateway serves.
 	ClusterIDHeader = "mortise-cluster-id"
-	// ReasonWrongCluster is the ErrorDetail.reason of the FAILED_PRECONDITION error that a gateway
-	// returns when ClusterIDHeader names another cluster. The request had no effect.
-	ReasonWrongCluster = "WRONG_CLUSTER"
 	// ReadyHeader is response metadata of a Session stream: "true" if the gateway is ready and has
 	// capacity for the stream, else "false". Clients should rebalance only to a ready gateway.
 	ReadyHeader = "mortise-ready"

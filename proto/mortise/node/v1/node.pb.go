@@ -3519,7 +3519,7 @@ type RaftRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// First frame: who speaks to whom. Anything that does not fit is rejected.
 	Hello *RaftHello `protobuf:"bytes,1,opt,name=hello,proto3" json:"hello,omitempty"`
-	// Messages in the transport's own encoding (node/transport documents it).
+	// Messages in the transport's own encoding (node/internal/transport documents it).
 	Messages      []byte `protobuf:"bytes,2,opt,name=messages,proto3" json:"messages,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -8,7 +8,7 @@ import (
 
 	"github.com/mortise-lock/mortise/node/worker"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
-	"github.com/mortise-lock/mortise/proto/nodedial"
+	"github.com/mortise-lock/mortise/proto/rpc"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
@@ -45,7 +45,7 @@ func newOutbox() *outbox {
 }
 
 func (t *Transport) dial(address string) (*grpc.ClientConn, error) {
-	return nodedial.New(address, nodedial.Options{TLS: t.cfg.TLS, AckTimeout: 3 * time.Second, Dialer: t.cfg.Dial})
+	return rpc.DialNode(address, rpc.NodeOptions{TLS: t.cfg.TLS, AckTimeout: 3 * time.Second, Dialer: t.cfg.Dial})
 }
 
 func (p *peer) closeConns() {
@@ -164,7 +164,7 @@ func (p *peer) run(class int) {
 		select {
 		case <-p.ctx.Done():
 		case <-o.retry:
-			wait = redialMin // the connection may need nodedial.MaxBackoff to follow
+			wait = redialMin // the connection may need rpc.MaxBackoff to follow
 		case <-retry.C:
 		}
 		retry.Stop()

@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/mortise-lock/mortise/node/worker"
-	"github.com/mortise-lock/mortise/proto/nodedial"
+	"github.com/mortise-lock/mortise/proto/rpc"
 	"go.etcd.io/raft/v3/raftpb"
 )
 
@@ -73,7 +73,7 @@ func TestPeerUnreachableThenBack(t *testing.T) {
 				net.set(b.addr, reachable)
 				net.set(a.addr, reachable)
 				// A dial that began just before waits for its end, and then the next one.
-				settle(nodedial.ConnectTimeout + 2*nodedial.MaxBackoff + redialMax)
+				settle(rpc.ConnectTimeout + 2*rpc.MaxBackoff + redialMax)
 				b.take()
 				exchange(t, a, b)
 			})

@@ -1,11 +1,12 @@
-// Package nodedial opens gRPC connections to a node's internal listener. Nodes and gateways use it for all internal
-// traffic, so that name resolution, backoff, keepalive and flow control are configured in one place.
-package nodedial
+// Package rpc creates the gRPC connections and servers of nodes, gateways and the CLI, so that TLS, name resolution,
+// backoff, keepalive and flow control are configured in one place.
+package rpc
 
 import (
 	"context"
 	"crypto/tls"
 	"net"
+	"net/url"
 	"time"
 
 	"google.golang.org/grpc"
@@ -24,10 +25,15 @@ const (
 	MaxBackoff = 500 * time.Millisecond
 	// MaxMessageBytes bounds a message in either direction. Maps and load reports can exceed gRPC's default.
 	MaxMessageBytes = 64 << 20
+
+	// Flow-control windows are static because dynamic ones cost about one ping per small frame.
+	nodeStreamWindow = 4 << 20
+	nodeConnWindow   = 8 << 20
+	nodeWriteBuffer  = 128 << 10
 )
 
-// Options are the settings that differ between callers.
-type Options struct {
+// NodeOptions are the settings that differ between callers of DialNode.
+type NodeOptions struct {
 	// TLS is nil for plaintext.
 	TLS *tls.Config
 	// AckTimeout closes the connection when sent data or a keepalive ping stays unacknowledged this long. TCP
@@ -37,13 +43,13 @@ type Options struct {
 	Dialer func(ctx context.Context, address string) (net.Conn, error)
 }
 
-// New returns a connection to address (host:port). It connects on first use and reconnects until closed, resolving
-// the host again after each failure. Proxy environment variables are ignored.
-func New(address string, o Options) (*grpc.ClientConn, error) {
+// DialNode returns a connection to a node's internal listener (host:port). It connects on first use and reconnects
+// until closed, resolving the host again after each failure. Proxy environment variables are ignored.
+func DialNode(address string, o NodeOptions) (*grpc.ClientConn, error) {
 	return newClient(address, o, net.DefaultResolver.LookupHost)
 }
 
-func newClient(address string, o Options, lookup lookupFunc) (*grpc.ClientConn, error) {
+func newClient(address string, o NodeOptions, lookup lookupFunc) (*grpc.ClientConn, error) {
 	creds := insecure.NewCredentials()
 	if o.TLS != nil {
 		creds = credentials.NewTLS(o.TLS)
@@ -63,9 +69,16 @@ func newClient(address string, o Options, lookup lookupFunc) (*grpc.ClientConn, 
 			},
 		}),
 		grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: 10 * time.Second, Timeout: o.AckTimeout}),
-		// Dynamic windows would cost about one ping per small frame.
-		grpc.WithStaticStreamWindowSize(4<<20), grpc.WithStaticConnWindowSize(8<<20),
-		grpc.WithWriteBufferSize(128<<10),
+		grpc.WithStaticStreamWindowSize(nodeStreamWindow), grpc.WithStaticConnWindowSize(nodeConnWindow),
+		grpc.WithWriteBufferSize(nodeWriteBuffer),
 		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(MaxMessageBytes), grpc.MaxCallSendMsgSize(MaxMessageBytes)),
 	)
+}
+
+// DialGateway returns a plaintext connection to a gateway (host:port) for short-lived admin calls.
+func DialGateway(endpoint string) (*grpc.ClientConn, error) {
+	// With the DNS resolver gRPC races a host's addresses, so one that hangs does not block the call.
+	return grpc.NewClient("dns:///"+url.PathEscape(endpoint), grpc.WithDisableServiceConfig(),
+		grpc.WithTransportCredentials(insecure.NewCredentials()),
+		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(MaxMessageBytes)))
 }

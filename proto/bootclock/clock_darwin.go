@@ -1,4 +1,4 @@
-package gateway
+package bootclock
 
 import "golang.org/x/sys/unix"
 

@@ -1,4 +1,4 @@
-package nodedial
+package rpc
 
 import (
 	"context"
@@ -37,7 +37,7 @@ func serve(t *testing.T, address string) (s *grpc.Server, port string) {
 // repeat a lookup.
 func connect(t *testing.T, address string, lookup lookupFunc) (check func()) {
 	t.Helper()
-	cc, err := newClient(address, Options{AckTimeout: time.Minute}, lookup)
+	cc, err := newClient(address, NodeOptions{AckTimeout: time.Minute}, lookup)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -1,4 +1,4 @@
-package nodedial
+package rpc
 
 import (
 	"context"

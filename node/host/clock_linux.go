@@ -1,5 +1,0 @@
-package host
-
-import "golang.org/x/sys/unix"
-
-const bootClockID = unix.CLOCK_BOOTTIME

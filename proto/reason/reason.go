@@ -1,0 +1,131 @@
+// Package reason declares every value of ErrorDetail.reason. Reasons are stable, so programs may branch on them; error
+// messages are not. Clients should handle an unknown reason by the error's gRPC code.
+package reason
+
+import (
+	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+)
+
+// Reasons for invalid requests. Retrying the same request fails again.
+const (
+	// InvalidField means that a field violates a rule; see ErrorDetail.field and ErrorDetail.rule.
+	InvalidField = "INVALID_FIELD"
+	// SessionInvalid means that the session token is malformed or was not issued by this cluster.
+	SessionInvalid = "SESSION_INVALID"
+	// WrongCluster means that lockv1.ClusterIDHeader names another cluster. The request had no effect.
+	WrongCluster = "WRONG_CLUSTER"
+	// RequestIDReused means that the request ID already identifies an acquire with different parameters.
+	RequestIDReused = "REQUEST_ID_REUSED"
+	// SeqReused means that the sequence number already identifies an acquire with different parameters.
+	SeqReused = "SEQ_REUSED"
+	// FastTierOff means that the request selects the fast tier, which is not enabled.
+	FastTierOff = "FAST_TIER_OFF"
+	// Unimplemented means that the server does not support the operation.
+	Unimplemented = "UNIMPLEMENTED"
+)
+
+// Reasons that depend on the state of a lock or session.
+const (
+	// SessionEnded means that the session or its registration expired, was closed or was revoked.
+	SessionEnded = "SESSION_ENDED"
+	// SessionRevoked means that an admin revoked the session. Only the SDK produces it.
+	SessionRevoked = "SESSION_REVOKED"
+	// TokenNotCurrent means that the fencing token does not belong to a current hold of the lock.
+	TokenNotCurrent = "TOKEN_NOT_CURRENT"
+	// NotHolder means that the hold belongs to another session.
+	NotHolder = "NOT_HOLDER"
+	// ModeConflict means that the lock is in use in an incompatible mode.
+	ModeConflict = "MODE_CONFLICT"
+	// LimitMismatch means that the semaphore is in use with a different limit.
+	LimitMismatch = "LIMIT_MISMATCH"
+	// HoldEnded means that the retried acquire was granted, but its hold has since ended.
+	HoldEnded = "HOLD_ENDED"
+	// Cancelled means that the acquire or call was cancelled.
+	Cancelled = "CANCELLED"
+	// CallSuperseded means that a newer call with the same request ID took over the acquire.
+	CallSuperseded = "CALL_SUPERSEDED"
+	// LeaseUnconfirmed means that the lock was granted, but its lease could not be confirmed in time.
+	LeaseUnconfirmed = "LEASE_UNCONFIRMED"
+	// StaleRequest means that the frame is older than 30 s or the seq is below first_incomplete_seq.
+	StaleRequest = "STALE_REQUEST"
+)
+
+// Reasons that end a session stream.
+const (
+	// Protocol means that the client violated the stream protocol.
+	Protocol = "PROTOCOL"
+	// FrameTooLarge means that a frame has too many operations.
+	FrameTooLarge = "FRAME_TOO_LARGE"
+	// StreamIdleTimeout means that the client sent no frame for 30 s.
+	StreamIdleTimeout = "STREAM_IDLE_TIMEOUT"
+	// StreamGenSuperseded means that the session resumed on a newer stream.
+	StreamGenSuperseded = "STREAM_GEN_SUPERSEDED"
+)
+
+// Reasons for exhausted resources. ErrorDetail.retry_after_ms, if set, suggests a backoff.
+const (
+	// LimitReached means that the limit in ErrorDetail.limit_name was reached.
+	LimitReached = "LIMIT_REACHED"
+	// Overloaded means that a new acquire was shed because of queueing delay. It was not proposed.
+	Overloaded = "OVERLOADED"
+	// ShardOverloaded means that a queue or rate limit of the shard's leader was reached.
+	ShardOverloaded = "SHARD_OVERLOADED"
+	// DiskFull means that the leader is low on disk space and rejects new locks.
+	DiskFull = "DISK_FULL"
+)
+
+// Reasons for an unavailable or failing service.
+const (
+	// NotInitialized means that the node belongs to no cluster yet.
+	NotInitialized = "NOT_INITIALIZED"
+	// NoMap means that the gateway has no placement map yet.
+	NoMap = "NO_MAP"
+	// NoLeader means that the gateway did not reach the shard's leader in time.
+	NoLeader = "NO_LEADER"
+	// NoQuorum means that the leader did not complete a ReadIndex round in time.
+	NoQuorum = "NO_QUORUM"
+	// Frozen means that the lock is in a span that is being migrated.
+	Frozen = "FROZEN"
+	// OutcomeUnknown means that the request may or may not have been applied.
+	OutcomeUnknown = "OUTCOME_UNKNOWN"
+	// ShuttingDown means that the gateway is shutting down; use another one.
+	ShuttingDown = "SHUTTING_DOWN"
+	// Internal means that the server reached an unexpected state.
+	Internal = "INTERNAL"
+)
+
+// Reasons that nodes return to gateways, which reroute the request or translate the error.
+const (
+	// NotLeader means that the node does not lead the shard. Nothing was proposed.
+	NotLeader = "NOT_LEADER"
+	// Transferring means that a leadership transfer is in progress. Nothing was proposed.
+	Transferring = "TRANSFERRING"
+	// NotOwner means that the shard does not own the lock name.
+	NotOwner = "NOT_OWNER"
+	// Moved means that the lock or the registration's state migrated to another shard.
+	Moved = "MOVED"
+	// NoRegistration means that the shard has no such live registration.
+	NoRegistration = "NO_REGISTRATION"
+	// OldStreamGen means that the registration has a newer stream generation than the request.
+	OldStreamGen = "OLD_STREAM_GEN"
+)
+
+// Of returns the reason of f, or "" if f is nil or has none.
+func Of(f *lockv1.Failure) string { return f.GetDetail().GetReason() }
+
+// FromError returns the reason of a gRPC status error, or "" if err is nil or has none.
+func FromError(err error) string {
+	for _, d := range status.Convert(err).Details() {
+		if d, ok := d.(*lockv1.ErrorDetail); ok {
+			return d.Reason
+		}
+	}
+	return ""
+}
+
+// Error returns a gRPC status error that carries a reason.
+func Error(code codes.Code, reason, message string) error {
+	return (&lockv1.Failure{Code: int32(code), Message: message, Detail: &lockv1.ErrorDetail{Reason: reason}}).Err()
+}

@@ -1,0 +1,41 @@
+package rpc
+
+import (
+	"crypto/tls"
+	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/credentials"
+	"google.golang.org/grpc/keepalive"
+)
+
+// NewNodeServer returns the server for a node's internal listener. A nil config means plaintext.
+func NewNodeServer(config *tls.Config) *grpc.Server {
+	return newServer(config,
+		grpc.MaxRecvMsgSize(16<<20), grpc.MaxConcurrentStreams(10_000),
+		grpc.StaticStreamWindowSize(nodeStreamWindow), grpc.StaticConnWindowSize(nodeConnWindow),
+		grpc.WriteBufferSize(nodeWriteBuffer),
+		grpc.ConnectionTimeout(10*time.Second), // by default a stalled handshake holds a descriptor for two minutes
+	)
+}
+
+// NewGatewayServer returns the server for a gateway's client listener. A nil config means plaintext. Its Stop method
+// waits for all handlers to return.
+func NewGatewayServer(config *tls.Config, interceptors ...grpc.ServerOption) *grpc.Server {
+	return newServer(config, append([]grpc.ServerOption{
+		grpc.MaxRecvMsgSize(1 << 20), grpc.MaxConcurrentStreams(100_000),
+		grpc.StaticStreamWindowSize(1 << 20), grpc.StaticConnWindowSize(4 << 20),
+		grpc.WaitForHandlers(true),
+	}, interceptors...)...)
+}
+
+func newServer(config *tls.Config, opts ...grpc.ServerOption) *grpc.Server {
+	if config != nil {
+		opts = append(opts, grpc.Creds(credentials.NewTLS(config)))
+	}
+	return grpc.NewServer(append(opts,
+		// Pings detect a dead client host, whose waiting unary acquire would otherwise keep its session alive.
+		grpc.KeepaliveParams(keepalive.ServerParameters{Time: 10 * time.Second, Timeout: 5 * time.Second}),
+		grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{MinTime: 5 * time.Second, PermitWithoutStream: true}),
+	)...)
+}
