@@ -15,13 +15,14 @@ import (
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 )
 
-// fromAfar lets a region of one more node, 80 ms away, ask for orders/ in eu.
-func (c *cluster) fromAfar(ctx context.Context) Env {
+// remoteCallersEnv adds region us, 80 ms away, whose callers acquire names under orders/, which is pinned to
+// eu.
+func (c *cluster) remoteCallersEnv(ctx context.Context) Env {
 	for _, cmd := range []placement.Command{
 		placement.AddNode{Nonce: 1, Name: "far", Address: "far:7422", Region: "us"},
 		placement.AddNode{Nonce: 2, Name: "far2", Address: "far2:7422", Region: "us"},
 		placement.AddNode{Nonce: 3, Name: "far3", Address: "far3:7422", Region: "us"},
-		placement.AddNode{Nonce: 4, Name: "tie", Address: "tie:7422", Region: "tie"}, // no home: nobody else is there
+		placement.AddNode{Nonce: 4, Name: "tie", Address: "tie:7422", Region: "tie"}, // too small to be a home region
 		placement.SetPin{Prefix: "orders/", Region: "eu", Automatic: new(true), By: "ana"},
 	} {
 		if _, err := c.propose(ctx, cmd); err != nil {
@@ -29,7 +30,7 @@ func (c *cluster) fromAfar(ctx context.Context) Env {
 		}
 	}
 	e := c.env()
-	e.Every = 4 * time.Second // hours pass
+	e.RoundInterval = 4 * time.Second // the tests cover hours
 	e.Load = func(ctx context.Context, node uint64) (*nodev1.LoadResponse, error) {
 		r, err := c.load(ctx, node)
 		if err != nil || node != 1 {
@@ -44,12 +45,12 @@ func (c *cluster) fromAfar(ctx context.Context) Env {
 	return e
 }
 
-// runAfar drives that cluster in a bubble of virtual time.
-func runAfar(t *testing.T, test func(*cluster, *Driver)) {
+// runWithRemoteCallers is like run, with remoteCallersEnv.
+func runWithRemoteCallers(t *testing.T, test func(*cluster, *Driver)) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, 3, 2)
 		ctx, cancel := context.WithCancel(t.Context())
-		d := New(c.fromAfar(ctx))
+		d := New(c.remoteCallersEnv(ctx))
 		done := make(chan struct{})
 		go func() {
 			defer close(done)
@@ -61,10 +62,9 @@ func runAfar(t *testing.T, test func(*cluster, *Driver)) {
 	})
 }
 
-// TestCallersAreTold: what nodes report of their callers comes out where people ask.
-func TestCallersAreTold(t *testing.T) {
-	runAfar(t, func(_ *cluster, d *Driver) {
-		pass(10 * time.Second)
+func TestListPinsReportsCallers(t *testing.T) {
+	runWithRemoteCallers(t, func(_ *cluster, d *Driver) {
+		advance(10 * time.Second)
 		r, err := d.ListPins(t.Context(), nil)
 		if err != nil {
 			t.Fatal(err)
@@ -81,18 +81,18 @@ func TestCallersAreTold(t *testing.T) {
 			t.Errorf("suggestion: %v", s)
 		}
 		if w := r.Rtts[1]; w.FromRegion != "us" || w.ToRegion != "eu" || w.RttUs != 80_000 {
-			t.Errorf("distance: %v", w)
+			t.Errorf("got RTT %v, want 80 ms from us to eu", w)
 		}
 	})
 }
 
-// TestSmallRegionIsNoHome: names don't follow their callers to where one node has them.
-func TestSmallRegionIsNoHome(t *testing.T) {
-	runAfar(t, func(_ *cluster, d *Driver) {
-		pass(10 * time.Second)
-		if err := d.inOffice(func(o *office) error {
-			if r := o.callers(d.env.Now()).Regions; !slices.Equal(r, []string{"eu", "us"}) {
-				t.Errorf("names may live in %v", r)
+// A single-node region is not a candidate for automatic pins.
+func TestSmallRegionIsIneligible(t *testing.T) {
+	runWithRemoteCallers(t, func(_ *cluster, d *Driver) {
+		advance(10 * time.Second)
+		if err := d.withTerm(func(lt *leaderTerm) error {
+			if r := lt.ctl.Callers(d.env.Now()).Regions; !slices.Equal(r, []string{"eu", "us"}) {
+				t.Errorf("got candidate regions %v, want eu and us", r)
 			}
 			return nil
 		}); err != nil {
@@ -101,31 +101,30 @@ func TestSmallRegionIsNoHome(t *testing.T) {
 	})
 }
 
-// TestAutomaticPin: the cluster moves a pin to where the callers are, where that was
-// allowed, and not while its own changes are paused.
+// An automatic pin follows its callers, but not while the balancer is paused.
 func TestAutomaticPin(t *testing.T) {
-	runAfar(t, func(c *cluster, d *Driver) {
-		pause := func(by string) {
+	runWithRemoteCallers(t, func(c *cluster, d *Driver) {
+		pause := func(actor string) {
 			t.Helper()
-			if _, err := c.propose(t.Context(), placement.UpdateBalance{PausedBy: &by}); err != nil {
+			if _, err := c.propose(t.Context(), placement.UpdateBalance{PausedBy: &actor}); err != nil {
 				t.Fatal(err)
 			}
 		}
 		home := func() *placementv1.Pin {
-			return placement.PinOf(c.placed(), "orders/1")
+			return placement.PinOf(c.currentMap(), "orders/1")
 		}
 		pause("ana")
-		pass(locality.Rest + time.Minute)
+		advance(locality.Rest + time.Minute)
 		if p := home(); p.Region != "eu" {
 			t.Fatalf("moved while paused: %v", p)
 		}
 		pause("")
-		pass(locality.Held + time.Minute)
+		advance(locality.Held + time.Minute)
 		if p := home(); p.Region != "us" || !p.Automatic || p.Actor != "" || p.Reason == "" {
-			t.Errorf("the pin is %v", p)
+			t.Errorf("got pin %v, want an automatic pin to us", p)
 		}
-		if s := c.status(d); !slices.ContainsFunc(s.Events, func(e *placementv1.PlacementEvent) bool { return strings.Contains(e.Text, `pins "orders/" to us`) }) {
-			t.Errorf("nobody is told: %v", s.Events)
+		if s := c.status(d); !slices.ContainsFunc(s.Events, func(e *placementv1.PlacementEvent) bool { return strings.Contains(e.Text, `pinned "orders/" to us`) }) {
+			t.Errorf("no pin event in %v", s.Events)
 		}
 	})
 }

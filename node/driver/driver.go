@@ -1,76 +1,73 @@
 package driver
 
 import (
+	"cmp"
 	"context"
 	"log/slog"
 	"sync"
 	"time"
 
 	"github.com/mortise-lock/mortise/placement"
-	"github.com/mortise-lock/mortise/placement/load"
+	"github.com/mortise-lock/mortise/placement/controller"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 )
 
-// Env is how a driver reaches its cluster. All functions may be called by any
-// goroutine; errors are those of gRPC.
+// Env connects a Driver to its cluster. The functions must be safe for concurrent use and return gRPC status
+// errors.
 type Env struct {
-	// Node is the id of this one.
+	// Node is the ID of the local node.
 	Node uint64
-	// Term is that in which this node leads the meta shard; 0: it does not.
+	// Term returns the term in which this node leads the meta shard, or 0 if it is not the leader.
 	Term func() uint64
-	// Map is the newest map that has applied here, and closes a channel when there
-	// is a newer one; nil: there is none yet.
+	// Map returns the node's current map, or nil, and a channel that is closed when the map changes.
 	Map func() (*placementv1.Map, <-chan struct{})
-	// Propose changes the map. INVALID_ARGUMENT: a rule forbids it.
+	// Propose commits a map change and returns the resulting map. It returns INVALID_ARGUMENT if the change
+	// violates a placement rule.
 	Propose func(context.Context, placement.Command) (*placementv1.Map, error)
-	// Load, SetMembers, DriveMigration, CountNames and Transfer ask a node, which may be this
+	// Load, SetMembers, DriveMigration, CountNames and Transfer call the given node, which may be the local
 	// one.
 	Load           func(ctx context.Context, node uint64) (*nodev1.LoadResponse, error)
 	SetMembers     func(ctx context.Context, node uint64, q *nodev1.SetMembersRequest) (*nodev1.SetMembersResponse, error)
 	DriveMigration func(ctx context.Context, node uint64, q *nodev1.DriveMigrationRequest) (*nodev1.DriveMigrationResponse, error)
 	CountNames     func(ctx context.Context, node uint64, q *nodev1.CountNamesRequest) (*nodev1.CountNamesResponse, error)
 	Transfer       func(ctx context.Context, node uint64, shard uint32, to uint64) error
-	// Now is a clock that only rises; nil: the time since New.
+	// Now is a monotonic clock. The default is the time since New.
 	Now func() time.Duration
-	// Every is the pause between two rounds of reports; unset: a second.
-	Every time.Duration
-	// Logger hears every event; nil: nobody does.
+	// RoundInterval overrides controller.RoundInterval.
+	RoundInterval time.Duration
+	// Logger receives all placement events. The default discards them.
 	Logger *slog.Logger
 }
 
-// Driver is one node's. Its methods may be called by any goroutine.
+// Driver is a node's placement driver. It is safe for concurrent use.
 type Driver struct {
 	env  Env
 	wake chan struct{}
-	// work are the goroutines of offices.
+	// work tracks the goroutines of all terms.
 	work sync.WaitGroup
 
-	mu     sync.Mutex
-	office *office       // nil while this node does not lead the meta shard
-	turned time.Duration // when turn was last called
-	made   int           // plans, of all offices
+	mu         sync.Mutex
+	term       *leaderTerm // nil unless this node leads the meta shard
+	lastPlanID int
 }
 
-// New makes a driver that does nothing until Run.
+// New returns a driver, which is inactive until Run is called.
 func New(env Env) *Driver {
 	if env.Now == nil {
 		start := time.Now()
 		env.Now = func() time.Duration { return time.Since(start) }
 	}
-	if env.Every == 0 {
-		env.Every = time.Second
-	}
+	env.RoundInterval = cmp.Or(env.RoundInterval, controller.RoundInterval)
 	if env.Logger == nil {
 		env.Logger = slog.New(slog.DiscardHandler)
 	}
 	return &Driver{env: env, wake: make(chan struct{}, 1)}
 }
 
-// Wake makes the driver look around at once: the leader of the meta shard has
-// changed. It never waits.
+// Wake schedules an immediate step, for example after a leader change in the meta shard. It does not block.
 func (d *Driver) Wake() {
 	select {
 	case d.wake <- struct{}{}:
@@ -78,18 +75,18 @@ func (d *Driver) Wake() {
 	}
 }
 
-// Run drives until the context ends. Once.
+// Run runs the driver until ctx is canceled and all its calls have returned. It must be called at most once.
 func (d *Driver) Run(ctx context.Context) {
-	round := time.NewTicker(d.env.Every)
+	round := time.NewTicker(d.env.RoundInterval)
 	defer round.Stop()
 	next := time.NewTimer(0)
 	defer next.Stop()
 	defer d.work.Wait()
-	defer d.end()
+	defer d.endTerm()
 	due := false
 	for {
-		m, moved := d.env.Map()
-		if wait, busy := d.turn(ctx, m, due); busy {
+		m, mapChanged := d.env.Map()
+		if wait, active := d.step(ctx, m, due); active {
 			next.Reset(wait)
 		}
 		due = false
@@ -97,7 +94,7 @@ func (d *Driver) Run(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		case <-d.wake:
-		case <-moved:
+		case <-mapChanged:
 		case <-next.C:
 		case <-round.C:
 			due = true
@@ -105,53 +102,49 @@ func (d *Driver) Run(ctx context.Context) {
 	}
 }
 
-func (d *Driver) end() {
+func (d *Driver) endTerm() {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if d.office != nil {
-		d.office.cancel()
-		d.office = nil
+	if d.term != nil {
+		d.term.cancel()
+		d.term = nil
 	}
 }
 
-// turn begins and ends offices and does what is due in the present one. busy: it
-// wants to be called again after wait.
-func (d *Driver) turn(ctx context.Context, m *placementv1.Map, round bool) (wait time.Duration, busy bool) {
+// step starts or ends a term as needed and steps its controller. If active is true, step must be called again
+// within wait.
+func (d *Driver) step(ctx context.Context, m *placementv1.Map, round bool) (wait time.Duration, active bool) {
 	term := d.env.Term()
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	now := d.env.Now()
-	// A driver that stood still has heard nobody meanwhile, which says nothing about
-	// them: it listens anew before it believes in anybody's silence.
-	stood := now-d.turned >= load.Absence
-	d.turned = now
-	if d.office != nil && (d.office.term != term || stood) {
-		d.env.Logger.Info("this node does not place shards any more", "term", d.office.term)
-		d.office.cancel()
-		d.office = nil
+	if d.term != nil && d.term.ctl.Stale(term, now) {
+		d.env.Logger.Info("placement driver stopped", "term", d.term.ctl.Term)
+		d.term.cancel()
+		d.term = nil
 	}
 	if term == 0 || m == nil {
 		return 0, false
 	}
-	if d.office == nil {
-		d.env.Logger.Info("this node places shards from now on", "term", term)
-		d.office = newOffice(ctx, d, term)
-		round = true
+	if d.term == nil {
+		d.env.Logger.Info("placement driver started", "term", term)
+		d.term, round = &leaderTerm{d: d, ctl: controller.New(term, now)}, true
+		d.term.ctx, d.term.cancel = context.WithCancel(ctx)
 	}
-	return d.office.turn(m, round), true
+	return d.term.step(now, m, round), true
 }
 
-// inOffice calls f with the present office.
-func (d *Driver) inOffice(f func(*office) error) error {
+// withTerm calls f with d.mu held. It returns UNAVAILABLE if this node does not lead the meta shard.
+func (d *Driver) withTerm(f func(*leaderTerm) error) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if d.office == nil || d.env.Term() != d.office.term {
-		return status.Error(codes.Unavailable, "this node does not lead the meta shard; ask again")
+	if d.term == nil || d.env.Term() != d.term.ctl.Term {
+		return status.Error(codes.Unavailable, "this node does not lead the meta shard; try again")
 	}
-	m, _ := d.env.Map() // who changed it sees the change
-	d.office.follow(m)
-	return f(d.office)
+	m, _ := d.env.Map() // a caller must see its own completed map changes
+	d.term.ctl.SetMap(m)
+	return f(d.term)
 }
 
-// Leads says whether this node places shards now.
-func (d *Driver) Leads() bool { return d.inOffice(func(*office) error { return nil }) == nil }
+// Leads reports whether this node runs the active placement driver.
+func (d *Driver) Leads() bool { return d.withTerm(func(*leaderTerm) error { return nil }) == nil }

@@ -18,20 +18,19 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// cluster is what a driver sees of one: the real map, and groups that do at once
-// what they are asked for.
+// cluster is a fake Env with the real map state machine and Raft groups that apply changes instantly.
 type cluster struct {
 	t  *testing.T
 	mu sync.Mutex
 
-	machine *placement.Machine
-	moved   chan struct{}
-	term    uint64
-	groups  map[uint32]*nodev1.SetMembersResponse
-	// down nodes answer nothing; their calls last until the caller gives up.
+	machine    *placement.Machine
+	mapChanged chan struct{}
+	term       uint64
+	groups     map[uint32]*nodev1.SetMembersResponse
+	// Calls to down nodes block until they time out.
 	down map[uint64]bool
-	// asked counts the calls of each kind.
-	asked map[string]int
+	// calls counts the calls by kind.
+	calls map[string]int
 	start time.Time
 }
 
@@ -48,8 +47,8 @@ func newCluster(t *testing.T, nodes, shards int) *cluster {
 	if err != nil {
 		t.Fatal(err)
 	}
-	c := &cluster{t: t, machine: machine, moved: make(chan struct{}), term: 1, groups: make(map[uint32]*nodev1.SetMembersResponse),
-		down: make(map[uint64]bool), asked: make(map[string]int), start: time.Now()}
+	c := &cluster{t: t, machine: machine, mapChanged: make(chan struct{}), term: 1, groups: make(map[uint32]*nodev1.SetMembersResponse),
+		down: make(map[uint64]bool), calls: make(map[string]int), start: time.Now()}
 	for _, s := range m.Shards {
 		g := &nodev1.SetMembersResponse{LeaderNode: placement.PreferredLeader(s), Term: 1, Converged: true}
 		for _, r := range s.Replicas {
@@ -71,15 +70,15 @@ func (c *cluster) env() Env {
 		Term: func() uint64 { defer c.lock()(); return c.term },
 		Map: func() (*placementv1.Map, <-chan struct{}) {
 			defer c.lock()()
-			return c.machine.Map(), c.moved
+			return c.machine.Map(), c.mapChanged
 		},
-		Propose: c.propose, Load: c.load, SetMembers: c.setMembers, DriveMigration: c.moveNames, CountNames: c.countNames, Transfer: c.transfer,
+		Propose: c.propose, Load: c.load, SetMembers: c.setMembers, DriveMigration: c.driveMigration, CountNames: c.countNames, Transfer: c.transfer,
 	}
 }
 
 func (c *cluster) propose(_ context.Context, cmd placement.Command) (*placementv1.Map, error) {
 	defer c.lock()()
-	c.asked["propose"]++
+	c.calls["propose"]++
 	res, err := c.machine.Apply(c.machine.Applied()+1, 1, placement.EncodeCommand(cmd))
 	if err != nil {
 		c.t.Error(err)
@@ -88,23 +87,23 @@ func (c *cluster) propose(_ context.Context, cmd placement.Command) (*placementv
 		return nil, status.Error(codes.InvalidArgument, res.Rejected.Error())
 	}
 	for _, s := range res.Map.Shards {
-		if c.groups[s.Id] == nil { // its founder begins at once
+		if c.groups[s.Id] == nil { // a new shard bootstraps instantly
 			c.groups[s.Id] = &nodev1.SetMembersResponse{LeaderNode: s.Replicas[0].Node, Term: 1, Converged: true,
 				Members: []*nodev1.MemberStatus{{Replica: s.BootstrapReplica, Node: s.Replicas[0].Node, Voter: true, Replicating: true, Active: true, Match: 100}}}
 		}
 	}
 	if res.Changed {
-		close(c.moved)
-		c.moved = make(chan struct{})
+		close(c.mapChanged)
+		c.mapChanged = make(chan struct{})
 	}
 	return res.Map, nil
 }
 
-// answers takes its time, so that nothing is over before the test's next line, and
-// lets a call to a node that is down wait for its end.
-func (c *cluster) answers(ctx context.Context, kind string, node uint64) error {
+// roundTrip simulates a call's latency, so that tests can observe changes in progress. For a down node it
+// blocks until ctx ends.
+func (c *cluster) roundTrip(ctx context.Context, kind string, node uint64) error {
 	c.mu.Lock()
-	c.asked[kind]++
+	c.calls[kind]++
 	down := c.down[node]
 	c.mu.Unlock()
 	if down {
@@ -116,7 +115,7 @@ func (c *cluster) answers(ctx context.Context, kind string, node uint64) error {
 }
 
 func (c *cluster) load(ctx context.Context, node uint64) (*nodev1.LoadResponse, error) {
-	if err := c.answers(ctx, "load", node); err != nil {
+	if err := c.roundTrip(ctx, "load", node); err != nil {
 		return nil, err
 	}
 	defer c.lock()()
@@ -141,7 +140,7 @@ func (c *cluster) load(ctx context.Context, node uint64) (*nodev1.LoadResponse, 
 }
 
 func (c *cluster) setMembers(ctx context.Context, node uint64, q *nodev1.SetMembersRequest) (*nodev1.SetMembersResponse, error) {
-	if err := c.answers(ctx, "members", node); err != nil {
+	if err := c.roundTrip(ctx, "members", node); err != nil {
 		return nil, err
 	}
 	defer c.lock()()
@@ -161,7 +160,7 @@ func (c *cluster) setMembers(ctx context.Context, node uint64, q *nodev1.SetMemb
 }
 
 func (c *cluster) transfer(ctx context.Context, node uint64, shard uint32, to uint64) error {
-	if err := c.answers(ctx, "transfer", node); err != nil {
+	if err := c.roundTrip(ctx, "transfer", node); err != nil {
 		return err
 	}
 	defer c.lock()()
@@ -170,18 +169,17 @@ func (c *cluster) transfer(ctx context.Context, node uint64, shard uint32, to ui
 	return nil
 }
 
-// placed is the map as it is now.
-func (c *cluster) placed() *placementv1.Map {
+func (c *cluster) currentMap() *placementv1.Map {
 	defer c.lock()()
 	return c.machine.Map()
 }
 
 func (c *cluster) count(kind string) int {
 	defer c.lock()()
-	return c.asked[kind]
+	return c.calls[kind]
 }
 
-// run drives the cluster in a bubble of virtual time.
+// run runs a test against a driver and a fake cluster, in virtual time.
 func run(t *testing.T, nodes, shards int, test func(*cluster, *Driver)) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, nodes, shards)
@@ -192,15 +190,15 @@ func run(t *testing.T, nodes, shards int, test func(*cluster, *Driver)) {
 			defer close(done)
 			d.Run(ctx)
 		}()
-		pass(time.Millisecond)
+		advance(time.Millisecond)
 		test(c, d)
 		cancel()
-		<-done // with everything that it had begun
+		<-done
 	})
 }
 
-// pass lets virtual time go by.
-func pass(d time.Duration) {
+// advance advances virtual time and waits until all goroutines are blocked.
+func advance(d time.Duration) {
 	<-time.After(d)
 	synctest.Wait()
 }
@@ -214,56 +212,54 @@ func (c *cluster) status(d *Driver) *placementv1.PlacementStatusResponse {
 	return r
 }
 
-func TestRestIsQuiet(t *testing.T) {
+func TestBalancedClusterIsIdle(t *testing.T) {
 	run(t, 3, 6, func(c *cluster, d *Driver) {
-		pass(10 * time.Minute) // whatever it had to even out
-		was, loads := c.placed().Generation, c.count("load")
+		advance(10 * time.Minute) // initial balancing
+		was, loads := c.currentMap().Generation, c.count("load")
 		transfers, members := c.count("transfer"), c.count("members")
-		pass(time.Hour)
-		if c.placed().Generation != was || c.count("propose") != 0 || c.count("transfer") != transfers || c.count("members") != members {
-			t.Errorf("a cluster at rest was asked for %v", c.asked)
+		advance(time.Hour)
+		if c.currentMap().Generation != was || c.count("propose") != 0 || c.count("transfer") != transfers || c.count("members") != members {
+			t.Errorf("got calls %v, want only load polls after balancing", c.calls)
 		}
 		if n := c.count("load") - loads; n != 3*3600 {
-			t.Errorf("%d reports of 3 nodes in an hour", n)
+			t.Errorf("got %d polls of 3 nodes in an hour, want one per node and second", n)
 		}
 	})
 }
 
-// TestOffices: a driver works while its node leads, anew in each term, and says
-// so.
-func TestOffices(t *testing.T) {
+// The driver is active only while its node leads the meta shard, and restarts in each term.
+func TestLeaderTerms(t *testing.T) {
 	run(t, 4, 2, func(c *cluster, d *Driver) {
-		pass(time.Second)
+		advance(time.Second)
 		c.status(d)
 		c.mu.Lock()
 		c.term = 0
 		c.mu.Unlock()
 		if _, err := d.PlacementStatus(t.Context(), nil); status.Code(err) != codes.Unavailable || d.Leads() {
-			t.Errorf("without an office: %v", err)
+			t.Errorf("follower: got %v, want UNAVAILABLE", err)
 		}
 		d.Wake()
-		pass(time.Second)
+		advance(time.Second)
 		loads := c.count("load")
-		pass(time.Minute)
+		advance(time.Minute)
 		if c.count("load") != loads {
-			t.Error("a driver without an office asks for loads")
+			t.Error("a follower polled for load")
 		}
 		c.mu.Lock()
 		c.term = 7
 		c.mu.Unlock()
 		d.Wake()
-		pass(3 * time.Second)
+		advance(3 * time.Second)
 		if r := c.status(d); r.LeaderUptimeMs != 3000 || len(r.Nodes) != 4 {
-			t.Errorf("a new office: %v", r)
+			t.Errorf("new term: got %v, want 3 s of uptime and 4 nodes", r)
 		}
 	})
 }
 
-// TestSilentNodeHoldsUpNobody: nodes that don't answer cost the others nothing,
-// and are replaced when their time is over.
-func TestSilentNodeHoldsUpNobody(t *testing.T) {
+// A down node does not delay the polling of the others, and is replaced after the configured time.
+func TestDownNodeIsReplaced(t *testing.T) {
 	run(t, 4, 4, func(c *cluster, d *Driver) {
-		pass(2 * time.Minute)
+		advance(2 * time.Minute)
 		c.mu.Lock()
 		c.down[4] = true
 		for _, g := range c.groups {
@@ -275,33 +271,32 @@ func TestSilentNodeHoldsUpNobody(t *testing.T) {
 			}
 		}
 		c.mu.Unlock()
-		pass(20 * time.Second)
+		advance(20 * time.Second)
 		r := c.status(d)
 		for _, n := range r.Nodes {
-			if silent := n.HeartbeatAgeMs > 3000; silent != (n.Node == 4) {
-				t.Errorf("node %d is silent for %d ms", n.Node, n.HeartbeatAgeMs)
+			if down := n.HeartbeatAgeMs > 3000; down != (n.Node == 4) {
+				t.Errorf("node %d: unexpected heartbeat age of %d ms", n.Node, n.HeartbeatAgeMs)
 			}
 			if n.SafeToStop {
-				t.Errorf("node %d could be stopped, with another one down", n.Node)
+				t.Errorf("node %d is reported safe to stop while a node is down", n.Node)
 			}
 		}
 		if _, err := d.UpdateBalance(t.Context(), &placementv1.UpdateBalanceRequest{ReplaceAfterMs: new(uint64(30_000))}); err != nil {
 			t.Fatal(err)
 		}
-		pass(time.Minute)
+		advance(time.Minute)
 		if _, err := d.SetNodeState(t.Context(), &placementv1.SetNodeStateRequest{Node: 4, State: placementv1.NodeState_NODE_STATE_DECOMMISSIONING}); err != nil {
 			t.Fatal(err)
 		}
-		pass(30 * time.Second)
-		if placement.NodeByID(c.placed(), 4) != nil {
-			t.Errorf("the dead node is still there: %v", c.status(d))
+		advance(30 * time.Second)
+		if placement.NodeByID(c.currentMap(), 4) != nil {
+			t.Errorf("the down node was not removed: %v", c.status(d))
 		}
 	})
 }
 
-// TestStandsStill: after a pause of everything, whoever comes back a little later
-// than the driver is not taken for dead.
-func TestStandsStill(t *testing.T) {
+// After a cluster-wide pause, a node that resumes slightly later than the driver is not replaced.
+func TestProcessPause(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, 4, 6)
 		var paused atomic.Int64
@@ -314,7 +309,7 @@ func TestStandsStill(t *testing.T) {
 			defer close(done)
 			d.Run(ctx)
 		}()
-		pass(10 * time.Minute)
+		advance(10 * time.Minute)
 		proposed := c.count("propose")
 		paused.Store(int64(placement.DefaultReplaceAfter + time.Minute))
 		c.mu.Lock()
@@ -326,21 +321,20 @@ func TestStandsStill(t *testing.T) {
 			}
 		}
 		c.mu.Unlock()
-		pass(10 * time.Second)
+		advance(10 * time.Second)
 		c.mu.Lock()
 		c.down[4] = false
 		c.mu.Unlock()
-		pass(time.Minute)
+		advance(time.Minute)
 		if n := c.count("propose") - proposed; n > 0 {
-			t.Errorf("%d changes of the map: %v", n, c.status(d).Events)
+			t.Errorf("got %d map changes, want none: %v", n, c.status(d).Events)
 		}
 		cancel()
 		<-done
 	})
 }
 
-// TestPlans: a plan shows what is due although the cluster is paused, and is
-// carried out as it was shown, once, unless the map has moved on.
+// A plan can be made while the balancer is paused. It applies once, and only to the map that it was made for.
 func TestPlans(t *testing.T) {
 	run(t, 3, 6, func(c *cluster, d *Driver) {
 		ctx := t.Context()
@@ -353,7 +347,7 @@ func TestPlans(t *testing.T) {
 				t.Fatalf("%v %v", r, err)
 			}
 		}
-		pass(5 * time.Minute)
+		advance(5 * time.Minute)
 		made := func() *placementv1.PlanBalanceResponse {
 			p, err := d.PlanBalance(ctx, nil)
 			if err != nil || len(p.Changes) == 0 {
@@ -362,7 +356,7 @@ func TestPlans(t *testing.T) {
 			return p
 		}
 		if c.count("members") != 0 {
-			t.Fatal("a paused cluster moves replicas")
+			t.Fatal("the paused balancer moved replicas")
 		}
 		old, p := made(), made()
 		for _, ch := range p.Changes {
@@ -378,29 +372,29 @@ func TestPlans(t *testing.T) {
 			t.Errorf("operators %v", ops)
 		}
 		if _, err := d.ApplyPlan(ctx, &placementv1.ApplyPlanRequest{Id: old.Id, Actor: "bob"}); status.Code(err) != codes.FailedPrecondition {
-			t.Errorf("a plan of an old map: %v", err)
+			t.Errorf("stale plan: got %v, want FAILED_PRECONDITION", err)
 		}
 		if _, err := d.ApplyPlan(ctx, &placementv1.ApplyPlanRequest{Id: p.Id, Actor: "bob"}); status.Code(err) != codes.NotFound {
-			t.Errorf("the same plan again: %v", err)
+			t.Errorf("plan applied twice: got %v, want NOT_FOUND", err)
 		}
 		if _, err := d.ApplyPlan(ctx, &placementv1.ApplyPlanRequest{Id: old.Id}); status.Code(err) != codes.InvalidArgument {
-			t.Errorf("nobody applies a plan: %v", err)
+			t.Errorf("no actor: got %v, want INVALID_ARGUMENT", err)
 		}
-		pass(time.Minute)
+		advance(time.Minute)
 		if s := c.status(d); len(s.Operators) > 0 || s.Nodes[3].Replicas == 0 {
 			t.Errorf("after a minute: %v", s)
 		}
 	})
 }
 
-// TestByHand: what people ask for is done or rejected with a reason, and told.
-func TestByHand(t *testing.T) {
+// Manual moves are validated, can be canceled, and are recorded as events.
+func TestManualMove(t *testing.T) {
 	run(t, 4, 3, func(c *cluster, d *Driver) {
 		ctx := t.Context()
-		pass(time.Second)
-		s := placement.ShardByID(c.placed(), 1)
+		advance(time.Second)
+		s := placement.ShardByID(c.currentMap(), 1)
 		var from, to uint64
-		for _, n := range []uint64{1, 4} { // the two of zone a
+		for _, n := range []uint64{1, 4} { // the nodes of zone a
 			if slices.ContainsFunc(s.Replicas, func(r *placementv1.Replica) bool { return r.Node == n }) {
 				from = n
 			} else {
@@ -415,27 +409,27 @@ func TestByHand(t *testing.T) {
 		if _, err := d.CancelOperator(ctx, &placementv1.CancelOperatorRequest{Operator: r.Operator, Reason: "changed my mind"}); err != nil {
 			t.Fatal(err)
 		}
-		pass(5 * time.Second)
-		if !slices.ContainsFunc(placement.ShardByID(c.placed(), 1).Replicas, func(r *placementv1.Replica) bool { return r.Node == from }) {
-			t.Error("the replica has moved all the same")
+		advance(5 * time.Second)
+		if !slices.ContainsFunc(placement.ShardByID(c.currentMap(), 1).Replicas, func(r *placementv1.Replica) bool { return r.Node == from }) {
+			t.Error("the replica moved despite the cancellation")
 		}
-		told := ""
+		events := ""
 		for _, e := range c.status(d).Events {
-			told += e.Text + "\n"
+			events += e.Text + "\n"
 		}
-		for _, want := range []string{"alice moves a replica from node", "a test", "changed my mind"} {
-			if !strings.Contains(told, want) {
-				t.Errorf("events don't tell %q:\n%s", want, told)
+		for _, want := range []string{"alice started moving a replica from node", "a test", "changed my mind"} {
+			if !strings.Contains(events, want) {
+				t.Errorf("events do not contain %q:\n%s", want, events)
 			}
 		}
 		for field, change := range map[string]func(*placementv1.MoveReplicaRequest){
 			"shard": func(q *placementv1.MoveReplicaRequest) { q.Shard = 99 }, "from_node": func(q *placementv1.MoveReplicaRequest) { q.FromNode = to },
-			"node": func(q *placementv1.MoveReplicaRequest) { q.ToNode = from }, "by": func(q *placementv1.MoveReplicaRequest) { q.Actor = "" },
+			"node": func(q *placementv1.MoveReplicaRequest) { q.ToNode = from }, "actor": func(q *placementv1.MoveReplicaRequest) { q.Actor = "" },
 		} {
 			q := &placementv1.MoveReplicaRequest{Shard: 1, FromNode: from, ToNode: to, Actor: "alice"}
 			change(q)
 			if _, err := d.MoveReplica(ctx, q); status.Code(err) != codes.InvalidArgument || !strings.HasPrefix(status.Convert(err).Message(), field) {
-				t.Errorf("a wrong %s: %v", field, err)
+				t.Errorf("invalid %s: got %v, want INVALID_ARGUMENT for that field", field, err)
 			}
 		}
 	})
@@ -443,12 +437,12 @@ func TestByHand(t *testing.T) {
 
 func TestLoads(t *testing.T) {
 	run(t, 3, 3, func(c *cluster, d *Driver) {
-		pass(20 * time.Second)
+		advance(20 * time.Second)
 		r, err := d.Loads(t.Context(), &placementv1.LoadsRequest{Names: 2})
 		if err != nil || len(r.Nodes) != 3 || len(r.Shards) != 4 || len(r.Names) != 2 {
 			t.Fatal(r, err)
 		}
-		if n := r.Names[0]; n.Name != hotName(c.placed().Shards[3]) || n.Shard != 3 || n.Rate != 30 || n.ErrorBound != 1 || n.Share != 0.3 {
+		if n := r.Names[0]; n.Name != hotName(c.currentMap().Shards[3]) || n.Shard != 3 || n.Rate != 30 || n.ErrorBound != 1 || n.Share != 0.3 {
 			t.Errorf("the busiest name: %v", n)
 		}
 		if a := r.Shards[1].Recent.Acquires; a < 99 || a > 101 {
@@ -471,11 +465,11 @@ func hotName(s *placementv1.Shard) (name string) {
 
 func TestDownNodeHasNoLoad(t *testing.T) {
 	run(t, 3, 3, func(c *cluster, d *Driver) {
-		pass(20 * time.Second)
+		advance(20 * time.Second)
 		unlock := c.lock()
 		c.down[3] = true
 		unlock()
-		pass(8 * time.Second)
+		advance(8 * time.Second)
 		if n := c.status(d).Nodes[2]; !n.Down || n.Leaders != 0 {
 			t.Errorf("status of the stopped node: %v", n)
 		}

@@ -7,6 +7,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/mortise-lock/mortise/node/peerrpc"
 	"github.com/mortise-lock/mortise/placement"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
@@ -15,54 +16,53 @@ import (
 )
 
 const (
-	// countPatience bounds the wait for what moves, countsAtOnce the leaders that are
-	// asked for it at a time.
-	countPatience = 3 * time.Second
-	countsAtOnce  = 64
-	// A caller in the old home waits for at most so many round trips: for the slice to
-	// arrive, for a registration in the new shard, and for its own request there. Beside
-	// that, entries are committed.
-	pauseTrips, pauseCommits = 3, 30 * time.Millisecond
+	// countTimeout bounds the counting of the names that a pin change moves. maxConcurrentCounts bounds its
+	// calls in flight.
+	countTimeout        = 3 * time.Second
+	maxConcurrentCounts = 64
+	// The estimated pause for a caller in the old home region is pauseRTTs round trips (span import,
+	// registration in the new shard, and the request itself) plus pauseCommitTime.
+	pauseRTTs, pauseCommitTime = 3, 30 * time.Millisecond
 )
 
-// SetPin answers the call of that name.
+// SetPin creates or changes a pin, and reports the names that migrate as a result.
 func (d *Driver) SetPin(ctx context.Context, q *placementv1.SetPinRequest) (*placementv1.SetPinResponse, error) {
 	c := placement.SetPin{Prefix: q.Prefix, Region: q.Region, Automatic: q.Automatic, By: q.Actor, Reason: q.Reason}
 	if q.Fallbacks != nil {
-		c.Fallbacks = append([]string{}, q.Fallbacks.Regions...) // not nil, which would keep the old ones
+		c.Fallbacks = append([]string{}, q.Fallbacks.Regions...) // nil would keep the current fallbacks
 	}
-	generation, moves, err := d.changePin(ctx, c, q.Prefix, q.Actor, q.Reason, q.DryRun, fmt.Sprintf("pins %s to %s", wordsOf(q.Prefix), q.Region))
+	generation, moves, err := d.changePin(ctx, c, q.Prefix, q.Actor, q.Reason, q.DryRun, fmt.Sprintf("pinned %s to %s", describePrefix(q.Prefix), q.Region))
 	if err != nil {
 		return nil, err
 	}
 	return &placementv1.SetPinResponse{MapGeneration: generation, Moves: moves}, nil
 }
 
-// RemovePin answers the call of that name.
+// RemovePin removes a pin, and reports the names that migrate as a result.
 func (d *Driver) RemovePin(ctx context.Context, q *placementv1.RemovePinRequest) (*placementv1.RemovePinResponse, error) {
-	generation, moves, err := d.changePin(ctx, placement.RemovePin{Prefix: q.Prefix}, q.Prefix, q.Actor, q.Reason, q.DryRun, "removes the pin of "+wordsOf(q.Prefix))
+	generation, moves, err := d.changePin(ctx, placement.RemovePin{Prefix: q.Prefix}, q.Prefix, q.Actor, q.Reason, q.DryRun, "removed the pin of "+describePrefix(q.Prefix))
 	if err != nil {
 		return nil, err
 	}
 	return &placementv1.RemovePinResponse{MapGeneration: generation, Moves: moves}, nil
 }
 
-func wordsOf(prefix string) string {
+func describePrefix(prefix string) string {
 	if prefix == "" {
 		return "all names without a pin of their own"
 	}
 	return fmt.Sprintf("%q", prefix)
 }
 
-// changePin counts what moves because of a change of one prefix's pin, and makes it
-// unless this is a dry run.
-func (d *Driver) changePin(ctx context.Context, c placement.Command, prefix, by, reason string, dry bool, text string) (uint64, *placementv1.Rehoming, error) {
-	if err := author(by, reason, true); err != nil {
+// changePin counts the names that c would move and then, unless dry is set, proposes c. It returns the map
+// generation and the counts.
+func (d *Driver) changePin(ctx context.Context, c placement.Command, prefix, actor, reason string, dry bool, text string) (uint64, *placementv1.Rehoming, error) {
+	if err := checkActor(actor, reason, true); err != nil {
 		return 0, nil, err
 	}
 	var m, next *placementv1.Map
-	if err := d.inOffice(func(o *office) (err error) {
-		m = o.m
+	if err := d.withTerm(func(lt *leaderTerm) (err error) {
+		m = lt.ctl.Map
 		if next, err = placement.Preview(m, c); err != nil {
 			err = status.Error(codes.InvalidArgument, err.Error())
 		}
@@ -70,12 +70,12 @@ func (d *Driver) changePin(ctx context.Context, c placement.Command, prefix, by,
 	}); err != nil {
 		return 0, nil, err
 	}
-	with := next // the one that has the pin
+	with := next // the map that contains the pin
 	if _, removes := c.(placement.RemovePin); removes {
 		with = m
 	}
 	names, _ := placement.PinnedNames(with, prefix)
-	moves := d.count(ctx, next, placement.AstrayAmong(next, names))
+	moves := d.countMoves(ctx, next, placement.AstrayAmong(next, names))
 	if dry {
 		return m.Generation, moves, nil
 	}
@@ -83,37 +83,38 @@ func (d *Driver) changePin(ctx context.Context, c placement.Command, prefix, by,
 	if err != nil {
 		return 0, nil, err
 	}
-	d.told(nil, 0, by, fmt.Sprintf("%s; names in use that move: %d", text, moves.Names), reason)
+	d.recordAction(nil, 0, actor, fmt.Sprintf("%s; names in use to migrate: %d", text, moves.Names), reason)
 	d.Wake()
 	return m.Generation, moves, nil
 }
 
-// count asks the leaders of all shards concerned what of the names is in use.
-func (d *Driver) count(ctx context.Context, m *placementv1.Map, strays []placement.Stray) *placementv1.Rehoming {
-	ctx, cancel := context.WithTimeout(ctx, countPatience)
+// countMoves sums the names in use, holds and waits over the misplaced selectors. Shards that do not respond
+// are listed in UncountedShards.
+func (d *Driver) countMoves(ctx context.Context, m *placementv1.Map, misplaced []placement.Stray) *placementv1.Rehoming {
+	ctx, cancel := context.WithTimeout(ctx, countTimeout)
 	defer cancel()
-	leaders, out := make([]uint64, len(strays)), new(placementv1.Rehoming)
-	_ = d.inOffice(func(o *office) error {
-		distances := o.callers(d.env.Now()).Distances
-		for i, x := range strays {
-			leaders[i] = o.loads.Shard(x.Shard).Leader
-			if trip, _ := distances.Between(placement.ShardByID(m, x.Shard).Region, x.Region); trip > 0 {
-				out.PauseMs = max(out.PauseMs, uint64((pauseTrips*trip + pauseCommits).Milliseconds()))
+	leaders, out := make([]uint64, len(misplaced)), new(placementv1.Rehoming)
+	_ = d.withTerm(func(lt *leaderTerm) error {
+		rtts := lt.ctl.Callers(d.env.Now()).Distances
+		for i, x := range misplaced {
+			leaders[i] = lt.ctl.Loads.Shard(x.Shard).Leader
+			if rtt, _ := rtts.Between(placement.ShardByID(m, x.Shard).Region, x.Region); rtt > 0 {
+				out.PauseMs = max(out.PauseMs, uint64((pauseRTTs*rtt + pauseCommitTime).Milliseconds()))
 			}
 		}
 		return nil
 	})
 	var mu sync.Mutex
-	var asked sync.WaitGroup
-	slots := make(chan struct{}, countsAtOnce)
-	for i, x := range strays {
+	var wg sync.WaitGroup
+	slots := make(chan struct{}, maxConcurrentCounts)
+	for i, x := range misplaced {
 		if !slices.Contains(out.FromShards, x.Shard) {
 			out.FromShards = append(out.FromShards, x.Shard)
 		}
 		slots <- struct{}{}
-		asked.Go(func() {
+		wg.Go(func() {
 			defer func() { <-slots }()
-			r, err := d.countAt(ctx, m, leaders[i], x)
+			r, err := d.countAtLeader(ctx, m, leaders[i], x)
 			mu.Lock()
 			defer mu.Unlock()
 			if err == nil {
@@ -123,44 +124,45 @@ func (d *Driver) count(ctx context.Context, m *placementv1.Map, strays []placeme
 			}
 		})
 	}
-	asked.Wait()
+	wg.Wait()
 	slices.Sort(out.UncountedShards)
 	return out
 }
 
-// countAt asks the likely leader of a shard, then whom rejections name, then the others.
-func (d *Driver) countAt(ctx context.Context, m *placementv1.Map, likely uint64, x placement.Stray) (r *nodev1.CountNamesResponse, err error) {
+// countAtLeader calls CountNames on a shard's presumed leader, then follows leader hints or tries the other
+// replicas.
+func (d *Driver) countAtLeader(ctx context.Context, m *placementv1.Map, likely uint64, x placement.Stray) (r *nodev1.CountNamesResponse, err error) {
 	q := &nodev1.CountNamesRequest{ClusterId: m.ClusterId, Shard: x.Shard, Names: placement.EncodeSelectors(x.Names)}
-	var asked []uint64
+	var tried []uint64
 	for _, replica := range placement.ShardByID(m, x.Shard).Replicas {
 		node := likely
-		if node == 0 || slices.Contains(asked, node) {
+		if node == 0 || slices.Contains(tried, node) {
 			node = replica.Node
 		}
-		if slices.Contains(asked, node) {
+		if slices.Contains(tried, node) {
 			continue
 		}
-		asked = append(asked, node)
+		tried = append(tried, node)
 		if r, err = d.env.CountNames(ctx, node, q); err == nil || ctx.Err() != nil {
 			return r, err
 		}
-		likely = leaderNamed(err)
+		likely = peerrpc.LeaderHint(err)
 	}
 	return nil, err
 }
 
-// ListPins answers the call of that name.
+// ListPins returns all pins with their misplaced shards, and the caller statistics.
 func (d *Driver) ListPins(context.Context, *placementv1.ListPinsRequest) (r *placementv1.ListPinsResponse, err error) {
-	err = d.inOffice(func(o *office) error {
+	err = d.withTerm(func(lt *leaderTerm) error {
 		r = new(placementv1.ListPinsResponse)
-		elsewhere := make(map[string][]uint32)
-		for _, x := range placement.Astray(o.m) {
-			elsewhere[x.Pin.Prefix] = append(elsewhere[x.Pin.Prefix], x.Shard)
+		misplaced := make(map[string][]uint32)
+		for _, x := range placement.Astray(lt.ctl.Map) {
+			misplaced[x.Pin.Prefix] = append(misplaced[x.Pin.Prefix], x.Shard)
 		}
-		for _, p := range o.m.Pins {
-			r.Pins = append(r.Pins, &placementv1.PinStatus{Pin: p, MisplacedShards: elsewhere[p.Prefix]})
+		for _, p := range lt.ctl.Map.Pins {
+			r.Pins = append(r.Pins, &placementv1.PinStatus{Pin: p, MisplacedShards: misplaced[p.Prefix]})
 		}
-		o.tellCallers(r)
+		addCallers(r, lt.ctl.Callers(d.env.Now()))
 		return nil
 	})
 	return r, err

@@ -14,9 +14,9 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// countNames finds ten names in use in each shard that owns some of those asked for.
+// countNames reports ten names in use for any request to the shard's leader.
 func (c *cluster) countNames(ctx context.Context, node uint64, q *nodev1.CountNamesRequest) (*nodev1.CountNamesResponse, error) {
-	if err := c.answers(ctx, "count", node); err != nil {
+	if err := c.roundTrip(ctx, "count", node); err != nil {
 		return nil, err
 	}
 	defer c.lock()()
@@ -27,9 +27,9 @@ func (c *cluster) countNames(ctx context.Context, node uint64, q *nodev1.CountNa
 	return &nodev1.CountNamesResponse{Names: 10, Holds: 11, Waits: 5}, nil
 }
 
-// TestPinsByHand: a dry run says what would move and changes nothing; a pin brings names
-// home and back.
-func TestPinsByHand(t *testing.T) {
+// A dry run reports counts and changes nothing. Setting a pin migrates its names, and removing it migrates
+// them back.
+func TestSetAndRemovePin(t *testing.T) {
 	run(t, 3, 3, func(c *cluster, d *Driver) {
 		ctx := c.t.Context()
 		for i, name := range []string{"u1", "u2", "u3"} {
@@ -37,11 +37,11 @@ func TestPinsByHand(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		pass(2 * time.Second)
+		advance(2 * time.Second)
 		q := &placementv1.SetPinRequest{Prefix: "pay/", Region: "us", Actor: "ann", DryRun: true}
-		before := c.placed()
+		before := c.currentMap()
 		r, err := d.SetPin(ctx, q)
-		if err != nil || c.placed() != before || r.MapGeneration != before.Generation {
+		if err != nil || c.currentMap() != before || r.MapGeneration != before.Generation {
 			t.Fatalf("a dry run: %v %v", r, err)
 		}
 		if m := r.Moves; m.Names != 30 || m.Holds != 33 || m.Waits != 15 || !slices.Equal(m.FromShards, []uint32{1, 2, 3}) || len(m.UncountedShards) != 0 {
@@ -60,9 +60,9 @@ func TestPinsByHand(t *testing.T) {
 
 		q.DryRun = false
 		if r, err = d.SetPin(ctx, q); err != nil || r.MapGeneration == before.Generation {
-			t.Fatalf("for real: %v %v", r, err)
+			t.Fatalf("SetPin: %v, %v", r, err)
 		}
-		elsewhere := func() (shards []uint32) {
+		misplaced := func() (shards []uint32) {
 			l, err := d.ListPins(ctx, nil)
 			if err != nil {
 				t.Fatal(err)
@@ -72,36 +72,36 @@ func TestPinsByHand(t *testing.T) {
 			}
 			return shards
 		}
-		if got := elsewhere(); !slices.Equal(got, []uint32{1, 2, 3}) {
-			t.Errorf("at first, %v are elsewhere", got)
+		if got := misplaced(); !slices.Equal(got, []uint32{1, 2, 3}) {
+			t.Errorf("got misplaced shards %v, want 1, 2 and 3", got)
 		}
-		pass(time.Minute)
-		if got := elsewhere(); len(got) != 0 || placement.HomeOf(c.placed(), "pay/1") != "us" {
-			t.Errorf("after a minute %v are elsewhere: %v", got, c.status(d))
+		advance(time.Minute)
+		if got := misplaced(); len(got) != 0 || placement.HomeOf(c.currentMap(), "pay/1") != "us" {
+			t.Errorf("shards %v are still misplaced after a minute: %v", got, c.status(d))
 		}
 		if !slices.ContainsFunc(c.status(d).Events, func(e *placementv1.PlacementEvent) bool {
-			return e.Text == `ann pins "pay/" to us; names in use that move: 30`
+			return e.Text == `ann pinned "pay/" to us; names in use to migrate: 30`
 		}) {
-			t.Errorf("nobody hears of it: %v", c.status(d).Events)
+			t.Errorf("no pin event in %v", c.status(d).Events)
 		}
 		back, err := d.RemovePin(ctx, &placementv1.RemovePinRequest{Prefix: "pay/", Actor: "ann"})
 		if err != nil || back.Moves.Names != 10 || len(back.Moves.FromShards) != 1 {
 			t.Fatalf("removed: %v %v", back, err)
 		}
-		pass(time.Minute)
-		if got := elsewhere(); len(got) != 0 {
-			t.Errorf("after it was removed %v are elsewhere", got)
+		advance(time.Minute)
+		if got := misplaced(); len(got) != 0 {
+			t.Errorf("shards %v are still misplaced after RemovePin", got)
 		}
-		for field, q := range map[string]*placementv1.SetPinRequest{"by": {Region: "us"}, "region": {Region: "mars", Actor: "ann"}, "fallbacks": {Region: "us", Actor: "ann", Fallbacks: &placementv1.Fallbacks{Regions: []string{"us"}}}} {
+		for field, q := range map[string]*placementv1.SetPinRequest{"actor": {Region: "us"}, "region": {Region: "mars", Actor: "ann"}, "fallbacks": {Region: "us", Actor: "ann", Fallbacks: &placementv1.Fallbacks{Regions: []string{"us"}}}} {
 			if _, err := d.SetPin(ctx, q); status.Code(err) != codes.InvalidArgument || !strings.HasPrefix(status.Convert(err).Message(), field) {
-				t.Errorf("%v: %v, want a complaint about %s", q, err, field)
+				t.Errorf("%v: got %v, want INVALID_ARGUMENT for %s", q, err, field)
 			}
 		}
 	})
 }
 
-// TestPromotePin: names are taken from a region only after nobody heard of it for a
-// while, and go to the first fall-back that answers.
+// A promotion requires the home region to be down for regionLostTimeout, and defaults to the first reachable
+// fallback.
 func TestPromotePin(t *testing.T) {
 	run(t, 3, 2, func(c *cluster, d *Driver) {
 		ctx := c.t.Context()
@@ -110,16 +110,16 @@ func TestPromotePin(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		pass(2 * time.Second)
-		for _, prefix := range []string{"pay/", "x/"} { // so that both have shards
+		advance(2 * time.Second)
+		for _, prefix := range []string{"pay/", "x/"} { // creates a shard in each new region
 			if _, err := d.SetPin(ctx, &placementv1.SetPinRequest{Prefix: prefix, Region: map[string]string{"pay/": "u", "x/": "a"}[prefix], Actor: "ann",
 				Fallbacks: &placementv1.Fallbacks{Regions: []string{"eu"}}}); err != nil {
 				t.Fatal(err)
 			}
 		}
-		pass(time.Minute)
-		if _, err := d.SetPin(ctx, &placementv1.SetPinRequest{Prefix: "x/", Region: "a", Actor: "ann", Fallbacks: &placementv1.Fallbacks{}}); err != nil || len(placement.PinOf(c.placed(), "x/").Fallbacks) > 0 {
-			t.Errorf("fallbacks can't be cleared: %v, %v", placement.PinOf(c.placed(), "x/"), err)
+		advance(time.Minute)
+		if _, err := d.SetPin(ctx, &placementv1.SetPinRequest{Prefix: "x/", Region: "a", Actor: "ann", Fallbacks: &placementv1.Fallbacks{}}); err != nil || len(placement.PinOf(c.currentMap(), "x/").Fallbacks) > 0 {
+			t.Errorf("fallbacks can't be cleared: %v, %v", placement.PinOf(c.currentMap(), "x/"), err)
 		}
 		promote := func(prefix, region string) (*placementv1.PromotePinResponse, error) {
 			return d.PromotePin(ctx, &placementv1.PromotePinRequest{Prefix: prefix, Region: region, Actor: "ann", Reason: "flood"})
@@ -136,17 +136,17 @@ func TestPromotePin(t *testing.T) {
 		c.mu.Lock()
 		c.down[4] = true // u1
 		c.mu.Unlock()
-		pass(7 * time.Second)
+		advance(7 * time.Second)
 		rejected(codes.FailedPrecondition, "pay/", "", "set the pin instead")
 		rejected(codes.FailedPrecondition, "x/", "u", "no node of")
-		pass(6 * time.Second)
+		advance(6 * time.Second)
 		r, err := promote("pay/", "")
 		if err != nil || r.Region != "eu" || len(r.FromShards) != 1 {
 			t.Fatalf("promoted: %v %v", r, err)
 		}
-		m := c.placed()
+		m := c.currentMap()
 		if placement.HomeOf(m, "pay/1") != "eu" || len(placement.Astray(m)) != 0 || placement.ShardByID(m, r.FromShards[0]).Assignment == nil {
-			t.Errorf("after that: %v", m)
+			t.Errorf("unexpected map after the promotion: %v", m)
 		}
 	})
 }

@@ -13,8 +13,8 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// madePlan is a plan that somebody may apply.
-type madePlan struct {
+// savedPlan is a result of PlanBalance, retained for ApplyPlan.
+type savedPlan struct {
 	id         string
 	generation uint64
 	planner.Plan
@@ -30,18 +30,19 @@ func transferOf(t planner.Transfer) *placementv1.PlannedChange {
 	return c
 }
 
-// PlanBalance answers the call of that name.
+// PlanBalance returns the changes that the balancer would make now if it were not paused. It starts none of
+// them.
 func (d *Driver) PlanBalance(context.Context, *placementv1.PlanBalanceRequest) (r *placementv1.PlanBalanceResponse, err error) {
-	err = d.inOffice(func(o *office) error {
-		m := o.m
+	err = d.withTerm(func(lt *leaderTerm) error {
+		m := lt.ctl.Map
 		if placement.BalanceOf(m).PausedBy != "" {
 			m = proto.CloneOf(m)
 			m.Balance.PausedBy, m.Balance.PauseReason = "", ""
 		}
-		o.d.made++
-		p := madePlan{fmt.Sprintf("%d-%d", o.term, o.d.made), m.Generation, planner.Make(o.executor.Picture(d.env.Now(), m, o.loads))}
-		if o.plans = append(o.plans, p); len(o.plans) > plansKept {
-			o.plans = o.plans[1:]
+		d.lastPlanID++
+		p := savedPlan{fmt.Sprintf("%d-%d", lt.ctl.Term, d.lastPlanID), m.Generation, planner.Make(lt.ctl.Executor.Picture(d.env.Now(), m, lt.ctl.Loads))}
+		if lt.plans = append(lt.plans, p); len(lt.plans) > maxPlans {
+			lt.plans = lt.plans[1:]
 		}
 		r = &placementv1.PlanBalanceResponse{Id: p.id, MapGeneration: p.generation, Notes: p.Notes}
 		for _, c := range p.Cancels {
@@ -50,14 +51,14 @@ func (d *Driver) PlanBalance(context.Context, *placementv1.PlanBalanceRequest) (
 				shard = m.Operators[i].Shard
 			}
 			r.Changes = append(r.Changes, &placementv1.PlannedChange{Kind: placementv1.PlannedKind_PLANNED_KIND_CANCEL, Shard: shard,
-				Operator: c.Operator, Rule: "overtaken", Reason: c.Reason})
+				Operator: c.Operator, Rule: "stale", Reason: c.Reason})
 		}
 		for _, t := range p.Transfers {
 			r.Changes = append(r.Changes, transferOf(t))
 		}
 		for _, mv := range p.Moves {
 			c := plannedOf(placementv1.PlannedKind_PLANNED_KIND_MEMBERS, mv.Shard, mv.Why)
-			c.FromNodes, c.ToNodes = o.nodesOf(mv.Shard, mv.Leave), mv.Join
+			c.FromNodes, c.ToNodes = lt.nodesOf(mv.Shard, mv.Leave), mv.Join
 			r.Changes = append(r.Changes, c)
 		}
 		for _, h := range p.Migrations {
@@ -70,23 +71,24 @@ func (d *Driver) PlanBalance(context.Context, *placementv1.PlanBalanceRequest) (
 	return r, err
 }
 
-// ApplyPlan answers the call of that name.
+// ApplyPlan starts the changes of a plan from PlanBalance. A plan can be applied once, in the same term, and
+// only if the map has not changed.
 func (d *Driver) ApplyPlan(ctx context.Context, q *placementv1.ApplyPlanRequest) (*placementv1.ApplyPlanResponse, error) {
-	if err := author(q.Actor, "", true); err != nil {
+	if err := checkActor(q.Actor, "", true); err != nil {
 		return nil, err
 	}
-	var p madePlan
-	err := d.inOffice(func(o *office) error {
-		i := slices.IndexFunc(o.plans, func(p madePlan) bool { return p.id == q.Id })
+	var p savedPlan
+	err := d.withTerm(func(lt *leaderTerm) error {
+		i := slices.IndexFunc(lt.plans, func(p savedPlan) bool { return p.id == q.Id })
 		if i < 0 {
-			return status.Errorf(codes.NotFound, "id: the leader of the meta shard does not remember a plan %q; make a new one", q.Id)
+			return status.Errorf(codes.NotFound, "id: plan %q is unknown, expired or already applied; create a new plan", q.Id)
 		}
-		if p = o.plans[i]; p.generation != o.m.Generation {
-			return status.Errorf(codes.FailedPrecondition, "id: plan %s is for generation %d of the map, which is at %d now; make a new one", q.Id, p.generation, o.m.Generation)
+		if p = lt.plans[i]; p.generation != lt.ctl.Map.Generation {
+			return status.Errorf(codes.FailedPrecondition, "id: plan %s is for map generation %d, but the current one is %d; create a new plan", q.Id, p.generation, lt.ctl.Map.Generation)
 		}
-		o.plans = slices.Delete(o.plans, i, i+1)
-		o.applied = append(o.applied, p.Transfers...)
-		o.event(nil, 0, fmt.Sprintf("%s applies plan %s", q.Actor, q.Id))
+		lt.plans = slices.Delete(lt.plans, i, i+1)
+		lt.ctl.AddTransfers(p.Transfers)
+		lt.recordEvent(nil, 0, fmt.Sprintf("%s applied plan %s", q.Actor, q.Id))
 		return nil
 	})
 	if err != nil {
@@ -94,9 +96,9 @@ func (d *Driver) ApplyPlan(ctx context.Context, q *placementv1.ApplyPlanRequest)
 	}
 	d.Wake()
 	r := &placementv1.ApplyPlanResponse{Started: uint32(len(p.Transfers))}
-	propose := func(c placement.Command, what string) {
+	propose := func(c placement.Command, action string) {
 		if _, err := d.env.Propose(ctx, c); err != nil {
-			r.Rejected = append(r.Rejected, what+": "+message(err))
+			r.Rejected = append(r.Rejected, action+": "+status.Convert(err).Message())
 			return
 		}
 		r.Started++
@@ -110,7 +112,7 @@ func (d *Driver) ApplyPlan(ctx context.Context, q *placementv1.ApplyPlanRequest)
 	}
 	for _, h := range p.Migrations {
 		h.BeginMigration.By, h.StartedUnixMS = q.Actor, unixMS()
-		propose(h.BeginMigration, fmt.Sprintf("move names of shard %d", h.From))
+		propose(h.BeginMigration, fmt.Sprintf("migrate names from shard %d", h.From))
 	}
 	return r, nil
 }

@@ -13,23 +13,23 @@ import (
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 )
 
-// PlacementStatus answers the call of that name.
+// PlacementStatus returns the changes in progress, the recent events and the state of each node.
 func (d *Driver) PlacementStatus(context.Context, *placementv1.PlacementStatusRequest) (r *placementv1.PlacementStatusResponse, err error) {
-	err = d.inOffice(func(o *office) error {
+	err = d.withTerm(func(lt *leaderTerm) error {
 		now := d.env.Now()
-		r = &placementv1.PlacementStatusResponse{LeaderNode: d.env.Node, LeaderUptimeMs: uint64((now - o.loads.Since()) / time.Millisecond),
-			MapGeneration: o.m.Generation, Balance: settings(o.m), Notes: slices.Clone(o.notes), Events: slices.Clone(o.events)}
-		for _, op := range o.m.Operators {
-			r.Operators = append(r.Operators, o.operator(op))
+		r = &placementv1.PlacementStatusResponse{LeaderNode: d.env.Node, LeaderUptimeMs: uint64((now - lt.ctl.Loads.Since()) / time.Millisecond),
+			MapGeneration: lt.ctl.Map.Generation, Balance: balanceSettings(lt.ctl.Map), Notes: slices.Clone(lt.ctl.Notes), Events: slices.Clone(lt.events)}
+		for _, op := range lt.ctl.Map.Operators {
+			r.Operators = append(r.Operators, lt.operatorStatus(op))
 		}
-		for _, h := range o.m.Migrations {
-			p := o.executor.MigrationProgress(o.m, h)
+		for _, h := range lt.ctl.Map.Migrations {
+			p := lt.ctl.Executor.MigrationProgress(lt.ctl.Map, h)
 			r.Migrations = append(r.Migrations, &placementv1.MigrationStatus{Migration: h, Step: p.Step, NamesMoved: p.Moved, Names: p.Found})
 		}
-		for _, t := range o.executor.Transfers() {
+		for _, t := range lt.ctl.Executor.Transfers() {
 			r.Transfers = append(r.Transfers, transferOf(t))
 		}
-		r.Nodes = o.nodes(now)
+		r.Nodes = lt.nodeStatuses(now)
 		return nil
 	})
 	return r, err
@@ -37,32 +37,32 @@ func (d *Driver) PlacementStatus(context.Context, *placementv1.PlacementStatusRe
 
 // GetMap returns the map if this node leads the meta shard, and UNAVAILABLE otherwise.
 func (d *Driver) GetMap(context.Context, *placementv1.GetMapRequest) (r *placementv1.GetMapResponse, err error) {
-	err = d.inOffice(func(o *office) error {
-		r = &placementv1.GetMapResponse{Map: o.m}
+	err = d.withTerm(func(lt *leaderTerm) error {
+		r = &placementv1.GetMapResponse{Map: lt.ctl.Map}
 		return nil
 	})
 	return r, err
 }
 
 // currentLoad returns a shard's load, or the zero value if no leader has reported it recently.
-func (o *office) currentLoad(id uint32, now time.Duration) load.Shard {
-	if l := o.loads.Shard(id); now-l.Heard < load.Absence {
+func (lt *leaderTerm) currentLoad(id uint32, now time.Duration) load.Shard {
+	if l := lt.ctl.Loads.Shard(id); now-l.Heard < load.Absence {
 		return l
 	}
 	return load.Shard{}
 }
 
-// settings are those in force.
-func settings(m *placementv1.Map) *placementv1.Balance {
+// balanceSettings returns the effective balancer settings, with defaults filled in.
+func balanceSettings(m *placementv1.Map) *placementv1.Balance {
 	b := placement.BalanceOf(m)
 	return &placementv1.Balance{PausedBy: b.PausedBy, PauseReason: b.PauseReason, ReplaceAfterMs: uint64(b.ReplaceAfter.Milliseconds()),
 		MaxIncomingPerNode: uint32(b.IncomingPerNode), MaxOperators: uint32(b.OperatorsInAll),
 		Replicas: uint32(b.Replicas)}
 }
 
-func (o *office) operator(op *placementv1.Operator) *placementv1.OperatorStatus {
-	p := o.executor.Progress(o.m, op)
-	s := &placementv1.OperatorStatus{Operator: op, FromNodes: o.nodesOf(op.Shard, op.OldReplicas), ToNodes: o.nodesOf(op.Shard, op.NewReplicas),
+func (lt *leaderTerm) operatorStatus(op *placementv1.Operator) *placementv1.OperatorStatus {
+	p := lt.ctl.Executor.Progress(lt.ctl.Map, op)
+	s := &placementv1.OperatorStatus{Operator: op, FromNodes: lt.nodesOf(op.Shard, op.OldReplicas), ToNodes: lt.nodesOf(op.Shard, op.NewReplicas),
 		Step: p.Step, LagEntries: p.Lag}
 	if p.Match > 0 {
 		s.CaughtUpPercent = uint32(100 * float64(p.Match) / float64(p.Match+p.Lag))
@@ -70,58 +70,58 @@ func (o *office) operator(op *placementv1.Operator) *placementv1.OperatorStatus 
 	return s
 }
 
-func (o *office) nodesOf(shard uint32, replicas []uint64) (nodes []uint64) {
-	s := placement.ShardByID(o.m, shard)
+func (lt *leaderTerm) nodesOf(shard uint32, replicas []uint64) (nodes []uint64) {
+	s := placement.ShardByID(lt.ctl.Map, shard)
 	for _, id := range replicas {
 		nodes = append(nodes, placement.ReplicaByID(s, id).GetNode())
 	}
 	return nodes
 }
 
-// nodes tells of each node whether it is free to go.
-func (o *office) nodes(now time.Duration) []*placementv1.NodePlacement {
-	picture := o.executor.Picture(now, o.m, o.loads)
-	listed, leads := replicasListed(o.m), make(map[uint64]uint32)
-	for _, s := range o.m.Shards {
-		leads[o.currentLoad(s.Id, now).Leader]++
+// nodeStatuses returns each node's liveness, its replica and leader counts, and whether it is safe to stop.
+func (lt *leaderTerm) nodeStatuses(now time.Duration) []*placementv1.NodePlacement {
+	picture := lt.ctl.Executor.Picture(now, lt.ctl.Map, lt.ctl.Loads)
+	listed, leads := lt.ctl.ListedReplicas(), make(map[uint64]uint32)
+	for _, s := range lt.ctl.Map.Shards {
+		leads[lt.currentLoad(s.Id, now).Leader]++
 	}
-	out := make([]*placementv1.NodePlacement, len(o.m.Nodes))
-	for i, n := range o.m.Nodes {
+	out := make([]*placementv1.NodePlacement, len(lt.ctl.Map.Nodes))
+	for i, n := range lt.ctl.Map.Nodes {
 		safe, why := planner.SafeToStop(picture, n.Id)
-		out[i] = &placementv1.NodePlacement{Node: n.Id, HeartbeatAgeMs: uint64(o.loads.Silent(n.Id, now) / time.Millisecond), Reported: o.loads.Node(n.Id).Ever,
-			Leaders: leads[n.Id], Replicas: o.stored[n.Id], ReplicasListed: listed[n.Id], SafeToStop: safe, UnsafeReason: strings.Join(why, "; "),
-			Down: o.loads.Silent(n.Id, now) >= load.Absence}
+		out[i] = &placementv1.NodePlacement{Node: n.Id, HeartbeatAgeMs: uint64(lt.ctl.Loads.Silent(n.Id, now) / time.Millisecond), Reported: lt.ctl.Loads.Node(n.Id).Ever,
+			Leaders: leads[n.Id], Replicas: lt.ctl.StoredReplicas[n.Id], ReplicasListed: listed[n.Id], SafeToStop: safe, UnsafeReason: strings.Join(why, "; "),
+			Down: lt.ctl.Loads.Silent(n.Id, now) >= load.Absence}
 	}
 	return out
 }
 
-// Names that Loads tells of.
+// The default and maximum number of hot names that Loads returns.
 const (
-	namesDefault = 20
-	namesMost    = 1000
+	defaultHotNames = 20
+	maxHotNames     = 1000
 )
 
 func ratesOf(r load.Rates) *placementv1.Rates {
 	return &placementv1.Rates{Commands: r.Commands, Acquires: r.Acquires, Waits: r.Waits, Bytes: r.Bytes}
 }
 
-// Loads answers the call of that name.
+// Loads returns the request rates of all nodes and shards, and the hottest names.
 func (d *Driver) Loads(_ context.Context, q *placementv1.LoadsRequest) (r *placementv1.LoadsResponse, err error) {
-	err = d.inOffice(func(o *office) error {
+	err = d.withTerm(func(lt *leaderTerm) error {
 		now := d.env.Now()
 		r = new(placementv1.LoadsResponse)
-		for _, n := range o.m.Nodes {
-			l := o.loads.Node(n.Id)
+		for _, n := range lt.ctl.Map.Nodes {
+			l := lt.ctl.Loads.Node(n.Id)
 			if now-l.Heard >= load.Absence {
 				l = load.Node{} // averages do not decay without reports
 			}
 			r.Nodes = append(r.Nodes, &placementv1.NodeLoad{Node: n.Id, Recent: ratesOf(l.Fast), Minute: ratesOf(l.Slow),
 				Reporting: l.Ever})
 		}
-		for _, s := range o.m.Shards {
-			l, owned := o.currentLoad(s.Id, now), placement.Selectors(s)
+		for _, s := range lt.ctl.Map.Shards {
+			l, owned := lt.currentLoad(s.Id, now), placement.Selectors(s)
 			x := &placementv1.ShardLoad{Shard: s.Id, LeaderNode: l.Leader, Recent: ratesOf(l.Fast), Minute: ratesOf(l.Slow)}
-			if h := o.loads.Histogram(s.Id); l.Seen > 0 && h != [load.Buckets]float64{} {
+			if h := lt.ctl.Loads.Histogram(s.Id); l.Seen > 0 && h != [load.Buckets]float64{} {
 				x.Buckets = h[:]
 			}
 			r.Shards = append(r.Shards, x)
@@ -129,7 +129,7 @@ func (d *Driver) Loads(_ context.Context, q *placementv1.LoadsRequest) (r *place
 				if _, ok := placement.SelectName(owned, b.Name); !ok {
 					continue // a name stays in its former shard's counts for a minute after a migration
 				}
-				// What was counted within a moment would make rates of nothing.
+				// A very short window would inflate the rates.
 				per := 1 / max(l.Window, time.Second).Seconds()
 				r.Names = append(r.Names, &placementv1.NameLoad{Name: b.Name, Shard: s.Id, Rate: float64(b.Count) * per, ErrorBound: float64(b.Error) * per,
 					Share: float64(b.Count) / float64(max(l.Counted, b.Count))})
@@ -143,7 +143,7 @@ func (d *Driver) Loads(_ context.Context, q *placementv1.LoadsRequest) (r *place
 	slices.SortFunc(r.Names, func(a, b *placementv1.NameLoad) int {
 		return cmp.Or(cmp.Compare(b.Rate, a.Rate), cmp.Compare(a.Name, b.Name))
 	})
-	most := int(min(cmp.Or(q.Names, namesDefault), namesMost))
-	r.Names = r.Names[:min(most, len(r.Names))]
+	limit := int(min(cmp.Or(q.Names, defaultHotNames), maxHotNames))
+	r.Names = r.Names[:min(limit, len(r.Names))]
 	return r, nil
 }

@@ -30,7 +30,7 @@ type pace struct {
 
 func (p *pace) drive(env *driver.Env) {
 	load, propose, members, transfer := env.Load, env.Propose, env.SetMembers, env.Transfer
-	env.Every = 20 * time.Millisecond
+	env.RoundInterval = 20 * time.Millisecond
 	env.Now = func() time.Duration {
 		p.mu.Lock()
 		defer p.mu.Unlock()

@@ -14,6 +14,7 @@ var pure = []string{
 	"shard",
 	"placement",
 	"placement/locality",
+	"placement/controller",
 	"placement/executor",
 	"placement/load",
 	"placement/planner",
@@ -21,6 +22,10 @@ var pure = []string{
 	"placement/sketch",
 	"node/worker",
 	"node/lease",
+	"node/eventloop",
+	"node/exchange",
+	"node/lifecycle",
+	"node/peerrpc",
 	"gateway/core",
 	"sdk/core",
 }

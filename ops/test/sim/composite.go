@@ -72,7 +72,7 @@ func (w *World) swingVoter() bool {
 	l.crash(false)
 	w.stay(10*ms+w.upTo(500*ms), func() {
 		l.restart()
-		l.votes = 1 + w.rng.IntN(2*len(w.locks()))
+		l.crashAfterVotes = 1 + w.rng.IntN(2*len(w.locks()))
 	})
 	return true
 }

@@ -8,6 +8,7 @@ import (
 	"slices"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
+	"github.com/mortise-lock/mortise/node/lifecycle"
 	"github.com/mortise-lock/mortise/node/logstore"
 	"github.com/mortise-lock/mortise/node/logstore/mem"
 	"github.com/mortise-lock/mortise/node/snapshot"
@@ -300,7 +301,7 @@ func (t *snapTransfer) receive() {
 	}
 	m := t.m
 	m.SnapshotFile = name
-	if m.Restored, m.RestoredMap, err = n.restore(m.Shard, name); err != nil {
+	if m.Restored, m.RestoredMap, err = lifecycle.Restore(lifecycleEnv{n}, m.Shard, name); err != nil {
 		w.violate("snapshot", fmt.Sprintf("node %d shard %d can't restore a received snapshot: %v", n.id, m.Shard, err))
 		return
 	}

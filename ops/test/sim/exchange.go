@@ -3,51 +3,36 @@ package sim
 import (
 	"slices"
 
+	"github.com/mortise-lock/mortise/node/exchange"
 	"github.com/mortise-lock/mortise/node/worker"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
-	"github.com/mortise-lock/mortise/shard"
 	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 )
 
-// As in node/host.
-const (
-	staleAfter = 30 * second
-	beatEvery  = 2 * second
-)
-
-// nodeStream is one gateway's Exchange at a node.
+// nodeStream is the node's end of a gateway's Exchange stream.
 type nodeStream struct {
-	n       *node
-	c       *conn
-	id      worker.StreamID
-	began   uint64 // ms of uptime
-	locates map[uint64]*joining
-	beatAt  Time // local
+	n           *node
+	c           *conn
+	id          worker.StreamID
+	openedMS    uint64 // node uptime
+	outbox      *exchange.Outbox
+	heartbeatAt Time // on the local clock
 }
 
-// joining joins the workers' answers to one Locate.
-type joining struct {
-	missing int
-	sum     *nodev1.Response
-}
-
-func (n *node) uptimeMS() uint64 { return uint64((n.p.mono()-n.started)/ms) + 1 }
+func (n *node) uptimeMS() uint64 { return uint64((n.p.local()-n.started)/ms) + 1 }
 
 func (n *node) acceptExchange(c *conn) (side, *rejection) {
 	if n.draining || len(n.loops) == 0 {
 		return nil, &rejection{&lockv1.Failure{Code: int32(codes.Unavailable), Message: "this node is stopping"}}
 	}
 	n.lastStream++
-	s := &nodeStream{n: n, c: c, id: n.lastStream, began: n.uptimeMS(), locates: map[uint64]*joining{}, beatAt: n.p.local() + beatEvery}
+	s := &nodeStream{n: n, c: c, id: n.lastStream, openedMS: n.uptimeMS(), heartbeatAt: n.p.local() + exchange.HeartbeatInterval,
+		outbox: exchange.NewOutbox(func() uint64 { return n.currentMap.Generation })}
 	n.streams = append(n.streams, s)
-	var hints []*nodev1.LeaderHint
-	for _, c := range n.leaders {
-		if !c.Gone {
-			hints = append(hints, hintOf(c))
-		}
-	}
-	s.frame(&nodev1.ExchangeResponse{Leaders: hints})
+	s.outbox.PutLeaders(n.leaders.Hints())
+	s.flush(false)
 	return s, nil
 }
 
@@ -68,61 +53,50 @@ func (s *nodeStream) remove() {
 	}
 }
 
-func (s *nodeStream) frame(f *nodev1.ExchangeResponse) {
-	f.NodeTimeMs = s.n.uptimeMS()
-	if s.n.w.cfg.Encode {
-		f = clone(f)
-	}
-	if s.c.sb == nil {
-		s.c.down.send(f) // the first one, while the stream is being accepted
-		return
-	}
-	s.c.send(s, f)
+// fail closes the stream with a gRPC status error.
+func (s *nodeStream) fail(err error) {
+	s.remove()
+	s.c.close(s, &lockv1.Failure{Code: int32(status.Code(err)), Message: status.Convert(err).Message()})
 }
 
-// beat says something on streams that were silent.
-func (n *node) beat() {
-	at := n.p.local()
-	for _, s := range n.streams {
-		if at >= s.beatAt {
-			s.beatAt = at + beatEvery
-			s.frame(&nodev1.ExchangeResponse{})
+// flush sends the contents of the outbox.
+func (s *nodeStream) flush(heartbeat bool) {
+	batch := s.outbox.Take(heartbeat)
+	for f := batch.NextFrame(); f != nil; f = batch.NextFrame() {
+		f.NodeTimeMs = s.n.uptimeMS()
+		if s.n.w.cfg.Encode {
+			f = clone(f)
+		}
+		if s.c.sb == nil {
+			s.c.down.send(f) // the stream is still being accepted
+		} else {
+			s.c.send(s, f)
 		}
 	}
 }
 
-// received routes a frame's parts to the workers concerned, in order.
-func (s *nodeStream) received(c *conn, body any) {
+func (n *node) sendHeartbeats() {
+	at := n.p.local()
+	for _, s := range n.streams {
+		if at >= s.heartbeatAt {
+			s.heartbeatAt = at + exchange.HeartbeatInterval
+			s.flush(true)
+		}
+	}
+}
+
+// received passes a request frame to the workers.
+func (s *nodeStream) received(_ *conn, body any) {
 	n := s.n
 	f := body.(*nodev1.ExchangeRequest)
-	if age := int64(n.uptimeMS()) - int64(max(f.EchoMs, s.began)); age > int64(staleAfter/ms) {
+	if err := exchange.CheckAge(f, s.openedMS, n.uptimeMS()); err != nil {
 		n.w.stats.Stale++
-		s.remove()
-		c.close(s, &lockv1.Failure{Code: int32(codes.DeadlineExceeded), Message: "stale frame"})
+		s.fail(err)
 		return
 	}
 	if f.Ping != 0 {
-		s.frame(&nodev1.ExchangeResponse{Pong: f.Ping})
-	}
-	for _, q := range f.Requests {
-		r := worker.Request{Stream: s.id, Req: q}
-		switch q.Op.(type) {
-		case *nodev1.Request_Locate:
-			s.locates[q.Id] = &joining{missing: len(n.loops),
-				sum: &nodev1.Response{Id: q.Id, Result: &nodev1.Response_Locate{Locate: &nodev1.LocateResult{}}}}
-			for _, l := range n.loops {
-				l.in.Requests = append(l.in.Requests, r)
-				l.wake()
-			}
-			continue
-		}
-		if worker.NeedsRoom(q) && n.disk.low {
-			n.reply([]worker.Reply{{Stream: s.id, Response: &nodev1.Response{Id: q.Id, Failure: worker.DiskFull()}}})
-			continue
-		}
-		l := n.loopOf(shard.ID(q.Shard))
-		l.in.Requests = append(l.in.Requests, r)
-		l.wake()
+		s.outbox.PutPong(f.Ping)
+		s.flush(false)
 	}
 	if len(f.Renew.GetRenewals()) > 0 {
 		for _, l := range n.loops {
@@ -130,94 +104,42 @@ func (s *nodeStream) received(c *conn, body any) {
 			l.wake()
 		}
 	}
+	routed := exchange.Route(s.id, f.Requests, len(n.loops), n.disk.low)
+	s.outbox.ExpectLocates(routed.Locates, len(n.loops))
+	for i, l := range n.loops {
+		if requests := routed.ByWorker[i]; len(requests) > 0 {
+			l.in.Requests = append(l.in.Requests, requests...)
+			l.wake()
+		}
+	}
+	if len(routed.Rejected) > 0 {
+		n.reply(routed.Rejected)
+	}
 }
 
-// reply hands answers to their streams, one frame for each.
+// reply sends replies on their streams.
 func (n *node) reply(rs []worker.Reply) {
 	n.w.stats.Told += uint64(len(rs))
-	for _, s := range n.streams {
-		var f *nodev1.ExchangeResponse
+	for _, s := range slices.Backward(n.streams) { // fail removes s
 		for i := range rs {
-			r := &rs[i]
-			if r.Stream != s.id {
+			if rs[i].Stream != s.id {
 				continue
 			}
-			resp := r.Response
-			if resp != nil {
-				if resp = s.join(resp); resp == nil {
-					continue
-				}
-			}
-			if f == nil {
-				f = &nodev1.ExchangeResponse{}
-			}
-			switch {
-			case resp != nil:
-				f.Responses = append(f.Responses, resp)
-			case r.Renewed != nil:
-				f.Renewed = append(f.Renewed, r.Renewed)
-			case r.Push != nil:
-				f.Pushes = append(f.Pushes, r.Push)
+			if err := s.outbox.Put(rs[i : i+1]); err != nil {
+				s.fail(err)
 			}
 		}
-		if f != nil {
-			s.frame(f)
-		}
+		s.flush(false)
 	}
 }
 
-// join returns the answer to send: the sum, for a Locate whose last part this
-// is; nil if parts are missing yet.
-func (s *nodeStream) join(r *nodev1.Response) *nodev1.Response {
-	l := s.locates[r.Id]
-	if l == nil {
-		return r
-	}
-	if r.Failure != nil {
-		l.sum.Failure, l.sum.Leader = r.Failure, r.Leader
-	} else {
-		sum := l.sum.GetLocate()
-		sum.Located = append(sum.Located, r.GetLocate().GetLocated()...)
-		sum.LeaderHints = append(sum.LeaderHints, r.GetLocate().GetLeaderHints()...)
-	}
-	if l.missing--; l.missing > 0 {
-		return nil
-	}
-	delete(s.locates, r.Id)
-	if l.sum.Failure != nil {
-		l.sum.Result = nil
-	} else {
-		l.sum.GetLocate().MapGeneration = s.n.placed.Generation
-	}
-	return l.sum
-}
-
-func hintOf(c worker.LeaderChange) *nodev1.LeaderHint {
-	return &nodev1.LeaderHint{Shard: uint32(c.Shard), Term: c.Term, Node: uint64(c.Leader)}
-}
-
-// leaderOf is what is known of a shard's leader; Gone: nothing.
-func (n *node) leaderOf(id shard.ID) *worker.LeaderChange {
-	for len(n.leaders) <= int(id) {
-		n.leaders = append(n.leaders, worker.LeaderChange{Shard: shard.ID(len(n.leaders)), Gone: true})
-	}
-	return &n.leaders[id]
-}
-
-func (n *node) leadersChanged(cs []worker.LeaderChange) {
-	for _, c := range cs {
-		*n.leaderOf(c.Shard) = c
-		if c.Shard == 0 {
-			n.metaLeader(c)
-		}
+func (n *node) leadersChanged(changes []worker.LeaderChange) {
+	hints := n.leaders.Update(changes)
+	if slices.ContainsFunc(changes, func(c worker.LeaderChange) bool { return c.Shard == 0 }) {
+		n.updateDriver()
 	}
 	for _, s := range n.streams {
-		f := &nodev1.ExchangeResponse{}
-		for _, c := range cs {
-			if !c.Gone {
-				f.Leaders = append(f.Leaders, hintOf(c))
-			}
-		}
-		s.frame(f)
+		s.outbox.PutLeaders(hints)
+		s.flush(false)
 	}
 }

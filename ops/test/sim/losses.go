@@ -84,7 +84,7 @@ func (w *World) someDamage(n *node) func([]logstore.ReplicaState) string {
 		// snapshot has nothing.
 		var used []*logstore.ReplicaState
 		for i := range states {
-			if s := &states[i]; s.Base.Snapshot != "" && placement.ReplicaByID(placement.ShardByID(n.kept, uint32(s.Shard)), s.Replica) != nil {
+			if s := &states[i]; s.Base.Snapshot != "" && placement.ReplicaByID(placement.ShardByID(n.storedMap, uint32(s.Shard)), s.Replica) != nil {
 				used = append(used, s)
 			}
 		}

@@ -12,20 +12,17 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// How the placement map gets about: node/host and gateway/maps.go. Nodes keep on
-// disk what they use; gateways follow one node, and another when it falls silent.
-
-// mapsSeen judges the maps in use: there is one of each generation, and what
-// was acknowledged is in it.
+// mapsSeen records all maps in use, to check that each generation is unique and that no acknowledged change
+// is lost.
 type mapsSeen struct {
 	of    map[uint64]*placementv1.Map // by generation
-	acked uint64                      // the greatest generation that was acknowledged
-	// newest is in use somewhere. What comes and goes later is listed by it.
+	acked uint64                      // the highest acknowledged generation
+	// newest is the map with the highest generation that any process has used.
 	newest *placementv1.Map
-	router *shard.Router // of the newest, made when somebody asks
+	router *shard.Router // for newest; built on demand
 }
 
-// shardOf is the shard that has a name by the newest map.
+// shardOf returns the shard that owns a name in the newest map.
 func (w *World) shardOf(name string) shard.ID {
 	s := &w.maps
 	if s.router == nil || s.router.Generation() != s.newest.Generation {
@@ -38,6 +35,7 @@ func (w *World) shardOf(name string) shard.ID {
 	return id
 }
 
+// sawMap records a map that a process uses, and registers the nodes that joined with it.
 func (w *World) sawMap(m *placementv1.Map) {
 	o := w.maps.of[m.Generation]
 	if o == nil {
@@ -60,51 +58,51 @@ func (w *World) sawMap(m *placementv1.Map) {
 	}
 }
 
-// propose changes the map as one who asks the leader of the meta shard does; false
-// if there is none. answered may be nil, and is not called if that node dies.
-func (w *World) propose(c placement.Command, answered func(worker.MapProposed)) bool {
+// propose proposes a map change at the meta shard's leader, and returns false if there is none. done may be
+// nil, and is not called if the leader crashes.
+func (w *World) propose(c placement.Command, done func(worker.MapProposed)) bool {
 	l := w.leader(0)
 	if l == nil {
 		return false
 	}
-	l.propose(c, answered)
+	l.propose(c, done)
 	return true
 }
 
-func (n *node) propose(c placement.Command, answered func(worker.MapProposed)) {
-	id := n.begin(func(a any) {
-		if answered != nil {
-			answered(a.(worker.MapProposed))
+func (n *node) propose(c placement.Command, done func(worker.MapProposed)) {
+	id := n.registerCall(func(a any) {
+		if done != nil {
+			done(a.(worker.MapProposed))
 		}
 	})
-	lp := n.loopOf(0)
-	lp.in.MapProposals = append(lp.in.MapProposals, worker.MapProposal{ID: id, Data: placement.EncodeCommand(c)})
-	lp.wake()
+	in := n.inbox(0)
+	in.MapProposals = append(in.MapProposals, worker.MapProposal{ID: id, Data: placement.EncodeCommand(c)})
 }
 
-// acknowledged: a change of the map has an answer.
+// acknowledged records the result of a map proposal.
 func (w *World) acknowledged(p *worker.MapProposed) {
 	if p.Err != nil {
-		return // it may have an effect, or none
+		return // rejected or ambiguous
 	}
 	w.stats.MapChanges++
 	w.sawMap(p.Map)
 	w.maps.acked = max(w.maps.acked, p.Map.Generation)
 }
 
-// changeMap proposes that a node has its gateway elsewhere now.
+// changeMap proposes a harmless map change, a new HTTP address for a random node, and checks the resulting
+// map.
 func (w *World) changeMap() bool {
 	of, address := uint64(pick(w, w.nodes).id), fmt.Sprintf("gateway%d:7421", w.newCall())
 	return w.propose(placement.UpdateNode{Node: of, HTTPAddress: &address}, func(p worker.MapProposed) {
 		if p.Err == nil && placement.NodeByID(p.Map, of).HttpAddress != address {
-			w.violate("P9", fmt.Sprintf("a change of the map was acknowledged with generation %d, which does not have it", p.Map.Generation))
+			w.violate("P9", fmt.Sprintf("map generation %d lacks the change that it acknowledged", p.Map.Generation))
 		}
 	})
 }
 
-// nearFirst are the nodes of the gateway's map, those of its region first. If none of them
-// runs any more, or it has no map, they are all that there ever were, as seeds.
-func (g *gateway) nearFirst() []*node {
+// mapSources returns the nodes in the gateway's map, those in its own region first. If none of them is
+// running, it returns all nodes, which stand in for the configured seeds.
+func (g *gateway) mapSources() []*node {
 	m := g.w.maps.of[g.generation]
 	all := slices.DeleteFunc(slices.Clone(g.w.nodes), func(n *node) bool { return placement.NodeByID(m, uint64(n.id)) == nil })
 	if !slices.ContainsFunc(all, (*node).running) {
@@ -120,17 +118,18 @@ func (g *gateway) nearFirst() []*node {
 	return all
 }
 
-// follow asks the node that the gateway follows whether it has a newer map.
+// follow models the gateway's map watch: it polls one node for a newer map, and switches nodes if that one is
+// unreachable.
 func (g *gateway) follow() {
 	w := g.w
-	all := g.nearFirst()
+	all := g.mapSources()
 	n := all[g.follows%len(all)]
 	if o := w.byID[g.mapAt]; o != nil {
 		n, g.mapAt = o, 0
 	}
 	if !n.running() || n.p.paused || w.net.isCut(g.p.id, n.p.id) || w.net.isCut(n.p.id, g.p.id) {
 		g.follows++
-	} else if m := n.placed; m.Generation > g.generation {
+	} else if m := n.currentMap; m.Generation > g.generation {
 		g.p.later(w.net.delay(g.p, n.p)+w.net.delay(n.p, g.p), func() { g.adopt(m) })
 	}
 	g.p.later(w.between(100*ms, 500*ms), g.follow)
@@ -151,22 +150,23 @@ func (g *gateway) adopt(m *placementv1.Map) {
 	g.nodesOf(m)
 }
 
-// mapsEqual: everybody uses the newest map, and it is not older than what was
-// acknowledged.
+// mapsEqual reports whether all nodes and gateways use the newest map, and that map includes all acknowledged
+// changes.
 func (w *World) mapsEqual() bool { return w.staleMap() == "" }
 
+// staleMap describes why mapsEqual is false, or returns "".
 func (w *World) staleMap() string {
 	l := w.leader(0)
 	if l == nil {
 		return "the meta shard has no leader"
 	}
-	newest := l.placed.Generation
+	newest := l.currentMap.Generation
 	if newest < w.maps.acked {
 		return fmt.Sprintf("node %d, which leads the meta shard, has generation %d of the map; %d was acknowledged", l.id, newest, w.maps.acked)
 	}
 	for _, n := range w.nodes {
-		if n.running() && n.placed.Generation != newest {
-			return fmt.Sprintf("node %d uses generation %d of the map, node %d has %d", n.id, n.placed.Generation, l.id, newest)
+		if n.running() && n.currentMap.Generation != newest {
+			return fmt.Sprintf("node %d uses generation %d of the map, node %d has %d", n.id, n.currentMap.Generation, l.id, newest)
 		}
 	}
 	for _, g := range w.gws {

@@ -5,63 +5,56 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/mortise-lock/mortise/node/eventloop"
+	"github.com/mortise-lock/mortise/node/exchange"
 	"github.com/mortise-lock/mortise/node/logstore"
+	"github.com/mortise-lock/mortise/node/peerrpc"
 	"github.com/mortise-lock/mortise/node/worker"
 	"github.com/mortise-lock/mortise/ops/test/history"
-	"github.com/mortise-lock/mortise/placement"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/shard"
 	"go.etcd.io/raft/v3/raftpb"
 )
 
-// What node/host does around its workers, with its constants.
-const (
-	tickEvery  = 100 * ms
-	stallAfter = 500 * ms
-	ticksMax   = 3
-)
-
-// node is what node/host is in production: workers, their disk, the streams of
-// gateways and the links to peers.
+// node is the simulated counterpart of host.Node. It supplies a virtual disk, network and clock to the
+// production packages worker, eventloop, lifecycle, exchange, peerrpc and controller.
 type node struct {
 	w    *World
 	p    *proc
 	idx  int
 	id   worker.NodeID // 0 until it has joined
 	disk *disk
-	dead bool // its disk is gone, and with it its replicas; or it has left the cluster
-	// leaving: it is being decommissioned, or will be.
+	dead bool // permanently down: it lost its disk or left the cluster
+	// leaving is set once the node is chosen for decommissioning.
 	leaving bool
-	// placed is the map in use, kept the one on its disk.
-	placed, kept *placementv1.Map
-	keeping      bool
-	// waiting are those who asked a worker something, by id.
-	waiting map[uint64]func(answer any)
-	led     map[shard.ID]worker.NodeID // who led shards that have no replica here
-	trips   map[string]Time            // what answers from other regions take
+	// currentMap is the map in use and storedMap the one on disk. persisting is set while a write of the map
+	// is scheduled.
+	currentMap, storedMap *placementv1.Map
+	persisting            bool
+	// pending has the callbacks of the calls in flight to the workers, by call ID.
+	pending map[uint64]func(result any)
+	steps   *peerrpc.StepRouter
 
 	loops    []*loop
-	office   *office // while it places shards
-	started  Time    // on the clock that stands still
-	born     Time    // the same on the local clock
-	tickedAt Time    // on the local clock
-	rest     Time
-	links    [][classes]*raftLink  // by node, nil for itself
-	leaders  []worker.LeaderChange // by shard; see leaderOf
-	nonce    uint64                // under which it joined; 0: it was there from the start
+	driver   *driver // nil unless the node runs the placement driver
+	started  Time    // on the local clock
+	ticker   eventloop.Ticker
+	pauses   eventloop.PauseDetector
+	links    [][classes]*raftLink // by node index; nil for the node itself
+	leaders  exchange.Leaders
+	nonce    uint64 // join nonce; 0 for the initial nodes
 	draining bool
 	drainEnd Time
-	received int // names of snapshots
+	received int // snapshots received, for unique file names
 
 	streams    []*nodeStream
 	lastStream worker.StreamID
 
-	// crashIn, when above 0, counts carried out steps until the process dies
-	// after the stage crashStage of one.
+	// If crashIn is positive, the process crashes in the crashIn-th step from now, after stage crashStage.
 	crashIn, crashStage int
-	// votes, when above 0, counts votes that it gives until it dies.
-	votes int
-	// onExpire, if set, runs when a proposal to expire somebody has left.
+	// If crashAfterVotes is positive, the process crashes after granting that many votes.
+	crashAfterVotes int
+	// onExpire, if set, is called after a proposal to expire a registration has been sent.
 	onExpire func(shard.ID) (died bool)
 }
 
@@ -74,11 +67,11 @@ type loop struct {
 	out     worker.Output
 	cpu     cpu
 	armed   bool
-	wakeAt  Time // when the timer is set for; 0: it is not
-	last    worker.Time
+	wakeAt  Time // deadline of the timer; 0 if none is set
+	paused  Time // total length of the pauses already reported to the worker
 	drained bool
 	applied uint64
-	// seen is the applied index last told to the history, by shard.
+	// seen is the last sampled applied index of each shard.
 	seen map[shard.ID]uint64
 	inc  uint64
 }
@@ -126,28 +119,26 @@ func (e tickEvent) fire(inc uint64) {
 
 func (n *node) tick() {
 	at := n.p.local()
-	n.rest += at - n.tickedAt
-	n.tickedAt = at
-	ticks := int(n.rest / tickEvery)
-	n.rest -= Time(ticks) * tickEvery
+	n.pauses.Observe(worker.Time(at))
+	ticks := n.ticker.Advance(worker.Time(at))
 	for _, l := range n.loops {
 		l.in.Ticks += ticks
 		l.wake()
 	}
-	n.w.q.push(n.p.at(at+tickEvery), tickEvent{n}, n.p.inc)
-	n.beat()
+	n.w.q.push(n.p.at(at+eventloop.TickInterval), tickEvent{n}, n.p.inc)
+	n.sendHeartbeats()
 	switch {
 	case n.disk.silence() > diskGiveUpAfter:
-		n.fatal(errors.New("the disk has not answered for a minute"))
+		n.fatal(errors.New("the disk has been stalled for a minute"))
 	case n.draining && n.drainEnd <= at:
-		n.stopped()
+		n.finishShutdown()
 	}
 }
 
-// running: it has replicas that can be reached.
+// running reports whether the process is up and has started its workers.
 func (n *node) running() bool { return n.p.up && len(n.loops) > 0 }
 
-// wake makes the loop step soon.
+// wake schedules a step.
 func (l *loop) wake() {
 	if l.armed || l.cpu.deferWake() {
 		return
@@ -161,20 +152,18 @@ func (l *loop) step() {
 	in := l.in
 	l.in, l.spare = l.spare, in
 	in.Now, in.WallMS = worker.Time(n.p.local()), n.p.wallMS()
-	if gap := Time(in.Now - l.last); gap > stallAfter {
-		in.Stalled = int64(gap - tickEvery)
+	if total := n.pauses.Observe(in.Now); total > l.paused {
+		in.Stalled, l.paused = int64(total-l.paused), total
 		n.w.stats.Stalls++
 	}
-	l.last = in.Now
-	in.Ticks = min(in.Ticks, ticksMax)
+	in.Ticks = min(in.Ticks, eventloop.MaxTicksPerStep)
 	in.Draining = n.draining
 	in.DiskStalled = n.disk.silence() > diskStallAfter
 	out := &l.out
 	before := l.w.Counters()
 	l.w.Step(in, out)
 	if n.w.cfg.CPUCost > 0 {
-		busy := l.cpu.spend(n.p, workerStepCost(in, out, before, l.w.Counters()), l.finishStep, l.wake)
-		l.last += worker.Time(busy) // a long step is not a process pause
+		l.cpu.spend(n.p, workerStepCost(in, out, before, l.w.Counters()), l.finishStep, l.wake)
 		return
 	}
 	l.finishStep()
@@ -193,11 +182,11 @@ func (l *loop) finishStep() {
 	}
 	inc := l.inc
 	l.sample()
-	l.carryOut(out, stage)
+	l.dispatch(out, stage)
 	if n.p.inc != inc {
-		return // it died in the middle
+		return // crashed during the dispatch
 	}
-	resetInput(in)
+	eventloop.ResetInput(in)
 	if out.Next != 0 {
 		l.setTimer(n.p.at(Time(out.Next)))
 	}
@@ -206,33 +195,24 @@ func (l *loop) finishStep() {
 func (l *loop) setTimer(at Time) {
 	at = max(at, l.n.w.now)
 	if l.wakeAt != 0 && l.wakeAt <= at {
-		return // it looks again then
+		return // the earlier timer's step sets the next one
 	}
 	l.wakeAt = at
 	l.n.w.q.push(at, wakeEvent{l}, l.inc)
 }
 
-func resetInput(in *worker.Input) {
-	clear(in.Messages)
-	clear(in.Requests)
-	clear(in.Renewals)
-	clear(in.Synced)
-	clear(in.MapProposals)
-	*in = worker.Input{Messages: in.Messages[:0], Requests: in.Requests[:0], Renewals: in.Renewals[:0],
-		StreamsClosed: in.StreamsClosed[:0], Synced: in.Synced[:0]}
-}
-
-// Stages of carrying out, after which a process may die.
+// The stages of dispatch after which a crash can be injected.
 const (
 	stageStepped = iota
 	stageSent
 	stageSubmitted
-	stageAnswered
+	stageReplied
 	stages
 )
 
-// carryOut does what the worker decided, in the order of node/host.
-func (l *loop) carryOut(out *worker.Output, dieAfter int) {
+// dispatch executes a step's output in the same order as node/host, and crashes after stage dieAfter if there
+// is one.
+func (l *loop) dispatch(out *worker.Output, dieAfter int) {
 	n := l.n
 	die := func(stage int) bool {
 		if stage != dieAfter {
@@ -241,7 +221,7 @@ func (l *loop) carryOut(out *worker.Output, dieAfter int) {
 		n.w.count(FaultCrashInStep)
 		n.crash(false)
 		if n.w.storm != nil {
-			// From its death on: it may have been stopped before for longer than that.
+			// Schedule the restart only now: a pause may have delayed the crash by more than the downtime.
 			n.w.stay(ms+n.w.upTo(n.w.storm.c.Stay), n.restart)
 		}
 		return true
@@ -255,7 +235,7 @@ func (l *loop) carryOut(out *worker.Output, dieAfter int) {
 	if len(out.Messages) > 0 {
 		n.sendAll(out.Messages)
 	}
-	if die(stageSent) || n.voted(out.Messages) {
+	if die(stageSent) || n.crashOnVote(out.Messages) {
 		return
 	}
 	if n.onExpire != nil {
@@ -276,12 +256,12 @@ func (l *loop) carryOut(out *worker.Output, dieAfter int) {
 		n.leadersChanged(out.Leaders)
 	}
 	for _, s := range out.MigrationSteps {
-		l.carryStep(s)
+		l.relayStep(s)
 	}
 	for _, d := range out.MigrationStepsDone {
-		n.end(d.ID, d)
+		n.completeCall(d.ID, d)
 	}
-	if die(stageAnswered) {
+	if die(stageReplied) {
 		return
 	}
 	for i := range out.Snapshots {
@@ -299,19 +279,19 @@ func (l *loop) carryOut(out *worker.Output, dieAfter int) {
 	}
 	for _, p := range out.MapProposed {
 		n.w.acknowledged(&p)
-		n.end(p.ID, p)
+		n.completeCall(p.ID, p)
 	}
 	for _, t := range out.Transfers {
 		if t.Err == nil {
 			n.w.stats.Transfers++
 		}
-		n.end(t.ID, t)
+		n.completeCall(t.ID, t)
 	}
 	for _, m := range out.MembersSet {
-		n.end(m.ID, m)
+		n.completeCall(m.ID, m)
 	}
 	for _, m := range out.NamesMoved {
-		n.end(m.ID, m)
+		n.completeCall(m.ID, m)
 	}
 	l.drained = out.Drained
 	if out.Fatal != nil {
@@ -319,15 +299,16 @@ func (l *loop) carryOut(out *worker.Output, dieAfter int) {
 		return
 	}
 	if n.draining && !slices.ContainsFunc(n.loops, func(l *loop) bool { return !l.drained }) {
-		n.stopped()
+		n.finishShutdown()
 	}
 }
 
-// voted: it gave the vote after which it is to die, for a moment.
-func (n *node) voted(msgs []worker.RaftMessage) bool {
+// crashOnVote counts the votes granted in msgs against crashAfterVotes. If that reaches zero, it crashes the
+// node, schedules a quick restart and returns true.
+func (n *node) crashOnVote(msgs []worker.RaftMessage) bool {
 	for i := range msgs {
-		if m := msgs[i].Msg; n.votes > 0 && m.GetType() == raftpb.MsgVoteResp && !m.GetReject() {
-			if n.votes--; n.votes == 0 {
+		if m := msgs[i].Msg; n.crashAfterVotes > 0 && m.GetType() == raftpb.MsgVoteResp && !m.GetReject() {
+			if n.crashAfterVotes--; n.crashAfterVotes == 0 {
 				n.crash(false)
 				n.w.stay(ms+n.w.upTo(60*ms), n.restart)
 				return true
@@ -337,8 +318,8 @@ func (n *node) voted(msgs []worker.RaftMessage) bool {
 	return false
 }
 
-// sample tells the history the state's hash at some indexes, the same on all
-// nodes.
+// sample passes changed state machines to the invariant checks. At every 32nd index it also records the state
+// hash, for comparison across replicas.
 func (l *loop) sample() {
 	c := l.w.Counters()
 	if c.AppliedEntries == l.applied {
@@ -391,35 +372,34 @@ func (n *node) sendAll(msgs []worker.RaftMessage) {
 	}
 }
 
-// avalanche is how many messages may wait for one step. A pause gathers some
-// thousands; more come when messages beget each other, as between a leader and a
-// follower that lost what it had acknowledged.
-const avalanche = 100_000
+// maxInboxMessages is the number of messages queued for one step that indicates a message storm, such as
+// between a leader and a follower that lost acknowledged entries. A pause accumulates only a few thousand.
+const maxInboxMessages = 100_000
 
-// deliver takes inbound messages to their workers.
+// deliver queues inbound Raft messages at their workers.
 func (n *node) deliver(b *raftBatch) {
 	for i := range b.msgs {
 		l := n.loopOf(b.msgs[i].Shard)
 		l.in.Messages = append(l.in.Messages, b.msgs[i])
-		if len(l.in.Messages) == avalanche {
-			n.w.violate("liveness", fmt.Sprintf("%d messages wait for one step of node %d", avalanche, n.id))
+		if len(l.in.Messages) == maxInboxMessages {
+			n.w.violate("liveness", fmt.Sprintf("%d messages are queued for one step of node %d", maxInboxMessages, n.id))
 		}
 		l.wake()
 	}
 	n.w.freeBatch(b)
 }
 
-// begin remembers who asks a worker something; end hands over the answer.
-func (n *node) begin(f func(answer any)) uint64 {
+// registerCall returns a new call ID. completeCall passes the worker's result for that ID to f.
+func (n *node) registerCall(f func(result any)) uint64 {
 	id := n.w.newCall()
-	n.waiting[id] = f
+	n.pending[id] = f
 	return id
 }
 
-func (n *node) end(id uint64, answer any) {
-	if f := n.waiting[id]; f != nil {
-		delete(n.waiting, id)
-		f(answer)
+func (n *node) completeCall(id uint64, result any) {
+	if f := n.pending[id]; f != nil {
+		delete(n.pending, id)
+		f(result)
 	}
 }
 
@@ -430,7 +410,7 @@ func (n *node) unreachable(id worker.NodeID) {
 	}
 }
 
-func (n *node) loopOf(id shard.ID) *loop { return n.loops[int(id)%len(n.loops)] }
+func (n *node) loopOf(id shard.ID) *loop { return n.loops[eventloop.WorkerOf(id, len(n.loops))] }
 
 func (n *node) synced(steps []logstore.Append) {
 	for _, a := range steps {
@@ -440,76 +420,9 @@ func (n *node) synced(steps []logstore.Append) {
 	}
 }
 
-// restore reads a file into a state machine of its shard's kind.
-func (n *node) restore(id shard.ID, file string) (lock *shard.Machine, meta *placement.Machine, err error) {
-	r, err := n.disk.files.Open(file)
-	if err != nil {
-		return nil, nil, err
-	}
-	defer r.Close()
-	if id == 0 {
-		meta, err = placement.Restore(r)
-	} else {
-		lock, err = shard.Restore(r)
-	}
-	return lock, meta, err
-}
-
-// bootstrap writes what a node of a new cluster begins with.
-func (n *node) bootstrap(m *placementv1.Map) error {
-	var steps []logstore.Append
-	for _, s := range m.Shards {
-		i := slices.IndexFunc(s.Replicas, func(r *placementv1.Replica) bool { return r.Node == uint64(n.id) })
-		if i < 0 {
-			continue
-		}
-		a, err := n.initialState(m, s, s.Replicas[i].Id, firstToken)
-		if err != nil {
-			return err
-		}
-		steps = append(steps, a)
-	}
-	n.disk.store.SetOnSynced(nil)
-	n.disk.store.Submit(steps)
-	n.disk.store.Sync(-1)
-	n.disk.store.SetOnSynced(n.synced)
-	return nil
-}
-
-// Where the log of a new cluster's replicas begins; as in node/host.
-const (
-	firstIndex = 10
-	firstTerm  = 5
-	firstToken = 1000
-)
-
-func (n *node) initialState(m *placementv1.Map, s *placementv1.Shard, replica, floor uint64) (logstore.Append, error) {
-	name := fmt.Sprintf("%d-%d-%d.snap", s.Id, replica, firstIndex)
-	a := logstore.Append{Shard: shard.ID(s.Id), Replica: replica, HardState: &logstore.HardState{Term: firstTerm, Commit: firstIndex},
-		Base: &logstore.Base{Index: firstIndex, Term: firstTerm, ConfState: new(raftpb.ConfState), Snapshot: name}, ResetLog: true}
-	for _, r := range s.Replicas {
-		a.Base.ConfState.Voters = append(a.Base.ConfState.Voters, r.Id)
-	}
-	w, err := n.disk.files.Create(name, a.Shard, firstIndex)
-	if err != nil {
-		return a, err
-	}
-	if s.Id == 0 {
-		machine, err := placement.NewMachine(m, firstIndex)
-		if err != nil {
-			return a, err
-		}
-		_, err = machine.Snapshot().WriteTo(w)
-		if err != nil {
-			return a, err
-		}
-	} else {
-		sn := shard.New(shard.Config{ID: a.Shard, Owns: placement.Selectors(s), Floor: floor, Index: firstIndex, Term: firstTerm}).Snapshot()
-		defer sn.Close()
-		if _, err := sn.WriteTo(w); err != nil {
-			return a, err
-		}
-	}
-	_, err = w.Commit()
-	return a, err
+// inbox schedules a step of the shard's worker and returns the input for that step.
+func (n *node) inbox(id shard.ID) *worker.Input {
+	l := n.loopOf(id)
+	l.wake()
+	return l.in
 }

@@ -49,13 +49,13 @@ func (w *World) newcomer(region int) *node {
 func (n *node) join() {
 	w, i := n.w, n.w.nodeInfo(n.idx, n.p.region)
 	if l := w.leader(0); l != nil {
-		w.carry(n.p, l.p, 0, func() {
+		w.transmit(n.p, l.p, 0, func() {
 			if !l.running() {
 				return
 			}
 			l.propose(placement.AddNode{Nonce: n.nonce, Name: i.Name, Address: i.Address, Region: i.Region, Zone: i.Zone}, func(p worker.MapProposed) {
 				if p.Err == nil {
-					w.carry(l.p, n.p, 0, func() { n.joined(p.Map) })
+					w.transmit(l.p, n.p, 0, func() { n.joined(p.Map) })
 				}
 			})
 		})
@@ -71,7 +71,7 @@ func (n *node) joined(m *placementv1.Map) {
 	if n.id != 0 || !n.p.up {
 		return
 	}
-	n.id, n.kept = worker.NodeID(placement.NodeByNonce(m, n.nonce).Id), m
+	n.id, n.storedMap = worker.NodeID(placement.NodeByNonce(m, n.nonce).Id), m
 	if err := n.start(); err != nil {
 		n.w.violate("placement", fmt.Sprintf("node %d can't start after it has joined: %v", n.id, err))
 	}

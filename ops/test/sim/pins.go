@@ -78,5 +78,5 @@ func (w *World) changePin() bool {
 // atHome: no name is on its way, or due to go, to where it belongs.
 func (w *World) atHome() bool {
 	l := w.leader(0)
-	return w.stats.Events%64 == 0 && l != nil && len(l.placed.Migrations) == 0 && len(placement.Astray(l.placed)) == 0
+	return w.stats.Events%64 == 0 && l != nil && len(l.currentMap.Migrations) == 0 && len(placement.Astray(l.currentMap)) == 0
 }

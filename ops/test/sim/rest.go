@@ -32,7 +32,7 @@ func (w *World) restless() string {
 	if l == nil {
 		return "the meta shard has no leader"
 	}
-	m := l.placed
+	m := l.currentMap
 	for _, n := range w.nodes {
 		if n.dead {
 			continue
@@ -71,11 +71,11 @@ func (w *World) restless() string {
 	if !w.cfg.Driver {
 		return ""
 	}
-	if l.office == nil {
+	if l.driver == nil {
 		return "nobody places shards"
 	}
 	for _, o := range m.Operators {
-		return fmt.Sprintf("operator %d of shard %d: %s", o.Id, o.Shard, l.office.executor.Progress(m, o).Step)
+		return fmt.Sprintf("operator %d of shard %d: %s", o.Id, o.Shard, l.driver.ctl.Executor.Progress(m, o).Step)
 	}
 	if s := w.astray(m); s != "" {
 		return s
@@ -83,7 +83,7 @@ func (w *World) restless() string {
 	for _, x := range placement.Astray(m) {
 		return fmt.Sprintf("names of %q are in shard %d and belong in %s", x.Pin.Prefix, x.Shard, x.Region)
 	}
-	if ago := w.now - l.office.acted; ago < 5*second {
+	if ago := w.now - l.driver.lastEffect; ago < 5*second {
 		return fmt.Sprintf("the driver did something %v ago", ago)
 	}
 	return ""

@@ -114,7 +114,7 @@ func New(cfg Config) *World {
 	w.codec = sessionid.New([]byte("a cluster key of the simulator"))
 	for i := range cfg.Nodes {
 		n := w.newNode(w.regionOf(i))
-		n.id, n.kept = worker.NodeID(i+1), m
+		n.id, n.storedMap = worker.NodeID(i+1), m
 		w.byID[n.id] = n
 		if err := n.bootstrap(m); err != nil {
 			panic(err)

@@ -1,6 +1,7 @@
 package driver
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -13,11 +14,11 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// author checks who asks and why.
-func author(by, reason string, required bool) error {
-	err := placement.CheckAuthor(by, reason)
-	if err == nil && required && by == "" {
-		err = &placement.RuleError{Field: "by", Rule: "must say who asks"}
+// checkActor validates a request's audit fields.
+func checkActor(actor, reason string, required bool) error {
+	err := placement.CheckAuthor(actor, reason)
+	if err == nil && required && actor == "" {
+		err = &placement.RuleError{Field: "actor", Rule: "must not be empty"}
 	}
 	if err != nil {
 		return status.Error(codes.InvalidArgument, err.Error())
@@ -25,23 +26,20 @@ func author(by, reason string, required bool) error {
 	return nil
 }
 
-// told says what a person did.
-func (d *Driver) told(shard *uint32, operator uint64, by, text, reason string) {
-	if by == "" {
-		by = "somebody"
-	}
+// recordAction records an admin's action as a placement event.
+func (d *Driver) recordAction(shard *uint32, operator uint64, actor, text, reason string) {
 	if reason != "" {
 		text += ": " + reason
 	}
-	_ = d.inOffice(func(o *office) error {
-		o.event(shard, operator, by+" "+text)
+	_ = d.withTerm(func(lt *leaderTerm) error {
+		lt.recordEvent(shard, operator, cmp.Or(actor, "an admin")+" "+text)
 		return nil
 	})
 }
 
-// SetNodeState answers the call of that name.
+// SetNodeState drains, decommissions or reactivates a node.
 func (d *Driver) SetNodeState(ctx context.Context, q *placementv1.SetNodeStateRequest) (*placementv1.SetNodeStateResponse, error) {
-	if err := author(q.Actor, q.Reason, false); err != nil {
+	if err := checkActor(q.Actor, q.Reason, false); err != nil {
 		return nil, err
 	}
 	m, err := d.env.Propose(ctx, placement.SetNodeState{Node: q.Node, State: q.State})
@@ -49,11 +47,11 @@ func (d *Driver) SetNodeState(ctx context.Context, q *placementv1.SetNodeStateRe
 		return nil, err
 	}
 	state := strings.ToLower(strings.TrimPrefix(q.State.String(), "NODE_STATE_"))
-	d.told(nil, 0, q.Actor, fmt.Sprintf("set node %s to %s", placement.NodeByID(m, q.Node).GetName(), state), q.Reason)
+	d.recordAction(nil, 0, q.Actor, fmt.Sprintf("set node %s to %s", placement.NodeByID(m, q.Node).GetName(), state), q.Reason)
 	return &placementv1.SetNodeStateResponse{MapGeneration: m.Generation}, nil
 }
 
-// UpdateBalance answers the call of that name.
+// UpdateBalance changes the balancer settings that are set in the request.
 func (d *Driver) UpdateBalance(ctx context.Context, q *placementv1.UpdateBalanceRequest) (*placementv1.UpdateBalanceResponse, error) {
 	wide := func(v *uint32) *uint64 {
 		if v == nil {
@@ -69,16 +67,16 @@ func (d *Driver) UpdateBalance(ctx context.Context, q *placementv1.UpdateBalance
 	switch {
 	case q.PausedBy == nil:
 	case *q.PausedBy == "":
-		d.told(nil, 0, "", "resumed the cluster's own changes", "")
+		d.recordAction(nil, 0, "", "resumed the balancer", "")
 	default:
-		d.told(nil, 0, *q.PausedBy, "paused the cluster's own changes", q.GetPauseReason())
+		d.recordAction(nil, 0, *q.PausedBy, "paused the balancer", q.GetPauseReason())
 	}
-	return &placementv1.UpdateBalanceResponse{Balance: settings(m)}, nil
+	return &placementv1.UpdateBalanceResponse{Balance: balanceSettings(m)}, nil
 }
 
-// MoveReplica answers the call of that name.
+// MoveReplica starts an operator that moves a replica to another node.
 func (d *Driver) MoveReplica(ctx context.Context, q *placementv1.MoveReplicaRequest) (*placementv1.MoveReplicaResponse, error) {
-	if err := author(q.Actor, q.Reason, true); err != nil {
+	if err := checkActor(q.Actor, q.Reason, true); err != nil {
 		return nil, err
 	}
 	m, _ := d.env.Map()
@@ -96,20 +94,20 @@ func (d *Driver) MoveReplica(ctx context.Context, q *placementv1.MoveReplicaRequ
 		return nil, err
 	}
 	op := placement.OperatorOf(m, q.Shard)
-	d.told(&q.Shard, op.GetId(), q.Actor, fmt.Sprintf("moves a replica from node %d to node %d", q.FromNode, q.ToNode), q.Reason)
+	d.recordAction(&q.Shard, op.GetId(), q.Actor, fmt.Sprintf("started moving a replica from node %d to node %d", q.FromNode, q.ToNode), q.Reason)
 	return &placementv1.MoveReplicaResponse{Operator: op.GetId()}, nil
 }
 
-// CancelOperator answers the call of that name.
+// CancelOperator cancels an operator or a migration.
 func (d *Driver) CancelOperator(ctx context.Context, q *placementv1.CancelOperatorRequest) (*placementv1.CancelOperatorResponse, error) {
 	if _, err := d.env.Propose(ctx, placement.CancelOperator{Operator: q.Operator, Reason: q.Reason}); err != nil {
 		return nil, err
 	}
-	d.told(nil, q.Operator, "", "called the operator off", q.Reason)
+	d.recordAction(nil, q.Operator, "", "canceled the operator", q.Reason)
 	return &placementv1.CancelOperatorResponse{}, nil
 }
 
-// Join answers the call of that name.
+// Join adds a node to the map and returns its ID. It is idempotent by the request's nonce.
 func (d *Driver) Join(ctx context.Context, q *nodev1.JoinRequest) (*nodev1.JoinResponse, error) {
 	m, err := d.env.Propose(ctx, placement.AddNode{Nonce: q.Nonce, Name: q.Name, Address: q.Address, HTTPAddress: q.HttpAddress,
 		GatewayAddress: q.GatewayAddress, Region: q.Region, Zone: q.Zone})
@@ -117,6 +115,22 @@ func (d *Driver) Join(ctx context.Context, q *nodev1.JoinRequest) (*nodev1.JoinR
 		return nil, err
 	}
 	n := placement.NodeByNonce(m, q.Nonce)
-	d.told(nil, 0, "node "+n.GetName(), fmt.Sprintf("has joined as node %d, in region %s, zone %q", n.GetId(), n.GetRegion(), n.GetZone()), "")
+	d.recordAction(nil, 0, "node "+n.GetName(), fmt.Sprintf("has joined as node %d, in region %s, zone %q", n.GetId(), n.GetRegion(), n.GetZone()), "")
 	return &nodev1.JoinResponse{Node: n.GetId(), Map: m}, nil
+}
+
+// RecoverShards records the recovery of lock shards in the map. The caller must have verified that they have
+// lost their quorum.
+func (d *Driver) RecoverShards(ctx context.Context, q *placementv1.RecoverShardsRequest) (*placementv1.RecoverShardsResponse, error) {
+	r := new(placementv1.RecoverShardsResponse)
+	for _, s := range q.Survivors {
+		m, err := d.env.Propose(ctx, placement.RecoverShard{Shard: s.Shard, Replica: s.Replica})
+		if err != nil {
+			return nil, err
+		}
+		r.MapGeneration = m.Generation
+		on := placement.NodeByID(m, placement.ShardByID(m, s.Shard).Replicas[0].Node)
+		d.recordAction(&s.Shard, 0, q.Actor, fmt.Sprintf("recovered the shard from its replica on %s; entries stored only on the lost replicas are lost", on.GetName()), q.Reason)
+	}
+	return r, nil
 }

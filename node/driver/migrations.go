@@ -1,0 +1,146 @@
+package driver
+
+import (
+	"context"
+	"fmt"
+	"slices"
+
+	"github.com/mortise-lock/mortise/placement"
+	"github.com/mortise-lock/mortise/placement/load"
+	"github.com/mortise-lock/mortise/placement/planner"
+	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
+	"github.com/mortise-lock/mortise/shard"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+)
+
+// StartMigration starts a split, a merge or the isolation of a name. It returns once the map records the
+// migration.
+func (d *Driver) StartMigration(ctx context.Context, q *placementv1.StartMigrationRequest) (*placementv1.StartMigrationResponse, error) {
+	if err := checkActor(q.Actor, q.Reason, true); err != nil {
+		return nil, err
+	}
+	var c placement.BeginMigration
+	err := d.withTerm(func(lt *leaderTerm) (err error) {
+		switch kind := q.Kind.(type) {
+		case *placementv1.StartMigrationRequest_Split:
+			c, err = lt.split(kind.Split)
+		case *placementv1.StartMigrationRequest_Merge:
+			c, err = lt.merge(kind.Merge)
+		case *placementv1.StartMigrationRequest_Isolate:
+			c, err = lt.isolate(kind.Isolate.GetName())
+		default:
+			err = invalid("kind", "must be split, merge or isolate")
+		}
+		return err
+	})
+	if err != nil {
+		return nil, err
+	}
+	c.By, c.Reason, c.StartedUnixMS = q.Actor, q.Reason, unixMS()
+	m, err := d.env.Propose(ctx, c)
+	if err != nil {
+		return nil, err
+	}
+	h := placement.MigrationOf(m, c.From)
+	if h == nil { // m already includes later changes
+		return nil, status.Errorf(codes.Aborted, "shard %d: the migration started and has already ended; see mortise shard balance history", c.From)
+	}
+	text := fmt.Sprintf("started a migration to shard %d", h.ToShard)
+	if name := q.GetIsolate().GetName(); name != "" {
+		text = fmt.Sprintf("started isolating lock %s in shard %d", name, h.ToShard)
+	}
+	d.recordAction(&c.From, h.Id, q.Actor, text, q.Reason)
+	return &placementv1.StartMigrationResponse{Migration: h}, nil
+}
+
+func invalid(field, format string, args ...any) error {
+	return status.Error(codes.InvalidArgument, field+": "+fmt.Sprintf(format, args...))
+}
+
+// sourceShard returns the shard with the given ID, or an error for field unless it exists and owns names.
+func (lt *leaderTerm) sourceShard(field string, id uint32) (*placementv1.Shard, error) {
+	s := placement.ShardByID(lt.ctl.Map, id)
+	switch {
+	case s == nil:
+		return nil, invalid(field, "there is no shard %d", id)
+	case id == 0:
+		return nil, invalid(field, "must not be 0, the meta shard: it has no names")
+	case len(s.Owns) == 0:
+		return nil, invalid(field, "must own names; shard %d is an empty spare", id)
+	}
+	return s, nil
+}
+
+func (lt *leaderTerm) split(q *placementv1.SplitShard) (c placement.BeginMigration, err error) {
+	s, err := lt.sourceShard("shard", q.GetShard())
+	if err != nil {
+		return c, err
+	}
+	names := planner.SplitAt(lt.ctl.Loads, lt.ctl.Map, s.Id)
+	if names == nil {
+		return c, invalid("shard", "must own more than one name; shard %d owns a single lock, which cannot be split", s.Id)
+	}
+	if q.AtHash != nil {
+		owned := placement.Selectors(s)
+		if names = placement.SelectFrom(owned, *q.AtHash); len(names) == 0 || slices.EqualFunc(names, owned, func(a, b shard.Selector) bool { return a.HashFirst == b.HashFirst }) {
+			return c, invalid("at_hash", "must lie inside the hash range of shard %d; %016x does not", s.Id, *q.AtHash)
+		}
+	}
+	return placement.BeginMigration{Kind: placementv1.MigrationKind_MIGRATION_KIND_SPLIT, From: s.Id, Names: names, Founder: lt.bootstrapNode(s)}, nil
+}
+
+func (lt *leaderTerm) merge(q *placementv1.MergeShards) (c placement.BeginMigration, err error) {
+	from, err := lt.sourceShard("from_shard", q.GetFromShard())
+	if err != nil {
+		return c, err
+	}
+	if q.GetToShard() == 0 {
+		return c, invalid("to_shard", "must be a lock shard (1 or higher)")
+	}
+	return placement.BeginMigration{Kind: placementv1.MigrationKind_MIGRATION_KIND_MERGE, From: from.Id, To: q.GetToShard(), Names: placement.Selectors(from)}, nil
+}
+
+func (lt *leaderTerm) isolate(name string) (c placement.BeginMigration, err error) {
+	if err := shard.ValidateName(name); err != nil {
+		return c, status.Error(codes.InvalidArgument, err.Error())
+	}
+	r, err := placement.RouterFromMap(lt.ctl.Map)
+	if err != nil {
+		return c, status.Error(codes.Internal, err.Error())
+	}
+	id, ok := r.Route(name)
+	if !ok {
+		return c, status.Errorf(codes.Unavailable, "name: no shard currently owns %q", name)
+	}
+	s := placement.ShardByID(lt.ctl.Map, uint32(id))
+	owned := placement.Selectors(s)
+	isolated, _ := placement.SelectName(owned, name)
+	if len(owned) == 1 && owned[0].HashFirst == owned[0].HashLast {
+		return c, invalid("name", "%q is already isolated in shard %d", name, s.Id)
+	}
+	return placement.BeginMigration{Kind: placementv1.MigrationKind_MIGRATION_KIND_ISOLATE, From: s.Id, Names: []shard.Selector{isolated}, Founder: lt.bootstrapNode(s)}, nil
+}
+
+// bootstrapNode chooses the node for the bootstrap replica of a shard split off from s, among the active
+// nodes that host s. It prefers live nodes, because the new shard has no other replica at first, and then the
+// leader's node, where the migration needs no network hop.
+func (lt *leaderTerm) bootstrapNode(s *placementv1.Shard) (best uint64) {
+	lead, now, top := lt.ctl.Loads.Shard(s.Id).Leader, lt.d.env.Now(), 0
+	for _, r := range s.Replicas {
+		if !placement.Active(placement.NodeByID(lt.ctl.Map, r.Node)) {
+			continue
+		}
+		rank := 1
+		if r.Node == lead {
+			rank++
+		}
+		if lt.ctl.Loads.Silent(r.Node, now) < load.Absence {
+			rank += 2
+		}
+		if rank > top {
+			best, top = r.Node, rank
+		}
+	}
+	return best
+}

@@ -1,0 +1,81 @@
+// Package eventloop holds the deterministic parts of the loops that drive a node's workers: the assignment of shards
+// to workers, Raft ticks and the detection of process pauses. Both node/host and the simulator use it.
+package eventloop
+
+import (
+	"time"
+
+	"github.com/mortise-lock/mortise/node/worker"
+	"github.com/mortise-lock/mortise/shard"
+)
+
+const (
+	// TickInterval is the length of a Raft tick.
+	TickInterval = 100 * time.Millisecond
+	// MaxTicksPerStep bounds the missed ticks that one step makes up for. After a pause, the messages queued in sockets
+	// must be processed before an election timeout can fire.
+	MaxTicksPerStep = 3
+	// pauseThreshold is the gap between two clock readings above which the process is considered to have been paused.
+	pauseThreshold = 500 * time.Millisecond
+)
+
+// WorkerOf returns the index of the worker that runs a shard.
+func WorkerOf(id shard.ID, workers int) int { return int(id) % workers }
+
+// NewWorkers distributes cfg.Replicas over count new workers. It sets cfg.Tick.
+func NewWorkers(cfg worker.Config, count int) (workers []*worker.Worker, err error) {
+	byWorker := make([][]worker.Replica, count)
+	for _, r := range cfg.Replicas {
+		i := WorkerOf(r.Shard, count)
+		byWorker[i] = append(byWorker[i], r)
+	}
+	workers = make([]*worker.Worker, count)
+	for i := range workers {
+		cfg.Tick, cfg.Replicas = TickInterval, byWorker[i]
+		if workers[i], err = worker.New(cfg); err != nil {
+			return nil, err
+		}
+	}
+	return workers, nil
+}
+
+// ResetInput empties in for reuse. It keeps the capacity of the frequently used slices.
+func ResetInput(in *worker.Input) {
+	clear(in.Messages)
+	clear(in.Requests)
+	clear(in.Renewals)
+	clear(in.Synced)
+	clear(in.MapProposals)
+	*in = worker.Input{Messages: in.Messages[:0], Requests: in.Requests[:0], Renewals: in.Renewals[:0],
+		StreamsClosed: in.StreamsClosed[:0], Synced: in.Synced[:0]}
+}
+
+// Ticker converts clock readings to Raft ticks, so that late timers lose none.
+type Ticker struct {
+	// Last is the time of the last tick. Initialize it to the current time.
+	Last worker.Time
+}
+
+// Advance returns the number of ticks that have become due.
+func (t *Ticker) Advance(now worker.Time) int {
+	ticks := (now - t.Last) / worker.Time(TickInterval)
+	t.Last += ticks * worker.Time(TickInterval)
+	return int(ticks)
+}
+
+// PauseDetector measures the time for which the whole process did not run. The ticker calls Observe every
+// TickInterval, so a long worker step does not count as a pause. Workers call it too, since after a pause they may run
+// before the ticker. It is not safe for concurrent use.
+type PauseDetector struct {
+	last  worker.Time
+	total time.Duration
+}
+
+// Observe records a clock reading and returns the total length of all pauses so far.
+func (p *PauseDetector) Observe(now worker.Time) time.Duration {
+	if gap := time.Duration(now - p.last); p.last != 0 && gap > pauseThreshold {
+		p.total += gap - TickInterval
+	}
+	p.last = now
+	return p.total
+}

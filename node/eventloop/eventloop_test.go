@@ -1,0 +1,26 @@
+package eventloop
+
+import (
+	"testing"
+	"time"
+
+	"github.com/mortise-lock/mortise/node/worker"
+)
+
+func TestLongStepIsNoPause(t *testing.T) {
+	var p PauseDetector
+	var now worker.Time
+	after := func(d time.Duration) time.Duration {
+		now += worker.Time(d)
+		return p.Observe(now)
+	}
+	for range 30 { // the ticker runs during a step of 3 s
+		after(TickInterval)
+	}
+	if total := after(0); total != 0 {
+		t.Errorf("a long step counted as a pause of %v", total)
+	}
+	if first, second := after(3*time.Second), after(0); first != 3*time.Second-TickInterval || second != first {
+		t.Errorf("a pause of 3s: the first reader got %v, the second %v", first, second)
+	}
+}

@@ -1,0 +1,170 @@
+package exchange
+
+import (
+	"github.com/mortise-lock/mortise/node/worker"
+	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
+	"github.com/mortise-lock/mortise/proto/reason"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
+)
+
+const (
+	// A gateway is disconnected if its unsent replies exceed either of these limits.
+	maxOutboxReplies = 1 << 18
+	maxOutboxBytes   = 512 << 20
+	// maxBulkBytes is the outbox size above which inventories and listings are replaced with a retryable error, so that
+	// they cannot get a gateway disconnected.
+	maxBulkBytes = 64 << 20
+	// A frame is closed when it reaches either of these limits. Gateways accept frames of up to 64 MiB.
+	maxFrameReplies = 4096
+	maxFrameBytes   = 4 << 20
+)
+
+// Outbox queues the output for one gateway stream.
+type Outbox struct {
+	mapGeneration func() uint64
+	queued        Batch
+	bytes         int                       // estimated size of queued.replies
+	locates       map[uint64]*pendingLocate // by request ID
+	overflowed    bool
+}
+
+// pendingLocate accumulates the workers' responses to one Locate.
+type pendingLocate struct {
+	missing int
+	merged  *nodev1.Response
+}
+
+// NewOutbox returns an empty outbox. mapGeneration returns the generation of the node's current map.
+func NewOutbox(mapGeneration func() uint64) *Outbox {
+	return &Outbox{mapGeneration: mapGeneration, locates: map[uint64]*pendingLocate{}}
+}
+
+// ExpectLocates makes Put merge the responses of all workers to each of these requests.
+func (o *Outbox) ExpectLocates(ids []uint64, workers int) {
+	for _, id := range ids {
+		o.locates[id] = &pendingLocate{workers, &nodev1.Response{Id: id, Result: &nodev1.Response_Locate{Locate: &nodev1.LocateResult{}}}}
+	}
+}
+
+// Put queues replies. On overflow it returns RESOURCE_EXHAUSTED, once, and drops all queued and future replies; the
+// caller must close the stream.
+func (o *Outbox) Put(replies []worker.Reply) error {
+	if o.overflowed {
+		return nil
+	}
+	for _, r := range replies {
+		if r.Response != nil {
+			if r.Response = o.mergeLocate(r.Response); r.Response == nil {
+				continue
+			}
+		}
+		size, bulk := replySize(&r)
+		if bulk && o.bytes > maxBulkBytes {
+			r.Response = &nodev1.Response{Id: r.Response.Id, Failure: bulkRejected()}
+			size, _ = replySize(&r)
+		}
+		o.bytes += size
+		o.queued.replies = append(o.queued.replies, r)
+	}
+	if len(o.queued.replies) > maxOutboxReplies || o.bytes > maxOutboxBytes {
+		o.overflowed, o.queued.replies = true, nil
+		return status.Errorf(codes.ResourceExhausted, "the gateway reads too slowly: more than %d replies or %d bytes are queued", maxOutboxReplies, maxOutboxBytes)
+	}
+	return nil
+}
+
+// PutLeaders queues leader hints.
+func (o *Outbox) PutLeaders(hints []*nodev1.LeaderHint) {
+	o.queued.leaders = append(o.queued.leaders, hints...)
+}
+
+// PutPong queues the response to a ping, replacing any unsent one.
+func (o *Outbox) PutPong(ping uint64) { o.queued.pong = ping }
+
+// Take empties the outbox. With heartbeat, the batch yields a frame even if nothing was queued.
+func (o *Outbox) Take(heartbeat bool) Batch {
+	b := o.queued
+	b.heartbeat, o.queued, o.bytes = heartbeat, Batch{}, 0
+	return b
+}
+
+// mergeLocate returns the response to send for r. For a Locate that is the merged response of all workers, or nil while
+// some are outstanding.
+func (o *Outbox) mergeLocate(r *nodev1.Response) *nodev1.Response {
+	l := o.locates[r.Id]
+	if l == nil {
+		return r
+	}
+	switch {
+	case r.Failure != nil:
+		l.merged.Failure, l.merged.Leader = r.Failure, r.Leader
+	default:
+		merged := l.merged.GetLocate()
+		merged.Located = append(merged.Located, r.GetLocate().GetLocated()...)
+		merged.LeaderHints = append(merged.LeaderHints, r.GetLocate().GetLeaderHints()...)
+	}
+	if l.missing--; l.missing > 0 {
+		return nil
+	}
+	delete(o.locates, r.Id)
+	if l.merged.Failure != nil {
+		l.merged.Result = nil
+	} else {
+		l.merged.GetLocate().MapGeneration = o.mapGeneration()
+	}
+	return l.merged
+}
+
+// replySize estimates a reply's size in bytes. bulk reports whether it is an inventory or a listing.
+func replySize(r *worker.Reply) (size int, bulk bool) {
+	const overhead = 128
+	switch r.Response.GetResult().(type) {
+	case *nodev1.Response_Inventory, *nodev1.Response_List, *nodev1.Response_ListRegistrations:
+		return overhead + proto.Size(r.Response), true
+	case *nodev1.Response_Describe, *nodev1.Response_ForceRelease, *nodev1.Response_Close:
+		return overhead + proto.Size(r.Response), false
+	}
+	return overhead, false
+}
+
+func bulkRejected() *lockv1.Failure {
+	return &lockv1.Failure{Code: int32(codes.ResourceExhausted),
+		Message: "the node's outbox for this gateway is backlogged; retry the listing later",
+		Detail:  &lockv1.ErrorDetail{Reason: reason.ShardOverloaded, LimitName: "outbox_bytes", LimitValue: maxBulkBytes, RetryAfterMs: 100}}
+}
+
+// Batch is output taken from an Outbox. It shares no state with the outbox, so it can be sent without holding a lock.
+type Batch struct {
+	replies   []worker.Reply
+	leaders   []*nodev1.LeaderHint
+	pong      uint64
+	heartbeat bool
+}
+
+// NextFrame removes and returns the next frame, or nil if none is left. The caller sets NodeTimeMs. A pong is sent
+// first and without replies, so that they do not inflate the measured RTT.
+func (b *Batch) NextFrame() *nodev1.ExchangeResponse {
+	if len(b.replies) == 0 && len(b.leaders) == 0 && b.pong == 0 && !b.heartbeat {
+		return nil
+	}
+	f := &nodev1.ExchangeResponse{Leaders: b.leaders, Pong: b.pong}
+	k := 0
+	for size := 0; b.pong == 0 && k < min(len(b.replies), maxFrameReplies) && size < maxFrameBytes; k++ {
+		r := &b.replies[k]
+		part, _ := replySize(r)
+		size += part
+		switch {
+		case r.Response != nil:
+			f.Responses = append(f.Responses, r.Response)
+		case r.Renewed != nil:
+			f.Renewed = append(f.Renewed, r.Renewed)
+		case r.Push != nil:
+			f.Pushes = append(f.Pushes, r.Push)
+		}
+	}
+	*b = Batch{replies: b.replies[k:]}
+	return f
+}

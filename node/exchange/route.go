@@ -1,0 +1,63 @@
+// Package exchange implements the node's side of the gateway stream, NodeService.Exchange, without I/O: it routes
+// request frames to workers and packs their replies into response frames. Both node/host and the simulator use it.
+// Its types are not safe for concurrent use.
+package exchange
+
+import (
+	"time"
+
+	"github.com/mortise-lock/mortise/node/eventloop"
+	"github.com/mortise-lock/mortise/node/worker"
+	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
+	"github.com/mortise-lock/mortise/shard"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+)
+
+const (
+	// HeartbeatInterval is how often a node sends a frame even if it has nothing queued.
+	HeartbeatInterval = 2 * time.Second
+	// maxFrameAge is the age above which a request frame is rejected without effect.
+	maxFrameAge = 30 * time.Second
+)
+
+// CheckAge returns DEADLINE_EXCEEDED if the node time that f echoes is too old; the caller must then close the stream.
+// Both arguments are node uptimes. openedMS, the start of the stream, applies until the gateway has a time to echo.
+func CheckAge(f *nodev1.ExchangeRequest, openedMS, nowMS uint64) error {
+	if age := int64(nowMS) - int64(max(f.EchoMs, openedMS)); age > maxFrameAge.Milliseconds() {
+		return status.Errorf(codes.DeadlineExceeded, "stale frame rejected: it is %d ms old, and the limit is %d ms", age, maxFrameAge.Milliseconds())
+	}
+	return nil
+}
+
+// Routed is the result of Route.
+type Routed struct {
+	// ByWorker has each worker's requests, in frame order.
+	ByWorker [][]worker.Request
+	// Locates are the IDs of the Locate requests, which go to every worker. Pass them to Outbox.ExpectLocates before
+	// delivering ByWorker.
+	Locates []uint64
+	// Rejected has the replies to the requests that go to no worker.
+	Rejected []worker.Reply
+}
+
+// Route assigns a frame's requests to workers. With lowOnSpace, it rejects those that would grow the state.
+func Route(stream worker.StreamID, requests []*nodev1.Request, workers int, lowOnSpace bool) Routed {
+	out := Routed{ByWorker: make([][]worker.Request, workers)}
+	for _, q := range requests {
+		r := worker.Request{Stream: stream, Req: q}
+		switch _, locate := q.Op.(*nodev1.Request_Locate); {
+		case locate:
+			out.Locates = append(out.Locates, q.Id)
+			for i := range out.ByWorker {
+				out.ByWorker[i] = append(out.ByWorker[i], r)
+			}
+		case lowOnSpace && worker.NeedsRoom(q):
+			out.Rejected = append(out.Rejected, worker.Reply{Stream: stream, Response: &nodev1.Response{Id: q.Id, Failure: worker.DiskFull()}})
+		default:
+			i := eventloop.WorkerOf(shard.ID(q.Shard), workers)
+			out.ByWorker[i] = append(out.ByWorker[i], r)
+		}
+	}
+	return out
+}

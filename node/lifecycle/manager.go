@@ -1,0 +1,204 @@
+package lifecycle
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+	"time"
+
+	"github.com/mortise-lock/mortise/node/eventloop"
+	"github.com/mortise-lock/mortise/node/logstore"
+	"github.com/mortise-lock/mortise/node/worker"
+	"github.com/mortise-lock/mortise/placement"
+	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
+	"github.com/mortise-lock/mortise/shard"
+)
+
+// Storage is a node's log store and snapshot directory.
+type Storage interface {
+	// OpenSnapshot verifies a snapshot file and returns its content.
+	OpenSnapshot(name string) (io.ReadCloser, error)
+	// WriteSnapshot durably writes a snapshot file, replacing any file of that name.
+	WriteSnapshot(name string, id shard.ID, index uint64, content io.WriterTo) error
+	// CollectSnapshots removes all snapshot files except those in keep.
+	CollectSnapshots(keep map[string]bool) error
+	// Append submits writes to the log store; with wait, it returns once they are durable. It is called only before
+	// the workers start.
+	Append(writes []logstore.Append, wait bool) error
+	// Destroyed reports whether the log store has a tombstone for the replica.
+	Destroyed(id shard.ID, replica uint64) bool
+}
+
+// Workers gives access to a node's running workers.
+type Workers interface {
+	// Count returns the number of workers.
+	Count() int
+	// Inspect runs f between two steps of the shard's worker. It returns false if the worker has stopped.
+	Inspect(id shard.ID, f func(*worker.Worker)) bool
+}
+
+// Logger is the subset of *slog.Logger that a Manager uses.
+type Logger interface {
+	Info(msg string, args ...any)
+	Warn(msg string, args ...any)
+	Error(msg string, args ...any)
+}
+
+// Manager reconciles one node's replicas with the placement map. It has no state of its own. All fields are required.
+type Manager struct {
+	Node    uint64
+	Storage Storage
+	Logger  Logger
+	// WallClock is used only for token floors.
+	WallClock func() time.Time
+}
+
+// ErrRemoved means that the placement map no longer lists the node.
+var ErrRemoved = errors.New("the node has been removed from the cluster")
+
+// Load prepares a node's start from its persisted map and the states in its log store, which it may modify. It
+// completes pending recoveries, restores the listed replicas, destroys the others and removes unused snapshot files.
+// The error is ErrRemoved if m does not list the node, and wraps logstore.ErrCorrupt if a voter is missing.
+func (mg *Manager) Load(m *placementv1.Map, states []logstore.ReplicaState) ([]worker.Replica, error) {
+	if placement.NodeByID(m, mg.Node) == nil {
+		return nil, ErrRemoved
+	}
+	if err := mg.recoverStored(m, states); err != nil {
+		return nil, err
+	}
+	var replicas []worker.Replica
+	keep := map[string]bool{}
+	for _, s := range m.Shards {
+		r := mg.localReplica(s)
+		if r == nil {
+			continue
+		}
+		st := findState(states, s.Id, r.Id)
+		if (r.Learner || placement.Founds(s, r)) && (st == nil || neverRan(st)) {
+			continue // created when the map is applied; see Place
+		}
+		if st == nil {
+			return nil, fmt.Errorf("%w: the placement map lists replica %d of shard %d on this node, but it is not on disk", logstore.ErrCorrupt, r.Id, s.Id)
+		}
+		replica := worker.Replica{Shard: st.Shard, Replica: r.Id, State: *st, Peers: peersOf(s)}
+		if st.Base.Index != 0 { // otherwise it is waiting for its first snapshot
+			var err error
+			if replica.Machine, replica.Meta, err = Restore(mg.Storage, st.Shard, st.Base.Snapshot); err != nil {
+				return nil, err
+			}
+			keep[st.Base.Snapshot] = true
+		}
+		replicas = append(replicas, replica)
+	}
+	if err := mg.destroyUnlisted(m, states); err != nil {
+		return nil, err
+	}
+	return replicas, mg.Storage.CollectSnapshots(keep)
+}
+
+// destroyUnlisted destroys the stored replicas that m does not list. It skips those that never ran: they may be left
+// over from an abandoned init, and their tombstones would block replica IDs that this cluster has yet to allocate.
+func (mg *Manager) destroyUnlisted(m *placementv1.Map, states []logstore.ReplicaState) error {
+	var writes []logstore.Append
+	for _, st := range states {
+		if !neverRan(&st) && mg.localReplica(placement.ShardByID(m, uint32(st.Shard))).GetId() != st.Replica {
+			writes = append(writes, destroyRecord(&st))
+			mg.Logger.Info("replica destroyed", "shard", uint32(st.Shard), "replica", st.Replica)
+		}
+	}
+	return mg.Storage.Append(writes, false)
+}
+
+// Place returns, for each worker, the input that makes it host the replicas in m. The map must already be durable.
+// After an error the caller must retry, because a survivor may have been disconnected from its peers.
+func (mg *Manager) Place(m *placementv1.Map, workers Workers) ([]*worker.Placement, error) {
+	byWorker := make([]*worker.Placement, workers.Count())
+	for i := range byWorker {
+		byWorker[i] = &worker.Placement{Generation: m.Generation}
+	}
+	for _, s := range m.Shards {
+		id, r := shard.ID(s.Id), mg.localReplica(s)
+		placed := worker.PlacedShard{Shard: id, Replicas: peersOf(s)}
+		var err error
+		switch {
+		case r == nil:
+		case mg.Storage.Destroyed(id, r.Id):
+			mg.Logger.Error("placement map lists a destroyed replica; not recreating it", "shard", s.Id, "replica", r.Id)
+			placed.Replicas = slices.DeleteFunc(placed.Replicas, func(p worker.Peer) bool { return p.Replica == r.Id })
+		case r.RecoveredFrom != 0:
+			placed.Founder, err = mg.recoverRunning(m, s, r, workers)
+		case placement.Founds(s, r):
+			placed.Founder, err = mg.bootstrapShard(m, s, r, workers)
+		}
+		if err != nil {
+			return nil, err
+		}
+		if a := s.Assignment; a != nil {
+			placed.Assign = &shard.Migration{ID: a.Id, Below: a.Id, Peer: shard.ID(a.Peer), Owns: placement.Selectors(s), Floor: TokenFloor(mg.WallClock())}
+		}
+		p := byWorker[eventloop.WorkerOf(id, len(byWorker))]
+		p.Shards = append(p.Shards, placed)
+	}
+	return byWorker, nil
+}
+
+// TokenFloor returns a lower bound for new fencing tokens when the previous ones are unknown. It exceeds them as long
+// as shards have issued fewer than 2^20 tokens per second and the wall clock has not gone back.
+func TokenFloor(now time.Time) uint64 { return uint64(now.Unix()) << 20 }
+
+// Restore reads a snapshot file. It returns meta for shard 0 and lock for any other shard.
+func Restore(storage Storage, id shard.ID, file string) (lock *shard.Machine, meta *placement.Machine, err error) {
+	r, err := storage.OpenSnapshot(file)
+	if err != nil {
+		return nil, nil, err
+	}
+	defer r.Close()
+	if id == 0 {
+		meta, err = placement.Restore(r)
+	} else {
+		lock, err = shard.Restore(r)
+	}
+	if err != nil {
+		return nil, nil, fmt.Errorf("snapshot %s of shard %d: %w", file, id, err)
+	}
+	if lock != nil && lock.ID() != id {
+		return nil, nil, fmt.Errorf("%w: snapshot %s belongs to shard %d, not %d", logstore.ErrCorrupt, file, lock.ID(), id)
+	}
+	return lock, meta, nil
+}
+
+// localReplica returns this node's replica of s, or nil. A node has at most one replica per shard.
+func (mg *Manager) localReplica(s *placementv1.Shard) *placementv1.Replica {
+	for _, r := range s.GetReplicas() {
+		if r.Node == mg.Node {
+			return r
+		}
+	}
+	return nil
+}
+
+func findState(states []logstore.ReplicaState, id uint32, replica uint64) *logstore.ReplicaState {
+	for i := range states {
+		if uint32(states[i].Shard) == id && states[i].Replica == replica {
+			return &states[i]
+		}
+	}
+	return nil
+}
+
+func createRecord(st *logstore.ReplicaState) logstore.Append {
+	return logstore.Append{Shard: st.Shard, Replica: st.Replica, Base: new(st.Base), HardState: new(st.HardState), ResetLog: true, NeedSync: true}
+}
+
+func destroyRecord(st *logstore.ReplicaState) logstore.Append {
+	return logstore.Append{Shard: st.Shard, Replica: st.Replica, Destroy: true, NeedSync: true}
+}
+
+func peersOf(s *placementv1.Shard) []worker.Peer {
+	peers := make([]worker.Peer, len(s.Replicas))
+	for i, p := range s.Replicas {
+		peers[i] = worker.Peer{Replica: p.Id, Node: worker.NodeID(p.Node), Learner: p.Learner}
+	}
+	return peers
+}

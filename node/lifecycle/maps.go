@@ -1,0 +1,41 @@
+package lifecycle
+
+import (
+	"slices"
+	"time"
+
+	"github.com/mortise-lock/mortise/node/worker"
+	"github.com/mortise-lock/mortise/placement"
+	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
+)
+
+// MapPollInterval is how often a running node checks gossip for a newer map.
+const MapPollInterval = time.Second
+
+// Supersedes reports whether a node may replace its current map with one fetched from a peer, which may be nil.
+func Supersedes(fetched, current *placementv1.Map) bool {
+	return fetched.GetClusterId() == current.ClusterId && fetched.GetGeneration() > current.Generation && placement.Validate(fetched) == nil
+}
+
+// CatchUpTimeout returns how long a starting node in region waits for its peers' maps.
+//
+// A node must catch up before it runs any replica. Its shards may have been recovered while it was down, and two such
+// nodes with stale maps could form a quorum of a group that no longer exists. Multi-region clusters wait longer: a
+// connection takes three RTTs to set up, and a promotion may be known only in other regions.
+func CatchUpTimeout(m *placementv1.Map, region string) time.Duration {
+	if slices.ContainsFunc(m.Nodes, func(n *placementv1.Node) bool { return n.Region != region }) {
+		return 3 * time.Second
+	}
+	return 500 * time.Millisecond
+}
+
+// StartupMap returns the newer of the persisted map and the map in the meta replica's snapshot. The two are written
+// independently, and the entries that a snapshot covers are not applied again.
+func StartupMap(persisted *placementv1.Map, replicas []worker.Replica) *placementv1.Map {
+	for _, r := range replicas {
+		if r.Meta != nil && r.Meta.Map().Generation > persisted.Generation {
+			return r.Meta.Map()
+		}
+	}
+	return persisted
+}

@@ -1,0 +1,190 @@
+package lifecycle
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"math"
+	"strings"
+	"time"
+
+	"github.com/mortise-lock/mortise/node/logstore"
+	"github.com/mortise-lock/mortise/node/worker"
+	"github.com/mortise-lock/mortise/placement"
+	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
+	"github.com/mortise-lock/mortise/shard"
+	"go.etcd.io/raft/v3/raftpb"
+)
+
+// After permanent quorum loss, a shard restarts as a new single-voter group. The new replica starts from a survivor's
+// snapshot and entire log. That includes entries that the survivor does not know to be committed, because the lost
+// quorum may have acknowledged them to clients. The survivor is destroyed in the same write that creates the new
+// replica, so a crash before that write repeats the recovery.
+
+const (
+	// recoveryTermJump raises the term above any that the lost replicas may have reached, so that gateways prefer the
+	// new leader.
+	recoveryTermJump = 1 << 20
+	// minLeaderless is how long every reachable replica must have had no leader before a recovery is allowed. It spans
+	// several election timeouts.
+	minLeaderless = 5 * time.Second
+)
+
+// recoverRunning builds r from its running survivor, which it disconnects from its peers. It returns nil if the
+// survivor has already been replaced.
+func (mg *Manager) recoverRunning(m *placementv1.Map, s *placementv1.Shard, r *placementv1.Replica, workers Workers) (*worker.Replica, error) {
+	var survivor logstore.ReplicaState
+	id, running, ok := shard.ID(s.Id), false, false
+	workers.Inspect(id, func(w *worker.Worker) {
+		st, _ := w.Status(id)
+		running = st.Replica == r.RecoveredFrom
+		survivor, ok = w.Survivor(id, r.RecoveredFrom, true)
+	})
+	if !running {
+		return nil, nil
+	}
+	if !ok {
+		return nil, fmt.Errorf("shard %d: replica %d is the leader or is uninitialized", s.Id, r.RecoveredFrom)
+	}
+	return mg.recoverReplica(m, s, r, survivor)
+}
+
+// recoverStored replaces survivors with their recovered replicas, in the log store and in states.
+func (mg *Manager) recoverStored(m *placementv1.Map, states []logstore.ReplicaState) error {
+	var writes []logstore.Append
+	for _, s := range m.Shards {
+		r := mg.localReplica(s)
+		if r.GetRecoveredFrom() == 0 {
+			continue
+		}
+		if survivor := findState(states, s.Id, r.RecoveredFrom); survivor != nil {
+			recovered, err := mg.recoverReplica(m, s, r, *survivor)
+			if err != nil {
+				return err
+			}
+			writes = append(writes, destroyRecord(survivor), createRecord(&recovered.State))
+			*survivor = recovered.State
+		}
+	}
+	return mg.Storage.Append(writes, len(writes) > 0)
+}
+
+// recoverReplica builds r from the survivor's state and writes its snapshot.
+func (mg *Manager) recoverReplica(m *placementv1.Map, s *placementv1.Shard, r *placementv1.Replica, survivor logstore.ReplicaState) (*worker.Replica, error) {
+	last := survivor.Base.Index
+	if k := len(survivor.Entries); k > 0 {
+		last = max(last, survivor.Entries[k-1].GetIndex())
+	}
+	recovered := newReplica(s, r.Id, last, survivor.HardState.Term+recoveryTermJump, &raftpb.ConfState{Voters: []uint64{r.Id}})
+	lock, _, err := mg.Replay(survivor) // for the meta shard, m was derived from the replayed state
+	if lock != nil {
+		lock.Recover(TokenFloor(mg.WallClock()), placement.Selectors(s), migratingNames(m, s.Id))
+		lock.RecoverLinks(shardsWithNames(m))
+		recovered.Machine = lock
+	}
+	if err == nil {
+		err = mg.writeBase(m, recovered)
+	}
+	if err != nil {
+		return nil, fmt.Errorf("shard %d: recover replica %d from replica %d: %w", s.Id, r.Id, r.RecoveredFrom, err)
+	}
+	mg.Logger.Warn("shard recovered from a single replica; entries stored only on the lost replicas are lost", "audit", true, "shard", s.Id,
+		"replica", r.Id, "recovered_from", r.RecoveredFrom, "index", last, "known_committed", survivor.HardState.Commit)
+	return recovered, nil
+}
+
+// migratingNames returns the names of the shard's migration that the map does not yet assign to the destination.
+func migratingNames(m *placementv1.Map, id uint32) []shard.Selector {
+	h := placement.MigrationOf(m, id)
+	if h == nil {
+		return nil
+	}
+	names := placement.DecodeSelectors(h.Names)
+	for _, s := range placement.Selectors(placement.ShardByID(m, h.ToShard)) {
+		names = shard.Without(names, s)
+	}
+	return names
+}
+
+// Replay restores a survivor's snapshot and applies its entire log. It returns meta for shard 0 and lock otherwise.
+// Entries beyond the commit index are applied with a later term, which voids expiries proposed by a deposed leader.
+func (mg *Manager) Replay(survivor logstore.ReplicaState) (lock *shard.Machine, meta *placement.Machine, err error) {
+	if survivor.Base.Index == 0 {
+		return nil, nil, errors.New("the replica never received its first snapshot")
+	}
+	if lock, meta, err = Restore(mg.Storage, survivor.Shard, survivor.Base.Snapshot); err != nil {
+		return nil, nil, err
+	}
+	var out shard.Outcome
+	for _, e := range survivor.Entries {
+		if e.GetIndex() <= survivor.Base.Index {
+			continue
+		}
+		data, term := e.GetData(), e.GetTerm()
+		if e.GetType() != raftpb.EntryNormal {
+			data = nil // conf changes of the old group are irrelevant
+		}
+		if e.GetIndex() > survivor.HardState.Commit {
+			term = survivor.HardState.Term + recoveryTermJump
+		}
+		if lock != nil {
+			err = lock.Apply(e.GetIndex(), term, data, &out)
+		} else {
+			_, err = meta.Apply(e.GetIndex(), term, data)
+		}
+		if err != nil {
+			return nil, nil, err
+		}
+	}
+	return lock, meta, nil
+}
+
+func shardsWithNames(m *placementv1.Map) (ids []shard.ID) {
+	for _, s := range m.Shards {
+		if len(placement.Selectors(s)) > 0 {
+			ids = append(ids, shard.ID(s.Id))
+		}
+	}
+	return ids
+}
+
+// CheckRecoverable returns an error unless shard s has lost its quorum and replica chosen has the most up-to-date log
+// among the reachable ones. statuses[i] is the status of s.Replicas[i], or nil if that replica is unreachable.
+func CheckRecoverable(m *placementv1.Map, s *placementv1.Shard, chosen uint64, statuses []*placementv1.ReplicaStatus) error {
+	var best, candidate *placementv1.ReplicaStatus
+	var reachable []string // node names of the reachable voters
+	voters, leaderless := 0, uint64(math.MaxUint64)
+	for i, r := range s.Replicas {
+		if !r.Learner {
+			voters++
+		}
+		x := statuses[i]
+		if x == nil {
+			continue
+		}
+		// During a conf change, the replica's own role is more current than the map.
+		if x.Role != "LEARNER" {
+			reachable = append(reachable, placement.NodeByID(m, r.Node).GetName())
+		}
+		if leaderless = min(leaderless, x.LeaderlessMs); x.Replica == chosen {
+			candidate = x
+		}
+		if best == nil || cmp.Or(cmp.Compare(x.LastTerm, best.LastTerm), cmp.Compare(x.LastIndex, best.LastIndex)) > 0 {
+			best = x
+		}
+	}
+	switch {
+	case len(reachable) > voters/2:
+		return fmt.Errorf("%d of %d voters are reachable (%s), which is a quorum; no recovery is needed", len(reachable), voters, strings.Join(reachable, ", "))
+	case candidate == nil:
+		return fmt.Errorf("replica %d is unreachable", chosen)
+	case candidate.LastIndex == 0:
+		return fmt.Errorf("replica %d never received its first snapshot", chosen)
+	case leaderless < uint64(minLeaderless.Milliseconds()):
+		return fmt.Errorf("it had a leader less than %v ago; try again shortly", minLeaderless)
+	case candidate.LastTerm != best.LastTerm || candidate.LastIndex != best.LastIndex:
+		return fmt.Errorf("replica %d has a more recent log than replica %d (index %d, term %d against index %d, term %d)",
+			best.Replica, chosen, best.LastIndex, best.LastTerm, candidate.LastIndex, candidate.LastTerm)
+	}
+	return nil
+}

@@ -1,0 +1,213 @@
+package sim
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	"github.com/mortise-lock/mortise/node/lifecycle"
+	"github.com/mortise-lock/mortise/node/peerrpc"
+	"github.com/mortise-lock/mortise/node/worker"
+	"github.com/mortise-lock/mortise/placement"
+	"github.com/mortise-lock/mortise/placement/controller"
+	"github.com/mortise-lock/mortise/placement/executor"
+	"github.com/mortise-lock/mortise/placement/load"
+	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
+	"github.com/mortise-lock/mortise/shard"
+)
+
+// driver is the simulated counterpart of node/driver. It runs one controller on virtual time.
+type driver struct {
+	n   *node
+	ctl *controller.Controller
+
+	timer uint64 // generation of the current timer; older timers are ignored
+	armed bool   // wake has scheduled a step
+	// lastEffect is the world time of the latest effect, for the quiescence check.
+	lastEffect Time
+}
+
+// updateDriver discards a stale driver, and starts a new one if the node leads the meta shard.
+func (n *node) updateDriver() {
+	term := n.leaders.MetaTerm()
+	if n.driver != nil && n.driver.ctl.Stale(term, n.p.mono()) {
+		n.driver = nil
+	}
+	if n.w.cfg.Driver && term != 0 && n.driver == nil {
+		n.driver = &driver{n: n, ctl: controller.New(term, n.p.mono()), lastEffect: n.w.now}
+		n.w.note(n.p, fmt.Sprintf("placement driver started in term %d", term))
+		n.driver.round()
+	}
+}
+
+func (d *driver) stopped() bool { return d.n.driver != d }
+
+func (d *driver) round() {
+	if !d.stopped() {
+		d.step(true)
+		d.n.p.later(controller.RoundInterval, d.round)
+	}
+}
+
+// wake schedules a step.
+func (d *driver) wake() {
+	if d.armed {
+		return
+	}
+	d.armed = true
+	d.n.p.later(10*us+d.n.w.upTo(d.n.w.cfg.StepTime), func() {
+		if d.armed = false; !d.stopped() {
+			d.step(false)
+		}
+	})
+}
+
+func (d *driver) step(round bool) {
+	n, now := d.n, d.n.p.mono()
+	if n.updateDriver(); d.stopped() {
+		return
+	}
+	out := d.ctl.Step(now, uint64(n.p.wallMS()), n.currentMap, round)
+	for _, p := range out.Proposals {
+		d.lastEffect = n.w.now
+		n.propose(p.Command, nil)
+	}
+	for _, id := range out.Poll {
+		d.poll(id)
+	}
+	if n.w.tracing() {
+		for _, e := range out.Events {
+			n.w.note(n.p, fmt.Sprintf("placement: shard %d operator %d: %s", e.Shard, e.Operator, e.Text))
+		}
+	}
+	for _, e := range out.Effects {
+		d.execute(e)
+	}
+	d.timer++
+	timer := d.timer
+	n.p.later(out.Next-now, func() {
+		if d.timer == timer && !d.stopped() {
+			d.step(false)
+		}
+	})
+}
+
+// responder completes a simulated RPC.
+type responder func(response any, err error)
+
+// call models an RPC: serve runs on node id, and done on the driver's node unless the driver has stopped. With
+// probability CallLoss, the response is lost or the request is delayed, possibly beyond the driver's term.
+func (d *driver) call(id uint64, done responder, serve func(to *node, respond responder)) {
+	from, to, w := d.n, d.n.w.byID[worker.NodeID(id)], d.n.w
+	late, lost := Time(0), false
+	if w.cfg.CallLoss > 0 && w.chance(w.cfg.CallLoss) {
+		w.count(FaultLostCall)
+		if lost = w.rng.IntN(2) == 0; !lost {
+			late = w.upTo(15 * second)
+		}
+	}
+	respond := func(response any, err error) {
+		if lost {
+			return
+		}
+		w.transmit(to.p, from.p, 0, func() {
+			if !d.stopped() {
+				done(response, err)
+			}
+		})
+	}
+	w.transmit(from.p, to.p, late, func() {
+		if to.running() {
+			serve(to, respond)
+		} else {
+			respond(nil, errors.New("connection refused"))
+		}
+	})
+}
+
+// transmit runs f on process to after the network delay plus late. Like TCP, it outlasts a short partition.
+func (w *World) transmit(from, to *proc, late Time, f func()) {
+	until := w.now + late + 13*second
+	var arrive func()
+	arrive = func() {
+		if !w.net.isCut(from.id, to.id) {
+			to.whenAwake(false, f)
+		} else if w.now < until {
+			w.after(100*ms+w.upTo(200*ms), arrive)
+		}
+	}
+	w.after(late+w.net.delay(from, to), arrive)
+}
+
+// execute performs an effect and passes its result to the controller.
+func (d *driver) execute(e executor.Effect) {
+	// Polling a shard that has a dead replica may continue forever, so it does not prevent quiescence.
+	if e.SetMembers == nil || !d.n.w.hasDead(placement.ShardByID(d.ctl.Map, e.SetMembers.Shard)) {
+		d.lastEffect = d.n.w.now
+	}
+	done := func(response any, err error) {
+		d.ctl.EffectDone(peerrpc.EffectResult(e.ID, response, err))
+		d.wake()
+	}
+	switch {
+	case e.Propose != nil:
+		d.n.propose(e.Propose, func(p worker.MapProposed) { done(nil, p.Err) })
+	case e.SetMembers != nil:
+		q := &nodev1.SetMembersRequest{Shard: e.SetMembers.Shard, Members: e.SetMembers.Members, Configuration: e.SetMembers.Configuration}
+		d.call(e.SetMembers.Node, done, func(to *node, respond responder) {
+			id := to.registerCall(func(v any) { respond(peerrpc.SetMembersResponse(q, v.(worker.MembersSet))) })
+			in := to.inbox(shard.ID(q.Shard))
+			in.SetMembers = append(in.SetMembers, peerrpc.SetMembersInput(id, q))
+		})
+	case e.Transfer != nil:
+		d.call(e.Transfer.Node, done, func(to *node, respond responder) {
+			t := worker.Transfer{Shard: shard.ID(e.Transfer.Shard), To: worker.NodeID(e.Transfer.To)}
+			t.ID = to.registerCall(func(v any) { respond(nil, v.(worker.TransferDone).Err) })
+			in := to.inbox(t.Shard)
+			in.Transfers = append(in.Transfers, t)
+		})
+	case e.DriveMigration != nil:
+		m := e.DriveMigration.Migration
+		d.call(e.DriveMigration.Node, done, func(to *node, respond responder) {
+			id := to.registerCall(func(v any) { respond(peerrpc.DriveMigrationResponse(m, v.(worker.NamesMoved))) })
+			in := to.inbox(shard.ID(m.FromShard))
+			in.DriveMigration = append(in.DriveMigration, peerrpc.DriveMigrationInput(id, m))
+		})
+	}
+}
+
+// poll requests a node's load report.
+func (d *driver) poll(id uint64) {
+	finished := false
+	finish := func(response any, _ error) {
+		if finished {
+			return
+		}
+		finished = true
+		if r, ok := response.(*loadReport); ok {
+			d.ctl.PollDone(d.n.p.mono(), id, r.Report, r.replicas)
+		} else {
+			d.ctl.PollFailed(id)
+		}
+	}
+	d.call(id, finish, func(to *node, respond responder) { respond(to.loadReport(), nil) })
+	d.n.p.later(controller.PollTimeout, func() { finish(nil, context.DeadlineExceeded) })
+}
+
+type loadReport struct {
+	load.Report
+	replicas uint32
+}
+
+func (n *node) loadReport() *loadReport {
+	condition := lifecycle.Condition{Draining: n.draining, Removed: placement.NodeByID(n.currentMap, uint64(n.id)) == nil}
+	if n.disk.silence() > diskStallAfter {
+		condition.DiskStall = "sync"
+	}
+	r := &loadReport{Report: load.Report{Node: uint64(n.id), Process: n.p.inc, Clock: n.p.local() - n.started + 1, MapGeneration: n.currentMap.Generation, NotReady: condition.Ineligible()}}
+	for _, l := range n.loops {
+		r.replicas += uint32(len(l.w.Shards()))
+		l.w.AddLoad(&r.Report)
+	}
+	return r
+}

@@ -1,0 +1,208 @@
+package sim
+
+import (
+	"errors"
+	"fmt"
+
+	"github.com/mortise-lock/mortise/node/eventloop"
+	"github.com/mortise-lock/mortise/node/exchange"
+	"github.com/mortise-lock/mortise/node/lifecycle"
+	"github.com/mortise-lock/mortise/node/peerrpc"
+	"github.com/mortise-lock/mortise/node/worker"
+	"github.com/mortise-lock/mortise/placement"
+	"github.com/mortise-lock/mortise/shard"
+)
+
+func (w *World) nodeInfo(idx, region int) placement.NodeInfo {
+	i := placement.NodeInfo{Name: fmt.Sprintf("n%d", idx+1), Address: fmt.Sprintf("127.0.0.1:%d", 7000+idx), Region: regionNames[region]}
+	if w.cfg.Zones > 0 {
+		i.Zone = fmt.Sprintf("zone%d", min(idx-region*w.cfg.Nodes/w.cfg.Regions, w.cfg.Zones-1))
+	}
+	return i
+}
+
+// newNode creates a node without a cluster, and its links to all other nodes.
+func (w *World) newNode(region int) *node {
+	idx := len(w.nodes)
+	n := &node{w: w, p: w.newProc(fmt.Sprintf("node%d", idx+1), region), idx: idx}
+	n.p.node = idx
+	n.disk = newDisk(n)
+	for _, o := range w.nodes {
+		n.links = append(n.links, [classes]*raftLink{newRaftLink(n, o, classControl), newRaftLink(n, o, classAppend)})
+		o.links = append(o.links, [classes]*raftLink{newRaftLink(o, n, classControl), newRaftLink(o, n, classAppend)})
+		if o.running() {
+			o.openLinks(idx)
+		}
+	}
+	n.links = append(n.links, [classes]*raftLink{})
+	w.nodes = append(w.nodes, n)
+	w.outbox = append(w.outbox, [classes][]worker.RaftMessage{})
+	return n
+}
+
+func (n *node) openLinks(to int) {
+	for _, l := range n.links[to] {
+		if l != nil {
+			l.dialling = false
+			l.open()
+		}
+	}
+}
+
+// start starts the node from the contents of its disk.
+func (n *node) start() error {
+	w := n.w
+	states, err := n.disk.load()
+	if err != nil {
+		return err
+	}
+	replicas, err := n.replicaManager().Load(n.storedMap, states)
+	if err != nil {
+		return err
+	}
+	for _, r := range replicas {
+		if r.Meta != nil {
+			w.sawMap(r.Meta.Map())
+		}
+	}
+	limits := w.cfg.Limits
+	limits.SliceNames = w.cfg.Slice
+	workers, err := eventloop.NewWorkers(worker.Config{Node: n.id, Replicas: replicas, Snapshots: w.cfg.Snapshots, Limits: limits}, w.cfg.Workers)
+	if err != nil {
+		return err
+	}
+	n.loops, n.draining, n.currentMap, n.persisting = nil, false, nil, false
+	n.pending, n.steps, n.leaders = map[uint64]func(any){}, peerrpc.NewStepRouter(n.id), exchange.NewLeaders(replicas)
+	n.setMap(lifecycle.StartupMap(n.storedMap, replicas))
+	for _, wk := range workers {
+		n.loops = append(n.loops, &loop{n: n, w: wk, in: new(worker.Input), spare: new(worker.Input), inc: n.p.inc, seen: map[shard.ID]uint64{}})
+	}
+	n.started, n.ticker.Last, n.pauses = n.p.local(), worker.Time(n.p.local()), eventloop.PauseDetector{}
+	n.pauses.Observe(n.ticker.Last)
+	n.streams, n.crashIn, n.crashAfterVotes, n.onExpire = nil, 0, 0, nil
+	n.p.accept[exchangeConn] = n.acceptExchange
+	for i := range n.links {
+		n.openLinks(i)
+	}
+	for _, l := range n.loops {
+		l.wake()
+	}
+	w.q.push(n.p.at(n.started+w.upTo(eventloop.TickInterval)), tickEvent{n}, n.p.inc)
+	n.p.later(w.upTo(lifecycle.MapPollInterval), n.pullMap)
+	w.note(n.p, "node started")
+	return nil
+}
+
+// crash kills the process and discards unsynced writes. With silent, the host goes down too and resets no
+// connections.
+func (n *node) crash(silent bool) {
+	if !n.p.up {
+		return
+	}
+	w := n.w
+	w.note(n.p, "crash")
+	n.p.die(silent)
+	n.teardown()
+	n.disk.crash(w.rng)
+}
+
+// teardown drops the state of an exited process, breaks its peers' streams and stops its embedded gateway.
+func (n *node) teardown() {
+	w := n.w
+	n.loops, n.streams, n.pending, n.driver = nil, nil, nil, nil
+	for _, o := range w.nodes {
+		if o == n {
+			continue
+		}
+		for _, l := range o.links[n.idx] {
+			if l.up && !w.net.isCut(n.p.id, o.p.id) {
+				w.after(w.net.delay(n.p, o.p), func() {
+					if l.up && l.inc != l.to.p.inc {
+						l.broken()
+					}
+				})
+			}
+		}
+		for _, l := range n.links[o.idx] {
+			l.up = false
+		}
+	}
+	for _, g := range w.gws {
+		if g.p == n.p {
+			g.gone()
+		}
+	}
+}
+
+// restart starts a stopped process. If its disk is corrupt, the start must fail, and the node stays down
+// permanently.
+func (n *node) restart() {
+	if n.p.up || n.dead {
+		return
+	}
+	n.p.born()
+	if n.id == 0 {
+		n.join()
+		return
+	}
+	n.catchUpMap()
+	err := n.start()
+	damaged := n.disk.damaged
+	switch {
+	case errors.Is(err, lifecycle.ErrRemoved):
+		n.w.note(n.p, "start failed: "+err.Error())
+		n.dead = true
+	case err != nil && damaged:
+		n.w.note(n.p, "start failed: "+err.Error())
+		n.w.stats.DamageFound++
+		n.dead = true
+	case err != nil:
+		n.w.violate("P9", fmt.Sprintf("node %d failed to restart: %v", n.id, err))
+		n.dead = true
+	case damaged:
+		n.w.violate("corruption", fmt.Sprintf("node %d started on damaged data", n.id))
+	}
+	if n.dead {
+		n.p.die(false)
+		n.teardown()
+		return
+	}
+	for _, g := range n.w.gws {
+		if g.p == n.p {
+			g.start()
+		}
+	}
+}
+
+// drain starts a graceful shutdown.
+func (n *node) drain() {
+	if !n.p.up || n.draining {
+		return
+	}
+	n.w.note(n.p, "draining")
+	n.draining, n.drainEnd = true, n.p.local()+lifecycle.DrainTimeout
+	for _, l := range n.loops {
+		l.wake()
+	}
+}
+
+// finishShutdown exits after the drain has completed or timed out, and schedules a restart.
+func (n *node) finishShutdown() {
+	if !n.p.up {
+		return
+	}
+	n.w.note(n.p, "stopped")
+	n.p.die(false)
+	n.teardown()
+	n.disk.store.SetOnSynced(nil)
+	n.disk.store.Sync(-1)
+	n.disk.crash(nil)
+	n.w.after(n.w.between(200*ms, 5*second), n.restart)
+}
+
+// fatal exits after a fatal error and schedules a restart, as a supervisor would.
+func (n *node) fatal(err error) {
+	n.w.note(n.p, "fatal error: "+err.Error())
+	n.crash(false)
+	n.w.after(n.w.between(500*ms, 5*second), n.restart)
+}

@@ -1,0 +1,177 @@
+// Package controller is the placement driver's control loop, without clocks or I/O. It polls the nodes for their load,
+// runs the planner and the executor, removes decommissioned nodes and moves automatic pins. Both node/driver and the
+// simulator run it.
+//
+// A Controller lives for at most one term of the meta shard's leader. State that must survive a failover is in the
+// placement map. Locks never depend on the controller.
+//
+//	V1. An effect may complete after its controller has been discarded. Effects are idempotent,
+//	    and the map and the Raft groups reject stale ones.
+//	V2. A node is removed from the map only if it is decommissioning, the map lists no replica on
+//	    it, and it either reported that it stores none or is down.
+package controller
+
+import (
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/mortise-lock/mortise/placement"
+	"github.com/mortise-lock/mortise/placement/executor"
+	"github.com/mortise-lock/mortise/placement/load"
+	"github.com/mortise-lock/mortise/placement/locality"
+	"github.com/mortise-lock/mortise/placement/planner"
+	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
+)
+
+const (
+	// RoundInterval is the time between two rounds of polling and planning.
+	RoundInterval = time.Second
+	// PollTimeout bounds the wait for one node's load report.
+	PollTimeout = 2 * time.Second
+)
+
+// Controller is the scheduling state of one term. Times are readings of one monotonic clock. Callers may read the
+// exported fields but must not modify them. It is not safe for concurrent use.
+type Controller struct {
+	Term     uint64
+	Map      *placementv1.Map
+	Loads    *load.Tracker
+	Executor *executor.Executor
+	// Notes are those of the latest plan.
+	Notes []string
+	// StoredReplicas is the replica count in each node's latest report.
+	StoredReplicas map[uint64]uint32
+
+	lastStep time.Duration
+
+	// The executor runs when it has input, when the map is newer than executedGeneration, or at executorDue.
+	results            []executor.Answer
+	transfers          []planner.Transfer
+	executedGeneration uint64
+	executorDue        time.Duration
+
+	polling         map[uint64]bool          // nodes with a poll in flight
+	removalProposed map[uint64]time.Duration // by node
+
+	pins    locality.Chooser
+	pinsDue time.Duration
+}
+
+// Output is the work that results from a Step.
+type Output struct {
+	// Output has the executor's events and effects, and the latest time for the next Step. The result of each effect
+	// goes to EffectDone.
+	executor.Output
+	// Proposals are map changes whose results the controller does not need.
+	Proposals []Proposal
+	// Poll lists the nodes from which to request a load report. Each poll must end in PollDone or PollFailed.
+	Poll []uint64
+}
+
+// Proposal is a map change, with the event texts for its success and its failure.
+type Proposal struct {
+	Command           placement.Command
+	Succeeded, Failed string
+}
+
+// New returns the controller for a term.
+func New(term uint64, now time.Duration) *Controller {
+	return &Controller{Term: term, Loads: load.NewTracker(now), Executor: executor.New(), StoredReplicas: map[uint64]uint32{},
+		lastStep: now, polling: map[uint64]bool{}, removalProposed: map[uint64]time.Duration{}}
+}
+
+// Stale reports whether c must be discarded. term is the term in which the node leads the meta shard, or 0. A
+// controller is also stale after a process pause: it has missed reports and would consider healthy nodes down.
+func (c *Controller) Stale(term uint64, now time.Duration) bool {
+	return term != c.Term || now-c.lastStep >= load.Absence
+}
+
+// SetMap adopts m if it is newer than the current map.
+func (c *Controller) SetMap(m *placementv1.Map) {
+	if m.GetGeneration() > c.Map.GetGeneration() {
+		c.Map = m
+		c.Loads.Forget(m)
+	}
+}
+
+// Step advances the controller. Call it with round set at the start and every RoundInterval, and without it after a
+// map change, EffectDone or AddTransfers, and at Output.Next. unixMS is only recorded for display.
+func (c *Controller) Step(now time.Duration, unixMS uint64, m *placementv1.Map, round bool) (out Output) {
+	c.lastStep = now
+	c.SetMap(m)
+	var plan planner.Plan
+	if round {
+		plan = planner.Make(c.Executor.Picture(now, c.Map, c.Loads))
+		c.Notes = plan.Notes
+		out.Proposals = append(c.removeEmptyNodes(now), c.moveAutomaticPins(now)...)
+		for _, n := range c.Map.Nodes {
+			if !c.polling[n.Id] {
+				c.polling[n.Id], out.Poll = true, append(out.Poll, n.Id)
+			}
+		}
+	} else if c.executedGeneration == c.Map.Generation && len(c.results) == 0 && len(c.transfers) == 0 && now < c.executorDue {
+		out.Next = c.executorDue
+		return out
+	}
+	plan.Transfers = append(plan.Transfers, c.transfers...)
+	out.Output = c.Executor.Step(executor.Input{Now: now, Map: c.Map, Loads: c.Loads, Answers: c.results, Plan: plan, UnixMS: unixMS})
+	c.results, c.transfers, c.executedGeneration, c.executorDue = nil, nil, c.Map.Generation, out.Next
+	return out
+}
+
+// EffectDone queues the result of an effect for the next Step.
+func (c *Controller) EffectDone(result executor.Answer) { c.results = append(c.results, result) }
+
+// AddTransfers queues leadership transfers that an admin requested for the next Step.
+func (c *Controller) AddTransfers(transfers []planner.Transfer) {
+	c.transfers = append(c.transfers, transfers...)
+}
+
+// PollDone records a node's load report and the number of replicas that it stores. It ignores the report if another
+// node responded, or if the node has been removed since.
+func (c *Controller) PollDone(now time.Duration, node uint64, report load.Report, replicas uint32) {
+	delete(c.polling, node)
+	if report.Node == node && placement.NodeByID(c.Map, node) != nil {
+		c.Loads.Add(now, report)
+		c.StoredReplicas[node] = replicas
+	}
+}
+
+// PollFailed ends a poll that failed or timed out.
+func (c *Controller) PollFailed(node uint64) { delete(c.polling, node) }
+
+// removeEmptyNodes proposes the removal of the nodes whose decommissioning is complete (V2).
+func (c *Controller) removeEmptyNodes(now time.Duration) (proposals []Proposal) {
+	decommissioning := func(n *placementv1.Node) bool { return n.State == placementv1.NodeState_NODE_STATE_DECOMMISSIONING }
+	if !slices.ContainsFunc(c.Map.Nodes, decommissioning) {
+		clear(c.removalProposed)
+		return nil
+	}
+	listed := c.ListedReplicas()
+	for _, n := range c.Map.Nodes {
+		down := c.Loads.Silent(n.Id, now) >= load.Absence
+		empty := c.Loads.Node(n.Id).Ever && c.StoredReplicas[n.Id] == 0
+		at, proposed := c.removalProposed[n.Id]
+		if decommissioning(n) && listed[n.Id] == 0 && (down || empty) && (!proposed || now-at >= executor.AnswerTimeout) {
+			c.removalProposed[n.Id] = now
+			proposals = append(proposals, Proposal{
+				Command:   placement.RemoveNode{Node: n.Id},
+				Succeeded: fmt.Sprintf("node %s is decommissioned and has left the cluster; it can be shut down", n.Name),
+				Failed:    "failed to remove node " + n.Name,
+			})
+		}
+	}
+	return proposals
+}
+
+// ListedReplicas returns the number of replicas that the map lists on each node.
+func (c *Controller) ListedReplicas() map[uint64]uint32 {
+	listed := make(map[uint64]uint32, len(c.Map.Nodes))
+	for _, s := range c.Map.Shards {
+		for _, r := range s.Replicas {
+			listed[r.Node]++
+		}
+	}
+	return listed
+}

@@ -1,0 +1,57 @@
+package controller
+
+import (
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/mortise-lock/mortise/placement"
+	"github.com/mortise-lock/mortise/placement/locality"
+	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
+)
+
+// pinCheckInterval is the time between two evaluations of the automatic pins.
+const pinCheckInterval = 10 * time.Second
+
+// Callers returns the traffic by prefix and caller region, the RTTs between regions, and the regions that are eligible
+// as home regions.
+func (c *Controller) Callers(now time.Duration) locality.Picture {
+	traffic, rtts := c.Loads.Callers(now, c.Map)
+	p := locality.Picture{Pins: c.Map.Pins, Traffic: traffic, Distances: rtts}
+	for _, n := range c.Map.Nodes {
+		if n.State != placementv1.NodeState_NODE_STATE_DECOMMISSIONING {
+			p.Regions = append(p.Regions, n.Region)
+		}
+	}
+	slices.Sort(p.Regions)
+	p.Regions = slices.Compact(p.Regions)
+	// Exclude regions that would lower the replication factor, such as a single tiebreaker node for the meta shard.
+	replicas := make(map[string]int)
+	best := 0
+	for _, region := range p.Regions {
+		replicas[region] = min(placement.SpreadOf(c.Map, region, false).Replicas, 3)
+		best = max(best, replicas[region])
+	}
+	p.Regions = slices.DeleteFunc(p.Regions, func(region string) bool { return replicas[region] < best })
+	return p
+}
+
+// moveAutomaticPins proposes to move automatic pins to the regions of their callers.
+func (c *Controller) moveAutomaticPins(now time.Duration) (proposals []Proposal) {
+	if now < c.pinsDue {
+		return nil
+	}
+	c.pinsDue = now + pinCheckInterval
+	moves := c.pins.Choose(now, c.Callers(now))
+	if placement.BalanceOf(c.Map).PausedBy != "" {
+		return nil // the chooser suggests the moves again later
+	}
+	for _, s := range moves {
+		proposals = append(proposals, Proposal{
+			Command:   placement.SetPin{Prefix: s.Prefix, Region: s.To, Reason: "closer to the callers: " + s.Effect()},
+			Succeeded: fmt.Sprintf("pinned %q to %s (was %s) to be closer to its callers: %s", s.Prefix, s.To, s.From, s.Effect()),
+			Failed:    fmt.Sprintf("failed to pin %q to %s", s.Prefix, s.To),
+		})
+	}
+	return proposals
+}
