@@ -5,6 +5,7 @@ import (
 	"testing"
 	"testing/synctest"
 
+	"github.com/mortise-lock/mortise/gateway/api"
 	"github.com/mortise-lock/mortise/gateway/core"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 )
@@ -19,7 +20,10 @@ func TestGrantRacingWithDisconnectIsCancelled(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g.ctx = t.Context()
 		ctx, disconnect := context.WithCancel(t.Context())
-		go (&service{g: g}).Acquire(ctx, &lockv1.AcquireRequest{Name: "x"})
+		go func() {
+			resp, _ := g.service.Call(ctx, api.Caller{}, lockv1.LockService_Acquire_FullMethodName, &lockv1.AcquireRequest{Name: "x"})
+			resp.Discard()
+		}()
 		synctest.Wait()
 		disconnect()
 		synctest.Wait()

@@ -2,6 +2,7 @@ package gateway
 
 import (
 	"context"
+	crand "crypto/rand"
 	"crypto/tls"
 	"errors"
 	"fmt"
@@ -13,13 +14,13 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/mortise-lock/mortise/gateway/api"
 	"github.com/mortise-lock/mortise/gateway/connlimit"
 	"github.com/mortise-lock/mortise/gateway/core"
 	"github.com/mortise-lock/mortise/gateway/httpjson"
+	"github.com/mortise-lock/mortise/gateway/internal/grpcapi"
 	"github.com/mortise-lock/mortise/gateway/sessionid"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
-	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
-	"github.com/mortise-lock/mortise/proto/rpc"
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 	"google.golang.org/grpc"
@@ -28,48 +29,48 @@ import (
 	"google.golang.org/grpc/reflection"
 )
 
-// Config of a gateway.
+// Config configures a Gateway.
 type Config struct {
-	// ClusterKey signs session strings; the same at every gateway of a
-	// cluster. Required.
+	// ClusterKey signs session tokens. It must have at least 16 bytes and be the same at all gateways of a
+	// cluster.
 	ClusterKey []byte
-	// KeyCheck is what nodes with the same key say of it (see KeyCheck of
-	// ops/internal/config); "" compares nothing.
+	// KeyCheck is the fingerprint of the cluster key, which is compared with that of each node. Empty
+	// disables the check.
 	KeyCheck string
-	// Seeds are internal addresses (host:port) of nodes, to learn the map
-	// from. At least one, unless MapPath holds a map.
+	// Seeds are internal addresses (host:port) of nodes from which to fetch the placement map. At least one
+	// is required unless MapPath contains a map.
 	Seeds []string
 	// ClusterID, if set, is the only cluster whose map is accepted.
 	ClusterID string
-	// Region in which it runs. Names of this region never wait for another one, and
-	// whether those can be reached says nothing about readiness. "": all count alike.
+	// Region is the gateway's region. Requests for its locks never wait for another region, and only its
+	// shards determine readiness. If it is empty, all shards count as local.
 	Region string
-	// Listen is the address for gRPC, HTTPListen for HTTP/JSON; "" leaves one
-	// out. Port 0 picks a free one; Addr and HTTPAddr tell.
+	// Listen and HTTPListen are the gRPC and HTTP/JSON addresses. An empty address disables the listener.
+	// Port 0 selects a free port; see Addr and HTTPAddr.
 	Listen     string
 	HTTPListen string
 	// MaxConns and MaxHTTPConns bound the open connections of the two listeners; 0 means unlimited.
 	MaxConns, MaxHTTPConns int
 	// HTTPHosts are additional names accepted in the Host header; see httpjson.CheckHost.
 	HTTPHosts []string
-	// TLS for the two listeners; nil: none.
+	// TLS secures both listeners; nil means plaintext.
 	TLS *tls.Config
-	// NodeTLS for the connections to nodes; nil: none.
+	// NodeTLS secures the connections to nodes; nil means plaintext.
 	NodeTLS *tls.Config
-	// MapPath, if set, is a file that keeps the last map.
+	// MapPath, if set, is the file in which the placement map is cached across restarts.
 	MapPath string
-	// Dial replaces the dialling of nodes, for nodes in this process.
+	// Dial, if set, replaces TCP for connections to nodes.
 	Dial func(ctx context.Context, address string) (net.Conn, error)
-	// Logger and Registry; nil: none.
+	// Logger and Registry are optional.
 	Logger   *slog.Logger
 	Registry *prometheus.Registry
 	Limits   core.Limits
-	// AddressShare is the share of streams and of calls, in percent, that one
-	// client address may use; 0: DefaultAddressShare.
+	// AddressShare is the percentage of Limits.Streams and Limits.Calls that one client IP address may use.
+	// The default is 50.
 	AddressShare int
 }
 
-// Validate reports everything that is wrong with the configuration.
+// Validate returns all configuration errors, joined.
 func (c *Config) Validate() error {
 	var errs []error
 	if len(c.ClusterKey) < 16 {
@@ -86,43 +87,44 @@ func (c *Config) Validate() error {
 	return errors.Join(errs...)
 }
 
-// maxClientFrame bounds a message from a client.
-const maxClientFrame = 1 << 20
-
-// Gateway serves clients. New, then Serve once.
+// Gateway is a stateless proxy between clients and shard leaders. Create it with New and call Serve once. It
+// is safe for concurrent use.
 type Gateway struct {
 	cfg     Config
 	log     *slog.Logger
 	metrics *metrics
-	core    *core.Core // the loop's own
+	core    *core.Core // owned by the loop
 	loop    *loop
-	grants  *grants // the loop's own
+	grants  *grantStats // owned by the loop
 	server  *grpc.Server
 	health  *health.Server
 	lis     net.Listener
 	httpLis net.Listener
 	http    *http.Server
 
-	ctx    context.Context // ends the background work
+	ctx    context.Context // cancelled to stop the background goroutines
 	cancel context.CancelFunc
 	work   sync.WaitGroup
 
-	lastID atomic.Uint64 // of streams and calls
-	ready  atomic.Bool
-	state  atomic.Pointer[loopState]
-	maps   mapKeeper
-	nodeMu sync.Mutex
-	shares *shares
-	cut    chan struct{}
+	disconnected chan struct{}
+
+	service api.Service   // shared by all edges
+	lastID  atomic.Uint64 // allocates stream and call IDs
+	clients clientTable
+	calls   callTable
+
+	ready atomic.Bool
+	state atomic.Pointer[loopState]
+	maps  mapCache
+	conns connCache
+
+	nodeMu sync.Mutex // guards the fields below
 	nodes  map[uint64]*nodeConn
-	// nodesOver has the end of each node's newest connection.
-	nodesOver map[uint64]chan struct{}
-	conns     connCache
-	clients   clientTable
-	calls     callTable
+	// nodeDone holds the done channel of each node's latest connection.
+	nodeDone map[uint64]chan struct{}
 }
 
-// New checks the configuration, opens the listeners and serves nothing yet.
+// New validates the configuration and opens the listeners. Requests are not handled until Serve is called.
 func New(cfg Config) (*Gateway, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, fmt.Errorf("gateway: %w", err)
@@ -133,12 +135,8 @@ func New(cfg Config) (*Gateway, error) {
 	if cfg.Registry == nil {
 		cfg.Registry = prometheus.NewRegistry()
 	}
-	if cfg.AddressShare == 0 {
-		cfg.AddressShare = DefaultAddressShare
-	}
 	cfg.Limits = cfg.Limits.WithDefaults()
-	g := &Gateway{cfg: cfg, log: cfg.Logger, nodes: map[uint64]*nodeConn{}, nodesOver: map[uint64]chan struct{}{}, cut: make(chan struct{}),
-		shares: newShares(cfg.Limits, cfg.AddressShare)}
+	g := &Gateway{cfg: cfg, log: cfg.Logger, nodes: map[uint64]*nodeConn{}, nodeDone: map[uint64]chan struct{}{}, disconnected: make(chan struct{})}
 	g.ctx, g.cancel = context.WithCancel(context.Background())
 	g.core = core.New(core.Config{
 		Sessions: sessionid.New(cfg.ClusterKey),
@@ -146,11 +144,12 @@ func New(cfg Config) (*Gateway, error) {
 		Limits:   cfg.Limits,
 		Region:   cfg.Region,
 	})
-	g.loop, g.grants = newLoop(g), newGrants()
+	g.loop, g.grants = newLoop(g), newGrantStats()
 	g.maps.changed = make(chan struct{})
 	g.conns.g = g
 	g.state.Store(&loopState{})
 	g.metrics = newMetrics(g, cfg.Registry)
+	g.service = newService(g)
 	grpcConns, httpConns := connlimit.New(cfg.MaxConns, g.log), connlimit.New(cfg.MaxHTTPConns, g.log)
 	var err error
 	if cfg.Listen != "" {
@@ -167,16 +166,14 @@ func New(cfg Config) (*Gateway, error) {
 		}
 	}
 	guard := clusterGuard{g.clusterID}
-	g.server = rpc.NewGatewayServer(cfg.TLS, append([]grpc.ServerOption{
+	g.server = grpcapi.NewServer(g.service, cfg.TLS, append([]grpc.ServerOption{
 		grpc.ChainUnaryInterceptor(guard.unary), grpc.ChainStreamInterceptor(guard.stream),
 	}, grpcConns.ServerOptions()...)...)
 	g.health = health.NewServer()
 	g.health.SetServingStatus("", healthpb.HealthCheckResponse_NOT_SERVING)
 	healthpb.RegisterHealthServer(g.server, g.health)
-	lockv1.RegisterLockServiceServer(g.server, &service{g: g})
-	placementv1.RegisterPlacementServiceServer(g.server, &placementProxy{g: g})
 	reflection.Register(g.server)
-	handler := httpjson.CheckHost(g.HTTPHandler(), g.HTTPAddr(), cfg.HTTPHosts)
+	handler := httpjson.CheckHost(g.httpHandler(), g.HTTPAddr(), cfg.HTTPHosts)
 	g.http = &http.Server{Handler: handler, ReadHeaderTimeout: 10 * time.Second, ReadTimeout: 30 * time.Second,
 		WriteTimeout: 2 * time.Minute, IdleTimeout: 2 * time.Minute, // the longest wait is 30 s
 		ConnState:      httpConns.ConnState,
@@ -185,7 +182,7 @@ func New(cfg Config) (*Gateway, error) {
 	return g, nil
 }
 
-// Addr is the gRPC listener's address, nil without one.
+// Addr returns the gRPC listener's address, or nil if it is disabled.
 func (g *Gateway) Addr() net.Addr {
 	if g.lis == nil {
 		return nil
@@ -193,7 +190,7 @@ func (g *Gateway) Addr() net.Addr {
 	return g.lis.Addr()
 }
 
-// HTTPAddr is the HTTP listener's address, nil without one.
+// HTTPAddr returns the HTTP listener's address, or nil if it is disabled.
 func (g *Gateway) HTTPAddr() net.Addr {
 	if g.httpLis == nil {
 		return nil
@@ -201,33 +198,34 @@ func (g *Gateway) HTTPAddr() net.Addr {
 	return g.httpLis.Addr()
 }
 
-// Ready: a map is known and the leader of every shard of its region can be reached.
+// Ready reports whether the gateway has a placement map and can reach the leader of every shard in its
+// region.
 func (g *Gateway) Ready() bool { return g.ready.Load() }
 
-const noMapText = "no node has told this gateway the map of a cluster yet: if there is no cluster, mortise server init makes one"
+const noMapText = "this gateway has no placement map yet; if the cluster is new, run mortise server init"
 
-// Unready says why the gateway is not ready; empty if it is.
+// Unready returns why the gateway is not ready, or "" if it is.
 func (g *Gateway) Unready() string {
 	switch {
 	case g.Ready():
 		return ""
-	case g.foreignKey():
-		return foreignKeyText
+	case g.hasWrongKey():
+		return wrongKeyText
 	case g.generation() == 0:
 		return noMapText
 	}
-	return "the gateway has not found a leader of every shard of its region yet"
+	return "the gateway cannot reach the leader of every shard in its region"
 }
 
-// HTTPHandler is the HTTP/JSON API with /livez, /readyz and /metrics.
-func (g *Gateway) HTTPHandler() http.Handler {
-	return withPeer(httpjson.New(httpjson.Config{
-		Service: &service{g: g},
+// httpHandler serves the HTTP/JSON API, /livez, /readyz and /metrics.
+func (g *Gateway) httpHandler() http.Handler {
+	return httpjson.New(httpjson.Config{
+		Service: g.service,
 		Cluster: clusterGuard{g.clusterID}.check,
 		Metrics: promhttp.HandlerFor(g.cfg.Registry, promhttp.HandlerOpts{}),
 		Ready: func() (bool, string) {
-			if g.foreignKey() {
-				return false, foreignKeyText
+			if g.hasWrongKey() {
+				return false, wrongKeyText
 			}
 			if g.generation() == 0 {
 				return false, noMapText
@@ -236,10 +234,11 @@ func (g *Gateway) HTTPHandler() http.Handler {
 			return g.Ready(), fmt.Sprintf("%d of %d shards have a leader that this gateway reaches; map generation %d",
 				st.led, st.shards, g.generation())
 		},
-	}))
+	})
 }
 
-// Serve serves until ctx ends or Shutdown is called, then stops everything.
+// Serve handles requests until ctx is done, Shutdown completes or a listener fails. It returns after the
+// background goroutines have stopped.
 func (g *Gateway) Serve(ctx context.Context) error {
 	stop := make(chan struct{})
 	loopDone := make(chan struct{})
@@ -274,7 +273,7 @@ func (g *Gateway) Serve(ctx context.Context) error {
 	g.cancel()
 	g.server.Stop()
 	g.http.Close()
-	close(g.cut)
+	close(g.disconnected)
 	g.work.Wait()
 	g.conns.close()
 	close(stop)
@@ -282,17 +281,17 @@ func (g *Gateway) Serve(ctx context.Context) error {
 	return err
 }
 
-// Cut is closed when Serve has closed its listeners and all connections.
-func (g *Gateway) Cut() <-chan struct{} { return g.cut }
+// Cut returns a channel that is closed once Serve has closed the listeners and client connections.
+func (g *Gateway) Cut() <-chan struct{} { return g.disconnected }
 
-// Shutdown asks clients to go elsewhere, waits until they did or ctx ends, and
-// makes Serve return.
+// Shutdown sends GoAway to all session streams, waits until they have closed or ctx is done, and then stops
+// Serve.
 func (g *Gateway) Shutdown(ctx context.Context) error {
 	g.health.SetServingStatus("", healthpb.HealthCheckResponse_NOT_SERVING)
 	g.ready.Store(false)
 	g.loop.post(core.Input{Kind: core.Shutdown})
 	var err error
-	// One pause at least: cancels are on their way to nodes.
+	// Wait at least once, so that the cancels of waiting acquires can reach the nodes.
 	for first := true; (first || g.clients.count() > 0) && err == nil; first = false {
 		select {
 		case <-ctx.Done():
@@ -309,7 +308,7 @@ func (g *Gateway) Shutdown(ctx context.Context) error {
 	return err
 }
 
-// loopState is what the loop publishes about the core.
+// loopState is a snapshot of the core's statistics for other goroutines.
 type loopState struct {
 	core.Stats
 	shards, led int
@@ -317,13 +316,13 @@ type loopState struct {
 	at          time.Time
 }
 
-// carryOut does what the core decided. Only the loop calls it.
-func (g *Gateway) carryOut(out *core.Output, now core.Time) {
+// dispatch executes the core's output. Only the loop calls it.
+func (g *Gateway) dispatch(out *core.Output, now core.Time) {
 	if len(out.Nodes) > 0 || len(out.DropNodes) > 0 {
 		g.nodeMu.Lock()
 		for i := range out.Nodes {
 			if nc := g.nodes[out.Nodes[i].Node]; nc != nil {
-				g.core.Requeue(nc.out.put(&out.Nodes[i], g.grants.due(nc.id, now)), now)
+				g.core.Requeue(nc.out.put(&out.Nodes[i], g.grants.takeReport(nc.id, now)), now)
 			}
 		}
 		for _, id := range out.DropNodes {
@@ -354,10 +353,10 @@ func (g *Gateway) carryOut(out *core.Output, now core.Time) {
 	}
 }
 
-// publish makes the core's sizes and readiness visible to others.
+// publish updates the loopState snapshot and the readiness status.
 func (g *Gateway) publish() {
 	ok, shards, led := g.core.Ready()
-	ok = ok && !g.foreignKey()
+	ok = ok && !g.hasWrongKey()
 	g.state.Store(&loopState{Stats: g.core.Stats(), shards: shards, led: led, routes: g.core.Routes(), at: time.Now()})
 	if g.ctx.Err() == nil && g.ready.Swap(ok) != ok {
 		s := healthpb.HealthCheckResponse_NOT_SERVING
@@ -370,10 +369,9 @@ func (g *Gateway) publish() {
 	}
 }
 
-// secureRandom returns 64-bit values that nobody outside can guess.
+// secureRandom returns a cryptographically secure generator. It is not safe for concurrent use.
 func secureRandom() func() uint64 {
 	var seed [32]byte
-	cryptoRead(seed[:])
-	r := rand.NewChaCha8(seed) // used by the loop only
-	return r.Uint64
+	crand.Read(seed[:]) // never fails
+	return rand.NewChaCha8(seed).Uint64
 }

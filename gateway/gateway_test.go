@@ -249,10 +249,13 @@ func TestStreamAndHTTP(t *testing.T) {
 			resp.Body.Close()
 		}
 	}
-	if d := g.Distance(1); d.Smallest <= 0 || d.Smoothed < d.Smallest || d.Smoothed > 10*time.Second {
-		t.Errorf("distance to the node: %+v", d)
+	g.nodeMu.Lock()
+	d := g.nodes[1].rtt.Load().stats()
+	g.nodeMu.Unlock()
+	if d.Min <= 0 || d.Smoothed < d.Min || d.Smoothed > 10*time.Second {
+		t.Errorf("implausible RTT to the node: %+v", d)
 	}
-	// Shutdown asks the client to leave and then ends.
+	// Shutdown sends GoAway and returns once the client has closed its stream.
 	go func() {
 		for {
 			f, err := st.Recv()
@@ -271,15 +274,15 @@ func TestStreamAndHTTP(t *testing.T) {
 	}
 }
 
-func TestBadConfigIsReportedAtOnce(t *testing.T) {
+func TestAllConfigErrorsAreReported(t *testing.T) {
 	_, err := New(Config{ClusterKey: []byte("short"), Seeds: []string{"nowhere"}})
 	if err == nil || !strings.Contains(err.Error(), "cluster key") || !strings.Contains(err.Error(), `seed "nowhere"`) {
-		t.Errorf("%v", err)
+		t.Errorf("got %v, want errors for both the key and the seed", err)
 	}
 }
 
-// BenchmarkPairs measures acquire and release over one gateway with a node
-// that decides nothing: the cost of the gateway and of two gRPC hops.
+// BenchmarkPairs measures acquire/release pairs against a fake node: the cost of the gateway and two gRPC
+// hops.
 func BenchmarkPairs(b *testing.B) {
 	g, _ := start(b)
 	cc := dialGateway(b, g)
@@ -331,16 +334,15 @@ func BenchmarkPairs(b *testing.B) {
 	b.ReportMetric(float64(b.N)/b.Elapsed().Seconds(), "pairs/s")
 }
 
-// TestReadyzBeforeInit: a gateway without a map says what is missing.
 func TestReadyzBeforeInit(t *testing.T) {
 	g, err := New(Config{ClusterKey: []byte("0123456789abcdef"), Seeds: []string{"127.0.0.1:1"}, Listen: "127.0.0.1:0", HTTPListen: "127.0.0.1:0"})
 	if err != nil {
 		t.Fatal(err)
 	}
 	w := httptest.NewRecorder()
-	g.HTTPHandler().ServeHTTP(w, httptest.NewRequest("GET", "/readyz", nil))
+	g.httpHandler().ServeHTTP(w, httptest.NewRequest("GET", "/readyz", nil))
 	if w.Code != http.StatusServiceUnavailable || !strings.Contains(w.Body.String(), noMapText) || g.Unready() != noMapText {
-		t.Errorf("got %d, %q; Unready says %q", w.Code, w.Body, g.Unready())
+		t.Errorf("got status %d, body %q, Unready %q; want 503 and noMapText", w.Code, w.Body, g.Unready())
 	}
 	over, cancel := context.WithCancel(t.Context())
 	cancel()

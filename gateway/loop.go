@@ -8,40 +8,40 @@ import (
 	"github.com/mortise-lock/mortise/proto/bootclock"
 )
 
-// inboxMax bounds the inputs that wait for the loop; posters wait beyond it.
-const inboxMax = 1 << 16
+// maxInboxInputs bounds the inbox. Beyond it, post blocks.
+const maxInboxInputs = 1 << 16
 
 const (
 	// maxInboxBytes bounds the client inputs in the inbox that are larger than smallInputBytes.
 	maxInboxBytes = 16 << 20
-	// smallInputBytes is the size up to which only inboxMax applies, so that a client that sends large frames does
-	// not delay the heartbeats of other clients.
+	// smallInputBytes is the size up to which only maxInboxInputs applies, so that a client that sends large
+	// frames does not delay the heartbeats of other clients.
 	smallInputBytes = 2 << 10
 )
 
-// loop runs the core. post may be called by anybody but the loop itself.
+// loop is the event loop that owns the core. It must not call post itself, which could deadlock.
 type loop struct {
 	g     *Gateway
 	start time.Duration
 
-	mu     sync.Mutex
-	room   sync.Cond // signalled when the inbox was emptied or the loop ended
-	inbox  []core.Input
-	bytes  int // of the large inputs in inbox
-	closed bool
-	wake   chan struct{}
+	mu       sync.Mutex
+	hasSpace sync.Cond // signalled when the inbox was emptied or the loop ended
+	inbox    []core.Input
+	bytes    int // of the large inputs in inbox
+	closed   bool
+	wake     chan struct{}
 }
 
 func newLoop(g *Gateway) *loop {
 	l := &loop{g: g, start: bootclock.Now(), wake: make(chan struct{}, 1)}
-	l.room.L = &l.mu
+	l.hasSpace.L = &l.mu
 	return l
 }
 
 // now is the core's clock.
 func (l *loop) now() core.Time { return bootclock.Now() - l.start }
 
-// post hands an input to the loop. After the loop's end it does nothing.
+// post queues an input for the core. It is a no-op after the loop has stopped.
 func (l *loop) post(in core.Input) { l.postSized(in, 0) }
 
 // postSized is post for an input whose size, in bytes, a client controls.
@@ -50,8 +50,8 @@ func (l *loop) postSized(in core.Input, size int) {
 		size = 0
 	}
 	l.mu.Lock()
-	for (len(l.inbox) >= inboxMax || size > 0 && l.bytes >= maxInboxBytes) && !l.closed {
-		l.room.Wait()
+	for (len(l.inbox) >= maxInboxInputs || size > 0 && l.bytes >= maxInboxBytes) && !l.closed {
+		l.hasSpace.Wait()
 	}
 	if l.closed {
 		l.mu.Unlock()
@@ -62,10 +62,7 @@ func (l *loop) postSized(in core.Input, size int) {
 	l.bytes += size
 	l.mu.Unlock()
 	if first {
-		select {
-		case l.wake <- struct{}{}:
-		default:
-		}
+		wake(l.wake)
 	}
 }
 
@@ -75,7 +72,7 @@ func (l *loop) run(stop <-chan struct{}) {
 		l.mu.Lock()
 		l.closed = true
 		l.mu.Unlock()
-		l.room.Broadcast()
+		l.hasSpace.Broadcast()
 	}()
 	var (
 		batch []core.Input
@@ -89,11 +86,11 @@ func (l *loop) run(stop <-chan struct{}) {
 		batch, l.inbox, l.bytes = l.inbox, batch[:0], 0
 		l.mu.Unlock()
 		if len(batch) > 0 {
-			l.room.Broadcast()
+			l.hasSpace.Broadcast()
 			l.g.metrics.batch.Observe(float64(len(batch)))
 		}
 		now := l.now()
-		began := time.Now() // l.now is a system call, time.Since none
+		began := time.Now() // time.Since is cheaper than l.now, which is a system call
 		for i := range batch {
 			l.g.core.Step(&batch[i], now, &out)
 		}
@@ -102,8 +99,8 @@ func (l *loop) run(stop <-chan struct{}) {
 				l.g.core.Step(&tick, later, &out)
 			}
 		}
-		l.g.carryOut(&out, now)
-		l.g.grants.follow(batch, out.Nodes, now)
+		l.g.dispatch(&out, now)
+		l.g.grants.observe(batch, out.Nodes, now)
 		clear(batch)
 		out.Reset()
 

@@ -1,14 +1,17 @@
 package gateway
 
 import (
+	"context"
 	"time"
 
+	"github.com/mortise-lock/mortise/gateway/api"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"github.com/prometheus/client_golang/prometheus"
-	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
 )
 
-// metrics are listed in doc.go.
+// metrics are documented in docs/metrics.md. No label identifies a lock, client or session.
 type metrics struct {
 	calls       *prometheus.CounterVec
 	seconds     *prometheus.HistogramVec
@@ -38,7 +41,7 @@ func newMetrics(g *Gateway, reg *prometheus.Registry) *metrics {
 		slowReaders: prometheus.NewCounter(prometheus.CounterOpts{Name: "mortise_gateway_slow_readers_total",
 			Help: "Clients disconnected because they did not read their stream."}),
 		batch: prometheus.NewHistogram(prometheus.HistogramOpts{Name: "mortise_gateway_loop_batch",
-			Help: "Inputs taken in one pass of the loop.", Buckets: prometheus.ExponentialBuckets(1, 4, 8)}),
+			Help: "Inputs processed per iteration of the event loop.", Buckets: prometheus.ExponentialBuckets(1, 4, 8)}),
 	}
 	ops := prometheus.NewCounterVec(prometheus.CounterOpts{Name: "mortise_gateway_stream_ops_total",
 		Help: "Operations received on session streams."}, []string{"op"})
@@ -57,22 +60,33 @@ func newMetrics(g *Gateway, reg *prometheus.Registry) *metrics {
 	}
 	gauge("streams", "Open session streams.", func(s *loopState) int { return s.Streams })
 	gauge("calls", "Unary calls in progress.", func(s *loopState) int { return s.Calls })
-	gauge("outstanding_requests", "Requests accepted and not over, waits included.", func(s *loopState) int { return s.Outstanding })
+	gauge("outstanding_requests", "Accepted requests that have not completed, including waits.", func(s *loopState) int { return s.Outstanding })
 	gauge("inflight_requests", "Requests in flight at a node.", func(s *loopState) int { return s.InFlight })
-	gauge("unary_sessions", "Sessions of unary calls remembered.", func(s *loopState) int { return s.UnarySessions })
+	gauge("unary_sessions", "Cached unary sessions.", func(s *loopState) int { return s.UnarySessions })
 	gauge("nodes_connected", "Nodes whose stream is up.", func(s *loopState) int { return s.Nodes })
-	gauge("shards", "Lock shards of the map.", func(s *loopState) int { return s.shards })
-	gauge("shards_led", "Lock shards whose leader is reachable from here.", func(s *loopState) int { return s.led })
+	gauge("shards", "Lock shards in the placement map.", func(s *loopState) int { return s.shards })
+	gauge("shards_led", "Lock shards whose leader this gateway can reach.", func(s *loopState) int { return s.led })
 	gauge("map_generation", "Generation of the placement map in use.", func(*loopState) int { return int(g.generation()) })
 	return m
 }
 
-func (m *metrics) called(method string, code codes.Code, d time.Duration) {
-	m.calls.WithLabelValues(method, code.String()).Inc()
-	m.seconds.WithLabelValues(method).Observe(d.Seconds())
+// instrumented is the api.Service middleware that counts and times unary LockService calls.
+type instrumented struct {
+	api.Service
+	metrics *metrics
 }
 
-// received counts a frame's operations by the number of their oneof field.
+func (s instrumented) Call(ctx context.Context, caller api.Caller, method api.Method, req proto.Message) (api.Response, error) {
+	start := time.Now()
+	resp, err := s.Service.Call(ctx, caller, method, req)
+	if method.IsLockService() {
+		s.metrics.calls.WithLabelValues(method.Name(), status.Code(err).String()).Inc()
+		s.metrics.seconds.WithLabelValues(method.Name()).Observe(time.Since(start).Seconds())
+	}
+	return resp, err
+}
+
+// received counts a frame's operations by type. The indexes refer to opNames.
 func (m *metrics) received(ops []*lockv1.SessionOp) {
 	for _, o := range ops {
 		i := 0

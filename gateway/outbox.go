@@ -10,12 +10,11 @@ import (
 )
 
 const (
-	// maxStreamBacklog and maxStreamBytes bound what may wait for a client that
-	// does not read; beyond it, it is disconnected.
+	// maxStreamBacklog and maxStreamBytes bound the events queued for one client. A client that exceeds
+	// either is disconnected.
 	maxStreamBacklog = 1 << 16
 	maxStreamBytes   = 256 << 20
-	// pauseStreamBytes: while so much waits for a client, nothing is read from
-	// it, so that it can't ask for more than it takes.
+	// pauseStreamBytes is the backlog above which the gateway stops reading from the client, as backpressure.
 	pauseStreamBytes = 4 << 20
 	// maxFrameEvents and maxFrameBytes bound one frame to a client.
 	maxFrameEvents = 2048
@@ -26,29 +25,28 @@ const (
 	maxNodeQueueBytes = 16 << 20
 )
 
-// clientOutbox gathers what the loop has for one client until its writer takes
-// it.
+// clientOutbox queues events from the loop for the writer of one session stream.
 type clientOutbox struct {
-	mu      sync.Mutex
-	events  []*lockv1.SessionEvent
-	bytes   int // of events, about
-	over    bool
-	room    sync.Cond // signalled when bytes fell or the stream is over
-	time    uint64
-	beat    bool // a frame is due even without events
-	end     bool
-	failure *lockv1.Failure
-	wake    chan struct{}
-	slow    chan struct{} // woken when the client reads too slowly to go on
+	mu       sync.Mutex
+	events   []*lockv1.SessionEvent
+	bytes    int // estimated size of events
+	closed   bool
+	hasSpace sync.Cond // signalled when bytes decreases or the outbox is closed
+	time     uint64
+	pending  bool // a frame is due even without events
+	end      bool
+	failure  *lockv1.Failure
+	wake     chan struct{}
+	slow     chan struct{} // signalled when the backlog exceeds its limits
 }
 
 func newClientOutbox() *clientOutbox {
 	o := &clientOutbox{wake: make(chan struct{}, 1), slow: make(chan struct{}, 1)}
-	o.room.L = &o.mu
+	o.hasSpace.L = &o.mu
 	return o
 }
 
-// eventSize is about what an event takes, on the wire and in memory.
+// eventSize estimates an event's size in bytes, on the wire and in memory.
 func eventSize(e *lockv1.SessionEvent) int {
 	const small = 128
 	switch v := e.Event.(type) {
@@ -66,31 +64,31 @@ func eventSize(e *lockv1.SessionEvent) int {
 	return small
 }
 
-// waitRoom holds up the reader of a client that does not take what it asked for.
-func (o *clientOutbox) waitRoom() {
+// waitForSpace blocks while the backlog exceeds pauseStreamBytes and the outbox is open.
+func (o *clientOutbox) waitForSpace() {
 	o.mu.Lock()
-	for o.bytes > pauseStreamBytes && !o.over {
-		o.room.Wait()
+	for o.bytes > pauseStreamBytes && !o.closed {
+		o.hasSpace.Wait()
 	}
 	o.mu.Unlock()
 }
 
-// close lets a waiting reader go.
+// close unblocks waitForSpace.
 func (o *clientOutbox) close() {
 	o.mu.Lock()
-	o.over = true
+	o.closed = true
 	o.mu.Unlock()
-	o.room.Broadcast()
+	o.hasSpace.Broadcast()
 }
 
-// put adds a frame.
+// put queues a frame without blocking.
 func (o *clientOutbox) put(s *core.StreamSend) {
 	o.mu.Lock()
 	o.events = append(o.events, s.Events...)
 	for _, e := range s.Events {
 		o.bytes += eventSize(e)
 	}
-	o.time, o.beat = s.Time, true
+	o.time, o.pending = s.Time, true
 	if s.End {
 		o.end, o.failure = true, s.Failure
 	}
@@ -102,12 +100,11 @@ func (o *clientOutbox) put(s *core.StreamSend) {
 	wake(o.wake)
 }
 
-// take returns the next frame to write, if any, and whether the stream is over
-// after it.
+// take returns the next frame, if any, and whether the stream ends after it.
 func (o *clientOutbox) take() (f *lockv1.SessionResponse, end bool, failure *lockv1.Failure) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	if o.beat {
+	if o.pending {
 		n, size := 0, 0
 		for n < len(o.events) && n < maxFrameEvents && (n == 0 || size < maxFrameBytes) {
 			size += eventSize(o.events[n])
@@ -116,11 +113,11 @@ func (o *clientOutbox) take() (f *lockv1.SessionResponse, end bool, failure *loc
 		f = &lockv1.SessionResponse{ServerTimeMs: o.time, Events: o.events[:n:n]}
 		o.events = o.events[n:]
 		o.bytes -= size
-		o.room.Broadcast()
+		o.hasSpace.Broadcast()
 		if len(o.events) > 0 {
 			return f, false, nil
 		}
-		o.events, o.beat = nil, false
+		o.events, o.pending = nil, false
 	}
 	return f, o.end, o.failure
 }
@@ -161,14 +158,14 @@ func (q *messageQueue[M]) pop() []M {
 	return frame
 }
 
-// nodeOutbox gathers what the loop has for one node.
+// nodeOutbox queues requests and renewals from the loop for the writer of one node stream.
 type nodeOutbox struct {
 	mu       sync.Mutex
 	requests messageQueue[*nodev1.Request]
 	renew    messageQueue[*nodev1.Renew]
 	callers  []*nodev1.CallerSample
 	echo     uint64
-	beat     bool
+	pending  bool
 	wake     chan struct{}
 }
 
@@ -183,7 +180,7 @@ func (o *nodeOutbox) put(s *core.NodeSend, callers []*nodev1.CallerSample) (reje
 	if len(o.callers) == 0 {
 		o.callers = callers // statistics; not worth queueing behind a slow stream
 	}
-	o.echo, o.beat = s.Echo, true
+	o.echo, o.pending = s.Echo, true
 	o.mu.Unlock()
 	wake(o.wake)
 	return rejected
@@ -192,7 +189,7 @@ func (o *nodeOutbox) put(s *core.NodeSend, callers []*nodev1.CallerSample) (reje
 func (o *nodeOutbox) take() *nodev1.ExchangeRequest {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	if !o.beat {
+	if !o.pending {
 		return nil
 	}
 	f := &nodev1.ExchangeRequest{EchoMs: o.echo, Requests: o.requests.pop(), Callers: o.callers}
@@ -200,7 +197,7 @@ func (o *nodeOutbox) take() *nodev1.ExchangeRequest {
 	if renewals := o.renew.pop(); len(renewals) > 0 {
 		f.Renew = &nodev1.RenewBatch{Renewals: renewals}
 	}
-	o.beat = o.requests.bytes+o.renew.bytes > 0
+	o.pending = o.requests.bytes+o.renew.bytes > 0
 	return f
 }
 

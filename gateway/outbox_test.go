@@ -20,16 +20,15 @@ func inventoryEvent(bytes int) *lockv1.SessionEvent {
 	return &lockv1.SessionEvent{Event: &lockv1.SessionEvent_Inventory{Inventory: inv}}
 }
 
-// TestReaderWaitsForItsClient: a client that does not take what it asked for
-// is not read from, until it takes it or leaves.
-func TestReaderWaitsForItsClient(t *testing.T) {
+// The gateway stops reading from a client with a large backlog until the backlog drains or the stream closes.
+func TestClientBackpressure(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		o := newClientOutbox()
 		put := func(bytes int) {
 			o.put(&core.StreamSend{Stream: 1, Events: []*lockv1.SessionEvent{inventoryEvent(bytes)}})
 		}
 		reads := 0
-		reader := func() { o.waitRoom(); reads++ }
+		reader := func() { o.waitForSpace(); reads++ }
 		put(pauseStreamBytes / 2)
 		reader()
 		for range 4 {
@@ -38,7 +37,7 @@ func TestReaderWaitsForItsClient(t *testing.T) {
 		go reader()
 		synctest.Wait()
 		if reads != 1 {
-			t.Fatal("a client was read from while it does not read")
+			t.Fatal("the reader was not blocked by the backlog")
 		}
 		frames := 0
 		for f, _, _ := o.take(); f != nil; f, _, _ = o.take() {
@@ -49,7 +48,7 @@ func TestReaderWaitsForItsClient(t *testing.T) {
 		}
 		synctest.Wait()
 		if reads != 2 || o.bytes != 0 || frames != 5 {
-			t.Fatalf("after it took all in %d frames: %d reads, %d bytes counted", frames, reads, o.bytes)
+			t.Fatalf("after draining: got %d frames, %d reads, %d bytes; want 5, 2, 0", frames, reads, o.bytes)
 		}
 		for range 4 {
 			put(pauseStreamBytes / 2)
@@ -59,19 +58,18 @@ func TestReaderWaitsForItsClient(t *testing.T) {
 		o.close()
 		synctest.Wait()
 		if reads != 3 {
-			t.Fatal("the reader of a stream that is over goes on waiting")
+			t.Fatal("the reader is still blocked after close")
 		}
 	})
 }
 
-// TestSlowReaderIsCut: what waits for one client has an end, in events and in
-// bytes.
-func TestSlowReaderIsCut(t *testing.T) {
+// A client's backlog is bounded in both events and bytes.
+func TestSlowReaderIsDisconnected(t *testing.T) {
 	for _, c := range []struct {
 		name  string
 		event *lockv1.SessionEvent
 		each  int
-		most  int
+		want  int
 	}{
 		{"events", &lockv1.SessionEvent{Event: &lockv1.SessionEvent_Released{Released: &lockv1.ReleasedEvent{}}}, 1024, maxStreamBacklog / 1024},
 		{"bytes", inventoryEvent(1 << 20), 1, maxStreamBytes >> 20},
@@ -86,14 +84,14 @@ func TestSlowReaderIsCut(t *testing.T) {
 				o.put(s)
 				select {
 				case <-o.slow:
-					if n < c.most/2 || n > c.most+1 {
-						t.Errorf("cut after %d frames, want about %d", n, c.most)
+					if n < c.want/2 || n > c.want+1 {
+						t.Errorf("disconnected after %d frames, want about %d", n, c.want)
 					}
 					return
 				default:
 				}
-				if n > 2*c.most {
-					t.Fatal("never cut")
+				if n > 2*c.want {
+					t.Fatal("the client was not disconnected")
 				}
 			}
 		})
@@ -124,6 +122,7 @@ func TestNodeOutboxIsBoundedByBytes(t *testing.T) {
 
 func TestInboxIsBoundedByBytes(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
+		const maxClientFrame = 1 << 20
 		l := newLoop(nil)
 		for range 100 {
 			go l.postSized(core.Input{}, maxClientFrame)
@@ -136,6 +135,6 @@ func TestInboxIsBoundedByBytes(t *testing.T) {
 			t.Errorf("%d inputs queued, want %d", len(l.inbox), want)
 		}
 		l.closed = true
-		l.room.Broadcast()
+		l.hasSpace.Broadcast()
 	})
 }

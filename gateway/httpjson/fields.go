@@ -19,10 +19,10 @@ import (
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 )
 
-// field reads one JSON value into a request; a non-empty rule rejects it.
+// field decodes one value into a request. It returns the violated rule, or "" on success.
 type field func(v value) (rule string)
 
-// fields are the fields of a call, by name.
+// fields maps the field names of a request to their decoders.
 type fields map[string]field
 
 // value is a JSON value, or a query parameter (text set).
@@ -31,8 +31,8 @@ type value struct {
 	text *string
 }
 
-// string reads a text. A JSON string whose \u escapes make no Unicode text is
-// none: the decoder would put replacement characters, that is, another name.
+// string decodes a string. It rejects lone surrogates, which encoding/json would silently replace with
+// U+FFFD, yielding a different lock name.
 func (v value) string() (s, rule string) {
 	if v.text != nil {
 		return *v.text, ""
@@ -41,14 +41,14 @@ func (v value) string() (s, rule string) {
 		return "", "must be a string"
 	}
 	if hasLoneSurrogate(v.raw) {
-		return "", "must be Unicode text: it has one half of a surrogate pair (\\uD800 to \\uDFFF) without the other"
+		return "", "must be valid Unicode: it contains an unpaired surrogate (\\uD800 to \\uDFFF)"
 	}
 	return s, ""
 }
 
-// hasLoneSurrogate looks at the escapes of a valid JSON string.
+// hasLoneSurrogate reports whether a valid JSON string contains an unpaired surrogate escape.
 func hasLoneSurrogate(raw []byte) bool {
-	high := false // the escape just before was the first half of a pair
+	high := false // the previous escape was a high surrogate
 	for i := 0; i < len(raw); {
 		if raw[i] != '\\' {
 			if high {
@@ -75,12 +75,11 @@ func hasLoneSurrogate(raw []byte) bool {
 	return high
 }
 
-// bounds of a whole number, for the text of a rejection. What lies within 64 (or
-// 32) bits is checked where all callers' fields are; here is what JSON can say
-// beyond that.
+// bounds is an integer field's valid range, used only in error messages. This package rejects values that do
+// not fit the field's type; the core checks the range for all edges.
 type bounds struct {
-	least, most uint64
-	note        string
+	min, max uint64
+	note     string
 }
 
 var (
@@ -94,10 +93,10 @@ var (
 )
 
 func (b bounds) rule(is string) string {
-	return fmt.Sprintf("must be a whole number, %d to %d%s (is %s)", b.least, b.most, b.note, clip(is))
+	return fmt.Sprintf("must be a whole number, %d to %d%s (is %s)", b.min, b.max, b.note, clip(is))
 }
 
-// number reads a whole number in plain digits; JSON strings are not numbers.
+// number decodes an unsigned decimal integer. Quoted numbers are rejected.
 func (v value) number(b bounds, bits int) (uint64, string) {
 	s := string(v.raw)
 	if v.text != nil {
@@ -220,7 +219,7 @@ func modeName(m lockv1.Mode) string {
 	return ""
 }
 
-// readBody reads one JSON object of known fields. null counts as left out.
+// readBody decodes a body that consists of one JSON object with known fields. A null value counts as unset.
 func readBody(w http.ResponseWriter, r *http.Request, fs fields) error {
 	b, err := io.ReadAll(http.MaxBytesReader(w, r.Body, maxBody))
 	var tooBig *http.MaxBytesError
@@ -234,7 +233,7 @@ func readBody(w http.ResponseWriter, r *http.Request, fs fields) error {
 		return &fieldErr{"", "this call takes its fields in a JSON body, not in the query"}
 	}
 	if !utf8.Valid(b) {
-		// The decoder would put replacement characters, that is, another name.
+		// encoding/json would substitute U+FFFD, yielding a different lock name.
 		return &fieldErr{"", "the body must be UTF-8"}
 	}
 	d := json.NewDecoder(bytes.NewReader(b))
@@ -257,7 +256,7 @@ func readBody(w http.ResponseWriter, r *http.Request, fs fields) error {
 		}
 	}
 	if _, err := d.Token(); err != nil {
-		return &fieldErr{"", "the body must be one JSON object: it ends too early"}
+		return &fieldErr{"", "the body must be one JSON object: unexpected end of input"}
 	}
 	if _, err := d.Token(); err != io.EOF {
 		return &fieldErr{"", "the body must be one JSON object and nothing after it"}
@@ -265,8 +264,8 @@ func readBody(w http.ResponseWriter, r *http.Request, fs fields) error {
 	return nil
 }
 
-// readQuery reads a query of known parameters, which url.ParseQuery would do
-// without a word about what it drops.
+// readQuery decodes query parameters. Unlike URL.Query, it reports malformed parameters instead of dropping
+// them.
 func readQuery(r *http.Request, fs fields) error {
 	seen := map[string]bool{}
 	for part := range strings.SplitSeq(r.URL.RawQuery, "&") {
@@ -292,7 +291,7 @@ func readQuery(r *http.Request, fs fields) error {
 func (fs fields) set(name string, v value, seen map[string]bool) error {
 	f := fs[name]
 	if f == nil {
-		return &fieldErr{clip(name), fmt.Sprintf("unknown field %q; this call knows %s", clip(name),
+		return &fieldErr{clip(name), fmt.Sprintf("unknown field %q; valid fields are %s", clip(name),
 			strings.Join(slices.Sorted(maps.Keys(fs)), ", "))}
 	}
 	if seen[name] {

@@ -1,58 +1,15 @@
 package httpjson
 
 import (
-	"context"
 	"encoding/json"
 	"fmt"
 	"net/http"
 	"net/url"
 	"strings"
 	"testing"
-
-	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 )
 
-// everything accepts every call, so that only the edge rejects.
-type everything struct{ Service }
-
-func (everything) OpenSession(context.Context, *lockv1.OpenSessionRequest) (*lockv1.OpenSessionResponse, error) {
-	return &lockv1.OpenSessionResponse{}, nil
-}
-func (everything) KeepAlive(context.Context, *lockv1.KeepAliveRequest) (*lockv1.KeepAliveResponse, error) {
-	return &lockv1.KeepAliveResponse{}, nil
-}
-func (everything) CloseSession(context.Context, *lockv1.CloseSessionRequest) (*lockv1.CloseSessionResponse, error) {
-	return &lockv1.CloseSessionResponse{}, nil
-}
-func (everything) AcquireAndDeliver(_ context.Context, _ *lockv1.AcquireRequest, deliver func(*lockv1.AcquireResponse, error) bool) {
-	deliver(&lockv1.AcquireResponse{}, nil)
-}
-func (everything) Release(context.Context, *lockv1.ReleaseRequest) (*lockv1.ReleaseResponse, error) {
-	return &lockv1.ReleaseResponse{}, nil
-}
-func (everything) Cancel(context.Context, *lockv1.CancelRequest) (*lockv1.CancelResponse, error) {
-	return &lockv1.CancelResponse{}, nil
-}
-func (everything) Describe(context.Context, *lockv1.DescribeRequest) (*lockv1.DescribeResponse, error) {
-	return &lockv1.DescribeResponse{}, nil
-}
-func (everything) List(context.Context, *lockv1.ListRequest) (*lockv1.ListResponse, error) {
-	return &lockv1.ListResponse{}, nil
-}
-func (everything) CheckToken(context.Context, *lockv1.CheckTokenRequest) (*lockv1.CheckTokenResponse, error) {
-	return &lockv1.CheckTokenResponse{}, nil
-}
-func (everything) ForceRelease(context.Context, *lockv1.ForceReleaseRequest) (*lockv1.ForceReleaseResponse, error) {
-	return &lockv1.ForceReleaseResponse{}, nil
-}
-func (everything) ListSessions(context.Context, *lockv1.ListSessionsRequest) (*lockv1.ListSessionsResponse, error) {
-	return &lockv1.ListSessionsResponse{}, nil
-}
-func (everything) RevokeSession(context.Context, *lockv1.RevokeSessionRequest) (*lockv1.RevokeSessionResponse, error) {
-	return &lockv1.RevokeSessionResponse{}, nil
-}
-
-// callFields is a call of the edge with its fields by kind.
+// callFields lists the string and integer fields of a call.
 type callFields struct {
 	name    string
 	query   bool
@@ -76,21 +33,20 @@ var allCalls = []callFields{
 	{"List", true, []string{"prefix", "page_token"}, map[string]string{"page_size": "1 to 1000"}},
 }
 
-// TestEveryField sends every field of every call what it can't take: each
-// rejection names the field and, for numbers, its range.
+// Every rejection must name the field and, for integers, its range.
 func TestEveryField(t *testing.T) {
-	h := New(Config{Service: everything{}})
+	h := New(Config{Service: &fake{}})
 	rejected := func(c callFields, field, raw, part string) {
 		t.Helper()
 		method, path, body := "POST", "/v1/LockService/"+c.name, fmt.Sprintf(`{%q:%s}`, field, raw)
 		if c.query {
 			method, path, body = "GET", path+"?"+field+"="+raw, ""
 		}
-		code, answer, _ := do(t, h, method, path, body)
+		code, response, _ := do(t, h, method, path, body)
 		var e errorBody
-		if err := json.Unmarshal([]byte(answer), &e); err != nil || code != http.StatusBadRequest || e.Error.Code != "INVALID_ARGUMENT" ||
+		if err := json.Unmarshal([]byte(response), &e); err != nil || code != http.StatusBadRequest || e.Error.Code != "INVALID_ARGUMENT" ||
 			e.Error.Field != field || !strings.HasPrefix(e.Error.Message, field+" ") || !strings.Contains(e.Error.Message, part) {
-			t.Errorf("%s with %s %s: %d %s, want %q", c.name, field, raw, code, answer, part)
+			t.Errorf("%s with %s %s: %d %s, want %q", c.name, field, raw, code, response, part)
 		}
 	}
 	for _, c := range allCalls {
@@ -111,7 +67,7 @@ func TestEveryField(t *testing.T) {
 		for f, r := range c.numbers {
 			for _, raw := range []string{"18446744073709551616", "99999999999999999999999999", "-1", "-0", "1.5", "1e3", "0x10"} {
 				if raw == "0x10" && !c.query {
-					continue // no JSON
+					continue // not valid JSON
 				}
 				rejected(c, f, raw, "must be a whole number, "+r)
 			}
@@ -126,8 +82,7 @@ func TestEveryField(t *testing.T) {
 	}
 }
 
-// TestWholeText: what is Unicode text arrives as it was meant.
-func TestWholeText(t *testing.T) {
+func TestValidUnicodeEscapes(t *testing.T) {
 	for raw, want := range map[string]string{
 		`"\ud83d\ude00"`: "\U0001f600", `"\\ud800"`: `\ud800`, `"a\u0062\\\""`: `ab\"`, `"\uFFFD"`: "\ufffd", `""`: "",
 	} {
@@ -137,9 +92,8 @@ func TestWholeText(t *testing.T) {
 	}
 }
 
-// TestQueries: what a query says is what is read, or it is rejected.
 func TestQueries(t *testing.T) {
-	h := New(Config{Service: everything{}})
+	h := New(Config{Service: &fake{}})
 	for query, part := range map[string]string{
 		"name=a;b":                        "",
 		"name=a+b%2Fc":                    "",

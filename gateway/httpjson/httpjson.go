@@ -1,34 +1,33 @@
-// Package httpjson is the HTTP/JSON edge of a gateway: LockService under
-// /v1/LockService/…, beside /livez, /readyz and /metrics.
+// Package httpjson is the gateway's HTTP/JSON edge. It serves the unary calls of LockService under
+// /v1/LockService/, as well as /livez, /readyz and /metrics.
 //
-// Names are snake_case, numbers are numbers, and every field of an answer is
-// always there, except that "holds" and "queued" appear only if the request opted in.
-// Calls that change something are POST with a JSON object;
-// Describe and List are GET with a query. An unknown field or parameter is
-// rejected by name. Errors look like
+// Describe and List are GET requests with query parameters; the other calls are POST requests with a JSON
+// object. Field names are snake_case, integers are JSON numbers, and unknown fields are rejected. Responses
+// contain every field, except that "holds" and "queued" appear only if the request opted in. Errors have the
+// standard HTTP status for their gRPC code and this body:
 //
 //	{"error":{"code":"FAILED_PRECONDITION","message":"…","field":"token",
 //		"reason":"TOKEN_NOT_CURRENT","retry_after_ms":0}}
 //
-// with the usual HTTP status of that gRPC code. A wait is at most 30,000 ms; a
-// call takes at most its wait and 5 s. When the client leaves before any byte
-// of the answer to an Acquire was written, and it named no request_id, the
-// acquire is cancelled.
+// wait_ms is at most 30,000, and a call takes at most wait_ms plus 5 s. An Acquire without a request_id is
+// cancelled if the client disconnects before any byte of the response is written.
 package httpjson
 
 import (
 	"cmp"
-	"context"
 	"encoding/json"
 	"errors"
 	"io"
 	"net/http"
+	"slices"
 	"strconv"
 
+	"github.com/mortise-lock/mortise/gateway/api"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"github.com/mortise-lock/mortise/proto/reason"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
 )
 
 const (
@@ -39,67 +38,66 @@ const (
 	prefix    = "/v1/LockService/"
 )
 
-// Service is what the edge needs of a gateway.
-type Service interface {
-	OpenSession(context.Context, *lockv1.OpenSessionRequest) (*lockv1.OpenSessionResponse, error)
-	KeepAlive(context.Context, *lockv1.KeepAliveRequest) (*lockv1.KeepAliveResponse, error)
-	CloseSession(context.Context, *lockv1.CloseSessionRequest) (*lockv1.CloseSessionResponse, error)
-	// AcquireAndDeliver calls deliver once with the outcome. deliver reports
-	// whether the caller may have got any of it; if not, and the request named
-	// no request id, a granted lock is given back.
-	AcquireAndDeliver(ctx context.Context, r *lockv1.AcquireRequest, deliver func(*lockv1.AcquireResponse, error) (written bool))
-	Release(context.Context, *lockv1.ReleaseRequest) (*lockv1.ReleaseResponse, error)
-	Cancel(context.Context, *lockv1.CancelRequest) (*lockv1.CancelResponse, error)
-	Describe(context.Context, *lockv1.DescribeRequest) (*lockv1.DescribeResponse, error)
-	List(context.Context, *lockv1.ListRequest) (*lockv1.ListResponse, error)
-	CheckToken(context.Context, *lockv1.CheckTokenRequest) (*lockv1.CheckTokenResponse, error)
-	ForceRelease(context.Context, *lockv1.ForceReleaseRequest) (*lockv1.ForceReleaseResponse, error)
-	ListSessions(context.Context, *lockv1.ListSessionsRequest) (*lockv1.ListSessionsResponse, error)
-	RevokeSession(context.Context, *lockv1.RevokeSessionRequest) (*lockv1.RevokeSessionResponse, error)
-}
-
-// Config of the handler.
+// Config configures the handler.
 type Config struct {
-	Service Service
+	Service api.Service
 	// Cluster returns the gateway's cluster ID ("" if unknown), and an error unless it equals
 	// every ID in the request's Mortise-Cluster-Id headers. Nil disables the header.
 	Cluster func(expected []string) (id string, err error)
-	// Metrics serves /metrics; nil: not found.
+	// Metrics, if set, serves /metrics.
 	Metrics http.Handler
-	// Ready answers /readyz; nil: always ready. The text says why.
+	// Ready provides the status of /readyz and an explanation. Nil means always ready.
 	Ready func() (ok bool, why string)
 }
 
 type handler struct {
 	origin *http.CrossOriginProtection
 	cfg    Config
-	calls  map[string]endpoint
 }
 
-// endpoint is one call.
+// endpoint maps one LockService method to HTTP.
 type endpoint struct {
-	method string
-	serve  func(w http.ResponseWriter, r *http.Request)
+	httpMethod string
+	method     api.Method
+	// newRequest returns an empty request and the decoders that fill its fields.
+	newRequest func() (proto.Message, fields)
+	// encode returns the JSON shape of a response.
+	encode func(req, resp proto.Message) any
+}
+
+func newEndpoint[Req, Resp any](httpMethod string, method api.Method, in func(*Req) fields, out func(*Req, *Resp) any) endpoint {
+	return endpoint{
+		httpMethod: httpMethod,
+		method:     method,
+		newRequest: func() (proto.Message, fields) {
+			req := new(Req)
+			return any(req).(proto.Message), in(req)
+		},
+		encode: func(req, resp proto.Message) any { return out(any(req).(*Req), any(resp).(*Resp)) },
+	}
+}
+
+var endpoints = []endpoint{
+	newEndpoint(http.MethodPost, lockv1.LockService_OpenSession_FullMethodName, openSessionIn, openSessionOut),
+	newEndpoint(http.MethodPost, lockv1.LockService_KeepAlive_FullMethodName, keepAliveIn, keepAliveOut),
+	newEndpoint(http.MethodPost, lockv1.LockService_CloseSession_FullMethodName, closeSessionIn,
+		empty[lockv1.CloseSessionRequest, lockv1.CloseSessionResponse]),
+	newEndpoint(http.MethodPost, lockv1.LockService_Acquire_FullMethodName, acquireIn, acquireOut),
+	newEndpoint(http.MethodPost, lockv1.LockService_Release_FullMethodName, releaseIn,
+		empty[lockv1.ReleaseRequest, lockv1.ReleaseResponse]),
+	newEndpoint(http.MethodPost, lockv1.LockService_Cancel_FullMethodName, cancelIn,
+		empty[lockv1.CancelRequest, lockv1.CancelResponse]),
+	newEndpoint(http.MethodPost, lockv1.LockService_CheckToken_FullMethodName, checkTokenIn, checkTokenOut),
+	newEndpoint(http.MethodPost, lockv1.LockService_ForceRelease_FullMethodName, forceReleaseIn, forceReleaseOut),
+	newEndpoint(http.MethodPost, lockv1.LockService_ListSessions_FullMethodName, listSessionsIn, listSessionsOut),
+	newEndpoint(http.MethodPost, lockv1.LockService_RevokeSession_FullMethodName, revokeSessionIn, revokeSessionOut),
+	newEndpoint(http.MethodGet, lockv1.LockService_Describe_FullMethodName, describeIn, describeOut),
+	newEndpoint(http.MethodGet, lockv1.LockService_List_FullMethodName, listIn, listOut),
 }
 
 // New returns the handler. It is safe for concurrent use.
 func New(cfg Config) http.Handler {
 	h := &handler{cfg: cfg, origin: http.NewCrossOriginProtection()}
-	s := cfg.Service
-	h.calls = map[string]endpoint{
-		"OpenSession":   post(openSessionIn, s.OpenSession, openSessionOut),
-		"KeepAlive":     post(keepAliveIn, s.KeepAlive, keepAliveOut),
-		"CloseSession":  post(closeSessionIn, s.CloseSession, empty[lockv1.CloseSessionResponse]),
-		"Acquire":       {http.MethodPost, h.acquire},
-		"Release":       post(releaseIn, s.Release, empty[lockv1.ReleaseResponse]),
-		"Cancel":        post(cancelIn, s.Cancel, empty[lockv1.CancelResponse]),
-		"CheckToken":    post(checkTokenIn, s.CheckToken, checkTokenOut),
-		"ForceRelease":  post(forceReleaseIn, s.ForceRelease, forceReleaseOut),
-		"ListSessions":  post(listSessionsIn, s.ListSessions, listSessionsOut),
-		"RevokeSession": post(revokeSessionIn, s.RevokeSession, revokeSessionOut),
-		"Describe":      get(describeIn, s.Describe, describeOut),
-		"List":          get(listIn, s.List, listOut),
-	}
 	mux := http.NewServeMux()
 	mux.HandleFunc(prefix, h.call)
 	mux.HandleFunc("/livez", func(w http.ResponseWriter, r *http.Request) { plain(w, http.StatusOK, "ok") })
@@ -128,19 +126,20 @@ func plain(w http.ResponseWriter, code int, text string) {
 }
 
 func (h *handler) call(w http.ResponseWriter, r *http.Request) {
-	e, ok := h.calls[r.URL.Path[len(prefix):]]
-	if !ok {
+	i := slices.IndexFunc(endpoints, func(e endpoint) bool { return e.method.Name() == r.URL.Path[len(prefix):] })
+	if i < 0 {
 		writeError(w, status.Errorf(codes.NotFound, "no such call %q", r.URL.Path))
 		return
 	}
-	if r.Method != e.method {
-		w.Header().Set("Allow", e.method)
-		writeErrorStatus(w, http.StatusMethodNotAllowed, status.Errorf(codes.Unimplemented, "%s takes %s", r.URL.Path, e.method))
+	e := endpoints[i]
+	if r.Method != e.httpMethod {
+		w.Header().Set("Allow", e.httpMethod)
+		writeErrorStatus(w, http.StatusMethodNotAllowed, status.Errorf(codes.Unimplemented, "%s requires %s", r.URL.Path, e.httpMethod))
 		return
 	}
-	// A page from elsewhere in an operator's browser may not take or free locks.
+	// CSRF protection: a cross-origin page in an admin's browser must not acquire or release locks.
 	if err := h.origin.Check(r); err != nil {
-		writeError(w, status.Errorf(codes.PermissionDenied, "requests of web pages from other origins are rejected: %v", err))
+		writeError(w, status.Errorf(codes.PermissionDenied, "cross-origin requests are not allowed: %v", err))
 		return
 	}
 	if h.cfg.Cluster != nil {
@@ -153,77 +152,44 @@ func (h *handler) call(w http.ResponseWriter, r *http.Request) {
 			return
 		}
 	}
-	e.serve(w, r)
-}
-
-// post builds the endpoint of a call with a JSON body.
-func post[Q, A any](in func(*Q) fields, call func(context.Context, *Q) (*A, error), out func(*A) any) endpoint {
-	return endpoint{http.MethodPost, func(w http.ResponseWriter, r *http.Request) {
-		q := new(Q)
-		if err := readBody(w, r, in(q)); err != nil {
-			writeError(w, err)
-			return
-		}
-		a, err := call(r.Context(), q)
-		if err != nil {
-			writeError(w, err)
-			return
-		}
-		writeJSON(w, http.StatusOK, out(a))
-	}}
-}
-
-// get builds the endpoint of a call with a query.
-func get[Q, A any](in func(*Q) fields, call func(context.Context, *Q) (*A, error), out func(*A) any) endpoint {
-	return endpoint{http.MethodGet, func(w http.ResponseWriter, r *http.Request) {
-		q := new(Q)
-		if err := readQuery(r, in(q)); err != nil {
-			writeError(w, err)
-			return
-		}
-		a, err := call(r.Context(), q)
-		if err != nil {
-			writeError(w, err)
-			return
-		}
-		writeJSON(w, http.StatusOK, out(a))
-	}}
-}
-
-// acquire delivers its answer itself, since what becomes of the lock depends
-// on whether the answer could be written.
-func (h *handler) acquire(w http.ResponseWriter, r *http.Request) {
-	q := &lockv1.AcquireRequest{}
-	if err := readBody(w, r, acquireIn(q)); err != nil {
+	if err := h.invoke(w, r, e); err != nil {
 		writeError(w, err)
-		return
 	}
-	if q.GetWaitMs() > maxWaitMS {
-		writeError(w, fieldError("wait_ms", waitBounds.rule(strconv.FormatUint(q.GetWaitMs(), 10))))
-		return
+}
+
+// invoke decodes the request, calls the service and writes a successful response.
+func (h *handler) invoke(w http.ResponseWriter, r *http.Request, e endpoint) (err error) {
+	req, fs := e.newRequest()
+	if r.Method == http.MethodGet {
+		err = readQuery(r, fs)
+	} else {
+		err = readBody(w, r, fs)
+	}
+	if err != nil {
+		return err
+	}
+	acquire, isAcquire := req.(*lockv1.AcquireRequest)
+	if wait := acquire.GetWaitMs(); wait > maxWaitMS {
+		return fieldError("wait_ms", waitBounds.rule(strconv.FormatUint(wait, 10)))
 	}
 	ctx := r.Context()
-	h.cfg.Service.AcquireAndDeliver(ctx, q, func(a *lockv1.AcquireResponse, err error) bool {
-		if ctx.Err() != nil {
-			// A client that only half-closed its socket still reads, and must not see an empty 200.
-			writeError(w, status.FromContextError(ctx.Err()).Err())
-			return false
-		}
-		if err != nil {
-			writeError(w, err)
-			return true
-		}
-		writeJSON(w, http.StatusOK, acquireOut(a, q.Poll))
-		// A failed flush may have sent a part: the caller may know its token.
-		_ = http.NewResponseController(w).Flush()
-		return true
-	})
+	resp, err := h.cfg.Service.Call(ctx, api.HTTPCaller(r), e.method, req)
+	if isAcquire && ctx.Err() != nil {
+		resp.Discard()
+		// A client that only half-closed its socket still reads, and must not see an empty 200.
+		return status.FromContextError(ctx.Err()).Err()
+	}
+	if err == nil {
+		// A grant stands even if the write fails, because the client may have received its token.
+		writeJSON(w, http.StatusOK, e.encode(req, resp.Message))
+	}
+	return err
 }
 
 func writeJSON(w http.ResponseWriter, code int, v any) {
 	b, err := json.Marshal(v)
 	if err != nil {
-		code, b = http.StatusInternalServerError, []byte(`{"error":{"code":"INTERNAL","message":"the answer has no JSON form",`+
+		code, b = http.StatusInternalServerError, []byte(`{"error":{"code":"INTERNAL","message":"failed to encode the response",`+
 			`"field":"","reason":"INTERNAL","retry_after_ms":0}}`)
 	}
 	b = append(b, '\n')
@@ -246,7 +212,7 @@ type errorBody struct {
 	} `json:"error"`
 }
 
-// fieldErr is a rejection of one field, found here.
+// fieldErr is an INVALID_ARGUMENT error from decoding a request.
 type fieldErr struct{ field, message string }
 
 func (e *fieldErr) Error() string { return e.message }
@@ -282,7 +248,7 @@ func writeErrorStatus(w http.ResponseWriter, code int, err error) {
 	writeJSON(w, code, body)
 }
 
-// httpStatus gives the usual HTTP status and the upper-case name of a code.
+// httpStatus returns the standard HTTP status and the canonical name of a gRPC code.
 func httpStatus(c codes.Code) (int, string) {
 	switch c {
 	case codes.Canceled:

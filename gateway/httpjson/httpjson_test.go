@@ -6,63 +6,48 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"strings"
+	"sync/atomic"
 	"testing"
 
+	"github.com/mortise-lock/mortise/gateway/api"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
 )
 
-// fake answers every call with what the test sets.
+// fake is an api.Service with canned responses.
 type fake struct {
-	Service
-	acquire   *lockv1.AcquireResponse
-	err       error
-	last      *lockv1.AcquireRequest
-	hold      bool // Acquire answers only when its caller has left
-	entered   chan struct{}
-	delivered chan bool
-	describe  *lockv1.DescribeResponse
+	api.Service
+	acquire  *lockv1.AcquireResponse
+	describe *lockv1.DescribeResponse
+	err      error
+	// If entered is set, Call sends the caller on it and blocks until the client disconnects.
+	entered chan api.Caller
+	undone  atomic.Bool
 }
 
-func (f *fake) OpenSession(_ context.Context, r *lockv1.OpenSessionRequest) (*lockv1.OpenSessionResponse, error) {
-	return &lockv1.OpenSessionResponse{SessionId: "s_" + r.Client}, f.err
-}
-
-func (f *fake) KeepAlive(context.Context, *lockv1.KeepAliveRequest) (*lockv1.KeepAliveResponse, error) {
-	return &lockv1.KeepAliveResponse{Renewed: true, LeaseForMs: 10000}, f.err
-}
-
-func (f *fake) CloseSession(context.Context, *lockv1.CloseSessionRequest) (*lockv1.CloseSessionResponse, error) {
-	return &lockv1.CloseSessionResponse{}, f.err
-}
-
-func (f *fake) AcquireAndDeliver(ctx context.Context, r *lockv1.AcquireRequest, deliver func(*lockv1.AcquireResponse, error) bool) {
-	f.last = r
-	if f.hold {
-		f.entered <- struct{}{}
+func (f *fake) Call(ctx context.Context, caller api.Caller, method api.Method, req proto.Message) (api.Response, error) {
+	if f.entered != nil {
+		f.entered <- caller
 		<-ctx.Done()
 	}
-	w := deliver(f.acquire, f.err)
-	if f.delivered != nil {
-		f.delivered <- w
+	resp := method.ResponseType().New().Interface()
+	switch req := req.(type) {
+	case *lockv1.OpenSessionRequest:
+		resp = &lockv1.OpenSessionResponse{SessionId: "s_" + req.Client}
+	case *lockv1.KeepAliveRequest:
+		resp = &lockv1.KeepAliveResponse{Renewed: true, LeaseForMs: 10000}
+	case *lockv1.AcquireRequest:
+		proto.Merge(resp, f.acquire)
+	case *lockv1.DescribeRequest:
+		proto.Merge(resp, f.describe)
+	case *lockv1.ListRequest:
+		resp = &lockv1.ListResponse{Locks: []*lockv1.DescribeResponse{f.describe}, NextPageToken: "bmV4dA"}
+	case *lockv1.CheckTokenRequest:
+		resp = &lockv1.CheckTokenResponse{Current: true}
 	}
-}
-
-func (f *fake) Release(context.Context, *lockv1.ReleaseRequest) (*lockv1.ReleaseResponse, error) {
-	return &lockv1.ReleaseResponse{}, f.err
-}
-
-func (f *fake) Describe(context.Context, *lockv1.DescribeRequest) (*lockv1.DescribeResponse, error) {
-	return f.describe, f.err
-}
-
-func (f *fake) List(context.Context, *lockv1.ListRequest) (*lockv1.ListResponse, error) {
-	return &lockv1.ListResponse{Locks: []*lockv1.DescribeResponse{f.describe}, NextPageToken: "bmV4dA"}, f.err
-}
-
-func (f *fake) CheckToken(context.Context, *lockv1.CheckTokenRequest) (*lockv1.CheckTokenResponse, error) {
-	return &lockv1.CheckTokenResponse{Current: true}, f.err
+	return api.Response{Message: resp, Undo: func() { f.undone.Store(true) }}, f.err
 }
 
 func do(t *testing.T, h http.Handler, method, path, body string) (int, string, http.Header) {
@@ -137,12 +122,12 @@ func TestRejections(t *testing.T) {
 		{"POST", p + "Acquire", `{"name":"x","name":"y"}`, 400, `name must be given once`},
 		{"POST", p + "Acquire", `[]`, 400, `one JSON object`},
 		{"POST", p + "Acquire", ``, 400, `one JSON object`},
-		{"POST", p + "Acquire", `{"name":"x"`, 400, `ends too early`},
+		{"POST", p + "Acquire", `{"name":"x"`, 400, `unexpected end of input`},
 		{"POST", p + "Acquire", `{"name":"x"}{}`, 400, `nothing after it`},
 		{"POST", p + "Acquire", `{"name":"` + strings.Repeat("x", maxBody) + `"}`, 400, `at most 65536 bytes`},
 		{"POST", p + "Acquire?name=x", `{}`, 400, `not in the query`},
-		{"GET", p + "Acquire", ``, 405, `takes POST`},
-		{"POST", p + "Describe", ``, 405, `takes GET`},
+		{"GET", p + "Acquire", ``, 405, `requires POST`},
+		{"POST", p + "Describe", ``, 405, `requires GET`},
 		{"GET", p + "Describe?nmae=x", ``, 400, `"field":"nmae"`},
 		{"GET", p + "List?page_size=x", ``, 400, `page_size must be a whole number`},
 		{"POST", p + "Nothing", `{}`, 404, `NOT_FOUND`},
@@ -155,24 +140,23 @@ func TestRejections(t *testing.T) {
 	}
 }
 
-func TestErrorOfTheService(t *testing.T) {
+func TestServiceError(t *testing.T) {
 	st, _ := status.New(codes.FailedPrecondition, "the token is not current").WithDetails(
 		&lockv1.ErrorDetail{Reason: "TOKEN_NOT_CURRENT", Field: "token", RetryAfterMs: 1500})
 	h := New(Config{Service: &fake{err: st.Err()}})
 	code, body, head := do(t, h, "POST", "/v1/LockService/Release", `{"name":"x","token":1}`)
 	if code != 400 || body != `{"error":{"code":"FAILED_PRECONDITION","message":"the token is not current","field":"token",`+
 		`"reason":"TOKEN_NOT_CURRENT","retry_after_ms":1500}}` {
-		t.Errorf("%d %s", code, body)
+		t.Errorf("got %d %s, want 400 with the error detail", code, body)
 	}
 	if head.Get("Retry-After") != "2" {
-		t.Errorf("Retry-After: %q", head.Get("Retry-After"))
+		t.Errorf("Retry-After = %q, want 2", head.Get("Retry-After"))
 	}
 }
 
-func TestLeavingCallerGetsNothing(t *testing.T) {
-	f := &fake{hold: true, acquire: &lockv1.AcquireResponse{Granted: true, Token: 5}, entered: make(chan struct{}, 1), delivered: make(chan bool, 1)}
+func TestDisconnectUndoesGrant(t *testing.T) {
+	f := &fake{acquire: &lockv1.AcquireResponse{Granted: true, Token: 5}, entered: make(chan api.Caller)}
 	srv := httptest.NewServer(New(Config{Service: f}))
-	defer srv.Close()
 	ctx, cancel := context.WithCancel(t.Context())
 	req, _ := http.NewRequestWithContext(ctx, "POST", srv.URL+"/v1/LockService/Acquire", strings.NewReader(`{"session_id":"s","name":"x"}`))
 	go func() {
@@ -181,10 +165,13 @@ func TestLeavingCallerGetsNothing(t *testing.T) {
 			resp.Body.Close()
 		}
 	}()
-	<-f.entered
+	if caller := <-f.entered; caller.String() != "127.0.0.1" {
+		t.Errorf("caller = %v, want 127.0.0.1", caller)
+	}
 	cancel()
-	if <-f.delivered {
-		t.Error("an answer to a caller that had left counts as written")
+	srv.Close() // waits for the handler
+	if !f.undone.Load() {
+		t.Error("the grant was not undone after the client disconnected")
 	}
 }
 
@@ -195,7 +182,7 @@ func FuzzBody(f *testing.F) {
 		w := httptest.NewRecorder()
 		h.ServeHTTP(w, httptest.NewRequest("POST", "/v1/LockService/Acquire", strings.NewReader(body)))
 		if w.Code != 200 && w.Code != 400 {
-			t.Errorf("%q: %d", body, w.Code)
+			t.Errorf("%q: got status %d, want 200 or 400", body, w.Code)
 		}
 	})
 }

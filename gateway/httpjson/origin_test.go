@@ -10,16 +10,16 @@ import (
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 )
 
-// A page of another site in an operator's browser can send a POST without
-// asking first; it is rejected. Programs and pages of the gateway itself are not.
-func TestOtherOriginsAreRejected(t *testing.T) {
+// A browser can send a cross-origin POST without a preflight request. It must be rejected, while same-origin
+// and non-browser requests are accepted.
+func TestCrossOriginIsRejected(t *testing.T) {
 	h := New(Config{Service: &fake{acquire: &lockv1.AcquireResponse{}}})
 	for _, c := range []struct {
 		header, value string
 		rejected      bool
 	}{
 		{"", "", false},
-		{"Origin", "http://example.com", false}, // the server's own
+		{"Origin", "http://example.com", false}, // same origin
 		{"Origin", "http://evil.test", true},
 		{"Sec-Fetch-Site", "cross-site", true},
 		{"Sec-Fetch-Site", "same-origin", false},

@@ -6,18 +6,18 @@ import (
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 )
 
-// The JSON shapes of requests and answers. No field of an answer is left
-// out, unless it belongs to an option that the request did not use.
+// This file defines the JSON shapes of requests (xIn) and responses (xOut). A response field is omitted only
+// if it belongs to an option that the request did not use.
 
 type emptyJSON struct{}
 
-func empty[A any](*A) any { return emptyJSON{} }
+func empty[Req, Resp any](*Req, *Resp) any { return emptyJSON{} }
 
 func openSessionIn(q *lockv1.OpenSessionRequest) fields {
 	return fields{"client": text(&q.Client), "ttl_ms": optU64(&q.TtlMs, ttlBounds)}
 }
 
-func openSessionOut(a *lockv1.OpenSessionResponse) any {
+func openSessionOut(_ *lockv1.OpenSessionRequest, a *lockv1.OpenSessionResponse) any {
 	return struct {
 		SessionID string `json:"session_id"`
 	}{a.SessionId}
@@ -50,7 +50,7 @@ type holdJSON struct {
 	State string `json:"state"`
 }
 
-func keepAliveOut(a *lockv1.KeepAliveResponse) any {
+func keepAliveOut(_ *lockv1.KeepAliveRequest, a *lockv1.KeepAliveResponse) any {
 	var holds []holdJSON
 	for _, h := range a.Holds {
 		state := strings.ToLower(strings.TrimPrefix(h.State.String(), "HOLD_STATE_"))
@@ -75,9 +75,9 @@ func acquireIn(q *lockv1.AcquireRequest) fields {
 		"lock_delay_ms": optU64(&q.LockDelayMs, delayBounds), "request_id": text(&q.RequestId), "poll": boolean(&q.Poll)}
 }
 
-func acquireOut(a *lockv1.AcquireResponse, poll bool) any {
+func acquireOut(q *lockv1.AcquireRequest, a *lockv1.AcquireResponse) any {
 	var queued *bool
-	if poll {
+	if q.Poll {
 		queued = &a.Queued
 	}
 	if !a.Granted {
@@ -108,7 +108,7 @@ func checkTokenIn(q *lockv1.CheckTokenRequest) fields {
 	return fields{"name": text(&q.Name), "token": u64(&q.Token, tokenBounds)}
 }
 
-func checkTokenOut(a *lockv1.CheckTokenResponse) any {
+func checkTokenOut(_ *lockv1.CheckTokenRequest, a *lockv1.CheckTokenResponse) any {
 	return struct {
 		Current bool `json:"current"`
 	}{a.Current}
@@ -140,7 +140,7 @@ func first(hs []*lockv1.Holder) *lockv1.Holder {
 	return hs[0]
 }
 
-func describeOut(a *lockv1.DescribeResponse) any {
+func describeOut(_ *lockv1.DescribeRequest, a *lockv1.DescribeResponse) any {
 	h := first(a.Holders)
 	return struct {
 		Holder    string       `json:"holder"`
@@ -184,7 +184,7 @@ type listedJSON struct {
 	HeldForMS uint64 `json:"held_for_ms"`
 }
 
-func listOut(a *lockv1.ListResponse) any {
+func listOut(_ *lockv1.ListRequest, a *lockv1.ListResponse) any {
 	out := struct {
 		Locks         []listedJSON `json:"locks"`
 		NextPageToken string       `json:"next_page_token"`
@@ -201,7 +201,7 @@ func forceReleaseIn(q *lockv1.ForceReleaseRequest) fields {
 	return fields{"name": text(&q.Name), "token": optU64(&q.Token, tokenBounds), "reason": text(&q.Reason)}
 }
 
-func forceReleaseOut(a *lockv1.ForceReleaseResponse) any {
+func forceReleaseOut(_ *lockv1.ForceReleaseRequest, a *lockv1.ForceReleaseResponse) any {
 	return struct {
 		Released      []holderJSON `json:"released"`
 		HoldsReleased uint64       `json:"holds_released"`
@@ -221,7 +221,7 @@ type sessionJSON struct {
 	Shards uint32 `json:"shards"`
 }
 
-func listSessionsOut(a *lockv1.ListSessionsResponse) any {
+func listSessionsOut(_ *lockv1.ListSessionsRequest, a *lockv1.ListSessionsResponse) any {
 	out := struct {
 		Sessions    []sessionJSON `json:"sessions"`
 		Truncated   bool          `json:"truncated"`
@@ -237,7 +237,7 @@ func revokeSessionIn(q *lockv1.RevokeSessionRequest) fields {
 	return fields{"id": text(&q.Id), "reason": text(&q.Reason)}
 }
 
-func revokeSessionOut(a *lockv1.RevokeSessionResponse) any {
+func revokeSessionOut(_ *lockv1.RevokeSessionRequest, a *lockv1.RevokeSessionResponse) any {
 	return struct {
 		HoldsReleased uint64     `json:"holds_released"`
 		Client        string     `json:"client"`

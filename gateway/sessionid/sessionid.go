@@ -1,5 +1,5 @@
-// Package sessionid makes and reads session strings: what clients hold, and
-// what any gateway of the cluster can verify without asking anybody.
+// Package sessionid issues and verifies session tokens. A token is signed, so any gateway of the cluster can verify
+// it without contacting a node.
 //
 // Format: "s_" + base64url(payload || MAC), without padding.
 //
@@ -10,8 +10,8 @@
 //	          identity that opened it (uvarint length, bytes; empty for now)
 //	MAC     = first 16 bytes of HMAC-SHA256(key, "mortise session" || payload)
 //
-// The key is derived from the cluster's key, so that the string proves nothing
-// outside this use. The string is a bearer secret: it is not for logs.
+// The key is derived from the cluster key for domain separation. A token is a bearer credential and must not be
+// logged.
 package sessionid
 
 import (
@@ -31,18 +31,18 @@ const (
 	prefix  = "s_"
 	version = 1
 	macSize = 16
-	// maxLen bounds what Verify looks at: a client name of 256 bytes fits.
+	// maxLen bounds the length of a token. It allows for a client name of 256 bytes.
 	maxLen = 1024
 )
 
-// Errors of Verify; texts continue "session_id is …".
+// Errors returned by Verify and Public. Each message completes the sentence "session_id is ...".
 var (
-	ErrMalformed = errors.New("malformed: it must be a string that OpenSession or a session stream returned, unchanged")
-	ErrForeign   = errors.New("of another cluster, or was changed on its way: it does not match this cluster's key")
-	ErrVersion   = errors.New("of a newer format than this gateway knows")
+	ErrMalformed = errors.New("malformed: it must be the unmodified token returned by OpenSession or a session stream")
+	ErrForeign   = errors.New("corrupted or from another cluster: its signature does not match this cluster's key")
+	ErrVersion   = errors.New("in a newer format than this gateway supports")
 )
 
-// Codec mints and verifies under one cluster's key. Safe for concurrent use.
+// Codec issues and verifies the tokens of one cluster. It is safe for concurrent use.
 type Codec struct{ key []byte }
 
 // New derives a Codec from the cluster's key.
@@ -59,7 +59,7 @@ func (c *Codec) mac(payload []byte) []byte {
 	return h.Sum(nil)[:macSize]
 }
 
-// Mint makes the string of a session.
+// Mint returns the signed token for a session.
 func (c *Codec) Mint(id core.Identity) string {
 	b := make([]byte, 0, 96+len(id.Client))
 	b = append(b, version)
@@ -76,8 +76,8 @@ func (c *Codec) Mint(id core.Identity) string {
 	return prefix + base64.RawURLEncoding.EncodeToString(b)
 }
 
-// Public returns the public half of a session string, by which it can be revoked
-// but not used. It takes no key, so it does not tell whether the string is valid.
+// Public extracts the public session ID, which suffices to revoke the session but not to use it. It does not
+// verify the signature.
 func Public(s string) (shard.SessionID, error) {
 	var id shard.SessionID
 	b, err := base64.RawURLEncoding.Strict().DecodeString(strings.TrimPrefix(s, prefix))
@@ -91,7 +91,7 @@ func Public(s string) (shard.SessionID, error) {
 	return id, nil
 }
 
-// Verify reads a string. Its error texts continue "session_id is …".
+// Verify checks a token's signature and decodes it.
 func (c *Codec) Verify(s string) (core.Identity, error) {
 	var id core.Identity
 	if len(s) > maxLen || !strings.HasPrefix(s, prefix) {
@@ -99,7 +99,7 @@ func (c *Codec) Verify(s string) (core.Identity, error) {
 	}
 	b, err := base64.RawURLEncoding.Strict().DecodeString(s[len(prefix):])
 	if err != nil || len(b) < 1+16+4+macSize || prefix+base64.RawURLEncoding.EncodeToString(b) != s {
-		// The decoder skips line breaks; another spelling is another string.
+		// Re-encoding rejects non-canonical input, since the decoder skips line breaks.
 		return id, ErrMalformed
 	}
 	b, mac := b[:len(b)-macSize], b[len(b)-macSize:]

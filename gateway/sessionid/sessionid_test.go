@@ -20,18 +20,18 @@ func TestRoundTripAndRejections(t *testing.T) {
 		t.Fatalf("Verify = %+v, %v", got, err)
 	}
 	if _, err := New([]byte("k2")).Verify(s); !errors.Is(err, ErrForeign) {
-		t.Errorf("foreign key: %v", err)
+		t.Errorf("Verify with another key = %v, want ErrForeign", err)
 	}
 	for i := range s {
 		b := []byte(s)
 		b[i] ^= 1
 		if got, err := c.Verify(string(b)); err == nil {
 			t.Errorf("flipping a bit of byte %d was accepted: %+v", i, got)
-		} else if errors.Is(err, ErrForeign) && !strings.Contains(err.Error(), "changed on its way") {
-			t.Errorf("flipping a bit of byte %d: %v", i, err) // a slip is likelier than another cluster
+		} else if errors.Is(err, ErrForeign) && !strings.Contains(err.Error(), "corrupted") {
+			t.Errorf("flipping a bit of byte %d: %v", i, err) // corruption is the likelier cause, so the message must mention it
 		}
 	}
-	for i := range len(s) + 1 { // another spelling is another string
+	for i := range len(s) + 1 { // non-canonical encodings
 		for _, x := range []string{"\n", "\r", "\r\n", " ", "=", "\x00"} {
 			if bad := s[:i] + x + s[i:]; !rejected(c, bad) {
 				t.Errorf("%q was accepted", bad)
@@ -56,13 +56,11 @@ func FuzzVerify(f *testing.F) {
 	f.Add("s_AAAA")
 	f.Fuzz(func(t *testing.T, s string) {
 		if id, err := c.Verify(s); err == nil && c.Mint(id) != s {
-			t.Fatalf("%q verified, but is not what minting gives", s)
+			t.Fatalf("%q verified, but differs from the token that Mint returns", s)
 		}
 	})
 }
 
-// The public half is read without the key, and only from what looks like a
-// session string.
 func TestPublic(t *testing.T) {
 	id := core.Identity{Session: [16]byte{1, 2, 3}, Client: "c", TTL: time.Minute}
 	s := New([]byte("key")).Mint(id)
@@ -71,7 +69,7 @@ func TestPublic(t *testing.T) {
 	}
 	for _, bad := range []string{"", "s_", "s_AQ", s[2:], s + "!", "s_" + strings.Repeat("A", 2000)} {
 		if _, err := Public(bad); err == nil {
-			t.Errorf("%.20q was taken", bad)
+			t.Errorf("Public(%.20q) succeeded, want an error", bad)
 		}
 	}
 }

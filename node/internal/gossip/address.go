@@ -10,7 +10,7 @@ import (
 const resolveTimeout = 15 * time.Second
 
 // resolveAddresses returns the addresses to bind and to advertise; advertise is nil if it is not configured.
-// Memberlist accepts only IP literals: it binds every interface when given a host name, and rejects to advertise one.
+// Memberlist accepts only IP literals: given a host name, it binds every interface and fails to advertise.
 func resolveAddresses(cfg Config) (bind, advertise *net.TCPAddr, err error) {
 	if bind, err = net.ResolveTCPAddr("tcp", cfg.Listen); err != nil {
 		return nil, nil, fmt.Errorf("gossip.listen must be a host:port that resolves: %w", err)

@@ -1,8 +1,6 @@
-// Package gossip tells the nodes of a cluster who else is there: name,
-// addresses, region, zone and the cluster that each belongs to. It finds nodes
-// before a cluster exists and lets an operator see them afterwards. It is an
-// opinion, late and sometimes wrong: nothing that safety needs is decided by
-// it, and no replica moves and no session ends because of it.
+// Package gossip discovers nodes and their addresses, locations and cluster IDs, using hashicorp/memberlist.
+// It works before a cluster is initialized. Its view is eventually consistent and may be wrong, so safety
+// never depends on it: it moves no replica and ends no session.
 package gossip
 
 import (
@@ -20,12 +18,12 @@ import (
 	"github.com/hashicorp/memberlist"
 )
 
-// Member is what a node says of itself. Encoded it must stay within
-// memberlist.MetaMaxSize (512 bytes); Config.validate checks the worst case.
+// Member is the metadata that a node advertises. Its JSON encoding must fit in memberlist.MetaMaxSize (512
+// bytes).
 type Member struct {
 	Name string `json:"-"`
-	// Address is host:port of the internal listener; GatewayAddress and
-	// HTTPAddress those of its own gateway, empty if it runs none.
+	// Address is the host:port of the internal listener. GatewayAddress and HTTPAddress belong to the
+	// embedded gateway, if any.
 	Address        string `json:"a"`
 	GatewayAddress string `json:"g,omitempty"`
 	HTTPAddress    string `json:"h,omitempty"`
@@ -35,73 +33,70 @@ type Member struct {
 	ClusterID     string `json:"c,omitempty"`
 	Node          uint64 `json:"n,omitempty"`
 	MapGeneration uint64 `json:"m,omitempty"`
-	// Gossip is where it gossips, host:port, as seen by others.
+	// Gossip is the advertised gossip address (host:port).
 	Gossip string `json:"-"`
 }
 
-// Config of Start.
+// Config configures Start.
 type Config struct {
 	// Self.Name is unique in the cluster.
 	Self Member
-	// Listen is host:port, for UDP and TCP. Advertise is what others are told;
-	// empty: Listen. Host names in both are resolved once, by Start.
+	// Listen is the host:port for UDP and TCP. Advertise is the address that other nodes use, and defaults to
+	// Listen. Start resolves host names in both once.
 	Listen, Advertise string
-	// Join are gossip addresses of other nodes. Those that are not among the
-	// members are tried again and again, and so are members that were believed
-	// dead: whatever split the nodes, they find together again.
+	// Join lists gossip addresses of other nodes. Addresses without a live member are retried indefinitely,
+	// as are members declared dead, so that partitions heal.
 	Join []string
-	// Key encrypts everything: 16, 24 or 32 bytes; nil: no encryption.
+	// Key encrypts all gossip traffic. It has 16, 24 or 32 bytes; nil disables encryption.
 	Key    []byte
 	Logger *slog.Logger
 
-	transport memberlist.Transport // nil: UDP and TCP
+	transport memberlist.Transport // replaces UDP and TCP in tests
 }
 
-// Gossip is a running member. Safe for concurrent use.
+// Gossip is this node's membership in the gossip pool. It is safe for concurrent use.
 type Gossip struct {
 	log    *slog.Logger
 	list   *memberlist.Memberlist
 	cancel context.CancelFunc
-	done   chan struct{} // keepJoined and watchNames have ended
+	done   chan struct{} // closed when keepJoined and watchNames have returned
 
 	mu   sync.Mutex
 	self Member
-	// seen is kept by events, because memberlist goes on writing to the nodes
-	// that its own list points to.
-	seen map[string]Member
-	// lost are those that were believed dead lately: name to gossip address.
-	lost map[string]string
-	// suspects are names for which two addresses were heard of since checkNames
-	// last looked; doubles are those that it found to be two nodes.
-	suspects, doubles map[string]Namesakes
+	// members is maintained from events, because memberlist concurrently mutates the nodes that its own
+	// Members method returns.
+	members map[string]Member
+	// dead maps the names of members declared dead to their gossip addresses.
+	dead map[string]string
+	// suspects holds the name conflicts reported since the last checkNames; conflicts holds the confirmed
+	// ones.
+	suspects, conflicts map[string]NameConflict
 }
 
-// updateWait bounds how long SetSelf waits for others to be told.
-const updateWait = 100 * time.Millisecond
+// updateTimeout bounds how long SetSelf waits for its broadcast.
+const updateTimeout = 100 * time.Millisecond
 
 const (
-	// retryJoin is the time between tries to reach the others while this node is
-	// alone.
-	retryJoin = time.Second
-	// rejoinEvery is the time between tries to reach those that are missing.
-	// Memberlist itself stops speaking to the dead after half a minute: two halves
-	// that a longer cut made would never hear of each other again.
-	rejoinEvery = 10 * time.Second
-	// maxLost bounds the dead that are remembered.
-	maxLost = 256
-	// closePatience bounds how long Close waits for a try to reach somebody.
-	closePatience = 200 * time.Millisecond
+	// joinInterval is the time between join attempts while this node is the only member.
+	joinInterval = time.Second
+	// rejoinInterval is the time between attempts to reach missing members. Memberlist stops contacting dead
+	// nodes after 30 s, so a longer partition would otherwise never heal.
+	rejoinInterval = 10 * time.Second
+	// maxDead bounds Gossip.dead.
+	maxDead = 256
+	// closeTimeout bounds how long Close waits for a join attempt.
+	closeTimeout = 200 * time.Millisecond
 )
 
-// Start begins to gossip. It does not wait for others.
+// Start opens the gossip listener and joins the other nodes in the background.
 func Start(cfg Config) (*Gossip, error) {
 	if cfg.Logger == nil {
 		cfg.Logger = slog.New(slog.DiscardHandler)
 	}
-	g := &Gossip{log: cfg.Logger, self: cfg.Self, seen: map[string]Member{}, lost: map[string]string{},
-		suspects: map[string]Namesakes{}, doubles: map[string]Namesakes{}, done: make(chan struct{})}
+	g := &Gossip{log: cfg.Logger, self: cfg.Self, members: map[string]Member{}, dead: map[string]string{},
+		suspects: map[string]NameConflict{}, conflicts: map[string]NameConflict{}, done: make(chan struct{})}
 	if meta := g.NodeMeta(memberlist.MetaMaxSize); len(meta) == 0 {
-		return nil, fmt.Errorf("gossip: what node %s says of itself has more than %d bytes; use shorter names and addresses", cfg.Self.Name, memberlist.MetaMaxSize-100)
+		return nil, fmt.Errorf("gossip: the metadata of node %s exceeds %d bytes; use shorter names and addresses", cfg.Self.Name, memberlist.MetaMaxSize-100)
 	}
 	bind, advertise, err := resolveAddresses(cfg)
 	if err != nil {
@@ -119,8 +114,7 @@ func Start(cfg Config) (*Gossip, error) {
 	mc.Delegate, mc.Events, mc.Conflict = g, g, g
 	mc.LogOutput = &logWriter{log: cfg.Logger}
 	mc.Transport = cfg.transport
-	// Nodes come back under their name with another address; after this long a
-	// dead one's name may be taken over.
+	// Let a node that restarts with a new address reclaim its name.
 	mc.DeadNodeReclaimTime = 5 * time.Second
 	if g.list, err = memberlist.Create(mc); err != nil {
 		return nil, fmt.Errorf("gossip: listen on %s: %w", cfg.Listen, err)
@@ -132,24 +126,22 @@ func Start(cfg Config) (*Gossip, error) {
 		defer close(g.done)
 		var both sync.WaitGroup
 		both.Go(func() { g.keepJoined(ctx, join) })
-		both.Go(func() { g.watchNames(ctx) }) // beside it, since a try to join may take long
+		both.Go(func() { g.watchNames(ctx) }) // concurrently, since a join can block for long
 		both.Wait()
 	}()
 	return g, nil
 }
 
-// keepJoined joins the others, and again those that are missing: after all were
-// restarted at once each may have forgotten the rest, and a cut may have made
-// each half forget the other.
+// keepJoined periodically joins missing nodes, to recover from partitions and from a restart of all nodes.
 func (g *Gossip) keepJoined(ctx context.Context, join []string) {
 	warned := false
 	for last := (time.Time{}); ; {
 		alone := g.list.NumMembers() < 2
-		if missing := g.missing(join); len(missing) > 0 && (alone || time.Since(last) >= rejoinEvery) {
+		if missing := g.missing(join); len(missing) > 0 && (alone || time.Since(last) >= rejoinInterval) {
 			last = time.Now()
 			reached := false
 			for _, a := range missing {
-				// One at a time, since each may take as long as a connection does.
+				// Each join can block for a connect timeout, so check for cancellation in between.
 				if ctx.Err() != nil {
 					return
 				}
@@ -159,35 +151,35 @@ func (g *Gossip) keepJoined(ctx context.Context, join []string) {
 			}
 			if alone && !reached && !warned {
 				warned = true
-				g.log.Info("no other node reached by gossip yet; trying on", "join", strings.Join(missing, " "))
+				g.log.Info("no gossip peer reachable yet; retrying", "join", strings.Join(missing, " "))
 			}
 		}
 		select {
 		case <-ctx.Done():
 			return
-		case <-time.After(retryJoin):
+		case <-time.After(joinInterval):
 		}
 	}
 }
 
-// missing are the addresses in join and of the lost at which no member is.
+// missing returns the addresses of dead members and from join that have no live member.
 func (g *Gossip) missing(join []string) []string {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	there := map[string]bool{}
-	for _, m := range g.seen {
-		there[m.Gossip] = true
+	alive := map[string]bool{}
+	for _, m := range g.members {
+		alive[m.Gossip] = true
 	}
 	var out []string
-	for _, a := range append(slices.Sorted(maps.Values(g.lost)), join...) {
-		if !there[a] && !slices.Contains(out, a) {
+	for _, a := range append(slices.Sorted(maps.Values(g.dead)), join...) {
+		if !alive[a] && !slices.Contains(out, a) {
 			out = append(out, a)
 		}
 	}
 	return out
 }
 
-// SetSelf changes what this node says of itself; the name stays.
+// SetSelf updates this node's metadata and broadcasts it. Changes to Name are ignored.
 func (g *Gossip) SetSelf(change func(*Member)) {
 	g.mu.Lock()
 	before := g.self
@@ -196,40 +188,38 @@ func (g *Gossip) SetSelf(change func(*Member)) {
 	same := g.self == before
 	g.mu.Unlock()
 	if !same {
-		// 0 would wait for ever where nobody else is left. They will hear it anyway.
-		_ = g.list.UpdateNode(updateWait)
+		// Without a timeout this could block forever if all peers are gone. The update still spreads after a
+		// timeout.
+		_ = g.list.UpdateNode(updateTimeout)
 	}
 }
 
-// Members lists the nodes believed to be alive, this one included, in order of
-// name.
+// Members returns the nodes considered alive, including this one, sorted by name.
 func (g *Gossip) Members() []Member {
 	g.mu.Lock()
-	all := slices.Collect(maps.Values(g.seen))
+	all := slices.Collect(maps.Values(g.members))
 	g.mu.Unlock()
 	slices.SortFunc(all, func(a, b Member) int { return strings.Compare(a.Name, b.Name) })
 	return all
 }
 
-// Addr is where it listens.
+// Addr returns this node's advertised gossip address.
 func (g *Gossip) Addr() string {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	return g.seen[g.self.Name].Gossip
+	return g.members[g.self.Name].Gossip
 }
 
-// Close tells the others that this node leaves, and stops.
+// Close broadcasts that this node is leaving and stops gossiping.
 func (g *Gossip) Close() error {
 	g.cancel()
 	select {
 	case <-g.done:
-	case <-time.After(closePatience):
-		// It ends with the connection that it tries to make, and changes nothing.
+	case <-time.After(closeTimeout):
+		// The pending join attempt is harmless and ends with its connect timeout.
 	}
 	return errors.Join(g.list.Leave(500*time.Millisecond), g.list.Shutdown())
 }
-
-// The rest implements memberlist's interfaces.
 
 // NodeMeta implements memberlist.Delegate.
 func (g *Gossip) NodeMeta(limit int) []byte {
@@ -242,10 +232,10 @@ func (g *Gossip) NodeMeta(limit int) []byte {
 	return b
 }
 
-// NotifyMsg implements memberlist.Delegate; nobody sends messages.
+// NotifyMsg implements memberlist.Delegate. User messages are not used.
 func (g *Gossip) NotifyMsg([]byte) {}
 
-// GetBroadcasts implements memberlist.Delegate; there are none.
+// GetBroadcasts implements memberlist.Delegate. User broadcasts are not used.
 func (g *Gossip) GetBroadcasts(int, int) [][]byte { return nil }
 
 // LocalState implements memberlist.Delegate; all state is in NodeMeta.
@@ -256,71 +246,71 @@ func (g *Gossip) MergeRemoteState([]byte, bool) {}
 
 // NotifyJoin implements memberlist.EventDelegate.
 func (g *Gossip) NotifyJoin(n *memberlist.Node) {
-	g.note(n)
+	g.updateMember(n)
 	g.log.Info("node joined", "name", n.Name, "gossip", n.Address())
 }
 
 // NotifyLeave implements memberlist.EventDelegate.
 func (g *Gossip) NotifyLeave(n *memberlist.Node) {
 	g.mu.Lock()
-	delete(g.seen, n.Name)
-	if n.State == memberlist.StateDead && len(g.lost) < maxLost {
-		g.lost[n.Name] = n.Address()
+	delete(g.members, n.Name)
+	if n.State == memberlist.StateDead && len(g.dead) < maxDead {
+		g.dead[n.Name] = n.Address()
 	}
 	g.mu.Unlock()
-	g.log.Info("node left or is believed dead", "name", n.Name, "gossip", n.Address())
+	g.log.Info("node left or was declared dead", "name", n.Name, "gossip", n.Address())
 }
 
 // NotifyUpdate implements memberlist.EventDelegate.
-func (g *Gossip) NotifyUpdate(n *memberlist.Node) { g.note(n) }
+func (g *Gossip) NotifyUpdate(n *memberlist.Node) { g.updateMember(n) }
 
-// note keeps what a node says of itself. Memberlist holds a lock meanwhile.
-func (g *Gossip) note(n *memberlist.Node) {
+// updateMember records a node's metadata. It runs under memberlist's lock.
+func (g *Gossip) updateMember(n *memberlist.Node) {
 	m := Member{}
 	if json.Unmarshal(n.Meta, &m) != nil {
-		return // not a node of ours
+		return // not a Mortise node
 	}
 	m.Name, m.Gossip = n.Name, n.Address()
 	g.mu.Lock()
-	g.seen[n.Name] = m
-	delete(g.lost, n.Name)
+	g.members[n.Name] = m
+	delete(g.dead, n.Name)
 	g.mu.Unlock()
 }
 
-// logWriter passes memberlist's lines on, errors and warnings as such.
+// logWriter adapts memberlist's log to slog, lowering each message's level.
 type logWriter struct {
 	log *slog.Logger
 
-	mu   sync.Mutex
-	told time.Time // of a foreign key
+	mu           sync.Mutex
+	lastMismatch time.Time // when a key mismatch was last logged
 }
 
-// foreignKeyPause is the time between two lines about another cluster's key.
-const foreignKeyPause = time.Minute
+// keyMismatchLogInterval rate-limits logKeyMismatch.
+const keyMismatchLogInterval = time.Minute
 
-// foreignKey tells what to do about somebody with another key: without it both
-// only seem to be alone.
-func (w *logWriter) foreignKey(line string) {
+// logKeyMismatch explains a decryption failure, whose only other symptom is that the nodes do not discover
+// each other.
+func (w *logWriter) logKeyMismatch(line string) {
 	w.mu.Lock()
-	due := time.Since(w.told) > foreignKeyPause
+	due := time.Since(w.lastMismatch) > keyMismatchLogInterval
 	if due {
-		w.told = time.Now()
+		w.lastMismatch = time.Now()
 	}
 	w.mu.Unlock()
 	if due {
 		_, from, _ := strings.Cut(line, "from=")
-		w.log.Error("somebody gossips with another cluster key, and neither side can read the other: give every node and gateway of the cluster the same "+
-			"cluster_key_file, and start the one that was wrong again", "from", from)
+		w.log.Error("cannot decrypt gossip from a node with a different cluster key: give all nodes and gateways the same "+
+			"cluster_key_file, and restart the misconfigured process", "from", from)
 	}
 }
 
 func (w *logWriter) Write(p []byte) (int, error) {
 	line := strings.TrimSpace(string(p))
 	if i := strings.Index(line, "["); i >= 0 {
-		line = line[i:] // without the library's own time
+		line = line[i:] // strip memberlist's timestamp
 	}
 	if l := strings.ToLower(line); strings.Contains(l, "decrypt") || strings.Contains(l, "encryption is configured but remote state is not encrypted") {
-		w.foreignKey(line)
+		w.logKeyMismatch(line)
 	}
 	level := slog.LevelDebug
 	switch {

@@ -7,9 +7,8 @@ import (
 	"time"
 )
 
-// eventually polls: gossip offers no signal to wait for, and converges in its
-// own time.
-func eventually(t *testing.T, what string, ok func() bool) {
+// eventually polls ok for up to 20 s, since gossip has no convergence signal.
+func eventually(t *testing.T, desc string, ok func() bool) {
 	t.Helper()
 	deadline := time.NewTimer(20 * time.Second)
 	defer deadline.Stop()
@@ -18,7 +17,7 @@ func eventually(t *testing.T, what string, ok func() bool) {
 	for !ok() {
 		select {
 		case <-deadline.C:
-			t.Fatalf("never: %s", what)
+			t.Fatalf("timed out waiting for: %s", desc)
 		case <-tick.C:
 		}
 	}
@@ -52,14 +51,14 @@ func TestMembersFindEachOther(t *testing.T) {
 		eventually(t, "three members", func() bool { return names(g) == "a/a/0 b/a/0 c/a/0" })
 	}
 	c.SetSelf(func(m *Member) { m.Node, m.Name = 3, "x" })
-	eventually(t, "c tells its node id, and keeps its name", func() bool { return names(a) == "a/a/0 b/a/0 c/a/3" })
+	eventually(t, "c advertises its node ID and keeps its name", func() bool { return names(a) == "a/a/0 b/a/0 c/a/3" })
 	if err := c.Close(); err != nil {
 		t.Fatal(err)
 	}
 	eventually(t, "c left", func() bool { return names(a) == "a/a/0 b/a/0" })
 }
 
-func TestWhatANodeSaysIsBounded(t *testing.T) {
+func TestMetadataIsBounded(t *testing.T) {
 	_, err := Start(Config{Self: Member{Name: "a", Region: strings.Repeat("x", 600)}, Listen: "127.0.0.1:0"})
 	if err == nil || !strings.Contains(err.Error(), "shorter") {
 		t.Fatal(err)

@@ -6,31 +6,29 @@ import (
 	"strings"
 	"sync"
 	"testing"
-	"time"
 )
 
-// lines collects what is logged.
-type lines struct {
+// logBuffer is a log destination that is safe for concurrent use.
+type logBuffer struct {
 	mu sync.Mutex
 	b  bytes.Buffer
 }
 
-func (l *lines) Write(p []byte) (int, error) {
+func (l *logBuffer) Write(p []byte) (int, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.b.Write(p)
 }
 
-func (l *lines) String() string {
+func (l *logBuffer) String() string {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.b.String()
 }
 
-// TestForeignKey: a node that is joined with another key says so, once, and
-// what to do.
-func TestForeignKey(t *testing.T) {
-	var out lines
+// Repeated join attempts with a different key produce one actionable error in the log.
+func TestKeyMismatch(t *testing.T) {
+	var out logBuffer
 	right, err := Start(Config{Self: Member{Name: "right", Address: "127.0.0.1:1", Region: "r"}, Listen: "127.0.0.1:0",
 		Key: bytes.Repeat([]byte{1}, 32), Logger: slog.New(slog.NewTextHandler(&out, nil))})
 	if err != nil {
@@ -43,20 +41,11 @@ func TestForeignKey(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer wrong.Close()
-	deadline, tick := time.After(20*time.Second), time.NewTicker(10*time.Millisecond)
-	defer tick.Stop()
-	tries := func() int { return strings.Count(out.String(), "could decrypt") }
-	for tries() < 2 {
-		select {
-		case <-deadline:
-			t.Fatalf("never: two tries with a foreign key; log:\n%s", out.String())
-		case <-tick.C:
-		}
-	}
+	eventually(t, "two join attempts with the wrong key", func() bool { return strings.Count(out.String(), "could decrypt") >= 2 })
 	if n := strings.Count(out.String(), "level=ERROR"); n != 1 || !strings.Contains(out.String(), "cluster_key_file") {
-		t.Errorf("%d errors; log:\n%s", n, out.String())
+		t.Errorf("got %d errors, want one that mentions cluster_key_file; log:\n%s", n, out.String())
 	}
 	if len(right.Members()) != 1 || len(wrong.Members()) != 1 {
-		t.Error("they joined")
+		t.Error("nodes with different keys joined each other")
 	}
 }

@@ -20,7 +20,7 @@ const (
 	flagsKnown = 1<<iota - 1
 )
 
-// maxContext bounds Message.Context; raft uses 8 bytes, or a word.
+// maxContext bounds Message.Context. Raft uses it for an 8-byte ReadIndex context or a short campaign type.
 const maxContext = 256
 
 // Costs that the cost function charges in addition to entry data.
@@ -30,19 +30,19 @@ const (
 )
 
 // maxFrameCost bounds the summed message and entry costs of a decoded frame, and so the decoder's allocations. A
-// sender closes a frame at maxFrame; raft's size limit keeps the entries of the last message below another maxFrame.
-const maxFrameCost = 2 * maxFrame
+// sender closes a frame at maxFrameBytes; raft's size limit keeps the entries of the last message below another maxFrameBytes.
+const maxFrameCost = 2 * maxFrameBytes
 
-// appendFrame encodes messages until their cost reaches maxFrame, and returns how many it encoded.
+// appendFrame encodes messages until their cost reaches maxFrameBytes, and returns how many it encoded.
 func appendFrame(dst []byte, ms []worker.RaftMessage) (frame []byte, n int) {
-	for sum := 0; n < len(ms) && sum < maxFrame; n++ {
+	for sum := 0; n < len(ms) && sum < maxFrameBytes; n++ {
 		dst = appendMessage(dst, &ms[n])
 		sum += cost(ms[n].Msg)
 	}
 	return dst, n
 }
 
-// appendMessage encodes a message. Peer is not part of it: the stream says it.
+// appendMessage encodes a message. m.Peer is omitted because the stream identifies the sender.
 func appendMessage(dst []byte, m *worker.RaftMessage) []byte {
 	p := m.Msg
 	dst = binary.AppendUvarint(dst, uint64(m.Shard))
@@ -89,7 +89,7 @@ func appendMessage(dst []byte, m *worker.RaftMessage) []byte {
 		md := p.GetSnapshot().GetMetadata()
 		conf, err := proto.Marshal(md.GetConfState())
 		if err != nil {
-			panic(fmt.Sprintf("transport: a ConfState does not marshal: %v", err)) // it has no string and no required field
+			panic(fmt.Sprintf("transport: marshalling ConfState: %v", err)) // unreachable: it has no strings or required fields
 		}
 		dst = binary.AppendUvarint(dst, md.GetIndex())
 		dst = binary.AppendUvarint(dst, md.GetTerm())
@@ -101,7 +101,7 @@ func appendMessage(dst []byte, m *worker.RaftMessage) []byte {
 
 var errMalformed = errors.New("transport: malformed raft message")
 
-// decoder takes fields off the front of b.
+// decoder consumes fields from b. Errors are sticky and recorded in bad.
 type decoder struct {
 	b    []byte
 	bad  bool
@@ -234,7 +234,7 @@ func (d *decoder) entries(logTerm, index uint64) []*raftpb.Entry {
 	return out
 }
 
-// cost estimates the encoded size, for bounds of queues.
+// cost estimates a message's encoded size in bytes, for queue and frame limits.
 func cost(m *raftpb.Message) int {
 	n := messageCost
 	for _, e := range m.GetEntries() {

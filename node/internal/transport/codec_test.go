@@ -2,8 +2,10 @@ package transport
 
 import (
 	"bytes"
+	"errors"
 	"runtime"
 	"slices"
+	"strings"
 	"testing"
 
 	"github.com/mortise-lock/mortise/node/worker"
@@ -38,7 +40,7 @@ func samples() []worker.RaftMessage {
 	return all
 }
 
-func TestMessagesSurviveTheWire(t *testing.T) {
+func TestCodecRoundTrip(t *testing.T) {
 	want := samples()
 	var b []byte
 	for i := range want {
@@ -46,7 +48,7 @@ func TestMessagesSurviveTheWire(t *testing.T) {
 	}
 	got, err := decodeMessages(nil, b, 4)
 	if err != nil || len(got) != len(want) {
-		t.Fatalf("%d messages, %v", len(got), err)
+		t.Fatalf("decoded %d messages with error %v, want all samples", len(got), err)
 	}
 	for i := range want {
 		if got[i].Shard != want[i].Shard || got[i].Peer != want[i].Peer {
@@ -63,7 +65,7 @@ func TestTruncatedFramesAreRejected(t *testing.T) {
 		b := appendMessage(nil, &m)
 		for n := 1; n < len(b); n++ {
 			if got, err := decodeMessages(nil, b[:n], 1); err == nil {
-				t.Fatalf("%v cut to %d of %d bytes decoded to %v", m.Msg.GetType(), n, len(b), got)
+				t.Fatalf("%v truncated to %d of %d bytes decoded to %v, want an error", m.Msg.GetType(), n, len(b), got)
 			}
 		}
 	}
@@ -84,7 +86,7 @@ func FuzzDecode(f *testing.F) {
 		}
 		more, err := decodeMessages(nil, again, 1)
 		if err != nil || len(more) != len(got) {
-			t.Fatalf("what decoded does not encode and decode again: %v", err)
+			t.Fatalf("re-encoded messages failed to decode: %v", err)
 		}
 		for i := range got {
 			if !proto.Equal(got[i].Msg, more[i].Msg) {
@@ -119,14 +121,61 @@ func TestDecodeBoundsAllocation(t *testing.T) {
 	}
 }
 
-func TestFullestFramesDecode(t *testing.T) {
-	beats := slices.Repeat([]worker.RaftMessage{{Msg: message(raftpb.MsgHeartbeat)}}, maxQueue/messageCost)
+func TestLargestFramesDecode(t *testing.T) {
+	beats := slices.Repeat([]worker.RaftMessage{{Msg: message(raftpb.MsgHeartbeat)}}, maxQueueBytes/messageCost)
 	// The worker's log counts at least 32 bytes per entry towards raft's 1 MiB message limit.
 	largest := worker.RaftMessage{Msg: &raftpb.Message{Entries: make([]*raftpb.Entry, 1<<20/32)}}
-	for _, queue := range [][]worker.RaftMessage{beats, append(slices.Clone(beats[:maxFrame/messageCost-1]), largest)} {
+	for _, queue := range [][]worker.RaftMessage{beats, append(slices.Clone(beats[:maxFrameBytes/messageCost-1]), largest)} {
 		frame, n := appendFrame(nil, queue)
 		if got, err := decodeMessages(nil, frame, 1); err != nil || len(got) != n {
 			t.Errorf("decoded %d of %d messages: %v", len(got), n, err)
 		}
+	}
+}
+
+// The codec would silently drop a field that a new raft version adds. If this test fails, encode the field or verify
+// that it is never sent, then update the list. Message.responses is local to a node, and Snapshot.data is sent as a file.
+func TestCodecCoversRaftFields(t *testing.T) {
+	for m, want := range map[proto.Message]string{
+		&raftpb.Message{}:          "commit context entries from index logTerm reject rejectHint responses snapshot term to type vote",
+		&raftpb.Entry{}:            "Data Index Term Type",
+		&raftpb.Snapshot{}:         "data metadata",
+		&raftpb.SnapshotMetadata{}: "conf_state index term",
+	} {
+		fields := m.ProtoReflect().Descriptor().Fields()
+		var got []string
+		for i := range fields.Len() {
+			got = append(got, string(fields.Get(i).Name()))
+		}
+		if slices.Sort(got); !slices.Equal(got, strings.Fields(want)) {
+			t.Errorf("%T has fields %v, want [%s]", m, got, want)
+		}
+	}
+}
+
+// BenchmarkCodec compares encoding and decoding one message with raftpb's protobuf marshalling.
+func BenchmarkCodec(b *testing.B) {
+	for _, m := range samples()[:3] {
+		var (
+			buf     []byte
+			decoded []worker.RaftMessage
+			err     error
+		)
+		b.Run(m.Msg.GetType().String()+"/custom", func(b *testing.B) {
+			for b.Loop() {
+				buf = appendMessage(buf[:0], &m)
+				if decoded, err = decodeMessages(decoded[:0], buf, 1); err != nil {
+					b.Fatal(err)
+				}
+			}
+		})
+		b.Run(m.Msg.GetType().String()+"/raftpb", func(b *testing.B) {
+			for b.Loop() {
+				buf, err = proto.MarshalOptions{}.MarshalAppend(buf[:0], m.Msg)
+				if err := errors.Join(err, proto.Unmarshal(buf, new(raftpb.Message))); err != nil {
+					b.Fatal(err)
+				}
+			}
+		})
 	}
 }

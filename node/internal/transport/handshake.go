@@ -13,62 +13,61 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// Versions of what two nodes say to each other. The sender's is in a header
-// that precedes the first frame, so that a receiver can reject a version whose
-// frames it could not even decode. A stream without the header speaks 1.
+// Protocol versions. The sender's version travels in a header, so the receiver can reject it without
+// understanding its frames. A missing header means version 1.
 const (
-	wireVersion   = 1
-	wireOldest    = 1 // that this program still understands
-	versionHeader = "mortise-wire-version"
+	wireVersion    = 1
+	minWireVersion = 1 // the oldest supported version
+	versionHeader  = "mortise-wire-version"
 )
 
-// outgoingContext adds to ctx what opens a stream.
+// outgoingContext adds the version header to ctx.
 func outgoingContext(ctx context.Context) context.Context {
 	return metadata.AppendToOutgoingContext(ctx, versionHeader, strconv.Itoa(wireVersion))
 }
 
-// check rejects a stream that is not meant for this node (T1) or that it would
-// not understand. The message is for whoever runs the two nodes.
-func (t *Transport) check(ctx context.Context, cluster string, from, to uint64) error {
+// checkHandshake rejects a stream that is misaddressed (T1) or has an unsupported version. Its errors are
+// written for admins.
+func (t *Transport) checkHandshake(ctx context.Context, cluster string, from, to uint64) error {
 	err := t.checkVersion(ctx, from)
 	switch {
 	case err != nil:
 	case cluster != t.cfg.ClusterID:
-		err = status.Errorf(codes.FailedPrecondition, "node %d belongs to cluster %.64q, but the node at this address to cluster %q: "+
+		err = status.Errorf(codes.FailedPrecondition, "node %d belongs to cluster %.64q, but the node at this address belongs to cluster %q: "+
 			"check gossip.join and the advertised addresses of both; to move a node to another cluster, start it with an empty data directory", from, cluster, t.cfg.ClusterID)
 	case worker.NodeID(to) != t.cfg.Node:
-		err = status.Errorf(codes.FailedPrecondition, "node %d looks for node %d, but node %d is at this address: "+
-			"check that the two advertise different addresses; if node %d moved, it is found again once it runs and gossips", from, to, t.cfg.Node, to)
+		err = status.Errorf(codes.FailedPrecondition, "node %d dialed node %d, but node %d is at this address: "+
+			"check that the two advertise different addresses; if node %d moved, gossip will discover its new address once it is running", from, to, t.cfg.Node, to)
 	case worker.NodeID(from) == t.cfg.Node:
 		err = status.Errorf(codes.FailedPrecondition, "two processes run as node %d of cluster %q: "+
-			"stop the one whose data directory is the copy and start it with an empty one", from, cluster)
+			"stop the one with the copied data directory and restart it with an empty one", from, cluster)
 	case from == 0:
-		err = status.Error(codes.InvalidArgument, "from_node is 0: it must be the id of a node")
+		err = status.Error(codes.InvalidArgument, "from_node must be a node ID, not 0")
 	}
 	if err != nil {
 		t.Stats.Rejected.Add(1)
-		if t.rejections.first(fmt.Sprint(from, " ", err)) {
-			t.log.Warn("rejected a stream of another node", "cluster", cluster, "from", from, "to", to, "error", err)
+		if t.logLimit.allow(fmt.Sprint(from, " ", err)) {
+			t.log.Warn("rejected a stream from a peer", "cluster", cluster, "from", from, "to", to, "error", err)
 		}
 	}
 	return err
 }
 
-// opening is what the first frame of a stream says of who speaks to whom.
-type opening interface {
+// handshake is the addressing information in a stream's first frame.
+type handshake interface {
 	comparable
 	GetClusterId() string
 	GetFromNode() uint64
 	GetToNode() uint64
 }
 
-// admit takes the first frame of a stream and checks its opening, called what.
-// Without an error the stream counts as being served: work.Done must follow.
-func admit[Q any, O opening](t *Transport, s interface {
+// admit receives and checks a stream's handshake; kind names it in errors. On success the caller must call
+// t.work.Done.
+func admit[Q any, O handshake](t *Transport, s interface {
 	Context() context.Context
 	Recv() (*Q, error)
-}, opened func(*Q) O, what string) (o O, err error) {
-	if !t.serving() {
+}, opened func(*Q) O, kind string) (o O, err error) {
+	if !t.startWork() {
 		return o, errClosing
 	}
 	defer func() {
@@ -82,9 +81,9 @@ func admit[Q any, O opening](t *Transport, s interface {
 	}
 	var none O
 	if o = opened(first); o == none {
-		return o, status.Errorf(codes.InvalidArgument, "the first frame must be a %s", what)
+		return o, status.Errorf(codes.InvalidArgument, "the first frame must be a %s", kind)
 	}
-	return o, t.check(s.Context(), o.GetClusterId(), o.GetFromNode(), o.GetToNode())
+	return o, t.checkHandshake(s.Context(), o.GetClusterId(), o.GetFromNode(), o.GetToNode())
 }
 
 func (t *Transport) checkVersion(ctx context.Context, from uint64) error {
@@ -96,48 +95,45 @@ func (t *Transport) checkVersion(ctx context.Context, from uint64) error {
 	v, err := strconv.ParseUint(values[0], 10, 32)
 	switch {
 	case err != nil || len(values) > 1:
-		return status.Errorf(codes.InvalidArgument, "header %s must be one whole number", versionHeader)
+		return status.Errorf(codes.InvalidArgument, "header %s must be a single integer", versionHeader)
 	case v > wireVersion:
-		return status.Errorf(codes.FailedPrecondition, "node %d speaks version %d of the protocol between nodes, node %d only up to %d: upgrade node %d",
+		return status.Errorf(codes.FailedPrecondition, "node %d uses peer protocol version %d, but node %d supports at most %d: upgrade node %d",
 			from, v, t.cfg.Node, wireVersion, t.cfg.Node)
-	case v < wireOldest:
-		return status.Errorf(codes.FailedPrecondition, "node %d speaks version %d of the protocol between nodes, node %d no longer below %d: upgrade node %d",
-			from, v, t.cfg.Node, wireOldest, from)
+	case v < minWireVersion:
+		return status.Errorf(codes.FailedPrecondition, "node %d uses peer protocol version %d, but node %d requires at least %d: upgrade node %d",
+			from, v, t.cfg.Node, minWireVersion, from)
 	}
 	return nil
 }
 
-// rejected tells that trying again soon is of no use: somebody has to do
-// something.
-func rejected(err error) bool {
+// isPermanent reports whether err is a rejection that will persist until an admin intervenes.
+func isPermanent(err error) bool {
 	c := status.Code(err)
 	return c == codes.FailedPrecondition || c == codes.InvalidArgument || c == codes.Unimplemented
 }
 
-// Logging of what repeats.
 const (
-	repeatAfter = time.Minute
-	maxRepeats  = 256
+	logInterval = time.Minute
+	maxLogKeys  = 256
 )
 
-// repeats remembers what was logged within the last minute.
-type repeats struct {
-	mu   sync.Mutex
-	said map[string]time.Time
+// logLimiter suppresses repeated log messages. It is safe for concurrent use.
+type logLimiter struct {
+	mu         sync.Mutex
+	lastLogged map[string]time.Time
 }
 
-// first tells whether text was not said within the last minute, and remembers
-// it.
-func (r *repeats) first(text string) bool {
+// allow returns true at most once per logInterval for each key, unless more than maxLogKeys are in use.
+func (r *logLimiter) allow(text string) bool {
 	now := time.Now()
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if at, ok := r.said[text]; ok && now.Sub(at) < repeatAfter {
+	if at, ok := r.lastLogged[text]; ok && now.Sub(at) < logInterval {
 		return false
 	}
-	if r.said == nil || len(r.said) >= maxRepeats {
-		r.said = map[string]time.Time{}
+	if r.lastLogged == nil || len(r.lastLogged) >= maxLogKeys {
+		r.lastLogged = map[string]time.Time{}
 	}
-	r.said[text] = now
+	r.lastLogged[text] = now
 	return true
 }

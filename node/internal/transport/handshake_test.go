@@ -16,12 +16,12 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// Two nodes that should not talk: neither does, each says once a minute at
-// most what is wrong, and neither asks more than a few times a minute.
-func TestRejectionsDontSpin(t *testing.T) {
+// After a handshake mismatch no message is delivered, the sender backs off, and both sides rate-limit their
+// logs.
+func TestRejectedStreamsBackOff(t *testing.T) {
 	for name, c := range map[string]struct {
-		change func(a, b *node)
-		says   string
+		change   func(a, b *node)
+		wantText string
 	}{
 		"another cluster": {func(a, b *node) { b.cluster = "c2" }, "gossip.join"},
 		"another node":    {func(a, b *node) { b.id = 7 }, "is at this address"},
@@ -36,28 +36,27 @@ func TestRejectionsDontSpin(t *testing.T) {
 				}
 				settle(10 * time.Minute)
 				rejections := b.tr.Stats.Rejected.Load()
-				if most := uint64(2*10*time.Minute/rejectedMax) + 20; rejections == 0 || rejections > most {
+				if most := uint64(2*10*time.Minute/maxRejectedBackoff) + 20; rejections == 0 || rejections > most {
 					t.Errorf("%d rejections in 10 minutes, want up to %d", rejections, most)
 				}
-				for n, what := range map[*node]string{a: "a peer rejects our streams", b: "rejected a stream"} {
-					if lines := n.logs.count(what); lines == 0 || lines > 11 {
-						t.Errorf("node %d logged %q %d times in 10 minutes", n.id, what, lines)
+				for n, kind := range map[*node]string{a: "peer rejected the stream", b: "rejected a stream"} {
+					if lines := n.logs.count(kind); lines == 0 || lines > 11 {
+						t.Errorf("node %d logged %q %d times in 10 minutes", n.id, kind, lines)
 					}
-					if n.logs.count(c.says) == 0 {
-						t.Errorf("node %d did not say %q:\n%.500s", n.id, c.says, n.logs.b.String())
+					if n.logs.count(c.wantText) == 0 {
+						t.Errorf("node %d did not log %q:\n%.500s", n.id, c.wantText, n.logs.b.String())
 					}
 				}
 				if got := b.take(); len(got) != 0 {
-					t.Errorf("%d messages were taken", len(got))
+					t.Errorf("delivered %d messages, want 0", len(got))
 				}
 			})
 		})
 	}
 }
 
-// A peer that was put right opens its own streams; ours follow at once, not
-// when the pause after a rejection is over.
-func TestRejectedPeerIsPutRight(t *testing.T) {
+// An inbound stream from a reconfigured peer interrupts the long backoff that follows a rejection.
+func TestInboundStreamResetsBackoff(t *testing.T) {
 	inBubble(t, func(t *testing.T, net *network, a, b *node) {
 		b.cluster = "c2"
 		pair(a, b)
@@ -78,10 +77,10 @@ func TestHello(t *testing.T) {
 	with := func(f func(h *nodev1.RaftHello)) *nodev1.RaftRequest { q := good(); f(q.Hello); return q }
 	header := func(values ...string) metadata.MD { return metadata.MD{versionHeader: values} }
 	for name, c := range map[string]struct {
-		md   metadata.MD
-		q    *nodev1.RaftRequest
-		code codes.Code
-		says string
+		md       metadata.MD
+		q        *nodev1.RaftRequest
+		code     codes.Code
+		wantText string
 	}{
 		"good":               {header("1"), good(), codes.OK, ""},
 		"before versions":    {nil, good(), codes.OK, ""},
@@ -93,7 +92,7 @@ func TestHello(t *testing.T) {
 		"foreign cluster":    {header("1"), with(func(h *nodev1.RaftHello) { h.ClusterId = "c9" }), codes.FailedPrecondition, "empty data directory"},
 		"wrong node":         {header("1"), with(func(h *nodev1.RaftHello) { h.ToNode = 3 }), codes.FailedPrecondition, "advertise different addresses"},
 		"copy of itself":     {header("1"), with(func(h *nodev1.RaftHello) { h.FromNode = 2 }), codes.FailedPrecondition, "two processes"},
-		"from nobody":        {header("1"), with(func(h *nodev1.RaftHello) { h.FromNode = 0 }), codes.InvalidArgument, "from_node"},
+		"zero sender":        {header("1"), with(func(h *nodev1.RaftHello) { h.FromNode = 0 }), codes.InvalidArgument, "from_node"},
 		"unknown class":      {header("1"), with(func(h *nodev1.RaftHello) { h.Class = "BULK" }), codes.InvalidArgument, `"APPEND"`},
 		"no hello":           {header("1"), &nodev1.RaftRequest{}, codes.InvalidArgument, "must be a hello"},
 	} {
@@ -113,17 +112,16 @@ func TestHello(t *testing.T) {
 					t.Fatal(err)
 				}
 				_, err = s.Recv()
-				if status.Code(err) != c.code || err != nil && !strings.Contains(err.Error(), c.says) {
-					t.Errorf("answered %v, want %v with %q", err, c.code, c.says)
+				if status.Code(err) != c.code || err != nil && !strings.Contains(err.Error(), c.wantText) {
+					t.Errorf("got %v, want %v with %q", err, c.code, c.wantText)
 				}
 			})
 		})
 	}
 }
 
-// A stream that is accepted and breaks at once, over and over, is not reopened
-// over and over.
-func TestMalformedFramesDontSpin(t *testing.T) {
+// A stream that repeatedly fails right after its handshake is reopened with backoff.
+func TestMalformedFramesBackOff(t *testing.T) {
 	inBubble(t, func(t *testing.T, net *network, a, b *node) {
 		pair(a, b)
 		bad := control(b, 1)
@@ -134,10 +132,10 @@ func TestMalformedFramesDontSpin(t *testing.T) {
 			settle(10 * time.Millisecond)
 		}
 		if n := b.tr.Stats.Malformed.Load() - before; n == 0 || n > 40 {
-			t.Errorf("%d malformed frames in 30 s", n)
+			t.Errorf("got %d malformed frames in 30 s, want 1 to 40", n)
 		}
 		if n := b.logs.count("malformed"); n == 0 || n > 3 {
-			t.Errorf("%d lines about it", n)
+			t.Errorf("got %d log lines, want 1 to 3", n)
 		}
 		settle(20 * time.Second)
 		exchange(t, a, b)
@@ -181,7 +179,7 @@ func TestLateFramesOfBrokenStream(t *testing.T) {
 		send(first, 3)
 		send(second, 4)
 		if _, err := first.Recv(); status.Code(err) != codes.Aborted {
-			t.Errorf("the first stream ended with %v", err)
+			t.Errorf("the first stream ended with %v, want Aborted", err)
 		}
 		var got []uint64
 		for _, m := range b.take() {

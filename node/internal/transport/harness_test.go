@@ -20,21 +20,21 @@ import (
 	"github.com/mortise-lock/mortise/node/snapshot"
 	"github.com/mortise-lock/mortise/node/worker"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
+	"github.com/mortise-lock/mortise/proto/rpc"
 	"github.com/mortise-lock/mortise/shard"
 	"go.etcd.io/raft/v3/raftpb"
 	"google.golang.org/grpc"
-	"google.golang.org/grpc/keepalive"
 	"google.golang.org/grpc/test/bufconn"
 )
 
-// network joins nodes in memory, by address.
+// network is an in-memory network with fault injection.
 type network struct {
 	mu    sync.Mutex
 	lis   map[string]*bufconn.Listener
 	mode  map[string]linkMode
 	conns map[string][]*link
 	dials map[string]int
-	// fault is asked about each new connection.
+	// fault, if set, configures each new connection.
 	fault func(to string, l *link)
 }
 
@@ -76,7 +76,7 @@ func (n *network) dial(ctx context.Context, address string) (net.Conn, error) {
 	return l, nil
 }
 
-// set changes how an address is reached, and cuts what is connected to it.
+// set changes the mode of an address. Modes other than reachable close its connections.
 func (n *network) set(address string, mode linkMode) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -110,8 +110,7 @@ func (l *link) Close() error {
 	return l.Conn.Close()
 }
 
-// Write implements net.Conn. A cut lets only the bytes before it through, most
-// likely half a frame.
+// Write implements net.Conn. At cutAfter it truncates the write, usually in mid-frame.
 func (l *link) Write(b []byte) (int, error) {
 	at := l.written.Load()
 	if l.cutAfter > 0 && at+int64(len(b)) > l.cutAfter {
@@ -127,7 +126,7 @@ func (l *link) Write(b []byte) (int, error) {
 	return n, err
 }
 
-// node is a transport, its server, and what came out of it.
+// node is a transport and its server, with a record of all callbacks.
 type node struct {
 	t    *testing.T
 	net  *network
@@ -148,12 +147,12 @@ type node struct {
 	installed   []worker.RaftMessage
 
 	// Overrides.
-	cluster string
-	room    uint64
-	wrap    func(File) File
-	read    func(io.ReadCloser) io.ReadCloser
-	install func(worker.RaftMessage) error
-	deliver func([]worker.RaftMessage)
+	cluster   string
+	available uint64
+	wrap      func(File) File
+	read      func(io.ReadCloser) io.ReadCloser
+	install   func(worker.RaftMessage) error
+	deliver   func([]worker.RaftMessage)
 }
 
 type bytesLog struct {
@@ -174,7 +173,7 @@ func (l *bytesLog) count(s string) int {
 }
 
 func newNode(t *testing.T, net *network, id worker.NodeID) *node {
-	n := &node{t: t, net: net, id: id, addr: fmt.Sprintf("n%d", id), fs: vfs.NewCrashableMem(), cluster: "c1", room: 1 << 40,
+	n := &node{t: t, net: net, id: id, addr: fmt.Sprintf("n%d", id), fs: vfs.NewCrashableMem(), cluster: "c1", available: 1 << 40,
 		unreachable: map[worker.NodeID]int{}, down: map[worker.NodeID]int{}}
 	n.openFolder()
 	return n
@@ -219,10 +218,7 @@ func (n *node) start() *node {
 	n.net.mu.Lock()
 	n.net.lis[n.addr] = lis
 	n.net.mu.Unlock()
-	// As node/host serves it.
-	n.srv = grpc.NewServer(grpc.MaxRecvMsgSize(16<<20), grpc.StaticStreamWindowSize(4<<20), grpc.StaticConnWindowSize(8<<20),
-		grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{MinTime: 5 * time.Second, PermitWithoutStream: true}),
-		grpc.KeepaliveParams(keepalive.ServerParameters{Time: 10 * time.Second, Timeout: 5 * time.Second}))
+	n.srv = rpc.NewNodeServer(nil)
 	nodev1.RegisterPeerServiceServer(n.srv, peerService{t: n.tr})
 	go func() { _ = n.srv.Serve(lis) }()
 	return n
@@ -241,7 +237,7 @@ func (n *node) peer(o *node) {
 	}
 }
 
-// take returns and forgets what was delivered.
+// take returns and clears the delivered messages.
 func (n *node) take() []worker.RaftMessage {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -268,7 +264,7 @@ func (n *node) installs() []worker.RaftMessage {
 	return slices.Clone(n.installed)
 }
 
-// list is what the snapshot folder holds, unfinished files too.
+// list returns the files in the snapshot directory, including temporary ones.
 func (n *node) list() []string {
 	all, err := n.fs.List("snapshots")
 	if err != nil {
@@ -291,7 +287,7 @@ func (s peerService) Snapshot(g grpc.ClientStreamingServer[nodev1.SnapshotReques
 	return s.t.ServeSnapshot(g)
 }
 
-// testFiles is a real folder on a disk in memory.
+// testFiles implements Files on an in-memory file system.
 type testFiles struct{ n *node }
 
 func (f testFiles) Open(name string) (io.ReadCloser, int64, error) {
@@ -305,7 +301,7 @@ func (f testFiles) Open(name string) (io.ReadCloser, int64, error) {
 	return file, file.Size(), nil
 }
 
-func (f testFiles) Room() (uint64, error) { return f.n.room, nil }
+func (f testFiles) Room() (uint64, error) { return f.n.available, nil }
 
 func (f testFiles) Create(_ context.Context, name string, s shard.ID, index uint64) (File, error) {
 	r, err := f.n.dir.Receive(name, s, index)
@@ -325,7 +321,7 @@ func (f testFile) Commit() error {
 	return err
 }
 
-// inBubble runs a test with two nodes that know each other, on virtual time.
+// inBubble runs a test in a synctest bubble, with two nodes that have not been started.
 func inBubble(t *testing.T, test func(t *testing.T, net *network, a, b *node)) {
 	synctest.Test(t, func(t *testing.T) {
 		net := newNetwork()
@@ -336,7 +332,7 @@ func inBubble(t *testing.T, test func(t *testing.T, net *network, a, b *node)) {
 	})
 }
 
-// pair starts both and waits until their streams are up; stop both after.
+// pair starts both nodes and waits until they are connected.
 func pair(a, b *node) {
 	a.start()
 	b.start()
@@ -345,7 +341,7 @@ func pair(a, b *node) {
 	settle(time.Second)
 }
 
-// settle lets virtual time pass.
+// settle advances virtual time and waits until all goroutines are blocked.
 func settle(d time.Duration) {
 	<-time.After(d)
 	synctest.Wait()

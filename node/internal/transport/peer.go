@@ -14,29 +14,29 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// peer is one other node.
+// peer holds the outbound connections and queues for one remote node.
 type peer struct {
 	t       *Transport
 	node    worker.NodeID
 	address string
 	ctx     context.Context
 	cancel  context.CancelFunc
-	out     [classes]*outbox
-	conns   [classes + 1]*grpc.ClientConn // the last one is for snapshots
-	// snapshot is the one slot for snapshots to this peer, so that a peer that
-	// does not read can't occupy all of the transport's.
+	out     [numClasses]*outbox
+	conns   [numClasses + 1]*grpc.ClientConn // the last one is for snapshots
+	// snapshot is a semaphore that allows one snapshot to this peer at a time, so that a stalled peer cannot
+	// occupy all of the transport's slots.
 	snapshot chan struct{}
-	failures failures
+	failures snapshotFailures
 }
 
-// outbox holds what waits for one stream.
+// outbox is the send queue of one stream.
 type outbox struct {
 	mu    sync.Mutex
 	queue []worker.RaftMessage
 	bytes int
 	up    bool
 	wake  chan struct{}
-	// retry ends the wait before the next try to open the stream.
+	// retry interrupts the reconnect backoff.
 	retry chan struct{}
 }
 
@@ -61,13 +61,13 @@ func (p *peer) close() {
 	p.closeConns()
 }
 
-// put queues a message. Without a stream only little is kept, so that what is
-// sent after a reconnection is not old.
+// put queues a message and reports whether it fit. The limit is much lower while the stream is down, to avoid
+// sending a stale backlog after reconnecting.
 func (o *outbox) put(m *worker.RaftMessage) bool {
 	n := cost(m.Msg)
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	if limit := maxQueue; o.bytes+n > limit || (!o.up && o.bytes+n > limit/64) {
+	if limit := maxQueueBytes; o.bytes+n > limit || (!o.up && o.bytes+n > limit/64) {
 		return false
 	}
 	o.queue = append(o.queue, *m)
@@ -87,8 +87,8 @@ func (o *outbox) take(spare []worker.RaftMessage) []worker.RaftMessage {
 	return q
 }
 
-// setUp tells whether there is a stream. Without one what waits is dropped;
-// lost is how much.
+// setUp records whether the stream is established. If it is not, setUp drops the queue and returns its
+// length.
 func (o *outbox) setUp(up bool) (lost int) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -100,8 +100,8 @@ func (o *outbox) setUp(up bool) (lost int) {
 	return lost
 }
 
-// retry ends the waits of the streams to a node that are not up.
-func (t *Transport) retry(node worker.NodeID) {
+// resetBackoff makes the disconnected streams to a node reconnect immediately.
+func (t *Transport) resetBackoff(node worker.NodeID) {
 	t.mu.Lock()
 	p := t.peers[node]
 	t.mu.Unlock()
@@ -122,10 +122,10 @@ func (t *Transport) retry(node worker.NodeID) {
 	}
 }
 
-// run keeps one stream to the peer open.
+// run maintains the stream of one traffic class, reconnecting with backoff.
 func (p *peer) run(class int) {
 	t, o := p.t, p.out[class]
-	wait, broke := redialMin, false
+	wait, broke := minRedialBackoff, false
 	for p.ctx.Err() == nil {
 		began := time.Now()
 		opened, err := p.stream(class)
@@ -137,74 +137,72 @@ func (p *peer) run(class int) {
 		if opened || lost > 0 {
 			t.cfg.Unreachable(p.node)
 		}
-		limit := redialMax
+		limit := maxRedialBackoff
 		switch {
 		case opened:
 			t.Stats.Breaks.Add(1)
 			broke = true
-			if time.Since(began) > redialMax {
-				wait = redialMin
-				continue // at once
+			if time.Since(began) > maxRedialBackoff {
+				wait = minRedialBackoff
+				continue // without backoff
 			}
-			// One that breaks again and again is like one that can't be opened.
+			// A short-lived stream backs off like a failed attempt.
 		case broke:
 			broke = false
 			t.log.Info("peer is down", "peer", uint64(p.node), "address", p.address, "class", classNames[class], "error", err)
 			t.cfg.PeerDown(p.node)
 		}
-		if rejected(err) {
-			limit = rejectedMax
-			if t.rejections.first(p.address + err.Error()) {
-				t.log.Warn("a peer rejects our streams", "peer", uint64(p.node), "address", p.address, "error", status.Convert(err).Message())
+		if isPermanent(err) {
+			limit = maxRejectedBackoff
+			if t.logLimit.allow(p.address + err.Error()) {
+				t.log.Warn("peer rejected the stream", "peer", uint64(p.node), "address", p.address, "error", status.Convert(err).Message())
 			}
 		}
 		wait = min(wait, limit)
-		retry := time.NewTimer(wait)
+		retry := time.After(wait)
 		wait = min(wait*2, limit)
 		select {
 		case <-p.ctx.Done():
 		case <-o.retry:
-			wait = redialMin // the connection may need rpc.MaxBackoff to follow
-		case <-retry.C:
+			wait = minRedialBackoff // gRPC may take up to rpc.MaxBackoff to reconnect
+		case <-retry:
 		}
-		retry.Stop()
 	}
 }
 
-var errNoAnswer = errors.New("the peer did not answer the hello")
+var errHandshakeTimeout = errors.New("handshake timed out")
 
-// stream opens a stream and sends until it breaks. opened: it had been
-// accepted. err is why it ended, as far as that is known.
+// stream opens a stream and sends on it until it fails. opened reports whether the handshake succeeded.
 func (p *peer) stream(class int) (opened bool, err error) {
 	ctx, cancel := context.WithCancelCause(p.ctx)
 	defer cancel(nil)
-	patience := time.AfterFunc(helloPatience, func() { cancel(errNoAnswer) })
-	defer patience.Stop()
+	timeout := time.AfterFunc(handshakeTimeout, func() { cancel(errHandshakeTimeout) })
+	defer timeout.Stop()
 	s, err := nodev1.NewPeerServiceClient(p.conns[class]).Raft(outgoingContext(ctx))
 	if err != nil {
 		return false, err
 	}
 	hello := &nodev1.RaftHello{ClusterId: p.t.cfg.ClusterID, FromNode: uint64(p.t.cfg.Node), ToNode: uint64(p.node), Class: classNames[class]}
-	// When Send fails, Recv says why.
+	// If Send fails, Recv returns the stream's error.
 	_ = s.Send(&nodev1.RaftRequest{Hello: hello})
 	if _, err = s.Recv(); err != nil {
 		if ctx.Err() != nil {
 			err = context.Cause(ctx)
 		}
-		p.t.log.Debug("peer does not take our stream", "peer", uint64(p.node), "class", classNames[class], "error", err)
+		p.t.log.Debug("peer handshake failed", "peer", uint64(p.node), "class", classNames[class], "error", err)
 		return false, err
 	}
-	if !patience.Stop() {
-		return false, errNoAnswer
+	if !timeout.Stop() {
+		return false, errHandshakeTimeout
 	}
 	p.t.log.Debug("peer stream is up", "peer", uint64(p.node), "class", classNames[class])
 	o := p.out[class]
 	o.setUp(true)
 	go func() {
-		// The peer sends nothing more: an answer is the end of the stream.
+		// The peer sends nothing after the handshake, so Recv returns only when the stream ends.
 		_, err := s.Recv()
 		if err == nil {
-			err = status.Error(codes.Internal, "the peer answered a second time")
+			err = status.Error(codes.Internal, "unexpected message from the peer after the handshake")
 		}
 		cancel(err)
 	}()
@@ -224,7 +222,7 @@ func (p *peer) stream(class int) (opened bool, err error) {
 			i += n
 			// gRPC has marshalled the frame when Send returns.
 			if s.Send(&nodev1.RaftRequest{Messages: frame}) != nil {
-				<-ctx.Done() // Recv knows why
+				<-ctx.Done() // the Recv goroutine cancels ctx with the stream's error
 				return true, context.Cause(ctx)
 			}
 			p.t.Stats.Frames.Add(1)

@@ -13,23 +13,22 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// inlet is where one peer's messages of one class come in. Only the stream that
-// was accepted last delivers: a broken stream's last frames, still buffered
-// here, must not come after those of its successor (T2).
-type inlet struct {
+// streamFence orders the inbound streams of one peer and class. Only the latest stream may deliver, so that
+// buffered frames of a broken stream cannot follow those of its successor (T2).
+type streamFence struct {
 	mu      sync.Mutex
-	current uint64 // number of the stream accepted last
+	current uint64 // sequence number of the latest stream
 }
 
-func (i *inlet) open() uint64 {
+func (i *streamFence) open() uint64 {
 	i.mu.Lock()
 	defer i.mu.Unlock()
 	i.current++
 	return i.current
 }
 
-// deliver calls f unless a later stream took over.
-func (i *inlet) deliver(stream uint64, f func()) bool {
+// deliver calls f and returns true unless the stream has been superseded.
+func (i *streamFence) deliver(stream uint64, f func()) bool {
 	i.mu.Lock()
 	defer i.mu.Unlock()
 	if i.current == stream {
@@ -38,23 +37,22 @@ func (i *inlet) deliver(stream uint64, f func()) bool {
 	return i.current == stream
 }
 
-// inlets by class, of one peer.
-type inlets [classes]inlet
+// peerFences holds one peer's fences, indexed by class.
+type peerFences [numClasses]streamFence
 
-func (t *Transport) inlet(from worker.NodeID, class int) *inlet {
+func (t *Transport) fence(from worker.NodeID, class int) *streamFence {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	in := t.inlets[from]
+	in := t.fences[from]
 	if in == nil {
-		in = new(inlets)
-		t.inlets[from] = in
+		in = new(peerFences)
+		t.fences[from] = in
 	}
 	return &in[class]
 }
 
-// serving registers a call that is being served, which Close waits for; false
-// after Close.
-func (t *Transport) serving() bool {
+// startWork adds a task to t.work, for which Close waits. It returns false after Close.
+func (t *Transport) startWork() bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.ctx.Err() != nil {
@@ -66,7 +64,7 @@ func (t *Transport) serving() bool {
 
 var errClosing = status.Error(codes.Unavailable, "this node is stopping")
 
-// ServeRaft serves PeerService.Raft.
+// ServeRaft implements PeerService.Raft.
 func (t *Transport) ServeRaft(s grpc.BidiStreamingServer[nodev1.RaftRequest, nodev1.RaftResponse]) error {
 	h, err := admit(t, s, (*nodev1.RaftRequest).GetHello, "hello")
 	if err != nil {
@@ -78,12 +76,12 @@ func (t *Transport) ServeRaft(s grpc.BidiStreamingServer[nodev1.RaftRequest, nod
 		return status.Errorf(codes.InvalidArgument, "class %.64q is unknown: want one of %q", h.Class, classNames)
 	}
 	from := worker.NodeID(h.FromNode)
-	in := t.inlet(from, class)
+	in := t.fence(from, class)
 	number := in.open()
 	if err := s.Send(&nodev1.RaftResponse{Accepted: true}); err != nil {
 		return err
 	}
-	t.retry(from) // it runs, so our streams to it need not wait any longer
+	t.resetBackoff(from) // the peer is evidently up
 	for {
 		f, err := s.Recv()
 		if err != nil {
@@ -92,13 +90,13 @@ func (t *Transport) ServeRaft(s grpc.BidiStreamingServer[nodev1.RaftRequest, nod
 		batch, err := decodeMessages(nil, f.Messages, from)
 		if err != nil {
 			t.Stats.Malformed.Add(1)
-			if t.rejections.first(fmt.Sprint("malformed ", h.FromNode, h.Class)) {
+			if t.logLimit.allow(fmt.Sprint("malformed ", h.FromNode, h.Class)) {
 				t.log.Warn("malformed raft message", "peer", h.FromNode, "class", h.Class, "bytes", len(f.Messages))
 			}
 			return status.Error(codes.InvalidArgument, err.Error())
 		}
 		batch = slices.DeleteFunc(batch, func(m worker.RaftMessage) bool {
-			// Snapshots come by ServeSnapshot, with their content.
+			// A MsgSnap is valid only with its file, through ServeSnapshot.
 			return m.Msg.GetType() == raftpb.MsgSnap
 		})
 		if !in.deliver(number, func() { t.cfg.Deliver(batch) }) {

@@ -39,7 +39,7 @@ func TestPeerRestarts(t *testing.T) {
 			exchange(t, a, b)
 		}
 		b.stop()
-		// Per class: one report of each break, one that it stayed away.
+		// Each restart produces one Unreachable and one PeerDown report per class.
 		if un, down := a.counts(b.id); un < 10 || down != 10 {
 			t.Errorf("%d reports of unreachable, %d of down; want at least 10, and 10", un, down)
 		}
@@ -55,25 +55,25 @@ func TestPeerUnreachableThenBack(t *testing.T) {
 				net.set(a.addr, mode)
 				settle(5 * time.Second)
 				if _, down := a.counts(b.id); down == 0 {
-					t.Error("nobody was told that the peer is down")
+					t.Error("PeerDown was not called")
 				}
 				un, _ := a.counts(b.id)
 				a.tr.Send([]worker.RaftMessage{control(b, 1), entries(b, 2, 100)})
 				settle(5 * time.Minute)
 				if now, _ := a.counts(b.id); now == un {
-					t.Error("messages were dropped and nobody was told")
+					t.Error("Unreachable was not called for dropped messages")
 				}
 				if n := a.tr.Stats.Dropped.Load(); n < 2 {
-					t.Errorf("%d messages count as dropped", n)
+					t.Errorf("Dropped = %d, want at least 2", n)
 				}
-				// Two streams, redialled each second at most.
+				// The backoff bounds the dials of both streams.
 				if n := net.dialled(b.addr); n > 2*850 {
 					t.Errorf("%d dials in 5 minutes", n)
 				}
 				net.set(b.addr, reachable)
 				net.set(a.addr, reachable)
-				// A dial that began just before waits for its end, and then the next one.
-				settle(rpc.ConnectTimeout + 2*rpc.MaxBackoff + redialMax)
+				// Allow for a dial that has just started to time out, and for the next one.
+				settle(rpc.ConnectTimeout + 2*rpc.MaxBackoff + maxRedialBackoff)
 				b.take()
 				exchange(t, a, b)
 			})
@@ -81,8 +81,7 @@ func TestPeerUnreachableThenBack(t *testing.T) {
 	}
 }
 
-// A connection that ends within a frame delivers nothing of that frame, and
-// what follows comes over the next.
+// A connection that breaks in mid-frame delivers no part of that frame, and later messages stay in order.
 func TestCutWithinFrames(t *testing.T) {
 	inBubble(t, func(t *testing.T, net *network, a, b *node) {
 		cut := int64(0)
@@ -108,7 +107,7 @@ func TestCutWithinFrames(t *testing.T) {
 			last := uint64(0)
 			for _, m := range b.take() {
 				if e := m.Msg.Entries; len(e) != 1 || len(e[0].Data) != 500 {
-					t.Fatalf("cut at %d: half a message was delivered: %v", at, m.Msg)
+					t.Fatalf("cut at %d: a partial message was delivered: %v", at, m.Msg)
 				}
 				if i := m.Msg.GetIndex(); i <= last {
 					t.Fatalf("cut at %d: %d came after %d", at, i, last)
@@ -129,14 +128,14 @@ func TestCutWithinFrames(t *testing.T) {
 	})
 }
 
-// A peer that takes no appends: they are bounded, dropped and reported, while
-// heartbeats and a snapshot pass.
+// While the append stream is stalled, its queue stays bounded and drops are reported. Heartbeats and
+// snapshots are unaffected.
 func TestClassesDontStarveEachOther(t *testing.T) {
 	inBubble(t, func(t *testing.T, net *network, a, b *node) {
 		release := make(chan struct{})
 		b.deliver = func(ms []worker.RaftMessage) {
 			if len(ms[0].Msg.GetEntries()) > 0 {
-				<-release // nobody reads the stream of appends
+				<-release // stall the append stream
 			}
 		}
 		pair(a, b)
@@ -153,7 +152,7 @@ func TestClassesDontStarveEachOther(t *testing.T) {
 			t.Errorf("snapshot: %v", s)
 		}
 		if got := b.take(); len(got) != 400 {
-			t.Errorf("%d heartbeats of 400 came through", len(got))
+			t.Errorf("delivered %d heartbeats, want 400", len(got))
 		} else if got[0].Msg.GetType() != raftpb.MsgHeartbeat {
 			t.Error(got[0].Msg)
 		}
@@ -161,18 +160,18 @@ func TestClassesDontStarveEachOther(t *testing.T) {
 		o.mu.Lock()
 		queued, bytes := len(o.queue), o.bytes
 		o.mu.Unlock()
-		if bytes > maxQueue || queued*size > maxQueue {
-			t.Errorf("%d messages of %d bytes wait, the limit is %d", queued, bytes, maxQueue)
+		if bytes > maxQueueBytes || queued*size > maxQueueBytes {
+			t.Errorf("queued %d messages with %d bytes, want at most %d bytes", queued, bytes, maxQueueBytes)
 		}
 		if un, _ := a.counts(b.id); un == 0 || a.tr.Stats.Dropped.Load() == 0 {
-			t.Errorf("%d reports, %d dropped", un, a.tr.Stats.Dropped.Load())
+			t.Errorf("got %d Unreachable reports and %d drops, want both above 0", un, a.tr.Stats.Dropped.Load())
 		}
 		close(release)
 		synctest.Wait()
 	})
 }
 
-// Without a stream a queue keeps little, and one call reports a peer once.
+// While disconnected the queue has a lower limit, and one Send reports a peer only once.
 func TestQueueWithoutStream(t *testing.T) {
 	inBubble(t, func(t *testing.T, net *network, a, b *node) {
 		net.set(b.addr, blackhole)
@@ -189,11 +188,11 @@ func TestQueueWithoutStream(t *testing.T) {
 		if n := a.tr.Stats.Dropped.Load(); n < 700 || n == 1000 {
 			t.Errorf("%d of 1000 dropped", n)
 		}
-		a.tr.Send([]worker.RaftMessage{control(&node{id: 9}, 1)}) // a node nobody knows
+		a.tr.Send([]worker.RaftMessage{control(&node{id: 9}, 1)}) // unknown peer
 		if un, _ := a.counts(9); un != 1 {
 			t.Errorf("%d reports of an unknown peer, want 1", un)
 		}
-		// Known under another address: what waited for the old one is lost.
+		// An address change drops the queue.
 		before, _ := a.counts(b.id)
 		if err := a.tr.SetPeer(b.id, "elsewhere"); err != nil {
 			t.Fatal(err)
@@ -204,8 +203,8 @@ func TestQueueWithoutStream(t *testing.T) {
 	})
 }
 
-// A peer that takes connections and streams but never answers.
-func TestSilentPeer(t *testing.T) {
+// The peer accepts connections but never completes the handshake.
+func TestHandshakeTimeout(t *testing.T) {
 	inBubble(t, func(t *testing.T, net *network, a, b *node) {
 		pair(a, b)
 		net.fault = func(to string, l *link) {
@@ -218,7 +217,7 @@ func TestSilentPeer(t *testing.T) {
 		net.set(b.addr, reachable)
 		settle(30 * time.Second)
 		if _, down := a.counts(b.id); down == 0 {
-			t.Error("nobody was told")
+			t.Error("PeerDown was not called")
 		}
 		net.mu.Lock()
 		net.fault = nil
@@ -230,8 +229,7 @@ func TestSilentPeer(t *testing.T) {
 	})
 }
 
-// TestPeerLeaves: nobody calls a peer that has left the cluster, and another node
-// may take its address.
+// A removed peer is not redialed, and another node can reuse its address.
 func TestPeerLeaves(t *testing.T) {
 	inBubble(t, func(t *testing.T, net *network, a, b *node) {
 		pair(a, b)
@@ -249,8 +247,8 @@ func TestPeerLeaves(t *testing.T) {
 		settle(time.Second)
 		calls := net.dialled(b.addr)
 		settle(10 * time.Minute)
-		if more := net.dialled(b.addr) - calls; more != 0 || a.logs.count("a peer rejects our streams") != 0 {
-			t.Errorf("%d calls to a peer that has left, %d rejections", more, a.logs.count("a peer rejects our streams"))
+		if more := net.dialled(b.addr) - calls; more != 0 || a.logs.count("peer rejected the stream") != 0 {
+			t.Errorf("got %d dials and %d rejections after removing the peer, want none", more, a.logs.count("peer rejected the stream"))
 		}
 	})
 }

@@ -16,89 +16,90 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 )
 
-// Limits of the transport.
 const (
-	// maxQueue bounds what waits for one stream, in bytes.
-	maxQueue = 16 << 20
-	// maxFrame is the size at which a frame is closed.
-	maxFrame  = 1 << 20
-	redialMin = 50 * time.Millisecond
-	redialMax = time.Second
-	// rejectedMax replaces redialMax when the peer rejects us: only a person can
-	// change that. A peer that was put right opens its streams, which ends the wait.
-	rejectedMax = 10 * time.Second
-	// helloPatience bounds the wait for the peer's answer to a hello.
-	helloPatience = 5 * time.Second
+	// maxQueueBytes bounds the send queue of one stream.
+	maxQueueBytes = 16 << 20
+	// maxFrameBytes is the size at which the sender starts a new frame.
+	maxFrameBytes    = 1 << 20
+	minRedialBackoff = 50 * time.Millisecond
+	maxRedialBackoff = time.Second
+	// maxRejectedBackoff replaces maxRedialBackoff after a permanent rejection. A reconfigured peer opens its
+	// own streams, which resets the backoff.
+	maxRejectedBackoff = 10 * time.Second
+	// handshakeTimeout bounds the wait for the response to a RaftHello.
+	handshakeTimeout = 5 * time.Second
 )
 
-// Classes of traffic.
+// Traffic classes.
 const (
 	classControl = iota
 	classAppend
-	classes
+	numClasses
 )
 
-var classNames = [classes]string{"CONTROL", "APPEND"}
+var classNames = [numClasses]string{"CONTROL", "APPEND"}
 
-// Files is the folder of snapshot files.
+// Files stores snapshot files.
 type Files interface {
-	// Open returns the content of a file and its size in bytes. An error that
-	// wraps snapshot.ErrDamaged: there is no use in sending it.
+	// Open returns a file's content and its size in bytes. The error wraps snapshot.ErrDamaged if the file is
+	// corrupt.
 	Open(name string) (io.ReadCloser, int64, error)
-	// Room returns how many bytes snapshots from peers may still take.
+	// Room returns the disk space available for inbound snapshots, in bytes.
 	Room() (uint64, error)
-	// Create begins a file for the content of a peer's file of that shard and
-	// index. It exists only once it was committed. ctx ends with the stream that
-	// brings the content.
+	// Create starts a file for an inbound snapshot of the given shard and index. The file is not visible
+	// until it is committed. ctx is the context of the inbound stream.
 	Create(ctx context.Context, name string, s shard.ID, index uint64) (File, error)
 }
 
-// File is a snapshot file in the making.
+// File is an inbound snapshot that has not been committed yet.
 type File interface {
 	io.Writer
-	// Commit verifies the content and makes it durable under its name. An error
-	// that wraps snapshot.ErrDamaged: it is not what the peer's file holds.
+	// Commit verifies the content and makes it durable under its name. The error wraps snapshot.ErrDamaged if
+	// verification fails.
 	Commit() error
-	// Abort forgets it. After Commit it does nothing.
+	// Abort removes the file. It is a no-op after Commit.
 	Abort()
 }
 
-// Config of a Transport. The callbacks may be called from any goroutine and
-// must not block for long.
+// Config configures a Transport. The callbacks may be called from any goroutine and must not block for long.
 type Config struct {
 	ClusterID string
 	Node      worker.NodeID
-	TLS       *tls.Config // nil: none
-	// Dial replaces the dialling of peers; nil: TCP.
+	TLS       *tls.Config // nil means plaintext
+	// Dial, if set, replaces TCP for connections to peers.
 	Dial   func(ctx context.Context, address string) (net.Conn, error)
 	Logger *slog.Logger
 	Files  Files
 
-	// Deliver takes inbound messages, without MsgSnap.
+	// Deliver receives inbound messages other than MsgSnap.
 	Deliver func([]worker.RaftMessage)
-	// Install takes an inbound MsgSnap with its durable file; it restores the
-	// state and passes both on, or returns an error.
-	Install      func(worker.RaftMessage) error
+	// Install receives an inbound MsgSnap once its file is durable. It restores the state machine and passes
+	// it to the worker. Its error is returned to the sender.
+	Install func(worker.RaftMessage) error
+	// SnapshotSent reports the result of an outbound snapshot.
 	SnapshotSent func(worker.SnapshotSent)
-	Unreachable  func(worker.NodeID)
-	PeerDown     func(worker.NodeID)
+	// Unreachable reports that messages to a peer may have been dropped.
+	Unreachable func(worker.NodeID)
+	// PeerDown reports that a stream to a peer broke and could not be reopened.
+	PeerDown func(worker.NodeID)
 }
 
-// Stats count since New.
+// Stats are cumulative counters.
 type Stats struct {
-	// Sent and Received messages, Frames sent, Dropped for want of room or of a
-	// connection, Rejected streams (of a foreign cluster, say), Breaks of streams.
-	// Malformed frames, snapshots Received whole or Damaged; SnapshotsFailed, which
-	// includes those, counts both directions.
-	Sent, Received, Frames, Dropped, Rejected, Breaks atomic.Uint64
-	Malformed                                         atomic.Uint64
-	SnapshotsSent, SnapshotsReceived, SnapshotsFailed atomic.Uint64
-	SnapshotsDamaged                                  atomic.Uint64
-	SnapshotBytesSent, SnapshotBytesReceived          atomic.Uint64
+	Sent, Received atomic.Uint64 // messages
+	Frames         atomic.Uint64 // frames sent
+	Dropped        atomic.Uint64 // messages dropped because the queue was full or the peer disconnected
+	Rejected       atomic.Uint64 // inbound streams that failed the handshake
+	Breaks         atomic.Uint64 // established outbound streams that failed
+	Malformed      atomic.Uint64 // inbound frames that failed to decode
+
+	SnapshotsSent, SnapshotsReceived         atomic.Uint64
+	SnapshotsFailed                          atomic.Uint64 // in either direction, including damaged ones
+	SnapshotsDamaged                         atomic.Uint64 // inbound snapshots that failed verification
+	SnapshotBytesSent, SnapshotBytesReceived atomic.Uint64
 }
 
-// Transport sends to all peers and serves what they send. Safe for concurrent
-// use.
+// Transport exchanges Raft messages and snapshots with all peers. It is safe for concurrent use.
 type Transport struct {
 	cfg    Config
 	log    *slog.Logger
@@ -108,36 +109,36 @@ type Transport struct {
 
 	mu     sync.Mutex
 	peers  map[worker.NodeID]*peer
-	inlets map[worker.NodeID]*inlets
+	fences map[worker.NodeID]*peerFences
 
-	outgoing   chan struct{} // slots for snapshots
-	incoming   incoming
-	sendPace   *Pacer        // of all snapshots together
-	received   atomic.Uint64 // names files
-	rejections repeats
-	Stats      Stats
+	outgoing chan struct{} // semaphore for outbound snapshots
+	incoming incoming
+	pacer    *Pacer        // shared by all outbound snapshots
+	fileSeq  atomic.Uint64 // makes inbound file names unique
+	logLimit logLimiter
+	Stats    Stats
 }
 
-// New returns a transport that knows no peer.
+// New returns a transport without peers.
 func New(cfg Config) *Transport {
 	if cfg.Logger == nil {
 		cfg.Logger = slog.New(slog.DiscardHandler)
 	}
-	t := &Transport{cfg: cfg, log: cfg.Logger, peers: map[worker.NodeID]*peer{}, inlets: map[worker.NodeID]*inlets{},
-		outgoing: make(chan struct{}, maxSnapshots), sendPace: NewPacer(snapshotRate, snapshotBurst)}
+	t := &Transport{cfg: cfg, log: cfg.Logger, peers: map[worker.NodeID]*peer{}, fences: map[worker.NodeID]*peerFences{},
+		outgoing: make(chan struct{}, maxSnapshots), pacer: NewPacer(snapshotRate, snapshotBurst)}
 	t.incoming.init()
 	t.ctx, t.cancel = context.WithCancel(context.Background())
 	return t
 }
 
-// SetPeer makes a node known, or known under a new address.
+// SetPeer adds a peer or updates its address.
 func (t *Transport) SetPeer(node worker.NodeID, address string) error {
 	if node == t.cfg.Node {
 		return nil
 	}
 	moved, err := t.setPeer(node, address)
 	if moved {
-		t.cfg.Unreachable(node) // what waited for the old address is lost
+		t.cfg.Unreachable(node) // the queues for the old address were dropped
 	}
 	return err
 }
@@ -173,8 +174,8 @@ func (t *Transport) setPeer(node worker.NodeID, address string) (moved bool, err
 	return old != nil, nil
 }
 
-// KeepPeers forgets the peers for which listed does not hold: they have left the
-// cluster, and others may come to their addresses.
+// KeepPeers removes the peers for which listed returns false. Nodes that have left the cluster must not be
+// redialed, since their addresses may be reused.
 func (t *Transport) KeepPeers(listed func(worker.NodeID) bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -186,9 +187,8 @@ func (t *Transport) KeepPeers(listed func(worker.NodeID) bool) {
 	}
 }
 
-// Close ends every stream and waits for the senders and for the calls being
-// served. The server that serves them must have been stopped, which ends the
-// calls.
+// Close closes the outbound streams and waits for all senders and handlers. The gRPC server must be stopped
+// first, so that the handlers return.
 func (t *Transport) Close() {
 	t.mu.Lock()
 	t.cancel()
@@ -199,10 +199,9 @@ func (t *Transport) Close() {
 	t.work.Wait()
 }
 
-// Send queues messages for their peers. It never waits. Unreachable is called
-// at most once per call and peer.
+// Send queues messages without blocking. It calls Unreachable at most once per peer.
 func (t *Transport) Send(messages []worker.RaftMessage) {
-	var told []worker.NodeID
+	var reported []worker.NodeID
 	for i := range messages {
 		m := &messages[i]
 		t.mu.Lock()
@@ -212,7 +211,8 @@ func (t *Transport) Send(messages []worker.RaftMessage) {
 			t.sendSnapshot(p, *m)
 			continue
 		}
-		// Also those without entries: one that overtook entries would be rejected.
+		// An empty MsgApp uses the append stream too: if it overtook earlier entries, the follower would
+		// reject it.
 		class := classControl
 		if m.Msg.GetType() == raftpb.MsgApp {
 			class = classAppend
@@ -221,8 +221,8 @@ func (t *Transport) Send(messages []worker.RaftMessage) {
 			continue
 		}
 		t.Stats.Dropped.Add(1)
-		if !slices.Contains(told, m.Peer) {
-			told = append(told, m.Peer)
+		if !slices.Contains(reported, m.Peer) {
+			reported = append(reported, m.Peer)
 			t.cfg.Unreachable(m.Peer)
 		}
 	}

@@ -14,22 +14,21 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// A peer that takes no snapshots of many shards: a line a minute, and one when
-// it takes them again, while the counters count each.
-func TestFailuresAreToldSeldom(t *testing.T) {
+// Persistent snapshot failures are all counted but logged only once a minute, plus once on recovery.
+func TestSnapshotFailureLogIsRateLimited(t *testing.T) {
 	inBubble(t, func(t *testing.T, net *network, a, b *node) {
 		const shards = 10
 		for s := range shard.ID(shards) {
 			put(t, a, s+1, 100)
 		}
 		pair(a, b)
-		b.install = func(worker.RaftMessage) error { return errors.New("no room") }
+		b.install = func(worker.RaftMessage) error { return errors.New("disk full") }
 		send := func(s shard.ID) { a.tr.Send([]worker.RaftMessage{snapshotOf(s, b)}) }
 		for s := range shard.ID(shards) {
 			send(s + 1)
 		}
 		seen := 0
-		again := func(d time.Duration) { // as raft does
+		again := func(d time.Duration) { // retries like Raft
 			for end := time.Now().Add(d); time.Now().Before(end); settle(time.Second) {
 				for _, x := range a.sentSnapshots()[seen:] {
 					seen++
@@ -41,21 +40,21 @@ func TestFailuresAreToldSeldom(t *testing.T) {
 		}
 		again(5*time.Minute + 30*time.Second)
 		if n := a.tr.Stats.SnapshotsFailed.Load(); n < 300 {
-			t.Errorf("only %d failures", n)
+			t.Errorf("got %d failures, want at least 300", n)
 		}
-		if n := a.logs.count("snapshots to a peer fail"); n < 5 || n > 6 {
-			t.Errorf("%d lines at the sender", n)
+		if n := a.logs.count("failed to send snapshots"); n < 5 || n > 6 {
+			t.Errorf("sender logged %d failures, want 5 or 6", n)
 		}
 		if n := a.logs.count("\n"); n > 20 {
-			t.Errorf("%d lines in all at the sender", n)
+			t.Errorf("sender logged %d lines, want at most 20", n)
 		}
-		if n := b.logs.count("could not be received"); n > 6 {
-			t.Errorf("%d lines at the receiver", n)
+		if n := b.logs.count("failed to receive"); n > 6 {
+			t.Errorf("receiver logged %d failures, want at most 6", n)
 		}
 		b.install = nil
 		again(20 * time.Second)
-		if n := a.logs.count("snapshots reach a peer again"); n != 1 {
-			t.Errorf("%d lines about the end", n)
+		if n := a.logs.count("snapshot transfers to peer recovered"); n != 1 {
+			t.Errorf("sender logged %d recoveries, want 1", n)
 		}
 		if n := a.tr.Stats.SnapshotsSent.Load(); n != shards {
 			t.Errorf("%d of %d arrived", n, shards)
@@ -63,22 +62,21 @@ func TestFailuresAreToldSeldom(t *testing.T) {
 	})
 }
 
-// Damage on the way here is no failure of this node, and damage of our own file
-// is not sent.
-func TestDamageIsCountedWhereItIs(t *testing.T) {
+// Corruption in transit does not mark the sender's file as damaged, and a damaged file is not sent.
+func TestCorruptionIsAttributed(t *testing.T) {
 	inBubble(t, func(t *testing.T, net *network, a, b *node) {
 		put(t, a, 1, snapSize)
 		pair(a, b)
-		a.read = func(r io.ReadCloser) io.ReadCloser { return &spoilt{r, snapSize / 2} }
+		a.read = func(r io.ReadCloser) io.ReadCloser { return &corruptingReader{r, snapSize / 2} }
 		a.tr.Send([]worker.RaftMessage{snapshotOf(1, b)})
 		settle(5 * time.Second)
 		sent := a.sentSnapshots()
 		if len(sent) != 1 || sent[0].Damaged || status.Code(sent[0].Err) != codes.DataLoss || !strings.Contains(sent[0].Err.Error(), "arrived damaged from node 1") ||
 			strings.Contains(sent[0].Err.Error(), "log store") {
-			t.Fatalf("told %+v", sent)
+			t.Fatalf("got results %+v, want one DataLoss error without Damaged", sent)
 		}
 		if n := b.tr.Stats.SnapshotsDamaged.Load(); n != 1 {
-			t.Errorf("%d counted as damaged", n)
+			t.Errorf("SnapshotsDamaged = %d, want 1", n)
 		}
 		a.read = nil
 		f, err := a.fs.OpenReadWrite("snapshots/"+fileName(1), vfs.WriteCategoryUnspecified)
@@ -92,10 +90,10 @@ func TestDamageIsCountedWhereItIs(t *testing.T) {
 		a.tr.Send([]worker.RaftMessage{snapshotOf(1, b)})
 		settle(5 * time.Second)
 		if sent = a.sentSnapshots(); len(sent) != 2 || !sent[1].Damaged {
-			t.Fatalf("told %+v", sent)
+			t.Fatalf("got results %+v, want the second to be Damaged", sent)
 		}
 		if a.tr.Stats.SnapshotBytesSent.Load() != bytes {
-			t.Error("the damaged file was sent for all that")
+			t.Error("the damaged file was sent")
 		}
 	})
 }

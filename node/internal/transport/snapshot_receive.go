@@ -19,17 +19,17 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// slotPatience is how long an inbound snapshot waits for a slot; what it sends
-// meanwhile stops at the stream's window.
-const slotPatience = 10 * time.Second
+// slotTimeout is how long an inbound snapshot waits for a slot. Flow control blocks the sender in the
+// meantime.
+const slotTimeout = 10 * time.Second
 
-// incoming bounds the snapshots being received.
+// incoming limits the concurrency and disk usage of inbound snapshots.
 type incoming struct {
 	slots chan struct{}
 
 	mu     sync.Mutex
 	shards map[shard.ID]bool
-	// unwritten bytes were announced and have not come yet.
+	// unwritten is the number of bytes reserved but not yet written.
 	unwritten uint64
 }
 
@@ -37,46 +37,44 @@ func (in *incoming) init() {
 	in.slots, in.shards = make(chan struct{}, maxSnapshots), map[shard.ID]bool{}
 }
 
-// slot waits for a slot; release must follow if there is no error.
-func (in *incoming) slot(ctx context.Context, s shard.ID) (release func(), err error) {
+// acquireSlot waits for a slot. On success the caller must call release.
+func (in *incoming) acquireSlot(ctx context.Context, s shard.ID) (release func(), err error) {
 	in.mu.Lock()
 	busy := in.shards[s]
 	in.shards[s] = true
 	in.mu.Unlock()
 	if busy {
-		// The one in progress ends soon or is given up; then raft tries again.
-		return nil, status.Errorf(codes.ResourceExhausted, "this node receives a snapshot of shard %d already", s)
+		// Raft retries, by which time the other transfer may have finished or timed out.
+		return nil, status.Errorf(codes.ResourceExhausted, "this node is already receiving a snapshot of shard %d", s)
 	}
 	free := func() {
 		in.mu.Lock()
 		defer in.mu.Unlock()
 		delete(in.shards, s)
 	}
-	timer := time.NewTimer(slotPatience)
-	defer timer.Stop()
 	select {
 	case in.slots <- struct{}{}:
 		return func() { free(); <-in.slots }, nil
 	case <-ctx.Done():
 		err = ctx.Err()
-	case <-timer.C:
-		err = status.Errorf(codes.ResourceExhausted, "this node receives %d snapshots already", maxSnapshots)
+	case <-time.After(slotTimeout):
+		err = status.Errorf(codes.ResourceExhausted, "this node is already receiving %d snapshots", maxSnapshots)
 	}
 	free()
 	return nil, err
 }
 
-// reserve takes size bytes of the room there is.
+// reserve reserves size bytes of disk space.
 func (in *incoming) reserve(f Files, size uint64) error {
 	in.mu.Lock()
 	defer in.mu.Unlock()
-	room, err := f.Room()
+	available, err := f.Room()
 	if err != nil {
 		return status.Error(codes.Internal, err.Error())
 	}
-	if size > room || in.unwritten > room-size {
-		return status.Errorf(codes.ResourceExhausted, "the snapshot has %d bytes, but this node has room for %d, of which other snapshots need %d: free disk space",
-			size, room, in.unwritten)
+	if size > available || in.unwritten > available-size {
+		return status.Errorf(codes.ResourceExhausted, "the snapshot needs %d bytes, but this node has %d available, of which %d are reserved for other snapshots: free disk space",
+			size, available, in.unwritten)
 	}
 	in.unwritten += size
 	return nil
@@ -88,8 +86,8 @@ func (in *incoming) written(n uint64) {
 	in.unwritten -= n
 }
 
-// ServeSnapshot serves PeerService.Snapshot: the content goes to a file, is
-// verified, made durable and installed.
+// ServeSnapshot implements PeerService.Snapshot. It writes the snapshot to a file, then verifies, syncs and
+// installs it.
 func (t *Transport) ServeSnapshot(s grpc.ClientStreamingServer[nodev1.SnapshotRequest, nodev1.SnapshotResponse]) error {
 	h, err := admit(t, s, (*nodev1.SnapshotRequest).GetHeader, "header")
 	if err != nil {
@@ -101,8 +99,8 @@ func (t *Transport) ServeSnapshot(s grpc.ClientStreamingServer[nodev1.SnapshotRe
 		if status.Code(err) == codes.DataLoss {
 			t.Stats.SnapshotsDamaged.Add(1)
 		}
-		if t.rejections.first(fmt.Sprint("snapshot ", h.FromNode, " ", status.Code(err))) {
-			t.log.Warn("a snapshot could not be received; the peer sends it again", "shard", h.Shard, "peer", h.FromNode, "error", status.Convert(err).Message())
+		if t.logLimit.allow(fmt.Sprint("snapshot ", h.FromNode, " ", status.Code(err))) {
+			t.log.Warn("failed to receive a snapshot; the peer will retry", "shard", h.Shard, "peer", h.FromNode, "error", status.Convert(err).Message())
 		}
 		return err
 	}
@@ -113,10 +111,10 @@ func (t *Transport) ServeSnapshot(s grpc.ClientStreamingServer[nodev1.SnapshotRe
 func (t *Transport) receive(s grpc.ClientStreamingServer[nodev1.SnapshotRequest, nodev1.SnapshotResponse], h *nodev1.SnapshotHeader) error {
 	messages, err := decodeMessages(nil, h.Message, worker.NodeID(h.FromNode))
 	if err != nil || len(messages) != 1 || messages[0].Msg.GetType() != raftpb.MsgSnap || uint32(messages[0].Shard) != h.Shard {
-		return status.Error(codes.InvalidArgument, "the header does not hold the MsgSnap of its shard")
+		return status.Error(codes.InvalidArgument, "the header does not contain a MsgSnap for its shard")
 	}
 	m := messages[0]
-	release, err := t.incoming.slot(s.Context(), m.Shard)
+	release, err := t.incoming.acquireSlot(s.Context(), m.Shard)
 	if err != nil {
 		return err
 	}
@@ -126,9 +124,9 @@ func (t *Transport) receive(s grpc.ClientStreamingServer[nodev1.SnapshotRequest,
 	}
 	left := h.Size
 	defer func() { t.incoming.written(left) }()
-	// A name of its own: an earlier try may still be in use.
+	// The name is unique because the file of an earlier attempt may still be in use.
 	index := m.Msg.GetSnapshot().GetMetadata().GetIndex()
-	m.SnapshotFile = fmt.Sprintf("%d-%d-%d-in%d-%d.snap", m.Shard, m.Msg.GetTo(), index, time.Now().UnixNano(), t.received.Add(1))
+	m.SnapshotFile = fmt.Sprintf("%d-%d-%d-in%d-%d.snap", m.Shard, m.Msg.GetTo(), index, time.Now().UnixNano(), t.fileSeq.Add(1))
 	f, err := t.cfg.Files.Create(s.Context(), m.SnapshotFile, m.Shard, index)
 	if err != nil {
 		return status.Error(codes.Internal, err.Error())
@@ -143,11 +141,11 @@ func (t *Transport) receive(s grpc.ClientStreamingServer[nodev1.SnapshotRequest,
 			return err
 		}
 		if crc32.Checksum(c.Chunk, castagnoli) != c.Crc {
-			return damaged(&m, fmt.Errorf("the checksum of the chunk at %d does not match", h.Size-left))
+			return damagedError(&m, fmt.Errorf("the checksum of the chunk at %d does not match", h.Size-left))
 		}
 		n := uint64(len(c.Chunk))
 		if n > left {
-			return damaged(&m, fmt.Errorf("more came than the %d bytes that were announced", h.Size))
+			return damagedError(&m, fmt.Errorf("received more than the declared %d bytes", h.Size))
 		}
 		if n == 0 {
 			return status.Errorf(codes.InvalidArgument, "chunk at %d is empty", h.Size-left)
@@ -160,31 +158,31 @@ func (t *Transport) receive(s grpc.ClientStreamingServer[nodev1.SnapshotRequest,
 		t.Stats.SnapshotBytesReceived.Add(n)
 	}
 	if left != 0 {
-		return damaged(&m, fmt.Errorf("%d bytes came, %d were announced", h.Size-left, h.Size))
+		return damagedError(&m, fmt.Errorf("received %d bytes, but %d were declared", h.Size-left, h.Size))
 	}
 	if err := f.Commit(); err != nil {
-		return received(&m, err)
+		return installError(&m, err)
 	}
 	if err := t.cfg.Install(m); err != nil {
-		return received(&m, err)
+		return installError(&m, err)
 	}
 	return nil
 }
 
-// received is what the peer is told of a snapshot that came but is of no use.
-func received(m *worker.RaftMessage, err error) error {
+// installError converts a failure to commit or install a snapshot into a status for the sender.
+func installError(m *worker.RaftMessage, err error) error {
 	switch {
 	case errors.Is(err, snapshot.ErrDamaged):
-		return damaged(m, err)
+		return damagedError(m, err)
 	case errors.Is(err, snapshot.ErrNewer):
 		return status.Errorf(codes.FailedPrecondition, "the snapshot of shard %d from node %d: %v: upgrade this node", m.Shard, m.Peer, err)
 	}
 	return status.Error(codes.Internal, err.Error())
 }
 
-// damaged is the answer for a snapshot of which something changed on its way
-// here. It says nothing about our own files; the peer sends another.
-func damaged(m *worker.RaftMessage, err error) error {
+// damagedError reports a snapshot that was corrupted in transit. The receiver's own files are unaffected, and
+// the sender retries.
+func damagedError(m *worker.RaftMessage, err error) error {
 	return status.Errorf(codes.DataLoss, "the snapshot of shard %d at index %d arrived damaged from node %d: %v",
 		m.Shard, m.Msg.GetSnapshot().GetMetadata().GetIndex(), m.Peer, err)
 }

@@ -18,25 +18,25 @@ type clusterGuard struct {
 	clusterID func() string
 }
 
-var errClusterUnknown = statusOf(&lockv1.Failure{Code: int32(codes.Unavailable), Message: noMapText,
-	Detail: &lockv1.ErrorDetail{Reason: reason.NoMap, RetryAfterMs: 250}})
+var errClusterUnknown = (&lockv1.Failure{Code: int32(codes.Unavailable), Message: noMapText,
+	Detail: &lockv1.ErrorDetail{Reason: reason.NoMap, RetryAfterMs: 250}}).Err()
 
 // check returns the cluster ID, and an error unless it equals every expected ID.
 func (c clusterGuard) check(expected []string) (string, error) {
 	id := c.clusterID()
 	for _, want := range expected {
 		if err := lockv1.ValidateClusterID(want); err != nil {
-			return id, statusOf(&lockv1.Failure{Code: int32(codes.InvalidArgument),
+			return id, (&lockv1.Failure{Code: int32(codes.InvalidArgument),
 				Message: fmt.Sprintf("%s %v", lockv1.ClusterIDHeader, err),
-				Detail:  &lockv1.ErrorDetail{Reason: reason.InvalidField, Field: lockv1.ClusterIDHeader}})
+				Detail:  &lockv1.ErrorDetail{Reason: reason.InvalidField, Field: lockv1.ClusterIDHeader}}).Err()
 		}
 		if id == "" {
 			return id, errClusterUnknown
 		}
 		if id != want {
-			return id, statusOf(&lockv1.Failure{Code: int32(codes.FailedPrecondition),
+			return id, (&lockv1.Failure{Code: int32(codes.FailedPrecondition),
 				Message: fmt.Sprintf("the gateway serves cluster %s, but the client expects cluster %s", id, want),
-				Detail:  &lockv1.ErrorDetail{Reason: reason.WrongCluster, Field: lockv1.ClusterIDHeader}})
+				Detail:  &lockv1.ErrorDetail{Reason: reason.WrongCluster, Field: lockv1.ClusterIDHeader}}).Err()
 		}
 	}
 	return id, nil

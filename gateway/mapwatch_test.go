@@ -1,7 +1,6 @@
 package gateway
 
 import (
-	"context"
 	"fmt"
 	"io"
 	"net"
@@ -15,9 +14,8 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// TestSeedOfAnotherPort: a seed that is a node's gossip or HTTP port is told as
-// such, not as what HTTP/2 makes of its answer.
-func TestSeedOfAnotherPort(t *testing.T) {
+// A seed that points to a gossip or HTTP port yields a configuration hint instead of an HTTP/2 framing error.
+func TestSeedWithWrongPort(t *testing.T) {
 	lis, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
@@ -31,7 +29,7 @@ func TestSeedOfAnotherPort(t *testing.T) {
 			}
 			go func() {
 				defer c.Close()
-				_, _ = c.Write([]byte("\x08\xff\xff\xff not what was expected here"))
+				_, _ = c.Write([]byte("\x08\xff\xff\xff this is not an HTTP/2 frame"))
 				_, _ = io.Copy(io.Discard, c)
 			}()
 		}
@@ -39,23 +37,20 @@ func TestSeedOfAnotherPort(t *testing.T) {
 	g := &Gateway{ctx: t.Context(), cfg: Config{Seeds: []string{lis.Addr().String()}}}
 	g.maps.changed, g.conns.g = make(chan struct{}), g
 	defer g.conns.close()
-	_, asked := pass(t.Context(), g, func(ctx context.Context, c placementv1.PlacementServiceClient) (*placementv1.ClusterStatusResponse, error) {
-		return c.ClusterStatus(ctx, &placementv1.ClusterStatusRequest{})
-	})
-	for what, err := range map[string]error{"watching": g.watchMap(lis.Addr().String()), "asking": asked} {
-		if err == nil || !strings.Contains(err.Error(), lis.Addr().String()+" is no node's listen address") || strings.Contains(err.Error(), "frame") {
-			t.Errorf("%s: got %v", what, err)
+	_, forwardErr := adminProxy{g}.forward(t.Context(), placementv1.PlacementService_ClusterStatus_FullMethodName, &placementv1.ClusterStatusRequest{})
+	for name, err := range map[string]error{"watchMap": g.watchMap(lis.Addr().String()), "forward": forwardErr} {
+		if err == nil || !strings.Contains(err.Error(), lis.Addr().String()+" does not serve gRPC") || strings.Contains(err.Error(), "frame") {
+			t.Errorf("%s: got %v, want a configuration hint", name, err)
 		}
 	}
 }
 
-// TestMapFromWhoHasIt: of many nodes that can't be reached, or know nothing new, the one
-// that has a newer map is asked for it.
-func TestMapFromWhoHasIt(t *testing.T) {
+// refresh goes straight to the node that has a newer map, skipping unresponsive ones.
+func TestRefreshPrefersHintedNode(t *testing.T) {
 	g, f := start(t)
 	m := proto.CloneOf(f.m)
 	m.Generation, m.NextNodeId = 2, 7
-	var lis [5]net.Listener // all but the last take connections and say nothing
+	var lis [5]net.Listener // all but the last accept connections and never respond
 	for i := range lis {
 		var err error
 		if lis[i], err = net.Listen("tcp", "127.0.0.1:0"); err != nil {
@@ -64,17 +59,17 @@ func TestMapFromWhoHasIt(t *testing.T) {
 		defer lis[i].Close()
 		m.Nodes = append(m.Nodes, &placementv1.Node{Id: uint64(i + 2), Name: fmt.Sprint("n", i+2), Address: lis[i].Addr().String(), Region: "eu"})
 	}
-	if err := g.adopt(m, "the test"); err != nil {
+	if err := g.applyMap(m, "the test"); err != nil {
 		t.Fatal(err)
 	}
 	other := &fakeNode{m: proto.CloneOf(m)}
 	other.m.Generation = 3
 	other.run(t, lis[4])
 	_, changed := g.maps.get()
-	for asked := false; !asked; { // as soon as it follows somebody, and once
+	for refreshed := false; !refreshed; { // retry until there is a watch to cancel
 		g.maps.refresh(6)
 		g.maps.mu.Lock()
-		asked = !g.maps.kicked.IsZero()
+		refreshed = !g.maps.lastRefresh.IsZero()
 		g.maps.mu.Unlock()
 		runtime.Gosched()
 	}
@@ -85,12 +80,11 @@ func TestMapFromWhoHasIt(t *testing.T) {
 	}
 }
 
-// TestNearNodesFirst: what any node can answer is asked in this region.
-func TestNearNodesFirst(t *testing.T) {
+func TestLocalNodesFirst(t *testing.T) {
 	g := &Gateway{cfg: Config{Seeds: []string{"seed:1"}, Region: "eu"}}
 	g.maps.m = &placementv1.Map{Nodes: []*placementv1.Node{{Address: "us:1", Region: "us"}, {Address: "eu:1", Region: "eu"},
 		{Address: "seed:1", Region: "us"}, {Address: "eu:2", Region: "eu"}}}
 	if got := g.nodeAddresses(); !slices.Equal(got, []string{"seed:1", "eu:1", "eu:2", "us:1"}) {
-		t.Errorf("nodes are asked in the order %v", got)
+		t.Errorf("got %v, want seeds, then local nodes, then remote nodes", got)
 	}
 }

@@ -15,33 +15,32 @@ import (
 	"google.golang.org/grpc"
 )
 
-// nodeConn keeps one exchange stream to one node open.
+// nodeConn maintains the Exchange stream to one node.
 type nodeConn struct {
 	g      *Gateway
 	id     uint64
 	addr   string
 	cancel context.CancelFunc
 	out    *nodeOutbox
-	// over is closed when the loop has heard the last of this connection; run
-	// waits for that of the one before it, at another address, since the loop
-	// tells connections to a node apart by their order only.
-	over, before chan struct{}
+	// done is closed after the connection has posted its last input. When a node changes its address, the new
+	// connection first waits for prevDone, because the core distinguishes connections to a node only by
+	// order.
+	done, prevDone chan struct{}
 
-	// keyVote is 1 while the node is connected and has another cluster key, -1 if
-	// it has this gateway's; 0: it has not said.
+	// keyVote is 1 if the connected node has a different cluster key, -1 if it has the same, and 0 if
+	// unknown.
 	keyVote atomic.Int32
 
-	pings atomic.Pointer[pings] // of the present stream; nil: none
+	rtt atomic.Pointer[rttEstimator] // nil while disconnected
 
-	mu          sync.Mutex
-	breakStream context.CancelFunc // breaks the present stream
+	mu           sync.Mutex
+	cancelStream context.CancelFunc // cancels the current stream
 }
 
-const foreignKeyText = "most nodes of the cluster have another cluster key than this gateway: give it theirs in cluster_key_file, and start it again"
+const wrongKeyText = "this gateway's cluster key differs from that of most nodes: correct its cluster_key_file and restart it"
 
-// foreignKey reports whether it is this gateway that has the wrong key: more of
-// the connected nodes have another key than have its own.
-func (g *Gateway) foreignKey() bool {
+// hasWrongKey reports whether most connected nodes have a different cluster key than this gateway.
+func (g *Gateway) hasWrongKey() bool {
 	g.nodeMu.Lock()
 	defer g.nodeMu.Unlock()
 	balance := int32(0)
@@ -51,8 +50,8 @@ func (g *Gateway) foreignKey() bool {
 	return balance > 0
 }
 
-// hearKey compares the node's key with this gateway's.
-func (nc *nodeConn) hearKey(check string) {
+// checkKey compares the node's key fingerprint with this gateway's.
+func (nc *nodeConn) checkKey(check string) {
 	if check == "" || nc.g.cfg.KeyCheck == "" {
 		return
 	}
@@ -60,9 +59,9 @@ func (nc *nodeConn) hearKey(check string) {
 		nc.keyVote.Store(-1)
 	} else {
 		nc.keyVote.Store(1)
-		nc.g.log.Error("a node has another cluster key than this gateway; sessions of one can't be used at the other: "+
-			"give every node and gateway of the cluster the same cluster_key_file, and start the one that was wrong again",
-			"node_id", nc.id, "address", nc.addr, "this_gateway_is_wrong", nc.g.foreignKey())
+		nc.g.log.Error("cluster key mismatch between this gateway and a node; their session tokens are incompatible: "+
+			"use the same cluster_key_file on all nodes and gateways, and restart the misconfigured process",
+			"node_id", nc.id, "address", nc.addr, "this_gateway_is_wrong", nc.g.hasWrongKey())
 	}
 }
 
@@ -72,9 +71,8 @@ func (g *Gateway) dial(addr string) (*grpc.ClientConn, error) {
 	return rpc.DialNode(addr, rpc.NodeOptions{TLS: g.cfg.NodeTLS, AckTimeout: 2 * time.Second, Dialer: g.cfg.Dial})
 }
 
-// nodesOf starts and stops connections so that they match the map. Only the
-// goroutine that follows the map calls it.
-func (g *Gateway) nodesOf(m *placementv1.Map) {
+// syncNodeConns starts and stops connections to match the map. Only the followMap goroutine calls it.
+func (g *Gateway) syncNodeConns(m *placementv1.Map) {
 	want := map[uint64]string{}
 	for _, n := range m.Nodes {
 		want[n.Id] = n.Address
@@ -91,8 +89,8 @@ func (g *Gateway) nodesOf(m *placementv1.Map) {
 		if g.nodes[id] != nil || g.ctx.Err() != nil {
 			continue
 		}
-		nc := &nodeConn{g: g, id: id, addr: addr, out: newNodeOutbox(), over: make(chan struct{}), before: g.nodesOver[id]}
-		g.nodesOver[id] = nc.over
+		nc := &nodeConn{g: g, id: id, addr: addr, out: newNodeOutbox(), done: make(chan struct{}), prevDone: g.nodeDone[id]}
+		g.nodeDone[id] = nc.done
 		var ctx context.Context
 		ctx, nc.cancel = context.WithCancel(g.ctx)
 		g.nodes[id] = nc
@@ -100,30 +98,30 @@ func (g *Gateway) nodesOf(m *placementv1.Map) {
 	}
 }
 
-// run keeps a stream open until ctx ends.
+// run reconnects with backoff until ctx is done.
 func (nc *nodeConn) run(ctx context.Context) {
-	defer close(nc.over)
-	if nc.before != nil {
-		<-nc.before
+	defer close(nc.done)
+	if nc.prevDone != nil {
+		<-nc.prevDone
 	}
 	log := nc.g.log.With("node_id", nc.id, "address", nc.addr)
 	cc, err := nc.g.dial(nc.addr)
 	if err != nil {
-		log.Error("bad node address", "err", err)
+		log.Error("invalid node address", "err", err)
 		return
 	}
 	defer cc.Close()
 	client := nodev1.NewNodeServiceClient(cc)
-	wait, told := 50*time.Millisecond, false
+	wait, logged := 50*time.Millisecond, false
 	for ctx.Err() == nil {
 		began := time.Now()
 		up, err := nc.exchange(ctx, client)
 		if ctx.Err() != nil {
 			return
 		}
-		if up || !told {
-			log.Warn("no stream to node", "err", err, "was_up", up)
-			told = true
+		if up || !logged {
+			log.Warn("node stream failed; reconnecting", "err", err, "was_up", up)
+			logged = true
 		}
 		if time.Since(began) > time.Second {
 			wait = 50 * time.Millisecond
@@ -136,33 +134,33 @@ func (nc *nodeConn) run(ctx context.Context) {
 	}
 }
 
-var errSilent = errors.New("the node was silent for too long")
+var errNodeTimeout = errors.New("timed out waiting for a frame from the node")
 
-// exchange runs one stream. up tells whether the node ever answered.
+// exchange runs one stream until it fails. up reports whether the node sent any frame.
 func (nc *nodeConn) exchange(ctx context.Context, client nodev1.NodeServiceClient) (up bool, err error) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	nc.mu.Lock()
-	nc.breakStream = func() { cancel(errSilent) }
+	nc.cancelStream = func() { cancel(errNodeTimeout) }
 	nc.mu.Unlock()
 	stream, err := client.Exchange(ctx)
 	if err != nil {
 		return false, err
 	}
-	// A node speaks first. Before it did nobody knows whether it is there: a connection
-	// may outlive the way to its end.
+	// The node sends the first frame. Opening a stream does not prove that it is reachable, since the TCP
+	// connection may be dead.
 	f, err := stream.Recv()
 	if err != nil {
-		return false, because(ctx, err)
+		return false, causeOr(ctx, err)
 	}
-	nc.g.log.Info("stream to node is up", "node_id", nc.id, "address", nc.addr)
-	nc.hearKey(f.KeyCheck)
+	nc.g.log.Info("node stream established", "node_id", nc.id, "address", nc.addr)
+	nc.checkKey(f.KeyCheck)
 	defer nc.keyVote.Store(0)
-	for nc.out.take() != nil { // what an earlier stream left
+	for nc.out.take() != nil { // discard frames queued for the previous stream
 	}
-	distance := &pings{start: time.Now()}
-	nc.pings.Store(distance)
-	defer nc.pings.Store(nil)
+	rtt := &rttEstimator{start: time.Now()}
+	nc.rtt.Store(rtt)
+	defer nc.rtt.Store(nil)
 	nc.g.loop.post(core.Input{Kind: core.NodeUp, Node: nc.id})
 	defer nc.g.loop.post(core.Input{Kind: core.NodeDown, Node: nc.id})
 	writer := make(chan struct{})
@@ -174,11 +172,11 @@ func (nc *nodeConn) exchange(ctx context.Context, client nodev1.NodeServiceClien
 				if first {
 					f.ClusterId, f.Region, first = nc.g.clusterID(), nc.g.cfg.Region, false
 				}
-				if f.Ping = distance.next(); f.Ping != 0 {
-					f.RttUs = uint64(distance.distance().Smallest / time.Microsecond)
+				if f.Ping = rtt.nextPing(); f.Ping != 0 {
+					f.RttUs = uint64(rtt.stats().Min / time.Microsecond)
 				}
 				if stream.Send(f) != nil {
-					cancel(nil) // Recv tells why
+					cancel(nil) // unblocks Recv, which returns the error
 					return
 				}
 			}
@@ -191,25 +189,25 @@ func (nc *nodeConn) exchange(ctx context.Context, client nodev1.NodeServiceClien
 	}()
 	defer func() { cancel(nil); <-writer }()
 	for err == nil {
-		nc.g.loop.post(core.Input{Kind: core.NodeFrame, Node: nc.id, Response: f, RoundTrip: distance.heard(f.Pong)})
+		nc.g.loop.post(core.Input{Kind: core.NodeFrame, Node: nc.id, Response: f, RoundTrip: rtt.onPong(f.Pong)})
 		f, err = stream.Recv()
 	}
-	return true, because(ctx, err)
+	return true, causeOr(ctx, err)
 }
 
-// because is why a stream ended: what ended ctx, if that says more than err.
-func because(ctx context.Context, err error) error {
+// causeOr returns the explicit cause of ctx's cancellation, if any, and otherwise err.
+func causeOr(ctx context.Context, err error) error {
 	if c := context.Cause(ctx); c != nil && !errors.Is(c, context.Canceled) {
 		return c
 	}
 	return err
 }
 
-// reset breaks the present stream; run opens another.
+// reset cancels the current stream, which makes run reconnect.
 func (nc *nodeConn) reset() {
 	nc.mu.Lock()
 	defer nc.mu.Unlock()
-	if nc.breakStream != nil {
-		nc.breakStream()
+	if nc.cancelStream != nil {
+		nc.cancelStream()
 	}
 }

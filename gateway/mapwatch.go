@@ -2,7 +2,6 @@ package gateway
 
 import (
 	"context"
-	crand "crypto/rand"
 	"errors"
 	"fmt"
 	"math/rand/v2"
@@ -17,44 +16,42 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-func cryptoRead(b []byte) { crand.Read(b) } // never fails
-
-// mapKeeper holds the newest map.
-type mapKeeper struct {
-	mu      sync.Mutex
-	m       *placementv1.Map
-	changed chan struct{} // closed and replaced with every change
-	kick    context.CancelFunc
-	kicked  time.Time
-	at      uint64 // node to be asked next, 0: by turns
+// mapCache holds the latest placement map.
+type mapCache struct {
+	mu          sync.Mutex
+	m           *placementv1.Map
+	changed     chan struct{} // closed and replaced with every change
+	cancelWatch context.CancelFunc
+	lastRefresh time.Time
+	preferred   uint64 // the node to watch next; 0 for round robin
 }
 
-func (k *mapKeeper) get() (*placementv1.Map, <-chan struct{}) {
+func (k *mapCache) get() (*placementv1.Map, <-chan struct{}) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	return k.m, k.changed
 }
 
-// refresh makes the follower ask another node, at most once a second: at, if that is known
-// to have a newer map. Of a region that is cut off, only some may have got it in time.
-func (k *mapKeeper) refresh(at uint64) {
+// refresh restarts the map watch on another node, at most once a second. If at is not 0, that node is known
+// to have a newer map and is preferred: in a partitioned region only some nodes may have received it.
+func (k *mapCache) refresh(at uint64) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	if at != 0 {
-		k.at = at
+		k.preferred = at
 	}
-	if k.kick != nil && time.Since(k.kicked) > time.Second {
-		k.kicked = time.Now()
-		k.kick()
+	if k.cancelWatch != nil && time.Since(k.lastRefresh) > time.Second {
+		k.lastRefresh = time.Now()
+		k.cancelWatch()
 	}
 }
 
-// source returns the address of the node that refresh named, once.
-func (k *mapKeeper) source() string {
+// takePreferred returns and clears the address of the node passed to refresh.
+func (k *mapCache) takePreferred() string {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	n := placement.NodeByID(k.m, k.at)
-	k.at = 0
+	n := placement.NodeByID(k.m, k.preferred)
+	k.preferred = 0
 	return n.GetAddress()
 }
 
@@ -70,17 +67,10 @@ func (g *Gateway) clusterID() string {
 	return g.cfg.ClusterID
 }
 
-// adopt takes a map in if it is newer and of this cluster.
-func (g *Gateway) adopt(m *placementv1.Map, from string) error {
-	if m == nil {
-		return errors.New("no map")
-	}
+// applyMap installs m if it is newer than the current map. It rejects a map of another cluster.
+func (g *Gateway) applyMap(m *placementv1.Map, from string) error {
 	old, _ := g.maps.get()
-	want := g.cfg.ClusterID
-	if old != nil {
-		want = old.ClusterId
-	}
-	if want != "" && m.ClusterId != want {
+	if want := g.clusterID(); want != "" && m.ClusterId != want {
 		return fmt.Errorf("%s belongs to cluster %s, this gateway to %s; check the seeds", from, m.ClusterId, want)
 	}
 	if old != nil && m.Generation <= old.Generation {
@@ -95,28 +85,28 @@ func (g *Gateway) adopt(m *placementv1.Map, from string) error {
 	close(g.maps.changed)
 	g.maps.changed = make(chan struct{})
 	g.maps.mu.Unlock()
-	g.log.Info("placement map", "generation", m.Generation, "cluster", m.ClusterId, "nodes", len(m.Nodes), "shards", len(m.Shards), "from", from)
+	g.log.Info("placement map updated", "generation", m.Generation, "cluster", m.ClusterId, "nodes", len(m.Nodes), "shards", len(m.Shards), "from", from)
 	g.loop.post(core.Input{Kind: core.MapUpdate, Map: m, Router: r})
-	g.nodesOf(m)
+	g.syncNodeConns(m)
 	return nil
 }
 
-// followMap keeps the map up to date from any node that answers.
+// followMap loads the cached map, then watches one node after another until the gateway stops.
 func (g *Gateway) followMap() {
 	if g.cfg.MapPath != "" {
 		if m, err := readMap(g.cfg.MapPath); err == nil {
-			if err := g.adopt(m, g.cfg.MapPath); err != nil {
-				g.log.Warn("kept map not used", "err", err)
+			if err := g.applyMap(m, g.cfg.MapPath); err != nil {
+				g.log.Warn("ignoring the cached placement map", "err", err)
 			}
 		} else if !errors.Is(err, os.ErrNotExist) {
-			g.log.Warn("kept map not read", "path", g.cfg.MapPath, "err", err)
+			g.log.Warn("failed to read the cached placement map", "path", g.cfg.MapPath, "err", err)
 		}
-		kept := g.generation()
-		g.work.Go(func() { g.keepMap(kept) })
+		saved := g.generation()
+		g.work.Go(func() { g.persistMap(saved) })
 	}
-	told := ""
+	logged := ""
 	for i := 0; g.ctx.Err() == nil; i++ {
-		addr := g.maps.source()
+		addr := g.maps.takePreferred()
 		if addr == "" {
 			addrs := g.nodeAddresses()
 			addr = addrs[i%len(addrs)]
@@ -126,8 +116,8 @@ func (g *Gateway) followMap() {
 		if g.ctx.Err() != nil {
 			return
 		}
-		if text := fmt.Sprint(addr, err); err != nil && text != told {
-			told = text
+		if text := fmt.Sprint(addr, err); err != nil && text != logged {
+			logged = text
 			g.log.Warn("map watch ended", "address", addr, "err", err)
 		}
 		if time.Since(began) < time.Second {
@@ -139,8 +129,8 @@ func (g *Gateway) followMap() {
 	}
 }
 
-// nodeAddresses are the seeds and the map's nodes, each once: seeds first, then those of
-// this region.
+// nodeAddresses returns distinct node addresses in order of preference: seeds, nodes of this region, other
+// nodes. The result is never empty.
 func (g *Gateway) nodeAddresses() []string {
 	var addrs []string
 	seen := map[string]bool{}
@@ -167,12 +157,12 @@ func (g *Gateway) nodeAddresses() []string {
 	return addrs
 }
 
-// watchMap follows one node's maps until that ends.
+// watchMap applies the maps that one node streams, until the stream fails or refresh cancels it.
 func (g *Gateway) watchMap(addr string) error {
 	ctx, cancel := context.WithCancel(g.ctx)
 	defer cancel()
 	g.maps.mu.Lock()
-	g.maps.kick = cancel
+	g.maps.cancelWatch = cancel
 	g.maps.mu.Unlock()
 	cc, err := g.conns.get(addr)
 	if err != nil {
@@ -180,32 +170,32 @@ func (g *Gateway) watchMap(addr string) error {
 	}
 	stream, err := placementv1.NewPlacementServiceClient(cc).WatchMap(ctx, &placementv1.WatchMapRequest{AfterGeneration: g.generation()})
 	if err != nil {
-		return otherPort(addr, err)
+		return explainWrongPort(addr, err)
 	}
 	for {
 		r, err := stream.Recv()
 		if err != nil {
-			return otherPort(addr, err)
+			return explainWrongPort(addr, err)
 		}
 		if r.Map == nil {
 			continue
 		}
-		if err := g.adopt(r.Map, addr); err != nil {
+		if err := g.applyMap(r.Map, addr); err != nil {
 			return err
 		}
 	}
 }
 
-// keepMap writes the newest map to MapPath, at most once a second: while names move
-// it changes many times in one. kept is the generation that is there.
-func (g *Gateway) keepMap(kept uint64) {
+// persistMap writes new maps to MapPath, at most once a second because migrations change the map much more
+// often. saved is the generation already on disk.
+func (g *Gateway) persistMap(saved uint64) {
 	for {
 		m, changed := g.maps.get()
-		if m.GetGeneration() > kept {
+		if m.GetGeneration() > saved {
 			if err := writeMap(g.cfg.MapPath, m); err != nil {
-				g.log.Warn("map not kept", "path", g.cfg.MapPath, "err", err)
+				g.log.Warn("failed to cache the placement map", "path", g.cfg.MapPath, "err", err)
 			}
-			kept = m.Generation
+			saved = m.Generation
 			select {
 			case <-g.ctx.Done():
 			case <-time.After(time.Second):
@@ -232,8 +222,7 @@ func readMap(path string) (*placementv1.Map, error) {
 	return m, nil
 }
 
-// writeMap replaces the file in one step. The map is a hint, so it is not
-// synced.
+// writeMap replaces the file atomically. The map is only a routing hint, so the file is not synced.
 func writeMap(path string, m *placementv1.Map) error {
 	b, err := proto.Marshal(m)
 	if err != nil {

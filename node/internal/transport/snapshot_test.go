@@ -27,8 +27,8 @@ import (
 
 const (
 	snapIndex = 300
-	// The last chunk is small, and later than the first that has to wait for the
-	// pacer, so that what happens at 99% happens before it is sent.
+	// snapSize exceeds the burst and ends in a small chunk, so a fault at 99% fires while the pacer still
+	// delays that chunk.
 	snapSize = snapshotBurst + chunkSize + 12345
 )
 
@@ -47,7 +47,7 @@ func put(t *testing.T, n *node, s shard.ID, size int) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	// In pieces that are buffered: a vfs.File may change what it is handed.
+	// Small writes are buffered, which matters because a vfs.File may modify its argument.
 	for p := range slices.Chunk(pattern(size), 32<<10) {
 		if _, err := w.Write(p); err != nil {
 			t.Fatal(err)
@@ -65,8 +65,8 @@ func snapshotOf(s shard.ID, to *node) worker.RaftMessage {
 	return worker.RaftMessage{Shard: s, Peer: to.id, Msg: m, SnapshotFile: fileName(s)}
 }
 
-// content checks that a node installed exactly one snapshot of a shard, whole.
-func content(t *testing.T, n *node, s shard.ID, size int) {
+// checkInstalled checks that a node installed exactly one intact snapshot of a shard.
+func checkInstalled(t *testing.T, n *node, s shard.ID, size int) {
 	t.Helper()
 	var file string
 	for _, m := range n.installs() {
@@ -91,29 +91,29 @@ func content(t *testing.T, n *node, s shard.ID, size int) {
 	}
 }
 
-// watched calls at once after a share of the content was written.
-type watched struct {
+// hookedFile calls hook once, after left bytes have been written.
+type hookedFile struct {
 	File
 	left int
-	at   func()
+	hook func()
 }
 
-func (w *watched) Write(b []byte) (int, error) {
+func (w *hookedFile) Write(b []byte) (int, error) {
 	n, err := w.File.Write(b)
-	if w.left -= n; w.left <= 0 && w.at != nil {
-		w.at()
-		w.at = nil
+	if w.left -= n; w.left <= 0 && w.hook != nil {
+		w.hook()
+		w.hook = nil
 	}
 	return n, err
 }
 
-// spoilt changes one byte of what is read.
-type spoilt struct {
+// corruptingReader flips a bit at offset at.
+type corruptingReader struct {
 	io.ReadCloser
 	at int
 }
 
-func (s *spoilt) Read(b []byte) (int, error) {
+func (s *corruptingReader) Read(b []byte) (int, error) {
 	n, err := s.ReadCloser.Read(b)
 	if s.at >= 0 && s.at < n {
 		b[s.at] ^= 0x40
@@ -122,15 +122,15 @@ func (s *spoilt) Read(b []byte) (int, error) {
 	return n, err
 }
 
-// broken fails after so many bytes.
-type broken struct {
+// failingReader fails after left bytes.
+type failingReader struct {
 	io.ReadCloser
 	left int
 }
 
-var errDisk = errors.New("the disk does not read")
+var errDisk = errors.New("injected read error")
 
-func (s *broken) Read(b []byte) (int, error) {
+func (s *failingReader) Read(b []byte) (int, error) {
 	if s.left <= 0 {
 		return 0, errDisk
 	}
@@ -139,11 +139,11 @@ func (s *broken) Read(b []byte) (int, error) {
 	return n, err
 }
 
-// A snapshot that is interrupted anywhere leaves nothing at the receiver, is
-// reported once to the sender, and comes through when tried again.
+// An interrupted snapshot leaves no file at the receiver, is reported once to the sender, and succeeds on
+// retry.
 func TestInterruptedSnapshot(t *testing.T) {
 	after := func(b *node, at int, then func()) {
-		b.wrap = func(f File) File { return &watched{f, at, then} }
+		b.wrap = func(f File) File { return &hookedFile{f, at, then} }
 	}
 	faults := map[string]func(net *network, a, b *node, at int) (repair func()){
 		"connection cut": func(net *network, a, b *node, at int) func() {
@@ -165,11 +165,11 @@ func TestInterruptedSnapshot(t *testing.T) {
 			return func() { b.start(); b.peer(a) }
 		},
 		"content corrupted": func(net *network, a, b *node, at int) func() {
-			a.read = func(r io.ReadCloser) io.ReadCloser { return &spoilt{r, at} }
+			a.read = func(r io.ReadCloser) io.ReadCloser { return &corruptingReader{r, at} }
 			return func() { a.read = nil }
 		},
 		"sender can't read": func(net *network, a, b *node, at int) func() {
-			a.read = func(r io.ReadCloser) io.ReadCloser { return &broken{r, at} }
+			a.read = func(r io.ReadCloser) io.ReadCloser { return &failingReader{r, at} }
 			return func() { a.read = nil }
 		},
 		"receiver can't write": func(net *network, a, b *node, at int) func() {
@@ -183,7 +183,7 @@ func TestInterruptedSnapshot(t *testing.T) {
 		},
 		"restore fails": func(net *network, a, b *node, at int) func() {
 			b.install = func(m worker.RaftMessage) error {
-				return errors.Join(errors.New("no state of a shard"), b.dir.Remove(m.SnapshotFile))
+				return errors.Join(errors.New("injected restore error"), b.dir.Remove(m.SnapshotFile))
 			}
 			return func() { b.install = nil }
 		},
@@ -193,9 +193,9 @@ func TestInterruptedSnapshot(t *testing.T) {
 			size := snapSize
 			if name == "receiver stops reading" {
 				if percent == 99 {
-					continue // the rest fits in the windows: the sender just waits
+					continue // the remainder fits in the flow-control windows, so the sender does not stall
 				}
-				size = 12 << 20 // more than the windows of a connection hold
+				size = 12 << 20 // exceeds the flow-control windows
 			}
 			t.Run(fmt.Sprintf("%s at %d%%", name, percent), func(t *testing.T) {
 				inBubble(t, func(t *testing.T, net *network, a, b *node) {
@@ -206,10 +206,10 @@ func TestInterruptedSnapshot(t *testing.T) {
 					settle(40 * time.Second)
 					sent := a.sentSnapshots()
 					if len(sent) != 1 || sent[0].Err == nil {
-						t.Fatalf("the sender was told %v, want one error", sent)
+						t.Fatalf("got results %v, want one error", sent)
 					}
 					if want := (worker.SnapshotSent{Shard: 1, Replica: 7, Err: sent[0].Err}); sent[0] != want {
-						t.Errorf("told %+v", sent[0])
+						t.Errorf("got %+v, want shard 1, replica 7", sent[0])
 					}
 					t.Log(sent[0].Err)
 					b.wrap = nil
@@ -224,11 +224,11 @@ func TestInterruptedSnapshot(t *testing.T) {
 					a.tr.Send([]worker.RaftMessage{snapshotOf(1, b)})
 					settle(10 * time.Second)
 					if sent := a.sentSnapshots(); len(sent) != 2 || sent[1].Err != nil {
-						t.Fatalf("the second try: %v", sent[1:])
+						t.Fatalf("retry got %v, want success", sent[1:])
 					}
-					content(t, b, 1, size)
+					checkInstalled(t, b, 1, size)
 					if got := b.list(); len(got) != 1 {
-						t.Errorf("the receiver has %v", got)
+						t.Errorf("receiver has files %v, want one", got)
 					}
 					exchange(t, a, b)
 				})
@@ -250,7 +250,7 @@ func (f *fullDisk) Write(b []byte) (int, error) {
 	return f.File.Write(b)
 }
 
-// rawSnapshot speaks the protocol by hand.
+// rawSnapshot sends a snapshot without a Transport, passing each chunk through change.
 func rawSnapshot(n *network, b *node, change func(i int, q *nodev1.SnapshotRequest) []*nodev1.SnapshotRequest, file []byte, header *nodev1.SnapshotHeader) error {
 	c, err := grpc.NewClient("passthrough:///"+b.addr, grpc.WithTransportCredentials(insecure.NewCredentials()), grpc.WithContextDialer(n.dial))
 	if err != nil {
@@ -277,7 +277,7 @@ func rawSnapshot(n *network, b *node, change func(i int, q *nodev1.SnapshotReque
 	return err
 }
 
-func TestSpoiltSnapshotStreams(t *testing.T) {
+func TestInvalidSnapshotStreams(t *testing.T) {
 	type request = nodev1.SnapshotRequest
 	same := func(_ int, q *request) []*request { return []*request{q} }
 	second := func(f func(q *request) []*request) func(int, *request) []*request {
@@ -289,31 +289,31 @@ func TestSpoiltSnapshotStreams(t *testing.T) {
 		}
 	}
 	for name, c := range map[string]struct {
-		change func(int, *request) []*request
-		header func(h *nodev1.SnapshotHeader)
-		code   codes.Code
-		says   string
+		change   func(int, *request) []*request
+		header   func(h *nodev1.SnapshotHeader)
+		code     codes.Code
+		wantText string
 	}{
-		"as it should be": {same, nil, codes.OK, ""},
+		"valid": {same, nil, codes.OK, ""},
 		"chunk corrupted": {second(func(q *request) []*request {
 			q.Chunk = bytes.Clone(q.Chunk)
 			q.Chunk[7] ^= 1
 			return []*request{q}
 		}), nil, codes.DataLoss, "the snapshot of shard 1 at index 300 arrived damaged from node 1: the checksum of the chunk at 262144 does not match"},
 		"wrong chunk checksum": {second(func(q *request) []*request { q.Crc++; return []*request{q} }), nil, codes.DataLoss, "arrived damaged"},
-		"chunk twice":          {second(func(q *request) []*request { return []*request{q, q} }), nil, codes.DataLoss, "more came than"},
-		"chunk missing":        {second(func(q *request) []*request { return nil }), nil, codes.DataLoss, "were announced"},
-		"chunk twice, announced": {second(func(q *request) []*request { return []*request{q, q} }),
+		"chunk twice":          {second(func(q *request) []*request { return []*request{q, q} }), nil, codes.DataLoss, "received more than"},
+		"chunk missing":        {second(func(q *request) []*request { return nil }), nil, codes.DataLoss, "were declared"},
+		"chunk twice, declared": {second(func(q *request) []*request { return []*request{q, q} }),
 			func(h *nodev1.SnapshotHeader) { h.Size += chunkSize }, codes.DataLoss, "arrived damaged from node 1: "},
-		"chunk missing, announced": {second(func(q *request) []*request { return nil }),
+		"chunk missing, declared": {second(func(q *request) []*request { return nil }),
 			func(h *nodev1.SnapshotHeader) { h.Size -= chunkSize }, codes.DataLoss, "arrived damaged from node 1: "},
-		"empty chunk":       {second(func(q *request) []*request { return []*request{{}, q} }), nil, codes.InvalidArgument, "is empty"},
-		"announced shorter": {same, func(h *nodev1.SnapshotHeader) { h.Size-- }, codes.DataLoss, "more came than"},
-		"announced longer":  {same, func(h *nodev1.SnapshotHeader) { h.Size++ }, codes.DataLoss, "were announced"},
-		"announced huge":    {same, func(h *nodev1.SnapshotHeader) { h.Size = 1<<64 - 1 }, codes.ResourceExhausted, "free disk space"},
-		"no header":         {same, func(h *nodev1.SnapshotHeader) { h.Message = nil }, codes.InvalidArgument, "does not hold the MsgSnap"},
-		"shards differ":     {same, func(h *nodev1.SnapshotHeader) { h.Shard++ }, codes.InvalidArgument, "does not hold the MsgSnap"},
-		"another cluster":   {same, func(h *nodev1.SnapshotHeader) { h.ClusterId = "c2" }, codes.FailedPrecondition, "gossip.join"},
+		"empty chunk":      {second(func(q *request) []*request { return []*request{{}, q} }), nil, codes.InvalidArgument, "is empty"},
+		"declared shorter": {same, func(h *nodev1.SnapshotHeader) { h.Size-- }, codes.DataLoss, "received more than"},
+		"declared longer":  {same, func(h *nodev1.SnapshotHeader) { h.Size++ }, codes.DataLoss, "were declared"},
+		"declared huge":    {same, func(h *nodev1.SnapshotHeader) { h.Size = 1<<64 - 1 }, codes.ResourceExhausted, "free disk space"},
+		"no header":        {same, func(h *nodev1.SnapshotHeader) { h.Message = nil }, codes.InvalidArgument, "does not contain a MsgSnap"},
+		"shards differ":    {same, func(h *nodev1.SnapshotHeader) { h.Shard++ }, codes.InvalidArgument, "does not contain a MsgSnap"},
+		"another cluster":  {same, func(h *nodev1.SnapshotHeader) { h.ClusterId = "c2" }, codes.FailedPrecondition, "gossip.join"},
 		"of another index": {same, func(h *nodev1.SnapshotHeader) {
 			m := snapshotOf(1, &node{})
 			*m.Msg.Snapshot.Metadata.Index++
@@ -338,11 +338,11 @@ func TestSpoiltSnapshotStreams(t *testing.T) {
 					c.header(h)
 				}
 				err = rawSnapshot(net, b, c.change, raw, h)
-				if status.Code(err) != c.code || err != nil && !strings.Contains(err.Error(), c.says) {
-					t.Errorf("answered %v, want %v with %q", err, c.code, c.says)
+				if status.Code(err) != c.code || err != nil && !strings.Contains(err.Error(), c.wantText) {
+					t.Errorf("got %v, want %v with %q", err, c.code, c.wantText)
 				}
 				if c.code == codes.OK {
-					content(t, b, 1, snapSize)
+					checkInstalled(t, b, 1, snapSize)
 				} else {
 					synctest.Wait()
 					if l, i := b.list(), b.installs(); len(l)+len(i) != 0 {
@@ -353,16 +353,15 @@ func TestSpoiltSnapshotStreams(t *testing.T) {
 					}
 					a.tr.Send([]worker.RaftMessage{snapshotOf(1, b)})
 					settle(5 * time.Second)
-					content(t, b, 1, snapSize)
+					checkInstalled(t, b, 1, snapSize)
 				}
 			})
 		})
 	}
 }
 
-// Only the answer is lost: the sender must take it for a failure, and the same
-// snapshot comes a second time, to a file of its own.
-func TestAnswerToSnapshotIsLost(t *testing.T) {
+// If only the response is lost, the sender reports a failure, and the retry is written to a separate file.
+func TestSnapshotResponseIsLost(t *testing.T) {
 	inBubble(t, func(t *testing.T, net *network, a, b *node) {
 		put(t, a, 1, snapSize)
 		pair(a, b)
@@ -370,33 +369,32 @@ func TestAnswerToSnapshotIsLost(t *testing.T) {
 		a.tr.Send([]worker.RaftMessage{snapshotOf(1, b)})
 		settle(10 * time.Second)
 		if sent := a.sentSnapshots(); len(sent) != 1 || sent[0].Err == nil {
-			t.Fatalf("the sender was told %v, want one error", sent)
+			t.Fatalf("got results %v, want one error", sent)
 		}
-		content(t, b, 1, snapSize)
+		checkInstalled(t, b, 1, snapSize)
 		first := b.list()
 		b.install = nil
 		net.set(b.addr, reachable)
 		a.tr.Send([]worker.RaftMessage{snapshotOf(1, b)})
 		settle(10 * time.Second)
 		if sent := a.sentSnapshots(); len(sent) != 2 || sent[1].Err != nil {
-			t.Fatalf("the second try: %v", sent[1:])
+			t.Fatalf("retry got %v, want success", sent[1:])
 		}
 		if got := b.list(); len(first) != 1 || len(got) != 2 || len(b.installs()) != 2 {
-			t.Errorf("first %v, then %v, %d installs", first, got, len(b.installs()))
+			t.Errorf("got files %v, then %v, and %d installs; want 1, 2 and 2", first, got, len(b.installs()))
 		}
 	})
 }
 
-// What a killed process left of a snapshot goes at its next start; the file
-// that the log begins with stays.
-func TestLeftoversOfCrash(t *testing.T) {
+// After a crash, startup removes the partial snapshot and keeps the one that the log refers to.
+func TestPartialSnapshotIsRemovedAfterCrash(t *testing.T) {
 	inBubble(t, func(t *testing.T, net *network, a, b *node) {
 		put(t, a, 1, snapSize)
 		put(t, b, 5, 1000)
 		pair(a, b)
 		var after *vfs.MemFS
 		b.wrap = func(f File) File {
-			return &watched{f, snapSize / 2, func() {
+			return &hookedFile{f, snapSize / 2, func() {
 				after = b.fs.CrashClone(vfs.CrashCloneCfg{UnsyncedDataPercent: 100, RNG: rand.New(rand.NewPCG(1, 2))})
 			}}
 		}
@@ -415,7 +413,7 @@ func TestLeftoversOfCrash(t *testing.T) {
 			t.Fatalf("%d removed, %v", n, err)
 		}
 		if got := b.list(); len(got) != 1 || got[0] != fileName(5) {
-			t.Fatalf("after the start there are %v", got)
+			t.Fatalf("got files %v after cleanup, want only the referenced snapshot", got)
 		}
 		b.installed = nil
 		b.start()
@@ -423,6 +421,6 @@ func TestLeftoversOfCrash(t *testing.T) {
 		settle(time.Second)
 		a.tr.Send([]worker.RaftMessage{snapshotOf(1, b)})
 		settle(5 * time.Second)
-		content(t, b, 1, snapSize)
+		checkInstalled(t, b, 1, snapSize)
 	})
 }

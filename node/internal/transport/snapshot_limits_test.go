@@ -12,8 +12,8 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// Two leaders, of two terms, send the same shard at once: one is taken, the
-// other is told and comes later.
+// Leaders of two terms send snapshots of one shard concurrently. The second is rejected and succeeds on
+// retry.
 func TestTwoSnapshotsOfOneShard(t *testing.T) {
 	inBubble(t, func(t *testing.T, net *network, a, b *node) {
 		c := newNode(t, net, 3)
@@ -24,37 +24,37 @@ func TestTwoSnapshotsOfOneShard(t *testing.T) {
 		c.start()
 		c.peer(b)
 		hold := make(chan struct{})
-		b.wrap = func(f File) File { return &watched{f, snapSize / 2, func() { <-hold }} }
+		b.wrap = func(f File) File { return &hookedFile{f, snapSize / 2, func() { <-hold }} }
 		a.tr.Send([]worker.RaftMessage{snapshotOf(1, b)})
 		settle(time.Second)
 		c.tr.Send([]worker.RaftMessage{snapshotOf(1, b)})
 		settle(time.Second)
 		if got := c.sentSnapshots(); len(got) != 1 || status.Code(got[0].Err) != codes.ResourceExhausted {
-			t.Errorf("the second was told %v", got)
+			t.Errorf("second sender got %v, want ResourceExhausted", got)
 		}
 		if got := b.list(); len(got) != 1 {
-			t.Errorf("files of both: %v", got)
+			t.Errorf("got files %v, want one", got)
 		}
 		close(hold)
 		settle(time.Second)
 		if got := a.sentSnapshots(); len(got) != 1 || got[0].Err != nil {
-			t.Errorf("the first was told %v", got)
+			t.Errorf("first sender got %v, want success", got)
 		}
-		content(t, b, 1, snapSize)
+		checkInstalled(t, b, 1, snapSize)
 		b.wrap = nil
 		c.tr.Send([]worker.RaftMessage{snapshotOf(1, b)})
 		settle(time.Second)
 		if got := c.sentSnapshots(); len(got) != 2 || got[1].Err != nil {
-			t.Errorf("the retry was told %v", got)
+			t.Errorf("got results %v, want the retry to succeed", got)
 		}
 		if got := b.list(); len(got) != 2 {
-			t.Errorf("each has a file of its own: %v", got)
+			t.Errorf("got files %v, want two", got)
 		}
 	})
 }
 
-// Many shards at once: never more than the limit is received, each is answered
-// once, and all come through as raft tries again.
+// The receiver never exceeds its concurrency limit, and with retries every snapshot is installed exactly
+// once.
 func TestManySnapshotsAtOnce(t *testing.T) {
 	inBubble(t, func(t *testing.T, net *network, a, b *node) {
 		var now, most atomic.Int32
@@ -95,11 +95,11 @@ func TestManySnapshotsAtOnce(t *testing.T) {
 		}
 		for i := range senders {
 			for s := range shard.ID(each) {
-				content(t, b, s+shard.ID(each*i), size)
+				checkInstalled(t, b, s+shard.ID(each*i), size)
 			}
 		}
 		if most.Load() > maxSnapshots {
-			t.Errorf("%d at once, the limit is %d", most.Load(), maxSnapshots)
+			t.Errorf("got %d concurrent snapshots, want at most %d", most.Load(), maxSnapshots)
 		}
 	})
 }
@@ -118,10 +118,10 @@ func (c *counted) Abort() {
 	}
 }
 
-// Disk space is reserved by what is announced, also while it comes.
-func TestRoomOnDisk(t *testing.T) {
+// The declared size of a snapshot stays reserved while it is in flight.
+func TestDiskSpaceIsReserved(t *testing.T) {
 	inBubble(t, func(t *testing.T, net *network, a, b *node) {
-		b.room = snapSize*3/2 + 100
+		b.available = snapSize*3/2 + 100
 		c := newNode(t, net, 3)
 		defer c.stop()
 		put(t, a, 1, snapSize)
@@ -130,27 +130,27 @@ func TestRoomOnDisk(t *testing.T) {
 		c.start()
 		c.peer(b)
 		hold := make(chan struct{})
-		b.wrap = func(f File) File { return &watched{f, 1, func() { <-hold }} }
+		b.wrap = func(f File) File { return &hookedFile{f, 1, func() { <-hold }} }
 		a.tr.Send([]worker.RaftMessage{snapshotOf(1, b)})
 		settle(time.Second)
 		c.tr.Send([]worker.RaftMessage{snapshotOf(2, b)})
 		settle(time.Second)
 		got := c.sentSnapshots()
 		if len(got) != 1 || status.Code(got[0].Err) != codes.ResourceExhausted || !strings.Contains(got[0].Err.Error(), "free disk space") {
-			t.Errorf("told %v", got)
+			t.Errorf("got %v, want ResourceExhausted for disk space", got)
 		}
 		close(hold)
 		settle(time.Second)
-		content(t, b, 1, snapSize)
+		checkInstalled(t, b, 1, snapSize)
 		b.wrap = nil
 		c.tr.Send([]worker.RaftMessage{snapshotOf(2, b)})
 		settle(time.Second)
-		content(t, b, 2, snapSize)
+		checkInstalled(t, b, 2, snapSize)
 	})
 }
 
-// A peer that stays dead is not asked again and again, and the log says so
-// rarely. The sender here tries again as soon as it is told, as raft would.
+// Backoff limits the attempts to a dead peer, even though the test, like Raft, retries on every failure
+// report.
 func TestDeadPeerGetsFewSnapshots(t *testing.T) {
 	inBubble(t, func(t *testing.T, net *network, a, b *node) {
 		put(t, a, 1, snapSize)
@@ -165,24 +165,24 @@ func TestDeadPeerGetsFewSnapshots(t *testing.T) {
 			settle(time.Second)
 		}
 		if tries > 600/2+10 || tries < 100 {
-			t.Errorf("%d tries in 10 minutes", tries)
+			t.Errorf("got %d attempts in 10 minutes, want 100 to 310", tries)
 		}
 		net.set(b.addr, reachable)
-		settle(2 * retryMax)
+		settle(2 * maxSnapshotBackoff)
 		if len(a.sentSnapshots()) == tries {
 			a.tr.Send([]worker.RaftMessage{snapshotOf(1, b)})
 		}
 		settle(2 * time.Second)
-		content(t, b, 1, snapSize)
+		checkInstalled(t, b, 1, snapSize)
 	})
 }
 
-// T3, at every edge of a transport's life.
-func TestEverySnapshotIsAnswered(t *testing.T) {
+// T3 holds for unknown and unreachable peers, missing files and a closed transport.
+func TestEverySnapshotIsReported(t *testing.T) {
 	inBubble(t, func(t *testing.T, net *network, a, b *node) {
 		put(t, a, 1, snapSize)
 		a.start()
-		a.tr.Send([]worker.RaftMessage{snapshotOf(1, b)}) // nobody knows b
+		a.tr.Send([]worker.RaftMessage{snapshotOf(1, b)}) // b is not a peer yet
 		net.set(b.addr, blackhole)
 		a.peer(b)
 		for range 5 {
@@ -196,11 +196,11 @@ func TestEverySnapshotIsAnswered(t *testing.T) {
 		a.tr.Send([]worker.RaftMessage{snapshotOf(1, b)})
 		got := a.sentSnapshots()
 		if len(got) != 8 {
-			t.Errorf("%d answers to 8 snapshots", len(got))
+			t.Errorf("got %d results, want 8", len(got))
 		}
 		for _, s := range got {
 			if s.Err == nil || s.Shard != 1 || s.Replica != 7 {
-				t.Errorf("answered %+v", s)
+				t.Errorf("got %+v, want an error for shard 1, replica 7", s)
 			}
 		}
 	})

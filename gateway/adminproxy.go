@@ -1,0 +1,172 @@
+package gateway
+
+import (
+	"cmp"
+	"context"
+	"sync"
+	"time"
+
+	"github.com/mortise-lock/mortise/gateway/api"
+	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
+	"github.com/mortise-lock/mortise/proto/rpc"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
+)
+
+// connCache holds the node connections for forwarded admin calls and the map watch.
+type connCache struct {
+	g  *Gateway
+	mu sync.Mutex
+	m  map[string]*grpc.ClientConn
+}
+
+func (c *connCache) get(addr string) (*grpc.ClientConn, error) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if cc := c.m[addr]; cc != nil {
+		return cc, nil
+	}
+	cc, err := c.g.dial(addr)
+	if err != nil {
+		return nil, err
+	}
+	if c.m == nil {
+		c.m = map[string]*grpc.ClientConn{}
+	}
+	c.m[addr] = cc
+	return cc, nil
+}
+
+func (c *connCache) close() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for _, cc := range c.m {
+		cc.Close()
+	}
+	c.m = nil
+}
+
+const (
+	// initTimeout bounds an Init call.
+	initTimeout = 2 * time.Minute
+	// latestMapTimeout bounds the wait for the latest map before the gateway's copy is used.
+	latestMapTimeout = 2 * time.Second
+)
+
+// adminProxy implements PlacementService. It serves the placement map from the gateway's cache and forwards all other
+// methods to a node.
+type adminProxy struct{ g *Gateway }
+
+func (p adminProxy) call(ctx context.Context, method api.Method, req proto.Message) (proto.Message, error) {
+	switch req := req.(type) {
+	case *placementv1.InitRequest:
+		return p.initCluster(ctx, req)
+	case *placementv1.GetMapRequest:
+		return p.getMap(ctx, req)
+	}
+	return p.forward(ctx, method, req)
+}
+
+// forward tries the nodes in order until one is available. If none is, it returns the last error that came from a
+// node, which is more informative than a connection error or timeout. It stops shortly before the client's deadline so
+// that this error can still be delivered.
+func (p adminProxy) forward(ctx context.Context, method api.Method, req proto.Message) (proto.Message, error) {
+	if deadline, ok := ctx.Deadline(); ok {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithDeadline(ctx, deadline.Add(-time.Until(deadline)/20))
+		defer cancel()
+	}
+	var lastErr error
+	for _, addr := range p.g.nodeAddresses() {
+		cc, err := p.g.conns.get(addr)
+		if err != nil {
+			lastErr = err
+			continue
+		}
+		resp := method.ResponseType().New().Interface()
+		err = explainWrongPort(addr, cc.Invoke(ctx, string(method), req, resp))
+		switch code := status.Code(err); {
+		case err == nil:
+			return resp, nil
+		case ctx.Err() != nil:
+			return nil, cmp.Or(lastErr, err)
+		case code != codes.Unavailable && code != codes.Unimplemented:
+			return nil, err
+		case !rpc.IsConnectionError(err):
+			lastErr = err
+		}
+	}
+	return nil, cmp.Or(lastErr, status.Error(codes.Unavailable, "no node was reached"))
+}
+
+// explainWrongPort replaces an HTTP/2 handshake error with a configuration hint. The usual cause is a seed that points
+// to a node's gossip or HTTP port.
+func explainWrongPort(addr string, err error) error {
+	if !rpc.IsWrongProtocol(err) {
+		return err
+	}
+	return status.Errorf(codes.Unavailable,
+		"%s does not serve gRPC; gateway.seeds must contain the nodes' listen addresses, not their gossip or HTTP addresses", addr)
+}
+
+// initCluster always uses the same node. That node persists the plan and its progress, whereas a retry at another
+// node would plan a second cluster.
+func (p adminProxy) initCluster(ctx context.Context, req *placementv1.InitRequest) (proto.Message, error) {
+	ctx, cancel := context.WithTimeout(ctx, initTimeout)
+	defer cancel()
+	addr := p.g.nodeAddresses()[0]
+	cc, err := p.g.conns.get(addr)
+	if err != nil {
+		return nil, err
+	}
+	resp, err := placementv1.NewPlacementServiceClient(cc).Init(ctx, req)
+	if status.Code(err) == codes.Unavailable {
+		err = status.Errorf(codes.Unavailable, "node %s, to which this gateway sends init: %s", addr, status.Convert(explainWrongPort(addr, err)).Message())
+	}
+	return resp, err
+}
+
+func (p adminProxy) getMap(ctx context.Context, req *placementv1.GetMapRequest) (proto.Message, error) {
+	const method = placementv1.PlacementService_GetMap_FullMethodName
+	cached, _ := p.g.maps.get()
+	if cached == nil {
+		return p.forward(ctx, method, req)
+	}
+	if req.Latest {
+		ctx, cancel := context.WithTimeout(ctx, latestMapTimeout)
+		defer cancel()
+		if resp, err := p.forward(ctx, method, req); err == nil {
+			m := resp.(*placementv1.GetMapResponse).Map
+			if m.GetClusterId() == cached.ClusterId && m.Generation >= cached.Generation {
+				return resp, nil
+			}
+		}
+	}
+	return &placementv1.GetMapResponse{Map: cached, PossiblyStale: req.Latest}, nil
+}
+
+func (p adminProxy) watchMap(stream grpc.ServerStream) error {
+	var r placementv1.WatchMapRequest
+	if err := stream.RecvMsg(&r); err != nil {
+		return err
+	}
+	after := r.AfterGeneration
+	for {
+		m, changed := p.g.maps.get()
+		if m != nil && m.Generation > after {
+			if err := stream.SendMsg(&placementv1.WatchMapResponse{Map: m}); err != nil {
+				return err
+			}
+			after = m.Generation
+		}
+		select {
+		case <-changed:
+		case <-stream.Context().Done():
+			return status.FromContextError(stream.Context().Err()).Err()
+		case <-p.g.ctx.Done():
+			return errStopping
+		}
+	}
+}

@@ -1,0 +1,108 @@
+package gateway
+
+import (
+	"context"
+	"crypto/rand"
+	"encoding/hex"
+	"sync"
+	"time"
+
+	"github.com/mortise-lock/mortise/gateway/api"
+	"github.com/mortise-lock/mortise/gateway/core"
+	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
+)
+
+// callTable maps each pending unary call to the channel on which its handler waits.
+type callTable struct {
+	mu    sync.Mutex
+	calls map[core.CallID]chan core.Answer
+}
+
+func (t *callTable) add(id core.CallID) chan core.Answer {
+	ch := make(chan core.Answer, 1)
+	t.mu.Lock()
+	if t.calls == nil {
+		t.calls = map[core.CallID]chan core.Answer{}
+	}
+	t.calls[id] = ch
+	t.mu.Unlock()
+	return ch
+}
+
+func (t *callTable) remove(id core.CallID) {
+	t.mu.Lock()
+	delete(t.calls, id)
+	t.mu.Unlock()
+}
+
+func (t *callTable) deliver(a *core.Answer) {
+	// Sending under mu guarantees that a handler sees the result after remove returns. The channel is buffered.
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if ch := t.calls[a.Call]; ch != nil {
+		delete(t.calls, a.Call)
+		ch <- *a
+	}
+}
+
+// lockCall handles a unary LockService call.
+func (b backend) lockCall(ctx context.Context, caller api.Caller, method api.Method, req proto.Message) (api.Response, error) {
+	arrived := time.Now()
+	in := core.Input{Kind: core.CallStarted, Caller: caller.String(), Request: req}
+	if acquire, ok := req.(*lockv1.AcquireRequest); ok && acquire.RequestId == "" {
+		var id [16]byte
+		rand.Read(id[:]) // never fails
+		acquire.RequestId, in.OwnID = hex.EncodeToString(id[:]), true
+	}
+	req.ProtoReflect().SetUnknown(nil) // a waiting call would retain them for up to a day
+	result, err := b.runInLoop(ctx, in, proto.Size(req))
+	if status.Code(err) == codes.Canceled && ctx.Err() != nil {
+		err = status.FromContextError(ctx.Err()).Err()
+	}
+	if err != nil {
+		return api.Response{}, err
+	}
+	msg, ok := result.(proto.Message)
+	if !ok || !msg.ProtoReflect().IsValid() || msg.ProtoReflect().Type() != method.ResponseType() {
+		return api.Response{}, status.Errorf(codes.Internal, "%s: unexpected response type from the node", method.Name())
+	}
+	resp := api.Response{Message: msg}
+	if grant, ok := msg.(*lockv1.AcquireResponse); ok && grant.Granted {
+		grant.LeaseUntilUnixMs = arrived.UnixMilli() + int64(grant.LeaseForMs)
+		if in.OwnID {
+			resp.Undo = func() { b.g.loop.post(core.Input{Kind: core.CallUndelivered, Request: req}) }
+		}
+	}
+	return resp, nil
+}
+
+// runInLoop posts a call of the given size in bytes to the core and waits for its result.
+func (b backend) runInLoop(ctx context.Context, in core.Input, size int) (any, error) {
+	g := b.g
+	id := core.CallID(g.lastID.Add(1))
+	results := g.calls.add(id)
+	in.Call = id
+	if d, ok := ctx.Deadline(); ok {
+		in.Deadline = max(g.loop.now()+time.Until(d), 1)
+	}
+	g.loop.postSized(in, size)
+	// The core responds to every call, even after the client has disconnected. Returning early could drop a grant
+	// that was already queued, and its hold would never be cancelled.
+	stop := context.AfterFunc(ctx, func() { g.loop.post(core.Input{Kind: core.CallGone, Call: id}) })
+	defer stop()
+	select {
+	case r := <-results:
+		return r.Response, r.Failure.Err()
+	case <-g.ctx.Done():
+		g.calls.remove(id)
+	}
+	select {
+	case r := <-results:
+		return r.Response, r.Failure.Err()
+	default:
+		return nil, errStopping
+	}
+}

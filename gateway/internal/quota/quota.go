@@ -1,0 +1,84 @@
+// Package quota limits the resources that one caller can use at a gateway. Quotas are api.Service middleware, so they
+// apply to all edges. Limits on the gateway as a whole are core.Limits; the core enforces them because they also count
+// its background work.
+package quota
+
+import (
+	"context"
+	"net/netip"
+	"sync"
+
+	"github.com/mortise-lock/mortise/gateway/api"
+	"github.com/mortise-lock/mortise/gateway/core"
+	"google.golang.org/grpc"
+	"google.golang.org/protobuf/proto"
+)
+
+// DefaultAddressShare is the default percentage for PerAddress.
+const DefaultAddressShare = 50
+
+// PerAddress limits each client IP address, across all its connections, to a percentage of the gateway's concurrent
+// session streams and LockService calls. Excess requests fail with RESOURCE_EXHAUSTED. Clients behind a proxy share one
+// quota. PlacementService and callers without an address are exempt.
+func PerAddress(next api.Service, limits core.Limits, percent int) api.Service {
+	return &perAddress{
+		next:       next,
+		maxStreams: max(limits.Streams*percent/100, 1),
+		maxCalls:   max(limits.Calls*percent/100, 1),
+		inUse:      map[resource]int{},
+	}
+}
+
+type perAddress struct {
+	next                 api.Service
+	maxStreams, maxCalls int
+
+	mu    sync.Mutex
+	inUse map[resource]int // has no zero entries
+}
+
+// resource identifies one counter of one address.
+type resource struct {
+	addr      netip.Addr
+	limitName string // reported in ErrorDetail.limit_name
+}
+
+func (q *perAddress) Call(ctx context.Context, caller api.Caller, method api.Method, req proto.Message) (api.Response, error) {
+	if caller.Addr.IsValid() && method.IsLockService() {
+		r := resource{caller.Addr, "calls_per_address"}
+		if err := q.acquire(r, core.CallLimit(req, q.maxCalls)); err != nil {
+			return api.Response{}, err
+		}
+		defer q.release(r)
+	}
+	return q.next.Call(ctx, caller, method, req)
+}
+
+func (q *perAddress) Stream(caller api.Caller, method api.Method, stream grpc.ServerStream) error {
+	if caller.Addr.IsValid() && method.IsLockService() {
+		r := resource{caller.Addr, "streams_per_address"}
+		if err := q.acquire(r, q.maxStreams); err != nil {
+			return err
+		}
+		defer q.release(r)
+	}
+	return q.next.Stream(caller, method, stream)
+}
+
+func (q *perAddress) acquire(r resource, limit int) error {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	if q.inUse[r] >= limit {
+		return core.LimitReached(r.limitName, limit).Err()
+	}
+	q.inUse[r]++
+	return nil
+}
+
+func (q *perAddress) release(r resource) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	if q.inUse[r]--; q.inUse[r] == 0 {
+		delete(q.inUse, r)
+	}
+}

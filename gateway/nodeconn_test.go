@@ -1,0 +1,42 @@
+package gateway
+
+import (
+	"context"
+	"log/slog"
+	"testing"
+	"testing/synctest"
+
+	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
+)
+
+// When a node changes its address, the core must see NodeDown for the old connection before NodeUp for the
+// new one, even if the old one is slow to stop.
+func TestNodeConnectionsDoNotOverlap(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		ctx, cancel := context.WithCancel(t.Context())
+		g := &Gateway{ctx: ctx, log: slog.New(slog.DiscardHandler), nodes: map[uint64]*nodeConn{}, nodeDone: map[uint64]chan struct{}{}}
+		slow := make(chan struct{})
+		g.nodes[5] = &nodeConn{g: g, id: 5, addr: "127.0.0.1:1", cancel: func() {}, done: slow}
+		g.nodeDone[5] = slow
+		g.syncNodeConns(&placementv1.Map{Nodes: []*placementv1.Node{{Id: 5, Address: "127.0.0.1:2"}}})
+		nc := g.nodes[5]
+		if nc == nil || nc.addr != "127.0.0.1:2" {
+			t.Fatalf("got connection %+v, want one to the new address", nc)
+		}
+		cancel()
+		synctest.Wait()
+		select {
+		case <-nc.done:
+			t.Fatal("the new connection ran before the old one stopped")
+		default:
+		}
+		close(slow)
+		synctest.Wait()
+		select {
+		case <-nc.done:
+		default:
+			t.Fatal("the new connection did not run")
+		}
+		g.work.Wait()
+	})
+}

@@ -1,0 +1,150 @@
+package gateway
+
+import (
+	"errors"
+	"io"
+	"strconv"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/mortise-lock/mortise/gateway/core"
+	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/metadata"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
+)
+
+// clientTable holds the outboxes of the open session streams.
+type clientTable struct {
+	mu sync.Mutex
+	m  map[core.StreamID]*clientOutbox
+}
+
+func (t *clientTable) add(id core.StreamID) *clientOutbox {
+	o := newClientOutbox()
+	t.mu.Lock()
+	if t.m == nil {
+		t.m = map[core.StreamID]*clientOutbox{}
+	}
+	t.m[id] = o
+	t.mu.Unlock()
+	return o
+}
+
+func (t *clientTable) remove(id core.StreamID) {
+	t.mu.Lock()
+	delete(t.m, id)
+	t.mu.Unlock()
+}
+
+func (t *clientTable) count() int {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return len(t.m)
+}
+
+func (t *clientTable) deliver(g *Gateway, s *core.StreamSend) {
+	t.mu.Lock()
+	o := t.m[s.Stream]
+	t.mu.Unlock()
+	if o != nil {
+		g.metrics.sent(s.Events)
+		o.put(s)
+	}
+}
+
+// frameMemory estimates the decoded size of a frame. An empty message takes two bytes on the wire but a whole struct
+// in memory.
+func frameMemory(f *lockv1.SessionRequest) int {
+	messages := len(f.Ops)
+	for _, op := range f.Ops {
+		messages += len(op.GetRenew().GetKnown())
+	}
+	return proto.Size(f) + 64*messages
+}
+
+// writeTimeout is how long a Send may block before the client is disconnected.
+const writeTimeout = 20 * time.Second
+
+// serveSession runs a session stream with one reader and one writer goroutine. The handler itself does no blocking
+// I/O, so it can always return, which makes gRPC unblock both goroutines.
+func (b backend) serveSession(stream lockv1.LockService_SessionServer) error {
+	g := b.g
+	ready := g.Ready() && g.clients.count() < g.cfg.Limits.Streams
+	header := metadata.Pairs(lockv1.ReadyHeader, strconv.FormatBool(ready))
+	if err := stream.SendHeader(header); err != nil { // clients measure the RTT by this header
+		return err
+	}
+	id := core.StreamID(g.lastID.Add(1))
+	out := g.clients.add(id)
+	defer g.clients.remove(id)
+	defer out.close()
+	g.loop.post(core.Input{Kind: core.StreamOpened, Stream: id})
+	defer g.loop.post(core.Input{Kind: core.StreamClosed, Stream: id})
+	ended := make(chan error, 2)
+	go func() {
+		for {
+			f, err := stream.Recv()
+			if err != nil {
+				if errors.Is(err, io.EOF) {
+					g.loop.post(core.Input{Kind: core.StreamHalfClosed, Stream: id})
+					return
+				}
+				ended <- err
+				return
+			}
+			g.metrics.received(f.Ops)
+			out.waitForSpace()
+			g.loop.postSized(core.Input{Kind: core.StreamFrame, Stream: id, Frame: f}, frameMemory(f))
+		}
+	}()
+	began := time.Now()
+	var sending atomic.Int64 // start of the current Send in ns since began, or 0
+	go func() {
+		for {
+			f, end, failure := out.take()
+			if f != nil {
+				sending.Store(int64(time.Since(began)))
+				err := stream.Send(f)
+				sending.Store(0)
+				if err != nil {
+					ended <- err
+					return
+				}
+			}
+			if end {
+				ended <- failure.Err()
+				return
+			}
+			if f != nil {
+				continue
+			}
+			select {
+			case <-out.wake:
+			case <-stream.Context().Done():
+				return
+			}
+		}
+	}()
+	watch := time.NewTicker(writeTimeout / 2)
+	defer watch.Stop()
+	for {
+		select {
+		case err := <-ended:
+			return err
+		case <-stream.Context().Done():
+			return status.FromContextError(stream.Context().Err()).Err()
+		case <-g.ctx.Done():
+			return status.Error(codes.Unavailable, "this gateway is stopping; resume the session at another one")
+		case <-out.slow:
+		case <-watch.C:
+			if since := sending.Load(); since == 0 || time.Since(began)-time.Duration(since) < writeTimeout {
+				continue
+			}
+		}
+		g.metrics.slowReaders.Inc()
+		return status.Error(codes.ResourceExhausted, "the client reads its stream too slowly; resume the session on a new one")
+	}
+}

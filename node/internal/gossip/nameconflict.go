@@ -1,0 +1,119 @@
+package gossip
+
+import (
+	"context"
+	"encoding/json"
+	"maps"
+	"net"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/hashicorp/memberlist"
+)
+
+// NameConflict describes two live nodes with the same name, usually caused by a copied configuration.
+type NameConflict struct {
+	// Known is the node that Members lists; Other is the one that memberlist ignores.
+	Known, Other Member
+}
+
+// maxSuspects bounds the unconfirmed name conflicts.
+const maxSuspects = 64
+
+// Namesakes returns the confirmed name conflicts, sorted by name. In a conflict over this node's name, Known
+// is this node.
+func (g *Gossip) Namesakes() []NameConflict {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	all := slices.Collect(maps.Values(g.conflicts))
+	slices.SortFunc(all, func(a, b NameConflict) int { return strings.Compare(a.Known.Name, b.Known.Name) })
+	return all
+}
+
+// NotifyConflict implements memberlist.ConflictDelegate and runs under memberlist's lock. A restart with a
+// new address also triggers it, so checkNames has to confirm the conflict.
+func (g *Gossip) NotifyConflict(known, other *memberlist.Node) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if len(g.suspects) < maxSuspects {
+		g.suspects[known.Name] = NameConflict{memberOf(known), memberOf(other)}
+	}
+}
+
+func memberOf(n *memberlist.Node) Member {
+	m := Member{}
+	_ = json.Unmarshal(n.Meta, &m) // on error, the gossip address still identifies the node
+	m.Name, m.Gossip = n.Name, n.Address()
+	return m
+}
+
+const nameCheckInterval = time.Second
+
+func (g *Gossip) watchNames(ctx context.Context) {
+	t := time.NewTicker(nameCheckInterval)
+	defer t.Stop()
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-t.C:
+			g.checkNames()
+		}
+	}
+}
+
+// checkNames pings both addresses of each suspected or known conflict. A node acknowledges only pings for its
+// own name, so two acks confirm the conflict.
+func (g *Gossip) checkNames() {
+	g.mu.Lock()
+	own, suspects := g.self.Name, g.suspects
+	g.suspects = map[string]NameConflict{}
+	for name, d := range g.conflicts {
+		if _, again := suspects[name]; !again {
+			suspects[name] = d
+		}
+	}
+	g.mu.Unlock()
+	for name, s := range suspects {
+		confirmed := (name == own || g.ping(s.Known)) && g.ping(s.Other)
+		g.mu.Lock()
+		_, logged := g.conflicts[name]
+		delete(g.conflicts, name)
+		if confirmed {
+			g.conflicts[name] = s
+		}
+		g.mu.Unlock()
+		switch {
+		case !confirmed || logged:
+		case name == own:
+			g.log.Error("another node has this node's name; names must be unique: rename one of them and restart it",
+				"name", name, "other", s.Other.displayAddress())
+		default:
+			g.log.Error("two nodes have the same name; names must be unique: rename one of them and restart it",
+				"name", name, "one", s.Known.displayAddress(), "other", s.Other.displayAddress())
+		}
+	}
+}
+
+func (g *Gossip) ping(m Member) bool {
+	at, err := net.ResolveUDPAddr("udp", m.Gossip)
+	if err != nil {
+		return false
+	}
+	_, err = g.list.Ping(m.Name, at)
+	return err == nil
+}
+
+// displayAddress returns the address that identifies the node in messages.
+func (m Member) displayAddress() string {
+	if m.Address != "" {
+		return m.Address
+	}
+	return m.Gossip
+}
+
+// String describes the conflict for an error message.
+func (n NameConflict) String() string {
+	return "two nodes are named " + n.Known.Name + ", at " + n.Known.displayAddress() + " and " + n.Other.displayAddress() + "; names must be unique"
+}
