@@ -261,7 +261,7 @@ type nodeConn struct {
 	gen   uint64
 	gone  bool // the map does not list the node any more
 	// pinged is when the newest ping left on this stream, trip what answers take,
-	// smoothed: gateway/distance.go.
+	// smoothed: gateway/rtt.go.
 	pinged, trip Time
 }
 
