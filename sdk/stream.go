@@ -26,7 +26,7 @@ type stream struct {
 	id     core.StreamID
 	ctx    context.Context
 	cancel context.CancelFunc
-	wake   chan struct{} // capacity 1
+	wake   chan bool // capacity 1; true if more operations are likely to follow
 
 	// Under Session.mu.
 	pending []*lockv1.SessionOp
@@ -38,7 +38,7 @@ type stream struct {
 // dial starts an attempt; under Session.mu.
 func (s *Session) dial(d core.Dial) {
 	ctx, cancel := context.WithCancel(context.Background())
-	st := &stream{s: s, id: d.Stream, ctx: ctx, cancel: cancel, wake: make(chan struct{}, 1)}
+	st := &stream{s: s, id: d.Stream, ctx: ctx, cancel: cancel, wake: make(chan bool, 1)}
 	s.open[d.Stream] = st
 	s.wg.Go(func() { st.run(d) })
 }
@@ -53,7 +53,7 @@ func (st *stream) push(ops []*lockv1.SessionOp) {
 	}
 	st.pending = append(st.pending, ops...)
 	select {
-	case st.wake <- struct{}{}:
+	case st.wake <- ops[0].GetRenew() == nil:
 	default:
 	}
 }
@@ -133,11 +133,13 @@ func (st *stream) send(rpc lockv1.LockService_SessionClient) {
 	var ops []*lockv1.SessionOp
 	for {
 		select {
-		case <-st.wake:
+		case more := <-st.wake:
+			if more {
+				runtime.Gosched() // lets runnable callers add their operations to this frame
+			}
 		case <-st.ctx.Done():
 			return
 		}
-		runtime.Gosched() // let those who are about to ask join this frame
 		st.s.mu.Lock()
 		ops, st.pending = st.pending, ops[:0]
 		done := st.s.core.FirstIncompleteSeq()

@@ -21,8 +21,7 @@ func (s *Session) Acquire(now Time, req Request, out *Output) ID {
 	a := &acquire{id: id, req: req, idx: -1}
 	s.byID[id] = a
 	s.enter(a)
-	s.cancels.expedite(s, req.Name, out)
-	if !s.retries.holdBack(a, out) {
+	if !s.retries.holdBack(s, a, now, out) {
 		s.ask(a, now, out)
 	}
 	s.finish(now, out)
@@ -66,6 +65,7 @@ func (s *Session) ask(a *acquire, now Time, out *Output) {
 	if s.dialNow(); !s.ready() {
 		return
 	}
+	s.cancels.expedite(s, a.req.Name, out)
 	if a.firstSent == 0 {
 		a.firstSent = max(now, 1)
 	}

@@ -150,12 +150,13 @@ const maxInterval = 10 * time.Second
 // interval is how long a heartbeat may go unanswered nearby.
 func (s *Session) interval() time.Duration { return min(s.ttl/3, maxInterval) }
 
-// beat is the time between heartbeats: of two in a row one may come to nothing, and the
-// other is acknowledged before the lease is over, though it takes twice as long as most.
-// Where that is long they are more, but no more than five in a TTL: a service that is
-// slow since it has too much to do must not get much more of it.
+// maxNetworkRTT is the longest acknowledgement latency that is attributed to the network rather than to queueing.
+const maxNetworkRTT = time.Second
+
+// beat returns the time between renewals. If one renewal is lost, the next must be acknowledged before the lease
+// ends, even at twice the usual latency. Queueing delay does not shorten it: more renewals would lengthen the queue.
 func (s *Session) beat() time.Duration {
-	return min(s.interval(), max((s.ttl-s.Margin()-2*s.rtt)/2, s.ttl/5))
+	return min(s.interval(), max((s.ttl-s.Margin()-2*min(s.rtt, maxNetworkRTT))/2, s.ttl/5))
 }
 
 // renew sends a heartbeat; leases count from now (K1).

@@ -8,22 +8,29 @@ import (
 )
 
 // cancelBatch is the number of lost holds that a session cancels at a time.
-const cancelBatch = 32
+const cancelBatch = 16
+
+// pausedPollInterval is how often paused acquires check whether they can be sent.
+const pausedPollInterval = 250 * time.Millisecond
 
 // cancelQueue paces the cancels of holds whose deadline passed. All holds of all
 // clients may be lost at once, and unpaced cancels would keep the cluster overloaded.
 type cancelQueue struct {
-	queue  []*acquire          // in phaseLingering, unless they have ended since
+	queue  []*acquire          // in phaseLingering or phaseCancelling, unless they have ended since
 	byName map[string]*acquire // the same acquires
 	batch  []*acquire          // in flight
 	// timeout keeps an unavailable shard from blocking the queue.
 	timeout Time
+	// firstDone and lastDone are when cancels of the current backlog first and last completed; 0 if none has.
+	firstDone, lastDone Time
 }
 
 func (q *cancelQueue) push(s *Session, a *acquire, out *Output) {
 	q.expedite(s, a.req.Name, out)
 	delete(s.byID, a.id)
-	a.id, a.phase = 0, phaseLingering
+	if a.id = 0; a.phase != phaseCancelling {
+		a.phase = phaseLingering
+	}
 	s.due.set(a, 0)
 	if q.byName == nil {
 		q.byName = map[string]*acquire{}
@@ -31,12 +38,28 @@ func (q *cancelQueue) push(s *Session, a *acquire, out *Output) {
 	q.queue, q.byName[a.req.Name] = append(q.queue, a), a
 }
 
+// resend repeats a cancel on a new stream. Only one batch is sent at once: otherwise each reconnect during an outage
+// would repeat the cancels of all acquires that have timed out so far.
+func (q *cancelQueue) resend(s *Session, a *acquire, now Time, out *Output) {
+	if q.byName[a.req.Name] == a {
+		return
+	}
+	if len(q.batch) >= cancelBatch {
+		q.push(s, a, out)
+		return
+	}
+	s.due.set(a, 0)
+	s.emitCancel(a, out)
+	q.batch, q.timeout = append(q.batch, a), now+s.interval()
+}
+
 // expedite sends a name's queued cancel now, so that a new acquire of the name follows it.
 func (q *cancelQueue) expedite(s *Session, name string, out *Output) {
 	if a := q.byName[name]; a != nil {
 		delete(q.byName, name)
 		if s.bySeq[a.seq] == a {
-			s.abandon(a, out)
+			a.phase = phaseCancelling
+			s.emitCancel(a, out)
 		}
 	}
 }
@@ -46,9 +69,15 @@ func (q *cancelQueue) advance(s *Session, now Time, out *Output) {
 	if len(q.queue) == 0 {
 		return
 	}
+	sent := len(q.batch)
 	q.batch = slices.DeleteFunc(q.batch, func(a *acquire) bool { return s.bySeq[a.seq] != a })
+	if len(q.batch) < sent {
+		q.firstDone, q.lastDone = earlier(q.firstDone, now), now
+	}
 	if now >= q.timeout && s.ready() {
-		q.batch = nil
+		if q.timeout = now + s.interval(); !s.unreachable(now) {
+			q.batch = nil
+		}
 	}
 	for len(q.queue) > 0 && len(q.batch) < cancelBatch {
 		a := q.queue[0]
@@ -58,8 +87,25 @@ func (q *cancelQueue) advance(s *Session, now Time, out *Output) {
 		}
 	}
 	if len(q.queue) == 0 {
-		q.queue, q.byName = nil, nil
+		*q = cancelQueue{batch: q.batch, timeout: q.timeout}
 	}
+}
+
+// draining reports whether a large backlog is making progress, for at most two TTLs.
+func (q *cancelQueue) draining(s *Session, now Time) bool {
+	return len(q.queue) > 4*cancelBatch && q.lastDone != 0 && now < min(q.lastDone+s.interval(), q.firstDone+2*s.ttl)
+}
+
+// unreachable reports whether the current stream is unresponsive and an attempt to replace it has failed.
+func (s *Session) unreachable(now Time) bool {
+	return s.cur != nil && s.fails > 0 && now-s.cur.heardAt > s.interval() && s.doubted(now)
+}
+
+// acquiresPaused reports whether blocking acquires wait in the retry queue. On an unresponsive stream they would pile
+// up, each followed by its cancel. After a mass loss they would renew registrations that otherwise expire in one log
+// entry, with all their lost holds.
+func (s *Session) acquiresPaused(now Time) bool {
+	return s.unreachable(now) || s.cancels.draining(s, now)
 }
 
 func (q *cancelQueue) wake() Time {
@@ -89,15 +135,21 @@ func (q *retryQueue) push(a *acquire, f *lockv1.Failure, backoff time.Duration, 
 	q.failures++
 }
 
-// holdBack queues a new blocking acquire without sending it while the service rejects
+// holdBack queues a new blocking acquire without sending it while acquires are paused, or while the service rejects
 // all of the session's acquires, since a rejection costs almost as much as a grant.
-func (q *retryQueue) holdBack(a *acquire, out *Output) bool {
-	if len(q.queue) == 0 || q.failures < 2 || a.req.Wait == 0 {
+func (q *retryQueue) holdBack(s *Session, a *acquire, now Time, out *Output) bool {
+	switch {
+	case a.req.Wait == 0:
 		return false
+	case len(q.queue) > 0 && q.failures >= 2:
+		out.Results = append(out.Results, Result{ID: a.id, Kind: ResultRetrying, Failure: q.rejection})
+	case !s.acquiresPaused(now):
+		return false
+	case len(q.queue) == 0:
+		q.backoff, q.next = pausedPollInterval, now+pausedPollInterval
 	}
 	a.phase, a.shed = phasePaused, true
 	q.queue = append(q.queue, a)
-	out.Results = append(out.Results, Result{ID: a.id, Kind: ResultRetrying, Failure: q.rejection})
 	return true
 }
 
@@ -112,6 +164,9 @@ func (q *retryQueue) admitted(s *Session, a *acquire, now Time, out *Output) {
 func (q *retryQueue) retry(s *Session, n int, now Time, out *Output) {
 	for ; n > 0 && len(q.queue) > 0; q.queue = q.queue[1:] {
 		if a := q.queue[0]; s.bySeq[a.seq] == a && !s.closing {
+			if s.acquiresPaused(now) {
+				break
+			}
 			a.phase = phaseQueued
 			s.ask(a, now, out)
 			n--

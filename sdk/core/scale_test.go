@@ -125,3 +125,64 @@ func TestIdleSessionDefersItsReconnect(t *testing.T) {
 		}
 	}
 }
+
+func (r *rig) cancelled(seq uint64) {
+	r.frame(&lockv1.SessionEvent{Event: &lockv1.SessionEvent_Cancelled{Cancelled: &lockv1.CancelledEvent{Seq: seq}}})
+}
+
+func TestResumeResendsOneBatchOfCancels(t *testing.T) {
+	const cancels = 5 * cancelBatch
+	r := newRig(t)
+	for i := range cancels {
+		r.s.Cancel(r.now, r.s.Acquire(r.now, Request{Name: fmt.Sprint(i)}, &r.out), &r.out)
+	}
+	sent := 0
+	for range 2 {
+		r.s.Broken(r.now, r.id, nil, &r.out)
+		r.now, r.id = r.now+time.Millisecond, r.id+1
+		r.s.Tick(r.now, &r.out)
+		if sent = r.count("cancel", func() { r.s.Connected(r.now, r.id, &r.out) }); sent != cancelBatch {
+			t.Fatalf("got %d cancels on resume, want %d", sent, cancelBatch)
+		}
+	}
+	for seq := range uint64(cancels) {
+		sent += r.count("cancel", func() { r.cancelled(seq + 1) })
+	}
+	if sent != cancels {
+		t.Errorf("got %d cancels in total, want %d", sent, cancels)
+	}
+}
+
+func TestAcquiresWaitWhileLostHoldsDrain(t *testing.T) {
+	r := newRig(t)
+	r.holdMany(10 * cancelBatch)
+	r.now += ttl
+	r.s.Tick(r.now, &r.out)
+	r.acquire(fmt.Sprint("acquire ", 10*cancelBatch+1)) // no cancel has completed: their shard may be down
+	r.cancelled(r.s.cancels.batch[0].seq)
+	r.acquire()
+	r.tick(pausedPollInterval)
+	r.frame(&lockv1.SessionEvent{Event: &lockv1.SessionEvent_RegistrationEnded{
+		RegistrationEnded: &lockv1.RegistrationEndedEvent{Shard: 1, Registration: 5}}})
+	r.cancelled(r.s.cancels.batch[0].seq)
+	r.tick(pausedPollInterval, fmt.Sprint("acquire ", 10*cancelBatch+2))
+}
+
+func TestAcquiresWaitForAnUnresponsiveStream(t *testing.T) {
+	r := newRig(t)
+	r.tick(ttl, "dial 1", "renew 2")
+	r.s.Broken(r.now, 2, nil, &r.out)
+	r.acquire()
+	r.acquire()
+	r.step(func() { r.s.Cancel(r.now, 1, &r.out) })
+	r.renewed(2, nil)
+	r.tick(pausedPollInterval, "acquire 2")
+}
+
+func TestQueueingDelayAddsNoRenewals(t *testing.T) {
+	r := newRig(t)
+	r.now += 3 * time.Second
+	if r.renewed(1, nil); r.s.beat() != ttl/3 {
+		t.Errorf("got a renewal every %v, want %v", r.s.beat(), ttl/3)
+	}
+}

@@ -196,6 +196,9 @@ func (s *Session) begin(now Time, out *Output) {
 		return // acquires wait for Opened: a session that we never hear of must hold nothing
 	}
 	s.attachment++
+	for _, r := range s.shards {
+		r.used = r.used || len(r.members) > 0 // if it has ended, listing it saves the cancels of its lost holds
+	}
 	s.emit(out, &lockv1.SessionOp{Op: &lockv1.SessionOp_Resume{Resume: &lockv1.ResumeOp{SessionId: s.id, StreamGen: s.attachment}}})
 	s.renew(now, out)
 	c.ready = true
@@ -215,7 +218,8 @@ func (s *Session) begin(now Time, out *Output) {
 
 // sendAll sends every operation that is not known to be answered.
 func (s *Session) sendAll(now Time, out *Output) {
-	for _, a := range s.inOrder(func(a *acquire) bool { return a.phase != phaseHeld }) {
+	s.cancels.batch = nil
+	for _, a := range s.inOrder(func(a *acquire) bool { return a.phase != phaseHeld && a.phase != phaseLingering }) {
 		switch a.phase {
 		case phaseQueued, phaseAsked, phaseWaiting:
 			s.ask(a, now, out)
@@ -224,8 +228,7 @@ func (s *Session) sendAll(now Time, out *Output) {
 			a.resent = true
 			s.emitRelease(a, out)
 		case phaseCancelling:
-			s.due.set(a, 0)
-			s.emitCancel(a, out)
+			s.cancels.resend(s, a, now, out)
 		}
 	}
 }
