@@ -32,6 +32,7 @@ type heartbeat struct {
 	// unplanned is set while pending has not been computed; that happens at most once per batch.
 	unplanned bool
 	nextPlan  Time
+	nextScan  Time // when pending is next checked for leader changes and timeouts
 
 	acks     *lockv1.RenewedEvent // not sent to the client yet
 	acksDue  timer
@@ -94,7 +95,7 @@ func (h *heartbeat) include(shard uint32) {
 // registered repeats an attempt that may have reached the shard before the registration existed.
 func (h *heartbeat) registered(shard uint32, registration uint64) {
 	if i, ok := h.index(shard); ok && h.pending[i].Registration != registration {
-		h.pending[i].node = 0
+		h.pending[i].node, h.nextScan = 0, 0
 	}
 }
 
@@ -179,8 +180,9 @@ func (b *heartbeats) plan(st *stream, now Time, out *Output) {
 		h.pending = append(h.pending, renewTarget{KnownEpoch: k})
 		if sh := c.shards[shardID(k.Shard)]; sh == nil {
 			out.WantMap = true
-		} else if s.attachment > 1 {
-			c.register(s.at(sh), now, out) // fences the previous stream
+		} else if s.attachment > 1 && !c.busy() && !c.congested(sh, now) {
+			// This fences the previous stream. No lease depends on it, so under load a later heartbeat does it.
+			c.register(s.at(sh), now, out)
 		}
 	}
 	for _, q := range s.reqs {
@@ -207,7 +209,7 @@ func (b *heartbeats) schedule(st *stream, now Time) {
 	if h.number == 0 || len(h.pending) == 0 && !h.unplanned {
 		return
 	}
-	if !h.queued {
+	if h.nextScan = 0; !h.queued {
 		h.queued = true
 		b.streams = append(b.streams, st)
 	}
@@ -221,10 +223,11 @@ func (b *heartbeats) fire(now Time, out *Output) {
 		if h.unplanned {
 			b.plan(st, now, out)
 		}
-		if h.queued = len(h.pending) > 0 && now-h.arrived <= st.sess.ttl/3; h.queued {
-			b.forward(st, now, out)
-		} else {
+		if h.queued = len(h.pending) > 0 && now-h.arrived <= st.sess.ttl/3; !h.queued {
 			b.c.settle(st)
+		} else if now >= h.nextScan {
+			h.nextScan = now + st.ackDelay()
+			b.forward(st, now, out)
 		}
 		return !h.queued
 	})
@@ -251,7 +254,11 @@ func (b *heartbeats) forward(st *stream, now Time, out *Output) {
 			continue
 		}
 		if t.node == n.id && t.term == sh.term && t.sentAt >= n.upAt {
-			if now-t.sentAt < n.patience(max(renewRetry, min(st.sess.ttl/8, 2*time.Second)))<<t.retries {
+			timeout := n.patience(max(renewRetry, min(st.sess.ttl/8, 2*time.Second)))
+			if n.congestion.standing(now) {
+				timeout += n.congestion.latency
+			}
+			if now-t.sentAt < timeout<<t.retries {
 				continue
 			}
 			t.retries++
@@ -304,6 +311,9 @@ func (b *heartbeats) acknowledged(st *stream, n *node, r *nodev1.Renewed, now Ti
 		for _, cv := range covered {
 			if i, ok := h.index(cv.Shard); ok {
 				h.pending[i].acked = true
+				if latency := now - h.pending[i].sentAt; h.pending[i].node == n.id && latency > slowRenewal+2*n.minTrip {
+					n.congestion.slow(latency, now)
+				}
 			}
 		}
 		h.pending = slices.DeleteFunc(h.pending, func(t renewTarget) bool { return t.acked })
@@ -313,6 +323,9 @@ func (b *heartbeats) acknowledged(st *stream, n *node, r *nodev1.Renewed, now Ti
 	}
 }
 
+// ackDelay returns the time within which all acknowledgements of a heartbeat normally arrive.
+func (st *stream) ackDelay() time.Duration { return min(st.sess.ttl/32, maxAckDelay) }
+
 // gather merges the acknowledgements of one heartbeat into one event.
 func (b *heartbeats) gather(st *stream, number uint64, covered []*lockv1.RenewAck, now Time, out *Output) {
 	h := &st.heartbeat
@@ -321,7 +334,9 @@ func (b *heartbeats) gather(st *stream, number uint64, covered []*lockv1.RenewAc
 	}
 	if h.acks == nil {
 		h.acks = &lockv1.RenewedEvent{Number: number}
-		b.c.timers.set(&h.acksDue, max(now+gatherRenewals, h.arrived+min(st.sess.ttl/32, maxAckDelay)))
+		// Under load the nodes' responses are further apart, and a frame for each would add to the load.
+		due := max(now+gatherRenewals, h.arrived+st.ackDelay(), min(now+2*(now-h.arrived), h.arrived+st.sess.ttl/4))
+		b.c.timers.set(&h.acksDue, due)
 	}
 	h.acks.Acks = append(h.acks.Acks, covered...)
 	if len(h.pending) == 0 || number != h.number {

@@ -12,6 +12,8 @@ import (
 const (
 	// targetLatency is the command latency, beyond network time, above which a response counts as slow.
 	targetLatency = 200 * time.Millisecond
+	// slowRenewal is the same for renewals, which also wait for the next ReadIndex round.
+	slowRenewal = maxAckDelay + 2*targetLatency
 	// minInFlight is the number of unanswered requests below which a gateway rejects
 	// no acquire: latency at low concurrency is not caused by its queueing.
 	minInFlight = 256
@@ -37,23 +39,28 @@ func (q *congestion) standing(now Time) bool {
 	return q.last-q.first >= targetLatency && now-q.last <= q.latency
 }
 
+// busy reports whether this gateway has enough requests in flight to cause queueing.
+func (c *Core) busy() bool { return len(c.byID)-c.waiting >= minInFlight }
+
+// congested reports whether there is a standing queue on the path to the shard's leader.
+func (c *Core) congested(s *shardState, now Time) bool {
+	n := c.nodes[s.leader]
+	return n != nil && n.congestion.standing(now)
+}
+
 // shed returns the rejection of a new acquire if the leader of the name's shard is overloaded, or nil.
 func (c *Core) shed(name string, now Time) *lockv1.Failure {
-	if len(c.byID)-c.waiting < minInFlight || c.router == nil {
+	if !c.busy() && len(c.heartbeats.streams) < minInFlight || c.router == nil {
 		return nil
 	}
 	id, _ := c.router.Route(name)
 	s := c.shards[id]
-	if s == nil {
-		return nil
-	}
-	n := c.nodes[s.leader]
-	if n == nil || !n.congestion.standing(now) {
+	if s == nil || !c.congested(s, now) {
 		return nil
 	}
 	s.shedding = true
 	f := fail(codes.ResourceExhausted, reason.Overloaded, "", "", fmt.Sprintf("shard %d is overloaded; retry later", id))
-	f.Detail.Shard, f.Detail.RetryAfterMs = uint32(id), millis(min(n.congestion.latency, time.Second))
+	f.Detail.Shard, f.Detail.RetryAfterMs = uint32(id), millis(min(c.nodes[s.leader].congestion.latency, time.Second))
 	return f
 }
 
