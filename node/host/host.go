@@ -425,18 +425,38 @@ func (n *Node) tick() {
 	defer t.Stop()
 	last := n.now()
 	var rest time.Duration
+	due := make(chan int, 1)
+	defer close(due)
+	go n.deliverTicks(due)
 	for {
 		select {
 		case <-n.ctx.Done():
 			return
 		case <-t.C:
 		}
-		// The ticker drops what it could not deliver; make up for it.
 		at, _ := n.pauses.read(n.now)
 		rest += time.Duration(at - last)
 		last = at
 		ticks := int(rest / tickEvery)
 		rest -= time.Duration(ticks) * tickEvery
+		select {
+		case due <- ticks:
+		default:
+		}
+	}
+}
+
+// deliverTicks passes ticks to the workers. A timer's goroutine runs ahead of the scheduler's queue, in which Raft
+// messages wait behind thousands of client connections. Yielding makes ticks wait there too, so that local
+// scheduling delay is not mistaken for a failed peer.
+func (n *Node) deliverTicks(due <-chan int) {
+	for ticks := range due {
+		runtime.Gosched()
+		select {
+		case more := <-due:
+			ticks += more
+		default:
+		}
 		n.postAll(func(in *worker.Input) { in.Ticks += ticks })
 	}
 }
