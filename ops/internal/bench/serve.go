@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/HdrHistogram/hdrhistogram-go"
+	"github.com/mortise-lock/mortise/ops/internal/gctuner"
 )
 
 // reportInterval is the longest time that a request waits for the phase to finish before it is answered.
@@ -61,6 +62,7 @@ func Serve(ctx context.Context, in io.Reader, out io.Writer) error {
 	if err := requests.Decode(&a); err != nil {
 		return fmt.Errorf("reading the configuration: %w", err)
 	}
+	gctuner.Start()
 	g := &generator{assignment: a, tally: newTally()}
 	defer g.close()
 	if err := g.connect(ctx); err != nil {

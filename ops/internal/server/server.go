@@ -20,6 +20,7 @@ import (
 	"github.com/mortise-lock/mortise/node/host"
 	"github.com/mortise-lock/mortise/node/logstore/disk"
 	"github.com/mortise-lock/mortise/ops/internal/config"
+	"github.com/mortise-lock/mortise/ops/internal/gctuner"
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/collectors"
 )
@@ -40,7 +41,7 @@ type Server struct {
 // Start starts everything that the configuration names. When it returns
 // without an error all listeners are open.
 func Start(c *config.Loaded, version string, log *slog.Logger) (*Server, error) {
-	giveHeapRoom()
+	gctuner.Start()
 	reg := prometheus.NewRegistry()
 	s := &Server{log: log, fatal: make(chan error, 1), served: make(chan error, 3), registry: reg}
 	reg.MustRegister(collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))

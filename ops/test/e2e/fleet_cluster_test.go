@@ -19,6 +19,7 @@ var (
 	fleetDurationFlag    = flag.Duration("duration", 0, "length of each fleet scenario's load; 0: its full length")
 	fleetScaleFlag       = flag.Float64("scale", 1, "factor for the clients, locks and rate of the fleet scenarios")
 	fleetProfilesFlag    = flag.String("profiles", "", "directory for profiles and node logs of the fleet scenarios")
+	fleetTTLFlag         = flag.Duration("ttl", bench.FleetConfig().TTL, "session TTL of the fleet scenarios")
 	fleetSustainableFlag = flag.Int("sustainable", 0, "pairs/s that TestFleetOverload triples; 0: search for the rate")
 )
 
@@ -88,6 +89,7 @@ func startFleetCluster(t *testing.T, nodes int, initArgs ...string) *fleetCluste
 func (f *fleetCluster) fill(t *testing.T, cfg bench.Config) {
 	cfg.Clients, cfg.Locks = max(cfg.Processes, scaled(cfg.Clients)), scaled(cfg.Locks)
 	cfg.Endpoints, cfg.Progress, cfg.ProfileDir = f.endpoints(), os.Stdout, f.profiles
+	cfg.TTL = *fleetTTLFlag
 	var commands []*exec.Cmd
 	fleet, err := bench.Start(cfg, func() *exec.Cmd {
 		cmd := exec.Command(binary, "bench", "load-process")

@@ -39,6 +39,7 @@ func TestFleetThreeNodes(t *testing.T) {
 			f.signal(syscall.SIGCONT, f.nodes...)
 			took := lockAll(t, open(t, "probe", f.cfg.TTL, f.endpoints()...), names, time.Minute)
 			figure(t, "every shard served %v after the pause", took)
+			time.Sleep(time.Minute - took - f.cfg.TTL) // the cluster must recover under load
 		})
 		// The clients are still running, so expiry alone cannot remove a hold that its client has given up.
 		f.awaitHolds(t, r.Held)

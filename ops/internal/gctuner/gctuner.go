@@ -1,0 +1,63 @@
+// Package gctuner schedules the garbage collections of a latency-sensitive process.
+//
+// By default the runtime starts a collection just before the heap reaches its goal, and makes allocating goroutines
+// assist if it falls behind. On a saturated machine that stalls a Raft worker for longer than an election timeout.
+// The tuner starts each collection halfway to the goal, so that the background workers have time to finish it.
+package gctuner
+
+import (
+	"os"
+	"runtime"
+	"runtime/debug"
+	"runtime/metrics"
+	"sync"
+	"time"
+)
+
+const (
+	// minHeadroom keeps a small heap from being collected every few seconds.
+	minHeadroom = 128 << 20
+	// minHeap is the runtime's minimum heap size, to which it also applies the GC percentage.
+	minHeap = 4 << 20
+	// pollInterval is how often the heap size is read. The runtime's own trigger covers faster growth.
+	pollInterval = 250 * time.Millisecond
+)
+
+var once sync.Once
+
+// Start tunes the collector for the life of the process, unless GOGC is set. GOMEMLIMIT still applies. Start is safe
+// for concurrent use, and calls after the first have no effect.
+func Start() {
+	if os.Getenv("GOGC") == "" {
+		once.Do(func() {
+			go func() {
+				for t := new(tuner); ; time.Sleep(pollInterval) {
+					t.poll()
+				}
+			}()
+		})
+	}
+}
+
+type tuner struct {
+	live    uint64 // heap bytes that survived the last collection
+	trigger uint64 // heap bytes at which the next collection starts
+}
+
+func (t *tuner) poll() {
+	s := []metrics.Sample{
+		{Name: "/gc/heap/live:bytes"}, {Name: "/gc/scan/total:bytes"}, {Name: "/memory/classes/heap/objects:bytes"},
+	}
+	metrics.Read(s)
+	if live := max(s[0].Value.Uint64(), minHeap); live != t.live {
+		growth := headroom(live, s[1].Value.Uint64())
+		t.live, t.trigger = live, live+growth
+		debug.SetGCPercent(int(2 * growth * 100 / live))
+	} else if s[2].Value.Uint64() >= t.trigger {
+		runtime.GC()
+	}
+}
+
+// headroom returns the bytes that may be allocated between two collections. A collection costs in proportion to the
+// scanned bytes, and lock tables have no pointers, so a heap that consists of them need not double.
+func headroom(live, scanned uint64) uint64 { return max(minHeadroom, min(2*scanned, live), live/4) }
