@@ -13,31 +13,11 @@ import (
 	"time"
 
 	"github.com/mortise-lock/mortise/ops/internal/bench"
+	"github.com/mortise-lock/mortise/ops/test/cluster"
 )
 
-// awaitHolds waits until the shard leaders count exactly want holds and no waits.
-func (c *cluster) awaitHolds(t *testing.T, want int) {
-	t.Helper()
-	eventually(t, time.Minute, fmt.Sprintf("the servers to count %d holds", want), func() error {
-		st := c.status()
-		var leaders, holds, waits int
-		for _, n := range st.Nodes {
-			for _, r := range n.Replicas {
-				if r.Role == "LEADER" {
-					leaders, holds, waits = leaders+1, holds+int(r.Holds), waits+int(r.Waits)
-				}
-			}
-		}
-		if leaders == len(st.Map.Shards) && holds == want && waits == 0 {
-			return nil
-		}
-		time.Sleep(100 * time.Millisecond) // a status request visits every replica
-		return fmt.Errorf("%d holds, %d waits, %d leaders for %d shards", holds, waits, leaders, len(st.Map.Shards))
-	})
-}
-
 type benchCommand struct {
-	*process
+	*cluster.Process
 	stdout bytes.Buffer
 }
 
@@ -47,20 +27,20 @@ type benchOutput struct {
 }
 
 // startBench runs `mortise bench`. The default TTL is so long that only a clean shutdown frees its locks in time.
-func startBench(t *testing.T, c *cluster, args string) *benchCommand {
+func startBench(t *testing.T, c *cluster.Cluster, args string) *benchCommand {
 	b := &benchCommand{}
 	command, flags, _ := strings.Cut(args, " ")
 	line := fmt.Sprintf("bench %s --clients 5 --processes 2 --ttl 5m --request-timeout 1m -o json --endpoints %s %s",
-		command, c.grpc, flags)
-	cmd := exec.Command(binary, strings.Fields(line)...)
+		command, c.GRPC, flags)
+	cmd := exec.Command(cluster.Binary, strings.Fields(line)...)
 	cmd.Stdout = &b.stdout
-	b.process = start(t, "mortise bench", cmd)
+	b.Process = cluster.StartProcess(t, "mortise bench", cmd)
 	return b
 }
 
 func (b *benchCommand) wait(t *testing.T, wantStatus int) (out benchOutput) {
 	t.Helper()
-	if status := b.ended(t, 2*time.Minute); status != wantStatus {
+	if status := b.Wait(t, 2*time.Minute); status != wantStatus {
 		t.Fatalf("exit status %d, want %d: %s", status, wantStatus, &b.stdout)
 	}
 	if err := json.Unmarshal(b.stdout.Bytes(), &out); err != nil {
@@ -70,12 +50,12 @@ func (b *benchCommand) wait(t *testing.T, wantStatus int) (out benchOutput) {
 }
 
 func TestBench(t *testing.T) {
-	mostlyWaits(t)
-	c := startServers(t, 1)
+	parallelUnlessLong(t)
+	c := cluster.Start(t, 1)
 	run := func(name string, test func(*testing.T)) {
 		t.Run(name, func(t *testing.T) {
 			test(t)
-			c.awaitHolds(t, 0)
+			c.WaitHolds(t, 0)
 		})
 	}
 	run("Fleet", func(t *testing.T) {
@@ -105,19 +85,17 @@ func TestBench(t *testing.T) {
 	})
 	run("ParentKilled", func(t *testing.T) {
 		b := startBench(t, c, "fleet --locks 10 --rate 0")
-		c.awaitHolds(t, 10)
-		b.kill()
+		c.WaitHolds(t, 10)
+		b.Kill()
 	})
 	run("LossesAndElections", func(t *testing.T) {
 		b := startBench(t, c, "fleet --locks 10 --rate 0 --ttl 4s")
-		b.waitLog(t, `pairs \d+s`, time.Minute)
-		c.kill(c.servers...)
-		b.waitLog(t, `pairs .*; 0 held`, time.Minute)
-		c.restart(c.servers...)
-		shards := len(c.leaders())
-		if err := syscall.Kill(b.pid, syscall.SIGINT); err != nil {
-			t.Fatal(err)
-		}
+		b.WaitLog(t, `pairs \d+s`, time.Minute)
+		c.Kill(c.Servers...)
+		b.WaitLog(t, `pairs .*; 0 held`, time.Minute)
+		c.Restart(c.Servers...)
+		shards := len(c.Leaders())
+		b.Signal(syscall.SIGINT)
 		if out := b.wait(t, 130); out.Lost != 10 || out.Elections < shards {
 			t.Errorf("%d locks lost and %d elections, want 10 and at least %d", out.Lost, out.Elections, shards)
 		}

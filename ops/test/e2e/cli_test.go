@@ -12,22 +12,13 @@ import (
 	"testing"
 	"time"
 
-	"github.com/mortise-lock/mortise/ops/internal/config"
+	"github.com/mortise-lock/mortise/ops/test/cluster"
 )
 
-func configOf(t *testing.T, file string) config.Config {
-	t.Helper()
-	l, err := config.Load(config.Sources{File: file})
-	if err != nil {
-		t.Fatal(err)
-	}
-	return l.Config
-}
-
-// TestLockRun: what `mortise lock run` promises to scripts.
+// TestLockRun checks the environment variables and exit statuses of `mortise lock run`.
 func TestLockRun(t *testing.T) {
 	dev := shared.use(t)
-	out, errs, status := output(t, dev.env(), "lock", "run", "cli/run", "--", "sh", "-c", "echo $MORTISE_LOCK $MORTISE_TOKEN; exit 7")
+	out, errs, status := cluster.CLI(t, dev.env(), "lock", "run", "cli/run", "--", "sh", "-c", "echo $MORTISE_LOCK $MORTISE_TOKEN; exit 7")
 	var name string
 	var token uint64
 	if _, err := fmt.Sscan(out, &name, &token); err != nil || name != "cli/run" || token == 0 || status != 7 {
@@ -36,22 +27,22 @@ func TestLockRun(t *testing.T) {
 	if o := describe(t, dev.http, "cli/run"); o.text(t, "holder") != "" {
 		t.Errorf("after the command: %v", o)
 	}
-	if _, errs, status := output(t, dev.env(), "lock", "run", "cli/run", "--", "/no/such/command"); status != 127 {
+	if _, errs, status := cluster.CLI(t, dev.env(), "lock", "run", "cli/run", "--", "/no/such/command"); status != 127 {
 		t.Errorf("a command that does not exist: status %d, want 127; %s", status, errs)
 	}
-	if _, errs, status := output(t, dev.env(), "lock", "run"); status != 2 {
+	if _, errs, status := cluster.CLI(t, dev.env(), "lock", "run"); status != 2 {
 		t.Errorf("wrong usage: status %d, want 2; %s", status, errs)
 	}
-	if _, errs, status := output(t, []string{"MORTISE_ENDPOINTS=127.0.0.1:1"}, "lock", "run", "--timeout", "1s", "cli/run", "--", "true"); status != 69 {
+	if _, errs, status := cluster.CLI(t, []string{"MORTISE_ENDPOINTS=127.0.0.1:1"}, "lock", "run", "--timeout", "1s", "cli/run", "--", "true"); status != 69 {
 		t.Errorf("no cluster: status %d, want 69; %s", status, errs)
 	}
 
-	// Held by another.
+	// The lock is held by another session.
 	session := dev.session(t, "someone")
 	_, o := call(t, dev.http, "Acquire", object{"session_id": session, "name": "cli/busy"})
 	for _, args := range [][]string{{"--try"}, {"--timeout", "300ms"}} {
 		all := append(append([]string{"lock", "run"}, args...), "cli/busy", "--", "true")
-		if _, errs, status := output(t, dev.env(), all...); status != 75 || !strings.Contains(errs, "someone") {
+		if _, errs, status := cluster.CLI(t, dev.env(), all...); status != 75 || !strings.Contains(errs, "someone") {
 			t.Errorf("%v while held: status %d, want 75 and the holder's name; %s", args, status, errs)
 		}
 	}
@@ -65,59 +56,59 @@ func TestLockRun(t *testing.T) {
 func TestLockRunStopsItsCommand(t *testing.T) {
 	dev := shared.use(t)
 	pidFile := filepath.Join(t.TempDir(), "pid")
-	cmd := exec.Command(binary, "lock", "run", "cli/lost", "--", "sh", "-c", "echo $$ >"+pidFile+".new; mv "+pidFile+".new "+pidFile+"; sleep 600")
+	cmd := exec.Command(cluster.Binary, "lock", "run", "cli/lost", "--", "sh", "-c", "echo $$ >"+pidFile+".new; mv "+pidFile+".new "+pidFile+"; sleep 600")
 	cmd.Env = append(os.Environ(), dev.env()...)
-	p := start(t, "lock run", cmd)
+	p := cluster.StartProcess(t, "lock run", cmd)
 	var pid int
-	eventually(t, 10*time.Second, "the command to run", func() (err error) {
-		pid, err = readPID(pidFile)
+	cluster.Eventually(t, 10*time.Second, "the command to run", func() (err error) {
+		pid, err = cluster.ReadPID(pidFile)
 		return err
 	})
-	_, errs, status := output(t, dev.env(), "lock", "release", "--force", "--reason", "end-to-end test", "--yes", "cli/lost")
+	_, errs, status := cluster.CLI(t, dev.env(), "lock", "release", "--force", "--reason", "end-to-end test", "--yes", "cli/lost")
 	if status != 0 {
 		t.Fatalf("lock release --force: status %d: %s", status, errs)
 	}
-	if status := p.ended(t, 20*time.Second); status != 80 {
-		t.Errorf("exit status %d, want 80 for a lost lock; it said: %s", status, tail(p.log, 2000))
+	if status := p.Wait(t, 20*time.Second); status != 80 {
+		t.Errorf("exit status %d, want 80 for a lost lock; output: %s", status, cluster.Tail(p.Log, 2000))
 	}
-	if alive(pid) {
+	if cluster.Alive(pid) {
 		t.Errorf("the command (pid %d) outlived its lock", pid)
 	}
 }
 
-// TestLockRunKilled: with lock run killed, what its command started is gone before
-// the next holder is granted the lock, also what ignores TERM.
+// TestLockRunKilled kills `lock run`. The command's descendants, even those that ignore SIGTERM, must exit
+// before the lock is granted again.
 func TestLockRunKilled(t *testing.T) {
 	dev := shared.use(t)
 	pidFile := filepath.Join(t.TempDir(), "pid")
 	work := `trap "" TERM; echo $$ >` + pidFile + `.new; mv ` + pidFile + `.new ` + pidFile + `; while :; do sleep 0.1; done`
-	cmd := exec.Command(binary, "lock", "run", "--ttl", "3s", "cli/killed", "--", "sh", "-c", "sh -c '"+work+"' & wait")
+	cmd := exec.Command(cluster.Binary, "lock", "run", "--ttl", "3s", "cli/killed", "--", "sh", "-c", "sh -c '"+work+"' & wait")
 	cmd.Env = append(os.Environ(), dev.env()...)
-	p := start(t, "lock run", cmd)
+	p := cluster.StartProcess(t, "lock run", cmd)
 	var pid int
-	eventually(t, 10*time.Second, "the command's child to run", func() (err error) {
-		pid, err = readPID(pidFile)
+	cluster.Eventually(t, 10*time.Second, "the command's child to run", func() (err error) {
+		pid, err = cluster.ReadPID(pidFile)
 		return err
 	})
 	next := make(chan string, 1)
 	go func() {
-		_, errs, status := output(t, dev.env(), "lock", "run", "cli/killed", "--", "sh", "-c", fmt.Sprintf("! grep -q '^State:.[^ZX]' /proc/%d/status 2>/dev/null", pid))
+		_, errs, status := cluster.CLI(t, dev.env(), "lock", "run", "cli/killed", "--", "sh", "-c", fmt.Sprintf("! grep -q '^State:.[^ZX]' /proc/%d/status 2>/dev/null", pid))
 		next <- fmt.Sprint(status, errs)
 	}()
-	p.kill()
+	p.Kill()
 	if got := <-next; got != "0" {
-		t.Errorf("the next holder found the child of the killed one at work, or failed: %s", got)
+		t.Errorf("the next holder failed, or the killed holder's child was still running: %s", got)
 	}
 }
 
-// TestFromLockToSession: a lock shows whose it is, and by that the session can be
-// ended; so it can by the string that HTTP clients have.
-func TestFromLockToSession(t *testing.T) {
+// TestSessionRevokeByIDAndToken revokes a session by the ID that `lock show` prints, and by its session
+// token.
+func TestSessionRevokeByIDAndToken(t *testing.T) {
 	dev := shared.use(t)
-	for _, by := range []string{"id", "string"} {
+	for _, by := range []string{"id", "token"} {
 		session := dev.session(t, "stuck")
 		call(t, dev.http, "Acquire", object{"session_id": session, "name": "cli/whose"})
-		out, errs, status := output(t, dev.env(), "lock", "show", "-o", "json", "cli/whose")
+		out, errs, status := cluster.CLI(t, dev.env(), "lock", "show", "-o", "json", "cli/whose")
 		var row struct{ Holders []struct{ Session string } }
 		if err := json.Unmarshal([]byte(out), &row); err != nil || status != 0 || len(row.Holders) != 1 || len(row.Holders[0].Session) != 32 {
 			t.Fatalf("lock show: status %d, %v, %s%s", status, err, out, errs)
@@ -125,48 +116,49 @@ func TestFromLockToSession(t *testing.T) {
 		if by == "id" {
 			session = row.Holders[0].Session
 		}
-		if _, errs, status := output(t, dev.env(), "session", "revoke", "--reason", "end-to-end test", "--yes", session); status != 0 || !strings.Contains(errs, "1 hold freed") {
+		if _, errs, status := cluster.CLI(t, dev.env(), "session", "revoke", "--reason", "end-to-end test", "--yes", session); status != 0 || !strings.Contains(errs, "1 hold freed") {
 			t.Errorf("session revoke by %s: status %d, %s", by, status, errs)
 		}
 		if o := describe(t, dev.http, "cli/whose"); o.text(t, "holder") != "" {
-			t.Errorf("afterwards: %v", o)
+			t.Errorf("lock still held after the revocation: %v", o)
 		}
 	}
 }
 
-// TestLockHold prints its grant as one JSON line and holds until a signal.
+// TestLockHold checks that `lock hold` prints its grant as one JSON line and holds the lock until it is
+// signalled.
 func TestLockHold(t *testing.T) {
 	dev := shared.use(t)
-	cmd := exec.Command(binary, "lock", "hold", "--ttl", "2s", "cli/hold")
+	cmd := exec.Command(cluster.Binary, "lock", "hold", "--ttl", "2s", "cli/hold")
 	cmd.Env = append(os.Environ(), dev.env()...)
 	stdin, err := cmd.StdinPipe()
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer stdin.Close()
-	p := start(t, "lock hold", cmd)
-	log := p.waitLog(t, "}\n", 10*time.Second)
+	p := cluster.StartProcess(t, "lock hold", cmd)
+	log := p.WaitLog(t, "}\n", 10*time.Second)
 	var grant object
 	if err := json.Unmarshal([]byte(strings.TrimSpace(log)), &grant); err != nil || grant["token"] == nil || grant["name"] != "cli/hold" {
 		t.Fatalf("lock hold printed %q (%v), want one JSON line with name and token", log, err)
 	}
-	// Longer than the TTL: it renews.
+	// Outlast the TTL to prove that the command renews its lease.
 	time.Sleep(3 * time.Second)
 	if o := describe(t, dev.http, "cli/hold"); fmt.Sprintf("%.0f", grant["token"]) != fmt.Sprint(o.number(t, "token")) {
-		t.Errorf("printed %v, the service knows %v", grant, o)
+		t.Errorf("token mismatch: lock hold printed %v, Describe returned %v", grant, o)
 	}
-	if err := signal(p.pid, "cli/hold", syscall.SIGTERM); err != nil {
+	if err := cluster.SignalPID(p.PID, "cli/hold", syscall.SIGTERM); err != nil {
 		t.Fatal(err)
 	}
-	p.ended(t, 10*time.Second)
+	p.Wait(t, 10*time.Second)
 	if o := describe(t, dev.http, "cli/hold"); o.text(t, "holder") != "" {
-		t.Errorf("after SIGTERM it is still held: %v", o)
+		t.Errorf("lock still held after SIGTERM: %v", o)
 	}
 }
 
-// TestReadingCommands: every reading command takes -o json, and its rows carry
-// an id or a name.
-func TestReadingCommands(t *testing.T) {
+// TestReadCommandsPrintJSON checks that every read-only command accepts -o json and that each row has an ID
+// or a name.
+func TestReadCommandsPrintJSON(t *testing.T) {
 	dev := shared.use(t)
 	session := dev.session(t, "reader")
 	call(t, dev.http, "Acquire", object{"session_id": session, "name": "cli/read"})
@@ -178,7 +170,7 @@ func TestReadingCommands(t *testing.T) {
 		{"shard ls", "shards"},
 		{"cluster status", ""},
 	} {
-		out, errs, status := output(t, dev.env(), append(strings.Fields(c.args), "-o", "json")...)
+		out, errs, status := cluster.CLI(t, dev.env(), append(strings.Fields(c.args), "-o", "json")...)
 		var o map[string]any
 		if err := json.Unmarshal([]byte(out), &o); err != nil || status != 0 {
 			t.Errorf("mortise %s -o json: status %d, %v\n%s%s", c.args, status, err, out, errs)
@@ -197,11 +189,11 @@ func TestReadingCommands(t *testing.T) {
 			}
 		}
 	}
-	if _, _, status := output(t, dev.env(), "lock", "show", "cli/free-as-air"); status != 66 && status != 0 {
+	if _, _, status := cluster.CLI(t, dev.env(), "lock", "show", "cli/free-as-air"); status != 66 && status != 0 {
 		t.Errorf("lock show of a free lock: status %d", status)
 	}
 	for _, args := range []string{"version", "completion bash", "help exit-codes"} {
-		if out, errs, status := output(t, nil, strings.Fields(args)...); status != 0 || out == "" {
+		if out, errs, status := cluster.CLI(t, nil, strings.Fields(args)...); status != 0 || out == "" {
 			t.Errorf("mortise %s: status %d %s%s", args, status, out, errs)
 		}
 	}

@@ -7,54 +7,20 @@ import (
 	"fmt"
 	"io"
 	"net/http"
-	"sync"
+	"strings"
 	"testing"
 	"time"
 
+	"github.com/mortise-lock/mortise/ops/test/cluster"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	mortise "github.com/mortise-lock/mortise/sdk"
-	"google.golang.org/grpc"
-	"google.golang.org/grpc/credentials/insecure"
 )
 
-// dial returns a connection that is closed at the end of the test.
-func dial(t *testing.T, addr string) *grpc.ClientConn {
-	t.Helper()
-	conns.Lock()
-	defer conns.Unlock()
-	key := connKey{t, addr}
-	if c := conns.open[key]; c != nil {
-		return c
-	}
-	c, err := grpc.NewClient("passthrough:///"+addr, grpc.WithTransportCredentials(insecure.NewCredentials()))
-	if err != nil {
-		t.Fatal(err)
-	}
-	conns.open[key] = c
-	t.Cleanup(func() {
-		conns.Lock()
-		defer conns.Unlock()
-		delete(conns.open, key)
-		c.Close()
-	})
-	return c
-}
-
-type connKey struct {
-	t    *testing.T
-	addr string
-}
-
-var conns = struct {
-	sync.Mutex
-	open map[connKey]*grpc.ClientConn
-}{open: map[connKey]*grpc.ClientConn{}}
-
 func locks(t *testing.T, addr string) lockv1.LockServiceClient {
-	return lockv1.NewLockServiceClient(dial(t, addr))
+	return lockv1.NewLockServiceClient(cluster.Dial(t, addr))
 }
 
-// object is a JSON object as it came.
+// object is a decoded JSON object.
 type object map[string]any
 
 func (o object) number(t *testing.T, field string) uint64 {
@@ -74,12 +40,12 @@ func (o object) text(t *testing.T, field string) string {
 	t.Helper()
 	s, ok := o[field].(string)
 	if !ok {
-		t.Fatalf("field %s is %v, not text, in %v", field, o[field], o)
+		t.Fatalf("field %s is %v, not a string, in %v", field, o[field], o)
 	}
 	return s
 }
 
-// call sends a request to the HTTP/JSON edge; body nil means GET.
+// call sends a request to the HTTP/JSON API and returns the status and body. A nil body means GET.
 func call(t *testing.T, addr, method string, body any) (int, object) {
 	t.Helper()
 	code, o, err := tryCall(addr, method, body)
@@ -118,40 +84,9 @@ func tryCall(addr, method string, body any) (int, object, error) {
 	d.UseNumber()
 	var o object
 	if err := d.Decode(&o); err != nil {
-		return 0, nil, fmt.Errorf("%s: %s: the answer is no JSON object: %w", method, a.Status, err)
+		return 0, nil, fmt.Errorf("%s: %s: response is not a JSON object: %w", method, a.Status, err)
 	}
 	return a.StatusCode, o, nil
-}
-
-// namesOf finds one name per lock shard by asking who owns random ones.
-func (c *cluster) namesOf() map[uint32]string { return c.namesUnder("probe/") }
-
-// namesUnder finds one name with the prefix for every shard that has names.
-func (c *cluster) namesUnder(prefix string) map[uint32]string {
-	c.t.Helper()
-	shards := 0
-	for _, s := range c.status().Map.Shards {
-		if len(s.Owns) > 0 {
-			shards++
-		}
-	}
-	out := map[uint32]string{}
-	for i := 0; len(out) < shards; i++ {
-		if i > 200*shards {
-			c.t.Fatalf("found names for %d of %d shards only", len(out), shards)
-		}
-		name := fmt.Sprintf("%s%d", prefix, i)
-		ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
-		d, err := locks(c.t, c.grpc).Describe(ctx, &lockv1.DescribeRequest{Name: name})
-		cancel()
-		if err != nil {
-			c.t.Fatal(err)
-		}
-		if out[d.Shard] == "" {
-			out[d.Shard] = name
-		}
-	}
-	return out
 }
 
 // open returns an SDK client that is closed at the end of the test.
@@ -169,7 +104,7 @@ func open(t *testing.T, owner string, ttl time.Duration, endpoints ...string) *m
 	return c
 }
 
-// lock takes a lock that must come within a time.
+// lock acquires name, and fails the test if it is not granted in time.
 func lock(t *testing.T, c *mortise.Client, name string, within time.Duration) *mortise.Grant {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(context.Background(), within)
@@ -181,7 +116,7 @@ func lock(t *testing.T, c *mortise.Client, name string, within time.Duration) *m
 	return g
 }
 
-// describe asks over HTTP, so that it can't share a fault with the SDK.
+// describe reads a lock's state over HTTP, so that an SDK bug cannot affect the result.
 func describe(t *testing.T, addr, name string) object {
 	t.Helper()
 	code, o := call(t, addr, "Describe?name="+name, nil)
@@ -189,4 +124,67 @@ func describe(t *testing.T, addr, name string) object {
 		t.Fatalf("describe %s: %d %v", name, code, o)
 	}
 	return o
+}
+
+// awaitWaiters waits until exactly want acquires are queued for name.
+func awaitWaiters(t *testing.T, addr, name string, want int) {
+	t.Helper()
+	cluster.Eventually(t, 10*time.Second, "the queue of "+name, func() error {
+		if got := describe(t, addr, name).number(t, "waiters"); got != uint64(want) {
+			return fmt.Errorf("got %d waiters, want %d", got, want)
+		}
+		return nil
+	})
+}
+
+// releaseAll checks that none of the grants was lost, and releases them.
+func releaseAll(t *testing.T, held []*mortise.Grant) {
+	t.Helper()
+	for _, g := range held {
+		if err := g.Err(); err != nil {
+			t.Errorf("the holder lost %s: %v", g.Name(), err)
+			continue
+		}
+		release(t, g)
+	}
+}
+
+// release releases a grant, and fails the test on error.
+func release(t *testing.T, g *mortise.Grant) {
+	t.Helper()
+	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
+	defer cancel()
+	if err := g.Release(ctx); err != nil {
+		t.Fatalf("release %s: %v", g.Name(), err)
+	}
+}
+
+// admin runs CLI commands against the given gateways.
+type admin struct {
+	t         *testing.T
+	endpoints []string
+}
+
+// try runs a command and returns its stdout, or an error if the exit status is not 0.
+func (o admin) try(line string) (string, error) {
+	out, errs, status := cluster.CLI(o.t, []string{"MORTISE_ENDPOINTS=" + strings.Join(o.endpoints, ",")}, strings.Fields(line)...)
+	if status != 0 {
+		return "", fmt.Errorf("mortise %s: exit status %d: %s%s", line, status, out, errs)
+	}
+	return out, nil
+}
+
+// do runs a command that must succeed and whose stdout must contain want.
+func (o admin) do(line, want string) string {
+	o.t.Helper()
+	started := time.Now()
+	out, err := o.try(line)
+	if err != nil {
+		o.t.Fatal(err)
+	}
+	if !strings.Contains(out, want) {
+		o.t.Fatalf("mortise %s printed %q, want %q", line, out, want)
+	}
+	o.t.Logf("mortise %s: %s (after %v)", line, strings.TrimSpace(out), time.Since(started).Round(time.Millisecond))
+	return out
 }

@@ -3,32 +3,29 @@ package e2e
 import (
 	"context"
 	"fmt"
-	"io"
 	"net"
 	"net/http"
 	"os"
 	"os/exec"
 	"path/filepath"
-	"regexp"
-	"strconv"
 	"strings"
 	"syscall"
 	"testing"
 	"time"
 
+	"github.com/mortise-lock/mortise/ops/test/cluster"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 )
 
-// freezable puts the data of a stopped server on a file system of its own that
-// can be frozen: whatever writes to it then waits in the kernel, as on a disk
-// that does not answer.
-func freezable(t *testing.T, s *server) (freeze, thaw func()) {
+// freezable moves the data of a stopped server to its own file system. While that is frozen, writes block in
+// the kernel, as on a stalled disk.
+func freezable(t *testing.T, s *cluster.Server) (freeze, thaw func()) {
 	t.Helper()
 	if os.Getuid() != 0 {
 		t.Skip("run as root to enable: the test mounts and freezes a file system")
 	}
-	image := filepath.Join(filepath.Dir(s.config), "disk")
-	stage := filepath.Join(filepath.Dir(s.config), "stage")
+	image := filepath.Join(filepath.Dir(s.ConfigFile), "disk")
+	stage := filepath.Join(filepath.Dir(s.ConfigFile), "stage")
 	f, err := os.Create(image)
 	if err != nil {
 		t.Fatal(err)
@@ -51,13 +48,13 @@ func freezable(t *testing.T, s *server) (freeze, thaw func()) {
 		}
 	}
 	t.Cleanup(func() { _ = run("umount", stage) })
-	for _, args := range [][]string{{"cp", "-a", s.data + "/.", stage}, {"mount", "--bind", stage, s.data}} {
+	for _, args := range [][]string{{"cp", "-a", s.DataDir + "/.", stage}, {"mount", "--bind", stage, s.DataDir}} {
 		if err := run(args...); err != nil {
 			t.Fatal(err)
 		}
 	}
-	t.Cleanup(func() { _ = run("umount", s.data) })
-	// fsfreeze's two requests, FIFREEZE and FITHAW of linux/fs.h.
+	t.Cleanup(func() { _ = run("umount", s.DataDir) })
+	// The ioctls are FIFREEZE and FITHAW of linux/fs.h.
 	request := func(n uintptr) error {
 		d, err := os.Open(stage)
 		if err != nil {
@@ -75,93 +72,71 @@ func freezable(t *testing.T, s *server) (freeze, thaw func()) {
 			t.Skip("needs CAP_SYS_ADMIN to freeze a file system:", err)
 		}
 	}
-	thaw = func() { _ = request(0xc0045878) } // not frozen: nothing to do
+	thaw = func() { _ = request(0xc0045878) } // fails harmlessly if not frozen
 	t.Cleanup(func() {
 		thaw()
-		s.proc.kill()
+		s.Proc.Kill()
 	})
 	return freeze, thaw
 }
 
-// page fetches one of a server's own pages.
-func page(addr, path string) (code int, body string, err error) {
-	client := http.Client{Timeout: 2 * time.Second}
-	r, err := client.Get("http://" + addr + path)
-	if err != nil {
-		return 0, "", err
-	}
-	defer r.Body.Close()
-	b, err := io.ReadAll(r.Body)
-	return r.StatusCode, string(b), err
-}
-
-// TestDiskDoesNotAnswer freezes the disk of one node of three. Its health and
-// its metrics say so, the others lead its shards, and it serves again after the
-// thaw. With -long the disk stays frozen: the node gives up after a minute, with
-// the reason and without its connections, and comes back with all it had.
-func TestDiskDoesNotAnswer(t *testing.T) {
-	mostlyWaits(t)
-	c := startServers(t, 3)
-	s := c.servers[0]
-	c.grpc, c.http = c.servers[1].grpc, c.servers[1].http
-	c.kill(s)
+// TestDiskStall freezes the disk of one node of three. The node must report the stall in /readyz and its
+// metrics, lose its leaders, and recover after the thaw. With -long a second freeze lasts until the node logs
+// a fatal error and closes its listeners; no lock may be lost after its restart.
+func TestDiskStall(t *testing.T) {
+	parallelUnlessLong(t)
+	specs := cluster.NodeSpecs(3)
+	specs[0].ExtraConfig = "metrics_listen: " + cluster.FreeAddr(t) + "\n"
+	c := cluster.StartNodes(t, specs...)
+	s := c.Servers[0]
+	c.GRPC, c.HTTP = c.Servers[1].GRPC, c.Servers[1].HTTP
+	c.Kill(s)
 	freeze, thaw := freezable(t, s)
-	own := freeAddr(t)
-	appendTo(t, s.config, "metrics_listen: "+own+"\n")
-	c.restart(s)
-	listen, node := "", uint64(0)
-	for _, n := range c.status().Map.Nodes {
-		if n.Name == s.name {
-			listen, node = n.Address, n.Id
-		}
-	}
-	if conn, err := net.Dial("tcp", listen); err != nil {
+	own := s.MetricsListen
+	c.Restart(s)
+	node := c.NodeID(s)
+	if conn, err := net.Dial("tcp", s.Listen); err != nil {
 		t.Fatal(err)
 	} else {
 		conn.Close()
 	}
-	client := open(t, "disk", 10*time.Second, c.grpc)
-	names, others := c.namesOf(), c.namesUnder("frozen/")
+	client := open(t, "disk", 10*time.Second, c.GRPC)
+	names, others := c.NamePerShard("probe/"), c.NamePerShard("frozen/")
 	for _, name := range names {
 		lock(t, client, name, 10*time.Second)
 	}
 
 	frozen := func() time.Time {
 		t.Helper()
-		for id := range names { // every other one is led by the node, the rest stays
+		for id := range names { // make the node lead every second shard
 			if id%2 == 0 {
-				eventually(t, 20*time.Second, "a transfer", func() error {
+				cluster.Eventually(t, 20*time.Second, "a transfer", func() error {
 					ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
 					defer cancel()
-					_, err := placementv1.NewPlacementServiceClient(dial(t, c.grpc)).TransferLeader(ctx, &placementv1.TransferLeaderRequest{Shard: id, ToNode: node})
+					_, err := c.Placement().TransferLeader(ctx, &placementv1.TransferLeaderRequest{Shard: id, ToNode: node})
 					return err
 				})
 			}
 		}
 		freeze()
 		began := time.Now()
-		second := open(t, "disk, too", 10*time.Second, c.grpc)
-		for _, name := range others { // something to write for every shard
+		second := open(t, "disk, too", 10*time.Second, c.GRPC)
+		for _, name := range others { // force a write in every shard
 			lock(t, second, name, 15*time.Second)
 		}
 		_ = second.Close(t.Context())
 		figure(t, "after one of three disks froze, a lock of each of %d shards was taken within %v, one shard after the other", len(names), time.Since(began).Round(time.Millisecond))
-		eventually(t, 20*time.Second, "the node to say that its disk does not answer", func() error {
-			code, body, err := page(own, "/readyz")
+		cluster.Eventually(t, 20*time.Second, "the node to report the disk stall", func() error {
+			code, body, err := cluster.Get(own, "/readyz")
 			if err != nil || code != http.StatusServiceUnavailable || !strings.Contains(body, "the disk does not answer") {
 				return fmt.Errorf("%d %s, %v", code, body, err)
 			}
 			return nil
 		})
-		code, body, err := page(own, "/metrics")
-		m := regexp.MustCompile(`(?m)^mortise_node_disk_stalled_seconds (\S+)$`).FindStringSubmatch(body)
-		if err != nil || code != http.StatusOK || m == nil {
-			t.Fatalf("metrics while the disk is frozen: %d, %v", code, err)
+		if v := cluster.Metric(t, own, "mortise_node_disk_stalled_seconds"); v < 2 {
+			t.Errorf("reported stall is %v s, want at least 2 s", v)
 		}
-		if v, err := strconv.ParseFloat(m[1], 64); err != nil || v < 2 {
-			t.Errorf("mortise_node_disk_stalled_seconds is %s", m[1])
-		}
-		for id, l := range c.leaders() {
+		for id, l := range c.Leaders() {
 			if l == s {
 				t.Errorf("shard %d is still led by the node whose disk is frozen", id)
 			}
@@ -170,40 +145,29 @@ func TestDiskDoesNotAnswer(t *testing.T) {
 	}
 	frozen()
 	thaw()
-	eventually(t, 20*time.Second, "the node to be well again", func() error {
-		code, body, err := page(own, "/readyz")
-		if err != nil || code != http.StatusOK {
-			return fmt.Errorf("%d %s, %v", code, body, err)
-		}
-		return nil
-	})
+	cluster.Eventually(t, 20*time.Second, "the node to be ready again", func() error { return cluster.Ready(own) })
 	if !*long {
 		return
 	}
 	began := frozen()
-	eventually(t, 90*time.Second, "the node to take no connections any more", func() error {
-		conn, err := net.Dial("tcp", listen)
+	cluster.Eventually(t, 90*time.Second, "the node to close its listener", func() error {
+		conn, err := net.Dial("tcp", s.Listen)
 		if err == nil {
 			conn.Close()
-			return fmt.Errorf("it does")
+			return fmt.Errorf("still accepting connections")
 		}
 		return nil
 	})
-	figure(t, "the node gave up %v after its disk froze", time.Since(began).Round(time.Second))
-	s.proc.waitLog(t, `this node can't go on.*does not answer`, 5*time.Second)
-	// A process can't end in the middle of a write to a frozen file system.
+	figure(t, "the node shut down %v after its disk froze", time.Since(began).Round(time.Second))
+	s.Proc.WaitLog(t, `this node can't go on.*does not answer`, 5*time.Second)
+	// A process cannot exit while it is blocked in a write to a frozen file system.
 	thaw()
-	select {
-	case <-s.proc.done:
-	case <-time.After(10 * time.Second):
-		t.Fatal("the process is still there")
+	if s.Proc.Wait(t, 10*time.Second) == 0 {
+		t.Error("exit status 0, want a failure")
 	}
-	if s.proc.err == nil {
-		t.Error("the process ended as if all were well")
-	}
-	c.restart(s)
+	c.Restart(s)
 	for _, name := range names {
-		if d := describe(t, c.http, name); len(d["holders"].([]any)) != 1 {
+		if d := describe(t, c.HTTP, name); len(d["holders"].([]any)) != 1 {
 			t.Errorf("%s: %v", name, d)
 		}
 	}

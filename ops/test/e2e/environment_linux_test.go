@@ -1,7 +1,6 @@
 package e2e
 
 import (
-	"errors"
 	"fmt"
 	"net"
 	"net/http"
@@ -14,43 +13,38 @@ import (
 	"time"
 
 	"github.com/mortise-lock/mortise/ops/internal/config"
+	"github.com/mortise-lock/mortise/ops/test/cluster"
 )
 
 // singleNode is a one-node cluster whose environment a test can change before starting it.
 type singleNode struct {
 	config.Config
-	*process
+	*cluster.Process
 	t    *testing.T
+	c    *cluster.Cluster
 	file string
 }
 
 func newSingleNode(t *testing.T) *singleNode {
-	mostlyWaits(t)
-	file := writeConfig(t, t.TempDir(), "n1", "z1", freeAddr(t), nil)
-	appendTo(t, file, "metrics_listen: "+freeAddr(t)+"\n")
-	return &singleNode{Config: configOf(t, file), t: t, file: file}
+	parallelUnlessLong(t)
+	c := cluster.New(t)
+	s := c.AddNodes(cluster.NodeSpec{Name: "n1", ExtraConfig: "metrics_listen: " + cluster.FreeAddr(t) + "\n"})[0]
+	return &singleNode{Config: s.Config, t: t, c: c, file: s.ConfigFile}
 }
 
 // start runs the shell command setup, then the server with the extra settings, and initializes the cluster.
 func (n *singleNode) start(setup string, settings ...string) {
 	n.t.Helper()
-	cmd := exec.Command("sh", "-ec", setup+"\n"+`exec "$@"`, "sh", binary, "server", "run", "--config", n.file)
+	cmd := exec.Command("sh", "-ec", setup+"\n"+`exec "$@"`, "sh", cluster.Binary, "server", "run", "--config", n.file)
 	for _, s := range settings {
 		cmd.Args = append(cmd.Args, "--set", s)
 	}
-	n.process = start(n.t, "n1", cmd)
-	eventually(n.t, 30*time.Second, "the server to listen", func() error {
+	n.Process = cluster.StartProcess(n.t, "n1", cmd)
+	cluster.Eventually(n.t, 30*time.Second, "the server to listen", func() error {
 		_, err := httpStatus(http.MethodGet, n.MetricsListen+"/livez", "", "")
 		return err
 	})
-	eventually(n.t, 30*time.Second, "server init", func() error {
-		_, stderr, status := output(n.t, nil,
-			"server", "init", "--endpoints", n.Gateway.GRPC, "--nodes=1", "--shards=1", "--yes")
-		if status != 0 {
-			return errors.New(stderr)
-		}
-		return nil
-	})
+	n.c.Init("--shards=1")
 }
 
 // httpStatus sends a request on a new connection. With a host, it has the headers of a web page of that host.
@@ -84,7 +78,7 @@ func TestEnvGossipListensOnNamedHostOnly(t *testing.T) {
 func TestEnvGossipAdvertisesHostName(t *testing.T) {
 	n := newSingleNode(t)
 	n.start("", "gossip.advertise="+withHost("localhost", n.Gossip.Listen))
-	n.waitLog(t, "gossip="+n.Gossip.Listen, time.Minute)
+	n.WaitLog(t, "gossip="+n.Gossip.Listen, time.Minute)
 }
 
 func TestEnvProxyIsIgnored(t *testing.T) {
@@ -106,10 +100,10 @@ func TestEnvBrokenStderr(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			n := newSingleNode(t)
 			n.start(fmt.Sprintf("fifo=%q; %s", filepath.Join(t.TempDir(), "fifo"), setup))
-			if err := signal(n.pid, n.file, syscall.SIGTERM); err != nil {
+			if err := cluster.SignalPID(n.PID, n.file, syscall.SIGTERM); err != nil {
 				t.Fatal(err)
 			}
-			if status := n.ended(t, time.Minute); status != 0 {
+			if status := n.Wait(t, time.Minute); status != 0 {
 				t.Errorf("exit status %d", status)
 			}
 		})
@@ -134,7 +128,7 @@ func TestEnvIdleConnectionsLeaveDescriptors(t *testing.T) {
 		}
 	}
 	lock(t, open(t, "late", time.Minute, n.Gateway.GRPC), "x", time.Minute)
-	if fds, err := os.ReadDir(fmt.Sprintf("/proc/%d/fd", n.pid)); err != nil || len(fds) > 192 {
+	if fds, err := os.ReadDir(fmt.Sprintf("/proc/%d/fd", n.PID)); err != nil || len(fds) > 192 {
 		t.Errorf("%d of 256 descriptors are in use (error %v)", len(fds), err)
 	}
 }
@@ -166,6 +160,6 @@ func TestEnvLibrariesLogThroughSlog(t *testing.T) {
 	}
 	c.Close()
 	for _, library := range []string{"grpc", "pebble", "memberlist"} {
-		n.waitLog(t, `"from":"`+library+`"`, 30*time.Second)
+		n.WaitLog(t, `"from":"`+library+`"`, 30*time.Second)
 	}
 }

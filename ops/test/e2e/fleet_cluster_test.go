@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"flag"
-	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -12,6 +11,7 @@ import (
 	"time"
 
 	"github.com/mortise-lock/mortise/ops/internal/bench"
+	"github.com/mortise-lock/mortise/ops/test/cluster"
 )
 
 var (
@@ -29,9 +29,9 @@ func scaled(n int) int { return max(1, int(float64(n)**fleetScaleFlag)) }
 
 // fleetCluster is a cluster under the load of a bench.Fleet.
 type fleetCluster struct {
-	*cluster
-	nodes    []*server // the servers other than standalone gateways
-	profiles string    // directory; empty if profiling is off
+	*cluster.Cluster
+	nodes    []*cluster.Server // the servers other than standalone gateways
+	profiles string            // directory; empty if profiling is off
 	cfg      bench.Config
 	fleet    *bench.Fleet
 	usage    *usageMonitor
@@ -44,43 +44,28 @@ func startFleetCluster(t *testing.T, nodes int, initArgs ...string) *fleetCluste
 	if !*fleetFlag {
 		t.Skip("needs the whole machine: run make fleet")
 	}
-	f := &fleetCluster{cluster: &cluster{t: t, dir: t.TempDir()}}
-	t.Cleanup(f.killAll)
+	f := &fleetCluster{Cluster: cluster.New(t)}
 	if *fleetProfilesFlag != "" {
 		f.profiles = filepath.Join(*fleetProfilesFlag, t.Name())
 		if err := os.MkdirAll(f.profiles, 0o755); err != nil {
 			t.Fatal(err)
 		}
 	}
-	gossip := make([]string, nodes)
-	for i := range gossip {
-		gossip[i] = freeAddr(t)
+	specs := cluster.NodeSpecs(nodes)
+	for i := range specs {
+		specs[i].ExtraConfig = "pprof_listen: " + cluster.FreeAddr(t) + "\n"
 	}
-	for i, addr := range gossip {
-		file := writeConfig(t, f.dir, fmt.Sprint("n", i+1), fmt.Sprint("z", i%3+1), addr, gossip)
-		pprof := freeAddr(t)
-		appendTo(t, file, "pprof_listen: "+pprof+"\n")
-		s := f.add(file, 0, nil)
-		f.run(s)
-		f.nodes = append(f.nodes, s)
-		t.Logf("%s: gRPC %s, http://%s/metrics, http://%s/debug/pprof/, log %s",
-			s.name, s.grpc, s.http, pprof, s.proc.log)
-		if f.profiles != "" {
-			collectProfiles(t, s, pprof, f.profiles)
-		}
-	}
-	f.grpc, f.http = f.nodes[0].grpc, f.nodes[0].http
-	args := append([]string{"server", "init", "--endpoints", f.grpc, "--nodes", fmt.Sprint(nodes), "--yes"},
-		initArgs...)
-	eventually(t, time.Minute, "mortise server init", func() error {
-		if out, errs, status := output(t, nil, args...); status != 0 {
-			return fmt.Errorf("exit status %d: %s%s", status, out, errs)
-		}
-		return nil
-	})
+	f.nodes = f.AddNodes(specs...)
+	f.Launch(f.nodes...)
 	for _, s := range f.nodes {
-		f.waitReady(s)
+		t.Logf("%s: gRPC %s, http://%s/metrics, http://%s/debug/pprof/, log %s",
+			s.Name, s.GRPC, s.HTTP, s.PprofListen, s.Proc.Log)
+		if f.profiles != "" {
+			collectProfiles(t, s, s.PprofListen, f.profiles)
+		}
 	}
+	f.Init(initArgs...)
+	f.WaitReady(f.nodes...)
 	f.initialElections = f.unplannedLeaderChanges(t)
 	return f
 }
@@ -88,11 +73,11 @@ func startFleetCluster(t *testing.T, nodes int, initArgs ...string) *fleetCluste
 // fill starts the clients, scaled by -scale, and acquires their long-lived locks.
 func (f *fleetCluster) fill(t *testing.T, cfg bench.Config) {
 	cfg.Clients, cfg.Locks = max(cfg.Processes, scaled(cfg.Clients)), scaled(cfg.Locks)
-	cfg.Endpoints, cfg.Progress, cfg.ProfileDir = f.endpoints(), os.Stdout, f.profiles
+	cfg.Endpoints, cfg.Progress, cfg.ProfileDir = f.Endpoints(), os.Stdout, f.profiles
 	cfg.TTL = *fleetTTLFlag
 	var commands []*exec.Cmd
 	fleet, err := bench.Start(cfg, func() *exec.Cmd {
-		cmd := exec.Command(binary, "bench", "load-process")
+		cmd := exec.Command(cluster.Binary, "bench", "load-process")
 		cmd.Stderr = os.Stderr
 		commands = append(commands, cmd)
 		return cmd
@@ -105,7 +90,7 @@ func (f *fleetCluster) fill(t *testing.T, cfg bench.Config) {
 			t.Error(err)
 		}
 	})
-	f.cfg, f.fleet, f.usage = cfg, fleet, monitorUsage(t, f.servers, commands)
+	f.cfg, f.fleet, f.usage = cfg, fleet, monitorUsage(t, f.Servers, commands)
 	r, err := fleet.Fill(t.Context())
 	f.report(t, "fill", r, err)
 	f.checkNoLoss(t, r)
@@ -165,7 +150,7 @@ func (f *fleetCluster) checkNoLoss(t *testing.T, r bench.Result) {
 		t.Fatalf("the servers count %d expiries and %d unplanned leader changes",
 			f.sum(t, "mortise_node_expired_total"), f.unplannedLeaderChanges(t))
 	}
-	f.awaitHolds(t, f.cfg.Locks)
+	f.WaitHolds(t, f.cfg.Locks)
 	f.checkExpiries(t)
 }
 
@@ -202,7 +187,7 @@ func (f *fleetCluster) unplannedLeaderChanges(t *testing.T) int {
 func (f *fleetCluster) sum(t *testing.T, name string) (total int) {
 	t.Helper()
 	for _, n := range f.nodes {
-		total += int(metric(t, n.http, name))
+		total += int(cluster.Metric(t, n.HTTP, name))
 	}
 	return total
 }

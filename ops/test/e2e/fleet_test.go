@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/mortise-lock/mortise/ops/internal/bench"
+	"github.com/mortise-lock/mortise/ops/test/cluster"
 	mortise "github.com/mortise-lock/mortise/sdk"
 )
 
@@ -32,17 +33,17 @@ func TestFleetThreeNodes(t *testing.T) {
 		f.checkStableLeaders(t)
 	})
 	t.Run("AllPaused", func(t *testing.T) { // last, because it loses the locks
-		names := slices.Collect(maps.Values(f.namesOf()))
+		names := slices.Collect(maps.Values(f.NamePerShard("probe/")))
 		r := f.offerWithFault(t, "all-paused", rate, min(fleetDuration(20*time.Second), 20*time.Second), func() {
-			f.signal(syscall.SIGSTOP, f.nodes...)
+			f.Signal(syscall.SIGSTOP, f.nodes...)
 			time.Sleep(2 * f.cfg.TTL)
-			f.signal(syscall.SIGCONT, f.nodes...)
-			took := lockAll(t, open(t, "probe", f.cfg.TTL, f.endpoints()...), names, time.Minute)
+			f.Signal(syscall.SIGCONT, f.nodes...)
+			took := lockAll(t, open(t, "probe", f.cfg.TTL, f.Endpoints()...), names, time.Minute)
 			figure(t, "every shard served %v after the pause", took)
 			time.Sleep(time.Minute - took - f.cfg.TTL) // the cluster must recover under load
 		})
 		// The clients are still running, so expiry alone cannot remove a hold that its client has given up.
-		f.awaitHolds(t, r.Held)
+		f.WaitHolds(t, r.Held)
 		f.checkRecovered(t, rate/2)
 	})
 }
@@ -53,15 +54,15 @@ func (f *fleetCluster) killClient(t *testing.T) {
 	for i := range names {
 		names[i] = fmt.Sprint("victim/", i)
 	}
-	successor := open(t, "successor", f.cfg.TTL, f.endpoints()...)
-	victim, _ := startHolder(t, holderSpec{Endpoints: f.endpoints(), Owner: "victim", TTL: f.cfg.TTL, Names: names})
+	successor := open(t, "successor", f.cfg.TTL, f.Endpoints()...)
+	victim, _ := startHolder(t, holderSpec{Endpoints: f.Endpoints(), Owner: "victim", TTL: f.cfg.TTL, Names: names})
 	// The successor queues first, so that admission control does not count towards the time.
 	var queued atomic.Int64
 	killed := make(chan time.Time, 1)
 	lockAll(t, successor, names, 3*time.Minute, mortise.WithOnQueued(func(mortise.Queued) {
 		if queued.Add(1) == int64(len(names)) {
 			killed <- time.Now()
-			victim.kill()
+			victim.Kill()
 		}
 	}))
 	if len(killed) == 0 {
@@ -72,7 +73,7 @@ func (f *fleetCluster) killClient(t *testing.T) {
 	if limit := f.cfg.TTL + 2*time.Second; took > limit {
 		t.Errorf("the killed client's locks were freed after %v, want at most %v", took, limit)
 	}
-	f.allowedExpiries += len(f.status().Map.Shards) - 1 // one registration per lock shard
+	f.allowedExpiries += len(f.Status().Map.Shards) - 1 // one registration per lock shard
 }
 
 // lockAll returns the time that c takes to acquire all names concurrently, and then closes c.
@@ -103,17 +104,17 @@ func TestFleetFiveNodes(t *testing.T) {
 
 	t.Run("NodeRestart", func(t *testing.T) {
 		f.checkNoLoss(t, f.offerWithFault(t, "node-restart", rate, duration, func() {
-			victim, _ := f.busiest()
+			victim, _ := f.Busiest()
 			f.checkExpiries(t) // the restart resets the victim's counter
-			f.kill(victim)
+			f.Kill(victim)
 			time.Sleep(2 * f.cfg.TTL)
-			f.restart(victim)
-			f.caughtUp(5 * time.Minute)
+			f.Restart(victim)
+			f.WaitCaughtUp(5 * time.Minute)
 		}))
 	})
 	t.Run("Split", func(t *testing.T) {
 		f.checkNoLoss(t, f.offerWithFault(t, "split", rate, duration, func() {
-			operator{t, f.endpoints()}.do("shard split 1 --yes --wait=10m", "")
+			admin{t, f.Endpoints()}.do("shard split 1 --yes --wait=10m", "")
 		}))
 	})
 }
@@ -143,12 +144,12 @@ func TestFleetOverload(t *testing.T) {
 	for _, n := range f.nodes {
 		early, late := f.usage.peakRSS(n, start.Add(duration*2/3)), f.usage.peakRSS(n, start.Add(duration))
 		if late > early+early/10+32<<20 { // the margin covers the phase of the garbage collector
-			t.Errorf("%s: peak RSS grew from %d to %d MiB in the last third", n.name, early>>20, late>>20)
+			t.Errorf("%s: peak RSS grew from %d to %d MiB in the last third", n.Name, early>>20, late>>20)
 		}
 	}
 	f.checkNoLoss(t, r)
 	f.checkStableLeaders(t)
-	eventually(t, 30*time.Second, "the gateways' queues to drain", func() error {
+	cluster.Eventually(t, 30*time.Second, "the gateways' queues to drain", func() error {
 		if f.sum(t, "mortise_gateway_outstanding_requests") > 0 {
 			return errors.New("requests are outstanding")
 		}
@@ -161,17 +162,17 @@ func TestFleetOverload(t *testing.T) {
 // standalone gateway, which is killed and restarted.
 func TestFleetManySessions(t *testing.T) {
 	f := startFleetCluster(t, 3, "--shards", fmt.Sprint(scaled(256)))
-	gateway := f.startGateway("g1")
+	gateway := f.StartGateway("g1", cluster.FreeAddr(t))
 	cfg := bench.FleetConfig()
 	cfg.Clients, cfg.Locks = 10_000, 100_000
 	f.fill(t, cfg)
 	f.checkNoLoss(t, f.offerWithFault(t, "gateway-restart", 0, fleetDuration(5*time.Minute), func() {
-		streams := metric(t, gateway.http, "mortise_gateway_streams")
+		streams := cluster.Metric(t, gateway.HTTP, "mortise_gateway_streams")
 		if streams == 0 {
 			t.Error("no session uses the gateway")
 		}
-		figure(t, "killing a gateway with %.0f sessions; %d lock shards", streams, len(f.status().Map.Shards)-1)
-		f.kill(gateway)
-		f.restart(gateway)
+		figure(t, "killing a gateway with %.0f sessions; %d lock shards", streams, len(f.Status().Map.Shards)-1)
+		f.Kill(gateway)
+		f.Restart(gateway)
 	}))
 }

@@ -14,12 +14,14 @@ import (
 	"sync"
 	"testing"
 	"time"
+
+	"github.com/mortise-lock/mortise/ops/test/cluster"
 )
 
 // usageMonitor samples CPU time and resident memory from /proc, which works even if a process is unresponsive.
 type usageMonitor struct {
 	mu  sync.Mutex
-	rss map[*server][]rssSample
+	rss map[*cluster.Server][]rssSample
 }
 
 type rssSample struct {
@@ -28,8 +30,8 @@ type rssSample struct {
 }
 
 // monitorUsage prints the usage of each server, and of the load processes together, until the test ends.
-func monitorUsage(t *testing.T, servers []*server, load []*exec.Cmd) *usageMonitor {
-	m := &usageMonitor{rss: map[*server][]rssSample{}}
+func monitorUsage(t *testing.T, servers []*cluster.Server, load []*exec.Cmd) *usageMonitor {
+	m := &usageMonitor{rss: map[*cluster.Server][]rssSample{}}
 	start, last := time.Now(), time.Now()
 	cpuByPID := map[int]time.Duration{}
 	sample := func() string {
@@ -49,9 +51,7 @@ func monitorUsage(t *testing.T, servers []*server, load []*exec.Cmd) *usageMonit
 		m.mu.Lock()
 		defer m.mu.Unlock()
 		for _, s := range servers {
-			s.mu.Lock()
-			m.rss[s] = append(m.rss[s], rssSample{now, add(s.name, s.pid)})
-			s.mu.Unlock()
+			m.rss[s] = append(m.rss[s], rssSample{now, add(s.Name, s.PID())})
 		}
 		var pids []int
 		for _, cmd := range load {
@@ -67,7 +67,7 @@ func monitorUsage(t *testing.T, servers []*server, load []*exec.Cmd) *usageMonit
 }
 
 // peakRSS returns the largest sample, in bytes, that was taken before the given time.
-func (m *usageMonitor) peakRSS(s *server, before time.Time) (peak int) {
+func (m *usageMonitor) peakRSS(s *cluster.Server, before time.Time) (peak int) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	for _, sample := range m.rss[s] {
@@ -94,7 +94,7 @@ func processUsage(pid int) (cpu time.Duration, rssBytes int) {
 }
 
 // collectProfiles saves consecutive CPU and heap profiles of a node, named by their start, and finally its log.
-func collectProfiles(t *testing.T, s *server, addr, dir string) {
+func collectProfiles(t *testing.T, s *cluster.Server, addr, dir string) {
 	start := time.Now()
 	save := func(name string, content []byte) {
 		if err := os.WriteFile(filepath.Join(dir, name), content, 0o644); err != nil {
@@ -102,7 +102,7 @@ func collectProfiles(t *testing.T, s *server, addr, dir string) {
 		}
 	}
 	fetch := func(kind, path string) {
-		name := fmt.Sprintf("%s-%04.0fs.%s.pprof", s.name, time.Since(start).Seconds(), kind)
+		name := fmt.Sprintf("%s-%04.0fs.%s.pprof", s.Name, time.Since(start).Seconds(), kind)
 		// An error is expected while the node is down.
 		if b, err := httpGet(t.Context(), "http://"+addr+"/debug/pprof/"+path); err == nil {
 			save(name, b)
@@ -112,7 +112,7 @@ func collectProfiles(t *testing.T, s *server, addr, dir string) {
 		fetch("cpu", "profile?seconds=19")
 		fetch("heap", "heap")
 	})
-	t.Cleanup(func() { save(s.name+".log", []byte(tail(s.proc.log, 64<<20))) })
+	t.Cleanup(func() { save(s.Name+".log", []byte(cluster.Tail(s.Proc.Log, 64<<20))) })
 }
 
 func httpGet(ctx context.Context, url string) ([]byte, error) {

@@ -12,6 +12,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/mortise-lock/mortise/ops/test/cluster"
 	"golang.org/x/sys/unix"
 )
 
@@ -50,7 +51,7 @@ func startShell(t *testing.T, tool string) *shell {
 		syscall.ForkLock.RUnlock()
 		s.check(err)
 	}
-	s.check(os.Symlink(binary, filepath.Join(s.dir, "mortise")))
+	s.check(os.Symlink(cluster.Binary, filepath.Join(s.dir, "mortise")))
 	var err error
 	s.pty, err = os.OpenFile("/dev/ptmx", os.O_RDWR|syscall.O_NOCTTY|syscall.O_NONBLOCK, 0)
 	s.check(err)
@@ -131,7 +132,7 @@ func (s *shell) run(c shellScenario) {
 		case step[0] == '+':
 			err = os.WriteFile(filepath.Join(s.dir, step[1:]), nil, 0o600)
 		case step[0] == '@':
-			eventually(s.t, 40*time.Second, step, func() error {
+			cluster.Eventually(s.t, 40*time.Second, step, func() error {
 				_, err := os.Stat(filepath.Join(s.dir, step[1:]))
 				return err
 			})
@@ -141,7 +142,7 @@ func (s *shell) run(c shellScenario) {
 		}
 		s.check(err)
 	}
-	if got := strings.Join(strings.Fields(tail(filepath.Join(s.dir, "out"), 4096)), " "); got != c.want {
+	if got := strings.Join(strings.Fields(cluster.Tail(filepath.Join(s.dir, "out"), 4096)), " "); got != c.want {
 		s.t.Errorf("got %q, want %q", got, c.want)
 	}
 }
@@ -202,7 +203,7 @@ func flockScenarios() []shellScenario {
 
 // TestLockRunMatchesFlock runs each scenario under flock(1) and under lock run and expects the same observations.
 func TestLockRunMatchesFlock(t *testing.T) {
-	mostlyWaits(t)
+	parallelUnlessLong(t)
 	for _, c := range flockScenarios() {
 		for _, tool := range []string{"flock", "mortise"} {
 			t.Run(tool+"/"+c.name, func(t *testing.T) { startShell(t, tool).run(c) })
@@ -212,7 +213,7 @@ func TestLockRunMatchesFlock(t *testing.T) {
 
 // TestLockRunStopsAllWork covers behaviour that flock(1) lacks: forwarded signals and leases.
 func TestLockRunStopsAllWork(t *testing.T) {
-	mostlyWaits(t)
+	parallelUnlessLong(t)
 	const (
 		slowStop = " &\n@ready\nkill $!; await stopping; sleep 0.3" + recordLock + "\n: >go; wait $!" + recordStatus
 		revoke   = " &\n@ready\nmortise lock release --force --yes --reason test $TMPDIR; wait $!" + recordStatus

@@ -2,52 +2,23 @@ package e2e
 
 import (
 	"context"
-	"errors"
 	"fmt"
-	"os"
-	"path/filepath"
-	"strings"
 	"testing"
 	"time"
 
-	"github.com/mortise-lock/mortise/ops/internal/config"
+	"github.com/mortise-lock/mortise/ops/test/cluster"
 	mortise "github.com/mortise-lock/mortise/sdk"
 )
 
-// startGateway runs a gateway of its own beside the cluster.
-func (c *cluster) startGateway(name string) *server { return c.startGatewayAt(name, freeAddr(c.t)) }
-
-// startGatewayAt is startGateway with its gRPC address.
-func (c *cluster) startGatewayAt(name, grpc string) *server {
-	c.t.Helper()
-	var seeds []string
-	for _, s := range c.servers {
-		if l, err := config.Load(config.Sources{File: s.config}); err == nil && l.Config.Mode == config.ModeNode {
-			seeds = append(seeds, l.Config.Listen)
-		}
-	}
-	dir := filepath.Join(c.dir, name)
-	file := filepath.Join(dir, "mortise.yaml")
-	text := fmt.Sprintf("mode: gateway\nname: %s\ndata_dir: %s\ncluster_key_file: %s\ngateway:\n  grpc: %s\n  http: %s\n  seeds: [%s]\n",
-		name, filepath.Join(dir, "data"), filepath.Join(c.dir, "key"), grpc, freeAddr(c.t), strings.Join(seeds, ", "))
-	if err := errors.Join(os.MkdirAll(dir, 0o700), os.WriteFile(file, []byte(text), 0o600)); err != nil {
-		c.t.Fatal(err)
-	}
-	s := c.add(file, 0, nil)
-	c.run(s)
-	c.waitReady(s)
-	return s
-}
-
-// TestGatewayKilled kills the gateway that all clients use: they resume their
-// sessions at another one, keeping locks and places in the queue.
+// TestGatewayKilled kills the gateway that all clients use. They must resume their sessions at another
+// gateway and keep their holds and queue positions.
 func TestGatewayKilled(t *testing.T) {
-	mostlyWaits(t)
-	c := startServers(t, 3)
+	parallelUnlessLong(t)
+	c := cluster.Start(t, 3)
 	const ttl = 6 * time.Second
-	first := c.startGateway("g1")
-	second := freeAddr(t) // nothing listens there yet, so all begin at the first
-	endpoints := []string{first.grpc, second}
+	first := c.StartGateway("g1", cluster.FreeAddr(t))
+	second := cluster.FreeAddr(t) // not listening yet, so all clients connect to the first
+	endpoints := []string{first.GRPC, second}
 	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Minute)
 	defer cancel()
 	type contested struct {
@@ -68,25 +39,19 @@ func TestGatewayKilled(t *testing.T) {
 				q.grants[w] = g
 				q.waiters[w] <- err
 			}()
-			eventually(t, 10*time.Second, "a place in the queue", func() error {
-				if n := describe(t, c.http, q.name).number(t, "waiters"); n != uint64(w+1) {
-					return fmt.Errorf("%d waiters", n)
-				}
-				return nil
-			})
+			awaitWaiters(t, c.HTTP, q.name, w+1)
 		}
 		all = append(all, q)
 	}
-	// The second gateway takes the place that clients know it by.
-	g2 := c.startGatewayAt("g2", second)
+	g2 := c.StartGateway("g2", second)
 	killed := time.Now()
-	c.kill(first)
+	c.Kill(first)
 	time.Sleep(ttl + ttl/2)
 	for _, q := range all {
 		if err := q.grant.Err(); err != nil {
 			t.Fatalf("%s was lost when its holder's gateway died: %v", q.name, err)
 		}
-		o := describe(t, g2.http, q.name)
+		o := describe(t, g2.HTTP, q.name)
 		if o.number(t, "token") != uint64(q.grant.Token()) || o.number(t, "waiters") != 2 {
 			t.Fatalf("%s was held with token %d, with two waiters; now: %v", q.name, q.grant.Token(), o)
 		}
@@ -105,5 +70,5 @@ func TestGatewayKilled(t *testing.T) {
 			release(t, q.grants[w])
 		}
 	}
-	t.Logf("%d sessions resumed at the other gateway; all was well %v after the kill", 3*len(all), time.Since(killed).Round(time.Millisecond))
+	t.Logf("%d sessions resumed at the other gateway; checks finished %v after the kill", 3*len(all), time.Since(killed).Round(time.Millisecond))
 }

@@ -8,23 +8,24 @@ import (
 	"testing"
 	"time"
 
+	"github.com/mortise-lock/mortise/ops/test/cluster"
 	mortise "github.com/mortise-lock/mortise/sdk"
 )
 
-// TestHolderKilled kills the process that holds locks: the waiter behind it
-// gets its lock between TTL - heartbeat interval and TTL + 0.5 s after, and
-// everything else that the process held in that shard is free at that moment.
+// TestHolderKilled kills a process that holds locks. Waiters must be granted them no earlier than the TTL
+// minus one renewal interval, and no later than the TTL plus 0.5 s. The process's other holds must be free by
+// then too.
 func TestHolderKilled(t *testing.T) {
-	c := startDev(t, 3)
-	names := c.namesOf()
+	c := cluster.StartDev(t, 3)
+	names := c.NamePerShard("probe/")
 	for _, ttl := range []time.Duration{2 * time.Second, 10 * time.Second} {
 		for round := range pick(1, 5) {
 			held := make([]string, 0, 2*len(names))
 			for _, n := range names {
 				held = append(held, n, fmt.Sprintf("%s/%v/%d", n, ttl, round))
 			}
-			h, tokens := startHolder(t, holderSpec{Endpoints: []string{c.grpc}, Owner: "doomed", TTL: ttl, Names: held})
-			waiter := open(t, "waiter", 10*time.Second, c.grpc)
+			h, tokens := startHolder(t, holderSpec{Endpoints: []string{c.GRPC}, Owner: "doomed", TTL: ttl, Names: held})
+			waiter := open(t, "waiter", 10*time.Second, c.GRPC)
 			type got struct {
 				g   *mortise.Grant
 				err error
@@ -40,17 +41,12 @@ func TestHolderKilled(t *testing.T) {
 				}()
 			}
 			for _, name := range names {
-				eventually(t, 10*time.Second, "the waiter to queue for "+name, func() error {
-					if n := describe(t, c.http, name).number(t, "waiters"); n != 1 {
-						return fmt.Errorf("%d waiters", n)
-					}
-					return nil
-				})
+				awaitWaiters(t, c.HTTP, name, 1)
 			}
-			// A moment that is not right after a heartbeat, differing per round.
+			// Vary the time of the kill relative to the last renewal.
 			time.Sleep(time.Duration(round+1) * 130 * time.Millisecond)
 			killed := time.Now()
-			h.kill()
+			h.Kill()
 			var times []time.Duration
 			for range names {
 				w := <-won
@@ -60,7 +56,7 @@ func TestHolderKilled(t *testing.T) {
 				took := w.at.Sub(killed)
 				times = append(times, took)
 				if took < ttl-ttl/3 || *long && took > ttl+500*time.Millisecond {
-					t.Errorf("TTL %v: the waiter got %s %v after the kill; promised is %v to %v", ttl, w.g.Name(), took, ttl-ttl/3, ttl+500*time.Millisecond)
+					t.Errorf("TTL %v: the waiter got %s %v after the kill, want %v to %v", ttl, w.g.Name(), took, ttl-ttl/3, ttl+500*time.Millisecond)
 				}
 				if uint64(w.g.Token()) <= tokens[w.g.Name()] {
 					t.Errorf("%s: the waiter's token %d is not above the dead holder's %d", w.g.Name(), w.g.Token(), tokens[w.g.Name()])
@@ -68,7 +64,7 @@ func TestHolderKilled(t *testing.T) {
 				release(t, w.g)
 			}
 			for _, name := range held {
-				if o := describe(t, c.http, name); o.text(t, "holder") != "" {
+				if o := describe(t, c.HTTP, name); o.text(t, "holder") != "" {
 					t.Errorf("%s is still held by %s", name, o.text(t, "holder"))
 				}
 			}
@@ -78,22 +74,19 @@ func TestHolderKilled(t *testing.T) {
 	}
 }
 
-// TestFrozenHolder stops the process that holds 1,000 locks until others hold
-// them. When it wakes, every grant reports its loss at once, because it
-// compares the clock and waits for no timer or message.
+// TestFrozenHolder pauses a process that holds 1,000 locks until another client has acquired them. When it
+// resumes, every grant must report its loss immediately, from the clock alone.
 func TestFrozenHolder(t *testing.T) {
-	c := startDev(t, 3)
+	c := cluster.StartDev(t, 3)
 	ttl, freeze := pick(2*time.Second, 10*time.Second), pick(5*time.Second, 25*time.Second)
 	var names []string
 	for i := range 1000 {
 		names = append(names, fmt.Sprintf("frozen/%d", i))
 	}
-	h, tokens := startHolder(t, holderSpec{Endpoints: []string{c.grpc}, Owner: "frozen", TTL: ttl, Names: names})
-	if err := syscall.Kill(h.pid, syscall.SIGSTOP); err != nil {
-		t.Fatal(err)
-	}
+	h, tokens := startHolder(t, holderSpec{Endpoints: []string{c.GRPC}, Owner: "frozen", TTL: ttl, Names: names})
+	h.Signal(syscall.SIGSTOP)
 	frozen := time.Now()
-	other := open(t, "other", 10*time.Second, c.grpc)
+	other := open(t, "other", 10*time.Second, c.GRPC)
 	for _, name := range names {
 		g := lock(t, other, name, ttl+10*time.Second)
 		if uint64(g.Token()) <= tokens[name] {
@@ -101,43 +94,37 @@ func TestFrozenHolder(t *testing.T) {
 		}
 	}
 	if first := time.Since(frozen); first < ttl-ttl/3 {
-		t.Errorf("the locks passed on %v after the freeze, within the lease of %v", first, ttl)
+		t.Errorf("locks granted again %v after the pause began, before the lease of %v could expire", first, ttl)
 	}
 	time.Sleep(max(0, freeze-time.Since(frozen)))
-	if err := syscall.Kill(h.pid, syscall.SIGCONT); err != nil {
-		t.Fatal(err)
-	}
+	h.Signal(syscall.SIGCONT)
 	e := h.next(t, "woke", 10*time.Second)
 	if e.Lost != len(names) || e.Ended != len(names) || e.Causes != len(names) {
 		t.Errorf("of %d grants, %d reported the loss by Err, %d contexts had ended, %d with a LostError as the cause", len(names), e.Lost, e.Ended, e.Causes)
 	}
 	figure(t, "%d of %d grants of a holder frozen for %d ms (TTL %v) reported their loss at once", e.Lost, len(names), e.AfterMS, ttl)
-	// The service knows the first token to be over.
-	code, o := call(t, c.http, "CheckToken", object{"name": names[0], "token": tokens[names[0]]})
+	// The server must treat the first holder's token as stale.
+	code, o := call(t, c.HTTP, "CheckToken", object{"name": names[0], "token": tokens[names[0]]})
 	if code != http.StatusOK || o["current"] != false {
 		t.Errorf("CheckToken of the frozen holder's token: %d %v", code, o)
 	}
-	if code, o := call(t, c.http, "Release", object{"name": names[0], "token": tokens[names[0]]}); code != http.StatusBadRequest {
+	if code, o := call(t, c.HTTP, "Release", object{"name": names[0], "token": tokens[names[0]]}); code != http.StatusBadRequest {
 		t.Errorf("release with the frozen holder's token: %d %v, want FAILED_PRECONDITION", code, o)
 	}
 }
 
-// TestIdleSessionsSurviveLeaderKill holds locks in all shards in many idle
-// sessions and kills the leader of most shards: none expires.
+// TestIdleSessionsSurviveLeaderKill kills the node that leads the most shards while many idle sessions hold
+// locks. No session may expire.
 func TestIdleSessionsSurviveLeaderKill(t *testing.T) {
-	c := startDev(t, 3)
+	c := cluster.StartDev(t, 3)
 	ttl := pick(4*time.Second, 10*time.Second)
-	names := c.namesOf()
-	var shards []uint32
-	for s := range names {
-		shards = append(shards, s)
-	}
+	shards := c.NamePerShard("probe/")
 	sessions := pick(200, 1200)
 	grants := make(chan *mortise.Grant, 2*sessions)
 	errs := make(chan error, 2*sessions)
 	limit := make(chan struct{}, 32)
 	for i := range sessions {
-		client := open(t, fmt.Sprintf("idle-%d", i), ttl, c.grpc)
+		client := open(t, fmt.Sprintf("idle-%d", i), ttl, c.GRPC)
 		go func() {
 			limit <- struct{}{}
 			defer func() { <-limit }()
@@ -163,8 +150,8 @@ func TestIdleSessionsSurviveLeaderKill(t *testing.T) {
 		}
 	}
 	for range pick(1, 3) {
-		dead, led := c.busiest()
-		c.kill(dead)
+		dead, led := c.Busiest()
+		c.Kill(dead)
 		time.Sleep(ttl + ttl/2)
 		lost := 0
 		for _, g := range all {
@@ -178,13 +165,13 @@ func TestIdleSessionsSurviveLeaderKill(t *testing.T) {
 			t.Fatalf("%d of %d holds of idle sessions were lost when the leader of %d of %d shards was killed", lost, len(all), len(led), len(shards))
 		}
 		figure(t, "%d sessions with %d holds survived the kill of the leader of %d of %d shards (TTL %v)", sessions, len(all), len(led), len(shards), ttl)
-		c.restart(dead)
-		c.caughtUp(30 * time.Second)
+		c.Restart(dead)
+		c.WaitCaughtUp(30 * time.Second)
 	}
-	// The service agrees.
+	// Spot-check the server's view.
 	for _, g := range all[:20] {
-		if got := describe(t, c.http, g.Name()).number(t, "token"); got != uint64(g.Token()) {
-			t.Errorf("%s: the service knows token %d, the holder %d", g.Name(), got, g.Token())
+		if got := describe(t, c.HTTP, g.Name()).number(t, "token"); got != uint64(g.Token()) {
+			t.Errorf("%s: the server has token %d, the holder %d", g.Name(), got, g.Token())
 		}
 	}
 }

@@ -13,8 +13,8 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// TestBadInput sends requests that must be rejected: each answer has the usual
-// HTTP status, the code, the field at fault and the rule.
+// TestBadInput sends invalid requests. Each response must have status 400 and name the error code, the
+// invalid field and the violated constraint.
 func TestBadInput(t *testing.T) {
 	dev := shared.use(t)
 	session := dev.session(t, "bad-input")
@@ -24,7 +24,7 @@ func TestBadInput(t *testing.T) {
 	named := func(name string) string { return fmt.Sprintf(`{"session_id":%q,"name":%s}`, session, name) }
 	long := strings.Repeat("n", 513)
 	for _, c := range []struct {
-		what, method, body string
+		desc, method, body string
 		code, field, rule  string
 	}{
 		{"no name", "Acquire", fmt.Sprintf(`{"session_id":%q}`, session), "INVALID_ARGUMENT", "name", "512"},
@@ -49,7 +49,7 @@ func TestBadInput(t *testing.T) {
 		{"limit of an exclusive lock", "Acquire", acquire(`"mode":"exclusive","limit":3`), "INVALID_ARGUMENT", "limit", "counted"},
 		{"bad request id", "Acquire", acquire(`"request_id":"zz"`), "INVALID_ARGUMENT", "request_id", "32"},
 		{"no session", "Acquire", `{"name":"bad/input"}`, "INVALID_ARGUMENT", "session_id", ""},
-		{"no session string", "Acquire", `{"session_id":"s_nonsense","name":"bad/input"}`, "INVALID_ARGUMENT", "session_id", ""},
+		{"malformed session token", "Acquire", `{"session_id":"s_nonsense","name":"bad/input"}`, "INVALID_ARGUMENT", "session_id", ""},
 		{"tampered session", "KeepAlive", fmt.Sprintf(`{"session_id":%q}`, tamper(session)), "INVALID_ARGUMENT", "session_id", ""},
 		{"TTL 0", "OpenSession", `{"client":"c","ttl_ms":0}`, "INVALID_ARGUMENT", "ttl_ms", "1000"},
 		{"short TTL", "OpenSession", `{"client":"c","ttl_ms":999}`, "INVALID_ARGUMENT", "ttl_ms", "1000"},
@@ -77,13 +77,13 @@ func TestBadInput(t *testing.T) {
 		e, _ := o["error"].(map[string]any)
 		message, _ := e["message"].(string)
 		if status != http.StatusBadRequest || e["code"] != c.code || e["field"] != c.field && c.field != "" || !strings.Contains(plainNumbers(message), c.rule) {
-			t.Errorf("%s: %d %v; want %d with code %s, field %q, and %q in the message", c.what, status, o, http.StatusBadRequest, c.code, c.field, c.rule)
+			t.Errorf("%s: %d %v; want %d with code %s, field %q, and %q in the message", c.desc, status, o, http.StatusBadRequest, c.code, c.field, c.rule)
 		}
 		if c.field != "" && !strings.Contains(message, c.field) {
-			t.Errorf("%s: the message %q does not name the field %q", c.what, message, c.field)
+			t.Errorf("%s: the message %q does not name the field %q", c.desc, message, c.field)
 		}
 	}
-	// Nothing of all this took the lock.
+	// None of the requests may have acquired the lock.
 	if o := describe(t, dev.http, "bad/input"); o.text(t, "holder") != "" {
 		t.Errorf("a rejected request holds the lock: %v", o)
 	}
@@ -107,7 +107,7 @@ func plainNumbers(s string) string {
 
 func isDigit(c byte) bool { return c >= '0' && c <= '9' }
 
-// tamper changes one character in the middle of a session string.
+// tamper changes one character in the middle of a session token.
 func tamper(s string) string {
 	i := len(s) / 2
 	c := byte('A')
@@ -117,8 +117,8 @@ func tamper(s string) string {
 	return s[:i] + string(c) + s[i+1:]
 }
 
-// TestCountedLimitsDisagree: another limit, or another mode, than the one in
-// force is rejected, and the answer says what is in force.
+// TestCountedLimitsDisagree checks that an acquire is rejected if its limit or mode differs from that of a
+// held semaphore, and that the error names the current value.
 func TestCountedLimitsDisagree(t *testing.T) {
 	dev := shared.use(t)
 	session := dev.session(t, "counted")
@@ -131,7 +131,7 @@ func TestCountedLimitsDisagree(t *testing.T) {
 	}
 	for _, c := range []struct {
 		fields         object
-		field, inForce string
+		field, current string
 	}{
 		{object{"mode": "counted", "limit": 5}, "limit", "3"},
 		{object{"mode": "exclusive"}, "mode", "counted"},
@@ -140,8 +140,8 @@ func TestCountedLimitsDisagree(t *testing.T) {
 		code, o := take(c.fields)
 		e, _ := o["error"].(map[string]any)
 		message, _ := e["message"].(string)
-		if code != http.StatusBadRequest || e["code"] != "FAILED_PRECONDITION" || e["field"] != c.field || !strings.Contains(message, c.inForce) {
-			t.Errorf("%v while 3 permits are in force: %d %v", c.fields, code, o)
+		if code != http.StatusBadRequest || e["code"] != "FAILED_PRECONDITION" || e["field"] != c.field || !strings.Contains(message, c.current) {
+			t.Errorf("%v on a semaphore with limit 3: %d %v", c.fields, code, o)
 		}
 	}
 	if code, o := take(object{"mode": "counted", "limit": 3, "permits": 2}); code != http.StatusOK || o["granted"] != false {
@@ -149,8 +149,8 @@ func TestCountedLimitsDisagree(t *testing.T) {
 	}
 }
 
-// TestBadFrameEndsItsStreamOnly sends a frame that is too large: that stream
-// ends with the rule, others go on.
+// TestBadFrameEndsItsStreamOnly sends a frame with too many operations. That stream must fail with an error
+// that names the limit, and another stream must be unaffected.
 func TestBadFrameEndsItsStreamOnly(t *testing.T) {
 	dev := shared.use(t)
 	ctx, cancel := context.WithTimeout(context.Background(), 20*time.Second)
@@ -174,23 +174,23 @@ func TestBadFrameEndsItsStreamOnly(t *testing.T) {
 	for range 1025 {
 		ops = append(ops, &lockv1.SessionOp{Op: &lockv1.SessionOp_Inventory{Inventory: &lockv1.InventoryOp{}}})
 	}
-	_ = bad.Send(&lockv1.SessionRequest{Ops: ops}) // the answer below tells
-	said := ""
+	_ = bad.Send(&lockv1.SessionRequest{Ops: ops}) // Recv reports the error
+	message := ""
 	for {
 		r, err := bad.Recv()
 		if err != nil {
 			if code := status.Code(err); code == codes.DeadlineExceeded || code == codes.Canceled {
 				t.Fatalf("the bad stream did not end: %v", err)
 			}
-			said += err.Error()
+			message += err.Error()
 			break
 		}
 		for _, e := range r.Events {
-			said += e.GetFailed().GetFailure().GetMessage()
+			message += e.GetFailed().GetFailure().GetMessage()
 		}
 	}
-	if !strings.Contains(plainNumbers(said), "1024") {
-		t.Errorf("a frame of 1,025 operations was answered %q, which does not name the limit", said)
+	if !strings.Contains(plainNumbers(message), "1024") {
+		t.Errorf("frame of 1,025 operations: got error %q, want one that names the limit", message)
 	}
 	err := good.Send(&lockv1.SessionRequest{Ops: []*lockv1.SessionOp{{Op: &lockv1.SessionOp_Renew{Renew: &lockv1.RenewOp{Number: 1}}}}})
 	if err != nil {

@@ -3,67 +3,69 @@ package e2e
 import (
 	"context"
 	"fmt"
+	"sync"
 	"syscall"
 	"testing"
 	"time"
 
+	"github.com/mortise-lock/mortise/ops/test/cluster"
 	mortise "github.com/mortise-lock/mortise/sdk"
 )
 
 // Bounds on the time from the kill of a leader to the first grant in each
 // shard that it led.
 const (
-	killMedianMax = 1500 * time.Millisecond
-	killWorstMax  = 3 * time.Second
+	maxFailoverP50 = 1500 * time.Millisecond
+	maxFailover    = 3 * time.Second
 )
 
 // TestLeaderKilledUnderLoad kills the node that leads most shards while 200
 // clients acquire and release: none of them sees an error.
 func TestLeaderKilledUnderLoad(t *testing.T) {
-	c := startDev(t, 3)
-	killUnderLoad(t, c, pick(3, 10), func() []*server {
-		s, _ := c.busiest()
-		return []*server{s}
+	c := cluster.StartDev(t, 3)
+	killUnderLoad(t, c, pick(3, 10), func() []*cluster.Server {
+		s, _ := c.Busiest()
+		return []*cluster.Server{s}
 	})
 }
 
-// TestServersFromConfigFiles does the same to a cluster that was made without
-// `mortise dev`, from three configuration files.
+// TestServersFromConfigFiles kills leaders under load in a cluster that was started from config files instead
+// of `mortise dev`.
 func TestServersFromConfigFiles(t *testing.T) {
-	c := startServers(t, 3)
-	killUnderLoad(t, c, pick(1, 10), func() []*server {
-		// The first server's gateway is the one that the load uses.
-		leaders := c.leaders()
-		led := map[*server]int{}
+	c := cluster.Start(t, 3)
+	killUnderLoad(t, c, pick(1, 10), func() []*cluster.Server {
+		// Spare the first server, whose gateway the load uses.
+		leaders := c.Leaders()
+		led := map[*cluster.Server]int{}
 		for _, s := range leaders {
 			led[s]++
 		}
-		if led[c.servers[1]] >= led[c.servers[2]] {
-			return c.servers[1:2]
+		if led[c.Servers[1]] >= led[c.Servers[2]] {
+			return c.Servers[1:2]
 		}
-		return c.servers[2:3]
+		return c.Servers[2:3]
 	})
 }
 
 // TestZoneKilled kills both nodes of one zone out of five nodes in three zones.
 func TestZoneKilled(t *testing.T) {
-	c := startDev(t, 5)
-	zones := map[string][]*server{}
-	for _, s := range c.servers {
-		zones[s.zone] = append(zones[s.zone], s)
+	c := cluster.StartDev(t, 5)
+	zones := map[string][]*cluster.Server{}
+	for _, s := range c.Servers {
+		zones[s.Zone] = append(zones[s.Zone], s)
 	}
 	if len(zones) != 3 {
 		t.Fatalf("five nodes are in %d zones, want three", len(zones))
 	}
-	killUnderLoad(t, c, pick(2, 10), func() []*server {
-		// Of the two zones with two nodes each, the one that leads more.
+	killUnderLoad(t, c, pick(2, 10), func() []*cluster.Server {
+		// Of the two zones that have two nodes, choose the one with more leaders.
 		led := map[string]int{}
-		for shard, s := range c.leaders() {
-			if shard != 0 && len(zones[s.zone]) == 2 {
-				led[s.zone]++
+		for shard, s := range c.Leaders() {
+			if shard != 0 && len(zones[s.Zone]) == 2 {
+				led[s.Zone]++
 			}
 		}
-		var most []*server
+		var most []*cluster.Server
 		count := -1
 		for z, members := range zones {
 			if len(members) == 2 && led[z] > count {
@@ -77,21 +79,21 @@ func TestZoneKilled(t *testing.T) {
 	})
 }
 
-func killUnderLoad(t *testing.T, c *cluster, rounds int, victims func() []*server) {
-	names := c.namesOf()
+func killUnderLoad(t *testing.T, c *cluster.Cluster, rounds int, victims func() []*cluster.Server) {
+	names := c.NamePerShard("probe/")
 	l := startLoad(t, loadSpec{clients: 200, ttl: 10 * time.Second, think: 250 * time.Millisecond,
-		names: 8, contested: 20, patience: 20 * time.Second}, c.grpc)
-	probe := open(t, "probe", 10*time.Second, c.grpc)
+		names: 8, contested: 20, timeout: 20 * time.Second}, c.GRPC)
+	probe := open(t, "probe", 10*time.Second, c.GRPC)
 	// The probe's session is registered in every shard before the first kill.
 	for _, name := range names {
 		release(t, lock(t, probe, name, 10*time.Second))
 	}
 	var all []time.Duration
 	for round := range rounds {
-		c.spread()
+		c.SpreadLeaders()
 		dead := victims()
 		var affected []uint32
-		for shard, s := range c.leaders() {
+		for shard, s := range c.Leaders() {
 			for _, d := range dead {
 				if s == d && shard != 0 {
 					affected = append(affected, shard)
@@ -99,21 +101,14 @@ func killUnderLoad(t *testing.T, c *cluster, rounds int, victims func() []*serve
 			}
 		}
 		killed := time.Now()
-		c.signal(syscall.SIGKILL, dead...)
-		took := make(chan time.Duration)
-		for _, shard := range affected {
-			go func() { took <- untilGranted(l, probe, names[shard], killed) }()
-		}
-		var times []time.Duration
-		for range affected {
-			times = append(times, <-took)
-		}
+		c.Signal(syscall.SIGKILL, dead...)
+		times := failoverTimes(l, probe, names, affected, killed)
 		t.Logf("round %d: killed %s, leaders of %d shards: first grants p50 %v, worst %v", round, namesOfServers(dead), len(affected),
 			quantile(times, 0.5).Round(time.Millisecond), quantile(times, 1).Round(time.Millisecond))
 		all = append(all, times...)
-		c.gone(dead...)
-		c.restart(dead...)
-		c.caughtUp(30 * time.Second)
+		c.WaitExited(dead...)
+		c.Restart(dead...)
+		c.WaitCaughtUp(30 * time.Second)
 	}
 	l.stop()
 	p50, worst := quantile(all, 0.5), quantile(all, 1)
@@ -122,13 +117,24 @@ func killUnderLoad(t *testing.T, c *cluster, rounds int, victims func() []*serve
 	if 4*len(all) < len(names)*rounds { // a quarter of the shards per kill
 		t.Errorf("%d kills hit only %d leaders", rounds, len(all))
 	}
-	if *long && (p50 > killMedianMax || worst > killWorstMax) {
-		t.Errorf("kill to first grant: p50 %v, worst %v; promised are %v and %v", p50, worst, killMedianMax, killWorstMax)
+	if *long && (p50 > maxFailoverP50 || worst > maxFailover) {
+		t.Errorf("kill to first grant: p50 %v, worst %v; want at most %v and %v", p50, worst, maxFailoverP50, maxFailover)
 	}
 }
 
-// untilGranted takes a lock with an acquire that was sent after the kill, so
-// that only the next leader can have granted it.
+// failoverTimes acquires one lock in each of the shards concurrently, and returns the time from the fault to
+// each grant.
+func failoverTimes(l *load, c *mortise.Client, names map[uint32]string, shards []uint32, fault time.Time) []time.Duration {
+	times := make([]time.Duration, len(shards))
+	var wg sync.WaitGroup
+	for i, shard := range shards {
+		wg.Go(func() { times[i] = untilGranted(l, c, names[shard], fault) })
+	}
+	wg.Wait()
+	return times
+}
+
+// untilGranted acquires and releases name, and returns the time from since to the grant.
 func untilGranted(l *load, c *mortise.Client, name string, since time.Time) time.Duration {
 	ctx, cancel := context.WithTimeout(context.Background(), 20*time.Second)
 	defer cancel()
@@ -144,32 +150,22 @@ func untilGranted(l *load, c *mortise.Client, name string, since time.Time) time
 	return took
 }
 
-func release(t *testing.T, g *mortise.Grant) {
-	t.Helper()
-	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
-	defer cancel()
-	if err := g.Release(ctx); err != nil {
-		t.Fatalf("release %s: %v", g.Name(), err)
-	}
-}
-
-func namesOfServers(servers []*server) string {
+func namesOfServers(servers []*cluster.Server) string {
 	var out []string
 	for _, s := range servers {
-		out = append(out, s.name)
+		out = append(out, s.Name)
 	}
 	return fmt.Sprint(out)
 }
 
-// TestLeaderFrozen stops the node that leads most shards for longer than an
-// election takes, as a long pause would, and lets it go on: clients see no
-// error, and no session of theirs ends.
+// TestLeaderFrozen pauses the node that leads the most shards for longer than an election timeout. Clients
+// must see no error and lose no lock.
 func TestLeaderFrozen(t *testing.T) {
-	c := startDev(t, 3)
-	names := c.namesOf()
+	c := cluster.StartDev(t, 3)
+	names := c.NamePerShard("probe/")
 	l := startLoad(t, loadSpec{clients: 60, ttl: 10 * time.Second, think: 100 * time.Millisecond,
-		names: 8, contested: 10, patience: 20 * time.Second}, c.grpc)
-	probe := open(t, "probe", 10*time.Second, c.grpc)
+		names: 8, contested: 10, timeout: 20 * time.Second}, c.GRPC)
+	probe := open(t, "probe", 10*time.Second, c.GRPC)
 	var kept []*mortise.Grant
 	for _, name := range names {
 		release(t, lock(t, probe, name, 10*time.Second))
@@ -177,19 +173,13 @@ func TestLeaderFrozen(t *testing.T) {
 	}
 	var all []time.Duration
 	for range pick(1, 5) {
-		s, led := c.busiest()
+		s, led := c.Busiest()
 		stopped := time.Now()
-		c.signal(syscall.SIGSTOP, s)
-		took := make(chan time.Duration)
-		for _, shard := range led {
-			go func() { took <- untilGranted(l, probe, names[shard], stopped) }()
-		}
-		for range led {
-			all = append(all, <-took)
-		}
+		c.Signal(syscall.SIGSTOP, s)
+		all = append(all, failoverTimes(l, probe, names, led, stopped)...)
 		time.Sleep(time.Until(stopped.Add(6 * time.Second)))
-		c.signal(syscall.SIGCONT, s)
-		c.caughtUp(30 * time.Second)
+		c.Signal(syscall.SIGCONT, s)
+		c.WaitCaughtUp(30 * time.Second)
 	}
 	for _, g := range kept {
 		if err := g.Err(); err != nil {

@@ -6,12 +6,11 @@ import (
 	"io"
 	"net"
 	"net/http"
-	"strconv"
-	"strings"
 	"sync"
 	"testing"
 	"time"
 
+	"github.com/mortise-lock/mortise/ops/test/cluster"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
@@ -19,28 +18,7 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// metric reads one sample without labels from a server's /metrics.
-func metric(t *testing.T, addr, name string) float64 {
-	t.Helper()
-	code, body, err := page(addr, "/metrics")
-	if err != nil || code != http.StatusOK {
-		t.Fatalf("/metrics of %s: %d, %v", addr, code, err)
-	}
-	for line := range strings.Lines(body) {
-		if v, ok := strings.CutPrefix(line, name+" "); ok {
-			f, err := strconv.ParseFloat(strings.TrimSpace(v), 64)
-			if err != nil {
-				t.Fatal(err)
-			}
-			return f
-		}
-	}
-	t.Fatalf("%s has no metric %s", addr, name)
-	return 0
-}
-
-// breakConn ends a connection without a word: with a reset, as a killed
-// process or a firewall does.
+// breakConn closes a connection with a TCP reset.
 func breakConn(c net.Conn) {
 	if tcp, ok := c.(*net.TCPConn); ok {
 		_ = tcp.SetLinger(0)
@@ -48,7 +26,7 @@ func breakConn(c net.Conn) {
 	c.Close()
 }
 
-// breakable dials a gRPC connection whose TCP connection can be broken.
+// breakable returns a gRPC client and a function that resets its TCP connections.
 func breakable(t *testing.T, addr string) (lockv1.LockServiceClient, func()) {
 	t.Helper()
 	var mu sync.Mutex
@@ -77,17 +55,13 @@ func breakable(t *testing.T, addr string) (lockv1.LockServiceClient, func()) {
 	}
 }
 
-// TestBrokenClients breaks clients in every way that leaves a stream, a call or
-// a wait behind, thousands of times: the goroutines and streams of every
-// process come back to what they were, and nobody waits any more (T35).
+// TestBrokenClients aborts thousands of streams, calls and connections in different ways. Afterwards no
+// waiter or stream may remain, and each server's goroutine count must return to its baseline (T35).
 func TestBrokenClients(t *testing.T) {
-	c := startServers(t, 3)
-	rounds := 12
-	if *long {
-		rounds = 100
-	}
+	c := cluster.Start(t, 3)
+	rounds := pick(12, 100)
 	const perRound = 25 // of each kind
-	holder := locks(t, c.grpc)
+	holder := locks(t, c.GRPC)
 	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Minute)
 	defer cancel()
 	ttl := uint64(600_000)
@@ -103,7 +77,7 @@ func TestBrokenClients(t *testing.T) {
 	wait, short := uint64(60_000), uint64(1_000)
 	unaryTTL := uint64(5_000) // runs from OpenSession, and must last until the Acquire on a saturated machine
 
-	// Each opens a session of its own and waits for the held lock.
+	// stream opens a stream session and returns once it is queued for the held lock.
 	stream := func(ctx context.Context, l lockv1.LockServiceClient) error {
 		s, err := l.Session(ctx)
 		if err != nil {
@@ -141,7 +115,7 @@ func TestBrokenClients(t *testing.T) {
 			}
 			all.Go(func() {
 				_, err := l.Acquire(ctx, &lockv1.AcquireRequest{SessionId: s.SessionId, Name: name, WaitMs: &wait})
-				// The client's own end may be quicker than the news of the reset.
+				// Closing the client can cancel the call before it sees the reset.
 				if c := status.Code(err); c != codes.Unavailable && c != codes.Canceled {
 					t.Errorf("a wait whose connection broke: %v", err)
 				}
@@ -149,37 +123,37 @@ func TestBrokenClients(t *testing.T) {
 		}
 		for range perRound {
 			if err := <-ready; err != nil {
-				t.Fatalf("a stream did not come to wait: %v", err)
+				t.Fatalf("stream failed before it was queued: %v", err)
 			}
 		}
 		reset()
 		all.Wait()
-		// Cancelled calls and streams on a connection that goes on.
-		well := locks(t, addr)
+		// Cancelled calls and streams on a connection that stays open.
+		healthy := locks(t, addr)
 		for range perRound {
 			all.Go(func() {
 				one, stop := context.WithCancel(ctx)
-				if err := stream(one, well); err != nil {
-					t.Errorf("a stream did not come to wait: %v", err)
+				if err := stream(one, healthy); err != nil {
+					t.Errorf("stream failed before it was queued: %v", err)
 				}
 				stop()
 			})
 			all.Go(func() {
-				s, err := well.OpenSession(ctx, &lockv1.OpenSessionRequest{Client: "broken", TtlMs: &unaryTTL})
+				s, err := healthy.OpenSession(ctx, &lockv1.OpenSessionRequest{Client: "broken", TtlMs: &unaryTTL})
 				if err != nil {
 					t.Error(err)
 					return
 				}
 				one, stop := context.WithTimeout(ctx, 200*time.Millisecond)
 				defer stop()
-				// Out of time on the way, or while it waited: then it is told who holds it.
-				g, err := well.Acquire(one, &lockv1.AcquireRequest{SessionId: s.SessionId, Name: name, WaitMs: &wait})
+				// The call either fails with the deadline or returns "not granted" just before it.
+				g, err := healthy.Acquire(one, &lockv1.AcquireRequest{SessionId: s.SessionId, Name: name, WaitMs: &wait})
 				if c := status.Code(err); g.GetGranted() || (err != nil && c != codes.DeadlineExceeded && c != codes.Unavailable) {
-					t.Errorf("a wait that ran out of time: %v, %v", g, err)
+					t.Errorf("acquire with an expiring deadline: %v, %v", g, err)
 				}
 			})
-			// HTTP: the connection goes away in the middle of a wait; garbage; half a
-			// request; a client that says nothing.
+			// HTTP connections that are reset after a waiting acquire, a truncated request, garbage, or no
+			// data.
 			all.Go(func() {
 				_, o, err := tryCall(httpAddr, "OpenSession", object{"client": "broken", "ttl_ms": 1000})
 				if err != nil {
@@ -201,7 +175,7 @@ func TestBrokenClients(t *testing.T) {
 					breakConn(n)
 				}
 			})
-			all.Go(func() { // the same at the gRPC port
+			all.Go(func() { // garbage at the gRPC port
 				n, err := net.Dial("tcp", addr)
 				if err != nil {
 					t.Error(err)
@@ -214,13 +188,13 @@ func TestBrokenClients(t *testing.T) {
 		all.Wait()
 	}
 
-	calm := func(s *server) int {
+	goroutines := func(s *cluster.Server) int {
 		http.DefaultClient.CloseIdleConnections()
-		return int(metric(t, s.http, "go_goroutines"))
+		return int(cluster.Metric(t, s.HTTP, "go_goroutines"))
 	}
-	s := c.servers[1]
-	breakAll(s.grpc, s.http) // opens what stays open
-	before := map[*server]int{}
+	s := c.Servers[1]
+	breakAll(s.GRPC, s.HTTP) // warm up long-lived connections before taking the baseline
+	before := map[*cluster.Server]int{}
 	settled := func() error {
 		d, err := holder.Describe(ctx, &lockv1.DescribeRequest{Name: name})
 		if err != nil {
@@ -229,41 +203,40 @@ func TestBrokenClients(t *testing.T) {
 		if d.Waiters != 0 {
 			return fmt.Errorf("%d waiters are left", d.Waiters)
 		}
-		for _, s := range c.servers {
-			if n := metric(t, s.http, "mortise_gateway_streams"); n != 0 {
-				return fmt.Errorf("%s has %.0f session streams", s.name, n)
+		for _, s := range c.Servers {
+			if n := cluster.Metric(t, s.HTTP, "mortise_gateway_streams"); n != 0 {
+				return fmt.Errorf("%s has %.0f session streams", s.Name, n)
 			}
 		}
 		return nil
 	}
-	eventually(t, 30*time.Second, "the first clients to be gone", settled)
-	for _, s := range c.servers {
-		before[s] = calm(s)
+	cluster.Eventually(t, 30*time.Second, "cleanup after the warm-up round", settled)
+	for _, s := range c.Servers {
+		before[s] = goroutines(s)
 	}
 	for range rounds {
-		breakAll(s.grpc, s.http)
+		breakAll(s.GRPC, s.HTTP)
 	}
-	eventually(t, time.Minute, "everything of the broken clients to be gone", func() error {
+	cluster.Eventually(t, time.Minute, "cleanup after the aborted clients", func() error {
 		if err := settled(); err != nil {
 			return err
 		}
-		for _, s := range c.servers {
-			// A tenth of one round's clients is far below what any leak leaves.
-			if now := calm(s); now > before[s]+perRound {
-				return fmt.Errorf("%s has %d goroutines, before it had %d", s.name, now, before[s])
+		for _, s := range c.Servers {
+			// The margin is far below one leaked goroutine per client.
+			if now := goroutines(s); now > before[s]+perRound {
+				return fmt.Errorf("%s has %d goroutines, baseline %d", s.Name, now, before[s])
 			}
 		}
 		return nil
 	})
-	figure(t, "after %d broken clients: goroutines %d, before %d", rounds*perRound*9, calm(s), before[s])
+	figure(t, "after %d broken clients: goroutines %d, before %d", rounds*perRound*9, goroutines(s), before[s])
 	if g, err := holder.CheckToken(ctx, &lockv1.CheckTokenRequest{Name: name, Token: g.Token}); err != nil || !g.Current {
-		t.Errorf("the lock that all waited for: %v, %v", g, err)
+		t.Errorf("the holder's token is no longer current: %v, %v", g, err)
 	}
 }
 
-// TestWaitsOfOneConnection keeps thousands of unary waits on one connection. A
-// session stream there renews, takes and releases; short calls are answered;
-// and waits that were cancelled are gone from the queue (T16).
+// TestWaitsOfOneConnection keeps thousands of unary acquires waiting on one connection. They must not block a
+// stream session or short calls on it, and cancelled waits must leave the queue (T16).
 func TestWaitsOfOneConnection(t *testing.T) {
 	dev := shared.use(t)
 	l := locks(t, dev.grpc)
@@ -278,7 +251,7 @@ func TestWaitsOfOneConnection(t *testing.T) {
 		}
 		return s.SessionId
 	}
-	holder, crowd := open("waits-holder"), open("waits-crowd")
+	holder, waiter := open("waits-holder"), open("waits-crowd")
 	g, err := l.Acquire(ctx, &lockv1.AcquireRequest{SessionId: holder, Name: name})
 	if err != nil || !g.Granted {
 		t.Fatalf("%v, %v", g, err)
@@ -294,8 +267,8 @@ func TestWaitsOfOneConnection(t *testing.T) {
 			of = first
 		}
 		all.Go(func() {
-			if _, err := l.Acquire(of, &lockv1.AcquireRequest{SessionId: crowd, Name: name, WaitMs: &wait}); status.Code(err) != codes.Canceled {
-				t.Errorf("a wait that was cancelled: %v", err)
+			if _, err := l.Acquire(of, &lockv1.AcquireRequest{SessionId: waiter, Name: name, WaitMs: &wait}); status.Code(err) != codes.Canceled {
+				t.Errorf("cancelled wait: got %v, want Canceled", err)
 			}
 		})
 	}
@@ -308,18 +281,18 @@ func TestWaitsOfOneConnection(t *testing.T) {
 			return err
 		}
 	}
-	eventually(t, time.Minute, "all to wait", waiters(waits))
-	// On the same connection, with the waits out.
+	cluster.Eventually(t, time.Minute, "all acquires to queue", waiters(waits))
+	// Use the same connection while the waits are in flight.
 	s, err := l.Session(ctx)
 	if err != nil {
 		t.Fatal(err)
 	}
-	await := func(what string, is func(*lockv1.SessionEvent) bool) {
+	await := func(desc string, is func(*lockv1.SessionEvent) bool) {
 		t.Helper()
 		for {
 			r, err := s.Recv()
 			if err != nil {
-				t.Fatalf("%s: %v", what, err)
+				t.Fatalf("%s: %v", desc, err)
 			}
 			for _, e := range r.Events {
 				if is(e) {
@@ -346,18 +319,18 @@ func TestWaitsOfOneConnection(t *testing.T) {
 		send(&lockv1.SessionOp{Op: &lockv1.SessionOp_Release{Release: &lockv1.ReleaseOp{Seq: seq, Name: own, Token: token}}})
 		await("release", func(e *lockv1.SessionEvent) bool { return e.GetReleased() != nil })
 		if a, err := l.Acquire(ctx, &lockv1.AcquireRequest{SessionId: holder, Name: own}); err != nil || !a.Granted {
-			t.Fatalf("a short acquire beside the waits: %v, %v", a, err)
+			t.Fatalf("Acquire with waits in flight: %v, %v", a, err)
 		}
 		if r, err := l.KeepAlive(ctx, &lockv1.KeepAliveRequest{SessionId: holder}); err != nil || !r.Renewed {
-			t.Fatalf("KeepAlive beside the waits: %v, %v", r, err)
+			t.Fatalf("KeepAlive with waits in flight: %v, %v", r, err)
 		}
 	}
 	stopFirst()
-	eventually(t, time.Minute, "the cancelled waits to leave the queue", waiters(waits-cancelled))
+	cluster.Eventually(t, time.Minute, "the cancelled waits to leave the queue", waiters(waits-cancelled))
 	stopRest()
 	all.Wait()
-	eventually(t, time.Minute, "all waits to leave the queue", waiters(0))
-	for _, id := range []string{crowd, holder} {
+	cluster.Eventually(t, time.Minute, "all waits to leave the queue", waiters(0))
+	for _, id := range []string{waiter, holder} {
 		if _, err := l.CloseSession(ctx, &lockv1.CloseSessionRequest{SessionId: id}); err != nil {
 			t.Error(err)
 		}

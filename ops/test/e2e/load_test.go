@@ -15,9 +15,8 @@ import (
 	mortise "github.com/mortise-lock/mortise/sdk"
 )
 
-// load is a number of clients that acquire and release, each with a session of
-// its own, and check while they do it: no error reaches them, no lock that
-// they hold is lost, no name has two holders, and its tokens rise.
+// load is a set of clients, each with its own session, that acquire and release locks in a loop. It records a
+// failure if a call fails, a hold is lost, a lock has two holders, or a fencing token does not increase.
 type load struct {
 	t       *testing.T
 	cancel  context.CancelFunc
@@ -35,25 +34,24 @@ type nameState struct {
 	token  mortise.Token
 }
 
-// loadSpec says how much.
+// loadSpec configures a load. A pair is one acquire and its release.
 type loadSpec struct {
 	clients   int
 	ttl       time.Duration
 	think     time.Duration // mean pause after each pair
-	names     int           // names per client of its own
-	contested int           // names that all clients share, used one time in ten
-	patience  time.Duration // deadline of each acquire
-	under     string        // prefix of all names; empty: load
-	// took hears how long each pair's acquire and release took; nil: nobody does.
-	// It is called by many goroutines.
-	took func(name string, acquire, release time.Duration)
+	names     int           // private lock names per client
+	contested int           // lock names shared by all clients, used for every tenth pair
+	timeout   time.Duration // for each acquire and release
+	prefix    string        // of all lock names; default "load"
+	// observe, if set, receives the latencies of each pair. It is called concurrently.
+	observe func(name string, acquire, release time.Duration)
 }
 
 func startLoad(t *testing.T, s loadSpec, endpoints ...string) *load {
 	t.Helper()
-	s.under = cmp.Or(s.under, "load")
-	// Hundreds of clients share this process, and its collections of garbage, each of
-	// which would take the machine from the servers for a third of a second.
+	s.prefix = cmp.Or(s.prefix, "load")
+	// With hundreds of clients in this process, each GC cycle starves the servers for about 300 ms. Collect
+	// less often.
 	old := debug.SetGCPercent(400)
 	t.Cleanup(func() { debug.SetGCPercent(old) })
 	ctx, cancel := context.WithCancel(context.Background())
@@ -64,21 +62,21 @@ func startLoad(t *testing.T, s loadSpec, endpoints ...string) *load {
 	})
 	var opened sync.WaitGroup
 	for i := range s.clients {
-		// Each client prefers another gateway, where there are several.
-		turned := slices.Concat(endpoints[i%len(endpoints):], endpoints[:i%len(endpoints)])
-		c := open(t, fmt.Sprintf("load-%d", i), s.ttl, turned...)
+		// Rotate the endpoints to spread the clients over the gateways.
+		rotated := slices.Concat(endpoints[i%len(endpoints):], endpoints[:i%len(endpoints)])
+		c := open(t, fmt.Sprintf("load-%d", i), s.ttl, rotated...)
 		l.clients = append(l.clients, c)
 		opened.Add(1)
 		l.wg.Go(func() {
 			first := sync.OnceFunc(opened.Done)
 			defer first()
 			for n := 0; ctx.Err() == nil; n++ {
-				name := fmt.Sprintf("%s/%d/%d", s.under, i, n%s.names)
+				name := fmt.Sprintf("%s/%d/%d", s.prefix, i, n%s.names)
 				if s.contested > 0 && n%10 == 9 {
-					name = fmt.Sprintf("%s/contested/%d", s.under, rand.IntN(s.contested))
+					name = fmt.Sprintf("%s/contested/%d", s.prefix, rand.IntN(s.contested))
 				}
-				if acquire, release, ok := l.pair(ctx, c, fmt.Sprintf("load-%d", i), name, s.patience); ok && s.took != nil {
-					s.took(name, acquire, release)
+				if acquire, release, ok := l.pair(ctx, c, fmt.Sprintf("load-%d", i), name, s.timeout); ok && s.observe != nil {
+					s.observe(name, acquire, release)
 				}
 				first()
 				pause(ctx, time.Duration(float64(s.think)*(0.5+rand.Float64())))
@@ -96,33 +94,32 @@ func pause(ctx context.Context, d time.Duration) {
 	}
 }
 
-// pair acquires and releases once, and returns how long each took. A stop in the
-// middle is not an error.
-func (l *load) pair(stop context.Context, c *mortise.Client, owner, name string, patience time.Duration) (acquire, release time.Duration, ok bool) {
-	ctx, cancel := context.WithTimeout(stop, patience)
+// pair acquires and releases name once and returns both latencies. Cancellation of stop is not a failure.
+func (l *load) pair(stop context.Context, c *mortise.Client, owner, name string, timeout time.Duration) (acquire, release time.Duration, ok bool) {
+	ctx, cancel := context.WithTimeout(stop, timeout)
 	defer cancel()
-	begun := time.Now()
+	started := time.Now()
 	g, err := c.Lock(ctx, name)
 	if err != nil {
 		if stop.Err() == nil {
-			l.report("%s: lock %s after %v: %v", owner, name, time.Since(begun).Round(time.Millisecond), err)
+			l.report("%s: lock %s after %v: %v", owner, name, time.Since(started).Round(time.Millisecond), err)
 		}
 		return 0, 0, false
 	}
-	acquire = time.Since(begun)
+	acquire = time.Since(started)
 	l.enter(owner, name, g.Token(), acquire)
 	if err := g.Err(); err != nil {
 		l.report("%s: %s with token %d was lost: %v", owner, name, g.Token(), err)
 	}
 	l.leave(name)
-	end, cancelEnd := context.WithTimeout(context.Background(), patience)
+	end, cancelEnd := context.WithTimeout(context.Background(), timeout)
 	defer cancelEnd()
-	begun = time.Now()
+	started = time.Now()
 	if err := g.Release(end); err != nil {
 		l.report("%s: release %s with token %d: %v", owner, name, g.Token(), err)
 	}
 	l.pairs.Add(1)
-	return acquire, time.Since(begun), true
+	return acquire, time.Since(started), true
 }
 
 func (l *load) enter(owner, name string, token mortise.Token, took time.Duration) {
@@ -155,7 +152,7 @@ func (l *load) report(format string, args ...any) {
 	l.errs = append(l.errs, fmt.Sprintf(format, args...))
 }
 
-// stop ends the load and fails the test if a client saw anything wrong.
+// stop ends the load and reports the recorded failures.
 func (l *load) stop() {
 	l.t.Helper()
 	l.cancel()
@@ -171,11 +168,11 @@ func (l *load) stop() {
 	}
 	l.t.Logf("load: %d pairs, the longest acquire took %v", l.pairs.Load(), l.worst.Round(time.Millisecond))
 	if l.pairs.Load() == 0 {
-		l.t.Error("the load did not get a single lock")
+		l.t.Error("the load completed no pairs")
 	}
 }
 
-// latencies are those of one phase of a test. Any goroutine may add to them.
+// latencies collects the samples of one test phase. It is safe for concurrent use.
 type latencies struct {
 	mu  sync.Mutex
 	all []time.Duration
@@ -187,7 +184,7 @@ func (l *latencies) add(took time.Duration) {
 	l.all = append(l.all, took)
 }
 
-// during returns those that were added while f ran.
+// during returns the samples that were added while f ran.
 func (l *latencies) during(f func()) []time.Duration {
 	l.mu.Lock()
 	l.all = nil
@@ -198,9 +195,9 @@ func (l *latencies) during(f func()) []time.Duration {
 	return l.all
 }
 
-// alternate measures with and without something, in turns, and returns the median of
-// the rounds' ratios of the 99th percentiles. It logs each round.
-func (l *latencies) alternate(t *testing.T, rounds int, with, without func()) float64 {
+// p99Ratio alternates between a disturbed phase (with) and a baseline phase (without). It returns the median,
+// over the rounds, of the ratio of their p99 latencies.
+func (l *latencies) p99Ratio(t *testing.T, rounds int, with, without func()) float64 {
 	t.Helper()
 	var ratios []float64
 	for round := range rounds {
@@ -208,10 +205,10 @@ func (l *latencies) alternate(t *testing.T, rounds int, with, without func()) fl
 		if len(a) == 0 || len(b) == 0 {
 			t.Fatalf("round %d: nothing was measured: %d and %d acquires", round, len(a), len(b))
 		}
-		p99, rest := quantile(a, 0.99), quantile(b, 0.99)
-		ratios = append(ratios, float64(p99)/float64(rest))
-		t.Logf("round %d: p50 %v and p99 %v of %d acquires, without it %v and %v of %d: ratio %.2f", round, quantile(a, 0.5).Round(10*time.Microsecond),
-			p99.Round(10*time.Microsecond), len(a), quantile(b, 0.5).Round(10*time.Microsecond), rest.Round(10*time.Microsecond), len(b), ratios[round])
+		p99, baseline := quantile(a, 0.99), quantile(b, 0.99)
+		ratios = append(ratios, float64(p99)/float64(baseline))
+		t.Logf("round %d: p50 %v and p99 %v of %d acquires, baseline %v and %v of %d: ratio %.2f", round, quantile(a, 0.5).Round(10*time.Microsecond),
+			p99.Round(10*time.Microsecond), len(a), quantile(b, 0.5).Round(10*time.Microsecond), baseline.Round(10*time.Microsecond), len(b), ratios[round])
 	}
 	slices.Sort(ratios)
 	return ratios[len(ratios)/2]

@@ -6,51 +6,50 @@ import (
 	"testing"
 	"time"
 
+	"github.com/mortise-lock/mortise/ops/test/cluster"
 	mortise "github.com/mortise-lock/mortise/sdk"
 )
 
-// TestMetaShardStopped kills so many nodes that the meta shard has no majority while
-// every lock shard has one: nothing can be moved, and clients notice a leader less and no
-// more. Locks are held, taken and released, and those of the dead pass on.
+// TestMetaShardStopped makes the meta shard lose its quorum while every lock shard keeps one. Placement
+// changes must fail, but acquires, releases and lease expiry must keep working.
 func TestMetaShardStopped(t *testing.T) {
-	mostlyWaits(t)
-	// The meta shard's three replicas spread over regions, those of locks over the
-	// nodes of the first one.
-	c := startNamed(t, "n", "", "", "", "far")
+	parallelUnlessLong(t)
+	// The meta shard's replicas span both regions; lock shards stay in the first.
+	c := cluster.StartNodes(t, append(cluster.NodeSpecs(3), cluster.NodeSpec{Name: "n4", Region: "far"})...)
 	const ttl = 5 * time.Second
-	var killed []*server
-	st := c.status()
+	var killed []*cluster.Server
+	st := c.Status()
 	for _, r := range st.Map.Shards[0].Replicas {
 		for _, n := range st.Map.Nodes {
-			if s := c.named(n.Name); n.Id == r.Node && s.grpc != c.grpc {
+			if s := c.Server(n.Name); n.Id == r.Node && s.GRPC != c.GRPC {
 				killed = append(killed, s)
 			}
 		}
 	}
-	if !slices.Contains(killed, c.servers[3]) || len(killed) != 2 {
+	if !slices.Contains(killed, c.Servers[3]) || len(killed) != 2 {
 		t.Fatalf("the meta shard should have one of three replicas in the second region; it has %v", st.Map.Shards[0].Replicas)
 	}
-	o := operator{t, []string{c.grpc}}
+	o := admin{t, []string{c.GRPC}}
 	const change = "shard balance set --replace-after 11m --yes --request-timeout 2s"
 	o.do(change, "replaced after 11m")
 
-	names := c.namesOf()
-	holder := open(t, "holder", ttl, c.grpc)
+	names := c.NamePerShard("probe/")
+	holder := open(t, "holder", ttl, c.GRPC)
 	var held []*mortise.Grant
 	for _, name := range names {
 		held = append(held, lock(t, holder, name, ttl))
 	}
-	l := startLoad(t, loadSpec{clients: 20, ttl: ttl, think: 200 * time.Millisecond, names: 8, contested: 10, patience: 20 * time.Second}, c.grpc)
+	l := startLoad(t, loadSpec{clients: 20, ttl: ttl, think: 200 * time.Millisecond, names: 8, contested: 10, timeout: 20 * time.Second}, c.GRPC)
 	led := 0
-	for _, s := range c.leaders() {
+	for _, s := range c.Leaders() {
 		if slices.Contains(killed, s) {
 			led++
 		}
 	}
-	c.kill(killed...)
-	begun, before := time.Now(), l.pairs.Load()
-	dead, tokens := startHolder(t, holderSpec{Endpoints: []string{c.grpc}, Owner: "dead", TTL: ttl, Names: []string{"dead"}})
-	dead.kill()
+	c.Kill(killed...)
+	started, before := time.Now(), l.pairs.Load()
+	dead, tokens := startHolder(t, holderSpec{Endpoints: []string{c.GRPC}, Owner: "dead", TTL: ttl, Names: []string{"dead"}})
+	dead.Kill()
 	if g := lock(t, holder, "dead", 3*ttl); uint64(g.Token()) <= tokens["dead"] {
 		t.Errorf("token %d after %d", g.Token(), tokens["dead"])
 	} else {
@@ -59,21 +58,15 @@ func TestMetaShardStopped(t *testing.T) {
 	for _, name := range names {
 		release(t, lock(t, holder, name+"/new", ttl))
 	}
-	pause(t.Context(), pick(0, time.Minute)-time.Since(begun))
+	pause(t.Context(), pick(0, time.Minute)-time.Since(started))
 	if out, err := o.try(change); err == nil || !strings.Contains(err.Error(), "the meta shard has no settled leader") {
-		t.Errorf("without the meta shard a change of placement should fail and say why: %s, %v", out, err)
+		t.Errorf("placement change without meta quorum: got %s, %v; want an error that names the meta shard", out, err)
 	}
-	for _, g := range held {
-		if err := g.Err(); err != nil {
-			t.Errorf("the holder lost %s: %v", g.Name(), err)
-			continue
-		}
-		release(t, g)
-	}
-	figure(t, "the meta shard was stopped for %v, with the leaders of %d shards: %d pairs meanwhile, and %d locks held all along", time.Since(begun).Round(time.Second), led, l.pairs.Load()-before, len(held))
+	releaseAll(t, held)
+	figure(t, "no meta quorum for %v, leaders of %d shards killed: %d pairs completed, %d locks held throughout", time.Since(started).Round(time.Second), led, l.pairs.Load()-before, len(held))
 
-	c.restart(killed...)
-	eventually(t, time.Minute, "a change", func() error {
+	c.Restart(killed...)
+	cluster.Eventually(t, time.Minute, "a placement change to succeed", func() error {
 		_, err := o.try(change)
 		return err
 	})

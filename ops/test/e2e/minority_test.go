@@ -3,39 +3,42 @@ package e2e
 import (
 	"context"
 	"errors"
+	"maps"
 	"net/http"
+	"slices"
 	"sync"
 	"syscall"
 	"testing"
 	"time"
 
+	"github.com/mortise-lock/mortise/ops/test/cluster"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	mortise "github.com/mortise-lock/mortise/sdk"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 )
 
-// TestMinorityRejects stops two of three nodes: the third serves neither
-// grants nor reads nor renewals, within their deadlines, and the SDK reports
-// its holds lost in time. After the two go on, all is well.
+// TestMinorityRejects pauses two of three nodes. The third must fail acquires, reads and renewals within
+// their deadlines, and the SDK must report its holds lost within the TTL. The cluster must recover when the
+// nodes resume.
 func TestMinorityRejects(t *testing.T) {
-	mostlyWaits(t)
-	c := startServers(t, 3)
+	parallelUnlessLong(t)
+	c := cluster.Start(t, 3)
 	const ttl = 3 * time.Second
-	client := open(t, "cut-off", ttl, c.grpc)
-	names := c.namesOf()
+	client := open(t, "cut-off", ttl, c.GRPC)
+	names := c.NamePerShard("probe/")
 	var grants []*mortise.Grant
 	for _, name := range names {
 		grants = append(grants, lock(t, client, name, 10*time.Second))
 	}
-	_, o := call(t, c.http, "OpenSession", object{"client": "curl", "ttl_ms": 3000})
+	_, o := call(t, c.HTTP, "OpenSession", object{"client": "curl", "ttl_ms": 3000})
 	session := o.text(t, "session_id")
-	if code, o := call(t, c.http, "Acquire", object{"session_id": session, "name": "minority/held"}); code != http.StatusOK || o["granted"] != true {
+	if code, o := call(t, c.HTTP, "Acquire", object{"session_id": session, "name": "minority/held"}); code != http.StatusOK || o["granted"] != true {
 		t.Fatalf("acquire: %d %v", code, o)
 	}
 
 	stopped := time.Now()
-	c.signal(syscall.SIGSTOP, c.servers[1], c.servers[2])
+	c.Signal(syscall.SIGSTOP, c.Servers[1], c.Servers[2])
 	for _, g := range grants {
 		select {
 		case <-g.Context().Done():
@@ -53,50 +56,50 @@ func TestMinorityRejects(t *testing.T) {
 	}
 	t.Logf("all %d holds were reported lost within %v of the stop (TTL %v)", len(grants), time.Since(stopped).Round(time.Millisecond), ttl)
 
-	rejected := func(what string, code int, o object, took time.Duration) {
+	rejected := func(desc string, code int, o object, took time.Duration) {
 		t.Helper()
 		e, _ := o["error"].(map[string]any)
 		if code != http.StatusServiceUnavailable || e["code"] != "UNAVAILABLE" {
-			t.Errorf("%s without a majority: %d %v, want UNAVAILABLE", what, code, o)
+			t.Errorf("%s without quorum: %d %v, want UNAVAILABLE", desc, code, o)
 		}
 		if *long && took > 6500*time.Millisecond {
-			t.Errorf("%s without a majority was answered after %v; the deadline is 5 s and the wait", what, took)
+			t.Errorf("%s without quorum took %v, want about 5 s plus wait_ms", desc, took)
 		}
 	}
 	var wg sync.WaitGroup
-	for what, body := range map[string]any{
+	for desc, body := range map[string]any{
 		"Acquire":                     object{"session_id": session, "name": "minority/new", "wait_ms": 500},
 		"KeepAlive":                   object{"session_id": session},
 		"Describe?name=minority/held": nil,
 	} {
 		wg.Go(func() {
-			begun := time.Now()
-			code, o, err := tryCall(c.http, what, body)
+			started := time.Now()
+			code, o, err := tryCall(c.HTTP, desc, body)
 			if err != nil {
-				t.Errorf("%s: %v", what, err)
+				t.Errorf("%s: %v", desc, err)
 				return
 			}
-			if what == "KeepAlive" && code == http.StatusOK && o["renewed"] == false {
-				return // says as clearly that nothing was renewed
+			if desc == "KeepAlive" && code == http.StatusOK && o["renewed"] == false {
+				return // also a valid way to report the failed renewal
 			}
-			rejected(what, code, o, time.Since(begun))
+			rejected(desc, code, o, time.Since(started))
 		})
 	}
 	for shard, name := range names {
 		wg.Go(func() {
 			ctx, cancel := context.WithTimeout(context.Background(), 2*time.Second)
 			defer cancel()
-			_, err := locks(t, c.grpc).Describe(ctx, &lockv1.DescribeRequest{Name: name})
+			_, err := locks(t, c.GRPC).Describe(ctx, &lockv1.DescribeRequest{Name: name})
 			if got := status.Code(err); got != codes.Unavailable && got != codes.DeadlineExceeded {
-				t.Errorf("describe in shard %d without a majority: %v", shard, err)
+				t.Errorf("describe in shard %d without quorum: %v", shard, err)
 			}
 		})
 	}
 	wg.Wait()
 
-	c.signal(syscall.SIGCONT, c.servers[1], c.servers[2])
-	again := open(t, "again", 10*time.Second, c.endpoints()...)
-	for i, name := range keysOf(names) {
+	c.Signal(syscall.SIGCONT, c.Servers[1], c.Servers[2])
+	again := open(t, "again", 10*time.Second, c.Endpoints()...)
+	for i, name := range slices.Collect(maps.Values(names)) {
 		g := lock(t, again, name, 20*time.Second)
 		for _, old := range grants {
 			if old.Name() == name && g.Token() <= old.Token() {
@@ -107,13 +110,5 @@ func TestMinorityRejects(t *testing.T) {
 			release(t, g)
 		}
 	}
-	c.caughtUp(30 * time.Second)
-}
-
-func keysOf(names map[uint32]string) []string {
-	var out []string
-	for _, n := range names {
-		out = append(out, n)
-	}
-	return out
+	c.WaitCaughtUp(30 * time.Second)
 }

@@ -8,34 +8,34 @@ import (
 	"testing"
 	"time"
 
+	"github.com/mortise-lock/mortise/ops/test/cluster"
 	"github.com/mortise-lock/mortise/placement"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 	mortise "github.com/mortise-lock/mortise/sdk"
 	"github.com/mortise-lock/mortise/shard"
 )
 
-// What a name that moves may keep its clients waiting, and what moves may do to the
-// latency of all others.
+// Limits on the time for which a placement change blocks an affected lock, and on the factor by which it
+// raises the p99 latency of other locks.
 const (
-	moveMedianMax  = 50 * time.Millisecond
-	moveP99Max     = 250 * time.Millisecond
-	otherNamesMost = 1.5
+	maxMovePauseP50       = 50 * time.Millisecond
+	maxMovePauseP99       = 250 * time.Millisecond
+	maxUnaffectedP99Ratio = 1.5
 )
 
-// mover changes shards one after the other, and looks at how long names of them kept a
-// client waiting meanwhile.
+// mover makes one placement change at a time and measures how long each blocks the affected locks.
 type mover struct {
-	*cluster
+	*cluster.Cluster
 	api    placementv1.PlacementServiceClient
 	mu     sync.Mutex
-	names  [2]string        // that probes ask for, all of one shard
-	worst  [2]time.Duration // longest call for each since the change began
-	pairs  [2]int           // done for each
+	names  [2]string        // the lock of each probe
+	worst  [2]time.Duration // each probe's longest call since the change began
+	pairs  [2]int           // pairs completed by each probe
 	pauses map[string][]time.Duration
 }
 
-// probe takes and releases the i-th name over and over: no pause of the name can be
-// longer than the longest call, but for the moment between two of them.
+// probe acquires and releases m.names[i] in a loop. Its longest call, plus the 5 ms between pairs, bounds the
+// time for which the lock was unavailable.
 func (m *mover) probe(ctx context.Context, l *load, i int) {
 	for ; ctx.Err() == nil; pause(ctx, 5*time.Millisecond) {
 		m.mu.Lock()
@@ -49,54 +49,54 @@ func (m *mover) probe(ctx context.Context, l *load, i int) {
 	}
 }
 
-// answered waits until no probe is in a pair any more that it is in now.
-func (m *mover) answered() {
-	m.t.Helper()
+// awaitProbes waits until every probe has completed the pair that it has in flight.
+func (m *mover) awaitProbes() {
+	m.T.Helper()
 	m.mu.Lock()
 	before := m.pairs
 	m.mu.Unlock()
-	eventually(m.t, time.Minute, "the probes", func() error {
+	cluster.Eventually(m.T, time.Minute, "the probes", func() error {
 		m.mu.Lock()
 		defer m.mu.Unlock()
 		for i, n := range m.pairs {
 			if n == before[i] {
-				return fmt.Errorf("%s does not answer", m.names[i])
+				return fmt.Errorf("the probe of %s is blocked", m.names[i])
 			}
 		}
 		return nil
 	})
 }
 
-// look has the probes ask for names of another shard.
-func (m *mover) look(names []string) {
+// retarget switches the probes to other lock names.
+func (m *mover) retarget(names []string) {
 	m.mu.Lock()
 	copy(m.names[:], names)
 	m.mu.Unlock()
-	m.answered()
+	m.awaitProbes()
 }
 
-// change does something and waits until the map says that it is over. What the names
-// waited that it affected counts for its kind.
-func (m *mover) change(kind string, do func(context.Context) error, over func(*placementv1.Map) bool) {
-	m.t.Helper()
+// change starts a placement change and waits until the map shows it finished. It records the longest call of
+// each affected probe under kind.
+func (m *mover) change(kind string, do func(context.Context) error, finished func(*placementv1.Map) bool) {
+	m.T.Helper()
 	before := m.newestMap()
 	m.mu.Lock()
 	clear(m.worst[:])
 	m.mu.Unlock()
-	eventually(m.t, time.Minute, kind, func() error {
-		ctx, cancel := context.WithTimeout(m.t.Context(), 10*time.Second)
+	cluster.Eventually(m.T, time.Minute, kind, func() error {
+		ctx, cancel := context.WithTimeout(m.T.Context(), 10*time.Second)
 		defer cancel()
 		return do(ctx)
 	})
 	after := before
-	eventually(m.t, time.Minute, "the end of a "+kind, func() error {
-		pause(m.t.Context(), 80*time.Millisecond) // who asks for the map more often is a load of its own
-		if after = m.newestMap(); !over(after) {
+	cluster.Eventually(m.T, time.Minute, "the end of a "+kind, func() error {
+		pause(m.T.Context(), 80*time.Millisecond) // faster polling would distort the measurement
+		if after = m.newestMap(); !finished(after) {
 			return fmt.Errorf("operators: %v, migrations: %v", after.Operators, after.Migrations)
 		}
 		return nil
 	})
-	m.answered()
+	m.awaitProbes()
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	from, to := m.router(before), m.router(after)
@@ -110,28 +110,28 @@ func (m *mover) change(kind string, do func(context.Context) error, over func(*p
 }
 
 func (m *mover) newestMap() *placementv1.Map {
-	m.t.Helper()
-	ctx, cancel := context.WithTimeout(m.t.Context(), 10*time.Second)
+	m.T.Helper()
+	ctx, cancel := context.WithTimeout(m.T.Context(), 10*time.Second)
 	defer cancel()
 	r, err := m.api.GetMap(ctx, &placementv1.GetMapRequest{})
 	if err != nil {
-		m.t.Fatal(err)
+		m.T.Fatal(err)
 	}
 	return r.Map
 }
 
 func (m *mover) router(of *placementv1.Map) *shard.Router {
-	m.t.Helper()
+	m.T.Helper()
 	r, err := placement.RouterFromMap(of)
 	if err != nil {
-		m.t.Fatal(err)
+		m.T.Fatal(err)
 	}
 	return r
 }
 
-// hand has names handed over, and returns the shard that has them then.
-func (m *mover) hand(kind string, q *placementv1.StartMigrationRequest) uint32 {
-	m.t.Helper()
+// migrate runs a migration to completion and returns its destination shard.
+func (m *mover) migrate(kind string, q *placementv1.StartMigrationRequest) uint32 {
+	m.T.Helper()
 	var h *placementv1.Migration
 	q.Actor = "test"
 	m.change(kind, func(ctx context.Context) error {
@@ -144,15 +144,15 @@ func (m *mover) hand(kind string, q *placementv1.StartMigrationRequest) uint32 {
 	return h.ToShard
 }
 
-// round splits a shard and merges it, gives one of its names a shard of its own and
-// takes it back, moves one of its replicas to another node, and its leadership.
+// round splits a shard and merges it back, isolates one of its locks and merges that back, moves a replica,
+// and transfers the leadership.
 func (m *mover) round(id uint32) {
-	m.t.Helper()
+	m.T.Helper()
 	merge := func(from uint32) {
-		m.hand("merge", &placementv1.StartMigrationRequest{Kind: &placementv1.StartMigrationRequest_Merge{Merge: &placementv1.MergeShards{FromShard: from, ToShard: id}}})
+		m.migrate("merge", &placementv1.StartMigrationRequest{Kind: &placementv1.StartMigrationRequest_Merge{Merge: &placementv1.MergeShards{FromShard: from, ToShard: id}}})
 	}
-	merge(m.hand("split", &placementv1.StartMigrationRequest{Kind: &placementv1.StartMigrationRequest_Split{Split: &placementv1.SplitShard{Shard: id}}}))
-	merge(m.hand("isolate", &placementv1.StartMigrationRequest{Kind: &placementv1.StartMigrationRequest_Isolate{Isolate: &placementv1.IsolateName{Name: m.names[0]}}}))
+	merge(m.migrate("split", &placementv1.StartMigrationRequest{Kind: &placementv1.StartMigrationRequest_Split{Split: &placementv1.SplitShard{Shard: id}}}))
+	merge(m.migrate("isolate", &placementv1.StartMigrationRequest{Kind: &placementv1.StartMigrationRequest_Isolate{Isolate: &placementv1.IsolateName{Name: m.names[0]}}}))
 
 	now := m.newestMap()
 	replicas := placement.ShardByID(now, id).Replicas
@@ -181,20 +181,18 @@ func (m *mover) round(id uint32) {
 	}, func(*placementv1.Map) bool { return true })
 }
 
-// TestMovesUnderLoad splits, merges, isolates and moves shards one after the other while
-// many locks are held, some are fought over, and clients take and release others. No
-// lock is lost or granted twice, and queues keep their order. Names that move pause for
-// a moment, and all others hardly notice.
+// TestMovesUnderLoad splits, merges, isolates and moves shards while locks are held, contended, acquired and
+// released. No lock may be lost or granted twice, and queues must stay FIFO. With -long it also asserts
+// latency limits.
 //
-// The load is steady and far below what the machine can do, about 100 pairs/s and two
-// probes, which add as much again: the nodes and all clients share its processors, and
-// full ones would measure only themselves. The cluster changes nothing by itself meanwhile.
+// The load is about 100 pairs/s plus as much from two probes. Nodes and clients share the CPUs, so a higher
+// rate would measure CPU saturation instead. The balancer is paused.
 func TestMovesUnderLoad(t *testing.T) {
 	const ttl = 10 * time.Second
 	clients, held, rounds, phase := pick(40, 200), pick(4000, 100_000), pick(1, 5), pick(5*time.Second, 2*time.Minute)
-	c := startServers(t, 4) // each shard has three replicas, so one node is free for a fourth
-	operator{t, c.endpoints()}.do("shard balance pause --reason test --yes", "paused")
-	m := &mover{cluster: c, api: placementv1.NewPlacementServiceClient(dial(t, c.grpc)), pauses: map[string][]time.Duration{}}
+	c := cluster.Start(t, 4) // each shard has three replicas, so one node is free for a fourth
+	admin{t, c.Endpoints()}.do("shard balance pause --reason test --yes", "paused")
+	m := &mover{Cluster: c, api: c.Placement(), pauses: map[string][]time.Duration{}}
 	moving, r := []uint32{1, 2, 3, 4}, m.router(m.newestMap())
 	moves := func(name string) bool {
 		id, _ := r.Route(name)
@@ -211,13 +209,13 @@ func TestMovesUnderLoad(t *testing.T) {
 	}
 
 	var others latencies
-	l := startLoad(t, loadSpec{clients: clients, ttl: ttl, think: time.Duration(clients) * 10 * time.Millisecond, names: 8, patience: 30 * time.Second,
-		took: func(name string, acquire, _ time.Duration) {
+	l := startLoad(t, loadSpec{clients: clients, ttl: ttl, think: time.Duration(clients) * 10 * time.Millisecond, names: 8, timeout: 30 * time.Second,
+		observe: func(name string, acquire, _ time.Duration) {
 			if !moves(name) {
 				others.add(acquire)
 			}
-		}}, c.endpoints()...)
-	kept := l.keep(held, func(i int) string { return fmt.Sprintf("kept/%d", i) })
+		}}, c.Endpoints()...)
+	kept := l.acquireMany(held, func(i int) string { return fmt.Sprintf("kept/%d", i) })
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
 	var wg sync.WaitGroup
@@ -227,45 +225,45 @@ func TestMovesUnderLoad(t *testing.T) {
 			for k := range 4 {
 				queue = append(queue, l.clients[(int(id)*20+i*4+k)%clients])
 			}
-			wg.Go(func() { l.takeTurns(ctx, name, queue, 2*time.Second, 30*time.Second) })
+			wg.Go(func() { l.checkFIFO(ctx, name, queue, 2*time.Second, 30*time.Second) })
 		}
 	}
-	wg.Go(func() { l.covet(ctx, kept, 50*time.Millisecond) })
+	wg.Go(func() { l.checkExclusion(ctx, kept, 50*time.Millisecond) })
 	copy(m.names[:], under("probe", moving[0], len(m.names)))
 	for i := range m.names {
 		wg.Go(func() { m.probe(ctx, l, i) })
 	}
 
 	changed := 0
-	ratio := others.alternate(t, rounds, func() {
+	ratio := others.p99Ratio(t, rounds, func() {
 		for end := time.Now().Add(phase); time.Now().Before(end); changed++ {
 			id := moving[changed%len(moving)]
-			m.look(under("probe", id, len(m.names)))
+			m.retarget(under("probe", id, len(m.names)))
 			m.round(id)
 		}
 	}, func() { pause(ctx, phase) })
 	cancel()
 	wg.Wait()
-	l.giveBack(kept)
+	l.releaseMany(kept)
 	l.stop()
 
 	var all []time.Duration
 	for _, kind := range []string{"split", "merge", "isolate", "move", "transfer"} {
 		p := m.pauses[kind]
 		all = append(all, p...)
-		figure(t, "%s: the pause of a name was %v at the median, %v at p99, %v at most, of %d", kind, quantile(p, 0.5).Round(100*time.Microsecond),
+		figure(t, "%s: an affected lock was blocked for p50 %v, p99 %v, max %v (%d samples)", kind, quantile(p, 0.5).Round(100*time.Microsecond),
 			quantile(p, 0.99).Round(100*time.Microsecond), quantile(p, 1).Round(100*time.Microsecond), len(p))
 	}
 	moved, seconds := 0.0, 0.0
-	for _, s := range c.servers {
-		moved += metric(t, s.http, "mortise_node_slices_moved_total")
-		seconds += metric(t, s.http, "mortise_node_slice_pause_seconds_total")
+	for _, s := range c.Servers {
+		moved += cluster.Metric(t, s.HTTP, "mortise_node_slices_moved_total")
+		seconds += cluster.Metric(t, s.HTTP, "mortise_node_slice_pause_seconds_total")
 	}
 	p50, p99 := quantile(all, 0.5), quantile(all, 0.99)
 	figure(t, "%d times split, merge, isolate, merge, move and transfer, with %d clients and %d locks held: none lost, none granted twice; "+
-		"pause of an affected name p50 %v, p99 %v of %d (by the shards' count %.1f ms on average over %.0f slices); p99 of other names %.2f times that without, median of %d rounds",
+		"affected locks blocked for p50 %v, p99 %v of %d (server metrics: mean %.1f ms over %.0f spans); p99 of other locks %.2f times the baseline, median of %d rounds",
 		changed, clients, held, p50.Round(100*time.Microsecond), p99.Round(100*time.Microsecond), len(all), 1000*seconds/max(1, moved), moved, ratio, rounds)
-	if *long && (p50 > moveMedianMax || p99 > moveP99Max || ratio > otherNamesMost) {
-		t.Errorf("promised are %v, %v and %.1f", moveMedianMax, moveP99Max, otherNamesMost)
+	if *long && (p50 > maxMovePauseP50 || p99 > maxMovePauseP99 || ratio > maxUnaffectedP99Ratio) {
+		t.Errorf("want at most p50 %v, p99 %v and a ratio of %.1f", maxMovePauseP50, maxMovePauseP99, maxUnaffectedP99Ratio)
 	}
 }

@@ -12,6 +12,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/mortise-lock/mortise/ops/test/cluster"
 )
 
 // block is a fenced block of README.md.
@@ -43,22 +45,21 @@ func readmeBlocks(t *testing.T) []block {
 	return out
 }
 
-// TestReadme runs the README's blocks as they are, in order, but for the
-// addresses: each block of curl gives the JSON of the block after it, in shape,
-// and in value where a value does not depend on the moment.
+// TestReadme runs the README's code blocks in order, substituting only addresses and paths. The output of a
+// shell block must match the JSON block that follows it, except for values that vary between runs.
 func TestReadme(t *testing.T) {
 	dev := shared.use(t)
 	if dev.startTime > time.Minute {
-		t.Errorf("mortise dev was ready after %v, promised is a minute", dev.startTime)
+		t.Errorf("mortise dev was ready after %v, want at most a minute", dev.startTime)
 	}
 	figure(t, "mortise dev was ready after %v", dev.startTime.Round(time.Millisecond))
 	tmp := t.TempDir()
 	here := strings.NewReplacer("127.0.0.1:7421", dev.http, "127.0.0.1:7420", dev.grpc,
-		"/tmp/mortise-", tmp+"/mortise-", "bin/mortise", binary)
+		"/tmp/mortise-", tmp+"/mortise-", "bin/mortise", cluster.Binary)
 	blocks := readmeBlocks(t)
 	script := "set -euo pipefail\n"
-	var curls []block       // the JSON blocks that answer them, or none
-	about := map[int]bool{} // those of the lock whose tokens are compared
+	var curls []block       // for each shell block, the expected JSON block, if any
+	about := map[int]bool{} // shell blocks that use the lock whose tokens are compared
 	for i, b := range blocks {
 		if b.kind != "sh" {
 			continue
@@ -82,21 +83,21 @@ func TestReadme(t *testing.T) {
 	var tokens []uint64
 	for i, want := range curls {
 		if i >= len(outputs)-1 {
-			t.Fatalf("README.md:%d: the block before this one was not run to its end; output so far:\n%s", want.line, out.String())
+			t.Fatalf("README.md:%d: the shell block did not finish; output so far:\n%s", want.line, out.String())
 		}
 		if want.kind != "json" {
 			continue
 		}
 		got, err := parseJSON(outputs[i])
 		if err != nil {
-			t.Errorf("README.md:%d: the answer is no JSON: %v\n%s", want.line, err, outputs[i])
+			t.Errorf("README.md:%d: output is not JSON: %v\n%s", want.line, err, outputs[i])
 			continue
 		}
 		documented, err := parseJSON(want.text)
 		if err != nil {
 			t.Fatalf("README.md:%d: %v", want.line, err)
 		}
-		if diff := shape("", documented, got); diff != "" {
+		if diff := diffJSON("", documented, got); diff != "" {
 			t.Errorf("README.md:%d: %s\ndocumented: %sgot: %s", want.line, diff, want.text, outputs[i])
 		}
 		if o, ok := got.(map[string]any); ok && o["granted"] == true && about[i] {
@@ -104,7 +105,7 @@ func TestReadme(t *testing.T) {
 			tokens = append(tokens, uint64(n))
 		}
 	}
-	// Token rising: the same lock once more.
+	// Acquire the same lock again to check that its token increases.
 	_, o := call(t, dev.http, "Acquire", object{"session_id": dev.session(t, "again"), "name": "invoice/INV-55102", "wait_ms": 2000})
 	tokens = append(tokens, o.number(t, "token"))
 	if len(tokens) < 2 || !slices.IsSorted(tokens) || tokens[0] == tokens[1] {
@@ -136,51 +137,51 @@ func parseJSON(text string) (any, error) {
 	return v, err
 }
 
-// varying are fields whose value depends on the moment.
+// varying lists the JSON fields whose values differ between runs.
 var varying = []string{"session_id", "session", "token", "lease_until_ms", "lease_for_ms", "held_for_ms", "message"}
 
-// shape compares two JSON values: the same fields, types and lengths, and the
+// diffJSON compares two JSON values: the same fields, types and lengths, and the
 // same values except in fields that vary. It returns the first difference.
-func shape(at string, want, got any) string {
+func diffJSON(at string, want, got any) string {
 	switch w := want.(type) {
 	case map[string]any:
 		g, ok := got.(map[string]any)
 		if !ok {
-			return fmt.Sprintf("%s is no object", at)
+			return fmt.Sprintf("%s is not an object", at)
 		}
 		wk, gk := slices.Sorted(maps.Keys(w)), slices.Sorted(maps.Keys(g))
 		if !slices.Equal(wk, gk) {
-			return fmt.Sprintf("%s has the fields %v, documented are %v", at, gk, wk)
+			return fmt.Sprintf("%s has fields %v, want %v", at, gk, wk)
 		}
 		for _, k := range wk {
 			if slices.Contains(varying, k) && fmt.Sprintf("%T", w[k]) == fmt.Sprintf("%T", g[k]) {
 				continue
 			}
-			if d := shape(at+"."+k, w[k], g[k]); d != "" {
+			if d := diffJSON(at+"."+k, w[k], g[k]); d != "" {
 				return d
 			}
 		}
 	case []any:
 		g, ok := got.([]any)
 		if !ok || len(g) != len(w) {
-			return fmt.Sprintf("%s is %v, documented is a list of %d", at, got, len(w))
+			return fmt.Sprintf("%s is %v, want a list of %d", at, got, len(w))
 		}
 		for i := range w {
-			if d := shape(fmt.Sprintf("%s[%d]", at, i), w[i], g[i]); d != "" {
+			if d := diffJSON(fmt.Sprintf("%s[%d]", at, i), w[i], g[i]); d != "" {
 				return d
 			}
 		}
 	default:
 		if want != got {
-			return fmt.Sprintf("%s is %v, documented is %v", at, got, want)
+			return fmt.Sprintf("%s is %v, want %v", at, got, want)
 		}
 	}
 	return ""
 }
 
-// TestDemo runs `make demo` with a short freeze; it checks itself.
+// TestDemo runs the program behind `make demo` with a short pause. The demo verifies its own outcome.
 func TestDemo(t *testing.T) {
-	demo := exec.Command("go", "run", "./ops/demo", "--binary", binary, "--ttl", "2s", "--freeze", "4s")
+	demo := exec.Command("go", "run", "./ops/demo", "--binary", cluster.Binary, "--ttl", "2s", "--freeze", "4s")
 	demo.Dir = repository
 	out, err := demo.CombinedOutput()
 	if err != nil || !strings.Contains(string(out), "paid once, by B") {

@@ -10,10 +10,11 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/mortise-lock/mortise/ops/test/cluster"
 )
 
-// TestGRPCByReflection does all of it with grpcurl, which knows of the service
-// only what reflection tells.
+// TestGRPCByReflection exercises the lock API with grpcurl, which relies on server reflection alone.
 func TestGRPCByReflection(t *testing.T) {
 	dev := shared.use(t)
 	tool := filepath.Join(repository, ".cache/bin/grpcurl")
@@ -82,7 +83,7 @@ func TestGRPCByReflection(t *testing.T) {
 	if o := do("ListSessions", object{"client_prefix": "grpcurl"}); !strings.Contains(fmt.Sprint(o), "grpcurl") {
 		t.Errorf("list sessions: %v", o)
 	}
-	// With the session a repetition is no error.
+	// A release that names its session is idempotent.
 	do("Release", object{"name": "reflected", "token": token, "session_id": session})
 	do("Release", object{"name": "reflected", "token": token, "session_id": session})
 	_, err = grpcurl(fmt.Sprintf(`{"name":"reflected","token":%q}`, token), "mortise.lock.v1.LockService/Release")
@@ -94,39 +95,38 @@ func TestGRPCByReflection(t *testing.T) {
 		t.Errorf("force-release: %v", o)
 	}
 	do("CloseSession", object{"session_id": session})
-	// The stream, too. A client that says everything at once and listens hears
-	// every answer, then a good end.
-	for _, said := range []struct {
+	// A client that sends all operations and half-closes the stream must receive every response, then status
+	// OK.
+	for _, tc := range []struct {
 		ops  string
 		want []string
 	}{
 		{`{"acquire":{"seq":1,"name":"said at once"}},{"close":{}}`, []string{`"opened"`, `"closed"`}},
 		{`{"acquire":{"seq":1,"name":"said at once"}}`, []string{`"opened"`, `"renewed"`, `"granted"`, `"token"`}},
 	} {
-		heard, err := grpcurl(`{"ops":[{"open":{"client":"stream","ttl_ms":1000}},{"renew":{"number":1}},`+said.ops+`]}`,
+		received, err := grpcurl(`{"ops":[{"open":{"client":"stream","ttl_ms":1000}},{"renew":{"number":1}},`+tc.ops+`]}`,
 			"mortise.lock.v1.LockService/Session")
 		if err != nil {
 			t.Errorf("a stream that was half-closed at once: %v", err)
 		}
-		for _, want := range said.want {
-			if !strings.Contains(heard, want) {
-				t.Errorf("a stream that was half-closed at once: no %s in %s", want, heard)
+		for _, want := range tc.want {
+			if !strings.Contains(received, want) {
+				t.Errorf("a stream that was half-closed at once: no %s in %s", want, received)
 			}
 		}
 	}
-	// One frame that opens, one that acquires: it lives as long as its input is
-	// open.
+	// A stream session stays open across frames until the client closes it.
 	stream := exec.Command(tool, "-plaintext", "-d", "@", dev.grpc, "mortise.lock.v1.LockService/Session")
 	in, err := stream.StdinPipe()
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer in.Close()
-	p := start(t, "grpcurl", stream)
+	p := cluster.StartProcess(t, "grpcurl", stream)
 	fmt.Fprintln(in, `{"ops":[{"open":{"client":"stream"}}]}`)
-	p.waitLog(t, `"opened"`, 10*time.Second)
+	p.WaitLog(t, `"opened"`, 10*time.Second)
 	fmt.Fprintln(in, `{"ops":[{"renew":{"number":1}},{"acquire":{"seq":1,"name":"reflected"}}]}`)
-	p.waitLog(t, `"granted"`, 10*time.Second)
+	p.WaitLog(t, `"granted"`, 10*time.Second)
 	fmt.Fprintln(in, `{"ops":[{"close":{}}]}`)
-	p.waitLog(t, `"closed"`, 10*time.Second)
+	p.WaitLog(t, `"closed"`, 10*time.Second)
 }

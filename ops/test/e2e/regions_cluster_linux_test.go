@@ -3,35 +3,34 @@ package e2e
 import (
 	"context"
 	"fmt"
-	"os"
 	"testing"
 	"time"
 
+	"github.com/mortise-lock/mortise/ops/test/cluster"
+	"github.com/mortise-lock/mortise/ops/test/netns"
 	"github.com/mortise-lock/mortise/ops/test/wan"
 	"github.com/mortise-lock/mortise/placement"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 	mortise "github.com/mortise-lock/mortise/sdk"
 )
 
-// roundTrip is the distance between two regions.
+// roundTrip is the RTT between the two regions.
 const roundTrip = 80 * time.Millisecond
 
-// regions is a cluster over two regions that are a round trip apart. The test itself is
-// near to both: whoever asks the gateways of one region is a client in that region.
+// regions is a cluster that spans the regions "eu" and "us". The test process reaches both without delay, so
+// a client is located in the region whose gateways it uses.
 type regions struct {
-	*cluster
+	*cluster.Cluster
 	net *wan.Network
-	// home has all names at first, far none.
-	home, far []*server
+	// home are the nodes of "eu", which initially owns all lock names; far are those of "us".
+	home, far []*cluster.Server
 }
 
-// startRegions starts a cluster with that many nodes in each region, and makes a third
-// region with as many hosts as both, which is empty.
+// startRegions starts a cluster with the given number of nodes per region. The network has an unused third
+// region with twice as many hosts, for a single-region baseline cluster.
 func startRegions(t *testing.T, nodes int) *regions {
 	t.Helper()
-	if os.Getuid() != 0 {
-		t.Skip("run as root to enable: the test creates network namespaces")
-	}
+	netns.SkipUnlessRoot(t)
 	net, err := wan.New(nodes, nodes, 2*nodes)
 	if err != nil {
 		t.Fatal(err)
@@ -39,108 +38,100 @@ func startRegions(t *testing.T, nodes int) *regions {
 	w := &regions{net: net}
 	t.Cleanup(func() {
 		if there, back := w.counts(); t.Failed() {
-			t.Logf("packets there %+v, back %+v; where the relay was late by much, the machine was too busy to tell anything", there, back)
+			t.Logf("packets eu to us %+v, us to eu %+v; a large relay lag means that the machine was overloaded", there, back)
 		}
 		if err := net.Close(); err != nil {
 			t.Error(err)
 		}
 	})
-	w.link(wan.Link{Delay: roundTrip / 2})
-	begun := time.Now()
-	w.cluster = startAt(t, append(w.places(0, "eu"), w.places(1, "us")...)...)
-	w.home, w.far = w.servers[:nodes], w.servers[nodes:]
-	t.Logf("two regions with %d nodes each served after %v", nodes, time.Since(begun).Round(time.Millisecond))
+	w.setLink(wan.Link{Delay: roundTrip / 2})
+	started := time.Now()
+	w.Cluster = cluster.StartNodes(t, append(w.nodeSpecs(0, "eu"), w.nodeSpecs(1, "us")...)...)
+	w.home, w.far = w.Servers[:nodes], w.Servers[nodes:]
+	t.Logf("two regions with %d nodes each served after %v", nodes, time.Since(started).Round(time.Millisecond))
 	return w
 }
 
-// places are those of a region of the network.
-func (w *regions) places(region int, name string) (out []place) {
+// nodeSpecs returns one node for each host in a region of the network.
+func (w *regions) nodeSpecs(region int, name string) (out []cluster.NodeSpec) {
 	r := w.net.Regions[region]
 	for i, addr := range r.Addrs {
-		out = append(out, place{fmt.Sprintf("%s%d", name, i+1), name, addr + ":7601", r.Command})
+		out = append(out, cluster.NodeSpec{Name: fmt.Sprint(name, i+1), Region: name, IP: addr, Namespace: r.Namespace})
 	}
 	return out
 }
 
-// link changes both directions between the two regions.
-func (w *regions) link(l wan.Link) {
+// setLink configures both directions of the link between the two regions.
+func (w *regions) setLink(l wan.Link) {
 	w.net.Set(w.net.Regions[0], w.net.Regions[1], l)
 	w.net.Set(w.net.Regions[1], w.net.Regions[0], l)
 }
 
-// counts are those of the two directions.
-func (w *regions) counts() (there, back wan.Count) {
-	return w.net.Count(w.net.Regions[0], w.net.Regions[1]), w.net.Count(w.net.Regions[1], w.net.Regions[0])
+// counts returns the packet counters from "eu" to "us" and back.
+func (w *regions) counts() (there, back wan.Stats) {
+	return w.net.Stats(w.net.Regions[0], w.net.Regions[1]), w.net.Stats(w.net.Regions[1], w.net.Regions[0])
 }
 
-// keeps ends the test if a lock was lost.
-func (w *regions) keeps(held []*mortise.Grant, when string) {
-	w.t.Helper()
+// requireHeld fails the test immediately if any of the grants was lost.
+func (w *regions) requireHeld(held []*mortise.Grant, when string) {
+	w.T.Helper()
 	lost := 0
 	for _, g := range held {
 		if err := g.Err(); err != nil {
 			if lost++; lost <= 3 {
-				w.t.Errorf("%s: %v", when, err)
+				w.T.Errorf("%s: %v", when, err)
 			}
 		}
 	}
 	if lost > 0 {
-		w.t.Fatalf("%s: %d of %d locks were lost", when, lost, len(held))
+		w.T.Fatalf("%s: %d of %d locks were lost", when, lost, len(held))
 	}
 }
 
-// gateways are the gRPC addresses of servers.
-func gateways(servers []*server) (out []string) {
-	for _, s := range servers {
-		out = append(out, s.grpc)
-	}
-	return out
-}
-
-// pin gives the names of a prefix a home, and waits until all are there.
+// pin sets the home region of a prefix and waits for the resulting migrations.
 func (w *regions) pin(prefix, region string) {
-	w.t.Helper()
-	begun := time.Now()
+	w.T.Helper()
+	started := time.Now()
 	w.do("SetPin", func(ctx context.Context, api placementv1.PlacementServiceClient) error {
 		_, err := api.SetPin(ctx, &placementv1.SetPinRequest{Prefix: prefix, Region: region, Actor: "test"})
 		return err
 	})
-	eventually(w.t, time.Minute, fmt.Sprintf("the names of %q to be in %s", prefix, region), func() error { return atHome(w.status().Map, prefix, region) })
-	w.t.Logf("the names of %q were in %s after %v", prefix, region, time.Since(begun).Round(time.Millisecond))
+	cluster.Eventually(w.T, time.Minute, fmt.Sprintf("the names of %q to be in %s", prefix, region), func() error { return checkRehomed(w.Status().Map, prefix, region) })
+	w.T.Logf("the names of %q were in %s after %v", prefix, region, time.Since(started).Round(time.Millisecond))
 }
 
 // do calls the placement service until it succeeds.
-func (w *regions) do(what string, f func(context.Context, placementv1.PlacementServiceClient) error) {
-	w.t.Helper()
-	eventually(w.t, 30*time.Second, what, func() error {
-		ctx, cancel := context.WithTimeout(w.t.Context(), 10*time.Second)
+func (w *regions) do(desc string, f func(context.Context, placementv1.PlacementServiceClient) error) {
+	w.T.Helper()
+	cluster.Eventually(w.T, 30*time.Second, desc, func() error {
+		ctx, cancel := context.WithTimeout(w.T.Context(), 10*time.Second)
 		defer cancel()
-		return f(ctx, placementv1.NewPlacementServiceClient(dial(w.t, w.grpc)))
+		return f(ctx, w.Placement())
 	})
 }
 
-// atHome tells what keeps the names of a prefix from being in a region.
-func atHome(m *placementv1.Map, prefix, region string) error {
+// checkRehomed returns an error unless prefix is pinned to region and all migrations have finished.
+func checkRehomed(m *placementv1.Map, prefix, region string) error {
 	if pin := placement.PinOf(m, prefix); pin.Prefix != prefix || pin.Region != region {
-		return fmt.Errorf("this map, of generation %d, has no such pin yet", m.Generation)
+		return fmt.Errorf("map generation %d does not have the pin", m.Generation)
 	}
 	if len(m.Migrations) > 0 {
-		return fmt.Errorf("%d migrations are under way", len(m.Migrations))
+		return fmt.Errorf("%d migrations in flight", len(m.Migrations))
 	}
-	if astray := placement.Astray(m); len(astray) > 0 {
-		return fmt.Errorf("shard %d has names that belong in %s", astray[0].Shard, astray[0].Region)
+	if misplaced := placement.Astray(m); len(misplaced) > 0 {
+		return fmt.Errorf("shard %d has names that belong in %s", misplaced[0].Shard, misplaced[0].Region)
 	}
 	return nil
 }
 
-// namesIn finds a name for each of a region's shards that has some; they begin with the
-// region's name.
+// namesIn returns one lock name, prefixed with the region's name, for each shard of the region that owns
+// names.
 func (w *regions) namesIn(region string) (names []string) {
-	w.t.Helper()
-	m := w.status().Map
+	w.T.Helper()
+	m := w.Status().Map
 	r, err := placement.RouterFromMap(m)
 	if err != nil {
-		w.t.Fatal(err)
+		w.T.Fatal(err)
 	}
 	missing := map[uint32]bool{}
 	for _, s := range m.Shards {
@@ -155,27 +146,27 @@ func (w *regions) namesIn(region string) (names []string) {
 			names = append(names, name)
 		}
 		if i > 100_000 {
-			w.t.Fatalf("shards %v of %s have no names under %s/", missing, region, region)
+			w.T.Fatalf("shards %v of %s have no names under %s/", missing, region, region)
 		}
 	}
 	return names
 }
 
-// side is one of the regions with clients that use names whose home it is.
-type side struct {
+// regionLoad is a load whose clients and locks are in the same region.
+type regionLoad struct {
 	*load
-	region string
-	at     []string // gateways
-	took   latencies
+	region    string
+	endpoints []string // of the region's gateways
+	took      latencies
 }
 
-// sides puts load on both regions. Names of us/ must have their home there.
-func (w *regions) sides(clients int, ttl time.Duration) []*side {
-	w.t.Helper()
-	out := []*side{{region: "eu", at: gateways(w.home)}, {region: "us", at: gateways(w.far)}}
+// startLocalLoads starts a regionLoad in each region. The prefix "us/" must already be pinned to "us".
+func (w *regions) loads(clients int, ttl time.Duration) []*regionLoad {
+	w.T.Helper()
+	out := []*regionLoad{{region: "eu", endpoints: cluster.Endpoints(w.home)}, {region: "us", endpoints: cluster.Endpoints(w.far)}}
 	for _, s := range out {
-		s.load = startLoad(w.t, loadSpec{clients: clients, ttl: ttl, think: 200 * time.Millisecond, names: 8, contested: 10, patience: 20 * time.Second, under: s.region,
-			took: func(_ string, acquire, _ time.Duration) { s.took.add(acquire) }}, s.at...)
+		s.load = startLoad(w.T, loadSpec{clients: clients, ttl: ttl, think: 200 * time.Millisecond, names: 8, contested: 10, timeout: 20 * time.Second, prefix: s.region,
+			observe: func(_ string, acquire, _ time.Duration) { s.took.add(acquire) }}, s.endpoints...)
 	}
 	return out
 }

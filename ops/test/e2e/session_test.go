@@ -1,11 +1,16 @@
 package e2e
 
 import (
+	"context"
+	"errors"
 	"fmt"
 	"net/http"
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/mortise-lock/mortise/ops/test/cluster"
+	mortise "github.com/mortise-lock/mortise/sdk"
 )
 
 // openHTTP opens a session for HTTP calls.
@@ -28,7 +33,7 @@ func grantHTTP(t *testing.T, addr string, fields object) uint64 {
 	return o.number(t, "token")
 }
 
-// rejection is the error of an answer, empty if it is none.
+// rejection returns the error fields of a response. They are empty if the call succeeded.
 func rejection(o object) (code, field, message string) {
 	e, _ := o["error"].(map[string]any)
 	code, _ = e["code"].(string)
@@ -37,7 +42,7 @@ func rejection(o object) (code, field, message string) {
 	return code, field, message
 }
 
-// sessionID is the public half of a session's identity, by its client name.
+// sessionID returns the public ID (not the session token) of the client's only session.
 func sessionID(t *testing.T, addr, client string) string {
 	t.Helper()
 	_, o := call(t, addr, "ListSessions", object{"client_prefix": client})
@@ -49,48 +54,47 @@ func sessionID(t *testing.T, addr, client string) string {
 	return id
 }
 
-// TestEndedSessions: a session that was closed, revoked or expired is over for
-// every call at every gateway, in shards where it was and where it was not; it
-// is told what it lost and why.
+// TestEndedSessions checks that every gateway rejects a closed, revoked or expired session, even for shards
+// in which it never registered, and that KeepAlive reports the lost holds with the reason.
 func TestEndedSessions(t *testing.T) {
-	c := startServers(t, 3)
-	names := c.namesOf()
+	c := cluster.Start(t, 3)
+	names := c.NamePerShard("probe/")
 	for _, how := range []string{"closed", "closed unused", "revoked", "expired"} {
 		t.Run(how, func(t *testing.T) {
 			client := "ended-" + strings.ReplaceAll(how, " ", "-")
-			s := openHTTP(t, c.servers[0].http, client, 2*time.Second)
+			s := openHTTP(t, c.Servers[0].HTTP, client, 2*time.Second)
 			held := map[string]uint64{}
 			if how != "closed unused" {
 				for _, id := range []uint32{1, 2} {
 					name := client + "/" + names[id]
-					held[name] = grantHTTP(t, c.servers[id%3].http, object{"session_id": s, "name": name, "request_id": fmt.Sprintf("%032x", id)})
+					held[name] = grantHTTP(t, c.Servers[id%3].HTTP, object{"session_id": s, "name": name, "request_id": fmt.Sprintf("%032x", id)})
 				}
 			}
 			switch how {
 			case "closed", "closed unused":
-				for range 2 { // again is OK
-					if code, o := call(t, c.servers[1].http, "CloseSession", object{"session_id": s}); code != http.StatusOK {
+				for range 2 { // CloseSession is idempotent
+					if code, o := call(t, c.Servers[1].HTTP, "CloseSession", object{"session_id": s}); code != http.StatusOK {
 						t.Fatalf("CloseSession: %d %v", code, o)
 					}
 				}
 			case "revoked":
-				code, o := call(t, c.servers[1].http, "RevokeSession", object{"id": sessionID(t, c.servers[2].http, client), "reason": "a test"})
+				code, o := call(t, c.Servers[1].HTTP, "RevokeSession", object{"id": sessionID(t, c.Servers[2].HTTP, client), "reason": "a test"})
 				if code != http.StatusOK || o.number(t, "holds_released") != 2 || o.text(t, "client") != client || len(o["released"].([]any)) != 2 {
 					t.Fatalf("RevokeSession: %d %v", code, o)
 				}
 			case "expired":
 				for name := range held {
-					eventually(t, 20*time.Second, "the expiry", func() error {
-						if o := describe(t, c.servers[0].http, name); o.text(t, "holder") != "" {
+					cluster.Eventually(t, 20*time.Second, "the expiry", func() error {
+						if o := describe(t, c.Servers[0].HTTP, name); o.text(t, "holder") != "" {
 							return fmt.Errorf("%s is held by %v", name, o["holder"])
 						}
 						return nil
 					})
 				}
 			}
-			for i, g := range c.servers {
+			for i, g := range c.Servers {
 				for name := range held {
-					if o := describe(t, g.http, name); o.text(t, "holder") != "" {
+					if o := describe(t, g.HTTP, name); o.text(t, "holder") != "" {
 						t.Errorf("%s is held by %v", name, o["holder"])
 					}
 				}
@@ -100,17 +104,17 @@ func TestEndedSessions(t *testing.T) {
 						if id <= 2 {
 							fields["request_id"] = fmt.Sprintf("%032x", id)
 						}
-						code, o := call(t, g.http, "Acquire", fields)
+						code, o := call(t, g.HTTP, "Acquire", fields)
 						e, field, message := rejection(o)
 						if code != http.StatusBadRequest || e != "FAILED_PRECONDITION" || field != "session_id" || !strings.Contains(message, "has ended") {
 							t.Errorf("Acquire at gateway %d in shard %d: %d %v", i, id, code, o)
 						}
 						if how == "revoked" && !strings.Contains(message, "a test") {
-							t.Errorf("%q does not say why it was revoked", message)
+							t.Errorf("%q does not contain the reason for the revocation", message)
 						}
 					}
 				}
-				code, o := call(t, g.http, "KeepAlive", object{"session_id": s})
+				code, o := call(t, g.HTTP, "KeepAlive", object{"session_id": s})
 				if how == "closed" || how == "closed unused" {
 					if e, field, _ := rejection(o); e != "FAILED_PRECONDITION" || field != "session_id" {
 						t.Errorf("KeepAlive at gateway %d: %d %v", i, code, o)
@@ -128,36 +132,36 @@ func TestEndedSessions(t *testing.T) {
 					}
 				}
 				for name, token := range held {
-					if code, o := call(t, g.http, "Release", object{"session_id": s, "name": name, "token": token}); code == http.StatusOK {
+					if code, o := call(t, g.HTTP, "Release", object{"session_id": s, "name": name, "token": token}); code == http.StatusOK {
 						t.Errorf("Release at gateway %d: %v", i, o)
 					}
 				}
-				// A cancel has its aim where the shard remembers the end, and lets nothing
-				// of the session in; elsewhere it may not promise that.
+				// Cancel succeeds in a shard that has recorded the session's end, because that shard rejects
+				// any delayed acquire. Other shards cannot guarantee this and may return an error.
 				for name := range held {
-					if code, o := call(t, g.http, "Cancel", object{"session_id": s, "name": name, "request_id": fmt.Sprintf("%032x", 99)}); code != http.StatusOK {
+					if code, o := call(t, g.HTTP, "Cancel", object{"session_id": s, "name": name, "request_id": fmt.Sprintf("%032x", 99)}); code != http.StatusOK {
 						t.Errorf("Cancel of %s at gateway %d: %d %v", name, i, code, o)
 					}
 				}
-				code, o = call(t, g.http, "Cancel", object{"session_id": s, "name": "ended/cancel", "request_id": fmt.Sprintf("%032x", 99)})
+				code, o = call(t, g.HTTP, "Cancel", object{"session_id": s, "name": "ended/cancel", "request_id": fmt.Sprintf("%032x", 99)})
 				if e, field, _ := rejection(o); code != http.StatusOK && (e != "FAILED_PRECONDITION" || field != "session_id") {
 					t.Errorf("Cancel at gateway %d: %d %v", i, code, o)
 				}
 			}
-			if _, o := call(t, c.servers[0].http, "ListSessions", object{"client_prefix": client}); len(o["sessions"].([]any)) != 0 {
-				t.Errorf("the session lives on: %v", o)
+			if _, o := call(t, c.Servers[0].HTTP, "ListSessions", object{"client_prefix": client}); len(o["sessions"].([]any)) != 0 {
+				t.Errorf("the session is still listed: %v", o)
 			}
 		})
 	}
 
 	t.Run("any gateway renews", func(t *testing.T) {
-		s, idle := openHTTP(t, c.servers[0].http, "roaming", 2*time.Second), openHTTP(t, c.servers[0].http, "idle", 2*time.Second)
+		s, idle := openHTTP(t, c.Servers[0].HTTP, "roaming", 2*time.Second), openHTTP(t, c.Servers[0].HTTP, "idle", 2*time.Second)
 		for id := range uint32(3) {
-			grantHTTP(t, c.servers[id].http, object{"session_id": s, "name": "roaming/" + names[id+1]})
+			grantHTTP(t, c.Servers[id].HTTP, object{"session_id": s, "name": "roaming/" + names[id+1]})
 		}
 		for i := range 12 {
 			for _, s := range []string{s, idle} {
-				code, o := call(t, c.servers[i%3].http, "KeepAlive", object{"session_id": s})
+				code, o := call(t, c.Servers[i%3].HTTP, "KeepAlive", object{"session_id": s})
 				if code != http.StatusOK || o["renewed"] != true || len(o["lost"].([]any)) != 0 || o.number(t, "lease_for_ms") < 1000 {
 					t.Fatalf("KeepAlive %d: %d %v", i, code, o)
 				}
@@ -165,16 +169,16 @@ func TestEndedSessions(t *testing.T) {
 			time.Sleep(600 * time.Millisecond)
 		}
 		for id := range uint32(3) {
-			if o := describe(t, c.servers[0].http, "roaming/"+names[id+1]); o.text(t, "holder") != "roaming" {
-				t.Errorf("a lock of a session that renews is free: %v", o)
+			if o := describe(t, c.Servers[0].HTTP, "roaming/"+names[id+1]); o.text(t, "holder") != "roaming" {
+				t.Errorf("a renewing session lost its lock: %v", o)
 			}
 		}
-		grantHTTP(t, c.servers[2].http, object{"session_id": idle, "name": "roaming/idle"})
+		grantHTTP(t, c.Servers[2].HTTP, object{"session_id": idle, "name": "roaming/idle"})
 	})
 }
 
-// TestRepeatedRequests: a request id is one acquire: it returns the first
-// outcome, whatever became of it, and only for the same wishes.
+// TestRepeatedRequests checks deduplication by request ID. A retry returns the original grant, is rejected if
+// its parameters differ, and never acquires the lock again after the hold has ended.
 func TestRepeatedRequests(t *testing.T) {
 	dev := shared.use(t)
 	s := dev.session(t, "repeater")
@@ -186,16 +190,16 @@ func TestRepeatedRequests(t *testing.T) {
 		return call(t, dev.http, "Acquire", f)
 	}
 	id := func(n int) string { return fmt.Sprintf("%032x", n) }
-	wishes := object{"mode": "counted", "limit": 3, "permits": 2, "lock_delay_ms": 1000}
-	code, o := acquire("repeat/counted", id(1), wishes)
+	params := object{"mode": "counted", "limit": 3, "permits": 2, "lock_delay_ms": 1000}
+	code, o := acquire("repeat/counted", id(1), params)
 	if code != http.StatusOK || o["granted"] != true {
 		t.Fatalf("%d %v", code, o)
 	}
 	token := o.number(t, "token")
-	if _, o := acquire("repeat/counted", id(1), wishes); o["granted"] != true || o.number(t, "token") != token {
-		t.Errorf("again: %v", o)
+	if _, o := acquire("repeat/counted", id(1), params); o["granted"] != true || o.number(t, "token") != token {
+		t.Errorf("retry did not return the original grant: %v", o)
 	}
-	for what, other := range map[string]object{
+	for desc, other := range map[string]object{
 		"permits":       {"mode": "counted", "limit": 3, "permits": 1, "lock_delay_ms": 1000},
 		"limit":         {"mode": "counted", "limit": 4, "permits": 2, "lock_delay_ms": 1000},
 		"lock_delay_ms": {"mode": "counted", "limit": 3, "permits": 2},
@@ -203,11 +207,11 @@ func TestRepeatedRequests(t *testing.T) {
 		"mode":          {"lock_delay_ms": 1000},
 	} {
 		code, o := acquire("repeat/counted", id(1), other)
-		if e, field, message := rejection(o); code != http.StatusBadRequest || e != "INVALID_ARGUMENT" || field != "request_id" || !strings.Contains(message, what) {
-			t.Errorf("another %s: %d %v", what, code, o)
+		if e, field, message := rejection(o); code != http.StatusBadRequest || e != "INVALID_ARGUMENT" || field != "request_id" || !strings.Contains(message, desc) {
+			t.Errorf("retry with a different %s: %d %v", desc, code, o)
 		}
 	}
-	for what, end := range map[string]func(name string, n int, token uint64) (int, object){
+	for desc, end := range map[string]func(name string, n int, token uint64) (int, object){
 		"released": func(name string, n int, token uint64) (int, object) {
 			return call(t, dev.http, "Release", object{"session_id": s, "name": name, "token": token, "request_id": id(n)})
 		},
@@ -218,20 +222,20 @@ func TestRepeatedRequests(t *testing.T) {
 			return call(t, dev.http, "ForceRelease", object{"name": name, "reason": "a test"})
 		},
 	} {
-		n := 10 + len(what)
-		name := "repeat/" + what
+		n := 10 + len(desc)
+		name := "repeat/" + desc
 		_, o := acquire(name, id(n), nil)
 		if code, o := end(name, n, o.number(t, "token")); code != http.StatusOK {
-			t.Errorf("%s: %d %v", what, code, o)
+			t.Errorf("%s: %d %v", desc, code, o)
 		}
 		if code, o := acquire(name, id(n), nil); code == http.StatusOK {
-			t.Errorf("a request id whose hold was %s is granted again: %v", what, o)
+			t.Errorf("a request id whose hold was %s is granted again: %v", desc, o)
 		}
 		if o := describe(t, dev.http, name); o.text(t, "holder") != "" {
-			t.Errorf("%s is held after it was %s: %v", name, what, o)
+			t.Errorf("%s is held after it was %s: %v", name, desc, o)
 		}
 	}
-	// A cancel that comes first.
+	// A cancel that arrives before its acquire.
 	if code, o := call(t, dev.http, "Cancel", object{"session_id": s, "name": "repeat/first", "request_id": id(30)}); code != http.StatusOK {
 		t.Errorf("Cancel: %d %v", code, o)
 	}
@@ -240,35 +244,35 @@ func TestRepeatedRequests(t *testing.T) {
 	}
 }
 
-// TestStrangersRelease: with a session, only that session's hold is freed.
-func TestStrangersRelease(t *testing.T) {
+// TestReleaseByOtherSession checks that a release with a session token can free only that session's hold.
+func TestReleaseByOtherSession(t *testing.T) {
 	dev := shared.use(t)
-	holder, stranger := dev.session(t, "owner"), dev.session(t, "stranger")
+	holder, foreign := dev.session(t, "owner"), dev.session(t, "stranger")
 	token := grantHTTP(t, dev.http, object{"session_id": holder, "name": "stranger/lock"})
-	for range 2 { // also once it is known in the lock's shard
-		code, o := call(t, dev.http, "Release", object{"session_id": stranger, "name": "stranger/lock", "token": token})
+	for range 2 { // the second time, the session is known to the lock's shard
+		code, o := call(t, dev.http, "Release", object{"session_id": foreign, "name": "stranger/lock", "token": token})
 		if e, field, _ := rejection(o); code != http.StatusBadRequest || e != "FAILED_PRECONDITION" || field != "session_id" {
-			t.Errorf("a stranger's release: %d %v", code, o)
+			t.Errorf("release by another session: %d %v", code, o)
 		}
 	}
 	if o := describe(t, dev.http, "stranger/lock"); o.text(t, "holder") != "owner" {
-		t.Fatalf("a stranger freed the lock: %v", o)
+		t.Fatalf("another session freed the lock: %v", o)
 	}
 	for range 2 {
 		if code, o := call(t, dev.http, "Release", object{"session_id": holder, "name": "stranger/lock", "token": token}); code != http.StatusOK {
 			t.Errorf("the owner's release: %d %v", code, o)
 		}
 	}
-	// Whose session is not known frees by the token alone.
+	// Without a session, the fencing token alone authorizes the release.
 	token = grantHTTP(t, dev.http, object{"session_id": holder, "name": "stranger/lock"})
 	if code, o := call(t, dev.http, "Release", object{"name": "stranger/lock", "token": token}); code != http.StatusOK {
 		t.Errorf("a release without a session: %d %v", code, o)
 	}
 }
 
-// TestForceReleaseIsTold: the holder learns by whom and why, and is renewed all
-// the same. No lock-delay follows.
-func TestForceReleaseIsTold(t *testing.T) {
+// TestForceReleaseIsReported checks that KeepAlive reports the actor and comment of a forced release and
+// still extends the lease, and that no lock-delay applies.
+func TestForceReleaseIsReported(t *testing.T) {
 	dev := shared.use(t)
 	s := dev.session(t, "forced")
 	token := grantHTTP(t, dev.http, object{"session_id": s, "name": "forced/lock", "lock_delay_ms": 60000})
@@ -296,8 +300,8 @@ func TestForceReleaseIsTold(t *testing.T) {
 	}
 }
 
-// TestDescribeShowsAll: limit and queue of a counted lock, and the lock-delay
-// after an expiry.
+// TestDescribeShowsAll checks that Describe reports a semaphore's limit and queue, and the lock-delay after
+// an expiry.
 func TestDescribeShowsAll(t *testing.T) {
 	dev := shared.use(t)
 	s, w := dev.session(t, "described"), dev.session(t, "queued")
@@ -307,7 +311,7 @@ func TestDescribeShowsAll(t *testing.T) {
 		defer close(done)
 		_, _, _ = tryCall(dev.http, "Acquire", object{"session_id": w, "name": "described/counted", "mode": "counted", "limit": 3, "permits": 2, "wait_ms": 2000})
 	}()
-	eventually(t, 5*time.Second, "the queue", func() error {
+	cluster.Eventually(t, 5*time.Second, "the queue", func() error {
 		o := describe(t, dev.http, "described/counted")
 		q, _ := o["queue"].([]any)
 		if len(q) != 1 || q[0].(map[string]any)["client"] != "queued" || o.number(t, "limit") != 3 {
@@ -318,11 +322,68 @@ func TestDescribeShowsAll(t *testing.T) {
 	<-done
 	short := openHTTP(t, dev.http, "delayed", time.Second)
 	grantHTTP(t, dev.http, object{"session_id": short, "name": "described/delayed", "lock_delay_ms": 60000})
-	eventually(t, 20*time.Second, "the lock-delay", func() error {
+	cluster.Eventually(t, 20*time.Second, "the lock-delay", func() error {
 		o := describe(t, dev.http, "described/delayed")
 		if n := o.number(t, "delayed_ms"); n == 0 || n > 60000 {
 			return fmt.Errorf("%v", o)
 		}
 		return nil
 	})
+}
+
+// TestRevokedSessionIsNotified revokes the sessions of a holder and a waiter. Both must be notified promptly,
+// and the next waiter must get the lock.
+func TestRevokedSessionIsNotified(t *testing.T) {
+	dev := shared.use(t)
+	holder := open(t, "to-be-revoked-holder", 10*time.Second, dev.grpc)
+	waiter := open(t, "to-be-revoked-waiter", 10*time.Second, dev.grpc)
+	next := open(t, "next", 10*time.Second, dev.grpc)
+	const name = "revoked/lock"
+	g := lock(t, holder, name, 10*time.Second)
+	ctx, cancel := context.WithTimeout(context.Background(), 30*time.Second)
+	defer cancel()
+	waiterErr, nextErr := make(chan error, 1), make(chan error, 1)
+	go func() {
+		_, err := waiter.Lock(ctx, name)
+		waiterErr <- err
+	}()
+	awaitWaiters(t, dev.http, name, 1)
+	go func() {
+		_, err := next.Lock(ctx, name)
+		nextErr <- err
+	}()
+	awaitWaiters(t, dev.http, name, 2)
+	for _, client := range []string{"to-be-revoked-waiter", "to-be-revoked-holder"} {
+		id := sessionID(t, dev.http, client)
+		if code, o := call(t, dev.http, "RevokeSession", object{"id": id, "reason": "end-to-end test"}); code != http.StatusOK {
+			t.Fatalf("revoke %s: %d %v", client, code, o)
+		}
+	}
+	// Both limits are below two thirds of the TTL, so that lease expiry cannot pass for the notification.
+	within := time.After(pick(6*time.Second, 10*time.Second/3+time.Second))
+	select {
+	case err := <-waiterErr:
+		if err == nil {
+			t.Error("the revoked waiter got the lock")
+		}
+	case <-within:
+		t.Error("the revoked waiter was not notified in time")
+	}
+	select {
+	case <-g.Context().Done():
+		var lost *mortise.LostError
+		if !errors.As(g.Err(), &lost) {
+			t.Errorf("the revoked holder's Err is %v", g.Err())
+		}
+	case <-within:
+		t.Error("the revoked holder was not notified in time")
+	}
+	select {
+	case err := <-nextErr:
+		if err != nil {
+			t.Error(err)
+		}
+	case <-time.After(5 * time.Second):
+		t.Error("the next waiter was not granted the revoked holder's lock")
+	}
 }

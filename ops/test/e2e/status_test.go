@@ -2,20 +2,20 @@ package e2e
 
 import (
 	"fmt"
-	"io"
-	"net/http"
 	"regexp"
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/mortise-lock/mortise/ops/test/cluster"
 )
 
 // TestStatusIsTruthful checks the CLI and the metrics after admin writes, with one node down, and without any quorum.
 func TestStatusIsTruthful(t *testing.T) {
-	mostlyWaits(t)
-	c := startServers(t, 3)
-	n1 := c.servers[0]
-	o := operator{t, []string{n1.grpc}}
+	parallelUnlessLong(t)
+	c := cluster.Start(t, 3)
+	n1 := c.Servers[0]
+	o := admin{t, []string{n1.GRPC}}
 	cli := func(line string) func() string {
 		return func() string {
 			out, err := o.try(line)
@@ -23,17 +23,12 @@ func TestStatusIsTruthful(t *testing.T) {
 		}
 	}
 	metrics := func() string {
-		resp, err := http.Get("http://" + n1.http + "/metrics")
-		if err != nil {
-			return err.Error()
-		}
-		defer resp.Body.Close()
-		body, _ := io.ReadAll(resp.Body)
-		return string(body)
+		_, body, err := cluster.Get(n1.HTTP, "/metrics")
+		return fmt.Sprintln(body, err)
 	}
 	await := func(read func() string, pattern string) (out string) {
 		t.Helper()
-		eventually(t, time.Minute, pattern, func() error {
+		cluster.Eventually(t, time.Minute, pattern, func() error {
 			if out = read(); !regexp.MustCompile(pattern).MatchString(out) {
 				return fmt.Errorf("got %s", out)
 			}
@@ -43,12 +38,12 @@ func TestStatusIsTruthful(t *testing.T) {
 	}
 	o.do("cluster status --wait 1m", "healthy")
 
-	client := open(t, "client", time.Minute, n1.grpc)
+	client := open(t, "client", time.Minute, n1.GRPC)
 	release(t, lock(t, client, "busy", time.Minute))
 	await(cli("hot names"), "busy")
 	o.do("shard isolate busy --yes --wait 2m", "")
 	release(t, lock(t, client, "busy", time.Minute))
-	isolated := len(c.status().Map.Shards) - 1
+	isolated := len(c.Status().Map.Shards) - 1
 	if out := await(cli("hot names"), fmt.Sprintf("busy +%d ", isolated)); strings.Count(out, "busy") != 1 {
 		t.Errorf("the isolated name is listed more than once:\n%s", out)
 	}
@@ -58,13 +53,13 @@ func TestStatusIsTruthful(t *testing.T) {
 	o.do("shard balance pause --yes --reason test", "")
 	await(cli("cluster status"), "healthy; the balancer is paused")
 
-	c.kill(c.servers[2])
+	c.Kill(c.Servers[2])
 	await(cli("cluster status"), "serving; 1 of 3 nodes.*shards are under-replicated")
-	await(cli("shard show 1"), c.servers[2].name+" .* down")
-	await(cli("shard balance status"), c.servers[2].name+" +down ")
+	await(cli("shard show 1"), c.Servers[2].Name+" .* down")
+	await(cli("shard balance status"), c.Servers[2].Name+" +down ")
 	await(metrics, "(?s)\nmortise_cluster_balancer_paused 1\n.*\nmortise_cluster_state 2\n")
 
-	c.kill(c.servers[1])
+	c.Kill(c.Servers[1])
 	for line, want := range map[string]string{
 		"cluster status":                 "exit status 69.*shards have no ",
 		"hot names --request-timeout 1s": "the meta shard has no settled leader",

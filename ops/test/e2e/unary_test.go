@@ -9,6 +9,8 @@ import (
 	"sync"
 	"testing"
 	"time"
+
+	"github.com/mortise-lock/mortise/ops/test/cluster"
 )
 
 // Callers half-close their socket at about the time of the grant. Exactly those that read a grant hold their lock.
@@ -43,7 +45,7 @@ func TestHalfClosedAcquiresLeaveNoHolds(t *testing.T) {
 	}
 	wg.Wait()
 	for i, want := range granted {
-		eventually(t, 30*time.Second, "the cancel", func() error {
+		cluster.Eventually(t, 30*time.Second, "the cancel", func() error {
 			if held := describe(t, dev.http, fmt.Sprint("half/", i)).text(t, "holder") != ""; held != want {
 				return fmt.Errorf("half/%d: held %v, grant received %v", i, held, want)
 			}

@@ -1,16 +1,11 @@
-// Package wan puts regions on one machine, with distance between them, for tests.
+// Package wan emulates a wide-area network between regions on one machine, for tests.
 //
-// A region is a network namespace with the addresses of its hosts and one TUN device,
-// through which it reaches the other regions. The relay reads what comes out of a
-// region's device, keeps it for as long as the way takes, loses some of it if told so,
-// and writes it into the device of the region that it goes to. It runs in the process
-// that made the network, and costs about two system calls at either end of a packet's
-// way. (A queueing discipline of the kernel could do the same; not every kernel has one.)
+// A region is a network namespace with the addresses of its hosts and one TUN device that leads to the other
+// regions. A relay in the test process reads packets from each device, delays or drops them, and writes them
+// to the destination's device. It replaces netem, which not every kernel has.
 //
-// The process that made the network stands beside it: it reaches the addresses of every
-// region directly, without delay and whatever is cut, as a client in that region would.
-// Programs run in a region by way of Region.Command.
+// The test process has a direct link to every region, unaffected by delays and partitions, and so can act as
+// a local client in any of them.
 //
-// All of this needs Linux, root and iproute2. Close removes it; what a killed process
-// left behind is removed by the next New.
+// The package needs Linux, root and iproute2. New deletes the namespaces that killed tests left behind.
 package wan

@@ -1,71 +1,68 @@
 package wan
 
-import "time"
+import (
+	"cmp"
+	"time"
+)
 
-// Link is what happens to packets on their way from one region to another. The zero
-// value delivers them at once.
+// Link configures one direction between two regions. The zero value delivers packets immediately.
 type Link struct {
-	// Delay is how long the way takes.
+	// Delay is the one-way latency.
 	Delay time.Duration
-	// Jitter is how much longer it takes at most; each length is as likely as any other.
+	// Jitter is the maximum of a uniformly distributed extra delay.
 	Jitter time.Duration
-	// Reorder lets jitter change the order of packets. Without it, one that would
-	// overtake arrives right behind the one before it.
+	// Reorder lets jitter reorder packets. Otherwise the link is FIFO.
 	Reorder bool
-	// Loss is the part of all packets that vanish, 0 to 1.
+	// Loss is the probability that a packet is dropped, from 0 to 1.
 	Loss float64
-	// Cut loses all. What is on its way already arrives.
+	// Cut drops all new packets. Packets in flight are still delivered.
 	Cut bool
-	// Queue is how many packets may be on their way; those beyond vanish. 0: DefaultQueue.
+	// Queue limits the packets in flight; the excess is dropped. Zero means DefaultQueue.
 	Queue int
 }
 
 // DefaultQueue is enough for 100 MB/s over 100 ms.
 const DefaultQueue = 8192
 
-// Count is what became of the packets of a link.
-type Count struct {
+// Stats are the packet counters of a link.
+type Stats struct {
 	Relayed, Lost, Overflowed uint64
-	// Late is how much longer than it should the way took at most: a machine that is too
-	// busy adds distance of its own.
-	Late time.Duration
+	// MaxLag is the longest time by which a delivery missed its schedule. It grows when the machine is
+	// overloaded.
+	MaxLag time.Duration
 }
 
-// way is a link with what is on it.
-type way struct {
+// linkState is a Link with its packets in flight.
+type linkState struct {
 	Link
-	count  Count
-	queued int
-	last   int64 // when the one sent last is due, in ns
+	stats    Stats
+	inFlight int
+	last     int64 // delivery time of the latest packet, in ns
 }
 
-// send tells when a packet sent now is due, or that it vanishes. chance is drawn from
-// [0, 1) for each packet, late as well.
-func (w *way) send(now int64, chance, late float64) (due int64, ok bool) {
-	if w.Cut || chance < w.Loss {
-		w.count.Lost++
+// send returns the delivery time of a packet sent now, or false if it is dropped. lossDraw and jitterDraw are
+// uniform random numbers in [0, 1).
+func (w *linkState) send(now int64, lossDraw, jitterDraw float64) (due int64, ok bool) {
+	if w.Cut || lossDraw < w.Loss {
+		w.stats.Lost++
 		return 0, false
 	}
-	limit := w.Queue
-	if limit == 0 {
-		limit = DefaultQueue
-	}
-	if w.queued >= limit {
-		w.count.Overflowed++
+	if w.inFlight >= cmp.Or(w.Queue, DefaultQueue) {
+		w.stats.Overflowed++
 		return 0, false
 	}
-	due = now + int64(w.Delay) + int64(late*float64(w.Jitter))
+	due = now + int64(w.Delay) + int64(jitterDraw*float64(w.Jitter))
 	if !w.Reorder {
 		due = max(due, w.last)
 	}
 	w.last = due
-	w.queued++
+	w.inFlight++
 	return due, true
 }
 
-// arrive takes a packet off the way.
-func (w *way) arrive(late time.Duration) {
-	w.queued--
-	w.count.Relayed++
-	w.count.Late = max(w.count.Late, late)
+// arrive records the delivery of a packet.
+func (w *linkState) arrive(late time.Duration) {
+	w.inFlight--
+	w.stats.Relayed++
+	w.stats.MaxLag = max(w.stats.MaxLag, late)
 }

@@ -6,45 +6,50 @@ import (
 	"math/rand/v2"
 	"net"
 	"os"
-	"os/exec"
-	"path/filepath"
-	"runtime"
 	"slices"
-	"strings"
 
+	"github.com/mortise-lock/mortise/ops/test/netns"
 	"golang.org/x/sys/unix"
 )
 
-// Limits of a network, and of a machine.
 const (
-	maxRegions  = 8
-	maxHosts    = 250
-	maxNetworks = 64
+	maxRegions  = 8   // per network
+	maxHosts    = 250 // per region
+	maxNetworks = 64  // per machine
+
+	testHost = 254 // host number of the test process in each region's subnet
 )
 
-// Network is regions with distance between them. Its methods may be called by many
-// goroutines at once.
+// Network is a set of regions and the links between them. It is safe for concurrent use.
 type Network struct {
 	Regions []*Region
 	relay   *relay
 	claim   net.Listener
 }
 
-// Region is a part of the network within which there is no distance.
+// Region is a group of hosts with no added latency between them.
 type Region struct {
 	// Addrs are the addresses of its hosts.
-	Addrs  []string
-	id     regionID
+	Addrs []string
+	// Namespace is shared by all hosts of the region.
+	Namespace netns.Namespace
+
+	index  int // in Network.Regions
+	subnet int // unique on this machine; subnet%maxRegions == index
 	device *os.File
 }
 
-// New makes as many regions as there are arguments, with that many hosts each. There is
-// no distance between them yet: see Set.
+// addr returns a host's address. Each region has a /24 of 198.18.0.0/15, the range reserved for benchmarks.
+func (r *Region) addr(host int) string {
+	return fmt.Sprintf("198.%d.%d.%d", 18+r.subnet/256, r.subnet%256, host)
+}
+
+// New creates one region per argument, with that many hosts. Links have no delay until Set is called.
 func New(hosts ...int) (*Network, error) {
 	if len(hosts) == 0 || len(hosts) > maxRegions || slices.Min(hosts) < 1 || slices.Max(hosts) > maxHosts {
-		return nil, fmt.Errorf("regions with %v hosts: there may be 1 to %d, with 1 to %d hosts each", hosts, maxRegions, maxHosts)
+		return nil, fmt.Errorf("invalid host counts %v: want 1 to %d regions with 1 to %d hosts each", hosts, maxRegions, maxHosts)
 	}
-	if err := sweep(); err != nil {
+	if err := netns.Sweep(); err != nil {
 		return nil, err
 	}
 	number, claim, err := claimNumber()
@@ -53,9 +58,9 @@ func New(hosts ...int) (*Network, error) {
 	}
 	n := &Network{claim: claim}
 	for i, count := range hosts {
-		r := &Region{id: regionID{os.Getpid(), number, i}}
+		r := &Region{index: i, subnet: number*maxRegions + i}
 		for h := range count {
-			r.Addrs = append(r.Addrs, r.id.addr(h+1))
+			r.Addrs = append(r.Addrs, r.addr(h+1))
 		}
 		n.Regions = append(n.Regions, r)
 	}
@@ -70,22 +75,20 @@ func New(hosts ...int) (*Network, error) {
 	return n, nil
 }
 
-// Set changes what happens to packets from one region to another, from now on.
-func (n *Network) Set(from, to *Region, l Link) { n.relay.set(from.id.index, to.id.index, l) }
+// Set configures the link from one region to another. Packets in flight are unaffected.
+func (n *Network) Set(from, to *Region, l Link) { n.relay.set(from.index, to.index, l) }
 
-// Count tells what became of the packets from one region to another so far.
-func (n *Network) Count(from, to *Region) Count { return n.relay.count(from.id.index, to.id.index) }
+// Stats returns the counters of the link from one region to another.
+func (n *Network) Stats(from, to *Region) Stats { return n.relay.stats(from.index, to.index) }
 
-// Close removes the regions. Programs that still run in them reach nobody any more.
+// Close deletes the regions. Processes that still run in them lose all connectivity.
 func (n *Network) Close() error {
 	var errs []error
 	for _, r := range n.Regions {
 		if r.device != nil {
-			errs = append(errs, r.device.Close()) // that removes it, too
+			errs = append(errs, r.device.Close()) // also deletes the device
 		}
-		if exists(r.id.namespace()) {
-			errs = append(errs, r.id.remove())
-		}
+		errs = append(errs, r.Namespace.Delete())
 	}
 	if n.relay != nil {
 		n.relay.close()
@@ -93,24 +96,19 @@ func (n *Network) Close() error {
 	return errors.Join(append(errs, n.claim.Close())...)
 }
 
-// Command is exec.Command for a program that runs in the region.
-func (r *Region) Command(name string, args ...string) *exec.Cmd {
-	return exec.Command("ip", append([]string{"netns", "exec", r.id.namespace(), name}, args...)...)
-}
-
-// open makes the region, with its ways to this process and to the others.
-func (r *Region) open(all []*Region) error {
-	ns, here := r.id.namespace(), r.id.addr(observer)
-	if err := ip(nil,
-		"netns add "+ns,
-		fmt.Sprintf("link add %s type veth peer name here netns %s", r.id.link(), ns),
-		fmt.Sprintf("addr add %s/24 dev %s", here, r.id.link()),
-		fmt.Sprintf("link set %s up", r.id.link())); err != nil {
+// open creates the region's namespace, with routes to the test process and to the other regions.
+func (r *Region) open(all []*Region) (err error) {
+	port, testAddr := fmt.Sprint("mwan", r.subnet), r.addr(testHost)
+	if r.Namespace, err = netns.New(port); err != nil {
 		return err
 	}
-	if err := inside(ns, func() (err error) {
-		// Not the machine's own choice: BBR sends next to nothing for 200 ms every ten
-		// seconds, to see how short the way is, and cubic is not allowed everywhere.
+	var local netns.Namespace
+	if err := errors.Join(r.Namespace.Connect(local, port), local.IP("addr add "+testAddr+"/24 dev "+port)); err != nil {
+		return err
+	}
+	if err := r.Namespace.Do(func() (err error) {
+		// Use Reno regardless of the machine's default. BBR nearly stops sending for 200 ms every ten seconds
+		// to probe the RTT, and CUBIC is not permitted in namespaces on every machine.
 		if err := os.WriteFile("/proc/sys/net/ipv4/tcp_congestion_control", []byte("reno"), 0); err != nil {
 			return err
 		}
@@ -119,51 +117,20 @@ func (r *Region) open(all []*Region) error {
 	}); err != nil {
 		return err
 	}
-	lines := []string{"link set lo up", "link set here up", fmt.Sprintf("link set wan mtu %d txqueuelen %d up", mtu, DefaultQueue)}
+	lines := []string{fmt.Sprintf("link set wan mtu %d txqueuelen %d up", mtu, DefaultQueue)}
 	for _, a := range r.Addrs {
 		lines = append(lines, fmt.Sprintf("addr add %s/32 dev lo", a))
 	}
-	lines = append(lines, fmt.Sprintf("route add %s/32 dev here src %s", here, r.Addrs[0]))
+	lines = append(lines, fmt.Sprintf("route add %s/32 dev eth0 src %s", testAddr, r.Addrs[0]))
 	for _, o := range all {
 		if o != r {
-			lines = append(lines, fmt.Sprintf("route add %s/24 dev wan src %s", o.id.addr(0), r.Addrs[0]))
+			lines = append(lines, fmt.Sprintf("route add %s/24 dev wan src %s", o.addr(0), r.Addrs[0]))
 		}
 	}
-	return ip([]string{"-n", ns}, lines...)
+	return r.Namespace.IP(lines...)
 }
 
-// ip runs several commands of iproute2 at once.
-func ip(flags []string, lines ...string) error {
-	c := exec.Command("ip", append(flags, "-batch", "-")...)
-	c.Stdin = strings.NewReader(strings.Join(lines, "\n") + "\n")
-	if out, err := c.CombinedOutput(); err != nil {
-		return fmt.Errorf("ip (root and iproute2 are needed): %w: %s of:\n%s", err, strings.TrimSpace(string(out)), strings.Join(lines, "\n"))
-	}
-	return nil
-}
-
-// inside calls f on a thread in a namespace, where the sockets and devices that it opens
-// stay.
-func inside(namespace string, f func() error) error {
-	done := make(chan error)
-	go func() {
-		// It is never unlocked: the thread ends with the goroutine, and nothing else
-		// runs there by accident.
-		runtime.LockOSThread()
-		ns, err := os.Open(filepath.Join(folder, namespace))
-		if err == nil {
-			err = unix.Setns(int(ns.Fd()), unix.CLONE_NEWNET)
-			ns.Close()
-		}
-		if err == nil {
-			err = f()
-		}
-		done <- err
-	}()
-	return <-done
-}
-
-// openDevice makes a TUN device, which lives until it is closed.
+// openDevice creates a TUN device, which exists until the file is closed.
 func openDevice(name string) (*os.File, error) {
 	fd, err := unix.Open("/dev/net/tun", unix.O_RDWR|unix.O_NONBLOCK|unix.O_CLOEXEC, 0)
 	if err != nil {
@@ -176,13 +143,13 @@ func openDevice(name string) (*os.File, error) {
 	}
 	if err != nil {
 		unix.Close(fd)
-		return nil, fmt.Errorf("making a TUN device: %w", err)
+		return nil, fmt.Errorf("creating a TUN device: %w", err)
 	}
 	return os.NewFile(uintptr(fd), name), nil
 }
 
-// claimNumber finds a number that no other network of this machine has. It is free again
-// when the listener is closed, or its process gone.
+// claimNumber reserves a machine-wide network number by listening on an abstract socket. Closing the listener
+// or exiting releases it.
 func claimNumber() (int, net.Listener, error) {
 	first := rand.IntN(maxNetworks)
 	for i := range maxNetworks {
@@ -191,5 +158,5 @@ func claimNumber() (int, net.Listener, error) {
 			return number, l, nil
 		}
 	}
-	return 0, nil, fmt.Errorf("this machine has %d networks already", maxNetworks)
+	return 0, nil, fmt.Errorf("all %d network numbers are in use", maxNetworks)
 }

@@ -14,18 +14,18 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"github.com/mortise-lock/mortise/ops/test/netns"
 )
 
 var long = flag.Bool("long", false, "also assert the precision of delays; needs an idle machine")
 
 const oneWay = 40 * time.Millisecond
 
-// network makes regions that are as far from each other as the link says.
+// network creates regions whose links are all configured as l.
 func network(t *testing.T, l Link, hosts ...int) *Network {
 	t.Helper()
-	if os.Geteuid() != 0 {
-		t.Skip("run as root to enable: the test creates network namespaces")
-	}
+	netns.SkipUnlessRoot(t)
 	n, err := New(hosts...)
 	if err != nil {
 		t.Fatal(err)
@@ -35,12 +35,12 @@ func network(t *testing.T, l Link, hosts ...int) *Network {
 			t.Error(err)
 		}
 	})
-	between(n, l)
+	setAllLinks(n, l)
 	return n
 }
 
-// between sets all links alike.
-func between(n *Network, l Link) {
+// setAllLinks configures every link as l.
+func setAllLinks(n *Network, l Link) {
 	for _, a := range n.Regions {
 		for _, b := range n.Regions {
 			n.Set(a, b, l)
@@ -48,11 +48,11 @@ func between(n *Network, l Link) {
 	}
 }
 
-// echo answers datagrams at the last host of a region.
+// echo starts a UDP echo server on the last host of a region and returns its address.
 func echo(t *testing.T, r *Region) string {
 	t.Helper()
 	var c net.PacketConn
-	if err := inside(r.id.namespace(), func() (err error) {
+	if err := r.Namespace.Do(func() (err error) {
 		c, err = net.ListenPacket("udp", r.Addrs[len(r.Addrs)-1]+":7")
 		return err
 	}); err != nil {
@@ -65,13 +65,13 @@ func echo(t *testing.T, r *Region) string {
 			if err != nil {
 				return
 			}
-			_, _ = c.WriteTo(b[:n], from) // a lost answer is what is looked at
+			_, _ = c.WriteTo(b[:n], from) // the test counts missing replies
 		}
 	}()
 	return c.LocalAddr().String()
 }
 
-// dial reaches an address from within a region; nil: from beside the network.
+// dial connects from inside a region, or from the test's own namespace if from is nil.
 func dial(t *testing.T, from *Region, protocol, addr string) net.Conn {
 	t.Helper()
 	var c net.Conn
@@ -83,7 +83,7 @@ func dial(t *testing.T, from *Region, protocol, addr string) net.Conn {
 	if from == nil {
 		err = f()
 	} else {
-		err = inside(from.id.namespace(), f)
+		err = from.Namespace.Do(f)
 	}
 	if err != nil {
 		t.Fatal(err)
@@ -92,56 +92,56 @@ func dial(t *testing.T, from *Region, protocol, addr string) net.Conn {
 	return c
 }
 
-// ping sends n datagrams, one each interval, and returns the round trips of those that
-// came back, in the order of coming.
-func ping(t *testing.T, c net.Conn, n int, every, patience time.Duration) (trips []time.Duration, order []uint64) {
+// ping sends n datagrams, one per interval, and returns the RTTs and sequence numbers of the replies in
+// arrival order.
+func ping(t *testing.T, c net.Conn, n int, interval, timeout time.Duration) (rtts []time.Duration, order []uint64) {
 	t.Helper()
 	sent := make([]time.Time, n)
-	begun := time.Now()
+	start := time.Now()
 	go func() {
 		for i := range sent {
-			<-time.After(time.Until(begun.Add(time.Duration(i) * every)))
+			<-time.After(time.Until(start.Add(time.Duration(i) * interval)))
 			sent[i] = time.Now()
 			_, _ = c.Write(binary.BigEndian.AppendUint64(nil, uint64(i)))
 		}
 	}()
-	_ = c.SetReadDeadline(begun.Add(time.Duration(n)*every + patience))
-	for b := make([]byte, 8); len(trips) < n; {
+	_ = c.SetReadDeadline(start.Add(time.Duration(n)*interval + timeout))
+	for b := make([]byte, 8); len(rtts) < n; {
 		if _, err := c.Read(b); err != nil {
 			break
 		}
 		i := binary.BigEndian.Uint64(b)
-		trips, order = append(trips, time.Since(sent[i])), append(order, i)
+		rtts, order = append(rtts, time.Since(sent[i])), append(order, i)
 	}
-	return trips, order
+	return rtts, order
 }
 
-// TestRoundTrip: the way takes as long as it should, and there is none to one's own
-// region, nor from beside.
+// TestRoundTrip checks the RTT between regions, and that traffic within a region or from the test process is
+// not delayed.
 func TestRoundTrip(t *testing.T) {
 	n := network(t, Link{Delay: oneWay}, 1, 3)
 	at := echo(t, n.Regions[1])
-	before := processorTime(t)
-	trips, _ := ping(t, dial(t, n.Regions[0], "udp", at), 400, 3*time.Millisecond, 5*time.Second)
-	used := processorTime(t) - before
-	if len(trips) != 400 {
-		t.Fatalf("%d of 400 came back", len(trips))
+	before := cpuTime(t)
+	rtts, _ := ping(t, dial(t, n.Regions[0], "udp", at), 400, 3*time.Millisecond, 5*time.Second)
+	used := cpuTime(t) - before
+	if len(rtts) != 400 {
+		t.Fatalf("got %d replies, want 400", len(rtts))
 	}
-	slices.Sort(trips)
-	t.Logf("figure: round trip of %v: at least %v, median %v, p99 %v; %v of processor time per datagram, those who talk included", 2*oneWay,
-		trips[0], trips[200], trips[396], used/800)
-	// A busy machine makes most of them late; a relay that is not precise does it to all.
-	if off := trips[0] - 2*oneWay; off < 0 || *long && off > time.Millisecond {
-		t.Errorf("the shortest is %v off", off)
+	slices.Sort(rtts)
+	t.Logf("figure: configured RTT %v: min %v, p50 %v, p99 %v; %v of CPU per datagram, including the endpoints", 2*oneWay,
+		rtts[0], rtts[200], rtts[396], used/800)
+	// Check the minimum: machine load delays some packets, but an imprecise relay delays all.
+	if off := rtts[0] - 2*oneWay; off < 0 || *long && off > time.Millisecond {
+		t.Errorf("the minimum RTT is off by %v", off)
 	}
 	for _, near := range []*Region{nil, n.Regions[1]} {
-		if trips, _ := ping(t, dial(t, near, "udp", at), 20, time.Millisecond, time.Second); len(trips) != 20 || slices.Min(trips) > oneWay {
-			t.Errorf("without a distance: %v", trips)
+		if rtts, _ := ping(t, dial(t, near, "udp", at), 20, time.Millisecond, time.Second); len(rtts) != 20 || slices.Min(rtts) > oneWay {
+			t.Errorf("local RTTs are %v, want 20 without the link's delay", rtts)
 		}
 	}
 }
 
-func processorTime(t *testing.T) time.Duration {
+func cpuTime(t *testing.T) time.Duration {
 	t.Helper()
 	var u syscall.Rusage
 	if err := syscall.Getrusage(syscall.RUSAGE_SELF, &u); err != nil {
@@ -150,26 +150,25 @@ func processorTime(t *testing.T) time.Duration {
 	return time.Duration(u.Utime.Nano() + u.Stime.Nano())
 }
 
-// TestJitterKeepsOrder unless it is told not to.
+// TestJitterKeepsOrder checks that jitter reorders packets only with Reorder set.
 func TestJitterKeepsOrder(t *testing.T) {
 	n := network(t, Link{Delay: time.Millisecond, Jitter: 20 * time.Millisecond}, 1, 1)
 	c := dial(t, n.Regions[0], "udp", echo(t, n.Regions[1]))
 	if _, order := ping(t, c, 200, time.Millisecond, time.Second); len(order) != 200 || !slices.IsSorted(order) {
-		t.Errorf("they came as %v", order)
+		t.Errorf("got %v, want 200 replies in order", order)
 	}
-	between(n, Link{Delay: time.Millisecond, Jitter: 20 * time.Millisecond, Reorder: true})
+	setAllLinks(n, Link{Delay: time.Millisecond, Jitter: 20 * time.Millisecond, Reorder: true})
 	if _, order := ping(t, c, 200, time.Millisecond, time.Second); len(order) != 200 || slices.IsSorted(order) {
-		t.Errorf("none overtook another: %v", order)
+		t.Errorf("got %v, want 200 replies out of order", order)
 	}
 }
 
-// TestStreamThroughLoss: TCP gets everything through a link that loses one packet in a
-// hundred.
+// TestStreamThroughLoss checks that a TCP transfer completes with 1% packet loss.
 func TestStreamThroughLoss(t *testing.T) {
 	n := network(t, Link{Delay: 5 * time.Millisecond, Loss: 0.01}, 1, 1)
 	a, b := n.Regions[0], n.Regions[1]
 	var l net.Listener
-	if err := inside(b.id.namespace(), func() (err error) {
+	if err := b.Namespace.Do(func() (err error) {
 		l, err = net.Listen("tcp", b.Addrs[0]+":80")
 		return err
 	}); err != nil {
@@ -183,53 +182,53 @@ func TestStreamThroughLoss(t *testing.T) {
 			return
 		}
 		defer c.Close()
-		_, _ = io.Copy(c, bytes.NewReader(sent)) // what is missing is noticed
+		_, _ = io.Copy(c, bytes.NewReader(sent)) // the reader detects a short transfer
 	}()
-	begun := time.Now()
+	start := time.Now()
 	c := dial(t, a, "tcp", l.Addr().String())
-	_ = c.SetDeadline(begun.Add(30 * time.Second))
+	_ = c.SetDeadline(start.Add(30 * time.Second))
 	got, err := io.ReadAll(c)
 	if err != nil || !bytes.Equal(got, sent) {
-		t.Errorf("%d of %d bytes came, %v", len(got), len(sent), err)
+		t.Errorf("received %d of %d bytes: %v", len(got), len(sent), err)
 	}
-	t.Logf("figure: %d KiB in %v, packets there %+v, back %+v", len(got)>>10, time.Since(begun).Round(time.Millisecond), n.Count(b, a), n.Count(a, b))
-	if n.Count(b, a).Lost == 0 {
-		t.Error("nothing was lost on the way")
+	t.Logf("figure: %d KiB in %v, packets there %+v, back %+v", len(got)>>10, time.Since(start).Round(time.Millisecond), n.Stats(b, a), n.Stats(a, b))
+	if n.Stats(b, a).Lost == 0 {
+		t.Error("the link dropped no packets")
 	}
 }
 
-// TestCut: a link that is cut in one direction carries nothing there, and everything
-// after its return; the other direction and the way from beside don't notice.
+// TestCut checks that a cut drops all packets in one direction until it is healed, and affects neither the
+// reverse direction nor the test process's link.
 func TestCut(t *testing.T) {
 	n := network(t, Link{Delay: time.Millisecond}, 1, 1)
 	a, b := n.Regions[0], n.Regions[1]
 	at := echo(t, b)
 	c := dial(t, a, "udp", at)
-	heard := func(c net.Conn) int {
-		trips, _ := ping(t, c, 10, time.Millisecond, time.Second)
-		return len(trips)
+	replies := func(c net.Conn) int {
+		rtts, _ := ping(t, c, 10, time.Millisecond, time.Second)
+		return len(rtts)
 	}
-	whole := heard(c)
+	initial := replies(c)
 	n.Set(b, a, Link{Delay: time.Millisecond, Cut: true})
-	before := n.Count(a, b).Relayed
-	cut, beside, there := heard(c), heard(dial(t, nil, "udp", at)), n.Count(a, b).Relayed-before
+	before := n.Stats(a, b).Relayed
+	cut, local, relayed := replies(c), replies(dial(t, nil, "udp", at)), n.Stats(a, b).Relayed-before
 	n.Set(b, a, Link{Delay: time.Millisecond})
-	if back := heard(c); whole != 10 || cut != 0 || there != 10 || beside != 10 || back != 10 {
-		t.Errorf("of 10 datagrams came back: %d; with the way back cut %d, though %d arrived, and %d from beside; then %d", whole, cut, there, beside, back)
+	if back := replies(c); initial != 10 || cut != 0 || relayed != 10 || local != 10 || back != 10 {
+		t.Errorf("of 10 pings: %d replies before the cut; during it %d replies (want 0), %d requests relayed, %d local replies; %d replies after it", initial, cut, relayed, local, back)
 	}
 }
 
-// TestNothingIsLeft: regions go with Close, and those of a killed process with the next
-// New.
-func TestNothingIsLeft(t *testing.T) {
+// TestNamespacesAreDeleted checks that Close deletes the namespaces, and that New deletes those of a killed
+// process.
+func TestNamespacesAreDeleted(t *testing.T) {
 	if os.Getenv("MORTISE_WAN_LEAVE") != "" {
 		if _, err := New(1, 1); err != nil {
 			t.Fatal(err)
 		}
-		_ = syscall.Kill(os.Getpid(), syscall.SIGKILL) // nothing that runs at an end runs now
+		_ = syscall.Kill(os.Getpid(), syscall.SIGKILL) // exit without cleanup
 	}
 	left := func(pid int) (names []string) {
-		names, err := filepath.Glob(filepath.Join(folder, fmt.Sprintf("mortise-wan%d-*", pid)))
+		names, err := filepath.Glob(fmt.Sprintf("/run/netns/mortise-%d-*", pid))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -243,18 +242,18 @@ func TestNothingIsLeft(t *testing.T) {
 		t.Error(err)
 	}
 	if names := left(os.Getpid()); len(names) > 0 {
-		t.Errorf("after Close there are %v", names)
+		t.Errorf("namespaces left after Close: %v", names)
 	}
-	killed := exec.Command(os.Args[0], "-test.run", "^TestNothingIsLeft$")
+	killed := exec.Command(os.Args[0], "-test.run", "^TestNamespacesAreDeleted$")
 	killed.Env = append(os.Environ(), "MORTISE_WAN_LEAVE=1")
 	if out, err := killed.CombinedOutput(); err == nil {
-		t.Fatalf("it should have been killed: %s", out)
+		t.Fatalf("the child process was not killed: %s", out)
 	}
 	if names := left(killed.Process.Pid); len(names) != 2 {
 		t.Fatalf("the killed process left %v, want its 2 regions", names)
 	}
 	network(t, Link{}, 1)
 	if names := left(killed.Process.Pid); len(names) > 0 {
-		t.Errorf("of the killed process there are %v", names)
+		t.Errorf("namespaces of the killed process were not deleted: %v", names)
 	}
 }

@@ -13,40 +13,38 @@ import (
 	"testing"
 	"time"
 
+	"github.com/mortise-lock/mortise/ops/test/cluster"
 	mortise "github.com/mortise-lock/mortise/sdk"
 )
 
-// A helper is this test binary run again as another process, so that it can be
-// killed or frozen: a client that holds locks.
-
+// helperEnv makes the test binary run as a client process, which a test can kill or pause. Its value is a
+// holderSpec in JSON.
 const helperEnv = "MORTISE_E2E_HELPER"
 
-// holderSpec is what a holder is told, as JSON in helperEnv.
+// holderSpec configures a client process.
 type holderSpec struct {
 	Endpoints []string
 	Owner     string
 	TTL       time.Duration
 	Names     []string
-	// Rivals: that many clients fight over the first name instead, each with a session
-	// of its own, while the helper's input says so: see fight.
-	Rivals int
+	// Contenders, if positive, makes the process run that many sessions that contend for Names[0] instead of
+	// holding Names.
+	Contenders int
 }
 
 // holderEvent is one line of a holder's output.
 type holderEvent struct {
-	// Event is "holding", once all locks are held, or "woke", after each time
-	// that the process stood still for half a second. Rivals say "ready" once, and
-	// "rested" after each fight.
+	// Event is "holding" once all locks are held, and "woke" after each process pause of over 500 ms. With
+	// contenders it is "ready" once, and "stopped" after each period of load.
 	Event string
-	// Tokens are by name, for "holding".
+	// Tokens has the fencing token of each lock in a "holding" event.
 	Tokens map[string]uint64
-	// AfterMS is how long the process stood still.
+	// AfterMS is the length of the process pause.
 	AfterMS int64
-	// Lost and Ended count grants whose Err, and whose context, told of the loss
-	// when asked once right after waking. Causes counts contexts that name a
-	// *LostError as the cause.
+	// Immediately after the pause, Lost counts the grants with a non-nil Err, Ended those with a cancelled
+	// context, and Causes those whose context has a *LostError as its cause.
 	Lost, Ended, Causes int
-	// Grants are those of a fight.
+	// Grants is the number of grants in the period that a "stopped" event ends.
 	Grants int64
 }
 
@@ -57,8 +55,8 @@ func runHelper(spec string) int {
 		return 2
 	}
 	do := holdLocks
-	if s.Rivals > 0 {
-		do = fight
+	if s.Contenders > 0 {
+		do = contend
 	}
 	if err := do(s); err != nil {
 		fmt.Fprintln(os.Stderr, err)
@@ -95,7 +93,7 @@ func holdLocks(s holderSpec) error {
 		tokens[r.g.Name()] = uint64(r.g.Token())
 	}
 	out := json.NewEncoder(os.Stdout)
-	last := time.Now() // before the line that may get this process frozen at once
+	last := time.Now() // read first: the test may pause this process as soon as it sees the event
 	if err := out.Encode(holderEvent{Event: "holding", Tokens: tokens}); err != nil {
 		return err
 	}
@@ -105,7 +103,7 @@ func holdLocks(s holderSpec) error {
 		if gap := now.Sub(last); gap > 500*time.Millisecond {
 			e := holderEvent{Event: "woke", AfterMS: gap.Milliseconds()}
 			for _, g := range grants {
-				// Err first: it must compare the clock, not wait for a timer.
+				// Call Err first: it must detect the loss from the clock, before any timer fires.
 				if g.Err() != nil {
 					e.Lost++
 				}
@@ -126,13 +124,13 @@ func holdLocks(s holderSpec) error {
 	}
 }
 
-// holder is a running helper.
+// holder is a running client process.
 type holder struct {
-	*process
+	*cluster.Process
 	events chan holderEvent
 }
 
-// startHolder runs a helper and waits until it holds all its locks.
+// startHolder starts a client process, waits until it holds all its locks, and returns their tokens.
 func startHolder(t *testing.T, s holderSpec) (*holder, map[string]uint64) {
 	t.Helper()
 	h := startHelper(t, s, nil)
@@ -156,9 +154,9 @@ func startHelper(t *testing.T, s holderSpec, input *os.File) *holder {
 	if input != nil {
 		cmd.Stdin = input
 	}
-	h := &holder{start(t, "holder "+s.Owner, cmd), make(chan holderEvent, 16)}
+	h := &holder{cluster.StartProcess(t, "holder "+s.Owner, cmd), make(chan holderEvent, 16)}
 	go func() {
-		<-h.done
+		<-h.Done
 		w.Close()
 	}()
 	go func() {
@@ -180,13 +178,13 @@ func (h *holder) next(t *testing.T, event string, within time.Duration) holderEv
 		select {
 		case e, ok := <-h.events:
 			if !ok {
-				t.Fatalf("%s ended; its log:\n%s", h.name, tail(h.log, 4000))
+				t.Fatalf("%s exited; log tail:\n%s", h.Name, cluster.Tail(h.Log, 4000))
 			}
 			if e.Event == event {
 				return e
 			}
 		case <-timeout:
-			t.Fatalf("no %q from %s within %v", event, h.name, within)
+			t.Fatalf("no %q from %s within %v", event, h.Name, within)
 		}
 	}
 }

@@ -10,37 +10,35 @@ import (
 	"testing"
 	"time"
 
+	"github.com/mortise-lock/mortise/ops/test/cluster"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	mortise "github.com/mortise-lock/mortise/sdk"
 )
 
-// queue is a lock that is held and waited for.
+// queue is a held lock with waiters.
 type queue struct {
 	held *mortise.Grant
-	won  []chan *mortise.Grant // of each waiter, in order
+	won  []chan *mortise.Grant // receives each waiter's grant, in queue order
 }
 
-// TestNamesMove splits a shard, gives a name a shard of its own, and merges what was
-// split, by the command line alone. Locks of that shard are held and waited for from
-// before the first change to after the last: each holder keeps lock and token, each
-// queue its order, and whoever follows has a higher token. That also holds when the
-// shard's leader is killed just as names leave it. Others take and release locks all
-// along, and notice at most a pause.
-func TestNamesMove(t *testing.T) {
-	mostlyWaits(t)
-	c := startServers(t, 3)
-	o := operator{t, c.endpoints()}
+// TestMigrationsKeepHoldsAndQueues splits a shard, isolates a lock and merges shards through the CLI, and
+// kills the source's leader during a second split. Holds, tokens and queue order must be preserved, later
+// grants must have higher tokens, and a background load must see no error.
+func TestMigrationsKeepHoldsAndQueues(t *testing.T) {
+	parallelUnlessLong(t)
+	c := cluster.Start(t, 3)
+	o := admin{t, c.Endpoints()}
 	const (
 		ttl      = 10 * time.Second
 		shard, n = 1, 24
 	)
-	holder := open(t, "holder", ttl, c.endpoints()...)
-	waiters := []*mortise.Client{open(t, "first-waiter", ttl, c.endpoints()...), open(t, "second-waiter", ttl, c.endpoints()...)}
+	holder := open(t, "holder", ttl, c.Endpoints()...)
+	waiters := []*mortise.Client{open(t, "first-waiter", ttl, c.Endpoints()...), open(t, "second-waiter", ttl, c.Endpoints()...)}
 	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Minute)
 	defer cancel()
 	ownerOf := func(name string) uint64 {
 		t.Helper()
-		d, err := locks(t, c.grpc).Describe(ctx, &lockv1.DescribeRequest{Name: name})
+		d, err := locks(t, c.GRPC).Describe(ctx, &lockv1.DescribeRequest{Name: name})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -64,17 +62,12 @@ func TestNamesMove(t *testing.T) {
 				}
 				won <- g
 			}()
-			eventually(t, ttl, "the waiter to queue", func() error {
-				if got := describe(t, c.http, name).number(t, "waiters"); got != uint64(k+1) {
-					return fmt.Errorf("%d waiters", got)
-				}
-				return nil
-			})
+			awaitWaiters(t, c.HTTP, name, k+1)
 		}
 	}
-	l := startLoad(t, loadSpec{clients: 30, ttl: ttl, think: 50 * time.Millisecond, names: 8, contested: 10, patience: 30 * time.Second}, c.endpoints()...)
+	l := startLoad(t, loadSpec{clients: 30, ttl: ttl, think: 50 * time.Millisecond, names: 8, contested: 10, timeout: 30 * time.Second}, c.Endpoints()...)
 
-	// move runs a command that moves names, and says where they went.
+	// move runs a migration command and returns the destination shard.
 	move := func(line string) uint64 {
 		t.Helper()
 		var done struct {
@@ -95,7 +88,7 @@ func TestNamesMove(t *testing.T) {
 	}
 	half := move(fmt.Sprintf("shard split %d --reason test", shard))
 	if by := at(); by[shard] == 0 || by[half] == 0 || by[shard]+by[half] != n {
-		t.Errorf("after the split of shard %d into %d they have %v names", shard, half, by)
+		t.Errorf("after splitting shard %d into %d: locks per shard are %v", shard, half, by)
 	}
 	var alone string
 	for name := range queues {
@@ -103,19 +96,19 @@ func TestNamesMove(t *testing.T) {
 	}
 	own := move("shard isolate " + alone)
 	if by := at(); by[own] != 1 || ownerOf(alone) != own {
-		t.Errorf("%s should have shard %d to itself; shards have %v names", alone, own, by)
+		t.Errorf("want %s alone in shard %d; locks per shard are %v", alone, own, by)
 	}
 	move(fmt.Sprintf("shard merge %d %d", half, shard))
 	if by := at(); by[half] != 0 || by[shard]+by[own] != n {
-		t.Errorf("after the merge shards have %v names", by)
+		t.Errorf("after the merge: locks per shard are %v", by)
 	}
 	o.do("shard map", "spare")
 
-	leader := c.leaders()[shard]
+	leader := c.Leaders()[shard]
 	o.do(fmt.Sprintf("shard split %d --yes", shard), "operator")
-	c.kill(leader)
-	c.restart(leader)
-	eventually(t, time.Minute, "the names to be where they are to go", func() error {
+	c.Kill(leader)
+	c.Restart(leader)
+	cluster.Eventually(t, time.Minute, "the migration to finish", func() error {
 		out, err := o.try("operator ls")
 		if err == nil && strings.Count(out, "\n") > 1 {
 			err = errors.New(out)
@@ -123,7 +116,7 @@ func TestNamesMove(t *testing.T) {
 		return err
 	})
 	if by := at(); by[shard] == 0 || by[half] == 0 {
-		t.Errorf("after a split whose leader died shards have %v names", by)
+		t.Errorf("after a split with a leader kill: locks per shard are %v", by)
 	}
 
 	for name, q := range queues {
@@ -131,7 +124,7 @@ func TestNamesMove(t *testing.T) {
 		if err := last.Err(); err != nil {
 			t.Errorf("the holder lost %s: %v", name, err)
 		}
-		if got := describe(t, c.http, name); got.number(t, "token") != uint64(last.Token()) || got.number(t, "waiters") != uint64(len(q.won)) {
+		if got := describe(t, c.HTTP, name); got.number(t, "token") != uint64(last.Token()) || got.number(t, "waiters") != uint64(len(q.won)) {
 			t.Errorf("%s: token %d became %v", name, last.Token(), got)
 		}
 		for k, won := range q.won {
@@ -139,7 +132,7 @@ func TestNamesMove(t *testing.T) {
 			select {
 			case g := <-won:
 				if g == nil {
-					t.Fatalf("waiter %d of %s has ended", k, name)
+					t.Fatalf("waiter %d of %s failed", k, name)
 				}
 				if g.Token() <= last.Token() {
 					t.Errorf("%s: token %d after %d", name, g.Token(), last.Token())

@@ -7,34 +7,36 @@ import (
 	"sync"
 	"testing"
 	"time"
+
+	"github.com/mortise-lock/mortise/ops/test/cluster"
 )
 
-// shared is one `mortise dev` in one process, for all tests that kill nothing.
+// shared is a single-process `mortise dev` cluster for the tests that inject no server faults.
 var shared sharedDev
 
 type sharedDev struct {
 	once       sync.Once
-	proc       *process
+	proc       *cluster.Process
 	dir        string
 	grpc, http string
 	startTime  time.Duration
 	err        error
 }
 
-// use starts it the first time.
+// use starts the cluster on first use.
 func (s *sharedDev) use(t *testing.T) *sharedDev {
 	t.Helper()
 	s.once.Do(func() {
 		if s.dir, s.err = os.MkdirTemp("", "mortise-dev-"); s.err != nil {
 			return
 		}
-		s.grpc, s.http = freeAddr(t), freeAddr(t)
-		begun := time.Now()
-		s.proc, s.err = spawn("mortise dev", filepath.Join(s.dir, "log"),
-			exec.Command(binary, "dev", "--data", filepath.Join(s.dir, "data"), "--grpc", s.grpc, "--http", s.http))
+		s.grpc, s.http = cluster.FreeAddr(t), cluster.FreeAddr(t)
+		started := time.Now()
+		s.proc, s.err = cluster.Spawn("mortise dev", filepath.Join(s.dir, "log"),
+			exec.Command(cluster.Binary, "dev", "--data", filepath.Join(s.dir, "data"), "--grpc", s.grpc, "--http", s.http))
 		if s.err == nil {
-			s.proc.waitLog(t, `\bready\b`, time.Minute)
-			s.startTime = time.Since(begun)
+			s.proc.WaitLog(t, `\bready\b`, time.Minute)
+			s.startTime = time.Since(started)
 		}
 	})
 	if s.err != nil || s.proc == nil {
@@ -42,18 +44,18 @@ func (s *sharedDev) use(t *testing.T) *sharedDev {
 	}
 	t.Cleanup(func() {
 		if t.Failed() {
-			t.Logf("end of the log of mortise dev:\n%s", tail(s.proc.log, 4000))
+			t.Logf("log tail of mortise dev:\n%s", cluster.Tail(s.proc.Log, 4000))
 		}
 	})
 	return s
 }
 
-// env is what a client on the command line needs.
+// env returns the environment that points the CLI at the cluster.
 func (s *sharedDev) env() []string { return []string{"MORTISE_ENDPOINTS=" + s.grpc} }
 
 func (s *sharedDev) stop() {
 	if s.proc != nil {
-		s.proc.kill()
+		s.proc.Kill()
 	}
 	if s.dir != "" {
 		os.RemoveAll(s.dir)

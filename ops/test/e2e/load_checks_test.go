@@ -12,16 +12,16 @@ import (
 	mortise "github.com/mortise-lock/mortise/sdk"
 )
 
-// takeTurns has clients hold a name one after the other until ctx ends: who releases
-// it goes to the end of its queue, and who gets it must have waited the longest.
-func (l *load) takeTurns(ctx context.Context, name string, clients []*mortise.Client, hold, patience time.Duration) {
+// checkFIFO has the clients hold name in rotation until ctx ends. Each requeues after its release, and each
+// grant must go to the longest waiter.
+func (l *load) checkFIFO(ctx context.Context, name string, clients []*mortise.Client, hold, timeout time.Duration) {
 	type turn struct {
 		of  int
 		g   *mortise.Grant
 		err error
 	}
 	won := make(chan turn, len(clients))
-	// join returns when the client has its place.
+	// join returns once client i is queued or holds the lock.
 	join := func(i int) {
 		placed := make(chan struct{})
 		once := sync.OnceFunc(func() { close(placed) })
@@ -40,8 +40,8 @@ func (l *load) takeTurns(ctx context.Context, name string, clients []*mortise.Cl
 		var w turn
 		select {
 		case w = <-won:
-		case <-time.After(patience):
-			l.report("%s: waiter %d did not get it within %v of its release", name, next, patience)
+		case <-time.After(timeout):
+			l.report("%s: waiter %d was not granted within %v of the release", name, next, timeout)
 			return
 		}
 		if w.err != nil {
@@ -51,7 +51,7 @@ func (l *load) takeTurns(ctx context.Context, name string, clients []*mortise.Cl
 			return
 		}
 		if w.of != next || w.g.Token() <= last {
-			l.report("%s went to waiter %d with token %d; next was %d, and the token before it %d", name, w.of, w.g.Token(), next, last)
+			l.report("%s granted to waiter %d with token %d, want waiter %d and a token above %d", name, w.of, w.g.Token(), next, last)
 		}
 		last = w.g.Token()
 		pause(ctx, hold)
@@ -68,21 +68,20 @@ func (l *load) takeTurns(ctx context.Context, name string, clients []*mortise.Cl
 	}
 }
 
-// keep takes locks by all clients of the load, who keep them. names gives the i-th.
-func (l *load) keep(n int, name func(i int) string) []*mortise.Grant {
+// acquireMany acquires the locks name(0) to name(n-1), round-robin over the load's clients.
+func (l *load) acquireMany(n int, name func(i int) string) []*mortise.Grant {
 	l.t.Helper()
-	begun := time.Now()
+	started := time.Now()
 	held := make([]*mortise.Grant, n)
 	l.each(n, func(ctx context.Context, i int) (err error) {
 		held[i], err = l.clients[i%len(l.clients)].Lock(ctx, name(i))
 		return err
 	})
-	l.t.Logf("%d locks taken in %v", n, time.Since(begun).Round(time.Millisecond))
+	l.t.Logf("%d locks taken in %v", n, time.Since(started).Round(time.Millisecond))
 	return held
 }
 
-// each does something n times, as many at once as there are clients, and fails the
-// test if it fails.
+// each calls do for 0 to n-1, with one goroutine per client. Any error fails the test.
 func (l *load) each(n int, do func(ctx context.Context, i int) error) {
 	l.t.Helper()
 	ctx, cancel := context.WithTimeout(l.t.Context(), 5*time.Minute)
@@ -104,9 +103,9 @@ func (l *load) each(n int, do func(ctx context.Context, i int) error) {
 	}
 }
 
-// covet tries to take locks that others hold until ctx ends: it must always hear who
-// has them.
-func (l *load) covet(ctx context.Context, held []*mortise.Grant, every time.Duration) {
+// checkExclusion calls TryLock on random held locks from other clients until ctx ends. Each call must fail
+// with a HeldError that matches the hold.
+func (l *load) checkExclusion(ctx context.Context, held []*mortise.Grant, every time.Duration) {
 	for ; ctx.Err() == nil; pause(ctx, every) {
 		i := rand.IntN(len(held))
 		g, other := held[i], l.clients[(i+1)%len(l.clients)]
@@ -122,9 +121,9 @@ func (l *load) covet(ctx context.Context, held []*mortise.Grant, every time.Dura
 	}
 }
 
-// giveBack releases what was kept. The service rejects what it does not know to be
-// held, so nothing that was lost goes unnoticed.
-func (l *load) giveBack(held []*mortise.Grant) {
+// releaseMany releases the grants. The server rejects the release of an unknown hold, so this also detects
+// holds that were lost silently.
+func (l *load) releaseMany(held []*mortise.Grant) {
 	l.t.Helper()
 	l.each(len(held), func(ctx context.Context, i int) error {
 		g := held[i]

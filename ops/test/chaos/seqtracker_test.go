@@ -8,17 +8,16 @@ import (
 	"google.golang.org/grpc"
 )
 
-// anotherSeq stands for a seq that was not overheard: not that of any wait.
-const anotherSeq = 1 << 63
+// unknownSeq is recorded for a grant whose seq was not observed. It matches no wait.
+const unknownSeq = 1 << 63
 
-// seqs overhears a session's streams, for what the library does not tell its
-// callers: under which seq the service knows an acquire. A session asks for a
-// name once at a time, so the newest seq of a name is that of the present
-// acquire.
-type seqs struct {
+// seqTracker intercepts a session's streams to learn the seq of each acquire, which the FIFO check needs and
+// the SDK does not expose. A session has at most one acquire per name, so a name's latest seq is that of the
+// current acquire.
+type seqTracker struct {
 	mu      sync.Mutex
-	name    map[uint64]string // of every acquire sent
-	waits   map[string]uint64 // by name: the seq that the service said waits
+	name    map[uint64]string // lock name by seq
+	waits   map[string]uint64 // seq of the latest Waiting event, by lock name
 	granted map[granted]uint64
 }
 
@@ -27,41 +26,41 @@ type granted struct {
 	token uint64
 }
 
-func newSeqs() *seqs {
-	return &seqs{name: map[uint64]string{}, waits: map[string]uint64{}, granted: map[granted]uint64{}}
+func newSeqTracker() *seqTracker {
+	return &seqTracker{name: map[uint64]string{}, waits: map[string]uint64{}, granted: map[granted]uint64{}}
 }
 
-// option makes the client's connections go by s.
-func (s *seqs) option() grpc.DialOption {
+// option installs the tracker on a client's connections.
+func (s *seqTracker) option() grpc.DialOption {
 	return grpc.WithChainStreamInterceptor(func(ctx context.Context, d *grpc.StreamDesc, cc *grpc.ClientConn, method string, open grpc.Streamer, opts ...grpc.CallOption) (grpc.ClientStream, error) {
 		st, err := open(ctx, d, cc, method, opts...)
-		return overheard{st, s}, err
+		return trackedStream{st, s}, err
 	})
 }
 
-// waiting is the seq under which a name waits; 0: not known.
-func (s *seqs) waiting(name string) uint64 {
+// waiting returns the seq of the latest queued acquire of name, or 0.
+func (s *seqTracker) waiting(name string) uint64 {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.waits[name]
 }
 
-// of is the seq of a grant.
-func (s *seqs) of(name string, token uint64) uint64 {
+// ofGrant returns the seq of the acquire that was granted token.
+func (s *seqTracker) ofGrant(name string, token uint64) uint64 {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if seq := s.granted[granted{name, token}]; seq != 0 {
 		return seq
 	}
-	return anotherSeq
+	return unknownSeq
 }
 
-type overheard struct {
+type trackedStream struct {
 	grpc.ClientStream
-	s *seqs
+	s *seqTracker
 }
 
-func (o overheard) SendMsg(m any) error {
+func (o trackedStream) SendMsg(m any) error {
 	if q, ok := m.(*lockv1.SessionRequest); ok {
 		o.s.mu.Lock()
 		for _, op := range q.Ops {
@@ -74,7 +73,7 @@ func (o overheard) SendMsg(m any) error {
 	return o.ClientStream.SendMsg(m)
 }
 
-func (o overheard) RecvMsg(m any) error {
+func (o trackedStream) RecvMsg(m any) error {
 	err := o.ClientStream.RecvMsg(m)
 	q, ok := m.(*lockv1.SessionResponse)
 	if err != nil || !ok {

@@ -7,17 +7,18 @@ import (
 	"testing"
 	"time"
 
+	"github.com/mortise-lock/mortise/ops/test/cluster"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 )
 
-// TestSuggestionKeepsItsWord: names whose callers are all in another region are found,
-// and once the suggested pin is set, acquires don't take the distance any more.
-func TestSuggestionKeepsItsWord(t *testing.T) {
-	mostlyWaits(t)
+// TestPinSuggestionCutsLatency checks that a pin is suggested for a prefix whose clients are all in a remote
+// region, and that setting it removes the inter-region RTT from acquires.
+func TestPinSuggestionCutsLatency(t *testing.T) {
+	parallelUnlessLong(t)
 	w := startRegions(t, 3)
 	var took latencies
-	l := startLoad(t, loadSpec{clients: 4, ttl: 10 * time.Second, think: 100 * time.Millisecond, names: 4, patience: 20 * time.Second, under: "orders",
-		took: func(_ string, acquire, _ time.Duration) { took.add(acquire) }}, gateways(w.far)...)
+	l := startLoad(t, loadSpec{clients: 4, ttl: 10 * time.Second, think: 100 * time.Millisecond, names: 4, timeout: 20 * time.Second, prefix: "orders",
+		observe: func(_ string, acquire, _ time.Duration) { took.add(acquire) }}, cluster.Endpoints(w.far)...)
 	pins := func(ok func(*placementv1.ListPinsResponse) error) {
 		t.Helper()
 		w.do("ListPins", func(ctx context.Context, api placementv1.PlacementServiceClient) error {
@@ -31,9 +32,9 @@ func TestSuggestionKeepsItsWord(t *testing.T) {
 	before := quantile(took.during(func() { time.Sleep(10 * time.Second) }), 0.5)
 	var s *placementv1.PinSuggestion
 	pins(func(r *placementv1.ListPinsResponse) error {
-		t.Logf("callers %v, distances %v", r.Callers, r.Rtts)
+		t.Logf("callers %v, RTTs %v", r.Callers, r.Rtts)
 		if len(r.Suggestions) == 0 {
-			return errors.New("nothing is suggested")
+			return errors.New("no suggestion")
 		}
 		s = r.Suggestions[0]
 		return nil
@@ -45,15 +46,16 @@ func TestSuggestionKeepsItsWord(t *testing.T) {
 	w.pin(s.Prefix, s.ToRegion)
 	after := quantile(took.during(func() { time.Sleep(10 * time.Second) }), 0.5)
 	l.stop()
-	figure(t, "callers %v away: an acquire took %v at the median, told as %.0f ms; %.0f ms were foretold for the other home, it takes %v",
+	figure(t, "clients at RTT %v: acquire p50 %v (reported: %.0f ms); after pinning, projected %.0f ms, measured %v",
 		roundTrip, before.Round(time.Millisecond), s.CurrentLatencyMs, s.ProjectedLatencyMs, after.Round(time.Millisecond))
-	// What is foretold is the distance; what is gained has the load of the machine in it.
+	// The projected gain should equal the RTT. The measured gain depends on machine load, so its limit is
+	// looser.
 	trip := float64(roundTrip.Milliseconds())
-	if foretold := s.CurrentLatencyMs - s.ProjectedLatencyMs; *long && math.Abs(foretold-trip) > 20 {
-		t.Errorf("%.0f ms were foretold to be gained, where the regions are %.0f ms apart", foretold, trip)
+	if projected := s.CurrentLatencyMs - s.ProjectedLatencyMs; *long && math.Abs(projected-trip) > 20 {
+		t.Errorf("projected gain is %.0f ms, want about the RTT of %.0f ms", projected, trip)
 	}
 	if gain := float64((before - after).Milliseconds()); *long && gain < trip/2 {
-		t.Errorf("it gained %.0f ms, where the regions are %.0f ms apart", gain, trip)
+		t.Errorf("measured gain is %.0f ms, want at least half the RTT of %.0f ms", gain, trip)
 	}
 	pins(func(r *placementv1.ListPinsResponse) error {
 		if len(r.Suggestions) > 0 {

@@ -1,0 +1,173 @@
+package chaos
+
+import (
+	"fmt"
+	"os/exec"
+	"slices"
+	"syscall"
+	"time"
+
+	"github.com/mortise-lock/mortise/ops/test/cluster"
+	"github.com/mortise-lock/mortise/ops/test/history"
+)
+
+// fault is a reversible failure. Faults of the same group would interfere, so at most one per group is
+// active.
+type fault struct {
+	name, group string
+	do          func(w *world) (undo func(), ok bool) // ok is false if the fault does not apply now
+}
+
+func pick[T any](w *world, of []T) T { return of[w.rng.IntN(len(of))] }
+
+// onNode applies a fault to a random node, unless that node is down.
+func onNode(f func(w *world, s *server) func()) func(w *world) (func(), bool) {
+	return func(w *world) (func(), bool) {
+		s := pick(w, w.servers)
+		if !s.Proc.Running() {
+			return nil, false
+		}
+		return f(w, s), true
+	}
+}
+
+var faults = []fault{
+	{"kill a node", "node", onNode(func(w *world, s *server) func() {
+		s.Proc.Kill()
+		return func() { w.cluster.Launch(s.Server) }
+	})},
+	{"kill all nodes", "node", func(w *world) (func(), bool) {
+		for _, s := range w.servers {
+			s.Proc.Kill()
+		}
+		return func() { w.cluster.Launch(w.cluster.Servers...) }, true
+	}},
+	{"pause a node", "node", onNode(func(w *world, s *server) func() {
+		s.Proc.Signal(syscall.SIGSTOP)
+		return func() { s.Proc.Signal(syscall.SIGCONT) }
+	})},
+	{"stop a node gracefully", "node", onNode(func(w *world, s *server) func() {
+		p := s.Proc
+		p.Signal(syscall.SIGTERM)
+		return func() {
+			select {
+			case <-p.Done:
+			case <-time.After(30 * time.Second):
+				w.t.Errorf("%s did not stop within 30 s of SIGTERM", s.Name)
+				p.Kill()
+			}
+			w.cluster.Launch(s.Server)
+		}
+	})},
+	{"unplug a node", "node", onNode(func(w *world, s *server) func() { return s.host.unplug() })},
+	{"drop packets from a node", "node", onNode(func(w *world, s *server) func() { return s.host.dropOutbound() })},
+	{"drop packets to a node", "node", onNode(func(w *world, s *server) func() { return s.host.dropInbound() })},
+	{"partition two nodes", "node", func(w *world) (func(), bool) {
+		i := w.rng.IntN(len(w.servers))
+		a, b := w.servers[i].host, w.servers[(i+1)%len(w.servers)].host
+		one := a.dropTo(b)
+		if w.rng.IntN(2) == 0 {
+			return one, true
+		}
+		other := b.dropTo(a)
+		return func() { one(); other() }, true
+	}},
+	{"fill a disk", "disk", onNode(func(w *world, s *server) func() {
+		free := s.fillDisk()
+		return func() {
+			free()
+			// A node exits when it cannot write its log, so restart it as a supervisor would. If it exits
+			// later, injectFaults restarts it at the end.
+			w.cluster.Launch(s.Server)
+		}
+	})},
+	{"unplug clients", "clients", func(w *world) (func(), bool) { return pick(w, w.clientHosts).unplug(), true }},
+	{"drop packets from clients", "clients", func(w *world) (func(), bool) { return pick(w, w.clientHosts).dropOutbound(), true }},
+	{"drop packets to clients", "clients", func(w *world) (func(), bool) { return pick(w, w.clientHosts).dropInbound(), true }},
+	{"pause clients", "clients", func(w *world) (func(), bool) {
+		c := pick(w, w.clients)
+		w.log.Record(history.Event{At: now(), Kind: history.Paused, Client: c.index, Node: -1})
+		c.proc.Signal(syscall.SIGSTOP)
+		return func() {
+			c.proc.Signal(syscall.SIGCONT)
+			w.log.Record(history.Event{At: now(), Kind: history.Resumed, Client: c.index, Node: -1})
+		}, true
+	}},
+	{"kill clients", "clients", func(w *world) (func(), bool) {
+		i := w.rng.IntN(len(w.clients))
+		c := w.clients[i]
+		c.proc.Kill()
+		c.read.Wait()
+		w.recordDeath(c)
+		return func() { w.clients[i] = w.startClient(c.host, clientSpec{Sessions: 3}) }, true
+	}},
+	{"starve the CPU", "cpu", func(w *world) (func(), bool) {
+		var hogs []*cluster.Process
+		for range 3 {
+			hogs = append(hogs, cluster.StartProcess(w.t, "CPU hog", exec.Command("sh", "-c", "while :; do :; done")))
+		}
+		return func() {
+			for _, p := range hogs {
+				p.Kill()
+			}
+		}, true
+	}},
+	{"transfer leaders", "leaders", func(w *world) (func(), bool) {
+		to := pick(w, w.servers)
+		for range 4 {
+			// Failures are expected while another fault is active.
+			_, _ = cli(w.clientHosts[0], pick(w, w.servers).GRPC, "shard", "transfer-leader", fmt.Sprint(1+w.rng.IntN(lockShards)), "--to", to.Name, "--yes")
+		}
+		return func() {}, true
+	}},
+}
+
+// recordDeath records a ClientDied event for each session of a killed process.
+func (w *world) recordDeath(c *clientProcess) {
+	at := now()
+	for _, e := range w.log.Events() {
+		if e.Kind == history.SessionOpened && e.Client == c.index {
+			w.log.Record(history.Event{At: at, Kind: history.ClientDied, Client: c.index, Node: -1, Session: e.Session})
+		}
+	}
+}
+
+// injectFaults injects random faults, at most two at a time, for the duration d. Then it heals them all.
+func (w *world) injectFaults(d time.Duration) {
+	type activeFault struct {
+		group string
+		until time.Time
+		undo  func()
+	}
+	var open []activeFault
+	heal := func(all bool) {
+		open = slices.DeleteFunc(open, func(b activeFault) bool {
+			if !all && time.Now().Before(b.until) {
+				return false
+			}
+			b.undo()
+			return true
+		})
+	}
+	for end := time.Now().Add(d); time.Now().Before(end); <-time.After(100 * time.Millisecond) {
+		heal(false)
+		if len(open) >= 2 || w.rng.IntN(8) > 0 {
+			continue
+		}
+		f := pick(w, faults)
+		if slices.ContainsFunc(open, func(b activeFault) bool { return b.group == f.group }) {
+			continue
+		}
+		undo, ok := f.do(w)
+		if !ok {
+			continue
+		}
+		w.faults[f.name]++
+		w.t.Logf("%s", f.name)
+		w.log.Record(history.Event{At: now(), Kind: history.Fault, Client: -1, Node: -1, Note: f.name})
+		open = append(open, activeFault{f.group, time.Now().Add(time.Duration(500+w.rng.IntN(6500)) * time.Millisecond), undo})
+	}
+	heal(true)
+	pauseFor(time.Second)
+	w.cluster.Launch(w.cluster.Servers...) // nodes that exited because of a fault
+}

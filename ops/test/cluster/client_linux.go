@@ -1,0 +1,89 @@
+package cluster
+
+import (
+	"fmt"
+	"io"
+	"net/http"
+	"strconv"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/credentials/insecure"
+)
+
+// Dial returns a gRPC connection to addr. It is cached per test and closed when the test ends.
+func Dial(t *testing.T, addr string) *grpc.ClientConn {
+	t.Helper()
+	conns.Lock()
+	defer conns.Unlock()
+	key := connKey{t, addr}
+	if c := conns.open[key]; c != nil {
+		return c
+	}
+	c, err := grpc.NewClient("passthrough:///"+addr, grpc.WithTransportCredentials(insecure.NewCredentials()))
+	if err != nil {
+		t.Fatal(err)
+	}
+	conns.open[key] = c
+	t.Cleanup(func() {
+		conns.Lock()
+		defer conns.Unlock()
+		delete(conns.open, key)
+		c.Close()
+	})
+	return c
+}
+
+type connKey struct {
+	t    *testing.T
+	addr string
+}
+
+var conns = struct {
+	sync.Mutex
+	open map[connKey]*grpc.ClientConn
+}{open: map[connKey]*grpc.ClientConn{}}
+
+// Get fetches a path from an HTTP address, with a timeout of two seconds.
+func Get(addr, path string) (code int, body string, err error) {
+	client := http.Client{Timeout: 2 * time.Second}
+	r, err := client.Get("http://" + addr + path)
+	if err != nil {
+		return 0, "", err
+	}
+	defer r.Body.Close()
+	b, err := io.ReadAll(r.Body)
+	return r.StatusCode, string(b), err
+}
+
+// Ready returns nil if /readyz succeeds at an HTTP address. Otherwise the error includes the response body.
+func Ready(addr string) error {
+	code, body, err := Get(addr, "/readyz")
+	if err == nil && code != http.StatusOK {
+		return fmt.Errorf("status %d: %s", code, strings.TrimSpace(body))
+	}
+	return err
+}
+
+// Metric returns the value of an unlabelled metric from /metrics at an HTTP address.
+func Metric(t *testing.T, addr, name string) float64 {
+	t.Helper()
+	code, body, err := Get(addr, "/metrics")
+	if err != nil || code != http.StatusOK {
+		t.Fatalf("/metrics of %s: %d, %v", addr, code, err)
+	}
+	for line := range strings.Lines(body) {
+		if v, ok := strings.CutPrefix(line, name+" "); ok {
+			f, err := strconv.ParseFloat(strings.TrimSpace(v), 64)
+			if err != nil {
+				t.Fatal(err)
+			}
+			return f
+		}
+	}
+	t.Fatalf("%s has no metric %s", addr, name)
+	return 0
+}

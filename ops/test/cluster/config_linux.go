@@ -1,0 +1,129 @@
+package cluster
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/mortise-lock/mortise/ops/internal/config"
+	"github.com/mortise-lock/mortise/ops/internal/loopback"
+	"github.com/mortise-lock/mortise/ops/test/netns"
+)
+
+// NodeSpec configures a node. Only Name is required.
+type NodeSpec struct {
+	Name    string
+	Region  string
+	Zone    string // default: z1, z2 and z3 in rotation
+	DataDir string // default: a subdirectory of Cluster.Dir
+	// IP makes the node listen on the standard ports of that address instead of on free loopback ports.
+	IP        string
+	Namespace netns.Namespace
+	// ExtraConfig is YAML to append to the node's config file.
+	ExtraConfig string
+}
+
+// NodeSpecs returns n default specs, named n1, n2 and so on.
+func NodeSpecs(n int) (specs []NodeSpec) {
+	for i := range n {
+		specs = append(specs, NodeSpec{Name: fmt.Sprint("n", i+1)})
+	}
+	return specs
+}
+
+func (n NodeSpec) addr(t *testing.T, standardPort string) string {
+	if n.IP == "" {
+		return FreeAddr(t)
+	}
+	return n.IP + ":" + standardPort
+}
+
+const nodeConfig = `zone: %s
+listen: %s
+insecure: %v
+gossip:
+  listen: %s
+  join: [%s]
+gateway:
+  grpc: %s
+  http: %s
+`
+
+// AddNodes writes config files for nodes that join each other and the existing nodes. It does not launch them.
+func (c *Cluster) AddNodes(specs ...NodeSpec) (added []*Server) {
+	c.T.Helper()
+	first := len(c.gossipAddrs)
+	for _, n := range specs {
+		c.gossipAddrs = append(c.gossipAddrs, n.addr(c.T, "7601"))
+	}
+	for i, n := range specs {
+		text := fmt.Sprintf(nodeConfig, cmp.Or(n.Zone, fmt.Sprint("z", (first+i)%3+1)), n.addr(c.T, "7600"), n.IP != "",
+			c.gossipAddrs[first+i], strings.Join(c.gossipAddrs, ", "), n.addr(c.T, "7420"), n.addr(c.T, "7421"))
+		if n.Region != "" {
+			text += "region: " + n.Region + "\n"
+		}
+		s := c.add(c.writeConfig(n.Name, n.DataDir, text+n.ExtraConfig))
+		s.namespace = n.Namespace
+		added = append(added, s)
+	}
+	return added
+}
+
+// StartGateway starts a standalone gateway with the given gRPC address and waits until it is ready.
+func (c *Cluster) StartGateway(name, grpcAddr string) *Server {
+	c.T.Helper()
+	var seeds []string
+	for _, s := range c.Servers {
+		if s.Mode == config.ModeNode {
+			seeds = append(seeds, s.Listen)
+		}
+	}
+	s := c.add(c.writeConfig(name, "", fmt.Sprintf("mode: gateway\ngateway:\n  grpc: %s\n  http: %s\n  seeds: [%s]\n",
+		grpcAddr, FreeAddr(c.T), strings.Join(seeds, ", "))))
+	c.Restart(s)
+	return s
+}
+
+// writeConfig writes a config file with the settings common to all servers, followed by text, and returns its path.
+func (c *Cluster) writeConfig(name, dataDir, text string) string {
+	c.T.Helper()
+	dir, key := filepath.Join(c.Dir, name), filepath.Join(c.Dir, "key")
+	file := filepath.Join(dir, "mortise.yaml")
+	text = fmt.Sprintf("name: %s\ndata_dir: %s\ncluster_key_file: %s\n%s",
+		name, cmp.Or(dataDir, filepath.Join(dir, "data")), key, text)
+	err := errors.Join(os.MkdirAll(dir, 0o700), os.WriteFile(file, []byte(text), 0o600))
+	if len(c.Servers) == 0 {
+		err = errors.Join(err, os.WriteFile(key, []byte(strings.Repeat("0123456789abcdef", 4)), 0o600))
+	}
+	if err != nil {
+		c.T.Fatal(err)
+	}
+	return file
+}
+
+// add appends the server that a config file describes to c.Servers.
+func (c *Cluster) add(file string) *Server {
+	c.T.Helper()
+	l, err := config.Load(config.Sources{File: file})
+	if err != nil {
+		c.T.Fatal(err)
+	}
+	s := &Server{Config: l.Config, ConfigFile: file, GRPC: l.Config.Gateway.GRPC, HTTP: l.Config.Gateway.HTTP}
+	c.Servers = append(c.Servers, s)
+	c.GRPC, c.HTTP = cmp.Or(c.GRPC, s.GRPC), cmp.Or(c.HTTP, s.HTTP)
+	return s
+}
+
+// FreeAddr returns an unused loopback address.
+func FreeAddr(t *testing.T) string {
+	t.Helper()
+	a, err := loopback.Addrs(1)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return a[0]
+}

@@ -1,0 +1,165 @@
+package e2e
+
+import (
+	"bufio"
+	"context"
+	"encoding/json"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strconv"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/mortise-lock/mortise/ops/test/cluster"
+	"github.com/mortise-lock/mortise/placement"
+	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
+	mortise "github.com/mortise-lock/mortise/sdk"
+)
+
+// Limits on the impact of a hot lock: the time until it is isolated in its own shard, and the factor by which
+// it may then raise the p99 latency of other locks.
+const (
+	maxIsolationTime   = time.Minute
+	maxHotLockP99Ratio = 1.3
+)
+
+// contend runs clients that acquire and release one lock in a tight loop. Each line on stdin toggles the load
+// on or off.
+func contend(s holderSpec) error {
+	contenders := make([]*mortise.Client, s.Contenders)
+	for i := range contenders {
+		var err error
+		if contenders[i], err = mortise.Open(context.Background(), mortise.Config{Endpoints: s.Endpoints, Owner: fmt.Sprint(s.Owner, i), SessionTTL: s.TTL}); err != nil {
+			return err
+		}
+	}
+	out := json.NewEncoder(os.Stdout)
+	if err := out.Encode(holderEvent{Event: "ready"}); err != nil {
+		return err
+	}
+	for lines := bufio.NewScanner(os.Stdin); lines.Scan(); {
+		ctx, cancel := context.WithCancel(context.Background())
+		var grants atomic.Int64
+		var wg sync.WaitGroup
+		for _, c := range contenders {
+			wg.Go(func() {
+				for ctx.Err() == nil {
+					if g, err := c.Lock(ctx, s.Names[0]); err == nil {
+						grants.Add(1)
+						_ = g.Release(context.Background()) // on failure the hold ends with the session
+					}
+				}
+			})
+		}
+		lines.Scan()
+		cancel()
+		wg.Wait()
+		if err := out.Encode(holderEvent{Event: "stopped", Grants: grants.Load()}); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// limitCPU limits a process to a fraction of one core, with cgroup v1 or v2.
+func limitCPU(t *testing.T, p *cluster.Process, share float64) {
+	t.Helper()
+	if os.Getuid() != 0 {
+		t.Skip("run as root to enable: the test creates a cgroup")
+	}
+	const period = 20_000 // µs; short, so that throttling slows the clients without pausing them
+	quota := int(share * period)
+	dir, limits := "/sys/fs/cgroup", map[string]string{"cpu.max": fmt.Sprint(quota, " ", period)}
+	if _, err := os.Stat(filepath.Join(dir, "cpu", "cpu.cfs_quota_us")); err == nil { // version 1
+		dir, limits = filepath.Join(dir, "cpu"), map[string]string{"cpu.cfs_period_us": strconv.Itoa(period), "cpu.cfs_quota_us": strconv.Itoa(quota)}
+	}
+	dir = filepath.Join(dir, fmt.Sprintf("mortise-e2e-%d", p.PID))
+	if err := os.Mkdir(dir, 0o755); err != nil {
+		t.Skip("needs a writable /sys/fs/cgroup:", err)
+	}
+	t.Cleanup(func() {
+		p.Kill() // only an empty cgroup can be removed
+		if err := os.Remove(dir); err != nil {
+			t.Error(err)
+		}
+	})
+	limits["cgroup.procs"] = strconv.Itoa(p.PID)
+	for file, value := range limits {
+		if err := os.WriteFile(filepath.Join(dir, file), []byte(value), 0); err != nil {
+			t.Skip("needs the cgroup cpu controller:", err)
+		}
+	}
+}
+
+// TestHotLockIsIsolated has 300 clients, limited to 0.3 cores in total, contend for one lock. The balancer
+// must move the lock to its own shard, after which the contention must barely affect the latency of other
+// locks.
+func TestHotLockIsIsolated(t *testing.T) {
+	c := cluster.Start(t, 3)
+	var others latencies
+	// About 100 pairs/s, far below the capacity of the machine that the nodes and clients share.
+	l := startLoad(t, loadSpec{clients: 50, ttl: 10 * time.Second, think: 500 * time.Millisecond, names: 20, timeout: 30 * time.Second,
+		observe: func(_ string, acquire, _ time.Duration) { others.add(acquire) }}, c.Endpoints()...)
+	input, control, err := os.Pipe()
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer input.Close()
+	defer control.Close()
+	const name = "hot"
+	contenders := startHelper(t, holderSpec{Endpoints: c.Endpoints(), Owner: "contender-", TTL: 30 * time.Second, Names: []string{name}, Contenders: 300}, input)
+	limitCPU(t, contenders.Process, 0.3)
+	contenders.next(t, "ready", time.Minute)
+	toggle := func() {
+		t.Helper()
+		if _, err := control.WriteString("\n"); err != nil {
+			t.Fatal(err)
+		}
+	}
+	started := time.Now()
+	toggle()
+	cluster.Eventually(t, 3*maxIsolationTime, "the hot lock to be isolated", func() error {
+		ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
+		defer cancel()
+		r, err := c.Placement().GetMap(ctx, &placementv1.GetMapRequest{})
+		if err != nil {
+			return err
+		}
+		router, err := placement.RouterFromMap(r.Map)
+		if err != nil {
+			return err
+		}
+		id, _ := router.Route(name)
+		if owns := placement.ShardByID(r.Map, uint32(id)).Owns; len(owns) != 1 || owns[0].HashFirst != owns[0].HashLast {
+			return fmt.Errorf("shard %d still owns other names", id)
+		}
+		return nil
+	})
+	isolated := time.Since(started)
+	stopContention := func() int64 {
+		t.Helper()
+		toggle()
+		return contenders.next(t, "stopped", time.Minute).Grants
+	}
+	grants := stopContention()
+	t.Logf("isolated after %v and %d grants", isolated.Round(100*time.Millisecond), grants)
+
+	rounds, phase := pick(1, 5), pick(3*time.Second, time.Minute)
+	grants = 0
+	ratio := others.p99Ratio(t, rounds, func() {
+		toggle()
+		pause(t.Context(), phase)
+	}, func() {
+		grants += stopContention()
+		pause(t.Context(), phase)
+	})
+	l.stop()
+	figure(t, "300 clients on 0.3 cores contending for one lock: isolated after %v; %.0f grants/s; p99 of other locks %.2f times the baseline, median of %d rounds",
+		isolated.Round(100*time.Millisecond), float64(grants)/(time.Duration(rounds)*phase).Seconds(), ratio, rounds)
+	if *long && (isolated > maxIsolationTime || ratio > maxHotLockP99Ratio) {
+		t.Errorf("want isolation within %v and a p99 ratio of at most %.1f", maxIsolationTime, maxHotLockP99Ratio)
+	}
+}

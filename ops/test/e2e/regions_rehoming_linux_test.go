@@ -1,0 +1,79 @@
+package e2e
+
+import (
+	"context"
+	"fmt"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/mortise-lock/mortise/ops/test/cluster"
+	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
+	mortise "github.com/mortise-lock/mortise/sdk"
+)
+
+// maxRehomingPause limits the time for which a cross-region migration may block a lock.
+const maxRehomingPause = 5 * roundTrip
+
+// TestRehomingUnderLoad migrates a prefix to another region and back while its locks are held and contended.
+// No lock may be lost or granted twice, queues must stay FIFO, and no lock may be blocked for more than a few
+// RTTs.
+func TestRehomingUnderLoad(t *testing.T) {
+	const ttl, turns = 10 * time.Second, 5
+	clients, held, queues, rounds := pick(20, 100), pick(2000, 20_000), pick(20, 125), pick(1, 5)
+	w := startRegions(t, 3)
+	m := &mover{Cluster: w.Cluster, api: w.Placement(), pauses: map[string][]time.Duration{}}
+	l := startLoad(t, loadSpec{clients: clients, ttl: ttl, think: time.Duration(clients) * 20 * time.Millisecond, names: 8, timeout: 30 * time.Second},
+		cluster.Endpoints(w.home)...)
+	kept := l.acquireMany(held, func(i int) string { return fmt.Sprintf("moving/kept/%d", i) })
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	var wg sync.WaitGroup
+	for i := range queues {
+		var queue []*mortise.Client
+		for k := range turns {
+			queue = append(queue, l.clients[(i*turns+k)%clients])
+		}
+		wg.Go(func() { l.checkFIFO(ctx, fmt.Sprintf("moving/turns/%d", i), queue, 2*time.Second, 30*time.Second) })
+	}
+	wg.Go(func() { l.checkExclusion(ctx, kept, 50*time.Millisecond) })
+	for i := range m.names {
+		m.names[i] = fmt.Sprintf("moving/probe/%d", i)
+		wg.Go(func() { m.probe(ctx, l, i) })
+	}
+	m.awaitProbes()
+
+	var took []time.Duration
+	for range rounds {
+		for _, region := range []string{"us", "eu"} {
+			started := time.Now()
+			m.change("to "+region, func(ctx context.Context) error {
+				_, err := m.api.SetPin(ctx, &placementv1.SetPinRequest{Prefix: "moving/", Region: region, Actor: "test"})
+				return err
+			}, func(now *placementv1.Map) bool { return checkRehomed(now, "moving/", region) == nil })
+			took = append(took, time.Since(started))
+			w.requireHeld(kept, "migration to "+region)
+		}
+	}
+	cancel()
+	wg.Wait()
+	l.releaseMany(kept)
+	l.stop()
+
+	var all []time.Duration
+	for _, p := range m.pauses {
+		for _, longest := range p {
+			// The clients are remote either before or after the migration, so one RTT of the call is network
+			// latency.
+			all = append(all, longest-roundTrip)
+		}
+	}
+	if want := len(m.names) * 2 * rounds; len(all) != want {
+		t.Errorf("%d probes saw their name move, want %d", len(all), want)
+	}
+	figure(t, "%d migrations to a region at RTT %v and back, with %d holds and %d waiters: none lost or granted twice; duration p50 %v; locks blocked for p50 %v, max %v (%d samples)",
+		rounds, roundTrip, held, queues*(turns-1), quantile(took, 0.5).Round(10*time.Millisecond), quantile(all, 0.5).Round(time.Millisecond), quantile(all, 1).Round(time.Millisecond), len(all))
+	if *long && quantile(all, 1) > maxRehomingPause {
+		t.Errorf("want locks blocked for at most %v", maxRehomingPause)
+	}
+}

@@ -1,0 +1,166 @@
+package e2e
+
+import (
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/mortise-lock/mortise/ops/test/cluster"
+)
+
+// checkStartFails runs a server that must exit with an error. Its last line of output must match pattern, and
+// it must not print a stack trace.
+func checkStartFails(t *testing.T, why, file, pattern string) {
+	t.Helper()
+	p := cluster.StartProcess(t, why, exec.Command(cluster.Binary, "server", "run", "--config", file))
+	if status := p.Wait(t, 20*time.Second); status == 0 {
+		t.Errorf("%s: exit status 0", why)
+	}
+	out := cluster.Tail(p.Log, 1<<20)
+	last := ""
+	for line := range strings.Lines(out) {
+		if strings.TrimSpace(line) != "" {
+			last = line
+		}
+	}
+	if !regexp.MustCompile(pattern).MatchString(last) || strings.Contains(out, "goroutine ") {
+		t.Errorf("%s: want a last line matching %q and no stack trace, got:\n%s", why, pattern, out)
+	}
+}
+
+// edit writes a copy of a configuration with some text replaced.
+func edit(t *testing.T, file string, oldnew ...string) string {
+	t.Helper()
+	b, err := os.ReadFile(file)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for i := 0; i < len(oldnew); i += 2 {
+		if !strings.Contains(string(b), oldnew[i]) {
+			t.Fatalf("%s does not contain %q", file, oldnew[i])
+		}
+	}
+	out := filepath.Join(t.TempDir(), "mortise.yaml")
+	if err := os.WriteFile(out, []byte(strings.NewReplacer(oldnew...).Replace(string(b))), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	return out
+}
+
+// TestServersThatMustNotStart checks that each startup failure produces one clear error line and a non-zero
+// exit status.
+func TestServersThatMustNotStart(t *testing.T) {
+	c := cluster.Start(t, 3)
+	n1, n3 := c.Servers[0], c.Servers[2]
+	busy := c.AddNodes(cluster.NodeSpec{Name: "n4"})[0]
+	checkStartFails(t, "data directory in use", edit(t, busy.ConfigFile, busy.DataDir, n1.DataDir),
+		regexp.QuoteMeta(n1.DataDir)+`.*(in use|used by|another process|locked)`)
+	for desc, ports := range map[string][2]string{
+		"internal port in use":     {busy.Listen, n1.Listen},
+		"gossip port in use":       {busy.Gossip.Listen, n1.Gossip.Listen},
+		"gateway's port in use":    {busy.Gateway.GRPC, n1.GRPC},
+		"gateway's HTTP port used": {busy.Gateway.HTTP, n1.HTTP},
+	} {
+		checkStartFails(t, desc, edit(t, busy.ConfigFile, ports[0], ports[1]),
+			regexp.QuoteMeta(ports[1])+`.*in use`)
+	}
+
+	file := filepath.Join(t.TempDir(), "a-file")
+	if err := os.WriteFile(file, nil, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	checkStartFails(t, "data directory cannot be created", c.AddNodes(cluster.NodeSpec{Name: "n5", DataDir: filepath.Join(file, "data")})[0].ConfigFile,
+		regexp.QuoteMeta(file))
+
+	c.Kill(n3)
+	if err := os.RemoveAll(n3.DataDir); err != nil {
+		t.Fatal(err)
+	}
+	checkStartFails(t, "wiped disk", n3.ConfigFile, `(?i)(wiped|empty|lost|no data|new name|another name)`)
+	// The remaining nodes must still serve.
+	release(t, lock(t, open(t, "after-wipe", 10*time.Second, n1.GRPC), "after/wipe", 10*time.Second))
+}
+
+// TestForeignClusterIsRejected points a node of another cluster at this one.
+func TestForeignClusterIsRejected(t *testing.T) {
+	c, other := cluster.Start(t, 1), cluster.StartNodes(t, cluster.NodeSpec{Name: "foreign"})
+	foreign := other.Servers[0]
+	other.Kill(foreign)
+	checkStartFails(t, "data directory of another cluster",
+		edit(t, foreign.ConfigFile, "join: ["+foreign.Gossip.Join[0]+"]", "join: ["+c.Servers[0].Gossip.Listen+"]"),
+		`(?i)another cluster|other cluster|cluster id`)
+	other.Restart(foreign) // the failed start must not have damaged its data
+}
+
+// TestAllConfigErrorsAreReported checks that one run reports every error in a config file, each with its line
+// number.
+func TestAllConfigErrorsAreReported(t *testing.T) {
+	file := filepath.Join(t.TempDir(), "bad.yaml")
+	text := "nmae: n1\nlisten: nowhere\ngateway:\n  enabled: maybe\n  grpc: 127.0.0.1:1\nlimits:\n  streams: 0\n"
+	if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	_, errs, status := cluster.CLI(t, nil, "server", "check-config", "--config", file)
+	if status != 78 {
+		t.Errorf("exit status %d, want 78", status)
+	}
+	for _, want := range []string{file + ":1", "nmae", "name", file + ":2", "listen", file + ":4", "enabled", file + ":7", "streams"} {
+		if !strings.Contains(errs, want) {
+			t.Errorf("the report does not contain %q:\n%s", want, errs)
+		}
+	}
+	if _, errs, status := cluster.CLI(t, nil, "server", "run", "--config", file); status != 78 || !strings.Contains(errs, file+":1") {
+		t.Errorf("server run with that file: exit status %d\n%s", status, errs)
+	}
+}
+
+// TestWrongKey restarts a node with a different cluster key. It must report itself not ready and name the
+// cause while the other nodes keep serving, and must recover with the right key.
+func TestWrongKey(t *testing.T) {
+	c := cluster.Start(t, 3)
+	n1, n3 := c.Servers[0], c.Servers[2]
+	wrong := filepath.Join(c.Dir, "wrong-key")
+	if err := os.WriteFile(wrong, []byte(strings.Repeat("f", 64)), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	right := n3.ConfigFile
+	c.Kill(n3)
+	b, err := os.ReadFile(right)
+	if err != nil {
+		t.Fatal(err)
+	}
+	other := filepath.Join(filepath.Dir(right), "wrong.yaml") // the log is written next to the config file
+	if err := os.WriteFile(other, []byte(strings.Replace(string(b), filepath.Join(c.Dir, "key"), wrong, 1)), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	n3.ConfigFile = other
+	c.Launch(n3)
+	cluster.Eventually(t, 20*time.Second, "the node to report its wrong key", func() error {
+		err := cluster.Ready(n3.HTTP)
+		if err == nil || !strings.Contains(err.Error(), "cluster_key_file") {
+			return fmt.Errorf("readiness: %v", err)
+		}
+		return nil
+	})
+	// The shards that n3 led need to elect new leaders first.
+	cluster.Eventually(t, 20*time.Second, "a node with the right key to be ready", func() error { return cluster.Ready(n1.HTTP) })
+	// The status must not be healthy, so that an admin stops a rolling restart here.
+	cluster.Eventually(t, 10*time.Second, "cluster status to name the node", func() error {
+		out, errs, status := cluster.CLI(t, nil, "cluster", "status", "--endpoints", n1.GRPC)
+		if status != 0 || !strings.Contains(out, "1 of 3 nodes are not ready: "+n3.Name) || !strings.Contains(out, "cluster_key_file") {
+			return fmt.Errorf("exit status %d: %s%s", status, out, errs)
+		}
+		return nil
+	})
+	if out, errs, status := cluster.CLI(t, nil, "node", "ls", "--endpoints", n1.GRPC); status != 0 || !strings.Contains(out, "unready") {
+		t.Errorf("node ls: exit status %d: %s%s", status, out, errs)
+	}
+	c.Kill(n3)
+	n3.ConfigFile = right
+	c.Restart(n3)
+}
