@@ -5,7 +5,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/mortise-lock/mortise/node/worker"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 	"github.com/prometheus/client_golang/prometheus"
 )
@@ -29,7 +28,7 @@ type healthSample struct {
 	taken time.Time
 }
 
-// newHealthMonitor registers the metrics, which are absent until run has evaluated the cluster.
+// newHealthMonitor registers the metrics, which are absent until the first evaluation.
 func newHealthMonitor(n *Node) *healthMonitor {
 	m := &healthMonitor{n: n}
 	m.gauge("state", "Cluster health: 1 healthy, 2 degraded, 3 unavailable.",
@@ -42,56 +41,32 @@ func newHealthMonitor(n *Node) *healthMonitor {
 	m.gauge("shards_lagging", "Otherwise healthy shards with a voter that is behind.",
 		func(h *healthSample) int { return len(h.ShardsLagging) })
 	m.gauge("balancer_paused", "1 while an admin has paused the balancer.", func(h *healthSample) int {
-		if h.BalancerPaused {
-			return 1
-		}
-		return 0
+		return int(boolValue(h.BalancerPaused))
 	})
 	return m
 }
 
 func (m *healthMonitor) gauge(name, help string, value func(*healthSample) int) {
 	desc := prometheus.NewDesc("mortise_cluster_"+name, help, nil, nil)
-	m.n.cfg.Registry.MustRegister(collector{desc, func(ch chan<- prometheus.Metric) {
+	m.n.proc.cfg.Registry.MustRegister(collector{desc, func(ch chan<- prometheus.Metric) {
 		if h := m.latest.Load(); h != nil && time.Since(h.taken) < maxHealthAge {
 			ch <- prometheus.MustNewConstMetric(desc, prometheus.GaugeValue, float64(value(h)))
 		}
 	}})
 }
 
-// run evaluates the cluster periodically until the node stops.
-func (m *healthMonitor) run() {
-	ticker := time.NewTicker(healthInterval)
-	defer ticker.Stop()
-	for {
-		select {
-		case <-m.n.ctx.Done():
-			return
-		case <-ticker.C:
-		}
-		if !m.hostsMetaShard() {
-			continue
-		}
-		if st, err := (admin{n: m.n}).ClusterStatus(m.n.ctx, nil); err == nil && m.n.ctx.Err() == nil {
-			m.latest.Store(&healthSample{st.Health, time.Now()})
-		}
+func (m *healthMonitor) evaluate() {
+	if !m.hostsMetaShard() {
+		return
+	}
+	if st, err := (placementService{n: m.n}).ClusterStatus(m.n.proc.ctx, nil); err == nil && m.n.proc.ctx.Err() == nil {
+		m.latest.Store(&healthSample{st.Health, time.Now()})
 	}
 }
 
 func (m *healthMonitor) hostsMetaShard() bool {
-	self, shards := m.n.running.Load(), m.n.placed.Load().GetShards()
+	self, shards := m.n.member.Load(), m.n.maps.get().GetShards()
 	return self != nil && len(shards) > 0 && slices.ContainsFunc(shards[0].Replicas, func(r *placementv1.Replica) bool {
 		return r.Node == uint64(self.node)
 	})
-}
-
-// voterProgress converts the voters among members to their wire form.
-func voterProgress(members []worker.Member) (voters []*placementv1.VoterProgress) {
-	for _, m := range members {
-		if m.Voter {
-			voters = append(voters, &placementv1.VoterProgress{Replica: m.Replica, Node: uint64(m.Node),
-				Active: m.Active, Replicating: m.Replicating})
-		}
-	}
-	return voters
 }

@@ -19,18 +19,18 @@ import (
 	healthpb "google.golang.org/grpc/health/grpc_health_v1"
 )
 
-// deadDisk is a disk that stops answering what writes to it.
-type deadDisk struct {
+// stallingDisk is a file system whose writes can be made to block.
+type stallingDisk struct {
 	vfs.FS
-	dead    atomic.Bool
-	let     sync.Once
+	stalled atomic.Bool
+	once    sync.Once
 	release chan struct{}
 }
 
-func newDeadDisk() *deadDisk {
-	d := &deadDisk{release: make(chan struct{})}
+func newStallingDisk() *stallingDisk {
+	d := &stallingDisk{release: make(chan struct{})}
 	d.FS = errorfs.Wrap(vfs.Default, errorfs.InjectorFunc(func(op errorfs.Op) error {
-		if d.dead.Load() && op.Kind.ReadOrWrite() == errorfs.OpIsWrite {
+		if d.stalled.Load() && op.Kind.ReadOrWrite() == errorfs.OpIsWrite {
 			<-d.release
 		}
 		return nil
@@ -38,18 +38,17 @@ func newDeadDisk() *deadDisk {
 	return d
 }
 
-// recover lets everything that waits go on, and what comes.
-func (d *deadDisk) recover() {
-	d.dead.Store(false)
-	d.let.Do(func() { close(d.release) })
+// resume ends the stall.
+func (d *stallingDisk) resume() {
+	d.stalled.Store(false)
+	d.once.Do(func() { close(d.release) })
 }
 
-// withDeadDisk starts a cluster in which the disk of one node, which leads a
-// shard, stands still.
-func withDeadDisk(t *testing.T, giveUp time.Duration) (c *testCluster, m *placementv1.Map, i int, d *deadDisk) {
-	disks := make([]*deadDisk, 3)
+// withStalledDisk starts a cluster and pauses the disk of node i, the leader of shard 1.
+func withStalledDisk(t *testing.T, giveUp time.Duration) (c *testCluster, m *placementv1.Map, i int, d *stallingDisk) {
+	disks := make([]*stallingDisk, 3)
 	for i := range disks {
-		disks[i] = newDeadDisk()
+		disks[i] = newStallingDisk()
 	}
 	c = newTestClusterOf(t, 3, func(i int, cfg *Config) {
 		cfg.Store = disk.Options{FS: disks[i], SlowDisk: 200 * time.Millisecond, StallAfter: 300 * time.Millisecond, ProbeEvery: 100 * time.Millisecond, GiveUpAfter: giveUp}
@@ -57,8 +56,8 @@ func withDeadDisk(t *testing.T, giveUp time.Duration) (c *testCluster, m *placem
 	m = c.init(6)
 	i = int(c.nodes[0].leaders.get(1).Leader) - 1
 	d = disks[i]
-	t.Cleanup(d.recover)
-	d.dead.Store(true)
+	t.Cleanup(d.resume)
+	d.stalled.Store(true)
 	return c, m, i, d
 }
 
@@ -78,10 +77,10 @@ func healthOf(t *testing.T, n *Node) healthpb.HealthCheckResponse_ServingStatus 
 	return r.Status
 }
 
-// metric of a node that has no labels.
+// metric returns the value of an unlabeled node metric.
 func metric(t *testing.T, n *Node, name string) float64 {
 	t.Helper()
-	all, err := n.cfg.Registry.Gather()
+	all, err := n.proc.cfg.Registry.Gather()
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -94,20 +93,19 @@ func metric(t *testing.T, n *Node, name string) float64 {
 	return 0
 }
 
-// TestDiskStandsStill: a node whose disk does not answer says so, leaves the
-// leading to others, and is one of them again once the disk answers (T12).
-func TestDiskStandsStill(t *testing.T) {
+// A node with a stalled disk becomes unready, gives up its leaderships, and recovers with the disk (T12).
+func TestDiskStall(t *testing.T) {
 	t.Parallel()
-	c, m, i, d := withDeadDisk(t, time.Hour)
+	c, m, i, d := withStalledDisk(t, time.Hour)
 	n := c.nodes[i]
-	c.eventually("the node says that its disk does not answer", func() bool { return strings.Contains(n.Unready(), "the disk does not answer") })
+	c.eventually("the node reports the stall", func() bool { return strings.Contains(n.Unready(), "the disk is stalled") })
 	if n.Ready() || healthOf(t, n) != healthpb.HealthCheckResponse_NOT_SERVING {
-		t.Error("the node is ready for all that")
+		t.Error("the node is still ready")
 	}
 	if s := metric(t, n, "disk_stalled_seconds"); s < 0.3 {
-		t.Errorf("the metric says %v s", s)
+		t.Errorf("got a stall of %v s, want at least 0.3", s)
 	}
-	c.eventually("others lead, by their own account and by the node's", func() bool {
+	c.eventually("all nodes agree that the leaders have moved", func() bool {
 		for _, at := range c.nodes {
 			for _, s := range m.Shards {
 				if l := at.leaders.get(shardID(s.Id)).Leader; l == 0 || int(l) == i+1 {
@@ -121,7 +119,7 @@ func TestDiskStandsStill(t *testing.T) {
 	for _, s := range m.Shards[1:] {
 		g.register(s.Id, 1)
 	}
-	d.recover()
+	d.resume()
 	c.eventually("ready again", n.Ready)
 	if healthOf(t, n) != healthpb.HealthCheckResponse_SERVING || metric(t, n, "disk_stalled_seconds") != 0 {
 		t.Error("the node's health did not recover")
@@ -129,30 +127,29 @@ func TestDiskStandsStill(t *testing.T) {
 	if metric(t, n, "slow_file_operations_total") == 0 {
 		t.Error("no slow operation was counted")
 	}
-	hashesOf(t, c, len(m.Shards))
+	checkStateHashes(t, c, len(m.Shards))
 }
 
-// TestDiskNeverAnswers: such a node ends, once, with the reason, and nobody who
-// speaks to it waits for what will not come.
-func TestDiskNeverAnswers(t *testing.T) {
+// After a permanent stall, the node reports one fatal error and closes its listener.
+func TestPermanentDiskStall(t *testing.T) {
 	t.Parallel()
-	c, m, i, _ := withDeadDisk(t, 3*time.Second)
+	c, m, i, _ := withStalledDisk(t, 3*time.Second)
 	n := c.nodes[i]
 	var err error
 	select {
 	case err = <-c.fatal:
 	case <-time.After(30 * time.Second):
-		t.Fatal("the node lingers")
+		t.Fatal("the node did not stop")
 	}
-	if !errors.Is(err, disk.ErrStalled) || !strings.Contains(err.Error(), n.cfg.DataDir) {
+	if !errors.Is(err, disk.ErrStalled) || !strings.Contains(err.Error(), n.proc.cfg.DataDir) {
 		t.Errorf("ended with %v, want ErrStalled and the directory", err)
 	}
 	if n.Ready() {
-		t.Error("the node is ready for all that")
+		t.Error("the node is still ready")
 	}
 	if conn, err := net.Dial("tcp", n.Address()); err == nil {
 		conn.Close()
-		t.Error("the node still takes connections")
+		t.Error("the node still accepts connections")
 	}
 	g := &testGateway{c: c}
 	for _, s := range m.Shards[1:] {

@@ -18,17 +18,16 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// pace is the clock of a driver under test: a second passes whenever every node
-// was asked for its load and nothing that the driver began is under way. So its
-// minutes are short on a fast machine, and long enough on a slow one.
-type pace struct {
-	mu    sync.Mutex
-	now   time.Duration
-	asked map[uint64]bool
-	busy  int
+// driverClock is a virtual clock for the placement driver. It advances by a second whenever all nodes have
+// been polled and no effect is in flight, so tests do not depend on the machine's speed.
+type driverClock struct {
+	mu     sync.Mutex
+	now    time.Duration
+	polled map[uint64]bool
+	busy   int
 }
 
-func (p *pace) drive(env *driver.Env) {
+func (p *driverClock) install(env *driver.Env) {
 	load, propose, members, transfer := env.Load, env.Propose, env.SetMembers, env.Transfer
 	env.RoundInterval = 20 * time.Millisecond
 	env.Now = func() time.Duration {
@@ -51,9 +50,9 @@ func (p *pace) drive(env *driver.Env) {
 		m, _ := env.Map()
 		p.mu.Lock()
 		defer p.mu.Unlock()
-		if p.asked[node] = true; len(p.asked) >= len(m.Nodes) && p.busy == 0 {
+		if p.polled[node] = true; len(p.polled) >= len(m.Nodes) && p.busy == 0 {
 			p.now += time.Second
-			clear(p.asked)
+			clear(p.polled)
 		}
 		return r, err
 	}
@@ -71,12 +70,12 @@ func (p *pace) drive(env *driver.Env) {
 	}
 }
 
-// placedCluster is one of n nodes whose drivers are in a hurry.
-func placedCluster(t *testing.T, n int) *testCluster {
+// newBalancingCluster starts n nodes whose drivers run on a driverClock.
+func newBalancingCluster(t *testing.T, n int) *testCluster {
 	c := newTestClusterOf(t, n, func(_ int, cfg *Config) {
-		cfg.drive = (&pace{asked: make(map[uint64]bool)}).drive
+		cfg.driverHook = (&driverClock{polled: make(map[uint64]bool)}).install
 	})
-	c.patience = 3 * time.Minute // a step may be many minutes of the driver
+	c.timeout = 3 * time.Minute // one condition may take many virtual minutes
 	return c
 }
 
@@ -90,16 +89,16 @@ func (c *testCluster) add() *Node {
 	return n
 }
 
-// told asks a living node for the state of placement, until one answers.
-func (c *testCluster) told() (r *placementv1.PlacementStatusResponse) {
+// placementStatus retries PlacementStatus on the live nodes until it succeeds.
+func (c *testCluster) placementStatus() (r *placementv1.PlacementStatusResponse) {
 	c.t.Helper()
-	c.eventually("an answer of the driver", func() bool {
+	c.eventually("PlacementStatus succeeds", func() bool {
 		for _, n := range c.nodes {
-			if n == nil || n.removed() {
+			if n == nil || n.condition().Removed {
 				continue
 			}
 			var err error
-			if r, err = (admin{n: n}).PlacementStatus(c.t.Context(), &placementv1.PlacementStatusRequest{}); err == nil {
+			if r, err = (placementService{n: n}).PlacementStatus(c.t.Context(), &placementv1.PlacementStatusRequest{}); err == nil {
 				return true
 			}
 		}
@@ -117,20 +116,20 @@ func placementOf(r *placementv1.PlacementStatusResponse, node uint64) *placement
 	return nil
 }
 
-// dump shows what the driver told when a test fails.
-func (c *testCluster) dump() {
+// logEventsOnFailure logs the placement events if the test fails.
+func (c *testCluster) logEventsOnFailure() {
 	c.t.Cleanup(func() {
 		if c.t.Failed() {
-			for _, e := range c.told().Events {
+			for _, e := range c.placementStatus().Events {
 				c.t.Logf("shard %d operator %d: %s", e.GetShard(), e.Operator, e.Text)
 			}
 		}
 	})
 }
 
-// holds takes locks, and checks later that nobody lost one.
-func (c *testCluster) holds(m *placementv1.Map) (check func()) {
-	g := &testGateway{c: c, ttlMS: 600_000} // nobody renews them
+// holdLocks acquires some locks and returns a function that checks that they are still held.
+func (c *testCluster) holdLocks(m *placementv1.Map) (check func()) {
+	g := &testGateway{c: c, ttlMS: 600_000} // the sessions are not renewed
 	tokens := map[string]uint64{}
 	for i := range 4 {
 		name := fmt.Sprintf("invoice/%d", i)
@@ -146,51 +145,51 @@ func (c *testCluster) holds(m *placementv1.Map) (check func()) {
 	}
 }
 
-// TestLifeOfANode: a fourth node joins and gets its part by itself; one is drained,
-// and one is decommissioned, leaves and says so. Nobody loses a lock.
-func TestLifeOfANode(t *testing.T) {
+// No lock is lost while a fourth node joins and receives replicas, one node is drained and one is
+// decommissioned.
+func TestJoinDrainDecommission(t *testing.T) {
 	t.Parallel()
-	c := placedCluster(t, 3)
+	c := newBalancingCluster(t, 3)
 	m := c.init(6)
-	check := c.holds(m)
-	c.dump()
+	check := c.holdLocks(m)
+	c.logEventsOnFailure()
 	added := c.add()
 	c.eventually("the new node has replicas and leads", func() bool {
-		n := placementOf(c.told(), 4)
+		n := placementOf(c.placementStatus(), 4)
 		return n.GetReplicas() >= 2 && n.Leaders >= 1
 	})
 	check()
 
 	state := func(node uint64, s placementv1.NodeState) error {
-		_, err := admin{n: added}.SetNodeState(t.Context(), &placementv1.SetNodeStateRequest{Node: node, State: s, Actor: "alice", Reason: "kernel"})
+		_, err := placementService{n: added}.SetNodeState(t.Context(), &placementv1.SetNodeStateRequest{Node: node, State: s, Actor: "alice", Reason: "kernel"})
 		return err
 	}
-	c.eventually("the second node is to be drained", func() bool { return state(2, placementv1.NodeState_NODE_STATE_DRAINING) == nil })
-	c.eventually("it can be stopped", func() bool { return placementOf(c.told(), 2).SafeToStop })
+	c.eventually("node 2 is draining", func() bool { return state(2, placementv1.NodeState_NODE_STATE_DRAINING) == nil })
+	c.eventually("node 2 is safe to stop", func() bool { return placementOf(c.placementStatus(), 2).SafeToStop })
 	check()
-	c.eventually("it is back", func() bool { return state(2, placementv1.NodeState_NODE_STATE_ACTIVE) == nil })
+	c.eventually("node 2 is active", func() bool { return state(2, placementv1.NodeState_NODE_STATE_ACTIVE) == nil })
 
-	c.eventually("the first node is to go for good", func() bool { return state(1, placementv1.NodeState_NODE_STATE_DECOMMISSIONING) == nil })
-	c.eventually("it has left and knows it", func() bool { return strings.Contains(c.nodes[0].Unready(), "can be stopped for good") })
+	c.eventually("node 1 is decommissioning", func() bool { return state(1, placementv1.NodeState_NODE_STATE_DECOMMISSIONING) == nil })
+	c.eventually("node 1 reports its removal", func() bool { return strings.Contains(c.nodes[0].Unready(), "has left the cluster") })
 	if err := c.nodes[0].Shutdown(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 	c.nodes[0] = nil
 	check()
 	if err := state(2, placementv1.NodeState_NODE_STATE_DECOMMISSIONING); status.Code(err) != codes.InvalidArgument {
-		t.Errorf("three nodes can't do without one, but that was answered with %v", err)
+		t.Errorf("decommissioning one of three nodes: got %v, want INVALID_ARGUMENT", err)
 	}
 }
 
-// TestDeadNodeIsReplaced: its replicas go to another node after a set time, and it
-// comes back without its disk as a new one.
+// A dead node's replicas are replaced after the configured time. Once removed, it can rejoin with an empty
+// disk.
 func TestDeadNodeIsReplaced(t *testing.T) {
 	t.Parallel()
-	c := placedCluster(t, 4)
-	check := c.holds(c.init(3))
-	c.dump()
-	c.eventually("dead nodes are replaced soon", func() bool {
-		r, err := admin{n: c.nodes[1]}.UpdateBalance(t.Context(), &placementv1.UpdateBalanceRequest{ReplaceAfterMs: new(uint64(10_000))})
+	c := newBalancingCluster(t, 4)
+	check := c.holdLocks(c.init(3))
+	c.logEventsOnFailure()
+	c.eventually("replace_after is set", func() bool {
+		r, err := placementService{n: c.nodes[1]}.UpdateBalance(t.Context(), &placementv1.UpdateBalanceRequest{ReplaceAfterMs: new(uint64(10_000))})
 		return err == nil && r.Balance.ReplaceAfterMs == 10_000 && r.Balance.MaxOperators > 0
 	})
 	if err := c.nodes[0].Kill(); err != nil {
@@ -198,61 +197,60 @@ func TestDeadNodeIsReplaced(t *testing.T) {
 	}
 	c.nodes[0] = nil
 	c.eventually("nothing is left on the dead node", func() bool {
-		r := c.told()
+		r := c.placementStatus()
 		return placementOf(r, 1).ReplicasListed == 0 && len(r.Operators) == 0
 	})
 	check()
-	c.eventually("the dead node is to go for good", func() bool {
-		_, err := admin{n: c.nodes[1]}.SetNodeState(t.Context(), &placementv1.SetNodeStateRequest{Node: 1, State: placementv1.NodeState_NODE_STATE_DECOMMISSIONING})
+	c.eventually("the dead node is decommissioning", func() bool {
+		_, err := placementService{n: c.nodes[1]}.SetNodeState(t.Context(), &placementv1.SetNodeStateRequest{Node: 1, State: placementv1.NodeState_NODE_STATE_DECOMMISSIONING})
 		return err == nil
 	})
-	c.eventually("it has left the map", func() bool { return placementOf(c.told(), 1) == nil })
+	c.eventually("the dead node is removed", func() bool { return placementOf(c.placementStatus(), 1) == nil })
 
-	// Its name is free: without its disk it is another node.
+	// The name can be reused, with a new node ID.
 	if err := os.RemoveAll(c.config(0).DataDir); err != nil {
 		t.Fatal(err)
 	}
 	c.start(0)
-	c.eventually("it has joined anew", func() bool { n := placementOf(c.told(), 5); return n != nil && n.Reported })
+	c.eventually("the node has rejoined", func() bool { n := placementOf(c.placementStatus(), 5); return n != nil && n.Reported })
 	check()
 }
 
-// TestDriverMovesMeanwhile moves replicas by hand while the meta shard's leadership,
-// and the driver with it, goes from node to node.
-func TestDriverMovesMeanwhile(t *testing.T) {
+// Manual replica moves complete while the meta shard's leadership, and with it the driver, changes nodes.
+func TestMoveSurvivesDriverFailover(t *testing.T) {
 	t.Parallel()
-	c := placedCluster(t, 4)
+	c := newBalancingCluster(t, 4)
 	m := c.init(2)
-	check := c.holds(m)
-	c.dump()
-	c.eventually("the cluster changes nothing by itself", func() bool {
-		_, err := admin{n: c.nodes[0]}.UpdateBalance(t.Context(), &placementv1.UpdateBalanceRequest{PausedBy: new("alice"), PauseReason: new("test")})
+	check := c.holdLocks(m)
+	c.logEventsOnFailure()
+	c.eventually("the balancer is paused", func() bool {
+		_, err := placementService{n: c.nodes[0]}.UpdateBalance(t.Context(), &placementv1.UpdateBalanceRequest{PausedBy: new("alice"), PauseReason: new("test")})
 		return err == nil
 	})
 	drivers := map[uint64]bool{}
 	for range 3 {
-		m, _ = c.nodes[0].watchMap()
+		m = c.nodes[0].maps.get()
 		s := placement.ShardByID(m, 1)
 		from, to := uint64(0), uint64(0)
-		for _, n := range m.Nodes { // the two of one zone
+		for _, n := range m.Nodes { // zone a has two nodes
 			if n.Zone == "a" && hosted(c.nodes[n.Id-1], 1) != "" {
 				from = n.Id
 			} else if n.Zone == "a" {
 				to = n.Id
 			}
 		}
-		c.eventually("the move has begun", func() bool {
-			r, err := admin{n: c.nodes[0]}.MoveReplica(t.Context(), &placementv1.MoveReplicaRequest{Shard: 1, FromNode: from, ToNode: to, Actor: "alice"})
+		c.eventually("the move has started", func() bool {
+			r, err := placementService{n: c.nodes[0]}.MoveReplica(t.Context(), &placementv1.MoveReplicaRequest{Shard: 1, FromNode: from, ToNode: to, Actor: "alice"})
 			return err == nil && r.Operator > 0
 		})
-		handedOver := 0
-		c.eventually("another node drives, and the move is done", func() bool {
-			r := c.told()
+		transfers := 0
+		c.eventually("the move has completed", func() bool {
+			r := c.placementStatus()
 			drivers[r.LeaderNode] = true
 			for _, p := range placement.ShardByID(m, 0).Replicas {
-				if len(r.Operators) > 0 && p.Node != r.LeaderNode && handedOver < 3 {
-					if _, err := (admin{n: c.nodes[0]}).TransferLeader(t.Context(), &placementv1.TransferLeaderRequest{Shard: 0, ToNode: p.Node}); err == nil {
-						handedOver++
+				if len(r.Operators) > 0 && p.Node != r.LeaderNode && transfers < 3 {
+					if _, err := (placementService{n: c.nodes[0]}).TransferLeader(t.Context(), &placementv1.TransferLeaderRequest{Shard: 0, ToNode: p.Node}); err == nil {
+						transfers++
 					}
 					break
 				}
@@ -266,23 +264,22 @@ func TestDriverMovesMeanwhile(t *testing.T) {
 		check()
 	}
 	if len(drivers) < 2 {
-		t.Errorf("only %v drove", drivers)
+		t.Errorf("got drivers %v, want at least two", drivers)
 	}
 }
 
-// TestClusterOfOneMoves: a single node's cluster goes to another node, lock by
-// lock, and the first one can be stopped.
-func TestClusterOfOneMoves(t *testing.T) {
+// A single-node cluster moves to another node without losing locks.
+func TestSingleNodeClusterMoves(t *testing.T) {
 	t.Parallel()
-	c := placedCluster(t, 1)
-	check := c.holds(c.init(2))
-	c.dump()
+	c := newBalancingCluster(t, 1)
+	check := c.holdLocks(c.init(2))
+	c.logEventsOnFailure()
 	c.add()
-	c.eventually("the first node is to go for good", func() bool {
-		_, err := admin{n: c.nodes[1]}.SetNodeState(t.Context(), &placementv1.SetNodeStateRequest{Node: 1, State: placementv1.NodeState_NODE_STATE_DECOMMISSIONING})
+	c.eventually("node 1 is decommissioning", func() bool {
+		_, err := placementService{n: c.nodes[1]}.SetNodeState(t.Context(), &placementv1.SetNodeStateRequest{Node: 1, State: placementv1.NodeState_NODE_STATE_DECOMMISSIONING})
 		return err == nil
 	})
-	c.eventually("it has left and knows it", c.nodes[0].removed)
+	c.eventually("node 1 reports its removal", func() bool { return c.nodes[0].condition().Removed })
 	if err := c.nodes[0].Shutdown(t.Context()); err != nil {
 		t.Fatal(err)
 	}
@@ -290,10 +287,9 @@ func TestClusterOfOneMoves(t *testing.T) {
 	check()
 }
 
-// TestLostMajority: a node that has a replica of a shard without a majority is not
-// ready, but others' replicas and leaderships may come to it: it is needed more than
-// before.
-func TestLostMajority(t *testing.T) {
+// A node that hosts a shard without a quorum is unready, but remains eligible for other replicas and
+// leaderships.
+func TestEligibleAfterQuorumLoss(t *testing.T) {
 	t.Parallel()
 	c := newTestClusterOf(t, 3, func(int, *Config) {})
 	c.init(1)
@@ -306,14 +302,13 @@ func TestLostMajority(t *testing.T) {
 	}
 	left := c.nodes[2]
 	c.eventually("its shards have no leader", func() bool { return strings.Contains(left.Unready(), "have no leader") })
-	if why := left.load().NotReady; why != "" {
-		t.Errorf("the driver hears that it can take nothing over: %s", why)
+	if cause := left.loadReport().NotReady; cause != "" {
+		t.Errorf("the node reports itself ineligible: %s", cause)
 	}
 }
 
-// TestSameMachineNewNode: a machine that lost its disk joins as a new node at its old
-// address, which nobody gets as long as its node is there.
-func TestSameMachineNewNode(t *testing.T) {
+// A new node may take over a dead node's address, but not a live node's.
+func TestAddressReuse(t *testing.T) {
 	t.Parallel()
 	again := ""
 	c := newTestClusterOf(t, 3, func(i int, cfg *Config) {
@@ -332,19 +327,19 @@ func TestSameMachineNewNode(t *testing.T) {
 			}
 			return i >= 0
 		})
-		_, err := lead.proposeMap(t.Context(), placement.AddNode{Nonce: 7, Name: "copy", Address: again, Region: "eu", Zone: "a"})
+		_, err := lead.member.Load().proposer.propose(t.Context(), placement.AddNode{Nonce: 7, Name: "copy", Address: again, Region: "eu", Zone: "a"})
 		return err
 	}
 	if err := join(); status.Code(err) != codes.InvalidArgument {
-		t.Errorf("a living node's address: %v", err)
+		t.Errorf("joining at a live node's address: got %v, want INVALID_ARGUMENT", err)
 	}
 	if err := c.nodes[2].Kill(); err != nil {
 		t.Fatal(err)
 	}
 	c.nodes[2] = nil
 	n := c.add()
-	m, _ := n.watchMap()
+	m := n.maps.get()
 	if n.Address() != again || placement.NodeByID(m, 4).GetAddress() != again || placement.NodeByID(m, 3).GetAddress() == again {
-		t.Errorf("it is at %s, not %s; nodes %v", n.Address(), again, m.Nodes)
+		t.Errorf("got address %s, want %s reassigned to node 4; nodes: %v", n.Address(), again, m.Nodes)
 	}
 }

@@ -5,9 +5,12 @@ import (
 	"crypto/rand"
 	"encoding/hex"
 	"fmt"
+	"slices"
 	"strings"
+	"sync"
 	"time"
 
+	"github.com/mortise-lock/mortise/node/lifecycle"
 	"github.com/mortise-lock/mortise/placement"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
@@ -16,170 +19,154 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// Init implements PlacementService. The plan is stored before anybody hears of
-// it, and each node that took its part is noted: a repetition goes on with the
-// same plan, and never hands its part again to a node that had taken it and
-// has lost its disk since. Parts are handed out in order of node id, and nobody
-// gets one before the first node has its own: of two inits at two nodes the one
-// that comes second there ends, and has changed nothing.
-func (a admin) Init(ctx context.Context, q *placementv1.InitRequest) (*placementv1.InitResponse, error) {
-	n := a.n
-	n.inits.Lock()
-	defer n.inits.Unlock()
-	plan, err := n.loadPlan()
+// initializer coordinates `mortise server init`: it plans a new cluster and bootstraps its nodes.
+type initializer struct {
+	proc    *process
+	storage *storage
+	maps    *mapStore
+	peers   *peerDirectory
+	boot    *bootstrapper
+
+	mu sync.Mutex // serializes run
+}
+
+// run creates a cluster, or resumes an unfinished init.
+//
+// The plan is persisted before any node is contacted, and again after each bootstrap. So a retry uses the same plan and
+// never bootstraps a node twice, which would be unsafe if it has lost its disk since. The node with the lowest ID must
+// succeed before any other is contacted: it arbitrates between concurrent inits, and the loser changes nothing.
+func (in *initializer) run(ctx context.Context, q *placementv1.InitRequest) (*placementv1.InitResponse, error) {
+	in.mu.Lock()
+	defer in.mu.Unlock()
+	plan, err := in.loadPlan()
 	if err != nil {
 		return nil, status.Error(codes.Internal, err.Error())
 	}
 	if plan == nil {
-		if m, _ := n.watchMap(); m != nil {
-			return nil, status.Errorf(codes.AlreadyExists, "cluster %s is initialised already, with %d nodes and %d shards", m.ClusterId, len(m.Nodes), len(m.Shards)-1)
+		if m := in.maps.get(); m != nil {
+			return nil, status.Errorf(codes.AlreadyExists, "cluster %s is already initialized, with %d nodes and %d shards", m.ClusterId, len(m.Nodes), len(m.Shards)-1)
 		}
-		if plan, err = n.planInit(q); err != nil {
+		if plan, err = in.newPlan(q); err != nil {
 			return nil, err
 		}
-		if err := n.savePlan(plan); err != nil {
+		if err := in.savePlan(plan); err != nil {
 			return nil, status.Error(codes.Internal, err.Error())
 		}
-		n.log.Info("initialising a cluster", "cluster", plan.Map.ClusterId, "nodes", len(plan.Map.Nodes), "shards", len(plan.Map.Shards)-1)
-	} else if len(plan.left()) == 0 {
-		return nil, status.Errorf(codes.AlreadyExists, "cluster %s is initialised already, with %d nodes and %d shards",
+		in.proc.log.Info("initializing a cluster", "cluster", plan.Map.ClusterId, "nodes", len(plan.Map.Nodes), "shards", len(plan.Map.Shards)-1)
+	} else if len(pendingNodes(plan)) == 0 {
+		return nil, status.Errorf(codes.AlreadyExists, "cluster %s is already initialized, with %d nodes and %d shards",
 			plan.Map.ClusterId, len(plan.Map.Nodes), len(plan.Map.Shards)-1)
-	} else if err := plan.contradicts(q); err != nil {
+	} else if err := checkRetry(plan, q); err != nil {
 		return nil, err
 	}
 	var failures []string
-	for _, p := range plan.left() {
-		req := &nodev1.BootstrapRequest{Map: plan.Map, Node: p.Id, TokenFloor: plan.floor}
+	for _, p := range pendingNodes(plan) {
+		req := &nodev1.BootstrapRequest{Map: plan.Map, Node: p.Id, TokenFloor: plan.TokenFloor}
 		var err error
-		if p.Name == n.cfg.Name {
-			err = n.bootstrap(req)
+		if p.Name == in.proc.cfg.Name {
+			err = in.boot.bootstrap(req)
 		} else {
-			_, err = nodev1.NewPeerServiceClient(n.peers.get(p.Address)).Bootstrap(ctx, req)
+			_, err = nodev1.NewPeerServiceClient(in.peers.conns.get(p.Address)).Bootstrap(ctx, req)
 		}
 		if status.Code(err) == codes.FailedPrecondition {
-			return nil, n.lostInit(plan, p, err)
+			return nil, in.abort(plan, p, err)
 		}
 		if err == nil {
-			plan.taken[p.Id] = true
-			err = n.savePlan(plan)
+			plan.BootstrappedNodes = append(plan.BootstrappedNodes, p.Id)
+			err = in.savePlan(plan)
 		}
 		if err != nil {
 			failures = append(failures, fmt.Sprintf("node %s (%s): %s", p.Name, p.Address, status.Convert(err).Message()))
-			if len(plan.taken) == 0 {
-				break // the first decides whether this init may go on
+			if len(plan.BootstrappedNodes) == 0 {
+				break // the first node has not accepted this plan
 			}
 		}
 	}
 	if len(failures) > 0 {
-		return nil, status.Errorf(codes.Unavailable, "%d of %d nodes did not take their part; put them right and run the same init again: %s",
-			len(plan.left()), len(plan.Map.Nodes), strings.Join(failures, "; "))
+		return nil, status.Errorf(codes.Unavailable, "%d of %d nodes are not bootstrapped; fix the errors and rerun the same init: %s",
+			len(pendingNodes(plan)), len(plan.Map.Nodes), strings.Join(failures, "; "))
 	}
-	a.spreadLeaders(ctx, plan.Map)
+	in.spreadLeaders(ctx, plan.Map)
 	return &placementv1.InitResponse{Map: plan.Map}, nil
 }
 
-// lostInit ends an init whose node p belongs to another cluster: another init
-// was there first. While nobody has a part the plan can be forgotten.
-func (n *Node) lostInit(plan *initPlan, p *placementv1.Node, err error) error {
-	if len(plan.taken) > 0 {
+// abort ends an init after finding that node p belongs to another cluster. It discards the plan unless a node has already
+// been bootstrapped from it.
+func (in *initializer) abort(plan *nodev1.InitPlan, p *placementv1.Node, err error) error {
+	if len(plan.BootstrappedNodes) > 0 {
 		var names []string
-		for _, o := range plan.Nodes {
-			if plan.taken[o.Id] {
-				names = append(names, o.Name)
-			}
+		for _, id := range plan.BootstrappedNodes {
+			names = append(names, placement.NodeByID(plan.Map, id).GetName())
 		}
-		return status.Errorf(codes.Aborted, "two inits met: nodes %s took their part of cluster %s, but %s; "+
-			"keep one of the two clusters, stop the nodes of the other, and give those empty data directories", strings.Join(names, ", "), plan.ClusterId, status.Convert(err).Message())
+		return status.Errorf(codes.Aborted, "conflicting inits: nodes %s were bootstrapped into cluster %s, but %s; "+
+			"keep one cluster and restart the other's nodes with empty data directories", strings.Join(names, ", "), plan.Map.ClusterId, status.Convert(err).Message())
 	}
-	if e := n.store.PutMeta(metaInit, nil); e != nil {
+	if e := in.storage.log.PutMeta(metaInit, nil); e != nil {
 		return status.Error(codes.Internal, e.Error())
 	}
-	n.log.Warn("an init was given up: another one was first", "at", p.Name, "error", err)
-	return status.Errorf(codes.Aborted, "another init was first, and this one changed nothing: %s", status.Convert(err).Message())
+	in.proc.log.Warn("init aborted because a concurrent init won", "node", p.Name, "error", err)
+	return status.Errorf(codes.Aborted, "a concurrent init won, and this one changed nothing: %s", status.Convert(err).Message())
 }
 
-// initPlan is an init that was begun here.
-type initPlan struct {
-	*placementv1.Map
-	floor uint64
-	taken map[uint64]bool
-}
-
-// contradicts rejects a repetition that asks for something else.
-func (p *initPlan) contradicts(q *placementv1.InitRequest) error {
+// checkRetry returns ABORTED if the parameters of a retried init contradict the stored plan.
+func checkRetry(p *nodev1.InitPlan, q *placementv1.InitRequest) error {
 	regions := map[string]bool{}
-	for _, n := range p.Nodes {
+	for _, n := range p.Map.Nodes {
 		regions[n.Region] = true
 	}
-	shards := uint32((len(p.Shards) - 1) / len(regions))
+	shards := uint32((len(p.Map.Shards) - 1) / len(regions))
 	replicas := placement.BalanceOf(p.Map).Replicas
-	what := ""
+	mismatch := ""
 	switch {
-	case q.Nodes != nil && int(*q.Nodes) > len(p.Nodes):
-		what = fmt.Sprintf("nodes is %d, but that one is over %d", *q.Nodes, len(p.Nodes))
+	case q.Nodes != nil && int(*q.Nodes) > len(p.Map.Nodes):
+		mismatch = fmt.Sprintf("nodes is %d, but the plan has %d", *q.Nodes, len(p.Map.Nodes))
 	case q.Shards != nil && *q.Shards != shards:
-		what = fmt.Sprintf("shards is %d, but that one has %d per region", *q.Shards, shards)
+		mismatch = fmt.Sprintf("shards is %d, but the plan has %d per region", *q.Shards, shards)
 	case q.GetReplicas() != 0 && int(*q.Replicas) != replicas:
-		what = fmt.Sprintf("replicas is %d, but that one has %d", *q.Replicas, replicas)
-	case q.TokenFloor != nil && *q.TokenFloor != p.floor:
-		what = fmt.Sprintf("token_floor is %d, but that one has %d", *q.TokenFloor, p.floor)
+		mismatch = fmt.Sprintf("replicas is %d, but the plan has %d", *q.Replicas, replicas)
+	case q.TokenFloor != nil && *q.TokenFloor != p.TokenFloor:
+		mismatch = fmt.Sprintf("token_floor is %d, but the plan has %d", *q.TokenFloor, p.TokenFloor)
 	default:
 		return nil
 	}
-	return status.Errorf(codes.Aborted, "an init of cluster %s was begun at this node and did not finish: %s; run it again as it was begun", p.ClusterId, what)
+	return status.Errorf(codes.Aborted, "this node has an unfinished init of cluster %s: %s; rerun it with the original parameters", p.Map.ClusterId, mismatch)
 }
 
-// left lists the nodes that have not taken their part, in order of id.
-func (p *initPlan) left() []*placementv1.Node {
-	var left []*placementv1.Node
-	for _, n := range p.Nodes {
-		if !p.taken[n.Id] {
-			left = append(left, n)
-		}
-	}
-	return left
+// pendingNodes returns the nodes that are not yet bootstrapped, in ID order.
+func pendingNodes(p *nodev1.InitPlan) []*placementv1.Node {
+	return slices.DeleteFunc(slices.Clone(p.Map.Nodes), func(n *placementv1.Node) bool {
+		return slices.Contains(p.BootstrappedNodes, n.Id)
+	})
 }
 
-func (n *Node) savePlan(p *initPlan) error {
-	b, err := proto.Marshal(&nodev1.InitPlan{Map: p.Map, TokenFloor: p.floor, BootstrappedNodes: takenList(p)})
+func (in *initializer) savePlan(p *nodev1.InitPlan) error {
+	b, err := proto.Marshal(p)
 	if err != nil {
 		return err
 	}
-	return n.store.PutMeta(metaInit, b)
+	return in.storage.log.PutMeta(metaInit, b)
 }
 
-func takenList(p *initPlan) (ids []uint64) {
-	for _, n := range p.Nodes {
-		if p.taken[n.Id] {
-			ids = append(ids, n.Id)
-		}
-	}
-	return ids
-}
-
-func (n *Node) loadPlan() (*initPlan, error) {
-	b, err := n.store.Meta(metaInit)
+// loadPlan returns nil if no plan is stored.
+func (in *initializer) loadPlan() (*nodev1.InitPlan, error) {
+	b, err := in.storage.log.Meta(metaInit)
 	if len(b) == 0 || err != nil {
 		return nil, err
 	}
-	var s nodev1.InitPlan
-	if err := proto.Unmarshal(b, &s); err != nil {
-		return nil, fmt.Errorf("the stored plan of an init does not decode: %w", err)
-	}
-	p := &initPlan{Map: s.Map, floor: s.TokenFloor, taken: map[uint64]bool{}}
-	for _, id := range s.BootstrappedNodes {
-		p.taken[id] = true
+	p := new(nodev1.InitPlan)
+	if err := proto.Unmarshal(b, p); err != nil {
+		return nil, fmt.Errorf("decode the stored init plan: %w", err)
 	}
 	return p, nil
 }
 
-// planInit plans a cluster over the nodes that joined.
-func (n *Node) planInit(q *placementv1.InitRequest) (*initPlan, error) {
+// newPlan plans a cluster of the current gossip members.
+func (in *initializer) newPlan(q *placementv1.InitRequest) (*nodev1.InitPlan, error) {
 	want, shards := uint32(3), int(q.GetShards())
 	if q.Nodes != nil {
 		want = *q.Nodes
 	}
-	// What can never work is rejected before anybody is waited for.
+	// Validate the arguments first, so that a client does not wait for nodes only to be rejected.
 	switch {
 	case want == 0, want == 2, want > placement.MaxNodes:
 		return nil, status.Errorf(codes.InvalidArgument, "nodes must be 1, or 3 to %d; %d is not (with two nodes, losing either would stop every lock)", placement.MaxNodes, want)
@@ -189,28 +176,28 @@ func (n *Node) planInit(q *placementv1.InitRequest) (*initPlan, error) {
 	if err := placement.CheckReplicas(uint64(q.GetReplicas())); err != nil {
 		return nil, status.Error(codes.InvalidArgument, err.Error())
 	}
-	floor := n.cfg.TokenFloor
+	floor := in.proc.cfg.TokenFloor
 	if q.TokenFloor != nil {
 		floor = *q.TokenFloor
 	}
 	if floor == 0 {
-		floor = uint64(time.Now().Unix()) << 20
+		floor = lifecycle.TokenFloor(time.Now())
 	}
 	if floor >= 1<<52 {
 		return nil, status.Errorf(codes.InvalidArgument, "token_floor must be below 2^52; %d is not", floor)
 	}
 	var infos []placement.NodeInfo
 	var names []string
-	for _, g := range n.gossip.Members() {
+	for _, g := range in.peers.gossip.Members() {
 		if g.ClusterID != "" {
-			return nil, status.Errorf(codes.FailedPrecondition, "node %s (%s) belongs to cluster %s already; an init that did not finish must be run again at the node where it was begun, "+
-				"and a node of another cluster must be stopped first", g.Name, g.Address, g.ClusterID)
+			return nil, status.Errorf(codes.FailedPrecondition, "node %s (%s) already belongs to cluster %s; rerun an unfinished init against the node where it started, "+
+				"or stop the nodes of the other cluster", g.Name, g.Address, g.ClusterID)
 		}
 		infos = append(infos, placement.NodeInfo{Name: g.Name, Address: g.Address, HTTPAddress: g.HTTPAddress, GatewayAddress: g.GatewayAddress, Region: g.Region, Zone: g.Zone})
 		names = append(names, g.Name)
 	}
-	if twice := n.gossip.Namesakes(); len(twice) > 0 {
-		return nil, status.Errorf(codes.FailedPrecondition, "%v: give one of them another name, start it again, and run this again", twice[0])
+	if conflicts := in.peers.gossip.Namesakes(); len(conflicts) > 0 {
+		return nil, status.Errorf(codes.FailedPrecondition, "%v: restart one of them under another name, then rerun the init", conflicts[0])
 	}
 	if len(infos) < int(want) {
 		return nil, status.Errorf(codes.FailedPrecondition, "joined so far: %d (%s), needed: %d; start the others, check their gossip.join, and run it again",
@@ -227,5 +214,44 @@ func (n *Node) planInit(q *placementv1.InitRequest) (*initPlan, error) {
 	if err != nil {
 		return nil, status.Error(codes.InvalidArgument, err.Error())
 	}
-	return &initPlan{Map: m, floor: floor, taken: map[uint64]bool{}}, nil
+	return &nodev1.InitPlan{Map: m, TokenFloor: floor}, nil
+}
+
+const (
+	spreadLeadersTimeout     = 10 * time.Second
+	spreadLeadersBackoff     = 200 * time.Millisecond
+	spreadLeadersConcurrency = 32
+)
+
+// spreadLeaders transfers each lock shard of a new cluster to its preferred leader. Nodes bootstrap in order, so the
+// first one wins most elections, and the balancer would correct that only after a minute, under load. It is best
+// effort and uses at most half of the time that ctx has left.
+func (in *initializer) spreadLeaders(ctx context.Context, m *placementv1.Map) {
+	timeout := spreadLeadersTimeout
+	if deadline, ok := ctx.Deadline(); ok {
+		timeout = min(timeout, time.Until(deadline)/2)
+	}
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	var wg sync.WaitGroup
+	slots := make(chan struct{}, spreadLeadersConcurrency)
+	for _, s := range m.Shards[1:] {
+		if len(s.Replicas) == 1 {
+			continue
+		}
+		// The target hosts a replica, so it knows the leader and forwards the request there.
+		q := &placementv1.TransferLeaderRequest{Shard: s.Id, ToNode: placement.PreferredLeader(s)}
+		target := placementv1.NewPlacementServiceClient(in.peers.conns.get(placement.NodeByID(m, q.ToNode).Address))
+		slots <- struct{}{}
+		wg.Go(func() {
+			defer func() { <-slots }()
+			for ctx.Err() == nil {
+				if _, err := target.TransferLeader(ctx, q); err == nil {
+					return
+				}
+				receive(ctx, time.After(spreadLeadersBackoff))
+			}
+		})
+	}
+	wg.Wait()
 }

@@ -20,7 +20,7 @@ func (c *testCluster) allJoined() {
 	c.t.Helper()
 	c.eventually("all nodes joined", func() bool {
 		for _, n := range c.nodes {
-			if len(n.gossip.Members()) != len(c.nodes) {
+			if len(n.peers.gossip.Members()) != len(c.nodes) {
 				return false
 			}
 		}
@@ -28,16 +28,15 @@ func (c *testCluster) allJoined() {
 	})
 }
 
-// TestInitsAtOnce: of inits at all nodes at once one makes the cluster, and the
-// others say that they did not.
-func TestInitsAtOnce(t *testing.T) {
+// Exactly one of several concurrent inits succeeds.
+func TestConcurrentInits(t *testing.T) {
 	t.Parallel()
 	c := newTestCluster(t, 3)
 	c.allJoined()
 	errs := make(chan error, len(c.nodes))
 	for _, n := range c.nodes {
 		go func() {
-			_, err := admin{n: n}.Init(t.Context(), &placementv1.InitRequest{Shards: new(uint32(2))})
+			_, err := placementService{n: n}.Init(t.Context(), &placementv1.InitRequest{Shards: new(uint32(2))})
 			errs <- err
 		}()
 	}
@@ -47,13 +46,13 @@ func TestInitsAtOnce(t *testing.T) {
 		switch status.Code(err) {
 		case codes.OK:
 			made++
-		case codes.Aborted, codes.AlreadyExists, codes.FailedPrecondition: // too late, each at another moment
+		case codes.Aborted, codes.AlreadyExists, codes.FailedPrecondition: // depends on when it lost the race
 		default:
 			t.Errorf("an init: %v", err)
 		}
 	}
 	if made != 1 {
-		t.Fatalf("%d inits made a cluster", made)
+		t.Fatalf("got %d successful inits, want 1", made)
 	}
 	c.ready()
 	for _, n := range c.nodes {
@@ -62,15 +61,14 @@ func TestInitsAtOnce(t *testing.T) {
 		}
 	}
 	for _, n := range c.nodes {
-		if _, err := (admin{n: n}).Init(t.Context(), &placementv1.InitRequest{}); status.Code(err) != codes.AlreadyExists {
+		if _, err := (placementService{n: n}).Init(t.Context(), &placementv1.InitRequest{}); status.Code(err) != codes.AlreadyExists {
 			t.Errorf("an init afterwards: %v", err)
 		}
 	}
 }
 
-// TestInitChecksFirst: what can never work is rejected whoever has joined, before
-// anybody is waited for.
-func TestInitChecksFirst(t *testing.T) {
+// Invalid arguments are reported even if too few nodes have joined.
+func TestInitValidatesArguments(t *testing.T) {
 	c := newTestCluster(t, 1)
 	for want, q := range map[string]*placementv1.InitRequest{
 		"nodes must be 1, or 3 to":       {Nodes: new(uint32(0))},
@@ -79,21 +77,20 @@ func TestInitChecksFirst(t *testing.T) {
 		"shards must be 1 to 4096; 4097": {Shards: new(uint32(4097))},
 		"token_floor must be below":      {TokenFloor: new(uint64(1 << 52))},
 	} {
-		if _, err := (admin{n: c.nodes[0]}).Init(t.Context(), q); status.Code(err) != codes.InvalidArgument || !strings.Contains(err.Error(), want) {
+		if _, err := (placementService{n: c.nodes[0]}).Init(t.Context(), q); status.Code(err) != codes.InvalidArgument || !strings.Contains(err.Error(), want) {
 			t.Errorf("%v: got %v, want %q", q, err, want)
 		}
 	}
-	if _, err := (admin{n: c.nodes[0]}).Init(t.Context(), &placementv1.InitRequest{}); status.Code(err) != codes.FailedPrecondition {
-		t.Errorf("with nothing wrong: %v", err)
+	if _, err := (placementService{n: c.nodes[0]}).Init(t.Context(), &placementv1.InitRequest{}); status.Code(err) != codes.FailedPrecondition {
+		t.Errorf("valid arguments: got %v, want FAILED_PRECONDITION", err)
 	}
-	if _, err := (admin{n: c.nodes[0]}).ClusterStatus(t.Context(), nil); status.Code(err) != codes.Unavailable || !strings.Contains(err.Error(), "run mortise server init") {
+	if _, err := (placementService{n: c.nodes[0]}).ClusterStatus(t.Context(), nil); status.Code(err) != codes.Unavailable || !strings.Contains(err.Error(), "run mortise server init") {
 		t.Errorf("the status of an idle node: %v", err)
 	}
 }
 
-// TestIdleNodeBesideACluster: a node that can't join the cluster around it must not
-// ask for an init.
-func TestIdleNodeBesideACluster(t *testing.T) {
+// A node that cannot join an existing cluster must not suggest an init.
+func TestRejectedJoinSuggestsNoInit(t *testing.T) {
 	t.Parallel()
 	c := newTestClusterOf(t, 3, func(i int, cfg *Config) {
 		if i == 3 {
@@ -104,64 +101,63 @@ func TestIdleNodeBesideACluster(t *testing.T) {
 	c.nodes, c.gossip = append(c.nodes, nil), append(c.gossip, "")
 	c.start(3)
 	c.eventually("the cluster has rejected it", func() bool {
-		m, err := c.nodes[3].foreignMap()
+		m, err := c.nodes[3].boot.discoverMap()
 		if err != nil || m == nil {
 			return false
 		}
-		err = c.nodes[3].join(m.ClusterId, 1)
+		err = c.nodes[3].boot.join(m.ClusterId, 1)
 		return status.Code(err) == codes.PermissionDenied && strings.Contains(err.Error(), "cluster_key")
 	})
-	c.eventually("the idle node hears the cluster", func() bool {
-		_, err := (admin{n: c.nodes[3]}).ClusterStatus(t.Context(), nil)
+	c.eventually("the node reports the existing cluster", func() bool {
+		_, err := (placementService{n: c.nodes[3]}).ClusterStatus(t.Context(), nil)
 		text := status.Convert(err).Message()
 		return status.Code(err) == codes.Unavailable && strings.HasPrefix(text, "node n4 is not part of cluster "+c.nodes[0].clusterID()) && !strings.Contains(text, "init")
 	})
 }
 
-// planAt stores an init's plan at a node, as if its answer had been lost.
-func planAt(t *testing.T, n *Node) *initPlan {
+// planAt stores an init plan on a node, as if the init had been interrupted.
+func planAt(t *testing.T, n *Node) *nodev1.InitPlan {
 	t.Helper()
-	p, err := n.planInit(&placementv1.InitRequest{Shards: new(uint32(2))})
+	p, err := n.initializer.newPlan(&placementv1.InitRequest{Shards: new(uint32(2))})
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := n.savePlan(p); err != nil {
+	if err := n.initializer.savePlan(p); err != nil {
 		t.Fatal(err)
 	}
 	return p
 }
 
-// TestInitThatMeetsAnother: plans that were made before either was carried out.
-func TestInitThatMeetsAnother(t *testing.T) {
+// Of two stored plans, only the first to be resumed succeeds, and only with its original parameters.
+func TestConflictingInitPlans(t *testing.T) {
 	t.Parallel()
 	c := newTestCluster(t, 3)
 	c.allJoined()
 	planAt(t, c.nodes[2])
 	planAt(t, c.nodes[1])
 	q := &placementv1.InitRequest{Shards: new(uint32(2))}
-	for what, q := range map[string]*placementv1.InitRequest{
+	for desc, q := range map[string]*placementv1.InitRequest{
 		"nodes": {Nodes: new(uint32(4))}, "shards": {Shards: new(uint32(3))}, "token_floor": {TokenFloor: new(uint64(7))},
 		"replicas": {Replicas: new(uint32(3))},
 	} {
-		if _, err := (admin{n: c.nodes[2]}).Init(t.Context(), q); status.Code(err) != codes.Aborted || !strings.Contains(err.Error(), what+" is") {
-			t.Errorf("a repetition with other %s: %v", what, err)
+		if _, err := (placementService{n: c.nodes[2]}).Init(t.Context(), q); status.Code(err) != codes.Aborted || !strings.Contains(err.Error(), desc+" is") {
+			t.Errorf("retry with different %s: got %v, want ABORTED", desc, err)
 		}
 	}
-	r, err := admin{n: c.nodes[2]}.Init(t.Context(), q)
+	r, err := placementService{n: c.nodes[2]}.Init(t.Context(), q)
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err := (admin{n: c.nodes[1]}).Init(t.Context(), q); status.Code(err) != codes.Aborted || !strings.Contains(err.Error(), "changed nothing") {
+	if _, err := (placementService{n: c.nodes[1]}).Init(t.Context(), q); status.Code(err) != codes.Aborted || !strings.Contains(err.Error(), "changed nothing") {
 		t.Fatalf("the second init: %v", err)
 	}
-	if _, err := (admin{n: c.nodes[1]}).Init(t.Context(), q); status.Code(err) != codes.AlreadyExists || !strings.Contains(err.Error(), r.Map.ClusterId) {
+	if _, err := (placementService{n: c.nodes[1]}).Init(t.Context(), q); status.Code(err) != codes.AlreadyExists || !strings.Contains(err.Error(), r.Map.ClusterId) {
 		t.Fatalf("the second init, again: %v", err)
 	}
 	c.ready()
 }
 
-// TestInitStopsAtTheFirstNode: nobody gets a part while it is open whether the
-// first node takes its own.
+// No node is bootstrapped until the first one has accepted the plan.
 func TestInitStopsAtTheFirstNode(t *testing.T) {
 	c := newTestCluster(t, 3)
 	c.allJoined()
@@ -170,37 +166,37 @@ func TestInitStopsAtTheFirstNode(t *testing.T) {
 		t.Fatal(err)
 	}
 	c.nodes[0] = nil
-	if _, err := (admin{n: c.nodes[1]}).Init(t.Context(), &placementv1.InitRequest{}); status.Code(err) != codes.Unavailable || !strings.Contains(err.Error(), "node n1") {
+	if _, err := (placementService{n: c.nodes[1]}).Init(t.Context(), &placementv1.InitRequest{}); status.Code(err) != codes.Unavailable || !strings.Contains(err.Error(), "node n1") {
 		t.Errorf("an init whose first node is down: %v", err)
 	}
 	for _, n := range c.nodes[1:] {
-		if _, ok := n.store.Identity(); ok {
-			t.Errorf("%s has a part", n.cfg.Name)
+		if _, ok := n.storage.log.Identity(); ok {
+			t.Errorf("%s was bootstrapped", n.proc.cfg.Name)
 		}
 	}
 }
 
-// TestBootstrapSaysWhetherTheNodeRuns: not whether its directory has an identity.
-func TestBootstrapSaysWhetherTheNodeRuns(t *testing.T) {
+// A retried bootstrap succeeds only if the node is running.
+func TestBootstrapRetry(t *testing.T) {
 	c := newTestCluster(t, 1)
 	m := c.init(1)
 	n := c.nodes[0]
 	q := &nodev1.BootstrapRequest{Map: m, Node: 1}
-	if err := n.bootstrap(q); err != nil {
+	if err := n.boot.bootstrap(q); err != nil {
 		t.Errorf("repeated: %v", err)
 	}
 	other := &nodev1.BootstrapRequest{Map: mapOf(t, strings.Repeat("0", 32)), Node: 1}
-	if err := n.bootstrap(other); status.Code(err) != codes.FailedPrecondition {
+	if err := n.boot.bootstrap(other); status.Code(err) != codes.FailedPrecondition {
 		t.Errorf("for another cluster: %v", err)
 	}
-	r := n.running.Swap(nil)
-	if err := n.bootstrap(q); status.Code(err) != codes.Unavailable || !strings.Contains(err.Error(), "is starting") {
+	r := n.member.Swap(nil)
+	if err := n.boot.bootstrap(q); status.Code(err) != codes.Unavailable || !strings.Contains(err.Error(), "is starting") {
 		t.Errorf("while it starts: %v", err)
 	}
-	n.running.Store(r)
-	n.dead.Store(true)
-	if err := n.bootstrap(q); status.Code(err) != codes.Unavailable || !strings.Contains(err.Error(), "can't go on") {
-		t.Errorf("after its end: %v", err)
+	n.member.Store(r)
+	n.proc.failed.Store(true)
+	if err := n.boot.bootstrap(q); status.Code(err) != codes.Unavailable || !strings.Contains(err.Error(), "has failed") {
+		t.Errorf("after a fatal error: %v", err)
 	}
 }
 
@@ -213,11 +209,10 @@ func mapOf(t *testing.T, cluster string) *placementv1.Map {
 	return m
 }
 
-// TestFirstStates: what an earlier try left on its way to the disk does not
-// count for a later one.
-func TestFirstStates(t *testing.T) {
+// Late completions from an attempt that timed out do not complete its retry.
+func TestSyncCounter(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		f := newFirstStates()
+		var f syncCounter
 		short, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
 		if err := f.wait(short, f.submit(3)); !errors.Is(err, context.DeadlineExceeded) {
@@ -229,7 +224,7 @@ func TestFirstStates(t *testing.T) {
 		synctest.Wait()
 		select {
 		case <-ended:
-			t.Fatal("the first try's states were taken for the second's")
+			t.Fatal("the first attempt's writes completed the second attempt")
 		default:
 		}
 		f.done(2)
@@ -240,9 +235,8 @@ func TestFirstStates(t *testing.T) {
 	})
 }
 
-// TestCopiedName: a node with another's name is told so, before there is a
-// cluster and when it comes to one, where nobody's disk was lost.
-func TestCopiedName(t *testing.T) {
+// A duplicate node name is reported as such, not as a lost disk, both at init and at join.
+func TestDuplicateNodeName(t *testing.T) {
 	t.Parallel()
 	c := newTestCluster(t, 3)
 	c.allJoined()
@@ -257,23 +251,34 @@ func TestCopiedName(t *testing.T) {
 		return n
 	}
 	second := start()
-	c.eventually("an init that says so", func() bool {
-		_, err := admin{n: c.nodes[1]}.Init(t.Context(), &placementv1.InitRequest{Nodes: new(uint32(4))})
+	c.eventually("init reports the duplicate name", func() bool {
+		_, err := placementService{n: c.nodes[1]}.Init(t.Context(), &placementv1.InitRequest{Nodes: new(uint32(4))})
 		return strings.Contains(err.Error(), "two nodes are named n1, at ") && strings.Contains(err.Error(), second.Address())
 	})
 	if err := second.Kill(); err != nil {
 		t.Fatal(err)
 	}
-	c.eventually("one n1 alone", func() bool { return len(c.nodes[1].gossip.Namesakes())+len(c.nodes[0].gossip.Namesakes()) == 0 })
+	c.eventually("the name conflict has cleared", func() bool {
+		return len(c.nodes[1].peers.gossip.Namesakes())+len(c.nodes[0].peers.gossip.Namesakes()) == 0
+	})
 	c.init(1)
 	second = start()
 	select {
 	case err := <-c.fatal:
-		if !strings.Contains(err.Error(), "has a node of this name already") || !strings.Contains(err.Error(), c.nodes[0].Address()) {
+		if !strings.Contains(err.Error(), "already has a node of this name") || !strings.Contains(err.Error(), c.nodes[0].Address()) {
 			t.Error(err)
 		}
 	case <-time.After(30 * time.Second):
-		t.Error("it goes on")
+		t.Error("the duplicate node is still running")
 	}
 	_ = second.Kill()
+}
+
+func TestInitSpreadsLeaders(t *testing.T) {
+	c := newTestCluster(t, 3)
+	for _, s := range c.init(6).Shards[1:] {
+		c.eventually("the preferred leader", func() bool {
+			return uint64(c.nodes[0].leaders.get(shardID(s.Id)).Leader) == placement.PreferredLeader(s)
+		})
+	}
 }

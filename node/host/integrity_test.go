@@ -1,12 +1,17 @@
 package host
 
 import (
+	"context"
 	"fmt"
+	"net"
 	"os"
 	"strings"
 	"testing"
 	"time"
 
+	"github.com/mortise-lock/mortise/placement"
+	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
+	"google.golang.org/grpc"
 	"google.golang.org/protobuf/proto"
 )
 
@@ -24,7 +29,7 @@ func (c *testCluster) copyNode(i int) Config {
 	c.ready()
 	for _, n := range c.nodes {
 		c.eventually("the map lists the new address", func() bool {
-			return nodeOf(n.placed.Load(), uint64(c.nodes[i].running.Load().node)).Address == c.nodes[i].address
+			return placement.NodeByID(n.maps.get(), uint64(c.nodes[i].member.Load().node)).Address == c.nodes[i].proc.address
 		})
 	}
 	return cfg
@@ -93,7 +98,7 @@ func TestCloneDoesNotStart(t *testing.T) {
 	t.Parallel()
 	c := newTestCluster(t, 3)
 	c.init(1)
-	mustNotOpen(t, c.copyNode(2), "already running at "+c.nodes[2].address)
+	mustNotOpen(t, c.copyNode(2), "already running at "+c.nodes[2].proc.address)
 }
 
 // The clone's map is too old to lead it to the original, so both run until it receives a newer one.
@@ -104,14 +109,40 @@ func TestLaterCloneExits(t *testing.T) {
 	cfg := c.copyNode(0)
 	original := c.nodes[0]
 	c.runUntilFatal(cfg, func(clone *Node) {
-		if err := original.checkClone(clone.address, time.Minute); err != nil {
+		if err := original.identity.checkClone(clone.proc.address, time.Minute); err != nil {
 			t.Errorf("the earlier process yields: %v", err)
 		}
-		if err := clone.checkClone(clone.address, time.Minute); err != nil {
+		if err := clone.identity.checkClone(clone.proc.address, time.Minute); err != nil {
 			t.Errorf("a process yields to itself: %v", err)
 		}
-		m := proto.CloneOf(original.placed.Load())
+		m := proto.CloneOf(original.maps.get())
 		m.Generation += 100
-		clone.setMap(m)
-	}, "already running at "+original.address)
+		clone.maps.set(m)
+	}, "already running at "+original.proc.address)
+}
+
+func TestCloneOfSlowNodeExits(t *testing.T) {
+	t.Parallel()
+	c := newTestCluster(t, 1)
+	c.init(1)
+	cfg := c.copyNode(0)
+	cfg.cloneTimeout = 0
+	lis, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	slow := grpc.NewServer(grpc.UnaryInterceptor(
+		func(ctx context.Context, req any, _ *grpc.UnaryServerInfo, h grpc.UnaryHandler) (any, error) {
+			<-time.After(2 * cloneProbeTimeout)
+			return h(ctx, req)
+		}))
+	nodev1.RegisterPeerServiceServer(slow, peerService{n: c.nodes[0]})
+	go slow.Serve(lis)
+	defer slow.Stop()
+	c.runUntilFatal(cfg, func(clone *Node) {
+		m := proto.CloneOf(c.nodes[0].maps.get())
+		m.Generation += 100
+		m.Nodes[0].Address = lis.Addr().String()
+		clone.maps.set(m)
+	}, "already running at "+lis.Addr().String())
 }

@@ -1,13 +1,12 @@
 package host
 
 import (
-	"context"
 	"errors"
 	"slices"
 	"strings"
 	"testing"
-	"time"
 
+	"github.com/mortise-lock/mortise/node/lifecycle"
 	"github.com/mortise-lock/mortise/node/logstore"
 	"github.com/mortise-lock/mortise/node/worker"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
@@ -19,8 +18,8 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// founded is a map with one more shard, which is to begin on a node.
-func founded(m *placementv1.Map, node uint64) (*placementv1.Map, *placementv1.Shard) {
+// withNewShard returns a copy of m with a new shard whose bootstrap replica is on node.
+func withNewShard(m *placementv1.Map, node uint64) (*placementv1.Map, *placementv1.Shard) {
 	m = proto.CloneOf(m)
 	s := &placementv1.Shard{Id: m.NextShardId, Region: "eu", Generation: 1, BootstrapReplica: m.NextReplicaId,
 		Replicas: []*placementv1.Replica{{Id: m.NextReplicaId, Node: node}}}
@@ -31,12 +30,11 @@ func founded(m *placementv1.Map, node uint64) (*placementv1.Map, *placementv1.Sh
 	return m, s
 }
 
-// TestFounder: the node that the map names makes the first replica of a shard, also if
-// it ended in between, and if an init that was given up has left one of that id. Once
-// it has begun it is never made again.
-func TestFounder(t *testing.T) {
+// A bootstrap replica is created exactly once, even after a crash or if an abandoned init left a replica with
+// its ID.
+func TestBootstrapReplica(t *testing.T) {
 	t.Parallel()
-	c := steadyCluster(t, 3)
+	c := newManualCluster(t, 3)
 	m := c.init(2)
 	restart := func(i int) {
 		t.Helper()
@@ -46,9 +44,9 @@ func TestFounder(t *testing.T) {
 		c.start(i)
 		c.ready()
 	}
-	begun := func(i int, s *placementv1.Shard) (term uint64) {
+	awaitLeader := func(i int, s *placementv1.Shard) (term uint64) {
 		t.Helper()
-		c.eventually("the founder leads", func() bool { return hosted(c.nodes[i], s.Id) == "LEADER" })
+		c.eventually("the bootstrap replica is the leader", func() bool { return hosted(c.nodes[i], s.Id) == "LEADER" })
 		for _, r := range c.nodes[i].status(false).Replicas {
 			if r.Shard == s.Id {
 				term = r.Term
@@ -57,44 +55,38 @@ func TestFounder(t *testing.T) {
 		return term
 	}
 
-	m, first := founded(m, 2)
-	c.nodes[0].setMap(m)
-	term := begun(1, first)
+	m, first := withNewShard(m, 2)
+	c.nodes[0].maps.set(m)
+	term := awaitLeader(1, first)
 	restart(1)
-	if after := begun(1, first); after <= term {
-		t.Errorf("it began anew: term %d after %d", after, term)
+	if after := awaitLeader(1, first); after <= term {
+		t.Errorf("the replica was recreated: term %d after %d", after, term)
 	}
 
-	m, second := founded(m, 3)
+	m, second := withNewShard(m, 3)
 	n := c.nodes[2]
-	n.store.Submit([]logstore.Append{{Shard: shardID(second.Id), Replica: second.BootstrapReplica, HardState: &logstore.HardState{Term: firstTerm, Commit: firstIndex}, ResetLog: true, NeedSync: true,
-		Base: &logstore.Base{Index: firstIndex, Term: firstTerm, Snapshot: "gone.snap", ConfState: &raftpb.ConfState{Voters: []uint64{98, second.BootstrapReplica}}}}})
-	if err := n.saveMap(m); err != nil {
+	n.storage.log.Submit([]logstore.Append{{Shard: shardID(second.Id), Replica: second.BootstrapReplica, HardState: &logstore.HardState{Term: lifecycle.InitialTerm, Commit: lifecycle.InitialIndex}, ResetLog: true, NeedSync: true,
+		Base: &logstore.Base{Index: lifecycle.InitialIndex, Term: lifecycle.InitialTerm, Snapshot: "gone.snap", ConfState: &raftpb.ConfState{Voters: []uint64{98, second.BootstrapReplica}}}}})
+	if err := n.maps.save(m); err != nil {
 		t.Fatal(err)
 	}
 	restart(2)
-	begun(2, second)
+	awaitLeader(2, second)
 }
 
-// TestStepsFindTheLeader: a step of a migration gets to the leader of its shard from any
-// node, whatever that one knows of it, and says who leads where it can't.
+// A migration step reaches the destination's leader from any node, even if the cached leader is stale.
 func TestStepsFindTheLeader(t *testing.T) {
 	t.Parallel()
-	c := steadyCluster(t, 4)
+	c := newManualCluster(t, 4)
 	m := c.init(2)
 	step := func(n *Node, id uint32, migration uint64) worker.MigrationStepDone {
-		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
-		defer cancel()
-		d, leader := n.stepAtLeader(ctx, worker.MigrationStep{Shard: shard.ID(id), Kind: shard.KindBegin, Migration: &shard.Migration{ID: migration, Peer: 99}})
-		n.steps.begin()
-		n.steps.end(shard.ID(id), leader)
-		return d
+		return n.member.Load().relay.deliver(worker.MigrationStep{Shard: shard.ID(id), Kind: shard.KindBegin, Migration: &shard.Migration{ID: migration, Peer: 99}})
 	}
 	for round := range uint64(2) {
 		for i, n := range c.nodes {
 			for id := uint32(1); id <= 2; id++ {
 				var d worker.MigrationStepDone
-				c.eventually("a step gets there", func() bool {
+				c.eventually("the step is delivered", func() bool {
 					d = step(n, id, 10+round)
 					return d.Err == nil
 				})
@@ -103,14 +95,14 @@ func TestStepsFindTheLeader(t *testing.T) {
 				}
 			}
 		}
-		// What the nodes have learned is old now.
+		// Make the cached leaders stale.
 		for id := uint32(1); id <= 2; id++ {
 			c.eventually("another node leads", func() bool {
 				to := slices.IndexFunc(c.nodes, func(n *Node) bool { return hosted(n, id) == "FOLLOWER" })
 				if to < 0 {
 					return false
 				}
-				_, err := admin{n: c.nodes[to]}.TransferLeader(t.Context(), &placementv1.TransferLeaderRequest{Shard: id, ToNode: uint64(to + 1)})
+				_, err := placementService{n: c.nodes[to]}.TransferLeader(t.Context(), &placementv1.TransferLeaderRequest{Shard: id, ToNode: uint64(to + 1)})
 				return err == nil
 			})
 		}
@@ -125,19 +117,19 @@ func TestStepsFindTheLeader(t *testing.T) {
 		}
 	}
 	if counted != 1 {
-		t.Errorf("%d nodes count the names of one shard", counted)
+		t.Errorf("%d nodes served CountNames, want 1", counted)
 	}
 	if d := step(c.nodes[0], 77, 1); !errors.Is(d.Err, worker.ErrNotLeader) {
-		t.Errorf("a shard that is nowhere: %+v", d)
+		t.Errorf("unknown shard: got %+v, want ErrNotLeader", d)
 	}
-	for what, command := range map[string][]shard.Command{"none": nil, "another": {{Kind: shard.KindLeave, Registration: 1}}, "two": {{Kind: shard.KindBegin, Migration: &shard.Migration{ID: 1}}, {Kind: shard.KindBegin, Migration: &shard.Migration{ID: 1}}}} {
+	for desc, command := range map[string][]shard.Command{"none": nil, "another": {{Kind: shard.KindLeave, Registration: 1}}, "two": {{Kind: shard.KindBegin, Migration: &shard.Migration{ID: 1}}, {Kind: shard.KindBegin, Migration: &shard.Migration{ID: 1}}}} {
 		b := shard.Batch{Commands: command}
 		_, err := peerService{n: c.nodes[0]}.MigrationStep(t.Context(), &nodev1.MigrationStepRequest{ClusterId: m.ClusterId, Shard: 1, Command: b.AppendTo(nil)})
 		if status.Code(err) != codes.InvalidArgument || !strings.HasPrefix(status.Convert(err).Message(), "command") {
-			t.Errorf("%s instead of a step: %v", what, err)
+			t.Errorf("invalid commands (%s): got %v, want INVALID_ARGUMENT", desc, err)
 		}
 	}
 	if _, err := (peerService{n: c.nodes[0]}).DriveMigration(t.Context(), &nodev1.DriveMigrationRequest{ClusterId: "other"}); status.Code(err) != codes.PermissionDenied {
-		t.Errorf("a foreign caller gets %v", err)
+		t.Errorf("wrong cluster ID: got %v, want PERMISSION_DENIED", err)
 	}
 }

@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"io"
-	"log/slog"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -13,44 +12,38 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
-	"github.com/mortise-lock/mortise/node/internal/transport"
 	"github.com/mortise-lock/mortise/node/snapshot"
-	"google.golang.org/grpc/health"
 )
 
-// filesOn is a node's view of its snapshot folder on a file system, and no more
-// of a node.
-func filesOn(t *testing.T, fs vfs.FS) (files, *atomic.Pointer[error]) {
+// snapshotsOn returns a snapshot store on fs, and a pointer that receives its fatal error.
+func snapshotsOn(t *testing.T, fs vfs.FS) (*snapshotStore, *atomic.Pointer[error]) {
 	t.Helper()
-	folder, err := snapshot.Open(snapshotFolder, fs)
+	fatal := new(atomic.Pointer[error])
+	s, err := openSnapshots(newProcess(Config{}, func(err error) { fatal.Store(&err) }), fs)
 	if err != nil {
 		t.Fatal(err)
 	}
-	fatal := new(atomic.Pointer[error])
-	n := &Node{cfg: Config{DataDir: "data", OnFatal: func(err error) { fatal.Store(&err) }},
-		fs: fs, health: health.NewServer(), log: slog.New(slog.DiscardHandler), snapshots: folder, snapshotPace: transport.NewPacer(snapshotWriteRate, snapshotWriteBurst)}
-	return files{folder, n}, fatal
+	return s, fatal
 }
 
-func TestRoomForSnapshots(t *testing.T) {
+func TestSnapshotDiskReserve(t *testing.T) {
 	fs := vfs.NewMem()
-	f, _ := filesOn(t, fs)
-	if room, err := f.Room(); room != snapshot.MaxSize || err != nil {
-		t.Errorf("a disk that does not tell: %d, %v", room, err)
+	f, _ := snapshotsOn(t, fs)
+	if free, err := f.Room(); free != snapshot.MaxSize || err != nil {
+		t.Errorf("unknown disk usage: got %d, %v, want MaxSize", free, err)
 	}
 	for avail, want := range map[uint64]uint64{0: 0, diskReserve: 0, diskReserve + 5: 5, 1 << 50: snapshot.MaxSize} {
 		fs.TestingSetDiskUsage(vfs.DiskUsage{AvailBytes: avail, TotalBytes: 1 << 50})
-		if room, err := f.Room(); room != want || err != nil {
-			t.Errorf("%d bytes available: room for %d, %v; want %d", avail, room, err, want)
+		if free, err := f.Room(); free != want || err != nil {
+			t.Errorf("%d bytes available: got %d, %v, want %d", avail, free, err, want)
 		}
 	}
 }
 
-// One that is written here and one that comes in share the rate, and end with
-// their context.
+// Local and received snapshots share one rate limit, and their writes stop when the context is canceled.
 func TestSnapshotWritesArePaced(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		f, _ := filesOn(t, vfs.NewMem())
+		f, _ := snapshotsOn(t, vfs.NewMem())
 		in, err := f.Create(t.Context(), "7-1-9.snap", 7, 9)
 		if err != nil {
 			t.Fatal(err)
@@ -59,7 +52,7 @@ func TestSnapshotWritesArePaced(t *testing.T) {
 		const size = 8 << 20
 		began := time.Now()
 		done := make(chan error, 2)
-		for _, w := range []io.Writer{in, paced{io.Discard, t.Context(), f.n.snapshotPace}} {
+		for _, w := range []io.Writer{in, pacedWriter{io.Discard, t.Context(), f.pacer}} {
 			go func() {
 				n, err := w.Write(make([]byte, size))
 				if n != size && err == nil {
@@ -79,16 +72,16 @@ func TestSnapshotWritesArePaced(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
 		cancel()
 		var b bytes.Buffer
-		if n, err := (paced{&b, ctx, f.n.snapshotPace}).Write(make([]byte, size)); n != 0 || !errors.Is(err, context.Canceled) {
-			t.Errorf("wrote %d, %v after the end", n, err)
+		if n, err := (pacedWriter{&b, ctx, f.pacer}).Write(make([]byte, size)); n != 0 || !errors.Is(err, context.Canceled) {
+			t.Errorf("canceled write: got %d, %v", n, err)
 		}
 	})
 }
 
-// A failed sync ends the node also when the snapshot comes from a peer.
+// A failed sync is also fatal for a snapshot received from a peer.
 func TestFailedSyncOfReceivedSnapshot(t *testing.T) {
 	mem := vfs.NewMem()
-	src, _ := filesOn(t, mem)
+	src, _ := snapshotsOn(t, mem)
 	w, err := src.Folder.Create("7-1-9.snap", 7, 9)
 	if err != nil {
 		t.Fatal(err)
@@ -106,7 +99,7 @@ func TestFailedSyncOfReceivedSnapshot(t *testing.T) {
 		t.Fatal(err)
 	}
 	var failing atomic.Bool
-	f, fatal := filesOn(t, errorfs.Wrap(vfs.NewMem(), errorfs.InjectorFunc(func(op errorfs.Op) error {
+	f, fatal := snapshotsOn(t, errorfs.Wrap(vfs.NewMem(), errorfs.InjectorFunc(func(op errorfs.Op) error {
 		if failing.Load() && op.Kind == errorfs.OpFileSync {
 			return errors.New("input/output error")
 		}
@@ -125,7 +118,7 @@ func TestFailedSyncOfReceivedSnapshot(t *testing.T) {
 			t.Errorf("failing %v: committed with %v", fail, err)
 		}
 		if got := fatal.Load(); (got != nil) != fail {
-			t.Errorf("failing %v: the node was told %v", fail, got)
+			t.Errorf("failing %v: got fatal error %v", fail, got)
 		}
 	}
 }

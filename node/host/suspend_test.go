@@ -16,9 +16,8 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// TestSuspendedHost: while a node's host is suspended, only the clock that
-// leases run on goes on. After the resumption nobody's lease is over for it, and
-// frames from before it act on nothing (T30).
+// A host suspension advances only the boot clock. It expires no lease, and frames sent before it are rejected
+// (T30).
 func TestSuspendedHost(t *testing.T) {
 	var slept [3]atomic.Int64
 	c := newTestClusterOf(t, 3, func(i int, cfg *Config) {
@@ -29,7 +28,7 @@ func TestSuspendedHost(t *testing.T) {
 	token := g.acquire(m, 1, "held").Token
 	lead := int(c.nodes[0].leaders.get(1).Leader) - 1
 	n := c.nodes[lead]
-	was := n.uptimeMS()
+	was := n.proc.uptimeMS()
 
 	conn, err := grpc.NewClient("passthrough:///"+n.Address(), grpc.WithTransportCredentials(insecure.NewCredentials()))
 	if err != nil {
@@ -50,9 +49,9 @@ func TestSuspendedHost(t *testing.T) {
 	if _, err := s.Recv(); err != nil {
 		t.Fatal(err)
 	}
-	stalls := n.loops()[1%len(n.loops())].stalls.Load()
+	pauses := n.loops()[1%len(n.loops())].pauses.Load()
 	slept[lead].Store(int64(time.Hour))                  // far beyond the TTL of a minute
-	if err := s.Send(old); err != nil && err != io.EOF { // the frame before it may have come too late already; Recv tells
+	if err := s.Send(old); err != nil && err != io.EOF { // EOF: the previous frame was already stale; Recv returns the status
 		t.Fatal(err)
 	}
 	for err == nil {
@@ -61,9 +60,9 @@ func TestSuspendedHost(t *testing.T) {
 	if status.Code(err) != codes.DeadlineExceeded || ctx.Err() != nil {
 		t.Errorf("a frame from before the suspension: %v, want DEADLINE_EXCEEDED", err)
 	}
-	c.eventually("the stall is noticed", func() bool { return n.loops()[1%len(n.loops())].stalls.Load() > stalls })
-	if d := n.uptimeMS() - was; d < uint64(time.Hour.Milliseconds()) {
-		t.Errorf("the node counts %d ms", d)
+	c.eventually("the pause is detected", func() bool { return n.loops()[1%len(n.loops())].pauses.Load() > pauses })
+	if d := n.proc.uptimeMS() - was; d < uint64(time.Hour.Milliseconds()) {
+		t.Errorf("uptime advanced by %d ms, want at least an hour", d)
 	}
 	if d := g.describe(m, "held"); len(d.Holders) != 1 || d.Holders[0].Token != token {
 		t.Errorf("after the resumption it is held by %v", d.Holders)
@@ -73,10 +72,10 @@ func TestSuspendedHost(t *testing.T) {
 	}
 }
 
-// TestBootTime: it is no clock that anybody sets.
+// The lease clock is not the wall clock.
 func TestBootTime(t *testing.T) {
 	up := time.Duration(bootTime())
 	if up <= 0 || up > 20*365*24*time.Hour {
-		t.Errorf("the clock of leases shows %v; want the time since the host started", up)
+		t.Errorf("got %v, want the time since boot", up)
 	}
 }

@@ -39,12 +39,13 @@ var labels = map[string]string{
 
 // units of metrics whose name does not end with theirs.
 var units = map[string]string{
-	"mortise_cluster_state":           "1 to 3",
-	"mortise_cluster_balancer_paused": "0 or 1",
-	"mortise_node_info":               "always 1",
-	"mortise_node_low_on_space":       "0 or 1",
-	"mortise_node_map_generation":     "number",
-	"mortise_gateway_map_generation":  "number",
+	"mortise_cluster_state":            "1 to 3",
+	"mortise_cluster_balancer_paused":  "0 or 1",
+	"mortise_node_info":                "always 1",
+	"mortise_node_low_on_space":        "0 or 1",
+	"mortise_node_placement_is_leader": "0 or 1",
+	"mortise_node_map_generation":      "number",
+	"mortise_gateway_map_generation":   "number",
 }
 
 // startOne runs a node with its gateway, made a cluster of one node.

@@ -128,7 +128,7 @@ func TestDiskStall(t *testing.T) {
 		figure(t, "after one of three disks froze, a lock of each of %d shards was taken within %v, one shard after the other", len(names), time.Since(began).Round(time.Millisecond))
 		cluster.Eventually(t, 20*time.Second, "the node to report the disk stall", func() error {
 			code, body, err := cluster.Get(own, "/readyz")
-			if err != nil || code != http.StatusServiceUnavailable || !strings.Contains(body, "the disk does not answer") {
+			if err != nil || code != http.StatusServiceUnavailable || !strings.Contains(body, "the disk is stalled") {
 				return fmt.Errorf("%d %s, %v", code, body, err)
 			}
 			return nil
@@ -159,7 +159,7 @@ func TestDiskStall(t *testing.T) {
 		return nil
 	})
 	figure(t, "the node shut down %v after its disk froze", time.Since(began).Round(time.Second))
-	s.Proc.WaitLog(t, `this node can't go on.*does not answer`, 5*time.Second)
+	s.Proc.WaitLog(t, `fatal error; stopping the node.*does not answer`, 5*time.Second)
 	// A process cannot exit while it is blocked in a write to a frozen file system.
 	thaw()
 	if s.Proc.Wait(t, 10*time.Second) == 0 {

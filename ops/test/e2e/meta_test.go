@@ -59,7 +59,7 @@ func TestMetaShardStopped(t *testing.T) {
 		release(t, lock(t, holder, name+"/new", ttl))
 	}
 	pause(t.Context(), pick(0, time.Minute)-time.Since(started))
-	if out, err := o.try(change); err == nil || !strings.Contains(err.Error(), "the meta shard has no settled leader") {
+	if out, err := o.try(change); err == nil || !strings.Contains(err.Error(), "the meta shard has no leader") {
 		t.Errorf("placement change without meta quorum: got %s, %v; want an error that names the meta shard", out, err)
 	}
 	releaseAll(t, held)

@@ -256,8 +256,8 @@ func TestMovesUnderLoad(t *testing.T) {
 	}
 	moved, seconds := 0.0, 0.0
 	for _, s := range c.Servers {
-		moved += cluster.Metric(t, s.HTTP, "mortise_node_slices_moved_total")
-		seconds += cluster.Metric(t, s.HTTP, "mortise_node_slice_pause_seconds_total")
+		moved += cluster.Metric(t, s.HTTP, "mortise_node_spans_moved_total")
+		seconds += cluster.Metric(t, s.HTTP, "mortise_node_span_freeze_seconds_total")
 	}
 	p50, p99 := quantile(all, 0.5), quantile(all, 0.99)
 	figure(t, "%d times split, merge, isolate, merge, move and transfer, with %d clients and %d locks held: none lost, none granted twice; "+

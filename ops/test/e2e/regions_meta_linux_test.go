@@ -62,7 +62,7 @@ func TestRegionsWithoutMeta(t *testing.T) {
 		if g := lock(t, open(t, "successor-in-"+s.region, ttl, at...), name, 3*ttl); uint64(g.Token()) <= tokens[name] {
 			t.Errorf("%s: token %d after %d", name, g.Token(), tokens[name])
 		}
-		if out, err := (admin{t, at}).try(change); err == nil || !strings.Contains(err.Error(), "the meta shard has no settled leader") {
+		if out, err := (admin{t, at}).try(change); err == nil || !strings.Contains(err.Error(), "the meta shard has no leader") {
 			t.Errorf("placement change in %s without meta quorum: got %s, %v; want an error that names the meta shard", s.region, out, err)
 		}
 	}

@@ -62,7 +62,7 @@ func TestStatusIsTruthful(t *testing.T) {
 	c.Kill(c.Servers[1])
 	for line, want := range map[string]string{
 		"cluster status":                 "exit status 69.*shards have no ",
-		"hot names --request-timeout 1s": "the meta shard has no settled leader",
+		"hot names --request-timeout 1s": "the meta shard has no leader",
 		"shard map":                      "SHARD",
 	} {
 		if out := await(cli(line), want); strings.Contains(out, "locks are served") {

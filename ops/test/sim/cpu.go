@@ -38,9 +38,9 @@ func (c *cpu) deferWake() bool {
 	return c.busy
 }
 
-// spend occupies the core for a step's cost and then calls finish, unless the process has died. It returns
-// the cost after scaling by Config.CPUCost.
-func (c *cpu) spend(p *proc, cost Time, finish, wake func()) Time {
+// spend occupies the core for a step's cost, scaled by Config.CPUCost, and then calls finish, unless the
+// process has died.
+func (c *cpu) spend(p *proc, cost Time, finish, wake func()) {
 	cost = Time(float64(cost) * p.w.cfg.CPUCost)
 	c.busy, c.woken = true, false
 	c.used += cost
@@ -51,7 +51,6 @@ func (c *cpu) spend(p *proc, cost Time, finish, wake func()) Time {
 		}
 		finish()
 	})
-	return cost
 }
 
 // workerStepCost charges for the work that a step did. A request that the worker only queued costs just its decoding.

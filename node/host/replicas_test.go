@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"github.com/mortise-lock/mortise/node/driver"
+	"github.com/mortise-lock/mortise/node/lifecycle"
 	"github.com/mortise-lock/mortise/node/logstore"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
@@ -16,12 +17,12 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// steadyCluster is one whose nodes come back under their old addresses, and place
-// nothing by themselves: it follows maps that the meta shard did not make.
-func steadyCluster(t *testing.T, n int) *testCluster {
+// newManualCluster starts nodes that keep their addresses across restarts and run no placement driver, so
+// that a test can inject its own maps.
+func newManualCluster(t *testing.T, n int) *testCluster {
 	var c *testCluster
 	c = newTestClusterOf(t, n, func(i int, cfg *Config) {
-		cfg.drive = func(env *driver.Env) { env.Term = func() uint64 { return 0 } }
+		cfg.driverHook = func(env *driver.Env) { env.Term = func() uint64 { return 0 } }
 		if c != nil && c.nodes[i] != nil {
 			cfg.Listen, cfg.Gossip.Listen = c.nodes[i].Address(), c.gossip[i]
 		}
@@ -29,15 +30,15 @@ func steadyCluster(t *testing.T, n int) *testCluster {
 	return c
 }
 
-// relist hands a changed map to one node; the others find it by gossip. The meta
-// shard does not know of it, which is as if it had come from a later leader.
-func relist(at *Node, m *placementv1.Map, shard uint32, change func([]*placementv1.Replica) []*placementv1.Replica) *placementv1.Map {
-	m = changed(m, shard, change)
-	at.setMap(m)
+// injectReplicas gives one node a map with changed replicas, bypassing the meta shard. The other nodes fetch
+// it from there.
+func injectReplicas(at *Node, m *placementv1.Map, shard uint32, change func([]*placementv1.Replica) []*placementv1.Replica) *placementv1.Map {
+	m = withReplicas(m, shard, change)
+	at.maps.set(m)
 	return m
 }
 
-func changed(m *placementv1.Map, shard uint32, change func([]*placementv1.Replica) []*placementv1.Replica) *placementv1.Map {
+func withReplicas(m *placementv1.Map, shard uint32, change func([]*placementv1.Replica) []*placementv1.Replica) *placementv1.Map {
 	m = proto.CloneOf(m)
 	m.Generation++
 	m.NextReplicaId++
@@ -50,14 +51,14 @@ func replicasOf(m *placementv1.Map, shard uint32) []*placementv1.Replica {
 	return m.Shards[slices.IndexFunc(m.Shards, func(s *placementv1.Shard) bool { return s.Id == shard })].Replicas
 }
 
-// setMembers asks each node until one leads.
-func (c *testCluster) setMembers(m *placementv1.Map, shard uint32, wish []*placementv1.Replica) *nodev1.SetMembersResponse {
+// setMembers tries SetMembers on each node until it finds the leader.
+func (c *testCluster) setMembers(m *placementv1.Map, shard uint32, members []*placementv1.Replica) *nodev1.SetMembersResponse {
 	c.t.Helper()
 	for _, n := range c.nodes {
 		q := &nodev1.SetMembersRequest{ClusterId: m.ClusterId, Shard: shard}
 		r, err := peerService{n: n}.SetMembers(c.t.Context(), q)
 		if err == nil {
-			q.Members, q.Configuration = wish, r.Configuration
+			q.Members, q.Configuration = members, r.Configuration
 			r, err = peerService{n: n}.SetMembers(c.t.Context(), q)
 		}
 		if err == nil {
@@ -67,7 +68,7 @@ func (c *testCluster) setMembers(m *placementv1.Map, shard uint32, wish []*place
 			c.t.Fatal(err)
 		}
 		if _, ok := status.Convert(err).Details()[0].(*nodev1.LeaderHint); !ok {
-			c.t.Fatalf("%v names no leader", err)
+			c.t.Fatalf("%v has no leader hint", err)
 		}
 	}
 	return &nodev1.SetMembersResponse{}
@@ -87,12 +88,11 @@ func hosted(n *Node, shard uint32) string {
 	return ""
 }
 
-// TestMoveToAnotherNode moves a replica of a lock shard, and one of the meta
-// shard, to a node that has none, while locks are taken; the old one goes with
-// all its files, and everything is as it was after a restart of all.
+// Replicas of a lock shard and of the meta shard move under load. The old replicas' files are removed, and
+// the result survives a restart of all nodes.
 func TestMoveToAnotherNode(t *testing.T) {
 	t.Parallel()
-	c := steadyCluster(t, 4)
+	c := newManualCluster(t, 4)
 	m := c.init(2)
 	g := &testGateway{c: c}
 	tokens := map[string]uint64{}
@@ -107,13 +107,13 @@ func TestMoveToAnotherNode(t *testing.T) {
 		before := replicasOf(m, shard)
 		free := slices.IndexFunc(c.nodes, func(n *Node) bool { return hosted(n, shard) == "" })
 		var old *placementv1.Replica
-		for _, r := range before { // one that does not lead
-			if c.nodes[r.Node-1].leaders.get(shardID(shard)).Leader != c.nodes[r.Node-1].running.Load().node {
+		for _, r := range before { // choose a follower
+			if c.nodes[r.Node-1].leaders.get(shardID(shard)).Leader != c.nodes[r.Node-1].member.Load().node {
 				old = r
 			}
 		}
 		add := &placementv1.Replica{Id: m.NextReplicaId, Node: uint64(free + 1), Learner: true}
-		m = relist(c.nodes[0], m, shard, func(rs []*placementv1.Replica) []*placementv1.Replica { return append(rs, add) })
+		m = injectReplicas(c.nodes[0], m, shard, func(rs []*placementv1.Replica) []*placementv1.Replica { return append(rs, add) })
 
 		c.eventually("the learner has caught up", func() bool {
 			take()
@@ -122,32 +122,32 @@ func TestMoveToAnotherNode(t *testing.T) {
 				return x.Replica == add.Id && x.Learner && x.Replicating && x.LagEntries == 0
 			})
 		})
-		// The leader may have changed to the one that is to go.
+		// The outgoing replica may have become the leader.
 		voter := &placementv1.Replica{Id: add.Id, Node: add.Node}
-		rest := append(without(before, old.Id), voter)
-		c.eventually("it has taken the place of the old one", func() bool {
+		remaining := append(without(before, old.Id), voter)
+		c.eventually("the voters are swapped", func() bool {
 			take()
-			r := c.setMembers(m, shard, append(slices.Clone(rest), &placementv1.Replica{Id: old.Id, Node: old.Node, Learner: true}))
+			r := c.setMembers(m, shard, append(slices.Clone(remaining), &placementv1.Replica{Id: old.Id, Node: old.Node, Learner: true}))
 			if strings.Contains(r.RejectReason, "transfer the leadership first") {
-				_, _ = admin{n: c.nodes[0]}.TransferLeader(t.Context(), &placementv1.TransferLeaderRequest{Shard: shard, ToNode: rest[0].Node})
+				_, _ = placementService{n: c.nodes[0]}.TransferLeader(t.Context(), &placementv1.TransferLeaderRequest{Shard: shard, ToNode: remaining[0].Node})
 			}
 			return r.Converged && !r.Joint
 		})
-		c.eventually("the old one is no member", func() bool { take(); return c.setMembers(m, shard, rest).Converged })
-		m = relist(c.nodes[1], m, shard, func([]*placementv1.Replica) []*placementv1.Replica { return rest })
+		c.eventually("the old replica is removed from the group", func() bool { take(); return c.setMembers(m, shard, remaining).Converged })
+		m = injectReplicas(c.nodes[1], m, shard, func([]*placementv1.Replica) []*placementv1.Replica { return remaining })
 		gone := c.nodes[old.Node-1]
-		c.eventually("the old one is gone with its files", func() bool {
-			names, err := gone.snapshots.Names()
-			return err == nil && hosted(gone, shard) == "" && gone.store.Destroyed(shardID(shard), old.Id) &&
+		c.eventually("the old replica and its files are destroyed", func() bool {
+			names, err := gone.storage.snapshots.Names()
+			return err == nil && hosted(gone, shard) == "" && gone.storage.log.Destroyed(shardID(shard), old.Id) &&
 				!slices.ContainsFunc(names, func(f string) bool { return strings.HasPrefix(f, fmt.Sprintf("%d-", shard)) })
 		})
-		c.eventually("the new one knows that it is a voter", func() bool {
+		c.eventually("the new replica is a voter", func() bool {
 			got := hosted(c.nodes[free], shard)
 			return got == "FOLLOWER" || got == "LEADER"
 		})
 	}
 	c.ready()
-	hashesOf(t, c, len(m.Shards))
+	checkStateHashes(t, c, len(m.Shards))
 	for i := range c.nodes {
 		if err := c.nodes[i].Kill(); err != nil {
 			t.Fatal(err)
@@ -162,23 +162,21 @@ func TestMoveToAnotherNode(t *testing.T) {
 			t.Fatalf("%s is held by %v, want token %d", name, d.Holders, token)
 		}
 	}
-	hashesOf(t, c, len(m.Shards))
+	checkStateHashes(t, c, len(m.Shards))
 }
 
-// TestEndsBetweenMapAndReplica: a node that ended right after it had kept a new
-// map begins and destroys the replicas of that map at its next start; one that
-// waits for its first snapshot does not make it unready.
-func TestEndsBetweenMapAndReplica(t *testing.T) {
+// A node that crashes right after persisting a map creates and destroys replicas accordingly when it
+// restarts. An uninitialized learner does not make it unready.
+func TestCrashAfterPersistingMap(t *testing.T) {
 	t.Parallel()
-	c := steadyCluster(t, 4)
+	c := newManualCluster(t, 4)
 	m := c.init(2)
 	i := slices.IndexFunc(c.nodes, func(n *Node) bool { return hosted(n, 1) == "" })
 	restart := func(m *placementv1.Map) {
 		t.Helper()
-		// A node that has just started keeps the map that it follows once more, which
-		// may be after this one.
-		for again := true; again; again = c.nodes[i].placed.Load().Generation < m.Generation {
-			if err := c.nodes[i].saveMap(m); err != nil {
+		// Retry, because a newly started node persists its current map again and may overwrite m.
+		for again := true; again; again = c.nodes[i].maps.get().Generation < m.Generation {
+			if err := c.nodes[i].maps.save(m); err != nil {
 				t.Fatal(err)
 			}
 			if err := c.nodes[i].Kill(); err != nil {
@@ -189,39 +187,38 @@ func TestEndsBetweenMapAndReplica(t *testing.T) {
 		}
 	}
 	add := &placementv1.Replica{Id: m.NextReplicaId, Node: uint64(i + 1), Learner: true}
-	listed := changed(m, 1, func(rs []*placementv1.Replica) []*placementv1.Replica { return append(rs, add) })
+	listed := withReplicas(m, 1, func(rs []*placementv1.Replica) []*placementv1.Replica { return append(rs, add) })
 	for range 2 {
 		restart(listed)
-		c.eventually("the replica has begun", func() bool { return hosted(c.nodes[i], 1) == "LEARNER" })
+		c.eventually("the learner is created", func() bool { return hosted(c.nodes[i], 1) == "LEARNER" })
 	}
-	dropped := changed(listed, 1, func(rs []*placementv1.Replica) []*placementv1.Replica { return without(rs, add.Id) })
+	dropped := withReplicas(listed, 1, func(rs []*placementv1.Replica) []*placementv1.Replica { return without(rs, add.Id) })
 	restart(dropped)
-	c.eventually("the replica is destroyed", func() bool { return hosted(c.nodes[i], 1) == "" && c.nodes[i].store.Destroyed(1, add.Id) })
-	// A map that lists it again, which can't be, brings nothing back.
-	again := relist(c.nodes[i], dropped, 1, func(rs []*placementv1.Replica) []*placementv1.Replica { return append(rs, add) })
+	c.eventually("the replica is destroyed", func() bool { return hosted(c.nodes[i], 1) == "" && c.nodes[i].storage.log.Destroyed(1, add.Id) })
+	// Even an invalid map that lists the replica again must not recreate it.
+	again := injectReplicas(c.nodes[i], dropped, 1, func(rs []*placementv1.Replica) []*placementv1.Replica { return append(rs, add) })
 	restart(again)
 	if hosted(c.nodes[i], 1) != "" {
 		t.Fatal("a destroyed replica came back")
 	}
 	_, err := peerService{n: c.nodes[i]}.SetMembers(t.Context(), &nodev1.SetMembersRequest{ClusterId: "other", Shard: 1})
 	if status.Code(err) != codes.PermissionDenied {
-		t.Errorf("a foreign caller gets %v", err)
+		t.Errorf("wrong cluster ID: got %v, want PERMISSION_DENIED", err)
 	}
 }
 
-// TestLeftoversOfAnInit: what an init that was given up wrote is neither run nor
-// taken for a replica that was destroyed, and gives way to a real one.
-func TestLeftoversOfAnInit(t *testing.T) {
+// Replicas left by an abandoned init neither run nor get tombstones, and a real replica can replace them.
+func TestAbandonedInit(t *testing.T) {
 	t.Parallel()
-	c := steadyCluster(t, 4)
-	first := logstore.HardState{Term: firstTerm, Commit: firstIndex}
+	c := newManualCluster(t, 4)
+	first := logstore.HardState{Term: lifecycle.InitialTerm, Commit: lifecycle.InitialIndex}
 	for _, n := range c.nodes {
-		count := n.firsts.submit(2)
+		count := n.storage.startupWrites.submit(2)
 		for shard := range shardID(2) {
-			n.store.Submit([]logstore.Append{{Shard: shard + 1, Replica: 99, HardState: &first, ResetLog: true, NeedSync: true,
-				Base: &logstore.Base{Index: firstIndex, Term: firstTerm, Snapshot: "gone.snap", ConfState: &raftpb.ConfState{Voters: []uint64{99}}}}})
+			n.storage.log.Submit([]logstore.Append{{Shard: shard + 1, Replica: 99, HardState: &first, ResetLog: true, NeedSync: true,
+				Base: &logstore.Base{Index: lifecycle.InitialIndex, Term: lifecycle.InitialTerm, Snapshot: "gone.snap", ConfState: &raftpb.ConfState{Voters: []uint64{99}}}}})
 		}
-		if err := n.firsts.wait(t.Context(), count); err != nil {
+		if err := n.storage.startupWrites.wait(t.Context(), count); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -232,12 +229,12 @@ func TestLeftoversOfAnInit(t *testing.T) {
 	}
 	c.start(i)
 	c.ready()
-	if c.nodes[i].store.Destroyed(1, 99) || c.nodes[i].store.Destroyed(2, 99) {
-		t.Fatal("a tombstone was set for a replica that never was")
+	if c.nodes[i].storage.log.Destroyed(1, 99) || c.nodes[i].storage.log.Destroyed(2, 99) {
+		t.Fatal("got a tombstone for a replica that never ran")
 	}
 	add := &placementv1.Replica{Id: m.NextReplicaId, Node: uint64(i + 1), Learner: true}
 	old := replicasOf(m, 1)
-	m = relist(c.nodes[i], m, 1, func(rs []*placementv1.Replica) []*placementv1.Replica { return append(rs, add) })
+	m = injectReplicas(c.nodes[i], m, 1, func(rs []*placementv1.Replica) []*placementv1.Replica { return append(rs, add) })
 	c.eventually("the new replica has caught up", func() bool {
 		r := c.setMembers(m, 1, append(slices.Clone(old), add))
 		return r.Converged && slices.ContainsFunc(r.Members, func(x *nodev1.MemberStatus) bool { return x.Replica == add.Id && x.Replicating })

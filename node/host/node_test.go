@@ -11,16 +11,18 @@ import (
 	"testing"
 	"time"
 
+	"github.com/mortise-lock/mortise/placement"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
+	"github.com/mortise-lock/mortise/shard"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/status"
 )
 
-// testCluster is a few nodes in this process, on loopback and real disks.
+// testCluster runs nodes in this process, with loopback networking and real disks.
 type testCluster struct {
 	t      *testing.T
 	dir    string
@@ -28,10 +30,10 @@ type testCluster struct {
 	gossip []string
 	fatal  chan error
 	change func(i int, cfg *Config)
-	// started is called after each start of a node; nil: nothing.
+	// started, if set, is called after each start of a node.
 	started func(i int)
-	// patience bounds each eventually; 0: 30 s.
-	patience time.Duration
+	// timeout bounds each call of eventually. The default is 30 s.
+	timeout time.Duration
 }
 
 func newTestCluster(t *testing.T, n int) *testCluster {
@@ -83,21 +85,21 @@ func (c *testCluster) start(i int) {
 	if err != nil {
 		c.t.Fatalf("node %d: %v", i, err)
 	}
-	c.nodes[i], c.gossip[i] = n, n.gossip.Addr()
+	c.nodes[i], c.gossip[i] = n, n.peers.gossip.Addr()
 	if c.started != nil {
 		c.started(i)
 	}
 }
 
-func (c *testCluster) eventually(what string, ok func() bool) {
+func (c *testCluster) eventually(desc string, ok func() bool) {
 	c.t.Helper()
-	deadline, tick := time.NewTimer(cmp.Or(c.patience, 30*time.Second)), time.NewTicker(10*time.Millisecond)
+	deadline, tick := time.NewTimer(cmp.Or(c.timeout, 30*time.Second)), time.NewTicker(10*time.Millisecond)
 	defer deadline.Stop()
 	defer tick.Stop()
 	for !ok() {
 		select {
 		case <-deadline.C:
-			c.t.Fatalf("never: %s", what)
+			c.t.Fatalf("timed out waiting for: %s", desc)
 		case <-tick.C:
 		}
 	}
@@ -105,8 +107,8 @@ func (c *testCluster) eventually(what string, ok func() bool) {
 
 func (c *testCluster) init(shards uint32) *placementv1.Map {
 	c.t.Helper()
-	c.eventually("all nodes joined", func() bool { return len(c.nodes[0].gossip.Members()) == len(c.nodes) })
-	r, err := admin{n: c.nodes[0]}.Init(c.t.Context(), &placementv1.InitRequest{Nodes: new(uint32(len(c.nodes))), Shards: &shards})
+	c.eventually("all nodes joined", func() bool { return len(c.nodes[0].peers.gossip.Members()) == len(c.nodes) })
+	r, err := placementService{n: c.nodes[0]}.Init(c.t.Context(), &placementv1.InitRequest{Nodes: new(uint32(len(c.nodes))), Shards: &shards})
 	if err != nil {
 		c.t.Fatal(err)
 	}
@@ -123,19 +125,19 @@ func (c *testCluster) ready() {
 	}
 }
 
-// gateway speaks to all nodes like one, and finds leaders.
+// testGateway is a minimal gateway that finds leaders by trying every node.
 type testGateway struct {
 	c  *testCluster
 	id uint64
-	// ttlMS is that of its sessions; 0: a minute.
+	// ttlMS is the session TTL. The default is one minute.
 	ttlMS uint64
 }
 
-// ask sends one request to the shard's leader, again until it was decided.
-func (g *testGateway) ask(q *nodev1.Request) *nodev1.Response {
+// call retries a request on all nodes until the response is other than UNAVAILABLE.
+func (g *testGateway) call(q *nodev1.Request) *nodev1.Response {
 	g.c.t.Helper()
 	var last *nodev1.Response
-	g.c.eventually(fmt.Sprintf("an answer to %v", q), func() bool {
+	g.c.eventually(fmt.Sprintf("a response to %v", q), func() bool {
 		for _, n := range g.c.nodes {
 			if n == nil {
 				continue
@@ -151,7 +153,7 @@ func (g *testGateway) ask(q *nodev1.Request) *nodev1.Response {
 	return last
 }
 
-// exchangeOnce opens a stream, asks, and takes the first answer.
+// exchangeOnce sends q on a new stream and returns the response, or nil if the stream fails.
 func exchangeOnce(t *testing.T, n *Node, q *nodev1.Request) *nodev1.Response {
 	conn, err := grpc.NewClient("passthrough:///"+n.Address(), grpc.WithTransportCredentials(insecure.NewCredentials()))
 	if err != nil {
@@ -184,7 +186,7 @@ func (g *testGateway) register(shard uint32, session byte) uint64 {
 	g.c.t.Helper()
 	id := make([]byte, 16)
 	id[0] = session
-	r := g.ask(&nodev1.Request{Shard: shard, Op: &nodev1.Request_Register{Register: &nodev1.Register{SessionId: id, Client: "c", TtlMs: cmp.Or(g.ttlMS, 60_000)}}})
+	r := g.call(&nodev1.Request{Shard: shard, Op: &nodev1.Request_Register{Register: &nodev1.Register{SessionId: id, Client: "c", TtlMs: cmp.Or(g.ttlMS, 60_000)}}})
 	if r.Failure != nil {
 		g.c.t.Fatal(r.Failure)
 	}
@@ -197,7 +199,7 @@ func (g *testGateway) acquire(m *placementv1.Map, session byte, name string) *lo
 	reg := g.register(shard, session)
 	rid := make([]byte, 16)
 	copy(rid, name)
-	r := g.ask(&nodev1.Request{Shard: shard, Op: &nodev1.Request_Acquire{Acquire: &nodev1.Acquire{Header: &nodev1.SessionHeader{Registration: reg},
+	r := g.call(&nodev1.Request{Shard: shard, Op: &nodev1.Request_Acquire{Acquire: &nodev1.Acquire{Header: &nodev1.SessionHeader{Registration: reg},
 		Id: &nodev1.AcquireId{RequestId: rid}, Name: name, Mode: lockv1.Mode_MODE_EXCLUSIVE, Permits: 1}}})
 	if r.GetAcquire().GetGranted() == nil {
 		g.c.t.Fatalf("acquire of %s: %v", name, r)
@@ -207,7 +209,7 @@ func (g *testGateway) acquire(m *placementv1.Map, session byte, name string) *lo
 
 func (g *testGateway) describe(m *placementv1.Map, name string) *lockv1.DescribeResponse {
 	g.c.t.Helper()
-	r := g.ask(&nodev1.Request{Shard: shardOf(g.c.t, m, name), Op: &nodev1.Request_Describe{Describe: &nodev1.Describe{Name: name}}})
+	r := g.call(&nodev1.Request{Shard: shardOf(g.c.t, m, name), Op: &nodev1.Request_Describe{Describe: &nodev1.Describe{Name: name}}})
 	if r.GetDescribe() == nil {
 		g.c.t.Fatalf("describe of %s: %v", name, r)
 	}
@@ -237,7 +239,7 @@ func TestClusterServesAndSurvivesRestarts(t *testing.T) {
 		}
 	}
 	check("at first")
-	// One killed: the others go on.
+	// A quorum survives the loss of one node.
 	if err := c.nodes[1].Kill(); err != nil {
 		t.Fatal(err)
 	}
@@ -246,7 +248,7 @@ func TestClusterServesAndSurvivesRestarts(t *testing.T) {
 	c.start(1) // under a new address
 	c.ready()
 	check("after its return")
-	// All killed at once.
+	// Crash all nodes.
 	for i := range c.nodes {
 		if err := c.nodes[i].Kill(); err != nil {
 			t.Fatal(err)
@@ -257,23 +259,24 @@ func TestClusterServesAndSurvivesRestarts(t *testing.T) {
 	}
 	c.ready()
 	check("after all were restarted, under new addresses")
-	c.eventually("the map tells the new addresses", func() bool {
+	c.eventually("the map lists the new addresses", func() bool {
 		for i, n := range c.nodes {
-			p, _ := n.watchMap()
-			if nodeOf(p, uint64(i+1)).Address != c.nodes[i].Address() {
+			p := n.maps.get()
+			if placement.NodeByID(p, uint64(i+1)).Address != c.nodes[i].Address() {
 				return false
 			}
 		}
 		return true
 	})
-	if _, err := (admin{n: c.nodes[0]}).Init(t.Context(), &placementv1.InitRequest{}); status.Code(err) != codes.AlreadyExists {
+	if _, err := (placementService{n: c.nodes[0]}).Init(t.Context(), &placementv1.InitRequest{}); status.Code(err) != codes.AlreadyExists {
 		t.Fatalf("a second init: %v", err)
 	}
-	hashesOf(t, c, len(m.Shards))
+	checkStateHashes(t, c, len(m.Shards))
 }
 
-// hashesOf compares the replicas' states of so many shards.
-func hashesOf(t *testing.T, c *testCluster, shards int) {
+// checkStateHashes waits until the three replicas of each shard have applied the same index, and compares
+// their hashes.
+func checkStateHashes(t *testing.T, c *testCluster, shards int) {
 	t.Helper()
 	c.eventually("equal states at equal indexes", func() bool {
 		at := map[[2]uint64]uint64{}
@@ -294,7 +297,7 @@ func hashesOf(t *testing.T, c *testCluster, shards int) {
 	})
 }
 
-func TestShutdownHandsLeadershipsOver(t *testing.T) {
+func TestShutdownTransfersLeaderships(t *testing.T) {
 	t.Parallel()
 	c := newTestCluster(t, 3)
 	m := c.init(6)
@@ -310,14 +313,14 @@ func TestShutdownHandsLeadershipsOver(t *testing.T) {
 		}
 		for _, s := range m.Shards {
 			if l := n.leaders.get(shardID(s.Id)); l.Leader == lead {
-				t.Errorf("node %d still believes that node %d leads shard %d", n.running.Load().node, lead, s.Id)
+				t.Errorf("node %d still believes that node %d leads shard %d", n.member.Load().node, lead, s.Id)
 			}
 		}
 	}
 	(&testGateway{c: c}).acquire(m, 1, "a")
 }
 
-func TestTransferLeaderIsPassedOn(t *testing.T) {
+func TestTransferLeaderIsForwarded(t *testing.T) {
 	t.Parallel()
 	c := newTestCluster(t, 3)
 	c.init(2)
@@ -325,7 +328,7 @@ func TestTransferLeaderIsPassedOn(t *testing.T) {
 	to := from%3 + 1
 	for _, n := range c.nodes { // the leader, the target, a bystander
 		c.eventually("the transfer", func() bool {
-			r, err := admin{n: n}.TransferLeader(t.Context(), &placementv1.TransferLeaderRequest{Shard: 1, ToNode: to})
+			r, err := placementService{n: n}.TransferLeader(t.Context(), &placementv1.TransferLeaderRequest{Shard: 1, ToNode: to})
 			if status.Code(err) == codes.Unavailable || status.Code(err) == codes.FailedPrecondition {
 				return false
 			}
@@ -336,31 +339,31 @@ func TestTransferLeaderIsPassedOn(t *testing.T) {
 		})
 		to = to%3 + 1
 	}
-	_, err := admin{n: c.nodes[0]}.TransferLeader(t.Context(), &placementv1.TransferLeaderRequest{Shard: 9, ToNode: 1})
+	_, err := placementService{n: c.nodes[0]}.TransferLeader(t.Context(), &placementv1.TransferLeaderRequest{Shard: 9, ToNode: 1})
 	if status.Code(err) != codes.NotFound || !strings.Contains(err.Error(), "no shard 9") {
 		t.Error(err)
 	}
-	_, err = admin{n: c.nodes[0]}.TransferLeader(t.Context(), &placementv1.TransferLeaderRequest{Shard: 1, ToNode: 9})
+	_, err = placementService{n: c.nodes[0]}.TransferLeader(t.Context(), &placementv1.TransferLeaderRequest{Shard: 1, ToNode: 9})
 	if status.Code(err) != codes.InvalidArgument || !strings.Contains(err.Error(), "to_node") {
 		t.Error(err)
 	}
 }
 
-func TestStartsThatAreRejected(t *testing.T) {
+func TestInvalidStarts(t *testing.T) {
 	t.Parallel()
 	c := newTestCluster(t, 3)
 	c.init(1)
-	rejected := func(what, want string, change func(*Config)) {
+	rejected := func(desc, want string, change func(*Config)) {
 		t.Helper()
 		cfg := c.config(0)
 		change(&cfg)
 		n, err := Open(cfg)
 		if err == nil {
 			_ = n.Kill()
-			t.Fatalf("%s: started", what)
+			t.Fatalf("%s: started", desc)
 		}
 		if !strings.Contains(err.Error(), want) {
-			t.Errorf("%s: %v", what, err)
+			t.Errorf("%s: %v", desc, err)
 		}
 	}
 	rejected("a directory in use", "in use by another process", func(*Config) {})
@@ -372,7 +375,7 @@ func TestStartsThatAreRejected(t *testing.T) {
 	rejected("a port in use", "address already in use", func(cfg *Config) { cfg.DataDir, cfg.Listen = dir, c.nodes[0].Address() })
 	rejected("another node's directory", "belongs to node n3", func(cfg *Config) { cfg.DataDir = dir })
 
-	// A disk that was lost.
+	// Simulate a lost disk.
 	if err := os.RemoveAll(dir); err != nil {
 		t.Fatal(err)
 	}
@@ -383,20 +386,35 @@ func TestStartsThatAreRejected(t *testing.T) {
 			t.Error(err)
 		}
 	case <-time.After(30 * time.Second):
-		t.Fatal("a node that lost its disk goes on")
+		t.Fatal("a node that lost its disk is still running")
 	}
 }
 
 func TestInitNeedsItsNodes(t *testing.T) {
 	c := newTestCluster(t, 1)
-	_, err := admin{n: c.nodes[0]}.Init(t.Context(), &placementv1.InitRequest{})
+	_, err := placementService{n: c.nodes[0]}.Init(t.Context(), &placementv1.InitRequest{})
 	if status.Code(err) != codes.FailedPrecondition || !strings.Contains(err.Error(), "joined so far: 1 (n1), needed: 3") {
 		t.Fatal(err)
 	}
 	c.init(1)
 	g := &testGateway{c: c}
-	m, _ := c.nodes[0].watchMap()
+	m := c.nodes[0].maps.get()
 	if g.acquire(m, 1, "alone").Token == 0 {
 		t.Fatal("no token")
 	}
+}
+
+func shardID(id uint32) shard.ID { return shard.ID(id) }
+
+func shardOf(t *testing.T, m *placementv1.Map, name string) uint32 {
+	t.Helper()
+	r, err := placement.RouterFromMap(m)
+	if err != nil {
+		t.Fatal(err)
+	}
+	id, ok := r.Route(name)
+	if !ok {
+		t.Fatalf("%s has no shard", name)
+	}
+	return uint32(id)
 }

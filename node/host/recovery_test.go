@@ -8,12 +8,11 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// TestGoesOnAlone: one of three nodes is left, and is told to go on, first with the meta
-// shard, then with a lock shard, whose map it has on disk when it ends before the
-// replica has begun. All entries count that it has, known to be committed or not.
-func TestGoesOnAlone(t *testing.T) {
+// The only survivor of three nodes recovers the meta shard while running, and a lock shard at startup. Its
+// entire log is retained, including entries not known to be committed.
+func TestRecoveryFromSingleSurvivor(t *testing.T) {
 	t.Parallel()
-	c := steadyCluster(t, 3)
+	c := newManualCluster(t, 3)
 	m := c.init(2)
 	g := &testGateway{c: c}
 	var names []string // of shard 1
@@ -43,27 +42,26 @@ func TestGoesOnAlone(t *testing.T) {
 	}
 	n := c.nodes[0]
 	old := func(shard uint32) uint64 { return placementReplica(n, shard).Id }
-	ask := func() error {
-		_, err := admin{n: n}.RecoverShards(t.Context(), &placementv1.RecoverShardsRequest{Survivors: []*placementv1.Survivor{{Replica: old(0)}}, Actor: "ops", Reason: "test"})
+	recoverMeta := func() error {
+		_, err := placementService{n: n}.RecoverShards(t.Context(), &placementv1.RecoverShardsRequest{Survivors: []*placementv1.Survivor{{Replica: old(0)}}, Actor: "ops", Reason: "test"})
 		return err
 	}
-	if ask() == nil {
+	if recoverMeta() == nil {
 		t.Fatal("a shard that had a leader a moment ago was recovered")
 	}
-	was := n.placed.Load()
-	c.eventually("the meta shard goes on", func() bool { return ask() == nil })
-	m = n.placed.Load()
+	was := n.maps.get()
+	c.eventually("the meta shard is recovered", func() bool { return recoverMeta() == nil })
+	m = n.maps.get()
 	if s := m.Shards[0]; len(s.Replicas) != 1 || s.Replicas[0].Id <= was.NextReplicaId || s.Replicas[0].Node != 1 || m.Generation <= was.Generation+1000 {
-		t.Fatalf("the map says %v", m)
+		t.Fatalf("unexpected map after the recovery: %v", m)
 	}
 
-	// The driver is off here: the map of the next generation comes by hand, and is
-	// all that the node has when it ends.
+	// The driver is disabled. Persist the recovery map directly and crash before it is applied.
 	next := proto.CloneOf(m)
 	next.Generation++
 	next.Shards[1].Replicas = []*placementv1.Replica{{Id: next.NextReplicaId, Node: 1, RecoveredFrom: old(1)}}
 	next.NextReplicaId++
-	if err := n.saveMap(next); err != nil {
+	if err := n.maps.save(next); err != nil {
 		t.Fatal(err)
 	}
 	if err := n.Kill(); err != nil {
@@ -72,17 +70,18 @@ func TestGoesOnAlone(t *testing.T) {
 	c.start(0)
 	n = c.nodes[0]
 	c.eventually("both lead", func() bool { return n.leaders.get(0).Ready && n.leaders.get(1).Ready })
-	if !n.store.Destroyed(1, next.Shards[1].Replicas[0].RecoveredFrom) {
-		t.Error("the old replica may come back")
+	if !n.storage.log.Destroyed(1, next.Shards[1].Replicas[0].RecoveredFrom) {
+		t.Error("the old replica has no tombstone")
 	}
 	if d := g.describe(next, names[0]); len(d.Holders) != 1 || d.Holders[0].Token != held {
-		t.Errorf("it was held with token %d: %v", held, d)
+		t.Errorf("want a holder with token %d, got %v", held, d)
 	}
 	if token := g.acquire(next, 1, names[1]).Token; token <= held+1<<30 {
 		t.Errorf("token %d after %d", token, held)
 	}
 
-	// The lost ones were a majority. They know better before they run anything.
+	// The lost nodes form a quorum of the old groups, so they must fetch the new map before they start any
+	// replica.
 	for i := 1; i < 3; i++ {
 		c.start(i)
 		for shard := range uint32(2) {
@@ -94,8 +93,8 @@ func TestGoesOnAlone(t *testing.T) {
 }
 
 func placementReplica(n *Node, shard uint32) *placementv1.Replica {
-	for _, r := range replicasOf(n.placed.Load(), shard) {
-		if r.Node == uint64(n.running.Load().node) {
+	for _, r := range replicasOf(n.maps.get(), shard) {
+		if r.Node == uint64(n.member.Load().node) {
 			return r
 		}
 	}

@@ -7,6 +7,27 @@ import (
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 )
 
+// A follower applies a map change after the leader has acknowledged it, so its own copy is briefly out of date.
+func TestLatestMapReflectsCompletedWrites(t *testing.T) {
+	c := newTestCluster(t, 3)
+	c.init(1)
+	for limit := uint32(1); limit <= 9; limit++ {
+		a := placementService{n: c.nodes[limit%3]}
+		c.eventually("a write", func() bool {
+			_, err := a.UpdateBalance(t.Context(), &placementv1.UpdateBalanceRequest{MaxOperators: &limit})
+			return err == nil
+		})
+		var r *placementv1.GetMapResponse
+		c.eventually("a read from the leader", func() bool {
+			r, _ = a.GetMap(t.Context(), &placementv1.GetMapRequest{Latest: true})
+			return r != nil && !r.PossiblyStale
+		})
+		if got := r.Map.Balance.GetMaxOperators(); got != limit {
+			t.Errorf("read %d after writing %d", got, limit)
+		}
+	}
+}
+
 func TestConfirmOutage(t *testing.T) {
 	noLeader := &placementv1.Health{ShardsWithoutLeader: []uint32{1}}
 	noQuorum := &placementv1.Health{ShardsWithoutQuorum: []uint32{1}}

@@ -18,12 +18,12 @@ import (
 	"google.golang.org/grpc/credentials/insecure"
 )
 
-// wire is what all connections to one node run through.
-type wire struct {
+// faultProxy is a TCP proxy in front of one node.
+type faultProxy struct {
 	lis net.Listener
 	to  atomic.Pointer[string] // the node's own address; nil while it is down
-	// fault sees each piece before it is passed on, with how many bytes went to
-	// the node on that connection before; false cuts the connection.
+	// fault may modify each chunk sent to the node. passed is the number of earlier bytes on that connection.
+	// Returning false closes the connection.
 	fault atomic.Pointer[func(passed int, b []byte) bool]
 
 	mu    sync.Mutex
@@ -31,20 +31,20 @@ type wire struct {
 	work  sync.WaitGroup
 }
 
-func newWire(t *testing.T) *wire {
+func newFaultProxy(t *testing.T) *faultProxy {
 	t.Helper()
 	lis, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
-	w := &wire{lis: lis, conns: map[net.Conn]bool{}}
+	w := &faultProxy{lis: lis, conns: map[net.Conn]bool{}}
 	w.work.Go(func() {
 		for {
 			c, err := lis.Accept()
 			if err != nil {
 				return
 			}
-			w.work.Go(func() { w.join(c) })
+			w.work.Go(func() { w.forward(c) })
 		}
 	})
 	t.Cleanup(func() {
@@ -60,8 +60,8 @@ func newWire(t *testing.T) *wire {
 	return w
 }
 
-// keep registers a connection to be closed at the end; false after it.
-func (w *wire) keep(c net.Conn) bool {
+// track registers a connection for cleanup. After the cleanup, it closes the connection and returns false.
+func (w *faultProxy) track(c net.Conn) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if w.conns == nil {
@@ -72,14 +72,14 @@ func (w *wire) keep(c net.Conn) bool {
 	return true
 }
 
-func (w *wire) join(from net.Conn) {
+func (w *faultProxy) forward(from net.Conn) {
 	defer from.Close()
 	to := w.to.Load()
-	if to == nil || !w.keep(from) {
+	if to == nil || !w.track(from) {
 		return
 	}
 	c, err := net.Dial("tcp", *to)
-	if err != nil || !w.keep(c) {
+	if err != nil || !w.track(c) {
 		return
 	}
 	defer c.Close()
@@ -107,22 +107,21 @@ func copyAll(to, from net.Conn, pass func(passed int, b []byte) bool) {
 	}
 }
 
-// wired is a cluster whose nodes reach one another through wires.
-func wired(t *testing.T) (*testCluster, []*wire) {
-	wires := []*wire{newWire(t), newWire(t), newWire(t)}
+// newProxiedCluster starts three nodes that connect to each other through proxies.
+func newProxiedCluster(t *testing.T) (*testCluster, []*faultProxy) {
+	proxies := []*faultProxy{newFaultProxy(t), newFaultProxy(t), newFaultProxy(t)}
 	c := newTestClusterOf(t, 3, func(i int, cfg *Config) {
-		cfg.Advertise = wires[i].lis.Addr().String()
+		cfg.Advertise = proxies[i].lis.Addr().String()
 		cfg.Snapshots = worker.SnapshotPolicy{Entries: 8, KeepEntries: 2, KeepBytes: 1 << 10}
 	})
-	c.started = func(i int) { wires[i].to.Store(new(c.nodes[i].lis.Addr().String())) }
+	c.started = func(i int) { proxies[i].to.Store(new(c.nodes[i].lis.Addr().String())) }
 	c.started(0)
 	c.started(1)
 	c.started(2)
-	return c, wires
+	return c, proxies
 }
 
-// fill makes the state of a shard large: holds whose names are long. It returns
-// once all were granted.
+// fill acquires all names, to enlarge a shard's state.
 func fill(t *testing.T, leader *Node, id uint32, names []string, reg uint64) {
 	t.Helper()
 	conn, err := grpc.NewClient("passthrough:///"+leader.Address(), grpc.WithTransportCredentials(insecure.NewCredentials()))
@@ -160,9 +159,8 @@ func fill(t *testing.T, leader *Node, id uint32, names []string, reg uint64) {
 	}
 }
 
-// TestSnapshotInterrupted: a replica that needs a snapshot gets it although the
-// first one ends half-way over the wire, or arrives damaged, and one of the two
-// nodes dies at that moment and comes back (T24).
+// A lagging replica gets its snapshot even if the first transfer is cut or corrupted, or either node restarts
+// during it (T24).
 func TestSnapshotInterrupted(t *testing.T) {
 	t.Parallel()
 	const half = 500 << 10 // of a state of more than 1 MB
@@ -176,7 +174,7 @@ func TestSnapshotInterrupted(t *testing.T) {
 		"cut, sender restarted":   {false, func(leader, _ int) int { return leader }},
 	} {
 		t.Run(name, func(t *testing.T) {
-			cl, wires := wired(t)
+			cl, proxies := newProxiedCluster(t)
 			m := cl.init(1)
 			g := &testGateway{c: cl}
 			leader := int(cl.nodes[0].leaders.get(1).Leader) - 1
@@ -185,14 +183,14 @@ func TestSnapshotInterrupted(t *testing.T) {
 				t.Fatal(err)
 			}
 			cl.nodes[behind] = nil
-			wires[behind].to.Store(nil)
+			proxies[behind].to.Store(nil)
 			reg := g.register(1, 1)
 			var names []string
 			for i := range 6000 {
 				names = append(names, fmt.Sprintf("%s/%d", strings.Repeat("x", 200), i))
 			}
 			fill(t, cl.nodes[leader], 1, names, reg)
-			cl.eventually("the log begins after what the absent one has", func() bool {
+			cl.eventually("the log is compacted beyond the stopped replica", func() bool {
 				for _, r := range cl.nodes[leader].status(false).Replicas {
 					if r.Shard == 1 && r.FirstIndex > 40 {
 						return true
@@ -215,12 +213,12 @@ func TestSnapshotInterrupted(t *testing.T) {
 				}
 				return ok
 			}
-			wires[behind].fault.Store(&fault)
+			proxies[behind].fault.Store(&fault)
 			cl.start(behind)
 			select {
 			case <-hit:
 			case <-time.After(30 * time.Second):
-				t.Fatal("no snapshot came half-way")
+				t.Fatal("no snapshot transfer reached the fault")
 			}
 			if c.dies != nil {
 				i := c.dies(leader, behind)
@@ -231,7 +229,7 @@ func TestSnapshotInterrupted(t *testing.T) {
 				cl.start(i)
 			}
 			cl.ready()
-			hashesOf(t, cl, len(m.Shards))
+			checkStateHashes(t, cl, len(m.Shards))
 			if n := metric(t, cl.nodes[behind], "snapshots_installed_total"); n == 0 {
 				cl.eventually("the metrics follow", func() bool { return metric(t, cl.nodes[behind], "snapshots_installed_total") > 0 })
 			}
@@ -243,18 +241,17 @@ func TestSnapshotInterrupted(t *testing.T) {
 				t.Error("no failed snapshot was counted")
 			}
 			cl.eventually("one file per replica, nothing unfinished", func() bool {
-				all, err := filepath.Glob(filepath.Join(cl.config(behind).DataDir, snapshotFolder, "*"))
+				all, err := filepath.Glob(filepath.Join(cl.config(behind).DataDir, snapshotDir, "*"))
 				return err == nil && len(all) == len(m.Shards)
 			})
 		})
 	}
 }
 
-// TestGossipDecidesNothing: nodes that can't hear one another by gossip, and so
-// take each other for dead, serve and hand over as ever (T41).
-func TestGossipDecidesNothing(t *testing.T) {
+// Nodes that consider each other dead in gossip still serve locks and transfer leaderships (T41).
+func TestGossipPartition(t *testing.T) {
 	t.Parallel()
-	cl, _ := wired(t)
+	cl, _ := newProxiedCluster(t)
 	m := cl.init(4)
 	for i := range cl.nodes {
 		if err := cl.nodes[i].Kill(); err != nil {
@@ -284,13 +281,13 @@ func TestGossipDecidesNothing(t *testing.T) {
 		g.acquire(m, 2, fmt.Sprintf("b/%d", i))
 	}
 	for _, n := range cl.nodes {
-		if n != nil && len(n.gossip.Members()) != 1 {
-			t.Fatalf("gossip works, so this test shows nothing: %v", n.gossip.Members())
+		if n != nil && len(n.peers.gossip.Members()) != 1 {
+			t.Fatalf("gossip is not partitioned: %v", n.peers.gossip.Members())
 		}
 	}
 	cl.start(lead)
 	cl.ready()
-	hashesOf(t, cl, len(m.Shards))
+	checkStateHashes(t, cl, len(m.Shards))
 }
 
 type busyPeer struct {
@@ -309,7 +306,7 @@ func (busyPeer) Load(context.Context, *nodev1.LoadRequest) (*nodev1.LoadResponse
 	return r, nil
 }
 
-// TestLargeReport: a node that leads many busy shards is heard by the driver.
+// A load report above gRPC's default message size limit is accepted.
 func TestLargeReport(t *testing.T) {
 	lis, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -319,7 +316,7 @@ func TestLargeReport(t *testing.T) {
 	defer srv.Stop()
 	nodev1.RegisterPeerServiceServer(srv, busyPeer{})
 	go func() { _ = srv.Serve(lis) }()
-	conns := peerConns{n: &Node{}}
+	var conns connPool
 	defer conns.close()
 	r, err := nodev1.NewPeerServiceClient(conns.get(lis.Addr().String())).Load(t.Context(), &nodev1.LoadRequest{})
 	if err != nil || len(r.LedShards) != 1000 {

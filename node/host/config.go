@@ -1,0 +1,83 @@
+package host
+
+import (
+	"crypto/tls"
+	"log/slog"
+	"runtime"
+	"time"
+
+	"github.com/mortise-lock/mortise/node/driver"
+	"github.com/mortise-lock/mortise/node/logstore/disk"
+	"github.com/mortise-lock/mortise/node/worker"
+	"github.com/prometheus/client_golang/prometheus"
+)
+
+// Config configures a node. Name, DataDir, Listen and OnFatal are required.
+type Config struct {
+	// Name must be unique in the cluster and stable across restarts.
+	Name         string
+	Region, Zone string
+	// DataDir is created if missing, and locked against other processes.
+	DataDir string
+	// Listen is the address of the internal gRPC listener; port 0 picks a free port. Advertise is the address that peers
+	// and gateways dial, by default the listener's.
+	Listen, Advertise string
+	Gossip            GossipConfig
+	// Unready, if set, returns a reason outside the node, such as its gateway, why the process is not ready, or "". It
+	// must be safe for concurrent use.
+	Unready func() string
+	// KeyCheck is a fingerprint of the cluster key. Gateways and joining nodes must have the same one.
+	KeyCheck string
+	// GatewayAddress and HTTPAddress are the advertised addresses of the embedded gateway, if there is one.
+	GatewayAddress, HTTPAddress string
+	// TokenFloor is the lower bound for the fencing tokens of a cluster initialized through this node. The default is
+	// lifecycle.TokenFloor of the current time.
+	TokenFloor uint64
+	// ServerTLS secures the listener and ClientTLS the connections to peers. Nil disables TLS.
+	ServerTLS, ClientTLS *tls.Config
+	Version              string
+	Logger               *slog.Logger
+	Registry             *prometheus.Registry
+	// Workers is the number of workers. The default is half of GOMAXPROCS: workers use about a third of a node's CPU
+	// time, and fewer workers produce larger batches.
+	Workers int
+	// OnFatal is called once after an unrecoverable error, such as a failed sync or corrupt data. The process must then
+	// exit.
+	OnFatal func(error)
+	// Snapshots overrides the default snapshot policy.
+	Snapshots worker.SnapshotPolicy
+	// Store has options for the log store. Its FS is also used for snapshots. Open overwrites Dir, Logger and the
+	// callbacks.
+	Store disk.Options
+
+	// now overrides bootTime in tests.
+	now func() worker.Time
+	// cloneTimeout overrides cloneProbeTimeout in tests.
+	cloneTimeout time.Duration
+	// driverHook modifies the placement driver's environment in tests.
+	driverHook func(*driver.Env)
+}
+
+// GossipConfig configures node discovery.
+type GossipConfig struct {
+	Listen, Advertise string
+	// Join lists the gossip addresses of seed nodes.
+	Join []string
+	// Key encrypts gossip traffic.
+	Key []byte
+}
+
+func (cfg *Config) setDefaults() {
+	if cfg.Logger == nil {
+		cfg.Logger = slog.New(slog.DiscardHandler)
+	}
+	if cfg.Registry == nil {
+		cfg.Registry = prometheus.NewRegistry()
+	}
+	if cfg.Workers <= 0 {
+		cfg.Workers = max(1, runtime.GOMAXPROCS(0)/2)
+	}
+	if cfg.now == nil {
+		cfg.now = bootTime
+	}
+}

@@ -1,0 +1,92 @@
+package host
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"slices"
+
+	"github.com/mortise-lock/mortise/node/lifecycle"
+	"github.com/mortise-lock/mortise/node/logstore"
+	"github.com/mortise-lock/mortise/node/worker"
+)
+
+// dispatch executes the output of a worker's step. Raft messages are sent before the log is written, so that a leader
+// and its followers write in parallel.
+func (n *Node) dispatch(l *loop, out *worker.Output) {
+	mb := n.member.Load()
+	if len(out.Messages) > 0 {
+		mb.transport.Send(out.Messages)
+	}
+	if len(out.Appends) > 0 {
+		// The store retains the slice, and the worker reuses it.
+		n.storage.log.Submit(slices.Clone(out.Appends))
+	}
+	if len(out.Replies) > 0 {
+		n.gateways.deliver(out.Replies)
+	}
+	if len(out.Leaders) > 0 {
+		hints := n.leaders.update(out.Leaders)
+		if slices.ContainsFunc(out.Leaders, func(c worker.LeaderChange) bool { return c.Shard == 0 }) {
+			mb.driver.Wake()
+		}
+		n.gateways.broadcastLeaders(hints)
+		n.updateHealth()
+	}
+	for _, s := range out.MigrationSteps {
+		mb.relay.send(l, s)
+	}
+	for _, d := range out.MigrationStepsDone {
+		mb.workers.calls.complete(d.ID, d)
+	}
+	for i := range out.Snapshots {
+		n.storage.snapshots.writeAsync(l, out.Snapshots[i])
+	}
+	for _, f := range out.RemoveFiles {
+		n.storage.snapshots.removeAsync(f)
+	}
+	for _, t := range out.Transfers {
+		mb.workers.calls.complete(t.ID, t)
+	}
+	if out.Map != nil {
+		n.maps.set(out.Map) // before the proposals complete, so that their callers see the change
+	}
+	for _, p := range out.MapProposed {
+		mb.workers.calls.complete(p.ID, p)
+	}
+	for _, m := range out.MembersSet {
+		mb.workers.calls.complete(m.ID, m)
+	}
+	for _, m := range out.NamesMoved {
+		mb.workers.calls.complete(m.ID, m)
+	}
+	for _, g := range out.Logs {
+		n.proc.log.Log(context.Background(), slog.Level(g.Level), g.Message, append([]any{"shard", uint32(g.Shard)}, g.Args...)...)
+	}
+	l.drained.Store(out.Drained)
+	if errors.Is(out.Fatal, logstore.ErrCorrupt) {
+		out.Fatal = n.storage.quarantine.impose(out.Fatal)
+	}
+	if out.Fatal != nil {
+		n.fatal(out.Fatal)
+	}
+}
+
+// onSynced is the log store's callback for writes that have become durable.
+func (n *Node) onSynced(writes []logstore.Append) {
+	if mb := n.member.Load(); mb != nil {
+		mb.workers.deliverSynced(writes)
+	} else {
+		n.storage.startupWrites.done(len(writes))
+	}
+}
+
+// installSnapshot restores a received snapshot in the caller's goroutine and passes it to the shard's worker.
+func (n *Node) installSnapshot(m worker.RaftMessage) (err error) {
+	if m.Restored, m.RestoredMap, err = lifecycle.Restore(&n.storage, m.Shard, m.SnapshotFile); err != nil {
+		_ = n.storage.snapshots.Remove(m.SnapshotFile)
+		return err
+	}
+	n.member.Load().workers.deliver([]worker.RaftMessage{m})
+	return nil
+}

@@ -1,0 +1,92 @@
+package host
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/mortise-lock/mortise/placement"
+	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
+)
+
+const (
+	// cloneProbeTimeout is short because it delays the start of a node whose previous address drops packets.
+	cloneProbeTimeout = 500 * time.Millisecond
+	// backgroundCloneProbeTimeout allows for a slow or distant original. It delays only the report of a new address.
+	backgroundCloneProbeTimeout = 10 * time.Second
+	// checkSeeds runs every seedCheckInterval during the first seedCheckPeriod of uptime.
+	seedCheckInterval = 100 * time.Millisecond
+	seedCheckPeriod   = 15 * time.Second
+)
+
+// identityChecker detects a data directory that was copied, or that belongs to another node or cluster.
+type identityChecker struct {
+	proc    *process
+	storage *storage
+	maps    *mapStore
+	peers   *peerDirectory
+}
+
+// checkClone returns an error if an earlier process with this node's identity responds at address. Uptimes decide
+// which one is earlier, so clock offsets do not matter; within one RTT the caller yields.
+func (c *identityChecker) checkClone(address string, timeout time.Duration) error {
+	// A failed probe must not leave a shared connection to this node's own address in backoff.
+	conns := connPool{tls: c.proc.cfg.ClientTLS}
+	defer conns.close()
+	ctx, cancel := context.WithTimeout(c.proc.ctx, timeout)
+	defer cancel()
+	id, _ := c.storage.log.Identity()
+	uptime := c.proc.uptimeMS()
+	r, err := nodev1.NewPeerServiceClient(conns.get(address)).Identify(ctx, &nodev1.IdentifyRequest{})
+	if err != nil || r.ClusterId != id.ClusterID || r.Node != id.NodeID ||
+		r.Process == c.proc.id || r.UptimeMs < uptime {
+		return nil
+	}
+	return fmt.Errorf("node %d of cluster %s is already running at %s, so data directory %s is a copy: "+
+		"to add a node, start it with an empty directory and a new name",
+		id.NodeID, id.ClusterID, address, c.proc.cfg.DataDir)
+}
+
+// checkStoredAddress runs checkClone on this node's address in the stored map, if there is one.
+func (c *identityChecker) checkStoredAddress() error {
+	id, known := c.storage.log.Identity()
+	if !known {
+		return nil
+	}
+	m, err := c.maps.load()
+	if self := placement.NodeByID(m, id.NodeID); self != nil {
+		return c.checkClone(self.Address, cmp.Or(c.proc.cfg.cloneTimeout, cloneProbeTimeout))
+	}
+	return err
+}
+
+// checkName returns an error if the stored map lists the directory's node under another name than the configured one.
+func (c *identityChecker) checkName() error {
+	m, err := c.maps.load()
+	if err != nil {
+		return err
+	}
+	id, _ := c.storage.log.Identity()
+	if self := placement.NodeByID(m, id.NodeID); self != nil && self.Name != c.proc.cfg.Name {
+		return fmt.Errorf("data directory %s belongs to node %s of cluster %s, but this one is configured as %s: "+
+			"give each node its own data_dir, or set name: %s", c.proc.cfg.DataDir, self.Name, id.ClusterID, c.proc.cfg.Name, self.Name)
+	}
+	return nil
+}
+
+// checkSeeds stops a newly started node whose configured gossip seeds belong to another cluster. Other foreign members
+// are ignored, so that only the misconfigured node exits.
+func (c *identityChecker) checkSeeds() {
+	for c.proc.uptime() < seedCheckPeriod && receive(c.proc.ctx, time.After(seedCheckInterval)) {
+		for _, g := range c.peers.gossip.Members() {
+			if g.ClusterID == "" || g.ClusterID == c.maps.get().ClusterId || !slices.Contains(c.proc.cfg.Gossip.Join, g.Gossip) {
+				continue
+			}
+			c.proc.fatal(fmt.Errorf("data directory %s belongs to cluster %s, but gossip.join names %s (node %s) of another cluster, %s: "+
+				"correct gossip.join, or use an empty data directory", c.proc.cfg.DataDir, c.maps.get().ClusterId, g.Gossip, g.Name, g.ClusterID))
+			return
+		}
+	}
+}

@@ -1,0 +1,88 @@
+package host
+
+import (
+	"time"
+
+	"github.com/mortise-lock/mortise/node/internal/gossip"
+	"github.com/mortise-lock/mortise/node/lifecycle"
+	"github.com/mortise-lock/mortise/node/worker"
+	"github.com/mortise-lock/mortise/placement"
+	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
+)
+
+// pullMapTimeout bounds the call that fetches a newer map from a peer.
+const pullMapTimeout = 2 * time.Second
+
+// mapFollower applies each new placement map to the transport, gossip, the disk and the workers.
+type mapFollower struct {
+	proc   *process
+	maps   *mapStore
+	peers  *peerDirectory
+	member *member
+	// onRemoved is called once, when the map no longer lists this node.
+	onRemoved func()
+}
+
+func (f *mapFollower) run() {
+	applied, removed := uint64(0), false
+	for {
+		m, changed := f.maps.watch()
+		f.connectPeers(m)
+		f.peers.gossip.SetSelf(func(g *gossip.Member) { g.MapGeneration = m.Generation })
+		if !removed && placement.NodeByID(m, uint64(f.member.node)) == nil {
+			removed = true
+			f.proc.log.Info("this node has left the cluster and can be shut down", "cluster", m.ClusterId)
+			f.onRemoved()
+		}
+		if m.Generation != applied {
+			if err := f.apply(m); err != nil {
+				f.proc.log.Warn("failed to apply the placement map; retrying", "error", err)
+			} else {
+				applied = m.Generation
+			}
+		}
+		f.pull(m)
+		select {
+		case <-f.proc.ctx.Done():
+			return
+		case <-changed:
+		case <-time.After(lifecycle.MapPollInterval):
+		}
+	}
+}
+
+// apply persists m and only then passes it to the workers, so that a restart completes any interrupted change.
+func (f *mapFollower) apply(m *placementv1.Map) error {
+	if err := f.maps.save(m); err != nil {
+		return err
+	}
+	byWorker, err := f.member.replicas.Place(m, f.member.workers)
+	for i, p := range byWorker {
+		f.member.workers.loops[i].post(func(in *worker.Input) { in.Placement = p })
+	}
+	return err
+}
+
+// pull fetches a newer map from a peer that announces one in gossip. This is the only source of maps for a node without
+// an initialized replica of the meta shard.
+func (f *mapFollower) pull(current *placementv1.Map) {
+	for _, g := range f.peers.gossip.Members() {
+		if g.ClusterID != current.ClusterId || g.MapGeneration <= current.Generation || g.Name == f.proc.cfg.Name {
+			continue
+		}
+		if m := f.peers.fetchMap(g.Address, pullMapTimeout); lifecycle.Supersedes(m, current) {
+			f.maps.set(m)
+			return
+		}
+	}
+}
+
+// connectPeers updates the transport's set of peers and their addresses.
+func (f *mapFollower) connectPeers(m *placementv1.Map) {
+	f.member.transport.KeepPeers(func(id worker.NodeID) bool { return placement.NodeByID(m, uint64(id)) != nil })
+	for _, p := range m.Nodes {
+		if err := f.member.transport.SetPeer(worker.NodeID(p.Id), f.peers.addressOf(p)); err != nil && f.proc.ctx.Err() == nil {
+			f.proc.log.Warn("failed to connect to peer", "peer", p.Name, "address", p.Address, "error", err)
+		}
+	}
+}

@@ -1,0 +1,68 @@
+package host
+
+import (
+	"fmt"
+	"sync"
+	"sync/atomic"
+
+	"github.com/mortise-lock/mortise/node/logstore"
+	"github.com/mortise-lock/mortise/placement"
+	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
+	"google.golang.org/protobuf/proto"
+)
+
+// mapStore holds the node's copy of the placement map, in memory and on disk. It is safe for concurrent use.
+type mapStore struct {
+	storage *storage
+	current atomic.Pointer[placementv1.Map]
+
+	mu      sync.Mutex    // serializes updates
+	changed chan struct{} // closed and replaced when current changes
+}
+
+// get returns the current map, or nil until the node belongs to a cluster.
+func (s *mapStore) get() *placementv1.Map { return s.current.Load() }
+
+// set adopts m if it is newer than the current map. mapFollower persists it later.
+func (s *mapStore) set(m *placementv1.Map) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if old := s.current.Load(); old != nil && old.Generation >= m.Generation {
+		return
+	}
+	s.current.Store(m)
+	close(s.changed)
+	s.changed = make(chan struct{})
+}
+
+// watch returns the current map and a channel that is closed when the map changes.
+func (s *mapStore) watch() (*placementv1.Map, <-chan struct{}) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.current.Load(), s.changed
+}
+
+// save writes m to disk. It does not change the current map.
+func (s *mapStore) save(m *placementv1.Map) error {
+	b, err := proto.Marshal(m)
+	if err != nil {
+		return err
+	}
+	return s.storage.log.PutMeta(metaMap, b)
+}
+
+// load reads the map from disk.
+func (s *mapStore) load() (*placementv1.Map, error) {
+	b, err := s.storage.log.Meta(metaMap)
+	if err != nil {
+		return nil, err
+	}
+	m := new(placementv1.Map)
+	if err := proto.Unmarshal(b, m); err != nil {
+		return nil, fmt.Errorf("%w: decode the stored placement map: %w", logstore.ErrCorrupt, err)
+	}
+	if err := placement.Validate(m); err != nil {
+		return nil, fmt.Errorf("%w: invalid stored placement map: %w", logstore.ErrCorrupt, err)
+	}
+	return m, nil
+}

@@ -1,0 +1,234 @@
+package host
+
+import (
+	"cmp"
+	"context"
+	"maps"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/mortise-lock/mortise/node/exchange"
+	"github.com/mortise-lock/mortise/node/worker"
+	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+)
+
+// nodeService implements NodeService: it owns the streams of the connected gateways. Lock order: mu, stream.mu,
+// leaderTable.mu.
+type nodeService struct {
+	nodev1.UnimplementedNodeServiceServer
+	proc       *process
+	maps       *mapStore
+	leaders    *leaderTable
+	member     func() *member
+	lowOnSpace func() bool
+
+	callers      *callerCounts
+	slowGateways atomic.Uint64 // streams closed because their outbox overflowed
+
+	mu      sync.RWMutex
+	lastID  worker.StreamID
+	streams map[worker.StreamID]*stream
+}
+
+// stream is one gateway's Exchange call.
+type stream struct {
+	id     worker.StreamID
+	cancel context.CancelCauseFunc
+	wake   chan struct{}
+
+	mu     sync.Mutex
+	outbox *exchange.Outbox
+	// region and rtt are reported by the gateway. rtt is the minimum of its recent measurements.
+	region string
+	rtt    time.Duration
+}
+
+// Exchange implements NodeService.
+func (ns *nodeService) Exchange(g nodev1.NodeService_ExchangeServer) error {
+	mb := ns.member()
+	if ns.proc.draining.Load() {
+		return errStopping
+	}
+	if mb == nil {
+		return errNoCluster
+	}
+	ctx, cancel := context.WithCancelCause(g.Context())
+	defer cancel(nil)
+	s := ns.addStream(cancel)
+	defer ns.removeStream(s, mb.workers)
+	ns.proc.work.Go(func() { cancel(ns.readLoop(g, s, mb)) })
+	return ns.writeLoop(ctx, g, s)
+}
+
+// addStream registers a stream and queues the current leaders for it.
+func (ns *nodeService) addStream(cancel context.CancelCauseFunc) *stream {
+	ns.mu.Lock()
+	defer ns.mu.Unlock()
+	ns.lastID++
+	s := &stream{id: ns.lastID, cancel: cancel, wake: make(chan struct{}, 1),
+		outbox: exchange.NewOutbox(func() uint64 { return ns.maps.get().GetGeneration() })}
+	s.outbox.PutLeaders(ns.leaders.hints())
+	notify(s.wake)
+	ns.streams[s.id] = s
+	return s
+}
+
+func (ns *nodeService) removeStream(s *stream, workers *workerPool) {
+	ns.mu.Lock()
+	delete(ns.streams, s.id)
+	ns.mu.Unlock()
+	workers.postAll(func(in *worker.Input) { in.StreamsClosed = append(in.StreamsClosed, s.id) })
+}
+
+func (ns *nodeService) streamCount() int {
+	ns.mu.RLock()
+	defer ns.mu.RUnlock()
+	return len(ns.streams)
+}
+
+// deliver queues replies on their streams. It takes a stream's lock once per run of consecutive replies.
+func (ns *nodeService) deliver(rs []worker.Reply) {
+	ns.mu.RLock()
+	defer ns.mu.RUnlock()
+	for len(rs) > 0 {
+		k := 1
+		for k < len(rs) && rs[k].Stream == rs[0].Stream {
+			k++
+		}
+		if s := ns.streams[rs[0].Stream]; s != nil {
+			s.mu.Lock()
+			err := s.outbox.Put(rs[:k])
+			s.mu.Unlock()
+			if err != nil {
+				ns.slowGateways.Add(1)
+				s.cancel(err)
+			}
+			notify(s.wake)
+		}
+		rs = rs[k:]
+	}
+}
+
+// broadcastLeaders queues leader hints on all streams.
+func (ns *nodeService) broadcastLeaders(hints []*nodev1.LeaderHint) {
+	ns.mu.RLock()
+	defer ns.mu.RUnlock()
+	for _, s := range ns.streams {
+		s.mu.Lock()
+		s.outbox.PutLeaders(hints)
+		s.mu.Unlock()
+		notify(s.wake)
+	}
+}
+
+func (ns *nodeService) writeLoop(ctx context.Context, g nodev1.NodeService_ExchangeServer, s *stream) error {
+	ticker := time.NewTicker(exchange.HeartbeatInterval)
+	defer ticker.Stop()
+	keyCheck := ns.proc.cfg.KeyCheck // sent only in the first frame
+	for {
+		heartbeat := false
+		select {
+		case <-ctx.Done():
+			return context.Cause(ctx)
+		case <-ns.proc.ctx.Done():
+			return errStopping
+		case <-s.wake:
+		case <-ticker.C:
+			heartbeat = true
+		}
+		s.mu.Lock()
+		batch := s.outbox.Take(heartbeat)
+		s.mu.Unlock()
+		for f := batch.NextFrame(); f != nil; f = batch.NextFrame() {
+			f.NodeTimeMs, f.KeyCheck, keyCheck = ns.proc.uptimeMS(), keyCheck, ""
+			if err := g.Send(f); err != nil {
+				return err
+			}
+		}
+	}
+}
+
+func (ns *nodeService) readLoop(g nodev1.NodeService_ExchangeServer, s *stream, mb *member) error {
+	openedMS := ns.proc.uptimeMS()
+	for first := true; ; first = false {
+		f, err := g.Recv()
+		if err != nil {
+			return err
+		}
+		if first && f.ClusterId != "" && f.ClusterId != mb.clusterID {
+			return status.Errorf(codes.FailedPrecondition, "this node belongs to cluster %s, not %s", mb.clusterID, f.ClusterId)
+		}
+		if err := exchange.CheckAge(f, openedMS, ns.proc.uptimeMS()); err != nil {
+			return err
+		}
+		if f.Ping != 0 {
+			s.mu.Lock()
+			s.outbox.PutPong(f.Ping)
+			s.mu.Unlock()
+			notify(s.wake)
+		}
+		ns.route(s, f, mb.workers.loops)
+		ns.recordCallers(s, f)
+	}
+}
+
+// route passes a frame's renewals and requests to the workers.
+func (ns *nodeService) route(s *stream, f *nodev1.ExchangeRequest, loops []*loop) {
+	// Renewals go first, because requests may block on a full inbox.
+	if len(f.Renew.GetRenewals()) > 0 {
+		for _, l := range loops {
+			l.postRenewals(worker.Renewals{Stream: s.id, Batch: f.Renew})
+		}
+	}
+	if len(f.Requests) == 0 {
+		return
+	}
+	routed := exchange.Route(s.id, f.Requests, len(loops), ns.lowOnSpace())
+	if len(routed.Locates) > 0 {
+		s.mu.Lock()
+		s.outbox.ExpectLocates(routed.Locates, len(loops))
+		s.mu.Unlock()
+	}
+	if len(routed.Rejected) > 0 {
+		ns.deliver(routed.Rejected)
+	}
+	for i, rs := range routed.ByWorker {
+		if len(rs) > 0 {
+			loops[i].postRequests(rs)
+		}
+	}
+}
+
+// recordCallers records the region, the RTT and the caller samples that a frame reports.
+func (ns *nodeService) recordCallers(s *stream, f *nodev1.ExchangeRequest) {
+	if f.Region != "" || f.RttUs != 0 {
+		s.mu.Lock()
+		s.region = cmp.Or(f.Region, s.region)
+		s.rtt = cmp.Or(time.Duration(f.RttUs)*time.Microsecond, s.rtt)
+		s.mu.Unlock()
+	}
+	if len(f.Callers) > 0 {
+		ns.callers.add(ns.proc.uptime(), s.region, f.Callers) // only this goroutine writes s.region
+	}
+}
+
+// regionRTTs returns, for each region, the minimum RTT to its connected gateways.
+func (ns *nodeService) regionRTTs() map[string]time.Duration {
+	ns.mu.RLock()
+	open := slices.Collect(maps.Values(ns.streams))
+	ns.mu.RUnlock()
+	rtts := make(map[string]time.Duration)
+	for _, s := range open {
+		s.mu.Lock()
+		region, rtt := s.region, s.rtt
+		s.mu.Unlock()
+		if known := rtts[region]; region != "" && rtt > 0 && (known == 0 || rtt < known) {
+			rtts[region] = rtt
+		}
+	}
+	return rtts
+}

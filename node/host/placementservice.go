@@ -1,0 +1,188 @@
+package host
+
+import (
+	"context"
+	"fmt"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/mortise-lock/mortise/node/driver"
+	"github.com/mortise-lock/mortise/node/worker"
+	"github.com/mortise-lock/mortise/placement"
+	"github.com/mortise-lock/mortise/placement/health"
+	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
+	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
+	"github.com/mortise-lock/mortise/shard"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+)
+
+const (
+	// latestMapTimeout bounds the wait for the meta shard's leader before the local map is used.
+	latestMapTimeout = time.Second
+	// statusTimeout bounds the wait for a node's status. It must be below worker.CommitSampleInterval.
+	statusTimeout = 2 * time.Second
+	// resampleDelay allows a leader transfer to complete between two samples of the cluster's status.
+	resampleDelay = 200 * time.Millisecond
+	maxResamples  = 2
+)
+
+// placementService implements PlacementService. forward.go has the calls that the placement driver serves.
+type placementService struct {
+	placementv1.UnimplementedPlacementServiceServer
+	n *Node
+}
+
+// Init implements PlacementService.
+func (a placementService) Init(ctx context.Context, q *placementv1.InitRequest) (*placementv1.InitResponse, error) {
+	return a.n.initializer.run(ctx, q)
+}
+
+// GetMap implements PlacementService.
+func (a placementService) GetMap(ctx context.Context, q *placementv1.GetMapRequest) (*placementv1.GetMapResponse, error) {
+	m := a.n.maps.get()
+	if m == nil {
+		return nil, a.n.peers.noClusterError()
+	}
+	if q.GetLatest() {
+		ctx, cancel := context.WithTimeout(ctx, latestMapTimeout)
+		defer cancel()
+		r, err := callDriver(ctx, a.n, q, (*driver.Driver).GetMap, placementClient.GetMap)
+		// Only the forwarding node may fall back to its own copy, because it treats any response as the leader's.
+		if isForwarded(ctx) {
+			return r, err
+		}
+		if err == nil && r.Map.GetClusterId() == m.ClusterId && r.Map.Generation >= m.Generation {
+			return r, nil
+		}
+	}
+	return &placementv1.GetMapResponse{Map: m, PossiblyStale: q.GetLatest()}, nil
+}
+
+// WatchMap implements PlacementService.
+func (a placementService) WatchMap(q *placementv1.WatchMapRequest, s grpc.ServerStreamingServer[placementv1.WatchMapResponse]) error {
+	after := q.AfterGeneration
+	for {
+		m, changed := a.n.maps.watch()
+		if m == nil {
+			return a.n.peers.noClusterError()
+		}
+		if m.Generation > after {
+			after = m.Generation
+			if err := s.Send(&placementv1.WatchMapResponse{Map: m}); err != nil {
+				return err
+			}
+		}
+		select {
+		case <-s.Context().Done():
+			return status.FromContextError(s.Context().Err()).Err()
+		case <-a.n.proc.ctx.Done():
+			return errStopping
+		case <-changed:
+		}
+	}
+}
+
+// ClusterStatus implements PlacementService: it queries every node in the map.
+func (a placementService) ClusterStatus(ctx context.Context, _ *placementv1.ClusterStatusRequest) (*placementv1.ClusterStatusResponse, error) {
+	latest, err := a.GetMap(ctx, &placementv1.GetMapRequest{Latest: true})
+	if err != nil {
+		return nil, err
+	}
+	nodes := make([]*placementv1.NodeStatus, len(latest.Map.Nodes))
+	return confirmOutage(ctx, func() *placementv1.ClusterStatusResponse {
+		a.refreshStatus(ctx, latest.Map, nodes)
+		return health.Evaluate(latest.Map, nodes)
+	}), nil
+}
+
+// confirmOutage samples again if a shard has no leader or no quorum, which also happens briefly during a routine
+// leader transfer. It returns the last sample.
+func confirmOutage(
+	ctx context.Context, sample func() *placementv1.ClusterStatusResponse,
+) *placementv1.ClusterStatusResponse {
+	for i := 0; ; i++ {
+		st := sample()
+		if i == maxResamples || len(st.Health.ShardsWithoutLeader)+len(st.Health.ShardsWithoutQuorum) == 0 {
+			return st
+		}
+		if !receive(ctx, time.After(resampleDelay)) {
+			return st
+		}
+	}
+}
+
+// refreshStatus stores the status of m.Nodes[i] in all[i]. It skips nodes that have already failed, so that each
+// costs at most one timeout.
+func (a placementService) refreshStatus(ctx context.Context, m *placementv1.Map, all []*placementv1.NodeStatus) {
+	ctx, cancel := context.WithTimeout(ctx, statusTimeout)
+	defer cancel()
+	var wg sync.WaitGroup
+	for i, p := range m.Nodes {
+		if all[i] != nil && !all[i].Reachable {
+			continue
+		}
+		wg.Go(func() {
+			if worker.NodeID(p.Id) == a.n.member.Load().node {
+				all[i] = a.n.status(false)
+				return
+			}
+			r, err := nodev1.NewPeerServiceClient(a.n.peers.conn(p)).Status(ctx, &nodev1.StatusRequest{})
+			switch {
+			case err != nil:
+				all[i] = &placementv1.NodeStatus{Node: p.Id, Error: status.Convert(err).Message()}
+			case r.ClusterId != m.ClusterId || r.Status.GetNode() != p.Id:
+				all[i] = &placementv1.NodeStatus{Node: p.Id, Error: "a different node is running at its address"}
+			default:
+				all[i] = r.Status
+			}
+		})
+	}
+	wg.Wait()
+}
+
+// TransferLeader implements PlacementService.
+func (a placementService) TransferLeader(ctx context.Context, q *placementv1.TransferLeaderRequest) (*placementv1.TransferLeaderResponse, error) {
+	m := a.n.maps.get()
+	if m == nil {
+		return nil, a.n.peers.noClusterError()
+	}
+	s := placement.ShardByID(m, q.Shard)
+	if s == nil {
+		return nil, status.Errorf(codes.NotFound, "shard: there is no shard %d; shards are 0 to %d", q.Shard, len(m.Shards)-1)
+	}
+	voter := false
+	var hosts []string
+	for _, r := range s.Replicas {
+		// The map lists an incoming replica as a learner until its operator ends, so the leader has to decide.
+		voter = voter || (r.Node == q.ToNode && (!r.Learner || placement.OperatorOf(m, s.Id) != nil))
+		hosts = append(hosts, fmt.Sprint(r.Node))
+	}
+	if !voter {
+		return nil, status.Errorf(codes.InvalidArgument, "to_node: node %d has no voter of shard %d; its replicas are on nodes %s", q.ToNode, q.Shard, strings.Join(hosts, ", "))
+	}
+	lead := a.n.leaders.get(shard.ID(q.Shard))
+	if lead.Leader == a.n.member.Load().node {
+		return a.n.member.Load().workers.transferLeader(ctx, q)
+	}
+	if isForwarded(ctx) {
+		return nil, status.Errorf(codes.Unavailable, "shard %d is changing leaders; try again", q.Shard)
+	}
+	to := placement.NodeByID(m, uint64(lead.Leader))
+	if to == nil {
+		// The leader is unknown here; forward to another node that hosts the shard.
+		for _, r := range s.Replicas {
+			if worker.NodeID(r.Node) != a.n.member.Load().node {
+				to = placement.NodeByID(m, r.Node)
+				break
+			}
+		}
+	}
+	if to == nil {
+		return nil, status.Errorf(codes.Unavailable, "shard %d has no leader; try again", q.Shard)
+	}
+	ctx = markForwarded(ctx)
+	return placementv1.NewPlacementServiceClient(a.n.peers.conn(to)).TransferLeader(ctx, q)
+}

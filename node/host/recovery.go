@@ -1,0 +1,128 @@
+package host
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"github.com/mortise-lock/mortise/node/driver"
+	"github.com/mortise-lock/mortise/node/lifecycle"
+	"github.com/mortise-lock/mortise/node/logstore"
+	"github.com/mortise-lock/mortise/node/worker"
+	"github.com/mortise-lock/mortise/placement"
+	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+)
+
+// RecoverShards implements PlacementService. The recovery of a lock shard is an ordinary map change. The meta shard
+// cannot commit its own recovery, so the survivor's node builds the next map itself.
+func (a placementService) RecoverShards(ctx context.Context, q *placementv1.RecoverShardsRequest) (*placementv1.RecoverShardsResponse, error) {
+	n := a.n
+	m := n.maps.get()
+	if m == nil {
+		return nil, n.peers.noClusterError()
+	}
+	if err := placement.CheckAuthor(q.Actor, q.Reason); err != nil {
+		return nil, status.Error(codes.InvalidArgument, err.Error())
+	}
+	meta := slices.ContainsFunc(q.Survivors, func(s *placementv1.Survivor) bool { return s.GetShard() == 0 })
+	switch {
+	case q.Actor == "":
+		return nil, status.Error(codes.InvalidArgument, "actor must not be empty")
+	case len(q.Survivors) == 0:
+		return nil, status.Error(codes.InvalidArgument, "survivors must name a replica")
+	case meta && len(q.Survivors) > 1:
+		return nil, status.Error(codes.InvalidArgument, "survivors: the meta shard must be recovered first, in a separate request")
+	case !meta:
+		return callDriver(ctx, n, q, func(d *driver.Driver, ctx context.Context, q *placementv1.RecoverShardsRequest) (*placementv1.RecoverShardsResponse, error) {
+			if _, err := a.checkRecoverable(ctx, q.Survivors); err != nil {
+				return nil, err
+			}
+			return d.RecoverShards(ctx, q)
+		}, placementClient.RecoverShards)
+	}
+	r := placement.ReplicaByID(m.Shards[0], q.Survivors[0].Replica)
+	if r == nil {
+		return nil, status.Errorf(codes.InvalidArgument, "survivors: %d is not a replica of the meta shard", q.Survivors[0].Replica)
+	}
+	if worker.NodeID(r.Node) == n.member.Load().node {
+		return a.recoverMeta(ctx, q)
+	}
+	if isForwarded(ctx) {
+		return nil, status.Error(codes.Unavailable, "nodes disagree on where the meta shard is; try again")
+	}
+	ctx = markForwarded(ctx)
+	return placementv1.NewPlacementServiceClient(n.peers.connByID(r.Node)).RecoverShards(ctx, q)
+}
+
+// checkRecoverable queries all nodes and applies lifecycle.CheckRecoverable to each survivor. It returns the map that
+// it used.
+func (a placementService) checkRecoverable(ctx context.Context, survivors []*placementv1.Survivor) (*placementv1.Map, error) {
+	st, err := a.ClusterStatus(ctx, nil)
+	if err != nil {
+		return nil, err
+	}
+	byNode := make(map[uint64]map[uint32]*placementv1.ReplicaStatus, len(st.Nodes))
+	for _, node := range st.Nodes {
+		byNode[node.Node] = make(map[uint32]*placementv1.ReplicaStatus, len(node.Replicas))
+		for _, x := range node.Replicas {
+			byNode[node.Node][x.Shard] = x
+		}
+	}
+	for _, v := range survivors {
+		s := placement.ShardByID(st.Map, v.GetShard())
+		if placement.ReplicaByID(s, v.GetReplica()) == nil {
+			return nil, status.Errorf(codes.InvalidArgument, "survivors: %d is not a replica of shard %d", v.GetReplica(), v.GetShard())
+		}
+		statuses := make([]*placementv1.ReplicaStatus, len(s.Replicas))
+		for i, r := range s.Replicas {
+			if x := byNode[r.Node][s.Id]; x.GetReplica() == r.Id {
+				statuses[i] = x
+			}
+		}
+		if err := lifecycle.CheckRecoverable(st.Map, s, v.Replica, statuses); err != nil {
+			return nil, status.Errorf(codes.FailedPrecondition, "shard %d: %v", s.Id, err)
+		}
+	}
+	return st.Map, nil
+}
+
+// recoverMeta recovers the meta shard from the local replica and waits until that is the leader.
+func (a placementService) recoverMeta(ctx context.Context, q *placementv1.RecoverShardsRequest) (*placementv1.RecoverShardsResponse, error) {
+	n, replica := a.n, q.Survivors[0].Replica
+	n.boot.mu.Lock()
+	defer n.boot.mu.Unlock()
+	m, err := a.checkRecoverable(ctx, q.Survivors)
+	if err != nil {
+		return nil, err
+	}
+	var survivor logstore.ReplicaState
+	ok := false
+	n.member.Load().workers.Inspect(0, func(w *worker.Worker) { survivor, ok = w.Survivor(0, replica, false) })
+	if !ok {
+		return nil, status.Errorf(codes.FailedPrecondition, "replica %d of the meta shard is the leader or is uninitialized", replica)
+	}
+	_, meta, err := n.member.Load().replicas.Replay(survivor)
+	if err != nil {
+		return nil, status.Errorf(codes.Internal, "the state of the meta shard cannot be read: %v", err)
+	}
+	// Any node's map is committed, and may be newer than the survivor's log.
+	newest := n.peers.newestMap(m)
+	if meta.Map().Generation > newest.Generation {
+		newest = meta.Map()
+	}
+	next, err := placement.RecoverMeta(newest, replica)
+	if err != nil {
+		return nil, status.Errorf(codes.FailedPrecondition, "the meta shard cannot be recovered: %v", err)
+	}
+	n.proc.log.Warn("meta shard lost its quorum; recovering it from the local replica", "audit", true, "by", q.Actor, "reason", q.Reason,
+		"replica", replica, "map_generation", newest.Generation, "next_generation", next.Generation)
+	n.maps.set(next)
+	for !n.leaders.get(0).Ready {
+		if !receive(ctx, time.After(leaderPollInterval)) {
+			return nil, status.Error(codes.Unavailable, "the recovery of the meta shard has started, but it has no leader yet; see mortise cluster status")
+		}
+	}
+	return &placementv1.RecoverShardsResponse{MapGeneration: next.Generation}, nil
+}

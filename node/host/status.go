@@ -1,0 +1,125 @@
+package host
+
+import (
+	"cmp"
+	"fmt"
+	"os"
+	"slices"
+	"time"
+
+	"github.com/mortise-lock/mortise/node/driver"
+	"github.com/mortise-lock/mortise/node/lifecycle"
+	"github.com/mortise-lock/mortise/node/logstore/disk"
+	"github.com/mortise-lock/mortise/node/worker"
+	"github.com/mortise-lock/mortise/placement"
+	"github.com/mortise-lock/mortise/placement/load"
+	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
+	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
+	healthpb "google.golang.org/grpc/health/grpc_health_v1"
+)
+
+// Ready reports whether the node is a healthy cluster member and every lock shard that it hosts has a leader. The meta
+// shard is ignored, because a partitioned region keeps serving locks without it.
+func (n *Node) Ready() bool { return n.Unready() == "" }
+
+// Unready returns the reason why the node is not ready, or "". It does not block.
+func (n *Node) Unready() string {
+	if cause := n.condition().Ineligible(); cause != "" {
+		return cause
+	}
+	if known, led, _ := n.leaders.counts(); led < known {
+		return fmt.Sprintf("%d of the %d lock shards with a replica on this node have no leader", known-led, known)
+	}
+	return ""
+}
+
+func (n *Node) condition() lifecycle.Condition {
+	mb, m := n.member.Load(), n.maps.get()
+	c := lifecycle.Condition{Failed: n.proc.failed.Load(), Draining: n.proc.draining.Load(), NoCluster: mb == nil,
+		Removed: mb != nil && m != nil && placement.NodeByID(m, uint64(mb.node)) == nil}
+	if s := n.proc.diskStall.Load(); s != nil {
+		c.DiskStall = s.String()
+	}
+	return c
+}
+
+// updateHealth publishes Ready through the gRPC health service.
+func (n *Node) updateHealth() {
+	s := healthpb.HealthCheckResponse_NOT_SERVING
+	if n.Ready() {
+		s = healthpb.HealthCheckResponse_SERVING
+	}
+	n.health.SetServingStatus("", s)
+}
+
+// onDiskStall is the log store's callback for a stalled file operation. A zero duration means that the stall has ended.
+func (n *Node) onDiskStall(s disk.Stall) {
+	if s.For == 0 {
+		n.proc.diskStall.Store(nil)
+	} else {
+		n.proc.diskStall.Store(&s)
+	}
+	n.updateHealth()
+}
+
+// status returns the status of the node and its replicas, with their state hashes if requested.
+func (n *Node) status(hashes bool) *placementv1.NodeStatus {
+	st := n.storage.log.Stats()
+	s := &placementv1.NodeStatus{Reachable: true, Version: n.proc.cfg.Version, UptimeMs: n.proc.uptimeMS(), Pid: uint64(os.Getpid()),
+		DiskBytes: st.DiskUsage, FsyncP50Us: uint64(st.P50 / time.Microsecond), FsyncP99Us: uint64(st.P99 / time.Microsecond),
+		LowOnSpace: n.storage.log.LowOnSpace(), NotReady: n.Unready()}
+	if s.NotReady == "" && n.proc.cfg.Unready != nil {
+		s.NotReady = n.proc.cfg.Unready()
+	}
+	r := n.member.Load()
+	if r == nil {
+		return s
+	}
+	s.Node = uint64(r.node)
+	for _, l := range r.workers.loops {
+		l.call(func(w *worker.Worker) {
+			for _, id := range w.Shards() {
+				x, ok := w.Status(id)
+				if !ok {
+					continue
+				}
+				rep := &placementv1.ReplicaStatus{Shard: uint32(id), Replica: x.Replica, Role: x.Role, Term: x.Term, LeaderNode: uint64(x.Leader),
+					CommitIndex: x.Commit, AppliedIndex: x.Applied, Holds: uint64(x.Holds), Waits: uint64(x.Waits), Registrations: uint64(x.Sessions),
+					FirstIndex: x.FirstIndex, LastIndex: x.LastIndex, LastTerm: x.LastTerm, LeaderlessMs: uint64(x.LeaderlessMS)}
+				rep.PastCommitIndex, rep.Voters = x.PastCommit, voterProgress(w.Members(id))
+				if hashes {
+					rep.AppliedIndex, rep.StateHash, _ = w.Hash(id)
+				}
+				s.Replicas = append(s.Replicas, rep)
+			}
+		})
+	}
+	slices.SortFunc(s.Replicas, func(a, b *placementv1.ReplicaStatus) int { return cmp.Compare(a.Shard, b.Shard) })
+	return s
+}
+
+// voterProgress converts the voters among members to their wire form.
+func voterProgress(members []worker.Member) (voters []*placementv1.VoterProgress) {
+	for _, m := range members {
+		if m.Voter {
+			voters = append(voters, &placementv1.VoterProgress{Replica: m.Replica, Node: uint64(m.Node),
+				Active: m.Active, Replicating: m.Replicating})
+		}
+	}
+	return voters
+}
+
+// loadReport returns the node's report for the placement driver. The node must belong to a cluster.
+func (n *Node) loadReport() *nodev1.LoadResponse {
+	r := n.member.Load()
+	report := load.Report{Node: uint64(r.node), Process: n.proc.id, Clock: n.proc.uptime() + 1,
+		MapGeneration: n.maps.get().GetGeneration(), NotReady: n.condition().Ineligible(), Callers: n.gateways.callers.report(n.proc.uptime()), Distances: n.gateways.regionRTTs()}
+	replicas := 0
+	for _, l := range r.workers.loops {
+		l.call(func(w *worker.Worker) {
+			replicas += len(w.Shards())
+			w.AddLoad(&report)
+		})
+	}
+	return driver.Encode(report, replicas)
+}

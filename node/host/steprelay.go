@@ -1,0 +1,58 @@
+package host
+
+import (
+	"context"
+	"sync"
+	"time"
+
+	"github.com/mortise-lock/mortise/node/peerrpc"
+	"github.com/mortise-lock/mortise/node/worker"
+	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
+)
+
+// stepRelay sends the migration steps of local source shards to the leaders of their destination shards.
+type stepRelay struct {
+	proc    *process
+	maps    *mapStore
+	peers   *peerDirectory
+	leaders *leaderTable
+	workers *workerPool
+	node    worker.NodeID
+
+	mu     sync.Mutex // guards router and its deliveries
+	router *peerrpc.StepRouter
+}
+
+// send delivers a step in the background and posts the result to l.
+func (r *stepRelay) send(l *loop, s worker.MigrationStep) {
+	r.proc.work.Go(func() {
+		result := r.deliver(s)
+		l.post(func(in *worker.Input) { in.MigrationStepsDone = append(in.MigrationStepsDone, result) })
+	})
+}
+
+func (r *stepRelay) deliver(s worker.MigrationStep) worker.MigrationStepDone {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	d := r.router.Start(r.proc.uptime(), r.maps.get(), s, r.leaders.get(s.Shard).Leader)
+	for {
+		to, timeout := d.Next(r.proc.uptime(), r.maps.get())
+		if to == 0 || r.proc.ctx.Err() != nil {
+			return d.Result
+		}
+		r.mu.Unlock()
+		result := r.attempt(to, timeout, s)
+		r.mu.Lock()
+		d.Record(r.proc.uptime(), result)
+	}
+}
+
+func (r *stepRelay) attempt(to worker.NodeID, timeout time.Duration, s worker.MigrationStep) worker.MigrationStepDone {
+	ctx, cancel := context.WithTimeout(r.proc.ctx, timeout)
+	defer cancel()
+	if to == r.node {
+		return r.workers.migrationStep(ctx, s)
+	}
+	client := nodev1.NewPeerServiceClient(r.peers.connByID(uint64(to)))
+	return peerrpc.DecodeStepResult(client.MigrationStep(ctx, peerrpc.EncodeStep(r.maps.get().ClusterId, s)))
+}

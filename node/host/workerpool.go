@@ -1,0 +1,185 @@
+package host
+
+import (
+	"context"
+	"errors"
+	"runtime"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/mortise-lock/mortise/node/eventloop"
+	"github.com/mortise-lock/mortise/node/logstore"
+	"github.com/mortise-lock/mortise/node/worker"
+	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
+	"github.com/mortise-lock/mortise/shard"
+	"github.com/prometheus/client_golang/prometheus"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+)
+
+// workerPool runs a node's workers and routes input to them by shard. It implements lifecycle.Workers and is safe for
+// concurrent use.
+type workerPool struct {
+	proc  *process
+	loops []*loop
+	calls pendingCalls
+}
+
+func newWorkerPool(proc *process, workers []*worker.Worker) *workerPool {
+	p := &workerPool{proc: proc}
+	for _, w := range workers {
+		p.loops = append(p.loops, newLoop(w))
+	}
+	return p
+}
+
+// start starts the loops and their ticker. Each loop calls dispatch with the output of every step.
+func (p *workerPool) start(dispatch func(*loop, *worker.Output), stepSeconds prometheus.Observer) {
+	for _, l := range p.loops {
+		go l.run(p.proc, dispatch, stepSeconds)
+		notify(l.wake)
+	}
+	p.proc.work.Go(p.tick)
+}
+
+// tick generates Raft ticks until the node stops. It drops ticks while deliverTicks is behind.
+func (p *workerPool) tick() {
+	ticker, due := eventloop.Ticker{Last: p.proc.cfg.now()}, make(chan int, 1)
+	defer close(due)
+	go p.deliverTicks(due)
+	p.proc.every(eventloop.TickInterval, func() {
+		now, _ := p.proc.readClock()
+		select {
+		case due <- ticker.Advance(now):
+		default:
+		}
+	})
+}
+
+// deliverTicks passes ticks to the workers. A timer's goroutine runs ahead of the scheduler's queue, in which Raft
+// messages wait behind thousands of client connections. Yielding makes ticks wait there too, so that local
+// scheduling delay is not mistaken for a failed peer.
+func (p *workerPool) deliverTicks(due <-chan int) {
+	for ticks := range due {
+		runtime.Gosched()
+		select {
+		case more := <-due:
+			ticks += more
+		default:
+		}
+		p.postAll(func(in *worker.Input) { in.Ticks += ticks })
+	}
+}
+
+func (p *workerPool) Count() int { return len(p.loops) }
+
+func (p *workerPool) Inspect(id shard.ID, f func(*worker.Worker)) bool { return p.loopOf(id).call(f) }
+
+func (p *workerPool) loopOf(id shard.ID) *loop { return p.loops[eventloop.WorkerOf(id, len(p.loops))] }
+
+func (p *workerPool) postAll(add func(*worker.Input)) {
+	for _, l := range p.loops {
+		l.post(add)
+	}
+}
+
+// deliverSynced passes durable log writes to their workers, in order.
+func (p *workerPool) deliverSynced(writes []logstore.Append) {
+	byLoop := make([][]logstore.Append, len(p.loops))
+	for _, a := range writes {
+		i := eventloop.WorkerOf(a.Shard, len(p.loops))
+		byLoop[i] = append(byLoop[i], a)
+	}
+	for i, as := range byLoop {
+		if len(as) > 0 {
+			p.loops[i].post(func(in *worker.Input) { in.Synced = append(in.Synced, as...) })
+		}
+	}
+}
+
+// deliver passes inbound Raft messages to their workers.
+func (p *workerPool) deliver(ms []worker.RaftMessage) {
+	byLoop := make([][]worker.RaftMessage, len(p.loops))
+	for _, m := range ms {
+		i := eventloop.WorkerOf(m.Shard, len(p.loops))
+		byLoop[i] = append(byLoop[i], m)
+	}
+	for i, b := range byLoop {
+		if len(b) > 0 {
+			p.loops[i].post(func(in *worker.Input) { in.Messages = append(in.Messages, b...) })
+		}
+	}
+}
+
+// awaitDrained waits until all workers of a draining node have transferred their leaderships. It returns false if ctx
+// ends first.
+func (p *workerPool) awaitDrained(ctx context.Context) bool {
+	for {
+		drained := true
+		for _, l := range p.loops {
+			notify(l.wake)
+			drained = drained && l.drained.Load()
+		}
+		if drained || !receive(ctx, time.After(leaderPollInterval)) {
+			return drained
+		}
+	}
+}
+
+// transferLeader transfers the leadership of a shard that this node leads, and waits for the result.
+func (p *workerPool) transferLeader(ctx context.Context, q *placementv1.TransferLeaderRequest) (*placementv1.TransferLeaderResponse, error) {
+	done, err := callWorker[worker.TransferDone](ctx, p, shard.ID(q.Shard), func(id uint64, in *worker.Input) {
+		in.Transfers = append(in.Transfers, worker.Transfer{ID: id, Shard: shard.ID(q.Shard), To: worker.NodeID(q.ToNode)})
+	})
+	switch {
+	case err != nil:
+		return nil, err
+	case done.Err == nil:
+		return &placementv1.TransferLeaderResponse{LeaderNode: uint64(done.Leader)}, nil
+	case errors.Is(done.Err, worker.ErrTransferTarget):
+		return nil, status.Errorf(codes.FailedPrecondition, "to_node: %v", done.Err)
+	default:
+		return nil, status.Errorf(codes.Unavailable, "shard %d: %v; try again", q.Shard, done.Err)
+	}
+}
+
+// migrationStep submits a migration step to the local replica of its shard, and waits for the result.
+func (p *workerPool) migrationStep(ctx context.Context, s worker.MigrationStep) worker.MigrationStepDone {
+	done, err := callWorker[worker.MigrationStepDone](ctx, p, s.Shard, func(id uint64, in *worker.Input) {
+		s.ID = id
+		in.MigrationSteps = append(in.MigrationSteps, s)
+	})
+	if err != nil {
+		done.Err = worker.ErrOutcomeUnknown
+	}
+	return done
+}
+
+// callWorker lets add queue an input under a new call ID at a shard's worker, and waits for the output with that ID,
+// which must have type R. It fails, with a gRPC status error, only if ctx ends.
+func callWorker[R any](ctx context.Context, p *workerPool, s shard.ID, add func(id uint64, in *worker.Input)) (zero R, _ error) {
+	id, result := p.calls.lastID.Add(1), make(chan any, 1)
+	p.calls.results.Store(id, result)
+	defer p.calls.results.Delete(id)
+	p.loopOf(s).post(func(in *worker.Input) { add(id, in) })
+	select {
+	case v := <-result:
+		return v.(R), nil
+	case <-ctx.Done():
+		return zero, status.FromContextError(ctx.Err()).Err()
+	}
+}
+
+// pendingCalls tracks the invocations of callWorker that are waiting for a result.
+type pendingCalls struct {
+	lastID  atomic.Uint64
+	results sync.Map // from call ID to chan any
+}
+
+// complete passes a result to its caller, if that is still waiting. It does not block.
+func (c *pendingCalls) complete(id uint64, result any) {
+	if ch, ok := c.results.LoadAndDelete(id); ok {
+		ch.(chan any) <- result
+	}
+}
