@@ -6,28 +6,24 @@ import (
 	"fmt"
 )
 
-// The bytes of a batch, the content of one log entry:
+// batchVersion is the version of the log entry encoding:
 //
-//	version  1 byte, batchVersion
+//	version  1 byte
 //	time     varint, ns of leader time
 //	wall     varint, ms
 //	count    uvarint
-//	count times a command: kind (1 byte), then the fields of that kind in the
-//	order of coder.command
+//	commands each a kind byte, then the fields that coder.command lists for the kind
 //
-// Integers are varints (zigzag where negative values are legal), strings carry
-// their length, an AcquireID is one tag byte (0 none, 1 seq, 2 request id) and
-// its value. Only the fields that count for a kind are stored. A later format
-// gets another version byte; a kind that a reader does not know is an error,
-// because a replica that skipped it would differ from the others.
+// Integers are varints, zigzag-encoded if signed. Strings are length-prefixed. An AcquireID is a tag byte (0
+// none, 1 seq, 2 request ID) and its value. An unknown version or kind is an error, because a replica that
+// skipped a command would diverge.
 const batchVersion = 2
 
-// maxTime bounds leader time: a century and a half, so that adding a wait
-// limit can't overflow.
+// maxTime bounds leader time to about 146 years, so that adding a timeout cannot overflow.
 const maxTime = 1 << 62
 
 // ErrBadBatch is wrapped by every error of DecodeBatch.
-var ErrBadBatch = errors.New("shard: log entry can't be decoded")
+var ErrBadBatch = errors.New("shard: cannot decode log entry")
 
 // AppendTo appends the encoded batch to dst.
 func (b *Batch) AppendTo(dst []byte) []byte {
@@ -35,7 +31,7 @@ func (b *Batch) AppendTo(dst []byte) []byte {
 	dst = binary.AppendVarint(dst, int64(b.Time))
 	dst = binary.AppendVarint(dst, b.WallMS)
 	dst = binary.AppendUvarint(dst, uint64(len(b.Commands)))
-	c := coder{out: dst, format: batchVersion}
+	c := coder{out: dst}
 	for i := range b.Commands {
 		c.out = append(c.out, byte(b.Commands[i].Kind))
 		c.command(&b.Commands[i])
@@ -43,8 +39,8 @@ func (b *Batch) AppendTo(dst []byte) []byte {
 	return c.out
 }
 
-// DecodeBatch decodes what AppendTo encoded. Strings of the result share one
-// copy of data. Errors wrap ErrBadBatch.
+// DecodeBatch is the inverse of AppendTo. The strings in the result share one copy of data. Errors wrap
+// ErrBadBatch.
 func DecodeBatch(data []byte) (Batch, error) {
 	var b Batch
 	err := decodeBatch(data, &b)
@@ -54,25 +50,20 @@ func DecodeBatch(data []byte) (Batch, error) {
 func decodeBatch(data []byte, b *Batch) error {
 	b.Commands = b.Commands[:0]
 	c := coder{in: string(data), reading: true}
-	if c.format = uint32(c.byte()); c.err == nil && (c.format == 0 || c.format > batchVersion) {
-		return fmt.Errorf("%w: version %d, this build knows %d", ErrBadBatch, c.format, batchVersion)
+	if version := c.byte(); c.err == nil && version != batchVersion {
+		return fmt.Errorf("%w: got version %d, want %d", ErrBadBatch, version, batchVersion)
 	}
 	c.varint((*int64)(&b.Time))
 	if b.Time < 0 || b.Time > maxTime {
-		c.fail("a leader time out of range")
+		c.fail("leader time out of range")
 	}
 	c.varint(&b.WallMS)
-	var n uint64
-	c.uvarint(&n)
-	if c.err == nil && n > uint64(len(c.in)) {
-		c.fail("more commands than bytes")
-	}
-	for i := uint64(0); i < n && c.err == nil; i++ {
+	for n := c.count(0); n > 0 && c.err == nil; n-- {
 		b.Commands = append(b.Commands, Command{Kind: Kind(c.byte())})
 		c.command(&b.Commands[len(b.Commands)-1])
 	}
 	if c.err == nil && len(c.in) != 0 {
-		c.fail("bytes behind the last command")
+		c.fail("trailing bytes")
 	}
 	if c.err != nil {
 		b.Commands = nil
@@ -80,11 +71,10 @@ func decodeBatch(data []byte, b *Batch) error {
 	return c.err
 }
 
-// coder writes or reads one field after the other, so that both directions
-// share the list of fields.
+// coder encodes or decodes fields through pointers, so that both directions share one field list. The first
+// error is sticky.
 type coder struct {
 	reading bool
-	format  uint32 // of a snapshot or batch
 	in      string
 	out     []byte
 	err     error
@@ -105,9 +95,7 @@ func (c *coder) command(x *Command) {
 		c.varint(&x.TTL)
 		c.uvarint(&x.StreamGen)
 		c.uvarint(&x.FirstIncompleteSeq)
-		if c.format >= 2 {
-			c.flag(&x.Home)
-		}
+		c.flag(&x.Home)
 	case KindUpdateLinks:
 		c.raw16((*[16]byte)(&x.Session))
 		c.uvarint((*uint64)(&x.Registration))
@@ -121,9 +109,7 @@ func (c *coder) command(x *Command) {
 		c.uvarint32(&x.Limit)
 		c.varint(&x.Wait)
 		c.varint(&x.LockDelay)
-		if c.format >= 2 {
-			c.flag(&x.Poll)
-		}
+		c.flag(&x.Poll)
 	case KindWaitOver:
 		c.uvarint((*uint64)(&x.Registration))
 		c.id(&x.Acquire)
@@ -169,11 +155,7 @@ func (c *coder) command(x *Command) {
 }
 
 func (c *coder) remaining(x *[]Remaining) {
-	n := c.count(len(*x))
-	if c.reading && n > 0 {
-		*x = make([]Remaining, n)
-	}
-	for i := range *x {
+	for i := range listLen(c, x) {
 		r := &(*x)[i]
 		c.uvarint((*uint64)(&r.Registration))
 		c.uvarint(&r.Epoch)
@@ -190,10 +172,7 @@ func (c *coder) migration(k Kind, h *Migration) {
 		return
 	case KindAssign:
 		c.uvarint(&h.Floor)
-		if n := c.count(len(h.Owns)); c.reading && n > 0 {
-			h.Owns = make([]Selector, n)
-		}
-		for i := range h.Owns {
+		for i := range listLen(c, &h.Owns) {
 			c.selector(&h.Owns[i])
 		}
 		return
@@ -209,30 +188,27 @@ func (c *coder) migration(k Kind, h *Migration) {
 		c.uvarint32(&h.Chunk)
 		c.text(&h.Data)
 		if c.reading && len(h.Data) > 0 && h.Data[0] > snapshotFormat {
-			c.fail(fmt.Sprintf("a slice in format %d, this build knows %d", h.Data[0], snapshotFormat))
+			c.fail(fmt.Sprintf("span has format %d, newer than the supported format %d", h.Data[0], snapshotFormat))
 		}
 	}
 }
 
 func (c *coder) selector(s *Selector) {
 	c.text(&s.Prefix)
-	n := c.count(len(s.Excluded))
-	if c.reading && n > 0 {
-		s.Excluded = make([]string, n)
-	}
-	for i := range s.Excluded {
+	for i := range listLen(c, &s.Excluded) {
 		c.text(&s.Excluded[i])
 	}
 	c.uvarint(&s.HashFirst)
 	c.uvarint(&s.HashLast)
 }
 
-// count codes the length of a list, each item of which takes at least a byte.
+// count encodes or decodes a list length. Each item takes at least one byte, so the remaining input bounds
+// it.
 func (c *coder) count(n int) int {
 	v := uint64(n)
 	c.uvarint(&v)
 	if c.reading && v > uint64(len(c.in)) {
-		c.fail("more items than bytes")
+		c.fail("list length exceeds the input")
 		return 0
 	}
 	return int(v)
@@ -259,21 +235,21 @@ func (c *coder) id(x *AcquireID) {
 	case 1:
 		c.uvarint(&x.Seq)
 		if c.reading && x.Seq == 0 {
-			c.fail("an acquire seq of 0")
+			c.fail("zero acquire seq")
 		}
 	case 2:
 		c.raw16(&x.RequestID)
 		if c.reading && c.err == nil && x.RequestID == [16]byte{} {
-			c.fail("a request id of 0")
+			c.fail("zero request ID")
 		}
 	default:
-		c.fail("unknown kind of acquire id")
+		c.fail("unknown acquire ID tag")
 	}
 }
 
 func (c *coder) byte() byte {
 	if len(c.in) == 0 {
-		c.fail("it ends too early")
+		c.fail("unexpected end of input")
 		return 0
 	}
 	b := c.in[0]
@@ -294,26 +270,12 @@ func (c *coder) uvarint(x *uint64) {
 		c.out = binary.AppendUvarint(c.out, *x)
 		return
 	}
-	var v uint64
-	for shift := uint(0); ; shift += 7 {
-		b := c.byte()
-		if c.err != nil {
-			return
-		}
-		if shift == 63 && b > 1 {
-			c.fail("an integer above 64 bits")
-			return
-		}
-		v |= uint64(b&0x7f) << shift
-		if b < 0x80 {
-			if b == 0 && shift > 0 {
-				c.fail("an integer longer than needed")
-				return
-			}
-			*x = v
-			return
-		}
+	v, n := binary.Uvarint([]byte(c.in[:min(len(c.in), binary.MaxVarintLen64)]))
+	if n <= 0 || n > 1 && c.in[n-1] == 0 {
+		c.fail("truncated, overflowing or non-canonical varint")
+		return
 	}
+	*x, c.in = v, c.in[n:]
 }
 
 func (c *coder) uvarint32(x *uint32) {
@@ -321,7 +283,7 @@ func (c *coder) uvarint32(x *uint32) {
 	c.uvarint(&v)
 	if c.reading {
 		if v > 1<<32-1 {
-			c.fail("an integer above 32 bits")
+			c.fail("integer overflows 32 bits")
 			return
 		}
 		*x = uint32(v)
@@ -344,7 +306,7 @@ func (c *coder) text(s *string) {
 		return
 	}
 	if n > uint64(len(c.in)) {
-		c.fail("a string longer than the rest")
+		c.fail("string length exceeds the input")
 		return
 	}
 	*s, c.in = c.in[:n], c.in[n:]
@@ -356,9 +318,31 @@ func (c *coder) raw16(x *[16]byte) {
 		return
 	}
 	if len(c.in) < 16 {
-		c.fail("it ends too early")
+		c.fail("unexpected end of input")
 		return
 	}
 	copy(x[:], c.in)
 	c.in = c.in[16:]
+}
+
+// listLen encodes or decodes the length of *list and returns it. When decoding, it allocates the list.
+func listLen[T any](c *coder, list *[]T) int {
+	if n := c.count(len(*list)); c.reading && n > 0 {
+		*list = make([]T, n)
+	}
+	return len(*list)
+}
+
+func (c *coder) flag(x *bool) {
+	var b uint8
+	if *x {
+		b = 1
+	}
+	c.small(&b)
+	if c.reading {
+		if b > 1 {
+			c.fail("invalid boolean")
+		}
+		*x = b == 1
+	}
 }

@@ -1,19 +1,18 @@
 package shard
 
-// Command is one command of a batch. Which fields count depends on Kind; the
-// others are zero.
+// Command is one operation in a Batch. Kind determines which fields are used; the others are zero.
 type Command struct {
 	Kind         Kind
 	Registration Registration
-	// StreamGen of the stream it came by; 0 for unary calls and for the
-	// leader's own commands.
+	// StreamGen is the generation of the stream that sent the command. It is 0 for unary calls and for
+	// commands that the leader originates.
 	StreamGen uint64
-	// FirstIncompleteSeq lets the registration forget outcomes below it.
+	// FirstIncompleteSeq is the session's deduplication watermark. Cached results below it may be dropped.
 	FirstIncompleteSeq uint64
 	Acquire            AcquireID
 	Name               string
 
-	// Acquire.
+	// Parameters of KindAcquire.
 	Mode      Mode
 	Permits   uint32
 	Limit     uint32
@@ -21,38 +20,38 @@ type Command struct {
 	LockDelay int64 // ns of leader time
 	Poll      bool  // stay queued for Wait plus one TTL; a duplicate extends the wait or collects the grant
 
-	// Release, ForceRelease (0: every hold), Wake (the ended token).
+	// Token selects the hold for KindRelease and KindForceRelease (where 0 selects all holds). For
+	// KindEndLockDelay it is the token of the hold that started the delay.
 	Token Token
 
-	// Register.
+	// Parameters of KindRegister.
 	Session SessionID
 	Client  string
 	TTL     int64 // ns
 	Home    bool  // create the home registration of a unary session
 
-	// UpdateLinks, with Session.
+	// Links are the changes that KindUpdateLinks makes to the home registration of Session.
 	Links []LinkUpdate
 
-	// Expire: the epoch it was decided at and the term of the deciding leader.
-	// An entry of another term has no effect.
+	// Epoch and Term fence KindExpire: it has no effect unless they equal the registration's epoch and the
+	// log entry's term.
 	Epoch uint64
 	Term  uint64
 
-	// Close: the kind of end. Close and ForceRelease: by whom and why, for the
-	// audit log and for those who lose by it.
+	// Reason is ReasonRevoked if a KindClose is a revocation. Actor and Comment are the audit fields of
+	// KindClose and KindForceRelease; they are reported to the sessions that lose holds.
 	Reason Reason
 	By     string
 	Why    string
 
-	// LeaseCheckpoint.
+	// LeaseCheckpoint is the payload of KindLeaseCheckpoint.
 	LeaseCheckpoint []Remaining
 
-	// Begin, Freeze, Import, Purge, Reject, Unfreeze, Assign.
+	// Migration holds the arguments of the migration commands and of KindAssign.
 	Migration *Migration
 }
 
-// Remaining is what was left of a registration's deadline when a planned
-// leader transfer began, or when a slice was frozen.
+// Remaining is the time left on a registration's lease at a leadership transfer or a freeze.
 type Remaining struct {
 	Registration Registration
 	Epoch        uint64
@@ -61,85 +60,85 @@ type Remaining struct {
 
 // Batch is the content of one log entry.
 type Batch struct {
-	// Time is the leader's time when it proposed the entry; Apply never lets
-	// time fall.
+	// Time is the leader time of the proposal. Apply ignores it if it is below that of an earlier entry.
 	Time LeaderTime
-	// WallMS is the proposing leader's wall clock, for people only.
+	// WallMS is the proposer's wall clock in Unix milliseconds. It is used only for display.
 	WallMS   int64
 	Commands []Command
 }
 
-// Result answers one command of a batch, in the same order.
+// Result is the result of one command.
 type Result struct {
 	Status Status
-	// Register: the registration and the attachment in force.
+	// Registration, StreamGen and Epoch are the registration's values after the command.
 	Registration Registration
 	StreamGen    uint64
 	Epoch        uint64
-	// Acquire: its present truth. Position counts the waiters in front.
+	// State is the acquire's current state, Token its fencing token if granted, and Position the number of
+	// waits ahead of it if queued.
 	State    AcquireState
 	Token    Token
-	Reason   Reason // of AcquireEnded; of StatusSessionEnded, with By and Why; Close has these, too
+	Reason   Reason // why the acquire, hold or session ended
 	By, Why  string
 	Position int
 	// Activated is set if the acquire made an empty registration of a stream session non-empty.
 	Activated bool
-	// Rejections that name the present holders (at most MaxHoldersShown).
+	// Holders lists up to MaxHoldersShown current holders if the acquire waits, timed out, or found the lock
+	// busy or in a conflicting mode.
 	Holders []HolderView
-	// Mode and limit in force, for ModeConflict and LimitDisagrees.
+	// Mode and Limit are the lock's current values, for StatusModeConflict and StatusPermitLimitMismatch.
 	Mode  Mode
 	Limit uint32
-	// StatusLimit: which limit, and its value.
+	// LimitName and LimitValue identify the limit for StatusLimitExceeded.
 	LimitName  string
 	LimitValue uint64
-	// Close, Expire, ForceRelease: holds that ended.
+	// Ended is the number of holds that a cancel, close, expiry or forced release ended.
 	Ended int
-	// ForceRelease: the holds that ended (at most MaxHoldersShown).
+	// EndedHolds lists up to MaxHoldersShown of the holds that KindForceRelease ended.
 	EndedHolds []HolderView
-	// Close: the client, its waits that ended, and, if it was revoked, what it
-	// lost (nothing if that was more than MaxLostNamed).
+	// Client and Waits are the client name and wait count of the registration that KindClose ended. Lost
+	// lists the holds of a revoked registration, unless there were more than MaxLostListed.
 	Client string
 	Waits  int
 	Lost   []LostHold
-	// StatusFrozen and StatusMoved: the shard that the name, or the registration,
-	// goes to or has gone to.
+	// Shard is the migration's destination, for StatusFrozen and StatusMoved.
 	Shard ID
-	// Close: where holds and waits of the registration are going or went lately.
-	// The session must be closed there, too, before the Close is answered; for a
-	// frozen slice, until EventUnfrozen or its Purge settles it.
+	// Elsewhere lists, for KindClose, the shards to which the registration's holds or waits are migrating or
+	// have recently migrated. The close must not be acknowledged until the session is closed there too, or
+	// the span has been unfrozen.
 	Elsewhere []ID
-	// Commands of migrations.
+	// Migration is set for migration commands and KindAssign.
 	Migration *MigrationResult
 }
 
 // EventKind is the kind of an event.
 type EventKind uint8
 
-// Kinds of events: what a command did to others than its own sender.
+// Event kinds.
 const (
 	// EventGranted: a waiting acquire now holds its lock.
 	EventGranted EventKind = 1
-	// EventEnded: a waiting acquire came to nothing.
+	// EventEnded: a wait ended without a grant.
 	EventEnded EventKind = 2
-	// EventLost: a hold ended otherwise than by the session's own act.
+	// EventLost: a hold ended without a release or cancel from its session's current stream.
 	EventLost EventKind = 3
-	// EventRegistered: a registration began. With a Shard, only because something
-	// came from there: an EventImported of the same entry says what it has left.
+	// EventRegistered: a registration was created. If Shard is set, an import from that shard created it, and
+	// an EventImported in the same entry gives its remaining lease.
 	EventRegistered EventKind = 4
-	// EventRegistrationEnded: a registration ended with all it had. No
-	// EventLost is emitted for its holds; EventEnded is emitted for its waits.
+	// EventRegistrationEnded: a registration ended. Each of its waits gets an EventWaitEnded; its holds get
+	// no EventLost.
 	EventRegistrationEnded EventKind = 5
 	// EventLeaseCheckpoint: a LeaseCheckpoint command was applied.
 	EventLeaseCheckpoint EventKind = 6
-	// The next four tell a registration that all it has in Selector is being
-	// moved to Shard, stays after all, is at Shard now, or came here from Shard.
+	// The registration's holds and waits in Selector were, respectively, frozen for a migration to Shard,
+	// unfrozen, moved to Shard, or imported from Shard.
 	EventFrozen   EventKind = 7
 	EventUnfrozen EventKind = 8
 	EventMoved    EventKind = 9
 	EventImported EventKind = 10
 )
 
-// Event is news for a session or for the host.
+// Event reports a side effect of a command to the leader, which notifies the affected session.
 type Event struct {
 	Kind            EventKind
 	Session         SessionID
@@ -149,28 +148,28 @@ type Event struct {
 	Name            string
 	Token           Token
 	Reason          Reason
-	By, Why         string // of EventLost and EventRegistrationEnded, where somebody did it
+	By, Why         string // audit fields of a forced release or a revocation
 	TTL             int64  // EventRegistered
 	Holders         []HolderView
 	LeaseCheckpoint []Remaining
-	Selector        *Selector // not to be changed, like that of EpochEvent
+	Selector        *Selector // read-only
 	Shard           ID
-	// Left of EventImported is what remains of the session's deadline for what
-	// came, counted from here; the later one counts.
+	// Left is the remaining lease of the imported holds and waits in ns, for EventImported. It may extend the
+	// registration's deadline but never shortens it.
 	Left int64
 }
 
-// Outcome is what applying one entry did. The caller may reuse it: Apply
-// truncates both slices first.
+// Outcome is the output of one log entry: a result per command, in order, and the events. It may be reused
+// across calls to Apply, which resets it.
 type Outcome struct {
 	Results []Result
 	Events  []Event
 }
 
-// MaxHoldersShown bounds the holders named in one answer.
+// MaxHoldersShown is the maximum number of holders listed in a Result or Event.
 const MaxHoldersShown = 16
 
-// HolderView is one hold as others see it.
+// HolderView describes a hold.
 type HolderView struct {
 	Client    string
 	Session   SessionID
@@ -181,7 +180,7 @@ type HolderView struct {
 	GrantedMS int64 // wall clock of the granting leader
 }
 
-// WaiterView is one queued acquire as others see it.
+// WaiterView describes a queued acquire.
 type WaiterView struct {
 	Client  string
 	Session SessionID
@@ -190,7 +189,7 @@ type WaiterView struct {
 	Waiting int64 // ns of leader time
 }
 
-// LockView is one name as others see it.
+// LockView describes a lock.
 type LockView struct {
 	Name    string
 	Mode    Mode // 0 when free
@@ -201,26 +200,25 @@ type LockView struct {
 	Delayed int64        // ns of lock-delay left
 }
 
-// MaxQueueShown bounds the waiters named in one answer.
+// MaxQueueShown is the maximum length of LockView.Queue.
 const MaxQueueShown = 100
 
-// EpochEvent is one numbered change of a registration's holds that was not the
-// session's own act. Name to Why belong to ChangeLost, Selector and the other
-// shard to the other changes.
+// EpochEvent is a change to a registration's holds or waits that its client did not request. ChangeLost uses
+// the fields from Name to Comment; the other changes use Selector and Shard.
 type EpochEvent struct {
 	Epoch   uint64
 	Name    string
 	Token   Token
 	Acquire AcquireID
 	Reason  Reason
-	By, Why string // by whom and why, where an operator did it
+	By, Why string // audit fields of a forced release
 
 	Change   Change
 	Selector *Selector
 	Shard    ID
 }
 
-// InventoryHold and InventoryWait list what a registration has.
+// InventoryHold is one hold of a registration.
 type InventoryHold struct {
 	Acquire AcquireID
 	Name    string
@@ -233,7 +231,7 @@ type InventoryWait struct {
 	Name    string
 }
 
-// RegistrationView is one registration as the host sees it.
+// RegistrationView describes a live registration.
 type RegistrationView struct {
 	Session      SessionID
 	Client       string
@@ -247,6 +245,6 @@ type RegistrationView struct {
 	Checksum uint64
 }
 
-// NeedsLease reports whether the registration must expire when its deadline
-// passes. An empty registration of a stream session protects no lock; Leave removes it.
+// NeedsLease reports whether the registration must expire when its deadline passes. An empty registration of
+// a stream session protects no lock; KindDropIdle removes it.
 func (v *RegistrationView) NeedsLease() bool { return v.StreamGen == 0 || v.Holds+v.Waits > 0 }

@@ -27,7 +27,7 @@ type history struct {
 	time   LeaderTime
 	names  []string
 	regs   []Registration
-	old    []Command // to be repeated later
+	old    []Command // commands to replay as duplicates
 	tokens []Token
 	open   []*Snapshot
 	hashes []uint64
@@ -59,7 +59,7 @@ func newHistory(t testing.TB, seed int64) *history {
 	for range 3 {
 		h.rep = append(h.rep, New(h.cfg))
 	}
-	// They must agree whatever they remove when.
+	// Replicas must agree despite different GC budgets (invariant 9).
 	h.rep[1].removals = removals{}
 	h.rep[2].removals = removals{1, 1, 1, 1}
 	for i := range 1 + rng.Intn(6) {
@@ -128,7 +128,7 @@ func (h *history) command() Command {
 		if r.Intn(4) == 0 {
 			c.LockDelay = int64(1+r.Intn(20)) * 1e9
 		}
-		if r.Intn(5) == 0 && len(h.old) > 0 { // an identity that asks for something else
+		if r.Intn(5) == 0 && len(h.old) > 0 { // reuse an acquire ID with different parameters
 			if o := pick(h, h.old); o.Kind == KindAcquire {
 				o.Registration, o.StreamGen = c.Registration, c.StreamGen
 				switch r.Intn(4) {
@@ -158,7 +158,7 @@ func (h *history) command() Command {
 		case 0, 1:
 			c = Command{Kind: KindRelease, Name: c.Name, Token: c.Token}
 		case 2:
-			c.Acquire = AcquireID{} // by its session and its token
+			c.Acquire = AcquireID{} // release by session and token
 		}
 	case n < 86:
 		v, _ := h.rep[0].Get(reg)
@@ -315,7 +315,7 @@ func (h *history) compareReads() {
 		got, ok := m.Ended(s)
 		e := mo.ended(s)
 		if ok != (e != nil) {
-			t.Fatalf("end of session %d: remembered %v, want %v", i, ok, e != nil)
+			t.Fatalf("session %d: has tombstone = %v, want %v", i, ok, e != nil)
 		}
 		if ok && !reflect.DeepEqual(got, *e) {
 			t.Fatalf("end\n got %+v\nwant %+v", got, *e)
@@ -326,7 +326,7 @@ func (h *history) compareReads() {
 		n++
 		r := mo.regs[v.Registration]
 		if r == nil {
-			t.Fatalf("registration %d should be over", v.Registration)
+			t.Fatalf("registration %d is live, want ended", v.Registration)
 		}
 		w := r.view
 		w.Holds, w.Waits = int(r.count(AcquireGranted, nil)), int(r.count(AcquireWaiting, nil))
@@ -340,7 +340,7 @@ func (h *history) compareReads() {
 		}
 		_, holds, waits, _ := m.Inventory(v.Registration)
 		if len(holds) != w.Holds || len(waits) != w.Waits {
-			t.Fatalf("inventory of %d", v.Registration)
+			t.Fatalf("registration %d: inventory size differs from the model", v.Registration)
 		}
 		for i, x := range waits {
 			if r.order[i].id != x.Acquire || r.order[i].name != x.Name {
@@ -368,8 +368,7 @@ func (h *history) compareReads() {
 	}
 }
 
-// replace restarts a replica from a snapshot, and checks that open snapshots
-// still show what they showed.
+// maybeRestart randomly takes snapshots, checks that they stay unchanged, and restarts a replica from one.
 func (h *history) replace() {
 	if h.rng.Intn(10) == 0 {
 		i := h.rng.Intn(len(h.rep))
@@ -397,9 +396,9 @@ func (h *history) replace() {
 		h.t.Fatalf("restored: %v", err)
 	}
 	if m.Hash() != h.hashes[k] {
-		h.t.Fatal("a restored snapshot has another hash")
+		h.t.Fatal("hash mismatch in a restored snapshot")
 	}
-	// It replays the tail of the log and takes a replica's place.
+	// Replay the log tail and replace a replica.
 	i := h.rng.Intn(len(h.rep))
 	m.removals = h.rep[i].removals
 	var out Outcome
@@ -409,7 +408,7 @@ func (h *history) replace() {
 		}
 	}
 	if m.Hash() != h.rep[i].Hash() {
-		h.t.Fatal("a restarted replica has another hash")
+		h.t.Fatal("hash mismatch in a restarted replica")
 	}
 	h.rep[i] = m
 	s.Close()
@@ -426,9 +425,8 @@ func show(b Batch) string {
 	return s.String()
 }
 
-// TestHistories runs random histories beside the model on three replicas that
-// remove leftovers at different speeds and restart from snapshots at random
-// moments.
+// TestHistories compares random histories against the model, on three replicas with different GC budgets and
+// random restarts.
 func TestHistories(t *testing.T) {
 	n, steps := 60, 400
 	if testing.Short() {
@@ -445,8 +443,19 @@ func TestHistories(t *testing.T) {
 				h.step()
 			}
 		}) || *seedFlag != 0 {
-			t.Logf("again: go test ./shard -run TestHistories -shard.seed=%d", seed)
+			t.Logf("to reproduce: go test ./shard -run TestHistories -shard.seed=%d", seed)
 			return
 		}
 	}
+}
+
+// FuzzHistory fuzzes the seed and length of the model test in TestHistories.
+func FuzzHistory(f *testing.F) {
+	f.Add(int64(1), uint8(20))
+	f.Fuzz(func(t *testing.T, seed int64, steps uint8) {
+		h := newHistory(t, seed)
+		for range steps {
+			h.step()
+		}
+	})
 }

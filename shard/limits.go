@@ -1,59 +1,56 @@
 package shard
 
-import "math"
+import (
+	"math"
+	"time"
 
-// Limits bound what one shard keeps. They are part of the replicated state:
-// each replica rejects the same command, whatever binary it runs. A rejection is
-// StatusLimit with the name given here.
+	"github.com/mortise-lock/mortise/shard/internal/slab"
+)
+
+// Limits bounds a shard's state. The limits are replicated, so that all replicas reject the same commands
+// regardless of their build. A rejection has StatusLimitExceeded and the limit name quoted below.
 type Limits struct {
-	// Registrations that are live at once ("registrations").
+	// Registrations bounds the live registrations ("registrations").
 	Registrations uint32
 	// WaitersPerName bounds the queue of one name ("waiters_per_name").
 	WaitersPerName uint32
 	// WaitsPerRegistration bounds the waits of one registration
 	// ("waits_per_registration").
 	WaitsPerRegistration uint32
-	// HoldsPerRegistration bounds the holds of one registration
-	// ("holds_per_registration").
+	// HoldsPerRegistration bounds the holds plus waits of one registration ("holds_per_registration").
 	HoldsPerRegistration uint32
-	// ContendedPerRegistration bounds what the end of a registration has to
-	// settle within its own entry: its waits, its shared and counted holds and
-	// its exclusive holds with waiters ("contended_per_registration").
+	// ContendedPerRegistration bounds a registration's waits, shared and counted holds, and exclusive holds
+	// with waiters ("contended_per_registration"). Ending the registration processes all of these in one
+	// entry.
 	ContendedPerRegistration uint32
-	// OutcomesPerRegistration is how many remembered outcomes stop a
-	// registration from acquiring more ("outcomes_per_registration"). Rejections
-	// for that reason, and cancels of acquires not seen yet, are themselves
-	// remembered up to twice as many; the ends of holds and waits always are.
+	// OutcomesPerRegistration is the number of cached results at which a registration's new acquires are
+	// rejected ("cached_results_per_registration"). Those rejections, and cancels that precede their acquire, are
+	// cached up to twice the limit. Results of holds and waits are always cached.
 	OutcomesPerRegistration uint32
-	// EventsPerRegistration bounds the epoch events kept per registration;
-	// older ones are dropped and reported as such. It rejects nothing.
+	// EventsPerRegistration bounds a registration's epoch events. The oldest are evicted.
 	EventsPerRegistration uint32
-	// EndedRegistrations is how many ends of registrations are remembered
-	// ("ended_registrations"), and LostHolds how many holds they name together
-	// ("lost_holds"); beyond that the oldest ends are forgotten. They reject
-	// nothing.
+	// EndedRegistrations bounds the tombstones of ended registrations, and LostHolds the holds listed in all
+	// of them. The oldest tombstones are evicted.
 	EndedRegistrations uint32
 	LostHolds          uint32
-	// Holds and Waits of the whole shard ("holds", "waits"). What waits counts
-	// towards Holds, since it may be granted.
+	// Holds and Waits bound the whole shard ("holds", "waits"). A wait also counts against Holds, since it
+	// may be granted.
 	Holds uint32
 	Waits uint32
-	// Migrations that are not over ("migrations"), slices of one of them
-	// ("slices_per_migration"), and slices frozen at once ("frozen_slices").
+	// Migrations, SpansPerMigration and FrozenSpans bound the incomplete migrations, the spans of each, and
+	// the spans frozen at once ("migrations", "spans_per_migration", "frozen_spans").
 	Migrations         uint32
 	SlicesPerMigration uint32
 	FrozenSlices       uint32
-	// StagedBytes bounds what has arrived of slices that are not complete
-	// ("staged_bytes").
+	// StagedBytes bounds the total size of partially imported spans ("staged_bytes").
 	StagedBytes uint32
-	// Selectors of which the names that a shard owns may consist ("selectors").
+	// Selectors bounds the number of selectors that the shard owns ("selectors").
 	Selectors uint32
-	// MovedSlices is how many slices that went elsewhere are remembered; beyond
-	// that the oldest are forgotten. It rejects nothing.
+	// MovedSlices bounds the redirects kept for migrated spans. The oldest are evicted.
 	MovedSlices uint32
 }
 
-// DefaultLimits suit a shard of a few gigabytes at most.
+// DefaultLimits returns limits that keep a shard within a few gigabytes.
 func DefaultLimits() Limits {
 	return Limits{
 		Registrations:            200_000,
@@ -76,7 +73,7 @@ func DefaultLimits() Limits {
 	}
 }
 
-// fields are the limits in the order in which snapshots store them.
+// fields returns the limits in snapshot order.
 func (l *Limits) fields() []*uint32 {
 	return []*uint32{
 		&l.Registrations, &l.WaitersPerName, &l.WaitsPerRegistration, &l.HoldsPerRegistration,
@@ -96,7 +93,7 @@ func (l *Limits) setDefaults() {
 	}
 }
 
-// limitCode is stored with remembered rejections; never renumber.
+// limitCode identifies a limit in a cached rejection. The values are persisted and must not change.
 type limitCode uint8
 
 const (
@@ -130,7 +127,7 @@ func (l *Limits) name(c limitCode) (string, uint64) {
 	case limitContendedPerRegistration:
 		return "contended_per_registration", uint64(l.ContendedPerRegistration)
 	case limitOutcomesPerRegistration:
-		return "outcomes_per_registration", uint64(l.OutcomesPerRegistration)
+		return "cached_results_per_registration", uint64(l.OutcomesPerRegistration)
 	case limitHolds:
 		return "holds", uint64(l.Holds)
 	case limitWaits:
@@ -138,9 +135,9 @@ func (l *Limits) name(c limitCode) (string, uint64) {
 	case limitMigrations:
 		return "migrations", uint64(l.Migrations)
 	case limitSlicesPerMigration:
-		return "slices_per_migration", uint64(l.SlicesPerMigration)
+		return "spans_per_migration", uint64(l.SlicesPerMigration)
 	case limitFrozenSlices:
-		return "frozen_slices", uint64(l.FrozenSlices)
+		return "frozen_spans", uint64(l.FrozenSlices)
 	case limitStagedBytes:
 		return "staged_bytes", uint64(l.StagedBytes)
 	case limitSelectors:
@@ -149,47 +146,41 @@ func (l *Limits) name(c limitCode) (string, uint64) {
 	return "", 0
 }
 
-// Fixed bounds and periods, all of leader time in nanoseconds where a time.
+// Fixed bounds. Durations are in nanoseconds of leader time.
 const (
-	// MaxName is the longest name in bytes.
-	MaxName = 512
+	// MaxName is the longest lock name, 512 bytes.
+	MaxName = slab.MaxString
 	// MaxClient is the longest client name in bytes.
 	MaxClient = 256
-	// MaxText is the longest By or Why in bytes.
+	// MaxText is the longest Actor or Comment in bytes.
 	MaxText = 512
-	// MaxWait is the longest wait limit: a day.
-	MaxWait = 86_400_000_000_000
-	// MaxLockDelay is the longest lock-delay: a minute. Lock-delays are kept in
-	// whole milliseconds, rounded up.
-	MaxLockDelay = 60_000_000_000
+	// MaxWait is the longest wait timeout.
+	MaxWait = int64(24 * time.Hour)
+	// MaxLockDelay is the longest lock-delay. Lock-delays are rounded up to milliseconds.
+	MaxLockDelay = int64(time.Minute)
 	// MinTTL and MaxTTL bound the TTL of a session.
-	MinTTL = 1_000_000_000
-	MaxTTL = 600_000_000_000
-	// OutcomeRetention is how long the outcome of an acquire is remembered
-	// after its hold or wait is over.
-	OutcomeRetention = 240_000_000_000
-	// EndedRetention is how long the end of a registration is remembered: longer
-	// than any TTL.
-	EndedRetention = 900_000_000_000
-	// MaxLostNamed is how many lost holds are named at the end of a registration;
-	// of one that had more, they are only counted.
+	MinTTL = int64(time.Second)
+	MaxTTL = int64(10 * time.Minute)
+	// OutcomeRetention is how long an acquire's result is cached after the acquire ends.
+	OutcomeRetention = int64(4 * time.Minute)
+	// EndedRetention is how long an ended registration's tombstone is kept. It exceeds MaxTTL.
+	EndedRetention = int64(15 * time.Minute)
+	// MaxLostNamed is the most lost holds that a tombstone lists. Above it, only their count is kept.
 	MaxLostNamed = 1024
-	// MaxLeft bounds the remaining deadlines that one Freeze names.
+	// MaxLeft is the maximum length of Migration.Leases.
 	MaxLeft = 8_192
-	// MaxImport bounds the data of one Import, in bytes. Export stays far below.
+	// MaxImport is the maximum size of an import chunk in bytes. Export produces much smaller ones.
 	MaxImport = 1 << 20
-	// MovedRetention is how long the registrations of a slice that went to
-	// another shard are remembered.
-	MovedRetention = 600_000_000_000
-	// LeaveAfter is how long an empty registration must have been unused
-	// before it may leave.
-	LeaveAfter = 600_000_000_000
+	// MovedRetention is how long the source redirects the registrations of a migrated span.
+	MovedRetention = int64(10 * time.Minute)
+	// LeaveAfter is how long an empty registration must be unused before it is dropped.
+	LeaveAfter = 600_000_000_000 // 10 minutes; untyped because callers use their own time types
 	// MaxCounter bounds tokens, registration numbers and epochs: 2^53, exact
 	// in JSON and in a BIGINT.
 	MaxCounter = 1 << 53
 )
 
-// Config is the beginning of a shard's state.
+// Config describes a shard's initial state.
 type Config struct {
 	ID ID
 	// Owns are the names that the shard owns.
@@ -197,16 +188,27 @@ type Config struct {
 	// Floor is the first token, registration number and epoch: 1 or more,
 	// below 2^53. 0 means 1.
 	Floor uint64
-	// Index and Term are what Applied and AppliedTerm begin with: those of the
-	// initial snapshot that all replicas start from.
+	// Index and Term are the Raft position of the initial snapshot.
 	Index uint64
 	Term  uint64
-	// Limits; each that is 0 has its default.
+	// Limits that are zero take their values from DefaultLimits.
 	Limits Limits
 }
 
-// none is the handle 0, which no slab gives out.
+// none is the null slab handle.
 const none uint32 = 0
 
-// never is a time that does not come.
+// never is later than any deadline.
 const never = math.MaxInt64
+
+const millisecond = int64(time.Millisecond)
+
+// exceedsLimit reports whether n exceeds a limit, and if so fills res with the rejection.
+func (m *Machine) tooMany(n int, code limitCode, res *Result) bool {
+	name, most := m.limits.name(code)
+	if uint64(n) <= most {
+		return false
+	}
+	res.Status, res.LimitName, res.LimitValue = StatusLimit, name, most
+	return true
+}

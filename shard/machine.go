@@ -3,52 +3,49 @@ package shard
 import (
 	"fmt"
 	"slices"
+
+	"github.com/mortise-lock/mortise/shard/internal/slab"
 )
 
 // Machine is the replicated state of one lock shard. It is not safe for
 // concurrent use.
 type Machine struct {
 	state
-	cow cow
+	cow slab.COW
 
-	// Derived from the state, never part of it.
-	byName   index // locks
-	byID     index // acquires, by registration and AcquireID
-	byToken  index // shared and counted holds, and what tokenRemembered says
+	// Indexes and timers are derived from the state and rebuilt on restore.
+	byName   slab.Index // locks
+	byID     slab.Index // acquires, by registration and AcquireID
+	byToken  slab.Index // shared and counted holds, and cached results of unary holds
 	sessions map[SessionID]uint32
 	numbers  map[Registration]uint32
-	endedOf  map[SessionID]uint32 // endeds
+	endedOf  map[SessionID]uint32
 
-	deadlines timers // waits, by wait limit
-	delays    timers // extras with a lock-delay and waiters
-	idle      timers // extras with a lock-delay and no waiters
-	leaves    timers // registrations, by the earliest time they may leave
+	deadlines timers // waits, by deadline
+	delays    timers // lock-delays with waiters, ended by KindEndLockDelay
+	idle      timers // lock-delays without waiters, ended by GC
+	leaves    timers // registrations, by the time of their next idle check
 
 	uncollected timers // grants of polled acquires, by poll deadline
 
-	// leftovers are ended registrations of which something is still to be removed.
+	// gcQueue lists the ended registrations whose holds or cached results have not all been freed.
 	leftovers []endedReg
-	movedBare int // moved slices whose registrations have been forgotten
+	movedBare int // number of leading entries of moved whose registration lists were dropped
 	crossings []crossing
 	changes   changeLog
 	restored  uint64 // generation of the snapshot that this machine was restored from
 	removals  removals
 
-	// Of the entry being applied.
+	// Scratch state of the current Apply call.
 	batch   Batch
 	out     *Outcome
-	now     *Command // being applied
+	now     *Command
 	touched []uint32
 	scratch []uint32
 }
 
-type endedReg struct {
-	slot   uint32
-	number Registration
-}
-
-// New makes a shard's first state. All replicas must begin with equal bytes:
-// they restore its snapshot.
+// New returns a shard in its initial state. To start identically, all replicas should restore one snapshot of
+// it.
 func New(cfg Config) *Machine {
 	m := newMachine()
 	m.id = cfg.ID
@@ -67,23 +64,23 @@ func New(cfg Config) *Machine {
 
 func newMachine() *Machine {
 	m := &Machine{
-		cow:      newCow(),
+		cow:      slab.NewCOW(),
 		removals: defaultRemovals,
 		sessions: make(map[SessionID]uint32),
 		numbers:  make(map[Registration]uint32),
 		endedOf:  make(map[SessionID]uint32),
 	}
-	m.names = new(names)
-	m.byName = newIndex(func(h uint32) uint32 { return m.locks.at(h).hash })
-	m.byID = newIndex(func(h uint32) uint32 {
-		a := m.acqs.at(h)
+	m.names = new(slab.Strings)
+	m.byName = slab.NewIndex(func(h uint32) uint32 { return m.locks.At(h).hash })
+	m.byID = slab.NewIndex(func(h uint32) uint32 {
+		a := m.acqs.At(h)
 		return idHash(a.reg, m.acquireID(a))
 	})
-	m.byToken = newIndex(func(h uint32) uint32 { return tokenHash(Token(m.acqs.at(h).token)) })
+	m.byToken = slab.NewIndex(func(h uint32) uint32 { return tokenHash(Token(m.acqs.At(h).token)) })
 	return m
 }
 
-// ID is the shard's.
+// ID returns the shard's ID.
 func (m *Machine) ID() ID { return m.id }
 
 // Applied is the index of the last applied entry.
@@ -95,26 +92,15 @@ func (m *Machine) AppliedTerm() uint64 { return m.term }
 // Time is the largest leader time seen so far.
 func (m *Machine) Time() LeaderTime { return LeaderTime(m.time) }
 
-// Limits in force.
+// Limits returns the shard's limits.
 func (m *Machine) Limits() Limits { return m.limits }
 
 // Selectors are the names that the shard owns. The caller must not change them.
 func (m *Machine) Selectors() []Selector { return m.owns }
 
-// removals bound, per apply and beyond what the entry's own commands touch, the
-// work that removing leftovers adds to an entry.
-type removals struct {
-	holds    int // and outcomes of ended registrations
-	outcomes int // whose time is over
-	delays   int // that are over and that nobody waits for
-	ended    int // ends of registrations that are not remembered any more
-}
-
-var defaultRemovals = removals{holds: 128, outcomes: 256, delays: 128, ended: 64}
-
-// Apply applies one entry. index must be the successor of Applied. Empty data
-// (raft's own entries) is legal. After an error nothing has changed and the
-// host must stop: a replica that skipped an entry would differ from the others.
+// Apply applies the log entry at index, which must be Applied()+1, and overwrites out. Empty data is a no-op
+// entry. On error the state is unchanged and the replica must stop, because skipping the entry would make it
+// diverge.
 func (m *Machine) Apply(index, term uint64, data []byte, out *Outcome) error {
 	clear(out.Results)
 	clear(out.Events)
@@ -180,36 +166,9 @@ func (m *Machine) command(c *Command, res *Result) {
 	case KindAssign:
 		m.assign(c.Migration, res)
 	default:
-		// decodeBatch rejected it already.
+		// Unreachable: decodeBatch rejects unknown kinds.
 		panic(fmt.Sprintf("shard: unknown command kind %d", c.Kind))
 	}
 }
 
 func (m *Machine) event(e Event) { m.out.Events = append(m.out.Events, e) }
-
-// tidy removes a bounded part of what is over by rule. Nothing that anyone can
-// observe depends on how far it has come (invariant 9).
-func (m *Machine) tidy() {
-	m.changes.expire(m.time)
-	m.reap(m.removals.holds)
-	for i := 0; i < m.removals.outcomes && m.outcomes.head != none; i++ {
-		if m.remembers(m.acqs.at(m.outcomes.head)) {
-			break
-		}
-		m.forget(m.outcomes.head)
-	}
-	for i := 0; i < m.removals.ended && m.ends.head != none; i++ {
-		if m.remembersEnded(m.endeds.at(m.ends.head)) {
-			break
-		}
-		m.forgetEnded(m.ends.head)
-	}
-	m.forgetMoved()
-	for i := 0; i < m.removals.delays; i++ {
-		t, ok := m.idle.first()
-		if !ok || t.at > m.time {
-			break
-		}
-		m.undelay(m.extras.at(t.h).lock)
-	}
-}

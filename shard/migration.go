@@ -1,44 +1,41 @@
 package shard
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 )
 
-// Migration is the part of a command that belongs to a migration: names go from a
-// source shard to a destination shard, slice by slice. doc.go says who proposes
-// what when.
+// Migration holds the arguments of a migration command. The package comment describes the protocol.
 type Migration struct {
-	// ID names the migration. IDs are issued in rising order and never reused.
+	// ID identifies the migration. IDs increase and are never reused.
 	ID uint64
-	// Below: every migration under it is over, which means that no shard has
-	// anything frozen for it. What was recorded of those is forgotten.
+	// Below declares that all migrations with lower IDs are complete: no shard has a frozen span for them.
+	// The shard drops their records.
 	Below uint64
-	// Slice counts from 1 within the migration; a number is never used for other
-	// names.
+	// Slice numbers the span within the migration, from 1. A number is never reused for another selector.
 	Slice uint32
-	// Generation of the shard that the command expects. KindBegin needs none.
+	// Generation must equal the generation of the applying shard. KindBeginMigration ignores it.
 	Generation uint64
-	// Peer is the other shard: of Freeze, Purge and Unfreeze the destination, of
-	// Begin, Import and Reject the source.
+	// Peer is the destination in commands applied by the source, and vice versa.
 	Peer ID
-	// Selector of the slice, for Freeze.
+	// Selector is the set of names that KindFreeze freezes.
 	Selector Selector
-	// Left is what remains of deadlines, for Freeze: at most MaxLeft of them.
-	// Whom it doesn't name, or names with another epoch, has a full TTL.
+	// Left lists up to MaxFreezeLeases remaining lease times, for KindFreeze. A registration that is missing,
+	// or listed with a stale epoch, gets a full TTL at the destination.
 	Left []Remaining
-	// Import: the index at which the source was read, the number of the chunk,
-	// from 1, and its bytes, as Export returns them.
+	// Read is the source's applied index at the export, Chunk the chunk number from 1, and Data its payload.
+	// Export sets them for KindImport.
 	Read  uint64
 	Chunk uint32
 	Data  string
-	// Assign: all that the shard is to own, and what its tokens are above from then on
-	// if some of that is new to it.
+	// Owns is the shard's complete ownership after KindAssign. If the shard gains names, its later tokens
+	// exceed Floor.
 	Owns  []Selector
 	Floor uint64
 }
 
-// SliceState is what a shard knows of a slice. The numbers are stored.
+// SliceState is the state of a span on one shard. The values are persisted.
 type SliceState uint8
 
 // States of a slice: at its source it is frozen, then purged or unfrozen; at its
@@ -53,42 +50,41 @@ const (
 	sliceStates   SliceState = 6
 )
 
-// MigrationResult answers each command of a migration, whatever its status.
+// MigrationResult is returned for every well-formed migration command, including rejected ones.
 type MigrationResult struct {
 	// Generation of the shard after the command.
 	Generation uint64
-	// Slice is what is recorded of it.
+	// Slice is the span's state on this shard.
 	Slice SliceState
-	// Read and Chunks say how much of the slice has arrived: the next chunk to
-	// send is Chunks+1 of Read. 0 when nothing is under way.
+	// Read and Chunks give the progress of a partial import: the destination expects chunk Chunks+1 of the
+	// export at that index. Both are 0 if nothing is staged.
 	Read   uint64
 	Chunks uint32
 }
 
-// Change says what an EpochEvent is about.
+// Change is the kind of an EpochEvent.
 type Change uint8
 
-// Changes. All but the first concern all that the registration has in a
-// selector.
+// Except for ChangeLost, a change applies to all of a registration's holds and waits in a selector.
 const (
 	ChangeLost     Change = 0 // a hold ended
-	ChangeFrozen   Change = 1 // about to move to another shard, or to come back
-	ChangeUnfrozen Change = 2 // it stayed
-	ChangeMoved    Change = 3 // it is at another shard now
-	ChangeImported Change = 4 // it came from another shard
+	ChangeFrozen   Change = 1 // frozen for a migration
+	ChangeUnfrozen Change = 2 // the span's migration was aborted
+	ChangeMoved    Change = 3 // migrated to another shard
+	ChangeImported Change = 4 // migrated from another shard
 	changes        Change = 5
 )
 
-// migrationRec is what a shard remembers of a migration until it is over.
+// migrationRec records a migration's progress on this shard until it completes.
 type migrationRec struct {
 	id     uint64
 	peer   ID
-	begun  bool         // at the destination
+	begun  bool         // this shard is the destination
 	alive  int64        // leader time of the last Begin or Import
-	slices []SliceState // of slice 1, 2, ...
+	slices []SliceState // indexed by span number minus 1
 }
 
-// frozenRec is a slice that is frozen here.
+// frozenSpan is a span that this shard has frozen as the source of a migration.
 type frozenRec struct {
 	migration uint64
 	slice     uint32
@@ -96,33 +92,33 @@ type frozenRec struct {
 	sel       Selector
 	left      []Remaining // in order of registration
 
-	// Derived: the names in use and their holds and waits when it was frozen.
-	// Both stay valid, since nothing touches them.
+	// locks and members are derived by collectMembers. Their handles stay valid because the span is
+	// immutable.
 	locks   []uint32
 	members []member
 }
 
-// member is a hold or wait in a frozen slice. They are in order of
-// registration, then holds before waits, each in their order.
+// spanMember is a hold or wait in a frozen span. Members are sorted by registration, then holds before waits,
+// then by token.
 type member struct {
 	reg   Registration
-	token uint64 // or place among all waits
+	token uint64 // for a wait, its arrival number
 	seq   uint64 // 0 for a unary acquire
 	acq   uint32
 	waits bool
 }
 
-// movedRec is a slice that has gone to another shard.
+// movedSpan is the redirect that the source keeps for a purged span.
 type movedRec struct {
 	migration uint64
 	slice     uint32
 	to        ID
 	sel       Selector
 	at        int64
-	regs      []Registration // whose holds and waits moved, in order
+	regs      []Registration // sorted registrations that had holds or waits in the span
 }
 
-// stagedRec is a slice that is arriving.
+// stagedSpan is a partially imported span.
 type stagedRec struct {
 	migration uint64
 	slice     uint32
@@ -132,9 +128,6 @@ type stagedRec struct {
 	load      *loader // derived from chunks
 }
 
-// The lists of these records are shared with snapshots: whoever changes one
-// replaces it.
-
 // valid checks the rules that all commands of a migration share.
 func (h *Migration) valid(k Kind, self ID) bool {
 	if h == nil || h.ID == 0 || h.Peer == self || (h.Slice == 0) != (k == KindBegin) {
@@ -143,28 +136,26 @@ func (h *Migration) valid(k Kind, self ID) bool {
 	return k != KindFreeze || len(h.Left) <= MaxLeft && h.Selector.Validate() == nil
 }
 
-// Validate says why a command of a migration that came from another shard's leader
-// must not be proposed at shard self; nil if it may. What can't be decoded here
-// would stop every replica.
+// Validate returns a *RuleError if shard self must not propose a migration command received from another
+// shard. An undecodable entry would stop every replica.
 func (h *Migration) Validate(k Kind, self ID) error {
 	if h == nil {
 		h = new(Migration)
 	}
 	switch {
 	case !h.valid(k, self):
-		return &RuleError{Field: "migration", Rule: "must have an id, another shard, and a slice unless it begins",
+		return &RuleError{Field: "migration", Rule: "must have an ID, a peer other than this shard, and a span number except in a begin command",
 			Got: fmt.Sprintf("id %d, shard %d, slice %d", h.ID, h.Peer, h.Slice)}
 	case k == KindImport && (len(h.Data) == 0 || len(h.Data) > MaxImport):
 		return &RuleError{Field: "data", Rule: fmt.Sprintf("must have 1 to %d bytes", MaxImport), Got: fmt.Sprintf("%d", len(h.Data))}
-	case k == KindImport && (h.Data[0] == 0 || h.Data[0] > snapshotFormat):
-		return &RuleError{Field: "data", Rule: fmt.Sprintf("must have format 1 to %d, which this build knows", snapshotFormat), Got: fmt.Sprintf("%d", h.Data[0])}
+	case k == KindImport && h.Data[0] != snapshotFormat:
+		return &RuleError{Field: "data", Rule: fmt.Sprintf("must have format %d", snapshotFormat), Got: fmt.Sprintf("%d", h.Data[0])}
 	}
 	return nil
 }
 
-// migration applies a command of a migration. What was done before is answered from
-// the record, whatever generation the command expects; what is new needs the
-// present one, so that nothing delayed acts on a state that it does not know.
+// applyMigration applies a migration command. A duplicate returns the recorded span state regardless of its
+// generation. A new transition requires the current generation, which fences delayed commands (invariant 14).
 func (m *Machine) migration(c *Command, res *Result) {
 	h := c.Migration
 	if !h.valid(c.Kind, m.id) {
@@ -214,21 +205,11 @@ func (m *Machine) migration(c *Command, res *Result) {
 	}
 }
 
-// tooMany rejects what would exceed a limit.
-func (m *Machine) tooMany(n int, code limitCode, res *Result) bool {
-	name, most := m.limits.name(code)
-	if uint64(n) <= most {
-		return false
-	}
-	res.Status, res.LimitName, res.LimitValue = StatusLimit, name, most
-	return true
-}
-
 func (m *Machine) migrationResult(h *Migration, k Kind) *MigrationResult {
 	out := &MigrationResult{Generation: m.generation, Slice: m.findMigration(h.ID).state(h.Slice)}
 	if out.Slice == SliceUnknown && h.ID < m.migrationsBelow && (k == KindReject || k == KindImport) {
-		// The migration is over and forgotten. What was imported has been purged at
-		// its source; nothing else of it will ever be imported.
+		// The migration is complete and its record is gone. The source has purged every imported span, and no
+		// other span can be imported now, so reporting a rejection is safe.
 		out.Slice = SliceRejected
 	}
 	if i := m.stagedAt(h); i >= 0 {
@@ -253,8 +234,8 @@ func (r *migrationRec) state(slice uint32) SliceState {
 	return r.slices[slice-1]
 }
 
-// begin makes this shard the destination of a migration, or notes that it still
-// is: its leader can commit.
+// beginMigration records this shard as a migration's destination. The source repeats the command to probe
+// that the destination can commit.
 func (m *Machine) begin(h *Migration, rec *migrationRec, res *Result) {
 	switch {
 	case rec == nil && h.ID < m.migrationsBelow, rec != nil && rec.peer != h.Peer:
@@ -270,8 +251,7 @@ func (m *Machine) begin(h *Migration, rec *migrationRec, res *Result) {
 	rec.begun, rec.alive = true, m.time
 }
 
-// changeMigration returns the record for writing, after making one if there is
-// none.
+// mutableMigration finds or creates a migration's record, in a list that no snapshot shares.
 func (m *Machine) changeMigration(h *Migration) *migrationRec {
 	m.migrations = slices.Clone(m.migrations)
 	if rec := m.findMigration(h.ID); rec != nil {
@@ -281,7 +261,7 @@ func (m *Machine) changeMigration(h *Migration) *migrationRec {
 	return &m.migrations[len(m.migrations)-1]
 }
 
-// settleSlice records what became of a slice and raises the generation.
+// setSpanState records a span's transition and increments the generation.
 func (m *Machine) settleSlice(h *Migration, to SliceState) {
 	rec := m.changeMigration(h)
 	rec.slices = slices.Clone(rec.slices)
@@ -292,8 +272,8 @@ func (m *Machine) settleSlice(h *Migration, to SliceState) {
 	m.generation++
 }
 
-// forgetMigrations forgets what is over everywhere. One that has something frozen
-// here is not, whatever the command says.
+// dropMigrationsBelow drops the records and staged chunks of completed migrations. As a safeguard, it keeps
+// the record of a migration that still has a frozen span here.
 func (m *Machine) forgetMigrations(below uint64) {
 	if below <= m.migrationsBelow {
 		return
@@ -305,19 +285,18 @@ func (m *Machine) forgetMigrations(below uint64) {
 	m.staged = slices.DeleteFunc(slices.Clone(m.staged), func(s stagedRec) bool { return s.migration < below })
 }
 
-// MigrationView is a migration as its source or its destination remembers it.
+// MigrationView describes a migration's progress on one shard.
 type MigrationView struct {
 	ID   uint64
 	Peer ID
-	// Incoming: this shard is the destination, and Alive the leader time of the
-	// last Begin or Import that applied here.
+	// Incoming is set at the destination. LastActive is the leader time of the last begin or import command
+	// there.
 	Incoming bool
 	Alive    LeaderTime
-	Slices   []SliceState // of slice 1, 2, ...; not to be changed
+	Slices   []SliceState // indexed by span number minus 1; read-only
 }
 
-// Migrations lists the migrations that are not known to be over, in the order in
-// which they began here.
+// Migrations returns the migrations that are not known to be complete, oldest first.
 func (m *Machine) Migrations() []MigrationView {
 	out := make([]MigrationView, len(m.migrations))
 	for i, r := range m.migrations {
@@ -326,16 +305,16 @@ func (m *Machine) Migrations() []MigrationView {
 	return out
 }
 
-// FrozenSlice is a slice that is frozen here: something is owed for it.
+// FrozenSlice describes a span that the source has yet to purge or unfreeze.
 type FrozenSlice struct {
 	Migration uint64
 	Slice     uint32
 	To        ID
 	Selector  Selector
-	Names     int // in use
+	Names     int // number of locks
 }
 
-// FrozenSlices lists them, oldest first.
+// FrozenSlices returns the frozen spans, oldest first.
 func (m *Machine) FrozenSlices() []FrozenSlice {
 	out := make([]FrozenSlice, len(m.frozen))
 	for i, f := range m.frozen {
@@ -344,18 +323,13 @@ func (m *Machine) FrozenSlices() []FrozenSlice {
 	return out
 }
 
-// of returns which of the slice's members belong to a registration.
+// memberRange returns the half-open range of f.members that belongs to r.
 func (f *frozenRec) of(r Registration) (first, end int) {
-	order := func(x member, r Registration) int {
-		if x.reg < r {
-			return -1
-		}
-		if x.reg > r {
-			return 1
-		}
-		return 0
-	}
+	order := func(x member, r Registration) int { return cmp.Compare(x.reg, r) }
 	first, _ = slices.BinarySearchFunc(f.members, r, order)
 	end, _ = slices.BinarySearchFunc(f.members, r+1, order)
 	return first, end
 }
+
+// OverBelow returns the ID below which all migrations and assignments have completed.
+func (m *Machine) OverBelow() uint64 { return m.migrationsBelow }

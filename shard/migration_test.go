@@ -30,7 +30,7 @@ func (r *rig) step(k Kind, h Migration) Result {
 	return res
 }
 
-// carry imports a frozen slice and returns the last answer.
+// transfer exports and imports a frozen span, and returns the last result.
 func (p pair) carry(id uint64, slice uint32) (r Result) {
 	x := p.src.m.Export(id, slice)
 	defer x.Close()
@@ -47,7 +47,7 @@ func (p pair) carry(id uint64, slice uint32) (r Result) {
 	return r
 }
 
-// TestMigrationLimits: each limit rejects with its name, and changes nothing.
+// TestMigrationLimits checks that each limit rejects a migration step by name and that no span is imported.
 func TestMigrationLimits(t *testing.T) {
 	names := func(s string) Selector { return Selector{Prefix: s, HashLast: top} }
 	begin := func(p pair) { p.dst.step(KindBegin, Migration{ID: 1, Peer: 1}) }
@@ -68,8 +68,8 @@ func TestMigrationLimits(t *testing.T) {
 			p.dst.step(KindBegin, Migration{ID: 2, Peer: 1})
 			return p.dst.step(KindBegin, Migration{ID: 3, Peer: 1})
 		}},
-		"slices_per_migration": {Limits{SlicesPerMigration: 3}, func(p pair) Result { return freeze(p, 4, "x") }},
-		"frozen_slices": {Limits{FrozenSlices: 2}, func(p pair) Result {
+		"spans_per_migration": {Limits{SlicesPerMigration: 3}, func(p pair) Result { return freeze(p, 4, "x") }},
+		"frozen_spans": {Limits{FrozenSlices: 2}, func(p pair) Result {
 			freeze(p, 1, "x")
 			freeze(p, 2, "y")
 			return freeze(p, 3, "z")
@@ -111,20 +111,19 @@ func TestMigrationLimits(t *testing.T) {
 			t.Errorf("%s: %+v", want, r)
 		}
 		if n := len(p.dst.m.Selectors()); n != 0 {
-			t.Errorf("%s: something arrived", want)
+			t.Errorf("%s: destination gained names despite the limit", want)
 		}
 	}
 }
 
-// TestListable: a list is whole if nothing that it speaks of came, went, or is on
-// its way; other names don't disturb it.
+// TestListable checks that only migrations that overlap the prefix invalidate or delay a listing.
 func TestListable(t *testing.T) {
 	p := newPair(t, Limits{})
 	at := p.src.m.Generation()
 	expect := func(r *rig, prefix string, since uint64, ok, wait bool) {
 		t.Helper()
 		if a, b := r.m.Listable(prefix, since); a != ok || b != wait {
-			t.Errorf("%q since %d: %v, %v", prefix, since, a, b)
+			t.Errorf("Listable(%q, %d) = %v, %v, want %v, %v", prefix, since, a, b, ok, wait)
 		}
 	}
 	p.dst.step(KindBegin, Migration{ID: 1, Peer: 1})
@@ -152,8 +151,7 @@ func TestListable(t *testing.T) {
 	expect(p.src, "y", p.src.m.Generation(), true, false)
 }
 
-// TestMovedTo: where a session's holds went is told for ten minutes, and where a
-// name went for as long as there is room.
+// TestMovedTo checks that redirects last for MovedRetention for registrations, and until eviction for names.
 func TestMovedTo(t *testing.T) {
 	p := newPair(t, Limits{MovedSlices: 2})
 	ann, ben := p.src.register(1), p.src.register(2)
@@ -167,7 +165,7 @@ func TestMovedTo(t *testing.T) {
 			t.Fatal(got, p.src.m.MovedTo(ben))
 		}
 	}
-	p.src.time += MovedRetention
+	p.src.time += LeaderTime(MovedRetention)
 	for range 5 {
 		p.src.apply(Command{Kind: KindWake, Name: "none"})
 	}
@@ -181,8 +179,7 @@ func TestMovedTo(t *testing.T) {
 	}
 }
 
-// TestCut: the slices that a selector is cut into hold each name once, and no more
-// than asked for.
+// TestSplitter checks that the spans partition the selector and respect the size limit.
 func TestCut(t *testing.T) {
 	r := newRig(t)
 	r.take(r.register(1), 0, 5_000, 0)
@@ -210,7 +207,7 @@ func TestCut(t *testing.T) {
 	if got := cut(Selector{Prefix: "none", HashLast: top}, 30); len(got) != 1 {
 		t.Fatal(got)
 	}
-	// One hash, and a few: parts that are narrower than can be.
+	// Hash ranges narrower than the bucket count.
 	h := HashName(name60(7))
 	for _, last := range []uint64{h, h + 9} {
 		if got := cut(Selector{HashFirst: h, HashLast: last}, 1); len(got) != 1 || got[0].HashFirst != h || got[0].HashLast != last {
@@ -219,8 +216,8 @@ func TestCut(t *testing.T) {
 	}
 }
 
-// TestExportBesideTheMachine: exports and snapshots are read on other goroutines
-// while the machine goes on; what they show is what was when they began.
+// TestConcurrentExport checks that exports and snapshots read on other goroutines are isolated from later
+// entries.
 func TestExportBesideTheMachine(t *testing.T) {
 	p := newPair(t, Limits{})
 	ann := p.src.register(1)
@@ -245,7 +242,7 @@ func TestExportBesideTheMachine(t *testing.T) {
 		wg.Go(func() {
 			defer snapshot.Close()
 			if got := read(x); !reflect.DeepEqual(got, want) || snapshot.Hash() != hash {
-				t.Error("what was read beside the machine differs")
+				t.Error("concurrent export or snapshot observed later writes")
 			}
 		})
 		for j := range 50 {
@@ -256,8 +253,8 @@ func TestExportBesideTheMachine(t *testing.T) {
 	}
 }
 
-// TestBackToALeftover: a name's lock-delay was over when the name left, but its
-// record had not been removed yet. It comes back, held, and finds it there.
+// TestImportOverGarbage migrates a held lock back to a shard that still has a garbage record of its elapsed
+// lock-delay.
 func TestBackToALeftover(t *testing.T) {
 	p := newPair(t, Limits{})
 	p.src.m.removals = removals{}
@@ -276,8 +273,8 @@ func TestBackToALeftover(t *testing.T) {
 	p.src.step(KindFreeze, h)
 	p.carry(1, 1)
 	p.src.step(KindPurge, h)
-	if p.src.m.locks.live() != 1 {
-		t.Fatal("there is no leftover, so nothing is tested")
+	if p.src.m.locks.Len() != 1 {
+		t.Fatal("no garbage record remains; the test is vacuous")
 	}
 	hold(p.dst, p.dst.register(2), 0)
 	h.ID, h.Peer = 2, 1
@@ -289,8 +286,8 @@ func TestBackToALeftover(t *testing.T) {
 	}
 }
 
-// TestRegistrationsMove: hosts can tell where a registration has something besides
-// here, and a registration that only came with names from one that was there.
+// TestRegistrationsMove checks MigrationTargets at the source, and that the destination emits EventRegistered
+// only for registrations that the import creates.
 func TestRegistrationsMove(t *testing.T) {
 	p := newPair(t, Limits{})
 	ann, bob := p.src.register(1), p.src.register(2)
@@ -300,7 +297,7 @@ func TestRegistrationsMove(t *testing.T) {
 	where := func(want ...ID) {
 		t.Helper()
 		if got := p.src.m.Elsewhere(ann); !slices.Equal(got, want) {
-			t.Fatalf("elsewhere %v, want %v", got, want)
+			t.Fatalf("got migration targets %v, want %v", got, want)
 		}
 	}
 	where()
@@ -319,18 +316,18 @@ func TestRegistrationsMove(t *testing.T) {
 			fresh[e.Registration] = e.Shard == 1
 		case EventImported:
 			if fresh[e.Registration] == (e.Registration == known) {
-				t.Errorf("registration %d, which was there %v: fresh %v", e.Registration, e.Registration == known, fresh[e.Registration])
+				t.Errorf("registration %d: existed = %v, reported as new = %v", e.Registration, e.Registration == known, fresh[e.Registration])
 			}
 		}
 	}
 	if len(fresh) != 1 {
-		t.Errorf("%d registrations began", len(fresh))
+		t.Errorf("got %d new registrations, want 1", len(fresh))
 	}
 	p.src.step(KindPurge, h)
 	where(2)
 }
 
-// TestValidateMigration: what would stop a replica, or do nothing, is not proposed.
+// TestValidateMigration checks that malformed commands are rejected before they are proposed.
 func TestValidateMigration(t *testing.T) {
 	for _, c := range []struct {
 		k  Kind
@@ -354,8 +351,8 @@ func TestValidateMigration(t *testing.T) {
 	}
 }
 
-// TestClosedOnTheWay: a session is closed at both shards after what it has was read
-// and before that arrives. It ends there, and the next in the queue gets the lock.
+// TestCloseDuringMigration closes a session on both shards between export and import. Its hold must end on
+// arrival, and the next waiter must be granted.
 func TestClosedOnTheWay(t *testing.T) {
 	p := newPair(t, Limits{})
 	ann, ben := p.src.register(1), p.src.register(2)

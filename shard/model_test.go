@@ -5,8 +5,8 @@ import (
 	"sort"
 )
 
-// model is a naive lock shard: maps and slices, everything removed at once,
-// written from the rules of doc.go and not from the machine.
+// model is a naive reference implementation of Machine without lazy GC, written independently from the
+// package comment.
 type model struct {
 	limits  Limits
 	owns    Selector
@@ -18,7 +18,7 @@ type model struct {
 	epoch0  uint64
 	locks   map[string]*mLock
 	regs    map[Registration]*mReg
-	ends    []EndedView // in order of their end
+	ends    []EndedView // oldest first
 	results []Result
 	events  []Event
 	by      Command // the last ForceRelease
@@ -56,7 +56,7 @@ type mAcq struct {
 	limitVal uint64
 	asked    Command
 	token    Token
-	at       int64 // of grant, queueing or end
+	at       int64 // time of the last state change
 	wall     int64
 	deadline int64
 }
@@ -78,7 +78,7 @@ func (m *model) apply(term uint64, b Batch) {
 	}
 }
 
-// clean drops what time has ended; the model does it before every command.
+// clean drops expired cached results and lock-delays. It runs before and after every command.
 func (m *model) clean() {
 	for _, r := range m.regs {
 		for id, a := range r.acqs {
@@ -117,7 +117,7 @@ func (m *model) count(st AcquireState) (n uint32) {
 	return n
 }
 
-// contends counts holds that are not simply exclusive, and waits.
+// numContended counts a registration's contended holds and waits.
 func (m *model) contends(r *mReg) uint32 {
 	return r.count(AcquireWaiting, nil) + r.count(AcquireGranted, func(a *mAcq) bool {
 		return a.mode != Exclusive || len(m.locks[a.name].queue) > 0
@@ -278,7 +278,7 @@ func (m *model) acquire(c Command, res *Result) {
 	a := &mAcq{reg: r, id: c.Acquire, name: c.Name, mode: c.Mode, permits: max(c.Permits, 1), delay: c.LockDelay, at: m.time, asked: c}
 	reject := func(st Status, why Reason, limit string, v uint32) {
 		a.state, a.status, a.reason, a.limit, a.limitVal = AcquireEnded, st, why, limit, uint64(v)
-		if limit != "outcomes_per_registration" || r.count(AcquireEnded, nil) < 2*m.limits.OutcomesPerRegistration {
+		if limit != "cached_results_per_registration" || r.count(AcquireEnded, nil) < 2*m.limits.OutcomesPerRegistration {
 			r.acqs[a.id] = a
 		}
 		m.present(a, res)
@@ -293,7 +293,7 @@ func (m *model) acquire(c Command, res *Result) {
 	lim := m.limits
 	switch {
 	case r.count(AcquireEnded, nil) >= lim.OutcomesPerRegistration:
-		reject(StatusLimit, 0, "outcomes_per_registration", lim.OutcomesPerRegistration)
+		reject(StatusLimit, 0, "cached_results_per_registration", lim.OutcomesPerRegistration)
 		return
 	case m.count(AcquireGranted)+m.count(AcquireWaiting) >= lim.Holds:
 		reject(StatusLimit, 0, "holds", lim.Holds)
@@ -360,7 +360,7 @@ func sameAsked(a, b Command) bool {
 	return max(a.Permits, 1) == max(b.Permits, 1) && a.Limit == b.Limit && a.Wait == b.Wait && a.LockDelay == b.LockDelay
 }
 
-// ended returns what must be remembered of the end of a session.
+// ended returns a session's unexpired tombstone, or nil.
 func (m *model) ended(s SessionID) *EndedView {
 	for i := range m.ends {
 		if e := &m.ends[i]; e.Session == s && int64(e.At)+EndedRetention > m.time {
@@ -441,7 +441,7 @@ func without(s []*mAcq, a *mAcq) []*mAcq {
 	return slices.DeleteFunc(slices.Clone(s), func(x *mAcq) bool { return x == a })
 }
 
-// over ends a hold or a wait without passing the name on.
+// endAcquire ends a hold or wait without granting the lock to waiters.
 func (m *model) over(a *mAcq, why Reason, news bool) *mLock {
 	l := m.locks[a.name]
 	if a.state == AcquireGranted && news {
@@ -482,7 +482,7 @@ func (m *model) cancel(c Command, res *Result) {
 		res.Status = StatusNotOwner
 	case a == nil && c.Acquire.Seq != 0 && c.Acquire.Seq < r.firstIncompleteSeq:
 	case a == nil && r.count(AcquireEnded, nil) >= 2*m.limits.OutcomesPerRegistration:
-		res.Status, res.LimitName, res.LimitValue = StatusLimit, "outcomes_per_registration", uint64(m.limits.OutcomesPerRegistration)
+		res.Status, res.LimitName, res.LimitValue = StatusLimit, "cached_results_per_registration", uint64(m.limits.OutcomesPerRegistration)
 	case a == nil:
 		r.acqs[c.Acquire] = &mAcq{reg: r, id: c.Acquire, name: c.Name, state: AcquireEnded, reason: ReasonCancelled, at: m.time}
 	case a.name != c.Name:

@@ -2,8 +2,8 @@
 
 package shard
 
-// Known bugs that test builds can switch on, one at a time, to prove that the
-// simulator finds them (ops/test/sim). Here they are off, and the compiler drops them.
+// Mutants are deliberate bugs that the simulator must detect. In normal builds they are constant and compiled
+// out.
 const (
 	mutantRebuiltToken       = false
 	mutantNoDedup            = false

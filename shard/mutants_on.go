@@ -4,8 +4,8 @@ package shard
 
 import "slices"
 
-// Known bugs, off until switched on. mutantOldStreamGen also forgets cancels of
-// acquires not seen yet: they alone would make up for it.
+// Mutant switches. mutantOldStreamGen also drops cancels that precede their acquire, which would otherwise
+// mask it.
 var (
 	mutantRebuiltToken       bool
 	mutantNoDedup            bool
@@ -47,7 +47,7 @@ var Mutants = map[string]*bool{
 	"unary grant that is never collected stays":      &mutantUncollectedGrant,
 }
 
-// freezeAnew makes the lists of what is frozen fit what mutantFrozenExpiry did.
+// freezeAnew rebuilds the members of frozen spans after mutantFrozenExpiry has modified them.
 func (m *Machine) freezeAnew() {
 	m.frozen = slices.Clone(m.frozen)
 	for i := range m.frozen {
@@ -56,7 +56,7 @@ func (m *Machine) freezeAnew() {
 	}
 }
 
-// purgeAgain lets a repeated Purge act on names that have come back meanwhile.
+// purgeAgain lets a duplicate purge delete names that have since migrated back.
 func (m *Machine) purgeAgain(h *Migration) bool {
 	i := slices.IndexFunc(m.moved, func(v movedRec) bool { return v.migration == h.ID && v.slice == h.Slice })
 	if i < 0 || !Covers(m.owns, m.moved[i].sel) || slices.ContainsFunc(m.frozen, func(f frozenRec) bool { return f.sel.Overlaps(m.moved[i].sel) }) {

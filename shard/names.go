@@ -8,13 +8,13 @@ import (
 	"github.com/cespare/xxhash/v2"
 )
 
-// RuleError says which field breaks which rule.
+// RuleError reports an invalid field.
 type RuleError struct {
-	// Field is the name of the field at fault.
+	// Field is the name of the invalid field.
 	Field string
-	// Rule is the rule in words, with its bound.
+	// Rule states the violated constraint.
 	Rule string
-	// Got describes the offending value, never the value at length.
+	// Got briefly describes the invalid value.
 	Got string
 }
 
@@ -23,12 +23,10 @@ func (e *RuleError) Error() string {
 	return fmt.Sprintf("%s: %s (got %s)", e.Field, e.Rule, e.Got)
 }
 
-// ValidateName reports whether name may be a lock's name. The error is a
-// *RuleError.
+// ValidateName returns a *RuleError unless name is 1 to MaxName bytes of UTF-8 without control characters.
 func ValidateName(name string) error { return validateText("name", name, MaxName) }
 
-// ValidateClient reports whether client may be a session's client name. The
-// error is a *RuleError.
+// ValidateClient is like ValidateName for a client name of up to MaxClient bytes.
 func ValidateClient(client string) error { return validateText("client", client, MaxClient) }
 
 func validateText(field, s string, limit int) error {

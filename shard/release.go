@@ -30,50 +30,47 @@ func (m *Machine) release(c *Command, res *Result) {
 		}
 		return
 	}
-	if slot != none && m.acqs.at(h).reg != slot {
+	if slot != none && m.acqs.At(h).reg != slot {
 		res.Status = StatusNotHolder
 		return
 	}
-	// A session of unary calls alone may name its hold by the token; it needs
-	// no news of what it did itself.
-	if slot != none && c.StreamGen == 0 && m.regs.at(slot).attachment == 0 {
+	// A unary session that releases its own hold by token needs no epoch event.
+	if slot != none && c.StreamGen == 0 && m.regs.At(slot).attachment == 0 {
 		m.endHold(h, hash, ReasonReleased, false)
 		return
 	}
 	m.endHold(h, hash, ReasonReleasedByToken, true)
 }
 
-// releasedBefore: the registration's hold with that token was released, as far
-// as that is still remembered. So a caller without a request id may repeat
-// itself, too. Acquires of streams have seqs for that.
+// releasedBefore reports whether a cached result shows that the registration's unary hold with this token was
+// released. It makes a release without a request ID idempotent.
 func (m *Machine) releasedBefore(slot uint32, token Token, hash uint64) bool {
-	return m.byToken.find(tokenHash(token), func(h uint32) bool {
-		a := m.acqs.at(h)
+	return m.byToken.Find(tokenHash(token), func(h uint32) bool {
+		a := m.acqs.At(h)
 		return a.state() == acqOutcome && a.reg == slot && a.token == uint64(token) && uint64(a.wall) == hash &&
 			m.remembers(a) && releasedFor(a.reason())
 	}) != none
 }
 
-// releasedFor: to repeat the release of a hold that ended for this reason is
-// OK.
+// isRelease reports whether a hold ended by a release or cancel, so that a repeated release succeeds.
 func releasedFor(why Reason) bool {
 	return why == ReasonReleased || why == ReasonReleasedByToken || why == ReasonCancelled
 }
 
-// releaseOf frees the hold of an acquire that the caller named.
+// releaseByID releases the hold that c.Acquire identifies.
 func (m *Machine) releaseOf(slot uint32, c *Command, hash uint64, res *Result) {
 	h := m.findAcquire(slot, c.Acquire, c.Name, hash)
 	if h == none {
-		// Under first_incomplete_seq nothing is held any more, whatever the reason.
-		if c.Acquire.Seq == 0 || c.Acquire.Seq >= m.regs.at(slot).firstIncompleteSeq {
+		// An unknown seq below the watermark has already ended, so its release succeeds.
+		if c.Acquire.Seq == 0 || c.Acquire.Seq >= m.regs.At(slot).firstIncompleteSeq {
 			res.Status = StatusTokenNotCurrent
-			if h := m.findHold(c.Name, hash, c.Token); h != none && m.acqs.at(h).reg != slot {
+			if h := m.findHold(c.Name, hash, c.Token); h != none && m.acqs.At(h).reg != slot {
 				res.Status = StatusNotHolder
 			}
 		}
 		return
 	}
-	a := m.acqs.at(h)
+	a := m.acqs.At(h)
 	if !m.isNamed(a, c.Name, hash) {
 		res.Status = StatusMismatch
 		return
@@ -99,7 +96,7 @@ func (m *Machine) releaseOf(slot uint32, c *Command, hash uint64, res *Result) {
 	}
 }
 
-// findHold returns the present hold of the name with that token, or none.
+// findHold returns the named lock's current hold with the given token, or none.
 func (m *Machine) findHold(name string, hash uint64, token Token) uint32 {
 	lock := m.touch(name, hash)
 	if lock == none || token == 0 {
@@ -108,39 +105,39 @@ func (m *Machine) findHold(name string, hash uint64, token Token) uint32 {
 	return m.holdWith(lock, token)
 }
 
-// holdWith returns the hold of a name's record with that token, or none.
+// holdByToken returns the lock record's hold with the given token, or none.
 func (m *Machine) holdWith(lock uint32, token Token) uint32 {
-	l := m.locks.at(lock)
+	l := m.locks.At(lock)
 	if l.holder == none {
 		return none
 	}
 	if l.mode == Exclusive {
-		if m.acqs.at(l.holder).token == uint64(token) {
+		if m.acqs.At(l.holder).token == uint64(token) {
 			return l.holder
 		}
 		return none
 	}
-	return m.byToken.find(tokenHash(token), func(h uint32) bool {
-		a := m.acqs.at(h)
+	return m.byToken.Find(tokenHash(token), func(h uint32) bool {
+		a := m.acqs.At(h)
 		return a.token == uint64(token) && a.lock == lock
 	})
 }
 
-// endHold ends a hold of a live registration, passes the name on, and makes it
-// news for the session unless it was its own act.
+// endHold ends a hold of a live registration and grants the lock to the next waiters. If notify is set, the
+// session gets an epoch event.
 func (m *Machine) endHold(h uint32, hash uint64, why Reason, news bool) {
-	lock := m.acqs.at(h).lock
+	lock := m.acqs.At(h).lock
 	m.letGo(h, hash, why, news)
 	m.settle(lock)
 }
 
-// letGo is endHold without passing the name on.
+// retireHold is endHold without granting the lock to waiters.
 func (m *Machine) letGo(h uint32, hash uint64, why Reason, news bool) {
-	a := m.acqs.at(h)
+	a := m.acqs.At(h)
 	slot := a.reg
 	if news {
 		m.news(slot, []uint64{a.checksum()}, EpochEvent{
-			Name: string(m.nameOf(m.locks.at(a.lock))), Token: Token(a.token), Acquire: m.acquireID(a), Reason: why,
+			Name: string(m.nameOf(m.locks.At(a.lock))), Token: Token(a.token), Acquire: m.acquireID(a), Reason: why,
 			By: strings.Clone(m.now.By), Why: strings.Clone(m.now.Why),
 		}, 0)
 	}
@@ -150,14 +147,14 @@ func (m *Machine) letGo(h uint32, hash uint64, why Reason, news bool) {
 	m.remember(h, hash, why, StatusOK, limitNone)
 }
 
-// endWait ends a wait of a live registration and passes the name on.
+// endWait ends a wait of a live registration and grants any waiters that it was blocking.
 func (m *Machine) endWait(h uint32, hash uint64, why Reason) {
-	lock := m.acqs.at(h).lock
+	lock := m.acqs.At(h).lock
 	m.emitEnded(h, why)
 	m.dequeue(h)
 	m.unlist(h)
 	m.waitN--
-	m.acqs.mut(&m.cow, h).token = 0
+	m.acqs.Mut(&m.cow, h).token = 0
 	m.remember(h, hash, why, StatusOK, limitNone)
 	m.settle(lock)
 }
@@ -181,7 +178,7 @@ func (m *Machine) cancel(c *Command, res *Result) {
 		m.cancelUnseen(slot, c, hash, res)
 		return
 	}
-	a := m.acqs.at(h)
+	a := m.acqs.At(h)
 	if !m.isNamed(a, c.Name, hash) {
 		res.Status = StatusMismatch
 		return
@@ -196,13 +193,13 @@ func (m *Machine) cancel(c *Command, res *Result) {
 	case acqWaiting:
 		m.endWait(h, hash, ReasonCancelled)
 	case acqOutcome:
-		// It holds nothing and never will.
+		// The acquire has already ended.
 	}
 }
 
-// cancelUnseen remembers a cancel that came before its acquire.
+// cancelUnseen caches a cancel that arrived before its acquire, so that the acquire is never granted.
 func (m *Machine) cancelUnseen(slot uint32, c *Command, hash uint64, res *Result) {
-	if c.Acquire.Seq != 0 && c.Acquire.Seq < m.regs.at(slot).firstIncompleteSeq {
+	if c.Acquire.Seq != 0 && c.Acquire.Seq < m.regs.At(slot).firstIncompleteSeq {
 		return
 	}
 	if mutantUnseenCancel || mutantOldStreamGen {
@@ -216,62 +213,8 @@ func (m *Machine) cancelUnseen(slot uint32, c *Command, hash uint64, res *Result
 	m.remember(m.newAcquire(slot, c.Acquire), hash, ReasonCancelled, StatusOK, limitNone)
 }
 
-// waitOver ends a wait or an uncollected grant whose deadline has passed; it touches no other hold.
-func (m *Machine) waitOver(c *Command, res *Result) {
-	res.Status = StatusNoEffect
-	slot, ok := m.numbers[c.Registration]
-	if !ok || !oneID(c.Acquire) {
-		return
-	}
-	hash := HashName(c.Name)
-	if m.frozenIn(c.Name, hash) != nil {
-		return
-	}
-	h := m.findAcquire(slot, c.Acquire, c.Name, hash)
-	if h == none {
-		return
-	}
-	a := m.acqs.at(h)
-	if mutantWaitOverFrees && a.state() == acqGranted {
-		m.endHold(h, hash, ReasonWaitOver, true)
-		res.Status = StatusOK
-		return
-	}
-	if at := m.pollDeadline(a); a.state() == acqGranted && at != 0 && at <= m.time && m.isNamed(a, c.Name, hash) {
-		m.endHold(h, hash, ReasonWaitOver, false)
-		res.Status = StatusOK
-		return
-	}
-	if a.state() != acqWaiting || !m.isNamed(a, c.Name, hash) || m.waits.at(uint32(a.wall)).deadline > m.time {
-		return
-	}
-	m.endWait(h, hash, ReasonWaitOver)
-	m.inForce(slot, res)
-	res.Status = StatusOK
-}
-
-// wake ends a lock-delay whose time is over.
-func (m *Machine) wake(c *Command, res *Result) {
-	res.Status = StatusNoEffect
-	hash := HashName(c.Name)
-	if m.frozenIn(c.Name, hash) != nil {
-		return
-	}
-	lock := m.touch(c.Name, hash)
-	if lock == none || m.locks.at(lock).extra == none {
-		return
-	}
-	x := m.extras.at(m.locks.at(lock).extra)
-	if x.delayUntil == 0 || x.delayToken != c.Token || x.delayUntil > m.time {
-		return
-	}
-	m.undelay(lock)
-	res.Status = StatusOK
-}
-
-// forceRelease ends holds against their holders' will. No lock-delay follows,
-// as the operator vouches for it, but one that is running already, after an
-// earlier holder, goes on.
+// forceRelease ends one or all holds of a lock for an admin. It starts no lock-delay, since the admin asserts
+// that the holder has stopped, but a running lock-delay continues.
 func (m *Machine) forceRelease(c *Command, res *Result) {
 	if ValidateName(c.Name) != nil {
 		res.Status = StatusInvalid
@@ -294,14 +237,14 @@ func (m *Machine) forceRelease(c *Command, res *Result) {
 			res.Status = StatusTokenNotCurrent
 			return
 		}
-		res.EndedHolds = append(res.EndedHolds, m.holderView(m.acqs.at(h)))
+		res.EndedHolds = append(res.EndedHolds, m.holderView(m.acqs.At(h)))
 		res.Ended = 1
 		m.endHold(h, hash, ReasonForced, true)
 		return
 	}
-	for h := m.locks.at(lock).holder; h != none; h = m.locks.at(lock).holder {
+	for h := m.locks.At(lock).holder; h != none; h = m.locks.At(lock).holder {
 		if res.Ended < MaxHoldersShown {
-			res.EndedHolds = append(res.EndedHolds, m.holderView(m.acqs.at(h)))
+			res.EndedHolds = append(res.EndedHolds, m.holderView(m.acqs.At(h)))
 		}
 		res.Ended++
 		m.letGo(h, hash, ReasonForced, true)

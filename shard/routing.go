@@ -10,9 +10,8 @@ import (
 	"sort"
 )
 
-// Selector is a set of names, written out in full: those that begin with
-// Prefix, less those that begin with one of Excluded, whose hash lies in
-// [HashFirst, HashLast].
+// Selector is the set of lock names that start with Prefix, start with none of Excluded, and have a HashName
+// in [HashFirst, HashLast].
 type Selector struct {
 	Prefix    string
 	Excluded  []string
@@ -27,8 +26,7 @@ func (s *Selector) contains(name string, hash uint64) bool {
 	return hash >= s.HashFirst && hash <= s.HashLast && selects(s, name)
 }
 
-// Route says that a shard owns a set of names. A shard with several selectors has
-// several routes.
+// Route assigns a selector to a shard. A shard may have several routes.
 type Route struct {
 	Selector Selector
 	Shard    ID
@@ -37,35 +35,33 @@ type Route struct {
 // Router finds the shard of a name. It is immutable and safe for concurrent use.
 type Router struct {
 	generation uint64
-	// cells partition the names by their longest prefix among all prefixes that
-	// selectors speak of.
+	// cells maps each prefix and excluded prefix of any route to its sorted hash ranges. A name is routed by
+	// its longest matching prefix.
 	cells   map[string][]span
 	lengths []int // distinct lengths of the cells' prefixes, longest first
 }
 
-// span is a part of a cell's hash range.
+// hashRange is an inclusive range of hashes that one shard owns.
 type span struct {
 	first, last uint64
 	shard       ID
 }
 
-// group has the routes whose selectors differ in their hashes alone. There are few:
-// most shards own a part of the same names.
+// routeGroup holds the routes whose selectors differ only in their hash range. Most shards share a group.
 type group struct {
-	names Selector // of one of them
+	names Selector // the hash range is ignored
 	spans []span
 }
 
-// NewRouter validates routes and makes a router of them: every name must be in exactly
-// one of their selectors. Errors name the prefix and the hashes concerned. generation
-// is only kept.
+// NewRouter returns a router for a placement map generation. It returns an error, with the prefix and hashes,
+// unless every name is in exactly one route.
 func NewRouter(generation uint64, routes []Route) (*Router, error) {
 	groups, prefixes, err := groupRoutes(routes)
 	if err != nil {
 		return nil, err
 	}
 	r := &Router{generation: generation, cells: make(map[string][]span, len(prefixes))}
-	shared := make(map[string][]span) // equal cells share one slice
+	shared := make(map[string][]span) // cells with the same groups share their ranges
 	var key []byte
 	for _, p := range prefixes {
 		var spans []span
@@ -95,8 +91,8 @@ func NewRouter(generation uint64, routes []Route) (*Router, error) {
 	return r, nil
 }
 
-// groupRoutes checks the selectors and returns them by groups, with all prefixes that
-// they speak of, and the empty one, in order.
+// groupRoutes validates and groups the routes. It also returns their sorted prefixes and excluded prefixes,
+// always including "".
 func groupRoutes(routes []Route) (groups []group, prefixes []string, err error) {
 	cuts, known := map[string]bool{"": true}, make(map[string]int)
 	var key []byte
@@ -141,7 +137,7 @@ func checkSpans(spans []span) error {
 	return nil
 }
 
-// Generation is that of the map the router was made of.
+// Generation returns the placement map generation passed to NewRouter.
 func (r *Router) Generation() uint64 { return r.generation }
 
 // Route returns the shard that owns name. It is false only for a nil router.

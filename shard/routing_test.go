@@ -9,7 +9,7 @@ import (
 
 const top = 1<<64 - 1
 
-// parts are routes that divide the hashes among the shards.
+// evenRoutes divides the hash range evenly among the shards.
 func parts(prefix string, excluded []string, shards ...ID) []Route {
 	var out []Route
 	n := uint64(len(shards))
@@ -127,7 +127,7 @@ func TestValidateName(t *testing.T) {
 			t.Errorf("%q: %v", name, err)
 		}
 	}
-	// Stored in maps and logs: it must never change.
+	// Persisted hash ranges depend on HashName, so it must never change.
 	if HashName("a") != 0xd24ec4f1a98c6e5b {
 		t.Errorf("HashName(a) = %#x", HashName("a"))
 	}

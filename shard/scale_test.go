@@ -11,55 +11,6 @@ import (
 	"time"
 )
 
-// rig feeds a machine with one batch after the other.
-type rig struct {
-	t    testing.TB
-	m    *Machine
-	out  Outcome
-	time LeaderTime
-	buf  []byte
-}
-
-func newRig(t testing.TB) *rig {
-	return &rig{t: t, m: New(Config{ID: 1, Floor: 1, Owns: everything()})}
-}
-
-func (r *rig) apply(c ...Command) []Result {
-	r.t.Helper()
-	b := Batch{Time: r.time, Commands: c}
-	r.buf = b.AppendTo(r.buf[:0])
-	if err := r.m.Apply(r.m.Applied()+1, 1, r.buf, &r.out); err != nil {
-		r.t.Fatal(err)
-	}
-	return r.out.Results
-}
-
-func (r *rig) register(n int) Registration {
-	r.t.Helper()
-	return r.apply(Command{Kind: KindRegister, Session: SessionID{1, byte(n), byte(n >> 8)}, Client: fmt.Sprintf("client-%d", n), TTL: 1e10})[0].Registration
-}
-
-// name60 returns names of 60 bytes.
-func name60(i int) string {
-	return fmt.Sprintf("tenant-%04d/service/inventory/warehouse/resource-%012d", i%1000, i)[:60]
-}
-
-// take acquires count names, from the first on, in batches of 500.
-func (r *rig) take(reg Registration, first, count int, wait int64) {
-	r.t.Helper()
-	for i := first; i < first+count; i += 500 {
-		var c []Command
-		for j := i; j < min(i+500, first+count); j++ {
-			c = append(c, Command{Kind: KindAcquire, Registration: reg, Acquire: AcquireID{Seq: uint64(j + 1)}, Name: name60(j), Mode: Exclusive, Wait: wait})
-		}
-		for _, res := range r.apply(c...) {
-			if res.Status != StatusOK {
-				r.t.Fatalf("%+v", res)
-			}
-		}
-	}
-}
-
 func heapInUse() uint64 {
 	runtime.GC()
 	runtime.GC()
@@ -68,8 +19,8 @@ func heapInUse() uint64 {
 	return s.HeapAlloc
 }
 
-// BenchmarkBytesPerHeldLock reports what one exclusive hold of a 60-byte name
-// takes with two million of them, all in.
+// BenchmarkBytesPerHeldLock reports the total heap per lock for two million exclusive holds with 60-byte
+// names.
 func BenchmarkBytesPerHeldLock(b *testing.B) {
 	const n, regs = 2_000_000, 20
 	for range b.N {
@@ -119,13 +70,12 @@ func BenchmarkAcquireRelease(b *testing.B) {
 	}
 }
 
-// BenchmarkEndOf200000 is the entry that ends a registration with 200,000
-// uncontended holds, and that with as many contended ones as are allowed.
+// BenchmarkExpireLargeRegistration times the expiry of 200,000 holds, with none or the maximum of them
+// contended.
 func BenchmarkEndOf200000(b *testing.B) {
 	for _, contended := range []int{0, 8_192} {
 		b.Run(fmt.Sprintf("contended=%d", contended), func(b *testing.B) {
-			// The best of several runs is least disturbed by the machine's
-			// other work.
+			// Report the minimum over runs to reduce noise.
 			best, worstLater := time.Hour, time.Duration(0)
 			for range b.N {
 				b.StopTimer()
@@ -181,7 +131,7 @@ func TestManyNames(t *testing.T) {
 				return
 			}
 			if m.Hash() != hash || s.Hash() != hash {
-				t.Error("a snapshot that was written meanwhile has another hash")
+				t.Error("hash mismatch in a concurrently written snapshot")
 			}
 			if err := m.Check(); err != nil {
 				t.Error(err)
@@ -218,17 +168,17 @@ func TestManyNames(t *testing.T) {
 	for r.m.leftovers != nil {
 		r.apply(Command{Kind: KindLeave})
 	}
-	r.time += OutcomeRetention
+	r.time += LeaderTime(OutcomeRetention)
 	for range 200 {
 		r.apply(Command{Kind: KindLeave})
 	}
 	check()
-	if r.m.acqs.live() != n/2 || r.m.locks.live() != n/2 || r.m.regs.live() != 1 {
-		t.Fatal("leftovers stay", r.m.acqs.live(), r.m.locks.live(), r.m.regs.live())
+	if r.m.acqs.Len() != n/2 || r.m.locks.Len() != n/2 || r.m.regs.Len() != 1 {
+		t.Fatal("garbage remains; acquires, locks, registrations:", r.m.acqs.Len(), r.m.locks.Len(), r.m.regs.Len())
 	}
 }
 
-// TestPosition: exact near the head, never below the truth further back.
+// TestPosition checks that queue positions are exact near the head and upper bounds further back.
 func TestPosition(t *testing.T) {
 	r := newRig(t)
 	var regs []Registration

@@ -7,30 +7,25 @@ import (
 	"strings"
 )
 
-// Sets of selectors. What a shard owns is a list of selectors that share no
-// name; a migration takes a selector out of one list and puts it into another.
-// Two selectors count as overlapping, and a difference as not empty, also where
-// only names that break the rules of ValidateName would be left: the errors are
-// on the side that rejects a migration.
+// This file implements set operations on selectors. They are conservative: an intersection or difference
+// counts as non-empty even if it contains no valid lock name. That can only cause a migration to be rejected.
 
-// MaxSelector is the most that the prefixes of a selector may have together, in
-// bytes.
+// MaxSelector is the maximum total size of a selector's prefixes in bytes.
 const MaxSelector = 16 << 10
 
-// Validate reports whether a migration may name the selector. The error is a
-// *RuleError.
+// Validate returns a *RuleError if s is malformed or larger than MaxSelector.
 func (s Selector) Validate() error {
 	n := len(s.Prefix)
 	for _, x := range s.Excluded {
 		n += len(x) + 1
 	}
 	if n > MaxSelector {
-		return &RuleError{Field: "selector", Rule: fmt.Sprintf("its prefixes must have at most %d bytes together", MaxSelector), Got: fmt.Sprintf("%d bytes", n)}
+		return &RuleError{Field: "selector", Rule: fmt.Sprintf("prefixes must total at most %d bytes", MaxSelector), Got: fmt.Sprintf("%d bytes", n)}
 	}
 	return s.wellFormed()
 }
 
-// wellFormed checks what a router asks of a selector, too.
+// wellFormed is Validate without the size limit.
 func (s *Selector) wellFormed() error {
 	if s.HashFirst > s.HashLast {
 		return &RuleError{Field: "selector", Rule: "hash_first must not be above hash_last", Got: fmt.Sprintf("%#x and %#x", s.HashFirst, s.HashLast)}
@@ -43,11 +38,12 @@ func (s *Selector) wellFormed() error {
 	return nil
 }
 
-// begins is strings.HasPrefix for the bytes of a name as well.
+// hasPrefix is strings.HasPrefix for both strings and bytes.
 func begins[N string | []byte](name N, prefix string) bool {
 	return len(name) >= len(prefix) && string(name[:len(prefix)]) == prefix
 }
 
+// matchesPrefixes reports whether name is in s, ignoring the hash range.
 func selects[N string | []byte](s *Selector, name N) bool {
 	if !begins(name, s.Prefix) {
 		return false
@@ -60,8 +56,7 @@ func selects[N string | []byte](s *Selector, name N) bool {
 	return true
 }
 
-// clone returns a copy in the one form that each set has: excluded prefixes in
-// order, none of which begins with another.
+// clone returns a deep copy in canonical form: Excluded is sorted and has no redundant prefix.
 func (s Selector) clone() Selector {
 	s.Prefix = strings.Clone(s.Prefix)
 	in := s.Excluded
@@ -78,7 +73,7 @@ func (s *Selector) equal(o *Selector) bool {
 	return s.Prefix == o.Prefix && s.HashFirst == o.HashFirst && s.HashLast == o.HashLast && slices.Equal(s.Excluded, o.Excluded)
 }
 
-// Overlaps reports whether there may be a name in both.
+// Overlaps reports whether s and o may have a name in common.
 func (s Selector) Overlaps(o Selector) bool {
 	if s.HashLast < o.HashFirst || o.HashLast < s.HashFirst {
 		return false
@@ -90,7 +85,7 @@ func (s Selector) Overlaps(o Selector) bool {
 	return selects(&s, p) && selects(&o, p)
 }
 
-// Common returns the names that are in both; false: there are none.
+// Common returns the intersection of s and o, or false if it is empty.
 func (s Selector) Common(o Selector) (Selector, bool) {
 	if !s.Overlaps(o) {
 		return Selector{}, false
@@ -108,7 +103,7 @@ func (s Selector) Common(o Selector) (Selector, bool) {
 	return s.clone(), true
 }
 
-// less returns what is in s and not in o, as selectors that share no name.
+// subtract returns s minus o as disjoint selectors.
 func (s Selector) less(o Selector) []Selector {
 	if !s.Overlaps(o) {
 		return []Selector{s}
@@ -145,8 +140,7 @@ func (s Selector) less(o Selector) []Selector {
 	return out
 }
 
-// join returns the union of two selectors that share no name, if that is a
-// selector.
+// join returns the union of two disjoint selectors, or false if one selector cannot express it.
 func (s *Selector) join(o *Selector) (Selector, bool) {
 	if s.Prefix == o.Prefix && slices.Equal(s.Excluded, o.Excluded) {
 		if o.HashFirst > s.HashLast && o.HashFirst-1 == s.HashLast {
@@ -171,8 +165,8 @@ func (s *Selector) join(o *Selector) (Selector, bool) {
 	return u.clone(), true
 }
 
-// With returns the list with one more selector that shares no name with it,
-// joined where that is possible. The list itself stays as it is.
+// With returns the union of list and s, which must be disjoint, merging selectors where possible. It does not
+// modify list.
 func With(list []Selector, s Selector) []Selector {
 	s = s.clone()
 	list = slices.Clone(list)
@@ -190,7 +184,7 @@ func With(list []Selector, s Selector) []Selector {
 	return list
 }
 
-// Without returns the list less a selector. The list itself stays as it is.
+// Without returns list minus s. It does not modify list.
 func Without(list []Selector, s Selector) []Selector {
 	var out []Selector
 	for _, o := range list {
@@ -216,4 +210,17 @@ func Covers(list []Selector, s Selector) bool {
 		rest = next
 	}
 	return len(rest) == 0
+}
+
+func withoutAll(list, less []Selector) []Selector {
+	for _, s := range less {
+		list = Without(list, s)
+	}
+	return list
+}
+
+// isCanonical reports whether s is valid and in the canonical form that clone produces.
+func (s *Selector) isNormal() bool {
+	n := s.clone()
+	return s.Validate() == nil && n.equal(s)
 }

@@ -8,8 +8,7 @@ import (
 	"testing"
 )
 
-// randomSelector is one over few prefixes and few hash ranges, so that
-// selectors nest, touch and overlap.
+// randomSelector draws from few prefixes and hash ranges, so that selectors often nest, abut and overlap.
 func randomSelector(rng *rand.Rand) Selector {
 	const step = 1 << 62
 	word := func(most int) string {
@@ -39,8 +38,7 @@ func sampleNames() []string {
 	return out[1:]
 }
 
-// TestSelectorAlgebra compares what selectors do with what happens to each of
-// some hundred names.
+// TestSelectorAlgebra checks the set operations against the membership of a few hundred sample names.
 func TestSelectorAlgebra(t *testing.T) {
 	rng := rand.New(rand.NewSource(1))
 	names := sampleNames()
@@ -99,7 +97,7 @@ func TestSelectorAlgebra(t *testing.T) {
 			t.Fatalf("%+v and %+v: overlaps is wrong", a, b)
 		}
 		if Covers(less, b) || !Covers(With(less, b), b) {
-			t.Fatalf("%+v: taken and added again, it is not covered", b)
+			t.Fatalf("%+v: wrong coverage after Without or With", b)
 		}
 	}
 	if joined == 0 {
@@ -107,8 +105,8 @@ func TestSelectorAlgebra(t *testing.T) {
 	}
 }
 
-// TestSelectorsJoinAgain: a shard whose names leave in slices and come back owns
-// one selector again, whatever the order.
+// TestSelectorsJoinAgain checks that removing spans and adding them back, in any order, yields the original
+// selector.
 func TestSelectorsJoinAgain(t *testing.T) {
 	rng := rand.New(rand.NewSource(2))
 	whole := Selector{Excluded: []string{"us/"}, HashLast: top}

@@ -1,33 +1,35 @@
 package shard
 
 import (
+	"encoding/binary"
+
 	"github.com/cespare/xxhash/v2"
+	"github.com/mortise-lock/mortise/shard/internal/slab"
 )
 
-// lockRec is one name that is held, waited for, delayed, or held by a
-// registration that has ended. 20 bytes. A name that is held exclusively by
-// one acquire needs no more; everything else has an extra.
+// lockRec is a lock's 20-byte record. It suffices for the common case of one exclusive hold without waiters;
+// any other state needs a lockExt.
 type lockRec struct {
-	cell   uint32 // of the name
+	cell   uint32 // location of the name in state.names
 	hash   uint32 // lower half of HashName
-	holder uint32 // first hold in order of grant, an acqRec
+	holder uint32 // handle of the oldest hold
 	extra  uint32
-	length uint16 // of the name
-	mode   Mode   // of the holds; of the first waiter if there are only waiters; 0 if neither
-	top    uint8  // upper byte of HashName, by which migrations find names
+	length uint16 // name length; 0 marks a free record
+	mode   Mode   // mode of the holds, else of the first waiter, else 0
+	top    uint8  // top byte of HashName, a filter for span scans
 }
 
-// extraRec is what a name needs beyond one exclusive hold.
+// lockExt extends a lockRec with multiple holders, a wait queue and a lock-delay.
 type extraRec struct {
 	lastHolder  uint32
 	holders     uint32
 	used        uint32 // permits in use
-	limit       uint32 // counted: permits in all
+	limit       uint32 // total permits of a counted lock
 	firstWaiter uint32
 	lastWaiter  uint32
 	waiters     uint32
 	lock        uint32
-	enqueued    uint64 // waits ever queued since this record was made
+	enqueued    uint64 // waits enqueued since the queue was last empty
 	delayUntil  int64  // 0: no lock-delay
 	delayToken  Token
 }
@@ -42,45 +44,41 @@ const (
 	acqOutcome
 )
 
-// acqRec is one acquire: a hold, a wait, or a remembered outcome. 64 bytes;
-// some fields serve another purpose in each state.
+// acqRec is a hold, a wait or a cached result. To fit in 64 bytes, several fields change meaning with the
+// state.
 type acqRec struct {
-	// token of the hold. Waiting: the wait's number in the order of all waits
-	// of the shard. Outcome: the token it once had, or 0.
+	// token is the fencing token of a hold or former hold. For a wait it is the shard-wide arrival number.
 	token uint64
-	// id is the seq, or a handle of rids if byRequest.
+	// id is the seq, or a requestRec handle if flagRequestID is set.
 	id uint64
-	// at is the leader time of the grant; of the queueing; of the end.
+	// at is the leader time at which the acquire entered its state.
 	at int64
-	// wall is the granting leader's wall clock in ms. Waiting: a handle of
-	// waits. Outcome: HashName of the name.
+	// aux is a hold's wall-clock grant time in ms, a wait's waitRec handle, or a cached result's name hash.
 	wall int64
-	// lock is the name held or waited for; none for an outcome.
+	// lock is the lockRec handle, or none for a cached result.
 	lock uint32
 	reg  uint32
-	// next and prev link the registration's lists: plain holds, contended
-	// holds, waits in order, outcomes in order.
+	// next and prev link one of the registration's lists; see listOf.
 	next, prev uint32
-	// lnext and lprev link the name's holds in order of grant, the name's
-	// queue, or all outcomes of the shard in order of their end.
+	// lnext and lprev link the lock's holds, the lock's queue, or the shard's cached results.
 	lnext, lprev uint32
-	// permits taken or wanted. Outcome: reason, status<<8, limitCode<<16.
+	// permits is the number of permits. A cached result packs reason | status<<8 | limitCode<<16 here.
 	permits uint32
 	delay   uint16 // lock-delay in ms
-	mode    Mode   // 0: the outcome of an acquire that was never seen
-	bits    uint8  // acqState, byRequest, contended, kept
+	mode    Mode   // 0 if the acquire was cancelled before it arrived
+	bits    uint8  // acqState and flags
 }
 
 const (
 	stateBits = 0x03
-	byRequest = 0x04 // id is a handle of rids
+	byRequest = 0x04 // id is a requestRec handle
 	contended = 0x08 // hold is in its registration's contended list
-	kept      = 0x10 // its registration has ended, its name is frozen; it is in no list of it
+	kept      = 0x10 // frozen, and unlinked from its ended registration (invariant 13)
 )
 
 func (a *acqRec) state() acqState { return acqState(a.bits & stateBits) }
 
-// checksum is the acquire's term in its registration's checksum.
+// checksum returns the acquire's contribution to RegistrationView.Checksum.
 func (a *acqRec) checksum() uint64 {
 	if a.bits&byRequest != 0 || a.state() == acqOutcome {
 		return 0
@@ -94,27 +92,27 @@ func (a *acqRec) reason() Reason   { return Reason(a.permits) }
 func (a *acqRec) status() Status   { return Status(a.permits >> 8) }
 func (a *acqRec) limit() limitCode { return limitCode(a.permits >> 16) }
 
-// waitRec is the part of a wait that holds have no use for.
+// waitRec holds the fields that only a wait needs.
 type waitRec struct {
-	deadline int64  // leader time of the wait limit
-	place    uint64 // its number in the name's queue
+	deadline int64  // leader time of the timeout
+	place    uint64 // value of lockExt.enqueued when the wait was queued
 	acq      uint32
 }
 
-// ridRec is the request id of a unary acquire.
+// requestRec holds the fields that only a unary acquire needs.
 type ridRec struct {
 	id [16]byte
-	// shape is a hash of what was asked for beside name and mode; 0: not known.
+	// fingerprint is the fingerprintOf the request, or 0 if unknown.
 	shape uint32
-	// pollDeadline is set for a polled wait and its uncollected grant; see poll.go.
+	// pollDeadline is set for a polled wait and its uncollected grant; see acquire_poll.go.
 	pollDeadline int64
 }
 
-// list is a doubly linked list of records, by their next and prev.
+// list holds the end handles of an intrusive doubly linked list.
 type list struct{ head, tail uint32 }
 
-// outcomeKinds: outcomes of seqs and of request ids are listed apart, because
-// only the former end with first_incomplete_seq.
+// Indexes of regRec.results. Results with seqs have their own list because the first incomplete seq applies
+// only to them.
 const (
 	bySeqList = 0
 	byRIDList = 1
@@ -125,9 +123,7 @@ type regState uint8
 const (
 	regFree regState = iota
 	regLive
-	// regEnded: over, but some of its uncontended holds are still in their
-	// slabs. They are free by rule; only a lock-delay can follow from them. Or
-	// something of it is kept in a frozen slice.
+	// regEnded is an ended registration that garbage or retained acquires still refer to.
 	regEnded
 )
 
@@ -140,29 +136,29 @@ type regRec struct {
 	epoch              uint64
 	attachment         uint64
 	firstIncompleteSeq uint64
-	lossEpoch          uint64 // see Machine.UnnamedLoss
+	lossEpoch          uint64 // see Machine.UnlistedLossEpoch
 	checksum           uint64 // see RegistrationView.Checksum; derived, not in snapshots
 	lastUsed           int64
 	endedAt            int64
-	events             []EpochEvent // newest last; never written below its length
+	events             []EpochEvent // oldest first; append-only, because snapshots share the array
 	links              []Link       // replaced, never modified: snapshots share it
-	plain              list         // exclusive holds without waiters, no order
-	contended          list         // the other holds, no order
+	plain              list         // exclusive holds without waiters, unordered
+	contended          list         // all other holds, unordered
 	waits              list         // in no particular order
-	outcomes           [2]list      // in order of their end
-	remembered         [2]uint32    // lengths of outcomes
+	outcomes           [2]list      // cached results, oldest first
+	remembered         [2]uint32    // lengths of the results lists
 	next, prev         uint32       // registrations in order of number
 	holds              uint32
 	contends           uint32
 	waiting            uint32
-	kept               uint32 // holds and waits in frozen slices, after its end
+	kept               uint32 // frozen holds and waits that outlive the registration
 	state              regState
 	reason             Reason // why it ended
-	dormant            bool   // only outcomes came here with a migration; its session doesn't know of it
+	dormant            bool   // created by an import of cached results only; unknown to its session
 }
 
-// state is all that the shard's replicas agree on, in slabs. A snapshot is a
-// copy of it that shares the pages.
+// state is the replicated state. A Snapshot is a shallow copy, so the lists of selectors, migrations and
+// spans must be replaced rather than modified in place.
 type state struct {
 	id      ID
 	owns    []Selector
@@ -174,41 +170,41 @@ type state struct {
 	nextTok uint64
 	nextReg uint64
 	epoch0  uint64 // first epoch of a registration
-	nextOrd uint64 // order number of the next wait
+	nextOrd uint64 // arrival number of the next wait
 
-	generation      uint64 // rises with each step of a migration
-	migrationsBelow uint64 // those below are over
+	generation      uint64 // incremented by each migration step
+	migrationsBelow uint64 // migrations with lower IDs are complete
 	migrations      []migrationRec
 	frozen          []frozenRec
 	moved           []movedRec // oldest first
 	staged          []stagedRec
 
-	locks  slab[lockRec]
-	extras slab[extraRec]
-	acqs   slab[acqRec]
-	waits  slab[waitRec]
-	rids   slab[ridRec]
-	regs   slab[regRec]
-	names  *names
+	locks  slab.Slab[lockRec]
+	extras slab.Slab[extraRec]
+	acqs   slab.Slab[acqRec]
+	waits  slab.Slab[waitRec]
+	rids   slab.Slab[ridRec]
+	regs   slab.Slab[regRec]
+	names  *slab.Strings
 
 	firstReg, lastReg uint32 // live registrations in order of number
-	outcomes          list   // all outcomes in order of their end, by lnext
+	outcomes          list   // all cached results, oldest first, linked by lnext
 
-	endeds slab[endedRec]
-	ends   list // of endeds, in order of end
+	endeds slab.Slab[endedRec]
+	ends   list // oldest first
 	endedN uint32
-	lostN  uint64 // holds named by all of endeds
+	lostN  uint64 // lost holds listed in all tombstones
 
-	holds uint64 // of live registrations
+	holds uint64 // excludes garbage and retained holds
 	waitN uint64
 	regN  uint64
 }
 
-func (s *state) nameOf(l *lockRec) []byte { return s.names.at(l.cell, l.length) }
+func (s *state) nameOf(l *lockRec) []byte { return s.names.At(l.cell, l.length) }
 
 func (s *state) acquireID(a *acqRec) AcquireID {
 	if a.bits&byRequest != 0 {
-		return AcquireID{RequestID: s.rids.at(uint32(a.id)).id}
+		return AcquireID{RequestID: s.rids.At(uint32(a.id)).id}
 	}
 	return AcquireID{Seq: a.id}
 }
@@ -223,38 +219,34 @@ func (s *state) ownsName(name string, hash uint64) bool {
 	return false
 }
 
-// delayOf is the lock-delay that an ended registration's uncontended hold left
-// behind, by rule: until which time, or 0.
+// lockDelayEnd returns the end of the lock-delay for hold a of the ended registration r, or 0 if none is
+// running.
 func (s *state) delayOf(a *acqRec, r *regRec) int64 {
-	if a.delay == 0 || !delaysAfter(r.reason) {
+	if a.delay == 0 || !isLoss(r.reason) {
 		return 0
 	}
-	until := r.endedAt + int64(a.delay)*1_000_000
+	until := r.endedAt + int64(a.delay)*millisecond
 	if until <= s.time {
 		return 0
 	}
 	return until
 }
 
-// delaysAfter reports whether a lock-delay follows an end for that reason: the
-// holder may still be running and nobody vouched for it.
-func delaysAfter(r Reason) bool { return r == ReasonExpired || r == ReasonRevoked }
-
-// dead returns the hold that is in the way only physically: the single hold of
-// a registration that has ended. Such a name has no waiters and no other hold.
+// garbageHold returns the lock's hold and its registration if the registration has ended and the hold awaits
+// GC. Such a lock has no other holds or waits.
 func (s *state) dead(l *lockRec) (*acqRec, *regRec) {
 	if l.holder == none {
 		return nil, nil
 	}
-	a := s.acqs.at(l.holder)
-	r := s.regs.at(a.reg)
+	a := s.acqs.At(l.holder)
+	r := s.regs.At(a.reg)
 	if r.state != regEnded || a.bits&kept != 0 {
 		return nil, nil
 	}
 	return a, r
 }
 
-// lockState is one name as it is by rule, whatever has been removed so far.
+// lockState is the logical state of a lock, independent of GC progress.
 type lockState struct {
 	holder     uint32
 	holders    uint32
@@ -268,7 +260,7 @@ type lockState struct {
 	enqueued   uint64
 }
 
-// look returns the name's state by rule; ok is false if it is free.
+// logicalLock returns a lock's state as if its garbage had been freed. ok is false if the lock is free.
 func (s *state) look(l *lockRec) (v lockState, ok bool) {
 	if a, r := s.dead(l); a != nil {
 		until := s.delayOf(a, r)
@@ -280,7 +272,7 @@ func (s *state) look(l *lockRec) (v lockState, ok bool) {
 	if l.extra == none {
 		return lockState{holder: l.holder, holders: 1, mode: l.mode, used: 1}, true
 	}
-	x := s.extras.at(l.extra)
+	x := s.extras.At(l.extra)
 	v = lockState{
 		holder: l.holder, holders: x.holders, waiter: x.firstWaiter, waiters: x.waiters,
 		mode: l.mode, limit: x.limit, used: x.used,
@@ -307,11 +299,9 @@ func idHash(reg uint32, id AcquireID) uint32 {
 		clear(id.RequestID[:])
 	}
 	var b [20]byte
-	b[0], b[1], b[2], b[3] = byte(reg), byte(reg>>8), byte(reg>>16), byte(reg>>24)
+	binary.LittleEndian.PutUint32(b[:], reg)
 	if id.Seq != 0 {
-		for i := range 8 {
-			b[4+i] = byte(id.Seq >> (8 * i))
-		}
+		binary.LittleEndian.PutUint64(b[4:], id.Seq)
 		return uint32(xxhash.Sum64(b[:12]))
 	}
 	copy(b[4:], id.RequestID[:])

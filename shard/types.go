@@ -1,143 +1,136 @@
 package shard
 
-// ID names a shard. 0 is the meta shard, which owns no lock names.
+// ID identifies a shard. 0 is the meta shard, which owns no lock names.
 type ID uint32
 
-// Token is a fencing token. For one name it only ever rises. Always below 2^53.
+// Token is a fencing token. The tokens of a lock strictly increase and stay below 2^53.
 type Token uint64
 
 // SessionID is the 128-bit identity of a session.
 type SessionID [16]byte
 
-// Registration is the counter part of a registration number; the whole number
-// is (shard, counter). Never reused within a shard. 0 is none.
+// Registration is a registration number. It is unique within a shard and never reused; 0 means none.
 type Registration uint64
 
-// LeaderTime is a shard's own time in nanoseconds. It is data in the log: each
-// leader continues from the largest time it finds there. It says nothing about
-// any wall clock.
+// LeaderTime is a shard's monotonic time in nanoseconds, unrelated to any wall clock. Each leader continues
+// from the highest value in the log.
 type LeaderTime int64
 
-// AcquireID names an acquire within its registration: Seq on session streams,
-// RequestID for unary calls. Exactly one of them is set.
+// AcquireID identifies an acquire within its registration. Exactly one field is set: Seq for a stream
+// session, RequestID for a unary call.
 type AcquireID struct {
 	Seq       uint64
 	RequestID [16]byte
 }
 
-// Mode says what other holders a hold tolerates.
-type Mode uint8
-
-// Modes. The numbers are those of the wire and of stored bytes.
-const (
-	Exclusive Mode = 1
-	Shared    Mode = 2
-	Counted   Mode = 3
-)
-
 // Kind is the kind of a command. The numbers are stored in logs: never reuse
 // or renumber one.
 type Kind uint8
 
-// Kinds of commands; doc.go says what each does.
+// Command kinds.
 const (
-	KindRegister     Kind = 1
-	KindAcquire      Kind = 3
-	KindWaitOver     Kind = 4
-	KindCancel       Kind = 5
-	KindRelease      Kind = 6
-	KindExpire       Kind = 7
-	KindClose        Kind = 8
-	KindLeave        Kind = 9
-	KindWake         Kind = 10
+	// KindRegister finds or creates a session's registration.
+	KindRegister Kind = 1
+	// KindAcquire grants, enqueues or rejects an acquire.
+	KindAcquire Kind = 3
+	// KindWaitOver ends a wait or an uncollected grant whose deadline has passed.
+	KindWaitOver Kind = 4
+	// KindCancel ends an acquire in any state, even one that has not arrived yet.
+	KindCancel Kind = 5
+	// KindRelease releases a hold, identified by acquire ID or by token.
+	KindRelease Kind = 6
+	// KindExpire ends a registration whose lease has expired. Lock-delays apply.
+	KindExpire Kind = 7
+	// KindClose closes or revokes a registration. Lock-delays apply only to a revocation.
+	KindClose Kind = 8
+	// KindLeave ends an empty registration that has been unused for IdleTimeout.
+	KindLeave Kind = 9
+	// KindWake ends an elapsed lock-delay and grants the lock to its waiters.
+	KindWake Kind = 10
+	// KindForceRelease ends holds on behalf of an admin.
 	KindForceRelease Kind = 11
-	// KindLeaseCheckpoint carries the remaining times of silent sessions over a
-	// planned leader transfer. It changes no state; Apply reports it.
+	// KindLeaseCheckpoint records remaining lease times before a leadership transfer. It only emits an event.
 	KindLeaseCheckpoint Kind = 12
-	// Commands of migrations; see Migration.
+	// Migration commands; see the package comment.
 	KindBegin    Kind = 13
 	KindFreeze   Kind = 14
 	KindImport   Kind = 15
 	KindPurge    Kind = 16
 	KindReject   Kind = 17
 	KindUnfreeze Kind = 18
-	// KindAssign lets the shard own what the placement map says.
+	// KindAssign imposes the placement map's ownership on the shard without a migration.
 	KindAssign Kind = 19
 	// KindUpdateLinks changes the links of a unary session's home registration.
 	KindUpdateLinks Kind = 20
 )
 
-// Reason says why a hold, a wait or a registration ended. The numbers are
-// stored.
+// Reason is the cause for which a hold, wait or registration ended. The values are persisted.
 type Reason uint8
 
 // Reasons.
 const (
 	ReasonNone              Reason = 0
 	ReasonExpired           Reason = 1 // no renewal reached the leader in time
-	ReasonForced            Reason = 2 // operator released the hold
-	ReasonRevoked           Reason = 3 // operator ended the session
-	ReasonReleasedByToken   Reason = 4 // released by one who did not name the session
+	ReasonForced            Reason = 2 // an admin released the hold
+	ReasonRevoked           Reason = 3 // an admin ended the session
+	ReasonReleasedByToken   Reason = 4 // released other than by the session's current stream
 	ReasonClosed            Reason = 5 // session closed
-	ReasonBusy              Reason = 6 // not free, and no wait wanted
-	ReasonWaitOver          Reason = 7 // wait limit passed
+	ReasonBusy              Reason = 6 // the lock was unavailable and the acquire did not wait
+	ReasonWaitOver          Reason = 7 // the wait timed out
 	ReasonCancelled         Reason = 8 // cancelled by the caller
 	ReasonReleased          Reason = 9 // released by the session itself
 	ReasonRegistrationEnded Reason = 10
-	ReasonLeft              Reason = 11 // empty registration left by itself
+	ReasonLeft              Reason = 11 // the empty registration reached IdleTimeout
 )
 
-// Status is the outcome of applying one command.
+// Status is the result code of a command.
 type Status uint8
 
 // Statuses.
 const (
-	// StatusOK: done; for Acquire see Result.State.
+	// StatusOK: the command was applied. For an acquire, see Result.State.
 	StatusOK Status = 0
 	// StatusNoRegistration: the registration is not live.
 	StatusNoRegistration Status = 1
-	// StatusOldStreamGen: the command came by a stream that was superseded.
+	// StatusOldStreamGen: the command came from a superseded stream.
 	StatusOldStreamGen Status = 2
 	// StatusStale: the acquire is below first_incomplete_seq.
 	StatusStale Status = 3
-	// StatusMismatch: a known identity returned with another name or mode, or a
-	// known request id with other permits, limit, wait or lock-delay.
+	// StatusMismatch: an acquire ID was reused with another name or mode, or a request ID with other
+	// parameters.
 	StatusMismatch Status = 4
 	// StatusNotOwner: the shard does not own the name.
 	StatusNotOwner Status = 5
-	// StatusTokenNotCurrent: no present hold of the name has that token.
+	// StatusTokenNotCurrent: no current hold of the lock has the token.
 	StatusTokenNotCurrent Status = 6
-	// StatusModeConflict: in use with a mode that can't be mixed with this one.
+	// StatusModeConflict: counted and non-counted acquires cannot share a lock.
 	StatusModeConflict Status = 7
-	// StatusLimitDisagrees: in use with another number of permits.
+	// StatusLimitDisagrees: the counted lock is in use with a different permit limit.
 	StatusLimitDisagrees Status = 8
 	// StatusLimit: a limit of the shard was reached; see Result.LimitName.
 	StatusLimit Status = 9
-	// StatusNoEffect: Expire, WaitOver, Wake or Leave found nothing to do.
+	// StatusNoEffect: an expiry, timer or migration command was obsolete or out of order.
 	StatusNoEffect Status = 10
-	// StatusInvalid: the command breaks a rule that gateways check (defence).
+	// StatusInvalid: the command is malformed. Gateways normally reject such requests first.
 	StatusInvalid Status = 11
-	// StatusSessionEnded: Register of a session that has ended here; Result has
-	// the reason.
+	// StatusSessionEnded: the session has ended on this shard; see Result.Reason.
 	StatusSessionEnded Status = 12
-	// StatusNotHolder: Release by a session that does not have the hold.
+	// StatusNotHolder: the hold to release belongs to another session.
 	StatusNotHolder Status = 13
-	// StatusFrozen: the name is on its way to Result.Shard: try again, here or
-	// there. Freeze: the selector overlaps a frozen slice.
+	// StatusFrozen: the name is migrating to Result.Shard; retry after a backoff. For KindFreeze, the
+	// selector overlaps a frozen span.
 	StatusFrozen Status = 14
-	// StatusMoved: what the command names is at Result.Shard now.
+	// StatusMoved: the name, or the registration's acquires, migrated to Result.Shard.
 	StatusMoved Status = 15
-	// StatusGeneration: a command of a migration expected another generation of the
-	// shard, and changed nothing.
+	// StatusGeneration: a migration command did not carry the shard's current generation.
 	StatusGeneration Status = 16
-	// StatusNoMigration: the migration has not begun here, is over, or has another
-	// peer.
+	// StatusNoMigration: the migration is unknown, is complete, or has a different peer.
 	StatusNoMigration Status = 17
-	// StatusOverlap: Import of names that the shard owns already.
+	// StatusOverlap: the imported span overlaps names that the shard already owns.
 	StatusOverlap Status = 18
 )
 
-// AcquireState is the present truth of an acquire.
+// AcquireState is the state of an acquire.
 type AcquireState uint8
 
 // States of an acquire.

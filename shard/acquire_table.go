@@ -1,0 +1,170 @@
+package shard
+
+// findAcquire returns the registration's acquire with the given ID, or none. It ignores expired cached
+// results.
+//
+// An acquire of the named lock takes precedence over one of another lock. Both can exist if a session used
+// one ID on two shards and a migration then merged them.
+func (m *Machine) findAcquire(slot uint32, id AcquireID, name string, hash uint64) uint32 {
+	var other uint32
+	h := m.byID.Find(idHash(slot, id), func(h uint32) bool {
+		a := m.acqs.At(h)
+		if !m.identified(a, slot, id) || a.state() == acqOutcome && !m.remembers(a) {
+			return false
+		}
+		if m.isNamed(a, name, hash) {
+			return true
+		}
+		other = h
+		return false
+	})
+	if h == none {
+		return other
+	}
+	return h
+}
+
+// matchesID reports whether a has the given registration and ID.
+func (m *Machine) identified(a *acqRec, slot uint32, id AcquireID) bool {
+	if a.reg != slot {
+		return false
+	}
+	if a.bits&byRequest != 0 {
+		if mutantMixedRequests {
+			return id.Seq == 0
+		}
+		return m.rids.At(uint32(a.id)).id == id.RequestID
+	}
+	return id.Seq != 0 && a.id == id.Seq
+}
+
+// findAcquireExact returns the acquire with the given registration, ID and name hash, or none. Unlike
+// findAcquire, it includes expired cached results.
+func (m *Machine) known(slot uint32, id AcquireID, hash uint64) uint32 {
+	return m.byID.Find(idHash(slot, id), func(h uint32) bool {
+		a := m.acqs.At(h)
+		if !m.identified(a, slot, id) {
+			return false
+		}
+		if a.state() == acqOutcome {
+			return uint64(a.wall) == hash
+		}
+		return HashName(string(m.nameOf(m.locks.At(a.lock)))) == hash
+	})
+}
+
+// newAcquire allocates and indexes an acquire without linking it into any list. The combination of
+// registration, ID and lock name must be new.
+func (m *Machine) newAcquire(slot uint32, id AcquireID) uint32 {
+	h := m.acqs.Add(&m.cow)
+	a := m.acqs.Mut(&m.cow, h)
+	a.reg = slot
+	if id.Seq != 0 {
+		a.id = id.Seq
+	} else {
+		rid := m.rids.Add(&m.cow)
+		m.rids.Mut(&m.cow, rid).id = id.RequestID
+		a.id = uint64(rid)
+		a.bits |= byRequest
+	}
+	m.byID.Insert(idHash(slot, id), h)
+	return h
+}
+
+// dropAcquire unlinks an acquire from its registration and frees it. The caller must unlink it from its lock.
+func (m *Machine) dropAcquire(h uint32) {
+	a := m.acqs.At(h)
+	m.byID.Remove(idHash(a.reg, m.acquireID(a)), h)
+	if a.bits&kept != 0 {
+		m.regs.Mut(&m.cow, a.reg).kept--
+	} else {
+		m.unlist(h)
+	}
+	if a = m.acqs.At(h); tokenRemembered(a) {
+		m.byToken.Remove(tokenHash(Token(a.token)), h)
+	}
+	if a.bits&byRequest != 0 {
+		m.rids.Remove(&m.cow, uint32(a.id))
+	}
+	m.acqs.Remove(&m.cow, h)
+}
+
+// listOf returns the list of r that a belongs in, and the list's length counter if it has one.
+func listOf(r *regRec, a *acqRec) (*list, *uint32) {
+	switch a.state() {
+	case acqGranted:
+		if a.bits&contended != 0 {
+			return &r.contended, &r.contends
+		}
+		return &r.plain, nil
+	case acqWaiting:
+		return &r.waits, &r.waiting
+	case acqOutcome:
+		k := bySeqList
+		if a.bits&byRequest != 0 {
+			k = byRIDList
+		}
+		return &r.outcomes[k], &r.remembered[k]
+	}
+	panic("shard: acquire has no state")
+}
+
+// linkToRegistration appends an acquire to its registration's list for its state, and updates the counters.
+func (m *Machine) enlist(h uint32) {
+	a := m.acqs.Mut(&m.cow, h)
+	r := m.regs.Mut(&m.cow, a.reg)
+	l, n := listOf(r, a)
+	if n != nil {
+		*n++
+	}
+	if a.state() == acqGranted {
+		r.holds++
+		m.armCollection(h)
+	}
+	r.checksum += a.checksum()
+	a.prev, a.next = l.tail, none
+	if l.tail != none {
+		m.acqs.Mut(&m.cow, l.tail).next = h
+	} else {
+		l.head = h
+	}
+	l.tail = h
+}
+
+// unlinkFromRegistration reverses linkToRegistration.
+func (m *Machine) unlist(h uint32) {
+	a := m.acqs.At(h)
+	prev, next := a.prev, a.next
+	r := m.regs.Mut(&m.cow, a.reg)
+	l, n := listOf(r, a)
+	if n != nil {
+		*n--
+	}
+	if a.state() == acqGranted {
+		r.holds--
+		m.uncollected.drop(h)
+	}
+	r.checksum -= a.checksum()
+	if prev != none {
+		m.acqs.Mut(&m.cow, prev).next = next
+	} else {
+		l.head = next
+	}
+	if next != none {
+		m.acqs.Mut(&m.cow, next).prev = prev
+	} else {
+		l.tail = prev
+	}
+}
+
+// setContended moves a hold between its registration's contended and uncontended lists.
+func (m *Machine) setContended(h uint32, on bool) {
+	a := m.acqs.At(h)
+	if (a.bits&contended != 0) == on {
+		return
+	}
+	m.unlist(h)
+	a = m.acqs.Mut(&m.cow, h)
+	a.bits ^= contended
+	m.enlist(h)
+}

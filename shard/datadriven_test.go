@@ -1,0 +1,372 @@
+package shard
+
+import (
+	"fmt"
+	"strconv"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/cockroachdb/datadriven"
+)
+
+// TestDataDriven runs the scripts in testdata/scenarios. The -rewrite flag updates their output. Directives:
+//
+//	apply                  apply the input lines as the commands of one entry
+//	time DURATION          advance leader time
+//	due                    apply the due timer commands
+//	describe NAME          print a lock
+//	inventory C            print the holds and waits of client C
+//	events C since=N       print epoch events
+//	tombstone C            print how C's last registration ended
+//	restart                replace the machine with a restored snapshot
+//	acquire-many PREFIX client=C first=N count=N
+//	shard S                switch to shard a, b or c; b owns b/*, c owns c/*, a all other names
+//	transfer M/N from=S [chunks=K]
+//	                       import span N of migration M, or its first K chunks
+//	owns                   print the owned selectors and frozen spans
+//
+// Commands, with the key=value options that parse and parseMigration accept:
+//
+//	register|expire|close|drop-idle C
+//	acquire|cancel|release C NAME
+//	release|force-release|end-lock-delay NAME token=T
+//	begin M from=S
+//	freeze M/N to=S prefix=P [lease=C:DURATION]
+//	purge|unfreeze M/N to=S
+//	reject M/N from=S
+func TestStories(t *testing.T) {
+	datadriven.Walk(t, "testdata/scenarios", func(t *testing.T, path string) {
+		s := &story{rig: newRig(t), regs: map[string]Registration{}, shards: map[string]*shardOfStory{}}
+		s.m = New(Config{ID: 1, Floor: 1, Owns: []Selector{{Excluded: []string{"b/", "c/"}, HashLast: top}}})
+		s.shards["a"] = &shardOfStory{s.rig, s.regs}
+		datadriven.RunTest(t, path, s.verb)
+	})
+}
+
+type story struct {
+	*rig
+	regs   map[string]Registration
+	who    []string
+	shards map[string]*shardOfStory
+}
+
+func (s *story) verb(t *testing.T, d *datadriven.TestData) string {
+	arg := func(i int) string { return d.CmdArgs[i].Key }
+	var out strings.Builder
+	switch d.Cmd {
+	case "apply":
+		var c []Command
+		for line := range strings.Lines(d.Input) {
+			c = append(c, s.parse(t, d, strings.Fields(line)))
+		}
+		s.run(&out, c)
+	case "time":
+		p, err := time.ParseDuration(arg(0))
+		if err != nil {
+			d.Fatalf(t, "%v", err)
+		}
+		s.time += LeaderTime(p)
+		return ""
+	case "due":
+		c := s.m.Due(s.time, 100)
+		for _, x := range c {
+			fmt.Fprintf(&out, "proposed: %s\n", s.command(x))
+		}
+		if len(c) == 0 {
+			return "nothing\n"
+		}
+		s.run(&out, c)
+	case "describe":
+		s.describe(&out, s.m.Describe(arg(0)))
+	case "inventory":
+		epoch, holds, waits, ok := s.m.Inventory(s.regs[arg(0)])
+		if !ok {
+			return "not registered\n"
+		}
+		fmt.Fprintf(&out, "epoch %d\n", epoch)
+		for _, h := range holds {
+			fmt.Fprintf(&out, "holds %s (%s) token %d\n", h.Name, showID(h.Acquire), h.Token)
+		}
+		for _, w := range waits {
+			fmt.Fprintf(&out, "waits %s (%s)\n", w.Name, showID(w.Acquire))
+		}
+	case "events":
+		var since uint64
+		d.ScanArgs(t, "since", &since)
+		epoch, events, dropped, _ := s.m.Events(s.regs[arg(0)], since)
+		fmt.Fprintf(&out, "epoch %d dropped %t\n", epoch, dropped)
+		for _, e := range events {
+			if e.Change != ChangeLost {
+				fmt.Fprintf(&out, "%d: %s\n", e.Epoch, showChange(Event{Kind: EventFrozen + EventKind(e.Change) - 1, Selector: e.Selector, Shard: e.Shard}))
+				continue
+			}
+			fmt.Fprintf(&out, "%d: lost %s (%s) token %d: %s%s\n", e.Epoch, e.Name, showID(e.Acquire), e.Token, showReason(e.Reason), showBy(e.By, e.Why))
+		}
+	case "tombstone":
+		id := SessionID{}
+		copy(id[:], arg(0))
+		e, ok := s.m.Ended(id)
+		if !ok {
+			return "no tombstone\n"
+		}
+		fmt.Fprintf(&out, "registration %d %s%s, %d holds\n", e.Registration, showReason(e.Reason), showBy(e.By, e.Why), e.Holds)
+		for _, l := range e.Lost {
+			fmt.Fprintf(&out, "lost %s (%s) token %d\n", l.Name, showID(l.Acquire), l.Token)
+		}
+	case "restart":
+		s.reload(t)
+	case "acquire-many":
+		var client string
+		var first, count int
+		d.ScanArgs(t, "client", &client)
+		d.ScanArgs(t, "first", &first)
+		d.ScanArgs(t, "count", &count)
+		var c []Command
+		for i := first; i < first+count; i++ {
+			c = append(c, Command{Kind: KindAcquire, Registration: s.regs[client], Acquire: AcquireID{Seq: uint64(i)}, Name: fmt.Sprintf("%s%d", arg(0), i), Mode: Exclusive})
+		}
+		n := 0
+		for _, r := range s.apply(c...) {
+			if r.State == AcquireGranted {
+				n++
+			}
+		}
+		return fmt.Sprintf("%d granted\n", n)
+	case "shard":
+		s.goTo(arg(0))
+		return ""
+	case "transfer":
+		s.carry(t, d, &out)
+	case "owns":
+		s.owns(&out)
+	default:
+		d.Fatalf(t, "unknown directive %s", d.Cmd)
+	}
+	if err := s.m.Check(); err != nil {
+		d.Fatalf(t, "%v", err)
+	}
+	return out.String()
+}
+
+func (s *story) parse(t *testing.T, d *datadriven.TestData, f []string) Command {
+	if c, ok := s.migration(f); ok {
+		return c
+	}
+	c := Command{}
+	var words []string
+	for _, w := range f[1:] {
+		k, v, ok := strings.Cut(w, "=")
+		if !ok {
+			words = append(words, w)
+			continue
+		}
+		n, _ := strconv.ParseUint(v, 10, 64)
+		p, _ := time.ParseDuration(v)
+		switch k {
+		case "seq":
+			c.Acquire.Seq = n
+		case "request":
+			c.Acquire.RequestID = [16]byte{byte(n)}
+		case "token":
+			c.Token = Token(n)
+		case "stream-gen":
+			c.StreamGen = n
+		case "first-incomplete-seq":
+			c.FirstIncompleteSeq = n
+		case "permits":
+			c.Permits = uint32(n)
+		case "limit":
+			c.Limit = uint32(n)
+		case "epoch":
+			c.Epoch = n
+		case "term":
+			c.Term = n
+		case "wait":
+			c.Wait = int64(p)
+		case "lock-delay":
+			c.LockDelay = int64(p)
+		case "mode":
+			c.Mode = map[string]Mode{"shared": Shared, "counted": Counted, "exclusive": Exclusive}[v]
+		case "reason":
+			c.Reason = map[string]Reason{"revoked": ReasonRevoked}[v]
+		case "actor":
+			c.By = v
+		case "comment":
+			c.Why = v
+		default:
+			d.Fatalf(t, "unknown argument %s", w)
+		}
+	}
+	kinds := map[string]Kind{
+		"register": KindRegister, "acquire": KindAcquire, "cancel": KindCancel, "release": KindRelease,
+		"expire": KindExpire, "close": KindClose, "drop-idle": KindLeave, "end-lock-delay": KindWake, "force-release": KindForceRelease,
+	}
+	if c.Kind = kinds[f[0]]; c.Kind == 0 {
+		d.Fatalf(t, "unknown command %s", f[0])
+	}
+	if c.Kind == KindWake || c.Kind == KindForceRelease || c.Kind == KindRelease && len(words) == 1 {
+		c.Name = words[0]
+		return c
+	}
+	who := words[0]
+	if c.Kind == KindRegister {
+		c.Client, c.TTL = who, 10e9
+		copy(c.Session[:], who)
+		s.who = append(s.who, who)
+		return c
+	}
+	c.Registration = s.regs[who]
+	if len(words) > 1 {
+		c.Name = words[1]
+	}
+	if c.Kind == KindAcquire && c.Mode == 0 {
+		c.Mode = Exclusive
+	}
+	if c.Kind == KindExpire {
+		if v, ok := s.m.Get(c.Registration); ok && c.Epoch == 0 {
+			c.Epoch = v.Epoch
+		}
+		if c.Term == 0 {
+			c.Term = 1
+		}
+	}
+	return c
+}
+
+func (s *story) run(out *strings.Builder, c []Command) {
+	for i, r := range s.apply(c...) {
+		if c[i].Kind == KindRegister && r.Status == StatusOK {
+			s.regs[c[i].Client] = r.Registration
+		}
+		fmt.Fprintf(out, "%s: %s\n", s.command(c[i]), showResult(c[i].Kind, r))
+	}
+	for _, e := range s.out.Events {
+		who := strings.TrimRight(string(e.Session[:]), "\x00")
+		switch e.Kind {
+		case EventGranted:
+			fmt.Fprintf(out, "-> %s: granted %s (%s) token %d\n", who, e.Name, showID(e.Acquire), e.Token)
+		case EventEnded:
+			fmt.Fprintf(out, "-> %s: wait for %s (%s) ended: %s\n", who, e.Name, showID(e.Acquire), showReason(e.Reason))
+		case EventLost:
+			fmt.Fprintf(out, "-> %s: lost %s (%s) token %d: %s, epoch %d\n", who, e.Name, showID(e.Acquire), e.Token, showReason(e.Reason), e.Epoch)
+		case EventRegistrationEnded:
+			fmt.Fprintf(out, "-> %s: registration %d ended: %s\n", who, e.Registration, showReason(e.Reason))
+		case EventFrozen, EventUnfrozen, EventMoved, EventImported:
+			fmt.Fprintf(out, "-> %s: %s, epoch %d\n", who, showChange(e), e.Epoch)
+		}
+	}
+}
+
+func (s *story) client(r Registration) string {
+	for _, w := range s.who {
+		if s.regs[w] == r {
+			return w
+		}
+	}
+	return fmt.Sprintf("registration-%d", r)
+}
+
+func (s *story) command(c Command) string {
+	if c.Migration != nil {
+		return showMigration(c)
+	}
+	name := map[Kind]string{
+		KindRegister: "register", KindAcquire: "acquire", KindWaitOver: "wait-timeout", KindCancel: "cancel",
+		KindRelease: "release", KindExpire: "expire", KindClose: "close", KindLeave: "drop-idle", KindWake: "end-lock-delay", KindForceRelease: "force-release",
+	}[c.Kind]
+	if c.Client != "" {
+		name += " " + c.Client
+	}
+	if c.Registration != 0 {
+		name += " " + s.client(c.Registration)
+	}
+	if c.Name != "" {
+		name += " " + c.Name
+	}
+	if c.Acquire != (AcquireID{}) {
+		name += " (" + showID(c.Acquire) + ")"
+	}
+	return name
+}
+
+func (s *story) describe(out *strings.Builder, l LockView) {
+	mode := []string{"free", "exclusive", "shared", "counted"}[l.Mode]
+	fmt.Fprintf(out, "%s: %s", l.Name, mode)
+	if l.Limit > 0 {
+		fmt.Fprintf(out, " limit %d", l.Limit)
+	}
+	if l.Delayed > 0 {
+		fmt.Fprintf(out, ", delayed %s", time.Duration(l.Delayed))
+	}
+	out.WriteByte('\n')
+	for _, h := range l.Holders {
+		fmt.Fprintf(out, "  held by %s, token %d, permits %d, for %s\n", h.Client, h.Token, h.Permits, time.Duration(h.HeldFor))
+	}
+	for _, w := range l.Queue {
+		fmt.Fprintf(out, "  %s waits, permits %d, for %s\n", w.Client, w.Permits, time.Duration(w.Waiting))
+	}
+}
+
+func showID(id AcquireID) string {
+	if id.Seq != 0 {
+		return fmt.Sprintf("seq %d", id.Seq)
+	}
+	return fmt.Sprintf("request %d", id.RequestID[0])
+}
+
+func showBy(by, why string) string {
+	if by == "" {
+		return ""
+	}
+	return fmt.Sprintf(" by %s, %s", by, why)
+}
+
+func showReason(r Reason) string {
+	return [...]string{
+		"none", "expired", "forced", "revoked", "released by token", "closed", "busy", "wait timeout", "cancelled", "released", "registration ended", "idle",
+	}[r]
+}
+
+func showResult(k Kind, r Result) string {
+	s := [...]string{
+		"ok", "no registration", "old stream generation", "stale", "mismatch", "not owner", "token not current", "mode conflict", "permit limit mismatch",
+		"limit", "no effect", "invalid", "session ended", "not the holder",
+		"frozen, migrating to ", "moved to ", "wrong generation", "no such migration", "overlap",
+	}[r.Status]
+	if r.Shard != 0 {
+		s += shardName(r.Shard)
+	}
+	if r.Migration != nil {
+		return s + showSlice(r)
+	}
+	for _, id := range r.Elsewhere {
+		s += ", to be closed at " + shardName(id)
+	}
+	switch {
+	case k == KindRegister && r.Status == StatusOK:
+		s += fmt.Sprintf(", registration %d", r.Registration)
+	case r.Status == StatusSessionEnded:
+		s += ": " + showReason(r.Reason) + showBy(r.By, r.Why)
+	case r.Status == StatusOldStreamGen:
+		s += fmt.Sprintf(", current %d", r.StreamGen)
+	case r.State == AcquireGranted:
+		s = fmt.Sprintf("granted, token %d", r.Token)
+	case r.State == AcquireWaiting:
+		s = fmt.Sprintf("waiting, %d in front", r.Position)
+	case r.State == AcquireEnded && r.Status == StatusOK:
+		s = "ended: " + showReason(r.Reason)
+	case r.Ended > 0:
+		s += fmt.Sprintf(", %d holds ended", r.Ended)
+	}
+	if r.Mode != 0 {
+		s += fmt.Sprintf(", current mode %d limit %d", r.Mode, r.Limit)
+	}
+	if len(r.Holders) > 0 && r.State != AcquireGranted {
+		s += ", held by"
+		for _, h := range r.Holders {
+			s += " " + h.Client
+		}
+	}
+	return s
+}

@@ -1,0 +1,356 @@
+package shard
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+)
+
+// Check verifies the package's state invariants and that indexes, timers and counters agree with the records.
+// It reads the whole state and returns at most ten violations.
+func (m *Machine) Check() error {
+	k := checker{m: m, kept: make(map[uint32]uint32)}
+	k.migrations()
+	k.registrations()
+	k.locks()
+	k.marked()
+	k.outcomes()
+	k.ended()
+	k.totals()
+	if k.bad == nil {
+		return nil
+	}
+	return errors.Join(k.bad...)
+}
+
+type checker struct {
+	m       *Machine
+	bad     []error
+	holds   uint64
+	waits   uint64
+	records int // acquires found in registration lists
+	byName  int
+	tokens  int
+	extras  int
+	delays  int
+	idle    int
+	kept    map[uint32]uint32 // retained holds and waits, by registration slot
+	asleep  int               // waits in frozen spans, which have no timer
+	marks   int               // retained holds and waits of all registrations
+	markedW int
+}
+
+func (k *checker) fail(invariant int, format string, args ...any) {
+	if len(k.bad) < 10 {
+		k.bad = append(k.bad, fmt.Errorf("invariant %d: %s", invariant, fmt.Sprintf(format, args...)))
+	}
+}
+
+func (k *checker) registrations() {
+	m := k.m
+	var live uint64
+	var prev Registration
+	for slot := m.firstReg; slot != none; slot = m.regs.At(slot).next {
+		r := m.regs.At(slot)
+		live++
+		if r.state != regLive || r.number <= prev {
+			k.fail(6, "registration %d is in the list out of order or not live", r.number)
+		}
+		prev = r.number
+		if m.sessions[r.session] != slot || m.numbers[r.number] != slot {
+			k.fail(6, "registration %d is not indexed", r.number)
+		}
+		if r.contends+r.waiting > m.limits.ContendedPerRegistration || r.waiting > m.limits.WaitsPerRegistration {
+			k.fail(8, "registration %d has %d contended holds and %d waits", r.number, r.contends, r.waiting)
+		}
+		k.holds += uint64(r.holds)
+		k.waits += uint64(r.waiting)
+	}
+	if live != m.regN || len(m.sessions) != int(live) || len(m.numbers) != int(live) {
+		k.fail(6, "%d live registrations, counted %d", live, m.regN)
+	}
+	for slot := uint32(1); slot < m.regs.End(); slot++ {
+		r := m.regs.At(slot)
+		if r.state == regFree {
+			continue
+		}
+		if r.dormant && (r.state != regLive || r.holds+r.waiting > 0) {
+			k.fail(6, "dormant registration %d has holds or waits", r.number)
+		}
+		if r.state == regEnded && (r.waits.head != none || r.contended.head != none) {
+			k.fail(6, "ended registration %d has waits or contended holds", r.number)
+		}
+		plain := k.list(slot, r.plain, acqGranted)
+		cont := k.list(slot, r.contended, acqGranted)
+		waits := k.list(slot, r.waits, acqWaiting)
+		if uint32(plain+cont) != r.holds || uint32(cont) != r.contends || uint32(waits) != r.waiting {
+			k.fail(6, "registration %d: counts differ from its lists", r.number)
+		}
+		var checksum uint64
+		for _, l := range []list{r.plain, r.contended, r.waits} {
+			for h := l.head; h != none; h = m.acqs.At(h).next {
+				checksum += m.acquireID(m.acqs.At(h)).Seq
+			}
+		}
+		if checksum != r.checksum {
+			k.fail(6, "registration %d: the checksum differs from its lists", r.number)
+		}
+		for i := range r.outcomes {
+			if k.list(slot, r.outcomes[i], acqOutcome) != int(r.remembered[i]) {
+				k.fail(7, "registration %d: cached result count mismatch", r.number)
+			}
+		}
+	}
+}
+
+func (k *checker) list(slot uint32, l list, want acqState) int {
+	m := k.m
+	n, prev := 0, none
+	for h := l.head; h != none; h = m.acqs.At(h).next {
+		a := m.acqs.At(h)
+		if a.state() != want || a.reg != slot || a.prev != prev {
+			k.fail(7, "an acquire of registration %d is in the wrong list", m.regs.At(slot).number)
+			return n
+		}
+		if found := m.byID.Find(idHash(slot, m.acquireID(a)), func(x uint32) bool { return x == h }); found != h {
+			k.fail(7, "an acquire of registration %d is not indexed by ID", m.regs.At(slot).number)
+		}
+		n++
+		k.records++
+		prev = h
+	}
+	if l.tail != prev {
+		k.fail(7, "registration %d: wrong list tail", m.regs.At(slot).number)
+	}
+	return n
+}
+
+func (k *checker) locks() {
+	m := k.m
+	for h := uint32(1); h < m.locks.End(); h++ {
+		l := m.locks.At(h)
+		if l.length == 0 {
+			continue
+		}
+		k.byName++
+		name := string(m.nameOf(l))
+		if m.findLock(name, HashName(name)) != h {
+			k.fail(1, "lock %q is not indexed", name)
+		}
+		if l.extra == none {
+			if l.holder == none || l.mode != Exclusive || m.acqs.At(l.holder).bits&contended != 0 {
+				k.fail(5, "lock %q has neither an extension nor an uncontended exclusive hold", name)
+			} else if a := m.acqs.At(l.holder); a.lock != h || a.mode != Exclusive {
+				k.fail(1, "%q: hold has the wrong lock or mode", name)
+			}
+			continue
+		}
+		k.extras++
+		k.lock(h, l, name, m.frozenIn(name, HashName(name)) != nil)
+	}
+}
+
+func (k *checker) lock(h uint32, l *lockRec, name string, frozen bool) {
+	m := k.m
+	lives := func(a *acqRec) bool {
+		if a.bits&kept != 0 {
+			return frozen && m.regs.At(a.reg).state == regEnded
+		}
+		return m.regs.At(a.reg).state == regLive
+	}
+	x := m.extras.At(l.extra)
+	var holders, used, waiters uint32
+	var prev uint32
+	var token, order uint64
+	for i := l.holder; i != none; i = m.acqs.At(i).lnext {
+		a := m.acqs.At(i)
+		if a.state() != acqGranted || a.lock != h || a.lprev != prev || !lives(a) {
+			k.fail(6, "%q: hold is mislinked or has no live registration", name)
+		}
+		if a.token <= token || a.token >= m.nextTok {
+			k.fail(3, "%q: tokens are not increasing", name)
+		}
+		if a.mode != l.mode {
+			k.fail(2, "%q: modes are mixed", name)
+		}
+		if a.bits&kept == 0 && (a.bits&contended != 0) != (l.mode != Exclusive || x.waiters > 0) {
+			k.fail(5, "%q: a hold is in the wrong list", name)
+		}
+		if a.mode != Exclusive {
+			k.tokens++
+			if m.holdWith(h, Token(a.token)) != i {
+				k.fail(3, "%q: hold is not indexed by token", name)
+			}
+		}
+		holders, used, token, prev = holders+1, used+a.permits, a.token, i
+	}
+	if prev != x.lastHolder || holders != x.holders || used != x.used || x.lock != h {
+		k.fail(2, "%q: holds are miscounted", name)
+	}
+	if l.mode == Exclusive && holders > 1 {
+		k.fail(1, "%q: %d exclusive holds", name, holders)
+	}
+	if (l.mode == Counted) != (x.limit > 0) || l.mode == Counted && used > x.limit {
+		k.fail(2, "%q: %d permits of %d", name, used, x.limit)
+	}
+	prev = none
+	for i := x.firstWaiter; i != none; i = m.acqs.At(i).lnext {
+		a := m.acqs.At(i)
+		if a.state() != acqWaiting || a.lock != h || a.lprev != prev || !lives(a) {
+			k.fail(6, "%q: wait is mislinked or has no live registration", name)
+		}
+		if a.token <= order || a.token >= m.nextOrd || m.waits.At(uint32(a.wall)).acq != i {
+			k.fail(4, "%q: the queue is out of order", name)
+		}
+		if modesConflict(l.mode, a.mode) {
+			k.fail(2, "%q: modes are mixed in the queue", name)
+		}
+		waiters, order, prev = waiters+1, a.token, i
+	}
+	if prev != x.lastWaiter || waiters != x.waiters {
+		k.fail(4, "%q: waits are miscounted", name)
+	}
+	if waiters > m.limits.WaitersPerName {
+		k.fail(8, "%q: %d waiters", name, waiters)
+	}
+	if waiters > 0 {
+		if a := m.acqs.At(x.firstWaiter); m.fits(l, x, a.mode, a.permits) {
+			k.fail(4, "%q: the first waiter is grantable", name)
+		}
+	}
+	if holders+waiters == 0 && (x.delayUntil == 0 || l.mode != 0) || l.mode == Exclusive && holders == 1 && waiters == 0 {
+		k.fail(5, "%q: unnecessary extension record", name)
+	}
+	if x.delayUntil != 0 && (!frozen || m.idle.has(l.extra) || m.delays.has(l.extra)) {
+		if waiters > 0 {
+			k.delays++
+		} else {
+			k.idle++
+		}
+	}
+}
+
+func (k *checker) outcomes() {
+	m := k.m
+	var at int64
+	prev := none
+	for h := m.outcomes.head; h != none; h = m.acqs.At(h).lnext {
+		a := m.acqs.At(h)
+		if a.state() != acqOutcome || a.lprev != prev || a.at < at {
+			k.fail(7, "cached results are out of order")
+			return
+		}
+		if r := m.regs.At(a.reg); r.state == regLive && a.bits&byRequest == 0 && isDone(a.id, r.firstIncompleteSeq, a.token, a.reason()) {
+			k.fail(7, "registration %d: obsolete cached result below first_incomplete_seq", r.number)
+		}
+		if tokenRemembered(a) {
+			k.tokens++
+		}
+		at, prev = a.at, h
+	}
+	if m.outcomes.tail != prev {
+		k.fail(7, "cached result list has the wrong tail")
+	}
+}
+
+func (k *checker) ended() {
+	m := k.m
+	var n uint32
+	var lost uint64
+	var at int64
+	prev := none
+	for h := m.ends.head; h != none; h = m.endeds.At(h).next {
+		e := m.endeds.At(h)
+		if m.endedOf[e.session] != h || e.prev != prev || e.at < at {
+			k.fail(11, "tombstone of registration %d is not indexed or is out of order", e.number)
+			return
+		}
+		if slot, ok := m.sessions[e.session]; ok && m.regs.At(slot).number <= e.number {
+			k.fail(11, "registration %d is live and has ended", e.number)
+		}
+		n, lost, at, prev = n+1, lost+uint64(len(e.lost)), e.at, h
+	}
+	if n != m.endedN || lost != m.lostN || len(m.endedOf) != int(n) || m.ends.tail != prev {
+		k.fail(11, "%d tombstones with %d lost holds, counted %d with %d", m.endedN, m.lostN, n, lost)
+	}
+	if n > m.limits.EndedRegistrations || lost > uint64(m.limits.LostHolds) {
+		k.fail(8, "%d tombstones with %d lost holds exceed the limits", n, lost)
+	}
+}
+
+func (k *checker) totals() {
+	m := k.m
+	if k.holds != m.holds || k.waits != m.waitN {
+		k.fail(6, "%d holds and %d waits, counted %d and %d", k.holds, k.waits, m.holds, m.waitN)
+	}
+	for _, c := range []struct {
+		what string
+		a, b int
+	}{
+		{"acquires by id", k.records + k.marks, m.byID.Len()},
+		{"acquires", k.records + k.marks, m.acqs.Len()},
+		{"names", k.byName, m.byName.Len()},
+		{"lock records", k.byName, m.locks.Len()},
+		{"lock extensions", k.extras, m.extras.Len()},
+		{"tokens", k.tokens, m.byToken.Len()},
+		{"wait records", int(k.waits) + k.markedW, m.waits.Len()},
+		{"wait timers", int(k.waits) + k.markedW - k.asleep, len(m.deadlines.heap)},
+		{"lock-delays with waiters", k.delays, len(m.delays.heap)},
+		{"lock-delays without waiters", k.idle, len(m.idle.heap)},
+		{"idle timers", int(m.regN), len(m.leaves.heap)},
+	} {
+		if c.a != c.b {
+			k.fail(9, "%s: %d, recorded %d", c.what, c.a, c.b)
+		}
+	}
+}
+
+// migrations checks that owned selectors are disjoint, and that frozen spans are owned, disjoint and
+// unchanged.
+func (k *checker) migrations() {
+	m := k.m
+	for i := range m.owns {
+		for j := range m.owns[:i] {
+			if m.owns[i].Overlaps(m.owns[j]) {
+				k.fail(12, "owned selectors overlap")
+			}
+		}
+	}
+	for i := range m.frozen {
+		f := &m.frozen[i]
+		if !Covers(m.owns, f.sel) || slices.ContainsFunc(m.frozen[:i], func(o frozenRec) bool { return o.sel.Overlaps(f.sel) }) {
+			k.fail(12, "slice %d of migration %d is frozen but not owned, or overlaps another", f.slice, f.migration)
+		}
+		again := frozenRec{sel: f.sel}
+		m.collect(&again)
+		if !slices.Equal(again.members, f.members) {
+			k.fail(13, "span %d of migration %d changed while frozen", f.slice, f.migration)
+		}
+		for _, x := range f.members {
+			if x.waits {
+				k.asleep++
+			}
+		}
+	}
+}
+
+// retainedAcquires checks the counts of the holds and waits that ended registrations retain in frozen spans.
+func (k *checker) marked() {
+	m := k.m
+	for i := range m.frozen {
+		for _, x := range m.frozen[i].members {
+			if a := m.acqs.At(x.acq); a.bits&kept != 0 {
+				k.kept[a.reg]++
+				k.marks++
+				if x.waits {
+					k.markedW++
+				}
+			}
+		}
+	}
+	for slot := uint32(1); slot < m.regs.End(); slot++ {
+		if r := m.regs.At(slot); r.kept != k.kept[slot] || r.kept > 0 && r.state != regEnded {
+			k.fail(13, "registration %d: retained count is %d, found %d", r.number, r.kept, k.kept[slot])
+		}
+	}
+}

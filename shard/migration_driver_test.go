@@ -1,0 +1,233 @@
+package shard
+
+import (
+	"math/rand"
+	"reflect"
+	"slices"
+)
+
+// drive takes one random step of a stateless migration driver: it delivers a delayed command, freezes a span,
+// or advances a frozen one.
+func (w *world) drive() {
+	switch n := w.rng.Intn(10); {
+	case n < 2 && len(w.late) > 0:
+		i := w.rng.Intn(len(w.late))
+		l := w.late[i]
+		if w.rng.Intn(2) == 0 {
+			w.late = slices.Delete(w.late, i, i+1)
+		}
+		w.count["late"]++
+		w.deliver(l.to, l.cmd)
+	case n < 5:
+		w.begin()
+	default:
+		src := w.sites[w.rng.Intn(len(w.sites))]
+		if len(src.frozen) > 0 {
+			w.goOn(src, src.frozen[w.rng.Intn(len(src.frozen))])
+		}
+	}
+}
+
+// send delivers a command over a faulty network that may delay or duplicate it. ok is false if there is no
+// response.
+func (w *world) send(to *site, k Kind, h Migration) (r Result, ok bool) {
+	h.Generation = to.rep[0].Generation()
+	if w.rng.Intn(20) == 0 {
+		h.Generation -= uint64(w.rng.Intn(3))
+	}
+	c := Command{Kind: k, Migration: &h}
+	if w.rng.Intn(5) == 0 {
+		w.late = append(w.late, letter{to, c})
+		if w.rng.Intn(2) == 0 {
+			return r, false
+		}
+	}
+	return w.deliver(to, c), w.rng.Intn(10) > 0
+}
+
+func randomSlice(rng *rand.Rand, of Selector) Selector {
+	s := of
+	if rng.Intn(3) == 0 {
+		s.Prefix, s.Excluded = []string{"a/", "a/b/", "c"}[rng.Intn(3)], nil
+		if s.Prefix == "a/" && rng.Intn(2) == 0 {
+			s.Excluded = []string{"a/b/"}
+		}
+	}
+	if quarter := uint64(rng.Intn(4)); rng.Intn(3) > 0 {
+		s.HashFirst = max(s.HashFirst, quarter<<62)
+		s.HashLast = min(s.HashLast, quarter<<62+(1<<62-1))
+	}
+	return s
+}
+
+// begin starts a migration or adds a span to one. The selector is random, so the freeze may be rejected.
+func (w *world) begin() {
+	src := w.sites[w.rng.Intn(len(w.sites))]
+	owns := src.rep[0].Selectors()
+	if len(owns) == 0 {
+		return
+	}
+	dst := w.sites[w.rng.Intn(len(w.sites))]
+	h := Migration{ID: w.migrations, Peer: src.id}
+	if w.rng.Intn(2) == 0 || h.ID == 0 {
+		w.migrations++
+		h.ID = w.migrations
+	}
+	if w.rng.Intn(5) == 0 {
+		h.Below = w.oldest()
+	}
+	if r, ok := w.send(dst, KindBegin, h); !ok || r.Status != StatusOK {
+		return
+	}
+	w.slices[h.ID]++
+	h.Peer, h.Slice = dst.id, w.slices[h.ID]
+	h.Selector = randomSlice(w.rng, owns[w.rng.Intn(len(owns))])
+	for _, id := range w.sessions {
+		if v, ok := src.rep[0].Lookup(id); ok && w.rng.Intn(2) == 0 {
+			h.Left = append(h.Left, Remaining{v.Registration, v.Epoch, 5e9})
+		}
+	}
+	w.send(src, KindFreeze, h)
+}
+
+// oldest returns the lowest ID of an incomplete migration.
+func (w *world) oldest() uint64 {
+	first := w.migrations
+	for _, s := range w.sites {
+		for _, f := range s.frozen {
+			first = min(first, f.migration)
+		}
+	}
+	return first
+}
+
+// advance transfers none, part or all of a frozen span and may abort it. It then purges or unfreezes the span
+// according to the destination's response.
+func (w *world) goOn(src *site, f frozenRec) {
+	dst := w.sites[f.to-1]
+	state := SliceUnknown
+	if w.rng.Intn(4) > 0 {
+		state = w.carry(src, dst, f)
+	}
+	if state == SliceUnknown && w.rng.Intn(2) == 0 {
+		if r, ok := w.send(dst, KindReject, Migration{ID: f.migration, Slice: f.slice, Peer: src.id}); ok {
+			state = r.Migration.Slice
+		}
+	}
+	end := Migration{ID: f.migration, Slice: f.slice, Peer: dst.id}
+	switch state {
+	case SliceImported:
+		w.send(src, KindPurge, end)
+	case SliceRejected:
+		w.send(src, KindUnfreeze, end)
+	}
+}
+
+func (w *world) carry(src, dst *site, f frozenRec) SliceState {
+	x, y := src.rep[0].Export(f.migration, f.slice), src.rep[1].Export(f.migration, f.slice)
+	defer x.Close()
+	defer y.Close()
+	x.cap = 1 + w.rng.Intn(500)
+	y.cap = x.cap
+	saw := view{int64(src.rep[0].Time()), map[string]*spot{}}
+	for name, p := range src.spots {
+		if f.sel.Contains(name) {
+			saw.spots[name] = p.clone()
+		}
+	}
+	for done := false; !done; {
+		var c, d *Command
+		c, done = x.Next(1 + w.rng.Intn(20))
+		for d == nil && c != nil {
+			d, _ = y.Next(3)
+		}
+		if c == nil {
+			continue
+		}
+		if !reflect.DeepEqual(c, d) {
+			w.t.Fatal("two replicas export different bytes")
+		}
+		w.readings[reading{f.migration, f.slice, c.Migration.Read}] = saw
+		if r, ok := w.send(dst, KindImport, *c.Migration); ok && r.Migration.Slice != SliceUnknown {
+			return r.Migration.Slice
+		}
+		if w.rng.Intn(40) == 0 {
+			return SliceUnknown // simulate a driver crash
+		}
+	}
+	return SliceUnknown
+}
+
+// deliver applies a migration command and mirrors the reported transition in the model.
+func (w *world) deliver(s *site, c Command) Result {
+	h := c.Migration
+	before := s.rep[0].Generation()
+	return s.apply(c, func(r Result) {
+		if r.Migration == nil || r.Migration.Generation == before {
+			return
+		}
+		mustBe(w.t, r.Status == StatusOK && (c.Kind == KindBegin || h.Generation == before), c, r)
+		now := int64(s.time)
+		i := slices.IndexFunc(s.frozen, func(f frozenRec) bool { return f.migration == h.ID && f.slice == h.Slice })
+		switch c.Kind {
+		case KindFreeze:
+			mustBe(w.t, i < 0, c, r)
+			s.frozen = append(s.frozen, frozenRec{migration: h.ID, slice: h.Slice, to: h.Peer, sel: h.Selector})
+		case KindPurge, KindUnfreeze:
+			mustBe(w.t, i >= 0, c, r)
+			f := s.frozen[i]
+			s.frozen = slices.Delete(s.frozen, i, i+1)
+			for name, p := range s.spots {
+				if !f.sel.Contains(name) {
+					continue
+				}
+				if c.Kind == KindPurge {
+					delete(s.spots, name)
+				} else {
+					p.endMarked(now)
+				}
+			}
+			w.count[map[Kind]string{KindPurge: "purged", KindUnfreeze: "unfrozen"}[c.Kind]]++
+		case KindImport:
+			w.count["imported"]++
+			saw := w.readings[reading{h.ID, h.Slice, h.Read}]
+			for name, p := range saw.spots {
+				if s.id == 1 {
+					w.count["back"]++
+				}
+				s.spots[name] = p.clone()
+				s.spots[name].arrive(now - saw.at)
+				s.spots[name].over(now, s.closed)
+				s.spots[name].endMarked(now)
+			}
+		}
+	})
+}
+
+// finish completes all migrations, closes all sessions and checks that no hold or wait remains.
+func (w *world) settle() {
+	w.late = nil
+	for _, src := range w.sites {
+		for len(src.frozen) > 0 {
+			w.goOn(src, src.frozen[0])
+		}
+	}
+	for _, id := range w.sessions {
+		w.closed[id] = true
+	}
+	w.closeAll()
+	for _, s := range w.sites {
+		s.time += LeaderTime(MaxLockDelay)
+		s.due()
+		if st := s.rep[0].Stats(); st.Holds+st.Waits != 0 {
+			w.t.Fatalf("shard %d: holds or waits remain: %+v", s.id, st)
+		}
+	}
+	for _, name := range w.names {
+		for _, s := range w.sites {
+			if v := s.rep[0].Describe(name); v.Mode != 0 {
+				w.t.Fatalf("shard %d: %+v", s.id, v)
+			}
+		}
+	}
+}

@@ -1,0 +1,325 @@
+package shard
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strings"
+)
+
+// This file is the destination side of a migration. A span arrives as chunks of snapshot records. They are
+// validated and restored into a staging Machine that clients cannot see. The last chunk merges the staging
+// machine into the shard atomically.
+
+// stagedIndex returns the index of a span in m.staged, or -1.
+func (m *Machine) stagedAt(h *Migration) int {
+	return slices.IndexFunc(m.staged, func(s stagedRec) bool { return s.migration == h.ID && s.slice == h.Slice })
+}
+
+func (m *Machine) unstage(h *Migration) {
+	if i := m.stagedAt(h); i >= 0 {
+		m.staged = slices.Delete(slices.Clone(m.staged), i, i+1)
+	}
+}
+
+// importChunk stages one chunk, and merges the span if it was the last. Duplicate and out-of-order chunks are
+// ignored. An export at a higher index replaces the staged chunks of an earlier one.
+func (m *Machine) importChunk(h *Migration, res *Result) {
+	st := stagedRec{migration: h.ID, slice: h.Slice, read: h.Read}
+	if i := m.stagedAt(h); i >= 0 && m.staged[i].read >= h.Read {
+		st = m.staged[i]
+	}
+	n := len(st.chunks)
+	switch {
+	case st.read != h.Read || int(h.Chunk) > n+1 || h.Chunk == 0:
+		res.Status = StatusNoEffect
+		return
+	case int(h.Chunk) <= n:
+		return
+	}
+	m.changeMigration(h).alive = m.time
+	m.unstage(h)
+	var held uint64
+	for i := range m.staged {
+		held += m.staged[i].bytes
+	}
+	if m.tooMany(int(held+st.bytes)+len(h.Data), limitStagedBytes, res) {
+		return
+	}
+	if st.load == nil {
+		st.load = newSliceLoader()
+	}
+	if st.load.chunk(h.Data) != nil {
+		res.Status = StatusInvalid
+		return
+	}
+	if !st.load.done {
+		st.chunks = append(slices.Clip(st.chunks), strings.Clone(h.Data))
+		st.bytes += uint64(len(h.Data))
+		m.staged = append(slices.Clone(m.staged), st)
+		return
+	}
+	t := st.load.m
+	if m.mayTakeIn(t, h, res) {
+		m.takeIn(t)
+		m.settleSlice(h, SliceImported)
+		m.crossed(t.frozen[0].sel)
+	}
+}
+
+func newSliceLoader() *loader { return &loader{m: newMachine(), slice: true} }
+
+// chunk restores an import chunk, which is a format byte followed by snapshot records.
+func (l *loader) chunk(data string) error {
+	if len(data) == 0 || data[0] != snapshotFormat {
+		return ErrCorrupt
+	}
+	return l.records(data[1:])
+}
+
+// canMerge checks that staging machine t contains the span that h identifies, and that merging it violates
+// neither ownership nor limits. Otherwise it fills res.
+func (m *Machine) mayTakeIn(t *Machine, h *Migration, res *Result) bool {
+	if t.id != h.Peer || len(t.frozen) != 1 || len(t.owns) != 1 {
+		res.Status = StatusInvalid
+		return false
+	}
+	f := &t.frozen[0]
+	if f.migration != h.ID || f.slice != h.Slice || f.to != m.id || !f.sel.equal(&t.owns[0]) {
+		res.Status = StatusInvalid
+		return false
+	}
+	if slices.ContainsFunc(m.owns, f.sel.Overlaps) {
+		res.Status = StatusOverlap
+		return false
+	}
+	fresh := 0
+	for s := t.firstReg; s != none; s = t.regs.At(s).next {
+		r := t.regs.At(s)
+		sum := *r
+		if slot, ok := m.sessions[r.session]; ok {
+			d := m.regs.At(slot)
+			sum.holds, sum.waiting, sum.contends = sum.holds+d.holds, sum.waiting+d.waiting, sum.contends+d.contends
+		} else {
+			fresh++
+		}
+		if m.tooMany(int(sum.holds)+int(sum.waiting), limitHoldsPerRegistration, res) ||
+			m.tooMany(int(sum.waiting), limitWaitsPerRegistration, res) ||
+			m.tooMany(int(sum.contends)+int(sum.waiting), limitContendedPerRegistration, res) {
+			return false
+		}
+	}
+	for _, lock := range f.locks {
+		if x := t.locks.At(lock).extra; x != none && m.tooMany(int(t.extras.At(x).waiters), limitWaitersPerName, res) {
+			return false
+		}
+	}
+	return !m.tooMany(int(m.regN)+fresh, limitRegistrations, res) &&
+		!m.tooMany(int(m.holds+m.waitN+t.holds+t.waitN), limitHolds, res) &&
+		!m.tooMany(int(m.waitN+t.waitN), limitWaits, res) &&
+		!m.tooMany(len(With(m.owns, f.sel)), limitSelectors, res)
+}
+
+// importTarget is the destination's registration for an imported one.
+type target struct {
+	slot  uint32
+	fresh bool // created by this import, so it has no conflicting cached results
+	over  bool // the session was closed at the destination, so its acquires end on arrival
+}
+
+// merger copies a staging machine into the embedded destination machine.
+type intake struct {
+	*Machine
+	from  *Machine
+	slots map[uint32]target // by registration slot in from
+	ended map[uint32]uint32 // acquires to end on arrival: staging handle to destination handle
+	load  loader
+}
+
+// merge copies staging machine t into m. Tokens are preserved, registrations and waits are renumbered, and
+// times are translated to m's leader time.
+func (m *Machine) takeIn(t *Machine) {
+	f := &t.frozen[0]
+	if !mutantStaleCounter || f.slice == 1 {
+		m.nextTok = max(m.nextTok, t.nextTok)
+	}
+	m.owns = With(m.owns, f.sel)
+	in := &intake{Machine: m, from: t, slots: make(map[uint32]target), ended: make(map[uint32]uint32), load: loader{m: m}}
+	in.registrations()
+	in.number()
+	for h := uint32(1); h < t.locks.End(); h++ {
+		in.lock(t.locks.At(h))
+	}
+	for h := t.outcomes.head; h != none; h = t.acqs.At(h).lnext {
+		in.outcome(t.acqs.At(h))
+	}
+	sel := f.sel
+	for s := t.firstReg; s != none; s = t.regs.At(s).next {
+		r := t.regs.At(s)
+		if r.holds+r.waiting == 0 || in.slots[s].over {
+			continue
+		}
+		left := r.ttl
+		if i, ok := slices.BinarySearchFunc(f.left, r.number, func(x Remaining, n Registration) int { return cmp.Compare(x.Registration, n) }); ok {
+			left = f.left[i].Left
+		}
+		m.news(in.slots[s].slot, f.seqs(r.number), EpochEvent{Change: ChangeImported, Selector: &sel, Shard: t.id}, left)
+	}
+	var marked []member
+	for _, x := range f.members {
+		if h := in.ended[x.acq]; h != none {
+			x.acq = h
+			marked = append(marked, x)
+		}
+	}
+	m.endMarked(marked)
+}
+
+// translateTime converts the source's leader time to the destination's, preserving the offset from now.
+func (in *intake) shift(at int64) int64 { return at - in.from.time + in.time }
+
+// registrations finds or creates a destination registration for each imported one.
+func (in *intake) registrations() {
+	t := in.from
+	for s := t.firstReg; s != none; s = t.regs.At(s).next {
+		r := t.regs.At(s)
+		inUse := r.holds+r.waiting > 0
+		slot, ok := in.sessions[r.session]
+		if inUse && (!ok || in.regs.At(slot).dormant) && in.wasClosed(r.session) {
+			// The session was closed here, but the export predates its close at the source.
+			slot = in.regs.Add(&in.cow)
+			*in.regs.Mut(&in.cow, slot) = regRec{client: strings.Clone(r.client), state: regEnded, endedAt: in.time, reason: ReasonClosed}
+			in.slots[s] = target{slot, true, true}
+			continue
+		}
+		if mutantOverwritingImport && ok {
+			in.endRegistration(slot, ReasonExpired)
+			ok = false
+		}
+		if !ok {
+			slot = in.regs.Add(&in.cow)
+			*in.regs.Mut(&in.cow, slot) = regRec{
+				number: Registration(in.nextReg), session: r.session, client: strings.Clone(r.client), ttl: r.ttl, epoch: in.epoch0,
+				lastUsed: in.time, state: regLive, dormant: true,
+			}
+			in.nextReg++
+			in.enrol(slot)
+		}
+		in.slots[s] = target{slot, !ok, false}
+		if d := in.regs.Mut(&in.cow, slot); inUse {
+			d.lastUsed = in.time
+			if d.dormant {
+				in.wakeUp(slot, t.id)
+			}
+		}
+		d := in.regs.Mut(&in.cow, slot)
+		d.attachment = max(d.attachment, r.attachment)
+		in.raiseFirstIncompleteSeq(slot, r.firstIncompleteSeq)
+	}
+	for s := uint32(1); s < t.regs.End(); s++ {
+		r := t.regs.At(s)
+		if r.state != regEnded {
+			continue
+		}
+		slot := in.regs.Add(&in.cow)
+		*in.regs.Mut(&in.cow, slot) = regRec{client: r.client, state: regEnded, endedAt: in.shift(r.endedAt), reason: r.reason}
+		in.slots[s] = target{slot, true, false}
+	}
+}
+
+// renumberWaits gives the imported waits arrival numbers of the destination, preserving their order.
+func (in *intake) number() {
+	t := in.from
+	var waits []uint32
+	for _, x := range t.frozen[0].members {
+		if x.waits {
+			waits = append(waits, x.acq)
+		}
+	}
+	slices.SortFunc(waits, func(a, b uint32) int { return t.order(t.acqs.At(a), t.acqs.At(b)) })
+	for _, h := range waits {
+		t.acqs.Mut(&t.cow, h).token = in.nextOrd
+		in.nextOrd++
+	}
+}
+
+func (in *intake) lock(l *lockRec) {
+	t := in.from
+	v, ok := t.look(l)
+	if !ok {
+		return
+	}
+	x := lockRecord{string(t.nameOf(l)), v.mode, v.limit, v.delayUntil, v.delayToken, v.enqueued}
+	if x.delayUntil != 0 {
+		x.delayUntil = max(in.shift(x.delayUntil), 1)
+	}
+	hash := HashName(x.name)
+	in.touch(x.name, hash) // free any garbage left from an earlier ownership of the name
+	in.must(in.load.lock(&x))
+	for _, list := range []struct {
+		first uint32
+		kind  recordKind
+	}{{v.holder, recHold}, {v.waiter, recWait}} {
+		for h := list.first; h != none; h = t.acqs.At(h).lnext {
+			a := t.acqs.At(h)
+			r := t.acquireRecord(a)
+			r.at = in.shift(r.at)
+			if r.pollDeadline != 0 {
+				r.pollDeadline = max(in.shift(r.pollDeadline), 1)
+			}
+			if list.kind == recWait {
+				w := t.waits.At(uint32(a.wall))
+				r.wall, r.deadline, r.place = 0, in.shift(w.deadline), w.place
+			}
+			at := in.slots[a.reg]
+			if !at.fresh {
+				in.replace(at.slot, r.id, hash)
+			}
+			n, err := in.load.place(list.kind, at.slot, &r)
+			in.must(err)
+			if a.bits&kept != 0 || at.over {
+				in.ended[h] = n
+			}
+			if l.extra == none {
+				break
+			}
+		}
+	}
+	in.must(in.load.finishLock(in.load.current))
+}
+
+// dropStaleResult drops the destination's cached result for an imported acquire, left from an earlier
+// ownership of the name. It returns false if the acquire exists here as a hold or wait.
+func (in *intake) replace(slot uint32, id AcquireID, hash uint64) bool {
+	old := in.known(slot, id, hash)
+	if old == none {
+		return true
+	}
+	if in.acqs.At(old).state() != acqOutcome {
+		return false
+	}
+	in.forget(old)
+	return true
+}
+
+// cachedResult imports a cached result and restarts its retention period.
+func (in *intake) outcome(a *acqRec) {
+	r := in.from.acquireRecord(a)
+	if in.slots[a.reg].over {
+		return
+	}
+	slot := in.slots[a.reg].slot
+	if isDone(r.id.Seq, in.regs.At(slot).firstIncompleteSeq, r.token, Reason(r.permits)) || !in.replace(slot, r.id, uint64(r.wall)) {
+		return
+	}
+	r.at = in.time
+	_, err := in.load.place(recOutcome, slot, &r)
+	in.must(err)
+}
+
+// must panics on an error. The records were validated during staging, and a partial merge cannot be undone.
+func (in *intake) must(err error) {
+	if err != nil {
+		panic(fmt.Sprintf("shard %d: cannot merge a validated span: %v", in.id, err))
+	}
+}

@@ -1,0 +1,204 @@
+package shard
+
+import (
+	"slices"
+	"testing"
+)
+
+// testShard is a shard in TestRandomMigrations: two replicas, a clock and a reference model. The model
+// implements an import by copying the source's model as of the export.
+type site struct {
+	w      *world
+	id     ID
+	rep    []*Machine
+	log    []entry
+	open   *Snapshot
+	time   LeaderTime
+	spots  map[string]*spot // owned names, including frozen ones
+	frozen []frozenRec
+	regs   map[SessionID]Registration
+	closed map[SessionID]bool // sessions closed on this shard
+}
+
+// lockModel is the expected state of a lock on one shard.
+type spot struct {
+	holds, queue []want
+	delay        int64 // end of the lock-delay in leader time, or 0
+}
+
+// acquireModel is an expected hold or wait. endedAt is set if its session ended while the lock was frozen.
+type want struct {
+	session SessionID
+	seq     uint64
+	mode    Mode
+	delay   int64
+	token   Token
+	limit   int64 // wait deadline
+	marked  int64
+	expired bool
+}
+
+func (a *want) is(s SessionID, seq uint64) bool { return a.session == s && a.seq == seq }
+
+func (p *spot) clone() *spot {
+	return &spot{slices.Clone(p.holds), slices.Clone(p.queue), p.delay}
+}
+
+// grantWaiters grants the grantable waiters. Their tokens are filled in later from the machine's events.
+func (p *spot) pass(now int64) {
+	for len(p.queue) > 0 && p.delay == 0 {
+		a := p.queue[0]
+		if len(p.holds) > 0 && (a.mode == Exclusive || p.holds[0].mode == Exclusive) {
+			return
+		}
+		p.queue = p.queue[1:]
+		p.holds = append(p.holds, a)
+	}
+	if len(p.queue) == 0 && p.delay <= now {
+		p.delay = 0
+	}
+}
+
+// end removes the acquires that the callback reports as gone, and starts the lock-delays of expired holds.
+func (p *spot) end(now int64, over func(a *want) (at int64, expired, gone bool)) {
+	for _, list := range []*[]want{&p.holds, &p.queue} {
+		*list = slices.DeleteFunc(slices.Clone(*list), func(a want) bool {
+			at, expired, gone := over(&a)
+			if gone && expired && a.token != 0 && a.delay > 0 && at+a.delay > now {
+				p.delay = max(p.delay, at+a.delay)
+			}
+			return gone
+		})
+	}
+	p.pass(now)
+}
+
+// endRetained removes the acquires of ended sessions after an unfreeze or import.
+func (p *spot) endMarked(now int64) {
+	p.end(now, func(a *want) (int64, bool, bool) { return a.marked, a.expired, a.marked != 0 })
+}
+
+// markClosed marks the acquires of sessions that were closed at the destination as ended.
+func (p *spot) over(now int64, closed map[SessionID]bool) {
+	for _, list := range [][]want{p.holds, p.queue} {
+		for i := range list {
+			if a := &list[i]; a.marked == 0 && closed[a.session] {
+				a.marked = now
+			}
+		}
+	}
+}
+
+// translateTimes shifts all times to the destination's leader time.
+func (p *spot) arrive(shift int64) {
+	if p.delay != 0 {
+		p.delay = max(p.delay+shift, 1)
+	}
+	for _, list := range [][]want{p.holds, p.queue} {
+		for i := range list {
+			list[i].limit += shift
+			if list[i].marked != 0 {
+				list[i].marked += shift
+			}
+		}
+	}
+}
+
+func (s *site) frozenAt(name string) *frozenRec {
+	for i := range s.frozen {
+		if s.frozen[i].sel.Contains(name) {
+			return &s.frozen[i]
+		}
+	}
+	return nil
+}
+
+// endSession removes a session's acquires from the model, or marks them as ended if they are frozen.
+func (s *site) endSession(id SessionID, expired bool) {
+	now := int64(s.time)
+	for name, p := range s.spots {
+		if s.frozenAt(name) == nil {
+			p.end(now, func(a *want) (int64, bool, bool) { return now, expired, a.session == id && a.marked == 0 })
+			continue
+		}
+		for _, list := range [][]want{p.holds, p.queue} {
+			for i := range list {
+				if list[i].session == id && list[i].marked == 0 {
+					list[i].marked, list[i].expired = now, expired
+				}
+			}
+		}
+	}
+	delete(s.regs, id)
+}
+
+// granted checks that the model predicted a grant and that its token increased, then records the token.
+func (s *site) granted(name string, id SessionID, seq uint64, token Token) {
+	t := s.w.t
+	p := s.spots[name]
+	i := slices.IndexFunc(p.holds, func(a want) bool { return a.is(id, seq) })
+	if i < 0 || p.holds[i].token != 0 {
+		t.Fatalf("shard %d: %s was granted out of order to session %d (seq %d)", s.id, name, id[0], seq)
+	}
+	if token <= s.w.last[name] {
+		t.Fatalf("shard %d: %s: token %d after %d", s.id, name, token, s.w.last[name])
+	}
+	p.holds[i].token, s.w.last[name] = token, token
+}
+
+// compare checks a random replica against the model.
+func (s *site) compare() {
+	t, m := s.w.t, s.rep[s.w.rng.Intn(len(s.rep))]
+	for _, name := range s.w.names {
+		p := s.spots[name]
+		if m.Owns(name) != (p != nil) {
+			t.Fatalf("shard %d: owns %s: %v, want %v", s.id, name, m.Owns(name), p != nil)
+		}
+		v := m.Describe(name)
+		if p == nil {
+			if v.Mode != 0 {
+				t.Fatalf("shard %d has state for %s, which it does not own", s.id, name)
+			}
+			continue
+		}
+		if len(v.Holders) != len(p.holds) || len(v.Queue) != len(p.queue) || v.Delayed != max(0, p.delay-int64(s.time)) {
+			t.Fatalf("shard %d: %s\n got %+v\nwant %+v at %d", s.id, name, v, *p, s.time)
+		}
+		for i, h := range v.Holders {
+			if h.Client != s.w.client(p.holds[i].session) || h.Token != p.holds[i].token || h.Mode != p.holds[i].mode {
+				t.Fatalf("shard %d: %s: holder %+v, want %+v", s.id, name, h, p.holds[i])
+			}
+		}
+		for i, q := range v.Queue {
+			if q.Client != s.w.client(p.queue[i].session) {
+				t.Fatalf("shard %d: %s: the queue is out of order: %+v, want %+v", s.id, name, v.Queue, p.queue)
+			}
+		}
+	}
+}
+
+// checkOwnership checks that each name is served by at most one shard and owned by at least one.
+func (w *world) oneOwner() {
+	for _, name := range w.names {
+		serving, has := 0, 0
+		for _, s := range w.sites {
+			if place, _ := s.rep[0].Where(name); place == Here {
+				serving++
+			}
+			if s.rep[0].Owns(name) {
+				has++
+			}
+		}
+		if serving > 1 || has == 0 {
+			w.t.Fatalf("%s: %d shards serve it, %d have it", name, serving, has)
+		}
+	}
+}
+
+// requireResult fails the test, printing the command and its result, unless ok is set.
+func mustBe(t testing.TB, ok bool, c Command, r Result) {
+	t.Helper()
+	if !ok {
+		t.Fatalf("unexpected result\n %+v\n %+v %+v\n %+v", c, c.Migration, r, r.Migration)
+	}
+}

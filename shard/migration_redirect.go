@@ -1,0 +1,185 @@
+package shard
+
+import (
+	"math"
+	"slices"
+)
+
+// Place is the ownership status of a lock name on one shard.
+type Place uint8
+
+// Locations.
+const (
+	Elsewhere Place = 0 // not owned, and the owner is unknown
+	Here      Place = 1
+	Frozen    Place = 2 // owned but migrating; reads must wait
+	Moved     Place = 3 // migrated to a known shard
+)
+
+// Where returns a name's location and, if it is frozen or moved, the destination. Call it at the same applied
+// index as the read that it guards.
+func (m *Machine) Where(name string) (Place, ID) {
+	var res Result
+	if m.serves(name, HashName(name), &res) {
+		return Here, 0
+	}
+	switch res.Status {
+	case StatusFrozen:
+		return Frozen, res.Shard
+	case StatusMoved:
+		return Moved, res.Shard
+	}
+	return Elsewhere, 0
+}
+
+// Generation returns a counter that each migration step on this shard increments.
+func (m *Machine) Generation() uint64 { return m.generation }
+
+// ownershipChange records that the shard gained or lost a selector at a generation.
+type crossing struct {
+	generation uint64
+	sel        Selector
+}
+
+// maxOwnershipChanges bounds the history that Listable consults.
+const crossingsKept = 64
+
+func (m *Machine) crossed(sel Selector) {
+	if len(m.crossings) == crossingsKept {
+		m.crossings = slices.Delete(m.crossings, 0, 1)
+	}
+	m.crossings = append(m.crossings, crossing{m.generation, sel})
+}
+
+// Listable reports whether a listing of prefix that started at generation since is complete: no matching name
+// is frozen or has changed owner. Otherwise the caller must wait for a frozen span if wait is set, or else
+// restart the listing.
+func (m *Machine) Listable(prefix string, since uint64) (ok, wait bool) {
+	all := Selector{Prefix: prefix, HashLast: math.MaxUint64}
+	for _, c := range m.crossings {
+		if c.generation > since && c.sel.Overlaps(all) {
+			return false, false
+		}
+	}
+	if len(m.crossings) == crossingsKept && m.crossings[0].generation > since+1 || m.restored > since {
+		return false, false // the history does not reach back to since
+	}
+	wait = slices.ContainsFunc(m.frozen, func(f frozenRec) bool { return f.sel.Overlaps(all) })
+	return !wait, wait
+}
+
+// frozenSpanOf returns the frozen span that contains name, or nil.
+func (m *Machine) frozenIn(name string, hash uint64) *frozenRec {
+	for i := range m.frozen {
+		if m.frozen[i].sel.contains(name, hash) {
+			return &m.frozen[i]
+		}
+	}
+	return nil
+}
+
+// serves reports whether the name is owned and not frozen. Otherwise it fills res with a rejection or
+// redirect. Ownership takes precedence over redirects, because a name can migrate back.
+func (m *Machine) serves(name string, hash uint64, res *Result) bool {
+	if f := m.frozenIn(name, hash); f != nil {
+		res.Status, res.Shard = StatusFrozen, f.to
+		return false
+	}
+	if m.ownsName(name, hash) {
+		return true
+	}
+	res.Status = StatusNotOwner
+	if to, ok := m.movedName(name, hash); ok {
+		res.Status, res.Shard = StatusMoved, to
+	}
+	return false
+}
+
+func (m *Machine) movedName(name string, hash uint64) (ID, bool) {
+	for i := len(m.moved) - 1; i >= 0; i-- {
+		if m.moved[i].sel.contains(name, hash) {
+			return m.moved[i].to, true
+		}
+	}
+	return 0, false
+}
+
+// movedRecently reports whether v is within MovedRetention. After that it redirects only names, not
+// registrations.
+func (s *state) remembersMoved(v *movedRec) bool { return v.at > s.time-MovedRetention }
+
+// redirectUnregistered fills res for a command whose registration is not live. If its acquires were frozen or
+// migrated, they may survive at the destination, so the result is StatusMoved instead of
+// StatusNoRegistration.
+func (m *Machine) followed(c *Command, res *Result) {
+	res.Status = StatusNoRegistration
+	if c.Name != "" {
+		if f := m.frozenIn(c.Name, HashName(c.Name)); f != nil {
+			if first, end := f.of(c.Registration); first < end {
+				res.Status, res.Shard = StatusMoved, f.to
+				return
+			}
+		}
+	}
+	for i := len(m.moved) - 1; i >= 0 && m.remembersMoved(&m.moved[i]); i-- {
+		v := &m.moved[i]
+		if _, ok := slices.BinarySearch(v.regs, c.Registration); !ok {
+			continue
+		}
+		if c.Name == "" || v.sel.Contains(c.Name) && !m.Owns(c.Name) {
+			res.Status, res.Shard = StatusMoved, v.to
+			return
+		}
+	}
+	// Even if none of this registration's acquires migrated, the session may hold the lock through its
+	// registration on the new owner. Only the owner can decide a release or cancel.
+	if c.Kind == KindRelease || c.Kind == KindCancel {
+		m.serves(c.Name, HashName(c.Name), res)
+	}
+}
+
+// MovedTo returns the sorted, distinct shards to which r's holds or waits migrated within MovedRetention.
+// Renewals and closes must reach these shards too.
+func (m *Machine) MovedTo(r Registration) []ID {
+	var out []ID
+	for i := len(m.moved) - 1; i >= 0 && m.remembersMoved(&m.moved[i]); i-- {
+		if _, ok := slices.BinarySearch(m.moved[i].regs, r); ok {
+			out = append(out, m.moved[i].to)
+		}
+	}
+	slices.Sort(out)
+	return slices.Compact(out)
+}
+
+// Elsewhere is like MovedTo, but includes the destinations of frozen spans in which r has a hold or wait.
+func (m *Machine) Elsewhere(r Registration) []ID {
+	out := m.MovedTo(r)
+	for i := range m.frozen {
+		if lo, hi := m.frozen[i].of(r); lo < hi {
+			out = append(out, m.frozen[i].to)
+		}
+	}
+	slices.Sort(out)
+	return slices.Compact(out)
+}
+
+// Destinations returns the shards to which holds or waits of a registration, live or ended, have migrated recently, and
+// those to which a migration is in flight. Both may contain duplicates.
+func (m *Machine) Destinations(r Registration) (moved, frozen []ID) {
+	moved = m.MovedTo(r)
+	slot, live := m.numbers[r]
+	if live && len(m.moved) == int(m.limits.MovedSlices) && m.remembersMoved(&m.moved[0]) {
+		// The limit may have evicted recent slices.
+		for _, e := range m.regs.At(slot).events {
+			if e.Change == ChangeMoved {
+				moved = append(moved, e.Shard)
+			}
+		}
+	}
+	for i := range m.frozen {
+		if lo, hi := m.frozen[i].of(r); lo < hi {
+			frozen = append(frozen, m.frozen[i].to)
+		}
+	}
+	return moved, frozen
+}

@@ -1,0 +1,274 @@
+package shard
+
+import (
+	"cmp"
+	"slices"
+
+	"github.com/cespare/xxhash/v2"
+)
+
+// This file is the source side of a migration. A freeze scans the lock records for the span's holds and waits
+// and stops their timers. The span is then immutable (invariant 13): commands on its names are rejected, and
+// an ending registration leaves its acquires in place. The handles collected at the freeze therefore stay
+// valid until the span is unfrozen or purged.
+
+func (m *Machine) freeze(h *Migration, res *Result) {
+	sel := h.Selector.clone()
+	i := slices.IndexFunc(m.frozen, func(f frozenRec) bool { return f.sel.Overlaps(sel) })
+	switch {
+	case !Covers(m.owns, sel):
+		res.Status = StatusNotOwner
+		return
+	case i >= 0 && !mutantFrozenTwice:
+		res.Status, res.Shard = StatusFrozen, m.frozen[i].to
+		return
+	case m.tooMany(len(m.frozen)+1, limitFrozenSlices, res),
+		m.tooMany(len(Without(m.owns, sel)), limitSelectors, res):
+		return
+	}
+	f := frozenRec{migration: h.ID, slice: h.Slice, to: h.Peer, sel: sel}
+	m.clearLeftovers(&f.sel)
+	m.collect(&f)
+	for _, l := range h.Left {
+		slot, ok := m.numbers[l.Registration]
+		if !ok || m.regs.At(slot).epoch != l.Epoch || l.Left < 0 || l.Left > m.regs.At(slot).ttl {
+			continue
+		}
+		if first, end := f.of(l.Registration); first < end {
+			f.left = append(f.left, Remaining{Registration: l.Registration, Left: l.Left})
+		}
+	}
+	slices.SortStableFunc(f.left, func(a, b Remaining) int { return cmp.Compare(a.Registration, b.Registration) })
+	f.left = slices.CompactFunc(f.left, func(a, b Remaining) bool { return a.Registration == b.Registration })
+	m.frozen = append(slices.Clone(m.frozen), f)
+	m.suspend(&f)
+	m.settleSlice(h, SliceFrozen)
+	m.tellMembers(&f, ChangeFrozen)
+}
+
+// eachLock calls yield for every lock record in sel, in no particular order. The top hash byte in each record
+// avoids hashing most names outside the range.
+func (s *state) each(sel *Selector, yield func(h uint32, l *lockRec)) {
+	first, last := uint8(sel.HashFirst>>56), uint8(sel.HashLast>>56)
+	for h := uint32(1); h < s.locks.End(); h++ {
+		l := s.locks.At(h)
+		if l.length == 0 || l.top < first || l.top > last {
+			continue
+		}
+		name := s.nameOf(l)
+		if hash := xxhash.Sum64(name); hash >= sel.HashFirst && hash <= sel.HashLast && selects(sel, name) {
+			yield(h, l)
+		}
+	}
+}
+
+// collectMembers fills f.locks and f.members with the locks, holds and waits in f.sel.
+func (m *Machine) collect(f *frozenRec) {
+	f.locks, f.members = nil, nil
+	m.each(&f.sel, func(h uint32, l *lockRec) {
+		v, ok := m.look(l)
+		if !ok {
+			return // garbage, which GC may free while the span is frozen
+		}
+		f.locks = append(f.locks, h)
+		for _, first := range []uint32{v.holder, v.waiter} {
+			for a := first; a != none; a = m.acqs.At(a).lnext {
+				r := m.acqs.At(a)
+				f.members = append(f.members, member{m.regs.At(r.reg).number, r.token, r.checksum(), a, r.state() == acqWaiting})
+				if l.extra == none {
+					break
+				}
+			}
+		}
+	})
+	slices.SortFunc(f.members, func(a, b member) int {
+		switch {
+		case a.reg != b.reg:
+			return cmp.Compare(a.reg, b.reg)
+		case a.waits != b.waits:
+			if b.waits {
+				return -1
+			}
+			return 1
+		case a.token != b.token:
+			return cmp.Compare(a.token, b.token)
+		}
+		return m.order(m.acqs.At(a.acq), m.acqs.At(b.acq))
+	})
+}
+
+// compareAcquires orders two holds by token or two waits by arrival. The lock name breaks ties, since holds
+// imported from different shards can have equal tokens.
+func (m *Machine) order(a, b *acqRec) int {
+	if a.token != b.token {
+		return cmp.Compare(a.token, b.token)
+	}
+	return slices.Compare(m.nameOf(m.locks.At(a.lock)), m.nameOf(m.locks.At(b.lock)))
+}
+
+// suspendTimers stops the wait, poll and lock-delay timers of a frozen span.
+func (m *Machine) suspend(f *frozenRec) {
+	for _, h := range f.locks {
+		if x := m.locks.At(h).extra; x != none {
+			m.delays.drop(x)
+			m.idle.drop(x)
+		}
+	}
+	for _, x := range f.members {
+		m.uncollected.drop(x.acq)
+		if x.waits {
+			m.deadlines.drop(uint32(m.acqs.At(x.acq).wall))
+		}
+	}
+}
+
+// resumeTimers restarts the timers of an unfrozen span with their original deadlines.
+func (m *Machine) resume(f *frozenRec) {
+	for _, h := range f.locks {
+		if m.locks.At(h).extra != none {
+			m.retime(h)
+		}
+	}
+	for _, x := range f.members {
+		m.armCollection(x.acq)
+		if x.waits {
+			w := uint32(m.acqs.At(x.acq).wall)
+			m.deadlines.set(w, m.waits.At(w).deadline)
+		}
+	}
+}
+
+// notifyMembers records an epoch event for each live registration with a hold or wait in the span.
+func (m *Machine) tellMembers(f *frozenRec, what Change) {
+	var last Registration
+	sel := f.sel
+	for _, x := range f.members {
+		if x.reg == last {
+			continue
+		}
+		last = x.reg
+		if slot, ok := m.numbers[x.reg]; ok {
+			m.news(slot, f.seqs(x.reg), EpochEvent{Change: what, Selector: &sel, Shard: f.to}, 0)
+		}
+	}
+}
+
+// retainFrozen unlinks an ending registration's frozen holds and waits from it and flags them as retained.
+// They stay on their locks until the span is unfrozen or imported (invariant 13).
+func (m *Machine) keep(slot uint32) {
+	number := m.regs.At(slot).number
+	for i := range m.frozen {
+		f := &m.frozen[i]
+		first, end := f.of(number)
+		for _, x := range f.members[first:end] {
+			if x.waits {
+				m.emitEnded(x.acq, ReasonRegistrationEnded)
+			}
+			m.unlist(x.acq)
+			a := m.acqs.Mut(&m.cow, x.acq)
+			a.bits = a.bits&^contended | kept
+			m.regs.Mut(&m.cow, slot).kept++
+		}
+	}
+}
+
+// endRetained ends the holds and waits of ended registrations in a span that was just unfrozen or imported.
+// It removes all of them before granting, so that no lock goes to an ended registration.
+func (m *Machine) endMarked(members []member) {
+	touched := m.touched[:0]
+	for _, x := range members {
+		a := m.acqs.At(x.acq)
+		if a.bits&kept == 0 {
+			continue
+		}
+		touched = append(touched, a.lock)
+		slot := a.reg
+		if a.state() == acqGranted {
+			m.endContended(x.acq)
+		} else {
+			m.dequeue(x.acq)
+			m.dropAcquire(x.acq)
+		}
+		m.freeIfEmpty(slot)
+	}
+	for _, lock := range touched {
+		m.settle(lock)
+	}
+	m.touched = touched[:0]
+}
+
+// takeFrozen removes a span from m.frozen and returns it.
+func (m *Machine) takeFrozen(h *Migration) frozenRec {
+	i := slices.IndexFunc(m.frozen, func(f frozenRec) bool { return f.migration == h.ID && f.slice == h.Slice })
+	f := m.frozen[i]
+	m.frozen = slices.Delete(slices.Clone(m.frozen), i, i+1)
+	return f
+}
+
+// unfreeze resumes serving a span that the destination has rejected.
+func (m *Machine) unfreeze(h *Migration) {
+	f := m.takeFrozen(h)
+	m.settleSlice(h, SliceUnfrozen)
+	m.resume(&f)
+	m.tellMembers(&f, ChangeUnfrozen)
+	m.endMarked(f.members)
+}
+
+// purge removes a slice that its destination has imported.
+func (m *Machine) purge(h *Migration) {
+	f := m.takeFrozen(h)
+	m.settleSlice(h, SlicePurged)
+	m.sendOff(&f)
+}
+
+// disownSpan deletes a span's locks, records a redirect to its destination and notifies its sessions.
+func (m *Machine) sendOff(f *frozenRec) {
+	m.crossed(f.sel)
+	m.owns = Without(m.owns, f.sel)
+	v := movedRec{migration: f.migration, slice: f.slice, to: f.to, sel: f.sel, at: m.time}
+	for _, x := range f.members {
+		// Include ended registrations: the destination may have imported their holds before they ended.
+		if n := len(v.regs); n == 0 || v.regs[n-1] != x.reg {
+			v.regs = append(v.regs, x.reg)
+		}
+	}
+	m.removeAll(f)
+	m.moved = append(slices.Clone(m.moved), v)
+	if n := len(m.moved) - int(m.limits.MovedSlices); n > 0 {
+		m.moved = m.moved[n:]
+		m.movedBare = max(m.movedBare-n, 0)
+	}
+	m.tellMembers(f, ChangeMoved)
+}
+
+// removeAll frees the locks, holds and waits collected in f.
+func (m *Machine) removeAll(f *frozenRec) {
+	for _, x := range f.members {
+		m.removeMember(x.acq)
+	}
+	for _, lock := range f.locks {
+		m.removeLock(lock)
+	}
+}
+
+// removeMember frees a hold or wait without unlinking it from its lock, which the caller frees next.
+func (m *Machine) removeMember(h uint32) {
+	a := m.acqs.At(h)
+	live := a.bits&kept == 0
+	slot := a.reg
+	if a.state() == acqGranted {
+		if a.mode != Exclusive {
+			m.byToken.Remove(tokenHash(Token(a.token)), h)
+		}
+		if live {
+			m.holds--
+		}
+	} else {
+		m.waits.Remove(&m.cow, uint32(a.wall))
+		if live {
+			m.waitN--
+		}
+	}
+	m.dropAcquire(h)
+	m.freeIfEmpty(slot)
+}

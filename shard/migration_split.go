@@ -1,0 +1,60 @@
+package shard
+
+import "github.com/cespare/xxhash/v2"
+
+// splitBuckets is the number of equal-width buckets in a Splitter's histogram.
+const cutParts = 1 << 16
+
+// Cutting divides a selector into spans with similar lock counts. Machine.ScanSplitter builds its histogram
+// of name hashes incrementally.
+type Cutting struct {
+	sel    Selector
+	width  uint64 // hashes per bucket
+	counts []uint32
+	names  int
+	next   uint32 // handle of the next lock record to scan
+}
+
+// NewCutting returns a Splitter for sel with an empty histogram.
+func NewCutting(sel Selector) *Cutting {
+	return &Cutting{sel: sel, width: (sel.HashLast-sel.HashFirst)/cutParts + 1, counts: make([]uint32, cutParts), next: 1}
+}
+
+// Count adds up to limit more lock records to x and reports whether the scan is complete. All calls for x
+// must use the same machine.
+func (m *Machine) Count(x *Cutting, most int) (done bool) {
+	for ; x.next < m.locks.End() && most > 0; most-- {
+		l := m.locks.At(x.next)
+		x.next++
+		if l.length == 0 {
+			continue
+		}
+		name := m.nameOf(l)
+		if hash := xxhash.Sum64(name); hash >= x.sel.HashFirst && hash <= x.sel.HashLast && selects(&x.sel, name) {
+			x.counts[(hash-x.sel.HashFirst)/x.width]++
+			x.names++
+		}
+	}
+	return x.next >= m.locks.End()
+}
+
+// Names returns the number of matching locks scanned so far.
+func (x *Cutting) Names() int { return x.names }
+
+// Slices partitions the selector, in hash order, into spans of at most limit locks. A span is larger only if
+// a single bucket is. limit must be positive.
+func (x *Cutting) Slices(most int) []Selector {
+	var out []Selector
+	rest, n := x.sel, 0
+	for i, c := range x.counts {
+		if n += int(c); c == 0 || n <= most || n == int(c) {
+			continue
+		}
+		part := rest
+		rest.HashFirst = x.sel.HashFirst + uint64(i)*x.width
+		part.HashLast = rest.HashFirst - 1
+		out = append(out, part)
+		n = int(c)
+	}
+	return append(out, rest)
+}

@@ -1,0 +1,101 @@
+package shard
+
+import (
+	"slices"
+	"time"
+)
+
+// changeRetention is the minimum leader time for which a changeLog keeps an entry.
+const changeRetention = int64(30 * time.Second)
+
+// changeLog records the seqs that recent epoch events affected, so that a client can
+// resync after a migration without listing its other holds. It is a cache: snapshots
+// and hashes omit it, and no command depends on it.
+type changeLog struct {
+	recent, old map[changeKey][]uint64
+	rotated     int64
+}
+
+type changeKey struct {
+	registration Registration
+	epoch        uint64
+}
+
+func (l *changeLog) add(k changeKey, seqs []uint64) {
+	if l.recent == nil {
+		l.recent = map[changeKey][]uint64{}
+	}
+	l.recent[k] = seqs
+}
+
+func (l *changeLog) expire(now int64) {
+	if now-l.rotated >= changeRetention {
+		l.recent, l.old, l.rotated = nil, l.recent, now
+	}
+}
+
+// seqs returns the seqs of a registration's holds and waits in a frozen slice.
+func (f *frozenRec) seqs(r Registration) (seqs []uint64) {
+	first, end := f.of(r)
+	for _, x := range f.members[first:end] {
+		seqs = append(seqs, x.seq)
+	}
+	return seqs
+}
+
+// Delta is the part of a registration's inventory that epoch events have affected.
+type Delta struct {
+	Epoch uint64
+	// Scope holds the affected seqs in ascending order. Holds and Waits are those of them that still exist.
+	Scope []uint64
+	Holds []InventoryHold
+	Waits []InventoryWait
+	// Checksum is RegistrationView.Checksum without the holds and waits in frozen slices.
+	Checksum uint64
+}
+
+// InventorySince returns the changes of a live registration after an epoch, in time
+// proportional to their number. It returns false if they are no longer known, or if
+// they affect more than limit seqs or more than the full inventory has.
+func (m *Machine) InventorySince(r Registration, since uint64, limit int) (Delta, bool) {
+	slot, ok := m.numbers[r]
+	if !ok || since == 0 {
+		return Delta{}, false
+	}
+	g := m.regs.At(slot)
+	d := Delta{Epoch: g.epoch, Checksum: g.checksum}
+	for epoch := g.epoch; epoch > since; epoch-- {
+		seqs, ok := m.changes.recent[changeKey{r, epoch}]
+		if !ok {
+			if seqs, ok = m.changes.old[changeKey{r, epoch}]; !ok {
+				return Delta{}, false
+			}
+		}
+		d.Scope = append(d.Scope, seqs...)
+	}
+	slices.Sort(d.Scope)
+	if d.Scope = slices.Compact(d.Scope); len(d.Scope) > min(limit, int(g.holds+g.waiting)) {
+		return Delta{}, false
+	}
+	for _, seq := range d.Scope {
+		id := AcquireID{Seq: seq}
+		m.byID.Find(idHash(slot, id), func(h uint32) bool {
+			a := m.acqs.At(h)
+			if !m.identified(a, slot, id) || a.state() == acqOutcome {
+				return false
+			}
+			if name := string(m.nameOf(m.locks.At(a.lock))); a.state() == acqGranted {
+				d.Holds = append(d.Holds, InventoryHold{Acquire: id, Name: name, Token: Token(a.token)})
+			} else {
+				d.Waits = append(d.Waits, InventoryWait{Acquire: id, Name: name})
+			}
+			return true
+		})
+	}
+	for i := range m.frozen {
+		for _, seq := range m.frozen[i].seqs(r) {
+			d.Checksum -= seq
+		}
+	}
+	return d, true
+}

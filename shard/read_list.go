@@ -1,0 +1,105 @@
+package shard
+
+import (
+	"bytes"
+	"cmp"
+	"container/heap"
+	"slices"
+)
+
+// Listing is an incremental scan for one page of locks with a prefix. There is no ordered index, to save
+// memory per lock, so each page scans all lock records, at tens of milliseconds per million. Locks created or
+// freed during the scan may be missed.
+type Listing struct {
+	prefix, after []byte
+	max           int
+	next          uint32 // handle of the next lock record to scan
+	top           nameHeap
+	more          bool
+}
+
+// nameHeap is a max-heap, used to keep the smallest names seen so far.
+type nameHeap []string
+
+func (h nameHeap) Len() int           { return len(h) }
+func (h nameHeap) Less(i, j int) bool { return cmp.Compare(h[i], h[j]) > 0 }
+func (h nameHeap) Swap(i, j int)      { h[i], h[j] = h[j], h[i] }
+func (h *nameHeap) Push(x any)        { *h = append(*h, x.(string)) }
+func (h *nameHeap) Pop() any {
+	x := (*h)[len(*h)-1]
+	*h = (*h)[:len(*h)-1]
+	return x
+}
+
+// NewListing returns a scan for the first max locks, in name order, that have the prefix and sort after the
+// given name. max must be positive.
+func NewListing(prefix, after string, max int) *Listing {
+	return &Listing{prefix: []byte(prefix), after: []byte(after), max: max, next: 1}
+}
+
+// Scan advances x by up to limit lock records and reports whether the scan is complete. All calls for x must
+// use the same machine.
+func (m *Machine) Scan(x *Listing, most int) (done bool) {
+	for ; x.next < m.locks.End() && most > 0; most-- {
+		l := m.locks.At(x.next)
+		x.next++
+		if l.length == 0 {
+			continue
+		}
+		name := m.nameOf(l)
+		if !bytes.HasPrefix(name, x.prefix) || bytes.Compare(name, x.after) <= 0 {
+			continue
+		}
+		full := len(x.top) == x.max
+		if full && x.more && string(name) > x.top[0] {
+			continue
+		}
+		if _, inUse := m.look(l); !inUse {
+			continue
+		}
+		switch {
+		case !full:
+			heap.Push(&x.top, string(name))
+		case string(name) > x.top[0]:
+			x.more = true
+		default:
+			x.more = true
+			x.top[0] = string(name)
+			heap.Fix(&x.top, 0)
+		}
+	}
+	return x.next >= m.locks.End()
+}
+
+// Listed returns the current state of the locks that x found, and whether more follow last. Each has at most
+// MaxHoldersShown holders and no queue. Locks freed during the scan are omitted, so the page can be empty
+// although more is true; continue with x.After(last).
+func (m *Machine) Listed(x *Listing) (locks []LockView, last string, more bool) {
+	slices.Sort(x.top)
+	x.top = slices.Compact(x.top) // a lock freed and recreated during the scan can appear twice
+	for _, name := range x.top {
+		last = name
+		h := m.findLock(name, HashName(name))
+		if h == none {
+			continue
+		}
+		if _, inUse := m.look(m.locks.At(h)); inUse {
+			locks = append(locks, m.describe(name, m.locks.At(h), MaxHoldersShown, 0))
+		}
+	}
+	return locks, last, x.more
+}
+
+// After returns a new scan with the same prefix and page size that starts after name.
+func (x *Listing) After(name string) *Listing { return NewListing(string(x.prefix), name, x.max) }
+
+// List runs a Listing to completion and returns its page.
+func (m *Machine) List(prefix, after string, max int) (locks []LockView, more bool) {
+	if max <= 0 {
+		return nil, false
+	}
+	x := NewListing(prefix, after, max)
+	m.Scan(x, int(m.locks.End()))
+	locks, _, more = m.Listed(x)
+	return locks, more
+}

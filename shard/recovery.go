@@ -1,0 +1,63 @@
+package shard
+
+// recoveryJump is the minimum increase of each counter in a recovery. It must exceed the number of values
+// that the lost log entries can have issued.
+const recoverLeap = 1 << 32
+
+// Recover prepares a surviving replica to restart its shard after permanent quorum loss. It is not a log
+// command and must be called before the replica starts.
+//
+// Lost entries may have issued tokens, registration numbers, epochs and generations. Each of these counters
+// therefore jumps by 2^32, and the first three to at least floor. Epoch events are discarded, which forces
+// sessions to resync.
+//
+// The replica may also have missed migrations, so its ownership is reset to owns, taken from the placement
+// map. Names in undecided, which the map shows as migrating, keep their local ownership.
+func (m *Machine) Recover(floor uint64, owns, undecided []Selector) {
+	for _, c := range []*uint64{&m.nextTok, &m.nextReg, &m.epoch0} {
+		*c = min(max(*c+recoverLeap, floor), MaxCounter)
+	}
+	m.out, m.now = new(Outcome), new(Command) // events are discarded
+	for _, f := range m.frozen {
+		if !Covers(undecided, f.sel) { // the migration has completed, and its destination may no longer exist
+			m.unfreeze(&Migration{ID: f.migration, Slice: f.slice, Peer: f.to})
+		}
+	}
+	for _, s := range withoutAll(withoutAll(m.owns, owns), undecided) {
+		m.disown(s)
+	}
+	m.out, m.now = nil, nil
+	for _, s := range withoutAll(withoutAll(owns, m.owns), undecided) {
+		m.owns = With(m.owns, s)
+	}
+	m.generation += recoverLeap
+	m.restored = m.generation
+	for slot := m.firstReg; slot != none; slot = m.regs.At(slot).next {
+		r := m.regs.Mut(&m.cow, slot)
+		r.epoch, r.lossEpoch, r.events = m.epoch0+1, m.epoch0+1, nil
+	}
+}
+
+// RecoverLinks activates a link from every home registration to each of the shards, because the replica may have missed
+// activations. The session's next sweep deactivates the unused ones. Call it together with Recover.
+func (m *Machine) RecoverLinks(shards []ID) {
+	var updates []LinkUpdate
+	for _, id := range shards {
+		updates = append(updates, LinkUpdate{Shard: id, Op: LinkActivate})
+	}
+	for slot := m.firstReg; slot != none; slot = m.regs.At(slot).next {
+		if r := m.regs.Mut(&m.cow, slot); r.isHome() {
+			r.links = ApplyLinkUpdates(r.links, updates, m.Time())
+		}
+	}
+}
+
+// disown deletes the locks in sel and gives up its ownership, without a redirect or events.
+func (m *Machine) disown(sel Selector) {
+	gone := frozenRec{sel: sel}
+	m.clearLeftovers(&sel)
+	m.collect(&gone)
+	m.suspend(&gone)
+	m.removeAll(&gone)
+	m.owns = Without(m.owns, sel)
+}

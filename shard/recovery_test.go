@@ -1,0 +1,91 @@
+package shard
+
+import (
+	"fmt"
+	"testing"
+)
+
+// TestRecover checks that recovery preserves holds, advances the counters and forces sessions to resync.
+func TestRecover(t *testing.T) {
+	r := newRig(t)
+	a := r.register(1)
+	r.apply(
+		Command{Kind: KindAcquire, Registration: a, Acquire: AcquireID{Seq: 1}, Name: "x", Mode: Exclusive},
+		Command{Kind: KindAcquire, Registration: a, Acquire: AcquireID{Seq: 2}, Name: "y", Mode: Exclusive},
+		Command{Kind: KindForceRelease, Name: "y", By: "ops", Why: "test"},
+	)
+	known, _, _, _ := r.m.Events(a, 0)
+	for _, floor := range []uint64{1, 1 << 51} {
+		token, reg := r.m.nextTok, r.m.nextReg
+		r.m.Recover(floor, everything(), nil)
+		if err := r.m.Check(); err != nil {
+			t.Fatal(err)
+		}
+		if r.m.nextTok < max(token+recoverLeap, floor) || r.m.nextReg < max(reg+recoverLeap, floor) {
+			t.Errorf("with floor %d: next token %d after %d, next registration %d after %d", floor, r.m.nextTok, token, r.m.nextReg, reg)
+		}
+	}
+	if !r.m.CheckToken("x", 1) {
+		t.Error("recovery lost a hold")
+	}
+	// The client may have seen epochs from the lost entries.
+	for _, since := range []uint64{0, known, known + 5} {
+		if epoch, events, dropped, ok := r.m.Events(a, since); !ok || !dropped || len(events) != 0 || epoch <= since {
+			t.Errorf("after epoch %d: epoch %d, %v, dropped %v", since, epoch, events, dropped)
+		}
+	}
+	r.reload(t)
+	if n := r.register(2); uint64(n) < 1<<51 {
+		t.Errorf("registration %d", n)
+	}
+}
+
+// TestRecoverOwnership checks that recovery takes ownership from the placement map, except for migrating
+// names.
+func TestRecoverOwnership(t *testing.T) {
+	quarter := func(i uint64) Selector { return Selector{HashFirst: i << 62, HashLast: i<<62 + 1<<62 - 1} }
+	const here, gone, frozen, moving = 0, 1, 2, 3 // by quarter of the hashes
+	p := newPair(t, Limits{})
+	r := p.src
+	reg, other := r.register(1), r.register(2)
+	names := map[string]uint64{}
+	for i := range 40 {
+		name := fmt.Sprintf("lock/%d", i)
+		names[name] = HashName(name) >> 62
+		id := AcquireID{Seq: uint64(i + 1)}
+		r.apply(Command{Kind: KindAcquire, Registration: reg, Acquire: id, Name: name, Mode: Exclusive},
+			Command{Kind: KindAcquire, Registration: other, Acquire: id, Name: name, Mode: Exclusive, Wait: 60e9})
+	}
+	r.step(KindFreeze, Migration{ID: 1, Slice: 1, Peer: 2, Selector: quarter(frozen)})
+	r.step(KindFreeze, Migration{ID: 1, Slice: 2, Peer: 2, Selector: quarter(here)})
+	r.apply(Command{Kind: KindClose, Registration: reg}) // grants the waiters, except in frozen spans
+
+	before := r.m.nextTok
+	r.m.Recover(1, []Selector{quarter(here), quarter(moving)}, []Selector{quarter(moving)})
+	if err := r.m.Check(); err != nil {
+		t.Fatal(err)
+	}
+	if len(r.m.FrozenSlices()) != 0 {
+		t.Error("a span of a completed migration is still frozen")
+	}
+	for name, q := range names {
+		kept := q == here || q == moving
+		if r.m.Owns(name) != kept || len(r.m.Describe(name).Holders) > 0 != kept {
+			t.Errorf("%s of quarter %d: owned %v, %+v", name, q, r.m.Owns(name), r.m.Describe(name))
+		}
+		if q == here && uint64(r.m.Describe(name).Holders[0].Token) < before+recoverLeap {
+			t.Errorf("%s was granted a token that a lost entry may have issued", name)
+		}
+	}
+	// The replica gains the names whose import it missed, but not those still migrating.
+	r.m.Recover(1, everything(), []Selector{quarter(gone)})
+	if err := r.m.Check(); err != nil {
+		t.Fatal(err)
+	}
+	for name, q := range names {
+		if r.m.Owns(name) != (q != gone) {
+			t.Errorf("%s of quarter %d: owned %v", name, q, r.m.Owns(name))
+		}
+	}
+	r.reload(t)
+}

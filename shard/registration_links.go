@@ -1,0 +1,99 @@
+package shard
+
+import (
+	"cmp"
+	"slices"
+)
+
+// Link records, in a unary session's home registration, that the session uses a shard. A home registration always has
+// a link to its own shard; other registrations have no links. See docs/design/unary-sessions.md.
+type Link struct {
+	Shard ID
+	// Version rises with every LinkAdd and LinkActivate. It is at least the leader time of that command.
+	Version int64
+	// Active is set if the shard may have a hold or wait that the client knows about.
+	Active bool
+}
+
+// LinkOp is a change to a Link. The values are used on the wire and in the log.
+type LinkOp uint8
+
+// LinkAdd and LinkActivate create the link if needed. The other two have no effect unless the version matches.
+const (
+	LinkAdd        LinkOp = 1
+	LinkActivate   LinkOp = 2
+	LinkDeactivate LinkOp = 3
+	LinkRemove     LinkOp = 4
+)
+
+// LinkUpdate is one change of a KindUpdateLinks command.
+type LinkUpdate struct {
+	Shard   ID
+	Op      LinkOp
+	Version int64
+}
+
+func (r *regRec) isHome() bool { return len(r.links) > 0 }
+
+// ApplyLinkUpdates returns links, sorted by shard, after the updates. It does not modify links.
+func ApplyLinkUpdates(links []Link, updates []LinkUpdate, now LeaderTime) []Link {
+	links = slices.Clone(links)
+	for _, u := range updates {
+		i, found := slices.BinarySearchFunc(links, u.Shard, func(l Link, id ID) int { return cmp.Compare(l.Shard, id) })
+		switch {
+		case u.Op == LinkAdd || u.Op == LinkActivate:
+			if !found {
+				links = slices.Insert(links, i, Link{Shard: u.Shard})
+			}
+			links[i].Version = max(links[i].Version+1, int64(now))
+			links[i].Active = links[i].Active || u.Op == LinkActivate
+		case !found || links[i].Version != u.Version && !mutantStaleDeactivation:
+		case u.Op == LinkDeactivate:
+			links[i].Active = false
+		case u.Op == LinkRemove:
+			links = slices.Delete(links, i, i+1)
+		}
+	}
+	return links
+}
+
+func (m *Machine) updateLinks(c *Command, res *Result) {
+	slot, ok := m.numbers[c.Registration]
+	if !ok || m.regs.At(slot).session != c.Session || !m.regs.At(slot).isHome() {
+		e, _ := m.Ended(c.Session)
+		res.Status, res.Reason, res.By, res.Why = StatusSessionEnded, e.Reason, e.By, e.Why
+		return
+	}
+	r := m.regs.Mut(&m.cow, slot)
+	r.links = ApplyLinkUpdates(r.links, c.Links, m.Time())
+}
+
+// Links returns the links of the session's home registration, live or ended, or nil if the shard knows of none. The
+// caller must not modify them.
+func (m *Machine) Links(s SessionID) []Link {
+	if slot, ok := m.sessions[s]; ok && m.regs.At(slot).isHome() {
+		return m.regs.At(slot).links
+	}
+	if h := m.findEnded(s); h != none {
+		return m.endeds.At(h).links
+	}
+	return nil
+}
+
+func (c *coder) links(x *[]Link) {
+	for i := range listLen(c, x) {
+		l := &(*x)[i]
+		c.uvarint32((*uint32)(&l.Shard))
+		c.varint(&l.Version)
+		c.flag(&l.Active)
+	}
+}
+
+func (c *coder) linkUpdates(x *[]LinkUpdate) {
+	for i := range listLen(c, x) {
+		u := &(*x)[i]
+		c.uvarint32((*uint32)(&u.Shard))
+		c.small((*uint8)(&u.Op))
+		c.varint(&u.Version)
+	}
+}

@@ -1,0 +1,165 @@
+package shard
+
+import (
+	"cmp"
+	"slices"
+)
+
+// tombstone records how a session's last registration ended and which holds it lost. It is kept for
+// TombstoneRetention. Beyond Limits.Tombstones or Limits.LostHolds, the oldest are evicted.
+type endedRec struct {
+	session SessionID
+	number  Registration
+	at      int64 // leader time of the end
+	reason  Reason
+	// streamGen is the registration's last stream generation.
+	attachment uint64
+	by, why    string // audit fields of a revocation
+	holds      uint32 // number of holds at the end
+	lost       []LostHold
+	links      []Link // of a home registration, for a retried close
+	next       uint32 // links of the tombstone list, oldest first
+	prev       uint32
+}
+
+// LostHold names a hold that ended with its registration.
+type LostHold struct {
+	Name    string
+	Token   Token
+	Acquire AcquireID
+}
+
+// EndedView describes an ended registration.
+type EndedView struct {
+	Session      SessionID
+	Registration Registration
+	At           LeaderTime
+	Reason       Reason
+	StreamGen    uint64 // last stream generation
+	By, Why      string
+	// Holds is the number of holds at the end. After an expiry or a revocation, Lost lists them in token
+	// order, unless there were more than MaxLostListed.
+	Holds int
+	Lost  []LostHold
+}
+
+// Ended returns the tombstone of a session's last ended registration, or false if there is none. The caller
+// must not modify Lost.
+func (m *Machine) Ended(s SessionID) (EndedView, bool) {
+	h := m.findEnded(s)
+	if h == none {
+		return EndedView{}, false
+	}
+	e := m.endeds.At(h)
+	return EndedView{Session: s, Registration: e.number, At: LeaderTime(e.at), Reason: e.reason, StreamGen: e.attachment,
+		By: e.by, Why: e.why, Holds: int(e.holds), Lost: e.lost}, true
+}
+
+// tombstoneLive reports whether e is within TombstoneRetention.
+func (s *state) remembersEnded(e *endedRec) bool { return e.at > s.time-EndedRetention }
+
+// findTombstone returns the handle of a session's unexpired tombstone, or none.
+func (m *Machine) findEnded(s SessionID) uint32 {
+	h := m.endedOf[s]
+	if h == none || !m.remembersEnded(m.endeds.At(h)) {
+		return none
+	}
+	return h
+}
+
+// wasClosed reports whether the session's tombstone records a close or a revocation.
+func (m *Machine) wasClosed(s SessionID) bool {
+	h := m.findEnded(s)
+	return h != none && (m.endeds.At(h).reason == ReasonClosed || m.endeds.At(h).reason == ReasonRevoked)
+}
+
+// mayRegister checks a new registration against the session's tombstone, and fills res if it is rejected.
+//
+// A close or revocation is final. An expiry is final for a unary session, because the cached results that
+// deduplicate its requests are gone; a stream session is notified and may register again. A superseded stream
+// may not, because a partitioned gateway can still deliver its old requests.
+func (m *Machine) mayRegister(c *Command, res *Result) bool {
+	h := m.findEnded(c.Session)
+	if h == none {
+		return true
+	}
+	e := m.endeds.At(h)
+	if c.StreamGen != 0 && c.StreamGen < e.attachment && !mutantOldStreamGen && (e.reason == ReasonLeft || e.reason == ReasonExpired) {
+		res.Status, res.StreamGen = StatusOldStreamGen, e.attachment
+		return false
+	}
+	if e.reason == ReasonLeft || e.reason == ReasonExpired && c.StreamGen != 0 {
+		return true
+	}
+	res.Status, res.Reason, res.By, res.Why = StatusSessionEnded, e.reason, e.by, e.why
+	return false
+}
+
+// lostHolds lists the holds that r loses by ending, in token order. It returns nil if the end is voluntary or
+// there are more than MaxLostListed.
+func (m *Machine) losses(r *regRec, why Reason) []LostHold {
+	if !isLoss(why) || r.holds > MaxLostNamed {
+		return nil
+	}
+	var out []LostHold
+	for _, l := range []list{r.plain, r.contended} {
+		for h := l.head; h != none; h = m.acqs.At(h).next {
+			a := m.acqs.At(h)
+			out = append(out, LostHold{Name: string(m.nameOf(m.locks.At(a.lock))), Token: Token(a.token), Acquire: m.acquireID(a)})
+		}
+	}
+	slices.SortFunc(out, func(a, b LostHold) int {
+		return cmp.Or(cmp.Compare(a.Token, b.Token), cmp.Compare(a.Name, b.Name))
+	})
+	return out
+}
+
+// isInvoluntary reports whether a registration ended without its client's request. The client may then still
+// be running, so its holds count as lost and their lock-delays apply.
+func isLoss(why Reason) bool { return why == ReasonExpired || why == ReasonRevoked }
+
+// putTombstone replaces the session's tombstone, then evicts the oldest tombstones while a limit is exceeded.
+func (m *Machine) rememberEnded(e endedRec) {
+	if h := m.endedOf[e.session]; h != none {
+		m.forgetEnded(h)
+	}
+	m.addEnded(e)
+	for m.ends.head != none && (m.endedN > m.limits.EndedRegistrations || m.lostN > uint64(m.limits.LostHolds)) {
+		m.forgetEnded(m.ends.head)
+	}
+}
+
+func (m *Machine) addEnded(e endedRec) {
+	h := m.endeds.Add(&m.cow)
+	e.prev, e.next = m.ends.tail, none
+	*m.endeds.Mut(&m.cow, h) = e
+	if e.prev != none {
+		m.endeds.Mut(&m.cow, e.prev).next = h
+	} else {
+		m.ends.head = h
+	}
+	m.ends.tail = h
+	m.endedN++
+	m.lostN += uint64(len(e.lost))
+	m.endedOf[e.session] = h
+}
+
+func (m *Machine) forgetEnded(h uint32) {
+	e := m.endeds.At(h)
+	prev, next := e.prev, e.next
+	if prev != none {
+		m.endeds.Mut(&m.cow, prev).next = next
+	} else {
+		m.ends.head = next
+	}
+	if next != none {
+		m.endeds.Mut(&m.cow, next).prev = prev
+	} else {
+		m.ends.tail = prev
+	}
+	e = m.endeds.At(h)
+	m.endedN--
+	m.lostN -= uint64(len(e.lost))
+	delete(m.endedOf, e.session)
+	m.endeds.Remove(&m.cow, h)
+}

@@ -1,0 +1,50 @@
+package shard
+
+import "testing"
+
+// TestTombstoneLimits checks that the oldest tombstones are evicted at either limit, and that a tombstone
+// with more than MaxLostListed holds keeps only their count.
+func TestEndsAreBounded(t *testing.T) {
+	r := newRig(t)
+	r.m.limits.EndedRegistrations, r.m.limits.LostHolds = 10, 2*MaxLostNamed+5
+	expire := func(reg Registration) {
+		t.Helper()
+		if res := r.apply(Command{Kind: KindExpire, Registration: reg, Epoch: 1, Term: 1}); res[0].Status != StatusOK {
+			t.Fatal(res)
+		}
+		if err := r.m.Check(); err != nil {
+			t.Fatal(err)
+		}
+	}
+	known := func() (n, lost int) {
+		for i := range 40 {
+			if e, ok := r.m.Ended(SessionID{1, byte(i)}); ok {
+				n++
+				lost += len(e.Lost)
+			}
+		}
+		return n, lost
+	}
+	for i := range 30 {
+		expire(r.register(i))
+	}
+	if n, _ := known(); n != 10 {
+		t.Errorf("got %d tombstones, want 10", n)
+	}
+	if _, ok := r.m.Ended(SessionID{1, 29}); !ok {
+		t.Error("the newest tombstone was evicted")
+	}
+	first := 0
+	for i, holds := range []int{MaxLostNamed, MaxLostNamed, 6, MaxLostNamed + 1} {
+		reg := r.register(30 + i)
+		r.take(reg, first, holds, 0)
+		first += holds
+		expire(reg)
+	}
+	if n, lost := known(); n != 3 || lost != MaxLostNamed+6 {
+		t.Errorf("got %d tombstones with %d lost holds, want 3 with %d", n, lost, MaxLostNamed+6)
+	}
+	if e, _ := r.m.Ended(SessionID{1, 33}); e.Holds != MaxLostNamed+1 || len(e.Lost) != 0 {
+		t.Errorf("oversized tombstone counts %d holds and lists %d, want all counted and none listed", e.Holds, len(e.Lost))
+	}
+}

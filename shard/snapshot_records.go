@@ -1,0 +1,321 @@
+package shard
+
+import "github.com/cespare/xxhash/v2"
+
+// recordKind tags a snapshot record. The values are persisted and must not change.
+type recordKind uint8
+
+const (
+	recHeader       recordKind = 1
+	recRegistration recordKind = 2
+	recLock         recordKind = 3
+	recHold         recordKind = 4 // follows its lock, in grant order
+	recWait         recordKind = 5 // follows its lock's holds, in queue order
+	recOutcome      recordKind = 6 // oldest first
+	recEnd          recordKind = 7
+	recEnded        recordKind = 8 // oldest first, after the cached results
+	// Migration records precede the registrations.
+	recMigration recordKind = 9
+	recFrozen    recordKind = 10
+	recLeft      recordKind = 11 // follows its frozen span, in registration order
+	recMoved     recordKind = 12 // oldest first
+	recStaged    recordKind = 13
+	recChunk     recordKind = 14 // follows its staged span
+	// recRetained is an ended registration with holds or waits in a frozen span. It follows the live
+	// registrations.
+	recMarked recordKind = 15
+)
+
+// Snapshot records contain neither handles nor garbage, so they and their hash are equal on all replicas.
+
+type headerRecord struct {
+	id                              uint64
+	index, term                     uint64
+	time                            int64
+	nextTok, nextReg, epoch0, order uint64
+	limits                          Limits
+	generation, migrationsBelow     uint64
+	owns                            []Selector
+}
+
+func (c *coder) header(x *headerRecord) {
+	c.uvarint(&x.id)
+	c.uvarint(&x.index)
+	c.uvarint(&x.term)
+	c.varint(&x.time)
+	c.uvarint(&x.nextTok)
+	c.uvarint(&x.nextReg)
+	c.uvarint(&x.epoch0)
+	c.uvarint(&x.order)
+	for _, f := range x.limits.fields() {
+		c.uvarint32(f)
+	}
+	x.limits.setDefaults()
+	c.uvarint(&x.generation)
+	c.uvarint(&x.migrationsBelow)
+	for i := range listLen(c, &x.owns) {
+		c.selector(&x.owns[i])
+	}
+}
+
+func (c *coder) registration(r *regRec) {
+	c.uvarint((*uint64)(&r.number))
+	c.raw16((*[16]byte)(&r.session))
+	c.text(&r.client)
+	c.varint(&r.ttl)
+	c.uvarint(&r.epoch)
+	c.uvarint(&r.attachment)
+	c.uvarint(&r.firstIncompleteSeq)
+	c.varint(&r.lastUsed)
+	c.flag(&r.dormant)
+	c.links(&r.links)
+	c.uvarint(&r.lossEpoch)
+	for i := range listLen(c, &r.events) {
+		e := &r.events[i]
+		c.uvarint(&e.Epoch)
+		c.text(&e.Name)
+		c.uvarint((*uint64)(&e.Token))
+		c.id(&e.Acquire)
+		c.small((*uint8)(&e.Reason))
+		c.text(&e.By)
+		c.text(&e.Why)
+		c.change(e)
+	}
+}
+
+func (c *coder) change(e *EpochEvent) {
+	c.small((*uint8)(&e.Change))
+	if e.Change == ChangeLost {
+		return
+	}
+	if c.reading {
+		e.Selector = new(Selector)
+	}
+	c.selector(e.Selector)
+	c.uvarint32((*uint32)(&e.Shard))
+}
+
+type lockRecord struct {
+	name       string
+	mode       Mode
+	limit      uint32
+	delayUntil int64
+	delayToken Token
+	enqueued   uint64
+}
+
+func (c *coder) lock(x *lockRecord) {
+	c.text(&x.name)
+	c.small((*uint8)(&x.mode))
+	c.uvarint32(&x.limit)
+	c.varint(&x.delayUntil)
+	c.uvarint((*uint64)(&x.delayToken))
+	c.uvarint(&x.enqueued)
+}
+
+// acquireRecord is the snapshot form of a hold, wait or cached result. Its fields mirror acqRec, waitRec and
+// requestRec.
+type acquireRecord struct {
+	reg      Registration
+	id       AcquireID
+	token    uint64
+	at       int64
+	wall     int64
+	permits  uint32
+	delay    uint32
+	mode     Mode
+	deadline int64
+	place    uint64
+	shape    uint32
+
+	pollDeadline int64
+}
+
+func (c *coder) acquireRecord(k recordKind, x *acquireRecord) {
+	c.uvarint((*uint64)(&x.reg))
+	c.id(&x.id)
+	c.uvarint(&x.token)
+	c.varint(&x.at)
+	c.small((*uint8)(&x.mode))
+	c.uvarint32(&x.permits)
+	if x.id.Seq == 0 {
+		c.uvarint32(&x.shape)
+	}
+	if x.id.Seq == 0 && k != recOutcome {
+		c.varint(&x.pollDeadline)
+	}
+	switch k {
+	case recHold:
+		c.varint(&x.wall)
+		c.uvarint32(&x.delay)
+	case recWait:
+		c.uvarint32(&x.delay)
+		c.varint(&x.deadline)
+		c.uvarint(&x.place)
+	case recOutcome:
+		c.varint(&x.wall)
+	}
+}
+
+type endRecord struct{ registrations, locks, holds, waits, outcomes, ended, migrations uint64 }
+
+func (c *coder) end(x *endRecord) {
+	for _, f := range []*uint64{&x.registrations, &x.locks, &x.holds, &x.waits, &x.outcomes} {
+		c.uvarint(f)
+	}
+	c.uvarint(&x.ended)
+	c.uvarint(&x.migrations)
+}
+
+func (c *coder) kind(k recordKind) { c.out = append(c.out, byte(k)) }
+
+func (s *state) headerRecord() headerRecord {
+	return headerRecord{
+		id: uint64(s.id), index: s.index, term: s.term, time: s.time,
+		nextTok: s.nextTok, nextReg: s.nextReg, epoch0: s.epoch0, order: s.nextOrd, limits: s.limits, owns: s.owns,
+		generation: s.generation, migrationsBelow: s.migrationsBelow,
+	}
+}
+
+func (s *state) writeHeader(c *coder) {
+	c.kind(recHeader)
+	h := s.headerRecord()
+	c.header(&h)
+}
+
+func (s *state) writeRegistration(c *coder, slot uint32) {
+	c.kind(recRegistration)
+	c.registration(s.regs.At(slot))
+}
+
+// writeLock encodes a lock with its holds and waits, calling flush after each record. It returns false and
+// writes nothing if the lock is free.
+func (s *state) writeLock(c *coder, h uint32, n *endRecord, flush func()) bool {
+	l := s.locks.At(h)
+	if l.length == 0 {
+		return false
+	}
+	v, ok := s.look(l)
+	if !ok {
+		return false
+	}
+	c.kind(recLock)
+	c.lock(&lockRecord{string(s.nameOf(l)), v.mode, v.limit, v.delayUntil, v.delayToken, v.enqueued})
+	n.locks++
+	flush()
+	for h := v.holder; h != none; {
+		a := s.acqs.At(h)
+		c.kind(recHold)
+		r := s.acquireRecord(a)
+		c.acquireRecord(recHold, &r)
+		n.holds++
+		flush()
+		if l.extra == none {
+			break
+		}
+		h = a.lnext
+	}
+	for h := v.waiter; h != none; {
+		a := s.acqs.At(h)
+		c.kind(recWait)
+		r := s.acquireRecord(a)
+		w := s.waits.At(uint32(a.wall))
+		r.wall, r.deadline, r.place = 0, w.deadline, w.place
+		c.acquireRecord(recWait, &r)
+		n.waits++
+		flush()
+		h = a.lnext
+	}
+	return true
+}
+
+func (s *state) acquireRecord(a *acqRec) acquireRecord {
+	r := acquireRecord{
+		reg: s.regs.At(a.reg).number, id: s.acquireID(a), token: a.token, at: a.at, wall: a.wall,
+		permits: a.permits, delay: uint32(a.delay), mode: a.mode, pollDeadline: s.pollDeadline(a),
+	}
+	if a.bits&byRequest != 0 {
+		r.shape = s.rids.At(uint32(a.id)).shape
+	}
+	return r
+}
+
+// writeResult encodes cached result h, unless it is garbage, and reports whether it did.
+func (s *state) writeOutcome(c *coder, h uint32) bool {
+	a := s.acqs.At(h)
+	if !s.remembers(a) {
+		return false
+	}
+	c.kind(recOutcome)
+	r := s.acquireRecord(a)
+	c.acquireRecord(recOutcome, &r)
+	return true
+}
+
+// hash sums the hashes of the snapshot records, so that it does not depend on the order of lock handles.
+func (s *state) hash() uint64 {
+	var c coder
+	var n endRecord
+	var sum uint64
+	add := func() {
+		sum += xxhash.Sum64(c.out)
+		c.out = c.out[:0]
+	}
+	s.writeHeader(&c)
+	add()
+	s.writeMigrations(&c, &n, add)
+	for slot := s.firstReg; slot != none; slot = s.regs.At(slot).next {
+		s.writeRegistration(&c, slot)
+		add()
+	}
+	s.writeMarked(&c, &n, add)
+	for h := uint32(1); h < s.locks.End(); h++ {
+		if s.writeLock(&c, h, &n, func() {}) {
+			add()
+		}
+	}
+	for h := s.outcomes.head; h != none; h = s.acqs.At(h).lnext {
+		if s.writeOutcome(&c, h) {
+			add()
+		}
+	}
+	for h := s.ends.head; h != none; h = s.endeds.At(h).next {
+		if s.writeEnded(&c, h) {
+			add()
+		}
+	}
+	return sum
+}
+
+// Hash returns a digest that is equal on all replicas at the same applied index. It reads the whole state, at
+// about 0.5 s per million locks; to avoid that stall, call Snapshot.Hash on another goroutine.
+func (m *Machine) Hash() uint64 { return m.hash() }
+
+func (c *coder) endedRecord(e *endedRec) {
+	c.uvarint((*uint64)(&e.number))
+	c.raw16((*[16]byte)(&e.session))
+	c.varint(&e.at)
+	c.small((*uint8)(&e.reason))
+	c.uvarint(&e.attachment)
+	c.links(&e.links)
+	c.text(&e.by)
+	c.text(&e.why)
+	c.uvarint32(&e.holds)
+	for i := range listLen(c, &e.lost) {
+		l := &e.lost[i]
+		c.text(&l.Name)
+		c.uvarint((*uint64)(&l.Token))
+		c.id(&l.Acquire)
+	}
+}
+
+// writeTombstone encodes tombstone h, unless it has expired, and reports whether it did.
+func (s *state) writeEnded(c *coder, h uint32) bool {
+	e := s.endeds.At(h)
+	if !s.remembersEnded(e) {
+		return false
+	}
+	c.kind(recEnded)
+	c.endedRecord(e)
+	return true
+}

@@ -1,0 +1,502 @@
+package shard
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+)
+
+// Restore reads and validates a complete snapshot. Errors come from r, or wrap ErrCorrupt or ErrNewerFormat.
+func Restore(r io.Reader) (*Machine, error) {
+	rd := chunkReader{r: r}
+	l := loader{m: newMachine()}
+	if err := rd.head(); err != nil {
+		return nil, err
+	}
+	for {
+		payload, err := rd.chunk()
+		if err != nil {
+			return nil, err
+		}
+		if payload == nil {
+			break
+		}
+		if err := l.records(string(payload)); err != nil {
+			return nil, fmt.Errorf("%w: %w", ErrCorrupt, err)
+		}
+	}
+	if !l.done {
+		return nil, fmt.Errorf("%w: the end record is missing", ErrCorrupt)
+	}
+	if mutantRebuiltToken {
+		l.m.nextTok = max(l.m.index, 1)
+	}
+	return l.m, nil
+}
+
+// loader builds a machine from records.
+type loader struct {
+	m       *Machine
+	n       endRecord
+	stage   recordKind
+	current uint32 // lock whose holds and waits are being read
+	last    uint64 // token of the current lock's last hold
+	lastOrd uint64
+	lastPl  uint64
+	done    bool
+	// span is set when loading an imported span rather than a whole shard.
+	slice  bool
+	marked map[Registration]uint32 // slots of ended registrations with frozen acquires
+}
+
+func (l *loader) records(payload string) error {
+	c := coder{in: payload, reading: true}
+	for len(c.in) > 0 {
+		k := recordKind(c.byte())
+		if l.done {
+			return errors.New("records after the end record")
+		}
+		if (l.stage == 0) != (k == recHeader) {
+			return errors.New("missing or duplicate header")
+		}
+		if err := l.order(k); err != nil {
+			return err
+		}
+		if err := l.record(k, &c); err != nil {
+			return err
+		}
+		if c.err != nil {
+			return c.err
+		}
+	}
+	return nil
+}
+
+// enterStage checks that kind k may follow the previous record, and finishes the current lock unless k
+// belongs to it.
+func (l *loader) order(k recordKind) error {
+	if k == recHold || k == recWait {
+		if l.stage != recLock || l.current == none {
+			return errors.New("a hold or wait outside a lock")
+		}
+		return nil
+	}
+	if rank(k) < rank(l.stage) || k == recLeft && l.stage != recFrozen && l.stage != recLeft ||
+		k == recChunk && l.stage != recStaged && l.stage != recChunk {
+		return errors.New("records out of order")
+	}
+	l.stage = k
+	if l.current != none {
+		lock := l.current
+		l.current = none
+		return l.finishLock(lock)
+	}
+	return nil
+}
+
+// rank returns the position of a record kind in snapshot order.
+func rank(k recordKind) int {
+	if k > recMarked {
+		return 0 // rejected as unknown
+	}
+	return [...]int{
+		recHeader: 1, recMigration: 2, recFrozen: 3, recLeft: 3, recMoved: 4, recStaged: 5, recChunk: 5, recRegistration: 6, recMarked: 7,
+		recLock: 8, recHold: 8, recWait: 8, recOutcome: 9, recEnded: 10, recEnd: 11,
+	}[k]
+}
+
+func (l *loader) record(k recordKind, c *coder) error {
+	switch k {
+	case recHeader:
+		var x headerRecord
+		c.header(&x)
+		if c.err != nil {
+			return c.err
+		}
+		return l.header(&x)
+	case recRegistration:
+		var x regRec
+		c.registration(&x)
+		if c.err != nil {
+			return c.err
+		}
+		return l.registration(&x)
+	case recLock:
+		var x lockRecord
+		c.lock(&x)
+		if c.err != nil {
+			return c.err
+		}
+		return l.lock(&x)
+	case recHold, recWait, recOutcome:
+		var x acquireRecord
+		c.acquireRecord(k, &x)
+		if c.err != nil {
+			return c.err
+		}
+		return l.acquire(k, &x)
+	case recEnded:
+		if l.slice {
+			break
+		}
+		var x endedRec
+		c.endedRecord(&x)
+		if c.err != nil {
+			return c.err
+		}
+		return l.restoreEnded(&x)
+	case recEnd:
+		var x endRecord
+		c.end(&x)
+		if c.err != nil {
+			return c.err
+		}
+		if x != l.n {
+			return errors.New("record counts do not match the end record")
+		}
+		l.done = true
+		return l.finishMigrations()
+	case recMigration, recFrozen, recLeft, recMoved, recStaged, recChunk, recMarked:
+		return l.migrations(k, c)
+	}
+	return fmt.Errorf("unknown record kind %d", k)
+}
+
+func counterOK(v uint64) bool { return v >= 1 && v <= 2*MaxCounter }
+
+func (l *loader) header(x *headerRecord) error {
+	if x.id > 1<<32-1 || x.time < 0 || x.time > maxTime ||
+		!counterOK(x.nextTok) || !counterOK(x.nextReg) || !counterOK(x.epoch0) || x.order < 1 || x.generation < 1 {
+		return errors.New("header field out of range")
+	}
+	m := l.m
+	m.id, m.index, m.term, m.time = ID(x.id), x.index, x.term, x.time
+	m.nextTok, m.nextReg, m.epoch0, m.nextOrd = x.nextTok, x.nextReg, x.epoch0, x.order
+	m.limits = x.limits
+	m.generation, m.migrationsBelow = x.generation, x.migrationsBelow
+	m.restored = x.generation
+	for _, s := range x.owns {
+		if s.wellFormed() != nil || slices.ContainsFunc(m.owns, s.Overlaps) {
+			return errors.New("invalid or overlapping owned selectors")
+		}
+		s.Prefix = strings.Clone(s.Prefix)
+		for i := range s.Excluded {
+			s.Excluded[i] = strings.Clone(s.Excluded[i])
+		}
+		m.owns = append(m.owns, s)
+	}
+	return nil
+}
+
+func (l *loader) registration(x *regRec) error {
+	m := l.m
+	if x.number < 1 || uint64(x.number) >= m.nextReg || m.lastReg != none && m.regs.At(m.lastReg).number >= x.number {
+		return errors.New("registrations are not in order of number")
+	}
+	if _, twice := m.sessions[x.session]; twice || x.session == (SessionID{}) {
+		return errors.New("a session is registered twice, or has no id")
+	}
+	if validateText("client", x.client, MaxClient) != nil || x.ttl < MinTTL || x.ttl > MaxTTL ||
+		x.lastUsed < 0 || x.lastUsed > m.time || x.epoch < m.epoch0 || x.lossEpoch > x.epoch {
+		return errors.New("registration field out of range")
+	}
+	if uint64(len(x.events)) > min(uint64(m.limits.EventsPerRegistration), x.epoch-m.epoch0) {
+		return errors.New("a registration has too many epoch events")
+	}
+	for i := range x.events {
+		e := &x.events[i]
+		if e.Epoch != x.epoch-uint64(len(x.events)-1-i) {
+			return errors.New("epoch events are not consecutive")
+		}
+		if e.Change >= changes {
+			return errors.New("unknown epoch event kind")
+		}
+		e.Name, e.By, e.Why = strings.Clone(e.Name), strings.Clone(e.By), strings.Clone(e.Why)
+		if e.Selector != nil {
+			s := e.Selector.clone()
+			e.Selector = &s
+		}
+	}
+	x.client = strings.Clone(x.client)
+	x.state = regLive
+	slot := m.regs.Add(&m.cow)
+	*m.regs.Mut(&m.cow, slot) = *x
+	m.enrol(slot)
+	l.n.registrations++
+	return nil
+}
+
+func (l *loader) lock(x *lockRecord) error {
+	m := l.m
+	if ValidateName(x.name) != nil {
+		return errors.New("invalid lock name")
+	}
+	hash := HashName(x.name)
+	if !m.ownsName(x.name, hash) {
+		return errors.New("lock is not owned by the shard")
+	}
+	if m.findLock(x.name, hash) != none {
+		return errors.New("duplicate lock")
+	}
+	if x.mode > maxMode || (x.mode == Counted) != (x.limit > 0) {
+		return errors.New("a lock's mode and limit disagree")
+	}
+	if x.delayUntil < 0 || x.delayUntil > m.time+MaxLockDelay || (x.delayUntil == 0) != (x.delayToken == 0) || uint64(x.delayToken) >= m.nextTok {
+		return errors.New("a lock-delay is out of range")
+	}
+	h := m.addLock(x.name, hash)
+	m.locks.Mut(&m.cow, h).mode = x.mode
+	if x.mode != Exclusive || x.delayUntil != 0 || x.enqueued != 0 {
+		e := m.extra(h)
+		e.limit, e.enqueued = x.limit, x.enqueued
+		e.delayUntil, e.delayToken = x.delayUntil, x.delayToken
+	}
+	l.current, l.last, l.lastOrd, l.lastPl = h, 0, 0, 0
+	l.n.locks++
+	return nil
+}
+
+func (l *loader) acquire(k recordKind, x *acquireRecord) error {
+	m := l.m
+	slot, ok := m.numbers[x.reg]
+	if !ok && k != recOutcome {
+		if slot, ok = l.marked[x.reg]; ok {
+			name := string(m.nameOf(m.locks.At(l.current)))
+			ok = m.frozenIn(name, HashName(name)) != nil
+		}
+	}
+	if !ok || k != recOutcome && m.regs.At(slot).dormant {
+		return errors.New("acquire belongs to an unknown or dormant registration")
+	}
+	if !oneID(x.id) || l.repeats(k, slot, x) {
+		return errors.New("missing or duplicate acquire ID")
+	}
+	_, err := l.place(k, slot, x)
+	return err
+}
+
+// isDuplicate reports whether an acquire with the same registration, ID and lock name is already loaded.
+func (l *loader) repeats(k recordKind, slot uint32, x *acquireRecord) bool {
+	hash := uint64(x.wall)
+	if k != recOutcome {
+		hash = HashName(string(l.m.nameOf(l.m.locks.At(l.current))))
+	}
+	return l.m.known(slot, x.id, hash) != none
+}
+
+// addAcquire validates x and adds it to a registration. It returns the handle of a hold or wait.
+func (l *loader) place(k recordKind, slot uint32, x *acquireRecord) (uint32, error) {
+	m := l.m
+	if x.at < -maxTime || x.at > m.time || int64(x.delay) > MaxLockDelay/millisecond || x.mode > maxMode {
+		return none, errors.New("acquire field out of range")
+	}
+	if k == recOutcome {
+		return none, l.outcome(slot, x)
+	}
+	if x.mode == 0 || x.permits == 0 || x.mode != Counted && x.permits != 1 {
+		return none, errors.New("an acquire's mode and permits disagree")
+	}
+	h := m.newAcquire(slot, x.id)
+	a := m.acqs.Mut(&m.cow, h)
+	a.token, a.at, a.permits, a.mode, a.delay, a.lock = x.token, x.at, x.permits, x.mode, uint16(x.delay), l.current
+	m.setShape(h, x.shape)
+	m.setPollDeadline(h, x.pollDeadline)
+	if k == recHold {
+		return h, l.hold(h, x)
+	}
+	return h, l.wait(h, x)
+}
+
+// link links a hold or wait to its live registration and returns true, or flags it as retained if the
+// registration has ended.
+func (l *loader) list(h uint32) bool {
+	m := l.m
+	a := m.acqs.Mut(&m.cow, h)
+	if r := m.regs.Mut(&m.cow, a.reg); r.state == regEnded {
+		a.bits = a.bits&^contended | kept
+		r.kept++
+		return false
+	}
+	m.enlist(h)
+	return true
+}
+
+func (l *loader) hold(h uint32, x *acquireRecord) error {
+	m := l.m
+	lk := m.locks.Mut(&m.cow, l.current)
+	if x.token <= l.last || x.token >= m.nextTok {
+		return errors.New("hold token is out of order or was never issued")
+	}
+	l.last = x.token
+	if x.mode != lk.mode || lk.mode == Exclusive && lk.holder != none {
+		return errors.New("conflicting holds")
+	}
+	a := m.acqs.Mut(&m.cow, h)
+	a.wall = x.wall
+	a.setState(acqGranted)
+	if lk.extra == none {
+		lk.holder = h
+	} else {
+		e := m.extras.Mut(&m.cow, lk.extra)
+		if e.waiters > 0 {
+			return errors.New("hold record after a wait record")
+		}
+		if lk.mode == Counted && uint64(e.used)+uint64(x.permits) > uint64(e.limit) {
+			return errors.New("more permits in use than the limit")
+		}
+		m.appendHolder(lk, e, h)
+		if x.mode != Exclusive {
+			a.bits |= contended
+		}
+	}
+	if x.mode != Exclusive {
+		m.byToken.Insert(tokenHash(Token(x.token)), h)
+	}
+	if l.list(h) {
+		m.holds++
+	}
+	l.n.holds++
+	return nil
+}
+
+func (l *loader) wait(h uint32, x *acquireRecord) error {
+	m := l.m
+	lk := m.locks.At(l.current)
+	if lk.extra == none {
+		return errors.New("a wait in a lock without a queue")
+	}
+	e := m.extras.Mut(&m.cow, lk.extra)
+	if x.token <= l.lastOrd || x.token >= m.nextOrd || x.place >= e.enqueued || e.waiters > 0 && x.place <= l.lastPl {
+		return errors.New("waits out of order")
+	}
+	l.lastOrd, l.lastPl = x.token, x.place
+	if x.deadline <= x.at || x.deadline > x.at+MaxWait {
+		return errors.New("wait deadline out of range")
+	}
+	if modesConflict(lk.mode, x.mode) || x.mode == Counted && x.permits > e.limit {
+		return errors.New("wait conflicts with its lock's mode or limit")
+	}
+	w := m.waits.Add(&m.cow)
+	*m.waits.Mut(&m.cow, w) = waitRec{deadline: x.deadline, place: x.place, acq: h}
+	a := m.acqs.Mut(&m.cow, h)
+	a.wall = int64(w)
+	a.setState(acqWaiting)
+	m.appendWaiter(e, h)
+	if l.list(h) {
+		m.waitN++
+	}
+	m.deadlines.set(w, x.deadline)
+	l.n.waits++
+	return nil
+}
+
+func (l *loader) outcome(slot uint32, x *acquireRecord) error {
+	m := l.m
+	st, code := Status(x.permits>>8), limitCode(x.permits>>16)
+	okStatus := st == StatusOK || st == StatusModeConflict || st == StatusLimitDisagrees || st == StatusLimit
+	if !okStatus || code >= limitCodes || x.permits>>24 != 0 || x.token >= m.nextTok || Reason(x.permits) > ReasonLeft {
+		return errors.New("cached result field out of range")
+	}
+	if x.at < 0 || x.at <= m.time-OutcomeRetention || m.outcomes.tail != none && m.acqs.At(m.outcomes.tail).at > x.at {
+		return errors.New("cached result is out of order or expired")
+	}
+	if isDone(x.id.Seq, m.regs.At(slot).firstIncompleteSeq, x.token, Reason(x.permits)) {
+		return errors.New("obsolete cached result below first_incomplete_seq")
+	}
+	h := m.newAcquire(slot, x.id)
+	a := m.acqs.Mut(&m.cow, h)
+	a.token, a.mode = x.token, x.mode
+	m.setShape(h, x.shape)
+	m.remember(h, uint64(x.wall), Reason(x.permits), st, code)
+	m.acqs.Mut(&m.cow, h).at = x.at
+	l.n.outcomes++
+	return nil
+}
+
+// finishLock validates a lock after its holds and waits are loaded, and derives its contended flag and timer.
+func (l *loader) finishLock(lock uint32) error {
+	m := l.m
+	lk := m.locks.At(lock)
+	if lk.extra == none {
+		if lk.holder == none {
+			return errors.New("record for a free lock")
+		}
+		return nil
+	}
+	e := m.extras.At(lk.extra)
+	if e.waiters == 0 && e.enqueued != 0 {
+		return errors.New("empty queue has a non-zero counter")
+	}
+	if e.waiters > m.limits.WaitersPerName {
+		return errors.New("queue exceeds the limit")
+	}
+	switch {
+	case e.holders == 0 && e.waiters == 0:
+		if e.delayUntil <= m.time || lk.mode != 0 {
+			return errors.New("record for a free lock")
+		}
+	case e.waiters > 0:
+		w := m.acqs.At(e.firstWaiter)
+		if e.holders == 0 && w.mode != lk.mode {
+			return errors.New("a lock's mode is not that of its first waiter")
+		}
+		if m.fits(lk, e, w.mode, w.permits) {
+			return errors.New("first waiter is grantable")
+		}
+	case e.delayUntil != 0 && e.delayUntil <= m.time:
+		return errors.New("elapsed lock-delay without waiters")
+	}
+	if e.holders > 0 && lk.mode == Exclusive {
+		if e.delayUntil != 0 {
+			return errors.New("an exclusive hold during a lock-delay")
+		}
+		if m.acqs.At(lk.holder).bits&kept == 0 {
+			m.setContended(lk.holder, e.waiters > 0)
+		}
+	}
+	m.retime(lock)
+	for h := lk.holder; h != none; h = m.acqs.At(h).lnext {
+		if r := m.regs.At(m.acqs.At(h).reg); r.contends+r.waiting > m.limits.ContendedPerRegistration {
+			return errors.New("a registration with too many contended holds")
+		}
+	}
+	return nil
+}
+
+// tombstone validates and restores a decoded tombstone.
+func (l *loader) restoreEnded(e *endedRec) error {
+	m := l.m
+	switch {
+	case e.number < 1 || uint64(e.number) >= m.nextReg || e.session == SessionID{}:
+		return errors.New("tombstone has an invalid session or registration number")
+	case e.at < 0 || e.at <= m.time-EndedRetention || e.at > m.time || m.ends.tail != none && m.endeds.At(m.ends.tail).at > e.at:
+		return errors.New("tombstone is out of order or expired")
+	case e.reason != ReasonClosed && e.reason != ReasonLeft && !isLoss(e.reason):
+		return errors.New("tombstone has an invalid reason")
+	case len(e.by) > MaxText || len(e.why) > MaxText:
+		return errors.New("tombstone actor or comment is too long")
+	case len(e.lost) > MaxLostNamed || len(e.lost) > 0 && len(e.lost) != int(e.holds):
+		return errors.New("tombstone has the wrong number of lost holds")
+	case m.endedOf[e.session] != none:
+		return errors.New("duplicate tombstone")
+	}
+	if slot, ok := m.sessions[e.session]; ok && m.regs.At(slot).number <= e.number {
+		return errors.New("live registration has a tombstone")
+	}
+	e.by, e.why = strings.Clone(e.by), strings.Clone(e.why)
+	for i := range e.lost {
+		x := &e.lost[i]
+		if ValidateName(x.Name) != nil || uint64(x.Token) >= m.nextTok || !oneID(x.Acquire) {
+			return errors.New("tombstone has an invalid lost hold")
+		}
+		x.Name = strings.Clone(x.Name)
+	}
+	m.addEnded(*e)
+	l.n.ended++
+	if m.endedN > m.limits.EndedRegistrations || m.lostN > uint64(m.limits.LostHolds) {
+		return errors.New("tombstones exceed the limits")
+	}
+	return nil
+}

@@ -1,0 +1,131 @@
+package shard
+
+// Due returns up to max KindWaitTimeout, KindEndLockDelay and KindDropIdle commands that are due at now, in
+// no particular order. A command stays due until it is applied, so the caller must track its in-flight
+// proposals. Due does not modify replicated state.
+func (m *Machine) Due(now LeaderTime, max int) []Command {
+	var out []Command
+	if max <= 0 {
+		return nil
+	}
+	waitOver := func(h uint32) bool {
+		a := m.acqs.At(h)
+		out = append(out, Command{
+			Kind: KindWaitOver, Registration: m.regs.At(a.reg).number,
+			Acquire: m.acquireID(a), Name: string(m.nameOf(m.locks.At(a.lock))),
+		})
+		return len(out) < max
+	}
+	m.deadlines.due(int64(now), func(w uint32) bool { return waitOver(m.waits.At(w).acq) })
+	if len(out) < max {
+		m.uncollected.due(int64(now), waitOver)
+	}
+	if len(out) >= max {
+		return out
+	}
+	m.delays.due(int64(now), func(h uint32) bool {
+		x := m.extras.At(h)
+		out = append(out, Command{Kind: KindWake, Name: string(m.nameOf(m.locks.At(x.lock))), Token: x.delayToken})
+		return len(out) < max
+	})
+	// Idle timers are not reset on each use, so they can fire early. Reschedule those that did.
+	var again []uint32
+	for len(out) < max {
+		t, ok := m.leaves.first()
+		if !ok || t.at > int64(now) {
+			break
+		}
+		r := m.regs.At(t.h)
+		switch {
+		case m.mayLeave(r, int64(now)):
+			out = append(out, Command{Kind: KindLeave, Registration: r.number})
+			m.leaves.drop(t.h)
+			again = append(again, t.h)
+		case r.holds == 0 && r.waiting == 0 && !r.isHome():
+			m.leaves.set(t.h, r.lastUsed+LeaveAfter)
+		default:
+			m.leaves.set(t.h, int64(now)+LeaveAfter)
+		}
+	}
+	for _, h := range again {
+		m.leaves.set(h, m.regs.At(h).lastUsed+LeaveAfter)
+	}
+	return out
+}
+
+// Awaited reports whether a wait timeout, a lock-delay with waiters or an uncollected grant depends on leader
+// time advancing. Idle timers are excluded, so that a shard with only idle sessions writes no entries.
+func (m *Machine) Awaited() bool {
+	_, wait := m.deadlines.first()
+	_, delay := m.delays.first()
+	_, grant := m.uncollected.first()
+	return wait || delay || grant
+}
+
+// NextDue returns the earliest time at which Due may return a command, or false if no timer is set. It is
+// exact except for idle timers.
+func (m *Machine) NextDue() (LeaderTime, bool) {
+	at, found := int64(never), false
+	for _, t := range []*timers{&m.deadlines, &m.delays, &m.leaves, &m.uncollected} {
+		if f, ok := t.first(); ok && f.at < at {
+			at, found = f.at, true
+		}
+	}
+	if !found {
+		return 0, false
+	}
+	return LeaderTime(at), true
+}
+
+// waitTimeout ends a wait or an uncollected grant whose deadline has passed. It never ends any other hold.
+func (m *Machine) waitOver(c *Command, res *Result) {
+	res.Status = StatusNoEffect
+	slot, ok := m.numbers[c.Registration]
+	if !ok || !oneID(c.Acquire) {
+		return
+	}
+	hash := HashName(c.Name)
+	if m.frozenIn(c.Name, hash) != nil {
+		return
+	}
+	h := m.findAcquire(slot, c.Acquire, c.Name, hash)
+	if h == none {
+		return
+	}
+	a := m.acqs.At(h)
+	if mutantWaitOverFrees && a.state() == acqGranted {
+		m.endHold(h, hash, ReasonWaitOver, true)
+		res.Status = StatusOK
+		return
+	}
+	if at := m.pollDeadline(a); a.state() == acqGranted && at != 0 && at <= m.time && m.isNamed(a, c.Name, hash) {
+		m.endHold(h, hash, ReasonWaitOver, false)
+		res.Status = StatusOK
+		return
+	}
+	if a.state() != acqWaiting || !m.isNamed(a, c.Name, hash) || m.waits.At(uint32(a.wall)).deadline > m.time {
+		return
+	}
+	m.endWait(h, hash, ReasonWaitOver)
+	m.inForce(slot, res)
+	res.Status = StatusOK
+}
+
+// endLockDelay ends an elapsed lock-delay, if c.Token is that of the hold that started it.
+func (m *Machine) wake(c *Command, res *Result) {
+	res.Status = StatusNoEffect
+	hash := HashName(c.Name)
+	if m.frozenIn(c.Name, hash) != nil {
+		return
+	}
+	lock := m.touch(c.Name, hash)
+	if lock == none || m.locks.At(lock).extra == none {
+		return
+	}
+	x := m.extras.At(m.locks.At(lock).extra)
+	if x.delayUntil == 0 || x.delayToken != c.Token || x.delayUntil > m.time {
+		return
+	}
+	m.undelay(lock)
+	res.Status = StatusOK
+}
