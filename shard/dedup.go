@@ -1,6 +1,10 @@
 package shard
 
-import "encoding/binary"
+import (
+	"encoding/binary"
+
+	"github.com/cespare/xxhash/v2"
+)
 
 // resultLive reports whether a cached result is within ResultRetention and its registration is live.
 func (s *state) remembers(a *acqRec) bool {

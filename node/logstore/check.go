@@ -2,15 +2,13 @@ package logstore
 
 import "fmt"
 
-// Check tells whether s is a state that a replica can have on disk. Its error
-// wraps ErrCorrupt and names the shard and, where there is one, the index.
+// Check returns an error that wraps ErrCorrupt, with the shard and index, unless s satisfies these rules:
 //
-//  1. A replica has an id and a base.
-//  2. Entries have no gap, and reach back to the base at least.
-//  3. Terms begin at 1 or later and never fall; an entry at the base has the
-//     base's term, and one after it no lower term.
-//  4. Base.Index <= HardState.Commit <= last index.
-//  5. HardState.Term >= the term of the last entry and of the base.
+//   - The replica ID is set.
+//   - The entries are contiguous with each other and with the base.
+//   - Terms are positive, non-decreasing and consistent with the base's term.
+//   - Base.Index <= HardState.Commit <= last index.
+//   - HardState.Term is at least the term of the last entry and of the base.
 func Check(s *ReplicaState) error {
 	bad := func(format string, args ...any) error {
 		return fmt.Errorf("%w: shard %d: %s", ErrCorrupt, s.Shard, fmt.Sprintf(format, args...))

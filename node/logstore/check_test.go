@@ -21,7 +21,7 @@ func TestCheck(t *testing.T) {
 		replica, term       uint64
 		base, bterm, commit uint64
 		entries             []*raftpb.Entry
-		want                string // "" is fine
+		want                string // error substring, or "" for success
 	}{
 		{"only a base", 1, 5, 10, 5, 10, nil, ""},
 		{"after the base", 1, 6, 10, 5, 11, es(11, 5, 12, 6), ""},

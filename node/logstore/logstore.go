@@ -1,8 +1,7 @@
-// Package logstore is the durable log of every raft replica on a node: one
-// store, one writer, one sync for the appends of all shards (group commit).
+// Package logstore defines the durable Raft log shared by all replicas of a node. One sync covers the appends
+// of all shards (group commit).
 //
-// The package itself holds the contract; disk implements it on Pebble and mem
-// is the model that the simulator and tests crash at will.
+// Package disk implements it on Pebble. Package mem is a deterministic model for tests and the simulator.
 package logstore
 
 import (
@@ -12,33 +11,29 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 )
 
-// ErrCorrupt: what is stored cannot be trusted (a failed checksum, a gap, an
-// impossible combination). The node must not go on; its disk is to be replaced
-// and the node joins anew under a new id.
+// ErrCorrupt reports a checksum mismatch, a gap or inconsistent stored state. The node must stop, and rejoin
+// under a new ID with an empty directory.
 var ErrCorrupt = errors.New("log store is corrupt")
 
-// ErrInvalid: a step that would leave an impossible state was submitted. It is
-// a bug of the caller; nothing of the step is stored.
-var ErrInvalid = errors.New("invalid step for the log store")
+// ErrInvalid reports an append that would leave inconsistent state. This is a caller bug; the append is not
+// stored.
+var ErrInvalid = errors.New("invalid log store append")
 
-// HardState is raft's durable triple. It is written whole.
+// HardState is Raft's persistent state. It is written atomically.
 type HardState struct {
 	Term, Vote, Commit uint64
 }
 
-// Base is where a replica's log begins: everything up to Index is contained in
-// the snapshot file named Snapshot. A replica that waits for its first snapshot
-// has the zero Base: no file, no members, no entries.
+// Base identifies the snapshot that a replica's log continues from. It is zero for an uninitialized replica,
+// which awaits its first snapshot.
 type Base struct {
 	Index, Term uint64
 	ConfState   *raftpb.ConfState
-	// Snapshot is the file name within the node's snapshot folder.
+	// Snapshot is the file name within the node's snapshot directory.
 	Snapshot string
 }
 
-// Append is one durable step of one replica. Steps of a shard apply in the
-// order in which they were submitted; all steps of one Submit, over all
-// shards, become durable together.
+// Append is an atomic update of one replica's durable state. Appends become durable in submission order.
 type Append struct {
 	Shard   shard.ID
 	Replica uint64
@@ -46,49 +41,42 @@ type Append struct {
 	Entries []*raftpb.Entry
 	// HardState is nil when unchanged.
 	HardState *HardState
-	// Base is nil when unchanged. With ResetLog every stored entry is dropped
-	// (an incoming snapshot replaced the log); else entries up to Base.Index
-	// less the kept tail are (truncation): TruncateTo is the last index dropped.
+	// Base is nil when unchanged. ResetLog drops all stored entries, for a received snapshot. TruncateTo
+	// drops the entries up to and including that index, which must not exceed Base.Index.
 	Base       *Base
 	ResetLog   bool
 	TruncateTo uint64
-	// Destroy ends the replica: all that is stored of it goes, and what the
-	// store remembers instead lets no replica of the shard with this id or a
-	// lower one begin here again. Such a step has nothing else but NeedSync.
+	// Destroy deletes the replica and leaves a tombstone that rejects this and all lower replica IDs of the
+	// shard. It cannot be combined with other changes.
 	Destroy bool
-	// NeedSync: someone waits for durability. A Submit without any may be
-	// written lazily.
+	// NeedSync requests a sync. Without it, the append becomes durable with a later one.
 	NeedSync bool
-	// Responses are raft messages that may be delivered only once this step
-	// and all earlier ones are durable. The store does not look at them.
+	// Responses are Raft messages to deliver once the append is durable. They are opaque to the store.
 	Responses []*raftpb.Message
 }
 
-// ReplicaState is what a replica finds after a restart.
+// ReplicaState is the stored state of one replica.
 type ReplicaState struct {
 	Shard     shard.ID
 	Replica   uint64
 	HardState HardState
 	Base      Base
-	// Entries from after Base.Index - kept tail up to the last one, without a
-	// gap. The first may lie at or below Base.Index (the kept tail).
+	// Entries are contiguous. They may start at or below Base.Index, because compaction keeps some for
+	// lagging followers.
 	Entries []*raftpb.Entry
 }
 
 // Store keeps the logs of all replicas of a node.
 type Store interface {
-	// Load returns every replica's state. Once, before the first Submit. A gap,
-	// a failed checksum or an impossible combination is an error that wraps
-	// ErrCorrupt: the node must not start.
+	// Load returns every replica's state. Call it once, before Submit. If the error wraps ErrCorrupt, the
+	// node must not start.
 	Load() ([]ReplicaState, error)
-	// Submit queues the steps in order. It does not wait for the disk. When
-	// steps became durable, the store calls the function given to it at
-	// construction with them, in the order of submission, from one goroutine
-	// (mem: when told to).
-	Submit(steps []Append)
-	// Destroyed tells whether a replica of the shard with this id or a higher one
-	// was destroyed here, durably or about to be. After Load.
+	// Submit queues appends without blocking on the disk. Once they are durable, the store passes them to its
+	// sync callback, in submission order and from one goroutine.
+	Submit(appends []Append)
+	// Destroyed reports whether the shard's tombstone covers the replica ID. The tombstone may not be durable
+	// yet. Call it only after Load.
 	Destroyed(s shard.ID, replica uint64) bool
-	// Close stops after everything submitted was handled.
+	// Close syncs all submitted appends and closes the store.
 	Close() error
 }

@@ -1,7 +1,7 @@
-// Package snapshot keeps the files with the shards' states in a folder of their
-// own. It knows nothing of what is in them.
+// Package snapshot stores shard snapshots as checksummed files in one directory. Their content is opaque to
+// it.
 //
-// # A file
+// # File format
 //
 // Integers are little endian.
 //
@@ -10,19 +10,16 @@
 //	8       1      format, 1
 //	9       3      0
 //	12      4      shard
-//	16      8      index: the last log index whose effects are in the state
+//	16      8      last applied log index
 //	24      n      content
 //	24+n    8      n
-//	32+n    4      crc32c of everything before
+//	32+n    4      CRC-32C of all preceding bytes
 //
-// The sum covers the whole file, so a file that is cut, damaged or under the
-// name of another is noticed. A peer is sent the file as it is.
+// Files are sent to peers verbatim, so the checksum is end to end.
 //
-// # Names
+// # Lifecycle
 //
-// A finished file ends in ".snap". Whatever is being written ends in ".tmp";
-// such a file left by a crash is removed by Collect. Commit is: sync the file,
-// rename it, sync the folder; only then may the log's base name it. The log
-// store's base names the one file of a shard that counts: at start, Collect
-// removes all others.
+// A file is written with the suffix ".tmp". Commit syncs it, renames it to its ".snap" name and syncs the
+// directory; only then may a logstore.Base refer to it. At startup, RemoveUnused deletes temporary and
+// unreferenced files.
 package snapshot

@@ -12,12 +12,11 @@ import (
 	"github.com/mortise-lock/mortise/shard"
 )
 
-// Reader reads the content of a snapshot whose sum was right when it was
-// opened. Not safe for concurrent use.
+// Reader reads the content of a snapshot that was verified when opened. It is not safe for concurrent use.
 type Reader struct {
 	Shard shard.ID
 	Index uint64
-	// Size is the file's, in bytes.
+	// Size is the file size in bytes, including the header and trailer.
 	Size int64
 
 	name    string
@@ -65,17 +64,17 @@ func (f *Folder) openFile(name string) (vfs.File, int64, error) {
 	return file, st.Size(), nil
 }
 
-// verify reads the whole file.
+// verify reads the whole file, checks its framing and checksum, and sets Shard and Index.
 func (r *Reader) verify() error {
 	if r.Size < headerLen+trailerLen {
-		return fmt.Errorf("%w: it has only %d bytes", ErrDamaged, r.Size)
+		return fmt.Errorf("%w: file has only %d bytes", ErrDamaged, r.Size)
 	}
 	var h [headerLen]byte
 	if _, err := r.file.ReadAt(h[:], 0); err != nil {
 		return err
 	}
 	if string(h[:len(magic)]) != magic {
-		return fmt.Errorf("%w: it does not begin like one", ErrDamaged)
+		return fmt.Errorf("%w: bad magic number", ErrDamaged)
 	}
 	sum := crc32.New(castagnoli)
 	if _, err := io.CopyBuffer(sum, io.NewSectionReader(r.file, 0, r.Size-4), make([]byte, 64<<10)); err != nil {
@@ -86,21 +85,21 @@ func (r *Reader) verify() error {
 		return err
 	}
 	if binary.LittleEndian.Uint32(t[8:]) != sum.Sum32() {
-		return fmt.Errorf("%w: its checksum does not match", ErrDamaged)
+		return fmt.Errorf("%w: checksum mismatch", ErrDamaged)
 	}
-	// What follows was written like this.
+	// The checksum is valid, so an unknown format is not corruption.
 	if v := h[len(magic)]; v != format {
-		return fmt.Errorf("%w: format %d, this program knows %d", ErrNewer, v, format)
+		return fmt.Errorf("%w: got format %d, want %d", ErrNewer, v, format)
 	}
 	if n := binary.LittleEndian.Uint64(t[:]); n != uint64(r.Size-headerLen-trailerLen) {
-		return fmt.Errorf("%w: it should hold %d bytes but holds %d", ErrDamaged, n, r.Size-headerLen-trailerLen)
+		return fmt.Errorf("%w: trailer declares %d bytes, found %d", ErrDamaged, n, r.Size-headerLen-trailerLen)
 	}
 	r.Shard = shard.ID(binary.LittleEndian.Uint32(h[12:]))
 	r.Index = binary.LittleEndian.Uint64(h[16:])
 	return nil
 }
 
-// Read reads content.
+// Read implements io.Reader.
 func (r *Reader) Read(p []byte) (int, error) {
 	n, err := r.content.Read(p)
 	if err != nil && err != io.EOF {
@@ -112,7 +111,7 @@ func (r *Reader) Read(p []byte) (int, error) {
 // Close closes the file.
 func (r *Reader) Close() error { return r.file.Close() }
 
-// File is a finished file as it is, to be sent to a peer.
+// File reads the raw bytes of a committed file, for sending to a peer.
 type File struct {
 	*io.SectionReader
 	file vfs.File

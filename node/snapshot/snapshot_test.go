@@ -15,7 +15,7 @@ import (
 	"github.com/mortise-lock/mortise/node/logstore"
 )
 
-func folder(t *testing.T, fs vfs.FS) *Folder {
+func openDir(t *testing.T, fs vfs.FS) *Folder {
 	t.Helper()
 	f, err := Open("snapshots", fs)
 	if err != nil {
@@ -61,7 +61,7 @@ func get(f *Folder, name string) ([]byte, error) {
 }
 
 func TestWriteReadSendReceive(t *testing.T) {
-	f, peer := folder(t, vfs.NewMem()), folder(t, vfs.NewMem())
+	f, peer := openDir(t, vfs.NewMem()), openDir(t, vfs.NewMem())
 	rng := rand.New(rand.NewPCG(1, 1))
 	for i, n := range []int{0, 1, 999, 64 << 10, 300_000} {
 		name, want := fmt.Sprintf("7-1-%d.snap", i), content(rng, n)
@@ -104,7 +104,7 @@ func TestWriteReadSendReceive(t *testing.T) {
 }
 
 func TestReceiveRejects(t *testing.T) {
-	f := folder(t, vfs.NewMem())
+	f := openDir(t, vfs.NewMem())
 	if _, err := put(f, "a.snap", 5, []byte("state")); err != nil {
 		t.Fatal(err)
 	}
@@ -133,7 +133,7 @@ func TestReceiveRejects(t *testing.T) {
 			t.Fatal(err)
 		}
 		if _, err := in.Commit(); !errors.Is(err, ErrDamaged) || errors.Is(err, logstore.ErrCorrupt) {
-			t.Errorf("%s: %v, want ErrDamaged: our own log is well", name, err)
+			t.Errorf("%s: got %v, want ErrDamaged without logstore.ErrCorrupt", name, err)
 		}
 		if _, err := in.Write(b); err == nil {
 			t.Errorf("%s: written after Commit", name)
@@ -144,9 +144,9 @@ func TestReceiveRejects(t *testing.T) {
 	}
 }
 
-func TestEveryBitCounts(t *testing.T) {
+func TestBitFlips(t *testing.T) {
 	mem := vfs.NewMem()
-	f := folder(t, mem)
+	f := openDir(t, mem)
 	if _, err := put(f, "a.snap", 5, []byte("some state")); err != nil {
 		t.Fatal(err)
 	}
@@ -169,7 +169,7 @@ func TestEveryBitCounts(t *testing.T) {
 }
 
 func TestNames(t *testing.T) {
-	f := folder(t, vfs.NewMem())
+	f := openDir(t, vfs.NewMem())
 	for _, name := range []string{"", ".snap", "a", "../a.snap", "a/b.snap", "a.snap.tmp", ".a.snap", "a\x00.snap", "ä.snap", string(bytes.Repeat([]byte("a"), 300)) + ".snap"} {
 		_, e1 := f.Create(name, 1, 1)
 		_, e2 := f.Receive(name, 1, 1)
@@ -183,9 +183,9 @@ func TestNames(t *testing.T) {
 	}
 }
 
-func TestCollect(t *testing.T) {
+func TestRemoveUnused(t *testing.T) {
 	mem := vfs.NewMem()
-	f := folder(t, mem)
+	f := openDir(t, mem)
 	for _, name := range []string{"a.snap", "b.snap", "c.snap"} {
 		if _, err := put(f, name, 1, []byte(name)); err != nil {
 			t.Fatal(err)
@@ -194,8 +194,8 @@ func TestCollect(t *testing.T) {
 	if _, err := f.Create("d.snap", 1, 1); err != nil { // left over, as after a crash
 		t.Fatal(err)
 	}
-	f = folder(t, mem)
-	mine, err := f.Create("e.snap", 1, 1) // of this process
+	f = openDir(t, mem)
+	mine, err := f.Create("e.snap", 1, 1) // still in use, so it must survive
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -229,14 +229,14 @@ func TestCollect(t *testing.T) {
 	}
 }
 
-// TestCrashClones crashes at every operation on files: a committed file is
-// whole; one that was not committed is whole, absent, or the one before it.
+// TestCrashClones simulates power loss at every write while a snapshot is replaced. The old or the new file
+// must survive intact, and after Commit the new one.
 func TestCrashClones(t *testing.T) {
 	rng := rand.New(rand.NewPCG(2, 2))
 	old, fresh := content(rng, 5000), content(rng, 20_000)
 	for seed := range uint64(150) {
 		mem := vfs.NewCrashableMem()
-		if _, err := put(folder(t, mem), "a.snap", 1, old); err != nil {
+		if _, err := put(openDir(t, mem), "a.snap", 1, old); err != nil {
 			t.Fatal(err)
 		}
 		var clones []*vfs.MemFS
@@ -247,11 +247,11 @@ func TestCrashClones(t *testing.T) {
 			}
 			return nil
 		})
-		if _, err := put(folder(t, errorfs.Wrap(mem, at)), "a.snap", 2, fresh); err != nil {
+		if _, err := put(openDir(t, errorfs.Wrap(mem, at)), "a.snap", 2, fresh); err != nil {
 			t.Fatal(err)
 		}
 		for i, c := range append(clones, mem.CrashClone(vfs.CrashCloneCfg{})) {
-			f := folder(t, c)
+			f := openDir(t, c)
 			if _, err := f.Collect(map[string]bool{"a.snap": true}); err != nil {
 				t.Fatalf("seed %d, crash %d: %v", seed, i, err)
 			}
@@ -266,8 +266,8 @@ func TestCrashClones(t *testing.T) {
 	}
 }
 
-// TestFailures fails each operation in turn, also with a full disk. Nothing
-// half done may be readable, and the next try succeeds.
+// TestFailures injects an I/O error or ENOSPC at each operation in turn. Errors must wrap the cause, and the
+// next snapshot must succeed.
 func TestFailures(t *testing.T) {
 	for _, cause := range []error{errorfs.ErrInjected, syscall.ENOSPC} {
 		failed := 0
@@ -289,7 +289,7 @@ func TestFailures(t *testing.T) {
 				_, err = put(f, "a.snap", 1, make([]byte, 200_000))
 			}
 			if err == nil && ops <= i {
-				break // all operations were fine
+				break // every operation has been covered
 			}
 			failed++
 			if err != nil && !errors.Is(err, cause) {
@@ -298,7 +298,7 @@ func TestFailures(t *testing.T) {
 			if err != nil && syncs && !errors.Is(err, ErrSync) {
 				t.Fatalf("operation %d: %v, want ErrSync", i, err)
 			}
-			f = folder(t, mem)
+			f = openDir(t, mem)
 			if _, err := put(f, "b.snap", 1, make([]byte, 200_000)); err != nil {
 				t.Fatal(err)
 			}
@@ -312,45 +312,43 @@ func TestFailures(t *testing.T) {
 	}
 }
 
-// corrupting is a file system that changes bytes between its caller and the
-// file, as bad memory would: in each write of a file, at a random place, once.
-type corrupting struct {
+// corruptingFS flips one random bit in one write, as faulty memory would.
+type corruptingFS struct {
 	vfs.FS
 	rng  *rand.Rand
-	left *int // writes until it happens
+	left *int // countdown to the corrupted write
 }
 
-func (c corrupting) Create(name string, k vfs.DiskWriteCategory) (vfs.File, error) {
+func (c corruptingFS) Create(name string, k vfs.DiskWriteCategory) (vfs.File, error) {
 	f, err := c.FS.Create(name, k)
 	return corruptingFile{f, c}, err
 }
 
 type corruptingFile struct {
 	vfs.File
-	c corrupting
+	c corruptingFS
 }
 
 func (f corruptingFile) Write(p []byte) (int, error) {
 	if *f.c.left--; *f.c.left == 0 {
-		//lint:ignore SA1023 bad memory does not ask whose bytes it changes
+		//lint:ignore SA1023 modifying the caller's buffer is the simulated fault
 		p[f.c.rng.IntN(len(p))] ^= 1 << f.c.rng.IntN(8)
 	}
 	return f.File.Write(p)
 }
 
-// TestBytesThatChangeOnTheWay: what is written is under a sum that was taken
-// before anything could happen to it, and is read again before it counts.
-func TestBytesThatChangeOnTheWay(t *testing.T) {
+// TestCorruptionDuringWrite checks that Commit detects corruption between Write and the file system.
+func TestCorruptionDuringWrite(t *testing.T) {
 	rng := rand.New(rand.NewPCG(5, 5))
 	for i := range 200 {
 		left := 1 + rng.IntN(8)
 		mem := vfs.NewMem()
-		f := folder(t, corrupting{mem, rng, &left})
+		f := openDir(t, corruptingFS{mem, rng, &left})
 		w, err := f.Create("a.snap", 7, 9)
 		if err != nil {
 			t.Fatal(err)
 		}
-		// Larger and smaller than the buffer: some are copied, some passed on.
+		// Vary the size to cover both buffered and direct writes.
 		want := content(rng, 1+rng.IntN(500_000))
 		for b := bytes.Clone(want); len(b) > 0; {
 			n := min(len(b), 1+rng.IntN(200_000))
@@ -360,7 +358,7 @@ func TestBytesThatChangeOnTheWay(t *testing.T) {
 			b = b[n:]
 		}
 		_, err = w.Commit()
-		if left > 0 { // nothing was changed
+		if left > 0 { // no write was corrupted
 			if b, e := get(f, "a.snap"); err != nil || e != nil || !bytes.Equal(b, want) {
 				t.Fatalf("round %d: %v, %v", i, err, e)
 			}
@@ -375,11 +373,10 @@ func TestBytesThatChangeOnTheWay(t *testing.T) {
 	}
 }
 
-// TestDamagedFileIsNotSent: what changed on the disk later is noticed before a
-// peer gets it.
+// TestDamagedFileIsNotSent checks that OpenFile detects corruption at rest.
 func TestDamagedFileIsNotSent(t *testing.T) {
 	mem := vfs.NewMem()
-	f := folder(t, mem)
+	f := openDir(t, mem)
 	if _, err := put(f, "a.snap", 9, []byte("some state")); err != nil {
 		t.Fatal(err)
 	}

@@ -28,14 +28,14 @@ func header(s shard.ID, index uint64) []byte {
 
 var errEnded = errors.New("snapshot was committed or aborted already")
 
-// tmpFile is a file on its way into the folder.
+// tmpFile is an uncommitted snapshot file.
 type tmpFile struct {
-	folder    *Folder
+	dir       *Folder
 	name, tmp string
 	file      vfs.File
 	buf       *bufio.Writer
 	size      int64
-	err       error // first failure: no commit after it
+	err       error // first error; prevents the commit
 	ended     bool
 }
 
@@ -43,13 +43,13 @@ func (f *Folder) create(name string) (*tmpFile, error) {
 	if err := CheckName(name); err != nil {
 		return nil, err
 	}
-	t := &tmpFile{folder: f, name: name, tmp: fmt.Sprintf("%s.%d%s", name, f.tmp.Add(1), tmpSuffix)}
+	t := &tmpFile{dir: f, name: name, tmp: fmt.Sprintf("%s.%d%s", name, f.tmp.Add(1), tmpSuffix)}
 	f.mu.Lock()
 	f.writing[t.tmp] = true
 	f.mu.Unlock()
 	file, err := f.fs.Create(f.path(t.tmp), vfs.WriteCategoryUnspecified)
 	if err != nil {
-		f.forget(t.tmp)
+		f.untrack(t.tmp)
 		return nil, fmt.Errorf("snapshot %s: %w", name, err)
 	}
 	t.file = vfs.NewSyncingFile(file, vfs.SyncingFileOptions{BytesPerSync: bytesPerSync})
@@ -57,7 +57,7 @@ func (f *Folder) create(name string) (*tmpFile, error) {
 	return t, nil
 }
 
-func (f *Folder) forget(tmp string) {
+func (f *Folder) untrack(tmp string) {
 	f.mu.Lock()
 	delete(f.writing, tmp)
 	f.mu.Unlock()
@@ -81,8 +81,7 @@ func (t *tmpFile) write(p []byte) (int, error) {
 	return n, t.err
 }
 
-// commit checks that the file is a snapshot of that shard and index, and makes it
-// durable under its name, replacing one that is there.
+// commit verifies the file's checksum, shard and index, and durably renames it, replacing any existing file.
 func (t *tmpFile) commit(s shard.ID, index uint64) error {
 	if t.ended {
 		return errEnded
@@ -106,8 +105,8 @@ func (t *tmpFile) commit(s shard.ID, index uint64) error {
 		return err
 	}
 	t.ended = true
-	defer t.folder.forget(t.tmp)
-	f := t.folder
+	defer t.dir.untrack(t.tmp)
+	f := t.dir
 	if err := t.file.Close(); err != nil {
 		_ = f.fs.Remove(f.path(t.tmp))
 		return fmt.Errorf("snapshot %s: %w", t.name, err)
@@ -120,13 +119,13 @@ func (t *tmpFile) commit(s shard.ID, index uint64) error {
 }
 
 func (t *tmpFile) verify(s shard.ID, index uint64) error {
-	in, err := t.folder.open(t.tmp)
+	in, err := t.dir.open(t.tmp)
 	if err != nil {
 		return err
 	}
 	defer func() { _ = in.Close() }()
 	if in.Shard != s || in.Index != index {
-		return fmt.Errorf("%w: %s: it is of shard %d at index %d, not of shard %d at index %d", ErrDamaged, t.name, in.Shard, in.Index, s, index)
+		return fmt.Errorf("%w: %s: got shard %d at index %d, want shard %d at index %d", ErrDamaged, t.name, in.Shard, in.Index, s, index)
 	}
 	return nil
 }
@@ -138,8 +137,8 @@ func (t *tmpFile) Abort() {
 	}
 	t.ended = true
 	_ = t.file.Close()
-	_ = t.folder.fs.Remove(t.folder.path(t.tmp))
-	t.folder.forget(t.tmp)
+	_ = t.dir.fs.Remove(t.dir.path(t.tmp))
+	t.dir.untrack(t.tmp)
 }
 
 // Writer writes a new snapshot. Not safe for concurrent use.
@@ -150,8 +149,7 @@ type Writer struct {
 	sum   uint32
 }
 
-// Create begins a snapshot of a shard at a log index. Either Commit or Abort
-// must follow; Abort after Commit is fine.
+// Create starts writing a snapshot of a shard at a log index. The caller must call Commit or Abort.
 func (f *Folder) Create(name string, s shard.ID, index uint64) (*Writer, error) {
 	t, err := f.create(name)
 	if err != nil {
@@ -165,17 +163,16 @@ func (f *Folder) Create(name string, s shard.ID, index uint64) (*Writer, error) 
 	return w, nil
 }
 
-// Write implements io.Writer. After an error all that is left is Abort.
+// Write implements io.Writer. Errors are sticky.
 func (w *Writer) Write(p []byte) (int, error) {
-	// First of all: whatever happens to the bytes from here on shows.
+	// Checksum before buffering, so that later memory corruption is detected.
 	w.sum = crc32.Update(w.sum, castagnoli, p)
 	return w.write(p)
 }
 
-// Commit reads the file again, makes it durable under its name and returns its
-// size in bytes. On an error no file of that name has been made durable by it,
-// and the unfinished one is gone; see ErrSync. ErrDamaged: it does not hold what
-// was written.
+// Commit verifies the file by reading it back, makes it durable under its name and returns its size in bytes.
+// On error the temporary file is removed and the snapshot must not be used. A failed verification wraps
+// ErrDamaged, and a failed sync ErrSync.
 func (w *Writer) Commit() (int64, error) {
 	b := binary.LittleEndian.AppendUint64(nil, uint64(w.size-headerLen))
 	if _, err := w.Write(b); err == nil {
@@ -184,15 +181,14 @@ func (w *Writer) Commit() (int64, error) {
 	return w.size, w.commit(w.shard, w.index)
 }
 
-// Receiver takes the file that a peer streams. Not safe for concurrent use.
+// Receiver stores a snapshot file streamed from a peer. It is not safe for concurrent use.
 type Receiver struct {
 	*tmpFile
 	shard shard.ID
 	index uint64
 }
 
-// Receive begins a file that must turn out to be a snapshot of the shard at the
-// index. Either Commit or Abort must follow.
+// Receive starts receiving a snapshot of the given shard and index. The caller must call Commit or Abort.
 func (f *Folder) Receive(name string, s shard.ID, index uint64) (*Receiver, error) {
 	t, err := f.create(name)
 	if err != nil {
@@ -201,12 +197,11 @@ func (f *Folder) Receive(name string, s shard.ID, index uint64) (*Receiver, erro
 	return &Receiver{t, s, index}, nil
 }
 
-// Write takes the next bytes of the file, as they are in the sender's.
+// Write appends raw file bytes, which include the header and trailer.
 func (r *Receiver) Write(p []byte) (int, error) { return r.write(p) }
 
-// Commit checks the whole file and makes it durable under its name. A damaged
-// file, or one of another shard or index, is an error that wraps ErrDamaged;
-// nothing is left of it.
+// Commit verifies the file, makes it durable and returns its size in bytes. If it is corrupt or has another
+// shard or index, Commit removes it and returns an error that wraps ErrDamaged.
 func (r *Receiver) Commit() (int64, error) {
 	return r.size, r.commit(r.shard, r.index)
 }

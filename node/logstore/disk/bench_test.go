@@ -11,7 +11,7 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 )
 
-// BenchmarkSync is the figure to compare with: a write and a sync.
+// BenchmarkSync measures a plain write and fsync, as a baseline.
 func BenchmarkSync(b *testing.B) {
 	f, err := os.Create(filepath.Join(b.TempDir(), "f"))
 	if err != nil {
@@ -29,8 +29,7 @@ func BenchmarkSync(b *testing.B) {
 	}
 }
 
-// BenchmarkAppend appends entries of 300 bytes to shards that each wait for
-// their last one: ns/op is per entry.
+// BenchmarkAppend appends 300-byte entries with one in flight per shard. ns/op is per entry.
 func BenchmarkAppend(b *testing.B) {
 	for _, c := range []struct {
 		name   string
@@ -39,11 +38,11 @@ func BenchmarkAppend(b *testing.B) {
 		b.Run(c.name, func(b *testing.B) {
 			var mu sync.Mutex
 			waiting := map[shard.ID]chan struct{}{}
-			s, err := Open(Options{Dir: b.TempDir(), OnFatal: func(err error) { b.Error(err) }, OnSynced: func(steps []logstore.Append) {
+			s, err := Open(Options{Dir: b.TempDir(), OnFatal: func(err error) { b.Error(err) }, OnSynced: func(appends []logstore.Append) {
 				mu.Lock()
 				defer mu.Unlock()
-				for i := range steps {
-					waiting[steps[i].Shard] <- struct{}{}
+				for i := range appends {
+					waiting[appends[i].Shard] <- struct{}{}
 				}
 			}})
 			if err != nil {

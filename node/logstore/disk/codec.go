@@ -59,7 +59,7 @@ func parseKey(key []byte) (s shard.ID, index uint64, err error) {
 	}
 	id := binary.BigEndian.Uint64(key[1:])
 	if id > uint64(^shard.ID(0)) {
-		return 0, 0, fmt.Errorf("%w: key %x names shard %d, which cannot be", logstore.ErrCorrupt, key, id)
+		return 0, 0, fmt.Errorf("%w: key %x has out-of-range shard %d", logstore.ErrCorrupt, key, id)
 	}
 	if want == entryKeyLen {
 		index = binary.BigEndian.Uint64(key[shardKeyLen:])
@@ -67,29 +67,28 @@ func parseKey(key []byte) (s shard.ID, index uint64, err error) {
 	return shard.ID(id), index, nil
 }
 
-// seal puts the sum over key and payload into the first bytes of value, which
-// the caller left free.
+// seal writes the checksum of the key and payload to the first sumLen bytes of value.
 func seal(key, value []byte) []byte {
 	sum := crc32.Update(crc32.Checksum(key, castagnoli), castagnoli, value[sumLen:])
 	binary.LittleEndian.PutUint32(value, sum)
 	return value
 }
 
-var errSum = errors.New("checksum does not match")
+var errChecksum = errors.New("checksum does not match")
 
-// unseal checks the sum and returns the payload, which aliases value.
+// unseal verifies the checksum and returns the payload, which aliases value.
 func unseal(key, value []byte) ([]byte, error) {
 	if len(value) < sumLen {
 		return nil, fmt.Errorf("value has only %d bytes", len(value))
 	}
 	sum := crc32.Update(crc32.Checksum(key, castagnoli), castagnoli, value[sumLen:])
 	if binary.LittleEndian.Uint32(value) != sum {
-		return nil, errSum
+		return nil, errChecksum
 	}
 	return value[sumLen:], nil
 }
 
-// reader takes uvarints from a payload; the first failure sticks.
+// reader decodes uvarints from a payload. The first error is sticky.
 type reader struct {
 	b   []byte
 	err error
@@ -99,7 +98,7 @@ func (r *reader) uvarint(field string) uint64 {
 	v, n := binary.Uvarint(r.b)
 	if n <= 0 {
 		if r.err == nil {
-			r.err = fmt.Errorf("%s is cut off", field)
+			r.err = fmt.Errorf("%s is truncated", field)
 		}
 		r.b = nil
 		return 0
@@ -110,7 +109,7 @@ func (r *reader) uvarint(field string) uint64 {
 
 func (r *reader) end() error {
 	if r.err == nil && len(r.b) > 0 {
-		return fmt.Errorf("%d bytes too many", len(r.b))
+		return fmt.Errorf("%d trailing bytes", len(r.b))
 	}
 	return r.err
 }
@@ -195,7 +194,7 @@ func decodeBase(key, value []byte) (replica, truncated uint64, base logstore.Bas
 		return 0, 0, base, r.err
 	}
 	if n > uint64(len(r.b)) {
-		return 0, 0, base, errors.New("the snapshot's name is cut off")
+		return 0, 0, base, errors.New("snapshot name is truncated")
 	}
 	base.Snapshot = string(r.b[:n])
 	base.ConfState = &raftpb.ConfState{}

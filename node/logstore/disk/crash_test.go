@@ -17,20 +17,18 @@ import (
 )
 
 var (
-	crashClones = flag.Int("crash-clones", 300, "how many crashes TestCrashClones goes through")
-	crashSeed   = flag.Uint64("crash-seed", 1, "its seed")
+	crashClones = flag.Int("crash-clones", 300, "number of crashes in TestCrashClones")
+	crashSeed   = flag.Uint64("random seed of TestCrashClones", 1, "its seed")
 )
 
-// TestCrashClones crashes the machine at random points. After each crash the
-// store holds exactly what some prefix of the submits adds up to, at least all
-// that was acknowledged: so votes, entries, commit and base agree and nothing
-// that a released response relied on is lost.
+// TestCrashClones simulates power loss at random points. The recovered state must equal a prefix of the
+// submits that includes every acknowledged append.
 func TestCrashClones(t *testing.T) {
 	rng := rand.New(rand.NewPCG(*crashSeed, 3))
 	fs, h := vfs.NewCrashableMem(), newHistory(rng)
 	var before []logstore.ReplicaState
-	var gone []logstore.Append // of destroyed replicas, since fs began
-	// Syncs take their time, so that crashes hit what is under way.
+	var gone []logstore.Append // destroy appends that are durable on fs
+	// Slow down syncs so that crashes hit writes in flight.
 	slow := errorfs.InjectorFunc(func(op errorfs.Op) error {
 		if op.Kind == errorfs.OpFileSyncData || op.Kind == errorfs.OpFileSync {
 			for range 100 {
@@ -48,18 +46,18 @@ func TestCrashClones(t *testing.T) {
 		a := newAcks()
 		s := mustOpen(t, errorfs.Wrap(fs, slow), a)
 		got := mustLoad(t, s)
-		if err := same(got, before); err != nil {
+		if err := diffStates(got, before); err != nil {
 			t.Fatalf("round %d: %v", round, err)
 		}
 		var submits [][]logstore.Append
-		steps := 0
+		appends := 0
 		for range rng.IntN(60) {
 			submits = append(submits, h.submit())
 			s.Submit(submits[len(submits)-1])
-			steps += len(submits[len(submits)-1])
-			if n := a.count(); rng.IntN(8) == 0 && n < steps {
-				// Of the steps so far, the last that asks for a sync is acknowledged in time.
-				for i, k := len(submits)-1, steps; i >= 0; i-- {
+			appends += len(submits[len(submits)-1])
+			if n := a.count(); rng.IntN(8) == 0 && n < appends {
+				// Wait for the latest submit that starts with a NeedSync append.
+				for i, k := len(submits)-1, appends; i >= 0; i-- {
 					k -= len(submits[i])
 					if submits[i][0].NeedSync {
 						if err := a.wait(k + 1); err != nil {
@@ -84,9 +82,9 @@ func TestCrashClones(t *testing.T) {
 		}
 		after := mustLoad(t, s2)
 		mustClose(t, s2)
-		model, n, found := clone(t, before), 0, -1
+		model, n, found := newModel(t, before), 0, -1
 		for i := 0; ; i++ {
-			if n >= acked && same(mustLoad(t, model), after) == nil {
+			if n >= acked && diffStates(mustLoad(t, model), after) == nil {
 				found = i
 				break
 			}
@@ -98,10 +96,10 @@ func TestCrashClones(t *testing.T) {
 			n += len(submits[i])
 		}
 		if found < 0 {
-			t.Fatalf("round %d: what was found after the crash is no prefix of %d submits with at least the %d acknowledged steps", round, len(submits), acked)
+			t.Fatalf("round %d: recovered state is not a prefix of the %d submits that includes the %d acknowledged appends", round, len(submits), acked)
 		}
-		for _, steps := range submits[:found] {
-			for _, a := range steps {
+		for _, appends := range submits[:found] {
+			for _, a := range appends {
 				if a.Destroy {
 					gone = append(gone, a)
 				}
@@ -109,7 +107,7 @@ func TestCrashClones(t *testing.T) {
 		}
 		for _, a := range gone {
 			if !s2.Destroyed(a.Shard, a.Replica) {
-				t.Fatalf("round %d: replica %d of shard %d was destroyed, and could begin again", round, a.Replica, a.Shard)
+				t.Fatalf("round %d: destroyed replica %d of shard %d has no tombstone", round, a.Replica, a.Shard)
 			}
 		}
 		lost += len(submits) - found
@@ -119,7 +117,7 @@ func TestCrashClones(t *testing.T) {
 		fs, before = crashed, after
 		h.resume(after)
 	}
-	t.Logf("%d submits lost, %d times more survived than was acknowledged", lost, survived)
+	t.Logf("%d submits lost; unacknowledged appends survived %d crashes", lost, survived)
 }
 
 // files lists the store's files with their contents.
@@ -147,8 +145,8 @@ func files(t *testing.T, fs vfs.FS) map[string][]byte {
 	return out
 }
 
-// write makes a memory file system out of contents.
-func write(t *testing.T, files map[string][]byte) *vfs.MemFS {
+// memFSWith returns an in-memory file system with the given files.
+func memFSWith(t *testing.T, files map[string][]byte) *vfs.MemFS {
 	t.Helper()
 	fs := vfs.NewMem()
 	if err := fs.MkdirAll("data", 0o700); err != nil {
@@ -169,8 +167,7 @@ func write(t *testing.T, files map[string][]byte) *vfs.MemFS {
 	return fs
 }
 
-// TestBitFlips damages the files of a store that was closed: either the start
-// is rejected, or nothing is missing.
+// TestBitFlips corrupts the files of a cleanly closed store. It must either fail to load or lose nothing.
 func TestBitFlips(t *testing.T) {
 	fs, h := vfs.NewMem(), newHistory(rand.New(rand.NewPCG(5, 5)))
 	h.maxData = 100
@@ -185,12 +182,11 @@ func TestBitFlips(t *testing.T) {
 	s := mustOpen(t, fs, newAcks())
 	want := mustLoad(t, s)
 	mustClose(t, s)
-	flip(t, files(t, fs), 10, func(_ string, _ int, got []logstore.ReplicaState) error { return same(got, want) })
+	flipBits(t, files(t, fs), 10, func(_ string, _ int, got []logstore.ReplicaState) error { return diffStates(got, want) })
 }
 
-// TestBitFlipsAfterKill damages the files of a store that was killed. No loss
-// goes unnoticed. After power loss, damage to the last three batches of the WAL may
-// pass as a torn write.
+// TestBitFlipsAfterKill corrupts the files of a killed store and checks that any loss is detected. After
+// power loss, damage to the last three WAL batches may pass as a torn write.
 func TestBitFlipsAfterKill(t *testing.T) {
 	const block = 32 << 10
 	fs, h, a := vfs.NewCrashableMem(), newHistory(rand.New(rand.NewPCG(8, 5))), newAcks()
@@ -200,14 +196,14 @@ func TestBitFlipsAfterKill(t *testing.T) {
 	states := [][]logstore.ReplicaState{mustLoad(t, s)}
 	n := 0
 	for range 400 {
-		steps := h.submit()
-		steps[0].NeedSync = true
-		s.Submit(steps)
-		n += len(steps)
+		appends := h.submit()
+		appends[0].NeedSync = true
+		s.Submit(appends)
+		n += len(appends)
 		if err := a.wait(n); err != nil {
 			t.Fatal(err)
 		}
-		model.Submit(steps)
+		model.Submit(appends)
 		model.Sync(-1)
 		states = append(states, mustLoad(t, model))
 	}
@@ -215,14 +211,14 @@ func TestBitFlipsAfterKill(t *testing.T) {
 	all := files(t, fs.CrashClone(vfs.CrashCloneCfg{}))
 	mustClose(t, s)
 	want := states[len(states)-1]
-	flip(t, files(t, killed), 12, func(_ string, _ int, got []logstore.ReplicaState) error { return same(got, want) })
-	flip(t, all, 12, func(name string, at int, got []logstore.ReplicaState) error {
-		err := same(got, want)
+	flipBits(t, files(t, killed), 12, func(_ string, _ int, got []logstore.ReplicaState) error { return diffStates(got, want) })
+	flipBits(t, all, 12, func(name string, at int, got []logstore.ReplicaState) error {
+		err := diffStates(got, want)
 		if last := (len(all[name]) - 1) / block * block; err == nil || !strings.HasSuffix(name, ".log") || at < last {
 			return err
 		}
 		for _, earlier := range states[len(states)-4:] {
-			if same(got, earlier) == nil {
+			if diffStates(got, earlier) == nil {
 				return nil
 			}
 		}
@@ -230,9 +226,8 @@ func TestBitFlipsAfterKill(t *testing.T) {
 	})
 }
 
-// flip damages each file at up to n places, one at a time. A start that
-// succeeds must find what right accepts.
-func flip(t *testing.T, all map[string][]byte, n int, right func(name string, at int, got []logstore.ReplicaState) error) {
+// flipBits flips n bits in each file, one at a time. If the store still loads, verify must accept its state.
+func flipBits(t *testing.T, all map[string][]byte, n int, verify func(name string, at int, got []logstore.ReplicaState) error) {
 	t.Helper()
 	rng := rand.New(rand.NewPCG(9, 5))
 	rejected, harmless := 0, 0
@@ -244,12 +239,12 @@ func flip(t *testing.T, all map[string][]byte, n int, right func(name string, at
 			b := append([]byte(nil), content...)
 			at := rng.IntN(len(b))
 			if i%3 == 0 {
-				at = len(b) - 1 - rng.IntN(min(len(b), 200)) // ends deserve more
+				at = len(b) - 1 - rng.IntN(min(len(b), 200)) // bias towards the tail, where damage resembles a torn write
 			}
 			b[at] ^= 1 << rng.IntN(8)
 			damaged := maps.Clone(all)
 			damaged[name] = b
-			s, err := Open(testOptions(write(t, damaged), newAcks()))
+			s, err := Open(testOptions(memFSWith(t, damaged), newAcks()))
 			if err != nil {
 				rejected++
 				continue
@@ -264,15 +259,15 @@ func flip(t *testing.T, all map[string][]byte, n int, right func(name string, at
 				if !errors.Is(err, logstore.ErrCorrupt) {
 					t.Errorf("%s, byte %d of %d: %v, want ErrCorrupt", name, at, len(b), err)
 				}
-			case right(name, at, got) != nil:
-				t.Errorf("%s, byte %d of %d: silently wrong: %v", name, at, len(b), right(name, at, got))
+			case verify(name, at, got) != nil:
+				t.Errorf("%s, byte %d of %d: silently wrong: %v", name, at, len(b), verify(name, at, got))
 			default:
 				harmless++
 			}
 			_ = s.Close()
 		}
 	}
-	t.Logf("%d damages were rejected, %d did no harm", rejected, harmless)
+	t.Logf("%d bit flips were detected, %d were harmless", rejected, harmless)
 	if rejected == 0 {
 		t.Error("nothing was rejected")
 	}
@@ -294,7 +289,7 @@ func TestLostFiles(t *testing.T) {
 	all := files(t, fs)
 	for name := range all {
 		if name == watermarkFile {
-			continue // a store may lose its second opinion
+			continue // redundant; used only to detect loss
 		}
 		rest := map[string][]byte{}
 		for n, b := range all {
@@ -302,13 +297,13 @@ func TestLostFiles(t *testing.T) {
 				rest[n] = b
 			}
 		}
-		s, err := Open(testOptions(write(t, rest), newAcks()))
+		s, err := Open(testOptions(memFSWith(t, rest), newAcks()))
 		if err != nil {
 			continue
 		}
 		got, err := s.Load()
 		if err == nil {
-			if err := same(got, want); err != nil {
+			if err := diffStates(got, want); err != nil {
 				t.Errorf("without %s: silently wrong: %v", name, err)
 			}
 		}

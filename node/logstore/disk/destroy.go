@@ -9,8 +9,8 @@ import (
 	"github.com/mortise-lock/mortise/shard"
 )
 
-// tombstones holds, by shard, the smallest replica id that may still begin here.
-// The writer sets them, anybody may ask.
+// tombstones holds, per shard, the lowest replica ID that may still be created. It is safe for concurrent
+// use.
 type tombstones struct {
 	mu   sync.Mutex
 	next map[shard.ID]uint64
@@ -45,15 +45,15 @@ func decodeTombstone(key, value []byte) (uint64, error) {
 		return 0, err
 	}
 	if next < 2 {
-		return 0, fmt.Errorf("it says that replicas below %d were destroyed", next)
+		return 0, fmt.Errorf("invalid tombstone %d", next)
 	}
 	return next, nil
 }
 
-// destroyInto removes a replica's keys and sets the tombstone.
-func (s *Store) destroyInto(b *pebble.Batch, c *encoder, a *logstore.Append, r *replica) error {
+// addDestroy adds the deletion of a replica's keys, and its tombstone, to b.
+func (s *Store) addDestroy(b *pebble.Batch, c *encoder, a *logstore.Append, r *replica) error {
 	if r == nil || r.id != a.Replica {
-		return fmt.Errorf("%w: shard %d, replica %d can't be destroyed: it is not here", logstore.ErrInvalid, a.Shard, a.Replica)
+		return fmt.Errorf("%w: shard %d: cannot destroy unknown replica %d", logstore.ErrInvalid, a.Shard, a.Replica)
 	}
 	if err := c.delete(b, a.Shard, r.truncated+1, r.last); err != nil {
 		return err
@@ -70,15 +70,5 @@ func (s *Store) destroyInto(b *pebble.Batch, c *encoder, a *logstore.Append, r *
 	}
 	delete(s.shards, a.Shard)
 	s.tombs.set(a.Shard, a.Replica+1)
-	return s.needFormat(b, c, 2)
-}
-
-// needFormat raises the version of the layout together with what needs it.
-func (s *Store) needFormat(b *pebble.Batch, c *encoder, format uint64) error {
-	if s.format >= format {
-		return nil
-	}
-	s.format = format
-	c.value = appendNumber(c.value[:0], format)
-	return b.Set(keyFormat, seal(keyFormat, c.value), nil)
+	return nil
 }

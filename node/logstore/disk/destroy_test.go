@@ -17,35 +17,33 @@ func uninitialised(replica uint64) logstore.Append {
 		Base: &logstore.Base{ConfState: new(raftpb.ConfState)}}
 }
 
-func snapshotCame(replica uint64) logstore.Append {
+func installSnapshot(replica uint64) logstore.Append {
 	return logstore.Append{Shard: 1, Replica: replica, NeedSync: true, ResetLog: true, HardState: &logstore.HardState{Term: 6, Commit: 40},
 		Base: &logstore.Base{Index: 40, Term: 6, Snapshot: "a.snap", ConfState: &raftpb.ConfState{Voters: []uint64{1}, Learners: []uint64{replica}}}}
 }
 
-// lifecycle is what a node does when a replica comes, goes, and another one of
-// the same shard comes.
+// lifecycle returns submits that create, initialize and destroy successive replicas of one shard.
 func lifecycle() [][]logstore.Append {
 	return [][]logstore.Append{
 		{uninitialised(7)},
 		{{Shard: 1, Replica: 7, HardState: &logstore.HardState{Term: 6}, NeedSync: true}},
-		{snapshotCame(7)},
+		{installSnapshot(7)},
 		{{Shard: 1, Replica: 7, NeedSync: true, Entries: []*raftpb.Entry{{Index: new(uint64(41)), Term: new(uint64(6)), Type: raftpb.EntryNormal.Enum()}}}},
 		{{Shard: 1, Replica: 7, Destroy: true, NeedSync: true}},
 		{uninitialised(9)},
-		{snapshotCame(9)},
+		{installSnapshot(9)},
 		{{Shard: 1, Replica: 9, Destroy: true, NeedSync: true}, uninitialised(10)},
 	}
 }
 
-// TestCrashInALifecycle fails every write and sync of a replica's life in turn
-// and cuts the power: what is found is what some step left, never a part of one,
-// and what was destroyed stays so.
+// TestCrashInALifecycle fails each write and sync of lifecycle in turn and simulates power loss. Submits must
+// be atomic and tombstones durable.
 func TestCrashInALifecycle(t *testing.T) {
 	isDisk := func(op errorfs.Op) bool { return isSync(op) || isWrite(op) }
 	for n := int32(1); ; n++ {
 		fs, a := vfs.NewCrashableMem(), newAcks()
 		var armed atomic.Bool
-		fail := once(n, isDisk)
+		fail := nthMatch(n, isDisk)
 		s := mustOpen(t, errorfs.Wrap(fs, errorfs.InjectorFunc(func(op errorfs.Op) error {
 			if armed.Load() && fail(op) {
 				return errorfs.ErrInjected
@@ -56,9 +54,9 @@ func TestCrashInALifecycle(t *testing.T) {
 		armed.Store(true)
 		sent := 0
 		var fatal error
-		for _, steps := range lifecycle() {
-			s.Submit(steps)
-			if sent += len(steps); fatal == nil {
+		for _, appends := range lifecycle() {
+			s.Submit(appends)
+			if sent += len(appends); fatal == nil {
 				fatal = a.wait(sent)
 			}
 		}
@@ -66,9 +64,9 @@ func TestCrashInALifecycle(t *testing.T) {
 		after := mustOpen(t, fs.CrashClone(vfs.CrashCloneCfg{}), newAcks())
 		got := mustLoad(t, after)
 		model, done := mem.New(nil), 0
-		for i, all := 0, lifecycle(); done < acked || same(mustLoad(t, model), got) != nil; i++ {
+		for i, all := 0, lifecycle(); done < acked || diffStates(mustLoad(t, model), got) != nil; i++ {
 			if i == len(all) {
-				t.Fatalf("failure %d: %v is nothing that the steps lead to after %d acknowledged ones", n, got, acked)
+				t.Fatalf("failure %d: state %v is not a prefix that includes the %d acknowledged appends", n, got, acked)
 			}
 			model.Submit(all[i])
 			model.Sync(-1)
@@ -76,7 +74,7 @@ func TestCrashInALifecycle(t *testing.T) {
 		}
 		for id := range uint64(12) {
 			if model.Destroyed(1, id) && !after.Destroyed(1, id) {
-				t.Errorf("failure %d: replica %d could begin again", n, id)
+				t.Errorf("failure %d: destroyed replica %d has no tombstone", n, id)
 			}
 		}
 		mustClose(t, after)
@@ -89,11 +87,11 @@ func TestCrashInALifecycle(t *testing.T) {
 	}
 }
 
-// TestDestroyedStayAway: a store that was asked to begin a destroyed replica, or
-// one with a lower id, fails instead, also after a restart.
-func TestDestroyedStayAway(t *testing.T) {
+// TestTombstoneRejectsAppends checks that an append for a destroyed or lower replica ID fails the store, also
+// after a restart.
+func TestTombstoneRejectsAppends(t *testing.T) {
 	for _, restart := range []bool{false, true} {
-		for _, late := range []logstore.Append{uninitialised(9), uninitialised(3), snapshotCame(9), {Shard: 1, Replica: 9, Destroy: true, NeedSync: true}} {
+		for _, late := range []logstore.Append{uninitialised(9), uninitialised(3), installSnapshot(9), {Shard: 1, Replica: 9, Destroy: true, NeedSync: true}} {
 			fs, a := vfs.NewMem(), newAcks()
 			s := mustOpen(t, fs, a)
 			mustLoad(t, s)
@@ -117,42 +115,18 @@ func TestDestroyedStayAway(t *testing.T) {
 	}
 }
 
-// TestFormatRisesWithNeed: a store stays readable for programs that know no
-// tombstones until there is one.
-func TestFormatRisesWithNeed(t *testing.T) {
-	for want, steps := range map[uint64][]logstore.Append{
-		1: {{Shard: 1, Replica: 7, NeedSync: true, Base: snapshotCame(7).Base, HardState: snapshotCame(7).HardState}},
-		2: {uninitialised(7)},
-	} {
-		fs, a := vfs.NewMem(), newAcks()
-		s := mustOpen(t, fs, a)
-		mustLoad(t, s)
-		s.Submit(steps)
-		if err := a.wait(len(steps)); err != nil {
-			t.Fatal(err)
-		}
-		mustClose(t, s)
-		s = mustOpen(t, fs, newAcks())
-		if got, _, err := s.getNumber(keyFormat); got != want || err != nil {
-			t.Errorf("format %d, %v; want %d", got, err, want)
-		}
-		mustLoad(t, s)
-		mustClose(t, s)
-	}
-}
-
-// TestSuccessorComesAlong: a replica that takes the place of a destroyed one has its
-// state, so that no batch may end between the two, however full it is.
-func TestSuccessorComesAlong(t *testing.T) {
+// TestReplaceIsAtomic checks that a full batch never separates a destroy from the creation of its
+// replacement.
+func TestReplaceIsAtomic(t *testing.T) {
 	full := logstore.Append{Shard: 2, Entries: []*raftpb.Entry{{}}}
-	// There is room for one small step more.
-	full.Entries[0].Data = make([]byte, maxBatchBytes-stepSize(&full)-stepSize(&logstore.Append{})*3/2)
+	// Leave space for exactly one more small append.
+	full.Entries[0].Data = make([]byte, maxBatchBytes-appendSize(&full)-appendSize(&logstore.Append{})*3/2)
 	next := logstore.Append{Shard: 1, Replica: 9}
-	s := &Store{queue: []queued{{step: full}, {step: logstore.Append{Shard: 1, Replica: 3, Destroy: true}}, {step: next}, {step: full}}}
+	s := &Store{queue: []logstore.Append{full, {Shard: 1, Replica: 3, Destroy: true}, next, full}}
 	for len(s.queue) > 0 {
-		steps, _ := s.take()
-		if last := steps[len(steps)-1]; last.Destroy {
-			t.Fatalf("a batch of %d steps ends with the destruction", len(steps))
+		appends := s.nextBatch()
+		if last := appends[len(appends)-1]; last.Destroy {
+			t.Fatalf("a batch of %d steps ends with the destruction", len(appends))
 		}
 	}
 }

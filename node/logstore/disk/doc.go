@@ -1,5 +1,5 @@
-// Package disk is the log store on Pebble: all replicas of a node in one
-// store, one writer goroutine, one sync for whatever steps gathered meanwhile.
+// Package disk implements logstore.Store on Pebble. All replicas of a node share one database and one writer
+// goroutine, which syncs the queued appends together (group commit).
 //
 // # Keys
 //
@@ -7,71 +7,53 @@
 //
 //	'h' shard         HardState
 //	'l' shard index   log entry
-//	't' shard         Base, with replica id and truncated index
+//	't' shard         Base, with replica ID and truncated index
 //	'x' shard         tombstone of the shard's destroyed replicas
-//	's' "format"      version of this layout
-//	's' "identity"    cluster and node that the directory belongs to
-//	's' "seq"         number of the last batch
-//	's' "m/" name     small records of the node (Store.PutMeta)
+//	's' "format"      layout version
+//	's' "identity"    cluster and node that own the directory
+//	's' "seq"         sequence number of the last batch
+//	's' "m/" name     node metadata (Store.PutMeta)
 //
 // # Values
 //
-// Every value is crc32c(key || payload), 4 bytes little endian, then the
-// payload; the key is in the sum so that a value under a wrong key is noticed.
-// Integers in payloads are uvarints.
+// A value is crc32c(key || payload), 4 bytes little endian, then the payload. Including the key detects
+// misdirected values. Integers in payloads are uvarints.
 //
-//	entry       term, type, data to the end
+//	entry       term, type, data
 //	HardState   term, vote, commit
-//	Base        replica, index, term, truncated, length of file name, file name,
-//	            ConfState (protobuf) to the end
-//	tombstone   smallest replica id that may still begin here
+//	Base        replica, index, term, truncated, file name length, file name, ConfState
+//	tombstone   lowest replica ID that may still be created
 //	format      version
-//	identity    node id, cluster id to the end
+//	identity    node ID, cluster ID
 //	seq         number
 //
-// # Versions
+// # Watermarks
 //
-//	1  without tombstones, and every Base has a snapshot
-//	2  with both: a replica that waits for its first snapshot has a Base of zeros
+// Pebble treats a damaged tail of its MANIFEST or newest WAL as a torn write and silently drops it. To detect
+// such a loss, the file "watermark" records a batch known to be durable, and Open rejects a store with a
+// lower "seq". The file holds a CRC-32C (4 bytes), a format byte and the sequence number (8 bytes), little
+// endian. It is replaced atomically after every flush, at Close, and periodically while idle as a disk probe.
 //
-// A store has version 1 until the batch that needs 2, which raises it, so that an
-// older program can go on with a directory that it understands.
+// The file "watermark.live" has the same format. It is overwritten, without a sync, between each batch's sync
+// and its acknowledgement. After a process crash it is therefore exact; after power loss it lags by the
+// kernel's writeback delay. For that case Open also scans the newest WAL (wal.go), and accepts damage as a
+// torn write, with a warning, only if no later sync marker proves that it had been synced.
 //
-// # The file "watermark"
+// # Disk stalls
 //
-// Pebble takes a damaged end of its MANIFEST or of its newest WAL for a write
-// that a crash tore. So that history cannot vanish unnoticed, a file of its own
-// says which batch is known to be durable: crc32c (4 bytes, little endian) of the
-// rest, format (1 byte, 1), number (8 bytes, little endian). It is replaced
-// (write, sync, rename, sync of the folder) after every flush, at Close, and while
-// nothing else is synced, which shows that the disk still answers. A
-// store whose "seq" is lower is corrupt. After Close the WAL is empty.
-//
-// The file "watermark.live" has the same format. It is overwritten, without a sync,
-// between each batch's sync and its acknowledgement. After a process crash it is
-// therefore exact; after power loss it lags by the kernel's writeback delay. For that
-// case Open also scans the newest WAL (wal.go), and accepts damage as a torn write,
-// with a warning, only if no later sync marker proves that it had been synced.
-//
-// # A disk that does not answer
-//
-// An operation on a file that has taken 2 s is told of (OnStall) until it ends.
-// After 60 s the store fails as on an error: what hangs for so long rarely comes
-// back, and a replica that can't write only weakens its shards. Time in which the
-// process itself stood still does not count. No method but Open, Load, PutMeta
-// and the like waits for the disk, and those end with the store.
+// A file operation that has been in flight for 2 s is reported through OnStall. After 60 s the store fails,
+// because a replica that cannot write only reduces its shard's fault tolerance. Process pauses do not count
+// towards either threshold. Methods that block on the disk return when the store fails.
 //
 // # Invariants
 //
-//  1. A batch holds whole steps. One WAL, written in order: what survives a
-//     crash is a prefix of the batches.
-//  2. Entries and the HardState that speaks of them share a batch; every change
-//     of the Base, and with it every truncation, carries the HardState.
-//  3. After each step Base.Index <= Commit <= last index; a step that would
-//     break this is rejected (logstore.ErrInvalid) before it is written.
-//  4. A replica is destroyed in one batch: its keys go and the tombstone is set.
-//     No id below a tombstone has any other key, and tombstones only rise.
-//  5. After the first error of a write or sync, and after the first sign of
-//     corruption, nothing is acknowledged any more and nothing is retried: a
-//     second fsync may succeed over pages that the first one lost.
+//  1. A batch holds whole appends. There is one WAL, so a crash preserves a prefix of the batches.
+//  2. Entries share a batch with the HardState that refers to them. Every change of the Base,
+//     including truncation, also writes the HardState.
+//  3. After each append, Base.Index <= Commit <= last index. An append that would violate this
+//     is rejected with logstore.ErrInvalid before it is written.
+//  4. One batch deletes a destroyed replica's keys and sets its tombstone. Tombstones only
+//     increase, and no replica below one has any key.
+//  5. After the first write error, sync error or corruption, nothing is acknowledged or retried:
+//     a second fsync can succeed although the first one lost the dirty pages.
 package disk

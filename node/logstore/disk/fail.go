@@ -10,17 +10,19 @@ import (
 	"github.com/mortise-lock/mortise/node/logstore"
 )
 
-// failure is the first error after which nothing is acknowledged.
+// failure records the store's first fatal error.
 type failure struct {
 	once sync.Once
 	err  atomic.Pointer[error]
-	// happened is closed when err is set.
-	happened chan struct{}
-	// opened: Open has returned, so that nobody but OnFatal tells the error.
+	// done is closed when err is set.
+	done chan struct{}
+	// opened is set when Open succeeds. Later errors go to OnFatal instead of Open's caller.
 	opened atomic.Bool
+	// annotated is set if err already includes the directory and a remedy.
+	annotated atomic.Bool
 }
 
-// Failed returns the error that ended the store, or nil. It never blocks.
+// Failed returns the store's fatal error, or nil. It never blocks.
 func (s *Store) Failed() error {
 	if p := s.failure.err.Load(); p != nil {
 		return *p
@@ -28,25 +30,26 @@ func (s *Store) Failed() error {
 	return nil
 }
 
-// fail ends the store. Only the first error counts. It may be called with
-// Pebble's locks held, so it takes none of ours before OnFatal.
+// fail permanently fails the store; only the first call has an effect. It may run with Pebble's locks held,
+// so it acquires no store lock.
 func (s *Store) fail(err error) {
 	s.failure.once.Do(func() {
 		if pebble.IsCorruptionError(err) && !errors.Is(err, logstore.ErrCorrupt) {
 			err = fmt.Errorf("%w: %w", logstore.ErrCorrupt, err)
 		}
 		if s.failure.opened.Load() {
-			err = s.explain(err)
+			err = s.annotate(err)
+			s.failure.annotated.Store(true)
 		}
 		s.failure.err.Store(&err)
-		close(s.failure.happened)
+		close(s.failure.done)
 		if s.failure.opened.Load() {
-			s.log.Error("log store failed; nothing is acknowledged any more", "error", err.Error())
+			s.log.Error("log store failed; no further writes will be acknowledged", "error", err.Error())
 			if s.opts.OnFatal != nil {
 				s.opts.OnFatal(err)
 			}
 		}
-		// Whoever waits wakes up. Not from here: mu may be held by our caller.
+		// Wake the writer from another goroutine, because the caller may hold mu.
 		go func() {
 			s.mu.Lock()
 			s.wake.Broadcast()
@@ -55,38 +58,37 @@ func (s *Store) fail(err error) {
 	})
 }
 
-// guard runs f, which calls Pebble, and returns its error, or the failure of the
-// store if f does not come back because of it.
+// guard runs f on a new goroutine and returns when f does or the store fails. Calls into Pebble need it
+// because they block forever after a disk error.
 func (s *Store) guard(f func() error) error {
 	done := make(chan error, 1)
 	go func() {
 		var err error
 		defer func() { done <- err }()
-		defer s.recovered(&err)
+		defer s.recoverPanic(&err)
 		err = f()
 	}()
 	select {
 	case err := <-done:
 		return err
-	case <-s.failure.happened:
+	case <-s.failure.done:
 		return s.Failed()
 	}
 }
 
-// background ends the store on an error of a flush or compaction. Pebble would
-// try again for ever; a disk that fails once is not trusted again. Like Fatalf
-// it does not return then.
-func (s *Store) background(err error) {
+// onBackgroundError fails the store after a flush or compaction error. It then blocks forever, to keep Pebble
+// from retrying (invariant 5).
+func (s *Store) onBackgroundError(err error) {
 	if errors.Is(err, pebble.ErrCancelledCompaction) || errors.Is(err, pebble.ErrClosed) {
 		return
 	}
-	s.fail(fmt.Errorf("background work of the log failed: %w", err))
+	s.fail(fmt.Errorf("flush or compaction failed: %w", err))
 	select {}
 }
 
-// recovered turns a panic of Pebble, its way to report some write errors, into
-// an error and the end of the store.
-func (s *Store) recovered(err *error) {
+// recoverPanic, when deferred, converts a panic into *err and fails the store. Pebble panics on some write
+// errors.
+func (s *Store) recoverPanic(err *error) {
 	p := recover()
 	if p == nil {
 		return
@@ -99,7 +101,7 @@ func (s *Store) recovered(err *error) {
 	s.fail(*err)
 }
 
-// pebbleLogger hands Pebble's log on. Its info level traces routine work, so it maps to debug.
+// pebbleLogger forwards Pebble's log. Its info level traces routine work, so it maps to debug.
 type pebbleLogger struct{ s *Store }
 
 func (l pebbleLogger) Infof(format string, args ...any) {
@@ -110,8 +112,7 @@ func (l pebbleLogger) Errorf(format string, args ...any) {
 	l.s.log.Error(fmt.Sprintf(format, args...), "from", "pebble")
 }
 
-// Fatalf must not return. OnFatal normally ends the process; if it does not,
-// the goroutine stays where it is, and with it whatever it has locked.
+// Fatalf fails the store and blocks forever, because Pebble requires that it not return.
 func (l pebbleLogger) Fatalf(format string, args ...any) {
 	err := fmt.Errorf(format, args...)
 	for _, a := range args {

@@ -17,9 +17,9 @@ import (
 	"github.com/mortise-lock/mortise/node/logstore/mem"
 )
 
-// faulty runs a history over a file system that fails, cuts the power, and
-// checks what survived: at least all that was acknowledged.
-func faulty(t *testing.T, seed uint64, cause error, when func(errorfs.Op) bool) (failed bool) {
+// runWithFault submits random appends while injecting errors, simulates power loss, and checks that all
+// acknowledged appends survive. It reports whether the store failed.
+func runWithFault(t *testing.T, seed uint64, cause error, when func(errorfs.Op) bool) (failed bool) {
 	t.Helper()
 	rng := rand.New(rand.NewPCG(seed, 7))
 	fs, h, a := vfs.NewCrashableMem(), newHistory(rng), newAcks()
@@ -36,24 +36,24 @@ func faulty(t *testing.T, seed uint64, cause error, when func(errorfs.Op) bool) 
 	mustLoad(t, s)
 	armed.Store(true)
 	var submits [][]logstore.Append
-	steps := 0
+	appends := 0
 	for range 60 {
-		steps1 := h.submit()
-		steps1[len(steps1)-1].NeedSync = true
-		submits = append(submits, steps1)
-		s.Submit(steps1)
-		if steps += len(steps1); rng.IntN(3) == 0 && a.wait(steps) != nil {
+		batch := h.submit()
+		batch[len(batch)-1].NeedSync = true
+		submits = append(submits, batch)
+		s.Submit(batch)
+		if appends += len(batch); rng.IntN(3) == 0 && a.wait(appends) != nil {
 			break
 		}
 	}
-	fatal := a.wait(steps)
-	for range 5 { // to a dead store, or not
+	fatal := a.wait(appends)
+	for range 5 { // Submit must also be safe after a failure
 		submits = append(submits, h.submit())
 		s.Submit(submits[len(submits)-1])
 	}
 	closed := s.Close()
 	if (fatal != nil) != (closed != nil) && fatal != nil {
-		t.Fatalf("OnFatal said %v, Close %v", fatal, closed)
+		t.Fatalf("OnFatal got %v, but Close returned %v", fatal, closed)
 	}
 	if fatal == nil && closed == nil {
 		return false
@@ -62,20 +62,20 @@ func faulty(t *testing.T, seed uint64, cause error, when func(errorfs.Op) bool) 
 	if len(a.fatal) > 1 || a.afterFatal > 0 {
 		t.Fatalf("OnFatal %d times, %d reports after it", len(a.fatal), a.afterFatal)
 	}
-	acked := len(a.steps)
+	acked := len(a.appends)
 	a.mu.Unlock()
-	why := fatal
-	if why == nil {
-		why = closed
+	failure := fatal
+	if failure == nil {
+		failure = closed
 	}
-	if !errors.Is(why, cause) {
-		t.Fatalf("the reason is %v, want one that wraps %v", why, cause)
+	if !errors.Is(failure, cause) {
+		t.Fatalf("got %v, want an error that wraps %v", failure, cause)
 	}
-	if errors.Is(cause, syscall.ENOSPC) && (!errors.Is(why, ErrNoSpace) || !strings.Contains(why.Error(), "free some space")) {
-		t.Fatalf("a full disk is reported as %v", why)
+	if errors.Is(cause, syscall.ENOSPC) && (!errors.Is(failure, ErrNoSpace) || !strings.Contains(failure.Error(), "free some space")) {
+		t.Fatalf("a full disk is reported as %v", failure)
 	}
 
-	// Power cut; the disk is well again.
+	// Simulate power loss and reopen without faults.
 	s2, err := Open(testOptions(fs.CrashClone(vfs.CrashCloneCfg{UnsyncedDataPercent: rng.IntN(101), RNG: rng}), newAcks()))
 	if err != nil {
 		t.Fatal(err)
@@ -84,11 +84,11 @@ func faulty(t *testing.T, seed uint64, cause error, when func(errorfs.Op) bool) 
 	mustClose(t, s2)
 	model, n := mem.New(nil), 0
 	for i := 0; ; i++ {
-		if n >= acked && same(mustLoad(t, model), after) == nil {
+		if n >= acked && diffStates(mustLoad(t, model), after) == nil {
 			return true
 		}
 		if i == len(submits) {
-			t.Fatalf("seed %d: what survived is no prefix with the %d acknowledged steps", seed, acked)
+			t.Fatalf("seed %d: recovered state is not a prefix that includes the %d acknowledged appends", seed, acked)
 		}
 		model.Submit(submits[i])
 		model.Sync(-1)
@@ -96,8 +96,8 @@ func faulty(t *testing.T, seed uint64, cause error, when func(errorfs.Op) bool) 
 	}
 }
 
-// once fails the n-th operation that pred accepts, and no later one.
-func once(n int32, pred func(errorfs.Op) bool) func(errorfs.Op) bool {
+// nthMatch returns a predicate that is true only for the n-th operation that pred accepts.
+func nthMatch(n int32, pred func(errorfs.Op) bool) func(errorfs.Op) bool {
 	var left atomic.Int32
 	left.Store(n)
 	return func(op errorfs.Op) bool { return pred(op) && left.Add(-1) == 0 }
@@ -111,21 +111,20 @@ func isWrite(op errorfs.Op) bool {
 	return op.Kind.ReadOrWrite() == errorfs.OpIsWrite && op.Kind != errorfs.OpRemove && op.Kind != errorfs.OpFileClose
 }
 
-// TestSyncFailsOnce: an fsync fails once and the next ones succeed. The first
-// failure ends the store.
+// TestSyncFailsOnce checks that one failed fsync is fatal, even though a retry would succeed.
 func TestSyncFailsOnce(t *testing.T) {
 	for n := range int32(12) {
-		if !faulty(t, uint64(n), errorfs.ErrInjected, once(n+1, isSync)) {
-			t.Fatalf("sync %d failed but the store went on", n+1)
+		if !runWithFault(t, uint64(n), errorfs.ErrInjected, nthMatch(n+1, isSync)) {
+			t.Fatalf("store survived the failure of sync %d", n+1)
 		}
 	}
 }
 
-// TestEveryOperationFails fails the n-th of all writing operations, once.
+// TestEveryOperationFails injects a single error at each write operation in turn.
 func TestEveryOperationFails(t *testing.T) {
 	failed := 0
 	for n := range int32(80) {
-		if faulty(t, uint64(n), errorfs.ErrInjected, once(n+1, isWrite)) {
+		if runWithFault(t, uint64(n), errorfs.ErrInjected, nthMatch(n+1, isWrite)) {
 			failed++
 		}
 	}
@@ -134,20 +133,19 @@ func TestEveryOperationFails(t *testing.T) {
 	}
 }
 
-// TestDiskFull: from some operation on, nothing can be written.
+// TestDiskFull returns ENOSPC from every write after the n-th.
 func TestDiskFull(t *testing.T) {
 	for n := range int32(20) {
 		var count atomic.Int32
-		if !faulty(t, uint64(n), syscall.ENOSPC, func(op errorfs.Op) bool {
+		if !runWithFault(t, uint64(n), syscall.ENOSPC, func(op errorfs.Op) bool {
 			return (op.Kind == errorfs.OpFileWrite || op.Kind == errorfs.OpCreate) && count.Add(1) > n
 		}) {
-			t.Fatal("the disk was full but the store went on")
+			t.Fatal("store survived a full disk")
 		}
 	}
 }
 
-// TestOpenFails fails each operation of Open: an error, never a store, a panic
-// or a wait without end.
+// TestOpenFails injects an error at each write of Open, which must not panic, hang or call OnFatal.
 func TestOpenFails(t *testing.T) {
 	for _, existing := range []bool{false, true} {
 		failed := 0
@@ -160,7 +158,7 @@ func TestOpenFails(t *testing.T) {
 				mustClose(t, s)
 			}
 			var hit atomic.Bool
-			fail := once(n, isWrite)
+			fail := nthMatch(n, isWrite)
 			a := newAcks()
 			s, err := Open(testOptions(errorfs.Wrap(fs, errorfs.InjectorFunc(func(op errorfs.Op) error {
 				if fail(op) {
@@ -235,17 +233,12 @@ func TestOpenRejects(t *testing.T) {
 	for _, c := range []struct {
 		id   Identity
 		want string
-	}{{Identity{ClusterID: "c2", NodeID: 3}, "of cluster c1, not c2"}, {Identity{ClusterID: "c1", NodeID: 4}, "of node 3, not 4"}} {
-		for _, err := range []error{s.CheckIdentity(c.id), s.PutIdentity(c.id)} {
-			if !errors.Is(err, ErrForeign) || !strings.Contains(err.Error(), c.want) || !strings.Contains(err.Error(), o.Dir) {
-				t.Errorf("%v, want ErrForeign, %q and the directory", err, c.want)
-			}
+	}{{Identity{ClusterID: "c2", NodeID: 3}, "cluster c1, want c2"}, {Identity{ClusterID: "c1", NodeID: 4}, "node 3, want 4"}} {
+		if err := s.PutIdentity(c.id); !errors.Is(err, ErrForeign) || !strings.Contains(err.Error(), c.want) || !strings.Contains(err.Error(), o.Dir) {
+			t.Errorf("got %v, want ErrForeign, %q and the directory", err, c.want)
 		}
 	}
-	if err := s.CheckIdentity(Identity{ClusterID: "c1"}); err != nil {
-		t.Error(err)
-	}
-	// As a newer version would leave it.
+	// Simulate a store written by a newer version.
 	if err := s.set(keyFormat, appendNumber(nil, Format+1)); err != nil {
 		t.Fatal(err)
 	}
@@ -276,14 +269,13 @@ func TestOpenRejects(t *testing.T) {
 	}
 }
 
-// TestInvalidStep: nothing of a step that cannot be is stored, and nothing
-// after it.
-func TestInvalidStep(t *testing.T) {
+// TestInvalidAppend checks that an invalid append, or a Submit before Load, fails the store.
+func TestInvalidAppend(t *testing.T) {
 	fs, a := vfs.NewMem(), newAcks()
 	s := mustOpen(t, fs, a)
 	mustLoad(t, s)
 	h := newHistory(rand.New(rand.NewPCG(4, 4)))
-	good := h.step(1)
+	good := h.nextAppend(1)
 	good.NeedSync = true
 	s.Submit([]logstore.Append{good})
 	if err := a.wait(1); err != nil {
@@ -311,16 +303,16 @@ func TestSpace(t *testing.T) {
 	s := mustOpen(t, fs, newAcks())
 	defer mustClose(t, s)
 	if s.LowOnSpace() {
-		t.Error("low on space although unknown")
+		t.Error("LowOnSpace = true with unknown free space")
 	}
 	fs.TestingSetDiskUsage(vfs.DiskUsage{AvailBytes: defaultLowSpace - 1, TotalBytes: 1 << 40})
-	s.measure()
+	s.refreshUsage()
 	if free, err := s.DiskFree(); err != nil || free != defaultLowSpace-1 || !s.LowOnSpace() {
 		t.Errorf("free %d, %v, low %v", free, err, s.LowOnSpace())
 	}
 	fs.TestingSetDiskUsage(vfs.DiskUsage{AvailBytes: defaultLowSpace, TotalBytes: 1 << 40})
-	s.measure()
+	s.refreshUsage()
 	if s.LowOnSpace() {
-		t.Error("low on space with enough of it")
+		t.Error("LowOnSpace = true at the threshold")
 	}
 }

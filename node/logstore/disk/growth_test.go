@@ -13,12 +13,11 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 )
 
-var growthRounds = flag.Int("growth-rounds", 24, "how often each shard's log is truncated in TestTruncationForLong")
+var growthRounds = flag.Int("growth-rounds", 24, "truncations per shard in TestTruncationBoundsGrowth")
 
-// TestTruncationForLong: many shards write and truncate many times what the
-// store may hold. Its size, its tombstones and its memory don't grow with what
-// went through, and what a start has to read is what is live.
-func TestTruncationForLong(t *testing.T) {
+// TestTruncationBoundsGrowth checks that disk usage, tombstones and memory depend on the live log size, not
+// on the total written.
+func TestTruncationBoundsGrowth(t *testing.T) {
 	const (
 		shards  = 100
 		between = 128 // entries from one truncation to the next
@@ -26,20 +25,20 @@ func TestTruncationForLong(t *testing.T) {
 		size    = 300
 	)
 	synced := make(chan int, 16)
-	o := Options{Dir: "data", FS: vfs.NewMem(), MemTableSize: 1 << 20, OnSynced: func(steps []logstore.Append) { synced <- len(steps) }}
+	o := Options{Dir: "data", FS: vfs.NewMem(), MemTableSize: 1 << 20, OnSynced: func(appends []logstore.Append) { synced <- len(appends) }}
 	s, err := Open(o)
 	if err != nil {
 		t.Fatal(err)
 	}
 	mustLoad(t, s)
-	submit := func(steps []logstore.Append) {
-		steps[len(steps)-1].NeedSync = true
-		s.Submit(steps)
-		for left := len(steps); left > 0; {
+	submit := func(appends []logstore.Append) {
+		appends[len(appends)-1].NeedSync = true
+		s.Submit(appends)
+		for left := len(appends); left > 0; {
 			select {
 			case n := <-synced:
 				left -= n
-			case <-s.failure.happened:
+			case <-s.failure.done:
 				t.Fatal(s.Failed())
 			}
 		}
@@ -72,40 +71,40 @@ func TestTruncationForLong(t *testing.T) {
 	last := uint64(10)
 	for round := range *growthRounds {
 		for range between / 8 { // eight entries of each shard share a sync
-			var steps []logstore.Append
+			var appends []logstore.Append
 			for id := range shard.ID(shards) {
 				var es []*raftpb.Entry
 				for i := range uint64(8) {
 					es = append(es, &raftpb.Entry{Index: new(last + 1 + i), Term: new(uint64(5)), Type: new(raftpb.EntryNormal), Data: data})
 				}
-				steps = append(steps, logstore.Append{Shard: id, Replica: 1, Entries: es, HardState: &logstore.HardState{Term: 5, Commit: last + 8}})
+				appends = append(appends, logstore.Append{Shard: id, Replica: 1, Entries: es, HardState: &logstore.HardState{Term: 5, Commit: last + 8}})
 			}
-			submit(steps)
+			submit(appends)
 			last += 8
 		}
-		var steps []logstore.Append
+		var appends []logstore.Append
 		for id := range shard.ID(shards) {
-			steps = append(steps, logstore.Append{Shard: id, Replica: 1, HardState: &logstore.HardState{Term: 5, Commit: last}, Base: base(last), TruncateTo: last - keep})
+			appends = append(appends, logstore.Append{Shard: id, Replica: 1, HardState: &logstore.HardState{Term: 5, Commit: last}, Base: base(last), TruncateTo: last - keep})
 		}
-		submit(steps)
+		submit(appends)
 		if round == *growthRounds/4 {
-			s.measure()
+			s.refreshUsage()
 			early, before = s.Stats().DiskUsage, memory()
 		}
 	}
-	s.measure()
+	s.refreshUsage()
 	m, used, after := s.db.Metrics(), s.Stats().DiskUsage, memory()
-	written := s.Stats().BytesWritten
+	written := (last - 10) * shards * size
 	t.Logf("%d MiB were written; %d KiB are live; %d KiB used after a quarter, %d KiB now; %d tombstones; memory %d KiB, then %d KiB",
 		written>>20, live>>10, early>>10, used>>10, m.Keys.TombstoneCount, before>>10, after>>10)
-	// Ten WALs and flushes may be under way.
+	// Allow for ten WALs and flushes in progress.
 	if limit := 3*live + 20<<20; used > limit || used > 2*early+8<<20 {
-		t.Errorf("the store takes %d bytes, a quarter of the way %d; want at most %d", used, early, limit)
+		t.Errorf("store uses %d bytes (%d after a quarter of the run), want at most %d", used, early, limit)
 	}
 	if limit := uint64(5 * shards * between); m.Keys.TombstoneCount > limit {
 		t.Errorf("%d tombstones are left, want at most %d", m.Keys.TombstoneCount, limit)
 	}
-	// The disk is in memory here, too.
+	// The heap includes the in-memory file system.
 	if after > before+used+8<<20 {
 		t.Errorf("memory grew from %d to %d bytes", before, after)
 	}
@@ -116,11 +115,11 @@ func TestTruncationForLong(t *testing.T) {
 	}
 	states := mustLoad(t, s)
 	if len(states) != shards {
-		t.Fatalf("%d shards came back", len(states))
+		t.Fatalf("loaded only %d shards", len(states))
 	}
 	for _, st := range states {
 		if st.Base.Index != last || len(st.Entries) != keep || st.Entries[0].GetIndex() != last-keep+1 {
-			t.Fatalf("shard %d came back from %d with %d entries", st.Shard, st.Base.Index, len(st.Entries))
+			t.Fatalf("shard %d loaded with unexpected base %d or entry count %d", st.Shard, st.Base.Index, len(st.Entries))
 		}
 	}
 	mustClose(t, s)

@@ -16,17 +16,16 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// history makes random steps such as replicas make, and knows what they add up
-// to.
+// history generates random valid appends and tracks the resulting log of each shard.
 type history struct {
 	rng    *rand.Rand
-	shards map[shard.ID]*view
+	shards map[shard.ID]*logModel
 	nextID uint64
-	// maxData caps the data of an entry; 0: most are small, some are not.
+	// maxData caps an entry's size. If 0, entries are small with an occasional 40 KiB one.
 	maxData int
 }
 
-type view struct {
+type logModel struct {
 	replica   uint64
 	hard      logstore.HardState
 	base      logstore.Base
@@ -34,9 +33,9 @@ type view struct {
 	terms     []uint64 // of the entries after truncated
 }
 
-func (v *view) last() uint64 { return v.truncated + uint64(len(v.terms)) }
+func (v *logModel) last() uint64 { return v.truncated + uint64(len(v.terms)) }
 
-func (v *view) term(i uint64) uint64 {
+func (v *logModel) term(i uint64) uint64 {
 	if i <= v.truncated {
 		return v.base.Term
 	}
@@ -44,14 +43,14 @@ func (v *view) term(i uint64) uint64 {
 }
 
 func newHistory(rng *rand.Rand) *history {
-	return &history{rng: rng, shards: map[shard.ID]*view{}, nextID: 1}
+	return &history{rng: rng, shards: map[shard.ID]*logModel{}, nextID: 1}
 }
 
-// resume goes on from what a store holds.
+// resume resets the generator to a loaded state.
 func (h *history) resume(states []logstore.ReplicaState) {
-	h.shards = map[shard.ID]*view{}
+	h.shards = map[shard.ID]*logModel{}
 	for _, s := range states {
-		v := &view{replica: s.Replica, hard: s.HardState, base: s.Base, truncated: s.Base.Index}
+		v := &logModel{replica: s.Replica, hard: s.HardState, base: s.Base, truncated: s.Base.Index}
 		if len(s.Entries) > 0 {
 			v.truncated = s.Entries[0].GetIndex() - 1
 		}
@@ -67,7 +66,7 @@ func (h *history) newBase(index, term uint64) *logstore.Base {
 		ConfState: &raftpb.ConfState{Voters: []uint64{1, 2, h.rng.Uint64N(9) + 3}}}
 }
 
-func (h *history) entries(v *view, first, n uint64) (es []*raftpb.Entry) {
+func (h *history) entries(v *logModel, first, n uint64) (es []*raftpb.Entry) {
 	v.terms = v.terms[:first-v.truncated-1]
 	for i := range n {
 		limit := 300
@@ -91,37 +90,37 @@ func (h *history) entries(v *view, first, n uint64) (es []*raftpb.Entry) {
 	return es
 }
 
-// submit makes the steps of one Submit.
-func (h *history) submit() (steps []logstore.Append) {
+// submit generates the appends of one Submit call.
+func (h *history) submit() (appends []logstore.Append) {
 	for range 1 + h.rng.IntN(3) {
-		steps = append(steps, h.step(shard.ID(h.rng.IntN(4))))
+		appends = append(appends, h.nextAppend(shard.ID(h.rng.IntN(4))))
 	}
-	return steps
+	return appends
 }
 
-func (h *history) step(id shard.ID) logstore.Append {
+func (h *history) nextAppend(id shard.ID) logstore.Append {
 	v := h.shards[id]
 	a := logstore.Append{Shard: id, NeedSync: h.rng.IntN(3) > 0}
 	r := h.rng.IntN(100)
 	switch {
-	case v != nil && r >= 2 && r < 5: // a replica is destroyed
+	case v != nil && r >= 2 && r < 5: // destroy the replica
 		delete(h.shards, id)
 		a.Destroy = true
-	case v == nil && r < 50: // one begins that waits for its first snapshot
+	case v == nil && r < 50: // create an uninitialized replica
 		h.nextID++
-		v = &view{replica: h.nextID, base: logstore.Base{ConfState: new(raftpb.ConfState)}}
+		v = &logModel{replica: h.nextID, base: logstore.Base{ConfState: new(raftpb.ConfState)}}
 		h.shards[id] = v
 		a.Base, a.HardState = new(v.base), new(v.hard)
-	case v != nil && v.base.Index == 0 && r >= 20: // it hears of a term
+	case v != nil && v.base.Index == 0 && r >= 20: // advance an uninitialized replica's term
 		v.hard.Term++
 		a.HardState = new(v.hard)
-	case v == nil || r < 2: // a replica begins
+	case v == nil || r < 2: // bootstrap a replica
 		h.nextID++
 		a.ResetLog = v != nil || r%2 == 0
-		v = &view{replica: h.nextID, hard: logstore.HardState{Term: 5, Commit: 10}, base: *h.newBase(10, 5), truncated: 10}
+		v = &logModel{replica: h.nextID, hard: logstore.HardState{Term: 5, Commit: 10}, base: *h.newBase(10, 5), truncated: 10}
 		h.shards[id] = v
 		a.Base, a.HardState = new(v.base), new(v.hard)
-	case r < 8 || v.base.Index == 0: // a snapshot came
+	case r < 8 || v.base.Index == 0: // install a received snapshot
 		v.hard.Term = max(v.hard.Term, 1)
 		v.base = *h.newBase(max(v.last(), 1)+h.rng.Uint64N(5), v.hard.Term)
 		v.truncated, v.terms = v.base.Index, nil
@@ -130,7 +129,7 @@ func (h *history) step(id shard.ID) logstore.Append {
 		if h.rng.IntN(2) == 0 {
 			a.Entries = h.entries(v, v.base.Index+1, 1+h.rng.Uint64N(3))
 		}
-	case r < 15: // a snapshot was written
+	case r < 15: // compact the log
 		to := v.hard.Commit
 		v.base = *h.newBase(to, v.term(to))
 		cut := v.truncated + h.rng.Uint64N(to-v.truncated+1)
@@ -141,12 +140,12 @@ func (h *history) step(id shard.ID) logstore.Append {
 		v.hard.Term++
 		v.hard.Vote = h.rng.Uint64N(3) + 1
 		a.HardState = new(v.hard)
-	case r < 35: // a new leader overwrites
+	case r < 35: // overwrite an uncommitted suffix
 		v.hard.Term++
 		v.hard.Vote = 0
 		first := v.hard.Commit + 1 + h.rng.Uint64N(v.last()-v.hard.Commit+1)
 		a.Entries, a.HardState = h.entries(v, first, 1+h.rng.Uint64N(3)), new(v.hard)
-	case r < 55: // commit moves
+	case r < 55: // advance the commit index
 		v.hard.Commit += h.rng.Uint64N(v.last() - v.hard.Commit + 1)
 		a.HardState = new(v.hard)
 		a.NeedSync = false
@@ -157,44 +156,44 @@ func (h *history) step(id shard.ID) logstore.Append {
 	return a
 }
 
-// destroyed compares what two stores know of destroyed replicas.
-func (h *history) destroyed(a, b logstore.Store) error {
+// diffTombstones returns an error if two stores disagree on a destroyed replica.
+func (h *history) diffTombstones(a, b logstore.Store) error {
 	for id := range shard.ID(4) {
 		for r := range h.nextID + 1 {
 			if a.Destroyed(id, r) != b.Destroyed(id, r) {
-				return fmt.Errorf("shard %d replica %d: destroyed %v against %v", id, r, a.Destroyed(id, r), b.Destroyed(id, r))
+				return fmt.Errorf("shard %d replica %d: destroyed %v vs %v", id, r, a.Destroyed(id, r), b.Destroyed(id, r))
 			}
 		}
 	}
 	return nil
 }
 
-// same compares what two stores loaded.
-func same(a, b []logstore.ReplicaState) error {
+// diffStates returns an error describing the first difference between two loaded states.
+func diffStates(a, b []logstore.ReplicaState) error {
 	if len(a) != len(b) {
-		return fmt.Errorf("%d replicas against %d", len(a), len(b))
+		return fmt.Errorf("%d replicas vs %d", len(a), len(b))
 	}
 	for i := range a {
 		x, y := &a[i], &b[i]
 		if x.Shard != y.Shard || x.Replica != y.Replica || x.HardState != y.HardState {
-			return fmt.Errorf("shard %d replica %d %+v against shard %d replica %d %+v", x.Shard, x.Replica, x.HardState, y.Shard, y.Replica, y.HardState)
+			return fmt.Errorf("shard %d replica %d %+v vs shard %d replica %d %+v", x.Shard, x.Replica, x.HardState, y.Shard, y.Replica, y.HardState)
 		}
 		if x.Base.Index != y.Base.Index || x.Base.Term != y.Base.Term || x.Base.Snapshot != y.Base.Snapshot || !proto.Equal(x.Base.ConfState, y.Base.ConfState) {
-			return fmt.Errorf("shard %d: base %v against %v", x.Shard, x.Base, y.Base)
+			return fmt.Errorf("shard %d: base %v vs %v", x.Shard, x.Base, y.Base)
 		}
 		if !slices.EqualFunc(x.Entries, y.Entries, func(e, f *raftpb.Entry) bool { return proto.Equal(e, f) }) {
-			return fmt.Errorf("shard %d: %d entries against other %d", x.Shard, len(x.Entries), len(y.Entries))
+			return fmt.Errorf("shard %d: entries differ (%d vs %d)", x.Shard, len(x.Entries), len(y.Entries))
 		}
 	}
 	return nil
 }
 
-// acks gathers what a store reports.
+// acks records a store's OnSynced and OnFatal calls.
 type acks struct {
-	mu    sync.Mutex
-	cond  *sync.Cond
-	steps []logstore.Append
-	fatal []error
+	mu      sync.Mutex
+	cond    *sync.Cond
+	appends []logstore.Append
+	fatal   []error
 	// afterFatal counts reports after OnFatal.
 	afterFatal int
 }
@@ -205,17 +204,17 @@ func newAcks() *acks {
 	return a
 }
 
-func (a *acks) synced(steps []logstore.Append) {
+func (a *acks) synced(appends []logstore.Append) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if len(a.fatal) > 0 {
 		a.afterFatal++
 	}
-	a.steps = append(a.steps, steps...)
+	a.appends = append(a.appends, appends...)
 	a.cond.Broadcast()
 }
 
-func (a *acks) died(err error) {
+func (a *acks) onFatal(err error) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	a.fatal = append(a.fatal, err)
@@ -225,14 +224,14 @@ func (a *acks) died(err error) {
 func (a *acks) count() int {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	return len(a.steps)
+	return len(a.appends)
 }
 
-// wait waits for n acknowledged steps or the end of the store.
+// wait blocks until n appends are acknowledged or the store fails.
 func (a *acks) wait(n int) (fatal error) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	for len(a.steps) < n && len(a.fatal) == 0 {
+	for len(a.appends) < n && len(a.fatal) == 0 {
 		a.cond.Wait()
 	}
 	if len(a.fatal) > 0 {
@@ -242,7 +241,7 @@ func (a *acks) wait(n int) (fatal error) {
 }
 
 func testOptions(fs vfs.FS, a *acks) Options {
-	return Options{Dir: "data", FS: fs, OnSynced: a.synced, OnFatal: a.died, MemTableSize: 256 << 10}
+	return Options{Dir: "data", FS: fs, OnSynced: a.synced, OnFatal: a.onFatal, MemTableSize: 256 << 10}
 }
 
 func mustOpen(t *testing.T, fs vfs.FS, a *acks) *Store {
@@ -270,8 +269,8 @@ func mustClose(t *testing.T, s logstore.Store) {
 	}
 }
 
-// clone copies a model's durable state into a new model.
-func clone(t *testing.T, states []logstore.ReplicaState) *mem.Store {
+// newModel returns an in-memory store with the given durable state.
+func newModel(t *testing.T, states []logstore.ReplicaState) *mem.Store {
 	t.Helper()
 	m := mem.New(nil)
 	for i := range states {
@@ -280,7 +279,7 @@ func clone(t *testing.T, states []logstore.ReplicaState) *mem.Store {
 		if len(s.Entries) > 0 {
 			first = s.Entries[0].GetIndex()
 		}
-		// Truncation is where the entries begin: a base there, then the real one.
+		// Start from a base just before the first entry, then advance to the real base.
 		low := s.Base
 		low.Index = first - 1
 		m.Submit([]logstore.Append{
@@ -300,26 +299,26 @@ func TestDifferential(t *testing.T) {
 		for range 5 {
 			a := newAcks()
 			s := mustOpen(t, fs, a)
-			if err := same(mustLoad(t, s), mustLoad(t, model)); err != nil {
+			if err := diffStates(mustLoad(t, s), mustLoad(t, model)); err != nil {
 				t.Fatalf("seed %d: %v", seed, err)
 			}
-			if err := h.destroyed(s, model); err != nil {
+			if err := h.diffTombstones(s, model); err != nil {
 				t.Fatalf("seed %d: %v", seed, err)
 			}
 			n := 0
 			for range rng.IntN(150) {
-				steps := h.submit()
-				n += len(steps)
-				s.Submit(steps)
-				model.Submit(steps)
+				appends := h.submit()
+				n += len(appends)
+				s.Submit(appends)
+				model.Submit(appends)
 			}
 			mustClose(t, s)
 			want := model.Sync(-1)
-			if len(a.steps) != n || len(want) != n || len(a.fatal) > 0 {
-				t.Fatalf("seed %d: %d of %d steps reported, fatal %v", seed, len(a.steps), n, a.fatal)
+			if len(a.appends) != n || len(want) != n || len(a.fatal) > 0 {
+				t.Fatalf("seed %d: %d of %d steps reported, fatal %v", seed, len(a.appends), n, a.fatal)
 			}
 			for i := range want {
-				if want[i].Shard != a.steps[i].Shard || want[i].HardState != a.steps[i].HardState || len(want[i].Entries) != len(a.steps[i].Entries) {
+				if want[i].Shard != a.appends[i].Shard || want[i].HardState != a.appends[i].HardState || len(want[i].Entries) != len(a.appends[i].Entries) {
 					t.Fatalf("seed %d: step %d was reported out of order", seed, i)
 				}
 			}
@@ -337,17 +336,17 @@ func TestManySubmitters(t *testing.T) {
 		wg.Go(func() {
 			h := newHistory(rand.New(rand.NewPCG(uint64(id), 2)))
 			for range each {
-				s.Submit([]logstore.Append{h.step(id)})
+				s.Submit([]logstore.Append{h.nextAppend(id)})
 			}
 		})
 	}
 	wg.Wait()
 	mustClose(t, s)
-	if len(a.steps) != 8*each || len(a.fatal) > 0 {
-		t.Fatalf("%d steps reported, fatal %v", len(a.steps), a.fatal)
+	if len(a.appends) != 8*each || len(a.fatal) > 0 {
+		t.Fatalf("%d steps reported, fatal %v", len(a.appends), a.fatal)
 	}
 	got := map[shard.ID]*mem.Store{}
-	for _, step := range a.steps { // in the order of each submitter, or the model panics
+	for _, step := range a.appends { // the model panics if a shard's appends were reordered
 		if got[step.Shard] == nil {
 			got[step.Shard] = mem.New(nil)
 		}
@@ -356,7 +355,7 @@ func TestManySubmitters(t *testing.T) {
 	if len(slices.Collect(maps.Keys(got))) != 8 {
 		t.Fatal("a shard is missing")
 	}
-	if st := s.Stats(); st.Steps != 8*each || st.Syncs == 0 || st.P50 == 0 || st.P99 < st.P50 {
+	if st := s.Stats(); st.Syncs == 0 || st.P50 == 0 || st.P99 < st.P50 {
 		t.Fatalf("stats %+v", st)
 	}
 }

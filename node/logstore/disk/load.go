@@ -25,18 +25,18 @@ func (s *Store) Load() ([]logstore.ReplicaState, error) {
 		err = s.Failed()
 	}
 	if err != nil {
-		return nil, s.explain(err)
+		return nil, s.annotate(err)
 	}
 	s.loaded.Store(true)
 	return states, nil
 }
 
-// found gathers what the keys say about one shard.
-type found struct {
+// loadedShard accumulates the decoded keys of one shard.
+type loadedShard struct {
 	logstore.ReplicaState
 	truncated  uint64
 	hard, base bool
-	next       uint64 // its tombstone, 0 for none
+	next       uint64 // tombstone, or 0
 }
 
 func (s *Store) load() (_ []logstore.ReplicaState, err error) {
@@ -52,7 +52,7 @@ func (s *Store) load() (_ []logstore.ReplicaState, err error) {
 			err = fmt.Errorf("%w: %w", logstore.ErrCorrupt, err)
 		}
 	}()
-	all := map[shard.ID]*found{}
+	all := map[shard.ID]*loadedShard{}
 	for ok := it.First(); ok; ok = it.Next() {
 		if it.Key()[0] == prefixStore {
 			continue
@@ -75,7 +75,7 @@ func (s *Store) load() (_ []logstore.ReplicaState, err error) {
 			s.tombs.set(id, f.next)
 		}
 		if f.next != 0 && !f.base && !f.hard && len(f.Entries) == 0 {
-			continue // nothing but a tombstone
+			continue // only a tombstone remains
 		}
 		if err := f.check(); err != nil {
 			return nil, err
@@ -90,7 +90,7 @@ func (s *Store) load() (_ []logstore.ReplicaState, err error) {
 	return states, nil
 }
 
-func (s *Store) loadKey(all map[shard.ID]*found, key, value []byte) error {
+func (s *Store) loadKey(all map[shard.ID]*loadedShard, key, value []byte) error {
 	switch key[0] {
 	case prefixHard, prefixEntry, prefixBase, prefixTomb:
 	default:
@@ -102,20 +102,20 @@ func (s *Store) loadKey(all map[shard.ID]*found, key, value []byte) error {
 	}
 	f := all[id]
 	if f == nil {
-		f = &found{}
+		f = &loadedShard{}
 		f.Shard = id
 		all[id] = f
 	}
-	what := "hard state"
+	record := "hard state"
 	switch key[0] {
 	case prefixHard:
 		f.hard = true
 		f.HardState, err = decodeHardState(key, value)
 	case prefixBase:
-		what, f.base = "base", true
+		record, f.base = "base", true
 		f.Replica, f.truncated, f.Base, err = decodeBase(key, value)
 	case prefixTomb:
-		what = "tombstone"
+		record = "tombstone"
 		f.next, err = decodeTombstone(key, value)
 	default:
 		e, derr := decodeEntry(key, value, index)
@@ -125,26 +125,26 @@ func (s *Store) loadKey(all map[shard.ID]*found, key, value []byte) error {
 		f.Entries = append(f.Entries, e)
 	}
 	if err != nil {
-		return fmt.Errorf("%w: shard %d, %s: %w", logstore.ErrCorrupt, id, what, err)
+		return fmt.Errorf("%w: shard %d, %s: %w", logstore.ErrCorrupt, id, record, err)
 	}
 	return nil
 }
 
-// check adds to logstore.Check what only this layout knows: that all three
-// kinds of keys are there, and where exactly the entries begin.
-func (f *found) check() error {
+// check extends logstore.Check with the rules of this layout: the base and hard state exist, the replica is
+// not below the tombstone, and the entries start right after the truncated index.
+func (f *loadedShard) check() error {
 	bad := func(format string, args ...any) error {
 		return fmt.Errorf("%w: shard %d: %s", logstore.ErrCorrupt, f.Shard, fmt.Sprintf(format, args...))
 	}
 	switch {
 	case !f.base:
-		return bad("its base is missing")
+		return bad("base is missing")
 	case !f.hard:
-		return bad("its hard state is missing")
+		return bad("hard state is missing")
 	case f.Replica < f.next:
-		return bad("replica %d is there although those below %d were destroyed", f.Replica, f.next)
+		return bad("replica %d is below the tombstone %d", f.Replica, f.next)
 	case f.truncated > f.Base.Index:
-		return bad("it was truncated at %d, after the base %d", f.truncated, f.Base.Index)
+		return bad("truncated index %d is after the base %d", f.truncated, f.Base.Index)
 	}
 	if len(f.Entries) > 0 {
 		if first := f.Entries[0].GetIndex(); first != f.truncated+1 {

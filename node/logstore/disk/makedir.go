@@ -7,9 +7,8 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
-// makeDir makes a directory with its missing parents, so that a power loss
-// can't take any of them away again: a file is only as durable as the entries
-// on the way to it.
+// makeDir is a durable MkdirAll. It syncs the parent of each new directory, since a file survives power loss
+// only if its whole path does.
 func makeDir(fsys vfs.FS, dir string) error {
 	var missing []string
 	for d := dir; ; d = fsys.PathDir(d) {

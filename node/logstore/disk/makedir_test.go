@@ -6,13 +6,13 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
-// A power loss right after the identity was stored finds it again, however deep
-// the data directory lies and whichever of its parents were new.
+// TestNewDirectoriesSurvive checks that the identity survives power loss when Open had to create parent
+// directories.
 func TestNewDirectoriesSurvive(t *testing.T) {
-	for _, made := range []string{"", "a", "a/b", "a/b/c"} {
+	for _, created := range []string{"", "a", "a/b", "a/b/c"} {
 		fs := vfs.NewCrashableMem()
-		if made != "" {
-			if err := makeDir(fs, made); err != nil {
+		if created != "" {
+			if err := makeDir(fs, created); err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -30,10 +30,10 @@ func TestNewDirectoriesSurvive(t *testing.T) {
 		o = testOptions(crashed, newAcks())
 		o.Dir = "a/b/c"
 		if s, err = Open(o); err != nil {
-			t.Fatalf("made before: %q: %v", made, err)
+			t.Fatalf("existing directory %q: %v", created, err)
 		}
 		if id, ok := s.Identity(); !ok || id.NodeID != 1 {
-			t.Errorf("made before: %q: the identity is gone", made)
+			t.Errorf("existing directory %q: identity was lost", created)
 		}
 		mustClose(t, s)
 	}

@@ -1,11 +1,11 @@
 package disk
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io/fs"
 	"log/slog"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"syscall"
@@ -20,23 +20,20 @@ import (
 // Defaults and limits.
 const (
 	defaultMemTableSize = 64 << 20
-	// defaultLowSpace is what must stay free: two memtables of WAL and their
-	// flushes.
-	defaultLowSpace = 256 << 20
-	defaultSlowDisk = 500 * time.Millisecond
-	// defaultStallAfter: a sync takes milliseconds, and a tenth of a second when
-	// a disk is busy.
-	defaultStallAfter = 2 * time.Second
-	defaultProbeEvery = 10 * time.Second
-	// defaultGiveUpAfter is beyond what controllers and network disks take to
-	// recover, which is up to half a minute.
-	defaultGiveUpAfter = time.Minute
+	// defaultLowSpace covers the WALs and flushes of two memtables.
+	defaultLowSpace      = 256 << 20
+	defaultSlowThreshold = 500 * time.Millisecond
+	// defaultStallThreshold is well above the sync latency of a busy disk, about 100 ms.
+	defaultStallThreshold = 2 * time.Second
+	defaultProbeInterval  = 10 * time.Second
+	// defaultStallTimeout exceeds the 30 s that a controller reset or a network disk failover can take.
+	defaultStallTimeout = time.Minute
 	// maxBatchBytes caps a batch. Above half a memtable Pebble would have to
 	// rotate memtable and WAL for it.
 	maxBatchBytes = 4 << 20
 )
 
-// Errors of Open, beside those that wrap logstore.ErrCorrupt.
+// Errors wrapped by Open and by store failures, in addition to logstore.ErrCorrupt.
 var (
 	// ErrInUse: another process holds the directory.
 	ErrInUse = errors.New("data directory is in use by another process")
@@ -44,53 +41,45 @@ var (
 	ErrNotWritable = errors.New("data directory is not writable")
 	// ErrNewer: written by a newer version of this program.
 	ErrNewer = errors.New("data directory was written by a newer version")
-	// ErrForeign: the directory holds something else, or belongs to another
-	// cluster or node.
-	ErrForeign = errors.New("data directory belongs to something else")
+	// ErrForeign: the directory belongs to another node, cluster or program.
+	ErrForeign = errors.New("data directory belongs to another node, cluster or program")
 	// ErrNoSpace: the disk is full.
 	ErrNoSpace = errors.New("no space left on the disk of the data directory")
-	// ErrStalled: the disk did not answer for Options.GiveUpAfter.
-	ErrStalled = errors.New("the disk of the data directory does not answer")
+	// ErrStalled: a file operation exceeded Options.StallTimeout.
+	ErrStalled = errors.New("disk stall timeout exceeded")
 )
 
-// Options of Open.
+// Options configures Open.
 type Options struct {
-	// Dir is created when missing, and so are the folders above it, all with the
-	// permissions 0700; those that exist are left as they are.
+	// Dir is the data directory. It and any missing parents are created with mode 0700.
 	Dir string
-	// FS is nil for the operating system's.
+	// FS defaults to vfs.Default.
 	FS vfs.FS
-	// Logger is nil for none.
+	// Logger defaults to discarding all output.
 	Logger *slog.Logger
-	// OnSynced gets steps that became durable, in the order of submission, from
-	// one goroutine. It must not block for long: the next acknowledgements wait.
-	// Steps without NeedSync come along with the next ones that have it.
+	// OnSynced receives durable appends in submission order. It runs on the writer goroutine, so blocking
+	// delays later writes. Appends without NeedSync are reported with the next sync.
 	OnSynced func([]logstore.Append)
 	// ObserveSync, if set, receives the latency of each synced batch. It must not block.
 	ObserveSync func(time.Duration)
-	// OnFatal is called at most once, with the reason why nothing will ever be
-	// acknowledged again. It may be called from within Pebble with its locks
-	// held: it must not call the store, except Failed, and should end the process.
-	// Default: log and go on, with a dead store.
+	// OnFatal is called at most once, when the store fails, and should exit the process. It may run with
+	// Pebble's locks held, so it must call no Store method except Failed. If nil, the failure is only logged.
 	OnFatal func(error)
-	// SlowDisk is how long an operation on a file takes at least to be counted as
-	// slow; 500 ms when 0.
+	// SlowDisk is the latency from which a file operation counts in Stats.SlowOps. Default 500 ms.
 	SlowDisk time.Duration
-	// OnStall is told of an operation that has taken StallAfter (2 s when 0) or
-	// longer, several times a second as long as it lasts, and of its end by a
-	// Stall of no length. It is called from one goroutine and must not block.
+	// OnStall is called several times per second while an operation has been in flight for StallThreshold
+	// (default 2 s), and with the zero Stall when that ends. It is called from one goroutine and must not
+	// block.
 	OnStall    func(Stall)
 	StallAfter time.Duration
-	// ProbeEvery is how long the log may go without a sync before the watermark is
-	// written again, to find out whether the disk still answers; 10 s when 0.
+	// ProbeEvery is the interval at which an idle store rewrites its watermark to detect a disk failure.
+	// Default 10 s.
 	ProbeEvery time.Duration
-	// GiveUpAfter is how long an operation may take before the store fails; 60 s
-	// when 0.
+	// GiveUpAfter is the duration of a file operation at which the store fails. Default 60 s.
 	GiveUpAfter time.Duration
-	// MemTableSize in bytes, 64 MiB when 0. Tests on memory file systems want it
-	// small.
+	// MemTableSize is Pebble's memtable size in bytes. Default 64 MiB.
 	MemTableSize int
-	// LowSpace is how many free bytes LowOnSpace demands; 256 MiB when 0.
+	// LowSpace is the threshold of LowOnSpace in bytes. Default 256 MiB.
 	LowSpace uint64
 }
 
@@ -98,36 +87,35 @@ type Options struct {
 // except that Load must have returned before the first Submit.
 type Store struct {
 	opts     Options
-	timed    vfs.FS // that of Options, with patience
-	patience *patience
-	fs       vfs.FS // timed, and watched for errors
+	timed    vfs.FS // Options.FS with stall detection
+	stalls   *stallDetector
+	fs       vfs.FS // timed, with fail-stop on write errors
 	lock     *pebble.Lock
 	db       *pebble.DB
 	log      *slog.Logger
 	identity *Identity // nil when the directory is new
 
-	// shards is what the writer knows about each replica; built by Load.
+	// shards is built by Load and then owned by the writer goroutine.
 	shards map[shard.ID]*replica
 	tombs  tombstones
-	format uint64 // of what is stored; the writer's, after Open
+	seq    uint64 // sequence number of the last batch; owned by the writer goroutine
 	loaded atomic.Bool
 
 	mu      sync.Mutex
-	wake    sync.Cond // queue, closing, failed
-	queue   []queued
+	wake    sync.Cond // signals a change of queue or closing, or a failure
+	queue   []logstore.Append
 	closing bool
 
 	writerDone chan struct{}
 
-	// dbGone is locked once Pebble is closed; whoever reads from it outside the
-	// writer holds it shared.
-	dbGone sync.RWMutex
+	// closeMu is read-locked to use Pebble outside the writer goroutine. Close write-locks it permanently.
+	closeMu sync.RWMutex
 
 	failure failure
-	stats   stats
+	syncs   syncHistory
 	marks   watermarks
 	wal     walWriter
-	sizes   sizes
+	usage   usageCache
 }
 
 var _ logstore.Store = (*Store)(nil)
@@ -135,7 +123,7 @@ var _ logstore.Store = (*Store)(nil)
 // Open opens or creates the store in a directory and locks it.
 func Open(o Options) (*Store, error) {
 	if o.Dir == "" {
-		return nil, errors.New("disk: Options.Dir is empty: name the data directory")
+		return nil, errors.New("disk: Options.Dir is required")
 	}
 	if o.FS == nil {
 		o.FS = vfs.Default
@@ -143,34 +131,21 @@ func Open(o Options) (*Store, error) {
 	if o.Logger == nil {
 		o.Logger = slog.New(slog.DiscardHandler)
 	}
-	if o.SlowDisk == 0 {
-		o.SlowDisk = defaultSlowDisk
-	}
-	if o.StallAfter == 0 {
-		o.StallAfter = defaultStallAfter
-	}
-	if o.ProbeEvery == 0 {
-		o.ProbeEvery = defaultProbeEvery
-	}
-	if o.GiveUpAfter == 0 {
-		o.GiveUpAfter = defaultGiveUpAfter
-	}
-	if o.MemTableSize == 0 {
-		o.MemTableSize = defaultMemTableSize
-	}
-	if o.LowSpace == 0 {
-		o.LowSpace = defaultLowSpace
-	}
+	o.SlowDisk = cmp.Or(o.SlowDisk, defaultSlowThreshold)
+	o.StallAfter = cmp.Or(o.StallAfter, defaultStallThreshold)
+	o.ProbeEvery = cmp.Or(o.ProbeEvery, defaultProbeInterval)
+	o.GiveUpAfter = cmp.Or(o.GiveUpAfter, defaultStallTimeout)
+	o.MemTableSize = cmp.Or(o.MemTableSize, defaultMemTableSize)
+	o.LowSpace = cmp.Or(o.LowSpace, defaultLowSpace)
 	s := &Store{opts: o, log: o.Logger, shards: map[shard.ID]*replica{},
 		writerDone: make(chan struct{})}
 	s.wake.L = &s.mu
-	s.marks.asked = make(chan struct{}, 1)
-	s.stats.start = time.Now()
-	s.failure.happened = make(chan struct{})
-	s.patience = newPatience(&o, s.fail)
-	s.timed = timedFS{o.FS, s.patience}
-	s.fs = watchFS{s.timed, s.fail}
-	go s.patience.watch()
+	s.marks.requests = make(chan struct{}, 1)
+	s.failure.done = make(chan struct{})
+	s.stalls = newStallDetector(&o, s.fail)
+	s.timed = timedFS{o.FS, s.stalls}
+	s.fs = failStopFS{s.timed, s.fail}
+	go s.stalls.run()
 	err := s.guard(s.open)
 	if err == nil {
 		// From here on failures go to OnFatal.
@@ -179,14 +154,15 @@ func Open(o Options) (*Store, error) {
 	}
 	if err != nil {
 		s.release()
-		return nil, s.explain(err)
+		return nil, s.annotate(err)
 	}
 	s.startWatermarks()
-	go s.write()
+	go s.runWriter()
 	return s, nil
 }
 
-// open runs within guard: nothing below must wait for a disk without end.
+// open locks, verifies and opens the directory. It must run under guard, because any step can block forever
+// on a failed disk.
 func (s *Store) open() error {
 	o := &s.opts
 	if err := makeDir(s.timed, o.Dir); err != nil {
@@ -194,6 +170,7 @@ func (s *Store) open() error {
 	}
 	var err error
 	if s.lock, err = pebble.LockDirectory(o.Dir, s.fs); err != nil {
+		// Pebble exports no error value for a lock held within the process.
 		if errors.Is(err, syscall.EAGAIN) || err.Error() == "lock held by current process" {
 			return fmt.Errorf("%w (%w)", ErrInUse, err)
 		}
@@ -208,10 +185,10 @@ func (s *Store) open() error {
 		return err
 	}
 	if d.Exists && d.FormatMajorVersion > pebble.FormatNewest {
-		return fmt.Errorf("%w: storage format %d, this program knows up to %d", ErrNewer, d.FormatMajorVersion, pebble.FormatNewest)
+		return fmt.Errorf("%w: Pebble format %d, newest supported is %d", ErrNewer, d.FormatMajorVersion, pebble.FormatNewest)
 	}
 	if !d.Exists && used {
-		return fmt.Errorf("%w: the log is gone, but a watermark file shows that there was one", logstore.ErrCorrupt)
+		return fmt.Errorf("%w: the database is missing, but its watermark file exists", logstore.ErrCorrupt)
 	}
 	if err := s.checkWAL(used); err != nil {
 		return err
@@ -222,13 +199,13 @@ func (s *Store) open() error {
 		}
 		return err
 	}
-	made, err := s.checkFormat(d.Exists)
+	created, err := s.checkFormat(d.Exists)
 	if err != nil {
 		return err
 	}
-	if made {
-		// Pebble begins the first WAL before it raises the format to the one asked
-		// for: that WAL could be damaged unnoticed. The next one is as wanted.
+	if created {
+		// Pebble creates its first WAL before upgrading to the requested format, so corruption of that WAL
+		// would go undetected. Reopen to start a WAL in the new format.
 		err := s.db.Close()
 		s.db = nil
 		if err != nil {
@@ -241,20 +218,18 @@ func (s *Store) open() error {
 	if err := s.loadIdentity(); err != nil {
 		return err
 	}
-	s.measure()
+	s.refreshUsage()
 	if err := s.checkWatermark(mark); err != nil {
 		return err
 	}
 	return s.openLiveWatermark()
 }
 
-// openPebble opens Pebble's part.
 func (s *Store) openPebble() (err error) {
 	o := &pebble.Options{
 		FS:   s.fs,
 		Lock: s.lock,
-		// The default is the oldest format, which takes a damaged WAL for a torn
-		// one and silently forgets synced writes.
+		// The default format mistakes WAL corruption for a torn write and silently drops synced data.
 		FormatMajorVersion:          pebble.FormatNewest,
 		MemTableSize:                uint64(s.opts.MemTableSize),
 		MemTableStopWritesThreshold: 4,
@@ -269,7 +244,7 @@ func (s *Store) openPebble() (err error) {
 		MaxManifestFileSize:         128 << 20,
 		Logger:                      pebbleLogger{s},
 		EventListener: &pebble.EventListener{
-			BackgroundError: func(err error) { s.background(err) },
+			BackgroundError: func(err error) { s.onBackgroundError(err) },
 			DataCorruption: func(i pebble.DataCorruptionInfo) {
 				s.fail(fmt.Errorf("%w: file %s: %w", logstore.ErrCorrupt, i.Path, i.Details))
 			},
@@ -279,8 +254,7 @@ func (s *Store) openPebble() (err error) {
 				}
 			},
 			WriteStallBegin: func(i pebble.WriteStallBeginInfo) {
-				s.stats.stalls.Add(1)
-				s.log.Warn("log store stalls writes until its background work catches up", "reason", i.Reason)
+				s.log.Warn("log store write stall; waiting for flushes or compactions", "reason", i.Reason)
 			},
 		},
 	}
@@ -289,11 +263,11 @@ func (s *Store) openPebble() (err error) {
 	return err
 }
 
-// release frees what Open took, after a failed Open.
+// release frees the resources of a failed Open.
 func (s *Store) release() {
-	s.patience.close()
+	s.stalls.close()
 	if s.Failed() != nil {
-		return // it cannot be closed safely
+		return // Pebble may be blocked with its locks held
 	}
 	if s.db != nil {
 		_ = s.db.Close()
@@ -303,25 +277,26 @@ func (s *Store) release() {
 	}
 }
 
-// explain names the directory and what to do.
-func (s *Store) explain(err error) error {
+// annotate prefixes err with the directory and appends a remedy. It leaves the store's failure unchanged if
+// that is already annotated.
+func (s *Store) annotate(err error) error {
 	dir := s.opts.Dir
-	if err == nil || strings.HasPrefix(err.Error(), dir+": ") {
+	if err == nil || s.failure.annotated.Load() && errors.Is(err, s.Failed()) {
 		return err
 	}
 	switch {
 	case errors.Is(err, ErrInUse):
-		return fmt.Errorf("%s: %w: stop the other process, or give each node a directory of its own", dir, err)
+		return fmt.Errorf("%s: %w: stop the other process, or use a separate directory for each node", dir, err)
 	case errors.Is(err, ErrNewer):
-		return fmt.Errorf("%s: %w: run that version or a newer one, or give an empty directory to join as a new node", dir, err)
+		return fmt.Errorf("%s: %w: run that version or a newer one, or use an empty directory to join as a new node", dir, err)
 	case errors.Is(err, ErrForeign):
-		return fmt.Errorf("%s: %w: give the directory of this node, or an empty one to join as a new node", dir, err)
+		return fmt.Errorf("%s: %w: use this node's directory, or an empty one to join as a new node", dir, err)
 	case errors.Is(err, logstore.ErrCorrupt):
-		return fmt.Errorf("%s: %w: do not start this node on it again: move the directory away and let the node join as a new one", dir, err)
+		return fmt.Errorf("%s: %w: do not restart the node with this data; move the directory away and join as a new node", dir, err)
 	case vfs.IsNoSpaceError(err):
-		return fmt.Errorf("%s: %w: free some space and start again: %w", dir, ErrNoSpace, err)
+		return fmt.Errorf("%s: %w: free some space and restart the node: %w", dir, ErrNoSpace, err)
 	case errors.Is(err, fs.ErrPermission), errors.Is(err, syscall.EROFS):
-		return fmt.Errorf("%s: %w: give the user of this process the rights to write there: %w", dir, ErrNotWritable, err)
+		return fmt.Errorf("%s: %w: grant this process write access: %w", dir, ErrNotWritable, err)
 	}
 	return fmt.Errorf("%s: %w", dir, err)
 }

@@ -8,34 +8,33 @@ import (
 	"github.com/mortise-lock/mortise/shard"
 )
 
-// rangeDeleteAbove is how many entries must go at once before a range
-// tombstone is worth it: every table load reads all of its range tombstones.
-const rangeDeleteAbove = 100_000
+// rangeDeleteThreshold is the entry count above which a range tombstone replaces point deletes. It is high
+// because opening an sstable reads all of its range tombstones.
+const rangeDeleteThreshold = 100_000
 
-// replica is what the writer knows about a replica: enough to check a step and
-// to find the keys that it makes obsolete, without a read.
+// replica caches a log's bounds, so that the writer can validate an append and find obsolete keys without
+// reading.
 type replica struct {
 	id   uint64
 	hard logstore.HardState
-	// base and truncated as stored. Entries are at truncated+1 ... last, none
-	// when last == truncated.
+	// The stored entries have the indexes (truncated, last].
 	base            logstore.Base
 	truncated, last uint64
 }
 
-// plan is the next state of a replica and what the step deletes.
-type plan struct {
+// writePlan is a replica's state after an append, and the writes needed to reach it.
+type writePlan struct {
 	next replica
-	// del are ranges of indexes to delete, both ends included.
+	// del holds inclusive index ranges to delete: a truncated prefix and an overwritten suffix.
 	del [2][2]uint64
-	// base and hard say which of the two are to be written.
+	// base and hard are set if the Base and the HardState, respectively, must be written.
 	base, hard bool
 }
 
-// step works out what a step does; r is nil for a new replica. An impossible
-// step is an error that wraps logstore.ErrInvalid.
-func (r *replica) step(a *logstore.Append) (p plan, err error) {
-	bad := func(format string, args ...any) (plan, error) {
+// plan validates an append and computes its effect. r is nil for a new replica. Errors wrap
+// logstore.ErrInvalid.
+func (r *replica) plan(a *logstore.Append) (p writePlan, err error) {
+	bad := func(format string, args ...any) (writePlan, error) {
 		return p, fmt.Errorf("%w: shard %d, replica %d: %s", logstore.ErrInvalid, a.Shard, a.Replica, fmt.Sprintf(format, args...))
 	}
 	fresh := r == nil
@@ -44,11 +43,11 @@ func (r *replica) step(a *logstore.Append) (p plan, err error) {
 	}
 	n := &p.next
 	if a.Replica == 0 {
-		return bad("it has no replica id")
+		return bad("replica ID is 0")
 	}
 	if fresh || n.id != a.Replica {
 		if a.Base == nil || a.HardState == nil || !fresh && !a.ResetLog {
-			return bad("a replica begins with Base and HardState (and ResetLog in place of replica %d)", n.id)
+			return bad("a new replica needs Base and HardState, and ResetLog to replace replica %d", n.id)
 		}
 		n.id = a.Replica
 	}
@@ -97,13 +96,13 @@ func (r *replica) step(a *logstore.Append) (p plan, err error) {
 	return p, nil
 }
 
-// encoder writes steps into a batch; its buffers are reused.
+// encoder writes appends to a Pebble batch, reusing its buffers.
 type encoder struct {
 	key, value []byte
 }
 
-// write puts a step and what it makes obsolete into b.
-func (c *encoder) write(b *pebble.Batch, a *logstore.Append, p *plan) error {
+// write adds an append's deletes and sets to b.
+func (c *encoder) write(b *pebble.Batch, a *logstore.Append, p *writePlan) error {
 	for _, d := range p.del {
 		if err := c.delete(b, a.Shard, d[0], d[1]); err != nil {
 			return err
@@ -135,13 +134,13 @@ func (c *encoder) write(b *pebble.Batch, a *logstore.Append, p *plan) error {
 	return nil
 }
 
-// delete removes the entries from one index to another, both included.
+// delete removes the entries in [from, to].
 func (c *encoder) delete(b *pebble.Batch, s shard.ID, from, to uint64) error {
 	if from == 0 || from > to {
 		return nil
 	}
 	c.key = entryKey(c.key[:0], s, from)
-	if to-from >= rangeDeleteAbove {
+	if to-from >= rangeDeleteThreshold {
 		return b.DeleteRange(c.key, entryKey(nil, s, to+1), nil)
 	}
 	for i := from; i <= to; i++ {
@@ -153,8 +152,8 @@ func (c *encoder) delete(b *pebble.Batch, s shard.ID, from, to uint64) error {
 	return nil
 }
 
-// stepSize estimates a step's bytes in a batch.
-func stepSize(a *logstore.Append) int {
+// appendSize estimates the size of an append in a batch, in bytes.
+func appendSize(a *logstore.Append) int {
 	n := 64
 	for _, e := range a.Entries {
 		n += entryKeyLen + entrySize(e) + 4

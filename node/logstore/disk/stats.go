@@ -10,156 +10,103 @@ import (
 )
 
 const (
-	// statWindow is how far back sync latencies are looked at, in statSlots
-	// slots of up to statSamples samples each.
-	statWindow  = time.Minute
-	statSlots   = 12
-	statSamples = 256
-	// measureEvery is how old sizes are when somebody asks for them before they
-	// are measured again.
-	measureEvery = time.Second
+	// Latency quantiles cover the last latencySamples syncs within latencyWindow.
+	latencyWindow  = time.Minute
+	latencySamples = 4096
+	// usageMaxAge is the age at which reading the cached disk usage triggers a refresh.
+	usageMaxAge = time.Second
 )
 
-// Stats are figures for metrics.
+// Stats describes the store's activity and size.
 type Stats struct {
-	// Syncs since Open, and the latency of those of the last minute, from handing
-	// the batch to Pebble to the return of the sync. 0 when there were none.
-	Syncs    uint64
+	// Syncs counts the synced batches since Open.
+	Syncs uint64
+	// P50 and P99 are latency quantiles of up to 4,096 syncs of the last minute, or 0 if there were none. They are
+	// for the node's status; metrics use Options.ObserveSync, because quantiles cannot be aggregated.
 	P50, P99 time.Duration
-	// Steps written since Open, and BytesWritten to the WAL.
-	Steps, BytesWritten uint64
-	// Queued is how many steps wait for the writer.
-	Queued int
-	// Waiting is how long the oldest step in the sync under way has waited for
-	// durability, 0 when none waits: it tells a stalled disk.
-	Waiting time.Duration
-	// SlowOps counts finished file operations longer than Options.SlowDisk, Stalls how
-	// often Pebble made writes wait for background work.
-	SlowOps, Stalls uint64
+	// SlowOps counts completed file operations that took at least Options.SlowThreshold.
+	SlowOps uint64
 	// DiskUsage is the size of the store's files in bytes.
 	DiskUsage uint64
 }
 
-type stats struct {
-	seq     uint64 // last batch; the writer's
-	steps   atomic.Uint64
-	bytes   atomic.Uint64
-	stalls  atomic.Uint64
+// syncHistory is a ring buffer of recent syncs.
+type syncHistory struct {
+	count   atomic.Uint64
+	mu      sync.Mutex
+	samples [latencySamples]syncSample
+}
+
+type syncSample struct {
 	start   time.Time
-	waiting atomic.Int64 // when the oldest step in flight came, ns after start, +1; 0: none
-
-	mu    sync.Mutex
-	syncs uint64
-	slots [statSlots]slot
+	latency time.Duration
 }
 
-// slot holds a reservoir of the samples of one twelfth of the window.
-type slot struct {
-	number  int64
-	n       int
-	samples []time.Duration
+func (h *syncHistory) add(s syncSample) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.samples[h.count.Add(1)%latencySamples] = s
 }
 
-const slotLen = statWindow / statSlots
-
-func (s *stats) synced(d time.Duration) {
-	number := time.Now().UnixNano() / int64(slotLen)
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.syncs++
-	sl := &s.slots[number%statSlots]
-	if sl.number != number {
-		*sl = slot{number: number, samples: sl.samples[:0]}
-	}
-	sl.n++
-	if len(sl.samples) < statSamples {
-		sl.samples = append(sl.samples, d)
-		return
-	}
-	// Every sample of the slot ends up here with about the same chance; a
-	// multiplicative hash of the count is random enough for that.
-	if i := int(uint64(sl.n) * 0x9e3779b97f4a7c15 >> 33 % uint64(sl.n)); i < statSamples {
-		sl.samples[i] = d
-	}
-}
-
-func (s *stats) syncCount() uint64 {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.syncs
-}
-
-func (s *stats) latency() (syncs uint64, p50, p99 time.Duration) {
-	now := time.Now().UnixNano() / int64(slotLen)
-	s.mu.Lock()
-	var all []time.Duration
-	for i := range s.slots {
-		if sl := &s.slots[i]; now-sl.number < statSlots {
-			all = append(all, sl.samples...)
+// since returns the latencies of the recorded syncs that started after t.
+func (h *syncHistory) since(t time.Time) (latencies []time.Duration) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	for _, s := range &h.samples {
+		if s.start.After(t) {
+			latencies = append(latencies, s.latency)
 		}
 	}
-	syncs = s.syncs
-	s.mu.Unlock()
-	if len(all) == 0 {
-		return syncs, 0, 0
-	}
-	slices.Sort(all)
-	return syncs, all[len(all)/2], all[len(all)*99/100]
+	return latencies
 }
 
-// Stats returns the figures. It waits for no disk.
+// Stats returns the current statistics without blocking on the disk.
 func (s *Store) Stats() Stats {
-	st := Stats{Steps: s.stats.steps.Load(), BytesWritten: s.stats.bytes.Load(), SlowOps: s.patience.slows.Load(), Stalls: s.stats.stalls.Load()}
-	st.Syncs, st.P50, st.P99 = s.stats.latency()
-	if at := s.stats.waiting.Load(); at != 0 {
-		st.Waiting = max(0, time.Since(s.stats.start.Add(time.Duration(at))))
+	st := Stats{Syncs: s.syncs.count.Load(), SlowOps: s.stalls.slowOps.Load(), DiskUsage: s.cachedUsage().used}
+	if all := s.syncs.since(time.Now().Add(-latencyWindow)); len(all) > 0 {
+		slices.Sort(all)
+		st.P50, st.P99 = all[len(all)/2], all[len(all)*99/100]
 	}
-	s.mu.Lock()
-	st.Queued = len(s.queue)
-	s.mu.Unlock()
-	st.DiskUsage = s.measured().used
 	return st
 }
 
-// sizes are what the disk and Pebble last said. Asking either may wait for
-// the disk (Pebble waits for a write of its MANIFEST), so one goroutine does it
-// and nobody waits for that.
-type sizes struct {
+// usageCache caches the disk usage. Both statfs and Pebble's metrics can block on a stalled disk, so it is
+// refreshed in the background.
+type usageCache struct {
 	mu        sync.Mutex
-	at        time.Time // of the last measurement that was begun
+	at        time.Time // start of the last refresh
 	measuring bool
 	measured
 }
 
 type measured struct {
-	used uint64 // by the store
+	used uint64 // size of the store's files
 	disk vfs.DiskUsage
-	err  error // instead of disk
+	err  error // error from measuring disk
 }
 
-// measured returns the present sizes, and has them measured again when they
-// are old.
-func (s *Store) measured() measured {
-	z := &s.sizes
+// cachedUsage returns the last measurement, and starts a refresh if it is stale.
+func (s *Store) cachedUsage() measured {
+	z := &s.usage
 	z.mu.Lock()
 	defer z.mu.Unlock()
-	if now := time.Now(); !z.measuring && now.Sub(z.at) >= measureEvery && s.Failed() == nil {
+	if now := time.Now(); !z.measuring && now.Sub(z.at) >= usageMaxAge && s.Failed() == nil {
 		z.at, z.measuring = now, true
-		go s.measure()
+		go s.refreshUsage()
 	}
 	return z.measured
 }
 
-// measure waits for the disk.
-func (s *Store) measure() {
+// refreshUsage measures the disk usage. It may block on the disk.
+func (s *Store) refreshUsage() {
 	var m measured
 	m.disk, m.err = s.timed.GetDiskUsage(s.opts.Dir)
-	// Close holds dbGone to the end.
-	if s.dbGone.TryRLock() {
+	// The lock is unavailable once Pebble is closed.
+	if s.closeMu.TryRLock() {
 		m.used = s.db.Metrics().DiskSpaceUsage()
-		s.dbGone.RUnlock()
+		s.closeMu.RUnlock()
 	}
-	z := &s.sizes
+	z := &s.usage
 	z.mu.Lock()
 	defer z.mu.Unlock()
 	z.measured, z.measuring = m, false
@@ -168,17 +115,15 @@ func (s *Store) measure() {
 	}
 }
 
-// DiskFree returns the bytes that this process may still write to the disk of
-// the data directory, as of a second or two ago if somebody asks that often;
-// while the disk does not answer, what it last said. It never waits.
+// DiskFree returns the cached number of bytes available in the data directory, without blocking. A call
+// refreshes the cache in the background if it is older than a second.
 func (s *Store) DiskFree() (uint64, error) {
-	m := s.measured()
+	m := s.cachedUsage()
 	return m.disk.AvailBytes, m.err
 }
 
-// LowOnSpace tells whether less than Options.LowSpace is free: new work should
-// be rejected, while releases and expiries still go on. When the file system
-// does not tell, it is false.
+// LowOnSpace reports whether less than Options.LowSpace is free; it is false if the free space is unknown.
+// The node should then reject new work but still apply releases and expiries.
 func (s *Store) LowOnSpace() bool {
 	free, err := s.DiskFree()
 	return err == nil && free < s.opts.LowSpace

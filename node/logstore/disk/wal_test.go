@@ -38,10 +38,10 @@ func crashAfter(t *testing.T, batches int) crashImages {
 		if i == batches-1 {
 			previous = fs.CrashClone(vfs.CrashCloneCfg{})
 		}
-		steps := h.submit()
-		steps[0].NeedSync = true
-		want := a.count() + len(steps)
-		s.Submit(steps)
+		appends := h.submit()
+		appends[0].NeedSync = true
+		want := a.count() + len(appends)
+		s.Submit(appends)
 		if err := a.wait(want); err != nil {
 			t.Fatal(err)
 		}
@@ -94,7 +94,7 @@ func TestDamagedWALIsRejected(t *testing.T) {
 			"power loss, penultimate": withFile(c.powerLoss, c.wal, flipped(wal, c.lastBatch-walHeaderSize)),
 			"power loss, deleted":     withoutWALs(c.powerLoss),
 		} {
-			fs := write(t, image)
+			fs := memFSWith(t, image)
 			for attempt := range 2 { // a rejected start must not repair the evidence
 				s, err := Open(testOptions(fs, newAcks()))
 				if err == nil {
@@ -125,7 +125,7 @@ func TestTornWriteIsLoggedAndTolerated(t *testing.T) {
 		"torn watermark": {liveWatermarkFile, []byte("torn"), true},
 	} {
 		var log bytes.Buffer
-		o := testOptions(write(t, withFile(c.powerLoss, x.file, x.content)), newAcks())
+		o := testOptions(memFSWith(t, withFile(c.powerLoss, x.file, x.content)), newAcks())
 		o.Logger = slog.New(slog.NewTextHandler(&log, nil))
 		s, err := Open(o)
 		if err != nil {

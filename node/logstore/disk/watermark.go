@@ -22,19 +22,20 @@ const (
 	watermarkLen      = 13
 )
 
-// watermarks keeps the file that says which batch is known to be durable.
+// watermarks maintains the files that record the last durable batch; see the package comment.
 type watermarks struct {
-	durable atomic.Uint64 // number of the last batch whose sync returned
-	live    vfs.File      // liveWatermarkFile; owned by the writer goroutine
-	asked   chan struct{}
-	stop    chan struct{}
-	done    chan struct{}
+	durable  atomic.Uint64 // number of the last batch whose sync returned
+	live     vfs.File      // liveWatermarkFile; owned by the writer goroutine
+	requests chan struct{}
+	stop     chan struct{}
+	done     chan struct{}
 }
 
-// request asks for a new watermark. It never blocks: Pebble calls it.
+// request schedules a rewrite of the watermark file. It does not block, because Pebble's flush callback calls
+// it.
 func (w *watermarks) request() {
 	select {
-	case w.asked <- struct{}{}:
+	case w.requests <- struct{}{}:
 	default:
 	}
 }
@@ -50,9 +51,9 @@ func (s *Store) startWatermarks() {
 			select {
 			case <-w.stop:
 				return
-			case <-w.asked:
+			case <-w.requests:
 			case <-probe.C:
-				if n := s.stats.syncCount(); n != seen {
+				if n := s.syncs.count.Load(); n != seen {
 					seen = n
 					continue
 				}
@@ -76,7 +77,7 @@ func (w *watermarks) advance(seq uint64) error {
 }
 
 func (s *Store) openLiveWatermark() (err error) {
-	if err := s.writeWatermark(liveWatermarkFile, s.stats.seq); err != nil {
+	if err := s.writeWatermark(liveWatermarkFile, s.seq); err != nil {
 		return err
 	}
 	s.marks.live, err = s.fs.OpenReadWrite(s.fs.PathJoin(s.opts.Dir, liveWatermarkFile), vfs.WriteCategoryUnspecified)
@@ -128,7 +129,7 @@ func (s *Store) readWatermarks() (mark uint64, used bool, err error) {
 		switch {
 		case errors.Is(err, fs.ErrNotExist):
 			continue
-		case errors.Is(err, errSum) && file == liveWatermarkFile: // overwritten in place, so power loss can tear it
+		case errors.Is(err, errChecksum) && file == liveWatermarkFile: // overwritten in place, so power loss can tear it
 			s.log.Warn("ignoring a torn watermark", "file", s.fs.PathJoin(s.opts.Dir, file))
 		case err != nil:
 			return 0, false, err
@@ -149,7 +150,7 @@ func (s *Store) readWatermark(file string) (uint64, error) {
 		return 0, err
 	}
 	if len(b) != watermarkLen || binary.LittleEndian.Uint32(b) != crc32.Checksum(b[4:], castagnoli) {
-		return 0, fmt.Errorf("%w: file %q: %w", logstore.ErrCorrupt, file, errSum)
+		return 0, fmt.Errorf("%w: file %q: %w", logstore.ErrCorrupt, file, errChecksum)
 	}
 	if b[4] > watermarkFormat {
 		return 0, fmt.Errorf("%w: file %q has format %d", ErrNewer, file, b[4])
@@ -157,16 +158,16 @@ func (s *Store) readWatermark(file string) (uint64, error) {
 	return binary.LittleEndian.Uint64(b[5:]), nil
 }
 
-// checkWatermark compares the file with the store.
+// checkWatermark loads the store's sequence number and returns ErrCorrupt if it is below mark.
 func (s *Store) checkWatermark(mark uint64) error {
 	seq, _, err := s.getNumber(keySeq)
 	if err != nil {
 		return err
 	}
 	if seq < mark {
-		return fmt.Errorf("%w: it ends at batch %d, but batch %d was durable: synced writes are gone", logstore.ErrCorrupt, seq, mark)
+		return fmt.Errorf("%w: last batch is %d, but batch %d was durable: synced writes are gone", logstore.ErrCorrupt, seq, mark)
 	}
-	s.stats.seq = seq
+	s.seq = seq
 	s.marks.durable.Store(seq)
 	return nil
 }

@@ -2,68 +2,54 @@ package disk
 
 import (
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/cockroachdb/pebble/v2"
 	"github.com/mortise-lock/mortise/node/logstore"
 )
 
-// maxUnsynced is how many steps without NeedSync may gather before they are
-// synced and reported nevertheless.
+// maxUnsynced is the number of appends without NeedSync after which the writer forces a sync.
 const maxUnsynced = 1 << 14
 
-// queued is a step that waits for the writer.
-type queued struct {
-	step logstore.Append
-	at   time.Time
-}
-
-// Submit queues steps. It does not wait for the disk. After a failure or Close
-// it does nothing. A step that cannot be (logstore.ErrInvalid) makes the store
-// fail.
-func (s *Store) Submit(steps []logstore.Append) {
-	if len(steps) == 0 {
+// Submit queues appends without blocking on the disk. It does nothing after Close or a failure. An invalid
+// append fails the store with logstore.ErrInvalid.
+func (s *Store) Submit(appends []logstore.Append) {
+	if len(appends) == 0 {
 		return
 	}
 	if !s.loaded.Load() {
 		s.fail(fmt.Errorf("%w: Submit before Load", logstore.ErrInvalid))
 		return
 	}
-	now := time.Now()
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.closing || s.Failed() != nil {
 		return
 	}
-	for i := range steps {
-		s.queue = append(s.queue, queued{steps[i], now})
-	}
+	s.queue = append(s.queue, appends...)
 	s.wake.Broadcast()
 }
 
-// write is the writer goroutine.
-func (s *Store) write() {
+// runWriter is the writer goroutine.
+func (s *Store) runWriter() {
 	defer close(s.writerDone)
 	err := func() (err error) {
-		defer s.recovered(&err)
-		return s.writeAll()
+		defer s.recoverPanic(&err)
+		return s.writeLoop()
 	}()
 	if err != nil {
 		s.fail(err)
 	}
 }
 
-// writeAll writes batches, waits for their syncs, and reports what is durable,
-// until Close or failure. One batch is on its way at a time, so steps that come
-// during a sync share the next one, and a failed sync is seen before any later
-// one begins. Whole steps only: a step larger than maxBatchBytes gets a batch
-// of its own.
-func (s *Store) writeAll() error {
+// writeLoop writes, syncs and acknowledges batches until Close or a failure. Only one batch is in flight, so
+// appends that arrive during a sync share the next one, and no sync starts after a failed one.
+func (s *Store) writeLoop() error {
 	var (
 		enc encoder
-		// lazy are steps that are written but wait for somebody else's sync.
-		lazy   []logstore.Append
-		oldest time.Time
+		// unsynced holds the written appends that await the next sync.
+		unsynced []logstore.Append
 	)
 	for {
 		s.mu.Lock()
@@ -75,35 +61,30 @@ func (s *Store) writeAll() error {
 			return nil
 		}
 		closing := s.closing && len(s.queue) == 0
-		steps, at := s.take()
+		appends := s.nextBatch()
 		s.mu.Unlock()
 
-		if closing && len(lazy) == 0 {
+		if closing && len(unsynced) == 0 {
 			return nil
 		}
-		sync := closing || len(lazy)+len(steps) > maxUnsynced
+		sync := closing || len(unsynced)+len(appends) > maxUnsynced
 		size := 0
-		for i := range steps {
-			size += stepSize(&steps[i])
-			sync = sync || steps[i].NeedSync
+		for i := range appends {
+			size += appendSize(&appends[i])
+			sync = sync || appends[i].NeedSync
 		}
 		b := s.db.NewBatchWithSize(size + 256)
-		for i := range steps {
-			if err := s.stepInto(b, &enc, &steps[i]); err != nil {
+		for i := range appends {
+			if err := s.addAppend(b, &enc, &appends[i]); err != nil {
 				return err
 			}
 		}
-		s.stats.seq++
-		enc.value = appendNumber(enc.value[:0], s.stats.seq)
+		s.seq++
+		enc.value = appendNumber(enc.value[:0], s.seq)
 		if err := b.Set(keySeq, seal(keySeq, enc.value), nil); err != nil {
 			return err
 		}
-		s.stats.bytes.Add(uint64(b.Len()))
-		s.stats.steps.Add(uint64(len(steps)))
-		if len(lazy) == 0 {
-			oldest = at
-		}
-		lazy = append(lazy, steps...)
+		unsynced = append(unsynced, appends...)
 		if !sync {
 			if err := s.wal.write(s.db, false, func() error { return s.db.Apply(b, pebble.NoSync) }); err != nil {
 				return err
@@ -113,24 +94,22 @@ func (s *Store) writeAll() error {
 			}
 			continue
 		}
-		if err := s.sync(b, oldest); err != nil {
+		if err := s.sync(b); err != nil {
 			return err
 		}
 		if s.opts.OnSynced != nil {
-			s.opts.OnSynced(lazy)
+			s.opts.OnSynced(unsynced)
 		}
-		lazy = nil
+		unsynced = nil
 		if err := b.Close(); err != nil {
 			return err
 		}
 	}
 }
 
-// sync writes a batch and waits until it and all before it are durable. oldest
-// is when the first of the steps concerned was submitted.
-func (s *Store) sync(b *pebble.Batch, oldest time.Time) error {
-	begun := time.Now()
-	s.stats.waiting.Store(int64(oldest.Sub(s.stats.start)) + 1)
+// sync writes a batch and waits until it and all earlier batches are durable.
+func (s *Store) sync(b *pebble.Batch) error {
+	start := time.Now()
 	err := s.wal.write(s.db, true, func() error {
 		if err := s.db.ApplyNoSyncWait(b, pebble.Sync); err != nil {
 			return err
@@ -143,63 +122,45 @@ func (s *Store) sync(b *pebble.Batch, oldest time.Time) error {
 	if err != nil {
 		return err
 	}
-	s.stats.synced(time.Since(begun))
+	s.syncs.add(syncSample{start, time.Since(start)})
 	if s.opts.ObserveSync != nil {
-		s.opts.ObserveSync(time.Since(begun))
+		s.opts.ObserveSync(time.Since(start))
 	}
-	if err := s.marks.advance(s.stats.seq); err != nil {
-		return err
-	}
-	s.stats.waiting.Store(0)
-	return nil
+	return s.marks.advance(s.seq)
 }
 
-// take removes up to a batch of steps from the queue. Called with mu held.
-func (s *Store) take() (steps []logstore.Append, oldest time.Time) {
+// nextBatch dequeues about maxBatchBytes of appends; a larger append is returned alone. s.mu must be held.
+func (s *Store) nextBatch() []logstore.Append {
 	n, size := 0, 0
 	for n < len(s.queue) && (n == 0 || size < maxBatchBytes) {
-		size += stepSize(&s.queue[n].step)
+		size += appendSize(&s.queue[n])
 		n++
 	}
 	if n > 1 && size > maxBatchBytes {
 		n-- // the last one did not fit
 	}
-	for n > 0 && n < len(s.queue) && s.queue[n-1].step.Destroy && s.queue[n].step.Shard == s.queue[n-1].step.Shard {
-		n++ // what takes a destroyed replica's place has its state: neither may be there alone
+	for n > 0 && n < len(s.queue) && s.queue[n-1].Destroy && s.queue[n].Shard == s.queue[n-1].Shard {
+		n++ // a replacement inherits the destroyed replica's state, so the two appends must be atomic
 	}
-	if n == 0 {
-		return nil, oldest
-	}
-	oldest = s.queue[0].at
-	steps = make([]logstore.Append, n)
-	for i := range steps {
-		steps[i] = s.queue[i].step
-	}
-	rest := copy(s.queue, s.queue[n:])
-	clear(s.queue[rest:])
-	s.queue = s.queue[:rest]
-	return steps, oldest
+	appends := slices.Clone(s.queue[:n])
+	s.queue = slices.Delete(s.queue, 0, n)
+	return appends
 }
 
-func (s *Store) stepInto(b *pebble.Batch, enc *encoder, a *logstore.Append) error {
+func (s *Store) addAppend(b *pebble.Batch, enc *encoder, a *logstore.Append) error {
 	r := s.shards[a.Shard]
 	if next := s.tombs.get(a.Shard); a.Replica < next {
 		return fmt.Errorf("%w: shard %d, replica %d: replicas below %d were destroyed here", logstore.ErrInvalid, a.Shard, a.Replica, next)
 	}
 	if a.Destroy {
-		return s.destroyInto(b, enc, a, r)
+		return s.addDestroy(b, enc, a, r)
 	}
-	p, err := r.step(a)
+	p, err := r.plan(a)
 	if err != nil {
 		return err
 	}
 	if err := enc.write(b, a, &p); err != nil {
 		return err
-	}
-	if p.next.base.Index == 0 {
-		if err := s.needFormat(b, enc, 2); err != nil {
-			return err
-		}
 	}
 	if r == nil {
 		r = new(replica)
@@ -209,10 +170,9 @@ func (s *Store) stepInto(b *pebble.Batch, enc *encoder, a *logstore.Append) erro
 	return nil
 }
 
-// Close writes and reports everything submitted, then closes. After a failure
-// it does nothing: goroutines and the lock on the directory stay until the
-// process ends, because Pebble cannot be closed safely then. The error is the
-// failure, if there was one.
+// Close syncs and acknowledges all submitted appends and closes the store. After a failure it only returns
+// the error: Pebble cannot be closed safely, so its goroutines and the directory lock remain until the
+// process exits.
 func (s *Store) Close() error {
 	s.mu.Lock()
 	if s.closing {
@@ -222,12 +182,12 @@ func (s *Store) Close() error {
 	s.closing = true
 	s.wake.Broadcast()
 	s.mu.Unlock()
-	defer s.patience.close()
+	defer s.stalls.close()
 	close(s.marks.stop)
 	for _, done := range []chan struct{}{s.writerDone, s.marks.done} {
 		select {
 		case <-done:
-		case <-s.failure.happened:
+		case <-s.failure.done:
 		}
 	}
 	if err := s.Failed(); err != nil {
@@ -236,22 +196,22 @@ func (s *Store) Close() error {
 	return s.guard(s.closePebble)
 }
 
-// closePebble leaves an empty WAL behind, so that all that is stored is under
-// checksums whose absence would be noticed.
+// closePebble flushes before closing. This moves all data from the WAL to sstables, where damage cannot be
+// mistaken for a torn write.
 func (s *Store) closePebble() (err error) {
 	keep := func(e error) {
 		if err == nil && e != nil {
-			err = s.explain(e)
+			err = s.annotate(e)
 		}
 	}
 	keep(s.db.Flush())
 	if err == nil {
-		keep(s.writeWatermark(watermarkFile, s.stats.seq))
+		keep(s.writeWatermark(watermarkFile, s.seq))
 	}
 	if s.Failed() != nil {
 		return s.Failed()
 	}
-	s.dbGone.Lock() // for good
+	s.closeMu.Lock() // never unlocked
 	keep(s.marks.live.Close())
 	keep(s.db.Close())
 	keep(s.lock.Close())

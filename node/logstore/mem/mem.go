@@ -1,7 +1,5 @@
-// Package mem is the log store as a model: what is durable and what is not is
-// decided by its owner, step by step. It runs in one thread, reads no clock and
-// has no randomness of its own, so that a simulation can crash it at will. The
-// tests of package disk hold both to the same behaviour.
+// Package mem is a deterministic in-memory log store whose caller controls syncs and crashes. The simulator
+// runs on it, and package disk uses it as a reference model.
 package mem
 
 import (
@@ -15,24 +13,23 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 )
 
-// Store implements logstore.Store. Not safe for concurrent use. It keeps the
-// entries that it is given and hands the same ones out: nobody may change them.
+// Store implements logstore.Store. It is not safe for concurrent use. Entries are shared with the caller and
+// must not be modified.
 type Store struct {
 	onSynced func([]logstore.Append)
 	durable  map[shard.ID]state
-	// written is durable with pending on top; a step is checked against it.
+	// written is the durable state with pending applied. New appends are validated against it.
 	written map[shard.ID]state
-	// pending are the submits that are not durable, one slice each.
+	// pending holds the appends of each unsynced Submit call.
 	pending [][]logstore.Append
 }
 
 var _ logstore.Store = (*Store)(nil)
 
-// state is one replica. The array of entries belongs to it alone and is changed
-// in place.
+// state is one shard's log. It owns the entries slice and modifies it in place.
 type state struct {
-	replica uint64 // 0: there is none
-	// next is the smallest replica id that may still begin here.
+	replica uint64 // 0 if the shard has no replica here
+	// next is the tombstone: the lowest replica ID that may still be created.
 	next      uint64
 	hard      logstore.HardState
 	base      logstore.Base
@@ -51,7 +48,7 @@ func New(onSynced func([]logstore.Append)) *Store {
 // on the same store.
 func (s *Store) SetOnSynced(f func([]logstore.Append)) { s.onSynced = f }
 
-// Load returns what is durable. It may be called after every Crash.
+// Load returns the durable state. It may be called again after every Crash.
 func (s *Store) Load() ([]logstore.ReplicaState, error) {
 	var all []logstore.ReplicaState
 	for _, id := range slices.Sorted(maps.Keys(s.durable)) {
@@ -69,18 +66,17 @@ func (s *Store) Load() ([]logstore.ReplicaState, error) {
 	return all, nil
 }
 
-// Submit queues steps until Sync makes them durable. An impossible step is a
-// bug of the caller and panics with an error that wraps logstore.ErrInvalid.
-func (s *Store) Submit(steps []logstore.Append) {
-	if len(steps) == 0 {
+// Submit queues appends until Sync. It panics with an error that wraps logstore.ErrInvalid if one is invalid.
+func (s *Store) Submit(appends []logstore.Append) {
+	if len(appends) == 0 {
 		return
 	}
-	for i := range steps {
-		if err := apply(s.written, &steps[i]); err != nil {
+	for i := range appends {
+		if err := apply(s.written, &appends[i]); err != nil {
 			panic(err)
 		}
 	}
-	s.pending = append(s.pending, slices.Clone(steps))
+	s.pending = append(s.pending, slices.Clone(appends))
 }
 
 // Destroyed implements logstore.Store.
@@ -89,40 +85,39 @@ func (s *Store) Destroyed(id shard.ID, replica uint64) bool { return replica < s
 // Pending is the number of submits that are not durable.
 func (s *Store) Pending() int { return len(s.pending) }
 
-// NeedSync tells whether a pending step asks for durability.
+// NeedSync reports whether a pending append requests a sync.
 func (s *Store) NeedSync() bool {
-	return slices.ContainsFunc(s.pending, func(steps []logstore.Append) bool {
-		return slices.ContainsFunc(steps, func(a logstore.Append) bool { return a.NeedSync })
+	return slices.ContainsFunc(s.pending, func(appends []logstore.Append) bool {
+		return slices.ContainsFunc(appends, func(a logstore.Append) bool { return a.NeedSync })
 	})
 }
 
-// Sync makes the n oldest pending submits durable (all if n is negative or too
-// large), reports their steps to the function given to New, and returns them.
+// Sync makes the n oldest pending submits durable, or all if n is negative. It passes their appends to the
+// sync callback and returns them.
 func (s *Store) Sync(n int) []logstore.Append {
-	steps := s.persist(n)
-	if len(steps) > 0 && s.onSynced != nil {
-		s.onSynced(steps)
+	appends := s.persist(n)
+	if len(appends) > 0 && s.onSynced != nil {
+		s.onSynced(appends)
 	}
-	return steps
+	return appends
 }
 
 func (s *Store) persist(n int) []logstore.Append {
 	if n < 0 || n > len(s.pending) {
 		n = len(s.pending)
 	}
-	steps := slices.Concat(s.pending[:n]...)
+	appends := slices.Concat(s.pending[:n]...)
 	s.pending = slices.Delete(s.pending, 0, n)
-	for i := range steps {
-		if err := apply(s.durable, &steps[i]); err != nil {
+	for i := range appends {
+		if err := apply(s.durable, &appends[i]); err != nil {
 			panic(err)
 		}
 	}
-	return steps
+	return appends
 }
 
-// Crash loses what is not durable, except for a random number of the oldest
-// pending submits, which reached the disk although nobody was told. It returns
-// how many did.
+// Crash simulates power loss. A random prefix of the pending submits, empty if rng is nil, survives
+// unacknowledged. Crash returns its length.
 func (s *Store) Crash(rng *rand.Rand) int {
 	n := 0
 	if rng != nil {
@@ -138,13 +133,13 @@ func (s *Store) Crash(rng *rand.Rand) int {
 	return n
 }
 
-// Close makes everything durable and reports it.
+// Close syncs all pending submits.
 func (s *Store) Close() error {
 	s.Sync(-1)
 	return nil
 }
 
-// apply carries out one step.
+// apply validates an append and applies it to all.
 func apply(all map[shard.ID]state, a *logstore.Append) error {
 	bad := func(format string, args ...any) error {
 		return fmt.Errorf("%w: shard %d, replica %d: %s", logstore.ErrInvalid, a.Shard, a.Replica, fmt.Sprintf(format, args...))
@@ -157,14 +152,14 @@ func apply(all map[shard.ID]state, a *logstore.Append) error {
 	case a.Replica < st.next:
 		return bad("replicas below %d were destroyed", st.next)
 	case a.Destroy && st.replica != a.Replica:
-		return bad("it can't be destroyed, because replica %d is here", st.replica)
+		return bad("cannot destroy: the stored replica is %d", st.replica)
 	case a.Destroy:
 		all[a.Shard] = state{next: a.Replica + 1}
 		return nil
 	}
 	if !known || st.replica != a.Replica {
 		if a.Base == nil || a.HardState == nil || known && !a.ResetLog {
-			return bad("a new replica begins with Base and HardState, and with ResetLog in place of another")
+			return bad("a new replica needs Base and HardState, and ResetLog to replace another")
 		}
 	}
 	if a.ResetLog && a.Base == nil {

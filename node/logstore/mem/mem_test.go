@@ -38,25 +38,25 @@ func last(t *testing.T, s *Store) uint64 {
 }
 
 func TestSyncMakesAPrefixDurable(t *testing.T) {
-	var told int
-	s := New(func(a []logstore.Append) { told += len(a) })
+	var acked int
+	s := New(func(a []logstore.Append) { acked += len(a) })
 	s.Submit([]logstore.Append{begin(10)})
 	s.Submit([]logstore.Append{{Shard: 1, Replica: 7, Entries: entries(11, 3, 5)}})
 	s.Submit([]logstore.Append{{Shard: 1, Replica: 7, Entries: entries(12, 1, 5), NeedSync: true}})
 	if got := last(t, s); got != 0 || s.Pending() != 3 || !s.NeedSync() {
 		t.Fatalf("before Sync: last %d, pending %d", got, s.Pending())
 	}
-	if n := len(s.Sync(2)); n != 2 || told != 2 {
-		t.Fatalf("Sync(2) returned %d steps and told of %d", n, told)
+	if n := len(s.Sync(2)); n != 2 || acked != 2 {
+		t.Fatalf("Sync(2) returned %d appends and acknowledged %d, want 2 and 2", n, acked)
 	}
 	if got := last(t, s); got != 13 {
 		t.Fatalf("last %d, want 13", got)
 	}
 	s.Crash(nil)
-	if got := last(t, s); got != 13 || s.Pending() != 0 || told != 2 {
-		t.Fatalf("after the crash: last %d, pending %d, told of %d", got, s.Pending(), told)
+	if got := last(t, s); got != 13 || s.Pending() != 0 || acked != 2 {
+		t.Fatalf("after the crash: last %d, pending %d, acknowledged %d; want 13, 0, 2", got, s.Pending(), acked)
 	}
-	// The overwriting step is gone, and the log takes entries where it ends.
+	// The crash lost the overwrite, so the log continues at index 14.
 	s.Submit([]logstore.Append{{Shard: 1, Replica: 7, Entries: entries(14, 1, 5), NeedSync: true}})
 	if err := s.Close(); err != nil {
 		t.Fatal(err)
@@ -83,11 +83,11 @@ func TestCrashKeepsSomePrefix(t *testing.T) {
 		seen[got] = true
 	}
 	if len(seen) != 4 {
-		t.Fatalf("60 crashes kept only the ends %v", seen)
+		t.Fatalf("last indexes after 60 crashes: got %v, want 10 to 13", seen)
 	}
 }
 
-func TestImpossibleStepsPanic(t *testing.T) {
+func TestInvalidAppendPanics(t *testing.T) {
 	for name, a := range map[string]logstore.Append{
 		"gap":              {Shard: 1, Replica: 7, Entries: entries(12, 1, 5)},
 		"commit past last": {Shard: 1, Replica: 7, HardState: &logstore.HardState{Term: 5, Commit: 11}},

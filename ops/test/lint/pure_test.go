@@ -12,6 +12,7 @@ import (
 // the tests rely on it. Time, randomness and I/O are handed to them.
 var pure = []string{
 	"shard",
+	"shard/internal/slab",
 	"placement",
 	"placement/locality",
 	"placement/controller",

@@ -16,19 +16,18 @@ import (
 	"github.com/mortise-lock/mortise/node/logstore"
 )
 
-// hanging is a disk whose operations of some kind don't come back until it is
-// let go.
-type hanging struct {
+// hangingFS blocks selected operations until end is called.
+type hangingFS struct {
 	vfs.FS
-	begun   atomic.Bool
-	let     sync.Once
+	armed   atomic.Bool
+	once    sync.Once
 	release chan struct{}
 }
 
-func hang(fs vfs.FS, which func(errorfs.Op) bool) *hanging {
-	h := &hanging{release: make(chan struct{})}
+func hang(fs vfs.FS, which func(errorfs.Op) bool) *hangingFS {
+	h := &hangingFS{release: make(chan struct{})}
 	h.FS = errorfs.Wrap(fs, errorfs.InjectorFunc(func(op errorfs.Op) error {
-		if h.begun.Load() && which(op) {
+		if h.armed.Load() && which(op) {
 			<-h.release
 		}
 		return nil
@@ -36,21 +35,21 @@ func hang(fs vfs.FS, which func(errorfs.Op) bool) *hanging {
 	return h
 }
 
-func (h *hanging) end() { h.let.Do(func() { close(h.release) }) }
+func (h *hangingFS) end() { h.once.Do(func() { close(h.release) }) }
 
-// stalls gathers what OnStall was told.
+// stalls records the starts and ends of stalls reported to OnStall.
 type stalls struct {
-	begun, over chan Stall
+	started, ended chan Stall
 }
 
 func newStalls() *stalls {
 	return &stalls{make(chan Stall, 1), make(chan Stall, 1)}
 }
 
-func (x *stalls) tell(s Stall) {
-	to := x.begun
+func (x *stalls) record(s Stall) {
+	to := x.started
 	if s.For == 0 {
-		to = x.over
+		to = x.ended
 	}
 	select {
 	case to <- s:
@@ -69,12 +68,11 @@ func kind(k ...errorfs.OpKind) func(errorfs.Op) bool {
 	}
 }
 
-// TestSlowDisk: an operation that takes long is told of while it lasts, and its
-// end, too; what waited for it goes on.
+// TestSlowDisk checks that a temporary stall and its end are reported, and that the blocked append completes.
 func TestSlowDisk(t *testing.T) {
 	h, x, a := hang(vfs.NewMem(), isSync), newStalls(), newAcks()
 	o := testOptions(h, a)
-	o.SlowDisk, o.StallAfter, o.OnStall = time.Millisecond, 8*time.Millisecond, x.tell
+	o.SlowDisk, o.StallAfter, o.OnStall = time.Millisecond, 8*time.Millisecond, x.record
 	s, err := Open(o)
 	if err != nil {
 		t.Fatal(err)
@@ -83,24 +81,21 @@ func TestSlowDisk(t *testing.T) {
 	if st, ok := s.Stalled(); ok {
 		t.Fatalf("stalled before anything was slow: %v", st)
 	}
-	h.begun.Store(true)
-	step := newHistory(rand.New(rand.NewPCG(4, 4))).step(1)
+	h.armed.Store(true)
+	step := newHistory(rand.New(rand.NewPCG(4, 4))).nextAppend(1)
 	step.NeedSync = true
 	s.Submit([]logstore.Append{step})
-	if st := <-x.begun; st.Op != "syncing" || !strings.HasSuffix(st.Path, ".log") || st.For < o.StallAfter {
-		t.Errorf("told of %v", st)
+	if st := <-x.started; st.Op != "syncing" || !strings.HasSuffix(st.Path, ".log") || st.For < o.StallAfter {
+		t.Errorf("unexpected stall %v", st)
 	}
 	if _, ok := s.Stalled(); !ok {
 		t.Error("not stalled while a sync hangs")
-	}
-	if st := s.Stats(); st.Waiting == 0 {
-		t.Errorf("stats %+v", st)
 	}
 	h.end()
 	if err := a.wait(1); err != nil {
 		t.Fatal(err)
 	}
-	<-x.over
+	<-x.ended
 	if st, ok := s.Stalled(); ok {
 		t.Errorf("still stalled: %v", st)
 	}
@@ -110,19 +105,18 @@ func TestSlowDisk(t *testing.T) {
 	mustClose(t, s)
 }
 
-// TestDiskNeverAnswers: whichever operation does not come back, the store says
-// so, fails once after its patience, acknowledges nothing then, also when the
-// disk recovers later, and nobody who asks the store anything waits for ever.
-func TestDiskNeverAnswers(t *testing.T) {
+// TestPermanentStall hangs each kind of operation. The store must report the stall, fail once at the timeout,
+// unblock its callers, and acknowledge nothing even if the disk recovers.
+func TestPermanentStall(t *testing.T) {
 	for name, which := range map[string]func(errorfs.Op) bool{
-		"sync of the WAL":  isSync,
-		"any sync":         kind(errorfs.OpFileSync, errorfs.OpFileSyncData, errorfs.OpFileSyncTo),
-		"write":            kind(errorfs.OpFileWrite),
-		"creation":         kind(errorfs.OpCreate),
-		"rename":           kind(errorfs.OpRename),
-		"opening a folder": kind(errorfs.OpOpenDir),
-		"free space":       kind(errorfs.OpGetDiskUsage),
-		"everything":       func(op errorfs.Op) bool { return true },
+		"sync of the WAL":     isSync,
+		"any sync":            kind(errorfs.OpFileSync, errorfs.OpFileSyncData, errorfs.OpFileSyncTo),
+		"write":               kind(errorfs.OpFileWrite),
+		"creation":            kind(errorfs.OpCreate),
+		"rename":              kind(errorfs.OpRename),
+		"opening a directory": kind(errorfs.OpOpenDir),
+		"free space":          kind(errorfs.OpGetDiskUsage),
+		"everything":          func(op errorfs.Op) bool { return true },
 	} {
 		t.Run(name, func(t *testing.T) {
 			h, x, a := hang(vfs.NewMem(), which), newStalls(), newAcks()
@@ -130,34 +124,34 @@ func TestDiskNeverAnswers(t *testing.T) {
 			var log safeBuffer
 			o := testOptions(h, a)
 			o.Logger = slog.New(slog.NewTextHandler(&log, nil))
-			o.StallAfter, o.GiveUpAfter, o.OnStall = 20*time.Millisecond, 80*time.Millisecond, x.tell
+			o.StallAfter, o.GiveUpAfter, o.OnStall = 20*time.Millisecond, 80*time.Millisecond, x.record
 			s, err := Open(o)
 			if err != nil {
 				t.Fatal(err)
 			}
 			mustLoad(t, s)
-			h.begun.Store(true)
+			h.armed.Store(true)
 			hist := newHistory(rand.New(rand.NewPCG(4, 4)))
 			fed := make(chan struct{})
-			go func() { // until something meets the disk's fault
+			go func() { // write until an operation hangs and the store fails
 				defer close(fed)
-				go s.measure()
+				go s.refreshUsage()
 				for n := 0; s.Failed() == nil; {
-					steps := hist.submit()
-					steps[len(steps)-1].NeedSync = true
-					s.Submit(steps)
+					appends := hist.submit()
+					appends[len(appends)-1].NeedSync = true
+					s.Submit(appends)
 					s.marks.request()
-					n += len(steps)
+					n += len(appends)
 					_ = a.wait(n)
 				}
 			}()
-			st := <-x.begun
+			st := <-x.started
 			if st.For < o.StallAfter || st.Op == "" || st.Path == "" {
-				t.Errorf("told of %v", st)
+				t.Errorf("unexpected stall %v", st)
 			}
 			s.Stats() // does not hang
 			s.LowOnSpace()
-			<-s.failure.happened
+			<-s.failure.done
 			err = s.Failed()
 			if !errors.Is(err, ErrStalled) || !strings.Contains(err.Error(), st.Path) || !strings.Contains(err.Error(), o.Dir) {
 				t.Errorf("failed with %v, want ErrStalled, %s and the directory", err, st.Path)
@@ -167,23 +161,23 @@ func TestDiskNeverAnswers(t *testing.T) {
 			}
 			<-fed
 			a.mu.Lock()
-			before := len(a.steps)
+			before := len(a.appends)
 			a.mu.Unlock()
 			h.end()
 			<-s.writerDone
 			a.mu.Lock()
 			defer a.mu.Unlock()
-			if len(a.fatal) != 1 || len(a.steps) != before {
-				t.Errorf("OnFatal %d times; %d steps acknowledged after it", len(a.fatal), len(a.steps)-before)
+			if len(a.fatal) != 1 || len(a.appends) != before {
+				t.Errorf("OnFatal %d times; %d steps acknowledged after it", len(a.fatal), len(a.appends)-before)
 			}
-			if !strings.Contains(log.String(), "the disk does not answer") {
+			if !strings.Contains(log.String(), "disk stall detected") {
 				t.Errorf("logged:\n%s", log.String())
 			}
 		})
 	}
 }
 
-// safeBuffer is a buffer for several goroutines.
+// safeBuffer is a bytes.Buffer that is safe for concurrent use.
 type safeBuffer struct {
 	mu sync.Mutex
 	b  bytes.Buffer
@@ -201,27 +195,26 @@ func (s *safeBuffer) String() string {
 	return s.b.String()
 }
 
-// TestDiskDiesWhileIdle: nobody writes, and it is noticed for all that.
-func TestDiskDiesWhileIdle(t *testing.T) {
+// TestStallWhileIdle checks that the periodic probe detects a stall without any appends.
+func TestStallWhileIdle(t *testing.T) {
 	h, x := hang(vfs.NewMem(), isWrite), newStalls()
 	defer h.end()
 	o := testOptions(h, newAcks())
-	o.StallAfter, o.ProbeEvery, o.OnStall = 8*time.Millisecond, time.Millisecond, x.tell
+	o.StallAfter, o.ProbeEvery, o.OnStall = 8*time.Millisecond, time.Millisecond, x.record
 	s, err := Open(o)
 	if err != nil {
 		t.Fatal(err)
 	}
 	mustLoad(t, s)
-	h.begun.Store(true)
-	<-x.begun
+	h.armed.Store(true)
+	<-x.started
 	h.end()
-	<-x.over
+	<-x.ended
 	mustClose(t, s)
 }
 
-// TestOpenOnDeadDisk: a store that is opened on a disk that does not answer
-// fails, too.
-func TestOpenOnDeadDisk(t *testing.T) {
+// TestOpenOnStalledDisk checks that Open returns ErrStalled instead of hanging.
+func TestOpenOnStalledDisk(t *testing.T) {
 	for name, which := range map[string]func(errorfs.Op) bool{
 		"everything": func(errorfs.Op) bool { return true },
 		"reading":    kind(errorfs.OpFileRead, errorfs.OpFileReadAt),
@@ -234,7 +227,7 @@ func TestOpenOnDeadDisk(t *testing.T) {
 			s.Submit(newHistory(rand.New(rand.NewPCG(1, 1))).submit())
 			mustClose(t, s)
 			h, a := hang(mem, which), newAcks()
-			h.begun.Store(true)
+			h.armed.Store(true)
 			defer h.end()
 			o := testOptions(h, a)
 			o.StallAfter, o.GiveUpAfter = 10*time.Millisecond, 40*time.Millisecond
@@ -248,35 +241,34 @@ func TestOpenOnDeadDisk(t *testing.T) {
 	}
 }
 
-// TestPatience: an operation that lasts is counted by what this process saw of
-// it; the log is told now and then, not each time.
-func TestPatience(t *testing.T) {
+// TestStallDetector checks the thresholds and the log rate limit with a manual clock.
+func TestStallDetector(t *testing.T) {
 	var log safeBuffer
 	x, failed := newStalls(), error(nil)
-	p := newPatience(&Options{SlowDisk: time.Second, StallAfter: 2 * time.Second, GiveUpAfter: time.Minute, OnStall: x.tell,
+	p := newStallDetector(&Options{SlowDisk: time.Second, StallAfter: 2 * time.Second, GiveUpAfter: time.Minute, OnStall: x.record,
 		Logger: slog.New(slog.NewTextHandler(&log, nil))}, func(err error) { failed = err })
-	short := func(n int) { // other operations go on and come back
+	short := func(n int) { // n ticks, each with an operation that completes
 		for range n {
 			o := p.begin("reading", "other")
-			p.look(watchEvery)
+			p.tick(stallCheckInterval)
 			p.end(o)
 		}
 	}
 	short(100)
-	if len(x.begun) != 0 {
-		t.Fatal("short operations in a row were taken for a long one")
+	if len(x.started) != 0 {
+		t.Fatal("consecutive short operations were reported as a stall")
 	}
 	o := p.begin("syncing", "f")
 	short(19)
-	if len(x.begun) != 0 || log.String() != "" {
-		t.Fatal("told before the time")
+	if len(x.started) != 0 || log.String() != "" {
+		t.Fatal("stall reported before the threshold")
 	}
 	short(1)
-	if s := <-x.begun; s != (Stall{"syncing", "f", 2 * time.Second}) {
-		t.Fatalf("told of %v", s)
+	if s := <-x.started; s != (Stall{"syncing", "f", 2 * time.Second}) {
+		t.Fatalf("unexpected stall %v", s)
 	}
 	short(570)
-	if n := strings.Count(log.String(), "does not answer"); n != 6 {
+	if n := strings.Count(log.String(), "disk stall detected"); n != 6 {
 		t.Errorf("logged %d times in 59 s:\n%s", n, log.String())
 	}
 	if failed != nil {
@@ -284,15 +276,15 @@ func TestPatience(t *testing.T) {
 	}
 	p.end(o)
 	short(1)
-	if <-x.over; p.now.Load() != nil || p.slows.Load() != 1 {
-		t.Errorf("after the end: %v, %d slow", p.now.Load(), p.slows.Load())
+	if <-x.ended; p.current.Load() != nil || p.slowOps.Load() != 1 {
+		t.Errorf("after the end: %v, %d slow", p.current.Load(), p.slowOps.Load())
 	}
 	p.begin("syncing", "g")
 	short(599)
 	if failed != nil {
-		t.Fatalf("gave up too early: %v", failed)
+		t.Fatalf("failed before the timeout: %v", failed)
 	}
-	if p.look(watchEvery) || !errors.Is(failed, ErrStalled) {
+	if p.tick(stallCheckInterval) || !errors.Is(failed, ErrStalled) {
 		t.Errorf("after a minute: %v", failed)
 	}
 }

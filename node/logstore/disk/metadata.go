@@ -9,17 +9,14 @@ import (
 	"github.com/mortise-lock/mortise/node/logstore"
 )
 
-// Format is the newest version of the layout; this package reads all up to it.
+// Format is the version of the key and value layout. Open rejects any other.
 const Format = 2
 
-// firstFormat is what a new store has until it needs more (doc.go, Versions).
-const firstFormat = 1
-
-// maxMeta caps a record of PutMeta, in bytes: twice what the largest placement map
-// takes. A node that can't keep the map stops following it.
+// maxMeta is the maximum size of a PutMeta value: twice the largest placement map, which a node must be able
+// to persist.
 const maxMeta = 16 << 20
 
-// Identity says whose directory it is.
+// Identity identifies the node that owns a data directory.
 type Identity struct {
 	ClusterID string
 	NodeID    uint64
@@ -58,22 +55,23 @@ func (s *Store) getNumber(key []byte) (n uint64, found bool, err error) {
 	return n, true, nil
 }
 
-// checkFormat rejects newer layouts and other people's stores, and marks a new
-// one; made tells that it did so.
-func (s *Store) checkFormat(existed bool) (made bool, err error) {
+// checkFormat rejects other layout versions and foreign databases. In an empty database it writes the version
+// and returns true.
+func (s *Store) checkFormat(existed bool) (created bool, err error) {
 	format, found, err := s.getNumber(keyFormat)
 	if err != nil {
 		return false, err
 	}
-	if found {
-		if format > Format {
-			return false, fmt.Errorf("%w: format %d, this program knows up to %d", ErrNewer, format, Format)
-		}
-		s.format = format
+	switch {
+	case format == Format:
 		return false, nil
+	case format > Format:
+		return false, fmt.Errorf("%w: got format %d, want %d", ErrNewer, format, Format)
+	case found:
+		return false, fmt.Errorf("unsupported log store format %d, want %d", format, Format)
 	}
 	if existed {
-		// Killed before the first write of all, or not ours.
+		// Without a version, the database is foreign unless a crash left it empty.
 		it, err := s.db.NewIter(nil)
 		if err != nil {
 			return false, err
@@ -83,11 +81,10 @@ func (s *Store) checkFormat(existed bool) (made bool, err error) {
 			return false, err
 		}
 		if !empty {
-			return false, fmt.Errorf("%w: it holds a store that this program did not make", ErrForeign)
+			return false, fmt.Errorf("%w: the database was not created by Mortise", ErrForeign)
 		}
 	}
-	s.format = firstFormat
-	return true, s.set(keyFormat, appendNumber(nil, firstFormat))
+	return true, s.set(keyFormat, appendNumber(nil, Format))
 }
 
 func (s *Store) loadIdentity() error {
@@ -105,7 +102,7 @@ func (s *Store) loadIdentity() error {
 	return nil
 }
 
-// Identity returns whose directory it is; false for a new one.
+// Identity returns the stored identity, or false if there is none yet.
 func (s *Store) Identity() (Identity, bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -115,14 +112,14 @@ func (s *Store) Identity() (Identity, bool) {
 	return *s.identity, true
 }
 
-// PutIdentity makes a new directory this node's, durably. Repeating it is
-// fine; another identity than the stored one is an error that wraps ErrForeign.
+// PutIdentity durably stores the node's identity. It is idempotent; a different identity is an error that
+// wraps ErrForeign.
 func (s *Store) PutIdentity(id Identity) error {
 	if id.ClusterID == "" || id.NodeID == 0 {
 		return errors.New("disk: Identity needs ClusterID and NodeID")
 	}
 	if have, ok := s.Identity(); ok {
-		return s.mustBe(have, id)
+		return s.checkIdentity(have, id)
 	}
 	v := append(binary.AppendUvarint([]byte{0, 0, 0, 0}, id.NodeID), id.ClusterID...)
 	if err := s.set(keyIdentity, v); err != nil {
@@ -134,50 +131,33 @@ func (s *Store) PutIdentity(id Identity) error {
 	return nil
 }
 
-// CheckIdentity rejects a directory of another cluster or node (ErrForeign). An
-// empty ClusterID or a NodeID of 0 fits any. A new directory fits all.
-func (s *Store) CheckIdentity(want Identity) error {
-	have, ok := s.Identity()
-	if !ok {
-		return nil
-	}
-	if want.ClusterID == "" {
-		want.ClusterID = have.ClusterID
-	}
-	if want.NodeID == 0 {
-		want.NodeID = have.NodeID
-	}
-	return s.mustBe(have, want)
-}
-
-func (s *Store) mustBe(have, want Identity) error {
+func (s *Store) checkIdentity(have, want Identity) error {
 	switch {
 	case have.ClusterID != want.ClusterID:
-		return s.explain(fmt.Errorf("%w: it is of cluster %s, not %s", ErrForeign, have.ClusterID, want.ClusterID))
+		return s.annotate(fmt.Errorf("%w: found cluster %s, want %s", ErrForeign, have.ClusterID, want.ClusterID))
 	case have.NodeID != want.NodeID:
-		return s.explain(fmt.Errorf("%w: it is of node %d, not %d", ErrForeign, have.NodeID, want.NodeID))
+		return s.annotate(fmt.Errorf("%w: found node %d, want %d", ErrForeign, have.NodeID, want.NodeID))
 	}
 	return nil
 }
 
-// PutMeta stores a small record of the node under a name, durably: for what
-// must survive a restart beside the logs. Up to 16 MiB. It waits for the disk.
+// PutMeta stores up to 16 MiB of node metadata under a name, and blocks until it is durable.
 func (s *Store) PutMeta(name string, value []byte) error {
 	if len(value) > maxMeta {
-		return fmt.Errorf("disk: record %q has %d bytes, at most %d are stored", name, len(value), maxMeta)
+		return fmt.Errorf("disk: metadata %q has %d bytes, exceeding the limit of %d", name, len(value), maxMeta)
 	}
 	return s.set(metaKey(name), append([]byte{0, 0, 0, 0}, value...))
 }
 
-// Meta returns a record of PutMeta, or nil when there is none.
+// Meta returns the value stored by PutMeta, or nil if there is none.
 func (s *Store) Meta(name string) ([]byte, error) {
 	if err := s.Failed(); err != nil {
 		return nil, err
 	}
-	if !s.dbGone.TryRLock() {
+	if !s.closeMu.TryRLock() {
 		return nil, pebble.ErrClosed
 	}
-	defer s.dbGone.RUnlock()
+	defer s.closeMu.RUnlock()
 	var v []byte
 	err := s.guard(func() (err error) {
 		v, err = s.get(metaKey(name))
@@ -186,15 +166,15 @@ func (s *Store) Meta(name string) ([]byte, error) {
 	return v, err
 }
 
-// set writes one record with a sync of its own. value has room for the sum.
+// set writes and syncs one key. The first sumLen bytes of value are reserved for the checksum.
 func (s *Store) set(key, value []byte) error {
 	if err := s.Failed(); err != nil {
 		return err
 	}
-	if !s.dbGone.TryRLock() {
+	if !s.closeMu.TryRLock() {
 		return pebble.ErrClosed
 	}
-	defer s.dbGone.RUnlock()
+	defer s.closeMu.RUnlock()
 	return s.guard(func() error {
 		err := s.wal.write(s.db, true, func() error { return s.db.Set(key, seal(key, value), pebble.Sync) })
 		if err != nil {

@@ -17,54 +17,49 @@ const (
 	suffix    = ".snap"
 	tmpSuffix = ".tmp"
 	maxName   = 200
-	// MaxSize caps a file, in bytes, also while it is received.
+	// MaxSize is the maximum size in bytes of a written or received file.
 	MaxSize = 4 << 30
-	// bytesPerSync spreads the writing to disk, so that the log's syncs do not
-	// wait for a whole snapshot.
+	// bytesPerSync paces writeback, so that log syncs do not queue behind a whole snapshot.
 	bytesPerSync = 512 << 10
 )
 
 var (
-	// ErrSync: a sync failed. What the folder holds of the file is not known;
-	// like any failed sync it is a reason to stop the node.
+	// ErrSync reports a failed sync. The file's durability is unknown and the node must stop.
 	ErrSync = errors.New("snapshot could not be synced to disk")
-	// ErrDamaged: the file is missing, or its content is not what was written. For
-	// the file that a replica's log begins with, this means that the log store is
-	// corrupt (logstore.ErrCorrupt); for one that a peer sent, that it has to be
-	// sent again.
+	// ErrDamaged reports a missing or corrupt file. If a log's base refers to the file, the log store is
+	// corrupt; a received file must be sent again.
 	ErrDamaged = errors.New("snapshot is damaged")
-	// ErrTooLarge: MaxSize.
+	// ErrTooLarge reports a file larger than MaxSize.
 	ErrTooLarge = errors.New("snapshot is too large")
-	// ErrName: not a name for a snapshot file.
-	ErrName = errors.New("not a name of a snapshot file")
+	// ErrName reports a name that CheckName rejects.
+	ErrName = errors.New("invalid snapshot file name")
 	// ErrNewer: written by a newer version of this program.
 	ErrNewer = errors.New("snapshot was written by a newer version")
 )
 
-// Folder is a folder of snapshot files. Safe for concurrent use.
+// Folder is a directory of snapshot files. It is safe for concurrent use.
 type Folder struct {
 	dir string
 	fs  vfs.FS
-	// tmp makes names of unfinished files unique.
+	// tmp is a counter that makes temporary file names unique.
 	tmp atomic.Uint64
 
 	mu sync.Mutex
-	// writing are the unfinished files of this process, spared by Collect.
+	// writing holds the temporary files in use, which RemoveUnused skips.
 	writing map[string]bool
 }
 
-// Open opens a folder, and creates it when missing. fs is nil for the operating
-// system's. The folder belongs to one process; the lock on the data directory
-// sees to that.
+// Open opens or creates a snapshot directory. A nil fsys means vfs.Default. The caller must ensure exclusive
+// access, normally through the log store's directory lock.
 func Open(dir string, fsys vfs.FS) (*Folder, error) {
 	if fsys == nil {
 		fsys = vfs.Default
 	}
 	f := &Folder{dir: dir, fs: fsys, writing: map[string]bool{}}
 	if err := fsys.MkdirAll(dir, 0o700); err != nil {
-		return nil, fmt.Errorf("snapshot folder: %w", err)
+		return nil, fmt.Errorf("snapshot directory: %w", err)
 	}
-	// The folder's own entry must survive too.
+	// Make the directory's entry in its parent durable.
 	if err := f.sync(fsys.PathDir(dir)); err != nil {
 		return nil, err
 	}
@@ -73,7 +68,7 @@ func Open(dir string, fsys vfs.FS) (*Folder, error) {
 
 func (f *Folder) path(name string) string { return f.fs.PathJoin(f.dir, name) }
 
-// sync syncs a folder.
+// sync syncs a directory.
 func (f *Folder) sync(dir string) error {
 	d, err := f.fs.OpenDir(dir)
 	if err != nil {
@@ -84,13 +79,13 @@ func (f *Folder) sync(dir string) error {
 		err = e
 	}
 	if err != nil {
-		return fmt.Errorf("%w: folder %s: %w", ErrSync, dir, err)
+		return fmt.Errorf("%w: directory %s: %w", ErrSync, dir, err)
 	}
 	return nil
 }
 
-// CheckName rejects what is not the plain name of a snapshot file. Names from
-// peers go through it.
+// CheckName returns an error that wraps ErrName unless name is a plain ".snap" file name. It prevents path
+// traversal by names from peers.
 func CheckName(name string) error {
 	ok := strings.HasSuffix(name, suffix) && len(name) > len(suffix) && len(name) <= maxName && name[0] != '.'
 	for _, c := range []byte(name) {
@@ -102,8 +97,7 @@ func CheckName(name string) error {
 	return nil
 }
 
-// Remove removes a finished file; it is fine if there is none. What is being
-// read from it can be read to its end.
+// Remove deletes a committed file if it exists. Open readers are unaffected.
 func (f *Folder) Remove(name string) error {
 	if err := CheckName(name); err != nil {
 		return err
@@ -114,30 +108,28 @@ func (f *Folder) Remove(name string) error {
 	return nil
 }
 
-// Names lists the finished files, sorted.
+// Names returns the sorted names of the committed files.
 func (f *Folder) Names() ([]string, error) {
 	all, err := f.fs.List(f.dir)
 	if err != nil {
-		return nil, fmt.Errorf("snapshot folder: %w", err)
+		return nil, fmt.Errorf("snapshot directory: %w", err)
 	}
 	all = slices.DeleteFunc(all, func(n string) bool { return CheckName(n) != nil })
 	slices.Sort(all)
 	return all, nil
 }
 
-// Collect removes finished files that are not in keep and leftovers of
-// unfinished ones, and returns how many. For the start of a node, before
-// anything is written; keep are the names in the log's bases. One of keep that
-// does not exist is an error that wraps logstore.ErrCorrupt, and nothing is
-// removed then. Files with other names are not touched.
+// Collect deletes abandoned temporary files and the snapshots not in keep, and returns their number. Call it
+// at startup with the snapshots that the log store refers to. If one of those is missing, it deletes nothing
+// and returns an error that wraps logstore.ErrCorrupt.
 func (f *Folder) Collect(keep map[string]bool) (removed int, err error) {
 	all, err := f.fs.List(f.dir)
 	if err != nil {
-		return 0, fmt.Errorf("snapshot folder: %w", err)
+		return 0, fmt.Errorf("snapshot directory: %w", err)
 	}
 	for name, wanted := range keep {
 		if wanted && !slices.Contains(all, name) {
-			return 0, fmt.Errorf("%w: snapshot %s, which the log begins with, is missing", logstore.ErrCorrupt, name)
+			return 0, fmt.Errorf("%w: snapshot %s, which the log refers to, is missing", logstore.ErrCorrupt, name)
 		}
 	}
 	f.mu.Lock()
@@ -149,7 +141,7 @@ func (f *Folder) Collect(keep map[string]bool) (removed int, err error) {
 			continue
 		}
 		if err := f.fs.Remove(f.path(name)); err != nil && !errors.Is(err, fs.ErrNotExist) {
-			return removed, fmt.Errorf("snapshot folder: %w", err)
+			return removed, fmt.Errorf("snapshot directory: %w", err)
 		}
 		removed++
 	}
