@@ -1,8 +1,8 @@
 package shard
 
 // validAcquire repeats the gateway's argument checks, because a malformed command must not corrupt the state.
-func acquireOK(c *Command) bool {
-	if ValidateName(c.Name) != nil || !oneID(c.Acquire) || c.Poll && c.Acquire.Seq != 0 {
+func validAcquire(c *Command) bool {
+	if ValidateName(c.Name) != nil || !validID(c.Acquire) || c.Poll && c.Acquire.Seq != 0 {
 		return false
 	}
 	if c.Wait < 0 || c.Wait > MaxWait || c.LockDelay < 0 || c.LockDelay > MaxLockDelay {
@@ -12,20 +12,20 @@ func acquireOK(c *Command) bool {
 }
 
 // validID reports whether exactly one of Seq and RequestID is set.
-func oneID(id AcquireID) bool { return (id.Seq != 0) != (id.RequestID != [16]byte{}) }
+func validID(id AcquireID) bool { return (id.Seq != 0) != (id.RequestID != [16]byte{}) }
 
 // acquire grants, enqueues or rejects an acquire. A retry returns the current state of the original.
 func (m *Machine) acquire(c *Command, res *Result) {
-	if !acquireOK(c) {
+	if !validAcquire(c) {
 		res.Status = StatusInvalid
 		return
 	}
-	slot, ok := m.acting(c, res)
+	slot, ok := m.useRegistration(c, res)
 	if !ok {
 		return
 	}
-	m.inForce(slot, res)
-	if r := m.regs.At(slot); r.attachment != 0 && r.holds+r.waiting == 0 {
+	m.reportRegistration(slot, res)
+	if r := m.regs.At(slot); r.streamGen != 0 && r.numHolds+r.numWaits == 0 {
 		defer func() { res.Activated = res.State == AcquireGranted || res.State == AcquireWaiting }()
 	}
 	hash := HashName(c.Name)
@@ -38,43 +38,43 @@ func (m *Machine) acquire(c *Command, res *Result) {
 	}
 	if h := m.findAcquire(slot, c.Acquire, c.Name, hash); h != none && !mutantNoDedup {
 		a := m.acqs.At(h)
-		if !m.isNamed(a, c.Name, hash) || a.mode != 0 && (a.mode != c.Mode || !m.isShaped(a, c)) {
+		if !m.matchesName(a, c.Name, hash) || a.mode != 0 && (a.mode != c.Mode || !m.fingerprintMatches(a, c)) {
 			res.Status = StatusMismatch
 			return
 		}
 		if c.Poll {
 			m.poll(h, c)
 		}
-		m.present(h, c.Name, hash, res)
+		m.reportDuplicate(h, c.Name, hash, res)
 		return
 	}
-	if n := m.limits.OutcomesPerRegistration; m.rememberedBy(slot, n) >= n {
-		m.reject(slot, c, hash, ReasonNone, StatusLimit, limitOutcomesPerRegistration, res)
+	if n := m.limits.OutcomesPerRegistration; m.countResults(slot, n) >= n {
+		m.reject(slot, c, hash, ReasonNone, StatusLimit, limitResultsPerRegistration, res)
 		return
 	}
-	if m.holds+m.waitN >= uint64(m.limits.Holds) {
+	if m.numHolds+m.numWaits >= uint64(m.limits.Holds) {
 		m.reject(slot, c, hash, ReasonNone, StatusLimit, limitHolds, res)
 		return
 	}
 	r := m.regs.At(slot)
-	if r.holds+r.waiting >= m.limits.HoldsPerRegistration {
+	if r.numHolds+r.numWaits >= m.limits.HoldsPerRegistration {
 		m.reject(slot, c, hash, ReasonNone, StatusLimit, limitHoldsPerRegistration, res)
 		return
 	}
-	if m.limits.ContendedPerRegistration <= r.contends+r.waiting && c.Mode != Exclusive {
+	if m.limits.ContendedPerRegistration <= r.numContended+r.numWaits && c.Mode != Exclusive {
 		m.reject(slot, c, hash, ReasonNone, StatusLimit, limitContendedPerRegistration, res)
 		return
 	}
-	lock := m.touch(c.Name, hash)
+	lock := m.findLiveLock(c.Name, hash)
 	if lock == none {
 		m.grantNew(slot, c, hash, res)
 		return
 	}
 	l := m.locks.At(lock)
-	one := extraRec{holders: 1, used: 1}
+	one := lockExt{holders: 1, used: 1}
 	x := &one
-	if l.extra != none {
-		x = m.extras.At(l.extra)
+	if l.ext != none {
+		x = m.exts.At(l.ext)
 	}
 	if x.holders+x.waiters > 0 {
 		if modesConflict(l.mode, c.Mode) {
@@ -86,31 +86,31 @@ func (m *Machine) acquire(c *Command, res *Result) {
 			return
 		}
 	}
-	if x.waiters == 0 && m.fits(l, x, c.Mode, c.Permits) {
+	if x.waiters == 0 && m.grantable(l, x, c.Mode, c.Permits) {
 		// The acquire is shared or counted: a lock that has a record and no waiters is held or in a
 		// lock-delay.
 		h := m.newAcquire(slot, c.Acquire)
-		m.shape(h, c)
-		m.hold(lock, h, permitsOf(c))
-		m.granted(h, res)
+		m.setParams(h, c)
+		m.grant(lock, h, permitsOf(c))
+		m.reportGranted(h, res)
 		return
 	}
 	if c.Wait == 0 && !c.Poll {
 		m.reject(slot, c, hash, ReasonBusy, StatusOK, limitNone, res)
 		return
 	}
-	if code := m.mayWait(slot, l, x); code != limitNone {
+	if code := m.checkWaitLimits(slot, l, x); code != limitNone {
 		m.reject(slot, c, hash, ReasonNone, StatusLimit, code, res)
 		return
 	}
 	h := m.newAcquire(slot, c.Acquire)
-	m.shape(h, c)
+	m.setParams(h, c)
 	m.enqueue(lock, h, permitsOf(c), m.time+c.Wait)
 	if c.Poll {
 		m.poll(h, c)
 	}
 	// A lock in a lock-delay with no holder takes its mode and limit from its first waiter.
-	if y := m.extras.Mut(&m.cow, m.locks.At(lock).extra); y.waiters == 1 {
+	if y := m.exts.Mut(&m.cow, m.locks.At(lock).ext); y.waiters == 1 {
 		if y.holders == 0 {
 			y.limit = c.Limit
 		}
@@ -122,27 +122,27 @@ func (m *Machine) acquire(c *Command, res *Result) {
 }
 
 // checkWaitLimits returns the limit that one more wait would exceed, or limitNone.
-func (m *Machine) mayWait(slot uint32, l *lockRec, x *extraRec) limitCode {
+func (m *Machine) checkWaitLimits(slot uint32, l *lockRec, x *lockExt) limitCode {
 	r := m.regs.At(slot)
-	most := m.limits.ContendedPerRegistration
+	limit := m.limits.ContendedPerRegistration
 	switch {
-	case m.waitN >= uint64(m.limits.Waits):
+	case m.numWaits >= uint64(m.limits.Waits):
 		return limitWaits
 	case x.waiters >= m.limits.WaitersPerName:
 		return limitWaitersPerName
-	case r.waiting >= m.limits.WaitsPerRegistration:
+	case r.numWaits >= m.limits.WaitsPerRegistration:
 		return limitWaitsPerRegistration
-	case r.contends+r.waiting >= most:
+	case r.numContended+r.numWaits >= limit:
 		return limitContendedPerRegistration
 	}
 	if l.mode == Exclusive && x.holders == 1 && x.waiters == 0 {
 		// The first waiter makes the existing hold contended, which counts against the holder's limit.
 		holder := m.acqs.At(l.holder).reg
-		n := m.regs.At(holder).contends + m.regs.At(holder).waiting
+		n := m.regs.At(holder).numContended + m.regs.At(holder).numWaits
 		if holder == slot {
 			n++
 		}
-		if n >= most {
+		if n >= limit {
 			return limitContendedPerRegistration
 		}
 	}
@@ -150,53 +150,53 @@ func (m *Machine) mayWait(slot uint32, l *lockRec, x *extraRec) limitCode {
 }
 
 // setParams stores the mode, lock-delay and fingerprint of c in acquire h.
-func (m *Machine) shape(h uint32, c *Command) {
+func (m *Machine) setParams(h uint32, c *Command) {
 	a := m.acqs.Mut(&m.cow, h)
 	a.mode = c.Mode
 	a.delay = uint16((c.LockDelay + millisecond - 1) / millisecond)
-	m.setShape(h, shapeOf(c))
+	m.setFingerprint(h, fingerprintOf(c))
 }
 
 // grantNew grants a lock that has no record yet.
 func (m *Machine) grantNew(slot uint32, c *Command, hash uint64, res *Result) {
 	h := m.newAcquire(slot, c.Acquire)
-	m.shape(h, c)
+	m.setParams(h, c)
 	lock := m.addLock(c.Name, hash)
 	if c.Mode != Exclusive {
-		m.extra(lock).limit = c.Limit
+		m.ensureExt(lock).limit = c.Limit
 	}
-	m.hold(lock, h, permitsOf(c))
-	m.granted(h, res)
+	m.grant(lock, h, permitsOf(c))
+	m.reportGranted(h, res)
 }
 
-func (m *Machine) granted(h uint32, res *Result) {
+func (m *Machine) reportGranted(h uint32, res *Result) {
 	res.State = AcquireGranted
 	res.Token = Token(m.acqs.At(h).token)
 }
 
 // reject rejects a new acquire and caches the result, so that a delayed duplicate is not granted after the
 // client has seen the rejection.
-func (m *Machine) reject(slot uint32, c *Command, hash uint64, why Reason, status Status, code limitCode, res *Result) {
-	if code != limitOutcomesPerRegistration || m.spareOutcome(slot) {
+func (m *Machine) reject(slot uint32, c *Command, hash uint64, reason Reason, status Status, code limitCode, res *Result) {
+	if code != limitResultsPerRegistration || m.canCacheResult(slot) {
 		h := m.newAcquire(slot, c.Acquire)
-		m.shape(h, c)
-		m.remember(h, hash, why, status, code)
+		m.setParams(h, c)
+		m.cacheResult(h, hash, reason, status, code)
 	}
-	m.ended(c.Name, hash, why, status, code, res)
+	m.reportEnded(c.Name, hash, reason, status, code, res)
 }
 
 // reportEnded fills res for an acquire that has ended. For a busy lock, a timeout or a conflict, it includes
 // the current holders.
-func (m *Machine) ended(name string, hash uint64, why Reason, status Status, code limitCode, res *Result) {
-	res.Status, res.State, res.Reason = status, AcquireEnded, why
+func (m *Machine) reportEnded(name string, hash uint64, reason Reason, status Status, code limitCode, res *Result) {
+	res.Status, res.State, res.Reason = status, AcquireEnded, reason
 	res.LimitName, res.LimitValue = m.limits.name(code)
-	if status != StatusModeConflict && status != StatusLimitDisagrees && why != ReasonBusy && why != ReasonWaitOver {
+	if status != StatusModeConflict && status != StatusLimitDisagrees && reason != ReasonBusy && reason != ReasonWaitOver {
 		return
 	}
 	if h := m.findLock(name, hash); h != none {
-		if v, ok := m.look(m.locks.At(h)); ok {
+		if v, ok := m.logicalLock(m.locks.At(h)); ok {
 			res.Holders = m.holdersOf(m.locks.At(h))
-			if why == ReasonNone {
+			if reason == ReasonNone {
 				res.Mode, res.Limit = v.mode, v.limit
 			}
 		}
@@ -204,30 +204,30 @@ func (m *Machine) ended(name string, hash uint64, why Reason, status Status, cod
 }
 
 // reportDuplicate fills res with the current state of acquire h.
-func (m *Machine) present(h uint32, name string, hash uint64, res *Result) {
+func (m *Machine) reportDuplicate(h uint32, name string, hash uint64, res *Result) {
 	a := m.acqs.At(h)
 	switch a.state() {
 	case acqGranted:
-		m.granted(h, res)
+		m.reportGranted(h, res)
 	case acqWaiting:
 		res.State = AcquireWaiting
 		res.Position = m.position(h)
 		res.Holders = m.holdersOf(m.locks.At(a.lock))
-	case acqOutcome:
-		m.ended(name, hash, a.reason(), a.status(), a.limit(), res)
+	case acqCached:
+		m.reportEnded(name, hash, a.reason(), a.status(), a.limit(), res)
 	}
 }
 
 // matchesName reports whether a is an acquire of the named lock. A cached result keeps only the name's hash.
-func (m *Machine) isNamed(a *acqRec, name string, hash uint64) bool {
-	if a.state() == acqOutcome {
-		return uint64(a.wall) == hash
+func (m *Machine) matchesName(a *acqRec, name string, hash uint64) bool {
+	if a.state() == acqCached {
+		return uint64(a.aux) == hash
 	}
 	return string(m.nameOf(m.locks.At(a.lock))) == name
 }
 
 // maxExactPosition bounds the queue walk in position.
-const positionExact = 100
+const maxExactPosition = 100
 
 // position returns the number of waits ahead of wait h. Above maxExactPosition it is an upper bound, which
 // may include waits that have left the queue.
@@ -235,10 +235,10 @@ func (m *Machine) position(h uint32) int {
 	a := m.acqs.At(h)
 	n := 0
 	for at := a.lprev; at != none; at = m.acqs.At(at).lprev {
-		if n++; n > positionExact {
-			x := m.extras.At(m.locks.At(a.lock).extra)
-			first := m.waits.At(uint32(m.acqs.At(x.firstWaiter).wall)).place
-			return int(min(uint64(x.waiters-1), m.waits.At(uint32(a.wall)).place-first))
+		if n++; n > maxExactPosition {
+			x := m.exts.At(m.locks.At(a.lock).ext)
+			first := m.waits.At(uint32(m.acqs.At(x.firstWaiter).aux)).place
+			return int(min(uint64(x.waiters-1), m.waits.At(uint32(a.aux)).place-first))
 		}
 	}
 	return n

@@ -6,15 +6,15 @@ package shard
 
 // pollDeadline returns the deadline of a polled wait or an uncollected grant, and 0 for any other acquire.
 func (s *state) pollDeadline(a *acqRec) int64 {
-	if a.bits&byRequest == 0 {
+	if a.bits&flagRequestID == 0 {
 		return 0
 	}
-	return s.rids.At(uint32(a.id)).pollDeadline
+	return s.requests.At(uint32(a.id)).pollDeadline
 }
 
 func (m *Machine) setPollDeadline(h uint32, at int64) {
-	if a := m.acqs.At(h); a.bits&byRequest != 0 {
-		m.rids.Mut(&m.cow, uint32(a.id)).pollDeadline = at
+	if a := m.acqs.At(h); a.bits&flagRequestID != 0 {
+		m.requests.Mut(&m.cow, uint32(a.id)).pollDeadline = at
 	}
 }
 
@@ -29,15 +29,15 @@ func (m *Machine) poll(h uint32, c *Command) {
 	// A delayed copy of an earlier poll must not shorten the current one.
 	at := max(m.pollDeadline(a), m.time+c.Wait+m.regs.At(a.reg).ttl)
 	m.setPollDeadline(h, at)
-	w := m.waits.Mut(&m.cow, uint32(a.wall))
+	w := m.waits.Mut(&m.cow, uint32(a.aux))
 	w.deadline = min(at, a.at+MaxWait)
-	m.deadlines.set(uint32(a.wall), w.deadline)
+	m.waitTimers.set(uint32(a.aux), w.deadline)
 }
 
 // armCollection starts the timer of a hold if it is uncollected.
 func (m *Machine) armCollection(h uint32) {
 	a := m.acqs.At(h)
-	if at := m.pollDeadline(a); at != 0 && a.state() == acqGranted && a.bits&kept == 0 && !mutantUncollectedGrant {
+	if at := m.pollDeadline(a); at != 0 && a.state() == acqGranted && a.bits&flagRetained == 0 && !mutantUncollectedGrant {
 		m.uncollected.set(h, at)
 	}
 }

@@ -9,10 +9,10 @@ func (m *Machine) findAcquire(slot uint32, id AcquireID, name string, hash uint6
 	var other uint32
 	h := m.byID.Find(idHash(slot, id), func(h uint32) bool {
 		a := m.acqs.At(h)
-		if !m.identified(a, slot, id) || a.state() == acqOutcome && !m.remembers(a) {
+		if !m.matchesID(a, slot, id) || a.state() == acqCached && !m.resultLive(a) {
 			return false
 		}
-		if m.isNamed(a, name, hash) {
+		if m.matchesName(a, name, hash) {
 			return true
 		}
 		other = h
@@ -25,29 +25,29 @@ func (m *Machine) findAcquire(slot uint32, id AcquireID, name string, hash uint6
 }
 
 // matchesID reports whether a has the given registration and ID.
-func (m *Machine) identified(a *acqRec, slot uint32, id AcquireID) bool {
+func (m *Machine) matchesID(a *acqRec, slot uint32, id AcquireID) bool {
 	if a.reg != slot {
 		return false
 	}
-	if a.bits&byRequest != 0 {
+	if a.bits&flagRequestID != 0 {
 		if mutantMixedRequests {
 			return id.Seq == 0
 		}
-		return m.rids.At(uint32(a.id)).id == id.RequestID
+		return m.requests.At(uint32(a.id)).id == id.RequestID
 	}
 	return id.Seq != 0 && a.id == id.Seq
 }
 
 // findAcquireExact returns the acquire with the given registration, ID and name hash, or none. Unlike
 // findAcquire, it includes expired cached results.
-func (m *Machine) known(slot uint32, id AcquireID, hash uint64) uint32 {
+func (m *Machine) findAcquireExact(slot uint32, id AcquireID, hash uint64) uint32 {
 	return m.byID.Find(idHash(slot, id), func(h uint32) bool {
 		a := m.acqs.At(h)
-		if !m.identified(a, slot, id) {
+		if !m.matchesID(a, slot, id) {
 			return false
 		}
-		if a.state() == acqOutcome {
-			return uint64(a.wall) == hash
+		if a.state() == acqCached {
+			return uint64(a.aux) == hash
 		}
 		return HashName(string(m.nameOf(m.locks.At(a.lock)))) == hash
 	})
@@ -62,10 +62,10 @@ func (m *Machine) newAcquire(slot uint32, id AcquireID) uint32 {
 	if id.Seq != 0 {
 		a.id = id.Seq
 	} else {
-		rid := m.rids.Add(&m.cow)
-		m.rids.Mut(&m.cow, rid).id = id.RequestID
+		rid := m.requests.Add(&m.cow)
+		m.requests.Mut(&m.cow, rid).id = id.RequestID
 		a.id = uint64(rid)
-		a.bits |= byRequest
+		a.bits |= flagRequestID
 	}
 	m.byID.Insert(idHash(slot, id), h)
 	return h
@@ -75,16 +75,16 @@ func (m *Machine) newAcquire(slot uint32, id AcquireID) uint32 {
 func (m *Machine) dropAcquire(h uint32) {
 	a := m.acqs.At(h)
 	m.byID.Remove(idHash(a.reg, m.acquireID(a)), h)
-	if a.bits&kept != 0 {
-		m.regs.Mut(&m.cow, a.reg).kept--
+	if a.bits&flagRetained != 0 {
+		m.regs.Mut(&m.cow, a.reg).numRetained--
 	} else {
-		m.unlist(h)
+		m.unlinkFromRegistration(h)
 	}
-	if a = m.acqs.At(h); tokenRemembered(a) {
+	if a = m.acqs.At(h); resultIndexedByToken(a) {
 		m.byToken.Remove(tokenHash(Token(a.token)), h)
 	}
-	if a.bits&byRequest != 0 {
-		m.rids.Remove(&m.cow, uint32(a.id))
+	if a.bits&flagRequestID != 0 {
+		m.requests.Remove(&m.cow, uint32(a.id))
 	}
 	m.acqs.Remove(&m.cow, h)
 }
@@ -93,24 +93,24 @@ func (m *Machine) dropAcquire(h uint32) {
 func listOf(r *regRec, a *acqRec) (*list, *uint32) {
 	switch a.state() {
 	case acqGranted:
-		if a.bits&contended != 0 {
-			return &r.contended, &r.contends
+		if a.bits&flagContended != 0 {
+			return &r.contended, &r.numContended
 		}
-		return &r.plain, nil
+		return &r.uncontended, nil
 	case acqWaiting:
-		return &r.waits, &r.waiting
-	case acqOutcome:
+		return &r.waits, &r.numWaits
+	case acqCached:
 		k := bySeqList
-		if a.bits&byRequest != 0 {
-			k = byRIDList
+		if a.bits&flagRequestID != 0 {
+			k = byRequestList
 		}
-		return &r.outcomes[k], &r.remembered[k]
+		return &r.results[k], &r.numResults[k]
 	}
 	panic("shard: acquire has no state")
 }
 
 // linkToRegistration appends an acquire to its registration's list for its state, and updates the counters.
-func (m *Machine) enlist(h uint32) {
+func (m *Machine) linkToRegistration(h uint32) {
 	a := m.acqs.Mut(&m.cow, h)
 	r := m.regs.Mut(&m.cow, a.reg)
 	l, n := listOf(r, a)
@@ -118,7 +118,7 @@ func (m *Machine) enlist(h uint32) {
 		*n++
 	}
 	if a.state() == acqGranted {
-		r.holds++
+		r.numHolds++
 		m.armCollection(h)
 	}
 	r.checksum += a.checksum()
@@ -132,7 +132,7 @@ func (m *Machine) enlist(h uint32) {
 }
 
 // unlinkFromRegistration reverses linkToRegistration.
-func (m *Machine) unlist(h uint32) {
+func (m *Machine) unlinkFromRegistration(h uint32) {
 	a := m.acqs.At(h)
 	prev, next := a.prev, a.next
 	r := m.regs.Mut(&m.cow, a.reg)
@@ -141,7 +141,7 @@ func (m *Machine) unlist(h uint32) {
 		*n--
 	}
 	if a.state() == acqGranted {
-		r.holds--
+		r.numHolds--
 		m.uncollected.drop(h)
 	}
 	r.checksum -= a.checksum()
@@ -160,11 +160,11 @@ func (m *Machine) unlist(h uint32) {
 // setContended moves a hold between its registration's contended and uncontended lists.
 func (m *Machine) setContended(h uint32, on bool) {
 	a := m.acqs.At(h)
-	if (a.bits&contended != 0) == on {
+	if (a.bits&flagContended != 0) == on {
 		return
 	}
-	m.unlist(h)
+	m.unlinkFromRegistration(h)
 	a = m.acqs.Mut(&m.cow, h)
-	a.bits ^= contended
-	m.enlist(h)
+	a.bits ^= flagContended
+	m.linkToRegistration(h)
 }

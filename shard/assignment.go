@@ -2,7 +2,7 @@ package shard
 
 // assignTokenJump is added to the token counter when the shard takes over names from a lost shard, whose last
 // token is unknown. It exceeds the number of grants that a shard makes in years.
-const newcomersLeap = 1 << 40
+const assignTokenJump = 1 << 40
 
 // assign sets the shard's ownership to h.Owns without a migration, after the permanent loss of a region.
 //
@@ -12,41 +12,41 @@ const newcomersLeap = 1 << 40
 func (m *Machine) assign(h *Migration, res *Result) {
 	defer func() { res.Migration = &MigrationResult{Generation: m.generation} }()
 	switch {
-	case h.ID < m.migrationsBelow, h.Peer == m.id:
+	case h.ID < m.completedBelow, h.Peer == m.id:
 		res.Status = StatusNoEffect
 		return
-	case m.tooMany(len(h.Owns), limitSelectors, res):
+	case m.exceedsLimit(len(h.Owns), limitSelectors, res):
 		return
 	}
 	for len(m.frozen) > 0 {
 		f := &m.frozen[0]
-		m.unfreeze(&Migration{ID: f.migration, Slice: f.slice, Peer: f.to})
+		m.unfreeze(&Migration{ID: f.migration, Slice: f.span, Peer: f.to})
 	}
 	for i, s := range withoutAll(m.owns, h.Owns) {
-		f := frozenRec{migration: h.ID, slice: uint32(i + 1), to: h.Peer, sel: s}
-		m.clearLeftovers(&f.sel)
-		m.collect(&f)
-		m.suspend(&f)
+		f := frozenSpan{migration: h.ID, span: uint32(i + 1), to: h.Peer, sel: s}
+		m.gcSelector(&f.sel)
+		m.collectMembers(&f)
+		m.suspendTimers(&f)
 		m.reportDiscarded(&f)
-		m.sendOff(&f)
+		m.disownSpan(&f)
 	}
-	if come := withoutAll(h.Owns, m.owns); len(come) > 0 {
-		for _, s := range come {
+	if gained := withoutAll(h.Owns, m.owns); len(gained) > 0 {
+		for _, s := range gained {
 			m.owns = With(m.owns, s)
-			m.crossed(s)
+			m.recordOwnershipChange(s)
 		}
-		m.nextTok = min(max(m.nextTok, h.Floor)+newcomersLeap, MaxCounter)
+		m.nextToken = min(max(m.nextToken, h.Floor)+assignTokenJump, MaxCounter)
 	}
 	m.generation++
-	m.forgetMigrations(h.ID + 1)
+	m.dropMigrationsBelow(h.ID + 1)
 }
 
-// reportDiscarded records the unary holds of a slice as lost. Unlike a stream session, a unary session has no inventory
+// reportDiscarded records the unary holds of a span as lost. Unlike a stream session, a unary session has no inventory
 // from which to learn that a hold never reached the destination.
-func (m *Machine) reportDiscarded(f *frozenRec) {
+func (m *Machine) reportDiscarded(f *frozenSpan) {
 	for _, x := range f.members {
-		if a := m.acqs.At(x.acq); !x.waits && a.bits&byRequest != 0 {
-			m.news(a.reg, nil, EpochEvent{Name: string(m.nameOf(m.locks.At(a.lock))), Token: Token(a.token),
+		if a := m.acqs.At(x.acq); !x.waits && a.bits&flagRequestID != 0 {
+			m.addEpochEvent(a.reg, nil, EpochEvent{Name: string(m.nameOf(m.locks.At(a.lock))), Token: Token(a.token),
 				Acquire: m.acquireID(a), Reason: ReasonForced, By: "operator", Why: "promoted to another region"}, 0)
 		}
 	}

@@ -44,7 +44,7 @@ func TestAssign(t *testing.T) {
 
 		owns, floor := draw(), uint64(seed)<<45
 		h := Migration{ID: 5, Below: 5, Peer: 3, Owns: owns, Floor: floor}
-		before := r.m.nextTok
+		before := r.m.nextToken
 		if res := r.apply(Command{Kind: KindAssign, Migration: &h})[0]; res.Status != StatusOK {
 			t.Fatalf("seed %d: %+v", seed, res)
 		}
@@ -64,8 +64,8 @@ func TestAssign(t *testing.T) {
 				t.Errorf("seed %d: %s had token %d, and has %+v", seed, name, token, d)
 			}
 		}
-		if come := len(withoutAll(owns, was)) > 0; come != (r.m.nextTok >= max(before, floor)+newcomersLeap) {
-			t.Errorf("seed %d: next token %d after %d, with floor %d; gained names: %v", seed, r.m.nextTok, before, floor, come)
+		if gained := len(withoutAll(owns, was)) > 0; gained != (r.m.nextToken >= max(before, floor)+assignTokenJump) {
+			t.Errorf("seed %d: next token %d after %d, with floor %d; gained names: %v", seed, r.m.nextToken, before, floor, gained)
 		}
 		got := slices.Clone(r.m.Selectors())
 		h.Owns = nil

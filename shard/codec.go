@@ -80,9 +80,9 @@ type coder struct {
 	err     error
 }
 
-func (c *coder) fail(what string) {
+func (c *coder) fail(msg string) {
 	if c.err == nil {
-		c.err = fmt.Errorf("%w: %s", ErrBadBatch, what)
+		c.err = fmt.Errorf("%w: %s", ErrBadBatch, msg)
 		c.in = ""
 	}
 }
@@ -101,10 +101,10 @@ func (c *coder) command(x *Command) {
 		c.uvarint((*uint64)(&x.Registration))
 		c.linkUpdates(&x.Links)
 	case KindAcquire:
-		c.acting(x)
+		c.sessionHeader(x)
 		c.id(&x.Acquire)
 		c.text(&x.Name)
-		c.small((*uint8)(&x.Mode))
+		c.uint8((*uint8)(&x.Mode))
 		c.uvarint32(&x.Permits)
 		c.uvarint32(&x.Limit)
 		c.varint(&x.Wait)
@@ -115,11 +115,11 @@ func (c *coder) command(x *Command) {
 		c.id(&x.Acquire)
 		c.text(&x.Name)
 	case KindCancel:
-		c.acting(x)
+		c.sessionHeader(x)
 		c.id(&x.Acquire)
 		c.text(&x.Name)
 	case KindRelease:
-		c.acting(x)
+		c.sessionHeader(x)
 		c.id(&x.Acquire)
 		c.text(&x.Name)
 		c.uvarint((*uint64)(&x.Token))
@@ -128,8 +128,8 @@ func (c *coder) command(x *Command) {
 		c.uvarint(&x.Epoch)
 		c.uvarint(&x.Term)
 	case KindClose:
-		c.acting(x)
-		c.small((*uint8)(&x.Reason))
+		c.sessionHeader(x)
+		c.uint8((*uint8)(&x.Reason))
 		c.text(&x.By)
 		c.text(&x.Why)
 	case KindLeave:
@@ -143,7 +143,7 @@ func (c *coder) command(x *Command) {
 		c.text(&x.By)
 		c.text(&x.Why)
 	case KindLeaseCheckpoint:
-		c.remaining(&x.LeaseCheckpoint)
+		c.leases(&x.LeaseCheckpoint)
 	case KindBegin, KindFreeze, KindImport, KindPurge, KindReject, KindUnfreeze, KindAssign:
 		if c.reading {
 			x.Migration = new(Migration)
@@ -154,7 +154,7 @@ func (c *coder) command(x *Command) {
 	}
 }
 
-func (c *coder) remaining(x *[]Remaining) {
+func (c *coder) leases(x *[]Remaining) {
 	for i := range listLen(c, x) {
 		r := &(*x)[i]
 		c.uvarint((*uint64)(&r.Registration))
@@ -182,7 +182,7 @@ func (c *coder) migration(k Kind, h *Migration) {
 	switch k {
 	case KindFreeze:
 		c.selector(&h.Selector)
-		c.remaining(&h.Left)
+		c.leases(&h.Left)
 	case KindImport:
 		c.uvarint(&h.Read)
 		c.uvarint32(&h.Chunk)
@@ -214,7 +214,7 @@ func (c *coder) count(n int) int {
 	return int(v)
 }
 
-func (c *coder) acting(x *Command) {
+func (c *coder) sessionHeader(x *Command) {
 	c.uvarint((*uint64)(&x.Registration))
 	c.uvarint(&x.StreamGen)
 	c.uvarint(&x.FirstIncompleteSeq)
@@ -229,7 +229,7 @@ func (c *coder) id(x *AcquireID) {
 			tag = 2
 		}
 	}
-	c.small(&tag)
+	c.uint8(&tag)
 	switch tag {
 	case 0:
 	case 1:
@@ -257,7 +257,7 @@ func (c *coder) byte() byte {
 	return b
 }
 
-func (c *coder) small(x *uint8) {
+func (c *coder) uint8(x *uint8) {
 	if c.reading {
 		*x = c.byte()
 	} else {
@@ -338,7 +338,7 @@ func (c *coder) flag(x *bool) {
 	if *x {
 		b = 1
 	}
-	c.small(&b)
+	c.uint8(&b)
 	if c.reading {
 		if b > 1 {
 			c.fail("invalid boolean")

@@ -24,13 +24,13 @@ func sampleBatch() Batch {
 		{Kind: KindBegin, Migration: &Migration{ID: 1, Peer: 2}},
 		{Kind: KindFreeze, Migration: &Migration{
 			ID: 1, Below: 1, Peer: 2, Slice: 1, Generation: 2, Left: []Remaining{{1, 1, 5}},
-			Selector: Selector{Prefix: "n", Excluded: []string{"na", "nb"}, HashFirst: 1, HashLast: top},
+			Selector: Selector{Prefix: "n", Excluded: []string{"na", "nb"}, HashFirst: 1, HashLast: maxHash},
 		}},
 		{Kind: KindReject, Migration: &Migration{ID: 1, Peer: 2, Slice: 2, Generation: 3}},
 		{Kind: KindImport, Migration: &Migration{ID: 1, Peer: 2, Slice: 3, Generation: 4, Read: 5, Chunk: 1, Data: "\x03rest"}},
 		{Kind: KindUnfreeze, Migration: &Migration{ID: 1, Peer: 2, Slice: 1, Generation: 3}},
 		{Kind: KindPurge, Migration: &Migration{ID: 1, Peer: 2, Slice: 1, Generation: 3}},
-		{Kind: KindAssign, Migration: &Migration{ID: 4, Below: 4, Peer: 2, Floor: 1 << 51, Owns: []Selector{{Prefix: "n", HashLast: 5}, {HashFirst: 6, HashLast: top}}}},
+		{Kind: KindAssign, Migration: &Migration{ID: 4, Below: 4, Peer: 2, Floor: 1 << 51, Owns: []Selector{{Prefix: "n", HashLast: 5}, {HashFirst: 6, HashLast: maxHash}}}},
 	}}
 }
 
@@ -52,7 +52,7 @@ func TestBatchRoundTrip(t *testing.T) {
 }
 
 // TestUndecodableEntry checks that Apply fails on an entry it cannot decode, without changing the state.
-func TestUnknownIsNeverSkipped(t *testing.T) {
+func TestUndecodableEntry(t *testing.T) {
 	r := newRig(t)
 	r.register(1)
 	good := sampleBatch()

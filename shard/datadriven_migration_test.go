@@ -12,7 +12,7 @@ import (
 
 // This file implements the migration directives of TestDataDriven.
 
-type shardOfStory struct {
+type scenarioShard struct {
 	rig  *rig
 	regs map[string]Registration
 }
@@ -21,17 +21,17 @@ func shardName(id ID) string { return string(rune('a' + id - 1)) }
 
 func shardID(name string) ID { return ID(name[0]-'a') + 1 }
 
-func (s *story) goTo(name string) {
+func (s *scenario) switchShard(name string) {
 	x := s.shards[name]
 	if x == nil {
-		x = &shardOfStory{&rig{t: s.t, m: New(Config{ID: shardID(name), Owns: []Selector{{Prefix: name + "/", HashLast: top}}}), time: 100e9}, map[string]Registration{}}
+		x = &scenarioShard{&rig{t: s.t, m: New(Config{ID: shardID(name), Owns: []Selector{{Prefix: name + "/", HashLast: maxHash}}}), time: 100e9}, map[string]Registration{}}
 		s.shards[name] = x
 	}
 	s.rig, s.regs = x.rig, x.regs
 }
 
 // parseMigration parses a command such as "freeze 1/2 to=b prefix=jobs/".
-func (s *story) migration(f []string) (Command, bool) {
+func (s *scenario) parseMigration(f []string) (Command, bool) {
 	kind := map[string]Kind{
 		"begin": KindBegin, "freeze": KindFreeze, "purge": KindPurge, "reject": KindReject, "unfreeze": KindUnfreeze,
 	}[f[0]]
@@ -39,9 +39,9 @@ func (s *story) migration(f []string) (Command, bool) {
 		return Command{}, false
 	}
 	h := &Migration{Generation: s.m.Generation()}
-	h.ID, h.Slice = migrationAndSlice(f[1])
+	h.ID, h.Slice = parseSpanID(f[1])
 	if kind == KindFreeze {
-		h.Selector.HashLast = top
+		h.Selector.HashLast = maxHash
 	}
 	for _, w := range f[2:] {
 		k, v, _ := strings.Cut(w, "=")
@@ -55,20 +55,20 @@ func (s *story) migration(f []string) (Command, bool) {
 		case "completed-below":
 			h.Below, _ = strconv.ParseUint(v, 10, 64)
 		case "lease":
-			who, left, _ := strings.Cut(v, ":")
+			client, left, _ := strings.Cut(v, ":")
 			d, _ := time.ParseDuration(left)
-			r, _ := s.m.Get(s.regs[who])
+			r, _ := s.m.Get(s.regs[client])
 			h.Left = append(h.Left, Remaining{r.Registration, r.Epoch, int64(d)})
 		}
 	}
 	return Command{Kind: kind, Migration: h}, true
 }
 
-func migrationAndSlice(s string) (uint64, uint32) {
+func parseSpanID(s string) (uint64, uint32) {
 	h, n, _ := strings.Cut(s, "/")
 	id, _ := strconv.ParseUint(h, 10, 64)
-	slice, _ := strconv.ParseUint(n, 10, 32)
-	return id, uint32(slice)
+	span, _ := strconv.ParseUint(n, 10, 32)
+	return id, uint32(span)
 }
 
 func showMigration(c Command) string {
@@ -81,11 +81,11 @@ func showMigration(c Command) string {
 	return fmt.Sprintf("%s %d/%d", name, c.Migration.ID, c.Migration.Slice)
 }
 
-func showSlice(r Result) string {
+func showSpan(r Result) string {
 	h := r.Migration
 	s := fmt.Sprintf(", generation %d", h.Generation)
 	if h.Slice != SliceUnknown {
-		s = fmt.Sprintf(", slice %s", [...]string{"", "frozen", "purged", "unfrozen", "imported", "rejected"}[h.Slice]) + s
+		s = fmt.Sprintf(", span %s", [...]string{"", "frozen", "purged", "unfrozen", "imported", "rejected"}[h.Slice]) + s
 	}
 	if h.Chunks > 0 {
 		s += fmt.Sprintf(", %d chunks staged", h.Chunks)
@@ -94,16 +94,16 @@ func showSlice(r Result) string {
 }
 
 func showChange(e Event) string {
-	what, peer := e.Selector.Prefix+"*", shardName(e.Shard)
+	label, peer := e.Selector.Prefix+"*", shardName(e.Shard)
 	switch e.Kind {
 	case EventFrozen:
-		return what + "frozen for migration to " + peer
+		return label + "frozen for migration to " + peer
 	case EventUnfrozen:
-		return what + "unfrozen, not migrated to " + peer
+		return label + "unfrozen, not migrated to " + peer
 	case EventMoved:
-		return what + " moved to " + peer
+		return label + " moved to " + peer
 	}
-	s := what + "imported from " + peer
+	s := label + "imported from " + peer
 	if e.Left > 0 {
 		s += fmt.Sprintf(" with %s left", time.Duration(e.Left))
 	}
@@ -111,27 +111,27 @@ func showChange(e Event) string {
 }
 
 // transfer exports a span from another shard and imports it into the current one.
-func (s *story) carry(t *testing.T, d *datadriven.TestData, out *strings.Builder) {
+func (s *scenario) transfer(t *testing.T, d *datadriven.TestData, out *strings.Builder) {
 	var from string
-	most := 1 << 30
+	limit := 1 << 30
 	d.ScanArgs(t, "from", &from)
 	if d.HasArg("chunks") {
-		d.ScanArgs(t, "chunks", &most)
+		d.ScanArgs(t, "chunks", &limit)
 	}
-	x := s.shards[from].rig.m.Export(migrationAndSlice(d.CmdArgs[0].Key))
+	x := s.shards[from].rig.m.Export(parseSpanID(d.CmdArgs[0].Key))
 	if x == nil {
 		fmt.Fprintf(out, "not frozen at %s\n", from)
 		return
 	}
 	defer x.Close()
-	x.cap = 100
-	for done := false; !done && most > 0; most-- {
+	x.chunkSize = 100
+	for done := false; !done && limit > 0; limit-- {
 		var c *Command
 		for c == nil {
 			c, done = x.Next(10)
 		}
 		c.Migration.Generation = s.m.Generation()
-		if done || most == 1 {
+		if done || limit == 1 {
 			s.run(out, []Command{*c})
 			return
 		}
@@ -139,7 +139,7 @@ func (s *story) carry(t *testing.T, d *datadriven.TestData, out *strings.Builder
 	}
 }
 
-func (s *story) owns(out *strings.Builder) {
+func (s *scenario) owns(out *strings.Builder) {
 	for _, x := range s.m.Selectors() {
 		fmt.Fprintf(out, "owns %s*", x.Prefix)
 		for _, e := range x.Excluded {

@@ -35,23 +35,23 @@ import (
 //	freeze M/N to=S prefix=P [lease=C:DURATION]
 //	purge|unfreeze M/N to=S
 //	reject M/N from=S
-func TestStories(t *testing.T) {
+func TestDataDriven(t *testing.T) {
 	datadriven.Walk(t, "testdata/scenarios", func(t *testing.T, path string) {
-		s := &story{rig: newRig(t), regs: map[string]Registration{}, shards: map[string]*shardOfStory{}}
-		s.m = New(Config{ID: 1, Floor: 1, Owns: []Selector{{Excluded: []string{"b/", "c/"}, HashLast: top}}})
-		s.shards["a"] = &shardOfStory{s.rig, s.regs}
-		datadriven.RunTest(t, path, s.verb)
+		s := &scenario{rig: newRig(t), regs: map[string]Registration{}, shards: map[string]*scenarioShard{}}
+		s.m = New(Config{ID: 1, Floor: 1, Owns: []Selector{{Excluded: []string{"b/", "c/"}, HashLast: maxHash}}})
+		s.shards["a"] = &scenarioShard{s.rig, s.regs}
+		datadriven.RunTest(t, path, s.directive)
 	})
 }
 
-type story struct {
+type scenario struct {
 	*rig
-	regs   map[string]Registration
-	who    []string
-	shards map[string]*shardOfStory
+	regs    map[string]Registration
+	clients []string
+	shards  map[string]*scenarioShard
 }
 
-func (s *story) verb(t *testing.T, d *datadriven.TestData) string {
+func (s *scenario) directive(t *testing.T, d *datadriven.TestData) string {
 	arg := func(i int) string { return d.CmdArgs[i].Key }
 	var out strings.Builder
 	switch d.Cmd {
@@ -101,7 +101,7 @@ func (s *story) verb(t *testing.T, d *datadriven.TestData) string {
 				fmt.Fprintf(&out, "%d: %s\n", e.Epoch, showChange(Event{Kind: EventFrozen + EventKind(e.Change) - 1, Selector: e.Selector, Shard: e.Shard}))
 				continue
 			}
-			fmt.Fprintf(&out, "%d: lost %s (%s) token %d: %s%s\n", e.Epoch, e.Name, showID(e.Acquire), e.Token, showReason(e.Reason), showBy(e.By, e.Why))
+			fmt.Fprintf(&out, "%d: lost %s (%s) token %d: %s%s\n", e.Epoch, e.Name, showID(e.Acquire), e.Token, showReason(e.Reason), showAudit(e.By, e.Why))
 		}
 	case "tombstone":
 		id := SessionID{}
@@ -110,7 +110,7 @@ func (s *story) verb(t *testing.T, d *datadriven.TestData) string {
 		if !ok {
 			return "no tombstone\n"
 		}
-		fmt.Fprintf(&out, "registration %d %s%s, %d holds\n", e.Registration, showReason(e.Reason), showBy(e.By, e.Why), e.Holds)
+		fmt.Fprintf(&out, "registration %d %s%s, %d holds\n", e.Registration, showReason(e.Reason), showAudit(e.By, e.Why), e.Holds)
 		for _, l := range e.Lost {
 			fmt.Fprintf(&out, "lost %s (%s) token %d\n", l.Name, showID(l.Acquire), l.Token)
 		}
@@ -134,10 +134,10 @@ func (s *story) verb(t *testing.T, d *datadriven.TestData) string {
 		}
 		return fmt.Sprintf("%d granted\n", n)
 	case "shard":
-		s.goTo(arg(0))
+		s.switchShard(arg(0))
 		return ""
 	case "transfer":
-		s.carry(t, d, &out)
+		s.transfer(t, d, &out)
 	case "owns":
 		s.owns(&out)
 	default:
@@ -149,8 +149,8 @@ func (s *story) verb(t *testing.T, d *datadriven.TestData) string {
 	return out.String()
 }
 
-func (s *story) parse(t *testing.T, d *datadriven.TestData, f []string) Command {
-	if c, ok := s.migration(f); ok {
+func (s *scenario) parse(t *testing.T, d *datadriven.TestData, f []string) Command {
+	if c, ok := s.parseMigration(f); ok {
 		return c
 	}
 	c := Command{}
@@ -209,14 +209,14 @@ func (s *story) parse(t *testing.T, d *datadriven.TestData, f []string) Command 
 		c.Name = words[0]
 		return c
 	}
-	who := words[0]
+	client := words[0]
 	if c.Kind == KindRegister {
-		c.Client, c.TTL = who, 10e9
-		copy(c.Session[:], who)
-		s.who = append(s.who, who)
+		c.Client, c.TTL = client, 10e9
+		copy(c.Session[:], client)
+		s.clients = append(s.clients, client)
 		return c
 	}
-	c.Registration = s.regs[who]
+	c.Registration = s.regs[client]
 	if len(words) > 1 {
 		c.Name = words[1]
 	}
@@ -234,7 +234,7 @@ func (s *story) parse(t *testing.T, d *datadriven.TestData, f []string) Command 
 	return c
 }
 
-func (s *story) run(out *strings.Builder, c []Command) {
+func (s *scenario) run(out *strings.Builder, c []Command) {
 	for i, r := range s.apply(c...) {
 		if c[i].Kind == KindRegister && r.Status == StatusOK {
 			s.regs[c[i].Client] = r.Registration
@@ -242,24 +242,24 @@ func (s *story) run(out *strings.Builder, c []Command) {
 		fmt.Fprintf(out, "%s: %s\n", s.command(c[i]), showResult(c[i].Kind, r))
 	}
 	for _, e := range s.out.Events {
-		who := strings.TrimRight(string(e.Session[:]), "\x00")
+		client := strings.TrimRight(string(e.Session[:]), "\x00")
 		switch e.Kind {
 		case EventGranted:
-			fmt.Fprintf(out, "-> %s: granted %s (%s) token %d\n", who, e.Name, showID(e.Acquire), e.Token)
+			fmt.Fprintf(out, "-> %s: granted %s (%s) token %d\n", client, e.Name, showID(e.Acquire), e.Token)
 		case EventEnded:
-			fmt.Fprintf(out, "-> %s: wait for %s (%s) ended: %s\n", who, e.Name, showID(e.Acquire), showReason(e.Reason))
+			fmt.Fprintf(out, "-> %s: wait for %s (%s) ended: %s\n", client, e.Name, showID(e.Acquire), showReason(e.Reason))
 		case EventLost:
-			fmt.Fprintf(out, "-> %s: lost %s (%s) token %d: %s, epoch %d\n", who, e.Name, showID(e.Acquire), e.Token, showReason(e.Reason), e.Epoch)
+			fmt.Fprintf(out, "-> %s: lost %s (%s) token %d: %s, epoch %d\n", client, e.Name, showID(e.Acquire), e.Token, showReason(e.Reason), e.Epoch)
 		case EventRegistrationEnded:
-			fmt.Fprintf(out, "-> %s: registration %d ended: %s\n", who, e.Registration, showReason(e.Reason))
+			fmt.Fprintf(out, "-> %s: registration %d ended: %s\n", client, e.Registration, showReason(e.Reason))
 		case EventFrozen, EventUnfrozen, EventMoved, EventImported:
-			fmt.Fprintf(out, "-> %s: %s, epoch %d\n", who, showChange(e), e.Epoch)
+			fmt.Fprintf(out, "-> %s: %s, epoch %d\n", client, showChange(e), e.Epoch)
 		}
 	}
 }
 
-func (s *story) client(r Registration) string {
-	for _, w := range s.who {
+func (s *scenario) client(r Registration) string {
+	for _, w := range s.clients {
 		if s.regs[w] == r {
 			return w
 		}
@@ -267,7 +267,7 @@ func (s *story) client(r Registration) string {
 	return fmt.Sprintf("registration-%d", r)
 }
 
-func (s *story) command(c Command) string {
+func (s *scenario) command(c Command) string {
 	if c.Migration != nil {
 		return showMigration(c)
 	}
@@ -290,7 +290,7 @@ func (s *story) command(c Command) string {
 	return name
 }
 
-func (s *story) describe(out *strings.Builder, l LockView) {
+func (s *scenario) describe(out *strings.Builder, l LockView) {
 	mode := []string{"free", "exclusive", "shared", "counted"}[l.Mode]
 	fmt.Fprintf(out, "%s: %s", l.Name, mode)
 	if l.Limit > 0 {
@@ -315,11 +315,11 @@ func showID(id AcquireID) string {
 	return fmt.Sprintf("request %d", id.RequestID[0])
 }
 
-func showBy(by, why string) string {
+func showAudit(by, reason string) string {
 	if by == "" {
 		return ""
 	}
-	return fmt.Sprintf(" by %s, %s", by, why)
+	return fmt.Sprintf(" by %s, %s", by, reason)
 }
 
 func showReason(r Reason) string {
@@ -338,7 +338,7 @@ func showResult(k Kind, r Result) string {
 		s += shardName(r.Shard)
 	}
 	if r.Migration != nil {
-		return s + showSlice(r)
+		return s + showSpan(r)
 	}
 	for _, id := range r.Elsewhere {
 		s += ", to be closed at " + shardName(id)
@@ -347,7 +347,7 @@ func showResult(k Kind, r Result) string {
 	case k == KindRegister && r.Status == StatusOK:
 		s += fmt.Sprintf(", registration %d", r.Registration)
 	case r.Status == StatusSessionEnded:
-		s += ": " + showReason(r.Reason) + showBy(r.By, r.Why)
+		s += ": " + showReason(r.Reason) + showAudit(r.By, r.Why)
 	case r.Status == StatusOldStreamGen:
 		s += fmt.Sprintf(", current %d", r.StreamGen)
 	case r.State == AcquireGranted:

@@ -7,34 +7,34 @@ import (
 )
 
 // resultLive reports whether a cached result is within ResultRetention and its registration is live.
-func (s *state) remembers(a *acqRec) bool {
+func (s *state) resultLive(a *acqRec) bool {
 	return a.at > s.time-OutcomeRetention && s.regs.At(a.reg).state == regLive
 }
 
 // cacheResult converts an acquire into a cached result, or frees it if the client will not retry it. The
 // acquire must already be unlinked from its lock and its registration.
-func (m *Machine) remember(h uint32, hash uint64, why Reason, status Status, code limitCode) {
+func (m *Machine) cacheResult(h uint32, hash uint64, reason Reason, status Status, code limitCode) {
 	a := m.acqs.Mut(&m.cow, h)
-	if a.bits&byRequest == 0 && isDone(a.id, m.regs.At(a.reg).firstIncompleteSeq, a.token, why) {
+	if a.bits&flagRequestID == 0 && resultObsolete(a.id, m.regs.At(a.reg).firstIncompleteSeq, a.token, reason) {
 		m.byID.Remove(idHash(a.reg, m.acquireID(a)), h)
 		m.acqs.Remove(&m.cow, h)
 		return
 	}
-	a.setState(acqOutcome)
+	a.setState(acqCached)
 	m.setPollDeadline(h, 0)
-	a.bits &^= contended
-	a.at, a.wall = m.time, int64(hash)
+	a.bits &^= flagContended
+	a.at, a.aux = m.time, int64(hash)
 	a.lock, a.delay = none, 0
-	a.permits = uint32(why) | uint32(status)<<8 | uint32(code)<<16
-	a.lprev, a.lnext = m.outcomes.tail, none
-	if m.outcomes.tail != none {
-		m.acqs.Mut(&m.cow, m.outcomes.tail).lnext = h
+	a.permits = uint32(reason) | uint32(status)<<8 | uint32(code)<<16
+	a.lprev, a.lnext = m.results.tail, none
+	if m.results.tail != none {
+		m.acqs.Mut(&m.cow, m.results.tail).lnext = h
 	} else {
-		m.outcomes.head = h
+		m.results.head = h
 	}
-	m.outcomes.tail = h
-	m.enlist(h)
-	if tokenRemembered(m.acqs.At(h)) {
+	m.results.tail = h
+	m.linkToRegistration(h)
+	if resultIndexedByToken(m.acqs.At(h)) {
 		m.byToken.Insert(tokenHash(Token(m.acqs.At(h).token)), h)
 	}
 }
@@ -43,29 +43,29 @@ func (m *Machine) remember(h uint32, hash uint64, why Reason, status Status, cod
 //
 // The result of a force-released hold is kept. The watermark advances past granted acquires, so the client
 // may not know of the loss yet, and its release must fail rather than appear to succeed.
-func isDone(seq, firstIncompleteSeq, token uint64, why Reason) bool {
-	return seq != 0 && seq < firstIncompleteSeq && (token == 0 || releasedFor(why))
+func resultObsolete(seq, firstIncompleteSeq, token uint64, reason Reason) bool {
+	return seq != 0 && seq < firstIncompleteSeq && (token == 0 || isRelease(reason))
 }
 
 // resultIndexedByToken reports whether a is the cached result of a unary hold. These are indexed so that a
 // release by token is idempotent.
-func tokenRemembered(a *acqRec) bool {
-	return a.state() == acqOutcome && a.bits&byRequest != 0 && a.token != 0
+func resultIndexedByToken(a *acqRec) bool {
+	return a.state() == acqCached && a.bits&flagRequestID != 0 && a.token != 0
 }
 
 // dropResult frees a cached result.
-func (m *Machine) forget(h uint32) {
+func (m *Machine) dropResult(h uint32) {
 	a := m.acqs.At(h)
 	prev, next, slot := a.lprev, a.lnext, a.reg
 	if prev != none {
 		m.acqs.Mut(&m.cow, prev).lnext = next
 	} else {
-		m.outcomes.head = next
+		m.results.head = next
 	}
 	if next != none {
 		m.acqs.Mut(&m.cow, next).lprev = prev
 	} else {
-		m.outcomes.tail = prev
+		m.results.tail = prev
 	}
 	m.dropAcquire(h)
 	m.freeIfEmpty(slot)
@@ -80,75 +80,75 @@ func (m *Machine) raiseFirstIncompleteSeq(slot uint32, to uint64) {
 		return
 	}
 	m.regs.Mut(&m.cow, slot).firstIncompleteSeq = to
-	n := uint64(m.regs.At(slot).remembered[bySeqList])
+	n := uint64(m.regs.At(slot).numResults[bySeqList])
 	if n == 0 {
 		return
 	}
 	if to-from <= n {
 		for seq := max(from, 1); seq < to; seq++ {
-			m.forgetDone(slot, AcquireID{Seq: seq}, to)
+			m.dropObsoleteResults(slot, AcquireID{Seq: seq}, to)
 		}
 		return
 	}
-	for h := m.regs.At(slot).outcomes[bySeqList].head; h != none; {
+	for h := m.regs.At(slot).results[bySeqList].head; h != none; {
 		a := m.acqs.At(h)
 		next := a.next
-		if isDone(a.id, to, a.token, a.reason()) {
-			m.forget(h)
+		if resultObsolete(a.id, to, a.token, a.reason()) {
+			m.dropResult(h)
 		}
 		h = next
 	}
 }
 
 // dropObsoleteResults drops the obsolete cached results with the given ID. A migration can leave several.
-func (m *Machine) forgetDone(slot uint32, id AcquireID, firstIncompleteSeq uint64) {
+func (m *Machine) dropObsoleteResults(slot uint32, id AcquireID, firstIncompleteSeq uint64) {
 	for {
 		h := m.byID.Find(idHash(slot, id), func(h uint32) bool {
 			a := m.acqs.At(h)
-			return a.state() == acqOutcome && m.identified(a, slot, id) && isDone(id.Seq, firstIncompleteSeq, a.token, a.reason())
+			return a.state() == acqCached && m.matchesID(a, slot, id) && resultObsolete(id.Seq, firstIncompleteSeq, a.token, a.reason())
 		})
 		if h == none {
 			return
 		}
-		m.forget(h)
+		m.dropResult(h)
 	}
 }
 
 // countResults returns the number of a registration's cached results. If the count reaches limit, it first
 // drops the expired ones, so that limit checks do not depend on GC progress (invariant 9).
-func (m *Machine) rememberedBy(slot uint32, limit uint32) uint32 {
+func (m *Machine) countResults(slot uint32, limit uint32) uint32 {
 	r := m.regs.At(slot)
-	if r.remembered[0]+r.remembered[1] < limit {
-		return r.remembered[0] + r.remembered[1]
+	if r.numResults[0]+r.numResults[1] < limit {
+		return r.numResults[0] + r.numResults[1]
 	}
-	for k := range r.outcomes {
+	for k := range r.results {
 		for {
-			h := m.regs.At(slot).outcomes[k].head
-			if h == none || m.remembers(m.acqs.At(h)) {
+			h := m.regs.At(slot).results[k].head
+			if h == none || m.resultLive(m.acqs.At(h)) {
 				break
 			}
-			m.forget(h)
+			m.dropResult(h)
 		}
 	}
 	r = m.regs.At(slot)
-	return r.remembered[0] + r.remembered[1]
+	return r.numResults[0] + r.numResults[1]
 }
 
 // canCacheResult reports whether the registration is below the hard cap on cached results, which is twice the
 // limit that rejects new acquires.
-func (m *Machine) spareOutcome(slot uint32) bool {
+func (m *Machine) canCacheResult(slot uint32) bool {
 	n := m.limits.OutcomesPerRegistration
-	return uint64(m.rememberedBy(slot, n)) < 2*uint64(n)
+	return uint64(m.countResults(slot, n)) < 2*uint64(n)
 }
 
-func (m *Machine) setShape(h uint32, shape uint32) {
-	if a := m.acqs.At(h); a.bits&byRequest != 0 {
-		m.rids.Mut(&m.cow, uint32(a.id)).shape = shape
+func (m *Machine) setFingerprint(h uint32, fingerprint uint32) {
+	if a := m.acqs.At(h); a.bits&flagRequestID != 0 {
+		m.requests.Mut(&m.cow, uint32(a.id)).fingerprint = fingerprint
 	}
 }
 
 // fingerprintOf returns a non-zero hash of an acquire's permits, limit, wait timeout and lock-delay.
-func shapeOf(c *Command) uint32 {
+func fingerprintOf(c *Command) uint32 {
 	var b [24]byte
 	binary.LittleEndian.PutUint32(b[0:], permitsOf(c))
 	binary.LittleEndian.PutUint32(b[4:], c.Limit)
@@ -163,10 +163,10 @@ func shapeOf(c *Command) uint32 {
 
 // fingerprintMatches reports whether a retried request ID has its original parameters. Seqs are not checked:
 // the SDK generates them, whereas callers choose request IDs and may reuse one by mistake.
-func (m *Machine) isShaped(a *acqRec, c *Command) bool {
-	if a.bits&byRequest == 0 {
+func (m *Machine) fingerprintMatches(a *acqRec, c *Command) bool {
+	if a.bits&flagRequestID == 0 {
 		return true
 	}
-	shape := m.rids.At(uint32(a.id)).shape
-	return shape == 0 || shape == shapeOf(c)
+	fingerprint := m.requests.At(uint32(a.id)).fingerprint
+	return fingerprint == 0 || fingerprint == fingerprintOf(c)
 }

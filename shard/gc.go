@@ -3,14 +3,14 @@ package shard
 import "slices"
 
 // gcBudget is the number of garbage records of each kind that one entry frees in the background.
-type removals struct {
-	holds    int // holds and cached results of ended registrations
-	outcomes int // expired cached results
-	delays   int // elapsed lock-delays without waiters
-	ended    int // expired tombstones
+type gcBudget struct {
+	holds      int // holds and cached results of ended registrations
+	results    int // expired cached results
+	delays     int // elapsed lock-delays without waiters
+	tombstones int // expired tombstones
 }
 
-var defaultRemovals = removals{holds: 128, outcomes: 256, delays: 128, ended: 64}
+var defaultGCBudget = gcBudget{holds: 128, results: 256, delays: 128, tombstones: 64}
 
 type endedReg struct {
 	slot   uint32
@@ -18,38 +18,38 @@ type endedReg struct {
 }
 
 // gc frees a bounded amount of garbage. Its progress is not observable (invariant 9).
-func (m *Machine) tidy() {
+func (m *Machine) gc() {
 	m.changes.expire(m.time)
-	m.reap(m.removals.holds)
-	for i := 0; i < m.removals.outcomes && m.outcomes.head != none; i++ {
-		if m.remembers(m.acqs.At(m.outcomes.head)) {
+	m.gcRegistrations(m.gcBudget.holds)
+	for i := 0; i < m.gcBudget.results && m.results.head != none; i++ {
+		if m.resultLive(m.acqs.At(m.results.head)) {
 			break
 		}
-		m.forget(m.outcomes.head)
+		m.dropResult(m.results.head)
 	}
-	for i := 0; i < m.removals.ended && m.ends.head != none; i++ {
-		if m.remembersEnded(m.endeds.At(m.ends.head)) {
+	for i := 0; i < m.gcBudget.tombstones && m.tombstoneList.head != none; i++ {
+		if m.tombstoneLive(m.tombstones.At(m.tombstoneList.head)) {
 			break
 		}
-		m.forgetEnded(m.ends.head)
+		m.dropTombstone(m.tombstoneList.head)
 	}
-	m.forgetMoved()
-	for i := 0; i < m.removals.delays; i++ {
-		t, ok := m.idle.first()
+	m.gcMovedSpan()
+	for i := 0; i < m.gcBudget.delays; i++ {
+		t, ok := m.gcDelayTimers.first()
 		if !ok || t.at > m.time {
 			break
 		}
-		m.undelay(m.extras.At(t.h).lock)
+		m.clearLockDelay(m.exts.At(t.h).lock)
 	}
 }
 
 // gcRegistrations frees up to budget holds and cached results of ended registrations.
-func (m *Machine) reap(budget int) {
-	for len(m.leftovers) > 0 {
-		e := m.leftovers[0]
+func (m *Machine) gcRegistrations(budget int) {
+	for len(m.gcQueue) > 0 {
+		e := m.gcQueue[0]
 		for {
 			r := m.regs.At(e.slot)
-			if r.state != regEnded || r.number != e.number || m.isBare(r) {
+			if r.state != regEnded || r.number != e.number || m.listsEmpty(r) {
 				break
 			}
 			if budget == 0 {
@@ -57,31 +57,31 @@ func (m *Machine) reap(budget int) {
 			}
 			budget--
 			switch {
-			case r.plain.head != none:
-				m.bury(r.plain.head)
-			case r.outcomes[bySeqList].head != none:
-				m.forget(r.outcomes[bySeqList].head)
+			case r.uncontended.head != none:
+				m.gcHold(r.uncontended.head)
+			case r.results[bySeqList].head != none:
+				m.dropResult(r.results[bySeqList].head)
 			default:
-				m.forget(r.outcomes[byRIDList].head)
+				m.dropResult(r.results[byRequestList].head)
 			}
 		}
-		m.leftovers = m.leftovers[1:]
+		m.gcQueue = m.gcQueue[1:]
 	}
-	m.leftovers = nil
+	m.gcQueue = nil
 }
 
 // gcHold frees an uncontended hold of an ended registration. If the hold's lock-delay is still running, the
 // lock record stays to enforce it.
-func (m *Machine) bury(h uint32) {
+func (m *Machine) gcHold(h uint32) {
 	a := m.acqs.At(h)
 	lock, slot, token := a.lock, a.reg, Token(a.token)
-	until := m.delayOf(a, m.regs.At(slot))
+	until := m.lockDelayEnd(a, m.regs.At(slot))
 	l := m.locks.Mut(&m.cow, lock)
 	l.holder, l.mode = none, 0
 	m.dropAcquire(h)
 	m.freeIfEmpty(slot)
 	if until > 0 {
-		m.delayLock(lock, until, token)
+		m.extendLockDelay(lock, until, token)
 	} else {
 		m.removeLock(lock)
 	}
@@ -90,7 +90,7 @@ func (m *Machine) bury(h uint32) {
 // freeIfEmpty frees an ended registration if no acquire refers to it, and reports whether it did.
 func (m *Machine) freeIfEmpty(slot uint32) bool {
 	r := m.regs.At(slot)
-	if r.state != regEnded || r.kept > 0 || !m.isBare(r) {
+	if r.state != regEnded || r.numRetained > 0 || !m.listsEmpty(r) {
 		return false
 	}
 	m.regs.Remove(&m.cow, slot)
@@ -98,34 +98,34 @@ func (m *Machine) freeIfEmpty(slot uint32) bool {
 }
 
 // listsEmpty reports whether r has no linked holds, waits or cached results.
-func (m *Machine) isBare(r *regRec) bool {
-	return r.plain.head == none && r.contended.head == none && r.waits.head == none &&
-		r.outcomes[bySeqList].head == none && r.outcomes[byRIDList].head == none
+func (m *Machine) listsEmpty(r *regRec) bool {
+	return r.uncontended.head == none && r.contended.head == none && r.waits.head == none &&
+		r.results[bySeqList].head == none && r.results[byRequestList].head == none
 }
 
 // gcSelector frees the holds of ended registrations in sel, so that GC cannot modify the span once it is
 // frozen.
-func (m *Machine) clearLeftovers(sel *Selector) {
-	if len(m.leftovers) == 0 {
+func (m *Machine) gcSelector(sel *Selector) {
+	if len(m.gcQueue) == 0 {
 		return
 	}
 	var dead []uint32
-	m.each(sel, func(_ uint32, l *lockRec) {
-		if a, _ := m.dead(l); a != nil {
+	m.eachLock(sel, func(_ uint32, l *lockRec) {
+		if a, _ := m.garbageHold(l); a != nil {
 			dead = append(dead, l.holder)
 		}
 	})
 	for _, h := range dead {
-		m.bury(h)
+		m.gcHold(h)
 	}
 }
 
 // gcMovedSpan drops the registration list of the oldest moved span that still has one, after MovedRetention.
-func (m *Machine) forgetMoved() {
-	if m.movedBare == len(m.moved) || m.remembersMoved(&m.moved[m.movedBare]) {
+func (m *Machine) gcMovedSpan() {
+	if m.movedTrimmed == len(m.moved) || m.movedRecently(&m.moved[m.movedTrimmed]) {
 		return
 	}
 	m.moved = slices.Clone(m.moved)
-	m.moved[m.movedBare].regs = nil
-	m.movedBare++
+	m.moved[m.movedTrimmed].regs = nil
+	m.movedTrimmed++
 }

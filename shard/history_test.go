@@ -60,8 +60,8 @@ func newHistory(t testing.TB, seed int64) *history {
 		h.rep = append(h.rep, New(h.cfg))
 	}
 	// Replicas must agree despite different GC budgets (invariant 9).
-	h.rep[1].removals = removals{}
-	h.rep[2].removals = removals{1, 1, 1, 1}
+	h.rep[1].gcBudget = gcBudget{}
+	h.rep[2].gcBudget = gcBudget{1, 1, 1, 1}
 	for i := range 1 + rng.Intn(6) {
 		h.names = append(h.names, fmt.Sprintf("n%d", i))
 	}
@@ -172,7 +172,7 @@ func (h *history) command() Command {
 	case n < 89:
 		act.Kind = KindClose
 		act.Reason = Reason(r.Intn(6))
-		act.By, act.Why = "op", fmt.Sprint("why ", r.Intn(9))
+		act.By, act.Why = "op", fmt.Sprint("reason ", r.Intn(9))
 		return act
 	case n < 90:
 		return Command{Kind: KindLeave, Registration: reg}
@@ -229,7 +229,7 @@ func (h *history) step() {
 		h.old = h.old[10:]
 	}
 	h.apply(b)
-	h.replace()
+	h.maybeRestart()
 }
 
 func (h *history) apply(b Batch) {
@@ -369,7 +369,7 @@ func (h *history) compareReads() {
 }
 
 // maybeRestart randomly takes snapshots, checks that they stay unchanged, and restarts a replica from one.
-func (h *history) replace() {
+func (h *history) maybeRestart() {
 	if h.rng.Intn(10) == 0 {
 		i := h.rng.Intn(len(h.rep))
 		s := h.rep[i].Snapshot()
@@ -400,7 +400,7 @@ func (h *history) replace() {
 	}
 	// Replay the log tail and replace a replica.
 	i := h.rng.Intn(len(h.rep))
-	m.removals = h.rep[i].removals
+	m.gcBudget = h.rep[i].gcBudget
 	var out Outcome
 	for _, e := range h.log[s.Index()-h.cfg.Index:] {
 		if err := m.Apply(m.Applied()+1, e.term, e.data, &out); err != nil {

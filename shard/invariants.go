@@ -9,40 +9,40 @@ import (
 // Check verifies the package's state invariants and that indexes, timers and counters agree with the records.
 // It reads the whole state and returns at most ten violations.
 func (m *Machine) Check() error {
-	k := checker{m: m, kept: make(map[uint32]uint32)}
+	k := checker{m: m, retained: make(map[uint32]uint32)}
 	k.migrations()
 	k.registrations()
 	k.locks()
-	k.marked()
-	k.outcomes()
-	k.ended()
+	k.retainedAcquires()
+	k.results()
+	k.tombstones()
 	k.totals()
-	if k.bad == nil {
+	if k.errs == nil {
 		return nil
 	}
-	return errors.Join(k.bad...)
+	return errors.Join(k.errs...)
 }
 
 type checker struct {
-	m       *Machine
-	bad     []error
-	holds   uint64
-	waits   uint64
-	records int // acquires found in registration lists
-	byName  int
-	tokens  int
-	extras  int
-	delays  int
-	idle    int
-	kept    map[uint32]uint32 // retained holds and waits, by registration slot
-	asleep  int               // waits in frozen spans, which have no timer
-	marks   int               // retained holds and waits of all registrations
-	markedW int
+	m             *Machine
+	errs          []error
+	holds         uint64
+	waits         uint64
+	records       int // acquires found in registration lists
+	byName        int
+	tokens        int
+	exts          int
+	delays        int
+	idle          int
+	retained      map[uint32]uint32 // retained holds and waits, by registration slot
+	frozenWaits   int               // waits in frozen spans, which have no timer
+	numRetained   int               // retained holds and waits of all registrations
+	retainedWaits int
 }
 
 func (k *checker) fail(invariant int, format string, args ...any) {
-	if len(k.bad) < 10 {
-		k.bad = append(k.bad, fmt.Errorf("invariant %d: %s", invariant, fmt.Sprintf(format, args...)))
+	if len(k.errs) < 10 {
+		k.errs = append(k.errs, fmt.Errorf("invariant %d: %s", invariant, fmt.Sprintf(format, args...)))
 	}
 }
 
@@ -57,37 +57,37 @@ func (k *checker) registrations() {
 			k.fail(6, "registration %d is in the list out of order or not live", r.number)
 		}
 		prev = r.number
-		if m.sessions[r.session] != slot || m.numbers[r.number] != slot {
+		if m.regBySession[r.session] != slot || m.regByNumber[r.number] != slot {
 			k.fail(6, "registration %d is not indexed", r.number)
 		}
-		if r.contends+r.waiting > m.limits.ContendedPerRegistration || r.waiting > m.limits.WaitsPerRegistration {
-			k.fail(8, "registration %d has %d contended holds and %d waits", r.number, r.contends, r.waiting)
+		if r.numContended+r.numWaits > m.limits.ContendedPerRegistration || r.numWaits > m.limits.WaitsPerRegistration {
+			k.fail(8, "registration %d has %d contended holds and %d waits", r.number, r.numContended, r.numWaits)
 		}
-		k.holds += uint64(r.holds)
-		k.waits += uint64(r.waiting)
+		k.holds += uint64(r.numHolds)
+		k.waits += uint64(r.numWaits)
 	}
-	if live != m.regN || len(m.sessions) != int(live) || len(m.numbers) != int(live) {
-		k.fail(6, "%d live registrations, counted %d", live, m.regN)
+	if live != m.numRegs || len(m.regBySession) != int(live) || len(m.regByNumber) != int(live) {
+		k.fail(6, "%d live registrations, counted %d", live, m.numRegs)
 	}
 	for slot := uint32(1); slot < m.regs.End(); slot++ {
 		r := m.regs.At(slot)
 		if r.state == regFree {
 			continue
 		}
-		if r.dormant && (r.state != regLive || r.holds+r.waiting > 0) {
+		if r.dormant && (r.state != regLive || r.numHolds+r.numWaits > 0) {
 			k.fail(6, "dormant registration %d has holds or waits", r.number)
 		}
 		if r.state == regEnded && (r.waits.head != none || r.contended.head != none) {
 			k.fail(6, "ended registration %d has waits or contended holds", r.number)
 		}
-		plain := k.list(slot, r.plain, acqGranted)
+		plain := k.list(slot, r.uncontended, acqGranted)
 		cont := k.list(slot, r.contended, acqGranted)
 		waits := k.list(slot, r.waits, acqWaiting)
-		if uint32(plain+cont) != r.holds || uint32(cont) != r.contends || uint32(waits) != r.waiting {
+		if uint32(plain+cont) != r.numHolds || uint32(cont) != r.numContended || uint32(waits) != r.numWaits {
 			k.fail(6, "registration %d: counts differ from its lists", r.number)
 		}
 		var checksum uint64
-		for _, l := range []list{r.plain, r.contended, r.waits} {
+		for _, l := range []list{r.uncontended, r.contended, r.waits} {
 			for h := l.head; h != none; h = m.acqs.At(h).next {
 				checksum += m.acquireID(m.acqs.At(h)).Seq
 			}
@@ -95,8 +95,8 @@ func (k *checker) registrations() {
 		if checksum != r.checksum {
 			k.fail(6, "registration %d: the checksum differs from its lists", r.number)
 		}
-		for i := range r.outcomes {
-			if k.list(slot, r.outcomes[i], acqOutcome) != int(r.remembered[i]) {
+		for i := range r.results {
+			if k.list(slot, r.results[i], acqCached) != int(r.numResults[i]) {
 				k.fail(7, "registration %d: cached result count mismatch", r.number)
 			}
 		}
@@ -137,28 +137,28 @@ func (k *checker) locks() {
 		if m.findLock(name, HashName(name)) != h {
 			k.fail(1, "lock %q is not indexed", name)
 		}
-		if l.extra == none {
-			if l.holder == none || l.mode != Exclusive || m.acqs.At(l.holder).bits&contended != 0 {
+		if l.ext == none {
+			if l.holder == none || l.mode != Exclusive || m.acqs.At(l.holder).bits&flagContended != 0 {
 				k.fail(5, "lock %q has neither an extension nor an uncontended exclusive hold", name)
 			} else if a := m.acqs.At(l.holder); a.lock != h || a.mode != Exclusive {
 				k.fail(1, "%q: hold has the wrong lock or mode", name)
 			}
 			continue
 		}
-		k.extras++
-		k.lock(h, l, name, m.frozenIn(name, HashName(name)) != nil)
+		k.exts++
+		k.lock(h, l, name, m.frozenSpanOf(name, HashName(name)) != nil)
 	}
 }
 
 func (k *checker) lock(h uint32, l *lockRec, name string, frozen bool) {
 	m := k.m
 	lives := func(a *acqRec) bool {
-		if a.bits&kept != 0 {
+		if a.bits&flagRetained != 0 {
 			return frozen && m.regs.At(a.reg).state == regEnded
 		}
 		return m.regs.At(a.reg).state == regLive
 	}
-	x := m.extras.At(l.extra)
+	x := m.exts.At(l.ext)
 	var holders, used, waiters uint32
 	var prev uint32
 	var token, order uint64
@@ -167,18 +167,18 @@ func (k *checker) lock(h uint32, l *lockRec, name string, frozen bool) {
 		if a.state() != acqGranted || a.lock != h || a.lprev != prev || !lives(a) {
 			k.fail(6, "%q: hold is mislinked or has no live registration", name)
 		}
-		if a.token <= token || a.token >= m.nextTok {
+		if a.token <= token || a.token >= m.nextToken {
 			k.fail(3, "%q: tokens are not increasing", name)
 		}
 		if a.mode != l.mode {
 			k.fail(2, "%q: modes are mixed", name)
 		}
-		if a.bits&kept == 0 && (a.bits&contended != 0) != (l.mode != Exclusive || x.waiters > 0) {
+		if a.bits&flagRetained == 0 && (a.bits&flagContended != 0) != (l.mode != Exclusive || x.waiters > 0) {
 			k.fail(5, "%q: a hold is in the wrong list", name)
 		}
 		if a.mode != Exclusive {
 			k.tokens++
-			if m.holdWith(h, Token(a.token)) != i {
+			if m.holdByToken(h, Token(a.token)) != i {
 				k.fail(3, "%q: hold is not indexed by token", name)
 			}
 		}
@@ -199,7 +199,7 @@ func (k *checker) lock(h uint32, l *lockRec, name string, frozen bool) {
 		if a.state() != acqWaiting || a.lock != h || a.lprev != prev || !lives(a) {
 			k.fail(6, "%q: wait is mislinked or has no live registration", name)
 		}
-		if a.token <= order || a.token >= m.nextOrd || m.waits.At(uint32(a.wall)).acq != i {
+		if a.token <= order || a.token >= m.nextArrival || m.waits.At(uint32(a.aux)).acq != i {
 			k.fail(4, "%q: the queue is out of order", name)
 		}
 		if modesConflict(l.mode, a.mode) {
@@ -214,14 +214,14 @@ func (k *checker) lock(h uint32, l *lockRec, name string, frozen bool) {
 		k.fail(8, "%q: %d waiters", name, waiters)
 	}
 	if waiters > 0 {
-		if a := m.acqs.At(x.firstWaiter); m.fits(l, x, a.mode, a.permits) {
+		if a := m.acqs.At(x.firstWaiter); m.grantable(l, x, a.mode, a.permits) {
 			k.fail(4, "%q: the first waiter is grantable", name)
 		}
 	}
 	if holders+waiters == 0 && (x.delayUntil == 0 || l.mode != 0) || l.mode == Exclusive && holders == 1 && waiters == 0 {
 		k.fail(5, "%q: unnecessary extension record", name)
 	}
-	if x.delayUntil != 0 && (!frozen || m.idle.has(l.extra) || m.delays.has(l.extra)) {
+	if x.delayUntil != 0 && (!frozen || m.gcDelayTimers.has(l.ext) || m.delayTimers.has(l.ext)) {
 		if waiters > 0 {
 			k.delays++
 		} else {
@@ -230,48 +230,48 @@ func (k *checker) lock(h uint32, l *lockRec, name string, frozen bool) {
 	}
 }
 
-func (k *checker) outcomes() {
+func (k *checker) results() {
 	m := k.m
 	var at int64
 	prev := none
-	for h := m.outcomes.head; h != none; h = m.acqs.At(h).lnext {
+	for h := m.results.head; h != none; h = m.acqs.At(h).lnext {
 		a := m.acqs.At(h)
-		if a.state() != acqOutcome || a.lprev != prev || a.at < at {
+		if a.state() != acqCached || a.lprev != prev || a.at < at {
 			k.fail(7, "cached results are out of order")
 			return
 		}
-		if r := m.regs.At(a.reg); r.state == regLive && a.bits&byRequest == 0 && isDone(a.id, r.firstIncompleteSeq, a.token, a.reason()) {
+		if r := m.regs.At(a.reg); r.state == regLive && a.bits&flagRequestID == 0 && resultObsolete(a.id, r.firstIncompleteSeq, a.token, a.reason()) {
 			k.fail(7, "registration %d: obsolete cached result below first_incomplete_seq", r.number)
 		}
-		if tokenRemembered(a) {
+		if resultIndexedByToken(a) {
 			k.tokens++
 		}
 		at, prev = a.at, h
 	}
-	if m.outcomes.tail != prev {
+	if m.results.tail != prev {
 		k.fail(7, "cached result list has the wrong tail")
 	}
 }
 
-func (k *checker) ended() {
+func (k *checker) tombstones() {
 	m := k.m
 	var n uint32
 	var lost uint64
 	var at int64
 	prev := none
-	for h := m.ends.head; h != none; h = m.endeds.At(h).next {
-		e := m.endeds.At(h)
-		if m.endedOf[e.session] != h || e.prev != prev || e.at < at {
+	for h := m.tombstoneList.head; h != none; h = m.tombstones.At(h).next {
+		e := m.tombstones.At(h)
+		if m.tombstoneOf[e.session] != h || e.prev != prev || e.at < at {
 			k.fail(11, "tombstone of registration %d is not indexed or is out of order", e.number)
 			return
 		}
-		if slot, ok := m.sessions[e.session]; ok && m.regs.At(slot).number <= e.number {
+		if slot, ok := m.regBySession[e.session]; ok && m.regs.At(slot).number <= e.number {
 			k.fail(11, "registration %d is live and has ended", e.number)
 		}
 		n, lost, at, prev = n+1, lost+uint64(len(e.lost)), e.at, h
 	}
-	if n != m.endedN || lost != m.lostN || len(m.endedOf) != int(n) || m.ends.tail != prev {
-		k.fail(11, "%d tombstones with %d lost holds, counted %d with %d", m.endedN, m.lostN, n, lost)
+	if n != m.numTombstones || lost != m.numLostHolds || len(m.tombstoneOf) != int(n) || m.tombstoneList.tail != prev {
+		k.fail(11, "%d tombstones with %d lost holds, counted %d with %d", m.numTombstones, m.numLostHolds, n, lost)
 	}
 	if n > m.limits.EndedRegistrations || lost > uint64(m.limits.LostHolds) {
 		k.fail(8, "%d tombstones with %d lost holds exceed the limits", n, lost)
@@ -280,27 +280,27 @@ func (k *checker) ended() {
 
 func (k *checker) totals() {
 	m := k.m
-	if k.holds != m.holds || k.waits != m.waitN {
-		k.fail(6, "%d holds and %d waits, counted %d and %d", k.holds, k.waits, m.holds, m.waitN)
+	if k.holds != m.numHolds || k.waits != m.numWaits {
+		k.fail(6, "%d holds and %d waits, counted %d and %d", k.holds, k.waits, m.numHolds, m.numWaits)
 	}
 	for _, c := range []struct {
-		what string
+		name string
 		a, b int
 	}{
-		{"acquires by id", k.records + k.marks, m.byID.Len()},
-		{"acquires", k.records + k.marks, m.acqs.Len()},
+		{"acquires by id", k.records + k.numRetained, m.byID.Len()},
+		{"acquires", k.records + k.numRetained, m.acqs.Len()},
 		{"names", k.byName, m.byName.Len()},
 		{"lock records", k.byName, m.locks.Len()},
-		{"lock extensions", k.extras, m.extras.Len()},
+		{"lock extensions", k.exts, m.exts.Len()},
 		{"tokens", k.tokens, m.byToken.Len()},
-		{"wait records", int(k.waits) + k.markedW, m.waits.Len()},
-		{"wait timers", int(k.waits) + k.markedW - k.asleep, len(m.deadlines.heap)},
-		{"lock-delays with waiters", k.delays, len(m.delays.heap)},
-		{"lock-delays without waiters", k.idle, len(m.idle.heap)},
-		{"idle timers", int(m.regN), len(m.leaves.heap)},
+		{"wait records", int(k.waits) + k.retainedWaits, m.waits.Len()},
+		{"wait timers", int(k.waits) + k.retainedWaits - k.frozenWaits, len(m.waitTimers.heap)},
+		{"lock-delays with waiters", k.delays, len(m.delayTimers.heap)},
+		{"lock-delays without waiters", k.idle, len(m.gcDelayTimers.heap)},
+		{"idle timers", int(m.numRegs), len(m.idleTimers.heap)},
 	} {
 		if c.a != c.b {
-			k.fail(9, "%s: %d, recorded %d", c.what, c.a, c.b)
+			k.fail(9, "%s: %d, recorded %d", c.name, c.a, c.b)
 		}
 	}
 }
@@ -318,39 +318,39 @@ func (k *checker) migrations() {
 	}
 	for i := range m.frozen {
 		f := &m.frozen[i]
-		if !Covers(m.owns, f.sel) || slices.ContainsFunc(m.frozen[:i], func(o frozenRec) bool { return o.sel.Overlaps(f.sel) }) {
-			k.fail(12, "slice %d of migration %d is frozen but not owned, or overlaps another", f.slice, f.migration)
+		if !Covers(m.owns, f.sel) || slices.ContainsFunc(m.frozen[:i], func(o frozenSpan) bool { return o.sel.Overlaps(f.sel) }) {
+			k.fail(12, "span %d of migration %d is frozen but not owned, or overlaps another", f.span, f.migration)
 		}
-		again := frozenRec{sel: f.sel}
-		m.collect(&again)
+		again := frozenSpan{sel: f.sel}
+		m.collectMembers(&again)
 		if !slices.Equal(again.members, f.members) {
-			k.fail(13, "span %d of migration %d changed while frozen", f.slice, f.migration)
+			k.fail(13, "span %d of migration %d changed while frozen", f.span, f.migration)
 		}
 		for _, x := range f.members {
 			if x.waits {
-				k.asleep++
+				k.frozenWaits++
 			}
 		}
 	}
 }
 
 // retainedAcquires checks the counts of the holds and waits that ended registrations retain in frozen spans.
-func (k *checker) marked() {
+func (k *checker) retainedAcquires() {
 	m := k.m
 	for i := range m.frozen {
 		for _, x := range m.frozen[i].members {
-			if a := m.acqs.At(x.acq); a.bits&kept != 0 {
-				k.kept[a.reg]++
-				k.marks++
+			if a := m.acqs.At(x.acq); a.bits&flagRetained != 0 {
+				k.retained[a.reg]++
+				k.numRetained++
 				if x.waits {
-					k.markedW++
+					k.retainedWaits++
 				}
 			}
 		}
 	}
 	for slot := uint32(1); slot < m.regs.End(); slot++ {
-		if r := m.regs.At(slot); r.kept != k.kept[slot] || r.kept > 0 && r.state != regEnded {
-			k.fail(13, "registration %d: retained count is %d, found %d", r.number, r.kept, k.kept[slot])
+		if r := m.regs.At(slot); r.numRetained != k.retained[slot] || r.numRetained > 0 && r.state != regEnded {
+			k.fail(13, "registration %d: retained count is %d, found %d", r.number, r.numRetained, k.retained[slot])
 		}
 	}
 }

@@ -103,15 +103,15 @@ const (
 	limitWaitsPerRegistration
 	limitHoldsPerRegistration
 	limitContendedPerRegistration
-	limitOutcomesPerRegistration
+	limitResultsPerRegistration
 	limitHolds
 	limitWaits
 	limitMigrations
-	limitSlicesPerMigration
-	limitFrozenSlices
+	limitSpansPerMigration
+	limitFrozenSpans
 	limitStagedBytes
 	limitSelectors
-	limitCodes
+	numLimitCodes
 )
 
 func (l *Limits) name(c limitCode) (string, uint64) {
@@ -126,7 +126,7 @@ func (l *Limits) name(c limitCode) (string, uint64) {
 		return "holds_per_registration", uint64(l.HoldsPerRegistration)
 	case limitContendedPerRegistration:
 		return "contended_per_registration", uint64(l.ContendedPerRegistration)
-	case limitOutcomesPerRegistration:
+	case limitResultsPerRegistration:
 		return "cached_results_per_registration", uint64(l.OutcomesPerRegistration)
 	case limitHolds:
 		return "holds", uint64(l.Holds)
@@ -134,9 +134,9 @@ func (l *Limits) name(c limitCode) (string, uint64) {
 		return "waits", uint64(l.Waits)
 	case limitMigrations:
 		return "migrations", uint64(l.Migrations)
-	case limitSlicesPerMigration:
+	case limitSpansPerMigration:
 		return "spans_per_migration", uint64(l.SlicesPerMigration)
-	case limitFrozenSlices:
+	case limitFrozenSpans:
 		return "frozen_spans", uint64(l.FrozenSlices)
 	case limitStagedBytes:
 		return "staged_bytes", uint64(l.StagedBytes)
@@ -204,11 +204,11 @@ const never = math.MaxInt64
 const millisecond = int64(time.Millisecond)
 
 // exceedsLimit reports whether n exceeds a limit, and if so fills res with the rejection.
-func (m *Machine) tooMany(n int, code limitCode, res *Result) bool {
-	name, most := m.limits.name(code)
-	if uint64(n) <= most {
+func (m *Machine) exceedsLimit(n int, code limitCode, res *Result) bool {
+	name, limit := m.limits.name(code)
+	if uint64(n) <= limit {
 		return false
 	}
-	res.Status, res.LimitName, res.LimitValue = StatusLimit, name, most
+	res.Status, res.LimitName, res.LimitValue = StatusLimit, name, limit
 	return true
 }

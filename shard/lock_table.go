@@ -13,22 +13,22 @@ func (m *Machine) findLock(name string, hash uint64) uint32 {
 }
 
 // findLiveLock frees a lock's garbage and returns its handle, or none if the lock is free.
-func (m *Machine) touch(name string, hash uint64) uint32 {
+func (m *Machine) findLiveLock(name string, hash uint64) uint32 {
 	h := m.findLock(name, hash)
 	if h == none {
 		return none
 	}
 	l := m.locks.At(h)
-	if a, _ := m.dead(l); a != nil {
-		m.bury(l.holder)
+	if a, _ := m.garbageHold(l); a != nil {
+		m.gcHold(l.holder)
 		if h = m.findLock(name, hash); h == none {
 			return none
 		}
 		l = m.locks.At(h)
 	}
-	if l.extra != none {
-		if x := m.extras.At(l.extra); x.waiters == 0 && x.delayUntil != 0 && x.delayUntil <= m.time {
-			if !m.undelay(h) {
+	if l.ext != none {
+		if x := m.exts.At(l.ext); x.waiters == 0 && x.delayUntil != 0 && x.delayUntil <= m.time {
+			if !m.clearLockDelay(h) {
 				return none
 			}
 		}
@@ -39,7 +39,7 @@ func (m *Machine) touch(name string, hash uint64) uint32 {
 // addLock creates the record of a lock that has none.
 func (m *Machine) addLock(name string, hash uint64) uint32 {
 	h := m.locks.Add(&m.cow)
-	*m.locks.Mut(&m.cow, h) = lockRec{cell: m.names.Add(&m.cow, name), length: uint16(len(name)), hash: nameHash32(hash), top: uint8(hash >> 56)}
+	*m.locks.Mut(&m.cow, h) = lockRec{cell: m.names.Add(&m.cow, name), length: uint16(len(name)), hash: nameHash32(hash), hashTop: uint8(hash >> 56)}
 	m.byName.Insert(nameHash32(hash), h)
 	return h
 }
@@ -49,62 +49,62 @@ func (m *Machine) removeLock(h uint32) {
 	l := m.locks.At(h)
 	m.byName.Remove(l.hash, h)
 	m.names.Remove(l.cell, l.length)
-	if l.extra != none {
-		m.dropExtra(l.extra)
+	if l.ext != none {
+		m.dropExt(l.ext)
 	}
 	m.locks.Remove(&m.cow, h)
 }
 
-func (m *Machine) dropExtra(x uint32) {
-	m.delays.drop(x)
-	m.idle.drop(x)
-	m.extras.Remove(&m.cow, x)
+func (m *Machine) dropExt(x uint32) {
+	m.delayTimers.drop(x)
+	m.gcDelayTimers.drop(x)
+	m.exts.Remove(&m.cow, x)
 }
 
 // ensureExt returns a lock's extension record for writing, creating it if needed.
-func (m *Machine) extra(lock uint32) *extraRec {
+func (m *Machine) ensureExt(lock uint32) *lockExt {
 	l := m.locks.Mut(&m.cow, lock)
-	if l.extra == none {
-		l.extra = m.extras.Add(&m.cow)
-		x := m.extras.Mut(&m.cow, l.extra)
+	if l.ext == none {
+		l.ext = m.exts.Add(&m.cow)
+		x := m.exts.Mut(&m.cow, l.ext)
 		x.lock = lock
 		if l.holder != none {
 			x.lastHolder, x.holders, x.used = l.holder, 1, 1
 		}
 	}
-	return m.extras.Mut(&m.cow, l.extra)
+	return m.exts.Mut(&m.cow, l.ext)
 }
 
 // grant turns the unlinked acquire h into a hold with the next fencing token.
-func (m *Machine) hold(lock, h uint32, permits uint32) {
+func (m *Machine) grant(lock, h uint32, permits uint32) {
 	a := m.acqs.Mut(&m.cow, h)
 	a.setState(acqGranted)
-	a.token = m.nextTok
-	m.nextTok++
-	a.at, a.wall = m.time, m.wallMS
+	a.token = m.nextToken
+	m.nextToken++
+	a.at, a.aux = m.time, m.wallMS
 	a.lock, a.permits = lock, permits
 	a.lprev, a.lnext = none, none
 	l := m.locks.Mut(&m.cow, lock)
 	l.mode = a.mode
-	a.bits &^= contended
-	if l.extra == none {
+	a.bits &^= flagContended
+	if l.ext == none {
 		l.holder = h
 	} else {
-		x := m.extras.Mut(&m.cow, l.extra)
+		x := m.exts.Mut(&m.cow, l.ext)
 		m.appendHolder(l, x, h)
 		if a.mode != Exclusive {
-			a.bits |= contended
+			a.bits |= flagContended
 		}
 	}
 	if a.mode != Exclusive {
 		m.byToken.Insert(tokenHash(Token(a.token)), h)
 	}
-	m.enlist(h)
-	m.holds++
+	m.linkToRegistration(h)
+	m.numHolds++
 }
 
 // appendHolder appends h to the lock's list of holds.
-func (m *Machine) appendHolder(l *lockRec, x *extraRec, h uint32) {
+func (m *Machine) appendHolder(l *lockRec, x *lockExt, h uint32) {
 	a := m.acqs.Mut(&m.cow, h)
 	a.lprev, a.lnext = x.lastHolder, none
 	if x.lastHolder != none {
@@ -118,17 +118,17 @@ func (m *Machine) appendHolder(l *lockRec, x *extraRec, h uint32) {
 }
 
 // removeHolder unlinks a hold from its lock but not from its registration. The caller must settle the lock.
-func (m *Machine) unhold(h uint32) {
+func (m *Machine) removeHolder(h uint32) {
 	a := m.acqs.At(h)
 	l := m.locks.Mut(&m.cow, a.lock)
 	if a.mode != Exclusive {
 		m.byToken.Remove(tokenHash(Token(a.token)), h)
 	}
-	if l.extra == none {
+	if l.ext == none {
 		l.holder = none
 		return
 	}
-	x := m.extras.Mut(&m.cow, l.extra)
+	x := m.exts.Mut(&m.cow, l.ext)
 	prev, next := a.lprev, a.lnext
 	x.holders--
 	x.used -= a.permits
@@ -146,24 +146,24 @@ func (m *Machine) unhold(h uint32) {
 
 // enqueue turns the unlinked acquire h into a wait and starts its timer.
 func (m *Machine) enqueue(lock, h uint32, permits uint32, deadline int64) {
-	x := m.extra(lock)
+	x := m.ensureExt(lock)
 	w := m.waits.Add(&m.cow)
 	*m.waits.Mut(&m.cow, w) = waitRec{deadline: deadline, place: x.enqueued, acq: h}
 	x.enqueued++
 	a := m.acqs.Mut(&m.cow, h)
 	a.setState(acqWaiting)
-	a.token = m.nextOrd
-	m.nextOrd++
-	a.at, a.wall = m.time, int64(w)
+	a.token = m.nextArrival
+	m.nextArrival++
+	a.at, a.aux = m.time, int64(w)
 	a.lock, a.permits = lock, permits
 	m.appendWaiter(x, h)
-	m.enlist(h)
-	m.waitN++
-	m.deadlines.set(w, deadline)
+	m.linkToRegistration(h)
+	m.numWaits++
+	m.waitTimers.set(w, deadline)
 }
 
 // appendWaiter appends h to the lock's queue.
-func (m *Machine) appendWaiter(x *extraRec, h uint32) {
+func (m *Machine) appendWaiter(x *lockExt, h uint32) {
 	a := m.acqs.Mut(&m.cow, h)
 	a.lprev, a.lnext = x.lastWaiter, none
 	if x.lastWaiter != none {
@@ -178,8 +178,8 @@ func (m *Machine) appendWaiter(x *extraRec, h uint32) {
 // dequeue unlinks a wait from its lock but not from its registration. The caller must settle the lock.
 func (m *Machine) dequeue(h uint32) {
 	a := m.acqs.At(h)
-	w := uint32(a.wall)
-	x := m.extras.Mut(&m.cow, m.locks.At(a.lock).extra)
+	w := uint32(a.aux)
+	x := m.exts.Mut(&m.cow, m.locks.At(a.lock).ext)
 	prev, next := a.lprev, a.lnext
 	if prev != none {
 		m.acqs.Mut(&m.cow, prev).lnext = next
@@ -195,22 +195,22 @@ func (m *Machine) dequeue(h uint32) {
 	if x.waiters == 0 {
 		x.enqueued = 0
 	}
-	m.deadlines.drop(w)
+	m.waitTimers.drop(w)
 	m.waits.Remove(&m.cow, w)
 }
 
 // extendLockDelay starts or extends a lock-delay. It never shortens one.
-func (m *Machine) delayLock(lock uint32, until int64, token Token) {
-	x := m.extra(lock)
+func (m *Machine) extendLockDelay(lock uint32, until int64, token Token) {
+	x := m.ensureExt(lock)
 	if until > x.delayUntil || until == x.delayUntil && token > x.delayToken {
 		x.delayUntil, x.delayToken = until, token
 	}
-	m.retime(lock)
+	m.updateDelayTimer(lock)
 }
 
 // clearLockDelay ends a lock-delay, settles the lock and reports whether its record still exists.
-func (m *Machine) undelay(lock uint32) bool {
-	x := m.extras.Mut(&m.cow, m.locks.At(lock).extra)
+func (m *Machine) clearLockDelay(lock uint32) bool {
+	x := m.exts.Mut(&m.cow, m.locks.At(lock).ext)
 	x.delayUntil, x.delayToken = 0, 0
 	m.settle(lock)
 	return m.locks.At(lock).length != 0
@@ -218,18 +218,18 @@ func (m *Machine) undelay(lock uint32) bool {
 
 // updateDelayTimer moves a lock-delay's timer to delayTimers if the lock has waiters, and otherwise to
 // gcDelayTimers.
-func (m *Machine) retime(lock uint32) {
-	h := m.locks.At(lock).extra
-	x := m.extras.At(h)
+func (m *Machine) updateDelayTimer(lock uint32) {
+	h := m.locks.At(lock).ext
+	x := m.exts.At(h)
 	if x.delayUntil != 0 && x.waiters > 0 {
-		m.delays.set(h, x.delayUntil)
+		m.delayTimers.set(h, x.delayUntil)
 	} else {
-		m.delays.drop(h)
+		m.delayTimers.drop(h)
 	}
 	if x.delayUntil != 0 && x.waiters == 0 {
-		m.idle.set(h, x.delayUntil)
+		m.gcDelayTimers.set(h, x.delayUntil)
 	} else {
-		m.idle.drop(h)
+		m.gcDelayTimers.drop(h)
 	}
 }
 
@@ -240,17 +240,17 @@ func (m *Machine) settle(lock uint32) {
 	if l.length == 0 {
 		return
 	}
-	if l.extra == none {
+	if l.ext == none {
 		if l.holder == none {
 			m.removeLock(lock)
 		}
 		return
 	}
 	l = m.locks.Mut(&m.cow, lock)
-	x := m.extras.Mut(&m.cow, l.extra)
+	x := m.exts.Mut(&m.cow, l.ext)
 	for x.waiters > 0 {
 		a := m.acqs.At(x.firstWaiter)
-		if !m.fits(l, x, a.mode, a.permits) {
+		if !m.grantable(l, x, a.mode, a.permits) {
 			break
 		}
 		m.grantWaiter(lock, x.firstWaiter)
@@ -268,40 +268,40 @@ func (m *Machine) settle(lock uint32) {
 		m.setContended(l.holder, x.waiters > 0)
 		if x.waiters == 0 {
 			// An exclusive grant implies that no lock-delay remains, so the extension is unused.
-			m.dropExtra(l.extra)
-			l.extra = none
+			m.dropExt(l.ext)
+			l.ext = none
 			return
 		}
 	}
-	m.retime(lock)
+	m.updateDelayTimer(lock)
 }
 
 // grantWaiter grants the lock to its first waiter, h, and emits EventGranted.
 func (m *Machine) grantWaiter(lock, h uint32) {
 	permits := m.acqs.At(h).permits
 	m.dequeue(h)
-	m.unlist(h)
-	m.waitN--
-	m.hold(lock, h, permits)
+	m.unlinkFromRegistration(h)
+	m.numWaits--
+	m.grant(lock, h, permits)
 	a := m.acqs.At(h)
 	r := m.regs.At(a.reg)
-	m.event(Event{
+	m.emit(Event{
 		Kind: EventGranted, Session: r.session, Registration: r.number, Epoch: r.epoch,
 		Acquire: m.acquireID(a), Name: string(m.nameOf(m.locks.At(lock))), Token: Token(a.token),
 	})
 }
 
 // emitWaitEnded emits the event for a wait that ends without a grant.
-func (m *Machine) emitEnded(h uint32, why Reason) {
+func (m *Machine) emitWaitEnded(h uint32, reason Reason) {
 	a := m.acqs.At(h)
 	r := m.regs.At(a.reg)
 	l := m.locks.At(a.lock)
 	e := Event{
 		Kind: EventEnded, Session: r.session, Registration: r.number, Epoch: r.epoch,
-		Acquire: m.acquireID(a), Name: string(m.nameOf(l)), Reason: why,
+		Acquire: m.acquireID(a), Name: string(m.nameOf(l)), Reason: reason,
 	}
-	if why == ReasonWaitOver {
+	if reason == ReasonWaitOver {
 		e.Holders = m.holdersOf(l)
 	}
-	m.event(e)
+	m.emit(e)
 }

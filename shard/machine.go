@@ -14,32 +14,32 @@ type Machine struct {
 	cow slab.COW
 
 	// Indexes and timers are derived from the state and rebuilt on restore.
-	byName   slab.Index // locks
-	byID     slab.Index // acquires, by registration and AcquireID
-	byToken  slab.Index // shared and counted holds, and cached results of unary holds
-	sessions map[SessionID]uint32
-	numbers  map[Registration]uint32
-	endedOf  map[SessionID]uint32
+	byName       slab.Index // locks
+	byID         slab.Index // acquires, by registration and AcquireID
+	byToken      slab.Index // shared and counted holds, and cached results of unary holds
+	regBySession map[SessionID]uint32
+	regByNumber  map[Registration]uint32
+	tombstoneOf  map[SessionID]uint32
 
-	deadlines timers // waits, by deadline
-	delays    timers // lock-delays with waiters, ended by KindEndLockDelay
-	idle      timers // lock-delays without waiters, ended by GC
-	leaves    timers // registrations, by the time of their next idle check
+	waitTimers    timerHeap // waits, by deadline
+	delayTimers   timerHeap // lock-delays with waiters, ended by KindEndLockDelay
+	gcDelayTimers timerHeap // lock-delays without waiters, ended by GC
+	idleTimers    timerHeap // registrations, by the time of their next idle check
 
-	uncollected timers // grants of polled acquires, by poll deadline
+	uncollected timerHeap // grants of polled acquires, by poll deadline
 
 	// gcQueue lists the ended registrations whose holds or cached results have not all been freed.
-	leftovers []endedReg
-	movedBare int // number of leading entries of moved whose registration lists were dropped
-	crossings []crossing
-	changes   changeLog
-	restored  uint64 // generation of the snapshot that this machine was restored from
-	removals  removals
+	gcQueue          []endedReg
+	movedTrimmed     int // number of leading entries of moved whose registration lists were dropped
+	ownershipChanges []ownershipChange
+	changes          changeLog
+	restoredGen      uint64 // generation of the snapshot that this machine was restored from
+	gcBudget         gcBudget
 
 	// Scratch state of the current Apply call.
 	batch   Batch
 	out     *Outcome
-	now     *Command
+	cmd     *Command
 	touched []uint32
 	scratch []uint32
 }
@@ -57,18 +57,18 @@ func New(cfg Config) *Machine {
 	m.limits.setDefaults()
 	m.index, m.term = cfg.Index, cfg.Term
 	floor := max(cfg.Floor, 1)
-	m.nextTok, m.nextReg, m.epoch0 = floor, floor, floor
-	m.nextOrd, m.generation = 1, 1
+	m.nextToken, m.nextReg, m.firstEpoch = floor, floor, floor
+	m.nextArrival, m.generation = 1, 1
 	return m
 }
 
 func newMachine() *Machine {
 	m := &Machine{
-		cow:      slab.NewCOW(),
-		removals: defaultRemovals,
-		sessions: make(map[SessionID]uint32),
-		numbers:  make(map[Registration]uint32),
-		endedOf:  make(map[SessionID]uint32),
+		cow:          slab.NewCOW(),
+		gcBudget:     defaultGCBudget,
+		regBySession: make(map[SessionID]uint32),
+		regByNumber:  make(map[Registration]uint32),
+		tombstoneOf:  make(map[SessionID]uint32),
 	}
 	m.names = new(slab.Strings)
 	m.byName = slab.NewIndex(func(h uint32) uint32 { return m.locks.At(h).hash })
@@ -126,16 +126,16 @@ func (m *Machine) Apply(index, term uint64, data []byte, out *Outcome) error {
 	out.Results = slices.Grow(out.Results, len(m.batch.Commands))[:len(m.batch.Commands)]
 	clear(out.Results)
 	for i := range m.batch.Commands {
-		m.now = &m.batch.Commands[i]
-		m.command(m.now, &out.Results[i])
+		m.cmd = &m.batch.Commands[i]
+		m.applyCommand(m.cmd, &out.Results[i])
 	}
-	m.out, m.now = nil, nil
+	m.out, m.cmd = nil, nil
 	clear(m.batch.Commands)
-	m.tidy()
+	m.gc()
 	return nil
 }
 
-func (m *Machine) command(c *Command, res *Result) {
+func (m *Machine) applyCommand(c *Command, res *Result) {
 	switch c.Kind {
 	case KindRegister:
 		m.register(c, res)
@@ -144,7 +144,7 @@ func (m *Machine) command(c *Command, res *Result) {
 	case KindAcquire:
 		m.acquire(c, res)
 	case KindWaitOver:
-		m.waitOver(c, res)
+		m.waitTimeout(c, res)
 	case KindCancel:
 		m.cancel(c, res)
 	case KindRelease:
@@ -154,15 +154,15 @@ func (m *Machine) command(c *Command, res *Result) {
 	case KindClose:
 		m.close(c, res)
 	case KindLeave:
-		m.leave(c, res)
+		m.dropIdle(c, res)
 	case KindWake:
-		m.wake(c, res)
+		m.endLockDelay(c, res)
 	case KindForceRelease:
 		m.forceRelease(c, res)
 	case KindLeaseCheckpoint:
-		m.event(Event{Kind: EventLeaseCheckpoint, LeaseCheckpoint: c.LeaseCheckpoint})
+		m.emit(Event{Kind: EventLeaseCheckpoint, LeaseCheckpoint: c.LeaseCheckpoint})
 	case KindBegin, KindFreeze, KindImport, KindPurge, KindReject, KindUnfreeze:
-		m.migration(c, res)
+		m.applyMigration(c, res)
 	case KindAssign:
 		m.assign(c.Migration, res)
 	default:
@@ -171,4 +171,4 @@ func (m *Machine) command(c *Command, res *Result) {
 	}
 }
 
-func (m *Machine) event(e Event) { m.out.Events = append(m.out.Events, e) }
+func (m *Machine) emit(e Event) { m.out.Events = append(m.out.Events, e) }

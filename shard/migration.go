@@ -38,7 +38,7 @@ type Migration struct {
 // SliceState is the state of a span on one shard. The values are persisted.
 type SliceState uint8
 
-// States of a slice: at its source it is frozen, then purged or unfrozen; at its
+// States of a span: at its source it is frozen, then purged or unfrozen; at its
 // destination it is imported or rejected.
 const (
 	SliceUnknown  SliceState = 0
@@ -47,7 +47,7 @@ const (
 	SliceUnfrozen SliceState = 3
 	SliceImported SliceState = 4
 	SliceRejected SliceState = 5
-	sliceStates   SliceState = 6
+	numSpanStates SliceState = 6
 )
 
 // MigrationResult is returned for every well-formed migration command, including rejected ones.
@@ -72,35 +72,35 @@ const (
 	ChangeUnfrozen Change = 2 // the span's migration was aborted
 	ChangeMoved    Change = 3 // migrated to another shard
 	ChangeImported Change = 4 // migrated from another shard
-	changes        Change = 5
+	numChanges     Change = 5
 )
 
 // migrationRec records a migration's progress on this shard until it completes.
 type migrationRec struct {
-	id     uint64
-	peer   ID
-	begun  bool         // this shard is the destination
-	alive  int64        // leader time of the last Begin or Import
-	slices []SliceState // indexed by span number minus 1
+	id         uint64
+	peer       ID
+	incoming   bool         // this shard is the destination
+	lastActive int64        // leader time of the last Begin or Import
+	spans      []SliceState // indexed by span number minus 1
 }
 
 // frozenSpan is a span that this shard has frozen as the source of a migration.
-type frozenRec struct {
+type frozenSpan struct {
 	migration uint64
-	slice     uint32
+	span      uint32
 	to        ID
 	sel       Selector
-	left      []Remaining // in order of registration
+	leases    []Remaining // in order of registration
 
 	// locks and members are derived by collectMembers. Their handles stay valid because the span is
 	// immutable.
 	locks   []uint32
-	members []member
+	members []spanMember
 }
 
 // spanMember is a hold or wait in a frozen span. Members are sorted by registration, then holds before waits,
 // then by token.
-type member struct {
+type spanMember struct {
 	reg   Registration
 	token uint64 // for a wait, its arrival number
 	seq   uint64 // 0 for a unary acquire
@@ -109,9 +109,9 @@ type member struct {
 }
 
 // movedSpan is the redirect that the source keeps for a purged span.
-type movedRec struct {
+type movedSpan struct {
 	migration uint64
-	slice     uint32
+	span      uint32
 	to        ID
 	sel       Selector
 	at        int64
@@ -119,13 +119,13 @@ type movedRec struct {
 }
 
 // stagedSpan is a partially imported span.
-type stagedRec struct {
-	migration uint64
-	slice     uint32
-	read      uint64
-	bytes     uint64
-	chunks    []string
-	load      *loader // derived from chunks
+type stagedSpan struct {
+	migration   uint64
+	span        uint32
+	exportIndex uint64
+	bytes       uint64
+	chunks      []string
+	load        *loader // derived from chunks
 }
 
 // valid checks the rules that all commands of a migration share.
@@ -145,7 +145,7 @@ func (h *Migration) Validate(k Kind, self ID) error {
 	switch {
 	case !h.valid(k, self):
 		return &RuleError{Field: "migration", Rule: "must have an ID, a peer other than this shard, and a span number except in a begin command",
-			Got: fmt.Sprintf("id %d, shard %d, slice %d", h.ID, h.Peer, h.Slice)}
+			Got: fmt.Sprintf("id %d, shard %d, span %d", h.ID, h.Peer, h.Slice)}
 	case k == KindImport && (len(h.Data) == 0 || len(h.Data) > MaxImport):
 		return &RuleError{Field: "data", Rule: fmt.Sprintf("must have 1 to %d bytes", MaxImport), Got: fmt.Sprintf("%d", len(h.Data))}
 	case k == KindImport && h.Data[0] != snapshotFormat:
@@ -156,38 +156,38 @@ func (h *Migration) Validate(k Kind, self ID) error {
 
 // applyMigration applies a migration command. A duplicate returns the recorded span state regardless of its
 // generation. A new transition requires the current generation, which fences delayed commands (invariant 14).
-func (m *Machine) migration(c *Command, res *Result) {
+func (m *Machine) applyMigration(c *Command, res *Result) {
 	h := c.Migration
 	if !h.valid(c.Kind, m.id) {
 		res.Status = StatusInvalid
 		return
 	}
-	m.forgetMigrations(h.Below)
+	m.dropMigrationsBelow(h.Below)
 	defer func() { res.Migration = m.migrationResult(h, c.Kind) }()
 	want := [...]SliceState{
 		KindFreeze: SliceFrozen, KindPurge: SlicePurged, KindUnfreeze: SliceUnfrozen, KindImport: SliceImported, KindReject: SliceRejected,
 	}[c.Kind]
 	rec := m.findMigration(h.ID)
 	state := rec.state(h.Slice)
-	leaves := c.Kind == KindPurge || c.Kind == KindUnfreeze
+	endsFreeze := c.Kind == KindPurge || c.Kind == KindUnfreeze
 	switch {
 	case c.Kind == KindBegin:
-		m.begin(h, rec, res)
+		m.beginMigration(h, rec, res)
 		return
 	case mutantLatePurge && c.Kind == KindPurge && m.purgeAgain(h), state == want:
 		return
-	case state != SliceUnknown && !(leaves && state == SliceFrozen), leaves && state == SliceUnknown:
+	case state != SliceUnknown && !(endsFreeze && state == SliceFrozen), endsFreeze && state == SliceUnknown:
 		res.Status = StatusNoEffect
 		return
-	case rec == nil && h.ID < m.migrationsBelow && c.Kind == KindReject:
+	case rec == nil && h.ID < m.completedBelow && c.Kind == KindReject:
 		return
-	case rec == nil && h.ID < m.migrationsBelow, rec != nil && rec.peer != h.Peer, c.Kind == KindImport && (rec == nil || !rec.begun):
+	case rec == nil && h.ID < m.completedBelow, rec != nil && rec.peer != h.Peer, c.Kind == KindImport && (rec == nil || !rec.incoming):
 		res.Status = StatusNoMigration
 		return
 	case h.Generation != m.generation:
 		res.Status = StatusGeneration
 		return
-	case rec == nil && m.tooMany(len(m.migrations)+1, limitMigrations, res), m.tooMany(int(h.Slice), limitSlicesPerMigration, res):
+	case rec == nil && m.exceedsLimit(len(m.migrations)+1, limitMigrations, res), m.exceedsLimit(int(h.Slice), limitSpansPerMigration, res):
 		return
 	}
 	switch c.Kind {
@@ -197,7 +197,7 @@ func (m *Machine) migration(c *Command, res *Result) {
 		m.importChunk(h, res)
 	case KindReject:
 		m.unstage(h)
-		m.settleSlice(h, SliceRejected)
+		m.setSpanState(h, SliceRejected)
 	case KindPurge:
 		m.purge(h)
 	case KindUnfreeze:
@@ -207,13 +207,13 @@ func (m *Machine) migration(c *Command, res *Result) {
 
 func (m *Machine) migrationResult(h *Migration, k Kind) *MigrationResult {
 	out := &MigrationResult{Generation: m.generation, Slice: m.findMigration(h.ID).state(h.Slice)}
-	if out.Slice == SliceUnknown && h.ID < m.migrationsBelow && (k == KindReject || k == KindImport) {
+	if out.Slice == SliceUnknown && h.ID < m.completedBelow && (k == KindReject || k == KindImport) {
 		// The migration is complete and its record is gone. The source has purged every imported span, and no
 		// other span can be imported now, so reporting a rejection is safe.
 		out.Slice = SliceRejected
 	}
-	if i := m.stagedAt(h); i >= 0 {
-		out.Read, out.Chunks = m.staged[i].read, uint32(len(m.staged[i].chunks))
+	if i := m.stagedIndex(h); i >= 0 {
+		out.Read, out.Chunks = m.staged[i].exportIndex, uint32(len(m.staged[i].chunks))
 	}
 	return out
 }
@@ -227,32 +227,32 @@ func (m *Machine) findMigration(id uint64) *migrationRec {
 	return nil
 }
 
-func (r *migrationRec) state(slice uint32) SliceState {
-	if r == nil || slice == 0 || int(slice) > len(r.slices) {
+func (r *migrationRec) state(span uint32) SliceState {
+	if r == nil || span == 0 || int(span) > len(r.spans) {
 		return SliceUnknown
 	}
-	return r.slices[slice-1]
+	return r.spans[span-1]
 }
 
 // beginMigration records this shard as a migration's destination. The source repeats the command to probe
 // that the destination can commit.
-func (m *Machine) begin(h *Migration, rec *migrationRec, res *Result) {
+func (m *Machine) beginMigration(h *Migration, rec *migrationRec, res *Result) {
 	switch {
-	case rec == nil && h.ID < m.migrationsBelow, rec != nil && rec.peer != h.Peer:
+	case rec == nil && h.ID < m.completedBelow, rec != nil && rec.peer != h.Peer:
 		res.Status = StatusNoMigration
 		return
-	case rec == nil && m.tooMany(len(m.migrations)+1, limitMigrations, res):
+	case rec == nil && m.exceedsLimit(len(m.migrations)+1, limitMigrations, res):
 		return
 	}
-	if rec == nil || !rec.begun {
+	if rec == nil || !rec.incoming {
 		m.generation++
 	}
-	rec = m.changeMigration(h)
-	rec.begun, rec.alive = true, m.time
+	rec = m.mutableMigration(h)
+	rec.incoming, rec.lastActive = true, m.time
 }
 
 // mutableMigration finds or creates a migration's record, in a list that no snapshot shares.
-func (m *Machine) changeMigration(h *Migration) *migrationRec {
+func (m *Machine) mutableMigration(h *Migration) *migrationRec {
 	m.migrations = slices.Clone(m.migrations)
 	if rec := m.findMigration(h.ID); rec != nil {
 		return rec
@@ -262,27 +262,27 @@ func (m *Machine) changeMigration(h *Migration) *migrationRec {
 }
 
 // setSpanState records a span's transition and increments the generation.
-func (m *Machine) settleSlice(h *Migration, to SliceState) {
-	rec := m.changeMigration(h)
-	rec.slices = slices.Clone(rec.slices)
-	for len(rec.slices) < int(h.Slice) {
-		rec.slices = append(rec.slices, SliceUnknown)
+func (m *Machine) setSpanState(h *Migration, to SliceState) {
+	rec := m.mutableMigration(h)
+	rec.spans = slices.Clone(rec.spans)
+	for len(rec.spans) < int(h.Slice) {
+		rec.spans = append(rec.spans, SliceUnknown)
 	}
-	rec.slices[h.Slice-1] = to
+	rec.spans[h.Slice-1] = to
 	m.generation++
 }
 
 // dropMigrationsBelow drops the records and staged chunks of completed migrations. As a safeguard, it keeps
 // the record of a migration that still has a frozen span here.
-func (m *Machine) forgetMigrations(below uint64) {
-	if below <= m.migrationsBelow {
+func (m *Machine) dropMigrationsBelow(below uint64) {
+	if below <= m.completedBelow {
 		return
 	}
-	m.migrationsBelow = below
+	m.completedBelow = below
 	m.migrations = slices.DeleteFunc(slices.Clone(m.migrations), func(r migrationRec) bool {
-		return r.id < below && !slices.ContainsFunc(m.frozen, func(f frozenRec) bool { return f.migration == r.id })
+		return r.id < below && !slices.ContainsFunc(m.frozen, func(f frozenSpan) bool { return f.migration == r.id })
 	})
-	m.staged = slices.DeleteFunc(slices.Clone(m.staged), func(s stagedRec) bool { return s.migration < below })
+	m.staged = slices.DeleteFunc(slices.Clone(m.staged), func(s stagedSpan) bool { return s.migration < below })
 }
 
 // MigrationView describes a migration's progress on one shard.
@@ -300,7 +300,7 @@ type MigrationView struct {
 func (m *Machine) Migrations() []MigrationView {
 	out := make([]MigrationView, len(m.migrations))
 	for i, r := range m.migrations {
-		out[i] = MigrationView{r.id, r.peer, r.begun, LeaderTime(r.alive), r.slices}
+		out[i] = MigrationView{r.id, r.peer, r.incoming, LeaderTime(r.lastActive), r.spans}
 	}
 	return out
 }
@@ -318,18 +318,18 @@ type FrozenSlice struct {
 func (m *Machine) FrozenSlices() []FrozenSlice {
 	out := make([]FrozenSlice, len(m.frozen))
 	for i, f := range m.frozen {
-		out[i] = FrozenSlice{f.migration, f.slice, f.to, f.sel, len(f.locks)}
+		out[i] = FrozenSlice{f.migration, f.span, f.to, f.sel, len(f.locks)}
 	}
 	return out
 }
 
 // memberRange returns the half-open range of f.members that belongs to r.
-func (f *frozenRec) of(r Registration) (first, end int) {
-	order := func(x member, r Registration) int { return cmp.Compare(x.reg, r) }
+func (f *frozenSpan) memberRange(r Registration) (first, end int) {
+	order := func(x spanMember, r Registration) int { return cmp.Compare(x.reg, r) }
 	first, _ = slices.BinarySearchFunc(f.members, r, order)
 	end, _ = slices.BinarySearchFunc(f.members, r+1, order)
 	return first, end
 }
 
 // OverBelow returns the ID below which all migrations and assignments have completed.
-func (m *Machine) OverBelow() uint64 { return m.migrationsBelow }
+func (m *Machine) OverBelow() uint64 { return m.completedBelow }

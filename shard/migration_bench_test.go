@@ -15,18 +15,18 @@ func BenchmarkMigration(b *testing.B) {
 			src := newRig(b)
 			each := c.held / c.sessions
 			for k := range c.sessions {
-				src.take(src.register(k), k*each, each, 0)
+				src.acquireMany(src.register(k), k*each, each, 0)
 			}
 			x := NewCutting(everything()[0])
 			src.m.Count(x, 1<<30)
 			cuts := x.Slices(20_000)
 			best := map[string]time.Duration{}
-			clock := func(what string, f func()) {
+			clock := func(label string, f func()) {
 				runtime.GC()
 				t := time.Now()
 				f()
-				if d := time.Since(t); best[what] == 0 || d < best[what] {
-					best[what] = d
+				if d := time.Since(t); best[label] == 0 || d < best[label] {
+					best[label] = d
 				}
 			}
 			do := func(r *rig, k Kind, h Migration) {
@@ -69,8 +69,8 @@ func BenchmarkMigration(b *testing.B) {
 				clock("purge-us", func() { do(dst, KindPurge, h) })
 				b.ReportMetric(float64(len(chunks)), "chunks")
 			}
-			for what, d := range best {
-				b.ReportMetric(float64(d.Microseconds()), what)
+			for label, d := range best {
+				b.ReportMetric(float64(d.Microseconds()), label)
 			}
 		})
 	}

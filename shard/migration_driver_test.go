@@ -21,23 +21,23 @@ func (w *world) drive() {
 	case n < 5:
 		w.begin()
 	default:
-		src := w.sites[w.rng.Intn(len(w.sites))]
+		src := w.shards[w.rng.Intn(len(w.shards))]
 		if len(src.frozen) > 0 {
-			w.goOn(src, src.frozen[w.rng.Intn(len(src.frozen))])
+			w.advance(src, src.frozen[w.rng.Intn(len(src.frozen))])
 		}
 	}
 }
 
 // send delivers a command over a faulty network that may delay or duplicate it. ok is false if there is no
 // response.
-func (w *world) send(to *site, k Kind, h Migration) (r Result, ok bool) {
+func (w *world) send(to *testShard, k Kind, h Migration) (r Result, ok bool) {
 	h.Generation = to.rep[0].Generation()
 	if w.rng.Intn(20) == 0 {
 		h.Generation -= uint64(w.rng.Intn(3))
 	}
 	c := Command{Kind: k, Migration: &h}
 	if w.rng.Intn(5) == 0 {
-		w.late = append(w.late, letter{to, c})
+		w.late = append(w.late, delayedCommand{to, c})
 		if w.rng.Intn(2) == 0 {
 			return r, false
 		}
@@ -45,7 +45,7 @@ func (w *world) send(to *site, k Kind, h Migration) (r Result, ok bool) {
 	return w.deliver(to, c), w.rng.Intn(10) > 0
 }
 
-func randomSlice(rng *rand.Rand, of Selector) Selector {
+func randomSpan(rng *rand.Rand, of Selector) Selector {
 	s := of
 	if rng.Intn(3) == 0 {
 		s.Prefix, s.Excluded = []string{"a/", "a/b/", "c"}[rng.Intn(3)], nil
@@ -62,12 +62,12 @@ func randomSlice(rng *rand.Rand, of Selector) Selector {
 
 // begin starts a migration or adds a span to one. The selector is random, so the freeze may be rejected.
 func (w *world) begin() {
-	src := w.sites[w.rng.Intn(len(w.sites))]
+	src := w.shards[w.rng.Intn(len(w.shards))]
 	owns := src.rep[0].Selectors()
 	if len(owns) == 0 {
 		return
 	}
-	dst := w.sites[w.rng.Intn(len(w.sites))]
+	dst := w.shards[w.rng.Intn(len(w.shards))]
 	h := Migration{ID: w.migrations, Peer: src.id}
 	if w.rng.Intn(2) == 0 || h.ID == 0 {
 		w.migrations++
@@ -79,9 +79,9 @@ func (w *world) begin() {
 	if r, ok := w.send(dst, KindBegin, h); !ok || r.Status != StatusOK {
 		return
 	}
-	w.slices[h.ID]++
-	h.Peer, h.Slice = dst.id, w.slices[h.ID]
-	h.Selector = randomSlice(w.rng, owns[w.rng.Intn(len(owns))])
+	w.spans[h.ID]++
+	h.Peer, h.Slice = dst.id, w.spans[h.ID]
+	h.Selector = randomSpan(w.rng, owns[w.rng.Intn(len(owns))])
 	for _, id := range w.sessions {
 		if v, ok := src.rep[0].Lookup(id); ok && w.rng.Intn(2) == 0 {
 			h.Left = append(h.Left, Remaining{v.Registration, v.Epoch, 5e9})
@@ -93,7 +93,7 @@ func (w *world) begin() {
 // oldest returns the lowest ID of an incomplete migration.
 func (w *world) oldest() uint64 {
 	first := w.migrations
-	for _, s := range w.sites {
+	for _, s := range w.shards {
 		for _, f := range s.frozen {
 			first = min(first, f.migration)
 		}
@@ -103,18 +103,18 @@ func (w *world) oldest() uint64 {
 
 // advance transfers none, part or all of a frozen span and may abort it. It then purges or unfreezes the span
 // according to the destination's response.
-func (w *world) goOn(src *site, f frozenRec) {
-	dst := w.sites[f.to-1]
+func (w *world) advance(src *testShard, f frozenSpan) {
+	dst := w.shards[f.to-1]
 	state := SliceUnknown
 	if w.rng.Intn(4) > 0 {
-		state = w.carry(src, dst, f)
+		state = w.transfer(src, dst, f)
 	}
 	if state == SliceUnknown && w.rng.Intn(2) == 0 {
-		if r, ok := w.send(dst, KindReject, Migration{ID: f.migration, Slice: f.slice, Peer: src.id}); ok {
+		if r, ok := w.send(dst, KindReject, Migration{ID: f.migration, Slice: f.span, Peer: src.id}); ok {
 			state = r.Migration.Slice
 		}
 	}
-	end := Migration{ID: f.migration, Slice: f.slice, Peer: dst.id}
+	end := Migration{ID: f.migration, Slice: f.span, Peer: dst.id}
 	switch state {
 	case SliceImported:
 		w.send(src, KindPurge, end)
@@ -123,16 +123,16 @@ func (w *world) goOn(src *site, f frozenRec) {
 	}
 }
 
-func (w *world) carry(src, dst *site, f frozenRec) SliceState {
-	x, y := src.rep[0].Export(f.migration, f.slice), src.rep[1].Export(f.migration, f.slice)
+func (w *world) transfer(src, dst *testShard, f frozenSpan) SliceState {
+	x, y := src.rep[0].Export(f.migration, f.span), src.rep[1].Export(f.migration, f.span)
 	defer x.Close()
 	defer y.Close()
-	x.cap = 1 + w.rng.Intn(500)
-	y.cap = x.cap
-	saw := view{int64(src.rep[0].Time()), map[string]*spot{}}
-	for name, p := range src.spots {
+	x.chunkSize = 1 + w.rng.Intn(500)
+	y.chunkSize = x.chunkSize
+	exported := exportedModel{int64(src.rep[0].Time()), map[string]*lockModel{}}
+	for name, p := range src.locks {
 		if f.sel.Contains(name) {
-			saw.spots[name] = p.clone()
+			exported.locks[name] = p.clone()
 		}
 	}
 	for done := false; !done; {
@@ -147,7 +147,7 @@ func (w *world) carry(src, dst *site, f frozenRec) SliceState {
 		if !reflect.DeepEqual(c, d) {
 			w.t.Fatal("two replicas export different bytes")
 		}
-		w.readings[reading{f.migration, f.slice, c.Migration.Read}] = saw
+		w.exports[exportKey{f.migration, f.span, c.Migration.Read}] = exported
 		if r, ok := w.send(dst, KindImport, *c.Migration); ok && r.Migration.Slice != SliceUnknown {
 			return r.Migration.Slice
 		}
@@ -159,64 +159,64 @@ func (w *world) carry(src, dst *site, f frozenRec) SliceState {
 }
 
 // deliver applies a migration command and mirrors the reported transition in the model.
-func (w *world) deliver(s *site, c Command) Result {
+func (w *world) deliver(s *testShard, c Command) Result {
 	h := c.Migration
 	before := s.rep[0].Generation()
 	return s.apply(c, func(r Result) {
 		if r.Migration == nil || r.Migration.Generation == before {
 			return
 		}
-		mustBe(w.t, r.Status == StatusOK && (c.Kind == KindBegin || h.Generation == before), c, r)
+		requireResult(w.t, r.Status == StatusOK && (c.Kind == KindBegin || h.Generation == before), c, r)
 		now := int64(s.time)
-		i := slices.IndexFunc(s.frozen, func(f frozenRec) bool { return f.migration == h.ID && f.slice == h.Slice })
+		i := slices.IndexFunc(s.frozen, func(f frozenSpan) bool { return f.migration == h.ID && f.span == h.Slice })
 		switch c.Kind {
 		case KindFreeze:
-			mustBe(w.t, i < 0, c, r)
-			s.frozen = append(s.frozen, frozenRec{migration: h.ID, slice: h.Slice, to: h.Peer, sel: h.Selector})
+			requireResult(w.t, i < 0, c, r)
+			s.frozen = append(s.frozen, frozenSpan{migration: h.ID, span: h.Slice, to: h.Peer, sel: h.Selector})
 		case KindPurge, KindUnfreeze:
-			mustBe(w.t, i >= 0, c, r)
+			requireResult(w.t, i >= 0, c, r)
 			f := s.frozen[i]
 			s.frozen = slices.Delete(s.frozen, i, i+1)
-			for name, p := range s.spots {
+			for name, p := range s.locks {
 				if !f.sel.Contains(name) {
 					continue
 				}
 				if c.Kind == KindPurge {
-					delete(s.spots, name)
+					delete(s.locks, name)
 				} else {
-					p.endMarked(now)
+					p.endRetained(now)
 				}
 			}
 			w.count[map[Kind]string{KindPurge: "purged", KindUnfreeze: "unfrozen"}[c.Kind]]++
 		case KindImport:
 			w.count["imported"]++
-			saw := w.readings[reading{h.ID, h.Slice, h.Read}]
-			for name, p := range saw.spots {
+			exported := w.exports[exportKey{h.ID, h.Slice, h.Read}]
+			for name, p := range exported.locks {
 				if s.id == 1 {
 					w.count["back"]++
 				}
-				s.spots[name] = p.clone()
-				s.spots[name].arrive(now - saw.at)
-				s.spots[name].over(now, s.closed)
-				s.spots[name].endMarked(now)
+				s.locks[name] = p.clone()
+				s.locks[name].translateTimes(now - exported.at)
+				s.locks[name].markClosed(now, s.closed)
+				s.locks[name].endRetained(now)
 			}
 		}
 	})
 }
 
 // finish completes all migrations, closes all sessions and checks that no hold or wait remains.
-func (w *world) settle() {
+func (w *world) finish() {
 	w.late = nil
-	for _, src := range w.sites {
+	for _, src := range w.shards {
 		for len(src.frozen) > 0 {
-			w.goOn(src, src.frozen[0])
+			w.advance(src, src.frozen[0])
 		}
 	}
 	for _, id := range w.sessions {
 		w.closed[id] = true
 	}
 	w.closeAll()
-	for _, s := range w.sites {
+	for _, s := range w.shards {
 		s.time += LeaderTime(MaxLockDelay)
 		s.due()
 		if st := s.rep[0].Stats(); st.Holds+st.Waits != 0 {
@@ -224,7 +224,7 @@ func (w *world) settle() {
 		}
 	}
 	for _, name := range w.names {
-		for _, s := range w.sites {
+		for _, s := range w.shards {
 			if v := s.rep[0].Describe(name); v.Mode != 0 {
 				w.t.Fatalf("shard %d: %+v", s.id, v)
 			}

@@ -7,7 +7,7 @@ import (
 
 // exportChunkSize is the target size of an import chunk. It leaves headroom for the last record within a 256
 // KiB log entry.
-const chunkBytes = 192 << 10
+const exportChunkSize = 192 << 10
 
 // Export encodes a frozen span as a sequence of KindImport commands. It reads a snapshot incrementally, so it
 // may run between entries or on another goroutine.
@@ -15,22 +15,22 @@ const chunkBytes = 192 << 10
 // Exports at the same index are identical on all replicas. At the destination, an export at a higher index
 // replaces a partial earlier one. Only a leader that has applied an entry of its own term should export.
 type Export struct {
-	s   *Snapshot
-	own bool // Close closes s
-	f   *frozenRec
-	c   coder
-	n   endRecord
-	cap int // target bytes per chunk
+	s            *Snapshot
+	ownsSnapshot bool // Close closes s
+	f            *frozenSpan
+	c            coder
+	n            endRecord
+	chunkSize    int // target bytes per chunk
 
-	stage    int
-	next     int    // index of the next record within the stage
-	scan     uint32 // handle of the next cached result to scan
-	regs     []uint32
-	locks    []exportLock
-	outcomes []uint32
-	known    map[uint32]bool // registrations in regs
-	ready    []string
-	chunk    uint32
+	stage   int
+	next    int    // index of the next record within the stage
+	scan    uint32 // handle of the next cached result to scan
+	regs    []uint32
+	locks   []exportLock
+	results []uint32
+	known   map[uint32]bool // registrations in regs
+	ready   []string
+	chunk   uint32
 }
 
 type exportLock struct {
@@ -40,37 +40,37 @@ type exportLock struct {
 
 // Export starts an export from a new snapshot, or returns nil if the span is not frozen. The caller must
 // close it.
-func (m *Machine) Export(migration uint64, slice uint32) *Export {
-	if m.findMigration(migration).state(slice) != SliceFrozen {
+func (m *Machine) Export(migration uint64, span uint32) *Export {
+	if m.findMigration(migration).state(span) != SliceFrozen {
 		return nil
 	}
 	s := m.Snapshot()
-	x := s.Export(migration, slice)
-	x.own = true
+	x := s.Export(migration, span)
+	x.ownsSnapshot = true
 	return x
 }
 
 // Export starts an export from s, or returns nil if the span is not frozen in s.
-func (s *Snapshot) Export(migration uint64, slice uint32) *Export {
-	i := slices.IndexFunc(s.frozen, func(f frozenRec) bool { return f.migration == migration && f.slice == slice })
+func (s *Snapshot) Export(migration uint64, span uint32) *Export {
+	i := slices.IndexFunc(s.frozen, func(f frozenSpan) bool { return f.migration == migration && f.span == span })
 	if i < 0 {
 		return nil
 	}
-	x := &Export{s: s, f: &s.frozen[i], known: make(map[uint32]bool), scan: s.outcomes.head, cap: chunkBytes}
+	x := &Export{s: s, f: &s.frozen[i], known: make(map[uint32]bool), scan: s.results.head, chunkSize: exportChunkSize}
 	for _, m := range x.f.members {
-		x.know(s.acqs.At(m.acq).reg)
+		x.addRegistration(s.acqs.At(m.acq).reg)
 	}
 	return x
 }
 
 // Close releases the snapshot if Machine.Export took it. It is idempotent.
 func (x *Export) Close() {
-	if x.own {
+	if x.ownsSnapshot {
 		x.s.Close()
 	}
 }
 
-func (x *Export) know(slot uint32) {
+func (x *Export) addRegistration(slot uint32) {
 	if !x.known[slot] {
 		x.known[slot] = true
 		x.regs = append(x.regs, slot)
@@ -83,7 +83,7 @@ const (
 	exportHeader
 	exportRegistrations
 	exportLocks
-	exportOutcomes
+	exportResults
 	exportEnd
 	exportDone
 )
@@ -91,14 +91,14 @@ const (
 // Next processes about limit records and returns the next command, or nil if no chunk is full yet. done is
 // true with the last command. The caller must set Migration.Generation, to the destination's, and
 // Migration.CompletedBelow.
-func (x *Export) Next(most int) (c *Command, done bool) {
-	for ; most > 0 && len(x.ready) == 0 && x.stage != exportDone; most-- {
+func (x *Export) Next(limit int) (c *Command, done bool) {
+	for ; limit > 0 && len(x.ready) == 0 && x.stage != exportDone; limit-- {
 		x.step()
 	}
 	if len(x.ready) > 0 {
 		x.chunk++
 		c = &Command{Kind: KindImport, Migration: &Migration{
-			ID: x.f.migration, Slice: x.f.slice, Peer: x.s.id, Read: x.s.index, Chunk: x.chunk, Data: x.ready[0],
+			ID: x.f.migration, Slice: x.f.span, Peer: x.s.id, Read: x.s.index, Chunk: x.chunk, Data: x.ready[0],
 		}}
 		x.ready = x.ready[1:]
 	}
@@ -109,18 +109,18 @@ func (x *Export) step() {
 	s, c := x.s, &x.c
 	switch x.stage {
 	case exportScan:
-		x.look()
+		x.scanResult()
 	case exportHeader:
-		x.arrange()
+		x.sortRecords()
 		c.kind(recHeader)
 		h := s.headerRecord()
 		h.owns = []Selector{x.f.sel}
 		c.header(&h)
-		s.writeFrozen(c, x.f, &x.n, x.mayCut)
-		x.turn(exportRegistrations)
+		s.writeFrozen(c, x.f, &x.n, x.maybeFlush)
+		x.enterStage(exportRegistrations)
 	case exportRegistrations:
 		if x.next == len(x.regs) {
-			x.turn(exportLocks)
+			x.enterStage(exportLocks)
 			return
 		}
 		r := *s.regs.At(x.regs[x.next])
@@ -129,56 +129,56 @@ func (x *Export) step() {
 			c.kind(recRegistration)
 			c.registration(&r)
 		} else {
-			c.kind(recMarked)
-			c.marked(&r)
+			c.kind(recRetained)
+			c.retainedRegistration(&r)
 		}
 		x.n.registrations++
 		x.next++
 	case exportLocks:
 		if x.next == len(x.locks) {
-			x.turn(exportOutcomes)
+			x.enterStage(exportResults)
 			return
 		}
-		s.writeLock(c, x.locks[x.next].lock, &x.n, x.mayCut)
+		s.writeLock(c, x.locks[x.next].lock, &x.n, x.maybeFlush)
 		x.next++
-	case exportOutcomes:
-		if x.next == len(x.outcomes) {
-			x.turn(exportEnd)
+	case exportResults:
+		if x.next == len(x.results) {
+			x.enterStage(exportEnd)
 			return
 		}
-		if s.writeOutcome(c, x.outcomes[x.next]) {
-			x.n.outcomes++
+		if s.writeResult(c, x.results[x.next]) {
+			x.n.results++
 		}
 		x.next++
 	case exportEnd:
 		c.kind(recEnd)
 		c.end(&x.n)
-		x.cut()
-		x.turn(exportDone)
+		x.flush()
+		x.enterStage(exportDone)
 		return
 	}
-	x.mayCut()
+	x.maybeFlush()
 }
 
-func (x *Export) turn(stage int) { x.stage, x.next = stage, 0 }
+func (x *Export) enterStage(stage int) { x.stage, x.next = stage, 0 }
 
 // scanResult adds the next cached result to the export if it is in the span's hash range. Results store no
 // name, so the prefix cannot be checked. Exporting too many is harmless because results are final.
-func (x *Export) look() {
+func (x *Export) scanResult() {
 	if x.scan == none {
-		x.turn(exportHeader)
+		x.enterStage(exportHeader)
 		return
 	}
 	a := x.s.acqs.At(x.scan)
-	if hash := uint64(a.wall); hash >= x.f.sel.HashFirst && hash <= x.f.sel.HashLast && x.s.remembers(a) {
-		x.outcomes = append(x.outcomes, x.scan)
-		x.know(a.reg)
+	if hash := uint64(a.aux); hash >= x.f.sel.HashFirst && hash <= x.f.sel.HashLast && x.s.resultLive(a) {
+		x.results = append(x.results, x.scan)
+		x.addRegistration(a.reg)
 	}
 	x.scan = a.lnext
 }
 
 // sortRecords orders registrations and locks independently of their handles, which differ between replicas.
-func (x *Export) arrange() {
+func (x *Export) sortRecords() {
 	s := x.s
 	slices.SortFunc(x.regs, func(a, b uint32) int {
 		r, o := s.regs.At(a), s.regs.At(b)
@@ -196,13 +196,13 @@ func (x *Export) arrange() {
 	})
 }
 
-func (x *Export) mayCut() {
-	if len(x.c.out) >= x.cap {
-		x.cut()
+func (x *Export) maybeFlush() {
+	if len(x.c.out) >= x.chunkSize {
+		x.flush()
 	}
 }
 
-func (x *Export) cut() {
+func (x *Export) flush() {
 	if len(x.c.out) > 0 {
 		x.ready = append(x.ready, string(append([]byte{snapshotFormat}, x.c.out...)))
 		x.c.out = x.c.out[:0]

@@ -6,25 +6,25 @@ import (
 )
 
 // importSample is a single-chunk export and a snapshot of its destination.
-type exported struct {
+type importSample struct {
 	dst  []byte
 	data string
 	h    Migration
 }
 
-func exports(t testing.TB) (out []exported) {
+func importSamples(t testing.TB) (out []importSample) {
 	w := newWorld(t, 5)
 	for range 600 {
 		w.step()
-		for _, src := range w.sites {
+		for _, src := range w.shards {
 			for _, f := range src.frozen {
-				x := src.rep[0].Export(f.migration, f.slice)
+				x := src.rep[0].Export(f.migration, f.span)
 				c, _ := x.Next(1 << 30)
 				x.Close()
-				dst := w.sites[f.to-1].rep[0]
-				if len(out) < 6 && len(src.rep[0].FrozenSlices()) > 0 && dst.findMigration(f.migration).state(f.slice) == SliceUnknown {
+				dst := w.shards[f.to-1].rep[0]
+				if len(out) < 6 && len(src.rep[0].FrozenSlices()) > 0 && dst.findMigration(f.migration).state(f.span) == SliceUnknown {
 					c.Migration.Read += 1 << 20
-					out = append(out, exported{encodeSnapshot(t, dst), c.Migration.Data, *c.Migration})
+					out = append(out, importSample{encodeSnapshot(t, dst), c.Migration.Data, *c.Migration})
 				}
 			}
 		}
@@ -37,7 +37,7 @@ func exports(t testing.TB) (out []exported) {
 
 // tryImport imports possibly corrupt data and then revokes every session, checking the invariants after each
 // entry.
-func (e *exported) arrive(t testing.TB, data string) (imported bool) {
+func (e *importSample) tryImport(t testing.TB, data string) (imported bool) {
 	m, err := Restore(bytes.NewReader(e.dst))
 	if err != nil {
 		t.Fatal(err)
@@ -77,15 +77,15 @@ func (e *exported) arrive(t testing.TB, data string) (imported bool) {
 // invariant.
 func TestDamagedImports(t *testing.T) {
 	imported, rejected := 0, 0
-	for _, e := range exports(t) {
-		if !e.arrive(t, e.data) {
-			t.Fatal("an undamaged slice is rejected")
+	for _, e := range importSamples(t) {
+		if !e.tryImport(t, e.data) {
+			t.Fatal("an undamaged span is rejected")
 		}
 		for i := range len(e.data) {
 			for _, x := range []byte{1, 2, 0x80} {
 				bad := []byte(e.data)
 				bad[i] ^= x
-				if e.arrive(t, string(bad)) {
+				if e.tryImport(t, string(bad)) {
 					imported++
 				} else {
 					rejected++
@@ -99,23 +99,23 @@ func TestDamagedImports(t *testing.T) {
 }
 
 func FuzzImport(f *testing.F) {
-	all := exports(f)
+	all := importSamples(f)
 	for i, e := range all {
 		f.Add(uint8(i), []byte(e.data))
 	}
 	f.Fuzz(func(t *testing.T, i uint8, data []byte) {
-		all[int(i)%len(all)].arrive(t, string(data))
+		all[int(i)%len(all)].tryImport(t, string(data))
 	})
 }
 
 // FuzzMigrations fuzzes the seed and length of TestRandomMigrations.
-func FuzzMoves(f *testing.F) {
+func FuzzMigrations(f *testing.F) {
 	f.Add(int64(1), uint8(100))
 	f.Fuzz(func(t *testing.T, seed int64, steps uint8) {
 		w := newWorld(t, seed)
 		for range steps {
 			w.step()
 		}
-		w.settle()
+		w.finish()
 	})
 }

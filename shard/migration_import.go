@@ -12,12 +12,12 @@ import (
 // machine into the shard atomically.
 
 // stagedIndex returns the index of a span in m.staged, or -1.
-func (m *Machine) stagedAt(h *Migration) int {
-	return slices.IndexFunc(m.staged, func(s stagedRec) bool { return s.migration == h.ID && s.slice == h.Slice })
+func (m *Machine) stagedIndex(h *Migration) int {
+	return slices.IndexFunc(m.staged, func(s stagedSpan) bool { return s.migration == h.ID && s.span == h.Slice })
 }
 
 func (m *Machine) unstage(h *Migration) {
-	if i := m.stagedAt(h); i >= 0 {
+	if i := m.stagedIndex(h); i >= 0 {
 		m.staged = slices.Delete(slices.Clone(m.staged), i, i+1)
 	}
 }
@@ -25,29 +25,29 @@ func (m *Machine) unstage(h *Migration) {
 // importChunk stages one chunk, and merges the span if it was the last. Duplicate and out-of-order chunks are
 // ignored. An export at a higher index replaces the staged chunks of an earlier one.
 func (m *Machine) importChunk(h *Migration, res *Result) {
-	st := stagedRec{migration: h.ID, slice: h.Slice, read: h.Read}
-	if i := m.stagedAt(h); i >= 0 && m.staged[i].read >= h.Read {
+	st := stagedSpan{migration: h.ID, span: h.Slice, exportIndex: h.Read}
+	if i := m.stagedIndex(h); i >= 0 && m.staged[i].exportIndex >= h.Read {
 		st = m.staged[i]
 	}
 	n := len(st.chunks)
 	switch {
-	case st.read != h.Read || int(h.Chunk) > n+1 || h.Chunk == 0:
+	case st.exportIndex != h.Read || int(h.Chunk) > n+1 || h.Chunk == 0:
 		res.Status = StatusNoEffect
 		return
 	case int(h.Chunk) <= n:
 		return
 	}
-	m.changeMigration(h).alive = m.time
+	m.mutableMigration(h).lastActive = m.time
 	m.unstage(h)
 	var held uint64
 	for i := range m.staged {
 		held += m.staged[i].bytes
 	}
-	if m.tooMany(int(held+st.bytes)+len(h.Data), limitStagedBytes, res) {
+	if m.exceedsLimit(int(held+st.bytes)+len(h.Data), limitStagedBytes, res) {
 		return
 	}
 	if st.load == nil {
-		st.load = newSliceLoader()
+		st.load = newSpanLoader()
 	}
 	if st.load.chunk(h.Data) != nil {
 		res.Status = StatusInvalid
@@ -60,14 +60,14 @@ func (m *Machine) importChunk(h *Migration, res *Result) {
 		return
 	}
 	t := st.load.m
-	if m.mayTakeIn(t, h, res) {
-		m.takeIn(t)
-		m.settleSlice(h, SliceImported)
-		m.crossed(t.frozen[0].sel)
+	if m.canMerge(t, h, res) {
+		m.merge(t)
+		m.setSpanState(h, SliceImported)
+		m.recordOwnershipChange(t.frozen[0].sel)
 	}
 }
 
-func newSliceLoader() *loader { return &loader{m: newMachine(), slice: true} }
+func newSpanLoader() *loader { return &loader{m: newMachine(), span: true} }
 
 // chunk restores an import chunk, which is a format byte followed by snapshot records.
 func (l *loader) chunk(data string) error {
@@ -79,13 +79,13 @@ func (l *loader) chunk(data string) error {
 
 // canMerge checks that staging machine t contains the span that h identifies, and that merging it violates
 // neither ownership nor limits. Otherwise it fills res.
-func (m *Machine) mayTakeIn(t *Machine, h *Migration, res *Result) bool {
+func (m *Machine) canMerge(t *Machine, h *Migration, res *Result) bool {
 	if t.id != h.Peer || len(t.frozen) != 1 || len(t.owns) != 1 {
 		res.Status = StatusInvalid
 		return false
 	}
 	f := &t.frozen[0]
-	if f.migration != h.ID || f.slice != h.Slice || f.to != m.id || !f.sel.equal(&t.owns[0]) {
+	if f.migration != h.ID || f.span != h.Slice || f.to != m.id || !f.sel.equal(&t.owns[0]) {
 		res.Status = StatusInvalid
 		return false
 	}
@@ -97,99 +97,99 @@ func (m *Machine) mayTakeIn(t *Machine, h *Migration, res *Result) bool {
 	for s := t.firstReg; s != none; s = t.regs.At(s).next {
 		r := t.regs.At(s)
 		sum := *r
-		if slot, ok := m.sessions[r.session]; ok {
+		if slot, ok := m.regBySession[r.session]; ok {
 			d := m.regs.At(slot)
-			sum.holds, sum.waiting, sum.contends = sum.holds+d.holds, sum.waiting+d.waiting, sum.contends+d.contends
+			sum.numHolds, sum.numWaits, sum.numContended = sum.numHolds+d.numHolds, sum.numWaits+d.numWaits, sum.numContended+d.numContended
 		} else {
 			fresh++
 		}
-		if m.tooMany(int(sum.holds)+int(sum.waiting), limitHoldsPerRegistration, res) ||
-			m.tooMany(int(sum.waiting), limitWaitsPerRegistration, res) ||
-			m.tooMany(int(sum.contends)+int(sum.waiting), limitContendedPerRegistration, res) {
+		if m.exceedsLimit(int(sum.numHolds)+int(sum.numWaits), limitHoldsPerRegistration, res) ||
+			m.exceedsLimit(int(sum.numWaits), limitWaitsPerRegistration, res) ||
+			m.exceedsLimit(int(sum.numContended)+int(sum.numWaits), limitContendedPerRegistration, res) {
 			return false
 		}
 	}
 	for _, lock := range f.locks {
-		if x := t.locks.At(lock).extra; x != none && m.tooMany(int(t.extras.At(x).waiters), limitWaitersPerName, res) {
+		if x := t.locks.At(lock).ext; x != none && m.exceedsLimit(int(t.exts.At(x).waiters), limitWaitersPerName, res) {
 			return false
 		}
 	}
-	return !m.tooMany(int(m.regN)+fresh, limitRegistrations, res) &&
-		!m.tooMany(int(m.holds+m.waitN+t.holds+t.waitN), limitHolds, res) &&
-		!m.tooMany(int(m.waitN+t.waitN), limitWaits, res) &&
-		!m.tooMany(len(With(m.owns, f.sel)), limitSelectors, res)
+	return !m.exceedsLimit(int(m.numRegs)+fresh, limitRegistrations, res) &&
+		!m.exceedsLimit(int(m.numHolds+m.numWaits+t.numHolds+t.numWaits), limitHolds, res) &&
+		!m.exceedsLimit(int(m.numWaits+t.numWaits), limitWaits, res) &&
+		!m.exceedsLimit(len(With(m.owns, f.sel)), limitSelectors, res)
 }
 
 // importTarget is the destination's registration for an imported one.
-type target struct {
-	slot  uint32
-	fresh bool // created by this import, so it has no conflicting cached results
-	over  bool // the session was closed at the destination, so its acquires end on arrival
+type importTarget struct {
+	slot   uint32
+	fresh  bool // created by this import, so it has no conflicting cached results
+	closed bool // the session was closed at the destination, so its acquires end on arrival
 }
 
 // merger copies a staging machine into the embedded destination machine.
-type intake struct {
+type merger struct {
 	*Machine
 	from  *Machine
-	slots map[uint32]target // by registration slot in from
-	ended map[uint32]uint32 // acquires to end on arrival: staging handle to destination handle
+	slots map[uint32]importTarget // by registration slot in from
+	ended map[uint32]uint32       // acquires to end on arrival: staging handle to destination handle
 	load  loader
 }
 
 // merge copies staging machine t into m. Tokens are preserved, registrations and waits are renumbered, and
 // times are translated to m's leader time.
-func (m *Machine) takeIn(t *Machine) {
+func (m *Machine) merge(t *Machine) {
 	f := &t.frozen[0]
-	if !mutantStaleCounter || f.slice == 1 {
-		m.nextTok = max(m.nextTok, t.nextTok)
+	if !mutantStaleCounter || f.span == 1 {
+		m.nextToken = max(m.nextToken, t.nextToken)
 	}
 	m.owns = With(m.owns, f.sel)
-	in := &intake{Machine: m, from: t, slots: make(map[uint32]target), ended: make(map[uint32]uint32), load: loader{m: m}}
+	in := &merger{Machine: m, from: t, slots: make(map[uint32]importTarget), ended: make(map[uint32]uint32), load: loader{m: m}}
 	in.registrations()
-	in.number()
+	in.renumberWaits()
 	for h := uint32(1); h < t.locks.End(); h++ {
 		in.lock(t.locks.At(h))
 	}
-	for h := t.outcomes.head; h != none; h = t.acqs.At(h).lnext {
-		in.outcome(t.acqs.At(h))
+	for h := t.results.head; h != none; h = t.acqs.At(h).lnext {
+		in.cachedResult(t.acqs.At(h))
 	}
 	sel := f.sel
 	for s := t.firstReg; s != none; s = t.regs.At(s).next {
 		r := t.regs.At(s)
-		if r.holds+r.waiting == 0 || in.slots[s].over {
+		if r.numHolds+r.numWaits == 0 || in.slots[s].closed {
 			continue
 		}
 		left := r.ttl
-		if i, ok := slices.BinarySearchFunc(f.left, r.number, func(x Remaining, n Registration) int { return cmp.Compare(x.Registration, n) }); ok {
-			left = f.left[i].Left
+		if i, ok := slices.BinarySearchFunc(f.leases, r.number, func(x Remaining, n Registration) int { return cmp.Compare(x.Registration, n) }); ok {
+			left = f.leases[i].Left
 		}
-		m.news(in.slots[s].slot, f.seqs(r.number), EpochEvent{Change: ChangeImported, Selector: &sel, Shard: t.id}, left)
+		m.addEpochEvent(in.slots[s].slot, f.seqs(r.number), EpochEvent{Change: ChangeImported, Selector: &sel, Shard: t.id}, left)
 	}
-	var marked []member
+	var retained []spanMember
 	for _, x := range f.members {
 		if h := in.ended[x.acq]; h != none {
 			x.acq = h
-			marked = append(marked, x)
+			retained = append(retained, x)
 		}
 	}
-	m.endMarked(marked)
+	m.endRetained(retained)
 }
 
 // translateTime converts the source's leader time to the destination's, preserving the offset from now.
-func (in *intake) shift(at int64) int64 { return at - in.from.time + in.time }
+func (in *merger) translateTime(at int64) int64 { return at - in.from.time + in.time }
 
 // registrations finds or creates a destination registration for each imported one.
-func (in *intake) registrations() {
+func (in *merger) registrations() {
 	t := in.from
 	for s := t.firstReg; s != none; s = t.regs.At(s).next {
 		r := t.regs.At(s)
-		inUse := r.holds+r.waiting > 0
-		slot, ok := in.sessions[r.session]
+		inUse := r.numHolds+r.numWaits > 0
+		slot, ok := in.regBySession[r.session]
 		if inUse && (!ok || in.regs.At(slot).dormant) && in.wasClosed(r.session) {
 			// The session was closed here, but the export predates its close at the source.
 			slot = in.regs.Add(&in.cow)
 			*in.regs.Mut(&in.cow, slot) = regRec{client: strings.Clone(r.client), state: regEnded, endedAt: in.time, reason: ReasonClosed}
-			in.slots[s] = target{slot, true, true}
+			in.slots[s] = importTarget{slot, true, true}
 			continue
 		}
 		if mutantOverwritingImport && ok {
@@ -199,21 +199,21 @@ func (in *intake) registrations() {
 		if !ok {
 			slot = in.regs.Add(&in.cow)
 			*in.regs.Mut(&in.cow, slot) = regRec{
-				number: Registration(in.nextReg), session: r.session, client: strings.Clone(r.client), ttl: r.ttl, epoch: in.epoch0,
+				number: Registration(in.nextReg), session: r.session, client: strings.Clone(r.client), ttl: r.ttl, epoch: in.firstEpoch,
 				lastUsed: in.time, state: regLive, dormant: true,
 			}
 			in.nextReg++
-			in.enrol(slot)
+			in.linkRegistration(slot)
 		}
-		in.slots[s] = target{slot, !ok, false}
+		in.slots[s] = importTarget{slot, !ok, false}
 		if d := in.regs.Mut(&in.cow, slot); inUse {
 			d.lastUsed = in.time
 			if d.dormant {
-				in.wakeUp(slot, t.id)
+				in.activateDormant(slot, t.id)
 			}
 		}
 		d := in.regs.Mut(&in.cow, slot)
-		d.attachment = max(d.attachment, r.attachment)
+		d.streamGen = max(d.streamGen, r.streamGen)
 		in.raiseFirstIncompleteSeq(slot, r.firstIncompleteSeq)
 	}
 	for s := uint32(1); s < t.regs.End(); s++ {
@@ -222,13 +222,13 @@ func (in *intake) registrations() {
 			continue
 		}
 		slot := in.regs.Add(&in.cow)
-		*in.regs.Mut(&in.cow, slot) = regRec{client: r.client, state: regEnded, endedAt: in.shift(r.endedAt), reason: r.reason}
-		in.slots[s] = target{slot, true, false}
+		*in.regs.Mut(&in.cow, slot) = regRec{client: r.client, state: regEnded, endedAt: in.translateTime(r.endedAt), reason: r.reason}
+		in.slots[s] = importTarget{slot, true, false}
 	}
 }
 
 // renumberWaits gives the imported waits arrival numbers of the destination, preserving their order.
-func (in *intake) number() {
+func (in *merger) renumberWaits() {
 	t := in.from
 	var waits []uint32
 	for _, x := range t.frozen[0].members {
@@ -236,25 +236,25 @@ func (in *intake) number() {
 			waits = append(waits, x.acq)
 		}
 	}
-	slices.SortFunc(waits, func(a, b uint32) int { return t.order(t.acqs.At(a), t.acqs.At(b)) })
+	slices.SortFunc(waits, func(a, b uint32) int { return t.compareAcquires(t.acqs.At(a), t.acqs.At(b)) })
 	for _, h := range waits {
-		t.acqs.Mut(&t.cow, h).token = in.nextOrd
-		in.nextOrd++
+		t.acqs.Mut(&t.cow, h).token = in.nextArrival
+		in.nextArrival++
 	}
 }
 
-func (in *intake) lock(l *lockRec) {
+func (in *merger) lock(l *lockRec) {
 	t := in.from
-	v, ok := t.look(l)
+	v, ok := t.logicalLock(l)
 	if !ok {
 		return
 	}
 	x := lockRecord{string(t.nameOf(l)), v.mode, v.limit, v.delayUntil, v.delayToken, v.enqueued}
 	if x.delayUntil != 0 {
-		x.delayUntil = max(in.shift(x.delayUntil), 1)
+		x.delayUntil = max(in.translateTime(x.delayUntil), 1)
 	}
 	hash := HashName(x.name)
-	in.touch(x.name, hash) // free any garbage left from an earlier ownership of the name
+	in.findLiveLock(x.name, hash) // free any garbage left from an earlier ownership of the name
 	in.must(in.load.lock(&x))
 	for _, list := range []struct {
 		first uint32
@@ -263,24 +263,24 @@ func (in *intake) lock(l *lockRec) {
 		for h := list.first; h != none; h = t.acqs.At(h).lnext {
 			a := t.acqs.At(h)
 			r := t.acquireRecord(a)
-			r.at = in.shift(r.at)
+			r.at = in.translateTime(r.at)
 			if r.pollDeadline != 0 {
-				r.pollDeadline = max(in.shift(r.pollDeadline), 1)
+				r.pollDeadline = max(in.translateTime(r.pollDeadline), 1)
 			}
 			if list.kind == recWait {
-				w := t.waits.At(uint32(a.wall))
-				r.wall, r.deadline, r.place = 0, in.shift(w.deadline), w.place
+				w := t.waits.At(uint32(a.aux))
+				r.aux, r.deadline, r.place = 0, in.translateTime(w.deadline), w.place
 			}
 			at := in.slots[a.reg]
 			if !at.fresh {
-				in.replace(at.slot, r.id, hash)
+				in.dropStaleResult(at.slot, r.id, hash)
 			}
-			n, err := in.load.place(list.kind, at.slot, &r)
+			n, err := in.load.addAcquire(list.kind, at.slot, &r)
 			in.must(err)
-			if a.bits&kept != 0 || at.over {
+			if a.bits&flagRetained != 0 || at.closed {
 				in.ended[h] = n
 			}
-			if l.extra == none {
+			if l.ext == none {
 				break
 			}
 		}
@@ -290,35 +290,35 @@ func (in *intake) lock(l *lockRec) {
 
 // dropStaleResult drops the destination's cached result for an imported acquire, left from an earlier
 // ownership of the name. It returns false if the acquire exists here as a hold or wait.
-func (in *intake) replace(slot uint32, id AcquireID, hash uint64) bool {
-	old := in.known(slot, id, hash)
+func (in *merger) dropStaleResult(slot uint32, id AcquireID, hash uint64) bool {
+	old := in.findAcquireExact(slot, id, hash)
 	if old == none {
 		return true
 	}
-	if in.acqs.At(old).state() != acqOutcome {
+	if in.acqs.At(old).state() != acqCached {
 		return false
 	}
-	in.forget(old)
+	in.dropResult(old)
 	return true
 }
 
 // cachedResult imports a cached result and restarts its retention period.
-func (in *intake) outcome(a *acqRec) {
+func (in *merger) cachedResult(a *acqRec) {
 	r := in.from.acquireRecord(a)
-	if in.slots[a.reg].over {
+	if in.slots[a.reg].closed {
 		return
 	}
 	slot := in.slots[a.reg].slot
-	if isDone(r.id.Seq, in.regs.At(slot).firstIncompleteSeq, r.token, Reason(r.permits)) || !in.replace(slot, r.id, uint64(r.wall)) {
+	if resultObsolete(r.id.Seq, in.regs.At(slot).firstIncompleteSeq, r.token, Reason(r.permits)) || !in.dropStaleResult(slot, r.id, uint64(r.aux)) {
 		return
 	}
 	r.at = in.time
-	_, err := in.load.place(recOutcome, slot, &r)
+	_, err := in.load.addAcquire(recResult, slot, &r)
 	in.must(err)
 }
 
 // must panics on an error. The records were validated during staging, and a partial merge cannot be undone.
-func (in *intake) must(err error) {
+func (in *merger) must(err error) {
 	if err != nil {
 		panic(fmt.Sprintf("shard %d: cannot merge a validated span: %v", in.id, err))
 	}

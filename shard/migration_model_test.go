@@ -7,45 +7,45 @@ import (
 
 // testShard is a shard in TestRandomMigrations: two replicas, a clock and a reference model. The model
 // implements an import by copying the source's model as of the export.
-type site struct {
+type testShard struct {
 	w      *world
 	id     ID
 	rep    []*Machine
 	log    []entry
 	open   *Snapshot
 	time   LeaderTime
-	spots  map[string]*spot // owned names, including frozen ones
-	frozen []frozenRec
+	locks  map[string]*lockModel // owned names, including frozen ones
+	frozen []frozenSpan
 	regs   map[SessionID]Registration
 	closed map[SessionID]bool // sessions closed on this shard
 }
 
 // lockModel is the expected state of a lock on one shard.
-type spot struct {
-	holds, queue []want
+type lockModel struct {
+	holds, queue []acquireModel
 	delay        int64 // end of the lock-delay in leader time, or 0
 }
 
 // acquireModel is an expected hold or wait. endedAt is set if its session ended while the lock was frozen.
-type want struct {
-	session SessionID
-	seq     uint64
-	mode    Mode
-	delay   int64
-	token   Token
-	limit   int64 // wait deadline
-	marked  int64
-	expired bool
+type acquireModel struct {
+	session  SessionID
+	seq      uint64
+	mode     Mode
+	delay    int64
+	token    Token
+	deadline int64 // wait deadline
+	endedAt  int64
+	expired  bool
 }
 
-func (a *want) is(s SessionID, seq uint64) bool { return a.session == s && a.seq == seq }
+func (a *acquireModel) is(s SessionID, seq uint64) bool { return a.session == s && a.seq == seq }
 
-func (p *spot) clone() *spot {
-	return &spot{slices.Clone(p.holds), slices.Clone(p.queue), p.delay}
+func (p *lockModel) clone() *lockModel {
+	return &lockModel{slices.Clone(p.holds), slices.Clone(p.queue), p.delay}
 }
 
 // grantWaiters grants the grantable waiters. Their tokens are filled in later from the machine's events.
-func (p *spot) pass(now int64) {
+func (p *lockModel) grantWaiters(now int64) {
 	for len(p.queue) > 0 && p.delay == 0 {
 		a := p.queue[0]
 		if len(p.holds) > 0 && (a.mode == Exclusive || p.holds[0].mode == Exclusive) {
@@ -60,9 +60,9 @@ func (p *spot) pass(now int64) {
 }
 
 // end removes the acquires that the callback reports as gone, and starts the lock-delays of expired holds.
-func (p *spot) end(now int64, over func(a *want) (at int64, expired, gone bool)) {
-	for _, list := range []*[]want{&p.holds, &p.queue} {
-		*list = slices.DeleteFunc(slices.Clone(*list), func(a want) bool {
+func (p *lockModel) end(now int64, over func(a *acquireModel) (at int64, expired, gone bool)) {
+	for _, list := range []*[]acquireModel{&p.holds, &p.queue} {
+		*list = slices.DeleteFunc(slices.Clone(*list), func(a acquireModel) bool {
 			at, expired, gone := over(&a)
 			if gone && expired && a.token != 0 && a.delay > 0 && at+a.delay > now {
 				p.delay = max(p.delay, at+a.delay)
@@ -70,41 +70,41 @@ func (p *spot) end(now int64, over func(a *want) (at int64, expired, gone bool))
 			return gone
 		})
 	}
-	p.pass(now)
+	p.grantWaiters(now)
 }
 
 // endRetained removes the acquires of ended sessions after an unfreeze or import.
-func (p *spot) endMarked(now int64) {
-	p.end(now, func(a *want) (int64, bool, bool) { return a.marked, a.expired, a.marked != 0 })
+func (p *lockModel) endRetained(now int64) {
+	p.end(now, func(a *acquireModel) (int64, bool, bool) { return a.endedAt, a.expired, a.endedAt != 0 })
 }
 
 // markClosed marks the acquires of sessions that were closed at the destination as ended.
-func (p *spot) over(now int64, closed map[SessionID]bool) {
-	for _, list := range [][]want{p.holds, p.queue} {
+func (p *lockModel) markClosed(now int64, closed map[SessionID]bool) {
+	for _, list := range [][]acquireModel{p.holds, p.queue} {
 		for i := range list {
-			if a := &list[i]; a.marked == 0 && closed[a.session] {
-				a.marked = now
+			if a := &list[i]; a.endedAt == 0 && closed[a.session] {
+				a.endedAt = now
 			}
 		}
 	}
 }
 
 // translateTimes shifts all times to the destination's leader time.
-func (p *spot) arrive(shift int64) {
+func (p *lockModel) translateTimes(shift int64) {
 	if p.delay != 0 {
 		p.delay = max(p.delay+shift, 1)
 	}
-	for _, list := range [][]want{p.holds, p.queue} {
+	for _, list := range [][]acquireModel{p.holds, p.queue} {
 		for i := range list {
-			list[i].limit += shift
-			if list[i].marked != 0 {
-				list[i].marked += shift
+			list[i].deadline += shift
+			if list[i].endedAt != 0 {
+				list[i].endedAt += shift
 			}
 		}
 	}
 }
 
-func (s *site) frozenAt(name string) *frozenRec {
+func (s *testShard) frozenAt(name string) *frozenSpan {
 	for i := range s.frozen {
 		if s.frozen[i].sel.Contains(name) {
 			return &s.frozen[i]
@@ -114,17 +114,17 @@ func (s *site) frozenAt(name string) *frozenRec {
 }
 
 // endSession removes a session's acquires from the model, or marks them as ended if they are frozen.
-func (s *site) endSession(id SessionID, expired bool) {
+func (s *testShard) endSession(id SessionID, expired bool) {
 	now := int64(s.time)
-	for name, p := range s.spots {
+	for name, p := range s.locks {
 		if s.frozenAt(name) == nil {
-			p.end(now, func(a *want) (int64, bool, bool) { return now, expired, a.session == id && a.marked == 0 })
+			p.end(now, func(a *acquireModel) (int64, bool, bool) { return now, expired, a.session == id && a.endedAt == 0 })
 			continue
 		}
-		for _, list := range [][]want{p.holds, p.queue} {
+		for _, list := range [][]acquireModel{p.holds, p.queue} {
 			for i := range list {
-				if list[i].session == id && list[i].marked == 0 {
-					list[i].marked, list[i].expired = now, expired
+				if list[i].session == id && list[i].endedAt == 0 {
+					list[i].endedAt, list[i].expired = now, expired
 				}
 			}
 		}
@@ -133,10 +133,10 @@ func (s *site) endSession(id SessionID, expired bool) {
 }
 
 // granted checks that the model predicted a grant and that its token increased, then records the token.
-func (s *site) granted(name string, id SessionID, seq uint64, token Token) {
+func (s *testShard) granted(name string, id SessionID, seq uint64, token Token) {
 	t := s.w.t
-	p := s.spots[name]
-	i := slices.IndexFunc(p.holds, func(a want) bool { return a.is(id, seq) })
+	p := s.locks[name]
+	i := slices.IndexFunc(p.holds, func(a acquireModel) bool { return a.is(id, seq) })
 	if i < 0 || p.holds[i].token != 0 {
 		t.Fatalf("shard %d: %s was granted out of order to session %d (seq %d)", s.id, name, id[0], seq)
 	}
@@ -147,10 +147,10 @@ func (s *site) granted(name string, id SessionID, seq uint64, token Token) {
 }
 
 // compare checks a random replica against the model.
-func (s *site) compare() {
+func (s *testShard) compare() {
 	t, m := s.w.t, s.rep[s.w.rng.Intn(len(s.rep))]
 	for _, name := range s.w.names {
-		p := s.spots[name]
+		p := s.locks[name]
 		if m.Owns(name) != (p != nil) {
 			t.Fatalf("shard %d: owns %s: %v, want %v", s.id, name, m.Owns(name), p != nil)
 		}
@@ -178,10 +178,10 @@ func (s *site) compare() {
 }
 
 // checkOwnership checks that each name is served by at most one shard and owned by at least one.
-func (w *world) oneOwner() {
+func (w *world) checkOwnership() {
 	for _, name := range w.names {
 		serving, has := 0, 0
-		for _, s := range w.sites {
+		for _, s := range w.shards {
 			if place, _ := s.rep[0].Where(name); place == Here {
 				serving++
 			}
@@ -196,7 +196,7 @@ func (w *world) oneOwner() {
 }
 
 // requireResult fails the test, printing the command and its result, unless ok is set.
-func mustBe(t testing.TB, ok bool, c Command, r Result) {
+func requireResult(t testing.TB, ok bool, c Command, r Result) {
 	t.Helper()
 	if !ok {
 		t.Fatalf("unexpected result\n %+v\n %+v %+v\n %+v", c, c.Migration, r, r.Migration)

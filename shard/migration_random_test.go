@@ -13,51 +13,51 @@ import (
 // world is a set of shards that migrate names under a random client workload. Migration drivers crash, and
 // commands may be delayed or duplicated.
 type world struct {
-	t          testing.TB
-	rng        *rand.Rand
-	sites      []*site
-	names      []string
-	last       map[string]Token // the last token granted for each name
-	sessions   []SessionID
-	born       byte
-	seq        uint64
-	sent       []asked // acquires that may be repeated
-	done       []asked // below first_incomplete_seq, and still in the network
-	over       map[uint64]bool
-	closed     map[SessionID]bool
-	migrations uint64
-	slices     map[uint64]uint32
-	late       []letter
-	readings   map[reading]view
-	count      map[string]int
+	t           testing.TB
+	rng         *rand.Rand
+	shards      []*testShard
+	names       []string
+	last        map[string]Token // the last token granted for each name
+	sessions    []SessionID
+	numSessions byte
+	seq         uint64
+	sent        []sentAcquire // acquires that may be repeated
+	done        []sentAcquire // below first_incomplete_seq, and still in the network
+	ended       map[uint64]bool
+	closed      map[SessionID]bool
+	migrations  uint64
+	spans       map[uint64]uint32
+	late        []delayedCommand
+	exports     map[exportKey]exportedModel
+	count       map[string]int
 }
 
-type asked struct {
+type sentAcquire struct {
 	session SessionID
 	cmd     Command
 }
 
-type letter struct {
-	to  *site
+type delayedCommand struct {
+	to  *testShard
 	cmd Command
 }
 
 // exportKey identifies an export of a span.
-type reading struct {
+type exportKey struct {
 	migration uint64
-	slice     uint32
+	span      uint32
 	read      uint64
 }
 
-type view struct {
+type exportedModel struct {
 	at    int64 // the source's time
-	spots map[string]*spot
+	locks map[string]*lockModel
 }
 
 func newWorld(t testing.TB, seed int64) *world {
 	w := &world{
-		t: t, rng: rand.New(rand.NewSource(seed)), last: map[string]Token{}, over: map[uint64]bool{}, closed: map[SessionID]bool{},
-		slices: map[uint64]uint32{}, readings: map[reading]view{}, count: map[string]int{},
+		t: t, rng: rand.New(rand.NewSource(seed)), last: map[string]Token{}, ended: map[uint64]bool{}, closed: map[SessionID]bool{},
+		spans: map[uint64]uint32{}, exports: map[exportKey]exportedModel{}, count: map[string]int{},
 	}
 	for i := range 8 {
 		w.names = append(w.names, fmt.Sprintf("%s%d", []string{"a/", "a/b/", "c"}[i%3], i))
@@ -65,43 +65,43 @@ func newWorld(t testing.TB, seed int64) *world {
 	for i := range 3 {
 		// Equal floors make tokens collide across shards.
 		cfg := Config{ID: ID(i + 1), Floor: uint64(1000 * (1 + i*w.rng.Intn(2))), Index: 10, Term: 1}
-		s := &site{w: w, id: cfg.ID, time: LeaderTime(i * 50e9), spots: map[string]*spot{}, regs: map[SessionID]Registration{}, closed: map[SessionID]bool{}}
+		s := &testShard{w: w, id: cfg.ID, time: LeaderTime(i * 50e9), locks: map[string]*lockModel{}, regs: map[SessionID]Registration{}, closed: map[SessionID]bool{}}
 		if i == 0 {
 			cfg.Owns = everything()
 			for _, n := range w.names {
-				s.spots[n] = &spot{}
+				s.locks[n] = &lockModel{}
 			}
 		}
 		for range 2 {
 			s.rep = append(s.rep, New(cfg))
 		}
-		s.rep[1].removals = removals{w.rng.Intn(2), 1, w.rng.Intn(2), 1}
-		w.sites = append(w.sites, s)
+		s.rep[1].gcBudget = gcBudget{w.rng.Intn(2), 1, w.rng.Intn(2), 1}
+		w.shards = append(w.shards, s)
 	}
 	for range 4 {
-		w.join()
+		w.addSession()
 	}
 	return w
 }
 
-func (w *world) join() {
-	w.born++
-	w.sessions = append(w.sessions, SessionID{w.born})
+func (w *world) addSession() {
+	w.numSessions++
+	w.sessions = append(w.sessions, SessionID{w.numSessions})
 }
 
 func (w *world) client(s SessionID) string { return fmt.Sprintf("client-%d", s[0]) }
 
-func (w *world) owner(name string) *site {
-	i := slices.IndexFunc(w.sites, func(s *site) bool { return s.spots[name] != nil && s.frozenAt(name) == nil })
+func (w *world) owner(name string) *testShard {
+	i := slices.IndexFunc(w.shards, func(s *testShard) bool { return s.locks[name] != nil && s.frozenAt(name) == nil })
 	if i < 0 {
-		i = slices.IndexFunc(w.sites, func(s *site) bool { return s.spots[name] != nil })
+		i = slices.IndexFunc(w.shards, func(s *testShard) bool { return s.locks[name] != nil })
 	}
-	return w.sites[i]
+	return w.shards[i]
 }
 
 // apply applies a command to both replicas, calls updateModel with the result, and checks that all three
 // agree.
-func (s *site) apply(c Command, foresee func(r Result)) Result {
+func (s *testShard) apply(c Command, updateModel func(r Result)) Result {
 	t := s.w.t
 	b := Batch{Time: s.time, Commands: []Command{c}}
 	data := b.AppendTo(nil)
@@ -122,16 +122,16 @@ func (s *site) apply(c Command, foresee func(r Result)) Result {
 		t.Fatalf("shard %d: replicas differ after %+v %+v", s.id, c, c.Migration)
 	}
 	r := outs[0].Results[0]
-	foresee(r)
+	updateModel(r)
 	for _, e := range outs[0].Events {
 		switch e.Kind {
 		case EventRegistered:
 			s.regs[e.Session] = e.Registration
 		case EventGranted:
-			s.granted(e.Name, e.Session, number(e.Acquire), e.Token)
+			s.granted(e.Name, e.Session, seqOf(e.Acquire), e.Token)
 		}
 	}
-	s.w.oneOwner()
+	s.w.checkOwnership()
 	s.compare()
 	s.restart()
 	return r
@@ -139,7 +139,7 @@ func (s *site) apply(c Command, foresee func(r Result)) Result {
 
 // restart replaces a replica by one that loads an older snapshot and replays the
 // log since.
-func (s *site) restart() {
+func (s *testShard) restart() {
 	w := s.w
 	if s.open == nil {
 		if w.rng.Intn(10) == 0 {
@@ -174,7 +174,7 @@ func (s *site) restart() {
 	if m.Hash() != s.rep[i].Hash() {
 		w.t.Fatal("hash mismatch in a restarted replica")
 	}
-	m.removals = s.rep[i].removals
+	m.gcBudget = s.rep[i].gcBudget
 	s.rep[i] = m
 	s.open.Close()
 	s.open = nil
@@ -182,7 +182,7 @@ func (s *site) restart() {
 
 // register makes sure that the session is registered at the shard, unless it has
 // ended there.
-func (s *site) register(id SessionID) bool {
+func (s *testShard) register(id SessionID) bool {
 	if s.regs[id] != 0 {
 		return true
 	}
@@ -195,20 +195,20 @@ func (s *site) register(id SessionID) bool {
 }
 
 // checkRedirect reports whether the name is frozen or not owned, and if so checks the result's status.
-func (s *site) away(c Command, r Result) bool {
+func (s *testShard) checkRedirect(c Command, r Result) bool {
 	if f := s.frozenAt(c.Name); f != nil {
-		mustBe(s.w.t, r.Status == StatusFrozen && r.Shard == f.to, c, r)
+		requireResult(s.w.t, r.Status == StatusFrozen && r.Shard == f.to, c, r)
 		return true
 	}
-	if s.spots[c.Name] == nil {
-		mustBe(s.w.t, r.Status == StatusMoved && r.Shard != s.id || r.Status == StatusNotOwner, c, r)
+	if s.locks[c.Name] == nil {
+		requireResult(s.w.t, r.Status == StatusMoved && r.Shard != s.id || r.Status == StatusNotOwner, c, r)
 		return true
 	}
 	return false
 }
 
 // acquireIDFor returns a request ID for every fourth seq, to cover unary acquires.
-func identity(seq uint64) AcquireID {
+func acquireIDFor(seq uint64) AcquireID {
 	if seq%4 != 0 {
 		return AcquireID{Seq: seq}
 	}
@@ -217,7 +217,7 @@ func identity(seq uint64) AcquireID {
 	return id
 }
 
-func number(id AcquireID) uint64 {
+func seqOf(id AcquireID) uint64 {
 	if id.Seq != 0 {
 		return id.Seq
 	}
@@ -228,8 +228,8 @@ func number(id AcquireID) uint64 {
 // below it.
 func (w *world) firstIncompleteSeq(id SessionID) uint64 {
 	done := w.seq
-	for _, s := range w.sites {
-		for _, p := range s.spots {
+	for _, s := range w.shards {
+		for _, p := range s.locks {
 			for _, a := range p.queue {
 				if a.session == id {
 					done = min(done, a.seq)
@@ -237,11 +237,11 @@ func (w *world) firstIncompleteSeq(id SessionID) uint64 {
 			}
 		}
 	}
-	w.sent = slices.DeleteFunc(w.sent, func(a asked) bool {
-		if a.session != id || number(a.cmd.Acquire) >= done {
+	w.sent = slices.DeleteFunc(w.sent, func(a sentAcquire) bool {
+		if a.session != id || seqOf(a.cmd.Acquire) >= done {
 			return false
 		}
-		if w.over[number(a.cmd.Acquire)] {
+		if w.ended[seqOf(a.cmd.Acquire)] {
 			a.cmd.FirstIncompleteSeq = done // delayed duplicates carry the watermark
 			w.done = append(w.done, a)
 		}
@@ -253,7 +253,7 @@ func (w *world) firstIncompleteSeq(id SessionID) uint64 {
 func (w *world) acquire() {
 	id, name := w.sessions[w.rng.Intn(len(w.sessions))], w.names[w.rng.Intn(len(w.names))]
 	w.seq++
-	c := Command{Kind: KindAcquire, Acquire: identity(w.seq), Name: name, Mode: Exclusive, StreamGen: 1}
+	c := Command{Kind: KindAcquire, Acquire: acquireIDFor(w.seq), Name: name, Mode: Exclusive, StreamGen: 1}
 	if w.rng.Intn(4) == 0 {
 		c.Mode = Shared
 	}
@@ -263,56 +263,56 @@ func (w *world) acquire() {
 	if w.rng.Intn(3) == 0 {
 		c.LockDelay = int64(1+w.rng.Intn(5)) * 1e9
 	}
-	w.sent = append(w.sent, asked{id, c})
-	w.ask(id, c)
+	w.sent = append(w.sent, sentAcquire{id, c})
+	w.sendAcquire(id, c)
 }
 
 // sendAcquire sends a new or retried acquire, usually to the name's owner.
-func (w *world) ask(id SessionID, c Command) {
+func (w *world) sendAcquire(id SessionID, c Command) {
 	s := w.owner(c.Name)
 	if w.rng.Intn(8) == 0 {
-		s = w.sites[w.rng.Intn(len(w.sites))]
+		s = w.shards[w.rng.Intn(len(w.shards))]
 	}
 	if !s.register(id) {
 		return
 	}
 	c.Registration = s.regs[id]
-	seq := number(c.Acquire)
+	seq := seqOf(c.Acquire)
 	if seq == w.seq && w.rng.Intn(5) == 0 {
 		c.FirstIncompleteSeq = w.firstIncompleteSeq(id)
 	}
 	r := s.apply(c, func(r Result) {
-		if s.away(c, r) {
+		if s.checkRedirect(c, r) {
 			return
 		}
-		p, now := s.spots[c.Name], int64(s.time)
-		if i := slices.IndexFunc(p.holds, func(a want) bool { return a.is(id, seq) }); i >= 0 {
-			mustBe(w.t, r.State == AcquireGranted && r.Token == p.holds[i].token, c, r)
+		p, now := s.locks[c.Name], int64(s.time)
+		if i := slices.IndexFunc(p.holds, func(a acquireModel) bool { return a.is(id, seq) }); i >= 0 {
+			requireResult(w.t, r.State == AcquireGranted && r.Token == p.holds[i].token, c, r)
 			return
 		}
-		if i := slices.IndexFunc(p.queue, func(a want) bool { return a.is(id, seq) }); i >= 0 {
-			mustBe(w.t, r.State == AcquireWaiting && r.Position == i, c, r)
+		if i := slices.IndexFunc(p.queue, func(a acquireModel) bool { return a.is(id, seq) }); i >= 0 {
+			requireResult(w.t, r.State == AcquireWaiting && r.Position == i, c, r)
 			return
 		}
-		if w.over[seq] {
-			mustBe(w.t, r.State == AcquireEnded || r.Status == StatusStale, c, r)
+		if w.ended[seq] {
+			requireResult(w.t, r.State == AcquireEnded || r.Status == StatusStale, c, r)
 			return
 		}
-		p.pass(now) // a lock-delay without waiters ends without a command
-		p.queue = append(p.queue, want{session: id, seq: seq, mode: c.Mode, delay: c.LockDelay, limit: now + c.Wait})
-		p.pass(now)
+		p.grantWaiters(now) // a lock-delay without waiters ends without a command
+		p.queue = append(p.queue, acquireModel{session: id, seq: seq, mode: c.Mode, delay: c.LockDelay, deadline: now + c.Wait})
+		p.grantWaiters(now)
 		if n := len(p.holds); n > 0 && p.holds[n-1].is(id, seq) {
-			mustBe(w.t, r.State == AcquireGranted, c, r)
+			requireResult(w.t, r.State == AcquireGranted, c, r)
 			s.granted(c.Name, id, seq, r.Token)
 			return
 		}
 		if c.Wait == 0 {
-			mustBe(w.t, r.State == AcquireEnded && r.Reason == ReasonBusy, c, r)
+			requireResult(w.t, r.State == AcquireEnded && r.Reason == ReasonBusy, c, r)
 			p.queue = p.queue[:len(p.queue)-1]
-			w.over[seq] = true
+			w.ended[seq] = true
 			return
 		}
-		mustBe(w.t, r.State == AcquireWaiting && r.Position == len(p.queue)-1, c, r)
+		requireResult(w.t, r.State == AcquireWaiting && r.Position == len(p.queue)-1, c, r)
 	})
 	if r.Status == StatusFrozen {
 		w.count["frozen"]++
@@ -320,7 +320,7 @@ func (w *world) ask(id SessionID, c Command) {
 }
 
 // releaseOrCancel releases or cancels a random acquire, which the shard may not have received.
-func (w *world) giveUp() {
+func (w *world) releaseOrCancel() {
 	if len(w.sent) == 0 {
 		return
 	}
@@ -329,66 +329,66 @@ func (w *world) giveUp() {
 	if !s.register(a.session) {
 		return
 	}
-	seq := number(a.cmd.Acquire)
+	seq := seqOf(a.cmd.Acquire)
 	c := Command{Kind: KindCancel, Registration: s.regs[a.session], Acquire: a.cmd.Acquire, Name: a.cmd.Name, StreamGen: 1}
 	if w.rng.Intn(2) == 0 {
 		c.Kind = KindRelease
 	}
 	s.apply(c, func(r Result) {
-		if s.away(c, r) {
+		if s.checkRedirect(c, r) {
 			return
 		}
-		p, now := s.spots[c.Name], int64(s.time)
-		held := slices.ContainsFunc(p.holds, func(a2 want) bool { return a2.is(a.session, seq) })
+		p, now := s.locks[c.Name], int64(s.time)
+		held := slices.ContainsFunc(p.holds, func(a2 acquireModel) bool { return a2.is(a.session, seq) })
 		if c.Kind == KindRelease && !held {
 			return
 		}
-		mustBe(w.t, r.Status == StatusOK, c, r)
-		p.end(now, func(x *want) (int64, bool, bool) { return 0, false, x.is(a.session, seq) })
-		w.over[seq] = true
+		requireResult(w.t, r.Status == StatusOK, c, r)
+		p.end(now, func(x *acquireModel) (int64, bool, bool) { return 0, false, x.is(a.session, seq) })
+		w.ended[seq] = true
 	})
 }
 
 // endRandomSession expires a session on one shard or closes it on all, and stops retrying its acquires.
-func (w *world) die() {
-	k, s := w.rng.Intn(len(w.sessions)), w.sites[w.rng.Intn(len(w.sites))]
+func (w *world) endRandomSession() {
+	k, s := w.rng.Intn(len(w.sessions)), w.shards[w.rng.Intn(len(w.shards))]
 	id := w.sessions[k]
 	if s.regs[id] == 0 {
 		return
 	}
-	for _, list := range []*[]asked{&w.sent, &w.done} {
-		*list = slices.DeleteFunc(*list, func(a asked) bool { return a.session == id })
+	for _, list := range []*[]sentAcquire{&w.sent, &w.done} {
+		*list = slices.DeleteFunc(*list, func(a sentAcquire) bool { return a.session == id })
 	}
 	if w.rng.Intn(3) > 0 {
 		v, _ := s.rep[0].Get(s.regs[id])
 		s.apply(Command{Kind: KindExpire, Registration: s.regs[id], Epoch: v.Epoch, Term: 1}, func(r Result) {
-			mustBe(w.t, r.Status == StatusOK, Command{}, r)
+			requireResult(w.t, r.Status == StatusOK, Command{}, r)
 			s.endSession(id, true)
 		})
 		return
 	}
 	w.closed[id] = true
 	w.sessions = slices.Delete(w.sessions, k, k+1)
-	w.join()
+	w.addSession()
 	w.closeAll()
 }
 
 // closeAll closes every remaining registration of the closed sessions, as a gateway would.
 func (w *world) closeAll() {
-	for _, s := range w.sites {
-		for n := range w.born {
+	for _, s := range w.shards {
+		for n := range w.numSessions {
 			id := SessionID{n + 1}
 			if s.regs[id] == 0 || !w.closed[id] {
 				continue
 			}
 			c := Command{Kind: KindClose, Registration: s.regs[id], StreamGen: 1}
 			s.apply(c, func(r Result) {
-				mustBe(w.t, r.Status == StatusOK, c, r)
+				requireResult(w.t, r.Status == StatusOK, c, r)
 				s.closed[id] = true
-				for name, p := range s.spots {
+				for name, p := range s.locks {
 					f := s.frozenAt(name)
-					if f != nil && slices.ContainsFunc(append(slices.Clone(p.holds), p.queue...), func(a want) bool { return a.session == id && a.marked == 0 }) {
-						mustBe(w.t, slices.Contains(r.Elsewhere, f.to), c, r)
+					if f != nil && slices.ContainsFunc(append(slices.Clone(p.holds), p.queue...), func(a acquireModel) bool { return a.session == id && a.endedAt == 0 }) {
+						requireResult(w.t, slices.Contains(r.Elsewhere, f.to), c, r)
 					}
 				}
 				s.endSession(id, false)
@@ -398,7 +398,7 @@ func (w *world) closeAll() {
 }
 
 func (w *world) step() {
-	for _, s := range w.sites {
+	for _, s := range w.shards {
 		if w.rng.Intn(3) == 0 {
 			s.time += LeaderTime(w.rng.Int63n(1e9))
 		}
@@ -408,16 +408,16 @@ func (w *world) step() {
 		w.acquire()
 	case n < 40 && len(w.sent) > 0:
 		a := w.sent[w.rng.Intn(len(w.sent))]
-		w.ask(a.session, a.cmd)
+		w.sendAcquire(a.session, a.cmd)
 	case n < 43 && len(w.done) > 0:
 		a := w.done[w.rng.Intn(len(w.done))]
-		w.ask(a.session, a.cmd)
+		w.sendAcquire(a.session, a.cmd)
 	case n < 55:
-		w.giveUp()
+		w.releaseOrCancel()
 	case n < 60:
-		w.die()
+		w.endRandomSession()
 	case n < 70:
-		w.sites[w.rng.Intn(len(w.sites))].due()
+		w.shards[w.rng.Intn(len(w.shards))].due()
 	default:
 		w.drive()
 	}
@@ -425,36 +425,36 @@ func (w *world) step() {
 }
 
 // due checks the due timer commands against the model and applies them.
-func (s *site) due() {
+func (s *testShard) due() {
 	due := s.rep[0].Due(s.time, 1000)
-	for name, p := range s.spots {
+	for name, p := range s.locks {
 		for _, a := range p.queue {
-			same := func(c Command) bool { return c.Kind == KindWaitOver && c.Name == name && number(c.Acquire) == a.seq }
-			if slices.ContainsFunc(due, same) != (a.limit <= int64(s.time) && s.frozenAt(name) == nil) {
+			same := func(c Command) bool { return c.Kind == KindWaitOver && c.Name == name && seqOf(c.Acquire) == a.seq }
+			if slices.ContainsFunc(due, same) != (a.deadline <= int64(s.time) && s.frozenAt(name) == nil) {
 				s.w.t.Fatalf("shard %d: %s: %+v is due at the wrong time, now is %d", s.id, name, a, s.time)
 			}
 		}
 	}
 	for _, c := range due {
 		s.apply(c, func(r Result) {
-			p, now := s.spots[c.Name], int64(s.time)
+			p, now := s.locks[c.Name], int64(s.time)
 			switch {
 			case c.Kind == KindLeave:
 				s.endSession(s.session(c.Registration), false)
 			case c.Kind == KindWake:
-				mustBe(s.w.t, (r.Status == StatusOK) == (p.delay != 0) && p.delay <= now, c, r)
+				requireResult(s.w.t, (r.Status == StatusOK) == (p.delay != 0) && p.delay <= now, c, r)
 				p.delay = 0
-				p.pass(now)
+				p.grantWaiters(now)
 			case r.Status == StatusOK:
 				id := s.session(c.Registration)
-				p.end(now, func(a *want) (int64, bool, bool) { return 0, false, a.is(id, number(c.Acquire)) })
-				s.w.over[number(c.Acquire)] = true
+				p.end(now, func(a *acquireModel) (int64, bool, bool) { return 0, false, a.is(id, seqOf(c.Acquire)) })
+				s.w.ended[seqOf(c.Acquire)] = true
 			}
 		})
 	}
 }
 
-func (s *site) session(r Registration) SessionID {
+func (s *testShard) session(r Registration) SessionID {
 	for id, n := range s.regs {
 		if n == r {
 			return id
@@ -474,7 +474,7 @@ func TestEqualTokens(t *testing.T) {
 		}
 	}
 	for i, name := range []string{"x", "y", "z"} {
-		src := &rig{t: t, m: New(Config{ID: ID(i + 1), Owns: []Selector{{Prefix: name, HashLast: top}}})}
+		src := &rig{t: t, m: New(Config{ID: ID(i + 1), Owns: []Selector{{Prefix: name, HashLast: maxHash}}})}
 		src.apply(Command{Kind: KindAcquire, Registration: src.register(1), Acquire: AcquireID{Seq: uint64(i + 1)}, Name: name, Mode: Exclusive})
 		h := Migration{ID: uint64(i + 1), Slice: 1, Peer: 9, Selector: src.m.Selectors()[0]}
 		do(src, KindFreeze, h)
@@ -503,7 +503,7 @@ func TestEqualTokens(t *testing.T) {
 }
 
 // TestRandomMigrations runs random migrations and client commands against a reference model.
-func TestMoves(t *testing.T) {
+func TestRandomMigrations(t *testing.T) {
 	n := 60
 	if testing.Short() {
 		n = 20
@@ -522,7 +522,7 @@ func TestMoves(t *testing.T) {
 			for range 400 {
 				w.step()
 			}
-			w.settle()
+			w.finish()
 			for k, v := range w.count {
 				total[k] += v
 			}
@@ -532,9 +532,9 @@ func TestMoves(t *testing.T) {
 		}
 	}
 	t.Log(total)
-	for _, what := range []string{"frozen", "imported", "purged", "unfrozen", "back", "late"} {
-		if total[what] == 0 {
-			t.Errorf("no seed covered case %q", what)
+	for _, label := range []string{"frozen", "imported", "purged", "unfrozen", "back", "late"} {
+		if total[label] == 0 {
+			t.Errorf("no seed covered case %q", label)
 		}
 	}
 }

@@ -36,19 +36,19 @@ func (m *Machine) Where(name string) (Place, ID) {
 func (m *Machine) Generation() uint64 { return m.generation }
 
 // ownershipChange records that the shard gained or lost a selector at a generation.
-type crossing struct {
+type ownershipChange struct {
 	generation uint64
 	sel        Selector
 }
 
 // maxOwnershipChanges bounds the history that Listable consults.
-const crossingsKept = 64
+const maxOwnershipChanges = 64
 
-func (m *Machine) crossed(sel Selector) {
-	if len(m.crossings) == crossingsKept {
-		m.crossings = slices.Delete(m.crossings, 0, 1)
+func (m *Machine) recordOwnershipChange(sel Selector) {
+	if len(m.ownershipChanges) == maxOwnershipChanges {
+		m.ownershipChanges = slices.Delete(m.ownershipChanges, 0, 1)
 	}
-	m.crossings = append(m.crossings, crossing{m.generation, sel})
+	m.ownershipChanges = append(m.ownershipChanges, ownershipChange{m.generation, sel})
 }
 
 // Listable reports whether a listing of prefix that started at generation since is complete: no matching name
@@ -56,20 +56,20 @@ func (m *Machine) crossed(sel Selector) {
 // restart the listing.
 func (m *Machine) Listable(prefix string, since uint64) (ok, wait bool) {
 	all := Selector{Prefix: prefix, HashLast: math.MaxUint64}
-	for _, c := range m.crossings {
+	for _, c := range m.ownershipChanges {
 		if c.generation > since && c.sel.Overlaps(all) {
 			return false, false
 		}
 	}
-	if len(m.crossings) == crossingsKept && m.crossings[0].generation > since+1 || m.restored > since {
+	if len(m.ownershipChanges) == maxOwnershipChanges && m.ownershipChanges[0].generation > since+1 || m.restoredGen > since {
 		return false, false // the history does not reach back to since
 	}
-	wait = slices.ContainsFunc(m.frozen, func(f frozenRec) bool { return f.sel.Overlaps(all) })
+	wait = slices.ContainsFunc(m.frozen, func(f frozenSpan) bool { return f.sel.Overlaps(all) })
 	return !wait, wait
 }
 
 // frozenSpanOf returns the frozen span that contains name, or nil.
-func (m *Machine) frozenIn(name string, hash uint64) *frozenRec {
+func (m *Machine) frozenSpanOf(name string, hash uint64) *frozenSpan {
 	for i := range m.frozen {
 		if m.frozen[i].sel.contains(name, hash) {
 			return &m.frozen[i]
@@ -81,7 +81,7 @@ func (m *Machine) frozenIn(name string, hash uint64) *frozenRec {
 // serves reports whether the name is owned and not frozen. Otherwise it fills res with a rejection or
 // redirect. Ownership takes precedence over redirects, because a name can migrate back.
 func (m *Machine) serves(name string, hash uint64, res *Result) bool {
-	if f := m.frozenIn(name, hash); f != nil {
+	if f := m.frozenSpanOf(name, hash); f != nil {
 		res.Status, res.Shard = StatusFrozen, f.to
 		return false
 	}
@@ -106,22 +106,22 @@ func (m *Machine) movedName(name string, hash uint64) (ID, bool) {
 
 // movedRecently reports whether v is within MovedRetention. After that it redirects only names, not
 // registrations.
-func (s *state) remembersMoved(v *movedRec) bool { return v.at > s.time-MovedRetention }
+func (s *state) movedRecently(v *movedSpan) bool { return v.at > s.time-MovedRetention }
 
 // redirectUnregistered fills res for a command whose registration is not live. If its acquires were frozen or
 // migrated, they may survive at the destination, so the result is StatusMoved instead of
 // StatusNoRegistration.
-func (m *Machine) followed(c *Command, res *Result) {
+func (m *Machine) redirectUnregistered(c *Command, res *Result) {
 	res.Status = StatusNoRegistration
 	if c.Name != "" {
-		if f := m.frozenIn(c.Name, HashName(c.Name)); f != nil {
-			if first, end := f.of(c.Registration); first < end {
+		if f := m.frozenSpanOf(c.Name, HashName(c.Name)); f != nil {
+			if first, end := f.memberRange(c.Registration); first < end {
 				res.Status, res.Shard = StatusMoved, f.to
 				return
 			}
 		}
 	}
-	for i := len(m.moved) - 1; i >= 0 && m.remembersMoved(&m.moved[i]); i-- {
+	for i := len(m.moved) - 1; i >= 0 && m.movedRecently(&m.moved[i]); i-- {
 		v := &m.moved[i]
 		if _, ok := slices.BinarySearch(v.regs, c.Registration); !ok {
 			continue
@@ -142,7 +142,7 @@ func (m *Machine) followed(c *Command, res *Result) {
 // Renewals and closes must reach these shards too.
 func (m *Machine) MovedTo(r Registration) []ID {
 	var out []ID
-	for i := len(m.moved) - 1; i >= 0 && m.remembersMoved(&m.moved[i]); i-- {
+	for i := len(m.moved) - 1; i >= 0 && m.movedRecently(&m.moved[i]); i-- {
 		if _, ok := slices.BinarySearch(m.moved[i].regs, r); ok {
 			out = append(out, m.moved[i].to)
 		}
@@ -155,7 +155,7 @@ func (m *Machine) MovedTo(r Registration) []ID {
 func (m *Machine) Elsewhere(r Registration) []ID {
 	out := m.MovedTo(r)
 	for i := range m.frozen {
-		if lo, hi := m.frozen[i].of(r); lo < hi {
+		if lo, hi := m.frozen[i].memberRange(r); lo < hi {
 			out = append(out, m.frozen[i].to)
 		}
 	}
@@ -167,9 +167,9 @@ func (m *Machine) Elsewhere(r Registration) []ID {
 // those to which a migration is in flight. Both may contain duplicates.
 func (m *Machine) Destinations(r Registration) (moved, frozen []ID) {
 	moved = m.MovedTo(r)
-	slot, live := m.numbers[r]
-	if live && len(m.moved) == int(m.limits.MovedSlices) && m.remembersMoved(&m.moved[0]) {
-		// The limit may have evicted recent slices.
+	slot, live := m.regByNumber[r]
+	if live && len(m.moved) == int(m.limits.MovedSlices) && m.movedRecently(&m.moved[0]) {
+		// The limit may have evicted recent spans.
 		for _, e := range m.regs.At(slot).events {
 			if e.Change == ChangeMoved {
 				moved = append(moved, e.Shard)
@@ -177,7 +177,7 @@ func (m *Machine) Destinations(r Registration) (moved, frozen []ID) {
 		}
 	}
 	for i := range m.frozen {
-		if lo, hi := m.frozen[i].of(r); lo < hi {
+		if lo, hi := m.frozen[i].memberRange(r); lo < hi {
 			frozen = append(frozen, m.frozen[i].to)
 		}
 	}

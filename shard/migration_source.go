@@ -14,7 +14,7 @@ import (
 
 func (m *Machine) freeze(h *Migration, res *Result) {
 	sel := h.Selector.clone()
-	i := slices.IndexFunc(m.frozen, func(f frozenRec) bool { return f.sel.Overlaps(sel) })
+	i := slices.IndexFunc(m.frozen, func(f frozenSpan) bool { return f.sel.Overlaps(sel) })
 	switch {
 	case !Covers(m.owns, sel):
 		res.Status = StatusNotOwner
@@ -22,51 +22,51 @@ func (m *Machine) freeze(h *Migration, res *Result) {
 	case i >= 0 && !mutantFrozenTwice:
 		res.Status, res.Shard = StatusFrozen, m.frozen[i].to
 		return
-	case m.tooMany(len(m.frozen)+1, limitFrozenSlices, res),
-		m.tooMany(len(Without(m.owns, sel)), limitSelectors, res):
+	case m.exceedsLimit(len(m.frozen)+1, limitFrozenSpans, res),
+		m.exceedsLimit(len(Without(m.owns, sel)), limitSelectors, res):
 		return
 	}
-	f := frozenRec{migration: h.ID, slice: h.Slice, to: h.Peer, sel: sel}
-	m.clearLeftovers(&f.sel)
-	m.collect(&f)
+	f := frozenSpan{migration: h.ID, span: h.Slice, to: h.Peer, sel: sel}
+	m.gcSelector(&f.sel)
+	m.collectMembers(&f)
 	for _, l := range h.Left {
-		slot, ok := m.numbers[l.Registration]
+		slot, ok := m.regByNumber[l.Registration]
 		if !ok || m.regs.At(slot).epoch != l.Epoch || l.Left < 0 || l.Left > m.regs.At(slot).ttl {
 			continue
 		}
-		if first, end := f.of(l.Registration); first < end {
-			f.left = append(f.left, Remaining{Registration: l.Registration, Left: l.Left})
+		if first, end := f.memberRange(l.Registration); first < end {
+			f.leases = append(f.leases, Remaining{Registration: l.Registration, Left: l.Left})
 		}
 	}
-	slices.SortStableFunc(f.left, func(a, b Remaining) int { return cmp.Compare(a.Registration, b.Registration) })
-	f.left = slices.CompactFunc(f.left, func(a, b Remaining) bool { return a.Registration == b.Registration })
+	slices.SortStableFunc(f.leases, func(a, b Remaining) int { return cmp.Compare(a.Registration, b.Registration) })
+	f.leases = slices.CompactFunc(f.leases, func(a, b Remaining) bool { return a.Registration == b.Registration })
 	m.frozen = append(slices.Clone(m.frozen), f)
-	m.suspend(&f)
-	m.settleSlice(h, SliceFrozen)
-	m.tellMembers(&f, ChangeFrozen)
+	m.suspendTimers(&f)
+	m.setSpanState(h, SliceFrozen)
+	m.notifyMembers(&f, ChangeFrozen)
 }
 
 // eachLock calls yield for every lock record in sel, in no particular order. The top hash byte in each record
 // avoids hashing most names outside the range.
-func (s *state) each(sel *Selector, yield func(h uint32, l *lockRec)) {
+func (s *state) eachLock(sel *Selector, yield func(h uint32, l *lockRec)) {
 	first, last := uint8(sel.HashFirst>>56), uint8(sel.HashLast>>56)
 	for h := uint32(1); h < s.locks.End(); h++ {
 		l := s.locks.At(h)
-		if l.length == 0 || l.top < first || l.top > last {
+		if l.length == 0 || l.hashTop < first || l.hashTop > last {
 			continue
 		}
 		name := s.nameOf(l)
-		if hash := xxhash.Sum64(name); hash >= sel.HashFirst && hash <= sel.HashLast && selects(sel, name) {
+		if hash := xxhash.Sum64(name); hash >= sel.HashFirst && hash <= sel.HashLast && matchesPrefixes(sel, name) {
 			yield(h, l)
 		}
 	}
 }
 
 // collectMembers fills f.locks and f.members with the locks, holds and waits in f.sel.
-func (m *Machine) collect(f *frozenRec) {
+func (m *Machine) collectMembers(f *frozenSpan) {
 	f.locks, f.members = nil, nil
-	m.each(&f.sel, func(h uint32, l *lockRec) {
-		v, ok := m.look(l)
+	m.eachLock(&f.sel, func(h uint32, l *lockRec) {
+		v, ok := m.logicalLock(l)
 		if !ok {
 			return // garbage, which GC may free while the span is frozen
 		}
@@ -74,14 +74,14 @@ func (m *Machine) collect(f *frozenRec) {
 		for _, first := range []uint32{v.holder, v.waiter} {
 			for a := first; a != none; a = m.acqs.At(a).lnext {
 				r := m.acqs.At(a)
-				f.members = append(f.members, member{m.regs.At(r.reg).number, r.token, r.checksum(), a, r.state() == acqWaiting})
-				if l.extra == none {
+				f.members = append(f.members, spanMember{m.regs.At(r.reg).number, r.token, r.checksum(), a, r.state() == acqWaiting})
+				if l.ext == none {
 					break
 				}
 			}
 		}
 	})
-	slices.SortFunc(f.members, func(a, b member) int {
+	slices.SortFunc(f.members, func(a, b spanMember) int {
 		switch {
 		case a.reg != b.reg:
 			return cmp.Compare(a.reg, b.reg)
@@ -93,13 +93,13 @@ func (m *Machine) collect(f *frozenRec) {
 		case a.token != b.token:
 			return cmp.Compare(a.token, b.token)
 		}
-		return m.order(m.acqs.At(a.acq), m.acqs.At(b.acq))
+		return m.compareAcquires(m.acqs.At(a.acq), m.acqs.At(b.acq))
 	})
 }
 
 // compareAcquires orders two holds by token or two waits by arrival. The lock name breaks ties, since holds
 // imported from different shards can have equal tokens.
-func (m *Machine) order(a, b *acqRec) int {
+func (m *Machine) compareAcquires(a, b *acqRec) int {
 	if a.token != b.token {
 		return cmp.Compare(a.token, b.token)
 	}
@@ -107,39 +107,39 @@ func (m *Machine) order(a, b *acqRec) int {
 }
 
 // suspendTimers stops the wait, poll and lock-delay timers of a frozen span.
-func (m *Machine) suspend(f *frozenRec) {
+func (m *Machine) suspendTimers(f *frozenSpan) {
 	for _, h := range f.locks {
-		if x := m.locks.At(h).extra; x != none {
-			m.delays.drop(x)
-			m.idle.drop(x)
+		if x := m.locks.At(h).ext; x != none {
+			m.delayTimers.drop(x)
+			m.gcDelayTimers.drop(x)
 		}
 	}
 	for _, x := range f.members {
 		m.uncollected.drop(x.acq)
 		if x.waits {
-			m.deadlines.drop(uint32(m.acqs.At(x.acq).wall))
+			m.waitTimers.drop(uint32(m.acqs.At(x.acq).aux))
 		}
 	}
 }
 
 // resumeTimers restarts the timers of an unfrozen span with their original deadlines.
-func (m *Machine) resume(f *frozenRec) {
+func (m *Machine) resumeTimers(f *frozenSpan) {
 	for _, h := range f.locks {
-		if m.locks.At(h).extra != none {
-			m.retime(h)
+		if m.locks.At(h).ext != none {
+			m.updateDelayTimer(h)
 		}
 	}
 	for _, x := range f.members {
 		m.armCollection(x.acq)
 		if x.waits {
-			w := uint32(m.acqs.At(x.acq).wall)
-			m.deadlines.set(w, m.waits.At(w).deadline)
+			w := uint32(m.acqs.At(x.acq).aux)
+			m.waitTimers.set(w, m.waits.At(w).deadline)
 		}
 	}
 }
 
 // notifyMembers records an epoch event for each live registration with a hold or wait in the span.
-func (m *Machine) tellMembers(f *frozenRec, what Change) {
+func (m *Machine) notifyMembers(f *frozenSpan, change Change) {
 	var last Registration
 	sel := f.sel
 	for _, x := range f.members {
@@ -147,38 +147,38 @@ func (m *Machine) tellMembers(f *frozenRec, what Change) {
 			continue
 		}
 		last = x.reg
-		if slot, ok := m.numbers[x.reg]; ok {
-			m.news(slot, f.seqs(x.reg), EpochEvent{Change: what, Selector: &sel, Shard: f.to}, 0)
+		if slot, ok := m.regByNumber[x.reg]; ok {
+			m.addEpochEvent(slot, f.seqs(x.reg), EpochEvent{Change: change, Selector: &sel, Shard: f.to}, 0)
 		}
 	}
 }
 
 // retainFrozen unlinks an ending registration's frozen holds and waits from it and flags them as retained.
 // They stay on their locks until the span is unfrozen or imported (invariant 13).
-func (m *Machine) keep(slot uint32) {
+func (m *Machine) retainFrozen(slot uint32) {
 	number := m.regs.At(slot).number
 	for i := range m.frozen {
 		f := &m.frozen[i]
-		first, end := f.of(number)
+		first, end := f.memberRange(number)
 		for _, x := range f.members[first:end] {
 			if x.waits {
-				m.emitEnded(x.acq, ReasonRegistrationEnded)
+				m.emitWaitEnded(x.acq, ReasonRegistrationEnded)
 			}
-			m.unlist(x.acq)
+			m.unlinkFromRegistration(x.acq)
 			a := m.acqs.Mut(&m.cow, x.acq)
-			a.bits = a.bits&^contended | kept
-			m.regs.Mut(&m.cow, slot).kept++
+			a.bits = a.bits&^flagContended | flagRetained
+			m.regs.Mut(&m.cow, slot).numRetained++
 		}
 	}
 }
 
 // endRetained ends the holds and waits of ended registrations in a span that was just unfrozen or imported.
 // It removes all of them before granting, so that no lock goes to an ended registration.
-func (m *Machine) endMarked(members []member) {
+func (m *Machine) endRetained(members []spanMember) {
 	touched := m.touched[:0]
 	for _, x := range members {
 		a := m.acqs.At(x.acq)
-		if a.bits&kept == 0 {
+		if a.bits&flagRetained == 0 {
 			continue
 		}
 		touched = append(touched, a.lock)
@@ -198,8 +198,8 @@ func (m *Machine) endMarked(members []member) {
 }
 
 // takeFrozen removes a span from m.frozen and returns it.
-func (m *Machine) takeFrozen(h *Migration) frozenRec {
-	i := slices.IndexFunc(m.frozen, func(f frozenRec) bool { return f.migration == h.ID && f.slice == h.Slice })
+func (m *Machine) takeFrozen(h *Migration) frozenSpan {
+	i := slices.IndexFunc(m.frozen, func(f frozenSpan) bool { return f.migration == h.ID && f.span == h.Slice })
 	f := m.frozen[i]
 	m.frozen = slices.Delete(slices.Clone(m.frozen), i, i+1)
 	return f
@@ -208,24 +208,24 @@ func (m *Machine) takeFrozen(h *Migration) frozenRec {
 // unfreeze resumes serving a span that the destination has rejected.
 func (m *Machine) unfreeze(h *Migration) {
 	f := m.takeFrozen(h)
-	m.settleSlice(h, SliceUnfrozen)
-	m.resume(&f)
-	m.tellMembers(&f, ChangeUnfrozen)
-	m.endMarked(f.members)
+	m.setSpanState(h, SliceUnfrozen)
+	m.resumeTimers(&f)
+	m.notifyMembers(&f, ChangeUnfrozen)
+	m.endRetained(f.members)
 }
 
-// purge removes a slice that its destination has imported.
+// purge removes a span that its destination has imported.
 func (m *Machine) purge(h *Migration) {
 	f := m.takeFrozen(h)
-	m.settleSlice(h, SlicePurged)
-	m.sendOff(&f)
+	m.setSpanState(h, SlicePurged)
+	m.disownSpan(&f)
 }
 
 // disownSpan deletes a span's locks, records a redirect to its destination and notifies its sessions.
-func (m *Machine) sendOff(f *frozenRec) {
-	m.crossed(f.sel)
+func (m *Machine) disownSpan(f *frozenSpan) {
+	m.recordOwnershipChange(f.sel)
 	m.owns = Without(m.owns, f.sel)
-	v := movedRec{migration: f.migration, slice: f.slice, to: f.to, sel: f.sel, at: m.time}
+	v := movedSpan{migration: f.migration, span: f.span, to: f.to, sel: f.sel, at: m.time}
 	for _, x := range f.members {
 		// Include ended registrations: the destination may have imported their holds before they ended.
 		if n := len(v.regs); n == 0 || v.regs[n-1] != x.reg {
@@ -236,13 +236,13 @@ func (m *Machine) sendOff(f *frozenRec) {
 	m.moved = append(slices.Clone(m.moved), v)
 	if n := len(m.moved) - int(m.limits.MovedSlices); n > 0 {
 		m.moved = m.moved[n:]
-		m.movedBare = max(m.movedBare-n, 0)
+		m.movedTrimmed = max(m.movedTrimmed-n, 0)
 	}
-	m.tellMembers(f, ChangeMoved)
+	m.notifyMembers(f, ChangeMoved)
 }
 
 // removeAll frees the locks, holds and waits collected in f.
-func (m *Machine) removeAll(f *frozenRec) {
+func (m *Machine) removeAll(f *frozenSpan) {
 	for _, x := range f.members {
 		m.removeMember(x.acq)
 	}
@@ -254,19 +254,19 @@ func (m *Machine) removeAll(f *frozenRec) {
 // removeMember frees a hold or wait without unlinking it from its lock, which the caller frees next.
 func (m *Machine) removeMember(h uint32) {
 	a := m.acqs.At(h)
-	live := a.bits&kept == 0
+	live := a.bits&flagRetained == 0
 	slot := a.reg
 	if a.state() == acqGranted {
 		if a.mode != Exclusive {
 			m.byToken.Remove(tokenHash(Token(a.token)), h)
 		}
 		if live {
-			m.holds--
+			m.numHolds--
 		}
 	} else {
-		m.waits.Remove(&m.cow, uint32(a.wall))
+		m.waits.Remove(&m.cow, uint32(a.aux))
 		if live {
-			m.waitN--
+			m.numWaits--
 		}
 	}
 	m.dropAcquire(h)

@@ -3,7 +3,7 @@ package shard
 import "github.com/cespare/xxhash/v2"
 
 // splitBuckets is the number of equal-width buckets in a Splitter's histogram.
-const cutParts = 1 << 16
+const splitBuckets = 1 << 16
 
 // Cutting divides a selector into spans with similar lock counts. Machine.ScanSplitter builds its histogram
 // of name hashes incrementally.
@@ -17,20 +17,20 @@ type Cutting struct {
 
 // NewCutting returns a Splitter for sel with an empty histogram.
 func NewCutting(sel Selector) *Cutting {
-	return &Cutting{sel: sel, width: (sel.HashLast-sel.HashFirst)/cutParts + 1, counts: make([]uint32, cutParts), next: 1}
+	return &Cutting{sel: sel, width: (sel.HashLast-sel.HashFirst)/splitBuckets + 1, counts: make([]uint32, splitBuckets), next: 1}
 }
 
 // Count adds up to limit more lock records to x and reports whether the scan is complete. All calls for x
 // must use the same machine.
-func (m *Machine) Count(x *Cutting, most int) (done bool) {
-	for ; x.next < m.locks.End() && most > 0; most-- {
+func (m *Machine) Count(x *Cutting, limit int) (done bool) {
+	for ; x.next < m.locks.End() && limit > 0; limit-- {
 		l := m.locks.At(x.next)
 		x.next++
 		if l.length == 0 {
 			continue
 		}
 		name := m.nameOf(l)
-		if hash := xxhash.Sum64(name); hash >= x.sel.HashFirst && hash <= x.sel.HashLast && selects(&x.sel, name) {
+		if hash := xxhash.Sum64(name); hash >= x.sel.HashFirst && hash <= x.sel.HashLast && matchesPrefixes(&x.sel, name) {
 			x.counts[(hash-x.sel.HashFirst)/x.width]++
 			x.names++
 		}
@@ -43,11 +43,11 @@ func (x *Cutting) Names() int { return x.names }
 
 // Slices partitions the selector, in hash order, into spans of at most limit locks. A span is larger only if
 // a single bucket is. limit must be positive.
-func (x *Cutting) Slices(most int) []Selector {
+func (x *Cutting) Slices(limit int) []Selector {
 	var out []Selector
 	rest, n := x.sel, 0
 	for i, c := range x.counts {
-		if n += int(c); c == 0 || n <= most || n == int(c) {
+		if n += int(c); c == 0 || n <= limit || n == int(c) {
 			continue
 		}
 		part := rest

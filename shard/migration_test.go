@@ -31,10 +31,10 @@ func (r *rig) step(k Kind, h Migration) Result {
 }
 
 // transfer exports and imports a frozen span, and returns the last result.
-func (p pair) carry(id uint64, slice uint32) (r Result) {
-	x := p.src.m.Export(id, slice)
+func (p pair) transfer(id uint64, span uint32) (r Result) {
+	x := p.src.m.Export(id, span)
 	defer x.Close()
-	x.cap = 500
+	x.chunkSize = 500
 	for done := false; !done; {
 		var c *Command
 		if c, done = x.Next(100); c != nil {
@@ -49,7 +49,7 @@ func (p pair) carry(id uint64, slice uint32) (r Result) {
 
 // TestMigrationLimits checks that each limit rejects a migration step by name and that no span is imported.
 func TestMigrationLimits(t *testing.T) {
-	names := func(s string) Selector { return Selector{Prefix: s, HashLast: top} }
+	names := func(s string) Selector { return Selector{Prefix: s, HashLast: maxHash} }
 	begin := func(p pair) { p.dst.step(KindBegin, Migration{ID: 1, Peer: 1}) }
 	freeze := func(p pair, n uint32, s string) Result {
 		return p.src.step(KindFreeze, Migration{ID: 1, Slice: n, Peer: 2, Selector: names(s)})
@@ -81,28 +81,28 @@ func TestMigrationLimits(t *testing.T) {
 			begin(p)
 			hold(p, 40, 0)
 			freeze(p, 1, "x")
-			return p.carry(1, 1)
+			return p.transfer(1, 1)
 		}},
 		"holds": {Limits{Holds: 4}, func(p pair) Result {
 			begin(p)
 			p.src.m.limits.Holds = 100
 			hold(p, 10, 0)
 			freeze(p, 1, "x")
-			return p.carry(1, 1)
+			return p.transfer(1, 1)
 		}},
 		"waits": {Limits{Waits: 3}, func(p pair) Result {
 			begin(p)
 			p.src.m.limits.Waits = 100
 			hold(p, 10, 1e9)
 			freeze(p, 1, "x")
-			return p.carry(1, 1)
+			return p.transfer(1, 1)
 		}},
 		"registrations": {Limits{Registrations: 1}, func(p pair) Result {
 			begin(p)
 			p.src.m.limits.Registrations = 100
 			hold(p, 4, 1e9)
 			freeze(p, 1, "x")
-			return p.carry(1, 1)
+			return p.transfer(1, 1)
 		}},
 	} {
 		p := newPair(t, c.l)
@@ -128,13 +128,13 @@ func TestListable(t *testing.T) {
 	}
 	p.dst.step(KindBegin, Migration{ID: 1, Peer: 1})
 	here := p.dst.m.Generation()
-	h := Migration{ID: 1, Slice: 1, Peer: 2, Selector: Selector{Prefix: "x/", HashLast: top}}
+	h := Migration{ID: 1, Slice: 1, Peer: 2, Selector: Selector{Prefix: "x/", HashLast: maxHash}}
 	p.src.step(KindFreeze, h)
 	expect(p.src, "", at, false, true)
 	expect(p.src, "x", at, false, true)
 	expect(p.src, "y", at, true, false)
 	expect(p.dst, "x/1", here, true, false)
-	p.carry(1, 1)
+	p.transfer(1, 1)
 	expect(p.dst, "x/1", here, false, false)
 	expect(p.dst, "y", here, true, false)
 	expect(p.dst, "x/1", p.dst.m.Generation(), true, false)
@@ -142,7 +142,7 @@ func TestListable(t *testing.T) {
 	expect(p.src, "", at, false, false)
 	expect(p.src, "y", at, true, false)
 	expect(p.src, "x", p.src.m.Generation(), true, false)
-	for i := range crossingsKept {
+	for i := range maxOwnershipChanges {
 		h.Slice, h.Selector.Prefix = uint32(i+2), fmt.Sprintf("%c/", 'A'+i)
 		p.src.step(KindFreeze, h)
 		p.src.step(KindPurge, h)
@@ -158,7 +158,7 @@ func TestMovedTo(t *testing.T) {
 	for i := range 3 {
 		name := fmt.Sprintf("%d/", i)
 		p.src.apply(Command{Kind: KindAcquire, Registration: ann, Acquire: AcquireID{Seq: uint64(i + 1)}, Name: name, Mode: Exclusive})
-		h := Migration{ID: 1, Slice: uint32(i + 1), Peer: 2, Selector: Selector{Prefix: name, HashLast: top}}
+		h := Migration{ID: 1, Slice: uint32(i + 1), Peer: 2, Selector: Selector{Prefix: name, HashLast: maxHash}}
 		p.src.step(KindFreeze, h)
 		p.src.step(KindPurge, h)
 		if got := p.src.m.MovedTo(ann); !slices.Equal(got, []ID{2}) || p.src.m.MovedTo(ben) != nil {
@@ -169,8 +169,8 @@ func TestMovedTo(t *testing.T) {
 	for range 5 {
 		p.src.apply(Command{Kind: KindWake, Name: "none"})
 	}
-	if got := p.src.m.MovedTo(ann); got != nil || p.src.m.movedBare != 2 {
-		t.Error(got, p.src.m.movedBare)
+	if got := p.src.m.MovedTo(ann); got != nil || p.src.m.movedTrimmed != 2 {
+		t.Error(got, p.src.m.movedTrimmed)
 	}
 	for name, want := range map[string]Place{"0/a": Elsewhere, "1/a": Moved, "2/a": Moved, "3/a": Here} {
 		if got, _ := p.src.m.Where(name); got != want {
@@ -180,18 +180,18 @@ func TestMovedTo(t *testing.T) {
 }
 
 // TestSplitter checks that the spans partition the selector and respect the size limit.
-func TestCut(t *testing.T) {
+func TestSplitter(t *testing.T) {
 	r := newRig(t)
-	r.take(r.register(1), 0, 5_000, 0)
-	cut := func(sel Selector, most int) []Selector {
+	r.acquireMany(r.register(1), 0, 5_000, 0)
+	cut := func(sel Selector, limit int) []Selector {
 		x := NewCutting(sel)
 		for !r.m.Count(x, 999) {
 		}
-		return x.Slices(most)
+		return x.Slices(limit)
 	}
-	whole := Selector{Prefix: "tenant-00", Excluded: []string{"tenant-001"}, HashLast: top}
+	whole := Selector{Prefix: "tenant-00", Excluded: []string{"tenant-001"}, HashLast: maxHash}
 	parts := cut(whole, 30)
-	inAll, most := 0, 0
+	total, limit := 0, 0
 	for _, part := range parts {
 		n := 0
 		for i := range 5_000 {
@@ -199,12 +199,12 @@ func TestCut(t *testing.T) {
 				n++
 			}
 		}
-		inAll, most = inAll+n, max(most, n)
+		total, limit = total+n, max(limit, n)
 	}
-	if inAll != 450 || most != 30 || len(parts) != 15 || !Covers(parts, whole) {
-		t.Fatalf("%d parts with %d names, at most %d", len(parts), inAll, most)
+	if total != 450 || limit != 30 || len(parts) != 15 || !Covers(parts, whole) {
+		t.Fatalf("%d parts with %d names, at most %d", len(parts), total, limit)
 	}
-	if got := cut(Selector{Prefix: "none", HashLast: top}, 30); len(got) != 1 {
+	if got := cut(Selector{Prefix: "none", HashLast: maxHash}, 30); len(got) != 1 {
 		t.Fatal(got)
 	}
 	// Hash ranges narrower than the bucket count.
@@ -218,10 +218,10 @@ func TestCut(t *testing.T) {
 
 // TestConcurrentExport checks that exports and snapshots read on other goroutines are isolated from later
 // entries.
-func TestExportBesideTheMachine(t *testing.T) {
+func TestConcurrentExport(t *testing.T) {
 	p := newPair(t, Limits{})
 	ann := p.src.register(1)
-	p.src.take(ann, 0, 4_000, 0)
+	p.src.acquireMany(ann, 0, 4_000, 0)
 	read := func(x *Export) (all []Command) {
 		defer x.Close()
 		for done := false; !done; {
@@ -255,9 +255,9 @@ func TestExportBesideTheMachine(t *testing.T) {
 
 // TestImportOverGarbage migrates a held lock back to a shard that still has a garbage record of its elapsed
 // lock-delay.
-func TestBackToALeftover(t *testing.T) {
+func TestImportOverGarbage(t *testing.T) {
 	p := newPair(t, Limits{})
-	p.src.m.removals = removals{}
+	p.src.m.gcBudget = gcBudget{}
 	hold := func(r *rig, reg Registration, delay int64) {
 		c := Command{Kind: KindAcquire, Registration: reg, Acquire: AcquireID{Seq: 1}, Name: "x", Mode: Shared, LockDelay: delay}
 		if res := r.apply(c)[0]; res.State != AcquireGranted {
@@ -268,10 +268,10 @@ func TestBackToALeftover(t *testing.T) {
 	hold(p.src, ann, 1e9)
 	p.src.apply(Command{Kind: KindExpire, Registration: ann, Epoch: 1, Term: 1})
 	p.src.time += 2e9
-	h := Migration{ID: 1, Slice: 1, Peer: 2, Selector: Selector{Prefix: "x", HashLast: top}}
+	h := Migration{ID: 1, Slice: 1, Peer: 2, Selector: Selector{Prefix: "x", HashLast: maxHash}}
 	p.dst.step(KindBegin, Migration{ID: 1, Peer: 1})
 	p.src.step(KindFreeze, h)
-	p.carry(1, 1)
+	p.transfer(1, 1)
 	p.src.step(KindPurge, h)
 	if p.src.m.locks.Len() != 1 {
 		t.Fatal("no garbage record remains; the test is vacuous")
@@ -281,7 +281,7 @@ func TestBackToALeftover(t *testing.T) {
 	p.src.step(KindBegin, Migration{ID: 2, Peer: 2})
 	p.dst.step(KindFreeze, h)
 	back := pair{p.dst, p.src}
-	if r := back.carry(2, 1); r.Migration.Slice != SliceImported || len(p.src.m.Describe("x").Holders) != 1 {
+	if r := back.transfer(2, 1); r.Migration.Slice != SliceImported || len(p.src.m.Describe("x").Holders) != 1 {
 		t.Fatalf("%+v", r)
 	}
 }
@@ -292,8 +292,8 @@ func TestRegistrationsMove(t *testing.T) {
 	p := newPair(t, Limits{})
 	ann, bob := p.src.register(1), p.src.register(2)
 	known := p.dst.register(2)
-	p.src.take(ann, 0, 2, 0)
-	p.src.take(bob, 2, 2, 0)
+	p.src.acquireMany(ann, 0, 2, 0)
+	p.src.acquireMany(bob, 2, 2, 0)
 	where := func(want ...ID) {
 		t.Helper()
 		if got := p.src.m.Elsewhere(ann); !slices.Equal(got, want) {
@@ -308,7 +308,7 @@ func TestRegistrationsMove(t *testing.T) {
 	if got := p.src.m.MovedTo(ann); got != nil {
 		t.Fatalf("moved to %v already", got)
 	}
-	p.carry(1, 1)
+	p.transfer(1, 1)
 	fresh := map[Registration]bool{}
 	for _, e := range p.dst.out.Events {
 		switch e.Kind {
@@ -353,13 +353,13 @@ func TestValidateMigration(t *testing.T) {
 
 // TestCloseDuringMigration closes a session on both shards between export and import. Its hold must end on
 // arrival, and the next waiter must be granted.
-func TestClosedOnTheWay(t *testing.T) {
+func TestCloseDuringMigration(t *testing.T) {
 	p := newPair(t, Limits{})
 	ann, ben := p.src.register(1), p.src.register(2)
 	for i, reg := range []Registration{ann, ben} {
 		p.src.apply(Command{Kind: KindAcquire, Registration: reg, Acquire: AcquireID{Seq: uint64(i + 1)}, Name: "x", Mode: Exclusive, Wait: 1e9})
 	}
-	h := Migration{ID: 1, Slice: 1, Peer: 2, Selector: Selector{HashLast: top}}
+	h := Migration{ID: 1, Slice: 1, Peer: 2, Selector: Selector{HashLast: maxHash}}
 	p.dst.step(KindBegin, Migration{ID: 1, Peer: 1})
 	p.src.step(KindFreeze, h)
 	x := p.src.m.Export(1, 1)

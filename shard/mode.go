@@ -31,7 +31,7 @@ func modesConflict(a, b Mode) bool { return (a == Counted) != (b == Counted) }
 
 // grantable reports whether the lock's holds and lock-delay permit one more hold. It does not check queue
 // order. A lock-delay with waiters lasts until KindEndLockDelay is applied.
-func (m *Machine) fits(l *lockRec, x *extraRec, mode Mode, permits uint32) bool {
+func (m *Machine) grantable(l *lockRec, x *lockExt, mode Mode, permits uint32) bool {
 	switch {
 	case x.delayUntil > m.time || x.delayUntil != 0 && x.waiters > 0:
 		return false

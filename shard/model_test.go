@@ -8,20 +8,20 @@ import (
 // model is a naive reference implementation of Machine without lazy GC, written independently from the
 // package comment.
 type model struct {
-	limits  Limits
-	owns    Selector
-	term    uint64
-	time    int64
-	wall    int64
-	tok     uint64
-	reg     uint64
-	epoch0  uint64
-	locks   map[string]*mLock
-	regs    map[Registration]*mReg
-	ends    []EndedView // oldest first
-	results []Result
-	events  []Event
-	by      Command // the last ForceRelease
+	limits     Limits
+	owns       Selector
+	term       uint64
+	time       int64
+	wall       int64
+	tok        uint64
+	reg        uint64
+	firstEpoch uint64
+	locks      map[string]*mLock
+	regs       map[Registration]*mReg
+	ends       []EndedView // oldest first
+	results    []Result
+	events     []Event
+	lastForce  Command // the last ForceRelease
 }
 
 type mLock struct {
@@ -54,7 +54,7 @@ type mAcq struct {
 	reason   Reason
 	limit    string
 	limitVal uint64
-	asked    Command
+	request  Command
 	token    Token
 	at       int64 // time of the last state change
 	wall     int64
@@ -63,7 +63,7 @@ type mAcq struct {
 
 func newModel(cfg Config) *model {
 	return &model{
-		limits: cfg.Limits, owns: cfg.Owns[0], tok: cfg.Floor, reg: cfg.Floor, epoch0: cfg.Floor,
+		limits: cfg.Limits, owns: cfg.Owns[0], tok: cfg.Floor, reg: cfg.Floor, firstEpoch: cfg.Floor,
 		locks: map[string]*mLock{}, regs: map[Registration]*mReg{},
 	}
 }
@@ -82,7 +82,7 @@ func (m *model) apply(term uint64, b Batch) {
 func (m *model) clean() {
 	for _, r := range m.regs {
 		for id, a := range r.acqs {
-			if a.state == AcquireEnded && (a.at+OutcomeRetention <= m.time || id.Seq != 0 && id.Seq < r.firstIncompleteSeq && (a.token == 0 || releasedFor(a.reason))) {
+			if a.state == AcquireEnded && (a.at+OutcomeRetention <= m.time || id.Seq != 0 && id.Seq < r.firstIncompleteSeq && (a.token == 0 || isRelease(a.reason))) {
 				delete(r.acqs, id)
 			}
 		}
@@ -118,13 +118,13 @@ func (m *model) count(st AcquireState) (n uint32) {
 }
 
 // numContended counts a registration's contended holds and waits.
-func (m *model) contends(r *mReg) uint32 {
+func (m *model) numContended(r *mReg) uint32 {
 	return r.count(AcquireWaiting, nil) + r.count(AcquireGranted, func(a *mAcq) bool {
 		return a.mode != Exclusive || len(m.locks[a.name].queue) > 0
 	})
 }
 
-func (m *model) acting(c Command, res *Result) *mReg {
+func (m *model) useRegistration(c Command, res *Result) *mReg {
 	r := m.regs[c.Registration]
 	if r == nil {
 		res.Status = StatusNoRegistration
@@ -133,7 +133,7 @@ func (m *model) acting(c Command, res *Result) *mReg {
 		}
 		return nil
 	}
-	defer m.inForce(r, res)
+	defer m.reportRegistration(r, res)
 	if c.StreamGen != 0 && c.StreamGen < r.view.StreamGen {
 		res.Status = StatusOldStreamGen
 		return nil
@@ -145,7 +145,7 @@ func (m *model) acting(c Command, res *Result) *mReg {
 	return r
 }
 
-func (m *model) inForce(r *mReg, res *Result) {
+func (m *model) reportRegistration(r *mReg, res *Result) {
 	res.Registration, res.Epoch, res.StreamGen = r.view.Registration, r.view.Epoch, r.view.StreamGen
 }
 
@@ -157,7 +157,7 @@ func (m *model) command(c Command) (res Result) {
 		for _, r := range m.regs {
 			if r.view.Session == c.Session {
 				c.Registration = r.view.Registration
-				m.acting(c, &res)
+				m.useRegistration(c, &res)
 				return res
 			}
 		}
@@ -172,10 +172,10 @@ func (m *model) command(c Command) (res Result) {
 			return Result{Status: StatusLimit, LimitName: "registrations", LimitValue: uint64(m.limits.Registrations)}
 		}
 		r := &mReg{acqs: map[AcquireID]*mAcq{}, firstIncompleteSeq: c.FirstIncompleteSeq, lastUsed: m.time}
-		r.view = RegistrationView{Session: c.Session, Client: c.Client, TTL: c.TTL, Registration: Registration(m.reg), Epoch: m.epoch0, StreamGen: c.StreamGen}
+		r.view = RegistrationView{Session: c.Session, Client: c.Client, TTL: c.TTL, Registration: Registration(m.reg), Epoch: m.firstEpoch, StreamGen: c.StreamGen}
 		m.reg++
 		m.regs[r.view.Registration] = r
-		m.inForce(r, &res)
+		m.reportRegistration(r, &res)
 		m.events = append(m.events, Event{Kind: EventRegistered, Session: c.Session, Registration: res.Registration, Epoch: res.Epoch, TTL: c.TTL})
 	case KindAcquire:
 		m.acquire(c, &res)
@@ -190,7 +190,7 @@ func (m *model) command(c Command) (res Result) {
 			return res
 		}
 		m.endWait(a, ReasonWaitOver)
-		m.inForce(r, &res)
+		m.reportRegistration(r, &res)
 		res.Status = StatusOK
 	case KindCancel:
 		m.cancel(c, &res)
@@ -204,13 +204,13 @@ func (m *model) command(c Command) (res Result) {
 		res.Registration, res.Epoch = c.Registration, c.Epoch
 		res.Ended = m.end(r, ReasonExpired, Command{})
 	case KindClose:
-		if r := m.acting(c, &res); r != nil {
-			why := ReasonClosed
+		if r := m.useRegistration(c, &res); r != nil {
+			reason := ReasonClosed
 			if c.Reason == ReasonRevoked {
-				why = ReasonRevoked
+				reason = ReasonRevoked
 			}
 			res.Client, res.Waits = r.view.Client, int(r.count(AcquireWaiting, nil))
-			res.Ended = m.end(r, why, c)
+			res.Ended = m.end(r, reason, c)
 			if e := m.ended(r.view.Session); e != nil {
 				res.Lost, res.By, res.Why = e.Lost, e.By, e.Why
 			}
@@ -227,7 +227,7 @@ func (m *model) command(c Command) (res Result) {
 			return Result{Status: StatusNoEffect}
 		}
 		l.delayUntil, l.delayToken = 0, 0
-		m.pass(l)
+		m.grantWaiters(l)
 	case KindForceRelease:
 		m.force(c, &res)
 	case KindLeaseCheckpoint:
@@ -251,7 +251,7 @@ func (l *mLock) fits(a *mAcq) bool {
 }
 
 func (m *model) acquire(c Command, res *Result) {
-	r := m.acting(c, res)
+	r := m.useRegistration(c, res)
 	if r == nil {
 		return
 	}
@@ -268,20 +268,20 @@ func (m *model) acquire(c Command, res *Result) {
 		defer func() { res.Activated = nonEmpty() }()
 	}
 	if a := r.acqs[c.Acquire]; a != nil {
-		if a.name != c.Name || a.mode != 0 && (a.mode != c.Mode || c.Acquire.Seq == 0 && !sameAsked(a.asked, c)) {
+		if a.name != c.Name || a.mode != 0 && (a.mode != c.Mode || c.Acquire.Seq == 0 && !sameParams(a.request, c)) {
 			res.Status = StatusMismatch
 			return
 		}
-		m.present(a, res)
+		m.report(a, res)
 		return
 	}
-	a := &mAcq{reg: r, id: c.Acquire, name: c.Name, mode: c.Mode, permits: max(c.Permits, 1), delay: c.LockDelay, at: m.time, asked: c}
-	reject := func(st Status, why Reason, limit string, v uint32) {
-		a.state, a.status, a.reason, a.limit, a.limitVal = AcquireEnded, st, why, limit, uint64(v)
+	a := &mAcq{reg: r, id: c.Acquire, name: c.Name, mode: c.Mode, permits: max(c.Permits, 1), delay: c.LockDelay, at: m.time, request: c}
+	reject := func(st Status, reason Reason, limit string, v uint32) {
+		a.state, a.status, a.reason, a.limit, a.limitVal = AcquireEnded, st, reason, limit, uint64(v)
 		if limit != "cached_results_per_registration" || r.count(AcquireEnded, nil) < 2*m.limits.OutcomesPerRegistration {
 			r.acqs[a.id] = a
 		}
-		m.present(a, res)
+		m.report(a, res)
 	}
 	m.clean()
 	l := m.locks[c.Name]
@@ -301,7 +301,7 @@ func (m *model) acquire(c Command, res *Result) {
 	case r.count(AcquireGranted, nil)+r.count(AcquireWaiting, nil) >= lim.HoldsPerRegistration:
 		reject(StatusLimit, 0, "holds_per_registration", lim.HoldsPerRegistration)
 		return
-	case m.contends(r) >= lim.ContendedPerRegistration && c.Mode != Exclusive:
+	case m.numContended(r) >= lim.ContendedPerRegistration && c.Mode != Exclusive:
 		reject(StatusLimit, 0, "contended_per_registration", lim.ContendedPerRegistration)
 		return
 	case inUse && (in.mode() == Counted) != (c.Mode == Counted):
@@ -318,7 +318,7 @@ func (m *model) acquire(c Command, res *Result) {
 		m.locks[c.Name] = in
 		r.acqs[a.id] = a
 		m.grant(in, a)
-		m.present(a, res)
+		m.report(a, res)
 		return
 	}
 	if c.Wait == 0 {
@@ -335,12 +335,12 @@ func (m *model) acquire(c Command, res *Result) {
 	case r.count(AcquireWaiting, nil) >= lim.WaitsPerRegistration:
 		reject(StatusLimit, 0, "waits_per_registration", lim.WaitsPerRegistration)
 		return
-	case m.contends(r) >= lim.ContendedPerRegistration:
+	case m.numContended(r) >= lim.ContendedPerRegistration:
 		reject(StatusLimit, 0, "contended_per_registration", lim.ContendedPerRegistration)
 		return
 	}
 	if len(in.queue) == 0 && len(in.holds) == 1 && in.holds[0].mode == Exclusive {
-		n := m.contends(in.holds[0].reg)
+		n := m.numContended(in.holds[0].reg)
 		if in.holds[0].reg == r {
 			n++
 		}
@@ -353,10 +353,10 @@ func (m *model) acquire(c Command, res *Result) {
 	r.acqs[a.id] = a
 	r.order = append(r.order, a)
 	in.queue = append(in.queue, a)
-	m.present(a, res)
+	m.report(a, res)
 }
 
-func sameAsked(a, b Command) bool {
+func sameParams(a, b Command) bool {
 	return max(a.Permits, 1) == max(b.Permits, 1) && a.Limit == b.Limit && a.Wait == b.Wait && a.LockDelay == b.LockDelay
 }
 
@@ -387,7 +387,7 @@ func (m *model) grant(l *mLock, a *mAcq) {
 	a.reg.order = without(a.reg.order, a)
 }
 
-func (m *model) pass(l *mLock) {
+func (m *model) grantWaiters(l *mLock) {
 	for len(l.queue) > 0 && l.fits(l.queue[0]) {
 		a := l.queue[0]
 		l.queue = l.queue[1:]
@@ -397,17 +397,17 @@ func (m *model) pass(l *mLock) {
 	m.clean()
 }
 
-func (m *model) emit(k EventKind, a *mAcq, why Reason) {
-	e := Event{Kind: k, Session: a.reg.view.Session, Registration: a.reg.view.Registration, Epoch: a.reg.view.Epoch, Acquire: a.id, Name: a.name, Reason: why}
+func (m *model) emit(k EventKind, a *mAcq, reason Reason) {
+	e := Event{Kind: k, Session: a.reg.view.Session, Registration: a.reg.view.Registration, Epoch: a.reg.view.Epoch, Acquire: a.id, Name: a.name, Reason: reason}
 	if k != EventEnded {
 		e.Token = a.token
-	} else if why == ReasonWaitOver {
+	} else if reason == ReasonWaitOver {
 		e.Holders = m.holders(a.name)
 	}
 	m.events = append(m.events, e)
 }
 
-func (m *model) present(a *mAcq, res *Result) {
+func (m *model) report(a *mAcq, res *Result) {
 	res.State, res.Status, res.Reason, res.LimitName, res.LimitValue = a.state, a.status, a.reason, a.limit, a.limitVal
 	l := m.locks[a.name]
 	switch {
@@ -442,40 +442,40 @@ func without(s []*mAcq, a *mAcq) []*mAcq {
 }
 
 // endAcquire ends a hold or wait without granting the lock to waiters.
-func (m *model) over(a *mAcq, why Reason, news bool) *mLock {
+func (m *model) endAcquire(a *mAcq, reason Reason, notify bool) *mLock {
 	l := m.locks[a.name]
-	if a.state == AcquireGranted && news {
+	if a.state == AcquireGranted && notify {
 		v := &a.reg.view
 		v.Epoch++
 		by := Command{}
-		if why == ReasonForced {
-			by = m.by
+		if reason == ReasonForced {
+			by = m.lastForce
 		}
-		if why == ReasonForced && v.StreamGen == 0 {
+		if reason == ReasonForced && v.StreamGen == 0 {
 			a.reg.lastUsed = m.time
 		}
-		a.reg.events = append(a.reg.events, EpochEvent{Epoch: v.Epoch, Name: a.name, Token: a.token, Acquire: a.id, Reason: why, By: by.By, Why: by.Why})
-		m.emit(EventLost, a, why)
+		a.reg.events = append(a.reg.events, EpochEvent{Epoch: v.Epoch, Name: a.name, Token: a.token, Acquire: a.id, Reason: reason, By: by.By, Why: by.Why})
+		m.emit(EventLost, a, reason)
 		last := &m.events[len(m.events)-1]
 		last.By, last.Why = by.By, by.Why
 	}
 	l.holds, l.queue = without(l.holds, a), without(l.queue, a)
 	a.reg.order = without(a.reg.order, a)
-	a.state, a.reason, a.at = AcquireEnded, why, m.time
+	a.state, a.reason, a.at = AcquireEnded, reason, m.time
 	return l
 }
 
-func (m *model) endWait(a *mAcq, why Reason) {
-	m.emit(EventEnded, a, why)
-	m.pass(m.over(a, why, false))
+func (m *model) endWait(a *mAcq, reason Reason) {
+	m.emit(EventEnded, a, reason)
+	m.grantWaiters(m.endAcquire(a, reason, false))
 }
 
 func (m *model) cancel(c Command, res *Result) {
-	r := m.acting(c, res)
+	r := m.useRegistration(c, res)
 	if r == nil {
 		return
 	}
-	defer m.inForce(r, res)
+	defer m.reportRegistration(r, res)
 	a := r.acqs[c.Acquire]
 	switch {
 	case !m.owns.Contains(c.Name):
@@ -489,7 +489,7 @@ func (m *model) cancel(c Command, res *Result) {
 		res.Status = StatusMismatch
 	case a.state == AcquireGranted:
 		res.Ended = 1
-		m.pass(m.over(a, ReasonCancelled, c.StreamGen != r.view.StreamGen))
+		m.grantWaiters(m.endAcquire(a, ReasonCancelled, c.StreamGen != r.view.StreamGen))
 	case a.state == AcquireWaiting:
 		m.endWait(a, ReasonCancelled)
 	}
@@ -498,10 +498,10 @@ func (m *model) cancel(c Command, res *Result) {
 func (m *model) release(c Command, res *Result) {
 	var r *mReg
 	if c.Registration != 0 {
-		if r = m.acting(c, res); r == nil {
+		if r = m.useRegistration(c, res); r == nil {
 			return
 		}
-		defer m.inForce(r, res)
+		defer m.reportRegistration(r, res)
 	}
 	if !m.owns.Contains(c.Name) {
 		res.Status = StatusNotOwner
@@ -515,18 +515,18 @@ func (m *model) release(c Command, res *Result) {
 					return
 				}
 				if h.token == c.Token && r != nil && c.StreamGen == 0 && r.view.StreamGen == 0 {
-					m.pass(m.over(h, ReasonReleased, false))
+					m.grantWaiters(m.endAcquire(h, ReasonReleased, false))
 					return
 				}
 				if h.token == c.Token {
-					m.pass(m.over(h, ReasonReleasedByToken, true))
+					m.grantWaiters(m.endAcquire(h, ReasonReleasedByToken, true))
 					return
 				}
 			}
 		}
 		if r != nil {
 			for _, a := range r.acqs {
-				if a.id.Seq == 0 && a.state == AcquireEnded && a.name == c.Name && a.token != 0 && a.token == c.Token && releasedFor(a.reason) {
+				if a.id.Seq == 0 && a.state == AcquireEnded && a.name == c.Name && a.token != 0 && a.token == c.Token && isRelease(a.reason) {
 					return
 				}
 			}
@@ -548,9 +548,9 @@ func (m *model) release(c Command, res *Result) {
 		res.Status = StatusMismatch
 	case a.state == AcquireGranted && right:
 		if c.StreamGen == r.view.StreamGen {
-			m.pass(m.over(a, ReasonReleased, false))
+			m.grantWaiters(m.endAcquire(a, ReasonReleased, false))
 		} else {
-			m.pass(m.over(a, ReasonReleasedByToken, true))
+			m.grantWaiters(m.endAcquire(a, ReasonReleasedByToken, true))
 		}
 	case a.state == AcquireEnded && right && a.token != 0 &&
 		(a.reason == ReasonReleased || a.reason == ReasonReleasedByToken || a.reason == ReasonCancelled):
@@ -563,7 +563,7 @@ func (m *model) release(c Command, res *Result) {
 }
 
 func (m *model) force(c Command, res *Result) {
-	m.by = c
+	m.lastForce = c
 	if !m.owns.Contains(c.Name) {
 		res.Status = StatusNotOwner
 		return
@@ -575,18 +575,18 @@ func (m *model) force(c Command, res *Result) {
 			if c.Token == 0 || c.Token == h.token {
 				res.EndedHolds = append(res.EndedHolds, views[i])
 				res.Ended++
-				m.over(h, ReasonForced, true)
+				m.endAcquire(h, ReasonForced, true)
 			}
 		}
-		m.pass(l)
+		m.grantWaiters(l)
 	}
 	if c.Token != 0 && res.Ended == 0 {
 		res.Status = StatusTokenNotCurrent
 	}
 }
 
-func (m *model) end(r *mReg, why Reason, by Command) int {
-	m.events = append(m.events, Event{Kind: EventRegistrationEnded, Session: r.view.Session, Registration: r.view.Registration, Epoch: r.view.Epoch, Reason: why, By: by.By, Why: by.Why})
+func (m *model) end(r *mReg, reason Reason, by Command) int {
+	m.events = append(m.events, Event{Kind: EventRegistrationEnded, Session: r.view.Session, Registration: r.view.Registration, Epoch: r.view.Epoch, Reason: reason, By: by.By, Why: by.Why})
 	var holds []*mAcq
 	for _, a := range r.acqs {
 		if a.state == AcquireGranted {
@@ -595,8 +595,8 @@ func (m *model) end(r *mReg, why Reason, by Command) int {
 	}
 	sort.Slice(holds, func(i, j int) bool { return holds[i].token < holds[j].token })
 	m.ends = slices.DeleteFunc(m.ends, func(e EndedView) bool { return e.Session == r.view.Session })
-	e := EndedView{Session: r.view.Session, Registration: r.view.Registration, At: LeaderTime(m.time), Reason: why, StreamGen: r.view.StreamGen, By: by.By, Why: by.Why, Holds: len(holds)}
-	if why == ReasonExpired || why == ReasonRevoked {
+	e := EndedView{Session: r.view.Session, Registration: r.view.Registration, At: LeaderTime(m.time), Reason: reason, StreamGen: r.view.StreamGen, By: by.By, Why: by.Why, Holds: len(holds)}
+	if reason == ReasonExpired || reason == ReasonRevoked {
 		for _, a := range holds {
 			e.Lost = append(e.Lost, LostHold{a.name, a.token, a.id})
 		}
@@ -617,18 +617,18 @@ func (m *model) end(r *mReg, why Reason, by Command) int {
 		m.emit(EventEnded, a, ReasonRegistrationEnded)
 	}
 	for _, a := range holds {
-		l := m.over(a, why, false)
-		if a.delay > 0 && (why == ReasonExpired || why == ReasonRevoked) && m.time+a.delay >= l.delayUntil {
+		l := m.endAcquire(a, reason, false)
+		if a.delay > 0 && (reason == ReasonExpired || reason == ReasonRevoked) && m.time+a.delay >= l.delayUntil {
 			l.delayUntil, l.delayToken = m.time+a.delay, a.token
 		}
 		names = append(names, l)
 	}
 	for _, a := range slices.Clone(r.order) {
-		names = append(names, m.over(a, why, false))
+		names = append(names, m.endAcquire(a, reason, false))
 	}
 	delete(m.regs, r.view.Registration)
 	for _, l := range names {
-		m.pass(l)
+		m.grantWaiters(l)
 	}
 	return len(holds)
 }

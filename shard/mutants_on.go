@@ -51,22 +51,22 @@ var Mutants = map[string]*bool{
 func (m *Machine) freezeAnew() {
 	m.frozen = slices.Clone(m.frozen)
 	for i := range m.frozen {
-		m.collect(&m.frozen[i])
-		m.suspend(&m.frozen[i])
+		m.collectMembers(&m.frozen[i])
+		m.suspendTimers(&m.frozen[i])
 	}
 }
 
 // purgeAgain lets a duplicate purge delete names that have since migrated back.
 func (m *Machine) purgeAgain(h *Migration) bool {
-	i := slices.IndexFunc(m.moved, func(v movedRec) bool { return v.migration == h.ID && v.slice == h.Slice })
-	if i < 0 || !Covers(m.owns, m.moved[i].sel) || slices.ContainsFunc(m.frozen, func(f frozenRec) bool { return f.sel.Overlaps(m.moved[i].sel) }) {
+	i := slices.IndexFunc(m.moved, func(v movedSpan) bool { return v.migration == h.ID && v.span == h.Slice })
+	if i < 0 || !Covers(m.owns, m.moved[i].sel) || slices.ContainsFunc(m.frozen, func(f frozenSpan) bool { return f.sel.Overlaps(m.moved[i].sel) }) {
 		return false
 	}
-	f := frozenRec{migration: h.ID, slice: h.Slice, to: m.moved[i].to, sel: m.moved[i].sel}
-	m.clearLeftovers(&f.sel)
-	m.collect(&f)
+	f := frozenSpan{migration: h.ID, span: h.Slice, to: m.moved[i].to, sel: m.moved[i].sel}
+	m.gcSelector(&f.sel)
+	m.collectMembers(&f)
 	m.frozen = append(slices.Clone(m.frozen), f)
-	m.suspend(&f)
+	m.suspendTimers(&f)
 	m.purge(h)
 	return true
 }

@@ -21,20 +21,20 @@ func (m *Machine) holderView(a *acqRec) HolderView {
 	g := m.regs.At(a.reg)
 	return HolderView{
 		Client: g.client, Session: g.session, Token: Token(a.token), Mode: a.mode, Permits: a.permits,
-		HeldFor: m.time - a.at, GrantedMS: a.wall,
+		HeldFor: m.time - a.at, GrantedMS: a.aux,
 	}
 }
 
 // holdersOf returns the first MaxHoldersShown holds of a lock.
 func (m *Machine) holdersOf(l *lockRec) []HolderView { return m.holders(l, MaxHoldersShown) }
 
-func (m *Machine) holders(l *lockRec, most int) []HolderView {
-	v, ok := m.look(l)
+func (m *Machine) holders(l *lockRec, limit int) []HolderView {
+	v, ok := m.logicalLock(l)
 	if !ok || v.holder == none {
 		return nil
 	}
-	out := make([]HolderView, 0, min(int(v.holders), most))
-	for h := v.holder; h != none && len(out) < most; h = m.acqs.At(h).lnext {
+	out := make([]HolderView, 0, min(int(v.holders), limit))
+	for h := v.holder; h != none && len(out) < limit; h = m.acqs.At(h).lnext {
 		out = append(out, m.holderView(m.acqs.At(h)))
 	}
 	return out
@@ -54,7 +54,7 @@ func (m *Machine) Describe(name string) LockView {
 
 func (m *Machine) describe(name string, l *lockRec, holders, queue int) LockView {
 	out := LockView{Name: name}
-	v, ok := m.look(l)
+	v, ok := m.logicalLock(l)
 	if !ok {
 		return out
 	}
@@ -75,12 +75,12 @@ func (m *Machine) describe(name string, l *lockRec, holders, queue int) LockView
 // Inventory returns a registration's holds in token order and its waits in arrival order. ok is false if it
 // is not live.
 func (m *Machine) Inventory(r Registration) (epoch uint64, holds []InventoryHold, waits []InventoryWait, ok bool) {
-	slot, ok := m.numbers[r]
+	slot, ok := m.regByNumber[r]
 	if !ok {
 		return 0, nil, nil, false
 	}
 	g := m.regs.At(slot)
-	for _, l := range []list{g.plain, g.contended} {
+	for _, l := range []list{g.uncontended, g.contended} {
 		for h := l.head; h != none; {
 			a := m.acqs.At(h)
 			holds = append(holds, InventoryHold{Acquire: m.acquireID(a), Name: string(m.nameOf(m.locks.At(a.lock))), Token: Token(a.token)})
@@ -90,7 +90,7 @@ func (m *Machine) Inventory(r Registration) (epoch uint64, holds []InventoryHold
 	slices.SortFunc(holds, func(a, b InventoryHold) int {
 		return cmp.Or(cmp.Compare(a.Token, b.Token), cmp.Compare(a.Name, b.Name))
 	})
-	for _, h := range m.gather(g.waits) {
+	for _, h := range m.sortedAcquires(g.waits) {
 		a := m.acqs.At(h)
 		waits = append(waits, InventoryWait{Acquire: m.acquireID(a), Name: string(m.nameOf(m.locks.At(a.lock)))})
 	}
@@ -100,12 +100,12 @@ func (m *Machine) Inventory(r Registration) (epoch uint64, holds []InventoryHold
 // Events returns a live registration's epoch events after since, oldest first; 0 requests all. dropped
 // reports that some of them were evicted.
 func (m *Machine) Events(r Registration, since uint64) (epoch uint64, events []EpochEvent, dropped bool, ok bool) {
-	slot, ok := m.numbers[r]
+	slot, ok := m.regByNumber[r]
 	if !ok {
 		return 0, nil, false, false
 	}
 	g := m.regs.At(slot)
-	since = max(since, m.epoch0)
+	since = max(since, m.firstEpoch)
 	if since >= g.epoch {
 		return g.epoch, nil, false, true
 	}
@@ -118,7 +118,7 @@ func (m *Machine) Events(r Registration, since uint64) (epoch uint64, events []E
 
 // Lookup finds the live registration of a session.
 func (m *Machine) Lookup(s SessionID) (RegistrationView, bool) {
-	slot, ok := m.sessions[s]
+	slot, ok := m.regBySession[s]
 	if !ok || m.regs.At(slot).dormant {
 		return RegistrationView{}, false
 	}
@@ -127,7 +127,7 @@ func (m *Machine) Lookup(s SessionID) (RegistrationView, bool) {
 
 // Get finds a live registration by number.
 func (m *Machine) Get(r Registration) (RegistrationView, bool) {
-	slot, ok := m.numbers[r]
+	slot, ok := m.regByNumber[r]
 	if !ok || m.regs.At(slot).dormant {
 		return RegistrationView{}, false
 	}
@@ -136,19 +136,19 @@ func (m *Machine) Get(r Registration) (RegistrationView, bool) {
 
 // Over reports whether registration number r has been issued and is no longer live.
 func (m *Machine) Over(r Registration) bool {
-	_, live := m.numbers[r]
+	_, live := m.regByNumber[r]
 	return !live && r > 0 && uint64(r) < m.nextReg
 }
 
 // Knows reports whether r has a hold, wait or cached result with the given ID and lock name.
 func (m *Machine) Knows(r Registration, id AcquireID, name string) bool {
-	slot, ok := m.numbers[r]
+	slot, ok := m.regByNumber[r]
 	if !ok {
 		return false
 	}
 	hash := HashName(name)
 	h := m.findAcquire(slot, id, name, hash)
-	return h != none && m.isNamed(m.acqs.At(h), name, hash)
+	return h != none && m.matchesName(m.acqs.At(h), name, hash)
 }
 
 // Registrations calls yield for the live registrations in order of number
@@ -165,7 +165,7 @@ func (m *Machine) registrationView(slot uint32) RegistrationView {
 	r := m.regs.At(slot)
 	return RegistrationView{
 		Session: r.session, Client: r.client, TTL: r.ttl, Registration: r.number, Epoch: r.epoch,
-		StreamGen: r.attachment, Holds: int(r.holds), Waits: int(r.waiting), Checksum: r.checksum,
+		StreamGen: r.streamGen, Holds: int(r.numHolds), Waits: int(r.numWaits), Checksum: r.checksum,
 	}
 }
 
@@ -175,10 +175,10 @@ func (m *Machine) CheckToken(name string, t Token) bool {
 	if h == none || t == 0 {
 		return false
 	}
-	if a, _ := m.dead(m.locks.At(h)); a != nil {
+	if a, _ := m.garbageHold(m.locks.At(h)); a != nil {
 		return false
 	}
-	return m.holdWith(h, t) != none
+	return m.holdByToken(h, t) != none
 }
 
 // Queue returns a lock's queue length, and whether an acquire of any mode would have to wait because of
@@ -186,28 +186,28 @@ func (m *Machine) CheckToken(name string, t Token) bool {
 func (m *Machine) Queue(name string) (waiters int, taken bool) {
 	hash := HashName(name)
 	h := m.findLock(name, hash)
-	if h == none || m.frozenIn(name, hash) != nil {
+	if h == none || m.frozenSpanOf(name, hash) != nil {
 		return 0, false
 	}
-	l, ok := m.look(m.locks.At(h))
+	l, ok := m.logicalLock(m.locks.At(h))
 	return int(l.waiters), ok && (l.waiters > 0 || l.holders > 0 && l.mode == Exclusive)
 }
 
 // Stats returns the size of the state without scanning it.
 func (m *Machine) Stats() Stats {
-	b := m.locks.Bytes(20) + m.extras.Bytes(72) + m.acqs.Bytes(64) + m.waits.Bytes(24) + m.rids.Bytes(32) +
-		m.regs.Bytes(240) + m.endeds.Bytes(136) + m.names.Bytes() +
-		int(m.lostN)*96 + int(m.endedN)*32 + int(m.regN)*64 +
+	b := m.locks.Bytes(20) + m.exts.Bytes(72) + m.acqs.Bytes(64) + m.waits.Bytes(24) + m.requests.Bytes(32) +
+		m.regs.Bytes(240) + m.tombstones.Bytes(136) + m.names.Bytes() +
+		int(m.numLostHolds)*96 + int(m.numTombstones)*32 + int(m.numRegs)*64 +
 		m.byName.Bytes() + m.byID.Bytes() + m.byToken.Bytes() +
-		m.deadlines.bytes() + m.delays.bytes() + m.idle.bytes() + m.leaves.bytes()
-	return Stats{Holds: m.holds, Waits: m.waitN, Registrations: m.regN, Bytes: uint64(b)}
+		m.waitTimers.bytes() + m.delayTimers.bytes() + m.gcDelayTimers.bytes() + m.idleTimers.bytes()
+	return Stats{Holds: m.numHolds, Waits: m.numWaits, Registrations: m.numRegs, Bytes: uint64(b)}
 }
 
 // UnnamedLoss returns the latest epoch at which a live registration may have lost a hold involuntarily
 // without Events listing it, because the event was evicted or the shard was recovered. It returns 0 if there
 // is none.
 func (m *Machine) UnnamedLoss(r Registration) uint64 {
-	if slot, live := m.numbers[r]; live {
+	if slot, live := m.regByNumber[r]; live {
 		return m.regs.At(slot).lossEpoch
 	}
 	return 0
@@ -215,11 +215,11 @@ func (m *Machine) UnnamedLoss(r Registration) uint64 {
 
 // Holds reports whether the live registration holds the name with that token, and has collected the grant.
 func (m *Machine) Holds(r Registration, name string, t Token) bool {
-	slot, live := m.numbers[r]
+	slot, live := m.regByNumber[r]
 	lock := m.findLock(name, HashName(name))
 	if !live || lock == none {
 		return false
 	}
-	h := m.holdWith(lock, t)
+	h := m.holdByToken(lock, t)
 	return h != none && m.acqs.At(h).reg == slot && m.pollDeadline(m.acqs.At(h)) == 0
 }

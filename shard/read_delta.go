@@ -34,9 +34,9 @@ func (l *changeLog) expire(now int64) {
 	}
 }
 
-// seqs returns the seqs of a registration's holds and waits in a frozen slice.
-func (f *frozenRec) seqs(r Registration) (seqs []uint64) {
-	first, end := f.of(r)
+// seqs returns the seqs of a registration's holds and waits in a frozen span.
+func (f *frozenSpan) seqs(r Registration) (seqs []uint64) {
+	first, end := f.memberRange(r)
 	for _, x := range f.members[first:end] {
 		seqs = append(seqs, x.seq)
 	}
@@ -50,7 +50,7 @@ type Delta struct {
 	Scope []uint64
 	Holds []InventoryHold
 	Waits []InventoryWait
-	// Checksum is RegistrationView.Checksum without the holds and waits in frozen slices.
+	// Checksum is RegistrationView.Checksum without the holds and waits in frozen spans.
 	Checksum uint64
 }
 
@@ -58,7 +58,7 @@ type Delta struct {
 // proportional to their number. It returns false if they are no longer known, or if
 // they affect more than limit seqs or more than the full inventory has.
 func (m *Machine) InventorySince(r Registration, since uint64, limit int) (Delta, bool) {
-	slot, ok := m.numbers[r]
+	slot, ok := m.regByNumber[r]
 	if !ok || since == 0 {
 		return Delta{}, false
 	}
@@ -74,14 +74,14 @@ func (m *Machine) InventorySince(r Registration, since uint64, limit int) (Delta
 		d.Scope = append(d.Scope, seqs...)
 	}
 	slices.Sort(d.Scope)
-	if d.Scope = slices.Compact(d.Scope); len(d.Scope) > min(limit, int(g.holds+g.waiting)) {
+	if d.Scope = slices.Compact(d.Scope); len(d.Scope) > min(limit, int(g.numHolds+g.numWaits)) {
 		return Delta{}, false
 	}
 	for _, seq := range d.Scope {
 		id := AcquireID{Seq: seq}
 		m.byID.Find(idHash(slot, id), func(h uint32) bool {
 			a := m.acqs.At(h)
-			if !m.identified(a, slot, id) || a.state() == acqOutcome {
+			if !m.matchesID(a, slot, id) || a.state() == acqCached {
 				return false
 			}
 			if name := string(m.nameOf(m.locks.At(a.lock))); a.state() == acqGranted {

@@ -39,8 +39,8 @@ func NewListing(prefix, after string, max int) *Listing {
 
 // Scan advances x by up to limit lock records and reports whether the scan is complete. All calls for x must
 // use the same machine.
-func (m *Machine) Scan(x *Listing, most int) (done bool) {
-	for ; x.next < m.locks.End() && most > 0; most-- {
+func (m *Machine) Scan(x *Listing, limit int) (done bool) {
+	for ; x.next < m.locks.End() && limit > 0; limit-- {
 		l := m.locks.At(x.next)
 		x.next++
 		if l.length == 0 {
@@ -54,7 +54,7 @@ func (m *Machine) Scan(x *Listing, most int) (done bool) {
 		if full && x.more && string(name) > x.top[0] {
 			continue
 		}
-		if _, inUse := m.look(l); !inUse {
+		if _, inUse := m.logicalLock(l); !inUse {
 			continue
 		}
 		switch {
@@ -83,7 +83,7 @@ func (m *Machine) Listed(x *Listing) (locks []LockView, last string, more bool) 
 		if h == none {
 			continue
 		}
-		if _, inUse := m.look(m.locks.At(h)); inUse {
+		if _, inUse := m.logicalLock(m.locks.At(h)); inUse {
 			locks = append(locks, m.describe(name, m.locks.At(h), MaxHoldersShown, 0))
 		}
 	}

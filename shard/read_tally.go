@@ -16,8 +16,8 @@ func NewTally(names []Selector) *Tally { return &Tally{sels: names, next: 1} }
 
 // Tally adds up to limit more lock records to x and reports whether the scan is complete. All calls for x
 // must use the same machine.
-func (m *Machine) Tally(x *Tally, most int) (done bool) {
-	for ; x.next < m.locks.End() && most > 0; most-- {
+func (m *Machine) Tally(x *Tally, limit int) (done bool) {
+	for ; x.next < m.locks.End() && limit > 0; limit-- {
 		l := m.locks.At(x.next)
 		x.next++
 		if l.length == 0 {
@@ -27,10 +27,10 @@ func (m *Machine) Tally(x *Tally, most int) (done bool) {
 		hash := xxhash.Sum64(name)
 		for i := range x.sels {
 			s := &x.sels[i]
-			if hash < s.HashFirst || hash > s.HashLast || !selects(s, name) {
+			if hash < s.HashFirst || hash > s.HashLast || !matchesPrefixes(s, name) {
 				continue
 			}
-			if v, inUse := m.look(l); inUse {
+			if v, inUse := m.logicalLock(l); inUse {
 				x.Names++
 				x.Waits += uint64(v.waiters)
 				if v.holder != none {

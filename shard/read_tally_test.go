@@ -18,7 +18,7 @@ func TestTally(t *testing.T) {
 				Mode: []Mode{Exclusive, Shared}[rng.IntN(2)], Wait: 1 << 40})
 		}
 		r.apply(Command{Kind: KindClose, Registration: regs[0]})
-		names := []Selector{{Prefix: "pay/", Excluded: []string{"pay/x/"}, HashLast: top / 2}, {Prefix: "other", HashFirst: top / 4, HashLast: top}}
+		names := []Selector{{Prefix: "pay/", Excluded: []string{"pay/x/"}, HashLast: maxHash / 2}, {Prefix: "other", HashFirst: maxHash / 4, HashLast: maxHash}}
 		locks, _ := r.m.List("", "", 1000)
 		var want Tally
 		for _, l := range locks {

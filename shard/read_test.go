@@ -10,7 +10,7 @@ import (
 
 // TestListingUnderChurn interleaves a listing with acquires and releases. The listing must be sorted and
 // distinct, include every continuously held lock, and include no lock that was never held.
-func TestListingWhileLocksComeAndGo(t *testing.T) {
+func TestListingUnderChurn(t *testing.T) {
 	for seed := range uint64(30) {
 		rng := rand.New(rand.NewPCG(seed, 1))
 		r := newRig(t)
@@ -43,7 +43,7 @@ func TestListingWhileLocksComeAndGo(t *testing.T) {
 		for len(held) < 200 {
 			acquire()
 		}
-		prefix, most := "n-", 1+rng.IntN(300)
+		prefix, limit := "n-", 1+rng.IntN(300)
 		if seed%3 == 0 {
 			prefix = "n-1"
 		}
@@ -57,7 +57,7 @@ func TestListingWhileLocksComeAndGo(t *testing.T) {
 		var got []string
 		after, more := "", true
 		for more {
-			x := NewListing(prefix, after, most)
+			x := NewListing(prefix, after, limit)
 			for x != nil {
 				for !r.m.Scan(x, 1+rng.IntN(40)) {
 					for range rng.IntN(6) {
@@ -106,7 +106,7 @@ func TestListingWhileLocksComeAndGo(t *testing.T) {
 }
 
 // TestHasAcquire checks the lookup of holds, waits and cached results by ID and name.
-func TestKnows(t *testing.T) {
+func TestHasAcquire(t *testing.T) {
 	r := newRig(t)
 	a, b := r.register(1), r.register(2)
 	r.apply(

@@ -2,7 +2,7 @@ package shard
 
 // recoveryJump is the minimum increase of each counter in a recovery. It must exceed the number of values
 // that the lost log entries can have issued.
-const recoverLeap = 1 << 32
+const recoveryJump = 1 << 32
 
 // Recover prepares a surviving replica to restart its shard after permanent quorum loss. It is not a log
 // command and must be called before the replica starts.
@@ -14,27 +14,27 @@ const recoverLeap = 1 << 32
 // The replica may also have missed migrations, so its ownership is reset to owns, taken from the placement
 // map. Names in undecided, which the map shows as migrating, keep their local ownership.
 func (m *Machine) Recover(floor uint64, owns, undecided []Selector) {
-	for _, c := range []*uint64{&m.nextTok, &m.nextReg, &m.epoch0} {
-		*c = min(max(*c+recoverLeap, floor), MaxCounter)
+	for _, c := range []*uint64{&m.nextToken, &m.nextReg, &m.firstEpoch} {
+		*c = min(max(*c+recoveryJump, floor), MaxCounter)
 	}
-	m.out, m.now = new(Outcome), new(Command) // events are discarded
+	m.out, m.cmd = new(Outcome), new(Command) // events are discarded
 	for _, f := range m.frozen {
 		if !Covers(undecided, f.sel) { // the migration has completed, and its destination may no longer exist
-			m.unfreeze(&Migration{ID: f.migration, Slice: f.slice, Peer: f.to})
+			m.unfreeze(&Migration{ID: f.migration, Slice: f.span, Peer: f.to})
 		}
 	}
 	for _, s := range withoutAll(withoutAll(m.owns, owns), undecided) {
 		m.disown(s)
 	}
-	m.out, m.now = nil, nil
+	m.out, m.cmd = nil, nil
 	for _, s := range withoutAll(withoutAll(owns, m.owns), undecided) {
 		m.owns = With(m.owns, s)
 	}
-	m.generation += recoverLeap
-	m.restored = m.generation
+	m.generation += recoveryJump
+	m.restoredGen = m.generation
 	for slot := m.firstReg; slot != none; slot = m.regs.At(slot).next {
 		r := m.regs.Mut(&m.cow, slot)
-		r.epoch, r.lossEpoch, r.events = m.epoch0+1, m.epoch0+1, nil
+		r.epoch, r.lossEpoch, r.events = m.firstEpoch+1, m.firstEpoch+1, nil
 	}
 }
 
@@ -54,10 +54,10 @@ func (m *Machine) RecoverLinks(shards []ID) {
 
 // disown deletes the locks in sel and gives up its ownership, without a redirect or events.
 func (m *Machine) disown(sel Selector) {
-	gone := frozenRec{sel: sel}
-	m.clearLeftovers(&sel)
-	m.collect(&gone)
-	m.suspend(&gone)
+	gone := frozenSpan{sel: sel}
+	m.gcSelector(&sel)
+	m.collectMembers(&gone)
+	m.suspendTimers(&gone)
 	m.removeAll(&gone)
 	m.owns = Without(m.owns, sel)
 }

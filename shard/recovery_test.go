@@ -16,13 +16,13 @@ func TestRecover(t *testing.T) {
 	)
 	known, _, _, _ := r.m.Events(a, 0)
 	for _, floor := range []uint64{1, 1 << 51} {
-		token, reg := r.m.nextTok, r.m.nextReg
+		token, reg := r.m.nextToken, r.m.nextReg
 		r.m.Recover(floor, everything(), nil)
 		if err := r.m.Check(); err != nil {
 			t.Fatal(err)
 		}
-		if r.m.nextTok < max(token+recoverLeap, floor) || r.m.nextReg < max(reg+recoverLeap, floor) {
-			t.Errorf("with floor %d: next token %d after %d, next registration %d after %d", floor, r.m.nextTok, token, r.m.nextReg, reg)
+		if r.m.nextToken < max(token+recoveryJump, floor) || r.m.nextReg < max(reg+recoveryJump, floor) {
+			t.Errorf("with floor %d: next token %d after %d, next registration %d after %d", floor, r.m.nextToken, token, r.m.nextReg, reg)
 		}
 	}
 	if !r.m.CheckToken("x", 1) {
@@ -60,7 +60,7 @@ func TestRecoverOwnership(t *testing.T) {
 	r.step(KindFreeze, Migration{ID: 1, Slice: 2, Peer: 2, Selector: quarter(here)})
 	r.apply(Command{Kind: KindClose, Registration: reg}) // grants the waiters, except in frozen spans
 
-	before := r.m.nextTok
+	before := r.m.nextToken
 	r.m.Recover(1, []Selector{quarter(here), quarter(moving)}, []Selector{quarter(moving)})
 	if err := r.m.Check(); err != nil {
 		t.Fatal(err)
@@ -73,7 +73,7 @@ func TestRecoverOwnership(t *testing.T) {
 		if r.m.Owns(name) != kept || len(r.m.Describe(name).Holders) > 0 != kept {
 			t.Errorf("%s of quarter %d: owned %v, %+v", name, q, r.m.Owns(name), r.m.Describe(name))
 		}
-		if q == here && uint64(r.m.Describe(name).Holders[0].Token) < before+recoverLeap {
+		if q == here && uint64(r.m.Describe(name).Holders[0].Token) < before+recoveryJump {
 			t.Errorf("%s was granted a token that a lost entry may have issued", name)
 		}
 	}

@@ -58,7 +58,7 @@ func ApplyLinkUpdates(links []Link, updates []LinkUpdate, now LeaderTime) []Link
 }
 
 func (m *Machine) updateLinks(c *Command, res *Result) {
-	slot, ok := m.numbers[c.Registration]
+	slot, ok := m.regByNumber[c.Registration]
 	if !ok || m.regs.At(slot).session != c.Session || !m.regs.At(slot).isHome() {
 		e, _ := m.Ended(c.Session)
 		res.Status, res.Reason, res.By, res.Why = StatusSessionEnded, e.Reason, e.By, e.Why
@@ -71,11 +71,11 @@ func (m *Machine) updateLinks(c *Command, res *Result) {
 // Links returns the links of the session's home registration, live or ended, or nil if the shard knows of none. The
 // caller must not modify them.
 func (m *Machine) Links(s SessionID) []Link {
-	if slot, ok := m.sessions[s]; ok && m.regs.At(slot).isHome() {
+	if slot, ok := m.regBySession[s]; ok && m.regs.At(slot).isHome() {
 		return m.regs.At(slot).links
 	}
-	if h := m.findEnded(s); h != none {
-		return m.endeds.At(h).links
+	if h := m.findTombstone(s); h != none {
+		return m.tombstones.At(h).links
 	}
 	return nil
 }
@@ -93,7 +93,7 @@ func (c *coder) linkUpdates(x *[]LinkUpdate) {
 	for i := range listLen(c, x) {
 		u := &(*x)[i]
 		c.uvarint32((*uint32)(&u.Shard))
-		c.small((*uint8)(&u.Op))
+		c.uint8((*uint8)(&u.Op))
 		c.varint(&u.Version)
 	}
 }

@@ -7,19 +7,19 @@ import (
 
 // tombstone records how a session's last registration ended and which holds it lost. It is kept for
 // TombstoneRetention. Beyond Limits.Tombstones or Limits.LostHolds, the oldest are evicted.
-type endedRec struct {
+type tombstone struct {
 	session SessionID
 	number  Registration
 	at      int64 // leader time of the end
 	reason  Reason
 	// streamGen is the registration's last stream generation.
-	attachment uint64
-	by, why    string // audit fields of a revocation
-	holds      uint32 // number of holds at the end
-	lost       []LostHold
-	links      []Link // of a home registration, for a retried close
-	next       uint32 // links of the tombstone list, oldest first
-	prev       uint32
+	streamGen      uint64
+	actor, comment string // audit fields of a revocation
+	holds          uint32 // number of holds at the end
+	lost           []LostHold
+	links          []Link // of a home registration, for a retried close
+	next           uint32 // links of the tombstone list, oldest first
+	prev           uint32
 }
 
 // LostHold names a hold that ended with its registration.
@@ -46,22 +46,22 @@ type EndedView struct {
 // Ended returns the tombstone of a session's last ended registration, or false if there is none. The caller
 // must not modify Lost.
 func (m *Machine) Ended(s SessionID) (EndedView, bool) {
-	h := m.findEnded(s)
+	h := m.findTombstone(s)
 	if h == none {
 		return EndedView{}, false
 	}
-	e := m.endeds.At(h)
-	return EndedView{Session: s, Registration: e.number, At: LeaderTime(e.at), Reason: e.reason, StreamGen: e.attachment,
-		By: e.by, Why: e.why, Holds: int(e.holds), Lost: e.lost}, true
+	e := m.tombstones.At(h)
+	return EndedView{Session: s, Registration: e.number, At: LeaderTime(e.at), Reason: e.reason, StreamGen: e.streamGen,
+		By: e.actor, Why: e.comment, Holds: int(e.holds), Lost: e.lost}, true
 }
 
 // tombstoneLive reports whether e is within TombstoneRetention.
-func (s *state) remembersEnded(e *endedRec) bool { return e.at > s.time-EndedRetention }
+func (s *state) tombstoneLive(e *tombstone) bool { return e.at > s.time-EndedRetention }
 
 // findTombstone returns the handle of a session's unexpired tombstone, or none.
-func (m *Machine) findEnded(s SessionID) uint32 {
-	h := m.endedOf[s]
-	if h == none || !m.remembersEnded(m.endeds.At(h)) {
+func (m *Machine) findTombstone(s SessionID) uint32 {
+	h := m.tombstoneOf[s]
+	if h == none || !m.tombstoneLive(m.tombstones.At(h)) {
 		return none
 	}
 	return h
@@ -69,8 +69,8 @@ func (m *Machine) findEnded(s SessionID) uint32 {
 
 // wasClosed reports whether the session's tombstone records a close or a revocation.
 func (m *Machine) wasClosed(s SessionID) bool {
-	h := m.findEnded(s)
-	return h != none && (m.endeds.At(h).reason == ReasonClosed || m.endeds.At(h).reason == ReasonRevoked)
+	h := m.findTombstone(s)
+	return h != none && (m.tombstones.At(h).reason == ReasonClosed || m.tombstones.At(h).reason == ReasonRevoked)
 }
 
 // mayRegister checks a new registration against the session's tombstone, and fills res if it is rejected.
@@ -79,30 +79,30 @@ func (m *Machine) wasClosed(s SessionID) bool {
 // deduplicate its requests are gone; a stream session is notified and may register again. A superseded stream
 // may not, because a partitioned gateway can still deliver its old requests.
 func (m *Machine) mayRegister(c *Command, res *Result) bool {
-	h := m.findEnded(c.Session)
+	h := m.findTombstone(c.Session)
 	if h == none {
 		return true
 	}
-	e := m.endeds.At(h)
-	if c.StreamGen != 0 && c.StreamGen < e.attachment && !mutantOldStreamGen && (e.reason == ReasonLeft || e.reason == ReasonExpired) {
-		res.Status, res.StreamGen = StatusOldStreamGen, e.attachment
+	e := m.tombstones.At(h)
+	if c.StreamGen != 0 && c.StreamGen < e.streamGen && !mutantOldStreamGen && (e.reason == ReasonLeft || e.reason == ReasonExpired) {
+		res.Status, res.StreamGen = StatusOldStreamGen, e.streamGen
 		return false
 	}
 	if e.reason == ReasonLeft || e.reason == ReasonExpired && c.StreamGen != 0 {
 		return true
 	}
-	res.Status, res.Reason, res.By, res.Why = StatusSessionEnded, e.reason, e.by, e.why
+	res.Status, res.Reason, res.By, res.Why = StatusSessionEnded, e.reason, e.actor, e.comment
 	return false
 }
 
 // lostHolds lists the holds that r loses by ending, in token order. It returns nil if the end is voluntary or
 // there are more than MaxLostListed.
-func (m *Machine) losses(r *regRec, why Reason) []LostHold {
-	if !isLoss(why) || r.holds > MaxLostNamed {
+func (m *Machine) lostHolds(r *regRec, reason Reason) []LostHold {
+	if !isInvoluntary(reason) || r.numHolds > MaxLostNamed {
 		return nil
 	}
 	var out []LostHold
-	for _, l := range []list{r.plain, r.contended} {
+	for _, l := range []list{r.uncontended, r.contended} {
 		for h := l.head; h != none; h = m.acqs.At(h).next {
 			a := m.acqs.At(h)
 			out = append(out, LostHold{Name: string(m.nameOf(m.locks.At(a.lock))), Token: Token(a.token), Acquire: m.acquireID(a)})
@@ -116,50 +116,50 @@ func (m *Machine) losses(r *regRec, why Reason) []LostHold {
 
 // isInvoluntary reports whether a registration ended without its client's request. The client may then still
 // be running, so its holds count as lost and their lock-delays apply.
-func isLoss(why Reason) bool { return why == ReasonExpired || why == ReasonRevoked }
+func isInvoluntary(reason Reason) bool { return reason == ReasonExpired || reason == ReasonRevoked }
 
 // putTombstone replaces the session's tombstone, then evicts the oldest tombstones while a limit is exceeded.
-func (m *Machine) rememberEnded(e endedRec) {
-	if h := m.endedOf[e.session]; h != none {
-		m.forgetEnded(h)
+func (m *Machine) putTombstone(e tombstone) {
+	if h := m.tombstoneOf[e.session]; h != none {
+		m.dropTombstone(h)
 	}
-	m.addEnded(e)
-	for m.ends.head != none && (m.endedN > m.limits.EndedRegistrations || m.lostN > uint64(m.limits.LostHolds)) {
-		m.forgetEnded(m.ends.head)
+	m.appendTombstone(e)
+	for m.tombstoneList.head != none && (m.numTombstones > m.limits.EndedRegistrations || m.numLostHolds > uint64(m.limits.LostHolds)) {
+		m.dropTombstone(m.tombstoneList.head)
 	}
 }
 
-func (m *Machine) addEnded(e endedRec) {
-	h := m.endeds.Add(&m.cow)
-	e.prev, e.next = m.ends.tail, none
-	*m.endeds.Mut(&m.cow, h) = e
+func (m *Machine) appendTombstone(e tombstone) {
+	h := m.tombstones.Add(&m.cow)
+	e.prev, e.next = m.tombstoneList.tail, none
+	*m.tombstones.Mut(&m.cow, h) = e
 	if e.prev != none {
-		m.endeds.Mut(&m.cow, e.prev).next = h
+		m.tombstones.Mut(&m.cow, e.prev).next = h
 	} else {
-		m.ends.head = h
+		m.tombstoneList.head = h
 	}
-	m.ends.tail = h
-	m.endedN++
-	m.lostN += uint64(len(e.lost))
-	m.endedOf[e.session] = h
+	m.tombstoneList.tail = h
+	m.numTombstones++
+	m.numLostHolds += uint64(len(e.lost))
+	m.tombstoneOf[e.session] = h
 }
 
-func (m *Machine) forgetEnded(h uint32) {
-	e := m.endeds.At(h)
+func (m *Machine) dropTombstone(h uint32) {
+	e := m.tombstones.At(h)
 	prev, next := e.prev, e.next
 	if prev != none {
-		m.endeds.Mut(&m.cow, prev).next = next
+		m.tombstones.Mut(&m.cow, prev).next = next
 	} else {
-		m.ends.head = next
+		m.tombstoneList.head = next
 	}
 	if next != none {
-		m.endeds.Mut(&m.cow, next).prev = prev
+		m.tombstones.Mut(&m.cow, next).prev = prev
 	} else {
-		m.ends.tail = prev
+		m.tombstoneList.tail = prev
 	}
-	e = m.endeds.At(h)
-	m.endedN--
-	m.lostN -= uint64(len(e.lost))
-	delete(m.endedOf, e.session)
-	m.endeds.Remove(&m.cow, h)
+	e = m.tombstones.At(h)
+	m.numTombstones--
+	m.numLostHolds -= uint64(len(e.lost))
+	delete(m.tombstoneOf, e.session)
+	m.tombstones.Remove(&m.cow, h)
 }

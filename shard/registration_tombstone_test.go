@@ -4,7 +4,7 @@ import "testing"
 
 // TestTombstoneLimits checks that the oldest tombstones are evicted at either limit, and that a tombstone
 // with more than MaxLostListed holds keeps only their count.
-func TestEndsAreBounded(t *testing.T) {
+func TestTombstoneLimits(t *testing.T) {
 	r := newRig(t)
 	r.m.limits.EndedRegistrations, r.m.limits.LostHolds = 10, 2*MaxLostNamed+5
 	expire := func(reg Registration) {
@@ -37,7 +37,7 @@ func TestEndsAreBounded(t *testing.T) {
 	first := 0
 	for i, holds := range []int{MaxLostNamed, MaxLostNamed, 6, MaxLostNamed + 1} {
 		reg := r.register(30 + i)
-		r.take(reg, first, holds, 0)
+		r.acquireMany(reg, first, holds, 0)
 		first += holds
 		expire(reg)
 	}

@@ -3,7 +3,7 @@ package shard
 import "strings"
 
 func (m *Machine) release(c *Command, res *Result) {
-	if ValidateName(c.Name) != nil || c.Acquire != (AcquireID{}) && !oneID(c.Acquire) || c.Acquire != (AcquireID{}) && c.Registration == 0 {
+	if ValidateName(c.Name) != nil || c.Acquire != (AcquireID{}) && !validID(c.Acquire) || c.Acquire != (AcquireID{}) && c.Registration == 0 {
 		res.Status = StatusInvalid
 		return
 	}
@@ -11,16 +11,16 @@ func (m *Machine) release(c *Command, res *Result) {
 	slot := none
 	if c.Registration != 0 {
 		var ok bool
-		if slot, ok = m.acting(c, res); !ok {
+		if slot, ok = m.useRegistration(c, res); !ok {
 			return
 		}
-		defer func() { m.inForce(slot, res) }()
+		defer func() { m.reportRegistration(slot, res) }()
 	}
 	if !m.serves(c.Name, hash, res) {
 		return
 	}
 	if c.Acquire != (AcquireID{}) {
-		m.releaseOf(slot, c, hash, res)
+		m.releaseByID(slot, c, hash, res)
 		return
 	}
 	h := m.findHold(c.Name, hash, c.Token)
@@ -35,7 +35,7 @@ func (m *Machine) release(c *Command, res *Result) {
 		return
 	}
 	// A unary session that releases its own hold by token needs no epoch event.
-	if slot != none && c.StreamGen == 0 && m.regs.At(slot).attachment == 0 {
+	if slot != none && c.StreamGen == 0 && m.regs.At(slot).streamGen == 0 {
 		m.endHold(h, hash, ReasonReleased, false)
 		return
 	}
@@ -47,18 +47,18 @@ func (m *Machine) release(c *Command, res *Result) {
 func (m *Machine) releasedBefore(slot uint32, token Token, hash uint64) bool {
 	return m.byToken.Find(tokenHash(token), func(h uint32) bool {
 		a := m.acqs.At(h)
-		return a.state() == acqOutcome && a.reg == slot && a.token == uint64(token) && uint64(a.wall) == hash &&
-			m.remembers(a) && releasedFor(a.reason())
+		return a.state() == acqCached && a.reg == slot && a.token == uint64(token) && uint64(a.aux) == hash &&
+			m.resultLive(a) && isRelease(a.reason())
 	}) != none
 }
 
 // isRelease reports whether a hold ended by a release or cancel, so that a repeated release succeeds.
-func releasedFor(why Reason) bool {
-	return why == ReasonReleased || why == ReasonReleasedByToken || why == ReasonCancelled
+func isRelease(reason Reason) bool {
+	return reason == ReasonReleased || reason == ReasonReleasedByToken || reason == ReasonCancelled
 }
 
 // releaseByID releases the hold that c.Acquire identifies.
-func (m *Machine) releaseOf(slot uint32, c *Command, hash uint64, res *Result) {
+func (m *Machine) releaseByID(slot uint32, c *Command, hash uint64, res *Result) {
 	h := m.findAcquire(slot, c.Acquire, c.Name, hash)
 	if h == none {
 		// An unknown seq below the watermark has already ended, so its release succeeds.
@@ -71,26 +71,26 @@ func (m *Machine) releaseOf(slot uint32, c *Command, hash uint64, res *Result) {
 		return
 	}
 	a := m.acqs.At(h)
-	if !m.isNamed(a, c.Name, hash) {
+	if !m.matchesName(a, c.Name, hash) {
 		res.Status = StatusMismatch
 		return
 	}
-	right := c.Token == 0 || uint64(c.Token) == a.token
+	tokenMatches := c.Token == 0 || uint64(c.Token) == a.token
 	switch a.state() {
 	case acqGranted:
-		if !right {
+		if !tokenMatches {
 			res.Status = StatusTokenNotCurrent
 			return
 		}
-		if m.own(slot, c) {
+		if m.fromHolder(slot, c) {
 			m.endHold(h, hash, ReasonReleased, false)
 		} else {
 			m.endHold(h, hash, ReasonReleasedByToken, true)
 		}
 	case acqWaiting:
 		res.Status = StatusTokenNotCurrent
-	case acqOutcome:
-		if !releasedFor(a.reason()) || !right || a.token == 0 {
+	case acqCached:
+		if !isRelease(a.reason()) || !tokenMatches || a.token == 0 {
 			res.Status, res.Reason = StatusTokenNotCurrent, a.reason()
 		}
 	}
@@ -98,15 +98,15 @@ func (m *Machine) releaseOf(slot uint32, c *Command, hash uint64, res *Result) {
 
 // findHold returns the named lock's current hold with the given token, or none.
 func (m *Machine) findHold(name string, hash uint64, token Token) uint32 {
-	lock := m.touch(name, hash)
+	lock := m.findLiveLock(name, hash)
 	if lock == none || token == 0 {
 		return none
 	}
-	return m.holdWith(lock, token)
+	return m.holdByToken(lock, token)
 }
 
 // holdByToken returns the lock record's hold with the given token, or none.
-func (m *Machine) holdWith(lock uint32, token Token) uint32 {
+func (m *Machine) holdByToken(lock uint32, token Token) uint32 {
 	l := m.locks.At(lock)
 	if l.holder == none {
 		return none
@@ -125,50 +125,50 @@ func (m *Machine) holdWith(lock uint32, token Token) uint32 {
 
 // endHold ends a hold of a live registration and grants the lock to the next waiters. If notify is set, the
 // session gets an epoch event.
-func (m *Machine) endHold(h uint32, hash uint64, why Reason, news bool) {
+func (m *Machine) endHold(h uint32, hash uint64, reason Reason, notify bool) {
 	lock := m.acqs.At(h).lock
-	m.letGo(h, hash, why, news)
+	m.retireHold(h, hash, reason, notify)
 	m.settle(lock)
 }
 
 // retireHold is endHold without granting the lock to waiters.
-func (m *Machine) letGo(h uint32, hash uint64, why Reason, news bool) {
+func (m *Machine) retireHold(h uint32, hash uint64, reason Reason, notify bool) {
 	a := m.acqs.At(h)
 	slot := a.reg
-	if news {
-		m.news(slot, []uint64{a.checksum()}, EpochEvent{
-			Name: string(m.nameOf(m.locks.At(a.lock))), Token: Token(a.token), Acquire: m.acquireID(a), Reason: why,
-			By: strings.Clone(m.now.By), Why: strings.Clone(m.now.Why),
+	if notify {
+		m.addEpochEvent(slot, []uint64{a.checksum()}, EpochEvent{
+			Name: string(m.nameOf(m.locks.At(a.lock))), Token: Token(a.token), Acquire: m.acquireID(a), Reason: reason,
+			By: strings.Clone(m.cmd.By), Why: strings.Clone(m.cmd.Why),
 		}, 0)
 	}
-	m.unhold(h)
-	m.unlist(h)
-	m.holds--
-	m.remember(h, hash, why, StatusOK, limitNone)
+	m.removeHolder(h)
+	m.unlinkFromRegistration(h)
+	m.numHolds--
+	m.cacheResult(h, hash, reason, StatusOK, limitNone)
 }
 
 // endWait ends a wait of a live registration and grants any waiters that it was blocking.
-func (m *Machine) endWait(h uint32, hash uint64, why Reason) {
+func (m *Machine) endWait(h uint32, hash uint64, reason Reason) {
 	lock := m.acqs.At(h).lock
-	m.emitEnded(h, why)
+	m.emitWaitEnded(h, reason)
 	m.dequeue(h)
-	m.unlist(h)
-	m.waitN--
+	m.unlinkFromRegistration(h)
+	m.numWaits--
 	m.acqs.Mut(&m.cow, h).token = 0
-	m.remember(h, hash, why, StatusOK, limitNone)
+	m.cacheResult(h, hash, reason, StatusOK, limitNone)
 	m.settle(lock)
 }
 
 func (m *Machine) cancel(c *Command, res *Result) {
-	if ValidateName(c.Name) != nil || !oneID(c.Acquire) {
+	if ValidateName(c.Name) != nil || !validID(c.Acquire) {
 		res.Status = StatusInvalid
 		return
 	}
-	slot, ok := m.acting(c, res)
+	slot, ok := m.useRegistration(c, res)
 	if !ok {
 		return
 	}
-	defer func() { m.inForce(slot, res) }()
+	defer func() { m.reportRegistration(slot, res) }()
 	hash := HashName(c.Name)
 	if !m.serves(c.Name, hash, res) {
 		return
@@ -179,7 +179,7 @@ func (m *Machine) cancel(c *Command, res *Result) {
 		return
 	}
 	a := m.acqs.At(h)
-	if !m.isNamed(a, c.Name, hash) {
+	if !m.matchesName(a, c.Name, hash) {
 		res.Status = StatusMismatch
 		return
 	}
@@ -189,10 +189,10 @@ func (m *Machine) cancel(c *Command, res *Result) {
 			return
 		}
 		res.Ended = 1
-		m.endHold(h, hash, ReasonCancelled, !m.own(slot, c))
+		m.endHold(h, hash, ReasonCancelled, !m.fromHolder(slot, c))
 	case acqWaiting:
 		m.endWait(h, hash, ReasonCancelled)
-	case acqOutcome:
+	case acqCached:
 		// The acquire has already ended.
 	}
 }
@@ -205,12 +205,12 @@ func (m *Machine) cancelUnseen(slot uint32, c *Command, hash uint64, res *Result
 	if mutantUnseenCancel || mutantOldStreamGen {
 		return
 	}
-	if !m.spareOutcome(slot) {
+	if !m.canCacheResult(slot) {
 		res.Status = StatusLimit
-		res.LimitName, res.LimitValue = m.limits.name(limitOutcomesPerRegistration)
+		res.LimitName, res.LimitValue = m.limits.name(limitResultsPerRegistration)
 		return
 	}
-	m.remember(m.newAcquire(slot, c.Acquire), hash, ReasonCancelled, StatusOK, limitNone)
+	m.cacheResult(m.newAcquire(slot, c.Acquire), hash, ReasonCancelled, StatusOK, limitNone)
 }
 
 // forceRelease ends one or all holds of a lock for an admin. It starts no lock-delay, since the admin asserts
@@ -224,7 +224,7 @@ func (m *Machine) forceRelease(c *Command, res *Result) {
 	if !m.serves(c.Name, hash, res) {
 		return
 	}
-	lock := m.touch(c.Name, hash)
+	lock := m.findLiveLock(c.Name, hash)
 	if lock == none {
 		if c.Token != 0 {
 			res.Status = StatusTokenNotCurrent
@@ -232,7 +232,7 @@ func (m *Machine) forceRelease(c *Command, res *Result) {
 		return
 	}
 	if c.Token != 0 {
-		h := m.holdWith(lock, c.Token)
+		h := m.holdByToken(lock, c.Token)
 		if h == none {
 			res.Status = StatusTokenNotCurrent
 			return
@@ -247,7 +247,7 @@ func (m *Machine) forceRelease(c *Command, res *Result) {
 			res.EndedHolds = append(res.EndedHolds, m.holderView(m.acqs.At(h)))
 		}
 		res.Ended++
-		m.letGo(h, hash, ReasonForced, true)
+		m.retireHold(h, hash, ReasonForced, true)
 	}
 	m.settle(lock)
 }

@@ -40,7 +40,7 @@ func name60(i int) string {
 }
 
 // acquireMany acquires count names, starting at name60(first), in batches of 500.
-func (r *rig) take(reg Registration, first, count int, wait int64) {
+func (r *rig) acquireMany(reg Registration, first, count int, wait int64) {
 	r.t.Helper()
 	for i := first; i < first+count; i += 500 {
 		var c []Command

@@ -23,7 +23,7 @@ type Selector struct {
 func (s Selector) Contains(name string) bool { return s.contains(name, HashName(name)) }
 
 func (s *Selector) contains(name string, hash uint64) bool {
-	return hash >= s.HashFirst && hash <= s.HashLast && selects(s, name)
+	return hash >= s.HashFirst && hash <= s.HashLast && matchesPrefixes(s, name)
 }
 
 // Route assigns a selector to a shard. A shard may have several routes.
@@ -37,20 +37,20 @@ type Router struct {
 	generation uint64
 	// cells maps each prefix and excluded prefix of any route to its sorted hash ranges. A name is routed by
 	// its longest matching prefix.
-	cells   map[string][]span
+	cells   map[string][]hashRange
 	lengths []int // distinct lengths of the cells' prefixes, longest first
 }
 
 // hashRange is an inclusive range of hashes that one shard owns.
-type span struct {
+type hashRange struct {
 	first, last uint64
 	shard       ID
 }
 
 // routeGroup holds the routes whose selectors differ only in their hash range. Most shards share a group.
-type group struct {
+type routeGroup struct {
 	names Selector // the hash range is ignored
-	spans []span
+	spans []hashRange
 }
 
 // NewRouter returns a router for a placement map generation. It returns an error, with the prefix and hashes,
@@ -60,14 +60,14 @@ func NewRouter(generation uint64, routes []Route) (*Router, error) {
 	if err != nil {
 		return nil, err
 	}
-	r := &Router{generation: generation, cells: make(map[string][]span, len(prefixes))}
-	shared := make(map[string][]span) // cells with the same groups share their ranges
+	r := &Router{generation: generation, cells: make(map[string][]hashRange, len(prefixes))}
+	shared := make(map[string][]hashRange) // cells with the same groups share their ranges
 	var key []byte
 	for _, p := range prefixes {
-		var spans []span
+		var spans []hashRange
 		key = key[:0]
 		for i := range groups {
-			if selects(&groups[i].names, p) {
+			if matchesPrefixes(&groups[i].names, p) {
 				key = binary.AppendUvarint(key, uint64(i))
 				spans = append(spans, groups[i].spans...)
 			}
@@ -75,8 +75,8 @@ func NewRouter(generation uint64, routes []Route) (*Router, error) {
 		if known, ok := shared[string(key)]; ok {
 			spans = known
 		} else {
-			slices.SortFunc(spans, func(a, b span) int { return cmp.Compare(a.first, b.first) })
-			if err := checkSpans(spans); err != nil {
+			slices.SortFunc(spans, func(a, b hashRange) int { return cmp.Compare(a.first, b.first) })
+			if err := checkRanges(spans); err != nil {
 				return nil, fmt.Errorf("routes: names that begin with %q: %w", p, err)
 			}
 			shared[string(key)] = spans
@@ -93,7 +93,7 @@ func NewRouter(generation uint64, routes []Route) (*Router, error) {
 
 // groupRoutes validates and groups the routes. It also returns their sorted prefixes and excluded prefixes,
 // always including "".
-func groupRoutes(routes []Route) (groups []group, prefixes []string, err error) {
+func groupRoutes(routes []Route) (groups []routeGroup, prefixes []string, err error) {
 	cuts, known := map[string]bool{"": true}, make(map[string]int)
 	var key []byte
 	for i := range routes {
@@ -109,18 +109,18 @@ func groupRoutes(routes []Route) (groups []group, prefixes []string, err error) 
 		if !ok {
 			g = len(groups)
 			known[string(key)] = g
-			groups = append(groups, group{names: *s})
+			groups = append(groups, routeGroup{names: *s})
 			cuts[s.Prefix] = true
 			for _, x := range s.Excluded {
 				cuts[x] = true
 			}
 		}
-		groups[g].spans = append(groups[g].spans, span{s.HashFirst, s.HashLast, routes[i].Shard})
+		groups[g].spans = append(groups[g].spans, hashRange{s.HashFirst, s.HashLast, routes[i].Shard})
 	}
 	return groups, slices.Sorted(maps.Keys(cuts)), nil
 }
 
-func checkSpans(spans []span) error {
+func checkRanges(spans []hashRange) error {
 	next, full := uint64(0), false
 	for i, s := range spans {
 		if full || s.first < next {

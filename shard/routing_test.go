@@ -7,17 +7,17 @@ import (
 	"testing"
 )
 
-const top = 1<<64 - 1
+const maxHash = 1<<64 - 1
 
 // evenRoutes divides the hash range evenly among the shards.
-func parts(prefix string, excluded []string, shards ...ID) []Route {
+func evenRoutes(prefix string, excluded []string, shards ...ID) []Route {
 	var out []Route
 	n := uint64(len(shards))
-	step := top/n + 1
+	step := maxHash/n + 1
 	for i, s := range shards {
 		sel := Selector{Prefix: prefix, Excluded: excluded, HashFirst: uint64(i) * step, HashLast: uint64(i+1)*step - 1}
 		if i == len(shards)-1 {
-			sel.HashLast = top
+			sel.HashLast = maxHash
 		}
 		out = append(out, Route{Selector: sel, Shard: s})
 	}
@@ -25,8 +25,8 @@ func parts(prefix string, excluded []string, shards ...ID) []Route {
 }
 
 func TestRouterAgreesWithSelectors(t *testing.T) {
-	routes := append(parts("", []string{"us/"}, 1, 2, 3, 4), parts("us/", []string{"us/eu-team/"}, 5, 6)...)
-	routes = append(routes, parts("us/eu-team/", nil, 2, 3)...)
+	routes := append(evenRoutes("", []string{"us/"}, 1, 2, 3, 4), evenRoutes("us/", []string{"us/eu-team/"}, 5, 6)...)
+	routes = append(routes, evenRoutes("us/eu-team/", nil, 2, 3)...)
 	r, err := NewRouter(9, routes)
 	if err != nil {
 		t.Fatal(err)
@@ -67,7 +67,7 @@ func TestRouterAgreesWithSelectors(t *testing.T) {
 
 func TestRouterOneHotName(t *testing.T) {
 	h := HashName("hot")
-	routes := []Route{{Selector{HashLast: h - 1}, 1}, {Selector{HashFirst: h, HashLast: h}, 2}, {Selector{HashFirst: h + 1, HashLast: top}, 3}}
+	routes := []Route{{Selector{HashLast: h - 1}, 1}, {Selector{HashFirst: h, HashLast: h}, 2}, {Selector{HashFirst: h + 1, HashLast: maxHash}, 3}}
 	r, err := NewRouter(1, routes)
 	if err != nil {
 		t.Fatal(err)
@@ -78,21 +78,21 @@ func TestRouterOneHotName(t *testing.T) {
 }
 
 func TestRouterRejects(t *testing.T) {
-	whole := Selector{HashLast: top}
+	whole := Selector{HashLast: maxHash}
 	for _, c := range []struct {
 		routes []Route
 		want   string
 	}{
 		{nil, "no shard owns the hashes from 0x0"},
 		{[]Route{{Selector{HashLast: 5}, 1}}, "no shard owns the hashes from 0x6"},
-		{[]Route{{Selector{HashFirst: 5, HashLast: top}, 1}}, "from 0x0 to 0x4"},
+		{[]Route{{Selector{HashFirst: 5, HashLast: maxHash}, 1}}, "from 0x0 to 0x4"},
 		{[]Route{{whole, 1}, {Selector{HashFirst: 7, HashLast: 8}, 2}}, "both own hash 0x7"},
-		{[]Route{{whole, 1}, {Selector{HashFirst: top, HashLast: top}, 2}}, "both own hash"},
+		{[]Route{{whole, 1}, {Selector{HashFirst: maxHash, HashLast: maxHash}, 2}}, "both own hash"},
 		{[]Route{{Selector{HashFirst: 8, HashLast: 7}, 2}}, "not be above hash_last"},
-		{[]Route{{Selector{Prefix: "a", Excluded: []string{"b"}, HashLast: top}, 2}}, "begin with it"},
-		{[]Route{{Selector{Excluded: []string{"a"}, HashLast: top}, 1}}, `begin with "a"`},
-		{[]Route{{whole, 1}, {Selector{Prefix: "a", HashLast: top}, 2}}, `begin with "a"`},
-		{[]Route{{Selector{Prefix: "a", HashLast: top}, 2}}, `begin with "": no shard`},
+		{[]Route{{Selector{Prefix: "a", Excluded: []string{"b"}, HashLast: maxHash}, 2}}, "begin with it"},
+		{[]Route{{Selector{Excluded: []string{"a"}, HashLast: maxHash}, 1}}, `begin with "a"`},
+		{[]Route{{whole, 1}, {Selector{Prefix: "a", HashLast: maxHash}, 2}}, `begin with "a"`},
+		{[]Route{{Selector{Prefix: "a", HashLast: maxHash}, 2}}, `begin with "": no shard`},
 	} {
 		_, err := NewRouter(1, c.routes)
 		if err == nil || !strings.Contains(err.Error(), c.want) {

@@ -27,7 +27,7 @@ func BenchmarkBytesPerHeldLock(b *testing.B) {
 		before := heapInUse()
 		r := newRig(b)
 		for k := range regs {
-			r.take(r.register(k), k*(n/regs), n/regs, 0)
+			r.acquireMany(r.register(k), k*(n/regs), n/regs, 0)
 		}
 		r.buf, r.out = nil, Outcome{}
 		after := heapInUse()
@@ -72,7 +72,7 @@ func BenchmarkAcquireRelease(b *testing.B) {
 
 // BenchmarkExpireLargeRegistration times the expiry of 200,000 holds, with none or the maximum of them
 // contended.
-func BenchmarkEndOf200000(b *testing.B) {
+func BenchmarkExpireLargeRegistration(b *testing.B) {
 	for _, contended := range []int{0, 8_192} {
 		b.Run(fmt.Sprintf("contended=%d", contended), func(b *testing.B) {
 			// Report the minimum over runs to reduce noise.
@@ -81,9 +81,9 @@ func BenchmarkEndOf200000(b *testing.B) {
 				b.StopTimer()
 				r := newRig(b)
 				reg := r.register(1)
-				r.take(reg, 0, 200_000, 0)
+				r.acquireMany(reg, 0, 200_000, 0)
 				for k := 0; k < contended; k += 8_192 {
-					r.take(r.register(2+k), k, 8_192, 1e12)
+					r.acquireMany(r.register(2+k), k, 8_192, 1e12)
 				}
 				b.StartTimer()
 				t := time.Now()
@@ -92,7 +92,7 @@ func BenchmarkEndOf200000(b *testing.B) {
 				if res[0].Ended != 200_000 || len(r.out.Events) != 1+contended {
 					b.Fatal(res[0], len(r.out.Events))
 				}
-				for r.m.leftovers != nil {
+				for r.m.gcQueue != nil {
 					t = time.Now()
 					r.apply(Command{Kind: KindWake, Name: "none"})
 					worstLater = max(worstLater, time.Since(t))
@@ -138,7 +138,7 @@ func TestManyNames(t *testing.T) {
 			}
 		})
 	}
-	r.take(reg, 0, n, 0)
+	r.acquireMany(reg, 0, n, 0)
 	check()
 	for i := range n / 2 {
 		if res := r.apply(Command{Kind: KindRelease, Registration: reg, Acquire: AcquireID{Seq: uint64(i + 1)}, Name: name60(i)}); res[0].Status != StatusOK {
@@ -146,7 +146,7 @@ func TestManyNames(t *testing.T) {
 		}
 	}
 	check()
-	r.take(other, 0, n/2, 0)
+	r.acquireMany(other, 0, n/2, 0)
 	check()
 	r.apply(Command{Kind: KindClose, Registration: reg})
 	check()
@@ -165,7 +165,7 @@ func TestManyNames(t *testing.T) {
 	if len(all) != n/2 || !slices.IsSorted(all) {
 		t.Fatal(len(all))
 	}
-	for r.m.leftovers != nil {
+	for r.m.gcQueue != nil {
 		r.apply(Command{Kind: KindLeave})
 	}
 	r.time += LeaderTime(OutcomeRetention)
@@ -186,11 +186,11 @@ func TestPosition(t *testing.T) {
 		regs = append(regs, r.register(i))
 	}
 	const n = 1000
-	ask := func(i int) Result {
+	acquire := func(i int) Result {
 		return r.apply(Command{Kind: KindAcquire, Registration: regs[i%4], Acquire: AcquireID{Seq: uint64(i + 1)}, Name: "x", Mode: Exclusive, Wait: 1e12})[0]
 	}
 	for i := range n {
-		if res := ask(i); i > 0 && res.Position != i-1 {
+		if res := acquire(i); i > 0 && res.Position != i-1 {
 			t.Fatal(i, res)
 		}
 	}
@@ -204,8 +204,8 @@ func TestPosition(t *testing.T) {
 		if i%3 == 2 {
 			continue
 		}
-		got := ask(i)
-		if left <= positionExact && got.Position != left || got.Position < left || got.Position >= n-gone {
+		got := acquire(i)
+		if left <= maxExactPosition && got.Position != left || got.Position < left || got.Position >= n-gone {
 			t.Fatalf("acquire %d: position %d, %d are in front", i, got.Position, left)
 		}
 		left++

@@ -39,17 +39,17 @@ func (s *Selector) wellFormed() error {
 }
 
 // hasPrefix is strings.HasPrefix for both strings and bytes.
-func begins[N string | []byte](name N, prefix string) bool {
+func hasPrefix[N string | []byte](name N, prefix string) bool {
 	return len(name) >= len(prefix) && string(name[:len(prefix)]) == prefix
 }
 
 // matchesPrefixes reports whether name is in s, ignoring the hash range.
-func selects[N string | []byte](s *Selector, name N) bool {
-	if !begins(name, s.Prefix) {
+func matchesPrefixes[N string | []byte](s *Selector, name N) bool {
+	if !hasPrefix(name, s.Prefix) {
 		return false
 	}
 	for _, x := range s.Excluded {
-		if begins(name, x) {
+		if hasPrefix(name, x) {
 			return false
 		}
 	}
@@ -62,7 +62,7 @@ func (s Selector) clone() Selector {
 	in := s.Excluded
 	s.Excluded = nil
 	for _, x := range slices.Sorted(slices.Values(in)) {
-		if n := len(s.Excluded); n == 0 || !begins(x, s.Excluded[n-1]) {
+		if n := len(s.Excluded); n == 0 || !hasPrefix(x, s.Excluded[n-1]) {
 			s.Excluded = append(s.Excluded, strings.Clone(x))
 		}
 	}
@@ -82,7 +82,7 @@ func (s Selector) Overlaps(o Selector) bool {
 	if len(o.Prefix) > len(p) {
 		p = o.Prefix
 	}
-	return selects(&s, p) && selects(&o, p)
+	return matchesPrefixes(&s, p) && matchesPrefixes(&o, p)
 }
 
 // Common returns the intersection of s and o, or false if it is empty.
@@ -96,7 +96,7 @@ func (s Selector) Common(o Selector) (Selector, bool) {
 	s.HashFirst, s.HashLast = max(s.HashFirst, o.HashFirst), min(s.HashLast, o.HashLast)
 	s.Excluded = slices.Clone(s.Excluded)
 	for _, x := range o.Excluded {
-		if begins(x, s.Prefix) {
+		if hasPrefix(x, s.Prefix) {
 			s.Excluded = append(s.Excluded, x)
 		}
 	}
@@ -104,7 +104,7 @@ func (s Selector) Common(o Selector) (Selector, bool) {
 }
 
 // subtract returns s minus o as disjoint selectors.
-func (s Selector) less(o Selector) []Selector {
+func (s Selector) subtract(o Selector) []Selector {
 	if !s.Overlaps(o) {
 		return []Selector{s}
 	}
@@ -126,12 +126,12 @@ func (s Selector) less(o Selector) []Selector {
 		out = append(out, around.clone())
 	}
 	for _, x := range o.clone().Excluded {
-		if !begins(x, s.Prefix) || !selects(&s, x) {
+		if !hasPrefix(x, s.Prefix) || !matchesPrefixes(&s, x) {
 			continue
 		}
 		within := Selector{Prefix: x, HashFirst: s.HashFirst, HashLast: s.HashLast}
 		for _, y := range s.Excluded {
-			if begins(y, x) {
+			if hasPrefix(y, x) {
 				within.Excluded = append(within.Excluded, y)
 			}
 		}
@@ -192,7 +192,7 @@ func Without(list []Selector, s Selector) []Selector {
 			out = With(out, o)
 			continue
 		}
-		for _, rest := range o.less(s) {
+		for _, rest := range o.subtract(s) {
 			out = With(out, rest)
 		}
 	}
@@ -205,7 +205,7 @@ func Covers(list []Selector, s Selector) bool {
 	for _, o := range list {
 		var next []Selector
 		for _, r := range rest {
-			next = append(next, r.less(o)...)
+			next = append(next, r.subtract(o)...)
 		}
 		rest = next
 	}
@@ -220,7 +220,7 @@ func withoutAll(list, less []Selector) []Selector {
 }
 
 // isCanonical reports whether s is valid and in the canonical form that clone produces.
-func (s *Selector) isNormal() bool {
+func (s *Selector) isCanonical() bool {
 	n := s.clone()
 	return s.Validate() == nil && n.equal(s)
 }

@@ -11,8 +11,8 @@ import (
 // randomSelector draws from few prefixes and hash ranges, so that selectors often nest, abut and overlap.
 func randomSelector(rng *rand.Rand) Selector {
 	const step = 1 << 62
-	word := func(most int) string {
-		b := make([]byte, rng.Intn(most+1))
+	word := func(limit int) string {
+		b := make([]byte, rng.Intn(limit+1))
 		for i := range b {
 			b[i] = "ab"[rng.Intn(2)]
 		}
@@ -62,7 +62,7 @@ func TestSelectorAlgebra(t *testing.T) {
 		if a.wellFormed() != nil || b.wellFormed() != nil {
 			t.Fatal(a, b)
 		}
-		rest, common := a.less(b), false
+		rest, common := a.subtract(b), false
 		both, any := a.Common(b)
 		var list []Selector // a set made of several selectors
 		for range 4 {
@@ -93,7 +93,7 @@ func TestSelectorAlgebra(t *testing.T) {
 				t.Fatalf("%+v doesn't cover %+v: %q", list, b, name)
 			}
 		}
-		if common && !a.Overlaps(b) || a.Overlaps(b) != b.Overlaps(a) || (len(a.less(b)) == 0) != Covers([]Selector{b}, a) {
+		if common && !a.Overlaps(b) || a.Overlaps(b) != b.Overlaps(a) || (len(a.subtract(b)) == 0) != Covers([]Selector{b}, a) {
 			t.Fatalf("%+v and %+v: overlaps is wrong", a, b)
 		}
 		if Covers(less, b) || !Covers(With(less, b), b) {
@@ -109,7 +109,7 @@ func TestSelectorAlgebra(t *testing.T) {
 // selector.
 func TestSelectorsJoinAgain(t *testing.T) {
 	rng := rand.New(rand.NewSource(2))
-	whole := Selector{Excluded: []string{"us/"}, HashLast: top}
+	whole := Selector{Excluded: []string{"us/"}, HashLast: maxHash}
 	var parts []Selector
 	for i := range uint64(16) {
 		parts = append(parts, Selector{Prefix: "eu/", Excluded: []string{"eu/x"}, HashFirst: i << 60, HashLast: i<<60 + (1<<60 - 1)})
@@ -138,7 +138,7 @@ func TestSelectorValidate(t *testing.T) {
 		{Selector{Prefix: "a", Excluded: []string{"a"}}, "longer than its prefix"},
 		{Selector{Prefix: "a", Excluded: []string{"bc"}}, "begin with it"},
 		{Selector{Prefix: strings.Repeat("a", MaxSelector+1)}, fmt.Sprint(MaxSelector)},
-		{Selector{Prefix: "a", Excluded: []string{"ab"}, HashLast: top}, ""},
+		{Selector{Prefix: "a", Excluded: []string{"ab"}, HashLast: maxHash}, ""},
 	} {
 		err := c.s.Validate()
 		var rule *RuleError

@@ -40,18 +40,18 @@ var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 // concurrently with the machine.
 type Snapshot struct {
 	state
-	mark *slab.Pin
+	pin *slab.Pin
 }
 
 // Snapshot returns a view of the current state, in about 20 µs per million locks. Until it is closed, the
 // machine copies each shared page that it modifies.
 func (m *Machine) Snapshot() *Snapshot {
 	s := &Snapshot{state: m.state}
-	s.locks, s.extras, s.acqs = m.locks.View(), m.extras.View(), m.acqs.View()
-	s.waits, s.rids, s.regs = m.waits.View(), m.rids.View(), m.regs.View()
-	s.endeds = m.endeds.View()
+	s.locks, s.exts, s.acqs = m.locks.View(), m.exts.View(), m.acqs.View()
+	s.waits, s.requests, s.regs = m.waits.View(), m.requests.View(), m.regs.View()
+	s.tombstones = m.tombstones.View()
 	s.names = m.names.View()
-	s.mark = m.cow.Pin()
+	s.pin = m.cow.Pin()
 	return s
 }
 
@@ -65,39 +65,39 @@ func (s *Snapshot) Term() uint64 { return s.term }
 func (s *Snapshot) Hash() uint64 { return s.hash() }
 
 // Close releases the snapshot's pages. It is idempotent.
-func (s *Snapshot) Close() { s.mark.Close() }
+func (s *Snapshot) Close() { s.pin.Close() }
 
 // WriteTo implements io.WriterTo. It returns the first error of w. The bytes
 // restore to an equal state; two replicas' bytes may differ in the order of
 // locks.
 func (s *Snapshot) WriteTo(w io.Writer) (int64, error) {
-	k := chunker{w: w}
+	k := chunkWriter{w: w}
 	head := append([]byte(snapshotMagic), 0, 0, 0, 0)
 	binary.LittleEndian.PutUint32(head[len(snapshotMagic):], snapshotFormat)
 	k.write(head)
 	c := &k.c
 	var n endRecord
 	s.writeHeader(c)
-	s.writeMigrations(c, &n, k.mayFlush)
+	s.writeMigrations(c, &n, k.maybeFlush)
 	for slot := s.firstReg; slot != none && k.err == nil; slot = s.regs.At(slot).next {
 		s.writeRegistration(c, slot)
 		n.registrations++
-		k.mayFlush()
+		k.maybeFlush()
 	}
-	s.writeMarked(c, &n, k.mayFlush)
+	s.writeRetained(c, &n, k.maybeFlush)
 	for h := uint32(1); h < s.locks.End() && k.err == nil; h++ {
-		s.writeLock(c, h, &n, k.mayFlush)
+		s.writeLock(c, h, &n, k.maybeFlush)
 	}
-	for h := s.outcomes.head; h != none && k.err == nil && !mutantForgetfulSnapshot; h = s.acqs.At(h).lnext {
-		if s.writeOutcome(c, h) {
-			n.outcomes++
-			k.mayFlush()
+	for h := s.results.head; h != none && k.err == nil && !mutantForgetfulSnapshot; h = s.acqs.At(h).lnext {
+		if s.writeResult(c, h) {
+			n.results++
+			k.maybeFlush()
 		}
 	}
-	for h := s.ends.head; h != none && k.err == nil; h = s.endeds.At(h).next {
-		if s.writeEnded(c, h) {
-			n.ended++
-			k.mayFlush()
+	for h := s.tombstoneList.head; h != none && k.err == nil; h = s.tombstones.At(h).next {
+		if s.writeTombstone(c, h) {
+			n.tombstones++
+			k.maybeFlush()
 		}
 	}
 	c.kind(recEnd)

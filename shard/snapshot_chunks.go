@@ -79,7 +79,7 @@ func (k *chunkReader) chunk() ([]byte, error) {
 }
 
 // chunkWriter frames encoded records as checksummed chunks. The first write error is sticky.
-type chunker struct {
+type chunkWriter struct {
 	w   io.Writer
 	c   coder
 	n   int64
@@ -87,13 +87,13 @@ type chunker struct {
 	err error
 }
 
-func (k *chunker) mayFlush() {
+func (k *chunkWriter) maybeFlush() {
 	if len(k.c.out) >= chunkTarget {
 		k.flush()
 	}
 }
 
-func (k *chunker) flush() {
+func (k *chunkWriter) flush() {
 	if len(k.c.out) == 0 {
 		return
 	}
@@ -105,7 +105,7 @@ func (k *chunker) flush() {
 	k.c.out = k.c.out[:0]
 }
 
-func (k *chunker) write(b []byte) {
+func (k *chunkWriter) write(b []byte) {
 	if k.err != nil {
 		return
 	}

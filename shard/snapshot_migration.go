@@ -13,48 +13,48 @@ import (
 func (c *coder) migrationRecord(r *migrationRec) {
 	c.uvarint(&r.id)
 	c.uvarint32((*uint32)(&r.peer))
-	c.flag(&r.begun)
-	c.varint(&r.alive)
-	for i := range listLen(c, &r.slices) {
-		c.small((*uint8)(&r.slices[i]))
+	c.flag(&r.incoming)
+	c.varint(&r.lastActive)
+	for i := range listLen(c, &r.spans) {
+		c.uint8((*uint8)(&r.spans[i]))
 	}
 }
 
 // span encodes or decodes the fields common to frozen and moved spans.
-func (c *coder) slice(migration *uint64, slice *uint32, to *ID, sel *Selector) {
+func (c *coder) span(migration *uint64, span *uint32, to *ID, sel *Selector) {
 	c.uvarint(migration)
-	c.uvarint32(slice)
+	c.uvarint32(span)
 	c.uvarint32((*uint32)(to))
 	c.selector(sel)
 }
 
-func (c *coder) movedRecord(r *movedRec) {
-	c.slice(&r.migration, &r.slice, &r.to, &r.sel)
+func (c *coder) movedRecord(r *movedSpan) {
+	c.span(&r.migration, &r.span, &r.to, &r.sel)
 	c.varint(&r.at)
 	for i := range listLen(c, &r.regs) {
 		c.uvarint((*uint64)(&r.regs[i]))
 	}
 }
 
-func (c *coder) stagedRecord(r *stagedRec) {
+func (c *coder) stagedRecord(r *stagedSpan) {
 	c.uvarint(&r.migration)
-	c.uvarint32(&r.slice)
-	c.uvarint(&r.read)
+	c.uvarint32(&r.span)
+	c.uvarint(&r.exportIndex)
 }
 
-func (c *coder) marked(r *regRec) {
+func (c *coder) retainedRegistration(r *regRec) {
 	c.registration(r)
 	c.varint(&r.endedAt)
-	c.small((*uint8)(&r.reason))
+	c.uint8((*uint8)(&r.reason))
 }
 
-func (s *state) writeFrozen(c *coder, f *frozenRec, n *endRecord, flush func()) {
+func (s *state) writeFrozen(c *coder, f *frozenSpan, n *endRecord, flush func()) {
 	c.kind(recFrozen)
-	c.slice(&f.migration, &f.slice, &f.to, &f.sel)
+	c.span(&f.migration, &f.span, &f.to, &f.sel)
 	n.migrations++
 	flush()
-	for _, l := range f.left {
-		c.kind(recLeft)
+	for _, l := range f.leases {
+		c.kind(recLease)
 		c.uvarint((*uint64)(&l.Registration))
 		c.varint(&l.Left)
 		flush()
@@ -72,7 +72,7 @@ func (s *state) writeMigrations(c *coder, n *endRecord, flush func()) {
 		s.writeFrozen(c, &s.frozen[i], n, flush)
 	}
 	for _, v := range s.moved {
-		if !s.remembersMoved(&v) {
+		if !s.movedRecently(&v) {
 			v.regs = nil
 		}
 		c.kind(recMoved)
@@ -94,20 +94,20 @@ func (s *state) writeMigrations(c *coder, n *endRecord, flush func()) {
 }
 
 // writeRetained encodes the ended registrations that have holds or waits in frozen spans.
-func (s *state) writeMarked(c *coder, n *endRecord, flush func()) {
+func (s *state) writeRetained(c *coder, n *endRecord, flush func()) {
 	if len(s.frozen) == 0 {
 		return
 	}
 	var slots []uint32
 	for slot := uint32(1); slot < s.regs.End(); slot++ {
-		if r := s.regs.At(slot); r.state == regEnded && r.kept > 0 {
+		if r := s.regs.At(slot); r.state == regEnded && r.numRetained > 0 {
 			slots = append(slots, slot)
 		}
 	}
 	slices.SortFunc(slots, func(a, b uint32) int { return cmp.Compare(s.regs.At(a).number, s.regs.At(b).number) })
 	for _, slot := range slots {
-		c.kind(recMarked)
-		c.marked(s.regs.At(slot))
+		c.kind(recRetained)
+		c.retainedRegistration(s.regs.At(slot))
 		n.registrations++
 		flush()
 	}
@@ -116,9 +116,9 @@ func (s *state) writeMarked(c *coder, n *endRecord, flush func()) {
 var errMigrations = errors.New("inconsistent migration records")
 
 // migrationRecord decodes, validates and restores one record of migration state.
-func (l *loader) migrations(k recordKind, c *coder) error {
+func (l *loader) migrationRecord(k recordKind, c *coder) error {
 	m := l.m
-	if l.slice && k != recFrozen && k != recLeft && k != recMarked {
+	if l.span && k != recFrozen && k != recLease && k != recRetained {
 		return errors.New("unexpected migration record in an imported span")
 	}
 	var err error
@@ -126,36 +126,36 @@ func (l *loader) migrations(k recordKind, c *coder) error {
 	case recMigration:
 		var r migrationRec
 		c.migrationRecord(&r)
-		for _, s := range r.slices {
-			if s >= sliceStates {
+		for _, s := range r.spans {
+			if s >= numSpanStates {
 				err = errMigrations
 			}
 		}
-		if r.id == 0 || m.findMigration(r.id) != nil || r.alive < 0 || r.alive > m.time ||
-			len(m.migrations) >= int(m.limits.Migrations) || len(r.slices) > int(m.limits.SlicesPerMigration) {
+		if r.id == 0 || m.findMigration(r.id) != nil || r.lastActive < 0 || r.lastActive > m.time ||
+			len(m.migrations) >= int(m.limits.Migrations) || len(r.spans) > int(m.limits.SlicesPerMigration) {
 			err = errMigrations
 		}
 		m.migrations = append(m.migrations, r)
 		l.n.migrations++
 	case recFrozen:
-		var f frozenRec
-		c.slice(&f.migration, &f.slice, &f.to, &f.sel)
+		var f frozenSpan
+		c.span(&f.migration, &f.span, &f.to, &f.sel)
 		if c.err == nil {
 			err = l.frozen(&f)
 		}
-	case recLeft:
+	case recLease:
 		var r Remaining
 		c.uvarint((*uint64)(&r.Registration))
 		c.varint(&r.Left)
 		f := &m.frozen[len(m.frozen)-1]
-		if n := len(f.left); n >= MaxLeft || n > 0 && f.left[n-1].Registration >= r.Registration || r.Left < 0 || r.Left > MaxTTL {
+		if n := len(f.leases); n >= MaxLeft || n > 0 && f.leases[n-1].Registration >= r.Registration || r.Left < 0 || r.Left > MaxTTL {
 			err = errMigrations
 		}
-		f.left = append(f.left, r)
+		f.leases = append(f.leases, r)
 	case recMoved:
-		var v movedRec
+		var v movedSpan
 		c.movedRecord(&v)
-		if c.err == nil && (!v.sel.isNormal() || v.at < 0 || v.at > m.time || len(m.moved) > 0 && m.moved[len(m.moved)-1].at > v.at ||
+		if c.err == nil && (!v.sel.isCanonical() || v.at < 0 || v.at > m.time || len(m.moved) > 0 && m.moved[len(m.moved)-1].at > v.at ||
 			len(m.moved) >= int(m.limits.MovedSlices) || !slices.IsSorted(v.regs)) {
 			err = errMigrations
 		}
@@ -163,12 +163,12 @@ func (l *loader) migrations(k recordKind, c *coder) error {
 		m.moved = append(m.moved, v)
 		l.n.migrations++
 	case recStaged:
-		var s stagedRec
+		var s stagedSpan
 		c.stagedRecord(&s)
-		if h := (Migration{ID: s.migration, Slice: s.slice}); m.stagedAt(&h) >= 0 || m.findMigration(h.ID).state(h.Slice) != SliceUnknown {
+		if h := (Migration{ID: s.migration, Slice: s.span}); m.stagedIndex(&h) >= 0 || m.findMigration(h.ID).state(h.Slice) != SliceUnknown {
 			err = errMigrations
 		}
-		s.load = newSliceLoader()
+		s.load = newSpanLoader()
 		m.staged = append(m.staged, s)
 		l.n.migrations++
 	case recChunk:
@@ -180,22 +180,22 @@ func (l *loader) migrations(k recordKind, c *coder) error {
 		}
 		s.chunks = append(s.chunks, strings.Clone(data))
 		s.bytes += uint64(len(data))
-	case recMarked:
+	case recRetained:
 		var r regRec
-		c.marked(&r)
+		c.retainedRegistration(&r)
 		if c.err == nil {
-			err = l.markedRegistration(&r)
+			err = l.retainedRegistration(&r)
 		}
 	}
 	return cmp.Or(c.err, err)
 }
 
-func (l *loader) frozen(f *frozenRec) error {
+func (l *loader) frozen(f *frozenSpan) error {
 	m := l.m
-	if !f.sel.isNormal() || f.slice == 0 || !Covers(m.owns, f.sel) || len(m.frozen) >= int(m.limits.FrozenSlices) ||
-		!l.slice && m.findMigration(f.migration).state(f.slice) != SliceFrozen ||
-		slices.ContainsFunc(m.frozen, func(o frozenRec) bool {
-			return o.sel.Overlaps(f.sel) || o.migration == f.migration && o.slice == f.slice
+	if !f.sel.isCanonical() || f.span == 0 || !Covers(m.owns, f.sel) || len(m.frozen) >= int(m.limits.FrozenSlices) ||
+		!l.span && m.findMigration(f.migration).state(f.span) != SliceFrozen ||
+		slices.ContainsFunc(m.frozen, func(o frozenSpan) bool {
+			return o.sel.Overlaps(f.sel) || o.migration == f.migration && o.span == f.span
 		}) {
 		return errMigrations
 	}
@@ -205,9 +205,9 @@ func (l *loader) frozen(f *frozenRec) error {
 	return nil
 }
 
-func (l *loader) markedRegistration(r *regRec) error {
+func (l *loader) retainedRegistration(r *regRec) error {
 	m := l.m
-	if _, twice := l.marked[r.number]; twice || m.numbers[r.number] != none || r.number < 1 || uint64(r.number) >= m.nextReg ||
+	if _, twice := l.retained[r.number]; twice || m.regByNumber[r.number] != none || r.number < 1 || uint64(r.number) >= m.nextReg ||
 		validateText("client", r.client, MaxClient) != nil || r.endedAt < -maxTime || r.endedAt > m.time || r.reason == ReasonNone || r.reason > ReasonLeft ||
 		len(r.events) > 0 || r.dormant {
 		return errors.New("invalid retained registration")
@@ -216,10 +216,10 @@ func (l *loader) markedRegistration(r *regRec) error {
 	r.state = regEnded
 	slot := m.regs.Add(&m.cow)
 	*m.regs.Mut(&m.cow, slot) = *r
-	if l.marked == nil {
-		l.marked = make(map[Registration]uint32)
+	if l.retained == nil {
+		l.retained = make(map[Registration]uint32)
 	}
-	l.marked[r.number] = slot
+	l.retained[r.number] = slot
 	l.n.registrations++
 	return nil
 }
@@ -230,23 +230,23 @@ func (l *loader) finishMigrations() error {
 	m := l.m
 	frozen := 0
 	for i := range m.migrations {
-		for _, s := range m.migrations[i].slices {
+		for _, s := range m.migrations[i].spans {
 			if s == SliceFrozen {
 				frozen++
 			}
 		}
 	}
-	if !l.slice && frozen != len(m.frozen) {
+	if !l.span && frozen != len(m.frozen) {
 		return errMigrations
 	}
-	for _, slot := range l.marked {
-		if m.regs.At(slot).kept == 0 {
+	for _, slot := range l.retained {
+		if m.regs.At(slot).numRetained == 0 {
 			return errors.New("retained registration has no frozen hold or wait")
 		}
 	}
 	for i := range m.frozen {
-		m.collect(&m.frozen[i])
-		m.suspend(&m.frozen[i])
+		m.collectMembers(&m.frozen[i])
+		m.suspendTimers(&m.frozen[i])
 	}
 	return nil
 }

@@ -11,31 +11,31 @@ const (
 	recLock         recordKind = 3
 	recHold         recordKind = 4 // follows its lock, in grant order
 	recWait         recordKind = 5 // follows its lock's holds, in queue order
-	recOutcome      recordKind = 6 // oldest first
+	recResult       recordKind = 6 // oldest first
 	recEnd          recordKind = 7
-	recEnded        recordKind = 8 // oldest first, after the cached results
+	recTombstone    recordKind = 8 // oldest first, after the cached results
 	// Migration records precede the registrations.
 	recMigration recordKind = 9
 	recFrozen    recordKind = 10
-	recLeft      recordKind = 11 // follows its frozen span, in registration order
+	recLease     recordKind = 11 // follows its frozen span, in registration order
 	recMoved     recordKind = 12 // oldest first
 	recStaged    recordKind = 13
 	recChunk     recordKind = 14 // follows its staged span
 	// recRetained is an ended registration with holds or waits in a frozen span. It follows the live
 	// registrations.
-	recMarked recordKind = 15
+	recRetained recordKind = 15
 )
 
 // Snapshot records contain neither handles nor garbage, so they and their hash are equal on all replicas.
 
 type headerRecord struct {
-	id                              uint64
-	index, term                     uint64
-	time                            int64
-	nextTok, nextReg, epoch0, order uint64
-	limits                          Limits
-	generation, migrationsBelow     uint64
-	owns                            []Selector
+	id                                          uint64
+	index, term                                 uint64
+	time                                        int64
+	nextToken, nextReg, firstEpoch, nextArrival uint64
+	limits                                      Limits
+	generation, completedBelow                  uint64
+	owns                                        []Selector
 }
 
 func (c *coder) header(x *headerRecord) {
@@ -43,16 +43,16 @@ func (c *coder) header(x *headerRecord) {
 	c.uvarint(&x.index)
 	c.uvarint(&x.term)
 	c.varint(&x.time)
-	c.uvarint(&x.nextTok)
+	c.uvarint(&x.nextToken)
 	c.uvarint(&x.nextReg)
-	c.uvarint(&x.epoch0)
-	c.uvarint(&x.order)
+	c.uvarint(&x.firstEpoch)
+	c.uvarint(&x.nextArrival)
 	for _, f := range x.limits.fields() {
 		c.uvarint32(f)
 	}
 	x.limits.setDefaults()
 	c.uvarint(&x.generation)
-	c.uvarint(&x.migrationsBelow)
+	c.uvarint(&x.completedBelow)
 	for i := range listLen(c, &x.owns) {
 		c.selector(&x.owns[i])
 	}
@@ -64,7 +64,7 @@ func (c *coder) registration(r *regRec) {
 	c.text(&r.client)
 	c.varint(&r.ttl)
 	c.uvarint(&r.epoch)
-	c.uvarint(&r.attachment)
+	c.uvarint(&r.streamGen)
 	c.uvarint(&r.firstIncompleteSeq)
 	c.varint(&r.lastUsed)
 	c.flag(&r.dormant)
@@ -76,7 +76,7 @@ func (c *coder) registration(r *regRec) {
 		c.text(&e.Name)
 		c.uvarint((*uint64)(&e.Token))
 		c.id(&e.Acquire)
-		c.small((*uint8)(&e.Reason))
+		c.uint8((*uint8)(&e.Reason))
 		c.text(&e.By)
 		c.text(&e.Why)
 		c.change(e)
@@ -84,7 +84,7 @@ func (c *coder) registration(r *regRec) {
 }
 
 func (c *coder) change(e *EpochEvent) {
-	c.small((*uint8)(&e.Change))
+	c.uint8((*uint8)(&e.Change))
 	if e.Change == ChangeLost {
 		return
 	}
@@ -106,7 +106,7 @@ type lockRecord struct {
 
 func (c *coder) lock(x *lockRecord) {
 	c.text(&x.name)
-	c.small((*uint8)(&x.mode))
+	c.uint8((*uint8)(&x.mode))
 	c.uvarint32(&x.limit)
 	c.varint(&x.delayUntil)
 	c.uvarint((*uint64)(&x.delayToken))
@@ -116,17 +116,17 @@ func (c *coder) lock(x *lockRecord) {
 // acquireRecord is the snapshot form of a hold, wait or cached result. Its fields mirror acqRec, waitRec and
 // requestRec.
 type acquireRecord struct {
-	reg      Registration
-	id       AcquireID
-	token    uint64
-	at       int64
-	wall     int64
-	permits  uint32
-	delay    uint32
-	mode     Mode
-	deadline int64
-	place    uint64
-	shape    uint32
+	reg         Registration
+	id          AcquireID
+	token       uint64
+	at          int64
+	aux         int64
+	permits     uint32
+	delay       uint32
+	mode        Mode
+	deadline    int64
+	place       uint64
+	fingerprint uint32
 
 	pollDeadline int64
 }
@@ -136,34 +136,34 @@ func (c *coder) acquireRecord(k recordKind, x *acquireRecord) {
 	c.id(&x.id)
 	c.uvarint(&x.token)
 	c.varint(&x.at)
-	c.small((*uint8)(&x.mode))
+	c.uint8((*uint8)(&x.mode))
 	c.uvarint32(&x.permits)
 	if x.id.Seq == 0 {
-		c.uvarint32(&x.shape)
+		c.uvarint32(&x.fingerprint)
 	}
-	if x.id.Seq == 0 && k != recOutcome {
+	if x.id.Seq == 0 && k != recResult {
 		c.varint(&x.pollDeadline)
 	}
 	switch k {
 	case recHold:
-		c.varint(&x.wall)
+		c.varint(&x.aux)
 		c.uvarint32(&x.delay)
 	case recWait:
 		c.uvarint32(&x.delay)
 		c.varint(&x.deadline)
 		c.uvarint(&x.place)
-	case recOutcome:
-		c.varint(&x.wall)
+	case recResult:
+		c.varint(&x.aux)
 	}
 }
 
-type endRecord struct{ registrations, locks, holds, waits, outcomes, ended, migrations uint64 }
+type endRecord struct{ registrations, locks, holds, waits, results, tombstones, migrations uint64 }
 
 func (c *coder) end(x *endRecord) {
-	for _, f := range []*uint64{&x.registrations, &x.locks, &x.holds, &x.waits, &x.outcomes} {
+	for _, f := range []*uint64{&x.registrations, &x.locks, &x.holds, &x.waits, &x.results} {
 		c.uvarint(f)
 	}
-	c.uvarint(&x.ended)
+	c.uvarint(&x.tombstones)
 	c.uvarint(&x.migrations)
 }
 
@@ -172,8 +172,8 @@ func (c *coder) kind(k recordKind) { c.out = append(c.out, byte(k)) }
 func (s *state) headerRecord() headerRecord {
 	return headerRecord{
 		id: uint64(s.id), index: s.index, term: s.term, time: s.time,
-		nextTok: s.nextTok, nextReg: s.nextReg, epoch0: s.epoch0, order: s.nextOrd, limits: s.limits, owns: s.owns,
-		generation: s.generation, migrationsBelow: s.migrationsBelow,
+		nextToken: s.nextToken, nextReg: s.nextReg, firstEpoch: s.firstEpoch, nextArrival: s.nextArrival, limits: s.limits, owns: s.owns,
+		generation: s.generation, completedBelow: s.completedBelow,
 	}
 }
 
@@ -195,7 +195,7 @@ func (s *state) writeLock(c *coder, h uint32, n *endRecord, flush func()) bool {
 	if l.length == 0 {
 		return false
 	}
-	v, ok := s.look(l)
+	v, ok := s.logicalLock(l)
 	if !ok {
 		return false
 	}
@@ -210,7 +210,7 @@ func (s *state) writeLock(c *coder, h uint32, n *endRecord, flush func()) bool {
 		c.acquireRecord(recHold, &r)
 		n.holds++
 		flush()
-		if l.extra == none {
+		if l.ext == none {
 			break
 		}
 		h = a.lnext
@@ -219,8 +219,8 @@ func (s *state) writeLock(c *coder, h uint32, n *endRecord, flush func()) bool {
 		a := s.acqs.At(h)
 		c.kind(recWait)
 		r := s.acquireRecord(a)
-		w := s.waits.At(uint32(a.wall))
-		r.wall, r.deadline, r.place = 0, w.deadline, w.place
+		w := s.waits.At(uint32(a.aux))
+		r.aux, r.deadline, r.place = 0, w.deadline, w.place
 		c.acquireRecord(recWait, &r)
 		n.waits++
 		flush()
@@ -231,24 +231,24 @@ func (s *state) writeLock(c *coder, h uint32, n *endRecord, flush func()) bool {
 
 func (s *state) acquireRecord(a *acqRec) acquireRecord {
 	r := acquireRecord{
-		reg: s.regs.At(a.reg).number, id: s.acquireID(a), token: a.token, at: a.at, wall: a.wall,
+		reg: s.regs.At(a.reg).number, id: s.acquireID(a), token: a.token, at: a.at, aux: a.aux,
 		permits: a.permits, delay: uint32(a.delay), mode: a.mode, pollDeadline: s.pollDeadline(a),
 	}
-	if a.bits&byRequest != 0 {
-		r.shape = s.rids.At(uint32(a.id)).shape
+	if a.bits&flagRequestID != 0 {
+		r.fingerprint = s.requests.At(uint32(a.id)).fingerprint
 	}
 	return r
 }
 
 // writeResult encodes cached result h, unless it is garbage, and reports whether it did.
-func (s *state) writeOutcome(c *coder, h uint32) bool {
+func (s *state) writeResult(c *coder, h uint32) bool {
 	a := s.acqs.At(h)
-	if !s.remembers(a) {
+	if !s.resultLive(a) {
 		return false
 	}
-	c.kind(recOutcome)
+	c.kind(recResult)
 	r := s.acquireRecord(a)
-	c.acquireRecord(recOutcome, &r)
+	c.acquireRecord(recResult, &r)
 	return true
 }
 
@@ -268,19 +268,19 @@ func (s *state) hash() uint64 {
 		s.writeRegistration(&c, slot)
 		add()
 	}
-	s.writeMarked(&c, &n, add)
+	s.writeRetained(&c, &n, add)
 	for h := uint32(1); h < s.locks.End(); h++ {
 		if s.writeLock(&c, h, &n, func() {}) {
 			add()
 		}
 	}
-	for h := s.outcomes.head; h != none; h = s.acqs.At(h).lnext {
-		if s.writeOutcome(&c, h) {
+	for h := s.results.head; h != none; h = s.acqs.At(h).lnext {
+		if s.writeResult(&c, h) {
 			add()
 		}
 	}
-	for h := s.ends.head; h != none; h = s.endeds.At(h).next {
-		if s.writeEnded(&c, h) {
+	for h := s.tombstoneList.head; h != none; h = s.tombstones.At(h).next {
+		if s.writeTombstone(&c, h) {
 			add()
 		}
 	}
@@ -291,15 +291,15 @@ func (s *state) hash() uint64 {
 // about 0.5 s per million locks; to avoid that stall, call Snapshot.Hash on another goroutine.
 func (m *Machine) Hash() uint64 { return m.hash() }
 
-func (c *coder) endedRecord(e *endedRec) {
+func (c *coder) tombstone(e *tombstone) {
 	c.uvarint((*uint64)(&e.number))
 	c.raw16((*[16]byte)(&e.session))
 	c.varint(&e.at)
-	c.small((*uint8)(&e.reason))
-	c.uvarint(&e.attachment)
+	c.uint8((*uint8)(&e.reason))
+	c.uvarint(&e.streamGen)
 	c.links(&e.links)
-	c.text(&e.by)
-	c.text(&e.why)
+	c.text(&e.actor)
+	c.text(&e.comment)
 	c.uvarint32(&e.holds)
 	for i := range listLen(c, &e.lost) {
 		l := &e.lost[i]
@@ -310,12 +310,12 @@ func (c *coder) endedRecord(e *endedRec) {
 }
 
 // writeTombstone encodes tombstone h, unless it has expired, and reports whether it did.
-func (s *state) writeEnded(c *coder, h uint32) bool {
-	e := s.endeds.At(h)
-	if !s.remembersEnded(e) {
+func (s *state) writeTombstone(c *coder, h uint32) bool {
+	e := s.tombstones.At(h)
+	if !s.tombstoneLive(e) {
 		return false
 	}
-	c.kind(recEnded)
-	c.endedRecord(e)
+	c.kind(recTombstone)
+	c.tombstone(e)
 	return true
 }

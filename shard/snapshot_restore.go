@@ -31,24 +31,24 @@ func Restore(r io.Reader) (*Machine, error) {
 		return nil, fmt.Errorf("%w: the end record is missing", ErrCorrupt)
 	}
 	if mutantRebuiltToken {
-		l.m.nextTok = max(l.m.index, 1)
+		l.m.nextToken = max(l.m.index, 1)
 	}
 	return l.m, nil
 }
 
 // loader builds a machine from records.
 type loader struct {
-	m       *Machine
-	n       endRecord
-	stage   recordKind
-	current uint32 // lock whose holds and waits are being read
-	last    uint64 // token of the current lock's last hold
-	lastOrd uint64
-	lastPl  uint64
-	done    bool
+	m           *Machine
+	n           endRecord
+	stage       recordKind
+	current     uint32 // lock whose holds and waits are being read
+	lastToken   uint64 // token of the current lock's last hold
+	lastArrival uint64
+	lastPlace   uint64
+	done        bool
 	// span is set when loading an imported span rather than a whole shard.
-	slice  bool
-	marked map[Registration]uint32 // slots of ended registrations with frozen acquires
+	span     bool
+	retained map[Registration]uint32 // slots of ended registrations with frozen acquires
 }
 
 func (l *loader) records(payload string) error {
@@ -61,7 +61,7 @@ func (l *loader) records(payload string) error {
 		if (l.stage == 0) != (k == recHeader) {
 			return errors.New("missing or duplicate header")
 		}
-		if err := l.order(k); err != nil {
+		if err := l.enterStage(k); err != nil {
 			return err
 		}
 		if err := l.record(k, &c); err != nil {
@@ -76,14 +76,14 @@ func (l *loader) records(payload string) error {
 
 // enterStage checks that kind k may follow the previous record, and finishes the current lock unless k
 // belongs to it.
-func (l *loader) order(k recordKind) error {
+func (l *loader) enterStage(k recordKind) error {
 	if k == recHold || k == recWait {
 		if l.stage != recLock || l.current == none {
 			return errors.New("a hold or wait outside a lock")
 		}
 		return nil
 	}
-	if rank(k) < rank(l.stage) || k == recLeft && l.stage != recFrozen && l.stage != recLeft ||
+	if rank(k) < rank(l.stage) || k == recLease && l.stage != recFrozen && l.stage != recLease ||
 		k == recChunk && l.stage != recStaged && l.stage != recChunk {
 		return errors.New("records out of order")
 	}
@@ -98,12 +98,12 @@ func (l *loader) order(k recordKind) error {
 
 // rank returns the position of a record kind in snapshot order.
 func rank(k recordKind) int {
-	if k > recMarked {
+	if k > recRetained {
 		return 0 // rejected as unknown
 	}
 	return [...]int{
-		recHeader: 1, recMigration: 2, recFrozen: 3, recLeft: 3, recMoved: 4, recStaged: 5, recChunk: 5, recRegistration: 6, recMarked: 7,
-		recLock: 8, recHold: 8, recWait: 8, recOutcome: 9, recEnded: 10, recEnd: 11,
+		recHeader: 1, recMigration: 2, recFrozen: 3, recLease: 3, recMoved: 4, recStaged: 5, recChunk: 5, recRegistration: 6, recRetained: 7,
+		recLock: 8, recHold: 8, recWait: 8, recResult: 9, recTombstone: 10, recEnd: 11,
 	}[k]
 }
 
@@ -130,23 +130,23 @@ func (l *loader) record(k recordKind, c *coder) error {
 			return c.err
 		}
 		return l.lock(&x)
-	case recHold, recWait, recOutcome:
+	case recHold, recWait, recResult:
 		var x acquireRecord
 		c.acquireRecord(k, &x)
 		if c.err != nil {
 			return c.err
 		}
 		return l.acquire(k, &x)
-	case recEnded:
-		if l.slice {
+	case recTombstone:
+		if l.span {
 			break
 		}
-		var x endedRec
-		c.endedRecord(&x)
+		var x tombstone
+		c.tombstone(&x)
 		if c.err != nil {
 			return c.err
 		}
-		return l.restoreEnded(&x)
+		return l.tombstone(&x)
 	case recEnd:
 		var x endRecord
 		c.end(&x)
@@ -158,8 +158,8 @@ func (l *loader) record(k recordKind, c *coder) error {
 		}
 		l.done = true
 		return l.finishMigrations()
-	case recMigration, recFrozen, recLeft, recMoved, recStaged, recChunk, recMarked:
-		return l.migrations(k, c)
+	case recMigration, recFrozen, recLease, recMoved, recStaged, recChunk, recRetained:
+		return l.migrationRecord(k, c)
 	}
 	return fmt.Errorf("unknown record kind %d", k)
 }
@@ -168,15 +168,15 @@ func counterOK(v uint64) bool { return v >= 1 && v <= 2*MaxCounter }
 
 func (l *loader) header(x *headerRecord) error {
 	if x.id > 1<<32-1 || x.time < 0 || x.time > maxTime ||
-		!counterOK(x.nextTok) || !counterOK(x.nextReg) || !counterOK(x.epoch0) || x.order < 1 || x.generation < 1 {
+		!counterOK(x.nextToken) || !counterOK(x.nextReg) || !counterOK(x.firstEpoch) || x.nextArrival < 1 || x.generation < 1 {
 		return errors.New("header field out of range")
 	}
 	m := l.m
 	m.id, m.index, m.term, m.time = ID(x.id), x.index, x.term, x.time
-	m.nextTok, m.nextReg, m.epoch0, m.nextOrd = x.nextTok, x.nextReg, x.epoch0, x.order
+	m.nextToken, m.nextReg, m.firstEpoch, m.nextArrival = x.nextToken, x.nextReg, x.firstEpoch, x.nextArrival
 	m.limits = x.limits
-	m.generation, m.migrationsBelow = x.generation, x.migrationsBelow
-	m.restored = x.generation
+	m.generation, m.completedBelow = x.generation, x.completedBelow
+	m.restoredGen = x.generation
 	for _, s := range x.owns {
 		if s.wellFormed() != nil || slices.ContainsFunc(m.owns, s.Overlaps) {
 			return errors.New("invalid or overlapping owned selectors")
@@ -195,14 +195,14 @@ func (l *loader) registration(x *regRec) error {
 	if x.number < 1 || uint64(x.number) >= m.nextReg || m.lastReg != none && m.regs.At(m.lastReg).number >= x.number {
 		return errors.New("registrations are not in order of number")
 	}
-	if _, twice := m.sessions[x.session]; twice || x.session == (SessionID{}) {
+	if _, twice := m.regBySession[x.session]; twice || x.session == (SessionID{}) {
 		return errors.New("a session is registered twice, or has no id")
 	}
 	if validateText("client", x.client, MaxClient) != nil || x.ttl < MinTTL || x.ttl > MaxTTL ||
-		x.lastUsed < 0 || x.lastUsed > m.time || x.epoch < m.epoch0 || x.lossEpoch > x.epoch {
+		x.lastUsed < 0 || x.lastUsed > m.time || x.epoch < m.firstEpoch || x.lossEpoch > x.epoch {
 		return errors.New("registration field out of range")
 	}
-	if uint64(len(x.events)) > min(uint64(m.limits.EventsPerRegistration), x.epoch-m.epoch0) {
+	if uint64(len(x.events)) > min(uint64(m.limits.EventsPerRegistration), x.epoch-m.firstEpoch) {
 		return errors.New("a registration has too many epoch events")
 	}
 	for i := range x.events {
@@ -210,7 +210,7 @@ func (l *loader) registration(x *regRec) error {
 		if e.Epoch != x.epoch-uint64(len(x.events)-1-i) {
 			return errors.New("epoch events are not consecutive")
 		}
-		if e.Change >= changes {
+		if e.Change >= numChanges {
 			return errors.New("unknown epoch event kind")
 		}
 		e.Name, e.By, e.Why = strings.Clone(e.Name), strings.Clone(e.By), strings.Clone(e.Why)
@@ -223,7 +223,7 @@ func (l *loader) registration(x *regRec) error {
 	x.state = regLive
 	slot := m.regs.Add(&m.cow)
 	*m.regs.Mut(&m.cow, slot) = *x
-	m.enrol(slot)
+	m.linkRegistration(slot)
 	l.n.registrations++
 	return nil
 }
@@ -243,57 +243,57 @@ func (l *loader) lock(x *lockRecord) error {
 	if x.mode > maxMode || (x.mode == Counted) != (x.limit > 0) {
 		return errors.New("a lock's mode and limit disagree")
 	}
-	if x.delayUntil < 0 || x.delayUntil > m.time+MaxLockDelay || (x.delayUntil == 0) != (x.delayToken == 0) || uint64(x.delayToken) >= m.nextTok {
+	if x.delayUntil < 0 || x.delayUntil > m.time+MaxLockDelay || (x.delayUntil == 0) != (x.delayToken == 0) || uint64(x.delayToken) >= m.nextToken {
 		return errors.New("a lock-delay is out of range")
 	}
 	h := m.addLock(x.name, hash)
 	m.locks.Mut(&m.cow, h).mode = x.mode
 	if x.mode != Exclusive || x.delayUntil != 0 || x.enqueued != 0 {
-		e := m.extra(h)
+		e := m.ensureExt(h)
 		e.limit, e.enqueued = x.limit, x.enqueued
 		e.delayUntil, e.delayToken = x.delayUntil, x.delayToken
 	}
-	l.current, l.last, l.lastOrd, l.lastPl = h, 0, 0, 0
+	l.current, l.lastToken, l.lastArrival, l.lastPlace = h, 0, 0, 0
 	l.n.locks++
 	return nil
 }
 
 func (l *loader) acquire(k recordKind, x *acquireRecord) error {
 	m := l.m
-	slot, ok := m.numbers[x.reg]
-	if !ok && k != recOutcome {
-		if slot, ok = l.marked[x.reg]; ok {
+	slot, ok := m.regByNumber[x.reg]
+	if !ok && k != recResult {
+		if slot, ok = l.retained[x.reg]; ok {
 			name := string(m.nameOf(m.locks.At(l.current)))
-			ok = m.frozenIn(name, HashName(name)) != nil
+			ok = m.frozenSpanOf(name, HashName(name)) != nil
 		}
 	}
-	if !ok || k != recOutcome && m.regs.At(slot).dormant {
+	if !ok || k != recResult && m.regs.At(slot).dormant {
 		return errors.New("acquire belongs to an unknown or dormant registration")
 	}
-	if !oneID(x.id) || l.repeats(k, slot, x) {
+	if !validID(x.id) || l.isDuplicate(k, slot, x) {
 		return errors.New("missing or duplicate acquire ID")
 	}
-	_, err := l.place(k, slot, x)
+	_, err := l.addAcquire(k, slot, x)
 	return err
 }
 
 // isDuplicate reports whether an acquire with the same registration, ID and lock name is already loaded.
-func (l *loader) repeats(k recordKind, slot uint32, x *acquireRecord) bool {
-	hash := uint64(x.wall)
-	if k != recOutcome {
+func (l *loader) isDuplicate(k recordKind, slot uint32, x *acquireRecord) bool {
+	hash := uint64(x.aux)
+	if k != recResult {
 		hash = HashName(string(l.m.nameOf(l.m.locks.At(l.current))))
 	}
-	return l.m.known(slot, x.id, hash) != none
+	return l.m.findAcquireExact(slot, x.id, hash) != none
 }
 
 // addAcquire validates x and adds it to a registration. It returns the handle of a hold or wait.
-func (l *loader) place(k recordKind, slot uint32, x *acquireRecord) (uint32, error) {
+func (l *loader) addAcquire(k recordKind, slot uint32, x *acquireRecord) (uint32, error) {
 	m := l.m
 	if x.at < -maxTime || x.at > m.time || int64(x.delay) > MaxLockDelay/millisecond || x.mode > maxMode {
 		return none, errors.New("acquire field out of range")
 	}
-	if k == recOutcome {
-		return none, l.outcome(slot, x)
+	if k == recResult {
+		return none, l.cachedResult(slot, x)
 	}
 	if x.mode == 0 || x.permits == 0 || x.mode != Counted && x.permits != 1 {
 		return none, errors.New("an acquire's mode and permits disagree")
@@ -301,7 +301,7 @@ func (l *loader) place(k recordKind, slot uint32, x *acquireRecord) (uint32, err
 	h := m.newAcquire(slot, x.id)
 	a := m.acqs.Mut(&m.cow, h)
 	a.token, a.at, a.permits, a.mode, a.delay, a.lock = x.token, x.at, x.permits, x.mode, uint16(x.delay), l.current
-	m.setShape(h, x.shape)
+	m.setFingerprint(h, x.fingerprint)
 	m.setPollDeadline(h, x.pollDeadline)
 	if k == recHold {
 		return h, l.hold(h, x)
@@ -311,35 +311,35 @@ func (l *loader) place(k recordKind, slot uint32, x *acquireRecord) (uint32, err
 
 // link links a hold or wait to its live registration and returns true, or flags it as retained if the
 // registration has ended.
-func (l *loader) list(h uint32) bool {
+func (l *loader) link(h uint32) bool {
 	m := l.m
 	a := m.acqs.Mut(&m.cow, h)
 	if r := m.regs.Mut(&m.cow, a.reg); r.state == regEnded {
-		a.bits = a.bits&^contended | kept
-		r.kept++
+		a.bits = a.bits&^flagContended | flagRetained
+		r.numRetained++
 		return false
 	}
-	m.enlist(h)
+	m.linkToRegistration(h)
 	return true
 }
 
 func (l *loader) hold(h uint32, x *acquireRecord) error {
 	m := l.m
 	lk := m.locks.Mut(&m.cow, l.current)
-	if x.token <= l.last || x.token >= m.nextTok {
+	if x.token <= l.lastToken || x.token >= m.nextToken {
 		return errors.New("hold token is out of order or was never issued")
 	}
-	l.last = x.token
+	l.lastToken = x.token
 	if x.mode != lk.mode || lk.mode == Exclusive && lk.holder != none {
 		return errors.New("conflicting holds")
 	}
 	a := m.acqs.Mut(&m.cow, h)
-	a.wall = x.wall
+	a.aux = x.aux
 	a.setState(acqGranted)
-	if lk.extra == none {
+	if lk.ext == none {
 		lk.holder = h
 	} else {
-		e := m.extras.Mut(&m.cow, lk.extra)
+		e := m.exts.Mut(&m.cow, lk.ext)
 		if e.waiters > 0 {
 			return errors.New("hold record after a wait record")
 		}
@@ -348,14 +348,14 @@ func (l *loader) hold(h uint32, x *acquireRecord) error {
 		}
 		m.appendHolder(lk, e, h)
 		if x.mode != Exclusive {
-			a.bits |= contended
+			a.bits |= flagContended
 		}
 	}
 	if x.mode != Exclusive {
 		m.byToken.Insert(tokenHash(Token(x.token)), h)
 	}
-	if l.list(h) {
-		m.holds++
+	if l.link(h) {
+		m.numHolds++
 	}
 	l.n.holds++
 	return nil
@@ -364,14 +364,14 @@ func (l *loader) hold(h uint32, x *acquireRecord) error {
 func (l *loader) wait(h uint32, x *acquireRecord) error {
 	m := l.m
 	lk := m.locks.At(l.current)
-	if lk.extra == none {
+	if lk.ext == none {
 		return errors.New("a wait in a lock without a queue")
 	}
-	e := m.extras.Mut(&m.cow, lk.extra)
-	if x.token <= l.lastOrd || x.token >= m.nextOrd || x.place >= e.enqueued || e.waiters > 0 && x.place <= l.lastPl {
+	e := m.exts.Mut(&m.cow, lk.ext)
+	if x.token <= l.lastArrival || x.token >= m.nextArrival || x.place >= e.enqueued || e.waiters > 0 && x.place <= l.lastPlace {
 		return errors.New("waits out of order")
 	}
-	l.lastOrd, l.lastPl = x.token, x.place
+	l.lastArrival, l.lastPlace = x.token, x.place
 	if x.deadline <= x.at || x.deadline > x.at+MaxWait {
 		return errors.New("wait deadline out of range")
 	}
@@ -381,37 +381,37 @@ func (l *loader) wait(h uint32, x *acquireRecord) error {
 	w := m.waits.Add(&m.cow)
 	*m.waits.Mut(&m.cow, w) = waitRec{deadline: x.deadline, place: x.place, acq: h}
 	a := m.acqs.Mut(&m.cow, h)
-	a.wall = int64(w)
+	a.aux = int64(w)
 	a.setState(acqWaiting)
 	m.appendWaiter(e, h)
-	if l.list(h) {
-		m.waitN++
+	if l.link(h) {
+		m.numWaits++
 	}
-	m.deadlines.set(w, x.deadline)
+	m.waitTimers.set(w, x.deadline)
 	l.n.waits++
 	return nil
 }
 
-func (l *loader) outcome(slot uint32, x *acquireRecord) error {
+func (l *loader) cachedResult(slot uint32, x *acquireRecord) error {
 	m := l.m
 	st, code := Status(x.permits>>8), limitCode(x.permits>>16)
 	okStatus := st == StatusOK || st == StatusModeConflict || st == StatusLimitDisagrees || st == StatusLimit
-	if !okStatus || code >= limitCodes || x.permits>>24 != 0 || x.token >= m.nextTok || Reason(x.permits) > ReasonLeft {
+	if !okStatus || code >= numLimitCodes || x.permits>>24 != 0 || x.token >= m.nextToken || Reason(x.permits) > ReasonLeft {
 		return errors.New("cached result field out of range")
 	}
-	if x.at < 0 || x.at <= m.time-OutcomeRetention || m.outcomes.tail != none && m.acqs.At(m.outcomes.tail).at > x.at {
+	if x.at < 0 || x.at <= m.time-OutcomeRetention || m.results.tail != none && m.acqs.At(m.results.tail).at > x.at {
 		return errors.New("cached result is out of order or expired")
 	}
-	if isDone(x.id.Seq, m.regs.At(slot).firstIncompleteSeq, x.token, Reason(x.permits)) {
+	if resultObsolete(x.id.Seq, m.regs.At(slot).firstIncompleteSeq, x.token, Reason(x.permits)) {
 		return errors.New("obsolete cached result below first_incomplete_seq")
 	}
 	h := m.newAcquire(slot, x.id)
 	a := m.acqs.Mut(&m.cow, h)
 	a.token, a.mode = x.token, x.mode
-	m.setShape(h, x.shape)
-	m.remember(h, uint64(x.wall), Reason(x.permits), st, code)
+	m.setFingerprint(h, x.fingerprint)
+	m.cacheResult(h, uint64(x.aux), Reason(x.permits), st, code)
 	m.acqs.Mut(&m.cow, h).at = x.at
-	l.n.outcomes++
+	l.n.results++
 	return nil
 }
 
@@ -419,13 +419,13 @@ func (l *loader) outcome(slot uint32, x *acquireRecord) error {
 func (l *loader) finishLock(lock uint32) error {
 	m := l.m
 	lk := m.locks.At(lock)
-	if lk.extra == none {
+	if lk.ext == none {
 		if lk.holder == none {
 			return errors.New("record for a free lock")
 		}
 		return nil
 	}
-	e := m.extras.At(lk.extra)
+	e := m.exts.At(lk.ext)
 	if e.waiters == 0 && e.enqueued != 0 {
 		return errors.New("empty queue has a non-zero counter")
 	}
@@ -442,7 +442,7 @@ func (l *loader) finishLock(lock uint32) error {
 		if e.holders == 0 && w.mode != lk.mode {
 			return errors.New("a lock's mode is not that of its first waiter")
 		}
-		if m.fits(lk, e, w.mode, w.permits) {
+		if m.grantable(lk, e, w.mode, w.permits) {
 			return errors.New("first waiter is grantable")
 		}
 	case e.delayUntil != 0 && e.delayUntil <= m.time:
@@ -452,13 +452,13 @@ func (l *loader) finishLock(lock uint32) error {
 		if e.delayUntil != 0 {
 			return errors.New("an exclusive hold during a lock-delay")
 		}
-		if m.acqs.At(lk.holder).bits&kept == 0 {
+		if m.acqs.At(lk.holder).bits&flagRetained == 0 {
 			m.setContended(lk.holder, e.waiters > 0)
 		}
 	}
-	m.retime(lock)
+	m.updateDelayTimer(lock)
 	for h := lk.holder; h != none; h = m.acqs.At(h).lnext {
-		if r := m.regs.At(m.acqs.At(h).reg); r.contends+r.waiting > m.limits.ContendedPerRegistration {
+		if r := m.regs.At(m.acqs.At(h).reg); r.numContended+r.numWaits > m.limits.ContendedPerRegistration {
 			return errors.New("a registration with too many contended holds")
 		}
 	}
@@ -466,36 +466,36 @@ func (l *loader) finishLock(lock uint32) error {
 }
 
 // tombstone validates and restores a decoded tombstone.
-func (l *loader) restoreEnded(e *endedRec) error {
+func (l *loader) tombstone(e *tombstone) error {
 	m := l.m
 	switch {
 	case e.number < 1 || uint64(e.number) >= m.nextReg || e.session == SessionID{}:
 		return errors.New("tombstone has an invalid session or registration number")
-	case e.at < 0 || e.at <= m.time-EndedRetention || e.at > m.time || m.ends.tail != none && m.endeds.At(m.ends.tail).at > e.at:
+	case e.at < 0 || e.at <= m.time-EndedRetention || e.at > m.time || m.tombstoneList.tail != none && m.tombstones.At(m.tombstoneList.tail).at > e.at:
 		return errors.New("tombstone is out of order or expired")
-	case e.reason != ReasonClosed && e.reason != ReasonLeft && !isLoss(e.reason):
+	case e.reason != ReasonClosed && e.reason != ReasonLeft && !isInvoluntary(e.reason):
 		return errors.New("tombstone has an invalid reason")
-	case len(e.by) > MaxText || len(e.why) > MaxText:
+	case len(e.actor) > MaxText || len(e.comment) > MaxText:
 		return errors.New("tombstone actor or comment is too long")
 	case len(e.lost) > MaxLostNamed || len(e.lost) > 0 && len(e.lost) != int(e.holds):
 		return errors.New("tombstone has the wrong number of lost holds")
-	case m.endedOf[e.session] != none:
+	case m.tombstoneOf[e.session] != none:
 		return errors.New("duplicate tombstone")
 	}
-	if slot, ok := m.sessions[e.session]; ok && m.regs.At(slot).number <= e.number {
+	if slot, ok := m.regBySession[e.session]; ok && m.regs.At(slot).number <= e.number {
 		return errors.New("live registration has a tombstone")
 	}
-	e.by, e.why = strings.Clone(e.by), strings.Clone(e.why)
+	e.actor, e.comment = strings.Clone(e.actor), strings.Clone(e.comment)
 	for i := range e.lost {
 		x := &e.lost[i]
-		if ValidateName(x.Name) != nil || uint64(x.Token) >= m.nextTok || !oneID(x.Acquire) {
+		if ValidateName(x.Name) != nil || uint64(x.Token) >= m.nextToken || !validID(x.Acquire) {
 			return errors.New("tombstone has an invalid lost hold")
 		}
 		x.Name = strings.Clone(x.Name)
 	}
-	m.addEnded(*e)
-	l.n.ended++
-	if m.endedN > m.limits.EndedRegistrations || m.lostN > uint64(m.limits.LostHolds) {
+	m.appendTombstone(*e)
+	l.n.tombstones++
+	if m.numTombstones > m.limits.EndedRegistrations || m.numLostHolds > uint64(m.limits.LostHolds) {
 		return errors.New("tombstones exceed the limits")
 	}
 	return nil

@@ -25,7 +25,7 @@ func snapshotSamples(t testing.TB) [][]byte {
 	w := newWorld(t, 3)
 	for i := 0; i < 400 || i < 4000 && len(out) < 6; i++ {
 		w.step()
-		for _, x := range w.sites {
+		for _, x := range w.shards {
 			if m := x.rep[0]; i%20 == 0 && len(out) < 10 && len(m.frozen)*len(m.moved)+len(m.staged) > 0 {
 				out = append(out, encodeSnapshot(t, m))
 			}

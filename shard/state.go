@@ -10,17 +10,17 @@ import (
 // lockRec is a lock's 20-byte record. It suffices for the common case of one exclusive hold without waiters;
 // any other state needs a lockExt.
 type lockRec struct {
-	cell   uint32 // location of the name in state.names
-	hash   uint32 // lower half of HashName
-	holder uint32 // handle of the oldest hold
-	extra  uint32
-	length uint16 // name length; 0 marks a free record
-	mode   Mode   // mode of the holds, else of the first waiter, else 0
-	top    uint8  // top byte of HashName, a filter for span scans
+	cell    uint32 // location of the name in state.names
+	hash    uint32 // lower half of HashName
+	holder  uint32 // handle of the oldest hold
+	ext     uint32
+	length  uint16 // name length; 0 marks a free record
+	mode    Mode   // mode of the holds, else of the first waiter, else 0
+	hashTop uint8  // top byte of HashName, a filter for span scans
 }
 
 // lockExt extends a lockRec with multiple holders, a wait queue and a lock-delay.
-type extraRec struct {
+type lockExt struct {
 	lastHolder  uint32
 	holders     uint32
 	used        uint32 // permits in use
@@ -41,7 +41,7 @@ const (
 	acqFree acqState = iota
 	acqGranted
 	acqWaiting
-	acqOutcome
+	acqCached
 )
 
 // acqRec is a hold, a wait or a cached result. To fit in 64 bytes, several fields change meaning with the
@@ -54,7 +54,7 @@ type acqRec struct {
 	// at is the leader time at which the acquire entered its state.
 	at int64
 	// aux is a hold's wall-clock grant time in ms, a wait's waitRec handle, or a cached result's name hash.
-	wall int64
+	aux int64
 	// lock is the lockRec handle, or none for a cached result.
 	lock uint32
 	reg  uint32
@@ -70,23 +70,23 @@ type acqRec struct {
 }
 
 const (
-	stateBits = 0x03
-	byRequest = 0x04 // id is a requestRec handle
-	contended = 0x08 // hold is in its registration's contended list
-	kept      = 0x10 // frozen, and unlinked from its ended registration (invariant 13)
+	stateMask     = 0x03
+	flagRequestID = 0x04 // id is a requestRec handle
+	flagContended = 0x08 // hold is in its registration's contended list
+	flagRetained  = 0x10 // frozen, and unlinked from its ended registration (invariant 13)
 )
 
-func (a *acqRec) state() acqState { return acqState(a.bits & stateBits) }
+func (a *acqRec) state() acqState { return acqState(a.bits & stateMask) }
 
 // checksum returns the acquire's contribution to RegistrationView.Checksum.
 func (a *acqRec) checksum() uint64 {
-	if a.bits&byRequest != 0 || a.state() == acqOutcome {
+	if a.bits&flagRequestID != 0 || a.state() == acqCached {
 		return 0
 	}
 	return a.id
 }
 
-func (a *acqRec) setState(s acqState) { a.bits = a.bits&^stateBits | uint8(s) }
+func (a *acqRec) setState(s acqState) { a.bits = a.bits&^stateMask | uint8(s) }
 
 func (a *acqRec) reason() Reason   { return Reason(a.permits) }
 func (a *acqRec) status() Status   { return Status(a.permits >> 8) }
@@ -100,10 +100,10 @@ type waitRec struct {
 }
 
 // requestRec holds the fields that only a unary acquire needs.
-type ridRec struct {
+type requestRec struct {
 	id [16]byte
 	// fingerprint is the fingerprintOf the request, or 0 if unknown.
-	shape uint32
+	fingerprint uint32
 	// pollDeadline is set for a polled wait and its uncollected grant; see acquire_poll.go.
 	pollDeadline int64
 }
@@ -114,8 +114,8 @@ type list struct{ head, tail uint32 }
 // Indexes of regRec.results. Results with seqs have their own list because the first incomplete seq applies
 // only to them.
 const (
-	bySeqList = 0
-	byRIDList = 1
+	bySeqList     = 0
+	byRequestList = 1
 )
 
 type regState uint8
@@ -134,7 +134,7 @@ type regRec struct {
 	client             string
 	ttl                int64
 	epoch              uint64
-	attachment         uint64
+	streamGen          uint64
 	firstIncompleteSeq uint64
 	lossEpoch          uint64 // see Machine.UnlistedLossEpoch
 	checksum           uint64 // see RegistrationView.Checksum; derived, not in snapshots
@@ -142,16 +142,16 @@ type regRec struct {
 	endedAt            int64
 	events             []EpochEvent // oldest first; append-only, because snapshots share the array
 	links              []Link       // replaced, never modified: snapshots share it
-	plain              list         // exclusive holds without waiters, unordered
+	uncontended        list         // exclusive holds without waiters, unordered
 	contended          list         // all other holds, unordered
 	waits              list         // in no particular order
-	outcomes           [2]list      // cached results, oldest first
-	remembered         [2]uint32    // lengths of the results lists
+	results            [2]list      // cached results, oldest first
+	numResults         [2]uint32    // lengths of the results lists
 	next, prev         uint32       // registrations in order of number
-	holds              uint32
-	contends           uint32
-	waiting            uint32
-	kept               uint32 // frozen holds and waits that outlive the registration
+	numHolds           uint32
+	numContended       uint32
+	numWaits           uint32
+	numRetained        uint32 // frozen holds and waits that outlive the registration
 	state              regState
 	reason             Reason // why it ended
 	dormant            bool   // created by an import of cached results only; unknown to its session
@@ -160,51 +160,51 @@ type regRec struct {
 // state is the replicated state. A Snapshot is a shallow copy, so the lists of selectors, migrations and
 // spans must be replaced rather than modified in place.
 type state struct {
-	id      ID
-	owns    []Selector
-	limits  Limits
-	index   uint64
-	term    uint64
-	time    int64
-	wallMS  int64
-	nextTok uint64
-	nextReg uint64
-	epoch0  uint64 // first epoch of a registration
-	nextOrd uint64 // arrival number of the next wait
+	id          ID
+	owns        []Selector
+	limits      Limits
+	index       uint64
+	term        uint64
+	time        int64
+	wallMS      int64
+	nextToken   uint64
+	nextReg     uint64
+	firstEpoch  uint64 // first epoch of a registration
+	nextArrival uint64 // arrival number of the next wait
 
-	generation      uint64 // incremented by each migration step
-	migrationsBelow uint64 // migrations with lower IDs are complete
-	migrations      []migrationRec
-	frozen          []frozenRec
-	moved           []movedRec // oldest first
-	staged          []stagedRec
+	generation     uint64 // incremented by each migration step
+	completedBelow uint64 // migrations with lower IDs are complete
+	migrations     []migrationRec
+	frozen         []frozenSpan
+	moved          []movedSpan // oldest first
+	staged         []stagedSpan
 
-	locks  slab.Slab[lockRec]
-	extras slab.Slab[extraRec]
-	acqs   slab.Slab[acqRec]
-	waits  slab.Slab[waitRec]
-	rids   slab.Slab[ridRec]
-	regs   slab.Slab[regRec]
-	names  *slab.Strings
+	locks    slab.Slab[lockRec]
+	exts     slab.Slab[lockExt]
+	acqs     slab.Slab[acqRec]
+	waits    slab.Slab[waitRec]
+	requests slab.Slab[requestRec]
+	regs     slab.Slab[regRec]
+	names    *slab.Strings
 
 	firstReg, lastReg uint32 // live registrations in order of number
-	outcomes          list   // all cached results, oldest first, linked by lnext
+	results           list   // all cached results, oldest first, linked by lnext
 
-	endeds slab.Slab[endedRec]
-	ends   list // oldest first
-	endedN uint32
-	lostN  uint64 // lost holds listed in all tombstones
+	tombstones    slab.Slab[tombstone]
+	tombstoneList list // oldest first
+	numTombstones uint32
+	numLostHolds  uint64 // lost holds listed in all tombstones
 
-	holds uint64 // excludes garbage and retained holds
-	waitN uint64
-	regN  uint64
+	numHolds uint64 // excludes garbage and retained holds
+	numWaits uint64
+	numRegs  uint64
 }
 
 func (s *state) nameOf(l *lockRec) []byte { return s.names.At(l.cell, l.length) }
 
 func (s *state) acquireID(a *acqRec) AcquireID {
-	if a.bits&byRequest != 0 {
-		return AcquireID{RequestID: s.rids.At(uint32(a.id)).id}
+	if a.bits&flagRequestID != 0 {
+		return AcquireID{RequestID: s.requests.At(uint32(a.id)).id}
 	}
 	return AcquireID{Seq: a.id}
 }
@@ -221,8 +221,8 @@ func (s *state) ownsName(name string, hash uint64) bool {
 
 // lockDelayEnd returns the end of the lock-delay for hold a of the ended registration r, or 0 if none is
 // running.
-func (s *state) delayOf(a *acqRec, r *regRec) int64 {
-	if a.delay == 0 || !isLoss(r.reason) {
+func (s *state) lockDelayEnd(a *acqRec, r *regRec) int64 {
+	if a.delay == 0 || !isInvoluntary(r.reason) {
 		return 0
 	}
 	until := r.endedAt + int64(a.delay)*millisecond
@@ -234,13 +234,13 @@ func (s *state) delayOf(a *acqRec, r *regRec) int64 {
 
 // garbageHold returns the lock's hold and its registration if the registration has ended and the hold awaits
 // GC. Such a lock has no other holds or waits.
-func (s *state) dead(l *lockRec) (*acqRec, *regRec) {
+func (s *state) garbageHold(l *lockRec) (*acqRec, *regRec) {
 	if l.holder == none {
 		return nil, nil
 	}
 	a := s.acqs.At(l.holder)
 	r := s.regs.At(a.reg)
-	if r.state != regEnded || a.bits&kept != 0 {
+	if r.state != regEnded || a.bits&flagRetained != 0 {
 		return nil, nil
 	}
 	return a, r
@@ -261,18 +261,18 @@ type lockState struct {
 }
 
 // logicalLock returns a lock's state as if its garbage had been freed. ok is false if the lock is free.
-func (s *state) look(l *lockRec) (v lockState, ok bool) {
-	if a, r := s.dead(l); a != nil {
-		until := s.delayOf(a, r)
+func (s *state) logicalLock(l *lockRec) (v lockState, ok bool) {
+	if a, r := s.garbageHold(l); a != nil {
+		until := s.lockDelayEnd(a, r)
 		if until == 0 {
 			return v, false
 		}
 		return lockState{delayUntil: until, delayToken: Token(a.token)}, true
 	}
-	if l.extra == none {
+	if l.ext == none {
 		return lockState{holder: l.holder, holders: 1, mode: l.mode, used: 1}, true
 	}
-	x := s.extras.At(l.extra)
+	x := s.exts.At(l.ext)
 	v = lockState{
 		holder: l.holder, holders: x.holders, waiter: x.firstWaiter, waiters: x.waiters,
 		mode: l.mode, limit: x.limit, used: x.used,

@@ -16,39 +16,39 @@ func (m *Machine) Due(now LeaderTime, max int) []Command {
 		})
 		return len(out) < max
 	}
-	m.deadlines.due(int64(now), func(w uint32) bool { return waitOver(m.waits.At(w).acq) })
+	m.waitTimers.due(int64(now), func(w uint32) bool { return waitOver(m.waits.At(w).acq) })
 	if len(out) < max {
 		m.uncollected.due(int64(now), waitOver)
 	}
 	if len(out) >= max {
 		return out
 	}
-	m.delays.due(int64(now), func(h uint32) bool {
-		x := m.extras.At(h)
+	m.delayTimers.due(int64(now), func(h uint32) bool {
+		x := m.exts.At(h)
 		out = append(out, Command{Kind: KindWake, Name: string(m.nameOf(m.locks.At(x.lock))), Token: x.delayToken})
 		return len(out) < max
 	})
 	// Idle timers are not reset on each use, so they can fire early. Reschedule those that did.
 	var again []uint32
 	for len(out) < max {
-		t, ok := m.leaves.first()
+		t, ok := m.idleTimers.first()
 		if !ok || t.at > int64(now) {
 			break
 		}
 		r := m.regs.At(t.h)
 		switch {
-		case m.mayLeave(r, int64(now)):
+		case m.isIdle(r, int64(now)):
 			out = append(out, Command{Kind: KindLeave, Registration: r.number})
-			m.leaves.drop(t.h)
+			m.idleTimers.drop(t.h)
 			again = append(again, t.h)
-		case r.holds == 0 && r.waiting == 0 && !r.isHome():
-			m.leaves.set(t.h, r.lastUsed+LeaveAfter)
+		case r.numHolds == 0 && r.numWaits == 0 && !r.isHome():
+			m.idleTimers.set(t.h, r.lastUsed+LeaveAfter)
 		default:
-			m.leaves.set(t.h, int64(now)+LeaveAfter)
+			m.idleTimers.set(t.h, int64(now)+LeaveAfter)
 		}
 	}
 	for _, h := range again {
-		m.leaves.set(h, m.regs.At(h).lastUsed+LeaveAfter)
+		m.idleTimers.set(h, m.regs.At(h).lastUsed+LeaveAfter)
 	}
 	return out
 }
@@ -56,8 +56,8 @@ func (m *Machine) Due(now LeaderTime, max int) []Command {
 // Awaited reports whether a wait timeout, a lock-delay with waiters or an uncollected grant depends on leader
 // time advancing. Idle timers are excluded, so that a shard with only idle sessions writes no entries.
 func (m *Machine) Awaited() bool {
-	_, wait := m.deadlines.first()
-	_, delay := m.delays.first()
+	_, wait := m.waitTimers.first()
+	_, delay := m.delayTimers.first()
 	_, grant := m.uncollected.first()
 	return wait || delay || grant
 }
@@ -66,7 +66,7 @@ func (m *Machine) Awaited() bool {
 // exact except for idle timers.
 func (m *Machine) NextDue() (LeaderTime, bool) {
 	at, found := int64(never), false
-	for _, t := range []*timers{&m.deadlines, &m.delays, &m.leaves, &m.uncollected} {
+	for _, t := range []*timerHeap{&m.waitTimers, &m.delayTimers, &m.idleTimers, &m.uncollected} {
 		if f, ok := t.first(); ok && f.at < at {
 			at, found = f.at, true
 		}
@@ -78,14 +78,14 @@ func (m *Machine) NextDue() (LeaderTime, bool) {
 }
 
 // waitTimeout ends a wait or an uncollected grant whose deadline has passed. It never ends any other hold.
-func (m *Machine) waitOver(c *Command, res *Result) {
+func (m *Machine) waitTimeout(c *Command, res *Result) {
 	res.Status = StatusNoEffect
-	slot, ok := m.numbers[c.Registration]
-	if !ok || !oneID(c.Acquire) {
+	slot, ok := m.regByNumber[c.Registration]
+	if !ok || !validID(c.Acquire) {
 		return
 	}
 	hash := HashName(c.Name)
-	if m.frozenIn(c.Name, hash) != nil {
+	if m.frozenSpanOf(c.Name, hash) != nil {
 		return
 	}
 	h := m.findAcquire(slot, c.Acquire, c.Name, hash)
@@ -98,34 +98,34 @@ func (m *Machine) waitOver(c *Command, res *Result) {
 		res.Status = StatusOK
 		return
 	}
-	if at := m.pollDeadline(a); a.state() == acqGranted && at != 0 && at <= m.time && m.isNamed(a, c.Name, hash) {
+	if at := m.pollDeadline(a); a.state() == acqGranted && at != 0 && at <= m.time && m.matchesName(a, c.Name, hash) {
 		m.endHold(h, hash, ReasonWaitOver, false)
 		res.Status = StatusOK
 		return
 	}
-	if a.state() != acqWaiting || !m.isNamed(a, c.Name, hash) || m.waits.At(uint32(a.wall)).deadline > m.time {
+	if a.state() != acqWaiting || !m.matchesName(a, c.Name, hash) || m.waits.At(uint32(a.aux)).deadline > m.time {
 		return
 	}
 	m.endWait(h, hash, ReasonWaitOver)
-	m.inForce(slot, res)
+	m.reportRegistration(slot, res)
 	res.Status = StatusOK
 }
 
 // endLockDelay ends an elapsed lock-delay, if c.Token is that of the hold that started it.
-func (m *Machine) wake(c *Command, res *Result) {
+func (m *Machine) endLockDelay(c *Command, res *Result) {
 	res.Status = StatusNoEffect
 	hash := HashName(c.Name)
-	if m.frozenIn(c.Name, hash) != nil {
+	if m.frozenSpanOf(c.Name, hash) != nil {
 		return
 	}
-	lock := m.touch(c.Name, hash)
-	if lock == none || m.locks.At(lock).extra == none {
+	lock := m.findLiveLock(c.Name, hash)
+	if lock == none || m.locks.At(lock).ext == none {
 		return
 	}
-	x := m.extras.At(m.locks.At(lock).extra)
+	x := m.exts.At(m.locks.At(lock).ext)
 	if x.delayUntil == 0 || x.delayToken != c.Token || x.delayUntil > m.time {
 		return
 	}
-	m.undelay(lock)
+	m.clearLockDelay(lock)
 	res.Status = StatusOK
 }

@@ -4,7 +4,7 @@ import "slices"
 
 // timerHeap is an indexed 4-ary min-heap of record handles by deadline. It avoids container/heap, which would
 // allocate for every push.
-type timers struct {
+type timerHeap struct {
 	heap []timer
 	pos  []uint32 // by handle: heap index plus 1, or 0 if absent
 }
@@ -14,10 +14,10 @@ type timer struct {
 	h  uint32
 }
 
-func (t *timers) less(a, b timer) bool { return a.at < b.at || a.at == b.at && a.h < b.h }
+func (t *timerHeap) less(a, b timer) bool { return a.at < b.at || a.at == b.at && a.h < b.h }
 
 // set adds the handle or changes its time.
-func (t *timers) set(h uint32, at int64) {
+func (t *timerHeap) set(h uint32, at int64) {
 	if int(h) >= len(t.pos) {
 		t.pos = slices.Grow(t.pos, int(h)+1-len(t.pos))[:h+1]
 	}
@@ -31,10 +31,10 @@ func (t *timers) set(h uint32, at int64) {
 	t.fix(i)
 }
 
-func (t *timers) has(h uint32) bool { return int(h) < len(t.pos) && t.pos[h] != 0 }
+func (t *timerHeap) has(h uint32) bool { return int(h) < len(t.pos) && t.pos[h] != 0 }
 
 // drop removes the handle if it is there.
-func (t *timers) drop(h uint32) {
+func (t *timerHeap) drop(h uint32) {
 	if !t.has(h) {
 		return
 	}
@@ -51,7 +51,7 @@ func (t *timers) drop(h uint32) {
 	}
 }
 
-func (t *timers) fix(i int) {
+func (t *timerHeap) fix(i int) {
 	x := t.heap[i]
 	for i > 0 {
 		up := (i - 1) / 4
@@ -81,7 +81,7 @@ func (t *timers) fix(i int) {
 }
 
 // first returns the earliest timer, or false if the heap is empty.
-func (t *timers) first() (timer, bool) {
+func (t *timerHeap) first() (timer, bool) {
 	if len(t.heap) == 0 {
 		return timer{}, false
 	}
@@ -90,9 +90,9 @@ func (t *timers) first() (timer, bool) {
 
 // due calls yield for each handle with a deadline at or before now, in no particular order, until yield
 // returns false.
-func (t *timers) due(now int64, yield func(h uint32) bool) { t.visit(0, now, yield) }
+func (t *timerHeap) due(now int64, yield func(h uint32) bool) { t.visit(0, now, yield) }
 
-func (t *timers) visit(i int, now int64, yield func(h uint32) bool) bool {
+func (t *timerHeap) visit(i int, now int64, yield func(h uint32) bool) bool {
 	if i >= len(t.heap) || t.heap[i].at > now {
 		return true
 	}
@@ -107,4 +107,4 @@ func (t *timers) visit(i int, now int64, yield func(h uint32) bool) bool {
 	return true
 }
 
-func (t *timers) bytes() int { return cap(t.heap)*16 + cap(t.pos)*4 }
+func (t *timerHeap) bytes() int { return cap(t.heap)*16 + cap(t.pos)*4 }

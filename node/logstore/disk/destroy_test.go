@@ -126,7 +126,7 @@ func TestReplaceIsAtomic(t *testing.T) {
 	for len(s.queue) > 0 {
 		appends := s.nextBatch()
 		if last := appends[len(appends)-1]; last.Destroy {
-			t.Fatalf("a batch of %d steps ends with the destruction", len(appends))
+			t.Fatalf("a batch of %d appends ends with the destruction", len(appends))
 		}
 	}
 }

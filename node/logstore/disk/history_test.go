@@ -315,11 +315,11 @@ func TestDifferential(t *testing.T) {
 			mustClose(t, s)
 			want := model.Sync(-1)
 			if len(a.appends) != n || len(want) != n || len(a.fatal) > 0 {
-				t.Fatalf("seed %d: %d of %d steps reported, fatal %v", seed, len(a.appends), n, a.fatal)
+				t.Fatalf("seed %d: %d of %d appends reported, fatal %v", seed, len(a.appends), n, a.fatal)
 			}
 			for i := range want {
 				if want[i].Shard != a.appends[i].Shard || want[i].HardState != a.appends[i].HardState || len(want[i].Entries) != len(a.appends[i].Entries) {
-					t.Fatalf("seed %d: step %d was reported out of order", seed, i)
+					t.Fatalf("seed %d: append %d was reported out of order", seed, i)
 				}
 			}
 		}
@@ -343,7 +343,7 @@ func TestManySubmitters(t *testing.T) {
 	wg.Wait()
 	mustClose(t, s)
 	if len(a.appends) != 8*each || len(a.fatal) > 0 {
-		t.Fatalf("%d steps reported, fatal %v", len(a.appends), a.fatal)
+		t.Fatalf("%d appends reported, fatal %v", len(a.appends), a.fatal)
 	}
 	got := map[shard.ID]*mem.Store{}
 	for _, step := range a.appends { // the model panics if a shard's appends were reordered

@@ -168,7 +168,7 @@ func TestPermanentStall(t *testing.T) {
 			a.mu.Lock()
 			defer a.mu.Unlock()
 			if len(a.fatal) != 1 || len(a.appends) != before {
-				t.Errorf("OnFatal %d times; %d steps acknowledged after it", len(a.fatal), len(a.appends)-before)
+				t.Errorf("OnFatal %d times; %d appends acknowledged after it", len(a.fatal), len(a.appends)-before)
 			}
 			if !strings.Contains(log.String(), "disk stall detected") {
 				t.Errorf("logged:\n%s", log.String())

@@ -151,8 +151,8 @@ func (n *Strings) At(cell uint32, length uint16) []byte {
 }
 
 // Add stores a string of 1 to MaxString bytes. The returned cell and the length together identify it.
-func (n *Strings) Add(c *COW, name string) uint32 {
-	k := (len(name) - 1) / sizeStep
+func (n *Strings) Add(c *COW, s string) uint32 {
+	k := (len(s) - 1) / sizeStep
 	size := (k + 1) * sizeStep
 	per := uint32(stringPageSize / size)
 	cl := &n.class[k]
@@ -172,7 +172,7 @@ func (n *Strings) Add(c *COW, name string) uint32 {
 		p = &stringPage{version: c.now, b: append([]byte(nil), p.b...)}
 		cl.pages[cell/per] = p
 	}
-	copy(p.b[int(cell%per)*size:], name)
+	copy(p.b[int(cell%per)*size:], s)
 	return cell
 }
 
