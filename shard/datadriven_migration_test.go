@@ -97,13 +97,13 @@ func showChange(e Event) string {
 	label, peer := e.Selector.Prefix+"*", shardName(e.Shard)
 	switch e.Kind {
 	case EventFrozen:
-		return label + "frozen for migration to " + peer
+		return label + " frozen for migration to " + peer
 	case EventUnfrozen:
-		return label + "unfrozen, not migrated to " + peer
+		return label + " unfrozen, not migrated to " + peer
 	case EventMoved:
 		return label + " moved to " + peer
 	}
-	s := label + "imported from " + peer
+	s := label + " imported from " + peer
 	if e.Left > 0 {
 		s += fmt.Sprintf(" with %s left", time.Duration(e.Left))
 	}
@@ -143,7 +143,7 @@ func (s *scenario) owns(out *strings.Builder) {
 	for _, x := range s.m.Selectors() {
 		fmt.Fprintf(out, "owns %s*", x.Prefix)
 		for _, e := range x.Excluded {
-			fmt.Fprintf(out, "except %s*", e)
+			fmt.Fprintf(out, " except %s*", e)
 		}
 		out.WriteByte('\n')
 	}
