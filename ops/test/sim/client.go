@@ -7,6 +7,7 @@ import (
 	"github.com/mortise-lock/mortise/ops/test/history"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"github.com/mortise-lock/mortise/sdk/core"
+	"github.com/mortise-lock/mortise/shard"
 )
 
 // Client is an application's process with the SDK in it. Its methods are what
@@ -33,6 +34,7 @@ type Session struct {
 	c       *Client
 	w       *World
 	Name    string // also the client name that the service shows
+	id      shard.SessionID
 	inc     uint64
 	core    *core.Session
 	out     core.Output
@@ -132,6 +134,11 @@ func (s *Session) carryOut() {
 	}
 	for i := range out.Results {
 		s.result(&out.Results[i])
+	}
+	for _, g := range s.list {
+		if len(out.Covers) > 0 && g.belief && g.until() > s.c.p.local() {
+			s.w.checkLease(s.id, g.Req.Name, g.Token, g.until()-s.c.p.local())
+		}
 	}
 	for _, r := range out.Ended {
 		delete(s.covers, r)
@@ -251,6 +258,10 @@ func (st *clientStream) received(_ *conn, body any) {
 	st.echo = max(st.echo, f.ServerTimeMs)
 	for _, e := range f.Events {
 		s.told(e)
+		if opened := e.GetOpened(); opened != nil {
+			id, _ := s.w.codec.Verify(opened.SessionId)
+			s.id = id.Session
+		}
 	}
 	if s.w.tracing() && len(f.Events) > 0 {
 		s.w.note(s.c.p, fmt.Sprintf("%s stream %d: hears %v", s.Name, st.id, f.Events))

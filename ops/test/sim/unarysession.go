@@ -287,21 +287,27 @@ func (w *World) currentState(id shard.ID) *shard.Machine {
 	return nil
 }
 
-// extend credits a renewal, and verifies that the shard that serves the hold honours it.
+// extend credits a renewal.
 func (h *unaryHold) extend(until Time) {
-	h.until = max(h.until, until)
-	w := h.u.w
-	id, _ := w.codec.Verify(h.u.id)
+	if h.until = max(h.until, until); h.belief {
+		id, _ := h.u.w.codec.Verify(h.u.id)
+		h.u.w.checkLease(id.Session, h.req.Name, h.token, until-h.u.c.p.local())
+	}
+}
+
+// checkLease verifies that the shard that serves a hold honours the lease that its client relies on. Without this
+// check, a wrongly credited renewal shows only if the client is cut off right afterwards.
+func (w *World) checkLease(session shard.SessionID, name string, token uint64, promised Time) {
 	for _, s := range w.locks() {
 		m := w.currentState(s)
-		if !h.belief || m == nil || !m.CheckToken(h.req.Name, shard.Token(h.token)) {
+		if m == nil || !m.CheckToken(name, shard.Token(token)) {
 			continue
 		}
-		place, _ := m.Where(h.req.Name)
-		left, ok := w.leader(s).loopOf(s).w.LeaseLeft(s, id.Session)
-		if promised := until - h.u.c.p.local(); ok && place == shard.Here && Time(left) < promised {
-			w.violate("P7", fmt.Sprintf("%s was promised %s for %v, but its lease in shard %d has %v left",
-				h.u.Name, h.req.Name, promised, s, Time(left)))
+		place, _ := m.Where(name)
+		left, ok := w.leader(s).loopOf(s).w.LeaseLeft(s, session)
+		if ok && place == shard.Here && Time(left) < promised {
+			w.violate("P7", fmt.Sprintf("the holder of %s (token %d) relies on a lease of %v, but shard %d has %v left",
+				name, token, promised, s, Time(left)))
 		}
 	}
 }
