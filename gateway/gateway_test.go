@@ -116,6 +116,9 @@ func (f *fakeNode) serve(q *nodev1.Request) *nodev1.Response {
 		} else {
 			delete(f.locks, op.Release.Name)
 		}
+	case *nodev1.Request_ForceRelease: // echoes the actor
+		released := []*lockv1.Holder{{Client: op.ForceRelease.Actor}}
+		r.Result = &nodev1.Response_ForceRelease{ForceRelease: &lockv1.ForceReleaseResponse{Released: released}}
 	case *nodev1.Request_Describe:
 		d := &lockv1.DescribeResponse{}
 		if t := f.locks[op.Describe.Name]; t != 0 {
@@ -348,5 +351,14 @@ func TestReadyzBeforeInit(t *testing.T) {
 	cancel()
 	if err := g.Serve(over); err != nil {
 		t.Errorf("Serve: %v", err)
+	}
+}
+
+func TestForceReleaseActorIsCaller(t *testing.T) {
+	g, _ := start(t)
+	resp, err := lockv1.NewLockServiceClient(dialGateway(t, g)).
+		ForceRelease(t.Context(), &lockv1.ForceReleaseRequest{Name: "x", Reason: "test"})
+	if err != nil || resp.Released[0].Client != "127.0.0.1" {
+		t.Errorf("ForceRelease = %v, %v; want actor 127.0.0.1", resp, err)
 	}
 }
