@@ -45,8 +45,8 @@ func (s *snapshotStore) Open(name string) (io.ReadCloser, int64, error) {
 	return file, file.Size(), nil
 }
 
-// Room implements transport.Files.
-func (s *snapshotStore) Room() (uint64, error) {
+// AvailableBytes implements transport.Files.
+func (s *snapshotStore) AvailableBytes() (uint64, error) {
 	du, err := s.fs.GetDiskUsage(s.proc.cfg.DataDir)
 	if errors.Is(err, vfs.ErrUnsupported) {
 		return snapshot.MaxSize, nil

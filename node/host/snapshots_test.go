@@ -29,12 +29,12 @@ func snapshotsOn(t *testing.T, fs vfs.FS) (*snapshotStore, *atomic.Pointer[error
 func TestSnapshotDiskReserve(t *testing.T) {
 	fs := vfs.NewMem()
 	f, _ := snapshotsOn(t, fs)
-	if free, err := f.Room(); free != snapshot.MaxSize || err != nil {
+	if free, err := f.AvailableBytes(); free != snapshot.MaxSize || err != nil {
 		t.Errorf("unknown disk usage: got %d, %v, want MaxSize", free, err)
 	}
 	for avail, want := range map[uint64]uint64{0: 0, diskReserve: 0, diskReserve + 5: 5, 1 << 50: snapshot.MaxSize} {
 		fs.TestingSetDiskUsage(vfs.DiskUsage{AvailBytes: avail, TotalBytes: 1 << 50})
-		if free, err := f.Room(); free != want || err != nil {
+		if free, err := f.AvailableBytes(); free != want || err != nil {
 			t.Errorf("%d bytes available: got %d, %v, want %d", avail, free, err, want)
 		}
 	}

@@ -301,7 +301,7 @@ func (f testFiles) Open(name string) (io.ReadCloser, int64, error) {
 	return file, file.Size(), nil
 }
 
-func (f testFiles) Room() (uint64, error) { return f.n.available, nil }
+func (f testFiles) AvailableBytes() (uint64, error) { return f.n.available, nil }
 
 func (f testFiles) Create(_ context.Context, name string, s shard.ID, index uint64) (File, error) {
 	r, err := f.n.dir.Receive(name, s, index)

@@ -68,7 +68,7 @@ func (in *incoming) acquireSlot(ctx context.Context, s shard.ID) (release func()
 func (in *incoming) reserve(f Files, size uint64) error {
 	in.mu.Lock()
 	defer in.mu.Unlock()
-	available, err := f.Room()
+	available, err := f.AvailableBytes()
 	if err != nil {
 		return status.Error(codes.Internal, err.Error())
 	}

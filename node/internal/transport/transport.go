@@ -44,8 +44,8 @@ type Files interface {
 	// Open returns a file's content and its size in bytes. The error wraps snapshot.ErrDamaged if the file is
 	// corrupt.
 	Open(name string) (io.ReadCloser, int64, error)
-	// Room returns the disk space available for inbound snapshots, in bytes.
-	Room() (uint64, error)
+	// AvailableBytes returns the disk space available for inbound snapshots, in bytes.
+	AvailableBytes() (uint64, error)
 	// Create starts a file for an inbound snapshot of the given shard and index. The file is not visible
 	// until it is committed. ctx is the context of the inbound stream.
 	Create(ctx context.Context, name string, s shard.ID, index uint64) (File, error)
