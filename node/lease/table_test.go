@@ -4,11 +4,12 @@ import (
 	"math/rand/v2"
 	"slices"
 	"testing"
+	"time"
 
 	"github.com/mortise-lock/mortise/shard"
 )
 
-const sec = int64(1e9)
+const sec = int64(time.Second)
 
 func TestDeadlines(t *testing.T) {
 	tab := NewTable(0)
@@ -27,54 +28,54 @@ func TestDeadlines(t *testing.T) {
 		t.Fatalf("expired %v, want [2]", got)
 	}
 	if !tab.Expiring(2) || tab.Expired(11*sec, 9, nil) != nil {
-		t.Fatal("an expiring registration is named once")
+		t.Fatal("Expired must return an expiring registration only once")
 	}
 	if left, ok := tab.Remaining(2, 5*sec); left != 0 || !ok {
-		t.Fatalf("%d ns are promised beside an expiry", left)
+		t.Fatalf("expiring registration has %d ns left, want 0", left)
 	}
-	tab.Undo(2)
+	tab.CancelExpiry(2)
 	if got := tab.Expired(11*sec, 9, nil); !slices.Equal(got, []shard.Registration{2}) {
-		t.Fatalf("expired %v after Undo, want [2] again", got)
+		t.Fatalf("expired %v after CancelExpiry, want [2] again", got)
 	}
 	tab.Forget(2)
 	tab.Shift(5 * sec)
 	if got := tab.Expired(19*sec-1, 9, nil); got != nil {
-		t.Fatalf("%v expired although the node stood still", got)
+		t.Fatalf("%v expired despite the shift", got)
 	}
 	if got := tab.Expired(19*sec, 9, nil); !slices.Equal(got, []shard.Registration{1}) {
 		t.Fatalf("expired %v, want [1] at its shifted deadline", got)
 	}
 }
 
-func TestSilentAndHand(t *testing.T) {
+func TestCheckpointAndCap(t *testing.T) {
 	tab := NewTable(0)
 	for reg := range shard.Registration(3) {
 		tab.Grant(reg+1, 9*sec, 0)
 	}
 	tab.Renew(1, 3*sec)
 	tab.Renew(2, 1*sec)
-	got := tab.Silent(5*sec, func(shard.Registration) bool { return true })
+	got := tab.Checkpoint(5*sec, func(shard.Registration) bool { return true })
 	want := []Left{{2, 5 * sec}, {3, 4 * sec}}
 	if !slices.Equal(got, want) {
-		t.Fatalf("silent %v, want %v", got, want)
+		t.Fatalf("checkpoint = %v, want %v", got, want)
 	}
 	next := NewTable(0)
 	for reg := range shard.Registration(3) {
 		next.Grant(reg+1, 9*sec, 100*sec)
 	}
 	for _, l := range got {
-		next.Hand(l.Registration, l.Left, 100*sec)
+		next.Cap(l.Registration, l.Left, 100*sec)
 	}
 	if exp := next.Expired(105*sec, 9, nil); !slices.Equal(exp, []shard.Registration{3, 2}) {
 		t.Fatalf("expired %v, want [3 2]", exp)
 	}
-	// Nobody was heard from by the new leader yet: all are silent.
-	if s := next.Silent(100*sec+1, func(shard.Registration) bool { return true }); len(s) != 3 {
-		t.Fatalf("%d silent at a new leader, want all 3", len(s))
+	// No registration has renewed at the new leader, so the checkpoint includes all of them.
+	if s := next.Checkpoint(100*sec+1, func(shard.Registration) bool { return true }); len(s) != 3 {
+		t.Fatalf("new leader's checkpoint has %d registrations, want 3", len(s))
 	}
 }
 
-// TestAgainstModel compares with a map that is searched in full.
+// TestAgainstModel compares the table with a plain map under random operations.
 func TestAgainstModel(t *testing.T) {
 	rng := rand.New(rand.NewPCG(1, 2))
 	tab, model := NewTable(0), map[shard.Registration]int64{}
@@ -91,7 +92,7 @@ func TestAgainstModel(t *testing.T) {
 			delete(expiring, reg)
 		case 1, 2:
 			if _, ok := model[reg]; ok != tab.Renew(reg, now) {
-				t.Fatal("Renew disagrees about who is known")
+				t.Fatal("Renew and the model disagree on whether the registration exists")
 			} else if ok {
 				model[reg] = max(model[reg], now+ttl)
 			}
@@ -100,7 +101,7 @@ func TestAgainstModel(t *testing.T) {
 			delete(model, reg)
 			delete(expiring, reg)
 		case 4:
-			tab.Undo(reg)
+			tab.CancelExpiry(reg)
 			delete(expiring, reg)
 		case 5:
 			got := tab.Expired(now, 1000, nil)
@@ -130,17 +131,16 @@ func TestAgainstModel(t *testing.T) {
 	}
 }
 
-// TestExtend: what came from another shard counts if it is more than there is, and
-// never for more than a TTL.
+// Extend only raises a deadline, and to at most one TTL from now.
 func TestExtend(t *testing.T) {
 	tab := NewTable(0)
 	tab.Grant(1, 9*sec, 0)
 	tab.Extend(1, 5*sec, 3*sec)
 	tab.Extend(2, 5*sec, 3*sec)
 	if left, _ := tab.Remaining(1, 3*sec); left != 6*sec || tab.Len() != 1 {
-		t.Fatalf("%d ns are left, want what there was", left)
+		t.Fatalf("%d ns are left, want the unchanged 6 s", left)
 	}
-	tab.Hand(1, 0, 3*sec)
+	tab.Cap(1, 0, 3*sec)
 	tab.Extend(1, 2*sec, 3*sec)
 	if got := tab.Expired(5*sec-1, 9, nil); got != nil {
 		t.Fatalf("%v expired early", got)

@@ -7,7 +7,7 @@ import (
 )
 
 const (
-	// minShare: one in so many of a step's requests is reserved for each lower priority.
+	// Each lower priority is guaranteed 1/minShare of the requests of a step.
 	minShare = 16
 	// recordsPerRequest converts Limits.StepRequests to the number of applied commands
 	// and listed holds after which a step defers follower applies and inventories.

@@ -8,11 +8,10 @@ import (
 	"github.com/mortise-lock/mortise/shard"
 )
 
-// TestAssigned: when a map says who owns what after a region was lost, each shard's leader
-// goes by it before it serves anybody, also with names on their way and after restarts,
-// and once only: migrations that follow are not undone.
-func TestAssigned(t *testing.T) {
-	h := newHanding(t, 44, 60_000)
+// Leaders apply an assignment even during a migration. It survives restarts and applies only once, so it does
+// not undo later migrations.
+func TestAssignment(t *testing.T) {
+	h := newMigrationFixture(t, 44, 60_000)
 	d := h.client(1, 60_000)
 	d.seq++
 	wait := h.send(h.leader(1), d.stream, 1, d.acquireReq(d.seq, h.names[0], 60_000))
@@ -30,26 +29,26 @@ func TestAssigned(t *testing.T) {
 		}
 	}
 	h.placed = &placed
-	h.moves.lose = nil
-	h.until(5*second, "both go by the map", func() bool {
+	h.stepNet.lose = nil
+	h.until(5*second, "both shards apply the assignment", func() bool {
 		return h.leader(1).w.byShard[1].m.OverBelow() == 10 && h.leader(2).w.byShard[2].m.OverBelow() == 10
 	})
 	h.run(second)
 	check := func() {
 		t.Helper()
-		h.oneOwner()
+		h.checkOwnership()
 		if len(h.owned(1)) > 0 {
 			t.Fatalf("the lost shard owns %v", h.owned(1))
 		}
 	}
 	check()
 	if rs := h.responses[wait]; len(rs) == 0 || rs[len(rs)-1].MovedTo != 2 {
-		t.Errorf("who waited was told %v", rs)
+		t.Errorf("waiter got %v, want MOVED to shard 2", rs)
 	}
 	e := h.client(2, 60_000)
 	for i, name := range h.names {
 		if token := e.mustAcquire(name); token < 1<<40 {
-			t.Errorf("%s had token %d and has %d", name, h.held[i], token)
+			t.Errorf("%s: token went from %d to %d, want at least 2^40", name, h.held[i], token)
 		}
 		if r := h.do(1, 9, &nodev1.Request{Op: &nodev1.Request_Describe{Describe: &nodev1.Describe{Name: name}}}); r.MovedTo != 2 {
 			t.Errorf("%s at its old shard: %v", name, r)
@@ -62,19 +61,19 @@ func TestAssigned(t *testing.T) {
 	h.waitLeader(2)
 	h.run(2 * second)
 	check()
-	back := h.handOver(10, 2, 1, lowerHalf(all[0]))
+	back := h.migrate(10, 2, 1, lowerHalf(all[0]))
 	back.finish(10 * second)
-	h.leader(1).crash() // a new leader has the old assignment, too
+	h.leader(1).crash() // the next leader also sees the old assignment
 	h.waitLeader(1)
 	h.run(2 * second)
 	if len(h.owned(1)) != 1 {
-		t.Errorf("after a migration back it owns %v", h.owned(1))
+		t.Errorf("after migrating back, shard 1 owns %v, want one selector", h.owned(1))
 	}
-	h.oneOwner()
+	h.checkOwnership()
 }
 
-// TestMigrationAfterAnAssignment: the destination of a frozen slice is lost for good, and the
-// source is assigned its names. It can hand some over to a third shard then.
+// A frozen span's destination is permanently lost and the names are assigned to the source. The source must
+// then be able to migrate them to a third shard.
 func TestMigrationAfterAnAssignment(t *testing.T) {
 	for _, lost := range []bool{false, true} {
 		s := newSim(t, 44, 3, 3)
@@ -86,10 +85,10 @@ func TestMigrationAfterAnAssignment(t *testing.T) {
 			c.mustAcquire(s.nameIn(1, i))
 		}
 		all := s.owned(1)
-		m := s.handOver(5, 1, 2, all...)
-		s.moves.lose = func(st *MigrationStep, _ *MigrationStepDone) bool { return st.Kind == shard.KindImport }
-		s.until(2*second, "a frozen slice", func() bool { m.act(); return len(s.leader(1).w.byShard[1].m.FrozenSlices()) > 0 })
-		s.moves.lose = func(st *MigrationStep, _ *MigrationStepDone) bool { return st.Shard == 2 } // its region burns
+		m := s.migrate(5, 1, 2, all...)
+		s.stepNet.lose = func(st *MigrationStep, _ *MigrationStepDone) bool { return st.Kind == shard.KindImport }
+		s.until(2*second, "a frozen span", func() bool { m.act(); return len(s.leader(1).w.byShard[1].m.FrozenSlices()) > 0 })
+		s.stepNet.lose = func(st *MigrationStep, _ *MigrationStepDone) bool { return st.Shard == 2 } // shard 2 is lost
 		for end := s.now + 5*second; s.now < end; s.run(milli) {
 			m.act()
 		}
@@ -101,18 +100,18 @@ func TestMigrationAfterAnAssignment(t *testing.T) {
 			}
 		}
 		s.placed = &placed
-		s.until(5*second, "it goes by the map", func() bool { return s.leader(1).w.byShard[1].m.OverBelow() == 10 })
+		s.until(5*second, "the assignment applies", func() bool { return s.leader(1).w.byShard[1].m.OverBelow() == 10 })
 		if !lost {
-			s.moves.lose = nil
+			s.stepNet.lose = nil
 		}
 		s.run(10 * second)
-		next := s.handOver(10, 1, 3, lowerHalf(all[0]))
+		next := s.migrate(10, 1, 3, lowerHalf(all[0]))
 		begun := s.now
 		for s.now < begun+10*second && !next.act() {
 			s.run(milli)
 		}
 		if !next.last.Over {
-			t.Errorf("lost for good %v: the next migration is at %+v, step %+v", lost, next.last, s.leader(1).w.byShard[1].source.step)
+			t.Errorf("destination lost=%v: next migration is stuck at %+v, call %+v", lost, next.last, s.leader(1).w.byShard[1].leader.source.call)
 		}
 	}
 }

@@ -7,8 +7,8 @@ import (
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 )
 
-// BenchmarkPairs runs acquire+release pairs through the loops of a shard's
-// three replicas, with disk and network at no cost: what the workers take.
+// BenchmarkPairs measures the CPU cost of an acquire and a release on three workers, with zero-cost disk and
+// network.
 func BenchmarkPairs(b *testing.B) {
 	s := newSim(b, 1, 3, 1)
 	l := s.waitLeader(1)
@@ -27,7 +27,7 @@ func BenchmarkPairs(b *testing.B) {
 	outs := [3]Output{}
 	var id uint64 = 1 << 40
 	pairs := 0
-	// route carries everything that came out to where it goes.
+	// route turns each worker's output into the next inputs.
 	route := func() {
 		for i, n := range s.nodes {
 			o := &outs[i]

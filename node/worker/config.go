@@ -10,20 +10,18 @@ import (
 	"github.com/mortise-lock/mortise/shard"
 )
 
-// Config is what a worker is made of. New copies what it needs.
+// Config configures a Worker. Zero values select the defaults.
 type Config struct {
 	Node NodeID
-	// Replicas are those that this worker hosts, in any order; a shard at most
-	// once.
+	// Replicas are the initial replicas, in any order and at most one per shard.
 	Replicas []Replica
 
-	// Tick is the length of a raft tick; unset: 100 ms.
+	// Tick is the length of a raft tick. Default: 100 ms.
 	Tick time.Duration
-	// ElectionTick and HeartbeatTick count ticks; unset: 10 and 2. The election
+	// ElectionTick and HeartbeatTick count ticks. Default: 10 and 2. The election
 	// timeout is drawn from [ElectionTick, 2*ElectionTick).
 	ElectionTick, HeartbeatTick int
-	// DiskStall is how long an append may wait for its sync before this node
-	// gives up the leadership of the shard; unset: 2 s.
+	// DiskStall is the sync latency at which a leader resigns. Default: 2 s.
 	DiskStall time.Duration
 	// DebugLog adds raft's info and debug messages to Output.Logs, at debug level.
 	DebugLog bool
@@ -32,77 +30,60 @@ type Config struct {
 	Snapshots SnapshotPolicy
 }
 
-// Replica is one member of one shard's group that lives here.
+// Replica is the restored state of a local replica.
 type Replica struct {
 	Shard   shard.ID
 	Replica uint64
-	// Peers are all members by the placement map, this one included, in map
-	// order.
+	// Peers are the shard's replicas, including this one, in the order of the placement map.
 	Peers []Peer
-	// State is what the log store loaded.
+	// State is the state loaded from the log store.
 	State logstore.ReplicaState
-	// Machine is the state restored from State.Base.Snapshot, for lock shards;
-	// Meta the same for shard 0. Exactly one is set, or none if State.Base has
-	// no snapshot yet. The worker owns it from now on.
+	// Machine (lock shards) or Meta (shard 0) is restored from State.Base.Snapshot. Both are nil if there is
+	// no snapshot yet. The worker takes ownership.
 	Machine *shard.Machine
 	Meta    *placement.Machine
 }
 
-// Peer is a member of a group. A replica never changes its node. Whether it is a
-// learner is decided by the group's own configuration; here it is what the map
-// says, or what a caller wishes.
-type Peer struct {
-	Replica uint64
-	Node    NodeID
-	Learner bool
-}
-
-// Limits bound what a worker holds per shard. Unset ones have defaults.
+// Limits bounds a worker's queues and batches. Zero values select the defaults.
 type Limits struct {
-	// PendingCommands and PendingBytes bound the commands of one shard that
-	// wait for their proposal or for their entry to apply. Acquires are rejected
-	// from here on, all other commands from 1.25 times that. Unset: 32,768 and
-	// 16 MiB.
+	// PendingCommands and PendingBytes bound a shard's admitted but unapplied commands. New acquires are
+	// rejected at the limit, other commands at 1.25 times the limit. Default: 32,768 and 16 MiB.
 	PendingCommands, PendingBytes int
 	// StepRequests bounds the requests that one step admits, over all shards. Short
-	// steps keep a backlog from delaying raft messages, renewals and expiries. Unset: 2,048.
+	// steps keep a backlog from delaying raft messages, renewals and expiries. Default: 2,048.
 	StepRequests int
-	// NameAcquires bounds the acquires per second of one name, while others need its
-	// shard, too. Unset: 1,000, more often than a lock changes hands.
+	// NameAcquires bounds the acquires per second of one name while its shard has other load. Default: 1,000,
+	// which exceeds the rate at which one lock can pass between holders.
 	NameAcquires int
-	// Reads bounds the reads of one shard that wait for a confirmation; renewals
-	// may use twice as much. Unset: 65,536.
+	// Reads bounds the reads per shard that wait for a ReadIndex round. Renewals are accepted up to twice the
+	// limit. Default: 65,536.
 	Reads int
-	// BatchCommands and BatchBytes bound one log entry; unset: 4,096 and
+	// BatchCommands and BatchBytes bound one log entry. Default: 4,096 and
 	// 256 KiB.
 	BatchCommands, BatchBytes int
-	// InflightEntries bounds the entries of a shard that were proposed here and
-	// have not applied; what comes meanwhile gathers for the next one. Unset: 8.
+	// InflightEntries bounds a shard's proposed but unapplied entries. Further commands accumulate for the
+	// next entry. Default: 8.
 	InflightEntries int
-	// ExpirePerEntry bounds the registrations that one entry ends; unset: 512.
+	// ExpirePerEntry bounds the registrations that one entry expires. Default: 512.
 	ExpirePerEntry int
-	// Transfers bounds the leader transfers of a draining worker at a time;
-	// unset: 8.
+	// Transfers bounds the concurrent leadership transfers of a drain. Default: 8.
 	Transfers int
-	// Campaigns bounds the early campaigns begun in one tick; unset: 64.
+	// Campaigns bounds the early campaigns started per tick. Default: 64.
 	Campaigns int
-	// SliceNames is about how many names in use go to another shard at a time; unset:
-	// 5,000.
+	// SliceNames is the approximate number of locks in one span of a migration. Default: 5,000.
 	SliceNames int
 }
 
-// SnapshotPolicy says when state is written to a file and the log truncated.
+// SnapshotPolicy controls snapshots and log compaction.
 type SnapshotPolicy struct {
-	// Entries and Bytes of log after which a snapshot is due, up to a fifth
-	// more by shard so that not all are due together. Unset: 100,000 and 8 MiB;
-	// Bytes counts at least the size of the last snapshot, up to 64 MiB.
+	// Entries and Bytes are the log growth that triggers a snapshot, plus up to 20% of per-shard jitter.
+	// Bytes is raised to the size of the last snapshot, up to 64 MiB. Default: 100,000 and 8 MiB.
 	Entries uint64
 	Bytes   int64
-	// KeepEntries and KeepBytes bound the tail of the log that stays for slow
-	// followers. Unset: 4,096 and 2 MiB.
+	// KeepEntries and KeepBytes bound the entries that compaction retains for slow followers. Default: 4,096 and 2 MiB.
 	KeepEntries uint64
 	KeepBytes   int64
-	// Concurrent bounds the snapshots being written; unset: 2.
+	// Concurrent bounds the snapshots being written. Default: 2.
 	Concurrent int
 }
 
@@ -162,24 +143,24 @@ func (r *Replica) validate(node NodeID) error {
 		return fmt.Errorf("replica id must be 1 to %d", uint64(math.MaxUint64-2))
 	}
 	if r.State.Shard != r.Shard || r.State.Replica != r.Replica {
-		return fmt.Errorf("loaded state is that of shard %d replica %d", r.State.Shard, r.State.Replica)
+		return fmt.Errorf("loaded state belongs to shard %d replica %d", r.State.Shard, r.State.Replica)
 	}
 	self := false
 	for _, p := range r.Peers {
 		if p.Replica == r.Replica {
 			if p.Node != node {
-				return fmt.Errorf("the map puts it on node %d", p.Node)
+				return fmt.Errorf("the placement map assigns the replica to node %d", p.Node)
 			}
 			self = true
 		}
 	}
 	if !self {
-		return fmt.Errorf("the map does not list it")
+		return fmt.Errorf("the placement map does not list the replica")
 	}
 	s := &r.State
 	if s.Base.Index == 0 {
 		if r.Machine != nil || r.Meta != nil || len(s.Entries) > 0 || s.HardState.Commit != 0 || s.HardState.Vote != 0 {
-			return fmt.Errorf("it has a state, a log or a vote, but no snapshot: the log is damaged")
+			return fmt.Errorf("the replica has state, entries or a vote but no snapshot: the log is damaged")
 		}
 		return nil
 	}
@@ -187,7 +168,7 @@ func (r *Replica) validate(node NodeID) error {
 		return fmt.Errorf("must have exactly one of a lock machine and a map machine")
 	}
 	if (r.Shard == 0) != (r.Meta != nil) {
-		return fmt.Errorf("the map machine belongs to shard 0 and to no other")
+		return fmt.Errorf("shard 0, and only shard 0, must have the map machine")
 	}
 	applied := uint64(0)
 	if r.Machine != nil {
@@ -196,13 +177,13 @@ func (r *Replica) validate(node NodeID) error {
 		applied = r.Meta.Applied()
 	}
 	if applied != s.Base.Index {
-		return fmt.Errorf("the restored state is that of index %d, its log begins after %d", applied, s.Base.Index)
+		return fmt.Errorf("the restored state is at index %d, but the log starts after %d", applied, s.Base.Index)
 	}
 	last := s.Base.Index
 	if n := len(s.Entries); n > 0 {
 		last = s.Entries[n-1].GetIndex()
 		if first := s.Entries[0].GetIndex(); last != first+uint64(n)-1 || first > s.Base.Index+1 || last < s.Base.Index {
-			return fmt.Errorf("%d stored entries %d to %d don't fit the base at %d: the log is damaged", n, first, last, s.Base.Index)
+			return fmt.Errorf("%d stored entries %d to %d are not contiguous with the snapshot at %d: the log is damaged", n, first, last, s.Base.Index)
 		}
 	}
 	if s.HardState.Commit < s.Base.Index || s.HardState.Commit > last {

@@ -1,106 +1,105 @@
-// Package worker is the loop of a node: many raft replicas, one per shard, as a
-// function from what happened (Input) to what must be done (Output). It reads
-// no clock, does no I/O, starts no goroutine, and uses no randomness but raft's
-// own election jitter. The same code runs in production over a real disk and
-// network, and in tests over modelled ones.
+// Package worker is the event loop of a node. It drives many Raft replicas, at most one per shard, as a
+// function from events (Input) to effects (Output). It reads no clock, does no I/O, starts no goroutine, and
+// uses no randomness except raft's election jitter, so the same code runs in production and in simulation.
 //
-// # A step
+// # Structure
 //
-// Messages are stepped first, then the responses of what became durable, then
-// ticks, renewals and requests. After that every replica with work is run:
-// proposals (one MsgProp per pass, many commands per entry), raft's Ready,
-// applies inline, answers; until nothing is left. Everything to be written goes
-// out in Output.Appends, everything to be sent in Output.Messages: messages
-// leave before the local sync, responses to an append after it, by Synced.
+//	Worker               routes input, admits requests, schedules replicas
+//	  replica            one shard
+//	    raftgroup.Group  RawNode, log, elections, conf changes
+//	    stateMachine     the lock table, or the meta shard's placement map
+//	    snapshotter      snapshot files and log compaction
+//	    transfer         planned leadership transfers
+//	    leader           created on election, dropped on step-down
+//	      proposer         command queues and entries in flight
+//	      responder        waiters and push streams
+//	      lessor           renewals, expiries, lease checkpoints
+//	      reader, lister   linearizable reads
+//	      migrationSource  outbound migrations
+//	      nameLimiter, hotLockThrottle, loadStats
+//
+// # Steps
+//
+// A step handles a new placement map, raft messages, completed writes, ticks, renewals and requests, in that
+// order. Each replica with work then proposes, handles raft's Ready, applies committed entries inline and
+// responds, until it is idle. A leader's appends are sent before the local sync. Acknowledgements of appends
+// and votes wait for Input.Synced.
 //
 // # Overload
 //
-// Raft messages, ticks, renewals and expiries are handled in every step. Requests beyond
-// Limits.StepRequests wait in priority queues (admission.go), and an acquire that has
-// waited for too long is rejected before it is proposed. See docs/design/overload.md.
+// Raft messages, ticks, renewals and expiries are handled in every step. Requests beyond Limits.StepRequests
+// wait in priority queues (admission.go), and an acquire that has waited for too long is rejected before it
+// is proposed. See docs/design/overload.md.
 //
-// # Members
+// # Membership
 //
-// The placement map says which replicas there are and where; the group's log says
-// which of them are its members. A replica begins and ends with the map
-// (Input.Placement), members change by the leader's proposal (Input.SetMembers).
-// The map lists a replica before the group knows it, and drops it after the group
-// did, so that every member can be found.
+// The placement map (Input.Placement) determines which replicas exist and on which nodes. The Raft log
+// determines which of them are members (Input.SetMembers). The map lists a replica before it joins and drops
+// it after it leaves, so every member has an address.
 //
-// A new replica has nothing and is a member of nothing. It answers its leader,
-// which then sends a snapshot. A voter that is to go becomes a learner first, so
-// that nobody needs its vote when its data goes. Where voters change, the group goes through a joint
-// configuration. Its leader may be a voter that is to go, if the one before it
-// died: it proposes nothing more, tells everybody of the last commit, leaves its
-// office with the joint configuration, and asks the best voter to take over.
+// A new replica is uninitialized until the leader sends it a snapshot. Voters change through a joint
+// configuration and are demoted to learners before their removal. After a failover, the leader may be an
+// outgoing voter. It then stops proposing, announces commits immediately, steps down when the joint
+// configuration ends, and makes the most up-to-date voter campaign.
 //
-// A shard that begins later has one member at first, its founder, which comes with
-// the first state and leads at once.
+// A new shard starts from a bootstrap replica, which has the initial state and is the only voter.
 //
 // # Migrations
 //
-// Names move to another shard by package shard's commands. The source's leader drives
-// that (source.go, carry.go), for as long as Input.DriveMigration asks for it: it cuts what
-// is to move into slices and carries one after the other. What it asks of the
-// destination leaves as Output.MigrationSteps, one at a time, and comes in at the
-// destination's leader as Input.MigrationSteps (steps.go). Between the Freeze and the
-// Import nothing waits for a tick; timers are for answers that don't come. They know
-// what the destination took to answer the Begin: one in another region has smaller
-// slices, so that a name waits for two or three of its round trips, and more patience.
+// The source shard's leader drives a migration while Input.DriveMigration is repeated. It splits the names
+// into spans, and freezes, exports and purges one span at a time. Commands for the destination travel as
+// MigrationSteps, one in flight at a time. Timers serve only for retries and timeouts, so a span never waits
+// for a tick. The latency of the Begin step estimates the RTT: a remote destination gets longer timeouts and
+// smaller spans, which keeps a name frozen for only two or three RTTs.
 //
-// Nobody else cares for a slice that is frozen: whoever leads its shard carries it on,
-// asked or not. Everything that a request meets on the way is answered at once: FROZEN,
-// ask again; MOVED, ask there. Those who wait in a queue that left are sent on.
+// Every leader resolves the frozen spans of its shard, even without a request. Requests for migrating names
+// fail immediately with FROZEN (retry) or MOVED (redirect), and waiters of migrated locks get MOVED.
 //
 // # Invariants
 //
-//	W1  The responses of an append are delivered after it and all earlier ones
-//	    of its shard are durable, in order, and never otherwise.
-//	W2  log holds every entry from the kept tail to the last one that raft handed
-//	    out; it may lead the disk, and never lags behind what raft counts as
-//	    stable.
-//	W3  Reads and acknowledgements are given by a leader whose own term's first
-//	    entry has applied, after a confirmation that began after they arrived.
-//	W4  A renewal is acknowledged only in the order: deadline moved,
-//	    confirmation begun, confirmed and its index applied, same office,
-//	    registration live, no expiry of it proposed, no handover out.
-//	W5  An Expire carries the epoch and term it was decided at; from its proposal
-//	    on the registration gets no acknowledgement until it is known to have had
-//	    no effect.
-//	W6  From the proposal of a LeaseCheckpoint on no deadline moves, not even by a stall,
-//	    and nothing is acknowledged, until a later entry of the same term has
-//	    applied. From the proposal of a Freeze on the same, until it has applied.
-//	W7  A new leader uses a LeaseCheckpoint only if its own first entry directly follows
-//	    it; otherwise every registration gets a full TTL from then on.
-//	W8  Every request that was admitted is answered: by its entry's apply, or
-//	    with NOT_LEADER if it was never proposed, or with OUTCOME_UNKNOWN.
-//	W9  No effect depends on the order of a map's iteration.
-//	W10 The snapshot file named by the log's base exists: a superseded file is
-//	    removed only after its successor's base is durable and nobody streams it.
-//	W11 The stored commit index may lag behind what was committed, which raft
-//	    allows: it is not worth a write of its own. It never lies before the base.
-//	W12 Entries are stored together with the commit index that was known. So who
-//	    stores a change of members knows for good that the one before it was
-//	    committed, and after a restart counts votes by one of the last two
-//	    configurations, whose majorities meet; an older one could elect a second
-//	    leader.
-//	W13 A replica without a state has no vote: it drops what asks for one. What it
-//	    had answered to its leader is stored before.
-//	W14 A base's ConfState is that of its index, not a later one: the changes behind
-//	    it are applied again after a restart.
-//	W15 A Freeze names what was left of deadlines when it was proposed, and is
-//	    proposed only within a second, and the time that an answer takes, after a request
-//	    was sent that its destination answered from its log.
-//	W16 Unfreeze and Purge follow nothing but the destination's word: rejected, or
-//	    imported.
-//	W17 A migration is said to be over only after an entry has applied behind which no
-//	    command can freeze anything for it.
-//	W18 Behind each step that froze, returned, took or brought something of a
-//	    registration, an acknowledgement covers nothing until its inventory was asked
-//	    for. That leaves out what is frozen, and says where it goes.
-//	W19 A replica that takes over the state of another one here begins in the step
-//	    that destroys that one, which has heard and said nothing since its state was
-//	    taken.
+//	W1  The responses of a write are delivered in order, and only after it and all
+//	    earlier writes of its shard are durable.
+//	W2  The in-memory log holds every uncompacted entry that raft has emitted. It may
+//	    be ahead of the disk, and is never behind raft's stable index.
+//	W3  A leader serves a read or acks a renewal only after the first entry of its term
+//	    has applied, and after a ReadIndex round that started after the request arrived.
+//	W4  A renewal ack requires, in order: the deadline moves; a ReadIndex round starts;
+//	    it completes and its index applies in the same term; the registration is live,
+//	    with no expiry or lease checkpoint in flight.
+//	W5  An Expire carries the epoch and term in which it was decided. Once it is proposed,
+//	    the registration gets no ack unless the Expire is known to have had no effect.
+//	W6  After a LeaseCheckpoint is proposed, no renewal or process pause moves a deadline
+//	    and no renewal is acked, until a later entry of the same term has applied. The
+//	    same holds from the proposal of a Freeze until it has applied.
+//	W7  A new leader uses a LeaseCheckpoint only if it directly precedes the first entry
+//	    of its term. Otherwise every registration gets a full TTL.
+//	W8  Every admitted request gets a response: its result, NOT_LEADER if it was never
+//	    proposed, or OUTCOME_UNKNOWN.
+//	W9  No effect depends on map iteration order.
+//	W10 The snapshot file of the log's base exists. A superseded file is removed only
+//	    after its successor's base is durable, and not while it is being sent.
+//	W11 The stored commit index may lag, which raft allows and which saves a write.
+//	    It is never below the base.
+//	W12 Entries are stored together with the current commit index. A replica that stores
+//	    a conf change has thus stored that the previous one committed, and restarts in
+//	    one of the last two configurations, whose quorums intersect. An older
+//	    configuration could elect a second leader.
+//	W13 An uninitialized replica drops vote requests. It persists its state before it
+//	    responds to a leader.
+//	W14 A base has the ConfState at its own index, because later conf changes are
+//	    applied again after a restart.
+//	W15 A Freeze records the lease times that remain when it is proposed. It is proposed
+//	    only within one second plus one RTT of sending a step that the destination
+//	    committed.
+//	W16 A span is unfrozen only after the destination has rejected it, and purged only
+//	    after the destination has imported it.
+//	W17 A migration is reported as completed only after an entry has applied that
+//	    makes any later Freeze of that migration fail.
+//	W18 After a Freeze, Unfreeze, Purge or Import affects a registration, its renewal
+//	    acks cover no hold until the client resyncs. The inventory omits frozen names
+//	    and lists their destinations.
+//	W19 A recovered replica is created in the step that destroys the survivor, which has
+//	    exchanged no messages since its state was read.
 //	W20 Every registration with a hold or a wait has an armed deadline. An acquire
 //	    raises a deadline only if it makes the registration non-empty, and no
 //	    LeaseCheckpoint or Freeze in flight records that deadline.
@@ -108,7 +107,7 @@
 //
 // # Time
 //
-// Leases run on the node's monotonic clock. Leader time, which is data in the
-// log, continues from the largest value there by what has passed on that clock.
-// Both move when Step is called; Output.Next says when that must be.
+// Leases use the node's monotonic clock. Leader time, which is written into entries, continues from the
+// largest value in the log at the rate of that clock. Both advance only in Step; Output.Next is the deadline
+// for the next call.
 package worker

@@ -21,11 +21,6 @@ func invalid(field, rule string) *lockv1.Failure {
 	return f
 }
 
-func (r *replica) hint() *nodev1.LeaderHint {
-	return &nodev1.LeaderHint{Shard: uint32(r.shard), Term: r.term, Node: uint64(r.node(r.lead))}
-}
-
-// reject answers a request with a failure.
 func (w *Worker) reject(s StreamID, id uint64, f *lockv1.Failure, leader *nodev1.LeaderHint) {
 	w.respond(s, &nodev1.Response{Id: id, Failure: f, Leader: leader})
 }
@@ -37,34 +32,16 @@ func (w *Worker) respond(s StreamID, resp *nodev1.Response) {
 	w.out.Replies = append(w.out.Replies, Reply{Stream: s, Response: resp})
 }
 
-// failed answers with why a shard did not do something.
-func (r *replica) failed(o *op, res *shard.Result) *nodev1.Response {
-	return &nodev1.Response{Id: o.id, Failure: r.failure(o, res), MovedTo: uint32(res.Shard)}
-}
-
-func (r *replica) notLeader(s StreamID, id uint64) {
-	f := fail(codes.Unavailable, reason.NotLeader, "node %d does not lead shard %d", r.w.cfg.Node, r.shard)
-	f.Detail.Shard = uint32(r.shard)
-	hint := r.hint()
-	if hint.Node == uint64(r.w.cfg.Node) {
-		hint.Node = 0 // it is about to be otherwise
-	}
-	if hint.Node == 0 {
-		f.Detail.RetryAfterMs = 50
-	}
-	r.w.reject(s, id, f, hint)
-}
-
-func (r *replica) outcomeUnknown(s StreamID, id uint64) {
+func (r *replica) failAmbiguous(s StreamID, id uint64) {
 	r.w.counters.OutcomeUnknown++
-	f := fail(codes.Unavailable, reason.OutcomeUnknown, "shard %d changed its leader before the outcome was known; ask the same again", r.shard)
+	f := fail(codes.Unavailable, reason.OutcomeUnknown, "the leader of shard %d changed before the outcome was known; retry the same request", r.shard)
 	f.Detail.Shard = uint32(r.shard)
-	r.w.reject(s, id, f, r.hint())
+	r.w.reject(s, id, f, r.leaderHint())
 }
 
-func (r *replica) overloaded(s StreamID, id uint64, limit string, value int) {
+func (r *replica) rejectOverloaded(s StreamID, id uint64, limit string, value int) {
 	r.w.counters.Rejected++
-	f := fail(codes.ResourceExhausted, reason.ShardOverloaded, "shard %d has reached the limit %s of %d; ask again in a moment", r.shard, limit, value)
+	f := fail(codes.ResourceExhausted, reason.ShardOverloaded, "shard %d has reached the limit %s of %d; retry later", r.shard, limit, value)
 	f.Detail.Shard, f.Detail.LimitName, f.Detail.LimitValue, f.Detail.RetryAfterMs = uint32(r.shard), limit, uint64(value), 100
 	r.w.reject(s, id, f, nil)
 }
@@ -72,27 +49,148 @@ func (r *replica) overloaded(s StreamID, id uint64, limit string, value int) {
 func (r *replica) shed(s StreamID, id uint64) {
 	r.w.counters.Rejected++
 	f := fail(codes.ResourceExhausted, reason.Overloaded, "shard %d is overloaded; retry later", r.shard)
-	f.Detail.Shard, f.Detail.RetryAfterMs = uint32(r.shard), uint64(maxQueueDelay/ms)
+	f.Detail.Shard, f.Detail.RetryAfterMs = uint32(r.shard), uint64(int64(maxQueueDelay)/ms)
 	r.w.reject(s, id, f, nil)
 }
 
-// Errors of MapProposed and TransferDone.
+// Errors in the responses to control requests, such as MapProposed and TransferDone.
 var (
-	// ErrNotLeader: this node does not lead the shard; nothing was proposed.
+	// ErrNotLeader means that the request was not proposed and should be sent to the leader.
 	ErrNotLeader = errors.New("this node does not lead the shard")
-	// ErrInvalid: the command can't be applied; nothing was proposed.
-	ErrInvalid = errors.New("no legal map command")
-	// ErrOverloaded: too much waits already; nothing was proposed.
-	ErrOverloaded = errors.New("too many proposals wait")
-	// ErrOutcomeUnknown: the leader lost its office before the entry applied.
+	// ErrInvalid means that a placement command could not be decoded and was not proposed.
+	ErrInvalid = errors.New("invalid placement command")
+	// ErrOverloaded means that a queue is full and the request was not proposed.
+	ErrOverloaded = errors.New("too many pending requests")
+	// ErrOutcomeUnknown means that the request was proposed and may still commit under another leader.
 	ErrOutcomeUnknown = errors.New("leadership was lost before the outcome was known")
-	// ErrTransferBusy: another transfer of the shard, or a change of its members, is
-	// in progress.
-	ErrTransferBusy = errors.New("a leader transfer of this shard or a change of its members is in progress")
-	// ErrTransferTarget: the target can't lead: it is no voter, or lags, or is down.
+	// ErrTransferBusy means that the transfer was not started and may be retried.
+	ErrTransferBusy = errors.New("a leadership transfer or membership change of this shard is in progress")
+	// ErrTransferTarget means that the target is not a voter, lags, or is unreachable.
 	ErrTransferTarget = errors.New("the target is not a caught-up voter of the shard")
-	// ErrTransferFailed: the target did not take over in time; the old leader goes on.
+	// ErrTransferFailed means that the transfer timed out or was aborted.
 	ErrTransferFailed = errors.New("the target did not take over in time")
-	// ErrOtherLeader: another replica than the target came to lead.
-	ErrOtherLeader = errors.New("another replica than the target took over")
+	// ErrOtherLeader means that leadership moved, but not to the target.
+	ErrOtherLeader = errors.New("a replica other than the target became leader")
 )
+
+// remoteLeader returns the leader's node, or 0 if it is unknown or this node.
+func (r *replica) remoteLeader() NodeID {
+	if n := r.group.LeaderNode(); n != r.w.cfg.Node {
+		return n
+	}
+	return 0
+}
+
+// leaderHint returns the hint that redirects a gateway. It never points to this node.
+func (r *replica) leaderHint() *nodev1.LeaderHint {
+	return &nodev1.LeaderHint{Shard: uint32(r.shard), Term: r.group.Term, Node: uint64(r.remoteLeader())}
+}
+
+func (r *replica) rejectNotLeader(s StreamID, id uint64) {
+	f := fail(codes.Unavailable, reason.NotLeader, "node %d does not lead shard %d", r.w.cfg.Node, r.shard)
+	f.Detail.Shard = uint32(r.shard)
+	if r.remoteLeader() == 0 {
+		f.Detail.RetryAfterMs = 50
+	}
+	r.w.reject(s, id, f, r.leaderHint())
+}
+
+// failProposal reports an unknown outcome for all commands of an unapplied proposal.
+func (r *replica) failProposal(p *proposal) {
+	for i := range p.ops {
+		switch o, out := &p.ops[i], r.w.out; {
+		case o.mapID != 0:
+			out.MapProposed = append(out.MapProposed, MapProposed{ID: o.mapID, Err: ErrOutcomeUnknown})
+		case isMigrationStep(o.kind):
+			out.MigrationStepsDone = append(out.MigrationStepsDone, MigrationStepDone{ID: o.id, Err: ErrOutcomeUnknown})
+		case o.stream != 0:
+			r.failAmbiguous(o.stream, o.id)
+		}
+	}
+}
+
+// rejectQueued rejects the commands that a former leader never proposed.
+func (r *replica) rejectQueued(queue []queued) {
+	for i := range queue {
+		switch o, out := &queue[i].op, r.w.out; {
+		case o.mapID != 0:
+			out.MapProposed = append(out.MapProposed, MapProposed{ID: o.mapID, Err: ErrNotLeader})
+		case isMigrationStep(o.kind):
+			out.MigrationStepsDone = append(out.MigrationStepsDone, MigrationStepDone{ID: o.id, Err: ErrNotLeader, Leader: r.remoteLeader()})
+		case o.stream != 0:
+			r.rejectNotLeader(o.stream, o.id)
+		}
+	}
+}
+
+// rejectResult responds to a command that the state machine rejected.
+func (r *replica) rejectResult(o *op, res *shard.Result) {
+	r.w.respond(o.stream, &nodev1.Response{Id: o.id, Failure: r.failure(o, res), MovedTo: uint32(res.Shard)})
+}
+
+// failure converts a state machine status other than StatusOK to its wire form.
+func (r *replica) failure(o *op, res *shard.Result) *lockv1.Failure {
+	var f *lockv1.Failure
+	switch res.Status {
+	case shard.StatusNoRegistration:
+		f = fail(codes.FailedPrecondition, reason.NoRegistration, "registration %d of shard %d is not live", o.reg, r.shard)
+	case shard.StatusOldStreamGen:
+		f = fail(codes.Aborted, reason.OldStreamGen, "the session was resumed by a newer stream")
+		f.Detail.Field = "stream_gen"
+	case shard.StatusStale:
+		f = fail(codes.FailedPrecondition, reason.StaleRequest, "seq is below first_incomplete_seq: that acquire was declared finished")
+		f.Detail.Field, f.Detail.Rule = "seq", "must not be below first_incomplete_seq"
+	case shard.StatusMismatch:
+		field := "request_id"
+		if o.acq.Seq != 0 {
+			field = "seq"
+		}
+		f = fail(codes.InvalidArgument, reason.RequestIDReused, "%s was already used for an acquire with different parameters (name, mode, permits, limit, wait_ms, lock_delay_ms, poll)", field)
+		f.Detail.Field, f.Detail.Rule = field, "must not be used for two acquires"
+	case shard.StatusNotOwner:
+		f = fail(codes.FailedPrecondition, reason.NotOwner, "shard %d does not own the name", r.shard)
+	case shard.StatusFrozen:
+		f = fail(codes.Unavailable, reason.Frozen, "shard %d is migrating the requested names; retry shortly", r.shard)
+		f.Detail.RetryAfterMs = 10
+	case shard.StatusMoved:
+		f = fail(codes.FailedPrecondition, reason.Moved, "the requested state has migrated from shard %d to shard %d", r.shard, res.Shard)
+	case shard.StatusTokenNotCurrent:
+		f = fail(codes.FailedPrecondition, reason.TokenNotCurrent, "the token does not belong to a current hold")
+		f.Detail.Field, f.Detail.Rule = "token", "must belong to a current hold"
+	case shard.StatusNotHolder:
+		f = fail(codes.FailedPrecondition, reason.NotHolder, "the token belongs to another session; pass the holder's session_id or omit it")
+		f.Detail.Field, f.Detail.Rule = "session_id", "must be the session that has the hold"
+	case shard.StatusSessionEnded:
+		f = sessionEnded(res)
+	case shard.StatusModeConflict:
+		f = fail(codes.FailedPrecondition, reason.ModeConflict, "the lock is in use in mode %s", modeName(res.Mode))
+		f.Detail.Field, f.Detail.Rule = "mode", "must be compatible with the mode in use"
+	case shard.StatusLimitDisagrees:
+		f = fail(codes.FailedPrecondition, reason.LimitMismatch, "the lock is in use with limit %d", res.Limit)
+		f.Detail.Field, f.Detail.Rule, f.Detail.LimitValue = "limit", "must equal the limit in use", uint64(res.Limit)
+	case shard.StatusLimit:
+		f = fail(codes.ResourceExhausted, reason.LimitReached, "shard %d has reached the limit %s of %d", r.shard, res.LimitName, res.LimitValue)
+		f.Detail.LimitName, f.Detail.LimitValue, f.Detail.RetryAfterMs = res.LimitName, res.LimitValue, 1000
+	default:
+		f = fail(codes.InvalidArgument, reason.InvalidField, "shard %d rejected the command as invalid", r.shard)
+	}
+	f.Detail.Shard = uint32(r.shard)
+	f.Detail.Holders = holders(res.Holders)
+	return f
+}
+
+// sessionEnded returns the failure for a session that has ended in the shard.
+func sessionEnded(res *shard.Result) *lockv1.Failure {
+	how := "it expired, since no renewal came in time"
+	switch res.Reason {
+	case shard.ReasonNone:
+		how = "it expired, or was closed or revoked"
+	case shard.ReasonClosed:
+		how = "it was closed"
+	case shard.ReasonRevoked:
+		how = fmt.Sprintf("it was revoked by %s: %s", res.By, res.Why)
+	}
+	f := fail(codes.FailedPrecondition, reason.SessionEnded, "the session of session_id has ended: %s; open a new one", how)
+	f.Detail.Field, f.Detail.Rule = "session_id", "must be live"
+	return f
+}

@@ -3,13 +3,12 @@ package worker
 import (
 	"testing"
 
+	"github.com/mortise-lock/mortise/node/raftgroup"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 	"go.etcd.io/raft/v3/raftpb"
 )
 
-// TestRenewalsShareHeartbeats: confirmations of any number of renewals ride on
-// the heartbeats that go out anyway, and a unary caller, who waits for the
-// answer, gets one at once.
+// Stream renewals share one ReadIndex round per raft heartbeat. A unary renewal starts a round immediately.
 func TestRenewalsShareHeartbeats(t *testing.T) {
 	s := newSim(t, 31, 3, 1)
 	n := s.waitLeader(1)
@@ -27,8 +26,8 @@ func TestRenewalsShareHeartbeats(t *testing.T) {
 		}
 	}
 	rounds := n.w.Counters().Rounds
-	const rest = 4 * second
-	for end := s.now + rest; s.now < end; {
+	const duration = 4 * second
+	for end := s.now + duration; s.now < end; {
 		for _, c := range cs {
 			num := c.renew(n)
 			sent := s.now
@@ -38,7 +37,7 @@ func TestRenewalsShareHeartbeats(t *testing.T) {
 			}
 		}
 	}
-	if got := n.w.Counters().Rounds - rounds; got > uint64(rest/(200*milli))+1 {
+	if got := n.w.Counters().Rounds - rounds; got > uint64(duration/(200*milli))+1 {
 		t.Errorf("%d rounds in 4 s for 500 renewals, want one with each heartbeat at most", got)
 	}
 	for _, p := range s.nodes {
@@ -57,52 +56,51 @@ func TestRenewalsShareHeartbeats(t *testing.T) {
 	}
 }
 
-// TestPatientInventoriesShareHeartbeats: clients whose names move ask for lists all the
-// time. Those that can wait cost no confirmation of their own; others wait for nothing.
-func TestPatientInventoriesShareHeartbeats(t *testing.T) {
+// Batchable inventories share one ReadIndex round per raft heartbeat. Other inventories start a round
+// immediately.
+func TestBatchableInventoriesShareHeartbeats(t *testing.T) {
 	s := newSim(t, 34, 3, 1)
 	n := s.waitLeader(1)
 	c := s.client(1, 10_000)
 	c.mustAcquire(s.nameIn(1, 0))
-	answered := map[uint64]Time{}
+	respondedAt := map[uint64]Time{}
 	s.trace = func(from *simNode, _ *Input, out *Output) {
 		for _, r := range out.Replies {
 			if r.Response.GetInventory() != nil {
-				answered[r.Response.Id] = s.now
+				respondedAt[r.Response.Id] = s.now
 			}
 		}
 	}
-	ask := func(patient bool) uint64 {
-		return s.send(n, c.stream, 1, &nodev1.Request{Op: &nodev1.Request_Inventory{Inventory: &nodev1.Inventory{Registration: c.reg, Batchable: patient}}})
+	request := func(batchable bool) uint64 {
+		return s.send(n, c.stream, 1, &nodev1.Request{Op: &nodev1.Request_Inventory{Inventory: &nodev1.Inventory{Registration: c.reg, Batchable: batchable}}})
 	}
-	rounds, asked := n.w.Counters().Rounds, map[uint64]Time{}
+	rounds, sentAt := n.w.Counters().Rounds, map[uint64]Time{}
 	const load = 4 * second
 	for end := s.now + load; s.now < end; s.run(10 * milli) {
-		asked[ask(true)] = s.now
+		sentAt[request(true)] = s.now
 	}
 	if got := n.w.Counters().Rounds - rounds; got > uint64(load/(200*milli))+1 {
-		t.Errorf("%d rounds in 4 s for %d lists, want one with each heartbeat at most", got, len(asked))
+		t.Errorf("%d rounds in 4 s for %d inventories, want at most one per heartbeat", got, len(sentAt))
 	}
 	s.run(250 * milli)
-	for id, at := range asked {
-		if took := answered[id] - at; answered[id] == 0 || took > 250*milli {
-			t.Fatalf("a list was answered after %d ms", took/milli)
+	for id, at := range sentAt {
+		if took := respondedAt[id] - at; respondedAt[id] == 0 || took > 250*milli {
+			t.Fatalf("an inventory took %d ms, want at most 250", took/milli)
 		}
 	}
 	for range 10 {
-		id := ask(false)
+		id := request(false)
 		s.run(10 * milli)
-		if answered[id] == 0 {
-			t.Fatal("a list that something waits for waited")
+		if respondedAt[id] == 0 {
+			t.Fatal("a non-batchable inventory was delayed")
 		}
 		s.run(37 * milli)
 	}
 }
 
-// TestCommitsRideOnAppends: under load, with appends on the way all the time,
-// followers learn of commits by the next append, not by messages of their own,
-// each of which would cost an answer and a place in the log writer's queue.
-func TestCommitsRideOnAppends(t *testing.T) {
+// Under load, followers learn the commit index from the next append. Separate empty appends would each cost a
+// response and a log write.
+func TestCommitsPiggybackOnAppends(t *testing.T) {
 	s := newSim(t, 32, 3, 1)
 	n := s.waitLeader(1)
 	c := s.client(1, 60_000)
@@ -128,16 +126,14 @@ func TestCommitsRideOnAppends(t *testing.T) {
 	if full < 1000 {
 		t.Fatalf("only %d appends in 3 s of load", full)
 	}
-	if most := 2 * (int(load/tellCommit) + 2); empty > most {
-		t.Errorf("%d appends without entries beside %d with some, want at most %d", empty, full, most)
+	if most := 2 * (int(load/raftgroup.CommitNotifyInterval) + 2); empty > most {
+		t.Errorf("%d empty and %d non-empty appends, want at most %d empty", empty, full, most)
 	}
 	s.run(second)
 	s.checkReplicas()
 }
 
-// TestRenewalsWriteNothing: sessions that hold locks and renew, ten thousand
-// times and more, cost no entry but the leader's time every few seconds, and
-// none of them ends (T33).
+// Renewals keep sessions alive without writing log entries (T33).
 func TestRenewalsWriteNothing(t *testing.T) {
 	s := newSim(t, 33, 3, 1)
 	n := s.waitLeader(1)
@@ -148,9 +144,9 @@ func TestRenewalsWriteNothing(t *testing.T) {
 		cs = append(cs, c)
 	}
 	r := n.w.byShard[1]
-	before, renewals := r.log.last(), n.w.Counters().Renewals
-	const rest = 120 * second
-	for end := s.now + rest; s.now < end; s.run(600 * milli) {
+	before, renewals := r.group.Log.Last(), n.w.Counters().Renewals
+	const duration = 120 * second
+	for end := s.now + duration; s.now < end; s.run(600 * milli) {
 		for _, c := range cs {
 			c.renew(n)
 		}
@@ -166,7 +162,7 @@ func TestRenewalsWriteNothing(t *testing.T) {
 	if got := n.w.Counters().Renewals - renewals; got < 10_000 {
 		t.Fatalf("only %d renewals were confirmed", got)
 	}
-	if got, most := r.log.last()-before, uint64(rest/logTimeEvery); got > most {
+	if got, most := r.group.Log.Last()-before, uint64(duration/timeEntryInterval); got > most {
 		t.Errorf("%d entries were written while sessions only renewed, want at most %d", got, most)
 	}
 }

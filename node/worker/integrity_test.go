@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"github.com/mortise-lock/mortise/node/logstore"
+	"github.com/mortise-lock/mortise/node/raftgroup"
 	"go.etcd.io/raft/v3/raftpb"
 )
 
@@ -41,7 +42,7 @@ func TestRolledBackReplicaStops(t *testing.T) {
 	c.mustAcquire(s.nameIn(1, 1))
 	s.checkReplicas()
 	restore()
-	f.mustStop(errRolledBack)
+	f.mustStop(raftgroup.ErrRolledBack)
 	c.mustAcquire(s.nameIn(1, 2))
 }
 
@@ -61,10 +62,10 @@ func TestRolledBackReplicaWithStaleSuffixStops(t *testing.T) {
 	s.checkReplicas()
 	s.run(second)
 	restore()
-	if last, commit := old.w.byShard[1].log.last(), s.waitLeader(1).w.byShard[1].commit; last < commit {
+	if last, commit := old.w.byShard[1].group.Log.Last(), s.waitLeader(1).w.byShard[1].group.Log.Hard.Commit; last < commit {
 		t.Fatalf("the restored log ends at %d, before the commit index %d", last, commit)
 	}
-	old.mustStop(errRolledBack)
+	old.mustStop(raftgroup.ErrRolledBack)
 }
 
 // A rolled-back replica and a lagging one elect a leader that lacks committed entries.
@@ -81,7 +82,7 @@ func TestDivergedReplicaStops(t *testing.T) {
 	restore()
 	s.run(5 * second)
 	s.heal()
-	l.mustStop(errDiverged)
+	l.mustStop(raftgroup.ErrDiverged)
 }
 
 func TestConflictsAreJudgedByTerm(t *testing.T) {
@@ -103,8 +104,8 @@ func TestConflictsAreJudgedByTerm(t *testing.T) {
 			s.checkReplicas()
 			f := s.nodes[l.id%3]
 			r := f.w.byShard[1]
-			stale, current := build(r.commit), build(r.commit)
-			stale.Term, current.Term = new(r.term-1), new(r.term)
+			stale, current := build(r.group.Log.Hard.Commit), build(r.group.Log.Hard.Commit)
+			stale.Term, current.Term = new(r.group.Term-1), new(r.group.Term)
 
 			f.inject(l, stale)
 			f.step()
@@ -112,7 +113,7 @@ func TestConflictsAreJudgedByTerm(t *testing.T) {
 				t.Errorf("a deposed leader's message was reported: %v", f.out.Logs)
 			}
 			f.inject(l, current)
-			f.mustStop(errDiverged)
+			f.mustStop(raftgroup.ErrDiverged)
 		})
 	}
 }
@@ -120,7 +121,15 @@ func TestConflictsAreJudgedByTerm(t *testing.T) {
 func TestConflictWithCompactedEntryStops(t *testing.T) {
 	s := newSim(t, 5, 3, 1)
 	l := s.waitLeader(1)
-	f, term := s.nodes[l.id%3], l.w.byShard[1].term
+	f, term := s.nodes[l.id%3], l.w.byShard[1].group.Term
 	f.inject(l, &raftpb.Message{Type: raftpb.MsgApp.Enum(), Term: &term, Index: new(uint64(3)), LogTerm: &term})
-	f.mustStop(errDiverged)
+	f.mustStop(raftgroup.ErrDiverged)
+}
+
+// entriesFrom returns one empty entry per term, with consecutive indexes.
+func entriesFrom(index uint64, terms ...uint64) (es []*raftpb.Entry) {
+	for i, term := range terms {
+		es = append(es, &raftpb.Entry{Index: new(index + uint64(i)), Term: new(term)})
+	}
+	return es
 }

@@ -8,8 +8,7 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// TestInventoryInParts: a list of any length fits into frames, as parts of one
-// moment that together are the whole of it.
+// A large inventory is split into bounded parts of one epoch that list every hold exactly once.
 func TestInventoryInParts(t *testing.T) {
 	s := newSim(t, 33, 3, 1)
 	n := s.waitLeader(1)
@@ -36,7 +35,7 @@ func TestInventoryInParts(t *testing.T) {
 		if inv.GetPart() != uint32(i) || inv.GetMore() != (i < len(parts)-1) || inv.GetEpoch() != parts[0].GetInventory().GetEpoch() {
 			t.Fatalf("part %d of %d says part %d, more %v, epoch %d", i, len(parts), inv.GetPart(), inv.GetMore(), inv.GetEpoch())
 		}
-		if size := proto.Size(p); size > 2*inventoryPart {
+		if size := proto.Size(p); size > 2*inventoryPartBytes {
 			t.Errorf("part %d has %d bytes", i, size)
 		}
 		for _, h := range inv.Holds {

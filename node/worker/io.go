@@ -1,7 +1,10 @@
 package worker
 
 import (
+	"io"
+
 	"github.com/mortise-lock/mortise/node/logstore"
+	"github.com/mortise-lock/mortise/node/raftgroup"
 	"github.com/mortise-lock/mortise/placement"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
@@ -11,41 +14,44 @@ import (
 
 // Time is the node's monotonic clock in nanoseconds since an arbitrary start;
 // the worker never reads a clock itself.
-type Time int64
+type Time = raftgroup.Time
 
-// StreamID names one gateway stream of this node; never reused.
+// StreamID identifies a gateway stream on this node. IDs are non-zero and never reused.
 type StreamID uint64
 
-// NodeID names a node.
-type NodeID uint64
+// NodeID identifies a node.
+type NodeID = raftgroup.NodeID
+
+// Peer is a replica and the node that hosts it.
+type Peer = raftgroup.Peer
+
+// Member is a leader's view of a replica.
+type Member = raftgroup.Member
 
 // RaftMessage is a raft message with its envelope. From and To within Msg are
 // replica ids.
 type RaftMessage struct {
 	Shard shard.ID
-	// Peer is the node it came from, or goes to.
+	// Peer is the sender of an inbound message or the recipient of an outbound one.
 	Peer NodeID
 	Msg  *raftpb.Message
 	// SnapshotFile is set on MsgSnap only. Outbound: the local file to stream.
 	// Inbound: the received and verified local file, already durable.
 	SnapshotFile string
-	// Inbound MsgSnap only: the state restored from SnapshotFile, its Applied
-	// equal to the snapshot's index. Restored for a lock shard, RestoredMap for
-	// the meta shard. A message without it is dropped and its file removed.
+	// An inbound MsgSnap must carry the state restored from SnapshotFile at the snapshot's index: Restored
+	// for a lock shard, RestoredMap for the meta shard. Otherwise it is dropped and its file removed.
 	Restored    *shard.Machine
 	RestoredMap *placement.Machine
 }
 
-// Request is one command or read that came by a gateway stream. Locate goes to
-// every worker of the node: each answers for its own shards, and the host joins
-// the answers.
+// Request is a command or read from a gateway stream. The host sends a Locate to every worker and merges
+// their responses.
 type Request struct {
 	Stream StreamID
 	Req    *nodev1.Request
 }
 
-// Renewals are heartbeats that came by a gateway stream. Every worker of the
-// node gets every batch and picks the sessions it knows.
+// Renewals is a batch of session heartbeats from a gateway stream. A worker ignores the shards that it does not host.
 type Renewals struct {
 	Stream StreamID
 	Batch  *nodev1.RenewBatch
@@ -65,31 +71,27 @@ type SnapshotSent struct {
 	Shard   shard.ID
 	Replica uint64
 	Err     error
-	// Damaged: nothing was sent, because our file is not what was written.
+	// Damaged is set if the local file is corrupt.
 	Damaged bool
 }
 
-// Transfer asks for a planned leader transfer. Done is called (through
-// Output.Transfers) when it ended.
+// Transfer requests a leadership transfer. ID must not be 0. The result is reported in Output.Transfers.
 type Transfer struct {
 	ID    uint64
 	Shard shard.ID
 	To    NodeID
 }
 
-// TransferDone ends a Transfer; Err is nil once this replica saw the target
-// lead.
+// TransferDone is the result of a Transfer. Err is nil if the target became the leader.
 type TransferDone struct {
 	ID     uint64
 	Leader NodeID
 	Err    error
 }
 
-// Placement is what a newer placement map says of this worker's shards, of all
-// of them: a replica on this node that is not listed is destroyed, one that is
-// listed as a learner and not here begins, without state. The map must be
-// durable on this node before, so that a restart goes on from it. Older ones than
-// the last are ignored.
+// Placement is the part of the placement map that covers all of this worker's shards. Unlisted local replicas
+// are destroyed, and missing learners are created. The host must persist the map first, so that a restart
+// does not revert it. Old generations are ignored.
 type Placement struct {
 	Generation uint64
 	Shards     []PlacedShard
@@ -99,27 +101,27 @@ type Placement struct {
 type PlacedShard struct {
 	Shard    shard.ID
 	Replicas []Peer
-	// Founder is the replica that begins the group alone, with its first state, if
-	// that is to live on this node. It is made unless it is here.
+	// Founder is the bootstrap replica with its initial state, if it belongs on this node. It is created
+	// unless it exists.
 	Founder *Replica
-	// Assign is the command by which the shard owns what the map says; nil: it does. Its
-	// leader proposes it before it serves anything else.
+	// Assign is the ownership assignment that the map imposes on the shard, or nil. The leader proposes it
+	// ahead of client commands.
 	Assign *shard.Migration
 }
 
-// SetMembers says who the members of a shard's group shall be. The leader
-// proposes the one change that leads there, if none is under way, and answers
-// with what is (through Output.MembersSet). Ask again until it is settled.
+// SetMembers requests a membership for a shard. The leader proposes the next conf change towards it, unless
+// one is pending, and reports the current members in Output.MembersSet. Repeat the request until the response
+// is Settled.
 type SetMembers struct {
 	ID      uint64
 	Shard   shard.ID
 	Members []Peer
-	// Configuration is that of the answer from which Members follow: what comes late
-	// changes nothing.
+	// Configuration is the fingerprint from the response on which Members is based. A request with a stale
+	// fingerprint changes nothing.
 	Configuration uint64
 }
 
-// MembersSet answers a SetMembers with the configuration that has applied.
+// MembersSet is the response to a SetMembers. It describes the applied configuration.
 type MembersSet struct {
 	ID uint64
 	// Err is ErrNotLeader, or ErrOverloaded; then only Leader and Term are set.
@@ -127,67 +129,51 @@ type MembersSet struct {
 	Leader  NodeID
 	Term    uint64
 	Members []Member
-	// Joint: the group is between two configurations, and leaves that by itself.
+	// Joint is set in a joint configuration, which the group leaves automatically.
 	Joint bool
-	// Settled: the members are those wished for, and no change is under way.
+	// Settled is set if the members are as requested and no conf change is pending.
 	Settled bool
-	// Rejected says why nothing was proposed although something is to be changed
-	// and nothing is under way.
+	// Rejected is the reason why the leader declined to propose the change, or empty.
 	Rejected string
-	// Configuration stands for who votes and who learns.
+	// Configuration is a fingerprint of the members and their roles.
 	Configuration uint64
 }
 
-// Member is a member of a group as its leader sees it. While the group is joint,
-// a voter that becomes a learner is both.
-type Member struct {
-	Peer
-	Voter bool
-	// Replicating: it takes the log as it comes. Active: it was heard within an
-	// election timeout. NeedsSnapshot: the log does not reach back to what it has.
-	Replicating, Active, NeedsSnapshot bool
-	// Match is the last index known to be in its log, Lag how many follow here.
-	Match, Lag uint64
-}
-
-// DriveMigration asks a shard to hand names over to another shard, slice by slice. Its
-// leader goes on by itself for as long as it is asked again every few seconds, and
-// answers with how far it is (through Output.NamesMoved) once it is sure to lead.
+// DriveMigration requests that a shard migrate names to another shard. The leader keeps starting spans as
+// long as the request is repeated at least every 5 s. It reports progress in Output.NamesMoved after a
+// ReadIndex round.
 type DriveMigration struct {
 	ID    uint64
 	Shard shard.ID
-	// Migration is the migration's id, To its destination. A shard takes part in one
-	// migration at a time, so all with lower ids that this one took part in are over.
+	// Migration is the migration's ID and To its destination. A shard takes part in one migration at a time,
+	// so its migrations with lower IDs are completed.
 	Migration uint64
 	To        shard.ID
-	// Names share no name.
+	// Names must be disjoint.
 	Names []shard.Selector
-	// Stop: no more slices begin.
+	// Stop completes the migration without starting further spans.
 	Stop bool
 }
 
-// NamesMoved answers a DriveMigration.
+// NamesMoved is the response to a DriveMigration.
 type NamesMoved struct {
 	ID uint64
 	// Err is ErrNotLeader or ErrOverloaded; then only Leader and Term are set.
 	Err    error
 	Leader NodeID
 	Term   uint64
-	// Moved is what of the names the shard does not own any more. Over: nothing of
-	// the migration is frozen, and nothing will be, whatever arrives late.
+	// Moved is the subset of the requested names that the shard no longer owns.
 	Moved []shard.Selector
-	Over  bool
-	// NamesMoved and Names count those in use that this leader moved, and found when
-	// it began.
+	// Over is set once no span of the migration is frozen and no delayed command can freeze one.
+	Over bool
+	// NamesMoved counts the locks that this leader has migrated, out of an estimated total of Names.
 	NamesMoved, Names uint64
-	// Waits says in words what it waits for; empty: it goes on.
+	// Waits describes why the migration is blocked, or is empty.
 	Waits string
 }
 
-// MigrationStep is a command of a migration for its destination: Begin, Import or
-// Reject. It comes out of the source's leader (Output.MigrationSteps), and the host
-// takes it to the leader of Shard, trying one replica after the other; there it goes
-// in (Input.MigrationSteps). Lost ones are sent again.
+// MigrationStep is a Begin, Import or Reject command for a migration's destination. The host delivers it from
+// the source leader's Output to the Input of the leader of Shard. The source resends lost steps.
 type MigrationStep struct {
 	// ID is unique among the steps of one worker since its start.
 	ID        uint64
@@ -196,12 +182,11 @@ type MigrationStep struct {
 	Migration *shard.Migration
 }
 
-// MigrationStepDone answers a MigrationStep.
+// MigrationStepDone is the response to a MigrationStep.
 type MigrationStepDone struct {
 	ID uint64
-	// Err: ErrNotLeader (Leader says who is, if known), ErrOverloaded: not proposed.
-	// ErrOutcomeUnknown: ask again. Else the step applied with this result, or was
-	// rejected as StatusInvalid. Its Migration is never nil.
+	// Err is ErrNotLeader (with Leader, if known) or ErrOverloaded if the step was not proposed, and
+	// ErrOutcomeUnknown if it may have applied. If Err is nil, Result and Result.Migration are set.
 	Err    error
 	Leader NodeID
 	Result shard.Result
@@ -214,56 +199,53 @@ type MapProposal struct {
 	Data []byte
 }
 
-// MapProposed ends a MapProposal. OutcomeUnknown: look before asking again.
+// MapProposed is the result of a MapProposal. After ErrOutcomeUnknown, check the map before retrying.
 type MapProposed struct {
 	ID  uint64
 	Map *placementv1.Map
 	Err error
 }
 
-// Input is everything that happened since the last step. Slices may be empty;
-// the worker keeps none of them but keeps what they point to.
+// Input holds the events since the last step. The caller may reuse the slices after Step, but not the values
+// that their elements point to.
 type Input struct {
 	Now Time
-	// WallMS is the wall clock, for people only.
+	// WallMS is the Unix time in milliseconds. It is used for display only.
 	WallMS int64
 	// Ticks is how many raft ticks (100 ms) have passed since the last step;
 	// the caller caps it at the election timeout.
 	Ticks int
-	// Stalled is how long the whole process was found to have stood still (a
-	// pause, a suspended host): leases are moved later by it.
+	// Stalled is the length of a detected process pause, in nanoseconds. Lease deadlines are extended by it.
 	Stalled       int64
 	Messages      []RaftMessage
 	Requests      []Request
 	Renewals      []Renewals
 	StreamsClosed []StreamID
-	// Synced are steps that became durable, in order.
+	// Synced are the writes from Output.Appends that became durable, in order.
 	Synced           []logstore.Append
 	SnapshotsWritten []SnapshotWritten
 	SnapshotsSent    []SnapshotSent
 	// Unreachable are peers to which a message was dropped.
 	Unreachable []NodeID
-	// PeersDown are nodes whose connection was rejected or reset just now: a
-	// hint that lets followers of leaders there campaign early.
+	// PeersDown are nodes whose connection just failed. Followers of leaders on them campaign early.
 	PeersDown      []NodeID
 	Transfers      []Transfer
 	MapProposals   []MapProposal
 	SetMembers     []SetMembers
 	DriveMigration []DriveMigration
-	// MigrationSteps are those of other workers, or of this one, for shards that are
-	// led here; MigrationStepsDone answer this worker's own.
+	// MigrationSteps are requests to local destination shards. MigrationStepsDone are the responses to
+	// Output.MigrationSteps.
 	MigrationSteps     []MigrationStep
 	MigrationStepsDone []MigrationStepDone
 	// Placement is nil when there is no newer map.
 	Placement *Placement
-	// Draining: the node is about to stop; hand every leadership over.
+	// Draining makes the worker transfer all leaderships away. It must be set in every step of a drain.
 	Draining bool
-	// DiskStalled: some file operation of this node has not come back for long.
-	// Leaders hand their office over, also those for which nothing waits yet.
+	// DiskStalled is set while a file operation on this node hangs. All leaders resign, including idle ones.
 	DiskStalled bool
 }
 
-// Reply goes to one gateway stream.
+// Reply is a message for one gateway stream.
 type Reply struct {
 	Stream StreamID
 	// Exactly one of these is set.
@@ -272,32 +254,28 @@ type Reply struct {
 	Push     *nodev1.Push
 }
 
-// WriteSnapshot asks the host to write a snapshot to File (temporary name,
-// sync, rename, sync of the folder) on a goroutine of its own and to report
-// SnapshotWritten. At most a few run at once.
+// WriteSnapshot instructs the host to write a snapshot to File atomically and durably, in the background, and
+// to report SnapshotWritten. SnapshotPolicy.Concurrent bounds the writes in progress.
 type WriteSnapshot struct {
 	Shard shard.ID
 	File  string
 	Index uint64
-	// Write streams the content; safe to call from another goroutine.
+	// Snapshot may be used from another goroutine. The host must close it.
 	Snapshot interface {
-		WriteSnapshot(w Writer) (int64, error)
+		WriteSnapshot(w io.Writer) (int64, error)
 		Close()
 	}
 }
 
-// Writer is io.Writer, named so that this file needs no io.
-type Writer interface{ Write(p []byte) (int, error) }
-
-// LeaderChange reports what a replica now believes about its shard.
+// LeaderChange reports a replica's new view of its shard's leader.
 type LeaderChange struct {
 	Shard shard.ID
 	Term  uint64
 	// Leader is 0 when unknown.
 	Leader NodeID
-	// Ready: this node leads and the first entry of its term has applied.
+	// Ready is set if this node is the leader and has applied the first entry of its term.
 	Ready bool
-	// Gone: this node has no replica of the shard any more; nothing else is set.
+	// Gone is set if the local replica was destroyed. Only Shard is valid then.
 	Gone bool
 }
 
@@ -309,10 +287,9 @@ type Log struct {
 	Args    []any
 }
 
-// Output is everything to be done after a step. The caller submits Appends to
-// the log store and sends Messages without waiting for the disk. The next Step
-// with the same Output reuses its slices: who keeps one copies it. What the
-// elements point to is not touched again.
+// Output holds the effects of a step. The caller submits Appends to the log store and sends Messages without
+// waiting for the disk. The next Step reuses the slices, but never modifies the values that their elements
+// point to.
 type Output struct {
 	Appends     []logstore.Append
 	Messages    []RaftMessage
@@ -324,20 +301,34 @@ type Output struct {
 	MapProposed []MapProposed
 	MembersSet  []MembersSet
 	NamesMoved  []NamesMoved
-	// MigrationSteps are to be taken to the leaders of their shards, which may be on
-	// this node; MigrationStepsDone answer those of Input.
+	// MigrationSteps must be delivered to the leaders of their shards, which may be on this node.
+	// MigrationStepsDone are the responses to Input.MigrationSteps.
 	MigrationSteps     []MigrationStep
 	MigrationStepsDone []MigrationStepDone
 	// Map is set when a newer placement map was applied (meta shard).
 	Map  *placementv1.Map
 	Logs []Log
-	// Next is when Step must be called again at the latest; 0: with the next
-	// tick.
+	// Next is the latest time for the next Step, or 0 if the next tick suffices.
 	Next Time
-	// Drained: no leadership is left here, or none can be handed over.
+	// Drained is set during a drain once no transferable leadership remains.
 	Drained bool
-	// Fatal: the node must stop at once with this message (corruption, an
-	// unknown command). If it wraps logstore.ErrCorrupt, the node must not restart
-	// on the same storage.
+	// Fatal requires the node to stop immediately, for example after corruption or an unknown command. If it
+	// wraps logstore.ErrCorrupt, the node must not restart on the same storage.
 	Fatal error
+}
+
+func (o *Output) reset() {
+	*o = Output{
+		Appends: emptied(o.Appends), Messages: emptied(o.Messages), Replies: emptied(o.Replies),
+		Snapshots: emptied(o.Snapshots), MapProposed: emptied(o.MapProposed), MembersSet: emptied(o.MembersSet),
+		NamesMoved: emptied(o.NamesMoved), MigrationSteps: emptied(o.MigrationSteps),
+		MigrationStepsDone: emptied(o.MigrationStepsDone),
+		RemoveFiles:        o.RemoveFiles[:0], Leaders: o.Leaders[:0], Transfers: o.Transfers[:0], Logs: o.Logs[:0],
+	}
+}
+
+// emptied truncates s for reuse and drops the references of its elements.
+func emptied[T any](s []T) []T {
+	clear(s)
+	return s[:0]
 }

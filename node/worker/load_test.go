@@ -11,8 +11,8 @@ import (
 	"github.com/mortise-lock/mortise/shard"
 )
 
-// TestLoads: a leader tells what its shard does, which names are behind it, who
-// could take over, and whether the group is what the map lists.
+// A leader reports its load, its busiest names, ineligible voters, and differences between its members and
+// the map.
 func TestLoads(t *testing.T) {
 	s := newSim(t, 1, 3, 1)
 	l := s.waitLeader(1)
@@ -26,44 +26,44 @@ func TestLoads(t *testing.T) {
 		c.release(c.seq, name, c.mustAcquire(name))
 	}
 	s.run(second)
-	told := func() load.ShardReport {
+	report := func() load.ShardReport {
 		t.Helper()
 		i := slices.IndexFunc(l.w.Loads(), func(r load.ShardReport) bool { return r.Shard == 1 })
 		if i < 0 {
-			t.Fatal("the leader does not tell of its shard")
+			t.Fatal("the leader does not report its shard")
 		}
 		return l.w.Loads()[i]
 	}
-	r := told()
+	r := report()
 	if r.Acquires != 12 || r.Waits != 0 || r.Commands < 25 || r.Bytes == 0 || r.Unsettled || len(r.Unfit) != 0 {
 		t.Errorf("report %+v", r)
 	}
 	if len(r.Busiest) != 2 || r.Busiest[0] != (sketch.Item{Name: hot, Count: 9}) || r.Counted != 12 || r.Window <= 0 || r.Window > time.Minute {
 		t.Errorf("names %+v", r.Busy)
 	}
-	first, last := rangeOf(l.w.byShard[1].m.Selectors())
+	first, last := hashRange(l.w.byShard[1].m.Selectors())
 	if r.Histogram[load.BucketOf(first, last, shard.HashName(hot))] < 9 {
 		t.Errorf("histogram %v", r.Histogram)
 	}
 	for _, n := range s.nodes {
 		if n != l && len(n.w.Loads()) != 0 {
-			t.Errorf("node %d does not lead and tells %v", n.id, n.w.Loads())
+			t.Errorf("follower %d reports %v", n.id, n.w.Loads())
 		}
 	}
 	other := s.nodes[l.id%3]
 	other.crash()
 	s.run(3 * second)
-	if r := told(); !slices.Equal(r.Unfit, []uint64{uint64(other.id)}) {
-		t.Errorf("node %d is down, and unfit are %v", other.id, r.Unfit)
+	if r := report(); !slices.Equal(r.Unfit, []uint64{uint64(other.id)}) {
+		t.Errorf("node %d is down, but the ineligible nodes are %v", other.id, r.Unfit)
 	}
-	peers := l.w.byShard[1].peers
-	l.w.byShard[1].peers = append(slices.Clone(peers), Peer{Replica: 99, Node: 99, Learner: true})
-	if !told().Unsettled {
-		t.Error("a member of the map that the group does not have goes unnoticed")
+	peers := l.w.byShard[1].group.Peers
+	l.w.byShard[1].group.Peers = append(slices.Clone(peers), Peer{Replica: 99, Node: 99, Learner: true})
+	if !report().Unsettled {
+		t.Error("a listed replica that is not a member was not reported")
 	}
 }
 
-// BenchmarkCountAcquire counts names that are all different, which costs the most.
+// BenchmarkCountAcquire measures the worst case, in which all names differ.
 func BenchmarkCountAcquire(b *testing.B) {
 	s := newSim(b, 1, 3, 1)
 	r := s.waitLeader(1).w.byShard[1]
@@ -74,8 +74,8 @@ func BenchmarkCountAcquire(b *testing.B) {
 	b.ReportAllocs()
 	i := 0
 	for b.Loop() {
-		r.countName(names[i%len(names)])
-		r.countAcquire(names[i%len(names)])
+		r.leader.stats.recordAttempt(s.now, r.m, names[i%len(names)])
+		r.leader.stats.recordAdmitted(shard.HashName(names[i%len(names)]))
 		i++
 	}
 }

@@ -5,6 +5,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/mortise-lock/mortise/node/raftgroup"
 	"github.com/mortise-lock/mortise/proto/reason"
 	"github.com/mortise-lock/mortise/shard"
 	"go.etcd.io/raft/v3/raftpb"
@@ -12,8 +13,7 @@ import (
 
 func withSpare(n int) func(*sim) { return func(s *sim) { s.spare = n } }
 
-// busySession keeps a session busy with one lock, so that every step of a move meets
-// entries on their way.
+// busySession repeatedly acquires and releases a lock, so that entries are in flight during a replica move.
 type busySession struct {
 	c     *client
 	name  string
@@ -29,9 +29,8 @@ func (l *busySession) cycle() {
 	l.count++
 }
 
-// TestMoveReplica moves replicas to a node that had none, of a lock shard and
-// of the meta shard, and back: what is held stays held, the old replica is gone
-// from its node, and its successor there has another id.
+// Replicas of a lock shard and of the meta shard move to a spare node and back. Holds survive, the old
+// replica's data is deleted, and its ID is not reused.
 func TestMoveReplica(t *testing.T) {
 	for _, id := range []shard.ID{1, 0} {
 		for from := range NodeID(3) {
@@ -52,7 +51,7 @@ func TestMoveReplica(t *testing.T) {
 			s.checkMembers(id)
 			n := s.nodes[from-1]
 			if _, there := n.disk[id]; there || n.tombs[id] != old.Replica+1 || n.w.byShard[id] != nil {
-				t.Fatalf("node %d still has something of replica %d", from, old.Replica)
+				t.Fatalf("node %d still has state of replica %d", from, old.Replica)
 			}
 			back := s.move(id, 4, from)
 			back.finish()
@@ -69,9 +68,8 @@ func TestMoveReplica(t *testing.T) {
 	}
 }
 
-// TestFilesGoWithTheirReplica: nothing of a destroyed replica stays in the folder
-// of snapshots, not even what was being written.
-func TestFilesGoWithTheirReplica(t *testing.T) {
+// Destroying a replica deletes all its snapshot files, including one that is being written.
+func TestDestroyRemovesSnapshotFiles(t *testing.T) {
 	s := newSim(t, 4, 4, 1, withSpare(1), func(s *sim) { s.policy = SnapshotPolicy{Entries: 10, KeepEntries: 2}; s.snapshotTime = 30 * milli })
 	s.waitLeader(1)
 	l := &busySession{c: s.client(1, 60_000), name: s.nameIn(1, 2)}
@@ -81,12 +79,12 @@ func TestFilesGoWithTheirReplica(t *testing.T) {
 	}
 	n := s.nodes[1]
 	s.until(5*second, "the files are gone", func() bool {
-		return n.w.byShard[1] == nil && len(n.files) == 1 && len(n.w.leftovers)+len(n.w.orphans)+n.w.snapshots == 0
+		return n.w.byShard[1] == nil && len(n.files) == 1 && len(n.w.destroyed)+len(n.w.abandonedWrites)+n.w.snapshotWrites == 0
 	})
 }
 
-// TestPromotedLearnerVotes (T26): the leader dies before a learner hears that it
-// became a voter, and the group needs its vote.
+// The leader crashes before a learner learns of its promotion, and the election needs that learner's vote
+// (T26).
 func TestPromotedLearnerVotes(t *testing.T) {
 	for seed := range uint64(8) {
 		s := newSim(t, seed, 4, 1, withSpare(1))
@@ -96,8 +94,8 @@ func TestPromotedLearnerVotes(t *testing.T) {
 		m.until(moveSwap)
 		s.partition(4)
 		m.until(moveRemove)
-		if s.nodes[3].w.byShard[1].voter(m.to.Replica) {
-			t.Fatal("the learner heard of it")
+		if s.nodes[3].w.byShard[1].group.IsIncomingVoter(m.to.Replica) {
+			t.Fatal("the partitioned learner applied its promotion")
 		}
 		lead = s.waitLeader(1)
 		lead.crash()
@@ -110,10 +108,9 @@ func TestPromotedLearnerVotes(t *testing.T) {
 	}
 }
 
-// TestCrashAroundAChange (T26) crashes the leader, or everybody, at every
-// millisecond after a change was asked for: the change applies or it does not,
-// and everybody agrees on it, also after another restart.
-func TestCrashAroundAChange(t *testing.T) {
+// The leader, or every node, crashes at each point of a conf change. All replicas must agree on the result,
+// also after another restart (T26).
+func TestCrashDuringConfChange(t *testing.T) {
 	for at := range Time(24) {
 		for _, all := range []bool{false, true} {
 			s := newSim(t, uint64(at), 4, 1, withSpare(1))
@@ -123,7 +120,7 @@ func TestCrashAroundAChange(t *testing.T) {
 			m := s.move(1, lead.id%3+1, 4)
 			m.until(moveSwap)
 			lead = s.waitLeader(1)
-			s.setMembers(lead, 1, m.wish())
+			s.setMembers(lead, 1, m.target())
 			s.run(at * milli / 2)
 			for _, n := range s.nodes {
 				if n == lead || all {
@@ -147,8 +144,7 @@ func TestCrashAroundAChange(t *testing.T) {
 	}
 }
 
-// TestLearnerThatNeverCatchesUp (T26): it does not become a voter, it holds up
-// nobody, and it can be removed.
+// An unreachable learner is not promoted, does not block commits, and can be removed (T26).
 func TestLearnerThatNeverCatchesUp(t *testing.T) {
 	s := newSim(t, 5, 4, 1, withSpare(1))
 	s.waitLeader(1)
@@ -156,17 +152,17 @@ func TestLearnerThatNeverCatchesUp(t *testing.T) {
 	m := s.move(1, 1, 4)
 	for end := s.now + 5*second; s.now < end; s.run(5 * milli) {
 		if m.act(); m.step > moveLearner {
-			t.Fatal("a learner that nobody reached is said to have caught up")
+			t.Fatal("an unreachable learner was reported as caught up")
 		}
 	}
 	l := &busySession{c: s.client(1, 60_000), name: s.nameIn(1, 1)}
 	l.cycle()
 	n := s.waitLeader(1)
 	m.step = moveSwap
-	id := s.setMembers(n, 1, m.wish())
+	id := s.setMembers(n, 1, m.target())
 	s.run(100 * milli)
 	if a := s.membersSet[id]; !strings.Contains(a.Rejected, "has not caught up") && !strings.Contains(a.Rejected, "transfer the leadership first") {
-		t.Fatalf("%+v", a)
+		t.Fatalf("unexpected result: %+v", a)
 	}
 	(&move{s: s, id: 1, from: m.to, step: moveRemove}).finish()
 	s.heal()
@@ -175,9 +171,7 @@ func TestLearnerThatNeverCatchesUp(t *testing.T) {
 	s.checkMembers(1)
 }
 
-// TestLearnerNeedsASnapshotOfItsOwn: the snapshot that is there does not know the
-// new member. Another one is made, also on a quiet shard, and after one that could
-// not be written.
+// A snapshot that predates a new member is replaced, even on an idle shard and after a failed write.
 func TestLearnerNeedsASnapshotOfItsOwn(t *testing.T) {
 	s := newSim(t, 12, 4, 1, withSpare(1))
 	n := s.waitLeader(1)
@@ -186,7 +180,7 @@ func TestLearnerNeedsASnapshotOfItsOwn(t *testing.T) {
 	for end := s.now + 4*second; s.now < end; s.run(5 * milli) {
 		m.act()
 	}
-	if errs := n.w.counters.SnapshotErrors; errs == 0 || errs > 2 || s.nodes[3].w.byShard[1].initialised() {
+	if errs := n.w.counters.SnapshotErrors; errs == 0 || errs > 2 || s.nodes[3].w.byShard[1].group.Initialized() {
 		t.Fatalf("%d tries to write a snapshot in 4 s", errs)
 	}
 	s.diskFull = false
@@ -194,9 +188,8 @@ func TestLearnerNeedsASnapshotOfItsOwn(t *testing.T) {
 	s.checkReplicas()
 }
 
-// TestSnapshotOvertakesAChange (T26): a follower that was away during a change
-// gets a snapshot from after it, and has the members of that snapshot.
-func TestSnapshotOvertakesAChange(t *testing.T) {
+// A follower that missed a conf change takes the configuration from a later snapshot (T26).
+func TestConfChangeArrivesInSnapshot(t *testing.T) {
 	s := newSim(t, 6, 5, 1, withSpare(1), func(s *sim) { s.policy = SnapshotPolicy{Entries: 20, KeepEntries: 2} })
 	lead := s.waitLeader(1)
 	away := s.nodes[lead.id%4]
@@ -214,12 +207,12 @@ func TestSnapshotOvertakesAChange(t *testing.T) {
 	s.heal()
 	s.checkReplicas()
 	if away.w.counters.SnapshotsInstalled == before {
-		t.Fatal("it did without a snapshot")
+		t.Fatal("the follower caught up without a snapshot")
 	}
 	s.checkMembers(1)
 }
 
-// TestRejectedMembers: what would end in trouble is rejected with the reason.
+// Invalid or unsafe membership requests are rejected with a reason.
 func TestRejectedMembers(t *testing.T) {
 	s := newSim(t, 7, 6, 1, withSpare(3))
 	s.waitLeader(1)
@@ -232,8 +225,8 @@ func TestRejectedMembers(t *testing.T) {
 	four := s.on(1, 4)
 	promoted := Peer{Replica: four.Replica, Node: 4}
 	for _, c := range []struct {
-		want string
-		wish []Peer
+		want   string
+		target []Peer
 	}{
 		{"there must be a voter", nil},
 		{"there must be a voter", []Peer{four}},
@@ -244,11 +237,11 @@ func TestRejectedMembers(t *testing.T) {
 		{"different ids and nodes", append(slices.Clone(voters), promoted, promoted)},
 		{"", append(slices.Clone(voters), four)},
 	} {
-		id := s.setMembers(n, 1, c.wish)
+		id := s.setMembers(n, 1, c.target)
 		s.run(50 * milli)
 		a, ok := s.membersSet[id]
 		if !ok || a.Err != nil || a.Leader != n.id || a.Settled != (c.want == "") || (c.want == "") != (a.Rejected == "") || !strings.Contains(a.Rejected, c.want) {
-			t.Errorf("%v: %+v, want %q", c.wish, a, c.want)
+			t.Errorf("%v: %+v, want %q", c.target, a, c.want)
 		}
 	}
 	// A change that would leave a majority of the voters down.
@@ -259,10 +252,10 @@ func TestRejectedMembers(t *testing.T) {
 	oid := s.setMembers(other, 1, voters)
 	s.run(50 * milli)
 	if a := s.membersSet[id]; !strings.Contains(a.Rejected, "only 1 of the 2 voters") {
-		t.Errorf("%+v", a)
+		t.Errorf("unexpected result: %+v", a)
 	}
 	if a := s.membersSet[oid]; a.Err != ErrNotLeader || a.Leader != n.id {
-		t.Errorf("a follower says %+v", a)
+		t.Errorf("follower returned %+v, want ErrNotLeader with a hint", a)
 	}
 	id = s.setMembers(n, 1, append(slices.Clone(voters), promoted))
 	s.run(50 * milli)
@@ -271,38 +264,38 @@ func TestRejectedMembers(t *testing.T) {
 	}
 }
 
-// TestLateWish: what a driver wished for before others went on from there changes nothing
-// any more. Two voters lost their votes to such a wish, and the third then died.
-func TestLateWish(t *testing.T) {
+// A SetMembers request based on an old configuration has no effect. Otherwise a delayed request could demote
+// voters that the group now depends on.
+func TestStaleSetMembers(t *testing.T) {
 	s := newSim(t, 7, 4, 1, withSpare(1))
 	n := s.waitLeader(1)
-	late := configuration(n.w.byShard[1].log.conf)
+	late := raftgroup.Fingerprint(n.w.byShard[1].group.Log.Conf)
 	m := s.move(1, 0, 4)
 	m.until(moveSwap)
 	n = s.waitLeader(1)
-	wish := slices.Clone(s.listed(1))
-	for i := range wish {
-		wish[i].Learner = wish[i].Node != n.id
+	target := slices.Clone(s.listed(1))
+	for i := range target {
+		target[i].Learner = target[i].Node != n.id
 	}
 	s.nextID++
-	n.in.SetMembers = append(n.in.SetMembers, SetMembers{ID: s.nextID, Shard: 1, Members: wish, Configuration: late})
+	n.in.SetMembers = append(n.in.SetMembers, SetMembers{ID: s.nextID, Shard: 1, Members: target, Configuration: late})
 	s.run(100 * milli)
 	a := s.membersSet[s.nextID]
 	if a.Err != nil || a.Settled || a.Rejected != "" || a.Configuration == late || len(a.Members) != 4 {
-		t.Errorf("%+v", a)
+		t.Errorf("unexpected result: %+v", a)
 	}
-	if c := n.w.byShard[1].log.conf; len(c.Voters) != 3 {
+	if c := n.w.byShard[1].group.Log.Conf; len(c.Voters) != 3 {
 		t.Errorf("the group has %v", c)
 	}
-	id := s.setMembers(n, 1, wish)
+	id := s.setMembers(n, 1, target)
 	s.run(100 * milli)
-	if c := n.w.byShard[1].log.conf; len(c.Voters) != 1 {
-		t.Errorf("the same wish in time: %+v, the group has %v", s.membersSet[id], c)
+	if c := n.w.byShard[1].group.Log.Conf; len(c.Voters) != 1 {
+		t.Errorf("request with the current fingerprint: %+v, configuration %v, want one voter", s.membersSet[id], c)
 	}
 }
 
-// TestSilentRejection: raft puts an empty entry in the place of a change that it
-// does not want. The worker notices, and its books stay right.
+// Raft rejects a conf change by replacing it with an empty entry. The worker must count that and clear the
+// pending change.
 func TestSilentRejection(t *testing.T) {
 	s := newSim(t, 8, 4, 1, withSpare(1))
 	s.waitLeader(1)
@@ -310,15 +303,15 @@ func TestSilentRejection(t *testing.T) {
 	m.until(moveSwap)
 	n := s.waitLeader(1)
 	r := n.w.byShard[1]
-	wish := changeTo(r.log.conf, s.listed(1)[:3])
+	target := raftgroup.NextConfChange(r.group.Log.Conf, s.listed(1)[:3])
 	for range 2 {
-		if !r.proposeChange(wish) {
+		if !r.leader.raft.ProposeConfChange(target) {
 			t.Fatal("dropped")
 		}
 	}
 	s.run(100 * milli)
-	if c := n.w.counters; c.MembersRejected != 1 || r.membersMoving() {
-		t.Fatalf("%+v, moving %v", c, r.membersMoving())
+	if c := n.w.counters; c.MembersRejected != 1 || r.leader.raft.ConfChangePending() {
+		t.Fatalf("%+v, moving %v", c, r.leader.raft.ConfChangePending())
 	}
 	m.step = moveLearner
 	m.finish()
@@ -326,10 +319,9 @@ func TestSilentRejection(t *testing.T) {
 	s.checkReplicas()
 }
 
-// TestRemovedVoterDisturbsNobody (T25): a voter that was away while it was
-// removed comes back and stands for election: the leader and the term stay. Its
-// late messages do nothing once the map has dropped it.
-func TestRemovedVoterDisturbsNobody(t *testing.T) {
+// A voter that missed its own removal cannot disrupt the leader by campaigning. Its messages are dropped once
+// the map no longer lists it (T25).
+func TestRemovedVoterCannotDisruptLeader(t *testing.T) {
 	s := newSim(t, 9, 4, 1, withSpare(1))
 	s.waitLeader(1)
 	m := s.move(1, 0, 4)
@@ -350,7 +342,7 @@ func TestRemovedVoterDisturbsNobody(t *testing.T) {
 			rest = append(rest, x)
 		}
 	}
-	s.until(5*second, "it is removed", func() bool {
+	s.until(5*second, "the voter's removal", func() bool {
 		id := s.setMembers(s.waitLeader(1), 1, rest)
 		s.run(20 * milli)
 		return s.membersSet[id].Settled
@@ -363,16 +355,16 @@ func TestRemovedVoterDisturbsNobody(t *testing.T) {
 		t.Fatalf("term %d became %d, ready %v", st.Term, now.Term, now.Ready)
 	}
 	if out.w.byShard[1] == nil {
-		t.Fatal("it was destroyed although the map lists it")
+		t.Fatal("the replica was destroyed although the map lists it")
 	}
 	s.relist(1, rest)
-	s.until(5*second, "it is gone", func() bool { return out.w.byShard[1] == nil })
+	s.until(5*second, "the replica's destruction", func() bool { return out.w.byShard[1] == nil })
 	before := lead.w.counters.Misdirected
 	r := lead.w.byShard[1]
 	for _, typ := range []raftpb.MessageType{raftpb.MsgVote, raftpb.MsgAppResp, raftpb.MsgHeartbeat, raftpb.MsgTimeoutNow} {
-		lead.in.Messages = append(lead.in.Messages, RaftMessage{Shard: 1, Peer: out.id, Msg: &raftpb.Message{Type: typ.Enum(), From: new(p.Replica), To: new(r.id), Term: new(r.term + 5)}})
+		lead.in.Messages = append(lead.in.Messages, RaftMessage{Shard: 1, Peer: out.id, Msg: &raftpb.Message{Type: typ.Enum(), From: new(p.Replica), To: new(r.group.ID), Term: new(r.group.Term + 5)}})
 	}
-	out.in.Messages = append(out.in.Messages, RaftMessage{Shard: 1, Peer: lead.id, Msg: &raftpb.Message{Type: raftpb.MsgApp.Enum(), From: new(r.id), To: new(p.Replica), Term: new(r.term), Index: new(uint64(20)), LogTerm: new(r.term)}})
+	out.in.Messages = append(out.in.Messages, RaftMessage{Shard: 1, Peer: lead.id, Msg: &raftpb.Message{Type: raftpb.MsgApp.Enum(), From: new(r.group.ID), To: new(p.Replica), Term: new(r.group.Term), Index: new(uint64(20)), LogTerm: new(r.group.Term)}})
 	dropped := out.w.counters.Misdirected
 	s.run(100 * milli)
 	if now, _ := lead.w.Status(1); now.Term != st.Term || lead.w.counters.Misdirected != before+4 || out.w.counters.Misdirected != dropped+1 || out.w.byShard[1] != nil {
@@ -380,8 +372,7 @@ func TestRemovedVoterDisturbsNobody(t *testing.T) {
 	}
 }
 
-// TestNoVoteWithoutState (W13, T25): a replica that waits for its first snapshot
-// votes for nobody, answers the leader, and is still so after a restart.
+// An uninitialized replica follows the leader's term but does not vote, also after a restart (W13, T25).
 func TestNoVoteWithoutState(t *testing.T) {
 	s := newSim(t, 10, 4, 1, withSpare(1))
 	s.snapshotOK = func(NodeID) bool { return false }
@@ -393,17 +384,17 @@ func TestNoVoteWithoutState(t *testing.T) {
 	}
 	for range 2 {
 		r := n.w.byShard[1]
-		if r == nil || r.initialised() || r.term != lead.w.byShard[1].term {
-			t.Fatalf("%+v", r)
+		if r == nil || r.group.Initialized() || r.group.Term != lead.w.byShard[1].group.Term {
+			t.Fatalf("unexpected result: %+v", r)
 		}
 		for _, typ := range []raftpb.MessageType{raftpb.MsgVote, raftpb.MsgPreVote} {
-			n.in.Messages = append(n.in.Messages, RaftMessage{Shard: 1, Peer: 1, Msg: &raftpb.Message{Type: typ.Enum(), From: new(s.on(1, 1).Replica), To: new(r.id),
-				Term: new(r.term + 1), Index: new(uint64(1000)), LogTerm: new(r.term)}})
+			n.in.Messages = append(n.in.Messages, RaftMessage{Shard: 1, Peer: 1, Msg: &raftpb.Message{Type: typ.Enum(), From: new(s.on(1, 1).Replica), To: new(r.group.ID),
+				Term: new(r.group.Term + 1), Index: new(uint64(1000)), LogTerm: new(r.group.Term)}})
 		}
 		before := n.w.counters.Misdirected
 		s.run(10 * milli)
 		if n.w.counters.Misdirected != before+2 || n.disk[1].HardState.Vote != 0 {
-			t.Fatalf("it was asked for votes twice, and dropped %d", n.w.counters.Misdirected-before)
+			t.Fatalf("dropped %d vote requests, want 2", n.w.counters.Misdirected-before)
 		}
 		n.crash()
 		n.start()
@@ -415,9 +406,9 @@ func TestNoVoteWithoutState(t *testing.T) {
 	s.checkMembers(1)
 }
 
-// TestDestroyedAnswersEverybody (W8): whoever waits for a replica that is
-// destroyed is told so. (The map never drops a leader; if it does, this holds.)
-func TestDestroyedAnswersEverybody(t *testing.T) {
+// Destroying a replica fails all its pending requests (W8), even for a leader, which the map should never
+// drop.
+func TestDestroyFailsPendingRequests(t *testing.T) {
 	s := newSim(t, 11, 3, 1)
 	n := s.waitLeader(1)
 	a, b := s.client(1, 60_000), s.client(1, 60_000)
@@ -435,7 +426,7 @@ func TestDestroyedAnswersEverybody(t *testing.T) {
 	s.run(milli)
 	gone := slices.DeleteFunc(slices.Clone(s.listed(1)), func(p Peer) bool { return p.Node == n.id })
 	s.relist(1, gone)
-	s.until(200*milli, "it is gone", func() bool { return n.w.byShard[1] == nil })
+	s.until(200*milli, "the replica's destruction", func() bool { return n.w.byShard[1] == nil })
 	for id, want := range map[uint64]string{waits: reason.OutcomeUnknown, proposed: reason.OutcomeUnknown, queued: reason.NotLeader} {
 		rs := s.responses[id]
 		if len(rs) == 0 || rs[len(rs)-1].GetFailure().GetDetail().GetReason() != want {
@@ -445,42 +436,41 @@ func TestDestroyedAnswersEverybody(t *testing.T) {
 	if s.transfers[1].Err == nil || s.membersSet[members].Err == nil {
 		t.Errorf("transfer %v, members %v", s.transfers[1], s.membersSet[members])
 	}
-	if r := n.w; len(r.sessions) != 0 || len(r.timers.h) > 1 {
-		t.Errorf("%d sessions and %d timers are left", len(r.sessions), len(r.timers.h))
+	if r := n.w; len(r.sessions) != 0 || len(r.timers) > 1 {
+		t.Errorf("%d sessions and %d timers are left", len(r.sessions), len(r.timers))
 	}
 }
 
-// TestNobodyNeedsTheRemoved: a voter is replaced by one wish, and its data goes as
-// soon as that is settled. After a power loss of all, the group does with a
-// majority of those that are left.
-func TestNobodyNeedsTheRemoved(t *testing.T) {
+// One request replaces a voter, whose data is deleted as soon as the change is complete. After a full power
+// loss, a quorum of the new voters must suffice.
+func TestRestartWithoutRemovedVoter(t *testing.T) {
 	for seed := range uint64(12) {
 		s := newSim(t, seed, 4, 1, withSpare(1))
 		m := s.move(1, s.waitLeader(1).id%3+1, 4)
 		m.until(moveSwap)
-		var wish []Peer
+		var target []Peer
 		for _, p := range s.listed(1) {
 			if p.Learner = false; p.Replica != m.from.Replica {
-				wish = append(wish, p)
+				target = append(target, p)
 			}
 		}
-		s.until(10*second, "the wish is settled", func() bool {
+		s.until(10*second, "the conf change completes", func() bool {
 			n := s.waitLeader(1)
-			id := s.setMembers(n, 1, wish)
+			id := s.setMembers(n, 1, target)
 			s.run(milli)
-			s.until(second, "an answer", func() bool { _, ok := s.membersSet[id]; return ok })
+			s.until(second, "a response", func() bool { _, ok := s.membersSet[id]; return ok })
 			if a := s.membersSet[id]; a.Rejected != "" && a.Leader == m.from.Node {
 				n.in.Transfers = append(n.in.Transfers, Transfer{ID: id, Shard: 1, To: 4})
 			}
 			return s.membersSet[id].Settled
 		})
-		s.relist(1, wish)
+		s.relist(1, target)
 		old := s.nodes[m.from.Node-1]
-		s.until(second, "the old one is gone", func() bool { return old.w.byShard[1] == nil })
+		s.until(second, "the old replica's destruction", func() bool { return old.w.byShard[1] == nil })
 		for _, n := range s.nodes {
 			n.crash()
 		}
-		lost := s.nodes[wish[seed%3].Node-1]
+		lost := s.nodes[target[seed%3].Node-1]
 		for _, n := range s.nodes {
 			if n != lost {
 				n.start()
@@ -491,23 +481,22 @@ func TestNobodyNeedsTheRemoved(t *testing.T) {
 	}
 }
 
-// TestUnlistedMember: wishes that came late brought replicas back that the map does
-// not list any more. Others can come beside them, and they can go.
+// Members that the map no longer lists do not block further conf changes and can be removed.
 func TestUnlistedMember(t *testing.T) {
 	s := newSim(t, 7, 6, 1, withSpare(3))
 	n := s.waitLeader(1)
-	ask := func(wish []Peer) (a MembersSet) {
-		id := s.setMembers(n, 1, wish)
+	request := func(target []Peer) (a MembersSet) {
+		id := s.setMembers(n, 1, target)
 		s.run(100 * milli)
 		return s.membersSet[id]
 	}
-	settle := func(wish []Peer) {
+	settle := func(target []Peer) {
 		t.Helper()
-		if a := ask(wish); a.Rejected != "" || a.Err != nil {
-			t.Fatalf("%v: %+v", wish, a)
+		if a := request(target); a.Rejected != "" || a.Err != nil {
+			t.Fatalf("%v: %+v", target, a)
 		}
-		if a := ask(wish); !a.Settled {
-			t.Fatalf("%v: %+v", wish, a)
+		if a := request(target); !a.Settled {
+			t.Fatalf("%v: %+v", target, a)
 		}
 	}
 	voters := s.listed(1)
@@ -515,11 +504,11 @@ func TestUnlistedMember(t *testing.T) {
 		fresh := Peer{Replica: 90 + uint64(node), Node: node, Learner: true}
 		s.relist(1, append(slices.Clone(voters), fresh))
 		s.run(100 * milli)
-		var wish []Peer
-		for _, m := range ask(nil).Members {
-			wish = append(wish, m.Peer)
+		var target []Peer
+		for _, m := range request(nil).Members {
+			target = append(target, m.Peer)
 		}
-		settle(append(wish, fresh))
+		settle(append(target, fresh))
 	}
 	settle(s.listed(1))
 }

@@ -7,7 +7,7 @@ import (
 	"github.com/mortise-lock/mortise/shard"
 )
 
-// Known bugs that test builds can switch on, one at a time, to prove that the
+// Deliberate bugs that test builds can switch on, one at a time, to prove that the
 // simulator finds them (ops/test/sim). Here they are off, and the compiler drops them.
 const (
 	mutantDeltaWithoutScope = false
@@ -18,26 +18,26 @@ const (
 
 	mutantAnswerEarly          = false
 	mutantForgottenVote        = false
-	mutantOldOffice            = false
+	mutantFormerLeases         = false
 	mutantUnconfirmedAck       = false
 	mutantEarlyAck             = false
 	mutantStaleLeaseCheckpoint = false
 	mutantOldMembers           = false
 	mutantLateMembers          = false
 	mutantAckInTransit         = false
-	mutantHastyCallOff         = false
+	mutantEarlyUnfreeze        = false
 	mutantFrozenTwice          = false
 	mutantEarlyOwner           = false
-	mutantEndedOnItsWay        = false
+	mutantEndedInMigration     = false
 )
 
-// formerOffice keeps nothing of a lost office.
-type formerOffice struct{}
+// formerLeases is a no-op without mutants.
+type formerLeases struct{}
 
-func (formerOffice) keep(*lease.Table)   {}
-func (formerOffice) table() *lease.Table { return nil }
+func (formerLeases) keep(*lease.Table)   {}
+func (formerLeases) table() *lease.Table { return nil }
 
-// repeatedPurge repeats nothing.
+// repeatedPurge is a no-op without mutants.
 type repeatedPurge struct{}
 
 func (repeatedPurge) keep(*shard.Migration, Time) {}

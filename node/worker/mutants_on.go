@@ -3,11 +3,13 @@
 package worker
 
 import (
+	"time"
+
 	"github.com/mortise-lock/mortise/node/lease"
 	"github.com/mortise-lock/mortise/shard"
 )
 
-// Known bugs, off until switched on.
+// Deliberate bugs, off until switched on.
 var (
 	mutantDeltaWithoutScope bool
 	mutantRaisedAfterRecord bool
@@ -17,18 +19,18 @@ var (
 
 	mutantAnswerEarly          bool
 	mutantForgottenVote        bool
-	mutantOldOffice            bool
+	mutantFormerLeases         bool
 	mutantUnconfirmedAck       bool
 	mutantEarlyAck             bool
 	mutantStaleLeaseCheckpoint bool
 	mutantOldMembers           bool
 	mutantLateMembers          bool
 	mutantAckInTransit         bool
-	mutantHastyCallOff         bool
+	mutantEarlyUnfreeze        bool
 	mutantFrozenTwice          bool
 	mutantEarlyOwner           bool
 	mutantLatePurge            bool
-	mutantEndedOnItsWay        bool
+	mutantEndedInMigration     bool
 )
 
 // Mutants are the switches by name. Test builds only.
@@ -41,27 +43,27 @@ var Mutants = map[string]*bool{
 
 	"answer before sync":                                          &mutantAnswerEarly,
 	"forgotten vote":                                              &mutantForgottenVote,
-	"expiry by a deposed leader":                                  &mutantOldOffice,
+	"expiry by a deposed leader":                                  &mutantFormerLeases,
 	"renewal acknowledged without confirmation":                   &mutantUnconfirmedAck,
 	"acknowledgement before the leader's own first entry applied": &mutantEarlyAck,
 	"handed-over deadlines used after a failed transfer":          &mutantStaleLeaseCheckpoint,
 	"removed replica whose vote still counts":                     &mutantOldMembers,
 	"base with members newer than its index":                      &mutantLateMembers,
 	"renewal acknowledged for names in transit":                   &mutantAckInTransit,
-	"call-off while names are taken in":                           &mutantHastyCallOff,
+	"call-off while names are taken in":                           &mutantEarlyUnfreeze,
 	"overlapping selectors frozen twice":                          &mutantFrozenTwice,
 	"ownership checked before the read index applied":             &mutantEarlyOwner,
 	"late purge after names came back":                            &mutantLatePurge,
-	"wait called over while its name is on its way":               &mutantEndedOnItsWay,
+	"wait called over while its name is on its way":               &mutantEndedInMigration,
 }
 
-// formerOffice keeps the deadlines of a lost office, for mutantOldOffice.
-type formerOffice struct{ t *lease.Table }
+// formerLeases keeps the lease table of an earlier term, for mutantFormerLeases.
+type formerLeases struct{ t *lease.Table }
 
-func (f *formerOffice) keep(t *lease.Table) { f.t = t }
-func (f *formerOffice) table() *lease.Table { return f.t }
+func (f *formerLeases) keep(t *lease.Table) { f.t = t }
+func (f *formerLeases) table() *lease.Table { return f.t }
 
-// repeatedPurge repeats the last Purge again and again, for mutantLatePurge.
+// repeatedPurge keeps reproposing the last Purge, for mutantLatePurge.
 type repeatedPurge struct {
 	h  *shard.Migration
 	at Time
@@ -69,7 +71,7 @@ type repeatedPurge struct {
 
 func (p *repeatedPurge) keep(h *shard.Migration, now Time) {
 	if mutantLatePurge {
-		p.h, p.at = h, now+3_000_000_000
+		p.h, p.at = h, now+Time(3*time.Second)
 	}
 }
 

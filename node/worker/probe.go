@@ -19,20 +19,18 @@ func (r *replica) admitProbe(s StreamID, req *nodev1.Request) {
 	switch {
 	case len(q.SessionId) != len(shard.SessionID{}):
 		r.w.reject(s, req.Id, invalid("session_id", "must be 16 bytes"), nil)
-	case !r.leading:
-		r.notLeader(s, req.Id)
-	case r.reads.size() >= limit:
-		r.overloaded(s, req.Id, "pending_reads", limit)
-	case !r.ready || r.blockAcks != 0:
-		// A proposed LeaseCheckpoint or Freeze has already recorded the deadlines (W6).
+	case r.leader == nil:
+		r.rejectNotLeader(s, req.Id)
+	case r.leader.reads.pending() >= limit:
+		r.rejectOverloaded(s, req.Id, "pending_reads", limit)
+	case r.leader.leases.blocked():
 		r.w.reject(s, req.Id, retryProbe(), nil)
 	default:
 		v, live := r.m.Lookup(shard.SessionID(q.SessionId))
 		if live && q.Renew {
-			r.leases.Renew(v.Registration, int64(r.w.now))
+			r.leader.leases.table.Renew(v.Registration, int64(r.w.now))
 		}
-		r.reads.next, r.reads.prompt = append(r.reads.next, readItem{stream: s, req: req, reg: v.Registration}), true
-		r.w.mark(r)
+		r.leader.reads.enqueue(readItem{stream: s, req: req, reg: v.Registration})
 	}
 }
 
@@ -41,30 +39,30 @@ func retryProbe() *lockv1.Failure {
 	return fail(codes.Unavailable, reason.Frozen, "a change to the session's lease is in flight; retry")
 }
 
-// serveProbe answers a confirmed probe. admitted is the registration that was live when the probe arrived, or 0.
-func (r *replica) serveProbe(q *nodev1.Probe, admitted shard.Registration, resp *nodev1.Response) {
-	if q.Name != "" && r.notHere(q.Name, resp) {
+// serveProbe responds to a confirmed probe. admitted is the registration that was live when the probe arrived, or 0.
+func (ls *lessor) serveProbe(q *nodev1.Probe, admitted shard.Registration, resp *nodev1.Response) {
+	if q.Name != "" && ls.r.failUnlessServed(q.Name, resp) {
 		return
 	}
 	session := shard.SessionID(q.SessionId)
-	v, live := r.m.Lookup(session)
-	if live && (v.Registration != admitted || r.leases.Expiring(admitted)) {
+	v, live := ls.r.m.Lookup(session)
+	if live && (v.Registration != admitted || ls.table.Expiring(admitted)) {
 		resp.Failure = retryProbe()
 		return
 	}
-	left, _ := r.leases.Remaining(v.Registration, int64(r.w.now))
+	left, _ := ls.table.Remaining(v.Registration, int64(ls.w.now))
 	if live && q.Renew {
 		left = v.TTL
-		r.w.counters.Renewals++
+		ls.w.counters.Renewals++
 	}
 	res := &nodev1.ProbeResult{Registration: uint64(v.Registration), Epoch: v.Epoch, LeaseMs: uint64(left / ms),
 		Holds: uint64(v.Holds), Waits: uint64(v.Waits)}
 	resp.Result = &nodev1.Response_Probe{Probe: res}
 	if q.Name != "" {
-		res.Held = r.m.Holds(v.Registration, q.Name, shard.Token(q.Token))
+		res.Held = ls.r.m.Holds(v.Registration, q.Name, shard.Token(q.Token))
 		return
 	}
-	e, ended := r.m.Ended(session)
+	e, ended := ls.r.m.Ended(session)
 	if ended {
 		res.Ended = &nodev1.EndedRegistration{Registration: uint64(e.Registration), Reason: lostReason(e.Reason),
 			Actor: e.By, Comment: e.Why}
@@ -73,16 +71,16 @@ func (r *replica) serveProbe(q *nodev1.Probe, admitted shard.Registration, resp 
 		}
 	}
 	for _, reg := range []shard.Registration{v.Registration, e.Registration} {
-		moved, frozen := r.m.Destinations(reg)
+		moved, frozen := ls.r.m.Destinations(reg)
 		res.MovedTo, res.FrozenTo = append(res.MovedTo, shardIDs(moved)...), append(res.FrozenTo, shardIDs(frozen)...)
 	}
-	for _, l := range r.m.Links(session) {
+	for _, l := range ls.r.m.Links(session) {
 		res.Links = append(res.Links, &nodev1.Link{Shard: uint32(l.Shard), Version: l.Version, Active: l.Active,
-			Old: int64(r.leaderTime())-l.Version >= shard.LeaveAfter})
+			Old: int64(ls.l.leaderTime())-l.Version >= shard.LeaveAfter})
 	}
 	if q.LossesAfter != nil {
-		res.Losses = lossesAfter(r.m, v.Registration, q.LossesAfter)
-		res.UnnamedLossEpoch = r.m.UnnamedLoss(v.Registration)
+		res.Losses = lossesAfter(ls.r.m, v.Registration, q.LossesAfter)
+		res.UnnamedLossEpoch = ls.r.m.UnnamedLoss(v.Registration)
 	}
 }
 
@@ -102,28 +100,14 @@ func lossesAfter(m *shard.Machine, reg shard.Registration, known *lockv1.KnownEp
 	return losses
 }
 
-func updateLinksCommand(q *nodev1.UpdateLinks, c *shard.Command) *lockv1.Failure {
-	if len(q.GetSessionId()) != len(c.Session) {
-		return invalid("session_id", "must be 16 bytes")
-	}
-	c.Kind, c.Session = shard.KindUpdateLinks, shard.SessionID(q.SessionId)
-	c.Registration = shard.Registration(q.Registration)
-	for _, u := range q.Updates {
-		if u.Op < nodev1.LinkOp_LINK_OP_ADD || u.Op > nodev1.LinkOp_LINK_OP_REMOVE {
-			return invalid("op", "must be add, activate, deactivate or remove")
-		}
-		c.Links = append(c.Links, shard.LinkUpdate{Shard: shard.ID(u.Shard), Op: shard.LinkOp(u.Op), Version: u.Version})
-	}
-	return checkRegistration(c)
-}
-
-// LeaseLeft returns the remaining lease of a session as of the last step. ok is false unless the worker leads the shard
-// and the session is registered there. The simulator compares it with the lease that clients were promised.
+// LeaseLeft returns the remaining lease of a session as of the last step. ok is false unless the worker leads
+// the shard and the session is registered there. The simulator compares it with the lease that clients were
+// promised.
 func (w *Worker) LeaseLeft(id shard.ID, s shard.SessionID) (left int64, ok bool) {
-	r := w.byShard[id]
-	if r == nil || r.m == nil || r.leases == nil {
+	r := w.lockReplica(id)
+	if r == nil || !r.readyLeader() {
 		return 0, false
 	}
 	v, _ := r.m.Lookup(s)
-	return r.leases.Remaining(v.Registration, int64(w.now))
+	return r.leader.leases.table.Remaining(v.Registration, int64(w.now))
 }

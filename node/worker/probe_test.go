@@ -27,7 +27,7 @@ func TestProbeReportsEvictedLoss(t *testing.T) {
 	}
 }
 
-func TestNamedProbesLeaveRoomForRenewals(t *testing.T) {
+func TestNamedProbesDoNotStarveRenewals(t *testing.T) {
 	s := newSim(t, 31, 3, 1)
 	n, c := s.waitLeader(1), s.client(1, 10_000)
 	n.w.cfg.Limits.Reads = 4

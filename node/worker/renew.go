@@ -6,113 +6,89 @@ import (
 	"github.com/mortise-lock/mortise/shard"
 )
 
-// renewals takes a batch of heartbeats. In each shard that is led here the deadline
-// moves and an acknowledgement waits for the next ReadIndex round; for the other
-// shards the gateway gets a leader hint.
-func (w *Worker) renewals(b *Renewals) {
-	for _, n := range b.Batch.GetRenewals() {
-		x := w.renewing.begin(b.Stream, n)
+// renew handles a batch of session heartbeats. Each local leader extends the deadline and acknowledges after
+// the next ReadIndex round. Followers return a leader hint.
+func (w *Worker) renew(b *Renewals) {
+	for _, req := range b.Batch.GetRenewals() {
+		x := w.renewals.begin(b.Stream, req)
 		if x == nil {
 			continue
 		}
-		w.missedEnds(x)
 		for i, k := range x.known {
-			if r := w.byShard[shard.ID(k.Shard)]; r != nil && r.m != nil {
-				r.renew(x, i)
+			switch r := w.lockReplica(shard.ID(k.Shard)); {
+			case r == nil:
+			case r.leader != nil:
+				r.leader.leases.notifyIfEnded(x, k)
+				r.leader.leases.renew(x, i)
+			case r.remoteLeader() != 0:
+				reply := x.response()
+				reply.LeaderHints = append(reply.LeaderHints, r.leaderHint())
 			}
 		}
 		x.flush(w.out) // leader hints
 	}
 }
 
-// missedEnds tells a caller of the registrations that it believes in and that
-// have ended: the news went to the stream that spoke for them at the leader of
-// then, and both may be gone. A number that was given out and is not live has
-// ended for good, so that what is applied here decides it.
-func (w *Worker) missedEnds(x *renewal) {
-	for _, k := range x.known {
-		r := w.byShard[shard.ID(k.Shard)]
-		if r == nil || !r.leading || r.m == nil || !r.m.Over(shard.Registration(k.Registration)) {
-			continue
-		}
-		e := &lockv1.RegistrationEndedEvent{Shard: k.Shard, Registration: k.Registration,
-			MovedToShards: shardIDs(r.m.Elsewhere(shard.Registration(k.Registration)))}
-		if v, ok := r.m.Ended(x.session); ok && uint64(v.Registration) == k.Registration {
-			e.Reason, e.Actor, e.Comment = lostReason(v.Reason), v.By, v.Why
-		}
-		w.out.Replies = append(w.out.Replies, Reply{Stream: x.stream, Push: &nodev1.Push{SessionId: x.req.SessionId,
-			Event: &nodev1.Push_RegistrationEnded{RegistrationEnded: e}}})
-	}
-}
-
-// renew renews the session's registration in this shard. entry is the shard's
-// index in x.known.
-func (r *replica) renew(x *renewal, entry int) {
-	if !r.leading {
-		if h := r.hint(); h.Node != 0 && h.Node != uint64(r.w.cfg.Node) {
-			reply := x.response()
-			reply.LeaderHints = append(reply.LeaderHints, h)
-		}
+// notifyIfEnded repeats the RegistrationEnded push for a registration that the client still renews; the first
+// may have been lost with a stream or a leader. It needs no ReadIndex, because an ended registration never
+// becomes live again.
+func (ls *lessor) notifyIfEnded(x *renewal, k *lockv1.KnownEpoch) {
+	m, reg := ls.r.m, shard.Registration(k.Registration)
+	if !m.Over(reg) {
 		return
 	}
+	e := &lockv1.RegistrationEndedEvent{Shard: k.Shard, Registration: k.Registration, MovedToShards: shardIDs(m.Elsewhere(reg))}
+	if v, ok := m.Ended(x.session); ok && v.Registration == reg {
+		e.Reason, e.Actor, e.Comment = lostReason(v.Reason), v.By, v.Why
+	}
+	ls.w.out.Replies = append(ls.w.out.Replies, Reply{Stream: x.stream, Push: &nodev1.Push{SessionId: x.req.SessionId,
+		Event: &nodev1.Push_RegistrationEnded{RegistrationEnded: e}}})
+}
+
+// renew renews the session's registration in this shard. entry is the shard's index in x.known.
+func (ls *lessor) renew(x *renewal, entry int) {
 	// Reads are rejected at Limits.Reads, so they cannot crowd out renewals.
-	v, ok := r.m.Lookup(x.session)
-	if !ok || superseded(x.req, &v) || r.reads.size() >= 2*r.w.cfg.Limits.Reads {
-		return // silence never renews
+	v, ok := ls.r.m.Lookup(x.session)
+	if !ok || superseded(x.req, &v) || ls.l.reads.pending() >= 2*ls.w.cfg.Limits.Reads {
+		return // safe: without an ack the client does not extend its lease
 	}
-	r.speaks(v.Registration, x.stream)
+	ls.l.responder.bindStream(v.Registration, x.stream)
 	x.pending++
-	it := readItem{renew: x, entry: entry, reg: v.Registration}
-	if mutantEarlyAck && !r.ready {
-		r.acknowledge(&it)
-		return
+	switch it := (readItem{renew: x, entry: entry, reg: v.Registration}); {
+	case mutantEarlyAck && !ls.l.ready:
+		ls.acknowledge(&it)
+	case ls.blocked():
+		ls.deferred = append(ls.deferred, it)
+	default:
+		ls.table.Renew(v.Registration, int64(ls.w.now))
+		if mutantUnconfirmedAck {
+			ls.acknowledge(&it)
+			return
+		}
+		ls.l.reads.queue.Add(it)
 	}
-	if !r.ready || r.blockAcks != 0 {
-		r.reads.held = append(r.reads.held, it)
-		return
-	}
-	r.leases.Renew(v.Registration, int64(r.w.now))
-	if mutantUnconfirmedAck {
-		r.acknowledge(&it)
-		return
-	}
-	r.reads.next = append(r.reads.next, it)
 }
 
-// superseded: the session was resumed by a newer stream than the one that this
-// renewal came by.
+// superseded reports whether the session has resumed on a newer stream than the one that sent the renewal.
 func superseded(n *nodev1.Renew, v *shard.RegistrationView) bool {
 	return n.StreamGen < v.StreamGen
 }
 
-// releaseHeld lets the renewals in that had to wait. They count from now: the
-// callers' own leases count from when they sent.
-func (r *replica) releaseHeld() {
-	held := r.reads.held
-	r.reads.held = nil
-	for _, it := range held {
-		r.leases.Renew(it.reg, int64(r.w.now))
-		r.reads.next, r.reads.prompt = append(r.reads.next, it), true
-	}
-}
-
-// acknowledge tells that a renewal took effect. The order that makes it true
-// (W4): the first entry of this term applied; the deadline moved; a
-// confirmation begun after that succeeded and its index has applied; the office
-// has not changed since, or the round would be gone; the registration is live
-// and no expiry of it is proposed; no handover is out.
-func (r *replica) acknowledge(it *readItem) {
-	if r.blockAcks != 0 {
-		r.reads.held = append(r.reads.held, *it)
+// acknowledge acks a renewal whose ReadIndex round, started after the deadline moved, has completed in this
+// term. It checks the rest of W4: no barrier is set, the registration is live, and no expiry of it is in
+// flight.
+func (ls *lessor) acknowledge(it *readItem) {
+	if ls.barrier != 0 {
+		ls.deferred = append(ls.deferred, *it)
 		return
 	}
 	x := it.renew
-	defer r.w.renewing.done(x, r.w.out)
-	v, ok := r.m.Get(it.reg)
-	if !ok || superseded(x.req, &v) || !(mutantEarlyAck && r.leases == nil) && r.leases.Expiring(it.reg) {
+	defer ls.w.renewals.done(x, ls.w.out)
+	v, ok := ls.r.m.Get(it.reg)
+	if !ok || superseded(x.req, &v) || !(mutantEarlyAck && ls.table == nil) && ls.table.Expiring(it.reg) {
 		return
 	}
-	r.w.counters.Renewals++
+	ls.w.counters.Renewals++
 	since, diff := uint64(0), v.Checksum
 	if x.known[it.entry].Registration == uint64(it.reg) {
 		since, diff = x.known[it.entry].Epoch, v.Checksum-x.known[it.entry].Checksum
@@ -121,12 +97,12 @@ func (r *replica) acknowledge(it *readItem) {
 			return
 		}
 	}
-	epoch, events, dropped, _ := r.m.Events(it.reg, since)
-	c := &lockv1.RenewAck{Shard: uint32(r.shard), Registration: uint64(it.reg), Epoch: epoch, EventsDropped: dropped,
+	epoch, events, dropped, _ := ls.r.m.Events(it.reg, since)
+	c := &lockv1.RenewAck{Shard: uint32(ls.r.shard), Registration: uint64(it.reg), Epoch: epoch, EventsDropped: dropped,
 		ChecksumDiff: int64(diff)}
 	for _, e := range events {
 		if e.Change != shard.ChangeLost {
-			// Something is on its way, or came: only an inventory says what this covers.
+			// A migration changed the registration. The client must resync to learn which holds the ack covers (W18).
 			c.EventsDropped = c.EventsDropped || !mutantAckInTransit
 			continue
 		}

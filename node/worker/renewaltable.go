@@ -49,9 +49,9 @@ func (x *renewal) flush(out *Output) {
 
 // listKey is the scope of a list ID.
 type listKey struct {
-	stream     StreamID
-	session    shard.SessionID
-	attachment uint64
+	stream    StreamID
+	session   shard.SessionID
+	streamGen uint64
 }
 
 // renewalTable caches each session's renewal list and tracks partly acknowledged

@@ -1,6 +1,7 @@
 package worker
 
 import (
+	"time"
 	"unicode"
 	"unicode/utf8"
 
@@ -11,8 +12,8 @@ import (
 	"google.golang.org/grpc/codes"
 )
 
-// Bounds that gateways check in their own words; here they are the second
-// line, so that nothing wrong gets into a log.
+// Request limits. Gateways enforce them first; the check is repeated here to keep invalid commands out of the
+// log. Durations are in milliseconds and lengths in bytes.
 const (
 	minTTL       = 1_000
 	maxTTL       = 600_000
@@ -22,10 +23,10 @@ const (
 	maxText      = 512
 	maxToken     = 1<<53 - 1
 	maxPermits   = 1 << 20
-	ms           = 1_000_000 // ns
+	ms           = int64(time.Millisecond)
 )
 
-// request takes one command or read from the admission queue.
+// request validates a gateway's request and routes it to its shard.
 func (w *Worker) request(q *arrival) {
 	req := q.Req
 	w.gatewayShed = w.gatewayShed || req.GetShedding()
@@ -33,8 +34,8 @@ func (w *Worker) request(q *arrival) {
 		w.locate(q.Stream, req.Id, op.Locate)
 		return
 	}
-	r := w.byShard[shard.ID(req.GetShard())]
-	if r == nil || r.m == nil {
+	r := w.lockReplica(shard.ID(req.GetShard()))
+	if r == nil {
 		f := fail(codes.Unavailable, reason.NotLeader, "node %d has no replica of lock shard %d", w.cfg.Node, req.GetShard())
 		f.Detail.Shard, f.Detail.RetryAfterMs = req.GetShard(), 100
 		w.reject(q.Stream, req.GetId(), f, &nodev1.LeaderHint{Shard: req.GetShard()})
@@ -45,7 +46,7 @@ func (w *Worker) request(q *arrival) {
 		return
 	}
 	if isRead(req) {
-		r.admitRead(q.Stream, req)
+		r.admitRead(readItem{stream: q.Stream, req: req})
 		return
 	}
 	var c shard.Command
@@ -53,7 +54,11 @@ func (w *Worker) request(q *arrival) {
 		w.reject(q.Stream, req.Id, f, nil)
 		return
 	}
-	r.admit(q.Stream, req.Id, &c, w.now-q.at)
+	if r.leader == nil {
+		r.rejectNotLeader(q.Stream, req.Id)
+		return
+	}
+	r.leader.proposer.admit(q.Stream, req.Id, &c, w.now-q.at)
 }
 
 func isRead(req *nodev1.Request) bool {
@@ -65,15 +70,14 @@ func isRead(req *nodev1.Request) bool {
 	return false
 }
 
-// NeedsRoom tells whether a request asks for new work, which a node rejects while its
-// disk is nearly full. What ends something or gives it back goes on, and so does the
-// registration that it needs.
+// NeedsRoom reports whether a node with a nearly full disk must reject the request. That applies to acquires
+// and to registrations of sessions without state. Existing holds can still be released.
 func NeedsRoom(q *nodev1.Request) bool {
 	r := q.GetRegister()
 	return q.GetAcquire() != nil || r != nil && !r.HasState
 }
 
-// DiskFull is that rejection.
+// DiskFull returns the failure for a request that is rejected because the disk is nearly full.
 func DiskFull() *lockv1.Failure {
 	return &lockv1.Failure{Code: int32(codes.ResourceExhausted),
 		Message: "the disk of this shard's leader is nearly full; new locks are rejected until space is freed",
@@ -103,7 +107,7 @@ func command(req *nodev1.Request, c *shard.Command) *lockv1.Failure {
 		return acquireCommand(op.Acquire, c)
 	case *nodev1.Request_Cancel:
 		c.Kind, c.Name = shard.KindCancel, op.Cancel.Name
-		acting(op.Cancel.Header, c)
+		copyHeader(op.Cancel.Header, c)
 		if f := checkRegistration(c); f != nil {
 			return f
 		}
@@ -114,7 +118,7 @@ func command(req *nodev1.Request, c *shard.Command) *lockv1.Failure {
 	case *nodev1.Request_Release:
 		q := op.Release
 		c.Kind, c.Name, c.Token = shard.KindRelease, q.Name, shard.Token(q.Token)
-		acting(q.Header, c)
+		copyHeader(q.Header, c)
 		if q.Token == 0 || q.Token > maxToken {
 			return invalid("token", "must be 1 to 9007199254740991")
 		}
@@ -132,7 +136,7 @@ func command(req *nodev1.Request, c *shard.Command) *lockv1.Failure {
 		}
 		if c.Reason == shard.ReasonRevoked {
 			c.By, c.Why = op.Close.Actor, op.Close.Comment
-			if f := checkWords(c); f != nil {
+			if f := checkAuditFields(c); f != nil {
 				return f
 			}
 		}
@@ -143,17 +147,17 @@ func command(req *nodev1.Request, c *shard.Command) *lockv1.Failure {
 		if q.Token > maxToken {
 			return invalid("token", "must be at most 9007199254740991")
 		}
-		if f := checkWords(c); f != nil {
+		if f := checkAuditFields(c); f != nil {
 			return f
 		}
 		return checkName(c.Name)
 	}
-	return invalid("op", "must be one that this node knows")
+	return invalid("op", "must be an operation that this node supports")
 }
 
-// checkWords checks by whom and why an operator's command is.
-func checkWords(c *shard.Command) *lockv1.Failure {
-	for _, w := range []struct{ field, text string }{{"by", c.By}, {"reason", c.Why}} {
+// checkAuditFields validates the actor and comment of an admin command.
+func checkAuditFields(c *shard.Command) *lockv1.Failure {
+	for _, w := range []struct{ field, text string }{{"actor", c.By}, {"reason", c.Why}} {
 		if !isText(w.text, maxText) {
 			return invalid(w.field, "must be 1 to 512 bytes of UTF-8 without control characters")
 		}
@@ -164,7 +168,7 @@ func checkWords(c *shard.Command) *lockv1.Failure {
 func acquireCommand(q *nodev1.Acquire, c *shard.Command) *lockv1.Failure {
 	c.Kind, c.Name, c.Mode = shard.KindAcquire, q.Name, shard.Mode(q.Mode)
 	c.Wait, c.LockDelay, c.Poll = int64(q.WaitMs)*ms, int64(q.LockDelayMs)*ms, q.Poll
-	acting(q.Header, c)
+	copyHeader(q.Header, c)
 	if f := checkRegistration(c); f != nil {
 		return f
 	}
@@ -191,23 +195,23 @@ func acquireCommand(q *nodev1.Acquire, c *shard.Command) *lockv1.Failure {
 	return acquireID(q.Id, c, true)
 }
 
-func acting(a *nodev1.SessionHeader, c *shard.Command) {
+func copyHeader(a *nodev1.SessionHeader, c *shard.Command) {
 	c.Registration, c.StreamGen, c.FirstIncompleteSeq = shard.Registration(a.GetRegistration()), a.GetStreamGen(), a.GetFirstIncompleteSeq()
 }
 
-func acquireID(id *nodev1.AcquireId, c *shard.Command, need bool) *lockv1.Failure {
+func acquireID(id *nodev1.AcquireId, c *shard.Command, required bool) *lockv1.Failure {
 	n := len(id.GetRequestId())
 	switch {
 	case n != 0 && n != len(c.Acquire.RequestID):
 		return invalid("request_id", "must be 16 bytes")
 	case n != 0 && id.GetSeq() != 0:
 		return invalid("id", "must have seq or request_id, not both")
-	case n == 0 && id.GetSeq() == 0 && need:
+	case n == 0 && id.GetSeq() == 0 && required:
 		return invalid("id", "must have seq or request_id")
 	}
 	c.Acquire.Seq = id.GetSeq()
 	copy(c.Acquire.RequestID[:], id.GetRequestId())
-	if c.Acquire == (shard.AcquireID{}) && need {
+	if c.Acquire == (shard.AcquireID{}) && required {
 		return invalid("request_id", "must not be all zero")
 	}
 	return nil
@@ -239,4 +243,19 @@ func isText(s string, limit int) bool {
 		}
 	}
 	return true
+}
+
+func updateLinksCommand(q *nodev1.UpdateLinks, c *shard.Command) *lockv1.Failure {
+	if len(q.GetSessionId()) != len(c.Session) {
+		return invalid("session_id", "must be 16 bytes")
+	}
+	c.Kind, c.Session = shard.KindUpdateLinks, shard.SessionID(q.SessionId)
+	c.Registration = shard.Registration(q.Registration)
+	for _, u := range q.Updates {
+		if u.Op < nodev1.LinkOp_LINK_OP_ADD || u.Op > nodev1.LinkOp_LINK_OP_REMOVE {
+			return invalid("op", "must be add, activate, deactivate or remove")
+		}
+		c.Links = append(c.Links, shard.LinkUpdate{Shard: shard.ID(u.Shard), Op: shard.LinkOp(u.Op), Version: u.Version})
+	}
+	return checkRegistration(c)
 }

@@ -9,6 +9,7 @@ import (
 	"slices"
 	"testing"
 	"testing/cryptotest"
+	"time"
 
 	"github.com/mortise-lock/mortise/node/logstore"
 	"github.com/mortise-lock/mortise/placement"
@@ -19,7 +20,7 @@ import (
 )
 
 const (
-	milli  = Time(1_000_000)
+	milli  = Time(time.Millisecond)
 	second = 1000 * milli
 	// startIndex and startTerm are those of the snapshot that replicas begin with.
 	startIndex, startTerm = 10, 5
@@ -38,7 +39,7 @@ type sim struct {
 	// Faults of the network.
 	drop, dup  float64
 	delayMax   Time
-	delay      func() Time // besides; nil: none
+	delay      func() Time // additional delay, or nil
 	cut        map[[2]NodeID]bool
 	shards     []shard.ID
 	responses  map[uint64][]*nodev1.Response
@@ -46,10 +47,11 @@ type sim struct {
 	nextID     uint64
 	policy     SnapshotPolicy
 	limits     Limits
+	debugLog   bool
 	transfers  map[uint64]TransferDone
 	proposed   map[uint64]MapProposed
 	snapshotOK func(to NodeID) bool
-	// snapshotTravel is how long a snapshot is on its way.
+	// snapshotTravel is the time that sending a snapshot takes.
 	snapshotTravel Time
 	trace          func(n *simNode, in *Input, out *Output)
 
@@ -57,15 +59,15 @@ type sim struct {
 	snapshotTime Time
 	diskFull     bool // snapshots can't be written
 
-	// spare nodes, the last ones, have no replicas at first.
+	// spare is the number of nodes, at the end of nodes, that start without replicas.
 	spare int
-	// placed is the newest placement map, as far as workers need it.
+	// placed is the newest placement map.
 	placed      *Placement
 	nextReplica uint64
 	membersSet  map[uint64]MembersSet
 
-	moves    moves
-	founders map[shard.ID]uint64
+	stepNet           stepNetwork
+	bootstrapReplicas map[shard.ID]uint64
 }
 
 type simNode struct {
@@ -75,15 +77,15 @@ type simNode struct {
 	in     Input
 	out    Output
 	up     bool
-	paused bool // the process stands still
+	paused bool // process pause
 	pausedAt,
 	tickAt Time
 	streams StreamID
 
 	// Disk.
 	disk      map[shard.ID]*logstore.ReplicaState
-	tombs     map[shard.ID]uint64 // smallest replica id that may still begin
-	placed    *Placement          // the newest map that was kept
+	tombs     map[shard.ID]uint64 // lowest replica ID that may still be created
+	placed    *Placement          // the newest persisted map
 	files     map[string][]byte
 	damaged   map[string]bool // files that can't be sent
 	unsynced  []syncBatch
@@ -92,7 +94,7 @@ type simNode struct {
 	stuckDisk bool
 	fileSeq   int
 	draining  bool
-	// diskStalled is what the host says of the disk.
+	// diskStalled is the value of Input.DiskStalled.
 	diskStalled bool
 	drained     bool
 	lastMap     *placementv1.Map
@@ -103,7 +105,7 @@ type syncBatch struct {
 	steps []logstore.Append
 }
 
-// writtenFile is a snapshot that will be there at a time.
+// writtenFile is a snapshot write that completes at the given time.
 type writtenFile struct {
 	at      Time
 	done    SnapshotWritten
@@ -115,7 +117,7 @@ type packet struct {
 	seq uint64
 	to  NodeID
 	m   RaftMessage
-	// file content of a snapshot on its way
+	// content is the snapshot file of a MsgSnap.
 	content []byte
 	from    NodeID
 }
@@ -126,6 +128,7 @@ func (h netHeap) Len() int { return len(h) }
 func (h netHeap) Less(i, j int) bool {
 	return h[i].at < h[j].at || h[i].at == h[j].at && h[i].seq < h[j].seq
 }
+
 func (h netHeap) Swap(i, j int) { h[i], h[j] = h[j], h[i] }
 func (h *netHeap) Push(x any)   { *h = append(*h, x.(packet)) }
 func (h *netHeap) Pop() any {
@@ -235,10 +238,10 @@ func (n *simNode) bootstrap(m *placementv1.Map) {
 	}
 }
 
-// start loads what is durable and runs the node.
+// start starts the node from its durable state.
 func (n *simNode) start() {
 	s := n.s
-	cfg := Config{Node: n.id, Snapshots: s.policy, Limits: s.limits}
+	cfg := Config{Node: n.id, Snapshots: s.policy, Limits: s.limits, DebugLog: s.debugLog}
 	used := map[string]bool{}
 	for _, p := range n.placed.Shards {
 		id, d := p.Shard, n.disk[p.Shard]
@@ -286,7 +289,7 @@ func (n *simNode) start() {
 	n.streams += 1000
 }
 
-// crash loses everything that was not synced, with the process.
+// crash kills the node and discards its unsynced writes.
 func (n *simNode) crash() {
 	n.up, n.paused, n.w = false, false, nil
 	n.unsynced, n.written = nil, nil
@@ -393,19 +396,19 @@ func (s *sim) run(d Time) {
 	}
 }
 
-// until runs until ok, at most for d.
-func (s *sim) until(d Time, what string, ok func() bool) {
+// until runs until ok returns true, and fails the test after d.
+func (s *sim) until(d Time, desc string, ok func() bool) {
 	s.t.Helper()
 	for end := s.now + d; !ok(); {
 		if s.now >= end {
-			s.t.Fatalf("%s: not within %d ms", what, d/milli)
+			s.t.Fatalf("timed out waiting for %s after %d ms", desc, d/milli)
 		}
 		s.run(milli)
 	}
 }
 
 func (s *sim) advance() {
-	s.moves.deliver(s)
+	s.stepNet.deliver(s)
 	for len(s.net) > 0 && s.net[0].at <= s.now {
 		s.arrive(heap.Pop(&s.net).(packet))
 	}
@@ -438,11 +441,11 @@ func (n *simNode) advance() {
 	}
 	n.in.Ticks = min(n.in.Ticks, 10)
 	if n.placed != s.placed && s.rng.IntN(20) == 0 {
-		n.placed = s.placed // kept on disk before the worker hears of it
+		n.placed = s.placed // persisted before the worker receives it
 		n.in.Placement = n.placement()
 	}
 	n.in.Draining, n.in.DiskStalled = n.draining, n.diskStalled
-	// Several rounds within the same moment, until nothing more happens.
+	// Take up to three steps at the same instant.
 	for range 3 {
 		next := n.out.Next
 		if !n.pending() && (next == 0 || next > s.now) {
@@ -506,7 +509,7 @@ func (n *simNode) step() {
 	for _, m := range o.MembersSet {
 		s.membersSet[m.ID] = m
 	}
-	s.moves.take(s, n, o)
+	s.stepNet.take(s, n, o)
 	if o.Map != nil {
 		n.lastMap = o.Map
 	}
@@ -524,7 +527,7 @@ func (n *simNode) step() {
 func (n *simNode) persist(a *logstore.Append) {
 	d := n.disk[a.Shard]
 	if a.Replica < n.tombs[a.Shard] || a.Destroy && d == nil {
-		n.s.t.Fatalf("node %d: a step for replica %d of shard %d, which was destroyed", n.id, a.Replica, a.Shard)
+		n.s.t.Fatalf("node %d: write for destroyed replica %d of shard %d", n.id, a.Replica, a.Shard)
 	}
 	if a.Destroy {
 		delete(n.disk, a.Shard)
@@ -536,7 +539,7 @@ func (n *simNode) persist(a *logstore.Append) {
 		n.disk[a.Shard] = d
 	}
 	if d.Replica != a.Replica {
-		n.s.t.Fatalf("node %d: a step for replica %d of shard %d where replica %d is", n.id, a.Replica, a.Shard, d.Replica)
+		n.s.t.Fatalf("node %d: write for replica %d of shard %d, but the disk has replica %d", n.id, a.Replica, a.Shard, d.Replica)
 	}
 	if a.ResetLog {
 		d.Entries = nil
@@ -560,8 +563,7 @@ func (n *simNode) persist(a *logstore.Append) {
 	n.checkChanges(d)
 }
 
-// leader returns the node that leads the shard and is ready, of the highest
-// term; nil if none does.
+// leader returns the shard's ready leader with the highest term, or nil.
 func (s *sim) leader(id shard.ID) *simNode {
 	var best *simNode
 	var term uint64
@@ -582,7 +584,7 @@ func (s *sim) waitLeader(id shard.ID) *simNode {
 	return s.leader(id)
 }
 
-// checkReplicas: all replicas that the map lists come to the same state.
+// checkReplicas checks that all listed replicas converge on the same state.
 func (s *sim) checkReplicas() {
 	s.t.Helper()
 	for _, id := range append([]shard.ID{0}, s.shards...) {
@@ -605,5 +607,11 @@ func (s *sim) checkReplicas() {
 			}
 			return true
 		})
+	}
+}
+
+func (n *simNode) restart() {
+	if !n.up {
+		n.start()
 	}
 }

@@ -4,264 +4,252 @@ import (
 	"fmt"
 	"io"
 	"slices"
+	"time"
 
 	"github.com/mortise-lock/mortise/node/logstore"
+	"github.com/mortise-lock/mortise/node/raftgroup"
 	"go.etcd.io/raft/v3"
 	"go.etcd.io/raft/v3/raftpb"
 )
 
-// snapshotState is a replica's bookkeeping about snapshot files.
-type snapshotState struct {
-	// bytes of log since the state was last captured; lastBytes is the size of
-	// the last file, lastIndex the index last captured.
-	bytes, lastBytes int64
-	lastIndex        uint64
-	// writing names the file being written, of the state at lastIndex with the
-	// configuration conf; empty: none.
-	writing string
-	conf    *raftpb.ConfState
-	// retryAt is when a member that waits for a snapshot is worth another try,
-	// after one that could not be written.
+const (
+	// maxSnapshotDistance caps the log size, in bytes, that a large previous snapshot justifies.
+	maxSnapshotDistance = 64 << 20
+	// snapshotRetryInterval is the backoff after a failed write of a snapshot that a new member needs.
+	snapshotRetryInterval = Time(5 * time.Second)
+)
+
+// snapshotter writes, sends, installs and deletes the snapshot files of a replica.
+type snapshotter struct {
+	w *Worker
+	r *replica
+
+	lastIndex uint64 // of the last snapshot taken or installed
+	logBytes  int64  // appended since then
+	fileBytes int64  // size of the last file written
+
+	writing string            // the file being written, or ""
+	conf    *raftpb.ConfState // the configuration at that file's index (W14)
 	retryAt Time
-	// damaged: the base's file can't be sent; the next one can't wait.
-	damaged bool
-	// old files are removed once base is durable and no stream reads them.
-	old []oldFile
-	// sending names the file being streamed to each replica, in order of begin.
-	sending []sending
+	damaged bool // the current file is corrupt and must be replaced
+
+	obsolete []obsoleteFile // oldest first
+	sending  []outgoingSnapshot
+	incoming *RaftMessage // the MsgSnap being stepped
 }
 
-type oldFile struct {
-	name    string
-	durable bool // its successor is durable
+// obsoleteFile is a superseded snapshot. It is deleted once its successor is durable and it is not being sent (W10).
+type obsoleteFile struct {
+	name             string
+	successorDurable bool
 }
 
-type sending struct {
+type outgoingSnapshot struct {
 	replica uint64
 	index   uint64
 	file    string
 }
 
-// maxSnapshotDistance caps how far the log may grow because the last snapshot was large.
-const maxSnapshotDistance = 64 << 20
+// snapshotWriter adapts a state machine's snapshot to WriteSnapshot.Snapshot.
+type snapshotWriter struct{ machineSnapshot }
 
-// snapshotRetry is how long a member waits for the next try to write a snapshot.
-const snapshotRetry = Time(5_000_000_000)
+type machineSnapshot interface {
+	io.WriterTo
+	Close()
+}
 
-// snapshotDue tells whether so much log has gathered that the state should be
-// written. Thresholds differ by up to a fifth between shards.
-func (r *replica) snapshotDue() bool {
-	if r.snap.writing != "" || r.w.snapshots >= r.w.cfg.Snapshots.Concurrent {
+func (s snapshotWriter) WriteSnapshot(to io.Writer) (int64, error) { return s.WriteTo(to) }
+
+// due reports whether to take a snapshot now. Thresholds vary by up to 20% between shards, to spread the writes.
+func (s *snapshotter) due() bool {
+	if s.writing != "" || s.w.snapshotWrites >= s.w.cfg.Snapshots.Concurrent {
 		return false
 	}
-	p := &r.w.cfg.Snapshots
-	applied := r.applied()
-	if r.log.outgrown && applied > r.log.base.Index && r.w.now >= r.snap.retryAt {
+	p := &s.w.cfg.Snapshots
+	applied := s.r.sm.Applied()
+	if s.r.group.Log.SnapshotStale && applied > s.r.group.Log.Base.Index && s.w.now >= s.retryAt {
 		return true
 	}
-	from := max(r.snap.lastIndex, r.log.base.Index)
-	if applied <= from || r.snap.damaged {
+	from := max(s.lastIndex, s.r.group.Log.Base.Index)
+	if applied <= from || s.damaged {
 		return applied > from
 	}
-	jitter := uint64(r.shard) * 7 % 16
-	bytes := max(p.Bytes, min(r.snap.lastBytes, maxSnapshotDistance))
-	return r.snap.bytes >= bytes+bytes/80*int64(jitter) || applied-from >= p.Entries+p.Entries*jitter/80
+	jitter := uint64(s.r.shard) * 7 % 16
+	bytes := max(p.Bytes, min(s.fileBytes, maxSnapshotDistance))
+	return s.logBytes >= bytes+bytes/80*int64(jitter) || applied-from >= p.Entries+p.Entries*jitter/80
 }
 
-// maybeSnapshot captures the state, which stalls nothing, and asks for it to be
-// written.
-func (r *replica) maybeSnapshot() {
-	if !r.snapshotDue() {
-		return
+// maybeWrite takes a copy-on-write snapshot, if one is due, and passes it to the host for writing.
+func (s *snapshotter) maybeWrite() {
+	if r := s.r; s.due() {
+		s.lastIndex, s.conf, s.logBytes = r.sm.Applied(), r.group.Log.Conf, 0
+		s.writing = fmt.Sprintf("%d-%d-%d.snap", r.shard, r.group.ID, s.lastIndex)
+		s.w.snapshotWrites++
+		s.w.out.Snapshots = append(s.w.out.Snapshots, WriteSnapshot{Shard: r.shard, Index: s.lastIndex, File: s.writing, Snapshot: r.sm.snapshot()})
 	}
-	index := r.applied()
-	s := WriteSnapshot{Shard: r.shard, Index: index, File: fmt.Sprintf("%d-%d-%d.snap", r.shard, r.id, index)}
-	if r.m != nil {
-		sn := r.m.Snapshot()
-		s.Snapshot = writable{sn, sn.Close}
-	} else {
-		sn := r.meta.Snapshot()
-		s.Snapshot = writable{sn, sn.Close}
-	}
-	r.snap.writing, r.snap.conf, r.snap.bytes, r.snap.lastIndex = s.File, r.log.conf, 0, index
-	r.w.snapshots++
-	r.w.out.Snapshots = append(r.w.out.Snapshots, s)
 }
 
-// writable fits a machine's snapshot to the effect.
-type writable struct {
-	io.WriterTo
-	close func()
+func (w *Worker) snapshotWritten(res *SnapshotWritten) {
+	if i := slices.Index(w.abandonedWrites, res.File); i >= 0 {
+		w.abandonedWrites = slices.Delete(w.abandonedWrites, i, i+1)
+		w.snapshotWrites--
+		w.out.RemoveFiles = append(w.out.RemoveFiles, res.File)
+	} else if r := w.byShard[res.Shard]; r != nil && r.snapshots.writing == res.File {
+		w.snapshotWrites--
+		r.Wake()
+		r.snapshots.written(res)
+	}
 }
 
-func (w writable) WriteSnapshot(to Writer) (int64, error) { return w.WriteTo(to) }
-func (w writable) Close()                                 { w.close() }
-
-// snapshotWritten makes a finished file the log's new base and truncates the
-// log behind it.
-func (w *Worker) snapshotWritten(s *SnapshotWritten) {
-	if i := slices.Index(w.orphans, s.File); i >= 0 {
-		w.orphans = slices.Delete(w.orphans, i, i+1)
-		w.snapshots--
-		w.out.RemoveFiles = append(w.out.RemoveFiles, s.File)
-		return
-	}
-	r := w.byShard[s.Shard]
-	if r == nil || r.snap.writing != s.File {
-		return
-	}
-	r.snap.writing = ""
-	w.snapshots--
-	w.mark(r)
-	if s.Err != nil {
+// written makes a completed snapshot the base of the log and compacts the log.
+func (s *snapshotter) written(res *SnapshotWritten) {
+	w, log := s.w, s.r.group.Log
+	s.writing = ""
+	if res.Err != nil {
 		w.counters.SnapshotErrors++
-		w.log(levelError, r, "snapshot could not be written; the log is kept and it is tried again",
-			"file", s.File, "index", s.Index, "error", s.Err.Error())
-		// Again after half as much more log, or after a while if a member waits.
-		r.snap.bytes, r.snap.retryAt = w.cfg.Snapshots.Bytes/2, w.now+snapshotRetry
+		s.r.Log(raftgroup.LevelError, "snapshot could not be written; keeping the log and retrying later",
+			"file", res.File, "index", res.Index, "error", res.Err.Error())
+		// Retry after half the usual log growth, or after the backoff if a member needs the snapshot.
+		s.logBytes, s.retryAt = w.cfg.Snapshots.Bytes/2, w.now+snapshotRetryInterval
 		return
 	}
 	w.counters.SnapshotsWritten++
-	term, err := r.log.Term(s.Index)
-	if s.Index <= r.log.base.Index || err != nil {
-		// Overtaken by an installed snapshot.
-		w.out.RemoveFiles = append(w.out.RemoveFiles, s.File)
+	term, err := log.Term(res.Index)
+	if res.Index <= log.Base.Index || err != nil {
+		// A newer snapshot was installed during the write.
+		w.out.RemoveFiles = append(w.out.RemoveFiles, res.File)
 		return
 	}
-	r.snap.lastBytes, r.snap.damaged = s.Bytes, false
+	s.fileBytes, s.damaged = res.Bytes, false
 	if mutantLateMembers {
-		r.snap.conf = r.log.conf
+		s.conf = log.Conf
 	}
-	p := &w.cfg.Snapshots
-	to := r.log.tail(s.Index, p.KeepEntries, p.KeepBytes)
-	for _, snd := range r.snap.sending {
-		to = min(to, snd.index) // it goes on from there
+	to := log.CompactionIndex(res.Index, w.cfg.Snapshots.KeepEntries, w.cfg.Snapshots.KeepBytes)
+	for _, o := range s.sending {
+		to = min(to, o.index) // the recipient needs the entries after its snapshot
 	}
-	r.rebase(logstore.Base{Index: s.Index, Term: term, ConfState: r.snap.conf, Snapshot: s.File})
-	base := r.log.base
-	// The stored commit index never lies before the base.
-	r.submit(logstore.Append{Shard: r.shard, Replica: r.id, Base: &base, HardState: new(r.log.hard), TruncateTo: to, NeedSync: true})
-	r.log.truncate(to)
-	w.log(levelInfo, r, "snapshot written", "index", s.Index, "bytes", s.Bytes, "truncated_to", to)
+	s.setBase(logstore.Base{Index: res.Index, Term: term, ConfState: s.conf, Snapshot: res.File})
+	// Include the hard state: the stored commit index must not be below the base (W11).
+	s.r.group.Submit(logstore.Append{Base: new(log.Base), HardState: new(log.Hard), TruncateTo: to, NeedSync: true})
+	log.Compact(to)
+	s.r.Log(raftgroup.LevelInfo, "snapshot written", "index", res.Index, "bytes", res.Bytes, "truncated_to", to)
 }
 
-// rebase names a new base; the former file goes once that is durable.
-func (r *replica) rebase(base logstore.Base) {
-	if f := r.log.base.Snapshot; f != "" && f != base.Snapshot {
-		r.snap.old = append(r.snap.old, oldFile{name: f})
+// setBase switches the log to a new snapshot and marks the previous file as obsolete.
+func (s *snapshotter) setBase(base logstore.Base) {
+	log := s.r.group.Log
+	if f := log.Base.Snapshot; f != "" && f != base.Snapshot {
+		s.obsolete = append(s.obsolete, obsoleteFile{name: f})
 	}
-	r.log.base, r.log.outgrown = base, false
+	log.Base, log.SnapshotStale = base, false
 }
 
-// baseDurable: the log store holds a base that we submitted.
-func (r *replica) baseDurable(base *logstore.Base) {
-	// Bases become durable in order: all files before this one are superseded.
-	for i := range r.snap.old {
-		if r.snap.old[i].name == base.Snapshot {
-			break
-		}
-		r.snap.old[i].durable = true
+// baseDurable releases all files older than a base that the log store has synced.
+func (s *snapshotter) baseDurable(base *logstore.Base) {
+	for i := 0; i < len(s.obsolete) && s.obsolete[i].name != base.Snapshot; i++ {
+		s.obsolete[i].successorDurable = true
 	}
-	r.removeOld()
+	s.removeObsolete()
 }
 
-func (r *replica) removeOld() {
-	r.snap.old = slices.DeleteFunc(r.snap.old, func(o oldFile) bool {
-		if !o.durable || slices.ContainsFunc(r.snap.sending, func(s sending) bool { return s.file == o.name }) {
+func (s *snapshotter) removeObsolete() {
+	s.obsolete = slices.DeleteFunc(s.obsolete, func(o obsoleteFile) bool {
+		if !o.successorDurable || slices.ContainsFunc(s.sending, func(x outgoingSnapshot) bool { return x.file == o.name }) {
 			return false
 		}
-		r.w.out.RemoveFiles = append(r.w.out.RemoveFiles, o.name)
+		s.w.out.RemoveFiles = append(s.w.out.RemoveFiles, o.name)
 		return true
 	})
 }
 
-// attachSnapshot names the file that an outbound MsgSnap describes.
-func (r *replica) attachSnapshot(m *RaftMessage) bool {
+// attachFile sets the file of an outbound MsgSnap. It returns false if the message must be dropped.
+func (s *snapshotter) attachFile(m *RaftMessage) bool {
 	to, index := m.Msg.GetTo(), m.Msg.GetSnapshot().GetMetadata().GetIndex()
-	if index != r.log.base.Index || slices.ContainsFunc(r.snap.sending, func(s sending) bool { return s.replica == to }) {
-		// A newer one took its place within this step, or the last one is still on
-		// its way: raft tries again.
-		r.rn.ReportSnapshot(to, raft.SnapshotFailure)
+	if index != s.r.group.Log.Base.Index || slices.ContainsFunc(s.sending, func(x outgoingSnapshot) bool { return x.replica == to }) {
+		// The snapshot was superseded in this step, or an earlier one is still in flight. Raft will retry.
+		s.r.group.Raft.ReportSnapshot(to, raft.SnapshotFailure)
 		return false
 	}
-	m.SnapshotFile = r.log.base.Snapshot
-	r.snap.sending = append(r.snap.sending, sending{to, index, m.SnapshotFile})
+	m.SnapshotFile = s.r.group.Log.Base.Snapshot
+	s.sending = append(s.sending, outgoingSnapshot{to, index, m.SnapshotFile})
 	return true
 }
 
-// snapshotSent tells raft how the streaming ended; without it raft would wait
-// for ever.
-func (w *Worker) snapshotSent(s *SnapshotSent) {
-	r := w.byShard[s.Shard]
-	if r == nil {
-		return
-	}
-	i := slices.IndexFunc(r.snap.sending, func(x sending) bool { return x.replica == s.Replica })
+// sent reports the result of sending a snapshot to raft, which pauses replication to the recipient until then.
+func (s *snapshotter) sent(res *SnapshotSent) {
+	i := slices.IndexFunc(s.sending, func(x outgoingSnapshot) bool { return x.replica == res.Replica })
 	if i < 0 {
 		return
 	}
-	r.snap.sending = slices.Delete(r.snap.sending, i, i+1)
-	r.removeOld()
+	s.sending = slices.Delete(s.sending, i, i+1)
+	s.removeObsolete()
 	status := raft.SnapshotFinish
-	if s.Err != nil {
-		status = raft.SnapshotFailure // the transport logs it, seldom enough
+	if res.Err != nil {
+		status = raft.SnapshotFailure // the transport logs the error
 	}
-	if s.Damaged && !r.snap.damaged {
-		r.snap.damaged = true
-		w.log(levelError, r, "the last snapshot is damaged on this node's disk; the state is written anew with the next entry", "file", r.log.base.Snapshot)
+	if res.Damaged && !s.damaged {
+		s.damaged = true
+		s.r.Log(raftgroup.LevelError, "local snapshot is damaged; writing a new one after the next entry", "file", s.r.group.Log.Base.Snapshot)
 	}
-	r.rn.ReportSnapshot(s.Replica, status)
-	w.mark(r)
+	s.r.group.Raft.ReportSnapshot(res.Replica, status)
+	s.r.Wake()
 }
 
-// stepSnapshot steps an inbound MsgSnap. If raft wants it, the very next Ready
-// carries it, and install takes the restored state; else the file goes.
-func (r *replica) stepSnapshot(m *RaftMessage) {
-	// What is pending comes first, so that the next Ready is about this message.
-	if !r.settle() {
+// hasRestoredState reports whether an inbound MsgSnap has a file and a state machine of the right type and index.
+func (m *RaftMessage) hasRestoredState() bool {
+	return m.SnapshotFile != "" && m.restoredIndex() == m.Msg.GetSnapshot().GetMetadata().GetIndex() && (m.Restored != nil) == (m.Shard != 0)
+}
+
+func (m *RaftMessage) restoredIndex() uint64 {
+	switch {
+	case m.Restored != nil && m.RestoredMap == nil:
+		return m.Restored.Applied()
+	case m.Restored == nil && m.RestoredMap != nil:
+		return m.RestoredMap.Applied()
+	}
+	return 0
+}
+
+// receive steps an inbound MsgSnap. If raft accepts it, the next Ready installs it. Otherwise its file is deleted.
+func (s *snapshotter) receive(m *RaftMessage) {
+	// Handle earlier Readys first, so that the next one reflects only this message.
+	if !s.r.drainReady() {
 		return
 	}
-	r.incoming = m
-	r.step(m.Msg)
-	if !r.settle() {
-		return
+	s.incoming = m
+	s.r.group.Step(m.Msg)
+	if s.r.drainReady() && s.incoming != nil && m.SnapshotFile != s.r.group.Log.Base.Snapshot {
+		s.w.out.RemoveFiles = append(s.w.out.RemoveFiles, m.SnapshotFile)
 	}
-	if r.incoming != nil {
-		r.incoming = nil
-		if m.SnapshotFile != r.log.base.Snapshot {
-			r.w.out.RemoveFiles = append(r.w.out.RemoveFiles, m.SnapshotFile)
-		}
+	s.incoming = nil
+}
+
+// beforeAppend installs the snapshot of a MsgStorageAppend, if any, and counts its entries towards the next snapshot.
+func (s *snapshotter) beforeAppend(m *raftpb.Message) {
+	if !raft.IsEmptySnap(m.GetSnapshot()) {
+		s.install(m.GetSnapshot().GetMetadata())
+	}
+	for _, e := range m.GetEntries() {
+		s.logBytes += raftgroup.EntrySize(e)
 	}
 }
 
-// settle carries out what raft has ready; false if the worker failed.
-func (r *replica) settle() bool {
-	for r.rn.HasReady() && !r.w.failed {
-		r.handleReady()
+// install replaces the state machine and the log with the incoming snapshot.
+func (s *snapshotter) install(md *raftpb.SnapshotMetadata) {
+	r, in := s.r, s.incoming
+	if in == nil || in.restoredIndex() != md.GetIndex() {
+		panic(fmt.Sprintf("worker: shard %d: raft accepted a snapshot at index %d that was not received", r.shard, md.GetIndex()))
 	}
-	return !r.w.failed
-}
-
-// install replaces state and log by the incoming snapshot.
-func (r *replica) install(s *raftpb.Snapshot, a *logstore.Append) {
-	in := r.incoming
-	md := s.GetMetadata()
-	if in == nil || in.restoredAt() != md.GetIndex() {
-		panic(fmt.Sprintf("worker: shard %d was asked to install a snapshot at %d that nobody sent", r.shard, md.GetIndex()))
-	}
-	r.incoming = nil
-	r.unindexSessions()
-	r.m, r.meta = in.Restored, in.RestoredMap
-	r.indexSessions()
+	s.w.sessions.removeAll(r)
+	r.setMachine(in.Restored, in.RestoredMap)
 	base := logstore.Base{Index: md.GetIndex(), Term: md.GetTerm(), ConfState: md.GetConfState(), Snapshot: in.SnapshotFile}
-	r.rebase(base)
-	r.log.reset(base)
-	r.snap.bytes, r.snap.lastIndex, r.snap.damaged = 0, base.Index, false
-	r.lastLeaseCheckpoint = handover{}
-	a.Base, a.ResetLog, a.NeedSync = new(base), true, true
-	if r.meta != nil {
-		r.w.out.Map = r.meta.Map()
+	s.setBase(base)
+	r.group.Log.Reset(base)
+	s.incoming, s.logBytes, s.lastIndex, s.damaged = nil, 0, base.Index, false
+	r.checkpoint = leaseCheckpoint{}
+	if in.RestoredMap != nil {
+		s.w.out.Map = in.RestoredMap.Map()
 	}
-	r.w.counters.SnapshotsInstalled++
-	r.w.log(levelInfo, r, "snapshot installed", "index", base.Index, "term", base.Term)
+	s.w.counters.SnapshotsInstalled++
+	r.Log(raftgroup.LevelInfo, "snapshot installed", "index", base.Index, "term", base.Term)
 }

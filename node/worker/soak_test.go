@@ -17,25 +17,24 @@ import (
 
 var soakSeeds = flag.Int("soak.seeds", 6, "seeds of the randomised soak")
 
-// soaker is a client that believes in its leases exactly as long as the rules
-// let it: a grant's lease_ms from the first sending of the acquire, a TTL from
-// the sending of each renewal that was acknowledged for its registration.
+// soaker is a client that uses its leases to the limit: a grant's lease_ms from the first send of the
+// acquire, and one TTL from the send of each acked renewal.
 type soaker struct {
 	*client
-	k       *soak
-	name    string
-	state   soakState
-	sentAt  Time // first sending of the present acquire
-	askedAt Time // newest sending
-	asked   uint64
-	token   uint64
-	grant   Time // lease by the grant
-	hold    Time // when to release
-	renewAt Time
-	term    uint64
-	dead    Time // renews nothing until then
-	regAt   Time
-	regID   uint64
+	k           *soak
+	name        string
+	state       soakState
+	sentAt      Time // first send of the current acquire
+	requestedAt Time // latest send
+	requestID   uint64
+	token       uint64
+	grant       Time // end of the grant's lease
+	hold        Time // when to release
+	renewAt     Time
+	term        uint64
+	dead        Time // sends no renewals before this time
+	regAt       Time
+	regID       uint64
 }
 
 type soakState int
@@ -50,20 +49,20 @@ const (
 
 type soak struct {
 	*sim
-	cs     []*soaker
-	byID   map[uint64]*soaker
-	tokens map[string]uint64 // newest granted token per name
-	grants int
-	reads  map[uint64]soakRead
-	served int
-	over   map[uint64]bool // tokens whose release was acknowledged
-	move   *move           // of a replica, under way
-	moves  int
+	cs       []*soaker
+	byID     map[uint64]*soaker
+	tokens   map[string]uint64 // newest granted token per name
+	grants   int
+	reads    map[uint64]soakRead
+	served   int
+	released map[uint64]bool // tokens whose release was acknowledged
+	move     *move           // replica move in progress
+	moves    int
 }
 
-// moveOn takes the next step of a move, or begins one: of a voter to a node that
-// has none, or of a learner that is added and removed again.
-func (k *soak) moveOn() {
+// advanceMove continues the current replica move or starts a random one. A move either relocates a voter, or
+// adds a learner that a later move removes.
+func (k *soak) advanceMove() {
 	if k.move != nil {
 		if k.move.act() {
 			k.move = nil
@@ -89,44 +88,43 @@ func (k *soak) moveOn() {
 	}
 }
 
-// soakRead is a CheckToken on its way: its token was held by c, or was over,
-// when it was sent.
+// soakRead is a CheckToken in flight. When it was sent, the token was either held by c or released.
 type soakRead struct {
-	c     *soaker
-	token uint64
-	over  bool
+	c        *soaker
+	token    uint64
+	released bool
 }
 
-// read asks a node that may lead, or may believe so, about a token.
+// read sends a CheckToken to a random node.
 func (k *soak) read() {
 	c := k.cs[k.rng.IntN(len(k.cs))]
 	n := k.nodes[k.rng.IntN(len(k.nodes))]
-	if c.token == 0 || !n.up || !k.over[c.token] && !c.believes() {
+	if c.token == 0 || !n.up || !k.released[c.token] && !c.leaseValid() {
 		return
 	}
 	id := k.send(n, 1<<40, 1, &nodev1.Request{Op: &nodev1.Request_CheckToken{CheckToken: &nodev1.CheckToken{Name: c.name, Token: c.token}}})
-	k.reads[id] = soakRead{c, c.token, k.over[c.token]}
+	k.reads[id] = soakRead{c, c.token, k.released[c.token]}
 }
 
-func (k *soak) readAnswered(r soakRead, resp *nodev1.Response) {
+func (k *soak) checkRead(r soakRead, resp *nodev1.Response) {
 	if resp.GetCheckToken() == nil {
 		return
 	}
 	k.served++
 	switch current := resp.GetCheckToken().Current; {
-	case r.over && current:
+	case r.released && current:
 		k.t.Fatalf("a read says that token %d is current, after its release was acknowledged", r.token)
-	case !r.over && !current && r.c.token == r.token && r.c.believes():
+	case !r.released && !current && r.c.token == r.token && r.c.leaseValid():
 		k.t.Fatalf("a read says that token %d is not current, and its holder still relies on it", r.token)
 	}
 }
 
-// believes tells whether the client may still act on its hold.
-func (c *soaker) believes() bool {
+// leaseValid reports whether the client may still act on its hold.
+func (c *soaker) leaseValid() bool {
 	return c.state == holding && c.k.now < max(c.grant, c.covered+Time(c.ttl)*milli)
 }
 
-// reply takes an answer.
+// reply dispatches a worker's reply to its client.
 func (k *soak) reply(_ *simNode, r Reply) {
 	switch {
 	case r.Renewed != nil:
@@ -151,33 +149,33 @@ func (k *soak) reply(_ *simNode, r Reply) {
 		if e := r.Push.GetRegistrationEnded(); e != nil {
 			for _, c := range k.cs {
 				if c.stream == r.Stream && c.reg == e.Registration && c.shard == 1 {
-					c.gone()
+					c.reregister()
 				}
 			}
 		}
 	case r.Response != nil:
 		if rd, ok := k.reads[r.Response.Id]; ok {
-			k.readAnswered(rd, r.Response)
+			k.checkRead(rd, r.Response)
 			return
 		}
-		if c := k.byID[r.Response.Id]; c != nil && (r.Response.Id == c.asked || r.Response.Id == c.regID) {
-			c.answered(r.Response)
+		if c := k.byID[r.Response.Id]; c != nil && (r.Response.Id == c.requestID || r.Response.Id == c.regID) {
+			c.handleResponse(r.Response)
 		}
 	}
 }
 
-// gone: the registration ended; register anew.
-func (c *soaker) gone() {
+// reregister resets the client after its registration has ended.
+func (c *soaker) reregister() {
 	c.state, c.regAt, c.covered, c.grant, c.token, c.epoch = registering, 0, 0, 0, 0, 0
 }
 
-func (c *soaker) answered(resp *nodev1.Response) {
+func (c *soaker) handleResponse(resp *nodev1.Response) {
 	if f := resp.Failure; f != nil {
 		switch f.Detail.Reason {
 		case reason.NotLeader, reason.OutcomeUnknown, reason.ShardOverloaded:
-			c.askedAt = 0 // again, soon
+			c.requestedAt = 0 // retry soon
 		case reason.NoRegistration:
-			c.gone()
+			c.reregister()
 		case reason.TokenNotCurrent:
 			c.state = idle
 		default:
@@ -205,19 +203,19 @@ func (c *soaker) answered(resp *nodev1.Response) {
 	case resp.GetAcquire().GetEnded() != nil && c.state == acquiring:
 		c.state = idle
 		if resp.GetAcquire().GetEnded().Reason == lockv1.EndReason_END_REASON_REGISTRATION_ENDED {
-			c.gone()
+			c.reregister()
 		}
 	case resp.GetDone() != nil && c.state == releasing:
-		c.k.over[c.token] = true
+		c.k.released[c.token] = true
 		c.state = idle
 	}
 }
 
-// act does what the client does at this moment.
+// act runs the client for one instant.
 func (c *soaker) act() {
 	k := c.k
 	n := k.leader(1)
-	// A client follows a stale hint now and then.
+	// Occasionally follow a stale leader hint.
 	if n == nil || k.rng.IntN(20) == 0 {
 		n = k.nodes[k.rng.IntN(len(k.nodes))]
 	}
@@ -231,10 +229,10 @@ func (c *soaker) act() {
 	send := func(req *nodev1.Request) uint64 {
 		id := k.send(n, c.stream, 1, req)
 		k.byID[id] = c
-		c.askedAt = k.now
+		c.requestedAt = k.now
 		return id
 	}
-	again := k.now-c.askedAt > 700*milli
+	again := k.now-c.requestedAt > 700*milli
 	if st, ok := n.w.Status(1); ok && st.Term > c.term && st.Leader != 0 {
 		c.term, again = st.Term, true
 	}
@@ -243,7 +241,7 @@ func (c *soaker) act() {
 		if k.now >= c.dead && k.now-c.regAt > 500*milli {
 			c.regAt = k.now
 			c.regID = send(&nodev1.Request{Op: &nodev1.Request_Register{Register: &nodev1.Register{
-				SessionId: c.session[:], Client: "soak", TtlMs: c.ttl, StreamGen: c.attach}}})
+				SessionId: c.session[:], Client: "soak", TtlMs: c.ttl, StreamGen: c.streamGen}}})
 		}
 	case idle:
 		if k.now < c.dead || k.rng.IntN(50) != 0 {
@@ -252,32 +250,31 @@ func (c *soaker) act() {
 		c.seq++
 		c.name, c.token = k.nameIn(1, k.rng.IntN(3)), 0
 		c.state, c.sentAt = acquiring, k.now
-		c.asked = send(c.acquireReq(c.seq, c.name, uint64(k.rng.IntN(2)*2000)))
+		c.requestID = send(c.acquireReq(c.seq, c.name, uint64(k.rng.IntN(2)*2000)))
 	case acquiring:
 		if again {
-			c.asked = send(c.acquireReq(c.seq, c.name, 2000))
+			c.requestID = send(c.acquireReq(c.seq, c.name, 2000))
 		}
 	case holding:
 		switch {
-		case !c.believes():
-			// Not protected any more: it stops, and cleans up.
+		case !c.leaseValid():
+			// The lease has expired locally; release the lock.
 			c.state = releasing
-			c.askedAt = 0
+			c.requestedAt = 0
 		case k.now >= c.hold && k.now >= c.dead:
 			c.state = releasing
-			c.askedAt = 0
+			c.requestedAt = 0
 		}
 	case releasing:
 		if again {
-			c.asked = send(&nodev1.Request{Op: &nodev1.Request_Release{Release: &nodev1.Release{
-				Header: &nodev1.SessionHeader{Registration: c.reg, StreamGen: c.attach}, Id: &nodev1.AcquireId{Seq: c.seq}, Name: c.name, Token: c.token}}})
+			c.requestID = send(&nodev1.Request{Op: &nodev1.Request_Release{Release: &nodev1.Release{
+				Header: &nodev1.SessionHeader{Registration: c.reg, StreamGen: c.streamGen}, Id: &nodev1.AcquireId{Seq: c.seq}, Name: c.name, Token: c.token}}})
 		}
 	}
 }
 
-// TestSoak: clients, crashes, partitions, stalls, transfers, moves of replicas,
-// slow disks and a lossy network at random; nobody believes in a hold while somebody else does,
-// tokens rise, nothing acknowledged is lost, replicas stay equal.
+// TestSoak runs clients under random crashes, partitions, pauses, transfers, replica moves, slow disks and
+// message loss. It checks mutual exclusion, increasing tokens, linearizable reads and replica convergence.
 func TestSoak(t *testing.T) {
 	for seed := range uint64(*soakSeeds) {
 		runSoak(t, seed)
@@ -295,7 +292,7 @@ func runSoak(t *testing.T, seed uint64, opts ...func(*sim)) {
 			o(s)
 		}
 	})
-	k := &soak{sim: s, byID: map[uint64]*soaker{}, tokens: map[string]uint64{}, reads: map[uint64]soakRead{}, over: map[uint64]bool{}}
+	k := &soak{sim: s, byID: map[uint64]*soaker{}, tokens: map[string]uint64{}, reads: map[uint64]soakRead{}, released: map[uint64]bool{}}
 	s.waitLeader(1)
 	for range 12 {
 		k.cs = append(k.cs, &soaker{client: s.client(1, 2_000), k: k})
@@ -310,17 +307,17 @@ func runSoak(t *testing.T, seed uint64, opts ...func(*sim)) {
 			c.act()
 		}
 		k.read()
-		k.moveOn()
+		k.advanceMove()
 		holders := map[string]*soaker{}
 		for _, c := range k.cs {
-			if c.believes() {
+			if c.leaseValid() {
 				if o := holders[c.name]; o != nil {
 					t.Fatalf("seed %d at %d ms: clients %d (token %d) and %d (token %d) both hold %s", seed, s.now/milli, o.stream, o.token, c.stream, c.token, c.name)
 				}
 				holders[c.name] = c
 			}
 		}
-		if s.rng.IntN(150) == 0 { // a client goes silent for a while
+		if s.rng.IntN(150) == 0 { // a client stops renewing for a while
 			c := k.cs[s.rng.IntN(len(k.cs))]
 			c.dead = s.now + Time(s.rng.IntN(6000))*milli
 		}
@@ -365,7 +362,7 @@ func runSoak(t *testing.T, seed uint64, opts ...func(*sim)) {
 			case 5:
 				s.drop = 0.2
 				fix = append(fix, func() { s.drop = 0.01 })
-			case 6: // power loss of everything
+			case 6: // power loss on all nodes
 				if s.rng.IntN(3) == 0 {
 					for _, n := range s.nodes {
 						n.crash()
@@ -404,23 +401,23 @@ func runSoak(t *testing.T, seed uint64, opts ...func(*sim)) {
 	}
 }
 
-// TestDeterminism (W9): the same inputs give the same outputs, byte for byte.
+// Identical inputs produce byte-identical outputs (W9).
 func TestDeterminism(t *testing.T) {
-	for what, run := range map[string]func(*testing.T, uint64, ...func(*sim)){"soak": runSoak, "migrations": runRoam} {
+	for desc, run := range map[string]func(*testing.T, uint64, ...func(*sim)){"soak": runSoak, "migrations": runMigrationSoak} {
 		var sums [2]uint64
 		for i := range sums {
 			h := fnv.New64a()
-			clientSeq, moverID = 0, 0
+			clientSeq, lastDriveID = 0, 0
 			run(t, 3, func(s *sim) { s.trace = traceTo(h) })
 			sums[i] = h.Sum64()
 		}
 		if sums[0] != sums[1] {
-			t.Errorf("%s: two runs from the same seed differ", what)
+			t.Errorf("%s: two runs from the same seed differ", desc)
 		}
 	}
 }
 
-// traceTo writes down all that workers put out.
+// traceTo returns a trace function that writes the workers' output to h.
 func traceTo(h io.Writer) func(*simNode, *Input, *Output) {
 	return func(n *simNode, _ *Input, o *Output) {
 		fmt.Fprint(h, n.id, n.s.now, o.Next, len(o.Snapshots), o.RemoveFiles, o.Leaders, o.Transfers, o.Logs, o.NamesMoved)
@@ -443,11 +440,5 @@ func traceTo(h io.Writer) func(*simNode, *Input, *Output) {
 				fmt.Fprint(h, r.Stream, b)
 			}
 		}
-	}
-}
-
-func (n *simNode) restart() {
-	if !n.up {
-		n.start()
 	}
 }

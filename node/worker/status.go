@@ -7,26 +7,27 @@ import (
 	"go.etcd.io/raft/v3"
 )
 
-// Status is one replica as it sees itself.
+// Status is a replica's local view of its state.
 type Status struct {
 	Shard   shard.ID
 	Replica uint64
 	// Role is FOLLOWER, CANDIDATE, LEADER or LEARNER.
 	Role string
 	Term uint64
-	// Leader is the node believed to lead; 0 for none.
+	// Leader is the leader's node, or 0 if it is unknown.
 	Leader NodeID
-	// Ready: it leads and the first entry of its term has applied.
+	// Ready is set on a leader that has applied the first entry of its term.
 	Ready                 bool
 	Commit, Applied       uint64
 	FirstIndex, LastIndex uint64
-	// LastTerm is that of the last entry.
+	// LastTerm is the term of the entry at LastIndex.
 	LastTerm uint64
-	// LeaderlessMS is for how long no leader has been known.
-	LeaderlessMS             int64
-	LogBytes                 int64
-	Holds, Waits, Sessions   int
-	MachineBytes             int64
+	// LeaderlessMS is the time since the replica last knew a leader.
+	LeaderlessMS           int64
+	LogBytes               int64
+	Holds, Waits, Sessions int
+	MachineBytes           int64
+	// Pending counts entries in flight, Queued commands not yet proposed, and Waiters requests that await a grant.
 	Pending, Queued, Waiters int
 	// StalledNS is how long the oldest append has waited for its sync.
 	StalledNS int64
@@ -52,31 +53,33 @@ func (h *commitHistory) observe(now Time, commit uint64) {
 // Members returns the replication progress of a shard's members, or nil unless this worker leads the shard. Call
 // it only between steps.
 func (w *Worker) Members(id shard.ID) []Member {
-	if r := w.byShard[id]; r != nil && r.state == raft.StateLeader {
-		return r.members()
+	if r := w.byShard[id]; r != nil && r.leader != nil {
+		return r.leader.raft.Members()
 	}
 	return nil
 }
 
-// Status returns the status of a shard's replica; false if it is not here.
-// Between steps only, like everything below.
+// Status returns the status of a shard's replica, or false if the worker has none. Call it only between steps.
 func (w *Worker) Status(id shard.ID) (Status, bool) {
 	r := w.byShard[id]
 	if r == nil {
 		return Status{}, false
 	}
-	s := Status{Shard: id, Replica: r.id, Term: r.term, Leader: r.node(r.lead), Ready: r.leading && r.ready, Commit: r.commit,
-		Applied: r.applied(), FirstIndex: r.log.dummyIndex + 1, LastIndex: r.log.last(), LogBytes: r.log.bytes,
-		Pending: len(r.pending), Queued: len(r.queue), Waiters: len(r.waiters), StalledNS: int64(r.stalledFor())}
-	s.PastCommit = r.commits.past
-	s.LastTerm, _ = r.log.Term(s.LastIndex)
-	s.LeaderlessMS = int64(r.leaderless) * w.cfg.Tick.Milliseconds()
-	switch r.state {
+	s := Status{Shard: id, Replica: r.group.ID, Term: r.group.Term, Leader: r.group.LeaderNode(), Ready: r.readyLeader(), Commit: r.group.Log.Hard.Commit,
+		Applied: r.sm.Applied(), LastIndex: r.group.Log.Last(), LogBytes: r.group.Log.Bytes,
+		Queued: len(r.transfer.parked), PastCommit: r.commits.past, StalledNS: int64(r.group.SyncDelay())}
+	if l := r.leader; l != nil {
+		s.Pending, s.Queued, s.Waiters = len(l.proposer.inflight), len(l.proposer.queue), len(l.responder.waiters)
+	}
+	s.FirstIndex, _ = r.group.Log.FirstIndex()
+	s.LastTerm, _ = r.group.Log.Term(s.LastIndex)
+	s.LeaderlessMS = int64(r.leaderlessTicks) * w.cfg.Tick.Milliseconds()
+	switch r.group.State {
 	case raft.StateLeader:
 		s.Role = "LEADER"
 	case raft.StateFollower:
 		s.Role = "FOLLOWER"
-		if !r.votes(r.id) {
+		if !r.group.IsVoter(r.group.ID) {
 			s.Role = "LEARNER"
 		}
 	default:
@@ -101,13 +104,13 @@ func (w *Worker) Shards() []shard.ID {
 // Applied returns the applied index of a shard's replica, 0 if it is not here.
 func (w *Worker) Applied(id shard.ID) uint64 {
 	if r := w.byShard[id]; r != nil {
-		return r.applied()
+		return r.sm.Applied()
 	}
 	return 0
 }
 
-// Machine is the state of a lock shard's replica, to be looked at until the next
-// step; nil if there is none here.
+// Machine returns the state machine of a lock shard, or nil if the worker has no replica of it. It is
+// read-only and valid until the next step.
 func (w *Worker) Machine(id shard.ID) *shard.Machine {
 	if r := w.byShard[id]; r != nil {
 		return r.m
@@ -115,21 +118,52 @@ func (w *Worker) Machine(id shard.ID) *shard.Machine {
 	return nil
 }
 
-// Hash returns the hash of a shard's state and the applied index it is of. It
-// may take as long as the state is large.
-func (w *Worker) Hash(id shard.ID) (applied, hash uint64, ok bool) {
-	r := w.byShard[id]
-	if r == nil {
-		return 0, 0, false
-	}
-	if r.m != nil {
-		return r.m.Applied(), r.m.Hash(), true
-	}
-	return r.meta.Applied(), r.meta.Hash(), true
-}
-
 // Counters returns the counts since New.
 func (w *Worker) Counters() Counters { return w.counters }
 
 // Sessions is the number of sessions registered in any shard hosted here.
 func (w *Worker) Sessions() int { return len(w.sessions) }
+
+// Hash returns a replica's applied index and the hash of its state. It takes time linear in the size of the state.
+func (w *Worker) Hash(id shard.ID) (applied, hash uint64, ok bool) {
+	if r := w.byShard[id]; r != nil {
+		return r.sm.Applied(), r.sm.Hash(), true
+	}
+	return 0, 0, false
+}
+
+// Counters holds a worker's cumulative statistics since New.
+type Counters struct {
+	// Proposals counts proposed entries, and Commands the commands in them.
+	Proposals, Commands uint64
+	// The applied counts include both leaders and followers.
+	AppliedEntries, AppliedCommands, AppliedBytes uint64
+	// Acquires counts admitted acquires, and Waits those that had to queue.
+	Acquires, Waits uint64
+	// Expired counts the registration expiries applied by leaders.
+	Expired uint64
+	// Renewals counts acknowledged renewals, Reads served reads, and Rounds started ReadIndex rounds.
+	Renewals, Reads, Rounds uint64
+	// Rejected counts requests rejected by any limit, and NameRejected those rejected by the per-name rate limit.
+	Rejected, NameRejected uint64
+	// Misdirected counts raft messages dropped as malformed or for an unknown shard, sender or recipient.
+	Misdirected uint64
+	// OutcomeUnknown counts requests that failed ambiguously because their leader stepped down.
+	OutcomeUnknown uint64
+	// LeaderChanges counts the elections won by local replicas.
+	LeaderChanges uint64
+	// UnplannedElections counts those caused by neither a leadership transfer nor a bootstrap.
+	UnplannedElections uint64
+	// SnapshotErrors counts failed writes.
+	SnapshotsWritten, SnapshotsInstalled, SnapshotErrors uint64
+	// MembersChanged counts conf changes applied by leaders, and MembersRejected those that raft replaced
+	// with empty entries.
+	MembersChanged, MembersRejected uint64
+	// DiskStalls counts the times that a leader began to resign because of a stalled disk.
+	DiskStalls uint64
+	// These count the spans migrated to other shards, the locks in them, and the spans whose import was aborted.
+	SlicesMoved, NamesMoved, SlicesUnfrozen uint64
+	// PauseSum and PauseLongest measure how long migrated spans were unavailable, in nanoseconds, from the
+	// proposal of the Freeze to the response to the last Import.
+	PauseSum, PauseLongest uint64
+}

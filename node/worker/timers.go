@@ -1,81 +1,68 @@
 package worker
 
-// timerHeap orders replicas by the time at which they next have something to
-// do of themselves; ties by shard, so that the order is the same in every run.
-type timerHeap struct{ h []*replica }
+import (
+	"container/heap"
+	"slices"
+	"time"
+)
 
-// set moves or removes (at 0) a replica's timer.
-func (t *timerHeap) set(r *replica, at Time) {
-	if at == r.wake {
-		return
+// blockedRetryInterval is the polling interval for work that is due but cannot be proposed yet.
+const blockedRetryInterval = Time(10 * time.Millisecond)
+
+// earliest returns the smallest non-zero time, or 0 if there is none.
+func earliest(times ...Time) (first Time) {
+	for _, t := range times {
+		if t != 0 && (first == 0 || t < first) {
+			first = t
+		}
 	}
-	in := r.wake != 0
-	r.wake = at
+	return first
+}
+
+// timerHeap is a heap.Interface of replicas by wakeAt. Ties are broken by shard, for determinism.
+type timerHeap []*replica
+
+// set schedules a replica's timer, or cancels it if at is 0.
+func (h *timerHeap) set(r *replica, at Time) {
+	old := r.wakeAt
+	r.wakeAt = at
 	switch {
+	case at == old:
 	case at == 0:
-		last := len(t.h) - 1
-		moved := t.h[last]
-		i := r.timerPos
-		t.h[last] = nil
-		t.h = t.h[:last]
-		if moved != r {
-			t.h[i] = moved
-			moved.timerPos = i
-			t.fix(i)
-		}
-	case in:
-		t.fix(r.timerPos)
+		heap.Remove(h, r.timerPos)
+	case old == 0:
+		heap.Push(h, r)
 	default:
-		r.timerPos = len(t.h)
-		t.h = append(t.h, r)
-		t.fix(r.timerPos)
+		heap.Fix(h, r.timerPos)
 	}
 }
 
-// due takes out one replica whose time has come, nil if none has.
-func (t *timerHeap) due(now Time) *replica {
-	if len(t.h) == 0 || t.h[0].wake > now {
-		return nil
+// fire wakes the replicas whose timers are due.
+func (h *timerHeap) fire(now Time) {
+	for len(*h) > 0 && (*h)[0].wakeAt <= now {
+		(*h)[0].Wake()
+		h.set((*h)[0], 0)
 	}
-	r := t.h[0]
-	t.set(r, 0)
+}
+
+func (h timerHeap) Len() int { return len(h) }
+
+func (h timerHeap) Less(i, j int) bool {
+	return h[i].wakeAt < h[j].wakeAt || h[i].wakeAt == h[j].wakeAt && h[i].shard < h[j].shard
+}
+
+func (h timerHeap) Swap(i, j int) {
+	h[i], h[j] = h[j], h[i]
+	h[i].timerPos, h[j].timerPos = i, j
+}
+
+func (h *timerHeap) Push(x any) {
+	x.(*replica).timerPos = len(*h)
+	*h = append(*h, x.(*replica))
+}
+
+func (h *timerHeap) Pop() any {
+	r := (*h)[len(*h)-1]
+	*h = slices.Delete(*h, len(*h)-1, len(*h))
 	return r
-}
-
-func (t *timerHeap) next() Time {
-	if len(t.h) == 0 {
-		return 0
-	}
-	return t.h[0].wake
-}
-
-func (t *timerHeap) less(i, j int) bool {
-	a, b := t.h[i], t.h[j]
-	return a.wake < b.wake || a.wake == b.wake && a.shard < b.shard
-}
-
-func (t *timerHeap) swap(i, j int) {
-	t.h[i], t.h[j] = t.h[j], t.h[i]
-	t.h[i].timerPos, t.h[j].timerPos = i, j
-}
-
-func (t *timerHeap) fix(i int) {
-	for i > 0 && t.less(i, (i-1)/2) {
-		t.swap(i, (i-1)/2)
-		i = (i - 1) / 2
-	}
-	for {
-		c := 2*i + 1
-		if c >= len(t.h) {
-			return
-		}
-		if c+1 < len(t.h) && t.less(c+1, c) {
-			c++
-		}
-		if !t.less(c, i) {
-			return
-		}
-		t.swap(i, c)
-		i = c
-	}
 }

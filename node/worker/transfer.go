@@ -1,300 +1,135 @@
 package worker
 
 import (
-	"cmp"
 	"slices"
 
-	"github.com/mortise-lock/mortise/shard"
 	"go.etcd.io/raft/v3"
-	"go.etcd.io/raft/v3/raftpb"
 )
 
-// A planned transfer goes: nothing new is proposed; a LeaseCheckpoint with what silent
-// registrations have left, as the last entry; once it applied and the target
-// has everything, raft's transfer; then whoever leads is reported. Commands that
-// arrive meanwhile wait in the queue. If it fails, the old leader goes on, after
-// an empty entry.
+const transferInProgress = "a leadership transfer is in progress"
+
+// transfer runs a replica's planned leadership transfers. The leader stops proposing, logs a lease checkpoint
+// as its last entry, waits for the target to catch up, and starts raft's transfer. Commands that arrive
+// meanwhile stay queued. A transfer outlives the term, because it ends only when the new leader is known.
 type transfer struct {
-	phase    movePhase
-	id       uint64 // 0: the worker's own wish
-	to       uint64 // replica
-	deadline Time
-	handover uint64 // index of the LeaseCheckpoint, 0 if none was needed
+	w *Worker
+	r *replica
+
+	phase    transferPhase
+	id       uint64 // of the Transfer request; 0 for a drain
+	target   uint64 // replica ID
+	deadline Time   // of the current phase; 0 when idle
+	// parked is the former leader's command queue. Its rejection waits for the election, so that it can carry
+	// a leader hint.
+	parked []queued
+
+	drainAttempts, drainTicks int
 }
 
-type movePhase uint8
+type transferPhase uint8
 
 const (
-	moveNone movePhase = iota
-	// moveLeaseCheckpoint: waiting for the LeaseCheckpoint to apply and the target to have it.
-	moveLeaseCheckpoint
-	// moveSent: raft's own transfer is in progress.
-	moveSent
-	// moveWatching: this replica leads no more, the new leader is not known.
-	moveWatching
+	transferIdle        transferPhase = iota
+	transferCatchUp                   // waiting for all proposals to apply and reach the target
+	transferStarted                   // raft's transfer is in progress
+	transferSteppedDown               // waiting to learn the new leader
 )
 
-// maxLeaseCheckpoint bounds the registrations named in one LeaseCheckpoint; with more silent
-// ones the transfer goes without, and they get a full TTL.
-const maxLeaseCheckpoint = 16384
-
-func (w *Worker) transfer(t *Transfer) {
-	done := func(leader NodeID, err error) {
-		w.out.Transfers = append(w.out.Transfers, TransferDone{ID: t.ID, Leader: leader, Err: err})
-	}
-	r := w.byShard[t.Shard]
-	if r == nil {
-		done(0, ErrNotLeader)
-		return
-	}
-	leader := r.node(r.lead)
-	switch {
-	case leader == t.To && leader != 0:
-		done(leader, nil)
-		return
-	case !r.leading || !r.ready:
-		done(leader, ErrNotLeader)
-		return
-	case r.move.phase != moveNone || r.giveUp != 0 || r.membersMoving():
-		done(leader, ErrTransferBusy)
-		return
-	}
-	for _, p := range r.peers {
-		if p.Node == t.To {
-			if err := r.startTransfer(t.ID, p.Replica); err != nil {
-				done(leader, err)
+// requestTransfer starts a transfer, or responds immediately if it is unnecessary or impossible.
+func (w *Worker) requestTransfer(q *Transfer) {
+	done := TransferDone{ID: q.ID, Err: ErrNotLeader}
+	if r := w.byShard[q.Shard]; r != nil {
+		done.Leader = r.group.LeaderNode()
+		switch i := slices.IndexFunc(r.group.Peers, func(p Peer) bool { return p.Node == q.To }); {
+		case done.Leader == q.To && q.To != 0:
+			done.Err = nil
+		case !r.readyLeader():
+		case r.transfer.busy():
+			done.Err = ErrTransferBusy
+		case i < 0:
+			done.Err = ErrTransferTarget
+		default:
+			if done.Err = r.transfer.start(q.ID, r.group.Peers[i].Replica); done.Err == nil {
+				return
 			}
-			return
 		}
 	}
-	done(leader, ErrTransferTarget)
+	w.out.Transfers = append(w.out.Transfers, done)
 }
 
-// startTransfer begins to hand the office to a replica.
-func (r *replica) startTransfer(id, to uint64) error {
-	p, ok := r.progress(to)
-	if !ok || !p.voter || !p.replicating || !p.active || to == r.id {
+func (t *transfer) active() bool { return t.phase != transferIdle }
+
+// busy reports whether the leader cannot start a transfer now.
+func (t *transfer) busy() bool { return t.r.leader.leaving() || t.r.leader.raft.ConfChangePending() }
+
+// start begins a transfer from a ready leader to the target replica.
+func (t *transfer) start(id, target uint64) error {
+	l := t.r.leader
+	if !l.raft.CanTransferTo(target) {
 		return ErrTransferTarget
 	}
-	m := transfer{phase: moveLeaseCheckpoint, id: id, to: to, deadline: r.w.now + r.w.electionTimeout()}
-	if r.m != nil {
-		if c := (shard.Command{Kind: shard.KindLeaseCheckpoint, LeaseCheckpoint: r.silent()}); len(c.LeaseCheckpoint) > 0 && len(c.LeaseCheckpoint) <= maxLeaseCheckpoint {
-			b := shard.Batch{Time: r.leaderTime(), WallMS: r.w.wall, Commands: []shard.Command{c}}
-			data := b.AppendTo(nil)
-			if r.rn.Step(&raftpb.Message{Type: raftpb.MsgProp.Enum(), From: new(r.id), Entries: []*raftpb.Entry{{Data: data}}}) != nil {
-				return ErrOverloaded
-			}
-			r.proposed++
-			m.handover, r.blockAcks = r.proposed, r.proposed
-			r.load++
-			r.loadBytes += cost(&c)
-			r.pending = append(r.pending, proposal{index: r.proposed, term: r.term, at: r.w.now, ops: []op{{kind: shard.KindLeaseCheckpoint}}, bytes: cost(&c)})
-		}
+	if l.servesLocks() && !l.leases.proposeCheckpoint() {
+		return ErrOverloaded
 	}
-	r.move = m
-	r.w.mark(r)
+	t.phase, t.id, t.target, t.deadline = transferCatchUp, id, target, t.w.now+t.r.group.ElectionTimeout()
+	t.r.Wake()
 	return nil
 }
 
-// silent lists what the registrations have left that were not heard from
-// within a third of their TTL. It omits empty registrations, so that an acquire
-// in flight can still raise their deadlines.
-func (r *replica) silent() []shard.Remaining {
-	left := r.leases.Silent(int64(r.w.now), func(reg shard.Registration) bool {
-		v, ok := r.m.Get(reg)
-		return ok && (v.NeedsLease() || mutantRaisedAfterRecord)
-	})
-	out := make([]shard.Remaining, 0, len(left))
-	for _, l := range left {
-		if v, ok := r.m.Get(l.Registration); ok {
-			out = append(out, shard.Remaining{Registration: l.Registration, Epoch: v.Epoch, Left: l.Left})
+// advance starts raft's transfer once the target has caught up, and handles timeouts.
+func (t *transfer) advance() {
+	l, now, tick := t.r.leader, t.w.now, Time(t.w.cfg.Tick)
+	switch timedOut := now >= t.deadline; {
+	case t.phase == transferCatchUp && timedOut:
+		t.abort(ErrTransferTarget)
+	case t.phase == transferCatchUp && len(l.proposer.inflight) == 0 && t.r.sm.Applied() >= l.raft.LastIndex:
+		if match, replicating := l.raft.Progress(t.target); replicating && match == l.raft.LastIndex {
+			// Raft aborts a transfer after one election timeout, which it counts in ticks.
+			t.phase, t.deadline = transferStarted, now+t.r.group.ElectionTimeout()+2*tick
+			t.r.group.Raft.TransferLeader(t.target)
 		}
-	}
-	return out
-}
-
-// advanceTransfer takes the next step of a transfer if it can be taken.
-func (r *replica) advanceTransfer() {
-	m := &r.move
-	switch m.phase {
-	case moveLeaseCheckpoint:
-		if !r.leading {
-			return
-		}
-		if r.w.now >= m.deadline {
-			r.failTransfer(ErrTransferTarget)
-			return
-		}
-		if len(r.pending) > 0 || r.applied() < r.proposed {
-			return
-		}
-		if p, ok := r.progress(m.to); !ok || !p.replicating || p.match != r.proposed {
-			return
-		}
-		// Raft gives a transfer up after an election timeout, counted in ticks.
-		m.phase, m.deadline = moveSent, r.w.now+r.w.electionTimeout()+2*Time(r.w.cfg.Tick)
-		r.rn.TransferLeader(m.to)
-	case moveSent:
-		if r.w.now < m.deadline {
-			return
-		}
-		if r.rn.BasicStatus().LeadTransferee != raft.None {
-			m.deadline = r.w.now + Time(r.w.cfg.Tick)
-			return
-		}
-		r.failTransfer(ErrTransferFailed)
-	case moveWatching:
-		if r.w.now >= m.deadline {
-			r.finishTransfer(0, ErrTransferFailed)
-		}
+	case t.phase == transferStarted && timedOut && l.raft.Transferring():
+		t.deadline = now + tick
+	case t.phase == transferStarted && timedOut:
+		t.abort(ErrTransferFailed)
+	case t.phase == transferSteppedDown && timedOut:
+		t.finish(0, ErrTransferFailed)
 	}
 }
 
-// failTransfer: this leader goes on. Acknowledgements resume once an entry
-// behind the LeaseCheckpoint has applied, so that no later leader can take it for the
-// last word.
-func (r *replica) failTransfer(err error) {
-	r.finishTransfer(r.w.cfg.Node, err)
-	r.forceTime = r.blockAcks != 0
+// abort ends a transfer while this replica is still the leader. It forces an entry after the lease
+// checkpoint, which invalidates the checkpoint for later leaders (W7) and unblocks renewals (W6).
+func (t *transfer) abort(err error) {
+	t.finish(t.w.cfg.Node, err)
+	t.r.leader.proposer.needEntry = t.r.leader.leases.barrier != 0
 }
 
-func (r *replica) finishTransfer(leader NodeID, err error) {
-	if r.move.id != 0 {
-		r.w.out.Transfers = append(r.w.out.Transfers, TransferDone{ID: r.move.id, Leader: leader, Err: err})
+// finish reports the result and rejects the parked commands. It does nothing if no transfer is active.
+func (t *transfer) finish(leader NodeID, err error) {
+	if t.id != 0 {
+		t.w.out.Transfers = append(t.w.out.Transfers, TransferDone{ID: t.id, Leader: leader, Err: err})
 	}
-	r.move = transfer{}
-	if !r.leading {
-		r.failQueue()
-	}
+	t.r.rejectQueued(t.parked)
+	t.phase, t.id, t.deadline, t.parked = transferIdle, 0, 0, nil
 }
 
-// loseTransfer: the office ended, by the transfer or otherwise.
-func (r *replica) loseTransfer() {
-	if r.move.phase != moveNone {
-		r.move.phase, r.move.deadline = moveWatching, r.w.now+3*r.w.electionTimeout()
-		r.watchTransfer()
-	}
-}
-
-// watchTransfer ends a transfer once it is known who leads.
-func (r *replica) watchTransfer() {
-	if r.move.phase != moveWatching || r.lead == raft.None {
+// steppedDown takes the former leader's command queue. It parks the queue during a transfer and rejects it otherwise.
+func (t *transfer) steppedDown(queue []queued) {
+	if !t.active() {
+		t.r.rejectQueued(queue)
 		return
 	}
-	var err error
-	if r.lead != r.move.to {
-		err = ErrOtherLeader
-	}
-	r.finishTransfer(r.node(r.lead), err)
+	t.phase, t.deadline, t.parked = transferSteppedDown, t.w.now+3*t.r.group.ElectionTimeout(), queue
+	t.observeLeader()
 }
 
-// ownEntryApplied unblocks acknowledgements (W6).
-func (r *replica) ownEntryApplied(e *raftpb.Entry) {
-	if r.blockAcks != 0 && e.GetTerm() == r.term && e.GetIndex() > r.blockAcks {
-		r.blockAcks = 0
-		if r.leases != nil {
-			r.leases.Shift(r.owedShift)
-		}
-		r.owedShift = 0
-		r.releaseHeld()
+// observeLeader finishes the transfer if this replica has stepped down and knows the new leader.
+func (t *transfer) observeLeader() {
+	switch g := t.r.group; {
+	case t.phase != transferSteppedDown || g.Lead == raft.None:
+	case g.Lead == t.target:
+		t.finish(g.LeaderNode(), nil)
+	default:
+		t.finish(g.LeaderNode(), ErrOtherLeader)
 	}
-}
-
-// giveUpTransfer ends a transfer that can't go on, because nothing applies here.
-func (r *replica) giveUpTransfer() {
-	if r.move.phase == moveLeaseCheckpoint || r.move.phase == moveSent {
-		r.failTransfer(ErrTransferFailed)
-	}
-}
-
-// bestTarget picks a voter to hand the office to: live, replicating, and with
-// the longest log; attempt rotates among equals. 0: there is none.
-func (r *replica) bestTarget(attempt int) uint64 {
-	type candidate struct{ id, match uint64 }
-	var cs []candidate
-	for _, p := range r.peers {
-		if _, down := r.w.down[p.Node]; p.Replica == r.id || down {
-			continue
-		}
-		if pr, ok := r.progress(p.Replica); ok && pr.voter && pr.replicating && pr.active {
-			cs = append(cs, candidate{p.Replica, pr.match})
-		}
-	}
-	if len(cs) == 0 {
-		return 0
-	}
-	best := slices.MaxFunc(cs, func(a, b candidate) int { return cmp.Compare(a.match, b.match) }).match
-	cs = slices.DeleteFunc(cs, func(c candidate) bool { return c.match < best })
-	return cs[(int(r.shard)+attempt)%len(cs)].id
-}
-
-const (
-	// drainTriesPerPeer bounds the attempts to hand one office over.
-	drainTriesPerPeer = 2
-	// drainGiveUpTicks is after how many ticks a replica counts as one that
-	// can't be handed over.
-	drainGiveUpTicks = 50
-)
-
-// drain hands every leadership over, a few at a time.
-func (w *Worker) drain(on bool) {
-	if !on {
-		if w.draining {
-			for _, r := range w.replicas {
-				r.drainTries, r.drainTicks = 0, 0
-			}
-		}
-		w.draining = false
-		return
-	}
-	w.draining = true
-	moving := 0
-	for _, r := range w.replicas {
-		if r.move.phase != moveNone {
-			moving++
-		}
-	}
-	for _, r := range w.replicas {
-		if !r.leading {
-			r.drainTicks = 0
-			continue
-		}
-		r.drainTicks += w.in.Ticks
-		if moving >= w.cfg.Limits.Transfers || !r.ready || r.move.phase != moveNone || r.giveUp != 0 || r.membersMoving() || r.hopeless() {
-			continue
-		}
-		to := r.bestTarget(r.drainTries)
-		if to == 0 {
-			continue
-		}
-		r.drainTries++
-		if r.startTransfer(0, to) == nil {
-			moving++
-		}
-	}
-}
-
-func (r *replica) hopeless() bool {
-	return r.drainTries >= drainTriesPerPeer*len(r.peers) || r.drainTicks >= drainGiveUpTicks || r.alone()
-}
-
-// alone: there is no other voter, or the connections to all of them broke.
-func (r *replica) alone() bool {
-	return !slices.ContainsFunc(r.peers, func(p Peer) bool {
-		_, down := r.w.down[p.Node]
-		return p.Replica != r.id && r.voter(p.Replica) && !down
-	})
-}
-
-// drained reports the end of draining.
-func (w *Worker) drained() {
-	if !w.draining {
-		return
-	}
-	for _, r := range w.replicas {
-		if r.leading && !(r.hopeless() && r.move.phase == moveNone) || r.move.phase == moveWatching {
-			return
-		}
-	}
-	w.out.Drained = true
 }

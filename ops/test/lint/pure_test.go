@@ -23,6 +23,7 @@ var pure = []string{
 	"placement/sketch",
 	"node/worker",
 	"node/lease",
+	"node/raftgroup",
 	"node/eventloop",
 	"node/exchange",
 	"node/lifecycle",

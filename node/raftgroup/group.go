@@ -1,0 +1,198 @@
+// Package raftgroup runs one member of a Raft group on etcd/raft with asynchronous storage writes. It
+// provides the in-memory log, message validation, early elections, conf changes and ReadIndex batching, and
+// does not interpret the content of normal entries.
+//
+// The package is pure: time and effects go through a Host. No type is safe for concurrent use. Numbers such
+// as W2 refer to the invariants of package worker, whose simulated clusters also test this package.
+package raftgroup
+
+import (
+	"slices"
+	"time"
+
+	"github.com/mortise-lock/mortise/node/logstore"
+	"github.com/mortise-lock/mortise/shard"
+	"go.etcd.io/raft/v3"
+	"go.etcd.io/raft/v3/raftpb"
+)
+
+// Time is a reading of the node's monotonic clock, or the difference of two, in nanoseconds.
+type Time int64
+
+// NodeID identifies a node. Zero means none or unknown.
+type NodeID uint64
+
+// Peer is a replica and the node that hosts it, which never changes.
+type Peer struct {
+	Replica uint64
+	Node    NodeID
+	// Learner is the listed or requested role. The group's applied configuration determines the actual one.
+	Learner bool
+}
+
+// Host supplies a Group with the time and executes its effects.
+type Host interface {
+	Now() Time
+	// NodeDown reports whether the connection to a node failed recently.
+	NodeDown(NodeID) bool
+	// Persist queues a write. The host passes writes to Group.Synced, in order, once they are durable.
+	Persist(logstore.Append)
+	// Send queues a message for a node, which is 0 if the recipient is not in Group.Peers.
+	Send(NodeID, *raftpb.Message)
+	// Wake signals that the group may have a Ready.
+	Wake()
+	Log(level int, msg string, args ...any)
+}
+
+// Config holds the settings of a Group.
+type Config struct {
+	// Tick is the interval between calls of Group.Tick. ElectionTick and HeartbeatTick are as in raft.Config.
+	Tick                        time.Duration
+	ElectionTick, HeartbeatTick int
+	// DebugLog enables raft's info and debug messages.
+	DebugLog bool
+}
+
+// Group is the local member of a Raft group.
+type Group struct {
+	ID uint64
+	// Peers maps replicas to nodes; messages to or from other replicas are dropped. The host keeps it
+	// current, in the same order on all members.
+	Peers []Peer
+	// Raft must not be given proposals directly: Leader tracks their indexes.
+	Raft *raft.RawNode
+	Log  *Log
+
+	// Term, Lead and State are as of the last Ready. Raft itself may be ahead.
+	Term, Lead uint64
+	State      raft.StateType
+
+	cfg        Config
+	host       Host
+	shard      shard.ID
+	leader     *Leader            // non-nil from BecomeLeader to StepDown
+	stored     logstore.HardState // last submitted; its commit index may lag (W11)
+	syncing    []Time             // submission times of the writes that await a sync
+	early      earlyCampaign
+	lastRead   readPosition
+	lastReadID uint64 // last ReadIndex context; not reused across terms
+}
+
+// New starts a member from its stored state. The caller's state machine must be at state.Base.Index.
+func New(cfg Config, host Host, state *logstore.ReplicaState, peers []Peer) (g *Group, err error) {
+	g = &Group{ID: state.Replica, Peers: slices.Clone(peers), Log: newLog(state), Term: state.HardState.Term,
+		cfg: cfg, host: host, shard: state.Shard}
+	g.Raft, err = raft.NewRawNode(&raft.Config{
+		ID:                        g.ID,
+		ElectionTick:              cfg.ElectionTick,
+		HeartbeatTick:             cfg.HeartbeatTick,
+		Storage:                   g.Log,
+		Applied:                   state.Base.Index,
+		AsyncStorageWrites:        true,
+		MaxSizePerMsg:             1 << 20,
+		MaxCommittedSizePerReady:  1 << 20,
+		MaxUncommittedEntriesSize: 64 << 20, // above the worker's admission limits
+		MaxInflightMsgs:           256,
+		MaxInflightBytes:          8 << 20,
+		CheckQuorum:               true,
+		PreVote:                   true,
+		ReadOnlyOption:            raft.ReadOnlySafe,
+		Logger:                    raftLogger{g},
+		DisableProposalForwarding: true,
+		StepDownOnRemoval:         true,
+	})
+	return g, err
+}
+
+// Initialized reports whether the member has a snapshot. Until then it has no log, configuration or vote (W13).
+func (g *Group) Initialized() bool { return g.Log.Base.Index != 0 }
+
+// ElectionTimeout returns the lower bound of the randomized election timeout.
+func (g *Group) ElectionTimeout() Time { return Time(g.cfg.ElectionTick) * Time(g.cfg.Tick) }
+
+// LeaderNode returns the node of the leader, or 0 if it is unknown.
+func (g *Group) LeaderNode() NodeID { return g.node(g.Lead) }
+
+// node returns the node of a replica, or 0 if it is not in Peers.
+func (g *Group) node(replica uint64) NodeID {
+	for _, p := range g.Peers {
+		if p.Replica == replica {
+			return p.Node
+		}
+	}
+	return 0
+}
+
+// Ready returns raft's next Ready and updates Term, Lead, State and Log.Hard from it. The caller applies the
+// committed entries and passes the other messages to Append or Send.
+func (g *Group) Ready() raft.Ready {
+	rd := g.Raft.Ready()
+	if !raft.IsEmptyHardState(rd.HardState) {
+		g.Term = rd.HardState.GetTerm()
+		g.Log.Hard = logstore.HardState{Term: g.Term, Vote: rd.HardState.GetVote(), Commit: rd.HardState.GetCommit()}
+	}
+	if rd.SoftState != nil {
+		g.Lead, g.State = rd.SoftState.Lead, rd.SoftState.RaftState
+	}
+	return rd
+}
+
+// Append handles a MsgStorageAppend. If it carries a snapshot, the caller must already have reset Log to it.
+// Its responses are withheld until Synced (W1).
+func (g *Group) Append(m *raftpb.Message) {
+	a := logstore.Append{Entries: m.GetEntries(), Responses: m.GetResponses(), NeedSync: len(m.GetResponses()) > 0}
+	if m.Term != nil || m.Vote != nil || m.Commit != nil || len(a.Entries) > 0 && g.Log.Hard.Commit > g.stored.Commit {
+		a.HardState = new(g.Log.Hard) // W12
+	}
+	if !raft.IsEmptySnap(m.GetSnapshot()) {
+		a.Base, a.ResetLog, a.NeedSync = new(g.Log.Base), true, true
+	} else if h := a.HardState; len(a.Entries) == 0 && !a.NeedSync && h != nil && h.Term == g.stored.Term && h.Vote == g.stored.Vote {
+		return // only the commit index changed; the next write includes it (W11)
+	}
+	g.Log.append(a.Entries)
+	if g.leader != nil && g.State == raft.StateLeader {
+		g.leader.checkAppended(a.Entries)
+	}
+	g.Submit(a)
+}
+
+// Submit fills in the shard and replica of a write and passes it to the host.
+func (g *Group) Submit(a logstore.Append) {
+	a.Shard, a.Replica = g.shard, g.ID
+	if a.NeedSync {
+		g.syncing = append(g.syncing, g.host.Now())
+	}
+	if a.HardState != nil {
+		g.stored = *a.HardState
+	}
+	g.host.Persist(a)
+}
+
+// Synced delivers the responses of a write that has become durable.
+func (g *Group) Synced(a *logstore.Append) {
+	if a.NeedSync && len(g.syncing) > 0 {
+		g.syncing = g.syncing[1:]
+	}
+	for _, m := range a.Responses {
+		if m.GetTo() == g.ID {
+			_ = g.Raft.Step(m)
+		} else {
+			g.Send(m)
+		}
+	}
+}
+
+// SyncDelay returns the age of the oldest write that awaits a sync, or 0 if there is none.
+func (g *Group) SyncDelay() Time {
+	if len(g.syncing) == 0 {
+		return 0
+	}
+	return g.host.Now() - g.syncing[0]
+}
+
+// DiscountPause excludes a process pause of length d from SyncDelay.
+func (g *Group) DiscountPause(d Time) {
+	for i := range g.syncing {
+		g.syncing[i] += d
+	}
+}

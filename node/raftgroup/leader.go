@@ -1,0 +1,132 @@
+package raftgroup
+
+import (
+	"fmt"
+	"slices"
+	"time"
+
+	"go.etcd.io/raft/v3/raftpb"
+)
+
+// CommitNotifyInterval is the minimum interval between appends that only carry the commit index. Other
+// appends and heartbeats carry it too, and no request waits for a follower to apply.
+const CommitNotifyInterval = Time(100 * time.Millisecond)
+
+// Leader is the replication state of one term of leadership.
+type Leader struct {
+	// FirstIndex is the index of the term's first entry.
+	FirstIndex uint64
+	// LastIndex is the index of the last proposal. It is ahead of Log.Last until the next Ready.
+	LastIndex uint64
+
+	g           *Group
+	followers   map[uint64]*follower // by replica ID, once they have responded
+	pendingConf uint64               // index of this term's unapplied conf change, or 0
+
+	resigningSince Time // 0 unless resigning
+	resignAttempts int
+	muted          bool // appends and heartbeats are dropped
+}
+
+// follower records the leader's traffic with one follower.
+type follower struct {
+	ackedIndex, sentIndex uint64
+	lastResponse          Time
+	lastEmptyAppend       Time
+	lastReadHeartbeat     Time // last heartbeat with a ReadIndex context
+}
+
+// BecomeLeader starts a term of leadership. entries are those of the Ready that reported the election.
+func (g *Group) BecomeLeader(entries []*raftpb.Entry) *Leader {
+	i := slices.IndexFunc(entries, func(e *raftpb.Entry) bool { return e.GetTerm() == g.Term })
+	if i < 0 {
+		panic(fmt.Sprintf("raftgroup: shard %d: new leader has no entry of term %d", g.shard, g.Term))
+	}
+	g.early = earlyCampaign{}
+	g.leader = &Leader{g: g, FirstIndex: entries[i].GetIndex(), LastIndex: entries[len(entries)-1].GetIndex(),
+		followers: make(map[uint64]*follower)}
+	return g.leader
+}
+
+// StepDown discards the Leader. Call it after handling the Ready that reported the loss of leadership.
+func (g *Group) StepDown() { g.leader = nil }
+
+// Propose appends copies of the entries after LastIndex. It returns false if raft dropped them all: it has
+// stepped down, is transferring leadership, or has too many uncommitted entries.
+func (l *Leader) Propose(entries ...*raftpb.Entry) bool {
+	if l.g.Raft.Step(&raftpb.Message{Type: raftpb.MsgProp.Enum(), From: new(l.g.ID), Entries: entries}) != nil {
+		return false
+	}
+	l.LastIndex += uint64(len(entries))
+	return true
+}
+
+// checkAppended asserts that LastIndex matches the log (W2). The only entry that raft proposes on its own
+// during a term is the one that leaves a joint configuration.
+func (l *Leader) checkAppended(es []*raftpb.Entry) {
+	last := l.g.Log.Last()
+	if l.g.Joint() && last == l.LastIndex+1 {
+		if e := es[len(es)-1]; e.GetType() == raftpb.EntryConfChangeV2 && len(e.GetData()) == 0 {
+			l.LastIndex, l.pendingConf = last, last
+		}
+	}
+	if last != l.LastIndex {
+		panic(fmt.Sprintf("raftgroup: shard %d: leader's log ends at index %d, want %d", l.g.shard, last, l.LastIndex))
+	}
+}
+
+func (l *Leader) recordResponse(m *raftpb.Message) {
+	f, now := l.followers[m.GetFrom()], l.g.host.Now()
+	if f == nil {
+		f = &follower{lastEmptyAppend: now - CommitNotifyInterval}
+		l.followers[m.GetFrom()] = f
+	}
+	f.lastResponse = now
+	if m.GetType() == raftpb.MsgAppResp && !m.GetReject() {
+		f.ackedIndex = max(f.ackedIndex, m.GetIndex())
+	}
+}
+
+// active reports whether a follower responded within an election timeout. Raft's RecentActive is unsuitable,
+// because CheckQuorum periodically clears it for all followers.
+func (l *Leader) active(replica uint64) bool {
+	f := l.followers[replica]
+	return f != nil && l.g.host.Now()-f.lastResponse <= l.g.ElectionTimeout()
+}
+
+// suppress reports whether to drop an outbound message.
+func (l *Leader) suppress(m *raftpb.Message) bool {
+	switch f := l.followers[m.GetTo()]; m.GetType() {
+	case raftpb.MsgApp:
+		// During a conf change, commits are announced immediately: followers use the configuration that they
+		// have applied, and this leader may be about to step down.
+		return l.muted || f != nil && !l.ConfChangePending() && f.redundantAppend(m, l.g.host.Now())
+	case raftpb.MsgHeartbeat:
+		return l.muted || f != nil && f.redundantHeartbeat(m, l.g.host.Now(), &l.g.cfg)
+	}
+	return false
+}
+
+// redundantAppend rate-limits empty appends that would only advance the follower's commit index. One per
+// CommitNotifyInterval is sent, so that raft's probes complete and a lost append is detected.
+func (f *follower) redundantAppend(m *raftpb.Message, now Time) bool {
+	switch n := len(m.GetEntries()); {
+	case n > 0:
+		f.sentIndex = m.GetEntries()[n-1].GetIndex()
+	case m.GetIndex() != f.ackedIndex && m.GetIndex() != f.sentIndex:
+	case now-f.lastEmptyAppend < CommitNotifyInterval:
+		return true
+	default:
+		f.lastEmptyAppend = now
+	}
+	return false
+}
+
+// redundantHeartbeat reports whether m is a plain heartbeat within one heartbeat interval of a ReadIndex heartbeat.
+func (f *follower) redundantHeartbeat(m *raftpb.Message, now Time, cfg *Config) bool {
+	if len(m.GetContext()) > 0 {
+		f.lastReadHeartbeat = now
+		return false
+	}
+	return f.lastReadHeartbeat != 0 && now-f.lastReadHeartbeat < Time(cfg.HeartbeatTick)*Time(cfg.Tick)-Time(cfg.Tick)/2
+}

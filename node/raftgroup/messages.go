@@ -1,0 +1,103 @@
+package raftgroup
+
+import (
+	"encoding/binary"
+
+	"go.etcd.io/raft/v3"
+	"go.etcd.io/raft/v3/raftpb"
+)
+
+// Valid reports whether m is well-formed and comes from a replica on the given node. Raft assumes both, and
+// panics on some violations.
+func (g *Group) Valid(from NodeID, m *raftpb.Message) bool {
+	if m.GetTo() != g.ID || m.GetFrom() == g.ID || g.node(m.GetFrom()) != from || from == 0 || m.GetTerm() == 0 {
+		return false
+	}
+	switch m.GetType() {
+	case raftpb.MsgVote, raftpb.MsgPreVote:
+		return g.Initialized() // W13
+	case raftpb.MsgVoteResp, raftpb.MsgPreVoteResp, raftpb.MsgTimeoutNow, raftpb.MsgHeartbeat:
+		return true
+	case raftpb.MsgHeartbeatResp:
+		return len(m.GetContext()) == 0 || m.GetTerm() < g.Term || g.lastRead.covers(m)
+	case raftpb.MsgAppResp:
+		return m.GetReject() || m.GetTerm() < g.Term || m.GetIndex() <= g.Log.Last()
+	case raftpb.MsgSnap:
+		md := m.GetSnapshot().GetMetadata()
+		return md.GetIndex() > 0 && md.GetTerm() > 0 && md.GetTerm() <= m.GetTerm() && len(md.GetConfState().GetVoters()) > 0
+	case raftpb.MsgApp:
+		return validAppend(m)
+	}
+	return false
+}
+
+func validAppend(m *raftpb.Message) bool {
+	if m.GetIndex() == 0 {
+		return false // every log starts after a snapshot
+	}
+	index, term := m.GetIndex(), m.GetLogTerm()
+	for _, e := range m.GetEntries() {
+		index++
+		if e.GetIndex() != index || e.GetTerm() < term || e.GetTerm() > m.GetTerm() {
+			return false
+		}
+		term = e.GetTerm()
+	}
+	return true
+}
+
+// Step passes a peer's message to raft. The message must have passed Valid and Log.Verify.
+func (g *Group) Step(m *raftpb.Message) {
+	switch m.GetType() {
+	case raftpb.MsgVote, raftpb.MsgPreVote:
+		if g.leader == nil && g.Lead != raft.None && g.host.NodeDown(g.LeaderNode()) {
+			// With CheckQuorum, raft would ignore candidates until the unreachable leader's lease expires.
+			_ = g.Raft.ForgetLeader()
+		}
+	case raftpb.MsgAppResp, raftpb.MsgHeartbeatResp:
+		if g.leader != nil && m.GetTerm() == g.Term {
+			g.leader.recordResponse(m)
+		}
+	}
+	_ = g.Raft.Step(m) // an error means that raft ignored the message
+}
+
+// Send passes an outbound message to the host, unless it is redundant or the leader is muted.
+func (g *Group) Send(m *raftpb.Message) {
+	// Raft forwards a MsgReadIndex if it has just stepped down. Those reads fail locally instead.
+	if m.GetType() == raftpb.MsgReadIndex || g.leader != nil && g.leader.suppress(m) {
+		return
+	}
+	node := g.node(m.GetTo())
+	if node != 0 && m.GetType() == raftpb.MsgHeartbeat {
+		g.lastRead.sent(m)
+		if term, err := g.Log.Term(m.GetCommit()); err == nil {
+			m.LogTerm = &term // for the follower's Log.Verify; raft ignores this field of a heartbeat
+		}
+	}
+	g.host.Send(node, m)
+}
+
+// ReportUnreachable informs raft that a message to the node was dropped.
+func (g *Group) ReportUnreachable(n NodeID) {
+	for _, p := range g.Peers {
+		if g.leader != nil && p.Node == n && p.Replica != g.ID {
+			g.Raft.ReportUnreachable(p.Replica)
+		}
+	}
+}
+
+// readPosition is the newest ReadIndex position sent in a heartbeat's context. Raft uses the position that
+// followers echo as a slice bound without checking it.
+type readPosition struct{ term, position uint64 }
+
+func (p *readPosition) sent(heartbeat *raftpb.Message) {
+	if c := heartbeat.GetContext(); len(c) == 8 {
+		*p = readPosition{heartbeat.GetTerm(), binary.LittleEndian.Uint64(c)}
+	}
+}
+
+func (p *readPosition) covers(response *raftpb.Message) bool {
+	c := response.GetContext()
+	return len(c) == 8 && response.GetTerm() == p.term && binary.LittleEndian.Uint64(c) <= p.position
+}

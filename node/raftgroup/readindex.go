@@ -1,0 +1,83 @@
+package raftgroup
+
+import (
+	"encoding/binary"
+	"slices"
+
+	"go.etcd.io/raft/v3"
+)
+
+// ReadQueue batches items of type T into ReadIndex rounds for one term of leadership. At most one round is in
+// flight, and an item only joins a round that starts after it was added. The zero value is ready to use.
+type ReadQueue[T any] struct {
+	next   []T
+	urgent bool // the round for next is due
+
+	inflight []T
+	id       uint64 // context of the round in flight, or 0
+	deadline Time
+	timeouts int // consecutive rounds that timed out
+
+	confirmed []confirmedRound[T]
+}
+
+type confirmedRound[T any] struct {
+	index uint64
+	items []T
+}
+
+// Add queues an item for the next round. That round is not due until Flush is called.
+func (q *ReadQueue[T]) Add(item T) { q.next = append(q.next, item) }
+
+// Flush makes the next round due. It returns false if no items are queued.
+func (q *ReadQueue[T]) Flush() bool {
+	q.urgent = len(q.next) > 0
+	return q.urgent
+}
+
+// Len returns the number of unconfirmed items.
+func (q *ReadQueue[T]) Len() int { return len(q.next) + len(q.inflight) }
+
+// Unconfirmed returns the unconfirmed items, oldest first.
+func (q *ReadQueue[T]) Unconfirmed() []T { return slices.Concat(q.inflight, q.next) }
+
+// Deadline returns the time at which the round in flight times out, or 0 if there is none.
+func (q *ReadQueue[T]) Deadline() Time { return q.deadline }
+
+// Start starts a round if one is due, and reports whether it did. A round that timed out is retried under a
+// new context. The timeout is half an election timeout and backs off exponentially, since a group may span
+// regions.
+func (q *ReadQueue[T]) Start(g *Group) bool {
+	if q.id != 0 && g.host.Now() >= q.deadline {
+		q.timeouts++
+		q.next = append(q.inflight, q.next...)
+	} else if q.id != 0 || !q.urgent {
+		return false
+	}
+	q.inflight, q.next, q.urgent = q.next, nil, false
+	g.lastReadID++
+	q.id, q.deadline = g.lastReadID, g.host.Now()+g.ElectionTimeout()/2<<min(q.timeouts, 3)
+	g.Raft.ReadIndex(binary.LittleEndian.AppendUint64(nil, q.id))
+	return true
+}
+
+// Confirm processes the read states of a Ready. It ignores those of retried rounds and earlier terms.
+func (q *ReadQueue[T]) Confirm(states []raft.ReadState) {
+	for _, s := range states {
+		if q.id != 0 && len(s.RequestCtx) == 8 && binary.LittleEndian.Uint64(s.RequestCtx) == q.id {
+			q.confirmed = append(q.confirmed, confirmedRound[T]{s.Index, q.inflight})
+			q.inflight, q.id, q.deadline, q.timeouts = nil, 0, 0, 0
+		}
+	}
+}
+
+// Release removes the confirmed items whose read index is at most applied and passes them to f, oldest first.
+func (q *ReadQueue[T]) Release(applied uint64, f func(*T)) {
+	for len(q.confirmed) > 0 && q.confirmed[0].index <= applied {
+		items := q.confirmed[0].items
+		q.confirmed = q.confirmed[1:]
+		for i := range items {
+			f(&items[i])
+		}
+	}
+}

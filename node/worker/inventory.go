@@ -1,0 +1,81 @@
+package worker
+
+import (
+	"encoding/binary"
+	"slices"
+
+	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
+	"github.com/mortise-lock/mortise/shard"
+)
+
+// inventoryPartBytes is the approximate size of one message of an inventory.
+const inventoryPartBytes = 256 << 10
+
+// serveInventories serves at least one waiting inventory, and more while the step's budget lasts.
+func (rd *reader) serveInventories() {
+	for len(rd.inventories) > 0 {
+		rd.serve(&rd.inventories[0])
+		if rd.inventories = rd.inventories[1:]; rd.w.budget <= 0 {
+			rd.r.yield()
+			return
+		}
+	}
+}
+
+// inventory sends a registration's holds and waits in parts, and leaves the last part in resp. It omits
+// frozen names, which this shard's renewals no longer cover (W18).
+func (rd *reader) inventory(s StreamID, q *nodev1.Inventory, resp *nodev1.Response) {
+	reg := shard.Registration(q.Registration)
+	delta, isDelta := rd.r.m.InventorySince(reg, q.SinceEpoch, inventoryPartBytes/binary.MaxVarintLen64)
+	epoch, holds, waits, ok := delta.Epoch, delta.Holds, delta.Waits, isDelta
+	if !isDelta {
+		epoch, holds, waits, ok = rd.r.m.Inventory(reg)
+	}
+	if !ok {
+		res := shard.Result{Status: shard.StatusNoRegistration}
+		if to := rd.r.m.MovedTo(reg); len(to) > 0 {
+			res.Status, res.Shard = shard.StatusMoved, to[len(to)-1]
+		}
+		resp.Failure, resp.MovedTo = rd.r.failure(&op{reg: reg}, &res), uint32(res.Shard)
+		return
+	}
+	rd.w.budget -= len(holds) + len(waits) + len(delta.Scope)
+	movedTo, frozen := shardIDs(rd.r.m.Elsewhere(reg)), rd.r.m.FrozenSlices()
+	isFrozen := func(name string) bool {
+		return slices.ContainsFunc(frozen, func(f shard.FrozenSlice) bool { return f.Selector.Contains(name) })
+	}
+	holds = slices.DeleteFunc(holds, func(h shard.InventoryHold) bool { return isFrozen(h.Name) })
+	waits = slices.DeleteFunc(waits, func(x shard.InventoryWait) bool { return isFrozen(x.Name) })
+	var inv *lockv1.InventoryEvent
+	var part uint32
+	size := 0
+	startPart := func() {
+		inv, size = &lockv1.InventoryEvent{Shard: uint32(rd.r.shard), Registration: uint64(reg), Epoch: epoch, Part: part, MovedToShards: movedTo}, 0
+		part++
+	}
+	reserve := func(name string) {
+		const overhead = 24
+		if size += len(name) + overhead; size > inventoryPartBytes {
+			inv.More = true
+			rd.w.respond(s, &nodev1.Response{Id: resp.Id, Result: &nodev1.Response_Inventory{Inventory: inv}})
+			startPart()
+		}
+	}
+	startPart()
+	for _, h := range holds {
+		reserve(h.Name)
+		inv.Holds = append(inv.Holds, &lockv1.InventoryHold{Seq: h.Acquire.Seq, Name: h.Name, Token: uint64(h.Token)})
+	}
+	for _, x := range waits {
+		reserve(x.Name)
+		inv.Waits = append(inv.Waits, &lockv1.InventoryWait{Seq: x.Acquire.Seq, Name: x.Name})
+	}
+	if mutantDeltaWithoutScope {
+		delta.Scope = nil
+	}
+	if isDelta {
+		inv.Delta = &lockv1.InventoryDelta{Scope: delta.Scope, Checksum: delta.Checksum}
+	}
+	resp.Result = &nodev1.Response_Inventory{Inventory: inv}
+}

@@ -1,0 +1,206 @@
+package worker
+
+import (
+	"slices"
+	"time"
+
+	"github.com/mortise-lock/mortise/node/raftgroup"
+	"github.com/mortise-lock/mortise/shard"
+	"go.etcd.io/raft/v3/raftpb"
+)
+
+// leader holds the state of one term of leadership. It is created on election and dropped on step-down, so no
+// field needs resetting. The meta shard uses only raft, ready, proposer and reads.
+//
+// It still exists while the Ready that deposes it is handled. The group's Term may then already be the successor's.
+type leader struct {
+	w    *Worker
+	r    *replica
+	raft *raftgroup.Leader
+	// ready is set once the term's first entry has applied, and with it all entries of earlier terms (W3).
+	ready bool
+	clock leaderClock
+
+	proposer  proposer
+	responder responder
+	leases    lessor
+	reads     reader
+	lists     lister
+	source    migrationSource
+	throttle  hotLockThrottle
+	limiter   nameLimiter
+	stats     loadStats
+}
+
+// owners links a component of a leader to the objects that contain it.
+type owners struct {
+	w *Worker
+	r *replica
+	l *leader
+}
+
+// leaderClock maps the node's clock to leader time, which was base at node time at.
+type leaderClock struct {
+	base shard.LeaderTime
+	at   Time
+}
+
+// leaderTime returns the current leader time, which continues from the largest time in the log.
+func (l *leader) leaderTime() shard.LeaderTime {
+	return l.clock.base + shard.LeaderTime(l.w.now-l.clock.at)
+}
+
+// becomeLeader creates the leader state. entries are those of the Ready that reported the election.
+func (r *replica) becomeLeader(entries []*raftpb.Entry) {
+	r.leader = new(leader)
+	o := owners{r.w, r, r.leader}
+	*r.leader = leader{
+		w:         r.w,
+		r:         r,
+		raft:      r.group.BecomeLeader(entries),
+		clock:     leaderClock{base: r.sm.Time(), at: r.w.now},
+		proposer:  proposer{owners: o, lastProposed: r.w.now},
+		responder: responder{owners: o, waiters: map[waitKey]waiter{}, streams: map[shard.Registration]StreamID{}},
+		leases:    lessor{owners: o},
+		reads:     reader{owners: o},
+		lists:     lister{owners: o},
+		source:    migrationSource{owners: o},
+	}
+	r.w.counters.LeaderChanges++
+	if r.group.Term != r.plannedTerm {
+		r.w.counters.UnplannedElections++
+	}
+}
+
+// stepDown drops the leader state and fails all requests that depend on it (W8).
+func (r *replica) stepDown() {
+	l := r.leader
+	r.leader = nil
+	r.group.StepDown()
+	for i := range l.proposer.inflight {
+		r.failProposal(&l.proposer.inflight[i])
+	}
+	l.responder.failWaiters()
+	l.reads.failAll()
+	l.lists.failAll()
+	r.transfer.steppedDown(l.proposer.queue)
+	r.rejectQueued(l.proposer.internal)
+	l.source.span.closeExport()
+	r.former.keep(l.leases.table)
+}
+
+// maybeBecomeReady starts serving if the applied entry e is the first of the term.
+func (l *leader) maybeBecomeReady(e *raftpb.Entry) {
+	if e.GetIndex() != l.raft.FirstIndex || e.GetTerm() != l.r.group.Term {
+		return
+	}
+	l.ready = true
+	if t := l.r.sm.Time(); t > l.leaderTime() {
+		l.clock = leaderClock{base: t, at: l.w.now}
+	}
+	if l.servesLocks() {
+		l.leases.start()
+	}
+}
+
+// servesLocks reports whether this is the ready leader of a lock shard.
+func (l *leader) servesLocks() bool { return l.ready && l.r.m != nil }
+
+// leaving reports whether the leader is giving up leadership. It then proposes no commands: raft drops
+// proposals during a transfer, and a lease checkpoint must remain the last entry.
+func (l *leader) leaving() bool {
+	return l.r.transfer.active() || l.raft.Resigning() || l.raft.Outgoing()
+}
+
+// advance submits the proposals and the ReadIndex round that are due.
+func (l *leader) advance() {
+	l.leases.expire()
+	l.r.transfer.advance()
+	l.source.advance()
+	l.r.sm.propose(&l.proposer)
+	// Raft would postpone a ReadIndex until the term's first entry has committed.
+	if l.ready && l.reads.queue.Start(l.r.group) {
+		l.w.counters.Rounds++
+	}
+}
+
+// nextDeadline returns the next time at which advance has work without new input, or 0.
+func (l *leader) nextDeadline() Time {
+	if !l.servesLocks() {
+		return 0
+	}
+	expiry, _ := l.leases.table.Next()
+	return earliest(Time(expiry), l.proposer.nextDeadline(), l.reads.queue.Deadline(), l.source.nextDeadline())
+}
+
+func (l *leader) tick() {
+	// Renewals and batchable inventories share one ReadIndex round per heartbeat interval, which replaces the
+	// plain heartbeat.
+	if l.w.ticks%uint64(l.w.cfg.HeartbeatTick) == 0 && l.reads.queue.Flush() {
+		l.r.Wake()
+	}
+	l.checkDisk()
+	if l.ready {
+		l.raft.MaybeLeaveJoint(l.r.sm.Applied())
+	}
+}
+
+// checkDisk resigns while the local disk is stalled. Followers could still commit entries, but this leader
+// could not apply them or respond.
+func (l *leader) checkDisk() {
+	delay := time.Duration(l.r.group.SyncDelay())
+	if delay < l.w.cfg.DiskStall && !l.w.in.DiskStalled {
+		l.raft.CancelResign()
+		return
+	}
+	if !l.raft.Resigning() {
+		l.w.counters.DiskStalls++
+		l.r.Log(raftgroup.LevelWarn, "disk is slow: giving up the leadership", "stalled_ms", delay.Milliseconds())
+		if l.r.transfer.active() {
+			l.r.transfer.abort(ErrTransferFailed)
+		}
+	}
+	l.raft.Resign()
+}
+
+// applied responds to the commands of an applied lock shard entry and delivers its events.
+func (l *leader) applied(e *raftpb.Entry, size int, out *shard.Outcome) {
+	l.stats.Commands += uint64(len(out.Results))
+	l.stats.Bytes += uint64(size)
+	l.maybeBecomeReady(e)
+	// A leader that is deposed before it is ready has no lease table to respond from, although its proposals
+	// may apply in the same step. They fail as OUTCOME_UNKNOWN.
+	var p proposal
+	if l.ready {
+		p = l.proposer.take(e)
+	}
+	if p.index != 0 && slices.ContainsFunc(out.Events, func(ev shard.Event) bool { return ev.Kind == shard.EventGranted }) {
+		l.throttle.granted(l.w.now, p.at, l.w.counters.AppliedCommands-l.stats.Commands)
+	}
+	for i := range p.ops {
+		l.complete(&p.ops[i], &out.Results[i], p.at)
+	}
+	for i := range out.Events {
+		l.responder.notify(&out.Events[i], p.at)
+	}
+	l.leases.maybeUnblock(e)
+}
+
+// complete routes a command's result to the component or client that issued it.
+func (l *leader) complete(o *op, res *shard.Result, proposed Time) {
+	switch o.kind {
+	case shard.KindExpire:
+		if res.Status != shard.StatusOK {
+			l.leases.table.CancelExpiry(o.reg) // retried if the deadline is still in the past
+		}
+	case shard.KindWaitOver, shard.KindLeave, shard.KindWake:
+		l.proposer.pendingTimers--
+	case shard.KindLeaseCheckpoint:
+	case shard.KindFreeze, shard.KindPurge, shard.KindUnfreeze, shard.KindAssign:
+		l.source.applied(o, res, proposed)
+	case shard.KindBegin, shard.KindImport, shard.KindReject:
+		l.w.out.MigrationStepsDone = append(l.w.out.MigrationStepsDone, MigrationStepDone{ID: o.id, Result: *res})
+	default:
+		l.responder.respond(o, res, proposed)
+	}
+}

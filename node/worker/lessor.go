@@ -1,0 +1,166 @@
+package worker
+
+import (
+	"github.com/mortise-lock/mortise/node/lease"
+	"github.com/mortise-lock/mortise/shard"
+	"go.etcd.io/raft/v3/raftpb"
+)
+
+// maxIdleRegistrations is the shard size from which empty registrations expire, so that those of dead clients
+// cannot exhaust shard.Limits.Registrations.
+const maxIdleRegistrations = 150_000
+
+// lessor renews and expires the leases of a lock shard during one term.
+type lessor struct {
+	owners
+	table *lease.Table // nil until the leader is ready
+	// barrier is non-zero while a lease checkpoint or a Freeze has recorded the deadlines. Renewals are
+	// blocked until an entry of this term with a greater index applies (W6).
+	barrier uint64
+	// deferred holds the renewals that wait for the leader to become ready (W3) or for the barrier.
+	deferred []readItem
+	// deferredPause is the total length of the process pauses since the barrier was set, in nanoseconds.
+	deferredPause int64
+}
+
+// leaseCheckpoint is an applied LeaseCheckpoint command and its log index.
+type leaseCheckpoint struct {
+	index     uint64
+	remaining []shard.Remaining
+}
+
+// start builds the lease table. Every registration gets a full TTL, unless a lease checkpoint directly
+// precedes the term's first entry and records less (W7).
+func (ls *lessor) start() {
+	r, now := ls.r, int64(ls.w.now)
+	ls.table = lease.NewTable(int(r.m.Stats().Registrations))
+	for v := range r.m.Registrations {
+		ls.table.Grant(v.Registration, v.TTL, now)
+	}
+	if mutantFormerLeases && r.former.table() != nil {
+		ls.table = r.former.table()
+	}
+	if r.checkpoint.index == ls.l.raft.FirstIndex-1 || mutantStaleLeaseCheckpoint {
+		for _, c := range r.checkpoint.remaining {
+			if v, ok := r.m.Get(c.Registration); ok && v.Epoch == c.Epoch {
+				ls.table.Cap(c.Registration, c.Left, now)
+			}
+		}
+	}
+	ls.resumeDeferred()
+}
+
+// blocked reports whether renewals must not move deadlines now (W3, W6).
+func (ls *lessor) blocked() bool { return ls.table == nil || ls.barrier != 0 }
+
+// maybeUnblock lifts the barrier if the applied entry e is beyond it (W6).
+func (ls *lessor) maybeUnblock(e *raftpb.Entry) {
+	if ls.barrier != 0 && e.GetTerm() == ls.r.group.Term && e.GetIndex() > ls.barrier {
+		ls.table.Shift(ls.deferredPause)
+		ls.barrier, ls.deferredPause = 0, 0
+		ls.resumeDeferred()
+	}
+}
+
+// resumeDeferred processes the deferred renewals as if they arrived now. That is safe because clients measure
+// their leases from the earlier send time.
+func (ls *lessor) resumeDeferred() {
+	for _, it := range ls.deferred {
+		ls.table.Renew(it.reg, int64(ls.w.now))
+		ls.l.reads.queue.Add(it)
+		ls.l.reads.queue.Flush()
+	}
+	ls.deferred = nil
+}
+
+// extendForPause extends all deadlines by d, the length of a process pause.
+func (ls *lessor) extendForPause(d int64) {
+	if ls.barrier != 0 {
+		ls.deferredPause += d // a successor may be using the recorded deadlines (W6)
+	} else if ls.table != nil {
+		ls.table.Shift(d)
+	}
+}
+
+// observe updates the lease table for an applied event.
+func (ls *lessor) observe(ev *shard.Event) {
+	switch now := int64(ls.w.now); ev.Kind {
+	case shard.EventRegistered:
+		ls.table.Grant(ev.Registration, ev.TTL, now)
+		if ev.Shard != 0 { // created by a migration; the EventImported that follows sets the deadline
+			ls.table.Cap(ev.Registration, 0, now)
+		}
+	case shard.EventImported:
+		if !(mutantIdleAfterImport && ls.table.Idle(ev.Registration)) {
+			ls.table.Extend(ev.Registration, ev.Left, now)
+		}
+	case shard.EventRegistrationEnded:
+		ls.table.Forget(ev.Registration)
+	}
+}
+
+// activate starts the lease of a registration that an acquire made non-empty (W20).
+func (ls *lessor) activate(reg shard.Registration, proposed Time) {
+	if !(mutantIdleAfterAcquire && ls.table.Idle(reg)) {
+		ls.table.Activate(reg, int64(proposed), ls.barrier != 0 && !mutantRaisedAfterRecord)
+	}
+}
+
+// expire queues an Expire for each registration whose deadline has passed. The command has no effect in
+// another term or epoch, so a deposed leader cannot expire a registration (W5).
+func (ls *lessor) expire() {
+	w, m, p := ls.w, ls.r.m, &ls.l.proposer
+	if ls.blocked() || !p.canPropose() || len(p.internal) > 0 {
+		return
+	}
+	w.expired = ls.table.Expired(int64(w.now), w.cfg.Limits.ExpirePerEntry, w.expired[:0])
+	for _, reg := range w.expired {
+		switch v, ok := m.Get(reg); {
+		case !ok:
+			ls.table.Forget(reg)
+		case !v.NeedsLease() && ls.table.Len() < maxIdleRegistrations && len(m.MovedTo(reg)) == 0:
+			// An empty registration goes idle, unless it is the source of a recent migration. That one
+			// expires, so that a client that missed the migration learns that its waits may have lost their
+			// positions.
+			ls.table.Suspend(reg)
+		default:
+			p.enqueueInternal(shard.Command{Kind: shard.KindExpire, Registration: reg, Epoch: v.Epoch, Term: ls.r.group.Term}, 0)
+		}
+	}
+}
+
+// checkpoint returns the remaining lease times of the registrations that were not renewed within a third of
+// their TTL. It omits empty registrations, so that an acquire in flight can still raise their deadlines.
+func (ls *lessor) checkpoint() []shard.Remaining {
+	left := ls.table.Checkpoint(int64(ls.w.now), func(reg shard.Registration) bool {
+		v, ok := ls.r.m.Get(reg)
+		return ok && (v.NeedsLease() || mutantRaisedAfterRecord)
+	})
+	out := make([]shard.Remaining, 0, len(left))
+	for _, l := range left {
+		if v, ok := ls.r.m.Get(l.Registration); ok {
+			out = append(out, shard.Remaining{Registration: l.Registration, Epoch: v.Epoch, Left: l.Left})
+		}
+	}
+	return out
+}
+
+// maxCheckpointLeases bounds the size of a lease checkpoint. Above it, a transfer proceeds without a
+// checkpoint and all registrations get a full TTL.
+const maxCheckpointLeases = 16384
+
+// proposeCheckpoint proposes a lease checkpoint, if one is needed, and blocks renewals (W6). It returns false
+// if raft dropped the proposal.
+func (ls *lessor) proposeCheckpoint() bool {
+	c := shard.Command{Kind: shard.KindLeaseCheckpoint, LeaseCheckpoint: ls.checkpoint()}
+	if len(c.LeaseCheckpoint) == 0 || len(c.LeaseCheckpoint) > maxCheckpointLeases {
+		return true
+	}
+	b := shard.Batch{Time: ls.l.leaderTime(), WallMS: ls.w.in.WallMS, Commands: []shard.Command{c}}
+	if !ls.l.proposer.proposeEntry(op{kind: c.Kind}, b.AppendTo(nil), commandSize(&c)) {
+		return false
+	}
+	ls.l.proposer.account(1, commandSize(&c))
+	ls.barrier = ls.l.raft.LastIndex
+	return true
+}

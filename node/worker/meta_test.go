@@ -1,0 +1,116 @@
+package worker
+
+import (
+	"errors"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/mortise-lock/mortise/placement"
+	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
+)
+
+// A map change either commits and reaches every node, or fails with a specific error.
+func TestMapProposal(t *testing.T) {
+	s := newSim(t, 41, 3, 1, func(s *sim) { s.policy = SnapshotPolicy{Entries: 10, KeepEntries: 2} })
+	n := s.waitLeader(0)
+	propose := func(n *simNode, id uint64, c placement.Command) MapProposed {
+		n.in.MapProposals = append(n.in.MapProposals, MapProposal{ID: id, Data: placement.EncodeCommand(c)})
+		s.until(second, "the proposal", func() bool { _, ok := s.proposed[id]; return ok })
+		return s.proposed[id]
+	}
+	p := propose(n, 1, placement.UpdateNode{Node: 2, Zone: new("z9")})
+	if p.Err != nil || p.Map.GetGeneration() != 2 {
+		t.Fatalf("unexpected result: %+v", p)
+	}
+	s.run(300 * milli)
+	for _, o := range s.nodes {
+		if o.lastMap.GetGeneration() != 2 || o.lastMap.Nodes[1].Zone != "z9" {
+			t.Errorf("node %d has %v", o.id, o.lastMap)
+		}
+	}
+	var rule *placement.RuleError
+	if p := propose(n, 2, placement.UpdateNode{Node: 77, Zone: new("z9")}); !errors.As(p.Err, &rule) || p.Map.GetGeneration() != 2 {
+		t.Fatalf("unexpected result: %+v", p)
+	}
+	// An undecodable command must not be proposed.
+	if p := propose(n, 4, placement.UpdateNode{Node: 2, Zone: new(strings.Repeat("z", placement.MaxCommandBytes))}); !errors.Is(p.Err, ErrInvalid) {
+		t.Errorf("a command that is too long to be applied: %v, want ErrInvalid", p.Err)
+	}
+	if p := propose(s.nodes[int(n.id)%3], 3, placement.UpdateNode{Node: 2, Zone: new("z1")}); !errors.Is(p.Err, ErrNotLeader) {
+		t.Fatalf("unexpected result: %+v", p)
+	}
+	// A lagging follower receives the map in a snapshot.
+	away := s.nodes[int(n.id)%3]
+	away.crash()
+	for i := range uint64(30) {
+		zone := []string{"za", "zb"}[i%2]
+		if p := propose(s.waitLeader(0), 100+i, placement.UpdateNode{Node: 2, Zone: &zone}); p.Err != nil {
+			t.Fatalf("unexpected result: %+v", p)
+		}
+	}
+	away.start()
+	s.checkReplicas()
+	if away.w.Counters().SnapshotsInstalled == 0 || away.lastMap.GetGeneration() != 32 {
+		t.Errorf("%d snapshots installed, generation %d", away.w.Counters().SnapshotsInstalled, away.lastMap.GetGeneration())
+	}
+}
+
+// The meta shard spans three regions with one-way delays of up to 300 ms and 1% packet loss. Leadership must
+// be stable, a map change must take one RTT, and a failover a few seconds.
+func TestMetaShardSpansRegions(t *testing.T) {
+	for _, way := range []Time{40 * milli, 150 * milli, 300 * milli} {
+		var worst Time
+		for seed := range uint64(8) {
+			s := newSim(t, seed, 3, 1)
+			s.delay = func() Time {
+				if s.rng.IntN(100) == 0 {
+					return 3*way + Time(s.rng.Int64N(int64(400*milli)))
+				}
+				return way
+			}
+			s.until(20*second, "the first leader", func() bool { return s.leader(0) != nil })
+			s.run(10 * second)
+			n := s.leader(0)
+			changes := func() (sum uint64) {
+				for _, n := range s.nodes {
+					sum += n.w.Counters().LeaderChanges
+				}
+				return sum
+			}
+			before := changes()
+			var took []Time
+			for i := range uint64(60) {
+				at := s.now
+				n.in.MapProposals = append(n.in.MapProposals, MapProposal{ID: i, Data: placement.EncodeCommand(placement.UpdateNode{Node: 2, Zone: new([]string{"za", "zb"}[i%2])})})
+				s.until(5*second, "a change of the map", func() bool { _, ok := s.proposed[i]; return ok })
+				if p := s.proposed[i]; p.Err != nil {
+					t.Fatalf("%d ms delay, seed %d: %v", way/milli, seed, p.Err)
+				}
+				took = append(took, s.now-at)
+				s.run(second)
+			}
+			slices.Sort(took)
+			if m := took[len(took)/2]; m > 2*way+20*milli {
+				t.Errorf("%d ms delay, seed %d: a change of the map took %d ms", way/milli, seed, m/milli)
+			}
+			if d := changes() - before; d > 0 {
+				t.Errorf("%d ms delay, seed %d: %d changes of leaders in a minute", way/milli, seed, d)
+			}
+			// Conf changes need a ReadIndex round, so reads must work at this latency too.
+			id := s.send(s.leader(1), 1, 1, &nodev1.Request{Op: &nodev1.Request_Describe{Describe: &nodev1.Describe{Name: s.nameIn(1, 1)}}})
+			s.until(5*second, "a read", func() bool { return len(s.responses[id]) > 0 })
+			if f := s.responses[id][0].Failure; f != nil {
+				t.Errorf("%d ms delay, seed %d: a read failed: %v", way/milli, seed, f)
+			}
+			at := s.now
+			n.crash()
+			s.until(20*second, "a new leader", func() bool { return s.leader(0) != nil })
+			worst = max(worst, s.now-at)
+		}
+		if worst > 10*second {
+			t.Errorf("%d ms delay: a new leader took %d ms", way/milli, worst/milli)
+		}
+		t.Logf("%d ms delay: a new leader took at most %d ms", way/milli, worst/milli)
+	}
+}

@@ -1,0 +1,327 @@
+package worker
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/mortise-lock/mortise/node/raftgroup"
+	"github.com/mortise-lock/mortise/shard"
+)
+
+const (
+	// destinationLiveness is how long a destination is assumed to have a quorum, measured from the sending of
+	// a step that it committed (W15).
+	destinationLiveness = Time(time.Second)
+	// A destination whose RTT is at least remoteRTT gets spans of about remoteSpanNames locks, because a
+	// cold, shared connection has a small congestion window. Each fast import doubles the number of spans
+	// that are frozen together, up to maxSpanWindow, which still fits in one chunk.
+	remoteSpanNames, maxSpanWindow, remoteRTT = 50, 32, Time(10 * time.Millisecond)
+	// maxRTT caps the RTT estimate of a slow destination.
+	maxRTT = Time(time.Second)
+	// driveTimeout is the time after the last DriveMigration request during which new spans may start.
+	driveTimeout = Time(5 * time.Second)
+	// Bounds of the exponential backoff after a failed span.
+	minSpanBackoff, maxSpanBackoff = Time(time.Second), Time(15 * time.Second)
+	// After a migration made a List fail, the next span waits listRetryGap for the retry, and up to
+	// maxListGap while lists are running. Otherwise no list could complete during a migration.
+	listRetryGap, maxListGap = Time(50 * time.Millisecond), Time(500 * time.Millisecond)
+	// sealSpan is an unused span number. An Unfreeze with it marks the migration as completed.
+	sealSpan = 1<<32 - 1
+)
+
+// migrationSource migrates lock names to another shard, one span at a time. Progress is recorded in the state
+// machines of both shards, so a new leader can resume without this state.
+type migrationSource struct {
+	owners
+	job migrationJob
+	// span may belong to a migration other than job, if an earlier leader froze it.
+	span frozenSpan
+
+	freezeDue      bool // the next proposal should start with a Freeze
+	commandPending bool // a Freeze, Purge, Unfreeze or Assign has not applied yet
+	// frozeAt is the proposal time of a Freeze that has applied but is not yet tracked in span, or 0.
+	frozeAt Time
+
+	call           *stepCall // the request in flight to the destination, or nil
+	destGeneration uint64    // from the destination's last response
+}
+
+// migrationJob is the progress of the newest migration requested by the placement driver.
+type migrationJob struct {
+	req         *DriveMigration // nil if there is none
+	requestedAt Time
+	completed   bool // no further span can be frozen (W17)
+
+	unsplit      []shard.Selector // not yet divided into spans
+	splitter     *shard.Cutting   // scan of unsplit[0]
+	spans        []shard.Selector // not yet frozen
+	total, moved uint64           // lock counts
+	// window is the number of spans that one Freeze may combine, and freezing the number in the last Freeze.
+	window, freezing int
+
+	rtt    Time // latency of the last Begin, including its commit; 0 if unknown
+	liveAt Time // send time of the last step that the destination committed, or 0
+
+	backoff, notBefore Time
+	blockedReason      string
+	listRejectedAt     Time // when a migration last made a List fail, or 0
+}
+
+// is reports whether the job belongs to the migration with the given ID.
+func (j *migrationJob) is(id uint64) bool { return j.req != nil && j.req.Migration == id }
+
+// timeout returns d plus four RTTs to the destination.
+func (j *migrationJob) timeout(d Time) Time { return d + 4*j.rtt }
+
+// nextSpan merges up to window adjacent spans into the selector for the next Freeze.
+func (j *migrationJob) nextSpan() shard.Selector {
+	sel := j.spans[0]
+	for j.freezing = 1; j.freezing < min(j.window, len(j.spans)); j.freezing++ {
+		merged := shard.With([]shard.Selector{sel}, j.spans[j.freezing])
+		if len(merged) > 1 {
+			break // not adjacent
+		}
+		sel = merged[0]
+	}
+	return sel
+}
+
+// adjustWindow adapts the window to the latency of an import at a remote destination.
+func (j *migrationJob) adjustWindow(latency Time) {
+	switch {
+	case j.rtt < remoteRTT:
+	case latency < j.rtt*3/2:
+		j.window = min(2*max(j.window, 1), maxSpanWindow)
+	case latency > 2*j.rtt:
+		j.window /= 2
+	}
+}
+
+// backOff delays the next span.
+func (j *migrationJob) backOff(now Time, reason string) {
+	j.backoff = min(max(2*j.backoff, minSpanBackoff), maxSpanBackoff)
+	j.notBefore, j.blockedReason = now+j.backoff, reason
+}
+
+// split does one step's share of dividing the names into spans of about size locks.
+func (j *migrationJob) split(m *shard.Machine, size int) {
+	if j.splitter == nil {
+		j.splitter = shard.NewCutting(j.unsplit[0])
+	}
+	if m.Count(j.splitter, scanPerStep) {
+		if j.rtt >= remoteRTT {
+			size = min(size, remoteSpanNames)
+		}
+		j.spans = append(j.spans, j.splitter.Slices(size)...)
+		j.total += uint64(j.splitter.Names())
+		j.unsplit, j.splitter = j.unsplit[1:], nil
+	}
+}
+
+// driveMigration queues a DriveMigration for a ReadIndex round. A deposed leader could report names as
+// migrated that the shard has since imported.
+func (w *Worker) driveMigration(q DriveMigration) {
+	switch r := w.byShard[q.Shard]; {
+	case r == nil:
+		w.out.NamesMoved = append(w.out.NamesMoved, NamesMoved{ID: q.ID, Err: ErrNotLeader})
+	case r.m == nil:
+		r.rejectRead(&readItem{migration: &q}, ErrNotLeader)
+	default:
+		r.admitRead(readItem{migration: &q})
+	}
+}
+
+// drive starts or continues the requested migration and responds with its progress.
+func (s *migrationSource) drive(q *DriveMigration) {
+	j := &s.job
+	if j.req == nil || j.req.Migration < q.Migration {
+		*j = migrationJob{req: q}
+	}
+	resp := NamesMoved{ID: q.ID, Leader: s.w.cfg.Node, Term: s.r.group.Term, Moved: subtract(q.Names, s.r.m.Selectors())}
+	if j.is(q.Migration) {
+		j.requestedAt = s.w.now
+		j.req.Stop = j.req.Stop || q.Stop // a delayed request must not undo a stop
+		resp.Over, resp.NamesMoved, resp.Names = j.completed, j.moved, j.total
+		switch {
+		case j.completed:
+		case !s.mayFreeze():
+			resp.Waits = transferInProgress
+		default:
+			resp.Waits = j.blockedReason
+		}
+	}
+	s.w.out.NamesMoved = append(s.w.out.NamesMoved, resp)
+}
+
+// subtract returns the names that are in a but not in b.
+func subtract(a, b []shard.Selector) []shard.Selector {
+	for _, sel := range b {
+		a = shard.Without(a, sel)
+	}
+	return a
+}
+
+// mayFreeze is false if the leader is about to step down, which would leave the span frozen until its
+// successor resolves it.
+func (s *migrationSource) mayFreeze() bool { return !s.l.leaving() && !s.w.draining }
+
+// advance takes the next action. In order of priority, that is a pending assignment, a span frozen in any
+// term, or the next span of the job.
+func (s *migrationSource) advance() {
+	s.freezeDue = false
+	if !s.l.servesLocks() || s.commandPending {
+		return
+	}
+	if a := s.r.assign; a != nil && s.r.m.OverBelow() <= a.ID {
+		s.enqueue(shard.KindAssign, new(*a))
+		return
+	}
+	if m := s.r.repeated.due(s.w.now); m != nil {
+		s.enqueue(shard.KindPurge, m)
+		return
+	}
+	running := s.job.req != nil && !s.job.completed
+	if frozen := s.r.m.FrozenSlices(); len(frozen) > 0 && !(mutantFrozenTwice && len(frozen) == 1 && s.span.migration == 0 && running) {
+		s.advanceSpan(&frozen[0])
+		return
+	}
+	s.span.closeExport()
+	s.span = frozenSpan{}
+	if running {
+		s.advanceJob()
+	}
+}
+
+// nextDeadline returns the time of the next retry, timeout or end of a backoff, or 0.
+func (s *migrationSource) nextDeadline() (at Time) {
+	j := &s.job
+	if s.call != nil {
+		at = s.call.retryAt
+	}
+	if s.span.exporting() {
+		at = earliest(at, s.span.trackedAt+j.timeout(importTimeout))
+	}
+	for _, t := range []Time{j.notBefore, j.listRejectedAt + listRetryGap, j.listRejectedAt + maxListGap} {
+		if j.req != nil && t > s.w.now {
+			at = earliest(at, t)
+		}
+	}
+	return at
+}
+
+// advanceJob prepares the next Freeze, or completes the migration.
+func (s *migrationSource) advanceJob() {
+	j, req, now := &s.job, s.job.req, s.w.now
+	if len(j.unsplit)+len(j.spans) == 0 {
+		// Start a pass over the requested names that the shard still owns. Later passes retry unfrozen spans.
+		j.unsplit, j.total = subtract(req.Names, subtract(req.Names, s.r.m.Selectors())), j.moved
+	}
+	switch {
+	case req.Stop || len(j.unsplit)+len(j.spans) == 0:
+		// After this entry the state machine rejects any delayed Freeze of the migration (W17).
+		j.unsplit, j.splitter, j.spans, s.call = nil, nil, nil, nil
+		s.enqueue(shard.KindUnfreeze, &shard.Migration{ID: req.Migration, Below: req.Migration + 1, Slice: sealSpan, Peer: req.To})
+	case !s.mayFreeze(), now-j.requestedAt > driveTimeout, now < j.notBefore, s.yieldsToLists():
+		s.call = nil
+	case s.call != nil:
+		s.maybeSend()
+	case j.rtt != 0 && len(j.unsplit) > 0: // scan is splitting the names; the span size depends on the RTT
+	case j.rtt == 0 || j.liveAt == 0 || now-j.liveAt >= destinationLiveness+j.rtt:
+		s.startCall(req.To, shard.KindBegin, &shard.Migration{ID: req.Migration, Below: req.Migration, Peer: s.r.shard})
+	default:
+		s.freezeDue = s.l.proposer.canPropose()
+	}
+}
+
+func (s *migrationSource) yieldsToLists() bool {
+	at := s.job.listRejectedAt
+	return at != 0 && (s.w.now < at+listRetryGap || len(s.l.lists.active) > 0 && s.w.now < at+maxListGap)
+}
+
+// scan does one step's share of exporting the frozen span or of splitting the job into spans.
+func (s *migrationSource) scan() {
+	switch {
+	case s.commandPending || s.call != nil:
+		return
+	case s.span.exporting():
+		s.exportChunk()
+	case s.span.migration == 0 && s.job.rtt != 0 && len(s.job.unsplit) > 0:
+		s.job.split(s.r.m, s.w.cfg.Limits.SliceNames)
+	default:
+		return
+	}
+	if s.call == nil {
+		s.r.yield()
+	}
+}
+
+// takeFreeze returns the Freeze that advance has scheduled, or nil. The caller must propose it in this step
+// or discard it (W15).
+func (s *migrationSource) takeFreeze() *shard.Migration {
+	if !s.freezeDue {
+		return nil
+	}
+	s.freezeDue = false
+	req := s.job.req
+	m := &shard.Migration{ID: req.Migration, Below: req.Migration, Slice: 1, Peer: req.To, Generation: s.r.m.Generation(),
+		Selector: s.job.nextSpan(), Left: s.l.leases.checkpoint()}
+	if len(m.Left) > shard.MaxLeft {
+		// Keep the shortest leases. Omitted registrations get a full TTL.
+		slices.SortStableFunc(m.Left, func(a, b shard.Remaining) int { return cmp.Compare(a.Left, b.Left) })
+		m.Left = m.Left[:shard.MaxLeft]
+	}
+	for _, v := range s.r.m.Migrations() {
+		if v.ID == m.ID {
+			m.Slice = uint32(len(v.Slices)) + 1
+		}
+	}
+	return m
+}
+
+// enqueue queues a Purge, Unfreeze or Assign for this shard's log.
+func (s *migrationSource) enqueue(k shard.Kind, m *shard.Migration) {
+	m.Generation = s.r.m.Generation()
+	s.commandPending = true
+	s.l.proposer.enqueueInternal(shard.Command{Kind: k, Migration: m}, 0)
+}
+
+// applied handles the result of a Freeze, Purge, Unfreeze or Assign.
+func (s *migrationSource) applied(o *op, res *shard.Result, proposed Time) {
+	j, m := &s.job, o.migration
+	s.commandPending = false
+	switch current := j.is(m.ID); {
+	case o.kind == shard.KindAssign:
+		// An assignment cancels earlier migrations and their frozen spans.
+		s.call, j.req, s.r.assign = nil, nil, nil
+		s.r.Log(raftgroup.LevelWarn, "applied ownership assignment from the placement map", "assignment", m.ID, "status", res.Status)
+	case res.Status == shard.StatusGeneration: // advance retries with the current generation
+	case m.Slice == sealSpan:
+		if current {
+			j.completed = true
+			s.r.Log(raftgroup.LevelInfo, "migration completed", "migration", m.ID, "to_shard", uint32(m.Peer), "names_moved", j.moved)
+		}
+	case o.kind == shard.KindPurge:
+		s.r.repeated.keep(m, s.w.now)
+		s.w.counters.SlicesMoved++
+		s.w.counters.NamesMoved += s.span.names
+		if current {
+			j.moved += s.span.names
+			j.total, j.backoff, j.blockedReason = max(j.total, j.moved), 0, ""
+		}
+	case o.kind == shard.KindUnfreeze:
+		s.w.counters.SlicesUnfrozen++
+		j.backOff(s.w.now, j.blockedReason)
+	case res.Status == shard.StatusOK: // this and the remaining cases are results of a Freeze
+		s.frozeAt = proposed
+		if current {
+			j.spans = j.spans[j.freezing:]
+		}
+	case current && res.Status == shard.StatusNoMigration:
+		j.req.Stop = true // an earlier leader completed the migration
+	case current:
+		j.spans = nil // split the names again
+		j.backOff(s.w.now, fmt.Sprintf("shard %d cannot freeze the span: %s", s.r.shard, rejection(res)))
+	}
+}

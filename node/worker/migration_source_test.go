@@ -1,0 +1,151 @@
+package worker
+
+import (
+	"slices"
+	"testing"
+
+	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
+	"github.com/mortise-lock/mortise/proto/reason"
+	"github.com/mortise-lock/mortise/shard"
+)
+
+// Half of a shard's names migrate with their holds and waits. Tokens are preserved, and waiters are
+// redirected and stay queued.
+func TestMigration(t *testing.T) {
+	s := newSim(t, 41, 3, 2)
+	n := s.waitLeader(1)
+	s.waitLeader(2)
+	a, b := s.client(1, 60_000), s.client(1, 60_000)
+	half := lowerHalf(s.owned(1)[0])
+	tokens, waits := map[string]uint64{}, map[string]uint64{}
+	for i := range 40 {
+		name := s.nameIn(1, i)
+		tokens[name] = a.mustAcquire(name)
+		b.seq++
+		waits[name] = s.send(n, b.stream, 1, b.acquireReq(b.seq, name, 60_000))
+	}
+	s.run(20 * milli)
+	m := s.migrate(7, 1, 2, half)
+	m.finish(3 * second)
+	if len(m.last.Moved) != 1 || m.last.Moved[0].HashLast != half.HashLast {
+		t.Fatalf("unexpected result: %+v", m.last)
+	}
+	s.checkOwnership()
+	// The import has already registered the session at the destination.
+	d := s.client(2, 60_000)
+	d.session = b.session
+	d.register()
+	moved := 0
+	for name, token := range tokens {
+		rs := s.responses[waits[name]]
+		if !half.Contains(name) {
+			if len(rs) != 1 {
+				t.Fatalf("%s did not migrate, but its waiter got %v", name, rs)
+			}
+			continue
+		}
+		moved++
+		if len(rs) != 2 || rs[1].GetFailure().GetDetail().GetReason() != reason.Moved || rs[1].MovedTo != 2 {
+			t.Fatalf("waiter for %s got %v, want WAITING and MOVED", name, rs)
+		}
+		r := s.do(2, 9, &nodev1.Request{Op: &nodev1.Request_Describe{Describe: &nodev1.Describe{Name: name}}}).GetDescribe()
+		if len(r.GetHolders()) != 1 || r.Holders[0].Token != token || r.Waiters != 1 {
+			t.Fatalf("%s at its new shard: %v", name, r)
+		}
+		if r := s.do(1, 9, &nodev1.Request{Op: &nodev1.Request_Describe{Describe: &nodev1.Describe{Name: name}}}); r.MovedTo != 2 {
+			t.Fatalf("%s at its old shard: %v", name, r)
+		}
+	}
+	if moved < 10 || moved > 30 || m.last.NamesMoved != uint64(moved) || m.last.Names != uint64(moved) {
+		t.Fatalf("%d names moved, %+v", moved, m.last)
+	}
+	c := n.w.Counters()
+	if c.SlicesMoved != 1 || c.NamesMoved != uint64(moved) || c.PauseLongest == 0 {
+		t.Errorf("unexpected result: %+v", c)
+	}
+	t.Logf("spans were frozen for %d µs", c.PauseLongest/1000)
+	s.checkReplicas()
+}
+
+// A deposed leader must not report names as migrated away that its successor has imported, because the
+// placement map would record that.
+func TestStaleSource(t *testing.T) {
+	s := newSim(t, 42, 3, 2)
+	n := s.waitLeader(1)
+	n.pause()
+	s.waitLeader(1)
+	s.waitLeader(2)
+	names := s.owned(2)
+	s.migrate(5, 2, 1, names...).finish(10 * second)
+
+	s.partition(n.id)
+	s.net = nil // keep the old leader from learning of the new term
+	q := DriveMigration{ID: 1 << 40, Shard: 1, Migration: 6, To: 2, Names: slices.Clone(names)}
+	n.in.DriveMigration = append(n.in.DriveMigration, q)
+	n.resume()
+	s.run(5 * second)
+	if a, ok := s.stepNet.moved[q.ID]; !ok || a.Err == nil {
+		t.Errorf("deposed leader returned %+v, want an error", a)
+	}
+	s.heal()
+	s.migrate(6, 1, 2, names...).finish(10 * second)
+	s.checkOwnership()
+}
+
+// With a one-way delay of 150 ms, each span needs a single Import, none is retried or aborted, and spans
+// grow.
+func TestMigrationToRemoteShard(t *testing.T) {
+	const away, names = 150 * milli, 3000
+	s := newSim(t, 43, 3, 2)
+	s.waitLeader(1)
+	s.waitLeader(2)
+	s.stepNet.extraDelay = away
+	c := s.client(1, 60_000)
+	n, held := s.leader(1), 0
+	for i := range names {
+		c.seq++
+		s.send(n, c.stream, 1, c.acquireReq(c.seq, s.nameIn(1, i), 0))
+		if i%500 == 499 {
+			s.run(20 * milli)
+		}
+	}
+	s.run(50 * milli)
+	held = int(n.w.byShard[1].m.Stats().Holds)
+	m := s.migrate(7, 1, 2, s.owned(1)...)
+	begun := s.now
+	m.finish(30 * second)
+	k, steps := n.w.Counters(), s.stepNet.sent
+	t.Logf("%d names in %d spans after %d ms; spans were frozen for %d ms at most; steps %v", held, k.SlicesMoved, (s.now-begun)/milli, k.PauseLongest/uint64(milli), steps)
+	if held != names || k.NamesMoved != names || k.SlicesUnfrozen > 0 {
+		t.Errorf("of %d names %d have moved: %+v", held, k.NamesMoved, k)
+	}
+	if pause := Time(k.PauseLongest); pause < 2*away || pause > 3*away {
+		t.Errorf("spans were frozen for %d ms, %d round trips", pause/milli, pause/(2*away))
+	}
+	if steps[shard.KindImport] != int(k.SlicesMoved) || steps[shard.KindReject] > 0 || steps[shard.KindBegin] > 3 {
+		t.Errorf("%d spans took these steps: %v", k.SlicesMoved, steps)
+	}
+	if k.SlicesMoved < 4 || k.SlicesMoved > 8 {
+		t.Errorf("%d spans", k.SlicesMoved)
+	}
+	s.checkOwnership()
+	s.checkReplicas()
+}
+
+// A registration that a migration has emptied must expire rather than go idle, so that a client that missed
+// the migration is notified. Other empty registrations go idle.
+func TestEmptiedSourceRegistrationExpires(t *testing.T) {
+	h := newMigrationFixture(t, 59, 2_000)
+	empty, pushes := h.client(1, 2_000), h.watch()
+	h.finish(second)
+	if v, ok := h.leader(1).w.Machine(1).Lookup(h.c.session); !ok || v.NeedsLease() {
+		t.Fatalf("source registration after the migration: %+v, live=%v; want live and empty", v, ok)
+	}
+	h.run(3 * second)
+	if h.c.live() || !pushes.ended[h.c.stream] {
+		t.Errorf("emptied registration: live=%v, notified=%v; want false, true", h.c.live(), pushes.ended[h.c.stream])
+	}
+	if !empty.live() {
+		t.Error("a registration that was always empty expired, want it idle")
+	}
+}

@@ -1,0 +1,135 @@
+package worker
+
+import (
+	"cmp"
+	"fmt"
+	"time"
+
+	"github.com/mortise-lock/mortise/shard"
+)
+
+// importTimeout, plus an allowance for the RTT, is how long a span may stay frozen before the source aborts its import.
+const importTimeout = Time(time.Second)
+
+// frozenSpan tracks the export of a frozen span to its destination.
+type frozenSpan struct {
+	migration uint64 // 0 if no span is frozen
+	number    uint32
+	to        shard.ID
+	names     uint64
+
+	trackedAt Time // when this leader first saw the span
+	frozenAt  Time // when the Freeze was proposed; trackedAt if by another leader
+	sentAt    Time // when the first chunk was sent
+
+	export      *shard.Export
+	exported    bool // the last chunk was sent
+	ackedChunks uint32
+	aborting    bool             // a Reject was sent
+	outcome     shard.SliceState // the destination's decision
+}
+
+func (f *frozenSpan) exporting() bool {
+	return f.migration != 0 && f.outcome == shard.SliceUnknown && !f.aborting
+}
+
+func (f *frozenSpan) closeExport() {
+	if f.export != nil {
+		f.export.Close()
+		f.export = nil
+	}
+}
+
+// advanceSpan purges or unfreezes a span once the destination has decided (W16). Until then it handles
+// retries and the timeout.
+func (s *migrationSource) advanceSpan(frozen *shard.FrozenSlice) {
+	f, now := &s.span, s.w.now
+	if f.migration != frozen.Migration || f.number != frozen.Slice {
+		f.closeExport()
+		*f = frozenSpan{migration: frozen.Migration, number: frozen.Slice, to: frozen.To, names: uint64(frozen.Names),
+			trackedAt: now, frozenAt: cmp.Or(s.frozeAt, now)}
+		s.frozeAt, s.call, s.job.blockedReason = 0, nil, ""
+	}
+	m := &shard.Migration{ID: f.migration, Below: f.migration, Slice: f.number, Peer: f.to}
+	switch {
+	case f.outcome == shard.SliceImported:
+		s.enqueue(shard.KindPurge, m)
+	case f.outcome == shard.SliceRejected, mutantEarlyUnfreeze && now-f.trackedAt >= importTimeout:
+		s.enqueue(shard.KindUnfreeze, m)
+	case !f.aborting && now-f.trackedAt >= s.job.timeout(importTimeout):
+		s.abortImport(cmp.Or(s.job.blockedReason, fmt.Sprintf("the import into shard %d timed out", f.to)))
+	case s.call != nil:
+		s.maybeSend()
+	}
+}
+
+// exportChunk continues the export and sends the next chunk if it is complete.
+func (s *migrationSource) exportChunk() {
+	f := &s.span
+	if f.export == nil {
+		f.export = s.r.m.Export(f.migration, f.number)
+	}
+	cmd, done := f.export.Next(scanPerStep)
+	if cmd == nil || cmd.Migration.Chunk <= f.ackedChunks {
+		return
+	}
+	if f.exported = done; done {
+		f.closeExport()
+	}
+	f.sentAt = cmp.Or(f.sentAt, s.w.now)
+	cmd.Migration.Generation, cmd.Migration.Below = s.destGeneration, f.migration
+	s.startCall(f.to, shard.KindImport, cmd.Migration)
+}
+
+// abortImport sends a Reject to the destination. The span stays frozen until the response, because the import
+// may already have committed.
+func (s *migrationSource) abortImport(reason string) {
+	f := &s.span
+	f.closeExport()
+	f.aborting, s.job.blockedReason = true, reason
+	s.startCall(f.to, shard.KindReject, &shard.Migration{ID: f.migration, Below: f.migration, Slice: f.number, Peer: s.r.shard, Generation: s.destGeneration})
+}
+
+// handleSpanResult handles the destination's response to an Import or a Reject.
+func (s *migrationSource) handleSpanResult(c *stepCall, res *shard.Result) {
+	switch f, m := &s.span, res.Migration; {
+	case m.Slice == shard.SliceImported:
+		f.closeExport()
+		f.outcome = m.Slice
+		s.job.adjustWindow(s.w.now - f.sentAt)
+		pause := uint64(s.w.now - f.frozenAt)
+		s.w.counters.PauseSum += pause
+		s.w.counters.PauseLongest = max(s.w.counters.PauseLongest, pause)
+	case m.Slice == shard.SliceRejected:
+		f.closeExport()
+		f.outcome = m.Slice
+	case c.kind == shard.KindReject:
+		s.call = c // retry until the destination decides
+		s.job.blockedReason = fmt.Sprintf("shard %d has neither imported nor rejected the span: %s", c.to, rejection(res))
+	case res.Status == shard.StatusOK && m.Read == c.migration.Read && !f.exported:
+		f.ackedChunks = m.Chunks
+	case res.Status == shard.StatusOK || res.Status == shard.StatusNoEffect:
+		// The destination lacks earlier chunks. Restart the export.
+		f.closeExport()
+		f.exported, f.ackedChunks = false, 0
+	default:
+		s.abortImport(fmt.Sprintf("shard %d cannot import the span: %s", c.to, rejection(res)))
+	}
+}
+
+// rejection describes why a shard rejected a migration command.
+func rejection(res *shard.Result) string {
+	switch res.Status {
+	case shard.StatusLimit:
+		return fmt.Sprintf("it has reached its limit %s of %d", res.LimitName, res.LimitValue)
+	case shard.StatusNoMigration:
+		return "the migration is not active there"
+	case shard.StatusNotOwner:
+		return "it does not own the names"
+	case shard.StatusOverlap:
+		return "it already owns some of the names"
+	case shard.StatusFrozen:
+		return "some of the names are already frozen"
+	}
+	return fmt.Sprintf("unexpected status %d", res.Status)
+}

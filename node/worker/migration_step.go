@@ -1,0 +1,120 @@
+package worker
+
+import (
+	"fmt"
+	"time"
+
+	"github.com/mortise-lock/mortise/shard"
+)
+
+const (
+	// A migration step is resent after stepTimeout without a response, or stepErrorBackoff after an error.
+	stepTimeout, stepErrorBackoff = Time(250 * time.Millisecond), Time(50 * time.Millisecond)
+	// maxTrackedAttempts is the number of recent attempts whose responses are accepted.
+	maxTrackedAttempts = 8
+)
+
+// stepCall is a MigrationStep that the source retries until the destination responds to one of the attempts.
+type stepCall struct {
+	to                 shard.ID
+	kind               shard.Kind
+	migration          *shard.Migration
+	attempts           []stepAttempt // oldest first
+	startedAt, retryAt Time
+}
+
+type stepAttempt struct {
+	id     uint64
+	sentAt Time
+}
+
+// isMigrationStep reports whether k is a command that a source sends to a destination.
+func isMigrationStep(k shard.Kind) bool {
+	return k == shard.KindBegin || k == shard.KindImport || k == shard.KindReject
+}
+
+// startCall sends a step to the destination and abandons the previous call.
+func (s *migrationSource) startCall(to shard.ID, k shard.Kind, m *shard.Migration) {
+	s.call = &stepCall{to: to, kind: k, migration: m, startedAt: s.w.now}
+	s.maybeSend()
+}
+
+// maybeSend sends the next attempt of the current call if it is due.
+func (s *migrationSource) maybeSend() {
+	c, w := s.call, s.w
+	if w.now < c.retryAt {
+		return
+	}
+	w.lastStepID++
+	if c.attempts = append(c.attempts, stepAttempt{w.lastStepID, w.now}); len(c.attempts) > maxTrackedAttempts {
+		c.attempts = c.attempts[1:]
+	}
+	c.retryAt = w.now + s.job.timeout(stepTimeout)
+	w.out.MigrationSteps = append(w.out.MigrationSteps, MigrationStep{ID: w.lastStepID, Shard: c.to, Kind: c.kind, Migration: c.migration})
+}
+
+// migrationStepDone routes a destination's response to the leader that sent the step.
+func (w *Worker) migrationStepDone(d *MigrationStepDone) {
+	for _, r := range w.replicas {
+		if r.leader == nil || r.leader.source.call == nil {
+			continue
+		}
+		for _, a := range r.leader.source.call.attempts {
+			if a.id == d.ID {
+				r.leader.source.handleResponse(d, w.now-a.sentAt)
+				r.Wake()
+				return
+			}
+		}
+	}
+}
+
+func (s *migrationSource) handleResponse(d *MigrationStepDone, latency Time) {
+	c, j, res := s.call, &s.job, &d.Result
+	if d.Err != nil {
+		j.blockedReason = fmt.Sprintf("the request to shard %d failed: %v", c.to, d.Err)
+		c.retryAt = min(c.retryAt, s.w.now+stepErrorBackoff)
+		return
+	}
+	s.call, s.destGeneration = nil, res.Migration.Generation
+	if c.kind == shard.KindBegin {
+		j.rtt = min(max(latency, 1), maxRTT)
+	}
+	if c.kind != shard.KindReject && res.Status == shard.StatusOK && j.is(c.migration.ID) {
+		j.liveAt = c.startedAt
+	}
+	switch {
+	case res.Status == shard.StatusGeneration:
+		m := *c.migration // the host may still be reading the original
+		m.Generation = s.destGeneration
+		s.startCall(c.to, c.kind, &m)
+	case c.kind != shard.KindBegin:
+		s.handleSpanResult(c, res)
+	case res.Status == shard.StatusOK:
+		j.blockedReason = ""
+	default:
+		j.backOff(s.w.now, fmt.Sprintf("shard %d rejected the migration: %s", c.to, rejection(res)))
+	}
+}
+
+// admitMigrationStep queues a step at the destination's leader. It goes ahead of client commands, because
+// frozen names are unavailable until it applies.
+func (w *Worker) admitMigrationStep(q *MigrationStep) {
+	d := MigrationStepDone{ID: q.ID}
+	switch r := w.lockReplica(q.Shard); {
+	case r == nil:
+		d.Err = ErrNotLeader
+	case r.leader == nil:
+		d.Err, d.Leader = ErrNotLeader, r.remoteLeader()
+	case !isMigrationStep(q.Kind) || q.Migration.Validate(q.Kind, q.Shard) != nil:
+		d.Result = shard.Result{Status: shard.StatusInvalid, Migration: &shard.MigrationResult{Generation: r.m.Generation()}}
+	case r.leader.proposer.pendingCommands >= w.cfg.Limits.PendingCommands*5/4, r.leader.proposer.pendingBytes >= w.cfg.Limits.PendingBytes*5/4:
+		w.counters.Rejected++
+		d.Err = ErrOverloaded
+	default:
+		r.leader.proposer.enqueueInternal(shard.Command{Kind: q.Kind, Migration: q.Migration}, q.ID)
+		r.Wake()
+		return
+	}
+	w.out.MigrationStepsDone = append(w.out.MigrationStepsDone, d)
+}

@@ -1,0 +1,223 @@
+package worker
+
+import (
+	"bytes"
+	"cmp"
+	"maps"
+	"slices"
+
+	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
+	"github.com/mortise-lock/mortise/shard"
+)
+
+// responder sends command results and state machine events to gateway streams.
+type responder struct {
+	owners
+	// waiters holds the request that receives the final result of each queued acquire.
+	waiters map[waitKey]waiter
+	// streams holds the stream that last used each registration, which receives its pushes.
+	streams map[shard.Registration]StreamID
+	// redirected is the selector of the last Purge whose waiters were redirected.
+	redirected *shard.Selector
+}
+
+type waitKey struct {
+	reg shard.Registration
+	acq shard.AcquireID
+}
+
+type waiter struct {
+	stream StreamID
+	id     uint64
+	name   string
+}
+
+// respond sends the result of a client command that was proposed at the given time.
+func (rs *responder) respond(o *op, res *shard.Result, proposed Time) {
+	if o.kind == shard.KindAcquire && res.Status == shard.StatusNoRegistration {
+		rs.sendAcquire(o.stream, o.id, acquireEnded(o.acq, shard.ReasonRegistrationEnded, nil))
+		return
+	}
+	if res.Status != shard.StatusOK {
+		rs.r.rejectResult(o, res)
+		return
+	}
+	resp := &nodev1.Response{Id: o.id}
+	switch o.kind {
+	case shard.KindRegister:
+		rs.bindStream(res.Registration, o.stream)
+		resp.Result = &nodev1.Response_Register{Register: &nodev1.RegisterResult{
+			Registration: uint64(res.Registration), Epoch: res.Epoch, StreamGen: res.StreamGen}}
+	case shard.KindCancel, shard.KindRelease:
+		resp.Result = &nodev1.Response_Done{Done: &nodev1.Done{}}
+	case shard.KindUpdateLinks:
+		left, _ := rs.l.leases.table.Remaining(o.reg, int64(proposed))
+		resp.Result = &nodev1.Response_UpdateLinks{UpdateLinks: &nodev1.UpdateLinksResult{LeaseMs: uint64(left / ms)}}
+	case shard.KindClose:
+		resp.Result = &nodev1.Response_Close{Close: &nodev1.CloseResult{HoldsReleased: uint64(res.Ended),
+			Client: res.Client, WaitsEnded: uint64(res.Waits), Lost: lostHolds(res.Lost, shard.ReasonRevoked, res.By, res.Why),
+			MovedToShards: shardIDs(res.Elsewhere)}}
+	case shard.KindForceRelease:
+		resp.Result = &nodev1.Response_ForceRelease{ForceRelease: &lockv1.ForceReleaseResponse{
+			Released: holders(res.EndedHolds), HoldsReleased: uint64(res.Ended)}}
+	case shard.KindAcquire:
+		rs.bindStream(o.reg, o.stream)
+		if res.Activated {
+			rs.l.leases.activate(o.reg, proposed)
+		}
+		resp.Result = &nodev1.Response_Acquire{Acquire: rs.trackAcquire(o, res, proposed)}
+	}
+	rs.w.respond(o.stream, resp)
+}
+
+// bindStream directs the registration's future pushes to s, unless s is closed.
+func (rs *responder) bindStream(reg shard.Registration, s StreamID) {
+	if !rs.w.closed.set[s] {
+		rs.streams[reg] = s
+	}
+}
+
+// trackAcquire updates waiters and returns the acquire's current state. A retry replaces the earlier request
+// as the recipient of the final result.
+func (rs *responder) trackAcquire(o *op, res *shard.Result, proposed Time) *nodev1.AcquireResult {
+	key := waitKey{o.reg, o.acq}
+	if res.State == shard.AcquireWaiting {
+		rs.l.stats.Waits++
+		rs.w.counters.Waits++
+		if !rs.w.closed.set[o.stream] {
+			rs.waiters[key] = waiter{o.stream, o.id, o.name}
+		}
+		return &nodev1.AcquireResult{State: &nodev1.AcquireResult_Waiting{Waiting: &lockv1.WaitingEvent{
+			Seq: o.acq.Seq, Position: uint64(max(res.Position, 0)), Shard: uint32(rs.r.shard), Registration: uint64(o.reg), Holders: holders(res.Holders)}}}
+	}
+	delete(rs.waiters, key)
+	if res.State == shard.AcquireGranted {
+		return rs.granted(o.reg, o.acq, res.Token, res.Epoch, proposed)
+	}
+	return acquireEnded(o.acq, res.Reason, res.Holders)
+}
+
+func (rs *responder) sendAcquire(s StreamID, id uint64, res *nodev1.AcquireResult) {
+	rs.w.respond(s, &nodev1.Response{Id: id, Result: &nodev1.Response_Acquire{Acquire: res}})
+}
+
+// granted builds a grant with the lease time that remained when its entry was proposed. proposed is 0 for
+// another leader's entry; the grant then carries no lease, and the client needs a renewal ack.
+//
+// Any successor honours this lease: it grants either a full TTL from a later time, or the time in a lease
+// checkpoint, after which no deadline moves (W6). If an expiry is in flight, the lease is 0.
+func (rs *responder) granted(reg shard.Registration, acq shard.AcquireID, token shard.Token, epoch uint64, proposed Time) *nodev1.AcquireResult {
+	var left int64
+	if proposed != 0 && rs.l.leases.table != nil {
+		left, _ = rs.l.leases.table.Remaining(reg, int64(proposed))
+	}
+	return &nodev1.AcquireResult{State: &nodev1.AcquireResult_Granted{Granted: &lockv1.GrantedEvent{
+		Seq: acq.Seq, Token: uint64(token), LeaseMs: uint64(left / ms), Shard: uint32(rs.r.shard), Registration: uint64(reg), Epoch: epoch}}}
+}
+
+func acquireEnded(acq shard.AcquireID, reason shard.Reason, hs []shard.HolderView) *nodev1.AcquireResult {
+	return &nodev1.AcquireResult{State: &nodev1.AcquireResult_Ended{
+		Ended: &lockv1.EndedEvent{Seq: acq.Seq, Reason: endReason(reason), Holders: holders(hs)}}}
+}
+
+// notify delivers a state machine event to the affected waiter or registration.
+func (rs *responder) notify(ev *shard.Event, proposed Time) {
+	switch r := rs.r; ev.Kind {
+	case shard.EventGranted:
+		if w, ok := rs.takeWaiter(ev); ok {
+			rs.sendAcquire(w.stream, w.id, rs.granted(ev.Registration, ev.Acquire, ev.Token, ev.Epoch, proposed))
+		}
+	case shard.EventEnded:
+		w, ok := rs.takeWaiter(ev)
+		if !ok {
+			return
+		}
+		if place, to := r.m.Where(ev.Name); place != shard.Here && ev.Reason == shard.ReasonRegistrationEnded && !mutantEndedInMigration {
+			// The migration's destination may already have imported the wait, which then continues there.
+			rs.redirect(w, to)
+		} else {
+			rs.sendAcquire(w.stream, w.id, acquireEnded(ev.Acquire, ev.Reason, ev.Holders))
+		}
+	case shard.EventLost:
+		rs.push(ev, &nodev1.Push{Event: &nodev1.Push_Lost{Lost: &lockv1.LostEvent{
+			Shard: uint32(r.shard), Registration: uint64(ev.Registration), Epoch: ev.Epoch,
+			Hold: &lockv1.LostHold{Name: ev.Name, Token: uint64(ev.Token), Seq: ev.Acquire.Seq, Reason: lostReason(ev.Reason),
+				Actor: ev.By, Comment: ev.Why}}}})
+	case shard.EventRegistrationEnded:
+		rs.push(ev, &nodev1.Push{Event: &nodev1.Push_RegistrationEnded{
+			RegistrationEnded: &lockv1.RegistrationEndedEvent{Shard: uint32(r.shard), Registration: uint64(ev.Registration), Reason: lostReason(ev.Reason),
+				Actor: ev.By, Comment: ev.Why, MovedToShards: shardIDs(r.m.Elsewhere(ev.Registration))}}})
+		delete(rs.streams, ev.Registration)
+	case shard.EventMoved:
+		if rs.redirected != ev.Selector { // all events of a Purge share one selector
+			rs.redirected = ev.Selector
+			for _, w := range rs.takeWaiters(ev.Selector.Contains) {
+				rs.redirect(w, ev.Shard)
+			}
+		}
+		rs.push(ev, &nodev1.Push{Event: &nodev1.Push_Moved{Moved: &nodev1.Moved{
+			Shard: uint32(r.shard), Registration: uint64(ev.Registration), ToShard: uint32(ev.Shard)}}})
+	}
+}
+
+func (rs *responder) redirect(w waiter, to shard.ID) {
+	rs.r.rejectResult(&op{stream: w.stream, id: w.id}, &shard.Result{Status: shard.StatusMoved, Shard: to})
+}
+
+func (rs *responder) takeWaiter(ev *shard.Event) (waiter, bool) {
+	key := waitKey{ev.Registration, ev.Acquire}
+	w, ok := rs.waiters[key]
+	delete(rs.waiters, key)
+	return w, ok
+}
+
+// takeWaiters removes the waiters whose lock name matches and returns them in a deterministic order (W9).
+func (rs *responder) takeWaiters(match func(name string) bool) (ws []waiter) {
+	for k, w := range rs.waiters {
+		if match(w.name) {
+			ws = append(ws, w)
+			delete(rs.waiters, k)
+		}
+	}
+	slices.SortFunc(ws, func(a, b waiter) int { return cmp.Or(cmp.Compare(a.stream, b.stream), cmp.Compare(a.id, b.id)) })
+	return ws
+}
+
+// push sends p to the stream that is bound to the event's registration, if any.
+func (rs *responder) push(ev *shard.Event, p *nodev1.Push) {
+	if s := rs.streams[ev.Registration]; s != 0 {
+		p.SessionId = bytes.Clone(ev.Session[:])
+		rs.w.out.Replies = append(rs.w.out.Replies, Reply{Stream: s, Push: p})
+	}
+}
+
+// failWaiters makes all waiters retry at the next leader.
+func (rs *responder) failWaiters() {
+	for _, w := range rs.takeWaiters(func(string) bool { return true }) {
+		rs.r.failAmbiguous(w.stream, w.id)
+	}
+}
+
+// streamClosed drops all references to a stream. Its waits remain in the state machine.
+func (rs *responder) streamClosed(s StreamID) {
+	maps.DeleteFunc(rs.waiters, func(_ waitKey, w waiter) bool { return w.stream == s })
+	maps.DeleteFunc(rs.streams, func(_ shard.Registration, bound StreamID) bool { return bound == s })
+}
+
+const maxClosedStreams = 4096
+
+// closedStreams remembers recently closed streams, so that a delayed request from one cannot divert responses
+// from the stream that replaced it.
+type closedStreams struct {
+	set   map[StreamID]bool
+	order []StreamID
+}
+
+func (c *closedStreams) add(s StreamID) {
+	c.set[s] = true
+	if c.order = append(c.order, s); len(c.order) > maxClosedStreams {
+		delete(c.set, c.order[0])
+		c.order = c.order[1:]
+	}
+}
