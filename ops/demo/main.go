@@ -1,12 +1,11 @@
-// Demo plays the story of the frozen holder with real processes: worker A takes
-// a lock and is frozen in the middle of a payment, worker B gets the lock and
-// pays, A wakes up. A's grant reports its loss at once; and a write that did
-// not look is rejected by the fence in the database.
+// Demo shows fencing with real processes. Worker A acquires a lock and is frozen in the middle of a payment.
+// Worker B acquires the lock and pays. When A resumes, its grant reports the loss, and the database rejects
+// its stale token.
 //
-//	go run ./ops/demo                              # SQLite, a frozen time of 25 s
-//	go run ./ops/demo --postgres postgres://…      # the same over PostgreSQL
+//	go run ./ops/demo                              # SQLite; A is frozen for 25 s
+//	go run ./ops/demo --postgres postgres://…      # PostgreSQL
 //
-// It exits with 0 only if everything went as told.
+// It exits with 0 only if the invoice is paid exactly once, by B.
 package main
 
 import (
@@ -40,7 +39,7 @@ type settings struct {
 	ttl      time.Duration
 	freeze   time.Duration
 	postgres string
-	// endpoint and database are set for worker A, which is this program again.
+	// endpoint and database are set when this program is re-executed as worker A.
 	endpoint, database string
 }
 
@@ -48,7 +47,7 @@ func main() {
 	var s settings
 	flag.StringVar(&s.binary, "binary", os.Getenv("MORTISE_BIN"), "the mortise program; default: $MORTISE_BIN, else bin/mortise")
 	flag.DurationVar(&s.ttl, "ttl", 10*time.Second, "TTL of the workers' sessions")
-	flag.DurationVar(&s.freeze, "freeze", 25*time.Second, "how long worker A stands still; longer than the TTL")
+	flag.DurationVar(&s.freeze, "freeze", 25*time.Second, "how long to freeze worker A; must exceed the TTL")
 	flag.StringVar(&s.postgres, "postgres", "", "PostgreSQL connection string; default: SQLite in a temporary file")
 	flag.StringVar(&s.endpoint, "worker-endpoint", "", "for internal use: run as worker A")
 	flag.StringVar(&s.database, "worker-database", "", "for internal use")
@@ -56,7 +55,7 @@ func main() {
 	if s.binary == "" {
 		s.binary = "bin/mortise"
 	}
-	role := play
+	role := run
 	if s.endpoint != "" {
 		role = workerA
 	}
@@ -66,14 +65,14 @@ func main() {
 	}
 }
 
-// say prints a line of the story.
-func say(who, format string, args ...any) {
-	fmt.Printf("%s  %-8s %s\n", time.Now().Format("15:04:05.000"), who, fmt.Sprintf(format, args...))
+// logf prints a timestamped line attributed to actor.
+func logf(actor, format string, args ...any) {
+	fmt.Printf("%s  %-8s %s\n", time.Now().Format("15:04:05.000"), actor, fmt.Sprintf(format, args...))
 }
 
-func play(s settings) error {
+func run(s settings) error {
 	if s.freeze < s.ttl+time.Second {
-		return fmt.Errorf("freeze (%v) must be longer than the TTL (%v) by a second", s.freeze, s.ttl)
+		return fmt.Errorf("--freeze (%v) must exceed --ttl (%v) by at least a second", s.freeze, s.ttl)
 	}
 	ctx := context.Background()
 	dir, err := os.MkdirTemp("", "mortise-demo-")
@@ -96,7 +95,7 @@ func play(s settings) error {
 		return err
 	}
 
-	say("story", "a cluster of three nodes runs; the store is %s", st.name)
+	logf("demo", "started a three-node cluster; the store is %s", st.name)
 	self, err := os.Executable()
 	if err != nil {
 		return err
@@ -111,7 +110,7 @@ func play(s settings) error {
 		return err
 	}
 	defer func() {
-		_ = a.Process.Kill() // it has ended, unless something went wrong
+		_ = a.Process.Kill() // normally it has already exited
 		_ = a.Wait()
 	}()
 	lines := bufio.NewReader(out)
@@ -122,17 +121,17 @@ func play(s settings) error {
 		return err
 	}
 	frozen := time.Now()
-	say("story", "worker A is frozen (SIGSTOP) in the middle of its payment")
+	logf("demo", "worker A is frozen (SIGSTOP) in the middle of its payment")
 
 	if err := workerB(ctx, endpoint, st, s.ttl, frozen); err != nil {
 		return fmt.Errorf("worker B: %w", err)
 	}
-	say("story", "worker A stays frozen for %v in all", s.freeze)
+	logf("demo", "worker A stays frozen for a total of %v", s.freeze)
 	time.Sleep(time.Until(frozen.Add(s.freeze)))
 	if err := a.Process.Signal(syscall.SIGCONT); err != nil {
 		return err
 	}
-	say("story", "worker A wakes up (SIGCONT)")
+	logf("demo", "worker A wakes up (SIGCONT)")
 	if err := echoUntil(lines, ""); err != nil {
 		return err
 	}
@@ -143,11 +142,11 @@ func play(s settings) error {
 	if err != nil {
 		return err
 	}
-	say("story", "payments in the store: %s", strings.Join(paid, ", "))
+	logf("demo", "payments in the store: %s", strings.Join(paid, ", "))
 	if len(paid) != 1 || !strings.HasPrefix(paid[0], "B ") {
 		return errors.New("the invoice must have been paid once, by B")
 	}
-	say("story", "paid once, by B. Without the fence, A's write would have been a second payment")
+	logf("demo", "paid once, by B. Without the fence, A's write would have been a second payment")
 	return nil
 }
 
@@ -158,22 +157,22 @@ func workerB(ctx context.Context, endpoint string, st *store, ttl time.Duration,
 		return err
 	}
 	defer client.Close(ctx)
-	say("B", "waits for %s", invoice)
+	logf("B", "waits for %s", invoice)
 	wait, cancel := context.WithTimeout(ctx, 2*ttl+10*time.Second)
 	defer cancel()
 	g, err := client.Lock(wait, invoice)
 	if err != nil {
 		return err
 	}
-	say("B", "holds it with token %d, %v after A froze (TTL %v)", g.Token(), time.Since(frozen).Round(time.Millisecond), ttl)
+	logf("B", "acquired the lock with token %d, %v after A froze (TTL %v)", g.Token(), time.Since(frozen).Round(time.Millisecond), ttl)
 	if err := st.fence.Tx(ctx, st.db, g, func(tx *sql.Tx) error { return st.pay(ctx, tx, "B", g.Token()) }); err != nil {
 		return err
 	}
-	say("B", "paid, and the store remembers its token")
+	logf("B", "paid; the store recorded its token")
 	return g.Release(ctx)
 }
 
-// workerA takes the lock and tries to pay, twice: it is frozen just before.
+// workerA acquires the lock, is frozen, and then verifies that both its grant and the fence detect the loss.
 func workerA(s settings) error {
 	ctx := context.Background()
 	st, err := openStore(s)
@@ -189,15 +188,15 @@ func workerA(s settings) error {
 	if err != nil {
 		return err
 	}
-	say("A", "holds %s with token %d", invoice, g.Token())
-	say("A", "is about to write")
-	// The freeze falls into this sleep, as it might into a garbage collection or
-	// a page fault. Small steps, so that it goes on right after the wake-up.
+	logf("A", "holds %s with token %d", invoice, g.Token())
+	logf("A", "is about to write")
+	// The freeze interrupts this loop, like a long GC pause. Short sleeps let it finish promptly after
+	// SIGCONT.
 	for began := time.Now(); time.Since(began) < time.Second; {
 		time.Sleep(time.Millisecond)
 	}
 	err = g.Err()
-	say("A", "asks its grant: %v", err)
+	logf("A", "checks its grant: %v", err)
 	var lost *mortise.LostError
 	if !errors.As(err, &lost) {
 		return errors.New("the grant did not report its loss")
@@ -205,7 +204,7 @@ func workerA(s settings) error {
 	if g.Context().Err() == nil {
 		return errors.New("the grant's context has not ended")
 	}
-	// What a program does that does not ask: it writes with its old token.
+	// Act like a client that ignores the loss and writes with its stale token.
 	tx, err := st.db.BeginTx(ctx, nil)
 	if err != nil {
 		return err
@@ -215,7 +214,7 @@ func workerA(s settings) error {
 	if !errors.Is(err, fence.ErrStale) {
 		return fmt.Errorf("the fence let the frozen holder's write through (%v)", err)
 	}
-	say("A", "writes all the same; the store rejects: %v", err)
+	logf("A", "writes anyway; the store rejects it: %v", err)
 	return nil
 }
 
@@ -248,8 +247,8 @@ func (st *store) create(ctx context.Context) error {
 	return nil
 }
 
-func (st *store) pay(ctx context.Context, tx *sql.Tx, who string, token mortise.Token) error {
-	_, err := tx.ExecContext(ctx, "INSERT INTO mortise_demo_payments (invoice, paid_by, token) VALUES ($1, $2, $3)", invoice, who, int64(token))
+func (st *store) pay(ctx context.Context, tx *sql.Tx, actor string, token mortise.Token) error {
+	_, err := tx.ExecContext(ctx, "INSERT INTO mortise_demo_payments (invoice, paid_by, token) VALUES ($1, $2, $3)", invoice, actor, int64(token))
 	return err
 }
 
@@ -261,12 +260,12 @@ func (st *store) payments(ctx context.Context) ([]string, error) {
 	defer rows.Close()
 	var out []string
 	for rows.Next() {
-		var who string
+		var actor string
 		var token int64
-		if err := rows.Scan(&who, &token); err != nil {
+		if err := rows.Scan(&actor, &token); err != nil {
 			return nil, err
 		}
-		out = append(out, fmt.Sprintf("%s with token %d", who, token))
+		out = append(out, fmt.Sprintf("%s with token %d", actor, token))
 	}
 	return out, rows.Err()
 }
@@ -276,14 +275,11 @@ var isReady = regexp.MustCompile(`\bready\b`)
 
 // startCluster runs `mortise dev` and waits until it is ready.
 func startCluster(binary, dir string) (endpoint string, stop func(), err error) {
-	endpoint, err = freeAddr()
+	addrs, err := loopback.Addrs(2)
 	if err != nil {
 		return "", nil, err
 	}
-	http, err := freeAddr()
-	if err != nil {
-		return "", nil, err
-	}
+	endpoint, http := addrs[0], addrs[1]
 	cmd := exec.Command(binary, "dev", "--data", filepath.Join(dir, "data"), "--grpc", endpoint, "--http", http)
 	r, w := io.Pipe()
 	cmd.Stdout, cmd.Stderr = w, w
@@ -292,27 +288,27 @@ func startCluster(binary, dir string) (endpoint string, stop func(), err error) 
 	}
 	ended := make(chan struct{})
 	go func() {
-		_ = cmd.Wait() // its output says why
+		_ = cmd.Wait() // an early exit is reported with the process's output
 		w.Close()
 		close(ended)
 	}()
 	stop = func() {
-		_ = cmd.Process.Kill() // by its own process id; it may have ended
+		_ = cmd.Process.Kill() // it may have exited already
 		<-ended
 	}
 	ready := make(chan error, 1)
 	go func() {
-		var said strings.Builder
+		var output strings.Builder
 		lines := bufio.NewScanner(r)
 		for lines.Scan() {
-			fmt.Fprintln(&said, lines.Text())
+			fmt.Fprintln(&output, lines.Text())
 			if isReady.MatchString(lines.Text()) {
 				ready <- nil
-				_, _ = io.Copy(io.Discard, r) // so that it is never blocked
+				_, _ = io.Copy(io.Discard, r) // keep draining the pipe
 				return
 			}
 		}
-		ready <- fmt.Errorf("mortise dev ended: %s", said.String())
+		ready <- fmt.Errorf("mortise dev exited: %s", output.String())
 	}()
 	select {
 	case err = <-ready:
@@ -326,15 +322,7 @@ func startCluster(binary, dir string) (endpoint string, stop func(), err error) 
 	return endpoint, stop, nil
 }
 
-func freeAddr() (string, error) {
-	a, err := loopback.Addrs(1)
-	if err != nil {
-		return "", err
-	}
-	return a[0], nil
-}
-
-// echoUntil prints lines until one contains text; with no text, to the end.
+// echoUntil prints lines until one contains text or, if text is empty, until EOF.
 func echoUntil(lines *bufio.Reader, text string) error {
 	for {
 		line, err := lines.ReadString('\n')
@@ -345,7 +333,7 @@ func echoUntil(lines *bufio.Reader, text string) error {
 		case errors.Is(err, io.EOF) && text == "":
 			return nil
 		case err != nil:
-			return fmt.Errorf("worker A ended before it said %q: %w", text, err)
+			return fmt.Errorf("worker A exited before printing %q: %w", text, err)
 		}
 	}
 }

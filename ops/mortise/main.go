@@ -1,5 +1,4 @@
-// Command mortise is the whole of Mortise in one binary: nodes, gateways, and
-// the command line that people and scripts use.
+// Command mortise is the Mortise server and its command-line client.
 package main
 
 import (
@@ -14,8 +13,7 @@ import (
 	"github.com/mortise-lock/mortise/ops/internal/cli"
 )
 
-// codes are the exit codes of mortise help exit-codes. Only this file ends the
-// process with one of them.
+// codes maps error kinds to the exit codes documented in "mortise help exit-codes".
 var codes = map[cli.Kind]int{
 	cli.Failed: 1, cli.Usage: 2, cli.Degraded: 3, cli.NotFound: 66, cli.Unreachable: 69, cli.NotAcquired: 75, cli.Denied: 77,
 	cli.BadConfig: 78, cli.LockLost: 80, cli.NotStarted: 125, cli.CantExecute: 126, cli.NoCommand: 127,
@@ -47,6 +45,7 @@ func main() {
 	os.Exit(status)
 }
 
+// code prints err, if it has a message, and returns the exit code.
 func code(err error) int {
 	if err == nil {
 		return 0

@@ -44,7 +44,7 @@ func newBenchFleet(a *app) *cobra.Command {
 long-lived locks, then start --rate acquire+release pairs per second on fresh names,
 regardless of how fast the cluster responds. Latency counts from the intended start of
 each pair. The defaults need several gigabytes of memory and can saturate a cluster.
-` + benchResultsHelp + exits(69, 80),
+` + benchResultsHelp + exitCodesHelp(69, 80),
 	}
 	b.addFlags(c)
 	c.Flags().IntVar(&b.load.Rate, "rate", bench.FleetRate, "pairs per second; 0 only holds the locks")
@@ -67,7 +67,7 @@ func newBenchPairs(a *app) *cobra.Command {
 			mortise bench pairs --workers 16 --names 0   # one contended lock`) +
 			`Measures throughput. Each worker starts an acquire+release pair when its previous pair
 has finished. Fairness is Jain's index of the pairs per worker; 1 is perfectly even.
-` + benchResultsHelp + exits(69, 80),
+` + benchResultsHelp + exitCodesHelp(69, 80),
 	}
 	b.addFlags(c)
 	c.Flags().IntVar(&b.load.Workers, "workers", 256, "concurrent callers, spread over the clients")
@@ -85,7 +85,7 @@ func newBenchProcess(a *app) *cobra.Command {
 	return &cobra.Command{
 		Use:    "load-process",
 		Hidden: true,
-		Args:   exactArgs(0, "no argument"),
+		Args:   exactArgs(0, "no arguments"),
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			signal.Ignore(syscall.SIGPIPE) // the sessions must be closed even if the parent was killed
 			ctx, release := a.interruptible(cmd.Context())
@@ -120,8 +120,8 @@ type benchPhase struct {
 }
 
 func (b *benchmark) addFlags(c *cobra.Command) {
-	c.Args = exactArgs(0, "no argument")
-	f, cfg := b.reading(c).Flags(), &b.cfg
+	c.Args = exactArgs(0, "no arguments")
+	f, cfg := b.outputFlags(c).Flags(), &b.cfg
 	f.Lookup("request-timeout").Usage = "deadline of one acquire+release pair"
 	f.IntVar(&cfg.Clients, "clients", cfg.Clients, "SDK clients, each with its own connection and session")
 	f.IntVar(&cfg.Processes, "processes", cfg.Processes, "load processes to spread the clients over")
@@ -135,14 +135,14 @@ func (b *benchmark) addFlags(c *cobra.Command) {
 
 func flagAtLeast[T int | time.Duration](name string, value, low T) error {
 	if value < low {
-		return fmt.Errorf("--%s must be at least %v; %v is not", name, low, value)
+		return fmt.Errorf("--%s must be at least %v, got %v", name, low, value)
 	}
 	return nil
 }
 
 func flagBetween[T int | time.Duration](name string, value, low, high T) error {
 	if value < low || value > high {
-		return fmt.Errorf("--%s must be %v to %v; %v is not", name, low, high, value)
+		return fmt.Errorf("--%s must be %v to %v, got %v", name, low, high, value)
 	}
 	return nil
 }
@@ -176,9 +176,9 @@ func (b *benchmark) run(cmd *cobra.Command, flagErrors ...error) error {
 	if err := cmp.Or(append(flagErrors, b.configure())...); err != nil {
 		return usagef(cmd.CommandPath()+" --help", "%w", err)
 	}
-	doing := "bench " + cmd.Name()
+	op := "bench " + cmd.Name()
 	b.timeout = max(b.timeout, 10*time.Second) // a short deadline for pairs must not fail the status requests
-	before, err := b.clusterStatus(cmd.Context(), doing)
+	before, err := b.clusterStatus(cmd.Context(), op)
 	if err != nil {
 		return err
 	}
@@ -186,10 +186,10 @@ func (b *benchmark) run(cmd *cobra.Command, flagErrors ...error) error {
 	report, err := b.measure(ctx)
 	interrupted := release()
 	if err != nil {
-		return &Error{Kind: Failed, Err: fmt.Errorf("%s: %w", doing, err)}
+		return &Error{Kind: Failed, Err: fmt.Errorf("%s: %w", op, err)}
 	}
-	if after, err := b.clusterStatus(cmd.Context(), doing); err != nil {
-		b.sayf("elections were not counted: %v", err)
+	if after, err := b.clusterStatus(cmd.Context(), op); err != nil {
+		b.logf("elections were not counted: %v", err)
 	} else {
 		report.Elections = new(electionsBetween(before, after))
 	}
@@ -197,9 +197,9 @@ func (b *benchmark) run(cmd *cobra.Command, flagErrors ...error) error {
 		return &Error{Kind: Failed, Err: err}
 	}
 	if interrupted != 0 {
-		return &Error{Kind: Interrupted, Code: interrupted, Err: errors.New(doing + ": interrupted")}
+		return &Error{Kind: Interrupted, Code: interrupted, Err: errors.New(op + ": interrupted")}
 	}
-	return report.verdict(doing)
+	return report.verdict(op)
 }
 
 func (b *benchmark) measure(ctx context.Context) (report benchReport, err error) {
@@ -239,7 +239,7 @@ func (r *benchReport) add(name string, result bench.Result) {
 	r.Lost += result.Lost
 }
 
-func (r *benchReport) verdict(doing string) error {
+func (r *benchReport) verdict(op string) error {
 	incomplete, first := 0, ""
 	for _, p := range r.Phases {
 		incomplete += p.Failed + p.Dropped
@@ -250,9 +250,9 @@ func (r *benchReport) verdict(doing string) error {
 	}
 	switch {
 	case r.Lost > 0:
-		return &Error{Kind: LockLost, Err: fmt.Errorf("%s: %s lost%s", doing, plural(r.Lost, "lock"), first)}
+		return &Error{Kind: LockLost, Err: fmt.Errorf("%s: %s lost%s", op, plural(r.Lost, "lock"), first)}
 	case incomplete > 0:
-		err := fmt.Errorf("%s: %s did not complete%s", doing, plural(incomplete, "operation"), first)
+		err := fmt.Errorf("%s: %s did not complete%s", op, plural(incomplete, "operation"), first)
 		return &Error{Kind: Failed, Err: err}
 	}
 	return nil

@@ -18,11 +18,10 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// call asks one endpoint after the other until one answers with anything but
-// UNAVAILABLE. No request that was passed on is repeated elsewhere unless it
-// changes nothing the second time; all of ours do. A signal ends it. Where all
-// fail, the one that knows most is heard.
-func call[R any](ctx context.Context, a *app, doing string, do func(context.Context, *grpc.ClientConn) (R, error)) (R, error) {
+// call tries do on each endpoint in turn until one returns a definitive response, so do must be safe to
+// repeat. If all endpoints fail, it returns the most informative error. A signal cancels the call. op names
+// the operation in error messages.
+func call[R any](ctx context.Context, a *app, op string, do func(context.Context, *grpc.ClientConn) (R, error)) (R, error) {
 	ctx, cancel := context.WithTimeout(ctx, a.timeout)
 	defer cancel()
 	ctx, release := a.interruptible(ctx)
@@ -36,7 +35,7 @@ func call[R any](ctx context.Context, a *app, doing string, do func(context.Cont
 	for i, endpoint := range a.endpoints {
 		cc, failed := rpc.DialGateway(endpoint)
 		if failed == nil {
-			// A dead gateway may not answer at all: leave time for the others.
+			// A dead gateway may hang, so leave time for the remaining endpoints.
 			one, stop := ctx, context.CancelFunc(func() {})
 			if left := len(a.endpoints) - i; left > 1 {
 				one, stop = context.WithTimeout(ctx, a.timeout/2)
@@ -45,54 +44,53 @@ func call[R any](ctx context.Context, a *app, doing string, do func(context.Cont
 			stop()
 			cc.Close()
 		}
-		switch was, is := knowledge(err), knowledge(failed); {
-		case len(at) == 0 || is > was:
+		switch best, rank := responseRank(err), responseRank(failed); {
+		case len(at) == 0 || rank > best:
 			err, at = failed, []string{endpoint}
-		case is == was:
+		case rank == best:
 			err, at = failed, append(at, endpoint)
 		}
-		if ctx.Err() != nil || knowledge(failed) == knowsAll {
+		if ctx.Err() != nil || responseRank(failed) == rankDefinitive {
 			break
 		}
 	}
-	if knowledge(err) == knowsReason { // before there is a cluster, every other reason misleads
-		if why := unserving(ctx, at[0]); needsInit(why) {
-			err = why
+	if responseRank(err) == rankUnavailable { // a missing init explains any other reason
+		if cause := notReadyCause(ctx, at[0]); needsInit(cause) {
+			err = cause
 		}
 	}
 	if code := release(); code != 0 {
-		return r, &Error{Kind: Interrupted, Code: code, Err: errors.New(doing + ": interrupted")}
+		return r, &Error{Kind: Interrupted, Code: code, Err: errors.New(op + ": interrupted")}
 	}
-	return r, fromRPC(err, doing, at)
+	return r, fromRPC(err, op, at)
 }
 
-// How much an answer says: nobody is there; somebody is, but silent; a gateway
-// says why it can't; it is the answer that was asked for, good or bad.
+// Ranks of an endpoint's response, from least to most informative.
 const (
-	knowsNothing = iota
-	knowsSilence
-	knowsReason
-	knowsAll
+	rankNoConnection = iota // the connection failed
+	rankTimeout             // the request timed out
+	rankUnavailable         // a gateway explained why it cannot serve
+	rankDefinitive          // success, or an error that every endpoint would return
 )
 
-func knowledge(err error) int {
+func responseRank(err error) int {
 	switch c := status.Code(err); {
 	case c == codes.DeadlineExceeded:
-		return knowsSilence
+		return rankTimeout
 	case reason.FromError(err) == reason.WrongCluster:
-		return knowsReason
+		return rankUnavailable
 	case c != codes.Unavailable:
-		return knowsAll
-	case saidByGateway(status.Convert(err).Message()):
-		return knowsReason
-	case rpcText(err) == inTime:
-		return knowsSilence
+		return rankDefinitive
+	case isGatewayMessage(status.Convert(err).Message()):
+		return rankUnavailable
+	case rpcText(err) == timedOut:
+		return rankTimeout
 	}
-	return knowsNothing
+	return rankNoConnection
 }
 
-// health asks a gateway whether it can serve; an error means that none answers.
-func health(ctx context.Context, endpoint string) (serving bool, err error) {
+// checkHealth runs the gRPC health check. An error means that the endpoint is unreachable.
+func checkHealth(ctx context.Context, endpoint string) (serving bool, err error) {
 	cc, err := rpc.DialGateway(endpoint)
 	if err != nil {
 		return false, err
@@ -104,22 +102,22 @@ func health(ctx context.Context, endpoint string) (serving bool, err error) {
 	return r.GetStatus() == healthpb.HealthCheckResponse_SERVING, err
 }
 
-// unserving says why a gateway that answers can't serve.
-func unserving(ctx context.Context, endpoint string) error {
-	most := errors.New("the one at " + endpoint + " does not reach every shard's leader")
+// notReadyCause returns the reason why a reachable gateway is not ready.
+func notReadyCause(ctx context.Context, endpoint string) error {
+	fallback := errors.New("gateway " + endpoint + " cannot reach every shard's leader")
 	cc, err := rpc.DialGateway(endpoint)
 	if err != nil {
-		return most
+		return fallback
 	}
 	defer cc.Close()
 	ctx, cancel := context.WithTimeout(ctx, time.Second)
 	defer cancel()
-	// Before there is a cluster there is no map, and whoever is asked for it says so.
+	// GetMap reveals whether the cluster is uninitialised.
 	_, err = placementv1.NewPlacementServiceClient(cc).GetMap(ctx, &placementv1.GetMapRequest{})
 	if needsInit(err) {
 		return err
 	}
-	return most
+	return fallback
 }
 
 func isHostPort(s string) bool {

@@ -27,17 +27,16 @@ func closedPort(t *testing.T) string {
 	return lis.Addr().String()
 }
 
-// Of several endpoints the one that answers is heard, wherever it stands: that
-// nothing listens at the others is not why it can't serve.
-func TestWhoAnswersIsHeard(t *testing.T) {
-	why := "shard 1 did not answer in time: no leader is known"
-	env := serveFake(t, &fakeCluster{fail: status.Error(codes.Unavailable, why)})
+// A gateway's error takes precedence over connection errors from other endpoints, in any order.
+func TestMostInformativeErrorWins(t *testing.T) {
+	cause := "shard 1 timed out: no leader is known"
+	env := serveFake(t, &fakeCluster{fail: status.Error(codes.Unavailable, cause)})
 	_, at, _ := strings.Cut(env[0], "=")
 	silent := peer(t, func(c net.Conn) { _, _ = io.Copy(io.Discard, c) })
 	for _, all := range [][]string{{at, closedPort(t), closedPort(t)}, {closedPort(t), at}, {at, silent}} {
 		for _, line := range []string{"lock ls", "lock show x", "session ls"} {
 			s := run(t, nil, append(strings.Fields(line), "--request-timeout", "1s", "--endpoints", strings.Join(all, ","))...)
-			if want := line + ": " + at + " answers: " + why; s.err == nil || s.err.Kind != Unreachable || s.err.Err.Error() != want {
+			if want := line + ": " + at + " responded: " + cause; s.err == nil || s.err.Kind != Unreachable || s.err.Err.Error() != want {
 				t.Errorf("%v: got %v, want %q", all, s.err, want)
 			}
 		}
@@ -51,7 +50,7 @@ func (uninitialised) GetMap(context.Context, *placementv1.GetMapRequest) (*place
 	return nil, reason.Error(codes.Unavailable, reason.NotInitialized, "this node belongs to no cluster yet: run mortise server init")
 }
 
-// Before there is a cluster every command says what to do first.
+// Before initialisation, every command suggests server init.
 func TestBeforeInit(t *testing.T) {
 	f := &fakeCluster{fail: status.Error(codes.Unavailable, "this gateway has no placement map yet")}
 	for _, line := range []string{"lock ls", "lock show x", "session ls"} {
@@ -62,11 +61,11 @@ func TestBeforeInit(t *testing.T) {
 	}
 }
 
-// A signal ends a command that waits for an answer.
-func TestSignalEndsAQuestion(t *testing.T) {
-	asked := make(chan struct{}, 16)
+// A terminating signal cancels a request in flight.
+func TestSignalCancelsRequest(t *testing.T) {
+	requested := make(chan struct{}, 16)
 	at := peer(t, func(c net.Conn) {
-		asked <- struct{}{}
+		requested <- struct{}{}
 		_, _ = io.Copy(io.Discard, c)
 	})
 	for _, line := range []string{"lock ls", "cluster status", "lock release --force --reason x --yes x"} {
@@ -76,8 +75,8 @@ func TestSignalEndsAQuestion(t *testing.T) {
 		go func() {
 			done <- Run(t.Context(), env, append(strings.Fields(line), "--request-timeout", "1h", "--endpoints", at))
 		}()
-		<-asked
-		signals <- syscall.SIGWINCH // ends nothing
+		<-requested
+		signals <- syscall.SIGWINCH // ignored
 		signals <- syscall.SIGINT
 		var e *Error
 		if err := <-done; !errors.As(err, &e) || e.Kind != Interrupted || e.Code != 130 {

@@ -2,9 +2,8 @@ package cli
 
 import "syscall"
 
-// childAttributes are those of a node that dev starts: a process group of its
-// own, since Ctrl-C at the terminal is for dev, which then stops the nodes in
-// order; and TERM when dev is gone without having stopped it.
+// childAttributes gives a child its own process group, so that Ctrl-C reaches only the parent, which stops
+// its children in order. The child receives SIGTERM if the parent dies.
 func childAttributes() *syscall.SysProcAttr {
 	return &syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGTERM}
 }

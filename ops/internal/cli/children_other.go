@@ -4,6 +4,5 @@ package cli
 
 import "syscall"
 
-// childAttributes are those of a node that dev starts: a process group of its
-// own. Nothing here tells a child that its parent was killed.
+// childAttributes gives a child its own process group. These platforms have no parent-death signal.
 func childAttributes() *syscall.SysProcAttr { return &syscall.SysProcAttr{Setpgid: true} }

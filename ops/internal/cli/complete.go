@@ -10,46 +10,44 @@ import (
 	"google.golang.org/grpc"
 )
 
-// What a shell offers behind a command, asked of the cluster. Where that does not
-// answer at once nothing is offered: a key press must not hang.
-
 const (
-	completeWithin = time.Second
-	maxOffers      = 100
+	// completionTimeout bounds the cluster query behind a shell completion, so that the shell does not hang.
+	completionTimeout = time.Second
+	maxCompletions    = 100
 )
 
-// complete adds what is offered for the arguments of a command, one after the other.
-func (a *app) complete(c *cobra.Command, offers ...func(ctx context.Context, begun string) ([]string, error)) {
-	c.ValidArgsFunction = func(cmd *cobra.Command, args []string, begun string) ([]string, cobra.ShellCompDirective) {
-		if len(args) >= len(offers) {
-			if cmd.Name() == "run" { // a command and its files follow
+// complete registers one completion source for each positional argument.
+func (a *app) complete(c *cobra.Command, source ...func(ctx context.Context, prefix string) ([]string, error)) {
+	c.ValidArgsFunction = func(cmd *cobra.Command, args []string, prefix string) ([]string, cobra.ShellCompDirective) {
+		if len(args) >= len(source) {
+			if cmd.Name() == "run" { // lock run takes a command line, so complete file names
 				return nil, cobra.ShellCompDirectiveDefault
 			}
 			return nil, cobra.ShellCompDirectiveNoFileComp
 		}
-		return a.offer(cmd, begun, offers[len(args)])
+		return a.runCompletion(cmd, prefix, source[len(args)])
 	}
 }
 
-// completeFlag adds what is offered for a flag.
-func (a *app) completeFlag(c *cobra.Command, name string, offers func(context.Context, string) ([]string, error)) {
-	_ = c.RegisterFlagCompletionFunc(name, func(cmd *cobra.Command, _ []string, begun string) ([]string, cobra.ShellCompDirective) {
-		return a.offer(cmd, begun, offers)
+// completeFlag registers a completion source for a flag.
+func (a *app) completeFlag(c *cobra.Command, name string, source func(context.Context, string) ([]string, error)) {
+	_ = c.RegisterFlagCompletionFunc(name, func(cmd *cobra.Command, _ []string, prefix string) ([]string, cobra.ShellCompDirective) {
+		return a.runCompletion(cmd, prefix, source)
 	}) // fails only for unknown flags
 }
 
-func (a *app) offer(cmd *cobra.Command, begun string, offers func(context.Context, string) ([]string, error)) ([]string, cobra.ShellCompDirective) {
+func (a *app) runCompletion(cmd *cobra.Command, prefix string, source func(context.Context, string) ([]string, error)) ([]string, cobra.ShellCompDirective) {
 	var all []string
 	if a.prepare(cmd) == nil {
-		a.timeout = completeWithin
-		all, _ = offers(cmd.Context(), begun) // nobody could read an error
+		a.timeout = completionTimeout
+		all, _ = source(cmd.Context(), prefix) // a completion cannot display errors
 	}
 	return all, cobra.ShellCompDirectiveNoFileComp
 }
 
-func (a *app) lockNames(ctx context.Context, begun string) (names []string, err error) {
+func (a *app) lockNames(ctx context.Context, prefix string) (names []string, err error) {
 	r, err := call(ctx, a, "lock ls", func(ctx context.Context, cc *grpc.ClientConn) (*lockv1.ListResponse, error) {
-		return locks(cc).List(ctx, &lockv1.ListRequest{Prefix: begun, PageSize: new(uint32(maxOffers))})
+		return lockClient(cc).List(ctx, &lockv1.ListRequest{Prefix: prefix, PageSize: new(uint32(maxCompletions))})
 	})
 	for _, l := range r.GetLocks() {
 		names = append(names, l.Name)
@@ -67,10 +65,10 @@ func (a *app) nodeNames(ctx context.Context, _ string) (names []string, err erro
 
 func (a *app) sessionIDs(ctx context.Context, _ string) (ids []string, err error) {
 	r, err := call(ctx, a, "session ls", func(ctx context.Context, cc *grpc.ClientConn) (*lockv1.ListSessionsResponse, error) {
-		return locks(cc).ListSessions(ctx, &lockv1.ListSessionsRequest{MaxSessions: new(uint32(maxOffers))})
+		return lockClient(cc).ListSessions(ctx, &lockv1.ListSessionsRequest{MaxSessions: new(uint32(maxCompletions))})
 	})
 	for _, s := range r.GetSessions() {
-		ids = append(ids, s.Id+"\t"+s.Client) // the second is shown beside it
+		ids = append(ids, s.Id+"\t"+s.Client) // shells show the text after the tab as a description
 	}
 	return ids, err
 }

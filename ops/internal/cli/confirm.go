@@ -3,49 +3,68 @@ package cli
 import (
 	"bufio"
 	"errors"
+	"fmt"
 	"strings"
 
 	"github.com/spf13/cobra"
 	"golang.org/x/sys/unix"
 )
 
-var errNotConfirmed = errors.New("nothing was changed")
+var errNotConfirmed = errors.New("aborted; nothing was changed")
 
-// confirm shows what is about to happen and asks, unless yes. Without a
-// terminal to ask at, it rejects.
+// confirm prints plan and, unless yes is set, prompts for confirmation.
 func (a *app) confirm(cmd *cobra.Command, yes bool, plan string) error {
-	a.sayf("%s", plan)
+	a.logf("%s", plan)
 	if yes {
 		return nil
 	}
-	answer, err := a.ask(cmd, "Go on? [y/N] ", "--yes")
-	if err == nil && answer != "y" && answer != "yes" {
+	reply, err := a.prompt(cmd, "Continue? [y/N] ", "--yes")
+	if err == nil && reply != "y" && reply != "yes" {
 		return &Error{Kind: Failed, Err: errNotConfirmed}
 	}
 	return err
 }
 
-// ask returns what is typed at the terminal, in lower case. Without one it rejects
-// and names the flag that answers instead.
-func (a *app) ask(cmd *cobra.Command, question, flag string) (string, error) {
+// prompt prints question and returns the reply in lower case. If stdin is not a terminal, it returns a usage
+// error that suggests flag.
+func (a *app) prompt(cmd *cobra.Command, question, flag string) (string, error) {
 	if _, err := unix.IoctlGetWinsize(int(a.In.Fd()), unix.TIOCGWINSZ); err != nil {
-		return "", usagef("the same with "+flag, "%s changes something and there is no terminal to ask at", cmd.CommandPath())
+		return "", usagef("rerun with "+flag, "%s requires confirmation, but standard input is not a terminal", cmd.CommandPath())
 	}
 	a.Err.Write([]byte(question))
-	answer := make(chan string, 1)
-	go func() { // nothing ends a read at a terminal but its end
+	reply := make(chan string, 1)
+	go func() { // a terminal read cannot be cancelled
 		line, _ := bufio.NewReader(a.In).ReadString('\n')
-		answer <- strings.ToLower(strings.TrimSpace(line))
+		reply <- strings.ToLower(strings.TrimSpace(line))
 	}()
 	for {
 		select {
-		case s := <-answer:
+		case s := <-reply:
 			return s, nil
 		case s := <-a.Signals:
-			if code := ends(s); code != 0 {
-				a.Err.Write([]byte("\n")) // the question has none
+			if code := signalExitCode(s); code != 0 {
+				a.Err.Write([]byte("\n")) // terminate the prompt's line
 				return "", &Error{Kind: Interrupted, Code: code, Err: errNotConfirmed}
 			}
 		}
 	}
+}
+
+// confirmDigits is the length of the cluster ID prefix that confirms an unsafe operation.
+const confirmDigits = 8
+
+// confirmCluster requires a prefix of the cluster ID, which guards against confirming out of habit. It
+// prompts if given is empty. next is the command to suggest after a mismatch.
+func (a *app) confirmCluster(cmd *cobra.Command, id, given, next string) error {
+	digits := id[:min(confirmDigits, len(id))]
+	if given == "" {
+		var err error
+		if given, err = a.prompt(cmd, fmt.Sprintf("To accept the data loss, type the cluster ID prefix (%s): ", digits), "--cluster "+digits); err != nil {
+			return err
+		}
+	}
+	if len(given) < len(digits) || !strings.HasPrefix(id, strings.ToLower(given)) {
+		return &Error{Kind: Failed, Err: fmt.Errorf("cluster ID mismatch (expected %s, got %q): %w", digits, given, errNotConfirmed), Next: next}
+	}
+	return nil
 }

@@ -13,17 +13,17 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// terminal returns both ends of a new terminal: the person's and the program's.
-func terminal(t *testing.T) (person, program *os.File) {
+// terminal opens a pseudo-terminal and returns the user's and the program's end.
+func terminal(t *testing.T) (user, program *os.File) {
 	t.Helper()
-	person, err := os.OpenFile("/dev/ptmx", os.O_RDWR|syscall.O_NOCTTY, 0)
+	user, err := os.OpenFile("/dev/ptmx", os.O_RDWR|syscall.O_NOCTTY, 0)
 	if err != nil {
 		t.Skip("mount devpts to enable:", err)
 	}
-	t.Cleanup(func() { person.Close() })
-	n, err := unix.IoctlGetInt(int(person.Fd()), unix.TIOCGPTN)
+	t.Cleanup(func() { user.Close() })
+	n, err := unix.IoctlGetInt(int(user.Fd()), unix.TIOCGPTN)
 	if err == nil {
-		err = unix.IoctlSetPointerInt(int(person.Fd()), unix.TIOCSPTLCK, 0)
+		err = unix.IoctlSetPointerInt(int(user.Fd()), unix.TIOCSPTLCK, 0)
 	}
 	if err == nil {
 		program, err = os.OpenFile(fmt.Sprintf("/dev/pts/%d", n), os.O_RDWR|syscall.O_NOCTTY, 0)
@@ -32,23 +32,23 @@ func terminal(t *testing.T) (person, program *os.File) {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { program.Close() })
-	return person, program
+	return user, program
 }
 
-// Who is asked may answer, or leave by Ctrl-C: then nothing was changed.
+// Declining or interrupting a confirmation changes nothing.
 func TestConfirm(t *testing.T) {
 	for _, c := range []struct {
-		answer string
+		reply  string
 		signal os.Signal
 		kind   Kind
 		code   int
 	}{
-		{answer: "y\n", kind: -1},
-		{answer: "n\n", kind: Failed},
+		{reply: "y\n", kind: -1},
+		{reply: "n\n", kind: Failed},
 		{signal: syscall.SIGINT, kind: Interrupted, code: 130},
 		{signal: syscall.SIGTERM, kind: Interrupted, code: 143},
 	} {
-		person, program := terminal(t)
+		user, program := terminal(t)
 		read, write, err := os.Pipe()
 		if err != nil {
 			t.Fatal(err)
@@ -60,22 +60,22 @@ func TestConfirm(t *testing.T) {
 			done <- Run(context.Background(), env, strings.Fields("lock release --force --reason x --token 1876543210987655 job/1"))
 			write.Close()
 		}()
-		said := bufio.NewReader(read)
-		if _, err := said.ReadString('?'); err != nil {
-			t.Fatalf("it did not ask: %v, %v", err, <-done)
+		output := bufio.NewReader(read)
+		if _, err := output.ReadString('?'); err != nil {
+			t.Fatalf("no prompt: %v, %v", err, <-done)
 		}
 		if c.signal != nil {
 			signals <- c.signal
-		} else if _, err := person.WriteString(c.answer); err != nil {
+		} else if _, err := user.WriteString(c.reply); err != nil {
 			t.Fatal(err)
 		}
 		var e *Error
 		err = <-done
 		if c.kind == -1 && err != nil || c.kind != -1 && (!errors.As(err, &e) || e.Kind != c.kind || e.Code != c.code) {
-			t.Errorf("%q and %v: got %v", c.answer, c.signal, err)
+			t.Errorf("%q and %v: got %v", c.reply, c.signal, err)
 		}
 		if changed := len(f.ended) > 0; changed != (c.kind == -1) {
-			t.Errorf("%q and %v: changed is %v", c.answer, c.signal, changed)
+			t.Errorf("%q and %v: changed is %v", c.reply, c.signal, changed)
 		}
 	}
 }

@@ -1,22 +1,17 @@
 package cli
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"fmt"
 	"log/slog"
 	"net"
 	"os"
-	"os/exec"
 	"path/filepath"
-	"runtime"
 	"strings"
-	"syscall"
 	"time"
 
 	"github.com/mortise-lock/mortise/ops/internal/config"
-	"github.com/mortise-lock/mortise/ops/internal/loopback"
 	"github.com/mortise-lock/mortise/ops/internal/server"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/proto/rpc"
@@ -25,7 +20,7 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// devFlags are what mortise dev is told.
+// devFlags holds the flags of mortise dev.
 type devFlags struct {
 	nodes      int    // per region
 	shards     uint32 // per region
@@ -35,7 +30,7 @@ type devFlags struct {
 	data       string
 	grpc, http string
 	strictOnly []string
-	// The user said so.
+	// Whether each flag was set explicitly.
 	nodesSet, shardsSet, regionsSet bool
 }
 
@@ -43,27 +38,27 @@ func newDev(a *app) *cobra.Command {
 	f := &devFlags{}
 	c := &cobra.Command{
 		Use:   "dev",
-		Short: "Run a whole cluster on this machine, to try out",
+		Short: "Run a local cluster for development",
 		Long: example(`
 			mortise dev                                  # three nodes in one process
 			mortise dev --processes --nodes 5 --data d   # five processes, data kept in d
 			mortise dev --regions eu,us                  # three nodes in each of two regions`) +
-			`Runs a whole cluster on loopback and prints a line with the word ready when it
-serves. Without --data everything is gone at the end; --data with a cluster in
-it continues that cluster. With --processes each node is a process of its own:
-its process id is in DATA/NODE/pid and its command line is printed, so that it
-can be killed and started again; dev itself restarts none. The gateway at --grpc
-and --http is in dev's own process and stays up throughout. INT, TERM or HUP ends
-everything, nodes started again by hand included. If dev itself is killed, the
-nodes that it started stop by themselves.
+			`Runs a cluster on loopback and prints a line containing "ready" once it serves
+requests. Without --data, all data is deleted on exit. If the --data directory
+already contains a cluster, that cluster is restarted.
 
-With several --regions each has --nodes nodes and --shards shards. The first region
-has all names until mortise pin set moves some, and the gateway at --grpc is there.
-Clients that are to be in another region connect to a gateway of its nodes, which
-mortise node ls lists.
+With --processes, each node is a separate process that you can kill and restart: its
+PID is in DATA/NODE/pid and its command line is printed. Nodes are not restarted
+automatically. The gateway at --grpc and --http runs in the dev process and stays
+up. SIGINT, SIGTERM or SIGHUP stops all nodes, including manually restarted ones. On
+Linux, the nodes that dev started also exit if it is killed.
+
+With several --regions, each has --nodes nodes and --shards shards. The first region
+hosts the gateway and owns all locks until 'mortise pin set' moves some. To act as a
+client in another region, use a gateway from 'mortise node ls'.
 `,
 		GroupID: "run",
-		Args:    exactArgs(0, "no argument"),
+		Args:    exactArgs(0, "no arguments"),
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			set := cmd.Flags().Changed
 			f.nodesSet, f.shardsSet, f.regionsSet = set("nodes"), set("shards"), set("regions")
@@ -71,15 +66,15 @@ mortise node ls lists.
 		},
 	}
 	fl := c.Flags()
-	fl.IntVar(&f.nodes, "nodes", 3, "nodes per region: 1, or 3 and more; at most 64 in all; spread over three zones in turn")
+	fl.IntVar(&f.nodes, "nodes", 3, "nodes per region, spread over three zones: 1, or at least 3; at most 64 in total")
 	fl.Uint32Var(&f.shards, "shards", 0, shardsUsage)
-	fl.StringSliceVar(&f.regions, "regions", []string{"main"}, "names of the regions, separated by commas")
-	fl.BoolVar(&f.processes, "processes", false, "run each node as a process of its own")
+	fl.StringSliceVar(&f.regions, "regions", []string{"main"}, "comma-separated region names")
+	fl.BoolVar(&f.processes, "processes", false, "run each node as a separate process")
 	fl.BoolVar(&f.pprof, "pprof", false, "serve Go profiles of each process on a free loopback port, and print the URLs")
-	fl.StringVar(&f.data, "data", "", "the folder to keep everything in; unset: a temporary one, removed at the end")
-	fl.StringVar(&f.grpc, "grpc", defaultEndpoint, "where clients on this machine reach the cluster by gRPC, host:port on loopback")
-	fl.StringVar(&f.http, "http", "127.0.0.1:7421", "the same for HTTP/JSON")
-	fl.StringSliceVar(&f.strictOnly, "strict-only", nil, "has no effect yet: patterns of names for which tier fast will be rejected; there is no fast tier so far, and it is rejected for all names")
+	fl.StringVar(&f.data, "data", "", "data directory (default: a temporary directory, removed on exit)")
+	fl.StringVar(&f.grpc, "grpc", defaultEndpoint, "gRPC listen address; must be loopback")
+	fl.StringVar(&f.http, "http", "127.0.0.1:7421", "HTTP/JSON listen address; must be loopback")
+	fl.StringSliceVar(&f.strictOnly, "strict-only", nil, "name patterns that may not use the fast tier (no effect: that tier is not implemented)")
 	return c
 }
 
@@ -89,28 +84,28 @@ func (f *devFlags) check() error {
 	}
 	switch {
 	case f.nodes < 1 || f.nodes > maxDevNodes || f.nodes == 2:
-		// With two, losing either one stops every lock: worse than one.
-		return usagef("mortise dev --nodes 3", "--nodes must be 1, or 3 to %d; %d is not", maxDevNodes, f.nodes)
-	case f.all() == 2:
-		return usagef("mortise dev --nodes 3 --regions "+strings.Join(f.regions, ","), "--nodes must be 3 or more in two regions; 1 is not: of two nodes in all, losing either would stop every change")
-	case f.all() > maxDevNodes:
-		return usagef("mortise dev --nodes 3 --regions eu,us", "--nodes is %d in each of %d regions, which makes %d; at most %d run on one machine", f.nodes, len(f.regions), f.all(), maxDevNodes)
+		// Two nodes lose quorum if either fails, so they are less available than one.
+		return usagef("mortise dev --nodes 3", "--nodes must be 1, or 3 to %d, got %d", maxDevNodes, f.nodes)
+	case f.totalNodes() == 2:
+		return usagef("mortise dev --nodes 3 --regions "+strings.Join(f.regions, ","), "--nodes must be at least 3 with two regions: a two-node cluster loses quorum if either node fails")
+	case f.totalNodes() > maxDevNodes:
+		return usagef("mortise dev --nodes 3 --regions eu,us", "--nodes %d in %d regions is %d nodes in total; the maximum is %d", f.nodes, len(f.regions), f.totalNodes(), maxDevNodes)
 	case f.shardsSet && (f.shards < 1 || f.shards > 4096):
-		return usagef("mortise dev --shards 16", "--shards must be 1 to 4096; %d is not", f.shards)
+		return usagef("mortise dev --shards 16", "--shards must be 1 to 4096, got %d", f.shards)
 	case !isHostPort(f.grpc):
-		return usagef("mortise dev --grpc "+defaultEndpoint, "--grpc must be host:port; %q is not", f.grpc)
+		return usagef("mortise dev --grpc "+defaultEndpoint, "--grpc must be host:port, got %q", f.grpc)
 	case !isHostPort(f.http):
-		return usagef("mortise dev --http 127.0.0.1:7421", "--http must be host:port; %q is not", f.http)
+		return usagef("mortise dev --http 127.0.0.1:7421", "--http must be host:port, got %q", f.http)
 	case !onLoopback(f.grpc):
-		return usagef("mortise dev --grpc "+defaultEndpoint, devOnly, "--grpc", f.grpc)
+		return usagef("mortise dev --grpc "+defaultEndpoint, notLoopbackFormat, "--grpc", f.grpc)
 	case !onLoopback(f.http):
-		return usagef("mortise dev --http 127.0.0.1:7421", devOnly, "--http", f.http)
+		return usagef("mortise dev --http 127.0.0.1:7421", notLoopbackFormat, "--http", f.http)
 	}
 	return nil
 }
 
-// Whoever reaches a dev cluster may do everything to it: it has no access control.
-const devOnly = "mortise dev runs on loopback, and %s %s is beyond it; for others to reach, run mortise server"
+// A dev cluster has no access control, so it must not be reachable from other hosts.
+const notLoopbackFormat = "%s must be a loopback address, got %s; use 'mortise server' to serve other hosts"
 
 func onLoopback(address string) bool {
 	host, _, err := net.SplitHostPort(address)
@@ -122,7 +117,7 @@ func (a *app) dev(ctx context.Context, f *devFlags) (err error) {
 		return err
 	}
 	if len(f.strictOnly) > 0 {
-		a.sayf("--strict-only has no effect yet: there is no fast tier, and every lock is strict")
+		a.logf("--strict-only has no effect yet: there is no fast tier, and every lock is strict")
 	}
 	ctx, stop := a.untilSignal(ctx, nil)
 	defer stop()
@@ -134,20 +129,20 @@ func (a *app) dev(ctx context.Context, f *devFlags) (err error) {
 	} else if f.data, err = filepath.Abs(f.data); err != nil {
 		return &Error{Err: err}
 	}
-	release, err := holdFolder(f.data)
+	release, err := lockDataDir(f.data)
 	if err != nil {
 		return err
 	}
 	defer release()
-	nodes, key, err := f.layOut()
-	var own *Error
-	if errors.As(err, &own) {
+	nodes, key, err := f.loadOrCreate()
+	var cliErr *Error
+	if errors.As(err, &cliErr) {
 		return err
 	}
 	if err != nil {
-		return &Error{Err: err, Next: "mortise dev --data with an empty folder"}
+		return &Error{Err: err, Next: "mortise dev --data with an empty directory"}
 	}
-	// The gateway's ports first: the commonest mistake is another dev that runs.
+	// Start the gateway first, to fail early if another dev cluster is using its ports.
 	gw := config.Default()
 	gw.Mode, gw.Region, gw.DataDir, gw.ClusterKey = config.ModeGateway, f.regions[0], filepath.Join(f.data, "gateway"), key
 	gw.Gateway.GRPC, gw.Gateway.HTTP, gw.Log.Level = f.grpc, f.http, "warn"
@@ -162,12 +157,11 @@ func (a *app) dev(ctx context.Context, f *devFlags) (err error) {
 	if err := os.MkdirAll(gw.DataDir, 0o700); err != nil {
 		return &Error{Err: err}
 	}
-	gwLoaded, err := f.write(filepath.Join(gw.DataDir, "config.yaml"), gw)
+	gwLoaded, err := f.writeConfig(filepath.Join(gw.DataDir, "config.yaml"), gw)
 	if err != nil {
 		return err
 	}
-	// Until the cluster is made, and when it ends, gateways have nothing but that
-	// to warn of.
+	// Suppress warnings during startup and shutdown, when unreachable nodes are expected.
 	var levels []*slog.LevelVar
 	quiet := func(c config.Log) *slog.Logger {
 		c.Level = "error"
@@ -176,15 +170,15 @@ func (a *app) dev(ctx context.Context, f *devFlags) (err error) {
 		return log
 	}
 	server.RouteGRPCLogs(quiet(gw.Log))
-	front, err := server.Start(gwLoaded, a.build().Version, quiet(gw.Log))
+	gateway, err := server.Start(gwLoaded, a.build().Version, quiet(gw.Log))
 	if err != nil {
 		return &Error{Err: err, Next: "mortise dev --grpc 127.0.0.1:PORT --http 127.0.0.1:PORT"}
 	}
-	defer func() { err = errors.Join(err, front.Stop(context.Background())) }()
+	defer func() { err = errors.Join(err, gateway.Stop(context.Background())) }()
 	var ended <-chan error
 	if f.processes {
 		defer func() { stopProcesses(nodes) }()
-		ended, err = a.startProcesses(nodes, f.pprof)
+		err = a.startProcesses(nodes, f.pprof) // ended stays nil: users may kill and restart nodes
 	} else {
 		var running []*server.Server
 		defer func() {
@@ -192,13 +186,13 @@ func (a *app) dev(ctx context.Context, f *devFlags) (err error) {
 				err = errors.Join(err, s.Stop(context.Background()))
 			}
 		}()
-		running, ended, err = a.startInside(ctx, nodes, quiet)
+		running, ended, err = a.startInProcess(ctx, nodes, quiet)
 	}
 	if err != nil {
 		return &Error{Err: err}
 	}
-	begun := time.Now()
-	if err := a.devInit(ctx, f, nodes[0], front, ended); err != nil {
+	start := time.Now()
+	if err := a.devInit(ctx, f, nodes[0], gateway, ended); err != nil {
 		return err
 	}
 	if ctx.Err() != nil {
@@ -211,19 +205,19 @@ func (a *app) dev(ctx context.Context, f *devFlags) (err error) {
 	}
 	warn(slog.LevelWarn)
 	fmt.Fprintf(a.Out, "mortise is ready: gRPC %s, HTTP http://%s, %s, data in %s (%v)\n", f.grpc, f.http,
-		f.extent(nodes), f.data, time.Since(begun).Round(time.Millisecond))
+		f.summary(nodes), f.data, time.Since(start).Round(time.Millisecond))
 	select {
 	case <-ctx.Done():
-		a.sayf("stopping")
-		warn(slog.LevelError) // of nodes that stop, nobody needs to be warned
+		a.logf("stopping")
+		warn(slog.LevelError)
 		return nil
 	case err := <-ended:
 		return &Error{Err: err}
 	}
 }
 
-// startInside runs all nodes in this process, with loggers made by logger.
-func (a *app) startInside(ctx context.Context, nodes []*devNode, logger func(config.Log) *slog.Logger) (running []*server.Server, ended <-chan error, err error) {
+// startInProcess starts all nodes in this process. The channel receives their fatal errors.
+func (a *app) startInProcess(ctx context.Context, nodes []*devNode, logger func(config.Log) *slog.Logger) (running []*server.Server, ended <-chan error, err error) {
 	ends := make(chan error, len(nodes))
 	for _, n := range nodes {
 		s, err := server.Start(n.loaded, a.build().Version, logger(n.loaded.Log).With("node", n.name))
@@ -240,104 +234,8 @@ func (a *app) startInside(ctx context.Context, nodes []*devNode, logger func(con
 	return running, ends, nil
 }
 
-// startProcesses runs each node as a process, with its log in its folder.
-func (a *app) startProcesses(nodes []*devNode, pprof bool) (<-chan error, error) {
-	for _, n := range nodes {
-		var err error
-		if n.log, err = os.OpenFile(filepath.Join(n.folder, "server.log"), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600); err != nil {
-			return nil, err
-		}
-		n.cmd = exec.Command(a.Self, "server", "run", "--config", n.file)
-		if pprof {
-			address, err := a.pprofAddress(n.name)
-			if err != nil {
-				return nil, err
-			}
-			// A flag, so that the stored configuration does not enable profiling in later runs.
-			n.cmd.Args = append(n.cmd.Args, "--set", "pprof_listen="+address)
-		}
-		n.cmd.Stderr, n.cmd.Stdout = n.log, n.log
-		n.cmd.SysProcAttr = childAttributes()
-		if err := startChild(n.cmd); err != nil {
-			return nil, fmt.Errorf("node %s: %w", n.name, err)
-		}
-		if err := os.WriteFile(n.loaded.PIDFile, fmt.Appendf(nil, "%d\n", n.cmd.Process.Pid), 0o600); err != nil {
-			return nil, err
-		}
-		fmt.Fprintf(a.Out, "node %s: %s\n", n.name, strings.Join(n.cmd.Args, " "))
-	}
-	// A node that ends is the user's business: it can be started again.
-	return nil, nil
-}
-
-// pprofAddress picks a free address for the named process's pprof listener and prints its URL.
-func (a *app) pprofAddress(process string) (string, error) {
-	at, err := loopback.Addrs(1)
-	if err != nil {
-		return "", err
-	}
-	fmt.Fprintf(a.Out, "pprof %s: http://%s/debug/pprof/\n", process, at[0])
-	return at[0], nil
-}
-
-// startChild starts a process and waits for it in the background, so that a
-// killed one leaves no zombie.
-func startChild(cmd *exec.Cmd) error {
-	started := make(chan error)
-	go func() {
-		// The parent-death signal comes when the thread that forked ends, not the
-		// process: that thread must last as long as the child.
-		runtime.LockOSThread()
-		defer runtime.UnlockOSThread()
-		err := cmd.Start()
-		started <- err
-		if err == nil {
-			_ = cmd.Wait() // how a node ends is the user's business
-		}
-	}()
-	return <-started
-}
-
-// stopProcesses stops the nodes, also those that were started again by hand.
-func stopProcesses(nodes []*devNode) {
-	var left []int
-	for _, n := range nodes {
-		b, err := os.ReadFile(n.loaded.PIDFile)
-		var pid int
-		if err != nil {
-			continue
-		}
-		if _, err := fmt.Sscan(string(b), &pid); err != nil || !runs(pid, n.file) {
-			continue
-		}
-		if syscall.Kill(pid, syscall.SIGTERM) == nil {
-			left = append(left, pid)
-		}
-		if n.log != nil {
-			defer n.log.Close()
-		}
-	}
-	deadline := time.Now().Add(15 * time.Second)
-	for _, pid := range left {
-		for syscall.Kill(pid, 0) == nil {
-			if time.Now().After(deadline) {
-				_ = syscall.Kill(pid, syscall.SIGKILL)
-				break
-			}
-			time.Sleep(20 * time.Millisecond)
-		}
-	}
-}
-
-// runs tells whether the process is still the one with that configuration: ids
-// are reused.
-func runs(pid int, file string) bool {
-	b, err := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", pid))
-	return err == nil && bytes.Contains(b, []byte(file))
-}
-
-// devInit initialises a new cluster and waits until all shards serve.
-func (a *app) devInit(ctx context.Context, f *devFlags, first *devNode, front *server.Server, ended <-chan error) error {
+// devInit initialises the cluster if necessary and waits until every shard has a leader.
+func (a *app) devInit(ctx context.Context, f *devFlags, first *devNode, gateway *server.Server, ended <-chan error) error {
 	deadline := time.Now().Add(time.Minute)
 	cc, err := rpc.DialGateway(first.loaded.Listen)
 	if err != nil {
@@ -345,7 +243,7 @@ func (a *app) devInit(ctx context.Context, f *devFlags, first *devNode, front *s
 	}
 	defer cc.Close()
 	api := placementv1.NewPlacementServiceClient(cc)
-	nodes := uint32(f.all())
+	nodes := uint32(f.totalNodes())
 	var st *placementv1.ClusterStatusResponse
 	var last error
 	for initialised, led := false, false; !led; {
@@ -359,9 +257,9 @@ func (a *app) devInit(ctx context.Context, f *devFlags, first *devNode, front *s
 			cancel()
 			initialised = last == nil || alreadyInitialised(last)
 			if status.Code(last) == codes.InvalidArgument {
-				return &Error{Err: fmt.Errorf("the cluster can't be made: %s", status.Convert(last).Message())}
+				return &Error{Err: fmt.Errorf("cannot initialise the cluster: %s", status.Convert(last).Message())}
 			}
-		case front.Ready(): // for names of its region
+		case gateway.Ready(): // covers only the gateway's region
 			st, last = api.ClusterStatus(one, &placementv1.ClusterStatusRequest{})
 			cancel()
 			if led = last == nil && len(st.Health.GetShardsWithoutLeader()) == 0; led {
@@ -381,14 +279,14 @@ func (a *app) devInit(ctx context.Context, f *devFlags, first *devNode, front *s
 			if last == nil || alreadyInitialised(last) {
 				last = errors.New("not every shard has a leader")
 			}
-			return &Error{Kind: Unreachable, Err: fmt.Errorf("the cluster did not begin to serve within a minute: %w", last), Next: "the logs in " + f.data}
+			return &Error{Kind: Unreachable, Err: fmt.Errorf("the cluster did not become ready within a minute: %w", last), Next: "check the logs in " + f.data}
 		}
 	}
-	// A cluster that was there before has the shards that it was made with.
+	// An existing cluster keeps its original shard count.
 	have := shardsPerRegion(st.Map)
 	if f.shardsSet && have != f.shards {
-		return usagef("mortise dev --data "+f.data, "--shards is %d, and the cluster in %s was made with %d%s; leave --shards out, or use another folder",
-			f.shards, f.data, have, f.each())
+		return usagef("mortise dev --data "+f.data, "--shards is %d, but the cluster in %s was created with %d%s; omit --shards or use another directory",
+			f.shards, f.data, have, f.perRegionSuffix())
 	}
 	f.shards = have
 	return nil

@@ -15,7 +15,7 @@ import (
 	"github.com/mortise-lock/mortise/ops/internal/loopback"
 )
 
-// devProcess is a mortise dev --processes.
+// devProcess is a running mortise dev --processes.
 type devProcess struct {
 	cmd   *exec.Cmd
 	data  string
@@ -49,7 +49,7 @@ func startDev(t *testing.T, flags ...string) *devProcess {
 		d.cmd.Process.Kill()
 		d.cmd.Wait()
 		for _, n := range []string{"n1", "n2", "n3"} {
-			if pid := d.pid(n); pid > 0 && runs(pid, d.file(n)) {
+			if pid := d.pid(n); pid > 0 && runsWithConfig(pid, d.file(n)) {
 				syscall.Kill(pid, syscall.SIGKILL)
 			}
 		}
@@ -71,37 +71,35 @@ func startDev(t *testing.T, flags ...string) *devProcess {
 
 func (d *devProcess) file(node string) string { return filepath.Join(d.data, node, "config.yaml") }
 
-// pid is that of a node, 0 when it is unknown.
+// pid returns a node's PID, or 0 if it is unknown.
 func (d *devProcess) pid(node string) (pid int) {
 	b, _ := os.ReadFile(filepath.Join(d.data, node, "pid"))
 	fmt.Sscan(string(b), &pid)
 	return pid
 }
 
-// await looks again and again, for at most 20 seconds.
-func await(t *testing.T, what string, ok func() bool) {
+// await polls ok for up to 20 seconds.
+func await(t *testing.T, description string, ok func() bool) {
 	t.Helper()
 	tick := time.NewTicker(10 * time.Millisecond)
 	defer tick.Stop()
 	for end := time.Now().Add(20 * time.Second); !ok(); <-tick.C {
 		if time.Now().After(end) {
-			t.Fatalf("waited in vain until %s", what)
+			t.Fatalf("timed out waiting until %s", description)
 		}
 	}
 }
 
-// A dev that is killed takes the nodes with it that it started; one that was
-// started again by hand, from the command line that dev printed, is its
-// starter's.
+// Killing dev stops the nodes that it started, but not a manually restarted node.
 func TestKilledDevLeavesNoNodes(t *testing.T) {
 	d := startDev(t)
 	first := d.pid("n2")
 	if err := syscall.Kill(first, syscall.SIGKILL); err != nil {
 		t.Fatal(err)
 	}
-	await(t, "the killed node is gone", func() bool { return !runs(first, d.file("n2")) })
-	if !runs(d.pid("n1"), d.file("n1")) || !runs(d.pid("n3"), d.file("n3")) {
-		t.Error("a node ended with another node")
+	await(t, "the killed node is gone", func() bool { return !runsWithConfig(first, d.file("n2")) })
+	if !runsWithConfig(d.pid("n1"), d.file("n1")) || !runsWithConfig(d.pid("n3"), d.file("n3")) {
+		t.Error("killing n2 also stopped another node")
 	}
 	words := strings.Fields(d.lines["n2"])
 	if len(words) < 3 {
@@ -121,9 +119,9 @@ func TestKilledDevLeavesNoNodes(t *testing.T) {
 		t.Fatal(err)
 	}
 	d.cmd.Wait()
-	await(t, "both nodes are gone", func() bool { return !runs(n1, d.file("n1")) && !runs(n3, d.file("n3")) })
-	if !runs(again.Process.Pid, d.file("n2")) {
-		t.Error("the node that was started by hand ended with dev")
+	await(t, "both nodes are gone", func() bool { return !runsWithConfig(n1, d.file("n1")) && !runsWithConfig(n3, d.file("n3")) })
+	if !runsWithConfig(again.Process.Pid, d.file("n2")) {
+		t.Error("the manually restarted node exited with dev")
 	}
 	for _, n := range []string{"n1", "n3"} {
 		if b, _ := os.ReadFile(filepath.Join(d.data, n, "server.log")); strings.Contains(string(b), "panic") {
@@ -132,7 +130,7 @@ func TestKilledDevLeavesNoNodes(t *testing.T) {
 	}
 }
 
-// HUP does not end a server; it answers in its log.
+// SIGHUP reloads the configuration and logs the result.
 func TestServerSurvivesHUP(t *testing.T) {
 	d := startDev(t)
 	log := func() string { b, _ := os.ReadFile(filepath.Join(d.data, "n1", "server.log")); return string(b) }
@@ -156,14 +154,14 @@ func TestServerSurvivesHUP(t *testing.T) {
 	if err := syscall.Kill(pid, syscall.SIGHUP); err != nil {
 		t.Fatal(err)
 	}
-	await(t, "the problem is logged", func() bool { return strings.Contains(log(), "regoin is no setting") })
-	if !runs(pid, d.file("n1")) {
-		t.Error("the node ended")
+	await(t, "the problem is logged", func() bool { return strings.Contains(log(), "unknown setting regoin") })
+	if !runsWithConfig(pid, d.file("n1")) {
+		t.Error("the node exited on SIGHUP")
 	}
 	if err := syscall.Kill(pid, syscall.SIGTERM); err != nil {
 		t.Fatal(err)
 	}
-	await(t, "the node ended with TERM", func() bool { return !runs(pid, d.file("n1")) })
+	await(t, "the node ended with TERM", func() bool { return !runsWithConfig(pid, d.file("n1")) })
 }
 
 func TestDevServesProfilesPerProcess(t *testing.T) {

@@ -1,16 +1,14 @@
-// Package cli is the command line of mortise: one file per command.
+// Package cli implements the mortise command line. Files are named after command groups: lock_run.go has
+// "mortise lock run".
 //
-// Rules that all commands keep:
+// Every command follows these rules:
 //
-//	C1. Standard output carries the answer and nothing else; everything for
-//	    people beside it goes to standard error.
-//	C2. -o json is a contract: fields may be added, none changes its meaning.
-//	    Durations are numbers with the unit in the name, times are RFC 3339.
-//	C3. Commands return errors; the main program alone turns them into exit
-//	    codes (Kind, and the table of `mortise help exit-codes`).
-//	C4. Every error ends with the next command to try.
-//	C5. Help begins with an example.
-//	C6. A command that changes something asks, or takes --yes.
-//	C7. What takes a while goes on without the command; --wait waits for it, with
-//	    progress on standard error.
+//   - C1. Stdout carries only the result. Progress, warnings and prompts go to stderr.
+//   - C2. The output of -o json is stable: fields may be added but never change meaning. Durations are
+//     numbers with the unit in the key, and times are RFC 3339.
+//   - C3. Commands return an *Error. Only package main maps its Kind to an exit code.
+//   - C4. Errors end with a suggested next step.
+//   - C5. Help begins with an example.
+//   - C6. Mutating commands prompt for confirmation unless --yes is set.
+//   - C7. Long operations run in the cluster and outlive the command; --wait polls for their completion.
 package cli

@@ -12,8 +12,7 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// Kind says what kind of failure an error is. The main program has one exit
-// code per kind.
+// Kind classifies an Error. Package main maps each kind to an exit code.
 type Kind int
 
 // Kinds of failure.
@@ -24,32 +23,30 @@ const (
 	Usage
 	// NotFound: no such lock, session, shard, node, region or pin.
 	NotFound
-	// Unreachable: the cluster can't be reached or has no quorum.
+	// Unreachable: the cluster is unreachable or has no quorum.
 	Unreachable
-	// NotAcquired: the lock is busy, or the wait ran out. Code may say which
-	// exit code the user wants for it.
+	// NotAcquired: the lock is busy, or the wait timed out. A non-zero Code overrides the exit code.
 	NotAcquired
 	// Denied: not permitted, or over a limit.
 	Denied
 	// BadConfig: the configuration is invalid.
 	BadConfig
-	// LockLost: the lock was lost while it was needed.
+	// LockLost: the lock was lost while held.
 	LockLost
 	// NotStarted: mortise failed before it could start the command.
 	NotStarted
-	// CantExecute, NoCommand: the command can't be executed, or was not found.
+	// CantExecute, NoCommand: the command is not executable, or was not found.
 	CantExecute
 	NoCommand
-	// Degraded: the cluster serves, but was waited for to be healthy.
+	// Degraded: cluster status --wait timed out on a cluster that is available but not healthy.
 	Degraded
 	// CommandStatus: the command's own status, in Code; nothing is printed.
 	CommandStatus
-	// Interrupted: a signal ended the command before it had begun; Code is 128
-	// plus its number.
+	// Interrupted: a signal cancelled the operation. Code is 128 plus the signal number.
 	Interrupted
 )
 
-// Error is what commands return.
+// Error is the error type of all commands.
 type Error struct {
 	Kind Kind
 	// Code is set for CommandStatus and Interrupted, and for NotAcquired if the
@@ -77,18 +74,17 @@ func usagef(next, format string, args ...any) error {
 	return &Error{Kind: Usage, Err: fmt.Errorf(format, args...), Next: next}
 }
 
-// sdkText is an error of the SDK without the prefix that the main program puts
-// in front of everything, and without the reason why the caller's context ended,
-// which each command says in its own words.
+// sdkText formats an SDK error without its "mortise:" prefixes, which main adds, and without a leading
+// context error, which each command describes itself.
 func sdkText(err error) string {
 	text := strings.ReplaceAll(": "+err.Error(), ": mortise: ", ": ")
-	for _, why := range []error{context.DeadlineExceeded, context.Canceled} {
-		text = strings.TrimPrefix(text, ": "+why.Error())
+	for _, cause := range []error{context.DeadlineExceeded, context.Canceled} {
+		text = strings.TrimPrefix(text, ": "+cause.Error())
 	}
 	return strings.TrimPrefix(text, ": ")
 }
 
-// lostText says why a lock was lost, for a message that says already that it was.
+// lostText formats the reason and fencing token of a lost lock.
 func lostText(err error) string {
 	e, ok := errors.AsType[*mortise.LostError](err)
 	if !ok {
@@ -100,50 +96,46 @@ func lostText(err error) string {
 	return fmt.Sprintf("%v, token %d", e.Reason, e.Token)
 }
 
-// rpcText says in words what gRPC reports of connections.
-func rpcText(err error) string { return words(status.Convert(err).Message()) }
+// rpcText returns a user-facing description of a gRPC error.
+func rpcText(err error) string { return simplifyTransportError(status.Convert(err).Message()) }
 
-// words turns what gRPC says of connections, which is written for programmers,
-// into what a user can act upon; other texts stay as they are.
-func words(text string) string {
-	// Those of a stream that broke come as a whole, with gRPC's own prefix.
+// simplifyTransportError shortens a gRPC transport error to an actionable message, and returns other messages unchanged. It
+// has to match on text because gRPC flattens transport errors into the status message.
+func simplifyTransportError(text string) string {
+	// Errors from broken streams include gRPC's status prefix.
 	if i := strings.LastIndex(text, "rpc error: code = "); i >= 0 {
 		_, text, _ = strings.Cut(text[i:], " desc = ")
 	}
 	switch {
 	case strings.Contains(text, "connection refused"):
-		return "nothing listens there"
+		return "connection refused"
 	case strings.Contains(text, "server preface") && (strings.Contains(text, "closed network connection") || strings.Contains(text, "deadline exceeded")):
-		return inTime // gRPC gave the connection up before anything came
+		return timedOut // gRPC timed out waiting for the HTTP/2 preface
 	case strings.Contains(text, "frame too large"), strings.Contains(text, "server preface"):
-		return "it does not speak gRPC; is this the HTTP port? gRPC is on 7420 unless configured otherwise"
+		return "not a gRPC server; is this the HTTP port? The default gRPC port is 7420"
 	case strings.Contains(text, "no such host"), strings.Contains(text, "produced zero addresses"):
 		return "no such host"
 	case strings.Contains(text, "record lookup error"):
-		return "the DNS lookup failed"
+		return "DNS lookup failed"
 	case strings.Contains(text, "no route to host"), strings.Contains(text, "network is unreachable"):
-		return "the host can't be reached"
+		return "host unreachable"
 	case text == context.DeadlineExceeded.Error(), text == context.Canceled.Error(), text == "",
 		strings.Contains(text, "while waiting for connections to become ready"), strings.Contains(text, "i/o timeout"):
-		return inTime
+		return timedOut
 	case strings.Contains(text, "connection reset"), strings.Contains(text, "broken pipe"), strings.HasSuffix(text, "EOF"):
-		return "it closes connections; gRPC without TLS is what is spoken here"
+		return "connection closed by the peer; the endpoint must serve plaintext gRPC"
 	}
 	return text
 }
 
-// saidByGateway tells the words of a gateway that can't serve from what gRPC says
-// of a connection.
-func saidByGateway(text string) bool { return text != "" && words(text) == text }
+// isGatewayMessage reports whether a status message came from a gateway rather than from the gRPC transport.
+func isGatewayMessage(text string) bool { return text != "" && simplifyTransportError(text) == text }
 
-const inTime = "no answer in time"
+const timedOut = "timed out"
 
-// noAnswer says that nobody at the addresses answered, and why in words.
-func noAnswer(doing, at, why string) error {
-	if why == inTime {
-		return fmt.Errorf("%s: no answer from %s in time", doing, at)
-	}
-	return fmt.Errorf("%s: no answer from %s: %s", doing, at, why)
+// noResponseError returns the error for endpoints that did not respond.
+func noResponseError(op, at, cause string) error {
+	return fmt.Errorf("%s: no response from %s: %s", op, at, cause)
 }
 
 // needsInit reports whether err comes from a node that belongs to no cluster yet.
@@ -151,18 +143,18 @@ func needsInit(err error) bool { return reason.FromError(err) == reason.NotIniti
 
 func tokenNotCurrent(err error) bool { return reason.FromError(err) == reason.TokenNotCurrent }
 
-// afterNoAnswer is what to try after a call that nobody could serve.
-func afterNoAnswer(err error, at string) string {
+// unavailableHint suggests the next command after every endpoint was unavailable.
+func unavailableHint(err error, at string) string {
 	if needsInit(err) {
 		return "mortise server init --endpoints " + at
 	}
 	return "mortise cluster status --endpoints " + at
 }
 
-// afterRejection is what to try after a call that named something that is not
-// there, or was wrong in itself: the list of what there is, else the help.
-func afterRejection(doing string, c codes.Code) string {
-	words := strings.Fields(doing)
+// rejectionHint suggests the next command after NotFound or InvalidArgument: the matching list command, or
+// help.
+func rejectionHint(op string, c codes.Code) string {
+	words := strings.Fields(op)
 	if len(words) < 2 {
 		return "mortise help"
 	}
@@ -175,59 +167,58 @@ func afterRejection(doing string, c codes.Code) string {
 	return "mortise " + words[0] + " " + words[1] + " --help"
 }
 
-// fromRPC turns the answer of a gateway into an error of ours. doing says what
-// was tried.
-func fromRPC(err error, doing string, endpoints []string) error {
+// fromRPC converts the gRPC error of operation op to an *Error with a kind and a suggested next step.
+func fromRPC(err error, op string, endpoints []string) error {
 	if err == nil {
 		return nil
 	}
-	var own *Error
-	if errors.As(err, &own) {
+	var cliErr *Error
+	if errors.As(err, &cliErr) {
 		return err
 	}
 	at := strings.Join(endpoints, ",")
 	s, isStatus := status.FromError(err)
 	if !isStatus {
 		if errors.Is(err, context.DeadlineExceeded) {
-			s = status.New(codes.DeadlineExceeded, inTime)
+			s = status.New(codes.DeadlineExceeded, timedOut)
 		} else {
-			return &Error{Kind: Failed, Err: fmt.Errorf("%s: %w", doing, err)}
+			return &Error{Kind: Failed, Err: fmt.Errorf("%s: %w", op, err)}
 		}
 	}
-	e := &Error{Kind: Failed, Err: fmt.Errorf("%s: %s", doing, s.Message()), Next: "mortise cluster status --endpoints " + at}
+	e := &Error{Kind: Failed, Err: fmt.Errorf("%s: %s", op, s.Message()), Next: "mortise cluster status --endpoints " + at}
 	switch s.Code() {
 	case codes.Unavailable, codes.DeadlineExceeded:
 		e.Kind = Unreachable
-		why := rpcText(s.Err())
-		e.Err, e.Next = noAnswer(doing, at, why), afterNoAnswer(err, at)
-		if s.Code() == codes.Unavailable && saidByGateway(s.Message()) {
-			e.Err = fmt.Errorf("%s: %s answers: %s", doing, at, why)
+		cause := rpcText(s.Err())
+		e.Err, e.Next = noResponseError(op, at, cause), unavailableHint(err, at)
+		if s.Code() == codes.Unavailable && isGatewayMessage(s.Message()) {
+			e.Err = fmt.Errorf("%s: %s responded: %s", op, at, cause)
 		}
-		if strings.HasPrefix(doing, "cluster status") && !needsInit(err) {
-			e.Next = "mortise cluster status --endpoints with another gateway, or start one: mortise dev"
+		if strings.HasPrefix(op, "cluster status") && !needsInit(err) {
+			e.Next = "pass another gateway in --endpoints, or start a local cluster with 'mortise dev'"
 		}
 	case codes.NotFound:
-		e.Kind, e.Next = NotFound, afterRejection(doing, s.Code())
+		e.Kind, e.Next = NotFound, rejectionHint(op, s.Code())
 	case codes.PermissionDenied, codes.Unauthenticated, codes.ResourceExhausted:
 		e.Kind = Denied
 	case codes.InvalidArgument:
 		e.Kind = Usage
-		e.Next = afterRejection(doing, s.Code())
+		e.Next = rejectionHint(op, s.Code())
 	case codes.FailedPrecondition:
-		if doing == "server init" { // a status would only ask for an init
-			e.Next = "the same again, when all nodes run"
+		if op == "server init" { // cluster status is useless before init
+			e.Next = "rerun when all nodes are up"
 		}
 	case codes.Canceled:
 		e.Kind = Interrupted
 		e.Code = 130
 	}
 	if reason.FromError(err) == reason.WrongCluster {
-		e.Next = afterWrongCluster
+		e.Next = wrongClusterHint
 	}
 	if tokenNotCurrent(err) {
-		e.Next = "mortise lock show " + doing[strings.LastIndex(doing, " ")+1:]
+		e.Next = "mortise lock show " + op[strings.LastIndex(op, " ")+1:]
 	}
 	return e
 }
 
-const afterWrongCluster = "the same with --endpoints of the expected cluster"
+const wrongClusterHint = "set --endpoints to a gateway of the expected cluster"

@@ -9,26 +9,25 @@ import (
 )
 
 func newHot(a *app) *cobra.Command {
-	return group("hot", "Find the names, shards and nodes with the most to do", "look", `
+	return group("hot", "Find the busiest locks, shards and nodes", "admin", `
 		mortise hot names
 		mortise hot shards --watch
 		mortise hot nodes`,
 		newHotNames(a), newHotShards(a), newHotNodes(a))
 }
 
-// Where hints begin.
+// Thresholds for hints.
 const (
-	// warm is a rate, in acquires or commands per second, below which nothing needs to
-	// be done whatever the shares are.
-	warm = 100
-	// uneven is how many times the mean of all nodes the balancer lets one have.
-	uneven = 1.15
-	// most is the share from which one name makes its shard hot.
-	most = 0.5
+	// minHintRate is the rate, in acquires or commands per second, below which no hint is shown.
+	minHintRate = 100
+	// overloadRatio is the ratio to the mean node load above which a node counts as overloaded.
+	overloadRatio = 1.15
+	// dominantShare is the share of a shard's acquires at which a single lock dominates the shard.
+	dominantShare = 0.5
 )
 
-// ratesRow is the documented JSON of rates, all per second: commands of all kinds,
-// acquires, those of them that had to wait, and bytes written to logs.
+// ratesRow is the JSON output for per-second rates: all commands, acquires, acquires that had to wait, and
+// bytes written to the Raft log.
 type ratesRow struct {
 	Commands float64 `json:"commands"`
 	Acquires float64 `json:"acquires"`
@@ -40,53 +39,46 @@ func ratesOf(r *placementv1.Rates) ratesRow {
 	return ratesRow{r.GetCommands(), r.GetAcquires(), r.GetWaits(), r.GetBytes()}
 }
 
-// cells are COMMANDS/S ACQUIRES/S WAITS/S BYTES/S.
+// cells returns the columns COMMANDS/S, ACQUIRES/S, WAITS/S and BYTES/S.
 func (r ratesRow) cells() []string {
-	return []string{rate(r.Commands), rate(r.Acquires), rate(r.Waits), fmt.Sprintf("%.0f", r.Bytes)}
+	return []string{formatRate(r.Commands), formatRate(r.Acquires), formatRate(r.Waits), fmt.Sprintf("%.0f", r.Bytes)}
 }
 
-// rate shows slow ones with a digit behind the point.
-func rate(r float64) string {
-	if r < 10 {
-		return fmt.Sprintf("%.1f", r)
-	}
-	return fmt.Sprintf("%.0f", r)
-}
-
-// loads asks where the work is, and for the names of nodes.
-func (a *app) loads(ctx context.Context, doing string, names uint32) (*placementv1.LoadsResponse, *placementv1.Map, error) {
-	r, err := placing(ctx, a, doing, &placementv1.LoadsRequest{Names: names}, placementv1.PlacementServiceClient.Loads)
+// loads fetches load statistics, including the given number of hottest locks, and the placement map.
+func (a *app) loads(ctx context.Context, op string, names uint32) (*placementv1.LoadsResponse, *placementv1.Map, error) {
+	r, err := callPlacement(ctx, a, op, &placementv1.LoadsRequest{Names: names}, placementv1.PlacementServiceClient.Loads)
 	if err != nil {
 		return nil, nil, err
 	}
-	m, err := a.placementMap(ctx, doing)
+	m, err := a.placementMap(ctx, op)
 	return r, m, err
 }
 
-// patience is what to do about what moves by itself.
-func patience(m *placementv1.Map) string {
+// balancerHint returns the hint for an imbalance that the balancer corrects automatically.
+func balancerHint(m *placementv1.Map) string {
 	if m.GetBalance().GetPausedBy() != "" {
-		return "the balancer is paused: mortise shard balance resume"
+		return "resume the paused balancer ('mortise shard balance resume')"
 	}
 	return "wait for the balancer"
 }
 
-// surely is the least that a name's part of its shard can be.
-func surely(n *placementv1.NameLoad) float64 {
+// minShare returns a lower bound on a lock's share of its shard's acquires, allowing for the sketch's
+// overcount.
+func minShare(n *placementv1.NameLoad) float64 {
 	if n.Rate <= 0 {
 		return 0
 	}
 	return n.Share * (n.Rate - n.ErrorBound) / n.Rate
 }
 
-// hotLimit adds --limit to a command that shows the busiest.
+// hotLimit registers the --limit flag.
 func hotLimit(c *cobra.Command, limit *uint32) {
-	c.Flags().Uint32Var(limit, "limit", 20, "show at most this many, up to 1000")
+	c.Flags().Uint32Var(limit, "limit", 20, "maximum number of rows, up to 1000")
 }
 
 func checkHotLimit(cmd *cobra.Command, limit uint32) error {
 	if limit < 1 || limit > 1000 {
-		return usagef(cmd.CommandPath()+" --limit 20", "--limit must be 1 to 1000; %d is not", limit)
+		return usagef(cmd.CommandPath()+" --limit 20", "--limit must be 1 to 1000, got %d", limit)
 	}
 	return nil
 }

@@ -4,8 +4,11 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"os"
+	"os/signal"
 	"strconv"
 	"strings"
+	"syscall"
 	"time"
 
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
@@ -15,7 +18,7 @@ import (
 )
 
 func newLock(a *app) *cobra.Command {
-	return group("lock", "Take locks and look at them", "use", `
+	return group("lock", "Acquire, inspect and force-release locks", "use", `
 		mortise lock run invoice/7 -- ./pay.sh       # run a command while holding a lock
 		mortise lock hold invoice/7                  # hold until standard input ends
 		mortise lock show invoice/7
@@ -23,7 +26,7 @@ func newLock(a *app) *cobra.Command {
 		newLockRun(a), newLockHold(a), newLockLs(a), newLockShow(a), newLockWatch(a), newLockRelease(a))
 }
 
-// lockConfig is what taking a lock needs.
+// lockConfig configures the session of lock run and lock hold.
 type lockConfig struct {
 	endpoints []string
 	clusterID string
@@ -31,24 +34,24 @@ type lockConfig struct {
 	ttl       time.Duration
 }
 
-// lockSource takes one lock.
+// lockSource is the part of the SDK client that the CLI uses. Tests substitute a fake.
 type lockSource interface {
-	// acquire waits until ctx ends, or not at all with r.try.
+	// acquire blocks until the lock is granted or ctx is done. With r.try it does not queue.
 	acquire(ctx context.Context, r lockRequest) (heldLock, error)
 	close(ctx context.Context) error
 }
 
-// lockRequest is what to take.
+// lockRequest describes one acquire.
 type lockRequest struct {
 	name      string
 	try       bool
 	shared    bool
-	permits   mortise.Permits // zero: not counted
+	permits   mortise.Permits // zero unless the lock is counted
 	lockDelay time.Duration
 	queued    func(mortise.Queued)
 }
 
-// heldLock is a grant.
+// heldLock is the part of an SDK grant that the CLI uses.
 type heldLock interface {
 	Token() mortise.Token
 	Mode() mortise.Mode
@@ -59,7 +62,7 @@ type heldLock interface {
 	Release(ctx context.Context) error
 }
 
-// openSDK is the lock source of real life.
+// openSDK returns a lockSource backed by the SDK.
 func openSDK(ctx context.Context, c lockConfig) (lockSource, error) {
 	client, err := mortise.Open(ctx, mortise.Config{Endpoints: c.endpoints, ClusterID: c.clusterID,
 		Owner: c.owner, SessionTTL: c.ttl})
@@ -107,7 +110,7 @@ func (s sdkSource) close(ctx context.Context) error { return s.client.Close(ctx)
 
 type sdkGrant struct{ *mortise.Grant }
 
-// Lost closes when protection ends.
+// Lost returns a channel that is closed when the hold ends.
 func (g sdkGrant) Lost() <-chan struct{} { return g.Context().Done() }
 
 // acquireFlags are shared by run and hold.
@@ -125,140 +128,136 @@ type acquireFlags struct {
 
 func (f *acquireFlags) add(c *cobra.Command) {
 	fl := c.Flags()
-	fl.BoolVar(&f.try, "try", false, "do not wait for the lock; for an answer at most 10s")
-	fl.DurationVar(&f.timeout, "timeout", 0, "wait at most this long, such as 30s; 0: without end")
+	fl.BoolVar(&f.try, "try", false, "fail if the lock is busy; waits up to 10s for the cluster to respond")
+	fl.DurationVar(&f.timeout, "timeout", 0, "maximum time to wait for the lock, such as 30s (default: no limit)")
 	fl.IntVarP(&f.busyCode, "busy-code", "E", 0, "exit code when the lock is not acquired, instead of 75")
-	fl.BoolVar(&f.shared, "shared", false, "share the lock with other shared holders")
-	fl.StringVar(&f.permits, "permits", "", "take permits of a counted lock: 2/10 is two of ten")
-	fl.DurationVar(&f.lockDelay, "lock-delay", 0, "if this session expires, nobody gets the lock for this long, such as 5s")
-	fl.DurationVar(&f.ttl, "ttl", 10*time.Second, "how long the lock outlives this process's last heartbeat; 1s to 10m")
-	fl.StringVar(&f.owner, "owner", "", "the name shown to others; unset: host and process")
-	fl.BoolVar(&f.verbose, "verbose", false, "show the place in the queue on standard error")
+	fl.BoolVar(&f.shared, "shared", false, "acquire in shared mode")
+	fl.StringVar(&f.permits, "permits", "", "acquire permits of a counted lock (semaphore): 2/10 takes two of ten")
+	fl.DurationVar(&f.lockDelay, "lock-delay", 0, "keep the lock unavailable for this long if the session expires, such as 5s")
+	fl.DurationVar(&f.ttl, "ttl", 10*time.Second, "session TTL: how long the lock outlives the last renewal, 1s to 10m")
+	fl.StringVar(&f.owner, "owner", "", "client name shown in listings (default: host and process)")
+	fl.BoolVar(&f.verbose, "verbose", false, "print the queue position to standard error")
 }
 
-// patience is how long to wait; 0: without end.
-func (f *acquireFlags) patience() time.Duration {
+// acquireTimeout returns the timeout of the acquire, or 0 for none.
+func (f *acquireFlags) acquireTimeout() time.Duration {
 	if f.try {
-		return 10 * time.Second // for an answer, not for the lock
+		return 10 * time.Second // bounds the wait for a response
 	}
 	return f.timeout
 }
 
-// request checks the flags.
+// request validates the flags and builds the request.
 func (f *acquireFlags) request(cmd *cobra.Command, name string) (lockRequest, error) {
 	r := lockRequest{name: name, try: f.try, shared: f.shared, lockDelay: f.lockDelay}
 	path := cmd.CommandPath()
 	switch {
 	case f.try && f.timeout > 0:
-		return r, usagef(path+" --timeout "+f.timeout.String()+" NAME", "--try does not wait, so --timeout has no use with it")
+		return r, usagef(path+" --timeout "+f.timeout.String()+" NAME", "--try and --timeout are mutually exclusive")
 	case f.timeout < 0:
-		return r, usagef(path+" --timeout 30s NAME", "--timeout must be 0 or more; %v is not", f.timeout)
+		return r, usagef(path+" --timeout 30s NAME", "--timeout must not be negative, got %v", f.timeout)
 	case f.lockDelay < 0:
-		return r, usagef(path+" --lock-delay 5s NAME", "--lock-delay must be 0 or more; %v is not", f.lockDelay)
+		return r, usagef(path+" --lock-delay 5s NAME", "--lock-delay must not be negative, got %v", f.lockDelay)
 	case f.ttl < time.Second || f.ttl > 10*time.Minute:
-		return r, usagef(path+" --ttl 10s NAME", "--ttl must be 1s to 10m; %v is not", f.ttl)
+		return r, usagef(path+" --ttl 10s NAME", "--ttl must be 1s to 10m, got %v", f.ttl)
 	case cmd.Flags().Changed("busy-code") && (f.busyCode < 1 || f.busyCode > 255):
-		return r, usagef(path+" -E 75 NAME", "-E must be 1 to 255; %d is not (0 would say that the lock was acquired)", f.busyCode)
+		return r, usagef(path+" -E 75 NAME", "-E must be 1 to 255, got %d", f.busyCode)
 	case f.shared && f.permits != "":
-		return r, usagef(path+" --shared NAME", "--shared and --permits exclude each other")
+		return r, usagef(path+" --shared NAME", "--shared and --permits are mutually exclusive")
 	}
 	if f.permits != "" {
 		take, of, ok := strings.Cut(f.permits, "/")
 		t, err1 := strconv.Atoi(take)
 		n, err2 := strconv.Atoi(of)
 		if !ok || err1 != nil || err2 != nil || t < 1 || n < t {
-			return r, usagef(path+" --permits 2/10 NAME", "--permits must be TAKE/OF with 1 <= TAKE <= OF; %q is not", f.permits)
+			return r, usagef(path+" --permits 2/10 NAME", "--permits must be TAKE/OF with 1 <= TAKE <= OF, got %q", f.permits)
 		}
 		r.permits = mortise.Permits{Take: t, Of: n}
 	}
 	return r, nil
 }
 
-// take opens a session and acquires. The caller closes what it returns.
-func (a *app) take(ctx context.Context, f *acquireFlags, r lockRequest) (lockSource, heldLock, error) {
+// acquire opens a session and acquires the lock. On success the caller must call releaseAndClose.
+func (a *app) acquire(ctx context.Context, f *acquireFlags, r lockRequest) (lockSource, heldLock, error) {
 	src, err := a.openLock(ctx, lockConfig{a.endpoints, a.clusterID, f.owner, f.ttl})
 	if err != nil {
 		return nil, nil, a.sdkError(err, f, r.name, nil)
 	}
-	looking, found := context.WithCancel(ctx)
-	defer found()
-	gone := make(chan error, 1)
-	go func() { gone <- a.sayIfGone(looking, f) }()
+	checkCtx, stopCheck := context.WithCancel(ctx)
+	defer stopCheck()
+	healthErr := make(chan error, 1)
+	go func() { healthErr <- a.warnIfUnavailable(checkCtx, f) }()
 	if f.verbose {
-		r.queued = func(q mortise.Queued) { a.sayf("waiting for %s: %d in front", r.name, q.Position) }
+		r.queued = func(q mortise.Queued) { a.logf("waiting for %s: %d ahead in the queue", r.name, q.Position) }
 	}
 	wait := ctx
-	// Without a deadline a try would look for a leader for ever.
-	if limit := f.patience(); limit > 0 {
+	// Even --try needs a deadline, because the SDK retries while the shard has no leader.
+	if limit := f.acquireTimeout(); limit > 0 {
 		var cancel context.CancelFunc
 		wait, cancel = context.WithTimeout(ctx, limit)
 		defer cancel()
 	}
 	held, err := src.acquire(wait, r)
 	if err != nil {
-		found()
-		a.giveBack(src, nil, f.ttl)
-		return nil, nil, a.sdkError(err, f, r.name, <-gone)
+		stopCheck()
+		a.releaseAndClose(src, nil, f.ttl)
+		return nil, nil, a.sdkError(err, f, r.name, <-healthErr)
 	}
 	return src, held, nil
 }
 
-// noticeAfter is how long a command waits before it looks whether there is
-// anybody to wait for.
-const noticeAfter = 1500 * time.Millisecond
+// healthCheckDelay is how long an acquire may block before the CLI checks the gateways' health.
+const healthCheckDelay = 1500 * time.Millisecond
 
-// sayIfGone says, once, that no gateway can serve, to people who would wait for
-// a lock without knowing, and returns why. It never ends the wait: gateways come
-// back. Empty: one can serve, or ctx ended first.
-func (a *app) sayIfGone(ctx context.Context, f *acquireFlags) error {
+// warnIfUnavailable waits for healthCheckDelay and then, if no gateway is ready, prints a warning and returns the cause.
+// It returns nil if a gateway is ready or ctx is done. The acquire keeps retrying either way.
+func (a *app) warnIfUnavailable(ctx context.Context, f *acquireFlags) error {
 	select {
 	case <-ctx.Done():
 		return nil
-	case <-time.After(noticeAfter):
+	case <-time.After(healthCheckDelay):
 	}
-	var why error
+	var cause error
 	for _, endpoint := range a.endpoints {
-		state, err := health(ctx, endpoint)
+		state, err := checkHealth(ctx, endpoint)
 		switch {
 		case err == nil && state:
 			return nil
 		case err == nil:
-			why = unserving(ctx, endpoint)
-		case why == nil:
-			why = err
+			cause = notReadyCause(ctx, endpoint)
+		case cause == nil:
+			cause = err
 		}
 	}
 	if ctx.Err() != nil {
 		return nil
 	}
-	then := "trying on"
+	then := "retrying"
 	if f.try {
-		then = fmt.Sprintf("--try gives up after %v", f.patience())
+		then = fmt.Sprintf("--try gives up after %v", f.acquireTimeout())
 	}
-	a.sayf("no gateway at %s can serve (%s); %s", strings.Join(a.endpoints, ","), rpcText(why), then)
-	return why
+	a.logf("no gateway at %s is ready (%s); %s", strings.Join(a.endpoints, ","), rpcText(cause), then)
+	return cause
 }
 
-// goodbye is how long giving back may take while the cluster might answer;
-// briefly, when there is nothing to give back but a session.
+// Cleanup timeouts with and without a lock to release.
 const (
-	goodbye = 3 * time.Second
-	briefly = 300 * time.Millisecond
+	releaseTimeout = 3 * time.Second
+	closeTimeout   = 300 * time.Millisecond
 )
 
-// giveBack releases what is held, if anything, and ends the session. It takes
-// no longer than goodbye and the session's time to live, whatever happens to
-// the cluster: after that the service ends both by itself.
-func (a *app) giveBack(src lockSource, held heldLock, ttl time.Duration) {
-	patience := goodbye
+// releaseAndClose releases held, which may be nil, and closes the session. It returns within releaseTimeout or ttl,
+// whichever is shorter. If it fails, session expiry frees the lock.
+func (a *app) releaseAndClose(src lockSource, held heldLock, ttl time.Duration) {
+	timeout := releaseTimeout
 	if held == nil {
-		patience = briefly
+		timeout = closeTimeout
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), min(patience, ttl))
+	ctx, cancel := context.WithTimeout(context.Background(), min(timeout, ttl))
 	defer cancel()
 	if held != nil && held.Err() == nil {
 		released := make(chan error, 1)
-		go func() { released <- held.Release(ctx) }() // it may take a little longer than ctx
+		go func() { released <- held.Release(ctx) }() // Release may outlast ctx
 		var err error
 		select {
 		case err = <-released:
@@ -266,11 +265,11 @@ func (a *app) giveBack(src lockSource, held heldLock, ttl time.Duration) {
 			err = ctx.Err()
 		}
 		if err != nil {
-			why := sdkText(err)
-			if why == "" { // nothing but that the time was over
-				why = inTime
+			cause := sdkText(err)
+			if cause == "" { // a bare context error
+				cause = timedOut
 			}
-			a.sayf("the lock could not be released and ends with its session, within %v: %s", ttl, why)
+			a.logf("failed to release the lock; it will expire within %v: %s", ttl, cause)
 		}
 	}
 	closed := make(chan error, 1)
@@ -281,9 +280,9 @@ func (a *app) giveBack(src lockSource, held heldLock, ttl time.Duration) {
 	}
 }
 
-// sdkError gives an error of the SDK its kind. gone is what sayIfGone found out:
-// where nobody answered, it says more than that.
-func (a *app) sdkError(err error, f *acquireFlags, name string, gone error) error {
+// sdkError converts an SDK error to an *Error. healthErr, from warnIfUnavailable, replaces a bare timeout as the
+// reported cause.
+func (a *app) sdkError(err error, f *acquireFlags, name string, healthErr error) error {
 	e := &Error{Kind: Failed, Err: errors.New(sdkText(err)), Next: "mortise lock show " + name}
 	var held *mortise.HeldError
 	switch {
@@ -293,41 +292,41 @@ func (a *app) sdkError(err error, f *acquireFlags, name string, gone error) erro
 			e.Err = fmt.Errorf("lock %s was not acquired within %v%s", name, f.timeout, heldBy(held))
 		}
 	case errors.Is(err, mortise.ErrInvalid):
-		e.Kind, e.Next = Usage, "mortise help names" // flags were checked before
+		e.Kind, e.Next = Usage, "mortise help names" // the flags are already validated
 	case errors.Is(err, mortise.ErrWrongCluster):
-		e.Next = afterWrongCluster
+		e.Next = wrongClusterHint
 	case errors.Is(err, mortise.ErrDenied), errors.Is(err, mortise.ErrQuota):
 		e.Kind = Denied
 	case errors.Is(err, mortise.ErrUnavailable):
-		why := strings.TrimPrefix(strings.TrimPrefix(sdkText(err), "no answer from the cluster"), ": ")
+		detail := strings.TrimPrefix(strings.TrimPrefix(sdkText(err), sdkText(mortise.ErrUnavailable)), ": ")
 		at := strings.Join(a.endpoints, ",")
 		cause := err
-		if words(why) == inTime && gone != nil {
-			why, cause = rpcText(gone), gone
+		if simplifyTransportError(detail) == timedOut && healthErr != nil {
+			detail, cause = rpcText(healthErr), healthErr
 		}
-		answered := mortise.Reason(err) != "" // a gateway said so
-		if words(why) == inTime && gone == nil {
-			if silent := a.silentShard(name); silent != "" {
-				why, answered = silent, true
+		responded := mortise.Reason(err) != "" // only gateways set a reason
+		if simplifyTransportError(detail) == timedOut && healthErr == nil {
+			if shardCause := a.shardUnavailableCause(name); shardCause != "" {
+				detail, responded = shardCause, true
 			}
 		}
-		e.Err = noAnswer("lock "+name, at, words(why))
-		if answered {
-			e.Err = fmt.Errorf("lock %s: %s", name, why)
+		e.Err = noResponseError("lock "+name, at, simplifyTransportError(detail))
+		if responded {
+			e.Err = fmt.Errorf("lock %s: %s", name, detail)
 		}
-		e.Kind, e.Next = Unreachable, afterNoAnswer(cause, at)
+		e.Kind, e.Next = Unreachable, unavailableHint(cause, at)
 	case errors.Is(err, context.DeadlineExceeded):
 		e.Kind, e.Code = NotAcquired, f.busyCode
-		e.Err = fmt.Errorf("lock %s was not acquired within %v", name, f.patience())
+		e.Err = fmt.Errorf("lock %s was not acquired within %v", name, f.acquireTimeout())
 	case errors.Is(err, context.Canceled):
 		e.Kind, e.Code, e.Err = Interrupted, 130, interrupted(name, err)
 	}
 	return e
 }
 
-// silentShard asks a gateway that serves why nothing is heard of a name; empty: it doesn't
-// know either. It may be a shard without a leader, or a region that is cut off.
-func (a *app) silentShard(name string) string {
+// shardUnavailableCause queries the gateways for the reason why a lock is unavailable, such as a leaderless shard. It returns
+// "" if none gives a reason.
+func (a *app) shardUnavailableCause(name string) string {
 	ctx, cancel := context.WithTimeout(context.Background(), 500*time.Millisecond)
 	defer cancel()
 	for _, endpoint := range a.endpoints {
@@ -335,29 +334,46 @@ func (a *app) silentShard(name string) string {
 		if err != nil {
 			continue
 		}
-		_, err = locks(cc).Describe(ctx, &lockv1.DescribeRequest{Name: name})
+		_, err = lockClient(cc).Describe(ctx, &lockv1.DescribeRequest{Name: name})
 		cc.Close()
-		if knowledge(err) == knowsReason {
+		if responseRank(err) == rankUnavailable {
 			return rpcText(err)
 		}
 	}
 	return ""
 }
 
-// heldBy names the holder, if one is known.
+// heldBy returns a message suffix that names the holder, if known.
 func heldBy(e *mortise.HeldError) string {
 	if e == nil || e.Holder.Client == "" {
 		return ""
 	}
-	return fmt.Sprintf(": %q held it", e.Holder.Client)
+	return fmt.Sprintf(": held by %q", e.Holder.Client)
 }
 
-// interrupted says what was waited for and, if the service rejected it
-// meanwhile, why.
+// interrupted returns the error for an interrupted acquire, including any quota or availability error seen
+// while waiting.
 func interrupted(name string, err error) error {
-	why := ""
+	cause := ""
 	if errors.Is(err, mortise.ErrQuota) || errors.Is(err, mortise.ErrUnavailable) {
-		why = ": " + words(sdkText(err))
+		cause = ": " + simplifyTransportError(sdkText(err))
 	}
-	return fmt.Errorf("interrupted while waiting for %s%s", name, why)
+	return fmt.Errorf("interrupted while waiting for %s%s", name, cause)
+}
+
+// acquireUntilSignal acquires the lock. A terminating signal cancels the wait.
+func (a *app) acquireUntilSignal(ctx context.Context, f *acquireFlags, r lockRequest) (lockSource, heldLock, error) {
+	// Dying of SIGPIPE would leave the lock held for a TTL. Unlike Ignore, Notify is not inherited by the command.
+	signal.Notify(make(chan os.Signal, 1), syscall.SIGPIPE)
+	ctx, release := a.interruptible(ctx)
+	src, held, err := a.acquire(ctx, f, r)
+	code := release()
+	if err != nil && code != 0 {
+		return nil, nil, &Error{Kind: Interrupted, Code: code, Err: interrupted(r.name, err)}
+	}
+	if err == nil && code != 0 {
+		a.releaseAndClose(src, held, f.ttl)
+		return nil, nil, &Error{Kind: Interrupted, Code: code}
+	}
+	return src, held, err
 }

@@ -10,8 +10,7 @@ import (
 	"testing"
 )
 
-// asProgram makes the test binary behave as the program does, in tests that
-// need processes.
+// asProgram is the environment variable that makes the test binary act as mortise.
 const asProgram = "MORTISE_TEST_AS_PROGRAM"
 
 func TestMain(m *testing.M) {

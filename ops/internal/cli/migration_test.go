@@ -13,8 +13,8 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// StartMigration: names arrive at the destination, but those of shard 2, which are called
-// off at once. What is not a merge goes to a new shard.
+// StartMigration starts a migration that succeeds, or is cancelled if its source is shard 2. Splits and
+// isolations create a new shard.
 func (f *fakePlacement) StartMigration(_ context.Context, q *placementv1.StartMigrationRequest) (*placementv1.StartMigrationResponse, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -45,7 +45,7 @@ func (f *fakePlacement) StartMigration(_ context.Context, q *placementv1.StartMi
 	f.next = func() {
 		f.m.Migrations = nil
 		if h.FromShard == 2 {
-			f.tell(h.Id, "ended after it was called off: no progress")
+			f.addEvent(h.Id, "cancelled: no progress")
 			return
 		}
 		from, to := f.m.Shards[h.FromShard], f.m.Shards[h.ToShard]
@@ -54,12 +54,12 @@ func (f *fakePlacement) StartMigration(_ context.Context, q *placementv1.StartMi
 			owns = shard.Without(owns, s)
 		}
 		from.Owns, to.Owns = placement.EncodeSelectors(owns), append(to.Owns, h.Names...)
-		f.tell(h.Id, "done after 1.2s")
+		f.addEvent(h.Id, "done after 1.2s")
 	}
 	return &placementv1.StartMigrationResponse{Migration: proto.CloneOf(h)}, nil
 }
 
-// queues answers what hot names asks of each name.
+// queues serves the Describe calls of hot names.
 type queues struct {
 	lockv1.UnimplementedLockServiceServer
 }

@@ -6,7 +6,6 @@ import (
 	"math"
 	"slices"
 	"strconv"
-	"strings"
 	"time"
 
 	"github.com/mortise-lock/mortise/placement"
@@ -16,53 +15,38 @@ import (
 )
 
 func newPin(a *app) *cobra.Command {
-	c := group("pin", "See and choose in which region locks live", "look", `
+	c := group("pin", "Manage the home regions of locks", "admin", `
 		mortise pin ls
-		mortise pin set ledger/ us --dry-run         # what would move, and how long it would pause
+		mortise pin set ledger/ us --dry-run         # preview the migration
 		mortise pin set ledger/ us --wait
 		mortise pin suggest`,
 		newPinLs(a), newPinSet(a), newPinRm(a), newPinSuggest(a), newPinPromote(a))
 	c.Long += `
-Every lock lives in one region: whoever asks for it there gets it within milliseconds,
-others wait for one round trip more, and a region that is cut off goes on with its own
-locks. A pin gives names that begin with a prefix a home; of several the longest counts,
-so that "ledger/eu/" may be elsewhere than "ledger/". The prefix "" is always pinned: it
-is the home of all other names.
+Every lock is stored in one region. Clients in other regions pay an extra round
+trip, and a partitioned region keeps serving its own locks. A pin assigns a home
+region to a name prefix. The longest matching prefix wins, so "ledger/eu/" can have
+a different home than "ledger/". The pin for "" always exists and is the default.
 `
 	return c
 }
 
-// namesOfPrefix says in words which names a pin is about.
-func namesOfPrefix(prefix string) string {
+// describePrefix describes the locks that a pin covers.
+func describePrefix(prefix string) string {
 	if prefix == "" {
-		return "names without another pin"
+		return "locks that match no other pin"
 	}
-	return "names that begin with " + strconv.Quote(prefix)
+	return "locks with prefix " + strconv.Quote(prefix)
 }
 
-// typed is an argument as it must be typed in a shell.
-func typed(s string) string {
-	plain := func(r rune) bool {
-		return r >= 'a' && r <= 'z' || r >= 'A' && r <= 'Z' || r >= '0' && r <= '9' || strings.ContainsRune("/._-:@%+,=", r)
-	}
-	switch {
-	case s == "":
-		return `""`
-	case strings.IndexFunc(s, func(r rune) bool { return !plain(r) }) < 0:
-		return s
-	}
-	return "'" + strings.ReplaceAll(s, "'", `'\''`) + "'"
-}
-
-// checkPrefix rejects what no name begins with.
+// checkPrefix accepts the empty prefix and any valid lock name.
 func checkPrefix(prefix string) error {
 	if err := shard.ValidateName(prefix); prefix != "" && err != nil {
-		return usagef("mortise help names", "a prefix follows the rule of names: %v", err)
+		return usagef("mortise help names", "invalid prefix: %v", err)
 	}
 	return nil
 }
 
-// pinOf is the pin of exactly this prefix; nil: there is none.
+// pinOf returns the pin with exactly this prefix, or nil.
 func pinOf(m *placementv1.Map, prefix string) *placementv1.Pin {
 	for _, p := range m.GetPins() {
 		if p.Prefix == prefix {
@@ -73,12 +57,12 @@ func pinOf(m *placementv1.Map, prefix string) *placementv1.Pin {
 }
 
 func noPin(prefix string) error {
-	return &Error{Kind: NotFound, Err: fmt.Errorf("there is no pin of %s", typed(prefix)), Next: "mortise pin ls"}
+	return &Error{Kind: NotFound, Err: fmt.Errorf("no pin for prefix %s", shellQuote(prefix)), Next: "mortise pin ls"}
 }
 
-// astray lists the shards whose names begin with a prefix and belong elsewhere, less
-// those of longer pins.
-func astray(m *placementv1.Map, prefix string) (ids []uint32) {
+// misplacedShards returns the shards that own names with the prefix outside their home region. Names covered by a
+// longer pin are ignored.
+func misplacedShards(m *placementv1.Map, prefix string) (ids []uint32) {
 	pin := placement.PinOf(m, prefix)
 	for _, x := range placement.AstrayAmong(m, shard.Selector{Prefix: prefix, HashLast: math.MaxUint64}) {
 		if x.Pin == pin {
@@ -88,79 +72,71 @@ func astray(m *placementv1.Map, prefix string) (ids []uint32) {
 	return ids
 }
 
-// rehomingRow is the documented JSON of a changed pin.
+// rehomingRow is the JSON output of pin set and pin rm.
 type rehomingRow struct {
 	Prefix string `json:"prefix"`
-	// Where the names belong.
+	// Region is the new home region.
 	Region string `json:"region"`
-	// Nothing was changed.
-	DryRun bool `json:"dry_run"`
-	// What moves there: names in use, their holders and their waiters.
+	DryRun bool   `json:"dry_run"`
+	// Names, Holds and Waits count the state to migrate.
 	Names uint64 `json:"names"`
 	Holds uint64 `json:"holds"`
 	Waits uint64 `json:"waits"`
-	// Shards that give names away, and those of them that could not count them.
+	// FromShards are the source shards. UncountedShards are those missing from the counts because they did
+	// not respond.
 	FromShards      []uint32 `json:"from_shards"`
 	UncountedShards []uint32 `json:"uncounted_shards"`
-	// For how long a name that moves does not answer; 0: not known.
+	// PauseMS estimates how long each lock is unavailable during its migration; 0 if unknown.
 	PauseMS uint64 `json:"pause_ms"`
-	// They are there: with --wait.
+	// Moved is true if --wait saw the migration finish.
 	Moved bool `json:"moved"`
 }
 
-// effect says in words what moves.
+// effect describes the migration that the pin change causes.
 func (r rehomingRow) effect() string {
 	uncounted := ""
 	if len(r.UncountedShards) > 0 {
-		uncounted = "\nnot counted, since nobody answered for them in time: names of " + shards(r.UncountedShards)
+		uncounted = "\nnot counted (no response): " + formatShards(r.UncountedShards)
 	}
 	switch {
 	case r.Names == 0 && len(r.FromShards) > 0 && len(r.UncountedShards) == len(r.FromShards):
-		return "nobody answers for the names that have to be moved, in " + shards(r.FromShards) + ": they stay there until their region is back.\n" +
-			"If it is lost for good, keep the pin, and see mortise pin promote"
+		return "no response from " + formatShards(r.FromShards) + "; the locks cannot migrate until their region is reachable.\n" +
+			"If the region is permanently lost, leave the pin unchanged and see 'mortise pin promote'"
 	case r.Names == 0:
-		return "no name is in use that has to be moved" + uncounted
+		return "no locks in use need to migrate" + uncounted
 	}
-	pause := "for how long a name does not answer while it moves is not known"
+	pause := "estimated pause per lock: unknown"
 	if r.PauseMS > 0 {
-		pause = "a name does not answer for about " + ms(r.PauseMS) + " while it moves"
+		pause = "estimated pause per lock: " + formatMillis(r.PauseMS)
 	}
-	return fmt.Sprintf("to be moved: %s in use with %s and %s, from %s\n%s", plural(int(r.Names), "name"), plural(int(r.Holds), "holder"),
-		plural(int(r.Waits), "waiter"), shards(r.FromShards), pause) + uncounted
+	return fmt.Sprintf("to migrate: %s with %s and %s, from %s\n%s", plural(int(r.Names), "lock"), plural(int(r.Holds), "holder"),
+		plural(int(r.Waits), "waiter"), formatShards(r.FromShards), pause) + uncounted
 }
 
-// shards names some of them.
-func shards(ids []uint32) string {
-	if len(ids) == 1 {
-		return fmt.Sprintf("shard %d", ids[0])
-	}
-	return "shards " + ranges(ids)
-}
-
-// pinChange is a command that changes where names belong.
-type pinChange struct {
+// pinCommand holds the flags and logic shared by pin set and pin rm.
+type pinCommand struct {
 	*app
 	yes, dryRun bool
 	reason      string
-	waiting
+	waitOptions
 }
 
-func (p *pinChange) add(c *cobra.Command) {
-	p.reading(c)
-	c.Flags().BoolVar(&p.dryRun, "dry-run", false, "change nothing, and say what would move")
-	c.Flags().StringVar(&p.reason, "reason", "", "why, for those who read mortise pin ls")
-	c.Flags().BoolVar(&p.yes, "yes", false, "do not ask; needed without a terminal")
-	p.waiting.add(c, "all names are there")
-	p.waiting.next = "mortise pin ls"
+func (p *pinCommand) add(c *cobra.Command) {
+	p.outputFlags(c)
+	c.Flags().BoolVar(&p.dryRun, "dry-run", false, "preview the migration without changing anything")
+	c.Flags().StringVar(&p.reason, "reason", "", "reason, shown in 'mortise pin ls'")
+	c.Flags().BoolVar(&p.yes, "yes", false, yesUsage)
+	p.waitOptions.add(c, "all locks have migrated")
+	p.waitOptions.next = "mortise pin ls"
 }
 
-// carryOut says what moves, asks, and changes it. ask changes the pin, or only tells
-// what would move; plan says what it is about.
-func (p *pinChange) carryOut(cmd *cobra.Command, doing, plan, prefix, region string, ask func(dry bool) (*placementv1.Rehoming, error)) error {
+// run previews the change with a dry run, asks for confirmation, and applies it. send issues the RPC,
+// and plan describes the change.
+func (p *pinCommand) run(cmd *cobra.Command, op, plan, prefix, region string, send func(dry bool) (*placementv1.Rehoming, error)) error {
 	row := func(dry bool) (rehomingRow, error) {
-		m, err := ask(dry)
+		m, err := send(dry)
 		return rehomingRow{Prefix: prefix, Region: region, DryRun: dry, Names: m.GetNames(), Holds: m.GetHolds(), Waits: m.GetWaits(),
-			FromShards: append([]uint32{}, m.GetFromShards()...), UncountedShards: append([]uint32{}, m.GetUncountedShards()...), PauseMS: m.GetPauseMs()}, orNext(err, "mortise pin ls")
+			FromShards: append([]uint32{}, m.GetFromShards()...), UncountedShards: append([]uint32{}, m.GetUncountedShards()...), PauseMS: m.GetPauseMs()}, withHint(err, "mortise pin ls")
 	}
 	r, err := row(true)
 	if err != nil {
@@ -168,11 +144,7 @@ func (p *pinChange) carryOut(cmd *cobra.Command, doing, plan, prefix, region str
 	}
 	plan += "\n" + r.effect()
 	if p.dryRun {
-		if p.output == "json" {
-			return p.printJSON(r, "  ")
-		}
-		_, err = fmt.Fprintf(p.Out, "%s\nto do it: the same without --dry-run\n", plan)
-		return err
+		return p.printResult(r, plan+"\ndry run: nothing was changed")
 	}
 	if err := p.confirm(cmd, p.yes, plan); err != nil {
 		return err
@@ -180,35 +152,31 @@ func (p *pinChange) carryOut(cmd *cobra.Command, doing, plan, prefix, region str
 	if r, err = row(false); err != nil {
 		return err
 	}
-	if p.on() {
-		if err := p.untilHome(cmd.Context(), doing, prefix); err != nil {
+	if p.enabled() {
+		if err := p.waitMigrated(cmd.Context(), op, prefix); err != nil {
 			return err
 		}
 		r.Moved = true
 	}
-	if p.output == "json" {
-		return p.printJSON(r, "  ")
-	}
-	sentence := fmt.Sprintf("%s belong to region %s; mortise pin ls shows what is still elsewhere", namesOfPrefix(prefix), region)
+	message := fmt.Sprintf("%s are migrating to region %s; see 'mortise pin ls' for progress", describePrefix(prefix), region)
 	if r.Moved || len(r.FromShards) == 0 {
-		sentence = fmt.Sprintf("%s are in region %s", namesOfPrefix(prefix), region)
+		message = fmt.Sprintf("%s are in region %s", describePrefix(prefix), region)
 	}
-	_, err = fmt.Fprintln(p.Out, sentence)
-	return err
+	return p.printResult(r, message)
 }
 
-// untilHome waits until all names of the prefix are where they belong. What each shard
-// does is told only of those that take long.
-func (p *pinChange) untilHome(ctx context.Context, doing, prefix string) error {
-	was, since := "", time.Time{}
-	_, err := p.until(ctx, &p.waiting, doing, func(now placed) (bool, string) {
-		left := astray(now.Map, prefix)
-		text := "some names are still in " + shards(left)
-		if text != was {
-			was, since = text, time.Now()
+// waitMigrated waits until all names with the prefix are in their home region. It reports each migration's step
+// only if progress stalls.
+func (p *pinCommand) waitMigrated(ctx context.Context, op, prefix string) error {
+	previous, since := "", time.Time{}
+	_, err := p.waitFor(ctx, &p.waitOptions, op, func(now placementState) (bool, string) {
+		left := misplacedShards(now.Map, prefix)
+		text := "locks remain on " + formatShards(left)
+		if text != previous {
+			previous, since = text, time.Now()
 		}
 		for _, h := range now.migrations() {
-			if time.Since(since) > stuckAfter && slices.Contains(left, h.FromShard) {
+			if time.Since(since) > stallThreshold && slices.Contains(left, h.FromShard) {
 				text += fmt.Sprintf("; shard %d: %s", h.FromShard, h.Step)
 			}
 		}
@@ -217,19 +185,19 @@ func (p *pinChange) untilHome(ctx context.Context, doing, prefix string) error {
 	return err
 }
 
-// pinned offers the prefixes that have a pin.
-func (a *app) pinned(ctx context.Context, _ string) (all []string, err error) {
+// pinnedPrefixes completes prefixes that have a pin.
+func (a *app) pinnedPrefixes(ctx context.Context, _ string) (all []string, err error) {
 	m, err := a.placementMap(ctx, "pin ls")
 	for _, p := range m.GetPins() {
-		if p.Prefix != "" { // which no shell can complete
+		if p.Prefix != "" { // shells cannot complete an empty word
 			all = append(all, p.Prefix)
 		}
 	}
 	return all, err
 }
 
-// called offers the prefixes that are asked for.
-func (a *app) called(ctx context.Context, _ string) (all []string, err error) {
+// activePrefixes completes prefixes with recent acquires.
+func (a *app) activePrefixes(ctx context.Context, _ string) (all []string, err error) {
 	r, err := a.pins(ctx, "pin ls")
 	for _, c := range r.GetCallers() {
 		if c.Prefix != "" {

@@ -13,8 +13,8 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// newFakeRegions is a cluster over two regions. eu has all names, in shards 1 and 2, but
-// those of jobs/, which are in shard 3 of us. Nodes of the region in lost don't answer.
+// newFakeRegions returns a two-region cluster. Shard 3 in us owns jobs/, and shards 1 and 2 in eu own all
+// other names. Nodes in the region lost are unreachable.
 func newFakeRegions(t *testing.T, lost string) *fakePlacement {
 	t.Helper()
 	var nodes []placement.NodeInfo
@@ -50,7 +50,7 @@ func (f *fakePlacement) ClusterStatus(context.Context, *placementv1.ClusterStatu
 					continue
 				}
 				o := &placementv1.ReplicaStatus{Shard: s.Id, Replica: r.Id, Role: "FOLLOWER", Term: 5, AppliedIndex: 20}
-				if !led[s.Id] && (s.Id > 0 || f.lost != "eu") { // most of the meta shard is there
+				if !led[s.Id] && (s.Id > 0 || f.lost != "eu") { // eu has the meta shard's quorum
 					led[s.Id], o.Role, o.Holds, o.Waits = true, "LEADER", uint64(3*s.Id), uint64(s.Id)
 				}
 				x.Replicas = append(x.Replicas, o)
@@ -61,14 +61,13 @@ func (f *fakePlacement) ClusterStatus(context.Context, *placementv1.ClusterStatu
 	return evaluated(st), nil
 }
 
-// rehome changes a pin, unless it is a dry run, and tells what moves. Names arrive shard
-// by shard, when somebody looks.
+// rehome applies or previews a pin change. One shard migrates per status request.
 func (f *fakePlacement) rehome(dry bool, prefix string, c placement.Command) (*placementv1.Rehoming, error) {
 	m, err := placement.Preview(f.m, c)
 	if err != nil {
 		return nil, status.Error(codes.InvalidArgument, err.Error())
 	}
-	r := &placementv1.Rehoming{FromShards: astray(m, prefix)}
+	r := &placementv1.Rehoming{FromShards: misplacedShards(m, prefix)}
 	for _, id := range r.FromShards {
 		r.Names, r.Holds, r.Waits, r.PauseMs = r.Names+600*uint64(id), r.Holds+500*uint64(id), r.Waits+uint64(id), 320
 	}
@@ -77,19 +76,19 @@ func (f *fakePlacement) rehome(dry bool, prefix string, c placement.Command) (*p
 	}
 	if !dry {
 		f.m = proto.CloneOf(m)
-		f.bringHome()
+		f.migrateNext()
 	}
 	return r, nil
 }
 
-// bringHome moves the names of one shard after the other.
-func (f *fakePlacement) bringHome() {
+// migrateNext starts the migration of the next shard with misplaced names.
+func (f *fakePlacement) migrateNext() {
 	f.m.Migrations = nil
-	strays := placement.Astray(f.m)
-	if len(strays) == 0 {
+	misplaced := placement.Astray(f.m)
+	if len(misplaced) == 0 {
 		return
 	}
-	x := strays[0]
+	x := misplaced[0]
 	from, to := f.m.Shards[x.Shard], f.m.Shards[placement.Homes(f.m, x.Region)[0].Shard]
 	f.m.Migrations = []*placementv1.Migration{{Id: f.m.NextOperatorId, Kind: placementv1.MigrationKind_MIGRATION_KIND_HOME, FromShard: from.Id, ToShard: to.Id,
 		Names: placement.EncodeSelectors(x.Names), Actor: x.Pin.Actor, Reason: x.Pin.Reason, StartedUnixMs: 1790000000123}}
@@ -99,7 +98,7 @@ func (f *fakePlacement) bringHome() {
 			from.Owns = placement.EncodeSelectors(shard.Without(placement.Selectors(from), s))
 			to.Owns = placement.EncodeSelectors(shard.With(placement.Selectors(to), s))
 		}
-		f.bringHome()
+		f.migrateNext()
 	}
 }
 
@@ -124,21 +123,21 @@ func (f *fakePlacement) RemovePin(_ context.Context, q *placementv1.RemovePinReq
 func (f *fakePlacement) PromotePin(_ context.Context, q *placementv1.PromotePinRequest) (*placementv1.PromotePinResponse, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if f.away--; f.away >= 0 {
-		return nil, status.Error(codes.FailedPrecondition, "region us was heard of a moment ago")
+	if f.failures--; f.failures >= 0 {
+		return nil, status.Error(codes.FailedPrecondition, "region us sent a heartbeat too recently")
 	}
-	return &placementv1.PromotePinResponse{MapGeneration: f.m.Generation + 1, Region: q.Region, FromShards: elsewhere(f.m, q.Prefix, q.Region)}, nil
+	return &placementv1.PromotePinResponse{MapGeneration: f.m.Generation + 1, Region: q.Region, FromShards: ownersOutside(f.m, q.Prefix, q.Region)}, nil
 }
 
 func (f *fakePlacement) ListPins(context.Context, *placementv1.ListPinsRequest) (*placementv1.ListPinsResponse, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if f.away > 1000 { // for good
-		return nil, status.Error(codes.Unavailable, "the meta shard has no settled leader")
+	if f.failures > 1000 { // permanently unavailable
+		return nil, status.Error(codes.Unavailable, "the meta shard has no leader")
 	}
 	r := &placementv1.ListPinsResponse{}
 	for _, p := range f.m.Pins {
-		r.Pins = append(r.Pins, &placementv1.PinStatus{Pin: proto.CloneOf(p), MisplacedShards: astray(f.m, p.Prefix)})
+		r.Pins = append(r.Pins, &placementv1.PinStatus{Pin: proto.CloneOf(p), MisplacedShards: misplacedShards(f.m, p.Prefix)})
 	}
 	if f.lost != "" {
 		return r, nil
@@ -147,12 +146,12 @@ func (f *fakePlacement) ListPins(context.Context, *placementv1.ListPinsRequest) 
 		{Prefix: "ledger/", Region: "eu", From: []*placementv1.RegionCallers{{Region: "eu", Acquires: 4, P50Us: 1240, P99Us: 8000}, {Region: "us", Acquires: 120, ErrorBound: 2, P50Us: 82_345, P99Us: 95_000}}},
 		{Prefix: "it's/", Region: "eu", From: []*placementv1.RegionCallers{{Region: "us", Acquires: 1}}}}
 	r.Rtts = []*placementv1.RegionPairRTT{{FromRegion: "eu", ToRegion: "us", RttUs: 80_100}}
-	r.Suggestions = []*placementv1.PinSuggestion{{Prefix: "ledger/", FromRegion: "eu", ToRegion: "us", FasterRate: 120, SlowerRate: 4, CurrentLatencyMs: 79.7, ProjectedLatencyMs: 3.8, Text: "in words"},
-		{Prefix: "it's/", FromRegion: "eu", ToRegion: "us", FasterRate: 1, CurrentLatencyMs: 80, ProjectedLatencyMs: 1.2, Text: "in words"}}
+	r.Suggestions = []*placementv1.PinSuggestion{{Prefix: "ledger/", FromRegion: "eu", ToRegion: "us", FasterRate: 120, SlowerRate: 4, CurrentLatencyMs: 79.7, ProjectedLatencyMs: 3.8, Text: "summary"},
+		{Prefix: "it's/", FromRegion: "eu", ToRegion: "us", FasterRate: 1, CurrentLatencyMs: 80, ProjectedLatencyMs: 1.2, Text: "summary"}}
 	return r, nil
 }
 
-// Without a majority of the meta shard nobody can say where names go on.
+// Promotion fails while the meta shard has no quorum.
 func TestPromotionNeedsTheMetaShard(t *testing.T) {
 	f := newFakeRegions(t, "eu")
 	s := run(t, servePlacement(t, f), "pin", "promote", "", "us", "--yes", "--cluster", "1f2e3d4c")
@@ -161,17 +160,16 @@ func TestPromotionNeedsTheMetaShard(t *testing.T) {
 	}
 }
 
-// Pins can be looked at without it.
+// pin ls falls back to the cached map while the meta shard has no quorum.
 func TestPinsWithoutTheMetaShard(t *testing.T) {
 	f := newFakeRegions(t, "eu")
-	f.away = 1 << 30
+	f.failures = 1 << 30
 	s := run(t, servePlacement(t, f), "pin", "ls", "--request-timeout", "300ms")
-	if s.err != nil || !strings.Contains(s.out, "jobs/") || !strings.Contains(s.errs, "does not answer") {
+	if s.err != nil || !strings.Contains(s.out, "jobs/") || !strings.Contains(s.errs, "meta shard is unavailable") {
 		t.Errorf("got %v, %s%s", s.err, s.out, s.errs)
 	}
 }
 
-// Shells are offered prefixes and regions.
 func TestPinsAreCompleted(t *testing.T) {
 	env := servePlacement(t, newFakeRegions(t, ""))
 	for line, want := range map[string]string{"pin set |": "ledger/ it's/", "pin set ledger/ |": "eu us", "pin rm |": "jobs/", "pin promote jobs/ |": "eu us",

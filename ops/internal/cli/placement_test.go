@@ -2,6 +2,7 @@ package cli
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/json"
 	"os"
@@ -13,6 +14,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/cockroachdb/datadriven"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
@@ -21,21 +23,20 @@ import (
 
 func init() { time.Local = time.UTC } // tables show local time
 
-// fakePlacement is a small cluster that places shards: what is asked for is under
-// way when somebody first looks, and done when they look again.
+// fakePlacement is a fake placement service. A requested change is in progress at the next status request and
+// finished at the one after.
 type fakePlacement struct {
 	placementv1.UnimplementedPlacementServiceServer
 	mu sync.Mutex
 	m  *placementv1.Map
-	// next ends what is under way.
+	// next finishes the change in progress.
 	next   func()
 	events []*placementv1.PlacementEvent
-	// plan is the generation for which plan 7-1 was made; 0: there is none.
+	// plan is the map generation of plan 7-1, or 0 if there is no plan.
 	plan uint64
-	// away is how many calls find no leader of the meta shard, or a region that was not
-	// silent for long enough.
-	away int
-	// lost is the region whose nodes don't answer; empty: none.
+	// failures is the number of upcoming calls that fail with a retryable error.
+	failures int
+	// lost names the unreachable region, if any.
 	lost string
 }
 
@@ -54,11 +55,11 @@ func newFakePlacement() *fakePlacement {
 		}
 		f.m.Shards = append(f.m.Shards, s)
 	}
-	f.tell(0, "node n4 has joined")
+	f.addEvent(0, "node n4 has joined")
 	return f
 }
 
-func (f *fakePlacement) tell(operator uint64, text string) {
+func (f *fakePlacement) addEvent(operator uint64, text string) {
 	e := &placementv1.PlacementEvent{UnixMs: 1790000000123 + uint64(len(f.events))*1000, Operator: operator, Text: text}
 	if operator != 0 {
 		e.Shard = new(uint32(1))
@@ -75,8 +76,8 @@ func (f *fakePlacement) GetMap(context.Context, *placementv1.GetMapRequest) (*pl
 func (f *fakePlacement) PlacementStatus(context.Context, *placementv1.PlacementStatusRequest) (*placementv1.PlacementStatusResponse, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if f.away--; f.away >= 0 {
-		return nil, status.Error(codes.Unavailable, "the meta shard has no settled leader just now; try again")
+	if f.failures--; f.failures >= 0 {
+		return nil, status.Error(codes.Unavailable, "the meta shard has no leader")
 	}
 	r := &placementv1.PlacementStatusResponse{LeaderNode: 1, LeaderUptimeMs: 90_000, MapGeneration: f.m.Generation, Events: slices.Clone(f.events),
 		Balance: &placementv1.Balance{PausedBy: f.m.Balance.GetPausedBy(), PauseReason: f.m.Balance.GetPauseReason(), ReplaceAfterMs: max(f.m.Balance.GetReplaceAfterMs(), 600_000), MaxIncomingPerNode: 2, MaxOperators: 32,
@@ -101,7 +102,7 @@ func (f *fakePlacement) PlacementStatus(context.Context, *placementv1.PlacementS
 		r.Operators = append(r.Operators, &placementv1.OperatorStatus{Operator: proto.CloneOf(o), FromNodes: []uint64{1}, ToNodes: []uint64{4}, Step: "catching up", CaughtUpPercent: 45, LagEntries: 1200})
 	}
 	for _, h := range f.m.Migrations {
-		r.Migrations = append(r.Migrations, &placementv1.MigrationStatus{Migration: proto.CloneOf(h), Step: "names move", NamesMoved: 30, Names: 40})
+		r.Migrations = append(r.Migrations, &placementv1.MigrationStatus{Migration: proto.CloneOf(h), Step: "migrating", NamesMoved: 30, Names: 40})
 	}
 	if f.next != nil {
 		f.step()
@@ -109,7 +110,7 @@ func (f *fakePlacement) PlacementStatus(context.Context, *placementv1.PlacementS
 	return r, nil
 }
 
-// step ends what is under way, after which more may be.
+// step finishes the change in progress, which may start another.
 func (f *fakePlacement) step() {
 	next := f.next
 	f.next = nil
@@ -122,10 +123,10 @@ func (f *fakePlacement) SetNodeState(_ context.Context, q *placementv1.SetNodeSt
 	defer f.mu.Unlock()
 	n := nodeNamed(f.m, "n"+string(rune('0'+q.Node)))
 	if q.Actor == "" {
-		return nil, status.Error(codes.InvalidArgument, "by must say who asks")
+		return nil, status.Error(codes.InvalidArgument, "actor is required")
 	}
 	if len(f.m.Nodes) == 3 && q.State == placementv1.NodeState_NODE_STATE_DECOMMISSIONING {
-		return nil, status.Error(codes.InvalidArgument, "node must leave room for its replicas; add a node first")
+		return nil, status.Error(codes.InvalidArgument, "too few nodes would remain; add a node first")
 	}
 	n.State = q.State
 	f.m.Generation++
@@ -166,8 +167,8 @@ func (f *fakePlacement) begin(shard uint32, by string) uint64 {
 	return o.Id
 }
 
-// MoveReplica: what comes to n4 arrives, what goes elsewhere is called off; of the
-// meta shard nothing moves until somebody cancels it.
+// MoveReplica starts a move that succeeds if its target is n4 and is cancelled otherwise. A move of the meta
+// shard runs until CancelOperator.
 func (f *fakePlacement) MoveReplica(_ context.Context, q *placementv1.MoveReplicaRequest) (*placementv1.MoveReplicaResponse, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -181,11 +182,11 @@ func (f *fakePlacement) MoveReplica(_ context.Context, q *placementv1.MoveReplic
 	f.next = func() {
 		f.m.Operators = nil
 		if q.ToNode != 4 {
-			f.tell(id, "ended after it was called off: no progress")
+			f.addEvent(id, "cancelled: no progress")
 			return
 		}
 		f.m.Shards[q.Shard].Replicas[0].Node = 4
-		f.tell(id, "done after 1.2s")
+		f.addEvent(id, "done after 1.2s")
 	}
 	return &placementv1.MoveReplicaResponse{Operator: id}, nil
 }
@@ -195,7 +196,7 @@ func (f *fakePlacement) CancelOperator(_ context.Context, q *placementv1.CancelO
 	defer f.mu.Unlock()
 	f.next = func() {
 		f.m.Operators, f.m.Migrations = nil, nil
-		f.tell(q.Operator, "ended after it was called off: wrong")
+		f.addEvent(q.Operator, "cancelled: wrong")
 	}
 	return &placementv1.CancelOperatorResponse{}, nil
 }
@@ -205,10 +206,10 @@ func (f *fakePlacement) PlanBalance(context.Context, *placementv1.PlanBalanceReq
 	defer f.mu.Unlock()
 	f.plan = f.m.Generation
 	return &placementv1.PlanBalanceResponse{Id: "7-1", MapGeneration: f.plan, Notes: []string{"repair: n9 is dead"}, Changes: []*placementv1.PlannedChange{
-		{Kind: placementv1.PlannedKind_PLANNED_KIND_CANCEL, Shard: 2, Operator: 16, Rule: "overtaken", Reason: "n3 is about to leave"},
+		{Kind: placementv1.PlannedKind_PLANNED_KIND_CANCEL, Shard: 2, Operator: 16, Rule: "stale", Reason: "n3 is decommissioning"},
 		{Kind: placementv1.PlannedKind_PLANNED_KIND_LEADER, Shard: 2, FromNodes: []uint64{2}, ToNodes: []uint64{1}, Rule: "balance", Reason: "n2 leads more than others", Effect: "n2 400/s less"},
 		{Kind: placementv1.PlannedKind_PLANNED_KIND_MEMBERS, Shard: 1, FromNodes: []uint64{1}, ToNodes: []uint64{4}, Rule: "balance", Reason: "n4 is empty"},
-		{Kind: placementv1.PlannedKind_PLANNED_KIND_MIGRATION, Shard: 2, Rule: "heat", Reason: "shard 2 has more to do than a node", Effect: "half of it goes elsewhere"},
+		{Kind: placementv1.PlannedKind_PLANNED_KIND_MIGRATION, Shard: 2, Rule: "hot-shard", Reason: "shard 2 exceeds the mean node load", Effect: "halves its load"},
 	}}, nil
 }
 
@@ -225,7 +226,7 @@ func (f *fakePlacement) ApplyPlan(_ context.Context, q *placementv1.ApplyPlanReq
 	id := f.begin(1, q.Actor)
 	f.next = func() {
 		f.m.Operators = nil
-		f.tell(id, "done after 1.2s")
+		f.addEvent(id, "done after 1.2s")
 	}
 	return &placementv1.ApplyPlanResponse{Started: 2, Rejected: []string{"cancel operator 16: it has ended"}}, nil
 }
@@ -251,77 +252,50 @@ func servePlacement(t *testing.T, f *fakePlacement) []string {
 	return serve(t, queues{}, f)
 }
 
-// TestScripts plays the files of testdata/scripts, each beside a cluster of its own:
-// every command line behind $, and below it what it printed; on standard error behind
-// 2>; and how it failed. -rewrite writes them anew.
+// TestScripts runs each file in testdata/scripts against its own fake cluster. The input of a "run" directive
+// is a command line. Its output is stderr (prefixed with "2>"), stdout and the error. Run with -rewrite to
+// update the files.
 func TestScripts(t *testing.T) {
 	kinds := map[Kind]string{Failed: "failed", Usage: "usage", NotFound: "not found", Unreachable: "unreachable"}
-	files, err := filepath.Glob("testdata/scripts/*.txt")
-	if err != nil || len(files) == 0 {
-		t.Fatalf("no scripts: %v", err)
-	}
 	clusters := map[string]*fakePlacement{"pins.txt": newFakeRegions(t, ""), "lostregion.txt": newFakeRegions(t, "us")}
-	clusters["lostregion.txt"].away = 1
-	for _, file := range files {
-		t.Run(filepath.Base(file), func(t *testing.T) {
-			script, err := os.ReadFile(file)
-			if err != nil {
-				t.Fatal(err)
+	clusters["lostregion.txt"].failures = 1
+	datadriven.Walk(t, "testdata/scripts", func(t *testing.T, file string) {
+		env := servePlacement(t, cmp.Or(clusters[filepath.Base(file)], newFakePlacement()))
+		datadriven.RunTest(t, file, func(t *testing.T, d *datadriven.TestData) (output string) {
+			args := strings.Split(strings.ReplaceAll(d.Input, `""`, ""), " ") // "" is an empty argument
+			s := run(t, env, args[1:]...)
+			for line := range strings.Lines(s.errs) {
+				output += "2> " + line
 			}
-			f := clusters[filepath.Base(file)]
-			if f == nil {
-				f = newFakePlacement()
+			output += s.out
+			if s.err != nil {
+				return output + kinds[s.err.Kind] + ": " + s.err.Error() + "\n"
 			}
-			env := servePlacement(t, f)
-			var played strings.Builder
-			for line := range strings.Lines(string(script)) {
-				if strings.HasPrefix(line, "#") {
-					played.WriteString(line)
-					continue
-				}
-				words, ok := strings.CutPrefix(line, "$ mortise ")
-				if !ok {
-					continue
-				}
-				played.WriteString("\n" + line)
-				args := strings.Fields(words)
-				for i := range args {
-					args[i] = strings.TrimPrefix(args[i], `""`) // an empty one
-				}
-				s := run(t, env, args...)
-				for e := range strings.Lines(s.errs) {
-					played.WriteString("2> " + e)
-				}
-				played.WriteString(s.out)
-				if s.err != nil {
-					played.WriteString(kinds[s.err.Kind] + ": " + s.err.Error() + "\n")
-				}
-				if strings.Contains(line, "-o json") && s.err == nil && (!json.Valid([]byte(s.out)) || strings.Contains(s.out, "null")) {
-					t.Errorf("%snot JSON, or null for an empty list: %s", line, s.out)
-				}
+			if strings.Contains(d.Input, "-o json") && (!json.Valid([]byte(s.out)) || strings.Contains(s.out, "null")) {
+				d.Fatalf(t, "got %s, want valid JSON without null", s.out)
 			}
-			golden(t, file, played.String())
+			return output
 		})
-	}
+	})
 }
 
-// What is asked while the meta shard has no leader is asked again.
+// Requests are retried while the meta shard has no leader.
 func TestPlacementWithoutLeader(t *testing.T) {
 	f := newFakePlacement()
-	f.away = 1
+	f.failures = 1
 	if s := run(t, servePlacement(t, f), "operator", "ls"); s.err != nil {
-		t.Errorf("a leader was there soon, but: %v", s.err)
+		t.Errorf("got %v, want success after a retry", s.err)
 	}
 	f = newFakePlacement()
-	f.away = 1 << 30
+	f.failures = 1 << 30
 	s := run(t, servePlacement(t, f), "operator", "ls", "--request-timeout", "2s")
-	if s.err == nil || s.err.Kind != Unreachable || !strings.Contains(s.err.Error(), "no settled leader") {
+	if s.err == nil || s.err.Kind != Unreachable || !strings.Contains(s.err.Error(), "no leader") {
 		t.Errorf("got %v", s.err)
 	}
 }
 
-// --watch shows a list when it has changed, each time with the time; a signal ends it.
-func TestWatchALists(t *testing.T) {
+// --watch prints each change with a timestamp and exits on a signal.
+func TestWatchFlag(t *testing.T) {
 	f := newFakePlacement()
 	read, write, err := os.Pipe()
 	if err != nil {
@@ -353,9 +327,8 @@ func TestWatchALists(t *testing.T) {
 	}
 }
 
-// A flag that needs no value takes one all the same, and leaves alone what belongs to
-// a command that is to be run.
-func TestValuesOfFlags(t *testing.T) {
+// Optional flag values are joined with "=", except after "--".
+func TestJoinOptionalValues(t *testing.T) {
 	for line, want := range map[string]string{
 		"node drain n2 --wait 5m --yes":    "node drain n2 --wait=5m --yes",
 		"node drain --wait n2":             "node drain --wait n2",
@@ -363,13 +336,12 @@ func TestValuesOfFlags(t *testing.T) {
 		"lock run x -- kubectl --watch 5s": "lock run x -- kubectl --watch 5s",
 		"operator ls --watch":              "operator ls --watch",
 	} {
-		if got := strings.Join(withValues(strings.Fields(line)), " "); got != want {
+		if got := strings.Join(joinOptionalValues(strings.Fields(line)), " "); got != want {
 			t.Errorf("%s: got %s", line, got)
 		}
 	}
 }
 
-// Shells are offered the names of nodes.
 func TestNodesAreCompleted(t *testing.T) {
 	env := servePlacement(t, newFakePlacement())
 	for _, line := range []string{"node drain ", "shard move 1 --to ", "node replace n1 --by "} {

@@ -12,8 +12,14 @@ import (
 	"github.com/spf13/cobra"
 )
 
-// confirmDigits of the cluster's id must be typed.
-const confirmDigits = 8
+// recoveryPreview is the JSON output of recover without --unsafe.
+type recoveryPreview struct {
+	ClusterID        string        `json:"cluster_id"`
+	LostShards       []uint32      `json:"lost_shards"`
+	WithoutReplica   []uint32      `json:"without_replica"`
+	UnreachableNodes []string      `json:"unreachable_nodes"`
+	Survivors        []survivorRow `json:"survivors"`
+}
 
 func newRecover(a *app) *cobra.Command {
 	var unsafe, yes bool
@@ -21,45 +27,45 @@ func newRecover(a *app) *cobra.Command {
 	var cluster, reason string
 	c := &cobra.Command{
 		Use:     "recover",
-		Short:   "Go on after a majority was lost for good",
+		Short:   "Recover shards after permanent quorum loss (unsafe)",
 		GroupID: "run",
 		Long: example(`
-			mortise recover                              # what is lost, and what is left; changes nothing
-			mortise recover --unsafe --reason 'host is gone'`) + `A shard needs a majority of its replicas. If their nodes can come back, start them
-with their directories: nothing is lost then, and this command is not needed.
+			mortise recover                              # list the survivors; changes nothing
+			mortise recover --unsafe --reason 'host is gone'`) + `Restarts each shard that has lost quorum from its most up-to-date surviving replica.
+If the failed nodes can be restarted with their data, do that instead: it loses
+nothing.
 
-If they are gone for good, the replica that knows most can go on alone, under a new
-id. Lost is what only the others knew, the last moments before they went:
-- A lock that was granted then may be granted again while its holder believes in
-  it, until that holder's lease ends. Its token is lower than every new one, so
-  stores that check tokens reject it.
-- A lock that was released then is held until its session ends.
-Locks that the survivor knows stay held, waiters keep their places, and every
-session gets a full TTL to come back. New tokens begin far above all old ones.
+Recovery discards writes that did not reach the survivor:
+- A lock whose grant is lost can have two holders until the old holder's lease
+  expires. New fencing tokens exceed all old ones, so stores that check tokens
+  reject the old holder.
+- A lock whose release is lost stays held until its session ends.
 
-Without --unsafe it shows what is left of each shard that has no majority: the
-term and index of the last entry (more is better), for how long there has been no
-leader, and which replica would go on. With --unsafe it asks twice, and does that;
-the second answer is the beginning of the cluster's id, which --cluster gives in
-scripts. It rejects while a majority answers.
+Holders and waiters known to the survivor are preserved, and every session gets a
+full TTL to reconnect.
 
-Afterwards each shard has one replica, until the cluster has made more on other
-nodes. Start those that were lost only where they reach the others: they then
-destroy what they had, and take part again.
-` + exits(69),
-		Args: exactArgs(0, "no argument"),
+Without --unsafe, only lists the survivors, their last log entries and the replica
+that would be selected. With --unsafe, asks for confirmation and then for the
+cluster ID; in scripts, pass --yes and --cluster. Shards with a reachable quorum are
+never recovered.
+
+A recovered shard has one replica until the cluster adds more. Restart a failed node
+only if it can reach the recovered cluster; it then deletes its stale replicas and
+rejoins.
+` + exitCodesHelp(69),
+		Args: exactArgs(0, "no arguments"),
 	}
-	a.reading(c)
+	a.outputFlags(c)
 	f := c.Flags()
-	f.BoolVar(&unsafe, "unsafe", false, "do it, and lose what only the lost replicas knew")
-	f.StringSliceVar(&only, "shard", nil, "only these shards, such as 3,4 (default all that have no majority)")
-	f.BoolVar(&yes, "yes", false, "do not ask the first question; alone it is not enough")
-	f.StringVar(&cluster, "cluster", "", "answer to the second question: the first 8 digits of the cluster's id, or all")
-	f.StringVar(&reason, "reason", "", "why; the nodes log it for audit, with audit=true")
+	f.BoolVar(&unsafe, "unsafe", false, "perform the recovery, accepting possible data loss")
+	f.StringSliceVar(&only, "shard", nil, "shards to recover, such as 3,4 (default: all without quorum)")
+	f.BoolVar(&yes, "yes", false, "skip the first confirmation; --cluster skips the second")
+	f.StringVar(&cluster, "cluster", "", "confirm with the cluster ID, or at least its first 8 digits")
+	f.StringVar(&reason, "reason", "", "reason, recorded in the nodes' audit logs")
 	c.RunE = func(cmd *cobra.Command, _ []string) error {
 		var shards []uint32
 		for _, text := range only {
-			id, err := shardID(text)
+			id, err := parseShardID(text)
 			if err != nil {
 				return err
 			}
@@ -69,16 +75,16 @@ destroy what they had, and take part again.
 		if err != nil {
 			return err
 		}
-		r, err := recoveryOf(st).only(shards)
+		r, err := planRecovery(st).only(shards)
 		if err != nil {
 			return err
 		}
 		if len(r.lost) == 0 {
-			a.sayf("most replicas of every shard answer: there is nothing to recover")
+			a.logf("every shard has a reachable quorum; nothing to recover")
 		}
 		if !unsafe || len(r.lost) == 0 {
-			return a.print(map[string]any{"cluster_id": st.Map.ClusterId, "lost_shards": r.lost, "without_replica": r.gone, "silent_nodes": r.silent, "survivors": r.survivors},
-				"SHARD NODE REPLICA LAST-TERM LAST-INDEX WITHOUT-LEADER GOES-ON", r.table())
+			return a.print(recoveryPreview{ClusterID: st.Map.ClusterId, LostShards: r.lost, WithoutReplica: r.noSurvivor, UnreachableNodes: r.unreachable, Survivors: r.survivors},
+				"SHARD NODE REPLICA LAST-TERM LAST-INDEX LEADERLESS-FOR SELECTED", r.table())
 		}
 		if err := a.confirmRecovery(cmd, st.Map.ClusterId, r, yes, cluster); err != nil {
 			return err
@@ -88,8 +94,8 @@ destroy what they had, and take part again.
 	return c
 }
 
-// confirmRecovery says what will be lost, and asks twice.
-func (a *app) confirmRecovery(cmd *cobra.Command, id string, r recovery, yes bool, cluster string) error {
+// confirmRecovery prints the data loss warning and asks for both confirmations.
+func (a *app) confirmRecovery(cmd *cobra.Command, id string, r recoveryPlan, yes bool, cluster string) error {
 	var on []string
 	for _, s := range r.best() {
 		if !slices.Contains(on, s.Node) {
@@ -97,17 +103,17 @@ func (a *app) confirmRecovery(cmd *cobra.Command, id string, r recovery, yes boo
 		}
 	}
 	if len(on) == 0 {
-		return a.nothingLeft(r)
+		return a.noSurvivorError(r)
 	}
-	plan := fmt.Sprintf(`shards without a majority: %s. Nodes that don't answer: %s.
-If these can come back, stop here and start them: nothing is lost then.
-Else each shard goes on with one replica, on %s. What only the others knew is lost: locks that they
-granted last may be granted again while their holders believe in them. Those nodes must never come back where
-they can't reach the others`, ranges(r.lost), strings.Join(r.silent, ", "), strings.Join(on, ", "))
-	if len(r.moving) > 0 {
-		plan += fmt.Sprintf(`.
-Names are on their way from or to these: %s. Two shards may serve the same ones afterwards: let nobody lock
-until mortise operator ls shows no change of these shards any more`, ranges(r.moving))
+	plan := fmt.Sprintf(`shards without quorum: %s. Unreachable nodes: %s.
+If these nodes can be restarted, do that instead: it loses no data.
+WARNING: each shard will restart from a single replica, on %s. Writes that did not reach
+that replica are lost, so a recently granted lock can have two holders. Never restart the
+failed nodes where they cannot reach the recovered cluster.`, formatRanges(r.lost), strings.Join(r.unreachable, ", "), strings.Join(on, ", "))
+	if len(r.migrating) > 0 {
+		plan += fmt.Sprintf(`
+WARNING: a migration involves %s. After recovery, two shards may serve the same locks.
+Stop all clients until 'mortise operator ls' shows no operator for these shards.`, formatShards(r.migrating))
 	}
 	if err := a.confirm(cmd, yes, plan); err != nil {
 		return err
@@ -115,39 +121,28 @@ until mortise operator ls shows no change of these shards any more`, ranges(r.mo
 	return a.confirmCluster(cmd, id, cluster, "mortise recover")
 }
 
-// confirmCluster asks for the beginning of the cluster's id, which nobody types out of
-// habit, unless it was given. next is what to look at after a wrong answer.
-func (a *app) confirmCluster(cmd *cobra.Command, id, given, next string) error {
-	digits := id[:min(confirmDigits, len(id))]
-	if given == "" {
-		var err error
-		if given, err = a.ask(cmd, fmt.Sprintf("To lose that, type %s, which is the cluster's: ", digits), "--cluster "+digits); err != nil {
-			return err
-		}
-	}
-	if len(given) < len(digits) || !strings.HasPrefix(id, strings.ToLower(given)) {
-		return &Error{Kind: Failed, Err: fmt.Errorf("the cluster is %s, not %q: %w", digits, given, errNotConfirmed), Next: next}
-	}
-	return nil
+// recoveryResult is the JSON output of recover --unsafe.
+type recoveryResult struct {
+	Recovered []survivorRow `json:"recovered"`
 }
 
-// recover lets the best replicas go on, that of the meta shard first.
-func (a *app) recover(ctx context.Context, r recovery, reason string) error {
+// recover restarts each shard from its selected survivor, meta shard first, and waits for leaders.
+func (a *app) recover(ctx context.Context, r recoveryPlan, reason string) error {
 	all := r.best()
 	for len(all) > 0 {
 		n := len(all)
 		if all[0].Shard == 0 {
 			n = 1
 		}
-		q := &placementv1.RecoverShardsRequest{Actor: author(), Reason: reason}
+		q := &placementv1.RecoverShardsRequest{Actor: currentUser(), Reason: reason}
 		for _, s := range all[:n] {
 			q.Survivors = append(q.Survivors, &placementv1.Survivor{Shard: s.Shard, Replica: s.Replica})
 		}
-		if _, err := placing(ctx, a, "recover", q, placementv1.PlacementServiceClient.RecoverShards); err != nil {
-			return orNext(err, "mortise recover")
+		if _, err := callPlacement(ctx, a, "recover", q, placementv1.PlacementServiceClient.RecoverShards); err != nil {
+			return withHint(err, "mortise recover")
 		}
 		for _, s := range all[:n] {
-			a.sayf("shard %d goes on with the replica on %s", s.Shard, s.Node)
+			a.logf("recovering shard %d from the replica on %s", s.Shard, s.Node)
 		}
 		all = all[n:]
 	}
@@ -169,21 +164,17 @@ func (a *app) recover(ctx context.Context, r recovery, reason string) error {
 		if time.Now().After(end) {
 			return &Error{Kind: Unreachable, Err: fmt.Errorf("shards %s have no leader yet", strings.Join(waits, ", ")), Next: "mortise cluster status --wait"}
 		}
-		if err := a.rest(ctx, lookEvery/10); err != nil {
+		if err := a.sleep(ctx, pollInterval/10); err != nil {
 			return err
 		}
 	}
-	if len(r.gone) > 0 {
-		return a.nothingLeft(r)
+	if len(r.noSurvivor) > 0 {
+		return a.noSurvivorError(r)
 	}
-	if a.output == "json" {
-		return a.printJSON(map[string]any{"recovered": r.best()}, "  ")
-	}
-	_, err := fmt.Fprintf(a.Out, "%s recovered, with one replica each; the cluster makes more where there are nodes for them\n", plural(len(r.best()), "shard"))
-	return err
+	return a.printResult(recoveryResult{Recovered: r.best()}, plural(len(r.best()), "shard")+" recovered with one replica each; the cluster will add replicas as nodes allow")
 }
 
-// nothingLeft is about shards of which no replica answers.
-func (a *app) nothingLeft(r recovery) error {
-	return &Error{Kind: Unreachable, Err: errors.New("no replica answers of shards " + ranges(r.gone)), Next: "start a node that has one; docs/operations.md says what else there is"}
+// noSurvivorError returns the error for shards without a reachable replica.
+func (a *app) noSurvivorError(r recoveryPlan) error {
+	return &Error{Kind: Unreachable, Err: errors.New("no reachable replica of " + formatShards(r.noSurvivor)), Next: "start a node that has a replica, or see docs/operations.md"}
 }

@@ -7,9 +7,8 @@ import (
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 )
 
-// TestRecovery: two of five nodes are left. Shard 0 has a majority, shard 1 one replica
-// and one that does not vote, shard 2 two of which the second knows more, shard 3 nothing
-// but one that waits for its first snapshot.
+// Two of five nodes survive. Shard 0 has a quorum. Shard 1 has a voter and a learner. Shard 2 has two of five
+// voters, the second with the later term. Shard 3 has only an empty learner.
 func TestRecovery(t *testing.T) {
 	st := &placementv1.ClusterStatusResponse{Map: &placementv1.Map{ClusterId: "1f2e3d4c00000000"}}
 	on := func(id uint32, nodes ...uint64) {
@@ -27,39 +26,39 @@ func TestRecovery(t *testing.T) {
 	on(1, 1, 2, 5)
 	on(2, 1, 2, 3, 4, 5)
 	on(3, 2, 3, 4, 5)
-	say := func(n int, shard uint32, role string, term, index uint64) {
+	report := func(n int, shard uint32, role string, term, index uint64) {
 		st.Nodes[n-1].Replicas = append(st.Nodes[n-1].Replicas, &placementv1.ReplicaStatus{Shard: shard, Replica: uint64(shard)*10 + uint64(n), Role: role, LastTerm: term, LastIndex: index})
 	}
-	say(1, 0, "LEADER", 3, 9)
-	say(2, 0, "FOLLOWER", 3, 9)
-	say(1, 1, "FOLLOWER", 3, 9)
-	say(2, 1, "LEARNER", 3, 4)
-	say(1, 2, "FOLLOWER", 3, 90)
-	say(2, 2, "FOLLOWER", 4, 80)
+	report(1, 0, "LEADER", 3, 9)
+	report(2, 0, "FOLLOWER", 3, 9)
+	report(1, 1, "FOLLOWER", 3, 9)
+	report(2, 1, "LEARNER", 3, 4)
+	report(1, 2, "FOLLOWER", 3, 90)
+	report(2, 2, "FOLLOWER", 4, 80)
 	st.Map.Migrations = []*placementv1.Migration{{Id: 1, FromShard: 0, ToShard: 2}}
-	say(2, 3, "LEARNER", 0, 0)
+	report(2, 3, "LEARNER", 0, 0)
 
-	r := recoveryOf(st)
-	if ranges(r.lost) != "1-3" || ranges(r.gone) != "3" || strings.Join(r.silent, " ") != "n3 n4 n5" {
+	r := planRecovery(st)
+	if formatRanges(r.lost) != "1-3" || formatRanges(r.noSurvivor) != "3" || strings.Join(r.unreachable, " ") != "n3 n4 n5" {
 		t.Fatalf("%+v", r)
 	}
 	if b := r.best(); len(b) != 2 || b[0].Replica != 11 || b[1].Replica != 22 {
-		t.Errorf("%+v go on", b)
+		t.Errorf("got survivors %+v, want replicas 11 and 22", b)
 	}
-	if ranges(r.moving) != "2" {
-		t.Errorf("names are on their way to shard 2, not %v", r.moving)
+	if formatRanges(r.migrating) != "2" {
+		t.Errorf("got migrating shards %v, want 2", r.migrating)
 	}
-	if one, err := r.only([]uint32{2}); err != nil || len(one.best()) != 1 || len(one.gone) != 0 || len(r.lost) != 3 {
+	if one, err := r.only([]uint32{2}); err != nil || len(one.best()) != 1 || len(one.noSurvivor) != 0 || len(r.lost) != 3 {
 		t.Errorf("%+v, %v", one, err)
 	}
-	if _, err := r.only([]uint32{0}); err == nil || !strings.Contains(err.Error(), "needs no force") {
+	if _, err := r.only([]uint32{0}); err == nil || !strings.Contains(err.Error(), "needs no recovery") {
 		t.Errorf("a shard with a majority: %v", err)
 	}
 	r.lost = []uint32{0, 1, 4, 5}
-	if _, err := r.only([]uint32{1}); err == nil || !strings.Contains(err.Error(), "must come first") {
+	if _, err := r.only([]uint32{1}); err == nil || !strings.Contains(err.Error(), "must be recovered first") {
 		t.Errorf("without the meta shard: %v", err)
 	}
-	if got := ranges(r.lost); got != "0-1, 4-5" {
+	if got := formatRanges(r.lost); got != "0-1, 4-5" {
 		t.Error(got)
 	}
 }

@@ -10,7 +10,7 @@ import (
 	"github.com/spf13/cobra"
 )
 
-// regionsOf lists the regions that have nodes, in order.
+// regionsOf returns the sorted names of the regions that have nodes.
 func regionsOf(m *placementv1.Map) (all []string) {
 	for _, n := range m.GetNodes() {
 		all = append(all, n.Region)
@@ -19,38 +19,38 @@ func regionsOf(m *placementv1.Map) (all []string) {
 	return slices.Compact(all)
 }
 
-// regions offers them to shells.
+// regions completes region names.
 func (a *app) regions(ctx context.Context, _ string) ([]string, error) {
 	m, err := a.placementMap(ctx, "node ls")
 	return regionsOf(m), err
 }
 
-// knownRegion rejects a region that has no nodes.
-func knownRegion(m *placementv1.Map, region string) error {
+// checkRegion rejects a region that has no nodes.
+func checkRegion(m *placementv1.Map, region string) error {
 	if all := regionsOf(m); !slices.Contains(all, region) {
-		return &Error{Kind: NotFound, Err: fmt.Errorf("there is no region %s; nodes are in %s", typed(region), strings.Join(all, ", ")), Next: "mortise node ls"}
+		return &Error{Kind: NotFound, Err: fmt.Errorf("region %s not found; known regions: %s", shellQuote(region), strings.Join(all, ", ")), Next: "mortise node ls"}
 	}
 	return nil
 }
 
-// onlyRegion is the flag --region of lists.
-type onlyRegion struct{ name string }
+// regionFilter is the --region flag of list commands.
+type regionFilter struct{ name string }
 
-func (a *app) regionFlag(c *cobra.Command) *onlyRegion {
-	o := &onlyRegion{}
-	c.Flags().StringVar(&o.name, "region", "", "only what is in this region")
+func (a *app) regionFlag(c *cobra.Command) *regionFilter {
+	o := &regionFilter{}
+	c.Flags().StringVar(&o.name, "region", "", "show only this region")
 	a.completeFlag(c, "region", a.regions)
 	return o
 }
 
-func (o *onlyRegion) check(m *placementv1.Map) error {
+func (o *regionFilter) check(m *placementv1.Map) error {
 	if o.name == "" {
 		return nil
 	}
-	return knownRegion(m, o.name)
+	return checkRegion(m, o.name)
 }
 
-// out tells whether something that is in these regions was not asked for.
-func (o *onlyRegion) out(regions ...string) bool {
+// excludes reports whether the filter hides an item located in the given regions.
+func (o *regionFilter) excludes(regions ...string) bool {
 	return o.name != "" && !slices.Contains(regions, o.name)
 }

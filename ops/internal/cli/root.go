@@ -16,22 +16,22 @@ import (
 	"github.com/spf13/pflag"
 )
 
-// defaultEndpoint is where a gateway listens when nobody says otherwise.
+// defaultEndpoint is a gateway's default gRPC address.
 const defaultEndpoint = "127.0.0.1:7420"
 
-// nearEnough is how many wrong letters a suggestion may have. The library takes
-// it from each command on its own, not from the root.
-const nearEnough = 2
+// maxSuggestionDistance is the maximum edit distance of a command suggestion. Cobra does not inherit it, so every group
+// sets it.
+const maxSuggestionDistance = 2
 
-// Env is what a command line has around it.
+// Env is the process environment of a command.
 type Env struct {
 	In       *os.File
 	Out      io.Writer
 	Err      io.Writer
 	Environ  []string
 	Signals  <-chan os.Signal
-	Self     string // path of this program, for processes that it starts
-	Version  string // of the build; empty: as the toolchain recorded it
+	Self     string // path of this executable, for starting child processes
+	Version  string // if empty, the version in the Go build info is used
 	openLock func(ctx context.Context, c lockConfig) (lockSource, error)
 }
 
@@ -44,10 +44,10 @@ func (e *Env) getenv(name string) string {
 	return ""
 }
 
-// sayf writes a line for people.
-func (e *Env) sayf(format string, args ...any) {
+// logf writes a diagnostic line to stderr.
+func (e *Env) logf(format string, args ...any) {
 	text := fmt.Sprintf(format, args...)
-	if !strings.HasPrefix(text, "mortise ") { // else it begins with a command's name
+	if !strings.HasPrefix(text, "mortise ") { // avoid "mortise: mortise ..."
 		text = "mortise: " + text
 	}
 	fmt.Fprintln(e.Err, text)
@@ -62,22 +62,22 @@ type app struct {
 	timeout   time.Duration
 }
 
-// Run carries out one command line. The error is a *Error.
+// Run executes one command line. A non-nil error is always an *Error.
 func Run(ctx context.Context, env *Env, args []string) error {
 	if env.openLock == nil {
 		env.openLock = openSDK
 	}
 	root := newRoot(env)
-	root.SetArgs(withValues(args))
+	root.SetArgs(joinOptionalValues(args))
 	root.SetOut(env.Out)
 	root.SetErr(env.Err)
 	root.SetIn(env.In)
 	err := root.ExecuteContext(ctx)
-	var own *Error
-	if err == nil || errors.As(err, &own) {
+	var cliErr *Error
+	if err == nil || errors.As(err, &cliErr) {
 		return err
 	}
-	// What cobra itself rejects is always a mistake of the command line.
+	// All other errors come from cobra's argument parsing.
 	return &Error{Kind: Usage, Err: err, Next: "mortise help"}
 }
 
@@ -87,29 +87,29 @@ func newRoot(env *Env) *cobra.Command {
 		Use:   "mortise",
 		Short: "A distributed lock service",
 		Long: example(`
-			mortise dev                                  # a whole cluster to try out
+			mortise dev                                  # start a local cluster
 			mortise lock run invoice/7 -- ./pay.sh       # run a command while holding a lock
 			mortise lock ls`) +
-			`Mortise is a distributed lock service. Whoever gets a lock also gets a fencing
-token, a number that only rises, by which a store can reject the writes of a
-holder that no longer holds. Commands find the cluster by --endpoints, else by
-the variable MORTISE_ENDPOINTS, else at ` + defaultEndpoint + `. Durations are written
-with a unit: 500ms, 30s, 1h30m.
+			`Mortise is a distributed lock service. Every grant carries a fencing token, an
+increasing number that lets a store reject writes from a stale holder.
+
+Commands connect to --endpoints, $MORTISE_ENDPOINTS or ` + defaultEndpoint + `, in that
+order of precedence. Durations require a unit: 500ms, 30s, 1h30m.
 `,
 		SilenceUsage:               true,
 		SilenceErrors:              true,
-		SuggestionsMinimumDistance: nearEnough,
+		SuggestionsMinimumDistance: maxSuggestionDistance,
 		RunE:                       groupOnly,
 		Args:                       cobra.ArbitraryArgs,
 	}
 	f := root.PersistentFlags()
-	f.StringSliceVar(&a.endpoints, "endpoints", nil, "gateways, host:port, separated by commas (default $MORTISE_ENDPOINTS or "+defaultEndpoint+")")
+	f.StringSliceVar(&a.endpoints, "endpoints", nil, "comma-separated gateway addresses (default $MORTISE_ENDPOINTS or "+defaultEndpoint+")")
 	f.StringVar(&a.clusterID, "cluster-id", "", "use only gateways of this cluster (default $MORTISE_CLUSTER_ID)")
 	root.PersistentPreRunE = func(cmd *cobra.Command, _ []string) error { return a.prepare(cmd) }
 	root.SetFlagErrorFunc(flagError)
 	root.AddGroup(
 		&cobra.Group{ID: "use", Title: "Locks:"},
-		&cobra.Group{ID: "look", Title: "Looking at a cluster:"},
+		&cobra.Group{ID: "admin", Title: "Cluster administration:"},
 		&cobra.Group{ID: "run", Title: "Running a cluster:"},
 	)
 	root.AddCommand(
@@ -125,11 +125,11 @@ with a unit: 500ms, 30s, 1h30m.
 	root.InitDefaultCompletionCmd()
 	root.CompletionOptions.SetDefaultShellCompDirective(cobra.ShellCompDirectiveNoFileComp)
 	root.InitDefaultHelpCmd()
-	ownWords(root)
+	customizeBuiltins(root)
 	return root
 }
 
-// prepare checks what all commands share.
+// prepare resolves and validates the flags that all commands share.
 func (a *app) prepare(cmd *cobra.Command) error {
 	if cmd.CommandPath() != "mortise server run" { // a server reloads on HUP, also under nohup
 		keepIgnored(syscall.SIGHUP)
@@ -137,12 +137,12 @@ func (a *app) prepare(cmd *cobra.Command) error {
 	for _, kv := range a.Environ {
 		name, _, _ := strings.Cut(kv, "=")
 		if near := config.Misspelt(name, "MORTISE_ENDPOINTS", "MORTISE_CLUSTER_ID"); near != "" {
-			a.sayf("the variable %s means nothing here; did you mean %s?", name, near)
+			a.logf("ignoring unknown environment variable %s; did you mean %s?", name, near)
 		}
 	}
 	from := "--endpoints"
 	if len(a.endpoints) == 0 && cmd.Flags().Changed("endpoints") {
-		return usagef(cmd.CommandPath()+" --endpoints "+defaultEndpoint, "--endpoints is empty; leave it out for $MORTISE_ENDPOINTS or %s", defaultEndpoint)
+		return usagef(cmd.CommandPath()+" --endpoints "+defaultEndpoint, "--endpoints is empty; omit it to use $MORTISE_ENDPOINTS or %s", defaultEndpoint)
 	}
 	if len(a.endpoints) == 0 {
 		a.endpoints, from = splitList(a.getenv("MORTISE_ENDPOINTS")), "MORTISE_ENDPOINTS"
@@ -152,7 +152,7 @@ func (a *app) prepare(cmd *cobra.Command) error {
 	}
 	for _, e := range a.endpoints {
 		if !isHostPort(e) {
-			return usagef(cmd.CommandPath()+" --endpoints "+defaultEndpoint, "%s must be host:port, separated by commas; %q is not", from, e)
+			return usagef(cmd.CommandPath()+" --endpoints "+defaultEndpoint, "%s must be host:port, separated by commas, got %q", from, e)
 		}
 	}
 	from, explicit := "--cluster-id", cmd.Flags().Changed("cluster-id")
@@ -163,18 +163,18 @@ func (a *app) prepare(cmd *cobra.Command) error {
 		return usagef("mortise cluster status, without "+from, "%s %v", from, err)
 	}
 	if cmd.Flags().Lookup("output") != nil && a.output != "table" && a.output != "json" {
-		return usagef(cmd.CommandPath()+" -o json", "-o must be table or json; %q is neither", a.output)
+		return usagef(cmd.CommandPath()+" -o json", "-o must be table or json, got %q", a.output)
 	}
 	if cmd.Flags().Lookup("request-timeout") != nil && a.timeout <= 0 {
-		return usagef(cmd.CommandPath()+" --request-timeout 10s", "--request-timeout must be more than 0; %v is not", a.timeout)
+		return usagef(cmd.CommandPath()+" --request-timeout 10s", "--request-timeout must be positive, got %v", a.timeout)
 	}
 	return nil
 }
 
-// ownWords makes the help of what cobra brings, and its lines about usage, like
-// the rest.
-func ownWords(root *cobra.Command) {
-	// A command that only holds others can't be run.
+// customizeBuiltins gives cobra's built-in help and completion commands the style and error handling of the other
+// commands.
+func customizeBuiltins(root *cobra.Command) {
+	// Groups have a RunE only to report unknown subcommands, so hide their own usage line.
 	root.SetUsageTemplate(strings.Replace(root.UsageTemplate(), "{{if .Runnable}}", "{{if and .Runnable (not .HasAvailableSubCommands)}}", 1))
 	for _, c := range root.Commands() {
 		switch c.Name() {
@@ -187,21 +187,25 @@ func ownWords(root *cobra.Command) {
 				about.InitDefaultHelpFlag()
 				return about.Help()
 			}
-			c.Short = "Explain a command"
-			c.Long = example("mortise help lock run") + "Explains a command, as --help behind the command does. mortise help exit-codes\nlists what scripts may rely on, mortise help names what a lock may be called.\n"
+			c.Short = "Show help for a command"
+			c.Long = example("mortise help lock run") + `Shows help for a command, like --help. See also 'mortise help exit-codes' and
+'mortise help names'.
+`
 		case "completion":
-			c.Short = "Print a script that completes commands in your shell"
-			c.Long = example("source <(mortise completion bash)") + "Prints a script by which a shell completes commands and flags. The help of each\nshell's command says where to put it.\n"
+			c.Short = "Generate a shell completion script"
+			c.Long = example("source <(mortise completion bash)") + `Generates a completion script for the given shell. See each subcommand's help for
+installation instructions.
+`
 			c.RunE, c.Args, c.ValidArgs = groupOnly, cobra.ArbitraryArgs, nil
-			c.SuggestionsMinimumDistance = nearEnough
+			c.SuggestionsMinimumDistance = maxSuggestionDistance
 			for _, shell := range c.Commands() {
-				shell.Short = "Print the script for " + shell.Name()
+				shell.Short = "Generate the completion script for " + shell.Name()
 			}
 		}
 	}
 }
 
-// flagError says what a flag takes, in place of what the parser of its type says.
+// flagError converts a flag parsing error to a usage error that describes the expected format.
 func flagError(cmd *cobra.Command, err error) error {
 	var bad *pflag.InvalidValueError
 	if errors.As(err, &bad) {
@@ -211,23 +215,23 @@ func flagError(cmd *cobra.Command, err error) error {
 		}
 		switch bad.GetFlag().Value.Type() {
 		case "duration":
-			takes = "a number with a unit, such as 500ms, 30s or 1h30m"
+			takes = "a duration such as 500ms, 30s or 1h30m"
 			if _, ok := bad.GetFlag().Value.(*waitTime); ok {
 				takes += ", and not negative"
 			}
 		case "int":
-			takes = "a whole number, such as 10"
+			takes = "an integer"
 		case "uint32", "uint64":
-			takes = "a whole number that is not negative, such as 10"
+			takes = "a non-negative integer"
 		}
 		if takes != "" {
-			err = fmt.Errorf("%s must be %s; %q is not", name, takes, bad.GetValue())
+			err = fmt.Errorf("%s must be %s, got %q", name, takes, bad.GetValue())
 		}
 	}
 	return &Error{Kind: Usage, Err: err, Next: cmd.CommandPath() + " --help"}
 }
 
-// groupOnly is the body of commands that only hold others.
+// groupOnly is the RunE of a command group. It prints help or reports an unknown subcommand.
 func groupOnly(cmd *cobra.Command, args []string) error {
 	if len(args) == 0 {
 		return cmd.Help()
@@ -239,27 +243,27 @@ func groupOnly(cmd *cobra.Command, args []string) error {
 	return usagef(next, "%s has no command %q", cmd.CommandPath(), args[0])
 }
 
-// group makes a command that only holds others.
+// group returns a command that only contains subcommands.
 func group(use, short, id, examples string, children ...*cobra.Command) *cobra.Command {
 	c := &cobra.Command{Use: use, Short: short, Long: example(examples) + short + ".\n", GroupID: id, RunE: groupOnly, Args: cobra.ArbitraryArgs,
-		SuggestionsMinimumDistance: nearEnough}
+		SuggestionsMinimumDistance: maxSuggestionDistance}
 	c.AddCommand(children...)
 	return c
 }
 
-// reading adds the flags of commands that show something.
-func (a *app) reading(c *cobra.Command) *cobra.Command {
-	c.Flags().StringVarP(&a.output, "output", "o", "table", "table or json")
-	return a.asking(c)
+// outputFlags registers --output and --request-timeout.
+func (a *app) outputFlags(c *cobra.Command) *cobra.Command {
+	c.Flags().StringVarP(&a.output, "output", "o", "table", "output format: table or json")
+	return a.requestFlags(c)
 }
 
-// asking adds the flags of commands that ask a gateway something.
-func (a *app) asking(c *cobra.Command) *cobra.Command {
-	c.Flags().DurationVar(&a.timeout, "request-timeout", 10*time.Second, "give up after this time, such as 30s")
+// requestFlags registers --request-timeout.
+func (a *app) requestFlags(c *cobra.Command) *cobra.Command {
+	c.Flags().DurationVar(&a.timeout, "request-timeout", 10*time.Second, "timeout for each request")
 	return c
 }
 
-// example puts examples first in a help text.
+// example formats the Examples section that begins a help text.
 func example(text string) string {
 	var b strings.Builder
 	b.WriteString("Examples:\n")
@@ -279,12 +283,20 @@ func splitList(text string) []string {
 	return out
 }
 
-// exactArgs is cobra's, as a usage error with the next step.
-func exactArgs(n int, what string) cobra.PositionalArgs {
+// exactArgs is like cobra.ExactArgs, but returns a usage error that describes the expected arguments.
+func exactArgs(n int, description string) cobra.PositionalArgs {
 	return func(cmd *cobra.Command, args []string) error {
 		if len(args) != n {
-			return usagef(cmd.CommandPath()+" --help", "%s takes %s; it got %d", cmd.CommandPath(), what, len(args))
+			return usagef(cmd.CommandPath()+" --help", "%s takes %s, got %s", cmd.CommandPath(), description, plural(len(args), "argument"))
 		}
 		return nil
 	}
 }
+
+// Descriptions of flags that several commands share.
+const (
+	yesUsage      = "skip the confirmation prompt; required without a terminal"
+	reasonUsage   = "reason, recorded in the balancer's history"
+	shardsUsage   = "lock shards per region, 1 to 4096 (default 2 per node, at least 4)"
+	replicasUsage = "replicas per lock shard where nodes and zones allow, 3 or 5 (default 5)"
+)

@@ -14,13 +14,13 @@ import (
 )
 
 func newSession(a *app) *cobra.Command {
-	return group("session", "Look at sessions and end them", "look", `
+	return group("session", "List and revoke sessions", "admin", `
 		mortise session ls
 		mortise session revoke --reason 'host is gone' ID`,
 		newSessionLs(a), newSessionRevoke(a))
 }
 
-// maxSessions is the most that the service lists at once.
+// maxSessions is the server's limit on one ListSessions response.
 const maxSessions = 10_000
 
 type sessionRow struct {
@@ -32,26 +32,36 @@ type sessionRow struct {
 	Shards uint32 `json:"shards"`
 }
 
+// sessionList is the JSON output of session ls.
+type sessionList struct {
+	Sessions          []sessionRow `json:"sessions"`
+	Truncated         bool         `json:"truncated"`
+	UnreachableShards []uint32     `json:"unreachable_shards"`
+}
+
 func newSessionLs(a *app) *cobra.Command {
 	var client string
 	var limit uint32
 	c := &cobra.Command{
 		Use:   "ls",
 		Short: "List live sessions",
-		Long: example("mortise session ls --client payouts-") + "Lists live sessions that have asked for a lock at least once. HOLDS and WAITS are\nwhat they hold and wait for in all shards, SHARDS how many shards know them.\n" +
-			partialListHelp + exits(69),
+		Long: example("mortise session ls --client payouts-") + `Lists live sessions that have requested at least one lock. HOLDS and WAITS are
+totals over all shards. SHARDS is the number of shards on which the session is
+registered.
+` +
+			partialListHelp + exitCodesHelp(69),
 		Aliases: []string{"list"},
-		Args:    exactArgs(0, "no argument"),
+		Args:    exactArgs(0, "no arguments"),
 	}
-	a.reading(c)
-	c.Flags().StringVar(&client, "client", "", "only clients whose name begins with this")
-	c.Flags().Uint32Var(&limit, "limit", 1000, "show at most this many, up to 10000")
+	a.outputFlags(c)
+	c.Flags().StringVar(&client, "client", "", "show only clients whose name has this prefix")
+	c.Flags().Uint32Var(&limit, "limit", 1000, "maximum number of sessions to show, up to 10000")
 	c.RunE = func(cmd *cobra.Command, _ []string) error {
 		if limit < 1 || limit > maxSessions {
-			return usagef("mortise session ls --limit 1000", "--limit must be 1 to %d; %d is not", maxSessions, limit)
+			return usagef("mortise session ls --limit 1000", "--limit must be 1 to %d, got %d", maxSessions, limit)
 		}
 		r, err := call(cmd.Context(), a, "session ls", func(ctx context.Context, cc *grpc.ClientConn) (*lockv1.ListSessionsResponse, error) {
-			return locks(cc).ListSessions(ctx, &lockv1.ListSessionsRequest{ClientPrefix: client, MaxSessions: &limit})
+			return lockClient(cc).ListSessions(ctx, &lockv1.ListSessionsRequest{ClientPrefix: client, MaxSessions: &limit})
 		})
 		if err != nil {
 			return err
@@ -60,13 +70,13 @@ func newSessionLs(a *app) *cobra.Command {
 		var table [][]string
 		for _, s := range r.Sessions {
 			rows = append(rows, sessionRow{s.Id, s.Client, s.TtlMs, s.Holds, s.Waits, s.Shards})
-			table = append(table, []string{s.Id, s.Client, ms(s.TtlMs), fmt.Sprint(s.Holds), fmt.Sprint(s.Waits), fmt.Sprint(s.Shards)})
+			table = append(table, []string{s.Id, s.Client, formatMillis(s.TtlMs), fmt.Sprint(s.Holds), fmt.Sprint(s.Waits), fmt.Sprint(s.Shards)})
 		}
 		if r.Truncated {
-			a.sayf("more sessions exist; raise --limit above %d, or use --client", limit)
+			a.logf("output truncated at %d sessions; raise --limit or use --client", limit)
 		}
 		unreachable := a.warnUnreachable(r.UnreachableShards)
-		return a.print(map[string]any{"sessions": rows, "truncated": r.Truncated, "unreachable_shards": unreachable},
+		return a.print(sessionList{Sessions: rows, Truncated: r.Truncated, UnreachableShards: unreachable},
 			"ID CLIENT TTL HOLDS WAITS SHARDS", table)
 	}
 	return c
@@ -77,53 +87,56 @@ func newSessionRevoke(a *app) *cobra.Command {
 	var yes bool
 	c := &cobra.Command{
 		Use:   "revoke --reason TEXT ID",
-		Short: "End a session from outside",
-		Long:  example("mortise session revoke --reason 'host is gone' 7f2c910000000000000000000000beef") + "Ends the session in every shard, like an expiry: all its locks pass on. The\nclient is told, but may still be running. Session ids are those of mortise session\nls and mortise lock show; the s_... string of the HTTP API does as well.\n" + exits(66, 69),
-		Args:  exactArgs(1, "one session id, as session ls shows it"),
+		Short: "Revoke a session and release its locks",
+		Long: example("mortise session revoke --reason 'host is gone' 7f2c910000000000000000000000beef") + `Ends the session on every shard and releases its locks, as if it had expired. The
+client is notified but may still be running. ID is a session ID from 'mortise
+session ls' or 'mortise lock show', or a session token (s_...) from the HTTP API.
+` + exitCodesHelp(66, 69),
+		Args: exactArgs(1, "one session ID"),
 	}
-	a.complete(a.asking(c), a.sessionIDs)
-	c.Flags().StringVar(&reason, "reason", "", "required: why; a gateway logs it for audit, with audit=true")
-	c.Flags().BoolVar(&yes, "yes", false, "do not ask; needed without a terminal")
+	a.complete(a.requestFlags(c), a.sessionIDs)
+	c.Flags().StringVar(&reason, "reason", "", "reason, recorded in the gateway's audit log (required)")
+	c.Flags().BoolVar(&yes, "yes", false, yesUsage)
 	c.RunE = func(cmd *cobra.Command, args []string) error {
 		if reason == "" {
-			return usagef("mortise session revoke --reason TEXT "+args[0], "--reason is required, also with --yes: a gateway logs it for audit")
+			return usagef("mortise session revoke --reason TEXT "+args[0], "--reason is required for the audit log")
 		}
-		id, err := sessionID(args[0])
+		id, err := parseSessionID(args[0])
 		if err != nil {
 			return err
 		}
-		if err := a.confirm(cmd, yes, "this ends session "+id+" and frees all its locks; the client may still be running"); err != nil {
+		if err := a.confirm(cmd, yes, "this will revoke session "+id+" and release all its locks; the client may still be running"); err != nil {
 			return err
 		}
 		r, err := call(cmd.Context(), a, "session revoke", func(ctx context.Context, cc *grpc.ClientConn) (*lockv1.RevokeSessionResponse, error) {
-			return locks(cc).RevokeSession(ctx, &lockv1.RevokeSessionRequest{Id: id, Reason: signed(reason)})
+			return lockClient(cc).RevokeSession(ctx, &lockv1.RevokeSessionRequest{Id: id, Reason: withUser(reason)})
 		})
 		if err != nil {
 			return err
 		}
 		if len(r.UnreachableShards) > 0 {
-			return &Error{Kind: Unreachable, Next: "the same command again once those shards are available",
-				Err: fmt.Errorf("session revoked in part: %s freed, but shards %v did not respond and may have more",
+			return &Error{Kind: Unreachable, Next: "retry when those shards are available",
+				Err: fmt.Errorf("session partially revoked: %s released, but shards %v did not respond and may have more",
 					plural(int(r.HoldsReleased), "hold"), r.UnreachableShards)}
 		}
-		a.sayf("session ended; %s freed", plural(int(r.HoldsReleased), "hold"))
+		a.logf("session revoked; %s released", plural(int(r.HoldsReleased), "hold"))
 		return nil
 	}
 	return c
 }
 
-// sessionID reads a session as lists show it, or as the HTTP API gave it to a
-// client. The latter is a secret and is not repeated.
-func sessionID(text string) (string, error) {
+// parseSessionID parses a hexadecimal session ID or a session token. Tokens are secrets and are never echoed in
+// errors.
+func parseSessionID(text string) (string, error) {
 	if strings.HasPrefix(text, "s_") {
 		id, err := sessionid.Public(text)
 		if err != nil {
-			return "", usagef("mortise session ls", "the session string is %v", err)
+			return "", usagef("mortise session ls", "invalid session token: %v", err)
 		}
 		return hex.EncodeToString(id[:]), nil
 	}
 	if b, err := hex.DecodeString(text); err != nil || len(b) != len(shard.SessionID{}) {
-		return "", usagef("mortise session ls", "a session is 32 hexadecimal digits, or the s_... string of the HTTP API; %q is neither", text)
+		return "", usagef("mortise session ls", "the session must be 32 hexadecimal digits or a session token (s_...), got %q", text)
 	}
 	return strings.ToLower(text), nil
 }

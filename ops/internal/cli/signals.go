@@ -22,9 +22,8 @@ func keepIgnored(s syscall.Signal) {
 	}
 }
 
-// ends returns the exit code of a command that this signal ends, or 0 if it ends
-// none.
-func ends(s os.Signal) int {
+// signalExitCode returns the exit code for a terminating signal, or 0 for any other signal.
+func signalExitCode(s os.Signal) int {
 	switch s {
 	case syscall.SIGINT, syscall.SIGTERM, syscall.SIGHUP, syscall.SIGQUIT:
 		return 128 + int(s.(syscall.Signal))
@@ -32,22 +31,21 @@ func ends(s os.Signal) int {
 	return 0
 }
 
-// interruptible returns a context that a signal ends. release gives the signals
-// back to whoever reads them next; it returns the exit code of the one that came,
-// or 0, and may be called again.
+// interruptible returns a context that a terminating signal cancels. release stops consuming a.Signals and
+// returns the exit code of the received signal, or 0. It is idempotent.
 func (a *app) interruptible(ctx context.Context) (_ context.Context, release func() int) {
 	ctx, cancel := context.WithCancel(ctx)
-	over := make(chan int, 1)
+	done := make(chan int, 1)
 	go func() {
 		for {
 			select {
 			case <-ctx.Done():
-				over <- 0
+				done <- 0
 				return
 			case s := <-a.Signals:
-				if code := ends(s); code != 0 {
+				if code := signalExitCode(s); code != 0 {
 					cancel()
-					over <- code
+					done <- code
 					return
 				}
 			}
@@ -55,6 +53,31 @@ func (a *app) interruptible(ctx context.Context) (_ context.Context, release fun
 	}()
 	return ctx, sync.OnceValue(func() int {
 		cancel()
-		return <-over
+		return <-done
 	})
+}
+
+// untilSignal returns a context that the first SIGINT, SIGTERM or SIGHUP cancels. A second signal exits the
+// process. If hup is not nil, SIGHUP calls it instead.
+func (a *app) untilSignal(ctx context.Context, hup func()) (context.Context, context.CancelFunc) {
+	ctx, cancel := context.WithCancel(ctx)
+	go func() {
+		first := true
+		for s := range a.Signals {
+			n, ok := s.(syscall.Signal)
+			if !ok || (n != syscall.SIGINT && n != syscall.SIGTERM && n != syscall.SIGHUP) {
+				continue
+			}
+			if n == syscall.SIGHUP && hup != nil {
+				hup()
+				continue
+			}
+			if !first {
+				os.Exit(128 + int(n))
+			}
+			first = false
+			cancel()
+		}
+	}()
+	return ctx, cancel
 }

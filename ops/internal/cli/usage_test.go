@@ -9,14 +9,14 @@ import (
 	"testing"
 )
 
-// said is what a command line gave.
-type said struct {
+// runResult is the result of running a command line.
+type runResult struct {
 	out, errs string
 	err       *Error
 }
 
-// run carries out a command line with an empty standard input.
-func run(t *testing.T, environ []string, args ...string) said {
+// run executes a command line with empty stdin.
+func run(t *testing.T, environ []string, args ...string) runResult {
 	t.Helper()
 	in, err := os.Open(os.DevNull)
 	if err != nil {
@@ -25,20 +25,19 @@ func run(t *testing.T, environ []string, args ...string) said {
 	defer in.Close()
 	var out, errs bytes.Buffer
 	err = Run(context.Background(), &Env{In: in, Out: &out, Err: &errs, Environ: environ}, args)
-	s := said{out: out.String(), errs: errs.String()}
+	s := runResult{out: out.String(), errs: errs.String()}
 	if err != nil && !errors.As(err, &s.err) {
 		t.Fatalf("%v: the error has no kind: %v", args, err)
 	}
 	return s
 }
 
-// What is wrong with a command line is said with what to type instead, before
-// anything was asked or started.
+// Usage errors are detected before any request and suggest a correction.
 func TestWrongUsage(t *testing.T) {
 	for _, c := range []struct {
 		line string
 		want string // part of the message
-		next string // part of what to try
+		next string // part of the suggested next step
 	}{
 		{"lok", `mortise has no command "lok"`, "mortise lock"},
 		{"nod ls", `no command "nod"`, "mortise node"},
@@ -52,47 +51,47 @@ func TestWrongUsage(t *testing.T) {
 		{"lock run", "one name, then --", "mortise lock run NAME -- COMMAND"},
 		{"lock run x", "one name, then --", "mortise lock run NAME -- COMMAND"},
 		{"lock run x true", "one name, then --", "mortise lock run x -- true"},
-		{"lock run x ls -la", "stand behind --", "mortise lock run x -- ls ..."},
+		{"lock run x ls -la", "flags after --", "mortise lock run x -- ls ..."},
 		{"lock run --frob x -- true", "unknown flag: --frob", "mortise lock run"},
 		{"lock run x y -- true", "one name, then --", "mortise lock run NAME -- COMMAND"},
 		{"lock run -- true", "one name, then --", "mortise lock run NAME -- COMMAND"},
 		{"lock run x --", "one name, then --", "mortise lock run NAME -- COMMAND"},
 		{"lock hold", "takes one name", "mortise lock hold --help"},
 		{"lock show", "takes one name", "mortise lock show --help"},
-		{"lock show a b", "it got 2", "mortise lock show --help"},
+		{"lock show a b", "got 2", "mortise lock show --help"},
 		{"lock ls a b", "at most one prefix", "mortise lock ls PREFIX"},
 		{"lock watch", "takes one name", "mortise lock watch --help"},
-		{"session revoke --reason x", "one session id", "mortise session revoke --help"},
-		{"cluster status now", "takes no argument", "mortise cluster status --help"},
-		{"dev now", "takes no argument", "mortise dev --help"},
-		{"version now", "takes no argument", "mortise version --help"},
+		{"session revoke --reason x", "one session ID", "mortise session revoke --help"},
+		{"cluster status now", "takes no arguments", "mortise cluster status --help"},
+		{"dev now", "takes no arguments", "mortise dev --help"},
+		{"version now", "takes no arguments", "mortise version --help"},
 
 		{"lock run --timeout 5 x -- true", "--timeout", "mortise lock run --help"},
 		{"lock run --timeout soon x -- true", "--timeout", "mortise lock run --help"},
-		{"lock run --timeout -1s x -- true", "--timeout must be 0 or more; -1s is not", "--timeout 30s"},
-		{"lock run --ttl 500ms x -- true", "--ttl must be 1s to 10m; 500ms is not", "--ttl 10s"},
-		{"lock run --ttl 11m x -- true", "--ttl must be 1s to 10m; 11m0s is not", "--ttl 10s"},
+		{"lock run --timeout -1s x -- true", "--timeout must not be negative, got -1s", "--timeout 30s"},
+		{"lock run --ttl 500ms x -- true", "--ttl must be 1s to 10m, got 500ms", "--ttl 10s"},
+		{"lock run --ttl 11m x -- true", "--ttl must be 1s to 10m, got 11m0s", "--ttl 10s"},
 		{"lock run --ttl 0 x -- true", "--ttl must be 1s to 10m", "--ttl 10s"},
-		{"lock run --grace -1s x -- true", "--grace must be 0 or more, and at most half of --ttl", "--grace 2s"},
-		{"lock run --grace 6s x -- true", "at most half of --ttl (10s); 6s is not", "--grace 2s"},
-		{"lock run --max-hold -1s x -- true", "--max-hold must be 0 or more", "--max-hold 1h"},
-		{"lock run --lock-delay -1s x -- true", "--lock-delay must be 0 or more; -1s is not", "--lock-delay 5s"},
-		{"lock hold --lock-delay -1s x", "--lock-delay must be 0 or more; -1s is not", "--lock-delay 5s"},
-		{"lock run --try --timeout 1s x -- true", "--try does not wait", "--timeout 1s"},
-		{"lock run -E 256 x -- true", "-E must be 1 to 255; 256 is not", "-E 75"},
-		{"lock hold -E 0 x", "-E must be 1 to 255; 0 is not", "-E 75"},
+		{"lock run --grace -1s x -- true", "--grace must be between 0 and half of --ttl", "--grace 2s"},
+		{"lock run --grace 6s x -- true", "half of --ttl (10s), got 6s", "--grace 2s"},
+		{"lock run --max-hold -1s x -- true", "--max-hold must not be negative", "--max-hold 1h"},
+		{"lock run --lock-delay -1s x -- true", "--lock-delay must not be negative, got -1s", "--lock-delay 5s"},
+		{"lock hold --lock-delay -1s x", "--lock-delay must not be negative, got -1s", "--lock-delay 5s"},
+		{"lock run --try --timeout 1s x -- true", "mutually exclusive", "--timeout 1s"},
+		{"lock run -E 256 x -- true", "-E must be 1 to 255, got 256", "-E 75"},
+		{"lock hold -E 0 x", "-E must be 1 to 255, got 0", "-E 75"},
 		{"completion tcsh", `mortise completion has no command "tcsh"`, "mortise completion"},
 		{"completion fihs", `no command "fihs"`, "mortise completion fish"},
-		{"lock run --ttl 5 x -- true", `--ttl must be a number with a unit, such as 500ms, 30s or 1h30m; "5" is not`, "mortise lock run --help"},
-		{"lock ls --limit many", `--limit must be a whole number, such as 10; "many" is not`, "mortise lock ls --help"},
-		{"lock release --token abc x", `--token must be a whole number that is not negative, such as 10; "abc" is not`, "mortise lock release --help"},
-		{"dev --grpc 0.0.0.0:7420", "mortise dev runs on loopback, and --grpc 0.0.0.0:7420 is beyond it", "mortise dev --grpc 127.0.0.1:7420"},
-		{"dev --regions eu,eu", "--regions must name each region once; eu is there twice", "mortise dev --regions eu,us"},
-		{"dev --regions e/u", `--regions must be names of 1 to 64 letters, digits, dots, underscores and hyphens; "e/u" is not`, "mortise dev --regions eu,us"},
+		{"lock run --ttl 5 x -- true", `--ttl must be a duration such as 500ms, 30s or 1h30m, got "5"`, "mortise lock run --help"},
+		{"lock ls --limit many", `--limit must be an integer, got "many"`, "mortise lock ls --help"},
+		{"lock release --token abc x", `--token must be a non-negative integer, got "abc"`, "mortise lock release --help"},
+		{"dev --grpc 0.0.0.0:7420", "--grpc must be a loopback address, got 0.0.0.0:7420", "mortise dev --grpc 127.0.0.1:7420"},
+		{"dev --regions eu,eu", "--regions lists eu twice", "mortise dev --regions eu,us"},
+		{"dev --regions e/u", `--regions must be names of 1 to 64 letters, digits, dots, underscores and hyphens, got "e/u"`, "mortise dev --regions eu,us"},
 		{"dev --regions= ", "--regions must name at least one region", "mortise dev --regions eu,us"},
-		{"dev --regions eu,us --nodes 1", "--nodes must be 3 or more in two regions", "mortise dev --nodes 3 --regions eu,us"},
-		{"dev --regions eu,us --nodes 40", "which makes 80; at most 64 run on one machine", "mortise dev --nodes 3"},
-		{"dev --http host:7421", "mortise dev runs on loopback, and --http host:7421 is beyond it", "mortise dev --http 127.0.0.1:7421"},
+		{"dev --regions eu,us --nodes 1", "--nodes must be at least 3 with two regions", "mortise dev --nodes 3 --regions eu,us"},
+		{"dev --regions eu,us --nodes 40", "80 nodes in total; the maximum is 64", "mortise dev --nodes 3"},
+		{"dev --http host:7421", "--http must be a loopback address, got host:7421", "mortise dev --http 127.0.0.1:7421"},
 		{"help nonsense", `mortise has no command "nonsense"`, "mortise --help"},
 		{"help lock shwo", `no command "shwo"`, "mortise lock show"},
 		{"server check-config", "--config is required", "mortise server check-config --config FILE"},
@@ -100,44 +99,44 @@ func TestWrongUsage(t *testing.T) {
 		{"lock run --permits 2 x -- true", "TAKE/OF", "--permits 2/10"},
 		{"lock run --permits 3/2 x -- true", "1 <= TAKE <= OF", "--permits 2/10"},
 		{"lock run --permits 0/2 x -- true", "1 <= TAKE <= OF", "--permits 2/10"},
-		{"lock run --permits 1/10 --shared x -- true", "exclude each other", "--shared"},
-		{"lock watch --interval 1ms x", "--interval must be 100ms or more; 1ms is not", "--interval 500ms"},
-		{"lock ls --limit 0", "--limit must be 1 or more; 0 is not", "--limit 1000"},
+		{"lock run --permits 1/10 --shared x -- true", "mutually exclusive", "--shared"},
+		{"lock watch --interval 1ms x", "--interval must be at least 100ms, got 1ms", "--interval 500ms"},
+		{"lock ls --limit 0", "--limit must be at least 1, got 0", "--limit 1000"},
 		{"lock ls --request-timeout 5", "--request-timeout", "mortise lock ls --help"},
-		{"lock ls --request-timeout 0s", "--request-timeout must be more than 0; 0s is not", "--request-timeout 10s"},
-		{"lock show --request-timeout -1s x", "--request-timeout must be more than 0; -1s is not", "--request-timeout 10s"},
-		{"server init --request-timeout 0s", "--request-timeout must be more than 0; 0s is not", "--request-timeout 10s"},
-		{"lock ls -o yaml", `-o must be table or json; "yaml" is neither`, "-o json"},
-		{"version -o xml", `-o must be table or json; "xml" is neither`, "-o json"},
-		{"session ls --limit 0", "--limit must be 1 to 10000; 0 is not", "--limit 1000"},
-		{"session ls --limit 10001", "--limit must be 1 to 10000; 10001 is not", "--limit 1000"},
+		{"lock ls --request-timeout 0s", "--request-timeout must be positive, got 0s", "--request-timeout 10s"},
+		{"lock show --request-timeout -1s x", "--request-timeout must be positive, got -1s", "--request-timeout 10s"},
+		{"server init --request-timeout 0s", "--request-timeout must be positive, got 0s", "--request-timeout 10s"},
+		{"lock ls -o yaml", `-o must be table or json, got "yaml"`, "-o json"},
+		{"version -o xml", `-o must be table or json, got "xml"`, "-o json"},
+		{"session ls --limit 0", "--limit must be 1 to 10000, got 0", "--limit 1000"},
+		{"session ls --limit 10001", "--limit must be 1 to 10000, got 10001", "--limit 1000"},
 
-		{"lock ls --endpoints localhost", `--endpoints must be host:port, separated by commas; "localhost" is not`, "--endpoints 127.0.0.1:7420"},
-		{"lock ls --endpoints 127.0.0.1:7420,:1", `":1" is not`, "--endpoints 127.0.0.1:7420"},
-		{"lock ls --endpoints h:99999", `"h:99999" is not`, "--endpoints 127.0.0.1:7420"},
+		{"lock ls --endpoints localhost", `--endpoints must be host:port, separated by commas, got "localhost"`, "--endpoints 127.0.0.1:7420"},
+		{"lock ls --endpoints 127.0.0.1:7420,:1", `got ":1"`, "--endpoints 127.0.0.1:7420"},
+		{"lock ls --endpoints h:99999", `got "h:99999"`, "--endpoints 127.0.0.1:7420"},
 		{"lock ls --endpoints=", "--endpoints is empty", "--endpoints 127.0.0.1:7420"},
-		{"lock release x", "takes --force", "mortise lock release --force --reason TEXT x"},
+		{"lock release x", "requires --force", "mortise lock release --force --reason TEXT x"},
 		{"lock release --force x", "--reason is required", "mortise lock release --force --reason TEXT x"},
 		{"session revoke 7f", "--reason is required", "mortise session revoke --reason TEXT 7f"},
-		{"session revoke --reason why 7f", `32 hexadecimal digits, or the s_... string of the HTTP API; "7f" is neither`, "mortise session ls"},
-		{"session revoke --reason why s_AQ", "the session string is malformed", "mortise session ls"},
-		{"session revoke --reason why 7f2c910000000000000000000000beef", "no terminal to ask at", "--yes"},
-		{"server init", "no terminal to ask at", "--yes"},
-		{"server init --yes --nodes 0", "--nodes must be 1, or 3 and more; 0 is not", "mortise server init --nodes 3"},
-		{"server init --yes --nodes 2", "--nodes must be 1, or 3 and more; 2 is not", "mortise server init --nodes 3"},
+		{"session revoke --reason why 7f", `32 hexadecimal digits or a session token (s_...), got "7f"`, "mortise session ls"},
+		{"session revoke --reason why s_AQ", "invalid session token", "mortise session ls"},
+		{"session revoke --reason why 7f2c910000000000000000000000beef", "not a terminal", "--yes"},
+		{"server init", "not a terminal", "--yes"},
+		{"server init --yes --nodes 0", "--nodes must be 1, or at least 3, got 0", "mortise server init --nodes 3"},
+		{"server init --yes --nodes 2", "--nodes must be 1, or at least 3, got 2", "mortise server init --nodes 3"},
 		{"server init --yes --replicas 4", "--replicas must be 3 or 5", "mortise server init --replicas 3"},
-		{"server init --yes --shards 0", "--shards must be 1 to 4096; 0 is not", "mortise server init --shards 16"},
-		{"server init --yes --shards 4097", "--shards must be 1 to 4096; 4097 is not", "mortise server init --shards 16"},
+		{"server init --yes --shards 0", "--shards must be 1 to 4096, got 0", "mortise server init --shards 16"},
+		{"server init --yes --shards 4097", "--shards must be 1 to 4096, got 4097", "mortise server init --shards 16"},
 		{"server init --yes --token-floor 4503599627370496", "--token-floor must be below 2^52", "mortise server init"},
 		{"server init --nodes three", "--nodes", "mortise server init --help"},
-		{"shard transfer-leader --to n2", "takes one shard id", "mortise shard transfer-leader --help"},
-		{"shard transfer-leader three --to n2", `the shard must be a number; "three" is not`, "mortise shard ls"},
+		{"shard transfer-leader --to n2", "takes one shard ID", "mortise shard transfer-leader --help"},
+		{"shard transfer-leader three --to n2", `the shard must be a number, got "three"`, "mortise shard ls"},
 		{"shard transfer-leader 3", "--to is required", "mortise shard transfer-leader 3 --to NODE"},
-		{"dev --nodes 0", "--nodes must be 1, or 3 to 64; 0 is not", "mortise dev --nodes 3"},
-		{"dev --nodes 2", "--nodes must be 1, or 3 to 64; 2 is not", "mortise dev --nodes 3"},
-		{"dev --shards 0", "--shards must be 1 to 4096; 0 is not", "mortise dev --shards 16"},
-		{"dev --grpc here", `--grpc must be host:port; "here" is not`, "mortise dev --grpc"},
-		{"dev --http 7421", `--http must be host:port; "7421" is not`, "mortise dev --http"},
+		{"dev --nodes 0", "--nodes must be 1, or 3 to 64, got 0", "mortise dev --nodes 3"},
+		{"dev --nodes 2", "--nodes must be 1, or 3 to 64, got 2", "mortise dev --nodes 3"},
+		{"dev --shards 0", "--shards must be 1 to 4096, got 0", "mortise dev --shards 16"},
+		{"dev --grpc here", `--grpc must be host:port, got "here"`, "mortise dev --grpc"},
+		{"dev --http 7421", `--http must be host:port, got "7421"`, "mortise dev --http"},
 	} {
 		t.Run(c.line, func(t *testing.T) {
 			s := run(t, nil, strings.Fields(c.line)...)
@@ -150,7 +149,7 @@ func TestWrongUsage(t *testing.T) {
 				t.Errorf("got %v\nwant %q, and to try %q", s.err, c.want, c.next)
 			}
 			if s.out != "" {
-				t.Errorf("on standard output, which is for answers: %q", s.out)
+				t.Errorf("got stdout %q, want none", s.out)
 			}
 		})
 	}
@@ -163,8 +162,7 @@ func TestEndpointsVariableIsChecked(t *testing.T) {
 	}
 }
 
-// Errors beyond the command line have a kind of their own each, by which the
-// main program chooses the exit code.
+// Runtime errors carry the kind that selects their exit code.
 func TestKindsOfFailure(t *testing.T) {
 	nowhere := []string{"MORTISE_ENDPOINTS=127.0.0.1:1"}
 	for line, want := range map[string]Kind{

@@ -17,7 +17,7 @@ type Build struct {
 	Platform string `json:"platform"`
 }
 
-// build is what the linker was told, and what the toolchain recorded.
+// build combines the version set at link time with the Go build info.
 func (e *Env) build() Build {
 	b := Build{Version: e.Version, Go: runtime.Version(), Platform: runtime.GOOS + "/" + runtime.GOARCH}
 	if info, ok := debug.ReadBuildInfo(); ok {
@@ -40,17 +40,15 @@ func newVersion(a *app) *cobra.Command {
 	c := &cobra.Command{
 		Use:   "version",
 		Short: "Show the version of this program",
-		Long:  example("mortise version -o json") + "Shows the version of this program, not of a cluster; for that see mortise node\nls -o json.\n",
-		Args:  exactArgs(0, "no argument"),
+		Long: example("mortise version -o json") + `Shows the version of this binary. For the versions of a cluster's nodes, use
+'mortise node ls -o json'.
+`,
+		Args: exactArgs(0, "no arguments"),
 		RunE: func(*cobra.Command, []string) error {
 			b := a.build()
-			if a.output == "json" {
-				return a.printJSON(b, "  ")
-			}
-			_, err := fmt.Fprintf(a.Out, "mortise %s %s %s\n", b.Version, b.Go, b.Platform)
-			return err
+			return a.printResult(b, fmt.Sprintf("mortise %s %s %s", b.Version, b.Go, b.Platform))
 		},
 	}
-	c.Flags().StringVarP(&a.output, "output", "o", "table", "table or json")
+	c.Flags().StringVarP(&a.output, "output", "o", "table", "output format: table or json")
 	return c
 }

@@ -10,34 +10,33 @@ import (
 type Change struct {
 	// Path is the setting's key, such as "log.level".
 	Path string
-	// Reloadable: it can be applied to a running process.
+	// Reloadable reports whether the change can be applied without a restart.
 	Reloadable bool
 	text       string
 	field      field
 }
 
-// String is the setting with its old and its new value; of the cluster's key,
-// the setting alone.
+// String formats the setting with its old and new values. It omits the values of the cluster key.
 func (c Change) String() string { return c.text }
 
-// Apply copies this one setting.
+// Apply copies the changed setting between configurations.
 func (c Change) Apply(to, from *Config) {
 	v := reflect.ValueOf(to).Elem().FieldByIndex(c.field.index)
 	v.Set(reflect.ValueOf(c.field.get(from)))
 }
 
 // Changes lists the settings that differ, in the order of the reference.
-func Changes(was, is *Loaded) []Change {
+func Changes(old, updated *Loaded) []Change {
 	var out []Change
 	for _, f := range fields() {
-		before, after := f.get(&was.Config), f.get(&is.Config)
-		c := Change{Path: f.path, Reloadable: f.reloadable, field: f, text: fmt.Sprintf("%s: %s -> %s", f.path, shown(before), shown(after))}
+		before, after := f.get(&old.Config), f.get(&updated.Config)
+		c := Change{Path: f.path, Reloadable: f.reloadable, field: f, text: fmt.Sprintf("%s: %s -> %s", f.path, formatValue(before), formatValue(after))}
 		switch {
 		case f.path == "cluster_key":
-			// The key itself never shows.
+			// Never log the key.
 			c.text = f.path
-		case f.path == "cluster_key_file" && reflect.DeepEqual(before, after) && !bytes.Equal(was.Key, is.Key) && after != "":
-			c.text = f.path + ": the key in it"
+		case f.path == "cluster_key_file" && reflect.DeepEqual(before, after) && !bytes.Equal(old.Key, updated.Key) && after != "":
+			c.text = f.path + ": contents changed"
 			out = append(out, c)
 			continue
 		}
@@ -48,8 +47,8 @@ func Changes(was, is *Loaded) []Change {
 	return out
 }
 
-// shown is a value in a message.
-func shown(v any) string {
+// formatValue formats a value for a log message.
+func formatValue(v any) string {
 	if s := fmt.Sprint(v); s != "" {
 		return s
 	}

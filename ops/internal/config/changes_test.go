@@ -7,47 +7,46 @@ import (
 	"testing"
 )
 
-// Every setting, changed alone, is the one change that is found; applying it
-// leaves nothing to change. A setting added later is covered without a word.
+// For every setting, Changes detects exactly that change, and Apply resolves it.
 func TestChangesOfEachSetting(t *testing.T) {
 	for _, f := range fields() {
-		was := &Loaded{Config: Default()}
-		is := &Loaded{Config: Default()}
+		old := &Loaded{Config: Default()}
+		updated := &Loaded{Config: Default()}
 		text := "other"
 		switch f.typ.Kind() {
 		case reflect.Bool:
-			text = fmt.Sprint(!f.get(&was.Config).(bool))
+			text = fmt.Sprint(!f.get(&old.Config).(bool))
 		case reflect.Int, reflect.Uint64:
 			text = "77"
 		}
-		if err := f.set(&is.Config, text); err != nil {
+		if err := f.set(&updated.Config, text); err != nil {
 			t.Fatal(err)
 		}
-		got := Changes(was, is)
+		got := Changes(old, updated)
 		if len(got) != 1 || got[0].Path != f.path {
 			t.Errorf("%s was changed; got %v", f.path, got)
 			continue
 		}
-		got[0].Apply(&was.Config, &is.Config)
-		if left := Changes(was, is); len(left) != 0 {
-			t.Errorf("%s was applied; still %v", f.path, left)
+		got[0].Apply(&old.Config, &updated.Config)
+		if left := Changes(old, updated); len(left) != 0 {
+			t.Errorf("after applying %s: got changes %v, want none", f.path, left)
 		}
 	}
 }
 
 func TestChangesShowNoKey(t *testing.T) {
-	was, is := &Loaded{Config: Default(), Key: []byte("one")}, &Loaded{Config: Default(), Key: []byte("two")}
-	was.ClusterKey, is.ClusterKey = "one", "two"
-	if got := fmt.Sprint(Changes(was, is)); got != "[cluster_key]" {
+	old, updated := &Loaded{Config: Default(), Key: []byte("one")}, &Loaded{Config: Default(), Key: []byte("two")}
+	old.ClusterKey, updated.ClusterKey = "one", "two"
+	if got := fmt.Sprint(Changes(old, updated)); got != "[cluster_key]" {
 		t.Errorf("got %s", got)
 	}
-	was.ClusterKey, is.ClusterKey, was.ClusterKeyFile, is.ClusterKeyFile = "", "", "/k", "/k"
-	if got := fmt.Sprint(Changes(was, is)); got != "[cluster_key_file: the key in it]" {
+	old.ClusterKey, updated.ClusterKey, old.ClusterKeyFile, updated.ClusterKeyFile = "", "", "/k", "/k"
+	if got := fmt.Sprint(Changes(old, updated)); got != "[cluster_key_file: contents changed]" {
 		t.Errorf("got %s", got)
 	}
 }
 
-// What a running process takes over is a decision for each setting.
+// Making a setting reloadable requires code in package server, so the list is pinned here.
 func TestReloadableSettings(t *testing.T) {
 	var got []string
 	for _, f := range fields() {
@@ -56,6 +55,6 @@ func TestReloadableSettings(t *testing.T) {
 		}
 	}
 	if want := []string{"log.level"}; !slices.Equal(got, want) {
-		t.Errorf("reloadable are %v, want %v; ops/internal/server must apply each", got, want)
+		t.Errorf("got reloadable settings %v, want %v; ops/internal/server must apply each", got, want)
 	}
 }

@@ -14,17 +14,16 @@ import (
 
 var rewrite = flag.Bool("rewrite", false, "rewrite the expected output in testdata")
 
-// TestLoad runs the stories in testdata/*.txt: a file node.yaml, environment
-// and flags one per line, and what comes out: every problem, or the settings
-// in force. go test ./ops/internal/config -rewrite writes the outputs anew.
+// TestLoad runs the txtar cases in testdata. Each has optional node.yaml, env and set inputs, and the
+// expected problems or effective configuration in want. Run with -rewrite to update them.
 func TestLoad(t *testing.T) {
-	stories, err := filepath.Glob(filepath.Join("testdata", "*.txt"))
-	if err != nil || len(stories) == 0 {
-		t.Fatal("no stories", err)
+	cases, err := filepath.Glob(filepath.Join("testdata", "*.txt"))
+	if err != nil || len(cases) == 0 {
+		t.Fatal("no test cases", err)
 	}
-	for _, story := range stories {
-		t.Run(strings.TrimSuffix(filepath.Base(story), ".txt"), func(t *testing.T) {
-			a, err := txtar.ParseFile(story)
+	for _, path := range cases {
+		t.Run(strings.TrimSuffix(filepath.Base(path), ".txt"), func(t *testing.T) {
+			a, err := txtar.ParseFile(path)
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -69,7 +68,7 @@ func TestLoad(t *testing.T) {
 					a.Files, at = append(a.Files, txtar.File{Name: "want"}), len(a.Files)
 				}
 				a.Files[at].Data = []byte(got)
-				if err := os.WriteFile(story, txtar.Format(a), 0o644); err != nil {
+				if err := os.WriteFile(path, txtar.Format(a), 0o644); err != nil {
 					t.Fatal(err)
 				}
 				want = got
@@ -88,7 +87,7 @@ func TestLoadMissingFile(t *testing.T) {
 	}
 }
 
-// What Write writes, Load reads back, also when every setting differs.
+// Load reads back the output of Write.
 func TestWriteReadsBack(t *testing.T) {
 	c := Default()
 	c.Name, c.DataDir, c.ClusterKey, c.Region, c.Zone = "007", "/x", strings.Repeat("ab", 32), "eu", "a"
@@ -114,7 +113,7 @@ func TestWriteReadsBack(t *testing.T) {
 	}
 }
 
-// TestReferenceIsFresh: docs/config.md is what settings.go says.
+// docs/config.md must match settings.go.
 func TestReferenceIsFresh(t *testing.T) {
 	src, err := os.ReadFile("settings.go")
 	if err != nil {
@@ -126,7 +125,7 @@ func TestReferenceIsFresh(t *testing.T) {
 	}
 	got, err := os.ReadFile(filepath.Join("..", "..", "..", "docs", "config.md"))
 	if err != nil || string(got) != string(want) {
-		t.Errorf("docs/config.md is not fresh (%v): go generate ./ops/internal/config", err)
+		t.Errorf("docs/config.md is stale (%v); run go generate ./ops/internal/config", err)
 	}
 }
 
@@ -166,7 +165,7 @@ func FuzzLoad(f *testing.F) {
 		if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
 			t.Fatal(err)
 		}
-		// Whatever it says, it never stops the program.
+		// Load must not panic on any input.
 		_, _ = Load(Sources{File: file})
 	})
 }

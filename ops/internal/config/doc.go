@@ -1,10 +1,8 @@
-// Package config reads the configuration of `mortise server run`: one YAML
-// file, then MORTISE_* environment variables, then --set flags; the later
-// wins. Everything that is wrong is reported at once, each problem with where
-// it was written.
+// Package config loads the configuration of `mortise server run` from a YAML file, MORTISE_* environment
+// variables and --set flags, in increasing order of precedence. It reports all problems at once, each with
+// its source.
 //
-// The reference page docs/config.md is generated from the struct in
-// settings.go, so it can't lag behind.
+// The reference page docs/config.md is generated from the comments in settings.go.
 package config
 
 //go:generate go run ./reference -source settings.go -out ../../../docs/config.md

@@ -7,13 +7,13 @@ import (
 	"strings"
 )
 
-// field is one setting that has a value of its own.
+// field describes a leaf setting of Config.
 type field struct {
 	// path is the key as written in flags and messages: "gateway.grpc".
 	path  string
 	index []int
 	typ   reflect.Type
-	// reloadable: tagged reload:"true"; a running process can take a new value.
+	// reloadable is true for fields tagged reload:"true".
 	reloadable bool
 }
 
@@ -34,7 +34,7 @@ func walk(t reflect.Type, prefix string, index []int) []field {
 	return out
 }
 
-// Env is the environment variable of a setting.
+// Env returns the name of a setting's environment variable.
 func Env(path string) string {
 	return "MORTISE_" + strings.ToUpper(strings.ReplaceAll(path, ".", "_"))
 }
@@ -48,24 +48,24 @@ func Paths() []string {
 	return out
 }
 
-// kindName says what a setting takes, for messages and the reference.
+// kindName describes a setting's type, for messages and the reference page.
 func kindName(t reflect.Type) string {
 	switch t.Kind() {
 	case reflect.Bool:
 		return "true or false"
 	case reflect.Int, reflect.Uint64:
-		return "a whole number"
+		return "an integer"
 	case reflect.Slice:
-		return "a list of texts"
+		return "a list of strings"
 	default:
-		return "text"
+		return "a string"
 	}
 }
 
 // set parses text into the setting.
 func (f field) set(c *Config, text string) error {
 	v := reflect.ValueOf(c).Elem().FieldByIndex(f.index)
-	bad := fmt.Errorf("%s must be %s; %q is not", f.path, kindName(f.typ), text)
+	bad := fmt.Errorf("%s must be %s, got %q", f.path, kindName(f.typ), text)
 	switch f.typ.Kind() {
 	case reflect.String:
 		v.SetString(text)
@@ -102,21 +102,27 @@ func (f field) set(c *Config, text string) error {
 // get returns the setting's value.
 func (f field) get(c *Config) any { return reflect.ValueOf(c).Elem().FieldByIndex(f.index).Interface() }
 
-// nearest returns the candidate with the fewest edits from key, or "" when
-// none is near enough to be what was meant.
+// didYouMean returns a message suffix that suggests the nearest candidate, or "".
+func didYouMean(key string, candidates []string) string {
+	if near := nearest(key, candidates); near != "" {
+		return "; did you mean " + near + "?"
+	}
+	return ""
+}
+
+// nearest returns the candidate with the smallest edit distance from key, or "" if none is close.
 func nearest(key string, candidates []string) string {
 	best, bestDistance := "", 1+len(key)/2
 	for _, c := range candidates {
-		if d := distance(strings.ToLower(key), c); d < bestDistance {
+		if d := editDistance(strings.ToLower(key), c); d < bestDistance {
 			best, bestDistance = c, d
 		}
 	}
 	return best
 }
 
-// Misspelt returns the variable that was probably meant by one that differs in
-// a letter or two from the name of a setting's or from one of also; "" for all
-// others, since the environment has variables of many programs.
+// Misspelt returns the known environment variable within two edits of variable, or "" if there is none or
+// variable is itself known. The known variables are those of all settings, plus also.
 func Misspelt(variable string, also ...string) string {
 	if !strings.HasPrefix(variable, "MORT") {
 		return ""
@@ -126,7 +132,7 @@ func Misspelt(variable string, also ...string) string {
 		also = append(also, Env(p))
 	}
 	for _, known := range also {
-		if d := distance(variable, known); d < bestDistance {
+		if d := editDistance(variable, known); d < bestDistance {
 			best, bestDistance = known, d
 		}
 	}
@@ -136,8 +142,8 @@ func Misspelt(variable string, also ...string) string {
 	return best
 }
 
-// distance is the Levenshtein distance, with a swap of neighbours as one edit.
-func distance(a, b string) int {
+// editDistance returns the edit distance, counting a transposition of adjacent bytes as one edit.
+func editDistance(a, b string) int {
 	rows := [3][]int{make([]int, len(b)+1), make([]int, len(b)+1), make([]int, len(b)+1)}
 	for j := range rows[1] {
 		rows[1][j] = j

@@ -1,6 +1,7 @@
 package config
 
 import (
+	"cmp"
 	"crypto/hmac"
 	"crypto/sha256"
 	"encoding/hex"
@@ -19,52 +20,50 @@ import (
 // maxFileBytes bounds a configuration file.
 const maxFileBytes = 1 << 20
 
-// Sources are where the settings come from, weakest first.
+// Sources lists the configuration inputs in increasing order of precedence.
 type Sources struct {
-	// File is the path of the YAML file; empty: none.
+	// File is the path of the YAML file. It is optional.
 	File string
-	// Env is the environment as os.Environ gives it. Variables that name no
-	// setting are ignored: service discovery and `lock run` set such.
+	// Env is in the format of os.Environ. Unknown MORTISE_* variables are ignored, because service discovery
+	// and `lock run` set some.
 	Env []string
 	// Set are flags of the form key=value.
 	Set []string
 }
 
-// Loaded is a checked configuration and where its parts were written.
+// Loaded is a validated configuration with the source of each value.
 type Loaded struct {
 	Config
 	// Key is the cluster's key, read and decoded.
 	Key []byte
-	// Origin says for each setting where it was written: "file:line", an
-	// environment variable or a flag. Settings not written anywhere are absent.
+	// Origin maps each explicitly set key to its source: "file:line", an environment variable or a flag.
 	Origin map[string]string
 }
 
-// KeyCheck tells keys apart without telling anything else about them.
+// KeyCheck returns a fingerprint of the cluster key, for detecting mismatched keys without revealing them.
 func (l *Loaded) KeyCheck() string {
 	h := hmac.New(sha256.New, l.Key)
 	h.Write([]byte("mortise key check"))
 	return hex.EncodeToString(h.Sum(nil)[:8])
 }
 
-// Problem is one thing that is wrong.
+// Problem is one validation failure.
 type Problem struct {
-	// Where is "file:line", a variable, a flag, or the file's name alone.
-	Where string
-	// What names the setting and the rule.
-	What string
-	line int
+	// Source is "file:line", an environment variable, a flag, or just the file name.
+	Source string
+	// Message names the setting and the violated rule.
+	Message string
+	line    int
 }
 
 func (p Problem) String() string {
-	if p.Where == "" {
-		return p.What
+	if p.Source == "" {
+		return p.Message
 	}
-	return p.Where + ": " + p.What
+	return p.Source + ": " + p.Message
 }
 
-// Error is every problem of a configuration, in the order of the file, then
-// environment, flags and what is missing.
+// Error lists all problems of a configuration. Those with a line number come first, in file order.
 type Error struct{ Problems []Problem }
 
 func (e *Error) Error() string {
@@ -75,8 +74,8 @@ func (e *Error) Error() string {
 	return strings.Join(lines, "\n")
 }
 
-// Load reads, merges and checks. A *Error lists all problems; any other error
-// is about reading the file.
+// Load reads, merges and validates the sources. It returns an *Error for an invalid configuration, and other
+// errors for I/O failures.
 func Load(s Sources) (*Loaded, error) {
 	l := &loader{Loaded: Loaded{Config: Default(), Origin: map[string]string{}}, lines: map[string]int{}}
 	if s.File != "" {
@@ -86,7 +85,7 @@ func Load(s Sources) (*Loaded, error) {
 	}
 	l.environment(s.Env)
 	l.flags(s.Set)
-	if !l.unreadable {
+	if !l.syntaxError {
 		l.check()
 	}
 	if len(l.problems) > 0 {
@@ -109,22 +108,19 @@ type loader struct {
 	name     string
 	lines    map[string]int
 	problems []Problem
-	// unreadable: the file is no YAML, so what is missing means nothing.
-	unreadable bool
+	// syntaxError is set after a YAML syntax error. Validation is then skipped, to avoid spurious errors about
+	// missing settings.
+	syntaxError bool
 }
 
-// at reports a problem at a line of the file.
-func (l *loader) at(line int, format string, args ...any) {
+// errorAtLine reports a problem at a line of the file.
+func (l *loader) errorAtLine(line int, format string, args ...any) {
 	l.problems = append(l.problems, Problem{fmt.Sprintf("%s:%d", l.name, line), fmt.Sprintf(format, args...), line})
 }
 
-// about reports a problem where a setting was written.
-func (l *loader) about(path, format string, args ...any) {
-	where := l.Origin[path]
-	if where == "" {
-		where = l.name
-	}
-	l.problems = append(l.problems, Problem{where, fmt.Sprintf(format, args...), l.lines[path]})
+// errorAtSetting reports a problem at the source of the setting with the given path.
+func (l *loader) errorAtSetting(path, format string, args ...any) {
+	l.problems = append(l.problems, Problem{cmp.Or(l.Origin[path], l.name), fmt.Sprintf(format, args...), l.lines[path]})
 }
 
 func (l *loader) file(path string) error {
@@ -139,7 +135,7 @@ func (l *loader) file(path string) error {
 		return fmt.Errorf("configuration file: %w", err)
 	}
 	if len(b) > maxFileBytes {
-		l.at(1, "the file is larger than %d bytes", maxFileBytes)
+		l.errorAtLine(1, "the file is larger than %d bytes", maxFileBytes)
 		return nil
 	}
 	d := yaml.NewDecoder(strings.NewReader(string(b)))
@@ -152,7 +148,7 @@ func (l *loader) file(path string) error {
 		return nil
 	}
 	if err := d.Decode(&more); err == nil {
-		l.at(more.Line, "a second document begins here; the file must hold one")
+		l.errorAtLine(more.Line, "unexpected second YAML document")
 	}
 	root := doc.Content[0]
 	if root.Tag == "!!null" {
@@ -164,7 +160,7 @@ func (l *loader) file(path string) error {
 
 // syntax turns the parser's "yaml: line 3: …" into a problem with a line.
 func (l *loader) syntax(err error) {
-	l.unreadable = true
+	l.syntaxError = true
 	text, line := strings.TrimPrefix(err.Error(), "yaml: "), 1
 	if rest, ok := strings.CutPrefix(text, "line "); ok {
 		if n, after, ok := strings.Cut(rest, ": "); ok {
@@ -173,7 +169,7 @@ func (l *loader) syntax(err error) {
 			}
 		}
 	}
-	l.at(line, "not YAML: %s", text)
+	l.errorAtLine(line, "invalid YAML: %s", text)
 }
 
 // mapping reads the keys of one struct.
@@ -182,11 +178,7 @@ func (l *loader) mapping(n *yaml.Node, t reflect.Type, prefix string) {
 		n = n.Alias
 	}
 	if n.Kind != yaml.MappingNode {
-		what := strings.TrimSuffix(prefix, ".")
-		if what == "" {
-			what = "the file"
-		}
-		l.at(n.Line, "%s must be a mapping of keys to values", what)
+		l.errorAtLine(n.Line, "%s must be a mapping of keys to values", cmp.Or(strings.TrimSuffix(prefix, "."), "the file"))
 		return
 	}
 	keys := make(map[string]reflect.StructField)
@@ -204,7 +196,7 @@ func (l *loader) mapping(n *yaml.Node, t reflect.Type, prefix string) {
 		case !ok:
 			l.unknown(key, prefix, names)
 		case seen[key.Value] != 0:
-			l.at(key.Line, "%s%s was set on line %d already", prefix, key.Value, seen[key.Value])
+			l.errorAtLine(key.Line, "%s%s is already set on line %d", prefix, key.Value, seen[key.Value])
 		case f.Type.Kind() == reflect.Struct:
 			if value.Tag != "!!null" {
 				l.mapping(value, f.Type, prefix+key.Value+".")
@@ -218,8 +210,8 @@ func (l *loader) mapping(n *yaml.Node, t reflect.Type, prefix string) {
 	}
 }
 
-// unknown reports a key that does not exist, with the one that was meant: of
-// the same level, else of anywhere.
+// unknown reports an unknown key. It suggests a similar key in the same section, or the same key in another
+// section.
 func (l *loader) unknown(key *yaml.Node, prefix string, names []string) {
 	hint := ""
 	if near := nearest(key.Value, names); near != "" {
@@ -231,7 +223,7 @@ func (l *loader) unknown(key *yaml.Node, prefix string, names []string) {
 			}
 		}
 	}
-	l.at(key.Line, "%s%s is no setting%s", prefix, key.Value, hint)
+	l.errorAtLine(key.Line, "unknown setting %s%s%s", prefix, key.Value, hint)
 }
 
 func (l *loader) value(path string, line int, n *yaml.Node) {
@@ -242,19 +234,19 @@ func (l *loader) value(path string, line int, n *yaml.Node) {
 	target := reflect.ValueOf(&l.Config).Elem().FieldByIndex(f.index)
 	l.Origin[path], l.lines[path] = fmt.Sprintf("%s:%d", l.name, line), line
 	if n.Tag == "!!null" {
-		// "key:" with nothing behind it would silently mean the default.
-		l.at(line, "%s has no value; leave the key out or give it %s", path, kindName(f.typ))
+		// Reject an empty value rather than silently using the default.
+		l.errorAtLine(line, "%s has no value; remove the key or set it to %s", path, kindName(f.typ))
 		return
 	}
 	if f.typ.Kind() == reflect.Slice {
 		var list []string
 		if n.Kind != yaml.SequenceNode {
-			l.at(n.Line, "%s must be a list of texts", path)
+			l.errorAtLine(n.Line, "%s must be a list of strings", path)
 			return
 		}
 		for _, item := range n.Content {
 			if item.Kind != yaml.ScalarNode || item.Tag != "!!str" {
-				l.at(item.Line, "%s must be a list of texts; %q is none", path, item.Value)
+				l.errorAtLine(item.Line, "%s must be a list of strings, got %q", path, item.Value)
 				continue
 			}
 			list = append(list, item.Value)
@@ -264,16 +256,16 @@ func (l *loader) value(path string, line int, n *yaml.Node) {
 	}
 	want := map[reflect.Kind]string{reflect.String: "!!str", reflect.Bool: "!!bool", reflect.Int: "!!int", reflect.Uint64: "!!int"}[f.typ.Kind()]
 	if n.Kind != yaml.ScalarNode {
-		l.at(n.Line, "%s must be %s, not a list or a mapping", path, kindName(f.typ))
+		l.errorAtLine(n.Line, "%s must be %s, not a list or a mapping", path, kindName(f.typ))
 		return
 	}
-	// A name or a key of digits alone is text all the same.
+	// String settings accept unquoted numbers, such as a node named 007.
 	if n.Tag != want && !(want == "!!str" && (n.Tag == "!!int" || n.Tag == "!!float")) {
-		l.at(n.Line, "%s must be %s; %q is not", path, kindName(f.typ), n.Value)
+		l.errorAtLine(n.Line, "%s must be %s, got %q", path, kindName(f.typ), n.Value)
 		return
 	}
 	if err := f.set(&l.Config, n.Value); err != nil {
-		l.at(n.Line, "%v", err)
+		l.errorAtLine(n.Line, "%v", err)
 	}
 }
 
@@ -303,14 +295,11 @@ func (l *loader) flags(set []string) {
 	for _, kv := range set {
 		path, value, ok := strings.Cut(kv, "=")
 		if !ok || !slices.Contains(Paths(), path) {
-			hint := ""
-			if near := nearest(path, Paths()); ok && near != "" {
-				hint = fmt.Sprintf("; did you mean %s?", near)
-			}
+			hint := didYouMean(path, Paths())
 			if !ok {
-				hint = "; write --set key=value"
+				hint = "; use --set key=value"
 			}
-			l.problems = append(l.problems, Problem{"--set " + kv, path + " is no setting" + hint, 0})
+			l.problems = append(l.problems, Problem{"--set " + kv, "unknown setting " + path + hint, 0})
 			continue
 		}
 		l.override(find(path), "--set "+path, value)

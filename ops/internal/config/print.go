@@ -2,15 +2,15 @@ package config
 
 import (
 	"bytes"
+	"cmp"
 	"fmt"
 	"strings"
 
 	"go.yaml.in/yaml/v3"
 )
 
-// Print returns the configuration in force as YAML, each line with where its
-// value was written. The cluster key is left out. The result, less a key that
-// came from the environment or the file itself, is a configuration file.
+// Print returns the effective configuration as YAML, with each value's source as a comment. It omits the
+// cluster key.
 func (l *Loaded) Print() ([]byte, error) {
 	var b bytes.Buffer
 	section := ""
@@ -27,10 +27,7 @@ func (l *Loaded) Print() ([]byte, error) {
 			key = parent
 			section = ""
 		}
-		origin := l.Origin[f.path]
-		if origin == "" {
-			origin = "default"
-		}
+		origin := cmp.Or(l.Origin[f.path], "default")
 		value := f.get(&l.Config)
 		if f.path == "cluster_key" {
 			if l.ClusterKey != "" {

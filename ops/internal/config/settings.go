@@ -8,70 +8,60 @@ const (
 	ModeGateway = "gateway"
 )
 
-// Config is everything a server can be told. The comments below are the
-// reference page. A setting tagged reload:"true" takes a new value while the
-// process runs.
+// Config is the server configuration. The field comments are published as docs/config.md. Settings tagged
+// reload:"true" can change without a restart.
 type Config struct {
-	// What this process is: `node` hosts replicas, and serves clients too unless
-	// `gateway.enabled` is false; `gateway` serves clients only and finds the
-	// cluster by `gateway.seeds`.
+	// The role of this process. A `node` hosts replicas and, unless `gateway.enabled` is false, serves
+	// clients. A `gateway` only serves clients, and finds the cluster through `gateway.seeds`.
 	Mode string `yaml:"mode"`
 
-	// The node's name, unique in the cluster, and the same at every start. 1 to
-	// 64 letters, digits, dots, underscores and hyphens. Required for a node.
+	// The node's name: 1 to 64 letters, digits, dots, underscores and hyphens. It must be unique in the
+	// cluster and stable across restarts. Required for a node.
 	Name string `yaml:"name"`
 
-	// The folder for logs, snapshots and the node's identity. Made if it is not
-	// there; in the file, relative to the file. One process at a time may use it.
-	// In mode `gateway` there is no default: if it is set, the last copy of the
-	// placement map is kept there.
+	// The directory for Raft logs, snapshots and the node's identity. It is created if missing, and only one
+	// process can use it at a time. In mode `gateway` it has no default; if set, it caches the placement map.
 	DataDir string `yaml:"data_dir"`
 
-	// A file that the process id is written to at the start; in the file,
-	// relative to the file. Unset: none.
+	// A file to write the process ID to at startup.
 	PIDFile string `yaml:"pid_file"`
 
-	// A file with the cluster's key: 32 bytes, written as 64 hexadecimal digits
-	// or in base64 (`openssl rand -hex 32`). The same key on every node and
-	// gateway: it encrypts gossip and signs session strings. In the file, relative
-	// to the file. Either this or `cluster_key` is required.
+	// A file that contains the cluster key: 32 bytes as 64 hexadecimal digits (`openssl rand -hex 32`) or in
+	// base64. The key encrypts gossip and signs session tokens, and must be identical on all nodes and
+	// gateways. Either this or `cluster_key` is required.
 	ClusterKeyFile string `yaml:"cluster_key_file"`
 
-	// The cluster's key itself. Meant for the environment variable; a file is
-	// safer than a key in this file.
+	// The cluster key as a literal, intended for the environment variable. In a configuration file, prefer
+	// `cluster_key_file`.
 	ClusterKey string `yaml:"cluster_key"`
 
-	// The region in which this process runs. Locks belong to regions, and a node
-	// keeps those of its own; of a gateway it says where its clients are.
+	// The region of this process. A node stores only the locks of its own region. A gateway's region is taken
+	// as its clients' region in traffic statistics.
 	Region string `yaml:"region"`
 
-	// The zone (failure domain) within the region. Set it on all nodes of a
-	// region or on none. Replicas are spread over zones such that any one zone
-	// can be lost; that takes three of them.
+	// The zone (failure domain) within the region. Set it on all nodes of a region or on none. With at least
+	// three zones, replicas are placed so that every shard survives the loss of one zone.
 	Zone string `yaml:"zone"`
 
-	// Where nodes and gateways reach this node: its internal gRPC listener,
-	// host:port. Clients do not connect here.
+	// The internal gRPC listen address, host:port, for other nodes and gateways. Clients do not connect here.
 	Listen string `yaml:"listen"`
 
-	// What others are told to connect to instead of `listen`, host:port. Needed
-	// when `listen` is every address of the host, such as 0.0.0.0:7422. Unset:
-	// `listen`.
+	// The internal address to advertise, host:port. Defaults to `listen`, and is required if that is a
+	// wildcard such as 0.0.0.0:7422.
 	Advertise string `yaml:"advertise"`
 
-	// How nodes find one another. Nothing that safety needs depends on it.
+	// Node discovery. Lock safety does not depend on gossip.
 	Gossip Gossip `yaml:"gossip"`
 
-	// The part that serves clients.
+	// The client-facing API.
 	Gateway Gateway `yaml:"gateway"`
 
-	// An extra HTTP listener, host:port, for /metrics, /livez and /readyz alone.
-	// With a gateway these are on `gateway.http` too. Unset: none.
+	// An optional HTTP listen address, host:port, that serves only /metrics, /livez and /readyz. A gateway
+	// also serves these on `gateway.http`.
 	MetricsListen string `yaml:"metrics_listen"`
 
-	// An HTTP listener, host:port, for Go runtime profiles under /debug/pprof/.
-	// It has no authentication, and profiling costs CPU, so keep it on loopback.
-	// Unset: none.
+	// An optional HTTP listen address, host:port, for Go runtime profiles under /debug/pprof/. It has no
+	// authentication, and profiling costs CPU, so keep it on loopback.
 	PprofListen string `yaml:"pprof_listen"`
 
 	// Host names, without a port, that the HTTP listeners accept in the Host
@@ -82,66 +72,62 @@ type Config struct {
 	// send with every POST. /livez and /readyz accept any name.
 	HTTPHosts []string `yaml:"http_hosts"`
 
-	// Allows listeners beyond loopback although their traffic is not encrypted
-	// and clients are not authenticated. Anybody who reaches such a port can take
-	// and release every lock.
+	// Allows non-loopback listeners, although traffic is unencrypted and clients are not authenticated. Any
+	// client that can connect can acquire and release any lock.
 	Insecure bool `yaml:"insecure"`
 
-	// The smallest token of a cluster that is initialised through this node; at
-	// most 2^52. Unset or 0: seconds since 1970 times 2^20. Set it when a lost
-	// cluster is built anew on a host whose clock can't be trusted: tokens must
-	// be larger than all that were ever issued.
+	// The lower bound for fencing tokens in a cluster that is initialised through this node; at most 2^52. 0
+	// means Unix time in seconds times 2^20. Set it when rebuilding a lost cluster on a host with an
+	// unreliable clock, because new tokens must exceed all tokens ever issued.
 	TokenFloor uint64 `yaml:"token_floor"`
 
-	// Log lines, on standard error.
+	// Logging. Logs go to standard error.
 	Log Log `yaml:"log"`
 
-	// Bounds on what clients may use. A gateway over a bound rejects with
-	// RESOURCE_EXHAUSTED and a delay.
+	// Per-gateway resource limits. Requests over a limit are rejected with RESOURCE_EXHAUSTED and a retry
+	// delay.
 	Limits Limits `yaml:"limits"`
 }
 
-// Gossip is how nodes find one another.
+// Gossip configures node discovery.
 type Gossip struct {
-	// host:port, over both TCP and UDP.
+	// The gossip listen address, host:port. It uses both TCP and UDP.
 	Listen string `yaml:"listen"`
 
-	// What others are told to connect to instead of `gossip.listen`, host:port.
-	// A host name is resolved once, at startup; the server exits if it does not
-	// resolve within 15 s. Unset: `gossip.listen`.
+	// The gossip address to advertise, host:port. Defaults to `gossip.listen`. A host name is resolved once,
+	// at startup; the server exits if it does not resolve within 15 s.
 	Advertise string `yaml:"advertise"`
 
-	// Gossip addresses, host:port, of nodes to join. Its own may be among them,
-	// so that all nodes can have the same list. In an environment variable:
-	// separated by commas.
+	// Gossip addresses, host:port, of nodes to join. The list may include this node, so all nodes can share
+	// it. The environment variable is comma-separated.
 	Join []string `yaml:"join"`
 }
 
-// Gateway serves clients.
+// Gateway configures the client-facing API.
 type Gateway struct {
-	// Whether this node serves clients itself.
+	// Whether this node runs an embedded gateway.
 	Enabled bool `yaml:"enabled"`
 
-	// gRPC for clients, host:port.
+	// The gRPC listen address for clients, host:port.
 	GRPC string `yaml:"grpc"`
 
-	// HTTP/JSON, /metrics, /livez and /readyz, host:port. Empty: none.
+	// The listen address for HTTP/JSON, /metrics, /livez and /readyz, host:port. An empty value disables it.
 	HTTP string `yaml:"http"`
 
-	// What others are told to connect to instead of `gateway.grpc`, host:port.
-	// Needed in a node when `gateway.grpc` is every address of the host. Unset:
-	// `gateway.grpc`.
+	// The client gRPC address to advertise, host:port. Defaults to `gateway.grpc`, and is required on a node
+	// if that is a wildcard.
 	Advertise string `yaml:"advertise"`
 
-	// The same for `gateway.http`.
+	// The HTTP address to advertise, host:port. Defaults to `gateway.http`, and is required on a node if that
+	// is a wildcard.
 	HTTPAdvertise string `yaml:"http_advertise"`
 
-	// Mode `gateway` only: internal addresses (`listen` or `advertise`) of some
-	// nodes, from which it learns all others.
+	// Internal addresses (`listen` or `advertise`) of one or more nodes, from which the gateway discovers the
+	// rest. Only for mode `gateway`.
 	Seeds []string `yaml:"seeds"`
 }
 
-// Log is about log lines.
+// Log configures logging.
 type Log struct {
 	// `debug`, `info`, `warn` or `error`.
 	Level string `yaml:"level" reload:"true"`
@@ -150,32 +136,30 @@ type Log struct {
 	Format string `yaml:"format"`
 }
 
-// Limits are bounds on what clients may use at one gateway.
+// Limits bounds the resources that clients can use on one gateway.
 type Limits struct {
-	// Session streams open at once. 1 to 1,000,000.
+	// Maximum open session streams, 1 to 1,000,000.
 	Streams int `yaml:"streams"`
 
-	// Unanswered operations of one session stream, waits included. 1 to
-	// 1,000,000.
+	// Maximum in-flight operations per session stream, including waits, 1 to 1,000,000.
 	StreamOps int `yaml:"stream_ops"`
 
-	// Unary and HTTP calls in progress. 1 to 1,000,000.
+	// Maximum in-flight unary gRPC and HTTP calls, 1 to 1,000,000.
 	Calls int `yaml:"calls"`
 
-	// Sessions of unary callers that are remembered. 1 to 10,000,000.
+	// Maximum cached unary sessions, 1 to 10,000,000.
 	UnarySessions int `yaml:"unary_sessions"`
 
-	// Unanswered operations of all session streams together; beyond it, new
-	// acquires are rejected. 1 to 10,000,000.
+	// Maximum in-flight operations across all session streams, 1 to 10,000,000. Beyond it, new acquires are
+	// rejected.
 	Ops int `yaml:"ops"`
 
-	// The share of streams and of calls, in percent, that the clients of one
-	// address may use. Behind a proxy all clients have one address: 100. 1 to
-	// 100.
+	// The percentage of the stream and call limits that one client address may use, 1 to 100. Set it to 100
+	// behind a proxy, where all clients share an address.
 	AddressShare int `yaml:"address_share"`
 }
 
-// Default returns what holds where nothing is said.
+// Default returns the default configuration.
 func Default() Config {
 	return Config{
 		Mode:    ModeNode,

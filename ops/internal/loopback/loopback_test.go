@@ -14,7 +14,7 @@ func TestAddrsAreFreeAndDiffer(t *testing.T) {
 	if err != nil || len(addrs) != 100 {
 		t.Fatalf("%d addresses, %v", len(addrs), err)
 	}
-	for _, a := range addrs { // all held at once, so none may come twice
+	for _, a := range addrs { // a duplicate would fail to bind
 		l, err := net.Listen("tcp", a)
 		if err != nil {
 			t.Fatal(err)
@@ -26,8 +26,7 @@ func TestAddrsAreFreeAndDiffer(t *testing.T) {
 	}
 }
 
-// A server that is down for a moment once found its port taken by that of
-// another test program.
+// Two processes never receive the same port, even while it is unbound.
 func TestProgramsShareNoPort(t *testing.T) {
 	const calls, each = 100, 10
 	if os.Getenv("PRINT_PORTS") != "" {
@@ -66,12 +65,12 @@ func TestProgramsShareNoPort(t *testing.T) {
 	}
 }
 
-// Then they come round again, and none is left out for that.
+// Allocation still works after a request has exhausted all ports.
 func TestPortsRunOut(t *testing.T) {
 	if _, err := Addrs(lastPort); err == nil {
-		t.Error("more ports than there are were given out")
+		t.Error("got no error for more ports than exist")
 	}
 	if a, err := Addrs(10); err != nil || len(a) != 10 {
-		t.Errorf("after that: %v, %v", a, err)
+		t.Errorf("after exhaustion: got %v, %v", a, err)
 	}
 }

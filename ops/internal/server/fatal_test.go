@@ -11,9 +11,8 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// TestFatalCutsClients: clients of a node that can't go on hear of it at once,
-// whether or not its process ends soon.
-func TestFatalCutsClients(t *testing.T) {
+// A fatal error disconnects clients immediately, even if the process cannot exit.
+func TestFatalErrorDisconnectsClients(t *testing.T) {
 	s, cc := startOne(t)
 	stream, err := lockv1.NewLockServiceClient(cc).Session(t.Context())
 	if err != nil {
@@ -25,7 +24,7 @@ func TestFatalCutsClients(t *testing.T) {
 	if _, err := stream.Recv(); err != nil {
 		t.Fatal(err)
 	}
-	dead := errors.New("the disk does not answer")
+	dead := errors.New("disk stalled")
 	s.fatal <- dead
 	if err := s.Wait(t.Context()); !errors.Is(err, dead) {
 		t.Fatalf("Wait: %v", err)
@@ -34,11 +33,11 @@ func TestFatalCutsClients(t *testing.T) {
 		_, err = stream.Recv()
 	}
 	if status.Code(err) != codes.Unavailable {
-		t.Errorf("the client heard %v", err)
+		t.Errorf("stream: got %v, want Unavailable", err)
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
 	if _, err := lockv1.NewLockServiceClient(cc).Describe(ctx, &lockv1.DescribeRequest{Name: "x"}); status.Code(err) != codes.Unavailable {
-		t.Errorf("a call after that: %v", err)
+		t.Errorf("later call: got %v, want Unavailable", err)
 	}
 }

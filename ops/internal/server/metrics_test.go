@@ -26,8 +26,8 @@ import (
 
 var rewrite = flag.Bool("rewrite", false, "rewrite the tables in docs/metrics.md")
 
-// labels are all labels that a metric may have, with what bounds their values.
-// Nothing that clients choose may be here: names, sessions, owners.
+// labels lists the permitted metric labels and the bound on each one's cardinality. Client-chosen values such
+// as lock names must never be labels.
 var labels = map[string]string{
 	"caller_region": "the regions in the configurations of gateways, 64 at most; the rest is `other`",
 	"method":        "the methods of the services in `proto/`, such as `Acquire`",
@@ -37,7 +37,7 @@ var labels = map[string]string{
 	"version":       "the one version of the process",
 }
 
-// units of metrics whose name does not end with theirs.
+// units lists the units of metrics without a unit suffix.
 var units = map[string]string{
 	"mortise_cluster_state":            "1 to 3",
 	"mortise_cluster_balancer_paused":  "0 or 1",
@@ -48,7 +48,7 @@ var units = map[string]string{
 	"mortise_gateway_map_generation":   "number",
 }
 
-// startOne runs a node with its gateway, made a cluster of one node.
+// startOne starts a single-node cluster with its gateway.
 func startOne(t *testing.T) (*Server, *grpc.ClientConn) {
 	t.Helper()
 	at, err := loopback.Addrs(4)
@@ -66,7 +66,7 @@ func startOne(t *testing.T) (*Server, *grpc.ClientConn) {
 	}
 	t.Cleanup(func() {
 		ctx, cancel := context.WithCancel(context.Background())
-		cancel() // nobody to send clients or leaderships to
+		cancel() // skip the graceful shutdown
 		s.Stop(ctx)
 	})
 	dial := func(to string) *grpc.ClientConn {
@@ -87,20 +87,19 @@ func startOne(t *testing.T) (*Server, *grpc.ClientConn) {
 	return s, dial(at[2])
 }
 
-// until looks again and again, for at most 20 seconds.
-func until(t *testing.T, what string, ok func() bool) {
+// until polls ok for up to 20 seconds.
+func until(t *testing.T, condition string, ok func() bool) {
 	t.Helper()
 	tick := time.NewTicker(20 * time.Millisecond)
 	defer tick.Stop()
 	for end := time.Now().Add(20 * time.Second); !ok(); <-tick.C {
 		if time.Now().After(end) {
-			t.Fatalf("waited in vain for: %s", what)
+			t.Fatalf("timed out waiting for %s", condition)
 		}
 	}
 }
 
-// use does one of everything that counts, with a client and a lock of the
-// given name.
+// use exercises the instrumented calls with a client and a lock derived from name.
 func use(t *testing.T, cc *grpc.ClientConn, name string) {
 	t.Helper()
 	c, ctx := lockv1.NewLockServiceClient(cc), t.Context()
@@ -126,15 +125,15 @@ func use(t *testing.T, cc *grpc.ClientConn, name string) {
 	}
 }
 
-// ours are the metrics of this project.
+// ours reports whether Mortise defines the metric.
 func ours(name string) bool { return strings.HasPrefix(name, "mortise_") }
 
-// standard are those of the Go runtime and the process.
+// standard reports whether the Go or process collector defines the metric.
 func standard(name string) bool {
 	return strings.HasPrefix(name, "go_") || strings.HasPrefix(name, "process_")
 }
 
-// described lists everything registered: its help and its labels.
+// described returns the help text and labels of every registered metric.
 func described(t *testing.T, reg *prometheus.Registry) map[string]metric {
 	t.Helper()
 	descs := make(chan *prometheus.Desc, 1000)
@@ -144,7 +143,7 @@ func described(t *testing.T, reg *prometheus.Registry) map[string]metric {
 	for d := range descs {
 		m := form.FindStringSubmatch(d.String())
 		if m == nil {
-			t.Fatalf("a description of another form: %s", d)
+			t.Fatalf("cannot parse descriptor %s", d)
 		}
 		help, err := strconv.Unquote(m[2])
 		if err != nil {
@@ -205,17 +204,17 @@ func TestMetricsDocument(t *testing.T) {
 		}
 		switch {
 		case !ours(name):
-			t.Errorf("%s: names begin with mortise_", name)
+			t.Errorf("%s lacks the prefix mortise_", name)
 		case m.kind == "":
-			t.Errorf("%s was not seen: the test must do what makes it", name)
+			t.Errorf("%s has no samples; the test must exercise it", name)
 		case !strings.HasSuffix(m.help, "."):
-			t.Errorf("%s: its help is no sentence: %q", name, m.help)
+			t.Errorf("%s: help %q must end with a period", name, m.help)
 		case strings.HasSuffix(name, "_total") != (m.kind == "counter"):
-			t.Errorf("%s is a %s; counters and only they end with _total", name, m.kind)
+			t.Errorf("%s is a %s; the suffix _total is for counters, and required for them", name, m.kind)
 		}
 		for _, l := range m.labels {
 			if labels[l] == "" {
-				t.Errorf("%s has the label %s, of which nothing says what bounds its values", name, l)
+				t.Errorf("%s has label %s, which has no documented cardinality bound", name, l)
 			}
 		}
 		rows = append(rows, fmt.Sprintf("| `%s` | %s | %s | %s | %s |", name, m.kind, orNone(strings.Join(m.labels, ", ")), unit(name), m.help))
@@ -257,8 +256,7 @@ func TestMetricsDocument(t *testing.T) {
 	}
 }
 
-// TestCallersAreCounted: what a gateway sees of its callers reaches its node's metrics
-// and those who ask about pins.
+// A gateway's per-region acquire counts reach the node's metrics and ListPins.
 func TestCallersAreCounted(t *testing.T) {
 	s, cc := startOne(t)
 	use(t, cc, "x")
@@ -279,7 +277,7 @@ func TestCallersAreCounted(t *testing.T) {
 	}
 	for _, f := range families {
 		if f.GetName() == "mortise_node_acquires_total" && (f.Metric[0].Label[0].GetValue() != "main" || f.Metric[0].Counter.GetValue() != 1) {
-			t.Errorf("the metric is %v", f.Metric)
+			t.Errorf("got %v, want one acquire from region main", f.Metric)
 		}
 	}
 }
@@ -304,8 +302,7 @@ func unit(name string) string {
 	}
 }
 
-// However many locks, sessions and clients there were, there are as many
-// series as after the first.
+// The number of series does not grow with the number of locks, sessions or clients.
 func TestSeriesAreBounded(t *testing.T) {
 	s, cc := startOne(t)
 	use(t, cc, "first")
@@ -316,7 +313,7 @@ func TestSeriesAreBounded(t *testing.T) {
 	after := series(t, s.registry)
 	for _, x := range after {
 		if !slices.Contains(before, x) {
-			t.Errorf("a series more: %s", x)
+			t.Errorf("unexpected new series %s", x)
 		}
 	}
 }

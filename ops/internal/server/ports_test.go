@@ -15,8 +15,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 )
 
-// TestPortInUse: a port that is taken is told with the setting that names it, in
-// one sentence.
+// A port conflict is reported with the name of the setting.
 func TestPortInUse(t *testing.T) {
 	at, err := loopback.Addrs(6)
 	if err != nil {
@@ -32,15 +31,15 @@ func TestPortInUse(t *testing.T) {
 		t.Fatal(err)
 	}
 	if err := awaitPorts(l, time.Now()); err != nil {
-		t.Fatalf("all are free: %v", err)
+		t.Fatalf("with all ports free: %v", err)
 	}
-	told := func(setting, address string) {
+	wantConflict := func(setting, address string) {
 		t.Helper()
 		err := awaitPorts(l, time.Now())
 		var port *PortError
 		if !errors.As(err, &port) || port.Setting != setting || port.Address != address ||
-			err.Error() != setting+": "+address+" is in use by another process; stop that one, if it is this very server, or set another port" {
-			t.Errorf("%s is taken, and it said: %v", setting, err)
+			err.Error() != setting+": "+address+" is in use by another process; stop that process or choose another port" {
+			t.Errorf("%s in use: got %v", setting, err)
 		}
 	}
 	for i, s := range settings {
@@ -48,7 +47,7 @@ func TestPortInUse(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		told(s, at[i])
+		wantConflict(s, at[i])
 		lis.Close()
 	}
 	u, err := net.ListenPacket("udp", at[1])
@@ -56,24 +55,22 @@ func TestPortInUse(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer u.Close()
-	told("gossip.listen", at[1])
+	wantConflict("gossip.listen", at[1])
 }
 
-// TestForeignAddress: one that is not this host's is told so, without the
-// address twice.
+// The error for a non-local address mentions the address only once.
 func TestForeignAddress(t *testing.T) {
 	l := &config.Loaded{Config: config.Config{Mode: config.ModeGateway, MetricsListen: "192.0.2.1:7420"}}
 	err := awaitPorts(l, time.Now().Add(time.Hour))
-	if err == nil || !strings.HasPrefix(err.Error(), "metrics_listen: can't listen on 192.0.2.1:7420: ") || strings.Count(err.Error(), "192.0.2.1") > 1 {
-		t.Errorf("it said: %v", err)
+	if err == nil || !strings.HasPrefix(err.Error(), "metrics_listen: cannot listen on 192.0.2.1:7420: ") || strings.Count(err.Error(), "192.0.2.1") > 1 {
+		t.Errorf("got %v", err)
 	}
 }
 
-// TestDirectoryInUse: the error is about the setting, and without what the
-// system says of its file locks.
+// The error for a locked data directory names the setting and omits the file lock's errno.
 func TestDirectoryInUse(t *testing.T) {
 	dir := t.TempDir()
-	c := func() host.Config { // ports of its own each time
+	c := func() host.Config { // fresh ports and registry for each node
 		return host.Config{Name: "n1", Region: "eu", DataDir: dir, Listen: "127.0.0.1:0", Gossip: host.GossipConfig{Listen: "127.0.0.1:0"},
 			Registry: prometheus.NewRegistry(), Logger: slog.New(slog.DiscardHandler), OnFatal: func(error) {}}
 	}
@@ -84,7 +81,7 @@ func TestDirectoryInUse(t *testing.T) {
 	defer first.Kill()
 	_, err = openNode(c(), time.Now())
 	if !errors.Is(err, disk.ErrInUse) ||
-		err.Error() != "data_dir "+dir+": data directory is in use by another process; stop that one, or give each node a directory of its own" {
-		t.Errorf("it said: %v", err)
+		err.Error() != "data_dir "+dir+": "+disk.ErrInUse.Error()+"; stop that process or give each node its own directory" {
+		t.Errorf("got %v", err)
 	}
 }

@@ -11,13 +11,13 @@ import (
 	"github.com/mortise-lock/mortise/ops/internal/config"
 )
 
-// reloadCase is a process that was started with a file.
+// reloadCase is a Reloader with its configuration file and log output.
 type reloadCase struct {
 	t    *testing.T
 	file string
 	out  bytes.Buffer
 	log  *slog.Logger
-	r    *Reloads
+	r    *Reloader
 }
 
 func startReloads(t *testing.T, settings string, set ...string) *reloadCase {
@@ -29,7 +29,7 @@ func startReloads(t *testing.T, settings string, set ...string) *reloadCase {
 		t.Fatal(err)
 	}
 	log, level := LeveledLogger(l.Log, &c.out)
-	c.log, c.r = log.With("part", "node"), NewReloads(s, l, log, level)
+	c.log, c.r = log.With("part", "node"), NewReloader(s, l, log, level)
 	return c
 }
 
@@ -52,8 +52,7 @@ func (c *reloadCase) reload() string {
 	return c.out.String()
 }
 
-// debugs tells whether a logger that was derived before the reload writes
-// debug lines now.
+// debugs reports whether a logger derived before the reload now emits debug lines.
 func (c *reloadCase) debugs() bool {
 	c.out.Reset()
 	c.log.Debug("hello")
@@ -78,7 +77,7 @@ func TestReloadAppliesTheLevel(t *testing.T) {
 		t.Error("debug lines are not written after log.level became debug")
 	}
 	wantIn(t, c.reload(), "nothing changed")
-	// The answer to the signal shows even where the level hides such lines.
+	// The reload is logged even though the new level hides info lines.
 	c.write("log: {level: error}\n")
 	wantIn(t, c.reload(), "log.level: debug -> error")
 	if c.debugs() {
@@ -86,9 +85,8 @@ func TestReloadAppliesTheLevel(t *testing.T) {
 	}
 }
 
-// What needs a restart is named each time until there was one, and what can be
-// applied is, beside it.
-func TestReloadNamesWhatNeedsARestart(t *testing.T) {
+// Changes that need a restart are reported on every reload and do not block reloadable changes.
+func TestReloadReportsRestartRequired(t *testing.T) {
 	c := startReloads(t, "")
 	c.write("region: eu\nlimits: {calls: 7}\nlog: {level: debug, format: json}\n")
 	wantIn(t, c.reload(), "level=WARN", `applied="[log.level: info -> debug]"`,
@@ -98,13 +96,13 @@ func TestReloadNamesWhatNeedsARestart(t *testing.T) {
 	wantIn(t, c.reload(), "nothing changed")
 }
 
-func TestReloadKeepsTheOldOverABadFile(t *testing.T) {
+func TestReloadIgnoresInvalidFile(t *testing.T) {
 	c := startReloads(t, "log: {level: debug}\n")
 	for _, bad := range []string{"log: {level: eror}\nregoin: eu\n", "log: [", "log: {level: error}\nlimits: {calls: 0}\n"} {
 		c.write(bad)
 		wantIn(t, c.reload(), "level=ERROR", "was not reloaded", "n1.yaml:")
 		if !c.debugs() {
-			t.Errorf("the level is another after the bad file %q", bad)
+			t.Errorf("the level changed after loading the invalid file %q", bad)
 		}
 	}
 	if err := os.Remove(c.file); err != nil {
@@ -115,7 +113,7 @@ func TestReloadKeepsTheOldOverABadFile(t *testing.T) {
 	wantIn(t, c.reload(), "log.level: debug -> warn")
 }
 
-// A flag wins over the file at a reload as it did at the start.
+// Flags still override the file after a reload.
 func TestReloadKeepsFlags(t *testing.T) {
 	c := startReloads(t, "", "log.level=warn")
 	c.write("log: {level: debug}\n")

@@ -1,5 +1,5 @@
-// Package server makes a running process out of a configuration: a node with
-// its gateway, or a gateway alone. It holds no decisions of its own.
+// Package server assembles a running process from a configuration: a node with its gateway, or a standalone
+// gateway.
 package server
 
 import (
@@ -25,46 +25,44 @@ import (
 	"github.com/prometheus/client_golang/prometheus/collectors"
 )
 
-// Server is a started process's worth of service.
+// Server is a running node, gateway or both.
 type Server struct {
 	log     *slog.Logger
-	node    *host.Node // nil for a gateway alone
+	node    *host.Node // nil for a standalone gateway
 	gateway *gateway.Gateway
 	http    []*http.Server // metrics_listen and pprof_listen
 	fatal   chan error
-	served  chan error // ends of listeners
+	served  chan error // results of the serving goroutines
 	running int
-	// registry has everything that /metrics shows.
+	// registry backs /metrics.
 	registry *prometheus.Registry
 }
 
-// Start starts everything that the configuration names. When it returns
-// without an error all listeners are open.
+// Start starts the configured components. On success, all listeners are open.
 func Start(c *config.Loaded, version string, log *slog.Logger) (*Server, error) {
 	gctuner.Start()
 	reg := prometheus.NewRegistry()
 	s := &Server{log: log, fatal: make(chan error, 1), served: make(chan error, 3), registry: reg}
 	reg.MustRegister(collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
-	patience := time.Now().Add(busyPatience)
-	if err := awaitPorts(c, patience); err != nil {
+	deadline := time.Now().Add(busyTimeout)
+	if err := awaitPorts(c, deadline); err != nil {
 		return nil, err
 	}
-	if err := s.start(c, version, reg, patience); err != nil {
+	if err := s.start(c, version, reg, deadline); err != nil {
 		s.abandon()
 		return nil, err
 	}
 	return s, nil
 }
 
-// A process that was killed holds its files and ports until the kernel has
-// taken it apart, a moment after it counts as dead. Whoever starts the next one
-// at once must not fail for it.
+// A killed process briefly keeps its ports and file locks, so startup retries them to allow an immediate
+// restart.
 const (
-	busyPatience = 2 * time.Second
-	busyPause    = 50 * time.Millisecond
+	busyTimeout       = 2 * time.Second
+	busyRetryInterval = 50 * time.Millisecond
 )
 
-// PortError: a listener's address can't be had.
+// PortError reports that a configured address cannot be bound.
 type PortError struct {
 	Setting, Address string
 	Err              error
@@ -72,23 +70,22 @@ type PortError struct {
 
 func (e *PortError) Error() string {
 	if errors.Is(e.Err, syscall.EADDRINUSE) {
-		return fmt.Sprintf("%s: %s is in use by another process; stop that one, if it is this very server, or set another port", e.Setting, e.Address)
+		return fmt.Sprintf("%s: %s is in use by another process; stop that process or choose another port", e.Setting, e.Address)
 	}
-	why := e.Err
+	cause := e.Err
 	if op, ok := errors.AsType[*net.OpError](e.Err); ok {
-		why = op.Err // the rest repeats the address
+		cause = op.Err // OpError would repeat the address
 	}
-	return fmt.Sprintf("%s: can't listen on %s: %v", e.Setting, e.Address, why)
+	return fmt.Sprintf("%s: cannot listen on %s: %v", e.Setting, e.Address, cause)
 }
 
 func (e *PortError) Unwrap() error { return e.Err }
 
-// awaitPorts waits until the ports of the configuration are free, before
-// anything is opened. Its error is a *PortError.
-func awaitPorts(c *config.Loaded, patience time.Time) error {
+// awaitPorts waits until all configured ports can be bound, or until deadline. Its error is a *PortError.
+func awaitPorts(c *config.Loaded, deadline time.Time) error {
 	type port struct {
 		setting, address string
-		udp              bool // too
+		udp              bool // in addition to TCP
 	}
 	ports := []port{{"metrics_listen", c.MetricsListen, false}, {"pprof_listen", c.PprofListen, false}}
 	if c.Mode == config.ModeNode {
@@ -103,10 +100,10 @@ func awaitPorts(c *config.Loaded, patience time.Time) error {
 			if err == nil {
 				break
 			}
-			if !errors.Is(err, syscall.EADDRINUSE) || time.Now().After(patience) {
+			if !errors.Is(err, syscall.EADDRINUSE) || time.Now().After(deadline) {
 				return &PortError{p.setting, p.address, err}
 			}
-			time.Sleep(busyPause)
+			time.Sleep(busyRetryInterval)
 		}
 	}
 	return nil
@@ -128,22 +125,22 @@ func tryPort(address string, udp bool) error {
 	return u.Close()
 }
 
-// openNode opens the node, whose directory may be held for a moment longer.
-func openNode(h host.Config, patience time.Time) (*host.Node, error) {
+// openNode opens the node, retrying until deadline while its data directory is locked.
+func openNode(h host.Config, deadline time.Time) (*host.Node, error) {
 	for {
 		n, err := host.Open(h)
 		switch {
 		case !errors.Is(err, disk.ErrInUse):
 			return n, err
-		case time.Now().After(patience):
-			// How the lock was rejected tells nobody more.
-			return nil, fmt.Errorf("data_dir %s: %w; stop that one, or give each node a directory of its own", h.DataDir, disk.ErrInUse)
+		case time.Now().After(deadline):
+			// Omit the file lock's errno, which adds no information.
+			return nil, fmt.Errorf("data_dir %s: %w; stop that process or give each node its own directory", h.DataDir, disk.ErrInUse)
 		}
-		time.Sleep(busyPause)
+		time.Sleep(busyRetryInterval)
 	}
 }
 
-func (s *Server) start(c *config.Loaded, version string, reg *prometheus.Registry, patience time.Time) error {
+func (s *Server) start(c *config.Loaded, version string, reg *prometheus.Registry, deadline time.Time) error {
 	g := gateway.Config{ClusterKey: c.Key, KeyCheck: c.KeyCheck(), Seeds: c.Gateway.Seeds, Region: c.Region, Listen: c.Gateway.GRPC, HTTPListen: c.Gateway.HTTP,
 		Logger: s.log.With("part", "gateway"), Registry: reg,
 		Limits:       core.Limits{Streams: c.Limits.Streams, StreamOps: c.Limits.StreamOps, Calls: c.Limits.Calls, UnarySessions: c.Limits.UnarySessions, Ops: c.Limits.Ops},
@@ -177,7 +174,7 @@ func (s *Server) start(c *config.Loaded, version string, reg *prometheus.Registr
 		if c.Gateway.Enabled {
 			h.GatewayAddress, h.HTTPAddress = cmp.Or(c.Gateway.Advertise, c.Gateway.GRPC), cmp.Or(c.Gateway.HTTPAdvertise, c.Gateway.HTTP)
 		}
-		if s.node, err = openNode(h, patience); err != nil {
+		if s.node, err = openNode(h, deadline); err != nil {
 			return err
 		}
 		g.Seeds = []string{s.node.Address()}
@@ -200,16 +197,16 @@ func (s *Server) serve(f func() error) {
 	go func() { s.served <- f() }()
 }
 
-// Ready: everything that runs here can serve.
+// Ready reports whether the node and the gateway, where present, are ready.
 func (s *Server) Ready() bool {
 	return (s.node == nil || s.node.Ready()) && (s.gateway == nil || s.gateway.Ready())
 }
 
-// unready says why Ready is false.
+// unready returns the reason why Ready is false.
 func (s *Server) unready() string {
 	if s.node != nil {
-		if why := s.node.Unready(); why != "" {
-			return why
+		if cause := s.node.Unready(); cause != "" {
+			return cause
 		}
 	}
 	if s.gateway != nil {
@@ -218,7 +215,7 @@ func (s *Server) unready() string {
 	return ""
 }
 
-// Address is the internal address of the node; empty without one.
+// Address returns the node's internal address, or "" for a standalone gateway.
 func (s *Server) Address() string {
 	if s.node == nil {
 		return ""
@@ -226,50 +223,48 @@ func (s *Server) Address() string {
 	return s.node.Address()
 }
 
-// Wait returns when ctx ends (nil) or when the process can't go on.
+// Wait returns nil when ctx is done, or an error when the node or a listener fails.
 func (s *Server) Wait(ctx context.Context) error {
 	select {
 	case <-ctx.Done():
 		return nil
 	case err := <-s.fatal:
-		s.cut()
+		s.disconnectClients()
 		return err
 	case err := <-s.served:
 		s.running--
 		if err == nil {
-			err = errors.New("a listener ended")
+			err = errors.New("a listener stopped unexpectedly")
 		}
 		return err
 	}
 }
 
-// cut lets clients go at once. A process with a thread that is stuck in a write
-// to a dead disk does not go away, and neither would its connections.
-func (s *Server) cut() {
-	_ = s.closeHTTP() // it is over either way
+// disconnectClients closes client connections immediately. A process with a thread stuck in disk I/O cannot exit, and would
+// otherwise keep them open.
+func (s *Server) disconnectClients() {
+	_ = s.closeHTTP() // the fatal error takes precedence
 	if s.gateway == nil {
 		return
 	}
 	now, cancel := context.WithCancel(context.Background())
 	cancel()
-	_ = s.gateway.Shutdown(now) // says only that clients were cut, which is meant
+	_ = s.gateway.Shutdown(now) // reports only that clients were disconnected
 	select {
 	case <-s.gateway.Cut():
 	case <-time.After(200 * time.Millisecond):
 	}
 }
 
-// gatewayGrace is how long clients get to go elsewhere before their streams
-// are cut.
+// gatewayGrace is how long clients have to move to another gateway before their streams are closed.
 const gatewayGrace = 2 * time.Second
 
-// Stop ends everything in order: clients are asked to go elsewhere, then
-// leaderships are handed over, then files are closed.
+// Stop shuts down gracefully: it drains the gateway's clients, transfers leaderships, and closes storage.
 func (s *Server) Stop(ctx context.Context) error {
 	var errs []error
 	if s.gateway != nil {
 		grace, cancel := context.WithTimeout(ctx, gatewayGrace)
-		// Clients that stay are cut: their sessions resume elsewhere.
+		// Remaining clients are disconnected and resume their sessions on another gateway.
 		_ = s.gateway.Shutdown(grace)
 		cancel()
 	}
@@ -283,7 +278,7 @@ func (s *Server) Stop(ctx context.Context) error {
 	return errors.Join(errs...)
 }
 
-// abandon frees what a failed Start took.
+// abandon releases the resources of a failed Start.
 func (s *Server) abandon() {
 	_ = s.closeHTTP()
 	if s.gateway != nil && s.running > 0 {

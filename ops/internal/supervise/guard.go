@@ -83,10 +83,10 @@ func runGuard(conn *os.File) {
 	for state := (jobState{PID: pid}); ; {
 		j.track()
 		state.Done = !reap(&state) && (hasSubreaper || !j.running())
-		wait := min(look, current.KillAt-bootTime())
+		wait := min(pollInterval, current.KillAt-bootTime())
 		if state.Expired = state.Expired || wait <= 0; state.Expired {
 			j.kill()
-			wait = look
+			wait = pollInterval
 		}
 		if state != reported {
 			report(state)

@@ -28,7 +28,7 @@ func orphan(t *testing.T, lease string) (supervisor *os.Process, grandchild int)
 		c.Wait()
 	})
 	if !out.Scan() {
-		t.Fatal("it never began")
+		t.Fatal("the command did not start")
 	}
 	pid, err := strconv.Atoi(out.Text())
 	if err != nil {
@@ -140,23 +140,23 @@ func TestCrashedCommandLeavesNoWork(t *testing.T) {
 	}
 }
 
-// What a command leaves behind when it ends by itself goes on, and is told of.
-func TestLeftBehind(t *testing.T) {
+// Background processes of a command that exits normally keep running, with a warning.
+func TestBackgroundProcessesKeepRunning(t *testing.T) {
 	for _, c := range []struct {
-		script string
-		told   int
+		script   string
+		reported int
 	}{{"sleep 600 & echo $!", 1}, {"sleep 0.01 & echo $!; wait", 0}, {"echo 0", 0}} {
 		cmd := exec.Command("/bin/sh", "-c", c.script)
 		out := lines(t, cmd)
-		said := 0
-		res, err := Run(lease(time.Hour), cmd, Options{Grace: time.Second, Say: func(string, ...any) { said++ }})
-		if err != nil || res.Code != 0 || res.Stop != NotStopped || said != c.told {
-			t.Errorf("%s: got %+v, %v, and %d words", c.script, res, err, said)
+		warnings := 0
+		res, err := Run(lease(time.Hour), cmd, Options{Grace: time.Second, Logf: func(string, ...any) { warnings++ }})
+		if err != nil || res.Code != 0 || res.Stop != NotStopped || warnings != c.reported {
+			t.Errorf("%s: got %+v, %v, and %d warnings", c.script, res, err, warnings)
 		}
 		out.Scan()
-		if pid, _ := strconv.Atoi(out.Text()); c.told > 0 {
+		if pid, _ := strconv.Atoi(out.Text()); c.reported > 0 {
 			if !alive(pid) {
-				t.Error("what it left behind is gone")
+				t.Error("the background process was killed")
 			}
 			syscall.Kill(pid, syscall.SIGKILL)
 		}

@@ -9,24 +9,23 @@ import (
 	"time"
 )
 
-// Lease is what the command depends on. A *mortise.Grant is one.
+// Lease is the lock lease under which the command runs.
 type Lease interface {
-	// Deadline is until when the lease is certain; renewals move it later.
+	// Deadline returns the time until which the lease is guaranteed. Renewals extend it.
 	Deadline() time.Time
-	// Err compares the clock: nil while the lease is certain.
+	// Err checks the clock and returns nil while the lease is valid.
 	Err() error
-	// Lost is closed when the lease is over.
+	// Lost is closed when the lease has ended.
 	Lost() <-chan struct{}
 }
 
 const (
-	// killLead is how long before the deadline KILL is sent: what a kernel needs
-	// to end a process.
+	// killLead is how long before the deadline KILL is sent, to give the kernel time to terminate the
+	// processes.
 	killLead = 50 * time.Millisecond
-	// look is how often the lease is looked at. Timers stand still while a host
-	// is suspended, so one long timer would not do.
-	look = 100 * time.Millisecond
-	// renewalStep tells a renewal from the jitter between two clocks.
+	// pollInterval is the interval between lease checks. A single long timer would fire late after a host suspend.
+	pollInterval = 100 * time.Millisecond
+	// renewalStep is the smallest deadline change that counts as a renewal rather than clock jitter.
 	renewalStep = 10 * time.Millisecond
 	// scanCost is added to killLead for each process on the host, up to maxScanCost, because KILL follows a scan of
 	// the process table.
@@ -36,50 +35,49 @@ const (
 	guardDelay = killLead / 2
 )
 
-// Options are how to run and stop.
+// Options configures Run.
 type Options struct {
 	// Grace is the time between TERM and KILL.
 	Grace time.Duration
-	// MaxHold ends the command after this time even if the lease goes on; 0:
-	// never.
+	// MaxHold stops the command after this time even if the lease is valid. Zero means no limit.
 	MaxHold time.Duration
 	// Signals are forwarded to the job.
 	Signals <-chan os.Signal
-	// Renewed is told each new deadline, the first one included; may be nil.
+	// Renewed, if not nil, is called with the initial deadline and after each renewal.
 	Renewed func(time.Time)
-	// Say tells a person what happens; may be nil. It must not block.
-	Say func(format string, args ...any)
+	// Logf, if not nil, prints a message for the user. It must not block.
+	Logf func(format string, args ...any)
 }
 
-// Stop says why the command was stopped.
+// Stop is the reason why the supervisor stopped the command.
 type Stop int
 
 // Reasons to stop a command.
 const (
-	// NotStopped: it ended by itself.
+	// NotStopped: the command exited on its own.
 	NotStopped Stop = iota
-	// LeaseEnding: renewals were late and the deadline came near.
+	// LeaseEnding: the deadline was approaching without a renewal.
 	LeaseEnding
-	// LeaseLost: the lease was over.
+	// LeaseLost: the lease expired or was revoked.
 	LeaseLost
-	// HeldTooLong: MaxHold.
+	// HeldTooLong: Options.MaxHold elapsed.
 	HeldTooLong
 )
 
 func (s Stop) String() string {
-	return [...]string{"ended by itself", "the lease was not renewed in time", "the lock was lost", "--max-hold ran out"}[s]
+	return [...]string{"not stopped", "the lease was not renewed in time", "the lock was lost", "--max-hold exceeded"}[s]
 }
 
-// Result is how it ended.
+// Result describes how the command ended.
 type Result struct {
 	// Code is the command's status, or 128 + n if signal n killed it.
 	Code int
 	Stop Stop
-	// Cause is the lease's error when it is over.
+	// Cause is the lease's error, if the lease has ended.
 	Cause error
 }
 
-// StartError: the command did not begin. NotFound or the other reason.
+// StartError reports that the command was not found or could not be executed.
 type StartError struct {
 	NotFound bool
 	Err      error
@@ -102,8 +100,8 @@ func Find(name string) (string, error) {
 //
 // Until Run returns, the calling process is a child subreaper and must not start other processes.
 func Run(lease Lease, cmd *exec.Cmd, o Options) (Result, error) {
-	if o.Say == nil {
-		o.Say = func(string, ...any) {}
+	if o.Logf == nil {
+		o.Logf = func(string, ...any) {}
 	}
 	if o.Renewed == nil {
 		o.Renewed = func(time.Time) {}
@@ -147,8 +145,8 @@ func Run(lease Lease, cmd *exec.Cmd, o Options) (Result, error) {
 	}
 	switch {
 	case res.Stop == NotStopped && res.Cause != nil:
-		// It ended by itself in the very moment in which the lease was over: what
-		// it did last was not protected.
+		// The lease ended at about the time the command exited, so its last actions may have been
+		// unprotected.
 		res.Stop = LeaseLost
 	case res.Stop == NotStopped && r.state.Expired:
 		res.Stop = LeaseEnding
@@ -177,7 +175,7 @@ type runner struct {
 func (r *runner) start() {
 	r.deadline = r.lease.Deadline()
 	if left := time.Until(r.deadline); left < r.o.Grace {
-		r.o.Say("only %v of the lease are left, less than the grace of %v: the command may be stopped at once",
+		r.o.Logf("only %v of the lease remains, less than the grace period of %v; the command may be stopped immediately",
 			left.Round(time.Millisecond), r.o.Grace)
 	}
 	r.publishDeadline()
@@ -202,7 +200,7 @@ func (r *runner) wait() {
 	for lost := r.lease.Lost(); !r.state.Done; {
 		r.check()
 		if r.state.Exited && lingering == nil {
-			lingering = time.After(look) // time for the rest of a pipeline to exit
+			lingering = time.After(pollInterval) // time for the rest of a pipeline to exit
 		}
 		select {
 		case state, ok := <-r.guard.states:
@@ -219,24 +217,24 @@ func (r *runner) wait() {
 		case <-lingering:
 			if r.undisturbed() {
 				if r.job.running() {
-					r.o.Say("the command has ended, but processes that it started go on, from now on without the lock")
+					r.o.Logf("the command exited, but its background processes are still running without the lock")
 				}
 				return
 			}
 			lingeredForGrace = time.After(r.o.Grace)
 		case <-lingeredForGrace:
 			if r.stop == NotStopped {
-				r.o.Say("the command was interrupted; holding the lock until its remaining processes exit")
+				r.o.Logf("the command was interrupted; holding the lock until its remaining processes exit")
 				rescan = time.After(0)
 			}
 		case <-rescan:
 			r.job.terminateRemaining()
-			rescan = time.After(max(r.o.Grace, look)) // this scan can miss a process too
+			rescan = time.After(max(r.o.Grace, pollInterval)) // this scan can miss a process too
 		case <-tooLong:
-			r.begin(HeldTooLong)
+			r.beginStop(HeldTooLong)
 		case <-lost:
 			lost = nil
-		case <-time.After(r.next()):
+		case <-time.After(r.nextCheck()):
 			r.job.track()
 		}
 	}
@@ -252,19 +250,18 @@ func (r *runner) undisturbed() bool {
 // guardDied kills the job, which this process has adopted, and substitutes the guard's status for the command's.
 func (r *runner) guardDied() {
 	r.guard.stop()
-	r.o.Say("the guard process died (%v): KILL to the command", r.guard.cmd.ProcessState)
+	r.o.Logf("the guard process died (%v): sending KILL to the command", r.guard.cmd.ProcessState)
 	r.job.root = os.Getpid()
 	for r.job.kill(); r.job.running(); r.job.kill() {
-		time.Sleep(look)
+		time.Sleep(pollInterval)
 	}
 	r.state.Done, r.state.Status = true, r.guard.cmd.ProcessState.Sys().(syscall.WaitStatus)
 }
 
-// check looks at the clock and does what is due.
+// check refreshes the deadline and sends TERM or KILL when due.
 func (r *runner) check() {
-	// The lease's clock goes on while the host is suspended, this process's does
-	// not: after waking, the same deadline is nearer than it was. So it is taken
-	// anew each time, and only a real step counts as a renewal.
+	// The lease's clock advances during a host suspend but Go's monotonic clock does not, so a cached
+	// deadline would be too late after a resume. Reread it on every check.
 	if d := r.lease.Deadline(); !d.IsZero() {
 		renewed := d.Sub(r.deadline) > renewalStep
 		r.deadline = d
@@ -274,9 +271,9 @@ func (r *runner) check() {
 	}
 	switch {
 	case r.lease.Err() != nil:
-		r.begin(LeaseLost)
+		r.beginStop(LeaseLost)
 	case !time.Now().Before(r.termAt()):
-		r.begin(LeaseEnding)
+		r.beginStop(LeaseEnding)
 	}
 	if r.stop == NotStopped {
 		return
@@ -287,7 +284,7 @@ func (r *runner) check() {
 	if !time.Now().Before(r.killAt) {
 		r.job.kill()
 		if !r.killed {
-			r.o.Say("KILL to the command: it did not end in time")
+			r.o.Logf("sending KILL to the command: it did not exit in time")
 		}
 		r.killed = true
 	}
@@ -296,37 +293,37 @@ func (r *runner) check() {
 // termAt returns the time at which the job is stopped unless the lease is renewed.
 func (r *runner) termAt() time.Time { return r.deadline.Add(-max(r.o.Grace, r.lead)) }
 
-// begin stops the command with TERM, once. The following check sends KILL when it is due.
-func (r *runner) begin(why Stop) {
+// beginStop stops the command with TERM, once. The following check sends KILL when it is due.
+func (r *runner) beginStop(reason Stop) {
 	if r.stop != NotStopped {
-		if why == LeaseLost {
+		if reason == LeaseLost {
 			r.stop = LeaseLost
 		}
 		return
 	}
-	r.stop = why
+	r.stop = reason
 	now := time.Now()
 	r.killAt = r.deadline.Add(-r.lead)
-	if grace := now.Add(r.o.Grace); why != LeaseEnding && grace.Before(r.killAt) {
+	if grace := now.Add(r.o.Grace); reason != LeaseEnding && grace.Before(r.killAt) {
 		r.killAt = grace
 	}
 	if !now.Before(r.killAt) {
-		r.o.Say("%v: the deadline has passed, KILL to the command", why)
+		r.o.Logf("%v: the deadline has passed, sending KILL to the command", reason)
 		r.killed = true
 		return
 	}
-	r.o.Say("%v: TERM to the command, KILL in %v", why, r.killAt.Sub(now).Round(time.Millisecond))
+	r.o.Logf("%v: sending TERM to the command, KILL in %v", reason, r.killAt.Sub(now).Round(time.Millisecond))
 	r.job.terminate()
 }
 
-// next is how long nothing is due.
-func (r *runner) next() time.Duration {
+// nextCheck returns the delay until the next check.
+func (r *runner) nextCheck() time.Duration {
 	at := r.termAt()
 	if r.stop != NotStopped {
 		at = r.killAt
 		if r.killed {
-			return look
+			return pollInterval
 		}
 	}
-	return max(0, min(look, time.Until(at)))
+	return max(0, min(pollInterval, time.Until(at)))
 }

@@ -21,16 +21,16 @@ import (
 
 var long = flag.Bool("long", false, "also assert the latency of signals; needs an idle machine")
 
-// TestMain is the supervised command, too: what it does is in COMMAND.
+// TestMain doubles as the supervised command. $COMMAND selects its behavior.
 func TestMain(m *testing.M) {
 	switch os.Getenv("COMMAND") {
 	case "":
 		os.Exit(m.Run())
-	case "stubborn": // ignores TERM and says when it is there
+	case "stubborn": // ignores TERM
 		signal.Ignore(syscall.SIGTERM)
 		os.Stdout.WriteString("ready\n")
 		<-time.After(time.Hour) // an empty select would be a deadlock to the runtime
-	case "signals": // names each signal that it gets, ends with 7 on TERM
+	case "signals": // prints each signal received, and exits with 7 on TERM
 		c := make(chan os.Signal, 16)
 		signal.Notify(c, syscall.SIGHUP, syscall.SIGUSR1, syscall.SIGUSR2, syscall.SIGQUIT, syscall.SIGINT, syscall.SIGWINCH, syscall.SIGTERM)
 		os.Stdout.WriteString("ready\n")
@@ -51,7 +51,7 @@ func TestMain(m *testing.M) {
 		bufio.NewReader(out).ReadString('\n')
 		os.Stdout.WriteString(strconv.Itoa(c.Process.Pid) + "\n")
 		<-time.After(time.Hour)
-	case "supervisor": // supervises a command with a stubborn child, to be killed itself
+	case "supervisor": // runs "parent" under Run, for tests that kill the supervisor
 		c := command("parent")
 		c.Stdout = os.Stdout
 		d, _ := time.ParseDuration(os.Getenv("LEASE"))
@@ -88,7 +88,7 @@ func (l *fakeLease) Err() error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.err == nil && !time.Now().Before(l.deadline) {
-		return errors.New("over")
+		return errors.New("lease expired")
 	}
 	return l.err
 }
@@ -108,14 +108,13 @@ func (l *fakeLease) renew(d time.Duration) {
 	l.deadline = time.Now().Add(d)
 }
 
-func command(what string, env ...string) *exec.Cmd {
+func command(behavior string, env ...string) *exec.Cmd {
 	c := exec.Command(os.Args[0])
-	c.Env = append(append(os.Environ(), "COMMAND="+what), env...)
+	c.Env = append(append(os.Environ(), "COMMAND="+behavior), env...)
 	return c
 }
 
-// lines starts reading what the command says. The pipe outlives the command, so a
-// command that says less than was expected would be waited for without end.
+// lines returns a scanner over the command's stdout. The pipe outlives the command, so reads have a deadline.
 func lines(t *testing.T, c *exec.Cmd) *bufio.Scanner {
 	t.Helper()
 	r, w, err := os.Pipe()
@@ -159,9 +158,9 @@ func TestDoesNotStart(t *testing.T) {
 	}
 }
 
-// A command that ignores TERM is dead before the deadline. The lease is short only
-// from when the command is ready: on a busy machine that may take seconds.
-func TestGoneBeforeTheDeadline(t *testing.T) {
+// A command that ignores TERM is killed before the deadline. The lease is shortened only once the command is
+// ready, which can take seconds on a busy machine.
+func TestKilledBeforeDeadline(t *testing.T) {
 	l, c := lease(time.Hour), command("stubborn")
 	out := lines(t, c)
 	began := make(chan bool, 1)
@@ -172,14 +171,14 @@ func TestGoneBeforeTheDeadline(t *testing.T) {
 		t.Errorf("got %+v, %v", res, err)
 	}
 	if !<-began {
-		t.Error("it never began")
+		t.Error("the command did not start")
 	}
 	deadline := l.Deadline()
 	if *long && !ended.Before(deadline) {
-		t.Errorf("it ended %v after the deadline", ended.Sub(deadline))
+		t.Errorf("the command exited %v after the deadline", ended.Sub(deadline))
 	}
 	if early := deadline.Sub(ended); early > 400*time.Millisecond {
-		t.Errorf("it was killed %v before the deadline", early)
+		t.Errorf("the command was killed %v before the deadline, want at most 400ms", early)
 	}
 }
 
@@ -194,7 +193,7 @@ func TestDescendantsAreKilled(t *testing.T) {
 		t.Errorf("got %+v, %v", res, err)
 	}
 	if !<-began {
-		t.Fatal("it never began")
+		t.Fatal("the command did not start")
 	}
 	pid, err := strconv.Atoi(out.Text())
 	if err != nil {
@@ -215,10 +214,10 @@ func TestKillPrecedesDeadline(t *testing.T) {
 	for _, grace := range []time.Duration{0, killLead / 2, 2 * time.Second} {
 		synctest.Test(t, func(t *testing.T) {
 			l := lease(10 * time.Second)
-			o := Options{Grace: grace, Say: t.Logf}
+			o := Options{Grace: grace, Logf: t.Logf}
 			r := &runner{lease: l, o: o, job: job{root: os.Getpid()}, lead: killLead, deadline: l.Deadline()}
 			for r.check(); !r.killed; r.check() {
-				<-time.After(r.next())
+				<-time.After(r.nextCheck())
 			}
 			if left := time.Until(l.Deadline()); left != killLead || r.stop != LeaseEnding {
 				t.Errorf("grace %v: KILL %v before the deadline (%v), want %v", grace, left, r.stop, killLead)
@@ -227,11 +226,10 @@ func TestKillPrecedesDeadline(t *testing.T) {
 	}
 }
 
-// Renewals move the deadline, and nothing is stopped.
 func TestRenewalsKeepItRunning(t *testing.T) {
 	l, c := lease(time.Hour), command("signals")
 	out := lines(t, c)
-	var told []time.Time
+	var reported []time.Time
 	signals := make(chan os.Signal, 1)
 	go func() {
 		out.Scan()
@@ -243,17 +241,16 @@ func TestRenewalsKeepItRunning(t *testing.T) {
 		}
 		signals <- syscall.SIGTERM
 	}()
-	res, err := Run(l, c, Options{Grace: 200 * time.Millisecond, Signals: signals, Renewed: func(d time.Time) { told = append(told, d) }})
+	res, err := Run(l, c, Options{Grace: 200 * time.Millisecond, Signals: signals, Renewed: func(d time.Time) { reported = append(reported, d) }})
 	if err != nil || res.Stop != NotStopped || res.Code != 7 {
 		t.Errorf("got %+v, %v", res, err)
 	}
-	if len(told) < 4 {
-		t.Errorf("told of %d deadlines", len(told))
+	if len(reported) < 4 {
+		t.Errorf("got %d deadlines, want at least 4", len(reported))
 	}
 }
 
-// Every signal reaches the command; what it makes of them is its own affair.
-func TestSignalsArePassedOn(t *testing.T) {
+func TestSignalsAreForwarded(t *testing.T) {
 	c := command("signals")
 	out := lines(t, c)
 	signals := make(chan os.Signal)
@@ -278,8 +275,7 @@ func TestSignalsArePassedOn(t *testing.T) {
 	}
 }
 
-// A lock that was lost early: TERM at once, KILL after the grace, not at the
-// far deadline.
+// A lock lost before its deadline causes TERM immediately and KILL after the grace period.
 func TestLostEarly(t *testing.T) {
 	l, c := lease(time.Hour), command("stubborn")
 	out := lines(t, c)
@@ -291,35 +287,35 @@ func TestLostEarly(t *testing.T) {
 		t.Errorf("got %+v, %v", res, err)
 	}
 	if took < 250*time.Millisecond || *long && took > 3*time.Second {
-		t.Errorf("it took %v with a grace of 300ms", took)
+		t.Errorf("stopping took %v, want about the grace period of 300ms", took)
 	}
 }
 
-// A deadline that has passed when it is first looked at: KILL without TERM.
-func TestPassedAlready(t *testing.T) {
+// A deadline that has passed at startup causes KILL without a grace period.
+func TestDeadlineAlreadyPassed(t *testing.T) {
 	began := time.Now()
 	res, err := Run(lease(-time.Second), command("stubborn"), Options{Grace: 30 * time.Second})
 	if err != nil || res.Stop != LeaseLost || res.Code != 128+9 {
 		t.Errorf("got %+v, %v", res, err)
 	}
 	if took := time.Since(began); took >= 30*time.Second {
-		t.Errorf("it took %v", took)
+		t.Errorf("stopping took %v, want less than the grace period", took)
 	}
 }
 
 func TestMaxHold(t *testing.T) {
-	c := exec.Command("sleep", "600") // TERM ends it, however far it has come
+	c := exec.Command("sleep", "600") // unlike the test binary, sleep dies of TERM even during startup
 	res, err := Run(lease(time.Hour), c, Options{Grace: time.Minute, MaxHold: 100 * time.Millisecond})
 	if err != nil || res.Stop != HeldTooLong || res.Code != 128+15 {
 		t.Errorf("got %+v, %v", res, err)
 	}
 }
 
-// It ended by itself, but the lease was over by then.
+// A command that exits normally after the lease has ended is reported as LeaseLost.
 func TestEndedUnprotected(t *testing.T) {
 	l := lease(time.Hour)
 	l.lose()
-	l.lost = make(chan struct{}) // not told yet
+	l.lost = make(chan struct{}) // Err reports the loss before Lost does
 	res, err := Run(l, command("exit", "STATUS=0"), Options{Grace: 10 * time.Second})
 	if err != nil || res.Stop != LeaseLost || res.Cause == nil {
 		t.Errorf("got %+v, %v", res, err)

@@ -116,7 +116,7 @@ func TestSessionRevokeByIDAndToken(t *testing.T) {
 		if by == "id" {
 			session = row.Holders[0].Session
 		}
-		if _, errs, status := cluster.CLI(t, dev.env(), "session", "revoke", "--reason", "end-to-end test", "--yes", session); status != 0 || !strings.Contains(errs, "1 hold freed") {
+		if _, errs, status := cluster.CLI(t, dev.env(), "session", "revoke", "--reason", "end-to-end test", "--yes", session); status != 0 || !strings.Contains(errs, "1 hold released") {
 			t.Errorf("session revoke by %s: status %d, %s", by, status, errs)
 		}
 		if o := describe(t, dev.http, "cli/whose"); o.text(t, "holder") != "" {

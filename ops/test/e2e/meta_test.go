@@ -31,7 +31,7 @@ func TestMetaShardStopped(t *testing.T) {
 	}
 	o := admin{t, []string{c.GRPC}}
 	const change = "shard balance set --replace-after 11m --yes --request-timeout 2s"
-	o.do(change, "replaced after 11m")
+	o.do(change, "replace-after 11m")
 
 	names := c.NamePerShard("probe/")
 	holder := open(t, "holder", ttl, c.GRPC)

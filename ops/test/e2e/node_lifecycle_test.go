@@ -149,20 +149,20 @@ func TestNodeLifecycle(t *testing.T) {
 	}
 	o.do("hot names --limit 3", "load/")
 
-	o.do("node drain n2 --yes --wait 2m", "n2 can be stopped")
+	o.do("node drain n2 --yes --wait 2m", "n2 is safe to stop")
 	c.Signal(syscall.SIGTERM, n2)
 	if status := n2.Proc.Wait(t, 20*time.Second); status != 0 {
 		t.Errorf("n2 exited with status %d, want 0", status)
 	}
 	c.Restart(n2)
-	o.do("node undrain n2 --yes", "n2 takes part")
+	o.do("node undrain n2 --yes", "n2 is active")
 
-	o.do("node decommission n3 --yes --wait 5m", "n3 has left the cluster")
+	o.do("node decommission n3 --yes --wait 5m", "n3 was removed from the cluster")
 	c.Signal(syscall.SIGTERM, n3)
 	n3.Proc.Wait(t, 20*time.Second)
 
 	replacement := addNode(c, next(), n2.Zone)
-	o.do("shard balance set --replace-after 10s --yes", "replaced after 10s")
+	o.do("shard balance set --replace-after 10s --yes", "replace-after 10s")
 	until("the replacement node to join", replacement.Name, time.Minute, func(n nodeRow) bool { return n.State == "active" })
 	c.Kill(n2)
 	killed := time.Now()
@@ -175,7 +175,7 @@ func TestNodeLifecycle(t *testing.T) {
 		return nil
 	})
 	figure(t, "permanent node loss: replicas per zone restored to %s %v after the kill, with --replace-after 10s", want, time.Since(killed).Round(time.Second))
-	o.do("node replace n2 --by "+replacement.Name+" --yes --wait 2m", "n2 has left the cluster")
+	o.do("node replace n2 --by "+replacement.Name+" --yes --wait 2m", "n2 was removed from the cluster")
 	cluster.Eventually(t, time.Minute, "a healthy cluster", func() error {
 		out, err := o.try("cluster status")
 		if err == nil && !strings.Contains(out, "healthy") {

@@ -36,7 +36,7 @@ func TestRegionsWithoutMeta(t *testing.T) {
 		t.Fatalf("one region would keep a meta quorum despite the kill: %v", voters)
 	}
 	const change = "shard balance set --replace-after 11m --yes --request-timeout 3s"
-	admin{t, w.Endpoints()}.do(change, "replaced after 11m")
+	admin{t, w.Endpoints()}.do(change, "replace-after 11m")
 
 	loads := w.loads(pick(10, 40), ttl)
 	held := map[string][]*mortise.Grant{}

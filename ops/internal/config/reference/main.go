@@ -1,5 +1,4 @@
-// Program reference writes the page of all settings from the comments of the
-// configuration struct.
+// Command reference generates docs/config.md from the comments of config.Config.
 package main
 
 import (

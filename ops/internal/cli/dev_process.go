@@ -1,0 +1,107 @@
+package cli
+
+import (
+	"bytes"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"runtime"
+	"strings"
+	"syscall"
+	"time"
+
+	"github.com/mortise-lock/mortise/ops/internal/loopback"
+)
+
+// startProcesses starts each node as a child process that logs to a file in its directory.
+func (a *app) startProcesses(nodes []*devNode, pprof bool) error {
+	for _, n := range nodes {
+		var err error
+		if n.log, err = os.OpenFile(filepath.Join(n.dir, "server.log"), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600); err != nil {
+			return err
+		}
+		n.cmd = exec.Command(a.Self, "server", "run", "--config", n.file)
+		if pprof {
+			address, err := a.pprofAddress(n.name)
+			if err != nil {
+				return err
+			}
+			// A flag, so that the stored configuration does not enable profiling in later runs.
+			n.cmd.Args = append(n.cmd.Args, "--set", "pprof_listen="+address)
+		}
+		n.cmd.Stderr, n.cmd.Stdout = n.log, n.log
+		n.cmd.SysProcAttr = childAttributes()
+		if err := startChild(n.cmd); err != nil {
+			return fmt.Errorf("node %s: %w", n.name, err)
+		}
+		if err := os.WriteFile(n.loaded.PIDFile, fmt.Appendf(nil, "%d\n", n.cmd.Process.Pid), 0o600); err != nil {
+			return err
+		}
+		fmt.Fprintf(a.Out, "node %s: %s\n", n.name, strings.Join(n.cmd.Args, " "))
+	}
+	return nil
+}
+
+// pprofAddress picks a free address for the named process's pprof listener and prints its URL.
+func (a *app) pprofAddress(process string) (string, error) {
+	at, err := loopback.Addrs(1)
+	if err != nil {
+		return "", err
+	}
+	fmt.Fprintf(a.Out, "pprof %s: http://%s/debug/pprof/\n", process, at[0])
+	return at[0], nil
+}
+
+// startChild starts cmd and reaps it in the background.
+func startChild(cmd *exec.Cmd) error {
+	started := make(chan error)
+	go func() {
+		// Pdeathsig fires when the forking thread exits, so that thread must outlive the child.
+		runtime.LockOSThread()
+		defer runtime.UnlockOSThread()
+		err := cmd.Start()
+		started <- err
+		if err == nil {
+			_ = cmd.Wait() // users may kill nodes, so any exit status is acceptable
+		}
+	}()
+	return <-started
+}
+
+// stopProcesses stops the nodes by their PID files, which also covers manually restarted nodes.
+func stopProcesses(nodes []*devNode) {
+	var left []int
+	for _, n := range nodes {
+		b, err := os.ReadFile(n.loaded.PIDFile)
+		var pid int
+		if err != nil {
+			continue
+		}
+		if _, err := fmt.Sscan(string(b), &pid); err != nil || !runsWithConfig(pid, n.file) {
+			continue
+		}
+		if syscall.Kill(pid, syscall.SIGTERM) == nil {
+			left = append(left, pid)
+		}
+		if n.log != nil {
+			defer n.log.Close()
+		}
+	}
+	deadline := time.Now().Add(15 * time.Second)
+	for _, pid := range left {
+		for syscall.Kill(pid, 0) == nil {
+			if time.Now().After(deadline) {
+				_ = syscall.Kill(pid, syscall.SIGKILL)
+				break
+			}
+			time.Sleep(20 * time.Millisecond)
+		}
+	}
+}
+
+// runsWithConfig reports whether process pid has the config file on its command line. It guards against PID reuse.
+func runsWithConfig(pid int, file string) bool {
+	b, err := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", pid))
+	return err == nil && bytes.Contains(b, []byte(file))
+}

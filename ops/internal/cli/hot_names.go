@@ -1,0 +1,164 @@
+package cli
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
+	"github.com/spf13/cobra"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+)
+
+// hotName is the JSON output for a frequently acquired lock.
+type hotName struct {
+	Name  string `json:"name"`
+	Shard uint32 `json:"shard"`
+	// Leader names the shard's leader, or is empty if it is unknown.
+	Leader string `json:"leader"`
+	// AcquiresPerS is estimated over the last minute. It exceeds the true rate by 0 to ErrorBoundPerS.
+	AcquiresPerS   float64 `json:"acquires_per_s"`
+	ErrorBoundPerS float64 `json:"error_bound_per_s"`
+	// Waiters is the current queue length, or -1 if the shard did not respond.
+	Waiters int64 `json:"waiters"`
+	// Share is the lock's estimated fraction of the shard's acquires, 0 to 1.
+	Share float64 `json:"share"`
+	// Hint suggests a remedy. It may be empty.
+	Hint string `json:"hint"`
+}
+
+// migratingHint replaces the advice to split or isolate while the shard already takes part in a migration.
+const migratingHint = "a migration is in progress: mortise operator ls"
+
+// finerLocksHint warns of the catch in partitioning a hot lock: each new name can have its own holder.
+const finerLocksHint = "use one lock per independent resource (different names do not exclude each other)"
+
+// nameHint suggests a remedy for a hot lock. A lock that dominates its shard can only be isolated; otherwise
+// a split helps.
+func nameHint(m *placementv1.Map, n *placementv1.NameLoad) string {
+	switch {
+	case n.Rate-n.ErrorBound < minHintRate:
+		return ""
+	case isolated(m, n.Shard):
+		return "already isolated; " + finerLocksHint
+	case migrationOf(m, n.Shard) != 0:
+		return migratingHint
+	case minShare(n) >= dominantShare:
+		return "run 'mortise shard isolate " + shellQuote(n.Name) + "', or " + finerLocksHint
+	}
+	return balancerHint(m) + fmt.Sprintf(", or run 'mortise shard split %d'", n.Shard)
+}
+
+// isolated reports whether the shard owns exactly one name hash.
+func isolated(m *placementv1.Map, id uint32) bool {
+	for _, s := range m.GetShards() {
+		if s.Id == id {
+			return len(s.Owns) == 1 && s.Owns[0].HashFirst == s.Owns[0].HashLast
+		}
+	}
+	return false
+}
+
+const (
+	// Limits on the Describe calls that fetch queue lengths.
+	describeTimeout        = time.Second
+	maxConcurrentDescribes = 32
+)
+
+// waiters returns the queue length of each lock, or -1 where it is unavailable. The rates are useful without
+// queue lengths, so it fails only when interrupted.
+func (a *app) waiters(ctx context.Context, of []*placementv1.NameLoad) ([]int64, error) {
+	out := make([]int64, len(of))
+	_, err := call(ctx, a, "hot names", func(ctx context.Context, cc *grpc.ClientConn) (_ struct{}, err error) {
+		var next, responded atomic.Int64
+		var wg sync.WaitGroup
+		for range min(maxConcurrentDescribes, len(of)) {
+			wg.Go(func() {
+				for i := next.Add(1) - 1; i < int64(len(of)); i = next.Add(1) - 1 {
+					one, cancel := context.WithTimeout(ctx, describeTimeout)
+					r, err := lockClient(cc).Describe(one, &lockv1.DescribeRequest{Name: of[i].Name})
+					cancel()
+					if out[i] = -1; err == nil {
+						out[i] = int64(r.Waiters)
+						responded.Add(1)
+					}
+				}
+			})
+		}
+		wg.Wait()
+		if responded.Load() == 0 && len(of) > 0 {
+			err = status.Error(codes.Unavailable, "all Describe calls failed")
+		}
+		return struct{}{}, err
+	})
+	if cliErr, ok := errors.AsType[*Error](err); ok && cliErr.Kind == Interrupted {
+		return nil, err
+	}
+	return out, nil
+}
+
+// hotNameList is the JSON output of hot names.
+type hotNameList struct {
+	Names []hotName `json:"names"`
+}
+
+func newHotNames(a *app) *cobra.Command {
+	var limit uint32
+	c := &cobra.Command{
+		Use:   "names",
+		Short: "List the most frequently acquired locks",
+		Long: example("mortise hot names --limit 50") + `Lists locks by acquires per second over the last minute, busiest first. Rates are
+estimated in bounded memory, so rarely used locks may be missing; 'mortise lock ls'
+lists all locks in use.
+
+  MAX-OVERCOUNT  how far ACQUIRES/S may exceed the true rate (it is never below)
+  WAITERS        current queue length
+  SHARE          the lock's share of its shard's acquires
+  HINT           a suggested remedy
+
+Replacing one lock by N finer-grained locks allows N concurrent holders. That is
+safe only if each protected resource always maps to the same lock name.
+` + exitCodesHelp(69),
+		Args: exactArgs(0, "no arguments"),
+	}
+	a.outputFlags(c)
+	hotLimit(c, &limit)
+	c.RunE = func(cmd *cobra.Command, _ []string) error {
+		if err := checkHotLimit(cmd, limit); err != nil {
+			return err
+		}
+		r, m, err := a.loads(cmd.Context(), "hot names", limit)
+		if err != nil {
+			return err
+		}
+		leaders := map[uint32]string{}
+		for _, s := range r.Shards {
+			if s.LeaderNode != 0 {
+				leaders[s.Shard] = nodeName(m, s.LeaderNode)
+			}
+		}
+		rows := []hotName{}
+		var table [][]string
+		waiters, err := a.waiters(cmd.Context(), r.Names)
+		if err != nil {
+			return err
+		}
+		for i, n := range r.Names {
+			h := hotName{n.Name, n.Shard, leaders[n.Shard], n.Rate, n.ErrorBound, waiters[i], n.Share, nameHint(m, n)}
+			rows = append(rows, h)
+			waits := "-"
+			if h.Waiters >= 0 {
+				waits = fmt.Sprint(h.Waiters)
+			}
+			table = append(table, []string{h.Name, fmt.Sprint(h.Shard), orDash(h.Leader), formatRate(h.AcquiresPerS), formatRate(h.ErrorBoundPerS), waits, fmt.Sprintf("%.0f%%", 100*h.Share), orDash(h.Hint)})
+		}
+		return a.print(hotNameList{Names: rows}, "NAME SHARD LEADER ACQUIRES/S MAX-OVERCOUNT WAITERS SHARE HINT", table)
+	}
+	return a.watchable(c)
+}

@@ -1,0 +1,97 @@
+package cli
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"os"
+	"syscall"
+	"time"
+
+	"github.com/spf13/cobra"
+)
+
+func newLockHold(a *app) *cobra.Command {
+	f := &acquireFlags{}
+	c := &cobra.Command{
+		Use:   "hold NAME",
+		Short: "Hold a lock until end of input or a signal",
+		Long: example(`
+			mortise lock hold invoice/7                  # until Ctrl-D or Ctrl-C
+			sleep 60 | mortise lock hold invoice/7       # for a minute
+			mortise lock hold invoice/7 &                # in a script, until kill $!`) + `Acquires the lock and holds it until standard input is closed or a signal arrives.
+If standard input is /dev/null, as for a background job in a script, only a signal
+releases the lock. Exits with 80 if the lock is lost.
+
+The grant is printed as one JSON line with the keys name, token (the fencing token),
+mode, sequencer, lease_for_ms and pid.
+` + exitCodesHelp(69, 75, 77, 80),
+		Args: exactArgs(1, "one name"),
+	}
+	f.add(c)
+	a.complete(c, a.lockNames)
+	c.RunE = func(cmd *cobra.Command, args []string) error {
+		r, err := f.request(cmd, args[0])
+		if err != nil {
+			return err
+		}
+		return a.lockHold(cmd.Context(), f, r)
+	}
+	return c
+}
+
+// grantLine is the JSON output of lock hold.
+type grantLine struct {
+	Name       string `json:"name"`
+	Token      int64  `json:"token"`
+	Mode       string `json:"mode"`
+	Sequencer  string `json:"sequencer"`
+	LeaseForMS int64  `json:"lease_for_ms"`
+	PID        int    `json:"pid"`
+}
+
+func (a *app) lockHold(ctx context.Context, f *acquireFlags, r lockRequest) error {
+	src, held, err := a.acquireUntilSignal(ctx, f, r)
+	if err != nil {
+		return err
+	}
+	defer a.releaseAndClose(src, held, f.ttl)
+	if err := a.printJSON(grantLine{r.name, int64(held.Token()), held.Mode().String(), held.Sequencer(), time.Until(held.Deadline()).Milliseconds(), os.Getpid()}, ""); err != nil {
+		return &Error{Kind: Failed, Err: err}
+	}
+	input := make(chan struct{})
+	if !isNull(a.In) {
+		go func() {
+			defer close(input)
+			_, _ = io.Copy(io.Discard, a.In)
+		}()
+	}
+	// Poll Err as well, because the timer behind Lost can fire late after a process pause.
+	ticker := time.NewTicker(100 * time.Millisecond)
+	defer ticker.Stop()
+	for {
+		done := false
+		select {
+		case <-input:
+			done = true
+		case s := <-a.Signals:
+			n, ok := s.(syscall.Signal)
+			done = ok && n != syscall.SIGWINCH
+		case <-held.Lost():
+		case <-ticker.C:
+		}
+		if err := held.Err(); err != nil {
+			return &Error{Kind: LockLost, Err: fmt.Errorf("lock %s was lost: %s", r.name, lostText(err)), Next: "mortise lock show " + r.name}
+		}
+		if done {
+			return nil
+		}
+	}
+}
+
+// isNull reports whether f is the null device, whose immediate EOF must not release the lock.
+func isNull(f *os.File) bool {
+	var ok, null syscall.Stat_t
+	return syscall.Fstat(int(f.Fd()), &ok) == nil && syscall.Stat(os.DevNull, &null) == nil &&
+		ok.Mode&syscall.S_IFMT == syscall.S_IFCHR && ok.Rdev == null.Rdev
+}

@@ -1,0 +1,285 @@
+package config
+
+import (
+	"encoding/base64"
+	"encoding/hex"
+	"fmt"
+	"io"
+	"net"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+)
+
+// keyBytes is the length of a cluster key.
+const keyBytes = 32
+
+// maxTokenFloor leaves headroom for tokens to grow while staying below 2^53.
+const maxTokenFloor = 1 << 52
+
+func (l *loader) check() {
+	c := &l.Config
+	c.DataDir, c.ClusterKeyFile = l.resolvePath("data_dir", c.DataDir), l.resolvePath("cluster_key_file", c.ClusterKeyFile)
+	c.PIDFile = l.resolvePath("pid_file", c.PIDFile)
+	if c.Mode == ModeGateway && l.Origin["data_dir"] == "" {
+		c.DataDir = "" // the default directory may belong to a node on the same host
+	}
+	if c.Mode != ModeNode && c.Mode != ModeGateway {
+		l.errorAtSetting("mode", "mode must be node or gateway, got %q", c.Mode)
+	}
+	l.checkOneOf("log.level", c.Log.Level, "debug", "info", "warn", "error")
+	l.checkOneOf("log.format", c.Log.Format, "text", "json")
+	l.checkLabel("region", c.Region, false)
+	l.loadKey()
+	l.checkLimit("limits.streams", c.Limits.Streams, 1_000_000)
+	l.checkLimit("limits.stream_ops", c.Limits.StreamOps, 1_000_000)
+	l.checkLimit("limits.calls", c.Limits.Calls, 1_000_000)
+	l.checkLimit("limits.unary_sessions", c.Limits.UnarySessions, 10_000_000)
+	l.checkLimit("limits.ops", c.Limits.Ops, 10_000_000)
+	l.checkLimit("limits.address_share", c.Limits.AddressShare, 100)
+	if c.TokenFloor > maxTokenFloor {
+		l.errorAtSetting("token_floor", "token_floor must be at most 2^52 (%d), got %d", uint64(maxTokenFloor), c.TokenFloor)
+	}
+	if c.Mode == ModeGateway {
+		l.checkGateway()
+	} else {
+		l.checkNode()
+	}
+	l.checkListeners()
+	for i, h := range c.HTTPHosts {
+		if slices.ContainsFunc(strings.Split(h, "."), func(part string) bool { return !IsLabel(part) }) {
+			l.errorAtSetting("http_hosts", "http_hosts[%d] must be a host name without scheme, port or wildcard, got %q", i, h)
+		}
+	}
+}
+
+func (l *loader) checkNode() {
+	c := &l.Config
+	l.checkLabel("name", c.Name, false)
+	l.checkLabel("zone", c.Zone, true)
+	if c.DataDir == "" {
+		l.errorAtSetting("data_dir", "data_dir must not be empty")
+	}
+	l.checkAdvertised("advertise", c.Advertise, "listen", c.Listen)
+	l.checkAdvertised("gossip.advertise", c.Gossip.Advertise, "gossip.listen", c.Gossip.Listen)
+	for i, a := range c.Gossip.Join {
+		l.checkAddress(fmt.Sprintf("gossip.join[%d]", i), "gossip.join", a)
+	}
+	if l.Origin["gateway.seeds"] != "" {
+		l.errorAtSetting("gateway.seeds", "gateway.seeds is not allowed in mode node; remove it, or set mode: gateway")
+	}
+	if c.Gateway.Enabled {
+		l.checkAdvertised("gateway.advertise", c.Gateway.Advertise, "gateway.grpc", c.Gateway.GRPC)
+		l.checkAdvertised("gateway.http_advertise", c.Gateway.HTTPAdvertise, "gateway.http", c.Gateway.HTTP)
+		if c.Gateway.HTTP == "" && c.Gateway.HTTPAdvertise != "" {
+			l.errorAtSetting("gateway.http_advertise", "gateway.http_advertise requires gateway.http")
+		}
+	} else {
+		for _, p := range []string{"gateway.grpc", "gateway.http", "gateway.advertise", "gateway.http_advertise"} {
+			if l.Origin[p] != "" {
+				l.errorAtSetting(p, "%s requires gateway.enabled (for /metrics without a gateway, use metrics_listen)", p)
+			}
+		}
+	}
+}
+
+func (l *loader) checkGateway() {
+	c := &l.Config
+	if len(c.Gateway.Seeds) == 0 {
+		l.errorAtSetting("gateway.seeds", "gateway.seeds must name the internal address (host:port) of at least one node in mode gateway")
+	}
+	for i, a := range c.Gateway.Seeds {
+		l.checkAddress(fmt.Sprintf("gateway.seeds[%d]", i), "gateway.seeds", a)
+	}
+	if !c.Gateway.Enabled {
+		l.errorAtSetting("gateway.enabled", "gateway.enabled must be true in mode gateway")
+	}
+	for _, p := range []string{"listen", "advertise", "gossip.listen", "gossip.advertise", "gossip.join", "gateway.advertise", "gateway.http_advertise",
+		"zone", "token_floor"} {
+		if l.Origin[p] != "" {
+			l.errorAtSetting(p, "%s is not allowed in mode gateway; remove it, or set mode: node", p)
+		}
+	}
+}
+
+// checkListeners checks the listen addresses for syntax, port conflicts and insecure non-loopback use.
+func (l *loader) checkListeners() {
+	c := &l.Config
+	type listener struct {
+		path, address string
+		emptyOK, on   bool
+	}
+	node := c.Mode != ModeGateway
+	var taken []listener
+	for _, n := range []listener{
+		{"listen", c.Listen, false, node},
+		{"gossip.listen", c.Gossip.Listen, false, node},
+		{"gateway.grpc", c.Gateway.GRPC, false, c.Gateway.Enabled},
+		{"gateway.http", c.Gateway.HTTP, true, c.Gateway.Enabled},
+		{"metrics_listen", c.MetricsListen, true, true},
+		{"pprof_listen", c.PprofListen, true, true},
+	} {
+		if !n.on || (n.emptyOK && n.address == "") || !l.checkAddress(n.path, n.path, n.address) {
+			continue
+		}
+		if i := slices.IndexFunc(taken, func(o listener) bool { return overlap(o.address, n.address) }); i >= 0 {
+			l.errorAtSetting(n.path, "%s is %s, which conflicts with %s (%s); use different ports",
+				n.path, n.address, taken[i].path, taken[i].address)
+		}
+		taken = append(taken, n)
+		if host, _, _ := net.SplitHostPort(n.address); !IsLoopback(host) && !c.Insecure {
+			l.errorAtSetting(n.path, "%s is not a loopback address (%s) and has no TLS, so any client that can connect can acquire and release any lock; "+
+				"listen on 127.0.0.1, or accept the risk with insecure: true (--insecure)", n.path, n.address)
+		}
+	}
+}
+
+// overlap reports whether two valid listen addresses cannot both be bound, without resolving names.
+func overlap(a, b string) bool {
+	split := func(address string) (host, port string) {
+		if host, port, _ = net.SplitHostPort(address); host == "localhost" {
+			host = "127.0.0.1"
+		}
+		return host, port
+	}
+	hostA, portA := split(a)
+	hostB, portB := split(b)
+	return portA == portB && (hostA == hostB || isUnspecified(hostA) || isUnspecified(hostB))
+}
+
+// checkAddress validates a host:port value of the setting at path. name identifies the value in messages.
+func (l *loader) checkAddress(name, path, a string) bool {
+	host, port, err := net.SplitHostPort(a)
+	if err != nil {
+		l.errorAtSetting(path, "%s must be host:port, got %q", name, a)
+		return false
+	}
+	if n, err := strconv.ParseUint(port, 10, 16); err != nil || n == 0 {
+		l.errorAtSetting(path, "%s must have a port from 1 to 65535, got %q", name, a)
+		return false
+	}
+	if host == "" {
+		l.errorAtSetting(path, "%s must include a host; use 0.0.0.0:%s for all interfaces", name, port)
+		return false
+	}
+	return true
+}
+
+// checkAdvertised checks that the advertised address, which defaults to listen, is not a wildcard.
+func (l *loader) checkAdvertised(path, a, listenPath, listen string) {
+	if a != "" {
+		if !l.checkAddress(path, path, a) {
+			return
+		}
+		if host, _, _ := net.SplitHostPort(a); isUnspecified(host) {
+			l.errorAtSetting(path, "%s must be a routable address, got the wildcard %s", path, a)
+		}
+		return
+	}
+	if host, _, err := net.SplitHostPort(listen); err == nil && isUnspecified(host) {
+		l.errorAtSetting(listenPath, "%s is a wildcard address (%s), so %s is required", listenPath, listen, path)
+	}
+}
+
+func isUnspecified(host string) bool {
+	ip := net.ParseIP(host)
+	return ip != nil && ip.IsUnspecified()
+}
+
+// IsLoopback reports whether host is "localhost" or a loopback IP address. It does not resolve names.
+func IsLoopback(host string) bool {
+	ip := net.ParseIP(host)
+	return host == "localhost" || (ip != nil && ip.IsLoopback())
+}
+
+func (l *loader) checkOneOf(path, v string, allowed ...string) {
+	if !slices.Contains(allowed, v) {
+		l.errorAtSetting(path, "%s must be one of %s, got %q%s", path, strings.Join(allowed, ", "), v, didYouMean(v, allowed))
+	}
+}
+
+func (l *loader) checkLimit(path string, v, maximum int) {
+	if v < 1 || v > maximum {
+		l.errorAtSetting(path, "%s must be 1 to %d, got %d", path, maximum, v)
+	}
+}
+
+func (l *loader) checkLabel(path, v string, emptyOK bool) {
+	if v == "" && emptyOK {
+		return
+	}
+	if v == "" {
+		l.errorAtSetting(path, "%s is required: 1 to 64 letters, digits, dots, underscores and hyphens", path)
+		return
+	}
+	if !IsLabel(v) {
+		l.errorAtSetting(path, "%s must be 1 to 64 letters, digits, dots, underscores and hyphens, got %q", path, v)
+	}
+}
+
+// IsLabel reports whether v is a valid node, region or zone name.
+func IsLabel(v string) bool {
+	ok := v != "" && len(v) <= 64
+	for _, r := range v {
+		ok = ok && (r >= 'a' && r <= 'z' || r >= 'A' && r <= 'Z' || r >= '0' && r <= '9' || strings.ContainsRune("._-", r))
+	}
+	return ok
+}
+
+// resolvePath resolves a relative path from the configuration file against that file's directory. Paths from
+// other sources are unchanged.
+func (l *loader) resolvePath(path, v string) string {
+	if v == "" || filepath.IsAbs(v) || l.lines[path] == 0 {
+		return v
+	}
+	return filepath.Join(filepath.Dir(l.name), v)
+}
+
+// loadKey loads the cluster key from cluster_key or cluster_key_file.
+func (l *loader) loadKey() {
+	c := &l.Config
+	switch {
+	case c.ClusterKey != "" && c.ClusterKeyFile != "":
+		l.errorAtSetting("cluster_key", "cluster_key and cluster_key_file are both set; keep one")
+	case c.ClusterKey != "":
+		k, err := ParseKey(c.ClusterKey)
+		if err != nil {
+			l.errorAtSetting("cluster_key", "cluster_key %v", err)
+		}
+		l.Key = k
+	case c.ClusterKeyFile != "":
+		f, err := os.Open(c.ClusterKeyFile)
+		if err != nil {
+			l.errorAtSetting("cluster_key_file", "cannot read cluster_key_file: %v", err)
+			return
+		}
+		defer f.Close()
+		b, err := io.ReadAll(io.LimitReader(f, 1<<10))
+		if err != nil {
+			l.errorAtSetting("cluster_key_file", "cannot read cluster_key_file: %v", err)
+			return
+		}
+		if l.Key, err = ParseKey(strings.TrimSpace(string(b))); err != nil {
+			l.errorAtSetting("cluster_key_file", "the key in %s %v", c.ClusterKeyFile, err)
+		}
+	default:
+		l.errorAtSetting("cluster_key_file", "cluster_key_file is required (or MORTISE_CLUSTER_KEY): a file with 32 bytes in hexadecimal, "+
+			"identical on every node; generate one with: openssl rand -hex 32")
+	}
+}
+
+// ParseKey reads a cluster key: 32 bytes as 64 hexadecimal digits or in base64.
+// The error never contains the key.
+func ParseKey(text string) ([]byte, error) {
+	if b, err := hex.DecodeString(text); err == nil && len(b) == keyBytes {
+		return b, nil
+	}
+	for _, enc := range []*base64.Encoding{base64.StdEncoding, base64.URLEncoding, base64.RawStdEncoding, base64.RawURLEncoding} {
+		if b, err := enc.DecodeString(text); err == nil && len(b) == keyBytes {
+			return b, nil
+		}
+	}
+	return nil, fmt.Errorf("must be %d bytes as %d hexadecimal digits or in base64, got %d characters", keyBytes, 2*keyBytes, len(text))
+}
