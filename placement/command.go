@@ -1,193 +1,267 @@
 package placement
 
 import (
-	"encoding/binary"
+	"errors"
 	"fmt"
 
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
+	"github.com/mortise-lock/mortise/shard"
+	"google.golang.org/protobuf/proto"
 )
 
-// commandFormat is the first byte of every command. A newer format must be
-// told apart from damage, so it is checked before anything else.
-const commandFormat = 1
-
-// MaxCommandBytes bounds one command.
+// MaxCommandBytes bounds the encoded size of a command.
 const MaxCommandBytes = 64 << 10
 
-// Kind is the kind of a command. The numbers are stored in logs: never reuse
-// or renumber one.
-type Kind uint8
-
-// Kinds of commands.
-const (
-	KindUpdateNode      Kind = 1
-	KindAddNode         Kind = 2
-	KindRemoveNode      Kind = 3
-	KindSetNodeState    Kind = 4
-	KindBeginMove       Kind = 5
-	KindEndMove         Kind = 6
-	KindCancelOperator  Kind = 7
-	KindUpdateBalance   Kind = 8
-	KindBeginMigration  Kind = 9
-	KindRecordMigration Kind = 10
-	KindRecoverShard    Kind = 11
-	KindSetPin          Kind = 12
-	KindRemovePin       Kind = 13
-	KindPromotePin      Kind = 14
-	KindEndAssignment   Kind = 15
-)
-
-// Command is one change of the map.
+// Command is one change to the map. A new command needs a message in command.proto and a case in commandFromProto.
 type Command interface {
-	kind() Kind
-	appendTo(dst []byte) []byte
-	// apply changes m, or rejects with a *RuleError and leaves m to be thrown
-	// away. changed false: nothing to do.
+	toProto() *placementv1.Command
+	// apply modifies m and reports whether anything changed. After an error, which is a *RuleError, m must be
+	// discarded.
 	apply(m *mutableMap) (changed bool, err error)
 }
 
-// UpdateNode tells the cluster where a node is now. A nil field stays as it
-// is. Repeating it changes nothing.
-type UpdateNode struct {
-	Node uint64
-	// Address is host:port of the node's internal listener; never empty.
-	Address *string
-	// HTTPAddress is host:port of the node's own gateway's HTTP listener; empty
-	// when it runs none.
-	HTTPAddress *string
-	// GatewayAddress is the same for gRPC.
-	GatewayAddress *string
-	// Zone is 1 to 64 bytes, or empty. Spread is not checked here: the map says
-	// where a node is, and planners put right what follows from it.
-	Zone *string
-}
+// EncodeCommand encodes c deterministically as a log entry. The result is never empty.
+func EncodeCommand(c Command) []byte { return marshal(c.toProto()) }
 
-// EncodeCommand returns the command as the bytes of a log entry.
-func EncodeCommand(c Command) []byte {
-	b := []byte{commandFormat, byte(c.kind())}
-	return c.appendTo(b)
-}
-
-// DecodeCommand reads a command. Every error means that this build can't apply the
-// entry; the host must stop.
+// DecodeCommand decodes a log entry. An error means that the entry is corrupt or was written by a newer build; a
+// replica must then stop rather than skip it.
 func DecodeCommand(data []byte) (Command, error) {
 	if len(data) > MaxCommandBytes {
-		return nil, fmt.Errorf("placement command has %d bytes, at most %d are legal: the log is damaged", len(data), MaxCommandBytes)
+		return nil, fmt.Errorf("placement command has %d bytes, the limit is %d", len(data), MaxCommandBytes)
 	}
-	if len(data) < 2 {
-		return nil, fmt.Errorf("placement command has %d bytes, too few for a format and a kind: the log is damaged", len(data))
+	var msg placementv1.Command
+	if err := proto.Unmarshal(data, &msg); err != nil {
+		return nil, fmt.Errorf("placement command is corrupt: %w", err)
 	}
-	if data[0] != commandFormat {
-		return nil, fmt.Errorf("placement command has format %d, this build knows %d: run the build that wrote it, or a newer one", data[0], commandFormat)
-	}
-	r := &reader{b: data[2:]}
-	var c Command
-	switch k := Kind(data[1]); k {
-	case KindUpdateNode:
-		c = UpdateNode{Node: r.uvarint(), Address: r.optional(), HTTPAddress: r.optional(), GatewayAddress: r.optional(), Zone: r.optional()}
-	case KindAddNode:
-		c = AddNode{
-			Nonce: r.uvarint(), Name: r.string(), Address: r.string(), HTTPAddress: r.string(),
-			GatewayAddress: r.string(), Region: r.string(), Zone: r.string(),
-		}
-	case KindRemoveNode:
-		c = RemoveNode{Node: r.uvarint()}
-	case KindSetNodeState:
-		c = SetNodeState{Node: r.uvarint(), State: placementv1.NodeState(r.uint32())}
-	case KindBeginMove:
-		c = BeginMove{
-			Shard: r.uint32(), Leave: r.uvarints(), Join: r.uvarints(),
-			Reason: r.string(), By: r.string(), StartedUnixMS: r.uvarint(),
-		}
-	case KindEndMove:
-		c = EndMove{Operator: r.uvarint(), Gone: r.uvarints()}
-	case KindCancelOperator:
-		c = CancelOperator{Operator: r.uvarint(), Reason: r.string()}
-	case KindUpdateBalance:
-		c = UpdateBalance{
-			PausedBy: r.optional(), PauseReason: r.optional(), ReplaceAfterMS: r.optionalUvarint(),
-			IncomingPerNode: r.optionalUvarint(), OperatorsInAll: r.optionalUvarint(), Replicas: r.optionalUvarint(),
-		}
-	case KindBeginMigration:
-		c = BeginMigration{
-			Kind: placementv1.MigrationKind(r.uint32()), From: r.uint32(), To: r.uint32(), Names: r.selectors(), Founder: r.uvarint(),
-			Reason: r.string(), By: r.string(), StartedUnixMS: r.uvarint(),
-		}
-	case KindRecordMigration:
-		c = RecordMigration{Migration: r.uvarint(), Moved: r.selectors(), Over: r.set()}
-	case KindRecoverShard:
-		c = RecoverShard{Shard: r.uint32(), Replica: r.uvarint()}
-	case KindSetPin:
-		c = SetPin{Prefix: r.string(), Region: r.string(), Fallbacks: r.optionalStrings(), Automatic: r.optionalBool(), By: r.string(), Reason: r.string()}
-	case KindRemovePin:
-		c = RemovePin{Prefix: r.string()}
-	case KindPromotePin:
-		p := PromotePin{Prefix: r.string(), Region: r.string()}
-		for range r.count() {
-			p.From = append(p.From, r.uint32())
-		}
-		p.By, p.Reason = r.string(), r.string()
-		c = p
-	case KindEndAssignment:
-		c = EndAssignment{Shard: r.uint32(), Assignment: r.uvarint()}
-	default:
-		return nil, fmt.Errorf("placement command has unknown kind %d: run the build that wrote it, or a newer one", k)
-	}
-	if r.bad || len(r.b) != 0 {
-		return nil, fmt.Errorf("placement command of kind %d is malformed: the log is damaged", data[1])
+	// The conversion drops unknown fields at any depth, which shrinks the encoding. Sizes are compared rather than
+	// bytes because protobuf does not guarantee the same field order across versions.
+	c := commandFromProto(&msg)
+	if c == nil || proto.Size(c.toProto()) != len(data) {
+		return nil, errors.New("placement command has unknown or redundant fields: run the build that wrote it, or a newer one")
 	}
 	return c, nil
 }
 
-func (UpdateNode) kind() Kind { return KindUpdateNode }
-
-func (c UpdateNode) appendTo(dst []byte) []byte {
-	dst = binary.AppendUvarint(dst, c.Node)
-	dst = appendOptional(dst, c.Address)
-	dst = appendOptional(dst, c.HTTPAddress)
-	dst = appendOptional(dst, c.GatewayAddress)
-	return appendOptional(dst, c.Zone)
+// commandFromProto converts msg, or returns nil if its kind is unknown.
+func commandFromProto(msg *placementv1.Command) Command {
+	switch kind := msg.Kind.(type) {
+	case *placementv1.Command_UpdateNode:
+		c := kind.UpdateNode
+		return UpdateNode{
+			Node: c.Node, Address: c.Address, HTTPAddress: c.HttpAddress,
+			GatewayAddress: c.GatewayAddress, Zone: c.Zone,
+		}
+	case *placementv1.Command_AddNode:
+		c := kind.AddNode
+		return AddNode{
+			Nonce: c.Nonce, Name: c.Name, Address: c.Address,
+			HTTPAddress: c.HttpAddress, GatewayAddress: c.GatewayAddress, Region: c.Region,
+			Zone: c.Zone,
+		}
+	case *placementv1.Command_RemoveNode:
+		c := kind.RemoveNode
+		return RemoveNode{Node: c.Node}
+	case *placementv1.Command_SetNodeState:
+		c := kind.SetNodeState
+		return SetNodeState{Node: c.Node, State: c.State}
+	case *placementv1.Command_BeginMove:
+		c := kind.BeginMove
+		return BeginMove{
+			Shard: c.Shard, Leave: c.RemoveReplicas, Join: c.AddNodes,
+			By: c.Actor, Reason: c.Reason, StartedUnixMS: c.StartedUnixMs,
+		}
+	case *placementv1.Command_EndMove:
+		c := kind.EndMove
+		return EndMove{Operator: c.Operator, Gone: c.RemovedReplicas}
+	case *placementv1.Command_CancelOperator:
+		c := kind.CancelOperator
+		return CancelOperator{Operator: c.Operator, Reason: c.Reason}
+	case *placementv1.Command_UpdateBalance:
+		c := kind.UpdateBalance
+		return UpdateBalance{
+			PausedBy: c.PausedBy, PauseReason: c.PauseReason, ReplaceAfterMS: c.ReplaceAfterMs,
+			IncomingPerNode: c.MaxIncomingPerNode, OperatorsInAll: c.MaxOperators, Replicas: c.Replicas,
+		}
+	case *placementv1.Command_BeginMigration:
+		c := kind.BeginMigration
+		return BeginMigration{
+			Kind: c.Kind, From: c.FromShard, To: c.ToShard,
+			Names: selectorsFromProto(c.Names), Founder: c.BootstrapNode, By: c.Actor,
+			Reason: c.Reason, StartedUnixMS: c.StartedUnixMs,
+		}
+	case *placementv1.Command_RecordMigration:
+		c := kind.RecordMigration
+		return RecordMigration{
+			Migration: c.Migration, Moved: selectorsFromProto(c.Moved), Over: c.Completed,
+		}
+	case *placementv1.Command_RecoverShard:
+		c := kind.RecoverShard
+		return RecoverShard{Shard: c.Shard, Replica: c.Replica}
+	case *placementv1.Command_SetPin:
+		c := kind.SetPin
+		return SetPin{
+			Prefix: c.Prefix, Region: c.Region, Fallbacks: regionsFromProto(c.Fallbacks),
+			Automatic: c.Automatic, By: c.Actor, Reason: c.Reason,
+		}
+	case *placementv1.Command_RemovePin:
+		c := kind.RemovePin
+		return RemovePin{Prefix: c.Prefix}
+	case *placementv1.Command_PromotePin:
+		c := kind.PromotePin
+		return PromotePin{
+			Prefix: c.Prefix, Region: c.Region, From: c.FromShards,
+			By: c.Actor, Reason: c.Reason,
+		}
+	case *placementv1.Command_EndAssignment:
+		c := kind.EndAssignment
+		return EndAssignment{Shard: c.Shard, Assignment: c.Assignment}
+	}
+	return nil
 }
 
-func (c UpdateNode) apply(m *mutableMap) (bool, error) {
-	n := m.node(c.Node)
-	if n == nil {
-		return false, noSuchNode(c.Node)
+func (c UpdateNode) toProto() *placementv1.Command {
+	return &placementv1.Command{Kind: &placementv1.Command_UpdateNode{
+		UpdateNode: &placementv1.UpdateNodeCommand{
+			Node: c.Node, Address: c.Address, HttpAddress: c.HTTPAddress,
+			GatewayAddress: c.GatewayAddress, Zone: c.Zone,
+		},
+	}}
+}
+
+func (c AddNode) toProto() *placementv1.Command {
+	return &placementv1.Command{Kind: &placementv1.Command_AddNode{
+		AddNode: &placementv1.AddNodeCommand{
+			Nonce: c.Nonce, Name: c.Name, Address: c.Address,
+			HttpAddress: c.HTTPAddress, GatewayAddress: c.GatewayAddress, Region: c.Region,
+			Zone: c.Zone,
+		},
+	}}
+}
+
+func (c RemoveNode) toProto() *placementv1.Command {
+	return &placementv1.Command{Kind: &placementv1.Command_RemoveNode{
+		RemoveNode: &placementv1.RemoveNodeCommand{Node: c.Node},
+	}}
+}
+
+func (c SetNodeState) toProto() *placementv1.Command {
+	return &placementv1.Command{Kind: &placementv1.Command_SetNodeState{
+		SetNodeState: &placementv1.SetNodeStateCommand{Node: c.Node, State: c.State},
+	}}
+}
+
+func (c BeginMove) toProto() *placementv1.Command {
+	return &placementv1.Command{Kind: &placementv1.Command_BeginMove{
+		BeginMove: &placementv1.BeginMoveCommand{
+			Shard: c.Shard, RemoveReplicas: c.Leave, AddNodes: c.Join,
+			Actor: c.By, Reason: c.Reason, StartedUnixMs: c.StartedUnixMS,
+		},
+	}}
+}
+
+func (c EndMove) toProto() *placementv1.Command {
+	return &placementv1.Command{Kind: &placementv1.Command_EndMove{
+		EndMove: &placementv1.EndMoveCommand{Operator: c.Operator, RemovedReplicas: c.Gone},
+	}}
+}
+
+func (c CancelOperator) toProto() *placementv1.Command {
+	return &placementv1.Command{Kind: &placementv1.Command_CancelOperator{
+		CancelOperator: &placementv1.CancelOperatorCommand{Operator: c.Operator, Reason: c.Reason},
+	}}
+}
+
+func (c UpdateBalance) toProto() *placementv1.Command {
+	return &placementv1.Command{Kind: &placementv1.Command_UpdateBalance{
+		UpdateBalance: &placementv1.UpdateBalanceCommand{
+			PausedBy: c.PausedBy, PauseReason: c.PauseReason, ReplaceAfterMs: c.ReplaceAfterMS,
+			MaxIncomingPerNode: c.IncomingPerNode, MaxOperators: c.OperatorsInAll, Replicas: c.Replicas,
+		},
+	}}
+}
+
+func (c BeginMigration) toProto() *placementv1.Command {
+	return &placementv1.Command{Kind: &placementv1.Command_BeginMigration{
+		BeginMigration: &placementv1.BeginMigrationCommand{
+			Kind: c.Kind, FromShard: c.From, ToShard: c.To,
+			Names: selectorsToProto(c.Names), BootstrapNode: c.Founder, Actor: c.By,
+			Reason: c.Reason, StartedUnixMs: c.StartedUnixMS,
+		},
+	}}
+}
+
+func (c RecordMigration) toProto() *placementv1.Command {
+	return &placementv1.Command{Kind: &placementv1.Command_RecordMigration{
+		RecordMigration: &placementv1.RecordMigrationCommand{
+			Migration: c.Migration, Moved: selectorsToProto(c.Moved), Completed: c.Over,
+		},
+	}}
+}
+
+func (c RecoverShard) toProto() *placementv1.Command {
+	return &placementv1.Command{Kind: &placementv1.Command_RecoverShard{
+		RecoverShard: &placementv1.RecoverShardCommand{Shard: c.Shard, Replica: c.Replica},
+	}}
+}
+
+func (c SetPin) toProto() *placementv1.Command {
+	return &placementv1.Command{Kind: &placementv1.Command_SetPin{
+		SetPin: &placementv1.SetPinCommand{
+			Prefix: c.Prefix, Region: c.Region, Fallbacks: regionsToProto(c.Fallbacks),
+			Automatic: c.Automatic, Actor: c.By, Reason: c.Reason,
+		},
+	}}
+}
+
+func (c RemovePin) toProto() *placementv1.Command {
+	return &placementv1.Command{Kind: &placementv1.Command_RemovePin{
+		RemovePin: &placementv1.RemovePinCommand{Prefix: c.Prefix},
+	}}
+}
+
+func (c PromotePin) toProto() *placementv1.Command {
+	return &placementv1.Command{Kind: &placementv1.Command_PromotePin{
+		PromotePin: &placementv1.PromotePinCommand{
+			Prefix: c.Prefix, Region: c.Region, FromShards: c.From,
+			Actor: c.By, Reason: c.Reason,
+		},
+	}}
+}
+
+func (c EndAssignment) toProto() *placementv1.Command {
+	return &placementv1.Command{Kind: &placementv1.Command_EndAssignment{
+		EndAssignment: &placementv1.EndAssignmentCommand{Shard: c.Shard, Assignment: c.Assignment},
+	}}
+}
+
+func selectorsToProto(list []shard.Selector) (out []*placementv1.CommandSelector) {
+	for _, s := range list {
+		out = append(out, &placementv1.CommandSelector{
+			Prefix: s.Prefix, Excluded: s.Excluded, HashFirst: s.HashFirst, HashLast: s.HashLast,
+		})
 	}
-	changed := false
-	set := func(dst *string, v *string) {
-		if v != nil && *v != *dst {
-			*dst, changed = *v, true
-		}
+	return out
+}
+
+func selectorsFromProto(list []*placementv1.CommandSelector) (out []shard.Selector) {
+	for _, s := range list {
+		out = append(out, shard.Selector{
+			Prefix: s.Prefix, Excluded: s.Excluded, HashFirst: s.HashFirst, HashLast: s.HashLast,
+		})
 	}
-	if c.Address != nil {
-		if err := checkAddress("address", *c.Address, false); err != nil {
-			return false, err
-		}
-		for _, o := range m.Nodes {
-			if o.Id != c.Node && o.Address == *c.Address {
-				return false, &RuleError{Field: "address", Rule: fmt.Sprintf("must be unique; %s is that of node %s", *c.Address, o.Name)}
-			}
-		}
+	return out
+}
+
+func regionsToProto(regions []string) *placementv1.CommandRegions {
+	if regions == nil {
+		return nil
 	}
-	if c.HTTPAddress != nil {
-		if err := checkAddress("http_address", *c.HTTPAddress, true); err != nil {
-			return false, err
-		}
+	return &placementv1.CommandRegions{Regions: regions}
+}
+
+func regionsFromProto(msg *placementv1.CommandRegions) []string {
+	if msg == nil {
+		return nil
 	}
-	if c.GatewayAddress != nil {
-		if err := checkAddress("gateway_address", *c.GatewayAddress, true); err != nil {
-			return false, err
-		}
-	}
-	if c.Zone != nil {
-		if err := checkLabel("zone", *c.Zone, true); err != nil {
-			return false, err
-		}
-	}
-	set(&n.Address, c.Address)
-	set(&n.HttpAddress, c.HTTPAddress)
-	set(&n.GatewayAddress, c.GatewayAddress)
-	set(&n.Zone, c.Zone)
-	return changed, nil
+	return append([]string{}, msg.Regions...) // non-nil even if empty
 }

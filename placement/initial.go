@@ -2,7 +2,6 @@ package placement
 
 import (
 	"cmp"
-	"fmt"
 	"math"
 	"math/bits"
 	"slices"
@@ -26,15 +25,14 @@ func DefaultShards(nodes []NodeInfo) int {
 	return min(max(4, 2*largest), MaxShardsPerRegion)
 }
 
-// NodeInfo is one node that joined before the cluster exists.
+// NodeInfo describes an initial node of a cluster.
 type NodeInfo struct {
-	// ID is the node's own id, 1 or more. Unset on all of them: ids are given
-	// from 1 in order of name.
+	// ID is at least 1. If it is 0 on all nodes, IDs are assigned from 1 in order of name.
 	ID uint64
 	// Name is unique in the cluster.
 	Name string
-	// Address is host:port of the internal listener; HTTPAddress and
-	// GatewayAddress those of its own gateway, empty if it runs none.
+	// Address is host:port of the internal listener. HTTPAddress and GatewayAddress belong to the embedded
+	// gateway and are empty if there is none.
 	Address        string
 	HTTPAddress    string
 	GatewayAddress string
@@ -43,32 +41,25 @@ type NodeInfo struct {
 	Zone string
 }
 
-// InitialMap plans a new cluster: the meta shard, and shards lock shards per
-// region over that region's nodes. The same arguments give the same map, in
-// whatever order the nodes come.
+// InitialMap lays out a new cluster: the meta shard and the given number of lock shards per region. The
+// result is deterministic and independent of the order of nodes.
 //
-// Replicas per shard: five where five nodes can be chosen such that no zone
-// has more than two of them, else three such that no zone has more than one,
-// else, on a single node, one. A region with two nodes is rejected: two
-// replicas are lost to service with either node, so they are worse than one.
-// So are two zones: no odd number of replicas over two zones survives the loss
-// of either. Where all nodes of a region name the same zone, or none, zones
-// are taken as unknown and replicas spread over nodes only. The replicas
-// argument (see CheckReplicas) caps the count for lock shards.
+// A shard gets five replicas if they fit with at most two per zone, otherwise three with one per zone, or one
+// in a single-node region. A region with two nodes or two zones is rejected, because no layout keeps a quorum
+// after losing either one. If all nodes of a region have the same zone or none, replicas are spread over
+// nodes only. The replicas argument (see CheckReplicas) caps the count for lock shards.
 //
-// Each shard's first replica is its prospective leader (PreferredLeader):
-// those are spread so that no two nodes of a region differ by more than one
-// where the replicas allow it.
+// Each shard's first replica is its PreferredLeader. Leader counts within a region differ by at most one
+// where the replica layout allows it.
 //
-// Names: the shards of the home region of the empty prefix (the region of the
-// first node by name) own equal parts of the hash range; shards of
-// other regions own nothing until a pin moves names there.
+// The empty prefix is pinned to the region of the first node by name, whose shards own equal hash ranges.
+// Shards in other regions own nothing until a pin moves names there.
 func InitialMap(clusterID string, nodes []NodeInfo, shards, replicas int) (*placementv1.Map, error) {
 	if err := CheckReplicas(uint64(replicas)); err != nil {
 		return nil, err
 	}
 	if shards < 1 || shards > MaxShardsPerRegion {
-		return nil, &RuleError{"shards", fmt.Sprintf("must be 1 to %d per region, not %d", MaxShardsPerRegion, shards)}
+		return nil, ruleErrorf("shards", "must be 1 to %d per region, not %d", MaxShardsPerRegion, shards)
 	}
 	sorted, err := orderNodes(nodes)
 	if err != nil {
@@ -95,8 +86,7 @@ func InitialMap(clusterID string, nodes []NodeInfo, shards, replicas int) (*plac
 	home := sorted[0].Region
 	slices.Sort(regions)
 
-	// The meta shard's replicas spread over regions first, so its factor is
-	// found over all nodes.
+	// The meta shard spans regions, so its replication factor depends on all nodes.
 	factor, capacity, err := metaFactor(sorted)
 	if err != nil {
 		return nil, err
@@ -127,8 +117,8 @@ func InitialMap(clusterID string, nodes []NodeInfo, shards, replicas int) (*plac
 	return m, nil
 }
 
-// PreferredLeader returns the node that should lead the shard at first: that
-// of its first voter. 0 if it has none.
+// PreferredLeader returns the node of the shard's first voter, which should be its initial leader, or 0 if it
+// has no voter.
 func PreferredLeader(s *placementv1.Shard) uint64 {
 	for _, r := range s.GetReplicas() {
 		if !r.Learner {
@@ -138,13 +128,13 @@ func PreferredLeader(s *placementv1.Shard) uint64 {
 	return 0
 }
 
-// orderNodes checks the nodes and returns them in order of name, with ids.
+// orderNodes validates the nodes, sorts them by name and assigns missing IDs.
 func orderNodes(nodes []NodeInfo) ([]NodeInfo, error) {
 	if len(nodes) == 0 {
 		return nil, &RuleError{"nodes", "must be at least one"}
 	}
 	if len(nodes) > MaxNodes {
-		return nil, &RuleError{"nodes", fmt.Sprintf("must be at most %d, not %d", MaxNodes, len(nodes))}
+		return nil, ruleErrorf("nodes", "must be at most %d, not %d", MaxNodes, len(nodes))
 	}
 	sorted := slices.Clone(nodes)
 	slices.SortFunc(sorted, func(a, b NodeInfo) int { return strings.Compare(a.Name, b.Name) })
@@ -154,18 +144,18 @@ func orderNodes(nodes []NodeInfo) ([]NodeInfo, error) {
 			return nil, err
 		}
 		if i > 0 && n.Name == sorted[i-1].Name {
-			return nil, &RuleError{"nodes", fmt.Sprintf("must have unique names; two are called %q", n.Name)}
+			return nil, ruleErrorf("nodes", "must have unique names; two are called %q", n.Name)
 		}
 		if n.ID != 0 {
 			named++
 			if n.ID == math.MaxUint64 || ids[n.ID] != "" {
-				return nil, &RuleError{"nodes", fmt.Sprintf("must have unique ids; %s and %s both have %d", ids[n.ID], n.Name, n.ID)}
+				return nil, ruleErrorf("nodes", "must have unique ids; %s and %s both have %d", ids[n.ID], n.Name, n.ID)
 			}
 			ids[n.ID] = n.Name
 		}
 	}
 	if named != 0 && named != len(sorted) {
-		return nil, &RuleError{"nodes", "must have an id each, or none must have one"}
+		return nil, &RuleError{"nodes", "must have an id each or no ids at all"}
 	}
 	if named == 0 {
 		for i := range sorted {
@@ -175,7 +165,7 @@ func orderNodes(nodes []NodeInfo) ([]NodeInfo, error) {
 	return sorted, nil
 }
 
-// hashRange is the i-th of n equal parts of the hash space.
+// hashRange returns the inclusive bounds of the i-th of n equal parts of the hash space.
 func hashRange(i, n int) (first, last uint64) {
 	bound := func(i int) uint64 {
 		q, _ := bits.Div64(uint64(i), 0, uint64(n))

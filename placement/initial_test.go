@@ -20,7 +20,7 @@ var rewrite = flag.Bool("rewrite", false, "rewrite the golden files of this pack
 
 const testCluster = "00112233445566778899aabbccddeeff"
 
-// zonesOf makes nodes n1, n2, … of one region, one per zone named.
+// zonesOf returns one node in region for each listed zone.
 func zonesOf(region string, zones ...string) []NodeInfo {
 	var nodes []NodeInfo
 	for i, z := range zones {
@@ -34,8 +34,7 @@ func zonesOf(region string, zones ...string) []NodeInfo {
 	return nodes
 }
 
-// TestInitialMapGolden compares whole maps, drawn as text, with those that
-// were reviewed. go test ./placement -rewrite writes them anew.
+// TestInitialMapGolden compares initial maps with golden files, which -rewrite updates.
 func TestInitialMapGolden(t *testing.T) {
 	for _, c := range []struct {
 		name   string
@@ -76,7 +75,7 @@ func TestInitialMapGolden(t *testing.T) {
 	}
 }
 
-// draw writes a map as text: all of it, the prospective leader starred.
+// draw formats a map as text, with a star on each preferred leader.
 func draw(m *placementv1.Map) string {
 	var b bytes.Buffer
 	fmt.Fprintf(&b, "cluster %s generation %d next node %d shard %d replica %d\n", m.ClusterId, m.Generation, m.NextNodeId, m.NextShardId, m.NextReplicaId)
@@ -124,7 +123,7 @@ func TestInitialMapRejects(t *testing.T) {
 		want   string
 	}{
 		{"none", nil, 16, "nodes must be at least one"},
-		{"two nodes", zonesOf("eu", "a", "b"), 16, "nodes must be 1, or 3 and more"},
+		{"two nodes", zonesOf("eu", "a", "b"), 16, "nodes must number 1 or at least 3"},
 		{"two zones", zonesOf("eu", "a", "b", "a"), 16, "at least three zones"},
 		{"some zones unset", zonesOf("eu", "a", "b", ""), 16, "on every node"},
 		{"no shards", zonesOf("eu", "a", "b", "c"), 0, "shards must be 1 to 4096"},
@@ -149,8 +148,8 @@ func TestInitialMapRejects(t *testing.T) {
 	}
 }
 
-// TestInitialMapProperties: for any legal cluster the map is valid, covers the
-// hash space once, spreads as promised and is as even as its shape allows.
+// TestInitialMapProperties checks that the initial map of any valid topology covers the hash space once,
+// tolerates a zone failure and is balanced.
 func TestInitialMapProperties(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		perZone := rapid.IntRange(1, 5).Draw(t, "nodes per zone")
@@ -174,7 +173,7 @@ func TestInitialMapProperties(t *testing.T) {
 		shuffled := rapid.Permutation(nodes).Draw(t, "order")
 		again, err := InitialMap(testCluster, shuffled, shards, 0)
 		if err != nil || !proto.Equal(m, again) {
-			t.Fatalf("another order of the same nodes gives another map (%v)", err)
+			t.Fatalf("the map depends on the order of nodes (error: %v)", err)
 		}
 		checkSpread(t, m)
 		checkCoverage(t, m)
@@ -204,8 +203,7 @@ func gap(m *placementv1.Map, count map[uint64]int) int {
 	return hi - lo
 }
 
-// checkSpread: no zone holds so many replicas of a shard that the others are
-// no majority.
+// checkSpread verifies that every shard keeps a quorum after losing any one zone.
 func checkSpread(t *rapid.T, m *placementv1.Map) {
 	zone := make(map[uint64]string)
 	for _, n := range m.Nodes {
@@ -224,8 +222,8 @@ func checkSpread(t *rapid.T, m *placementv1.Map) {
 	}
 }
 
-// checkCoverage: the lock shards' hash ranges follow each other from 0 to the
-// top, and differ in size by at most one.
+// checkCoverage verifies that the lock shards partition the hash space into ranges whose sizes differ by at
+// most one.
 func checkCoverage(t *rapid.T, m *placementv1.Map) {
 	next, smallest, largest := uint64(0), uint64(math.MaxUint64), uint64(0)
 	for i, s := range m.Shards[1:] {

@@ -14,13 +14,13 @@ import (
 
 // Errors of Restore.
 var (
-	// ErrCorrupt: the snapshot's bytes are not what was written.
+	// ErrCorrupt means that the snapshot failed its checksum or validation.
 	ErrCorrupt = errors.New("placement: snapshot is corrupt")
-	// ErrNewerFormat: a newer build wrote the snapshot.
+	// ErrNewerFormat means that a newer build wrote the snapshot.
 	ErrNewerFormat = errors.New("placement: snapshot was written by a newer build")
 )
 
-// MaxSnapshotBytes bounds what Restore reads.
+// MaxSnapshotBytes is the size of the largest snapshot that Restore accepts.
 const MaxSnapshotBytes = 64 << 20
 
 const (
@@ -30,26 +30,24 @@ const (
 	snapshotTail   = 8
 )
 
-// Machine is the replicated state of the meta shard. Not safe for concurrent
-// use; the maps that it returns are, because nobody changes them.
+// Machine is the meta shard's state machine. It is not safe for concurrent use, but the maps it returns are
+// immutable and may be shared.
 type Machine struct {
 	applied uint64
 	m       *placementv1.Map
 }
 
-// Result is what applying one entry did.
+// Result is the result of applying one entry.
 type Result struct {
-	// Map is the map after the entry. The same pointer as before when nothing
-	// changed.
+	// Map is the map after the entry. The pointer changes only if Changed is set.
 	Map *placementv1.Map
 	// Changed is set when the entry made a new generation.
 	Changed bool
-	// Rejected is a *RuleError when the command breaks a rule; nothing changed.
+	// Rejected is a *RuleError if the command failed validation and had no effect.
 	Rejected error
 }
 
-// NewMachine starts from a map that is contained in everything up to index
-// applied. The caller gives m up.
+// NewMachine returns a machine whose state at index applied is m. It takes ownership of m.
 func NewMachine(m *placementv1.Map, applied uint64) (*Machine, error) {
 	if err := Validate(m); err != nil {
 		return nil, err
@@ -57,14 +55,14 @@ func NewMachine(m *placementv1.Map, applied uint64) (*Machine, error) {
 	return &Machine{applied: applied, m: m}, nil
 }
 
-// Map returns the present map. It is shared: never change it.
+// Map returns the current map, which must not be modified.
 func (m *Machine) Map() *placementv1.Map { return m.m }
 
 // Applied returns the index of the last applied entry.
 func (m *Machine) Applied() uint64 { return m.applied }
 
-// Apply applies one entry; index must follow Applied. Empty data is raft's own
-// entry and changes nothing. An error means that this replica can't go on.
+// Apply applies the entry at index, which must be Applied()+1. Empty data is a no-op. An error is fatal for
+// the replica.
 func (m *Machine) Apply(index, term uint64, data []byte) (Result, error) {
 	if index != m.applied+1 {
 		return Result{}, fmt.Errorf("placement: entry %d of term %d does not follow applied index %d", index, term, m.applied)
@@ -86,8 +84,8 @@ func (m *Machine) Apply(index, term uint64, data []byte) (Result, error) {
 	return Result{Map: m.m, Changed: true}, nil
 }
 
-// Preview returns the map to which a command leads, or the same one if there is
-// nothing to do. The error is a *RuleError: the command would be rejected.
+// Preview returns the map that applying c would produce, or m itself if c is a no-op. It returns a *RuleError
+// if c would be rejected.
 func Preview(m *placementv1.Map, c Command) (*placementv1.Map, error) {
 	next := edit(m)
 	changed, err := c.apply(next)
@@ -95,15 +93,15 @@ func Preview(m *placementv1.Map, c Command) (*placementv1.Map, error) {
 		return m, err
 	}
 	next.Generation++
-	// Most commands can't lead from a valid map to an invalid one; rejecting alike on
-	// every replica is safe all the same.
+	// Validate catches violations that the command did not check. It is deterministic, so all replicas reject
+	// alike.
 	if err := Validate(next.Map); err != nil {
 		return m, err
 	}
 	return next.Map, nil
 }
 
-// Hash is equal on replicas with equal Applied.
+// Hash returns a hash of the state. It is equal on replicas with the same applied index.
 func (m *Machine) Hash() uint64 {
 	var d xxhash.Digest
 	d.Reset()
@@ -114,23 +112,22 @@ func (m *Machine) Hash() uint64 {
 	return d.Sum64()
 }
 
-// Snapshot is the machine's state at one index. Safe to write on another
-// goroutine while the machine goes on.
+// Snapshot is the machine's state at one index. It may be written concurrently with Apply.
 type Snapshot struct {
 	applied uint64
 	m       *placementv1.Map
 }
 
-// Snapshot returns the state as it is now; it costs nothing.
+// Snapshot returns the current state in constant time.
 func (m *Machine) Snapshot() *Snapshot { return &Snapshot{m.applied, m.m} }
 
-// Index is the index of the last entry contained.
+// Index returns the index of the last entry that the snapshot includes.
 func (s *Snapshot) Index() uint64 { return s.applied }
 
-// Close frees nothing; it is there for symmetry with a lock shard's snapshot.
+// Close is a no-op that gives Snapshot the same interface as a lock shard's snapshot.
 func (s *Snapshot) Close() {}
 
-// Bytes returns the snapshot in the format of doc.go.
+// Bytes encodes the snapshot in the format given in the package comment.
 func (s *Snapshot) Bytes() []byte {
 	body := marshal(s.m)
 	b := make([]byte, 0, snapshotHead+len(body)+snapshotTail)
@@ -148,8 +145,7 @@ func (s *Snapshot) WriteTo(w io.Writer) (int64, error) {
 	return int64(n), err
 }
 
-// Restore reads a snapshot to its end. The error is, or wraps, ErrCorrupt or
-// ErrNewerFormat, or is that of r; nothing is ever half loaded.
+// Restore reads a snapshot until EOF. An error wraps ErrCorrupt or ErrNewerFormat, or comes from r.
 func Restore(r io.Reader) (*Machine, error) {
 	b, err := io.ReadAll(io.LimitReader(r, MaxSnapshotBytes+1))
 	if err != nil {
@@ -162,22 +158,22 @@ func Restore(r io.Reader) (*Machine, error) {
 	case len(b) > MaxSnapshotBytes:
 		return corrupt("more than %d bytes", MaxSnapshotBytes)
 	case len(b) < snapshotHead+snapshotTail:
-		return corrupt("%d bytes are too few", len(b))
+		return corrupt("truncated to %d bytes", len(b))
 	case !bytes.HasPrefix(b, []byte(snapshotMagic)):
-		return corrupt("it does not begin with %s", snapshotMagic)
+		return corrupt("missing magic %s", snapshotMagic)
 	}
 	content, sum := b[:len(b)-snapshotTail], binary.BigEndian.Uint64(b[len(b)-snapshotTail:])
 	if xxhash.Sum64(content) != sum {
 		return corrupt("checksum does not match")
 	}
 	if content[4] > snapshotFormat {
-		return nil, fmt.Errorf("%w: it has format %d, this build knows %d", ErrNewerFormat, content[4], snapshotFormat)
+		return nil, fmt.Errorf("%w: format %d, this build supports %d", ErrNewerFormat, content[4], snapshotFormat)
 	}
 	if content[4] == 0 {
 		return corrupt("format 0")
 	}
 	if n := binary.BigEndian.Uint32(content[13:]); int(n) != len(content)-snapshotHead {
-		return corrupt("the map should have %d bytes and has %d", n, len(content)-snapshotHead)
+		return corrupt("header declares a map of %d bytes, found %d", n, len(content)-snapshotHead)
 	}
 	m := new(placementv1.Map)
 	if err := proto.Unmarshal(content[snapshotHead:], m); err != nil {
@@ -190,13 +186,12 @@ func Restore(r io.Reader) (*Machine, error) {
 	return machine, nil
 }
 
-// marshal is deterministic: a map has no protobuf map fields, so the bytes are
-// its fields in order of number.
-func marshal(m *placementv1.Map) []byte {
+// marshal encodes a map or command deterministically.
+func marshal(m proto.Message) []byte {
 	b, err := proto.MarshalOptions{Deterministic: true}.Marshal(m)
 	if err != nil {
-		// Only a string that is no UTF-8 can do this, and Validate rejects those.
-		panic(fmt.Sprintf("placement: a valid map does not marshal: %v", err))
+		// Only invalid UTF-8 can fail. Validate rejects it in maps, and command.proto permits it.
+		panic(fmt.Sprintf("placement: marshal %T: %v", m, err))
 	}
 	return b
 }

@@ -2,10 +2,13 @@ package placement
 
 import (
 	"bytes"
+	"encoding/binary"
 	"errors"
+	"reflect"
 	"strings"
 	"testing"
 
+	"github.com/cespare/xxhash/v2"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/shard"
 	"google.golang.org/protobuf/proto"
@@ -36,16 +39,16 @@ func TestUpdateNode(t *testing.T) {
 		t.Errorf("got node %v at generation %d", n, m.Map().Generation)
 	}
 	if !proto.Equal(before, copied) {
-		t.Error("a map that was handed out has changed")
+		t.Error("a published map was modified")
 	}
 	present := m.Map()
 	res, err = m.Apply(12, 6, EncodeCommand(UpdateNode{Node: 2, Zone: new("d")}))
 	if err != nil || res.Changed || res.Rejected != nil || m.Map() != present {
-		t.Errorf("a repetition gave %+v, %v", res, err)
+		t.Errorf("repeated command: got %+v, %v; want a no-op", res, err)
 	}
 	res, err = m.Apply(13, 6, nil)
 	if err != nil || res.Changed || res.Map != present || m.Applied() != 13 {
-		t.Errorf("raft's own entry gave %+v, %v, applied %d", res, err, m.Applied())
+		t.Errorf("empty entry: got %+v, %v, applied %d; want a no-op", res, err, m.Applied())
 	}
 }
 
@@ -55,7 +58,7 @@ func TestUpdateNodeRejected(t *testing.T) {
 		cmd        UpdateNode
 	}{
 		{"unknown node", "node must be a node of the cluster", UpdateNode{Node: 9, Zone: new("a")}},
-		{"another's address", "address must be unique; 10.0.2.1:7422 is that of node eu-n1", UpdateNode{Node: 2, Address: new("10.0.2.1:7422")}},
+		{"another's address", "address must be unique; 10.0.2.1:7422 is used by node eu-n1", UpdateNode{Node: 2, Address: new("10.0.2.1:7422")}},
 		{"empty address", "address must be host:port", UpdateNode{Node: 2, Address: new("")}},
 		{"port 0", "port from 1 to 65535", UpdateNode{Node: 2, Address: new("h:0")}},
 		{"unspecified", "others can reach", UpdateNode{Node: 2, HTTPAddress: new("[::]:1")}},
@@ -71,26 +74,26 @@ func TestUpdateNodeRejected(t *testing.T) {
 				t.Fatalf("got %+v, %v; want %q", res, err, c.want)
 			}
 			if m.Map() != before || m.Applied() != 11 {
-				t.Error("a rejected command changed the map or was not counted")
+				t.Error("a rejected command changed the map or did not advance the applied index")
 			}
 		})
 	}
 }
 
-// What this build can't apply stops the host: it must be an error, and change
-// nothing.
+// An entry that this build cannot fully decode must return an error and leave the state unchanged.
 func TestApplyStops(t *testing.T) {
 	good := EncodeCommand(UpdateNode{Node: 2, Zone: new("d")})
 	for name, data := range map[string][]byte{
-		"one byte":         {1},
-		"newer format":     {2, 1, 0},
-		"unknown kind":     {1, 99},
-		"cut":              good[:len(good)-1],
-		"trailing":         append(bytes.Clone(good), 0),
-		"odd flag":         {1, 1, 2, 7, 0, 0, 0},
-		"length too large": {1, 1, 2, 1, 200, 'a'},
-		"padded integer":   {1, 1, 0x82, 0, 0, 0, 0, 0},
-		"too long":         make([]byte, MaxCommandBytes+1),
+		"one byte":             {1},
+		"unknown command":      {0xfa, 0x07, 0},
+		"unknown field":        append(bytes.Clone(good), 0xf8, 0x07, 1),
+		"cut":                  good[:len(good)-1],
+		"trailing":             append(bytes.Clone(good), 0),
+		"unknown nested field": {0x0a, 3, 0xf8, 0x07, 1},
+		"two commands":         append(EncodeCommand(RemoveNode{1}), good...),
+		"length too large":     {0x0a, 100, 0x08, 2},
+		"padded integer":       {0x0a, 3, 0x08, 0x82, 0},
+		"too long":             make([]byte, MaxCommandBytes+1),
 	} {
 		m := testMachine(t)
 		if _, err := m.Apply(11, 6, data); err == nil || m.Applied() != 10 || m.Map().Generation != 1 {
@@ -110,7 +113,7 @@ func TestSnapshotRoundTrip(t *testing.T) {
 		t.Fatal(err)
 	}
 	if m.Hash() == hash {
-		t.Error("the hash did not notice a change")
+		t.Error("the hash is unchanged after an update")
 	}
 	back, err := Restore(bytes.NewReader(snapshot.Bytes()))
 	if err != nil {
@@ -146,8 +149,8 @@ func TestSnapshotDamage(t *testing.T) {
 	}
 }
 
-// TestReplicasAgree: any bytes, applied by two machines of which one goes
-// through a snapshot after each entry, leave equal states or stop both.
+// TestReplicasAgree checks that two machines stay equal when one is restored from a snapshot after each
+// entry.
 func TestReplicasAgree(t *testing.T) {
 	str := rapid.Ptr(rapid.SampledFrom([]string{"", "a", "b", "10.0.0.7:1", "10.0.2.1:7422", "x/y"}), true)
 	rapid.Check(t, func(rt *rapid.T) {
@@ -174,23 +177,31 @@ func TestReplicasAgree(t *testing.T) {
 }
 
 func FuzzDecodeCommand(f *testing.F) {
-	f.Add(EncodeCommand(UpdateNode{Node: 2, Address: new("h:1"), Zone: new("")}))
-	f.Add([]byte{1, 1, 0, 0, 0, 0, 0})
 	for _, c := range []Command{
-		join("n4", "a"), RemoveNode{300}, SetNodeState{2, placementv1.NodeState_NODE_STATE_DRAINING},
+		UpdateNode{2, new("h:1"), new("h:2"), new("h:3"), new("")}, AddNode{1, "n", "h:1", "h:2", "h:3", "eu", "a"},
+		RemoveNode{300}, SetNodeState{2, placementv1.NodeState_NODE_STATE_DRAINING},
+		RecoverShard{1, 2}, EndAssignment{1, 2}, RemovePin{}, PromotePin{"a", "eu", []uint32{1}, "ann", "why"},
+		SetPin{"\xff", "eu", []string{"us"}, new(false), "ann", "why"}, SetPin{}, SetPin{Fallbacks: []string{}},
+		UpdateBalance{new(""), new("why"), new(uint64(0)), new(uint64(1)), new(uint64(2)), new(uint64(3))},
 		BeginMove{Shard: 3, Leave: []uint64{4}, Join: []uint64{5}, Reason: "why", By: "ann", StartedUnixMS: 1 << 40},
 		EndMove{1, []uint64{2, 3}}, CancelOperator{1, "why"}, UpdateBalance{PausedBy: new("ann"), OperatorsInAll: new(uint64(7))},
 		BeginMigration{Kind: 1, From: 1, To: 2, Names: []shard.Selector{{Prefix: "a", Excluded: []string{"ab"}, HashLast: 1 << 63}}, Founder: 1, Reason: "why", By: "ann", StartedUnixMS: 1 << 40},
 		RecordMigration{Migration: 1, Moved: []shard.Selector{{HashFirst: 7, HashLast: 9}}, Over: true},
 	} {
+		checkRoundTrip(f, c)
 		f.Add(EncodeCommand(c))
 	}
 	f.Fuzz(func(t *testing.T, data []byte) {
-		c, err := DecodeCommand(data)
-		if err == nil && !bytes.Equal(EncodeCommand(c), data) {
-			t.Errorf("%x decodes to %+v, which encodes to %x", data, c, EncodeCommand(c))
+		if c, err := DecodeCommand(data); err == nil {
+			checkRoundTrip(t, c)
 		}
 	})
+}
+
+func checkRoundTrip(t testing.TB, c Command) {
+	if got, err := DecodeCommand(EncodeCommand(c)); err != nil || !reflect.DeepEqual(got, c) {
+		t.Errorf("round trip: got %#v, %v; want %#v", got, err, c)
+	}
 }
 
 func FuzzRestore(f *testing.F) {
@@ -211,7 +222,7 @@ func FuzzRestore(f *testing.F) {
 	})
 }
 
-// migration is one of all names of a shard.
+// migration returns a migration of all names of shard from.
 func migration(m *placementv1.Map, id uint64, from, to uint32) *placementv1.Migration {
 	return &placementv1.Migration{Id: id, FromShard: from, ToShard: to, Names: ShardByID(m, from).Owns}
 }
@@ -239,10 +250,10 @@ func TestValidate(t *testing.T) {
 		"operators of one shard": func(m *placementv1.Map) {
 			m.NextOperatorId, m.Operators = 3, []*placementv1.Operator{{Id: 1}, {Id: 2}}
 		},
-		"what comes": func(m *placementv1.Map) {
+		"new replica is not a learner": func(m *placementv1.Map) {
 			m.NextOperatorId, m.Operators = 2, []*placementv1.Operator{{Id: 1, NewReplicas: []uint64{1}}}
 		},
-		"what leaves": func(m *placementv1.Map) {
+		"old replica is not listed": func(m *placementv1.Map) {
 			m.NextOperatorId, m.Operators = 2, []*placementv1.Operator{{Id: 1, OldReplicas: []uint64{9}}}
 		},
 		"migration id": func(m *placementv1.Map) { m.Migrations = []*placementv1.Migration{migration(m, 1, 1, 2)} },
@@ -278,4 +289,13 @@ func TestValidate(t *testing.T) {
 			t.Errorf("%s: got %v", name, err)
 		}
 	}
+}
+
+// reseal modifies a snapshot and recomputes its checksum, to reach the validation that follows the checksum.
+func reseal(snapshot []byte, change func([]byte)) []byte {
+	b := bytes.Clone(snapshot)
+	change(b)
+	n := len(b) - snapshotTail
+	binary.BigEndian.PutUint64(b[n:], xxhash.Sum64(b[:n]))
+	return b
 }

@@ -19,7 +19,7 @@ const (
 	home    = placementv1.MigrationKind_MIGRATION_KIND_HOME
 )
 
-// drawParts are parts of selectors by hash, many of them whole.
+// drawParts draws a random subset of the selectors, some narrowed to a smaller hash range.
 func drawParts(t *rapid.T, of []shard.Selector) []shard.Selector {
 	var parts []shard.Selector
 	for _, s := range of {
@@ -35,12 +35,12 @@ func drawParts(t *rapid.T, of []shard.Selector) []shard.Selector {
 	return parts
 }
 
-// drawBeginMigration makes one that is mostly legal.
+// drawBeginMigration draws a BeginMigration that is usually valid.
 func drawBeginMigration(t *rapid.T, m *placementv1.Map) Command {
 	from := m.Shards[rapid.IntRange(0, len(m.Shards)-1).Draw(t, "from")]
 	c := BeginMigration{
 		Kind: placementv1.MigrationKind(rapid.IntRange(1, 3).Draw(t, "kind")), From: from.Id, Names: drawParts(t, Selectors(from)),
-		Founder: rapid.SampledFrom(from.Replicas).Draw(t, "founder").Node, By: rapid.SampledFrom([]string{"", "ann"}).Draw(t, "by"),
+		Founder: rapid.SampledFrom(from.Replicas).Draw(t, "bootstrap node").Node, By: rapid.SampledFrom([]string{"", "ann"}).Draw(t, "by"),
 	}
 	if rapid.Bool().Draw(t, "to one that exists") {
 		c.To = uint32(rapid.IntRange(0, int(m.NextShardId)).Draw(t, "to"))
@@ -48,8 +48,8 @@ func drawBeginMigration(t *rapid.T, m *placementv1.Map) Command {
 	return c
 }
 
-// TestMigration lives through a split into a new shard, which is recorded bit by bit,
-// a merge back, and an isolation into the shard that is empty since.
+// TestMigration covers a split into a new shard recorded in two steps, a merge back, and an isolation that
+// reuses the emptied shard.
 func TestMigration(t *testing.T) {
 	m := testMachine(t)
 	all := Selectors(m.Map().Shards[2])[0]
@@ -68,7 +68,7 @@ func TestMigration(t *testing.T) {
 		t.Fatalf("the new shard: %v", s)
 	}
 	if has, wants := DestinationVoters(m.Map(), h); has != 1 || wants != 3 {
-		t.Errorf("its destination has %d voters and wants %d", has, wants)
+		t.Errorf("DestinationVoters = %d, %d; want 1, 3", has, wants)
 	}
 	owner := func(hash uint64) (owners []uint32) {
 		for _, s := range m.Map().Shards {
@@ -88,22 +88,22 @@ func TestMigration(t *testing.T) {
 		t.Errorf("generations %v", g)
 	}
 	if res := apply(t, m, RecordMigration{Migration: 1, Moved: []shard.Selector{first}}); res.Changed || res.Rejected != nil {
-		t.Errorf("a repetition gave %+v", res)
+		t.Errorf("repeated command: got %+v, want a no-op", res)
 	}
 	must(t, m, CancelOperator{1, "no more"}, RecordMigration{Migration: 1, Moved: []shard.Selector{upper}, Over: true})
 	if MigrationOf(m.Map(), 2) != nil || !slices.Equal(owner(math.MaxUint64/2), []uint32{5}) || len(ShardByID(m.Map(), 5).Owns) != 1 {
 		t.Errorf("after the end: %v", m.Map())
 	}
 	if res := apply(t, m, RecordMigration{Migration: 1, Over: true}); res.Changed || res.Rejected != nil {
-		t.Errorf("a repeated end gave %+v", res)
+		t.Errorf("repeated end: got %+v, want a no-op", res)
 	}
 
 	must(t, m, BeginMigration{Kind: merge, From: 5, To: 2, Names: []shard.Selector{upper}}, RecordMigration{Migration: 2, Moved: []shard.Selector{upper}, Over: true})
 	if got := Selectors(ShardByID(m.Map(), 2)); len(got) != 1 || got[0].HashFirst != all.HashFirst || got[0].HashLast != all.HashLast {
-		t.Errorf("after the way back: %v", got)
+		t.Errorf("after the merge: got %v, want the original range", got)
 	}
 	if SpareOf(m.Map(), "eu").GetId() != 5 {
-		t.Fatalf("the empty shard is no spare: %v", m.Map().Shards)
+		t.Fatalf("the empty shard is not a spare: %v", m.Map().Shards)
 	}
 	one := shard.Selector{HashFirst: all.HashFirst + 7, HashLast: all.HashFirst + 7}
 	must(t, m, BeginMigration{Kind: isolate, From: 2, Names: []shard.Selector{one}, Founder: 77}, RecordMigration{Migration: 3, Moved: []shard.Selector{one}, Over: true})
@@ -112,8 +112,8 @@ func TestMigration(t *testing.T) {
 	}
 }
 
-// TestAbandoned: a shard that came to nothing leaves with its migration, and takes the
-// operator with it by which it was to grow; one that grew is kept.
+// TestAbandoned checks that a new shard without names or a second voter is dropped, with its operator, when
+// its migration ends, and that an up-replicated one is kept.
 func TestAbandoned(t *testing.T) {
 	begin := func(m *Machine) BeginMigration {
 		return BeginMigration{Kind: split, From: 1, Names: Selectors(m.Map().Shards[1]), Founder: 1}
@@ -121,27 +121,27 @@ func TestAbandoned(t *testing.T) {
 	m := testMachine(t)
 	must(t, m, begin(m), BeginMove{Shard: 5, Join: []uint64{2, 3}}, CancelOperator{1, "why"}, RecordMigration{Migration: 1, Over: true})
 	if ShardByID(m.Map(), 5) != nil || len(m.Map().Operators) != 0 {
-		t.Errorf("left over: %v", m.Map())
+		t.Errorf("the shard or its operator was not dropped: %v", m.Map())
 	}
 	if res := apply(t, m, EndMove{2, nil}); res.Changed || res.Rejected != nil {
-		t.Errorf("the end of its operator gave %+v", res)
+		t.Errorf("EndMove of the dropped operator: got %+v, want a no-op", res)
 	}
 	must(t, m, begin(m))
 	if ShardByID(m.Map(), 6) == nil {
-		t.Errorf("an id was given out again: %v", m.Map().Shards)
+		t.Errorf("a shard ID was reused: %v", m.Map().Shards)
 	}
 	must(t, m, BeginMove{Shard: 6, Join: []uint64{2, 3}}, EndMove{4, nil}, RecordMigration{Migration: 3, Over: true})
 	if SpareOf(m.Map(), "eu").GetId() != 6 {
-		t.Errorf("not kept: %v", m.Map().Shards)
+		t.Errorf("the up-replicated shard was not kept as a spare: %v", m.Map().Shards)
 	}
 
-	m = testMachine(t) // where one voter is enough, names may have been on their way
+	m = testMachine(t) // if one voter suffices, a span may already have been sent
 	from := m.Map().Shards[1].Replicas[0]
 	alone := begin(m)
 	alone.Founder = from.Node
 	must(t, m, RecoverShard{Shard: 1, Replica: from.Id}, alone, CancelOperator{1, "why"}, RecordMigration{Migration: 1, Over: true})
 	if ShardByID(m.Map(), 5) == nil {
-		t.Errorf("sessions may be registered in what was dropped: %v", m.Map().Shards)
+		t.Errorf("dropped a shard that may have registrations: %v", m.Map().Shards)
 	}
 }
 
@@ -161,23 +161,23 @@ func TestMigrationRejected(t *testing.T) {
 		before     []Command
 		cmd        Command
 	}{
-		{"no source", "from must be a shard", nil, with(func(c *BeginMigration) { c.From = 9 })},
-		{"meta shard", "from must be a shard", nil, with(func(c *BeginMigration) { c.From = 0 })},
-		{"no names", "names must be there", nil, with(func(c *BeginMigration) { c.Names = nil })},
+		{"no source", "from must be a lock shard", nil, with(func(c *BeginMigration) { c.From = 9 })},
+		{"meta shard", "from must be a lock shard", nil, with(func(c *BeginMigration) { c.From = 0 })},
+		{"no names", "names must not be empty", nil, with(func(c *BeginMigration) { c.Names = nil })},
 		{"others' names", "names must all be owned by shard 2", nil, with(func(c *BeginMigration) { c.From = 2 })},
-		{"names twice", "none be named twice", nil, with(func(c *BeginMigration) { c.Names = append(half, whole...) })},
+		{"names twice", "must not overlap", nil, with(func(c *BeginMigration) { c.Names = append(half, whole...) })},
 		{"malformed", "names must be well formed", nil, with(func(c *BeginMigration) { c.Names = []shard.Selector{{HashFirst: 1}} })},
 		{"no text", "must have prefixes that are UTF-8", nil, with(func(c *BeginMigration) { c.Names = []shard.Selector{{Prefix: "\xff"}} })},
 		{"too many", "at most 1024 selectors", nil, with(func(c *BeginMigration) { c.Names = make([]shard.Selector, 1025) })},
 		{"kind", "kind must be", nil, with(func(c *BeginMigration) { c.Kind = 5 })},
-		{"merge with nobody", "to must be a shard that has names", nil, with(func(c *BeginMigration) { c.Kind = merge })},
+		{"merge without destination", "to must name the destination shard", nil, with(func(c *BeginMigration) { c.Kind = merge })},
 		{"to itself", "to must be another shard", nil, with(func(c *BeginMigration) { c.To = 1 })},
 		{"to nowhere", "to must be another shard", nil, with(func(c *BeginMigration) { c.To = 9 })},
-		{"unknown founder", "node must be a node", nil, with(func(c *BeginMigration) { c.Founder = 9 })},
-		{"founder without a replica", "founder must have a replica of shard 1; x has none", []Command{other}, with(func(c *BeginMigration) { c.Founder = 4 })},
-		{"founder leaves", "founder must be active", []Command{SetNodeState{1, placementv1.NodeState_NODE_STATE_DRAINING}}, ok},
-		{"source is busy", "shard 1 does in migration 1", []Command{with(func(c *BeginMigration) { c.Names = half })}, ok},
-		{"destination is busy", "to must take part in no other migration", []Command{ok}, BeginMigration{Kind: merge, From: 2, To: 5, Names: Selectors(testMachine(t).Map().Shards[2])}},
+		{"unknown bootstrap node", "node must be a node", nil, with(func(c *BeginMigration) { c.Founder = 9 })},
+		{"bootstrap node without a replica", "bootstrap_node must have a replica of shard 1; x has none", []Command{other}, with(func(c *BeginMigration) { c.Founder = 4 })},
+		{"bootstrap node drains", "bootstrap_node must be active", []Command{SetNodeState{1, placementv1.NodeState_NODE_STATE_DRAINING}}, ok},
+		{"source is busy", "shard 1 is in migration 1", []Command{with(func(c *BeginMigration) { c.Names = half })}, ok},
+		{"destination is busy", "to must not be in another migration", []Command{ok}, BeginMigration{Kind: merge, From: 2, To: 5, Names: Selectors(testMachine(t).Map().Shards[2])}},
 		{"paused", "ann paused it", []Command{UpdateBalance{PausedBy: new("ann")}}, ok},
 		{"long reason", "reason must be text", nil, with(func(c *BeginMigration) { c.Reason = strings.Repeat("x", 257) })},
 		{"record of nothing", "migration must be in progress", nil, RecordMigration{Migration: 1}},
@@ -197,8 +197,8 @@ func TestMigrationRejected(t *testing.T) {
 	}
 }
 
-// TestMigrationLimits: the cluster itself may have few in progress, people more, and
-// nobody more than a map may carry. What was called off does not hold up the cluster.
+// TestMigrationLimits checks the limits on automatic and total migrations, and that canceled ones do not
+// count against the former.
 func TestMigrationLimits(t *testing.T) {
 	initial, err := InitialMap(testCluster, zonesOf("eu", "a", "b", "c"), MaxMigrations+2, 0)
 	if err != nil {
@@ -217,8 +217,8 @@ func TestMigrationLimits(t *testing.T) {
 			by = "ann"
 		}
 		if i == MaxOwnMigrations {
-			if res := begin(i+1, ""); res.Rejected == nil || !strings.Contains(res.Rejected.Error(), "at most 8 in progress that the cluster began") {
-				t.Errorf("one more of its own: %+v", res)
+			if res := begin(i+1, ""); res.Rejected == nil || !strings.Contains(res.Rejected.Error(), "started by the balancer must not exceed 8") {
+				t.Errorf("above MaxAutoMigrations: got %+v, want a rejection", res)
 			}
 			must(t, m, CancelOperator{1, "why"})
 			by = ""
@@ -227,13 +227,12 @@ func TestMigrationLimits(t *testing.T) {
 			t.Fatalf("migration %d: %v", i+1, res.Rejected)
 		}
 	}
-	if res := begin(MaxMigrations+1, "ann"); res.Rejected == nil || !strings.Contains(res.Rejected.Error(), "at most 64 in progress") {
-		t.Errorf("one more than a map carries: %+v", res)
+	if res := begin(MaxMigrations+1, "ann"); res.Rejected == nil || !strings.Contains(res.Rejected.Error(), "in progress must not exceed 64") {
+		t.Errorf("above MaxMigrations: got %+v, want a rejection", res)
 	}
 }
 
-// TestFounds: only who is alone begins a group out of nothing. One that is listed with
-// other voters, or in a shard that has names, had a state: without it, it is lost.
+// TestFounds checks that a replica bootstraps a group only as the sole voter of a shard without names.
 func TestFounds(t *testing.T) {
 	alone := &placementv1.Replica{Id: 7, Node: 1}
 	for _, c := range []struct {
@@ -247,7 +246,7 @@ func TestFounds(t *testing.T) {
 		{&placementv1.Shard{BootstrapReplica: 6, Replicas: []*placementv1.Replica{alone}}, false},
 	} {
 		if got := Founds(c.s, alone); got != c.want {
-			t.Errorf("%v: %v", c.s, got)
+			t.Errorf("%v: got %t, want %t", c.s, got, c.want)
 		}
 	}
 }

@@ -2,6 +2,6 @@
 
 package placement
 
-// mutantGreedyPin is a known bug that test builds can switch on, to prove that the
-// simulator finds it (ops/test/sim): a pin speaks for the names of longer ones, too.
+// mutantGreedyPin is a deliberate bug that the simulator must detect: a pin also claims the names of pins
+// with longer prefixes.
 const mutantGreedyPin = false

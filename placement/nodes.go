@@ -1,18 +1,17 @@
 package placement
 
 import (
-	"encoding/binary"
+	"cmp"
 	"fmt"
 	"slices"
+	"strings"
 
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 )
 
-// AddNode lets a node join a cluster that exists. It gets the next id, which
-// NodeByNonce finds in the map afterwards. Repeating it with the same Nonce
-// changes nothing; with another one it is another node, and rejected while the
-// name or the address is taken: a node whose disk was wiped votes under a new
-// id or not at all.
+// AddNode adds a node to a running cluster under the next ID, which NodeByNonce then finds. It is idempotent
+// per Nonce. A different nonce means a different node and is rejected while the name or address is in use, so
+// a node with a wiped disk can never vote under its old ID.
 type AddNode struct {
 	// Nonce is a random number that the node keeps on its disk; never 0.
 	Nonce uint64
@@ -25,64 +24,25 @@ type AddNode struct {
 	Zone           string
 }
 
-// RemoveNode forgets a node that has no replicas.
+// RemoveNode removes a decommissioning node that has no replicas left.
 type RemoveNode struct {
 	Node uint64
 }
 
-// SetNodeState says what a node is for.
+// SetNodeState marks a node as active, draining or decommissioning.
 type SetNodeState struct {
 	Node  uint64
 	State placementv1.NodeState
 }
 
-// NodeByNonce returns the node that joined under the nonce, or nil.
-func NodeByNonce(m *placementv1.Map, nonce uint64) *placementv1.Node {
-	i := slices.IndexFunc(m.GetNodes(), func(n *placementv1.Node) bool { return n.JoinNonce == nonce })
-	if nonce == 0 || i < 0 {
-		return nil
-	}
-	return m.Nodes[i]
+// StateName returns "active", "draining" or "decommissioning".
+func StateName(n *placementv1.Node) string {
+	return strings.ToLower(strings.TrimPrefix(cmp.Or(n.State, placementv1.NodeState_NODE_STATE_ACTIVE).String(), "NODE_STATE_"))
 }
 
-// NodeByID returns the node, or nil.
-func NodeByID(m *placementv1.Map, id uint64) *placementv1.Node {
-	i, ok := slices.BinarySearchFunc(m.GetNodes(), id, func(n *placementv1.Node, id uint64) int {
-		switch {
-		case n.Id < id:
-			return -1
-		case n.Id > id:
-			return 1
-		}
-		return 0
-	})
-	if !ok {
-		return nil
-	}
-	return m.Nodes[i]
-}
-
-// Active says whether a node may get replicas and leaderships.
+// Active reports whether n may receive replicas and leaders.
 func Active(n *placementv1.Node) bool {
 	return n != nil && (n.State == placementv1.NodeState_NODE_STATE_UNSPECIFIED || n.State == placementv1.NodeState_NODE_STATE_ACTIVE)
-}
-
-func (AddNode) kind() Kind      { return KindAddNode }
-func (RemoveNode) kind() Kind   { return KindRemoveNode }
-func (SetNodeState) kind() Kind { return KindSetNodeState }
-
-func (c AddNode) appendTo(dst []byte) []byte {
-	dst = binary.AppendUvarint(dst, c.Nonce)
-	for _, s := range []string{c.Name, c.Address, c.HTTPAddress, c.GatewayAddress, c.Region, c.Zone} {
-		dst = appendString(dst, s)
-	}
-	return dst
-}
-
-func (c RemoveNode) appendTo(dst []byte) []byte { return binary.AppendUvarint(dst, c.Node) }
-
-func (c SetNodeState) appendTo(dst []byte) []byte {
-	return binary.AppendUvarint(binary.AppendUvarint(dst, c.Node), uint64(uint32(c.State)))
 }
 
 func (c AddNode) apply(m *mutableMap) (bool, error) {
@@ -97,17 +57,16 @@ func (c AddNode) apply(m *mutableMap) (bool, error) {
 	}
 	for _, o := range m.Nodes {
 		if o.Name == c.Name || o.Address == c.Address {
-			return false, &RuleError{"nodes", fmt.Sprintf(
-				"must have unique names and addresses; %s at %s is in the cluster as node %d: decommission and remove that one first, or give this one another name and address",
-				o.Name, o.Address, o.Id)}
+			return false, ruleErrorf("nodes",
+				"must have unique names and addresses; %s at %s is already in the cluster: decommission and remove that one first, or give this one another name and address", o.Name, o.Address)
 		}
 		if o.Region == c.Region && (o.Zone == "") != (c.Zone == "") {
-			// With a mixture nobody could say what survives the loss of a zone.
-			return false, &RuleError{"zone", fmt.Sprintf("must be set on every node of region %q or on none; that of %s is %q", o.Region, o.Name, o.Zone)}
+			// Zone spread is undefined if only some nodes have a zone.
+			return false, ruleErrorf("zone", "must be set on every node of region %q or on none; %s has zone %q", o.Region, o.Name, o.Zone)
 		}
 	}
 	if len(m.Nodes) >= MaxNodes {
-		return false, &RuleError{"nodes", fmt.Sprintf("must be at most %d", MaxNodes)}
+		return false, ruleErrorf("nodes", "must be at most %d", MaxNodes)
 	}
 	m.Nodes = append(m.Nodes, &placementv1.Node{
 		Id: m.NextNodeId, Name: c.Name, Address: c.Address, HttpAddress: c.HTTPAddress, GatewayAddress: c.GatewayAddress,
@@ -120,14 +79,14 @@ func (c AddNode) apply(m *mutableMap) (bool, error) {
 func (c RemoveNode) apply(m *mutableMap) (bool, error) {
 	n := NodeByID(m.Map, c.Node)
 	if n == nil {
-		// It is gone, as was asked; ids are never reused.
+		// IDs are never reused, so an ID below NextNodeId was already removed.
 		if c.Node != 0 && c.Node < m.NextNodeId {
 			return false, nil
 		}
 		return false, noSuchNode(c.Node)
 	}
 	if n.State != placementv1.NodeState_NODE_STATE_DECOMMISSIONING {
-		return false, &RuleError{"node", fmt.Sprintf("must be decommissioned before it is removed; %s is not", n.Name)}
+		return false, ruleErrorf("node", "must be decommissioned before it is removed; %s is not", n.Name)
 	}
 	replicas := 0
 	for _, s := range m.Shards {
@@ -138,7 +97,7 @@ func (c RemoveNode) apply(m *mutableMap) (bool, error) {
 		}
 	}
 	if replicas > 0 {
-		return false, &RuleError{"node", fmt.Sprintf("must have no replicas when it is removed; %s has %d: decommission it and wait until they have moved", n.Name, replicas)}
+		return false, ruleErrorf("node", "must have no replicas when it is removed; %s has %d: decommission it and wait until they have moved", n.Name, replicas)
 	}
 	m.Nodes = slices.DeleteFunc(m.Nodes, func(o *placementv1.Node) bool { return o.Id == c.Node })
 	return true, nil
@@ -152,7 +111,7 @@ func (c SetNodeState) apply(m *mutableMap) (bool, error) {
 	switch c.State {
 	case placementv1.NodeState_NODE_STATE_ACTIVE, placementv1.NodeState_NODE_STATE_DRAINING, placementv1.NodeState_NODE_STATE_DECOMMISSIONING:
 	default:
-		return false, &RuleError{"state", fmt.Sprintf("must be active, draining or decommissioning, not %d", c.State)}
+		return false, ruleErrorf("state", "must be active, draining or decommissioning, not %d", c.State)
 	}
 	if n.State == c.State || (Active(n) && c.State == placementv1.NodeState_NODE_STATE_ACTIVE) {
 		return false, nil
@@ -166,24 +125,80 @@ func (c SetNodeState) apply(m *mutableMap) (bool, error) {
 	return true, nil
 }
 
-// checkRoomWithout rejects to decommission a node whose replicas would have
-// nowhere to go.
+// checkRoomWithout returns an error if the remaining nodes could not host the replicas of the decommissioning
+// node n.
 func checkRoomWithout(m *placementv1.Map, n *placementv1.Node) error {
 	for _, s := range m.Shards {
 		if !slices.ContainsFunc(s.Replicas, func(r *placementv1.Replica) bool { return r.Node == n.Id }) {
 			continue
 		}
 		if want := SpreadOf(m, s.Region, s.Id == 0).Replicas; want == 0 || (want < 3 && len(s.Replicas) >= 3) {
-			return &RuleError{"node", fmt.Sprintf(
-				"must leave room for its replicas: without %s, region %s has too few nodes or zones for three replicas of shard %d; add a node first", n.Name, n.Region, s.Id)}
+			return ruleErrorf("node",
+				"cannot be decommissioned: without %s, region %s has too few nodes or zones for three replicas of shard %d; add a node first", n.Name, n.Region, s.Id)
 		}
 		if s.Id != 0 {
-			return nil // the other shards of the region have the same room
+			return nil // all lock shards of a region have the same constraints
 		}
 	}
 	return nil
 }
 
 func noSuchNode(id uint64) error {
-	return &RuleError{"node", fmt.Sprintf("must be a node of the cluster; %d is not", id)}
+	return ruleErrorf("node", "must be a node of the cluster; %d is not", id)
+}
+
+// UpdateNode changes a node's addresses or zone. A nil field is left unchanged. It is idempotent.
+type UpdateNode struct {
+	Node uint64
+	// Address is host:port of the node's internal listener; never empty.
+	Address *string
+	// HTTPAddress is host:port of the HTTP listener of the node's embedded gateway, or empty if it has none.
+	HTTPAddress *string
+	// GatewayAddress is host:port of that gateway's gRPC listener.
+	GatewayAddress *string
+	// Zone is 1 to 64 bytes, or empty. A change may violate zone spread, which the planner then restores.
+	Zone *string
+}
+
+func (c UpdateNode) apply(m *mutableMap) (bool, error) {
+	n := m.node(c.Node)
+	if n == nil {
+		return false, noSuchNode(c.Node)
+	}
+	changed := false
+	set := func(dst *string, v *string) {
+		if v != nil && *v != *dst {
+			*dst, changed = *v, true
+		}
+	}
+	if c.Address != nil {
+		if err := checkAddress("address", *c.Address, false); err != nil {
+			return false, err
+		}
+		for _, o := range m.Nodes {
+			if o.Id != c.Node && o.Address == *c.Address {
+				return false, &RuleError{Field: "address", Rule: fmt.Sprintf("must be unique; %s is used by node %s", *c.Address, o.Name)}
+			}
+		}
+	}
+	if c.HTTPAddress != nil {
+		if err := checkAddress("http_address", *c.HTTPAddress, true); err != nil {
+			return false, err
+		}
+	}
+	if c.GatewayAddress != nil {
+		if err := checkAddress("gateway_address", *c.GatewayAddress, true); err != nil {
+			return false, err
+		}
+	}
+	if c.Zone != nil {
+		if err := checkLabel("zone", *c.Zone, true); err != nil {
+			return false, err
+		}
+	}
+	set(&n.Address, c.Address)
+	set(&n.HttpAddress, c.HTTPAddress)
+	set(&n.GatewayAddress, c.GatewayAddress)
+	set(&n.Zone, c.Zone)
+	return changed, nil
 }

@@ -1,7 +1,6 @@
 package placement
 
 import (
-	"fmt"
 	"slices"
 	"strings"
 
@@ -10,44 +9,30 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// SetPin says in which region the names of a prefix belong. Those that exist move
-// there by migrations, which planners begin.
+// SetPin sets the home region of a prefix. The planner then migrates the names there.
 type SetPin struct {
-	// Prefix is empty, or as a lock's name.
+	// Prefix is empty or a valid lock name.
 	Prefix string
-	// Region has nodes.
+	// Region must have nodes.
 	Region string
-	// Fallbacks are other regions with nodes, at most MaxFallbacks; nil: those of an
-	// existing pin stay, and where its home changes, the old one takes the place of the
-	// new one among them.
+	// Fallbacks are at most MaxFallbacks other regions with nodes. If it is nil, an existing pin keeps its
+	// list, with the old home replacing the new home in it.
 	Fallbacks []string
-	// Automatic: the cluster may choose another home by itself; nil: as it was.
+	// Automatic lets the balancer change the home region. If it is nil, the setting is unchanged.
 	Automatic *bool
-	// By is who asks, up to MaxLabelBytes; empty: the cluster itself. Reason is for
-	// people, up to MaxReasonBytes.
+	// By and Reason are as in BeginMove.
 	By, Reason string
 }
 
-// RemovePin lets the next shorter pin speak for the names of a prefix.
+// RemovePin removes a pin. Its names then follow the next shorter matching pin.
 type RemovePin struct {
 	Prefix string
 }
 
-func (SetPin) kind() Kind    { return KindSetPin }
-func (RemovePin) kind() Kind { return KindRemovePin }
-
-func (c SetPin) appendTo(dst []byte) []byte {
-	dst = appendString(appendString(dst, c.Prefix), c.Region)
-	dst = appendOptionalBool(appendOptionalStrings(dst, c.Fallbacks), c.Automatic)
-	return appendString(appendString(dst, c.By), c.Reason)
-}
-
-func (c RemovePin) appendTo(dst []byte) []byte { return appendString(dst, c.Prefix) }
-
 func (c SetPin) apply(m *mutableMap) (bool, error) {
 	for i, region := range append([]string{c.Region}, c.Fallbacks...) {
 		if field := [...]string{"region", "fallbacks"}[min(i, 1)]; !hasNodes(m.Map, region) {
-			return false, &RuleError{field, fmt.Sprintf("must be a region that has nodes; %.64q has none", region)}
+			return false, ruleErrorf(field, "must be a region that has nodes; %.64q has none", region)
 		}
 	}
 	at, known := slices.BinarySearchFunc(m.Pins, c.Prefix, func(p *placementv1.Pin, prefix string) int { return strings.Compare(p.Prefix, prefix) })
@@ -56,8 +41,8 @@ func (c SetPin) apply(m *mutableMap) (bool, error) {
 	}
 	was := m.Pins[at]
 	if c.By == "" && was.Actor != "" && !was.Automatic {
-		// The cluster may have decided before somebody set it.
-		return false, &RuleError{"by", fmt.Sprintf("must say who asks: %s set the pin of %.64q, and did not let the cluster choose", was.Actor, c.Prefix)}
+		// The balancer's proposal may have raced with an admin's.
+		return false, ruleErrorf("actor", "is required: %s set the pin of %.64q and did not allow automatic changes", was.Actor, c.Prefix)
 	}
 	p := m.pin(c.Prefix)
 	if i := slices.Index(p.Fallbacks, c.Region); i >= 0 {
@@ -75,10 +60,10 @@ func (c SetPin) apply(m *mutableMap) (bool, error) {
 
 func (c RemovePin) apply(m *mutableMap) (bool, error) {
 	if c.Prefix == "" {
-		return false, &RuleError{"prefix", "must not be empty: that pin says where all other names belong; set it to another region instead"}
+		return false, &RuleError{"prefix", "must not be empty: the default pin cannot be removed; set it to another region instead"}
 	}
 	if m.pin(c.Prefix) == nil {
-		return false, &RuleError{"prefix", fmt.Sprintf("must be that of a pin; there is none for %.64q", c.Prefix)}
+		return false, ruleErrorf("prefix", "must match an existing pin; there is none for %.64q", c.Prefix)
 	}
 	m.Pins = slices.DeleteFunc(m.Pins, func(p *placementv1.Pin) bool { return p.Prefix == c.Prefix })
 	return true, nil
@@ -88,39 +73,38 @@ func hasNodes(m *placementv1.Map, region string) bool {
 	return slices.ContainsFunc(m.Nodes, func(n *placementv1.Node) bool { return n.Region == region })
 }
 
-// validatePins checks all pins; with regions set, also that the homes are among them.
-// Fall-backs may have lost their nodes since they were named.
+// validatePins checks all pins and, if regions is not nil, that their home regions are in it. Fallback
+// regions are allowed to have lost their nodes.
 func validatePins(m *placementv1.Map, regions map[string]bool) error {
-	bad := func(field, format string, args ...any) error { return &RuleError{field, fmt.Sprintf(format, args...)} }
 	if len(m.Pins) == 0 || m.Pins[0].GetPrefix() != "" {
-		return bad("pins", "must begin with the empty prefix")
+		return ruleErrorf("pins", "must begin with the empty prefix")
 	}
 	if len(m.Pins) > MaxPins {
-		return bad("pins", "must be at most %d, they are %d: remove some, or pin a prefix that several have in common", MaxPins, len(m.Pins))
+		return ruleErrorf("pins", "must be at most %d, got %d: remove some, or pin a prefix that several have in common", MaxPins, len(m.Pins))
 	}
 	bytes := 0
 	for i, p := range m.Pins {
 		if i > 0 && p.GetPrefix() <= m.Pins[i-1].GetPrefix() {
-			return bad("pins", "must be in strictly rising order of prefix")
+			return ruleErrorf("pins", "must be strictly sorted by prefix")
 		}
 		if bytes += len(p.Prefix) + 1; bytes > MaxPinBytes {
-			return bad("pins", "must have prefixes of at most %d bytes together: remove some, or pin shorter ones", MaxPinBytes)
+			return ruleErrorf("pins", "must have prefixes of at most %d bytes in total: remove some pins or use shorter prefixes", MaxPinBytes)
 		}
 		if i > 0 && shard.ValidateName(p.Prefix) != nil {
-			return bad("prefix", "must be empty, or at most %d bytes of UTF-8 without control characters, as names are", shard.MaxName)
+			return ruleErrorf("prefix", "must be empty, or at most %d bytes of UTF-8 without control characters", shard.MaxName)
 		}
 		if regions != nil && !regions[p.Region] {
-			return bad("pins", "must name a region that has nodes; %q has none, and is the home of %q: set that pin to another one first", p.Region, p.Prefix)
+			return ruleErrorf("pins", "must name a region that has nodes; %q has none but is the home of prefix %q: pin that prefix to another region first", p.Region, p.Prefix)
 		}
 		if len(p.Fallbacks) > MaxFallbacks {
-			return bad("fallbacks", "must be at most %d, not %d", MaxFallbacks, len(p.Fallbacks))
+			return ruleErrorf("fallbacks", "must be at most %d, not %d", MaxFallbacks, len(p.Fallbacks))
 		}
 		for j, region := range p.Fallbacks {
 			if err := checkLabel("fallbacks", region, false); err != nil {
 				return err
 			}
 			if region == p.Region || slices.Contains(p.Fallbacks[:j], region) {
-				return bad("fallbacks", "must be different regions, and not the home of the names; %s is there twice", region)
+				return ruleErrorf("fallbacks", "must be different regions and not the home region; %s appears twice", region)
 			}
 		}
 		if err := CheckAuthor(p.Actor, p.Reason); err != nil {

@@ -12,7 +12,7 @@ import (
 	"pgregory.net/rapid"
 )
 
-// world is a cluster of three regions; names are in the first one.
+// world returns a cluster of three regions in which ap owns all names.
 func world(t testing.TB, shards int) *Machine {
 	t.Helper()
 	nodes := slices.Concat(zonesOf("ap", "a", "b", "c"), zonesOf("eu", "a", "b", "c"), zonesOf("us", "a", "b", "c"))
@@ -36,22 +36,22 @@ func TestPins(t *testing.T) {
 		SetPin{Prefix: "pay/us/", Region: "us", Automatic: new(true)})
 	for name, want := range map[string]string{"x": "ap", "pay": "ap", "pay/1": "eu", "pay/us": "eu", "pay/us/1": "us"} {
 		if got := HomeOf(m.Map(), name); got != want {
-			t.Errorf("%s belongs in %s, not in %s", name, got, want)
+			t.Errorf("HomeOf(%q) = %s, want %s", name, got, want)
 		}
 	}
 	if HomeOf(nil, "x") != "" {
-		t.Error("no map has a home for a name")
+		t.Error("HomeOf returned a region for a nil map")
 	}
 	if res := apply(t, m, SetPin{Prefix: "pay/us/", Region: "us"}); res.Changed || res.Rejected != nil {
-		t.Errorf("a repetition gave %+v", res)
+		t.Errorf("repeated command: got %+v, want a no-op", res)
 	}
 	must(t, m, SetPin{Prefix: "pay/", Region: "us", By: "bob"})
 	if p := PinOf(m.Map(), "pay/1"); p.Region != "us" || !slices.Equal(p.Fallbacks, []string{"eu", "ap"}) || p.Actor != "bob" || p.Reason != "" {
-		t.Errorf("after it has changed: %v", p)
+		t.Errorf("unexpected pin after changing its region: %v", p)
 	}
 	must(t, m, SetPin{Prefix: "pay/", Region: "us", By: "bob", Fallbacks: []string{}}, RemovePin{"pay/us/"}, SetPin{Region: "eu"})
 	if p := PinOf(m.Map(), "pay/us/1"); len(m.Map().Pins) != 2 || p.Prefix != "pay/" || len(p.Fallbacks) != 0 || HomeOf(m.Map(), "x") != "eu" {
-		t.Errorf("left: %v", m.Map().Pins)
+		t.Errorf("unexpected pins after the removal: %v", m.Map().Pins)
 	}
 }
 
@@ -84,7 +84,7 @@ func TestPinsRejected(t *testing.T) {
 		must(t, m, SetPin{Prefix: string(rune(0x100 + i)), Region: "eu"})
 	}
 	if res := apply(t, m, SetPin{Prefix: "a", Region: "eu"}); res.Rejected == nil || !strings.Contains(res.Rejected.Error(), "pins must be at most 1024") {
-		t.Errorf("one pin more: %+v", res)
+		t.Errorf("above MaxPins: got %+v, want a rejection", res)
 	}
 	m = world(t, 1)
 	for i := range MaxPinBytes / 512 {
@@ -95,8 +95,8 @@ func TestPinsRejected(t *testing.T) {
 	}
 }
 
-// TestWayHome: names go only where they belong, and to a shard that is made there if
-// there is none.
+// TestWayHome checks that names can migrate only to their home region, and that a shard is created there if
+// needed.
 func TestWayHome(t *testing.T) {
 	m := world(t, 2)
 	all := Selectors(m.Map().Shards[1])
@@ -108,10 +108,10 @@ func TestWayHome(t *testing.T) {
 			t.Errorf("got %+v; want %q", res, want)
 		}
 	}
-	rejected(begin, "names must all belong in the region to which they go")
+	rejected(begin, "names must all be pinned to the destination region")
 	must(t, m, SetPin{Prefix: "pay/", Region: "eu"})
 	for _, c := range []BeginMigration{{Kind: home, From: 1, To: 5, Names: pay}, {Kind: home, From: 1, To: 2, Names: pay}, {Kind: home, From: 1, To: 3, Names: all}, {Kind: home, From: 1, Names: pay}} {
-		rejected(c, "names must all belong in the region to which they go")
+		rejected(c, "names must all be pinned to the destination region")
 	}
 	rejected(BeginMigration{Kind: split, From: 1, To: 3, Names: pay}, "to must be in the region of shard 1")
 	begin.To = 0
@@ -134,12 +134,12 @@ func TestWayHome(t *testing.T) {
 		t.Errorf("the new shard is %v", s)
 	}
 	if has, wants := DestinationVoters(m.Map(), m.Map().Migrations[0]); has != 1 || wants != 1 {
-		t.Errorf("it has %d voters and wants %d, in a region of one node", has, wants)
+		t.Errorf("DestinationVoters = %d, %d in a single-node region; want 1, 1", has, wants)
 	}
 }
 
-// TestAstray: whatever is pinned where, exactly those names are astray whose owner is
-// not in their home region, and once what is named has moved, nothing is.
+// TestAstray checks, for random pins, that exactly the names owned outside their home region are listed as
+// misplaced, and none after they have migrated.
 func TestAstray(t *testing.T) {
 	prefixes := []string{"", "a", "a/", "a/b", "a/b/", "b/", "b/c", "c"}
 	regions := []string{"ap", "eu", "us"}
@@ -192,7 +192,7 @@ func checkStrays(t *rapid.T, m *placementv1.Map, strays []Stray, names []string)
 		switch {
 		case owner.Region == HomeOf(m, name):
 			if len(found) != 0 {
-				t.Fatalf("%q is at home, and is to leave: %v", name, found)
+				t.Fatalf("%q is in its home region but listed as misplaced: %v", name, found)
 			}
 		case len(found) != 1 || found[0].Shard != owner.Id || found[0].Region != HomeOf(m, name) || found[0].Pin != PinOf(m, name):
 			t.Fatalf("%q is in shard %d of %s and belongs in %s: %v", name, owner.Id, owner.Region, HomeOf(m, name), found)
@@ -200,8 +200,7 @@ func checkStrays(t *rapid.T, m *placementv1.Map, strays []Stray, names []string)
 	}
 }
 
-// TestSignedPin: what somebody pinned and did not leave to the cluster is not changed by
-// a decision that the cluster had made before.
+// TestSignedPin checks that the balancer can change an admin's pin only if the pin is automatic.
 func TestSignedPin(t *testing.T) {
 	for _, automatic := range []bool{false, true} {
 		m := world(t, 2)

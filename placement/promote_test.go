@@ -10,9 +10,8 @@ import (
 	"pgregory.net/rapid"
 )
 
-// TestPromotePin: whatever is pinned and on its way where, the names of the pin leave the
-// lost shards and no others, every name keeps one owner, and each shard of which the map
-// decided has to say that it follows before it takes part in another migration.
+// TestPromotePin checks, with random migrations in flight, that the pin's names leave only the lost shards,
+// that every name keeps one owner, and that affected shards cannot migrate until their assignment ends.
 func TestPromotePin(t *testing.T) {
 	rapid.Check(t, func(rt *rapid.T) {
 		m := world(t, rapid.IntRange(1, 4).Draw(rt, "shards"))
@@ -53,7 +52,7 @@ func TestPromotePin(t *testing.T) {
 			lost := slices.Contains(c.From, uint32(old))
 			if h := MigrationOf(before, uint32(old)); lost && h != nil && !slices.Contains(c.From, h.ToShard) && slices.ContainsFunc(DecodeSelectors(h.Names), func(s shard.Selector) bool { return s.Contains(name) }) {
 				if uint32(now) != h.ToShard {
-					rt.Fatalf("%s was on its way from shard %d to %d and went to %d", name, old, h.ToShard, now)
+					rt.Fatalf("%s was migrating from shard %d to %d but is now owned by %d", name, old, h.ToShard, now)
 				}
 				continue
 			}
@@ -75,19 +74,19 @@ func TestPromotePin(t *testing.T) {
 			}
 			if len(s.Owns) > 0 {
 				split := BeginMigration{Kind: split, From: s.Id, Names: []shard.Selector{Selectors(s)[0]}, Founder: s.Replicas[0].Node, By: "ann"}
-				if res := apply(t, m, split); res.Rejected == nil || !strings.Contains(res.Rejected.Error(), "must own what the map says") {
-					rt.Fatalf("it takes part in another: %+v", res)
+				if res := apply(t, m, split); res.Rejected == nil || !strings.Contains(res.Rejected.Error(), "must have no pending assignment") {
+					rt.Fatalf("migration with a pending assignment: got %+v, want a rejection", res)
 				}
 			}
 			must(t, m, EndAssignment{Shard: s.Id, Assignment: s.Assignment.Id})
 			if res := apply(t, m, EndAssignment{Shard: s.Id, Assignment: s.Assignment.Id}); res.Changed || res.Rejected != nil {
-				rt.Fatalf("a repetition gave %+v", res)
+				rt.Fatalf("repeated command: got %+v, want a no-op", res)
 			}
 		}
 	})
 	m := world(t, 1)
 	for want, c := range map[string]PromotePin{
-		"prefix must be that of a pin":            {Prefix: "x", Region: "us"},
+		"prefix must match an existing pin":       {Prefix: "x", Region: "us"},
 		"from must be lock shards":                {Region: "us", From: []uint32{0}},
 		"from must be lock shards of other":       {Region: "us", From: []uint32{3}},
 		"region must be a region that has nodes;": {Region: "mars", From: []uint32{1}},
@@ -98,18 +97,18 @@ func TestPromotePin(t *testing.T) {
 	}
 }
 
-// TestPromoteWhileNamesArrive: a living shard may have taken in names of a lost one that the
-// map does not know of. They are its own then, whatever else goes on there.
+// TestPromoteWhileNamesArrive checks that a live destination receives all names of a migration from a lost
+// shard, because it may already have imported them.
 func TestPromoteWhileNamesArrive(t *testing.T) {
 	m := world(t, 4)
 	must(t, m, SetPin{Prefix: "pay/", Region: "us", By: "ann"})
 	homes := Homes(m.Map(), "us")
 	st := Astray(m.Map())
-	// One is home, and is being split into a spare shard.
+	// One shard's names have been rehomed and will be split into a spare shard.
 	last := st[3]
 	must(t, m, BeginMigration{Kind: home, From: last.Shard, To: homes[3].Shard, Names: last.Names, By: "ann"})
 	must(t, m, RecordMigration{Migration: m.Map().Migrations[0].Id, Moved: last.Names, Over: true})
-	// Two more are on their way.
+	// Two more rehomings are in flight.
 	for i := range 2 {
 		must(t, m, BeginMigration{Kind: home, From: st[i].Shard, To: homes[i].Shard, Names: st[i].Names, By: "ann"})
 	}
@@ -128,7 +127,7 @@ func TestPromoteWhileNamesArrive(t *testing.T) {
 		now, _ := r.Route(n)
 		for _, h := range hs {
 			if h.FromShard == uint32(was) && h.Kind == home && uint32(now) != h.ToShard {
-				t.Fatalf("%s was on its way from lost shard %d to living shard %d; now shard %d owns it", n, was, h.ToShard, now)
+				t.Fatalf("%s was migrating from lost shard %d to live shard %d but is now owned by %d", n, was, h.ToShard, now)
 			}
 		}
 	}

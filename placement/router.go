@@ -7,8 +7,7 @@ import (
 	"github.com/mortise-lock/mortise/shard"
 )
 
-// RouterFromMap makes the router that the map describes. It checks the whole
-// map first: what comes over the wire is not trusted to be one of ours.
+// RouterFromMap builds the router for m. It validates m first, because m may come from the network.
 func RouterFromMap(m *placementv1.Map) (*shard.Router, error) {
 	if err := Validate(m); err != nil {
 		return nil, fmt.Errorf("placement map: %w", err)

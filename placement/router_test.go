@@ -8,8 +8,7 @@ import (
 	"pgregory.net/rapid"
 )
 
-// TestRouterAgreesWithOwners: every name goes to the one shard whose selectors
-// contain it.
+// TestRouterAgreesWithOwners checks that every name is routed to the one shard whose selectors contain it.
 func TestRouterAgreesWithOwners(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		nodes := append(zonesOf("eu", "a", "b", "c"), zonesOf("usa", "a", "b", "c")...)
@@ -49,6 +48,6 @@ func TestRouterRejects(t *testing.T) {
 		t.Error("a hole in the hash range was accepted")
 	}
 	if _, err := RouterFromMap(nil); err == nil {
-		t.Error("no map was accepted")
+		t.Error("a nil map was accepted")
 	}
 }

@@ -1,8 +1,6 @@
 package placement
 
 import (
-	"encoding/binary"
-	"fmt"
 	"math"
 	"unicode/utf8"
 
@@ -10,10 +8,10 @@ import (
 	"github.com/mortise-lock/mortise/shard"
 )
 
-// Selectors are what the shard owns, in the terms of package shard.
+// Selectors returns the names that s owns.
 func Selectors(s *placementv1.Shard) []shard.Selector { return DecodeSelectors(s.GetOwns()) }
 
-// DecodeSelectors returns selectors of a map in the terms of package shard.
+// DecodeSelectors converts selectors from their protobuf form.
 func DecodeSelectors(list []*placementv1.Selector) []shard.Selector {
 	out := make([]shard.Selector, len(list))
 	for i, o := range list {
@@ -31,13 +29,13 @@ func EncodeSelectors(list []shard.Selector) []*placementv1.Selector {
 	return out
 }
 
-// SelectFrom returns the part of the selectors whose hashes are first or above: what
-// leaves a shard that is split there.
+// SelectFrom returns the part of list with hashes of at least first: the names that move in a split at that
+// hash.
 func SelectFrom(list []shard.Selector, first uint64) []shard.Selector {
 	return SelectBetween(list, first, math.MaxUint64)
 }
 
-// SelectBetween returns the part of the selectors whose hashes are first to last.
+// SelectBetween returns the part of list with hashes in [first, last].
 func SelectBetween(list []shard.Selector, first, last uint64) []shard.Selector {
 	var out []shard.Selector
 	for _, s := range list {
@@ -49,11 +47,11 @@ func SelectBetween(list []shard.Selector, first, last uint64) []shard.Selector {
 	return out
 }
 
-// portionBytes bounds the prefixes that one command names.
+// portionBytes bounds the total size of the prefixes in one command.
 const portionBytes = MaxCommandBytes / 4
 
-// Portion is how many of the selectors, from the first on, one command can carry; at
-// least one, if there is any.
+// Portion returns how many leading selectors of list fit in one command. It is at least 1 unless list is
+// empty.
 func Portion(list []shard.Selector) (n int) {
 	bytes := 0
 	for _, s := range list[:min(len(list), MaxSelectors)] {
@@ -69,12 +67,11 @@ func Portion(list []shard.Selector) (n int) {
 	return n
 }
 
-// SelectName returns the part of the selectors that has the name, and no other of
-// another hash. false: none has it.
+// SelectName returns the selector that contains name, narrowed to the name's hash, or false if there is none.
 func SelectName(list []shard.Selector, name string) (shard.Selector, bool) {
 	for _, s := range list {
 		if s.Contains(name) {
-			// Its prefix stays as wide as it is: a router has to look for each.
+			// Keep the prefix: each distinct prefix adds a lookup to routing.
 			s.HashFirst = shard.HashName(name)
 			s.HashLast = s.HashFirst
 			return s, true
@@ -83,10 +80,10 @@ func SelectName(list []shard.Selector, name string) (shard.Selector, bool) {
 	return shard.Selector{}, false
 }
 
-// checkSelectors checks the form of what a command names.
+// checkSelectors validates the number and format of a command's selectors.
 func checkSelectors(field string, list []shard.Selector) error {
 	if len(list) > MaxSelectors {
-		return &RuleError{field, fmt.Sprintf("must be at most %d selectors, not %d", MaxSelectors, len(list))}
+		return ruleErrorf(field, "must be at most %d selectors, not %d", MaxSelectors, len(list))
 	}
 	for _, s := range list {
 		if err := s.Validate(); err != nil {
@@ -97,35 +94,8 @@ func checkSelectors(field string, list []shard.Selector) error {
 			text = text && utf8.ValidString(x)
 		}
 		if !text {
-			return &RuleError{field, "must have prefixes that are UTF-8, as all names are"}
+			return &RuleError{field, "must have prefixes that are UTF-8"}
 		}
 	}
 	return nil
-}
-
-func appendSelectors(dst []byte, list []shard.Selector) []byte {
-	dst = binary.AppendUvarint(dst, uint64(len(list)))
-	for _, s := range list {
-		dst = appendString(dst, s.Prefix)
-		dst = binary.AppendUvarint(dst, uint64(len(s.Excluded)))
-		for _, x := range s.Excluded {
-			dst = appendString(dst, x)
-		}
-		dst = binary.AppendUvarint(binary.AppendUvarint(dst, s.HashFirst), s.HashLast)
-	}
-	return dst
-}
-
-// selectors reads a list; an empty one is nil.
-func (r *reader) selectors() []shard.Selector {
-	var list []shard.Selector
-	for range r.count() {
-		s := shard.Selector{Prefix: r.string()}
-		for range r.count() {
-			s.Excluded = append(s.Excluded, r.string())
-		}
-		s.HashFirst, s.HashLast = r.uvarint(), r.uvarint()
-		list = append(list, s)
-	}
-	return list
 }

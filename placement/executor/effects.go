@@ -9,41 +9,42 @@ import (
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 )
 
-// Input is what happened since the last step.
+// Input holds the current state and the responses received since the last Step.
 type Input struct {
-	// Now is of the driver's clock, which only rises.
+	// Now is the driver's monotonic time.
 	Now   time.Duration
 	Map   *placementv1.Map
 	Loads *load.Tracker
-	// Answers to effects, in any order.
+	// Answers holds the responses to earlier effects, in any order.
 	Answers []Answer
-	// Plan is what is to be begun; the zero Plan begins nothing.
+	// Plan holds the changes to start. It may be empty.
 	Plan planner.Plan
-	// UnixMS is the wall clock, for people only.
+	// UnixMS is wall-clock time, for display only.
 	UnixMS uint64
 }
 
-// Output is what to do.
+// Output is the result of a Step.
 type Output struct {
 	Effects []Effect
-	// Events are for logs and consoles.
+	// Events are shown to admins and logged.
 	Events []Event
-	// Next is when to call Step again if nothing happens before.
+	// Next is the latest time at which to call Step again.
 	Next time.Duration
 }
 
-// Effect has exactly one of its pointers or its command set.
+// Effect is an action for the driver to perform. Exactly one field besides ID is set.
 type Effect struct {
-	ID             uint64
+	ID uint64
+	// Propose is a command to propose to the meta shard.
 	Propose        placement.Command
 	SetMembers     *SetMembers
 	Transfer       *Transfer
 	DriveMigration *DriveMigration
 }
 
-// SetMembers asks Node, the leader of the shard, to bring the group to these
-// members, or, without members, only which it has. Configuration is that of the Group
-// from which they follow: if it has another one by then, nothing is to be changed.
+// SetMembers requests that Node, the shard's presumed leader, change the Raft group to Members. Without
+// Members it only queries the group. The leader makes no change unless its configuration still matches
+// Configuration.
 type SetMembers struct {
 	Node          uint64
 	Shard         uint32
@@ -51,57 +52,56 @@ type SetMembers struct {
 	Configuration uint64
 }
 
-// Transfer asks Node to hand the leadership of the shard to node To.
+// Transfer requests that Node transfer the shard's leadership to node To.
 type Transfer struct {
 	Node  uint64
 	Shard uint32
 	To    uint64
 }
 
-// DriveMigration asks Node, the leader of the migration's source, to go on with it, or, with
-// its cancel set, to settle what it has begun.
+// DriveMigration requests that Node, the presumed leader of the source shard, continue the migration or, if
+// it is canceled, resolve the span in flight and stop.
 type DriveMigration struct {
 	Node      uint64
 	Migration *placementv1.Migration
 }
 
-// Answer ends the effect of the same ID.
+// Answer is the response to the effect with the same ID.
 type Answer struct {
 	ID uint64
-	// Err says why it failed, or that its outcome is unknown; empty: it was done, or
-	// answered with Group.
+	// Err describes a failed or ambiguous effect. It is empty on success.
 	Err string
-	// Leader is the node that leads by the word of a node that does not; 0: unknown.
+	// Leader is a leader hint from a node that is not the leader, or 0.
 	Leader uint64
-	// Group answers SetMembers, Moved answers DriveMigration.
+	// Group is set for SetMembers and Moved for DriveMigration.
 	Group *Group
 	Moved *Moved
 }
 
-// Moved is how far a migration is by the word of its source's leader.
+// Moved is the progress of a migration as reported by the source's leader.
 type Moved struct {
 	Leader uint64
-	// Names are what the source does not own any more, of those that are to move.
+	// Names is the subset of the migration's names that the source no longer owns.
 	Names []*placementv1.Selector
-	// Over: nothing of it is frozen, and nothing will be.
+	// Over means that the migration has ended at the source: no span is or will be frozen.
 	Over bool
-	// Moved and Found count names in use, since that leader began.
+	// Moved and Found count the locks that this leader has migrated and that it found to migrate.
 	Moved, Found uint64
-	// Waits is what it waits for, in words.
+	// Waits describes why the migration is blocked, or is empty.
 	Waits string
 }
 
-// Group is what a leader says of its group's members.
+// Group is the membership of a Raft group as reported by its leader.
 type Group struct {
 	Leader  uint64
 	Members []Member
-	// Joint: it is between two configurations.
+	// Joint is set while the group is in a joint configuration.
 	Joint bool
-	// Settled: the members are those that were asked for, and nothing is under way.
+	// Settled is set if the group has the requested members and no conf change is pending.
 	Settled bool
-	// Rejected says why nothing is done about a difference.
+	// Rejected is the leader's reason for not making the requested change.
 	Rejected string
-	// Configuration stands for who votes and who learns.
+	// Configuration identifies the current sets of voters and learners.
 	Configuration uint64
 }
 
@@ -109,16 +109,17 @@ type Group struct {
 type Member struct {
 	Replica, Node uint64
 	Voter         bool
-	// Replicating: it takes the log as it comes. Active: it was heard lately.
+	// Replicating means that the leader streams entries to the member, and Active that the member responded
+	// recently.
 	Replicating, Active bool
-	// Match is the last index that it has, Lag how many entries follow.
+	// Match is the member's match index and Lag the number of entries it is behind.
 	Match, Lag uint64
 }
 
-// Event is something that people may want to know.
+// Event is an entry in the placement history shown to admins.
 type Event struct {
 	Shard uint32
-	// Operator is 0 for transfers of leadership.
+	// Operator is the ID of the operator, migration or assignment, or 0 if there is none.
 	Operator uint64
 	Text     string
 }

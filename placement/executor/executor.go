@@ -12,35 +12,31 @@ import (
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 )
 
-// Times and limits of an executor.
 const (
-	// AnswerTimeout is how long an effect may go unanswered before it counts as lost.
+	// AnswerTimeout is how long the executor waits for the response to an effect.
 	AnswerTimeout = 10 * time.Second
-	// CatchUpStall is how long a learner may make no progress, and CatchUpLimit how
-	// long it may take, before its operator is called off.
+	// An operator or migration is canceled after StallTimeout without progress or OperatorTimeout in total.
 	CatchUpStall = 2 * time.Minute
 	CatchUpLimit = 30 * time.Minute
 
-	// pollFast is how often a group is asked while it changes, pollSlow while a
-	// learner catches up.
+	// A leader is polled every fastPollInterval during a conf change and every slowPollInterval while a task
+	// is blocked.
 	pollFast = 50 * time.Millisecond
 	pollSlow = time.Second
-	// backOffMax bounds the pause after failures, which doubles from pollFast.
+	// backOffMax caps the exponential backoff after failed requests.
 	backOffMax = 15 * time.Second
-	// maxStrays bounds the groups that are put right at a time although no operator
-	// concerns them.
+	// maxStrays bounds the concurrent tasks for groups that have no operator but differ from the map.
 	maxStrays = 16
-	// reviewAfter is when a balancing change is compared with its forecast, maxReviews
-	// how many wait for that; of more changes at a time only these are.
+	// reviewAfter is the time from a balancing change to the event that compares predicted and measured load.
+	// Changes beyond maxReviews pending reviews get no such event.
 	reviewAfter = time.Minute
 	maxReviews  = 32
-	// arrival is how long a transfer that succeeded counts as under way if no report
-	// confirms it.
+	// arrival is how long a successful leadership transfer counts as in flight unless a load report confirms
+	// it.
 	arrival = 5 * time.Second
 )
 
-// Executor remembers what it asked for. Not safe for concurrent use. Make it with
-// New.
+// Executor tracks the changes in flight. Create it with New. It is not safe for concurrent use.
 type Executor struct {
 	lastID     uint64
 	memory     planner.Memory
@@ -53,7 +49,7 @@ type Executor struct {
 	in         Input
 }
 
-// proposal is a command that was proposed and has no answer yet.
+// proposal is a map command in flight.
 type proposal struct {
 	at    time.Duration
 	shard uint32
@@ -67,7 +63,7 @@ type review struct {
 	forecast *planner.Forecast
 }
 
-// New makes an executor that knows nothing yet.
+// New returns an executor with no changes in flight.
 func New() *Executor {
 	return &Executor{
 		memory: planner.Memory{Balanced: make(map[uint32]time.Duration), Led: make(map[uint32]time.Duration), Failed: make(map[planner.Target]time.Duration),
@@ -78,7 +74,7 @@ func New() *Executor {
 	}
 }
 
-// Picture is what the planner plans from. It is valid until the next Step.
+// Picture returns the planner's input. It is valid until the next Step.
 func (e *Executor) Picture(now time.Duration, m *placementv1.Map, loads *load.Tracker) planner.Picture {
 	e.memory.Transfers = e.memory.Transfers[:0]
 	for _, t := range e.transfers {
@@ -87,7 +83,7 @@ func (e *Executor) Picture(now time.Duration, m *placementv1.Map, loads *load.Tr
 	return planner.Picture{Now: now, Map: m, Loads: loads, Memory: e.memory}
 }
 
-// Step takes in what happened and says what to do.
+// Step processes the input and returns the effects to perform.
 func (e *Executor) Step(in Input) Output {
 	e.in, e.out = in, Output{Next: in.Now + pollSlow}
 	for _, a := range in.Answers {
@@ -117,7 +113,7 @@ func (e *Executor) event(shard uint32, operator uint64, format string, args ...a
 	e.out.Events = append(e.out.Events, Event{shard, operator, fmt.Sprintf(format, args...)})
 }
 
-// wake makes sure that Step is called at the time.
+// wake schedules a Step no later than at.
 func (e *Executor) wake(at time.Duration) { e.out.Next = min(e.out.Next, max(at, e.in.Now)) }
 
 func (e *Executor) propose(c placement.Command, p proposal) uint64 {
@@ -127,12 +123,12 @@ func (e *Executor) propose(c placement.Command, p proposal) uint64 {
 	return id
 }
 
-// begin takes over what a plan wants. A plan was made from the map without what is
-// still being proposed, so moves and migrations wait until that is known.
+// begin starts the changes in p. The planner cannot see proposals in flight, so new operators and migrations
+// are skipped while a proposal to start another is pending.
 func (e *Executor) begin(p planner.Plan) {
 	for _, c := range p.Cancels {
 		if shard, ok := underWay(e.in.Map, c.Operator); ok && !e.proposing(shard) {
-			e.event(shard, c.Operator, "to be called off: %s", c.Reason)
+			e.event(shard, c.Operator, "canceling: %s", c.Reason)
 			e.propose(c, proposal{shard: shard})
 		}
 	}
@@ -151,7 +147,7 @@ func (e *Executor) begin(p planner.Plan) {
 			continue
 		}
 		m.StartedUnixMS = e.in.UnixMS
-		e.event(m.Shard, 0, "to change its members (%s)", m.Why)
+		e.event(m.Shard, 0, "changing replicas (%s)", m.Why)
 		e.propose(m.BeginMove, proposal{begins: true, shard: m.Shard})
 		e.balanced(m.Shard, m.Why)
 	}
@@ -160,7 +156,7 @@ func (e *Executor) begin(p planner.Plan) {
 			continue
 		}
 		h.StartedUnixMS = e.in.UnixMS
-		e.event(h.From, 0, "to hand names over (%s)", h.Why)
+		e.event(h.From, 0, "starting migration (%s)", h.Why)
 		e.propose(h.BeginMigration, proposal{begins: true, shard: h.From})
 	}
 }
@@ -182,7 +178,7 @@ func (e *Executor) answer(a Answer) {
 	if p := e.proposals[a.ID]; p != nil {
 		delete(e.proposals, a.ID)
 		if a.Err != "" {
-			e.event(p.shard, 0, "the map was not changed: %s", a.Err)
+			e.event(p.shard, 0, "placement map update failed: %s", a.Err)
 		}
 		return
 	}
@@ -206,7 +202,7 @@ func (e *Executor) answer(a Answer) {
 	}
 }
 
-// balanced starts a shard's rest, if it was for balance that it changed.
+// balanced starts the shard's cooldown and schedules a review if the change is for load balancing.
 func (e *Executor) balanced(shard uint32, why planner.Why) {
 	if why.Forecast == nil {
 		return
@@ -228,7 +224,7 @@ func (e *Executor) loseProposals() {
 	}
 }
 
-// review tells what has come of balancing changes.
+// review emits the events that compare the predicted and measured effects of balancing changes.
 func (e *Executor) review() {
 	n := 0
 	var due []*planner.Forecast
@@ -239,12 +235,12 @@ func (e *Executor) review() {
 		return
 	}
 	for i, text := range planner.Review(e.Picture(e.in.Now, e.in.Map, e.in.Loads), due) {
-		e.event(e.reviews[i].shard, 0, "balanced a minute ago: %s", text)
+		e.event(e.reviews[i].shard, 0, "one minute after rebalancing, %s", text)
 	}
 	e.reviews = e.reviews[n:]
 }
 
-// forget drops memories that mean nothing any more, and notices which shards are cold.
+// forget expires cooldowns and tracks how long shards have been cold.
 func (e *Executor) forget() {
 	for _, s := range e.in.Map.Shards {
 		if s.BootstrapReplica == 0 {
@@ -263,18 +259,18 @@ func (e *Executor) forget() {
 	maps.DeleteFunc(e.memory.Failed, func(_ planner.Target, at time.Duration) bool { return e.in.Now-at >= planner.Avoid })
 }
 
-// endAssignments tells the map which shards go by theirs, by the word of their leaders.
+// endAssignments proposes EndAssignment for each shard whose leader reports having applied its assignment.
 func (e *Executor) endAssignments() {
 	for _, s := range e.in.Map.Shards {
 		if a := s.Assignment; a != nil && e.in.Loads.Shard(s.Id).OverBelow > a.Id && !e.proposing(s.Id) {
-			e.event(s.Id, a.Id, "owns what the map says")
+			e.event(s.Id, a.Id, "applied the ownership change of a region promotion")
 			e.propose(placement.EndAssignment{Shard: s.Id, Assignment: a.Id}, proposal{shard: s.Id})
 		}
 	}
 }
 
-// underWay finds the shard of an operator, or the source of a migration, that was not
-// called off.
+// underWay returns the shard of an operator or the source of a migration. It returns false if the ID is
+// unknown or already canceled.
 func underWay(m *placementv1.Map, id uint64) (uint32, bool) {
 	if o := operator(m, id); o != nil {
 		return o.Shard, o.CancelReason == ""

@@ -9,38 +9,36 @@ import (
 	"github.com/mortise-lock/mortise/shard"
 )
 
-// Times and limits of migrations.
 const (
-	// movePatience is how long an answer may take. A leader answers at once, and stops
-	// moving names if it is not asked again for some seconds.
+	// movePatience is the timeout of a DriveMigration request. It is short because the source responds
+	// immediately and suspends the migration if it is not polled for a few seconds.
 	movePatience = 2 * time.Second
-	// pollMove is how often it is asked while names move.
+	// pollMove is the polling interval while a migration makes progress.
 	pollMove = 100 * time.Millisecond
-	// recordEvery is how often the map hears what has moved before all has. Until
-	// then gateways find names by what the source answers, which costs them a detour.
+	// recordEvery is how often partial progress is recorded in the map. Until then, requests for migrated
+	// names cost gateways a redirect.
 	recordEvery = 2 * time.Second
-	// enough voters will do for a destination that should have more, if it got none for
-	// growPatience: any node can be lost then, and while one is, there is no place for
-	// the others.
+	// A migration starts with only minDestinationVoters if the destination gains no voter for
+	// upReplicationTimeout. Three voters tolerate one failure, and more may be impossible to place while a
+	// node is down.
 	enough       = 3
 	growPatience = 15 * time.Second
 )
 
-// migration follows one of the map's. Only its source knows how far it is.
+// migration tracks one of the map's migrations. The source shard is authoritative for its progress.
 type migration struct {
 	inquiry
 	to uint32
-	// moved is the last answer; nil: there was none yet.
+	// moved is the source's latest response, or nil.
 	moved *Moved
-	// recorded is when something of it was last proposed to the map, as the effect
-	// record.
+	// recorded and record are the time and effect ID of the latest RecordMigration proposal.
 	recorded time.Duration
 	record   uint64
-	// reached is by what progress is noticed: voters of the destination, names moved.
+	// reached holds the progress counters: destination voters and locks migrated.
 	reached [2]uint64
 }
 
-// driveMigrations goes through the map's migrations in order of id.
+// driveMigrations advances the map's migrations in order of ID.
 func (e *Executor) driveMigrations() {
 	listed := make(map[uint64]bool, len(e.in.Map.Migrations))
 	for _, h := range e.in.Map.Migrations {
@@ -78,8 +76,8 @@ func (e *Executor) driveMigration(t *migration, h *placementv1.Migration) {
 			return
 		}
 		if waits {
-			// The planner gives it its replicas.
-			e.tell(&t.inquiry, "its destination gets replicas first")
+			// The planner's up-replicate rule adds the replicas.
+			e.tell(&t.inquiry, StepUpReplicate)
 			t.due = e.in.Now + pollSlow
 			return
 		}
@@ -89,14 +87,14 @@ func (e *Executor) driveMigration(t *migration, h *placementv1.Migration) {
 	e.wake(t.askedAt + movePatience)
 }
 
-// begun says whether some of the names are at the destination by the map. From then on
-// the others follow, however many replicas it has.
+// begun reports whether the map shows any of the migration's names at the destination. From then on, the
+// migration continues regardless of the destination's voter count.
 func begun(m *placementv1.Map, h *placementv1.Migration) bool {
 	come := placement.Selectors(placement.ShardByID(m, h.ToShard))
 	return slices.ContainsFunc(placement.DecodeSelectors(h.Names), func(s shard.Selector) bool { return slices.ContainsFunc(come, s.Overlaps) })
 }
 
-// reach notices progress.
+// reach resets the stall timer if either counter has changed.
 func (t *migration) reach(now time.Duration, voters, names uint64) {
 	if r := [2]uint64{voters, names}; r != t.reached {
 		t.reached, t.progressed = r, now
@@ -109,7 +107,7 @@ func (e *Executor) migrationAnswered(t *migration, a Answer) {
 		return
 	}
 	if t.moved == nil {
-		t.recorded = e.in.Now // what is done within a moment is recorded once
+		t.recorded = e.in.Now // so that a short migration needs only one record
 	}
 	t.asked, t.failures, t.moved, t.leader = 0, 0, a.Moved, a.Moved.Leader
 	t.reach(e.in.Now, t.reached[0], a.Moved.Moved)
@@ -118,14 +116,14 @@ func (e *Executor) migrationAnswered(t *migration, a Answer) {
 		t.due = e.in.Now
 	case a.Moved.Waits != "":
 		t.due = e.in.Now + pollSlow
-		e.tell(&t.inquiry, "its leader waits: "+a.Moved.Waits)
+		e.tell(&t.inquiry, StepBlocked+": "+a.Moved.Waits)
 	default:
 		t.due = e.in.Now + pollMove
 	}
 }
 
-// recordMoved tells the map what the source said, when that is due, and returns
-// whether nothing is left to ask for.
+// recordMoved proposes the source's progress to the map when due, and reports whether the source has
+// finished.
 func (e *Executor) recordMoved(t *migration, h *placementv1.Migration) bool {
 	if t.moved == nil {
 		return false
@@ -142,17 +140,13 @@ func (e *Executor) recordMoved(t *migration, h *placementv1.Migration) bool {
 	t.record = e.propose(c, proposal{shard: t.shard})
 	if c.Over {
 		t.due = e.in.Now + pollSlow
-		if h.CancelReason != "" {
-			e.event(t.shard, h.Id, "ended after it was called off: %s", h.CancelReason)
-		} else {
-			e.event(t.shard, h.Id, "done after %s", (e.in.Now - t.began).Round(100*time.Millisecond))
-		}
+		e.reportEnd(&t.inquiry, h.CancelReason)
 	}
 	return t.moved.Over
 }
 
-// unrecorded returns what has moved and is not in the map, as much of it as one
-// command may carry, and whether that is all.
+// unrecorded returns as many migrated but unrecorded selectors as fit in one command, and whether those are
+// all.
 func unrecorded(m *placementv1.Map, h *placementv1.Migration, moved []*placementv1.Selector) (news []shard.Selector, all bool) {
 	come := placement.Selectors(placement.ShardByID(m, h.ToShard))
 	news = slices.DeleteFunc(placement.DecodeSelectors(moved), func(s shard.Selector) bool { return shard.Covers(come, s) })

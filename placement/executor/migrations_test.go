@@ -12,8 +12,7 @@ import (
 	"github.com/mortise-lock/mortise/shard"
 )
 
-// mover is a map of two shards, and the leader of the first one, which hands over an
-// eighth of what it is asked for in each second.
+// mover runs an executor against a fake source leader that migrates an eighth of the names per second.
 type mover struct {
 	t       *testing.T
 	machine *placement.Machine
@@ -24,11 +23,11 @@ type mover struct {
 	leader uint64
 	left   int // eighths
 	since  time.Duration
-	// lose lets that many questions go unanswered.
+	// lose is the number of requests still to drop.
 	lose  int
 	waits string
 	asked []time.Duration
-	// records are when the map heard of it.
+	// records holds the times of the executor's proposals.
 	records []time.Duration
 }
 
@@ -63,7 +62,7 @@ func (w *mover) grow() {
 	w.apply(placement.EndMove{Operator: 2})
 }
 
-// run lets time pass, in which the driver changes every so often; 0: never.
+// run advances time by d and replaces the executor at intervals of change, unless that is 0.
 func (w *mover) run(d, change time.Duration) {
 	w.t.Helper()
 	began := w.now
@@ -98,7 +97,7 @@ func (w *mover) moveNames(q *DriveMigration) (Answer, bool) {
 		return Answer{}, false
 	}
 	if q.Node != w.leader {
-		return Answer{Err: "it does not lead", Leader: w.leader}, true
+		return Answer{Err: "not the leader", Leader: w.leader}, true
 	}
 	if len(w.asked) == 0 {
 		w.since = w.now
@@ -119,9 +118,8 @@ func (w *mover) moveNames(q *DriveMigration) (Answer, bool) {
 	return Answer{Moved: a}, true
 }
 
-// TestMigration: names move only when their new shard has its replicas, the map hears of it
-// every two seconds and at the end, and the source is asked often enough to go on,
-// whoever drives.
+// TestMigration checks that a migration waits for the destination's replicas, records progress periodically,
+// and keeps polling the source across driver failovers.
 func TestMigration(t *testing.T) {
 	for _, change := range []time.Duration{0, 300 * time.Millisecond, 2500 * time.Millisecond} {
 		t.Run(fmt.Sprint("new driver every ", change), func(t *testing.T) {
@@ -129,39 +127,39 @@ func TestMigration(t *testing.T) {
 			names := w.machine.Map().Migrations[0].Names
 			w.run(5*time.Second, change)
 			if len(w.asked) > 0 {
-				t.Fatalf("asked at %v, before there were replicas", w.asked)
+				t.Fatalf("source polled at %v, before the destination had replicas", w.asked)
 			}
 			w.grow()
 			w.lose = 1
 			w.run(30*time.Second, change)
 			if len(w.machine.Map().Migrations) > 0 {
-				t.Fatalf("not over after %v: %v", w.now, w.machine.Map().Migrations)
+				t.Fatalf("not completed after %v: %v", w.now, w.machine.Map().Migrations)
 			}
 			m := w.machine.Map()
 			if len(m.Shards[1].Owns) != 0 || !shard.Covers(placement.Selectors(m.Shards[3]), placement.DecodeSelectors(names)[0]) {
-				t.Errorf("in the end: %v", m.Shards)
+				t.Errorf("got %v, want shard 3 to own all names of shard 1", m.Shards)
 			}
 			for i := 1; i < len(w.asked); i++ {
 				if w.asked[i]-w.asked[i-1] > 2*time.Second {
-					t.Errorf("the source was asked at %v", w.asked)
+					t.Errorf("source polled at %v, want gaps of at most 2s", w.asked)
 				}
 			}
 			if n := len(w.records); change == 0 && (n < 3 || n > 5) {
-				t.Errorf("the map changed at %v", w.records)
+				t.Errorf("got proposals at %v, want 3 to 5", w.records)
 			}
 		})
 	}
 }
 
-// TestMigrationCalledOff: also before anything can have moved, the source has the last
-// word; what has moved stays.
+// TestMigrationCalledOff checks that the source must confirm even an early cancellation, and that migrated
+// names stay at the destination.
 func TestMigrationCalledOff(t *testing.T) {
 	w := newMover(t)
 	w.run(3*time.Second, 0)
 	w.apply(placement.CancelOperator{Operator: 1, Reason: "why"})
 	w.run(5*time.Second, 0)
 	if m := w.machine.Map(); len(m.Migrations) > 0 || len(w.asked) != 1 || len(m.Shards) != 3 {
-		t.Errorf("called off early: asked at %v, left %v", w.asked, m)
+		t.Errorf("early cancellation: got polls at %v and map %v, want one poll and no new shard", w.asked, m)
 	}
 
 	w = newMover(t)
@@ -170,33 +168,33 @@ func TestMigrationCalledOff(t *testing.T) {
 	w.apply(placement.CancelOperator{Operator: 1, Reason: "why"})
 	w.run(5*time.Second, 0)
 	if m := w.machine.Map(); len(m.Migrations) > 0 || len(m.Shards[1].Owns) != 1 || len(m.Shards[3].Owns) != 1 {
-		t.Errorf("called off halfway: %v", m)
+		t.Errorf("cancellation halfway: got %v, want both shards to own names", m)
 	}
 }
 
-// TestMigrationGetsNowhere: it is called off after CatchUpStall, not before, and says
-// meanwhile what it waits for.
+// TestMigrationGetsNowhere checks that a stalled migration reports why it is blocked and is canceled only
+// after StallTimeout.
 func TestMigrationGetsNowhere(t *testing.T) {
 	for _, grown := range []bool{false, true} {
 		w := newMover(t)
 		if grown {
 			w.grow()
-			w.waits = "nobody answers"
+			w.waits = "no response"
 		}
 		w.run(CatchUpStall-time.Second, 0)
 		h := w.machine.Map().Migrations[0]
 		if p := w.e.MigrationProgress(w.machine.Map(), h); h.CancelReason != "" || p.Step != map[bool]string{
-			false: "shard 3 gets its replicas first: it has 1 of 3", true: "its leader waits: nobody answers"}[grown] {
-			t.Errorf("after a while: %v, %+v", h, p)
+			false: StepUpReplicate + ": shard 3 has 1 of 3", true: StepBlocked + ": no response"}[grown] {
+			t.Errorf("before the timeout: got %v, %+v; want a blocked, uncanceled migration", h, p)
 		}
 		w.run(10*time.Second, 0)
 		if m := w.machine.Map(); len(m.Migrations) > 0 {
-			t.Errorf("still there: %v", m.Migrations)
+			t.Errorf("migration remains after the timeout: %v", m.Migrations)
 		}
 	}
 }
 
-// TestLongRecords: what one command can't carry goes into several.
+// TestLongRecords checks that progress too large for one command is split over several.
 func TestLongRecords(t *testing.T) {
 	w := newMover(t)
 	var moved []shard.Selector

@@ -8,19 +8,39 @@ import (
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 )
 
-// Progress is how far an operator or a migration is, for people.
+// Steps of operators and migrations. Their text is stable, so scripts and alerts may match it.
+const (
+	StepPending     = "waiting to start"
+	StepQueryLeader = "contacting the shard leader"
+	StepRetryLeader = "retrying after no response from the shard leader"
+	StepPaused      = "suspended while the balancer is paused"
+	StepBlocked     = "blocked at the shard leader"
+	StepFinish      = "recording completion in the placement map"
+
+	StepAddLearners    = "adding learners"
+	StepCatchUp        = "waiting for learners to catch up"
+	StepWaitForQuorum  = "waiting for a quorum of the new configuration to be up"
+	StepTransferLeader = "transferring leadership off the replica being removed"
+	StepChangeVoters   = "changing voters"
+	StepRemoveReplicas = "removing replicas"
+
+	StepUpReplicate = "adding replicas to the destination shard"
+	StepMigrate     = "migrating locks"
+	StepCancel      = "resolving in-flight locks after cancellation"
+)
+
+// Progress is the status of an operator or migration, for display.
 type Progress struct {
-	// Step is what it does or waits for, in words.
+	// Step is one of the Step constants, optionally followed by ": " and details.
 	Step string
-	// Match is the least that one of those that come has of the log, Lag how many
-	// entries that one still needs. Of operators.
+	// Match and Lag are the match index and the lag, in entries, of an operator's slowest new replica.
 	Match, Lag uint64
-	// Moved and Found count names in use: those that were moved, and those that were
-	// to be moved when the source's present leader began. Of migrations.
+	// Moved and Found count the locks that the source's current leader has migrated and that it found to
+	// migrate.
 	Moved, Found uint64
 }
 
-// Transfers are the leaderships that are under way. The slice is the caller's.
+// Transfers returns a copy of the leadership transfers in flight.
 func (e *Executor) Transfers() []planner.Transfer {
 	out := make([]planner.Transfer, len(e.transfers))
 	for i, t := range e.transfers {
@@ -29,18 +49,18 @@ func (e *Executor) Transfers() []planner.Transfer {
 	return out
 }
 
-// Progress tells of an operator of the map.
+// Progress returns the status of operator o of m.
 func (e *Executor) Progress(m *placementv1.Map, o *placementv1.Operator) Progress {
 	t := e.tasks[o.Shard]
 	switch {
 	case t == nil || t.operator != o.Id:
-		return Progress{Step: "about to begin"}
+		return Progress{Step: StepPending}
 	case t.heir != 0:
-		return Progress{Step: fmt.Sprintf("node %d is to lead first", t.heir)}
+		return Progress{Step: StepTransferLeader + ": to " + placement.NodeName(m, t.heir)}
 	case t.group == nil && t.failures > 0:
-		return Progress{Step: "no leader answers; it is asked again"}
+		return Progress{Step: StepRetryLeader}
 	case t.group == nil:
-		return Progress{Step: "asks how far the group is"}
+		return Progress{Step: StepQueryLeader}
 	}
 	var p Progress
 	for _, id := range o.NewReplicas {
@@ -49,33 +69,33 @@ func (e *Executor) Progress(m *placementv1.Map, o *placementv1.Operator) Progres
 		}
 	}
 	if b := placement.BalanceOf(m); o.Actor == "" && o.CancelReason == "" && b.PausedBy != "" && !committed(o, t.group) {
-		p.Step = "stands still: " + b.PausedBy + " paused the cluster's own changes"
+		p.Step = StepPaused + ": paused by " + b.PausedBy
 		return p
 	}
 	switch n := next(t.group, destination(placement.ShardByID(m, t.shard), o, t.group)); {
 	case t.group.Joint:
-		p.Step = "voters change"
+		p.Step = StepChangeVoters
 	case n.transfer:
-		p.Step = "its leader is to leave; another one is to lead first"
+		p.Step = StepTransferLeader
 	case n.waits != "":
 		p.Step = n.waits
 	case n.done:
-		p.Step = "done; the map is about to say so"
+		p.Step = StepFinish
 	case len(n.wish) > len(t.group.Members):
-		p.Step = "learners come"
+		p.Step = StepAddLearners
 	case len(n.wish) < len(t.group.Members):
-		p.Step = "those that leave are removed"
+		p.Step = StepRemoveReplicas
 	default:
-		p.Step = "voters change"
+		p.Step = StepChangeVoters
 	}
 	return p
 }
 
-// MigrationProgress tells of a migration of the map.
+// MigrationProgress returns the status of migration h of m.
 func (e *Executor) MigrationProgress(m *placementv1.Map, h *placementv1.Migration) Progress {
 	t := e.migrations[h.Id]
 	if t == nil {
-		return Progress{Step: "about to begin"}
+		return Progress{Step: StepPending}
 	}
 	var p Progress
 	if t.moved != nil {
@@ -85,21 +105,21 @@ func (e *Executor) MigrationProgress(m *placementv1.Map, h *placementv1.Migratio
 	grows := h.CancelReason == "" && t.moved == nil && has < wants && !begun(m, h)
 	switch b := placement.BalanceOf(m); {
 	case t.moved != nil && t.moved.Over:
-		p.Step = "done; the map is about to say so"
+		p.Step = StepFinish
 	case grows && h.Actor == "" && b.PausedBy != "":
-		p.Step = "stands still: " + b.PausedBy + " paused the cluster's own changes"
+		p.Step = StepPaused + ": paused by " + b.PausedBy
 	case grows:
-		p.Step = fmt.Sprintf("shard %d gets its replicas first: it has %d of %d", h.ToShard, has, wants)
+		p.Step = fmt.Sprintf("%s: shard %d has %d of %d", StepUpReplicate, h.ToShard, has, wants)
 	case t.failures > 0:
-		p.Step = fmt.Sprintf("no leader of shard %d answers; it is asked again", h.FromShard)
+		p.Step = StepRetryLeader
 	case h.CancelReason != "":
-		p.Step = "settles what it has begun"
+		p.Step = StepCancel
 	case t.moved == nil:
-		p.Step = "asks the shard's leader to begin"
+		p.Step = StepQueryLeader
 	case t.moved.Waits != "":
-		p.Step = "its leader waits: " + t.moved.Waits
+		p.Step = StepBlocked + ": " + t.moved.Waits
 	default:
-		p.Step = "names move"
+		p.Step = StepMigrate
 	}
 	return p
 }

@@ -4,21 +4,22 @@ import (
 	"slices"
 	"time"
 
+	"github.com/mortise-lock/mortise/placement"
 	"github.com/mortise-lock/mortise/placement/planner"
 )
 
-// transfer is a leadership on its way. Nothing is recorded of it: if it fails,
-// nothing is half done, and the planner decides anew.
+// transfer is a leadership transfer in flight. It is not recorded in the map, because a failure leaves
+// nothing to clean up and the planner simply plans again.
 type transfer struct {
 	planner.Transfer
 	id uint64
 	at time.Duration
-	// done: the old leader said so; reports may lag behind that.
+	// done is set once the old leader confirms the transfer. Load reports may still show the old leader.
 	done bool
 }
 
 func (e *Executor) beginTransfer(t planner.Transfer) {
-	e.event(t.Shard, 0, "node %d is to lead instead of node %d (%s)", t.To, t.From, t.Why)
+	e.event(t.Shard, 0, "transferring leadership from %s to %s (%s)", placement.NodeName(e.in.Map, t.From), placement.NodeName(e.in.Map, t.To), t.Why)
 	id := e.effect(Effect{Transfer: &Transfer{Node: t.From, Shard: t.Shard, To: t.To}})
 	e.transfers = append(e.transfers, &transfer{Transfer: t, id: id, at: e.in.Now})
 	e.balanced(t.Shard, t.Why)
@@ -33,7 +34,7 @@ func (e *Executor) transferAnswered(t *transfer, a Answer) {
 }
 
 func (e *Executor) transferFailed(t *transfer, reason string) {
-	e.event(t.Shard, 0, "node %d does not lead: %s", t.To, reason)
+	e.event(t.Shard, 0, "leadership transfer to %s failed: %s", placement.NodeName(e.in.Map, t.To), reason)
 	e.memory.Failed[planner.Target{Shard: t.Shard, Node: t.To}] = e.in.Now
 	e.transfers = slices.DeleteFunc(e.transfers, func(o *transfer) bool { return o == t })
 }
@@ -42,7 +43,7 @@ func (e *Executor) driveTransfers() {
 	for _, t := range slices.Clone(e.transfers) {
 		switch {
 		case !t.done && e.in.Now-t.at >= AnswerTimeout:
-			e.transferFailed(t, "no answer came in time")
+			e.transferFailed(t, "timed out")
 		case t.done && (e.in.Loads.Shard(t.Shard).Leader == t.To || e.in.Now-t.at >= arrival):
 			e.transfers = slices.DeleteFunc(e.transfers, func(o *transfer) bool { return o == t })
 		}

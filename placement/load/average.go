@@ -5,8 +5,7 @@ import (
 	"time"
 )
 
-// Time scales of the averages: what happened a scale ago weighs 1/e of what
-// happens now.
+// Time constants of the moving averages: a sample of that age has 1/e of the weight of a new one.
 const (
 	Fast = 10 * time.Second
 	Slow = 60 * time.Second
@@ -18,15 +17,14 @@ type Rates struct {
 	Commands, Acquires, Waits, Bytes float64
 }
 
-// bytesPerCommand is how many bytes weigh as much as one command.
+// bytesPerCommand is the number of log bytes that cost as much as one command.
 const bytesPerCommand = 4096
 
-// Cost is the one number by which planners weigh work: commands/s, with bytes
-// counted as so many more commands.
+// Cost returns the load as one number, in commands/s, with log bytes converted to commands.
 func (r Rates) Cost() float64 { return r.Commands + r.Bytes/bytesPerCommand }
 
-// average decays exponentially. It is divided by the weight of what it saw, so
-// that it does not rise slowly from nought.
+// average is an exponentially weighted moving average. Dividing by the accumulated weight removes the initial
+// bias towards zero.
 type average struct {
 	sum    Rates
 	weight float64
@@ -49,7 +47,7 @@ func (a *average) value() Rates {
 	return Rates{a.sum.Commands / a.weight, a.sum.Acquires / a.weight, a.sum.Waits / a.weight, a.sum.Bytes / a.weight}
 }
 
-// averages are those of one source on all scales.
+// averages holds one moving average per time constant.
 type averages struct {
 	fast, slow, long average
 	seen             time.Duration
@@ -62,7 +60,7 @@ func (a *averages) add(r Rates, interval time.Duration) {
 	a.seen += interval
 }
 
-// ratesBetween is false where a counter fell: they began anew.
+// ratesBetween returns the rates between two samples, or false if a counter was reset or no time has passed.
 func ratesBetween(old, new Counters, interval time.Duration) (Rates, bool) {
 	if interval <= 0 || new.Commands < old.Commands || new.Acquires < old.Acquires || new.Waits < old.Waits || new.Bytes < old.Bytes {
 		return Rates{}, false

@@ -8,74 +8,70 @@ import (
 	"github.com/mortise-lock/mortise/placement/sketch"
 )
 
-// Buckets is how many equal parts of a shard's hash range are counted apart.
+// Buckets is the number of equal parts of a shard's hash range in its load histogram.
 const Buckets = 64
 
-// Counters only rise while a process runs.
+// Counters are cumulative over the lifetime of a process.
 type Counters struct {
-	// Commands are applied commands of all kinds; Bytes what was written to logs.
-	// Leaders alone count Acquires, and Waits: those of them that had to queue.
+	// Commands counts applied commands and Bytes the bytes written to logs. Only leaders count Acquires and
+	// Waits, the acquires that had to queue.
 	Commands, Acquires, Waits, Bytes uint64
 }
 
-// Report is what one node says of itself.
+// Report is a node's periodic load report, which also serves as its heartbeat.
 type Report struct {
 	Node uint64
-	// Process is a number that is another one after each start of the node.
+	// Process changes each time the node restarts.
 	Process uint64
-	// Clock is the time since that start when the counters were read, so that
-	// delays on the way change no rate.
+	// Clock is the process's uptime when the counters were read. Rates use it so that network delay cannot
+	// distort them.
 	Clock time.Duration
-	// MapGeneration is that of the newest map that the node follows.
+	// MapGeneration is the generation of the node's current map.
 	MapGeneration uint64
-	// NotReady is why the node can take no work over; empty if it can.
+	// NotReady is the reason that the node cannot accept replicas or leaders, or empty.
 	NotReady string
 	// Overloaded is true if the node rejected requests for a capacity limit since its previous report.
 	Overloaded bool
-	// Total counts what the node did as a leader and as a follower.
+	// Total covers the node's work as both leader and follower.
 	Total Counters
-	// Leads has every shard that the node leads, without exception: what is missing
-	// here is not led by it.
+	// Leads must list every shard that the node leads. Omitting a shard means that the node no longer leads
+	// it.
 	Leads []ShardReport
-	// Callers are those that gateways told it of. Distances are round trips between the
-	// node and gateways, by their region.
+	// Callers holds the acquire counts received from gateways, and Distances the RTTs to gateways by region.
 	Callers   locality.Report
 	Distances map[string]time.Duration
 }
 
-// ShardReport is what a leader says of its shard.
+// ShardReport is a leader's report on its shard.
 type ShardReport struct {
 	Shard uint32
 	// Term in which the node leads.
 	Term uint64
 	Counters
-	// Histogram counts acquires by BucketOf their names, Buckets of them; nil: not
-	// reported, as for shards that do nothing.
+	// Histogram counts acquires by BucketOf the name's hash. It has Buckets elements, or is nil for an idle
+	// shard.
 	Histogram []uint64
 	Busy
-	// Unfit are the nodes whose replicas could not take over now: silent, far
-	// behind, or in need of a snapshot. Learners are not among them.
+	// Unfit lists the nodes whose voters cannot take leadership because they are inactive, lag or need a
+	// snapshot.
 	Unfit []uint64
-	// Unsettled is set while the group's configuration is not what the map lists: a
-	// joint one, or one with other members.
+	// Unsettled is set while the group's configuration is joint or differs from the map.
 	Unsettled bool
-	// OverBelow: migrations and assignments with lower ids are over for the shard.
+	// OverBelow is a watermark: the shard has completed all migrations and assignments with lower IDs.
 	OverBelow uint64
 	// Holds is the number of holds in the shard.
 	Holds uint64
 }
 
-// Busy has the names that were asked for most.
+// Busy lists a shard's most frequently acquired names.
 type Busy struct {
-	// Busiest are names with their acquires in the last Window, in which all names
-	// together had Counted.
+	// Busiest counts acquires per name over the last Window. Counted is the total over all names.
 	Busiest []sketch.Item
 	Window  time.Duration
 	Counted uint64
 }
 
-// BucketOf returns the part of the hash range [first, last] in which a hash of
-// that range lies, from 0 to Buckets-1.
+// BucketOf returns the bucket, in [0, Buckets), of a hash in the range [first, last].
 func BucketOf(first, last, hash uint64) int {
 	// (hash-first) * Buckets / (last-first+1), in 128 bits.
 	size := last - first + 1
@@ -87,8 +83,7 @@ func BucketOf(first, last, hash uint64) int {
 	return int(q)
 }
 
-// BucketStart returns the first hash of a part of the hash range [first, last], which
-// has at least Buckets hashes.
+// BucketStart returns the first hash of a bucket. The range [first, last] must have at least Buckets hashes.
 func BucketStart(first, last uint64, bucket int) uint64 {
 	size := last - first + 1
 	if size == 0 {

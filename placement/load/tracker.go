@@ -9,36 +9,34 @@ import (
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 )
 
-// Node is what is known of a node.
+// Node is the tracked state of a node.
 type Node struct {
-	// Heard is when its newest report came, by the driver's clock; Ever is false if
-	// none has come yet.
+	// Heard is the driver's time at the latest report. It is valid only if the node has ever reported.
 	Heard time.Duration
 	Ever  bool
-	// Since is when it was first heard after it started, or after it was silent for
-	// Absence. Trust is how long it should stay from then on before it gets work
-	// again: twice as long each time that it did not stay for long.
+	// Since is the time of the first report after the node's latest restart or outage. Probation is how long
+	// it must stay up from then on to take part in balancing; it doubles each time the node flaps.
 	Since, Trust time.Duration
-	// MapGeneration and NotReady are of that report.
+	// MapGeneration and NotReady come from the latest report.
 	MapGeneration uint64
 	NotReady      string
-	// Fast and Slow are the rates of all that it does.
+	// Fast and Slow are moving averages of the node's total load.
 	Fast, Slow Rates
 	// OverloadedUntil is OverloadCooldown after the latest report of overload, or 0.
 	OverloadedUntil time.Duration
 }
 
-// Shard is what is known of a shard.
+// Shard is the tracked state of a shard.
 type Shard struct {
-	// Leader is 0 if no node says that it leads; Heard is when the last one did.
+	// Leader is the leader's node, or 0 if no node reports leading the shard.
 	Leader uint64
 	Term   uint64
-	Heard  time.Duration
-	// Fast, Slow and Long are averages over the time scales of those names; Seen is the
-	// time on which they rest.
+	// Heard is the driver's time at the latest report from a leader.
+	Heard time.Duration
+	// Fast, Slow and Long are moving averages with those time constants. Seen is the time that they cover.
 	Fast, Slow, Long Rates
 	Seen             time.Duration
-	// Unfit, Unsettled, OverBelow, Holds and Busy are of the leader's newest report.
+	// The remaining fields come from the leader's latest ShardReport.
 	Unfit     []uint64
 	Unsettled bool
 	OverBelow uint64
@@ -46,25 +44,24 @@ type Shard struct {
 	Busy
 }
 
-// Absence is how long a node must be silent to count as away.
+// Absence is the time without a report after which a node counts as down.
 const Absence = 5 * time.Second
 
 // OverloadCooldown is how long a node counts as overloaded after reporting it. Rejected clients back off, so one
 // report without rejections does not show that the overload has ended.
 const OverloadCooldown = 30 * time.Second
 
-// MinTrust and MaxTrust bound Node.Trust. A node that stayed for ten times as long
-// as it should is trusted like a new one.
+// MinProbation and MaxProbation bound Node.Probation. It is reset to the minimum if the node stayed up for
+// ten times its probation.
 const (
 	MinTrust = time.Minute
 	MaxTrust = time.Hour
 )
 
-// Tracker gathers reports. Reading it changes nothing; it is not safe for
-// concurrent use. Make it with NewTracker.
+// Tracker aggregates reports. Create it with NewTracker. It is not safe for concurrent use.
 type Tracker struct {
 	since  time.Duration
-	added  uint64 // reports
+	added  uint64 // number of reports accepted
 	nodes  map[uint64]*node
 	shards map[uint32]*shard
 }
@@ -76,7 +73,7 @@ type node struct {
 	total    Counters
 	averages averages
 	leads    []uint32
-	// Of the newest report.
+	// callers and distances come from the latest report.
 	callers   locality.Report
 	distances map[string]time.Duration
 }
@@ -84,26 +81,25 @@ type node struct {
 type shard struct {
 	Shard
 	averages averages
-	// last is what the next report is compared with, if it is of the same term and
-	// process and follows the report of that clock.
+	// last and histogram are the baseline for the next report from the same term and process.
 	last      Counters
 	histogram []uint64
 	process   uint64
 	clock     time.Duration
 	spread    [Buckets]float64
-	// report is which one spoke of it last.
+	// report is the sequence number of the latest report that listed the shard.
 	report uint64
 }
 
-// NewTracker begins with an empty picture at time now.
+// NewTracker returns an empty tracker that starts at now.
 func NewTracker(now time.Duration) *Tracker {
 	return &Tracker{since: now, nodes: make(map[uint64]*node), shards: make(map[uint32]*shard)}
 }
 
-// Since is when the tracker began to listen.
+// Since returns the tracker's start time.
 func (t *Tracker) Since() time.Duration { return t.since }
 
-// Node returns what is known of a node; all is unset if nothing is.
+// Node returns a node's state, or the zero value if it has not reported.
 func (t *Tracker) Node(id uint64) Node {
 	if n := t.nodes[id]; n != nil {
 		return n.Node
@@ -111,7 +107,7 @@ func (t *Tracker) Node(id uint64) Node {
 	return Node{}
 }
 
-// Shard returns what is known of a shard; all is unset if nothing is.
+// Shard returns a shard's state, or the zero value if no leader has reported it.
 func (t *Tracker) Shard(id uint32) Shard {
 	if s := t.shards[id]; s != nil {
 		return s.Shard
@@ -119,8 +115,7 @@ func (t *Tracker) Shard(id uint32) Shard {
 	return Shard{}
 }
 
-// Histogram returns acquires/s by part of the shard's hash range, averaged over
-// the slow scale.
+// Histogram returns the shard's acquires/s by hash bucket, averaged with the Slow time constant.
 func (t *Tracker) Histogram(id uint32) [Buckets]float64 {
 	if s := t.shards[id]; s != nil {
 		return s.spread
@@ -151,8 +146,7 @@ func (t *Tracker) Forget(m *placementv1.Map) {
 	}
 }
 
-// Add takes in a report that came at time now. An older report of the same process
-// than the last is ignored.
+// Add records a report received at now. Duplicate and out-of-order reports from one process are ignored.
 func (t *Tracker) Add(now time.Duration, r Report) {
 	n := t.nodes[r.Node]
 	if n == nil {
@@ -193,14 +187,14 @@ func (t *Tracker) Add(now time.Duration, r Report) {
 		}
 	}
 	for _, id := range led {
-		// What it led and does not report any more has no leader until one reports.
+		// A shard that its leader stops reporting is leaderless until another node reports it.
 		if s := t.shards[id]; s != nil && s.Leader == r.Node && s.report != t.added {
 			s.Leader = 0
 		}
 	}
 }
 
-// addShard says whether the node leads the shard by all that is known.
+// addShard records a shard report, or returns false if its term is stale.
 func (t *Tracker) addShard(now time.Duration, r *Report, sr *ShardReport) bool {
 	s := t.shards[sr.Shard]
 	if s == nil {
@@ -208,7 +202,7 @@ func (t *Tracker) addShard(now time.Duration, r *Report, sr *ShardReport) bool {
 		t.shards[sr.Shard] = s
 	}
 	if sr.Term < s.Term {
-		return false // it was deposed and does not know it yet
+		return false // a deposed leader
 	}
 	interval := r.Clock - s.clock
 	if s.Leader == r.Node && s.Term == sr.Term && s.process == r.Process {
@@ -236,8 +230,8 @@ func (s *shard) addHistogram(h []uint64, interval time.Duration) {
 	}
 }
 
-// Callers says who asks for names from where, by the nodes of the map that were heard
-// lately, and how far apart regions are.
+// Callers returns the acquire traffic by prefix and region and the RTTs between regions, as reported by the
+// nodes of m that are up.
 func (t *Tracker) Callers(now time.Duration, m *placementv1.Map) ([]locality.Traffic, locality.Distances) {
 	var sources []locality.Source
 	distances := make(locality.Distances)
@@ -254,8 +248,7 @@ func (t *Tracker) Callers(now time.Duration, m *placementv1.Map) ([]locality.Tra
 	return locality.Gather(sources), distances
 }
 
-// Silent says for how long nothing was heard from a node: since the tracker began,
-// if it never reported.
+// Silent returns the time since the node's latest report, or since the tracker started if there was none.
 func (t *Tracker) Silent(id uint64, now time.Duration) time.Duration {
 	if n := t.nodes[id]; n != nil {
 		return now - n.Heard
@@ -263,6 +256,5 @@ func (t *Tracker) Silent(id uint64, now time.Duration) time.Duration {
 	return now - t.since
 }
 
-// Fit says whether the node's replica could take over the shard, by the word of
-// the shard's leader.
+// Fit reports whether the shard's leader considers the node's replica eligible for leadership.
 func (s *Shard) Fit(node uint64) bool { return !slices.Contains(s.Unfit, node) }

@@ -11,7 +11,7 @@ import (
 	"pgregory.net/rapid"
 )
 
-// source is a node that leads shard 1 and does rate commands/s there.
+// source generates the reports of a node that leads shard 1.
 type source struct {
 	node, process, term, count uint64
 	clock                      time.Duration
@@ -46,26 +46,25 @@ func TestAverages(t *testing.T) {
 	}
 	run(10*time.Minute, 100)
 	if got := run(Fast, 1100); !near(got.Fast.Commands, 100+1000*(1-1/math.E)) || !near(got.Slow.Commands, 100+1000*(1-math.Exp(-1./6))) {
-		t.Errorf("one fast scale after a rise: %+v", got)
+		t.Errorf("unexpected averages 10s after a load increase: %+v", got)
 	}
 	if got := tr.Node(1); !near(got.Fast.Commands, 732) || got.Heard != now || got.Since != time.Second {
-		t.Errorf("the node: %+v", got)
+		t.Errorf("unexpected node state: %+v", got)
 	}
 	now += Absence
 	run(time.Second, 100)
 	if got := tr.Node(1); got.Since != now || got.Trust != MinTrust {
-		t.Errorf("the node was away: %+v", got)
+		t.Errorf("after one outage: got %+v, want MinProbation", got)
 	}
 	now += Absence
 	run(time.Second, 100)
 	if got := tr.Node(1); got.Trust != 2*MinTrust {
-		t.Errorf("the node comes and goes: %+v", got)
+		t.Errorf("after flapping: got %+v, want a doubled probation", got)
 	}
 }
 
-// TestNothingInvented: reports that are lost, late or repeated, leaders and
-// processes that change, and counters that begin anew leave a steady load what
-// it is.
+// TestNothingInvented checks that lost, late and duplicate reports, leader changes, restarts and counter
+// resets do not inflate a steady load.
 func TestNothingInvented(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		const rate = 1000
@@ -89,7 +88,7 @@ func TestNothingInvented(t *testing.T) {
 				s = source{node: s.node%3 + 1, process: s.process, term: s.term + 1, clock: s.clock, count: uint64(rapid.IntRange(0, 1e9).Draw(t, "count"))}
 			case "process":
 				s.process, s.clock, s.count, s.term = s.process+1, time.Millisecond, 0, s.term+1
-				late = nil // its connections are gone
+				late = nil // a restart drops reports in flight
 			case "reset":
 				s.count = 0
 			}
@@ -114,7 +113,7 @@ func TestLeadershipEnds(t *testing.T) {
 	old := source{node: 1, term: 5}
 	old.pass(time.Second, 0)
 	tr.Add(1, old.report())
-	// A report that does not list the shard ends it, also in the same moment.
+	// A report that omits the shard clears its leader, even with the same arrival time.
 	tr.Add(1, Report{Node: 1, Clock: 2 * time.Second})
 	if got := tr.Shard(1); got.Leader != 0 {
 		t.Errorf("node 1 does not lead, got %+v", got)
@@ -128,7 +127,7 @@ func TestLeadershipEnds(t *testing.T) {
 		t.Errorf("node 2 leads in term 6, got %+v", got)
 	}
 	if tr.Silent(2, 10) != 8 || tr.Silent(9, 10) != 10 {
-		t.Errorf("silent for %v and %v", tr.Silent(2, 10), tr.Silent(9, 10))
+		t.Errorf("got heartbeat ages %v and %v, want 8ns and 10ns", tr.Silent(2, 10), tr.Silent(9, 10))
 	}
 	tr.Forget(&placementv1.Map{Nodes: []*placementv1.Node{{Id: 1}}, Shards: []*placementv1.Shard{{Id: 1}}})
 	if tr.Shard(1).Leader != 0 || tr.Node(2).Ever || !tr.Node(1).Ever {
@@ -136,12 +135,11 @@ func TestLeadershipEnds(t *testing.T) {
 	}
 	tr.Forget(&placementv1.Map{})
 	if len(tr.nodes)+len(tr.shards) != 0 {
-		t.Error("an empty map left something")
+		t.Error("the tracker is not empty after Forget with an empty map")
 	}
 }
 
-// TestCallersOfSilentNodes: what a node that went silent said of its callers does not
-// count for long.
+// TestCallersOfSilentNodes checks that a node's traffic and RTTs are ignored once it is down.
 func TestCallersOfSilentNodes(t *testing.T) {
 	tr := NewTracker(0)
 	m := &placementv1.Map{Nodes: []*placementv1.Node{{Id: 1, Region: "eu"}, {Id: 2, Region: "us"}}}
@@ -173,7 +171,7 @@ func TestHistogram(t *testing.T) {
 	}
 }
 
-// TestBucketOf: buckets cover any range in order and evenly.
+// TestBucketOf checks that buckets divide any hash range evenly and in order.
 func TestBucketOf(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		first := rapid.Uint64().Draw(t, "first")

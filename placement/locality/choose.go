@@ -2,35 +2,34 @@ package locality
 
 import "time"
 
-// When the cluster may choose another home by itself (C4).
+// Thresholds for changing a pin's home region automatically (C4).
 const (
-	// Held is how long the new home must have been better.
+	// Held is how long the new home must have been continuously better.
 	Held = 10 * time.Minute
-	// Rest is how long a home stays at least, whoever chose it.
+	// Rest is the minimum time between any change of a pin's home and an automatic one.
 	Rest = time.Hour
-	// MinGain and MinShare are what an acquire must gain on average, and by which share
-	// of what it takes.
+	// MinGain and MinShare are the required absolute and relative reductions in mean acquire latency.
 	MinGain  = 10 * time.Millisecond
 	MinShare = 1. / 3
 )
 
-// Chooser decides where the names of pins live that the cluster may move by itself.
-// The zero value has just begun. Not safe for concurrent use.
+// Chooser selects the home regions of automatic pins. The zero value is ready for use. It is not safe for
+// concurrent use.
 type Chooser struct {
 	pins map[string]*watched
 }
 
-// watched is a pin.
+// watched is the Chooser's record of one pin.
 type watched struct {
 	home string
-	// since is when that was first seen.
+	// since is when the current home was first observed.
 	since time.Duration
-	// better has the regions that would have been better at every look since then.
+	// better maps each region that beats the current home to the time since when it has continuously done so.
 	better map[string]time.Duration
 }
 
-// Choose looks at the picture of time now and returns the moves that are due. One that
-// is not carried out is due again no sooner than after Held.
+// Choose returns the pin changes that are due at now. A change that the caller does not apply must qualify
+// again from the start.
 func (c *Chooser) Choose(now time.Duration, p Picture) (due []Suggestion) {
 	pins, known := NewPins(p.Pins), c.pins
 	c.pins = make(map[string]*watched, len(p.Pins))

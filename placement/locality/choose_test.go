@@ -8,7 +8,7 @@ import (
 	"pgregory.net/rapid"
 )
 
-// cluster is one pin whose names callers ask for, with whoever decides on it.
+// cluster is a Chooser with one pin, for prefix a/.
 type cluster struct {
 	Chooser
 	now  time.Duration
@@ -17,7 +17,7 @@ type cluster struct {
 	more []*placementv1.Pin
 }
 
-// run looks every 10 s for so long and returns the moves, which are carried out.
+// run calls Choose every 10 s for d, and applies and returns the moves.
 func (c *cluster) run(d time.Duration, callers string) (moves []Suggestion) {
 	for end := c.now + d; c.now < end; {
 		c.now += 10 * time.Second
@@ -38,28 +38,28 @@ func TestChooser(t *testing.T) {
 	const minute = time.Minute
 	c := cluster{home: "eu", auto: true}
 	if got := c.run(Rest-minute, "us 100"); got != nil {
-		t.Fatalf("it moved although nobody knows when it last did: %v", got)
+		t.Fatalf("a new Chooser moved the pin before a full cooldown: %v", got)
 	}
 	if got := c.run(2*minute, "us 100"); len(got) != 1 || got[0].To != "us" || got[0].Prefix != "a/" {
-		t.Fatalf("it stayed where nobody asks for it: %v", got)
+		t.Fatalf("got %v, want one move of a/ to us", got)
 	}
 	if got := c.run(Rest-2*minute, "eu 100"); got != nil {
-		t.Fatalf("it moved twice within %v: %v", Rest, got)
+		t.Fatalf("the pin moved twice within %v: %v", Rest, got)
 	}
 	if got := c.run(Held-minute, "us 100"); got != nil {
-		t.Fatal("its callers came back, and it moved")
+		t.Fatal("the pin moved although its callers are in its home region")
 	}
 	if got := c.run(Held-minute, "eu 100"); got != nil {
-		t.Fatalf("it moved after less than %v: %v", Held, got)
+		t.Fatalf("the pin moved after less than %v: %v", Held, got)
 	}
 	if got := c.run(10*time.Second, ""); got != nil {
-		t.Fatal("nobody asked, and it moved")
+		t.Fatal("the pin moved without traffic")
 	}
 	if got := c.run(Held-minute, "eu 100"); got != nil {
-		t.Fatalf("a silence in between did not count: %v", got)
+		t.Fatalf("an idle period did not restart the timer: %v", got)
 	}
 	if got := c.run(2*minute, "eu 100"); len(got) != 1 || got[0].To != "eu" {
-		t.Fatalf("it stayed for good: %v", got)
+		t.Fatalf("got %v, want one move to eu", got)
 	}
 	for name, callers := range map[string]string{"less than a third": "eu 75, us 100", "nobody gains": "eu 100"} {
 		if got := c.run(3*Rest, callers); got != nil {
@@ -68,15 +68,15 @@ func TestChooser(t *testing.T) {
 	}
 	c.auto = false
 	if got := c.run(3*Rest, "us 100"); got != nil {
-		t.Errorf("nobody allowed it, and it moved: %v", got)
+		t.Errorf("a non-automatic pin moved: %v", got)
 	}
 	c.auto = true
 	if got := c.run(Held+minute, "us 100"); len(got) != 1 {
-		t.Errorf("it was allowed after hours at one place, and took longer than %v: %v", Held, got)
+		t.Errorf("%v after the pin became automatic: got %v, want one move", Held, got)
 	}
 }
 
-// TestChooserIsCalm: whatever callers do, a pin stays for Rest.
+// TestChooserIsCalm checks that no traffic pattern moves a pin twice within the cooldown.
 func TestChooserIsCalm(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		c := cluster{home: "eu", auto: true}

@@ -9,32 +9,32 @@ import (
 
 // Source is the newest report of a node.
 type Source struct {
-	// Region is the node's.
+	// Region is the reporting node's region.
 	Region string
 	Report
 }
 
-// Traffic is who asks for the names of a prefix.
+// Traffic is the acquire load on one prefix, by calling region.
 type Traffic struct {
 	Prefix string
-	// Region is that of the shards which answered for most of it.
+	// Region is the region whose shards served most of the load.
 	Region string
-	// From is in order of region.
+	// From is sorted by region.
 	From []Caller
 }
 
-// Caller is a region that asks.
+// Caller is the load from one calling region.
 type Caller struct {
 	Region string
-	// Rate is in acquires/s: at least the true one, and at most Error above it.
+	// Rate is in acquires/s. The true rate is in [Rate-Error, Rate].
 	Rate, Error float64
 	Took        Took
 }
 
-// sure is the rate that there is at least (C2).
+// sure returns the lower bound of the rate (C2).
 func (c *Caller) sure() float64 { return max(c.Rate-c.Error, 0) }
 
-// sum is how busy a prefix is.
+// sum returns the lower bound of the prefix's total rate.
 func (t *Traffic) sum() (rate float64) {
 	for i := range t.From {
 		rate += t.From[i].sure()
@@ -42,18 +42,19 @@ func (t *Traffic) sum() (rate float64) {
 	return rate
 }
 
-// Gather sums what nodes report: the busiest prefixes first, at most Most.
+// Gather sums the nodes' reports and returns the busiest prefixes in descending order, as many as one report
+// can list.
 func Gather(sources []Source) []Traffic {
 	type pair struct{ prefix, region string }
 	type total struct {
 		Caller
-		listed float64 // in how much Gather below is sure to have counted it everywhere
+		listed float64 // the part of missing contributed by nodes that did list this pair
 	}
 	pairs := make(map[pair]*total)
-	served := make(map[pair]float64) // by prefix and region of the shards
-	missing := 0.                    // what an unlisted pair may have, at all nodes together
+	served := make(map[pair]float64) // by prefix and serving region
+	missing := 0.                    // upper bound on the rate of a pair that no node lists
 	for _, s := range sources {
-		// What was counted within a moment would make rates of nothing.
+		// A window shorter than a second would inflate the rates.
 		per := 1 / max(s.Window, time.Second).Seconds()
 		least := 0.
 		if len(s.Counts) >= Most {
@@ -81,7 +82,7 @@ func Gather(sources []Source) []Traffic {
 			t = &Traffic{Prefix: at.prefix}
 			byPrefix[at.prefix] = t
 		}
-		// Nodes that did not list it may have had it up to their least count.
+		// A node that did not list the pair may have seen up to its lowest listed count.
 		elsewhere := max(missing-p.listed, 0)
 		p.Rate, p.Error = p.Rate+elsewhere, p.Error+elsewhere
 		t.From = append(t.From, p.Caller)

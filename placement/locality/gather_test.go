@@ -8,8 +8,8 @@ import (
 	"pgregory.net/rapid"
 )
 
-// TestGather: the sum over nodes is never too low and too high by at most its error
-// (C2), also where no node has room for all callers.
+// TestGather checks that summed rates stay within their error bounds, even when the nodes' sketches overflow
+// (C2).
 func TestGather(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		exact := make(map[string]float64)
@@ -41,7 +41,7 @@ func TestGather(t *testing.T) {
 	})
 }
 
-// TestRegionOfNames: it is that of the nodes that answer, not of those that ask.
+// TestRegionOfNames checks that Traffic.Region is the serving region, not the calling one.
 func TestRegionOfNames(t *testing.T) {
 	report := func(prefix, region string, n uint64) Report {
 		return Report{Window: time.Second, Counts: []Count{{Prefix: prefix, Region: region, Acquires: n}}}
@@ -70,6 +70,6 @@ func TestDistances(t *testing.T) {
 		}
 	}
 	if len(d) != 2 {
-		t.Errorf("%v are known", d)
+		t.Errorf("got %v, want two pairs", d)
 	}
 }

@@ -7,15 +7,15 @@ import (
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 )
 
-// Pins finds the pin that speaks for a name, and the prefix by which the name is
-// counted, fast enough to do it for every acquire. Safe for concurrent use.
+// Pins is a longest-prefix index of pins, fast enough to query on every acquire. It is safe for concurrent
+// use.
 type Pins struct {
 	pins []*placementv1.Pin
-	// within is the longest other pin that each pin begins with; -1: none.
+	// within holds, for each pin, the index of the longest pin that is a proper prefix of it, or -1.
 	within []int
 }
 
-// NewPins takes the pins of a map: in order of prefix, the empty one first.
+// NewPins indexes the pins of a map, which must be sorted by prefix.
 func NewPins(pins []*placementv1.Pin) *Pins {
 	p := &Pins{pins: pins, within: make([]int, len(pins))}
 	for i := range pins {
@@ -28,11 +28,10 @@ func NewPins(pins []*placementv1.Pin) *Pins {
 	return p
 }
 
-// Of returns the pin with the longest prefix that the name begins with; nil: there
-// are no pins.
+// Of returns the pin with the longest prefix that matches name, or nil if there is none.
 func (p *Pins) Of(name string) *placementv1.Pin {
-	// Whatever lies between a prefix of the name and the name begins with that prefix.
-	// So the last pin that is not behind the name begins with the one that is looked for.
+	// Every string that sorts between a prefix of name and name itself starts with that prefix. The match is
+	// therefore the last pin <= name or one of its ancestors.
 	i := sort.Search(len(p.pins), func(i int) bool { return p.pins[i].Prefix > name }) - 1
 	for i >= 0 && !strings.HasPrefix(name, p.pins[i].Prefix) {
 		i = p.within[i]
@@ -43,9 +42,8 @@ func (p *Pins) Of(name string) *placementv1.Pin {
 	return p.pins[i]
 }
 
-// Prefix returns the prefix by which a name is counted (C1): the name up to its first
-// slash, or its pin if that is longer; empty for names that have neither. It may share
-// the name's memory.
+// Prefix returns the prefix under which name is counted (C1): name through its first slash, or its pin's
+// prefix if that is longer. The result may be empty and may alias name.
 func (p *Pins) Prefix(name string) string {
 	first := name[:strings.IndexByte(name, '/')+1]
 	if pin := p.Of(name).GetPrefix(); len(pin) > len(first) {

@@ -11,7 +11,7 @@ import (
 	"pgregory.net/rapid"
 )
 
-// names are short and of few letters, so that many begin with one another.
+// names generates short names from a small alphabet, so that many are prefixes of each other.
 var names = rapid.StringOfN(rapid.SampledFrom([]rune("ab/é")), 0, 6, -1)
 
 // pinsOf makes pins to different regions, in order of prefix.
@@ -27,14 +27,14 @@ func pinsOf(prefixes ...string) []*placementv1.Pin {
 	return pins
 }
 
-// TestOneHomeForAPrefix: the longest pin speaks for a name, and names that are counted
-// together live together (C1).
+// TestOneHomeForAPrefix checks longest-prefix matching and that names counted together share a home region
+// (C1).
 func TestOneHomeForAPrefix(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		list := pinsOf(rapid.SliceOfN(names, 0, 12).Draw(t, "pins")...)
 		pins, homes := NewPins(list), make(map[string]string)
 		for _, name := range rapid.SliceOfN(names, 1, 40).Draw(t, "names") {
-			want := placement.PinOf(&placementv1.Map{Pins: list}, name).Prefix // looks at all of them
+			want := placement.PinOf(&placementv1.Map{Pins: list}, name).Prefix // linear search as the oracle
 			if got := pins.Of(name).Prefix; got != want {
 				t.Fatalf("the pin of %q is %q, want %q", name, got, want)
 			}
@@ -60,6 +60,6 @@ func TestPrefix(t *testing.T) {
 		}
 	}
 	if NewPins(nil).Of("x") != nil || NewPins(nil).Prefix("a/b") != "a/" {
-		t.Error("without pins names have none, and are counted all the same")
+		t.Error("without pins, want no match and the first path segment as the prefix")
 	}
 }

@@ -9,49 +9,48 @@ import (
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 )
 
-// Picture is what suggestions rest on.
+// Picture is the input for suggestions.
 type Picture struct {
-	// Pins are those of the map, in order of prefix.
+	// Pins are the map's pins, sorted by prefix.
 	Pins []*placementv1.Pin
-	// Regions are those where names can live.
+	// Regions are the candidate home regions.
 	Regions   []string
 	Traffic   []Traffic
 	Distances Distances
 }
 
-// Suggestion says what the callers of a prefix would gain from another home.
+// Suggestion is a proposed home region for a prefix, with its expected effect on latency.
 type Suggestion struct {
-	// Prefix is that of a pin, or of one to be set.
+	// Prefix identifies an existing or proposed pin.
 	Prefix   string
 	From, To string
-	// Faster and Slower are the acquires/s that would become so.
+	// Faster and Slower are the acquires/s whose latency would and would not decrease.
 	Faster, Slower float64
-	// Now and Then are what an acquire takes on average, and would take.
+	// Now and Then are the current and projected mean acquire latencies.
 	Now, Then time.Duration
 }
 
-// What is worth a suggestion. A smaller gain can't be told from queues on the way.
+// Thresholds for a suggestion. A smaller gain is indistinguishable from queueing noise.
 const (
 	suggestGain  = 2 * time.Millisecond
 	suggestShare = 0.1
-	// leastRate, in acquires/s, keeps single acquires from deciding.
+	// leastRate is the lowest rate, in acquires/s, that is considered significant.
 	leastRate = 0.1
-	// mostUnknown is the share of acquires of which the way may be unknown (C3).
+	// mostUnknown bounds the fraction of acquires with an unknown RTT (C3).
 	mostUnknown = 0.1
 )
 
-// gains says whether an acquire would become faster on average, by that much and by
-// that share of what it takes.
+// gains reports whether mean latency would drop by at least the given duration and fraction.
 func (s *Suggestion) gains(least time.Duration, share float64) bool {
 	gain := s.Now - s.Then
 	return gain >= least && float64(gain) >= share*float64(s.Now)
 }
 
-// total is what all acquires of a second gain together.
+// total returns the latency saved per second, summed over all acquires.
 func (s *Suggestion) total() float64 { return (s.Faster + s.Slower) * float64(s.Now-s.Then) }
 
-// compare says what would change if the names of a prefix moved; false: too little is
-// known.
+// compare estimates the effect of moving a prefix to another region. It returns false if there is too little
+// data.
 func (p *Picture) compare(prefix, from, to string, traffic []*Traffic) (Suggestion, bool) {
 	s := Suggestion{Prefix: prefix, From: from, To: to}
 	known, unknown, now, then := 0., 0., 0., 0.
@@ -65,7 +64,7 @@ func (p *Picture) compare(prefix, from, to string, traffic []*Traffic) (Suggesti
 				unknown += rate
 				continue
 			}
-			// Only the way changes; what an acquire takes beside that stays.
+			// A move changes only the RTT component of the latency.
 			took := max(c.Took.Mean(), was)
 			known, now, then = known+rate, now+rate*float64(took), then+rate*float64(took-was+will)
 			if will < was {
@@ -82,14 +81,14 @@ func (p *Picture) compare(prefix, from, to string, traffic []*Traffic) (Suggesti
 	return s, true
 }
 
-// group are the prefixes whose names would move with a pin.
+// group is an existing or proposed pin and the traffic that would move with it.
 type group struct {
 	prefix, home string
 	traffic      []*Traffic
 	best         *Suggestion
 }
 
-// choose finds the home that would gain most.
+// choose sets best to the region with the largest gain, if any qualifies.
 func (g *group) choose(p *Picture) {
 	g.best = nil
 	for _, region := range p.Regions {
@@ -100,14 +99,13 @@ func (g *group) choose(p *Picture) {
 	}
 }
 
-// before puts the largest gain first; of equal ones, that which moves less: the longer
-// prefix.
+// before orders by descending gain. Ties go to the longer prefix, which moves fewer names.
 func (g *group) before(o *group) bool {
 	return cmp.Or(cmp.Compare(o.best.total(), g.best.total()), cmp.Compare(len(o.prefix), len(g.prefix)), cmp.Compare(g.prefix, o.prefix)) < 0
 }
 
-// Suggest returns the pins that would bring names closer to their callers, the
-// largest gain first. Each is judged as if those before it were followed.
+// Suggest returns pins that would reduce acquire latency, largest gain first. Each suggestion assumes that
+// the earlier ones are applied.
 func Suggest(p Picture) []Suggestion {
 	pins, byPrefix := NewPins(p.Pins), make(map[string]*group)
 	var groups []*group
@@ -123,9 +121,9 @@ func Suggest(p Picture) []Suggestion {
 		t := &p.Traffic[i]
 		pin := pins.Of(t.Prefix)
 		if pin == nil || pin.Region != t.Region {
-			continue // they are on their way home
+			continue // the prefix is being rehomed
 		}
-		// They can move with their pin, or get one of their own.
+		// The prefix can move with its current pin or get its own.
 		add(pin.Prefix, pin.Region, t)
 		if t.Prefix != pin.Prefix {
 			add(t.Prefix, pin.Region, t)
@@ -158,7 +156,7 @@ func Suggest(p Picture) []Suggestion {
 	}
 }
 
-// Text says it in words.
+// Text describes the suggestion for admins.
 func (s *Suggestion) Text() string {
 	what := "names that begin with " + s.Prefix
 	if s.Prefix == "" {
@@ -167,9 +165,9 @@ func (s *Suggestion) Text() string {
 	return fmt.Sprintf("%s are closer to their callers in %s than in %s: %s", what, s.To, s.From, s.Effect())
 }
 
-// Effect says in words what changes for the callers.
+// Effect describes the expected change in latency.
 func (s *Suggestion) Effect() string {
-	text := fmt.Sprintf("an acquire would take %s ms on average instead of %s; %s/s become faster",
+	text := fmt.Sprintf("mean acquire latency would be %s ms instead of %s ms; %s acquires/s become faster",
 		number(s.Then.Seconds()*1e3), number(s.Now.Seconds()*1e3), number(s.Faster))
 	if s.Slower > 0 {
 		text += fmt.Sprintf(", %s/s slower", number(s.Slower))
@@ -177,7 +175,7 @@ func (s *Suggestion) Effect() string {
 	return text
 }
 
-// number writes as many digits as tell something.
+// number formats x with one decimal below 10 and none above.
 func number(x float64) string {
 	if x < 9.95 {
 		return fmt.Sprintf("%.1f", x)

@@ -19,7 +19,7 @@ func world() Picture {
 	return Picture{Regions: []string{"ap", "eu", "us"}, Distances: d, Pins: []*placementv1.Pin{{Region: "eu"}}}
 }
 
-// ask adds callers, "region rate, region rate", to names that live in home.
+// ask adds traffic, given as "region rate, region rate", on a prefix served in home.
 func (p *Picture) ask(prefix, home, callers string) {
 	t := Traffic{Prefix: prefix, Region: home}
 	for s := range strings.SplitSeq(callers, ", ") {
@@ -48,10 +48,10 @@ func TestSuggest(t *testing.T) {
 		{"the largest gain first", nil, [][3]string{{"a/", "eu", "us 10"}, {"b/", "eu", "us 90"}, {"c/", "eu", "eu 900"}}, "b/>us a/>us"},
 		{"a pin moves with all its names", []*placementv1.Pin{pin("", "eu"), pin("te", "eu")},
 			[][3]string{{"team/", "eu", "us 10"}, {"test/", "eu", "us 10"}, {"x/", "eu", "eu 100"}}, "te>us"},
-		{"names on their way", []*placementv1.Pin{pin("", "eu"), pin("a/", "us")}, [][3]string{{"a/", "eu", "us 100"}}, ""},
-		{"too few to tell", nil, [][3]string{{"a/", "eu", "us 0.05"}}, ""},
-		{"callers that nobody knows", nil, [][3]string{{"a/", "eu", "us 100, mars 50"}}, ""},
-		{"few callers that nobody knows", nil, [][3]string{{"a/", "eu", "us 100, mars 5"}}, "a/>us"},
+		{"rehoming in progress", []*placementv1.Pin{pin("", "eu"), pin("a/", "us")}, [][3]string{{"a/", "eu", "us 100"}}, ""},
+		{"rate too low", nil, [][3]string{{"a/", "eu", "us 0.05"}}, ""},
+		{"many callers with unknown RTT", nil, [][3]string{{"a/", "eu", "us 100, mars 50"}}, ""},
+		{"few callers with unknown RTT", nil, [][3]string{{"a/", "eu", "us 100, mars 5"}}, "a/>us"},
 	} {
 		p := world()
 		if c.pins != nil {
@@ -77,14 +77,13 @@ func TestSuggestionInWords(t *testing.T) {
 	if len(got) != 1 {
 		t.Fatalf("got %v", got)
 	}
-	const want = "names that begin with orders/ are closer to their callers in us than in eu: an acquire would take 5.2 ms on average instead of 79; 288/s become faster, 12/s slower"
+	const want = "names that begin with orders/ are closer to their callers in us than in eu: mean acquire latency would be 5.2 ms instead of 79 ms; 288 acquires/s become faster, 12/s slower"
 	if text := got[0].Text(); text != want {
 		t.Errorf("got %s", text)
 	}
 }
 
-// TestSuggestionsSettle: whoever follows all suggestions gets no new ones for the same
-// callers, and acquires are faster on average after each.
+// TestSuggestionsSettle checks that each suggestion reduces mean latency and that applying them converges.
 func TestSuggestionsSettle(t *testing.T) {
 	regions := rapid.SampledFrom([]string{"ap", "eu", "us"})
 	rapid.Check(t, func(t *rapid.T) {
@@ -108,7 +107,7 @@ func TestSuggestionsSettle(t *testing.T) {
 				return
 			}
 			if round > 12 {
-				t.Fatalf("still %+v", all)
+				t.Fatalf("suggestions did not converge: %+v", all)
 			}
 			s := all[0]
 			if s.Then >= s.Now || s.Faster == 0 || s.From == s.To {

@@ -7,54 +7,51 @@ import (
 	"github.com/mortise-lock/mortise/placement/sketch"
 )
 
-// Most is how many pairs of prefix and region a node reports.
+// Most bounds the (prefix, region) pairs that a node reports.
 const Most = 256
 
-// Count is how often the callers of one region asked for names of a prefix.
+// Count is the number of acquires on one prefix from one region.
 type Count struct {
 	Prefix, Region string
 	// Acquires is at least the true count, and at most Error above it (C2).
 	Acquires, Error uint64
-	// Took has what is known of them, not always all.
+	// Took holds the latencies. It may cover only some of the acquires.
 	Took Took
 }
 
-// Report is what a node says of its callers.
+// Report holds one node's recent acquire counts.
 type Report struct {
-	// Window is the time of which the counts speak.
+	// Window is the period that the counts cover.
 	Window time.Duration
-	// Counts are those of the busiest, at most Most; fewer: there are no others.
+	// Counts lists the busiest pairs. It is complete unless it has the maximum length.
 	Counts []Count
 }
 
-// Window counts callers in bounded memory: between half of its length and all of it.
-// Make it with NewWindow; not safe for concurrent use.
+// Window counts acquires by prefix and calling region in bounded memory, over a period between half its
+// length and its full length. It is not safe for concurrent use.
 type Window struct {
 	half   time.Duration
 	began  time.Duration
 	counts *sketch.Window
-	// took is kept beside the sketch, for more pairs than that: it is tidied up when
-	// there are twice as many.
+	// took holds a histogram per pair. It is pruned when it reaches twice the sketch's capacity.
 	took map[string]*halves
 }
 
-// halves are what was counted in the half of a window that runs, and in the one
-// before it.
+// halves holds the histograms of the current and the previous half-window.
 type halves struct {
-	half     int64 // which one runs, since the window began
+	half     int64 // sequence number of the current half-window
 	now, old Took
 }
 
-// NewWindow makes a window of the given length, above 0. Times are of any clock that
-// only rises.
+// NewWindow returns a window of the given positive length. Times may come from any monotonic clock.
 func NewWindow(length, now time.Duration) *Window {
 	return &Window{half: length / 2, began: now, counts: sketch.NewWindow(length, Most, now), took: make(map[string]*halves)}
 }
 
-// separator is in no name and in no region.
+// separator cannot occur in a lock name or region.
 const separator = "\x00"
 
-// Add counts acquires of a prefix by callers of a region.
+// Add records acquires on prefix from region.
 func (w *Window) Add(now time.Duration, prefix, region string, took *Took) {
 	pair := prefix + separator + region
 	w.counts.Add(now, pair, took.Total())
@@ -79,12 +76,12 @@ func (h *halves) slide(half int64) {
 	case half == h.half+1:
 		h.old = h.now
 	default:
-		h.old = Took{} // nothing was counted in the half before this one
+		h.old = Took{} // the previous half-window was empty
 	}
 	h.half, h.now = half, Took{}
 }
 
-// tidy drops the durations of pairs that are not counted any more.
+// tidy drops the histograms of pairs that the sketch has evicted.
 func (w *Window) tidy(now time.Duration) {
 	listed := make(map[string]*halves, 2*Most)
 	for _, it := range w.counts.Recent(now).Top(Most) {
@@ -95,7 +92,7 @@ func (w *Window) tidy(now time.Duration) {
 	w.took = listed
 }
 
-// Report says what was counted lately.
+// Report returns the counts in the window that ends at now.
 func (w *Window) Report(now time.Duration) Report {
 	top := w.counts.Recent(now).Top(Most)
 	r := Report{Window: w.counts.Covers(now), Counts: make([]Count, 0, len(top))}

@@ -9,8 +9,7 @@ import (
 	"pgregory.net/rapid"
 )
 
-// TestTook: a duration is counted in the one bucket that it lies in, and what is read
-// from the counts is right to about a tenth.
+// TestTook checks bucket boundaries, encoding, and that quantiles are accurate to about 10%.
 func TestTook(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		d := time.Duration(math.Exp(rapid.Float64Range(0, math.Log(30e9)).Draw(t, "log")))
@@ -32,7 +31,7 @@ func TestTook(t *testing.T) {
 	})
 	var k Took
 	if k.Quantile(0.99) != 0 || k.Mean() != 0 || len(Trim(k.Counts[:])) != 0 || BucketOf(-1) != 0 {
-		t.Error("nothing took some time")
+		t.Error("want zero statistics for an empty histogram and bucket 0 for a negative latency")
 	}
 	k.Note(2*time.Millisecond, 98)
 	k.Note(80*time.Millisecond, 2)
@@ -41,8 +40,7 @@ func TestTook(t *testing.T) {
 	}
 }
 
-// TestWindow compares what is reported with exact counts, for more callers than there
-// is room for (C2).
+// TestWindow compares reports with exact counts when there are more pairs than the sketch holds (C2).
 func TestWindow(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		const length = time.Minute

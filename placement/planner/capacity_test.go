@@ -50,7 +50,7 @@ func TestLargeShardsSplitOneAtATime(t *testing.T) {
 	c := cluster{nodes: 3, shards: 3, holds: 1_000_001}
 	p := c.picture(t, time.Minute)
 	plan := Make(p)
-	if len(plan.Migrations) != 1 || plan.Migrations[0].Rule != "size" {
+	if len(plan.Migrations) != 1 || plan.Migrations[0].Rule != "large-shard" {
 		t.Fatalf("want one split for size, got:\n%s", plan.Describe(p.Map))
 	}
 	p = c.picture(t, time.Minute, plan.Migrations[0].BeginMigration)

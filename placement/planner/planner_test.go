@@ -15,15 +15,15 @@ import (
 	"pgregory.net/rapid"
 )
 
-// fatal is what rapid's tests and others have in common.
+// fatal is the common subset of testing.T and rapid.T.
 type fatal interface {
 	Helper()
 	Fatal(...any)
 }
 
-// cluster makes pictures of nodes that report every second. lead and rate say who
-// leads a shard and how busy it is, silent since when a node says nothing; heat are
-// acquires/s, those that wait, and the part of them that are for the name "hot".
+// cluster generates ClusterStates from per-second node reports. lead and rate give a shard's leader and
+// commands/s. heat gives its acquires/s, queued acquires/s and the fraction on the name "hot". silent gives
+// the time at which a node stops reporting.
 type cluster struct {
 	nodes, shards int
 	lead          func(*placementv1.Shard) uint64
@@ -58,7 +58,7 @@ func (c cluster) picture(t fatal, length time.Duration, commands ...placement.Co
 	return c.watch(t, machine.Map(), length)
 }
 
-// watch is the picture after everybody has reported for a time.
+// watch returns the state after the nodes of m have reported for length.
 func (c cluster) watch(t fatal, m *placementv1.Map, length time.Duration) Picture {
 	t.Helper()
 	p := Picture{Map: m, Loads: load.NewTracker(0)}
@@ -102,9 +102,8 @@ func (c cluster) watch(t fatal, m *placementv1.Map, length time.Duration) Pictur
 	return p
 }
 
-// TestPlansAreLegal is B1, B4, B5 and B6 for any picture: each planned move is accepted
-// by the map after those before it, no shard is touched twice, leaderships go to
-// voters that may have them, and the same picture gives the same plan.
+// TestPlansAreLegal checks, for random clusters, that the map accepts every planned change, that no shard has
+// two, that transferees are eligible and that planning is deterministic (B1, B4, B5, B6).
 func TestPlansAreLegal(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		c := cluster{nodes: rapid.IntRange(3, 12).Draw(t, "nodes"), shards: rapid.IntRange(1, 30).Draw(t, "shards"), silent: make(map[uint64]time.Duration), unfit: make(map[uint64]bool)}
@@ -140,7 +139,7 @@ func TestPlansAreLegal(t *testing.T) {
 		p := c.picture(t, 90*time.Second, commands...)
 		plan := Make(p)
 		if a, b := plan.Describe(p.Map), Make(p).Describe(p.Map); a != b {
-			t.Fatalf("one picture, two plans:\n%s\n%s", a, b)
+			t.Fatalf("planning is not deterministic:\n%s\n%s", a, b)
 		}
 		if paused && len(plan.Moves)+len(plan.Migrations) > 0 {
 			t.Fatalf("moves while paused: %s", plan.Describe(p.Map))
@@ -177,16 +176,16 @@ func TestPlansAreLegal(t *testing.T) {
 	})
 }
 
-// TestInFlightCounts: what is under way is not planned again.
+// TestInFlightCounts checks that transfers in flight use up the budget and that failed targets are avoided.
 func TestInFlightCounts(t *testing.T) {
 	p := cluster{nodes: 5, shards: 10, lead: func(s *placementv1.Shard) uint64 { return 1 }}.picture(t, 2*time.Minute)
 	first := Make(p)
 	if len(first.Transfers) != transferLeast {
-		t.Fatalf("from one node that leads all: %s", first.Describe(p.Map))
+		t.Fatalf("want a full transfer budget from the only leader, got: %s", first.Describe(p.Map))
 	}
 	p.Transfers = first.Transfers
 	if again := Make(p); len(again.Transfers) > 0 {
-		t.Errorf("planned beside what is in flight: %s", again.Describe(p.Map))
+		t.Errorf("transfers planned with the budget exhausted: %s", again.Describe(p.Map))
 	}
 	p.Transfers = nil
 	p.Failed = make(map[Target]time.Duration)
@@ -200,8 +199,8 @@ func TestInFlightCounts(t *testing.T) {
 	}
 }
 
-// TestSilenceIsNotEnough: a node that the driver does not hear, but shards' leaders do,
-// keeps its replicas (a network that is cut in part).
+// TestSilenceIsNotEnough checks that a node keeps its replicas if it is partitioned from the driver but not
+// from the shard leaders.
 func TestSilenceIsNotEnough(t *testing.T) {
 	c := cluster{nodes: 9, shards: 9, silent: map[uint64]time.Duration{9: time.Minute}}
 	c.lead = func(s *placementv1.Shard) uint64 {
@@ -230,11 +229,11 @@ func TestSilenceIsNotEnough(t *testing.T) {
 		}
 	}
 	if plan := Make(p); slices.ContainsFunc(plan.Moves, func(m Move) bool { return m.Rule == "repair" }) {
-		t.Errorf("replaced although its groups hear it: %s", plan.Describe(p.Map))
+		t.Errorf("replaced a replica that its leader reports as healthy: %s", plan.Describe(p.Map))
 	}
 }
 
-// TestSafeToStop: every reason counts.
+// TestSafeToStop covers each reason that a node can be unsafe to stop.
 func TestSafeToStop(t *testing.T) {
 	drain := placement.SetNodeState{Node: 2, State: placementv1.NodeState_NODE_STATE_DRAINING}
 	elsewhere := func(s *placementv1.Shard) uint64 { return 1 }
@@ -245,11 +244,11 @@ func TestSafeToStop(t *testing.T) {
 	}{
 		{"active", "it is not draining", cluster{lead: elsewhere}, nil},
 		{"leads", "it leads 4 shards", cluster{lead: func(*placementv1.Shard) uint64 { return 2 }}, []placement.Command{drain}},
-		{"silent", "it does not report", cluster{lead: elsewhere, silent: map[uint64]time.Duration{2: 0}}, []placement.Command{drain}},
-		{"another is dead", "would lose their majority", cluster{lead: elsewhere, silent: map[uint64]time.Duration{3: 0}}, []placement.Command{drain}},
-		{"another lags", "would lose their majority", cluster{lead: elsewhere, unfit: map[uint64]bool{3: true}}, []placement.Command{drain}},
-		{"no leader", "have no leader that reports", cluster{lead: func(*placementv1.Shard) uint64 { return 0 }}, []placement.Command{drain}},
-		{"old map", "not seen the newest map", cluster{lead: elsewhere}, []placement.Command{drain}},
+		{"silent", "not sending heartbeats", cluster{lead: elsewhere, silent: map[uint64]time.Duration{2: 0}}, []placement.Command{drain}},
+		{"another is dead", "would lose quorum", cluster{lead: elsewhere, silent: map[uint64]time.Duration{3: 0}}, []placement.Command{drain}},
+		{"another lags", "would lose quorum", cluster{lead: elsewhere, unfit: map[uint64]bool{3: true}}, []placement.Command{drain}},
+		{"no leader", "have no known leader", cluster{lead: func(*placementv1.Shard) uint64 { return 0 }}, []placement.Command{drain}},
+		{"old map", "not received the latest placement map", cluster{lead: elsewhere}, []placement.Command{drain}},
 	} {
 		c.cluster.nodes, c.cluster.shards = 3, 3
 		p := c.cluster.picture(t, 10*time.Second, c.commands...)
@@ -262,8 +261,8 @@ func TestSafeToStop(t *testing.T) {
 	}
 }
 
-// TestLostShardHoldsUpNobody: operators of a shard that has lost its majority end only
-// with it, but take no places from others.
+// TestLostShardHoldsUpNobody checks that the operator of a shard without quorum is canceled and then no
+// longer counts against the operator limit.
 func TestLostShardHoldsUpNobody(t *testing.T) {
 	c := cluster{nodes: 6, shards: 12, silent: map[uint64]time.Duration{1: 20 * time.Second}}
 	lost := uint32(1)
@@ -280,10 +279,10 @@ func TestLostShardHoldsUpNobody(t *testing.T) {
 		placement.BeginMove{Shard: lost, Leave: []uint64{s.Replicas[0].Id, s.Replicas[1].Id}, Reason: "a test"}}
 	plan := Make(c.picture(t, time.Minute, commands...))
 	if len(plan.Cancels) != 1 || len(plan.Moves) != 0 {
-		t.Fatalf("first: %s", plan.Describe(m))
+		t.Fatalf("want one cancellation and no move, got: %s", plan.Describe(m))
 	}
 	plan = Make(c.picture(t, time.Minute, append(commands, plan.Cancels[0])...))
 	if len(plan.Moves) != 1 {
-		t.Errorf("then: %s", plan.Describe(m))
+		t.Errorf("want one move after the cancellation, got: %s", plan.Describe(m))
 	}
 }

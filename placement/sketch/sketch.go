@@ -1,22 +1,19 @@
-// Package sketch finds the busiest names of a stream in bounded memory. It must
-// not know what names are or who counts: nodes, gateways and planners use it
-// alike. Nothing in it is safe for concurrent use.
+// Package sketch finds the most frequent names in a stream in bounded memory. Its types are not safe for
+// concurrent use.
 //
-// The method is Space-Saving: a fixed number of names is counted; a new one takes
-// the place of the least, and its count goes on from there. So a count is never
-// too low, and too high by no more than the least was. Each name is given with
-// that error:
+// It implements Space-Saving (Metwally, Agrawal and El Abbadi, 2005): a fixed number of names is counted, and
+// a new name evicts the one with the lowest count and inherits that count as its error bound.
 //
-//	K1. Count-Error <= true count <= Count for every name that is listed.
-//	K2. A name that is not listed has a true count of at most Missing.
-//	K3. Over one stream, Missing is at most Total divided by the size: a name with
-//	    a larger share than that is always listed.
+//   - K1. Count-Error <= true count <= Count for every listed name.
+//   - K2. An unlisted name has a true count of at most Missing.
+//   - K3. For a single stream, Missing <= Total/size, so any more frequent name is listed.
 //
-// K1 and K2 hold for merged sketches, too.
+// K1 and K2 also hold for merged sketches.
 package sketch
 
 import (
 	"cmp"
+	"container/heap"
 	"slices"
 	"strings"
 )
@@ -28,24 +25,24 @@ type Item struct {
 	Count, Error uint64
 }
 
-// Sketch counts names. Make it with New.
+// Sketch counts names approximately. Create it with New.
 type Sketch struct {
 	size    int
 	total   uint64
 	missing uint64
 	items   []item
 	at      map[string]int32 // index of an item by name
-	// heap has the items' indexes, the least count first. Names stay where they are
-	// while it is put in order: moving them in the map would cost the most.
+	// heap is a min-heap, by count, of indexes into items. The indirection avoids map updates when the heap
+	// is reordered.
 	heap []int32
 }
 
 type item struct {
 	Item
-	place int // in the heap
+	place int // position in the heap
 }
 
-// New makes a sketch that counts size names, 1 or more.
+// New returns a sketch that tracks size names. It panics if size is less than 1.
 func New(size int) *Sketch {
 	if size < 1 {
 		panic("sketch: size must be at least 1")
@@ -53,23 +50,23 @@ func New(size int) *Sketch {
 	return &Sketch{size: size, at: make(map[string]int32, size)}
 }
 
-// Total is the sum of all that was added.
+// Total returns the sum of all counts added.
 func (s *Sketch) Total() uint64 { return s.total }
 
-// Missing is the most that a name which is not listed can have.
+// Missing returns an upper bound on the count of any unlisted name.
 func (s *Sketch) Missing() uint64 { return s.missing }
 
-// Add counts n for the name.
+// Add increases the count of name by n.
 func (s *Sketch) Add(name string, n uint64) {
 	s.total += n
 	if i, ok := s.at[name]; ok {
 		s.items[i].Count += n
-		s.down(s.items[i].place)
+		heap.Fix((*byCount)(s), s.items[i].place)
 		return
 	}
 	if len(s.items) < s.size {
 		s.push(Item{name, s.missing + n, s.missing})
-		s.up(len(s.heap) - 1)
+		heap.Fix((*byCount)(s), len(s.heap)-1)
 		return
 	}
 	i := s.heap[0]
@@ -78,7 +75,7 @@ func (s *Sketch) Add(name string, n uint64) {
 	delete(s.at, least.Name)
 	s.at[name] = i
 	least.Item = Item{name, s.missing + n, s.missing}
-	s.down(0)
+	heap.Fix((*byCount)(s), 0)
 }
 
 // push adds an item at the end of the heap.
@@ -103,11 +100,11 @@ func compare(a, b Item) int {
 	return cmp.Or(cmp.Compare(b.Count, a.Count), cmp.Compare(a.Error, b.Error), strings.Compare(a.Name, b.Name))
 }
 
-// Merge adds what another sketch counted, which stays as it is.
+// Merge adds the counts of o, which is not modified.
 func (s *Sketch) Merge(o *Sketch) {
 	items := make([]Item, 0, len(s.items)+len(o.items))
 	for _, a := range s.items {
-		// What the other one does not list may have had up to Missing there.
+		// A name that o does not list may have occurred there up to o.missing times.
 		b := Item{Count: o.missing, Error: o.missing}
 		if i, ok := o.at[a.Name]; ok {
 			b = o.items[i].Item
@@ -128,41 +125,20 @@ func (s *Sketch) Merge(o *Sketch) {
 	}
 	s.items, s.heap = s.items[:0], s.heap[:0]
 	clear(s.at)
-	for _, it := range slices.Backward(items) { // rising order is a heap
+	for _, it := range slices.Backward(items) { // ascending order is a valid min-heap
 		s.push(it)
 	}
 }
 
-func (s *Sketch) count(place int) uint64 { return s.items[s.heap[place]].Count }
+// byCount adapts a Sketch to heap.Fix. Push and Pop are unused, because boxing an item would allocate.
+type byCount Sketch
 
-func (s *Sketch) up(i int) {
-	for i > 0 {
-		parent := (i - 1) / 2
-		if s.count(parent) <= s.count(i) {
-			return
-		}
-		s.swap(i, parent)
-		i = parent
-	}
-}
+func (s *byCount) Len() int           { return len(s.heap) }
+func (s *byCount) Less(i, j int) bool { return s.items[s.heap[i]].Count < s.items[s.heap[j]].Count }
+func (s *byCount) Push(any)           { panic("sketch: unexpected heap.Push") }
+func (s *byCount) Pop() any           { panic("sketch: unexpected heap.Pop") }
 
-func (s *Sketch) down(i int) {
-	for {
-		least := i
-		for _, child := range []int{2*i + 1, 2*i + 2} {
-			if child < len(s.heap) && s.count(child) < s.count(least) {
-				least = child
-			}
-		}
-		if least == i {
-			return
-		}
-		s.swap(i, least)
-		i = least
-	}
-}
-
-func (s *Sketch) swap(i, j int) {
+func (s *byCount) Swap(i, j int) {
 	s.heap[i], s.heap[j] = s.heap[j], s.heap[i]
 	s.items[s.heap[i]].place, s.items[s.heap[j]].place = i, j
 }

@@ -14,7 +14,7 @@ func check(t *rapid.T, s *Sketch, exact map[string]uint64) {
 	listed, total := make(map[string]bool), uint64(0)
 	for i, it := range s.Top(s.size) {
 		if n := exact[it.Name]; n > it.Count || n < it.Count-it.Error || it.Error > it.Count {
-			t.Fatalf("%+v, truly %d", it, n)
+			t.Fatalf("got %+v, true count %d", it, n)
 		}
 		if i > 0 && it.Count > s.Top(i)[i-1].Count {
 			t.Fatal("not in order")
@@ -24,7 +24,7 @@ func check(t *rapid.T, s *Sketch, exact map[string]uint64) {
 	for name, n := range exact {
 		total += n
 		if !listed[name] && n > s.Missing() {
-			t.Fatalf("%s is missing with %d, at most %d are promised", name, n, s.Missing())
+			t.Fatalf("unlisted name %s has count %d, want at most %d", name, n, s.Missing())
 		}
 	}
 	if total != s.Total() || len(s.heap) > s.size || len(s.at) != len(s.heap) {
@@ -32,7 +32,7 @@ func check(t *rapid.T, s *Sketch, exact map[string]uint64) {
 	}
 }
 
-// names are few and of very different frequency, as lock names are.
+// stream adds random counts for a few names with skewed frequencies.
 func stream(t *rapid.T, add func(string, uint64)) {
 	for range rapid.IntRange(0, 300).Draw(t, "additions") {
 		i := rapid.IntRange(0, 30).Draw(t, "name")
@@ -57,7 +57,7 @@ func TestAgainstExactCounts(t *testing.T) {
 			merged.Merge(s)
 			check(t, merged, exact)
 		}
-		// A merged sketch goes on counting.
+		// A merged sketch must support further additions.
 		stream(t, func(name string, n uint64) {
 			merged.Add(name, n)
 			exact[name] += n
@@ -66,8 +66,8 @@ func TestAgainstExactCounts(t *testing.T) {
 	})
 }
 
-// TestWindow: what was counted within half a window is there, what is older than
-// a whole one is not.
+// TestWindow checks that counts younger than half the window are included and those older than the window are
+// not.
 func TestWindow(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		const length = time.Minute
@@ -105,7 +105,7 @@ func TestWindow(t *testing.T) {
 	})
 }
 
-// BenchmarkAdd is what one operation costs a node that counts names.
+// BenchmarkAdd measures the cost of counting one acquire.
 func BenchmarkAdd(b *testing.B) {
 	names := make([]string, 4096)
 	for i := range names {

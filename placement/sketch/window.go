@@ -2,7 +2,7 @@ package sketch
 
 import "time"
 
-// Window counts what happened lately: between half of its length and all of it.
+// Window is a sketch of a sliding period that varies between half its length and its full length.
 type Window struct {
 	half     time.Duration
 	size     int
@@ -11,19 +11,19 @@ type Window struct {
 	now, old *Sketch
 }
 
-// NewWindow makes a window of the given length, above 0, that counts size names.
-// Times are of any clock that only rises.
+// NewWindow returns a window of the given positive length that tracks size names. Times may come from any
+// monotonic clock.
 func NewWindow(length time.Duration, size int, now time.Duration) *Window {
 	return &Window{half: length / 2, size: size, next: now + length/2, began: now, now: New(size), old: New(size)}
 }
 
-// Add counts n for the name at time now.
+// Add increases the count of name by n at time now.
 func (w *Window) Add(now time.Duration, name string, n uint64) {
 	w.slide(now)
 	w.now.Add(name, n)
 }
 
-// Recent returns a sketch of the window as it is at time now.
+// Recent returns a new sketch of the window that ends at now.
 func (w *Window) Recent(now time.Duration) *Sketch {
 	w.slide(now)
 	s := New(w.size)
@@ -32,7 +32,7 @@ func (w *Window) Recent(now time.Duration) *Sketch {
 	return s
 }
 
-// Covers is how long the time is that Recent speaks of, at time now.
+// Covers returns the length of the period that Recent(now) includes.
 func (w *Window) Covers(now time.Duration) time.Duration {
 	w.slide(now)
 	return now - max(w.next-2*w.half, w.began)
@@ -45,7 +45,7 @@ func (w *Window) slide(now time.Duration) {
 	passed := 1 + (now-w.next)/w.half
 	w.old, w.now = w.now, New(w.size)
 	if passed > 1 {
-		w.old = New(w.size) // nothing was counted in the half before this one
+		w.old = New(w.size) // the previous half-window was empty
 	}
 	w.next += passed * w.half
 }

@@ -2,6 +2,7 @@ package placementsim
 
 import (
 	"fmt"
+	"maps"
 	"slices"
 	"time"
 
@@ -11,61 +12,58 @@ import (
 	"github.com/mortise-lock/mortise/shard"
 )
 
-// Tick is the model's step of time.
+// Tick is the simulation's time step.
 const Tick = 100 * time.Millisecond
 
-// Times of the model.
+// Simulated delays.
 const (
 	answerDelay   = Tick
 	electionDelay = 12 * Tick
-	// catchUp is how long a new learner takes for the snapshot and the log.
+	// catchUp is how long a new learner needs to receive the snapshot and the log.
 	catchUp = 4 * time.Second
 )
 
 // Config describes a cluster.
 type Config struct {
-	// Nodes by region, in zones a, b and c in turn; at most 500 in all.
+	// Nodes is the node count by region, at most 500 in total. Zones a, b and c are assigned round-robin.
 	Nodes  map[string]int
 	Shards int // per region
 	Seed   uint64
-	// Load is the commands/s of the names with which a shard began, half of them
-	// acquires, evenly over their hashes; which node leads them and since when. nil: 0.
+	// Load returns the commands/s on the names that a shard initially owned, given their current leader and
+	// the start of its term. Half are acquires, uniform over the hash range. Nil means no load.
 	Load func(shard uint32, now time.Duration, leader uint64, since time.Duration) float64
-	// Shares are the parts of all names, and of their load, that begin with a prefix;
-	// the prefixes must not nest. nil: nobody tells names apart.
+	// Shares maps prefixes, which must not nest, to their fraction of all names and load. It may be nil.
 	Shares map[string]float64
-	// Fights are names that are asked for beside that; nil: there are none.
+	// Fights returns the contended locks, whose load is added to Load. It may be nil.
 	Fights func(now time.Duration) []Fight
-	// Plan replaces the planner; nil: planner.Make.
+	// Plan overrides planner.Make if set.
 	Plan func(planner.Picture) planner.Plan
-	// LostAnswers of 100 never arrive.
+	// LostAnswers is the percentage of responses that are dropped.
 	LostAnswers int
 }
 
-// Fight is about one name: all Acquires per second have to queue for it.
+// Fight is a contended lock with Acquires per second, all of which queue.
 type Fight struct {
 	Name     string
 	Acquires float64
 }
 
-// Cluster is a modelled cluster. Make it with New, then call Run and what people
-// or fate do to it, in turn.
+// Cluster is a simulated cluster. Create it with New, then alternate Run with faults and admin commands.
 type Cluster struct {
 	cfg     Config
 	now     time.Duration
 	random  uint64
 	machine *placement.Machine
 	nodes   map[uint64]*node
-	// groups are all there ever were, by id; began is what the first ones owned then.
+	// groups holds every group ever created, by ID. initialNames holds the selectors of the initial ones.
 	groups []*group
 	began  [][]shard.Selector
 	driver *driver
 	due    []event
-	// unrest: somebody died, came or changed, or a group has no leader, so that
-	// elections have to be looked at.
+	// unrest is set when a node or membership has changed or a group has no leader.
 	unrest bool
 	Result Result
-	// Events are what the executor told, with their times.
+	// Events are the executor's events with timestamps.
 	Events []string
 }
 
@@ -74,13 +72,13 @@ type node struct {
 	up      bool
 	since   time.Duration
 	process uint64
-	// mute: its reports don't arrive.
+	// mute drops the node's load reports.
 	mute bool
-	// slow: what comes to it never catches up.
+	// slow keeps new replicas on the node from ever catching up.
 	slow bool
 }
 
-// event is something that happens later.
+// event is a scheduled callback.
 type event struct {
 	at time.Duration
 	do func()
@@ -90,12 +88,7 @@ type event struct {
 // preferred leader.
 func New(cfg Config) (*Cluster, error) {
 	var infos []placement.NodeInfo
-	regions := make([]string, 0, len(cfg.Nodes))
-	for region := range cfg.Nodes {
-		regions = append(regions, region)
-	}
-	slices.Sort(regions)
-	for _, region := range regions {
+	for _, region := range slices.Sorted(maps.Keys(cfg.Nodes)) {
 		for i := range cfg.Nodes[region] {
 			infos = append(infos, info(region, len(infos)+1, string(rune('a'+i%3))))
 		}
@@ -131,14 +124,13 @@ func info(region string, id int, zone string) placement.NodeInfo {
 	return placement.NodeInfo{ID: uint64(id), Name: fmt.Sprintf("n%d", id), Address: fmt.Sprintf("n%d:7422", id), Region: region, Zone: zone}
 }
 
-// Map is the present map; nobody may change it.
+// Map returns the current map, which must not be modified.
 func (c *Cluster) Map() *placementv1.Map { return c.machine.Map() }
 
-// Now is the time since the cluster began.
+// Now returns the simulated time since bootstrap.
 func (c *Cluster) Now() time.Duration { return c.now }
 
-// follow starts the nodes and groups that the map has and the model has not, and ends
-// the groups that the map has no more.
+// follow creates the nodes and groups that were added to the map and stops the groups that were removed.
 func (c *Cluster) follow() {
 	for id := uint32(len(c.groups)); id < c.Map().NextShardId; id++ {
 		g := &group{id: id, term: 1, vacant: c.now}
@@ -160,8 +152,7 @@ func (c *Cluster) follow() {
 	}
 }
 
-// Apply applies a command as if somebody had proposed it, and returns why it was
-// rejected, if it was.
+// Apply applies a command to the map and returns its rejection, if any.
 func (c *Cluster) Apply(cmd placement.Command) error {
 	res, err := c.machine.Apply(c.machine.Applied()+1, 1, placement.EncodeCommand(cmd))
 	if err != nil {
@@ -177,7 +168,7 @@ func (c *Cluster) Join(region, zone string) error {
 	return c.Apply(placement.AddNode{Nonce: n.ID, Name: n.Name, Address: n.Address, Region: region, Zone: zone})
 }
 
-// Kill stops nodes at once; Start brings them back with what they had.
+// Kill stops nodes immediately. They keep their state for Start.
 func (c *Cluster) Kill(ids ...uint64) {
 	for _, id := range ids {
 		c.nodes[id].up = false
@@ -195,14 +186,14 @@ func (c *Cluster) Start(ids ...uint64) {
 	c.unrest = true
 }
 
-// Slow makes nodes whose new replicas never catch up.
+// Slow keeps new replicas on the nodes from ever catching up.
 func (c *Cluster) Slow(ids ...uint64) {
 	for _, id := range ids {
 		c.nodes[id].slow = true
 	}
 }
 
-// Run lets time pass.
+// Run advances the simulation by d.
 func (c *Cluster) Run(d time.Duration) {
 	for end := c.now + d; c.now < end; {
 		c.now += Tick
@@ -221,7 +212,7 @@ func (c *Cluster) Run(d time.Duration) {
 	}
 }
 
-// later lets something happen after a delay.
+// later schedules do to run after d.
 func (c *Cluster) later(d time.Duration, do func()) {
 	c.due = append(c.due, event{c.now + d, do})
 }
@@ -238,7 +229,7 @@ func (c *Cluster) happen() {
 	}
 }
 
-// rand returns a number from 0 to below n (splitmix64).
+// rand returns a pseudo-random number in [0, n), using splitmix64.
 func (c *Cluster) rand(n int) int {
 	c.random += 0x9e3779b97f4a7c15
 	z := c.random

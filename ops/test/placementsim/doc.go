@@ -1,22 +1,16 @@
-// Package placementsim lets the real planners and the real executor run modelled
-// clusters: nodes that die, come back and join, groups that elect, change members
-// and catch up, and load that follows a script. It is for judging decisions, over
-// hours and hundreds of nodes, in seconds; whether groups and locks survive them is
-// what ops/test/sim is for. No clock, and no randomness but that of its seed.
+// Package placementsim runs the real planner and executor against a model of a cluster with node failures,
+// elections, conf changes and scripted load. It evaluates scheduling decisions over hours and hundreds of
+// nodes in seconds; ops/test/sim verifies the safety of Raft groups and locks. A seed determines each run.
 //
-// The model is kept to what decisions depend on. A group knows its members, its
-// leader and how far its learners are; it answers SetMembers and DriveMigration by the
-// rules of a real leader. Nodes report once a second. The driver lives on the meta shard's
-// leader and starts anew with each. Steps of time are Tick.
+// A model group has only members, a leader and learner progress, and handles SetMembers and DriveMigration
+// like a real leader. Nodes report once a second. The driver restarts with each term of the meta shard.
 //
-// Each second the model checks what must hold whatever is decided, and counts it in
-// Result.Violations:
+// Violations of these invariants are recorded in Result.Violations:
 //
-//	S1. The map lists every member of every group, on its node.
-//	S2. No zone holds more voters of a shard than can be lost, where it did not at the
-//	    start; but for the moments in which a shard that grows has an even number of
-//	    them, which are counted apart.
-//	S3. What the map says that the destination of a migration owns, it owns.
-//	S4. Names go to a shard only when it has three voters, or as many as the one they
-//	    leave, or as its region's shards should have.
+//   - S1. The map lists every member of every group on the right node.
+//   - S2. No shard's zone spread is worse than at the start. Periods with an even number of voters are exempt
+//     and counted separately.
+//   - S3. A migration's destination owns all names that the map assigns to it.
+//   - S4. A shard receives names only if it has at least three voters, as many as the source, or its region's
+//     target count.
 package placementsim

@@ -10,7 +10,7 @@ import (
 	"github.com/mortise-lock/mortise/placement/planner"
 )
 
-// driver is what runs on the meta shard's leader, as node/ will do it.
+// driver models the placement driver for one term of the meta shard.
 type driver struct {
 	node, term uint64
 	loads      *load.Tracker
@@ -48,14 +48,14 @@ func (c *Cluster) drive(second bool) {
 	}
 }
 
-// carryOut does what an effect asks for, whether or not its driver still leads, and
-// answers unless the answer is lost.
+// carryOut performs an effect and responds, unless the response is dropped. Requests to shards take effect
+// even if the driver has since been deposed.
 func (c *Cluster) carryOut(d *driver, e executor.Effect) {
 	a := executor.Answer{}
 	switch {
 	case e.Propose != nil:
 		if c.driver != d {
-			return // it does not lead the meta shard any more
+			return // a deposed driver cannot propose
 		}
 		if err := c.Apply(e.Propose); err != nil {
 			a.Err = err.Error()
@@ -92,7 +92,7 @@ func (c *Cluster) carryOut(d *driver, e executor.Effect) {
 	}
 }
 
-// report sends what every living node says to the driver.
+// report delivers a load report from every node that is up and not muted.
 func (c *Cluster) report(t *load.Tracker) {
 	leads := make(map[uint64][]load.ShardReport, len(c.nodes))
 	for _, g := range c.groups {

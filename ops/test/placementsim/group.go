@@ -13,15 +13,15 @@ import (
 type group struct {
 	id      uint32
 	term    uint64
-	leader  uint64 // node; 0: none
+	leader  uint64 // node ID, or 0
 	since   time.Duration
-	vacant  time.Duration // since when there is no leader
+	vacant  time.Duration // start of the current election
 	members []*member
-	// changing: a change is under way.
+	// changing is set while a conf change is pending.
 	changing bool
-	// hidden: its leader takes all other voters for fit, whatever they are.
+	// hidden makes the leader report all voters as eligible, even unhealthy ones.
 	hidden bool
-	// gone: the map has dropped it.
+	// gone is set once the shard has been removed from the map.
 	gone bool
 	work
 	names
@@ -30,7 +30,7 @@ type group struct {
 type member struct {
 	replica, node uint64
 	voter         bool
-	// ready is when it has caught up.
+	// ready is the time at which the replica has caught up.
 	ready time.Duration
 }
 
@@ -45,7 +45,7 @@ func (g *group) voters() (n int) {
 
 func (c *Cluster) up(node uint64) bool { return c.nodes[node] != nil && c.nodes[node].up }
 
-// majority says whether most voters of the group are up.
+// majority reports whether a quorum of the voters is up.
 func (c *Cluster) majority(members []*member) bool {
 	up, voters := 0, 0
 	for _, m := range members {
@@ -59,8 +59,8 @@ func (c *Cluster) majority(members []*member) bool {
 	return up > voters/2
 }
 
-// elect ends the office of dead leaders, and fills it an election later. Nobody
-// chooses who wins.
+// elect deposes leaders that are down or lack a quorum, and elects a random up-to-date voter after
+// electionDelay.
 func (c *Cluster) elect() {
 	if !c.unrest {
 		return
@@ -78,7 +78,7 @@ func (c *Cluster) elect() {
 		}
 		c.unrest = true
 		if !c.majority(g.members) {
-			g.vacant = c.now // an election begins when there are enough to hold one
+			g.vacant = c.now // the election cannot start without a quorum
 		}
 		if c.now-g.vacant < electionDelay {
 			continue
@@ -100,11 +100,11 @@ func (c *Cluster) lead(g *group, node uint64) {
 	g.term++
 }
 
-// setMembers answers as a leader does, and lets the change happen a moment later.
+// setMembers validates a request like a real leader and applies the conf change one tick later.
 func (c *Cluster) setMembers(q *executor.SetMembers) executor.Answer {
 	g := c.groups[q.Shard]
 	if g.leader != q.Node {
-		return executor.Answer{Err: "it does not lead", Leader: g.leader}
+		return executor.Answer{Err: "not the leader", Leader: g.leader}
 	}
 	a := &executor.Group{Leader: g.leader}
 	for _, m := range g.members {
@@ -127,7 +127,7 @@ func (c *Cluster) setMembers(q *executor.SetMembers) executor.Answer {
 		listed := placement.ReplicaByID(placement.ShardByID(c.Map(), g.id), r.Id)
 		switch {
 		case listed == nil || listed.Node != r.Node:
-			a.Rejected = fmt.Sprintf("the map does not list replica %d there", r.Id)
+			a.Rejected = fmt.Sprintf("the map does not list replica %d on that node", r.Id)
 		case i < 0 && m.voter:
 			a.Rejected = fmt.Sprintf("replica %d must be a learner first", r.Id)
 		case i < 0:
@@ -174,7 +174,7 @@ func (c *Cluster) setMembers(q *executor.SetMembers) executor.Answer {
 	} else if a.Rejected == "" {
 		g.changing = true
 		c.later(Tick, func() {
-			// Without a majority, or with another leader, it is lost.
+			// The conf change is lost if the quorum is lost or the leader changes.
 			if g.changing = false; g.leader == q.Node && c.majority(g.members) {
 				g.members, c.unrest = wish, true
 			}
@@ -186,11 +186,11 @@ func (c *Cluster) setMembers(q *executor.SetMembers) executor.Answer {
 func (c *Cluster) transfer(q *executor.Transfer) string {
 	g := c.groups[q.Shard]
 	if g.leader != q.Node {
-		return "it does not lead"
+		return "not the leader"
 	}
 	i := slices.IndexFunc(g.members, func(m *member) bool { return m.node == q.To && m.voter && m.ready <= c.now })
 	if i < 0 || !c.up(q.To) {
-		return "the target can't take over"
+		return "the transferee is not eligible"
 	}
 	c.lead(g, q.To)
 	return ""

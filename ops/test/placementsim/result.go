@@ -8,40 +8,39 @@ import (
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 )
 
-// even is the most that the busiest node may have of its region's mean, or of the
-// region's heaviest shard if that is more, for the cluster to count as balanced.
+// even bounds the busiest node's load in a balanced region, as a multiple of the mean node load or the
+// heaviest shard's load, whichever is higher.
 const even = 1.25
 
-// idle is what a led shard counts beside its commands/s.
+// idle is the base load of every shard, in commands/s.
 const idle = 10
 
-// Result is what came of a run.
+// Result holds the measurements of a run.
 type Result struct {
-	// Transfers that were carried out, Moves and Migrations that were begun, and when the
-	// last one was.
+	// Transfers counts completed leadership transfers; Moves and Migrations count started ones. LastChange is
+	// the time of the latest.
 	Transfers, Moves, Migrations int
 	LastChange                   time.Duration
-	// Worst and mean of the busiest node's share of its region's mean, second by
-	// second.
+	// Worst is the peak ratio of the busiest node's load to its region's mean. sum accumulates that ratio
+	// each second.
 	Worst, sum float64
 	seconds    int
 	// Uneven is the last moment at which a region was not balanced.
 	Uneven time.Duration
-	// Vacant are shard-seconds without a leader.
+	// Vacant counts shard-seconds without a leader.
 	Vacant int
-	// Weak are seconds of voters on dead nodes.
+	// Weak counts voter-seconds on nodes that are down.
 	Weak int
-	// Even are shard-seconds with an even number of voters, of which one may be lost
-	// less than of the odd number below.
+	// Even counts shard-seconds with an even number of voters.
 	Even int
-	// Violations of what must always hold, in words, one per shard and second.
+	// Violations has one message per violated invariant, shard and second.
 	Violations []string
-	// Rejected are commands of the executor that the map rejected.
+	// Rejected holds the errors of executor commands that the map rejected.
 	Rejected []string
 	excess   map[uint32]int
 }
 
-// Mean is the average over time of the busiest node's share.
+// Mean returns the time-averaged ratio of the busiest node's load to its region's mean.
 func (r *Result) Mean() float64 { return r.sum / float64(max(1, r.seconds)) }
 
 // Reset begins a new measurement.
@@ -51,8 +50,8 @@ func (c *Cluster) violation(format string, args ...any) {
 	c.Result.Violations = append(c.Result.Violations, fmt.Sprintf("%v ", c.now)+fmt.Sprintf(format, args...))
 }
 
-// share returns the busiest node's share of its region's mean now, and whether every
-// region is balanced.
+// share returns the highest ratio of a node's load to its region's mean, and whether all regions are
+// balanced.
 func (c *Cluster) share() (worst float64, balanced bool) {
 	led, heaviest := make(map[uint64]float64), make(map[string]float64)
 	for _, g := range c.groups {
@@ -119,7 +118,7 @@ func (c *Cluster) measure() {
 	}
 }
 
-// excess counts voters out of place, for the shards that have any.
+// excess counts, by shard, the voters that exceed the zone and region limits.
 func (c *Cluster) excess() map[uint32]int {
 	excess := make(map[uint32]int)
 	spreads := make(map[string]placement.Spread)

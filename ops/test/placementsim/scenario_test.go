@@ -14,9 +14,8 @@ import (
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 )
 
-// TestScenarios plays the stories of testdata: what people do to a cluster, and
-// what it does by itself. Each command has a handler below; -rewrite writes the
-// answers anew.
+// TestScenarios runs the data-driven scripts in testdata. scenario.command defines the commands, and -rewrite
+// updates the expected output.
 func TestScenarios(t *testing.T) {
 	datadriven.Walk(t, "testdata", func(t *testing.T, path string) {
 		s := &scenario{rates: make(map[uint32]float64)}
@@ -74,7 +73,7 @@ func (s *scenario) command(t *testing.T, d *datadriven.TestData) string {
 			return err.Error() + "\n"
 		}
 		s.c = c
-	case "load": // shard=commands/s ... all=commands/s for those never named
+	case "load": // shard=commands/s ...; all=commands/s sets the default
 		for _, a := range d.CmdArgs {
 			rate, err := strconv.ParseFloat(a.Vals[0], 64)
 			if err != nil {
@@ -86,7 +85,7 @@ func (s *scenario) command(t *testing.T, d *datadriven.TestData) string {
 				s.rest = rate
 			}
 		}
-	case "fight": // name=acquires/s ...; nothing: all fights are over
+	case "contend": // name=acquires/s ...; without arguments, contention ends
 		s.fight = nil
 		for _, a := range d.CmdArgs {
 			rate, err := strconv.ParseFloat(a.Vals[0], 64)
@@ -95,18 +94,18 @@ func (s *scenario) command(t *testing.T, d *datadriven.TestData) string {
 			}
 			s.fight = append(s.fight, Fight{a.Key, rate})
 		}
-	case "names": // prefix=part of all names ...
+	case "names": // prefix=fraction of all names ...
 		s.c.cfg.Shares = make(map[string]float64)
 		for _, a := range d.CmdArgs {
 			s.c.cfg.Shares[a.Key], _ = strconv.ParseFloat(a.Vals[0], 64)
 		}
-	case "pin": // prefix=region ...; the line below says why
+	case "pin": // prefix=region ...; the input is the reason
 		for _, a := range d.CmdArgs {
 			if err := s.c.Apply(placement.SetPin{Prefix: a.Key, Region: a.Vals[0], By: "ann", Reason: strings.TrimSpace(d.Input)}); err != nil {
 				return err.Error() + "\n"
 			}
 		}
-	case "promote": // prefix=region, from all shards of other regions that have no leader; all: the empty prefix
+	case "promote": // prefix=region, from all leaderless shards in other regions; "all" is the empty prefix
 		c := placement.PromotePin{Prefix: strings.TrimPrefix(d.CmdArgs[0].Key, "all"), Region: d.CmdArgs[0].Vals[0], By: "ann"}
 		for _, g := range s.c.groups[1:] {
 			if x := placement.ShardByID(s.c.Map(), g.id); x != nil && g.leader == 0 && x.Region != c.Region && len(x.Owns) > 0 {
@@ -116,13 +115,13 @@ func (s *scenario) command(t *testing.T, d *datadriven.TestData) string {
 		return result(s.c.Apply(c))
 	case "unpin": // prefix
 		return result(s.c.Apply(placement.RemovePin{Prefix: d.CmdArgs[0].Key}))
-	case "astray":
+	case "misplaced":
 		out := ""
 		for _, x := range placement.Astray(s.c.Map()) {
 			out += fmt.Sprintf("shard %d has names of %q, which belong in %s\n", x.Shard, x.Pin.Prefix, x.Region)
 		}
-		return cmp.Or(out, "all names are at home\n")
-	case "run": // for how long; prints what the cluster did
+		return cmp.Or(out, "no misplaced names\n")
+	case "run": // duration; prints the executor's events
 		length, err := time.ParseDuration(d.CmdArgs[0].Key)
 		if err != nil {
 			t.Fatal(err)
@@ -165,7 +164,7 @@ func (s *scenario) command(t *testing.T, d *datadriven.TestData) string {
 		return result(s.c.Apply(placement.UpdateBalance{PausedBy: new("ann"), PauseReason: new(strings.TrimSpace(d.Input))}))
 	case "resume":
 		return result(s.c.Apply(placement.UpdateBalance{PausedBy: new("")}))
-	case "move": // shard replica node, asked for by a person
+	case "move": // shard replica node, as an admin request
 		a := [3]uint64{}
 		for i := range a {
 			a[i], _ = strconv.ParseUint(d.CmdArgs[i].Key, 10, 64)
@@ -175,7 +174,7 @@ func (s *scenario) command(t *testing.T, d *datadriven.TestData) string {
 		if out := planner.Make(s.c.driver.executor.Picture(s.c.now, s.c.Map(), s.c.driver.loads)).Describe(s.c.Map()); out != "" {
 			return out
 		}
-		return "nothing is due\n"
+		return "no changes planned\n"
 	case "safe":
 		return s.each(d, func(id uint64) error {
 			ok, why := planner.SafeToStop(s.c.driver.executor.Picture(s.c.now, s.c.Map(), s.c.driver.loads), id)
@@ -227,7 +226,7 @@ func result(err error) string {
 	return ""
 }
 
-// draw writes what each node has.
+// draw formats each node's state, replica count and leader load.
 func (c *Cluster) draw() string {
 	replicas, leads, work := make(map[uint64]int), make(map[uint64]int), make(map[uint64]float64)
 	for _, s := range c.Map().Shards {
@@ -241,12 +240,9 @@ func (c *Cluster) draw() string {
 	}
 	var b strings.Builder
 	for _, n := range c.Map().Nodes {
-		state := strings.ToLower(strings.TrimPrefix(n.State.String(), "NODE_STATE_"))
-		if placement.Active(n) {
-			state = "active"
-		}
+		state := placement.StateName(n)
 		if !c.up(n.Id) {
-			state += ", dead"
+			state += ", down"
 		}
 		fmt.Fprintf(&b, "%s in %s/%s (%s): %d replicas, leads %d with %.0f commands/s\n", n.Name, n.Region, n.Zone, state, replicas[n.Id], leads[n.Id], work[n.Id])
 	}

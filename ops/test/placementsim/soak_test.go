@@ -14,20 +14,19 @@ import (
 )
 
 var (
-	seeds = flag.Int("seeds", 5, "how many runs TestSoak makes")
-	first = flag.Uint64("first", 1, "seed of its first run")
+	seeds = flag.Int("seeds", 5, "number of TestSoak runs")
+	first = flag.Uint64("first", 1, "seed of the first TestSoak run")
 )
 
-// noise is a number from 0 to 1 that follows from a shard and a second.
+// noise returns a pseudo-random number in [0, 1) determined by the shard and the second.
 func noise(shard uint32, now time.Duration) float64 {
 	c := Cluster{random: uint64(shard)<<32 + uint64(now/time.Second)}
 	return float64(c.rand(1000)) / 1000
 }
 
-// TestSoak lets fate and people do to a cluster what they like, for an hour in
-// which one answer in ten is lost. After that, and some time in health, nothing may
-// be left over: no operator, no member too many or too few, no leader where none
-// should be, and no further change.
+// TestSoak injects random faults and admin commands for an hour while 10% of responses are lost. After the
+// faults end, the cluster must converge: no operators, target replica counts, a leader for every shard and no
+// further changes.
 func TestSoak(t *testing.T) {
 	for seed := *first; seed < *first+uint64(*seeds); seed++ {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) { soak(t, seed) })
@@ -39,7 +38,7 @@ func soak(t *testing.T, seed uint64) {
 	shards := 1 + fate.rand(40)
 	load := func(shard uint32, now time.Duration, _ uint64, _ time.Duration) float64 {
 		if shard > uint32(shards) {
-			return 0 // it has none of the names that there are at first
+			return 0 // shards of the second region start without names
 		}
 		rate := float64(shard * 7919 % 10 * 100)
 		if now < time.Hour {
@@ -60,7 +59,7 @@ func soak(t *testing.T, seed uint64) {
 	}
 	defer func() {
 		if t.Failed() {
-			t.Logf("what happened:\n%s\n\nwhat it did:\n%s", strings.Join(story, "\n"), strings.Join(c.Events, "\n"))
+			t.Logf("faults and commands:\n%s\n\nexecutor events:\n%s", strings.Join(story, "\n"), strings.Join(c.Events, "\n"))
 		}
 	}()
 	any := func() uint64 { return c.Map().Nodes[fate.rand(len(c.Map().Nodes))].Id }
@@ -106,10 +105,10 @@ func soak(t *testing.T, seed uint64) {
 			}
 		case 11, 12:
 			fights = []Fight{{fmt.Sprint("name", fate.rand(100)), float64(fate.rand(300))}}
-			tell("they fight over %v", fights)
+			tell("contention on %v", fights)
 		}
 	}
-	tell("all well")
+	tell("faults end")
 	fights = nil
 	nobody := ""
 	_ = c.Apply(placement.UpdateBalance{PausedBy: &nobody})
@@ -126,23 +125,22 @@ func soak(t *testing.T, seed uint64) {
 	c.Result.Reset()
 	c.Run(time.Hour)
 	if r := c.Result; r.Moves+r.Transfers+r.Migrations > 0 || r.Vacant+r.Even > 0 {
-		t.Errorf("in full health and under a steady load: %+v", r)
+		t.Errorf("got %+v, want no changes in a healthy cluster under steady load", r)
 	}
 	checkOrder(t, c)
 }
 
-// checkOrder: every group has the members that it should have, and nothing is in
-// progress.
+// checkOrder verifies that every group matches the map and its target count, and that no change is in flight.
 func checkOrder(t *testing.T, c *Cluster) {
 	t.Helper()
 	if len(c.Map().Operators) > 0 {
-		t.Errorf("left over: %v", c.Map().Operators)
+		t.Errorf("unfinished operators: %v", c.Map().Operators)
 	}
 	if strays := placement.Astray(c.Map()); len(strays) > 0 {
-		t.Errorf("not at home: %v", strays)
+		t.Errorf("misplaced names: %v", strays)
 	}
 	if len(c.Map().Migrations) > 0 {
-		t.Errorf("left over: %v", c.Map().Migrations)
+		t.Errorf("unfinished migrations: %v", c.Map().Migrations)
 	}
 	for _, g := range c.groups {
 		if g.gone {
@@ -153,7 +151,7 @@ func checkOrder(t *testing.T, c *Cluster) {
 			t.Errorf("shard %d owns %+v, the map says %+v", g.id, g.owns, got)
 		}
 		if want := placement.SpreadOf(c.Map(), s.Region, s.Id == 0).Replicas; want != 0 && len(g.members) != want || len(s.Replicas) != len(g.members) {
-			t.Errorf("shard %d has %d members, the map lists %d, %d should be", g.id, len(g.members), len(s.Replicas), want)
+			t.Errorf("shard %d has %d members and the map lists %d, want %d", g.id, len(g.members), len(s.Replicas), want)
 		}
 		for _, m := range g.members {
 			if n := placement.NodeByID(c.Map(), m.node); !m.voter || n.State == placementv1.NodeState_NODE_STATE_DECOMMISSIONING {

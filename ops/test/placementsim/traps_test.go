@@ -11,7 +11,7 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// These tests are named by the kinds of docs/traps.md.
+// The T numbers in this file refer to the failure modes in docs/traps.md.
 
 func start(t testing.TB, cfg Config) *Cluster {
 	t.Helper()
@@ -22,10 +22,8 @@ func start(t testing.TB, cfg Config) *Cluster {
 	return c
 }
 
-// TestHotShardsDontBounce is T17: a hot shard that can't be divided moves once or never,
-// and load that plays tricks moves a shard no more than once per rest. One that can be
-// divided is, until its parts are cool enough; they find their places within the hour
-// and stay there, or follow a load that goes on changing no faster than that.
+// TestHotShardsDontBounce checks that hot shards and fluctuating load cause a bounded number of transfers and
+// migrations, both with and without splitting (T17).
 func TestHotShardsDontBounce(t *testing.T) {
 	type rate = func(shard uint32, now time.Duration, leader uint64, since time.Duration) float64
 	const hot = 5000
@@ -37,8 +35,8 @@ func TestHotShardsDontBounce(t *testing.T) {
 	for _, s := range []struct {
 		name     string
 		rate     rate
-		from, to int // transfers in an hour, if nothing can be divided
-		// migrations that are enough otherwise, and transfers in the second hour
+		from, to int // range of transfers in an hour with splitting disabled
+		// Limits with splitting enabled: total migrations, and transfers in the second hour.
 		migrations, later int
 	}{
 		{"one hot shard", func(s uint32, _ time.Duration, _ uint64, _ time.Duration) float64 { return hot * truth(s == 1) }, 0, 0, 7, 0},
@@ -74,7 +72,7 @@ func TestHotShardsDontBounce(t *testing.T) {
 			c.Result.Reset()
 			c.Run(time.Hour)
 			if n := first.Migrations + c.Result.Migrations; n > s.migrations || c.Result.Transfers > s.later || len(c.Result.Violations) > 0 {
-				t.Errorf("%d migrations, and %d transfers in the second hour, are more than %d and %d:\n%v", n, c.Result.Transfers, s.migrations, s.later, c.Events)
+				t.Errorf("got %d migrations and %d second-hour transfers, want at most %d and %d:\n%v", n, c.Result.Transfers, s.migrations, s.later, c.Events)
 			}
 
 			cfg.Plan = func(p planner.Picture) planner.Plan {
@@ -86,7 +84,7 @@ func TestHotShardsDontBounce(t *testing.T) {
 			together(c)
 			c.Run(time.Hour)
 			if n := c.Result.Transfers; n < s.from || n > s.to || c.Result.Moves > 0 {
-				t.Errorf("undivided: %d transfers and %d moves in an hour, %d to %d transfers are right:\n%v", n, c.Result.Moves, s.from, s.to, c.Events)
+				t.Errorf("without splitting: got %d transfers and %d moves in an hour, want %d to %d transfers and no moves:\n%v", n, c.Result.Moves, s.from, s.to, c.Events)
 			}
 		})
 	}
@@ -99,8 +97,8 @@ func truth(is bool) float64 {
 	return 0
 }
 
-// TestRulesAgree is T18: what one rule does, no other undoes; leaderships never wait
-// for replicas; and what is stuck is called off when a newer wish overtakes it.
+// TestRulesAgree checks that rules do not undo each other's changes, that leadership transfers do not wait
+// for replica moves, and that stale operators are canceled (T18).
 func TestRulesAgree(t *testing.T) {
 	c := start(t, Config{Nodes: map[string]int{"ap": 5, "eu": 5, "us": 5}, Shards: 20, Load: func(s uint32, _ time.Duration, _ uint64, _ time.Duration) float64 {
 		return float64(100 * s)
@@ -124,8 +122,7 @@ func TestRulesAgree(t *testing.T) {
 		t.Errorf("rules undo each other's work: %+v", c.Result)
 	}
 
-	// Moves to a node that has just died occupy all places, and leaderships leave a
-	// draining node all the same.
+	// A drain must proceed even while moves to a dead node exhaust the operator limit.
 	c = start(t, Config{Nodes: map[string]int{"eu": 9}, Shards: 60})
 	c.Run(2 * time.Minute)
 	for _, cmd := range []placement.Command{
@@ -165,8 +162,7 @@ func TestRulesAgree(t *testing.T) {
 	}
 }
 
-// TestUnfitHeirs is T19: a transfer to somebody who dies at that moment costs no more
-// than an answer, and the same one is not chosen again for a while.
+// TestUnfitHeirs checks that a drain retries a failed leadership transfer with a different transferee (T19).
 func TestUnfitHeirs(t *testing.T) {
 	c := start(t, Config{Nodes: map[string]int{"eu": 5}, Shards: 10})
 	c.Run(2 * time.Minute)
@@ -179,7 +175,7 @@ func TestUnfitHeirs(t *testing.T) {
 		out := plan(p)
 		for _, tr := range out.Transfers {
 			chosen[planner.Target{Shard: tr.Shard, Node: tr.To}]++
-			// Its disk stands still: it reports, and can't take over.
+			// Simulate a disk stall: the node still reports but cannot take leadership.
 			for _, m := range c.groups[tr.Shard].members {
 				if m.node == tr.To && chosen[planner.Target{Shard: tr.Shard, Node: tr.To}] == 1 && len(chosen) <= 3 {
 					m.ready = c.now + time.Hour
@@ -196,7 +192,7 @@ func TestUnfitHeirs(t *testing.T) {
 		}
 	}
 	if len(chosen) < 4 {
-		t.Errorf("only %d choices were made", len(chosen))
+		t.Errorf("got %d distinct transfer targets, want at least 4", len(chosen))
 	}
 	for _, g := range c.groups {
 		if g.leader == 1 {
@@ -205,9 +201,8 @@ func TestUnfitHeirs(t *testing.T) {
 	}
 }
 
-// TestDriversComeAndGo is T20: the driver changes ten times during a drain, moves and
-// a decommissioning. Settings stay, nothing is left half done, and nobody says
-// that a node is safe to stop before it is.
+// TestDriversComeAndGo fails the driver over ten times during a drain and a decommission. Settings must
+// persist, all changes must finish, and the node must not be reported safe to stop early (T20).
 func TestDriversComeAndGo(t *testing.T) {
 	c := start(t, Config{Nodes: map[string]int{"eu": 7}, Shards: 200, Load: func(s uint32, _ time.Duration, _ uint64, _ time.Duration) float64 {
 		return truth(s == 7) * 3000
@@ -245,7 +240,7 @@ func TestDriversComeAndGo(t *testing.T) {
 			}
 		}
 	}
-	// A new driver that has heard nobody for a second does nothing rash.
+	// A new driver must not move replicas before the nodes have reported.
 	for _, n := range c.Map().Nodes {
 		if n.Id != c.groups[0].leader {
 			c.nodes[n.Id].mute = true
@@ -255,7 +250,7 @@ func TestDriversComeAndGo(t *testing.T) {
 	moves := c.Result.Moves
 	c.Run(10 * time.Second)
 	if c.Result.Moves > moves {
-		t.Errorf("%d moves by a driver that nobody reports to", c.Result.Moves-moves)
+		t.Errorf("got %d moves from a driver without reports, want 0", c.Result.Moves-moves)
 	}
 	for _, n := range c.nodes {
 		n.mute = false
@@ -265,13 +260,13 @@ func TestDriversComeAndGo(t *testing.T) {
 		t.Errorf("settings were %v and are %v", settings, c.Map().Balance)
 	}
 	if ok, why := planner.SafeToStop(c.driver.executor.Picture(c.now, c.Map(), c.driver.loads), 3); !ok {
-		t.Errorf("node 3 is drained: %v", why)
+		t.Errorf("drained node 3 is not safe to stop: %v", why)
 	}
 	checkOrder(t, c)
 }
 
-// TestColdStart is T22: after everything was stopped, leaderships are evenly spread
-// within minutes, whoever was first to take them.
+// TestColdStart checks that leaders are balanced within minutes of a full cluster restart, however the
+// elections end (T22).
 func TestColdStart(t *testing.T) {
 	for _, staggered := range []time.Duration{0, 10 * time.Second} {
 		c := start(t, Config{Nodes: map[string]int{"eu": 5}, Shards: 1000, Load: func(uint32, time.Duration, uint64, time.Duration) float64 { return 1 }})
@@ -301,7 +296,7 @@ func TestColdStart(t *testing.T) {
 		elected := c.now - began
 		c.lead(c.groups[0], 2)
 		for _, g := range c.groups[1:] {
-			c.lead(g, 1) // the worst that elections can do
+			c.lead(g, 1) // worst case: one node wins every election
 		}
 		for most, _ := led(); most > 1001*120/500 && c.now-began < time.Hour; most, _ = led() {
 			c.Run(time.Second)
@@ -309,7 +304,7 @@ func TestColdStart(t *testing.T) {
 		even := c.now - began
 		t.Logf("nodes started every %v: all 1,001 shards led after %v, and within 20%% of even after %v, from one node leading all", staggered, elected, even)
 		if elected > 5*staggered+5*time.Second || even > 10*time.Minute {
-			t.Errorf("that is too long")
+			t.Errorf("elections or rebalancing exceeded the time limit")
 		}
 	}
 }

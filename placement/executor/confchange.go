@@ -1,0 +1,134 @@
+package executor
+
+import (
+	"slices"
+
+	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
+)
+
+// caughtUpLag is the number of entries by which a learner may lag when its promotion is requested. The leader
+// checks again.
+const caughtUpLag = 100
+
+// goal is the final membership that a Raft group should reach.
+type goal []*placementv1.Replica
+
+func (g goal) has(id uint64) bool {
+	return slices.ContainsFunc(g, func(r *placementv1.Replica) bool { return r.Id == id })
+}
+
+func (g goal) voter(id uint64) bool {
+	return slices.ContainsFunc(g, func(r *placementv1.Replica) bool { return r.Id == id && !r.Learner })
+}
+
+func (g *Group) member(id uint64) *Member {
+	for i := range g.Members {
+		if g.Members[i].Replica == id {
+			return &g.Members[i]
+		}
+	}
+	return nil
+}
+
+// caughtUp reports whether the member can be promoted to voter.
+func (m *Member) caughtUp() bool { return m.Replicating && m.Active && m.Lag <= caughtUpLag }
+
+func (g *Group) voter(id uint64) bool {
+	m := g.member(id)
+	return m != nil && m.Voter
+}
+
+// step is the next action that brings a group closer to its target configuration.
+type step struct {
+	// done means that the group has reached the target.
+	done bool
+	// wish is the membership to request.
+	wish []*placementv1.Replica
+	// transfer means that the leader must transfer leadership before it can be demoted.
+	transfer bool
+	// waits is the reason that no change is possible now. If it is set, members is the current membership.
+	waits string
+}
+
+// next computes the next step from g, which must not be joint, towards to.
+func next(g *Group, to goal) step {
+	present := make([]*placementv1.Replica, len(g.Members))
+	for i, m := range g.Members {
+		present[i] = &placementv1.Replica{Id: m.Replica, Node: m.Node, Learner: !m.Voter}
+	}
+	// Add new members as learners first, which does not affect the quorum.
+	wish := slices.Clone(present)
+	for _, r := range to {
+		if g.member(r.Id) == nil {
+			wish = append(wish, &placementv1.Replica{Id: r.Id, Node: r.Node, Learner: true})
+		}
+	}
+	if len(wish) > len(present) {
+		return step{wish: wish}
+	}
+
+	var promote, demote []*Member
+	stay := 0 // voters that remain
+	leads := false
+	for i := range g.Members {
+		m := &g.Members[i]
+		switch {
+		case !m.Voter && to.voter(m.Replica):
+			if !m.caughtUp() {
+				return step{wish: present, waits: StepCatchUp}
+			}
+			promote = append(promote, m)
+		case m.Voter && to.voter(m.Replica):
+			stay++
+		case m.Voter:
+			demote = append(demote, m)
+			leads = leads || m.Node == g.Leader
+		}
+	}
+	if leads && stay > 0 {
+		return step{transfer: true}
+	}
+	if leads {
+		demote = nil // no current voter remains, so promote a transferee first
+	}
+	// Demote inactive voters first to preserve fault tolerance.
+	slices.SortStableFunc(demote, func(a, b *Member) int {
+		switch {
+		case !a.Active && b.Active:
+			return -1
+		case a.Active && !b.Active:
+			return 1
+		}
+		return 0
+	})
+	// Swap one voter, or add or remove two at once. Growing from three to five must skip four voters, where
+	// the loss of a zone with two would lose quorum.
+	if len(promote) > 0 && len(demote) > 0 {
+		promote, demote = promote[:1], demote[:1]
+	}
+	promote, demote = promote[:min(2, len(promote))], demote[:min(2, len(demote))]
+	if len(promote)+len(demote) > 0 {
+		up, voters := 0, 0
+		for i, r := range wish {
+			m := &g.Members[i]
+			if goes := slices.Contains(demote, m); goes || slices.Contains(promote, m) {
+				wish[i] = &placementv1.Replica{Id: r.Id, Node: r.Node, Learner: goes}
+			}
+			if !wish[i].Learner {
+				voters++
+				if m.Active || m.Node == g.Leader {
+					up++
+				}
+			}
+		}
+		if up <= voters/2 {
+			return step{wish: present, waits: StepWaitForQuorum}
+		}
+		return step{wish: wish}
+	}
+	wish = slices.DeleteFunc(wish, func(r *placementv1.Replica) bool { return !to.has(r.Id) })
+	if len(wish) < len(present) {
+		return step{wish: wish}
+	}
+	return step{done: true, wish: wish}
+}

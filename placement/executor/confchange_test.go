@@ -1,0 +1,139 @@
+package executor
+
+import (
+	"slices"
+	"testing"
+
+	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
+	"pgregory.net/rapid"
+)
+
+// TestNext checks that a group reaches any target configuration from any initial one, adding members as
+// learners, changing at most two voters per step and never demoting the leader (X3).
+func TestNext(t *testing.T) {
+	rapid.Check(t, func(t *rapid.T) {
+		g := &Group{}
+		for id := uint64(1); id <= uint64(rapid.IntRange(1, 6).Draw(t, "members")); id++ {
+			g.Members = append(g.Members, Member{Replica: id, Node: id, Voter: id == 1 || rapid.Bool().Draw(t, "voter"), Replicating: true, Active: true})
+		}
+		g.Leader = 1
+		var to goal
+		for id := uint64(1); id <= 8; id++ {
+			if rapid.IntRange(0, 2).Draw(t, "wanted") > 0 {
+				to = append(to, &placementv1.Replica{Id: id, Node: id, Learner: len(to) > 0 && rapid.IntRange(0, 4).Draw(t, "learner") == 0})
+			}
+		}
+		if len(to) == 0 {
+			return
+		}
+		for range 40 {
+			s := next(g, to)
+			if s.done {
+				if len(g.Members) != len(to) {
+					t.Fatalf("done with %+v, want %v", g.Members, to)
+				}
+				for _, r := range to {
+					if m := g.member(r.Id); m == nil || (m.Voter && r.Learner) || (!m.Voter && !r.Learner) {
+						t.Fatalf("done with %+v, want %v", g.Members, to)
+					}
+				}
+				return
+			}
+			if s.transfer {
+				i := slices.IndexFunc(g.Members, func(m Member) bool { return m.Voter && to.voter(m.Replica) })
+				if i < 0 {
+					t.Fatalf("transfer requested, but no voter of %+v remains in %v", g.Members, to)
+				}
+				g.Leader = g.Members[i].Node
+				continue
+			}
+			came, went := 0, 0
+			var members []Member
+			for _, r := range s.wish {
+				m := g.member(r.Id)
+				if m == nil {
+					if !r.Learner {
+						t.Fatalf("replica %d was added as a voter, want a learner", r.Id)
+					}
+					m = &Member{}
+				}
+				if !m.Voter && !r.Learner {
+					came++
+				}
+				members = append(members, Member{Replica: r.Id, Node: r.Node, Voter: !r.Learner, Replicating: true, Active: true})
+			}
+			after := &Group{Leader: g.Leader, Members: members}
+			for _, m := range g.Members {
+				if m.Voter && !after.voter(m.Replica) {
+					went++
+				}
+			}
+			if came+went > 2 || !after.voter(g.Leader) || s.waits != "" {
+				t.Fatalf("invalid step from %+v with leader %d to %+v, target %v (%s)", g.Members, g.Leader, members, to, s.waits)
+			}
+			g = after
+		}
+		t.Fatalf("%v was not reached: %+v", to, g.Members)
+	})
+}
+
+// TestOddVoters checks that changes between three and five voters skip four, where one zone failure could
+// lose quorum.
+func TestOddVoters(t *testing.T) {
+	for _, c := range [][2]uint64{{3, 5}, {5, 3}} {
+		g, to := &Group{Leader: 1}, goal{}
+		for id := range uint64(5) {
+			g.Members = append(g.Members, Member{Replica: id + 1, Node: id + 1, Voter: id < c[0], Replicating: true, Active: true})
+			if id < c[1] {
+				to = append(to, &placementv1.Replica{Id: id + 1, Node: id + 1})
+			}
+		}
+		voters := uint64(0)
+		for _, r := range next(g, to).wish {
+			if !r.Learner {
+				voters++
+			}
+		}
+		if voters != c[1] {
+			t.Errorf("from %d to %d voters: got an intermediate step with %d", c[0], c[1], voters)
+		}
+	}
+}
+
+// TestNextWaits checks that lagging learners are not promoted and that no step leaves the group without an
+// active quorum.
+func TestNextWaits(t *testing.T) {
+	group := func(change func(*Group)) *Group {
+		g := &Group{Leader: 1}
+		for id := uint64(1); id <= 4; id++ {
+			g.Members = append(g.Members, Member{Replica: id, Node: id, Voter: id < 4, Replicating: true, Active: true})
+		}
+		change(g)
+		return g
+	}
+	to := goal{{Id: 1, Node: 1}, {Id: 2, Node: 2}, {Id: 4, Node: 4}}
+	for name, change := range map[string]func(*Group){
+		"lags":          func(g *Group) { g.Members[3].Lag = caughtUpLag + 1 },
+		"probing":       func(g *Group) { g.Members[3].Replicating = false },
+		"silent":        func(g *Group) { g.Members[3].Active = false },
+		"others silent": func(g *Group) { g.Members[1].Active, g.Members[3].Active = false, false },
+	} {
+		if s := next(group(change), to); s.waits == "" || len(s.wish) != 4 || !s.wish[3].Learner {
+			t.Errorf("%s: %+v", name, s)
+		}
+	}
+	shrink := goal{{Id: 1, Node: 1}}
+	dead := group(func(g *Group) { g.Members = g.Members[:3]; g.Members[2].Active = false })
+	dead.Members[1].Active = false
+	if s := next(dead, goal{{Id: 1, Node: 1}, {Id: 2, Node: 2}}); s.waits == "" {
+		t.Errorf("target without an active quorum: got %+v, want a blocked step", s)
+	}
+	if s := next(group(func(*Group) {}), shrink); s.waits != "" || s.done {
+		t.Errorf("got %+v", s)
+	}
+	// Of two voters to remove, the inactive one is swapped out first.
+	swap := group(func(g *Group) { g.Members[2].Active = false })
+	if s := next(swap, goal{{Id: 1, Node: 1}, {Id: 4, Node: 4}}); s.wish[1].Learner || !s.wish[2].Learner || s.wish[3].Learner {
+		t.Errorf("an active voter was demoted before an inactive one: %+v", s.wish)
+	}
+}

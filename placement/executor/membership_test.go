@@ -1,0 +1,126 @@
+package executor
+
+import (
+	"testing"
+	"time"
+
+	"github.com/mortise-lock/mortise/placement"
+	"github.com/mortise-lock/mortise/placement/load"
+	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
+)
+
+// beginMove returns a four-node map with an operator on shard 1, and that shard's group before the change.
+func beginMove(t *testing.T) (*placementv1.Map, *Group) {
+	t.Helper()
+	var infos []placement.NodeInfo
+	for _, n := range []string{"n1", "n2", "n3", "n4"} {
+		infos = append(infos, placement.NodeInfo{Name: n, Address: n + ":1", Region: "eu"})
+	}
+	m, err := placement.InitialMap("00112233445566778899aabbccddeeff", infos, 1, 0)
+	if err != nil {
+		t.Fatal(err)
+	}
+	machine, err := placement.NewMachine(m, 0)
+	if err != nil {
+		t.Fatal(err)
+	}
+	s := placement.ShardByID(m, 1)
+	group := &Group{Leader: s.Replicas[0].Node}
+	free := uint64(1 + 2 + 3 + 4)
+	for _, r := range s.Replicas {
+		free -= r.Node
+		group.Members = append(group.Members, Member{Replica: r.Id, Node: r.Node, Voter: true, Replicating: true, Active: true, Match: 10})
+	}
+	res, err := machine.Apply(1, 1, placement.EncodeCommand(placement.BeginMove{Shard: 1, Leave: []uint64{s.Replicas[2].Id}, Join: []uint64{free}, By: "alice"}))
+	if err != nil || res.Rejected != nil {
+		t.Fatal(err, res.Rejected)
+	}
+	return machine.Map(), group
+}
+
+// until steps an executor, serving its SetMembers requests with the callback, until it proposes a command.
+func until(t *testing.T, limit time.Duration, m *placementv1.Map, answer func(wish []*placementv1.Replica) *Group) (placement.Command, time.Duration) {
+	t.Helper()
+	e, loads, now := New(), load.NewTracker(0), time.Duration(0)
+	var answers []Answer
+	for now < limit {
+		out := e.Step(Input{Now: now, Map: m, Loads: loads, Answers: answers})
+		answers = nil
+		for _, f := range out.Effects {
+			if f.Propose != nil {
+				return f.Propose, now
+			}
+			answers = append(answers, Answer{ID: f.ID, Group: answer(f.SetMembers.Members)})
+		}
+		now = max(out.Next, now+time.Millisecond)
+	}
+	t.Fatalf("no proposal after %s; operators: %v", now, m.Operators)
+	return nil, now
+}
+
+// TestLeaderRejects checks that an operator whose steps are always rejected is canceled, but only after
+// StallTimeout (X4).
+func TestLeaderRejects(t *testing.T) {
+	m, group := beginMove(t)
+	group.Rejected = "not now"
+	c, now := until(t, 2*CatchUpStall, m, func([]*placementv1.Replica) *Group { return group })
+	if _, ok := c.(placement.CancelOperator); !ok || now < CatchUpStall {
+		t.Errorf("got %T after %s, want CancelOperator after StallTimeout", c, now)
+	}
+}
+
+// TestLostVote covers a voter that a delayed request demoted before its node died. An unrelated operator must
+// still complete or roll back, so that the dead replica can be replaced.
+func TestLostVote(t *testing.T) {
+	for _, calledOff := range []bool{false, true} {
+		m, group := beginMove(t)
+		if calledOff {
+			m.Operators[0].CancelReason = "changed my mind"
+		}
+		lost := &group.Members[1]
+		lost.Voter, lost.Active = false, false
+		dead := lost.Replica
+		c, now := until(t, time.Minute, m, func(wish []*placementv1.Replica) *Group {
+			next := &Group{Leader: group.Leader, Settled: true}
+			for _, r := range wish {
+				next.Members = append(next.Members, Member{Replica: r.Id, Node: r.Node, Voter: !r.Learner, Replicating: r.Id != dead, Active: r.Id != dead, Match: 10})
+			}
+			if len(wish) > 0 {
+				group = next
+			}
+			return group
+		})
+		end, ok := c.(placement.EndMove)
+		if !ok || len(end.Gone) != 1 || group.voter(dead) {
+			t.Errorf("canceled=%t: got %#v after %s with group %+v, want EndMove of one replica", calledOff, c, now, group)
+		}
+	}
+}
+
+// TestOldHints checks that the leader is found, for any group size, when all followers return a dead node as
+// their leader hint.
+func TestOldHints(t *testing.T) {
+	for n := 2; n <= 7; n++ {
+		s := &placementv1.Shard{Id: 1}
+		for i := range n {
+			s.Replicas = append(s.Replicas, &placementv1.Replica{Id: uint64(i + 1), Node: uint64(i + 1)})
+		}
+		for leader := uint64(1); leader < uint64(n); leader++ { // node n is dead
+			e, q := New(), &inquiry{shard: 1}
+			e.in = Input{Map: &placementv1.Map{Shards: []*placementv1.Shard{s}}, Loads: load.NewTracker(0)}
+			asked := map[uint64]bool{}
+			for range 3 * n {
+				node := e.whom(q)
+				asked[node] = true
+				if node == uint64(n) {
+					e.again(q, 0)
+				} else {
+					e.again(q, uint64(n))
+				}
+			}
+			if !asked[leader] {
+				t.Errorf("%d replicas: node %d was never contacted", n, leader)
+			}
+		}
+	}
+}

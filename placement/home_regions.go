@@ -1,0 +1,179 @@
+package placement
+
+import (
+	"math"
+	"slices"
+	"strings"
+
+	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
+	"github.com/mortise-lock/mortise/shard"
+)
+
+// PinOf returns the pin with the longest prefix that matches name, or nil if m is nil.
+func PinOf(m *placementv1.Map, name string) (best *placementv1.Pin) {
+	for _, p := range m.GetPins() {
+		if strings.HasPrefix(name, p.Prefix) && (best == nil || len(p.Prefix) > len(best.Prefix)) {
+			best = p
+		}
+	}
+	return best
+}
+
+// HomeOf returns the home region of name. The shard that currently owns name may be in another region.
+func HomeOf(m *placementv1.Map, name string) string { return PinOf(m, name).GetRegion() }
+
+// Stray is a set of names that a shard owns although their home is another region.
+type Stray struct {
+	Shard uint32
+	// Region is the home region according to Pin.
+	Region string
+	Names  []shard.Selector
+	Pin    *placementv1.Pin
+}
+
+// Astray lists all misplaced names, sorted by shard and prefix. It is empty if and only if every name's owner
+// is in that name's home region.
+func Astray(m *placementv1.Map) []Stray {
+	var out []Stray
+	x := NewStrays(m)
+	for _, s := range m.GetShards() {
+		out = append(out, x.Of(s, func(string) bool { return true })...)
+	}
+	return out
+}
+
+// Strays finds misplaced names shard by shard. It caches pin lookups, because most shards of a region own
+// different hash ranges of the same prefixes.
+type Strays struct {
+	m      *placementv1.Map
+	pinned []shard.Selector // indexed like m.Pins
+	known  map[string][]int // pin indexes, keyed by region and a selector's prefixes
+}
+
+// NewStrays returns a finder for m.
+func NewStrays(m *placementv1.Map) *Strays {
+	return &Strays{m, pinnedNames(m), make(map[string][]int)}
+}
+
+// Of lists the misplaced names of s whose home region satisfies to, sorted by prefix.
+func (x *Strays) Of(s *placementv1.Shard, to func(region string) bool) []Stray {
+	var out []Stray
+	for _, owned := range Selectors(s) {
+		for _, i := range x.pins(s.Region, &owned) {
+			p := x.m.Pins[i]
+			if !to(p.Region) {
+				continue
+			}
+			names, some := owned.Common(x.pinned[i])
+			if !some {
+				continue
+			}
+			at := slices.IndexFunc(out, func(o Stray) bool { return o.Pin == p })
+			if at < 0 {
+				at = len(out)
+				out = append(out, Stray{Shard: s.Id, Region: p.Region, Pin: p})
+			}
+			out[at].Names = shard.With(out[at].Names, names)
+		}
+	}
+	slices.SortFunc(out, func(a, b Stray) int { return strings.Compare(a.Pin.Prefix, b.Pin.Prefix) })
+	return out
+}
+
+// pins returns the indexes of the pins to other regions that overlap the prefixes of s.
+func (x *Strays) pins(region string, s *shard.Selector) []int {
+	key := region + "\x00" + s.Prefix + "\x00" + strings.Join(s.Excluded, "\x00") // pinned prefixes contain no NUL
+	pins, ok := x.known[key]
+	if !ok {
+		all := shard.Selector{Prefix: s.Prefix, Excluded: s.Excluded, HashLast: math.MaxUint64}
+		for i, p := range x.m.Pins {
+			if p.Region != region && all.Overlaps(x.pinned[i]) {
+				pins = append(pins, i)
+			}
+		}
+		x.known[key] = pins
+	}
+	return pins
+}
+
+// AstrayAmong lists the misplaced subset of names.
+func AstrayAmong(m *placementv1.Map, names shard.Selector) []Stray {
+	out := Astray(m)
+	for i := range out {
+		var among []shard.Selector
+		for _, s := range out[i].Names {
+			if both, some := s.Common(names); some {
+				among = append(among, both)
+			}
+		}
+		out[i].Names = among
+	}
+	return slices.DeleteFunc(out, func(x Stray) bool { return len(x.Names) == 0 })
+}
+
+// PinnedNames returns the names that the pin of prefix governs, or false if there is no such pin.
+func PinnedNames(m *placementv1.Map, prefix string) (shard.Selector, bool) {
+	i := slices.IndexFunc(m.GetPins(), func(p *placementv1.Pin) bool { return p.Prefix == prefix })
+	if i < 0 {
+		return shard.Selector{}, false
+	}
+	return pinnedNames(m)[i], true
+}
+
+// pinnedNames returns, for each pin, the names that match its prefix but no longer pin's.
+func pinnedNames(m *placementv1.Map) []shard.Selector {
+	out := make([]shard.Selector, len(m.GetPins()))
+	for i, p := range m.GetPins() {
+		s := shard.Selector{Prefix: p.Prefix, HashLast: math.MaxUint64}
+		for _, longer := range m.Pins[i+1:] {
+			if mutantGreedyPin || !strings.HasPrefix(longer.Prefix, p.Prefix) {
+				break
+			}
+			if n := len(s.Excluded); n == 0 || !strings.HasPrefix(longer.Prefix, s.Excluded[n-1]) {
+				s.Excluded = append(s.Excluded, longer.Prefix)
+			}
+		}
+		out[i] = s
+	}
+	return out
+}
+
+// BelongTo reports whether region is the home region of all names.
+func BelongTo(m *placementv1.Map, region string, names []shard.Selector) bool {
+	for i, pinned := range pinnedNames(m) {
+		if m.Pins[i].Region != region && slices.ContainsFunc(names, pinned.Overlaps) {
+			return false
+		}
+	}
+	return true
+}
+
+// Home is the shard that receives one hash range of the names rehomed to its region.
+type Home struct {
+	Shard               uint32
+	HashFirst, HashLast uint64
+}
+
+// Homes divides the hash space evenly among a region's lock shards, in order of ID. Shards created for a
+// migration already carry their own load, so they are used only if the region has no others.
+func Homes(m *placementv1.Map, region string) []Home {
+	var first, made []uint32
+	for _, s := range m.GetShards() {
+		switch {
+		case s.Id == 0 || s.Region != region:
+		case s.BootstrapReplica == 0:
+			first = append(first, s.Id)
+		default:
+			made = append(made, s.Id)
+		}
+	}
+	if len(first) == 0 {
+		first = made
+	}
+	homes := make([]Home, len(first))
+	for i, id := range first {
+		homes[i].Shard = id
+		homes[i].HashFirst, homes[i].HashLast = hashRange(i, len(first))
+	}
+	return homes
+}

@@ -1,0 +1,81 @@
+package placement
+
+import (
+	"slices"
+
+	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
+	"google.golang.org/protobuf/proto"
+)
+
+// mutableMap is a copy-on-write view of a published map. It shares all elements with the original until one
+// of its methods clones one, because a command touches few of many shards. For read-only access use NodeByID,
+// ShardByID and the like.
+type mutableMap struct{ *placementv1.Map }
+
+func edit(m *placementv1.Map) *mutableMap {
+	next := &placementv1.Map{
+		ClusterId:      m.ClusterId,
+		Generation:     m.Generation,
+		Nodes:          slices.Clone(m.Nodes),
+		Shards:         slices.Clone(m.Shards),
+		Pins:           slices.Clone(m.Pins),
+		NextNodeId:     m.NextNodeId,
+		NextShardId:    m.NextShardId,
+		NextReplicaId:  m.NextReplicaId,
+		Operators:      slices.Clone(m.Operators),
+		NextOperatorId: m.NextOperatorId,
+		Balance:        m.Balance,
+		Migrations:     slices.Clone(m.Migrations),
+	}
+	next.ProtoReflect().SetUnknown(m.ProtoReflect().GetUnknown())
+	return &mutableMap{next}
+}
+
+// node returns a mutable copy of the node, or nil.
+func (m *mutableMap) node(id uint64) *placementv1.Node {
+	return own(m.Nodes, func(n *placementv1.Node) bool { return n.Id == id })
+}
+
+// shard returns a mutable copy of the shard, or nil.
+func (m *mutableMap) shard(id uint32) *placementv1.Shard {
+	return own(m.Shards, func(s *placementv1.Shard) bool { return s.Id == id })
+}
+
+// pin returns a mutable copy of the prefix's pin, or nil.
+func (m *mutableMap) pin(prefix string) *placementv1.Pin {
+	return own(m.Pins, func(p *placementv1.Pin) bool { return p.Prefix == prefix })
+}
+
+// operator returns a mutable copy of the operator, or nil.
+func (m *mutableMap) operator(id uint64) *placementv1.Operator {
+	return own(m.Operators, func(o *placementv1.Operator) bool { return o.Id == id })
+}
+
+// migration returns a mutable copy of the migration, or nil.
+func (m *mutableMap) migration(id uint64) *placementv1.Migration {
+	return own(m.Migrations, func(h *placementv1.Migration) bool { return h.Id == id })
+}
+
+// balance returns a mutable copy of the balancer settings.
+func (m *mutableMap) balance() *placementv1.Balance {
+	if m.Balance == nil {
+		m.Balance = new(placementv1.Balance)
+	} else {
+		m.Balance = proto.CloneOf(m.Balance)
+	}
+	return m.Balance
+}
+
+// own replaces the first matching element with a clone and returns the clone, or nil if none matches.
+func own[M interface {
+	proto.Message
+	comparable
+}](in []M, is func(M) bool) M {
+	i := slices.IndexFunc(in, is)
+	if i < 0 {
+		var none M
+		return none
+	}
+	in[i] = proto.CloneOf(in[i])
+	return in[i]
+}

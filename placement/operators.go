@@ -1,0 +1,219 @@
+package placement
+
+import (
+	"slices"
+
+	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
+)
+
+// BeginMove records an operator and lists its new replicas as learners. It is validated at apply time, so a
+// stale plan is rejected.
+type BeginMove struct {
+	Shard uint32
+	// Leave lists the replica IDs to remove and Join the node IDs that receive a replica. A change swaps one
+	// replica, adds up to two or removes up to two, and must leave an odd count.
+	Leave []uint64
+	Join  []uint64
+	// Reason is shown to admins. It has at most MaxReasonBytes.
+	Reason string
+	// By is the requesting admin, at most MaxLabelBytes. It is empty for the balancer, which is subject to
+	// the pause and limits in Balance.
+	By string
+	// StartedUnixMS is wall-clock time, for display only.
+	StartedUnixMS uint64
+}
+
+// EndMove completes an operator once the Raft group has reached its final configuration. It removes the
+// replicas in Gone from the map and marks all others as voters.
+type EndMove struct {
+	Operator uint64
+	// Gone lists the replicas removed from the group: the old ones after success, the new ones after a
+	// rollback.
+	Gone []uint64
+}
+
+// CancelOperator requests the cancellation of an operator or migration.
+type CancelOperator struct {
+	Operator uint64
+	// Reason is shown to admins. It has 1 to MaxReasonBytes.
+	Reason string
+}
+
+func (c BeginMove) apply(m *mutableMap) (bool, error) {
+	s := ShardByID(m.Map, c.Shard)
+	if s == nil {
+		return false, ruleErrorf("shard", "must be a shard of the cluster; %d is not", c.Shard)
+	}
+	if o := OperatorOf(m.Map, c.Shard); o != nil {
+		return false, ruleErrorf("shard", "must have no other operator in progress; shard %d has operator %d (%s)", c.Shard, o.Id, o.Reason)
+	}
+	kind := kindOfMove(len(c.Leave), len(c.Join))
+	if kind == placementv1.OperatorKind_OPERATOR_KIND_UNSPECIFIED {
+		return false, ruleErrorf("replicas", "must change by swapping one, adding up to two or removing up to two; got %d to add and %d to remove", len(c.Join), len(c.Leave))
+	}
+	if err := CheckAuthor(c.By, c.Reason); err != nil {
+		return false, err
+	}
+	before, after := make([]*placementv1.Node, 0, len(s.Replicas)), make([]*placementv1.Node, 0, len(s.Replicas)+2)
+	for _, r := range s.Replicas {
+		n := NodeByID(m.Map, r.Node)
+		before = append(before, n)
+		if !slices.Contains(c.Leave, r.Id) {
+			after = append(after, n)
+		}
+	}
+	if len(after) != len(before)-len(c.Leave) {
+		return false, ruleErrorf("replicas", "to remove must be distinct replicas of shard %d; %v are not", c.Shard, c.Leave)
+	}
+	for _, id := range c.Join {
+		n := NodeByID(m.Map, id)
+		switch {
+		case n == nil:
+			return false, noSuchNode(id)
+		case !Active(n):
+			return false, ruleErrorf("node", "must be active to receive a replica; %s is %s", n.Name, StateName(n))
+		case s.Id != 0 && n.Region != s.Region:
+			return false, ruleErrorf("node", "must be in the shard's region %s; %s is in %s", s.Region, n.Name, n.Region)
+		case slices.ContainsFunc(s.Replicas, func(r *placementv1.Replica) bool { return r.Node == id }), slices.Contains(after[len(before)-len(c.Leave):], n):
+			return false, ruleErrorf("node", "must not have a replica of shard %d; %s has one", s.Id, n.Name)
+		}
+		after = append(after, n)
+	}
+	if len(after)%2 == 0 {
+		return false, ruleErrorf("replicas", "must be an odd number after the change, not %d: an even count adds no fault tolerance", len(after))
+	}
+	spread := SpreadOf(m.Map, s.Region, s.Id == 0)
+	if e := spread.Excess(after); e > 0 && e > spread.Excess(before) {
+		return false, ruleErrorf("node", "must preserve zone spread: after this change, shard %d would lose quorum if one zone or region failed", s.Id)
+	}
+	if err := c.checkLimits(m.Map); err != nil {
+		return false, err
+	}
+
+	o := &placementv1.Operator{
+		Id: max(1, m.NextOperatorId), Kind: kind, Shard: c.Shard, OldReplicas: slices.Clone(c.Leave),
+		Reason: c.Reason, Actor: c.By, StartedUnixMs: c.StartedUnixMS,
+	}
+	s = m.shard(c.Shard)
+	for _, id := range c.Join {
+		s.Replicas = append(s.Replicas, &placementv1.Replica{Id: m.NextReplicaId, Node: id, Learner: true})
+		o.NewReplicas = append(o.NewReplicas, m.NextReplicaId)
+		m.NextReplicaId++
+	}
+	m.Operators = append(m.Operators, o)
+	m.NextOperatorId = o.Id + 1
+	return true, nil
+}
+
+// kindOfMove classifies a change by its numbers of removed and added replicas. It returns UNSPECIFIED for an
+// invalid combination.
+func kindOfMove(leave, join int) placementv1.OperatorKind {
+	switch {
+	case leave == 1 && join == 1:
+		return placementv1.OperatorKind_OPERATOR_KIND_MOVE
+	case leave == 0 && (join == 1 || join == 2):
+		return placementv1.OperatorKind_OPERATOR_KIND_GROW
+	case join == 0 && (leave == 1 || leave == 2):
+		return placementv1.OperatorKind_OPERATOR_KIND_SHRINK
+	}
+	return placementv1.OperatorKind_OPERATOR_KIND_UNSPECIFIED
+}
+
+// checkLimits enforces MaxOperators on all operators, and the pause and limits in Balance on automatic ones.
+func (c BeginMove) checkLimits(m *placementv1.Map) error {
+	if len(m.Operators) >= MaxOperators {
+		return ruleErrorf("operators", "in progress must not exceed %d: wait for one to finish or cancel one", MaxOperators)
+	}
+	if c.By != "" {
+		return nil
+	}
+	b := BalanceOf(m)
+	if b.PausedBy != "" {
+		return ruleErrorf("balance", "must not be paused; %s paused it: %s", b.PausedBy, b.PauseReason)
+	}
+	if Running(m) >= b.OperatorsInAll {
+		return ruleErrorf("operators", "in progress must not exceed max_operators (%d)", b.OperatorsInAll)
+	}
+	incoming := Incoming(m)
+	for _, id := range c.Join {
+		if incoming[id] >= b.IncomingPerNode {
+			return ruleErrorf("operators", "must add at most %d replicas to a node at a time; %s is at that limit", b.IncomingPerNode, NodeByID(m, id).Name)
+		}
+	}
+	return nil
+}
+
+// Running counts the operators that are not canceled. A canceled operator adds no replicas, and may never end
+// if its shard has lost quorum, so it must not block the repair of other shards.
+func Running(m *placementv1.Map) (n int) {
+	for _, o := range m.GetOperators() {
+		if o.CancelReason == "" {
+			n++
+		}
+	}
+	return n
+}
+
+// Incoming counts, by node ID, the replicas that uncanceled operators are adding.
+func Incoming(m *placementv1.Map) map[uint64]int {
+	incoming := make(map[uint64]int)
+	for _, o := range m.GetOperators() {
+		if o.CancelReason != "" {
+			continue
+		}
+		s := ShardByID(m, o.Shard)
+		for _, id := range o.NewReplicas {
+			incoming[ReplicaByID(s, id).GetNode()]++
+		}
+	}
+	return incoming
+}
+
+func (c EndMove) apply(m *mutableMap) (bool, error) {
+	i := slices.IndexFunc(m.Operators, func(o *placementv1.Operator) bool { return o.Id == c.Operator })
+	if i < 0 {
+		if c.Operator != 0 && c.Operator < m.NextOperatorId {
+			return false, nil // already completed
+		}
+		return false, noSuchOperator(c.Operator)
+	}
+	o := m.Operators[i]
+	s := m.shard(o.Shard)
+	for _, id := range c.Gone {
+		if !slices.Contains(o.NewReplicas, id) && !slices.Contains(o.OldReplicas, id) {
+			return false, ruleErrorf("replicas", "to remove must belong to the operator; replica %d does not belong to operator %d", id, o.Id)
+		}
+	}
+	s.Replicas = slices.DeleteFunc(s.Replicas, func(r *placementv1.Replica) bool { return slices.Contains(c.Gone, r.Id) })
+	for _, r := range s.Replicas {
+		r.Learner = false
+	}
+	m.Operators = slices.Delete(m.Operators, i, i+1)
+	return true, nil
+}
+
+func (c CancelOperator) apply(m *mutableMap) (bool, error) {
+	var cancel *string
+	if o := m.operator(c.Operator); o != nil {
+		cancel = &o.CancelReason
+	} else if h := m.migration(c.Operator); h != nil {
+		cancel = &h.CancelReason
+	} else {
+		return false, noSuchOperator(c.Operator)
+	}
+	if c.Reason == "" {
+		return false, &RuleError{"reason", "must not be empty"}
+	}
+	if err := checkText("reason", c.Reason, MaxReasonBytes); err != nil {
+		return false, err
+	}
+	if *cancel != "" {
+		return false, nil
+	}
+	*cancel = c.Reason
+	return true, nil
+}
+
+func noSuchOperator(id uint64) error {
+	return ruleErrorf("operator", "must be in progress; %d is not", id)
+}
