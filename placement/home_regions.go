@@ -35,28 +35,28 @@ type Stray struct {
 // is in that name's home region.
 func Astray(m *placementv1.Map) []Stray {
 	var out []Stray
-	x := NewStrays(m)
+	x := NewMisplacedFinder(m)
 	for _, s := range m.GetShards() {
 		out = append(out, x.Of(s, func(string) bool { return true })...)
 	}
 	return out
 }
 
-// Strays finds misplaced names shard by shard. It caches pin lookups, because most shards of a region own
+// MisplacedFinder finds misplaced names shard by shard. It caches pin lookups, because most shards of a region own
 // different hash ranges of the same prefixes.
-type Strays struct {
+type MisplacedFinder struct {
 	m      *placementv1.Map
 	pinned []shard.Selector // indexed like m.Pins
-	known  map[string][]int // pin indexes, keyed by region and a selector's prefixes
+	cache  map[string][]int // pin indexes, keyed by region and a selector's prefixes
 }
 
-// NewStrays returns a finder for m.
-func NewStrays(m *placementv1.Map) *Strays {
-	return &Strays{m, pinnedNames(m), make(map[string][]int)}
+// NewMisplacedFinder returns a finder for m.
+func NewMisplacedFinder(m *placementv1.Map) *MisplacedFinder {
+	return &MisplacedFinder{m, pinnedNames(m), make(map[string][]int)}
 }
 
 // Of lists the misplaced names of s whose home region satisfies to, sorted by prefix.
-func (x *Strays) Of(s *placementv1.Shard, to func(region string) bool) []Stray {
+func (x *MisplacedFinder) Of(s *placementv1.Shard, to func(region string) bool) []Stray {
 	var out []Stray
 	for _, owned := range Selectors(s) {
 		for _, i := range x.pins(s.Region, &owned) {
@@ -81,9 +81,9 @@ func (x *Strays) Of(s *placementv1.Shard, to func(region string) bool) []Stray {
 }
 
 // pins returns the indexes of the pins to other regions that overlap the prefixes of s.
-func (x *Strays) pins(region string, s *shard.Selector) []int {
+func (x *MisplacedFinder) pins(region string, s *shard.Selector) []int {
 	key := region + "\x00" + s.Prefix + "\x00" + strings.Join(s.Excluded, "\x00") // pinned prefixes contain no NUL
-	pins, ok := x.known[key]
+	pins, ok := x.cache[key]
 	if !ok {
 		all := shard.Selector{Prefix: s.Prefix, Excluded: s.Excluded, HashLast: math.MaxUint64}
 		for i, p := range x.m.Pins {
@@ -91,7 +91,7 @@ func (x *Strays) pins(region string, s *shard.Selector) []int {
 				pins = append(pins, i)
 			}
 		}
-		x.known[key] = pins
+		x.cache[key] = pins
 	}
 	return pins
 }

@@ -69,7 +69,7 @@ func InitialMap(clusterID string, nodes []NodeInfo, shards, replicas int) (*plac
 	if replicas != 0 {
 		m.Balance = &placementv1.Balance{Replicas: uint32(replicas)}
 	}
-	p := planner{m: m, replicas: map[uint64]int{}, zoneReplicas: map[string]int{}}
+	p := layoutBuilder{m: m, replicas: map[uint64]int{}, zoneReplicas: map[string]int{}}
 	var regions []string
 	byRegion := make(map[string][]NodeInfo)
 	for _, n := range sorted {

@@ -7,8 +7,8 @@ import (
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 )
 
-// planner builds the initial map and counts the replicas placed per node and zone.
-type planner struct {
+// layoutBuilder builds the initial map and counts the replicas placed per node and zone.
+type layoutBuilder struct {
 	m            *placementv1.Map
 	lastReplica  uint64
 	replicas     map[uint64]int
@@ -18,7 +18,7 @@ type planner struct {
 // choose greedily picks the nodes of one shard. It prefers the region and then the zone with the fewest
 // replicas of this shard, then the node and the zone with the fewest replicas overall, then the lowest ID.
 // Zones nest in regions, so the greedy choice finds a solution whenever one exists.
-func (p *planner) choose(nodes []NodeInfo, factor int, rule spreadRule) []NodeInfo {
+func (p *layoutBuilder) choose(nodes []NodeInfo, factor int, rule spreadRule) []NodeInfo {
 	var chosen []NodeInfo
 	zones, regions := make(map[string]int), make(map[string]int)
 	left := slices.Clone(nodes)
@@ -43,7 +43,7 @@ func (p *planner) choose(nodes []NodeInfo, factor int, rule spreadRule) []NodeIn
 	return chosen
 }
 
-func (p *planner) better(a, b NodeInfo, zones, regions map[string]int) bool {
+func (p *layoutBuilder) better(a, b NodeInfo, zones, regions map[string]int) bool {
 	za, zb := zoneKey(a), zoneKey(b)
 	return cmp.Or(
 		cmp.Compare(regions[a.Region], regions[b.Region]),
@@ -54,7 +54,7 @@ func (p *planner) better(a, b NodeInfo, zones, regions map[string]int) bool {
 	) < 0
 }
 
-func (p *planner) addShard(region string, owns []*placementv1.Selector, on []NodeInfo) {
+func (p *layoutBuilder) addShard(region string, owns []*placementv1.Selector, on []NodeInfo) {
 	s := &placementv1.Shard{Id: uint32(len(p.m.Shards)), Region: region, Owns: owns, Generation: 1}
 	for _, n := range on {
 		p.lastReplica++
@@ -75,7 +75,7 @@ func balanceLeaders(m *placementv1.Map) {
 				best = i
 			}
 		}
-		lead(s, best, leads)
+		setPreferredLeader(s, best, leads)
 	}
 	for shiftLeader(m.Nodes, m.Shards, leads) {
 	}
@@ -88,8 +88,8 @@ func balanceLeaders(m *placementv1.Map) {
 	}
 }
 
-// lead makes replica i the preferred leader and counts it in leads.
-func lead(s *placementv1.Shard, i int, leads map[uint64]int) {
+// setPreferredLeader makes replica i the preferred leader and counts it in leads.
+func setPreferredLeader(s *placementv1.Shard, i int, leads map[uint64]int) {
 	s.Replicas[0], s.Replicas[i] = s.Replicas[i], s.Replicas[0]
 	leads[s.Replicas[0].Node]++
 }

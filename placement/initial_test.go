@@ -55,7 +55,7 @@ func TestInitialMapGolden(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			got, file := draw(m), filepath.Join("testdata", "initial", c.name+".txt")
+			got, file := formatMap(m), filepath.Join("testdata", "initial", c.name+".txt")
 			if *rewrite {
 				if err := os.MkdirAll(filepath.Dir(file), 0o755); err != nil {
 					t.Fatal(err)
@@ -75,8 +75,8 @@ func TestInitialMapGolden(t *testing.T) {
 	}
 }
 
-// draw formats a map as text, with a star on each preferred leader.
-func draw(m *placementv1.Map) string {
+// formatMap formats a map as text, with a star on each preferred leader.
+func formatMap(m *placementv1.Map) string {
 	var b bytes.Buffer
 	fmt.Fprintf(&b, "cluster %s generation %d next node %d shard %d replica %d\n", m.ClusterId, m.Generation, m.NextNodeId, m.NextShardId, m.NextReplicaId)
 	replicas, leads := make(map[uint64]int), make(map[uint64]int)

@@ -81,7 +81,7 @@ func TestUpdateNodeRejected(t *testing.T) {
 }
 
 // An entry that this build cannot fully decode must return an error and leave the state unchanged.
-func TestApplyStops(t *testing.T) {
+func TestApplyUndecodableEntry(t *testing.T) {
 	good := EncodeCommand(UpdateNode{Node: 2, Zone: new("d")})
 	for name, data := range map[string][]byte{
 		"one byte":             {1},

@@ -11,8 +11,8 @@ import (
 const (
 	// MaxMigrations bounds all migrations in progress, and MaxAutoMigrations those that the balancer started.
 	// The lower limit bounds the freezes that balancing causes and reserves capacity for admins.
-	MaxMigrations    = 64
-	MaxOwnMigrations = 8
+	MaxMigrations     = 64
+	MaxAutoMigrations = 8
 	// MaxSelectors bounds the selectors of one migration and of one shard.
 	MaxSelectors = 1024
 )
@@ -56,8 +56,8 @@ func SpareOf(m *placementv1.Map, region string) *placementv1.Shard {
 
 // DestinationVoters returns the number of voters that a migration's destination has and the number it needs
 // before receiving names: the source's count, capped by the target count of the destination's region.
-func DestinationVoters(m *placementv1.Map, h *placementv1.Migration) (has, wants int) {
-	from, to := ShardByID(m, h.FromShard), ShardByID(m, h.ToShard)
+func DestinationVoters(m *placementv1.Map, mig *placementv1.Migration) (has, wants int) {
+	from, to := ShardByID(m, mig.FromShard), ShardByID(m, mig.ToShard)
 	wants = voters(from) | 1 // a canceled operator may have left an even count
 	if n := SpreadOf(m, to.Region, false).Replicas; n != 0 {
 		wants = min(wants, n)
@@ -79,11 +79,11 @@ func (c BeginMigration) apply(m *mutableMap) (bool, error) {
 	if from == nil || from.Id == 0 {
 		return false, ruleErrorf("from", "must be a lock shard of the cluster; %d is not", c.From)
 	}
-	if h := MigrationOf(m.Map, c.From); h != nil {
-		return false, inMigration("from", c.From, h)
+	if mig := MigrationOf(m.Map, c.From); mig != nil {
+		return false, errInMigration("from", c.From, mig)
 	}
 	if from.Assignment != nil {
-		return false, isAssigned("from", c.From)
+		return false, errAssignmentPending("from", c.From)
 	}
 	if err := checkSelectors("names", c.Names); err != nil {
 		return false, err
@@ -108,12 +108,12 @@ func (c BeginMigration) apply(m *mutableMap) (bool, error) {
 	if err != nil {
 		return false, err
 	}
-	h := &placementv1.Migration{
+	mig := &placementv1.Migration{
 		Id: max(1, m.NextOperatorId), Kind: c.Kind, FromShard: c.From, ToShard: to, Names: EncodeSelectors(names),
 		Reason: c.Reason, Actor: c.By, StartedUnixMs: c.StartedUnixMS,
 	}
-	m.Migrations = append(m.Migrations, h)
-	m.NextOperatorId = h.Id + 1
+	m.Migrations = append(m.Migrations, mig)
+	m.NextOperatorId = mig.Id + 1
 	return true, nil
 }
 
@@ -145,11 +145,11 @@ func (c BeginMigration) destination(m *mutableMap, from *placementv1.Shard) (uin
 		if to.Region != region {
 			return 0, ruleErrorf("to", "must be in the region of shard %d, %s; shard %d is in %s", c.From, from.Region, c.To, to.Region)
 		}
-		if h := MigrationOf(m.Map, c.To); h != nil {
-			return 0, inMigration("to", c.To, h)
+		if mig := MigrationOf(m.Map, c.To); mig != nil {
+			return 0, errInMigration("to", c.To, mig)
 		}
 		if to.Assignment != nil {
-			return 0, isAssigned("to", c.To)
+			return 0, errAssignmentPending("to", c.To)
 		}
 		return c.To, nil
 	}
@@ -188,17 +188,17 @@ func (c BeginMigration) checkLimits(m *placementv1.Map) error {
 	if b := BalanceOf(m); b.PausedBy != "" {
 		return ruleErrorf("balance", "must not be paused; %s paused it: %s", b.PausedBy, b.PauseReason)
 	}
-	if OwnMigrations(m) >= MaxOwnMigrations {
-		return ruleErrorf("migrations", "started by the balancer must not exceed %d at a time", MaxOwnMigrations)
+	if AutoMigrations(m) >= MaxAutoMigrations {
+		return ruleErrorf("migrations", "started by the balancer must not exceed %d at a time", MaxAutoMigrations)
 	}
 	return nil
 }
 
-// OwnMigrations counts the migrations that the balancer started. Canceled ones are excluded, so one that
+// AutoMigrations counts the migrations that the balancer started. Canceled ones are excluded, so one that
 // cannot finish does not block others.
-func OwnMigrations(m *placementv1.Map) (n int) {
-	for _, h := range m.GetMigrations() {
-		if h.Actor == "" && h.CancelReason == "" {
+func AutoMigrations(m *placementv1.Map) (n int) {
+	for _, mig := range m.GetMigrations() {
+		if mig.Actor == "" && mig.CancelReason == "" {
 			n++
 		}
 	}
@@ -206,7 +206,7 @@ func OwnMigrations(m *placementv1.Map) (n int) {
 }
 
 func (c RecordMigration) apply(m *mutableMap) (bool, error) {
-	i := slices.IndexFunc(m.Migrations, func(h *placementv1.Migration) bool { return h.Id == c.Migration })
+	i := slices.IndexFunc(m.Migrations, func(mig *placementv1.Migration) bool { return mig.Id == c.Migration })
 	if i < 0 {
 		if c.Migration != 0 && c.Migration < m.NextOperatorId {
 			return false, nil // already completed
@@ -216,39 +216,39 @@ func (c RecordMigration) apply(m *mutableMap) (bool, error) {
 	if err := checkSelectors("moved", c.Moved); err != nil {
 		return false, err
 	}
-	h := m.Migrations[i]
-	from, to := m.shard(h.FromShard), m.shard(h.ToShard)
-	names, left, come := DecodeSelectors(h.Names), Selectors(from), Selectors(to)
+	mig := m.Migrations[i]
+	from, to := m.shard(mig.FromShard), m.shard(mig.ToShard)
+	names, sourceOwns, destOwns := DecodeSelectors(mig.Names), Selectors(from), Selectors(to)
 	moved := false
 	for _, s := range c.Moved {
 		if !shard.Covers(names, s) {
-			return false, ruleErrorf("moved", "must lie within the names of migration %d", h.Id)
+			return false, ruleErrorf("moved", "must lie within the names of migration %d", mig.Id)
 		}
-		if !shard.Covers(come, s) {
-			left, come, moved = shard.Without(left, s), shard.With(shard.Without(come, s), s), true
+		if !shard.Covers(destOwns, s) {
+			sourceOwns, destOwns, moved = shard.Without(sourceOwns, s), shard.With(shard.Without(destOwns, s), s), true
 		}
 	}
 	if moved {
-		from.Owns, to.Owns = EncodeSelectors(left), EncodeSelectors(come)
+		from.Owns, to.Owns = EncodeSelectors(sourceOwns), EncodeSelectors(destOwns)
 		from.Generation++
 		to.Generation++
 	}
 	if c.Over {
 		m.Migrations = slices.Delete(m.Migrations, i, i+1)
-		if _, wants := DestinationVoters(m.Map, h); wants > 1 {
-			m.abandon(to)
+		if _, wants := DestinationVoters(m.Map, mig); wants > 1 {
+			m.dropUnusedShard(to)
 		}
 	}
 	return moved || c.Over, nil
 }
 
-// abandon drops a shard that was created for a migration but received neither names nor a second voter. If
+// dropUnusedShard drops a shard that was created for a migration but received neither names nor a second voter. If
 // its only node is permanently lost, nothing else could remove it, and the next migration would pick it as a
 // spare. It must not be called for a shard that needs only one voter, because sessions may already have
 // registered there.
-func (m *mutableMap) abandon(s *placementv1.Shard) {
-	founder := ReplicaByID(s, s.BootstrapReplica)
-	if len(s.Owns) > 0 || voters(s) != 1 || founder == nil || founder.Learner {
+func (m *mutableMap) dropUnusedShard(s *placementv1.Shard) {
+	bootstrap := ReplicaByID(s, s.BootstrapReplica)
+	if len(s.Owns) > 0 || voters(s) != 1 || bootstrap == nil || bootstrap.Learner {
 		return
 	}
 	m.Shards = slices.DeleteFunc(m.Shards, func(o *placementv1.Shard) bool { return o.Id == s.Id })
@@ -270,11 +270,11 @@ func Founds(s *placementv1.Shard, r *placementv1.Replica) bool {
 	return true
 }
 
-func inMigration(field string, id uint32, h *placementv1.Migration) error {
-	return ruleErrorf(field, "must not be in another migration; shard %d is in migration %d (%s)", id, h.Id, h.Reason)
+func errInMigration(field string, id uint32, mig *placementv1.Migration) error {
+	return ruleErrorf(field, "must not be in another migration; shard %d is in migration %d (%s)", id, mig.Id, mig.Reason)
 }
 
-func isAssigned(field string, id uint32) error {
+func errAssignmentPending(field string, id uint32) error {
 	return ruleErrorf(field, "must have no pending assignment; shard %d has not yet applied the ownership change of a region promotion", id)
 }
 
@@ -283,26 +283,26 @@ func validateMigrations(m *placementv1.Map) error {
 		return ruleErrorf("migrations", "must be at most %d, got %d", MaxMigrations, len(m.Migrations))
 	}
 	last, busy := uint64(0), make(map[uint32]bool, 2*len(m.Migrations))
-	for _, h := range m.Migrations {
-		if h.GetId() <= last || h.GetId() >= m.NextOperatorId || slices.ContainsFunc(m.Operators, func(o *placementv1.Operator) bool { return o.Id == h.Id }) {
+	for _, mig := range m.Migrations {
+		if mig.GetId() <= last || mig.GetId() >= m.NextOperatorId || slices.ContainsFunc(m.Operators, func(o *placementv1.Operator) bool { return o.Id == mig.Id }) {
 			return ruleErrorf("migrations", "must have increasing ids in [1, next_operator_id=%d) that no operator uses", m.NextOperatorId)
 		}
-		last = h.Id
-		from, to := ShardByID(m, h.FromShard), ShardByID(m, h.ToShard)
-		if from == nil || to == nil || from.Id == 0 || to.Id == 0 || (from.Region != to.Region) != (h.Kind == placementv1.MigrationKind_MIGRATION_KIND_HOME) {
-			return ruleErrorf("migrations", "must be between two lock shards, in different regions exactly when rehoming; migration %d is not", h.Id)
+		last = mig.Id
+		from, to := ShardByID(m, mig.FromShard), ShardByID(m, mig.ToShard)
+		if from == nil || to == nil || from.Id == 0 || to.Id == 0 || (from.Region != to.Region) != (mig.Kind == placementv1.MigrationKind_MIGRATION_KIND_HOME) {
+			return ruleErrorf("migrations", "must be between two lock shards, in different regions exactly when rehoming; migration %d is not", mig.Id)
 		}
 		if from == to || busy[from.Id] || busy[to.Id] {
-			return ruleErrorf("migrations", "must be at most one per shard; shard %d or %d of migration %d is used twice", from.Id, to.Id, h.Id)
+			return ruleErrorf("migrations", "must be at most one per shard; shard %d or %d of migration %d is used twice", from.Id, to.Id, mig.Id)
 		}
 		busy[from.Id], busy[to.Id] = true, true
-		names := DecodeSelectors(h.Names)
+		names := DecodeSelectors(mig.Names)
 		if err := checkSelectors("migrations", names); err != nil {
 			return err
 		}
 		owned := slices.Concat(Selectors(from), Selectors(to))
 		if len(names) == 0 || slices.ContainsFunc(names, func(s shard.Selector) bool { return !shard.Covers(owned, s) }) {
-			return ruleErrorf("migrations", "must cover only names that their source or destination owns; migration %d does not", h.Id)
+			return ruleErrorf("migrations", "must cover only names that their source or destination owns; migration %d does not", mig.Id)
 		}
 	}
 	return nil

@@ -112,9 +112,9 @@ func TestMigration(t *testing.T) {
 	}
 }
 
-// TestAbandoned checks that a new shard without names or a second voter is dropped, with its operator, when
+// TestUnusedShardIsDropped checks that a new shard without names or a second voter is dropped, with its operator, when
 // its migration ends, and that an up-replicated one is kept.
-func TestAbandoned(t *testing.T) {
+func TestUnusedShardIsDropped(t *testing.T) {
 	begin := func(m *Machine) BeginMigration {
 		return BeginMigration{Kind: split, From: 1, Names: Selectors(m.Map().Shards[1]), Founder: 1}
 	}
@@ -213,10 +213,10 @@ func TestMigrationLimits(t *testing.T) {
 	}
 	for i := range uint32(MaxMigrations) {
 		by := ""
-		if i >= MaxOwnMigrations {
+		if i >= MaxAutoMigrations {
 			by = "ann"
 		}
-		if i == MaxOwnMigrations {
+		if i == MaxAutoMigrations {
 			if res := begin(i+1, ""); res.Rejected == nil || !strings.Contains(res.Rejected.Error(), "started by the balancer must not exceed 8") {
 				t.Errorf("above MaxAutoMigrations: got %+v, want a rejection", res)
 			}
@@ -232,8 +232,8 @@ func TestMigrationLimits(t *testing.T) {
 	}
 }
 
-// TestFounds checks that a replica bootstraps a group only as the sole voter of a shard without names.
-func TestFounds(t *testing.T) {
+// TestShouldBootstrap checks that a replica bootstraps a group only as the sole voter of a shard without names.
+func TestShouldBootstrap(t *testing.T) {
 	alone := &placementv1.Replica{Id: 7, Node: 1}
 	for _, c := range []struct {
 		s    *placementv1.Shard

@@ -33,27 +33,27 @@ func edit(m *placementv1.Map) *mutableMap {
 
 // node returns a mutable copy of the node, or nil.
 func (m *mutableMap) node(id uint64) *placementv1.Node {
-	return own(m.Nodes, func(n *placementv1.Node) bool { return n.Id == id })
+	return cloneElement(m.Nodes, func(n *placementv1.Node) bool { return n.Id == id })
 }
 
 // shard returns a mutable copy of the shard, or nil.
 func (m *mutableMap) shard(id uint32) *placementv1.Shard {
-	return own(m.Shards, func(s *placementv1.Shard) bool { return s.Id == id })
+	return cloneElement(m.Shards, func(s *placementv1.Shard) bool { return s.Id == id })
 }
 
 // pin returns a mutable copy of the prefix's pin, or nil.
 func (m *mutableMap) pin(prefix string) *placementv1.Pin {
-	return own(m.Pins, func(p *placementv1.Pin) bool { return p.Prefix == prefix })
+	return cloneElement(m.Pins, func(p *placementv1.Pin) bool { return p.Prefix == prefix })
 }
 
 // operator returns a mutable copy of the operator, or nil.
 func (m *mutableMap) operator(id uint64) *placementv1.Operator {
-	return own(m.Operators, func(o *placementv1.Operator) bool { return o.Id == id })
+	return cloneElement(m.Operators, func(o *placementv1.Operator) bool { return o.Id == id })
 }
 
 // migration returns a mutable copy of the migration, or nil.
 func (m *mutableMap) migration(id uint64) *placementv1.Migration {
-	return own(m.Migrations, func(h *placementv1.Migration) bool { return h.Id == id })
+	return cloneElement(m.Migrations, func(h *placementv1.Migration) bool { return h.Id == id })
 }
 
 // balance returns a mutable copy of the balancer settings.
@@ -66,8 +66,8 @@ func (m *mutableMap) balance() *placementv1.Balance {
 	return m.Balance
 }
 
-// own replaces the first matching element with a clone and returns the clone, or nil if none matches.
-func own[M interface {
+// cloneElement replaces the first matching element with a clone and returns the clone, or nil if none matches.
+func cloneElement[M interface {
 	proto.Message
 	comparable
 }](in []M, is func(M) bool) M {

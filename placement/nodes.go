@@ -118,16 +118,16 @@ func (c SetNodeState) apply(m *mutableMap) (bool, error) {
 	}
 	n.State = c.State
 	if c.State == placementv1.NodeState_NODE_STATE_DECOMMISSIONING {
-		if err := checkRoomWithout(m.Map, n); err != nil {
+		if err := checkCapacityWithout(m.Map, n); err != nil {
 			return false, err
 		}
 	}
 	return true, nil
 }
 
-// checkRoomWithout returns an error if the remaining nodes could not host the replicas of the decommissioning
+// checkCapacityWithout returns an error if the remaining nodes could not host the replicas of the decommissioning
 // node n.
-func checkRoomWithout(m *placementv1.Map, n *placementv1.Node) error {
+func checkCapacityWithout(m *placementv1.Map, n *placementv1.Node) error {
 	for _, s := range m.Shards {
 		if !slices.ContainsFunc(s.Replicas, func(r *placementv1.Replica) bool { return r.Node == n.Id }) {
 			continue

@@ -131,10 +131,10 @@ func (c BeginMove) checkLimits(m *placementv1.Map) error {
 	if b.PausedBy != "" {
 		return ruleErrorf("balance", "must not be paused; %s paused it: %s", b.PausedBy, b.PauseReason)
 	}
-	if Running(m) >= b.OperatorsInAll {
+	if RunningOperators(m) >= b.OperatorsInAll {
 		return ruleErrorf("operators", "in progress must not exceed max_operators (%d)", b.OperatorsInAll)
 	}
-	incoming := Incoming(m)
+	incoming := incomingReplicas(m)
 	for _, id := range c.Join {
 		if incoming[id] >= b.IncomingPerNode {
 			return ruleErrorf("operators", "must add at most %d replicas to a node at a time; %s is at that limit", b.IncomingPerNode, NodeByID(m, id).Name)
@@ -143,9 +143,9 @@ func (c BeginMove) checkLimits(m *placementv1.Map) error {
 	return nil
 }
 
-// Running counts the operators that are not canceled. A canceled operator adds no replicas, and may never end
+// RunningOperators counts the operators that are not canceled. A canceled operator adds no replicas, and may never end
 // if its shard has lost quorum, so it must not block the repair of other shards.
-func Running(m *placementv1.Map) (n int) {
+func RunningOperators(m *placementv1.Map) (n int) {
 	for _, o := range m.GetOperators() {
 		if o.CancelReason == "" {
 			n++
@@ -154,8 +154,8 @@ func Running(m *placementv1.Map) (n int) {
 	return n
 }
 
-// Incoming counts, by node ID, the replicas that uncanceled operators are adding.
-func Incoming(m *placementv1.Map) map[uint64]int {
+// incomingReplicas counts, by node ID, the replicas that uncanceled operators are adding.
+func incomingReplicas(m *placementv1.Map) map[uint64]int {
 	incoming := make(map[uint64]int)
 	for _, o := range m.GetOperators() {
 		if o.CancelReason != "" {

@@ -39,10 +39,10 @@ func (c SetPin) apply(m *mutableMap) (bool, error) {
 	if !known {
 		m.Pins = slices.Insert(m.Pins, at, &placementv1.Pin{Prefix: c.Prefix, Region: c.Region})
 	}
-	was := m.Pins[at]
-	if c.By == "" && was.Actor != "" && !was.Automatic {
+	old := m.Pins[at]
+	if c.By == "" && old.Actor != "" && !old.Automatic {
 		// The balancer's proposal may have raced with an admin's.
-		return false, ruleErrorf("actor", "is required: %s set the pin of %.64q and did not allow automatic changes", was.Actor, c.Prefix)
+		return false, ruleErrorf("actor", "is required: %s set the pin of %.64q and did not allow automatic changes", old.Actor, c.Prefix)
 	}
 	p := m.pin(c.Prefix)
 	if i := slices.Index(p.Fallbacks, c.Region); i >= 0 {
@@ -55,7 +55,7 @@ func (c SetPin) apply(m *mutableMap) (bool, error) {
 		p.Automatic = *c.Automatic
 	}
 	p.Region, p.Actor, p.Reason = c.Region, c.By, c.Reason
-	return !known || !proto.Equal(was, p), validatePins(m.Map, nil)
+	return !known || !proto.Equal(old, p), validatePins(m.Map, nil)
 }
 
 func (c RemovePin) apply(m *mutableMap) (bool, error) {

@@ -12,8 +12,8 @@ import (
 	"pgregory.net/rapid"
 )
 
-// world returns a cluster of three regions in which ap owns all names.
-func world(t testing.TB, shards int) *Machine {
+// threeRegions returns a cluster of three regions in which ap owns all names.
+func threeRegions(t testing.TB, shards int) *Machine {
 	t.Helper()
 	nodes := slices.Concat(zonesOf("ap", "a", "b", "c"), zonesOf("eu", "a", "b", "c"), zonesOf("us", "a", "b", "c"))
 	for i := range nodes {
@@ -31,7 +31,7 @@ func world(t testing.TB, shards int) *Machine {
 }
 
 func TestPins(t *testing.T) {
-	m := world(t, 2)
+	m := threeRegions(t, 2)
 	must(t, m, SetPin{Prefix: "pay/", Region: "eu", Fallbacks: []string{"us", "ap"}, By: "ann", Reason: "they are there"},
 		SetPin{Prefix: "pay/us/", Region: "us", Automatic: new(true)})
 	for name, want := range map[string]string{"x": "ap", "pay": "ap", "pay/1": "eu", "pay/us": "eu", "pay/us/1": "us"} {
@@ -71,7 +71,7 @@ func TestPinsRejected(t *testing.T) {
 		{"prefix must not be empty", RemovePin{}},
 		{"there is none for \"a\"", RemovePin{"a"}},
 	} {
-		m := world(t, 1)
+		m := threeRegions(t, 1)
 		before := m.Map()
 		res := apply(t, m, c.cmd)
 		var rule *RuleError
@@ -79,14 +79,14 @@ func TestPinsRejected(t *testing.T) {
 			t.Errorf("got %+v; want %q", res, c.want)
 		}
 	}
-	m := world(t, 1)
+	m := threeRegions(t, 1)
 	for i := range MaxPins - 1 {
 		must(t, m, SetPin{Prefix: string(rune(0x100 + i)), Region: "eu"})
 	}
 	if res := apply(t, m, SetPin{Prefix: "a", Region: "eu"}); res.Rejected == nil || !strings.Contains(res.Rejected.Error(), "pins must be at most 1024") {
 		t.Errorf("above MaxPins: got %+v, want a rejection", res)
 	}
-	m = world(t, 1)
+	m = threeRegions(t, 1)
 	for i := range MaxPinBytes / 512 {
 		res := apply(t, m, SetPin{Prefix: string(rune('a'+i)) + strings.Repeat("x", 511), Region: "eu"})
 		if full := i == MaxPinBytes/512-1; full != (res.Rejected != nil) {
@@ -95,10 +95,10 @@ func TestPinsRejected(t *testing.T) {
 	}
 }
 
-// TestWayHome checks that names can migrate only to their home region, and that a shard is created there if
+// TestRehomingValidation checks that names can migrate only to their home region, and that a shard is created there if
 // needed.
-func TestWayHome(t *testing.T) {
-	m := world(t, 2)
+func TestRehomingValidation(t *testing.T) {
+	m := threeRegions(t, 2)
 	all := Selectors(m.Map().Shards[1])
 	pay := []shard.Selector{{Prefix: "pay/", HashLast: all[0].HashLast}}
 	begin := BeginMigration{Kind: home, From: 1, To: 3, Names: pay, Founder: 4, By: "ann"}
@@ -138,13 +138,13 @@ func TestWayHome(t *testing.T) {
 	}
 }
 
-// TestAstray checks, for random pins, that exactly the names owned outside their home region are listed as
+// TestMisplacedNames checks, for random pins, that exactly the names owned outside their home region are listed as
 // misplaced, and none after they have migrated.
-func TestAstray(t *testing.T) {
+func TestMisplacedNames(t *testing.T) {
 	prefixes := []string{"", "a", "a/", "a/b", "a/b/", "b/", "b/c", "c"}
 	regions := []string{"ap", "eu", "us"}
 	rapid.Check(t, func(rt *rapid.T) {
-		m := world(t, rapid.IntRange(1, 5).Draw(rt, "shards"))
+		m := threeRegions(t, rapid.IntRange(1, 5).Draw(rt, "shards"))
 		names := rapid.SliceOfN(rapid.StringMatching(`(a/b/|a/b|a/|a|b/c|b/|c|)[abc/]{1,3}`), 30, 30).Draw(rt, "names")
 		for range rapid.IntRange(1, 4).Draw(rt, "rounds") {
 			for range rapid.IntRange(0, 5).Draw(rt, "pins") {
@@ -156,26 +156,26 @@ func TestAstray(t *testing.T) {
 				}
 			}
 			left := rapid.IntRange(0, 10).Draw(rt, "moves")
-			for strays := Astray(m.Map()); len(strays) > 0 && left > 0; strays = Astray(m.Map()) {
-				checkStrays(rt, m.Map(), strays, names)
+			for misplaced := Astray(m.Map()); len(misplaced) > 0 && left > 0; misplaced = Astray(m.Map()) {
+				checkMisplaced(rt, m.Map(), misplaced, names)
 				left--
-				x := rapid.SampledFrom(strays).Draw(rt, "stray")
+				x := rapid.SampledFrom(misplaced).Draw(rt, "stray")
 				i := slices.IndexFunc(m.Map().Shards, func(s *placementv1.Shard) bool { return s.Id != 0 && s.Region == x.Region })
 				must(t, m, BeginMigration{Kind: home, From: x.Shard, To: m.Map().Shards[i].Id, Names: x.Names, By: "ann"})
 				h := m.Map().Migrations[0]
 				must(t, m, RecordMigration{Migration: h.Id, Moved: drawParts(rt, x.Names), Over: true})
 			}
 		}
-		for strays := Astray(m.Map()); len(strays) > 0; strays = Astray(m.Map()) {
-			i := slices.IndexFunc(m.Map().Shards, func(s *placementv1.Shard) bool { return s.Id != 0 && s.Region == strays[0].Region })
-			must(t, m, BeginMigration{Kind: home, From: strays[0].Shard, To: m.Map().Shards[i].Id, Names: strays[0].Names, By: "ann"})
-			must(t, m, RecordMigration{Migration: m.Map().Migrations[0].Id, Moved: strays[0].Names, Over: true})
+		for misplaced := Astray(m.Map()); len(misplaced) > 0; misplaced = Astray(m.Map()) {
+			i := slices.IndexFunc(m.Map().Shards, func(s *placementv1.Shard) bool { return s.Id != 0 && s.Region == misplaced[0].Region })
+			must(t, m, BeginMigration{Kind: home, From: misplaced[0].Shard, To: m.Map().Shards[i].Id, Names: misplaced[0].Names, By: "ann"})
+			must(t, m, RecordMigration{Migration: m.Map().Migrations[0].Id, Moved: misplaced[0].Names, Over: true})
 		}
-		checkStrays(rt, m.Map(), nil, names)
+		checkMisplaced(rt, m.Map(), nil, names)
 	})
 }
 
-func checkStrays(t *rapid.T, m *placementv1.Map, strays []Stray, names []string) {
+func checkMisplaced(t *rapid.T, m *placementv1.Map, misplaced []Stray, names []string) {
 	r, err := RouterFromMap(m)
 	if err != nil {
 		t.Fatal(err)
@@ -184,7 +184,7 @@ func checkStrays(t *rapid.T, m *placementv1.Map, strays []Stray, names []string)
 		id, _ := r.Route(name)
 		owner := ShardByID(m, uint32(id))
 		var found []Stray
-		for _, x := range strays {
+		for _, x := range misplaced {
 			if slices.ContainsFunc(x.Names, func(s shard.Selector) bool { return s.Contains(name) }) {
 				found = append(found, x)
 			}
@@ -200,10 +200,10 @@ func checkStrays(t *rapid.T, m *placementv1.Map, strays []Stray, names []string)
 	}
 }
 
-// TestSignedPin checks that the balancer can change an admin's pin only if the pin is automatic.
-func TestSignedPin(t *testing.T) {
+// TestBalancerRespectsAdminPin checks that the balancer can change an admin's pin only if the pin is automatic.
+func TestBalancerRespectsAdminPin(t *testing.T) {
 	for _, automatic := range []bool{false, true} {
-		m := world(t, 2)
+		m := threeRegions(t, 2)
 		must(t, m, SetPin{Prefix: "pay/", Region: "eu", By: "ana", Automatic: new(automatic)})
 		if res := apply(t, m, SetPin{Prefix: "pay/", Region: "us"}); (res.Rejected == nil) != automatic {
 			t.Errorf("automatic %t: %v", automatic, res.Rejected)

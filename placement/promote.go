@@ -26,8 +26,8 @@ type PromotePin struct {
 
 // Concerns reports whether s owns any of names or is in a migration that includes any.
 func Concerns(m *placementv1.Map, s *placementv1.Shard, names shard.Selector) bool {
-	h := MigrationOf(m, s.Id)
-	return slices.ContainsFunc(Selectors(s), names.Overlaps) || h != nil && slices.ContainsFunc(DecodeSelectors(h.Names), names.Overlaps)
+	mig := MigrationOf(m, s.Id)
+	return slices.ContainsFunc(Selectors(s), names.Overlaps) || mig != nil && slices.ContainsFunc(DecodeSelectors(mig.Names), names.Overlaps)
 }
 
 // EndAssignment records that a shard has applied its assignment.
@@ -58,21 +58,21 @@ func (c PromotePin) apply(m *mutableMap) (bool, error) {
 	// A migration with a lost shard cannot finish, so ownership stays as recorded. The exception is a live
 	// destination: it may have imported names that the map has not recorded and still be renewing their
 	// holders, so it receives all names of the migration.
-	var full error
-	m.Migrations = slices.DeleteFunc(m.Migrations, func(h *placementv1.Migration) bool {
-		lost := slices.Contains(c.From, h.FromShard) || slices.Contains(c.From, h.ToShard)
+	var reassignErr error
+	m.Migrations = slices.DeleteFunc(m.Migrations, func(mig *placementv1.Migration) bool {
+		lost := slices.Contains(c.From, mig.FromShard) || slices.Contains(c.From, mig.ToShard)
 		if lost {
-			if !slices.Contains(c.From, h.ToShard) {
-				_, err := m.give(h.FromShard, h.ToShard, DecodeSelectors(h.Names))
-				full = cmp.Or(full, err)
+			if !slices.Contains(c.From, mig.ToShard) {
+				_, err := m.reassign(mig.FromShard, mig.ToShard, DecodeSelectors(mig.Names))
+				reassignErr = cmp.Or(reassignErr, err)
 			}
-			assign(h.FromShard, h.ToShard)
-			assign(h.ToShard, h.FromShard)
+			assign(mig.FromShard, mig.ToShard)
+			assign(mig.ToShard, mig.FromShard)
 		}
 		return lost
 	})
-	if full != nil {
-		return false, full
+	if reassignErr != nil {
+		return false, reassignErr
 	}
 	homes := slices.DeleteFunc(Homes(m.Map, c.Region), func(h Home) bool { return MigrationOf(m.Map, h.Shard) != nil })
 	if len(homes) == 0 {
@@ -82,7 +82,7 @@ func (c PromotePin) apply(m *mutableMap) (bool, error) {
 		assign(lost, homes[0].Shard)
 		for i, home := range homes {
 			first, last := hashRange(i, len(homes))
-			given, err := m.give(lost, home.Shard, SelectBetween([]shard.Selector{names}, first, last))
+			given, err := m.reassign(lost, home.Shard, SelectBetween([]shard.Selector{names}, first, last))
 			if err != nil {
 				return false, err
 			}
@@ -94,8 +94,8 @@ func (c PromotePin) apply(m *mutableMap) (bool, error) {
 	return true, nil
 }
 
-// give reassigns the subset of names that shard from owns to shard to, and reports whether it was non-empty.
-func (m *mutableMap) give(from, to uint32, names []shard.Selector) (bool, error) {
+// reassign reassigns the subset of names that shard from owns to shard to, and reports whether it was non-empty.
+func (m *mutableMap) reassign(from, to uint32, names []shard.Selector) (bool, error) {
 	left, owns := Selectors(m.shard(from)), Selectors(m.shard(to))
 	var gone []shard.Selector
 	for _, has := range left {

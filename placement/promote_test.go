@@ -14,7 +14,7 @@ import (
 // that every name keeps one owner, and that affected shards cannot migrate until their assignment ends.
 func TestPromotePin(t *testing.T) {
 	rapid.Check(t, func(rt *rapid.T) {
-		m := world(t, rapid.IntRange(1, 4).Draw(rt, "shards"))
+		m := threeRegions(t, rapid.IntRange(1, 4).Draw(rt, "shards"))
 		must(t, m, SetPin{Prefix: "pay/", Region: "eu"}, SetPin{Prefix: "pay/us/", Region: "us"})
 		for _, x := range Astray(m.Map()) {
 			h := BeginMigration{Kind: home, From: x.Shard, To: Homes(m.Map(), x.Region)[0].Shard, Names: x.Names, By: "ann"}
@@ -42,12 +42,12 @@ func TestPromotePin(t *testing.T) {
 		if err != nil {
 			rt.Fatal(err)
 		}
-		was, err := RouterFromMap(before)
+		old, err := RouterFromMap(before)
 		if err != nil {
 			rt.Fatal(err)
 		}
 		for _, name := range []string{"a", "b1", "pay/", "pay/1", "pay/2", "pay/us/1", "pay/us/2", "x"} {
-			old, _ := was.Route(name)
+			old, _ := old.Route(name)
 			now, _ := r.Route(name)
 			lost := slices.Contains(c.From, uint32(old))
 			if h := MigrationOf(before, uint32(old)); lost && h != nil && !slices.Contains(c.From, h.ToShard) && slices.ContainsFunc(DecodeSelectors(h.Names), func(s shard.Selector) bool { return s.Contains(name) }) {
@@ -84,7 +84,7 @@ func TestPromotePin(t *testing.T) {
 			}
 		}
 	})
-	m := world(t, 1)
+	m := threeRegions(t, 1)
 	for want, c := range map[string]PromotePin{
 		"prefix must match an existing pin":       {Prefix: "x", Region: "us"},
 		"from must be lock shards":                {Region: "us", From: []uint32{0}},
@@ -97,10 +97,10 @@ func TestPromotePin(t *testing.T) {
 	}
 }
 
-// TestPromoteWhileNamesArrive checks that a live destination receives all names of a migration from a lost
+// TestPromoteDuringMigration checks that a live destination receives all names of a migration from a lost
 // shard, because it may already have imported them.
-func TestPromoteWhileNamesArrive(t *testing.T) {
-	m := world(t, 4)
+func TestPromoteDuringMigration(t *testing.T) {
+	m := threeRegions(t, 4)
 	must(t, m, SetPin{Prefix: "pay/", Region: "us", By: "ann"})
 	homes := Homes(m.Map(), "us")
 	st := Astray(m.Map())
@@ -123,11 +123,11 @@ func TestPromoteWhileNamesArrive(t *testing.T) {
 	r, _ := RouterFromMap(m.Map())
 	for i := range 100 {
 		n := "pay/" + string(rune('a'+i%26)) + string(rune('a'+i/26))
-		was, _ := before.Route(n)
+		old, _ := before.Route(n)
 		now, _ := r.Route(n)
 		for _, h := range hs {
-			if h.FromShard == uint32(was) && h.Kind == home && uint32(now) != h.ToShard {
-				t.Fatalf("%s was migrating from lost shard %d to live shard %d but is now owned by %d", n, was, h.ToShard, now)
+			if h.FromShard == uint32(old) && h.Kind == home && uint32(now) != h.ToShard {
+				t.Fatalf("%s was migrating from lost shard %d to live shard %d but is now owned by %d", n, old, h.ToShard, now)
 			}
 		}
 	}

@@ -44,19 +44,19 @@ func (c RecoverShard) apply(m *mutableMap) (bool, error) {
 // The lost quorum of the meta shard may have advanced its counters beyond the newest surviving map. Recovery
 // skips ahead by these margins, so that no lost map appears newer and no ID is reused.
 const (
-	lostSteps = 1 << 20
-	lostIDs   = 1 << 10
+	recoveryCounterGap = 1 << 20
+	recoveryIDGap      = 1 << 10
 )
 
 // RecoverMeta returns the map with which one surviving replica restarts the meta shard. Without a quorum it
 // cannot be proposed: the survivor's node computes it from the newest map that any node has.
 func RecoverMeta(m *placementv1.Map, replica uint64) (*placementv1.Map, error) {
 	next := edit(m)
-	next.Generation += lostSteps
-	next.NextNodeId += lostIDs
-	next.NextShardId += lostIDs
-	next.NextOperatorId += lostSteps
-	next.NextReplicaId += lostSteps
+	next.Generation += recoveryCounterGap
+	next.NextNodeId += recoveryIDGap
+	next.NextShardId += recoveryIDGap
+	next.NextOperatorId += recoveryCounterGap
+	next.NextReplicaId += recoveryCounterGap
 	if _, err := (RecoverShard{Replica: replica}).apply(next); err != nil {
 		return nil, err
 	}

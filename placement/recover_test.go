@@ -78,10 +78,10 @@ func TestRecoverShard(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if r := next.Shards[0].Replicas; len(r) != 1 || r[0].RecoveredFrom != own.Id || r[0].Id < m.NextReplicaId+lostSteps {
+	if r := next.Shards[0].Replicas; len(r) != 1 || r[0].RecoveredFrom != own.Id || r[0].Id < m.NextReplicaId+recoveryCounterGap {
 		t.Errorf("got meta replicas %v, want only the survivor under a new ID", r)
 	}
-	if next.Generation < m.Generation+lostSteps || next.NextNodeId < m.NextNodeId+lostIDs || len(m.Shards[0].Replicas) != 3 {
+	if next.Generation < m.Generation+recoveryCounterGap || next.NextNodeId < m.NextNodeId+recoveryIDGap || len(m.Shards[0].Replicas) != 3 {
 		t.Errorf("got %v, want counters far above those of the unmodified %v", next, m)
 	}
 	if _, err := RecoverMeta(m, 12345); err == nil {

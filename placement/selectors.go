@@ -47,19 +47,19 @@ func SelectBetween(list []shard.Selector, first, last uint64) []shard.Selector {
 	return out
 }
 
-// portionBytes bounds the total size of the prefixes in one command.
-const portionBytes = MaxCommandBytes / 4
+// maxCommandPrefixBytes bounds the total size of the prefixes in one command.
+const maxCommandPrefixBytes = MaxCommandBytes / 4
 
-// Portion returns how many leading selectors of list fit in one command. It is at least 1 unless list is
+// FitInCommand returns how many leading selectors of list fit in one command. It is at least 1 unless list is
 // empty.
-func Portion(list []shard.Selector) (n int) {
+func FitInCommand(list []shard.Selector) (n int) {
 	bytes := 0
 	for _, s := range list[:min(len(list), MaxSelectors)] {
 		bytes += len(s.Prefix)
 		for _, x := range s.Excluded {
 			bytes += len(x) + 1
 		}
-		if n > 0 && bytes > portionBytes {
+		if n > 0 && bytes > maxCommandPrefixBytes {
 			break
 		}
 		n++

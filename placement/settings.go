@@ -15,7 +15,7 @@ const (
 	MaxReplaceAfter        = 7 * 24 * time.Hour
 	DefaultIncomingPerNode = 2
 	MaxIncomingPerNode     = 64
-	DefaultOperatorsInAll  = 32
+	DefaultMaxOperators    = 32
 	DefaultReplicas        = 5
 )
 
@@ -40,7 +40,7 @@ func BalanceOf(m *placementv1.Map) Balance {
 		PausedBy: b.GetPausedBy(), PauseReason: b.GetPauseReason(),
 		ReplaceAfter:    cmp.Or(time.Duration(b.GetReplaceAfterMs())*time.Millisecond, DefaultReplaceAfter),
 		IncomingPerNode: cmp.Or(int(b.GetMaxIncomingPerNode()), DefaultIncomingPerNode),
-		OperatorsInAll:  cmp.Or(int(b.GetMaxOperators()), DefaultOperatorsInAll),
+		OperatorsInAll:  cmp.Or(int(b.GetMaxOperators()), DefaultMaxOperators),
 		Replicas:        cmp.Or(int(b.GetReplicas()), DefaultReplicas),
 	}
 }
@@ -58,7 +58,7 @@ type UpdateBalance struct {
 
 func (c UpdateBalance) apply(m *mutableMap) (bool, error) {
 	b := m.balance()
-	was := proto.Clone(b)
+	old := proto.Clone(b)
 	if c.PausedBy != nil {
 		b.PausedBy = *c.PausedBy
 	}
@@ -97,7 +97,7 @@ func (c UpdateBalance) apply(m *mutableMap) (bool, error) {
 	if err := validateBalance(b); err != nil {
 		return false, err
 	}
-	return !proto.Equal(was, b), nil
+	return !proto.Equal(old, b), nil
 }
 
 func validateBalance(b *placementv1.Balance) error {

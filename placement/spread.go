@@ -42,13 +42,13 @@ func SpreadOf(m *placementv1.Map, region string, meta bool) Spread {
 	return Spread{Replicas: factor, Zones: rule.perZone < factor, Regions: rule.perRegion < factor}
 }
 
-// Bound returns the number of replicas that a group can lose without losing quorum, but at least 1.
-func Bound(replicas int) int { return max(1, (replicas-1)/2) }
+// faultTolerance returns the number of replicas that a group can lose without losing quorum, but at least 1.
+func faultTolerance(replicas int) int { return max(1, (replicas-1)/2) }
 
 // Excess counts the replicas on nodes that exceed the per-zone and per-region limits. It is 0 for a valid
 // layout, and is comparable between layouts of equal size.
 func (s Spread) Excess(nodes []*placementv1.Node) int {
-	bound, excess := Bound(len(nodes)), 0
+	bound, excess := faultTolerance(len(nodes)), 0
 	// Shards have few replicas: comparing each with those before it is faster
 	// than counting in maps.
 	for i, n := range nodes {

@@ -6,18 +6,18 @@ import (
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 )
 
-// caughtUpLag is the number of entries by which a learner may lag when its promotion is requested. The leader
+// maxPromotionLag is the number of entries by which a learner may lag when its promotion is requested. The leader
 // checks again.
-const caughtUpLag = 100
+const maxPromotionLag = 100
 
-// goal is the final membership that a Raft group should reach.
-type goal []*placementv1.Replica
+// targetConfig is the final membership that a Raft group should reach.
+type targetConfig []*placementv1.Replica
 
-func (g goal) has(id uint64) bool {
+func (g targetConfig) has(id uint64) bool {
 	return slices.ContainsFunc(g, func(r *placementv1.Replica) bool { return r.Id == id })
 }
 
-func (g goal) voter(id uint64) bool {
+func (g targetConfig) voter(id uint64) bool {
 	return slices.ContainsFunc(g, func(r *placementv1.Replica) bool { return r.Id == id && !r.Learner })
 }
 
@@ -31,7 +31,7 @@ func (g *Group) member(id uint64) *Member {
 }
 
 // caughtUp reports whether the member can be promoted to voter.
-func (m *Member) caughtUp() bool { return m.Replicating && m.Active && m.Lag <= caughtUpLag }
+func (m *Member) caughtUp() bool { return m.Replicating && m.Active && m.Lag <= maxPromotionLag }
 
 func (g *Group) voter(id uint64) bool {
 	m := g.member(id)
@@ -42,29 +42,29 @@ func (g *Group) voter(id uint64) bool {
 type step struct {
 	// done means that the group has reached the target.
 	done bool
-	// wish is the membership to request.
-	wish []*placementv1.Replica
+	// members is the membership to request.
+	members []*placementv1.Replica
 	// transfer means that the leader must transfer leadership before it can be demoted.
 	transfer bool
-	// waits is the reason that no change is possible now. If it is set, members is the current membership.
-	waits string
+	// blocked is the reason that no change is possible now. If it is set, members is the current membership.
+	blocked string
 }
 
-// next computes the next step from g, which must not be joint, towards to.
-func next(g *Group, to goal) step {
+// nextStep computes the next step from g, which must not be joint, towards to.
+func nextStep(g *Group, to targetConfig) step {
 	present := make([]*placementv1.Replica, len(g.Members))
 	for i, m := range g.Members {
 		present[i] = &placementv1.Replica{Id: m.Replica, Node: m.Node, Learner: !m.Voter}
 	}
 	// Add new members as learners first, which does not affect the quorum.
-	wish := slices.Clone(present)
+	desired := slices.Clone(present)
 	for _, r := range to {
 		if g.member(r.Id) == nil {
-			wish = append(wish, &placementv1.Replica{Id: r.Id, Node: r.Node, Learner: true})
+			desired = append(desired, &placementv1.Replica{Id: r.Id, Node: r.Node, Learner: true})
 		}
 	}
-	if len(wish) > len(present) {
-		return step{wish: wish}
+	if len(desired) > len(present) {
+		return step{members: desired}
 	}
 
 	var promote, demote []*Member
@@ -75,7 +75,7 @@ func next(g *Group, to goal) step {
 		switch {
 		case !m.Voter && to.voter(m.Replica):
 			if !m.caughtUp() {
-				return step{wish: present, waits: StepCatchUp}
+				return step{members: present, blocked: StepCatchUp}
 			}
 			promote = append(promote, m)
 		case m.Voter && to.voter(m.Replica):
@@ -109,12 +109,12 @@ func next(g *Group, to goal) step {
 	promote, demote = promote[:min(2, len(promote))], demote[:min(2, len(demote))]
 	if len(promote)+len(demote) > 0 {
 		up, voters := 0, 0
-		for i, r := range wish {
+		for i, r := range desired {
 			m := &g.Members[i]
-			if goes := slices.Contains(demote, m); goes || slices.Contains(promote, m) {
-				wish[i] = &placementv1.Replica{Id: r.Id, Node: r.Node, Learner: goes}
+			if demoted := slices.Contains(demote, m); demoted || slices.Contains(promote, m) {
+				desired[i] = &placementv1.Replica{Id: r.Id, Node: r.Node, Learner: demoted}
 			}
-			if !wish[i].Learner {
+			if !desired[i].Learner {
 				voters++
 				if m.Active || m.Node == g.Leader {
 					up++
@@ -122,13 +122,13 @@ func next(g *Group, to goal) step {
 			}
 		}
 		if up <= voters/2 {
-			return step{wish: present, waits: StepWaitForQuorum}
+			return step{members: present, blocked: StepWaitForQuorum}
 		}
-		return step{wish: wish}
+		return step{members: desired}
 	}
-	wish = slices.DeleteFunc(wish, func(r *placementv1.Replica) bool { return !to.has(r.Id) })
-	if len(wish) < len(present) {
-		return step{wish: wish}
+	desired = slices.DeleteFunc(desired, func(r *placementv1.Replica) bool { return !to.has(r.Id) })
+	if len(desired) < len(present) {
+		return step{members: desired}
 	}
-	return step{done: true, wish: wish}
+	return step{done: true, members: desired}
 }

@@ -8,16 +8,16 @@ import (
 	"pgregory.net/rapid"
 )
 
-// TestNext checks that a group reaches any target configuration from any initial one, adding members as
+// TestNextStep checks that a group reaches any target configuration from any initial one, adding members as
 // learners, changing at most two voters per step and never demoting the leader (X3).
-func TestNext(t *testing.T) {
+func TestNextStep(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		g := &Group{}
 		for id := uint64(1); id <= uint64(rapid.IntRange(1, 6).Draw(t, "members")); id++ {
 			g.Members = append(g.Members, Member{Replica: id, Node: id, Voter: id == 1 || rapid.Bool().Draw(t, "voter"), Replicating: true, Active: true})
 		}
 		g.Leader = 1
-		var to goal
+		var to targetConfig
 		for id := uint64(1); id <= 8; id++ {
 			if rapid.IntRange(0, 2).Draw(t, "wanted") > 0 {
 				to = append(to, &placementv1.Replica{Id: id, Node: id, Learner: len(to) > 0 && rapid.IntRange(0, 4).Draw(t, "learner") == 0})
@@ -27,7 +27,7 @@ func TestNext(t *testing.T) {
 			return
 		}
 		for range 40 {
-			s := next(g, to)
+			s := nextStep(g, to)
 			if s.done {
 				if len(g.Members) != len(to) {
 					t.Fatalf("done with %+v, want %v", g.Members, to)
@@ -47,9 +47,9 @@ func TestNext(t *testing.T) {
 				g.Leader = g.Members[i].Node
 				continue
 			}
-			came, went := 0, 0
+			promoted, demoted := 0, 0
 			var members []Member
-			for _, r := range s.wish {
+			for _, r := range s.members {
 				m := g.member(r.Id)
 				if m == nil {
 					if !r.Learner {
@@ -58,18 +58,18 @@ func TestNext(t *testing.T) {
 					m = &Member{}
 				}
 				if !m.Voter && !r.Learner {
-					came++
+					promoted++
 				}
 				members = append(members, Member{Replica: r.Id, Node: r.Node, Voter: !r.Learner, Replicating: true, Active: true})
 			}
 			after := &Group{Leader: g.Leader, Members: members}
 			for _, m := range g.Members {
 				if m.Voter && !after.voter(m.Replica) {
-					went++
+					demoted++
 				}
 			}
-			if came+went > 2 || !after.voter(g.Leader) || s.waits != "" {
-				t.Fatalf("invalid step from %+v with leader %d to %+v, target %v (%s)", g.Members, g.Leader, members, to, s.waits)
+			if promoted+demoted > 2 || !after.voter(g.Leader) || s.blocked != "" {
+				t.Fatalf("invalid step from %+v with leader %d to %+v, target %v (%s)", g.Members, g.Leader, members, to, s.blocked)
 			}
 			g = after
 		}
@@ -81,7 +81,7 @@ func TestNext(t *testing.T) {
 // lose quorum.
 func TestOddVoters(t *testing.T) {
 	for _, c := range [][2]uint64{{3, 5}, {5, 3}} {
-		g, to := &Group{Leader: 1}, goal{}
+		g, to := &Group{Leader: 1}, targetConfig{}
 		for id := range uint64(5) {
 			g.Members = append(g.Members, Member{Replica: id + 1, Node: id + 1, Voter: id < c[0], Replicating: true, Active: true})
 			if id < c[1] {
@@ -89,7 +89,7 @@ func TestOddVoters(t *testing.T) {
 			}
 		}
 		voters := uint64(0)
-		for _, r := range next(g, to).wish {
+		for _, r := range nextStep(g, to).members {
 			if !r.Learner {
 				voters++
 			}
@@ -100,9 +100,9 @@ func TestOddVoters(t *testing.T) {
 	}
 }
 
-// TestNextWaits checks that lagging learners are not promoted and that no step leaves the group without an
+// TestNextStepBlocked checks that lagging learners are not promoted and that no step leaves the group without an
 // active quorum.
-func TestNextWaits(t *testing.T) {
+func TestNextStepBlocked(t *testing.T) {
 	group := func(change func(*Group)) *Group {
 		g := &Group{Leader: 1}
 		for id := uint64(1); id <= 4; id++ {
@@ -111,29 +111,29 @@ func TestNextWaits(t *testing.T) {
 		change(g)
 		return g
 	}
-	to := goal{{Id: 1, Node: 1}, {Id: 2, Node: 2}, {Id: 4, Node: 4}}
+	to := targetConfig{{Id: 1, Node: 1}, {Id: 2, Node: 2}, {Id: 4, Node: 4}}
 	for name, change := range map[string]func(*Group){
-		"lags":          func(g *Group) { g.Members[3].Lag = caughtUpLag + 1 },
+		"lags":          func(g *Group) { g.Members[3].Lag = maxPromotionLag + 1 },
 		"probing":       func(g *Group) { g.Members[3].Replicating = false },
 		"silent":        func(g *Group) { g.Members[3].Active = false },
 		"others silent": func(g *Group) { g.Members[1].Active, g.Members[3].Active = false, false },
 	} {
-		if s := next(group(change), to); s.waits == "" || len(s.wish) != 4 || !s.wish[3].Learner {
+		if s := nextStep(group(change), to); s.blocked == "" || len(s.members) != 4 || !s.members[3].Learner {
 			t.Errorf("%s: %+v", name, s)
 		}
 	}
-	shrink := goal{{Id: 1, Node: 1}}
+	shrink := targetConfig{{Id: 1, Node: 1}}
 	dead := group(func(g *Group) { g.Members = g.Members[:3]; g.Members[2].Active = false })
 	dead.Members[1].Active = false
-	if s := next(dead, goal{{Id: 1, Node: 1}, {Id: 2, Node: 2}}); s.waits == "" {
+	if s := nextStep(dead, targetConfig{{Id: 1, Node: 1}, {Id: 2, Node: 2}}); s.blocked == "" {
 		t.Errorf("target without an active quorum: got %+v, want a blocked step", s)
 	}
-	if s := next(group(func(*Group) {}), shrink); s.waits != "" || s.done {
+	if s := nextStep(group(func(*Group) {}), shrink); s.blocked != "" || s.done {
 		t.Errorf("got %+v", s)
 	}
 	// Of two voters to remove, the inactive one is swapped out first.
 	swap := group(func(g *Group) { g.Members[2].Active = false })
-	if s := next(swap, goal{{Id: 1, Node: 1}, {Id: 4, Node: 4}}); s.wish[1].Learner || !s.wish[2].Learner || s.wish[3].Learner {
-		t.Errorf("an active voter was demoted before an inactive one: %+v", s.wish)
+	if s := nextStep(swap, targetConfig{{Id: 1, Node: 1}, {Id: 4, Node: 4}}); s.members[1].Learner || !s.members[2].Learner || s.members[3].Learner {
+		t.Errorf("an active voter was demoted before an inactive one: %+v", s.members)
 	}
 }

@@ -16,30 +16,30 @@ const (
 	// AnswerTimeout is how long the executor waits for the response to an effect.
 	AnswerTimeout = 10 * time.Second
 	// An operator or migration is canceled after StallTimeout without progress or OperatorTimeout in total.
-	CatchUpStall = 2 * time.Minute
-	CatchUpLimit = 30 * time.Minute
+	StallTimeout    = 2 * time.Minute
+	OperatorTimeout = 30 * time.Minute
 
 	// A leader is polled every fastPollInterval during a conf change and every slowPollInterval while a task
 	// is blocked.
-	pollFast = 50 * time.Millisecond
-	pollSlow = time.Second
-	// backOffMax caps the exponential backoff after failed requests.
-	backOffMax = 15 * time.Second
-	// maxStrays bounds the concurrent tasks for groups that have no operator but differ from the map.
-	maxStrays = 16
-	// reviewAfter is the time from a balancing change to the event that compares predicted and measured load.
+	fastPollInterval = 50 * time.Millisecond
+	slowPollInterval = time.Second
+	// maxBackoff caps the exponential backoff after failed requests.
+	maxBackoff = 15 * time.Second
+	// maxReconcileTasks bounds the concurrent tasks for groups that have no operator but differ from the map.
+	maxReconcileTasks = 16
+	// reviewDelay is the time from a balancing change to the event that compares predicted and measured load.
 	// Changes beyond maxReviews pending reviews get no such event.
-	reviewAfter = time.Minute
+	reviewDelay = time.Minute
 	maxReviews  = 32
-	// arrival is how long a successful leadership transfer counts as in flight unless a load report confirms
+	// transferReportTimeout is how long a successful leadership transfer counts as in flight unless a load report confirms
 	// it.
-	arrival = 5 * time.Second
+	transferReportTimeout = 5 * time.Second
 )
 
 // Executor tracks the changes in flight. Create it with New. It is not safe for concurrent use.
 type Executor struct {
 	lastID     uint64
-	memory     planner.Memory
+	history    planner.History
 	tasks      map[uint32]*task
 	migrations map[uint64]*migration
 	transfers  []*transfer
@@ -58,16 +58,16 @@ type proposal struct {
 }
 
 type review struct {
-	at       time.Duration
-	shard    uint32
-	forecast *planner.Forecast
+	at        time.Duration
+	shard     uint32
+	influence *planner.Influence
 }
 
 // New returns an executor with no changes in flight.
 func New() *Executor {
 	return &Executor{
-		memory: planner.Memory{Balanced: make(map[uint32]time.Duration), Led: make(map[uint32]time.Duration), Failed: make(map[planner.Target]time.Duration),
-			Handed: make(map[uint32]time.Duration), Cold: make(map[uint32]time.Duration)},
+		history: planner.History{LastBalanced: make(map[uint32]time.Duration), LastTransferred: make(map[uint32]time.Duration), LastFailed: make(map[planner.Target]time.Duration),
+			LastMigrated: make(map[uint32]time.Duration), ColdSince: make(map[uint32]time.Duration)},
 		tasks:      make(map[uint32]*task),
 		migrations: make(map[uint64]*migration),
 		proposals:  make(map[uint64]*proposal),
@@ -75,28 +75,28 @@ func New() *Executor {
 }
 
 // Picture returns the planner's input. It is valid until the next Step.
-func (e *Executor) Picture(now time.Duration, m *placementv1.Map, loads *load.Tracker) planner.Picture {
-	e.memory.Transfers = e.memory.Transfers[:0]
+func (e *Executor) Picture(now time.Duration, m *placementv1.Map, loads *load.Tracker) planner.ClusterState {
+	e.history.Transfers = e.history.Transfers[:0]
 	for _, t := range e.transfers {
-		e.memory.Transfers = append(e.memory.Transfers, t.Transfer)
+		e.history.Transfers = append(e.history.Transfers, t.Transfer)
 	}
-	return planner.Picture{Now: now, Map: m, Loads: loads, Memory: e.memory}
+	return planner.ClusterState{Now: now, Map: m, Loads: loads, History: e.history}
 }
 
 // Step processes the input and returns the effects to perform.
 func (e *Executor) Step(in Input) Output {
-	e.in, e.out = in, Output{Next: in.Now + pollSlow}
+	e.in, e.out = in, Output{Next: in.Now + slowPollInterval}
 	for _, a := range in.Answers {
-		e.answer(a)
+		e.handleResponse(a)
 	}
-	e.loseProposals()
-	e.begin(in.Plan)
+	e.expireProposals()
+	e.startPlan(in.Plan)
 	e.driveTransfers()
 	e.driveTasks()
 	e.driveMigrations()
 	e.endAssignments()
 	e.review()
-	e.forget()
+	e.updateHistory()
 	out := e.out
 	e.in, e.out = Input{}, Output{}
 	return out
@@ -123,11 +123,11 @@ func (e *Executor) propose(c placement.Command, p proposal) uint64 {
 	return id
 }
 
-// begin starts the changes in p. The planner cannot see proposals in flight, so new operators and migrations
+// startPlan starts the changes in p. The planner cannot see proposals in flight, so new operators and migrations
 // are skipped while a proposal to start another is pending.
-func (e *Executor) begin(p planner.Plan) {
+func (e *Executor) startPlan(p planner.Plan) {
 	for _, c := range p.Cancels {
-		if shard, ok := underWay(e.in.Map, c.Operator); ok && !e.proposing(shard) {
+		if shard, ok := cancelableShard(e.in.Map, c.Operator); ok && !e.proposing(shard) {
 			e.event(shard, c.Operator, "canceling: %s", c.Reason)
 			e.propose(c, proposal{shard: shard})
 		}
@@ -149,15 +149,15 @@ func (e *Executor) begin(p planner.Plan) {
 		m.StartedUnixMS = e.in.UnixMS
 		e.event(m.Shard, 0, "changing replicas (%s)", m.Why)
 		e.propose(m.BeginMove, proposal{begins: true, shard: m.Shard})
-		e.balanced(m.Shard, m.Why)
+		e.startCooldown(m.Shard, m.Why)
 	}
-	for _, h := range p.Migrations {
-		if e.transferring(h.From) || e.proposing(h.From) {
+	for _, mig := range p.Migrations {
+		if e.transferring(mig.From) || e.proposing(mig.From) {
 			continue
 		}
-		h.StartedUnixMS = e.in.UnixMS
-		e.event(h.From, 0, "starting migration (%s)", h.Why)
-		e.propose(h.BeginMigration, proposal{begins: true, shard: h.From})
+		mig.StartedUnixMS = e.in.UnixMS
+		e.event(mig.From, 0, "starting migration (%s)", mig.Why)
+		e.propose(mig.BeginMigration, proposal{begins: true, shard: mig.From})
 	}
 }
 
@@ -174,7 +174,7 @@ func (e *Executor) transferring(shard uint32) bool {
 	return slices.ContainsFunc(e.transfers, func(t *transfer) bool { return t.Shard == shard })
 }
 
-func (e *Executor) answer(a Answer) {
+func (e *Executor) handleResponse(a Answer) {
 	if p := e.proposals[a.ID]; p != nil {
 		delete(e.proposals, a.ID)
 		if a.Err != "" {
@@ -184,39 +184,39 @@ func (e *Executor) answer(a Answer) {
 	}
 	for _, t := range e.transfers {
 		if t.id == a.ID && !t.done {
-			e.transferAnswered(t, a)
+			e.handleTransferResponse(t, a)
 			return
 		}
 	}
 	for _, t := range e.tasks {
-		if t.asked == a.ID && a.ID != 0 {
-			e.taskAnswered(t, a)
+		if t.inFlight == a.ID && a.ID != 0 {
+			e.handleTaskResponse(t, a)
 			return
 		}
 	}
 	for _, t := range e.migrations {
-		if t.asked == a.ID && a.ID != 0 {
-			e.migrationAnswered(t, a)
+		if t.inFlight == a.ID && a.ID != 0 {
+			e.handleMigrationResponse(t, a)
 			return
 		}
 	}
 }
 
-// balanced starts the shard's cooldown and schedules a review if the change is for load balancing.
-func (e *Executor) balanced(shard uint32, why planner.Why) {
-	if why.Forecast == nil {
+// startCooldown starts the shard's cooldown and schedules a review if the change is for load balancing.
+func (e *Executor) startCooldown(shard uint32, why planner.Why) {
+	if why.Influence == nil {
 		return
 	}
-	e.memory.Balanced[shard] = e.in.Now
-	if why.Forecast.Leaders {
-		e.memory.Led[shard] = e.in.Now
+	e.history.LastBalanced[shard] = e.in.Now
+	if why.Influence.Leaders {
+		e.history.LastTransferred[shard] = e.in.Now
 	}
 	if len(e.reviews) < maxReviews {
-		e.reviews = append(e.reviews, review{e.in.Now + reviewAfter, shard, why.Forecast})
+		e.reviews = append(e.reviews, review{e.in.Now + reviewDelay, shard, why.Influence})
 	}
 }
 
-func (e *Executor) loseProposals() {
+func (e *Executor) expireProposals() {
 	for id, p := range e.proposals {
 		if e.in.Now-p.at >= AnswerTimeout {
 			delete(e.proposals, id)
@@ -227,9 +227,9 @@ func (e *Executor) loseProposals() {
 // review emits the events that compare the predicted and measured effects of balancing changes.
 func (e *Executor) review() {
 	n := 0
-	var due []*planner.Forecast
+	var due []*planner.Influence
 	for ; n < len(e.reviews) && e.reviews[n].at <= e.in.Now; n++ {
-		due = append(due, e.reviews[n].forecast)
+		due = append(due, e.reviews[n].influence)
 	}
 	if n == 0 {
 		return
@@ -240,23 +240,23 @@ func (e *Executor) review() {
 	e.reviews = e.reviews[n:]
 }
 
-// forget expires cooldowns and tracks how long shards have been cold.
-func (e *Executor) forget() {
+// updateHistory expires cooldowns and tracks how long shards have been cold.
+func (e *Executor) updateHistory() {
 	for _, s := range e.in.Map.Shards {
 		if s.BootstrapReplica == 0 {
 			continue
 		}
-		if !planner.Cold(s, e.in.Loads.Shard(s.Id)) {
-			delete(e.memory.Cold, s.Id)
-		} else if _, known := e.memory.Cold[s.Id]; !known {
-			e.memory.Cold[s.Id] = e.in.Now
+		if !planner.IsCold(s, e.in.Loads.Shard(s.Id)) {
+			delete(e.history.ColdSince, s.Id)
+		} else if _, known := e.history.ColdSince[s.Id]; !known {
+			e.history.ColdSince[s.Id] = e.in.Now
 		}
 	}
-	maps.DeleteFunc(e.memory.Handed, func(_ uint32, at time.Duration) bool { return e.in.Now-at >= planner.Settle })
-	for _, balanced := range []map[uint32]time.Duration{e.memory.Balanced, e.memory.Led} {
-		maps.DeleteFunc(balanced, func(_ uint32, at time.Duration) bool { return e.in.Now-at >= planner.Rest })
+	maps.DeleteFunc(e.history.LastMigrated, func(_ uint32, at time.Duration) bool { return e.in.Now-at >= planner.MigrationCooldown })
+	for _, balanced := range []map[uint32]time.Duration{e.history.LastBalanced, e.history.LastTransferred} {
+		maps.DeleteFunc(balanced, func(_ uint32, at time.Duration) bool { return e.in.Now-at >= planner.BalanceCooldown })
 	}
-	maps.DeleteFunc(e.memory.Failed, func(_ planner.Target, at time.Duration) bool { return e.in.Now-at >= planner.Avoid })
+	maps.DeleteFunc(e.history.LastFailed, func(_ planner.Target, at time.Duration) bool { return e.in.Now-at >= planner.FailureBackoff })
 }
 
 // endAssignments proposes EndAssignment for each shard whose leader reports having applied its assignment.
@@ -269,15 +269,15 @@ func (e *Executor) endAssignments() {
 	}
 }
 
-// underWay returns the shard of an operator or the source of a migration. It returns false if the ID is
+// cancelableShard returns the shard of an operator or the source of a migration. It returns false if the ID is
 // unknown or already canceled.
-func underWay(m *placementv1.Map, id uint64) (uint32, bool) {
+func cancelableShard(m *placementv1.Map, id uint64) (uint32, bool) {
 	if o := operator(m, id); o != nil {
 		return o.Shard, o.CancelReason == ""
 	}
-	for _, h := range m.GetMigrations() {
-		if h.Id == id {
-			return h.FromShard, h.CancelReason == ""
+	for _, mig := range m.GetMigrations() {
+		if mig.Id == id {
+			return mig.FromShard, mig.CancelReason == ""
 		}
 	}
 	return 0, false

@@ -13,13 +13,13 @@ import (
 // task changes the membership of one Raft group, either for an operator or because the group differs from the
 // map.
 type task struct {
-	inquiry
+	poller
 	// group is the leader's latest response, or nil if it must be queried.
 	group *Group
-	// wish is the membership last requested.
-	wish []*placementv1.Replica
-	// heir is the target node of the leadership transfer in flight, or 0.
-	heir uint64
+	// requested is the membership last requested.
+	requested []*placementv1.Replica
+	// transferee is the target node of the leadership transfer in flight, or 0.
+	transferee uint64
 	// match is the highest sum of the learners' match indexes seen, used to detect progress.
 	match uint64
 	// rejected is set if the leader rejected the last requested change.
@@ -32,12 +32,12 @@ func (e *Executor) driveTasks() {
 	for _, o := range e.in.Map.Operators {
 		wanted[o.Shard] = o.Id
 	}
-	strays := 0
+	reconciling := 0
 	for _, s := range e.in.Map.Shards {
 		_, busy := wanted[s.Id]
-		if !busy && strays < maxStrays && e.in.Loads.Shard(s.Id).Unsettled {
+		if !busy && reconciling < maxReconcileTasks && e.in.Loads.Shard(s.Id).Unsettled {
 			wanted[s.Id] = 0
-			strays++
+			reconciling++
 		}
 	}
 	for id, t := range e.tasks {
@@ -48,61 +48,61 @@ func (e *Executor) driveTasks() {
 	for _, shard := range slices.Sorted(maps.Keys(wanted)) {
 		t := e.tasks[shard]
 		if t == nil {
-			t = &task{inquiry: inquiry{shard: shard, operator: wanted[shard], began: e.in.Now, progressed: e.in.Now}}
+			t = &task{poller: poller{shard: shard, operator: wanted[shard], began: e.in.Now, progressed: e.in.Now}}
 			e.tasks[shard] = t
 		}
-		e.drive(t)
+		e.driveTask(t)
 	}
 }
 
-func (e *Executor) drive(t *task) {
-	if e.lost(&t.inquiry, AnswerTimeout) {
-		e.failed(t, 0)
+func (e *Executor) driveTask(t *task) {
+	if e.timedOut(&t.poller, AnswerTimeout) {
+		e.retryTask(t, 0)
 	}
-	if !e.free(&t.inquiry, AnswerTimeout) {
+	if !e.readyToSend(&t.poller, AnswerTimeout) {
 		return
 	}
 	if t.group == nil || t.group.Joint {
-		e.ask(t, nil, pollFast)
+		e.sendSetMembers(t, nil, fastPollInterval)
 		return
 	}
 	o := operator(e.in.Map, t.operator)
-	if o != nil && o.Actor == "" && o.CancelReason == "" && placement.BalanceOf(e.in.Map).PausedBy != "" && !committed(o, t.group) {
+	if o != nil && o.Actor == "" && o.CancelReason == "" && placement.BalanceOf(e.in.Map).PausedBy != "" && !votersChanged(o, t.group) {
 		t.progressed, t.began = e.in.Now, e.in.Now
 		return
 	}
-	to := destination(placement.ShardByID(e.in.Map, t.shard), o, t.group)
-	switch next := next(t.group, to); {
+	to := targetConfigOf(placement.ShardByID(e.in.Map, t.shard), o, t.group)
+	switch next := nextStep(t.group, to); {
 	case next.done && t.group.Settled && o != nil:
-		e.end(t, o, to)
+		e.endOperator(t, o, to)
 	case next.transfer:
-		e.handOver(t, o, to)
-	case next.waits != "":
-		e.tell(&t.inquiry, next.waits)
-		if !e.stuck(t, o) {
-			e.ask(t, next.wish, pollSlow)
+		e.transferLeader(t, o, to)
+	case next.blocked != "":
+		e.reportStatus(&t.poller, next.blocked)
+		if !e.cancelStalledOperator(t, o) {
+			e.sendSetMembers(t, next.members, slowPollInterval)
 		}
 	case next.done:
-		e.ask(t, next.wish, pollSlow)
-	case t.rejected && e.stuck(t, o):
+		e.sendSetMembers(t, next.members, slowPollInterval)
+	case t.rejected && e.cancelStalledOperator(t, o):
 	default:
-		e.ask(t, next.wish, pollFast)
+		e.sendSetMembers(t, next.members, fastPollInterval)
 	}
 }
 
-// committed reports whether o has changed a voter, after which it cannot be rolled back.
-func committed(o *placementv1.Operator, g *Group) bool {
+// votersChanged reports whether o has changed a voter, after which it cannot be rolled back.
+func votersChanged(o *placementv1.Operator, g *Group) bool {
 	return slices.ContainsFunc(o.NewReplicas, g.voter) || slices.ContainsFunc(o.OldReplicas, func(id uint64) bool { return !g.voter(id) })
 }
 
-// destination returns the group's target configuration: the map's replicas with o, if any, either completed
+// targetConfigOf returns the group's target configuration: the map's replicas with o, if any, either completed
 // or rolled back.
-func destination(s *placementv1.Shard, o *placementv1.Operator, g *Group) goal {
+func targetConfigOf(s *placementv1.Shard, o *placementv1.Operator, g *Group) targetConfig {
 	if o == nil {
 		return s.Replicas
 	}
-	back := o.CancelReason != "" && !committed(o, g)
-	var to goal
+	rollBack := o.CancelReason != "" && !votersChanged(o, g)
+	var to targetConfig
 	for _, r := range s.Replicas {
 		switch {
 		case slices.Contains(o.NewReplicas, r.Id):
@@ -111,7 +111,7 @@ func destination(s *placementv1.Shard, o *placementv1.Operator, g *Group) goal {
 				to = append(to, &placementv1.Replica{Id: r.Id, Node: r.Node})
 			}
 		case slices.Contains(o.OldReplicas, r.Id):
-			if back {
+			if rollBack {
 				to = append(to, r)
 			}
 		default:
@@ -126,8 +126,8 @@ func destination(s *placementv1.Shard, o *placementv1.Operator, g *Group) goal {
 	return to
 }
 
-// end proposes EndMove with the replicas that the group has removed.
-func (e *Executor) end(t *task, o *placementv1.Operator, to goal) {
+// endOperator proposes EndMove with the replicas that the group has removed.
+func (e *Executor) endOperator(t *task, o *placementv1.Operator, to targetConfig) {
 	if e.proposing(t.shard) {
 		return
 	}
@@ -140,54 +140,54 @@ func (e *Executor) end(t *task, o *placementv1.Operator, to goal) {
 	s := placement.ShardByID(e.in.Map, t.shard)
 	for _, id := range o.NewReplicas {
 		if !to.has(id) {
-			e.memory.Failed[planner.Target{Shard: t.shard, Node: placement.ReplicaByID(s, id).GetNode()}] = e.in.Now
+			e.history.LastFailed[planner.Target{Shard: t.shard, Node: placement.ReplicaByID(s, id).GetNode()}] = e.in.Now
 		}
 	}
-	e.reportEnd(&t.inquiry, o.CancelReason)
+	e.reportEnd(&t.poller, o.CancelReason)
 	e.propose(placement.EndMove{Operator: o.Id, Gone: gone}, proposal{shard: t.shard})
-	t.due = e.in.Now + pollSlow
+	t.due = e.in.Now + slowPollInterval
 }
 
-// ask sends SetMembers to the presumed leader; nil members only query the group. An identical request is
+// sendSetMembers sends SetMembers to the presumed leader; nil members only query the group. An identical request is
 // repeated at most once per interval.
-func (e *Executor) ask(t *task, wish []*placementv1.Replica, interval time.Duration) {
-	same := t.askedAt != 0 && slices.EqualFunc(wish, t.wish, func(a, b *placementv1.Replica) bool { return a.Id == b.Id && a.Learner == b.Learner })
-	if same && e.in.Now < t.askedAt+interval {
-		t.due = t.askedAt + interval
+func (e *Executor) sendSetMembers(t *task, desired []*placementv1.Replica, interval time.Duration) {
+	same := t.sentAt != 0 && slices.EqualFunc(desired, t.requested, func(a, b *placementv1.Replica) bool { return a.Id == b.Id && a.Learner == b.Learner })
+	if same && e.in.Now < t.sentAt+interval {
+		t.due = t.sentAt + interval
 		e.wake(t.due)
 		return
 	}
-	t.wish, t.askedAt = wish, e.in.Now
-	s := &SetMembers{Node: e.whom(&t.inquiry), Shard: t.shard, Members: wish}
+	t.requested, t.sentAt = desired, e.in.Now
+	s := &SetMembers{Node: e.pickNode(&t.poller), Shard: t.shard, Members: desired}
 	if t.group != nil {
 		s.Configuration = t.group.Configuration
 	}
-	t.asked = e.effect(Effect{SetMembers: s})
-	e.wake(t.askedAt + AnswerTimeout)
+	t.inFlight = e.effect(Effect{SetMembers: s})
+	e.wake(t.sentAt + AnswerTimeout)
 }
 
-// failed discards the cached group state and schedules a retry.
-func (e *Executor) failed(t *task, leader uint64) {
-	t.group, t.heir = nil, 0
-	e.again(&t.inquiry, leader)
+// retryTask discards the cached group state and schedules a retry.
+func (e *Executor) retryTask(t *task, leader uint64) {
+	t.group, t.transferee = nil, 0
+	e.backOff(&t.poller, leader)
 }
 
-func (e *Executor) taskAnswered(t *task, a Answer) {
-	if heir := t.heir; heir != 0 {
+func (e *Executor) handleTaskResponse(t *task, a Answer) {
+	if transferee := t.transferee; transferee != 0 {
 		if a.Err != "" {
-			e.memory.Failed[planner.Target{Shard: t.shard, Node: heir}] = e.in.Now
-			e.tell(&t.inquiry, "leadership transfer failed: "+a.Err)
-			heir = a.Leader
+			e.history.LastFailed[planner.Target{Shard: t.shard, Node: transferee}] = e.in.Now
+			e.reportStatus(&t.poller, "leadership transfer failed: "+a.Err)
+			transferee = a.Leader
 		}
-		e.failed(t, heir)
+		e.retryTask(t, transferee)
 		t.failures, t.due = 0, e.in.Now
 		return
 	}
 	if a.Err != "" || a.Group == nil {
-		e.failed(t, a.Leader)
+		e.retryTask(t, a.Leader)
 		return
 	}
-	t.asked, t.failures, t.due = 0, 0, e.in.Now
+	t.inFlight, t.failures, t.due = 0, 0, e.in.Now
 	t.group, t.leader = a.Group, a.Group.Leader
 	match := uint64(0)
 	for _, m := range a.Group.Members {
@@ -199,16 +199,16 @@ func (e *Executor) taskAnswered(t *task, a Answer) {
 		t.match, t.progressed = match, e.in.Now
 	}
 	was := t.rejected
-	if t.rejected = a.Group.Rejected != "" && len(t.wish) > 0; t.rejected {
+	if t.rejected = a.Group.Rejected != "" && len(t.requested) > 0; t.rejected {
 		if !was {
 			t.progressed = e.in.Now // the stall timer starts at the first rejection
 		}
-		e.tell(&t.inquiry, StepBlocked+": "+a.Group.Rejected)
+		e.reportStatus(&t.poller, StepBlocked+": "+a.Group.Rejected)
 	}
 }
 
-// handOver transfers leadership away from a replica that is being removed.
-func (e *Executor) handOver(t *task, o *placementv1.Operator, to goal) {
+// transferLeader transfers leadership away from a replica that is being removed.
+func (e *Executor) transferLeader(t *task, o *placementv1.Operator, to targetConfig) {
 	// A draining or decommissioning node is the last resort, needed when all of a shard's nodes leave at
 	// once.
 	g := t.group
@@ -217,7 +217,7 @@ func (e *Executor) handOver(t *task, o *placementv1.Operator, to goal) {
 		if !m.Voter || !to.voter(m.Replica) || !m.Active || !m.Replicating || m.Node == g.Leader {
 			continue
 		}
-		if at, ok := e.memory.Failed[planner.Target{Shard: t.shard, Node: m.Node}]; ok && e.in.Now-at < planner.Avoid {
+		if at, ok := e.history.LastFailed[planner.Target{Shard: t.shard, Node: m.Node}]; ok && e.in.Now-at < planner.FailureBackoff {
 			continue
 		}
 		stays := placement.Active(placement.NodeByID(e.in.Map, m.Node))
@@ -226,18 +226,18 @@ func (e *Executor) handOver(t *task, o *placementv1.Operator, to goal) {
 		}
 	}
 	if best < 0 {
-		e.tell(&t.inquiry, "cannot remove the leader's replica: no other voter is eligible for leadership")
-		if !e.stuck(t, o) {
-			t.group, t.due = nil, e.in.Now+pollSlow
+		e.reportStatus(&t.poller, "cannot remove the leader's replica: no other voter is eligible for leadership")
+		if !e.cancelStalledOperator(t, o) {
+			t.group, t.due = nil, e.in.Now+slowPollInterval
 		}
 		return
 	}
-	t.heir, t.askedAt = g.Members[best].Node, e.in.Now
-	t.asked = e.effect(Effect{Transfer: &Transfer{Node: g.Leader, Shard: t.shard, To: t.heir}})
-	e.wake(t.askedAt + AnswerTimeout)
+	t.transferee, t.sentAt = g.Members[best].Node, e.in.Now
+	t.inFlight = e.effect(Effect{Transfer: &Transfer{Node: g.Leader, Shard: t.shard, To: t.transferee}})
+	e.wake(t.sentAt + AnswerTimeout)
 }
 
-// stuck cancels o if it has stalled or timed out, and reports whether it did.
-func (e *Executor) stuck(t *task, o *placementv1.Operator) bool {
-	return o != nil && o.CancelReason == "" && e.hopeless(&t.inquiry)
+// cancelStalledOperator cancels o if it has stalled or timed out, and reports whether it did.
+func (e *Executor) cancelStalledOperator(t *task, o *placementv1.Operator) bool {
+	return o != nil && o.CancelReason == "" && e.cancelIfStalled(&t.poller)
 }

@@ -38,19 +38,19 @@ func beginMove(t *testing.T) (*placementv1.Map, *Group) {
 	return machine.Map(), group
 }
 
-// until steps an executor, serving its SetMembers requests with the callback, until it proposes a command.
-func until(t *testing.T, limit time.Duration, m *placementv1.Map, answer func(wish []*placementv1.Replica) *Group) (placement.Command, time.Duration) {
+// runUntilProposal steps an executor, serving its SetMembers requests with the callback, until it proposes a command.
+func runUntilProposal(t *testing.T, limit time.Duration, m *placementv1.Map, respond func(desired []*placementv1.Replica) *Group) (placement.Command, time.Duration) {
 	t.Helper()
 	e, loads, now := New(), load.NewTracker(0), time.Duration(0)
-	var answers []Answer
+	var responses []Answer
 	for now < limit {
-		out := e.Step(Input{Now: now, Map: m, Loads: loads, Answers: answers})
-		answers = nil
+		out := e.Step(Input{Now: now, Map: m, Loads: loads, Answers: responses})
+		responses = nil
 		for _, f := range out.Effects {
 			if f.Propose != nil {
 				return f.Propose, now
 			}
-			answers = append(answers, Answer{ID: f.ID, Group: answer(f.SetMembers.Members)})
+			responses = append(responses, Answer{ID: f.ID, Group: respond(f.SetMembers.Members)})
 		}
 		now = max(out.Next, now+time.Millisecond)
 	}
@@ -63,59 +63,59 @@ func until(t *testing.T, limit time.Duration, m *placementv1.Map, answer func(wi
 func TestLeaderRejects(t *testing.T) {
 	m, group := beginMove(t)
 	group.Rejected = "not now"
-	c, now := until(t, 2*CatchUpStall, m, func([]*placementv1.Replica) *Group { return group })
-	if _, ok := c.(placement.CancelOperator); !ok || now < CatchUpStall {
+	c, now := runUntilProposal(t, 2*StallTimeout, m, func([]*placementv1.Replica) *Group { return group })
+	if _, ok := c.(placement.CancelOperator); !ok || now < StallTimeout {
 		t.Errorf("got %T after %s, want CancelOperator after StallTimeout", c, now)
 	}
 }
 
-// TestLostVote covers a voter that a delayed request demoted before its node died. An unrelated operator must
+// TestDemotedDeadVoter covers a voter that a delayed request demoted before its node died. An unrelated operator must
 // still complete or roll back, so that the dead replica can be replaced.
-func TestLostVote(t *testing.T) {
-	for _, calledOff := range []bool{false, true} {
+func TestDemotedDeadVoter(t *testing.T) {
+	for _, canceled := range []bool{false, true} {
 		m, group := beginMove(t)
-		if calledOff {
+		if canceled {
 			m.Operators[0].CancelReason = "changed my mind"
 		}
 		lost := &group.Members[1]
 		lost.Voter, lost.Active = false, false
 		dead := lost.Replica
-		c, now := until(t, time.Minute, m, func(wish []*placementv1.Replica) *Group {
+		c, now := runUntilProposal(t, time.Minute, m, func(desired []*placementv1.Replica) *Group {
 			next := &Group{Leader: group.Leader, Settled: true}
-			for _, r := range wish {
+			for _, r := range desired {
 				next.Members = append(next.Members, Member{Replica: r.Id, Node: r.Node, Voter: !r.Learner, Replicating: r.Id != dead, Active: r.Id != dead, Match: 10})
 			}
-			if len(wish) > 0 {
+			if len(desired) > 0 {
 				group = next
 			}
 			return group
 		})
 		end, ok := c.(placement.EndMove)
 		if !ok || len(end.Gone) != 1 || group.voter(dead) {
-			t.Errorf("canceled=%t: got %#v after %s with group %+v, want EndMove of one replica", calledOff, c, now, group)
+			t.Errorf("canceled=%t: got %#v after %s with group %+v, want EndMove of one replica", canceled, c, now, group)
 		}
 	}
 }
 
-// TestOldHints checks that the leader is found, for any group size, when all followers return a dead node as
+// TestStaleLeaderHints checks that the leader is found, for any group size, when all followers return a dead node as
 // their leader hint.
-func TestOldHints(t *testing.T) {
+func TestStaleLeaderHints(t *testing.T) {
 	for n := 2; n <= 7; n++ {
 		s := &placementv1.Shard{Id: 1}
 		for i := range n {
 			s.Replicas = append(s.Replicas, &placementv1.Replica{Id: uint64(i + 1), Node: uint64(i + 1)})
 		}
 		for leader := uint64(1); leader < uint64(n); leader++ { // node n is dead
-			e, q := New(), &inquiry{shard: 1}
+			e, q := New(), &poller{shard: 1}
 			e.in = Input{Map: &placementv1.Map{Shards: []*placementv1.Shard{s}}, Loads: load.NewTracker(0)}
 			asked := map[uint64]bool{}
 			for range 3 * n {
-				node := e.whom(q)
+				node := e.pickNode(q)
 				asked[node] = true
 				if node == uint64(n) {
-					e.again(q, 0)
+					e.backOff(q, 0)
 				} else {
-					e.again(q, uint64(n))
+					e.backOff(q, uint64(n))
 				}
 			}
 			if !asked[leader] {

@@ -10,27 +10,27 @@ import (
 )
 
 const (
-	// movePatience is the timeout of a DriveMigration request. It is short because the source responds
+	// migrationRequestTimeout is the timeout of a DriveMigration request. It is short because the source responds
 	// immediately and suspends the migration if it is not polled for a few seconds.
-	movePatience = 2 * time.Second
-	// pollMove is the polling interval while a migration makes progress.
-	pollMove = 100 * time.Millisecond
-	// recordEvery is how often partial progress is recorded in the map. Until then, requests for migrated
+	migrationRequestTimeout = 2 * time.Second
+	// migrationPollInterval is the polling interval while a migration makes progress.
+	migrationPollInterval = 100 * time.Millisecond
+	// recordInterval is how often partial progress is recorded in the map. Until then, requests for migrated
 	// names cost gateways a redirect.
-	recordEvery = 2 * time.Second
+	recordInterval = 2 * time.Second
 	// A migration starts with only minDestinationVoters if the destination gains no voter for
 	// upReplicationTimeout. Three voters tolerate one failure, and more may be impossible to place while a
 	// node is down.
-	enough       = 3
-	growPatience = 15 * time.Second
+	minDestinationVoters = 3
+	upReplicationTimeout = 15 * time.Second
 )
 
 // migration tracks one of the map's migrations. The source shard is authoritative for its progress.
 type migration struct {
-	inquiry
+	poller
 	to uint32
-	// moved is the source's latest response, or nil.
-	moved *Moved
+	// status is the source's latest response, or nil.
+	status *Moved
 	// recorded and record are the time and effect ID of the latest RecordMigration proposal.
 	recorded time.Duration
 	record   uint64
@@ -41,115 +41,115 @@ type migration struct {
 // driveMigrations advances the map's migrations in order of ID.
 func (e *Executor) driveMigrations() {
 	listed := make(map[uint64]bool, len(e.in.Map.Migrations))
-	for _, h := range e.in.Map.Migrations {
-		listed[h.Id] = true
-		t := e.migrations[h.Id]
+	for _, mig := range e.in.Map.Migrations {
+		listed[mig.Id] = true
+		t := e.migrations[mig.Id]
 		if t == nil {
-			t = &migration{inquiry: inquiry{shard: h.FromShard, operator: h.Id, began: e.in.Now, progressed: e.in.Now}, to: h.ToShard}
-			e.migrations[h.Id] = t
+			t = &migration{poller: poller{shard: mig.FromShard, operator: mig.Id, began: e.in.Now, progressed: e.in.Now}, to: mig.ToShard}
+			e.migrations[mig.Id] = t
 		}
-		e.driveMigration(t, h)
+		e.driveMigration(t, mig)
 	}
 	for id, t := range e.migrations {
 		if !listed[id] {
-			e.memory.Handed[t.shard], e.memory.Handed[t.to] = e.in.Now, e.in.Now
+			e.history.LastMigrated[t.shard], e.history.LastMigrated[t.to] = e.in.Now, e.in.Now
 			delete(e.migrations, id)
 		}
 	}
 }
 
-func (e *Executor) driveMigration(t *migration, h *placementv1.Migration) {
-	if e.lost(&t.inquiry, movePatience) {
-		e.again(&t.inquiry, 0)
+func (e *Executor) driveMigration(t *migration, mig *placementv1.Migration) {
+	if e.timedOut(&t.poller, migrationRequestTimeout) {
+		e.backOff(&t.poller, 0)
 	}
-	if !e.free(&t.inquiry, movePatience) || e.recordMoved(t, h) {
+	if !e.readyToSend(&t.poller, migrationRequestTimeout) || e.recordMoved(t, mig) {
 		return
 	}
-	if h.CancelReason == "" {
-		has, wants := placement.DestinationVoters(e.in.Map, h)
-		t.reach(e.in.Now, uint64(has), t.reached[1])
-		waits := has < wants && t.moved == nil && !begun(e.in.Map, h) && (has < enough || e.in.Now-t.progressed < growPatience)
-		if waits && h.Actor == "" && placement.BalanceOf(e.in.Map).PausedBy != "" {
+	if mig.CancelReason == "" {
+		has, wants := placement.DestinationVoters(e.in.Map, mig)
+		t.noteProgress(e.in.Now, uint64(has), t.reached[1])
+		waits := has < wants && t.status == nil && !hasMigratedNames(e.in.Map, mig) && (has < minDestinationVoters || e.in.Now-t.progressed < upReplicationTimeout)
+		if waits && mig.Actor == "" && placement.BalanceOf(e.in.Map).PausedBy != "" {
 			t.progressed, t.began = e.in.Now, e.in.Now
 		}
-		if e.hopeless(&t.inquiry) {
+		if e.cancelIfStalled(&t.poller) {
 			return
 		}
 		if waits {
 			// The planner's up-replicate rule adds the replicas.
-			e.tell(&t.inquiry, StepUpReplicate)
-			t.due = e.in.Now + pollSlow
+			e.reportStatus(&t.poller, StepUpReplicate)
+			t.due = e.in.Now + slowPollInterval
 			return
 		}
 	}
-	t.askedAt = e.in.Now
-	t.asked = e.effect(Effect{DriveMigration: &DriveMigration{Node: e.whom(&t.inquiry), Migration: h}})
-	e.wake(t.askedAt + movePatience)
+	t.sentAt = e.in.Now
+	t.inFlight = e.effect(Effect{DriveMigration: &DriveMigration{Node: e.pickNode(&t.poller), Migration: mig}})
+	e.wake(t.sentAt + migrationRequestTimeout)
 }
 
-// begun reports whether the map shows any of the migration's names at the destination. From then on, the
+// hasMigratedNames reports whether the map shows any of the migration's names at the destination. From then on, the
 // migration continues regardless of the destination's voter count.
-func begun(m *placementv1.Map, h *placementv1.Migration) bool {
-	come := placement.Selectors(placement.ShardByID(m, h.ToShard))
-	return slices.ContainsFunc(placement.DecodeSelectors(h.Names), func(s shard.Selector) bool { return slices.ContainsFunc(come, s.Overlaps) })
+func hasMigratedNames(m *placementv1.Map, mig *placementv1.Migration) bool {
+	destOwns := placement.Selectors(placement.ShardByID(m, mig.ToShard))
+	return slices.ContainsFunc(placement.DecodeSelectors(mig.Names), func(s shard.Selector) bool { return slices.ContainsFunc(destOwns, s.Overlaps) })
 }
 
-// reach resets the stall timer if either counter has changed.
-func (t *migration) reach(now time.Duration, voters, names uint64) {
+// noteProgress resets the stall timer if either counter has changed.
+func (t *migration) noteProgress(now time.Duration, voters, names uint64) {
 	if r := [2]uint64{voters, names}; r != t.reached {
 		t.reached, t.progressed = r, now
 	}
 }
 
-func (e *Executor) migrationAnswered(t *migration, a Answer) {
+func (e *Executor) handleMigrationResponse(t *migration, a Answer) {
 	if a.Err != "" || a.Moved == nil {
-		e.again(&t.inquiry, a.Leader)
+		e.backOff(&t.poller, a.Leader)
 		return
 	}
-	if t.moved == nil {
+	if t.status == nil {
 		t.recorded = e.in.Now // so that a short migration needs only one record
 	}
-	t.asked, t.failures, t.moved, t.leader = 0, 0, a.Moved, a.Moved.Leader
-	t.reach(e.in.Now, t.reached[0], a.Moved.Moved)
+	t.inFlight, t.failures, t.status, t.leader = 0, 0, a.Moved, a.Moved.Leader
+	t.noteProgress(e.in.Now, t.reached[0], a.Moved.Moved)
 	switch {
 	case a.Moved.Over:
 		t.due = e.in.Now
 	case a.Moved.Waits != "":
-		t.due = e.in.Now + pollSlow
-		e.tell(&t.inquiry, StepBlocked+": "+a.Moved.Waits)
+		t.due = e.in.Now + slowPollInterval
+		e.reportStatus(&t.poller, StepBlocked+": "+a.Moved.Waits)
 	default:
-		t.due = e.in.Now + pollMove
+		t.due = e.in.Now + migrationPollInterval
 	}
 }
 
 // recordMoved proposes the source's progress to the map when due, and reports whether the source has
 // finished.
-func (e *Executor) recordMoved(t *migration, h *placementv1.Migration) bool {
-	if t.moved == nil {
+func (e *Executor) recordMoved(t *migration, mig *placementv1.Migration) bool {
+	if t.status == nil {
 		return false
 	}
 	if _, proposed := e.proposals[t.record]; proposed {
-		return t.moved.Over
+		return t.status.Over
 	}
-	news, all := unrecorded(e.in.Map, h, t.moved.Names)
-	if !t.moved.Over && (len(news) == 0 || e.in.Now < t.recorded+recordEvery) {
+	batch, all := unrecorded(e.in.Map, mig, t.status.Names)
+	if !t.status.Over && (len(batch) == 0 || e.in.Now < t.recorded+recordInterval) {
 		return false
 	}
-	c := placement.RecordMigration{Migration: h.Id, Moved: news, Over: t.moved.Over && all}
+	c := placement.RecordMigration{Migration: mig.Id, Moved: batch, Over: t.status.Over && all}
 	t.recorded = e.in.Now
 	t.record = e.propose(c, proposal{shard: t.shard})
 	if c.Over {
-		t.due = e.in.Now + pollSlow
-		e.reportEnd(&t.inquiry, h.CancelReason)
+		t.due = e.in.Now + slowPollInterval
+		e.reportEnd(&t.poller, mig.CancelReason)
 	}
-	return t.moved.Over
+	return t.status.Over
 }
 
 // unrecorded returns as many migrated but unrecorded selectors as fit in one command, and whether those are
 // all.
-func unrecorded(m *placementv1.Map, h *placementv1.Migration, moved []*placementv1.Selector) (news []shard.Selector, all bool) {
-	come := placement.Selectors(placement.ShardByID(m, h.ToShard))
-	news = slices.DeleteFunc(placement.DecodeSelectors(moved), func(s shard.Selector) bool { return shard.Covers(come, s) })
-	n := placement.Portion(news)
-	return news[:n], n == len(news)
+func unrecorded(m *placementv1.Map, mig *placementv1.Migration, moved []*placementv1.Selector) (batch []shard.Selector, all bool) {
+	destOwns := placement.Selectors(placement.ShardByID(m, mig.ToShard))
+	batch = slices.DeleteFunc(placement.DecodeSelectors(moved), func(s shard.Selector) bool { return shard.Covers(destOwns, s) })
+	n := placement.FitInCommand(batch)
+	return batch[:n], n == len(batch)
 }

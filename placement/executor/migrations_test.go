@@ -12,13 +12,13 @@ import (
 	"github.com/mortise-lock/mortise/shard"
 )
 
-// mover runs an executor against a fake source leader that migrates an eighth of the names per second.
-type mover struct {
-	t       *testing.T
-	machine *placement.Machine
-	e       *Executor
-	now     time.Duration
-	answers []Answer
+// migrationHarness runs an executor against a fake source leader that migrates an eighth of the names per second.
+type migrationHarness struct {
+	t         *testing.T
+	machine   *placement.Machine
+	e         *Executor
+	now       time.Duration
+	responses []Answer
 
 	leader uint64
 	left   int // eighths
@@ -26,12 +26,12 @@ type mover struct {
 	// lose is the number of requests still to drop.
 	lose  int
 	waits string
-	asked []time.Duration
+	polls []time.Duration
 	// records holds the times of the executor's proposals.
 	records []time.Duration
 }
 
-func newMover(t *testing.T) *mover {
+func newMigrationHarness(t *testing.T) *migrationHarness {
 	var infos []placement.NodeInfo
 	for i := range 3 {
 		infos = append(infos, placement.NodeInfo{Name: fmt.Sprint("n", i+1), Address: fmt.Sprintf("n%d:1", i+1), Region: "eu"})
@@ -44,12 +44,12 @@ func newMover(t *testing.T) *mover {
 	if err != nil {
 		t.Fatal(err)
 	}
-	w := &mover{t: t, machine: machine, e: New(), leader: 2, left: 8}
+	w := &migrationHarness{t: t, machine: machine, e: New(), leader: 2, left: 8}
 	w.apply(placement.BeginMigration{Kind: placementv1.MigrationKind_MIGRATION_KIND_SPLIT, From: 1, Names: placement.Selectors(m.Shards[1]), Founder: 1, By: "ann"})
 	return w
 }
 
-func (w *mover) apply(c placement.Command) {
+func (w *migrationHarness) apply(c placement.Command) {
 	w.t.Helper()
 	if res, err := w.machine.Apply(w.machine.Applied()+1, 1, placement.EncodeCommand(c)); err != nil || res.Rejected != nil {
 		w.t.Fatalf("%T%+v: %v %v", c, c, err, res.Rejected)
@@ -57,32 +57,32 @@ func (w *mover) apply(c placement.Command) {
 }
 
 // grow gives the new shard its replicas.
-func (w *mover) grow() {
+func (w *migrationHarness) grow() {
 	w.apply(placement.BeginMove{Shard: 3, Join: []uint64{2, 3}, By: "ann"})
 	w.apply(placement.EndMove{Operator: 2})
 }
 
 // run advances time by d and replaces the executor at intervals of change, unless that is 0.
-func (w *mover) run(d, change time.Duration) {
+func (w *migrationHarness) run(d, change time.Duration) {
 	w.t.Helper()
 	began := w.now
 	for w.now < began+d && len(w.machine.Map().Migrations) > 0 {
 		if change > 0 && (w.now-began)/change != (w.now-began-50*time.Millisecond)/change {
-			w.e, w.answers = New(), nil
+			w.e, w.responses = New(), nil
 		}
-		out := w.e.Step(Input{Now: w.now, Map: w.machine.Map(), Loads: load.NewTracker(0), Answers: w.answers})
-		w.answers = nil
+		out := w.e.Step(Input{Now: w.now, Map: w.machine.Map(), Loads: load.NewTracker(0), Answers: w.responses})
+		w.responses = nil
 		for _, f := range out.Effects {
 			switch {
 			case f.DriveMigration != nil:
-				if a, ok := w.moveNames(f.DriveMigration); ok {
+				if a, ok := w.driveMigration(f.DriveMigration); ok {
 					a.ID = f.ID
-					w.answers = append(w.answers, a)
+					w.responses = append(w.responses, a)
 				}
 			case f.Propose != nil:
 				w.apply(f.Propose)
 				w.records = append(w.records, w.now)
-				w.answers = append(w.answers, Answer{ID: f.ID})
+				w.responses = append(w.responses, Answer{ID: f.ID})
 			default:
 				w.t.Fatalf("unexpected: %+v", f)
 			}
@@ -91,7 +91,7 @@ func (w *mover) run(d, change time.Duration) {
 	}
 }
 
-func (w *mover) moveNames(q *DriveMigration) (Answer, bool) {
+func (w *migrationHarness) driveMigration(q *DriveMigration) (Answer, bool) {
 	if w.lose > 0 {
 		w.lose--
 		return Answer{}, false
@@ -99,10 +99,10 @@ func (w *mover) moveNames(q *DriveMigration) (Answer, bool) {
 	if q.Node != w.leader {
 		return Answer{Err: "not the leader", Leader: w.leader}, true
 	}
-	if len(w.asked) == 0 {
+	if len(w.polls) == 0 {
 		w.since = w.now
 	}
-	w.asked = append(w.asked, w.now)
+	w.polls = append(w.polls, w.now)
 	all := placement.DecodeSelectors(q.Migration.Names)[0]
 	if q.Migration.CancelReason == "" && w.waits == "" {
 		w.left = min(w.left, max(0, 8-int((w.now-w.since)/time.Second)))
@@ -123,11 +123,11 @@ func (w *mover) moveNames(q *DriveMigration) (Answer, bool) {
 func TestMigration(t *testing.T) {
 	for _, change := range []time.Duration{0, 300 * time.Millisecond, 2500 * time.Millisecond} {
 		t.Run(fmt.Sprint("new driver every ", change), func(t *testing.T) {
-			w := newMover(t)
+			w := newMigrationHarness(t)
 			names := w.machine.Map().Migrations[0].Names
 			w.run(5*time.Second, change)
-			if len(w.asked) > 0 {
-				t.Fatalf("source polled at %v, before the destination had replicas", w.asked)
+			if len(w.polls) > 0 {
+				t.Fatalf("source polled at %v, before the destination had replicas", w.polls)
 			}
 			w.grow()
 			w.lose = 1
@@ -139,9 +139,9 @@ func TestMigration(t *testing.T) {
 			if len(m.Shards[1].Owns) != 0 || !shard.Covers(placement.Selectors(m.Shards[3]), placement.DecodeSelectors(names)[0]) {
 				t.Errorf("got %v, want shard 3 to own all names of shard 1", m.Shards)
 			}
-			for i := 1; i < len(w.asked); i++ {
-				if w.asked[i]-w.asked[i-1] > 2*time.Second {
-					t.Errorf("source polled at %v, want gaps of at most 2s", w.asked)
+			for i := 1; i < len(w.polls); i++ {
+				if w.polls[i]-w.polls[i-1] > 2*time.Second {
+					t.Errorf("source polled at %v, want gaps of at most 2s", w.polls)
 				}
 			}
 			if n := len(w.records); change == 0 && (n < 3 || n > 5) {
@@ -151,18 +151,18 @@ func TestMigration(t *testing.T) {
 	}
 }
 
-// TestMigrationCalledOff checks that the source must confirm even an early cancellation, and that migrated
+// TestMigrationCanceled checks that the source must confirm even an early cancellation, and that migrated
 // names stay at the destination.
-func TestMigrationCalledOff(t *testing.T) {
-	w := newMover(t)
+func TestMigrationCanceled(t *testing.T) {
+	w := newMigrationHarness(t)
 	w.run(3*time.Second, 0)
 	w.apply(placement.CancelOperator{Operator: 1, Reason: "why"})
 	w.run(5*time.Second, 0)
-	if m := w.machine.Map(); len(m.Migrations) > 0 || len(w.asked) != 1 || len(m.Shards) != 3 {
-		t.Errorf("early cancellation: got polls at %v and map %v, want one poll and no new shard", w.asked, m)
+	if m := w.machine.Map(); len(m.Migrations) > 0 || len(w.polls) != 1 || len(m.Shards) != 3 {
+		t.Errorf("early cancellation: got polls at %v and map %v, want one poll and no new shard", w.polls, m)
 	}
 
-	w = newMover(t)
+	w = newMigrationHarness(t)
 	w.grow()
 	w.run(4*time.Second, 0)
 	w.apply(placement.CancelOperator{Operator: 1, Reason: "why"})
@@ -172,20 +172,20 @@ func TestMigrationCalledOff(t *testing.T) {
 	}
 }
 
-// TestMigrationGetsNowhere checks that a stalled migration reports why it is blocked and is canceled only
+// TestMigrationStalls checks that a stalled migration reports why it is blocked and is canceled only
 // after StallTimeout.
-func TestMigrationGetsNowhere(t *testing.T) {
+func TestMigrationStalls(t *testing.T) {
 	for _, grown := range []bool{false, true} {
-		w := newMover(t)
+		w := newMigrationHarness(t)
 		if grown {
 			w.grow()
 			w.waits = "no response"
 		}
-		w.run(CatchUpStall-time.Second, 0)
-		h := w.machine.Map().Migrations[0]
-		if p := w.e.MigrationProgress(w.machine.Map(), h); h.CancelReason != "" || p.Step != map[bool]string{
+		w.run(StallTimeout-time.Second, 0)
+		mig := w.machine.Map().Migrations[0]
+		if p := w.e.MigrationProgress(w.machine.Map(), mig); mig.CancelReason != "" || p.Step != map[bool]string{
 			false: StepUpReplicate + ": shard 3 has 1 of 3", true: StepBlocked + ": no response"}[grown] {
-			t.Errorf("before the timeout: got %v, %+v; want a blocked, uncanceled migration", h, p)
+			t.Errorf("before the timeout: got %v, %+v; want a blocked, uncanceled migration", mig, p)
 		}
 		w.run(10*time.Second, 0)
 		if m := w.machine.Map(); len(m.Migrations) > 0 {
@@ -196,22 +196,22 @@ func TestMigrationGetsNowhere(t *testing.T) {
 
 // TestLongRecords checks that progress too large for one command is split over several.
 func TestLongRecords(t *testing.T) {
-	w := newMover(t)
+	w := newMigrationHarness(t)
 	var moved []shard.Selector
 	for i := range 3 * placement.MaxSelectors {
 		first := uint64(i) << 20
 		moved = append(moved, shard.Selector{HashFirst: first, HashLast: first + 1})
 	}
 	m := w.machine.Map()
-	news, all := unrecorded(m, m.Migrations[0], placement.EncodeSelectors(moved))
-	if all || len(news) != placement.MaxSelectors {
-		t.Errorf("%d selectors, all %v", len(news), all)
+	batch, all := unrecorded(m, m.Migrations[0], placement.EncodeSelectors(moved))
+	if all || len(batch) != placement.MaxSelectors {
+		t.Errorf("%d selectors, all %v", len(batch), all)
 	}
-	c := placement.EncodeCommand(placement.RecordMigration{Migration: 1, Moved: news})
+	c := placement.EncodeCommand(placement.RecordMigration{Migration: 1, Moved: batch})
 	if _, err := placement.DecodeCommand(c); err != nil {
 		t.Error(err)
 	}
-	if news, all = unrecorded(m, m.Migrations[0], placement.EncodeSelectors(slices.Clone(moved[:3]))); !all || len(news) != 3 {
-		t.Errorf("%v, all %v", news, all)
+	if batch, all = unrecorded(m, m.Migrations[0], placement.EncodeSelectors(slices.Clone(moved[:3]))); !all || len(batch) != 3 {
+		t.Errorf("%v, all %v", batch, all)
 	}
 }

@@ -6,34 +6,34 @@ import (
 	"github.com/mortise-lock/mortise/placement"
 )
 
-// inquiry is the state shared by membership tasks and migrations for finding a shard's leader and polling it
+// poller is the state shared by membership tasks and migrations for finding a shard's leader and polling it
 // with retries.
-type inquiry struct {
+type poller struct {
 	shard uint32
 	// operator is the ID of the operator or migration, or 0 if there is none.
 	operator uint64
 	// began and progressed are the times of the start and of the latest progress.
 	began, progressed time.Duration
 
-	// asked is the ID of the effect in flight, or 0. sentAt is when the latest one was issued.
-	asked   uint64
-	askedAt time.Duration
+	// inFlight is the ID of the effect in flight, or 0. sentAt is when the latest one was issued.
+	inFlight uint64
+	sentAt   time.Duration
 	// leader is the presumed leader's node, or 0. failures counts consecutive failed requests, and due is the
 	// earliest time for the next request.
 	leader   uint64
 	failures int
 	due      time.Duration
-	// turn is the round-robin index used while the leader is unknown. It is separate from failures because
+	// nextReplica is the round-robin index used while the leader is unknown. It is separate from failures because
 	// stale leader hints also cause failures, so indexing by that count could skip some replicas forever.
-	turn int
-	// told is the last status emitted as an event.
-	told string
+	nextReplica int
+	// lastStatus is the last status emitted as an event.
+	lastStatus string
 }
 
-// free reports whether no request is in flight and the backoff has elapsed. Otherwise it schedules a wake-up.
-func (e *Executor) free(q *inquiry, patience time.Duration) bool {
-	if q.asked != 0 {
-		e.wake(q.askedAt + patience)
+// readyToSend reports whether no request is in flight and the backoff has elapsed. Otherwise it schedules a wake-up.
+func (e *Executor) readyToSend(q *poller, timeout time.Duration) bool {
+	if q.inFlight != 0 {
+		e.wake(q.sentAt + timeout)
 		return false
 	}
 	if e.in.Now < q.due {
@@ -43,13 +43,13 @@ func (e *Executor) free(q *inquiry, patience time.Duration) bool {
 	return true
 }
 
-// lost reports whether the request in flight has timed out.
-func (e *Executor) lost(q *inquiry, patience time.Duration) bool {
-	return q.asked != 0 && e.in.Now >= q.askedAt+patience
+// timedOut reports whether the request in flight has timed out.
+func (e *Executor) timedOut(q *poller, timeout time.Duration) bool {
+	return q.inFlight != 0 && e.in.Now >= q.sentAt+timeout
 }
 
-// whom returns the node to send the next request to.
-func (e *Executor) whom(q *inquiry) uint64 {
+// pickNode returns the node to send the next request to.
+func (e *Executor) pickNode(q *poller) uint64 {
 	node := q.leader
 	if node == 0 && q.failures == 0 {
 		node = e.in.Loads.Shard(q.shard).Leader
@@ -57,50 +57,50 @@ func (e *Executor) whom(q *inquiry) uint64 {
 	if node == 0 {
 		// Any replica can supply a leader hint.
 		replicas := placement.ShardByID(e.in.Map, q.shard).Replicas
-		node = replicas[q.turn%len(replicas)].Node
-		q.turn++
+		node = replicas[q.nextReplica%len(replicas)].Node
+		q.nextReplica++
 	}
 	return node
 }
 
-// again schedules a retry with exponential backoff, with a lower cap if there is a leader hint.
-func (e *Executor) again(q *inquiry, leader uint64) {
-	most := backOffMax
+// backOff schedules a retry with exponential backoff, with a lower cap if there is a leader hint.
+func (e *Executor) backOff(q *poller, leader uint64) {
+	limit := maxBackoff
 	if leader != 0 {
-		most = pollSlow
+		limit = slowPollInterval
 	}
-	q.due = e.in.Now + min(pollFast<<min(q.failures, 10), most)
+	q.due = e.in.Now + min(fastPollInterval<<min(q.failures, 10), limit)
 	q.failures++
-	q.asked, q.leader = 0, leader
+	q.inFlight, q.leader = 0, leader
 	e.wake(q.due)
 }
 
-// hopeless proposes to cancel an operator or migration that has stalled or timed out, and reports whether it
+// cancelIfStalled proposes to cancel an operator or migration that has stalled or timed out, and reports whether it
 // did.
-func (e *Executor) hopeless(q *inquiry) bool {
+func (e *Executor) cancelIfStalled(q *poller) bool {
 	if e.proposing(q.shard) {
 		return false
 	}
 	reason := ""
 	switch {
-	case e.in.Now-q.progressed >= CatchUpStall:
-		reason = placement.CancelStalled.With("no progress for %s", CatchUpStall)
-	case e.in.Now-q.began >= CatchUpLimit:
-		reason = placement.CancelTimeout.With("not done within %s", CatchUpLimit)
+	case e.in.Now-q.progressed >= StallTimeout:
+		reason = placement.CancelStalled.With("no progress for %s", StallTimeout)
+	case e.in.Now-q.began >= OperatorTimeout:
+		reason = placement.CancelTimeout.With("not done within %s", OperatorTimeout)
 	default:
 		return false
 	}
-	if with := reason + " (" + q.told + ")"; q.told != "" && placement.CheckAuthor("", with) == nil {
+	if with := reason + " (" + q.lastStatus + ")"; q.lastStatus != "" && placement.CheckAuthor("", with) == nil {
 		reason = with
 	}
 	e.event(q.shard, q.operator, "canceling: %s", reason)
 	e.propose(placement.CancelOperator{Operator: q.operator, Reason: reason}, proposal{shard: q.shard})
-	q.due = e.in.Now + pollFast
+	q.due = e.in.Now + fastPollInterval
 	return true
 }
 
 // reportEnd emits the final event of an operator or migration.
-func (e *Executor) reportEnd(q *inquiry, cancelReason string) {
+func (e *Executor) reportEnd(q *poller, cancelReason string) {
 	if cancelReason != "" {
 		e.event(q.shard, q.operator, "canceled: %s", cancelReason)
 	} else {
@@ -108,10 +108,10 @@ func (e *Executor) reportEnd(q *inquiry, cancelReason string) {
 	}
 }
 
-// tell emits text as an event unless it repeats the previous status.
-func (e *Executor) tell(q *inquiry, text string) {
-	if text != "" && text != q.told {
+// reportStatus emits text as an event unless it repeats the previous status.
+func (e *Executor) reportStatus(q *poller, text string) {
+	if text != "" && text != q.lastStatus {
 		e.event(q.shard, q.operator, "%s", text)
 	}
-	q.told = text
+	q.lastStatus = text
 }

@@ -55,8 +55,8 @@ func (e *Executor) Progress(m *placementv1.Map, o *placementv1.Operator) Progres
 	switch {
 	case t == nil || t.operator != o.Id:
 		return Progress{Step: StepPending}
-	case t.heir != 0:
-		return Progress{Step: StepTransferLeader + ": to " + placement.NodeName(m, t.heir)}
+	case t.transferee != 0:
+		return Progress{Step: StepTransferLeader + ": to " + placement.NodeName(m, t.transferee)}
 	case t.group == nil && t.failures > 0:
 		return Progress{Step: StepRetryLeader}
 	case t.group == nil:
@@ -68,22 +68,22 @@ func (e *Executor) Progress(m *placementv1.Map, o *placementv1.Operator) Progres
 			p.Match, p.Lag = r.Match, r.Lag
 		}
 	}
-	if b := placement.BalanceOf(m); o.Actor == "" && o.CancelReason == "" && b.PausedBy != "" && !committed(o, t.group) {
+	if b := placement.BalanceOf(m); o.Actor == "" && o.CancelReason == "" && b.PausedBy != "" && !votersChanged(o, t.group) {
 		p.Step = StepPaused + ": paused by " + b.PausedBy
 		return p
 	}
-	switch n := next(t.group, destination(placement.ShardByID(m, t.shard), o, t.group)); {
+	switch n := nextStep(t.group, targetConfigOf(placement.ShardByID(m, t.shard), o, t.group)); {
 	case t.group.Joint:
 		p.Step = StepChangeVoters
 	case n.transfer:
 		p.Step = StepTransferLeader
-	case n.waits != "":
-		p.Step = n.waits
+	case n.blocked != "":
+		p.Step = n.blocked
 	case n.done:
 		p.Step = StepFinish
-	case len(n.wish) > len(t.group.Members):
+	case len(n.members) > len(t.group.Members):
 		p.Step = StepAddLearners
-	case len(n.wish) < len(t.group.Members):
+	case len(n.members) < len(t.group.Members):
 		p.Step = StepRemoveReplicas
 	default:
 		p.Step = StepChangeVoters
@@ -92,32 +92,32 @@ func (e *Executor) Progress(m *placementv1.Map, o *placementv1.Operator) Progres
 }
 
 // MigrationProgress returns the status of migration h of m.
-func (e *Executor) MigrationProgress(m *placementv1.Map, h *placementv1.Migration) Progress {
-	t := e.migrations[h.Id]
+func (e *Executor) MigrationProgress(m *placementv1.Map, mig *placementv1.Migration) Progress {
+	t := e.migrations[mig.Id]
 	if t == nil {
 		return Progress{Step: StepPending}
 	}
 	var p Progress
-	if t.moved != nil {
-		p.Moved, p.Found = t.moved.Moved, t.moved.Found
+	if t.status != nil {
+		p.Moved, p.Found = t.status.Moved, t.status.Found
 	}
-	has, wants := placement.DestinationVoters(m, h)
-	grows := h.CancelReason == "" && t.moved == nil && has < wants && !begun(m, h)
+	has, wants := placement.DestinationVoters(m, mig)
+	grows := mig.CancelReason == "" && t.status == nil && has < wants && !hasMigratedNames(m, mig)
 	switch b := placement.BalanceOf(m); {
-	case t.moved != nil && t.moved.Over:
+	case t.status != nil && t.status.Over:
 		p.Step = StepFinish
-	case grows && h.Actor == "" && b.PausedBy != "":
+	case grows && mig.Actor == "" && b.PausedBy != "":
 		p.Step = StepPaused + ": paused by " + b.PausedBy
 	case grows:
-		p.Step = fmt.Sprintf("%s: shard %d has %d of %d", StepUpReplicate, h.ToShard, has, wants)
+		p.Step = fmt.Sprintf("%s: shard %d has %d of %d", StepUpReplicate, mig.ToShard, has, wants)
 	case t.failures > 0:
 		p.Step = StepRetryLeader
-	case h.CancelReason != "":
+	case mig.CancelReason != "":
 		p.Step = StepCancel
-	case t.moved == nil:
+	case t.status == nil:
 		p.Step = StepQueryLeader
-	case t.moved.Waits != "":
-		p.Step = StepBlocked + ": " + t.moved.Waits
+	case t.status.Waits != "":
+		p.Step = StepBlocked + ": " + t.status.Waits
 	default:
 		p.Step = StepMigrate
 	}

@@ -22,10 +22,10 @@ func (e *Executor) beginTransfer(t planner.Transfer) {
 	e.event(t.Shard, 0, "transferring leadership from %s to %s (%s)", placement.NodeName(e.in.Map, t.From), placement.NodeName(e.in.Map, t.To), t.Why)
 	id := e.effect(Effect{Transfer: &Transfer{Node: t.From, Shard: t.Shard, To: t.To}})
 	e.transfers = append(e.transfers, &transfer{Transfer: t, id: id, at: e.in.Now})
-	e.balanced(t.Shard, t.Why)
+	e.startCooldown(t.Shard, t.Why)
 }
 
-func (e *Executor) transferAnswered(t *transfer, a Answer) {
+func (e *Executor) handleTransferResponse(t *transfer, a Answer) {
 	if a.Err != "" {
 		e.transferFailed(t, a.Err)
 		return
@@ -35,7 +35,7 @@ func (e *Executor) transferAnswered(t *transfer, a Answer) {
 
 func (e *Executor) transferFailed(t *transfer, reason string) {
 	e.event(t.Shard, 0, "leadership transfer to %s failed: %s", placement.NodeName(e.in.Map, t.To), reason)
-	e.memory.Failed[planner.Target{Shard: t.Shard, Node: t.To}] = e.in.Now
+	e.history.LastFailed[planner.Target{Shard: t.Shard, Node: t.To}] = e.in.Now
 	e.transfers = slices.DeleteFunc(e.transfers, func(o *transfer) bool { return o == t })
 }
 
@@ -44,7 +44,7 @@ func (e *Executor) driveTransfers() {
 		switch {
 		case !t.done && e.in.Now-t.at >= AnswerTimeout:
 			e.transferFailed(t, "timed out")
-		case t.done && (e.in.Loads.Shard(t.Shard).Leader == t.To || e.in.Now-t.at >= arrival):
+		case t.done && (e.in.Loads.Shard(t.Shard).Leader == t.To || e.in.Now-t.at >= transferReportTimeout):
 			e.transfers = slices.DeleteFunc(e.transfers, func(o *transfer) bool { return o == t })
 		}
 	}

@@ -16,7 +16,7 @@ type Node struct {
 	Ever  bool
 	// Since is the time of the first report after the node's latest restart or outage. Probation is how long
 	// it must stay up from then on to take part in balancing; it doubles each time the node flaps.
-	Since, Trust time.Duration
+	Since, Probation time.Duration
 	// MapGeneration and NotReady come from the latest report.
 	MapGeneration uint64
 	NotReady      string
@@ -54,8 +54,8 @@ const OverloadCooldown = 30 * time.Second
 // MinProbation and MaxProbation bound Node.Probation. It is reset to the minimum if the node stayed up for
 // ten times its probation.
 const (
-	MinTrust = time.Minute
-	MaxTrust = time.Hour
+	MinProbation = time.Minute
+	MaxProbation = time.Hour
 )
 
 // Tracker aggregates reports. Create it with NewTracker. It is not safe for concurrent use.
@@ -82,11 +82,11 @@ type shard struct {
 	Shard
 	averages averages
 	// last and histogram are the baseline for the next report from the same term and process.
-	last      Counters
-	histogram []uint64
-	process   uint64
-	clock     time.Duration
-	spread    [Buckets]float64
+	last        Counters
+	histogram   []uint64
+	process     uint64
+	clock       time.Duration
+	bucketRates [Buckets]float64
 	// report is the sequence number of the latest report that listed the shard.
 	report uint64
 }
@@ -118,7 +118,7 @@ func (t *Tracker) Shard(id uint32) Shard {
 // Histogram returns the shard's acquires/s by hash bucket, averaged with the Slow time constant.
 func (t *Tracker) Histogram(id uint32) [Buckets]float64 {
 	if s := t.shards[id]; s != nil {
-		return s.spread
+		return s.bucketRates
 	}
 	return [Buckets]float64{}
 }
@@ -164,10 +164,10 @@ func (t *Tracker) Add(now time.Duration, r Report) {
 		}
 	}
 	if !same || now-n.Heard >= Absence {
-		if n.Ever && n.Heard-n.Since < 10*n.Trust {
-			n.Trust = min(2*n.Trust, MaxTrust)
+		if n.Ever && n.Heard-n.Since < 10*n.Probation {
+			n.Probation = min(2*n.Probation, MaxProbation)
 		} else {
-			n.Trust = MinTrust
+			n.Probation = MinProbation
 		}
 		n.Since = now
 	}
@@ -221,12 +221,12 @@ func (t *Tracker) addShard(now time.Duration, r *Report, sr *ShardReport) bool {
 
 func (s *shard) addHistogram(h []uint64, interval time.Duration) {
 	keep := math.Exp(-float64(interval) / float64(Slow))
-	for i := range s.spread {
+	for i := range s.bucketRates {
 		rate := 0.0
 		if len(h) == Buckets && len(s.histogram) == Buckets && h[i] >= s.histogram[i] {
 			rate = float64(h[i]-s.histogram[i]) / interval.Seconds()
 		}
-		s.spread[i] = s.spread[i]*keep + rate*(1-keep)
+		s.bucketRates[i] = s.bucketRates[i]*keep + rate*(1-keep)
 	}
 }
 
@@ -241,8 +241,8 @@ func (t *Tracker) Callers(now time.Duration, m *placementv1.Map) ([]locality.Tra
 			continue
 		}
 		sources = append(sources, locality.Source{Region: x.Region, Report: n.callers})
-		for region, trip := range n.distances {
-			distances.Add(region, x.Region, trip)
+		for region, rtt := range n.distances {
+			distances.Add(region, x.Region, rtt)
 		}
 	}
 	return locality.Gather(sources), distances

@@ -53,19 +53,19 @@ func TestAverages(t *testing.T) {
 	}
 	now += Absence
 	run(time.Second, 100)
-	if got := tr.Node(1); got.Since != now || got.Trust != MinTrust {
+	if got := tr.Node(1); got.Since != now || got.Probation != MinProbation {
 		t.Errorf("after one outage: got %+v, want MinProbation", got)
 	}
 	now += Absence
 	run(time.Second, 100)
-	if got := tr.Node(1); got.Trust != 2*MinTrust {
+	if got := tr.Node(1); got.Probation != 2*MinProbation {
 		t.Errorf("after flapping: got %+v, want a doubled probation", got)
 	}
 }
 
-// TestNothingInvented checks that lost, late and duplicate reports, leader changes, restarts and counter
+// TestUnreliableReportsDoNotInflateLoad checks that lost, late and duplicate reports, leader changes, restarts and counter
 // resets do not inflate a steady load.
-func TestNothingInvented(t *testing.T) {
+func TestUnreliableReportsDoNotInflateLoad(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		const rate = 1000
 		tr := NewTracker(0)
@@ -139,8 +139,8 @@ func TestLeadershipEnds(t *testing.T) {
 	}
 }
 
-// TestCallersOfSilentNodes checks that a node's traffic and RTTs are ignored once it is down.
-func TestCallersOfSilentNodes(t *testing.T) {
+// TestDownNodeTrafficExpires checks that a node's traffic and RTTs are ignored once it is down.
+func TestDownNodeTrafficExpires(t *testing.T) {
 	tr := NewTracker(0)
 	m := &placementv1.Map{Nodes: []*placementv1.Node{{Id: 1, Region: "eu"}, {Id: 2, Region: "us"}}}
 	for i, node := range []uint64{1, 2} {

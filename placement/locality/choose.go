@@ -16,11 +16,11 @@ const (
 // Chooser selects the home regions of automatic pins. The zero value is ready for use. It is not safe for
 // concurrent use.
 type Chooser struct {
-	pins map[string]*watched
+	pins map[string]*pinState
 }
 
-// watched is the Chooser's record of one pin.
-type watched struct {
+// pinState is the Chooser's record of one pin.
+type pinState struct {
 	home string
 	// since is when the current home was first observed.
 	since time.Duration
@@ -32,7 +32,7 @@ type watched struct {
 // again from the start.
 func (c *Chooser) Choose(now time.Duration, p Picture) (due []Suggestion) {
 	pins, known := NewPins(p.Pins), c.pins
-	c.pins = make(map[string]*watched, len(p.Pins))
+	c.pins = make(map[string]*pinState, len(p.Pins))
 	traffic := make(map[string][]*Traffic)
 	for i := range p.Traffic {
 		t := &p.Traffic[i]
@@ -43,7 +43,7 @@ func (c *Chooser) Choose(now time.Duration, p Picture) (due []Suggestion) {
 	for _, pin := range p.Pins {
 		w := known[pin.Prefix]
 		if w == nil || w.home != pin.Region {
-			w = &watched{home: pin.Region, since: now, better: make(map[string]time.Duration)}
+			w = &pinState{home: pin.Region, since: now, better: make(map[string]time.Duration)}
 		}
 		c.pins[pin.Prefix] = w
 		var best *Suggestion

@@ -21,10 +21,10 @@ type cluster struct {
 func (c *cluster) run(d time.Duration, callers string) (moves []Suggestion) {
 	for end := c.now + d; c.now < end; {
 		c.now += 10 * time.Second
-		p := world()
+		p := threeRegions()
 		p.Pins = append([]*placementv1.Pin{{Region: "eu"}, {Prefix: "a/", Region: c.home, Automatic: c.auto}}, c.more...)
 		if callers != "" {
-			p.ask("a/", c.home, callers)
+			p.addTraffic("a/", c.home, callers)
 		}
 		for _, s := range c.Choose(c.now, p) {
 			c.home = s.To
@@ -61,7 +61,7 @@ func TestChooser(t *testing.T) {
 	if got := c.run(2*minute, "eu 100"); len(got) != 1 || got[0].To != "eu" {
 		t.Fatalf("got %v, want one move to eu", got)
 	}
-	for name, callers := range map[string]string{"less than a third": "eu 75, us 100", "nobody gains": "eu 100"} {
+	for name, callers := range map[string]string{"less than a third": "eu 75, us 100", "no gain": "eu 100"} {
 		if got := c.run(3*Rest, callers); got != nil {
 			t.Errorf("%s: %v", name, got)
 		}
@@ -76,8 +76,8 @@ func TestChooser(t *testing.T) {
 	}
 }
 
-// TestChooserIsCalm checks that no traffic pattern moves a pin twice within the cooldown.
-func TestChooserIsCalm(t *testing.T) {
+// TestChooserCooldown checks that no traffic pattern moves a pin twice within the cooldown.
+func TestChooserCooldown(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		c := cluster{home: "eu", auto: true}
 		last := time.Duration(0)

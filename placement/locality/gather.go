@@ -31,13 +31,13 @@ type Caller struct {
 	Took        Took
 }
 
-// sure returns the lower bound of the rate (C2).
-func (c *Caller) sure() float64 { return max(c.Rate-c.Error, 0) }
+// minRate returns the lower bound of the rate (C2).
+func (c *Caller) minRate() float64 { return max(c.Rate-c.Error, 0) }
 
-// sum returns the lower bound of the prefix's total rate.
-func (t *Traffic) sum() (rate float64) {
+// minRate returns the lower bound of the prefix's total rate.
+func (t *Traffic) minRate() (rate float64) {
 	for i := range t.From {
-		rate += t.From[i].sure()
+		rate += t.From[i].minRate()
 	}
 	return rate
 }
@@ -83,8 +83,8 @@ func Gather(sources []Source) []Traffic {
 			byPrefix[at.prefix] = t
 		}
 		// A node that did not list the pair may have seen up to its lowest listed count.
-		elsewhere := max(missing-p.listed, 0)
-		p.Rate, p.Error = p.Rate+elsewhere, p.Error+elsewhere
+		unlisted := max(missing-p.listed, 0)
+		p.Rate, p.Error = p.Rate+unlisted, p.Error+unlisted
 		t.From = append(t.From, p.Caller)
 	}
 	most := make(map[string]float64)
@@ -100,7 +100,7 @@ func Gather(sources []Source) []Traffic {
 		out = append(out, *t)
 	}
 	slices.SortFunc(out, func(a, b Traffic) int {
-		return cmp.Or(cmp.Compare(b.sum(), a.sum()), strings.Compare(a.Prefix, b.Prefix))
+		return cmp.Or(cmp.Compare(b.minRate(), a.minRate()), strings.Compare(a.Prefix, b.Prefix))
 	})
 	return out[:min(len(out), Most)]
 }

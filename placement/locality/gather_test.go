@@ -29,7 +29,7 @@ func TestGather(t *testing.T) {
 			t.Fatalf("%d prefixes", len(got))
 		}
 		for i, x := range got {
-			if i > 0 && x.sum() > got[i-1].sum() {
+			if i > 0 && x.minRate() > got[i-1].minRate() {
 				t.Fatal("not in order")
 			}
 			for _, c := range x.From {
@@ -52,7 +52,7 @@ func TestRegionOfNames(t *testing.T) {
 	}
 }
 
-func TestDistances(t *testing.T) {
+func TestRTTs(t *testing.T) {
 	d := make(Distances)
 	d.Add("us", "eu", 90*time.Millisecond)
 	d.Add("eu", "us", 80*time.Millisecond)

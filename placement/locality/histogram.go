@@ -17,26 +17,26 @@ type Took struct {
 	Sum time.Duration
 }
 
-// shortest is log2 of the first bucket's upper bound in µs.
-const shortest = 8
+// minExponent is log2 of the first bucket's upper bound in µs.
+const minExponent = 8
 
 // BucketOf returns the index in Counts for d.
 func BucketOf(d time.Duration) int {
 	us := uint64(max(d, 0) / time.Microsecond)
-	if us < 1<<shortest {
+	if us < 1<<minExponent {
 		return 0
 	}
 	n := bits.Len64(us) - 1 // the exponent; the next two bits select the quarter
-	return min(1+4*(n-shortest)+int(us>>(n-2)&3), Buckets-1)
+	return min(1+4*(n-minExponent)+int(us>>(n-2)&3), Buckets-1)
 }
 
-// from returns the lower bound of a bucket.
-func from(bucket int) time.Duration {
+// bucketStart returns the lower bound of a bucket.
+func bucketStart(bucket int) time.Duration {
 	if bucket == 0 {
 		return 0
 	}
 	doubling, quarter := (bucket-1)/4, (bucket-1)%4
-	return time.Duration(4+quarter) << (doubling + shortest - 2) * time.Microsecond
+	return time.Duration(4+quarter) << (doubling + minExponent - 2) * time.Microsecond
 }
 
 // TookOf decodes a histogram from its counts, which may omit trailing zeros, and its sum in µs.
@@ -84,8 +84,8 @@ func (t *Took) Quantile(q float64) time.Duration {
 			continue
 		}
 		if rank <= float64(n) {
-			begin := from(i)
-			return begin + time.Duration(rank/float64(n)*float64(from(i+1)-begin))
+			begin := bucketStart(i)
+			return begin + time.Duration(rank/float64(n)*float64(bucketStart(i+1)-begin))
 		}
 		rank -= float64(n)
 	}

@@ -11,19 +11,19 @@ import (
 // use.
 type Pins struct {
 	pins []*placementv1.Pin
-	// within holds, for each pin, the index of the longest pin that is a proper prefix of it, or -1.
-	within []int
+	// parent holds, for each pin, the index of the longest pin that is a proper prefix of it, or -1.
+	parent []int
 }
 
 // NewPins indexes the pins of a map, which must be sorted by prefix.
 func NewPins(pins []*placementv1.Pin) *Pins {
-	p := &Pins{pins: pins, within: make([]int, len(pins))}
+	p := &Pins{pins: pins, parent: make([]int, len(pins))}
 	for i := range pins {
 		j := i - 1
 		for j >= 0 && !strings.HasPrefix(pins[i].Prefix, pins[j].Prefix) {
-			j = p.within[j]
+			j = p.parent[j]
 		}
-		p.within[i] = j
+		p.parent[i] = j
 	}
 	return p
 }
@@ -34,7 +34,7 @@ func (p *Pins) Of(name string) *placementv1.Pin {
 	// therefore the last pin <= name or one of its ancestors.
 	i := sort.Search(len(p.pins), func(i int) bool { return p.pins[i].Prefix > name }) - 1
 	for i >= 0 && !strings.HasPrefix(name, p.pins[i].Prefix) {
-		i = p.within[i]
+		i = p.parent[i]
 	}
 	if i < 0 {
 		return nil

@@ -32,12 +32,12 @@ type Suggestion struct {
 
 // Thresholds for a suggestion. A smaller gain is indistinguishable from queueing noise.
 const (
-	suggestGain  = 2 * time.Millisecond
-	suggestShare = 0.1
-	// leastRate is the lowest rate, in acquires/s, that is considered significant.
-	leastRate = 0.1
-	// mostUnknown bounds the fraction of acquires with an unknown RTT (C3).
-	mostUnknown = 0.1
+	minSuggestGain  = 2 * time.Millisecond
+	minSuggestShare = 0.1
+	// minSuggestRate is the lowest rate, in acquires/s, that is considered significant.
+	minSuggestRate = 0.1
+	// maxUnknownShare bounds the fraction of acquires with an unknown RTT (C3).
+	maxUnknownShare = 0.1
 )
 
 // gains reports whether mean latency would drop by at least the given duration and fraction.
@@ -53,31 +53,31 @@ func (s *Suggestion) total() float64 { return (s.Faster + s.Slower) * float64(s.
 // data.
 func (p *Picture) compare(prefix, from, to string, traffic []*Traffic) (Suggestion, bool) {
 	s := Suggestion{Prefix: prefix, From: from, To: to}
-	known, unknown, now, then := 0., 0., 0., 0.
+	known, unknown, current, projected := 0., 0., 0., 0.
 	for _, t := range traffic {
 		for i := range t.From {
 			c := &t.From[i]
-			rate := c.sure()
-			was, ok := p.Distances.Between(c.Region, from)
-			will, too := p.Distances.Between(c.Region, to)
-			if !ok || !too {
+			rate := c.minRate()
+			oldRTT, ok := p.Distances.Between(c.Region, from)
+			newRTT, newOK := p.Distances.Between(c.Region, to)
+			if !ok || !newOK {
 				unknown += rate
 				continue
 			}
 			// A move changes only the RTT component of the latency.
-			took := max(c.Took.Mean(), was)
-			known, now, then = known+rate, now+rate*float64(took), then+rate*float64(took-was+will)
-			if will < was {
+			latency := max(c.Took.Mean(), oldRTT)
+			known, current, projected = known+rate, current+rate*float64(latency), projected+rate*float64(latency-oldRTT+newRTT)
+			if newRTT < oldRTT {
 				s.Faster += rate
 			} else {
 				s.Slower += rate
 			}
 		}
 	}
-	if known < leastRate || unknown > mostUnknown*(known+unknown) {
+	if known < minSuggestRate || unknown > maxUnknownShare*(known+unknown) {
 		return s, false
 	}
-	s.Now, s.Then = time.Duration(now/known), time.Duration(then/known)
+	s.Now, s.Then = time.Duration(current/known), time.Duration(projected/known)
 	return s, true
 }
 
@@ -93,7 +93,7 @@ func (g *group) choose(p *Picture) {
 	g.best = nil
 	for _, region := range p.Regions {
 		s, ok := p.compare(g.prefix, g.home, region, g.traffic)
-		if ok && region != g.home && s.gains(suggestGain, suggestShare) && (g.best == nil || s.total() > g.best.total()) {
+		if ok && region != g.home && s.gains(minSuggestGain, minSuggestShare) && (g.best == nil || s.total() > g.best.total()) {
 			g.best = &s
 		}
 	}
@@ -158,25 +158,25 @@ func Suggest(p Picture) []Suggestion {
 
 // Text describes the suggestion for admins.
 func (s *Suggestion) Text() string {
-	what := "names that begin with " + s.Prefix
+	subject := "names that begin with " + s.Prefix
 	if s.Prefix == "" {
-		what = "names without a pin of their own"
+		subject = "names without a pin of their own"
 	}
-	return fmt.Sprintf("%s are closer to their callers in %s than in %s: %s", what, s.To, s.From, s.Effect())
+	return fmt.Sprintf("%s are closer to their callers in %s than in %s: %s", subject, s.To, s.From, s.Effect())
 }
 
 // Effect describes the expected change in latency.
 func (s *Suggestion) Effect() string {
 	text := fmt.Sprintf("mean acquire latency would be %s ms instead of %s ms; %s acquires/s become faster",
-		number(s.Then.Seconds()*1e3), number(s.Now.Seconds()*1e3), number(s.Faster))
+		formatNumber(s.Then.Seconds()*1e3), formatNumber(s.Now.Seconds()*1e3), formatNumber(s.Faster))
 	if s.Slower > 0 {
-		text += fmt.Sprintf(", %s/s slower", number(s.Slower))
+		text += fmt.Sprintf(", %s/s slower", formatNumber(s.Slower))
 	}
 	return text
 }
 
-// number formats x with one decimal below 10 and none above.
-func number(x float64) string {
+// formatNumber formats x with one decimal below 10 and none above.
+func formatNumber(x float64) string {
 	if x < 9.95 {
 		return fmt.Sprintf("%.1f", x)
 	}

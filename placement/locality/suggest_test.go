@@ -10,8 +10,8 @@ import (
 	"pgregory.net/rapid"
 )
 
-// world has three regions: eu and us 80 ms apart, ap 200 ms from eu and 130 from us.
-func world() Picture {
+// threeRegions has three regions: eu and us 80 ms apart, ap 200 ms from eu and 130 from us.
+func threeRegions() Picture {
 	d := make(Distances)
 	d.Add("eu", "us", 80*time.Millisecond)
 	d.Add("eu", "ap", 200*time.Millisecond)
@@ -19,14 +19,14 @@ func world() Picture {
 	return Picture{Regions: []string{"ap", "eu", "us"}, Distances: d, Pins: []*placementv1.Pin{{Region: "eu"}}}
 }
 
-// ask adds traffic, given as "region rate, region rate", on a prefix served in home.
-func (p *Picture) ask(prefix, home, callers string) {
+// addTraffic adds traffic, given as "region rate, region rate", on a prefix served in home.
+func (p *Picture) addTraffic(prefix, home, callers string) {
 	t := Traffic{Prefix: prefix, Region: home}
 	for s := range strings.SplitSeq(callers, ", ") {
 		c := Caller{}
 		fmt.Sscan(s, &c.Region, &c.Rate)
-		way, _ := p.Distances.Between(c.Region, home)
-		c.Took.Note(way+2*time.Millisecond, 100)
+		rtt, _ := p.Distances.Between(c.Region, home)
+		c.Took.Note(rtt+2*time.Millisecond, 100)
 		t.From = append(t.From, c)
 	}
 	p.Traffic = append(p.Traffic, t)
@@ -53,12 +53,12 @@ func TestSuggest(t *testing.T) {
 		{"many callers with unknown RTT", nil, [][3]string{{"a/", "eu", "us 100, mars 50"}}, ""},
 		{"few callers with unknown RTT", nil, [][3]string{{"a/", "eu", "us 100, mars 5"}}, "a/>us"},
 	} {
-		p := world()
+		p := threeRegions()
 		if c.pins != nil {
 			p.Pins = c.pins
 		}
 		for _, x := range c.traffic {
-			p.ask(x[0], x[1], x[2])
+			p.addTraffic(x[0], x[1], x[2])
 		}
 		var got []string
 		for _, s := range Suggest(p) {
@@ -70,9 +70,9 @@ func TestSuggest(t *testing.T) {
 	}
 }
 
-func TestSuggestionInWords(t *testing.T) {
-	p := world()
-	p.ask("orders/", "eu", "eu 12, us 288")
+func TestSuggestionText(t *testing.T) {
+	p := threeRegions()
+	p.addTraffic("orders/", "eu", "eu 12, us 288")
 	got := Suggest(p)
 	if len(got) != 1 {
 		t.Fatalf("got %v", got)
@@ -83,11 +83,11 @@ func TestSuggestionInWords(t *testing.T) {
 	}
 }
 
-// TestSuggestionsSettle checks that each suggestion reduces mean latency and that applying them converges.
-func TestSuggestionsSettle(t *testing.T) {
+// TestSuggestionsConverge checks that each suggestion reduces mean latency and that applying them converges.
+func TestSuggestionsConverge(t *testing.T) {
 	regions := rapid.SampledFrom([]string{"ap", "eu", "us"})
 	rapid.Check(t, func(t *rapid.T) {
-		p := world()
+		p := threeRegions()
 		p.Pins = pinsOf(rapid.SliceOfN(names, 0, 4).Draw(t, "pins")...)
 		for _, pin := range p.Pins {
 			pin.Region = regions.Draw(t, "home")
@@ -98,7 +98,7 @@ func TestSuggestionsSettle(t *testing.T) {
 			if prefix := pins.Prefix(name); !seen[prefix] {
 				seen[prefix] = true
 				callers[prefix] = fmt.Sprintf("%s %d", regions.Draw(t, "from"), rapid.IntRange(1, 100).Draw(t, "rate"))
-				p.ask(prefix, pins.Of(prefix).Region, callers[prefix])
+				p.addTraffic(prefix, pins.Of(prefix).Region, callers[prefix])
 			}
 		}
 		for round := 0; ; round++ {
@@ -129,7 +129,7 @@ func TestSuggestionsSettle(t *testing.T) {
 			was := p.Traffic
 			p.Traffic = nil
 			for _, x := range was {
-				p.ask(x.Prefix, pins.Of(x.Prefix).Region, callers[x.Prefix])
+				p.addTraffic(x.Prefix, pins.Of(x.Prefix).Region, callers[x.Prefix])
 			}
 		}
 	})

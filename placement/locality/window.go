@@ -33,19 +33,19 @@ type Window struct {
 	half   time.Duration
 	began  time.Duration
 	counts *sketch.Window
-	// took holds a histogram per pair. It is pruned when it reaches twice the sketch's capacity.
-	took map[string]*halves
+	// latencies holds a histogram per pair. It is pruned when it reaches twice the sketch's capacity.
+	latencies map[string]*halves
 }
 
 // halves holds the histograms of the current and the previous half-window.
 type halves struct {
-	half     int64 // sequence number of the current half-window
-	now, old Took
+	half              int64 // sequence number of the current half-window
+	current, previous Took
 }
 
 // NewWindow returns a window of the given positive length. Times may come from any monotonic clock.
 func NewWindow(length, now time.Duration) *Window {
-	return &Window{half: length / 2, began: now, counts: sketch.NewWindow(length, Most, now), took: make(map[string]*halves)}
+	return &Window{half: length / 2, began: now, counts: sketch.NewWindow(length, Most, now), latencies: make(map[string]*halves)}
 }
 
 // separator cannot occur in a lock name or region.
@@ -55,16 +55,16 @@ const separator = "\x00"
 func (w *Window) Add(now time.Duration, prefix, region string, took *Took) {
 	pair := prefix + separator + region
 	w.counts.Add(now, pair, took.Total())
-	h := w.took[pair]
+	h := w.latencies[pair]
 	if h == nil {
-		if len(w.took) >= 2*Most {
-			w.tidy(now)
+		if len(w.latencies) >= 2*Most {
+			w.prune(now)
 		}
 		h = &halves{half: w.halfAt(now)}
-		w.took[pair] = h
+		w.latencies[pair] = h
 	}
 	h.slide(w.halfAt(now))
-	h.now.Add(took)
+	h.current.Add(took)
 }
 
 func (w *Window) halfAt(now time.Duration) int64 { return int64((now - w.began) / w.half) }
@@ -74,22 +74,22 @@ func (h *halves) slide(half int64) {
 	case half == h.half:
 		return
 	case half == h.half+1:
-		h.old = h.now
+		h.previous = h.current
 	default:
-		h.old = Took{} // the previous half-window was empty
+		h.previous = Took{} // the previous half-window was empty
 	}
-	h.half, h.now = half, Took{}
+	h.half, h.current = half, Took{}
 }
 
-// tidy drops the histograms of pairs that the sketch has evicted.
-func (w *Window) tidy(now time.Duration) {
+// prune drops the histograms of pairs that the sketch has evicted.
+func (w *Window) prune(now time.Duration) {
 	listed := make(map[string]*halves, 2*Most)
 	for _, it := range w.counts.Recent(now).Top(Most) {
-		if h := w.took[it.Name]; h != nil {
+		if h := w.latencies[it.Name]; h != nil {
 			listed[it.Name] = h
 		}
 	}
-	w.took = listed
+	w.latencies = listed
 }
 
 // Report returns the counts in the window that ends at now.
@@ -99,10 +99,10 @@ func (w *Window) Report(now time.Duration) Report {
 	for _, it := range top {
 		prefix, region, _ := strings.Cut(it.Name, separator)
 		c := Count{Prefix: prefix, Region: region, Acquires: it.Count, Error: it.Error}
-		if h := w.took[it.Name]; h != nil {
+		if h := w.latencies[it.Name]; h != nil {
 			h.slide(w.halfAt(now))
-			c.Took = h.now
-			c.Took.Add(&h.old)
+			c.Took = h.current
+			c.Took.Add(&h.previous)
 		}
 		r.Counts = append(r.Counts, c)
 	}

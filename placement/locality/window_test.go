@@ -9,13 +9,13 @@ import (
 	"pgregory.net/rapid"
 )
 
-// TestTook checks bucket boundaries, encoding, and that quantiles are accurate to about 10%.
-func TestTook(t *testing.T) {
+// TestHistogram checks bucket boundaries, encoding, and that quantiles are accurate to about 10%.
+func TestHistogram(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		d := time.Duration(math.Exp(rapid.Float64Range(0, math.Log(30e9)).Draw(t, "log")))
 		i := BucketOf(d)
-		if d < from(i) || i < Buckets-1 && d >= from(i+1)+time.Microsecond {
-			t.Fatalf("%v is in bucket %d, from %v to %v", d, i, from(i), from(i+1))
+		if d < bucketStart(i) || i < Buckets-1 && d >= bucketStart(i+1)+time.Microsecond {
+			t.Fatalf("%v is in bucket %d, from %v to %v", d, i, bucketStart(i), bucketStart(i+1))
 		}
 		var k Took
 		k.Note(d.Truncate(time.Microsecond), 3)
@@ -72,8 +72,8 @@ func TestWindow(t *testing.T) {
 				}
 			}
 			r := w.Report(now)
-			if len(r.Counts) > Most || len(w.took) > 2*Most || r.Window > length {
-				t.Fatalf("%d pairs are reported for %v, %d remembered", len(r.Counts), r.Window, len(w.took))
+			if len(r.Counts) > Most || len(w.latencies) > 2*Most || r.Window > length {
+				t.Fatalf("%d pairs are reported for %v, %d remembered", len(r.Counts), r.Window, len(w.latencies))
 			}
 			for _, c := range r.Counts {
 				pair := c.Prefix + c.Region

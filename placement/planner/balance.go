@@ -7,17 +7,17 @@ import (
 	"slices"
 )
 
-// level holds the mean and the lowest node load of a region.
-type level struct {
+// regionLoad holds the mean and the lowest node load of a region.
+type regionLoad struct {
 	mean   scores
 	lowest scores
 }
 
-// levels returns the load statistics of each region's steady nodes.
-func (b *board) levels(of func(*node) scores) map[string]level {
-	levels, count := make(map[string]level), make(map[string]float64)
-	for i := range b.nodes {
-		n := &b.nodes[i]
+// regionLoads returns the load statistics of each region's steady nodes.
+func (ps *planState) regionLoads(of func(*node) scores) map[string]regionLoad {
+	levels, count := make(map[string]regionLoad), make(map[string]float64)
+	for i := range ps.nodes {
+		n := &ps.nodes[i]
 		if !n.steady {
 			continue
 		}
@@ -42,18 +42,18 @@ func above(s, mean scores, by float64) bool { return mean.times(1 + by).isBelow(
 
 func below(s, mean scores, by float64) bool { return s.isBelow(mean.times(1 - by)) }
 
-// helps reports whether moving work leaves the target clearly below the source's previous load. The margin
+// improvesBalance reports whether moving work leaves the target clearly below the source's previous load. The margin
 // provides hysteresis: the reverse move never qualifies, nor does a move that would only swap the imbalance.
-func helps(from, to, work, mean scores, tolerance float64) bool {
+func improvesBalance(from, to, work, mean scores, tolerance float64) bool {
 	clear := func(from, to, work, mean float64) bool { return to+work+mean*tolerance/2+work/4 <= from }
 	return clear(from.fast, to.fast, work.fast, mean.fast) && clear(from.slow, to.slow, work.slow, mean.slow) &&
 		clear(from.long, to.long, work.long, mean.long)
 }
 
-// due reports whether either node is outside the tolerance around the mean. Once rebalancing of the source
+// imbalanced reports whether either node is outside the tolerance around the mean. Once rebalancing of the source
 // has started, the tolerance is halved.
-func due(from, to, mean scores, tolerance float64, far bool) bool {
-	if far {
+func imbalanced(from, to, mean scores, tolerance float64, started bool) bool {
+	if started {
 		tolerance /= 2
 	}
 	return above(from, mean, tolerance) || below(to, mean, tolerance)
@@ -61,44 +61,44 @@ func due(from, to, mean scores, tolerance float64, far bool) bool {
 
 func percent(s, mean scores) int { return int(100 * s.slow / mean.slow) }
 
-// why explains a balancing change by its effect on both nodes' load.
-func why(leaders bool, from, to *node, mean, work scores) Why {
-	f := &Forecast{Leaders: leaders, From: from.Id, To: to.Id}
+// explainBalance explains a balancing change by its effect on both nodes' load.
+func explainBalance(leaders bool, from, to *node, mean, work scores) Why {
+	f := &Influence{Leaders: leaders, From: from.Id, To: to.Id}
 	a, b := f.of(from), f.of(to)
 	return Why{
 		Reason: fmt.Sprintf("%s has above-average %s", from.Name, f.metric()),
 		Effect: fmt.Sprintf("%s goes from %d%% to %d%% of the region average, %s from %d%% to %d%%",
 			from.Name, percent(a, mean), percent(a.minus(work), mean), to.Name, percent(b, mean), percent(b.plus(work), mean)),
-		Forecast: f,
+		Influence: f,
 	}
 }
 
-// fullest returns the indexes of the steady nodes above their region's mean, in descending order of load.
-func (b *board) fullest(levels map[string]level, of func(*node) scores) []int {
+// mostLoaded returns the indexes of the steady nodes above their region's mean, in descending order of load.
+func (ps *planState) mostLoaded(levels map[string]regionLoad, of func(*node) scores) []int {
 	var full []int
-	for i := range b.nodes {
-		if n := &b.nodes[i]; n.steady && above(of(n), levels[n.Region].mean, 0) {
+	for i := range ps.nodes {
+		if n := &ps.nodes[i]; n.steady && above(of(n), levels[n.Region].mean, 0) {
 			full = append(full, i)
 		}
 	}
-	slices.SortStableFunc(full, func(i, j int) int { return cmp.Compare(of(&b.nodes[j]).slow, of(&b.nodes[i]).slow) })
+	slices.SortStableFunc(full, func(i, j int) int { return cmp.Compare(of(&ps.nodes[j]).slow, of(&ps.nodes[i]).slow) })
 	return full
 }
 
 // movable returns the shards in list that could narrow a load gap between two nodes, those closest to gap/2
 // first. Shards below a quarter of the average weight are skipped, because moving them achieves little.
-func (b *board) movable(list []int, gap float64, weight func(*shard) float64, suits func(*shard) bool) []int {
+func (ps *planState) movable(list []int, gap float64, weight func(*shard) float64, filter func(*shard) bool) []int {
 	total, fit := 0.0, make([]int, 0, len(list))
 	for _, j := range list {
-		total += weight(&b.shards[j])
+		total += weight(&ps.shards[j])
 	}
 	for _, j := range list {
-		if s := &b.shards[j]; !s.busy && weight(s) < gap && 4*weight(s)*float64(len(list)) >= total && suits(s) {
+		if s := &ps.shards[j]; !s.busy && weight(s) < gap && 4*weight(s)*float64(len(list)) >= total && filter(s) {
 			fit = append(fit, j)
 		}
 	}
 	slices.SortStableFunc(fit, func(i, j int) int {
-		return cmp.Compare(math.Abs(weight(&b.shards[i])-gap/2), math.Abs(weight(&b.shards[j])-gap/2))
+		return cmp.Compare(math.Abs(weight(&ps.shards[i])-gap/2), math.Abs(weight(&ps.shards[j])-gap/2))
 	})
 	return fit
 }

@@ -12,7 +12,7 @@ import (
 
 // uniform returns a cluster with two million holds and 28,000 acquires/s, spread evenly over its lock shards.
 func uniform(nodes, shards int) cluster {
-	rate := func(s uint32) float64 { return 28_000 / float64(shards) * truth(s != 0) }
+	rate := func(s uint32) float64 { return 28_000 / float64(shards) * indicator(s != 0) }
 	return cluster{nodes: nodes, shards: shards, holds: uint64(2_000_000 / shards), rate: rate,
 		heat: func(s uint32) (float64, float64, float64) { return rate(s), 0, 0 }}
 }
@@ -22,7 +22,7 @@ func TestUniformLoadChangesNothing(t *testing.T) {
 		for _, shards := range []int{placement.DefaultShards(make([]placement.NodeInfo, nodes)), 16} {
 			// No node is steady yet at 20 s.
 			for _, age := range []time.Duration{20 * time.Second, 3 * time.Minute} {
-				p := uniform(nodes, shards).picture(t, age)
+				p := uniform(nodes, shards).state(t, age)
 				if plan := Make(p); len(plan.Migrations)+len(plan.Transfers) > 0 {
 					t.Errorf("%d nodes, %d shards, after %v:\n%s", nodes, shards, age, plan.Describe(p.Map))
 				}
@@ -38,7 +38,7 @@ func TestRestartCausesNoSplit(t *testing.T) {
 			c := uniform(5, shards)
 			c.silent = silent
 			c.lead = func(s *placementv1.Shard) uint64 { return min(4, placement.PreferredLeader(s)) }
-			p := c.picture(t, 2*time.Minute)
+			p := c.state(t, 2*time.Minute)
 			if plan := Make(p); len(plan.Migrations) > 0 {
 				t.Errorf("%d shards, down %v:\n%s", shards, silent, plan.Describe(p.Map))
 			}
@@ -48,12 +48,12 @@ func TestRestartCausesNoSplit(t *testing.T) {
 
 func TestLargeShardsSplitOneAtATime(t *testing.T) {
 	c := cluster{nodes: 3, shards: 3, holds: 1_000_001}
-	p := c.picture(t, time.Minute)
+	p := c.state(t, time.Minute)
 	plan := Make(p)
 	if len(plan.Migrations) != 1 || plan.Migrations[0].Rule != "large-shard" {
 		t.Fatalf("want one split for size, got:\n%s", plan.Describe(p.Map))
 	}
-	p = c.picture(t, time.Minute, plan.Migrations[0].BeginMigration)
+	p = c.state(t, time.Minute, plan.Migrations[0].BeginMigration)
 	if plan := Make(p); len(plan.Migrations) > 0 {
 		t.Errorf("second split while one is in flight:\n%s", plan.Describe(p.Map))
 	}
@@ -77,7 +77,7 @@ func TestOverloadPausesOptionalChanges(t *testing.T) {
 	} {
 		c.overloaded = map[uint64]time.Duration{2: end, 3: end}
 		for _, after := range []time.Duration{0, load.OverloadCooldown / 2, load.OverloadCooldown} {
-			p := c.picture(t, end+after, c.commands...)
+			p := c.state(t, end+after, c.commands...)
 			plan, want := Make(p), after < load.OverloadCooldown
 			paused, text := len(plan.Migrations)+len(plan.Moves)+len(plan.Transfers) == 0, plan.Describe(p.Map)
 			if paused != want || strings.Contains(text, "overloaded") != want {

@@ -10,28 +10,28 @@ import (
 // acquires that queue. Those weigh more because each costs a log entry, a queue slot and a notification, and
 // because a contended lock is granted only tens of times a second however many clients wait.
 const (
-	// Settle is how long a shard is not split or merged after a migration, so that its averages can adapt.
-	Settle = 2 * time.Minute
-	// ColdFor is how long a shard created for a migration must be cold before it is merged back.
-	ColdFor = 10 * time.Minute
+	// MigrationCooldown is how long a shard is not split or merged after a migration, so that its averages can adapt.
+	MigrationCooldown = 2 * time.Minute
+	// MergeDelay is how long a shard created for a migration must be cold before it is merged back.
+	MergeDelay = 10 * time.Minute
 
 	waitWeight = 20
-	// hot is the lowest heat at which a name is isolated: 500 acquires/s, or 24 that queue. Below that,
+	// hotThreshold is the lowest heat at which a name is isolated: 500 acquires/s, or 24 that queue. Below that,
 	// another Raft group costs more than it saves.
-	hot = 500
+	hotThreshold = 500
 	// hotShare is the fraction of the region's mean heat per node that a hot shard must also reach.
 	// Leadership transfers can balance smaller shards.
 	hotShare = 0.5
-	// cold is the heat below which a shard may be merged. The wide gap to hotThreshold prevents oscillation.
-	cold = hot / 10
-	// lasting is the ratio of the slow to the fast average 17 s after load appears, and minObservation the
+	// coldThreshold is the heat below which a shard may be merged. The wide gap to hotThreshold prevents oscillation.
+	coldThreshold = hotThreshold / 10
+	// minSustainedRatio is the ratio of the slow to the fast average 17 s after load appears, and minObservation the
 	// time that both must cover. Shorter bursts do not justify a migration.
-	lasting = 0.3
-	heard   = 15 * time.Second
-	// worth is the smallest fraction of a shard's load that justifies a migration.
-	worth = 0.1
-	// madePerNode bounds the shards created for migrations, per node in the region.
-	madePerNode = 16
+	minSustainedRatio = 0.3
+	minObservation    = 15 * time.Second
+	// minMigratedShare is the smallest fraction of a shard's load that justifies a migration.
+	minMigratedShare = 0.1
+	// maxAddedShardsPerNode bounds the shards created for migrations, per node in the region.
+	maxAddedShardsPerNode = 16
 	// minSplitHeat is the lowest heat at which a shard is split. One shard sustains about six times as much on two
 	// cores, and each half of a split shard batches less efficiently.
 	minSplitHeat = 2000
@@ -47,24 +47,24 @@ func (s *shard) heat() scores {
 }
 
 // heatByLeader returns the heat that each node leads, by index.
-func (b *board) heatByLeader() []scores {
-	shares := make([]scores, len(b.nodes))
-	for i := range b.shards {
-		if s := &b.shards[i]; s.leader >= 0 {
+func (ps *planState) heatByLeader() []scores {
+	shares := make([]scores, len(ps.nodes))
+	for i := range ps.shards {
+		if s := &ps.shards[i]; s.leader >= 0 {
 			shares[s.leader] = shares[s.leader].plus(s.heat())
 		}
 	}
 	return shares
 }
 
-// limits returns, by region, the heat above which a shard counts as hot.
-func (b *board) limits(shares []scores) map[string]scores {
+// heatLimits returns, by region, the heat above which a shard counts as hot.
+func (ps *planState) heatLimits(shares []scores) map[string]scores {
 	limits := make(map[string]scores)
-	for _, n := range b.nodes {
-		limits[n.Region] = scores{}.atLeast(hot)
+	for _, n := range ps.nodes {
+		limits[n.Region] = scores{}.atLeast(hotThreshold)
 	}
-	for region, l := range b.levels(func(n *node) scores { return shares[b.at[n.Id]] }) {
-		limits[region] = l.mean.times(hotShare).atLeast(hot)
+	for region, l := range ps.regionLoads(func(n *node) scores { return shares[ps.nodeIndex[n.Id]] }) {
+		limits[region] = l.mean.times(hotShare).atLeast(hotThreshold)
 	}
 	return limits
 }

@@ -7,22 +7,22 @@ import (
 // Balancing may have max(minTransferBudget, leaders/leadersPerTransfer) transfers in flight from a node, and
 // as many to it. Transfers move no data, so they do not count against the operator limit.
 const (
-	transferShare = 100
-	transferLeast = 4
+	leadersPerTransfer = 100
+	minTransferBudget  = 4
 )
 
-// heir returns the node index of the best next leader, or -1. It prefers eligible voters in the shard's
+// transferee returns the node index of the best next leader, or -1. It prefers eligible voters in the shard's
 // region, then the lowest leader load.
-func (b *board) heir(s *shard) int {
+func (ps *planState) transferee(s *shard) int {
 	best, away := -1, false
 	for _, r := range s.Replicas {
-		i := b.at[r.Node]
-		n := &b.nodes[i]
-		if i == s.leader || !b.mayLead(s, r, n) {
+		i := ps.nodeIndex[r.Node]
+		n := &ps.nodes[i]
+		if i == s.leader || !ps.mayLead(s, r, n) {
 			continue
 		}
 		far := n.Region != s.Region
-		if best < 0 || (away && !far) || (away == far && n.leading.slow < b.nodes[best].leading.slow) {
+		if best < 0 || (away && !far) || (away == far && n.leaderLoad.slow < ps.nodes[best].leaderLoad.slow) {
 			best, away = i, far
 		}
 	}
@@ -30,24 +30,24 @@ func (b *board) heir(s *shard) int {
 }
 
 // mayLead reports whether replica r on node n is an eligible transferee (B5).
-func (b *board) mayLead(s *shard, r *placementv1.Replica, n *node) bool {
-	return !r.Learner && n.ready && s.load.Fit(n.Id) && !b.avoids(s.Id, n.Id)
+func (ps *planState) mayLead(s *shard, r *placementv1.Replica, n *node) bool {
+	return !r.Learner && n.ready && s.load.Fit(n.Id) && !ps.recentlyFailed(s.Id, n.Id)
 }
 
 // transfer plans a leadership transfer to the node with index to and updates the node loads.
-func (b *board) transfer(s *shard, to int, why Why) {
-	why.Rule = b.rule
-	from := &b.nodes[s.leader]
-	b.plan.Transfers = append(b.plan.Transfers, Transfer{Shard: s.Id, From: from.Id, To: b.nodes[to].Id, Why: why})
-	from.leading = from.leading.minus(s.work)
-	b.nodes[to].leading = b.nodes[to].leading.plus(s.work)
+func (ps *planState) transfer(s *shard, to int, why Why) {
+	why.Rule = ps.rule
+	from := &ps.nodes[s.leader]
+	ps.plan.Transfers = append(ps.plan.Transfers, Transfer{Shard: s.Id, From: from.Id, To: ps.nodes[to].Id, Why: why})
+	from.leaderLoad = from.leaderLoad.minus(s.leaderLoad)
+	ps.nodes[to].leaderLoad = ps.nodes[to].leaderLoad.plus(s.leaderLoad)
 	s.leader, s.busy = to, true
 }
 
-// underWay counts the transfers in progress from and to each node.
-func (b *board) underWay() (from, to map[uint64]int) {
+// transfersInFlight counts the transfers in progress from and to each node.
+func (ps *planState) transfersInFlight() (from, to map[uint64]int) {
 	from, to = make(map[uint64]int), make(map[uint64]int)
-	for _, t := range b.Transfers {
+	for _, t := range ps.Transfers {
 		from[t.From]++
 		to[t.To]++
 	}

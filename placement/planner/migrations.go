@@ -40,37 +40,37 @@ func halve(owned []lock.Selector, rates [load.Buckets]float64) (upper []lock.Sel
 	return placement.SelectFrom(owned, min(last, load.BucketStart(first, last, cut))), lighter
 }
 
-// settles reports whether s is migrating or within MigrationCooldown of its last migration.
-func (b *board) settles(s *shard) bool {
-	at, ok := b.Handed[s.Id]
-	return s.handed || (ok && b.Now-at < Settle)
+// inMigrationCooldown reports whether s is migrating or within MigrationCooldown of its last migration.
+func (ps *planState) inMigrationCooldown(s *shard) bool {
+	at, ok := ps.LastMigrated[s.Id]
+	return s.migrating || (ok && ps.Now-at < MigrationCooldown)
 }
 
-// founder returns the node on which to bootstrap a shard split from s: its leader's if ready, otherwise
+// bootstrapNode returns the node on which to bootstrap a shard split from s: its leader's if ready, otherwise
 // another eligible voter's, or 0.
-func (b *board) founder(s *shard) uint64 {
-	if n := &b.nodes[s.leader]; n.ready {
+func (ps *planState) bootstrapNode(s *shard) uint64 {
+	if n := &ps.nodes[s.leader]; n.ready {
 		return n.Id
 	}
-	if to := b.heir(s); to >= 0 {
-		return b.nodes[to].Id
+	if to := ps.transferee(s); to >= 0 {
+		return ps.nodes[to].Id
 	}
 	return 0
 }
 
-// vacant returns a spare shard to receive names from s, or 0 if a new shard should be created. It returns
+// splitDestination returns a spare shard to receive names from s, or 0 if a new shard should be created. It returns
 // false if neither is possible.
-func (b *board) vacant(s *shard) (uint32, bool) {
+func (ps *planState) splitDestination(s *shard) (uint32, bool) {
 	made, nodes, dead := 0, 0, uint32(0)
-	for i := range b.shards {
-		o := &b.shards[i]
+	for i := range ps.shards {
+		o := &ps.shards[i]
 		if o.Id == 0 || o.Region != s.Region {
 			continue
 		}
 		if o.BootstrapReplica != 0 {
 			made++
 		}
-		if len(o.Owns) == 0 && !o.handed {
+		if len(o.Owns) == 0 && !o.migrating {
 			if o.leader >= 0 {
 				return o.Id, true
 			}
@@ -78,39 +78,39 @@ func (b *board) vacant(s *shard) (uint32, bool) {
 		}
 	}
 	if dead != 0 {
-		b.note("cannot split shard %d: spare shard %d has no leader", s.Id, dead)
+		ps.note("cannot split shard %d: spare shard %d has no leader", s.Id, dead)
 		return 0, false
 	}
-	for i := range b.nodes {
-		if b.nodes[i].Region == s.Region {
+	for i := range ps.nodes {
+		if ps.nodes[i].Region == s.Region {
 			nodes++
 		}
 	}
-	if made >= madePerNode*nodes {
-		b.note("cannot split shard %d: region %s has reached its limit with %d added shards; add nodes to raise it", s.Id, s.Region, made)
+	if made >= maxAddedShardsPerNode*nodes {
+		ps.note("cannot split shard %d: region %s has reached its limit with %d added shards; add nodes to raise it", s.Id, s.Region, made)
 		return 0, false
 	}
-	founder := b.founder(s)
-	if founder == 0 {
+	bootstrap := ps.bootstrapNode(s)
+	if bootstrap == 0 {
 		return 0, false
 	}
 	// Do not create a shard whose replicas cannot be placed: its migration would stall and be canceled.
-	o := &shard{Shard: &placementv1.Shard{Id: b.Map.NextShardId, Region: s.Region, Replicas: []*placementv1.Replica{{Node: founder}}}}
-	if _, ok := b.places(o, min(3, len(s.Replicas))); !ok {
-		b.note("cannot split shard %d: too few nodes are ready to host a new shard", s.Id)
+	o := &shard{Shard: &placementv1.Shard{Id: ps.Map.NextShardId, Region: s.Region, Replicas: []*placementv1.Replica{{Node: bootstrap}}}}
+	if _, ok := ps.pickTargets(o, min(3, len(s.Replicas))); !ok {
+		ps.note("cannot split shard %d: too few nodes are ready to host a new shard", s.Id)
 		return 0, false
 	}
 	return 0, true
 }
 
-// handOff plans a migration and marks both shards as migrating.
-func (b *board) handOff(s *shard, h placement.BeginMigration, why Why) {
-	why.Rule = b.rule
+// migrate plans a migration and marks both shards as migrating.
+func (ps *planState) migrate(s *shard, h placement.BeginMigration, why Why) {
+	why.Rule = ps.rule
 	h.Reason = why.short()
-	b.plan.Migrations = append(b.plan.Migrations, Migration{h, why})
-	s.handed = true
+	ps.plan.Migrations = append(ps.plan.Migrations, Migration{h, why})
+	s.migrating = true
 	if h.To != 0 {
-		b.shards[b.index(h.To)].handed = true
+		ps.shards[ps.index(h.To)].migrating = true
 	}
-	b.migrations++
+	ps.migrations++
 }

@@ -54,8 +54,8 @@ func TestHalve(t *testing.T) {
 	})
 }
 
-// TestHeat checks which load patterns on one shard cause a split, an isolation or no change.
-func TestHeat(t *testing.T) {
+// TestHotShard checks which load patterns on one shard cause a split, an isolation or no change.
+func TestHotShard(t *testing.T) {
 	const split, isolate = placementv1.MigrationKind_MIGRATION_KIND_SPLIT, placementv1.MigrationKind_MIGRATION_KIND_ISOLATE
 	for _, c := range []struct {
 		name                 string
@@ -81,7 +81,7 @@ func TestHeat(t *testing.T) {
 				}
 				return c.others, 0, 0
 			}}
-			p := cl.picture(t, 2*time.Minute)
+			p := cl.state(t, 2*time.Minute)
 			// Find a name that shard 4 owns.
 			r, err := placement.RouterFromMap(p.Map)
 			if err != nil {
@@ -108,7 +108,7 @@ func TestHeat(t *testing.T) {
 			if h := plan.Migrations[0]; c.want == isolate && (len(h.Names) != 1 || !h.Names[0].Contains(name) || h.Names[0].HashFirst != h.Names[0].HashLast) {
 				t.Errorf("isolated %+v", h.Names)
 			}
-			p.Handed = map[uint32]time.Duration{4: p.Now - Settle + time.Second}
+			p.LastMigrated = map[uint32]time.Duration{4: p.Now - MigrationCooldown + time.Second}
 			if again := Make(p); len(again.Migrations) > 0 {
 				t.Errorf("migration planned during the cooldown: %s", again.Describe(p.Map))
 			}
@@ -116,21 +116,21 @@ func TestHeat(t *testing.T) {
 	}
 }
 
-// TestFound checks that up-replication inherits the migration's actor, and continues during a pause only for
+// TestUpReplicate checks that up-replication inherits the migration's actor, and continues during a pause only for
 // an admin's migration.
-func TestFound(t *testing.T) {
+func TestUpReplicate(t *testing.T) {
 	c := cluster{nodes: 5, shards: 3}
-	m := c.picture(t, 0).Map
+	m := c.state(t, 0).Map
 	begin := placement.BeginMigration{Kind: placementv1.MigrationKind_MIGRATION_KIND_SPLIT, From: 1, Names: placement.Selectors(m.Shards[1]), Founder: m.Shards[1].Replicas[0].Node}
 	pause := placement.UpdateBalance{PausedBy: new("bob")}
 	for _, by := range []string{"", "ann"} {
 		begin.By = by
-		p := c.picture(t, time.Minute, begin)
+		p := c.state(t, time.Minute, begin)
 		plan := Make(p)
 		if len(plan.Moves) != 1 || plan.Moves[0].Shard != 4 || len(plan.Moves[0].Join) != 2 || plan.Moves[0].By != by {
 			t.Errorf("for %q: %s", by, plan.Describe(p.Map))
 		}
-		p = c.picture(t, time.Minute, begin, pause)
+		p = c.state(t, time.Minute, begin, pause)
 		if plan := Make(p); (len(plan.Moves) == 1) != (by == "ann") {
 			t.Errorf("for %q, paused: %s", by, plan.Describe(p.Map))
 		}
@@ -141,7 +141,7 @@ func TestFound(t *testing.T) {
 // origin has capacity.
 func TestMerge(t *testing.T) {
 	c := cluster{nodes: 3, shards: 3}
-	m := c.picture(t, 0).Map
+	m := c.state(t, 0).Map
 	upper := placement.SelectFrom(placement.Selectors(m.Shards[2]), math.MaxUint64/2)
 	made := []placement.Command{
 		placement.BeginMigration{Kind: placementv1.MigrationKind_MIGRATION_KIND_SPLIT, From: 2, Names: upper, Founder: m.Shards[2].Replicas[0].Node},
@@ -149,16 +149,16 @@ func TestMerge(t *testing.T) {
 		placement.EndMove{Operator: 2}, placement.RecordMigration{Migration: 1, Moved: upper, Over: true},
 	}
 	all := map[uint32]time.Duration{1: 0, 2: 0, 3: 0, 4: 0}
-	p := c.picture(t, ColdFor+time.Minute, made...)
+	p := c.state(t, MergeDelay+time.Minute, made...)
 	if plan := Make(p); len(plan.Migrations) > 0 {
 		t.Errorf("merged a shard not recorded as cold: %s", plan.Describe(p.Map))
 	}
 	for id := range all {
-		if Cold(placement.ShardByID(p.Map, id), p.Loads.Shard(id)) != (id == 4) {
+		if IsCold(placement.ShardByID(p.Map, id), p.Loads.Shard(id)) != (id == 4) {
 			t.Errorf("IsCold is wrong for shard %d; want true only for shard 4", id)
 		}
 	}
-	p.Cold = map[uint32]time.Duration{4: 0}
+	p.ColdSince = map[uint32]time.Duration{4: 0}
 	plan := Make(p)
 	if len(plan.Migrations) != 1 || plan.Migrations[0].From != 4 || plan.Migrations[0].To != 2 {
 		t.Fatalf("planned: %s", plan.Describe(p.Map))
@@ -170,15 +170,15 @@ func TestMerge(t *testing.T) {
 		"the result would be large": {nodes: 3, shards: 3, holds: 300_000},
 		"a node is overloaded":      {nodes: 3, shards: 3, overloaded: map[uint64]time.Duration{1: time.Hour}},
 	} {
-		p = c.picture(t, ColdFor+time.Minute, made...)
-		p.Cold = map[uint32]time.Duration{4: 0}
+		p = c.state(t, MergeDelay+time.Minute, made...)
+		p.ColdSince = map[uint32]time.Duration{4: 0}
 		if plan := Make(p); len(plan.Migrations) > 0 {
 			t.Errorf("merged although %s: %s", name, plan.Describe(p.Map))
 		}
 	}
-	c.heat = func(s uint32) (float64, float64, float64) { return 260 * truth(s != 4), 0, 0 }
-	p = c.picture(t, ColdFor+time.Minute, made...)
-	p.Cold = map[uint32]time.Duration{4: 0}
+	c.heat = func(s uint32) (float64, float64, float64) { return 260 * indicator(s != 4), 0, 0 }
+	p = c.state(t, MergeDelay+time.Minute, made...)
+	p.ColdSince = map[uint32]time.Duration{4: 0}
 	if plan := Make(p); len(plan.Migrations) > 0 {
 		t.Errorf("merged into a busy shard: %s", plan.Describe(p.Map))
 	}

@@ -12,44 +12,44 @@ import (
 
 // Timeouts and thresholds shared by the rules.
 const (
-	// Introduction is how long a new driver waits for every node's first report.
-	Introduction = time.Minute
-	// AwayFactor multiplies ReplaceAfter for a draining node, which is presumably under maintenance.
-	AwayFactor = 6
-	// Rest is the minimum time between balancing changes of a shard. For leadership, only earlier transfers
+	// FirstReportTimeout is how long a new driver waits for every node's first report.
+	FirstReportTimeout = time.Minute
+	// drainingGraceFactor multiplies ReplaceAfter for a draining node, which is presumably under maintenance.
+	drainingGraceFactor = 6
+	// BalanceCooldown is the minimum time between balancing changes of a shard. For leadership, only earlier transfers
 	// count, so that it can follow a replica to a new node.
-	Rest = 5 * time.Minute
-	// Avoid is how long a node is not chosen again for a shard after a failed move or transfer.
-	Avoid = 2 * time.Minute
+	BalanceCooldown = 5 * time.Minute
+	// FailureBackoff is how long a node is not chosen again for a shard after a failed move or transfer.
+	FailureBackoff = 2 * time.Minute
 
 	// leaderTolerance and replicaTolerance are the fractions by which a node's load may deviate from the
 	// mean. Replicas get more slack because they cost less to host and more to move.
 	leaderTolerance  = 0.15
 	replicaTolerance = 0.25
-	// idle is the base load of every shard, in commands/s.
-	idle = 10
+	// baseLoad is the base load of every shard, in commands/s.
+	baseLoad = 10
 )
 
-// Picture is the planner's complete input.
-type Picture struct {
+// ClusterState is the planner's complete input.
+type ClusterState struct {
 	// Now is the current time on the clock that Loads uses.
 	Now   time.Duration
 	Map   *placementv1.Map
 	Loads *load.Tracker
-	Memory
+	History
 }
 
-// Memory is the executor's record of recent changes, which the map does not hold. The planner only reads it.
-type Memory struct {
+// History is the executor's record of recent changes, which the map does not hold. The planner only reads it.
+type History struct {
 	// Transfers are the leadership transfers in flight.
 	Transfers []Transfer
 	// These hold, by shard, the times of the last balancing change, the last balancing leadership transfer
 	// and the end of the last migration.
-	Balanced, Led, Handed map[uint32]time.Duration
-	// Cold holds the time since when each cold shard has satisfied IsCold.
-	Cold map[uint32]time.Duration
-	// Failed is when a shard's move or transfer to a node last failed.
-	Failed map[Target]time.Duration
+	LastBalanced, LastTransferred, LastMigrated map[uint32]time.Duration
+	// ColdSince holds the time since when each cold shard has satisfied IsCold.
+	ColdSince map[uint32]time.Duration
+	// LastFailed is when a shard's move or transfer to a node last failed.
+	LastFailed map[Target]time.Duration
 }
 
 // Target identifies the destination node of a shard's replica move or leadership transfer.
@@ -93,8 +93,8 @@ type Why struct {
 	Rule string
 	// Reason describes the problem and the optional Effect the expected improvement.
 	Reason, Effect string
-	// Forecast is set only for load-balancing changes.
-	Forecast *Forecast
+	// Influence is set only for load-balancing changes.
+	Influence *Influence
 }
 
 func (w Why) String() string {
@@ -136,19 +136,19 @@ func (p Plan) Describe(m *placementv1.Map) string {
 		fmt.Fprintf(&b, "shard %d: %s (%s)\n", mv.Shard, strings.Join(steps, ", "), mv.Why)
 	}
 	for _, h := range p.Migrations {
-		what, to := "half of its load", "a new shard"
+		subject, to := "half of its load", "a new shard"
 		switch h.Kind {
 		case placementv1.MigrationKind_MIGRATION_KIND_MERGE:
-			what = "all its names"
+			subject = "all its names"
 		case placementv1.MigrationKind_MIGRATION_KIND_ISOLATE:
-			what = "one name"
-		case homeward:
-			what = "misplaced names"
+			subject = "one name"
+		case kindRehome:
+			subject = "misplaced names"
 		}
 		if h.To != 0 {
 			to = fmt.Sprintf("shard %d", h.To)
 		}
-		fmt.Fprintf(&b, "shard %d: migrate %s to %s (%s)\n", h.From, what, to, h.Why)
+		fmt.Fprintf(&b, "shard %d: migrate %s to %s (%s)\n", h.From, subject, to, h.Why)
 	}
 	for _, n := range p.Notes {
 		fmt.Fprintf(&b, "note: %s\n", n)
@@ -156,8 +156,8 @@ func (p Plan) Describe(m *placementv1.Map) string {
 	return b.String()
 }
 
-// words formats d in whole seconds below a minute and in whole minutes above.
-func words(d time.Duration) string {
+// formatDuration formats d in whole seconds below a minute and in whole minutes above.
+func formatDuration(d time.Duration) string {
 	if d < time.Minute {
 		return d.Round(time.Second).String()
 	}

@@ -36,7 +36,7 @@ type cluster struct {
 	overloaded map[uint64]time.Duration
 }
 
-func (c cluster) picture(t fatal, length time.Duration, commands ...placement.Command) Picture {
+func (c cluster) state(t fatal, length time.Duration, commands ...placement.Command) ClusterState {
 	t.Helper()
 	var infos []placement.NodeInfo
 	for i := range c.nodes {
@@ -59,9 +59,9 @@ func (c cluster) picture(t fatal, length time.Duration, commands ...placement.Co
 }
 
 // watch returns the state after the nodes of m have reported for length.
-func (c cluster) watch(t fatal, m *placementv1.Map, length time.Duration) Picture {
+func (c cluster) watch(t fatal, m *placementv1.Map, length time.Duration) ClusterState {
 	t.Helper()
-	p := Picture{Map: m, Loads: load.NewTracker(0)}
+	p := ClusterState{Map: m, Loads: load.NewTracker(0)}
 	for ; p.Now <= length; p.Now += time.Second {
 		for _, n := range p.Map.Nodes {
 			if at, dies := c.silent[n.Id]; dies && p.Now >= at {
@@ -109,8 +109,8 @@ func TestPlansAreLegal(t *testing.T) {
 		c := cluster{nodes: rapid.IntRange(3, 12).Draw(t, "nodes"), shards: rapid.IntRange(1, 30).Draw(t, "shards"), silent: make(map[uint64]time.Duration), unfit: make(map[uint64]bool)}
 		rates := rapid.SliceOfN(rapid.Float64Range(0, 3000), c.shards+1, c.shards+1).Draw(t, "rates")
 		c.rate = func(s uint32) float64 { return rates[s] }
-		fought := rapid.Float64Range(0, 1).Draw(t, "fought")
-		c.heat = func(s uint32) (float64, float64, float64) { return rates[s] / 2, rates[s] / 2 * fought, fought }
+		contention := rapid.Float64Range(0, 1).Draw(t, "fought")
+		c.heat = func(s uint32) (float64, float64, float64) { return rates[s] / 2, rates[s] / 2 * contention, contention }
 		tilt := rapid.IntRange(0, 4).Draw(t, "tilt")
 		c.lead = func(s *placementv1.Shard) uint64 { return s.Replicas[min(tilt, len(s.Replicas)-1)].Node }
 		var commands []placement.Command
@@ -118,7 +118,7 @@ func TestPlansAreLegal(t *testing.T) {
 			commands = append(commands, placement.SetNodeState{Node: n, State: to})
 		}
 		for n := uint64(1); n <= uint64(c.nodes); n++ {
-			switch rapid.IntRange(0, 12).Draw(t, "fate") {
+			switch rapid.IntRange(0, 12).Draw(t, "fault") {
 			case 0:
 				c.silent[n] = time.Duration(rapid.IntRange(0, 80).Draw(t, "dies")) * time.Second
 			case 1:
@@ -136,7 +136,7 @@ func TestPlansAreLegal(t *testing.T) {
 		if paused {
 			commands = append(commands, placement.UpdateBalance{PausedBy: new("ann")})
 		}
-		p := c.picture(t, 90*time.Second, commands...)
+		p := c.state(t, 90*time.Second, commands...)
 		plan := Make(p)
 		if a, b := plan.Describe(p.Map), Make(p).Describe(p.Map); a != b {
 			t.Fatalf("planning is not deterministic:\n%s\n%s", a, b)
@@ -156,18 +156,18 @@ func TestPlansAreLegal(t *testing.T) {
 			}
 			touched[m.Shard] = true
 		}
-		handed := make(map[uint32]bool)
+		migrating := make(map[uint32]bool)
 		for i, h := range plan.Migrations {
 			res, err := machine.Apply(uint64(len(plan.Moves)+i+1), 1, placement.EncodeCommand(h.BeginMigration))
-			if err != nil || res.Rejected != nil || touched[h.From] || handed[h.From] {
+			if err != nil || res.Rejected != nil || touched[h.From] || migrating[h.From] {
 				t.Fatalf("migration %+v: %v %v", h, err, res.Rejected)
 			}
-			handed[h.From] = true
+			migrating[h.From] = true
 		}
 		for _, tr := range plan.Transfers {
 			s, n := placement.ShardByID(p.Map, tr.Shard), placement.NodeByID(p.Map, tr.To)
 			_, silent := c.silent[tr.To]
-			if touched[tr.Shard] || handed[tr.Shard] || !placement.Active(n) || silent || c.unfit[tr.To] || tr.From != c.lead(s) ||
+			if touched[tr.Shard] || migrating[tr.Shard] || !placement.Active(n) || silent || c.unfit[tr.To] || tr.From != c.lead(s) ||
 				!slices.ContainsFunc(s.Replicas, func(r *placementv1.Replica) bool { return r.Node == tr.To && !r.Learner }) {
 				t.Fatalf("transfer %+v", tr)
 			}
@@ -178,9 +178,9 @@ func TestPlansAreLegal(t *testing.T) {
 
 // TestInFlightCounts checks that transfers in flight use up the budget and that failed targets are avoided.
 func TestInFlightCounts(t *testing.T) {
-	p := cluster{nodes: 5, shards: 10, lead: func(s *placementv1.Shard) uint64 { return 1 }}.picture(t, 2*time.Minute)
+	p := cluster{nodes: 5, shards: 10, lead: func(s *placementv1.Shard) uint64 { return 1 }}.state(t, 2*time.Minute)
 	first := Make(p)
-	if len(first.Transfers) != transferLeast {
+	if len(first.Transfers) != minTransferBudget {
 		t.Fatalf("want a full transfer budget from the only leader, got: %s", first.Describe(p.Map))
 	}
 	p.Transfers = first.Transfers
@@ -188,20 +188,20 @@ func TestInFlightCounts(t *testing.T) {
 		t.Errorf("transfers planned with the budget exhausted: %s", again.Describe(p.Map))
 	}
 	p.Transfers = nil
-	p.Failed = make(map[Target]time.Duration)
+	p.LastFailed = make(map[Target]time.Duration)
 	for _, tr := range first.Transfers {
-		p.Failed[Target{tr.Shard, tr.To}] = p.Now
+		p.LastFailed[Target{tr.Shard, tr.To}] = p.Now
 	}
 	for _, tr := range Make(p).Transfers {
-		if _, failed := p.Failed[Target{tr.Shard, tr.To}]; failed {
+		if _, failed := p.LastFailed[Target{tr.Shard, tr.To}]; failed {
 			t.Errorf("chosen again right after it failed: %+v", tr)
 		}
 	}
 }
 
-// TestSilenceIsNotEnough checks that a node keeps its replicas if it is partitioned from the driver but not
+// TestPartialPartitionCausesNoRepair checks that a node keeps its replicas if it is partitioned from the driver but not
 // from the shard leaders.
-func TestSilenceIsNotEnough(t *testing.T) {
+func TestPartialPartitionCausesNoRepair(t *testing.T) {
 	c := cluster{nodes: 9, shards: 9, silent: map[uint64]time.Duration{9: time.Minute}}
 	c.lead = func(s *placementv1.Shard) uint64 {
 		for _, r := range s.Replicas {
@@ -211,7 +211,7 @@ func TestSilenceIsNotEnough(t *testing.T) {
 		}
 		return 0
 	}
-	p := c.picture(t, 11*time.Minute+5*time.Second)
+	p := c.state(t, 11*time.Minute+5*time.Second)
 	if plan := Make(p); len(plan.Moves) == 0 || plan.Moves[0].Rule != "repair" {
 		t.Fatalf("a dead node is not replaced: %s", plan.Describe(p.Map))
 	}
@@ -251,19 +251,19 @@ func TestSafeToStop(t *testing.T) {
 		{"old map", "not received the latest placement map", cluster{lead: elsewhere}, []placement.Command{drain}},
 	} {
 		c.cluster.nodes, c.cluster.shards = 3, 3
-		p := c.cluster.picture(t, 10*time.Second, c.commands...)
+		p := c.cluster.state(t, 10*time.Second, c.commands...)
 		if ok, why := SafeToStop(p, 2); ok || !strings.Contains(strings.Join(why, "; "), c.want) {
 			t.Errorf("%s: %v %q, want %q", c.name, ok, why, c.want)
 		}
 	}
-	if ok, _ := SafeToStop(Picture{Map: &placementv1.Map{}, Loads: load.NewTracker(0)}, math.MaxUint64); ok {
+	if ok, _ := SafeToStop(ClusterState{Map: &placementv1.Map{}, Loads: load.NewTracker(0)}, math.MaxUint64); ok {
 		t.Error("a node that does not exist is safe to stop")
 	}
 }
 
-// TestLostShardHoldsUpNobody checks that the operator of a shard without quorum is canceled and then no
+// TestLostShardDoesNotBlockRepairs checks that the operator of a shard without quorum is canceled and then no
 // longer counts against the operator limit.
-func TestLostShardHoldsUpNobody(t *testing.T) {
+func TestLostShardDoesNotBlockRepairs(t *testing.T) {
 	c := cluster{nodes: 6, shards: 12, silent: map[uint64]time.Duration{1: 20 * time.Second}}
 	lost := uint32(1)
 	c.lead = func(s *placementv1.Shard) uint64 {
@@ -273,15 +273,15 @@ func TestLostShardHoldsUpNobody(t *testing.T) {
 		}
 		return s.Replicas[i].Node
 	}
-	m := c.picture(t, 0).Map
+	m := c.state(t, 0).Map
 	s := placement.ShardByID(m, lost)
 	commands := []placement.Command{placement.UpdateBalance{ReplaceAfterMS: new(uint64(10_000)), OperatorsInAll: new(uint64(1))},
 		placement.BeginMove{Shard: lost, Leave: []uint64{s.Replicas[0].Id, s.Replicas[1].Id}, Reason: "a test"}}
-	plan := Make(c.picture(t, time.Minute, commands...))
+	plan := Make(c.state(t, time.Minute, commands...))
 	if len(plan.Cancels) != 1 || len(plan.Moves) != 0 {
 		t.Fatalf("want one cancellation and no move, got: %s", plan.Describe(m))
 	}
-	plan = Make(c.picture(t, time.Minute, append(commands, plan.Cancels[0])...))
+	plan = Make(c.state(t, time.Minute, append(commands, plan.Cancels[0])...))
 	if len(plan.Moves) != 1 {
 		t.Errorf("want one move after the cancellation, got: %s", plan.Describe(m))
 	}

@@ -6,42 +6,44 @@ import (
 
 // balanceReplicas moves replicas from nodes with high replica load to nodes with low replica load, without
 // making zone spread worse.
-func (b *board) balanceReplicas() {
-	stored := func(n *node) scores { return n.stored }
-	size := func(s *shard) float64 { return s.size.most() }
-	levels := b.levels(stored)
-	for _, i := range b.fullest(levels, stored) {
-		n := &b.nodes[i]
+func (ps *planState) balanceReplicas() {
+	stored := func(n *node) scores { return n.replicaLoad }
+	size := func(s *shard) float64 { return s.replicaLoad.peak() }
+	levels := ps.regionLoads(stored)
+	for _, i := range ps.mostLoaded(levels, stored) {
+		n := &ps.nodes[i]
 		l := levels[n.Region]
-		if !due(n.stored, l.lowest, l.mean, replicaTolerance, false) {
+		if !imbalanced(n.replicaLoad, l.lowest, l.mean, replicaTolerance, false) {
 			continue
 		}
-		far := false
-		for _, j := range b.movable(n.hosted, n.stored.most()-l.lowest.slow, size, func(s *shard) bool { return s.leader >= 0 && s.Id != 0 && !s.even() && !b.rests(s, b.Balanced) }) {
-			if !b.room(false) {
+		started := false
+		for _, j := range ps.movable(n.hosted, n.replicaLoad.peak()-l.lowest.slow, size, func(s *shard) bool {
+			return s.leader >= 0 && s.Id != 0 && !s.evenReplicas() && !ps.inBalanceCooldown(s, ps.LastBalanced)
+		}) {
+			if !ps.canStartOperator(false) {
 				return
 			}
-			s := &b.shards[j]
+			s := &ps.shards[j]
 			var replica uint64
 			for _, r := range s.Replicas {
 				if r.Node == n.Id {
 					replica = r.Id
 				}
 			}
-			if placement.ReplicaByID(s.Shard, replica) == nil || len(s.load.Unfit) > 0 || b.overloaded(s) {
+			if placement.ReplicaByID(s.Shard, replica) == nil || len(s.load.Unfit) > 0 || ps.overloaded(s) {
 				continue
 			}
-			excess := b.spreadOf(s).Excess(b.members(s))
-			k := b.target(s, b.members(s, replica), excess, n.stored.slow-s.size.slow, func(o *node) bool {
-				return o.steady && !o.overloaded && helps(n.stored, o.stored, s.size, l.mean, replicaTolerance) &&
-					due(n.stored, o.stored, l.mean, replicaTolerance, far)
+			excess := ps.spreadOf(s).Excess(ps.members(s))
+			k := ps.pickTarget(s, ps.members(s, replica), excess, n.replicaLoad.slow-s.replicaLoad.slow, func(o *node) bool {
+				return o.steady && !o.overloaded && improvesBalance(n.replicaLoad, o.replicaLoad, s.replicaLoad, l.mean, replicaTolerance) &&
+					imbalanced(n.replicaLoad, o.replicaLoad, l.mean, replicaTolerance, started)
 			})
 			if k < 0 {
 				continue
 			}
-			o := &b.nodes[k]
-			b.move(s, []uint64{replica}, []int{k}, why(false, n, o, l.mean, s.size))
-			far = true
+			o := &ps.nodes[k]
+			ps.move(s, []uint64{replica}, []int{k}, explainBalance(false, n, o, l.mean, s.replicaLoad))
+			started = true
 		}
 	}
 }

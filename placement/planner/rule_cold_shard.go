@@ -8,39 +8,39 @@ import (
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 )
 
-// merge merges a cold shard back into the shard it was split from, one merge at a time.
-func (b *board) merge() {
-	if len(b.Cold) == 0 || b.migrations >= placement.MaxOwnMigrations || slices.ContainsFunc(b.Map.Migrations, func(h *placementv1.Migration) bool {
+// mergeColdShard merges a cold shard back into the shard it was split from, one merge at a time.
+func (ps *planState) mergeColdShard() {
+	if len(ps.ColdSince) == 0 || ps.migrations >= placement.MaxAutoMigrations || slices.ContainsFunc(ps.Map.Migrations, func(h *placementv1.Migration) bool {
 		return h.Actor == "" && h.CancelReason == "" && h.Kind == placementv1.MigrationKind_MIGRATION_KIND_MERGE
 	}) {
 		return
 	}
-	limits := b.limits(b.heatByLeader())
-	for i := range b.shards {
-		s := &b.shards[i]
-		since, ok := b.Cold[s.Id]
-		if !ok || b.Now-since < ColdFor || !Cold(s.Shard, s.load) || s.leader < 0 || s.busy || b.settles(s) {
+	limits := ps.heatLimits(ps.heatByLeader())
+	for i := range ps.shards {
+		s := &ps.shards[i]
+		since, ok := ps.ColdSince[s.Id]
+		if !ok || ps.Now-since < MergeDelay || !IsCold(s.Shard, s.load) || s.leader < 0 || s.busy || ps.inMigrationCooldown(s) {
 			continue
 		}
-		if to := b.origin(s, limits[s.Region]); to != nil && !b.overloaded(s) && !b.overloaded(to) {
-			b.handOff(s, placement.BeginMigration{Kind: placementv1.MigrationKind_MIGRATION_KIND_MERGE, From: s.Id, To: to.Id, Names: placement.Selectors(s.Shard)},
-				Why{Reason: "the shard has been nearly idle for " + words(b.Now-since), Effect: "merging frees it for reuse"})
+		if to := ps.mergeDestination(s, limits[s.Region]); to != nil && !ps.overloaded(s) && !ps.overloaded(to) {
+			ps.migrate(s, placement.BeginMigration{Kind: placementv1.MigrationKind_MIGRATION_KIND_MERGE, From: s.Id, To: to.Id, Names: placement.Selectors(s.Shard)},
+				Why{Reason: "the shard has been nearly idle for " + formatDuration(ps.Now-since), Effect: "merging frees it for reuse"})
 			return
 		}
 	}
 }
 
-// Cold reports whether s was created for a migration and its names are now nearly idle.
-func Cold(s *placementv1.Shard, l load.Shard) bool {
-	return s.BootstrapReplica != 0 && len(s.Owns) > 0 && heatOf(l.Fast) < cold && heatOf(l.Slow) < cold
+// IsCold reports whether s was created for a migration and its names are now nearly idle.
+func IsCold(s *placementv1.Shard, l load.Shard) bool {
+	return s.BootstrapReplica != 0 && len(s.Owns) > 0 && heatOf(l.Fast) < coldThreshold && heatOf(l.Slow) < coldThreshold
 }
 
-// origin returns the shard whose hash range directly precedes that of s. It returns nil if that shard is
+// mergeDestination returns the shard whose hash range directly precedes that of s. It returns nil if that shard is
 // missing or unavailable, or if the merged shard would be close to a split threshold.
-func (b *board) origin(s *shard, limit scores) *shard {
+func (ps *planState) mergeDestination(s *shard, limit scores) *shard {
 	first := s.Owns[0]
-	for i := range b.shards {
-		o := &b.shards[i]
+	for i := range ps.shards {
+		o := &ps.shards[i]
 		if o == s || o.Region != s.Region || !slices.ContainsFunc(o.Owns, func(x *placementv1.Selector) bool {
 			return x.HashLast+1 == first.HashFirst && first.HashFirst > 0 && x.Prefix == first.Prefix && slices.Equal(x.Excluded, first.Excluded)
 		}) {
@@ -49,7 +49,7 @@ func (b *board) origin(s *shard, limit scores) *shard {
 		if o.load.Holds+s.load.Holds > maxShardHolds/2 {
 			continue
 		}
-		if h := o.heat().plus(s.heat()); o.leader >= 0 && !o.busy && !b.settles(o) && h.fast < limit.fast/2 && h.slow < limit.slow/2 {
+		if h := o.heat().plus(s.heat()); o.leader >= 0 && !o.busy && !ps.inMigrationCooldown(o) && h.fast < limit.fast/2 && h.slow < limit.slow/2 {
 			return o
 		}
 	}

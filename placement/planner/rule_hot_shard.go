@@ -10,33 +10,33 @@ import (
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 )
 
-// heat splits shards with sustained high load or isolates their hottest name, hottest shard first.
-func (b *board) heat() {
+// splitHotShards splits shards with sustained high load or isolates their hottest name, hottest shard first.
+func (ps *planState) splitHotShards() {
 	var hottest []*shard
-	for i := range b.shards {
-		if s := &b.shards[i]; s.heat().fast >= hot && s.heat().slow >= hot {
+	for i := range ps.shards {
+		if s := &ps.shards[i]; s.heat().fast >= hotThreshold && s.heat().slow >= hotThreshold {
 			hottest = append(hottest, s)
 		}
 	}
 	if len(hottest) == 0 {
 		return
 	}
-	led := b.heatByLeader()
-	limits := b.limits(led)
+	led := ps.heatByLeader()
+	limits := ps.heatLimits(led)
 	slices.SortStableFunc(hottest, func(a, b *shard) int { return cmp.Compare(b.heat().slow, a.heat().slow) })
 	for _, s := range hottest {
 		h, limit := s.heat(), limits[s.Region]
-		if h.fast >= limit.fast && h.slow >= limit.slow && h.slow >= lasting*h.fast && s.load.Seen >= heard &&
-			s.Id != 0 && s.leader >= 0 && !s.busy && !b.settles(s) && b.migrations < placement.MaxOwnMigrations {
-			b.divide(s, led)
+		if h.fast >= limit.fast && h.slow >= limit.slow && h.slow >= minSustainedRatio*h.fast && s.load.Seen >= minObservation &&
+			s.Id != 0 && s.leader >= 0 && !s.busy && !ps.inMigrationCooldown(s) && ps.migrations < placement.MaxAutoMigrations {
+			ps.splitOrIsolate(s, led)
 		}
 	}
 }
 
-// divide migrates either the shard's hottest name or half of its load, whichever relieves it more.
-func (b *board) divide(s *shard, led []scores) {
+// splitOrIsolate migrates either the shard's hottest name or half of its load, whichever relieves it more.
+func (ps *planState) splitOrIsolate(s *shard, led []scores) {
 	owned := placement.Selectors(s.Shard)
-	upper, lighter := halve(owned, b.Loads.Histogram(s.Id))
+	upper, lighter := halve(owned, ps.Loads.Histogram(s.Id))
 	if upper == nil {
 		return // already a single hash
 	}
@@ -47,23 +47,23 @@ func (b *board) divide(s *shard, led []scores) {
 		if !ok {
 			continue // the name has migrated away
 		}
-		if share := s.shareOf(float64(it.Count-it.Error) / float64(max(1, s.load.Counted))); share >= max(lighter, worth) {
+		if share := s.shareOf(float64(it.Count-it.Error) / float64(max(1, s.load.Counted))); share >= max(lighter, minMigratedShare) {
 			h.Kind, h.Names = placementv1.MigrationKind_MIGRATION_KIND_ISOLATE, append(h.Names[:0], name)
 			why = Why{Reason: fmt.Sprintf("lock %.24q causes %.0f%% of the shard's load", it.Name, 100*share), Effect: "isolating it protects the shard's other locks"}
 			lighter = share
 		}
 		break
 	}
-	if lighter < worth {
+	if lighter < minMigratedShare {
 		return
 	}
 	// Isolation protects the shard's other names and moves a single lock, so it needs no spare capacity.
-	if h.Kind == placementv1.MigrationKind_MIGRATION_KIND_SPLIT && (b.overloaded(s) || !b.splitHelps(s, lighter, led)) {
+	if h.Kind == placementv1.MigrationKind_MIGRATION_KIND_SPLIT && (ps.overloaded(s) || !ps.splitHelps(s, lighter, led)) {
 		return
 	}
-	if to, ok := b.vacant(s); ok {
-		h.To, h.Founder = to, b.founder(s)
-		b.handOff(s, h, why)
+	if to, ok := ps.splitDestination(s); ok {
+		h.To, h.Founder = to, ps.bootstrapNode(s)
+		ps.migrate(s, h, why)
 	}
 }
 
@@ -77,20 +77,20 @@ func (s *shard) shareOf(part float64) float64 {
 
 // splitHelps reports whether the given fraction of the load of s could move to a node with spare capacity, while
 // a transfer of its leadership would not even out the load. led is the heat that each node leads, by index.
-func (b *board) splitHelps(s *shard, fraction float64, led []scores) bool {
+func (ps *planState) splitHelps(s *shard, fraction float64, led []scores) bool {
 	heat, from := s.heat(), led[s.leader]
 	if min(heat.fast, heat.slow) < minSplitHeat {
 		return false
 	}
-	fits := func(i int, work scores) bool { return helps(from, led[i], work, from, leaderTolerance) }
+	fits := func(i int, work scores) bool { return improvesBalance(from, led[i], work, from, leaderTolerance) }
 	for _, r := range s.Replicas {
 		// Nodes that are down or draining count until they are replaced, so a restart does not cause a split.
-		if i := b.at[r.Node]; !b.gone(&b.nodes[i]) && fits(i, heat) {
+		if i := ps.nodeIndex[r.Node]; !ps.dead(&ps.nodes[i]) && fits(i, heat) {
 			return false
 		}
 	}
-	for i := range b.nodes {
-		if n := &b.nodes[i]; n.Region == s.Region && n.ready && !n.overloaded && fits(i, heat.times(fraction)) {
+	for i := range ps.nodes {
+		if n := &ps.nodes[i]; n.Region == s.Region && n.ready && !n.overloaded && fits(i, heat.times(fraction)) {
 			return true
 		}
 	}

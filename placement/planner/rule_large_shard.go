@@ -8,12 +8,12 @@ import (
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 )
 
-// splitLarge splits one shard that exceeds maxShardHolds. Hashing fills all shards at the same rate, so they reach
+// splitLargeShard splits one shard that exceeds maxShardHolds. Hashing fills all shards at the same rate, so they reach
 // the limit together; splitting one at a time bounds the extra load.
-func (b *board) splitLarge() {
-	for i := 1; i < len(b.shards) && b.migrations == 0; i++ {
-		s := &b.shards[i]
-		if s.load.Holds <= maxShardHolds || s.leader < 0 || s.busy || b.settles(s) || b.overloaded(s) {
+func (ps *planState) splitLargeShard() {
+	for i := 1; i < len(ps.shards) && ps.migrations == 0; i++ {
+		s := &ps.shards[i]
+		if s.load.Holds <= maxShardHolds || s.leader < 0 || s.busy || ps.inMigrationCooldown(s) || ps.overloaded(s) {
 			continue
 		}
 		// Holds are uniform over the hash range even when acquires are not, so the histogram is ignored.
@@ -21,11 +21,11 @@ func (b *board) splitLarge() {
 		if upper == nil {
 			continue
 		}
-		if to, ok := b.vacant(s); ok {
+		if to, ok := ps.splitDestination(s); ok {
 			h := placement.BeginMigration{Kind: placementv1.MigrationKind_MIGRATION_KIND_SPLIT, From: s.Id, To: to,
-				Names: upper, Founder: b.founder(s)}
+				Names: upper, Founder: ps.bootstrapNode(s)}
 			reason := fmt.Sprintf("%d holds are too many to snapshot and move quickly", s.load.Holds)
-			b.handOff(s, h, Why{Reason: reason})
+			ps.migrate(s, h, Why{Reason: reason})
 		}
 	}
 }

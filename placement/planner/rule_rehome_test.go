@@ -16,7 +16,9 @@ func TestRehome(t *testing.T) {
 		placement.AddNode{Nonce: 1, Name: "u1", Address: "u1:1", Region: "us", Zone: "a"},
 		placement.AddNode{Nonce: 2, Name: "u2", Address: "u2:1", Region: "us", Zone: "b"},
 	}
-	with := func(more ...placement.Command) Picture { return c.picture(t, 2*time.Minute, append(join, more...)...) }
+	with := func(more ...placement.Command) ClusterState {
+		return c.state(t, 2*time.Minute, append(join, more...)...)
+	}
 	pin := placement.SetPin{Prefix: "pay/", Region: "us", By: "ann", Reason: "the tills are there"}
 
 	p := with(pin)
@@ -67,7 +69,7 @@ func TestHomesShareTheHashes(t *testing.T) {
 	m.Pins[0].Region = "us"
 	p := cluster{}.watch(t, m, 2*time.Minute)
 	plan := Make(p)
-	if len(plan.Migrations) != between {
+	if len(plan.Migrations) != maxRehomingsPerRegionPair {
 		t.Fatalf("planned: %s", plan.Describe(m))
 	}
 	for _, h := range plan.Migrations {

@@ -12,7 +12,7 @@ import (
 // than swapped, which the map would reject.
 func TestEvenShardIsRepaired(t *testing.T) {
 	c := cluster{nodes: 4, shards: 1}
-	s := c.picture(t, 0).Map.Shards[1]
+	s := c.state(t, 0).Map.Shards[1]
 	var swap placement.BeginMove // nodes 1 and 4 are in one zone
 	for _, r := range s.Replicas {
 		if r.Node == 1 || r.Node == 4 {
@@ -21,7 +21,7 @@ func TestEvenShardIsRepaired(t *testing.T) {
 	}
 	c.silent = map[uint64]time.Duration{2: 0}
 	c.lead = func(*placementv1.Shard) uint64 { return 3 }
-	p := c.picture(t, 2*time.Minute, placement.UpdateBalance{ReplaceAfterMS: new(uint64(10_000))}, swap, placement.EndMove{Operator: 1})
+	p := c.state(t, 2*time.Minute, placement.UpdateBalance{ReplaceAfterMS: new(uint64(10_000))}, swap, placement.EndMove{Operator: 1})
 	for _, m := range Make(p).Moves {
 		if m.Shard == 1 {
 			if len(m.Leave) != 1 || len(m.Join) != 0 || placement.ReplicaByID(p.Map.Shards[1], m.Leave[0]).Node != 2 {

@@ -9,22 +9,22 @@ import (
 )
 
 // resize adds or removes replicas until each shard has its target count.
-func (b *board) resize() {
-	for i := range b.shards {
-		s := &b.shards[i]
-		want := b.spreadOf(s).Replicas
-		if want == 0 || want == len(s.Replicas) || s.busy || s.handed || s.leader < 0 {
+func (ps *planState) resize() {
+	for i := range ps.shards {
+		s := &ps.shards[i]
+		want := ps.spreadOf(s).Replicas
+		if want == 0 || want == len(s.Replicas) || s.busy || s.migrating || s.leader < 0 {
 			continue
 		}
-		if !b.room(false) {
+		if !ps.canStartOperator(false) {
 			return
 		}
 		if want < len(s.Replicas) {
-			b.shrink(s, want)
-		} else if !b.grow(s, want, explainResize(s, want)) && s.even() {
+			ps.shrink(s, want)
+		} else if !ps.grow(s, want, explainResize(s, want)) && s.evenReplicas() {
 			// A canceled operator left an even count, which enlarges the quorum without tolerating more
 			// failures.
-			b.shrink(s, len(s.Replicas)-1)
+			ps.shrink(s, len(s.Replicas)-1)
 		}
 	}
 }
@@ -34,8 +34,8 @@ func explainResize(s *shard, want int) Why {
 }
 
 // shrink plans the removal of up to two replicas towards want.
-func (b *board) shrink(s *shard, want int) {
-	members := b.members(s)
+func (ps *planState) shrink(s *shard, want int) {
+	members := ps.members(s)
 	var leave []uint64
 	for len(leave) < min(2, len(s.Replicas)-want) {
 		best, rank := uint64(0), [6]float64{}
@@ -43,13 +43,13 @@ func (b *board) shrink(s *shard, want int) {
 			if slices.Contains(leave, r.Id) {
 				continue
 			}
-			i := b.at[r.Node]
-			n := &b.nodes[i]
+			i := ps.nodeIndex[r.Node]
+			n := &ps.nodes[i]
 			// Prefer to remove, in this order: a replica on a decommissioning node, on a dead node, in an
 			// overfull zone, an unhealthy one, a follower, and the one on the most loaded node.
 			now := [...]float64{
-				-truth(n.State == placementv1.NodeState_NODE_STATE_DECOMMISSIONING), -truth(b.gone(n)),
-				float64(b.spreadOf(s).Excess(b.members(s, append(leave, r.Id)...))), -truth(!s.load.Fit(n.Id)), truth(i == s.leader), -n.stored.slow,
+				-indicator(n.State == placementv1.NodeState_NODE_STATE_DECOMMISSIONING), -indicator(ps.dead(n)),
+				float64(ps.spreadOf(s).Excess(ps.members(s, append(leave, r.Id)...))), -indicator(!s.load.Fit(n.Id)), indicator(i == s.leader), -n.replicaLoad.slow,
 			}
 			if best == 0 || slices.Compare(now[:], rank[:]) < 0 {
 				best, rank = r.Id, now
@@ -57,19 +57,19 @@ func (b *board) shrink(s *shard, want int) {
 		}
 		leave = append(leave, best)
 	}
-	spread, after := b.spreadOf(s), b.members(s, leave...)
+	spread, after := ps.spreadOf(s), ps.members(s, leave...)
 	if e := spread.Excess(after); e > 0 && e > spread.Excess(members) {
 		return
 	}
 	for _, n := range after {
-		if !s.load.Fit(n.Id) || b.nodes[b.at[n.Id]].silent >= load.Absence {
+		if !s.load.Fit(n.Id) || ps.nodes[ps.nodeIndex[n.Id]].heartbeatAge >= load.Absence {
 			return // all remaining replicas must be healthy
 		}
 	}
-	b.move(s, leave, nil, explainResize(s, want))
+	ps.move(s, leave, nil, explainResize(s, want))
 }
 
-func truth(is bool) float64 {
+func indicator(is bool) float64 {
 	if is {
 		return 1
 	}

@@ -5,23 +5,23 @@ import (
 )
 
 // spread moves replicas out of any zone or region whose failure would cost a shard its quorum.
-func (b *board) spread() {
-	for i := range b.shards {
-		s := &b.shards[i]
-		if s.busy || s.handed || s.leader < 0 || s.even() {
+func (ps *planState) spread() {
+	for i := range ps.shards {
+		s := &ps.shards[i]
+		if s.busy || s.migrating || s.leader < 0 || s.evenReplicas() {
 			continue
 		}
-		spread := b.spreadOf(s)
-		excess := spread.Excess(b.members(s))
+		spread := ps.spreadOf(s)
+		excess := spread.Excess(ps.members(s))
 		if excess == 0 {
 			continue
 		}
-		if !b.room(true) {
+		if !ps.canStartOperator(true) {
 			return
 		}
 		for _, r := range s.Replicas {
-			if to := b.target(s, b.members(s, r.Id), excess-1, math.MaxFloat64, nil); to >= 0 {
-				b.move(s, []uint64{r.Id}, []int{to}, Why{Reason: "the shard would lose quorum if one zone or region failed"})
+			if to := ps.pickTarget(s, ps.members(s, r.Id), excess-1, math.MaxFloat64, nil); to >= 0 {
+				ps.move(s, []uint64{r.Id}, []int{to}, Why{Reason: "the shard would lose quorum if one zone or region failed"})
 				break
 			}
 		}

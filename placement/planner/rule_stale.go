@@ -8,25 +8,25 @@ import (
 // staleTimeout is how long an operator's shard may be leaderless, or its target node down, before it is canceled.
 const staleTimeout = 6 * load.Absence
 
-// overtaken cancels automatic operators whose shard has no leader or whose target node is down or no longer
+// cancelStale cancels automatic operators whose shard has no leader or whose target node is down or no longer
 // active. An admin's operators are left to the admin and the executor's timeouts.
-func (b *board) overtaken() {
-	for _, o := range b.Map.Operators {
+func (ps *planState) cancelStale() {
+	for _, o := range ps.Map.Operators {
 		if o.Actor != "" || o.CancelReason != "" {
 			continue
 		}
-		if age := b.Now - max(b.Loads.Shard(o.Shard).Heard, b.Loads.Since()); age >= staleTimeout {
-			b.cancel(o.Id, placement.CancelNoLeader.With("no leader has reported for %s", words(age)))
+		if age := ps.Now - max(ps.Loads.Shard(o.Shard).Heard, ps.Loads.Since()); age >= staleTimeout {
+			ps.cancel(o.Id, placement.CancelNoLeader.With("no leader has reported for %s", formatDuration(age)))
 			continue
 		}
-		s := placement.ShardByID(b.Map, o.Shard)
+		s := placement.ShardByID(ps.Map, o.Shard)
 		for _, id := range o.NewReplicas {
-			n := &b.nodes[b.at[placement.ReplicaByID(s, id).GetNode()]]
+			n := &ps.nodes[ps.nodeIndex[placement.ReplicaByID(s, id).GetNode()]]
 			switch {
 			case !placement.Active(n.Node):
-				b.cancel(o.Id, placement.CancelTargetInactive.With("%s is %s", n.Name, placement.StateName(n.Node)))
-			case n.silent >= staleTimeout:
-				b.cancel(o.Id, placement.CancelTargetDown.With("no heartbeat from %s for %s", n.Name, words(n.silent)))
+				ps.cancel(o.Id, placement.CancelTargetInactive.With("%s is %s", n.Name, placement.StateName(n.Node)))
+			case n.heartbeatAge >= staleTimeout:
+				ps.cancel(o.Id, placement.CancelTargetDown.With("no heartbeat from %s for %s", n.Name, formatDuration(n.heartbeatAge)))
 			default:
 				continue
 			}

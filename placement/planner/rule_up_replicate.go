@@ -6,22 +6,22 @@ import (
 	"github.com/mortise-lock/mortise/placement"
 )
 
-// found adds replicas to migration destinations before they receive names. The operator inherits the
+// upReplicate adds replicas to migration destinations before they receive names. The operator inherits the
 // migration's actor, so a paused balancer does not block an admin's migration.
-func (b *board) found() {
-	for _, h := range b.Map.Migrations {
-		s := &b.shards[b.index(h.ToShard)]
-		if h.CancelReason != "" || s.busy || s.leader < 0 || (h.Actor == "" && (b.settings.PausedBy != "" || !b.room(true))) {
+func (ps *planState) upReplicate() {
+	for _, h := range ps.Map.Migrations {
+		s := &ps.shards[ps.index(h.ToShard)]
+		if h.CancelReason != "" || s.busy || s.leader < 0 || (h.Actor == "" && (ps.settings.PausedBy != "" || !ps.canStartOperator(true))) {
 			continue
 		}
-		has, wants := placement.DestinationVoters(b.Map, h)
+		has, wants := placement.DestinationVoters(ps.Map, h)
 		if has >= wants {
 			continue
 		}
-		if !b.grow(s, wants, Why{Reason: fmt.Sprintf("the shard needs %d replicas to receive locks from shard %d", wants, h.FromShard)}) {
-			b.note("shard %d needs %d replicas to receive locks but has %d, and no suitable node is available", s.Id, wants, has)
+		if !ps.grow(s, wants, Why{Reason: fmt.Sprintf("the shard needs %d replicas to receive locks from shard %d", wants, h.FromShard)}) {
+			ps.note("shard %d needs %d replicas to receive locks but has %d, and no suitable node is available", s.Id, wants, has)
 			continue
 		}
-		b.plan.Moves[len(b.plan.Moves)-1].By = h.Actor
+		ps.plan.Moves[len(ps.plan.Moves)-1].By = h.Actor
 	}
 }

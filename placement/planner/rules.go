@@ -8,24 +8,24 @@ import (
 // insert it here. Names are shown to admins and must stay stable.
 var rules = []struct {
 	name string
-	run  func(*board)
+	run  func(*planState)
 	when precondition
 }{
-	{"stale", (*board).overtaken, always},
-	{"drain", (*board).drain, always},
-	{"meta-leader", (*board).home, always},
-	{"up-replicate", (*board).found, always},
-	{"rehome", (*board).rehome, always},
-	{"repair", (*board).repair, unpaused},
-	{"decommission", (*board).leave, warmedUp},
-	{"resize", (*board).resize, warmedUp},
-	{"spread", (*board).spread, warmedUp},
-	{"overload", (*board).noteOverload, warmedUp},
-	{"balance-replicas", (*board).balanceReplicas, warmedUp},
-	{"balance-leaders", (*board).balanceLeaders, warmedUp},
-	{"hot-shard", (*board).heat, warmedUp},
-	{"cold-shard", (*board).merge, warmedUp},
-	{"large-shard", (*board).splitLarge, warmedUp},
+	{"stale", (*planState).cancelStale, always},
+	{"drain", (*planState).drain, always},
+	{"meta-leader", (*planState).returnMetaLeader, always},
+	{"up-replicate", (*planState).upReplicate, always},
+	{"rehome", (*planState).rehome, always},
+	{"repair", (*planState).repair, unpaused},
+	{"decommission", (*planState).decommission, warmedUp},
+	{"resize", (*planState).resize, warmedUp},
+	{"spread", (*planState).spread, warmedUp},
+	{"overload", (*planState).noteOverload, warmedUp},
+	{"balance-replicas", (*planState).balanceReplicas, warmedUp},
+	{"balance-leaders", (*planState).balanceLeaders, warmedUp},
+	{"hot-shard", (*planState).splitHotShards, warmedUp},
+	{"cold-shard", (*planState).mergeColdShard, warmedUp},
+	{"large-shard", (*planState).splitLargeShard, warmedUp},
 }
 
 // precondition is the state that a rule needs in order to run. Each value implies the ones before it.
@@ -40,23 +40,23 @@ const (
 )
 
 // Make returns the changes to start in the given state. It is deterministic and does not modify the state.
-func Make(state Picture) Plan {
-	b := newBoard(state)
+func Make(state ClusterState) Plan {
+	ps := newPlanState(state)
 	met, note := warmedUp, ""
-	if b.settings.PausedBy != "" {
-		met, note = always, fmt.Sprintf("the balancer is paused by %s: %s", b.settings.PausedBy, b.settings.PauseReason)
-	} else if nodes := b.strangers(); nodes != "" {
+	if ps.settings.PausedBy != "" {
+		met, note = always, fmt.Sprintf("the balancer is paused by %s: %s", ps.settings.PausedBy, ps.settings.PauseReason)
+	} else if nodes := ps.unreportedNodes(); nodes != "" {
 		met, note = unpaused, "the placement driver has just started; balancing waits for the first report of "+nodes
 	}
 	for _, r := range rules {
 		if r.when <= met {
-			b.rule = r.name
-			r.run(b)
+			ps.rule = r.name
+			r.run(ps)
 		}
 	}
 	if note != "" {
-		b.plan.Notes = append(b.plan.Notes, note)
+		ps.plan.Notes = append(ps.plan.Notes, note)
 	}
-	b.forecast()
-	return b.plan
+	ps.predictInfluence()
+	return ps.plan
 }

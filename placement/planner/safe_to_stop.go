@@ -10,7 +10,7 @@ import (
 // SafeToStop reports whether a node can stop without affecting availability, and otherwise the reasons. It
 // trusts only recent reports: the node must know that it is draining and lead no shard, and every shard that
 // it hosts must have a quorum without it.
-func SafeToStop(p Picture, id uint64) (bool, []string) {
+func SafeToStop(p ClusterState, id uint64) (bool, []string) {
 	n := placement.NodeByID(p.Map, id)
 	if n == nil {
 		return false, []string{fmt.Sprintf("%d is not a node of the cluster", id)}

@@ -21,7 +21,7 @@ func (s scores) atLeast(x float64) scores {
 	return scores{max(s.fast, x), max(s.slow, x), max(s.long, x)}
 }
 
-// most returns the larger of the fast and slow averages, so that rising load counts early.
-func (s scores) most() float64 { return max(s.fast, s.slow) }
+// peak returns the larger of the fast and slow averages, so that rising load counts early.
+func (s scores) peak() float64 { return max(s.fast, s.slow) }
 
 func (s scores) isBelow(o scores) bool { return s.fast < o.fast && s.slow < o.slow && s.long < o.long }

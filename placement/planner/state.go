@@ -12,28 +12,28 @@ import (
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 )
 
-// board is the working state of one planning pass. It counts changes that are in flight or already planned as
+// planState is the working state of one planning pass. It counts changes that are in flight or already planned as
 // completed.
-type board struct {
-	Picture
+type planState struct {
+	ClusterState
 	settings placement.Balance
 	plan     Plan
 	// rule is the name of the rule being run. It labels the changes and notes that the rule adds.
 	rule string
 
-	nodes  []node
-	at     map[uint64]int // index of a node by id
-	shards []shard
-	zones  []zone
+	nodes     []node
+	nodeIndex map[uint64]int // index of a node by id
+	shards    []shard
+	zones     []zone
 	// spreads caches the spread constraints by region, and the meta shard's under "".
 	spreads map[string]placement.Spread
-	// begun counts uncanceled operators, and migrations counts uncanceled automatic migrations.
-	begun, migrations int
+	// operators counts uncanceled operators, and migrations counts uncanceled automatic migrations.
+	operators, migrations int
 }
 
 type node struct {
 	*placementv1.Node
-	silent time.Duration
+	heartbeatAge time.Duration
 	// A ready node may receive replicas and leaders. A steady node has also passed its probation and takes
 	// part in balancing.
 	ready, steady bool
@@ -43,8 +43,8 @@ type node struct {
 	// incoming counts replicas being added. hosted and led are shard indexes as of the start of the pass.
 	incoming    int
 	hosted, led []int
-	// stored and leaderLoad sum the load of the shards that the node hosts and leads.
-	stored, leading scores
+	// replicaLoad and leaderLoad sum the load of the shards that the node hosts and leads.
+	replicaLoad, leaderLoad scores
 }
 
 type zone struct {
@@ -58,75 +58,75 @@ type shard struct {
 	load load.Shard
 	// leader is the index of the leader's node, or -1.
 	leader int
-	// work is the shard's load. replicaLoad is the same capped at twice the average: followers do little of a
+	// leaderLoad is the shard's load. replicaLoad is the same capped at twice the average: followers do little of a
 	// hot shard's work, so moving other replicas away from them would gain little.
-	work, size scores
+	leaderLoad, replicaLoad scores
 	// busy is set if an operator or leadership transfer is in flight or planned, and migrating if a migration
 	// or assignment is.
-	busy, handed bool
+	busy, migrating bool
 }
 
-// even reports whether a canceled operator left an even number of replicas. The map rejects a one-for-one
+// evenReplicas reports whether a canceled operator left an even number of replicas. The map rejects a one-for-one
 // swap in that state.
-func (s *shard) even() bool { return len(s.Replicas)%2 == 0 }
+func (s *shard) evenReplicas() bool { return len(s.Replicas)%2 == 0 }
 
-func newBoard(p Picture) *board {
-	b := &board{
-		Picture: p, settings: placement.BalanceOf(p.Map),
-		nodes: make([]node, len(p.Map.Nodes)), at: make(map[uint64]int, len(p.Map.Nodes)), shards: make([]shard, len(p.Map.Shards)),
-		spreads: make(map[string]placement.Spread), begun: placement.Running(p.Map), migrations: placement.OwnMigrations(p.Map),
+func newPlanState(p ClusterState) *planState {
+	ps := &planState{
+		ClusterState: p, settings: placement.BalanceOf(p.Map),
+		nodes: make([]node, len(p.Map.Nodes)), nodeIndex: make(map[uint64]int, len(p.Map.Nodes)), shards: make([]shard, len(p.Map.Shards)),
+		spreads: make(map[string]placement.Spread), operators: placement.RunningOperators(p.Map), migrations: placement.AutoMigrations(p.Map),
 	}
 	zones := make(map[[2]string]int)
 	for i, n := range p.Map.Nodes {
 		key := [2]string{n.Region, n.Zone}
 		z, ok := zones[key]
 		if !ok {
-			z = len(b.zones)
+			z = len(ps.zones)
 			zones[key] = z
-			b.zones = append(b.zones, zone{region: n.Region, name: n.Zone})
+			ps.zones = append(ps.zones, zone{region: n.Region, name: n.Zone})
 		}
 		l := p.Loads.Node(n.Id)
 		silent := p.Loads.Silent(n.Id, p.Now)
 		ready := placement.Active(n) && l.Ever && silent < load.Absence && l.NotReady == ""
-		b.nodes[i] = node{Node: n, silent: silent, ready: ready, steady: ready && p.Now-l.Since >= l.Trust, zone: z}
-		b.nodes[i].overloaded = p.Now < l.OverloadedUntil
-		b.zones[z].nodes = append(b.zones[z].nodes, i)
-		b.at[n.Id] = i
+		ps.nodes[i] = node{Node: n, heartbeatAge: silent, ready: ready, steady: ready && p.Now-l.Since >= l.Probation, zone: z}
+		ps.nodes[i].overloaded = p.Now < l.OverloadedUntil
+		ps.zones[z].nodes = append(ps.zones[z].nodes, i)
+		ps.nodeIndex[n.Id] = i
 	}
-	b.layOut()
-	for i := range b.zones {
-		b.sortZone(i)
+	ps.computeLoads()
+	for i := range ps.zones {
+		ps.sortZone(i)
 	}
-	return b
+	return ps
 }
 
-// layOut computes each shard's load and adds it to the nodes that host and lead the shard.
-func (b *board) layOut() {
-	operators := make(map[uint32]*placementv1.Operator, len(b.Map.Operators))
-	for _, o := range b.Map.Operators {
+// computeLoads computes each shard's load and adds it to the nodes that host and lead the shard.
+func (ps *planState) computeLoads() {
+	operators := make(map[uint32]*placementv1.Operator, len(ps.Map.Operators))
+	for _, o := range ps.Map.Operators {
 		operators[o.Shard] = o
 	}
-	transfers := make(map[uint32]uint64, len(b.Transfers))
-	for _, t := range b.Transfers {
+	transfers := make(map[uint32]uint64, len(ps.Transfers))
+	for _, t := range ps.Transfers {
 		transfers[t.Shard] = t.To
 	}
 	var most scores
-	for i, ms := range b.Map.Shards {
-		s := &b.shards[i]
-		*s = shard{Shard: ms, load: b.Loads.Shard(ms.Id), leader: -1}
-		s.work = scores{idle + s.load.Fast.Cost(), idle + s.load.Slow.Cost(), idle + s.load.Long.Cost()}
-		most = most.plus(s.work)
+	for i, ms := range ps.Map.Shards {
+		s := &ps.shards[i]
+		*s = shard{Shard: ms, load: ps.Loads.Shard(ms.Id), leader: -1}
+		s.leaderLoad = scores{baseLoad + s.load.Fast.Cost(), baseLoad + s.load.Slow.Cost(), baseLoad + s.load.Long.Cost()}
+		most = most.plus(s.leaderLoad)
 	}
-	most = most.times(2 / float64(len(b.shards)))
-	for _, h := range b.Map.Migrations {
-		b.shards[b.index(h.FromShard)].handed, b.shards[b.index(h.ToShard)].handed = true, true
+	most = most.times(2 / float64(len(ps.shards)))
+	for _, h := range ps.Map.Migrations {
+		ps.shards[ps.index(h.FromShard)].migrating, ps.shards[ps.index(h.ToShard)].migrating = true, true
 	}
-	for i, ms := range b.Map.Shards {
-		s := &b.shards[i]
-		s.handed = s.handed || ms.Assignment != nil
-		s.size = s.work.atMost(most)
+	for i, ms := range ps.Map.Shards {
+		s := &ps.shards[i]
+		s.migrating = s.migrating || ms.Assignment != nil
+		s.replicaLoad = s.leaderLoad.atMost(most)
 		if ms.BootstrapReplica != 0 && len(ms.Owns) == 0 {
-			s.work = scores{} // a spare shard puts no load on its leader
+			s.leaderLoad = scores{} // a spare shard puts no load on its leader
 		}
 		leader := s.load.Leader
 		if to, ok := transfers[ms.Id]; ok {
@@ -134,7 +134,7 @@ func (b *board) layOut() {
 		}
 		o := operators[ms.Id]
 		for _, r := range ms.Replicas {
-			n := &b.nodes[b.at[r.Node]]
+			n := &ps.nodes[ps.nodeIndex[r.Node]]
 			if o != nil {
 				s.busy = true
 				if o.CancelReason == "" && slices.Contains(o.NewReplicas, r.Id) {
@@ -144,11 +144,11 @@ func (b *board) layOut() {
 					continue
 				}
 			}
-			n.stored = n.stored.plus(s.size)
+			n.replicaLoad = n.replicaLoad.plus(s.replicaLoad)
 			n.hosted = append(n.hosted, i)
-			if r.Node == leader && n.silent < load.Absence {
-				s.leader = b.at[r.Node]
-				n.leading = n.leading.plus(s.work)
+			if r.Node == leader && n.heartbeatAge < load.Absence {
+				s.leader = ps.nodeIndex[r.Node]
+				n.leaderLoad = n.leaderLoad.plus(s.leaderLoad)
 				n.led = append(n.led, i)
 			}
 		}
@@ -156,36 +156,36 @@ func (b *board) layOut() {
 }
 
 // index returns the index of a shard, which must be in the map.
-func (b *board) index(id uint32) int {
-	i, _ := slices.BinarySearchFunc(b.Map.Shards, id, func(s *placementv1.Shard, id uint32) int { return cmp.Compare(s.Id, id) })
+func (ps *planState) index(id uint32) int {
+	i, _ := slices.BinarySearchFunc(ps.Map.Shards, id, func(s *placementv1.Shard, id uint32) int { return cmp.Compare(s.Id, id) })
 	return i
 }
 
-func (b *board) sortZone(z int) {
-	slices.SortFunc(b.zones[z].nodes, func(i, j int) int {
-		return cmp.Or(cmp.Compare(b.nodes[i].stored.slow, b.nodes[j].stored.slow), cmp.Compare(i, j))
+func (ps *planState) sortZone(z int) {
+	slices.SortFunc(ps.zones[z].nodes, func(i, j int) int {
+		return cmp.Or(cmp.Compare(ps.nodes[i].replicaLoad.slow, ps.nodes[j].replicaLoad.slow), cmp.Compare(i, j))
 	})
 }
 
 // cancel plans the cancellation of an operator or migration.
-func (b *board) cancel(id uint64, reason string) {
-	b.plan.Cancels = append(b.plan.Cancels, placement.CancelOperator{Operator: id, Reason: reason})
+func (ps *planState) cancel(id uint64, reason string) {
+	ps.plan.Cancels = append(ps.plan.Cancels, placement.CancelOperator{Operator: id, Reason: reason})
 }
 
 // note records why the current rule cannot make a change.
-func (b *board) note(format string, args ...any) {
-	b.plan.Notes = append(b.plan.Notes, b.rule+": "+fmt.Sprintf(format, args...))
+func (ps *planState) note(format string, args ...any) {
+	ps.plan.Notes = append(ps.plan.Notes, ps.rule+": "+fmt.Sprintf(format, args...))
 }
 
-// strangers lists the names of the nodes that have not reported to a new driver. It returns "" after
+// unreportedNodes lists the names of the nodes that have not reported to a new driver. It returns "" after
 // FirstReportTimeout.
-func (b *board) strangers() string {
-	if b.Now-b.Loads.Since() >= Introduction {
+func (ps *planState) unreportedNodes() string {
+	if ps.Now-ps.Loads.Since() >= FirstReportTimeout {
 		return ""
 	}
 	var names []string
-	for _, n := range b.nodes {
-		if !b.Loads.Node(n.Id).Ever {
+	for _, n := range ps.nodes {
+		if !ps.Loads.Node(n.Id).Ever {
 			names = append(names, n.Name)
 		}
 	}
@@ -195,13 +195,13 @@ func (b *board) strangers() string {
 	return strings.Join(names, ", ")
 }
 
-func (b *board) avoids(shard uint32, node uint64) bool {
-	at, ok := b.Failed[Target{shard, node}]
-	return ok && b.Now-at < Avoid
+func (ps *planState) recentlyFailed(shard uint32, node uint64) bool {
+	at, ok := ps.LastFailed[Target{shard, node}]
+	return ok && ps.Now-at < FailureBackoff
 }
 
-// rests reports whether the shard is migrating or its time in balanced is within BalanceCooldown.
-func (b *board) rests(s *shard, balanced map[uint32]time.Duration) bool {
+// inBalanceCooldown reports whether the shard is migrating or its time in balanced is within BalanceCooldown.
+func (ps *planState) inBalanceCooldown(s *shard, balanced map[uint32]time.Duration) bool {
 	at, ok := balanced[s.Id]
-	return s.handed || (ok && b.Now-at < Rest)
+	return s.migrating || (ok && ps.Now-at < BalanceCooldown)
 }

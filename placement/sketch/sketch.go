@@ -31,7 +31,7 @@ type Sketch struct {
 	total   uint64
 	missing uint64
 	items   []item
-	at      map[string]int32 // index of an item by name
+	index   map[string]int32 // index of an item by name
 	// heap is a min-heap, by count, of indexes into items. The indirection avoids map updates when the heap
 	// is reordered.
 	heap []int32
@@ -39,7 +39,7 @@ type Sketch struct {
 
 type item struct {
 	Item
-	place int // position in the heap
+	heapIndex int // position in the heap
 }
 
 // New returns a sketch that tracks size names. It panics if size is less than 1.
@@ -47,7 +47,7 @@ func New(size int) *Sketch {
 	if size < 1 {
 		panic("sketch: size must be at least 1")
 	}
-	return &Sketch{size: size, at: make(map[string]int32, size)}
+	return &Sketch{size: size, index: make(map[string]int32, size)}
 }
 
 // Total returns the sum of all counts added.
@@ -59,9 +59,9 @@ func (s *Sketch) Missing() uint64 { return s.missing }
 // Add increases the count of name by n.
 func (s *Sketch) Add(name string, n uint64) {
 	s.total += n
-	if i, ok := s.at[name]; ok {
+	if i, ok := s.index[name]; ok {
 		s.items[i].Count += n
-		heap.Fix((*byCount)(s), s.items[i].place)
+		heap.Fix((*byCount)(s), s.items[i].heapIndex)
 		return
 	}
 	if len(s.items) < s.size {
@@ -72,8 +72,8 @@ func (s *Sketch) Add(name string, n uint64) {
 	i := s.heap[0]
 	least := &s.items[i]
 	s.missing = max(s.missing, least.Count)
-	delete(s.at, least.Name)
-	s.at[name] = i
+	delete(s.index, least.Name)
+	s.index[name] = i
 	least.Item = Item{name, s.missing + n, s.missing}
 	heap.Fix((*byCount)(s), 0)
 }
@@ -81,7 +81,7 @@ func (s *Sketch) Add(name string, n uint64) {
 // push adds an item at the end of the heap.
 func (s *Sketch) push(it Item) {
 	i := int32(len(s.items))
-	s.at[it.Name] = i
+	s.index[it.Name] = i
 	s.items = append(s.items, item{it, len(s.heap)})
 	s.heap = append(s.heap, i)
 }
@@ -106,13 +106,13 @@ func (s *Sketch) Merge(o *Sketch) {
 	for _, a := range s.items {
 		// A name that o does not list may have occurred there up to o.missing times.
 		b := Item{Count: o.missing, Error: o.missing}
-		if i, ok := o.at[a.Name]; ok {
+		if i, ok := o.index[a.Name]; ok {
 			b = o.items[i].Item
 		}
 		items = append(items, Item{a.Name, a.Count + b.Count, a.Error + b.Error})
 	}
 	for _, b := range o.items {
-		if _, ok := s.at[b.Name]; !ok {
+		if _, ok := s.index[b.Name]; !ok {
 			items = append(items, Item{b.Name, b.Count + s.missing, b.Error + s.missing})
 		}
 	}
@@ -124,7 +124,7 @@ func (s *Sketch) Merge(o *Sketch) {
 		items = items[:s.size]
 	}
 	s.items, s.heap = s.items[:0], s.heap[:0]
-	clear(s.at)
+	clear(s.index)
 	for _, it := range slices.Backward(items) { // ascending order is a valid min-heap
 		s.push(it)
 	}
@@ -140,5 +140,5 @@ func (s *byCount) Pop() any           { panic("sketch: unexpected heap.Pop") }
 
 func (s *byCount) Swap(i, j int) {
 	s.heap[i], s.heap[j] = s.heap[j], s.heap[i]
-	s.items[s.heap[i]].place, s.items[s.heap[j]].place = i, j
+	s.items[s.heap[i]].heapIndex, s.items[s.heap[j]].heapIndex = i, j
 }

@@ -27,8 +27,8 @@ func check(t *rapid.T, s *Sketch, exact map[string]uint64) {
 			t.Fatalf("unlisted name %s has count %d, want at most %d", name, n, s.Missing())
 		}
 	}
-	if total != s.Total() || len(s.heap) > s.size || len(s.at) != len(s.heap) {
-		t.Fatalf("total %d, want %d; %d names in %d places", s.Total(), total, len(s.at), len(s.heap))
+	if total != s.Total() || len(s.heap) > s.size || len(s.index) != len(s.heap) {
+		t.Fatalf("total %d, want %d; %d names in %d places", s.Total(), total, len(s.index), len(s.heap))
 	}
 }
 

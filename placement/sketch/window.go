@@ -4,31 +4,31 @@ import "time"
 
 // Window is a sketch of a sliding period that varies between half its length and its full length.
 type Window struct {
-	half     time.Duration
-	size     int
-	next     time.Duration
-	began    time.Duration
-	now, old *Sketch
+	half              time.Duration
+	size              int
+	next              time.Duration
+	began             time.Duration
+	current, previous *Sketch
 }
 
 // NewWindow returns a window of the given positive length that tracks size names. Times may come from any
 // monotonic clock.
 func NewWindow(length time.Duration, size int, now time.Duration) *Window {
-	return &Window{half: length / 2, size: size, next: now + length/2, began: now, now: New(size), old: New(size)}
+	return &Window{half: length / 2, size: size, next: now + length/2, began: now, current: New(size), previous: New(size)}
 }
 
 // Add increases the count of name by n at time now.
 func (w *Window) Add(now time.Duration, name string, n uint64) {
 	w.slide(now)
-	w.now.Add(name, n)
+	w.current.Add(name, n)
 }
 
 // Recent returns a new sketch of the window that ends at now.
 func (w *Window) Recent(now time.Duration) *Sketch {
 	w.slide(now)
 	s := New(w.size)
-	s.Merge(w.old)
-	s.Merge(w.now)
+	s.Merge(w.previous)
+	s.Merge(w.current)
 	return s
 }
 
@@ -43,9 +43,9 @@ func (w *Window) slide(now time.Duration) {
 		return
 	}
 	passed := 1 + (now-w.next)/w.half
-	w.old, w.now = w.now, New(w.size)
+	w.previous, w.current = w.current, New(w.size)
 	if passed > 1 {
-		w.old = New(w.size) // the previous half-window was empty
+		w.previous = New(w.size) // the previous half-window was empty
 	}
 	w.next += passed * w.half
 }

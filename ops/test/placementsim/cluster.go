@@ -17,10 +17,10 @@ const Tick = 100 * time.Millisecond
 
 // Simulated delays.
 const (
-	answerDelay   = Tick
+	networkDelay  = Tick
 	electionDelay = 12 * Tick
-	// catchUp is how long a new learner needs to receive the snapshot and the log.
-	catchUp = 4 * time.Second
+	// catchUpDelay is how long a new learner needs to receive the snapshot and the log.
+	catchUpDelay = 4 * time.Second
 )
 
 // Config describes a cluster.
@@ -34,16 +34,16 @@ type Config struct {
 	Load func(shard uint32, now time.Duration, leader uint64, since time.Duration) float64
 	// Shares maps prefixes, which must not nest, to their fraction of all names and load. It may be nil.
 	Shares map[string]float64
-	// Fights returns the contended locks, whose load is added to Load. It may be nil.
-	Fights func(now time.Duration) []Fight
+	// HotLocks returns the contended locks, whose load is added to Load. It may be nil.
+	HotLocks func(now time.Duration) []HotLock
 	// Plan overrides planner.Make if set.
-	Plan func(planner.Picture) planner.Plan
-	// LostAnswers is the percentage of responses that are dropped.
-	LostAnswers int
+	Plan func(planner.ClusterState) planner.Plan
+	// ResponseLossPercent is the percentage of responses that are dropped.
+	ResponseLossPercent int
 }
 
-// Fight is a contended lock with Acquires per second, all of which queue.
-type Fight struct {
+// HotLock is a contended lock with Acquires per second, all of which queue.
+type HotLock struct {
 	Name     string
 	Acquires float64
 }
@@ -56,13 +56,13 @@ type Cluster struct {
 	machine *placement.Machine
 	nodes   map[uint64]*node
 	// groups holds every group ever created, by ID. initialNames holds the selectors of the initial ones.
-	groups []*group
-	began  [][]shard.Selector
-	driver *driver
-	due    []event
-	// unrest is set when a node or membership has changed or a group has no leader.
-	unrest bool
-	Result Result
+	groups       []*group
+	initialNames [][]shard.Selector
+	driver       *driver
+	due          []event
+	// checkElections is set when a node or membership has changed or a group has no leader.
+	checkElections bool
+	Result         Result
 	// Events are the executor's events with timestamps.
 	Events []string
 }
@@ -113,9 +113,9 @@ func New(cfg Config) (*Cluster, error) {
 		for _, r := range s.Replicas {
 			g.members = append(g.members, &member{replica: r.Id, node: r.Node, voter: true})
 		}
-		c.groups, c.began = append(c.groups, g), append(c.began, g.owns)
+		c.groups, c.initialNames = append(c.groups, g), append(c.initialNames, g.owns)
 	}
-	c.follow()
+	c.syncWithMap()
 	c.Result.excess = c.excess()
 	return c, nil
 }
@@ -130,18 +130,18 @@ func (c *Cluster) Map() *placementv1.Map { return c.machine.Map() }
 // Now returns the simulated time since bootstrap.
 func (c *Cluster) Now() time.Duration { return c.now }
 
-// follow creates the nodes and groups that were added to the map and stops the groups that were removed.
-func (c *Cluster) follow() {
+// syncWithMap creates the nodes and groups that were added to the map and stops the groups that were removed.
+func (c *Cluster) syncWithMap() {
 	for id := uint32(len(c.groups)); id < c.Map().NextShardId; id++ {
-		g := &group{id: id, term: 1, vacant: c.now}
+		g := &group{id: id, term: 1, electionStart: c.now}
 		if s := placement.ShardByID(c.Map(), id); s != nil {
 			g.members = []*member{{replica: s.BootstrapReplica, node: placement.ReplicaByID(s, s.BootstrapReplica).Node, voter: true}}
 		}
-		c.groups, c.unrest = append(c.groups, g), true
+		c.groups, c.checkElections = append(c.groups, g), true
 	}
-	for _, g := range c.groups[len(c.began):] {
+	for _, g := range c.groups[len(c.initialNames):] {
 		if placement.ShardByID(c.Map(), g.id) == nil {
-			g.gone, g.leader, g.members = true, 0, nil
+			g.removed, g.leader, g.members = true, 0, nil
 		}
 	}
 	for _, n := range c.Map().Nodes {
@@ -158,7 +158,7 @@ func (c *Cluster) Apply(cmd placement.Command) error {
 	if err != nil {
 		return err
 	}
-	c.follow()
+	c.syncWithMap()
 	return res.Rejected
 }
 
@@ -173,7 +173,7 @@ func (c *Cluster) Kill(ids ...uint64) {
 	for _, id := range ids {
 		c.nodes[id].up = false
 	}
-	c.unrest = true
+	c.checkElections = true
 }
 
 // Start starts nodes that were killed.
@@ -183,7 +183,7 @@ func (c *Cluster) Start(ids ...uint64) {
 			n.up, n.since, n.process = true, c.now, n.process+1
 		}
 	}
-	c.unrest = true
+	c.checkElections = true
 }
 
 // Slow keeps new replicas on the nodes from ever catching up.
@@ -197,13 +197,13 @@ func (c *Cluster) Slow(ids ...uint64) {
 func (c *Cluster) Run(d time.Duration) {
 	for end := c.now + d; c.now < end; {
 		c.now += Tick
-		c.happen()
+		c.runDueEvents()
 		c.elect()
 		c.assign()
-		c.passNames()
+		c.migrateSpans()
 		second := c.now%time.Second == 0
 		if second {
-			c.count()
+			c.generateLoad()
 		}
 		c.drive(second)
 		if second {
@@ -217,7 +217,7 @@ func (c *Cluster) later(d time.Duration, do func()) {
 	c.due = append(c.due, event{c.now + d, do})
 }
 
-func (c *Cluster) happen() {
+func (c *Cluster) runDueEvents() {
 	due := c.due
 	c.due = nil
 	for _, e := range due {

@@ -15,7 +15,7 @@ type driver struct {
 	node, term uint64
 	loads      *load.Tracker
 	executor   *executor.Executor
-	answers    []executor.Answer
+	responses  []executor.Answer
 	next       time.Duration
 }
 
@@ -35,22 +35,22 @@ func (c *Cluster) drive(second bool) {
 		c.report(d.loads)
 		plan = c.cfg.Plan(d.executor.Picture(c.now, c.Map(), d.loads))
 	}
-	if !second && len(d.answers) == 0 && c.now < d.next {
+	if !second && len(d.responses) == 0 && c.now < d.next {
 		return
 	}
-	out := d.executor.Step(executor.Input{Now: c.now, Map: c.Map(), Loads: d.loads, Answers: d.answers, Plan: plan})
-	d.answers, d.next = nil, out.Next
+	out := d.executor.Step(executor.Input{Now: c.now, Map: c.Map(), Loads: d.loads, Answers: d.responses, Plan: plan})
+	d.responses, d.next = nil, out.Next
 	for _, e := range out.Events {
 		c.Events = append(c.Events, fmt.Sprintf("%v shard %d: %s", c.now, e.Shard, e.Text))
 	}
 	for _, e := range out.Effects {
-		c.later(answerDelay, func() { c.carryOut(d, e) })
+		c.later(networkDelay, func() { c.execute(d, e) })
 	}
 }
 
-// carryOut performs an effect and responds, unless the response is dropped. Requests to shards take effect
+// execute performs an effect and responds, unless the response is dropped. Requests to shards take effect
 // even if the driver has since been deposed.
-func (c *Cluster) carryOut(d *driver, e executor.Effect) {
+func (c *Cluster) execute(d *driver, e executor.Effect) {
 	a := executor.Answer{}
 	switch {
 	case e.Propose != nil:
@@ -76,7 +76,7 @@ func (c *Cluster) carryOut(d *driver, e executor.Effect) {
 		if !c.up(e.DriveMigration.Node) {
 			return
 		}
-		a = c.moveNames(e.DriveMigration)
+		a = c.driveMigration(e.DriveMigration)
 	case e.Transfer != nil:
 		if !c.up(e.Transfer.Node) {
 			return
@@ -87,8 +87,8 @@ func (c *Cluster) carryOut(d *driver, e executor.Effect) {
 		}
 	}
 	a.ID = e.ID
-	if c.rand(100) >= c.cfg.LostAnswers {
-		c.later(answerDelay, func() { d.answers = append(d.answers, a) })
+	if c.rand(100) >= c.cfg.ResponseLossPercent {
+		c.later(networkDelay, func() { d.responses = append(d.responses, a) })
 	}
 }
 
@@ -100,11 +100,11 @@ func (c *Cluster) report(t *load.Tracker) {
 			continue
 		}
 		r := load.ShardReport{Shard: g.id, Term: g.term}
-		g.tell(&r, c.now)
+		g.fillReport(&r, c.now)
 		listed := placement.ShardByID(c.Map(), g.id).Replicas
 		r.Unsettled = g.changing || len(g.members) != len(listed)
 		for _, m := range g.members {
-			if m.voter && (!c.up(m.node) || m.ready > c.now) && !g.hidden {
+			if m.voter && (!c.up(m.node) || m.ready > c.now) && !g.hideIneligible {
 				r.Unfit = append(r.Unfit, m.node)
 			}
 			r.Unsettled = r.Unsettled || !m.voter

@@ -11,18 +11,18 @@ import (
 
 // group is one shard's Raft group.
 type group struct {
-	id      uint32
-	term    uint64
-	leader  uint64 // node ID, or 0
-	since   time.Duration
-	vacant  time.Duration // start of the current election
-	members []*member
+	id            uint32
+	term          uint64
+	leader        uint64 // node ID, or 0
+	since         time.Duration
+	electionStart time.Duration // start of the current election
+	members       []*member
 	// changing is set while a conf change is pending.
 	changing bool
-	// hidden makes the leader report all voters as eligible, even unhealthy ones.
-	hidden bool
-	// gone is set once the shard has been removed from the map.
-	gone bool
+	// hideIneligible makes the leader report all voters as eligible, even unhealthy ones.
+	hideIneligible bool
+	// removed is set once the shard has been removed from the map.
+	removed bool
 	work
 	names
 }
@@ -45,8 +45,8 @@ func (g *group) voters() (n int) {
 
 func (c *Cluster) up(node uint64) bool { return c.nodes[node] != nil && c.nodes[node].up }
 
-// majority reports whether a quorum of the voters is up.
-func (c *Cluster) majority(members []*member) bool {
+// hasQuorum reports whether a quorum of the voters is up.
+func (c *Cluster) hasQuorum(members []*member) bool {
 	up, voters := 0, 0
 	for _, m := range members {
 		if m.voter {
@@ -62,25 +62,25 @@ func (c *Cluster) majority(members []*member) bool {
 // elect deposes leaders that are down or lack a quorum, and elects a random up-to-date voter after
 // electionDelay.
 func (c *Cluster) elect() {
-	if !c.unrest {
+	if !c.checkElections {
 		return
 	}
-	c.unrest = false
+	c.checkElections = false
 	for _, g := range c.groups {
-		if g.gone {
+		if g.removed {
 			continue
 		}
 		if g.leader != 0 {
-			if c.up(g.leader) && c.majority(g.members) {
+			if c.up(g.leader) && c.hasQuorum(g.members) {
 				continue
 			}
-			g.leader, g.vacant = 0, c.now
+			g.leader, g.electionStart = 0, c.now
 		}
-		c.unrest = true
-		if !c.majority(g.members) {
-			g.vacant = c.now // the election cannot start without a quorum
+		c.checkElections = true
+		if !c.hasQuorum(g.members) {
+			g.electionStart = c.now // the election cannot start without a quorum
 		}
-		if c.now-g.vacant < electionDelay {
+		if c.now-g.electionStart < electionDelay {
 			continue
 		}
 		var able []uint64
@@ -119,8 +119,8 @@ func (c *Cluster) setMembers(q *executor.SetMembers) executor.Answer {
 	if g.changing {
 		return executor.Answer{Group: a}
 	}
-	var wish []*member
-	came, stayed := 0, 0
+	var desired []*member
+	promoted, stayed := 0, 0
 	for _, r := range q.Members {
 		m := &member{replica: r.Id, node: r.Node, voter: !r.Learner}
 		i := slices.IndexFunc(g.members, func(o *member) bool { return o.replica == r.Id })
@@ -131,14 +131,14 @@ func (c *Cluster) setMembers(q *executor.SetMembers) executor.Answer {
 		case i < 0 && m.voter:
 			a.Rejected = fmt.Sprintf("replica %d must be a learner first", r.Id)
 		case i < 0:
-			m.ready = c.now + catchUp
+			m.ready = c.now + catchUpDelay
 			if !c.up(m.node) || c.nodes[m.node].slow {
 				m.ready = 1 << 62
 			}
 		default:
 			m.ready = g.members[i].ready
 			if m.voter && !g.members[i].voter {
-				came++
+				promoted++
 				if m.ready > c.now || !c.up(m.node) {
 					a.Rejected = fmt.Sprintf("replica %d has not caught up", r.Id)
 				}
@@ -146,27 +146,27 @@ func (c *Cluster) setMembers(q *executor.SetMembers) executor.Answer {
 				stayed++
 			}
 		}
-		wish = append(wish, m)
+		desired = append(desired, m)
 	}
-	went := -stayed
+	demoted := -stayed
 	leads := false
 	for _, m := range g.members {
 		if m.voter {
-			went++
+			demoted++
 		}
-		leads = leads || slices.ContainsFunc(wish, func(o *member) bool { return o.node == g.leader && o.voter })
+		leads = leads || slices.ContainsFunc(desired, func(o *member) bool { return o.node == g.leader && o.voter })
 	}
 	switch {
 	case a.Rejected != "":
 	case !leads:
 		a.Rejected = "the leader must stay a voter"
-	case came+went > 2:
+	case promoted+demoted > 2:
 		a.Rejected = "at most two voters may change at a time"
-	case !c.majority(wish):
+	case !c.hasQuorum(desired):
 		a.Rejected = "too few voters would be up"
 	}
-	same := len(wish) == len(g.members)
-	for _, m := range wish {
+	same := len(desired) == len(g.members)
+	for _, m := range desired {
 		same = same && slices.ContainsFunc(g.members, func(o *member) bool { return o.replica == m.replica && o.voter == m.voter })
 	}
 	if same {
@@ -175,8 +175,8 @@ func (c *Cluster) setMembers(q *executor.SetMembers) executor.Answer {
 		g.changing = true
 		c.later(Tick, func() {
 			// The conf change is lost if the quorum is lost or the leader changes.
-			if g.changing = false; g.leader == q.Node && c.majority(g.members) {
-				g.members, c.unrest = wish, true
+			if g.changing = false; g.leader == q.Node && c.hasQuorum(g.members) {
+				g.members, c.checkElections = desired, true
 			}
 		})
 	}

@@ -9,7 +9,7 @@ import (
 // forth (T17 in docs/traps.md).
 func TestQuietShardsStay(t *testing.T) {
 	c := start(t, Config{Nodes: map[string]int{"eu": 10}, Shards: 50, Load: func(s uint32, now time.Duration, _ uint64, _ time.Duration) float64 {
-		return 100 + 5000*truth((s == 1 || s == 2) && uint32(now/(20*time.Second))%2 == s-1)
+		return 100 + 5000*indicator((s == 1 || s == 2) && uint32(now/(20*time.Second))%2 == s-1)
 	}})
 	c.Run(time.Hour)
 	if r := c.Result; r.Migrations == 0 || r.Transfers > 50 {
@@ -25,7 +25,7 @@ func TestQuietShardsStay(t *testing.T) {
 // TestNoShardWithoutReplicas checks that no shard is split while too few nodes are up to host a new one.
 func TestNoShardWithoutReplicas(t *testing.T) {
 	c := start(t, Config{Nodes: map[string]int{"eu": 3}, Shards: 10, Load: func(s uint32, _ time.Duration, _ uint64, _ time.Duration) float64 {
-		return 100 + 5000*truth(s == 1)
+		return 100 + 5000*indicator(s == 1)
 	}})
 	c.Kill(3)
 	c.Run(20 * time.Minute)

@@ -14,17 +14,17 @@ type work struct {
 	// rate is the current commands/s. count, acquires and waits are cumulative.
 	rate, count, acquires, waits float64
 	histogram                    [load.Buckets]float64
-	// fights counts the last minute's acquires on contended locks, or is nil. minute is a ring of per-second
+	// hotLocks counts the last minute's acquires on contended locks, or is nil. minute is a ring of per-second
 	// acquire totals.
-	fights *sketch.Window
-	minute [60]float64
+	hotLocks *sketch.Window
+	minute   [60]float64
 }
 
-// count adds one second of load to each group that has a leader.
-func (c *Cluster) count() {
-	var fights []Fight
-	if c.cfg.Fights != nil {
-		fights = c.cfg.Fights(c.now)
+// generateLoad adds one second of load to each group that has a leader.
+func (c *Cluster) generateLoad() {
+	var hotLocks []HotLock
+	if c.cfg.HotLocks != nil {
+		hotLocks = c.cfg.HotLocks(c.now)
 	}
 	for _, g := range c.groups {
 		g.minute[int(c.now/time.Second)%len(g.minute)] = 0
@@ -40,8 +40,8 @@ func (c *Cluster) count() {
 				g.histogram[i] += g.rate / 2 / load.Buckets
 			}
 		}
-		for _, f := range fights {
-			g.fight(f, c.now)
+		for _, f := range hotLocks {
+			g.addHotLockLoad(f, c.now)
 		}
 		g.count += g.rate
 	}
@@ -53,8 +53,8 @@ func (g *group) acquire(n float64, now time.Duration) {
 	g.minute[int(now/time.Second)%len(g.minute)] += n
 }
 
-// fight adds one second of the lock's load if g owns it.
-func (g *group) fight(f Fight, now time.Duration) {
+// addHotLockLoad adds one second of the lock's load if g owns it.
+func (g *group) addHotLockLoad(f HotLock, now time.Duration) {
 	first, last, owned := uint64(math.MaxUint64), uint64(0), false
 	for _, s := range g.owns {
 		first, last, owned = min(first, s.HashFirst), max(last, s.HashLast), owned || s.Contains(f.Name)
@@ -62,18 +62,18 @@ func (g *group) fight(f Fight, now time.Duration) {
 	if !owned {
 		return
 	}
-	if g.fights == nil {
-		g.fights = sketch.NewWindow(time.Minute, 8, now)
+	if g.hotLocks == nil {
+		g.hotLocks = sketch.NewWindow(time.Minute, 8, now)
 	}
-	g.fights.Add(now, f.Name, uint64(f.Acquires))
+	g.hotLocks.Add(now, f.Name, uint64(f.Acquires))
 	g.acquire(f.Acquires, now)
 	g.histogram[load.BucketOf(first, last, shard.HashName(f.Name))] += f.Acquires
 	g.rate, g.waits = g.rate+2*f.Acquires, g.waits+f.Acquires
 }
 
-// tell copies the group's counters into r.
-func (g *group) tell(r *load.ShardReport, now time.Duration) {
-	r.OverBelow = g.over
+// fillReport copies the group's counters into r.
+func (g *group) fillReport(r *load.ShardReport, now time.Duration) {
+	r.OverBelow = g.completedBelow
 	r.Counters = load.Counters{Commands: uint64(g.count), Acquires: uint64(g.acquires), Waits: uint64(g.waits)}
 	if g.acquires == 0 {
 		return
@@ -82,8 +82,8 @@ func (g *group) tell(r *load.ShardReport, now time.Duration) {
 	for i, n := range g.histogram {
 		r.Histogram[i] = uint64(n)
 	}
-	if g.fights != nil {
-		r.Busiest, r.Window = g.fights.Recent(now).Top(8), time.Minute
+	if g.hotLocks != nil {
+		r.Busiest, r.Window = g.hotLocks.Recent(now).Top(8), time.Minute
 		for _, n := range g.minute {
 			r.Counted += uint64(n)
 		}

@@ -14,9 +14,9 @@ import (
 // A source migrates one span per spanDuration, and suspends the migration if it is not polled for
 // driveTimeout.
 const (
-	sliceTakes = 2 * Tick
-	goesOn     = 5 * time.Second
-	slicesOf   = 4
+	spanDuration     = 2 * Tick
+	driveTimeout     = 5 * time.Second
+	spansPerSelector = 4
 )
 
 // names holds a group's selectors and the state of its outgoing migration.
@@ -29,10 +29,10 @@ type names struct {
 	migration, sealed uint64
 	left              []shard.Selector
 	to                uint32
-	asked, next       time.Duration
+	lastPoll, next    time.Duration
 	moved             uint64
-	// over is one more than the ID of the last applied assignment.
-	over uint64
+	// completedBelow is one more than the ID of the last applied assignment.
+	completedBelow uint64
 }
 
 type part struct {
@@ -43,15 +43,15 @@ type part struct {
 // assign applies pending assignments in the groups that have a leader.
 func (c *Cluster) assign() {
 	for _, s := range c.Map().Shards {
-		if g := c.groups[s.Id]; s.Assignment != nil && g.leader != 0 && g.over <= s.Assignment.Id {
-			g.owns, g.migration, g.left, g.over = placement.Selectors(s), 0, nil, s.Assignment.Id+1
+		if g := c.groups[s.Id]; s.Assignment != nil && g.leader != 0 && g.completedBelow <= s.Assignment.Id {
+			g.owns, g.migration, g.left, g.completedBelow = placement.Selectors(s), 0, nil, s.Assignment.Id+1
 			c.measureParts(g)
 		}
 	}
 }
 
-// moveNames handles a DriveMigration request like the source's leader.
-func (c *Cluster) moveNames(q *executor.DriveMigration) executor.Answer {
+// driveMigration handles a DriveMigration request like the source's leader.
+func (c *Cluster) driveMigration(q *executor.DriveMigration) executor.Answer {
 	h := q.Migration
 	g := c.groups[h.FromShard]
 	if g.leader != q.Node {
@@ -65,7 +65,7 @@ func (c *Cluster) moveNames(q *executor.DriveMigration) executor.Answer {
 				g.left = append(g.left, cut(s)...)
 			}
 		}
-		if g.asked = c.now; h.CancelReason != "" {
+		if g.lastPoll = c.now; h.CancelReason != "" {
 			g.left = nil
 		}
 		if len(g.left) == 0 {
@@ -81,7 +81,7 @@ func (c *Cluster) moveNames(q *executor.DriveMigration) executor.Answer {
 
 // cut divides a selector into spans.
 func cut(s shard.Selector) (out []shard.Selector) {
-	for step := (s.HashLast - s.HashFirst) / slicesOf; len(out) < slicesOf-1 && step > 0; {
+	for step := (s.HashLast - s.HashFirst) / spansPerSelector; len(out) < spansPerSelector-1 && step > 0; {
 		o := s
 		o.HashLast = s.HashFirst + step - 1
 		s.HashFirst += step
@@ -90,11 +90,11 @@ func cut(s shard.Selector) (out []shard.Selector) {
 	return append(out, s)
 }
 
-// passNames transfers the next span of each migration that can make progress.
-func (c *Cluster) passNames() {
+// migrateSpans transfers the next span of each migration that can make progress.
+func (c *Cluster) migrateSpans() {
 	for _, h := range c.Map().Migrations {
 		g := c.groups[h.FromShard]
-		if g.migration != h.Id || len(g.left) == 0 || g.leader == 0 || c.now-g.asked >= goesOn || c.now < g.next || c.groups[g.to].leader == 0 {
+		if g.migration != h.Id || len(g.left) == 0 || g.leader == 0 || c.now-g.lastPoll >= driveTimeout || c.now < g.next || c.groups[g.to].leader == 0 {
 			continue
 		}
 		to := c.groups[g.to]
@@ -102,7 +102,7 @@ func (c *Cluster) passNames() {
 			c.violation("S4: shard %d has %d voters and gets names of shard %d, which has %d", to.id, has, g.id, g.voters())
 		}
 		s := g.left[0]
-		g.left, g.next, g.moved = g.left[1:], c.now+sliceTakes, g.moved+1
+		g.left, g.next, g.moved = g.left[1:], c.now+spanDuration, g.moved+1
 		g.owns, to.owns = shard.Without(g.owns, s), shard.With(to.owns, s)
 		c.measureParts(g)
 		c.measureParts(to)
@@ -112,7 +112,7 @@ func (c *Cluster) passNames() {
 // measureParts recomputes the fraction of each initial shard's names that g owns.
 func (c *Cluster) measureParts(g *group) {
 	g.parts = nil
-	for id, began := range c.began {
+	for id, began := range c.initialNames {
 		share, size := 0.0, 0.0
 		for _, b := range began {
 			size += float64(b.HashLast) - float64(b.HashFirst)

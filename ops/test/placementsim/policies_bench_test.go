@@ -15,14 +15,14 @@ import (
 // node's busiest shard to its least loaded voter.
 var policies = []struct {
 	name string
-	plan func(planner.Picture) planner.Plan
+	plan func(planner.ClusterState) planner.Plan
 }{
-	{"nothing", func(planner.Picture) planner.Plan { return planner.Plan{} }},
+	{"nothing", func(planner.ClusterState) planner.Plan { return planner.Plan{} }},
 	{"greedy", greedy},
 	{"Mortise", planner.Make},
 }
 
-func greedy(p planner.Picture) planner.Plan {
+func greedy(p planner.ClusterState) planner.Plan {
 	work := make(map[uint64]float64)
 	for _, s := range p.Map.Shards {
 		l := p.Loads.Shard(s.Id)
@@ -69,7 +69,7 @@ func BenchmarkPolicies(b *testing.B) {
 			return r(s, now, leader, since)
 		}
 	}
-	hot := func(is bool) float64 { return 100 + 5000*truth(is) }
+	hot := func(is bool) float64 { return 100 + 5000*indicator(is) }
 	small, medium, large := map[string]int{"eu": 10}, map[string]int{"ap": 33, "eu": 33, "us": 33}, map[string]int{"ap": 166, "eu": 166, "us": 166}
 	fmt.Println("| scenario | nodes, shards | policy | imbalanced for | transfers | moves | migrations | imbalance: worst, mean | dead replicas | without leader |")
 	fmt.Println("|---|---|---|---|---|---|---|---|---|---|")
@@ -82,16 +82,16 @@ func BenchmarkPolicies(b *testing.B) {
 		happen func(*Cluster)
 	}{
 		{"one contended lock", small, 50, after(100, func(uint32, time.Duration, uint64, time.Duration) float64 { return 100 }), time.Hour, func(c *Cluster) {
-			c.cfg.Fights = func(time.Duration) []Fight { return []Fight{{"hot", 300}} }
+			c.cfg.HotLocks = func(time.Duration) []HotLock { return []HotLock{{"hot", 300}} }
 		}},
 		{"one hot shard", small, 50, after(100, func(s uint32, _ time.Duration, _ uint64, _ time.Duration) float64 { return hot(s == 1) }), time.Hour, nil},
-		{"two equal hot shards on one node", small, 50, after(100, func(s uint32, _ time.Duration, _ uint64, _ time.Duration) float64 { return hot(s < 3 && s > 0) }), time.Hour, together},
+		{"two equal hot shards on one node", small, 50, after(100, func(s uint32, _ time.Duration, _ uint64, _ time.Duration) float64 { return hot(s < 3 && s > 0) }), time.Hour, colocateLeaders},
 		{"two hot shards alternating every 20 s", small, 50, after(100, func(s uint32, now time.Duration, _ uint64, _ time.Duration) float64 {
 			return hot((s == 1 || s == 2) && uint32(now/(20*time.Second))%2 == s-1)
-		}), time.Hour, together},
+		}), time.Hour, colocateLeaders},
 		{"load that appears a minute after a move", small, 50, after(100, func(s uint32, now time.Duration, _ uint64, since time.Duration) float64 {
 			return hot((s == 1 || s == 2) && (since <= begin || now-since > time.Minute))
-		}), time.Hour, together},
+		}), time.Hour, colocateLeaders},
 		{"Zipf load (1/rank)", small, 200, after(100, func(s uint32, _ time.Duration, _ uint64, _ time.Duration) float64 {
 			return 3000 / float64(1+s*7919%200)
 		}), time.Hour, nil},
@@ -131,11 +131,11 @@ func BenchmarkPolicies(b *testing.B) {
 			c.Run(s.length)
 			r := c.Result
 			balanced := "whole run"
-			if r.Uneven < c.now-time.Minute {
-				balanced = max(0, r.Uneven-begin).Round(time.Second).String()
+			if r.LastImbalance < c.now-time.Minute {
+				balanced = max(0, r.LastImbalance-begin).Round(time.Second).String()
 			}
 			fmt.Printf("| %s | %d, %d | %s | %s | %d | %d | %d | %.2f, %.2f | %s | %s |\n", s.name, len(c.nodes), s.shards*len(s.nodes)+1, p.name, balanced,
-				r.Transfers, r.Moves, r.Migrations, r.Worst, r.Mean(), minutes(r.Weak), minutes(r.Vacant))
+				r.Transfers, r.Moves, r.Migrations, r.Worst, r.Mean(), minutes(r.DownVoterSeconds), minutes(r.LeaderlessSeconds))
 			for _, v := range r.Violations {
 				b.Errorf("%s, %s: %s", s.name, p.name, v)
 			}
@@ -143,7 +143,7 @@ func BenchmarkPolicies(b *testing.B) {
 	}
 }
 
-func together(c *Cluster) {
+func colocateLeaders(c *Cluster) {
 	node := c.groups[1].leader
 	for _, m := range c.groups[1].members {
 		for _, o := range c.groups[2].members {

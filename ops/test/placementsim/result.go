@@ -8,12 +8,12 @@ import (
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 )
 
-// even bounds the busiest node's load in a balanced region, as a multiple of the mean node load or the
+// maxImbalance bounds the busiest node's load in a balanced region, as a multiple of the mean node load or the
 // heaviest shard's load, whichever is higher.
-const even = 1.25
+const maxImbalance = 1.25
 
-// idle is the base load of every shard, in commands/s.
-const idle = 10
+// baseLoad is the base load of every shard, in commands/s.
+const baseLoad = 10
 
 // Result holds the measurements of a run.
 type Result struct {
@@ -25,14 +25,14 @@ type Result struct {
 	// each second.
 	Worst, sum float64
 	seconds    int
-	// Uneven is the last moment at which a region was not balanced.
-	Uneven time.Duration
-	// Vacant counts shard-seconds without a leader.
-	Vacant int
-	// Weak counts voter-seconds on nodes that are down.
-	Weak int
-	// Even counts shard-seconds with an even number of voters.
-	Even int
+	// LastImbalance is the last moment at which a region was not balanced.
+	LastImbalance time.Duration
+	// LeaderlessSeconds counts shard-seconds without a leader.
+	LeaderlessSeconds int
+	// DownVoterSeconds counts voter-seconds on nodes that are down.
+	DownVoterSeconds int
+	// EvenVoterSeconds counts shard-seconds with an even number of voters.
+	EvenVoterSeconds int
 	// Violations has one message per violated invariant, shard and second.
 	Violations []string
 	// Rejected holds the errors of executor commands that the map rejected.
@@ -56,9 +56,9 @@ func (c *Cluster) share() (worst float64, balanced bool) {
 	led, heaviest := make(map[uint64]float64), make(map[string]float64)
 	for _, g := range c.groups {
 		if g.leader != 0 {
-			led[g.leader] += g.rate + idle
+			led[g.leader] += g.rate + baseLoad
 			region := c.nodes[g.leader].Region
-			heaviest[region] = max(heaviest[region], g.rate+idle)
+			heaviest[region] = max(heaviest[region], g.rate+baseLoad)
 		}
 	}
 	sum, count, top := make(map[string]float64), make(map[string]float64), make(map[string]float64)
@@ -74,7 +74,7 @@ func (c *Cluster) share() (worst float64, balanced bool) {
 		if sum[region] > 0 {
 			mean := sum[region] / count[region]
 			worst = max(worst, top[region]/mean)
-			balanced = balanced && top[region] <= even*max(mean, heaviest[region])
+			balanced = balanced && top[region] <= maxImbalance*max(mean, heaviest[region])
 		}
 	}
 	return worst, balanced
@@ -85,21 +85,21 @@ func (c *Cluster) measure() {
 	share, balanced := c.share()
 	r.Worst, r.sum, r.seconds = max(r.Worst, share), r.sum+share, r.seconds+1
 	if !balanced {
-		r.Uneven = c.now
+		r.LastImbalance = c.now
 	}
 	for _, g := range c.groups {
-		if g.gone {
+		if g.removed {
 			continue
 		}
 		if g.leader == 0 {
-			r.Vacant++
+			r.LeaderlessSeconds++
 		}
 		s, voters := placement.ShardByID(c.Map(), g.id), 0
 		for _, m := range g.members {
 			if m.voter {
 				voters++
 				if !c.up(m.node) {
-					r.Weak++
+					r.DownVoterSeconds++
 				}
 			}
 			if l := placement.ReplicaByID(s, m.replica); l == nil || l.Node != m.node {
@@ -107,7 +107,7 @@ func (c *Cluster) measure() {
 			}
 		}
 		if voters%2 == 0 {
-			r.Even++
+			r.EvenVoterSeconds++
 		}
 	}
 	c.checkNames()
@@ -123,7 +123,7 @@ func (c *Cluster) excess() map[uint32]int {
 	excess := make(map[uint32]int)
 	spreads := make(map[string]placement.Spread)
 	for _, g := range c.groups {
-		if g.gone {
+		if g.removed {
 			continue
 		}
 		s := placement.ShardByID(c.Map(), g.id)

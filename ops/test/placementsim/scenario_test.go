@@ -36,18 +36,18 @@ func TestScenarios(t *testing.T) {
 }
 
 type scenario struct {
-	c     *Cluster
-	rates map[uint32]float64
-	rest  float64
-	told  int
-	fight []Fight
+	c           *Cluster
+	rates       map[uint32]float64
+	defaultRate float64
+	printed     int
+	hotLocks    []HotLock
 }
 
 func (s *scenario) load(shard uint32, _ time.Duration, _ uint64, _ time.Duration) float64 {
 	if r, ok := s.rates[shard]; ok {
 		return r
 	}
-	return s.rest
+	return s.defaultRate
 }
 
 func (s *scenario) command(t *testing.T, d *datadriven.TestData) string {
@@ -56,7 +56,7 @@ func (s *scenario) command(t *testing.T, d *datadriven.TestData) string {
 	}
 	switch d.Cmd {
 	case "cluster": // region=nodes ... shards=n
-		cfg := Config{Nodes: make(map[string]int), Seed: 1, Load: s.load, Fights: func(time.Duration) []Fight { return s.fight }}
+		cfg := Config{Nodes: make(map[string]int), Seed: 1, Load: s.load, HotLocks: func(time.Duration) []HotLock { return s.hotLocks }}
 		for _, a := range d.CmdArgs {
 			n, err := strconv.Atoi(a.Vals[0])
 			if err != nil {
@@ -82,17 +82,17 @@ func (s *scenario) command(t *testing.T, d *datadriven.TestData) string {
 			if id, err := strconv.Atoi(a.Key); err == nil {
 				s.rates[uint32(id)] = rate
 			} else {
-				s.rest = rate
+				s.defaultRate = rate
 			}
 		}
 	case "contend": // name=acquires/s ...; without arguments, contention ends
-		s.fight = nil
+		s.hotLocks = nil
 		for _, a := range d.CmdArgs {
 			rate, err := strconv.ParseFloat(a.Vals[0], 64)
 			if err != nil {
 				t.Fatal(err)
 			}
-			s.fight = append(s.fight, Fight{a.Key, rate})
+			s.hotLocks = append(s.hotLocks, HotLock{a.Key, rate})
 		}
 	case "names": // prefix=fraction of all names ...
 		s.c.cfg.Shares = make(map[string]float64)
@@ -127,8 +127,8 @@ func (s *scenario) command(t *testing.T, d *datadriven.TestData) string {
 			t.Fatal(err)
 		}
 		s.c.Run(length)
-		events := s.c.Events[s.told:]
-		s.told = len(s.c.Events)
+		events := s.c.Events[s.printed:]
+		s.printed = len(s.c.Events)
 		const most = 12
 		out := strings.Join(events[:min(most, len(events))], "\n") + "\n"
 		if len(events) > most {

@@ -34,8 +34,8 @@ func TestSoak(t *testing.T) {
 }
 
 func soak(t *testing.T, seed uint64) {
-	fate := Cluster{random: seed}
-	shards := 1 + fate.rand(40)
+	rng := Cluster{random: seed}
+	shards := 1 + rng.rand(40)
 	load := func(shard uint32, now time.Duration, _ uint64, _ time.Duration) float64 {
 		if shard > uint32(shards) {
 			return 0 // shards of the second region start without names
@@ -46,72 +46,72 @@ func soak(t *testing.T, seed uint64) {
 		}
 		return rate
 	}
-	var fights []Fight
-	c, err := New(Config{Nodes: map[string]int{"eu": 3 + fate.rand(5), "us": 3}, Shards: shards, Seed: seed, Load: load, LostAnswers: 10,
-		Shares: map[string]float64{"a/": 0.2, "b/": 0.4},
-		Fights: func(time.Duration) []Fight { return fights }})
+	var hotLocks []HotLock
+	c, err := New(Config{Nodes: map[string]int{"eu": 3 + rng.rand(5), "us": 3}, Shards: shards, Seed: seed, Load: load, ResponseLossPercent: 10,
+		Shares:   map[string]float64{"a/": 0.2, "b/": 0.4},
+		HotLocks: func(time.Duration) []HotLock { return hotLocks }})
 	if err != nil {
 		t.Fatal(err)
 	}
-	var story []string
-	tell := func(format string, args ...any) {
-		story = append(story, fmt.Sprintf("%v ", c.Now())+fmt.Sprintf(format, args...))
+	var history []string
+	record := func(format string, args ...any) {
+		history = append(history, fmt.Sprintf("%v ", c.Now())+fmt.Sprintf(format, args...))
 	}
 	defer func() {
 		if t.Failed() {
-			t.Logf("faults and commands:\n%s\n\nexecutor events:\n%s", strings.Join(story, "\n"), strings.Join(c.Events, "\n"))
+			t.Logf("faults and commands:\n%s\n\nexecutor events:\n%s", strings.Join(history, "\n"), strings.Join(c.Events, "\n"))
 		}
 	}()
-	any := func() uint64 { return c.Map().Nodes[fate.rand(len(c.Map().Nodes))].Id }
+	any := func() uint64 { return c.Map().Nodes[rng.rand(len(c.Map().Nodes))].Id }
 	for c.Now() < time.Hour {
-		c.Run(time.Duration(fate.rand(120)) * time.Second)
-		switch n := any(); fate.rand(13) {
+		c.Run(time.Duration(rng.rand(120)) * time.Second)
+		switch n := any(); rng.rand(13) {
 		case 0, 1:
-			tell("kill %d", n)
+			record("kill %d", n)
 			c.Kill(n)
 		case 2, 3, 4:
 			for _, n := range c.Map().Nodes {
 				if !c.up(n.Id) {
-					tell("start %d", n.Id)
+					record("start %d", n.Id)
 					c.Start(n.Id)
 					break
 				}
 			}
 		case 5:
 			if len(c.Map().Nodes) < 12 {
-				tell("join: %v", c.Join("eu", string(rune('a'+fate.rand(3)))))
+				record("join: %v", c.Join("eu", string(rune('a'+rng.rand(3)))))
 			}
 		case 6:
-			state := placementv1.NodeState(1 + fate.rand(3))
-			tell("%v %d: %v", state, n, c.Apply(placement.SetNodeState{Node: n, State: state}))
+			state := placementv1.NodeState(1 + rng.rand(3))
+			record("%v %d: %v", state, n, c.Apply(placement.SetNodeState{Node: n, State: state}))
 		case 7:
-			who := []string{"", "ann"}[fate.rand(2)]
-			tell("paused by %q: %v", who, c.Apply(placement.UpdateBalance{PausedBy: &who}))
+			actor := []string{"", "ann"}[rng.rand(2)]
+			record("paused by %q: %v", actor, c.Apply(placement.UpdateBalance{PausedBy: &actor}))
 		case 8:
 			if ops := c.Map().Operators; len(ops) > 0 {
-				o := ops[fate.rand(len(ops))]
-				tell("cancel %v: %v", o, c.Apply(placement.CancelOperator{Operator: o.Id, Reason: "fate"}))
+				o := ops[rng.rand(len(ops))]
+				record("cancel %v: %v", o, c.Apply(placement.CancelOperator{Operator: o.Id, Reason: "fault"}))
 			}
 			for _, h := range c.Map().Migrations {
-				tell("cancel %v: %v", h, c.Apply(placement.CancelOperator{Operator: h.Id, Reason: "fate"}))
+				record("cancel %v: %v", h, c.Apply(placement.CancelOperator{Operator: h.Id, Reason: "fault"}))
 				break
 			}
 		case 9, 10:
-			prefix, region := []string{"", "a/", "a/b", "b/"}[fate.rand(4)], []string{"eu", "us"}[fate.rand(2)]
-			if fate.rand(3) == 0 {
-				tell("unpin %q: %v", prefix, c.Apply(placement.RemovePin{Prefix: prefix}))
+			prefix, region := []string{"", "a/", "a/b", "b/"}[rng.rand(4)], []string{"eu", "us"}[rng.rand(2)]
+			if rng.rand(3) == 0 {
+				record("unpin %q: %v", prefix, c.Apply(placement.RemovePin{Prefix: prefix}))
 			} else {
-				tell("pin %q to %s: %v", prefix, region, c.Apply(placement.SetPin{Prefix: prefix, Region: region, By: "ann"}))
+				record("pin %q to %s: %v", prefix, region, c.Apply(placement.SetPin{Prefix: prefix, Region: region, By: "ann"}))
 			}
 		case 11, 12:
-			fights = []Fight{{fmt.Sprint("name", fate.rand(100)), float64(fate.rand(300))}}
-			tell("contention on %v", fights)
+			hotLocks = []HotLock{{fmt.Sprint("name", rng.rand(100)), float64(rng.rand(300))}}
+			record("contention on %v", hotLocks)
 		}
 	}
-	tell("faults end")
-	fights = nil
-	nobody := ""
-	_ = c.Apply(placement.UpdateBalance{PausedBy: &nobody})
+	record("faults end")
+	hotLocks = nil
+	noActor := ""
+	_ = c.Apply(placement.UpdateBalance{PausedBy: &noActor})
 	for _, n := range slices.Clone(c.Map().Nodes) {
 		c.Start(n.Id)
 		if n.State == placementv1.NodeState_NODE_STATE_DRAINING {
@@ -124,26 +124,26 @@ func soak(t *testing.T, seed uint64) {
 	}
 	c.Result.Reset()
 	c.Run(time.Hour)
-	if r := c.Result; r.Moves+r.Transfers+r.Migrations > 0 || r.Vacant+r.Even > 0 {
+	if r := c.Result; r.Moves+r.Transfers+r.Migrations > 0 || r.LeaderlessSeconds+r.EvenVoterSeconds > 0 {
 		t.Errorf("got %+v, want no changes in a healthy cluster under steady load", r)
 	}
-	checkOrder(t, c)
+	checkConverged(t, c)
 }
 
-// checkOrder verifies that every group matches the map and its target count, and that no change is in flight.
-func checkOrder(t *testing.T, c *Cluster) {
+// checkConverged verifies that every group matches the map and its target count, and that no change is in flight.
+func checkConverged(t *testing.T, c *Cluster) {
 	t.Helper()
 	if len(c.Map().Operators) > 0 {
 		t.Errorf("unfinished operators: %v", c.Map().Operators)
 	}
-	if strays := placement.Astray(c.Map()); len(strays) > 0 {
-		t.Errorf("misplaced names: %v", strays)
+	if misplaced := placement.Astray(c.Map()); len(misplaced) > 0 {
+		t.Errorf("misplaced names: %v", misplaced)
 	}
 	if len(c.Map().Migrations) > 0 {
 		t.Errorf("unfinished migrations: %v", c.Map().Migrations)
 	}
 	for _, g := range c.groups {
-		if g.gone {
+		if g.removed {
 			continue
 		}
 		s := placement.ShardByID(c.Map(), g.id)

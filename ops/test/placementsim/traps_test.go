@@ -27,7 +27,7 @@ func start(t testing.TB, cfg Config) *Cluster {
 func TestHotShardsDontBounce(t *testing.T) {
 	type rate = func(shard uint32, now time.Duration, leader uint64, since time.Duration) float64
 	const hot = 5000
-	together := func(c *Cluster) {
+	colocateLeaders := func(c *Cluster) {
 		for _, id := range []uint32{1, 2} {
 			c.lead(c.groups[id], 3)
 		}
@@ -39,18 +39,18 @@ func TestHotShardsDontBounce(t *testing.T) {
 		// Limits with splitting enabled: total migrations, and transfers in the second hour.
 		migrations, later int
 	}{
-		{"one hot shard", func(s uint32, _ time.Duration, _ uint64, _ time.Duration) float64 { return hot * truth(s == 1) }, 0, 0, 7, 0},
+		{"one hot shard", func(s uint32, _ time.Duration, _ uint64, _ time.Duration) float64 { return hot * indicator(s == 1) }, 0, 0, 7, 0},
 		{"two hot shards of one node", func(s uint32, _ time.Duration, _ uint64, _ time.Duration) float64 {
-			return hot * truth(s == 1 || s == 2)
+			return hot * indicator(s == 1 || s == 2)
 		}, 1, 1, 14, 0},
 		{"two that take turns every 20 s", func(s uint32, now time.Duration, _ uint64, _ time.Duration) float64 {
-			return hot * truth((s == 1 || s == 2) && uint32(now/(20*time.Second))%2 == s-1)
+			return hot * indicator((s == 1 || s == 2) && uint32(now/(20*time.Second))%2 == s-1)
 		}, 0, 1, 6, 0},
 		{"two that take turns every 10 min", func(s uint32, now time.Duration, _ uint64, _ time.Duration) float64 {
-			return hot * truth((s == 1 || s == 2) && uint32(now/(10*time.Minute))%2 == s-1)
+			return hot * indicator((s == 1 || s == 2) && uint32(now/(10*time.Minute))%2 == s-1)
 		}, 0, 1, 14, 48},
 		{"load that appears a minute after a move", func(s uint32, _ time.Duration, _ uint64, since time.Duration) float64 {
-			return 100 + hot*truth(s == 1 || s == 2) // replaced below: it needs the time since the move
+			return 100 + hot*indicator(s == 1 || s == 2) // replaced below: it needs the time since the move
 		}, 1, 1, 14, 0},
 		{"waves", func(s uint32, now time.Duration, _ uint64, _ time.Duration) float64 {
 			return 1000 + 300*math.Sin(now.Minutes()/3+float64(s))
@@ -62,11 +62,11 @@ func TestHotShardsDontBounce(t *testing.T) {
 			var c *Cluster
 			if s.name == "load that appears a minute after a move" {
 				cfg.Load = func(s uint32, now time.Duration, _ uint64, since time.Duration) float64 {
-					return 100 + hot*truth((s == 1 || s == 2) && (since < time.Second || now-since > time.Minute))
+					return 100 + hot*indicator((s == 1 || s == 2) && (since < time.Second || now-since > time.Minute))
 				}
 			}
 			c = start(t, cfg)
-			together(c)
+			colocateLeaders(c)
 			c.Run(time.Hour)
 			first := c.Result
 			c.Result.Reset()
@@ -75,13 +75,13 @@ func TestHotShardsDontBounce(t *testing.T) {
 				t.Errorf("got %d migrations and %d second-hour transfers, want at most %d and %d:\n%v", n, c.Result.Transfers, s.migrations, s.later, c.Events)
 			}
 
-			cfg.Plan = func(p planner.Picture) planner.Plan {
+			cfg.Plan = func(p planner.ClusterState) planner.Plan {
 				plan := planner.Make(p)
 				plan.Migrations = nil
 				return plan
 			}
 			c = start(t, cfg)
-			together(c)
+			colocateLeaders(c)
 			c.Run(time.Hour)
 			if n := c.Result.Transfers; n < s.from || n > s.to || c.Result.Moves > 0 {
 				t.Errorf("without splitting: got %d transfers and %d moves in an hour, want %d to %d transfers and no moves:\n%v", n, c.Result.Moves, s.from, s.to, c.Events)
@@ -90,7 +90,7 @@ func TestHotShardsDontBounce(t *testing.T) {
 	}
 }
 
-func truth(is bool) float64 {
+func indicator(is bool) float64 {
 	if is {
 		return 1
 	}
@@ -162,8 +162,8 @@ func TestRulesAgree(t *testing.T) {
 	}
 }
 
-// TestUnfitHeirs checks that a drain retries a failed leadership transfer with a different transferee (T19).
-func TestUnfitHeirs(t *testing.T) {
+// TestIneligibleTransferee checks that a drain retries a failed leadership transfer with a different transferee (T19).
+func TestIneligibleTransferee(t *testing.T) {
 	c := start(t, Config{Nodes: map[string]int{"eu": 5}, Shards: 10})
 	c.Run(2 * time.Minute)
 	if err := c.Apply(placement.SetNodeState{Node: 1, State: placementv1.NodeState_NODE_STATE_DRAINING}); err != nil {
@@ -171,7 +171,7 @@ func TestUnfitHeirs(t *testing.T) {
 	}
 	plan := c.cfg.Plan
 	chosen := make(map[planner.Target]int)
-	c.cfg.Plan = func(p planner.Picture) planner.Plan {
+	c.cfg.Plan = func(p planner.ClusterState) planner.Plan {
 		out := plan(p)
 		for _, tr := range out.Transfers {
 			chosen[planner.Target{Shard: tr.Shard, Node: tr.To}]++
@@ -179,7 +179,7 @@ func TestUnfitHeirs(t *testing.T) {
 			for _, m := range c.groups[tr.Shard].members {
 				if m.node == tr.To && chosen[planner.Target{Shard: tr.Shard, Node: tr.To}] == 1 && len(chosen) <= 3 {
 					m.ready = c.now + time.Hour
-					c.groups[tr.Shard].hidden = true
+					c.groups[tr.Shard].hideIneligible = true
 				}
 			}
 		}
@@ -201,11 +201,11 @@ func TestUnfitHeirs(t *testing.T) {
 	}
 }
 
-// TestDriversComeAndGo fails the driver over ten times during a drain and a decommission. Settings must
+// TestDriverFailover fails the driver over ten times during a drain and a decommission. Settings must
 // persist, all changes must finish, and the node must not be reported safe to stop early (T20).
-func TestDriversComeAndGo(t *testing.T) {
+func TestDriverFailover(t *testing.T) {
 	c := start(t, Config{Nodes: map[string]int{"eu": 7}, Shards: 200, Load: func(s uint32, _ time.Duration, _ uint64, _ time.Duration) float64 {
-		return truth(s == 7) * 3000
+		return indicator(s == 7) * 3000
 	}})
 	c.Run(2 * time.Minute)
 	for _, cmd := range []placement.Command{
@@ -226,7 +226,7 @@ func TestDriversComeAndGo(t *testing.T) {
 			}
 			led := 0
 			for _, g := range c.groups {
-				led += int(truth(g.leader == 3))
+				led += int(indicator(g.leader == 3))
 			}
 			if ok, _ := planner.SafeToStop(c.driver.executor.Picture(c.now, c.Map(), c.driver.loads), 3); ok && led > 0 {
 				t.Fatalf("after %d steps node 3 is called safe to stop and leads %d shards", i, led)
@@ -262,7 +262,7 @@ func TestDriversComeAndGo(t *testing.T) {
 	if ok, why := planner.SafeToStop(c.driver.executor.Picture(c.now, c.Map(), c.driver.loads), 3); !ok {
 		t.Errorf("drained node 3 is not safe to stop: %v", why)
 	}
-	checkOrder(t, c)
+	checkConverged(t, c)
 }
 
 // TestColdStart checks that leaders are balanced within minutes of a full cluster restart, however the
