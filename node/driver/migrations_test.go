@@ -53,7 +53,7 @@ func TestManualMigrations(t *testing.T) {
 		before := owns(1)
 		split := &placementv1.StartMigrationRequest{Reason: "sale", Kind: &placementv1.StartMigrationRequest_Split{Split: &placementv1.SplitShard{Shard: 1}}}
 		h := start(split)
-		if _, err := d.StartMigration(ctx, split); status.Code(err) != codes.InvalidArgument || !strings.Contains(err.Error(), "no other migration") {
+		if _, err := d.StartMigration(ctx, split); status.Code(err) != codes.InvalidArgument || !strings.Contains(err.Error(), "in another migration") {
 			t.Errorf("concurrent split: got %v, want INVALID_ARGUMENT", err)
 		}
 		advance(time.Minute)

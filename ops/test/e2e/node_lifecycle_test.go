@@ -73,7 +73,7 @@ func (o admin) changes(after time.Time) (n int, last time.Time) {
 }
 
 // ownChange matches the history events that record the start of a change.
-var ownChange = regexp.MustCompile(`^(to change its members|to hand names over|node \d+ is to lead instead of) `)
+var ownChange = regexp.MustCompile(`^(changing replicas|starting migration|transferring leadership from) `)
 
 // replicasPerZone returns the replica counts per zone in descending order, such as "[2 2 1]". It returns an
 // error if they differ between lock shards.
