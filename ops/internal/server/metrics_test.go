@@ -171,15 +171,7 @@ type metric struct {
 func TestMetricsDocument(t *testing.T) {
 	s, cc := startOne(t)
 	use(t, cc, "x")
-	until(t, "the first evaluation of the cluster's health", func() bool {
-		families, _ := s.registry.Gather()
-		for _, f := range families {
-			if f.GetName() == "mortise_cluster_state" {
-				return true
-			}
-		}
-		return false
-	})
+	awaitHealthMetrics(t, s)
 	all := described(t, s.registry)
 	families, err := s.registry.Gather()
 	if err != nil {
@@ -306,6 +298,7 @@ func unit(name string) string {
 func TestSeriesAreBounded(t *testing.T) {
 	s, cc := startOne(t)
 	use(t, cc, "first")
+	awaitHealthMetrics(t, s)
 	before := series(t, s.registry)
 	for i := range 100 {
 		use(t, cc, fmt.Sprintf("another-%d", i))
@@ -338,4 +331,10 @@ func series(t *testing.T, reg *prometheus.Registry) (out []string) {
 		}
 	}
 	return out
+}
+
+// awaitHealthMetrics waits for the mortise_cluster_* series, which appear after the first health evaluation.
+func awaitHealthMetrics(t *testing.T, s *Server) {
+	t.Helper()
+	until(t, "health metrics", func() bool { return slices.Contains(series(t, s.registry), "mortise_cluster_state") })
 }
