@@ -86,7 +86,7 @@ func (d *Driver) MoveReplica(ctx context.Context, q *placementv1.MoveReplicaRequ
 	}
 	i := slices.IndexFunc(s.Replicas, func(r *placementv1.Replica) bool { return r.Node == q.FromNode })
 	if i < 0 {
-		return nil, status.Errorf(codes.InvalidArgument, "from_node: node %d has no replica of shard %d", q.FromNode, q.Shard)
+		return nil, status.Errorf(codes.InvalidArgument, "from_node: %s has no replica of shard %d", placement.NodeName(m, q.FromNode), q.Shard)
 	}
 	m, err := d.env.Propose(ctx, placement.BeginMove{Shard: q.Shard, Leave: []uint64{s.Replicas[i].Id}, Join: []uint64{q.ToNode},
 		Reason: q.Reason, By: q.Actor, StartedUnixMS: unixMS()})
@@ -94,7 +94,7 @@ func (d *Driver) MoveReplica(ctx context.Context, q *placementv1.MoveReplicaRequ
 		return nil, err
 	}
 	op := placement.OperatorOf(m, q.Shard)
-	d.recordAction(&q.Shard, op.GetId(), q.Actor, fmt.Sprintf("started moving a replica from node %d to node %d", q.FromNode, q.ToNode), q.Reason)
+	d.recordAction(&q.Shard, op.GetId(), q.Actor, fmt.Sprintf("started moving a replica from node %s to node %s", placement.NodeName(m, q.FromNode), placement.NodeName(m, q.ToNode)), q.Reason)
 	return &placementv1.MoveReplicaResponse{Operator: op.GetId()}, nil
 }
 

@@ -62,7 +62,7 @@ func TestEvaluate(t *testing.T) {
 		{"voter lost one entry", func(f fixture) { f.replica(1, 3).CommitIndex = 99 }, lagging},
 		{"voter needs a snapshot", func(f fixture) { f.replica(1, 1).Voters[2].Replicating = false }, lagging},
 		{"node down", func(f fixture) { f.kill(3) },
-			"DEGRADED serving; 1 of 3 nodes don't answer: n3; 2 of 2 shards are under-replicated: 0, 1"},
+			"DEGRADED serving; 1 of 3 nodes are unreachable: n3; 2 of 2 shards are under-replicated: 0, 1"},
 		{"disk full", func(f fixture) { f.nodes[1].LowOnSpace = true },
 			"DEGRADED serving; 1 of 3 nodes reject new locks because the disk is nearly full: n2"},
 		{"node not ready", func(f fixture) { f.nodes[1].NotReady = "stopping" },
@@ -77,7 +77,7 @@ func TestEvaluate(t *testing.T) {
 				"locks are served, but placement cannot change without the meta shard (0)"},
 		{"no quorum anywhere", func(f fixture) { f.kill(2); f.kill(3); f.replica(0, 1).Role = "CANDIDATE" },
 			"UNAVAILABLE 1 of 2 shards have no leader: 0; 1 of 2 shards have no quorum: 1; " +
-				"2 of 3 nodes don't answer: n2, n3"},
+				"2 of 3 nodes are unreachable: n2, n3"},
 		{"balancer paused", func(f fixture) { f.m.Balance = &placementv1.Balance{PausedBy: "ann"} },
 			healthy + "; the balancer is paused by ann"},
 	} {

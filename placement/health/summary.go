@@ -35,7 +35,7 @@ func (c *cluster) summarize(region string, shards []*placementv1.ShardHealth) *p
 	}
 	findings = slices.Concat(findings,
 		finding(h.NodesLowOnSpace, h.Nodes, "nodes reject new locks because the disk is nearly full"),
-		finding(h.NodesDown, h.Nodes, "nodes don't answer"),
+		finding(h.NodesDown, h.Nodes, "nodes are unreachable"),
 		finding(notReady, h.Nodes, "nodes are not ready"),
 		finding(h.ShardsUnderReplicated, h.Shards, "shards are under-replicated"),
 		finding(h.ShardsLagging, h.Shards, "shards have a lagging replica"))
