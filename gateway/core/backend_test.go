@@ -3,6 +3,7 @@ package core
 import (
 	"encoding/hex"
 	"fmt"
+	"maps"
 	"math/rand/v2"
 	"slices"
 	"sort"
@@ -17,9 +18,17 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// A model of a cluster, small enough to be obviously right: exclusive locks,
-// registrations, attachments and outcomes, applied at once and kept for ever.
-// What is unreliable is everything between it and the gateway.
+// This file models a cluster with exclusive locks, registrations, stream generations and cached results.
+// Commands apply immediately and state is never lost. Faults are injected only between the model and the
+// gateway.
+
+type acquireState int
+
+const (
+	stateGranted acquireState = iota + 1
+	stateWaiting
+	stateEnded
+)
 
 type outcome struct {
 	reg   *mreg
@@ -27,9 +36,9 @@ type outcome struct {
 	id    *nodev1.AcquireId
 	name  string
 	token uint64
-	state int // 1 granted, 2 waiting, 3 ended
+	state acquireState
 	why   lockv1.EndReason
-	dead  bool // its registration ended while the name was on its way
+	dead  bool // its registration ended while the lock was frozen
 }
 
 type mreg struct {
@@ -37,7 +46,7 @@ type mreg struct {
 	sess     shard.SessionID
 	out      map[string]*outcome
 	live     bool
-	why      lockv1.LostReason // it ended for
+	why      lockv1.LostReason // set when it ends
 	lost     []*lockv1.LostHold
 	links    []shard.Link
 	tide
@@ -56,12 +65,12 @@ type mshard struct {
 	regs   map[uint64]*mreg
 	locks  map[string]*mlock
 	grants []string // "name token" in order, for FIFO checks
-	// changed outcomes that somebody waited for
+	// waits that were granted or ended, and have not been reported yet
 	news []*outcome
 	// ended registrations, to be pushed
 	ended []*mreg
 	clock func() Time
-	moves *moves // nil: names stay where they are
+	moves *moves // nil unless migrations are enabled
 }
 
 func newShard(id uint32, leader uint64) *mshard {
@@ -82,13 +91,8 @@ func (s *mshard) free(o *outcome, why lockv1.EndReason) {
 	if l.holder == o {
 		l.holder = nil
 	}
-	for i, w := range l.queue {
-		if w == o {
-			l.queue = append(l.queue[:i:i], l.queue[i+1:]...)
-			break
-		}
-	}
-	o.state, o.why = 3, why
+	l.queue = slices.DeleteFunc(l.queue, func(w *outcome) bool { return w == o })
+	o.state, o.why = stateEnded, why
 	if l.holder == nil && len(l.queue) > 0 {
 		w := l.queue[0]
 		l.queue = l.queue[1:]
@@ -99,21 +103,16 @@ func (s *mshard) free(o *outcome, why lockv1.EndReason) {
 
 func (s *mshard) grant(l *mlock, o *outcome) {
 	s.next++
-	o.state, o.token = 1, s.next
+	o.state, o.token = stateGranted, s.next
 	l.holder = o
 	s.grants = append(s.grants, fmt.Sprint(o.name, " ", o.key))
 }
 
 func (s *mshard) end(r *mreg, why lockv1.LostReason) {
 	r.live, r.why = false, why
-	keys := make([]string, 0, len(r.out))
-	for k := range r.out {
-		keys = append(keys, k)
-	}
-	sort.Strings(keys)
-	for _, k := range keys {
-		if o := r.out[k]; o.state != 3 && !s.moves.marks(s, o) {
-			if o.state == 2 {
+	for _, k := range slices.Sorted(maps.Keys(r.out)) {
+		if o := r.out[k]; o.state != stateEnded && !s.moves.marks(s, o) {
+			if o.state == stateWaiting {
 				s.news = append(s.news, o)
 			} else if why == lockv1.LostReason_LOST_REASON_EXPIRED || why == lockv1.LostReason_LOST_REASON_REVOKED {
 				r.lost = append(r.lost, &lockv1.LostHold{Name: o.name, Token: o.token, Reason: why})
@@ -124,8 +123,7 @@ func (s *mshard) end(r *mreg, why lockv1.LostReason) {
 	s.ended = append(s.ended, r)
 }
 
-// lastEnd is the newest registration of a session that ended here, if it is the
-// newest at all.
+// lastEnd returns the session's newest ended registration in this shard, or nil.
 func (s *mshard) lastEnd(id shard.SessionID) (e *mreg) {
 	for _, r := range s.regs {
 		if r.sess == id && !r.live && (e == nil || r.num > e.num) {
@@ -161,11 +159,11 @@ func (s *mshard) acting(a *nodev1.SessionHeader) (*mreg, *nodev1.Response) {
 func (s *mshard) result(o *outcome) *nodev1.Response {
 	a := &nodev1.AcquireResult{}
 	switch o.state {
-	case 1:
+	case stateGranted:
 		a.State = &nodev1.AcquireResult_Granted{Granted: &lockv1.GrantedEvent{Token: o.token, LeaseMs: 9000}}
-	case 2:
+	case stateWaiting:
 		a.State = &nodev1.AcquireResult_Waiting{Waiting: &lockv1.WaitingEvent{}}
-	case 3:
+	case stateEnded:
 		a.State = &nodev1.AcquireResult_Ended{Ended: &lockv1.EndedEvent{Reason: o.why}}
 	}
 	return &nodev1.Response{Result: &nodev1.Response_Acquire{Acquire: a}}
@@ -195,8 +193,8 @@ func (s *mshard) apply(req *nodev1.Request) *nodev1.Response {
 				r = x
 			}
 		}
-		if e := s.lastEnd(id); r == nil && e != nil && (q.Register.StreamGen == 0 && e.why != lockv1.LostReason_LOST_REASON_IDLE || isFinalEnd(e.why)) {
-			return &nodev1.Response{Failure: overBecause(e.why, "op", "test")}
+		if e := s.lastEnd(id); r == nil && e != nil && (q.Register.StreamGen == 0 && e.why != lockv1.LostReason_LOST_REASON_IDLE || endsSession(e.why)) {
+			return &nodev1.Response{Failure: sessionEndedBy(e.why, "op", "test")}
 		}
 		if e := s.lastEnd(id); r == nil && e != nil && q.Register.StreamGen != 0 && q.Register.StreamGen < e.att {
 			return reject(codes.Aborted, reason.OldStreamGen)
@@ -234,9 +232,9 @@ func (s *mshard) apply(req *nodev1.Request) *nodev1.Response {
 			case l.holder == nil:
 				s.grant(l, o)
 			case q.Acquire.WaitMs == 0:
-				o.state, o.why = 3, lockv1.EndReason_END_REASON_BUSY
+				o.state, o.why = stateEnded, lockv1.EndReason_END_REASON_BUSY
 			default:
-				o.state = 2
+				o.state = stateWaiting
 				l.queue = append(l.queue, o)
 			}
 		}
@@ -249,8 +247,8 @@ func (s *mshard) apply(req *nodev1.Request) *nodev1.Response {
 		k := idKey(q.Cancel.Id)
 		o := r.out[k]
 		if o == nil {
-			r.out[k] = &outcome{reg: r, key: k, name: q.Cancel.Name, state: 3, why: lockv1.EndReason_END_REASON_CANCELLED}
-		} else if o.state != 3 {
+			r.out[k] = &outcome{reg: r, key: k, name: q.Cancel.Name, state: stateEnded, why: lockv1.EndReason_END_REASON_CANCELLED}
+		} else if o.state != stateEnded {
 			s.free(o, lockv1.EndReason_END_REASON_CANCELLED)
 		}
 		return done()
@@ -261,7 +259,7 @@ func (s *mshard) apply(req *nodev1.Request) *nodev1.Response {
 				return no
 			}
 			if o := r.out[idKey(q.Release.Id)]; o != nil && o.token == q.Release.Token {
-				if o.state == 1 {
+				if o.state == stateGranted {
 					s.free(o, lockv1.EndReason_END_REASON_HOLD_ENDED)
 				}
 				return done()
@@ -293,9 +291,9 @@ func (s *mshard) apply(req *nodev1.Request) *nodev1.Response {
 				continue
 			}
 			switch o.state {
-			case 1:
+			case stateGranted:
 				inv.Holds = append(inv.Holds, &lockv1.InventoryHold{Seq: o.id.Seq, Name: o.name, Token: o.token})
-			case 2:
+			case stateWaiting:
 				inv.Waits = append(inv.Waits, &lockv1.InventoryWait{Seq: o.id.Seq, Name: o.name})
 			}
 		}
@@ -336,8 +334,7 @@ func (s *mshard) apply(req *nodev1.Request) *nodev1.Response {
 	return reject(codes.Internal, "UNKNOWN_OP")
 }
 
-// ---- the cluster and its streams to one gateway ---------------------------
-
+// mnode is a node's end of its stream to one gateway.
 type mnode struct {
 	id      uint64
 	up      bool
@@ -359,9 +356,9 @@ type sim struct {
 	m      *placementv1.Map
 	// faults, per mille
 	unknown, reorder, duplicate int
-	// reject, if set, answers in place of the shard where it returns something.
+	// reject, if set, intercepts requests to leaders. A non-nil result replaces the shard's response.
 	reject func(req *nodev1.Request) *nodev1.Response
-	// astray replaces the hints of nodes that don't lead.
+	// astray, if set, replaces the leader hint in NOT_LEADER responses.
 	astray func(asked uint64) *nodev1.LeaderHint
 
 	reported map[[2]uint64]bool // shard and registration of events sent to clients
@@ -370,10 +367,10 @@ type sim struct {
 	endedSt  map[StreamID]bool
 	answers  map[CallID][]Answer
 	notes    []Note
-	wants    int // maps asked for
-	// seen, if set, sees each request.
+	wants    int // steps that set Output.WantMap
+	// seen, if set, observes each request that reaches a node.
 	seen func(op any)
-	// region of the gateway; shards are in it unless a test moves them.
+	// region is the gateway's region.
 	region string
 }
 
@@ -495,7 +492,7 @@ func (w *sim) hint(s *mshard) *nodev1.LeaderHint {
 	return &nodev1.LeaderHint{Shard: s.id, Term: s.term, Node: s.leader}
 }
 
-// lead moves a shard's leadership; who waited at the old leader is not told.
+// lead starts a new term with the given leader. Queued acquires get no response from the old leader.
 func (w *sim) lead(s *mshard, node uint64) {
 	s.term++
 	s.leader = node
@@ -597,7 +594,7 @@ func (w *sim) serve(n *mnode, req *nodev1.Request) {
 	w.news(s)
 }
 
-// news tells waiters and sessions what an applied command did to them.
+// news sends the responses and pushes for the shard's resolved waits and ended registrations.
 func (w *sim) news(s *mshard) {
 	for _, o := range s.news {
 		for _, n := range w.nodes {
@@ -621,7 +618,7 @@ func (w *sim) news(s *mshard) {
 	s.ended = nil
 }
 
-// pass moves one message, chosen at random; false when there is none.
+// pass delivers one randomly chosen message. It returns false if there is none.
 func (w *sim) pass() bool {
 	var can []func()
 	for _, n := range w.nodes {
@@ -677,7 +674,7 @@ func (w *sim) serveRenew(n *mnode, r *nodev1.Renew) {
 	n.out = append(n.out, &nodev1.ExchangeResponse{NodeTimeMs: millis(w.now), Renewed: []*nodev1.Renewed{a}})
 }
 
-// settle passes messages and lets time run until nothing happens for a second.
+// settle runs the simulation for a second, and then until no message has been delivered for 50 ms.
 func (w *sim) settle() { w.settleFor(time.Second) }
 
 func (w *sim) settleFor(quiet time.Duration) {
@@ -701,7 +698,7 @@ func (w *sim) advance(limit Time) {
 	w.now = max(w.now, at)
 	for _, n := range w.nodes {
 		if n.up && len(n.out) == 0 {
-			n.out = append(n.out, &nodev1.ExchangeResponse{NodeTimeMs: millis(w.now)}) // nodes beat
+			n.out = append(n.out, &nodev1.ExchangeResponse{NodeTimeMs: millis(w.now)}) // ping
 		}
 	}
 	w.step(Input{Kind: Tick})

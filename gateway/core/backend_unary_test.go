@@ -39,10 +39,10 @@ func (s *mshard) probe(q *nodev1.Probe) *nodev1.Response {
 		}
 		for _, o := range r.out {
 			switch o.state {
-			case 1:
+			case stateGranted:
 				p.Holds++
 				p.Held = p.Held || o.name == q.Name && o.token == q.Token
-			case 2:
+			case stateWaiting:
 				p.Waits++
 			}
 		}
@@ -53,7 +53,7 @@ func (s *mshard) probe(q *nodev1.Probe) *nodev1.Response {
 func (s *mshard) updateLinks(q *nodev1.UpdateLinks) *nodev1.Response {
 	r := s.regs[q.Registration]
 	if r == nil || !r.live {
-		return &nodev1.Response{Failure: overBecause(lockv1.LostReason_LOST_REASON_UNSPECIFIED, "", "")}
+		return &nodev1.Response{Failure: sessionEndedBy(lockv1.LostReason_LOST_REASON_UNSPECIFIED, "", "")}
 	}
 	for _, u := range q.Updates {
 		update := shard.LinkUpdate{Shard: shard.ID(u.Shard), Op: shard.LinkOp(u.Op), Version: u.Version}

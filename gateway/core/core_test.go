@@ -20,7 +20,6 @@ type client struct {
 	seq     uint64
 	renew   uint64
 	echo    uint64
-	att     uint64
 	read    int
 	names   map[uint64]string
 	tokens  map[uint64]uint64 // held
@@ -31,7 +30,7 @@ type client struct {
 }
 
 func (w *sim) open(id StreamID) *client {
-	c := &client{w: w, id: id, att: 1, names: map[uint64]string{}, tokens: map[uint64]uint64{}, pending: map[uint64]bool{}, finals: map[uint64]int{}}
+	c := &client{w: w, id: id, names: map[uint64]string{}, tokens: map[uint64]uint64{}, pending: map[uint64]bool{}, finals: map[uint64]int{}}
 	w.step(Input{Kind: StreamOpened, Stream: id})
 	c.send(&lockv1.SessionOp{Op: &lockv1.SessionOp_Open{Open: &lockv1.OpenOp{Client: fmt.Sprint("client-", id)}}})
 	c.poll()
@@ -82,7 +81,7 @@ func (c *client) known() (list []*lockv1.KnownEpoch) {
 	return list
 }
 
-// poll reads what came and returns it.
+// poll applies and returns the events received since the last poll.
 func (c *client) poll() []*lockv1.SessionEvent {
 	evs := c.w.events[c.id][c.read:]
 	c.read += len(evs)
@@ -117,7 +116,7 @@ func (w *sim) checkEmpty(t *testing.T) {
 	for _, s := range w.shards {
 		for n, l := range s.locks {
 			if l.holder != nil || len(l.queue) > 0 {
-				t.Errorf("shard %d: %s is held by %+v with %d waiters, but nobody was told so", s.id, n, l.holder, len(l.queue))
+				t.Errorf("shard %d: %s has holder %+v and %d waiters, want none", s.id, n, l.holder, len(l.queue))
 			}
 		}
 	}
@@ -127,12 +126,12 @@ func (w *sim) checkNoLeaks(t *testing.T) {
 	t.Helper()
 	st := w.core.Stats()
 	st.Timers, st.Nodes = 0, 0
-	st.Calls += w.core.closers
+	st.Calls += w.core.calls.closers
 	if st != (Stats{}) {
 		t.Errorf("tables are not empty at the end: %+v", st)
 	}
-	if w.core.cancels != 0 || w.core.streamOps != 0 || len(w.core.bySess) != 0 || len(w.core.acquiring) != 0 || len(w.core.heartbeats.streams) != 0 {
-		t.Errorf("leak: %d cancels, %d operations, %d sessions, %d acquires, %d renewals", w.core.cancels, w.core.streamOps, len(w.core.bySess), len(w.core.acquiring), len(w.core.heartbeats.streams))
+	if w.core.unary.backgroundCancels != 0 || w.core.streams.ops != 0 || len(w.core.streams.bySession) != 0 || len(w.core.unary.acquires) != 0 || len(w.core.streams.heartbeats.streams) != 0 {
+		t.Errorf("leak: %d cancels, %d operations, %d sessions, %d acquires, %d renewals", w.core.unary.backgroundCancels, w.core.streams.ops, len(w.core.streams.bySession), len(w.core.unary.acquires), len(w.core.streams.heartbeats.streams))
 	}
 }
 
@@ -150,9 +149,9 @@ func TestAcquireWaitReleaseInOrder(t *testing.T) {
 		cl.poll()
 	}
 	if a.tokens[sa] == 0 || b.tokens[sb] != 0 || c.tokens[sc] != 0 {
-		t.Fatalf("first acquire must hold alone: %v %v %v", a.tokens, b.tokens, c.tokens)
+		t.Fatalf("got holds %v, %v, %v; want only the first client to hold the lock", a.tokens, b.tokens, c.tokens)
 	}
-	// A wait survives a leader change that nobody announces to it.
+	// A wait survives a leader change, although the old leader does not respond to it.
 	s := w.shards[hashShard(w, "x")]
 	w.lead(s, s.leader%3+1)
 	w.settle()
@@ -177,7 +176,7 @@ func TestAcquireWaitReleaseInOrder(t *testing.T) {
 	w.settle()
 	for _, cl := range []*client{a, b, c} {
 		if !w.endedSt[cl.id] || w.ends[cl.id] != nil {
-			t.Errorf("stream %d must end well after Close: %v", cl.id, w.ends[cl.id])
+			t.Errorf("stream %d did not end with OK after Close: %v", cl.id, w.ends[cl.id])
 		}
 	}
 	w.checkNoLeaks(t)
@@ -188,9 +187,8 @@ func hashShard(w *sim, name string) int {
 	return int(id) - 1
 }
 
-// TestStorm is T6, T7, T21, T23 and T35 at once: cancels, lost and duplicated
-// answers, leader changes and broken node streams at every moment; then calm,
-// and nothing may be left that a caller was not told of.
+// TestStorm mixes cancels, lost and duplicated responses, leader changes and broken node streams (T6, T7,
+// T21, T23, T35). After the faults stop, no hold or wait may remain that its client does not know of.
 func TestStorm(t *testing.T) {
 	for seed := range uint64(40) {
 		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) { storm(t, seed, false) })
@@ -255,7 +253,7 @@ func storm(t *testing.T, seed uint64, moving bool) {
 			}
 		case 8:
 			if seq := c.seq; c.pending[seq] {
-				c.send(c.acquireOp(seq, 60000)) // a client that asks again
+				c.send(c.acquireOp(seq, 60000)) // duplicate
 			}
 		default:
 			for range w.rng.IntN(30) {
@@ -266,7 +264,7 @@ func storm(t *testing.T, seed uint64, moving bool) {
 			}
 		}
 	}
-	// Calm. Everybody gets what it waits for and gives it back.
+	// Stop the faults, and let every client obtain and release its locks.
 	w.unknown, w.reorder = 0, 0
 	if moving {
 		mv.finish()
@@ -304,7 +302,7 @@ func storm(t *testing.T, seed uint64, moving bool) {
 		}
 		for _, e := range w.events[c.id] {
 			if e.GetEnded().GetReason() == lockv1.EndReason_END_REASON_REGISTRATION_ENDED || e.GetRegistrationEnded() != nil {
-				t.Errorf("client %d was told %v, and no registration has ended", c.id, e)
+				t.Errorf("client %d got %v, but no registration has ended", c.id, e)
 			}
 		}
 	}
@@ -317,9 +315,8 @@ func storm(t *testing.T, seed uint64, moving bool) {
 	w.checkNoLeaks(t)
 }
 
-// TestResumeElsewhere: another gateway takes a session over; its holds and
-// waits are listed, old traffic is rejected, and a grant that happened in
-// between is not missed (T31).
+// TestResumeElsewhere checks that a resumed session renews its leases and learns of a grant made while it was
+// disconnected, and that older stream generations are rejected (T31).
 func TestResumeElsewhere(t *testing.T) {
 	for seed := range uint64(30) {
 		w := newSim(seed, 4, 3)
@@ -334,11 +331,11 @@ func TestResumeElsewhere(t *testing.T) {
 		wait := a.acquire("contended", 60000)
 		w.settle()
 		a.poll()
-		// The first gateway dies; the lock passes to a meanwhile.
+		// The lock is granted to client a while its stream is down.
 		w.step(Input{Kind: StreamClosed, Stream: a.id})
 		b.release(other)
 		w.settle()
-		a2 := &client{w: w, str: a.str, id: 9, att: 2, names: a.names, tokens: map[uint64]uint64{}, pending: map[uint64]bool{wait: true}, finals: map[uint64]int{}, renew: a.renew, seq: a.seq}
+		a2 := &client{w: w, str: a.str, id: 9, names: a.names, tokens: map[uint64]uint64{}, pending: map[uint64]bool{wait: true}, finals: map[uint64]int{}, renew: a.renew, seq: a.seq}
 		w.step(Input{Kind: StreamOpened, Stream: 9})
 		a2.send(&lockv1.SessionOp{Op: &lockv1.SessionOp_Resume{Resume: &lockv1.ResumeOp{SessionId: a.str, StreamGen: 2}}},
 			a2.renewOp(), a2.acquireOp(wait, 60000))
@@ -361,18 +358,18 @@ func TestResumeElsewhere(t *testing.T) {
 			t.Fatalf("seed %d: resumed %v with %d inventories", seed, resumed, inv)
 		}
 		if granted != 1 || a2.tokens[wait] == 0 {
-			t.Fatalf("seed %d: the grant of the time between was told %d times", seed, granted)
+			t.Fatalf("seed %d: got %d grants after the resume, want 1", seed, granted)
 		}
 		if covered < len(a2.known()) {
-			t.Fatalf("seed %d: the renewal of the resume covered %d of %d", seed, covered, len(a2.known()))
+			t.Fatalf("seed %d: got %d renewal acks after the resume, want %d", seed, covered, len(a2.known()))
 		}
-		// A stream with an older attachment is turned away.
+		// An older stream generation is rejected.
 		w.step(Input{Kind: StreamOpened, Stream: 10})
 		old := &client{w: w, id: 10}
 		old.send(&lockv1.SessionOp{Op: &lockv1.SessionOp_Resume{Resume: &lockv1.ResumeOp{SessionId: a.str, StreamGen: 1}}}, old.renewOp())
 		w.settle()
 		if !w.endedSt[10] || reason.Of(w.ends[10]) != reason.StreamGenSuperseded {
-			t.Fatalf("an older attachment was let in: %v", w.ends[10])
+			t.Fatalf("older stream generation: got %v, want STREAM_GEN_SUPERSEDED", w.ends[10])
 		}
 		a2.tokens[held] = a.tokens[held]
 		a2.release(held)
@@ -382,8 +379,8 @@ func TestResumeElsewhere(t *testing.T) {
 	}
 }
 
-// TestRegistrationEnds: the session expires in one shard; what it had there
-// ends, once, and the next acquire registers anew.
+// TestRegistrationEnds checks that an expired registration ends its waits exactly once, and that the next
+// acquire registers again.
 func TestRegistrationEnds(t *testing.T) {
 	w := newSim(3, 2, 3)
 	w.boot()
@@ -395,7 +392,7 @@ func TestRegistrationEnds(t *testing.T) {
 	a.poll()
 	s := w.shards[hashShard(w, "x")]
 	for _, r := range s.regs {
-		if len(r.out) > 0 && r.out[idKey(&nodev1.AcquireId{Seq: wait})].state == 2 {
+		if len(r.out) > 0 && r.out[idKey(&nodev1.AcquireId{Seq: wait})].state == stateWaiting {
 			s.end(r, lockv1.LostReason_LOST_REASON_EXPIRED)
 		}
 	}
@@ -417,7 +414,7 @@ func TestRegistrationEnds(t *testing.T) {
 	w.settle()
 	a.poll()
 	if a.tokens[again] == 0 {
-		t.Fatal("the next acquire must register anew and get the lock")
+		t.Fatal("the next acquire was not granted")
 	}
 }
 
@@ -437,12 +434,12 @@ func TestFrozenFramesActOnNothing(t *testing.T) {
 	a.send(a.acquireOp(1, 0))
 	w.settle()
 	if !w.endedSt[1] || reason.Of(w.ends[1]) != reason.StaleRequest || len(w.shards[0].grants) != 0 {
-		t.Fatalf("a frame with an echo 40 s old was acted upon: %v %v", w.ends[1], w.shards[0].grants)
+		t.Fatalf("a frame with a 40 s old echo was not rejected: status %v, grants %v", w.ends[1], w.shards[0].grants)
 	}
 	b := w.open(2)
 	w.settleFor(40 * time.Second)
 	if !w.endedSt[b.id] || reason.Of(w.ends[b.id]) != reason.StreamIdleTimeout {
-		t.Fatalf("a silent stream must end: %v", w.ends[b.id])
+		t.Fatalf("idle stream: got %v, want STREAM_IDLE_TIMEOUT", w.ends[b.id])
 	}
 	w.checkNoLeaks(t)
 }
@@ -490,7 +487,7 @@ func TestRejectionsNameTheField(t *testing.T) {
 	b := w.open(2)
 	b.send(ops...)
 	if !w.endedSt[2] || w.endedSt[1] {
-		t.Errorf("a frame that is too large must end its own stream alone")
+		t.Errorf("an oversized frame must end its own stream and no other")
 	}
 }
 
@@ -501,16 +498,16 @@ func TestRenewals(t *testing.T) {
 	a.send(a.renewOp())
 	evs := a.poll()
 	if len(evs) != 1 || evs[0].GetRenewed().GetNumber() != 1 || len(evs[0].GetRenewed().Acks) != 0 {
-		t.Fatalf("a session that is registered nowhere is acknowledged at once: %v", evs)
+		t.Fatalf("session without registrations: got %v, want an immediate empty acknowledgement", evs)
 	}
 	for _, n := range []string{"a", "b", "c", "d", "e", "f"} {
 		a.acquire(n, 0)
 	}
 	w.settle()
 	a.poll()
-	regs := len(w.core.bySess[w.core.streams[1].sess.id].sess.regs)
+	regs := len(w.core.streams.bySession[w.core.streams.byID[1].sess.id].sess.regs)
 	for range 20 {
-		// Leaders move while renewals are under way; all must be covered in time.
+		// Every shard must acknowledge the heartbeat despite leader changes.
 		for _, s := range w.shards {
 			w.lead(s, uint64(w.rng.IntN(3)+1))
 		}
@@ -525,16 +522,16 @@ func TestRenewals(t *testing.T) {
 			}
 		}
 		if len(got) != regs {
-			t.Fatalf("renewal %d covered %d of %d registrations", a.renew, len(got), regs)
+			t.Fatalf("renewal %d: got acks from %d shards, want %d", a.renew, len(got), regs)
 		}
 	}
-	if len(w.core.heartbeats.streams) != 0 {
-		t.Errorf("renewals left: %d", len(w.core.heartbeats.streams))
+	if len(w.core.streams.heartbeats.streams) != 0 {
+		t.Errorf("renewals left: %d", len(w.core.streams.heartbeats.streams))
 	}
 }
 
-// TestAcknowledgementsGoTogether: what shards acknowledge of one heartbeat, each by
-// itself, is told in one frame once it is whole, or soon; and no other news overtakes it.
+// TestAcknowledgementsGoTogether checks that the acks of one heartbeat are sent as one event when all have
+// arrived or after maxAckDelay, and that no other event overtakes them.
 func TestAcknowledgementsGoTogether(t *testing.T) {
 	w := newSim(5, 3, 3)
 	w.boot()
@@ -547,10 +544,10 @@ func TestAcknowledgementsGoTogether(t *testing.T) {
 	}
 	w.settle()
 	a.poll()
-	// heartbeat sends one and returns what the nodes answer.
+	// heartbeat sends a heartbeat and returns the nodes' responses without delivering them.
 	heartbeat := func() (acks []*nodev1.ExchangeResponse) {
 		a.send(a.renewOp())
-		w.now += gatherRenewals
+		w.now += renewBatchInterval
 		w.step(Input{Kind: Tick})
 		for _, n := range w.nodes {
 			w.serveRenew(n, n.renew[0])
@@ -583,16 +580,16 @@ func TestAcknowledgementsGoTogether(t *testing.T) {
 	hear(1, all[1])
 	w.now += maxAckDelay
 	w.step(Input{Kind: Tick})
-	expect("the third is silent", 2)
+	expect("third ack missing", 2)
 	all = heartbeat()
 	hear(0, all[0])
 	a.send(&lockv1.SessionOp{Op: &lockv1.SessionOp_Acquire{Acquire: &lockv1.AcquireOp{Seq: 1000}}})
-	expect("a rejection comes after it", 1, 0)
+	expect("flushed by a rejection", 1, 0)
 	w.settle()
 }
 
-// TestDeafNode: a node whose stream is up but whose answers do not come is
-// taken for unreachable, and the others tell who leads (T28).
+// TestDeafNode checks that the gateway drops a connected node that stops responding, and finds the new leader
+// through the other nodes (T28).
 func TestDeafNode(t *testing.T) {
 	w := newSim(8, 1, 3)
 	w.boot()
@@ -600,11 +597,11 @@ func TestDeafNode(t *testing.T) {
 	old := w.shards[0].leader
 	w.lead(w.shards[0], old%3+1)
 	for _, n := range w.nodes {
-		n.out = nil // nobody hears of it
+		n.out = nil // drop the leader hints
 	}
 	a.acquire("x", 1000)
 	for range 10 {
-		w.nodes[old-1].in = nil // what goes there is lost
+		w.nodes[old-1].in = nil // drop requests to the old leader
 		w.settleForDeaf(old, time.Second)
 		a.send()
 		a.poll()
@@ -612,10 +609,10 @@ func TestDeafNode(t *testing.T) {
 			return
 		}
 	}
-	t.Fatal("no other way was found within ten seconds")
+	t.Fatal("the acquire was not granted within 10 s")
 }
 
-// settleForDeaf is settleFor while one node neither hears nor speaks.
+// settleForDeaf is like settleFor, but drops all requests to and responses from one node.
 func (w *sim) settleForDeaf(deaf uint64, d time.Duration) {
 	for end := w.now + d; w.now < end; {
 		w.nodes[deaf-1].in, w.nodes[deaf-1].out = nil, nil
@@ -630,10 +627,8 @@ func (w *sim) settleForDeaf(deaf uint64, d time.Duration) {
 	}
 }
 
-// TestDeposedLeaderIsNone: a leader that gave up its office, because it can't
-// reach a quorum, is no leader, though nobody knows of another one: a gateway
-// that could not serve must not count as ready. What others believe in that
-// term changes nothing.
+// TestDeposedLeaderIsNone checks that the gateway becomes unready when a leader reports that it stepped down,
+// but not when a follower reports that it knows no leader.
 func TestDeposedLeaderIsNone(t *testing.T) {
 	w := newSim(1, 2, 3)
 	w.boot()
@@ -647,36 +642,15 @@ func TestDeposedLeaderIsNone(t *testing.T) {
 	}
 	none(s.leader%3 + 1)
 	if ok, _, _ := w.core.Ready(); !ok {
-		t.Error("a follower that lost sight of the leader was believed")
+		t.Error("not ready after a follower reported no leader")
 	}
 	none(s.leader)
 	if ok, _, led := w.core.Ready(); ok || led != 1 {
-		t.Errorf("ready %v with %d of 2 shards led, after a leader's office ended", ok, led)
+		t.Errorf("after a step-down: ready=%v with %d leaders, want false with 1", ok, led)
 	}
 	w.lead(s, s.leader%3+1)
 	w.settle()
 	if ok, _, _ := w.core.Ready(); !ok {
 		t.Error("not ready after the next election")
-	}
-}
-
-// TestLookBeyondADeadLeader: where the leader that was heard of last can't be reached, the
-// other replicas are asked for a session; else it could neither resume nor be closed.
-func TestLookBeyondADeadLeader(t *testing.T) {
-	w := newSim(1, 1, 3)
-	w.boot()
-	s := w.core.shards[1]
-	l := &locate{known: true}
-	l.left = append(l.left, s.id)
-	for _, id := range s.replicas {
-		if got := w.core.worthAsking(l, id, true); got != (id == s.leader) {
-			t.Errorf("with a leader, node %d is asked: %t", id, got)
-		}
-	}
-	w.core.nodes[s.leader].up = false
-	for _, id := range s.replicas {
-		if !w.core.worthAsking(l, id, true) {
-			t.Errorf("node %d is not asked although the leader is down", id)
-		}
 	}
 }

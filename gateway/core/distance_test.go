@@ -6,12 +6,13 @@ import (
 	"testing"
 	"time"
 
+	"github.com/mortise-lock/mortise/gateway/core/internal/route"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 )
 
-// regions puts the shards into regions, in order, and the gateway into one.
+// regions assigns a region to the gateway and to each shard, in order.
 func (w *sim) regions(gateway string, shards ...string) {
 	w.region = gateway
 	w.core = w.newCore()
@@ -20,36 +21,35 @@ func (w *sim) regions(gateway string, shards ...string) {
 	}
 }
 
-// TestReadyWithoutTheOthers: a region that is cut off from the others goes on with its
-// own names, so that its gateways are ready.
+// TestReadyWithoutTheOthers checks that readiness depends only on the shards of the gateway's region, if it
+// has any.
 func TestReadyWithoutTheOthers(t *testing.T) {
 	for _, c := range []struct {
 		region string
 		ready  bool
-	}{{"eu", true}, {"us", false}, {"asia", false}} { // nobody keeps names in asia
+	}{{"eu", true}, {"us", false}, {"asia", false}} { // asia has no shards
 		w := newSim(1, 3, 3)
 		w.regions(c.region, "eu", "us", "eu")
 		w.boot()
 		if ok, shards, led := w.core.Ready(); !ok || shards != 3 || led != 3 {
 			t.Fatalf("%s: ready %v with %d of %d shards led", c.region, ok, led, shards)
 		}
-		w.down(w.nodes[1]) // which leads that of us
+		w.down(w.nodes[1]) // the leader of the us shard
 		if ok, shards, led := w.core.Ready(); ok != c.ready || shards != 3 || led != 2 {
 			t.Errorf("%s: ready %v with %d of %d shards led", c.region, ok, led, shards)
 		}
 	}
 }
 
-// wan lets what passes between the gateway and the nodes take its time, in order.
+// wan adds latency to the FIFO links between the gateway and the nodes.
 type wan struct {
 	*sim
-	way   map[uint64]time.Duration // to a node, one way
-	stall [2]Time                  // nothing arrives from its beginning to its end
+	way   map[uint64]time.Duration // one-way, by node
+	stall [2]Time                  // interval during which no message is delivered
 	due   []arrival
 	last  [2]map[uint64]Time // newest arrival, to and from each node
-	// acts counts what arrived at nodes, by what it is.
+	// acts counts the messages that nodes received, by kind.
 	acts map[string]int
-	news Time // when something last came to the gateway
 }
 
 type arrival struct {
@@ -57,7 +57,7 @@ type arrival struct {
 	run func()
 }
 
-// gathers is how long a leader may gather renewals before it confirms them.
+// gathers is how long a leader batches renewals before it acknowledges them.
 const gathers = 200 * time.Millisecond
 
 func newWan(w *sim, way map[uint64]time.Duration) *wan {
@@ -94,7 +94,7 @@ func (l *wan) after(at Time, run func()) {
 	l.due = slices.Insert(l.due, i, arrival{at, run})
 }
 
-// load puts on its way what the gateway and the nodes have sent.
+// load schedules the delivery of all messages that the gateway and the nodes have sent.
 func (l *wan) load() {
 	for _, n := range l.nodes {
 		for _, q := range n.in {
@@ -109,7 +109,6 @@ func (l *wan) load() {
 		for _, f := range n.out {
 			l.pass(1, n.id, func() {
 				if n.up {
-					l.news = l.now
 					l.step(Input{Kind: NodeFrame, Node: n.id, Response: f, RoundTrip: 2 * l.way[n.id]})
 				}
 			})
@@ -118,7 +117,7 @@ func (l *wan) load() {
 	}
 }
 
-// run lets time pass until then, or until done.
+// run advances the simulation until the given time, or until done returns true.
 func (l *wan) run(until Time, done func() bool) {
 	for l.load(); l.now < until && !done(); l.load() {
 		next := until
@@ -139,7 +138,7 @@ func (l *wan) run(until Time, done func() bool) {
 
 func (l *wan) runFor(d time.Duration) { l.run(l.now+d, func() bool { return false }) }
 
-// start connects the nodes; their first frames are on their way then.
+// start connects the nodes without waiting for their first frames.
 func (l *wan) start() {
 	l.step(Input{Kind: MapUpdate, Map: l.m, Router: hashRouter(len(l.shards))})
 	for _, n := range l.nodes {
@@ -167,9 +166,8 @@ func everywhere(nodes int, way time.Duration) map[uint64]time.Duration {
 
 var ways = []time.Duration{500 * time.Microsecond, 40 * time.Millisecond, 150 * time.Millisecond, 300 * time.Millisecond}
 
-// TestOneRoundTrip: an acquire of a far name costs one round trip, and one more the
-// first time in a shard. Nothing is sent a second time while its answer is on its way,
-// also over a link that stalls, and before the gateway knows who leads.
+// TestOneRoundTrip checks that a remote acquire costs one round trip once the session is registered. No
+// acquire is resent while its response is in flight, even on a stalling link or before the leader is known.
 func TestOneRoundTrip(t *testing.T) {
 	for _, way := range ways {
 		for _, stall := range []time.Duration{0, 700 * time.Millisecond} {
@@ -185,18 +183,18 @@ func TestOneRoundTrip(t *testing.T) {
 			l.runFor(10 * time.Second)
 			l.stall = [2]Time{l.now + way, l.now + way + stall}
 			if d := took("x2"); hashShard(l.sim, "x2") != hashShard(l.sim, "x") || d < 2*way || d > 2*way+stall {
-				t.Errorf("%v away, a stall of %v: an acquire took %v", way, stall, d)
+				t.Errorf("latency %v, stall %v: acquire took %v, want one round trip", way, stall, d)
 			}
 			l.runFor(10 * time.Second)
 			if l.acts["acquire 1"] != 1 || l.acts["acquire 2"] != 1 || l.acts["Register"] > 2 || cold > 6*way {
-				t.Errorf("%v away, a stall of %v: the first acquire took %v; nodes heard %v", way, stall, cold, l.acts)
+				t.Errorf("latency %v, stall %v: first acquire took %v; nodes received %v", way, stall, cold, l.acts)
 			}
 		}
 	}
 }
 
-// TestFarRenewals: a heartbeat goes to a far leader once, however long the way is, and
-// each is acknowledged.
+// TestFarRenewals checks that each heartbeat is forwarded and acknowledged exactly once, regardless of
+// latency.
 func TestFarRenewals(t *testing.T) {
 	for _, way := range ways {
 		l := newWan(newSim(1, 2, 3), everywhere(3, way))
@@ -215,13 +213,13 @@ func TestFarRenewals(t *testing.T) {
 			}
 		}
 		if l.acts["renewal"] != beats || covered != beats {
-			t.Errorf("%v away: of %d heartbeats the node heard %d, and %d were acknowledged", way, beats, l.acts["renewal"], covered)
+			t.Errorf("latency %v: sent %d heartbeats, node received %d, client got %d acks", way, beats, l.acts["renewal"], covered)
 		}
 	}
 }
 
-// TestSignOfLife: a heartbeat that goes far away is answered with an empty frame at
-// once, so that the client does not look for a better gateway.
+// TestSignOfLife checks that a heartbeat for a remote shard gets an empty frame immediately, so that the
+// client does not fail over while the ack is in flight.
 func TestSignOfLife(t *testing.T) {
 	for _, region := range []string{"eu", "us"} {
 		w := newSim(1, 2, 3)
@@ -237,13 +235,13 @@ func TestSignOfLife(t *testing.T) {
 		var out Output
 		w.core.Step(&Input{Kind: StreamFrame, Stream: 1, Frame: &lockv1.SessionRequest{EchoMs: c.echo, Ops: []*lockv1.SessionOp{c.renewOp()}}}, w.now, &out)
 		if n := len(out.Streams); n != map[string]int{"eu": 0, "us": 1}[region] || n > 0 && len(out.Streams[0].Events) > 0 {
-			t.Errorf("a heartbeat for a shard in %s was answered at once with %v", region, out.Streams)
+			t.Errorf("shard in %s: unexpected immediate frames %v", region, out.Streams)
 		}
 	}
 }
 
-// TestFarResume: a session with a short TTL that goes on at another gateway keeps what
-// it holds far away: its heartbeat doesn't wait until the gateway knows where it is.
+// TestFarResume checks that the first heartbeat after a resume renews remote leases in one round trip,
+// without waiting for Register.
 func TestFarResume(t *testing.T) {
 	for _, way := range ways {
 		l := newWan(newSim(1, 2, 3), everywhere(3, way))
@@ -258,7 +256,7 @@ func TestFarResume(t *testing.T) {
 			known = append(known, &lockv1.KnownEpoch{Shard: s.id, Registration: r.num, Epoch: r.epoch})
 		}
 		l.step(Input{Kind: StreamClosed, Stream: c.id})
-		r := &client{w: l.sim, id: 9, att: 2, names: c.names, tokens: map[uint64]uint64{}, pending: map[uint64]bool{}, finals: map[uint64]int{}, renew: c.renew, seq: c.seq}
+		r := &client{w: l.sim, id: 9, names: c.names, tokens: map[uint64]uint64{}, pending: map[uint64]bool{}, finals: map[uint64]int{}, renew: c.renew, seq: c.seq}
 		l.step(Input{Kind: StreamOpened, Stream: 9})
 		renew := r.renewOp()
 		renew.GetRenew().Known = known
@@ -278,14 +276,14 @@ func TestFarResume(t *testing.T) {
 			}
 			return false
 		})
-		if most := 2*way + gathers + gatherRenewals; covered == 0 || covered > most || listed != 0 {
-			t.Errorf("%v away: leases were renewed %v after the resume, want at most %v; what is held was listed %d times", way, covered, most, listed)
+		if most := 2*way + gathers + renewBatchInterval; covered == 0 || covered > most || listed != 0 {
+			t.Errorf("latency %v: renewed %v after the resume, want at most %v; hold listed in %d inventories, want 0", way, covered, most, listed)
 		}
 	}
 }
 
-// TestLinkReturns: a link that was down for a minute takes up what waited, each thing
-// once, and every session goes on.
+// TestLinkReturns checks that after a one-minute outage each parked request is sent once and every session
+// recovers.
 func TestLinkReturns(t *testing.T) {
 	const sessions = 300
 	for _, way := range ways {
@@ -318,19 +316,19 @@ func TestLinkReturns(t *testing.T) {
 		}
 		beats(time.Minute)
 		if len(l.acts) != 0 {
-			t.Fatalf("nodes heard %v while they were out of reach", l.acts)
+			t.Fatalf("disconnected nodes received %v", l.acts)
 		}
 		for _, n := range l.nodes {
 			l.up(n)
 		}
-		l.runFor(2*way + 2*backoffMax)
+		l.runFor(2*way + 2*route.MaxBackoff)
 		l.runFor(2*way + gathers)
 		total := 0
 		for what, n := range l.acts {
 			total += n
-			// One request per shard asks who leads.
+			// Leader discovery adds one request per shard.
 			if what == "acquire 2" && n > sessions+len(l.shards) || what == "renewal" && n > sessions {
-				t.Errorf("%v away: nodes heard %q %d times, from %d sessions", way, what, n, sessions)
+				t.Errorf("latency %v: nodes received %q %d times from %d sessions", way, what, n, sessions)
 			}
 		}
 		granted := 0
@@ -340,13 +338,13 @@ func TestLinkReturns(t *testing.T) {
 			}
 		}
 		if granted != sessions || total > 3*sessions {
-			t.Errorf("%v away: %d of %d sessions got what they had asked for; nodes heard %v", way, granted, sessions, l.acts)
+			t.Errorf("latency %v: got %d grants, want %d; nodes received %v", way, granted, sessions, l.acts)
 		}
 	}
 }
 
-// TestNearNamesDontWait: a session of unary calls that lives in this region takes
-// another lock here without a word of the nodes far away.
+// TestNearNamesDontWait checks that a unary session acquires and renews local locks without waiting for a
+// remote region.
 func TestNearNamesDontWait(t *testing.T) {
 	const near, far = 500 * time.Microsecond, 150 * time.Millisecond
 	w := newSim(1, 3, 2)
@@ -391,19 +389,19 @@ func TestNearNamesDontWait(t *testing.T) {
 		t.Errorf("a KeepAlive took %v", d)
 	}
 	if d := acquire(1); d < 4*far || d > 6*far+20*near {
-		t.Errorf("an acquire in a far shard took %v", d)
+		t.Errorf("an acquire in a remote shard took %v", d)
 	}
 }
 
-// TestSlowIsNotFar: a node that answered a ping after seconds, because its host was busy,
-// is not waited for as if it were on the moon.
+// TestSlowIsNotFar checks that an RTT of seconds, measured on an overloaded node, does not inflate its
+// timeouts.
 func TestSlowIsNotFar(t *testing.T) {
 	w := newSim(1, 1, 3)
 	w.boot()
-	for id, n := range w.core.nodes {
-		w.step(Input{Kind: NodeFrame, Node: id, Response: &nodev1.ExchangeResponse{}, RoundTrip: 10 * time.Second})
-		if p := n.patience(time.Second); p <= time.Second || p > 3*time.Second {
-			t.Errorf("node %d is waited for for %v", id, p)
+	for _, n := range w.core.routes.Nodes {
+		w.step(Input{Kind: NodeFrame, Node: n.ID, Response: &nodev1.ExchangeResponse{}, RoundTrip: 10 * time.Second})
+		if got := n.Timeout(time.Second); got <= time.Second || got > 3*time.Second {
+			t.Errorf("node %d: got timeout %v, want 1 to 3 s", n.ID, got)
 		}
 	}
 }

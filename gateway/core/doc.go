@@ -1,83 +1,61 @@
-// Package core decides everything that a gateway decides: where a request
-// goes, when it is sent again, when a session is registered, attached, renewed
-// and closed, and what a caller is told.
+// Package core is the deterministic logic of a gateway. It routes client requests to shard leaders, and registers,
+// renews and closes sessions.
 //
-// It is a function of its inputs and of the time that comes with each: no
-// clock, no goroutine, no I/O; randomness is handed in. Core.Step takes one
-// Input and appends what must be done to an Output. The shell around it
-// (package gateway) owns the streams and the timer.
+// It uses no clock, goroutines or I/O, and takes randomness from its Config. Core.Step handles one Input and appends the
+// effects to an Output. Package gateway owns the streams and the timer.
 //
-// # How a request travels
+// # Structure
 //
-// Each outstanding request is in the list of its shard, in the order in which
-// it was accepted. A request is in flight at one node at most (request.node),
-// or parked. A shard sends while its leader is known, that leader's stream is
-// up and no backoff is running. When a leader becomes known, everything in the
-// shard's list that is not in flight there is sent there, in list order, under
-// fresh ids; answers to earlier ids are ignored. All requests are idempotent,
-// so sending again is always safe, and the order of one session's operations
-// in one shard is that of its client.
+//   - internal/route: leader cache, retries, redirects and congestion. It keeps no session state.
+//   - session.go: registrations and lock operations, as far as both session protocols share them.
+//   - stream*.go: stream sessions (docs/design/stream-leases.md).
+//   - call*.go: the lifetime of unary calls, and the calls that need no session state in this gateway: reads, listings,
+//     forced releases, and closing or revoking a session.
+//   - unary*.go: unary sessions (docs/design/unary-sessions.md).
 //
-// # Names that move
+// # Migrations
 //
-// Names move between shards while they are held and waited for (moves.go). The
-// shards alone know where a name is; the map follows them.
+// Locks migrate between shards together with their holds and waits. A redirected operation keeps its seq or request ID
+// and runs under the session's registration in the destination shard.
 //
-//   - FROZEN: the name is on its way, and nothing was done. The request rests for
-//     10 ms and is asked again, whatever the rest of the shard does. A stream's session
-//     is registered where the name goes meanwhile (Core.goAhead).
-//   - MOVED: the operation goes to the shard that the answer names, with the same
-//     identity, under the session's registration there. A wait that moved keeps its
-//     place: asked for there, it is found.
-//   - The session follows (Core.follow) wherever a push, an inventory or the end of
-//     a registration says that something of it is. The client compares what the
-//     inventory there lists with what it has.
-//   - To close a session is to close it there, too (closeThere, closer).
-//   - An acknowledgement with events_dropped may say nothing of some holds. Clients
-//     of streams compare by themselves.
-//   - Unary sessions find migrated holds with each sweep (docs/design/unary-sessions.md).
+// A stream session registers in every destination that a push, an inventory or the end of a registration names
+// (stream.follow), and its client resyncs against the inventory from there. Unary sessions discover migrated holds with
+// each sweep. Closing a session of either kind also closes it in all destinations.
 //
-// # Distance
+// # Remote regions
 //
-// The shell measures the round trip to each node (Input.RoundTrip). Whatever waits for a
-// node gets a time that suits one nearby and four round trips more (node.patience), so
-// that nothing is given up or sent again while its answer is on its way. A registration
-// costs a far round trip of its own: an acquire must name the registration that it acts
-// under, or a late copy of it could act for a session that has ended since.
+// The first operation in a shard costs an extra round trip for Register. Every acquire must name its registration, or a
+// delayed duplicate could act for a session that has since ended.
 //
-// Names of this region wait for no other one, nor does readiness. After a resume the
-// heartbeat goes at once to the shards that the client names, without waiting for
-// their Register commands; a client whose
-// leases are renewed far away hears at once that its gateway is there.
+// Neither readiness nor requests for local names depend on other regions. After a resume, the heartbeat is forwarded to
+// the shards that the client lists without waiting for their Register responses.
 //
 // # Invariants
 //
-//	G1  A request is in Core.byID exactly while request.node != 0, and in the
-//	    list of its shard exactly while it is outstanding.
-//	G2  A unary call is answered exactly once; after Output.Answers names it,
-//	    Core.calls does not hold it (background cancels carry no answer).
-//	G3  Nothing of a session stream is sent to a shard before that stream's
-//	    attachment is in force there (Register was answered), but
-//	    heartbeats, which act for no stream.
-//	G4  At most one Register per (session, shard) is outstanding;
-//	    what comes meanwhile queues in order behind it.
-//	G5  The leader cache of a shard never goes back to a lower term.
-//	G6  A renewal is forwarded only within TTL/3 of its arrival (a sweep: at least 1 s).
-//	G7  The end of a client stream cancels nothing; it only forgets.
-//	G8  A unary acquire under a request id of the gateway's, whose caller was
-//	    not told "granted", leaves behind a Cancel that is repeated until it
-//	    is acknowledged, or its registration is gone, or two TTLs and a minute
-//	    passed. Under a request id of the caller's nothing is ever cancelled
-//	    but by the caller: a repetition at another gateway may have been
-//	    granted meanwhile, and a Cancel would take that grant away.
-//	G9  No effect depends on the order of a map's iteration.
-//	G10 A session of unary calls is registered in one more shard only after its
-//	    home accepted the link (home.go), or to follow a migration, or to close it.
-//	G11 What rests because its name is on its way is passed by nothing that the
-//	    same session asks about that name in that shard.
-//	G12 An operation changes its shard only by the word of a shard that did
-//	    nothing for it (MOVED, NOT_OWNER), or if the map alone took its name from
-//	    a shard that was lost, and never its identity.
-//	G13 What is in flight at a node is not sent there again before it was answered,
-//	    but for a client that asks again.
+//	G1  A request is indexed by attempt ID exactly while it is in flight, and is
+//	    in its shard's list exactly while it is outstanding.
+//	G2  A unary call gets exactly one response, and then leaves the call table.
+//	G3  A stream sends no operation to a shard before a successful Register has
+//	    installed its stream generation there. Heartbeats are exempt.
+//	G4  At most one Register per (session, shard) is outstanding. Operations
+//	    queue behind it in order.
+//	G5  The term of a shard's cached leader never decreases.
+//	G6  A renewal is forwarded only within TTL/3 of its arrival (for a sweep, at
+//	    least 1 s), so retries cannot keep a dead client's lease alive.
+//	G7  The end of a client stream drops gateway state but cancels nothing.
+//	G8  If a unary acquire has a gateway-generated request ID and may hold or
+//	    wait without its caller knowing, the gateway retries a Cancel until it
+//	    succeeds, the registration ends, or two TTLs and a minute have passed.
+//	    It never cancels under a caller-supplied request ID: a retry through
+//	    another gateway may have been granted, and Cancel would release it.
+//	G9  No effect depends on map iteration order.
+//	G10 A unary session registers in another shard only after its home shard has
+//	    accepted the link, or to follow a migration, or in order to close.
+//	G11 Requests stay FIFO per (session, lock, shard) while one backs off after
+//	    FROZEN.
+//	G12 An operation changes shards only after a rejection without effect (MOVED,
+//	    NOT_OWNER), or when the map reassigns its name from a lost shard. It
+//	    never changes its seq or request ID.
+//	G13 A request in flight at a node is not resent to that node before it
+//	    responds, unless the client repeats the request.
 package core

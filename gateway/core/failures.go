@@ -3,70 +3,97 @@ package core
 import (
 	"fmt"
 
+	"github.com/mortise-lock/mortise/gateway/core/internal/route"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"github.com/mortise-lock/mortise/proto/reason"
 	"google.golang.org/grpc/codes"
 )
 
-// fail builds a Failure.
+// fail builds a Failure. field and rule name the offending request field and its constraint, if there is one.
 func fail(code codes.Code, reason, field, rule, message string) *lockv1.Failure {
 	return &lockv1.Failure{Code: int32(code), Message: message,
 		Detail: &lockv1.ErrorDetail{Reason: reason, Field: field, Rule: rule}}
 }
 
-// invalid is the rejection of one field.
+// invalid returns the failure for a request field that violates a rule.
 func invalid(field, rule string) *lockv1.Failure {
 	return fail(codes.InvalidArgument, reason.InvalidField, field, rule, field+" "+rule)
 }
 
-// LimitReached is the rejection because of a limit of this gateway.
+// protocolError returns the failure for a frame that violates the stream protocol.
+func protocolError(field, rule string) *lockv1.Failure {
+	return fail(codes.InvalidArgument, reason.Protocol, field, rule, field+" "+rule)
+}
+
+// LimitReached returns the RESOURCE_EXHAUSTED failure for a request that exceeds the named limit of this gateway.
 func LimitReached(name string, value int) *lockv1.Failure {
 	f := fail(codes.ResourceExhausted, reason.LimitReached, "", fmt.Sprintf("at most %d", value),
-		fmt.Sprintf("this gateway's limit %s of %d is reached; retry later or at another gateway", name, value))
-	f.Detail.LimitName, f.Detail.LimitValue, f.Detail.RetryAfterMs = name, uint64(value), 250
+		fmt.Sprintf("this gateway has reached its %s limit of %d; retry later or use another gateway", name, value))
+	f.Detail.LimitName, f.Detail.LimitValue, f.Detail.RetryAfterMs = name, uint64(value), route.RetryAfterMS
 	return f
 }
 
-func sessionEnded() *lockv1.Failure {
+func shuttingDown() *lockv1.Failure {
+	return fail(codes.Unavailable, reason.ShuttingDown, "", "", "this gateway is shutting down; use another one")
+}
+
+// registrationEnded returns the failure for an operation whose registration ended for an unknown reason.
+func registrationEnded() *lockv1.Failure {
 	return fail(codes.FailedPrecondition, reason.SessionEnded, "session_id", "must be live",
-		"the session has ended where it held or waited (expired, closed or revoked); what it held there is free")
+		"the session has ended in this lock's shard (expired, closed or revoked); its locks in that shard were released")
+}
+
+// sessionEndedBy returns the failure for a session that has ended. actor and comment describe a revocation.
+func sessionEndedBy(cause lockv1.LostReason, actor, comment string) *lockv1.Failure {
+	detail := "it expired, or was closed or revoked"
+	switch cause {
+	case lockv1.LostReason_LOST_REASON_EXPIRED:
+		detail = "it expired because it was not renewed in time"
+	case lockv1.LostReason_LOST_REASON_CLOSED:
+		detail = "it was closed"
+	case lockv1.LostReason_LOST_REASON_REVOKED:
+		detail = fmt.Sprintf("it was revoked by %s: %s", actor, comment)
+	}
+	return fail(codes.FailedPrecondition, reason.SessionEnded, "session_id", "must be live",
+		"the session has ended: "+detail+"; its locks are lost; open a new session")
 }
 
 func superseded() *lockv1.Failure {
-	return fail(codes.Aborted, reason.StreamGenSuperseded, "attachment", "must be the session's newest",
-		"the session was resumed by a newer stream; this one is over")
+	return fail(codes.Aborted, reason.StreamGenSuperseded, "stream_gen", "must be the session's newest",
+		"the session was resumed on a newer stream, which replaces this one")
 }
 
-// isRegistrationGone: the shard says that the registration is not live. What it
-// had may live on at another shard (reason.Moved).
+func unexpectedAcquireResult() *lockv1.Failure {
+	return fail(codes.Internal, reason.Internal, "", "", "the shard returned an unexpected result for an acquire")
+}
+
+// ambiguousAcquire converts the rejection of a retry into UNAVAILABLE, because an earlier attempt may have been applied.
+func ambiguousAcquire(rejection *lockv1.Failure) *lockv1.Failure {
+	f := fail(codes.Unavailable, reason.Of(rejection), "", "",
+		rejection.Message+"; an earlier attempt may have been applied: retry with the same ID, or cancel the acquire")
+	f.Detail.RetryAfterMs = rejection.GetDetail().GetRetryAfterMs()
+	return f
+}
+
+// isRegistrationGone reports whether f means that the registration is not live. After MOVED, its holds and waits may
+// survive in another shard.
 func isRegistrationGone(f *lockv1.Failure) bool {
-	switch reason.Of(f) {
-	case reason.NoRegistration, reason.SessionEnded, reason.Moved:
-		return true
-	}
-	return false
+	r := reason.Of(f)
+	return r == reason.NoRegistration || r == reason.SessionEnded || r == reason.Moved
 }
 
-// isOldStreamGen: a newer stream of the session is in force.
+// isOldStreamGen reports whether f means that the session was resumed on a newer stream.
 func isOldStreamGen(f *lockv1.Failure) bool {
-	switch reason.Of(f) {
-	case reason.OldStreamGen, reason.StreamGenSuperseded:
-		return true
-	}
-	return false
+	return reason.Of(f) == reason.OldStreamGen || reason.Of(f) == reason.StreamGenSuperseded
 }
 
-// isNotAdmitted: the node rejected before it looked whether the request is a
-// repetition. For one that was sent before, that says nothing about the first.
-func isNotAdmitted(f *lockv1.Failure) bool {
-	switch reason.Of(f) {
-	case reason.Overloaded, reason.ShardOverloaded, reason.DiskFull:
-		return true
-	}
-	return false
+// alreadyReleased reports whether the retry of a release failed only because the hold no longer exists. An earlier
+// attempt may have ended it, so the release counts as successful.
+func alreadyReleased(r *route.Request, f *lockv1.Failure) bool {
+	return r.Ambiguous && reason.Of(f) == reason.TokenNotCurrent
 }
 
-// isRetryable: asking the same again makes sense, here or elsewhere.
-func isRetryable(f *lockv1.Failure) bool {
-	return codes.Code(f.GetCode()) == codes.Unavailable
+// endsSession reports whether the reason ends the whole session rather than one registration.
+func endsSession(r lockv1.LostReason) bool {
+	return r == lockv1.LostReason_LOST_REASON_CLOSED || r == lockv1.LostReason_LOST_REASON_REVOKED
 }

@@ -9,11 +9,11 @@ import (
 	"google.golang.org/grpc/codes"
 )
 
-// TestWaitMovesToAFullDisk: an acquire waits, and its name moves to a shard whose leader's
-// disk is nearly full. The session has something there now, so it is registered, and the
-// acquire is rejected only when it waits no more (seed 949327246468 of ops/test/sim).
+// TestWaitMovesToAFullDisk migrates a wait to a shard whose leader's disk is nearly full. The session must
+// still register there, and the rejection may be definite only once the wait is gone (seed 949327246468 of
+// ops/test/sim).
 func TestWaitMovesToAFullDisk(t *testing.T) {
-	for _, by := range []string{"stream", "unary", "unary, named"} {
+	for _, by := range []string{"stream", "unary", "unary with request ID"} {
 		w := newSim(14, 2, 3)
 		mv := w.movable()
 		w.boot()
@@ -39,7 +39,7 @@ func TestWaitMovesToAFullDisk(t *testing.T) {
 		}
 		w.settle()
 		if q := w.shards[0].lock(name).queue; len(q) != 1 {
-			t.Fatalf("by %s: %d wait before the name moves", by, len(q))
+			t.Fatalf("%s: got %d waiters before the migration, want 1", by, len(q))
 		}
 		mv.freeze([]string{name}, w.shards[1])
 		mv.finish()
@@ -55,19 +55,18 @@ func TestWaitMovesToAFullDisk(t *testing.T) {
 			got = w.answers[3][0].Failure
 		}
 		if reason.Of(got) != "DISK_FULL" {
-			t.Errorf("by %s: answered %v", by, got)
+			t.Errorf("%s: got %v, want DISK_FULL", by, got)
 		}
 		waiting := len(w.shards[1].lock(name).queue)
-		// Who knows it by an id of its own hears that it may have had an effect.
+		// With a seq or a caller-supplied request ID, the wait remains and the failure is ambiguous.
 		if unknown := codes.Code(got.GetCode()) == codes.Unavailable; unknown != (by != "unary") || unknown != (waiting == 1) {
-			t.Errorf("by %s: %d wait on after %v", by, waiting, got)
+			t.Errorf("%s: %d waiters remain after %v", by, waiting, got)
 		}
 	}
 }
 
-// TestGivenBackToAFullDisk: what gives something back needs a registration first, and
-// the disk of the leader is nearly full. That of new work, which it may have to wait for,
-// is rejected.
+// TestGivenBackToAFullDisk checks that a cancel can register on a nearly full disk, even if it first queued
+// behind the rejected Register of a new acquire.
 func TestGivenBackToAFullDisk(t *testing.T) {
 	w := newSim(15, 2, 3)
 	w.boot()
@@ -84,9 +83,9 @@ func TestGivenBackToAFullDisk(t *testing.T) {
 	w.step(Input{Kind: CallStarted, Call: 4, Request: &lockv1.CancelRequest{SessionId: session, Name: name, RequestId: hexID(4)}})
 	w.settle()
 	if a := w.answers[3]; len(a) != 1 || reason.Of(a[0].Failure) != "DISK_FULL" {
-		t.Errorf("the acquire was answered with %v", a)
+		t.Errorf("acquire: got %v, want DISK_FULL", a)
 	}
 	if a := w.answers[4]; len(a) != 1 || a[0].Failure != nil {
-		t.Errorf("the cancel was answered with %v", a)
+		t.Errorf("cancel: got %v, want success", a)
 	}
 }

@@ -8,8 +8,7 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// FuzzFrames feeds arbitrary frames of a client and of a node: nothing may
-// panic, and another client's stream goes on.
+// FuzzFrames checks that arbitrary client and node frames neither panic nor end another client's stream.
 func FuzzFrames(f *testing.F) {
 	wait := uint64(5)
 	seed, _ := proto.Marshal(&lockv1.SessionRequest{Ops: []*lockv1.SessionOp{

@@ -7,8 +7,7 @@ import (
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 )
 
-// A client may say everything, close its direction, and listen: it hears every
-// answer, then a good end.
+// A half-closed stream receives all its responses and then ends with OK.
 func TestHalfClosedStreamHearsEveryAnswer(t *testing.T) {
 	w := newSim(1, 4, 3)
 	w.boot()
@@ -19,25 +18,25 @@ func TestHalfClosedStreamHearsEveryAnswer(t *testing.T) {
 	a.send(a.renewOp())
 	w.step(Input{Kind: StreamHalfClosed, Stream: a.id})
 	if ended(a.id) {
-		t.Fatal("it was ended before it heard anything")
+		t.Fatal("the stream ended before its responses arrived")
 	}
 	w.settle()
 	a.poll()
 	if a.tokens[sa] == 0 {
-		t.Error("the grant did not reach it")
+		t.Error("no grant received")
 	}
 	renewed := false
 	for _, e := range w.events[a.id] {
 		renewed = renewed || e.GetRenewed() != nil
 	}
 	if !renewed {
-		t.Error("the acknowledgement of its heartbeat did not reach it")
+		t.Error("no renewal ack received")
 	}
 	if f, ok := w.ends[a.id]; !ok || f != nil {
-		t.Errorf("with everything answered it must end in good order: ended %v, %v", ok, f)
+		t.Errorf("got ended=%v with status %v, want an end with OK", ok, f)
 	}
 
-	// A wait is answered by its grant, however late within 30 s.
+	// A wait keeps the stream open until the grant.
 	b, c := w.open(2), w.open(3)
 	sb := b.acquire("y", 0)
 	w.settle()
@@ -45,7 +44,7 @@ func TestHalfClosedStreamHearsEveryAnswer(t *testing.T) {
 	w.step(Input{Kind: StreamHalfClosed, Stream: c.id})
 	w.settle()
 	if ended(c.id) {
-		t.Fatal("it was ended while its acquire waits")
+		t.Fatal("the stream ended while its acquire was queued")
 	}
 	b.poll()
 	b.release(sb)
@@ -55,7 +54,7 @@ func TestHalfClosedStreamHearsEveryAnswer(t *testing.T) {
 		t.Errorf("granted %v, ended %v; want both", c.tokens[sc] != 0, ended(c.id))
 	}
 
-	// A close is answered by Closed.
+	// A close keeps the stream open until the ClosedEvent.
 	d := w.open(4)
 	d.acquire("z", 0)
 	d.send(&lockv1.SessionOp{Op: &lockv1.SessionOp_Close{Close: &lockv1.CloseOp{}}})
@@ -69,12 +68,11 @@ func TestHalfClosedStreamHearsEveryAnswer(t *testing.T) {
 		t.Errorf("closed %v, ended %v; want both", closed, ended(d.id))
 	}
 
-	// A stream that never said anything ends at once; a resumed one hears its
-	// inventory first.
+	// An unused stream ends immediately. A resumed stream receives its inventory first.
 	w.step(Input{Kind: StreamOpened, Stream: 5})
 	w.step(Input{Kind: StreamHalfClosed, Stream: 5})
 	if !ended(5) {
-		t.Error("a stream that said nothing and never will is still open")
+		t.Error("an unused half-closed stream is still open")
 	}
 	w.step(Input{Kind: StreamOpened, Stream: 6})
 	w.step(Input{Kind: StreamFrame, Stream: 6, Frame: &lockv1.SessionRequest{Ops: []*lockv1.SessionOp{
@@ -93,12 +91,12 @@ func TestHalfClosedStreamHearsEveryAnswer(t *testing.T) {
 	if !ended(6) {
 		t.Error("the resumed stream did not end")
 	}
-	// Nothing is asked for ever: silence ends a wait's stream after 30 s.
+	// The idle timeout also applies to a half-closed stream with a wait.
 	e := w.open(7)
 	e.acquire("y", 60000)
 	w.step(Input{Kind: StreamHalfClosed, Stream: 7})
 	w.settleFor(40 * time.Second)
 	if !ended(7) {
-		t.Error("a silent stream is still open after 40 s")
+		t.Error("an idle stream is still open after 40 s")
 	}
 }

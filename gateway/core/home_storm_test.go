@@ -10,27 +10,24 @@ import (
 	"github.com/mortise-lock/mortise/proto/reason"
 )
 
-// stormSession is what a naive observer knows of a session: what was granted,
-// and what the test itself did to it.
+// stormSession is the test's oracle for one session, built from responses and injected faults.
 type stormSession struct {
 	id      string
 	over    bool
 	asked   map[uint64]string // names by request id
 	granted map[uint64]string // holds by request id
 	held    map[string]bool
-	lost    map[string]bool   // holds taken away
-	told    []map[string]bool // by gateway: losses told
-	order   []uint64          // keys of asked
-	kept    []Time            // by gateway: when it was last kept alive there
+	lost    map[string]bool   // holds that expired
+	told    []map[string]bool // by gateway: losses reported
+	order   []uint64          // request IDs in order of first use
+	kept    []Time            // by gateway: time of the last KeepAlive
 	expired map[uint32]bool   // shards where a registration expired
 }
 
-// TestHomeStorm uses sessions through three gateways in turn, while
-// registrations expire and leave, sessions are closed and revoked, leaders move
-// and gateways lose nodes. A naive observer checks that what has ended stays
-// ended, that what lives is not called ended, that a request id is granted once,
-// that KeepAlive renews what is held and tells what was lost. Half of the time names
-// move between the shards all the while.
+// TestHomeStorm uses sessions through three gateways while registrations expire or go idle, sessions are
+// closed and revoked, leaders change and nodes disconnect. Half of the seeds also migrate locks. It checks
+// that ended sessions stay ended, live sessions are never reported as ended, each request ID is granted once,
+// and KeepAlive reports every loss.
 func TestHomeStorm(t *testing.T) {
 	for seed := range uint64(160) {
 		if !t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) { homeStorm(t, seed/2, seed%2 == 1) }) {
@@ -71,7 +68,7 @@ func homeStorm(t *testing.T, seed uint64, moving bool) {
 	acquire := func(s *stormSession, k int) {
 		var r uint64
 		name := fmt.Sprint("n", rng.IntN(40))
-		if rng.IntN(4) == 0 && len(s.asked) > 0 { // the same again
+		if rng.IntN(4) == 0 && len(s.asked) > 0 { // retry an earlier request
 			r = s.order[rng.IntN(len(s.order))]
 			name = s.asked[r]
 		} else {
@@ -84,19 +81,18 @@ func homeStorm(t *testing.T, seed uint64, moving bool) {
 		resp, _ := a.Response.(*lockv1.AcquireResponse)
 		sh := shardOf(name)
 		switch {
-		// A registration that outlives an expired home may still answer "busy".
+		// A registration that outlives an expired home may still respond with "busy".
 		case s.over && resp != nil && (resp.Granted || len(s.expired) == 0):
 			t.Fatalf("an acquire of a session that has ended: %v", a)
 		case resp.GetGranted():
 			hold := holdKey(name, resp.Token)
-			// That a registration has expired stays with its shard: after its name moved,
-			// the same request may be granted anew, and is told so.
+			// The record of an expiry does not migrate, so the destination may grant the same request again.
 			if old := s.granted[r]; old != "" && (old != hold || !s.held[old]) && !(moving && s.lost[old]) {
 				t.Fatalf("request %d was granted as %s, and now as %s (held: %v)", r, old, hold, s.held[old])
 			}
 			s.granted[r], s.held[hold] = hold, true
-		// Gateways have the first map all the time, and ask their way through shards
-		// where the name was, which may reject the session.
+		// The gateways keep their first map, so requests pass through former owners, in which the session may
+		// have expired.
 		case !s.over && !s.expired[sh.id] && (!moving || len(s.expired) == 0) && reason.Of(a.Failure) == reason.SessionEnded:
 			t.Fatalf("gateway %d: an acquire in shard %d of a live session: %v", k, sh.id, a.Failure)
 		}
@@ -120,20 +116,19 @@ func homeStorm(t *testing.T, seed uint64, moving bool) {
 		for _, l := range resp.Lost {
 			hold := holdKey(l.Name, l.Token)
 			if s.held[hold] || !s.lost[hold] {
-				t.Fatalf("%v is told as lost, and is held", l)
+				t.Fatalf("%v was reported as lost, but has not expired", l)
 			}
 			news = news || !s.told[k][hold]
 			s.told[k][hold] = true
 		}
-		// A gateway that did not hear of a session for a minute has forgotten what
-		// it told, and tells it once more.
+		// A gateway evicts a session after an idle minute, and then reports its losses again.
 		forgot := w.now-s.kept[k] > time.Minute
 		s.kept[k] = w.now
 		if news == resp.Renewed && !forgot {
-			t.Fatalf("gateway %d: news of losses %v: %v", k, news, resp)
+			t.Fatalf("gateway %d: new losses=%v, but got %v", k, news, resp)
 		}
 		if resp.LeaseForMs == 0 {
-			t.Fatalf("a live session: %v", resp)
+			t.Fatalf("live session got no lease: %v", resp)
 		}
 	}
 	end := func(s *stormSession, why lockv1.LostReason, fits func(*mshard, *mreg) bool) {
@@ -190,22 +185,22 @@ func homeStorm(t *testing.T, seed uint64, moving bool) {
 				err = call(k, &lockv1.CloseSessionRequest{SessionId: s.id}).Failure
 			} else {
 				if live(s) == 0 {
-					continue // not known to operators
+					continue // there is no registration to revoke
 				}
 				id, _ := plainSessions{}.Verify(s.id)
 				err = call(k, &lockv1.RevokeSessionRequest{Id: fmt.Sprintf("%x", id.Session[:]), Reason: "test"}).Failure
 			}
 			s.over = s.over || err == nil
-		case 10: // one shard, or all, got no renewal
+		case 10: // expire the session in one shard or in all
 			one := rng.IntN(2) == 0
 			which := uint32(rng.IntN(4) + 1)
 			w.now += 10 * time.Millisecond
 			end(s, lockv1.LostReason_LOST_REASON_EXPIRED, func(sh *mshard, _ *mreg) bool { return !one || sh.id == which })
-		case 11: // what is empty leaves; the session goes on
+		case 11: // drop idle registrations; the session stays live
 			w.now += 10 * time.Millisecond
 			end(s, lockv1.LostReason_LOST_REASON_IDLE, func(_ *mshard, r *mreg) bool {
 				for _, o := range r.out {
-					if o.state != 3 {
+					if o.state != stateEnded {
 						return false
 					}
 				}
@@ -224,7 +219,7 @@ func homeStorm(t *testing.T, seed uint64, moving bool) {
 			}
 		}
 	}
-	// What was lost is told in the end.
+	// Every loss must eventually be reported.
 	for _, s := range ss {
 		for k := range gs {
 			w.now += 11 * ttlOf(s)
@@ -233,19 +228,19 @@ func homeStorm(t *testing.T, seed uint64, moving bool) {
 				g.boot()
 			}
 			if s.over || live(s) == 0 {
-				continue // or unused for longer than a TTL
+				continue
 			}
 			keepAlive(s, k)
 			for hold := range s.lost {
-				if !s.told[0][hold] && !s.told[1][hold] && !s.told[2][hold] && !moving { // what came to that shard since may have taken the place of that end
-					t.Errorf("no gateway told the loss of %s", hold)
+				if !s.told[0][hold] && !s.told[1][hold] && !s.told[2][hold] && !moving { // an import may replace the record of the expiry
+					t.Errorf("no gateway reported the loss of %s", hold)
 				}
 			}
 		}
 	}
 }
 
-// holdKey names a hold: tokens are unique per shard.
+// holdKey identifies a hold. A token alone is unique only within a shard.
 func holdKey(name string, token uint64) string { return fmt.Sprint(name, " ", token) }
 
 func ttlOf(s *stormSession) time.Duration {

@@ -12,8 +12,8 @@ import (
 	"github.com/mortise-lock/mortise/proto/reason"
 )
 
-// gateways is a cluster with several gateways, each used in turn: the others
-// wait with the cluster's news until they are used.
+// second returns another gateway for the same cluster. Each gateway receives its messages only while the test
+// drives it.
 func (w *sim) second() *sim {
 	x := *w
 	x.nodes = nil
@@ -26,10 +26,8 @@ func (w *sim) second() *sim {
 	return &x
 }
 
-// TestEndedIsEnded: once a session was closed, revoked or expired, everything
-// that a caller may try with its string is rejected, in shards where it was and
-// in others, at the same gateway and at one that never heard of it, at once, and
-// after the shards have forgotten. A request id is granted once.
+// TestEndedIsEnded checks that the token of a closed, revoked or expired session cannot be used again: in any
+// shard, through any gateway, and even after the shards have dropped their records of the session.
 func TestEndedIsEnded(t *testing.T) {
 	for _, how := range []string{"closed", "closed unused", "closed elsewhere", "revoked", "revoked elsewhere", "expired"} {
 		for _, registered := range []int{1, 3} {
@@ -113,15 +111,16 @@ func TestEndedIsEnded(t *testing.T) {
 					if a := call(g, &lockv1.ReleaseRequest{SessionId: s, Name: "x", Token: 5}); reason.Of(a.Failure) != reason.SessionEnded {
 						t.Errorf("release: %v", a)
 					}
-					// A close has its aim. So has a cancel where the shard remembers the
-					// end and lets nothing register any more; elsewhere it promises nothing.
+					// A cancel must succeed in a shard whose record of the end prevents registration. Other
+					// shards cannot rule out a delayed acquire.
 					if a := call(g, &lockv1.CancelRequest{SessionId: s, Name: nameIn(w, 1), RequestId: hexID(9)}); a.Failure != nil &&
 						(registered > 0 && remembered || reason.Of(a.Failure) != reason.SessionEnded) {
 						t.Errorf("cancel: %v", a)
 					}
-					// (A repeated close may have barred another shard since.)
+					// Only the first gateway is checked, because the repeated close below may leave a record
+					// in this shard.
 					if a := call(g, &lockv1.CancelRequest{SessionId: s, Name: nameIn(w, 4), RequestId: hexID(9)}); g == w && registered > 0 && reason.Of(a.Failure) != reason.SessionEnded {
-						t.Errorf("a cancel in a shard where the session never was: %v", a)
+						t.Errorf("cancel in an unused shard: got %v, want SESSION_ENDED", a)
 					}
 					if a := call(g, &lockv1.CloseSessionRequest{SessionId: s}); a.Failure != nil {
 						t.Errorf("close: %v", a)
@@ -131,7 +130,7 @@ func TestEndedIsEnded(t *testing.T) {
 					for _, sh := range w.shards {
 						for _, r := range sh.regs {
 							if r.live {
-								t.Errorf("the session is registered anew in shard %d", sh.id)
+								t.Errorf("the session registered again in shard %d", sh.id)
 							}
 						}
 					}
@@ -142,7 +141,7 @@ func TestEndedIsEnded(t *testing.T) {
 				third.now = w.now
 				third.boot()
 				check(third, true)
-				// The shards have forgotten, and so have the gateways.
+				// Drop all records of the session from the shards and use a new gateway.
 				for _, sh := range w.shards {
 					clear(sh.regs)
 				}
@@ -161,8 +160,8 @@ func TestEndedIsEnded(t *testing.T) {
 	}
 }
 
-// TestLossesAreTold: a loss is told by renewed false once, and named again in
-// all answers of a TTL; what is left is renewed all the while.
+// TestLossesAreTold checks that KeepAlive returns renewed=false once per loss, lists the loss for one TTL,
+// and keeps renewing the remaining holds.
 func TestLossesAreTold(t *testing.T) {
 	w := newSim(22, 4, 3)
 	w.boot()
@@ -194,7 +193,7 @@ func TestLossesAreTold(t *testing.T) {
 			sh.end(r, lockv1.LostReason_LOST_REASON_EXPIRED)
 		}
 		if !push {
-			sh.ended = nil // the gateway is not told
+			sh.ended = nil // drop the push
 		}
 		w.news(sh)
 		w.settle()
@@ -264,15 +263,14 @@ func TestKeepAliveCostsItsShards(t *testing.T) {
 	}
 }
 
-// TestOneShardOut: a shard without a leader holds up neither a new session nor
-// one that is known to be live elsewhere.
+// TestOneShardOut checks that an unreachable shard does not block a session that does not use it.
 func TestOneShardOut(t *testing.T) {
 	w := newSim(25, 4, 3)
 	w.boot()
 	s := w.openAt(2)
 	g := w.second()
 	g.boot()
-	g.down(g.nodes[2]) // and a shard that it leads is out with it
+	g.down(g.nodes[2]) // the leader of shard 3
 	if a := g.call(t, 2, &lockv1.AcquireRequest{SessionId: s, Name: nameIn(w, 1), RequestId: hexID(2)}); a.Failure != nil {
 		t.Errorf("a new session: %v", a)
 	}
@@ -280,8 +278,8 @@ func TestOneShardOut(t *testing.T) {
 	g.checkNoLeaks(t)
 }
 
-// TestRepeatedWithOtherWishes: a request id in progress that asks for something
-// else is rejected, and does not disturb the first.
+// TestRepeatedWithOtherWishes checks that reusing the request ID of a running acquire with different
+// parameters is rejected and does not affect that acquire.
 func TestRepeatedWithOtherWishes(t *testing.T) {
 	w := newSim(26, 2, 3)
 	w.boot()
@@ -308,15 +306,15 @@ func TestRepeatedWithOtherWishes(t *testing.T) {
 	}
 }
 
-// TestStreamOfAnEndedSession: an acquire on a stream whose session may not
-// register any more is rejected; the stream can be closed.
+// TestStreamOfAnEndedSession checks that a stream of a revoked session has its acquires rejected, and can
+// still be closed.
 func TestStreamOfAnEndedSession(t *testing.T) {
 	w := newSim(27, 1, 3)
 	w.boot()
 	a := w.open(1)
 	w.reject = func(req *nodev1.Request) *nodev1.Response {
 		if req.GetRegister() != nil {
-			return &nodev1.Response{Failure: overBecause(lockv1.LostReason_LOST_REASON_REVOKED, "op", "test")}
+			return &nodev1.Response{Failure: sessionEndedBy(lockv1.LostReason_LOST_REASON_REVOKED, "op", "test")}
 		}
 		return nil
 	}
@@ -334,12 +332,12 @@ func TestStreamOfAnEndedSession(t *testing.T) {
 	w.step(Input{Kind: StreamFrame, Stream: 1, Frame: &lockv1.SessionRequest{Ops: []*lockv1.SessionOp{{Op: &lockv1.SessionOp_Close{Close: &lockv1.CloseOp{}}}}}})
 	w.settle()
 	if !w.endedSt[1] {
-		t.Error("the stream can't be closed")
+		t.Error("the stream did not end after Close")
 	}
 	w.checkNoLeaks(t)
 }
 
-// TestRevokeOutOfTime: a revocation that finds a shard without a leader names it.
+// TestRevokeOutOfTime checks that RevokeSession and CloseSession name the shard on which they time out.
 func TestRevokeOutOfTime(t *testing.T) {
 	w := newSim(29, 2, 3)
 	w.boot()
@@ -362,9 +360,8 @@ func TestRevokeOutOfTime(t *testing.T) {
 	}
 }
 
-// TestPartOutOfReach: a gateway that can't reach any node of a shard tells a
-// session what its lease is elsewhere, and not that all of it was renewed; a hold
-// in the part that is out of reach may pass on.
+// TestPartOutOfReach checks that KeepAlive returns a lease but renewed=false while a shard with one of the
+// session's holds is unreachable, because that hold may expire.
 func TestPartOutOfReach(t *testing.T) {
 	for _, knows := range []bool{true, false} {
 		w := newSim(28, 4, 6)
@@ -400,7 +397,7 @@ func TestPartOutOfReach(t *testing.T) {
 			a := g.call(t, CallID(10+i), &lockv1.KeepAliveRequest{SessionId: s})
 			r, _ := a.Response.(*lockv1.KeepAliveResponse)
 			if r == nil || r.Renewed || r.LeaseForMs == 0 {
-				t.Errorf("the gateway knows of the hold: %v; it says %v, want a lease, and renewed false", knows, a)
+				t.Errorf("session cached=%v: got %v, want a lease and renewed=false", knows, a)
 			}
 		}
 	}

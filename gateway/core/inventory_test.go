@@ -8,9 +8,8 @@ import (
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 )
 
-// TestInventoriesDontPileUp: a list of all that a session holds costs its shard
-// and every queue on the way far more than asking for it does. However often a
-// client asks, one is on the way per shard, and one more follows.
+// TestInventoriesDontPileUp checks that any number of resync requests causes one inventory in flight per
+// shard and one follow-up. An inventory is much more expensive than the request for it.
 func TestInventoriesDontPileUp(t *testing.T) {
 	w := newSim(3, 2, 3)
 	w.boot()
@@ -33,7 +32,7 @@ func TestInventoriesDontPileUp(t *testing.T) {
 		}
 	}
 	if asked != 2 {
-		t.Errorf("3,000 requests for an inventory put %d on the way to 2 shards, want one each", asked)
+		t.Errorf("got %d inventory requests in flight, want 2 (one per shard)", asked)
 	}
 	w.settle()
 	lists, holds := 0, map[uint64]int{}
@@ -50,7 +49,7 @@ func TestInventoriesDontPileUp(t *testing.T) {
 		}
 	}
 	if lists != 4 {
-		t.Errorf("%d lists came, want two for each shard: one that was on the way, and one that began after the last request", lists)
+		t.Errorf("got %d inventories, want 4 (one in flight and one follow-up per shard)", lists)
 	}
 	for seq := uint64(1); seq <= 20; seq++ {
 		if holds[seq] != 2 {
@@ -60,19 +59,18 @@ func TestInventoriesDontPileUp(t *testing.T) {
 	a.send(ask)
 	w.settle()
 	if len(a.poll()) == 0 {
-		t.Error("a later request found no answer")
+		t.Error("a later resync got no response")
 	}
 	a.send(&lockv1.SessionOp{Op: &lockv1.SessionOp_Inventory{Inventory: &lockv1.InventoryOp{Shards: []uint32{2, 77}}}})
 	w.settle()
 	for _, e := range a.poll() {
 		if inv := e.GetInventory(); inv != nil && inv.Shard != 2 {
-			t.Errorf("shard %d was listed, asked for was shard 2", inv.Shard)
+			t.Errorf("got an inventory of shard %d, want only shard 2", inv.Shard)
 		}
 	}
 }
 
-// TestOpsLimit: what all streams together may have unanswered is bounded, and
-// what gives back is taken at any time.
+// TestOpsLimit checks that Limits.Ops rejects acquires, but not releases or cancels.
 func TestOpsLimit(t *testing.T) {
 	w := newSim(3, 1, 1)
 	w.core.cfg.Limits.Ops = 10
@@ -90,7 +88,7 @@ func TestOpsLimit(t *testing.T) {
 		if f := e.GetEnded().GetFailure(); f != nil {
 			rejected++
 			if d := f.Detail; d.LimitName != "ops" || d.LimitValue != 10 || d.RetryAfterMs == 0 {
-				t.Errorf("the rejection doesn't tell the limit: %v", f)
+				t.Errorf("the rejection does not name the limit: %v", f)
 			}
 		}
 	}
@@ -100,18 +98,17 @@ func TestOpsLimit(t *testing.T) {
 	a.release(held)
 	b.cancel(2)
 	w.settle()
-	if got := w.core.streamOps; got != 8 {
+	if got := w.core.streams.ops; got != 8 {
 		t.Errorf("%d operations are counted, want the 8 that wait", got)
 	}
 	w.step(Input{Kind: StreamClosed, Stream: 2})
-	if got := w.core.streamOps; got != 0 {
+	if got := w.core.streams.ops; got != 0 {
 		t.Errorf("%d operations are counted after the stream's end", got)
 	}
 }
 
-// TestLeavingCallersLeaveNoHeap: callers that ask and leave, over and over,
-// while a shard has no leader, leave cancels behind; those count as calls, so
-// that they have an end.
+// TestLeavingCallersLeaveNoHeap checks that background cancels count against the call limit, so that callers
+// that keep disconnecting during an outage cannot exhaust memory.
 func TestLeavingCallersLeaveNoHeap(t *testing.T) {
 	w := newSim(3, 1, 3)
 	w.core.cfg.Limits.Calls = 20
@@ -132,15 +129,15 @@ func TestLeavingCallersLeaveNoHeap(t *testing.T) {
 		}
 		w.step(Input{Kind: CallGone, Call: id})
 	}
-	if w.core.cancels > 20 || rejected < 80 {
-		t.Errorf("%d cancels in the background, %d calls rejected; the limit is 20", w.core.cancels, rejected)
+	if w.core.unary.backgroundCancels > 20 || rejected < 80 {
+		t.Errorf("%d cancels in the background, %d calls rejected; the limit is 20", w.core.unary.backgroundCancels, rejected)
 	}
 	for _, n := range w.nodes {
 		w.up(n)
 	}
 	w.settleFor(3 * time.Minute)
-	if w.core.cancels != 0 {
-		t.Errorf("%d cancels are counted when none is left", w.core.cancels)
+	if w.core.unary.backgroundCancels != 0 {
+		t.Errorf("got %d background cancels, want 0", w.core.unary.backgroundCancels)
 	}
 	if a := w.call(t, 200, &lockv1.AcquireRequest{SessionId: s, Name: "z", RequestId: hexID(200)}); a.Failure.GetDetail().GetLimitName() != "" {
 		t.Errorf("still rejected: %v", a.Failure)

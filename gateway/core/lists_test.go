@@ -15,9 +15,8 @@ import (
 	"github.com/mortise-lock/mortise/shard"
 )
 
-// TestMergedListsSkipNothing: a shard that has more may send fewer names than
-// were asked for. What follows its last one is not known yet, whatever the
-// other shards sent.
+// TestMergedListsSkipNothing checks that a page ends no later than the last name of a shard that has more
+// rows, because that shard's following names are unknown.
 func TestMergedListsSkipNothing(t *testing.T) {
 	for _, c := range []struct {
 		pages      []string // of shards: names, and + if more follow
@@ -39,7 +38,7 @@ func TestMergedListsSkipNothing(t *testing.T) {
 			for _, name := range strings.Fields(strings.TrimSuffix(page, "+")) {
 				l.Locks = append(l.Locks, &lockv1.DescribeResponse{Name: name})
 			}
-			merged.add(shardID(uint32(i+1)), &nodev1.Response{Result: &nodev1.Response_List{List: l}})
+			merged.add(shard.ID(i+1), &nodev1.Response{Result: &nodev1.Response_List{List: l}})
 		}
 		got := merged.response(nil).(*lockv1.ListResponse)
 		var names []string
@@ -60,8 +59,8 @@ func TestListingsNameUnreachableShards(t *testing.T) {
 	a.hold(t, nameIn(w, 1))
 	a.hold(t, nameIn(w, 2))
 	// The reachable shard is normally read after the unreachable one.
-	w.core.shards[1].source = w.core.shards[2]
-	w.core.shards[2].owns = []shard.Selector{{HashLast: math.MaxUint64}}
+	w.core.routes.Shard(1).MigrationSource = w.core.routes.Shard(2)
+	w.core.routes.Shard(2).Owns = []shard.Selector{{HashLast: math.MaxUint64}}
 	w.down(w.nodes[1])
 	list := func(id CallID, req any, wait time.Duration) Answer {
 		t.Helper()
@@ -101,7 +100,7 @@ func TestListFillsPagesFromSmallQuotas(t *testing.T) {
 		w.settle()
 		w.seen = func(op any) {
 			if q, ok := op.(*nodev1.Request); ok && !skewed && q.GetList().GetMax() > 20 {
-				t.Fatalf("one of 32 shards was asked for %d of 100 rows", q.GetList().Max)
+				t.Fatalf("requested %d rows from one of 32 shards for a page of 100, want at most 20", q.GetList().Max)
 			}
 		}
 		token := ""
@@ -137,8 +136,8 @@ func TestListingsBoundRowsInFlight(t *testing.T) {
 	if f := w.answers[calls][0].Failure; f.GetDetail().GetLimitName() != "listing_rows" {
 		t.Errorf("last call: %v", f)
 	}
-	if w.core.listingRows != 0 {
-		t.Errorf("%d rows are still reserved", w.core.listingRows)
+	if w.core.calls.listingRows != 0 {
+		t.Errorf("%d rows are still reserved", w.core.calls.listingRows)
 	}
 	w.checkNoLeaks(t)
 }

@@ -10,8 +10,8 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// TestPromotedNameIsAskedWhereItIs: an acquire waits for a shard whose region is lost. Once
-// the map gives the name to a living one, it is granted there.
+// TestPromotedNameIsAskedWhereItIs checks that an acquire that is blocked on a lost region is granted once
+// the map assigns its name to another shard.
 func TestPromotedNameIsAskedWhereItIs(t *testing.T) {
 	w := newSim(4, 3, 3)
 	for i := range 3 { // each shard has its own node
@@ -49,9 +49,8 @@ func TestPromotedNameIsAskedWhereItIs(t *testing.T) {
 	}
 }
 
-// TestKeepAliveWithACutRegion: a session of unary calls has a lock at home, and one in
-// another region, maybe since it moved there. That region is cut off; the lease at home is
-// renewed.
+// TestKeepAliveWithACutRegion checks that KeepAlive succeeds promptly for a session with a local hold and a
+// hold that was acquired in, or migrated to, a partitioned region.
 func TestKeepAliveWithACutRegion(t *testing.T) {
 	for _, moved := range []bool{false, true} {
 		w := newSim(4, 3, 3)
@@ -97,7 +96,7 @@ func TestKeepAliveWithACutRegion(t *testing.T) {
 	}
 }
 
-// lostRegion has shards at home and in another region, which nobody reaches any more.
+// lostRegion returns a cluster in which half of the nodes are in an unreachable remote region.
 func lostRegion(shards, nodes int) *sim {
 	w := newSim(4, shards, nodes)
 	var regions []string
@@ -114,7 +113,7 @@ func lostRegion(shards, nodes int) *sim {
 	return w
 }
 
-// hold takes a lock that is free.
+// hold acquires a free lock and waits for the grant.
 func (a *client) hold(t *testing.T, name string) {
 	t.Helper()
 	seq := a.acquire(name, 0)
@@ -124,17 +123,17 @@ func (a *client) hold(t *testing.T, name string) {
 	}
 }
 
-// resumed goes on with a client's session on another stream.
+// resumed closes a client's stream and resumes its session on a new one.
 func (w *sim) resumed(id StreamID, a *client) *client {
 	w.step(Input{Kind: StreamClosed, Stream: a.id})
-	b := &client{w: w, id: id, att: 2, names: a.names, tokens: a.tokens, pending: map[uint64]bool{}, finals: map[uint64]int{}, renew: a.renew, seq: a.seq}
+	b := &client{w: w, id: id, names: a.names, tokens: a.tokens, pending: map[uint64]bool{}, finals: map[uint64]int{}, renew: a.renew, seq: a.seq}
 	w.step(Input{Kind: StreamOpened, Stream: id})
 	b.send(&lockv1.SessionOp{Op: &lockv1.SessionOp_Resume{Resume: &lockv1.ResumeOp{SessionId: a.str, StreamGen: 2}}}, b.renewOp())
 	return b
 }
 
-// TestCloseWithoutARegion: a session that was resumed can be closed though a region does
-// not answer, where it may be. Nobody polls for that region meanwhile.
+// TestCloseWithoutARegion checks that closing a resumed session times out on an unreachable region without
+// polling it, and releases the local holds.
 func TestCloseWithoutARegion(t *testing.T) {
 	w := lostRegion(4, 4)
 	a := w.open(1)
@@ -143,19 +142,19 @@ func TestCloseWithoutARegion(t *testing.T) {
 	w.run(3 * time.Second)
 	a.send(&lockv1.SessionOp{Op: &lockv1.SessionOp_Close{Close: &lockv1.CloseOp{}}})
 	begun, steps := w.now, 0
-	for !w.endedSt[a.id] && w.now < begun+2*maxClosing {
+	for !w.endedSt[a.id] && w.now < begun+2*closeTimeout {
 		w.run(time.Second)
 		if at, ok := w.core.Next(); ok && at < w.now+time.Second {
 			steps++
 		}
 	}
-	if took := w.now - begun; took > maxClosing+time.Second || steps > 5 {
-		t.Errorf("closed after %v, with something to do in %d of the seconds", took, steps)
+	if took := w.now - begun; took > closeTimeout+time.Second || steps > 5 {
+		t.Errorf("close took %v, with timers due in %d of those seconds", took, steps)
 	}
-	w.open(3).hold(t, nameIn(w, 1)) // it is free
+	w.open(3).hold(t, nameIn(w, 1)) // the close released it
 }
 
-// TestListWithoutARegion: names are listed while a region that has none of them is away.
+// TestListWithoutARegion checks that an unreachable region affects only listings whose prefix it may own.
 func TestListWithoutARegion(t *testing.T) {
 	w := newSim(4, 2, 2)
 	for i := range 2 {
@@ -177,6 +176,6 @@ func TestListWithoutARegion(t *testing.T) {
 	w.run(2 * time.Second)
 	r, _ := w.answers[11][0].Response.(*lockv1.ListResponse)
 	if len(r.GetLocks()) != 1 || !slices.Equal(r.UnreachableShards, []uint32{2}) {
-		t.Errorf("a list of everything must name the missing shard: %v", w.answers[11])
+		t.Errorf("full listing: got %v, want one lock and shard 2 unreachable", w.answers[11])
 	}
 }

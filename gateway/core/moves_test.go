@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/mortise-lock/mortise/gateway/core/internal/route"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
@@ -14,9 +15,8 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// TestWaitsKeepTheirPlaces: names move at any moment between any two messages, back
-// and forth, while leaders change; each name goes to its waiters in their order, and
-// nobody hears of anything.
+// TestWaitsKeepTheirPlaces checks that locks are granted in FIFO order, and that no wait fails, under random
+// migrations and leader changes.
 func TestWaitsKeepTheirPlaces(t *testing.T) {
 	names := []string{"a", "b", "c", "d", "e"}
 	for seed := range uint64(60) {
@@ -45,7 +45,7 @@ func TestWaitsKeepTheirPlaces(t *testing.T) {
 				w.lead(w.shards[w.rng.IntN(3)], uint64(w.rng.IntN(3)+1))
 			case 2:
 				w.advance(w.now + 20*time.Millisecond)
-			case 3: // a client that asks again
+			case 3: // duplicate acquire
 				c, seq := cs[1+w.rng.IntN(3)], uint64(1+w.rng.IntN(len(names)))
 				c.send(c.acquireOp(seq, 60_000))
 			}
@@ -76,9 +76,8 @@ func TestWaitsKeepTheirPlaces(t *testing.T) {
 	}
 }
 
-// TestRenewalsFollow: the shortest TTL there is, and all names of a session that
-// move all the time: each registration hears of its heartbeats in time, also when a
-// push gets lost.
+// TestRenewalsFollow checks that a session with the minimum TTL loses no hold while its locks migrate
+// continuously, even if pushes are lost.
 func TestRenewalsFollow(t *testing.T) {
 	for _, silent := range []bool{false, true} {
 		w := newSim(5, 4, 3)
@@ -86,7 +85,7 @@ func TestRenewalsFollow(t *testing.T) {
 		mv.ttl = time.Second
 		w.boot()
 		ttl := uint64(1000)
-		a := &client{w: w, id: 1, att: 1, names: map[uint64]string{}, tokens: map[uint64]uint64{}, pending: map[uint64]bool{}, finals: map[uint64]int{}}
+		a := &client{w: w, id: 1, names: map[uint64]string{}, tokens: map[uint64]uint64{}, pending: map[uint64]bool{}, finals: map[uint64]int{}}
 		w.step(Input{Kind: StreamOpened, Stream: 1})
 		a.send(&lockv1.SessionOp{Op: &lockv1.SessionOp_Open{Open: &lockv1.OpenOp{Client: "a", TtlMs: &ttl}}})
 		var names []string
@@ -122,7 +121,7 @@ func TestRenewalsFollow(t *testing.T) {
 			}
 			w.run(10 * time.Millisecond)
 			if n := mv.expire(); n > 0 {
-				t.Fatalf("silent %v: %d holds expired after %v", silent, n, w.now)
+				t.Fatalf("pushes dropped=%v: %d holds expired after %v", silent, n, w.now)
 			}
 			for _, e := range a.poll() {
 				if inv := e.GetInventory(); inv != nil {
@@ -135,13 +134,13 @@ func TestRenewalsFollow(t *testing.T) {
 			}
 		}
 		if len(a.tokens) != len(names) || lists == 0 {
-			t.Errorf("%d holds of %d, %d lists", len(a.tokens), len(names), lists)
+			t.Errorf("got %d holds, want %d; got %d resyncs, want at least 1", len(a.tokens), len(names), lists)
 		}
 	}
 }
 
-// TestHeartbeatsGoAhead: what came to a shard may have little time left there, so that
-// the newest heartbeat doesn't wait until the stream is at home.
+// TestHeartbeatsGoAhead checks that the latest heartbeat is sent to a migration's destination without waiting
+// for Register, because the migrated lease may be about to expire.
 func TestHeartbeatsGoAhead(t *testing.T) {
 	w := newSim(3, 2, 3)
 	mv := w.movable()
@@ -163,8 +162,8 @@ func TestHeartbeatsGoAhead(t *testing.T) {
 	}
 }
 
-// TestCloseWhileNamesMove: a session is closed at each moment of a move; when that
-// is answered, and the move is over, nothing of it is left in either shard.
+// TestCloseWhileNamesMove closes a session at each step of a migration, and checks that no shard keeps a
+// registration, hold or wait of it.
 func TestCloseWhileNamesMove(t *testing.T) {
 	for _, how := range []string{"stream", "close", "revoke"} {
 		for before := range 3 {
@@ -206,7 +205,7 @@ func TestCloseWhileNamesMove(t *testing.T) {
 				}
 				w.settle()
 				if how == "stream" && (!w.endedSt[1] || w.ends[1] != nil) || how != "stream" && (len(w.answers[1]) != 1 || w.answers[1][0].Failure != nil) {
-					t.Fatalf("%s, %d steps before and %d messages between: ended %v, %v, answers %v", how, before, between, w.endedSt[1], w.ends[1], w.answers[1])
+					t.Fatalf("%s, %d steps before and %d messages between: ended %v, %v, responses %v", how, before, between, w.endedSt[1], w.ends[1], w.answers[1])
 				}
 				for _, s := range w.shards {
 					for _, r := range s.regs {
@@ -224,8 +223,8 @@ func TestCloseWhileNamesMove(t *testing.T) {
 	}
 }
 
-// TestFrozen: what a session asks about a name that is on its way waits, in its
-// order, and holds up nothing else.
+// TestFrozen checks that a session's requests for a frozen lock are retried in order, and do not block other
+// locks (G11).
 func TestFrozen(t *testing.T) {
 	for _, off := range []bool{false, true} {
 		w := newSim(2, 2, 3)
@@ -253,11 +252,11 @@ func TestFrozen(t *testing.T) {
 		begun := w.now
 		w.run(5 * time.Millisecond)
 		if a.poll(); a.tokens[free] == 0 {
-			t.Error("a name that stays was held up")
+			t.Error("an acquire of an unfrozen lock was blocked")
 		}
 		w.run(500 * time.Millisecond)
 		if a.poll(); !a.pending[again] {
-			t.Errorf("the name is on its way, and its acquire was answered: %v", w.events[1])
+			t.Errorf("an acquire of a frozen lock completed: %v", w.events[1])
 		}
 		if asked < 60 || asked > 120 {
 			t.Errorf("2 requests were sent %d times in %v, want once in 10 ms each", asked, w.now-begun)
@@ -268,9 +267,9 @@ func TestFrozen(t *testing.T) {
 		mv.leave(x)
 		w.run(30 * time.Millisecond)
 		if a.poll(); a.tokens[again] == 0 {
-			t.Errorf("called off %v: the acquire overtook the release: %v", off, w.events[1])
+			t.Errorf("aborted=%v: the acquire overtook the release: %v", off, w.events[1])
 		}
-		// The name is served again while the release still rests.
+		// Unfreeze the lock while the release is still backing off.
 		if !off {
 			continue
 		}
@@ -281,13 +280,13 @@ func TestFrozen(t *testing.T) {
 		again = a.acquire(moving, 0)
 		w.run(30 * time.Millisecond)
 		if a.poll(); a.tokens[again] == 0 {
-			t.Errorf("an acquire overtook a release that rested: %v", w.events[1])
+			t.Errorf("an acquire overtook a delayed release: %v", w.events[1])
 		}
 	}
 }
 
-// TestSessionGoesAhead: while a name is on its way, its session gets a registration where
-// it goes, so that nothing but the operation itself is left to be asked there.
+// TestSessionGoesAhead checks that a session registers in the destination while its lock is frozen, so that
+// only the operation itself remains afterwards.
 func TestSessionGoesAhead(t *testing.T) {
 	w := newSim(2, 2, 3)
 	mv := w.movable()
@@ -304,19 +303,18 @@ func TestSessionGoesAhead(t *testing.T) {
 	mv.leave(x)
 	w.seen = func(q any) {
 		if r, ok := q.(*nodev1.Request); ok && r.GetRelease() == nil {
-			t.Errorf("asked once the name was there: %v", r)
+			t.Errorf("unexpected request after the migration: %v", r)
 		}
 	}
 	w.run(30 * time.Millisecond)
 	if !slices.ContainsFunc(a.poll(), func(e *lockv1.SessionEvent) bool { return e.GetReleased().GetSeq() == first }) {
-		t.Error("the release was not answered")
+		t.Error("the release got no response")
 	}
 }
 
-// TestRejectedWhereItWaits: a wait moves with its name, and the other shard's node
-// rejects new locks without a look at those it has. The caller does not hear that its
-// acquire was rejected, for it may be granted yet; under an id of the gateway's it is
-// cancelled.
+// TestRejectedWhereItWaits migrates a wait to a shard whose admission control rejects acquires. The wait may
+// still be granted, so the failure must be ambiguous unless the gateway generated the request ID and cancels
+// the wait.
 func TestRejectedWhereItWaits(t *testing.T) {
 	for _, ownID := range []bool{false, true} {
 		w := newSim(14, 2, 3)
@@ -341,7 +339,7 @@ func TestRejectedWhereItWaits(t *testing.T) {
 		mv.leave(x)
 		w.settle()
 		if got := w.answers[2]; len(got) != 1 || reason.Of(got[0].Failure) != "DISK_FULL" || !ownID && codes.Code(got[0].Failure.Code) != codes.Unavailable {
-			t.Errorf("own id %v: %v", ownID, got)
+			t.Errorf("generated ID=%v: got %v, want DISK_FULL", ownID, got)
 		}
 		a.release(held)
 		w.settle()
@@ -351,9 +349,8 @@ func TestRejectedWhereItWaits(t *testing.T) {
 	}
 }
 
-// TestGivenBackWhereItIs: the map is old, so that a release or a cancel goes to the shard
-// that has handed the name over, where the session's registration ends just then. What
-// it holds or waits for elsewhere is given back all the same.
+// TestGivenBackWhereItIs sends a release or cancel to a migration's source, using a stale map, just as the
+// registration there expires. The operation must still take effect in the destination.
 func TestGivenBackWhereItIs(t *testing.T) {
 	for _, waits := range []bool{false, true} {
 		w := newSim(8, 2, 3)
@@ -382,7 +379,7 @@ func TestGivenBackWhereItIs(t *testing.T) {
 		}
 		w.news(from)
 		n := w.nodes[from.leader-1]
-		w.step(Input{Kind: NodeFrame, Node: n.id, Response: n.out[len(n.out)-1]}) // before it answers
+		w.step(Input{Kind: NodeFrame, Node: n.id, Response: n.out[len(n.out)-1]}) // the push precedes the response
 		w.settle()
 		if waits {
 			b.poll()
@@ -393,9 +390,8 @@ func TestGivenBackWhereItIs(t *testing.T) {
 	}
 }
 
-// TestGivenBackAfterAnEnd: the same by unary calls, at a gateway that knows nothing yet of
-// the session: it has expired where the old map says that the name is, and wherever the
-// name has been since, and lives where the name has gone.
+// TestGivenBackAfterAnEnd checks that a unary release through a new gateway with a stale map reaches a
+// migrated hold, although the session has expired in all of the lock's former shards.
 func TestGivenBackAfterAnEnd(t *testing.T) {
 	for i := range 2 {
 		moves := 1 + i
@@ -418,15 +414,15 @@ func TestGivenBackAfterAnEnd(t *testing.T) {
 		w.boot()
 		r := w.call(t, 3, &lockv1.ReleaseRequest{SessionId: session, Name: name, Token: a.Response.(*lockv1.AcquireResponse).Token})
 		if r.Failure != nil {
-			t.Errorf("after %d moves: the release was rejected: %v", moves, r.Failure)
+			t.Errorf("after %d migrations: the release was rejected: %v", moves, r.Failure)
 		}
 		w.checkEmpty(t)
 	}
 }
 
-// TestNoPromiseAfterLeaving: a session left one shard by itself and has expired in the
-// other. An acquire may still be on its way to the first, with a registration of its own,
-// so its cancel is not confirmed.
+// TestNoPromiseAfterLeaving expires a session's home after another shard has dropped its registration as
+// idle. A delayed Register and acquire could still reach that shard, so a cancel there must not report
+// success.
 func TestNoPromiseAfterLeaving(t *testing.T) {
 	w := newSim(8, 2, 3)
 	w.movable()
@@ -442,12 +438,12 @@ func TestNoPromiseAfterLeaving(t *testing.T) {
 	w = w.second()
 	w.boot()
 	if a := w.call(t, 4, &lockv1.CancelRequest{SessionId: session, Name: name, RequestId: hexID(9)}); reason.Of(a.Failure) != reason.SessionEnded {
-		t.Errorf("the cancel was answered with %v", a)
+		t.Errorf("cancel: got %v, want SESSION_ENDED", a)
 	}
 }
 
-// TestFrozenForTooLong: the caller of a unary call hears why it got no answer, and a
-// call under the gateway's own request id leaves nothing behind.
+// TestFrozenForTooLong checks that calls that time out on a frozen lock fail with a retryable FROZEN and
+// leave no hold or wait behind.
 func TestFrozenForTooLong(t *testing.T) {
 	w := newSim(2, 2, 3)
 	mv := w.movable()
@@ -472,11 +468,11 @@ func TestFrozenForTooLong(t *testing.T) {
 	mv.leave(x)
 	d := w.call(t, 20, &lockv1.DescribeRequest{Name: name}).Response.(*lockv1.DescribeResponse)
 	if len(d.Holders) != 1 || d.Waiters != 0 || d.Shard != 2 {
-		t.Errorf("after the move: %v", d)
+		t.Errorf("after the migration: got %v, want one holder and no waiter in shard 2", d)
 	}
 }
 
-// TestMovedToANewShard: names go to a shard that this gateway's map doesn't have yet.
+// TestMovedToANewShard migrates holds and waits to a shard that is not in the gateway's map yet.
 func TestMovedToANewShard(t *testing.T) {
 	w := newSim(4, 3, 3)
 	mv := w.movable()
@@ -508,7 +504,7 @@ func TestMovedToANewShard(t *testing.T) {
 	mv.finish()
 	w.run(300 * time.Millisecond)
 	if w.wants == 0 {
-		t.Fatal("no newer map was asked for")
+		t.Fatal("the gateway did not request a newer map")
 	}
 	mv.publish()
 	w.run(100 * time.Millisecond)
@@ -528,7 +524,7 @@ func TestMovedToANewShard(t *testing.T) {
 		}
 	}
 	if told != len(names) {
-		t.Errorf("%d waits heard of their new registration, want %d", told, len(names))
+		t.Errorf("got %d WaitingEvents from the new shard, want %d", told, len(names))
 	}
 	for seq := range a.seq {
 		a.release(seq + 1)
@@ -539,8 +535,7 @@ func TestMovedToANewShard(t *testing.T) {
 	}
 }
 
-// TestCircle: shards that send an operation to each other cost a bounded number of
-// attempts.
+// TestCircle checks that a cycle of MOVED redirects causes a bounded number of attempts.
 func TestCircle(t *testing.T) {
 	w := newSim(4, 2, 3)
 	w.boot()
@@ -558,17 +553,17 @@ func TestCircle(t *testing.T) {
 	seq := a.acquire("x", 0)
 	w.step(Input{Kind: CallStarted, Call: 1, Request: &lockv1.DescribeRequest{Name: "x"}})
 	w.run(time.Second)
-	if most := 2 * 5 * (maxMoves + 1); asked > most || asked < 2*maxMoves {
+	if most := 2 * 5 * (route.MaxRedirects + 1); asked > most || asked < 2*route.MaxRedirects {
 		t.Errorf("%d attempts in a second, want at most %d", asked, most)
 	}
 	w.reject = nil
 	w.settle()
 	if a.poll(); a.tokens[seq] == 0 || len(w.answers[1]) != 1 || w.answers[1][0].Failure != nil {
-		t.Errorf("after that: %v, %v", a.tokens, w.answers[1])
+		t.Errorf("after the cycle ended: holds %v, responses %v", a.tokens, w.answers[1])
 	}
 }
 
-// TestListsMissNothingThatMoves: a list while names move has each of them once.
+// TestListsMissNothingThatMoves checks that a listing during a migration returns each lock exactly once.
 func TestListsMissNothingThatMoves(t *testing.T) {
 	t.Run("to a new shard", func(t *testing.T) {
 		w := newSim(1, 2, 3)
@@ -585,7 +580,7 @@ func TestListsMissNothingThatMoves(t *testing.T) {
 			ms.Owns = mv.owns(w.shards[ms.Id-1])
 		}
 		old := proto.CloneOf(fresh)
-		old.Shards = old.Shards[:len(old.Shards)-1] // it had all names when the map was made
+		old.Shards = old.Shards[:len(old.Shards)-1] // in the stale map, the first shard owns all names
 		last := old.Shards[len(old.Shards)-1]
 		last.Owns = append(last.Owns, fresh.Shards[len(fresh.Shards)-1].Owns...)
 		old.Generation, fresh.Generation = w.m.Generation+1, w.m.Generation+2
@@ -593,7 +588,7 @@ func TestListsMissNothingThatMoves(t *testing.T) {
 		w.step(Input{Kind: CallStarted, Call: 1, Request: &lockv1.ListRequest{}})
 		w.run(100 * time.Millisecond)
 		if got := w.answers[1]; len(got) != 0 {
-			t.Fatalf("answered without the second shard: %v", got)
+			t.Fatalf("got a response without the second shard: %v", got)
 		}
 		w.step(Input{Kind: MapUpdate, Map: fresh, Router: hashRouter(2)})
 		w.settle()
@@ -605,7 +600,7 @@ func TestListsMissNothingThatMoves(t *testing.T) {
 		w := newSim(seed, 4, 3)
 		mv := w.movable()
 		w.boot()
-		told := seed%2 == 0 // the map says which names are about to move
+		told := seed%2 == 0 // the map lists each migration before it starts
 		a := w.open(1)
 		var names []string
 		for i := range 12 {
@@ -664,8 +659,8 @@ func TestListsMissNothingThatMoves(t *testing.T) {
 	}
 }
 
-// TestListBeforeItsMap: names are in a shard that the gateway's map lacks. A list waits
-// for the map, and asks little meanwhile.
+// TestListBeforeItsMap checks that a listing backs off and requests a newer map if some names are owned by a
+// shard that the gateway does not know.
 func TestListBeforeItsMap(t *testing.T) {
 	w := newSim(1, 3, 3)
 	mv := w.movable()
@@ -685,7 +680,7 @@ func TestListBeforeItsMap(t *testing.T) {
 	w.step(Input{Kind: CallStarted, Call: 1, Request: &lockv1.ListRequest{}})
 	w.run(time.Second)
 	if len(w.answers[1]) > 0 || asked > 20 || w.wants == 0 {
-		t.Errorf("answered %v after %d questions and %d wishes for a map", w.answers[1], asked, w.wants)
+		t.Errorf("got responses %v, %d list requests, %d map requests; want none, at most 20, at least 1", w.answers[1], asked, w.wants)
 	}
 	w.m = proto.CloneOf(full)
 	w.m.Generation = 2
@@ -697,11 +692,11 @@ func TestListBeforeItsMap(t *testing.T) {
 	w.checkNoLeaks(t)
 }
 
-// TestKeepAliveWhileNamesMove: the lease that a KeepAlive promises is one that every
-// hold has, wherever it is.
+// TestKeepAliveWhileNamesMove checks that every hold, including a migrating one, has at least the lease that
+// KeepAlive returns.
 func TestKeepAliveWhileNamesMove(t *testing.T) {
 	for seed := range uint64(40) {
-		w := newSim(seed, 16, 3) // mostly to shards where the session was not yet
+		w := newSim(seed, 16, 3) // most destinations are new to the session
 		mv := w.movable()
 		mv.ttl = 10 * time.Second
 		w.boot()
@@ -734,7 +729,7 @@ func TestKeepAliveWhileNamesMove(t *testing.T) {
 			for _, sh := range w.shards {
 				for _, g := range sh.regs {
 					for _, o := range g.out {
-						if !g.live || g.sess != id.Session || o.state != 1 {
+						if !g.live || g.sess != id.Session || o.state != stateGranted {
 							continue
 						}
 						until := g.deadline

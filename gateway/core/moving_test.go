@@ -1,7 +1,9 @@
 package core
 
 import (
+	"cmp"
 	"fmt"
+	"maps"
 	"slices"
 	"time"
 
@@ -13,14 +15,14 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// The part of the modelled cluster that moves names between its shards, step by
-// step: a slice is frozen, imported, purged, or unfrozen instead.
+// This file models migrations step by step: a span is frozen, and then either imported and purged, or
+// unfrozen.
 
-// tide is what a registration has of it.
+// tide is the migration and lease state of a registration.
 type tide struct {
 	epoch    uint64
-	crossed  []uint64 // epochs at which something left or came
-	gone     []uint32 // shards that something went to
+	crossed  []uint64 // epochs at which holds or waits migrated in or out
+	gone     []uint32 // destinations of completed migrations
 	deadline Time     // if the model has a TTL
 }
 
@@ -29,7 +31,7 @@ type slice struct {
 	from, to *mshard
 	imported bool
 	left     map[*mreg]Time
-	waits    []string // that the source owes an answer
+	waits    []string // keys of the waits that get MOVED from the source
 }
 
 type moves struct {
@@ -37,11 +39,11 @@ type moves struct {
 	ttl    Time // 0: registrations don't expire
 	place  map[string]uint32
 	slices []*slice
-	gone   map[string]map[uint32]uint32 // name, shard, where it went from there
-	owned  []string                     // names that lists say who owns
+	gone   map[string]map[uint32]uint32 // destination by name and source shard
+	owned  []string                     // names whose ownership List responses report
 }
 
-// owns are those of them that a shard has.
+// owns returns selectors for the names in m.owned that the shard owns.
 func (m *moves) owns(s *mshard) (out []*placementv1.Selector) {
 	if m == nil {
 		return nil
@@ -54,7 +56,7 @@ func (m *moves) owns(s *mshard) (out []*placementv1.Selector) {
 	return out
 }
 
-// movable lets names move.
+// movable lets the model migrate locks between its shards.
 func (w *sim) movable() *moves {
 	m := &moves{w: w, place: map[string]uint32{}, gone: map[string]map[uint32]uint32{}}
 	for _, s := range w.shards {
@@ -82,13 +84,13 @@ func (m *moves) of(name string) *slice {
 	return nil
 }
 
-// leaves: the name is on its way from the shard.
+// leaves reports whether the name is frozen in s.
 func (m *moves) leaves(s *mshard, name string) bool {
 	x := m.of(name)
 	return x != nil && x.from == s
 }
 
-// away answers for a name that is not served here.
+// away returns FROZEN, MOVED or NOT_OWNER if s cannot serve the request, and otherwise nil.
 func (m *moves) away(s *mshard, req *nodev1.Request) *nodev1.Response {
 	if m == nil {
 		return nil
@@ -133,8 +135,8 @@ func (m *moves) away(s *mshard, req *nodev1.Request) *nodev1.Response {
 	return reject(codes.FailedPrecondition, "NOT_OWNER")
 }
 
-// marks: what ends with its registration while its name is on its way ends when that
-// has arrived.
+// marks postpones the end of a hold or wait on a frozen lock until the import or abort, and reports whether
+// it did.
 func (m *moves) marks(s *mshard, o *outcome) bool {
 	if !m.leaves(s, o.name) {
 		return false
@@ -178,7 +180,7 @@ func (g *mreg) renewed(s *mshard) {
 	}
 }
 
-// expire ends what was not renewed, and tells how many holds and waits were lost.
+// expire ends the registrations whose leases have run out, and returns the number of holds and waits lost.
 func (m *moves) expire() (lost int) {
 	for _, s := range m.w.shards {
 		for _, r := range s.regs {
@@ -186,7 +188,7 @@ func (m *moves) expire() (lost int) {
 				continue
 			}
 			for _, o := range r.out {
-				if o.state != 3 {
+				if o.state != stateEnded {
 					lost++
 				}
 			}
@@ -197,7 +199,8 @@ func (m *moves) expire() (lost int) {
 	return lost
 }
 
-// freeze begins to move names that are at one shard.
+// freeze starts a migration. It returns nil unless all names are unfrozen and owned by one shard other than
+// the destination.
 func (m *moves) freeze(names []string, to *mshard) *slice {
 	from := m.w.shards[m.at(names[0])-1]
 	for _, n := range names {
@@ -208,9 +211,9 @@ func (m *moves) freeze(names []string, to *mshard) *slice {
 	x := &slice{names: names, from: from, to: to, left: map[*mreg]Time{}}
 	for _, r := range from.sorted() {
 		for k, o := range r.out {
-			if slices.Contains(names, o.name) && o.state != 3 {
+			if slices.Contains(names, o.name) && o.state != stateEnded {
 				x.left[r] = r.deadline - m.w.now
-				if o.state == 2 {
+				if o.state == stateWaiting {
 					x.waits = append(x.waits, fmt.Sprint(from.id, "/", r.num, "/", k))
 				}
 			}
@@ -225,17 +228,10 @@ func (m *moves) freeze(names []string, to *mshard) *slice {
 }
 
 func (s *mshard) sorted() []*mreg {
-	var out []*mreg
-	for _, r := range s.regs {
-		if r.live {
-			out = append(out, r)
-		}
-	}
-	slices.SortFunc(out, func(a, b *mreg) int { return cmp64(a.num, b.num) })
-	return out
+	return slices.DeleteFunc(sortedRegs(s), func(r *mreg) bool { return !r.live })
 }
 
-// arrive makes the slice's content part of the destination.
+// arrive transfers the span's locks to the destination.
 func (m *moves) arrive(x *slice) {
 	x.imported = true
 	x.to.next = max(x.to.next, x.from.next)
@@ -262,7 +258,7 @@ func (m *moves) arrive(x *slice) {
 			}
 			g.att = max(g.att, r.att)
 			g.out[k], o.reg = o, g
-			if o.state != 3 {
+			if o.state != stateEnded {
 				g.deadline = max(g.deadline, m.w.now+x.left[r])
 				if !came[g] {
 					came[g] = true
@@ -282,12 +278,7 @@ func (m *moves) arrive(x *slice) {
 }
 
 func sortedRegs(s *mshard) []*mreg {
-	var out []*mreg
-	for _, r := range s.regs {
-		out = append(out, r)
-	}
-	slices.SortFunc(out, func(a, b *mreg) int { return cmp64(a.num, b.num) })
-	return out
+	return slices.SortedFunc(maps.Values(s.regs), func(a, b *mreg) int { return cmp.Compare(a.num, b.num) })
 }
 
 func (m *moves) endMarked(x *slice, s *mshard) {
@@ -304,7 +295,7 @@ func (m *moves) endMarked(x *slice, s *mshard) {
 	m.w.news(s)
 }
 
-// leave ends the move at the source, for good or because it was called off.
+// leave purges an imported span from the source, or aborts the migration if the span was not imported.
 func (m *moves) leave(x *slice) {
 	m.slices = slices.DeleteFunc(m.slices, func(y *slice) bool { return y == x })
 	for _, r := range sortedRegs(x.from) {
@@ -344,7 +335,7 @@ func (m *moves) leave(x *slice) {
 	}
 }
 
-// step does one step of some move, chosen at random.
+// step starts, advances or aborts a random migration.
 func (m *moves) step(names []string) {
 	w := m.w
 	if len(m.slices) == 0 || len(m.slices) < 2 && w.rng.IntN(3) == 0 {
@@ -361,7 +352,7 @@ func (m *moves) step(names []string) {
 	}
 }
 
-// finish ends what is under way.
+// finish completes all running migrations.
 func (m *moves) finish() {
 	for len(m.slices) > 0 {
 		if x := m.slices[0]; x.imported {
@@ -372,7 +363,7 @@ func (m *moves) finish() {
 	}
 }
 
-// movedRouter is a map's view of where names are.
+// movedRouter overrides hashRouter for migrated names.
 type movedRouter struct {
 	hashRouter
 	place map[string]uint32
@@ -385,12 +376,9 @@ func (r movedRouter) Route(name string) (shard.ID, bool) {
 	return r.hashRouter.Route(name)
 }
 
-// publish gives the gateway a map that is true now.
+// publish gives the gateway an up-to-date map.
 func (m *moves) publish() {
-	place := map[string]uint32{}
-	for n, id := range m.place {
-		place[n] = id
-	}
+	place := maps.Clone(m.place)
 	m.w.m = proto.CloneOf(m.w.m)
 	m.w.m.Generation++
 	m.w.m.Migrations = nil
@@ -400,7 +388,7 @@ func (m *moves) publish() {
 	m.w.step(Input{Kind: MapUpdate, Map: m.w.m, Router: movedRouter{hashRouter(len(m.w.shards)), place}})
 }
 
-// run lets messages pass for a while, however much there is to do.
+// run advances the simulation by d, even if messages remain undelivered.
 func (w *sim) run(d time.Duration) {
 	for end := w.now + d; w.now < end; {
 		if !w.pass() {

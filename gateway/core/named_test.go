@@ -10,8 +10,8 @@ import (
 	"google.golang.org/grpc/codes"
 )
 
-// TestRegisterRejectedForMany: several unary calls wait for one registration,
-// which is rejected for good; each is answered, and none in the others' way.
+// TestRegisterRejectedForMany checks that a rejected Register fails each of the calls queued behind it
+// exactly once.
 func TestRegisterRejectedForMany(t *testing.T) {
 	w := newSim(11, 1, 3)
 	w.boot()
@@ -37,12 +37,11 @@ func TestRegisterRejectedForMany(t *testing.T) {
 	w.checkNoLeaks(t)
 }
 
-// TestNamedAcquireIsNotCancelled: the caller named the request id and may have
-// asked again elsewhere, so that no end of this call sends a cancel. One whose
-// id the gateway chose is cancelled.
+// TestNamedAcquireIsNotCancelled checks that the gateway cancels an abandoned acquire only if it generated
+// the request ID (G8).
 func TestNamedAcquireIsNotCancelled(t *testing.T) {
 	for _, own := range []bool{false, true} {
-		for _, end := range []string{"time over while it waits", "time over without an answer", "caller gone"} {
+		for _, end := range []string{"timeout while queued", "timeout without a response", "caller gone"} {
 			w := newSim(12, 1, 3)
 			w.boot()
 			s1, s2 := w.openSession(t, 1), w.openSession(t, 2)
@@ -65,7 +64,7 @@ func TestNamedAcquireIsNotCancelled(t *testing.T) {
 			w.step(in)
 			w.settleFor(time.Second)
 			switch end {
-			case "time over without an answer":
+			case "timeout without a response":
 				silent = true
 				w.lead(w.shards[0], w.shards[0].leader%3+1)
 				w.settleFor(10 * time.Second)
@@ -83,13 +82,12 @@ func TestNamedAcquireIsNotCancelled(t *testing.T) {
 	}
 }
 
-// TestRejectionOfARepetition: the first sending of an acquire was applied and its
-// answer lost; the second is rejected without a look at what was. A caller who
-// knows it by a seq or a request id hears that the outcome is not known. Under
-// an id of the gateway's it is cancelled, and the rejection is the answer.
+// TestRejectionOfARepetition loses the response to an applied acquire and has admission control reject the
+// retry. With a seq or a caller-supplied request ID the failure must be ambiguous. With a gateway-generated
+// ID the acquire must be cancelled.
 func TestRejectionOfARepetition(t *testing.T) {
 	for _, why := range []string{"DISK_FULL", "SHARD_OVERLOADED"} {
-		for _, by := range []string{"stream", "unary", "unary, named"} {
+		for _, by := range []string{"stream", "unary", "unary with request ID"} {
 			w := newSim(13, 1, 3)
 			w.boot()
 			asked := 0
@@ -122,11 +120,11 @@ func TestRejectionOfARepetition(t *testing.T) {
 				}
 			}
 			if asked != 2 || reason.Of(got) != why {
-				t.Errorf("%s by %s: asked %d times, answered %v", why, by, asked, got)
+				t.Errorf("%s, %s: got %d attempts and %v, want 2 attempts and that reason", why, by, asked, got)
 			}
 			if by != "unary" {
 				if codes.Code(got.GetCode()) != codes.Unavailable {
-					t.Errorf("%s by %s: %v does not say that the outcome is unknown", why, by, got)
+					t.Errorf("%s, %s: got %v, want UNAVAILABLE", why, by, got)
 				}
 				continue
 			}
@@ -135,9 +133,8 @@ func TestRejectionOfARepetition(t *testing.T) {
 	}
 }
 
-// TestGivesBackUnderThePresentRegistration: the registration that this gateway
-// remembers has ended, another gateway registered the session anew and acquired
-// there. A release or a cancel by this one must reach that hold.
+// TestGivesBackUnderThePresentRegistration checks that a release or cancel reaches a hold that another
+// gateway acquired under a newer registration than the one that this gateway has cached.
 func TestGivesBackUnderThePresentRegistration(t *testing.T) {
 	for _, by := range []string{"release", "cancel", "undelivered"} {
 		w := newSim(14, 1, 3)
@@ -178,18 +175,17 @@ func TestGivesBackUnderThePresentRegistration(t *testing.T) {
 			w.settle()
 		}
 		w.checkEmpty(t)
-		// What was held under the ended registration is over.
+		// The hold of the ended registration no longer exists.
 		if a := w.call(t, 5, &lockv1.ReleaseRequest{SessionId: s, Name: "x", Token: g.Token, RequestId: hexID(2)}); a.Failure == nil {
-			t.Errorf("%s: the release of a hold that is over was acknowledged", by)
+			t.Errorf("%s: the release of an expired hold succeeded", by)
 		}
 		w.settleFor(3 * time.Minute)
 		w.checkNoLeaks(t)
 	}
 }
 
-// TestForceReleaseOnce: the answer to a forced release of whoever holds a name
-// is lost. Asked again it would end the hold of whoever came next, so that the
-// caller hears that nobody knows. With a token it is asked again at will.
+// TestForceReleaseOnce loses the response to a ForceRelease. Without a token it must fail with
+// OUTCOME_UNKNOWN, because a retry could evict the next holder. With a token it is retried.
 func TestForceReleaseOnce(t *testing.T) {
 	for _, how := range []string{"outcome unknown", "connection lost", "another leader"} {
 		for _, token := range []uint64{0, 7} {
@@ -202,7 +198,7 @@ func TestForceReleaseOnce(t *testing.T) {
 				case f == nil:
 					return nil
 				case f.Token != token:
-					t.Errorf("asked for token %d, want %d", f.Token, token)
+					t.Errorf("got token %d, want %d", f.Token, token)
 				}
 				if asked++; asked > 1 {
 					return &nodev1.Response{Result: &nodev1.Response_ForceRelease{ForceRelease: &lockv1.ForceReleaseResponse{HoldsReleased: 1}}}
@@ -218,20 +214,20 @@ func TestForceReleaseOnce(t *testing.T) {
 			}
 			w.step(Input{Kind: CallStarted, Call: 5, Request: q})
 			if how == "connection lost" {
-				w.down(leader) // with the answer
+				w.down(leader) // the request is in flight
 				w.settleFor(100 * time.Millisecond)
 				w.up(leader)
 				asked = max(asked, 1)
 			}
 			w.settleFor(5 * time.Second)
 			if len(w.answers[5]) != 1 {
-				t.Fatalf("%s, token %d: %d answers", how, token, len(w.answers[5]))
+				t.Fatalf("%s, token %d: got %d responses, want 1", how, token, len(w.answers[5]))
 			}
 			if f := w.answers[5][0].Failure; token != 0 && f != nil || token == 0 && (codes.Code(f.GetCode()) != codes.Unknown || reason.Of(f) != "OUTCOME_UNKNOWN") {
-				t.Errorf("%s, token %d: answered %v", how, token, f)
+				t.Errorf("%s, token %d: unexpected result %v", how, token, f)
 			}
 			if want := min(token, 1) + 1; uint64(asked) != want {
-				t.Errorf("%s, token %d: asked %d times, want %d", how, token, asked, want)
+				t.Errorf("%s, token %d: got %d attempts, want %d", how, token, asked, want)
 			}
 			w.settleFor(time.Minute)
 			w.checkNoLeaks(t)
@@ -239,9 +235,8 @@ func TestForceReleaseOnce(t *testing.T) {
 	}
 }
 
-// TestForceReleaseOutOfTime: the time of a forced release is over while nobody
-// knows whether it was carried out. That is said, unless it can be asked again:
-// by its token, or because it never left.
+// TestForceReleaseOutOfTime checks that a ForceRelease that times out fails with UNKNOWN, unless a retry is
+// safe because it has a token or was never sent.
 func TestForceReleaseOutOfTime(t *testing.T) {
 	for _, c := range []struct {
 		token uint64
@@ -263,10 +258,10 @@ func TestForceReleaseOutOfTime(t *testing.T) {
 			q.Token = &c.token
 		}
 		w.step(Input{Kind: CallStarted, Call: 5, Request: q})
-		cut() // with what is on its way
-		w.settleFor(2 * DefaultCall)
+		cut() // drops the request if it is in flight
+		w.settleFor(2 * callTimeout)
 		if a := w.answers[5]; len(a) != 1 || codes.Code(a[0].Failure.GetCode()) != c.want {
-			t.Errorf("token %d, sent %v: answered %v, want %v", c.token, c.sent, a, c.want)
+			t.Errorf("token %d, sent %v: got %v, want %v", c.token, c.sent, a, c.want)
 		}
 	}
 }

@@ -8,9 +8,8 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// TestOldMapLosesNoHold: a session is closed at a gateway whose map still puts
-// a replica on a node that it has left. That the node says nothing of the shard
-// does not mean that the session has nothing there.
+// TestOldMapLosesNoHold closes a session through a gateway whose map still lists replicas on nodes that no
+// longer host them. An empty Locate response from such a node must not count as "not registered".
 func TestOldMapLosesNoHold(t *testing.T) {
 	for seed := range uint64(30) {
 		w := newSim(seed, 4, 3)
@@ -26,7 +25,7 @@ func TestOldMapLosesNoHold(t *testing.T) {
 		w.m = proto.CloneOf(w.m)
 		w.m.Generation++
 		w.m.Shards[s.id].Replicas = []*placementv1.Replica{{Id: s.leader, Node: s.leader}}
-		a2 := &client{w: w, id: 9, att: 2, names: a.names, tokens: map[uint64]uint64{}, pending: map[uint64]bool{}, finals: map[uint64]int{}, renew: a.renew, seq: a.seq}
+		a2 := &client{w: w, id: 9, names: a.names, tokens: map[uint64]uint64{}, pending: map[uint64]bool{}, finals: map[uint64]int{}, renew: a.renew, seq: a.seq}
 		w.step(Input{Kind: StreamOpened, Stream: 9})
 		a2.send(&lockv1.SessionOp{Op: &lockv1.SessionOp_Resume{Resume: &lockv1.ResumeOp{SessionId: a.str, StreamGen: 2}}}, a2.renewOp(),
 			&lockv1.SessionOp{Op: &lockv1.SessionOp_Close{Close: &lockv1.CloseOp{}}})

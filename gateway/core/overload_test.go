@@ -5,6 +5,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/mortise-lock/mortise/gateway/core/internal/route"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"github.com/mortise-lock/mortise/proto/reason"
 )
@@ -16,7 +17,7 @@ func TestShedOnlyUnderStandingQueue(t *testing.T) {
 	held := c.acquire("held", 0)
 	w.settle()
 	c.poll()
-	for i := range 2 * minInFlight {
+	for i := range 2 * route.MinInFlight {
 		c.acquire(fmt.Sprint(i), 0)
 	}
 	respondAfter := func(d time.Duration) {
@@ -40,10 +41,10 @@ func TestShedOnlyUnderStandingQueue(t *testing.T) {
 	}
 	acquire := func() { c.acquire(fmt.Sprint("new/", c.seq), 0) }
 	w.now += time.Second
-	expect("silent leader", true, acquire)
+	expect("unresponsive leader", true, acquire)
 	respondAfter(0)
 	expect("one slow response", true, acquire)
-	respondAfter(targetLatency)
+	respondAfter(route.TargetLatency)
 	expect("standing queue", false, acquire)
 	expect("release", true, func() { c.release(held) })
 	expect("resent acquire", true, func() {

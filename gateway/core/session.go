@@ -1,303 +1,253 @@
 package core
 
 import (
+	"cmp"
 	"slices"
 	"time"
 
+	"github.com/mortise-lock/mortise/gateway/core/internal/route"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 	"github.com/mortise-lock/mortise/shard"
 )
 
-// session is one session as this gateway uses it: by a stream, or by unary
-// calls (stream nil, attachment 0). The two never share registrations' state,
-// since what they send carries different attachments.
+// session is the state that stream and unary sessions have in common. A session ID that is used both ways has two
+// independent instances, because their requests carry different stream generations.
 type session struct {
 	id                 shard.SessionID
 	ttl                time.Duration
 	client             string
-	attachment         uint64
-	stream             *stream
+	streamGen          uint64 // 0 for unary calls
 	firstIncompleteSeq uint64
-	regs               []*reg // in order of shard
-	reqs               []*request
-
-	// Unary only.
-	calls []*call // those that wait for something of this session
-	idle  timer
-	unaryState
-}
-
-type regState uint8
-
-const (
-	regNone        regState = iota
-	regRegistering          // Register is out
-	regListing              // Inventory of a migration destination is in flight; operations wait for it
-	regLive
-	regClosing // CloseRegistration is out
-	regEnded
-)
-
-// reg is a session's presence in one shard.
-type reg struct {
-	sess  *session
-	shard *shardState
-	state regState
-	num   uint64
-	queue []*op
-	held  []*nodev1.Push // pushes that came before the inventory
-	// came: something that the session had in another shard is here, or will be.
-	came bool
-	// renewUntil: until then heartbeats include this migration destination, even if the client does not list it.
-	renewUntil Time
-	usedAt     Time // when the last command was sent
-	// listing: an inventory is asked for; relist: once more after that. So a
-	// client has one list per shard on the way, however often it asks.
-	listing, relist bool
-	since           uint64 // the epoch after which the next inventory must report changes; 0: list everything
+	regs               []*registration // sorted by shard
+	requests           route.Group
 }
 
 func (s *session) index(id shard.ID) (int, bool) {
-	return slices.BinarySearchFunc(s.regs, id, func(g *reg, id shard.ID) int { return int(g.shard.id) - int(id) })
+	return slices.BinarySearchFunc(s.regs, id, func(g *registration, id shard.ID) int { return cmp.Compare(g.shard.ID, id) })
 }
 
-func (s *session) find(id shard.ID) *reg {
+// find returns the session's registration in a shard, or nil.
+func (s *session) find(id shard.ID) *registration {
 	if i, ok := s.index(id); ok {
 		return s.regs[i]
 	}
 	return nil
 }
 
-// at returns the registration record for a shard, making an empty one.
-func (s *session) at(sh *shardState) *reg {
-	i, ok := s.index(sh.id)
+// findOrAdd returns the session's registration in a shard, adding one in state regNone if necessary.
+func (s *session) findOrAdd(sh *route.Shard) *registration {
+	i, ok := s.index(sh.ID)
 	if !ok {
-		s.regs = slices.Insert(s.regs, i, &reg{sess: s, shard: sh})
+		s.regs = slices.Insert(s.regs, i, &registration{sess: s, shard: sh})
 	}
 	return s.regs[i]
 }
 
-func (s *session) remove(g *reg) {
-	if i, ok := s.index(g.shard.id); ok && s.regs[i] == g {
-		s.regs = slices.Delete(s.regs, i, i+1)
+// resolve routes an operation and sets o.reg. It returns false if the operation has to wait for a newer map.
+func (s *session) resolve(routes *route.Dispatcher, o *op) bool {
+	sh := routes.Resolve(&o.Request)
+	if sh != nil && (o.reg == nil || o.reg.state == regEnded || o.reg.shard != sh) {
+		o.reg = s.findOrAdd(sh)
+	}
+	return sh != nil
+}
+
+// discard drops the session's requests and cached registrations without contacting any shard.
+func (s *session) discard() {
+	s.requests.Stop()
+	for _, g := range s.regs {
+		g.state, g.queue, g.deferredPushes = regEnded, nil, nil
+	}
+	s.regs = nil
+}
+
+type regState uint8
+
+const (
+	regNone        regState = iota
+	regRegistering          // Register is outstanding
+	regSyncing              // the first Inventory of a migration destination is outstanding
+	regLive                 // the only state in which new operations are sent
+	regClosing              // CloseRegistration is outstanding
+	regEnded
+)
+
+// registration is the gateway's view of a session's registration in one shard.
+type registration struct {
+	sess  *session
+	shard *route.Shard
+	state regState
+	num   uint64
+	queue []operation // waiting for regLive
+	streamRegistration
+}
+
+// regRequest is a Register or Inventory request for a registration.
+type regRequest struct {
+	route.Request
+	reg    *registration
+	handle func(*regRequest, *nodev1.Response)
+}
+
+func (q *regRequest) start() {
+	q.Owner, q.Group = q, &q.reg.sess.requests
+	q.reg.shard.Start(&q.Request)
+}
+
+func (q *regRequest) OnResponse(resp *nodev1.Response) {
+	if q.reg.state != regEnded {
+		q.handle(q, resp)
 	}
 }
 
-// invalidateIfIdle makes the next use of a long unused registration repeat Register.
-// The shard may have removed it, and only listed registrations are sure to learn that.
-func (g *reg) invalidateIfIdle(now Time) {
-	st := g.sess.stream
-	if st != nil && g.state == regLive && now-g.usedAt > shard.LeaveAfter/2 && !g.listing &&
-		st.heartbeat.registration(uint32(g.shard.id)) != g.num {
-		g.state, g.num, g.since = regNone, 0, 0
-	}
+// OnAssignment reroutes the queued operations whose names the shard has lost.
+func (q *regRequest) OnAssignment(s *route.Shard) {
+	q.reg.queue = slices.DeleteFunc(q.reg.queue, func(o operation) bool { return !o.base().done && s.Evict(&o.base().Request) })
 }
 
-// register begins a registration unless one is under way (G4).
-func (c *Core) register(g *reg, now Time, out *Output) {
-	if g.state != regNone {
-		return
-	}
-	g.state, g.usedAt = regRegistering, now
-	st := g.sess.stream
-	listed := st != nil && (st.state == streamClosing || st.heartbeat.registration(uint32(g.shard.id)) != 0)
-	r := &request{owner: &regRequest{g}, sess: g.sess}
-	r.pb.Op = &nodev1.Request_Register{Register: &nodev1.Register{SessionId: g.sess.id[:], Client: g.sess.client,
-		TtlMs: uint64(g.sess.ttl / time.Millisecond), StreamGen: g.sess.attachment,
-		HasState: listed || g.came || slices.ContainsFunc(g.queue, (*op).hasSomething)}}
-	c.start(g.shard, r, now, out)
+// fail removes the registration after a permanent failure, and rejects its queued operations. If admission control
+// rejected a Register as new work, operations on existing state are resubmitted instead, and fail returns true.
+func (q *regRequest) fail(f *lockv1.Failure) (onlyNewWork bool) {
+	q.reg.remove()
+	onlyNewWork = route.IsNotAdmitted(f) && q.Msg.GetRegister() != nil && !q.Msg.GetRegister().HasState
+	q.reg.drainQueue(func(o operation) {
+		if onlyNewWork && o.mayHaveState() {
+			o.submit()
+		} else {
+			o.reject(f)
+		}
+	})
+	return onlyNewWork
 }
 
-// list reads the registration's inventory for the client. Where something waits for it,
-// or the lease is short, it is read at once; else it may share a confirmation with others,
-// since while names move every session asks for lists with every heartbeat.
-func (c *Core) list(g *reg, now Time, out *Output) {
-	if g.listing {
-		g.relist = true
-		return
-	}
-	g.listing = true
-	r := &request{owner: &regRequest{g}, sess: g.sess}
-	r.pb.Op = &nodev1.Request_Inventory{Inventory: &nodev1.Inventory{Registration: g.num, SinceEpoch: g.since,
-		Batchable: g.state == regLive && g.sess.stream != nil && g.sess.ttl >= patientTTL}}
-	c.start(g.shard, r, now, out)
+// register sends Register for a registration in state regNone (G4). hasState means that the session may already hold or
+// wait in the shard, which must then admit the request even while it rejects new work.
+func (g *registration) register(hasState bool, handle func(*regRequest, *nodev1.Response)) {
+	g.state = regRegistering
+	s, q := g.sess, &regRequest{reg: g, handle: handle}
+	q.Msg.Op = &nodev1.Request_Register{Register: &nodev1.Register{SessionId: s.id[:], Client: s.client, TtlMs: millis(s.ttl),
+		StreamGen: s.streamGen, HasState: hasState || slices.ContainsFunc(g.queue, operation.mayHaveState)}}
+	q.start()
 }
 
-// regRequest owns Register and Inventory of one registration.
-type regRequest struct{ g *reg }
-
-func (q *regRequest) again(c *Core, now Time, out *Output) {}
-
-func (q *regRequest) answered(c *Core, r *request, resp *nodev1.Response, now Time, out *Output) {
-	g := q.g
-	if g.state == regEnded {
-		return
-	}
-	if f := resp.Failure; f != nil {
-		c.regRejected(g, r, resp, now, out)
-		return
-	}
-	switch {
-	case resp.GetRegister() != nil:
-		a := resp.GetRegister()
-		if g.state != regRegistering {
-			return
-		}
-		g.num = a.Registration
-		if a.StreamGen > g.sess.attachment && g.sess.stream != nil {
-			c.endStream(g.sess.stream, superseded(), now, out)
-			return
-		}
-		c.regOpen(g, now, out)
-	case resp.GetInventory() != nil:
-		inv := resp.GetInventory()
-		inv.Shard, inv.Registration = uint32(g.shard.id), g.num
-		if st := g.sess.stream; st != nil {
-			st.emit(c, now, out, &lockv1.SessionEvent{Event: &lockv1.SessionEvent_Inventory{Inventory: inv}})
-		}
-		c.followAll(g.sess, inv.MovedToShards, now, out)
-		if inv.More {
-			return
-		}
-		again := g.relist
-		g.listing, g.relist = false, false
-		if g.state == regListing {
-			c.regLiveNow(g, now, out)
-		}
-		if again && g.state == regLive {
-			c.list(g, now, out)
-		}
-	}
-}
-
-// regOpen: the attachment is in force. At a migration destination the client gets
-// the inventory first.
-func (c *Core) regOpen(g *reg, now Time, out *Output) {
-	st := g.sess.stream
-	if st != nil && st.state == streamClosing {
-		g.state = regLive
-		c.closeStep(st, now, out)
-		return
-	}
-	if st != nil && g.came {
-		g.state = regListing
-		c.list(g, now, out)
-		return
-	}
-	c.regLiveNow(g, now, out)
-}
-
-func (c *Core) regLiveNow(g *reg, now Time, out *Output) {
-	g.state = regLive
-	held := g.held
-	g.held = nil
-	if st := g.sess.stream; st != nil {
-		c.settle(st)
-		for _, p := range held {
-			st.pushed(c, p, now, out)
-		}
-		if g.state != regLive {
-			return
-		}
-	}
+// drainQueue empties the queue and calls f for each incomplete operation, in order.
+func (g *registration) drainQueue(f func(operation)) {
 	queue := g.queue
-	g.queue = nil
+	g.queue = nil // f may modify g.queue
 	for _, o := range queue {
-		if !o.over {
-			c.sendOp(o, now, out)
-		}
-	}
-	if g.sess.stream != nil {
-		g.sess.stream.heartbeat.registered(uint32(g.shard.id), g.num)
-	}
-}
-
-// regRejected: Register or Inventory was rejected for good.
-func (c *Core) regRejected(g *reg, r *request, resp *nodev1.Response, now Time, out *Output) {
-	st, f := g.sess.stream, resp.Failure
-	switch {
-	case isOldStreamGen(f) && st != nil:
-		c.endStream(st, superseded(), now, out)
-	case isRegistrationGone(f) && r.pb.GetRegister() == nil:
-		if g.num != 0 {
-			c.endRegistration(g, &lockv1.RegistrationEndedEvent{MovedToShards: elsewhere(resp)}, now, out)
-		}
-	case r.pb.GetInventory() != nil && g.state == regLive:
-		// An inventory for comparison: the client will ask again.
-		g.listing, g.relist = false, false
-	default:
-		// No registration: everything queued behind it is rejected likewise. Where only
-		// new work is rejected, the rest asks for one of its own.
-		g.state = regEnded
-		g.sess.remove(g)
-		queue := g.queue
-		g.queue = nil // the end of a unary call takes its operations out of it
-		onlyNew := isNotAdmitted(f) && r.pb.GetRegister() != nil && !r.pb.GetRegister().HasState
-		for _, o := range queue {
-			switch {
-			case o.over:
-			case onlyNew && o.hasSomething():
-				c.submit(o, now, out)
-			default:
-				c.opRejected(o, f, now, out)
-			}
-		}
-		if onlyNew && g.came {
-			c.follow(g.sess, g.shard.id, now, out)
-		}
-		if st != nil && st.state == streamClosing {
-			c.closeStep(st, now, out)
+		if !o.base().done {
+			f(o)
 		}
 	}
 }
 
-// endRegistration: the registration is not live any more. Its acquires end;
-// what comes next registers anew. why is nil if the reason is not known. If it says
-// that something lives on elsewhere, each acquire's own answer tells whether it does.
-func (c *Core) endRegistration(g *reg, why *lockv1.RegistrationEndedEvent, now Time, out *Output) {
-	if g.state == regEnded || g.state == regNone {
-		return
-	}
+func (g *registration) active() bool { return g.state != regNone && g.state != regEnded }
+
+// remove marks the registration as ended, so that the session's next operation in the shard registers again.
+func (g *registration) remove() {
 	g.state = regEnded
-	s := g.sess
-	s.remove(g)
-	if st := s.stream; st != nil {
-		st.emitEnd(c, &lockv1.RegistrationEndedEvent{Shard: uint32(g.shard.id), Registration: g.num,
-			Reason: why.GetReason(), Actor: why.GetActor(), Comment: why.GetComment(), MovedToShards: why.GetMovedToShards()}, now, out)
+	if i, ok := g.sess.index(g.shard.ID); ok && g.sess.regs[i] == g {
+		g.sess.regs = slices.Delete(g.sess.regs, i, i+1)
 	}
-	livesOn := len(why.GetMovedToShards()) > 0 && !isFinalEnd(why.GetReason())
-	// In order of acceptance, so that the client hears it in its own order.
-	var ops []*op
-	for _, r := range slices.Clone(s.reqs) {
-		switch o := r.owner.(type) {
-		case *op:
-			if o.reg == g && o.num == g.num && !livesOn {
-				c.forget(r)
-				ops = append(ops, o)
-			}
-		case *regRequest:
-			if o.g == g {
-				c.forget(r)
-			}
+}
+
+// end handles the end of the registration in its shard. e is nil if the cause is unknown.
+//
+// If e shows that holds or waits may survive in other shards, end returns true. Outstanding operations then wait for
+// their own responses, which may be redirects, and queued ones are resubmitted. Otherwise all are notified of the end.
+func (g *registration) end(e *lockv1.RegistrationEndedEvent) (migrated bool) {
+	if !g.active() {
+		return false
+	}
+	g.remove()
+	migrated = len(e.GetMovedToShards()) > 0 && !endsSession(e.GetReason())
+	var stopped []operation
+	for _, r := range slices.Clone(g.sess.requests.Requests) {
+		if q, ok := r.Owner.(*regRequest); ok && q.reg == g {
+			r.Stop()
+		} else if o, ok := r.Owner.(operation); ok && !migrated && o.base().reg == g && o.base().regNum == g.num {
+			r.Stop()
+			stopped = append(stopped, o)
 		}
 	}
-	slices.SortFunc(ops, func(a, b *op) int { return cmp64(a.ord, b.ord) })
-	queue := g.queue
-	g.queue = nil
-	for _, o := range append(ops, queue...) {
-		switch {
-		case o.over:
-		case livesOn:
-			c.submit(o, now, out) // it was not sent yet
-		default:
-			c.opRegistrationGone(o, now, out)
-		}
+	if migrated {
+		g.drainQueue(operation.submit)
+		return true
 	}
-	if livesOn {
-		c.followAll(s, why.MovedToShards, now, out)
+	// The client gets the results in the order of its requests.
+	slices.SortFunc(stopped, func(a, b operation) int { return cmp.Compare(a.base().Seq, b.base().Seq) })
+	g.queue = append(stopped, g.queue...)
+	g.drainQueue(operation.onRegistrationEnded)
+	return false
+}
+
+// operation is an acquire, cancel or release of a session: a *streamOp or a *unaryOp.
+type operation interface {
+	route.Command
+	base() *op
+	mayHaveState() bool
+	// submit routes the operation, and sends it or queues it until the session is registered in its shard.
+	submit()
+	// send starts the request under the operation's current registration.
+	send()
+	// reject completes the operation with a permanent failure.
+	reject(*lockv1.Failure)
+	// onRegistrationEnded completes or resubmits the operation after its registration has ended.
+	onRegistrationEnded()
+}
+
+type opKind uint8
+
+const (
+	opAcquire opKind = iota + 1
+	opCancel
+	opRelease
+)
+
+// op is the state that stream and unary operations have in common.
+type op struct {
+	route.Request
+	kind   opKind
+	params acquireParams // opAcquire only
+	token  uint64        // opRelease only
+
+	reg    *registration
+	regNum uint64 // the registration number in the latest request; 0 if none was started
+	done   bool
+	// retried is set once the operation has been resubmitted because its registration ended.
+	retried bool
+}
+
+func (o *op) base() *op { return o }
+
+// mayHaveState reports whether the operation may concern an existing hold or wait, as opposed to being new work.
+func (o *op) mayHaveState() bool { return o.kind != opAcquire || o.Ambiguous }
+
+// encode builds the request of the given kind under the registration number o.regNum.
+func (o *op) encode(kind opKind, id *nodev1.AcquireId) {
+	s, p := o.reg.sess, &o.params
+	header := &nodev1.SessionHeader{Registration: o.regNum, StreamGen: s.streamGen, FirstIncompleteSeq: s.firstIncompleteSeq}
+	switch kind {
+	case opAcquire:
+		o.Msg.Op = &nodev1.Request_Acquire{Acquire: &nodev1.Acquire{Header: header, Id: id, Name: o.Name, Mode: p.mode,
+			Permits: p.permits, Limit: p.limit, WaitMs: p.waitMS, LockDelayMs: p.delayMS, Poll: p.poll}}
+	case opCancel:
+		o.Msg.Op = &nodev1.Request_Cancel{Cancel: &nodev1.Cancel{Header: header, Id: id, Name: o.Name}}
+	case opRelease:
+		o.Msg.Op = &nodev1.Request_Release{Release: &nodev1.Release{Header: header, Id: id, Name: o.Name, Token: o.token}}
 	}
-	if st := s.stream; st != nil && st.state == streamClosing {
-		c.closeStep(st, now, out)
+}
+
+func (o *op) start(kind opKind, id *nodev1.AcquireId) {
+	o.regNum, o.Group = o.reg.num, &o.reg.sess.requests
+	o.encode(kind, id)
+	o.reg.shard.Start(&o.Request)
+}
+
+// OnAssignment reroutes the operation if the shard has lost its name.
+func (o *op) OnAssignment(s *route.Shard) {
+	if !o.done {
+		s.Evict(&o.Request)
 	}
 }

@@ -8,8 +8,8 @@ import (
 	"github.com/mortise-lock/mortise/proto/reason"
 )
 
-// A gateway that stops takes back the unary acquires that only it could
-// cancel: nothing stays queued for callers that were told "unavailable".
+// On shutdown, a gateway cancels the acquires whose request IDs it generated, so that no orphaned wait
+// remains.
 func TestShutdownGivesUnaryAcquiresUp(t *testing.T) {
 	w := newSim(5, 2, 3)
 	w.boot()
@@ -22,14 +22,14 @@ func TestShutdownGivesUnaryAcquiresUp(t *testing.T) {
 	w.step(Input{Kind: CallStarted, Call: 4, OwnID: true, Request: &lockv1.AcquireRequest{SessionId: s2, Name: "x", RequestId: hexID(4), WaitMs: &wait}})
 	w.settleFor(300 * time.Millisecond)
 	if len(w.answers[4]) > 0 {
-		t.Fatalf("it must wait: %v", w.answers[4])
+		t.Fatalf("got %v, want the acquire to wait", w.answers[4])
 	}
 	w.step(Input{Kind: Shutdown})
 	if len(w.answers[4]) != 1 || reason.Of(w.answers[4][0].Failure) != reason.ShuttingDown {
-		t.Errorf("the waiting caller was told %v", w.answers[4])
+		t.Errorf("waiting acquire: got %v, want SHUTTING_DOWN", w.answers[4])
 	}
 	if a := w.call(t, 5, &lockv1.AcquireRequest{SessionId: s2, Name: "y", RequestId: hexID(5)}); reason.Of(a.Failure) != reason.ShuttingDown {
-		t.Errorf("a new acquire was told %v", a)
+		t.Errorf("new acquire: got %v, want SHUTTING_DOWN", a)
 	}
 	w.settleFor(300 * time.Millisecond)
 	if a := w.call(t, 6, &lockv1.ReleaseRequest{Name: "x", Token: g.Token, SessionId: s1}); a.Failure != nil {

@@ -8,9 +8,8 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// TestResumeBesideSilentShard: a shard without a leader costs a session that resumes
-// nothing of what it holds in others: leases are renewed, a close frees them, and it
-// is answered once the shard is gone.
+// TestResumeBesideSilentShard checks that an unreachable shard does not keep a resumed session from renewing
+// and releasing its other holds. The close completes once that shard leaves the map.
 func TestResumeBesideSilentShard(t *testing.T) {
 	w := newSim(3, 4, 4)
 	w.boot()
@@ -25,7 +24,7 @@ func TestResumeBesideSilentShard(t *testing.T) {
 	w.down(w.nodes[3]) // which leads shard 4
 	w.step(Input{Kind: StreamClosed, Stream: 1})
 	begun := w.now
-	b := &client{w: w, str: a.str, id: 9, att: 2, names: a.names, tokens: a.tokens, pending: map[uint64]bool{}, finals: map[uint64]int{}, renew: a.renew, seq: a.seq}
+	b := &client{w: w, str: a.str, id: 9, names: a.names, tokens: a.tokens, pending: map[uint64]bool{}, finals: map[uint64]int{}, renew: a.renew, seq: a.seq}
 	w.step(Input{Kind: StreamOpened, Stream: 9})
 	b.send(&lockv1.SessionOp{Op: &lockv1.SessionOp_Resume{Resume: &lockv1.ResumeOp{SessionId: a.str, StreamGen: 2}}}, b.renewOp())
 	for covered := 0; covered == 0; {
@@ -42,7 +41,7 @@ func TestResumeBesideSilentShard(t *testing.T) {
 	w.settle()
 	w.checkEmpty(t)
 	if w.endedSt[9] {
-		t.Error("the session may be in the silent shard, too, and was called closed")
+		t.Error("the close completed although the unreachable shard may have a registration")
 	}
 	w.m = proto.CloneOf(w.m)
 	w.m.Generation++
@@ -51,7 +50,7 @@ func TestResumeBesideSilentShard(t *testing.T) {
 	w.shards = w.shards[:3]
 	w.settle()
 	if !w.endedSt[9] || w.ends[9] != nil {
-		t.Errorf("the close must be answered when the silent shard is gone: %v", w.ends[9])
+		t.Errorf("the stream did not end with OK after the shard left the map: %v", w.ends[9])
 	}
 	w.checkNoLeaks(t)
 }

@@ -1,154 +1,138 @@
 package core
 
 import (
+	"cmp"
 	"time"
 
+	"github.com/mortise-lock/mortise/gateway/core/internal/route"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/shard"
 )
 
-// Time is the gateway's monotonic clock: time since its start.
+// Time is the monotonic time since the gateway started.
 type Time = time.Duration
 
-// StreamID names a client's session stream; never reused.
+// StreamID identifies a client's session stream. IDs are never reused.
 type StreamID uint64
 
-// CallID names a unary call; never reused.
+// CallID identifies a unary call. IDs are never reused.
 type CallID uint64
 
 // Kind is the kind of an Input.
 type Kind uint8
 
-// Kinds of inputs and the fields that each reads.
+// Kinds of input. Each comment ends with the fields of Input that the kind uses.
 const (
-	// StreamOpened: a client opened a session stream. Stream.
+	// StreamOpened reports a new session stream (Stream).
 	StreamOpened Kind = iota + 1
-	// StreamFrame: one frame of it. Stream, Frame.
+	// StreamFrame delivers a frame from a client (Stream, Frame).
 	StreamFrame
-	// StreamHalfClosed: the client will send no more but still listens. Stream.
-	// It is ended in good order once everything it asked for is answered.
+	// StreamHalfClosed reports that the client has finished sending. The stream ends with OK once all its operations
+	// have completed (Stream).
 	StreamHalfClosed
-	// StreamClosed: it ended from the client's side or broke. Stream.
+	// StreamClosed reports that the client cancelled the stream or the connection failed (Stream).
 	StreamClosed
-	// CallStarted: a unary call. Call, Caller, Request, Deadline (0: none), OwnID.
+	// CallStarted reports a new unary call (Call, Caller, Request, Deadline, OwnID).
 	CallStarted
-	// CallGone: the caller of a call went away. Call. The call is still answered: with CANCELLED, unless its
-	// answer came first.
+	// CallGone reports that the caller disconnected. A call that has no response yet fails with CANCELLED (Call).
 	CallGone
-	// CallUndelivered: the answer of an acquire without a request id of the
-	// caller's could not be written. Request (the AcquireRequest, with id).
+	// CallUndelivered reports that the response to an acquire with a gateway-generated request ID could not be written
+	// (Request: the AcquireRequest, including that ID).
 	CallUndelivered
-	// NodeUp: the stream to a node is open. Node.
+	// NodeUp reports that a stream to a node was opened (Node).
 	NodeUp
-	// NodeDown: it broke. Node.
+	// NodeDown reports that the stream to a node failed (Node).
 	NodeDown
-	// NodeFrame: a frame from a node. Node, Response, RoundTrip.
+	// NodeFrame delivers a frame from a node (Node, Response, RoundTrip).
 	NodeFrame
-	// MapUpdate: a placement map, with its router. Map, Router.
+	// MapUpdate delivers a placement map (Map, Router).
 	MapUpdate
-	// Tick: the time that Core.Next named has come.
+	// Tick reports that the time returned by Core.Next has been reached.
 	Tick
-	// Shutdown: ask every client to resume elsewhere and reject new ones.
+	// Shutdown sends GoAway to all streams, and makes the Core reject new streams and unary acquires.
 	Shutdown
 )
 
-// Input is one event.
+// Input is one event for Core.Step. Kind determines which other fields are used.
 type Input struct {
 	Kind     Kind
 	Stream   StreamID
 	Frame    *lockv1.SessionRequest
 	Call     CallID
-	Request  any
-	Deadline Time
+	Request  any  // a *lockv1.XxxRequest
+	Deadline Time // 0 if the call has none
 	// Caller identifies the client of a unary call. It is recorded as the actor of a forced release or revocation.
 	Caller string
-	// OwnID: the caller named no request id; the shell chose one.
+	// OwnID is set if the gateway generated the acquire's request ID because the caller supplied none.
 	OwnID    bool
 	Node     uint64
 	Response *nodev1.ExchangeResponse
-	// RoundTrip is what an answer of the node takes at present, smoothed; 0: not known.
+	// RoundTrip is the smoothed RTT to the node, or 0 if unknown.
 	RoundTrip time.Duration
 	Map       *placementv1.Map
 	Router    Router
 }
 
-// Router tells which shard a name belongs to.
-type Router interface {
-	Route(name string) (shard.ID, bool)
-}
+// Router maps lock names to shards according to one placement map.
+type Router = route.Router
 
-// Output gathers effects. The caller carries them out and calls Reset.
+// NodeSend is one frame to a node. Its messages must not be modified.
+type NodeSend = route.NodeSend
+
+// Output collects the effects of one or more steps. The caller executes them and then calls Reset.
 type Output struct {
-	// Nodes to send to, each at most once per Output.
-	Nodes []NodeSend
-	// Streams to send to, each at most once per Output.
+	// Output has the frames to nodes, the node streams to reopen, and the request for a newer map.
+	route.Output
+	// Streams has at most one frame per client stream.
 	Streams []StreamSend
 	Answers []Answer
-	// DropNodes: streams that were silent for too long, to be opened anew.
-	DropNodes []uint64
-	// WantMap: there is a newer map than ours; fetch it. MapAt is a node that has it, 0 if
-	// none is known.
-	WantMap bool
-	MapAt   uint64
-	// Notes are lines for the log, one per decision worth telling.
-	Notes []Note
+	Notes   []Note
 }
 
-// NodeSend is one frame to a node. Requests are shared with later resends:
-// read them, don't write.
-type NodeSend struct {
-	Node     uint64
-	Echo     uint64 // ms of the node's clock
-	Requests []*nodev1.Request
-	Renew    []*nodev1.Renew
-}
-
-// StreamSend is one frame to a client; End closes the stream after it, with
-// Failure as its status (nil: OK).
+// StreamSend is one frame to a client. If End is set, the stream is then closed with status Failure, or OK if that is nil.
 type StreamSend struct {
 	Stream  StreamID
-	Time    uint64 // ms of the gateway's clock
+	Time    uint64 // the gateway's clock in milliseconds
 	Events  []*lockv1.SessionEvent
 	End     bool
 	Failure *lockv1.Failure
 }
 
-// Answer ends one unary call.
+// Answer is the result of a unary call.
 type Answer struct {
 	Call     CallID
-	Response any // a *lockv1.…Response; nil when Failure is set
+	Response any // a *lockv1.XxxResponse, or nil if Failure is set
 	Failure  *lockv1.Failure
 }
 
-// Note is one line for the log.
+// Note is a structured log record.
 type Note struct {
-	// Audit lines are kept whatever the log level.
+	// Audit records are logged regardless of the log level.
 	Audit   bool
 	Message string
-	Attrs   []any // key, value, …
+	Attrs   []any // alternating keys and values
 }
 
-// Reset empties the output and keeps its memory.
+// Reset empties the output and keeps its buffers.
 func (o *Output) Reset() {
 	clear(o.Nodes)
 	clear(o.Streams)
 	clear(o.Answers)
 	clear(o.Notes)
-	*o = Output{Nodes: o.Nodes[:0], Streams: o.Streams[:0], Answers: o.Answers[:0],
-		DropNodes: o.DropNodes[:0], Notes: o.Notes[:0]}
+	*o = Output{Output: route.Output{Nodes: o.Nodes[:0], DropNodes: o.DropNodes[:0]},
+		Streams: o.Streams[:0], Answers: o.Answers[:0], Notes: o.Notes[:0]}
 }
 
-// Sessions mints and verifies session strings.
+// Sessions signs and verifies session tokens.
 type Sessions interface {
 	Mint(Identity) string
-	// Verify reads a string that some gateway of this cluster minted; a nil
-	// error is a proof of that.
-	Verify(s string) (Identity, error)
+	// Verify decodes a token. It returns an error unless the token was minted with the cluster's key.
+	Verify(token string) (Identity, error)
 }
 
-// Identity is what a session string says.
+// Identity is the content of a session token.
 type Identity struct {
 	// Cluster is the ID of the cluster that opened the session.
 	Cluster string
@@ -158,45 +142,49 @@ type Identity struct {
 	Home    Home
 }
 
-// Config of a Core. Everything is required except Region and Limits' zero fields.
+// Home is the registration that decides whether a unary session is live and that links to the other shards it uses. It
+// is zero for a stream session. See docs/design/unary-sessions.md.
+type Home struct {
+	Shard        shard.ID
+	Registration uint64
+}
+
+// Config configures a Core. Sessions and Random are required.
 type Config struct {
 	Sessions Sessions
-	// Random returns 64 random bits; for jitter and session ids.
+	// Random returns 64 random bits, for jitter and session IDs.
 	Random func() uint64
 	Limits Limits
-	// Region of the gateway; "", or one without shards: all are near.
+	// Region is the gateway's region. If it has no shards, all shards count as local.
 	Region string
 }
 
-// Limits bound what clients can make a gateway hold. Zero fields get the
-// default in brackets.
+// Limits bound the state that clients can make a gateway keep. A zero field selects its default.
 type Limits struct {
-	// Streams open at once [20,000].
+	// Streams limits open session streams. The default is 20,000.
 	Streams int
-	// StreamOps: unanswered operations per session stream, waits included [65,536].
+	// StreamOps limits the incomplete operations of one stream, including waits. The default is 65,536.
 	StreamOps int
-	// Ops: unanswered operations of all session streams together [262,144].
+	// Ops is the number of incomplete operations, over all streams, at which acquires are rejected. The default is 262,144.
 	Ops int
-	// Calls: unary calls in progress [20,000].
+	// Calls limits concurrent unary calls. The default is 20,000.
 	Calls int
-	// UnarySessions whose registrations are remembered [100,000].
+	// UnarySessions limits cached unary sessions. The default is 100,000.
 	UnarySessions int
 }
 
-// WithDefaults fills in what is not set.
+// WithDefaults returns l with defaults in place of zero or negative fields.
 func (l Limits) WithDefaults() Limits {
-	for _, f := range []struct {
-		v *int
-		d int
-	}{{&l.Streams, 20_000}, {&l.StreamOps, 65_536}, {&l.Ops, 262_144}, {&l.Calls, 20_000}, {&l.UnarySessions, 100_000}} {
-		if *f.v <= 0 {
-			*f.v = f.d
-		}
+	return Limits{
+		Streams:       cmp.Or(max(l.Streams, 0), 20_000),
+		StreamOps:     cmp.Or(max(l.StreamOps, 0), 65_536),
+		Ops:           cmp.Or(max(l.Ops, 0), 262_144),
+		Calls:         cmp.Or(max(l.Calls, 0), 20_000),
+		UnarySessions: cmp.Or(max(l.UnarySessions, 0), 100_000),
 	}
-	return l
 }
 
-// Rules of the wire contract, checked here once for all callers.
+// Limits and defaults of the LockService API. The Core enforces them for gRPC and HTTP alike.
 const (
 	MaxFrameOps     = 1024
 	MinTTL          = time.Second
@@ -212,32 +200,4 @@ const (
 	MaxPageSize     = 1000
 	DefaultSessions = 1000
 	MaxSessions     = 10_000
-)
-
-// Times of the protocol. Those that wait for a node are for one nearby; node.patience
-// adds the distance.
-const (
-	// staleAfter: frames with an older echo act on nothing; streams that were
-	// silent for it are dropped.
-	staleAfter = 30 * time.Second
-	// beatEvery: the longest silence of ours on any stream.
-	beatEvery = 5 * time.Second
-	// deafAfter: a node that says nothing for so long, and owes an answer, is
-	// taken for unreachable.
-	deafAfter = 5 * time.Second
-	// gatherRenewals: how long renewals, and what is acknowledged of one, are gathered
-	// into one batch.
-	gatherRenewals = 25 * time.Millisecond
-	// patientTTL: sessions with a TTL of that, or more, can spare the time between two
-	// heartbeats of a shard for an inventory that a lease waits for.
-	patientTTL = 4 * time.Second
-	// renewRetry: a renewal that nobody covered is asked again after it. A leader
-	// gathers them for up to 200 ms.
-	renewRetry = 400 * time.Millisecond
-	backoffMin = 20 * time.Millisecond
-	backoffMax = 250 * time.Millisecond
-	// maxHops: leaders tried at once, by hints alone, before backing off.
-	maxHops = 4
-	// DefaultCall is the time a unary call gets beyond its wait.
-	DefaultCall = 5 * time.Second
 )

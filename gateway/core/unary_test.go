@@ -11,7 +11,7 @@ import (
 	"google.golang.org/grpc/codes"
 )
 
-// call runs a unary call to its answer.
+// call runs a unary call to completion.
 func (w *sim) call(t *testing.T, id CallID, req any) Answer {
 	t.Helper()
 	w.step(Input{Kind: CallStarted, Call: id, Request: req})
@@ -22,7 +22,7 @@ func (w *sim) call(t *testing.T, id CallID, req any) Answer {
 		w.settleFor(200 * time.Millisecond)
 	}
 	if n := len(w.answers[id]); n != 1 {
-		t.Fatalf("call %d (%T) was answered %d times", id, req, n)
+		t.Fatalf("call %d (%T): got %d responses, want 1", id, req, n)
 	}
 	return w.answers[id][0]
 }
@@ -65,7 +65,7 @@ func TestUnaryCalls(t *testing.T) {
 	if a.Failure == nil || reason.Of(a.Failure) != reason.TokenNotCurrent {
 		t.Errorf("release with a wrong token: %v", a)
 	}
-	for i := range CallID(2) { // with its identity, a repeated release is fine
+	for i := range CallID(2) { // a release with a request ID is idempotent
 		if a := w.call(t, 10+i, &lockv1.ReleaseRequest{Name: "x", Token: g.Token, SessionId: s1, RequestId: hexID(4)}); a.Failure != nil {
 			t.Errorf("release %d: %v", i, a.Failure)
 		}
@@ -153,8 +153,7 @@ func TestUnaryRejections(t *testing.T) {
 	w.checkNoLeaks(t)
 }
 
-// TestUnaryLongWait: the wait outlives the lease counted from the request, so
-// the answer waits for a renewal that covers the hold.
+// TestUnaryLongWait checks that a grant after a wait longer than the TTL comes with a freshly renewed lease.
 func TestUnaryLongWait(t *testing.T) {
 	w := newSim(4, 2, 3)
 	w.boot()
@@ -167,7 +166,7 @@ func TestUnaryLongWait(t *testing.T) {
 	w.call(t, 5, &lockv1.ReleaseRequest{Name: "x", Token: g.Token})
 	w.settle()
 	if len(w.answers[4]) != 1 {
-		t.Fatalf("answers: %v", w.answers[4])
+		t.Fatalf("got responses %v, want one", w.answers[4])
 	}
 	a := w.answers[4][0].Response.(*lockv1.AcquireResponse)
 	if left := time.Duration(a.LeaseForMs)*time.Millisecond - (w.now - from); !a.Granted || left < 2*time.Second || left > 10*time.Second {
@@ -195,9 +194,8 @@ func TestUnaryMinority(t *testing.T) {
 	w.checkNoLeaks(t)
 }
 
-// TestUnaryStorm: callers leave at any moment, answers get lost, leaders
-// change. Each call is answered exactly once,
-// and nothing is held afterwards that nobody was told of (T6, T7).
+// TestUnaryStorm mixes disconnecting callers, lost responses and leader changes. Each call must get exactly
+// one response, and no orphan may remain (T6, T7).
 func TestUnaryStorm(t *testing.T) {
 	for seed := range uint64(40) {
 		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) { unaryStorm(t, seed, false) })
@@ -300,7 +298,7 @@ func unaryStorm(t *testing.T, seed uint64, moving bool) {
 	for _, id := range order {
 		n := len(w.answers[id])
 		if n != 1 || acqs[id].gone && w.answers[id][0].Failure == nil {
-			t.Errorf("call %d (gone: %v) was answered %d times", id, acqs[id].gone, n)
+			t.Errorf("call %d (disconnected=%v): got %d responses, want one, and a failure if disconnected", id, acqs[id].gone, n)
 		}
 	}
 	w.checkEmpty(t)
@@ -308,12 +306,12 @@ func unaryStorm(t *testing.T, seed uint64, moving bool) {
 	w.checkNoLeaks(t)
 }
 
-// TestBeforeTheMap: reads wait for the first placement map. A session is bound to the cluster ID in
-// that map, so opening one fails with a retryable error.
+// TestBeforeTheMap checks that reads wait for the first placement map. Opening a session needs the map's
+// cluster ID, and fails with a retryable error.
 func TestBeforeTheMap(t *testing.T) {
 	w := newSim(6, 2, 3)
 	w.open(1)
-	if f := w.ends[1]; reason.Of(f) != reason.NoMap || !isRetryable(f) {
+	if f := w.ends[1]; reason.Of(f) != reason.NoMap || codes.Code(f.GetCode()) != codes.Unavailable {
 		t.Fatalf("the stream ended with %v", f)
 	}
 	w.step(Input{Kind: CallStarted, Call: 1, Request: &lockv1.DescribeRequest{Name: "x"}})
@@ -321,9 +319,9 @@ func TestBeforeTheMap(t *testing.T) {
 	w.boot()
 	w.settle()
 	if len(w.answers[1]) != 1 || w.answers[1][0].Failure != nil {
-		t.Fatalf("answers %v", w.answers[1])
+		t.Fatalf("got responses %v, want one success", w.answers[1])
 	}
-	// A client that leaves before the map takes its operations along.
+	// A call whose caller disconnects before the first map leaves no state behind.
 	w2 := newSim(6, 2, 3)
 	w2.step(Input{Kind: CallStarted, Call: 1, Request: &lockv1.DescribeRequest{Name: "x"}})
 	w2.step(Input{Kind: CallGone, Call: 1})
@@ -334,7 +332,7 @@ func TestBeforeTheMap(t *testing.T) {
 	w2.checkNoLeaks(t)
 }
 
-// TestUndelivered: the answer could not be written, so the lock goes back.
+// TestUndelivered checks that a grant is released if its response could not be written.
 func TestUndelivered(t *testing.T) {
 	w := newSim(7, 2, 3)
 	w.boot()
@@ -348,7 +346,8 @@ func TestUndelivered(t *testing.T) {
 	w.checkEmpty(t)
 }
 
-// TestOtherGateway: a session used through two gateways is renewed everywhere.
+// TestOtherGateway checks that one gateway renews holds acquired through another, and that an expired
+// registration blocks acquires only in its own shard.
 func TestOtherGateway(t *testing.T) {
 	w := newSim(9, 4, 3)
 	w.boot()
@@ -377,7 +376,7 @@ func TestOtherGateway(t *testing.T) {
 	}
 }
 
-// nameIn is a name that a shard owns.
+// nameIn returns a lock name that hashes to the given shard.
 func nameIn(w *sim, id uint32) string {
 	for i := 0; ; i++ {
 		name := fmt.Sprint("in", i)
@@ -387,7 +386,7 @@ func nameIn(w *sim, id uint32) string {
 	}
 }
 
-// A token that was left out is told as such, not as a number that is too small.
+// A missing token gets its own message instead of a range error.
 func TestTokenLeftOut(t *testing.T) {
 	for token, want := range map[uint64]string{0: "must be set", MaxToken + 1: "must be 1 to "} {
 		if f := checkToken(token); f == nil || !strings.HasPrefix(f.Detail.Rule, want) {

@@ -2,6 +2,7 @@ package core
 
 import (
 	"encoding/base64"
+	"encoding/binary"
 	"encoding/hex"
 	"errors"
 	"fmt"
@@ -10,6 +11,7 @@ import (
 	"unicode"
 	"unicode/utf8"
 
+	"github.com/mortise-lock/mortise/gateway/core/internal/route"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"github.com/mortise-lock/mortise/proto/reason"
 	"github.com/mortise-lock/mortise/shard"
@@ -30,24 +32,23 @@ func checkName(name string) *lockv1.Failure {
 	return invalid("name", err.Error())
 }
 
-// checkText checks a text that people read to tell one caller from another: 1 to
-// max bytes of UTF-8 without control characters and without what is not seen or
-// changes the direction of text.
-func checkText(field, s string, max int) *lockv1.Failure {
+// checkText validates text that is shown to admins: 1 to maxBytes bytes of UTF-8 without control, invisible or text
+// direction characters, which would let one client pose as another.
+func checkText(field, s string, maxBytes int) *lockv1.Failure {
 	switch {
-	case s == "" || len(s) > max || !utf8.ValidString(s) || strings.ContainsFunc(s, unicode.IsControl):
-		return invalid(field, fmt.Sprintf("must be 1 to %d bytes of UTF-8 without control characters", max))
-	case strings.ContainsFunc(s, isUnseen):
-		i := strings.IndexFunc(s, isUnseen)
+	case s == "" || len(s) > maxBytes || !utf8.ValidString(s) || strings.ContainsFunc(s, unicode.IsControl):
+		return invalid(field, fmt.Sprintf("must be 1 to %d bytes of UTF-8 without control characters", maxBytes))
+	case strings.ContainsFunc(s, isInvisible):
+		i := strings.IndexFunc(s, isInvisible)
 		r, _ := utf8.DecodeRuneInString(s[i:])
-		return invalid(field, fmt.Sprintf("must not contain characters that are not seen or change the direction of text (%U at byte %d)", r, i))
+		return invalid(field, fmt.Sprintf("must not contain invisible or text direction characters (%U at byte %d)", r, i))
 	}
 	return nil
 }
 
-// isUnseen: format characters (zero-width ones, direction marks, tags), line and
-// paragraph separators, and letters that are drawn as nothing.
-func isUnseen(r rune) bool {
+// isInvisible matches format characters (zero-width characters, direction marks, tags), line and paragraph
+// separators, and blank glyphs.
+func isInvisible(r rune) bool {
 	switch r {
 	case 0x034f, 0x115f, 0x1160, 0x17b4, 0x17b5, 0x2800, 0x3164, 0xffa0:
 		return true
@@ -55,20 +56,27 @@ func isUnseen(r rune) bool {
 	return unicode.In(r, unicode.Cf, unicode.Zl, unicode.Zp)
 }
 
-// checkTTL returns the TTL asked for; unset is the default, zero is rejected.
+// checkTTL returns the requested TTL, or the default if ms is nil.
 func checkTTL(ms *uint64) (time.Duration, *lockv1.Failure) {
 	if ms == nil {
 		return DefaultTTL, nil
 	}
 	if *ms < uint64(MinTTL/time.Millisecond) || *ms > uint64(MaxTTL/time.Millisecond) {
-		return 0, invalid("ttl_ms", fmt.Sprintf("must be 1000 to 600000 (is %d); leave it out for %d", *ms, DefaultTTL/time.Millisecond))
+		return 0, invalid("ttl_ms", fmt.Sprintf("must be 1000 to 600000 (is %d); omit it for the default of %d", *ms, DefaultTTL/time.Millisecond))
 	}
 	return time.Duration(*ms) * time.Millisecond, nil
 }
 
+func checkSeq(seq uint64) *lockv1.Failure {
+	if seq == 0 {
+		return invalid("seq", "must be 1 or more")
+	}
+	return nil
+}
+
 func checkToken(token uint64) *lockv1.Failure {
 	if token == 0 {
-		return invalid("token", "must be set: it is the token that came with the grant")
+		return invalid("token", "must be set to the fencing token of the grant")
 	}
 	if token > MaxToken {
 		return invalid("token", fmt.Sprintf("must be 1 to %d (is %d)", uint64(MaxToken), token))
@@ -87,15 +95,15 @@ type acquireParams struct {
 	poll    bool // unary only
 }
 
-// repeats reports whether q may use the same request id as p.
-func (p acquireParams) repeats(q acquireParams) bool {
+// matches reports whether q is a valid retry of p under the same request ID. A poll may change its wait.
+func (p acquireParams) matches(q acquireParams) bool {
 	if p.poll {
 		q.waitMS = p.waitMS
 	}
 	return p == q
 }
 
-// acquireFields is what both kinds of acquire messages offer.
+// acquireFields is implemented by both AcquireOp and AcquireRequest.
 type acquireFields interface {
 	GetName() string
 	GetMode() lockv1.Mode
@@ -120,7 +128,7 @@ func checkAcquire(m acquireFields, permits, limit *uint32) (acquireParams, *lock
 	case lockv1.Tier_TIER_UNSPECIFIED, lockv1.Tier_TIER_STRICT:
 	case lockv1.Tier_TIER_FAST:
 		return p, fail(codes.FailedPrecondition, reason.FastTierOff, "tier", "must be strict",
-			"this version has no fast tier; leave tier out or ask for strict")
+			"this version has no fast tier; omit tier or set it to strict")
 	default:
 		return p, invalid("tier", fmt.Sprintf("must be strict (1) or fast (2) (is %d)", m.GetTier()))
 	}
@@ -137,10 +145,10 @@ func checkAcquire(m acquireFields, permits, limit *uint32) (acquireParams, *lock
 		}
 	} else {
 		if limit != nil {
-			return p, invalid("limit", "is for counted locks only; set mode to counted or leave it out")
+			return p, invalid("limit", "is for counted locks only; set mode to counted or omit this field")
 		}
 		if permits != nil && *permits != 1 {
-			return p, invalid("permits", "is for counted locks only; set mode to counted or leave it out")
+			return p, invalid("permits", "is for counted locks only; set mode to counted or omit this field")
 		}
 	}
 	if p.waitMS > MaxWaitMS {
@@ -152,7 +160,7 @@ func checkAcquire(m acquireFields, permits, limit *uint32) (acquireParams, *lock
 	return p, nil
 }
 
-// checkRequestID reads 32 hexadecimal digits into 16 bytes, not all zero.
+// checkRequestID decodes 32 hexadecimal digits, which must not all be zero.
 func checkRequestID(s string) ([]byte, *lockv1.Failure) {
 	id, err := hex.DecodeString(s)
 	if err != nil || len(id) != 16 || strings.Trim(s, "0") == "" {
@@ -161,28 +169,27 @@ func checkRequestID(s string) ([]byte, *lockv1.Failure) {
 	return id, nil
 }
 
-// checkPageToken returns the name that a page begins after.
+// checkPageToken decodes a page token into the last name of the previous page.
 func checkPageToken(s string) (string, *lockv1.Failure) {
 	after, err := base64.RawURLEncoding.DecodeString(s)
-	// The decoder skips line breaks and does not look at spare bits.
+	// Re-encode to reject line breaks and nonzero padding bits, which the decoder ignores.
 	if err != nil || base64.RawURLEncoding.EncodeToString(after) != s || len(after) > 0 && checkName(string(after)) != nil {
-		return "", invalid("page_token", "must be empty or the next_page_token of an earlier answer")
+		return "", invalid("page_token", "must be empty or the next_page_token of a previous response")
 	}
 	return string(after), nil
 }
 
-// checkSessionHex reads SessionInfo.id.
+// checkSessionHex decodes a session ID in the format of SessionInfo.id.
 func checkSessionHex(s string) (id shard.SessionID, f *lockv1.Failure) {
 	b, err := hex.DecodeString(s)
 	if err != nil || len(b) != len(id) {
-		return id, invalid("id", "must be 32 hexadecimal digits, as ListSessions shows it")
+		return id, invalid("id", "must be 32 hexadecimal digits, as returned by ListSessions")
 	}
-	copy(id[:], b)
-	return id, nil
+	return shard.SessionID(b), nil
 }
 
 // newIdentity validates a request to open a session and returns the session's identity.
-func (c *Core) newIdentity(client string, ttlMS *uint64) (Identity, *lockv1.Failure) {
+func (e *env) newIdentity(client string, ttlMS *uint64) (Identity, *lockv1.Failure) {
 	if f := checkText("client", client, MaxClientBytes); f != nil {
 		return Identity{}, f
 	}
@@ -190,29 +197,34 @@ func (c *Core) newIdentity(client string, ttlMS *uint64) (Identity, *lockv1.Fail
 	if f != nil {
 		return Identity{}, f
 	}
-	if c.router == nil {
-		return Identity{}, c.noLeader(nil)
+	if !e.routes.HasMap() {
+		return Identity{}, route.NoMap()
 	}
-	return Identity{Cluster: c.cluster, Session: c.newSessionID(), TTL: ttl, Client: client}, nil
+	return Identity{Cluster: e.routes.ClusterID, Session: e.newSessionID(), TTL: ttl, Client: client}, nil
 }
 
-// verify reads a session string; the Identity is what a gateway of this cluster
-// put into it.
-func (c *Core) verify(s string) (Identity, *lockv1.Failure) {
+func (e *env) newSessionID() (id shard.SessionID) {
+	binary.LittleEndian.PutUint64(id[:8], e.cfg.Random())
+	binary.LittleEndian.PutUint64(id[8:], e.cfg.Random())
+	return id
+}
+
+// verify authenticates a session token and checks that this cluster issued it.
+func (e *env) verify(s string) (Identity, *lockv1.Failure) {
 	if s == "" {
-		return Identity{}, invalid("session_id", "must be set; OpenSession gives one")
+		return Identity{}, invalid("session_id", "must be set; OpenSession returns one")
 	}
-	id, err := c.cfg.Sessions.Verify(s)
-	if err == nil && id.Cluster != c.cluster {
-		if c.router == nil {
-			return Identity{}, c.noLeader(nil)
+	id, err := e.cfg.Sessions.Verify(s)
+	if err == nil && id.Cluster != e.routes.ClusterID {
+		if !e.routes.HasMap() {
+			return Identity{}, route.NoMap()
 		}
 		// A rebuilt cluster may reuse the key, but it has none of the session's holds.
-		err = fmt.Errorf("from cluster %s, but this gateway serves cluster %s", id.Cluster, c.cluster)
+		err = fmt.Errorf("from cluster %s, but this gateway serves cluster %s", id.Cluster, e.routes.ClusterID)
 	}
 	if err != nil {
 		return Identity{}, fail(codes.InvalidArgument, reason.SessionInvalid, "session_id",
-			"must be a string that this cluster's OpenSession or session stream returned", "session_id is "+err.Error())
+			"must be a session token issued by this cluster", "session_id is "+err.Error())
 	}
 	return id, nil
 }

@@ -29,6 +29,8 @@ var pure = []string{
 	"node/lifecycle",
 	"node/peerrpc",
 	"gateway/core",
+	"gateway/core/internal/route",
+	"gateway/core/internal/timer",
 	"sdk/core",
 }
 

@@ -5,20 +5,31 @@ import (
 	"slices"
 	"time"
 
+	"github.com/mortise-lock/mortise/gateway/core/internal/route"
+	"github.com/mortise-lock/mortise/gateway/core/internal/timer"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
+	"github.com/mortise-lock/mortise/shard"
 )
 
 // Renewals of stream sessions; see docs/design/stream-leases.md.
 
 const (
+	// renewBatchInterval is how long heartbeats, and the acknowledgements of one heartbeat, are batched.
+	renewBatchInterval = 25 * time.Millisecond
+	// renewRetryInterval is the minimum delay before an unacknowledged heartbeat is resent to the same leader, which
+	// itself batches renewals for up to 200 ms.
+	renewRetryInterval = 400 * time.Millisecond
 	// maxUnknownShards bounds the entries of a RenewOp beyond the shards in this gateway's map.
 	maxUnknownShards = 4096
-	// listReuse is how long after its last use a node's cached list is relied on.
-	listReuse = 20 * time.Second
+	// listCacheTTL is how long after its last use a node's cached renewal list may still be referred to by ID.
+	listCacheTTL = 20 * time.Second
 	// maxAckDelay bounds the wait for the remaining acknowledgements of a heartbeat.
 	// The ReadIndex rounds of different nodes are up to 200 ms apart.
 	maxAckDelay = 300 * time.Millisecond
+	// slowRenewal is the latency, beyond network time, above which a renewal indicates congestion. Unlike a command, a
+	// renewal also waits for the next ReadIndex round.
+	slowRenewal = maxAckDelay + 2*route.TargetLatency
 )
 
 // heartbeat is the newest RenewOp of a stream and the progress of its forwarding.
@@ -35,7 +46,7 @@ type heartbeat struct {
 	nextScan  Time // when pending is next checked for leader changes and timeouts
 
 	acks     *lockv1.RenewedEvent // not sent to the client yet
-	acksDue  timer
+	acksDue  timer.Timer
 	lastAcks []*lockv1.RenewAck // of the previous RenewedEvent
 }
 
@@ -120,17 +131,17 @@ func (h *heartbeat) listsOf(node uint64) *nodeLists {
 
 // expand returns a node's acknowledgements, including the abbreviated ones.
 func (h *heartbeat) expand(node uint64, r *nodev1.Renewed) []*lockv1.RenewAck {
-	covered := r.Acks
+	acks := r.Acks
 	list := h.listsOf(node).abbreviated
 	if list == nil || list.ListId != r.ListId || len(r.Unchanged) != (len(list.Known)+7)/8 {
-		return covered
+		return acks
 	}
 	for i, k := range list.Known {
 		if r.Unchanged[i/8]&(1<<(i%8)) != 0 {
-			covered = append(covered, &lockv1.RenewAck{Shard: k.Shard, Registration: k.Registration, Epoch: k.Epoch})
+			acks = append(acks, &lockv1.RenewAck{Shard: k.Shard, Registration: k.Registration, Epoch: k.Epoch})
 		}
 	}
-	return covered
+	return acks
 }
 
 // takeAcks returns the gathered acknowledgements, abbreviated if they repeat the previous ones.
@@ -149,62 +160,62 @@ func (h *heartbeat) takeAcks() *lockv1.RenewedEvent {
 
 // heartbeats forwards the heartbeats of all streams in batches.
 type heartbeats struct {
-	c        *Core
+	*env
 	streams  []*stream // with pending shards
-	timer    timer
+	timer    timer.Timer
 	lastList uint64
 }
 
-// receive takes a client's heartbeat.
-func (b *heartbeats) receive(st *stream, r *lockv1.RenewOp, now Time, out *Output) {
-	c, h := b.c, &st.heartbeat
-	if limit := len(c.shards) + maxUnknownShards; len(r.Known) > limit {
-		c.endStream(st, LimitReached("renew_entries", limit), now, out)
+// receive replaces the stream's heartbeat with a newer one from the client.
+func (b *heartbeats) receive(st *stream, r *lockv1.RenewOp) {
+	h := &st.heartbeat
+	if limit := len(b.routes.Shards) + maxUnknownShards; len(r.Known) > limit {
+		st.end(LimitReached("renew_entries", limit))
 		return
 	}
 	if !r.Unchanged {
 		h.setListed(r.Known)
 	}
-	h.number, h.arrived, h.pending, h.unplanned = r.Number, now, h.pending[:0], true
-	if now >= h.nextPlan { // else fire plans it, so that a flood of heartbeats is cheap
-		b.plan(st, now, out)
+	h.number, h.arrived, h.pending, h.unplanned = r.Number, b.now(), h.pending[:0], true
+	if b.now() >= h.nextPlan { // otherwise fire plans it, so that a flood of heartbeats is cheap
+		b.plan(st)
 	}
-	b.schedule(st, now)
+	b.schedule(st)
 }
 
 // plan determines the shards that must acknowledge the newest heartbeat.
-func (b *heartbeats) plan(st *stream, now Time, out *Output) {
-	c, s, h := b.c, st.sess, &st.heartbeat
-	h.pending, h.unplanned, h.nextPlan = h.pending[:0], false, now+gatherRenewals
+func (b *heartbeats) plan(st *stream) {
+	s, h := &st.sess, &st.heartbeat
+	h.pending, h.unplanned, h.nextPlan = h.pending[:0], false, b.now()+renewBatchInterval
 	for _, k := range h.listed {
 		h.pending = append(h.pending, renewTarget{KnownEpoch: k})
-		if sh := c.shards[shardID(k.Shard)]; sh == nil {
-			out.WantMap = true
-		} else if s.attachment > 1 && !c.busy() && !c.congested(sh, now) {
+		if sh := b.routes.Shard(shard.ID(k.Shard)); sh == nil {
+			b.out.WantMap = true
+		} else if s.streamGen > 1 && !b.routes.Busy() && !sh.Congested() {
 			// This fences the previous stream. No lease depends on it, so under load a later heartbeat does it.
-			c.register(s.at(sh), now, out)
+			st.register(s.findOrAdd(sh))
 		}
 	}
-	for _, q := range s.reqs {
+	for _, q := range s.requests.Requests {
 		// A Register needs no lease, but an isolated gateway must not acknowledge by itself.
-		if q.pb.GetAcquire() != nil || q.pb.GetRegister() != nil && len(h.pending) == 0 {
-			h.include(uint32(q.shard.id))
+		if q.Msg.GetAcquire() != nil || q.Msg.GetRegister() != nil && len(h.pending) == 0 {
+			h.include(uint32(q.Shard.ID))
 		}
 	}
-	far := false
+	remote := false
 	for _, g := range s.regs {
-		if far = far || !g.shard.near; now < g.renewUntil {
-			h.include(uint32(g.shard.id))
+		if remote = remote || !g.shard.Local; b.now() < g.renewUntil {
+			h.include(uint32(g.shard.ID))
 		}
 	}
 	if len(h.pending) == 0 {
-		b.gather(st, h.number, nil, now, out)
-	} else if far {
-		st.frame(now, out) // shows that the gateway is alive while remote acknowledgements are in flight
+		b.gather(st, h.number, nil)
+	} else if remote {
+		st.frame() // shows that the gateway is alive while remote acknowledgements are in flight
 	}
 }
 
-func (b *heartbeats) schedule(st *stream, now Time) {
+func (b *heartbeats) schedule(st *stream) {
 	h := &st.heartbeat
 	if h.number == 0 || len(h.pending) == 0 && !h.unplanned {
 		return
@@ -213,34 +224,34 @@ func (b *heartbeats) schedule(st *stream, now Time) {
 		h.queued = true
 		b.streams = append(b.streams, st)
 	}
-	b.c.timers.setEarlier(&b.timer, now+gatherRenewals)
+	b.timers.Within(&b.timer, renewBatchInterval)
 }
 
 // fire forwards the heartbeats that are neither fully acknowledged nor too old (G6).
-func (b *heartbeats) fire(now Time, out *Output) {
+func (b *heartbeats) fire() {
 	b.streams = slices.DeleteFunc(b.streams, func(st *stream) bool {
 		h := &st.heartbeat
 		if h.unplanned {
-			b.plan(st, now, out)
+			b.plan(st)
 		}
-		if h.queued = len(h.pending) > 0 && now-h.arrived <= st.sess.ttl/3; !h.queued {
-			b.c.settle(st)
-		} else if now >= h.nextScan {
-			h.nextScan = now + st.ackDelay()
-			b.forward(st, now, out)
+		if h.queued = len(h.pending) > 0 && b.now()-h.arrived <= st.sess.ttl/3; !h.queued {
+			st.checkDrained()
+		} else if b.now() >= h.nextScan {
+			h.nextScan = b.now() + st.ackDelay()
+			b.forward(st)
 		}
 		return !h.queued
 	})
 	if len(b.streams) > 0 {
-		b.c.timers.setEarlier(&b.timer, now+2*gatherRenewals)
+		b.timers.Within(&b.timer, 2*renewBatchInterval)
 	}
 }
 
 // forward sends each node one record with its due shards. A shard is due again
 // after a leader change, and otherwise with exponential backoff.
-func (b *heartbeats) forward(st *stream, now Time, out *Output) {
+func (b *heartbeats) forward(st *stream) {
 	type record struct {
-		node  *node
+		node  *route.Node
 		known []*lockv1.KnownEpoch
 		retry bool
 	}
@@ -248,17 +259,14 @@ func (b *heartbeats) forward(st *stream, now Time, out *Output) {
 	h := &st.heartbeat
 	for i := range h.pending {
 		t := &h.pending[i]
-		sh := b.c.shards[shardID(t.Shard)]
-		n := b.route(sh, h.number)
+		sh := b.routes.Shard(shard.ID(t.Shard))
+		n := sh.LeaderOrVoter(h.number)
 		if n == nil {
 			continue
 		}
-		if t.node == n.id && t.term == sh.term && t.sentAt >= n.upAt {
-			timeout := n.patience(max(renewRetry, min(st.sess.ttl/8, 2*time.Second)))
-			if n.congestion.standing(now) {
-				timeout += n.congestion.latency
-			}
-			if now-t.sentAt < timeout<<t.retries {
+		if t.node == n.ID && t.term == sh.Term && t.sentAt >= n.ConnectedAt {
+			timeout := n.Timeout(max(renewRetryInterval, min(st.sess.ttl/8, 2*time.Second))) + n.QueueDelay()
+			if b.now()-t.sentAt < timeout<<t.retries {
 				continue
 			}
 			t.retries++
@@ -268,58 +276,40 @@ func (b *heartbeats) forward(st *stream, now Time, out *Output) {
 			k, records = len(records), append(records, record{node: n})
 		}
 		records[k].known, records[k].retry = append(records[k].known, t.KnownEpoch), records[k].retry || t.retries > 0
-		t.node, t.term, t.sentAt = n.id, sh.term, now
+		t.node, t.term, t.sentAt = n.ID, sh.Term, b.now()
 	}
 	for _, r := range records {
-		msg := &nodev1.Renew{SessionId: st.sess.id[:], Number: h.number, StreamGen: st.sess.attachment}
-		l := h.listsOf(r.node.id)
-		if !r.retry && l.sentAt > r.node.upAt && now-l.sentAt < listReuse && slices.EqualFunc(r.known, l.cached.GetKnown(), sameEntry) {
+		msg := &nodev1.Renew{SessionId: st.sess.id[:], Number: h.number, StreamGen: st.sess.streamGen}
+		l := h.listsOf(r.node.ID)
+		if !r.retry && l.sentAt > r.node.ConnectedAt && b.now()-l.sentAt < listCacheTTL && slices.EqualFunc(r.known, l.cached.GetKnown(), sameEntry) {
 			msg.ListId, l.abbreviated = l.cached.ListId, l.cached
 		} else {
 			b.lastList++
 			msg.ListId, msg.Known, l.cached = b.lastList, r.known, msg
 		}
-		l.sentAt = now
-		o := b.c.nodeOut(r.node, out)
+		l.sentAt = b.now()
+		o := r.node.Frame()
 		o.Renew = append(o.Renew, msg)
 	}
 }
 
-// route returns the shard's leader or, if that is unknown or unreachable, a
-// replica that can send a leader hint. It returns nil if there is neither.
-func (b *heartbeats) route(s *shardState, rotation uint64) *node {
-	if s == nil {
-		return nil
-	}
-	if n := b.c.nodes[s.leader]; n != nil && n.up {
-		return n
-	}
-	for i := range uint64(len(s.replicas)) {
-		// A node's first frame names all leaders anyway.
-		if n := b.c.nodes[s.replicas[(rotation+i)%uint64(len(s.replicas))]]; n != nil && n.up && n.heardTime != 0 {
-			return n
-		}
-	}
-	return nil
-}
-
-// acknowledged takes a node's response to one of the stream's heartbeats.
-func (b *heartbeats) acknowledged(st *stream, n *node, r *nodev1.Renewed, now Time, out *Output) {
+// acknowledged handles a node's response to one of the stream's heartbeats.
+func (b *heartbeats) acknowledged(st *stream, n *route.Node, r *nodev1.Renewed) {
 	h := &st.heartbeat
-	covered := h.expand(n.id, r)
+	acks := h.expand(n.ID, r)
 	if r.Number == h.number {
-		for _, cv := range covered {
-			if i, ok := h.index(cv.Shard); ok {
+		for _, ack := range acks {
+			if i, ok := h.index(ack.Shard); ok {
 				h.pending[i].acked = true
-				if latency := now - h.pending[i].sentAt; h.pending[i].node == n.id && latency > slowRenewal+2*n.minTrip {
-					n.congestion.slow(latency, now)
+				if h.pending[i].node == n.ID {
+					n.ObserveLatency(b.now()-h.pending[i].sentAt, slowRenewal)
 				}
 			}
 		}
 		h.pending = slices.DeleteFunc(h.pending, func(t renewTarget) bool { return t.acked })
 	}
-	if len(covered) > 0 {
-		b.gather(st, r.Number, covered, now, out)
+	if len(acks) > 0 {
+		b.gather(st, r.Number, acks)
 	}
 }
 
@@ -327,20 +317,21 @@ func (b *heartbeats) acknowledged(st *stream, n *node, r *nodev1.Renewed, now Ti
 func (st *stream) ackDelay() time.Duration { return min(st.sess.ttl/32, maxAckDelay) }
 
 // gather merges the acknowledgements of one heartbeat into one event.
-func (b *heartbeats) gather(st *stream, number uint64, covered []*lockv1.RenewAck, now Time, out *Output) {
+func (b *heartbeats) gather(st *stream, number uint64, acks []*lockv1.RenewAck) {
 	h := &st.heartbeat
 	if h.acks != nil && h.acks.Number != number {
-		st.frame(now, out)
+		st.frame()
 	}
 	if h.acks == nil {
 		h.acks = &lockv1.RenewedEvent{Number: number}
 		// Under load the nodes' responses are further apart, and a frame for each would add to the load.
-		due := max(now+gatherRenewals, h.arrived+st.ackDelay(), min(now+2*(now-h.arrived), h.arrived+st.sess.ttl/4))
-		b.c.timers.set(&h.acksDue, due)
+		now := b.now()
+		due := max(now+renewBatchInterval, h.arrived+st.ackDelay(), min(now+2*(now-h.arrived), h.arrived+st.sess.ttl/4))
+		b.timers.Set(&h.acksDue, due)
 	}
-	h.acks.Acks = append(h.acks.Acks, covered...)
+	h.acks.Acks = append(h.acks.Acks, acks...)
 	if len(h.pending) == 0 || number != h.number {
-		b.c.timers.stop(&h.acksDue)
-		st.frame(now, out)
+		b.timers.Stop(&h.acksDue)
+		st.frame()
 	}
 }

@@ -17,24 +17,22 @@ const (
 	maxLosses = 1024
 )
 
-func (c *Core) keepAlive(cl *call, r *lockv1.KeepAliveRequest, now Time, out *Output) *lockv1.Failure {
-	id, f := c.verifyUnary(r.SessionId)
+func (t *unaryTable) keepAlive(cl *call, r *lockv1.KeepAliveRequest) *lockv1.Failure {
+	id, f := t.verifyUnary(r.SessionId)
 	if f != nil {
 		return f
 	}
 	if f := checkHolds(r.Holds); f != nil {
 		return f
 	}
-	if cl.sess, f = c.unarySession(id, now); f != nil {
+	s, f := t.session(id)
+	if f != nil {
 		return f
 	}
-	w := &sweep{c: c, sess: cl.sess, mode: renewAlways, named: r.Holds}
-	w.done = func(now Time, out *Output) {
-		resp, f := keepAliveResponse(w, now)
-		c.answer(cl, resp, f, out)
-	}
-	cl.sweep, cl.timer.fire = w, w.done // the caller's deadline also gets the partial result
-	w.start(now, out)
+	w := s.newSweep(renewAlways, r.Holds...)
+	w.done = func() { cl.respond(keepAliveResponse(w)) }
+	cl.cleanup, cl.timer.Fire = w.detach, w.done // the caller's deadline also gets the partial result
+	w.start()
 	return nil
 }
 
@@ -52,19 +50,19 @@ func checkHolds(holds []*lockv1.HoldRef) *lockv1.Failure {
 	return nil
 }
 
-func keepAliveResponse(w *sweep, now Time) (*lockv1.KeepAliveResponse, *lockv1.Failure) {
+func keepAliveResponse(w *sweep) (*lockv1.KeepAliveResponse, *lockv1.Failure) {
 	s := w.sess
 	responded := len(w.shards) > 0 || slices.ContainsFunc(w.holds, func(p *nodev1.ProbeResult) bool { return p != nil })
-	if !responded && s.over == nil {
-		return nil, w.c.unreachable(s.home.Shard)
+	if !responded && s.ended == nil {
+		return nil, w.routes.Unreachable(s.home.Shard)
 	}
 	resp := &lockv1.KeepAliveResponse{}
-	fresh := s.losses.report(resp, now, s.ttl)
-	resp.Renewed = s.over == nil && !fresh && (w.complete() || mutantPartialRenewal)
+	fresh := s.losses.report(resp, w.now(), s.ttl)
+	resp.Renewed = s.ended == nil && !fresh && (w.complete() || mutantPartialRenewal)
 	for i, h := range w.named {
 		state := lockv1.HoldState_HOLD_STATE_LOST
 		switch p := w.holds[i]; {
-		case s.over != nil:
+		case s.ended != nil:
 		case p == nil:
 			state = lockv1.HoldState_HOLD_STATE_UNKNOWN
 		case p.Held:
@@ -73,7 +71,7 @@ func keepAliveResponse(w *sweep, now Time) (*lockv1.KeepAliveResponse, *lockv1.F
 		resp.Renewed = resp.Renewed && state == lockv1.HoldState_HOLD_STATE_HELD
 		resp.Holds = append(resp.Holds, &lockv1.HoldStatus{Name: h.Name, Token: h.Token, State: state})
 	}
-	if s.over == nil {
+	if s.ended == nil {
 		registered := func(p *nodev1.ProbeResult) bool { return p.GetRegistration() != 0 }
 		if registered(w.shards[s.home.Shard]) || slices.ContainsFunc(w.holds, registered) {
 			resp.LeaseForMs = millis(s.ttl)
@@ -81,7 +79,7 @@ func keepAliveResponse(w *sweep, now Time) (*lockv1.KeepAliveResponse, *lockv1.F
 		return resp, nil
 	}
 	if addFinalLosses(resp, w.shards); len(resp.Lost) == 0 && resp.LostUnnamed == 0 {
-		return nil, s.over
+		return nil, s.ended
 	}
 	return resp, nil
 }

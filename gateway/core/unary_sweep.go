@@ -5,6 +5,8 @@ import (
 	"slices"
 	"time"
 
+	"github.com/mortise-lock/mortise/gateway/core/internal/route"
+	"github.com/mortise-lock/mortise/gateway/core/internal/timer"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 	"github.com/mortise-lock/mortise/shard"
@@ -25,14 +27,14 @@ const (
 
 // sweep probes a unary session's home and every shard that may have its holds. See docs/design/unary-sessions.md.
 type sweep struct {
-	c     *Core
-	sess  *session
+	*env
+	sess  *unarySession
 	mode  sweepMode
 	named []*lockv1.HoldRef
 	// done, if set, is called once, when all required responses have arrived or the sweep has timed out.
-	done    func(now Time, out *Output)
-	timeout timer
-	rpcs    []*rpc
+	done    func()
+	timeout timer.Timer
+	rpcs    []*route.RPC
 	sweepPass
 }
 
@@ -55,97 +57,99 @@ type migration struct {
 	frozen       bool
 }
 
-func fromMillis(ms uint64) Time { return Time(ms) * time.Millisecond }
+func (s *unarySession) newSweep(mode sweepMode, named ...*lockv1.HoldRef) *sweep {
+	return &sweep{env: s.env, sess: s, mode: mode, named: named}
+}
 
-func (w *sweep) start(now Time, out *Output) {
+func (w *sweep) start() {
 	s := w.sess
-	w.sweepPass = sweepPass{started: now, shards: map[shard.ID]*nodev1.ProbeResult{},
+	w.sweepPass = sweepPass{started: w.now(), shards: map[shard.ID]*nodev1.ProbeResult{},
 		holds: make([]*nodev1.ProbeResult, len(w.named))}
 	// The timeout also bounds how long a retried probe can extend the lease of a dead client (G6).
-	deadline := now + min(max(s.ttl/3, time.Second), DefaultCall-time.Second)
-	w.c.timers.set(&w.timeout, now+min(s.ttl/4, reconnectGrace))
-	w.timeout.fire = func(now Time, out *Output) {
-		mayRespond := func(r *rpc) bool { return r.pending() && (r.shard == nil || w.c.connected(r.shard)) }
-		if now < deadline && slices.ContainsFunc(w.rpcs, mayRespond) {
-			w.c.timers.set(&w.timeout, deadline)
+	deadline := w.now() + min(max(s.ttl/3, time.Second), callTimeout-time.Second)
+	w.timers.After(&w.timeout, min(s.ttl/4, reconnectGrace))
+	w.timeout.Fire = func() {
+		mayRespond := func(r *route.RPC) bool { return r.Pending() && (r.Shard == nil || r.Shard.Connected()) }
+		if w.now() < deadline && slices.ContainsFunc(w.rpcs, mayRespond) {
+			w.timers.Set(&w.timeout, deadline)
 			return
 		}
-		w.flush(now, out)
+		w.flush()
 		w.stop()
-		w.finish(now, out)
+		w.finish()
 	}
-	w.probe(s.home.Shard, now, out, w.homeProbed)
+	w.probe(s.home.Shard, w.homeProbed)
 	for i, h := range w.named {
 		q := probeRequest(&nodev1.Probe{SessionId: s.id[:], Renew: w.renews(), Name: h.Name, Token: h.Token})
-		done := w.require(func(resp *nodev1.Response, _ Time, _ *Output) { w.holds[i] = resp.GetProbe() })
-		w.rpcs = append(w.rpcs, w.c.startRoutedRPC(h.Name, q, now, out, done))
+		done := w.require(func(resp *nodev1.Response) { w.holds[i] = resp.GetProbe() })
+		w.rpcs = append(w.rpcs, w.routes.CallByName(h.Name, q, done))
 	}
 }
 
-func (w *sweep) renews() bool { return w.mode == renewAlways && w.sess.over == nil }
+func (w *sweep) renews() bool { return w.mode == renewAlways && w.sess.ended == nil }
 
 // complete reports whether every required request succeeded.
 func (w *sweep) complete() bool { return w.required == 0 && !w.failed }
 
-func (w *sweep) send(to shard.ID, q *nodev1.Request, now Time, out *Output, done rpcDone) {
-	w.rpcs = append(w.rpcs, w.c.startRPC(to, q, now, out, done))
+func (w *sweep) send(to shard.ID, q *nodev1.Request, done route.OwnerFunc) {
+	w.rpcs = append(w.rpcs, w.routes.Call(to, q, done))
 }
 
-func ignoreResponse(*nodev1.Response, Time, *Output) {}
+func ignoreResponse(*nodev1.Response) {}
 
 // require makes the sweep wait for one more response, and passes it to succeeded unless it is a failure.
-func (w *sweep) require(succeeded rpcDone) rpcDone {
+func (w *sweep) require(succeeded route.OwnerFunc) route.OwnerFunc {
 	w.required++
-	return func(resp *nodev1.Response, now Time, out *Output) {
+	return func(resp *nodev1.Response) {
 		if resp.Failure == nil {
-			succeeded(resp, now, out)
+			succeeded(resp)
 		} else {
 			w.failed = true
 		}
 		if w.required--; w.required == 0 {
-			w.flush(now, out)
+			w.flush()
 		}
 		if w.required == 0 {
-			w.finish(now, out)
+			w.finish()
 		}
 	}
 }
 
 // probe sends a required probe and follows the migrations that it reports.
-func (w *sweep) probe(id shard.ID, now Time, out *Output, then func(*nodev1.ProbeResult, Time, *Output)) {
+func (w *sweep) probe(id shard.ID, then func(*nodev1.ProbeResult)) {
 	s := w.sess
 	q := probeRequest(&nodev1.Probe{SessionId: s.id[:], Renew: w.renews(), LossesAfter: s.losses.cursor(id)})
-	w.send(id, q, now, out, w.require(func(resp *nodev1.Response, now Time, out *Output) {
+	w.send(id, q, w.require(func(resp *nodev1.Response) {
 		p := resp.GetProbe()
 		w.shards[id] = p
 		s.losses.add(id, p)
-		if e := p.GetEnded(); isFinalEnd(e.GetReason()) {
-			s.over = overBecause(e.Reason, e.Actor, e.Comment)
+		if e := p.GetEnded(); endsSession(e.GetReason()) {
+			s.ended = sessionEndedBy(e.Reason, e.Actor, e.Comment)
 		}
-		then(p, now, out)
+		then(p)
 		registration := cmp.Or(p.GetRegistration(), p.GetEnded().GetRegistration())
 		for i, to := range slices.Concat(p.GetMovedTo(), p.GetFrozenTo()) {
-			w.follow(migration{id, shardID(to), registration, i >= len(p.MovedTo)}, now, out)
+			w.follow(migration{id, shard.ID(to), registration, i >= len(p.MovedTo)})
 		}
 	}))
 }
 
-func (w *sweep) homeProbed(p *nodev1.ProbeResult, now Time, out *Output) {
+func (w *sweep) homeProbed(p *nodev1.ProbeResult) {
 	s := w.sess
 	if e := p.GetEnded(); p.GetRegistration() != s.home.Registration {
-		s.over = overBecause(e.GetReason(), e.GetActor(), e.GetComment())
+		s.ended = sessionEndedBy(e.GetReason(), e.GetActor(), e.GetComment())
 	}
 	for _, l := range p.GetLinks() {
-		switch id := shardID(l.Shard); {
+		switch id := shard.ID(l.Shard); {
 		case id == s.home.Shard:
 		case l.Active:
-			w.probe(id, now, out, func(p *nodev1.ProbeResult, now Time, _ *Output) {
-				if p.GetHolds()+p.GetWaits() == 0 && len(p.GetFrozenTo()) == 0 && !s.losses.due(id, now-s.ttl) {
+			w.probe(id, func(p *nodev1.ProbeResult) {
+				if p.GetHolds()+p.GetWaits() == 0 && len(p.GetFrozenTo()) == 0 && !s.losses.due(id, w.now()-s.ttl) {
 					w.updates = append(w.updates, changeLink(l, nodev1.LinkOp_LINK_OP_DEACTIVATE))
 				}
 			})
 		case w.renews():
-			w.renewIdle(l, now, out)
+			w.renewIdle(l)
 		}
 	}
 }
@@ -155,18 +159,18 @@ func changeLink(l *nodev1.Link, op nodev1.LinkOp) *nodev1.LinkUpdate {
 }
 
 // renewIdle renews the registration behind an idle link without waiting for it.
-func (w *sweep) renewIdle(l *nodev1.Link, now Time, out *Output) {
+func (w *sweep) renewIdle(l *nodev1.Link) {
 	s := w.sess
 	q := probeRequest(&nodev1.Probe{SessionId: s.id[:], Renew: true})
-	w.send(shardID(l.Shard), q, now, out, func(resp *nodev1.Response, now Time, out *Output) {
+	w.send(shard.ID(l.Shard), q, func(resp *nodev1.Response) {
 		if p := resp.GetProbe(); p != nil && p.Registration == 0 && l.Old {
-			w.send(s.home.Shard, s.linkRequest(changeLink(l, nodev1.LinkOp_LINK_OP_REMOVE)), now, out, ignoreResponse)
+			w.send(s.home.Shard, s.linkRequest(changeLink(l, nodev1.LinkOp_LINK_OP_REMOVE)), ignoreResponse)
 		}
 	})
 }
 
 // follow extends the sweep to the destination of a migration.
-func (w *sweep) follow(m migration, now Time, out *Output) {
+func (w *sweep) follow(m migration) {
 	if slices.Contains(w.migrations, m) || mutantIgnoredMigration {
 		return
 	}
@@ -175,39 +179,39 @@ func (w *sweep) follow(m migration, now Time, out *Output) {
 	if w.shards[m.to].GetRegistration() != 0 {
 		return // imported holds join this registration and get its deadline
 	}
-	w.probe(m.to, now, out, func(p *nodev1.ProbeResult, now Time, out *Output) {
+	w.probe(m.to, func(p *nodev1.ProbeResult) {
 		if s := w.sess; m.frozen && p.GetRegistration() == 0 && w.renews() {
 			// The frozen holds carry their old deadline. Only a registration that awaits them can extend it.
-			registered := w.require(func(_ *nodev1.Response, now Time, out *Output) {
-				w.probe(m.to, now, out, func(p *nodev1.ProbeResult, _ Time, _ *Output) {
+			registered := w.require(func(_ *nodev1.Response) {
+				w.probe(m.to, func(p *nodev1.ProbeResult) {
 					w.failed = w.failed || p.GetRegistration() == 0
 				})
 			})
-			w.send(m.to, followRequest(s.id, s.client, s.ttl), now, out, registered)
+			w.send(m.to, registerRequest(s.id, s.client, s.ttl), registered)
 		}
 	})
 }
 
 // flush sends all link updates in one command, so that a source is never idle before its destinations are active.
-func (w *sweep) flush(now Time, out *Output) {
-	if s := w.sess; len(w.updates) > 0 && s.over == nil {
-		w.send(s.home.Shard, s.linkRequest(w.updates...), now, out, w.require(ignoreResponse))
+func (w *sweep) flush() {
+	if s := w.sess; len(w.updates) > 0 && s.ended == nil {
+		w.send(s.home.Shard, s.linkRequest(w.updates...), w.require(ignoreResponse))
 	}
 	w.updates = nil
 }
 
-func (w *sweep) finish(now Time, out *Output) {
+func (w *sweep) finish() {
 	if w.finished {
 		return
 	}
-	if w.mode == renewUnlessHolding && w.sess.over == nil && (w.holdsOnlyNamed() || mutantWaitRenewsHolds) {
+	if w.mode == renewUnlessHolding && w.sess.ended == nil && (w.holdsOnlyNamed() || mutantWaitRenewsHolds) {
 		w.mode = renewAlways
-		w.start(now, out)
+		w.start()
 		return
 	}
 	w.finished = true
 	if w.done != nil {
-		w.done(now, out)
+		w.done()
 	}
 	w.detach()
 }
@@ -221,7 +225,7 @@ func (w *sweep) holdsOnlyNamed() bool {
 	return len(w.shards) > 0 && holds <= uint64(len(w.named))
 }
 
-// detach lets the sweep, which may be nil, run on without a caller until its timeout or the next detach.
+// detach lets the sweep, which may be nil, continue without a caller until its timeout or the next detach.
 func (w *sweep) detach() {
 	if w == nil {
 		return
@@ -229,7 +233,7 @@ func (w *sweep) detach() {
 	w.done = nil
 	old := w.sess.detached
 	switch {
-	case !slices.ContainsFunc(w.rpcs, (*rpc).pending):
+	case !slices.ContainsFunc(w.rpcs, (*route.RPC).Pending):
 		w.stop()
 	case old != w:
 		if old != nil {
@@ -240,9 +244,9 @@ func (w *sweep) detach() {
 }
 
 func (w *sweep) stop() {
-	w.c.timers.stop(&w.timeout)
+	w.timers.Stop(&w.timeout)
 	for _, r := range w.rpcs {
-		r.stop(w.c)
+		r.Stop()
 	}
 	w.rpcs = nil
 	if w.sess.detached == w {

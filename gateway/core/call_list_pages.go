@@ -11,13 +11,14 @@ import (
 	"strings"
 	"unicode/utf8"
 
+	"github.com/mortise-lock/mortise/gateway/core/internal/route"
 	"github.com/mortise-lock/mortise/placement"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 	"github.com/mortise-lock/mortise/shard"
 )
 
-func listLocks(c *Core, cl *call, r *lockv1.ListRequest, now Time, out *Output) *lockv1.Failure {
+func listLocks(cl *call, r *lockv1.ListRequest) *lockv1.Failure {
 	if r.Prefix != "" && checkName(r.Prefix) != nil {
 		return invalid("prefix", "must be empty or at most 512 bytes of UTF-8 without control characters")
 	}
@@ -29,10 +30,10 @@ func listLocks(c *Core, cl *call, r *lockv1.ListRequest, now Time, out *Output) 
 	if f != nil {
 		return f
 	}
-	return startListing(c, cl, newLockPage(r.Prefix, after, size), size, now, out)
+	return startListing(cl, newLockPage(r.Prefix, after, size), size)
 }
 
-func listSessions(c *Core, cl *call, r *lockv1.ListSessionsRequest, now Time, out *Output) *lockv1.Failure {
+func listSessions(cl *call, r *lockv1.ListSessionsRequest) *lockv1.Failure {
 	size, f := checkPageSize("max_sessions", r.MaxSessions, DefaultSessions, MaxSessions)
 	if f != nil {
 		return f
@@ -41,7 +42,7 @@ func listSessions(c *Core, cl *call, r *lockv1.ListSessionsRequest, now Time, ou
 		return invalid("client_prefix", fmt.Sprintf("must be at most %d bytes of UTF-8", MaxClientBytes))
 	}
 	p := &sessionPage{prefix: r.ClientPrefix, size: size, rows: map[string]*lockv1.SessionInfo{}}
-	return startListing(c, cl, p, size, now, out)
+	return startListing(cl, p, size)
 }
 
 func checkPageSize(field string, size *uint32, unset, limit uint32) (int, *lockv1.Failure) {
@@ -49,7 +50,7 @@ func checkPageSize(field string, size *uint32, unset, limit uint32) (int, *lockv
 		return int(unset), nil
 	}
 	if *size < 1 || *size > limit {
-		return 0, invalid(field, fmt.Sprintf("must be 1 to %d (is %d); leave it out for %d", limit, *size, unset))
+		return 0, invalid(field, fmt.Sprintf("must be 1 to %d (is %d); omit it for the default of %d", limit, *size, unset))
 	}
 	return int(*size), nil
 }
@@ -77,8 +78,8 @@ func newLockPage(prefix, after string, size int) *lockPage {
 }
 
 // needs skips shards, and thus regions, that own no name with the prefix. endRound detects a wrong skip.
-func (p *lockPage) needs(s *shardState) bool {
-	return s.source != nil || slices.ContainsFunc(s.owns, p.names.Overlaps)
+func (p *lockPage) needs(s *route.Shard) bool {
+	return s.MigrationSource != nil || slices.ContainsFunc(s.Owns, p.names.Overlaps)
 }
 
 // quota relies on names hashing evenly: twice a shard's share almost always fills the page in one round.
@@ -121,7 +122,7 @@ func (p *lockPage) trim() (rows []*lockv1.DescribeResponse) {
 	return rows
 }
 
-func (p *lockPage) endRound(shards []*shardState) roundResult {
+func (p *lockPage) endRound(shards []*route.Shard) roundResult {
 	if !p.covered(shards) {
 		return pageHasGap
 	}
@@ -135,14 +136,14 @@ func (p *lockPage) endRound(shards []*shardState) roundResult {
 
 // covered reports whether every name with the prefix was owned by some shard when that shard responded. During a
 // migration, the destination may respond before it has imported a name and the source after it has dropped it.
-func (p *lockPage) covered(shards []*shardState) bool {
+func (p *lockPage) covered(shards []*route.Shard) bool {
 	var all []shard.Selector
 	for _, s := range shards {
-		all = append(all, p.owned[s.id]...)
+		all = append(all, p.owned[s.ID]...)
 	}
 	for _, s := range shards {
-		for _, names := range s.owns {
-			if names.Overlaps(p.names) && !shard.Covers(p.owned[s.id], names) && !shard.Covers(all, names) {
+		for _, names := range s.Owns {
+			if names.Overlaps(p.names) && !shard.Covers(p.owned[s.ID], names) && !shard.Covers(all, names) {
 				return false
 			}
 		}
@@ -165,7 +166,7 @@ type sessionPage struct {
 	truncated bool
 }
 
-func (p *sessionPage) needs(*shardState) bool { return true }
+func (p *sessionPage) needs(*route.Shard) bool { return true }
 
 // quota is a whole page, because every shard may have the same sessions.
 func (p *sessionPage) quota(int) int { return p.size }
@@ -206,7 +207,7 @@ func (p *sessionPage) trim() []*lockv1.SessionInfo {
 	return rows
 }
 
-func (p *sessionPage) endRound([]*shardState) roundResult { return pageComplete }
+func (p *sessionPage) endRound([]*route.Shard) roundResult { return pageComplete }
 
 func (p *sessionPage) response(unreachable []uint32) any {
 	rows := p.trim()

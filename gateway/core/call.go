@@ -1,0 +1,103 @@
+package core
+
+import (
+	"time"
+
+	"github.com/mortise-lock/mortise/gateway/core/internal/route"
+	"github.com/mortise-lock/mortise/gateway/core/internal/timer"
+	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+	"github.com/mortise-lock/mortise/proto/reason"
+	"google.golang.org/grpc/codes"
+)
+
+const (
+	// callTimeout bounds a unary call, not counting the wait that an acquire requests.
+	callTimeout = 5 * time.Second
+	// deadlineMargin is reserved for delivering the response before the caller's deadline.
+	deadlineMargin = 50 * time.Millisecond
+)
+
+// callTable holds the unary calls in progress and accounts for their resources.
+type callTable struct {
+	*env
+	byID        map[CallID]*call
+	closers     int // running session closers, which may outlive their calls
+	listingRows int // rows reserved by running listings
+}
+
+// call is a unary call in progress.
+type call struct {
+	*env
+	table   *callTable
+	id      CallID
+	caller  string
+	arrived Time
+	// deadline is the latest time for the response. softDeadline is up to a second earlier, which leaves time to cancel
+	// an acquire or to return a partial result.
+	softDeadline, deadline Time
+	done                   bool
+
+	// timer is set to deadline. A handler that accepts the call must assign timer.Fire or stop the timer.
+	timer timer.Timer
+	// onDisconnect, if set, runs when the caller disconnects, before the call fails with CANCELLED.
+	onDisconnect func()
+	// cleanup, if set, runs once when the call completes, and stops its remaining work.
+	cleanup func()
+}
+
+// CallLimit returns the part of a limit on concurrent calls that applies to a request. The last tenth is reserved for
+// calls that renew or free locks, so that waiting acquires cannot starve them.
+func CallLimit(request any, limit int) int {
+	switch request.(type) {
+	case *lockv1.KeepAliveRequest, *lockv1.ReleaseRequest, *lockv1.CancelRequest, *lockv1.CloseSessionRequest,
+		*lockv1.ForceReleaseRequest, *lockv1.RevokeSessionRequest:
+		return limit
+	}
+	return max(limit*9/10, 1)
+}
+
+func (t *callTable) add(in *Input) *call {
+	now := t.now()
+	cl := &call{env: t.env, table: t, id: in.Call, caller: in.Caller, arrived: now, deadline: now + callTimeout}
+	if a, ok := in.Request.(*lockv1.AcquireRequest); ok && a.GetWaitMs() <= MaxWaitMS {
+		cl.deadline += fromMillis(a.GetWaitMs())
+	}
+	if in.Deadline > 0 {
+		cl.deadline = min(cl.deadline, max(in.Deadline-deadlineMargin, now))
+	}
+	cl.softDeadline = cl.deadline - min(time.Second, (cl.deadline-now)/4)
+	t.byID[cl.id] = cl
+	t.timers.Set(&cl.timer, cl.deadline)
+	return cl
+}
+
+// respond completes the call with f, or with resp if f is nil. It does nothing if the call is nil or complete (G2).
+func (cl *call) respond(resp any, f *lockv1.Failure) {
+	if cl == nil || cl.done {
+		return
+	}
+	if f != nil {
+		resp = nil
+	}
+	cl.out.Answers = append(cl.out.Answers, Answer{Call: cl.id, Response: resp, Failure: f})
+	cl.done = true
+	delete(cl.table.byID, cl.id)
+	cl.timers.Stop(&cl.timer)
+	if cl.cleanup != nil {
+		cl.cleanup()
+	}
+}
+
+func (cl *call) fail(f *lockv1.Failure) { cl.respond(nil, f) }
+
+func (cl *call) disconnect() {
+	if cl.onDisconnect != nil {
+		cl.onDisconnect()
+	}
+	cl.fail(fail(codes.Canceled, reason.Cancelled, "", "", "the caller disconnected"))
+}
+
+// await ties an RPC to the call: it is stopped when the call completes, and supplies the failure if the call times out.
+func (cl *call) await(rpc *route.RPC) {
+	cl.cleanup, cl.timer.Fire = rpc.Stop, func() { cl.fail(rpc.TimeoutFailure()) }
+}

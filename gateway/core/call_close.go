@@ -1,0 +1,259 @@
+package core
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/mortise-lock/mortise/gateway/core/internal/route"
+	"github.com/mortise-lock/mortise/gateway/core/internal/timer"
+	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
+	"github.com/mortise-lock/mortise/proto/reason"
+	"github.com/mortise-lock/mortise/shard"
+	"google.golang.org/grpc/codes"
+)
+
+// homeTimeout is how long CloseSession waits for the home's links before it searches all shards.
+const homeTimeout = time.Second
+
+func closeSession(cl *call, unary *unaryTable, r *lockv1.CloseSessionRequest) *lockv1.Failure {
+	id, f := cl.verify(r.SessionId)
+	if f != nil {
+		return f
+	}
+	return (&closer{env: cl.env, cl: cl, id: id, unary: unary}).start()
+}
+
+func revokeSession(cl *call, r *lockv1.RevokeSessionRequest) *lockv1.Failure {
+	session, f := checkSessionHex(r.Id)
+	if f != nil {
+		return f
+	}
+	if f := checkText("reason", r.Reason, MaxReasonBytes); f != nil {
+		return f
+	}
+	if !cl.routes.HasMap() {
+		return route.NoMap()
+	}
+	// The TTL and client name are used only for registrations that are closed at once.
+	id := Identity{Session: session, TTL: DefaultTTL, Client: cl.caller}
+	return (&closer{env: cl.env, cl: cl, id: id, revoke: r}).start()
+}
+
+// closer ends a session's registrations, each as soon as it is found. It runs until the call's deadline even if the
+// caller disconnects, so closers are counted separately from calls.
+type closer struct {
+	*env
+	cl     *call
+	id     Identity
+	revoke *lockv1.RevokeSessionRequest // nil for CloseSession
+	unary  *unaryTable                  // nil for RevokeSession
+
+	search    *route.Locate // nil once the home is known or all shards have responded
+	steps     []*closeStep
+	timeout   timer.Timer
+	fallback  timer.Timer // starts the search if the home does not respond
+	responded bool
+	total     lockv1.RevokeSessionResponse
+}
+
+// closeStep ends the session in one shard: Register unless the number is known, Close, then Probe for further shards.
+// Registering first leaves a record of the end, which rejects a Register or an import that is still in flight.
+type closeStep struct {
+	shard shard.ID
+	// source is the shard that migrated holds here, or 0. Each source gets its own step, because its import may
+	// have created a registration after an earlier step.
+	source   shard.ID
+	optional bool // the response does not wait for it
+	rpc      *route.RPC
+	failure  *lockv1.Failure
+}
+
+func (x *closer) start() *lockv1.Failure {
+	if x.cl.table.closers >= x.cfg.Limits.Calls {
+		return LimitReached("calls", x.cfg.Limits.Calls)
+	}
+	x.cl.table.closers++
+	x.timers.Stop(&x.cl.timer)
+	x.timers.Set(&x.timeout, x.cl.softDeadline)
+	x.timeout.Fire = func() {
+		x.respond()
+		x.stop()
+	}
+	if home := x.id.Home; home != (Home{}) {
+		x.add(&closeStep{shard: home.Shard}, home.Registration)
+		x.fallback.Fire = x.startSearch
+		x.timers.After(&x.fallback, min(homeTimeout, (x.cl.softDeadline-x.now())/2))
+		return nil
+	}
+	x.startSearch()
+	return nil
+}
+
+func (x *closer) startSearch() {
+	x.search = x.routes.Locate(x.id.Session, func(l *nodev1.Located) {
+		x.add(&closeStep{shard: shard.ID(l.Shard)}, l.Registration)
+	}, func() {
+		x.search = nil
+		x.progress()
+	})
+}
+
+func (x *closer) add(s *closeStep, registration uint64) {
+	if slices.ContainsFunc(x.steps, func(t *closeStep) bool { return t.shard == s.shard && t.source == s.source }) {
+		return
+	}
+	x.steps = append(x.steps, s)
+	if registration != 0 {
+		x.close(s, registration)
+		return
+	}
+	q := registerRequest(x.id.Session, x.id.Client, x.id.TTL)
+	x.send(s, q, func(resp *nodev1.Response) {
+		if r := resp.GetRegister(); r != nil {
+			x.close(s, r.Registration)
+		} else {
+			x.probe(s)
+		}
+	})
+}
+
+func (x *closer) send(s *closeStep, q *nodev1.Request, next route.OwnerFunc) {
+	s.rpc = x.routes.Call(s.shard, q, func(resp *nodev1.Response) {
+		// A full shard rejects a Register only if the session has no registration there.
+		if f := resp.Failure; f == nil || isRegistrationGone(f) || reason.Of(f) == reason.LimitReached {
+			next(resp)
+		} else {
+			s.failure = f
+		}
+		x.progress()
+	})
+}
+
+func (x *closer) close(s *closeStep, registration uint64) {
+	op := &nodev1.CloseRegistration{Registration: registration, Reason: lockv1.LostReason_LOST_REASON_CLOSED}
+	if x.revoke != nil {
+		op.Reason, op.Actor, op.Comment = lockv1.LostReason_LOST_REASON_REVOKED, x.cl.caller, x.revoke.Reason
+	}
+	q := &nodev1.Request{Op: &nodev1.Request_Close{Close: op}}
+	x.send(s, q, func(resp *nodev1.Response) {
+		if r, t := resp.GetClose(), &x.total; r != nil {
+			t.Shards++
+			t.HoldsReleased += r.HoldsReleased
+			t.WaitsEnded += r.WaitsEnded
+			t.Released, t.Client = append(t.Released, r.Lost...), cmp.Or(t.Client, r.Client)
+		}
+		x.probe(s)
+	})
+}
+
+func (x *closer) probe(s *closeStep) {
+	q := probeRequest(&nodev1.Probe{SessionId: x.id.Session[:]})
+	x.send(s, q, func(resp *nodev1.Response) {
+		p := resp.GetProbe()
+		if p.GetRegistration() != 0 { // created by an import after the previous one expired
+			x.close(s, p.Registration)
+		}
+		if len(p.GetLinks()) > 0 || s.shard == x.id.Home.Shard {
+			x.stopSearch()
+		}
+		for _, l := range p.GetLinks() {
+			sh := x.routes.Shard(shard.ID(l.Shard))
+			quick := sh != nil && sh.Local && sh.Ready()
+			x.add(&closeStep{shard: shard.ID(l.Shard), optional: !l.Active && !quick}, 0)
+		}
+		for _, to := range slices.Concat(p.GetMovedTo(), p.GetFrozenTo()) {
+			x.add(&closeStep{shard: shard.ID(to), source: s.shard}, 0)
+		}
+	})
+}
+
+func (x *closer) progress() {
+	awaited := func(s *closeStep) bool { return s.rpc.Pending() && !s.optional }
+	if x.search != nil || slices.ContainsFunc(x.steps, awaited) {
+		return
+	}
+	x.respond()
+	if !slices.ContainsFunc(x.steps, func(s *closeStep) bool { return s.rpc.Pending() }) {
+		x.stop()
+	}
+}
+
+func (x *closer) stopSearch() {
+	x.timers.Stop(&x.fallback)
+	x.search.Stop()
+	x.search = nil
+}
+
+func (x *closer) stop() {
+	x.cl.table.closers--
+	x.timers.Stop(&x.timeout)
+	x.stopSearch()
+	for _, s := range x.steps {
+		s.rpc.Stop()
+	}
+}
+
+// unfinished returns the shards in which the session may still have holds, and the error for one of them.
+func (x *closer) unfinished() (shards []uint32, f *lockv1.Failure) {
+	for _, s := range x.steps {
+		if !s.optional && (s.rpc.Pending() || s.failure != nil) {
+			shards, f = append(shards, uint32(s.shard)), cmp.Or(f, s.failure)
+		}
+	}
+	if x.search != nil {
+		for _, s := range x.routes.Shards {
+			if x.search.Awaits(s.ID) {
+				shards = append(shards, uint32(s.ID))
+			}
+		}
+	}
+	if slices.Sort(shards); f == nil && len(shards) > 0 {
+		f = x.routes.Unreachable(shard.ID(shards[0]))
+	}
+	return slices.Compact(shards), f
+}
+
+func (x *closer) respond() {
+	if x.responded {
+		return
+	}
+	x.responded = true
+	t := &x.total
+	unfinished, f := x.unfinished()
+	switch {
+	case x.revoke == nil:
+		if s := x.unary.sessions[x.id.Session]; s != nil && s.ended == nil && f == nil {
+			s.ended = sessionEndedBy(lockv1.LostReason_LOST_REASON_CLOSED, "", "")
+		}
+		x.cl.respond(&lockv1.CloseSessionResponse{}, f)
+	case f != nil && t.Shards == 0:
+		x.cl.fail(f)
+	case len(x.steps) == 0:
+		x.cl.fail(fail(codes.NotFound, reason.SessionEnded, "id", "must be a live session",
+			"no shard has a live session with this id"))
+	default:
+		x.audit("revoke session", "session", x.revoke.Id, "client", t.Client, "by", x.cl.caller,
+			"reason", x.revoke.Reason, "holds_released", t.HoldsReleased, "waits_ended", t.WaitsEnded,
+			"shards", t.Shards, "lost", formatLost(t.Released), "unreachable_shards", unfinished)
+		// A copy, because optional steps may still add to the total while another goroutine encodes the response.
+		x.cl.respond(&lockv1.RevokeSessionResponse{HoldsReleased: t.HoldsReleased, Client: t.Client, Shards: t.Shards,
+			WaitsEnded: t.WaitsEnded, Released: slices.Clone(t.Released), UnreachableShards: unfinished}, nil)
+	}
+}
+
+// formatLost lists the first lost holds with their tokens, for the audit log.
+func formatLost(lost []*lockv1.LostHold) string {
+	const maxListed = 50
+	var parts []string
+	for _, l := range lost[:min(len(lost), maxListed)] {
+		parts = append(parts, fmt.Sprintf("%s (token %d)", l.Name, l.Token))
+	}
+	if more := len(lost) - maxListed; more > 0 {
+		parts[maxListed-1] += fmt.Sprintf(" and %d more", more)
+	}
+	return strings.Join(parts, ", ")
+}

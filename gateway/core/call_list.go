@@ -1,0 +1,219 @@
+package core
+
+import (
+	"slices"
+	"time"
+
+	"github.com/mortise-lock/mortise/gateway/core/internal/route"
+	"github.com/mortise-lock/mortise/gateway/core/internal/timer"
+	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
+	"github.com/mortise-lock/mortise/shard"
+)
+
+const (
+	// maxListingWindow bounds the rows that one listing has requested and not yet merged.
+	maxListingWindow = 1 << 17
+	// maxListingRows bounds the windows and pages of all listings together. A typical row takes 200 to 400 bytes.
+	maxListingRows = 1 << 19
+	// listingGrace is how long a listing waits for a shard without a reachable leader. It outlasts most elections.
+	listingGrace        = 2 * time.Second
+	listingPollInterval = 250 * time.Millisecond
+	// maxImmediateRounds is how many rounds a listing runs before it suspects that the map is stale.
+	maxImmediateRounds = 3
+)
+
+// page merges the responses of shards as they arrive, keeping a bounded number of rows.
+type page interface {
+	// needs reports whether the shard may have rows for the page.
+	needs(s *route.Shard) bool
+	// quota returns the number of rows to request from each of the given number of shards.
+	quota(shards int) int
+	request(q *nodev1.Request, quota int)
+	add(from shard.ID, resp *nodev1.Response)
+	// endRound is called when every queried shard has responded. It gets all shards of the map.
+	endRound(shards []*route.Shard) roundResult
+	response(unreachable []uint32) any
+}
+
+type roundResult int
+
+const (
+	pageComplete roundResult = iota
+	pageShort                // correct so far; another round continues it
+	pageHasGap               // a migration hid some names; the round must be repeated
+)
+
+// listing runs a List or ListSessions call in rounds, each of which queries every relevant shard once.
+type listing struct {
+	*env
+	call  *call
+	page  page
+	timer timer.Timer
+	// window is the number of rows that may be in flight; reserved adds the page's own rows.
+	window, reserved int
+	gaps             int
+	responded        bool
+
+	// State of the current round.
+	parts    []*listingPart
+	pending  map[*route.Shard]*listingPart // queued or in flight
+	queued   []*listingPart
+	inFlight map[uint64]int // by leader node
+	perNode  int            // limit of inFlight
+}
+
+// listingPart is a listing's request to one shard.
+type listingPart struct {
+	route.Request
+	listing *listing
+	to      *route.Shard
+	leader  uint64 // key in listing.inFlight
+}
+
+func startListing(cl *call, p page, size int) *lockv1.Failure {
+	if len(cl.routes.Shards) == 0 {
+		return route.NoMap()
+	}
+	l := &listing{env: cl.env, call: cl, page: p, pending: map[*route.Shard]*listingPart{}, inFlight: map[uint64]int{}}
+	shards := len(l.shards())
+	l.window = min(shards*p.quota(shards), maxListingWindow)
+	l.reserved = l.window + 2*size
+	if cl.table.listingRows+l.reserved > maxListingRows {
+		return LimitReached("listing_rows", maxListingRows)
+	}
+	cl.table.listingRows += l.reserved
+	cl.cleanup, cl.timer.Fire = l.cleanup, func() { cl.fail(l.timeoutFailure()) }
+	l.timer.Fire = func() {
+		next := l.now() + listingPollInterval
+		if l.now() < cl.softDeadline {
+			next = min(next, cl.softDeadline)
+		}
+		l.timers.Set(&l.timer, next)
+		l.send()
+		l.finishPartial()
+	}
+	l.timers.Set(&l.timer, min(l.now()+listingPollInterval, cl.softDeadline))
+	l.Reroute()
+	return nil
+}
+
+// cleanup stops the listing and frees its reservation.
+func (l *listing) cleanup() {
+	l.timers.Stop(&l.timer)
+	l.call.table.listingRows -= l.reserved
+	l.page = nil
+	for _, p := range l.parts {
+		p.Stop()
+	}
+}
+
+// timeoutFailure blames a shard that is migrating names, or else the first shard that has not responded.
+func (l *listing) timeoutFailure() *lockv1.Failure {
+	i := slices.IndexFunc(l.parts, func(p *listingPart) bool { return p.Shard != nil && p.Frozen })
+	if i < 0 {
+		i = slices.IndexFunc(l.parts, func(p *listingPart) bool { return p.Shard != nil })
+	}
+	if i < 0 {
+		return route.NoMap()
+	}
+	return l.parts[i].to.TimeoutFailure(&l.parts[i].Request)
+}
+
+func (l *listing) shards() []*route.Shard {
+	skip := func(s *route.Shard) bool { return s.Skippable() || !l.page.needs(s) }
+	if shards := slices.DeleteFunc(slices.Clone(l.routes.Shards), skip); len(shards) > 0 {
+		return shards
+	}
+	return l.routes.Shards // the map shows no owner, so it is stale
+}
+
+// Reroute starts a round with the current map.
+func (l *listing) Reroute() {
+	if l.call.done {
+		return
+	}
+	shards := l.shards()
+	quota := l.page.quota(len(shards))
+	l.perNode = len(shards)
+	if quota*len(shards) > l.window {
+		// Each node gets its own share, of at least one request, so that an unresponsive node cannot starve the rest.
+		l.perNode = max(l.window/quota/max(len(l.routes.Nodes), 1), 1)
+	}
+	l.parts = nil
+	for _, s := range shards {
+		p := &listingPart{listing: l, to: s}
+		p.Owner = p
+		l.page.request(&p.Msg, quota)
+		l.pending[s], l.queued = p, append(l.queued, p)
+		l.parts = append(l.parts, p)
+	}
+	l.send()
+}
+
+// send starts the queued requests that fit the window.
+func (l *listing) send() {
+	// Reading a migration's source before its destination may show a name twice but never misses it. The order only
+	// saves rounds, since endRound detects gaps, so a destination does not wait long for an unresponsive source.
+	ordered := l.now() < (l.call.arrived+l.call.softDeadline)/2
+	l.queued = slices.DeleteFunc(l.queued, func(p *listingPart) bool {
+		if ordered && l.pending[p.to.MigrationSource] != nil || l.inFlight[p.to.LeaderID] >= l.perNode {
+			return false
+		}
+		p.leader = p.to.LeaderID
+		l.inFlight[p.leader]++
+		p.to.Start(&p.Request)
+		return true
+	})
+}
+
+func (p *listingPart) OnResponse(resp *nodev1.Response) {
+	l := p.listing
+	if resp.Failure != nil {
+		l.call.fail(resp.Failure)
+	}
+	if l.call.done {
+		return
+	}
+	l.page.add(p.to.ID, resp)
+	l.responded = true
+	l.inFlight[p.leader]--
+	if delete(l.pending, p.to); len(l.pending) > 0 {
+		l.send()
+		return
+	}
+	switch result := l.page.endRound(l.routes.Shards); {
+	case result == pageHasGap:
+		if l.gaps++; l.gaps < maxImmediateRounds {
+			l.Reroute()
+		} else {
+			l.out.WantMap = true
+			l.routes.AwaitMap(l)
+		}
+	case result == pageShort && l.now()-l.call.arrived < (l.call.softDeadline-l.call.arrived)/4: // time for another round
+		l.Reroute()
+	default:
+		l.call.respond(l.page.response(nil), nil)
+	}
+}
+
+// finishPartial responds without the pending shards once none of them is worth waiting for.
+func (l *listing) finishPartial() {
+	if !l.responded || len(l.pending) == 0 || l.now() < min(l.call.arrived+listingGrace, l.call.softDeadline) {
+		return
+	}
+	var unreachable []uint32
+	allFrozen := true
+	for s, p := range l.pending {
+		if s.Leader() != nil && l.now() < l.call.softDeadline {
+			return
+		}
+		allFrozen = allFrozen && p.Frozen
+		unreachable = append(unreachable, uint32(s.ID))
+	}
+	if allFrozen {
+		return // the shards are reachable; the call times out with the retryable reason FROZEN
+	}
+	slices.Sort(unreachable)
+	l.call.respond(l.page.response(unreachable), nil)
+}

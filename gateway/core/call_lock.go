@@ -1,0 +1,95 @@
+package core
+
+import (
+	"cmp"
+	"fmt"
+	"strings"
+
+	"github.com/mortise-lock/mortise/gateway/core/internal/route"
+	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
+)
+
+// This file handles the calls that concern one lock and no session.
+
+// forward sends msg to the shard that owns the lock, and passes the final response to done.
+func (cl *call) forward(name string, msg *nodev1.Request, done func(*route.RPC, *nodev1.Response)) {
+	var rpc *route.RPC
+	rpc = cl.routes.CallByName(name, msg, func(resp *nodev1.Response) { done(rpc, resp) })
+	cl.await(rpc)
+}
+
+func describeLock(cl *call, r *lockv1.DescribeRequest) *lockv1.Failure {
+	if f := checkName(r.Name); f != nil {
+		return f
+	}
+	msg := &nodev1.Request{Op: &nodev1.Request_Describe{Describe: &nodev1.Describe{Name: r.Name}}}
+	cl.forward(r.Name, msg, func(rpc *route.RPC, resp *nodev1.Response) {
+		d := resp.GetDescribe()
+		if d != nil {
+			d.Name, d.Shard = r.Name, uint32(rpc.Target)
+		}
+		cl.respond(d, resp.Failure)
+	})
+	return nil
+}
+
+func checkLockToken(cl *call, r *lockv1.CheckTokenRequest) *lockv1.Failure {
+	if f := cmp.Or(checkName(r.Name), checkToken(r.Token)); f != nil {
+		return f
+	}
+	msg := &nodev1.Request{Op: &nodev1.Request_CheckToken{CheckToken: &nodev1.CheckToken{Name: r.Name, Token: r.Token}}}
+	cl.forward(r.Name, msg, func(_ *route.RPC, resp *nodev1.Response) { cl.respond(resp.GetCheckToken(), resp.Failure) })
+	return nil
+}
+
+func releaseByToken(cl *call, r *lockv1.ReleaseRequest) *lockv1.Failure {
+	if f := cmp.Or(checkName(r.Name), checkToken(r.Token)); f != nil {
+		return f
+	}
+	if r.RequestId != "" {
+		return invalid("session_id", "must be set when request_id is")
+	}
+	msg := &nodev1.Request{Op: &nodev1.Request_Release{Release: &nodev1.Release{Name: r.Name, Token: r.Token}}}
+	cl.forward(r.Name, msg, func(rpc *route.RPC, resp *nodev1.Response) {
+		f := resp.Failure
+		if alreadyReleased(&rpc.Request, f) {
+			f = nil
+		}
+		cl.respond(&lockv1.ReleaseResponse{}, f)
+	})
+	return nil
+}
+
+func forceRelease(cl *call, r *lockv1.ForceReleaseRequest) *lockv1.Failure {
+	f := checkName(r.Name)
+	if f == nil && r.Token != nil {
+		f = checkToken(*r.Token)
+	}
+	if f = cmp.Or(f, checkText("reason", r.Reason, MaxReasonBytes)); f != nil {
+		return f
+	}
+	msg := &nodev1.Request{Op: &nodev1.Request_ForceRelease{ForceRelease: &nodev1.ForceRelease{
+		Name: r.Name, Token: r.GetToken(), Actor: cl.caller, Reason: r.Reason}}}
+	cl.forward(r.Name, msg, func(rpc *route.RPC, resp *nodev1.Response) {
+		result, f := resp.GetForceRelease(), resp.Failure
+		if alreadyReleased(&rpc.Request, f) {
+			result, f = &lockv1.ForceReleaseResponse{}, nil
+		}
+		if f == nil {
+			cl.audit("force release", "name", r.Name, "token", r.GetToken(), "by", cl.caller, "reason", r.Reason,
+				"released", result.GetHoldsReleased(), "holders", formatHolders(result.GetReleased()), "shard", uint32(rpc.Target))
+		}
+		cl.respond(result, f)
+	})
+	return nil
+}
+
+// formatHolders lists client names with their tokens, for the audit log.
+func formatHolders(holders []*lockv1.Holder) string {
+	var parts []string
+	for _, h := range holders {
+		parts = append(parts, fmt.Sprintf("%s (token %d)", h.Client, h.Token))
+	}
+	return strings.Join(parts, ", ")
+}

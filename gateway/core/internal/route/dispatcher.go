@@ -1,0 +1,153 @@
+package route
+
+import (
+	"cmp"
+	"slices"
+	"time"
+
+	"github.com/mortise-lock/mortise/gateway/core/internal/timer"
+	"github.com/mortise-lock/mortise/placement"
+	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
+	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
+	"github.com/mortise-lock/mortise/shard"
+)
+
+// Time is the monotonic time since the gateway started.
+type Time = time.Duration
+
+// Router maps lock names to shards according to one placement map.
+type Router interface {
+	Route(name string) (shard.ID, bool)
+}
+
+// Output collects the effects that concern nodes and the placement map.
+type Output struct {
+	// Nodes has at most one frame per node.
+	Nodes []NodeSend
+	// DropNodes lists unresponsive nodes, whose streams must be closed and reopened.
+	DropNodes []uint64
+	// WantMap requests a newer placement map. MapAt is a node that has one, or 0 if none is known.
+	WantMap bool
+	MapAt   uint64
+}
+
+// NodeSend is one frame to a node. Its messages share memory with later retries and must not be modified.
+type NodeSend struct {
+	Node     uint64
+	Echo     uint64 // the latest node_time_ms received from the node
+	Requests []*nodev1.Request
+	Renew    []*nodev1.Renew
+}
+
+// Dispatcher tracks the nodes and shards of a cluster and the requests outstanding to them. Callers must not modify its
+// exported fields, except for Out.
+type Dispatcher struct {
+	// Out receives the effects of the current step.
+	Out *Output
+	// ClusterID is taken from the placement map.
+	ClusterID string
+	// Shards lists the map's lock shards, and Nodes every node that was ever connected. Both are sorted by ID.
+	Shards []*Shard
+	Nodes  []*Node
+	// Version increases whenever the map, a cached leader or a node's connection state may have changed.
+	Version uint64
+	// Unrouted lists the work that waits for a newer map; see AwaitMap.
+	Unrouted []Rerouter
+
+	timers *timer.Queue
+	random func() uint64
+	region string
+
+	router     Router // nil until the first map
+	generation uint64
+	shards     map[shard.ID]*Shard
+	nodes      map[uint64]*Node
+
+	inFlight map[uint64]*Request // by attempt ID
+	waiting  int                 // requests in inFlight that are queued for a lock
+	lastID   uint64
+	lastSeq  uint64
+
+	rerouteTimer timer.Timer
+	locates      []*Locate
+}
+
+// New returns a Dispatcher without a map or nodes for a gateway in the given region. random supplies backoff jitter.
+func New(timers *timer.Queue, random func() uint64, region string) *Dispatcher {
+	d := &Dispatcher{timers: timers, random: random, region: region,
+		shards: map[shard.ID]*Shard{}, nodes: map[uint64]*Node{}, inFlight: map[uint64]*Request{}}
+	d.rerouteTimer.Fire = d.reroute
+	return d
+}
+
+// HasMap reports whether a placement map has been installed.
+func (d *Dispatcher) HasMap() bool { return d.router != nil }
+
+// Shard returns the shard with the given ID, or nil if it is not in the map.
+func (d *Dispatcher) Shard(id shard.ID) *Shard { return d.shards[id] }
+
+// Stats returns the numbers of requests in flight, outstanding requests, running Locates and connected nodes.
+func (d *Dispatcher) Stats() (inFlight, outstanding, locates, nodes int) {
+	for _, n := range d.Nodes {
+		if n.up {
+			nodes++
+		}
+	}
+	for _, s := range d.Shards {
+		outstanding += s.requests.len
+	}
+	return len(d.inFlight), outstanding, len(d.locates), nodes
+}
+
+// UpdateMap installs a placement map and its router, unless the current map is at least as new.
+func (d *Dispatcher) UpdateMap(m *placementv1.Map, router Router) {
+	d.Version++
+	if m == nil || router == nil || d.HasMap() && m.Generation <= d.generation {
+		return
+	}
+	d.router, d.generation, d.ClusterID = router, m.Generation, m.ClusterId
+	d.updateShards(m.Shards)
+	for _, migration := range m.Migrations {
+		if to := d.shards[shard.ID(migration.ToShard)]; to != nil {
+			to.MigrationSource = d.shards[shard.ID(migration.FromShard)]
+		}
+	}
+	for _, desc := range m.Shards {
+		if s := d.shards[shard.ID(desc.Id)]; s != nil && desc.Assignment != nil {
+			s.notifyAssignment()
+		}
+	}
+	d.reroute()
+	d.WakeLocates()
+}
+
+func (d *Dispatcher) updateShards(descs []*placementv1.Shard) {
+	d.Shards = d.Shards[:0]
+	for _, desc := range descs {
+		if desc.Id == 0 {
+			continue // the meta shard owns no names and no sessions
+		}
+		s := d.shards[shard.ID(desc.Id)]
+		if s == nil {
+			s = newShard(d, shard.ID(desc.Id))
+			for _, l := range d.locates {
+				l.addShard(s.ID)
+			}
+		}
+		s.Owns, s.MigrationSource, s.Local = placement.Selectors(desc), nil, desc.Region == d.region
+		s.bootstrapping = placement.Founds(desc, placement.ReplicaByID(desc, desc.BootstrapReplica))
+		s.Voters = s.Voters[:0]
+		for _, replica := range desc.Replicas {
+			if !replica.Learner {
+				s.Voters = append(s.Voters, replica.Node)
+			}
+		}
+		d.Shards = append(d.Shards, s)
+	}
+	slices.SortFunc(d.Shards, func(a, b *Shard) int { return cmp.Compare(a.ID, b.ID) })
+	anyLocal := slices.ContainsFunc(d.Shards, func(s *Shard) bool { return s.Local })
+	clear(d.shards) // the map may drop a shard that never owned a name
+	for _, s := range d.Shards {
+		d.shards[s.ID], s.Local = s, s.Local || !anyLocal
+	}
+}

@@ -1,0 +1,220 @@
+package route
+
+import (
+	"cmp"
+	"slices"
+	"time"
+
+	"github.com/mortise-lock/mortise/gateway/core/internal/timer"
+	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
+	"github.com/mortise-lock/mortise/shard"
+)
+
+const (
+	// IdleTimeout is how long a node or client stream may go without an incoming frame before it is dropped.
+	IdleTimeout = 30 * time.Second
+	// PingInterval is the period of the empty frames that keep node and client streams from timing out.
+	PingInterval = 5 * time.Second
+	// responseTimeout replaces IdleTimeout for a node from which a response is overdue.
+	responseTimeout     = 5 * time.Second
+	healthCheckInterval = time.Second
+	// maxRTT caps measured RTTs at that of a path around the world. A higher value indicates an overloaded node, which
+	// must not get longer timeouts.
+	maxRTT = 400 * time.Millisecond
+)
+
+// Node is the state of the gateway's Exchange stream to one node. Its exported fields are read-only.
+type Node struct {
+	ID uint64
+	// ConnectedAt is when the current stream was opened.
+	ConnectedAt Time
+
+	d            *Dispatcher
+	up           bool
+	echo         uint64 // largest node_time_ms received on this stream
+	lastReceived Time
+	lastPing     Time
+	rtt          Time // smoothed; 0 if unknown
+	minRTT       Time // the smallest rtt on this stream, which excludes queueing
+	frameIndex   int  // in Output.Nodes; stale after the Output is reset
+	healthTimer  timer.Timer
+	congestion   congestion
+}
+
+// connectedNode returns the node if its stream is open, or nil.
+func (d *Dispatcher) connectedNode(id uint64) *Node {
+	if n := d.nodes[id]; n != nil && n.up {
+		return n
+	}
+	return nil
+}
+
+// NodeUp records a new stream to a node, and sends it the parked requests of the shards that it leads.
+func (d *Dispatcher) NodeUp(id uint64) {
+	d.NodeDown(id) // requests on a previous stream get no response
+	n, now := d.nodes[id], d.timers.Now
+	if n == nil {
+		n = &Node{ID: id, d: d}
+		n.healthTimer.Fire = n.checkHealth
+		i, _ := slices.BinarySearchFunc(d.Nodes, id, func(n *Node, id uint64) int { return cmp.Compare(n.ID, id) })
+		d.nodes[id], d.Nodes = n, slices.Insert(d.Nodes, i, n)
+	}
+	n.up, n.ConnectedAt, n.echo, n.lastReceived, n.lastPing = true, now, 0, now, now
+	d.timers.After(&n.healthTimer, healthCheckInterval)
+	n.Frame() // the node responds to the first frame with its leader hints
+	for _, s := range d.Shards {
+		if s.LeaderID == id {
+			d.timers.Stop(&s.backoffTimer)
+			s.dispatch()
+		}
+	}
+	d.WakeLocates()
+}
+
+// NodeDown records the loss of a node's stream. Requests in flight on it become ambiguous and are retried.
+func (d *Dispatcher) NodeDown(id uint64) {
+	d.Version++
+	n := d.connectedNode(id)
+	if n == nil {
+		return
+	}
+	n.up, n.minRTT = false, 0
+	d.timers.Stop(&n.healthTimer)
+	for _, s := range d.Shards {
+		if s.LeaderID == id {
+			s.LeaderID = 0
+		}
+		for r := s.requests.first; r != nil; r = r.next {
+			if r.node == n {
+				r.park()
+				r.Ambiguous = true
+				s.backOff(0)
+			}
+		}
+	}
+	for _, l := range d.locates {
+		l.abandonQuery(n)
+	}
+}
+
+// BeginFrame applies the timestamp and leader hints of a node's frame. rtt is the smoothed RTT, or 0 if unknown. It
+// returns nil if the node is disconnected, in which case the rest of the frame must be ignored.
+func (d *Dispatcher) BeginFrame(id uint64, f *nodev1.ExchangeResponse, rtt time.Duration) *Node {
+	n := d.connectedNode(id)
+	if n == nil {
+		return nil
+	}
+	n.rtt = min(cmp.Or(rtt, n.rtt), maxRTT)
+	n.minRTT = min(cmp.Or(n.minRTT, n.rtt), n.rtt)
+	n.lastReceived, n.echo = d.timers.Now, max(n.echo, f.NodeTimeMs)
+	for _, h := range f.Leaders {
+		if s := d.shards[shard.ID(h.Shard)]; s != nil && h.Node == 0 && h.Term == s.Term && s.LeaderID == id {
+			s.setLeader(0) // the leader itself reports that it stepped down; it cannot lead again in this term
+		}
+		d.ApplyHint(h)
+	}
+	return n
+}
+
+// Frame returns the node's frame in the current Output, adding one if necessary. The pointer is valid until another
+// node's frame is added.
+func (n *Node) Frame() *NodeSend {
+	out := n.d.Out
+	if n.frameIndex >= len(out.Nodes) || out.Nodes[n.frameIndex].Node != n.ID {
+		n.frameIndex = len(out.Nodes)
+		out.Nodes = append(out.Nodes, NodeSend{Node: n.ID, Echo: n.echo})
+	}
+	return &out.Nodes[n.frameIndex]
+}
+
+// Timeout returns d plus four RTTs to the node, which allows for a retransmission and for head-of-line blocking.
+func (n *Node) Timeout(d time.Duration) time.Duration { return d + 4*n.rtt }
+
+// checkHealth drops the stream of an unresponsive node, and otherwise pings the node periodically.
+func (n *Node) checkHealth() {
+	d, now := n.d, n.d.timers.Now
+	if idle := now - n.lastReceived; idle > IdleTimeout || idle > n.Timeout(responseTimeout) && n.responseOverdue() {
+		d.Out.DropNodes = append(d.Out.DropNodes, n.ID)
+		d.NodeDown(n.ID)
+		return
+	}
+	if now-n.lastPing >= PingInterval {
+		n.Frame()
+		n.lastPing = now
+	}
+	d.timers.After(&n.healthTimer, healthCheckInterval)
+}
+
+// responseOverdue reports whether a request to the node has timed out. Acquires that are queued for a lock never do.
+func (n *Node) responseOverdue() bool {
+	for _, r := range n.d.inFlight {
+		if r.node == n && n.d.timers.Now-r.sentAt > n.Timeout(responseTimeout) && !r.Waiting {
+			return true
+		}
+	}
+	return false
+}
+
+// send starts a new attempt of r. If a retry could apply r twice, it fails r with OUTCOME_UNKNOWN instead.
+func (n *Node) send(r *Request) {
+	d, s := n.d, r.Shard
+	r.park()
+	if r.Ambiguous && !r.idempotent() {
+		r.Stop()
+		r.Owner.OnResponse(&nodev1.Response{Failure: s.outcomeUnknown()})
+		return
+	}
+	d.lastID++
+	r.id, r.node, r.sentAt, r.Waiting, r.delayed = d.lastID, n, d.timers.Now, false, false
+	d.inFlight[r.id] = r
+	msg := &nodev1.Request{Id: r.id, MapGeneration: d.generation, Op: r.Msg.Op}
+	if s != nil {
+		msg.Shard, r.term = uint32(s.ID), s.Term
+		msg.Shedding, s.shedding = s.shedding, false
+	}
+	f := n.Frame()
+	f.Requests = append(f.Requests, msg)
+}
+
+// HandleResponse retries the request that resp belongs to, or passes resp to the request's owner.
+func (n *Node) HandleResponse(resp *nodev1.Response) {
+	d, r := n.d, n.d.inFlight[resp.Id]
+	if r == nil || r.node != n { // the request was resent or stopped
+		d.ApplyHint(resp.Leader)
+		return
+	}
+	s, f := r.Shard, resp.Failure
+	if s == nil { // Locate queries address a node, and retry by themselves
+		r.Stop()
+		r.Owner.OnResponse(resp)
+		return
+	}
+	command, isCommand := r.Owner.(Command)
+	if (isCommand || r.Msg.GetRegister() != nil) && !r.Waiting {
+		n.observe(r, resp, d.timers.Now)
+	}
+	switch {
+	case f != nil && r.shouldRetry(f):
+		s.retry(n, r, resp)
+		return
+	case isCommand && r.Ambiguous && IsNotAdmitted(f) && command.OnRetryNotAdmitted(f):
+		return
+	case f == nil && s.LeaderID == 0: // only a leader responds with success
+		s.setLeader(n.ID)
+		d.timers.Stop(&s.backoffTimer)
+		defer s.dispatch()
+	}
+	s.backoff, s.hops, r.Frozen = 0, 0, false
+	if resp.GetAcquire().GetWaiting() != nil {
+		if !r.Waiting {
+			d.waiting++
+		}
+		r.Waiting = true
+	} else if !resp.GetInventory().GetMore() {
+		r.Stop()
+	}
+	r.Owner.OnResponse(resp)
+	if r.Waiting && r.Shard == s && r.term != s.Term {
+		s.dispatch() // the acquire was sent in an earlier term, so the current leader would not report its grant
+	}
+}

@@ -1,0 +1,94 @@
+package route
+
+import (
+	"fmt"
+	"time"
+
+	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
+	"github.com/mortise-lock/mortise/proto/reason"
+	"google.golang.org/grpc/codes"
+)
+
+const (
+	// TargetLatency is the command latency, beyond network time, above which a response counts as slow.
+	TargetLatency = 200 * time.Millisecond
+	// MinInFlight is the number of requests in flight below which a gateway rejects
+	// no acquire: latency at low concurrency is not caused by its queueing.
+	MinInFlight = 256
+)
+
+// congestion detects a standing queue on the path to one node. As in CoDel
+// (RFC 8289), latency must stay above the target for a whole interval, so a burst
+// or a single slow sync is not overload. Neither is a leader that stops responding.
+type congestion struct {
+	// first and last delimit the current run of slow responses.
+	first, last Time
+	latency     Time // of the last response, if it was slow
+}
+
+func (q *congestion) slow(latency, now Time) {
+	if now-q.last > q.latency+latency || q.latency == 0 {
+		q.first = now
+	}
+	q.last, q.latency = now, latency
+}
+
+func (q *congestion) standing(now Time) bool {
+	return q.last-q.first >= TargetLatency && now-q.last <= q.latency
+}
+
+// observe feeds the latency of a command's first response to the congestion detector.
+func (n *Node) observe(r *Request, resp *nodev1.Response, now Time) {
+	latency := now - r.sentAt
+	if latency > TargetLatency+2*n.minRTT || reason.Of(resp.Failure) == reason.Overloaded {
+		n.congestion.slow(max(latency, TargetLatency), now)
+	} else if r.Msg.GetAcquire() != nil && resp.Failure == nil { // other commands may overtake the queue
+		n.congestion = congestion{}
+	}
+}
+
+// ObserveLatency feeds the latency of a message that is not a Request to the congestion detector. It counts as slow if
+// it exceeds the network time by more than target.
+func (n *Node) ObserveLatency(latency, target time.Duration) {
+	if latency > target+2*n.minRTT {
+		n.congestion.slow(latency, n.d.timers.Now)
+	}
+}
+
+// QueueDelay returns the latest latency if there is a standing queue on the path to the node, or 0.
+func (n *Node) QueueDelay() time.Duration {
+	if n.congestion.standing(n.d.timers.Now) {
+		return n.congestion.latency
+	}
+	return 0
+}
+
+// Congested reports whether there is a standing queue on the path to the shard's leader.
+func (s *Shard) Congested() bool {
+	n := s.d.nodes[s.LeaderID]
+	return n != nil && n.congestion.standing(s.d.timers.Now)
+}
+
+// Busy reports whether this gateway has enough requests in flight to cause queueing.
+func (d *Dispatcher) Busy() bool { return len(d.inFlight)-d.waiting >= MinInFlight }
+
+// Shed returns the rejection of a new acquire if the leader of the name's shard is overloaded, or nil. heartbeats is the
+// number of unacknowledged heartbeats, which cause queueing as requests do.
+func (d *Dispatcher) Shed(name string, heartbeats int) *lockv1.Failure {
+	if !d.Busy() && heartbeats < MinInFlight || !d.HasMap() {
+		return nil
+	}
+	id, _ := d.router.Route(name)
+	s := d.shards[id]
+	if s == nil || !s.Congested() {
+		return nil
+	}
+	s.shedding = true
+	retryAfter := uint64(min(d.nodes[s.LeaderID].congestion.latency, time.Second).Milliseconds())
+	return &lockv1.Failure{
+		Code:    int32(codes.ResourceExhausted),
+		Message: fmt.Sprintf("shard %d is overloaded; retry later", id),
+		Detail:  &lockv1.ErrorDetail{Reason: reason.Overloaded, Shard: uint32(id), RetryAfterMs: retryAfter},
+	}
+}

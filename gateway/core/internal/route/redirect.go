@@ -1,0 +1,180 @@
+package route
+
+import (
+	"cmp"
+	"slices"
+	"time"
+
+	"github.com/mortise-lock/mortise/gateway/core/internal/timer"
+	"github.com/mortise-lock/mortise/shard"
+)
+
+const (
+	// frozenRetryInterval is the delay before a request that was rejected with FROZEN is retried.
+	frozenRetryInterval = 10 * time.Millisecond
+	// MaxRedirects is the number of consecutive MOVED responses after which a request backs off and uses the map again.
+	MaxRedirects = 8
+)
+
+// Redirect records the MOVED responses that a request has followed.
+type Redirect struct {
+	To    shard.ID // overrides the map unless 0
+	Count int
+}
+
+// Rerouter is work whose shard may change or may not be known yet.
+type Rerouter interface {
+	// Reroute looks up the shard again and restarts the work. It is called after a redirect and after AwaitMap.
+	Reroute()
+}
+
+// Resolve returns the shard for r.Name: the target of the last redirect, or else the owner according to the map. If
+// that shard is unknown, it returns nil and passes r.Owner, which must be a Rerouter, to AwaitMap.
+func (d *Dispatcher) Resolve(r *Request) *Shard {
+	r.byName = true
+	id := r.Redirect.To
+	if id != 0 {
+		d.Out.WantMap = d.Out.WantMap || d.shards[id] == nil
+	} else if d.HasMap() {
+		id, _ = d.router.Route(r.Name)
+	}
+	s := d.shards[id]
+	if s == nil {
+		d.AwaitMap(r.Owner.(Rerouter))
+	}
+	return s
+}
+
+// AwaitMap calls w.Reroute when the next map arrives, or after MaxBackoff at the latest.
+func (d *Dispatcher) AwaitMap(w Rerouter) {
+	d.Unrouted = append(d.Unrouted, w)
+	d.timers.Within(&d.rerouteTimer, MaxBackoff)
+}
+
+// DropUnrouted cancels AwaitMap for all work that matches.
+func (d *Dispatcher) DropUnrouted(match func(Rerouter) bool) {
+	d.Unrouted = slices.DeleteFunc(d.Unrouted, match)
+}
+
+func (d *Dispatcher) reroute() {
+	d.timers.Stop(&d.rerouteTimer)
+	unrouted := d.Unrouted
+	d.Unrouted = nil
+	for _, w := range unrouted {
+		w.Reroute()
+	}
+}
+
+// rerouteLater requests a newer map for a request whose shard neither owns the name nor gave a usable redirect.
+func (d *Dispatcher) rerouteLater(r *Request) {
+	r.Redirect, d.Out.WantMap = Redirect{}, true
+	r.Stop()
+	if w, ok := r.Owner.(Rerouter); ok {
+		d.AwaitMap(w)
+	}
+}
+
+// onMoved redirects r to the shard to which its name has migrated.
+func (s *Shard) onMoved(r *Request, to shard.ID) {
+	r.Ambiguous = r.Ambiguous || r.Waiting // a queued acquire has migrated with its lock
+	if s.frozen.blocks(r) {
+		s.delay(r)
+	} else if r.Redirect.Count++; r.Redirect.Count > MaxRedirects || to == 0 || to == s.ID {
+		s.d.rerouteLater(r)
+	} else {
+		r.Redirect.To = to
+		r.Stop()
+		r.Owner.(Rerouter).Reroute()
+	}
+}
+
+// frozenQueue holds the requests of one shard that are delayed because their names are being migrated.
+type frozenQueue struct {
+	requests []*Request
+	// blocked has the keys of delayed commands. Later commands with the same key must not overtake them (G11).
+	blocked map[orderKey]bool
+	timer   timer.Timer
+}
+
+// orderKey identifies commands that must stay in FIFO order.
+type orderKey struct {
+	group *Group
+	name  string
+}
+
+func (q *frozenQueue) blocks(r *Request) bool {
+	return r.byName && q.blocked[orderKey{r.Group, r.Name}]
+}
+
+func (s *Shard) onFrozen(r *Request, dest shard.ID) {
+	s.backoff, s.hops, r.Frozen, r.frozenDest = 0, 0, true, dest
+	s.delay(r)
+	if command, ok := r.Owner.(Command); ok && s.d.shards[dest] != nil {
+		command.OnFrozen(dest)
+	}
+}
+
+// delay adds r to the frozen queue. A migration to a remote shard takes longer, so the retry interval grows with the RTT
+// to the destination.
+func (s *Shard) delay(r *Request) {
+	d, q := s.d, &s.frozen
+	r.delayed, q.requests = true, append(q.requests, r)
+	if _, ok := r.Owner.(Command); ok {
+		q.blocked[orderKey{r.Group, r.Name}] = true
+	}
+	interval := frozenRetryInterval
+	if dest := d.shards[r.frozenDest]; r.Frozen && dest != nil && d.nodes[dest.LeaderID] != nil {
+		interval += d.nodes[dest.LeaderID].rtt / 2
+	}
+	if r.Frozen || !q.timer.Active() {
+		d.timers.Within(&q.timer, interval)
+	}
+}
+
+// retryDelayed resends the requests of the frozen queue in their original order.
+func (s *Shard) retryDelayed() {
+	requests := s.frozen.requests
+	s.frozen.requests = nil
+	clear(s.frozen.blocked)
+	slices.SortFunc(requests, func(a, b *Request) int { return cmp.Compare(a.Seq, b.Seq) })
+	for _, r := range requests {
+		if !r.delayed || r.Shard != s {
+			continue // stopped, or already resent to a new leader
+		}
+		r.delayed = false
+		if s.Ready() {
+			s.Leader().send(r)
+		}
+	}
+	if !s.Ready() {
+		s.dispatch()
+	}
+}
+
+// AssignmentObserver is an Owner that reacts when the map takes names from its request's shard without a migration. That
+// shard may be permanently lost, in which case it will never respond with MOVED.
+type AssignmentObserver interface {
+	// OnAssignment calls s.Evict for the requests that may be affected.
+	OnAssignment(s *Shard)
+}
+
+func (s *Shard) notifyAssignment() {
+	for r, next := s.requests.first, (*Request)(nil); r != nil; r = next {
+		next = r.next
+		if o, ok := r.Owner.(AssignmentObserver); ok {
+			o.OnAssignment(s)
+		}
+	}
+}
+
+// Evict reroutes r if the map assigns its name to a shard other than s, and reports whether it did. It may only be called
+// from OnAssignment. r need not be outstanding, but its owner must be a Rerouter.
+func (s *Shard) Evict(r *Request) bool {
+	if id, ok := s.d.router.Route(r.Name); !ok || id == s.ID || r.Redirect.To != 0 && r.Redirect.To != s.ID {
+		return false
+	}
+	r.Stop()
+	r.Redirect.To = 0
+	s.d.Unrouted = append(s.d.Unrouted, r.Owner.(Rerouter))
+	return true
+}

@@ -1,0 +1,230 @@
+package route
+
+import (
+	"time"
+
+	"github.com/mortise-lock/mortise/gateway/core/internal/timer"
+	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
+	"github.com/mortise-lock/mortise/proto/reason"
+	"github.com/mortise-lock/mortise/shard"
+)
+
+const (
+	minBackoff = 20 * time.Millisecond
+	// MaxBackoff caps the exponential backoff between retries.
+	MaxBackoff = 250 * time.Millisecond
+	// MaxHops is the number of leader hints of one term that are followed without a backoff.
+	MaxHops = 4
+	// discoveryTimeout is how long leader discovery waits for one replica before it tries the next.
+	discoveryTimeout = time.Second
+)
+
+// Shard holds one shard's placement, cached leader and outstanding requests. Its exported fields are read-only.
+type Shard struct {
+	ID shard.ID
+	// Voters lists the node IDs of the voting replicas.
+	Voters []uint64
+	// Owns is the shard's set of names according to the map, which lags behind migrations.
+	Owns []shard.Selector
+	// MigrationSource is the shard that is migrating names to this one, or nil.
+	MigrationSource *Shard
+	// Local is set if the shard is in the gateway's region, or if that region has no shards.
+	Local bool
+	// LeaderID is the node that leads in Term, or 0 if it is unknown or suspect. Term never decreases (G5).
+	LeaderID, Term uint64
+
+	d             *Dispatcher
+	bootstrapping bool        // the shard has only its bootstrap replica, and no names yet
+	requests      requestList // outstanding, in order of Seq
+	frozen        frozenQueue
+	shedding      bool // an acquire was shed since the last request was sent
+
+	backoffTimer timer.Timer // suspends sending while active
+	backoff      Time        // upper bound of the next delay
+	hops         int         // leader hints followed since the last success or backoff
+	nextVoter    int         // round-robin position of leader discovery
+	discovery    *Request    // last used for leader discovery; may have completed
+}
+
+func newShard(d *Dispatcher, id shard.ID) *Shard {
+	s := &Shard{ID: id, d: d, frozen: frozenQueue{blocked: map[orderKey]bool{}}}
+	s.frozen.timer.Fire = s.retryDelayed
+	s.backoffTimer.Fire = func() {
+		s.hops = 0
+		s.dispatch()
+	}
+	return s
+}
+
+// Leader returns the cached leader if it is connected, or nil.
+func (s *Shard) Leader() *Node { return s.d.connectedNode(s.LeaderID) }
+
+func (s *Shard) setLeader(node uint64) {
+	s.LeaderID = node
+	s.d.Version++
+}
+
+// Ready reports whether the leader is connected and the shard is not backing off.
+func (s *Shard) Ready() bool { return !s.backoffTimer.Active() && s.Leader() != nil }
+
+// Connected reports whether the gateway has a stream to the shard's leader or to a quorum of its voters.
+func (s *Shard) Connected() bool { return s.Leader() != nil || 2*s.connectedVoters() > len(s.Voters) }
+
+// Skippable reports whether the shard owns no names yet and its only replica is unreachable. Fan-out queries skip such a
+// shard, because the map takes minutes to drop it if that replica is permanently lost.
+func (s *Shard) Skippable() bool { return s.bootstrapping && s.connectedVoters() == 0 }
+
+func (s *Shard) connectedVoters() (n int) {
+	for _, id := range s.Voters {
+		if s.d.connectedNode(id) != nil {
+			n++
+		}
+	}
+	return n
+}
+
+// LeaderOrVoter returns the leader or, if that is unknown or unreachable, a voter that can send a leader hint. rotation
+// selects among the voters. It returns nil if there is neither, or if s is nil.
+func (s *Shard) LeaderOrVoter(rotation uint64) *Node {
+	if s == nil {
+		return nil
+	}
+	if n := s.Leader(); n != nil {
+		return n
+	}
+	for i := range uint64(len(s.Voters)) {
+		// Skip a node whose first frame is still in flight: that frame names all leaders anyway.
+		if n := s.d.connectedNode(s.Voters[(rotation+i)%uint64(len(s.Voters))]); n != nil && n.echo != 0 {
+			return n
+		}
+	}
+	return nil
+}
+
+// Start adds r, which must not be outstanding, to the shard's requests and sends it as soon as possible.
+func (s *Shard) Start(r *Request) {
+	s.d.lastSeq++
+	r.Shard, r.Seq, r.Frozen = s, s.d.lastSeq, false
+	s.requests.push(r)
+	if g := r.Group; g != nil {
+		r.groupIndex, g.Requests = len(g.Requests), append(g.Requests, r)
+	}
+	if s.frozen.blocks(r) {
+		s.delay(r)
+	} else if s.Ready() {
+		s.Leader().send(r)
+	} else {
+		s.dispatch()
+	}
+}
+
+// dispatch sends the leader all requests that are not in flight there, or starts leader discovery if there is no
+// connected leader. It does nothing during a backoff.
+func (s *Shard) dispatch() {
+	if s.requests.first == nil || s.backoffTimer.Active() {
+		return
+	}
+	n := s.Leader()
+	if n == nil {
+		s.discoverLeader()
+		s.backOff(0)
+		return
+	}
+	for r, next := s.requests.first, (*Request)(nil); r != nil; r = next {
+		next = r.next
+		// A node responds to requests in flight even across a term change (G13). Queued acquires are the exception: a
+		// re-elected leader no longer knows where to report their grants.
+		if r.node != n || r.Waiting && r.term != s.Term {
+			r.Ambiguous = r.Ambiguous || r.InFlight()
+			n.send(r)
+		}
+	}
+}
+
+// discoverLeader sends the first parked request to the next connected voter, which serves it or returns a leader hint.
+// If the previous discovery request comes first, it is resent instead, once it has timed out.
+func (s *Shard) discoverLeader() {
+	r := s.requests.first
+	for r != nil && r.InFlight() && r != s.discovery {
+		r = r.next
+	}
+	if r == nil || r.InFlight() && s.d.timers.Now-r.sentAt < r.node.Timeout(discoveryTimeout) {
+		return
+	}
+	for range s.Voters {
+		n := s.d.connectedNode(s.Voters[s.nextVoter%len(s.Voters)])
+		s.nextVoter++
+		if n != nil {
+			s.discovery, r.Ambiguous = r, r.Ambiguous || r.InFlight()
+			n.send(r)
+			return
+		}
+	}
+}
+
+// backOff suspends sending for an exponentially growing, jittered delay, unless a backoff is already running. It honors
+// a node's retryAfter up to one second.
+func (s *Shard) backOff(retryAfter time.Duration) {
+	if s.backoffTimer.Active() {
+		return
+	}
+	limit := max(s.backoff, minBackoff)
+	s.backoff = min(2*limit, MaxBackoff)
+	delay := limit/2 + Time(s.d.random()%uint64(limit/2+1))
+	s.d.timers.After(&s.backoffTimer, max(delay, min(retryAfter, time.Second)))
+}
+
+// ApplyHint updates the leader cache from a hint, which may be nil. A higher term always wins (G5). Within a term, a
+// hint only fills in an unknown leader.
+func (d *Dispatcher) ApplyHint(h *nodev1.LeaderHint) {
+	s := d.shards[shard.ID(h.GetShard())]
+	if s == nil || h.Term < s.Term || h.Term == s.Term && (h.Node == 0 || s.LeaderID != 0) {
+		return
+	}
+	newTerm := h.Term > s.Term
+	s.Term = h.Term
+	s.setLeader(h.Node)
+	if h.Node == 0 {
+		return
+	}
+	if newTerm {
+		s.backoff, s.hops = 0, 0
+	} else if s.hops++; s.hops > MaxHops {
+		return // stale hints may form a cycle, so wait for the backoff
+	}
+	d.timers.Stop(&s.backoffTimer)
+	s.dispatch()
+}
+
+// retry handles a retryable failure of r at node n.
+func (s *Shard) retry(n *Node, r *Request, resp *nodev1.Response) {
+	r.park()
+	switch reason.Of(resp.Failure) {
+	case reason.NotOwner:
+		s.d.rerouteLater(r)
+		return
+	case reason.Moved:
+		s.onMoved(r, shard.ID(resp.MovedTo))
+		return
+	case reason.Frozen:
+		s.onFrozen(r, shard.ID(resp.MovedTo))
+		return
+	case reason.NotLeader, reason.NoLeader:
+		if s.LeaderID == n.ID {
+			s.setLeader(0)
+		}
+	case reason.ShardOverloaded, reason.Transferring:
+		// The request was not proposed.
+	default:
+		r.Ambiguous = true
+	}
+	s.d.ApplyHint(resp.Leader)
+	if r.InFlight() {
+		return // ApplyHint resent it to the new leader
+	}
+	if s.LeaderID != n.ID && s.hops <= MaxHops && s.Ready() {
+		s.dispatch()
+	} else {
+		s.backOff(time.Duration(resp.Failure.GetDetail().GetRetryAfterMs()) * time.Millisecond)
+	}
+}

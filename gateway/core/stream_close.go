@@ -1,0 +1,135 @@
+package core
+
+import (
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/mortise-lock/mortise/gateway/core/internal/route"
+	"github.com/mortise-lock/mortise/gateway/core/internal/timer"
+	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
+	"github.com/mortise-lock/mortise/proto/reason"
+	"github.com/mortise-lock/mortise/shard"
+	"google.golang.org/grpc/codes"
+)
+
+// closeTimeout is how long closing a stream session waits for unresponsive shards, whose region may be permanently lost.
+// The session's registrations in them expire, since they are no longer renewed.
+const closeTimeout = 30 * time.Second
+
+// streamCloser ends a stream's session in every shard in which it is registered.
+type streamCloser struct {
+	stream *stream
+	// search finds the registrations of earlier streams. It is nil if unnecessary or complete.
+	search *route.Locate
+	// destinations lists the migration destinations in which the session must still be closed.
+	destinations []shard.ID
+	timeout      timer.Timer
+}
+
+// close handles a CloseOp. allListed means that the client's last heartbeat listed all its registrations.
+func (st *stream) close(allListed bool) {
+	s, x := &st.sess, &streamCloser{stream: st}
+	st.closer = x
+	uncached := func(k *lockv1.KnownEpoch) bool { return s.find(shard.ID(k.Shard)) == nil }
+	if s.streamGen > 1 && (!allListed || slices.ContainsFunc(st.heartbeat.listed, uncached)) {
+		x.startSearch()
+	}
+	x.timeout.Fire = func() {
+		x.finish(fail(codes.Unavailable, reason.NoLeader, "", "",
+			fmt.Sprintf("some shards did not respond within %v; the session's locks in them are released when its lease expires", closeTimeout)))
+	}
+	st.timers.After(&x.timeout, closeTimeout)
+	st.heartbeat.stop()
+	// Discard all operations. Closing the registrations undoes any acquire that is already in flight.
+	for _, r := range slices.Clone(s.requests.Requests) {
+		if o, ok := r.Owner.(*streamOp); ok {
+			o.drop()
+		}
+	}
+	for _, g := range s.regs {
+		g.queue = nil
+	}
+	clear(st.acquires)
+	for _, w := range st.routes.Unrouted {
+		if f, _ := w.(pendingFollow); f.stream == st {
+			x.destinations = append(x.destinations, f.dest)
+		}
+	}
+	st.routes.DropUnrouted(st.owns)
+	x.advance()
+}
+
+func (x *streamCloser) startSearch() {
+	st := x.stream
+	x.search = st.routes.Locate(st.sess.id, func(l *nodev1.Located) {
+		if sh := st.routes.Shard(shard.ID(l.Shard)); sh != nil {
+			st.register(st.sess.findOrAdd(sh)) // the response calls advance
+		}
+	}, func() {
+		x.search = nil
+		x.advance()
+	})
+}
+
+// advance closes each registration whose number is known, and finishes once no shard remains. It does nothing if x is nil.
+func (x *streamCloser) advance() {
+	if x == nil {
+		return
+	}
+	st := x.stream
+	for _, g := range st.sess.regs {
+		if g.state == regLive || g.state == regSyncing {
+			x.closeRegistration(g)
+		}
+	}
+	if len(st.sess.regs) > 0 || x.search != nil || st.dropped {
+		return
+	}
+	if len(x.destinations) > 0 {
+		x.registerInDestinations()
+	} else {
+		x.finish(nil)
+	}
+}
+
+func (x *streamCloser) closeRegistration(g *registration) {
+	g.state = regClosing
+	r := &route.Request{Group: &g.sess.requests, Owner: route.OwnerFunc(func(resp *nodev1.Response) {
+		if f := resp.Failure; isOldStreamGen(f) {
+			x.finish(superseded())
+		} else if f != nil && !isRegistrationGone(f) {
+			x.finish(f)
+		} else {
+			g.remove()
+			x.stream.followAll(movedToShards(resp))
+			x.advance()
+		}
+	})}
+	r.Msg.Op = &nodev1.Request_Close{Close: &nodev1.CloseRegistration{Registration: g.num, StreamGen: g.sess.streamGen,
+		Reason: lockv1.LostReason_LOST_REASON_CLOSED}}
+	g.shard.Start(r)
+}
+
+// registerInDestinations finds holds and waits that migrated during the close. Register returns the registration that an
+// import created, even in a shard that closed the session earlier. Without an import, such a shard rejects the request,
+// and any other shard creates a registration whose close leaves a record that the session has ended.
+func (x *streamCloser) registerInDestinations() {
+	st, destinations := x.stream, x.destinations
+	x.destinations = nil
+	for _, id := range destinations {
+		if sh := st.routes.Shard(id); sh != nil {
+			st.register(st.sess.findOrAdd(sh))
+		} else {
+			x.destinations = append(x.destinations, id)
+			st.awaitShard(id)
+		}
+	}
+}
+
+// finish sends the ClosedEvent, with failure f unless that is nil, and ends the stream with OK.
+func (x *streamCloser) finish(f *lockv1.Failure) {
+	x.stream.emit(&lockv1.SessionEvent{Event: &lockv1.SessionEvent_Closed{Closed: &lockv1.ClosedEvent{Failure: f}}})
+	x.stream.end(nil)
+}

@@ -1,0 +1,213 @@
+package core
+
+import (
+	"cmp"
+	"fmt"
+
+	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
+	"github.com/mortise-lock/mortise/proto/reason"
+	"github.com/mortise-lock/mortise/shard"
+	"google.golang.org/grpc/codes"
+)
+
+// streamOp is an operation of a stream session.
+type streamOp struct {
+	op
+	stream *stream
+	seq    uint64 // of the acquire that the operation starts, cancels or releases
+	// waitReported suppresses duplicate WaitingEvents when the gateway resends an acquire.
+	waitReported bool
+}
+
+func (st *stream) acquire(a *lockv1.AcquireOp) {
+	params, f := checkAcquire(a, a.Permits, a.Limit)
+	f = cmp.Or(checkSeq(a.Seq), f)
+	switch existing := st.acquires[a.Seq]; {
+	case f != nil:
+	case a.Seq < st.sess.firstIncompleteSeq:
+		f = fail(codes.FailedPrecondition, reason.StaleRequest, "seq", "must not be below first_incomplete_seq",
+			fmt.Sprintf("seq %d is below first_incomplete_seq %d: the client has declared that acquire complete", a.Seq, st.sess.firstIncompleteSeq))
+	case existing != nil && (existing.Name != params.name || existing.params.mode != params.mode):
+		f = fail(codes.InvalidArgument, reason.SeqReused, "seq", "must not be used for two acquires",
+			fmt.Sprintf("seq %d is in use for an acquire of another name or mode", a.Seq))
+	case existing != nil: // a duplicate: report the acquire's state again
+		existing.waitReported = false
+		existing.RefreshWait()
+		return
+	case !a.Resent:
+		f = st.shed(params.name)
+	}
+	if f != nil {
+		st.emit(completionEvent(opAcquire, a.Seq, f))
+		return
+	}
+	o := &streamOp{op: op{kind: opAcquire, params: params}, seq: a.Seq}
+	o.Ambiguous = a.Resent
+	st.accept(o, params.name, nil)
+}
+
+// accept submits an operation on the named lock, unless its validation failed with f or a limit is reached.
+func (st *stream) accept(o *streamOp, name string, f *lockv1.Failure) {
+	if limits := &st.cfg.Limits; f == nil && st.ops >= limits.StreamOps {
+		f = LimitReached("stream_ops", limits.StreamOps)
+	} else if f == nil && st.table.ops >= limits.Ops && o.kind == opAcquire {
+		f = LimitReached("ops", limits.Ops)
+	}
+	if f != nil {
+		st.emit(completionEvent(o.kind, o.seq, f))
+		return
+	}
+	st.ops++
+	st.table.ops++
+	if o.kind == opAcquire {
+		st.acquires[o.seq] = o
+	}
+	o.stream, o.Owner, o.Name = st, o, name
+	o.submit()
+}
+
+func (o *streamOp) submit() {
+	st := o.stream
+	if !st.sess.resolve(st.routes, &o.op) {
+		return
+	}
+	if st.invalidateIfIdle(o.reg); o.reg.state == regLive {
+		o.send()
+		return
+	}
+	o.reg.queue = append(o.reg.queue, o)
+	if o.Redirect.To != 0 {
+		st.follow(o.reg.shard.ID)
+	} else {
+		st.register(o.reg)
+	}
+}
+
+func (o *streamOp) send() {
+	o.reg.usedAt = o.stream.now()
+	o.start(o.kind, &nodev1.AcquireId{Seq: o.seq})
+}
+
+func (o *streamOp) Reroute() {
+	if !o.done {
+		o.waitReported = false // the client must learn the wait's new registration
+		o.submit()
+	}
+}
+
+// OnFrozen registers the session in the destination shard during the migration, saving two round trips afterwards.
+func (o *streamOp) OnFrozen(dest shard.ID) {
+	if o.stream.closer == nil {
+		o.stream.follow(dest)
+	}
+}
+
+// OnRetryNotAdmitted reports an acquire as ambiguous. Only the client may cancel it, because the client may have learned
+// of a grant in the meantime.
+func (o *streamOp) OnRetryNotAdmitted(f *lockv1.Failure) bool {
+	if o.kind == opAcquire {
+		o.reject(ambiguousAcquire(f))
+	}
+	return o.kind == opAcquire
+}
+
+func (o *streamOp) OnResponse(resp *nodev1.Response) {
+	switch st, f := o.stream, resp.Failure; {
+	case o.done:
+	case isRegistrationGone(f):
+		if o.reg.num == o.regNum {
+			st.endRegistration(o.reg, nil)
+		}
+		if !o.done {
+			o.onRegistrationEnded()
+		}
+	case isOldStreamGen(f):
+		st.end(superseded())
+	case f != nil:
+		o.reject(f)
+	case o.kind == opAcquire:
+		o.onAcquireResult(resp.GetAcquire())
+	default:
+		o.complete(completionEvent(o.kind, o.seq, nil))
+		if acquire := st.acquires[o.seq]; o.kind == opCancel && acquire != nil {
+			acquire.drop() // the CancelledEvent also completes the acquire
+		}
+	}
+}
+
+func (o *streamOp) onAcquireResult(result *nodev1.AcquireResult) {
+	if e := result.GetWaiting(); e != nil {
+		o.Redirect.Count = 0
+		if !o.waitReported {
+			o.waitReported = true
+			e.Seq, e.Shard, e.Registration = o.seq, uint32(o.reg.shard.ID), o.regNum
+			o.stream.emit(&lockv1.SessionEvent{Event: &lockv1.SessionEvent_Waiting{Waiting: e}})
+		}
+	} else if e := result.GetGranted(); e != nil {
+		e.Seq, e.Shard, e.Registration = o.seq, uint32(o.reg.shard.ID), o.regNum
+		o.complete(&lockv1.SessionEvent{Event: &lockv1.SessionEvent_Granted{Granted: e}})
+	} else if e := result.GetEnded(); e != nil {
+		e.Seq = o.seq
+		o.complete(&lockv1.SessionEvent{Event: &lockv1.SessionEvent_Ended{Ended: e}})
+		if e.Reason == lockv1.EndReason_END_REASON_REGISTRATION_ENDED && o.reg.num == o.regNum {
+			o.stream.endRegistration(o.reg, nil)
+		}
+	} else {
+		o.reject(unexpectedAcquireResult())
+	}
+}
+
+// onRegistrationEnded ends an acquire, which only the client may repeat. It retries a cancel or release once: the lock
+// may have migrated before the registration ended, and still be held in another shard.
+func (o *streamOp) onRegistrationEnded() {
+	switch {
+	case o.kind == opAcquire:
+		o.complete(&lockv1.SessionEvent{Event: &lockv1.SessionEvent_Ended{Ended: &lockv1.EndedEvent{Seq: o.seq,
+			Reason: lockv1.EndReason_END_REASON_REGISTRATION_ENDED}}})
+	case !o.retried && o.stream.closer == nil:
+		o.retried, o.reg = true, nil
+		o.submit()
+	case o.kind == opCancel:
+		o.complete(completionEvent(opCancel, o.seq, nil))
+	default:
+		o.reject(registrationEnded())
+	}
+}
+
+func (o *streamOp) reject(f *lockv1.Failure) { o.complete(completionEvent(o.kind, o.seq, f)) }
+
+// complete sends the operation's final event to the client.
+func (o *streamOp) complete(e *lockv1.SessionEvent) {
+	if !o.done {
+		o.stream.emit(e)
+		o.drop()
+	}
+}
+
+// drop ends an incomplete operation without notifying the client.
+func (o *streamOp) drop() {
+	st := o.stream
+	o.done = true
+	o.Stop()
+	if !st.dropped {
+		st.ops--
+		st.table.ops--
+	}
+	if o.kind == opAcquire {
+		delete(st.acquires, o.seq)
+	}
+	st.checkDrained()
+}
+
+// completionEvent returns the event that rejects an operation with f. For a cancel or release, a nil f means success.
+func completionEvent(kind opKind, seq uint64, f *lockv1.Failure) *lockv1.SessionEvent {
+	switch kind {
+	case opAcquire:
+		return &lockv1.SessionEvent{Event: &lockv1.SessionEvent_Ended{Ended: &lockv1.EndedEvent{Seq: seq,
+			Reason: lockv1.EndReason_END_REASON_REJECTED, Holders: f.GetDetail().GetHolders(), Failure: f}}}
+	case opCancel:
+		return &lockv1.SessionEvent{Event: &lockv1.SessionEvent_Cancelled{Cancelled: &lockv1.CancelledEvent{Seq: seq, Failure: f}}}
+	}
+	return &lockv1.SessionEvent{Event: &lockv1.SessionEvent_Released{Released: &lockv1.ReleasedEvent{Seq: seq, Failure: f}}}
+}
