@@ -181,16 +181,16 @@ func (r *replica) failure(o *op, res *shard.Result) *lockv1.Failure {
 
 // sessionEnded returns the failure for a session that has ended in the shard.
 func sessionEnded(res *shard.Result) *lockv1.Failure {
-	how := "it expired, since no renewal came in time"
+	cause := "it expired because it was not renewed in time"
 	switch res.Reason {
 	case shard.ReasonNone:
-		how = "it expired, or was closed or revoked"
+		cause = "it expired, or was closed or revoked"
 	case shard.ReasonClosed:
-		how = "it was closed"
+		cause = "it was closed"
 	case shard.ReasonRevoked:
-		how = fmt.Sprintf("it was revoked by %s: %s", res.By, res.Why)
+		cause = fmt.Sprintf("it was revoked by %s: %s", res.By, res.Why)
 	}
-	f := fail(codes.FailedPrecondition, reason.SessionEnded, "the session of session_id has ended: %s; open a new one", how)
+	f := fail(codes.FailedPrecondition, reason.SessionEnded, "the session has ended: %s; open a new session", cause)
 	f.Detail.Field, f.Detail.Rule = "session_id", "must be live"
 	return f
 }
