@@ -35,8 +35,8 @@ func encodeCounters(c load.Counters) *nodev1.LoadCounters {
 	return &nodev1.LoadCounters{Commands: c.Commands, Acquires: c.Acquires, Waits: c.Waits, Bytes: c.Bytes}
 }
 
-// Encode converts a node's load report to its wire form. replicas is the number of replicas that the node stores.
-func Encode(r load.Report, replicas int) *nodev1.LoadResponse {
+// EncodeReport converts a node's load report to its wire form. replicas is the number of replicas that the node stores.
+func EncodeReport(r load.Report, replicas int) *nodev1.LoadResponse {
 	out := &nodev1.LoadResponse{Node: r.Node, Process: r.Process, ClockUs: uint64(r.Clock / time.Microsecond), MapGeneration: r.MapGeneration,
 		NotReady: r.NotReady, Replicas: uint32(replicas), Total: encodeCounters(r.Total), LedShards: make([]*nodev1.ShardLoadReport, len(r.Leads))}
 	out.Overloaded = r.Overloaded

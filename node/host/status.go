@@ -121,5 +121,5 @@ func (n *Node) loadReport() *nodev1.LoadResponse {
 			w.AddLoad(&report)
 		})
 	}
-	return driver.Encode(report, replicas)
+	return driver.EncodeReport(report, replicas)
 }

@@ -159,7 +159,7 @@ func TestDiskStall(t *testing.T) {
 		return nil
 	})
 	figure(t, "the node shut down %v after its disk froze", time.Since(began).Round(time.Second))
-	s.Proc.WaitLog(t, `fatal error; stopping the node.*does not answer`, 5*time.Second)
+	s.Proc.WaitLog(t, `fatal error; stopping the node.*disk stall`, 5*time.Second)
 	// A process cannot exit while it is blocked in a write to a frozen file system.
 	thaw()
 	if s.Proc.Wait(t, 10*time.Second) == 0 {
