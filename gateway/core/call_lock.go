@@ -10,7 +10,7 @@ import (
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 )
 
-// This file handles the calls that concern one lock and no session.
+// This file handles the unary calls that concern one lock and no session.
 
 // forward sends msg to the shard that owns the lock, and passes the final response to done.
 func (cl *call) forward(name string, msg *nodev1.Request, done func(*route.RPC, *nodev1.Response)) {

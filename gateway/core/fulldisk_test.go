@@ -9,13 +9,13 @@ import (
 	"google.golang.org/grpc/codes"
 )
 
-// TestWaitMovesToAFullDisk migrates a wait to a shard whose leader's disk is nearly full. The session must
+// TestWaitMigratesToFullDisk migrates a wait to a shard whose leader's disk is nearly full. The session must
 // still register there, and the rejection may be definite only once the wait is gone (seed 949327246468 of
 // ops/test/sim).
-func TestWaitMovesToAFullDisk(t *testing.T) {
-	for _, by := range []string{"stream", "unary", "unary with request ID"} {
+func TestWaitMigratesToFullDisk(t *testing.T) {
+	for _, via := range []string{"stream", "unary", "unary with request ID"} {
 		w := newSim(14, 2, 3)
-		mv := w.movable()
+		mv := w.enableMigrations()
 		w.boot()
 		name := nameIn(w, 1)
 		holder := w.open(1)
@@ -28,46 +28,46 @@ func TestWaitMovesToAFullDisk(t *testing.T) {
 			return nil
 		}
 		var a *client
-		if by == "stream" {
+		if via == "stream" {
 			a = w.open(2)
 			a.acquire(name, 60_000)
 		} else {
 			wait := uint64(60_000)
 			s := w.openSession(t, 2)
-			w.step(Input{Kind: CallStarted, Call: 3, OwnID: by == "unary",
+			w.step(Input{Kind: CallStarted, Call: 3, OwnID: via == "unary",
 				Request: &lockv1.AcquireRequest{SessionId: s, Name: name, WaitMs: &wait, RequestId: hexID(3)}})
 		}
 		w.settle()
 		if q := w.shards[0].lock(name).queue; len(q) != 1 {
-			t.Fatalf("%s: got %d waiters before the migration, want 1", by, len(q))
+			t.Fatalf("%s: got %d waiters before the migration, want 1", via, len(q))
 		}
 		mv.freeze([]string{name}, w.shards[1])
 		mv.finish()
 		w.settle()
 		var got *lockv1.Failure
-		if by == "stream" {
+		if via == "stream" {
 			for _, e := range a.poll() {
 				if e.GetEnded() != nil {
 					got = e.GetEnded().Failure
 				}
 			}
-		} else if len(w.answers[3]) == 1 {
-			got = w.answers[3][0].Failure
+		} else if len(w.results[3]) == 1 {
+			got = w.results[3][0].Failure
 		}
 		if reason.Of(got) != "DISK_FULL" {
-			t.Errorf("%s: got %v, want DISK_FULL", by, got)
+			t.Errorf("%s: got %v, want DISK_FULL", via, got)
 		}
 		waiting := len(w.shards[1].lock(name).queue)
 		// With a seq or a caller-supplied request ID, the wait remains and the failure is ambiguous.
-		if unknown := codes.Code(got.GetCode()) == codes.Unavailable; unknown != (by != "unary") || unknown != (waiting == 1) {
-			t.Errorf("%s: %d waiters remain after %v", by, waiting, got)
+		if unknown := codes.Code(got.GetCode()) == codes.Unavailable; unknown != (via != "unary") || unknown != (waiting == 1) {
+			t.Errorf("%s: %d waiters remain after %v", via, waiting, got)
 		}
 	}
 }
 
-// TestGivenBackToAFullDisk checks that a cancel can register on a nearly full disk, even if it first queued
+// TestCancelOnFullDisk checks that a cancel can register on a nearly full disk, even if it first queued
 // behind the rejected Register of a new acquire.
-func TestGivenBackToAFullDisk(t *testing.T) {
+func TestCancelOnFullDisk(t *testing.T) {
 	w := newSim(15, 2, 3)
 	w.boot()
 	session := w.openSession(t, 1)
@@ -82,10 +82,10 @@ func TestGivenBackToAFullDisk(t *testing.T) {
 	w.step(Input{Kind: CallStarted, Call: 3, Request: &lockv1.AcquireRequest{SessionId: session, Name: name, RequestId: hexID(3)}})
 	w.step(Input{Kind: CallStarted, Call: 4, Request: &lockv1.CancelRequest{SessionId: session, Name: name, RequestId: hexID(4)}})
 	w.settle()
-	if a := w.answers[3]; len(a) != 1 || reason.Of(a[0].Failure) != "DISK_FULL" {
+	if a := w.results[3]; len(a) != 1 || reason.Of(a[0].Failure) != "DISK_FULL" {
 		t.Errorf("acquire: got %v, want DISK_FULL", a)
 	}
-	if a := w.answers[4]; len(a) != 1 || a[0].Failure != nil {
+	if a := w.results[4]; len(a) != 1 || a[0].Failure != nil {
 		t.Errorf("cancel: got %v, want success", a)
 	}
 }

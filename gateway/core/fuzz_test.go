@@ -37,7 +37,7 @@ func FuzzFrames(f *testing.F) {
 		}
 		w.settle()
 		w.step(Input{Kind: StreamClosed, Stream: 1})
-		if w.endedSt[other.id] {
+		if w.streamEnded[other.id] {
 			t.Fatal("another client's stream ended")
 		}
 	})

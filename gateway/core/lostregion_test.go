@@ -10,9 +10,9 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// TestPromotedNameIsAskedWhereItIs checks that an acquire that is blocked on a lost region is granted once
+// TestRerouteAfterPromotion checks that an acquire that is blocked on a lost region is granted once
 // the map assigns its name to another shard.
-func TestPromotedNameIsAskedWhereItIs(t *testing.T) {
+func TestRerouteAfterPromotion(t *testing.T) {
 	w := newSim(4, 3, 3)
 	for i := range 3 { // each shard has its own node
 		w.m.Shards[i+1].Replicas = []*placementv1.Replica{{Id: uint64(i + 1), Node: uint64(i + 1)}}
@@ -49,16 +49,16 @@ func TestPromotedNameIsAskedWhereItIs(t *testing.T) {
 	}
 }
 
-// TestKeepAliveWithACutRegion checks that KeepAlive succeeds promptly for a session with a local hold and a
+// TestKeepAliveWithPartitionedRegion checks that KeepAlive succeeds promptly for a session with a local hold and a
 // hold that was acquired in, or migrated to, a partitioned region.
-func TestKeepAliveWithACutRegion(t *testing.T) {
+func TestKeepAliveWithPartitionedRegion(t *testing.T) {
 	for _, moved := range []bool{false, true} {
 		w := newSim(4, 3, 3)
-		w.regions("eu", "eu", "eu", "us")
+		w.setRegions("eu", "eu", "eu", "us")
 		for i := range 3 {
 			w.m.Shards[i+1].Replicas = []*placementv1.Replica{{Id: uint64(i + 1), Node: uint64(i + 1)}}
 		}
-		mv := w.movable()
+		mv := w.enableMigrations()
 		mv.ttl = 10 * time.Second
 		w.boot()
 		s := w.openSession(t, 1)
@@ -80,16 +80,16 @@ func TestKeepAliveWithACutRegion(t *testing.T) {
 		w.call(t, 20, &lockv1.KeepAliveRequest{SessionId: s})
 		w.down(w.nodes[2])
 		for i := range CallID(3) {
-			begun, call := w.now, 30+i
+			start, call := w.now, 30+i
 			w.step(Input{Kind: CallStarted, Call: call, Request: &lockv1.KeepAliveRequest{SessionId: s}})
-			for len(w.answers[call]) == 0 && w.now < begun+20*time.Second {
-				if !w.pass() {
+			for len(w.results[call]) == 0 && w.now < start+20*time.Second {
+				if !w.deliverOne() {
 					w.advance(w.now + 5*time.Millisecond)
 				}
 			}
-			a := w.answers[call][0]
-			if a.Failure != nil || w.now-begun > time.Second {
-				t.Errorf("moved %v: after %v: %v", moved, w.now-begun, a.Failure)
+			a := w.results[call][0]
+			if a.Failure != nil || w.now-start > time.Second {
+				t.Errorf("moved %v: after %v: %v", moved, w.now-start, a.Failure)
 			}
 			w.run(2 * time.Second)
 		}
@@ -105,7 +105,7 @@ func lostRegion(shards, nodes int) *sim {
 		w.m.Shards[i+1].Replicas = []*placementv1.Replica{{Id: uint64(i + 1), Node: node}}
 		regions = append(regions, []string{"eu", "us"}[(i%nodes)*2/nodes])
 	}
-	w.regions("eu", regions...)
+	w.setRegions("eu", regions...)
 	w.boot()
 	for _, n := range w.nodes[nodes/2:] {
 		w.down(n)
@@ -123,12 +123,12 @@ func (a *client) hold(t *testing.T, name string) {
 	}
 }
 
-// resumed closes a client's stream and resumes its session on a new one.
-func (w *sim) resumed(id StreamID, a *client) *client {
+// resume closes a client's stream and resumes its session on a new one.
+func (w *sim) resume(id StreamID, a *client) *client {
 	w.step(Input{Kind: StreamClosed, Stream: a.id})
 	b := &client{w: w, id: id, names: a.names, tokens: a.tokens, pending: map[uint64]bool{}, finals: map[uint64]int{}, renew: a.renew, seq: a.seq}
 	w.step(Input{Kind: StreamOpened, Stream: id})
-	b.send(&lockv1.SessionOp{Op: &lockv1.SessionOp_Resume{Resume: &lockv1.ResumeOp{SessionId: a.str, StreamGen: 2}}}, b.renewOp())
+	b.send(&lockv1.SessionOp{Op: &lockv1.SessionOp_Resume{Resume: &lockv1.ResumeOp{SessionId: a.sessionToken, StreamGen: 2}}}, b.renewOp())
 	return b
 }
 
@@ -138,17 +138,17 @@ func TestCloseWithoutARegion(t *testing.T) {
 	w := lostRegion(4, 4)
 	a := w.open(1)
 	a.hold(t, nameIn(w, 1))
-	a = w.resumed(2, a)
+	a = w.resume(2, a)
 	w.run(3 * time.Second)
 	a.send(&lockv1.SessionOp{Op: &lockv1.SessionOp_Close{Close: &lockv1.CloseOp{}}})
-	begun, steps := w.now, 0
-	for !w.endedSt[a.id] && w.now < begun+2*closeTimeout {
+	start, steps := w.now, 0
+	for !w.streamEnded[a.id] && w.now < start+2*closeTimeout {
 		w.run(time.Second)
 		if at, ok := w.core.Next(); ok && at < w.now+time.Second {
 			steps++
 		}
 	}
-	if took := w.now - begun; took > closeTimeout+time.Second || steps > 5 {
+	if took := w.now - start; took > closeTimeout+time.Second || steps > 5 {
 		t.Errorf("close took %v, with timers due in %d of those seconds", took, steps)
 	}
 	w.open(3).hold(t, nameIn(w, 1)) // the close released it
@@ -160,7 +160,7 @@ func TestListWithoutARegion(t *testing.T) {
 	for i := range 2 {
 		w.m.Shards[i+1].Replicas = []*placementv1.Replica{{Id: uint64(i + 1), Node: uint64(i + 1)}}
 	}
-	mv := w.movable()
+	mv := w.enableMigrations()
 	near, far := nameIn(w, 1), nameIn(w, 2)
 	mv.owned = []string{near, far}
 	for i, s := range w.shards {
@@ -174,8 +174,8 @@ func TestListWithoutARegion(t *testing.T) {
 	}
 	w.step(Input{Kind: CallStarted, Call: 11, Request: &lockv1.ListRequest{}, Deadline: w.now + time.Second})
 	w.run(2 * time.Second)
-	r, _ := w.answers[11][0].Response.(*lockv1.ListResponse)
+	r, _ := w.results[11][0].Response.(*lockv1.ListResponse)
 	if len(r.GetLocks()) != 1 || !slices.Equal(r.UnreachableShards, []uint32{2}) {
-		t.Errorf("full listing: got %v, want one lock and shard 2 unreachable", w.answers[11])
+		t.Errorf("full listing: got %v, want one lock and shard 2 unreachable", w.results[11])
 	}
 }

@@ -10,7 +10,7 @@ import (
 
 // On shutdown, a gateway cancels the acquires whose request IDs it generated, so that no orphaned wait
 // remains.
-func TestShutdownGivesUnaryAcquiresUp(t *testing.T) {
+func TestShutdownCancelsUnaryAcquires(t *testing.T) {
 	w := newSim(5, 2, 3)
 	w.boot()
 	s1, s2 := w.openSession(t, 1), w.openSession(t, 2)
@@ -21,12 +21,12 @@ func TestShutdownGivesUnaryAcquiresUp(t *testing.T) {
 	wait := uint64(20_000)
 	w.step(Input{Kind: CallStarted, Call: 4, OwnID: true, Request: &lockv1.AcquireRequest{SessionId: s2, Name: "x", RequestId: hexID(4), WaitMs: &wait}})
 	w.settleFor(300 * time.Millisecond)
-	if len(w.answers[4]) > 0 {
-		t.Fatalf("got %v, want the acquire to wait", w.answers[4])
+	if len(w.results[4]) > 0 {
+		t.Fatalf("got %v, want the acquire to wait", w.results[4])
 	}
 	w.step(Input{Kind: Shutdown})
-	if len(w.answers[4]) != 1 || reason.Of(w.answers[4][0].Failure) != reason.ShuttingDown {
-		t.Errorf("waiting acquire: got %v, want SHUTTING_DOWN", w.answers[4])
+	if len(w.results[4]) != 1 || reason.Of(w.results[4][0].Failure) != reason.ShuttingDown {
+		t.Errorf("waiting acquire: got %v, want SHUTTING_DOWN", w.results[4])
 	}
 	if a := w.call(t, 5, &lockv1.AcquireRequest{SessionId: s2, Name: "y", RequestId: hexID(5)}); reason.Of(a.Failure) != reason.ShuttingDown {
 		t.Errorf("new acquire: got %v, want SHUTTING_DOWN", a)

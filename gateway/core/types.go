@@ -34,7 +34,7 @@ const (
 	StreamHalfClosed
 	// StreamClosed reports that the client cancelled the stream or the connection failed (Stream).
 	StreamClosed
-	// CallStarted reports a new unary call (Call, Caller, Request, Deadline, OwnID).
+	// CallStarted reports a new unary call (Call, Caller, Request, Deadline, GeneratedID).
 	CallStarted
 	// CallGone reports that the caller disconnected. A call that has no response yet fails with CANCELLED (Call).
 	CallGone
@@ -45,7 +45,7 @@ const (
 	NodeUp
 	// NodeDown reports that the stream to a node failed (Node).
 	NodeDown
-	// NodeFrame delivers a frame from a node (Node, Response, RoundTrip).
+	// NodeFrame delivers a frame from a node (Node, Response, RTT).
 	NodeFrame
 	// MapUpdate delivers a placement map (Map, Router).
 	MapUpdate
@@ -149,7 +149,7 @@ type Home struct {
 	Registration uint64
 }
 
-// Config configures a Core. Sessions and Random are required.
+// Config configures a Core. Tokens and Random are required.
 type Config struct {
 	Sessions Sessions
 	// Random returns 64 random bits, for jitter and session IDs.

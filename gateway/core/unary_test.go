@@ -16,15 +16,15 @@ func (w *sim) call(t *testing.T, id CallID, req any) Answer {
 	t.Helper()
 	w.step(Input{Kind: CallStarted, Call: id, Request: req})
 	for range 100 {
-		if len(w.answers[id]) > 0 {
+		if len(w.results[id]) > 0 {
 			break
 		}
 		w.settleFor(200 * time.Millisecond)
 	}
-	if n := len(w.answers[id]); n != 1 {
+	if n := len(w.results[id]); n != 1 {
 		t.Fatalf("call %d (%T): got %d responses, want 1", id, req, n)
 	}
-	return w.answers[id][0]
+	return w.results[id][0]
 }
 
 func (w *sim) openSession(t *testing.T, id CallID) string {
@@ -165,10 +165,10 @@ func TestUnaryLongWait(t *testing.T) {
 	w.settleFor(25 * time.Second)
 	w.call(t, 5, &lockv1.ReleaseRequest{Name: "x", Token: g.Token})
 	w.settle()
-	if len(w.answers[4]) != 1 {
-		t.Fatalf("got responses %v, want one", w.answers[4])
+	if len(w.results[4]) != 1 {
+		t.Fatalf("got responses %v, want one", w.results[4])
 	}
-	a := w.answers[4][0].Response.(*lockv1.AcquireResponse)
+	a := w.results[4][0].Response.(*lockv1.AcquireResponse)
 	if left := time.Duration(a.LeaseForMs)*time.Millisecond - (w.now - from); !a.Granted || left < 2*time.Second || left > 10*time.Second {
 		t.Fatalf("granted %v with %v left of its lease", a, left)
 	}
@@ -205,9 +205,9 @@ func TestUnaryStorm(t *testing.T) {
 
 func unaryStorm(t *testing.T, seed uint64, moving bool) {
 	w := newSim(seed+1000, 3, 3)
-	var mv *moves
+	var mv *migrator
 	if moving {
-		mv = w.movable()
+		mv = w.enableMigrations()
 	}
 	w.boot()
 	var sessions []string
@@ -242,13 +242,13 @@ func unaryStorm(t *testing.T, seed uint64, moving bool) {
 		case 2:
 			if len(order) > 0 {
 				id := order[len(order)-1-w.rng.IntN(min(4, len(order)))]
-				if len(w.answers[id]) == 0 && !acqs[id].gone {
+				if len(w.results[id]) == 0 && !acqs[id].gone {
 					acqs[id].gone = true
 					w.step(Input{Kind: CallGone, Call: id})
 				}
 			}
 		case 3:
-			w.lead(w.shards[w.rng.IntN(3)], uint64(w.rng.IntN(3)+1))
+			w.elect(w.shards[w.rng.IntN(3)], uint64(w.rng.IntN(3)+1))
 		case 4:
 			if n := w.nodes[w.rng.IntN(3)]; n.up {
 				w.down(n)
@@ -257,7 +257,7 @@ func unaryStorm(t *testing.T, seed uint64, moving bool) {
 			}
 		case 5:
 			for _, id := range order {
-				if as := w.answers[id]; len(as) > 0 && !released[id] {
+				if as := w.results[id]; len(as) > 0 && !released[id] {
 					if r, ok := as[0].Response.(*lockv1.AcquireResponse); ok && r.Granted {
 						released[id] = true
 						next++
@@ -268,7 +268,7 @@ func unaryStorm(t *testing.T, seed uint64, moving bool) {
 			}
 		default:
 			for range w.rng.IntN(30) {
-				w.pass()
+				w.deliverOne()
 			}
 			w.advance(w.now + time.Duration(w.rng.IntN(200))*time.Millisecond)
 		}
@@ -285,7 +285,7 @@ func unaryStorm(t *testing.T, seed uint64, moving bool) {
 	for range 60 {
 		w.settleFor(300 * time.Millisecond)
 		for _, id := range order {
-			if as := w.answers[id]; len(as) > 0 {
+			if as := w.results[id]; len(as) > 0 {
 				if r, ok := as[0].Response.(*lockv1.AcquireResponse); ok && r.Granted {
 					next++
 					w.step(Input{Kind: CallStarted, Call: next, Request: &lockv1.ReleaseRequest{Name: acqs[id].name, Token: r.Token,
@@ -296,8 +296,8 @@ func unaryStorm(t *testing.T, seed uint64, moving bool) {
 	}
 	w.settle()
 	for _, id := range order {
-		n := len(w.answers[id])
-		if n != 1 || acqs[id].gone && w.answers[id][0].Failure == nil {
+		n := len(w.results[id])
+		if n != 1 || acqs[id].gone && w.results[id][0].Failure == nil {
 			t.Errorf("call %d (disconnected=%v): got %d responses, want one, and a failure if disconnected", id, acqs[id].gone, n)
 		}
 	}
@@ -311,22 +311,22 @@ func unaryStorm(t *testing.T, seed uint64, moving bool) {
 func TestBeforeTheMap(t *testing.T) {
 	w := newSim(6, 2, 3)
 	w.open(1)
-	if f := w.ends[1]; reason.Of(f) != reason.NoMap || codes.Code(f.GetCode()) != codes.Unavailable {
+	if f := w.streamStatus[1]; reason.Of(f) != reason.NoMap || codes.Code(f.GetCode()) != codes.Unavailable {
 		t.Fatalf("the stream ended with %v", f)
 	}
 	w.step(Input{Kind: CallStarted, Call: 1, Request: &lockv1.DescribeRequest{Name: "x"}})
 	w.settle()
 	w.boot()
 	w.settle()
-	if len(w.answers[1]) != 1 || w.answers[1][0].Failure != nil {
-		t.Fatalf("got responses %v, want one success", w.answers[1])
+	if len(w.results[1]) != 1 || w.results[1][0].Failure != nil {
+		t.Fatalf("got responses %v, want one success", w.results[1])
 	}
 	// A call whose caller disconnects before the first map leaves no state behind.
 	w2 := newSim(6, 2, 3)
 	w2.step(Input{Kind: CallStarted, Call: 1, Request: &lockv1.DescribeRequest{Name: "x"}})
 	w2.step(Input{Kind: CallGone, Call: 1})
 	w2.boot()
-	if a := w2.answers[1]; len(a) != 1 || reason.Of(a[0].Failure) != reason.Cancelled {
+	if a := w2.results[1]; len(a) != 1 || reason.Of(a[0].Failure) != reason.Cancelled {
 		t.Fatal("an operation outlived its caller")
 	}
 	w2.checkNoLeaks(t)
@@ -352,24 +352,24 @@ func TestOtherGateway(t *testing.T) {
 	w := newSim(9, 4, 3)
 	w.boot()
 	s := w.openAt(4)
-	other := w.second()
+	other := w.newGateway()
 	other.boot()
 	for i := range uint32(4) {
 		other.call(t, CallID(i), &lockv1.AcquireRequest{SessionId: s, Name: nameIn(w, i+1), RequestId: hexID(9)})
 	}
 	ka := w.call(t, 2, &lockv1.KeepAliveRequest{SessionId: s}).Response.(*lockv1.KeepAliveResponse)
 	if !ka.Renewed || ka.LeaseForMs != 10000 {
-		t.Fatalf("%v", ka)
+		t.Fatalf("KeepAlive: got %v, want a 10 s renewal", ka)
 	}
 	for _, sh := range w.shards[:1] {
 		for _, r := range sh.regs {
 			sh.end(r, lockv1.LostReason_LOST_REASON_EXPIRED)
 		}
-		w.news(sh)
+		w.notify(sh)
 	}
 	w.settle()
 	for name, ends := range map[string]bool{nameIn(w, 1): true, nameIn(w, 2): false} {
-		a := w.call(t, CallID(3+len(w.answers)), &lockv1.AcquireRequest{SessionId: s, Name: name, RequestId: hexID(3)})
+		a := w.call(t, CallID(3+len(w.results)), &lockv1.AcquireRequest{SessionId: s, Name: name, RequestId: hexID(3)})
 		if ended := reason.Of(a.Failure) == reason.SessionEnded; ended != ends {
 			t.Errorf("an acquire after one registration of four has expired: %v, want rejected: %v", a, ends)
 		}
@@ -387,7 +387,7 @@ func nameIn(w *sim, id uint32) string {
 }
 
 // A missing token gets its own message instead of a range error.
-func TestTokenLeftOut(t *testing.T) {
+func TestMissingToken(t *testing.T) {
 	for token, want := range map[uint64]string{0: "must be set", MaxToken + 1: "must be 1 to "} {
 		if f := checkToken(token); f == nil || !strings.HasPrefix(f.Detail.Rule, want) {
 			t.Errorf("%d: %v, want %q", token, f, want)

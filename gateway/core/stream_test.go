@@ -2,7 +2,6 @@ package core
 
 import (
 	"fmt"
-	"slices"
 	"testing"
 	"time"
 
@@ -14,19 +13,19 @@ import (
 
 // client drives one session stream.
 type client struct {
-	w       *sim
-	id      StreamID
-	str     string
-	seq     uint64
-	renew   uint64
-	echo    uint64
-	read    int
-	names   map[uint64]string
-	tokens  map[uint64]uint64 // held
-	pending map[uint64]bool
-	below   uint64
-	covered []*lockv1.RenewAck // of the last RenewedEvent
-	finals  map[uint64]int
+	w                  *sim
+	id                 StreamID
+	sessionToken       string
+	seq                uint64
+	renew              uint64
+	echo               uint64
+	read               int
+	names              map[uint64]string
+	tokens             map[uint64]uint64 // held
+	pending            map[uint64]bool
+	firstIncompleteSeq uint64
+	acks               []*lockv1.RenewAck // of the last RenewedEvent
+	finals             map[uint64]int
 }
 
 func (w *sim) open(id StreamID) *client {
@@ -38,7 +37,7 @@ func (w *sim) open(id StreamID) *client {
 }
 
 func (c *client) send(ops ...*lockv1.SessionOp) {
-	c.w.step(Input{Kind: StreamFrame, Stream: c.id, Frame: &lockv1.SessionRequest{EchoMs: c.echo, FirstIncompleteSeq: c.below, Ops: ops}})
+	c.w.step(Input{Kind: StreamFrame, Stream: c.id, Frame: &lockv1.SessionRequest{EchoMs: c.echo, FirstIncompleteSeq: c.firstIncompleteSeq, Ops: ops}})
 	c.echo = millis(c.w.now)
 }
 
@@ -70,7 +69,7 @@ func (c *client) renewOp() *lockv1.SessionOp {
 
 // known lists the live registrations that the session's streams have reported.
 func (c *client) known() (list []*lockv1.KnownEpoch) {
-	id, _ := plainSessions{}.Verify(c.str)
+	id, _ := plainSessions{}.Verify(c.sessionToken)
 	for _, s := range c.w.shards {
 		for _, r := range s.regs {
 			if r.live && r.sess == id.Session && c.w.reported[[2]uint64{uint64(s.id), r.num}] {
@@ -89,11 +88,11 @@ func (c *client) poll() []*lockv1.SessionEvent {
 		switch e := e.Event.(type) {
 		case *lockv1.SessionEvent_Renewed:
 			if e.Renewed.Unchanged {
-				e.Renewed.Acks = c.covered
+				e.Renewed.Acks = c.acks
 			}
-			c.covered = e.Renewed.Acks
+			c.acks = e.Renewed.Acks
 		case *lockv1.SessionEvent_Opened:
-			c.str = e.Opened.SessionId
+			c.sessionToken = e.Opened.SessionId
 		case *lockv1.SessionEvent_Granted:
 			c.finals[e.Granted.Seq]++
 			if c.pending[e.Granted.Seq] {
@@ -153,7 +152,7 @@ func TestAcquireWaitReleaseInOrder(t *testing.T) {
 	}
 	// A wait survives a leader change, although the old leader does not respond to it.
 	s := w.shards[hashShard(w, "x")]
-	w.lead(s, s.leader%3+1)
+	w.elect(s, s.leader%3+1)
 	w.settle()
 	a.release(sa)
 	w.settle()
@@ -175,8 +174,8 @@ func TestAcquireWaitReleaseInOrder(t *testing.T) {
 	}
 	w.settle()
 	for _, cl := range []*client{a, b, c} {
-		if !w.endedSt[cl.id] || w.ends[cl.id] != nil {
-			t.Errorf("stream %d did not end with OK after Close: %v", cl.id, w.ends[cl.id])
+		if !w.streamEnded[cl.id] || w.streamStatus[cl.id] != nil {
+			t.Errorf("stream %d did not end with OK after Close: %v", cl.id, w.streamStatus[cl.id])
 		}
 	}
 	w.checkNoLeaks(t)
@@ -199,9 +198,9 @@ func TestStorm(t *testing.T) {
 func storm(t *testing.T, seed uint64, moving bool) {
 	w := newSim(seed, 3, 3)
 	w.unknown, w.reorder, w.duplicate = 50, 200, 100
-	var mv *moves
+	var mv *migrator
 	if moving {
-		mv = w.movable()
+		mv = w.enableMigrations()
 	}
 	w.boot()
 	var cs []*client
@@ -244,7 +243,7 @@ func storm(t *testing.T, seed uint64, moving bool) {
 			}
 		case 6:
 			s := w.shards[w.rng.IntN(len(w.shards))]
-			w.lead(s, uint64(w.rng.IntN(3)+1))
+			w.elect(s, uint64(w.rng.IntN(3)+1))
 		case 7:
 			if n := w.nodes[w.rng.IntN(3)]; n.up {
 				w.down(n)
@@ -257,7 +256,7 @@ func storm(t *testing.T, seed uint64, moving bool) {
 			}
 		default:
 			for range w.rng.IntN(30) {
-				w.pass()
+				w.deliverOne()
 			}
 			if w.rng.IntN(3) == 0 {
 				w.advance(w.now + time.Duration(w.rng.IntN(100))*time.Millisecond)
@@ -294,8 +293,8 @@ func storm(t *testing.T, seed uint64, moving bool) {
 	}
 	for _, c := range cs {
 		c.poll()
-		if w.endedSt[c.id] {
-			t.Fatalf("stream %d ended: %v", c.id, w.ends[c.id])
+		if w.streamEnded[c.id] {
+			t.Fatalf("stream %d ended: %v", c.id, w.streamStatus[c.id])
 		}
 		if len(c.pending) > 0 {
 			t.Errorf("client %d: acquires %v never ended", c.id, c.pending)
@@ -315,9 +314,9 @@ func storm(t *testing.T, seed uint64, moving bool) {
 	w.checkNoLeaks(t)
 }
 
-// TestResumeElsewhere checks that a resumed session renews its leases and learns of a grant made while it was
+// TestResumeOnNewStream checks that a resumed session renews its leases and learns of a grant made while it was
 // disconnected, and that older stream generations are rejected (T31).
-func TestResumeElsewhere(t *testing.T) {
+func TestResumeOnNewStream(t *testing.T) {
 	for seed := range uint64(30) {
 		w := newSim(seed, 4, 3)
 		w.boot()
@@ -335,13 +334,13 @@ func TestResumeElsewhere(t *testing.T) {
 		w.step(Input{Kind: StreamClosed, Stream: a.id})
 		b.release(other)
 		w.settle()
-		a2 := &client{w: w, str: a.str, id: 9, names: a.names, tokens: map[uint64]uint64{}, pending: map[uint64]bool{wait: true}, finals: map[uint64]int{}, renew: a.renew, seq: a.seq}
+		a2 := &client{w: w, sessionToken: a.sessionToken, id: 9, names: a.names, tokens: map[uint64]uint64{}, pending: map[uint64]bool{wait: true}, finals: map[uint64]int{}, renew: a.renew, seq: a.seq}
 		w.step(Input{Kind: StreamOpened, Stream: 9})
-		a2.send(&lockv1.SessionOp{Op: &lockv1.SessionOp_Resume{Resume: &lockv1.ResumeOp{SessionId: a.str, StreamGen: 2}}},
+		a2.send(&lockv1.SessionOp{Op: &lockv1.SessionOp_Resume{Resume: &lockv1.ResumeOp{SessionId: a.sessionToken, StreamGen: 2}}},
 			a2.renewOp(), a2.acquireOp(wait, 60000))
 		w.settle()
 		var resumed *lockv1.ResumedEvent
-		inv, granted, covered := 0, 0, 0
+		inv, granted, acked := 0, 0, 0
 		for _, e := range a2.poll() {
 			switch e := e.Event.(type) {
 			case *lockv1.SessionEvent_Resumed:
@@ -351,7 +350,7 @@ func TestResumeElsewhere(t *testing.T) {
 			case *lockv1.SessionEvent_Granted:
 				granted++
 			case *lockv1.SessionEvent_Renewed:
-				covered += len(e.Renewed.Acks)
+				acked += len(e.Renewed.Acks)
 			}
 		}
 		if resumed == nil || inv != 0 {
@@ -360,16 +359,16 @@ func TestResumeElsewhere(t *testing.T) {
 		if granted != 1 || a2.tokens[wait] == 0 {
 			t.Fatalf("seed %d: got %d grants after the resume, want 1", seed, granted)
 		}
-		if covered < len(a2.known()) {
-			t.Fatalf("seed %d: got %d renewal acks after the resume, want %d", seed, covered, len(a2.known()))
+		if acked < len(a2.known()) {
+			t.Fatalf("seed %d: got %d renewal acks after the resume, want %d", seed, acked, len(a2.known()))
 		}
 		// An older stream generation is rejected.
 		w.step(Input{Kind: StreamOpened, Stream: 10})
 		old := &client{w: w, id: 10}
-		old.send(&lockv1.SessionOp{Op: &lockv1.SessionOp_Resume{Resume: &lockv1.ResumeOp{SessionId: a.str, StreamGen: 1}}}, old.renewOp())
+		old.send(&lockv1.SessionOp{Op: &lockv1.SessionOp_Resume{Resume: &lockv1.ResumeOp{SessionId: a.sessionToken, StreamGen: 1}}}, old.renewOp())
 		w.settle()
-		if !w.endedSt[10] || reason.Of(w.ends[10]) != reason.StreamGenSuperseded {
-			t.Fatalf("older stream generation: got %v, want STREAM_GEN_SUPERSEDED", w.ends[10])
+		if !w.streamEnded[10] || reason.Of(w.streamStatus[10]) != reason.StreamGenSuperseded {
+			t.Fatalf("older stream generation: got %v, want STREAM_GEN_SUPERSEDED", w.streamStatus[10])
 		}
 		a2.tokens[held] = a.tokens[held]
 		a2.release(held)
@@ -392,11 +391,11 @@ func TestRegistrationEnds(t *testing.T) {
 	a.poll()
 	s := w.shards[hashShard(w, "x")]
 	for _, r := range s.regs {
-		if len(r.out) > 0 && r.out[idKey(&nodev1.AcquireId{Seq: wait})].state == stateWaiting {
+		if len(r.acquires) > 0 && r.acquires[idKey(&nodev1.AcquireId{Seq: wait})].state == stateWaiting {
 			s.end(r, lockv1.LostReason_LOST_REASON_EXPIRED)
 		}
 	}
-	w.news(s)
+	w.notify(s)
 	w.settle()
 	ended := 0
 	for _, e := range a.poll() {
@@ -418,7 +417,7 @@ func TestRegistrationEnds(t *testing.T) {
 	}
 }
 
-func TestFrozenFramesActOnNothing(t *testing.T) {
+func TestStaleFramesAndIdleStreams(t *testing.T) {
 	w := newSim(1, 1, 3)
 	w.boot()
 	a := w.open(1)
@@ -433,13 +432,13 @@ func TestFrozenFramesActOnNothing(t *testing.T) {
 	a.names[1] = "x"
 	a.send(a.acquireOp(1, 0))
 	w.settle()
-	if !w.endedSt[1] || reason.Of(w.ends[1]) != reason.StaleRequest || len(w.shards[0].grants) != 0 {
-		t.Fatalf("a frame with a 40 s old echo was not rejected: status %v, grants %v", w.ends[1], w.shards[0].grants)
+	if !w.streamEnded[1] || reason.Of(w.streamStatus[1]) != reason.StaleRequest || len(w.shards[0].grants) != 0 {
+		t.Fatalf("a frame with a 40 s old echo was not rejected: status %v, grants %v", w.streamStatus[1], w.shards[0].grants)
 	}
 	b := w.open(2)
 	w.settleFor(40 * time.Second)
-	if !w.endedSt[b.id] || reason.Of(w.ends[b.id]) != reason.StreamIdleTimeout {
-		t.Fatalf("idle stream: got %v, want STREAM_IDLE_TIMEOUT", w.ends[b.id])
+	if !w.streamEnded[b.id] || reason.Of(w.streamStatus[b.id]) != reason.StreamIdleTimeout {
+		t.Fatalf("idle stream: got %v, want STREAM_IDLE_TIMEOUT", w.streamStatus[b.id])
 	}
 	w.checkNoLeaks(t)
 }
@@ -477,8 +476,8 @@ func TestRejectionsNameTheField(t *testing.T) {
 			t.Errorf("%v: rejected with %v", tc.op, f)
 		}
 	}
-	if w.endedSt[1] {
-		t.Errorf("rejections ended the stream: %v", w.ends[1])
+	if w.streamEnded[1] {
+		t.Errorf("rejections ended the stream: %v", w.streamStatus[1])
 	}
 	ops := make([]*lockv1.SessionOp, MaxFrameOps+1)
 	for i := range ops {
@@ -486,171 +485,7 @@ func TestRejectionsNameTheField(t *testing.T) {
 	}
 	b := w.open(2)
 	b.send(ops...)
-	if !w.endedSt[2] || w.endedSt[1] {
+	if !w.streamEnded[2] || w.streamEnded[1] {
 		t.Errorf("an oversized frame must end its own stream and no other")
-	}
-}
-
-func TestRenewals(t *testing.T) {
-	w := newSim(5, 4, 3)
-	w.boot()
-	a := w.open(1)
-	a.send(a.renewOp())
-	evs := a.poll()
-	if len(evs) != 1 || evs[0].GetRenewed().GetNumber() != 1 || len(evs[0].GetRenewed().Acks) != 0 {
-		t.Fatalf("session without registrations: got %v, want an immediate empty acknowledgement", evs)
-	}
-	for _, n := range []string{"a", "b", "c", "d", "e", "f"} {
-		a.acquire(n, 0)
-	}
-	w.settle()
-	a.poll()
-	regs := len(w.core.streams.bySession[w.core.streams.byID[1].sess.id].sess.regs)
-	for range 20 {
-		// Every shard must acknowledge the heartbeat despite leader changes.
-		for _, s := range w.shards {
-			w.lead(s, uint64(w.rng.IntN(3)+1))
-		}
-		a.send(a.renewOp())
-		w.settle()
-		got := map[uint32]bool{}
-		for _, e := range a.poll() {
-			for _, c := range e.GetRenewed().GetAcks() {
-				if e.GetRenewed().Number == a.renew {
-					got[c.Shard] = true
-				}
-			}
-		}
-		if len(got) != regs {
-			t.Fatalf("renewal %d: got acks from %d shards, want %d", a.renew, len(got), regs)
-		}
-	}
-	if len(w.core.streams.heartbeats.streams) != 0 {
-		t.Errorf("renewals left: %d", len(w.core.streams.heartbeats.streams))
-	}
-}
-
-// TestAcknowledgementsGoTogether checks that the acks of one heartbeat are sent as one event when all have
-// arrived or after maxAckDelay, and that no other event overtakes them.
-func TestAcknowledgementsGoTogether(t *testing.T) {
-	w := newSim(5, 3, 3)
-	w.boot()
-	for i, s := range w.shards {
-		w.lead(s, uint64(i+1))
-	}
-	a := w.open(1)
-	for i := range 40 {
-		a.acquire(fmt.Sprint(i), 0)
-	}
-	w.settle()
-	a.poll()
-	// heartbeat sends a heartbeat and returns the nodes' responses without delivering them.
-	heartbeat := func() (acks []*nodev1.ExchangeResponse) {
-		a.send(a.renewOp())
-		w.now += renewBatchInterval
-		w.step(Input{Kind: Tick})
-		for _, n := range w.nodes {
-			w.serveRenew(n, n.renew[0])
-			acks, n.renew, n.out = append(acks, n.out[len(n.out)-1]), nil, nil
-		}
-		return acks
-	}
-	expect := func(what string, covered ...int) {
-		t.Helper()
-		evs := a.poll()
-		var got []int
-		for _, e := range evs {
-			got = append(got, len(e.GetRenewed().GetAcks()))
-		}
-		if !slices.Equal(got, covered) {
-			t.Fatalf("%s: %v", what, evs)
-		}
-	}
-	hear := func(i int, f *nodev1.ExchangeResponse) {
-		w.step(Input{Kind: NodeFrame, Node: w.nodes[i].id, Response: f})
-	}
-	all := heartbeat()
-	hear(0, all[0])
-	hear(1, all[1])
-	expect("two of three")
-	hear(2, all[2])
-	expect("three of three", 3)
-	all = heartbeat()
-	hear(0, all[0])
-	hear(1, all[1])
-	w.now += maxAckDelay
-	w.step(Input{Kind: Tick})
-	expect("third ack missing", 2)
-	all = heartbeat()
-	hear(0, all[0])
-	a.send(&lockv1.SessionOp{Op: &lockv1.SessionOp_Acquire{Acquire: &lockv1.AcquireOp{Seq: 1000}}})
-	expect("flushed by a rejection", 1, 0)
-	w.settle()
-}
-
-// TestDeafNode checks that the gateway drops a connected node that stops responding, and finds the new leader
-// through the other nodes (T28).
-func TestDeafNode(t *testing.T) {
-	w := newSim(8, 1, 3)
-	w.boot()
-	a := w.open(1)
-	old := w.shards[0].leader
-	w.lead(w.shards[0], old%3+1)
-	for _, n := range w.nodes {
-		n.out = nil // drop the leader hints
-	}
-	a.acquire("x", 1000)
-	for range 10 {
-		w.nodes[old-1].in = nil // drop requests to the old leader
-		w.settleForDeaf(old, time.Second)
-		a.send()
-		a.poll()
-		if len(a.tokens) == 1 {
-			return
-		}
-	}
-	t.Fatal("the acquire was not granted within 10 s")
-}
-
-// settleForDeaf is like settleFor, but drops all requests to and responses from one node.
-func (w *sim) settleForDeaf(deaf uint64, d time.Duration) {
-	for end := w.now + d; w.now < end; {
-		w.nodes[deaf-1].in, w.nodes[deaf-1].out = nil, nil
-		if !w.pass() {
-			at, ok := w.core.Next()
-			if !ok || at > end {
-				at = end
-			}
-			w.now = max(w.now, at)
-			w.step(Input{Kind: Tick})
-		}
-	}
-}
-
-// TestDeposedLeaderIsNone checks that the gateway becomes unready when a leader reports that it stepped down,
-// but not when a follower reports that it knows no leader.
-func TestDeposedLeaderIsNone(t *testing.T) {
-	w := newSim(1, 2, 3)
-	w.boot()
-	if ok, _, led := w.core.Ready(); !ok || led != 2 {
-		t.Fatalf("not ready at the start: %d of 2 shards are led", led)
-	}
-	s := w.shards[0]
-	none := func(from uint64) {
-		w.step(Input{Kind: NodeFrame, Node: from, Response: &nodev1.ExchangeResponse{NodeTimeMs: millis(w.now),
-			Leaders: []*nodev1.LeaderHint{{Shard: s.id, Term: s.term}}}})
-	}
-	none(s.leader%3 + 1)
-	if ok, _, _ := w.core.Ready(); !ok {
-		t.Error("not ready after a follower reported no leader")
-	}
-	none(s.leader)
-	if ok, _, led := w.core.Ready(); ok || led != 1 {
-		t.Errorf("after a step-down: ready=%v with %d leaders, want false with 1", ok, led)
-	}
-	w.lead(s, s.leader%3+1)
-	w.settle()
-	if ok, _, _ := w.core.Ready(); !ok {
-		t.Error("not ready after the next election")
 	}
 }

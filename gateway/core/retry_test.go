@@ -29,7 +29,7 @@ func TestRegisterRejectedForMany(t *testing.T) {
 	}
 	w.settleFor(time.Minute)
 	for i := range CallID(calls) {
-		if a := w.answers[10+i]; len(a) != 1 || reason.Of(a[0].Failure) != "DISK_FULL" {
+		if a := w.results[10+i]; len(a) != 1 || reason.Of(a[0].Failure) != "DISK_FULL" {
 			t.Errorf("call %d: %v", 10+i, a)
 		}
 	}
@@ -37,9 +37,9 @@ func TestRegisterRejectedForMany(t *testing.T) {
 	w.checkNoLeaks(t)
 }
 
-// TestNamedAcquireIsNotCancelled checks that the gateway cancels an abandoned acquire only if it generated
+// TestOnlyGeneratedIDsAreCancelled checks that the gateway cancels an abandoned acquire only if it generated
 // the request ID (G8).
-func TestNamedAcquireIsNotCancelled(t *testing.T) {
+func TestOnlyGeneratedIDsAreCancelled(t *testing.T) {
 	for _, own := range []bool{false, true} {
 		for _, end := range []string{"timeout while queued", "timeout without a response", "caller gone"} {
 			w := newSim(12, 1, 3)
@@ -48,12 +48,12 @@ func TestNamedAcquireIsNotCancelled(t *testing.T) {
 			if g := w.call(t, 3, &lockv1.AcquireRequest{SessionId: s1, Name: "x", RequestId: hexID(3)}).Response.(*lockv1.AcquireResponse); !g.Granted {
 				t.Fatal("not granted")
 			}
-			cancels, silent := 0, false
+			cancels, loseResponses := 0, false
 			w.reject = func(req *nodev1.Request) *nodev1.Response {
 				if req.GetCancel() != nil {
 					cancels++
 				}
-				if silent {
+				if loseResponses {
 					return reject(codes.Unavailable, "OUTCOME_UNKNOWN")
 				}
 				return nil
@@ -65,10 +65,10 @@ func TestNamedAcquireIsNotCancelled(t *testing.T) {
 			w.settleFor(time.Second)
 			switch end {
 			case "timeout without a response":
-				silent = true
-				w.lead(w.shards[0], w.shards[0].leader%3+1)
+				loseResponses = true
+				w.elect(w.shards[0], w.shards[0].leader%3+1)
 				w.settleFor(10 * time.Second)
-				silent = false
+				loseResponses = false
 			case "caller gone":
 				w.step(Input{Kind: CallGone, Call: 4})
 			}
@@ -82,27 +82,27 @@ func TestNamedAcquireIsNotCancelled(t *testing.T) {
 	}
 }
 
-// TestRejectionOfARepetition loses the response to an applied acquire and has admission control reject the
+// TestRetryNotAdmitted loses the response to an applied acquire and has admission control reject the
 // retry. With a seq or a caller-supplied request ID the failure must be ambiguous. With a gateway-generated
 // ID the acquire must be cancelled.
-func TestRejectionOfARepetition(t *testing.T) {
-	for _, why := range []string{"DISK_FULL", "SHARD_OVERLOADED"} {
-		for _, by := range []string{"stream", "unary", "unary with request ID"} {
+func TestRetryNotAdmitted(t *testing.T) {
+	for _, cause := range []string{"DISK_FULL", "SHARD_OVERLOADED"} {
+		for _, via := range []string{"stream", "unary", "unary with request ID"} {
 			w := newSim(13, 1, 3)
 			w.boot()
-			asked := 0
+			attempts := 0
 			w.reject = func(req *nodev1.Request) *nodev1.Response {
 				if req.GetAcquire() == nil {
 					return nil
 				}
-				if asked++; asked == 1 {
+				if attempts++; attempts == 1 {
 					w.shards[0].apply(req)
 					return reject(codes.Unavailable, "OUTCOME_UNKNOWN")
 				}
-				return reject(codes.ResourceExhausted, why)
+				return reject(codes.ResourceExhausted, cause)
 			}
 			var got *lockv1.Failure
-			if by == "stream" {
+			if via == "stream" {
 				a := w.open(1)
 				a.acquire("x", 60_000)
 				w.settle()
@@ -113,18 +113,18 @@ func TestRejectionOfARepetition(t *testing.T) {
 				}
 			} else {
 				s := w.openSession(t, 1)
-				w.step(Input{Kind: CallStarted, Call: 2, OwnID: by == "unary", Request: &lockv1.AcquireRequest{SessionId: s, Name: "x", RequestId: hexID(2)}})
+				w.step(Input{Kind: CallStarted, Call: 2, OwnID: via == "unary", Request: &lockv1.AcquireRequest{SessionId: s, Name: "x", RequestId: hexID(2)}})
 				w.settle()
-				if len(w.answers[2]) == 1 {
-					got = w.answers[2][0].Failure
+				if len(w.results[2]) == 1 {
+					got = w.results[2][0].Failure
 				}
 			}
-			if asked != 2 || reason.Of(got) != why {
-				t.Errorf("%s, %s: got %d attempts and %v, want 2 attempts and that reason", why, by, asked, got)
+			if attempts != 2 || reason.Of(got) != cause {
+				t.Errorf("%s, %s: got %d attempts and %v, want 2 attempts and that reason", cause, via, attempts, got)
 			}
-			if by != "unary" {
+			if via != "unary" {
 				if codes.Code(got.GetCode()) != codes.Unavailable {
-					t.Errorf("%s, %s: got %v, want UNAVAILABLE", why, by, got)
+					t.Errorf("%s, %s: got %v, want UNAVAILABLE", cause, via, got)
 				}
 				continue
 			}
@@ -133,10 +133,10 @@ func TestRejectionOfARepetition(t *testing.T) {
 	}
 }
 
-// TestGivesBackUnderThePresentRegistration checks that a release or cancel reaches a hold that another
+// TestReleaseWithStaleRegistration checks that a release or cancel reaches a hold that another
 // gateway acquired under a newer registration than the one that this gateway has cached.
-func TestGivesBackUnderThePresentRegistration(t *testing.T) {
-	for _, by := range []string{"release", "cancel", "undelivered"} {
+func TestReleaseWithStaleRegistration(t *testing.T) {
+	for _, via := range []string{"release", "cancel", "undelivered"} {
 		w := newSim(14, 1, 3)
 		w.boot()
 		s := w.openSession(t, 1)
@@ -152,16 +152,16 @@ func TestGivesBackUnderThePresentRegistration(t *testing.T) {
 			}
 		}
 		sh.next++
-		sh.regs[sh.next] = &mreg{num: sh.next, sess: id.Session, out: map[string]*outcome{}, live: true}
+		sh.regs[sh.next] = &modelRegistration{num: sh.next, sess: id.Session, acquires: map[string]*modelAcquire{}, live: true}
 		rid := make([]byte, 16)
 		rid[15] = 4 // hexID(3)
 		resp := sh.apply(&nodev1.Request{Op: &nodev1.Request_Acquire{Acquire: &nodev1.Acquire{Header: &nodev1.SessionHeader{Registration: sh.next},
 			Id: &nodev1.AcquireId{RequestId: rid}, Name: "y", Mode: lockv1.Mode_MODE_EXCLUSIVE}}})
 		token := resp.GetAcquire().GetGranted().GetToken()
 		if token == 0 {
-			t.Fatalf("%v", resp)
+			t.Fatalf("got %v, want a grant", resp)
 		}
-		switch by {
+		switch via {
 		case "release":
 			if a := w.call(t, 3, &lockv1.ReleaseRequest{SessionId: s, Name: "y", Token: token, RequestId: hexID(3)}); a.Failure != nil {
 				t.Errorf("release: %v", a.Failure)
@@ -177,7 +177,7 @@ func TestGivesBackUnderThePresentRegistration(t *testing.T) {
 		w.checkEmpty(t)
 		// The hold of the ended registration no longer exists.
 		if a := w.call(t, 5, &lockv1.ReleaseRequest{SessionId: s, Name: "x", Token: g.Token, RequestId: hexID(2)}); a.Failure == nil {
-			t.Errorf("%s: the release of an expired hold succeeded", by)
+			t.Errorf("%s: the release of an expired hold succeeded", via)
 		}
 		w.settleFor(3 * time.Minute)
 		w.checkNoLeaks(t)
@@ -191,7 +191,7 @@ func TestForceReleaseOnce(t *testing.T) {
 		for _, token := range []uint64{0, 7} {
 			w := newSim(14, 1, 3)
 			w.boot()
-			leader, asked := w.nodes[w.shards[0].leader-1], 0
+			leader, attempts := w.nodes[w.shards[0].leader-1], 0
 			w.reject = func(req *nodev1.Request) *nodev1.Response {
 				f := req.GetForceRelease()
 				switch {
@@ -200,11 +200,11 @@ func TestForceReleaseOnce(t *testing.T) {
 				case f.Token != token:
 					t.Errorf("got token %d, want %d", f.Token, token)
 				}
-				if asked++; asked > 1 {
+				if attempts++; attempts > 1 {
 					return &nodev1.Response{Result: &nodev1.Response_ForceRelease{ForceRelease: &lockv1.ForceReleaseResponse{HoldsReleased: 1}}}
 				}
 				if how != "outcome unknown" {
-					w.lead(w.shards[0], w.shards[0].leader%3+1)
+					w.elect(w.shards[0], w.shards[0].leader%3+1)
 				}
 				return reject(codes.Unavailable, "OUTCOME_UNKNOWN")
 			}
@@ -217,17 +217,17 @@ func TestForceReleaseOnce(t *testing.T) {
 				w.down(leader) // the request is in flight
 				w.settleFor(100 * time.Millisecond)
 				w.up(leader)
-				asked = max(asked, 1)
+				attempts = max(attempts, 1)
 			}
 			w.settleFor(5 * time.Second)
-			if len(w.answers[5]) != 1 {
-				t.Fatalf("%s, token %d: got %d responses, want 1", how, token, len(w.answers[5]))
+			if len(w.results[5]) != 1 {
+				t.Fatalf("%s, token %d: got %d responses, want 1", how, token, len(w.results[5]))
 			}
-			if f := w.answers[5][0].Failure; token != 0 && f != nil || token == 0 && (codes.Code(f.GetCode()) != codes.Unknown || reason.Of(f) != "OUTCOME_UNKNOWN") {
+			if f := w.results[5][0].Failure; token != 0 && f != nil || token == 0 && (codes.Code(f.GetCode()) != codes.Unknown || reason.Of(f) != "OUTCOME_UNKNOWN") {
 				t.Errorf("%s, token %d: unexpected result %v", how, token, f)
 			}
-			if want := min(token, 1) + 1; uint64(asked) != want {
-				t.Errorf("%s, token %d: got %d attempts, want %d", how, token, asked, want)
+			if want := min(token, 1) + 1; uint64(attempts) != want {
+				t.Errorf("%s, token %d: got %d attempts, want %d", how, token, attempts, want)
 			}
 			w.settleFor(time.Minute)
 			w.checkNoLeaks(t)
@@ -235,9 +235,9 @@ func TestForceReleaseOnce(t *testing.T) {
 	}
 }
 
-// TestForceReleaseOutOfTime checks that a ForceRelease that times out fails with UNKNOWN, unless a retry is
+// TestForceReleaseTimeout checks that a ForceRelease that times out fails with UNKNOWN, unless a retry is
 // safe because it has a token or was never sent.
-func TestForceReleaseOutOfTime(t *testing.T) {
+func TestForceReleaseTimeout(t *testing.T) {
 	for _, c := range []struct {
 		token uint64
 		sent  bool
@@ -260,7 +260,7 @@ func TestForceReleaseOutOfTime(t *testing.T) {
 		w.step(Input{Kind: CallStarted, Call: 5, Request: q})
 		cut() // drops the request if it is in flight
 		w.settleFor(2 * callTimeout)
-		if a := w.answers[5]; len(a) != 1 || codes.Code(a[0].Failure.GetCode()) != c.want {
+		if a := w.results[5]; len(a) != 1 || codes.Code(a[0].Failure.GetCode()) != c.want {
 			t.Errorf("token %d, sent %v: got %v, want %v", c.token, c.sent, a, c.want)
 		}
 	}

@@ -12,16 +12,16 @@ import (
 
 // stormSession is the test's oracle for one session, built from responses and injected faults.
 type stormSession struct {
-	id      string
-	over    bool
-	asked   map[uint64]string // names by request id
-	granted map[uint64]string // holds by request id
-	held    map[string]bool
-	lost    map[string]bool   // holds that expired
-	told    []map[string]bool // by gateway: losses reported
-	order   []uint64          // request IDs in order of first use
-	kept    []Time            // by gateway: time of the last KeepAlive
-	expired map[uint32]bool   // shards where a registration expired
+	id            string
+	ended         bool
+	requested     map[uint64]string // names by request id
+	granted       map[uint64]string // holds by request id
+	held          map[string]bool
+	lost          map[string]bool   // holds that expired
+	reported      []map[string]bool // by gateway: losses reported
+	order         []uint64          // request IDs in order of first use
+	lastKeepAlive []Time            // by gateway: time of the last KeepAlive
+	expired       map[uint32]bool   // shards where a registration expired
 }
 
 // TestHomeStorm uses sessions through three gateways while registrations expire or go idle, sessions are
@@ -39,9 +39,9 @@ func TestHomeStorm(t *testing.T) {
 func homeStorm(t *testing.T, seed uint64, moving bool) {
 	rng := rand.New(rand.NewPCG(seed, 99))
 	w := newSim(seed, 4, 3)
-	mv := w.movable()
+	mv := w.enableMigrations()
 	w.boot()
-	gs := []*sim{w, w.second(), w.second()}
+	gs := []*sim{w, w.newGateway(), w.newGateway()}
 	for _, g := range gs[1:] {
 		g.boot()
 	}
@@ -60,29 +60,29 @@ func homeStorm(t *testing.T, seed uint64, moving bool) {
 	open := func() {
 		next++
 		a := call(rng.IntN(3), &lockv1.OpenSessionRequest{Client: fmt.Sprint("c", next)})
-		ss = append(ss, &stormSession{id: a.Response.(*lockv1.OpenSessionResponse).SessionId, asked: map[uint64]string{}, granted: map[uint64]string{},
-			held: map[string]bool{}, lost: map[string]bool{}, told: []map[string]bool{{}, {}, {}}, kept: make([]Time, 3), expired: map[uint32]bool{}})
+		ss = append(ss, &stormSession{id: a.Response.(*lockv1.OpenSessionResponse).SessionId, requested: map[uint64]string{}, granted: map[uint64]string{},
+			held: map[string]bool{}, lost: map[string]bool{}, reported: []map[string]bool{{}, {}, {}}, lastKeepAlive: make([]Time, 3), expired: map[uint32]bool{}})
 	}
-	shardOf := func(name string) *mshard { return w.shards[mv.at(name)-1] }
+	shardOf := func(name string) *modelShard { return w.shards[mv.ownerOf(name)-1] }
 	rid := uint64(0)
 	acquire := func(s *stormSession, k int) {
 		var r uint64
 		name := fmt.Sprint("n", rng.IntN(40))
-		if rng.IntN(4) == 0 && len(s.asked) > 0 { // retry an earlier request
+		if rng.IntN(4) == 0 && len(s.requested) > 0 { // retry an earlier request
 			r = s.order[rng.IntN(len(s.order))]
-			name = s.asked[r]
+			name = s.requested[r]
 		} else {
 			rid++
 			r = rid
 			s.order = append(s.order, r)
 		}
-		s.asked[r] = name
+		s.requested[r] = name
 		a := call(k, &lockv1.AcquireRequest{SessionId: s.id, Name: name, RequestId: hexID(r)})
 		resp, _ := a.Response.(*lockv1.AcquireResponse)
 		sh := shardOf(name)
 		switch {
 		// A registration that outlives an expired home may still respond with "busy".
-		case s.over && resp != nil && (resp.Granted || len(s.expired) == 0):
+		case s.ended && resp != nil && (resp.Granted || len(s.expired) == 0):
 			t.Fatalf("an acquire of a session that has ended: %v", a)
 		case resp.GetGranted():
 			hold := holdKey(name, resp.Token)
@@ -93,14 +93,14 @@ func homeStorm(t *testing.T, seed uint64, moving bool) {
 			s.granted[r], s.held[hold] = hold, true
 		// The gateways keep their first map, so requests pass through former owners, in which the session may
 		// have expired.
-		case !s.over && !s.expired[sh.id] && (!moving || len(s.expired) == 0) && reason.Of(a.Failure) == reason.SessionEnded:
+		case !s.ended && !s.expired[sh.id] && (!moving || len(s.expired) == 0) && reason.Of(a.Failure) == reason.SessionEnded:
 			t.Fatalf("gateway %d: an acquire in shard %d of a live session: %v", k, sh.id, a.Failure)
 		}
 	}
 	keepAlive := func(s *stormSession, k int) {
 		a := call(k, &lockv1.KeepAliveRequest{SessionId: s.id})
 		resp, _ := a.Response.(*lockv1.KeepAliveResponse)
-		if s.over {
+		if s.ended {
 			if resp.GetRenewed() {
 				t.Fatalf("a session that has ended was renewed: %v", a)
 			}
@@ -112,42 +112,42 @@ func homeStorm(t *testing.T, seed uint64, moving bool) {
 			}
 			return
 		}
-		news := false
+		newLosses := false
 		for _, l := range resp.Lost {
 			hold := holdKey(l.Name, l.Token)
 			if s.held[hold] || !s.lost[hold] {
 				t.Fatalf("%v was reported as lost, but has not expired", l)
 			}
-			news = news || !s.told[k][hold]
-			s.told[k][hold] = true
+			newLosses = newLosses || !s.reported[k][hold]
+			s.reported[k][hold] = true
 		}
 		// A gateway evicts a session after an idle minute, and then reports its losses again.
-		forgot := w.now-s.kept[k] > time.Minute
-		s.kept[k] = w.now
-		if news == resp.Renewed && !forgot {
-			t.Fatalf("gateway %d: new losses=%v, but got %v", k, news, resp)
+		forgot := w.now-s.lastKeepAlive[k] > time.Minute
+		s.lastKeepAlive[k] = w.now
+		if newLosses == resp.Renewed && !forgot {
+			t.Fatalf("gateway %d: new losses=%v, but got %v", k, newLosses, resp)
 		}
 		if resp.LeaseForMs == 0 {
 			t.Fatalf("live session got no lease: %v", resp)
 		}
 	}
-	end := func(s *stormSession, why lockv1.LostReason, fits func(*mshard, *mreg) bool) {
+	end := func(s *stormSession, cause lockv1.LostReason, fits func(*modelShard, *modelRegistration) bool) {
 		id, _ := plainSessions{}.Verify(s.id)
 		for _, sh := range w.shards {
 			for _, r := range sh.regs {
 				if r.live && r.sess == id.Session && fits(sh, r) {
-					sh.end(r, why)
-					s.over = s.over || r.links != nil
+					sh.end(r, cause)
+					s.ended = s.ended || r.links != nil
 					for _, l := range r.lost {
 						delete(s.held, holdKey(l.Name, l.Token))
 						s.lost[holdKey(l.Name, l.Token)] = true
 					}
-					if why == lockv1.LostReason_LOST_REASON_EXPIRED {
+					if cause == lockv1.LostReason_LOST_REASON_EXPIRED {
 						s.expired[sh.id] = true
 					}
 				}
 			}
-			w.news(sh)
+			w.notify(sh)
 		}
 	}
 	live := func(s *stormSession) (n int) {
@@ -190,16 +190,16 @@ func homeStorm(t *testing.T, seed uint64, moving bool) {
 				id, _ := plainSessions{}.Verify(s.id)
 				err = call(k, &lockv1.RevokeSessionRequest{Id: fmt.Sprintf("%x", id.Session[:]), Reason: "test"}).Failure
 			}
-			s.over = s.over || err == nil
+			s.ended = s.ended || err == nil
 		case 10: // expire the session in one shard or in all
 			one := rng.IntN(2) == 0
 			which := uint32(rng.IntN(4) + 1)
 			w.now += 10 * time.Millisecond
-			end(s, lockv1.LostReason_LOST_REASON_EXPIRED, func(sh *mshard, _ *mreg) bool { return !one || sh.id == which })
+			end(s, lockv1.LostReason_LOST_REASON_EXPIRED, func(sh *modelShard, _ *modelRegistration) bool { return !one || sh.id == which })
 		case 11: // drop idle registrations; the session stays live
 			w.now += 10 * time.Millisecond
-			end(s, lockv1.LostReason_LOST_REASON_IDLE, func(_ *mshard, r *mreg) bool {
-				for _, o := range r.out {
+			end(s, lockv1.LostReason_LOST_REASON_IDLE, func(_ *modelShard, r *modelRegistration) bool {
+				for _, o := range r.acquires {
 					if o.state != stateEnded {
 						return false
 					}
@@ -208,7 +208,7 @@ func homeStorm(t *testing.T, seed uint64, moving bool) {
 			})
 			keepAlive(s, k)
 		case 12:
-			w.lead(w.shards[rng.IntN(4)], uint64(rng.IntN(3)+1))
+			w.elect(w.shards[rng.IntN(4)], uint64(rng.IntN(3)+1))
 		case 13:
 			if n := gs[k].nodes[rng.IntN(3)]; n.up {
 				gs[k].down(n)
@@ -227,12 +227,12 @@ func homeStorm(t *testing.T, seed uint64, moving bool) {
 				g.now = w.now
 				g.boot()
 			}
-			if s.over || live(s) == 0 {
+			if s.ended || live(s) == 0 {
 				continue
 			}
 			keepAlive(s, k)
 			for hold := range s.lost {
-				if !s.told[0][hold] && !s.told[1][hold] && !s.told[2][hold] && !moving { // an import may replace the record of the expiry
+				if !s.reported[0][hold] && !s.reported[1][hold] && !s.reported[2][hold] && !moving { // an import may replace the record of the expiry
 					t.Errorf("no gateway reported the loss of %s", hold)
 				}
 			}

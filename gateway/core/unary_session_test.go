@@ -12,23 +12,23 @@ import (
 	"github.com/mortise-lock/mortise/proto/reason"
 )
 
-// second returns another gateway for the same cluster. Each gateway receives its messages only while the test
+// newGateway returns another gateway for the same cluster. Each gateway receives its messages only while the test
 // drives it.
-func (w *sim) second() *sim {
+func (w *sim) newGateway() *sim {
 	x := *w
 	x.nodes = nil
 	for _, n := range w.nodes {
-		x.nodes = append(x.nodes, &mnode{id: n.id, waits: n.waits, pushFor: n.pushFor})
+		x.nodes = append(x.nodes, &modelNode{id: n.id, waits: n.waits, pushFor: n.pushFor})
 	}
 	x.out = Output{}
-	x.answers = map[CallID][]Answer{}
+	x.results = map[CallID][]Answer{}
 	x.core = x.newCore()
 	return &x
 }
 
-// TestEndedIsEnded checks that the token of a closed, revoked or expired session cannot be used again: in any
+// TestEndedSessionStaysEnded checks that the token of a closed, revoked or expired session cannot be used again: in any
 // shard, through any gateway, and even after the shards have dropped their records of the session.
-func TestEndedIsEnded(t *testing.T) {
+func TestEndedSessionStaysEnded(t *testing.T) {
 	for _, how := range []string{"closed", "closed unused", "closed elsewhere", "revoked", "revoked elsewhere", "expired"} {
 		for _, registered := range []int{1, 3} {
 			t.Run(fmt.Sprint(how, registered), func(t *testing.T) {
@@ -55,7 +55,7 @@ func TestEndedIsEnded(t *testing.T) {
 						t.Fatal(a.Failure)
 					}
 				}
-				other := w.second()
+				other := w.newGateway()
 				other.now = w.now
 				other.boot()
 				g := w
@@ -69,7 +69,7 @@ func TestEndedIsEnded(t *testing.T) {
 						for _, r := range sh.regs {
 							sh.end(r, lockv1.LostReason_LOST_REASON_EXPIRED)
 						}
-						w.news(sh)
+						w.notify(sh)
 					}
 				case "revoked", "revoked elsewhere":
 					a := call(g, &lockv1.RevokeSessionRequest{Id: fmt.Sprintf("%x", id.Session[:]), Reason: "test"})
@@ -137,7 +137,7 @@ func TestEndedIsEnded(t *testing.T) {
 				}
 				check(w, true)
 				check(other, true)
-				third := w.second()
+				third := w.newGateway()
 				third.now = w.now
 				third.boot()
 				check(third, true)
@@ -146,7 +146,7 @@ func TestEndedIsEnded(t *testing.T) {
 					clear(sh.regs)
 				}
 				w.now += 20 * time.Minute
-				late := w.second()
+				late := w.newGateway()
 				late.now = w.now
 				late.boot()
 				check(late, false)
@@ -160,9 +160,9 @@ func TestEndedIsEnded(t *testing.T) {
 	}
 }
 
-// TestLossesAreTold checks that KeepAlive returns renewed=false once per loss, lists the loss for one TTL,
+// TestKeepAliveReportsLosses checks that KeepAlive returns renewed=false once per loss, lists the loss for one TTL,
 // and keeps renewing the remaining holds.
-func TestLossesAreTold(t *testing.T) {
+func TestKeepAliveReportsLosses(t *testing.T) {
 	w := newSim(22, 4, 3)
 	w.boot()
 	s := w.openAt(3)
@@ -182,7 +182,7 @@ func TestLossesAreTold(t *testing.T) {
 		return a.Response.(*lockv1.KeepAliveResponse)
 	}
 	if r := keepAlive(w); !r.Renewed || r.LeaseForMs < 9000 || len(r.Lost) != 0 {
-		t.Fatalf("before: %v", r)
+		t.Fatalf("before any loss: got %v, want a renewal", r)
 	}
 	for _, push := range []bool{true, false} {
 		sh := w.shards[0]
@@ -195,16 +195,16 @@ func TestLossesAreTold(t *testing.T) {
 		if !push {
 			sh.ended = nil // drop the push
 		}
-		w.news(sh)
+		w.notify(sh)
 		w.settle()
 		if r := keepAlive(w); r.Renewed || r.LeaseForMs < 9000 || len(r.Lost) == 0 || r.Lost[len(r.Lost)-1].Name != nameIn(w, sh.id) {
-			t.Errorf("first: %v", r)
+			t.Errorf("first report: got %v, want the loss and renewed=false", r)
 		}
 		if r := keepAlive(w); !r.Renewed || r.LeaseForMs < 9000 || len(r.Lost) == 0 {
-			t.Errorf("again: %v", r)
+			t.Errorf("second report: got %v, want the loss and renewed=true", r)
 		}
 		// Another gateway reports it too, since the first responses may have been lost.
-		g := w.second()
+		g := w.newGateway()
 		g.boot()
 		for _, renewed := range []bool{false, true} {
 			if r := keepAlive(g); r.Renewed != renewed || r.LeaseForMs < 9000 || len(r.Lost) != 1 {
@@ -223,7 +223,7 @@ func TestLinkLifecycle(t *testing.T) {
 	w := newSim(23, 2, 3)
 	w.boot()
 	s, name := w.openAt(1), nameIn(w, 2)
-	home := w.shards[0].sorted()[0]
+	home := w.shards[0].liveRegs()[0]
 	expect := func(call CallID, want string) {
 		t.Helper()
 		if a := w.call(t, call, &lockv1.KeepAliveRequest{SessionId: s}); !a.Response.(*lockv1.KeepAliveResponse).Renewed {
@@ -241,7 +241,7 @@ func TestLinkLifecycle(t *testing.T) {
 	expect(2, "active")
 	w.call(t, 3, &lockv1.CancelRequest{SessionId: s, Name: name, RequestId: hexID(1)})
 	expect(4, "idle")
-	w.shards[1].end(w.shards[1].sorted()[0], lockv1.LostReason_LOST_REASON_IDLE)
+	w.shards[1].end(w.shards[1].liveRegs()[0], lockv1.LostReason_LOST_REASON_IDLE)
 	expect(5, "idle") // a Register may be in flight
 	w.settleFor(11 * time.Minute)
 	expect(6, "removed")
@@ -250,25 +250,25 @@ func TestLinkLifecycle(t *testing.T) {
 }
 
 // A KeepAlive sends one request per shard that the session uses, even at a gateway that has never seen the session.
-func TestKeepAliveCostsItsShards(t *testing.T) {
+func TestKeepAliveSendsOneRequestPerShard(t *testing.T) {
 	w := newSim(24, 64, 9)
 	w.boot()
 	s := w.openAt(1)
 	w.call(t, 2, &lockv1.AcquireRequest{SessionId: s, Name: nameIn(w, 2), RequestId: hexID(2)})
-	g, n := w.second(), 0
+	g, n := w.newGateway(), 0
 	g.boot()
-	g.seen = func(any) { n++ }
+	g.observe = func(any) { n++ }
 	if g.call(t, 3, &lockv1.KeepAliveRequest{SessionId: s}); n != 2 {
 		t.Errorf("%d requests, want 2", n)
 	}
 }
 
-// TestOneShardOut checks that an unreachable shard does not block a session that does not use it.
-func TestOneShardOut(t *testing.T) {
+// TestUnrelatedShardUnreachable checks that an unreachable shard does not block a session that does not use it.
+func TestUnrelatedShardUnreachable(t *testing.T) {
 	w := newSim(25, 4, 3)
 	w.boot()
 	s := w.openAt(2)
-	g := w.second()
+	g := w.newGateway()
 	g.boot()
 	g.down(g.nodes[2]) // the leader of shard 3
 	if a := g.call(t, 2, &lockv1.AcquireRequest{SessionId: s, Name: nameIn(w, 1), RequestId: hexID(2)}); a.Failure != nil {
@@ -278,9 +278,9 @@ func TestOneShardOut(t *testing.T) {
 	g.checkNoLeaks(t)
 }
 
-// TestRepeatedWithOtherWishes checks that reusing the request ID of a running acquire with different
+// TestRequestIDReused checks that reusing the request ID of a running acquire with different
 // parameters is rejected and does not affect that acquire.
-func TestRepeatedWithOtherWishes(t *testing.T) {
+func TestRequestIDReused(t *testing.T) {
 	w := newSim(26, 2, 3)
 	w.boot()
 	s1, s2 := w.openSession(t, 1), w.openSession(t, 2)
@@ -301,7 +301,7 @@ func TestRepeatedWithOtherWishes(t *testing.T) {
 	}
 	w.call(t, 20, &lockv1.ReleaseRequest{Name: "x", Token: g.Token})
 	w.settle()
-	if a := w.answers[4]; len(a) != 1 || !a[0].Response.(*lockv1.AcquireResponse).GetGranted() {
+	if a := w.results[4]; len(a) != 1 || !a[0].Response.(*lockv1.AcquireResponse).GetGranted() {
 		t.Errorf("the first acquire: %v", a)
 	}
 }
@@ -331,14 +331,14 @@ func TestStreamOfAnEndedSession(t *testing.T) {
 	}
 	w.step(Input{Kind: StreamFrame, Stream: 1, Frame: &lockv1.SessionRequest{Ops: []*lockv1.SessionOp{{Op: &lockv1.SessionOp_Close{Close: &lockv1.CloseOp{}}}}}})
 	w.settle()
-	if !w.endedSt[1] {
+	if !w.streamEnded[1] {
 		t.Error("the stream did not end after Close")
 	}
 	w.checkNoLeaks(t)
 }
 
-// TestRevokeOutOfTime checks that RevokeSession and CloseSession name the shard on which they time out.
-func TestRevokeOutOfTime(t *testing.T) {
+// TestRevokeTimeout checks that RevokeSession and CloseSession name the shard on which they time out.
+func TestRevokeTimeout(t *testing.T) {
 	w := newSim(29, 2, 3)
 	w.boot()
 	s := w.openAt(1)
@@ -360,10 +360,10 @@ func TestRevokeOutOfTime(t *testing.T) {
 	}
 }
 
-// TestPartOutOfReach checks that KeepAlive returns a lease but renewed=false while a shard with one of the
+// TestPartialKeepAlive checks that KeepAlive returns a lease but renewed=false while a shard with one of the
 // session's holds is unreachable, because that hold may expire.
-func TestPartOutOfReach(t *testing.T) {
-	for _, knows := range []bool{true, false} {
+func TestPartialKeepAlive(t *testing.T) {
+	for _, cached := range []bool{true, false} {
 		w := newSim(28, 4, 6)
 		// Shard 1 lives on nodes 1 to 3, as in another region; the others on 4 to 6.
 		for i, sh := range w.m.Shards[1:] {
@@ -385,8 +385,8 @@ func TestPartOutOfReach(t *testing.T) {
 				t.Fatal(a.Failure)
 			}
 		}
-		if !knows {
-			g = w.second()
+		if !cached {
+			g = w.newGateway()
 			g.now = w.now
 			g.boot()
 		}
@@ -397,7 +397,7 @@ func TestPartOutOfReach(t *testing.T) {
 			a := g.call(t, CallID(10+i), &lockv1.KeepAliveRequest{SessionId: s})
 			r, _ := a.Response.(*lockv1.KeepAliveResponse)
 			if r == nil || r.Renewed || r.LeaseForMs == 0 {
-				t.Errorf("session cached=%v: got %v, want a lease and renewed=false", knows, a)
+				t.Errorf("session cached=%v: got %v, want a lease and renewed=false", cached, a)
 			}
 		}
 	}
@@ -444,7 +444,7 @@ func TestHomeUnreachable(t *testing.T) {
 	}
 }
 
-func TestWaitersLeaveRoomForKeepAlive(t *testing.T) {
+func TestWaitersDoNotStarveKeepAlive(t *testing.T) {
 	w := newSim(30, 1, 3)
 	w.core.cfg.Limits.Calls = 10
 	w.boot()

@@ -10,7 +10,7 @@ import (
 
 // The modelled cluster's probes and links.
 
-func (s *mshard) probe(q *nodev1.Probe) *nodev1.Response {
+func (s *modelShard) probe(q *nodev1.Probe) *nodev1.Response {
 	p := &nodev1.ProbeResult{}
 	for _, r := range sortedRegs(s) {
 		if r.sess != shard.SessionID(q.SessionId) {
@@ -20,24 +20,24 @@ func (s *mshard) probe(q *nodev1.Probe) *nodev1.Response {
 			p.Links = append(p.Links, &nodev1.Link{Shard: uint32(l.Shard), Version: l.Version, Active: l.Active,
 				Old: s.clock()-Time(l.Version) > 10*time.Minute})
 		}
-		p.MovedTo = append(p.MovedTo, r.gone...)
-		if s.moves != nil {
-			for _, x := range s.moves.slices {
-				if _, ok := x.left[r]; ok {
+		p.MovedTo = append(p.MovedTo, r.movedTo...)
+		if s.migrator != nil {
+			for _, x := range s.migrator.spans {
+				if _, ok := x.remainingLease[r]; ok {
 					p.FrozenTo = append(p.FrozenTo, x.to.id)
 				}
 			}
 		}
 		if !r.live {
-			p.Ended = &nodev1.EndedRegistration{Registration: r.num, Reason: r.why, Actor: "op", Comment: "test",
+			p.Ended = &nodev1.EndedRegistration{Registration: r.num, Reason: r.endReason, Actor: "op", Comment: "test",
 				Holds: uint64(len(r.lost)), Lost: r.lost}
 			continue
 		}
 		if p.Registration = r.num; q.Renew {
-			r.renewed(s)
+			r.renew(s)
 			p.LeaseMs = millis(DefaultTTL)
 		}
-		for _, o := range r.out {
+		for _, o := range r.acquires {
 			switch o.state {
 			case stateGranted:
 				p.Holds++
@@ -50,7 +50,7 @@ func (s *mshard) probe(q *nodev1.Probe) *nodev1.Response {
 	return &nodev1.Response{Result: &nodev1.Response_Probe{Probe: p}}
 }
 
-func (s *mshard) updateLinks(q *nodev1.UpdateLinks) *nodev1.Response {
+func (s *modelShard) updateLinks(q *nodev1.UpdateLinks) *nodev1.Response {
 	r := s.regs[q.Registration]
 	if r == nil || !r.live {
 		return &nodev1.Response{Failure: sessionEndedBy(lockv1.LostReason_LOST_REASON_UNSPECIFIED, "", "")}

@@ -2,15 +2,75 @@ package core
 
 import (
 	"fmt"
+	"slices"
 	"testing"
 	"time"
 
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+	"google.golang.org/protobuf/encoding/protowire"
+	"google.golang.org/protobuf/proto"
 )
 
-// TestInventoriesDontPileUp checks that any number of resync requests causes one inventory in flight per
+func TestUnknownFieldsAreNotForwarded(t *testing.T) {
+	w := newSim(1, 1, 1)
+	w.boot()
+	c := w.open(1)
+	c.acquire("x", 0)
+	w.settle()
+	known := &lockv1.KnownEpoch{Shard: 1, Registration: 101}
+	tag := protowire.AppendTag(nil, 99, protowire.BytesType)
+	known.ProtoReflect().SetUnknown(protowire.AppendBytes(tag, make([]byte, 1<<19)))
+	op := c.renewOp()
+	op.GetRenew().Known = []*lockv1.KnownEpoch{known}
+	c.send(op)
+	w.now += 100 * time.Millisecond
+	w.step(Input{Kind: Tick})
+	if len(w.nodes[0].renew) != 1 {
+		t.Fatalf("%d renewals forwarded, want 1", len(w.nodes[0].renew))
+	}
+	if size := proto.Size(w.nodes[0].renew[0]); size > 100 {
+		t.Errorf("forwarded renewal has %d bytes", size)
+	}
+}
+
+func TestOneRepeatInFlightPerAcquire(t *testing.T) {
+	w := newSim(1, 1, 1)
+	w.boot()
+	w.open(1).acquire("x", 0)
+	w.settle()
+	c := w.open(2)
+	seq := c.acquire("x", 60_000)
+	w.settle()
+	c.poll()
+	c.send(slices.Repeat([]*lockv1.SessionOp{c.acquireOp(seq, 60_000)}, MaxFrameOps)...)
+	if n := len(w.nodes[0].in); n != 1 {
+		t.Errorf("%d repeats forwarded, want 1", n)
+	}
+	w.settle()
+	if events := c.poll(); len(events) != 1 || events[0].GetWaiting() == nil {
+		t.Errorf("response to the repeats: %v", events)
+	}
+}
+
+func TestRequeuedRequestsKeepTheirOrder(t *testing.T) {
+	w := newSim(1, 1, 1)
+	w.boot()
+	c := w.open(1)
+	c.acquire("a", 0)
+	w.settle()
+	c.acquire("b", 0)
+	w.core.Requeue(w.nodes[0].in, w.now)
+	w.nodes[0].in = nil
+	c.acquire("c", 0)
+	w.settle()
+	if got := w.shards[0].grants; !slices.Equal(got, []string{"a 1", "b 2", "c 3"}) {
+		t.Errorf("grants: %q", got)
+	}
+}
+
+// TestInventoryRequestsCoalesce checks that any number of resync requests causes one inventory in flight per
 // shard and one follow-up. An inventory is much more expensive than the request for it.
-func TestInventoriesDontPileUp(t *testing.T) {
+func TestInventoryRequestsCoalesce(t *testing.T) {
 	w := newSim(3, 2, 3)
 	w.boot()
 	a := w.open(1)
@@ -19,20 +79,20 @@ func TestInventoriesDontPileUp(t *testing.T) {
 	}
 	w.settle()
 	a.poll()
-	asked := 0
-	ask := &lockv1.SessionOp{Op: &lockv1.SessionOp_Inventory{Inventory: &lockv1.InventoryOp{}}}
+	attempts := 0
+	resync := &lockv1.SessionOp{Op: &lockv1.SessionOp_Inventory{Inventory: &lockv1.InventoryOp{}}}
 	for range 1000 {
-		a.send(ask, ask, ask)
+		a.send(resync, resync, resync)
 	}
 	for _, n := range w.nodes {
 		for _, q := range n.in {
 			if q.GetInventory() != nil {
-				asked++
+				attempts++
 			}
 		}
 	}
-	if asked != 2 {
-		t.Errorf("got %d inventory requests in flight, want 2 (one per shard)", asked)
+	if attempts != 2 {
+		t.Errorf("got %d inventory requests in flight, want 2 (one per shard)", attempts)
 	}
 	w.settle()
 	lists, holds := 0, map[uint64]int{}
@@ -56,7 +116,7 @@ func TestInventoriesDontPileUp(t *testing.T) {
 			t.Errorf("hold %d was listed %d times, want twice", seq, holds[seq])
 		}
 	}
-	a.send(ask)
+	a.send(resync)
 	w.settle()
 	if len(a.poll()) == 0 {
 		t.Error("a later resync got no response")
@@ -107,9 +167,9 @@ func TestOpsLimit(t *testing.T) {
 	}
 }
 
-// TestLeavingCallersLeaveNoHeap checks that background cancels count against the call limit, so that callers
+// TestBackgroundCancelsAreBounded checks that background cancels count against the call limit, so that callers
 // that keep disconnecting during an outage cannot exhaust memory.
-func TestLeavingCallersLeaveNoHeap(t *testing.T) {
+func TestBackgroundCancelsAreBounded(t *testing.T) {
 	w := newSim(3, 1, 3)
 	w.core.cfg.Limits.Calls = 20
 	w.boot()
@@ -121,7 +181,7 @@ func TestLeavingCallersLeaveNoHeap(t *testing.T) {
 	rejected := 0
 	for id := CallID(3); id < 103; id++ {
 		w.step(Input{Kind: CallStarted, Call: id, OwnID: true, Request: &lockv1.AcquireRequest{SessionId: s, Name: "y", RequestId: hexID(uint64(id))}})
-		for _, a := range w.answers[id] {
+		for _, a := range w.results[id] {
 			if d := a.Failure.GetDetail(); d.GetLimitName() != "calls" {
 				t.Fatalf("rejected with %v", a.Failure)
 			}

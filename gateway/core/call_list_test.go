@@ -11,8 +11,10 @@ import (
 
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
+	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/proto/reason"
 	"github.com/mortise-lock/mortise/shard"
+	"google.golang.org/protobuf/proto"
 )
 
 // TestMergedListsSkipNothing checks that a page ends no later than the last name of a shard that has more
@@ -65,10 +67,10 @@ func TestListingsNameUnreachableShards(t *testing.T) {
 	list := func(id CallID, req any, wait time.Duration) Answer {
 		t.Helper()
 		w.step(Input{Kind: CallStarted, Call: id, Request: req})
-		if w.run(wait); len(w.answers[id]) != 1 {
-			t.Fatalf("%T: responses after %v: %v", req, wait, w.answers[id])
+		if w.run(wait); len(w.results[id]) != 1 {
+			t.Fatalf("%T: responses after %v: %v", req, wait, w.results[id])
 		}
-		return w.answers[id][0]
+		return w.results[id][0]
 	}
 	locks, _ := list(1, &lockv1.ListRequest{}, 3*time.Second).Response.(*lockv1.ListResponse)
 	if len(locks.GetLocks()) != 1 || !slices.Equal(locks.UnreachableShards, []uint32{2}) {
@@ -98,7 +100,7 @@ func TestListFillsPagesFromSmallQuotas(t *testing.T) {
 			}
 		}
 		w.settle()
-		w.seen = func(op any) {
+		w.observe = func(op any) {
 			if q, ok := op.(*nodev1.Request); ok && !skewed && q.GetList().GetMax() > 20 {
 				t.Fatalf("requested %d rows from one of 32 shards for a page of 100, want at most 20", q.GetList().Max)
 			}
@@ -130,10 +132,10 @@ func TestListingsBoundRowsInFlight(t *testing.T) {
 	}
 	w.step(Input{Kind: CallGone, Call: 2})
 	w.settle()
-	if r, ok := w.answers[1][0].Response.(*lockv1.ListSessionsResponse); !ok || len(r.UnreachableShards) > 0 {
-		t.Errorf("first call: %v", w.answers[1])
+	if r, ok := w.results[1][0].Response.(*lockv1.ListSessionsResponse); !ok || len(r.UnreachableShards) > 0 {
+		t.Errorf("first call: %v", w.results[1])
 	}
-	if f := w.answers[calls][0].Failure; f.GetDetail().GetLimitName() != "listing_rows" {
+	if f := w.results[calls][0].Failure; f.GetDetail().GetLimitName() != "listing_rows" {
 		t.Errorf("last call: %v", f)
 	}
 	if w.core.calls.listingRows != 0 {
@@ -159,4 +161,133 @@ func TestSessionPageCountsSurviveTrimming(t *testing.T) {
 	if len(r.Sessions) != 2 || r.Sessions[0].Holds != 2 || r.Sessions[1].Holds != 3 || !r.Truncated {
 		t.Errorf("got %v, want a with 2 holds and b with 3, truncated", r)
 	}
+}
+
+// TestListDuringMigration checks that a listing during a migration returns each lock exactly once.
+func TestListDuringMigration(t *testing.T) {
+	t.Run("to a new shard", func(t *testing.T) {
+		w := newSim(1, 2, 3)
+		mv := w.enableMigrations()
+		w.boot()
+		a, names := w.open(1), []string{nameIn(w, 1), nameIn(w, 2)}
+		mv.owned = names
+		for _, n := range names {
+			a.acquire(n, 0)
+		}
+		w.settle()
+		fresh := proto.CloneOf(w.m)
+		for _, ms := range fresh.Shards[len(fresh.Shards)-2:] {
+			ms.Owns = mv.owns(w.shards[ms.Id-1])
+		}
+		old := proto.CloneOf(fresh)
+		old.Shards = old.Shards[:len(old.Shards)-1] // in the stale map, the first shard owns all names
+		last := old.Shards[len(old.Shards)-1]
+		last.Owns = append(last.Owns, fresh.Shards[len(fresh.Shards)-1].Owns...)
+		old.Generation, fresh.Generation = w.m.Generation+1, w.m.Generation+2
+		w.step(Input{Kind: MapUpdate, Map: old, Router: hashRouter(2)})
+		w.step(Input{Kind: CallStarted, Call: 1, Request: &lockv1.ListRequest{}})
+		w.run(100 * time.Millisecond)
+		if got := w.results[1]; len(got) != 0 {
+			t.Fatalf("got a response without the second shard: %v", got)
+		}
+		w.step(Input{Kind: MapUpdate, Map: fresh, Router: hashRouter(2)})
+		w.settle()
+		if got := w.results[1]; len(got) != 1 || len(got[0].Response.(*lockv1.ListResponse).GetLocks()) != 2 {
+			t.Fatalf("got %v, want one response with two locks", got)
+		}
+	})
+	for seed := range uint64(80) {
+		w := newSim(seed, 4, 3)
+		mv := w.enableMigrations()
+		w.boot()
+		announced := seed%2 == 0 // the map lists each migration before it starts
+		a := w.open(1)
+		var names []string
+		for i := range 12 {
+			names = append(names, fmt.Sprintf("n%02d", i))
+			a.acquire(names[i], 0)
+		}
+		w.settle()
+		w.m = proto.CloneOf(w.m)
+		w.m.Generation++
+		mv.owned = names
+		for _, s := range w.shards {
+			for _, ms := range w.m.Shards {
+				if ms.Id == s.id {
+					ms.Owns = mv.owns(s)
+				}
+			}
+		}
+		w.step(Input{Kind: MapUpdate, Map: w.m, Router: hashRouter(4)})
+		for i := range CallID(20) {
+			from := w.rng.IntN(4)
+			to := (from + 1 + w.rng.IntN(3)) % 4
+			k := slices.IndexFunc(names, func(n string) bool { return mv.ownerOf(n) == uint32(from+1) })
+			var x *span
+			if k >= 0 && announced {
+				w.m = proto.CloneOf(w.m)
+				w.m.Generation++
+				w.m.Migrations = []*placementv1.Migration{{Id: uint64(i + 1), FromShard: uint32(from + 1), ToShard: uint32(to + 1)}}
+				w.step(Input{Kind: MapUpdate, Map: w.m, Router: hashRouter(4)})
+			}
+			w.step(Input{Kind: CallStarted, Call: i + 1, Request: &lockv1.ListRequest{}})
+			pass := func() {
+				for range w.rng.IntN(8) {
+					w.deliverOne()
+				}
+			}
+			if pass(); k >= 0 {
+				x = mv.freeze(names[k:k+1], w.shards[to])
+			}
+			if pass(); x != nil {
+				mv.importSpan(x)
+				pass()
+				mv.endSpan(x)
+			}
+			w.settle()
+			if len(w.results[i+1]) != 1 || w.results[i+1][0].Failure != nil {
+				t.Fatalf("seed %d, list %d: %v", seed, i, w.results[i+1])
+			}
+			var got []string
+			for _, l := range w.results[i+1][0].Response.(*lockv1.ListResponse).Locks {
+				got = append(got, l.Name)
+			}
+			if !slices.Equal(got, names) {
+				t.Fatalf("seed %d, list %d: %v", seed, i, got)
+			}
+		}
+	}
+}
+
+// TestListWithStaleMap checks that a listing backs off and requests a newer map if some names are owned by a
+// shard that the gateway does not know.
+func TestListWithStaleMap(t *testing.T) {
+	w := newSim(1, 3, 3)
+	mv := w.enableMigrations()
+	mv.owned = []string{"x"}
+	mv.owners["x"] = 3
+	full := w.m
+	w.m = proto.CloneOf(full)
+	w.m.Shards[1].Owns = []*placementv1.Selector{{Prefix: "x", HashLast: 1<<64 - 1}}
+	w.m.Shards = w.m.Shards[:3]
+	w.boot()
+	attempts := 0
+	w.observe = func(op any) {
+		if q, ok := op.(*nodev1.Request); ok && q.GetList() != nil {
+			attempts++
+		}
+	}
+	w.step(Input{Kind: CallStarted, Call: 1, Request: &lockv1.ListRequest{}})
+	w.run(time.Second)
+	if len(w.results[1]) > 0 || attempts > 20 || w.mapRequests == 0 {
+		t.Errorf("got responses %v, %d list requests, %d map requests; want none, at most 20, at least 1", w.results[1], attempts, w.mapRequests)
+	}
+	w.m = proto.CloneOf(full)
+	w.m.Generation = 2
+	w.step(Input{Kind: MapUpdate, Map: w.m, Router: hashRouter(3)})
+	w.settle()
+	if len(w.results[1]) != 1 || w.results[1][0].Failure != nil {
+		t.Errorf("with the map: %v", w.results[1])
+	}
+	w.checkNoLeaks(t)
 }

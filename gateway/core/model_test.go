@@ -30,92 +30,92 @@ const (
 	stateEnded
 )
 
-type outcome struct {
-	reg   *mreg
-	key   string
-	id    *nodev1.AcquireId
-	name  string
-	token uint64
-	state acquireState
-	why   lockv1.EndReason
-	dead  bool // its registration ended while the lock was frozen
+type modelAcquire struct {
+	reg       *modelRegistration
+	key       string
+	id        *nodev1.AcquireId
+	name      string
+	token     uint64
+	state     acquireState
+	endReason lockv1.EndReason
+	dead      bool // its registration ended while the lock was frozen
 }
 
-type mreg struct {
-	num, att uint64
-	sess     shard.SessionID
-	out      map[string]*outcome
-	live     bool
-	why      lockv1.LostReason // set when it ends
-	lost     []*lockv1.LostHold
-	links    []shard.Link
-	tide
+type modelRegistration struct {
+	num, streamGen uint64
+	sess           shard.SessionID
+	acquires       map[string]*modelAcquire
+	live           bool
+	endReason      lockv1.LostReason // set when it ends
+	lost           []*lockv1.LostHold
+	links          []shard.Link
+	migrationState
 }
 
-type mlock struct {
-	holder *outcome
-	queue  []*outcome
+type modelLock struct {
+	holder *modelAcquire
+	queue  []*modelAcquire
 }
 
-type mshard struct {
+type modelShard struct {
 	id     uint32
 	leader uint64
 	term   uint64
 	next   uint64
-	regs   map[uint64]*mreg
-	locks  map[string]*mlock
+	regs   map[uint64]*modelRegistration
+	locks  map[string]*modelLock
 	grants []string // "name token" in order, for FIFO checks
 	// waits that were granted or ended, and have not been reported yet
-	news []*outcome
+	resolved []*modelAcquire
 	// ended registrations, to be pushed
-	ended []*mreg
-	clock func() Time
-	moves *moves // nil unless migrations are enabled
+	ended    []*modelRegistration
+	clock    func() Time
+	migrator *migrator // nil unless migrations are enabled
 }
 
-func newShard(id uint32, leader uint64) *mshard {
-	return &mshard{id: id, leader: leader, term: 5, next: 100, regs: map[uint64]*mreg{}, locks: map[string]*mlock{}}
+func newShard(id uint32, leader uint64) *modelShard {
+	return &modelShard{id: id, leader: leader, term: 5, next: 100, regs: map[uint64]*modelRegistration{}, locks: map[string]*modelLock{}}
 }
 
-func (s *mshard) lock(name string) *mlock {
+func (s *modelShard) lock(name string) *modelLock {
 	l := s.locks[name]
 	if l == nil {
-		l = &mlock{}
+		l = &modelLock{}
 		s.locks[name] = l
 	}
 	return l
 }
 
-func (s *mshard) free(o *outcome, why lockv1.EndReason) {
+func (s *modelShard) free(o *modelAcquire, cause lockv1.EndReason) {
 	l := s.lock(o.name)
 	if l.holder == o {
 		l.holder = nil
 	}
-	l.queue = slices.DeleteFunc(l.queue, func(w *outcome) bool { return w == o })
-	o.state, o.why = stateEnded, why
+	l.queue = slices.DeleteFunc(l.queue, func(w *modelAcquire) bool { return w == o })
+	o.state, o.endReason = stateEnded, cause
 	if l.holder == nil && len(l.queue) > 0 {
 		w := l.queue[0]
 		l.queue = l.queue[1:]
 		s.grant(l, w)
-		s.news = append(s.news, w)
+		s.resolved = append(s.resolved, w)
 	}
 }
 
-func (s *mshard) grant(l *mlock, o *outcome) {
+func (s *modelShard) grant(l *modelLock, o *modelAcquire) {
 	s.next++
 	o.state, o.token = stateGranted, s.next
 	l.holder = o
 	s.grants = append(s.grants, fmt.Sprint(o.name, " ", o.key))
 }
 
-func (s *mshard) end(r *mreg, why lockv1.LostReason) {
-	r.live, r.why = false, why
-	for _, k := range slices.Sorted(maps.Keys(r.out)) {
-		if o := r.out[k]; o.state != stateEnded && !s.moves.marks(s, o) {
+func (s *modelShard) end(r *modelRegistration, cause lockv1.LostReason) {
+	r.live, r.endReason = false, cause
+	for _, k := range slices.Sorted(maps.Keys(r.acquires)) {
+		if o := r.acquires[k]; o.state != stateEnded && !s.migrator.deferEnd(s, o) {
 			if o.state == stateWaiting {
-				s.news = append(s.news, o)
-			} else if why == lockv1.LostReason_LOST_REASON_EXPIRED || why == lockv1.LostReason_LOST_REASON_REVOKED {
-				r.lost = append(r.lost, &lockv1.LostHold{Name: o.name, Token: o.token, Reason: why})
+				s.resolved = append(s.resolved, o)
+			} else if cause == lockv1.LostReason_LOST_REASON_EXPIRED || cause == lockv1.LostReason_LOST_REASON_REVOKED {
+				r.lost = append(r.lost, &lockv1.LostHold{Name: o.name, Token: o.token, Reason: cause})
 			}
 			s.free(o, lockv1.EndReason_END_REASON_REGISTRATION_ENDED)
 		}
@@ -124,7 +124,7 @@ func (s *mshard) end(r *mreg, why lockv1.LostReason) {
 }
 
 // lastEnd returns the session's newest ended registration in this shard, or nil.
-func (s *mshard) lastEnd(id shard.SessionID) (e *mreg) {
+func (s *modelShard) lastEnd(id shard.SessionID) (e *modelRegistration) {
 	for _, r := range s.regs {
 		if r.sess == id && !r.live && (e == nil || r.num > e.num) {
 			e = r
@@ -144,19 +144,19 @@ func idKey(id *nodev1.AcquireId) string {
 	return fmt.Sprint(id.Seq, hex.EncodeToString(id.RequestId))
 }
 
-func (s *mshard) acting(a *nodev1.SessionHeader) (*mreg, *nodev1.Response) {
+func (s *modelShard) checkHeader(a *nodev1.SessionHeader) (*modelRegistration, *nodev1.Response) {
 	r := s.regs[a.GetRegistration()]
 	if r == nil || !r.live {
 		return nil, reject(codes.FailedPrecondition, reason.NoRegistration)
 	}
-	if a.StreamGen != 0 && a.StreamGen < r.att {
+	if a.StreamGen != 0 && a.StreamGen < r.streamGen {
 		return nil, reject(codes.Aborted, reason.OldStreamGen)
 	}
-	r.att = max(r.att, a.StreamGen)
+	r.streamGen = max(r.streamGen, a.StreamGen)
 	return r, nil
 }
 
-func (s *mshard) result(o *outcome) *nodev1.Response {
+func (s *modelShard) result(o *modelAcquire) *nodev1.Response {
 	a := &nodev1.AcquireResult{}
 	switch o.state {
 	case stateGranted:
@@ -164,7 +164,7 @@ func (s *mshard) result(o *outcome) *nodev1.Response {
 	case stateWaiting:
 		a.State = &nodev1.AcquireResult_Waiting{Waiting: &lockv1.WaitingEvent{}}
 	case stateEnded:
-		a.State = &nodev1.AcquireResult_Ended{Ended: &lockv1.EndedEvent{Reason: o.why}}
+		a.State = &nodev1.AcquireResult_Ended{Ended: &lockv1.EndedEvent{Reason: o.endReason}}
 	}
 	return &nodev1.Response{Result: &nodev1.Response_Acquire{Acquire: a}}
 }
@@ -173,66 +173,66 @@ func done() *nodev1.Response {
 	return &nodev1.Response{Result: &nodev1.Response_Done{Done: &nodev1.Done{}}}
 }
 
-func (s *mshard) byToken(name string, token uint64) *outcome {
+func (s *modelShard) byToken(name string, token uint64) *modelAcquire {
 	if l := s.locks[name]; l != nil && l.holder != nil && l.holder.token == token {
 		return l.holder
 	}
 	return nil
 }
 
-func (s *mshard) apply(req *nodev1.Request) *nodev1.Response {
-	if r := s.moves.away(s, req); r != nil {
+func (s *modelShard) apply(req *nodev1.Request) *nodev1.Response {
+	if r := s.migrator.checkOwnership(s, req); r != nil {
 		return r
 	}
 	switch q := req.Op.(type) {
 	case *nodev1.Request_Register:
 		id, _ := sessionID(q.Register.SessionId)
-		var r *mreg
+		var r *modelRegistration
 		for _, x := range s.regs {
 			if x.live && x.sess == id {
 				r = x
 			}
 		}
-		if e := s.lastEnd(id); r == nil && e != nil && (q.Register.StreamGen == 0 && e.why != lockv1.LostReason_LOST_REASON_IDLE || endsSession(e.why)) {
-			return &nodev1.Response{Failure: sessionEndedBy(e.why, "op", "test")}
+		if e := s.lastEnd(id); r == nil && e != nil && (q.Register.StreamGen == 0 && e.endReason != lockv1.LostReason_LOST_REASON_IDLE || endsSession(e.endReason)) {
+			return &nodev1.Response{Failure: sessionEndedBy(e.endReason, "op", "test")}
 		}
-		if e := s.lastEnd(id); r == nil && e != nil && q.Register.StreamGen != 0 && q.Register.StreamGen < e.att {
+		if e := s.lastEnd(id); r == nil && e != nil && q.Register.StreamGen != 0 && q.Register.StreamGen < e.streamGen {
 			return reject(codes.Aborted, reason.OldStreamGen)
 		}
 		if r == nil {
 			s.next++
-			r = &mreg{num: s.next, sess: id, out: map[string]*outcome{}, live: true}
+			r = &modelRegistration{num: s.next, sess: id, acquires: map[string]*modelAcquire{}, live: true}
 			s.regs[r.num] = r
 			if q.Register.Home {
 				r.links = []shard.Link{{Shard: shard.ID(s.id), Active: true}}
 			}
-			r.renewed(s)
+			r.renew(s)
 		}
-		if q.Register.StreamGen != 0 && q.Register.StreamGen < r.att {
+		if q.Register.StreamGen != 0 && q.Register.StreamGen < r.streamGen {
 			return reject(codes.Aborted, reason.OldStreamGen)
 		}
-		r.att = max(r.att, q.Register.StreamGen)
-		return &nodev1.Response{Result: &nodev1.Response_Register{Register: &nodev1.RegisterResult{Registration: r.num, StreamGen: r.att, Epoch: r.epoch}}}
+		r.streamGen = max(r.streamGen, q.Register.StreamGen)
+		return &nodev1.Response{Result: &nodev1.Response_Register{Register: &nodev1.RegisterResult{Registration: r.num, StreamGen: r.streamGen, Epoch: r.epoch}}}
 	case *nodev1.Request_Probe:
 		return s.probe(q.Probe)
 	case *nodev1.Request_UpdateLinks:
 		return s.updateLinks(q.UpdateLinks)
 	case *nodev1.Request_Acquire:
-		r, no := s.acting(q.Acquire.Header)
-		if no != nil {
-			return no
+		r, rejection := s.checkHeader(q.Acquire.Header)
+		if rejection != nil {
+			return rejection
 		}
 		k := idKey(q.Acquire.Id)
-		o := r.out[k]
+		o := r.acquires[k]
 		if o == nil {
-			o = &outcome{reg: r, key: k, id: q.Acquire.Id, name: q.Acquire.Name}
-			r.out[k] = o
+			o = &modelAcquire{reg: r, key: k, id: q.Acquire.Id, name: q.Acquire.Name}
+			r.acquires[k] = o
 			l := s.lock(o.name)
 			switch {
 			case l.holder == nil:
 				s.grant(l, o)
 			case q.Acquire.WaitMs == 0:
-				o.state, o.why = stateEnded, lockv1.EndReason_END_REASON_BUSY
+				o.state, o.endReason = stateEnded, lockv1.EndReason_END_REASON_BUSY
 			default:
 				o.state = stateWaiting
 				l.queue = append(l.queue, o)
@@ -240,25 +240,25 @@ func (s *mshard) apply(req *nodev1.Request) *nodev1.Response {
 		}
 		return s.result(o)
 	case *nodev1.Request_Cancel:
-		r, no := s.acting(q.Cancel.Header)
-		if no != nil {
-			return no
+		r, rejection := s.checkHeader(q.Cancel.Header)
+		if rejection != nil {
+			return rejection
 		}
 		k := idKey(q.Cancel.Id)
-		o := r.out[k]
+		o := r.acquires[k]
 		if o == nil {
-			r.out[k] = &outcome{reg: r, key: k, name: q.Cancel.Name, state: stateEnded, why: lockv1.EndReason_END_REASON_CANCELLED}
+			r.acquires[k] = &modelAcquire{reg: r, key: k, name: q.Cancel.Name, state: stateEnded, endReason: lockv1.EndReason_END_REASON_CANCELLED}
 		} else if o.state != stateEnded {
 			s.free(o, lockv1.EndReason_END_REASON_CANCELLED)
 		}
 		return done()
 	case *nodev1.Request_Release:
 		if q.Release.Header != nil {
-			r, no := s.acting(q.Release.Header)
-			if no != nil {
-				return no
+			r, rejection := s.checkHeader(q.Release.Header)
+			if rejection != nil {
+				return rejection
 			}
-			if o := r.out[idKey(q.Release.Id)]; o != nil && o.token == q.Release.Token {
+			if o := r.acquires[idKey(q.Release.Id)]; o != nil && o.token == q.Release.Token {
 				if o.state == stateGranted {
 					s.free(o, lockv1.EndReason_END_REASON_HOLD_ENDED)
 				}
@@ -276,18 +276,18 @@ func (s *mshard) apply(req *nodev1.Request) *nodev1.Response {
 		if r == nil || !r.live {
 			return reject(codes.FailedPrecondition, reason.NoRegistration)
 		}
-		elsewhere := s.moves.elsewhere(r)
+		movedTo := s.migrator.movedToShards(r)
 		s.end(r, q.Close.Reason)
 		return &nodev1.Response{Result: &nodev1.Response_Close{Close: &nodev1.CloseResult{Client: "c", HoldsReleased: uint64(len(r.lost)), Lost: r.lost,
-			MovedToShards: elsewhere}}}
+			MovedToShards: movedTo}}}
 	case *nodev1.Request_Inventory:
 		r := s.regs[q.Inventory.Registration]
 		if r == nil || !r.live {
 			return reject(codes.FailedPrecondition, reason.NoRegistration)
 		}
-		inv := &lockv1.InventoryEvent{Epoch: r.epoch, MovedToShards: s.moves.elsewhere(r)}
-		for _, o := range r.out {
-			if s.moves.leaves(s, o.name) {
+		inv := &lockv1.InventoryEvent{Epoch: r.epoch, MovedToShards: s.migrator.movedToShards(r)}
+		for _, o := range r.acquires {
+			if s.migrator.isFrozen(s, o.name) {
 				continue
 			}
 			switch o.state {
@@ -306,7 +306,7 @@ func (s *mshard) apply(req *nodev1.Request) *nodev1.Response {
 		}
 		return &nodev1.Response{Result: &nodev1.Response_Describe{Describe: d}}
 	case *nodev1.Request_List:
-		l := &nodev1.ListResult{Owns: s.moves.owns(s)}
+		l := &nodev1.ListResult{Owns: s.migrator.owns(s)}
 		var names []string
 		for n, k := range s.locks {
 			if k.holder != nil && n > q.List.After && len(n) >= len(q.List.Prefix) && n[:len(q.List.Prefix)] == q.List.Prefix {
@@ -334,8 +334,8 @@ func (s *mshard) apply(req *nodev1.Request) *nodev1.Response {
 	return reject(codes.Internal, "UNKNOWN_OP")
 }
 
-// mnode is a node's end of its stream to one gateway.
-type mnode struct {
+// modelNode is a node's end of its stream to one gateway.
+type modelNode struct {
 	id      uint64
 	up      bool
 	in      []*nodev1.Request
@@ -351,25 +351,25 @@ type sim struct {
 	now    Time
 	core   *Core
 	out    Output
-	shards []*mshard
-	nodes  []*mnode
+	shards []*modelShard
+	nodes  []*modelNode
 	m      *placementv1.Map
 	// faults, per mille
 	unknown, reorder, duplicate int
 	// reject, if set, intercepts requests to leaders. A non-nil result replaces the shard's response.
 	reject func(req *nodev1.Request) *nodev1.Response
-	// astray, if set, replaces the leader hint in NOT_LEADER responses.
-	astray func(asked uint64) *nodev1.LeaderHint
+	// wrongHint, if set, replaces the leader hint in NOT_LEADER responses.
+	wrongHint func(attempts uint64) *nodev1.LeaderHint
 
-	reported map[[2]uint64]bool // shard and registration of events sent to clients
-	events   map[StreamID][]*lockv1.SessionEvent
-	ends     map[StreamID]*lockv1.Failure
-	endedSt  map[StreamID]bool
-	answers  map[CallID][]Answer
-	notes    []Note
-	wants    int // steps that set Output.WantMap
-	// seen, if set, observes each request that reaches a node.
-	seen func(op any)
+	reported     map[[2]uint64]bool // shard and registration of events sent to clients
+	events       map[StreamID][]*lockv1.SessionEvent
+	streamStatus map[StreamID]*lockv1.Failure
+	streamEnded  map[StreamID]bool
+	results      map[CallID][]Answer
+	notes        []Note
+	mapRequests  int // steps that set Output.WantMap
+	// observe, if set, observes each request that reaches a node.
+	observe func(op any)
 	// region is the gateway's region.
 	region string
 }
@@ -401,12 +401,12 @@ func (plainSessions) Verify(s string) (Identity, error) {
 }
 
 func newSim(seed uint64, shards, nodes int) *sim {
-	w := &sim{rng: rand.New(rand.NewPCG(seed, 7)), events: map[StreamID][]*lockv1.SessionEvent{}, ends: map[StreamID]*lockv1.Failure{},
-		endedSt: map[StreamID]bool{}, answers: map[CallID][]Answer{}}
+	w := &sim{rng: rand.New(rand.NewPCG(seed, 7)), events: map[StreamID][]*lockv1.SessionEvent{}, streamStatus: map[StreamID]*lockv1.Failure{},
+		streamEnded: map[StreamID]bool{}, results: map[CallID][]Answer{}}
 	w.reported = map[[2]uint64]bool{}
 	w.m = &placementv1.Map{Generation: 1, Shards: []*placementv1.Shard{{Id: 0}}}
 	for i := range nodes {
-		w.nodes = append(w.nodes, &mnode{id: uint64(i + 1), waits: map[string]uint64{}, pushFor: map[shard.SessionID]bool{}})
+		w.nodes = append(w.nodes, &modelNode{id: uint64(i + 1), waits: map[string]uint64{}, pushFor: map[shard.SessionID]bool{}})
 		w.m.Nodes = append(w.m.Nodes, &placementv1.Node{Id: uint64(i + 1)})
 	}
 	for i := range shards {
@@ -456,21 +456,21 @@ func (w *sim) step(in Input) {
 			}
 		}
 		if s.End {
-			w.endedSt[s.Stream] = true
-			w.ends[s.Stream] = s.Failure
+			w.streamEnded[s.Stream] = true
+			w.streamStatus[s.Stream] = s.Failure
 		}
 	}
 	for _, a := range w.out.Answers {
-		w.answers[a.Call] = append(w.answers[a.Call], a)
+		w.results[a.Call] = append(w.results[a.Call], a)
 	}
 	w.notes = append(w.notes, w.out.Notes...)
 	if w.out.WantMap {
-		w.wants++
+		w.mapRequests++
 	}
 	w.out.Reset()
 }
 
-func (w *sim) up(n *mnode) {
+func (w *sim) up(n *modelNode) {
 	n.up = true
 	n.in, n.renew, n.out = nil, nil, nil
 	clear(n.waits)
@@ -482,18 +482,18 @@ func (w *sim) up(n *mnode) {
 	n.out = append(n.out, f)
 }
 
-func (w *sim) down(n *mnode) {
+func (w *sim) down(n *modelNode) {
 	n.up = false
 	n.in, n.renew, n.out = nil, nil, nil
 	w.step(Input{Kind: NodeDown, Node: n.id})
 }
 
-func (w *sim) hint(s *mshard) *nodev1.LeaderHint {
+func (w *sim) hint(s *modelShard) *nodev1.LeaderHint {
 	return &nodev1.LeaderHint{Shard: s.id, Term: s.term, Node: s.leader}
 }
 
-// lead starts a new term with the given leader. Queued acquires get no response from the old leader.
-func (w *sim) lead(s *mshard, node uint64) {
+// elect starts a new term with the given leader. Queued acquires get no response from the old leader.
+func (w *sim) elect(s *modelShard, node uint64) {
 	s.term++
 	s.leader = node
 	for _, n := range w.nodes {
@@ -510,7 +510,7 @@ func (w *sim) lead(s *mshard, node uint64) {
 	}
 }
 
-func (w *sim) serve(n *mnode, req *nodev1.Request) {
+func (w *sim) serve(n *modelNode, req *nodev1.Request) {
 	reply := func(r *nodev1.Response) {
 		r.Id = req.Id
 		for inv := r.GetInventory(); inv != nil && len(inv.Holds) > 1; { // in parts of one hold
@@ -521,11 +521,11 @@ func (w *sim) serve(n *mnode, req *nodev1.Request) {
 		}
 		n.out = append(n.out, &nodev1.ExchangeResponse{NodeTimeMs: millis(w.now), Responses: []*nodev1.Response{r}})
 	}
-	if w.seen != nil {
+	if w.observe != nil {
 		if q := req.GetLocate(); q != nil {
-			w.seen(q)
+			w.observe(q)
 		} else {
-			w.seen(req)
+			w.observe(req)
 		}
 	}
 	if q := req.GetLocate(); q != nil {
@@ -542,7 +542,7 @@ func (w *sim) serve(n *mnode, req *nodev1.Request) {
 			for _, r := range s.regs {
 				if r.live && r.sess == id {
 					n.pushFor[id] = true
-					res.Located = append(res.Located, &nodev1.Located{Shard: s.id, Registration: r.num, StreamGen: r.att})
+					res.Located = append(res.Located, &nodev1.Located{Shard: s.id, Registration: r.num, StreamGen: r.streamGen})
 				}
 			}
 		}
@@ -555,8 +555,8 @@ func (w *sim) serve(n *mnode, req *nodev1.Request) {
 		if w.rng.IntN(3) > 0 {
 			r.Leader = w.hint(s)
 		}
-		if w.astray != nil {
-			r.Leader = w.astray(n.id)
+		if w.wrongHint != nil {
+			r.Leader = w.wrongHint(n.id)
 		}
 		reply(r)
 		return
@@ -570,7 +570,7 @@ func (w *sim) serve(n *mnode, req *nodev1.Request) {
 	if w.rng.IntN(1000) < w.unknown {
 		if w.rng.IntN(2) == 0 {
 			s.apply(req)
-			w.news(s)
+			w.notify(s)
 		}
 		reply(reject(codes.Unavailable, "OUTCOME_UNKNOWN"))
 		return
@@ -591,12 +591,12 @@ func (w *sim) serve(n *mnode, req *nodev1.Request) {
 	if w.rng.IntN(1000) < w.duplicate {
 		reply(proto.Clone(r).(*nodev1.Response))
 	}
-	w.news(s)
+	w.notify(s)
 }
 
-// news sends the responses and pushes for the shard's resolved waits and ended registrations.
-func (w *sim) news(s *mshard) {
-	for _, o := range s.news {
+// notify sends the responses and pushes for the shard's resolved waits and ended registrations.
+func (w *sim) notify(s *modelShard) {
+	for _, o := range s.resolved {
 		for _, n := range w.nodes {
 			k := fmt.Sprint(s.id, "/", o.reg.num, "/", o.key)
 			if id, ok := n.waits[k]; ok && n.up && n.id == s.leader {
@@ -607,19 +607,19 @@ func (w *sim) news(s *mshard) {
 			}
 		}
 	}
-	s.news = nil
+	s.resolved = nil
 	for _, r := range s.ended {
 		if n := w.nodes[s.leader-1]; n.up && n.pushFor[r.sess] {
 			n.out = append(n.out, &nodev1.ExchangeResponse{NodeTimeMs: millis(w.now), Pushes: []*nodev1.Push{{SessionId: r.sess[:],
-				Event: &nodev1.Push_RegistrationEnded{RegistrationEnded: &lockv1.RegistrationEndedEvent{Shard: s.id, Registration: r.num, Reason: r.why, Actor: "op", Comment: "test",
-					MovedToShards: s.moves.elsewhere(r)}}}}})
+				Event: &nodev1.Push_RegistrationEnded{RegistrationEnded: &lockv1.RegistrationEndedEvent{Shard: s.id, Registration: r.num, Reason: r.endReason, Actor: "op", Comment: "test",
+					MovedToShards: s.migrator.movedToShards(r)}}}}})
 		}
 	}
 	s.ended = nil
 }
 
-// pass delivers one randomly chosen message. It returns false if there is none.
-func (w *sim) pass() bool {
+// deliverOne delivers one randomly chosen message. It returns false if there is none.
+func (w *sim) deliverOne() bool {
 	var can []func()
 	for _, n := range w.nodes {
 		if len(n.in) > 0 {
@@ -656,7 +656,7 @@ func (w *sim) pass() bool {
 	return true
 }
 
-func (w *sim) serveRenew(n *mnode, r *nodev1.Renew) {
+func (w *sim) serveRenew(n *modelNode, r *nodev1.Renew) {
 	a := &nodev1.Renewed{SessionId: r.SessionId, Number: r.Number, StreamGen: r.StreamGen}
 	id, _ := sessionID(r.SessionId)
 	for _, s := range w.shards {
@@ -665,9 +665,9 @@ func (w *sim) serveRenew(n *mnode, r *nodev1.Renew) {
 			continue
 		}
 		for _, g := range s.regs {
-			if g.live && g.sess == id && (r.StreamGen == 0 || r.StreamGen >= g.att) {
-				g.renewed(s)
-				a.Acks = append(a.Acks, &lockv1.RenewAck{Shard: s.id, Registration: g.num, Epoch: g.epoch, EventsDropped: g.dropped(s.id, r.Known)})
+			if g.live && g.sess == id && (r.StreamGen == 0 || r.StreamGen >= g.streamGen) {
+				g.renew(s)
+				a.Acks = append(a.Acks, &lockv1.RenewAck{Shard: s.id, Registration: g.num, Epoch: g.epoch, EventsDropped: g.eventsDropped(s.id, r.Known)})
 			}
 		}
 	}
@@ -680,7 +680,7 @@ func (w *sim) settle() { w.settleFor(time.Second) }
 func (w *sim) settleFor(quiet time.Duration) {
 	end := w.now + quiet
 	for w.now < end {
-		if w.pass() {
+		if w.deliverOne() {
 			end = max(end, w.now+50*time.Millisecond)
 			continue
 		}

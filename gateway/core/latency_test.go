@@ -12,8 +12,8 @@ import (
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 )
 
-// regions assigns a region to the gateway and to each shard, in order.
-func (w *sim) regions(gateway string, shards ...string) {
+// setRegions assigns a region to the gateway and to each shard, in order.
+func (w *sim) setRegions(gateway string, shards ...string) {
 	w.region = gateway
 	w.core = w.newCore()
 	for i, r := range shards {
@@ -21,15 +21,15 @@ func (w *sim) regions(gateway string, shards ...string) {
 	}
 }
 
-// TestReadyWithoutTheOthers checks that readiness depends only on the shards of the gateway's region, if it
+// TestReadinessIgnoresRemoteShards checks that readiness depends only on the shards of the gateway's region, if it
 // has any.
-func TestReadyWithoutTheOthers(t *testing.T) {
+func TestReadinessIgnoresRemoteShards(t *testing.T) {
 	for _, c := range []struct {
 		region string
 		ready  bool
 	}{{"eu", true}, {"us", false}, {"asia", false}} { // asia has no shards
 		w := newSim(1, 3, 3)
-		w.regions(c.region, "eu", "us", "eu")
+		w.setRegions(c.region, "eu", "us", "eu")
 		w.boot()
 		if ok, shards, led := w.core.Ready(); !ok || shards != 3 || led != 3 {
 			t.Fatalf("%s: ready %v with %d of %d shards led", c.region, ok, led, shards)
@@ -44,12 +44,12 @@ func TestReadyWithoutTheOthers(t *testing.T) {
 // wan adds latency to the FIFO links between the gateway and the nodes.
 type wan struct {
 	*sim
-	way   map[uint64]time.Duration // one-way, by node
-	stall [2]Time                  // interval during which no message is delivered
-	due   []arrival
-	last  [2]map[uint64]Time // newest arrival, to and from each node
-	// acts counts the messages that nodes received, by kind.
-	acts map[string]int
+	latency map[uint64]time.Duration // one-way, by node
+	stall   [2]Time                  // interval during which no message is delivered
+	due     []arrival
+	last    [2]map[uint64]Time // newest arrival, to and from each node
+	// received counts the messages that nodes received, by kind.
+	received map[string]int
 }
 
 type arrival struct {
@@ -57,27 +57,27 @@ type arrival struct {
 	run func()
 }
 
-// gathers is how long a leader batches renewals before it acknowledges them.
-const gathers = 200 * time.Millisecond
+// leaderBatchDelay is how long a leader batches renewals before it acknowledges them.
+const leaderBatchDelay = 200 * time.Millisecond
 
-func newWan(w *sim, way map[uint64]time.Duration) *wan {
-	l := &wan{sim: w, way: way, last: [2]map[uint64]Time{{}, {}}, acts: map[string]int{}}
-	w.seen = func(op any) {
+func newWan(w *sim, latency map[uint64]time.Duration) *wan {
+	l := &wan{sim: w, latency: latency, last: [2]map[uint64]Time{{}, {}}, received: map[string]int{}}
+	w.observe = func(op any) {
 		q, ok := op.(*nodev1.Request)
 		switch {
 		case !ok:
-			l.acts["locate"]++
+			l.received["locate"]++
 		case q.GetAcquire() != nil:
-			l.acts[fmt.Sprint("acquire ", q.GetAcquire().Id.Seq)]++
+			l.received[fmt.Sprint("acquire ", q.GetAcquire().Id.Seq)]++
 		default:
-			l.acts[fmt.Sprintf("%T", q.Op)[len("*nodev1.Request_"):]]++
+			l.received[fmt.Sprintf("%T", q.Op)[len("*nodev1.Request_"):]]++
 		}
 	}
 	return l
 }
 
-func (l *wan) pass(dir int, node uint64, run func()) {
-	at := l.now + l.way[node]
+func (l *wan) transmit(dir int, node uint64, run func()) {
+	at := l.now + l.latency[node]
 	if at >= l.stall[0] && at < l.stall[1] {
 		at = l.stall[1]
 	}
@@ -94,22 +94,22 @@ func (l *wan) after(at Time, run func()) {
 	l.due = slices.Insert(l.due, i, arrival{at, run})
 }
 
-// load schedules the delivery of all messages that the gateway and the nodes have sent.
-func (l *wan) load() {
+// flush schedules the delivery of all messages that the gateway and the nodes have sent.
+func (l *wan) flush() {
 	for _, n := range l.nodes {
 		for _, q := range n.in {
-			l.pass(0, n.id, func() { l.serve(n, q) })
+			l.transmit(0, n.id, func() { l.serve(n, q) })
 		}
 		for _, r := range n.renew {
-			l.pass(0, n.id, func() {
-				l.acts["renewal"]++
-				l.after(l.now+gathers, func() { l.serveRenew(n, r) })
+			l.transmit(0, n.id, func() {
+				l.received["renewal"]++
+				l.after(l.now+leaderBatchDelay, func() { l.serveRenew(n, r) })
 			})
 		}
 		for _, f := range n.out {
-			l.pass(1, n.id, func() {
+			l.transmit(1, n.id, func() {
 				if n.up {
-					l.step(Input{Kind: NodeFrame, Node: n.id, Response: f, RoundTrip: 2 * l.way[n.id]})
+					l.step(Input{Kind: NodeFrame, Node: n.id, Response: f, RoundTrip: 2 * l.latency[n.id]})
 				}
 			})
 		}
@@ -119,7 +119,7 @@ func (l *wan) load() {
 
 // run advances the simulation until the given time, or until done returns true.
 func (l *wan) run(until Time, done func() bool) {
-	for l.load(); l.now < until && !done(); l.load() {
+	for l.flush(); l.now < until && !done(); l.flush() {
 		next := until
 		if at, ok := l.core.Next(); ok {
 			next = min(next, at)
@@ -156,74 +156,74 @@ func (l *wan) start() {
 	beat()
 }
 
-func everywhere(nodes int, way time.Duration) map[uint64]time.Duration {
+func uniformLatency(nodes int, latency time.Duration) map[uint64]time.Duration {
 	m := map[uint64]time.Duration{}
 	for i := range nodes {
-		m[uint64(i+1)] = way
+		m[uint64(i+1)] = latency
 	}
 	return m
 }
 
-var ways = []time.Duration{500 * time.Microsecond, 40 * time.Millisecond, 150 * time.Millisecond, 300 * time.Millisecond}
+var latencies = []time.Duration{500 * time.Microsecond, 40 * time.Millisecond, 150 * time.Millisecond, 300 * time.Millisecond}
 
 // TestOneRoundTrip checks that a remote acquire costs one round trip once the session is registered. No
 // acquire is resent while its response is in flight, even on a stalling link or before the leader is known.
 func TestOneRoundTrip(t *testing.T) {
-	for _, way := range ways {
+	for _, latency := range latencies {
 		for _, stall := range []time.Duration{0, 700 * time.Millisecond} {
-			l := newWan(newSim(1, 2, 3), everywhere(3, way))
+			l := newWan(newSim(1, 2, 3), uniformLatency(3, latency))
 			l.start()
 			c := l.open(1)
 			took := func(name string) time.Duration {
-				seq, begun := c.acquire(name, 0), l.now
-				l.run(begun+10*time.Second, func() bool { c.poll(); return c.tokens[seq] != 0 })
-				return l.now - begun
+				seq, start := c.acquire(name, 0), l.now
+				l.run(start+10*time.Second, func() bool { c.poll(); return c.tokens[seq] != 0 })
+				return l.now - start
 			}
 			cold := took("x")
 			l.runFor(10 * time.Second)
-			l.stall = [2]Time{l.now + way, l.now + way + stall}
-			if d := took("x2"); hashShard(l.sim, "x2") != hashShard(l.sim, "x") || d < 2*way || d > 2*way+stall {
-				t.Errorf("latency %v, stall %v: acquire took %v, want one round trip", way, stall, d)
+			l.stall = [2]Time{l.now + latency, l.now + latency + stall}
+			if d := took("x2"); hashShard(l.sim, "x2") != hashShard(l.sim, "x") || d < 2*latency || d > 2*latency+stall {
+				t.Errorf("latency %v, stall %v: acquire took %v, want one round trip", latency, stall, d)
 			}
 			l.runFor(10 * time.Second)
-			if l.acts["acquire 1"] != 1 || l.acts["acquire 2"] != 1 || l.acts["Register"] > 2 || cold > 6*way {
-				t.Errorf("latency %v, stall %v: first acquire took %v; nodes received %v", way, stall, cold, l.acts)
+			if l.received["acquire 1"] != 1 || l.received["acquire 2"] != 1 || l.received["Register"] > 2 || cold > 6*latency {
+				t.Errorf("latency %v, stall %v: first acquire took %v; nodes received %v", latency, stall, cold, l.received)
 			}
 		}
 	}
 }
 
-// TestFarRenewals checks that each heartbeat is forwarded and acknowledged exactly once, regardless of
+// TestRemoteRenewals checks that each heartbeat is forwarded and acknowledged exactly once, regardless of
 // latency.
-func TestFarRenewals(t *testing.T) {
-	for _, way := range ways {
-		l := newWan(newSim(1, 2, 3), everywhere(3, way))
+func TestRemoteRenewals(t *testing.T) {
+	for _, latency := range latencies {
+		l := newWan(newSim(1, 2, 3), uniformLatency(3, latency))
 		l.start()
 		c := l.open(1)
 		c.acquire("x", 0)
 		l.runFor(5 * time.Second)
-		l.acts["renewal"] = 0
+		l.received["renewal"] = 0
 		const beats = 12
-		covered := 0
+		acked := 0
 		for range beats {
 			c.send(c.renewOp())
 			l.runFor(DefaultTTL / 3)
 			for _, e := range c.poll() {
-				covered += len(e.GetRenewed().GetAcks())
+				acked += len(e.GetRenewed().GetAcks())
 			}
 		}
-		if l.acts["renewal"] != beats || covered != beats {
-			t.Errorf("latency %v: sent %d heartbeats, node received %d, client got %d acks", way, beats, l.acts["renewal"], covered)
+		if l.received["renewal"] != beats || acked != beats {
+			t.Errorf("latency %v: sent %d heartbeats, node received %d, client got %d acks", latency, beats, l.received["renewal"], acked)
 		}
 	}
 }
 
-// TestSignOfLife checks that a heartbeat for a remote shard gets an empty frame immediately, so that the
+// TestRemoteHeartbeatGetsEmptyFrame checks that a heartbeat for a remote shard gets an empty frame immediately, so that the
 // client does not fail over while the ack is in flight.
-func TestSignOfLife(t *testing.T) {
+func TestRemoteHeartbeatGetsEmptyFrame(t *testing.T) {
 	for _, region := range []string{"eu", "us"} {
 		w := newSim(1, 2, 3)
-		w.regions("eu", "eu", region)
+		w.setRegions("eu", "eu", region)
 		w.boot()
 		c := w.open(1)
 		name := "x"
@@ -240,11 +240,11 @@ func TestSignOfLife(t *testing.T) {
 	}
 }
 
-// TestFarResume checks that the first heartbeat after a resume renews remote leases in one round trip,
+// TestResumeRenewsRemoteLeases checks that the first heartbeat after a resume renews remote leases in one round trip,
 // without waiting for Register.
-func TestFarResume(t *testing.T) {
-	for _, way := range ways {
-		l := newWan(newSim(1, 2, 3), everywhere(3, way))
+func TestResumeRenewsRemoteLeases(t *testing.T) {
+	for _, latency := range latencies {
+		l := newWan(newSim(1, 2, 3), uniformLatency(3, latency))
 		l.start()
 		c := l.open(1)
 		held := c.acquire("x", 0)
@@ -260,13 +260,13 @@ func TestFarResume(t *testing.T) {
 		l.step(Input{Kind: StreamOpened, Stream: 9})
 		renew := r.renewOp()
 		renew.GetRenew().Known = known
-		begun := l.now
-		r.send(&lockv1.SessionOp{Op: &lockv1.SessionOp_Resume{Resume: &lockv1.ResumeOp{SessionId: c.str, StreamGen: 2}}}, renew)
-		covered, listed := Time(0), 0
-		l.run(begun+10*time.Second, func() bool {
+		start := l.now
+		r.send(&lockv1.SessionOp{Op: &lockv1.SessionOp_Resume{Resume: &lockv1.ResumeOp{SessionId: c.sessionToken, StreamGen: 2}}}, renew)
+		acked, listed := Time(0), 0
+		l.run(start+10*time.Second, func() bool {
 			for _, e := range r.poll() {
-				if len(e.GetRenewed().GetAcks()) > 0 && covered == 0 {
-					covered = l.now - begun
+				if len(e.GetRenewed().GetAcks()) > 0 && acked == 0 {
+					acked = l.now - start
 				}
 				for _, h := range e.GetInventory().GetHolds() {
 					if h.Seq == held {
@@ -276,18 +276,18 @@ func TestFarResume(t *testing.T) {
 			}
 			return false
 		})
-		if most := 2*way + gathers + renewBatchInterval; covered == 0 || covered > most || listed != 0 {
-			t.Errorf("latency %v: renewed %v after the resume, want at most %v; hold listed in %d inventories, want 0", way, covered, most, listed)
+		if limit := 2*latency + leaderBatchDelay + renewBatchInterval; acked == 0 || acked > limit || listed != 0 {
+			t.Errorf("latency %v: renewed %v after the resume, want at most %v; hold listed in %d inventories, want 0", latency, acked, limit, listed)
 		}
 	}
 }
 
-// TestLinkReturns checks that after a one-minute outage each parked request is sent once and every session
+// TestRecoveryAfterOutage checks that after a one-minute outage each parked request is sent once and every session
 // recovers.
-func TestLinkReturns(t *testing.T) {
+func TestRecoveryAfterOutage(t *testing.T) {
 	const sessions = 300
-	for _, way := range ways {
-		l := newWan(newSim(1, 2, 3), everywhere(3, way))
+	for _, latency := range latencies {
+		l := newWan(newSim(1, 2, 3), uniformLatency(3, latency))
 		l.start()
 		l.runFor(time.Second)
 		var cs []*client
@@ -310,25 +310,25 @@ func TestLinkReturns(t *testing.T) {
 				}
 			}
 		}
-		clear(l.acts)
+		clear(l.received)
 		for i, c := range cs {
 			c.acquire(fmt.Sprint("wanted-", i), 0)
 		}
 		beats(time.Minute)
-		if len(l.acts) != 0 {
-			t.Fatalf("disconnected nodes received %v", l.acts)
+		if len(l.received) != 0 {
+			t.Fatalf("disconnected nodes received %v", l.received)
 		}
 		for _, n := range l.nodes {
 			l.up(n)
 		}
-		l.runFor(2*way + 2*route.MaxBackoff)
-		l.runFor(2*way + gathers)
+		l.runFor(2*latency + 2*route.MaxBackoff)
+		l.runFor(2*latency + leaderBatchDelay)
 		total := 0
-		for what, n := range l.acts {
+		for label, n := range l.received {
 			total += n
 			// Leader discovery adds one request per shard.
-			if what == "acquire 2" && n > sessions+len(l.shards) || what == "renewal" && n > sessions {
-				t.Errorf("latency %v: nodes received %q %d times from %d sessions", way, what, n, sessions)
+			if label == "acquire 2" && n > sessions+len(l.shards) || label == "renewal" && n > sessions {
+				t.Errorf("latency %v: nodes received %q %d times from %d sessions", latency, label, n, sessions)
 			}
 		}
 		granted := 0
@@ -338,17 +338,17 @@ func TestLinkReturns(t *testing.T) {
 			}
 		}
 		if granted != sessions || total > 3*sessions {
-			t.Errorf("latency %v: got %d grants, want %d; nodes received %v", way, granted, sessions, l.acts)
+			t.Errorf("latency %v: got %d grants, want %d; nodes received %v", latency, granted, sessions, l.received)
 		}
 	}
 }
 
-// TestNearNamesDontWait checks that a unary session acquires and renews local locks without waiting for a
+// TestLocalLocksAvoidRemoteRegions checks that a unary session acquires and renews local locks without waiting for a
 // remote region.
-func TestNearNamesDontWait(t *testing.T) {
+func TestLocalLocksAvoidRemoteRegions(t *testing.T) {
 	const near, far = 500 * time.Microsecond, 150 * time.Millisecond
 	w := newSim(1, 3, 2)
-	w.regions("eu", "eu", "us", "eu")
+	w.setRegions("eu", "eu", "us", "eu")
 	for i, node := range []uint64{1, 2, 1} {
 		w.shards[i].leader = node
 		w.m.Shards[i+1].Replicas = []*placementv1.Replica{{Id: 1, Node: node}}
@@ -359,13 +359,13 @@ func TestNearNamesDontWait(t *testing.T) {
 	call := CallID(0)
 	do := func(req any) (any, time.Duration) {
 		call++
-		begun := l.now
+		start := l.now
 		l.step(Input{Kind: CallStarted, Call: call, Request: req, OwnID: true})
-		l.run(begun+10*time.Second, func() bool { return len(l.answers[call]) > 0 })
-		if len(l.answers[call]) != 1 || l.answers[call][0].Failure != nil {
-			t.Fatalf("%T: %v", req, l.answers[call])
+		l.run(start+10*time.Second, func() bool { return len(l.results[call]) > 0 })
+		if len(l.results[call]) != 1 || l.results[call][0].Failure != nil {
+			t.Fatalf("%T: %v", req, l.results[call])
 		}
-		return l.answers[call][0].Response, l.now - begun
+		return l.results[call][0].Response, l.now - start
 	}
 	id, _ := do(&lockv1.OpenSessionRequest{Client: "c"})
 	acquire := func(shard int) time.Duration {
@@ -393,9 +393,9 @@ func TestNearNamesDontWait(t *testing.T) {
 	}
 }
 
-// TestSlowIsNotFar checks that an RTT of seconds, measured on an overloaded node, does not inflate its
+// TestRTTIsCapped checks that an RTT of seconds, measured on an overloaded node, does not inflate its
 // timeouts.
-func TestSlowIsNotFar(t *testing.T) {
+func TestRTTIsCapped(t *testing.T) {
 	w := newSim(1, 1, 3)
 	w.boot()
 	for _, n := range w.core.routes.Nodes {

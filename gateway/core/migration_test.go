@@ -9,19 +9,18 @@ import (
 	"github.com/mortise-lock/mortise/gateway/core/internal/route"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
-	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/proto/reason"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/protobuf/proto"
 )
 
-// TestWaitsKeepTheirPlaces checks that locks are granted in FIFO order, and that no wait fails, under random
+// TestMigrationPreservesWaitOrder checks that locks are granted in FIFO order, and that no wait fails, under random
 // migrations and leader changes.
-func TestWaitsKeepTheirPlaces(t *testing.T) {
+func TestMigrationPreservesWaitOrder(t *testing.T) {
 	names := []string{"a", "b", "c", "d", "e"}
 	for seed := range uint64(60) {
 		w := newSim(seed, 3, 3)
-		mv := w.movable()
+		mv := w.enableMigrations()
 		w.boot()
 		var cs []*client
 		for i := range 4 {
@@ -36,13 +35,13 @@ func TestWaitsKeepTheirPlaces(t *testing.T) {
 		for range 150 {
 			mv.step(names)
 			for range w.rng.IntN(12) {
-				w.pass()
+				w.deliverOne()
 			}
 			switch w.rng.IntN(12) {
 			case 0:
 				mv.publish()
 			case 1:
-				w.lead(w.shards[w.rng.IntN(3)], uint64(w.rng.IntN(3)+1))
+				w.elect(w.shards[w.rng.IntN(3)], uint64(w.rng.IntN(3)+1))
 			case 2:
 				w.advance(w.now + 20*time.Millisecond)
 			case 3: // duplicate acquire
@@ -76,12 +75,12 @@ func TestWaitsKeepTheirPlaces(t *testing.T) {
 	}
 }
 
-// TestRenewalsFollow checks that a session with the minimum TTL loses no hold while its locks migrate
+// TestRenewalsFollowMigrations checks that a session with the minimum TTL loses no hold while its locks migrate
 // continuously, even if pushes are lost.
-func TestRenewalsFollow(t *testing.T) {
-	for _, silent := range []bool{false, true} {
+func TestRenewalsFollowMigrations(t *testing.T) {
+	for _, dropPushes := range []bool{false, true} {
 		w := newSim(5, 4, 3)
-		mv := w.movable()
+		mv := w.enableMigrations()
 		mv.ttl = time.Second
 		w.boot()
 		ttl := uint64(1000)
@@ -94,7 +93,7 @@ func TestRenewalsFollow(t *testing.T) {
 			a.acquire(names[i], 0)
 		}
 		known := map[uint32]*lockv1.KnownEpoch{}
-		renewAt, lists := Time(0), 0
+		renewAt, resyncs := Time(0), 0
 		for i := 0; i < 1500; i++ {
 			if w.now >= renewAt {
 				renewAt = w.now + 333*time.Millisecond
@@ -106,13 +105,13 @@ func TestRenewalsFollow(t *testing.T) {
 				}
 				a.send(op)
 			}
-			if len(mv.slices) > 0 && i%3 == 0 {
+			if len(mv.spans) > 0 && i%3 == 0 {
 				mv.step(names)
 			} else if i%3 == 0 {
 				k := w.rng.IntN(len(names))
 				mv.freeze(names[k:k+1], w.shards[w.rng.IntN(4)])
 			}
-			if silent {
+			if dropPushes {
 				for _, n := range w.nodes {
 					for _, f := range n.out {
 						f.Pushes = nil
@@ -121,29 +120,29 @@ func TestRenewalsFollow(t *testing.T) {
 			}
 			w.run(10 * time.Millisecond)
 			if n := mv.expire(); n > 0 {
-				t.Fatalf("pushes dropped=%v: %d holds expired after %v", silent, n, w.now)
+				t.Fatalf("pushes dropped=%v: %d holds expired after %v", dropPushes, n, w.now)
 			}
 			for _, e := range a.poll() {
 				if inv := e.GetInventory(); inv != nil {
 					known[inv.Shard] = &lockv1.KnownEpoch{Shard: inv.Shard, Registration: inv.Registration, Epoch: inv.Epoch}
 				}
 				if slices.ContainsFunc(e.GetRenewed().GetAcks(), func(c *lockv1.RenewAck) bool { return c.EventsDropped }) {
-					lists++
+					resyncs++
 					a.send(&lockv1.SessionOp{Op: &lockv1.SessionOp_Inventory{Inventory: &lockv1.InventoryOp{}}})
 				}
 			}
 		}
-		if len(a.tokens) != len(names) || lists == 0 {
-			t.Errorf("got %d holds, want %d; got %d resyncs, want at least 1", len(a.tokens), len(names), lists)
+		if len(a.tokens) != len(names) || resyncs == 0 {
+			t.Errorf("got %d holds, want %d; got %d resyncs, want at least 1", len(a.tokens), len(names), resyncs)
 		}
 	}
 }
 
-// TestHeartbeatsGoAhead checks that the latest heartbeat is sent to a migration's destination without waiting
+// TestHeartbeatDoesNotWaitForRegister checks that the latest heartbeat is sent to a migration's destination without waiting
 // for Register, because the migrated lease may be about to expire.
-func TestHeartbeatsGoAhead(t *testing.T) {
+func TestHeartbeatDoesNotWaitForRegister(t *testing.T) {
 	w := newSim(3, 2, 3)
-	mv := w.movable()
+	mv := w.enableMigrations()
 	w.boot()
 	a := w.open(1)
 	name := nameIn(w, 1)
@@ -162,14 +161,14 @@ func TestHeartbeatsGoAhead(t *testing.T) {
 	}
 }
 
-// TestCloseWhileNamesMove closes a session at each step of a migration, and checks that no shard keeps a
+// TestCloseDuringMigration closes a session at each step of a migration, and checks that no shard keeps a
 // registration, hold or wait of it.
-func TestCloseWhileNamesMove(t *testing.T) {
+func TestCloseDuringMigration(t *testing.T) {
 	for _, how := range []string{"stream", "close", "revoke"} {
 		for before := range 3 {
 			for between := range 14 {
 				w := newSim(uint64(between), 3, 3)
-				mv := w.movable()
+				mv := w.enableMigrations()
 				w.boot()
 				held, taken := nameIn(w, 1), nameIn(w, 2)
 				b := w.open(2)
@@ -180,9 +179,9 @@ func TestCloseWhileNamesMove(t *testing.T) {
 				a.acquire(taken, 60_000)
 				w.settle()
 				a.poll()
-				id, _ := plainSessions{}.Verify(a.str)
+				id, _ := plainSessions{}.Verify(a.sessionToken)
 				x, y := mv.freeze([]string{held}, w.shards[2]), mv.freeze([]string{taken}, w.shards[2])
-				step := []func(){func() { mv.arrive(x); mv.arrive(y) }, func() { mv.leave(x); mv.leave(y) }}
+				step := []func(){func() { mv.importSpan(x); mv.importSpan(y) }, func() { mv.endSpan(x); mv.endSpan(y) }}
 				for _, f := range step[:before] {
 					f()
 				}
@@ -190,22 +189,22 @@ func TestCloseWhileNamesMove(t *testing.T) {
 				case "stream":
 					a.send(&lockv1.SessionOp{Op: &lockv1.SessionOp_Close{Close: &lockv1.CloseOp{}}})
 				case "close":
-					w.step(Input{Kind: CallStarted, Call: 1, Request: &lockv1.CloseSessionRequest{SessionId: a.str}})
+					w.step(Input{Kind: CallStarted, Call: 1, Request: &lockv1.CloseSessionRequest{SessionId: a.sessionToken}})
 				case "revoke":
 					w.step(Input{Kind: CallStarted, Call: 1, Request: &lockv1.RevokeSessionRequest{Id: fmt.Sprintf("%x", id.Session[:]), Reason: "test"}})
 				}
 				for range between {
-					w.pass()
+					w.deliverOne()
 				}
 				for _, f := range step[before:] {
 					f()
 					for range between {
-						w.pass()
+						w.deliverOne()
 					}
 				}
 				w.settle()
-				if how == "stream" && (!w.endedSt[1] || w.ends[1] != nil) || how != "stream" && (len(w.answers[1]) != 1 || w.answers[1][0].Failure != nil) {
-					t.Fatalf("%s, %d steps before and %d messages between: ended %v, %v, responses %v", how, before, between, w.endedSt[1], w.ends[1], w.answers[1])
+				if how == "stream" && (!w.streamEnded[1] || w.streamStatus[1] != nil) || how != "stream" && (len(w.results[1]) != 1 || w.results[1][0].Failure != nil) {
+					t.Fatalf("%s, %d steps before and %d messages between: ended %v, %v, responses %v", how, before, between, w.streamEnded[1], w.streamStatus[1], w.results[1])
 				}
 				for _, s := range w.shards {
 					for _, r := range s.regs {
@@ -226,9 +225,9 @@ func TestCloseWhileNamesMove(t *testing.T) {
 // TestFrozen checks that a session's requests for a frozen lock are retried in order, and do not block other
 // locks (G11).
 func TestFrozen(t *testing.T) {
-	for _, off := range []bool{false, true} {
+	for _, aborted := range []bool{false, true} {
 		w := newSim(2, 2, 3)
-		mv := w.movable()
+		mv := w.enableMigrations()
 		w.boot()
 		a := w.open(1)
 		moving, other := nameIn(w, 1), nameIn(w, 1)+"."
@@ -239,17 +238,17 @@ func TestFrozen(t *testing.T) {
 		w.settle()
 		a.poll()
 		x := mv.freeze([]string{moving}, w.shards[1])
-		asked := 0
-		w.seen = func(q any) {
+		attempts := 0
+		w.observe = func(q any) {
 			if r, ok := q.(*nodev1.Request); ok && (r.GetRelease() != nil || r.GetAcquire().GetName() == moving) {
-				asked++
+				attempts++
 			}
 		}
 		a.release(first)
 		w.run(15 * time.Millisecond)
 		again := a.acquire(moving, 0)
 		free := a.acquire(other, 0)
-		begun := w.now
+		start := w.now
 		w.run(5 * time.Millisecond)
 		if a.poll(); a.tokens[free] == 0 {
 			t.Error("an acquire of an unfrozen lock was blocked")
@@ -258,25 +257,25 @@ func TestFrozen(t *testing.T) {
 		if a.poll(); !a.pending[again] {
 			t.Errorf("an acquire of a frozen lock completed: %v", w.events[1])
 		}
-		if asked < 60 || asked > 120 {
-			t.Errorf("2 requests were sent %d times in %v, want once in 10 ms each", asked, w.now-begun)
+		if attempts < 60 || attempts > 120 {
+			t.Errorf("2 requests were sent %d times in %v, want once in 10 ms each", attempts, w.now-start)
 		}
-		if !off {
-			mv.arrive(x)
+		if !aborted {
+			mv.importSpan(x)
 		}
-		mv.leave(x)
+		mv.endSpan(x)
 		w.run(30 * time.Millisecond)
 		if a.poll(); a.tokens[again] == 0 {
-			t.Errorf("aborted=%v: the acquire overtook the release: %v", off, w.events[1])
+			t.Errorf("aborted=%v: the acquire overtook the release: %v", aborted, w.events[1])
 		}
 		// Unfreeze the lock while the release is still backing off.
-		if !off {
+		if !aborted {
 			continue
 		}
 		x = mv.freeze([]string{moving}, w.shards[1])
 		a.release(again)
 		w.run(3 * time.Millisecond)
-		mv.leave(x)
+		mv.endSpan(x)
 		again = a.acquire(moving, 0)
 		w.run(30 * time.Millisecond)
 		if a.poll(); a.tokens[again] == 0 {
@@ -285,11 +284,11 @@ func TestFrozen(t *testing.T) {
 	}
 }
 
-// TestSessionGoesAhead checks that a session registers in the destination while its lock is frozen, so that
+// TestPreRegistration checks that a session registers in the destination while its lock is frozen, so that
 // only the operation itself remains afterwards.
-func TestSessionGoesAhead(t *testing.T) {
+func TestPreRegistration(t *testing.T) {
 	w := newSim(2, 2, 3)
-	mv := w.movable()
+	mv := w.enableMigrations()
 	w.boot()
 	a := w.open(1)
 	name := nameIn(w, 1)
@@ -299,9 +298,9 @@ func TestSessionGoesAhead(t *testing.T) {
 	x := mv.freeze([]string{name}, w.shards[1])
 	a.release(first)
 	w.run(20 * time.Millisecond)
-	mv.arrive(x)
-	mv.leave(x)
-	w.seen = func(q any) {
+	mv.importSpan(x)
+	mv.endSpan(x)
+	w.observe = func(q any) {
 		if r, ok := q.(*nodev1.Request); ok && r.GetRelease() == nil {
 			t.Errorf("unexpected request after the migration: %v", r)
 		}
@@ -312,13 +311,13 @@ func TestSessionGoesAhead(t *testing.T) {
 	}
 }
 
-// TestRejectedWhereItWaits migrates a wait to a shard whose admission control rejects acquires. The wait may
+// TestMigratedWaitNotAdmitted migrates a wait to a shard whose admission control rejects acquires. The wait may
 // still be granted, so the failure must be ambiguous unless the gateway generated the request ID and cancels
 // the wait.
-func TestRejectedWhereItWaits(t *testing.T) {
+func TestMigratedWaitNotAdmitted(t *testing.T) {
 	for _, ownID := range []bool{false, true} {
 		w := newSim(14, 2, 3)
-		mv := w.movable()
+		mv := w.enableMigrations()
 		w.boot()
 		a, name := w.open(1), nameIn(w, 1)
 		held := a.acquire(name, 0)
@@ -329,16 +328,16 @@ func TestRejectedWhereItWaits(t *testing.T) {
 			Request: &lockv1.AcquireRequest{SessionId: w.openSession(t, 1), Name: name, RequestId: hexID(2), WaitMs: &wait}})
 		w.settle()
 		x := mv.freeze([]string{name}, w.shards[1])
-		mv.arrive(x)
+		mv.importSpan(x)
 		w.reject = func(req *nodev1.Request) *nodev1.Response {
 			if req.GetAcquire() == nil || req.Shard != w.shards[1].id {
 				return nil
 			}
 			return reject(codes.ResourceExhausted, "DISK_FULL")
 		}
-		mv.leave(x)
+		mv.endSpan(x)
 		w.settle()
-		if got := w.answers[2]; len(got) != 1 || reason.Of(got[0].Failure) != "DISK_FULL" || !ownID && codes.Code(got[0].Failure.Code) != codes.Unavailable {
+		if got := w.results[2]; len(got) != 1 || reason.Of(got[0].Failure) != "DISK_FULL" || !ownID && codes.Code(got[0].Failure.Code) != codes.Unavailable {
 			t.Errorf("generated ID=%v: got %v, want DISK_FULL", ownID, got)
 		}
 		a.release(held)
@@ -349,12 +348,12 @@ func TestRejectedWhereItWaits(t *testing.T) {
 	}
 }
 
-// TestGivenBackWhereItIs sends a release or cancel to a migration's source, using a stale map, just as the
+// TestReleaseAfterSourceExpiry sends a release or cancel to a migration's source, using a stale map, just as the
 // registration there expires. The operation must still take effect in the destination.
-func TestGivenBackWhereItIs(t *testing.T) {
+func TestReleaseAfterSourceExpiry(t *testing.T) {
 	for _, waits := range []bool{false, true} {
 		w := newSim(8, 2, 3)
-		mv := w.movable()
+		mv := w.enableMigrations()
 		w.boot()
 		moved, from := nameIn(w, 1), w.shards[0]
 		mv.freeze([]string{moved}, w.shards[1])
@@ -374,10 +373,10 @@ func TestGivenBackWhereItIs(t *testing.T) {
 		} else {
 			a.release(seq)
 		}
-		for _, r := range from.sorted() {
+		for _, r := range from.liveRegs() {
 			from.end(r, lockv1.LostReason_LOST_REASON_EXPIRED)
 		}
-		w.news(from)
+		w.notify(from)
 		n := w.nodes[from.leader-1]
 		w.step(Input{Kind: NodeFrame, Node: n.id, Response: n.out[len(n.out)-1]}) // the push precedes the response
 		w.settle()
@@ -390,13 +389,13 @@ func TestGivenBackWhereItIs(t *testing.T) {
 	}
 }
 
-// TestGivenBackAfterAnEnd checks that a unary release through a new gateway with a stale map reaches a
+// TestUnaryReleaseAfterSourceExpiry checks that a unary release through a new gateway with a stale map reaches a
 // migrated hold, although the session has expired in all of the lock's former shards.
-func TestGivenBackAfterAnEnd(t *testing.T) {
+func TestUnaryReleaseAfterSourceExpiry(t *testing.T) {
 	for i := range 2 {
 		moves := 1 + i
 		w := newSim(8, 3, 3)
-		mv := w.movable()
+		mv := w.enableMigrations()
 		w.boot()
 		name := nameIn(w, 1)
 		session := w.openSession(t, 1)
@@ -406,11 +405,11 @@ func TestGivenBackAfterAnEnd(t *testing.T) {
 			mv.finish()
 		}
 		for _, s := range w.shards[:moves] {
-			for _, r := range s.sorted() {
+			for _, r := range s.liveRegs() {
 				s.end(r, lockv1.LostReason_LOST_REASON_EXPIRED)
 			}
 		}
-		w = w.second()
+		w = w.newGateway()
 		w.boot()
 		r := w.call(t, 3, &lockv1.ReleaseRequest{SessionId: session, Name: name, Token: a.Response.(*lockv1.AcquireResponse).Token})
 		if r.Failure != nil {
@@ -420,22 +419,22 @@ func TestGivenBackAfterAnEnd(t *testing.T) {
 	}
 }
 
-// TestNoPromiseAfterLeaving expires a session's home after another shard has dropped its registration as
+// TestCancelUnconfirmedAfterIdleDrop expires a session's home after another shard has dropped its registration as
 // idle. A delayed Register and acquire could still reach that shard, so a cancel there must not report
 // success.
-func TestNoPromiseAfterLeaving(t *testing.T) {
+func TestCancelUnconfirmedAfterIdleDrop(t *testing.T) {
 	w := newSim(8, 2, 3)
-	w.movable()
+	w.enableMigrations()
 	w.boot()
 	session := w.openAt(2)
-	for i, why := range []lockv1.LostReason{lockv1.LostReason_LOST_REASON_IDLE, lockv1.LostReason_LOST_REASON_EXPIRED} {
+	for i, cause := range []lockv1.LostReason{lockv1.LostReason_LOST_REASON_IDLE, lockv1.LostReason_LOST_REASON_EXPIRED} {
 		w.call(t, CallID(2+i), &lockv1.AcquireRequest{SessionId: session, Name: nameIn(w, uint32(i+1)), RequestId: hexID(uint64(2 + i))})
-		for _, r := range w.shards[i].sorted() {
-			w.shards[i].end(r, why)
+		for _, r := range w.shards[i].liveRegs() {
+			w.shards[i].end(r, cause)
 		}
 	}
 	name := nameIn(w, 1)
-	w = w.second()
+	w = w.newGateway()
 	w.boot()
 	if a := w.call(t, 4, &lockv1.CancelRequest{SessionId: session, Name: name, RequestId: hexID(9)}); reason.Of(a.Failure) != reason.SessionEnded {
 		t.Errorf("cancel: got %v, want SESSION_ENDED", a)
@@ -446,7 +445,7 @@ func TestNoPromiseAfterLeaving(t *testing.T) {
 // leave no hold or wait behind.
 func TestFrozenForTooLong(t *testing.T) {
 	w := newSim(2, 2, 3)
-	mv := w.movable()
+	mv := w.enableMigrations()
 	w.boot()
 	s := w.openSession(t, 1)
 	name := nameIn(w, 1)
@@ -456,16 +455,16 @@ func TestFrozenForTooLong(t *testing.T) {
 	x := mv.freeze([]string{name}, w.shards[1])
 	for i, req := range []any{&lockv1.DescribeRequest{Name: name}, &lockv1.ReleaseRequest{Name: name, Token: 1}, &lockv1.ReleaseRequest{SessionId: s, Name: name, Token: 1},
 		&lockv1.AcquireRequest{SessionId: s, Name: name, RequestId: hexID(3)}, &lockv1.ListRequest{}} {
-		begun := w.now
+		start := w.now
 		w.step(Input{Kind: CallStarted, Call: CallID(10 + i), Request: req, OwnID: true, Deadline: w.now + time.Second})
 		w.run(2 * time.Second)
-		as := w.answers[CallID(10+i)]
+		as := w.results[CallID(10+i)]
 		if len(as) != 1 || reason.Of(as[0].Failure) != reason.Frozen || codes.Code(as[0].Failure.Code) != codes.Unavailable || as[0].Failure.Detail.RetryAfterMs == 0 {
-			t.Errorf("%T after %v: %v", req, w.now-begun, as)
+			t.Errorf("%T after %v: %v", req, w.now-start, as)
 		}
 	}
-	mv.arrive(x)
-	mv.leave(x)
+	mv.importSpan(x)
+	mv.endSpan(x)
 	d := w.call(t, 20, &lockv1.DescribeRequest{Name: name}).Response.(*lockv1.DescribeResponse)
 	if len(d.Holders) != 1 || d.Waiters != 0 || d.Shard != 2 {
 		t.Errorf("after the migration: got %v, want one holder and no waiter in shard 2", d)
@@ -475,7 +474,7 @@ func TestFrozenForTooLong(t *testing.T) {
 // TestMovedToANewShard migrates holds and waits to a shard that is not in the gateway's map yet.
 func TestMovedToANewShard(t *testing.T) {
 	w := newSim(4, 3, 3)
-	mv := w.movable()
+	mv := w.enableMigrations()
 	whole := w.m
 	w.m = proto.CloneOf(w.m)
 	w.m.Shards = w.m.Shards[:3] // the meta shard and two more
@@ -487,7 +486,7 @@ func TestMovedToANewShard(t *testing.T) {
 	names := []string{"a", "b", "c"}
 	for _, n := range names {
 		id, _ := hashRouter(2).Route(n)
-		mv.place[n] = uint32(id)
+		mv.owners[n] = uint32(id)
 	}
 	w.settle()
 	a, b := w.open(1), w.open(2)
@@ -503,7 +502,7 @@ func TestMovedToANewShard(t *testing.T) {
 	}
 	mv.finish()
 	w.run(300 * time.Millisecond)
-	if w.wants == 0 {
+	if w.mapRequests == 0 {
 		t.Fatal("the gateway did not request a newer map")
 	}
 	mv.publish()
@@ -517,34 +516,34 @@ func TestMovedToANewShard(t *testing.T) {
 	if listed != len(names) {
 		t.Errorf("%d holds were listed at the new shard, want %d", listed, len(names))
 	}
-	told := 0
+	announced := 0
 	for _, e := range b.poll() {
 		if e.GetWaiting().GetShard() == 3 {
-			told++
+			announced++
 		}
 	}
-	if told != len(names) {
-		t.Errorf("got %d WaitingEvents from the new shard, want %d", told, len(names))
+	if announced != len(names) {
+		t.Errorf("got %d WaitingEvents from the new shard, want %d", announced, len(names))
 	}
 	for seq := range a.seq {
 		a.release(seq + 1)
 	}
 	w.settle()
 	if b.poll(); len(b.tokens) != len(names) {
-		t.Errorf("the waiter has %v", b.tokens)
+		t.Errorf("the waiter holds %v, want all locks", b.tokens)
 	}
 }
 
-// TestCircle checks that a cycle of MOVED redirects causes a bounded number of attempts.
-func TestCircle(t *testing.T) {
+// TestRedirectCycle checks that a cycle of MOVED redirects causes a bounded number of attempts.
+func TestRedirectCycle(t *testing.T) {
 	w := newSim(4, 2, 3)
 	w.boot()
-	asked := 0
+	attempts := 0
 	w.reject = func(req *nodev1.Request) *nodev1.Response {
 		if req.GetDescribe() == nil && req.GetAcquire() == nil {
 			return nil
 		}
-		asked++
+		attempts++
 		r := reject(codes.FailedPrecondition, "MOVED")
 		r.MovedTo = 3 - req.Shard
 		return r
@@ -553,151 +552,22 @@ func TestCircle(t *testing.T) {
 	seq := a.acquire("x", 0)
 	w.step(Input{Kind: CallStarted, Call: 1, Request: &lockv1.DescribeRequest{Name: "x"}})
 	w.run(time.Second)
-	if most := 2 * 5 * (route.MaxRedirects + 1); asked > most || asked < 2*route.MaxRedirects {
-		t.Errorf("%d attempts in a second, want at most %d", asked, most)
+	if limit := 2 * 5 * (route.MaxRedirects + 1); attempts > limit || attempts < 2*route.MaxRedirects {
+		t.Errorf("%d attempts in a second, want at most %d", attempts, limit)
 	}
 	w.reject = nil
 	w.settle()
-	if a.poll(); a.tokens[seq] == 0 || len(w.answers[1]) != 1 || w.answers[1][0].Failure != nil {
-		t.Errorf("after the cycle ended: holds %v, responses %v", a.tokens, w.answers[1])
+	if a.poll(); a.tokens[seq] == 0 || len(w.results[1]) != 1 || w.results[1][0].Failure != nil {
+		t.Errorf("after the cycle ended: holds %v, responses %v", a.tokens, w.results[1])
 	}
 }
 
-// TestListsMissNothingThatMoves checks that a listing during a migration returns each lock exactly once.
-func TestListsMissNothingThatMoves(t *testing.T) {
-	t.Run("to a new shard", func(t *testing.T) {
-		w := newSim(1, 2, 3)
-		mv := w.movable()
-		w.boot()
-		a, names := w.open(1), []string{nameIn(w, 1), nameIn(w, 2)}
-		mv.owned = names
-		for _, n := range names {
-			a.acquire(n, 0)
-		}
-		w.settle()
-		fresh := proto.CloneOf(w.m)
-		for _, ms := range fresh.Shards[len(fresh.Shards)-2:] {
-			ms.Owns = mv.owns(w.shards[ms.Id-1])
-		}
-		old := proto.CloneOf(fresh)
-		old.Shards = old.Shards[:len(old.Shards)-1] // in the stale map, the first shard owns all names
-		last := old.Shards[len(old.Shards)-1]
-		last.Owns = append(last.Owns, fresh.Shards[len(fresh.Shards)-1].Owns...)
-		old.Generation, fresh.Generation = w.m.Generation+1, w.m.Generation+2
-		w.step(Input{Kind: MapUpdate, Map: old, Router: hashRouter(2)})
-		w.step(Input{Kind: CallStarted, Call: 1, Request: &lockv1.ListRequest{}})
-		w.run(100 * time.Millisecond)
-		if got := w.answers[1]; len(got) != 0 {
-			t.Fatalf("got a response without the second shard: %v", got)
-		}
-		w.step(Input{Kind: MapUpdate, Map: fresh, Router: hashRouter(2)})
-		w.settle()
-		if got := w.answers[1]; len(got) != 1 || len(got[0].Response.(*lockv1.ListResponse).GetLocks()) != 2 {
-			t.Fatalf("%v", got)
-		}
-	})
-	for seed := range uint64(80) {
-		w := newSim(seed, 4, 3)
-		mv := w.movable()
-		w.boot()
-		told := seed%2 == 0 // the map lists each migration before it starts
-		a := w.open(1)
-		var names []string
-		for i := range 12 {
-			names = append(names, fmt.Sprintf("n%02d", i))
-			a.acquire(names[i], 0)
-		}
-		w.settle()
-		w.m = proto.CloneOf(w.m)
-		w.m.Generation++
-		mv.owned = names
-		for _, s := range w.shards {
-			for _, ms := range w.m.Shards {
-				if ms.Id == s.id {
-					ms.Owns = mv.owns(s)
-				}
-			}
-		}
-		w.step(Input{Kind: MapUpdate, Map: w.m, Router: hashRouter(4)})
-		for i := range CallID(20) {
-			from := w.rng.IntN(4)
-			to := (from + 1 + w.rng.IntN(3)) % 4
-			k := slices.IndexFunc(names, func(n string) bool { return mv.at(n) == uint32(from+1) })
-			var x *slice
-			if k >= 0 && told {
-				w.m = proto.CloneOf(w.m)
-				w.m.Generation++
-				w.m.Migrations = []*placementv1.Migration{{Id: uint64(i + 1), FromShard: uint32(from + 1), ToShard: uint32(to + 1)}}
-				w.step(Input{Kind: MapUpdate, Map: w.m, Router: hashRouter(4)})
-			}
-			w.step(Input{Kind: CallStarted, Call: i + 1, Request: &lockv1.ListRequest{}})
-			pass := func() {
-				for range w.rng.IntN(8) {
-					w.pass()
-				}
-			}
-			if pass(); k >= 0 {
-				x = mv.freeze(names[k:k+1], w.shards[to])
-			}
-			if pass(); x != nil {
-				mv.arrive(x)
-				pass()
-				mv.leave(x)
-			}
-			w.settle()
-			if len(w.answers[i+1]) != 1 || w.answers[i+1][0].Failure != nil {
-				t.Fatalf("seed %d, list %d: %v", seed, i, w.answers[i+1])
-			}
-			var got []string
-			for _, l := range w.answers[i+1][0].Response.(*lockv1.ListResponse).Locks {
-				got = append(got, l.Name)
-			}
-			if !slices.Equal(got, names) {
-				t.Fatalf("seed %d, list %d: %v", seed, i, got)
-			}
-		}
-	}
-}
-
-// TestListBeforeItsMap checks that a listing backs off and requests a newer map if some names are owned by a
-// shard that the gateway does not know.
-func TestListBeforeItsMap(t *testing.T) {
-	w := newSim(1, 3, 3)
-	mv := w.movable()
-	mv.owned = []string{"x"}
-	mv.place["x"] = 3
-	full := w.m
-	w.m = proto.CloneOf(full)
-	w.m.Shards[1].Owns = []*placementv1.Selector{{Prefix: "x", HashLast: 1<<64 - 1}}
-	w.m.Shards = w.m.Shards[:3]
-	w.boot()
-	asked := 0
-	w.seen = func(op any) {
-		if q, ok := op.(*nodev1.Request); ok && q.GetList() != nil {
-			asked++
-		}
-	}
-	w.step(Input{Kind: CallStarted, Call: 1, Request: &lockv1.ListRequest{}})
-	w.run(time.Second)
-	if len(w.answers[1]) > 0 || asked > 20 || w.wants == 0 {
-		t.Errorf("got responses %v, %d list requests, %d map requests; want none, at most 20, at least 1", w.answers[1], asked, w.wants)
-	}
-	w.m = proto.CloneOf(full)
-	w.m.Generation = 2
-	w.step(Input{Kind: MapUpdate, Map: w.m, Router: hashRouter(3)})
-	w.settle()
-	if len(w.answers[1]) != 1 || w.answers[1][0].Failure != nil {
-		t.Errorf("with the map: %v", w.answers[1])
-	}
-	w.checkNoLeaks(t)
-}
-
-// TestKeepAliveWhileNamesMove checks that every hold, including a migrating one, has at least the lease that
+// TestKeepAliveDuringMigration checks that every hold, including a migrating one, has at least the lease that
 // KeepAlive returns.
-func TestKeepAliveWhileNamesMove(t *testing.T) {
+func TestKeepAliveDuringMigration(t *testing.T) {
 	for seed := range uint64(40) {
 		w := newSim(seed, 16, 3) // most destinations are new to the session
-		mv := w.movable()
+		mv := w.enableMigrations()
 		mv.ttl = 10 * time.Second
 		w.boot()
 		s := w.openSession(t, 1)
@@ -711,30 +581,30 @@ func TestKeepAliveWhileNamesMove(t *testing.T) {
 		}
 		for i := range CallID(40) {
 			mv.step(names)
-			begun, call := w.now, 100+i
+			start, call := w.now, 100+i
 			w.step(Input{Kind: CallStarted, Call: call, Request: &lockv1.KeepAliveRequest{SessionId: s}})
-			for len(w.answers[call]) == 0 && w.now < begun+6*time.Second {
+			for len(w.results[call]) == 0 && w.now < start+6*time.Second {
 				if w.rng.IntN(8) == 0 {
 					mv.step(names)
 				}
-				if !w.pass() {
+				if !w.deliverOne() {
 					w.advance(w.now + 5*time.Millisecond)
 				}
 			}
-			r, _ := w.answers[call][0].Response.(*lockv1.KeepAliveResponse)
+			r, _ := w.results[call][0].Response.(*lockv1.KeepAliveResponse)
 			if r == nil || !r.Renewed || len(r.Lost) != 0 {
-				t.Fatalf("seed %d: keep-alive %d after %v: %v", seed, i, w.now-begun, w.answers[call][0])
+				t.Fatalf("seed %d: keep-alive %d after %v: %v", seed, i, w.now-start, w.results[call][0])
 			}
-			lease := begun + Time(r.LeaseForMs)*time.Millisecond
+			lease := start + Time(r.LeaseForMs)*time.Millisecond
 			for _, sh := range w.shards {
 				for _, g := range sh.regs {
-					for _, o := range g.out {
+					for _, o := range g.acquires {
 						if !g.live || g.sess != id.Session || o.state != stateGranted {
 							continue
 						}
 						until := g.deadline
-						if x := mv.of(o.name); x != nil && !x.imported {
-							until = w.now + x.left[g]
+						if x := mv.spanOf(o.name); x != nil && !x.imported {
+							until = w.now + x.remainingLease[g]
 							for _, d := range x.to.regs {
 								if d.live && d.sess == g.sess {
 									until = max(until, d.deadline)

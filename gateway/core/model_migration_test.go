@@ -18,65 +18,65 @@ import (
 // This file models migrations step by step: a span is frozen, and then either imported and purged, or
 // unfrozen.
 
-// tide is the migration and lease state of a registration.
-type tide struct {
-	epoch    uint64
-	crossed  []uint64 // epochs at which holds or waits migrated in or out
-	gone     []uint32 // destinations of completed migrations
-	deadline Time     // if the model has a TTL
+// migrationState is the migration and lease state of a registration.
+type migrationState struct {
+	epoch           uint64
+	migrationEpochs []uint64 // epochs at which holds or waits migrated in or out
+	movedTo         []uint32 // destinations of completed migrations
+	deadline        Time     // if the model has a TTL
 }
 
-type slice struct {
-	names    []string
-	from, to *mshard
-	imported bool
-	left     map[*mreg]Time
-	waits    []string // keys of the waits that get MOVED from the source
+type span struct {
+	names          []string
+	from, to       *modelShard
+	imported       bool
+	remainingLease map[*modelRegistration]Time
+	waits          []string // keys of the waits that get MOVED from the source
 }
 
-type moves struct {
-	w      *sim
-	ttl    Time // 0: registrations don't expire
-	place  map[string]uint32
-	slices []*slice
-	gone   map[string]map[uint32]uint32 // destination by name and source shard
-	owned  []string                     // names whose ownership List responses report
+type migrator struct {
+	w       *sim
+	ttl     Time // 0: registrations don't expire
+	owners  map[string]uint32
+	spans   []*span
+	movedTo map[string]map[uint32]uint32 // destination by name and source shard
+	owned   []string                     // names whose ownership List responses report
 }
 
 // owns returns selectors for the names in m.owned that the shard owns.
-func (m *moves) owns(s *mshard) (out []*placementv1.Selector) {
+func (m *migrator) owns(s *modelShard) (out []*placementv1.Selector) {
 	if m == nil {
 		return nil
 	}
 	for _, n := range m.owned {
-		if m.at(n) == s.id {
+		if m.ownerOf(n) == s.id {
 			out = append(out, &placementv1.Selector{Prefix: n, HashLast: 1<<64 - 1})
 		}
 	}
 	return out
 }
 
-// movable lets the model migrate locks between its shards.
-func (w *sim) movable() *moves {
-	m := &moves{w: w, place: map[string]uint32{}, gone: map[string]map[uint32]uint32{}}
+// enableMigrations lets the model migrate locks between its shards.
+func (w *sim) enableMigrations() *migrator {
+	m := &migrator{w: w, owners: map[string]uint32{}, movedTo: map[string]map[uint32]uint32{}}
 	for _, s := range w.shards {
-		s.moves = m
+		s.migrator = m
 	}
 	return m
 }
 
-func (m *moves) at(name string) uint32 {
-	if id := m.place[name]; id != 0 {
+func (m *migrator) ownerOf(name string) uint32 {
+	if id := m.owners[name]; id != 0 {
 		return id
 	}
 	return uint32(hashShard(m.w, name) + 1)
 }
 
-func (m *moves) of(name string) *slice {
+func (m *migrator) spanOf(name string) *span {
 	if m == nil {
 		return nil
 	}
-	for _, x := range m.slices {
+	for _, x := range m.spans {
 		if slices.Contains(x.names, name) {
 			return x
 		}
@@ -84,14 +84,14 @@ func (m *moves) of(name string) *slice {
 	return nil
 }
 
-// leaves reports whether the name is frozen in s.
-func (m *moves) leaves(s *mshard, name string) bool {
-	x := m.of(name)
+// isFrozen reports whether the name is frozen in s.
+func (m *migrator) isFrozen(s *modelShard, name string) bool {
+	x := m.spanOf(name)
 	return x != nil && x.from == s
 }
 
-// away returns FROZEN, MOVED or NOT_OWNER if s cannot serve the request, and otherwise nil.
-func (m *moves) away(s *mshard, req *nodev1.Request) *nodev1.Response {
+// checkOwnership returns FROZEN, MOVED or NOT_OWNER if s cannot serve the request, and otherwise nil.
+func (m *migrator) checkOwnership(s *modelShard, req *nodev1.Request) *nodev1.Response {
 	if m == nil {
 		return nil
 	}
@@ -112,22 +112,22 @@ func (m *moves) away(s *mshard, req *nodev1.Request) *nodev1.Response {
 			return nil
 		}
 	case *nodev1.Request_List:
-		if slices.ContainsFunc(m.slices, func(x *slice) bool { return x.from == s }) {
+		if slices.ContainsFunc(m.spans, func(x *span) bool { return x.from == s }) {
 			return reject(codes.Unavailable, "FROZEN")
 		}
 		return nil
 	default:
 		return nil
 	}
-	if x := m.of(name); x != nil && x.from == s {
+	if x := m.spanOf(name); x != nil && x.from == s {
 		r := reject(codes.Unavailable, "FROZEN")
 		r.MovedTo = x.to.id
 		return r
 	}
-	if m.at(name) == s.id {
+	if m.ownerOf(name) == s.id {
 		return nil
 	}
-	if to := m.gone[name][s.id]; to != 0 {
+	if to := m.movedTo[name][s.id]; to != 0 {
 		r := reject(codes.FailedPrecondition, "MOVED")
 		r.MovedTo = to
 		return r
@@ -135,23 +135,23 @@ func (m *moves) away(s *mshard, req *nodev1.Request) *nodev1.Response {
 	return reject(codes.FailedPrecondition, "NOT_OWNER")
 }
 
-// marks postpones the end of a hold or wait on a frozen lock until the import or abort, and reports whether
+// deferEnd postpones the end of a hold or wait on a frozen lock until the import or abort, and reports whether
 // it did.
-func (m *moves) marks(s *mshard, o *outcome) bool {
-	if !m.leaves(s, o.name) {
+func (m *migrator) deferEnd(s *modelShard, o *modelAcquire) bool {
+	if !m.isFrozen(s, o.name) {
 		return false
 	}
 	o.dead = true
 	return true
 }
 
-func (m *moves) elsewhere(r *mreg) []uint32 {
+func (m *migrator) movedToShards(r *modelRegistration) []uint32 {
 	if m == nil {
 		return nil
 	}
-	out := slices.Clone(r.gone)
-	for _, x := range m.slices {
-		if _, ok := x.left[r]; ok {
+	out := slices.Clone(r.movedTo)
+	for _, x := range m.spans {
+		if _, ok := x.remainingLease[r]; ok {
 			out = append(out, x.to.id)
 		}
 	}
@@ -159,93 +159,93 @@ func (m *moves) elsewhere(r *mreg) []uint32 {
 	return slices.Compact(out)
 }
 
-func (g *mreg) cross() {
+func (g *modelRegistration) bumpEpoch() {
 	g.epoch++
-	g.crossed = append(g.crossed, g.epoch)
+	g.migrationEpochs = append(g.migrationEpochs, g.epoch)
 }
 
-func (g *mreg) dropped(shard uint32, known []*lockv1.KnownEpoch) bool {
+func (g *modelRegistration) eventsDropped(shard uint32, known []*lockv1.KnownEpoch) bool {
 	var since uint64
 	for _, k := range known {
 		if k.Shard == shard && k.Registration == g.num {
 			since = k.Epoch
 		}
 	}
-	return slices.ContainsFunc(g.crossed, func(e uint64) bool { return e > since })
+	return slices.ContainsFunc(g.migrationEpochs, func(e uint64) bool { return e > since })
 }
 
-func (g *mreg) renewed(s *mshard) {
-	if s.moves != nil {
-		g.deadline = max(g.deadline, s.clock()+s.moves.ttl)
+func (g *modelRegistration) renew(s *modelShard) {
+	if s.migrator != nil {
+		g.deadline = max(g.deadline, s.clock()+s.migrator.ttl)
 	}
 }
 
 // expire ends the registrations whose leases have run out, and returns the number of holds and waits lost.
-func (m *moves) expire() (lost int) {
+func (m *migrator) expire() (lost int) {
 	for _, s := range m.w.shards {
 		for _, r := range s.regs {
 			if m.ttl == 0 || !r.live || r.deadline >= m.w.now {
 				continue
 			}
-			for _, o := range r.out {
+			for _, o := range r.acquires {
 				if o.state != stateEnded {
 					lost++
 				}
 			}
 			s.end(r, lockv1.LostReason_LOST_REASON_EXPIRED)
 		}
-		m.w.news(s)
+		m.w.notify(s)
 	}
 	return lost
 }
 
 // freeze starts a migration. It returns nil unless all names are unfrozen and owned by one shard other than
 // the destination.
-func (m *moves) freeze(names []string, to *mshard) *slice {
-	from := m.w.shards[m.at(names[0])-1]
+func (m *migrator) freeze(names []string, to *modelShard) *span {
+	from := m.w.shards[m.ownerOf(names[0])-1]
 	for _, n := range names {
-		if m.of(n) != nil || m.at(n) != from.id || from == to {
+		if m.spanOf(n) != nil || m.ownerOf(n) != from.id || from == to {
 			return nil
 		}
 	}
-	x := &slice{names: names, from: from, to: to, left: map[*mreg]Time{}}
-	for _, r := range from.sorted() {
-		for k, o := range r.out {
+	x := &span{names: names, from: from, to: to, remainingLease: map[*modelRegistration]Time{}}
+	for _, r := range from.liveRegs() {
+		for k, o := range r.acquires {
 			if slices.Contains(names, o.name) && o.state != stateEnded {
-				x.left[r] = r.deadline - m.w.now
+				x.remainingLease[r] = r.deadline - m.w.now
 				if o.state == stateWaiting {
 					x.waits = append(x.waits, fmt.Sprint(from.id, "/", r.num, "/", k))
 				}
 			}
 		}
-		if _, ok := x.left[r]; ok {
-			r.cross()
+		if _, ok := x.remainingLease[r]; ok {
+			r.bumpEpoch()
 		}
 	}
 	slices.Sort(x.waits)
-	m.slices = append(m.slices, x)
+	m.spans = append(m.spans, x)
 	return x
 }
 
-func (s *mshard) sorted() []*mreg {
-	return slices.DeleteFunc(sortedRegs(s), func(r *mreg) bool { return !r.live })
+func (s *modelShard) liveRegs() []*modelRegistration {
+	return slices.DeleteFunc(sortedRegs(s), func(r *modelRegistration) bool { return !r.live })
 }
 
-// arrive transfers the span's locks to the destination.
-func (m *moves) arrive(x *slice) {
+// importSpan transfers the span's locks to the destination.
+func (m *migrator) importSpan(x *span) {
 	x.imported = true
 	x.to.next = max(x.to.next, x.from.next)
-	came := map[*mreg]bool{}
+	imported := map[*modelRegistration]bool{}
 	for _, r := range sortedRegs(x.from) {
-		for k, o := range r.out {
+		for k, o := range r.acquires {
 			if !slices.Contains(x.names, o.name) {
 				continue
 			}
-			delete(r.out, k)
+			delete(r.acquires, k)
 			if o.dead || !r.live {
 				continue
 			}
-			var g *mreg
+			var g *modelRegistration
 			for _, y := range x.to.regs {
 				if y.live && y.sess == r.sess {
 					g = y
@@ -253,16 +253,16 @@ func (m *moves) arrive(x *slice) {
 			}
 			if g == nil {
 				x.to.next++
-				g = &mreg{num: x.to.next, sess: r.sess, out: map[string]*outcome{}, live: true}
+				g = &modelRegistration{num: x.to.next, sess: r.sess, acquires: map[string]*modelAcquire{}, live: true}
 				x.to.regs[g.num] = g
 			}
-			g.att = max(g.att, r.att)
-			g.out[k], o.reg = o, g
+			g.streamGen = max(g.streamGen, r.streamGen)
+			g.acquires[k], o.reg = o, g
 			if o.state != stateEnded {
-				g.deadline = max(g.deadline, m.w.now+x.left[r])
-				if !came[g] {
-					came[g] = true
-					g.cross()
+				g.deadline = max(g.deadline, m.w.now+x.remainingLease[r])
+				if !imported[g] {
+					imported[g] = true
+					g.bumpEpoch()
 				}
 			}
 		}
@@ -272,54 +272,54 @@ func (m *moves) arrive(x *slice) {
 			x.to.locks[n] = l
 			delete(x.from.locks, n)
 		}
-		m.place[n] = x.to.id
+		m.owners[n] = x.to.id
 	}
-	m.endMarked(x, x.to)
+	m.endDeferred(x, x.to)
 }
 
-func sortedRegs(s *mshard) []*mreg {
-	return slices.SortedFunc(maps.Values(s.regs), func(a, b *mreg) int { return cmp.Compare(a.num, b.num) })
+func sortedRegs(s *modelShard) []*modelRegistration {
+	return slices.SortedFunc(maps.Values(s.regs), func(a, b *modelRegistration) int { return cmp.Compare(a.num, b.num) })
 }
 
-func (m *moves) endMarked(x *slice, s *mshard) {
+func (m *migrator) endDeferred(x *span, s *modelShard) {
 	for _, n := range x.names {
 		l := s.locks[n]
 		if l == nil {
 			continue
 		}
-		l.queue = slices.DeleteFunc(l.queue, func(o *outcome) bool { return o.dead })
+		l.queue = slices.DeleteFunc(l.queue, func(o *modelAcquire) bool { return o.dead })
 		if l.holder != nil && l.holder.dead {
 			s.free(l.holder, lockv1.EndReason_END_REASON_REGISTRATION_ENDED)
 		}
 	}
-	m.w.news(s)
+	m.w.notify(s)
 }
 
-// leave purges an imported span from the source, or aborts the migration if the span was not imported.
-func (m *moves) leave(x *slice) {
-	m.slices = slices.DeleteFunc(m.slices, func(y *slice) bool { return y == x })
+// endSpan purges an imported span from the source, or aborts the migration if the span was not imported.
+func (m *migrator) endSpan(x *span) {
+	m.spans = slices.DeleteFunc(m.spans, func(y *span) bool { return y == x })
 	for _, r := range sortedRegs(x.from) {
-		if _, ok := x.left[r]; ok {
-			r.cross()
+		if _, ok := x.remainingLease[r]; ok {
+			r.bumpEpoch()
 		}
 	}
 	if !x.imported {
-		m.endMarked(x, x.from)
+		m.endDeferred(x, x.from)
 		return
 	}
 	for _, n := range x.names {
-		if m.gone[n] == nil {
-			m.gone[n] = map[uint32]uint32{}
+		if m.movedTo[n] == nil {
+			m.movedTo[n] = map[uint32]uint32{}
 		}
-		m.gone[n][x.from.id] = x.to.id
-		delete(m.gone[n], x.to.id)
+		m.movedTo[n][x.from.id] = x.to.id
+		delete(m.movedTo[n], x.to.id)
 	}
 	n := m.w.nodes[x.from.leader-1]
 	for _, r := range sortedRegs(x.from) {
-		if _, ok := x.left[r]; !ok || !r.live {
+		if _, ok := x.remainingLease[r]; !ok || !r.live {
 			continue
 		}
-		r.gone = append(r.gone, x.to.id)
+		r.movedTo = append(r.movedTo, x.to.id)
 		if n.up && n.pushFor[r.sess] {
 			n.out = append(n.out, &nodev1.ExchangeResponse{NodeTimeMs: millis(m.w.now), Pushes: []*nodev1.Push{{SessionId: r.sess[:],
 				Event: &nodev1.Push_Moved{Moved: &nodev1.Moved{Shard: x.from.id, Registration: r.num, ToShard: x.to.id}}}}})
@@ -336,29 +336,29 @@ func (m *moves) leave(x *slice) {
 }
 
 // step starts, advances or aborts a random migration.
-func (m *moves) step(names []string) {
+func (m *migrator) step(names []string) {
 	w := m.w
-	if len(m.slices) == 0 || len(m.slices) < 2 && w.rng.IntN(3) == 0 {
+	if len(m.spans) == 0 || len(m.spans) < 2 && w.rng.IntN(3) == 0 {
 		i := w.rng.IntN(len(names))
 		m.freeze(names[i:i+1], w.shards[w.rng.IntN(len(w.shards))])
 		return
 	}
-	x := m.slices[w.rng.IntN(len(m.slices))]
+	x := m.spans[w.rng.IntN(len(m.spans))]
 	switch {
 	case x.imported || w.rng.IntN(4) == 0:
-		m.leave(x)
+		m.endSpan(x)
 	default:
-		m.arrive(x)
+		m.importSpan(x)
 	}
 }
 
 // finish completes all running migrations.
-func (m *moves) finish() {
-	for len(m.slices) > 0 {
-		if x := m.slices[0]; x.imported {
-			m.leave(x)
+func (m *migrator) finish() {
+	for len(m.spans) > 0 {
+		if x := m.spans[0]; x.imported {
+			m.endSpan(x)
 		} else {
-			m.arrive(x)
+			m.importSpan(x)
 		}
 	}
 }
@@ -377,12 +377,12 @@ func (r movedRouter) Route(name string) (shard.ID, bool) {
 }
 
 // publish gives the gateway an up-to-date map.
-func (m *moves) publish() {
-	place := maps.Clone(m.place)
+func (m *migrator) publish() {
+	place := maps.Clone(m.owners)
 	m.w.m = proto.CloneOf(m.w.m)
 	m.w.m.Generation++
 	m.w.m.Migrations = nil
-	for i, x := range m.slices {
+	for i, x := range m.spans {
 		m.w.m.Migrations = append(m.w.m.Migrations, &placementv1.Migration{Id: uint64(i + 1), FromShard: x.from.id, ToShard: x.to.id})
 	}
 	m.w.step(Input{Kind: MapUpdate, Map: m.w.m, Router: movedRouter{hashRouter(len(m.w.shards)), place}})
@@ -391,7 +391,7 @@ func (m *moves) publish() {
 // run advances the simulation by d, even if messages remain undelivered.
 func (w *sim) run(d time.Duration) {
 	for end := w.now + d; w.now < end; {
-		if !w.pass() {
+		if !w.deliverOne() {
 			w.advance(end)
 		}
 	}

@@ -1,0 +1,107 @@
+package core
+
+import (
+	"fmt"
+	"slices"
+	"testing"
+
+	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
+)
+
+func TestRenewals(t *testing.T) {
+	w := newSim(5, 4, 3)
+	w.boot()
+	a := w.open(1)
+	a.send(a.renewOp())
+	evs := a.poll()
+	if len(evs) != 1 || evs[0].GetRenewed().GetNumber() != 1 || len(evs[0].GetRenewed().Acks) != 0 {
+		t.Fatalf("session without registrations: got %v, want an immediate empty acknowledgement", evs)
+	}
+	for _, n := range []string{"a", "b", "c", "d", "e", "f"} {
+		a.acquire(n, 0)
+	}
+	w.settle()
+	a.poll()
+	regs := len(w.core.streams.bySession[w.core.streams.byID[1].sess.id].sess.regs)
+	for range 20 {
+		// Every shard must acknowledge the heartbeat despite leader changes.
+		for _, s := range w.shards {
+			w.elect(s, uint64(w.rng.IntN(3)+1))
+		}
+		a.send(a.renewOp())
+		w.settle()
+		got := map[uint32]bool{}
+		for _, e := range a.poll() {
+			for _, c := range e.GetRenewed().GetAcks() {
+				if e.GetRenewed().Number == a.renew {
+					got[c.Shard] = true
+				}
+			}
+		}
+		if len(got) != regs {
+			t.Fatalf("renewal %d: got acks from %d shards, want %d", a.renew, len(got), regs)
+		}
+	}
+	if len(w.core.streams.heartbeats.streams) != 0 {
+		t.Errorf("renewals left: %d", len(w.core.streams.heartbeats.streams))
+	}
+}
+
+// TestRenewalAcksAreBatched checks that the acks of one heartbeat are sent as one event when all have
+// arrived or after maxAckDelay, and that no other event overtakes them.
+func TestRenewalAcksAreBatched(t *testing.T) {
+	w := newSim(5, 3, 3)
+	w.boot()
+	for i, s := range w.shards {
+		w.elect(s, uint64(i+1))
+	}
+	a := w.open(1)
+	for i := range 40 {
+		a.acquire(fmt.Sprint(i), 0)
+	}
+	w.settle()
+	a.poll()
+	// heartbeat sends a heartbeat and returns the nodes' responses without delivering them.
+	heartbeat := func() (acks []*nodev1.ExchangeResponse) {
+		a.send(a.renewOp())
+		w.now += renewBatchInterval
+		w.step(Input{Kind: Tick})
+		for _, n := range w.nodes {
+			w.serveRenew(n, n.renew[0])
+			acks, n.renew, n.out = append(acks, n.out[len(n.out)-1]), nil, nil
+		}
+		return acks
+	}
+	expect := func(label string, acked ...int) {
+		t.Helper()
+		evs := a.poll()
+		var got []int
+		for _, e := range evs {
+			got = append(got, len(e.GetRenewed().GetAcks()))
+		}
+		if !slices.Equal(got, acked) {
+			t.Fatalf("%s: %v", label, evs)
+		}
+	}
+	deliver := func(i int, f *nodev1.ExchangeResponse) {
+		w.step(Input{Kind: NodeFrame, Node: w.nodes[i].id, Response: f})
+	}
+	all := heartbeat()
+	deliver(0, all[0])
+	deliver(1, all[1])
+	expect("two of three")
+	deliver(2, all[2])
+	expect("three of three", 3)
+	all = heartbeat()
+	deliver(0, all[0])
+	deliver(1, all[1])
+	w.now += maxAckDelay
+	w.step(Input{Kind: Tick})
+	expect("third ack missing", 2)
+	all = heartbeat()
+	deliver(0, all[0])
+	a.send(&lockv1.SessionOp{Op: &lockv1.SessionOp_Acquire{Acquire: &lockv1.AcquireOp{Seq: 1000}}})
+	expect("flushed by a rejection", 1, 0)
+	w.settle()
+}
