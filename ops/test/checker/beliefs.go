@@ -6,8 +6,8 @@ import (
 	"github.com/mortise-lock/mortise/ops/test/history"
 )
 
-// conflict: two holds of one lock exclude each other whatever their sizes. An
-// unknown mode excludes nothing.
+// conflict reports whether two modes exclude each other regardless of permits. An unknown mode (0) excludes
+// nothing.
 func conflict(a, b history.Mode) bool {
 	if a == 0 || b == 0 {
 		return false
@@ -15,21 +15,21 @@ func conflict(a, b history.Mode) bool {
 	return a == history.Exclusive || b == history.Exclusive || a != b
 }
 
-// beliefEnd is where a belief counts no longer: at its end, or where an
-// operator took the hold away.
+// beliefEnd returns the event up to which the client was entitled to act as holder: the end of its belief, or
+// an earlier forced release or revocation.
 func (x *index) beliefEnd(l *lock, b *belief) int {
 	end := b.end
 	if end == none {
 		end = len(x.ev)
 	}
-	end = forcedFrom(l.forced, b.token, b.asked, end)
+	end = forcedFrom(l.forced, b.token, b.invoked, end)
 	if s := x.sessions[b.session]; s != nil {
-		end = forcedFrom(s.forced, 0, b.asked, end)
+		end = forcedFrom(s.forced, 0, b.invoked, end)
 	}
 	return end
 }
 
-// time of an event; past the end it is the end of time.
+// time returns the time of event i, or the maximum time if i is past the end of the history.
 func (x *index) time(i int) history.Time {
 	if i >= len(x.ev) {
 		return 1<<63 - 1
@@ -37,16 +37,16 @@ func (x *index) time(i int) history.Time {
 	return x.ev[i].At
 }
 
-// active is a belief that lasts while the sweep passes.
+// active is a belief with its end time.
 type active struct {
 	*belief
 	until history.Time
 }
 
-// beliefs looks for clients that act as holders at the same moment though the
-// modes or the limit forbid it. It sweeps over the beliefs by begin and keeps
-// those that last by mode, so that a reader never looks at other readers.
-func (x *index) beliefs(l *lock) {
+// checkBeliefs reports clients that act as holders concurrently although their modes or the permit limit
+// forbid it. It sweeps the beliefs in start order and groups the active ones by mode, so that shared holders
+// are never compared with each other.
+func (x *index) checkBeliefs(l *lock) {
 	var now [4][]active
 	for _, b := range l.beliefs {
 		begin, until := x.ev[b.begin].At, x.time(x.beliefEnd(l, b))
@@ -56,41 +56,41 @@ func (x *index) beliefs(l *lock) {
 		alone := true
 		for m := range now {
 			if alone && conflict(history.Mode(m), b.mode) {
-				now[m] = lasting(now[m], begin)
-				alone = x.besides(l, b, until, now[m])
+				now[m] = dropEnded(now[m], begin)
+				alone = x.checkOverlap(l, b, until, now[m])
 			}
 		}
 		if b.mode == history.Counted {
-			now[b.mode] = lasting(now[b.mode], begin)
-			x.permits(l, b, until, now[b.mode])
+			now[b.mode] = dropEnded(now[b.mode], begin)
+			x.checkPermits(l, b, until, now[b.mode])
 		}
 		now[b.mode&3] = append(now[b.mode&3], active{b, until})
 	}
 }
 
-// lasting drops what is over at a moment.
-func lasting(list []active, at history.Time) []active {
+// dropEnded removes the beliefs that ended at or before the given time.
+func dropEnded(list []active, at history.Time) []active {
 	return slices.DeleteFunc(list, func(a active) bool { return a.until <= at })
 }
 
-// besides reports a belief that begins beside one that excludes it; false if
-// there is one.
-func (x *index) besides(l *lock, b *belief, until history.Time, now []active) bool {
+// checkOverlap reports the first of the conflicting beliefs that overlaps b. It returns true if there is
+// none.
+func (x *index) checkOverlap(l *lock, b *belief, until history.Time, now []active) bool {
 	begin := x.ev[b.begin].At
 	for _, a := range now {
 		if x.allPaused(a.client, begin, min(a.until, until)) {
 			continue
 		}
 		x.report("P1", "belief", b.begin, []int{a.begin, b.begin, a.end, b.end},
-			"lock %q: from %v %s acts as holder with token %d (%s), but %s, which has acted as holder with token %d (%s) since %v, does so until %v; the later one had to wait",
-			l.name, when(begin), b.who(), b.token, kindOfHold(b.mode, b.permits, b.limit), a.who(), a.token, kindOfHold(a.mode, a.permits, a.limit), x.at(a.begin), x.until(a.until))
+			"lock %q: overlapping holders: from %v %s acts as holder with token %d (%s), while %s does so with token %d (%s) from %v until %v",
+			l.name, when(begin), b.actor(), b.token, formatMode(b.mode, b.permits, b.limit), a.actor(), a.token, formatMode(a.mode, a.permits, a.limit), x.at(a.begin), x.until(a.until))
 		return false
 	}
 	return true
 }
 
-// permits reports a belief that takes more permits than are left.
-func (x *index) permits(l *lock, b *belief, until history.Time, now []active) {
+// checkPermits reports b if it raises a semaphore's permits in use above the limit.
+func (x *index) checkPermits(l *lock, b *belief, until history.Time, now []active) {
 	begin := x.ev[b.begin].At
 	sum, events := uint64(b.permits), []int{b.begin}
 	for _, a := range now {
@@ -100,8 +100,8 @@ func (x *index) permits(l *lock, b *belief, until history.Time, now []active) {
 		}
 	}
 	if sum > uint64(b.limit) {
-		x.report("P1", "belief", b.begin, events, "lock %q: at %v %s joins with token %d and %d permits, which makes %d permits in use at once; the limit is %d",
-			l.name, when(begin), b.who(), b.token, b.permits, sum, b.limit)
+		x.report("P1", "belief", b.begin, events, "lock %q: limit exceeded: at %v %s acts as holder with token %d and %d permits, so %d permits are in use; the limit is %d",
+			l.name, when(begin), b.actor(), b.token, b.permits, sum, b.limit)
 	}
 }
 
@@ -112,8 +112,7 @@ func (x *index) until(t history.Time) string {
 	return when(t).String()
 }
 
-// allPaused: with ForgivePaused, a client stood still during the whole of a
-// stretch of time.
+// allPaused reports whether ForgivePaused is set and the client was paused for the whole interval.
 func (x *index) allPaused(client int, from, to history.Time) bool {
 	if !x.opts.ForgivePaused {
 		return false
@@ -127,7 +126,7 @@ func (x *index) allPaused(client int, from, to history.Time) bool {
 			return true
 		}
 		if start := x.ev[p.from].At; start <= from && end > from {
-			from = end // covered so far
+			from = end // a later pause may cover the remainder
 		}
 	}
 	return false

@@ -7,7 +7,7 @@ import (
 	"github.com/mortise-lock/mortise/ops/test/history"
 )
 
-// BenchmarkCheck tells the time for an event of a random history.
+// BenchmarkCheck measures the time per event on random histories.
 func BenchmarkCheck(b *testing.B) {
 	var events int
 	var histories [][]history.Event
@@ -24,8 +24,8 @@ func BenchmarkCheck(b *testing.B) {
 	b.ReportMetric(float64(b.Elapsed().Nanoseconds())/float64(b.N*events), "ns/event")
 }
 
-// TestManyReaders: thousands of readers at once take no time that grows with
-// their square.
+// TestManyReaders checks a history with so many concurrent shared holders that a quadratic algorithm would be
+// noticed.
 func TestManyReaders(t *testing.T) {
 	const readers = 20_000
 	var events []history.Event
@@ -42,7 +42,7 @@ func TestManyReaders(t *testing.T) {
 		add(history.Event{Kind: history.BeliefBegins, Call: call, Client: i, Session: "s", Token: token})
 	}
 	writer := uint64(readers + 1)
-	for range 2 { // writers, who may not
+	for range 2 { // two exclusive holders, each a violation
 		add(history.Event{Kind: history.Invoke, Op: history.Acquire, Call: writer, Client: int(writer), Session: "w"})
 		events[len(events)-1].Mode = history.Exclusive
 		add(history.Event{Kind: history.BeliefBegins, Call: writer, Client: int(writer), Session: "w", Token: writer})
@@ -56,7 +56,7 @@ func TestManyReaders(t *testing.T) {
 	}
 }
 
-// deaths is a history of clients that take a lock and die.
+// deaths returns a history of clients that each acquire a lock and crash.
 func deaths(clients int) []history.Event {
 	var events []history.Event
 	for i := range clients {
@@ -75,8 +75,7 @@ func deaths(clients int) []history.Event {
 	return events
 }
 
-// TestManyDeaths: a death looks at what the dead client had, not at what others
-// have.
+// TestManyDeaths checks that indexing a ClientDied event visits only that client's sessions and beliefs.
 func TestManyDeaths(t *testing.T) {
 	const clients = 3000
 	events := deaths(clients)
@@ -84,11 +83,11 @@ func TestManyDeaths(t *testing.T) {
 		t.Fatal(v[0])
 	}
 	if x := newIndex(events, Options{Stats: new(Stats)}); x.visits != 2*clients {
-		t.Errorf("%d deaths of clients with one session and one belief each look at %d of them", clients, x.visits)
+		t.Errorf("%d client deaths visited %d sessions and beliefs, want two each", clients, x.visits)
 	}
 }
 
-// BenchmarkDeaths tells the time for an event when everybody dies.
+// BenchmarkDeaths measures the time per event when every client crashes.
 func BenchmarkDeaths(b *testing.B) {
 	events := deaths(10_000)
 	for b.Loop() {

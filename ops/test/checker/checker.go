@@ -7,78 +7,72 @@ import (
 	"github.com/mortise-lock/mortise/ops/test/history"
 )
 
-// Options say what a run may be held to. The zero value checks what holds in
-// every run; bounds in time are checked only where they are given.
+// Options configure Check. The zero value checks safety only; the time limits enable the liveness checks.
 type Options struct {
-	// ServeWithin: after Healed each of Shards serves within it. 0: not checked.
+	// ServeWithin limits the time from a Healed event to a grant in each of Shards. Zero disables the check.
 	ServeWithin history.Time
-	// Shards are those that must serve; nil: those in Applied events, but 0.
+	// Shards lists the shards that must serve. Nil means all lock shards that appear in Applied events.
 	Shards []uint32
-	// FreeWithin: once nothing is broken, what a dead session held, and what is
-	// held for an acquire whose caller was not told "granted" or relies on it no
-	// more, is gone within its TTL and FreeWithin, and a waiter gets a lock that
-	// was free for as long. It includes an election, the way of a cancel and the
-	// longest lock-delay in use. 0: not checked.
+	// FreeWithin is the time allowed, beyond the session's TTL and with no fault active, to free the holds of
+	// dead sessions and orphaned holds, and to grant a free lock to a waiter. It must cover an election, the
+	// latency of a cancel and the longest lock-delay in use. Zero disables these checks.
 	FreeWithin history.Time
-	// ForgivePaused: the observer can't tell when the clock of a paused process
-	// passed its deadline, so that BeliefEnds comes no earlier than the wake-up.
-	// Then what such a process believes while it is paused is not held against
-	// anyone. Without it a lease counts for paused clients as for others.
+	// ForgivePaused treats a client as not acting as holder while it is paused. Set it if the observer cannot
+	// tell when a paused client's lease ran out and so records BeliefEnds only when the client resumes.
 	ForgivePaused bool
-	// MaxViolations bounds the answer; 0: 20.
+	// MaxViolations limits the length of the result. The default is 20.
 	MaxViolations int
-	// MaxSteps bounds the search for an order per window of a lock's history;
-	// 0: 100,000. A window whose search ends at the bound counts as good, and in
-	// Stats.Undecided.
+	// MaxSteps limits the linearizability search in each window of a lock's history. A window that reaches
+	// the limit passes and is counted in Stats.Undecided. The default is 100,000.
 	MaxSteps int
 	// Stats, if set, is filled in.
 	Stats *Stats
 }
 
-// Stats tell how much was looked at.
+// Stats count the items that Check examined.
 type Stats struct {
 	Locks, Grants, Describes, Beliefs, Writes int
-	// Orphans are holds that only a describe has shown.
+	// Orphans are holds that appear in a describe but were returned by no acquire.
 	Orphans int
-	// Windows were searched for an order; Undecided of them not to the end.
+	// Windows counts the linearizability searches, Undecided those that reached MaxSteps, and Steps their
+	// total steps.
 	Windows, Undecided, Steps int
 }
 
-// Violation is a promise that a history shows broken.
+// Violation is a broken guarantee, with the events that prove it.
 type Violation struct {
-	// Promise is the one of ARCHITECTURE.md that is broken: P1 to P10, "serve"
-	// for liveness, "history" for a history that is not well formed.
+	// Promise is P1 to P10 of ARCHITECTURE.md, "serve" for liveness, or "history" for a malformed history.
 	Promise string
 	// Check is the id of the check that found it (see Checks).
 	Check string
 	At    history.Time
-	// Text says what happened and what should have been.
+	// Text describes the violation.
 	Text string
-	// Events are indexes into the history, in rising order.
+	// Events are indexes into the history, in ascending order.
 	Events []int
 }
 
 func (v Violation) String() string { return v.Promise + " (" + v.Check + "): " + v.Text }
 
-// Checks lists every check by its id, with the sentence that it proves.
+// Checks maps the ID of each check to the property that it verifies.
 var Checks = map[string]string{
-	"history":   "The history keeps to its contract (package history).",
-	"belief":    "Clients that believe at the same moment to hold one lock are those that may share it.",
-	"token":     "A token is granted once, and a grant's token is greater than every token that was known when it was asked for.",
-	"fence":     "The protected store accepts a write exactly if no greater token was seen.",
-	"held":      "From its grant until its owner lets it go a hold excludes others and is in every describe; afterwards in none.",
-	"order":     "Grants, ends of holds and describes of a lock have one order that fits real time and the rules of the modes.",
-	"fifo":      "Who asks after another was told that it waits is granted after it.",
-	"ghost":     "Nothing is held for an acquire that nobody made, that was not granted, whose grant is not delivered, or on which nobody relies any more.",
-	"stuck":     "Once nothing is broken, a lock that nobody holds is granted to those who wait for it.",
-	"death":     "What a session held is free within its TTL and a bound after its death.",
-	"baseline":  "When all clients have gone nothing is left.",
+	"history":   "The history is well formed (see package history).",
+	"belief":    "Clients act as holders of a lock concurrently only if their modes and permits allow it.",
+	"token":     "Each token is granted once and exceeds every token observed before its acquire was invoked.",
+	"fence":     "The fenced store accepts a write if and only if it has seen no greater token.",
+	"held":      "A hold excludes conflicting holds and appears in every describe from its grant to its end, and in none after.",
+	"order":     "The grants, hold ends and describes of each lock are linearizable.",
+	"fifo":      "An acquire invoked after another was acknowledged as queued is granted after it.",
+	"orphan":    "Every hold stems from an acquire, and a hold that its client abandoned or never received is freed in time.",
+	"stuck":     "With no fault active, a free lock is granted to a waiter in time.",
+	"death":     "A dead session's holds are freed within its TTL plus FreeWithin.",
+	"baseline":  "No state remains after all clients have gone.",
 	"same-hash": "Replicas have equal states at equal indexes.",
-	"serve":     "Every shard serves within a bound once nothing is broken.",
+	"serve":     "Every shard grants a lock within ServeWithin after faults are healed.",
 }
 
-// Check returns what is wrong with a history, in order of time. It is a
-// function of its arguments, and its time grows with n log n of the events.
+// Check returns the violations in a history, ordered by time. It is deterministic and takes O(n log n) time
+// for n events.
 func Check(events []history.Event, opts Options) []Violation {
 	if opts.MaxViolations <= 0 {
 		opts.MaxViolations = 20
@@ -91,17 +85,17 @@ func Check(events []history.Event, opts Options) []Violation {
 	}
 	*opts.Stats = Stats{}
 	x := newIndex(events, opts)
-	x.cluster()
-	x.store()
+	x.checkCluster()
+	x.checkFencing()
 	for _, l := range x.order {
 		bad := len(x.found)
-		x.beliefs(l)
-		x.tokens(l)
-		x.fifo(l)
-		x.ghosts(l)
-		x.stuck(l)
-		if len(x.found) == bad { // else the rest says the same in other words
-			x.held(l)
+		x.checkBeliefs(l)
+		x.checkTokens(l)
+		x.checkFIFO(l)
+		x.checkOrphans(l)
+		x.checkStuckWaiters(l)
+		if len(x.found) == bad { // otherwise it would report the same violation again
+			x.checkHolds(l)
 		}
 	}
 	slices.SortStableFunc(x.found, func(a, b Violation) int { return cmp.Compare(a.At, b.At) })

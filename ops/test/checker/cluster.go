@@ -12,9 +12,9 @@ func sortBy[T any, K cmp.Ordered](s []T, key func(T) K) {
 	slices.SortStableFunc(s, func(a, b T) int { return cmp.Compare(key(a), key(b)) })
 }
 
-// cluster checks what nodes show: equal states, nothing left over, and shards
-// that serve.
-func (x *index) cluster() {
+// checkCluster verifies that replicas have equal hashes, that no state is left at the end, and that shards
+// serve after healing.
+func (x *index) checkCluster() {
 	type place struct {
 		shard uint32
 		index uint64
@@ -32,12 +32,12 @@ func (x *index) cluster() {
 			if j, ok := hashes[p]; !ok {
 				hashes[p] = i
 			} else if x.ev[j].Hash != e.Hash {
-				x.report("P9", "same-hash", i, []int{j, i}, "shard %d at index %d: the state has hash %x on node %d (at %s) and %x on node %d (at %v); replicas that applied the same entries must be equal",
+				x.report("P9", "same-hash", i, []int{j, i}, "shard %d: replicas diverge at index %d: hash %x on node %d (at %s), %x on node %d (at %v)",
 					e.Shard, e.Index, x.ev[j].Hash, x.ev[j].Node, x.at(j), e.Hash, e.Node, when(e.At))
 			}
 		case history.Baseline:
 			if e.Count != 0 {
-				x.report("P6", "baseline", i, []int{i}, "at %v, after all clients have gone, %d %s are left; there must be none", when(e.At), e.Count, e.Note)
+				x.report("P6", "baseline", i, []int{i}, "leak: at %v, after all clients have gone, %d %s remain", when(e.At), e.Count, e.Note)
 			}
 		}
 	}
@@ -50,14 +50,14 @@ func (x *index) cluster() {
 	}
 	for i := range x.ev {
 		if x.ev[i].Kind == history.Healed {
-			x.serve(i, must)
+			x.checkServes(i, must)
 		}
 	}
 }
 
-// serve looks at what follows a Healed up to the bound. Another fault within
-// the bound, or the end of the history, leaves it open.
-func (x *index) serve(healed int, must []uint32) {
+// checkServes requires a Served event for each shard within ServeWithin of a Healed event. It reports nothing
+// if another fault or the end of the history comes first.
+func (x *index) checkServes(healed int, must []uint32) {
 	limit := x.ev[healed].At + x.opts.ServeWithin
 	served := map[uint32]bool{}
 	i := healed + 1
@@ -74,7 +74,7 @@ func (x *index) serve(healed int, must []uint32) {
 	}
 	for _, s := range must {
 		if !served[s] {
-			x.report("serve", "serve", min(i, len(x.ev)-1), []int{healed}, "shard %d granted nothing within %v after everything was healed at %s; it must serve again by then", s, when(x.opts.ServeWithin), x.at(healed))
+			x.report("serve", "serve", min(i, len(x.ev)-1), []int{healed}, "shard %d granted no lock within %v after faults were healed at %s", s, when(x.opts.ServeWithin), x.at(healed))
 		}
 	}
 }

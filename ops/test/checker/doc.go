@@ -1,7 +1,6 @@
-// Package checker judges what happened in a run of Mortise (package history):
-// Check returns each promise that the history shows broken, in words. The
-// simulator hands it histories in virtual time, the tests on real processes
-// those of one observer.
+// Package checker verifies the safety and liveness of a recorded run (package history). The simulator and the
+// chaos test use it.
 //
-// README.md beside this file says which promise is proved by which check.
+// A belief is an interval in which a client acts as the holder of a lock. A hold is the server's side of the
+// same grant, which the checker can only infer. README.md maps each promise to its checks.
 package checker

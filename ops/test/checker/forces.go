@@ -2,21 +2,21 @@ package checker
 
 import "github.com/mortise-lock/mortise/ops/test/history"
 
-// force is what an operator takes away: holds of a lock, or a session. It may
-// act at any moment from one event to another. Positions are indexes of events.
+// force is an admin's forced release or session revocation. It may take effect at any point between two
+// events.
 type force struct {
-	from, to int    // to is len(events) if no answer bounds it
-	token    uint64 // the one hold that it is about; 0: all
+	from, to int    // event indexes; to is len(events) if the outcome is unknown
+	token    uint64 // the affected hold, or 0 for all
 }
 
-// forces notes everything that operators asked to be taken away.
-func (x *index) forces(asked []int, answers map[uint64]int) {
-	for _, i := range asked {
+// indexForces attaches forced releases to their locks and revocations to their sessions.
+func (x *index) indexForces(invoked []int, returns map[uint64]int) {
+	for _, i := range invoked {
 		e := &x.ev[i]
 		f := force{from: i, to: len(x.ev), token: e.Token}
 		if e.Kind == history.Forced {
 			f.to = i
-		} else if r, ok := answers[e.Call]; ok && x.ev[r].Outcome != history.OutcomeUnknown {
+		} else if r, ok := returns[e.Call]; ok && x.ev[r].Outcome != history.OutcomeUnknown {
 			f.to = r
 			if e.Name != "" {
 				for _, h := range x.ev[r].Holders {
@@ -35,13 +35,12 @@ func (x *index) forces(asked []int, answers map[uint64]int) {
 	}
 }
 
-// forcedFrom is where forces may end a hold that was asked for at an event and
-// would last to another; that other event if none does. Its client may come to
-// believe in it later than that.
-func forcedFrom(fs []force, token uint64, asked, end int) int {
+// forcedFrom returns the earliest event at which one of fs may have ended a hold whose acquire was invoked at
+// the given event, or end if that is earlier. The result can precede the grant's arrival at the client.
+func forcedFrom(fs []force, token uint64, invoked, end int) int {
 	for _, f := range fs {
-		if (f.token == 0 || f.token == token) && f.to >= asked {
-			end = min(end, max(f.from, asked))
+		if (f.token == 0 || f.token == token) && f.to >= invoked {
+			end = min(end, max(f.from, invoked))
 		}
 	}
 	return end

@@ -7,8 +7,8 @@ import (
 	"github.com/mortise-lock/mortise/ops/test/history"
 )
 
-// FuzzCheck: whatever events there are, Check comes to an end without a panic,
-// and points only to events that exist.
+// FuzzCheck verifies that Check terminates without a panic on arbitrary events and returns only valid event
+// indexes.
 func FuzzCheck(f *testing.F) {
 	f.Add([]byte{})
 	for seed := range uint64(4) {
@@ -22,7 +22,7 @@ func FuzzCheck(f *testing.F) {
 		events := decode(b)
 		for _, v := range Check(events, Options{ServeWithin: 5, FreeWithin: 5, ForgivePaused: len(b)%2 == 0, MaxSteps: 2000}) {
 			if v.Text == "" || v.Promise == "" || Checks[v.Check] == "" {
-				t.Fatalf("a violation without words: %+v", v)
+				t.Fatalf("incomplete violation: %+v", v)
 			}
 			for _, i := range v.Events {
 				if i < 0 || i >= len(events) {

@@ -1,71 +1,69 @@
 package checker
 
 import (
-	"sort"
+	"cmp"
+	"slices"
 
 	"github.com/mortise-lock/mortise/ops/test/history"
 )
 
-// hold is one grant. Bounds are indexes of the events that prove them: it was
-// granted after gLo and before gHi, and ended after eLo and before eHi;
-// len(events) stands for "never, as far as the history goes".
+// hold is the inferred lifetime of a grant at the server. It was granted between the events grantLo and
+// grantHi and ended between endLo and endHi. An index of len(events) means after the end of the history.
 type hold struct {
-	token              uint64
-	acq                *acquire // nil: an orphan, known from describes
-	session            string
-	mode               history.Mode
-	permits, limit     uint32
-	gLo, gHi, eLo, eHi int
+	token                          uint64
+	acq                            *acquire // nil for an orphan, which only describes show
+	session                        string
+	mode                           history.Mode
+	permits, limit                 uint32
+	grantLo, grantHi, endLo, endHi int
 }
 
-// sighting is a describe with the holds that it shows.
-type sighting struct {
+// observation is a describe with the holds that it returned.
+type observation struct {
 	describe
 	shows []int // indexes of holds
 }
 
-// held narrows down when each hold of a lock began and ended, from what proves
-// it: the grant's call, the holder's belief, releases, describes, the order of
-// tokens, and that holds which exclude each other follow one another. Bounds
-// that cross are a violation. Where they don't, a search looks for one order of
-// everything (order.go).
-func (x *index) held(l *lock) {
+// checkHolds narrows the bounds on the start and end of each hold, using acquires, beliefs, releases,
+// describes, token order and mutual exclusion. An empty interval is a violation. If there is none, it runs
+// the linearizability search.
+func (x *index) checkHolds(l *lock) {
 	holds, seen := x.holdsOf(l)
 	for range 4 {
 		if !tighten(holds) {
 			break
 		}
 	}
-	x.missing(holds, seen)
+	x.boundByAbsence(holds, seen)
 	for range 4 {
 		if !tighten(holds) {
 			break
 		}
 	}
-	if x.crossed(l, holds) || x.overLimit(l, holds) {
+	if x.checkBounds(l, holds) || x.checkLimit(l, holds) {
 		return
 	}
-	x.search(l, holds, seen)
+	x.checkLinearizable(l, holds, seen)
 }
 
-// holdsOf lists a lock's holds by token, with the bounds that their own events
-// prove, and its describes.
-func (x *index) holdsOf(l *lock) ([]hold, []sighting) {
+// holdsOf returns a lock's holds in token order, each bounded by its own events only, and the lock's
+// describes.
+func (x *index) holdsOf(l *lock) ([]hold, []observation) {
 	end := len(x.ev)
 	var holds []hold
 	for _, a := range l.granted {
 		h := hold{token: a.token, acq: a, session: a.session, mode: a.mode, permits: a.permits, limit: a.limit,
-			gLo: a.invoke, gHi: a.ret, eLo: a.invoke, eHi: end}
+			grantLo: a.invoke, grantHi: a.ret, endLo: a.invoke, endHi: end}
 		if b := a.belief; b != nil {
-			h.eLo = max(a.invoke, x.honoured(l, b))
+			h.endLo = max(a.invoke, x.guaranteedUntil(l, b))
 		}
 		for _, e := range []int{a.released, a.cancelled} {
 			if e != none {
-				h.eHi = min(h.eHi, e)
+				h.endHi = min(h.endHi, e)
 			}
 		}
 		if e, ok := l.ended[a.token]; ok {
-			h.eHi = min(h.eHi, e)
+			h.endHi = min(h.endHi, e)
 		}
 		holds = append(holds, h)
 	}
@@ -82,27 +80,26 @@ func (x *index) holdsOf(l *lock) ([]hold, []sighting) {
 			rank[holds[i].token] = i
 		}
 	}
-	seen := make([]sighting, 0, len(l.describes))
+	seen := make([]observation, 0, len(l.describes))
 	for _, d := range l.describes {
-		s := sighting{describe: d}
+		s := observation{describe: d}
 		for _, sh := range x.ev[d.ret].Holders {
 			i, ok := rank[sh.Token]
 			if !ok {
 				continue
 			}
 			s.shows = append(s.shows, i)
-			holds[i].gHi = min(holds[i].gHi, d.ret)
-			holds[i].eLo = max(holds[i].eLo, d.invoke)
+			holds[i].grantHi = min(holds[i].grantHi, d.ret)
+			holds[i].endLo = max(holds[i].endLo, d.invoke)
 		}
 		seen = append(seen, s)
 	}
 	return holds, seen
 }
 
-// honoured is up to where the service has to keep a hold that a client
-// believes in: as long as it does, paused or not, unless the observer can't
-// know what a paused client's clock said.
-func (x *index) honoured(l *lock, b *belief) int {
+// guaranteedUntil returns the event until which the server must keep a hold: as long as the client acts as
+// holder or, with ForgivePaused, until the client's first pause in that time.
+func (x *index) guaranteedUntil(l *lock, b *belief) int {
 	end := x.beliefEnd(l, b)
 	if x.opts.ForgivePaused {
 		for _, p := range x.pauses[b.client] {
@@ -114,12 +111,12 @@ func (x *index) honoured(l *lock, b *belief) int {
 	return end
 }
 
-// orphansOf lists the holds that only describes show. Each belongs to some
-// acquire of its session, of which the first bounds it.
+// orphansOf returns the holds that appear only in describes. Each was granted no earlier than its session's
+// first acquire of the lock.
 func (x *index) orphansOf(l *lock, rank map[uint64]int) []hold {
 	var orphans []hold
 	known := map[uint64]bool{}
-	var asked map[string]int
+	var invoked map[string]int
 	var limit uint32
 	for _, d := range l.describes {
 		for _, sh := range x.ev[d.ret].Holders {
@@ -127,22 +124,22 @@ func (x *index) orphansOf(l *lock, rank map[uint64]int) []hold {
 				continue
 			}
 			known[sh.Token] = true
-			if asked == nil {
+			if invoked == nil {
 				limit = l.limit()
-				asked = map[string]int{"": 0}
+				invoked = map[string]int{"": 0}
 				for i, a := range l.acquires {
 					if i == 0 {
-						asked[""] = a.invoke
+						invoked[""] = a.invoke
 					}
-					if _, ok := asked[a.session]; !ok {
-						asked[a.session] = a.invoke
+					if _, ok := invoked[a.session]; !ok {
+						invoked[a.session] = a.invoke
 					}
 				}
 			}
-			h := hold{token: sh.Token, session: sh.Session, mode: sh.Mode, permits: sh.Permits, gLo: asked[sh.Session], gHi: d.ret, eHi: len(x.ev)}
-			h.eLo, h.limit = h.gLo, limit
+			h := hold{token: sh.Token, session: sh.Session, mode: sh.Mode, permits: sh.Permits, grantLo: invoked[sh.Session], grantHi: d.ret, endHi: len(x.ev)}
+			h.endLo, h.limit = h.grantLo, limit
 			if e, ok := l.ended[sh.Token]; ok {
-				h.eHi = min(h.eHi, e)
+				h.endHi = min(h.endHi, e)
 			}
 			orphans = append(orphans, h)
 		}
@@ -150,7 +147,7 @@ func (x *index) orphansOf(l *lock, rank map[uint64]int) []hold {
 	return orphans
 }
 
-// limit is the one that all counted acquires name; 0 if they differ.
+// limit returns the permit limit that all counted acquires specify, or 0 if they disagree.
 func (l *lock) limit() uint32 {
 	var n uint32
 	for _, a := range l.acquires {
@@ -164,8 +161,8 @@ func (l *lock) limit() uint32 {
 	return n
 }
 
-// tighten carries bounds along the order of tokens and over conflicts, and
-// reports whether one moved.
+// tighten propagates bounds between holds: grants occur in token order, and a hold ends before a later
+// conflicting hold is granted. It reports whether any bound changed.
 func tighten(holds []hold) bool {
 	moved := false
 	raise := func(p *int, to int) {
@@ -178,98 +175,91 @@ func tighten(holds []hold) bool {
 			*p, moved = to, true
 		}
 	}
-	var ends [4]int // latest eLo of the earlier holds, by mode
+	var ends [4]int // latest endLo of the earlier holds, by mode
 	begin := 0
 	for i := range holds {
 		h := &holds[i]
 		for m, e := range ends {
 			if e > 0 && conflict(history.Mode(m), h.mode) {
-				raise(&h.gLo, e)
+				raise(&h.grantLo, e)
 			}
 		}
-		raise(&h.gLo, begin)
-		raise(&h.eLo, h.gLo)
-		begin = h.gLo
-		ends[h.mode&3] = max(ends[h.mode&3], h.eLo)
+		raise(&h.grantLo, begin)
+		raise(&h.endLo, h.grantLo)
+		begin = h.grantLo
+		ends[h.mode&3] = max(ends[h.mode&3], h.endLo)
 	}
 	const far = int(^uint(0) >> 1)
-	first := [4]int{far, far, far, far} // earliest gHi of the later holds, by mode
+	first := [4]int{far, far, far, far} // earliest grantHi of the later holds, by mode
 	next := far
 	for i := len(holds) - 1; i >= 0; i-- {
 		h := &holds[i]
 		for m, g := range first {
 			if g < far && conflict(history.Mode(m), h.mode) {
-				lower(&h.eHi, g)
+				lower(&h.endHi, g)
 			}
 		}
-		lower(&h.gHi, next)
-		lower(&h.gHi, h.eHi)
-		next = h.gHi
-		first[h.mode&3] = min(first[h.mode&3], h.gHi)
+		lower(&h.grantHi, next)
+		lower(&h.grantHi, h.endHi)
+		next = h.grantHi
+		first[h.mode&3] = min(first[h.mode&3], h.grantHi)
 	}
 	return moved
 }
 
-// missing uses the describes that do not show a hold: one that was granted
-// before the describe began was over before it ended.
-func (x *index) missing(holds []hold, seen []sighting) {
-	var live []int                   // granted for certain, not over for certain
-	shown := make([]int, len(holds)) // by hold: the last describe that shows it, from 1
+// boundByAbsence lowers endHi using describes: a hold that was granted before a describe began and is absent
+// from its result ended before the describe returned.
+func (x *index) boundByAbsence(holds []hold, seen []observation) {
+	var live []int                   // holds certainly granted and possibly not ended
+	shown := make([]int, len(holds)) // by hold: 1-based index of the last describe that shows it
 	next := 0
 	for n, s := range seen {
 		for _, i := range s.shows {
 			shown[i] = n + 1
 		}
-		for next < len(holds) && holds[next].gHi < s.invoke {
+		for next < len(holds) && holds[next].grantHi < s.invoke {
 			live = append(live, next)
 			next++
 		}
-		k := 0
-		for _, i := range live {
-			if holds[i].eHi > s.invoke {
-				live[k] = i
-				k++
-			}
-		}
-		live = live[:k]
+		live = slices.DeleteFunc(live, func(i int) bool { return holds[i].endHi <= s.invoke })
 		for _, i := range live {
 			if shown[i] != n+1 {
-				holds[i].eHi = min(holds[i].eHi, s.ret)
+				holds[i].endHi = min(holds[i].endHi, s.ret)
 			}
 		}
 	}
 }
 
-// crossed reports bounds that leave no moment, at most three per lock.
-func (x *index) crossed(l *lock, holds []hold) bool {
+// checkBounds reports up to three holds whose grant or end interval is empty. It returns true on a violation.
+func (x *index) checkBounds(l *lock, holds []hold) bool {
 	end := len(x.ev)
-	told := map[[2]int]bool{} // pairs of events: other holds may show the same
+	reported := map[[2]int]bool{} // several holds can have the same contradictory pair of events
 	for i := range holds {
 		h := &holds[i]
-		begun, over := h.gLo >= h.gHi, h.eLo >= h.eHi && h.eHi < end
-		pair := [2]int{h.gLo, h.gHi}
-		if over {
-			pair = [2]int{h.eLo, h.eHi}
+		badGrant, badEnd := h.grantLo >= h.grantHi, h.endLo >= h.endHi && h.endHi < end
+		pair := [2]int{h.grantLo, h.grantHi}
+		if badEnd {
+			pair = [2]int{h.endLo, h.endHi}
 		}
-		if !begun && !over || len(told) == 3 || told[pair] {
+		if !badGrant && !badEnd || len(reported) == 3 || reported[pair] {
 			continue
 		}
-		told[pair] = true
-		if over {
-			x.report(x.blame(h.eLo, h.eHi), "held", h.eHi, []int{h.gLo, h.gHi, h.eLo, h.eHi},
-				"lock %q: %s was the holder with token %d (%s) at least until %s: %s; but it was over before that: %s; a hold lasts until its owner lets it go, and excludes others meanwhile",
-				l.name, h.who(), h.token, kindOfHold(h.mode, h.permits, h.limit), x.at(h.eLo), x.tell(h.eLo), x.tell(h.eHi))
+		reported[pair] = true
+		if badEnd {
+			x.report(x.violatedPromise(h.endLo, h.endHi), "held", h.endHi, []int{h.grantLo, h.grantHi, h.endLo, h.endHi},
+				"lock %q: contradictory end of a hold: %s held token %d (%s) until at least %s (%s), but the hold had ended earlier (%s)",
+				l.name, h.actor(), h.token, formatMode(h.mode, h.permits, h.limit), x.at(h.endLo), x.explain(h.endLo), x.explain(h.endHi))
 			continue
 		}
-		x.report(x.blame(h.gLo, h.gHi), "held", h.gHi, []int{h.gLo, h.gHi},
-			"lock %q: token %d can't have been granted to %s before %s: %s; but it was by %s: %s; tokens rise with each grant, and a lock is granted when those before have let it go",
-			l.name, h.token, h.who(), x.at(h.gLo), x.tell(h.gLo), x.at(h.gHi), x.tell(h.gHi))
+		x.report(x.violatedPromise(h.grantLo, h.grantHi), "held", h.grantHi, []int{h.grantLo, h.grantHi},
+			"lock %q: contradictory grant time: token %d cannot have been granted to %s before %s (%s), but was granted by %s (%s)",
+			l.name, h.token, h.actor(), x.at(h.grantLo), x.explain(h.grantLo), x.at(h.grantHi), x.explain(h.grantHi))
 	}
-	return len(told) > 0
+	return len(reported) > 0
 }
 
-// blame names the promise that two crossing proofs break.
-func (x *index) blame(lo, hi int) string {
+// violatedPromise classifies a contradiction by the events that set its lower and upper bound.
+func (x *index) violatedPromise(lo, hi int) string {
 	kind := func(i int) (history.Kind, history.Op) {
 		if i < 0 || i >= len(x.ev) {
 			return history.BeliefEnds, 0
@@ -293,15 +283,16 @@ func (x *index) blame(lo, hi int) string {
 	return "P3"
 }
 
-func (h *hold) who() string {
+func (h *hold) actor() string {
 	if h.acq != nil {
-		return h.acq.who()
+		return h.acq.actor()
 	}
 	return owner(-1, h.session)
 }
 
-// overLimit adds up the permits that were in use for certain.
-func (x *index) overLimit(l *lock, holds []hold) bool {
+// checkLimit sums the permits of holds that certainly overlap and compares them with the limit. It returns
+// true on a violation.
+func (x *index) checkLimit(l *lock, holds []hold) bool {
 	type step struct {
 		at    int
 		delta int64
@@ -310,25 +301,19 @@ func (x *index) overLimit(l *lock, holds []hold) bool {
 	var steps []step
 	for i := range holds {
 		h := &holds[i]
-		if h.mode == history.Counted && h.gHi < h.eLo {
-			steps = append(steps, step{h.gHi, int64(h.permits), i}, step{h.eLo, -int64(h.permits), i})
+		if h.mode == history.Counted && h.grantHi < h.endLo {
+			steps = append(steps, step{h.grantHi, int64(h.permits), i}, step{h.endLo, -int64(h.permits), i})
 		}
 	}
-	// At one event what ends goes first.
-	sort.Slice(steps, func(i, j int) bool {
-		a, b := steps[i], steps[j]
-		if a.at != b.at {
-			return a.at < b.at
-		}
-		return a.delta < b.delta
-	})
+	// At the same event, ends sort before grants.
+	slices.SortFunc(steps, func(a, b step) int { return cmp.Or(a.at-b.at, cmp.Compare(a.delta, b.delta)) })
 	sum := int64(0)
 	for _, s := range steps {
 		sum += s.delta
 		h := &holds[s.hold]
 		if s.delta > 0 && h.limit > 0 && sum > int64(h.limit) {
-			x.report("P1", "held", s.at, []int{h.gLo, s.at}, "lock %q: with token %d of %s %d permits are in use (%s); the limit is %d",
-				l.name, h.token, h.who(), sum, x.tell(s.at), h.limit)
+			x.report("P1", "held", s.at, []int{h.grantLo, s.at}, "lock %q: limit exceeded: with token %d of %s, %d permits are in use (%s); the limit is %d",
+				l.name, h.token, h.actor(), sum, x.explain(s.at), h.limit)
 			return true
 		}
 	}

@@ -10,12 +10,12 @@ import (
 // none is the index of an event that is not in the history.
 const none = -1
 
-// acquire is one acquire of a client with all that belongs to it. Positions
-// are indexes of events.
+// acquire collects the events of one acquire call. Fields that refer to events are indexes into the history,
+// or none.
 type acquire struct {
 	call       uint64
 	invoke     int
-	ret        int // none: no answer
+	ret        int // the Return
 	outcome    history.Outcome
 	client     int
 	session    string
@@ -29,14 +29,14 @@ type acquire struct {
 	belief     *belief
 	released   int    // the Return of a release that freed it
 	cancelled  int    // the Return of a confirmed Cancel
-	floor      uint64 // the greatest token known at invoke
-	floorBy    int    // the event that told it
+	floor      uint64 // greatest token observed before invoke
+	floorBy    int    // the event that showed floor
 }
 
-// belief is a stretch in which a client acts as a holder.
+// belief is an interval in which a client acts as the holder of a lock.
 type belief struct {
-	begin, end int // end none: it lasts to the end of the history
-	asked      int // Invoke of its acquire
+	begin, end int // end is none if the belief outlasts the history
+	invoked    int // Invoke of its acquire
 	client     int
 	session    string
 	mode       history.Mode
@@ -47,15 +47,15 @@ type belief struct {
 
 type describe struct{ invoke, ret int }
 
-// lock is what concerns one name.
+// lock collects the events of one lock name.
 type lock struct {
 	name      string
 	acquires  []*acquire // by invoke
 	beliefs   []*belief  // by begin
-	describes []describe // those answered, by invoke
+	describes []describe // successful ones, by invoke
 	granted   map[uint64]*acquire
 	forced    []force
-	ended     map[uint64]int // by token: the answer that says it was taken away
+	ended     map[uint64]int // by token: the Return of the forced release that ended the hold
 	known     uint64         // greatest token seen so far, while indexing
 	knownBy   int
 }
@@ -63,13 +63,14 @@ type lock struct {
 type session struct {
 	client int
 	ttl    history.Time
-	// Events; none if there was none.
-	closing, over int // Invoke of CloseSession; ClientDied or SessionOver
-	forced        []force
+	// Event indexes, or none.
+	closing, ended int // Invoke of CloseSession; ClientDied or SessionOver
+	forced         []force
 }
 
-type pause struct{ from, to int } // to none: for good
+type pause struct{ from, to int } // to is none if the client never resumed
 
+// index is a history grouped by lock, session and client, with the violations found so far.
 type index struct {
 	ev       []history.Event
 	opts     Options
@@ -81,25 +82,26 @@ type index struct {
 	pauses   map[int][]pause
 	acquires map[uint64]*acquire
 	calls    map[uint64]int // Invoke of every operation
-	quiet    []quiet
-	// visits counts what deaths look at (for tests).
+	phases   []faultPhase
+	// visits counts the sessions and beliefs examined for ClientDied events. Only tests read it.
 	visits int
 }
 
-// quiet: from an event on, since when nothing is broken (-1: something is).
-type quiet struct {
+// faultPhase starts at the event from. since is the time at which faults were healed, or -1 while one is
+// active.
+type faultPhase struct {
 	from  int
 	since history.Time
 }
 
 func newIndex(events []history.Event, opts Options) *index {
 	x := &index{ev: events, opts: opts, locks: map[string]*lock{}, sessions: map[string]*session{}, clients: map[int][]*session{}, pauses: map[int][]pause{},
-		acquires: map[uint64]*acquire{}, calls: map[uint64]int{}, quiet: []quiet{{0, 0}}}
+		acquires: map[uint64]*acquire{}, calls: map[uint64]int{}, phases: []faultPhase{{0, 0}}}
 	believed := map[uint64]*belief{}
-	living := map[int][]*belief{} // by client, of which some may be over
+	living := map[int][]*belief{} // by client; may include ended beliefs
 	returned := map[uint64]bool{}
 	var cancels, forced []int
-	takenAway := map[uint64]int{} // answers to operators
+	forceReturns := map[uint64]int{} // Returns of forced releases and revocations, by call
 	var releases []int
 	for i := range events {
 		e := &events[i]
@@ -109,7 +111,7 @@ func newIndex(events []history.Event, opts Options) *index {
 		switch e.Kind {
 		case history.Invoke:
 			if _, ok := x.calls[e.Call]; ok {
-				x.malformed(i, "uses a call again")
+				x.malformed(i, "reuses a call ID")
 				continue
 			}
 			x.calls[e.Call] = i
@@ -130,7 +132,7 @@ func newIndex(events []history.Event, opts Options) *index {
 		case history.Return:
 			inv, ok := x.calls[e.Call]
 			if !ok || events[inv].Op != e.Op {
-				x.malformed(i, "returns from an operation that was not begun")
+				x.malformed(i, "has no matching Invoke")
 				continue
 			}
 			if returned[e.Call] {
@@ -140,7 +142,7 @@ func newIndex(events []history.Event, opts Options) *index {
 			returned[e.Call] = true
 			switch e.Op {
 			case history.Acquire:
-				x.answered(x.acquires[e.Call], i)
+				x.acquireReturned(x.acquires[e.Call], i)
 			case history.Describe:
 				if e.Outcome == history.OK {
 					l := x.lock(events[inv].Name)
@@ -153,7 +155,7 @@ func newIndex(events []history.Event, opts Options) *index {
 					opts.Stats.Describes++
 				}
 			case history.ForceRelease, history.Revoke:
-				takenAway[e.Call] = i
+				forceReturns[e.Call] = i
 			case history.Cancel:
 				if e.Outcome == history.OK {
 					cancels = append(cancels, i)
@@ -168,7 +170,7 @@ func newIndex(events []history.Event, opts Options) *index {
 				a.waiting, a.waitingSeq = i, e.Seq
 			}
 		case history.BeliefBegins:
-			b := &belief{begin: i, asked: i, end: none, client: e.Client, session: e.Session, mode: e.Mode, permits: e.Permits, limit: e.Limit, token: e.Token}
+			b := &belief{begin: i, invoked: i, end: none, client: e.Client, session: e.Session, mode: e.Mode, permits: e.Permits, limit: e.Limit, token: e.Token}
 			l := x.lock(e.Name)
 			l.beliefs = append(l.beliefs, b)
 			if believed[e.Call] != nil {
@@ -176,7 +178,7 @@ func newIndex(events []history.Event, opts Options) *index {
 			}
 			believed[e.Call] = b
 			if a := x.acquires[e.Call]; a != nil {
-				a.belief, b.asked = b, a.invoke
+				a.belief, b.invoked = b, a.invoke
 			}
 			living[e.Client] = append(living[e.Client], b)
 			opts.Stats.Beliefs++
@@ -198,8 +200,8 @@ func newIndex(events []history.Event, opts Options) *index {
 			s.client, s.ttl = e.Client, e.TTL
 			x.clients[e.Client] = append(x.clients[e.Client], s)
 		case history.SessionOver:
-			if s := x.session(e.Session); s.over == none {
-				s.over = i
+			if s := x.session(e.Session); s.ended == none {
+				s.ended = i
 			}
 		case history.ClientDied:
 			x.died(e.Client, i, living[e.Client])
@@ -207,11 +209,11 @@ func newIndex(events []history.Event, opts Options) *index {
 		case history.Forced:
 			forced = append(forced, i)
 		case history.Fault:
-			if x.quiet[len(x.quiet)-1].since >= 0 {
-				x.quiet = append(x.quiet, quiet{i, -1})
+			if x.phases[len(x.phases)-1].since >= 0 {
+				x.phases = append(x.phases, faultPhase{i, -1})
 			}
 		case history.Healed:
-			x.quiet = append(x.quiet, quiet{i, e.At})
+			x.phases = append(x.phases, faultPhase{i, e.At})
 		}
 	}
 	for _, i := range cancels {
@@ -222,7 +224,7 @@ func newIndex(events []history.Event, opts Options) *index {
 	for _, i := range releases {
 		x.release(i)
 	}
-	x.forces(forced, takenAway)
+	x.indexForces(forced, forceReturns)
 	for _, l := range x.order {
 		slices.SortFunc(l.describes, func(a, b describe) int { return a.invoke - b.invoke })
 	}
@@ -243,14 +245,14 @@ func (x *index) lock(name string) *lock {
 func (x *index) session(name string) *session {
 	s := x.sessions[name]
 	if s == nil {
-		s = &session{client: -1, closing: none, over: none}
+		s = &session{client: -1, closing: none, ended: none}
 		x.sessions[name] = s
 	}
 	return s
 }
 
-// answered notes the answer of an acquire, and that its token is granted.
-func (x *index) answered(a *acquire, i int) {
+// acquireReturned records the Return of an acquire, and reports a token that is granted twice.
+func (x *index) acquireReturned(a *acquire, i int) {
 	e := &x.ev[i]
 	a.ret, a.outcome, a.seq = i, e.Outcome, e.Seq
 	if e.Outcome != history.OK {
@@ -260,8 +262,8 @@ func (x *index) answered(a *acquire, i int) {
 	l := x.lock(x.ev[a.invoke].Name)
 	x.opts.Stats.Grants++
 	if b := l.granted[a.token]; b != nil {
-		x.report("P2", "token", i, []int{b.ret, i}, "lock %q: token %d was granted twice, to %s at %s and to %s at %s; each grant needs a token of its own",
-			l.name, a.token, b.who(), x.at(b.ret), a.who(), x.at(i))
+		x.report("P2", "token", i, []int{b.ret, i}, "lock %q: token %d was granted twice: to %s at %s and to %s at %s",
+			l.name, a.token, b.actor(), x.at(b.ret), a.actor(), x.at(i))
 	} else {
 		l.granted[a.token] = a
 	}
@@ -270,12 +272,12 @@ func (x *index) answered(a *acquire, i int) {
 	}
 }
 
-// died ends a client's sessions, and all that it believes.
+// died ends a client's sessions and beliefs at event i.
 func (x *index) died(client, i int, living []*belief) {
 	x.visits += len(x.clients[client]) + len(living)
 	for _, s := range x.clients[client] {
-		if s.over == none {
-			s.over = i
+		if s.ended == none {
+			s.ended = i
 		}
 	}
 	delete(x.clients, client)
@@ -286,8 +288,8 @@ func (x *index) died(client, i int, living []*belief) {
 	}
 }
 
-// release notes that a hold is over, unless its session was ending: the client's
-// library answers what it released by itself then.
+// release records a successful release as the end of its hold. It ignores releases during the end of a
+// session, which the SDK completes locally without the server's confirmation.
 func (x *index) release(i int) {
 	inv := x.calls[x.ev[i].Call]
 	e := &x.ev[inv]
@@ -300,7 +302,7 @@ func (x *index) release(i int) {
 		return
 	}
 	if s := x.sessions[a.session]; s != nil {
-		if s.closing != none && s.closing < i || s.over != none && s.over > i && x.ev[s.over].At == x.ev[i].At {
+		if s.closing != none && s.closing < i || s.ended != none && s.ended > i && x.ev[s.ended].At == x.ev[i].At {
 			return
 		}
 	}
@@ -322,12 +324,13 @@ func (x *index) malformed(i int, format string, args ...any) {
 	x.report("history", "history", i, []int{i}, "event %d (%v %v of client %d, call %d, at %v) %s", i, e.Kind, e.Op, e.Client, e.Call, when(e.At), fmt.Sprintf(format, args...))
 }
 
-// calm returns since when nothing was broken at an event; false if something is.
-func (x *index) calm(i int) (history.Time, bool) {
-	k, ok := slices.BinarySearchFunc(x.quiet, i, func(q quiet, i int) int { return q.from - i })
+// healthySince returns the start of the fault-free period that contains event i, or false if a fault is
+// active.
+func (x *index) healthySince(i int) (history.Time, bool) {
+	k, ok := slices.BinarySearchFunc(x.phases, i, func(q faultPhase, i int) int { return q.from - i })
 	if !ok {
 		k--
 	}
-	since := x.quiet[k].since
+	since := x.phases[k].since
 	return since, since >= 0
 }

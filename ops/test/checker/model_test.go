@@ -6,41 +6,41 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"slices"
+	"time"
 
 	"github.com/mortise-lock/mortise/ops/test/history"
 )
 
-const ms = history.Time(1_000_000)
+const ms = history.Time(time.Millisecond)
 
-// service is a correct lock service, one step at a time: what a history that
-// it answered may never be blamed for.
+// service is a sequential model of a correct lock service and its clients. The checker must accept every
+// history that it generates, unless a bug is enabled.
 type service struct {
-	r      *rand.Rand
-	now    history.Time
-	todo   timeline
-	events []history.Event
-	names  []*modelLock
-	token  uint64
-	call   uint64
-	stores map[string]uint64
-	wants  map[uint64]*want // by call
+	r        *rand.Rand
+	now      history.Time
+	todo     timeline
+	events   []history.Event
+	names    []*modelLock
+	token    uint64
+	call     uint64
+	stores   map[string]uint64
+	acquires map[uint64]*modelAcquire // by call
 
-	// Bugs, for histories in which nobody dies, gives up or goes unanswered.
-	orderly  bool
-	forgets  bool // from a second on nothing waiting is granted any more
-	gripping bool // from a second on the clients' library gives nothing back
+	orderly        bool // clients never crash, cancel or miss a response
+	stopsGranting  bool // bug: the server stops granting after one second
+	stopsReleasing bool // bug: clients stop releasing after one second
 }
 
 type modelLock struct {
 	name    string
 	counted bool
 	limit   uint32
-	holds   []*want
-	queue   []*want
+	holds   []*modelAcquire
+	queue   []*modelAcquire
 }
 
-// want is an acquire, as the service and its client know it.
-type want struct {
+// modelAcquire is the server and client state of one acquire.
+type modelAcquire struct {
 	u         *user
 	l         *modelLock
 	call      uint64
@@ -49,7 +49,7 @@ type want struct {
 	token     uint64
 	cancelled bool // at the service
 	done      bool // at the client
-	silent    bool // no answer reaches the client
+	silent    bool // the response is lost
 	belief    bool
 }
 
@@ -59,7 +59,7 @@ type user struct {
 	session string
 	ttl     history.Time
 	dead    bool
-	gone    bool // at the service
+	gone    bool // expired at the service
 }
 
 type todo struct {
@@ -90,21 +90,21 @@ func (s *service) after(d history.Time, do func()) {
 	heap.Push(&s.todo, todo{s.now + d, s.todo.seq, do})
 }
 
-// travel is the time of a message.
-func (s *service) travel() history.Time { return ms + history.Time(s.r.ExpFloat64()*20)*ms }
+// latency returns a random one-way message delay.
+func (s *service) latency() history.Time { return ms + history.Time(s.r.ExpFloat64()*20)*ms }
 
 func (s *service) record(e history.Event) {
 	e.At, e.Node = s.now, -1
 	s.events = append(s.events, e)
 }
 
-// randomHistory lets some clients work for a while.
+// randomHistory generates a correct history of the given duration.
 func randomHistory(seed uint64, length history.Time) []history.Event {
 	return newService(seed).run(length)
 }
 
 func newService(seed uint64) *service {
-	return &service{r: rand.New(rand.NewPCG(seed, 1)), stores: map[string]uint64{}, wants: map[uint64]*want{}, token: 100}
+	return &service{r: rand.New(rand.NewPCG(seed, 1)), stores: map[string]uint64{}, acquires: map[uint64]*modelAcquire{}, token: 100}
 }
 
 func (s *service) run(length history.Time) []history.Event {
@@ -132,7 +132,7 @@ func (s *service) run(length history.Time) []history.Event {
 func (s *service) join(index int) {
 	u := &user{index: index, session: fmt.Sprintf("s%d", index), ttl: 1000 * ms}
 	s.record(history.Event{Kind: history.SessionOpened, Client: index, Session: u.session, TTL: u.ttl})
-	s.after(s.travel(), func() { s.work(u) })
+	s.after(s.latency(), func() { s.work(u) })
 }
 
 func (s *service) work(u *user) {
@@ -154,29 +154,29 @@ func (s *service) work(u *user) {
 	s.after(history.Time(s.r.ExpFloat64()*60)*ms, func() { s.work(u) })
 }
 
-// die: the service notices within a TTL, and another client comes.
+// die crashes a client. Its session expires within one TTL, and a new client replaces it.
 func (s *service) die(u *user) {
 	u.dead = true
-	for _, w := range s.ordered(func(w *want) bool { return w.u == u && w.belief }) {
+	for _, w := range s.ordered(func(w *modelAcquire) bool { return w.u == u && w.belief }) {
 		s.endBelief(w)
 	}
 	s.record(history.Event{Kind: history.ClientDied, Client: u.index, Session: u.session})
 	s.after(history.Time(s.r.Int64N(int64(u.ttl))), func() {
 		u.gone = true
 		for _, l := range s.names {
-			mine := func(w *want) bool { return w.u == u }
+			mine := func(w *modelAcquire) bool { return w.u == u }
 			l.holds = slices.DeleteFunc(l.holds, mine)
 			l.queue = slices.DeleteFunc(l.queue, mine)
 			s.grant(l)
 		}
 	})
-	s.after(s.travel(), func() { s.join(u.index + 10) })
+	s.after(s.latency(), func() { s.join(u.index + 10) })
 }
 
-func (s *service) ordered(ok func(*want) bool) []*want {
-	var list []*want
+func (s *service) ordered(ok func(*modelAcquire) bool) []*modelAcquire {
+	var list []*modelAcquire
 	for c := uint64(1); c <= s.call; c++ {
-		if w := s.wants[c]; w != nil && ok(w) {
+		if w := s.acquires[c]; w != nil && ok(w) {
 			list = append(list, w)
 		}
 	}
@@ -187,13 +187,13 @@ func (s *service) describe(u *user, l *modelLock) {
 	s.call++
 	e := history.Event{Kind: history.Invoke, Op: history.Describe, Client: u.index, Call: s.call, Name: l.name}
 	s.record(e)
-	s.after(s.travel(), func() {
+	s.after(s.latency(), func() {
 		e := e
 		e.Kind, e.Outcome, e.Waiters = history.Return, history.OK, len(l.queue)
 		for _, w := range l.holds {
 			e.Holders = append(e.Holders, history.Holder{Session: w.u.session, Client: w.u.session, Token: w.token, Mode: w.mode, Permits: w.permits})
 		}
-		s.after(s.travel(), func() {
+		s.after(s.latency(), func() {
 			if !u.dead {
 				s.record(e)
 			}
@@ -203,23 +203,23 @@ func (s *service) describe(u *user, l *modelLock) {
 
 func (s *service) acquire(u *user, l *modelLock) {
 	s.call++
-	w := &want{u: u, l: l, call: s.call, mode: history.Exclusive, silent: s.r.IntN(30) == 0 && !s.orderly}
+	w := &modelAcquire{u: u, l: l, call: s.call, mode: history.Exclusive, silent: s.r.IntN(30) == 0 && !s.orderly}
 	switch {
 	case l.counted:
 		w.mode, w.permits = history.Counted, 1+s.r.Uint32N(l.limit)
 	case s.r.IntN(2) == 0:
 		w.mode = history.Shared
 	}
-	s.wants[w.call] = w
+	s.acquires[w.call] = w
 	wait := s.r.IntN(3) > 0
 	s.record(w.event(history.Invoke, history.Acquire))
-	s.after(s.travel(), func() {
+	s.after(s.latency(), func() {
 		switch {
 		case u.gone || w.cancelled:
 		case wait || len(l.queue) == 0 && s.free(w):
 			l.queue = append(l.queue, w)
 			if s.grant(l); w.token == 0 {
-				s.after(s.travel(), func() {
+				s.after(s.latency(), func() {
 					if !w.done && !u.dead {
 						e := w.event(history.Waiting, 0)
 						e.Seq = 1
@@ -228,26 +228,26 @@ func (s *service) acquire(u *user, l *modelLock) {
 				})
 			}
 		default:
-			s.after(s.travel(), func() { s.answer(w, history.Busy) })
+			s.after(s.latency(), func() { s.respond(w, history.Busy) })
 		}
 	})
 	if s.r.IntN(8) == 0 && !s.orderly {
-		s.after(s.travel()*3, func() { s.cancel(w) })
+		s.after(s.latency()*3, func() { s.cancel(w) })
 	}
 	if w.silent && s.r.IntN(2) == 0 {
-		s.after(s.travel()*3, func() {
+		s.after(s.latency()*3, func() {
 			w.silent = false
-			s.answer(w, history.OutcomeUnknown)
+			s.respond(w, history.OutcomeUnknown)
 		})
 	}
 }
 
-func (w *want) event(k history.Kind, op history.Op) history.Event {
+func (w *modelAcquire) event(k history.Kind, op history.Op) history.Event {
 	return history.Event{Kind: k, Op: op, Client: w.u.index, Session: w.u.session, Call: w.call, Name: w.l.name, Mode: w.mode,
 		Permits: w.permits, Limit: w.l.limit}
 }
 
-func (s *service) free(w *want) bool {
+func (s *service) free(w *modelAcquire) bool {
 	sum := w.permits
 	for _, h := range w.l.holds {
 		if w.mode != history.Counted && (w.mode == history.Exclusive || h.mode == history.Exclusive) {
@@ -258,20 +258,20 @@ func (s *service) free(w *want) bool {
 	return w.mode != history.Counted || sum <= w.l.limit
 }
 
-// grant serves the head of the queue as far as it fits.
+// grant grants waiters in FIFO order until one conflicts with the holders.
 func (s *service) grant(l *modelLock) {
-	for len(l.queue) > 0 && s.free(l.queue[0]) && !(s.forgets && s.now > 1000*ms) {
+	for len(l.queue) > 0 && s.free(l.queue[0]) && !(s.stopsGranting && s.now > 1000*ms) {
 		w := l.queue[0]
 		l.queue = l.queue[1:]
 		s.token += 1 + s.r.Uint64N(3)
 		w.token = s.token
 		l.holds = append(l.holds, w)
-		s.after(s.travel(), func() { s.answer(w, history.OK) })
+		s.after(s.latency(), func() { s.respond(w, history.OK) })
 	}
 }
 
-// answer is what the client hears of an acquire, the first time.
-func (s *service) answer(w *want, o history.Outcome) {
+// respond delivers the result of an acquire to its client, at most once.
+func (s *service) respond(w *modelAcquire, o history.Outcome) {
 	if w.done || w.u.dead || w.silent {
 		return
 	}
@@ -297,37 +297,37 @@ func (s *service) answer(w *want, o history.Outcome) {
 	})
 }
 
-func (s *service) endBelief(w *want) {
+func (s *service) endBelief(w *modelAcquire) {
 	w.belief = false
 	e := w.event(history.BeliefEnds, 0)
 	e.Token = w.token
 	s.record(e)
 }
 
-func (s *service) write(w *want) {
+func (s *service) write(w *modelAcquire) {
 	e := w.event(history.Write, 0)
 	e.Token = w.token
-	s.after(s.travel(), func() {
+	s.after(s.latency(), func() {
 		e.Accepted = e.Token >= s.stores[e.Name]
 		s.stores[e.Name] = max(s.stores[e.Name], e.Token)
 		s.record(e)
 	})
 }
 
-func (s *service) release(w *want) {
+func (s *service) release(w *modelAcquire) {
 	s.endBelief(w)
-	if s.gripping && s.now > 1000*ms {
+	if s.stopsReleasing && s.now > 1000*ms {
 		return
 	}
 	s.call++
 	e := w.event(history.Invoke, history.Release)
 	e.Call, e.Token = s.call, w.token
 	s.record(e)
-	s.after(s.travel(), func() {
+	s.after(s.latency(), func() {
 		s.drop(w)
 		e := e
 		e.Kind, e.Outcome = history.Return, history.OK
-		s.after(s.travel(), func() {
+		s.after(s.latency(), func() {
 			if !w.u.dead {
 				s.record(e)
 			}
@@ -335,30 +335,30 @@ func (s *service) release(w *want) {
 	})
 }
 
-// drop makes sure that an acquire holds nothing.
-func (s *service) drop(w *want) {
-	same := func(o *want) bool { return o == w }
+// drop removes an acquire's hold or wait and prevents a later grant.
+func (s *service) drop(w *modelAcquire) {
+	same := func(o *modelAcquire) bool { return o == w }
 	w.cancelled = true
 	w.l.holds = slices.DeleteFunc(w.l.holds, same)
 	w.l.queue = slices.DeleteFunc(w.l.queue, same)
 	s.grant(w.l)
 }
 
-func (s *service) cancel(w *want) {
+func (s *service) cancel(w *modelAcquire) {
 	if w.done || w.u.dead {
 		return
 	}
 	w.silent = false
-	s.answer(w, history.Cancelled)
+	s.respond(w, history.Cancelled)
 	s.call++
 	e := w.event(history.Invoke, history.Cancel)
 	e.Call, e.Of = s.call, w.call
 	s.record(e)
-	s.after(s.travel(), func() {
+	s.after(s.latency(), func() {
 		s.drop(w)
 		e := e
 		e.Kind, e.Outcome = history.Return, history.OK
-		s.after(s.travel(), func() {
+		s.after(s.latency(), func() {
 			if !w.u.dead {
 				s.record(e)
 			}

@@ -11,8 +11,7 @@ import (
 
 var modelOptions = Options{FreeWithin: 500 * ms}
 
-// TestCorrectHistories: whatever a correct service answers, however calls
-// overlap, is a good history.
+// TestCorrectHistories checks that random histories of a correct service produce no violations.
 func TestCorrectHistories(t *testing.T) {
 	var sum, st Stats
 	o := modelOptions
@@ -23,7 +22,7 @@ func TestCorrectHistories(t *testing.T) {
 	}
 	for seed := range seeds {
 		if v := Check(randomHistory(seed, 5_000*ms), o); len(v) > 0 {
-			t.Fatalf("seed %d: a good history is blamed: %v", seed, v[0])
+			t.Fatalf("seed %d: false violation: %v", seed, v[0])
 		}
 		sum.Orphans += st.Orphans
 		sum.Grants += st.Grants
@@ -33,25 +32,22 @@ func TestCorrectHistories(t *testing.T) {
 	}
 	t.Logf("%+v", sum)
 	if sum.Orphans == 0 || sum.Describes == 0 || sum.Windows == 0 || sum.Undecided > sum.Windows/100 {
-		t.Errorf("the histories are not worth much: %+v", sum)
+		t.Errorf("the histories do not exercise the checker enough: %+v", sum)
 	}
 }
 
-// TestDeterministic: the same history gives the same answer.
 func TestDeterministic(t *testing.T) {
 	for seed := range uint64(20) {
 		events := randomHistory(seed, 5_000*ms)
 		mutations[int(seed)%len(mutations)].do(rand.New(rand.NewPCG(seed, 2)), events)
 		if a, b := Check(events, modelOptions), Check(events, modelOptions); !reflect.DeepEqual(a, b) {
-			t.Fatalf("seed %d: two answers:\n%v\n%v", seed, a, b)
+			t.Fatalf("seed %d: results differ:\n%v\n%v", seed, a, b)
 		}
 	}
 }
 
-// mutation breaks one thing in a good history. It returns nil if there is
-// nothing of the kind in it. atLeast is the share, in percent, that the checker
-// has to catch; a mutation may leave a history that is good, or not provably
-// bad.
+// mutation corrupts a correct history. do returns nil if it does not apply. atLeast is the required detection
+// rate in percent; it can be below 100 because some mutated histories are still valid.
 type mutation struct {
 	name    string
 	atLeast int
@@ -60,19 +56,19 @@ type mutation struct {
 
 var mutations = []mutation{
 	{"tokens of two grants swapped", 75, swapTokens},
-	{"token of an earlier grant given again", 100, repeatToken},
+	{"token reused", 100, repeatToken},
 	{"token below an earlier one", 100, lowerToken},
-	{"release dropped, its owner goes on", 85, dropRelease},
-	{"belief lasts into the next one", 100, stretchBelief},
+	{"release dropped", 85, dropRelease},
+	{"beliefs overlap", 100, stretchBelief},
 	{"describe is stale", 85, staleDescribe},
 	{"describe misses a holder", 100, missHolder},
-	{"describe shows a hold that nobody asked for", 100, inventHolder},
+	{"describe shows a hold without an acquire", 100, inventHolder},
 	{"released hold shows again", 95, showReleased},
 	{"store accepts a smaller token", 100, flipWrite},
 	{"overtaken in the queue", 95, overtake},
 }
 
-// TestMutations: single faults in good histories are caught at stated rates.
+// TestMutations checks the detection rate of each mutation.
 func TestMutations(t *testing.T) {
 	want := 40
 	if testing.Short() {
@@ -83,7 +79,7 @@ func TestMutations(t *testing.T) {
 			caught, tried := 0, 0
 			for seed := uint64(1000 * i); tried < want; seed++ {
 				if seed > uint64(1000*i+20*want) {
-					t.Fatalf("only %d histories had something to break", tried)
+					t.Fatalf("the mutation applied to only %d histories", tried)
 				}
 				events := m.do(rand.New(rand.NewPCG(seed, 3)), randomHistory(seed, 3_000*ms))
 				if events == nil {
@@ -102,16 +98,16 @@ func TestMutations(t *testing.T) {
 	}
 }
 
-// TestBuggyServices: what only time shows is caught in all histories of a service
-// that has the bug, and in none of one without.
+// TestBuggyServices checks that liveness bugs in the model are detected for every seed, with no false
+// positives.
 func TestBuggyServices(t *testing.T) {
 	for _, b := range []struct {
 		name, check string
 		set         func(*service)
 	}{
 		{"none", "", func(*service) {}},
-		{"waiters are forgotten", "stuck", func(s *service) { s.forgets = true }},
-		{"nothing is given back", "ghost", func(s *service) { s.gripping = true }},
+		{"waiters are forgotten", "stuck", func(s *service) { s.stopsGranting = true }},
+		{"holds are never released", "orphan", func(s *service) { s.stopsReleasing = true }},
 	} {
 		t.Run(b.name, func(t *testing.T) {
 			for seed := range uint64(20) {
@@ -130,8 +126,8 @@ func TestBuggyServices(t *testing.T) {
 	}
 }
 
-// some picks one of the events that fit; -1 if none does.
-func some(r *rand.Rand, events []history.Event, ok func(i int, e *history.Event) bool) int {
+// pickEvent returns the index of a random event that satisfies ok, or -1.
+func pickEvent(r *rand.Rand, events []history.Event, ok func(i int, e *history.Event) bool) int {
 	var list []int
 	for i := range events {
 		if ok(i, &events[i]) {
@@ -148,8 +144,8 @@ func granted(e *history.Event) bool {
 	return e.Kind == history.Return && e.Op == history.Acquire && e.Outcome == history.OK
 }
 
-// retoken gives a hold another token wherever its client tells it.
-func retoken(events []history.Event, call, from, to uint64, name string) {
+// replaceToken changes a hold's token in all events of its client. Describe results keep the old token.
+func replaceToken(events []history.Event, call, from, to uint64, name string) {
 	for i := range events {
 		e := &events[i]
 		if e.Name == name && e.Token == from && (e.Call == call || e.Op == history.Release || e.Kind == history.Write) {
@@ -158,10 +154,10 @@ func retoken(events []history.Event, call, from, to uint64, name string) {
 	}
 }
 
-// pair picks a grant and the one of the same lock that was asked for next after
-// it was told.
-func pair(r *rand.Rand, events []history.Event) (int, int) {
-	i := some(r, events, func(_ int, e *history.Event) bool { return granted(e) })
+// pickOrderedGrants returns a random grant and the grant of the next successful acquire of that lock invoked
+// after it, or -1, -1.
+func pickOrderedGrants(r *rand.Rand, events []history.Event) (int, int) {
+	i := pickEvent(r, events, func(_ int, e *history.Event) bool { return granted(e) })
 	if i < 0 {
 		return -1, -1
 	}
@@ -178,43 +174,43 @@ func pair(r *rand.Rand, events []history.Event) (int, int) {
 }
 
 func swapTokens(r *rand.Rand, events []history.Event) []history.Event {
-	i := some(r, events, func(_ int, e *history.Event) bool { return granted(e) })
+	i := pickEvent(r, events, func(_ int, e *history.Event) bool { return granted(e) })
 	if i < 0 {
 		return nil
 	}
-	j := some(r, events, func(j int, e *history.Event) bool {
+	j := pickEvent(r, events, func(j int, e *history.Event) bool {
 		return j > i && granted(e) && e.Name == events[i].Name && conflict(e.Mode, events[i].Mode)
 	})
 	if j < 0 {
 		return nil
 	}
 	a, b := events[i], events[j]
-	retoken(events, a.Call, a.Token, 1, a.Name)
-	retoken(events, b.Call, b.Token, a.Token, a.Name)
-	retoken(events, a.Call, 1, b.Token, a.Name)
+	replaceToken(events, a.Call, a.Token, 1, a.Name)
+	replaceToken(events, b.Call, b.Token, a.Token, a.Name)
+	replaceToken(events, a.Call, 1, b.Token, a.Name)
 	return events
 }
 
 func repeatToken(r *rand.Rand, events []history.Event) []history.Event {
-	i, j := pair(r, events)
+	i, j := pickOrderedGrants(r, events)
 	if i < 0 {
 		return nil
 	}
-	retoken(events, events[j].Call, events[j].Token, events[i].Token, events[i].Name)
+	replaceToken(events, events[j].Call, events[j].Token, events[i].Token, events[i].Name)
 	return events
 }
 
 func lowerToken(r *rand.Rand, events []history.Event) []history.Event {
-	i, j := pair(r, events)
+	i, j := pickOrderedGrants(r, events)
 	if i < 0 {
 		return nil
 	}
-	retoken(events, events[j].Call, events[j].Token, events[i].Token-1, events[i].Name)
+	replaceToken(events, events[j].Call, events[j].Token, events[i].Token-1, events[i].Name)
 	return events
 }
 
 func dropRelease(r *rand.Rand, events []history.Event) []history.Event {
-	i := some(r, events, func(i int, e *history.Event) bool {
+	i := pickEvent(r, events, func(i int, e *history.Event) bool {
 		return e.Kind == history.Invoke && e.Op == history.Release && e.Mode == history.Exclusive &&
 			slices.ContainsFunc(events[i:], func(o history.Event) bool { return granted(&o) && o.Name == e.Name && o.Token > e.Token })
 	})
@@ -229,7 +225,7 @@ func dropRelease(r *rand.Rand, events []history.Event) []history.Event {
 
 func stretchBelief(r *rand.Rand, events []history.Event) []history.Event {
 	next := -1
-	i := some(r, events, func(i int, e *history.Event) bool {
+	i := pickEvent(r, events, func(i int, e *history.Event) bool {
 		return e.Kind == history.BeliefEnds && e.Mode == history.Exclusive &&
 			!slices.ContainsFunc(events, func(o history.Event) bool { return o.Kind == history.ClientDied && o.Client == e.Client }) &&
 			slices.ContainsFunc(events[i:], func(o history.Event) bool { return o.Kind == history.BeliefBegins && o.Name == e.Name })
@@ -243,7 +239,7 @@ func stretchBelief(r *rand.Rand, events []history.Event) []history.Event {
 			next = j
 		}
 	}
-	// Up to a moment after the other's begin.
+	// End the belief just after the next one begins.
 	e.At = events[next].At + 1
 	for next+1 < len(events) && events[next+1].At < e.At {
 		next++
@@ -264,7 +260,7 @@ func sameHolders(a, b *history.Event) bool {
 
 func staleDescribe(r *rand.Rand, events []history.Event) []history.Event {
 	old := -1
-	i := some(r, events, func(i int, e *history.Event) bool { return shown(e) && len(e.Holders) > 0 && i > len(events)/4 })
+	i := pickEvent(r, events, func(i int, e *history.Event) bool { return shown(e) && len(e.Holders) > 0 && i > len(events)/4 })
 	if i < 0 {
 		return nil
 	}
@@ -289,8 +285,8 @@ func believed(events []history.Event, token uint64, from, to int) bool {
 }
 
 func missHolder(r *rand.Rand, events []history.Event) []history.Event {
-	i := some(r, events, func(i int, e *history.Event) bool {
-		// Of a hold that its client believed in all the time.
+	i := pickEvent(r, events, func(i int, e *history.Event) bool {
+		// Choose a hold whose client acted as holder throughout the describe.
 		return shown(e) && len(e.Holders) > 0 && believed(events, e.Holders[0].Token, slices.IndexFunc(events, func(o history.Event) bool { return o.Call == e.Call }), i)
 	})
 	if i < 0 {
@@ -301,7 +297,7 @@ func missHolder(r *rand.Rand, events []history.Event) []history.Event {
 }
 
 func inventHolder(r *rand.Rand, events []history.Event) []history.Event {
-	i := some(r, events, func(_ int, e *history.Event) bool { return shown(e) && len(e.Holders) == 0 })
+	i := pickEvent(r, events, func(_ int, e *history.Event) bool { return shown(e) && len(e.Holders) == 0 })
 	if i < 0 {
 		return nil
 	}
@@ -311,7 +307,7 @@ func inventHolder(r *rand.Rand, events []history.Event) []history.Event {
 
 func showReleased(r *rand.Rand, events []history.Event) []history.Event {
 	var rel history.Event
-	i := some(r, events, func(i int, e *history.Event) bool { return shown(e) && i > len(events)/2 })
+	i := pickEvent(r, events, func(i int, e *history.Event) bool { return shown(e) && i > len(events)/2 })
 	if i < 0 {
 		return nil
 	}
@@ -328,7 +324,7 @@ func showReleased(r *rand.Rand, events []history.Event) []history.Event {
 }
 
 func flipWrite(r *rand.Rand, events []history.Event) []history.Event {
-	i := some(r, events, func(_ int, e *history.Event) bool { return e.Kind == history.Write })
+	i := pickEvent(r, events, func(_ int, e *history.Event) bool { return e.Kind == history.Write })
 	if i < 0 {
 		return nil
 	}
@@ -336,11 +332,10 @@ func flipWrite(r *rand.Rand, events []history.Event) []history.Event {
 	return events
 }
 
-// overtake gives one who waited the token of one who asked later, and the other
-// way round.
+// overtake swaps the tokens of a waiter and of an acquire invoked after the waiter was queued.
 func overtake(r *rand.Rand, events []history.Event) []history.Event {
 	var a, b history.Event
-	i := some(r, events, func(_ int, e *history.Event) bool {
+	i := pickEvent(r, events, func(_ int, e *history.Event) bool {
 		return e.Kind == history.Waiting && slices.ContainsFunc(events, func(o history.Event) bool { return granted(&o) && o.Call == e.Call })
 	})
 	if i < 0 {
@@ -361,8 +356,8 @@ func overtake(r *rand.Rand, events []history.Event) []history.Event {
 	if b.Token == 0 {
 		return nil
 	}
-	retoken(events, a.Call, a.Token, 1, a.Name)
-	retoken(events, b.Call, b.Token, a.Token, a.Name)
-	retoken(events, a.Call, 1, b.Token, a.Name)
+	replaceToken(events, a.Call, a.Token, 1, a.Name)
+	replaceToken(events, b.Call, b.Token, a.Token, a.Name)
+	replaceToken(events, a.Call, 1, b.Token, a.Name)
 	return events
 }

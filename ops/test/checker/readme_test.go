@@ -10,8 +10,8 @@ import (
 
 var span = regexp.MustCompile("`([^`\n]+)`")
 
-// TestReadmeMapsEveryPromise: the tables have P1 to P10 and I1 to I8, each with
-// checks that exist, and leave no check out.
+// TestReadmeMapsEveryPromise checks that the README's tables cover P1 to P10 and I1 to I8 and name exactly
+// the existing checks.
 func TestReadmeMapsEveryPromise(t *testing.T) {
 	b, err := os.ReadFile("README.md")
 	if err != nil {
@@ -47,7 +47,7 @@ func TestReadmeMapsEveryPromise(t *testing.T) {
 	}
 	for id := range Checks {
 		if !mapped[id] {
-			t.Errorf("README.md: the check %q proves nothing in the tables", id)
+			t.Errorf("README.md: the check %q is in no table", id)
 		}
 	}
 }

@@ -10,16 +10,15 @@ import (
 	"github.com/mortise-lock/mortise/ops/test/history"
 )
 
-// parse reads a story, one event a line:
+// parse reads a scenario with one event per line:
 //
-//	<time> <who> <verb> [#call] [lock] [key=value ...]
+//	<time> <actor> <verb> [#call] [lock] [key=value ...]
 //
-// who is c<n> (client n with the session s<n>), n<n> (a node) or - (nobody).
-// Holders of a describe are holds=s1:5,s2:6 or holds=none; s1:5:shared shows
-// another mode than was granted.
+// The actor is c<n> (client n, with session s<n>), n<n> (a node) or - (none). A describe's result is written
+// holds=s1:5,s2:6 (session:token) or holds=none; s1:5:shared overrides the mode.
 func parse(text string) ([]history.Event, error) {
 	var events []history.Event
-	asked := map[uint64]history.Event{}
+	invoked := map[uint64]history.Event{}
 	for line := range strings.Lines(text) {
 		line, _, _ = strings.Cut(line, "//")
 		f := strings.Fields(line)
@@ -27,19 +26,19 @@ func parse(text string) ([]history.Event, error) {
 			continue
 		}
 		if len(f) < 3 {
-			return nil, fmt.Errorf("%q: want time, who, verb", line)
+			return nil, fmt.Errorf("%q: want time, actor and verb", line)
 		}
 		at, err := time.ParseDuration(f[0])
 		if err != nil {
 			return nil, err
 		}
 		e := history.Event{At: history.Time(at), Client: -1, Node: -1}
-		who, _ := strconv.Atoi(f[1][1:])
+		actor, _ := strconv.Atoi(f[1][1:])
 		switch f[1][0] {
 		case 'c':
-			e.Client, e.Session = who, "s"+f[1][1:]
+			e.Client, e.Session = actor, "s"+f[1][1:]
 		case 'n':
-			e.Node = who
+			e.Node = actor
 		}
 		args := map[string]string{}
 		for _, a := range f[3:] {
@@ -67,15 +66,15 @@ func parse(text string) ([]history.Event, error) {
 		if s := args["session"]; s != "" {
 			e.Session = s
 		}
-		was := asked[e.Call]
-		answer := func(op history.Op, o history.Outcome) {
+		was := invoked[e.Call]
+		respond := func(op history.Op, o history.Outcome) {
 			e.Kind, e.Op, e.Outcome, e.Name = history.Return, op, o, was.Name
 			e.Mode, e.Permits, e.Limit = was.Mode, was.Permits, was.Limit
 		}
 		switch f[2] {
 		case "opens":
 			e.Kind = history.SessionOpened
-		case "asks":
+		case "acquires":
 			e.Kind, e.Op, e.Mode = history.Invoke, history.Acquire, history.Exclusive
 			if args["mode"] == "shared" {
 				e.Mode = history.Shared
@@ -88,13 +87,13 @@ func parse(text string) ([]history.Event, error) {
 		case "waits":
 			e.Kind = history.Waiting
 		case "granted":
-			answer(history.Acquire, history.OK)
+			respond(history.Acquire, history.OK)
 		case "busy":
-			answer(history.Acquire, history.Busy)
-		case "gaveup":
-			answer(history.Acquire, history.Cancelled)
-		case "unsure":
-			answer(history.Acquire, history.OutcomeUnknown)
+			respond(history.Acquire, history.Busy)
+		case "abandons":
+			respond(history.Acquire, history.Cancelled)
+		case "ambiguous":
+			respond(history.Acquire, history.OutcomeUnknown)
 		case "believes":
 			e.Kind, e.Name, e.Mode, e.Permits, e.Limit = history.BeliefBegins, was.Name, was.Mode, was.Permits, was.Limit
 		case "stops":
@@ -102,17 +101,17 @@ func parse(text string) ([]history.Event, error) {
 		case "releases":
 			e.Kind, e.Op = history.Invoke, history.Release
 		case "released":
-			answer(history.Release, history.OK)
+			respond(history.Release, history.OK)
 			e.Token = was.Token
 		case "cancels":
 			e.Kind, e.Op, e.Of = history.Invoke, history.Cancel, number("of")
 		case "cancelled":
-			answer(history.Cancel, history.OK)
-		case "looks":
+			respond(history.Cancel, history.OK)
+		case "describes":
 			e.Kind, e.Op = history.Invoke, history.Describe
-		case "sees", "took":
-			answer(history.Describe, history.OK)
-			if f[2] == "took" {
+		case "described", "force-released":
+			respond(history.Describe, history.OK)
+			if f[2] == "force-released" {
 				e.Op = history.ForceRelease
 			}
 			for h := range strings.SplitSeq(args["holds"], ",") {
@@ -136,7 +135,7 @@ func parse(text string) ([]history.Event, error) {
 			e.Kind = history.Resumed
 		case "dies":
 			e.Kind = history.ClientDied
-		case "over":
+		case "session-ended":
 			e.Kind = history.SessionOver
 		case "applied":
 			e.Kind, e.Shard, e.Index, e.Hash = history.Applied, uint32(number("shard")), number("index"), number("hash")
@@ -146,27 +145,27 @@ func parse(text string) ([]history.Event, error) {
 			e.Kind = history.Healed
 		case "served":
 			e.Kind, e.Shard = history.Served, uint32(number("shard"))
-		case "left":
-			e.Kind, e.Count, e.Note = history.Baseline, int64(number("count")), args["what"]
+		case "baseline":
+			e.Kind, e.Count, e.Note = history.Baseline, int64(number("count")), args["resource"]
 		case "forced":
 			e.Kind = history.Forced
-		case "forces":
+		case "force-releases":
 			e.Kind, e.Op = history.Invoke, history.ForceRelease
 		case "revokes":
 			e.Kind, e.Op = history.Invoke, history.Revoke
 		case "revoked":
-			answer(history.Revoke, history.OK)
+			respond(history.Revoke, history.OK)
 		case "ends":
 			continue
 		default:
 			return nil, fmt.Errorf("%q: no such verb", f[2])
 		}
-		if e.Kind == history.Invoke && asked[e.Call].Kind == 0 {
-			asked[e.Call] = e
+		if e.Kind == history.Invoke && invoked[e.Call].Kind == 0 {
+			invoked[e.Call] = e
 		}
 		events = append(events, e)
 	}
-	// Describes show the modes of the acquires whose tokens they show.
+	// A described holder defaults to the mode of the acquire that was granted its token.
 	for i := range events {
 		for j := range events[i].Holders {
 			h := &events[i].Holders[j]

@@ -7,17 +7,15 @@ import (
 	"github.com/mortise-lock/mortise/ops/test/history"
 )
 
-// forever leaves room for bounds that are added to it.
+// forever is later than any event, yet small enough that adding a timeout cannot overflow.
 const forever = history.Time(1) << 61
 
-// stretch of time, both ends included.
-type stretch struct{ from, to history.Time }
+// interval is a closed interval of time.
+type interval struct{ from, to history.Time }
 
-// stuck looks for waiters that a free lock is kept from: nothing is broken,
-// nobody relies on a hold of the lock, and no client that ever asked for it dies,
-// leaves, stands still or takes an acquire back, for as long as a hold without an
-// owner may last at most; and still it is not granted.
-func (x *index) stuck(l *lock) {
+// checkStuckWaiters reports a waiter that is not granted a lock that has been idle for longer than an
+// orphaned hold can last: the longest TTL plus FreeWithin.
+func (x *index) checkStuckWaiters(l *lock) {
 	if x.opts.FreeWithin <= 0 || len(x.ev) == 0 {
 		return
 	}
@@ -33,10 +31,10 @@ func (x *index) stuck(l *lock) {
 	if len(waits) == 0 {
 		return
 	}
-	free := x.idle(l, bound)
+	free := x.idleIntervals(l, bound)
 	for _, a := range waits {
-		from, to := x.ev[a.waiting].At, x.patience(a)
-		// Idle stretches are longer than the bound, so there are few.
+		from, to := x.ev[a.waiting].At, x.waitEnd(a)
+		// This loop is short, because every idle interval is longer than bound.
 		for _, f := range free {
 			since := max(f.from, from)
 			if min(f.to, to) <= since+bound {
@@ -47,21 +45,21 @@ func (x *index) stuck(l *lock) {
 				at = a.ret
 			}
 			x.report("serve", "stuck", at, []int{a.invoke, a.waiting, a.ret},
-				"lock %q: %s was told at %s that it waits, and did so until %v at least; but since %v nothing is broken and nobody relies on a hold of the lock; it had to be granted by %v",
-				l.name, a.who(), x.at(a.waiting), when(min(f.to, to)), when(since), when(since+bound))
+				"lock %q: stuck waiter: %s was queued from %s until at least %v, with no holder and no fault since %v; want a grant by %v",
+				l.name, a.actor(), x.at(a.waiting), when(min(f.to, to)), when(since), when(since+bound))
 			return
 		}
 	}
 }
 
-// patience is up to when an acquire is known to wait.
-func (x *index) patience(a *acquire) history.Time {
+// waitEnd returns the time until which an acquire is known to have waited.
+func (x *index) waitEnd(a *acquire) history.Time {
 	end := len(x.ev) - 1
 	if a.ret != none {
 		end = a.ret
 	}
 	if s := x.sessions[a.session]; s != nil {
-		for _, e := range []int{s.closing, s.over} {
+		for _, e := range []int{s.closing, s.ended} {
 			if e != none {
 				end = min(end, e)
 			}
@@ -71,23 +69,27 @@ func (x *index) patience(a *acquire) history.Time {
 	return x.ev[end].At
 }
 
-// idle lists the stretches longer than a bound in which a lock is free for all
-// that can be known.
-func (x *index) idle(l *lock, bound history.Time) []stretch {
+// idleIntervals returns the intervals longer than bound in which nothing explains a delayed grant: no fault,
+// hold in use, ambiguous acquire or forced release, and no pause, cancel or session end of a client of the
+// lock.
+func (x *index) idleIntervals(l *lock, bound history.Time) []interval {
 	last := x.ev[len(x.ev)-1].At
-	var busy []stretch
+	var busy []interval
+	add := func(from, to int) { // event indexes; an end outside the history means forever
+		s := interval{x.ev[from].At, forever}
+		if to != none && to < len(x.ev) {
+			s.to = x.ev[to].At
+		}
+		busy = append(busy, s)
+	}
 	point := func(e int) {
 		if e != none {
-			busy = append(busy, stretch{x.ev[e].At, x.ev[e].At})
+			add(e, e)
 		}
 	}
 	force := func(fs []force) {
 		for _, f := range fs {
-			s := stretch{x.ev[f.from].At, forever}
-			if f.to < len(x.ev) {
-				s.to = x.ev[f.to].At
-			}
-			busy = append(busy, s)
+			add(f.from, f.to)
 		}
 	}
 	seen := map[string]bool{}
@@ -96,17 +98,13 @@ func (x *index) idle(l *lock, bound history.Time) []stretch {
 		if !clients[a.client] {
 			clients[a.client] = true
 			for _, p := range x.pauses[a.client] {
-				s := stretch{x.ev[p.from].At, forever}
-				if p.to != none {
-					s.to = x.ev[p.to].At
-				}
-				busy = append(busy, s)
+				add(p.from, p.to)
 			}
 		}
 		if s := x.sessions[a.session]; s != nil && !seen[a.session] {
 			seen[a.session] = true
 			point(s.closing)
-			point(s.over)
+			point(s.ended)
 			force(s.forced)
 		}
 		if a.ret == none {
@@ -114,50 +112,50 @@ func (x *index) idle(l *lock, bound history.Time) []stretch {
 		}
 		switch a.outcome {
 		case history.OK:
-			busy = append(busy, stretch{x.ev[a.ret].At, x.reliedOn(a)})
+			busy = append(busy, interval{x.ev[a.ret].At, x.inUseUntil(a)})
 		case history.OutcomeUnknown:
 			end := forever
 			if a.cancelled != none {
 				end = x.ev[a.cancelled].At
-			} else if s := x.sessions[a.session]; s != nil && s.over != none {
-				end = x.ev[s.over].At
+			} else if s := x.sessions[a.session]; s != nil && s.ended != none {
+				end = x.ev[s.ended].At
 			}
-			busy = append(busy, stretch{x.ev[a.invoke].At, end})
+			busy = append(busy, interval{x.ev[a.invoke].At, end})
 		case history.Cancelled, history.Lost:
 			point(a.ret)
 			point(a.cancelled)
 		}
 	}
 	force(l.forced)
-	for i, q := range x.quiet {
+	for i, q := range x.phases {
 		if q.since < 0 {
-			s := stretch{x.ev[q.from].At, forever}
-			if i+1 < len(x.quiet) {
-				s.to = x.ev[x.quiet[i+1].from].At
+			s := interval{x.ev[q.from].At, forever}
+			if i+1 < len(x.phases) {
+				s.to = x.ev[x.phases[i+1].from].At
 			}
 			busy = append(busy, s)
 		}
 	}
-	slices.SortFunc(busy, func(a, b stretch) int {
+	slices.SortFunc(busy, func(a, b interval) int {
 		return cmp.Or(cmp.Compare(a.from, b.from), cmp.Compare(a.to, b.to))
 	})
-	var free []stretch
+	var free []interval
 	at := x.ev[0].At
 	for _, b := range busy {
 		if b.from > at+bound {
-			free = append(free, stretch{at, b.from})
+			free = append(free, interval{at, b.from})
 		}
 		at = max(at, b.to)
 	}
 	if last > at+bound {
-		free = append(free, stretch{at, last})
+		free = append(free, interval{at, last})
 	}
 	return free
 }
 
-// reliedOn is up to when somebody may rely on a hold. Without a library that
-// gives back what ran out, that is until it is released.
-func (x *index) reliedOn(a *acquire) history.Time {
+// inUseUntil returns the time until which a hold may legitimately exist. The SDK releases a hold when the
+// belief ends. A unary client's hold (seq 0) lasts until it is released or cancelled or its session ends.
+func (x *index) inUseUntil(a *acquire) history.Time {
 	end := x.ev[a.ret].At
 	if b := a.belief; b != nil {
 		if b.end == none {
@@ -173,8 +171,8 @@ func (x *index) reliedOn(a *acquire) history.Time {
 		return max(end, x.ev[a.released].At)
 	case a.cancelled != none:
 		return max(end, x.ev[a.cancelled].At)
-	case s != nil && s.over != none:
-		return max(end, x.ev[s.over].At)
+	case s != nil && s.ended != none:
+		return max(end, x.ev[s.ended].At)
 	}
 	return forever
 }

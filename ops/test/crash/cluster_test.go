@@ -23,25 +23,26 @@ import (
 const (
 	nodes   = 3
 	shards  = 8
-	dataDir = "/data" // of each node, in its own file system
-	// memTable is small, so that WAL files come and go.
+	dataDir = "/data" // on each node's own file system
+	// memTable is small, so that WAL files rotate often.
 	memTable = 256 << 10
 )
 
 var clusterKey = []byte("0123456789abcdef0123456789abcdef")
 
-// snapshots are written all the time, so that crashes hit them, too.
+// snapshots makes nodes write snapshots often enough for crashes to interrupt them.
 var snapshots = worker.SnapshotPolicy{Entries: 150, Bytes: 32 << 10, KeepEntries: 16, KeepBytes: 8 << 10}
 
-// cluster is three nodes on crashable file systems and a gateway.
+// cluster is three nodes and a gateway. They run in the test process, because their crashable file systems
+// are in memory.
 type cluster struct {
 	disks    []*vfs.MemFS
-	power    [nodes]sync.RWMutex // of each node's disk
+	power    [nodes]sync.RWMutex // see disk
 	endpoint string
 }
 
-// start runs a cluster until the test ends. The disks may lie.
-func start(t *testing.T, l *lies) *cluster {
+// start runs a cluster until the test ends. The sync fault may be nil.
+func start(t *testing.T, l *syncFault) *cluster {
 	t.Helper()
 	c := &cluster{}
 	addrs, err := loopback.Addrs(2*nodes + 1)
@@ -49,10 +50,10 @@ func start(t *testing.T, l *lies) *cluster {
 		t.Fatal(err)
 	}
 	c.endpoint = addrs[2*nodes]
-	events := &journal{}
+	events := &logTail{}
 	t.Cleanup(func() { // after the nodes have stopped
 		if t.Failed() {
-			t.Logf("last events of the nodes:\n%s", events)
+			t.Logf("log tail of the nodes:\n%s", events)
 		}
 	})
 	for i := range nodes {
@@ -81,10 +82,10 @@ func start(t *testing.T, l *lies) *cluster {
 			_, err := placed.Init(ctx, &placementv1.InitRequest{Nodes: new(uint32(nodes)), Shards: new(uint32(shards))})
 			return err
 		},
-		// The verdict knows where names were in the beginning. The simulator's crashes
-		// are those in which they move.
+		// The verifier assumes that lock names never change shards. The simulator covers crashes during
+		// migrations.
 		func() error {
-			_, err := placed.UpdateBalance(ctx, &placementv1.UpdateBalanceRequest{PausedBy: new("test"), PauseReason: new("names stay where they are")})
+			_, err := placed.UpdateBalance(ctx, &placementv1.UpdateBalanceRequest{PausedBy: new("test"), PauseReason: new("the test needs a fixed placement")})
 			return err
 		},
 	} {
@@ -110,38 +111,37 @@ func start(t *testing.T, l *lies) *cluster {
 	return c
 }
 
-// crashed is what the loss of power left, and what was known then.
-type crashed struct {
-	// disks are those after the crash; whole are those that lose nothing, if
-	// asked for.
-	disks, whole []*vfs.MemFS
-	// before is what clients had been told when the last disk had stopped;
-	// after, what they had asked for until all were cloned.
+// crashImage is the disk contents after a simulated power loss, and the clients' view at that time.
+type crashImage struct {
+	// disks have lost unsynced data. lossless, if requested, are clones from the same time with all data.
+	disks, lossless []*vfs.MemFS
+	// before is the clients' view once all syncs were blocked: everything acknowledged in it must be durable.
+	// after is their view once the disks were cloned: nothing requested later can be on them.
 	before, after map[*attempt]attempt
 }
 
-// crash takes the power from one disk after the other, in any order. A node
-// whose disk stands still acknowledges nothing that needs it, while the others
-// go on: whatever clients are told until the last one stops must survive.
-func (c *cluster) crash(rng *rand.Rand, r *record, percent int, whole bool) *crashed {
-	out := &crashed{}
-	apart := time.Duration(0) // at most, for each of them
+// crash blocks syncs on one disk after another, in random order, and clones the disks, keeping the given
+// percentage of unsynced data. The remaining nodes can still commit between the first and second disk. The
+// cluster resumes afterwards.
+func (c *cluster) crash(rng *rand.Rand, r *record, percent int, lossless bool) *crashImage {
+	out := &crashImage{}
+	maxStagger := time.Duration(0) // maximum delay between two disks
 	if rng.IntN(2) == 0 {
-		apart = 5 * time.Millisecond
+		maxStagger = 5 * time.Millisecond
 	}
 	for k, i := range rng.Perm(nodes) {
-		if k > 0 && apart > 0 {
-			wait(time.Duration(rng.Int64N(int64(apart))))
+		if k > 0 && maxStagger > 0 {
+			wait(time.Duration(rng.Int64N(int64(maxStagger))))
 		}
 		c.power[i].Lock()
 	}
-	// The nodes still write, and answers to what was synced still arrive.
+	// Let unsynced writes accumulate, and let responses for synced entries reach the clients.
 	wait(time.Duration(rng.Int64N(int64(5 * time.Millisecond))))
 	out.before = r.copy()
 	for _, d := range c.disks {
 		out.disks = append(out.disks, d.CrashClone(vfs.CrashCloneCfg{UnsyncedDataPercent: percent, RNG: rng}))
-		if whole {
-			out.whole = append(out.whole, d.CrashClone(vfs.CrashCloneCfg{UnsyncedDataPercent: 100, RNG: rng}))
+		if lossless {
+			out.lossless = append(out.lossless, d.CrashClone(vfs.CrashCloneCfg{UnsyncedDataPercent: 100, RNG: rng}))
 		}
 	}
 	for i := range c.power {

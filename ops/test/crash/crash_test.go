@@ -14,14 +14,12 @@ import (
 )
 
 var (
-	clones = flag.Int("clones", 25, "how many crashes TestPowerLoss looks at")
-	seed   = flag.Uint64("seed", 1, "of the choice of what survives; 0: a new one")
+	clones = flag.Int("clones", 25, "number of crashes in TestPowerLoss")
+	seed   = flag.Uint64("seed", 1, "seed that selects the surviving data; 0: random")
 )
 
-// TestPowerLoss: whatever the crash of all nodes at once leaves, every hold,
-// every place in a queue and every token that a client was told of is there,
-// and nothing is granted twice, neither in any state that an election could
-// lead to nor by the cluster that starts again.
+// TestPowerLoss cuts the power of all nodes at once. Every acknowledged hold, queue position and token must
+// survive and no lock may be granted twice, whichever node is elected leader afterwards.
 func TestPowerLoss(t *testing.T) {
 	t.Parallel()
 	c := start(t, nil)
@@ -30,19 +28,19 @@ func TestPowerLoss(t *testing.T) {
 	for _, f := range s.found {
 		t.Error(f)
 	}
-	t.Logf("%d crashes under load in %v: %d grants acknowledged; compared %d holds, %d places in queues, %d ended holds; "+
+	t.Logf("%d crashes under load in %v: %d grants acknowledged; verified %d holds, %d waits, %d ended holds; "+
 		"after %d restarts %d leaders rejected %d names that were held and granted %d that were free",
 		s.crashes, time.Since(began).Round(time.Second), s.grants, s.holds, s.waits, s.ended, s.restarts, s.leaders, s.rejected, s.fresh)
 	t.Logf("measured at %d crashes: %v", s.measured, s.lost)
 	if s.holds == 0 || s.waits == 0 || s.ended == 0 || s.rejected == 0 || s.fresh == 0 {
-		t.Error("some kind of acknowledgement was never looked for")
+		t.Error("a check was never exercised; see the counts above")
 	}
 	if s.lost.bytes == 0 || s.lost.entries == 0 {
-		t.Error("the crashes lost nothing, so they prove nothing")
+		t.Error("no unsynced data was lost, so the test is vacuous")
 	}
 }
 
-// TestLostSyncsAreFound: the same test finds disks that lie about their syncs.
+// TestLostSyncsAreFound validates the verifier: it must detect disks that skip or defer syncs.
 func TestLostSyncsAreFound(t *testing.T) {
 	t.Parallel()
 	for _, x := range []struct {
@@ -51,22 +49,22 @@ func TestLostSyncsAreFound(t *testing.T) {
 		about func(path string) bool
 	}{
 		{"WAL", false, func(p string) bool { return strings.HasSuffix(p, ".log") }},
-		// As if nodes answered before they synced.
+		// Equivalent to nodes that acknowledge entries before syncing them.
 		{"WAL, late", true, func(p string) bool { return strings.HasSuffix(p, ".log") }},
 		{"snapshots", false, func(p string) bool { return strings.Contains(p, "/snapshots/") }},
-		{"entries of the snapshots' folder", false, func(p string) bool { return strings.HasSuffix(p, "/snapshots") }},
-		{"entries of the log's folder", false, func(p string) bool { return strings.HasSuffix(p, "/log") }},
+		{"snapshot directory", false, func(p string) bool { return strings.HasSuffix(p, "/snapshots") }},
+		{"log directory", false, func(p string) bool { return strings.HasSuffix(p, "/log") }},
 	} {
 		t.Run(x.name, func(t *testing.T) {
 			t.Parallel()
-			l := &lies{about: x.about, late: x.late}
+			l := &syncFault{matches: x.about, late: x.late}
 			c := start(t, l)
 			if s := crash(t, c, 3); len(s.found) > 0 {
-				t.Fatalf("before the disks began to lie: %s", s.found[0])
+				t.Fatalf("violation before the sync fault was enabled: %s", s.found[0])
 			}
-			l.begun.Store(true)
+			l.enabled.Store(true)
 			if s := crash(t, c, 300); len(s.found) == 0 {
-				t.Errorf("%d crashes of nodes that lied about their syncs lost nothing that anybody noticed", s.crashes)
+				t.Errorf("the sync fault was not detected in %d crashes", s.crashes)
 			} else {
 				t.Logf("found: %s", s.found[0])
 			}
@@ -74,7 +72,7 @@ func TestLostSyncsAreFound(t *testing.T) {
 	}
 }
 
-// summary of the crashes looked at.
+// summary accumulates the results of a series of crashes.
 type summary struct {
 	crashes, grants, holds, waits, ended int
 	restarts, leaders, rejected, fresh   int
@@ -108,13 +106,13 @@ func crash(t *testing.T, c *cluster, times int) *summary {
 		}
 		measure := s.crashes%5 == 0
 		x := c.crash(rng, r, percent, measure)
-		v := &verdict{summary: s, before: x.before, after: x.after}
+		v := &verifier{summary: s, before: x.before, after: x.after}
 		if measure { // before recovery writes to the disks
 			s.measured++
-			s.lost.add(x.whole, x.disks)
+			s.lost.add(x.lossless, x.disks)
 		}
-		if err := v.compare(x.disks); err != nil {
-			s.found = append(s.found, fmt.Sprintf("crash %d, %d%% of what was not synced survived: %v", s.crashes, percent, err))
+		if err := v.verify(x.disks); err != nil {
+			s.found = append(s.found, fmt.Sprintf("crash %d, with %d%% of unsynced data surviving: %v", s.crashes, percent, err))
 		}
 	}
 	r.mu.Lock()

@@ -9,21 +9,20 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
-// disk is a node's crashable disk. While its power is held for writing, no sync
-// completes on it: the node acknowledges nothing that a clone taken meanwhile
-// lacks.
+// disk is a node's crashable file system. No sync completes while power is write-locked, so the node cannot
+// acknowledge data that a clone taken in that time lacks.
 type disk struct {
 	vfs.FS
 	power *sync.RWMutex
-	lies  *lies
+	fault *syncFault
 }
 
-// lies make the syncs of some files or folders do nothing, once told to, or
-// return before they have done it.
-type lies struct {
-	about func(path string) bool
-	late  bool
-	begun atomic.Bool
+// syncFault, once enabled, breaks the syncs of matching paths. They are skipped or, if late is set, completed
+// asynchronously.
+type syncFault struct {
+	matches func(path string) bool
+	late    bool
+	enabled atomic.Bool
 }
 
 func (d disk) file(path string, f vfs.File, err error) (vfs.File, error) {
@@ -57,40 +56,39 @@ func (d disk) OpenDir(name string) (vfs.File, error) {
 	return d.file(name, f, err)
 }
 
-// file's SyncTo is that of the memory file system, which does nothing: it need
-// not make anything durable.
+// file adds latency and faults to Sync and SyncData. SyncTo needs neither, because it does not guarantee
+// durability.
 type file struct {
 	vfs.File
 	path string
 	disk disk
-	late *sync.WaitGroup // syncs that have returned, but are still to be done
+	late *sync.WaitGroup // asynchronous syncs in flight
 }
 
-// syncTime is how long a sync takes, so that there is something to lose: the
-// slower, the more gathers for the next one.
-func syncTime() time.Duration {
+// syncLatency returns a random latency, during which unsynced data accumulates for a crash to lose.
+func syncLatency() time.Duration {
 	if rand.N(20) == 0 {
 		return rand.N(30 * time.Millisecond)
 	}
 	return rand.N(3 * time.Millisecond)
 }
 
-// sync carries a sync out in its time, or lies about it.
+// sync calls do, subject to the disk's syncFault.
 func (f file) sync(do func() error) error {
-	l := f.disk.lies
-	lied := l != nil && l.begun.Load() && l.about(f.path)
+	l := f.disk.fault
+	faulty := l != nil && l.enabled.Load() && l.matches(f.path)
 	switch {
-	case lied && l.late:
-		f.late.Go(func() { _ = f.inTime(do) })
+	case faulty && l.late:
+		f.late.Go(func() { _ = f.withLatency(do) })
 		return nil
-	case lied:
-		return f.inTime(func() error { return nil })
+	case faulty:
+		return f.withLatency(func() error { return nil })
 	}
-	return f.inTime(do)
+	return f.withLatency(do)
 }
 
-func (f file) inTime(do func() error) error {
-	wait(syncTime())
+func (f file) withLatency(do func() error) error {
+	wait(syncLatency())
 	f.disk.power.RLock()
 	defer f.disk.power.RUnlock()
 	return do()

@@ -1,26 +1,18 @@
-// Package crash is a test of promise P9 for the case that real processes can't
-// show: power loss. A killed process leaves the page cache behind; here every
-// byte and every folder entry that was not synced may be gone.
+// Package crash tests that no acknowledged operation is lost (promise P9) on power loss. Killing a process
+// cannot test this, because the page cache survives.
 //
-// Three nodes, a gateway and clients of the SDK run in this process, on real
-// time and real gRPC; the nodes' files lie on Pebble's crashable memory file
-// system. While the clients hold, queue for and release locks, all three file
-// systems are cloned again and again as a crash would leave them. What a clone
-// holds is opened by the code that recovers a node, and the cluster that could
-// come out of it is compared with what the clients had been told.
+// Three nodes, a gateway and SDK clients run in the test process, with real time and gRPC, on Pebble's
+// crashable in-memory file system. Under load, the test repeatedly clones all three file systems, dropping a
+// random part of the unsynced data and directory entries. It opens the clones with the production recovery
+// code and compares them with the responses that the clients received.
 //
-// Whoever leads after the crash has the most up-to-date log of some majority, and
-// commits all of it. So for each majority that log is applied and compared, which
-// covers every election there could be. Then one is played: the workers of all
-// nodes start from what is left, on virtual time, until every shard has a leader
-// that serves, and a newcomer asks it for everything that is held and for names
-// that are free.
+// The verification has two steps. First, for each quorum, it replays the most up-to-date log, which that
+// quorum's leader would commit in full. Second, it restarts the nodes' workers on virtual time, and a new
+// session tries to acquire every held lock and one free lock per shard.
 //
-// The disks stop one after the other, and a sync takes its time, so that there is
-// something to lose; the test fails if nothing was. That it finds what it looks
-// for is shown by disks that lie about their syncs (TestLostSyncsAreFound) and, in
-// builds with the tag mutants, by nodes that answer too early.
+// The test fails if the crashes lose no data. The verifier itself is tested with disks that skip syncs
+// (TestLostSyncsAreFound) and with a mutant that acknowledges entries before syncing them.
 //
 //	go test ./ops/test/crash -args -clones 1000
-//	go test -tags mutants ./ops/test/crash -run EarlyAnswer
+//	go test -tags mutants ./ops/test/crash -run EarlyAck
 package crash

@@ -16,25 +16,23 @@ type state uint8
 
 // States of an attempt, in order.
 const (
-	asked   state = iota + 1
-	queued        // the client was told that it waits
-	granted       // the client was told its token
-	leaving       // a release, a cancel or the session's end was asked for
-	left          // and acknowledged
+	requested state = iota + 1
+	queued          // the wait was acknowledged
+	granted         // the client received its token
+	ending          // a release, cancel or session close was requested
+	ended           // the release or session close was acknowledged
 )
 
-// attempt is one acquire and what its client was told of it. Its fields are
-// under the record's mu.
+// attempt is a client's view of one acquire. Its fields are protected by record.mu.
 type attempt struct {
 	client, name string
 	state        state
 	token        mortise.Token
-	// Moments of the record's own count: when it was asked for, and when it was
-	// known to wait.
-	askedAt, queuedAt int
+	// Logical times (record.clock) of the request and of the wait's acknowledgement.
+	requestedAt, queuedAt int
 }
 
-// record is what all clients were told.
+// record tracks the attempts of all clients.
 type record struct {
 	mu       sync.Mutex
 	attempts []*attempt
@@ -42,25 +40,25 @@ type record struct {
 	grants   int
 }
 
-func (r *record) ask(client, name string) *attempt {
+func (r *record) begin(client, name string) *attempt {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.clock++
-	a := &attempt{client: client, name: name, state: asked, askedAt: r.clock}
+	a := &attempt{client: client, name: name, state: requested, requestedAt: r.clock}
 	r.attempts = append(r.attempts, a)
 	return a
 }
 
-func (r *record) waits(a *attempt) {
+func (r *record) markQueued(a *attempt) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if a.state == asked {
+	if a.state == requested {
 		r.clock++
 		a.state, a.queuedAt = queued, r.clock
 	}
 }
 
-func (r *record) holds(a *attempt, token mortise.Token) {
+func (r *record) markGranted(a *attempt, token mortise.Token) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.clock++
@@ -68,23 +66,16 @@ func (r *record) holds(a *attempt, token mortise.Token) {
 	r.grants++
 }
 
-func (r *record) leaves(as ...*attempt) {
+// advance moves attempts forward to the given state.
+func (r *record) advance(to state, attempts ...*attempt) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	for _, a := range as {
-		a.state = max(a.state, leaving)
+	for _, a := range attempts {
+		a.state = max(a.state, to)
 	}
 }
 
-func (r *record) gone(as ...*attempt) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	for _, a := range as {
-		a.state = left
-	}
-}
-
-// copy returns what the clients have been told up to now.
+// copy returns the current state of all attempts.
 func (r *record) copy() map[*attempt]attempt {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -95,13 +86,11 @@ func (r *record) copy() map[*attempt]attempt {
 	return out
 }
 
-// patience is how long anything may take. What is judged here is what clients
-// were told, not when: on a machine that is busy with other work the nodes, all
-// in this process, stand still for seconds at a time, leaders change because of
-// it, and the end of a session has been seen to take 15 s.
-const patience = time.Minute
+// timeout is generous because the test checks durability, not latency. On a busy machine, process pauses
+// cause elections, and closing a session has taken 15 s.
+const timeout = time.Minute
 
-// progress waits for more grants; warm: also until there are many.
+// progress waits for the given number of additional grants and, if warm is set, for at least 500 in total.
 func (r *record) progress(ctx context.Context, warm bool, more int) error {
 	r.mu.Lock()
 	want := r.grants + more
@@ -109,7 +98,7 @@ func (r *record) progress(ctx context.Context, warm bool, more int) error {
 	if warm {
 		want = max(want, 500)
 	}
-	for end := time.Now().Add(patience); ; {
+	for end := time.Now().Add(timeout); ; {
 		r.mu.Lock()
 		done := r.grants >= want
 		r.mu.Unlock()
@@ -117,27 +106,27 @@ func (r *record) progress(ctx context.Context, warm bool, more int) error {
 			return ctx.Err()
 		}
 		if time.Now().After(end) {
-			return fmt.Errorf("the load stands still: fewer than %d grants within %v", want, patience)
+			return fmt.Errorf("load stalled: fewer than %d grants within %v", want, timeout)
 		}
 		wait(time.Millisecond)
 	}
 }
 
-// prune forgets what ended before a copy was made.
+// prune drops the attempts that had already ended in the given copy.
 func (r *record) prune(before map[*attempt]attempt) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.attempts = slices.DeleteFunc(r.attempts, func(a *attempt) bool { return before[a].state == left })
+	r.attempts = slices.DeleteFunc(r.attempts, func(a *attempt) bool { return before[a].state == ended })
 }
 
-// load runs clients until ctx ends. Each takes locks of its own and keeps them
-// for a while, queues for shared ones, and now and then ends its session.
+// load runs clients until ctx ends. Each holds private locks, queues for contended ones, and periodically
+// replaces its session.
 func load(ctx context.Context, t *testing.T, c *cluster, r *record, clients int) *sync.WaitGroup {
 	var wg sync.WaitGroup
 	for i := range clients {
 		wg.Go(func() {
 			for life := 0; ctx.Err() == nil; life++ {
-				if err := live(ctx, c, r, fmt.Sprintf("c%d.%d", i, life)); err != nil && ctx.Err() == nil {
+				if err := runSession(ctx, c, r, fmt.Sprintf("c%d.%d", i, life)); err != nil && ctx.Err() == nil {
 					t.Errorf("client %d: %v", i, err)
 					return
 				}
@@ -147,8 +136,8 @@ func load(ctx context.Context, t *testing.T, c *cluster, r *record, clients int)
 	return &wg
 }
 
-// live is one session.
-func live(ctx context.Context, c *cluster, r *record, owner string) error {
+// runSession runs one session for 0.5 to 3.5 s and closes it.
+func runSession(ctx context.Context, c *cluster, r *record, owner string) error {
 	client, err := mortise.Open(ctx, mortise.Config{Endpoints: []string{c.endpoint}, Owner: owner, SessionTTL: 2 * time.Minute})
 	if err != nil {
 		return err
@@ -156,7 +145,6 @@ func live(ctx context.Context, c *cluster, r *record, owner string) error {
 	var mu sync.Mutex
 	var all []*attempt
 	closing := false
-	// What ends with the session may end from the moment its end was asked for.
 	life, end := context.WithCancel(ctx)
 	defer end()
 	errs := make(chan error, 8)
@@ -175,28 +163,28 @@ func live(ctx context.Context, c *cluster, r *record, owner string) error {
 					mu.Unlock()
 					return
 				}
-				a := r.ask(owner, name)
+				a := r.begin(owner, name)
 				all = append(all, a)
 				mu.Unlock()
-				g, err := client.Lock(life, name, mortise.WithOnQueued(func(mortise.Queued) { r.waits(a) }))
+				g, err := client.Lock(life, name, mortise.WithOnQueued(func(mortise.Queued) { r.markQueued(a) }))
 				if err != nil {
-					r.leaves(a) // it was cancelled; nobody told us how that went
+					r.advance(ending, a) // the outcome of the cancellation is unknown
 					if life.Err() == nil {
 						errs <- fmt.Errorf("lock %s: %w", name, err)
 						return
 					}
 					continue
 				}
-				r.holds(a, g.Token())
+				r.markGranted(a, g.Token())
 				held, of = append(held, g), append(of, a)
 				keep := 0
 				if w >= 3 {
 					keep = rand.IntN(15)
 				}
 				for len(held) > keep {
-					r.leaves(of[0])
+					r.advance(ending, of[0])
 					if err := held[0].Release(life); err == nil {
-						r.gone(of[0])
+						r.advance(ended, of[0])
 					} else if life.Err() == nil {
 						errs <- fmt.Errorf("release %s: %w", held[0].Name(), err)
 						return
@@ -211,21 +199,21 @@ func live(ctx context.Context, c *cluster, r *record, owner string) error {
 	case <-time.After(time.Duration(500+rand.IntN(3000)) * time.Millisecond):
 	case err = <-errs:
 	}
-	// Cancels of waits and the end of holds begin now.
+	// Mark all attempts first: from here on, any of them may end at the server.
 	mu.Lock()
 	closing = true
-	r.leaves(all...)
+	r.advance(ending, all...)
 	mu.Unlock()
 	end()
 	wg.Wait()
-	bye, cancel := context.WithTimeout(context.Background(), patience)
+	closeCtx, cancel := context.WithTimeout(context.Background(), timeout)
 	defer cancel()
 	mu.Lock()
 	defer mu.Unlock()
-	if e := client.Close(bye); e != nil && err == nil && ctx.Err() == nil {
+	if e := client.Close(closeCtx); e != nil && err == nil && ctx.Err() == nil {
 		err = fmt.Errorf("close: %w", e)
 	} else if e == nil {
-		r.gone(all...)
+		r.advance(ended, all...)
 	}
 	return err
 }

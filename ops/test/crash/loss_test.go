@@ -7,22 +7,22 @@ import (
 	"github.com/mortise-lock/mortise/shard"
 )
 
-// loss is what crashes took away, summed over the disks of all nodes.
+// loss measures the data that crashes destroyed, summed over all disks.
 type loss struct {
-	crashes int // that took anything
-	files   int // with at least one byte lost, or lost as a whole
-	bytes   int // written before the crash and not there, or not the same, after it
-	entries int // at the ends of the shards' logs
+	crashes int // that lost any data
+	files   int // that lost at least one byte
+	bytes   int // missing or changed after the crash
+	entries int // lost from the tails of Raft logs
 }
 
 func (l loss) String() string {
-	return fmt.Sprintf("%d of them lost something: %d bytes in %d files, and of the ends of logs %d entries", l.crashes, l.bytes, l.files, l.entries)
+	return fmt.Sprintf("%d lost data: %d bytes in %d files, %d log entries", l.crashes, l.bytes, l.files, l.entries)
 }
 
-// add compares disks that lost nothing with those after the crash.
-func (l *loss) add(whole, disks []*vfs.MemFS) {
+// add accounts for the difference between lossless clones and crashed disks.
+func (l *loss) add(lossless, disks []*vfs.MemFS) {
 	before := *l
-	for i, w := range whole {
+	for i, w := range lossless {
 		l.compare(w, disks[i], "/")
 		l.logs(w, disks[i])
 	}
@@ -31,22 +31,22 @@ func (l *loss) add(whole, disks []*vfs.MemFS) {
 	}
 }
 
-func (l *loss) compare(whole, left *vfs.MemFS, dir string) {
-	names, err := whole.List(dir)
+func (l *loss) compare(lossless, left *vfs.MemFS, dir string) {
+	names, err := lossless.List(dir)
 	if err != nil {
 		return
 	}
 	for _, name := range names {
-		path := whole.PathJoin(dir, name)
-		st, err := whole.Stat(path)
+		path := lossless.PathJoin(dir, name)
+		st, err := lossless.Stat(path)
 		if err != nil {
 			continue
 		}
 		if st.IsDir() {
-			l.compare(whole, left, path)
+			l.compare(lossless, left, path)
 			continue
 		}
-		a, b := content(whole, path), content(left, path)
+		a, b := content(lossless, path), content(left, path)
 		lost := max(0, len(a)-len(b))
 		for i := range min(len(a), len(b)) {
 			if a[i] != b[i] {
@@ -60,7 +60,7 @@ func (l *loss) compare(whole, left *vfs.MemFS, dir string) {
 	}
 }
 
-// content is nil if there is no such file.
+// content returns a file's bytes, or nil if it does not exist.
 func content(fs *vfs.MemFS, path string) []byte {
 	f, err := fs.Open(path)
 	if err != nil {
@@ -76,9 +76,9 @@ func content(fs *vfs.MemFS, path string) []byte {
 	return b[:n]
 }
 
-// logs looks at copies: opening a store writes to its disk.
-func (l *loss) logs(whole, left *vfs.MemFS) {
-	a, err := recoverNode(whole)
+// logs counts lost Raft entries. It opens a clone of the crashed disk, because opening a store writes to it.
+func (l *loss) logs(lossless, left *vfs.MemFS) {
+	a, err := recoverNode(lossless)
 	if err != nil {
 		return
 	}
@@ -96,7 +96,7 @@ func (l *loss) logs(whole, left *vfs.MemFS) {
 	}
 }
 
-// terms of the entries of a shard's log by index.
+// terms returns the term of each entry in a shard's log, by index.
 func (r *recovered) terms(id shard.ID) map[uint64]uint64 {
 	out := map[uint64]uint64{}
 	for _, e := range r.states[id].Entries {

@@ -8,17 +8,17 @@ import (
 	"github.com/mortise-lock/mortise/node/worker"
 )
 
-// TestEarlyAnswerIsFound: followers that acknowledge entries before they have
-// synced them are found out.
-func TestEarlyAnswerIsFound(t *testing.T) {
+// TestEarlyAckIsFound checks that the verifier detects followers that acknowledge entries before syncing
+// them.
+func TestEarlyAckIsFound(t *testing.T) {
 	early := worker.Mutants["answer before sync"]
 	*early = true
-	// What start cleans up, the nodes, ends before this.
+	// Registered before start, so that it runs after the nodes have stopped.
 	t.Cleanup(func() { *early = false })
 	c := start(t, nil)
 	s := crash(t, c, 300)
 	if len(s.found) == 0 {
-		t.Fatalf("%d crashes of nodes that answered before they synced lost nothing that anybody noticed", s.crashes)
+		t.Fatalf("the mutant was not detected in %d crashes", s.crashes)
 	}
 	t.Logf("found: %s", s.found[0])
 }

@@ -16,14 +16,14 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 )
 
-// recovered is what one node has after the crash.
+// recovered is the durable state of one node after a crash.
 type recovered struct {
 	node   worker.NodeID
 	states map[shard.ID]logstore.ReplicaState
 	folder *snapshot.Folder
 }
 
-// recoverNode opens what a crash left of a node's files, as the node would.
+// recoverNode opens a node's log store and snapshots as the node does at startup.
 func recoverNode(fs vfs.FS) (*recovered, error) {
 	var fatal error
 	s, err := logdisk.Open(logdisk.Options{Dir: filepath.Join(dataDir, "log"), FS: fs, MemTableSize: memTable, OnFatal: func(err error) { fatal = err }})
@@ -36,7 +36,7 @@ func recoverNode(fs vfs.FS) (*recovered, error) {
 	}
 	id, ok := s.Identity()
 	if !ok {
-		return nil, fmt.Errorf("the directory has lost its identity")
+		return nil, fmt.Errorf("the log store has no node identity")
 	}
 	if err := s.Close(); err != nil || fatal != nil {
 		return nil, fmt.Errorf("close: %v, %v", err, fatal)
@@ -54,7 +54,7 @@ func recoverNode(fs vfs.FS) (*recovered, error) {
 	return r, err
 }
 
-// config is what the node's worker starts with.
+// config builds the worker's configuration from the recovered state.
 func (r *recovered) config() (worker.Config, error) {
 	cfg := worker.Config{Node: r.node, Snapshots: snapshots}
 	meta, err := r.meta()
@@ -90,7 +90,7 @@ func (r *recovered) meta() (*placement.Machine, error) {
 	return placement.Restore(f)
 }
 
-// machine is the state at the base of the shard's log.
+// machine restores the snapshot on which the shard's log is based.
 func (r *recovered) machine(id shard.ID) (*shard.Machine, error) {
 	f, err := r.folder.Open(r.states[id].Base.Snapshot)
 	if err != nil {
@@ -134,8 +134,8 @@ func (r *recovered) last(id shard.ID) (index, term uint64) {
 	return st.Base.Index, st.Base.Term
 }
 
-// leaders are the nodes that may lead the shard after the crash: for each
-// majority the one whose log is most up to date (raft's rule).
+// leaders returns the indexes of the nodes that have the shard's most up-to-date log in some quorum, and so
+// could be elected.
 func leaders(all []*recovered, id shard.ID) map[int]bool {
 	out := map[int]bool{}
 	for absent := range all {

@@ -3,6 +3,7 @@ package crash
 import (
 	"fmt"
 	"io"
+	"time"
 
 	"github.com/mortise-lock/mortise/node/worker"
 	"github.com/mortise-lock/mortise/placement"
@@ -10,33 +11,34 @@ import (
 	"github.com/mortise-lock/mortise/shard"
 )
 
-const milli = worker.Time(1_000_000)
+const milli = worker.Time(time.Millisecond)
 
-// restarted is the cluster that starts after a crash: the nodes' workers on one
-// thread and virtual time, over a network and disks that take 1 ms.
+// restarted runs the nodes' workers from recovered state, single-threaded and on virtual time. Network and
+// disk latency are 1 ms.
 type restarted struct {
-	now     worker.Time
-	nodes   map[worker.NodeID]*restartedNode
-	order   []*restartedNode
-	answers map[uint64]*nodev1.Response
-	asked   uint64
-	err     error // the first that ended a node
+	now       worker.Time
+	nodes     map[worker.NodeID]*restartedNode
+	order     []*restartedNode
+	responses map[uint64]*nodev1.Response
+	lastID    uint64
+	err       error // first fatal error of any node
 }
 
 type restartedNode struct {
 	*recovered
 	c        *restarted
 	w        *worker.Worker
-	in, next worker.Input // next arrives in the next millisecond
+	in, next worker.Input // inputs of the current and the next step
 	out      worker.Output
 	tickAt   worker.Time
-	received int // snapshots
-	// machines are all that the worker was ever handed; one is in use.
+	received int // number of snapshots received
+	// machines has every state machine passed to the worker, at startup or in a snapshot. One per shard is
+	// current.
 	machines map[shard.ID][]*shard.Machine
 }
 
 func restart(all []*recovered) (*restarted, error) {
-	c := &restarted{now: 1000 * milli, nodes: map[worker.NodeID]*restartedNode{}, answers: map[uint64]*nodev1.Response{}}
+	c := &restarted{now: 1000 * milli, nodes: map[worker.NodeID]*restartedNode{}, responses: map[uint64]*nodev1.Response{}}
 	for i, r := range all {
 		cfg, err := r.config()
 		if err != nil {
@@ -57,11 +59,11 @@ func restart(all []*recovered) (*restarted, error) {
 	return c, nil
 }
 
-// until runs for at most 30 s.
-func (c *restarted) until(what string, ok func() bool) error {
+// until steps the cluster until ok returns true, for at most 30 s of virtual time.
+func (c *restarted) until(desc string, ok func() bool) error {
 	for end := c.now + 30_000*milli; !ok(); c.now += milli {
 		if c.now >= end {
-			return fmt.Errorf("%s: not within 30 s", what)
+			return fmt.Errorf("timed out waiting for %s", desc)
 		}
 		for _, n := range c.order {
 			n.in, n.next = n.next, worker.Input{}
@@ -103,8 +105,8 @@ func (n *restartedNode) step() {
 		}
 	}
 	for _, r := range o.Replies {
-		if r.Response != nil && n.c.answers[r.Response.Id] == nil {
-			n.c.answers[r.Response.Id] = r.Response
+		if r.Response != nil && n.c.responses[r.Response.Id] == nil {
+			n.c.responses[r.Response.Id] = r.Response
 		}
 	}
 }
@@ -129,7 +131,7 @@ func (n *restartedNode) write(s worker.WriteSnapshot) worker.SnapshotWritten {
 	return done
 }
 
-// send takes a message to its node, with the snapshot that it speaks of.
+// send delivers a Raft message, copying its snapshot file if it has one.
 func (n *restartedNode) send(m worker.RaftMessage) error {
 	to := n.c.nodes[m.Peer]
 	m.Peer = n.node
@@ -177,7 +179,7 @@ func (n *restartedNode) receive(from *restartedNode, file string, m *worker.Raft
 	return err
 }
 
-// leader of the shard that is ready; nil if there is none.
+// leader returns the shard's ready leader with the highest term, or nil.
 func (c *restarted) leader(id shard.ID) *restartedNode {
 	var best *restartedNode
 	var term uint64
@@ -189,9 +191,8 @@ func (c *restarted) leader(id shard.ID) *restartedNode {
 	return best
 }
 
-// settled: each shard has a leader that serves, and all its replicas have
-// applied the same.
-func (c *restarted) settled() bool {
+// converged reports whether every shard has a ready leader and all its replicas have applied the whole log.
+func (c *restarted) converged() bool {
 	for id := range c.order[0].states {
 		l := c.leader(id)
 		if l == nil {
@@ -206,8 +207,8 @@ func (c *restarted) settled() bool {
 	return true
 }
 
-// equal: replicas that have applied the same are in the same state.
-func (c *restarted) equal() error {
+// checkHashes verifies that the replicas of each shard have the same state. The cluster must have converged.
+func (c *restarted) checkHashes() error {
 	for id := range c.order[0].states {
 		_, want, _ := c.order[0].w.Hash(id)
 		for _, n := range c.order[1:] {
@@ -219,7 +220,7 @@ func (c *restarted) equal() error {
 	return nil
 }
 
-// machine is the state that the node's worker has now.
+// machine returns the shard's current state machine on this node.
 func (n *restartedNode) machine(id shard.ID) (*shard.Machine, error) {
 	at, hash, _ := n.w.Hash(id)
 	for _, m := range n.machines[id] {
@@ -227,22 +228,22 @@ func (n *restartedNode) machine(id shard.ID) (*shard.Machine, error) {
 			return m, nil
 		}
 	}
-	return nil, fmt.Errorf("node %d shard %d: none of its machines is in use", n.node, id)
+	return nil, fmt.Errorf("node %d shard %d: no state machine matches the worker's hash", n.node, id)
 }
 
-// ask sends a request to the shard's leader; its answer will be in answers.
-func (c *restarted) ask(id shard.ID, r *nodev1.Request) (uint64, error) {
+// submit sends a request to the shard's leader and returns its key in c.responses.
+func (c *restarted) submit(id shard.ID, r *nodev1.Request) (uint64, error) {
 	n := c.leader(id)
 	if n == nil {
 		return 0, fmt.Errorf("shard %d has lost its leader", id)
 	}
-	c.asked++
-	r.Id, r.Shard = c.asked, uint32(id)
+	c.lastID++
+	r.Id, r.Shard = c.lastID, uint32(id)
 	n.next.Requests = append(n.next.Requests, worker.Request{Stream: 1, Req: r})
 	return r.Id, nil
 }
 
-// answered waits for the answers to all requests.
-func (c *restarted) answered() error {
-	return c.until("answers to all requests", func() bool { return uint64(len(c.answers)) == c.asked })
+// awaitResponses steps the cluster until every request has a response.
+func (c *restarted) awaitResponses() error {
+	return c.until("responses to all requests", func() bool { return uint64(len(c.responses)) == c.lastID })
 }

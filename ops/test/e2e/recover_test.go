@@ -48,7 +48,7 @@ func TestRecoverFromQuorumLoss(t *testing.T) {
 	}
 	c.Kill(c.Servers[2])
 	if _, errs, status := recover("--unsafe", "--yes", "--cluster", id, "--shard", "1"); status != 1 || !strings.Contains(errs, "needs no recovery") {
-		t.Fatalf("with a majority up: exit status %d: %s", status, errs)
+		t.Fatalf("with quorum: exit status %d: %s", status, errs)
 	}
 	c.Kill(c.Servers[1])
 	lost := time.Now()

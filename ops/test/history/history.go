@@ -1,17 +1,14 @@
-// Package history holds what happened in a run of Mortise as an observer with
-// one true clock saw it: the simulator on virtual time, or one test process
-// that drives real servers. A checker reads it (package ops/test/checker).
+// Package history defines the record of a test run that package checker verifies. One observer, the simulator
+// or a test that drives real servers, timestamps all events with a single clock.
 //
 // # Contract
 //
-// Events are in the order of At; events with equal At are in the order in
-// which they happened. Times are nanoseconds of the observer's clock, never of
-// a client's or a node's own (those may be off in value and in rate). An
-// operation has one Invoke and at most one Return; without a Return, or with
-// OutcomeUnknown, it may take effect at any moment after its Invoke, or never.
+// Events are ordered by At, and by occurrence if At is equal. Times never come from a client's or node's own
+// clock, which may have offset and drift. An operation has one Invoke and at most one Return. Without a
+// Return, or with OutcomeUnknown, it may take effect at any time after its Invoke, or never.
 package history
 
-// Time is nanoseconds of the observer's clock since the run began.
+// Time is a reading of the observer's clock, in nanoseconds.
 type Time int64
 
 // Kind is the kind of an Event.
@@ -19,50 +16,45 @@ type Kind uint8
 
 // Kinds of events, and the fields that each uses besides At and Client.
 const (
-	// Invoke: a client begins an operation. Op, Call, Session, Name and, for
-	// acquires, Mode, Permits, Limit, WaitFor; for releases, Token; for cancels,
-	// Of.
+	// Invoke starts an operation. Fields: Op, Call, Session, Name; Mode, Permits, Limit and WaitFor for an
+	// acquire; Token for a release; Of for a cancel.
 	Invoke Kind = iota + 1
-	// Return: an operation ended. Op, Call, Outcome, Name; Token and Fenced of a
-	// grant; Holders and Waiters of a describe.
+	// Return ends an operation. Fields: Op, Call, Outcome, Name; Token and Seq for a grant; Holders and
+	// Waiters for a describe.
 	Return
-	// BeliefBegins: from here on the client acts as a holder (its grant's
-	// context is alive). Call (that of the acquire), Session, Name, Mode,
-	// Permits, Limit, Token.
+	// BeliefBegins marks when the client starts to act as the lock's holder. Fields: Call (of the acquire),
+	// Session, Name, Mode, Permits, Limit, Token.
 	BeliefBegins
-	// BeliefEnds: the first moment at which the client, would it look
-	// (Grant.Err), learns that it holds nothing. Call, Name, Token. For a paused
-	// client this is the moment at which its clock passed the deadline, or the
-	// wake-up if the loss reached it only then; Paused intervals are events of
-	// their own.
+	// BeliefEnds marks the first time at which Grant.Err would return an error. For a paused client, that is
+	// when its clock passed the lease deadline, or when it resumed and received the notification. Fields:
+	// Call, Name, Token.
 	BeliefEnds
-	// Paused and Resumed: a client's process stood still in between.
+	// Paused and Resumed delimit a pause of a client's process.
 	Paused
 	Resumed
-	// ClientDied: it is gone for good without a goodbye. Session.
+	// ClientDied means that the client crashed without closing its sessions. Fields: Session.
 	ClientDied
-	// SessionOpened: Session, TTL.
+	// SessionOpened starts a session. Fields: Session, TTL.
 	SessionOpened
-	// SessionOver: the client knows that its session has ended. Session.
+	// SessionOver means that the client knows its session has ended. Fields: Session.
 	SessionOver
-	// Write: the client wrote to the protected store. Name, Token; Accepted is
-	// the store's verdict. Unchecked: the store was told not to compare tokens.
+	// Write is a write to the fenced store. Fields: Name, Token, Accepted, and Unchecked if fencing was
+	// disabled.
 	Write
-	// Applied: a replica's state after an entry. Node, Shard, Index, Hash.
+	// Applied records a replica's state hash after a log entry. Fields: Node, Shard, Index, Hash.
 	Applied
-	// Fault: something was broken. Node or Client, Note names what.
+	// Fault marks an injected fault. Fields: Node or Client, Note (the fault's name).
 	Fault
-	// Healed: no fault is in force from here on.
+	// Healed means that no fault is active until the next Fault.
 	Healed
-	// Served: a shard granted an acquire that was asked after Healed. Shard.
+	// Served means that a shard granted an acquire invoked after Healed. Fields: Shard.
 	Served
-	// Baseline: what is left at the end. Note names what is counted, Count.
+	// Baseline counts a resource that remains after all clients have gone. Fields: Note (the resource),
+	// Count.
 	Baseline
-	// Waiting: the client was told that its acquire waits in the queue. Call,
-	// Seq.
+	// Waiting means that the client was notified that its acquire is queued. Fields: Call, Seq.
 	Waiting
-	// Forced: an operator took something away at this moment, without the client's
-	// knowing. Session (revoked) or Name (forced open). See also ForceRelease.
+	// Forced is a ForceRelease or Revoke that takes effect exactly at this event. Fields: Name or Session.
 	Forced
 )
 
@@ -76,9 +68,8 @@ const (
 	Cancel
 	Describe
 	CloseSession
-	// ForceRelease is an operator's: it ends the hold Token of Name, or all of
-	// Name (Token 0), against the holders' will, at any moment until its answer,
-	// which has the Holders that were ended. Revoke does so with a whole Session.
+	// ForceRelease is an admin's release of the hold Token of Name, or of all its holds if Token is 0. Its
+	// Return lists the released Holders. Revoke does the same for a whole Session.
 	ForceRelease
 	Revoke
 )
@@ -98,32 +89,31 @@ type Outcome uint8
 
 // Outcomes.
 const (
-	// OutcomeUnknown: it may have happened, or may still happen.
+	// OutcomeUnknown means that the operation may have taken effect, or still may.
 	OutcomeUnknown Outcome = iota
-	// OK: an acquire was granted, a release freed the hold, a describe answered,
-	// a cancel was confirmed. A release that only the end of its session answered
-	// is unknown, not OK.
+	// OK means that the server confirmed the operation. A release that completed only because its session
+	// ended is OutcomeUnknown.
 	OK
-	// Busy: an acquire ended without a grant (its wait was over).
+	// Busy means that an acquire was not granted within its wait time.
 	Busy
-	// Cancelled: an acquire ended by the caller's own word.
+	// Cancelled means that the caller abandoned an acquire.
 	Cancelled
-	// Rejected: the service said no, nothing has happened and never will.
+	// Rejected means that the operation had no effect and never will.
 	Rejected
-	// Lost: the hold (of a release) or the session was over.
+	// Lost means that the session, or the hold to be released, had already ended.
 	Lost
 )
 
-// Holder is one holder in a describe's answer.
+// Holder is one holder in the result of a describe or forced release.
 type Holder struct {
-	Session string // empty where the observer can't tell
+	Session string // empty if unknown
 	Client  string
 	Token   uint64
 	Mode    Mode
 	Permits uint32
 }
 
-// Event is one thing that happened. Which fields count is said at its Kind.
+// Event is one entry of a history. The Kind constants list the fields that each kind uses.
 type Event struct {
 	At     Time
 	Kind   Kind
@@ -133,13 +123,11 @@ type Event struct {
 	Op      Op
 	Call    uint64 // joins the events of one operation; never reused in a run
 	Outcome Outcome
-	// Of: for a Cancel, the Call of the acquire that is given up.
+	// Of is, for a Cancel, the Call of the cancelled acquire.
 	Of uint64
-	// Seq, in Waiting and in the Return of an acquire, is the identity under
-	// which the service knows the acquire: another one when the client's library
-	// asked anew, which gives the place in the queue up. 0: not known. It also
-	// says that there is such a library: one that sees an acquire through, and
-	// gives a hold back on which its caller can't rely any more.
+	// Seq is the acquire's sequence number in its stream session, in Waiting and Return events; 0 if unknown.
+	// It changes when the SDK resubmits the acquire, which forfeits its queue position. A non-zero Seq also
+	// tells the checker that the client is an SDK, which retries acquires and releases abandoned holds.
 	Seq uint64
 
 	Session string
@@ -163,5 +151,5 @@ type Event struct {
 	Note  string
 }
 
-// Recorder takes events in the order of the observer's clock.
+// Recorder receives the events of a run.
 type Recorder interface{ Record(Event) }

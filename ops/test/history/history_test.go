@@ -5,8 +5,7 @@ import (
 	"testing"
 )
 
-// TestLog: events come out by time, those of one moment as they were recorded,
-// whatever goroutine they came from.
+// TestLog checks that concurrently recorded events are sorted by time, with ties in recording order.
 func TestLog(t *testing.T) {
 	var l Log
 	var r Recorder = &l
@@ -35,7 +34,7 @@ func TestLog(t *testing.T) {
 	}
 }
 
-// TestNames: every constant has a name, and what is none does not panic.
+// TestNames checks that every constant has a name and that an unknown value is formatted as a number.
 func TestNames(t *testing.T) {
 	for k := Invoke; k <= Forced; k++ {
 		if k.String() == "" || len(kindNames) != int(Forced)+1 {

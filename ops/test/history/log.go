@@ -6,10 +6,8 @@ import (
 	"sync"
 )
 
-// Log is a Recorder for observers with several goroutines. Events may come in
-// late, such as the end of a belief that was found out afterwards: Events puts
-// them in order. The zero value is ready; its methods may be called from any
-// goroutine.
+// Log is a Recorder that accepts events out of order. The zero value is ready to use and safe for concurrent
+// use.
 type Log struct {
 	mu     sync.Mutex
 	events []Event

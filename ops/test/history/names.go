@@ -14,9 +14,9 @@ func (o Op) String() string      { return name(opNames[:], "op", uint8(o)) }
 func (m Mode) String() string    { return name(modeNames[:], "mode", uint8(m)) }
 func (o Outcome) String() string { return name(outcomeNames[:], "outcome", uint8(o)) }
 
-func name(names []string, what string, i uint8) string {
+func name(names []string, typeName string, i uint8) string {
 	if int(i) < len(names) {
 		return names[i]
 	}
-	return fmt.Sprintf("%s(%d)", what, i)
+	return fmt.Sprintf("%s(%d)", typeName, i)
 }

@@ -1,10 +1,8 @@
-// Testreport reads the output of several `go test -json` runs, prints what
-// failed, the figures that tests measured, the slowest packages and tests, and
-// last "N passed, N failed". It fails if a test or package failed, or if
-// nothing was run. Skipped tests are listed with their reasons; with CI=true in
-// the environment they count as failures.
+// Report summarizes the output of one or more `go test -json` runs: failures, measurements, the slowest
+// packages and tests, skipped tests with their reasons, and finally "N passed, N failed". It exits with
+// status 1 if anything failed or no package ran. With CI=true, skipped tests count as failures.
 //
-// A figure is a line of a test's log that begins with "figure: ".
+// A measurement is a line of a test's log that begins with "figure: ".
 package main
 
 import (
@@ -36,8 +34,8 @@ type timed struct {
 	seconds float64
 }
 
-// maxKept bounds the output kept per test, in bytes; of more the end is kept.
-const maxKept = 256 << 10
+// maxLogBytes limits the output retained per test. The oldest output is dropped.
+const maxLogBytes = 256 << 10
 
 type report struct {
 	out            io.Writer
@@ -54,7 +52,7 @@ type report struct {
 func main() {
 	r := &report{out: os.Stdout, forbidSkips: os.Getenv("CI") == "true", logs: map[string]string{}}
 	if err := r.read(os.Stdin); err != nil {
-		fmt.Fprintln(os.Stderr, "testreport:", err)
+		fmt.Fprintln(os.Stderr, "report:", err)
 		os.Exit(1)
 	}
 	if !r.finish() {
@@ -69,10 +67,10 @@ func (r *report) read(in io.Reader) error {
 		if line != "" {
 			var e event
 			if json.Unmarshal([]byte(line), &e) != nil {
-				// Not an event: the go command itself has something to say.
+				// Pass through plain output of the go command.
 				fmt.Fprint(r.out, line)
 			} else {
-				r.take(e)
+				r.handle(e)
 			}
 		}
 		if err == io.EOF {
@@ -84,7 +82,7 @@ func (r *report) read(in io.Reader) error {
 	}
 }
 
-func (r *report) take(e event) {
+func (r *report) handle(e event) {
 	key := e.Package + " " + e.Test
 	switch e.Action {
 	case "build-output":
@@ -94,7 +92,7 @@ func (r *report) take(e event) {
 			r.figures = append(r.figures, strings.TrimSpace(e.Output[i+len("figure: "):]))
 		}
 		log := r.logs[key] + e.Output
-		r.logs[key] = log[max(0, len(log)-maxKept):]
+		r.logs[key] = log[max(0, len(log)-maxLogBytes):]
 	case "pass", "fail", "skip":
 		if e.Test == "" {
 			r.endPackage(e)
@@ -156,7 +154,7 @@ func reason(log string) string {
 	return strings.TrimSpace(entries[len(entries)-1])
 }
 
-// finish prints the summary and tells whether all is well.
+// finish prints the summary and reports whether the run passed.
 func (r *report) finish() bool {
 	if r.forbidSkips && len(r.skipped) > 0 {
 		r.failed += len(r.skipped)
@@ -169,7 +167,7 @@ func (r *report) finish() bool {
 	section(r.out, "failed", r.failures)
 	fmt.Fprintf(r.out, "%d passed, %d failed\n", r.passed, r.failed)
 	if len(r.packages) == 0 {
-		fmt.Fprintln(os.Stderr, "testreport: no package was tested")
+		fmt.Fprintln(os.Stderr, "report: no package was tested")
 		return false
 	}
 	return r.failed == 0

@@ -68,11 +68,11 @@ func TestNothingRunIsAFailure(t *testing.T) {
 func TestSkipFailsInCI(t *testing.T) {
 	var out strings.Builder
 	r := &report{out: &out, forbidSkips: true, logs: map[string]string{}}
-	r.take(event{Action: "skip", Package: "without/tests"})
-	r.take(event{Action: "output", Package: "p", Test: "TestA", Output: "    a_test.go:1: seed 1\n"})
-	r.take(event{Action: "output", Package: "p", Test: "TestA", Output: "    a_test.go:2: run as root\n"})
-	r.take(event{Action: "skip", Package: "p", Test: "TestA"})
-	r.take(event{Action: "pass", Package: "p"})
+	r.handle(event{Action: "skip", Package: "without/tests"})
+	r.handle(event{Action: "output", Package: "p", Test: "TestA", Output: "    a_test.go:1: seed 1\n"})
+	r.handle(event{Action: "output", Package: "p", Test: "TestA", Output: "    a_test.go:2: run as root\n"})
+	r.handle(event{Action: "skip", Package: "p", Test: "TestA"})
+	r.handle(event{Action: "pass", Package: "p"})
 	if r.finish() {
 		t.Error("the run passed")
 	}

@@ -14,9 +14,9 @@ import (
 	"github.com/mortise-lock/mortise/ops/test/history"
 )
 
-// TestStories runs the histories of testdata: good ones, and for each check
-// some that it must catch, with what it says.
-func TestStories(t *testing.T) {
+// TestScenarios checks the hand-written histories in testdata. A "good" one must pass, and a "bad" one must
+// produce the recorded violations.
+func TestScenarios(t *testing.T) {
 	datadriven.Walk(t, "testdata", func(t *testing.T, path string) {
 		datadriven.RunTest(t, path, func(t *testing.T, d *datadriven.TestData) string {
 			events, err := parse(d.Input)
@@ -33,10 +33,10 @@ func TestStories(t *testing.T) {
 				fmt.Fprintf(&b, "%v\n", v)
 			}
 			if (d.Cmd == "good") != (len(found) == 0) {
-				t.Errorf("%s: a %s story gives %d violations\n%s", d.Pos, d.Cmd, len(found), &b)
+				t.Errorf("%s: a %s scenario has %d violations\n%s", d.Pos, d.Cmd, len(found), &b)
 			}
 			if len(found) == 0 {
-				return "nothing is wrong"
+				return "ok"
 			}
 			return b.String()
 		})
@@ -56,9 +56,8 @@ func argument(t *testing.T, d *datadriven.TestData, key string) history.Time {
 	return history.Time(v)
 }
 
-// TestEachCheckHasAStory: a check that catches nothing in testdata proves
-// nothing.
-func TestEachCheckHasAStory(t *testing.T) {
+// TestEachCheckHasAScenario requires every check to report a violation somewhere in testdata.
+func TestEachCheckHasAScenario(t *testing.T) {
 	files, err := filepath.Glob("testdata/*")
 	if err != nil {
 		t.Fatal(err)
@@ -73,7 +72,7 @@ func TestEachCheckHasAStory(t *testing.T) {
 	}
 	for _, id := range slices.Sorted(maps.Keys(Checks)) {
 		if !strings.Contains(all, " ("+id+"): ") {
-			t.Errorf("no story in testdata is caught by the check %q", id)
+			t.Errorf("no scenario in testdata violates the check %q", id)
 		}
 	}
 }

@@ -2,8 +2,8 @@ package checker
 
 import "github.com/mortise-lock/mortise/ops/test/history"
 
-// store computes what the protected store had to answer to each write.
-func (x *index) store() {
+// checkFencing replays the writes to the fenced store and verifies each decision to accept or reject.
+func (x *index) checkFencing() {
 	type last struct {
 		token uint64
 		event int
@@ -22,10 +22,10 @@ func (x *index) store() {
 		should := !ok || e.Token >= s.token
 		switch {
 		case e.Accepted && !should:
-			x.report("P2", "fence", i, []int{s.event, i}, "store of %q: at %v a write of client %d with token %d was accepted, though client %d wrote with token %d at %s; it had to be rejected",
+			x.report("P2", "fence", i, []int{s.event, i}, "store of %q: stale write accepted: at %v client %d wrote with token %d, after client %d wrote with token %d at %s",
 				e.Name, when(e.At), e.Client, e.Token, x.ev[s.event].Client, s.token, x.at(s.event))
 		case !e.Accepted && should:
-			x.report("P2", "fence", i, []int{i}, "store of %q: at %v a write of client %d with token %d was rejected, though no greater token was seen (the greatest is %d); it had to be accepted",
+			x.report("P2", "fence", i, []int{i}, "store of %q: valid write rejected: at %v client %d wrote with token %d; the greatest token seen is %d",
 				e.Name, when(e.At), e.Client, e.Token, s.token)
 		}
 		if e.Accepted && should {

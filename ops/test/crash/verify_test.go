@@ -10,19 +10,19 @@ import (
 	"github.com/mortise-lock/mortise/shard"
 )
 
-// verdict compares what is left with what was acknowledged before the crash
-// began; what was asked for until it was over may or may not have happened.
-type verdict struct {
+// verifier compares recovered state with the clients' view. Operations acknowledged in before must be
+// present. Those that were only requested, or first appear in after, may or may not be.
+type verifier struct {
 	*summary
 	before, after map[*attempt]attempt
 }
 
-func (v *verdict) compare(disks []*vfs.MemFS) error {
+func (v *verifier) verify(disks []*vfs.MemFS) error {
 	var all []*recovered
 	for i, d := range disks {
 		n, err := recoverNode(d)
 		if err != nil {
-			return fmt.Errorf("node %d does not start: %w", i+1, err)
+			return fmt.Errorf("recovering node %d: %w", i+1, err)
 		}
 		all = append(all, n)
 	}
@@ -36,25 +36,26 @@ func (v *verdict) compare(disks []*vfs.MemFS) error {
 			if err != nil {
 				return err
 			}
-			if err := v.agree(all, i, id); err != nil {
+			if err := v.checkCommitted(all, i, id); err != nil {
 				return err
 			}
-			if err := v.state(m); err != nil {
+			if err := v.checkShard(m); err != nil {
 				return fmt.Errorf("shard %d led by node %d: %w", id, i+1, err)
 			}
-			if err := v.next(m); err != nil {
+			if err := v.checkNextToken(m); err != nil {
 				return fmt.Errorf("shard %d led by node %d: %w", id, i+1, err)
 			}
 		}
 	}
-	if err := v.restart(all); err != nil {
+	if err := v.checkRestart(all); err != nil {
 		return fmt.Errorf("after the restart: %w", err)
 	}
 	return nil
 }
 
-// agree: where another node has committed, the leader has the same state.
-func (v *verdict) agree(all []*recovered, leader int, id shard.ID) error {
+// checkCommitted verifies that the leader's log yields the same state as each other node's at that node's
+// commit index.
+func (v *verifier) checkCommitted(all []*recovered, leader int, id shard.ID) error {
 	for j, n := range all {
 		commit := n.states[id].HardState.Commit
 		if j == leader || commit < all[leader].states[id].Base.Index {
@@ -75,8 +76,8 @@ func (v *verdict) agree(all []*recovered, leader int, id shard.ID) error {
 	return nil
 }
 
-// state compares one shard's state with the record.
-func (v *verdict) state(m *shard.Machine) error {
+// checkShard compares one shard's locks with the clients' attempts.
+func (v *verifier) checkShard(m *shard.Machine) error {
 	names := map[string][]*attempt{}
 	for p, a := range v.after {
 		if m.Owns(a.name) {
@@ -84,29 +85,28 @@ func (v *verdict) state(m *shard.Machine) error {
 		}
 	}
 	for name, ps := range names {
-		if err := v.name(m.Describe(name), ps); err != nil {
+		if err := v.checkLock(m.Describe(name), ps); err != nil {
 			return fmt.Errorf("%s: %w", name, err)
 		}
 	}
-	// Nobody else holds anything.
+	// A lock without any attempt must be free.
 	for after, more := "", true; more; {
 		var locks []shard.LockView
 		locks, more = m.List("", after, 1000)
 		for _, l := range locks {
 			after = l.Name
 			if names[l.Name] == nil && len(l.Holders) > 0 {
-				return fmt.Errorf("%s is held by %s, who has left it", l.Name, l.Holders[0].Client)
+				return fmt.Errorf("%s is held by %s after its release was acknowledged", l.Name, l.Holders[0].Client)
 			}
 		}
 	}
 	return nil
 }
 
-// next: the next token is larger than all that were acknowledged here. It
-// changes the state.
-func (v *verdict) next(m *shard.Machine) error {
+// checkNextToken applies an acquire to m and verifies the token that it is granted.
+func (v *verifier) checkNextToken(m *shard.Machine) error {
 	var out shard.Outcome
-	name := fresh(m)
+	name := unusedName(m)
 	b := shard.Batch{Time: m.Time(), Commands: []shard.Command{{Kind: shard.KindRegister, Session: shard.SessionID{1}, Client: "next", TTL: int64(time.Minute)}}}
 	if err := m.Apply(m.Applied()+1, m.AppliedTerm(), b.AppendTo(nil), &out); err != nil {
 		return err
@@ -115,24 +115,24 @@ func (v *verdict) next(m *shard.Machine) error {
 	if err := m.Apply(m.Applied()+1, m.AppliedTerm(), b.AppendTo(nil), &out); err != nil {
 		return err
 	}
-	return v.larger(m, uint64(out.Results[0].Token))
+	return v.checkToken(m, uint64(out.Results[0].Token))
 }
 
-// larger: the token is larger than all that were acknowledged in the shard.
-func (v *verdict) larger(m *shard.Machine, token uint64) error {
+// checkToken verifies that a new token exceeds every token acknowledged in the shard.
+func (v *verifier) checkToken(m *shard.Machine, token uint64) error {
 	for p, a := range v.before {
 		if a.token != 0 && m.Owns(p.name) {
 			v.largest[m.ID()] = max(v.largest[m.ID()], uint64(a.token))
 		}
 	}
 	if token <= v.largest[m.ID()] {
-		return fmt.Errorf("the next token is %d, although %d was given out", token, v.largest[m.ID()])
+		return fmt.Errorf("the next token is %d, want more than the acknowledged token %d", token, v.largest[m.ID()])
 	}
 	return nil
 }
 
-// fresh is a name that the shard owns and nobody uses.
-func fresh(m *shard.Machine) string {
+// unusedName returns a lock name that the shard owns and the load does not use.
+func unusedName(m *shard.Machine) string {
 	for i := 0; ; i++ {
 		if name := fmt.Sprint("fresh/", i); m.Owns(name) {
 			return name
@@ -140,10 +140,10 @@ func fresh(m *shard.Machine) string {
 	}
 }
 
-// name compares one name's state with the attempts at it.
-func (v *verdict) name(l shard.LockView, ps []*attempt) error {
+// checkLock compares one lock's holder and queue with the attempts on it.
+func (v *verifier) checkLock(l shard.LockView, ps []*attempt) error {
 	if len(l.Holders) > 1 {
-		return fmt.Errorf("%d hold it alone", len(l.Holders))
+		return fmt.Errorf("exclusive lock has %d holders", len(l.Holders))
 	}
 	var holder *shard.HolderView
 	if len(l.Holders) == 1 {
@@ -153,7 +153,7 @@ func (v *verdict) name(l shard.LockView, ps []*attempt) error {
 		return slices.IndexFunc(l.Queue, func(w shard.WaiterView) bool { return w.Client == client })
 	}
 	known := holder == nil
-	times := map[string]int{} // a client may ask for a name twice
+	times := map[string]int{} // attempts per client; queue order is unambiguous only with one
 	for _, p := range ps {
 		times[p.client]++
 	}
@@ -161,40 +161,40 @@ func (v *verdict) name(l shard.LockView, ps []*attempt) error {
 	for _, p := range ps {
 		b, a := v.before[p], v.after[p]
 		held := holder != nil && holder.Client == a.client && (a.token == 0 || uint64(a.token) == uint64(holder.Token))
-		known = known || held && b.state != left
+		known = known || held && b.state != ended
 		switch {
 		case b.state == granted && a.state == granted:
 			v.holds++
 			if !held {
-				return fmt.Errorf("%s was told that it holds it under token %d; it is %s", a.client, a.token, describe(l))
+				return fmt.Errorf("acknowledged hold of %s with token %d is missing; the lock is %s", a.client, a.token, describe(l))
 			}
 		case b.state == queued && (a.state == queued || a.state == granted):
 			v.waits++
 			if !held && place(a.client) < 0 {
-				return fmt.Errorf("%s was told that it waits; it is %s", a.client, describe(l))
+				return fmt.Errorf("acknowledged wait of %s is missing; the lock is %s", a.client, describe(l))
 			}
 			if times[a.client] == 1 {
 				waiting = append(waiting, a)
 			}
-		case b.state == left && b.token != 0:
+		case b.state == ended && b.token != 0:
 			v.ended++
 			if holder != nil && uint64(holder.Token) == uint64(b.token) {
-				return fmt.Errorf("the hold of %s under token %d has ended and is there again", b.client, b.token)
+				return fmt.Errorf("released hold of %s with token %d has reappeared", b.client, b.token)
 			}
 		}
 	}
 	if !known {
-		return fmt.Errorf("it is %s, who asked for nothing", describe(l))
+		return fmt.Errorf("the holder matches no open acquire; the lock is %s", describe(l))
 	}
 	for _, x := range waiting {
 		for _, y := range waiting {
-			if x.queuedAt >= y.askedAt {
+			if x.queuedAt >= y.requestedAt {
 				continue
 			}
-			// x waited when y asked.
+			// x was queued before y was requested, so x must be ahead.
 			px, py := place(x.client), place(y.client)
 			if px >= 0 && (py < 0 || py < px) {
-				return fmt.Errorf("%s waited before %s asked, but comes after it: it is %s", x.client, y.client, describe(l))
+				return fmt.Errorf("%s was overtaken by the later acquire of %s; the lock is %s", x.client, y.client, describe(l))
 			}
 		}
 	}

@@ -1,6 +1,7 @@
 package checker
 
 import (
+	"cmp"
 	"fmt"
 	"strings"
 	"time"
@@ -21,7 +22,7 @@ func (x *index) at(i int) string {
 func owner(client int, session string) string {
 	switch {
 	case client < 0 && session == "":
-		return "somebody"
+		return "an unknown client"
 	case client < 0:
 		return "session " + session
 	case session == "":
@@ -30,13 +31,13 @@ func owner(client int, session string) string {
 	return fmt.Sprintf("client %d (session %s)", client, session)
 }
 
-func (a *acquire) who() string {
+func (a *acquire) actor() string {
 	return fmt.Sprintf("client %d (session %s, call %d)", a.client, a.session, a.call)
 }
 
-func (b *belief) who() string { return owner(b.client, b.session) }
+func (b *belief) actor() string { return owner(b.client, b.session) }
 
-func kindOfHold(m history.Mode, permits, limit uint32) string {
+func formatMode(m history.Mode, permits, limit uint32) string {
 	if m == history.Counted {
 		return fmt.Sprintf("with %d of %d permits", permits, limit)
 	}
@@ -45,7 +46,7 @@ func kindOfHold(m history.Mode, permits, limit uint32) string {
 
 func holders(hs []history.Holder) string {
 	if len(hs) == 0 {
-		return "nobody"
+		return "no holder"
 	}
 	var b strings.Builder
 	for i, h := range hs {
@@ -56,47 +57,43 @@ func holders(hs []history.Holder) string {
 			fmt.Fprintf(&b, "%d more", len(hs)-i)
 			break
 		}
-		who := h.Session
-		if who == "" {
-			who = h.Client
-		}
-		fmt.Fprintf(&b, "%s with token %d", who, h.Token)
+		fmt.Fprintf(&b, "%s with token %d", cmp.Or(h.Session, h.Client), h.Token)
 	}
 	return b.String()
 }
 
-// tell says what an event proves.
-func (x *index) tell(i int) string {
+// explain formats event i as evidence in a violation message.
+func (x *index) explain(i int) string {
 	if i < 0 || i >= len(x.ev) {
 		return "the history ends"
 	}
 	e := &x.ev[i]
-	who := owner(e.Client, e.Session)
+	actor := owner(e.Client, e.Session)
 	at := when(e.At)
 	switch {
 	case e.Kind == history.Invoke && e.Op == history.Acquire:
-		return fmt.Sprintf("at %v %s asked for it (call %d)", at, who, e.Call)
+		return fmt.Sprintf("at %v %s invoked an acquire, call %d", at, actor, e.Call)
 	case e.Kind == history.Invoke && e.Op == history.Describe:
-		return fmt.Sprintf("at %v %s asked who holds it (call %d)", at, who, e.Call)
+		return fmt.Sprintf("at %v %s invoked a describe, call %d", at, actor, e.Call)
 	case e.Kind == history.Return && e.Op == history.Acquire:
-		return fmt.Sprintf("at %v %s was granted token %d, %s", at, who, e.Token, x.modeOf(e))
+		return fmt.Sprintf("at %v %s was granted token %d, %s", at, actor, e.Token, x.modeOf(e))
 	case e.Kind == history.Return && e.Op == history.Release:
-		return fmt.Sprintf("at %v %s was told that token %d is released", at, who, e.Token)
+		return fmt.Sprintf("at %v %s completed the release of token %d", at, actor, e.Token)
 	case e.Kind == history.Return && e.Op == history.Cancel:
-		return fmt.Sprintf("at %v %s was told that its acquire is cancelled", at, who)
+		return fmt.Sprintf("at %v %s completed the cancellation of its acquire", at, actor)
 	case e.Kind == history.Return && e.Op == history.ForceRelease:
-		return fmt.Sprintf("at %v an operator was told that the hold of %s was ended by force", at, holders(e.Holders))
+		return fmt.Sprintf("at %v an admin completed the forced release of %s", at, holders(e.Holders))
 	case e.Kind == history.Return && e.Op == history.Describe:
-		return fmt.Sprintf("a describe from %s to %v said that the holder is %s", x.at(x.calls[e.Call]), at, holders(e.Holders))
+		return fmt.Sprintf("a describe from %s to %v returned %s", x.at(x.calls[e.Call]), at, holders(e.Holders))
 	case e.Kind == history.BeliefEnds || e.Kind == history.ClientDied:
-		return fmt.Sprintf("until %v %s acted as holder", at, who)
+		return fmt.Sprintf("until %v %s acted as holder", at, actor)
 	}
-	return fmt.Sprintf("at %v: %v of %s", at, e.Kind, who)
+	return fmt.Sprintf("at %v: %v of %s", at, e.Kind, actor)
 }
 
 func (x *index) modeOf(e *history.Event) string {
 	if a := x.acquires[e.Call]; a != nil {
-		return kindOfHold(a.mode, a.permits, a.limit)
+		return formatMode(a.mode, a.permits, a.limit)
 	}
-	return kindOfHold(e.Mode, e.Permits, e.Limit)
+	return formatMode(e.Mode, e.Permits, e.Limit)
 }

@@ -10,25 +10,25 @@ import (
 	"github.com/mortise-lock/mortise/ops/test/history"
 )
 
-// Windows: a lock's history is searched in pieces. A piece is cut where nothing
-// is under way once it has softItems, or by force at the hard limits; then
-// what lasts is in both pieces, so that a cut never invents a violation.
+// The linearizability search splits a lock's history into windows. A window ends at the first point with no
+// hold or describe in progress once it has targetWindowItems, or else at a maximum. Holds that span a split
+// belong to both windows, so splitting causes no false violations.
 const (
-	softItems = 24
-	hardHolds = 64 // bits of state.held
-	hardSeen  = 48
+	targetWindowItems  = 24
+	maxWindowHolds     = 64 // bits of state.held
+	maxWindowDescribes = 48
 )
 
 // item is a hold, from its grant to its end, or a describe.
 type item struct {
 	from, to int
-	hold     int // none: a describe
+	hold     int // none for a describe
 	seen     int
 }
 
-// search looks for an order of grants, ends and describes. Without describes
-// and permits the bounds of held say it all.
-func (x *index) search(l *lock, holds []hold, seen []sighting) {
+// checkLinearizable searches for a valid order of a lock's grants, hold ends and describes. Without describes
+// or semaphores, the bounds of checkHolds are sufficient.
+func (x *index) checkLinearizable(l *lock, holds []hold, seen []observation) {
 	counted := false
 	for i := range holds {
 		counted = counted || holds[i].mode == history.Counted
@@ -38,7 +38,7 @@ func (x *index) search(l *lock, holds []hold, seen []sighting) {
 	}
 	items := make([]item, 0, len(holds)+len(seen))
 	for i := range holds {
-		items = append(items, item{holds[i].gLo, holds[i].eHi, i, none})
+		items = append(items, item{holds[i].grantLo, holds[i].endHi, i, none})
 	}
 	for i := range seen {
 		items = append(items, item{seen[i].invoke, seen[i].ret, none, i})
@@ -47,13 +47,13 @@ func (x *index) search(l *lock, holds []hold, seen []sighting) {
 	var w window
 	for _, it := range items {
 		quiet := it.from > w.to
-		if len(w.holds)+len(w.seen) > 0 && (quiet && len(w.holds)+len(w.seen) >= softItems || len(w.holds) == hardHolds || len(w.seen) == hardSeen) {
+		if len(w.holds)+len(w.seen) > 0 && (quiet && len(w.holds)+len(w.seen) >= targetWindowItems || len(w.holds) == maxWindowHolds || len(w.seen) == maxWindowDescribes) {
 			if !x.searchWindow(l, holds, seen, &w) {
 				return
 			}
-			if w.cut(it.from, holds); len(w.holds) == hardHolds {
-				// Too many at once: the search knows nothing of the oldest half.
-				w.holds = w.holds[hardHolds/2:]
+			if w.cut(it.from, holds); len(w.holds) == maxWindowHolds {
+				// Too many concurrent holds: leave the older half out of the search.
+				w.holds = w.holds[maxWindowHolds/2:]
 			}
 		}
 		w.add(it)
@@ -76,17 +76,16 @@ func (w *window) add(it item) {
 	}
 }
 
-// cut empties a window but for the holds that last.
+// cut starts the next window at the event from, keeping the holds that may not have ended.
 func (w *window) cut(from int, holds []hold) {
-	w.holds = slices.DeleteFunc(w.holds, func(i int) bool { return holds[i].eHi < from })
+	w.holds = slices.DeleteFunc(w.holds, func(i int) bool { return holds[i].endHi < from })
 	w.seen, w.to = nil, from
 	for _, i := range w.holds {
-		w.to = max(w.to, holds[i].eHi)
+		w.to = max(w.to, holds[i].endHi)
 	}
 }
 
-// state of a lock in the search: the holds of the window that are live, and
-// how many were granted.
+// state is the model's state: a bit set of the window's current holds, and the number of grants so far.
 type state struct {
 	held    uint64
 	granted int
@@ -94,9 +93,9 @@ type state struct {
 
 // step is an operation of the search.
 type step struct {
-	what  stepKind
+	kind  stepKind
 	hold  int    // rank in the window
-	shows uint64 // of a describe
+	shows uint64 // for a describe: bit set of the holds it returned
 }
 
 type stepKind uint8
@@ -107,9 +106,9 @@ const (
 	stepDescribe
 )
 
-// searchWindow has porcupine look for an order of one window. It reports and
-// returns false if there is none.
-func (x *index) searchWindow(l *lock, holds []hold, seen []sighting, w *window) bool {
+// searchWindow checks one window with porcupine. If it is not linearizable, it reports a violation and
+// returns false.
+func (x *index) searchWindow(l *lock, holds []hold, seen []observation, w *window) bool {
 	if len(w.seen) == 0 && len(w.holds) < 2 {
 		return true
 	}
@@ -121,29 +120,29 @@ func (x *index) searchWindow(l *lock, holds []hold, seen []sighting, w *window) 
 	}
 	end := int64(len(x.ev)) + 1
 	ops := make([]porcupine.Operation, 0, 2*len(ranked)+len(w.seen))
-	who := make([]int, 0, cap(ops)) // hold, or -1-sighting
+	source := make([]int, 0, cap(ops)) // per operation: the hold's index, or -1 minus the observation's index
 	for r, i := range ranked {
 		h := &holds[i]
-		ops = append(ops, porcupine.Operation{Input: step{stepGrant, r, 0}, Call: int64(h.gLo), Return: int64(h.gHi)})
-		who = append(who, i)
-		if h.eLo < len(x.ev) {
-			ret := int64(h.eHi)
-			if h.eHi >= len(x.ev) {
+		ops = append(ops, porcupine.Operation{Input: step{stepGrant, r, 0}, Call: int64(h.grantLo), Return: int64(h.grantHi)})
+		source = append(source, i)
+		if h.endLo < len(x.ev) {
+			ret := int64(h.endHi)
+			if h.endHi >= len(x.ev) {
 				ret = end
 			}
-			ops = append(ops, porcupine.Operation{Input: step{stepEnd, r, 0}, Call: int64(h.eLo), Return: ret})
-			who = append(who, i)
+			ops = append(ops, porcupine.Operation{Input: step{stepEnd, r, 0}, Call: int64(h.endLo), Return: ret})
+			source = append(source, i)
 		}
 	}
 	for _, s := range w.seen {
-		st := step{what: stepDescribe}
+		st := step{kind: stepDescribe}
 		for _, i := range seen[s].shows {
 			if r, ok := rank[i]; ok {
 				st.shows |= 1 << r
 			}
 		}
 		ops = append(ops, porcupine.Operation{Input: st, Call: int64(seen[s].invoke), Return: int64(seen[s].ret)})
-		who = append(who, -1-s)
+		source = append(source, -1-s)
 	}
 	steps := 0
 	m := x.model(holds, ranked, &steps)
@@ -157,24 +156,24 @@ func (x *index) searchWindow(l *lock, holds []hold, seen []sighting, w *window) 
 	if ok {
 		return true
 	}
-	x.noOrder(l, holds, seen, ops, who, m, &steps)
+	x.reportNotLinearizable(l, holds, seen, ops, source, m, &steps)
 	return false
 }
 
-// model is the lock as porcupine sees it. Beyond the bound it says yes to
-// everything, which ends the search.
+// model returns the sequential specification of a lock. After MaxSteps it accepts every step, which ends the
+// search.
 func (x *index) model(holds []hold, ranked []int, steps *int) porcupine.Model {
 	return porcupine.Model{
 		Init: func() any { return state{} },
 		Step: func(s, in, _ any) (bool, any) {
 			st, op := s.(state), in.(step)
 			if *steps++; *steps > x.opts.MaxSteps {
-				return true, state{granted: -*steps} // never seen before, so that the search does not turn back
+				return true, state{granted: -*steps} // a unique state, so that porcupine does not backtrack
 			}
 			bit := uint64(1) << op.hold
-			switch op.what {
+			switch op.kind {
 			case stepGrant:
-				if st.granted != op.hold || !fits(holds, ranked, st.held, op.hold) {
+				if st.granted != op.hold || !compatible(holds, ranked, st.held, op.hold) {
 					return false, st
 				}
 				return true, state{st.held | bit, st.granted + 1}
@@ -190,8 +189,8 @@ func (x *index) model(holds []hold, ranked []int, steps *int) porcupine.Model {
 	}
 }
 
-// fits: a hold may be granted beside those that are held.
-func fits(holds []hold, ranked []int, held uint64, r int) bool {
+// compatible reports whether the hold of rank r can be granted alongside the holds in the bit set held.
+func compatible(holds []hold, ranked []int, held uint64, r int) bool {
 	h := &holds[ranked[r]]
 	permits := uint64(h.permits)
 	for ; held != 0; held &= held - 1 {
@@ -204,9 +203,8 @@ func fits(holds []hold, ranked []int, held uint64, r int) bool {
 	return h.mode != history.Counted || h.limit == 0 || permits <= uint64(h.limit)
 }
 
-// noOrder tells which event no order has room for: of the longest orders that
-// porcupine found, the first operation that none of them takes in.
-func (x *index) noOrder(l *lock, holds []hold, seen []sighting, ops []porcupine.Operation, who []int, m porcupine.Model, steps *int) {
+// reportNotLinearizable reports the earliest operation that is in none of the longest partial linearizations.
+func (x *index) reportNotLinearizable(l *lock, holds []hold, seen []observation, ops []porcupine.Operation, source []int, m porcupine.Model, steps *int) {
 	*steps = 0
 	_, info := porcupine.CheckOperationsVerbose(m, ops, 0)
 	in := make([]bool, len(ops))
@@ -236,29 +234,29 @@ func (x *index) noOrder(l *lock, holds []hold, seen []sighting, ops []porcupine.
 	events := []int{int(ops[culprit].Call), int(ops[culprit].Return)}
 	for i, op := range ops {
 		st := op.Input.(step)
-		if i == culprit || st.what == stepDescribe || op.Call > ops[culprit].Return || op.Return < ops[culprit].Call && len(around) > 0 {
+		if i == culprit || st.kind == stepDescribe || op.Call > ops[culprit].Return || op.Return < ops[culprit].Call && len(around) > 0 {
 			continue
 		}
-		if h := &holds[who[i]]; st.what == stepGrant && len(around) < 6 {
-			around = append(around, h.story(x))
-			events = append(events, h.gLo, h.gHi)
+		if h := &holds[source[i]]; st.kind == stepGrant && len(around) < 6 {
+			around = append(around, h.summary(x))
+			events = append(events, h.grantLo, h.grantHi)
 		}
 	}
-	what, promise := "", "P3"
-	if who[culprit] < 0 {
-		what = x.tell(seen[-1-who[culprit]].ret)
+	subject, promise := "", "P3"
+	if source[culprit] < 0 {
+		subject = x.explain(seen[-1-source[culprit]].ret)
 	} else {
-		what = holds[who[culprit]].story(x)
+		subject = holds[source[culprit]].summary(x)
 		promise = "P1"
 	}
 	x.report(promise, "order", int(min(ops[culprit].Return, int64(len(x.ev)-1))), events,
-		"lock %q: no order of what happened explains this: %s; beside it: %s", l.name, what, strings.Join(around, "; "))
+		"lock %q: not linearizable: %s; other holds: %s", l.name, subject, strings.Join(around, "; "))
 }
 
-func (h *hold) story(x *index) string {
-	s := h.who() + " had token " + strconv.FormatUint(h.token, 10) + " (" + kindOfHold(h.mode, h.permits, h.limit) + "), granted between " + x.at(h.gLo) + " and " + x.at(h.gHi)
-	if h.eLo >= len(x.ev) {
+func (h *hold) summary(x *index) string {
+	s := h.actor() + " had token " + strconv.FormatUint(h.token, 10) + " (" + formatMode(h.mode, h.permits, h.limit) + "), granted between " + x.at(h.grantLo) + " and " + x.at(h.grantHi)
+	if h.endLo >= len(x.ev) {
 		return s + ", held to the end"
 	}
-	return s + ", ended between " + x.at(h.eLo) + " and " + x.at(h.eHi)
+	return s + ", ended between " + x.at(h.endLo) + " and " + x.at(h.endHi)
 }
