@@ -1,5 +1,4 @@
-# Everything a contributor or a CI machine needs. `make help` explains itself
-# from the ## comments; a test checks that every target has one.
+# `make help` lists the targets with their ## comments. A test checks that every target has one.
 
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
@@ -7,31 +6,28 @@ SHELL := /bin/bash
 .DELETE_ON_ERROR:
 MAKEFLAGS += --no-builtin-rules
 
-# Tools are pinned by modules of their own, so that users of the SDK inherit
-# none of their dependencies, and are built once into BIN.
+# Tools are pinned in separate modules, so that SDK users do not inherit their dependencies.
 BIN := $(CURDIR)/.cache/bin
 VERSION := $(shell git describe --tags --always --dirty 2>/dev/null || echo unknown)
 # The version comes from -ldflags: the go command's own stamping fails in a
 # checkout that belongs to another user.
 export GOFLAGS := -buildvcs=false
-# The race detector needs cgo; what that brings in of C (zstd) is compiled
-# without optimisation here, which takes a third of the time.
+# The race detector needs cgo, which also builds zstd from C; -O0 cuts that build to a third.
 # Without a C compiler the tests run without the detector, which `make deps` reports.
 RACE = $(if $(shell command -v gcc),CGO_ENABLED=1 CGO_CFLAGS=-O0 go test -race,go test) -parallel 4
-# The folder of the tools comes first, so that buf finds its plugins there.
+# buf must find the pinned plugins first.
 export PATH := $(BIN):$(PATH)
 
-# Limits of one `go test` run; a hang is reported with all its goroutines.
+# Timeouts per `go test` run. A timeout prints all goroutine stacks.
 UNIT_TIMEOUT := 8m
 E2E_TIMEOUT := 20m
 FUZZTIME := 20s
-# Packages without concurrency of their own (TestPurePackages sees to that, or they
-# are single-threaded tests), for which the race detector would cost minutes; and
-# ops/test/crash, whose nodes run under it in node/host.
+# Packages tested without the race detector, which would add minutes. They are single-threaded,
+# except ops/test/crash, whose node code is race-tested in node/host.
 SERIAL := ./gateway/core ./node/worker ./ops/test/checker ./ops/test/crash ./ops/test/placementsim ./sdk/core ./sdk/fence
-# The race detector is not for those, nor for checks of the tree and real processes.
+# Pattern of all packages excluded from the race run: SERIAL, lint and the system tests.
 APART := /ops/(demo|test/(lint|e2e|chaos|sim|wan))$$|$(subst $() ,|,$(patsubst ./%,/%$$,$(SERIAL)))
-# Length of the storm of `make chaos`.
+# Duration of fault injection in `make chaos`.
 DURATION := 5m
 # `make test` simulates this many seeds, from 0, on the CPU time that the end-to-end tests leave idle.
 TEST_SEEDS := 200
@@ -58,11 +54,11 @@ run: build ## Build and run a three-node cluster in one process: gRPC on 127.0.0
 	bin/mortise dev
 
 .PHONY: demo
-demo: build ## Freeze a lock holder, let another take over, and watch the fence reject the first one's write
+demo: build ## Show fencing: pause a lock holder past its lease and see its write rejected
 	MORTISE_BIN=$(CURDIR)/bin/mortise go run ./ops/demo
 
 .PHONY: test
-test: deps tools build ## Check everything: house rules, unit tests with -race, end-to-end with real processes
+test: deps tools build ## Run lint, unit tests with -race, the simulator and end-to-end tests
 	( units=$$(go list ./... | grep -vE '$(APART)'); failed=0; \
 	  go test -json -count=1 -timeout $(UNIT_TIMEOUT) ./ops/test/lint > $(BIN)/lint.json & lint=$$!; \
 	  go test -json -timeout $(UNIT_TIMEOUT) $(SERIAL) || failed=1; \
@@ -109,7 +105,7 @@ SEEDS := 1000
 FIRST := $(shell echo $$(( (RANDOM << 30 | RANDOM << 15 | RANDOM) & 0xfffffffffff )))
 JOBS := $(shell nproc)
 .PHONY: sim
-sim: ## Live through SEEDS (1000) runs of a simulated cluster with faults, from seed FIRST (random), in JOBS processes
+sim: ## Simulate SEEDS (1000) cluster runs with faults, from seed FIRST (random), in JOBS processes
 	@mkdir -p $(BIN)
 	@go test -c -o $(BIN)/sim.test ./ops/test/sim
 	@per=$$(( ($(SEEDS) + $(JOBS) - 1) / $(JOBS) )); left=$(SEEDS); first=$(FIRST); failed=0; pids=; \
@@ -119,7 +115,7 @@ sim: ## Live through SEEDS (1000) runs of a simulated cluster with faults, from 
 	for p in $$pids; do wait $$p || failed=1; done; exit $$failed
 
 .PHONY: chaos
-chaos: build ## Break a cluster of real processes in network namespaces for DURATION (5m) and judge its clients' history (needs root)
+chaos: build ## Inject faults into real processes for DURATION (5m) and check the client history (needs root)
 	MORTISE_BIN=$(CURDIR)/bin/mortise go test -count=1 -v -timeout 0 ./ops/test/chaos -args -seed 0 -duration $(DURATION) $(ARGS)
 
 .PHONY: sim-mutants
@@ -127,7 +123,7 @@ sim-mutants: ## Switch known bugs on, one at a time (MUTANT: names that contain 
 	go test -tags mutants ./ops/test/sim -v -count=1 -timeout 0 -run '^TestMutants$$' -args -mutant '$(MUTANT)'
 
 .PHONY: placement-sim
-placement-sim: ## Compare the planners with doing nothing and with greed, on modelled clusters of 10 to 498 nodes, and time a planning pass
+placement-sim: ## Benchmark the planner against no balancing and a greedy policy on modeled clusters
 	go test ./ops/test/placementsim -count=1 -v -timeout 0 -run '^$$' -bench '^Benchmark(Policies|Pass)$$'
 
 .PHONY: fleet
@@ -156,7 +152,7 @@ $(BIN)/.buf: ops/tools/buf/go.mod ops/tools/buf/go.sum
 	@touch $@
 
 # PostgreSQL is for the tests of sdk/fence; the race detector needs a C
-# compiler. Nothing is installed that is there already.
+# compiler. Installed packages are left unchanged.
 .PHONY: deps
 deps: ## Install the Debian packages that the tests need, if they are missing; without root, list them
 	@need=""; \
@@ -177,5 +173,5 @@ deps: ## Install the Debian packages that the tests need, if they are missing; w
 	apt-get install -q -y --no-install-recommends $$need
 
 .PHONY: clean
-clean: ## Remove what was built here
+clean: ## Remove build outputs and cached tools
 	rm -rf bin .cache

@@ -1,7 +1,5 @@
-// Package lint holds the house rules of this repository as tests; `make lint`
-// runs them. A rule says in its failure message what to do instead. An
-// exception needs an entry in the rule's table, with its reason.
+// Package lint enforces the repository's conventions as tests; `make lint` runs them. Each failure message
+// states the remedy. An exception needs an entry, with a reason, in the rule's table.
 //
-// The tools that some rules call (staticcheck, buf and its plugins) are pinned
-// by the modules under ops/tools/ and built by `make tools`.
+// The external tools are pinned by the modules under ops/tools and built by `make tools`.
 package lint

@@ -2,6 +2,7 @@ package lint
 
 import (
 	"fmt"
+	"io/fs"
 	"maps"
 	"os"
 	"path/filepath"
@@ -23,27 +24,32 @@ func read(t *testing.T, name string) string {
 }
 
 var (
-	code     = regexp.MustCompile("`([^`\n]+)`")
+	codeSpan = regexp.MustCompile("`([^`\n]+)`")
 	testName = regexp.MustCompile(`^(Test|Fuzz|Benchmark|Example)[A-Z_][A-Za-z0-9_]*$`)
-	ourPath  = regexp.MustCompile(`^(proto|shard|placement|node|gateway|sdk|ops|tools|\.ci)(/[A-Za-z0-9_.*-]+)*/?$`)
+	repoPath = regexp.MustCompile(`^(proto|shard|placement|node|gateway|sdk|ops|tools|\.ci)(/[A-Za-z0-9_.*-]+)*/?$`)
 	mdLink   = regexp.MustCompile(`\]\(([^)#:\s]+)(#[^)]*)?\)`)
 )
 
-// TestDocumentsPointToWhatExists looks at code spans that are paths or names
-// of tests, at `make` targets, and at relative links.
-func TestDocumentsPointToWhatExists(t *testing.T) {
+// TestDocumentReferences checks that the paths, tests, make targets and relative links in the documents
+// exist.
+func TestDocumentReferences(t *testing.T) {
 	tests := testNames(t)
 	makefile := read(t, "Makefile")
-	for _, doc := range []string{"README.md", "ARCHITECTURE.md", "CONTRIBUTING.md", "CHANGELOG.md", "ops/test/checker/README.md"} {
+	docs := []string{"ops/test/checker/README.md"}
+	for _, pattern := range []string{"*.md", "docs/*.md", "docs/*/*.md"} {
+		found, _ := fs.Glob(os.DirFS(root), pattern) // fails only for a malformed pattern
+		docs = append(docs, found...)
+	}
+	for _, doc := range docs {
 		text := read(t, doc)
-		for _, m := range code.FindAllStringSubmatch(text, -1) {
+		for _, m := range codeSpan.FindAllStringSubmatch(text, -1) {
 			span := m[1]
 			switch {
 			case testName.MatchString(span):
 				if !tests[span] {
 					t.Errorf("%s names the test %s, which does not exist", doc, span)
 				}
-			case ourPath.MatchString(span):
+			case repoPath.MatchString(span):
 				found, err := filepath.Glob(filepath.Join(root, span))
 				if err != nil || len(found) == 0 {
 					t.Errorf("%s names %s, which does not exist", doc, span)
@@ -56,31 +62,31 @@ func TestDocumentsPointToWhatExists(t *testing.T) {
 			}
 		}
 		for _, m := range mdLink.FindAllStringSubmatch(text, -1) {
-			if _, err := os.Stat(filepath.Join(root, m[1])); err != nil {
+			if _, err := os.Stat(filepath.Join(root, filepath.Dir(doc), m[1])); err != nil {
 				t.Errorf("%s links to %s, which does not exist", doc, m[1])
 			}
 		}
 	}
 }
 
-// promise is a row of the table of promises in ARCHITECTURE.md.
-var promise = regexp.MustCompile(`(?m)^\| (P\d+) \| ([^|]+) \| (.+) \|$`)
+// promiseRow matches a row of the promise table in ARCHITECTURE.md.
+var promiseRow = regexp.MustCompile(`(?m)^\| (P\d+) \| ([^|]+) \| (.+) \|$`)
 
-// TestEveryPromiseHasItsProof: P1 to P10 each name a test that exists or a check
-// of ops/test/checker, or say that their proof is pending.
-func TestEveryPromiseHasItsProof(t *testing.T) {
+// TestPromisesHaveTests checks that each promise names an existing test or check of ops/test/checker, or is
+// marked as pending.
+func TestPromisesHaveTests(t *testing.T) {
 	tests := testNames(t)
-	rows := promise.FindAllStringSubmatch(read(t, "ARCHITECTURE.md"), -1)
+	rows := promiseRow.FindAllStringSubmatch(read(t, "ARCHITECTURE.md"), -1)
 	for i, m := range rows {
 		if want := fmt.Sprint("P", i+1); m[1] != want {
-			t.Errorf("ARCHITECTURE.md's promises: %s stands where %s belongs", m[1], want)
+			t.Errorf("ARCHITECTURE.md: got promise %s, want %s", m[1], want)
 		}
 		proved := strings.Contains(m[3], "pending")
-		for _, c := range code.FindAllStringSubmatch(m[3], -1) {
+		for _, c := range codeSpan.FindAllStringSubmatch(m[3], -1) {
 			proved = proved || tests[c[1]] || checker.Checks[c[1]] != ""
 		}
 		if !proved {
-			t.Errorf("ARCHITECTURE.md's promise %s names no test and no check of ops/test/checker that exists, nor is it pending", m[1])
+			t.Errorf("ARCHITECTURE.md: promise %s must name an existing test or check of ops/test/checker, or be marked as pending", m[1])
 		}
 	}
 	if len(rows) != 11 {
@@ -88,7 +94,7 @@ func TestEveryPromiseHasItsProof(t *testing.T) {
 	}
 }
 
-// testNames are the top-level names in test files.
+// testNames returns the top-level identifiers of all test files.
 func testNames(t *testing.T) map[string]bool {
 	tests := map[string]bool{}
 	for _, f := range goFiles(t) {
@@ -101,13 +107,11 @@ func testNames(t *testing.T) map[string]bool {
 	return tests
 }
 
-// dependency is a line of the list in ARCHITECTURE.md:
-//
-//   - `module/path`: what it is for
-var dependency = regexp.MustCompile("(?m)^- `([a-z0-9.-]+\\.[a-z]+/[^`]+)`: (.+)$")
+// dependencyItem matches an item of the dependency list in ARCHITECTURE.md: a module path and its purpose.
+var dependencyItem = regexp.MustCompile("(?m)^- `([a-z0-9.-]+\\.[a-z]+/[^`]+)`: (.+)$")
 
-// TestDependencyList compares the modules that our packages and their tests
-// import with the list that gives each its reason.
+// TestDependencyList checks that ARCHITECTURE.md lists exactly the directly imported modules, including those
+// of tests.
 func TestDependencyList(t *testing.T) {
 	used := map[string]bool{}
 	modules := map[string]string{} // import path to module
@@ -117,24 +121,24 @@ func TestDependencyList(t *testing.T) {
 		}
 	}
 	for _, p := range goList(t, "./...") {
-		for _, im := range append(p.tests(), p.Imports...) {
+		for _, im := range append(p.testImports(), p.Imports...) {
 			if m := modules[im]; m != "" && m != module {
 				used[m] = true
 			}
 		}
 	}
 	listed := map[string]bool{}
-	for _, m := range dependency.FindAllStringSubmatch(read(t, "ARCHITECTURE.md"), -1) {
+	for _, m := range dependencyItem.FindAllStringSubmatch(read(t, "ARCHITECTURE.md"), -1) {
 		listed[m[1]] = true
 	}
 	for _, m := range slices.Sorted(maps.Keys(used)) {
 		if !listed[m] {
-			t.Errorf("module %s is used but ARCHITECTURE.md's list of dependencies does not say what for", m)
+			t.Errorf("module %s is imported: add it to the dependency list in ARCHITECTURE.md", m)
 		}
 	}
 	for _, m := range slices.Sorted(maps.Keys(listed)) {
 		if !used[m] {
-			t.Errorf("ARCHITECTURE.md lists module %s, which nothing of ours imports", m)
+			t.Errorf("ARCHITECTURE.md lists module %s, which is not imported", m)
 		}
 	}
 }

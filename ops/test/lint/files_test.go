@@ -1,7 +1,6 @@
 package lint
 
 import (
-	"fmt"
 	"go/ast"
 	"go/format"
 	"go/token"
@@ -16,10 +15,10 @@ import (
 )
 
 func TestPackageComments(t *testing.T) {
-	comments := map[string][]string{} // per folder: files with a package comment
+	comments := map[string][]string{} // files with a package comment, by directory
 	for _, f := range goFiles(t) {
 		if f.generated {
-			comments[f.dir()] = []string{"the .proto file's own"}
+			comments[f.dir()] = []string{"generated from the .proto file"}
 			continue
 		}
 		with := comments[f.dir()]
@@ -35,7 +34,7 @@ func TestPackageComments(t *testing.T) {
 		switch len(files) {
 		case 1:
 		case 0:
-			t.Errorf("%s: no package comment; say in doc.go or the main file what the package does and what it must not know", dir)
+			t.Errorf("%s: no package comment; describe the package's responsibility in doc.go or its main file", dir)
 		default:
 			t.Errorf("%s: %d package comments (%s); keep one", dir, len(files), strings.Join(files, ", "))
 		}
@@ -47,7 +46,7 @@ func TestPackageNames(t *testing.T) {
 	for _, f := range goFiles(t) {
 		name := strings.TrimSuffix(f.ast.Name.Name, "_test")
 		if slices.Contains(banned, name) || slices.Contains(banned, path.Base(f.dir())) {
-			t.Errorf("%s: package %s: the name says nothing; use a noun of the domain", f.path, name)
+			t.Errorf("%s: package name %s is too generic; use a domain term", f.path, name)
 		}
 	}
 }
@@ -57,8 +56,8 @@ const (
 	maxTestFile = 40 << 10
 )
 
-// bigFiles are exceptions to the size limits, with their reason.
-var bigFiles = map[string]string{}
+// fileSizeExceptions maps the files that may exceed the size limits to the reason.
+var fileSizeExceptions = map[string]string{}
 
 func TestFileSizes(t *testing.T) {
 	for _, f := range goFiles(t) {
@@ -66,15 +65,14 @@ func TestFileSizes(t *testing.T) {
 		if f.test {
 			limit = maxTestFile
 		}
-		if !f.generated && f.size > limit && bigFiles[f.path] == "" {
-			t.Errorf("%s has %d bytes, the limit is %d: is a second concern hiding in it?", f.path, f.size, limit)
+		if !f.generated && f.size > limit && fileSizeExceptions[f.path] == "" {
+			t.Errorf("%s has %d bytes, want at most %d: split it by responsibility", f.path, f.size, limit)
 		}
 	}
 }
 
-// sleepers are tests that may sleep, with their reason. All others use
-// testing/synctest or take the time as an argument.
-var sleepers = map[string]string{
+// sleepExceptions maps the test files and directories that may call time.Sleep to the reason.
+var sleepExceptions = map[string]string{
 	"ops/test/e2e": "real processes on the real clock",
 }
 
@@ -83,22 +81,21 @@ func TestNoSleepInTests(t *testing.T) {
 		if !f.test || slices.ContainsFunc(f.ast.Imports, func(i *ast.ImportSpec) bool { return i.Path.Value == `"testing/synctest"` }) {
 			continue // in a synctest bubble a sleep takes no time
 		}
-		if sleepers[f.path] != "" || sleepers[f.dir()] != "" {
+		if sleepExceptions[f.path] != "" || sleepExceptions[f.dir()] != "" {
 			continue
 		}
 		f.uses(func(name string, pos token.Pos) {
 			if name == "time.Sleep" {
-				t.Errorf("%s: a test that sleeps is slow and still flaky: use testing/synctest, a fake clock, or wait for the event itself", position(pos))
+				t.Errorf("%s: time.Sleep makes tests slow and flaky: use testing/synctest or a fake clock, or wait for the event", position(pos))
 			}
 		})
 	}
 }
 
-// leftOver marks work that was put off. The words are put together here so
-// that this file does not match itself.
-var leftOver = regexp.MustCompile(`\b(` + strings.Join([]string{"TO" + "DO", "FIX" + "ME", "XX" + "X", "HA" + "CK"}, "|") + `)\b`)
+// todoMarker matches markers of unfinished work. The words are split so that this file does not match.
+var todoMarker = regexp.MustCompile(`\b(` + strings.Join([]string{"TO" + "DO", "FIX" + "ME", "XX" + "X", "HA" + "CK"}, "|") + `)\b`)
 
-func TestNothingLeftOver(t *testing.T) {
+func TestNoTodoMarkers(t *testing.T) {
 	err := walk(func(p string, d fs.DirEntry) error {
 		switch path.Ext(p) {
 		case ".go", ".proto", ".md", ".mod", ".yaml", ".yml", ".sh", "":
@@ -115,8 +112,8 @@ func TestNothingLeftOver(t *testing.T) {
 		n := 0
 		for line := range strings.Lines(string(b)) {
 			n++
-			if w := leftOver.FindString(line); w != "" {
-				t.Errorf("%s:%d: %s: do it, or write down as a limitation what is not done", p, n, w)
+			if w := todoMarker.FindString(line); w != "" {
+				t.Errorf("%s:%d: %s: finish the work or document the limitation", p, n, w)
 			}
 		}
 		return nil
@@ -142,7 +139,7 @@ func TestFormatted(t *testing.T) {
 	}
 }
 
-func TestMakefileExplainsItself(t *testing.T) {
+func TestMakefileHelp(t *testing.T) {
 	b, err := os.ReadFile(filepath.Join(root, "Makefile"))
 	if err != nil {
 		t.Fatal(err)
@@ -166,6 +163,6 @@ func TestMakefileExplainsItself(t *testing.T) {
 		}
 	}
 	if len(phony) == 0 {
-		t.Fatal(fmt.Errorf("no targets found"))
+		t.Fatal("no targets found")
 	}
 }

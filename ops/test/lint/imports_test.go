@@ -7,51 +7,51 @@ import (
 	"testing"
 )
 
-// arrow says what the packages under one top folder may import of ours.
-type arrow struct {
-	may    []string // top folders, or folders below one
-	reason string
+// importRule lists the other parts of this module that a top-level directory may import.
+type importRule struct {
+	allowed []string // directories, including their subdirectories
+	reason  string
 }
 
-// arrows are the architecture: who may know whom. Tests obey them too.
-var arrows = map[string]arrow{
-	"proto":     {nil, "wire contracts stand alone, so that any language and any part can start from them"},
-	"shard":     {nil, "the lock state machine must be the same bytes-to-state function everywhere, so it depends on nothing that could change under it"},
-	"placement": {[]string{"proto", "shard"}, "the map names shards and their selectors; planners must not depend on how nodes or gateways carry a plan out"},
-	"node":      {[]string{"proto", "shard", "placement"}, "a node hosts shards by the map; it must run without knowing who its clients are"},
-	"gateway":   {[]string{"proto", "shard", "placement", "sdk/redislock"}, "a gateway routes by the map and talks to nodes over the wire only, so that it can run anywhere"},
-	"sdk":       {[]string{"proto"}, "what applications import must not pull in the service"},
-	"ops":       {[]string{"proto", "shard", "placement", "node", "gateway", "sdk"}, "programs and checks put the parts together; nothing imports them"},
+// importRules is keyed by top-level directory. The rules apply to tests too.
+var importRules = map[string]importRule{
+	"proto":     {nil, "the wire protocol must be usable on its own"},
+	"shard":     {nil, "the state machine must behave identically on all replicas, regardless of changes to other packages"},
+	"placement": {[]string{"proto", "shard"}, "planning must not depend on how nodes and gateways execute a plan"},
+	"node":      {[]string{"proto", "shard", "placement"}, "a node must not depend on its clients"},
+	"gateway":   {[]string{"proto", "shard", "placement", "sdk/redislock"}, "a gateway reaches nodes only through RPCs, so that it can run standalone"},
+	"sdk":       {[]string{"proto"}, "applications must not link the server"},
+	"ops":       {[]string{"proto", "shard", "placement", "node", "gateway", "sdk"}, "binaries and system tests assemble all other parts"},
 }
 
-func TestImportArrows(t *testing.T) {
+func TestImportRules(t *testing.T) {
 	for _, p := range goList(t, "./...") {
-		from := top(p.ImportPath)
-		rule, ok := arrows[from]
+		from := topDir(p.ImportPath)
+		rule, ok := importRules[from]
 		if !ok {
-			t.Errorf("%s: the top folder %q is not part of the architecture; put the package under one of the seven", p.ImportPath, from)
+			t.Errorf("%s: unknown top-level directory %q; move the package under an existing one", p.ImportPath, from)
 			continue
 		}
-		for _, to := range append(p.tests(), p.Imports...) {
-			if top(to) == "" || top(to) == from {
+		for _, to := range append(p.testImports(), p.Imports...) {
+			if topDir(to) == "" || topDir(to) == from {
 				continue
 			}
-			folder := strings.TrimPrefix(to, module+"/")
-			if !slices.ContainsFunc(rule.may, func(m string) bool { return folder == m || strings.HasPrefix(folder, m+"/") }) {
-				t.Errorf("%s imports %s: %s/ may import only %v of ours: %s", p.ImportPath, to, from, rule.may, rule.reason)
+			dir := strings.TrimPrefix(to, module+"/")
+			if !slices.ContainsFunc(rule.allowed, func(m string) bool { return dir == m || strings.HasPrefix(dir, m+"/") }) {
+				t.Errorf("%s imports %s, but %s/ may import only %v from this module: %s", p.ImportPath, to, from, rule.allowed, rule.reason)
 			}
 		}
 	}
 }
 
-// sdkModules are the modules that a user of the SDK inherits, tests apart.
+// sdkModules maps the SDK's allowed non-test dependencies to their purpose. Applications inherit them.
 var sdkModules = map[string]string{
 	"google.golang.org/grpc":                    "the session stream",
 	"google.golang.org/protobuf":                "the wire contract",
-	"google.golang.org/genproto/googleapis/rpc": "gRPC's status details; comes with grpc",
+	"google.golang.org/genproto/googleapis/rpc": "gRPC's status details; required by grpc",
 	"golang.org/x/net":                          "HTTP/2 of grpc",
-	"golang.org/x/sys":                          "comes with grpc; CLOCK_BOOTTIME",
-	"golang.org/x/text":                         "comes with x/net",
+	"golang.org/x/sys":                          "required by grpc; CLOCK_BOOTTIME",
+	"golang.org/x/text":                         "required by x/net",
 }
 
 func TestSDKFootprint(t *testing.T) {
@@ -60,35 +60,36 @@ func TestSDKFootprint(t *testing.T) {
 			continue
 		}
 		if _, ok := sdkModules[p.Module.Path]; !ok {
-			t.Errorf("sdk/ pulls in %s of module %s: every user of the SDK would inherit it; do without, or put it into a package beside sdk/ and list it in sdkModules with its reason",
+			t.Errorf("the SDK imports %s of module %s, which every application would inherit: remove the import, or justify it in sdkModules",
 				p.ImportPath, p.Module.Path)
 		}
 	}
 }
 
-// narrow lists what a part may not use of a package that it may import.
-var narrow = map[string]map[string]string{
+// forbiddenSymbols lists, by top-level directory, the symbols of importable packages that it must not use,
+// with the reason.
+var forbiddenSymbols = map[string]map[string]string{
 	"gateway": {
 		module + "/shard.Machine":           "a gateway routes; it never holds lock state",
 		module + "/shard.New":               "a gateway routes; it never holds lock state",
 		module + "/shard.Restore":           "a gateway routes; it never holds lock state",
-		module + "/shard.Batch":             "log entries are made by leaders only",
-		module + "/shard.DecodeBatch":       "log entries are read by replicas only",
+		module + "/shard.Batch":             "only leaders create log entries",
+		module + "/shard.DecodeBatch":       "only replicas decode log entries",
 		module + "/placement.Machine":       "a gateway follows the map; it never changes it",
 		module + "/placement.NewMachine":    "a gateway follows the map; it never changes it",
-		module + "/placement.EncodeCommand": "changes of the map go through the meta shard's leader",
+		module + "/placement.EncodeCommand": "only the meta shard's leader proposes map changes",
 	},
 }
 
-func TestNarrowImports(t *testing.T) {
+func TestForbiddenSymbols(t *testing.T) {
 	for _, f := range goFiles(t) {
-		banned := narrow[strings.Split(f.path, "/")[0]]
+		banned := forbiddenSymbols[strings.Split(f.path, "/")[0]]
 		if banned == nil || f.test {
 			continue
 		}
 		f.uses(func(name string, pos token.Pos) {
 			if why, ok := banned[name]; ok {
-				t.Errorf("%s: %s is not for this folder: %s", position(pos), name, why)
+				t.Errorf("%s: %s is forbidden in this directory: %s", position(pos), name, why)
 			}
 		})
 	}

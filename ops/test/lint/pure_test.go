@@ -8,8 +8,8 @@ import (
 	"testing"
 )
 
-// pure are the packages that are functions of their inputs: the simulator and
-// the tests rely on it. Time, randomness and I/O are handed to them.
+// pure lists the deterministic packages. They receive time, randomness and I/O as inputs, so that the
+// simulator can run them.
 var pure = []string{
 	"shard",
 	"shard/internal/slab",
@@ -34,51 +34,51 @@ var pure = []string{
 	"sdk/core",
 }
 
-// contracts are packages that pure ones may import beside each other and
-// proto: types and interfaces, and functions of their arguments.
+// contracts lists packages of types, interfaces and pure functions. Pure packages may import these, proto and
+// each other.
 var contracts = []string{
 	"node/logstore",
 	"gateway/sessionid",
 }
 
-// banned are names that no pure package uses, with what to use instead.
-var banned = map[string]string{
+// impureSymbols maps the symbols that pure packages must not use to the alternative.
+var impureSymbols = map[string]string{
 	"time.Now":       "take the time as an argument",
 	"time.Since":     "take the time as an argument and subtract",
 	"time.Until":     "take the time as an argument and subtract",
-	"time.After":     "return when to be called again",
-	"time.AfterFunc": "return when to be called again",
-	"time.NewTimer":  "return when to be called again",
-	"time.NewTicker": "return when to be called again",
-	"time.Tick":      "return when to be called again",
-	"time.Sleep":     "return when to be called again",
-	"fmt.Print":      "return what is to be logged",
-	"fmt.Printf":     "return what is to be logged",
-	"fmt.Println":    "return what is to be logged",
+	"time.After":     "return the next deadline",
+	"time.AfterFunc": "return the next deadline",
+	"time.NewTimer":  "return the next deadline",
+	"time.NewTicker": "return the next deadline",
+	"time.Tick":      "return the next deadline",
+	"time.Sleep":     "return the next deadline",
+	"fmt.Print":      "return log records as effects",
+	"fmt.Printf":     "return log records as effects",
+	"fmt.Println":    "return log records as effects",
 }
 
-// bannedImports are packages (and all below them) that no pure package imports.
-var bannedImports = map[string]string{
-	"os":                                 "effects are returned; the shell does I/O",
-	"net":                                "effects are returned; the shell does I/O",
-	"syscall":                            "effects are returned; the shell does I/O",
-	"golang.org/x/sys":                   "effects are returned; the shell does I/O",
-	"golang.org/x/net":                   "effects are returned; the shell does I/O",
+// impureImports maps the packages that pure packages must not import, including their subpackages, to the
+// alternative.
+var impureImports = map[string]string{
+	"os":                                 "return an effect and let the caller do the I/O",
+	"net":                                "return an effect and let the caller do the I/O",
+	"syscall":                            "return an effect and let the caller do the I/O",
+	"golang.org/x/sys":                   "return an effect and let the caller do the I/O",
+	"golang.org/x/net":                   "return an effect and let the caller do the I/O",
 	module + "/proto/bootclock":          "take the time as an argument",
-	module + "/proto/rpc":                "effects are returned; the shell does I/O",
-	"io/ioutil":                          "effects are returned; the shell does I/O",
-	"log":                                "return what is to be logged",
+	module + "/proto/rpc":                "return an effect and let the caller do the I/O",
+	"io/ioutil":                          "return an effect and let the caller do the I/O",
+	"log":                                "return log records as effects",
 	"math/rand":                          "take random numbers as an argument",
 	"crypto/rand":                        "take random numbers as an argument",
 	"hash/maphash":                       "its seed differs per process; use a fixed hash",
-	"google.golang.org/grpc/credentials": "effects are returned; the shell does I/O",
+	"google.golang.org/grpc/credentials": "return an effect and let the caller do the I/O",
 }
 
-// harmless are packages below banned ones. Of net itself, only functions of
-// their arguments may be used.
+// Exceptions to impureImports. Of package net, only the listed functions are allowed.
 var (
-	harmless    = map[string]bool{"net": true, "net/netip": true, "net/url": true}
-	harmlessNet = []string{"net.SplitHostPort", "net.JoinHostPort", "net.ParseIP"}
+	allowedImports  = map[string]bool{"net": true, "net/netip": true, "net/url": true}
+	allowedNetFuncs = []string{"net.SplitHostPort", "net.JoinHostPort", "net.ParseIP"}
 )
 
 func TestPurePackages(t *testing.T) {
@@ -88,30 +88,30 @@ func TestPurePackages(t *testing.T) {
 		}
 		for _, im := range f.ast.Imports {
 			path := strings.Trim(im.Path.Value, `"`)
-			for b, instead := range bannedImports {
-				if (path == b || strings.HasPrefix(path, b+"/")) && !harmless[path] {
+			for b, instead := range impureImports {
+				if (path == b || strings.HasPrefix(path, b+"/")) && !allowedImports[path] {
 					t.Errorf("%s: package %s is pure and may not import %s: %s", position(im.Pos()), f.dir(), path, instead)
 				}
 			}
-			folder, ours := strings.CutPrefix(path, module+"/")
-			if ours && top(path) != "proto" && !slices.Contains(pure, folder) && !slices.Contains(contracts, folder) {
-				t.Errorf("%s: package %s is pure and may import only pure packages and contracts of ours, not %s", position(im.Pos()), f.dir(), folder)
+			dir, ours := strings.CutPrefix(path, module+"/")
+			if ours && topDir(path) != "proto" && !slices.Contains(pure, dir) && !slices.Contains(contracts, dir) {
+				t.Errorf("%s: package %s is pure and may not import %s, which is listed in neither pure nor contracts", position(im.Pos()), f.dir(), dir)
 			}
 		}
 		f.uses(func(name string, pos token.Pos) {
-			if instead, ok := banned[name]; ok {
+			if instead, ok := impureSymbols[name]; ok {
 				t.Errorf("%s: package %s is pure and may not use %s: %s", position(pos), f.dir(), name, instead)
 			}
-			if strings.HasPrefix(name, "net.") && !slices.Contains(harmlessNet, name) {
-				t.Errorf("%s: package %s is pure and may not use %s: effects are returned; the shell does I/O", position(pos), f.dir(), name)
+			if strings.HasPrefix(name, "net.") && !slices.Contains(allowedNetFuncs, name) {
+				t.Errorf("%s: package %s is pure and may not use %s: return an effect and let the caller do the I/O", position(pos), f.dir(), name)
 			}
 		})
 		ast.Inspect(f.ast, func(n ast.Node) bool {
 			switch n := n.(type) {
 			case *ast.GoStmt:
-				t.Errorf("%s: package %s is pure and starts no goroutine: return an effect", position(n.Pos()), f.dir())
+				t.Errorf("%s: package %s is pure and may not start a goroutine: return an effect", position(n.Pos()), f.dir())
 			case *ast.SelectStmt:
-				t.Errorf("%s: package %s is pure and waits for nothing: take events as arguments", position(n.Pos()), f.dir())
+				t.Errorf("%s: package %s is pure and may not use select: take events as arguments", position(n.Pos()), f.dir())
 			}
 			return true
 		})

@@ -20,10 +20,10 @@ import (
 
 const module = "github.com/mortise-lock/mortise"
 
-// root is the top of the repository, seen from this package's folder.
+// root is the repository root, relative to this package.
 const root = "../../.."
 
-// goPackage is what `go list -json` says of a package.
+// goPackage is one record of `go list -json`.
 type goPackage struct {
 	ImportPath   string
 	Standard     bool
@@ -34,11 +34,13 @@ type goPackage struct {
 	XTestImports []string
 }
 
-// tests is every import of the package's tests.
-func (p goPackage) tests() []string { return append(slices.Clone(p.TestImports), p.XTestImports...) }
+// testImports returns the imports of the package's internal and external tests.
+func (p goPackage) testImports() []string {
+	return append(slices.Clone(p.TestImports), p.XTestImports...)
+}
 
-// top is the first folder of an import path of ours, "" for others.
-func top(importPath string) string {
+// topDir returns the top-level directory of an import path, or "" if the path is outside this module.
+func topDir(importPath string) string {
 	rest, ours := strings.CutPrefix(importPath, module+"/")
 	if !ours {
 		return ""
@@ -62,8 +64,7 @@ func goList(t *testing.T, args ...string) []goPackage {
 	}
 }
 
-// run runs a command in the root of the repository and returns its standard
-// output; a failure fails the test with all that the command said.
+// run runs a command in the repository root and returns its stdout. If the command fails, so does the test.
 func run(t *testing.T, name string, args ...string) string {
 	t.Helper()
 	out, err := try(name, args...)
@@ -99,14 +100,14 @@ func tool(t *testing.T, name string) string {
 
 // goFile is one parsed Go file of the repository.
 type goFile struct {
-	path      string // from the root, with slashes
+	path      string // slash-separated, relative to the root
 	size      int64
 	test      bool
 	generated bool
 	ast       *ast.File
 }
 
-// dir is the file's folder from the root.
+// dir returns the file's directory, relative to the root.
 func (f goFile) dir() string { return filepath.ToSlash(filepath.Dir(f.path)) }
 
 var fset = token.NewFileSet()
@@ -141,7 +142,7 @@ func goFiles(t *testing.T) []goFile {
 	return files
 }
 
-// walk calls f for every file of the repository, less what is built or hidden.
+// walk calls f for every file of the repository outside bin, testdata and hidden directories other than .ci.
 func walk(f func(path string, d fs.DirEntry) error) error {
 	return filepath.WalkDir(root, func(full string, d fs.DirEntry, err error) error {
 		if err != nil {
@@ -162,7 +163,7 @@ func walk(f func(path string, d fs.DirEntry) error) error {
 	})
 }
 
-// uses calls f for every use of pkg.Name in the file, as "import/path.Name".
+// uses calls each for every qualified identifier in the file, formatted as "import/path.Name".
 func (f goFile) uses(each func(name string, pos token.Pos)) {
 	imports := map[string]string{}
 	for _, im := range f.ast.Imports {
@@ -182,7 +183,7 @@ func (f goFile) uses(each func(name string, pos token.Pos)) {
 			return true
 		}
 		id, ok := sel.X.(*ast.Ident)
-		if !ok || id.Obj != nil { // a local variable of that name
+		if !ok || id.Obj != nil { // a local variable shadows the import
 			return true
 		}
 		if path, ok := imports[id.Name]; ok {

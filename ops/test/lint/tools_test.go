@@ -98,7 +98,7 @@ func TestGeneratedCodeIsFresh(t *testing.T) {
 	}
 	for _, f := range goFiles(t) {
 		if strings.HasSuffix(f.path, ".pb.go") && !fresh[f.path] {
-			t.Errorf("%s comes from no .proto file any more: remove it", f.path)
+			t.Errorf("%s has no .proto source: remove it", f.path)
 		}
 	}
 }
