@@ -16,15 +16,16 @@ import (
 	"github.com/mortise-lock/mortise/ops/test/cluster"
 )
 
-// block is a fenced block of README.md.
+// block is a fenced code block of a Markdown document.
 type block struct {
 	kind, text string
-	line       int
+	pos        string // file:line
 }
 
-func readmeBlocks(t *testing.T) []block {
+// codeBlocks returns the blocks of a document that are in one of the given languages.
+func codeBlocks(t *testing.T, doc string, kinds ...string) []block {
 	t.Helper()
-	b, err := os.ReadFile(filepath.Join(repository, "README.md"))
+	b, err := os.ReadFile(filepath.Join(repository, doc))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -34,7 +35,7 @@ func readmeBlocks(t *testing.T) []block {
 		n++
 		if kind, fence := strings.CutPrefix(strings.TrimSpace(line), "```"); fence {
 			if inside = !inside; inside {
-				out = append(out, block{kind: kind, line: n})
+				out = append(out, block{kind: kind, pos: fmt.Sprintf("%s:%d", doc, n)})
 			}
 			continue
 		}
@@ -42,11 +43,15 @@ func readmeBlocks(t *testing.T) []block {
 			out[len(out)-1].text += line
 		}
 	}
+	out = slices.DeleteFunc(out, func(b block) bool { return !slices.Contains(kinds, b.kind) })
+	if len(out) == 0 {
+		t.Fatalf("%s has no code blocks in %v", doc, kinds)
+	}
 	return out
 }
 
-// TestReadme runs the README's code blocks in order, substituting only addresses and paths. The output of a
-// shell block must match the JSON block that follows it, except for values that vary between runs.
+// TestReadme runs the examples of the README and the user guides in order, substituting only addresses and paths.
+// The output of a shell block must match the JSON block that follows it, except for values that vary between runs.
 func TestReadme(t *testing.T) {
 	dev := shared.use(t)
 	if dev.startTime > time.Minute {
@@ -56,7 +61,12 @@ func TestReadme(t *testing.T) {
 	tmp := t.TempDir()
 	here := strings.NewReplacer("127.0.0.1:7421", dev.http, "127.0.0.1:7420", dev.grpc,
 		"/tmp/mortise-", tmp+"/mortise-", "bin/mortise", cluster.Binary)
-	blocks := readmeBlocks(t)
+	blocks := slices.Concat(
+		codeBlocks(t, "README.md", "sh", "json", "go"),
+		codeBlocks(t, "docs/http-api.md", "sh", "json"),
+		codeBlocks(t, "docs/cli.md", "sh"),
+		codeBlocks(t, "docs/fencing.md", "go"), // the tests of sdk/fence run its other examples
+	)
 	script := "set -euo pipefail\n"
 	var curls []block       // for each shell block, the expected JSON block, if any
 	about := map[int]bool{} // shell blocks that use the lock whose tokens are compared
@@ -64,7 +74,7 @@ func TestReadme(t *testing.T) {
 		if b.kind != "sh" {
 			continue
 		}
-		want := block{line: b.line}
+		want := block{pos: b.pos}
 		if i+1 < len(blocks) && blocks[i+1].kind == "json" {
 			want = blocks[i+1]
 		}
@@ -77,28 +87,28 @@ func TestReadme(t *testing.T) {
 	var out, errs bytes.Buffer
 	cmd.Stdout, cmd.Stderr = &out, &errs
 	if err := cmd.Run(); err != nil {
-		t.Errorf("the README's commands failed: %v\n%s", err, errs.String())
+		t.Errorf("the documented commands failed: %v\n%s", err, errs.String())
 	}
 	outputs := strings.Split(out.String(), "==end-of-block==\n")
 	var tokens []uint64
 	for i, want := range curls {
 		if i >= len(outputs)-1 {
-			t.Fatalf("README.md:%d: the shell block did not finish; output so far:\n%s", want.line, out.String())
+			t.Fatalf("%s: the shell block did not finish; output so far:\n%s", want.pos, out.String())
 		}
 		if want.kind != "json" {
 			continue
 		}
 		got, err := parseJSON(outputs[i])
 		if err != nil {
-			t.Errorf("README.md:%d: output is not JSON: %v\n%s", want.line, err, outputs[i])
+			t.Errorf("%s: output is not JSON: %v\n%s", want.pos, err, outputs[i])
 			continue
 		}
 		documented, err := parseJSON(want.text)
 		if err != nil {
-			t.Fatalf("README.md:%d: %v", want.line, err)
+			t.Fatalf("%s: %v", want.pos, err)
 		}
 		if diff := diffJSON("", documented, got); diff != "" {
-			t.Errorf("README.md:%d: %s\ndocumented: %sgot: %s", want.line, diff, want.text, outputs[i])
+			t.Errorf("%s: %s\ndocumented: %sgot: %s", want.pos, diff, want.text, outputs[i])
 		}
 		if o, ok := got.(map[string]any); ok && o["granted"] == true && about[i] {
 			n, _ := o["token"].(json.Number).Int64()
@@ -108,7 +118,7 @@ func TestReadme(t *testing.T) {
 	// Acquire the same lock again to check that its token increases.
 	_, o := call(t, dev.http, "Acquire", object{"session_id": dev.session(t, "again"), "name": "invoice/INV-55102", "wait_ms": 2000})
 	tokens = append(tokens, o.number(t, "token"))
-	if len(tokens) < 2 || !slices.IsSorted(tokens) || tokens[0] == tokens[1] {
+	if len(tokens) < 2 || !slices.IsSorted(tokens) || len(slices.Compact(slices.Clone(tokens))) != len(tokens) {
 		t.Errorf("tokens of the README's lock: %v, must rise", tokens)
 	}
 	call(t, dev.http, "Release", object{"name": "invoice/INV-55102", "token": o.number(t, "token")})
@@ -124,8 +134,23 @@ func TestReadme(t *testing.T) {
 		run := exec.Command("go", "run", file)
 		run.Dir = repository
 		if out, err := run.CombinedOutput(); err != nil || !strings.Contains(string(out), "protected: true") {
-			t.Errorf("README.md:%d: the Go program failed: %v\n%s", b.line, err, out)
+			t.Errorf("%s: the Go program failed: %v\n%s", b.pos, err, out)
 		}
+	}
+}
+
+// TestDocumentedConfig validates the node configuration in the operations guide.
+func TestDocumentedConfig(t *testing.T) {
+	b, dir := codeBlocks(t, "docs/operations.md", "yaml")[0], t.TempDir()
+	config := strings.NewReplacer("/etc/mortise", dir, "/var/lib", dir).Replace(b.text)
+	for name, text := range map[string]string{"n1.yaml": config, "key": strings.Repeat("0123456789abcdef", 4)} {
+		if err := os.WriteFile(filepath.Join(dir, name), []byte(text), 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+	check := exec.Command(cluster.Binary, "server", "check-config", "--config", filepath.Join(dir, "n1.yaml"))
+	if out, err := check.CombinedOutput(); err != nil {
+		t.Errorf("%s: %v\n%s", b.pos, err, out)
 	}
 }
 
