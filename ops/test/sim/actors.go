@@ -10,13 +10,12 @@ import (
 	"github.com/mortise-lock/mortise/shard"
 )
 
-// Composite faults need clients that do just what the fault wants: these have
-// short leases, and take locks of their own.
+// maxActors is the number of actors: clients with short TTLs that run no workload and are scripted by
+// composite faults.
 
 const maxActors = 6
 
-// cast returns some actors that are at hand, each with a live session; fewer if
-// the storm has them.
+// pickActors returns up to k random actors that are running, connected and not reserved by another fault.
 func (w *World) cast(k int) []*Client {
 	if len(w.actors) == 0 {
 		for range maxActors {
@@ -34,7 +33,7 @@ func (w *World) cast(k int) []*Client {
 		}
 		if c.Session == nil {
 			c.Open(second * Time(1+w.rng.IntN(3)))
-			continue // the next time
+			continue // usable once it has connected
 		}
 		if c.Session.cur != nil {
 			free = append(free, c)
@@ -51,7 +50,7 @@ func (w *World) newActor() *Client {
 	return c
 }
 
-// freshName is one that nobody else uses.
+// freshName returns a lock name that has not been used before.
 func (w *World) freshName() string {
 	w.fresh++
 	return freshName(w.fresh)
@@ -63,8 +62,8 @@ func exclusive(name string, wait Time) core.Request {
 	return core.Request{Name: name, Mode: lockv1.Mode_MODE_EXCLUSIVE, Wait: wait}
 }
 
-// ask lets an actor acquire; then it calls f if it was granted while the storm
-// goes on, and gives the lock back after hold.
+// acquireAs makes actor c acquire a lock and release it after hold. If the grant arrives during the fault
+// phase, it calls f, which may be nil.
 func (w *World) ask(c *Client, name string, hold Time, f func(*Grant)) *Grant {
 	if c.dead || c.p.paused || c.Session == nil {
 		return nil
@@ -79,8 +78,8 @@ func (w *World) ask(c *Client, name string, hold Time, f func(*Grant)) *Grant {
 	return g
 }
 
-// contended lets one actor hold a fresh lock for long and another wait for it;
-// then f runs. False if there are no actors.
+// withContendedLock makes one actor hold a fresh lock for six TTLs and another wait for it, and then calls f
+// with the hold. It returns false if too few actors are available.
 func (w *World) contended(f func(g *Grant)) bool {
 	cs := w.cast(3)
 	if len(cs) < 2 {
@@ -88,7 +87,7 @@ func (w *World) contended(f func(g *Grant)) bool {
 	}
 	c, rival := cs[0], cs[1]
 	if len(cs) > 2 && rival.Session.cur.c.b == c.Session.cur.c.b {
-		rival = cs[2] // rather one at another gateway
+		rival = cs[2] // prefer a rival on a different gateway
 	}
 	name := w.freshName()
 	ttl := c.Session.core.TTL()
@@ -104,14 +103,14 @@ func (w *World) contended(f func(g *Grant)) bool {
 	return true
 }
 
-// play keeps an actor out of other composite faults for a while.
+// reserve excludes an actor from other composite faults for d.
 func (c *Client) play(d Time) {
 	c.playing = true
 	c.w.after(d, func() { c.playing = false })
 }
 
-// stranded cuts a holder off together with its gateway and the leader that its
-// lease depends on: they may believe in each other only for so long.
+// isolateHolder partitions a holder, its gateway and its shard's leader from the rest. The deposed leader
+// must not keep extending the holder's lease.
 func (w *World) stranded() bool {
 	return w.contended(func(g *Grant) {
 		c, l := g.s.c, w.leader(w.shardOf(g.Req.Name))
@@ -120,14 +119,14 @@ func (w *World) stranded() bool {
 		}
 		gw := g.s.cur.c.b
 		if gw.node >= 0 && gw != l.p && w.cfg.Nodes/w.cfg.Regions < 5 {
-			return // that would be a majority
+			return // the two nodes could form a quorum
 		}
 		w.stay(2*second+w.upTo(3*g.s.core.TTL()), w.Cut(l.p.id, gw.id, c.p.id))
 	})
 }
 
-// twoChanges hands leadership over while a holder has nearly run out of its
-// lease; it recovers, and the next leader comes by force. Or the handover fails.
+// transferThenCrash attempts a leadership transfer while a paused holder's lease is nearly expired, lets the
+// holder renew, and then crashes the leader. The next leader must not use the stale lease checkpoint.
 func (w *World) twoChanges() bool {
 	return w.contended(func(g *Grant) {
 		c, id, ttl := g.s.c, w.shardOf(g.Req.Name), g.s.core.TTL()
@@ -148,10 +147,9 @@ func (w *World) twoChanges() bool {
 	})
 }
 
-// inherited has a waiter stand still while it is granted its lock, until the
-// leader proposes that its session expires. That leader dies when the proposal
-// has left it, and the client goes on when the next one is elected and has not
-// come to know everything yet.
+// inheritExpiry pauses a waiter across its grant until the leader proposes to expire it. The leader crashes
+// after sending that entry, and the client resumes as soon as a new leader is elected. That leader must not
+// acknowledge a renewal before it has applied the inherited expiry.
 func (w *World) inherited() bool {
 	cs := w.cast(3)
 	if len(cs) < 3 {
@@ -178,8 +176,8 @@ func (w *World) inherited() bool {
 	return true
 }
 
-// whenExpiring runs f when a leader of the shard has proposed to expire somebody
-// and died of it, if that is within d.
+// crashOnExpiry waits up to d for the shard's leader to send an expiry entry. It then crashes that leader,
+// slows all disks to delay the commit, and calls f.
 func (w *World) whenExpiring(id shard.ID, d Time, f func()) {
 	for _, n := range w.nodes {
 		n.onExpire = func(of shard.ID) bool {
@@ -205,9 +203,8 @@ func (w *World) whenExpiring(id shard.ID, d Time, f func()) {
 	})
 }
 
-// lateCommand holds an acquire up between its gateway and the leader, lets its
-// client go to another gateway, and withdraws the acquire there. Somebody looks
-// whether it comes to something when it arrives.
+// lateAcquire delays an acquire between gateway and leader while the client cancels it through another
+// gateway. A second actor describes the lock to check that the delayed request creates no hold.
 func (w *World) lateCommand() bool {
 	cs := w.cast(2)
 	if len(cs) < 2 || len(cs[0].gws) < 2 {
@@ -232,7 +229,7 @@ func (w *World) lateCommand() bool {
 	return true
 }
 
-// slowDown makes what leaves a process for the nodes take longer, for a moment.
+// delayToNodes adds a latency of d to the frames that p sends to other nodes during the next window.
 func (w *World) slowDown(p *proc, d, moment Time) {
 	for _, n := range w.nodes {
 		if n.p != p {
@@ -243,8 +240,8 @@ func (w *World) slowDown(p *proc, d, moment Time) {
 }
 
 func (w *World) lateStream(c *Client, name string, d Time) {
-	// The session has to be known to the shard already, and what it did first
-	// may not be over, or numbers alone would show that the late one is old.
+	// Hold another lock in the shard first. That registers the session and pins its first incomplete seq,
+	// which would otherwise suffice to reject the late acquire.
 	first := c.Session.Acquire(exclusive(w.neighbour(name), 0))
 	first.granted = func(g *Grant) {
 		s := g.s
@@ -284,7 +281,7 @@ func (w *World) lateUnary(c *Client, name string, d Time) {
 		h := u.acquire(exclusive(name, 0), true)
 		h.granted = func(h *unaryHold) { h.release() }
 		c.p.later(way, func() {
-			if slices.Contains(u.holds, h) && h.token == 0 && u.live() { // no answer yet
+			if slices.Contains(u.holds, h) && h.token == 0 && u.live() { // no response yet
 				h.over = true
 				u.gw++
 				h.finish(history.OutcomeUnknown)

@@ -10,19 +10,15 @@ import (
 	"github.com/mortise-lock/mortise/shard"
 )
 
-// Before the storm a world of several regions shows what holds while little is broken:
-// names go home soon, nobody loses a lease because it is far away, and a region that is
-// cut off goes on locking its own names.
-
 const (
-	// homeWithin bounds how long names take to get home from the last change of a pin on.
+	// rehomeTimeout bounds the time from the last pin change until no name is misplaced.
 	homeWithin = 60 * second
-	// aloneWithin is how long a free name may take in a region that is cut off, and
-	// electWithin how much longer if some of its nodes have just died.
+	// localGrantTimeout bounds the latency of an uncontended local acquire in a partitioned region.
+	// electionAllowance is added if some of the region's nodes have just crashed.
 	aloneWithin, electWithin = 2 * second, 4 * second
 )
 
-// regionsAlone goes through that, with the clients at work.
+// run performs the multi-region checks while the workload is running.
 func (w *World) regionsAlone() {
 	w.steady = true
 	for range 1 + w.rng.IntN(3) {
@@ -30,11 +26,11 @@ func (w *World) regionsAlone() {
 		w.Run(w.upTo(2 * second))
 	}
 	if !w.Until(homeWithin, w.atHome) {
-		w.stuck("home", fmt.Sprintf("names are not at home %v after the last pin was set: %s", homeWithin, w.restless()))
+		w.stuck("home", fmt.Sprintf("names are still misplaced %v after the last pin change: %s", homeWithin, w.restless()))
 		return
 	}
 	w.steady = false
-	if w.rng.IntN(2) == 0 { // some names are on their way when it happens
+	if w.rng.IntN(2) == 0 { // partition while a migration is in flight
 		w.changePin()
 		w.Run(w.upTo(4 * second))
 	}
@@ -58,7 +54,8 @@ func (w *World) regionsAlone() {
 	w.Run(stay + w.upTo(5*second))
 }
 
-// askOwn lets a client ask again and again for names that its region has.
+// probeLocalNames makes c acquire a fresh name of its own region every 500 ms, and reports a violation if a
+// grant takes longer than within.
 func (w *World) askOwn(c *Client, until, within Time) {
 	if w.now >= until || c.Session == nil && c.un == nil {
 		return
@@ -80,12 +77,12 @@ func (w *World) askOwn(c *Client, until, within Time) {
 			c.un.patience = limit
 			h := c.un.acquire(q, true)
 			h.granted = func(h *unaryHold) { granted(); h.release() }
-			// Who gives up before its wait could be over has lost its connection.
+			// A cancel this early means that the connection broke, which is not a violation.
 			w.after(q.Wait/2, func() { free = free || h.cancelCall != 0 })
 		}
 		w.after(limit, func() {
 			if revoked := w.check.forces[session] > 0; !free && !revoked && w.hasAlone(o, name, c) {
-				w.violate("region", fmt.Sprintf("%v after client %d asked for %s, which nobody has and shard %d of its region %s owns, it is not granted",
+				w.violate("region", fmt.Sprintf("no grant %v after client %d requested the free lock %s from shard %d in its own region %s",
 					limit, c.Index, name, o.id, regionNames[c.p.region]))
 			}
 		})
@@ -93,8 +90,7 @@ func (w *World) askOwn(c *Client, until, within Time) {
 	c.p.later(500*ms, func() { w.askOwn(c, until, within) })
 }
 
-// ownName makes up a name that belongs to a shard of the client's region; "": it found
-// none.
+// localName returns a fresh name and the shard in the client's region that serves it, or "" if it finds none.
 func (w *World) ownName(c *Client) (*owned, string) {
 	var here []*owned
 	for _, o := range w.owners.all {
@@ -114,8 +110,9 @@ func (w *World) ownName(c *Client) (*owned, string) {
 	return nil, ""
 }
 
-// hasAlone: the shard serves the name, and the client's gateways know that. Of names that
-// came just before their region was cut off only the former owner may tell them.
+// routable reports whether shard o serves the name and the maps of all the client's gateways say so. If a
+// name migrated just before the partition, a gateway with an older map depends on a redirect from the
+// unreachable source.
 func (w *World) hasAlone(o *owned, name string, c *Client) bool {
 	h := shard.HashName(name)
 	x := shard.Selector{Prefix: name, HashFirst: h, HashLast: h}
@@ -127,10 +124,10 @@ func (w *World) hasAlone(o *owned, name string, c *Client) bool {
 	return shard.Covers(o.serves, x)
 }
 
-// lostSteadily: a lease ended although its client and the service are well. Shorter ones
-// than this may not survive a lost packet.
+// checkLeaseLoss reports a violation if a lease expired before any fault was injected. Short TTLs are exempt,
+// because one latency spike can exhaust them.
 func (s *Session) lostSteadily(why core.LostReason) {
 	if s.w.steady && why == core.LostDeadline && s.core.TTL() >= 3*second+5*s.w.farthest() {
-		s.w.violate("lease", fmt.Sprintf("session %s, with a TTL of %v, lost its lease while nothing was broken", s.Name, s.core.TTL()))
+		s.w.violate("lease", fmt.Sprintf("session %s (TTL %v) lost its lease without any fault", s.Name, s.core.TTL()))
 	}
 }

@@ -8,15 +8,14 @@ import (
 	"github.com/mortise-lock/mortise/sdk/core"
 )
 
-// lockName is a name of the workload, with how it is used.
+// lockName is a lock of the workload and the mode in which it is acquired.
 type lockName struct {
 	name  string
-	kind  lockv1.Mode // shared: by readers and writers
+	kind  lockv1.Mode // MODE_SHARED locks also get exclusive acquires
 	limit uint32
 }
 
-// namePrefix is that of the workload's names, freshPrefix of those that composite
-// faults make up.
+// Name prefixes of the workload's locks and of the locks that composite faults create.
 const namePrefix, freshPrefix = "job/", "fresh/"
 
 func (w *World) makeNames() {
@@ -34,7 +33,7 @@ func (w *World) makeNames() {
 	}
 }
 
-// someName prefers the first names, so that some are contended.
+// randomName picks a workload lock. It is biased towards the first ones, to create contention.
 func (w *World) someName() lockName {
 	return w.names[min(w.rng.IntN(len(w.names)), w.rng.IntN(len(w.names)))]
 }
@@ -51,7 +50,7 @@ func (w *World) someRequest(l *Load) core.Request {
 		r.Limit, r.Permits = n.limit, 1+w.rng.Uint32N(min(n.limit, 2))
 	}
 	switch w.rng.IntN(6) {
-	case 0, 1: // try
+	case 0, 1: // try-lock
 	case 2, 3, 4:
 		r.Wait = ms + w.exp(3*second)
 	case 5:
@@ -66,7 +65,7 @@ func (w *World) someRequest(l *Load) core.Request {
 	return r
 }
 
-// work lets a client do things at random until the world stops it.
+// runWorkload makes the client issue random operations until the workload is stopped.
 func (c *Client) work(l *Load) {
 	c.p.later(c.w.exp(l.OpEvery), func() {
 		if c.w.stopApps || c.quiet {
@@ -112,7 +111,7 @@ func (c *Client) doSomething(l *Load) {
 	}
 }
 
-// use is what a holder does.
+// useLock schedules a holder's fenced writes and its release.
 func (c *Client) use(g *Grant, l *Load) {
 	w := c.w
 	hold := w.exp(l.HoldFor)
@@ -131,8 +130,8 @@ func (c *Client) use(g *Grant, l *Load) {
 	c.p.later(hold, g.Release)
 }
 
-// write sends a write to the protected store, which takes it if no greater
-// token was seen. It may arrive late.
+// write sends a write to the fenced store, which accepts it unless it has seen a greater token. One write in
+// twenty is delayed by up to 5 s.
 func (c *Client) write(name string, token uint64) {
 	w := c.w
 	d := w.cfg.Latency + w.upTo(w.cfg.Jitter)
@@ -151,7 +150,7 @@ func (c *Client) write(name string, token uint64) {
 	})
 }
 
-// Describe asks who holds a name.
+// Describe requests the holders of a lock and records the response in the history.
 func (c *Client) Describe(name string) { c.describe(name, nil) }
 
 func (c *Client) describe(name string, then func([]*lockv1.Holder)) {
@@ -172,7 +171,8 @@ func (c *Client) describe(name string, then func([]*lockv1.Holder)) {
 	})
 }
 
-// described takes an answer that shows who holds a name.
+// recordDescribe adds a Describe response to the history and checks it against the ledger of completed
+// acquires.
 func (c *Client) described(call uint64, asked Time, name string, r *lockv1.DescribeResponse) {
 	c.w.record(history.Event{Kind: history.Return, Client: c.Index, Node: -1, Op: history.Describe, Call: call, Name: name, Outcome: history.OK,
 		Waiters: int(r.Waiters), Holders: holdersOf(r.Holders)})

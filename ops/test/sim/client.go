@@ -10,30 +10,29 @@ import (
 	"github.com/mortise-lock/mortise/shard"
 )
 
-// Client is an application's process with the SDK in it. Its methods are what
-// the application does; they are for a process that runs.
+// Client is a simulated application process that uses the SDK. Do not start operations on a paused or killed
+// client.
 type Client struct {
 	w     *World
 	p     *proc
-	Index int // in the history; never reused
-	// gws are the gateways that it knows.
+	Index int // identifies the client in the history; never reused
+	// gws are the client's endpoints: the gateways of its region.
 	gws []*gateway
-	// Session is the one in use; nil between a close and the next open.
+	// Session is the current stream session. It is nil between Close and the next Open.
 	Session  *Session
 	sessions int
-	all      []*Session // that are not over
+	all      []*Session // stream sessions that have not ended
 	un       *unarySession
 	dead     bool
-	quiet    bool // begins nothing new by itself
-	playing  bool // an actor of a composite fault
+	quiet    bool // does not run the random workload
+	playing  bool // in use by a composite fault
 }
 
-// Session is one session of the SDK: the core of sdk/core, in place of the
-// shell of package sdk around it.
+// Session is a stream session. It drives sdk/core on virtual time, in place of package sdk.
 type Session struct {
 	c       *Client
 	w       *World
-	Name    string // also the client name that the service shows
+	Name    string // also the client name reported to the service
 	id      shard.SessionID
 	inc     uint64
 	core    *core.Session
@@ -41,13 +40,12 @@ type Session struct {
 	streams map[core.StreamID]*clientStream
 	cur     *clientStream
 	grants  map[core.ID]*Grant
-	list    []*Grant // asked for or held, in order of asking
+	list    []*Grant // unfinished acquires, in request order
 	covers  map[core.Registration]*cover
-	// askedFor are acquires that the service has not called over, by seq.
+	// openAcquires has the acquires that the service has not reported as completed, by seq.
 	askedFor   map[uint64]*account
 	askedTwice map[uint64]bool
-	// waits are acquires that were told that they wait, by seq, and under which
-	// registration.
+	// waits maps the seq of each queued acquire to the registration in which it waits.
 	waits  map[uint64]core.Registration
 	wakeAt Time
 	flushing,
@@ -55,10 +53,11 @@ type Session struct {
 	closeCall uint64
 }
 
-// cover is the deadline that renewals of a registration brought to its holds.
+// renewedLease is the deadline, on the client's clock, to which renewals have extended the holds of one
+// registration.
 type cover struct{ deadline Time }
 
-// GrantState is how far an acquire of a client got.
+// GrantState is the client-side state of an acquire.
 type GrantState uint8
 
 // States of a Grant.
@@ -69,27 +68,28 @@ const (
 	Over
 )
 
-// Grant is an acquire of a client, and what it is granted.
+// Grant tracks one acquire and the resulting hold.
 type Grant struct {
 	s       *Session
 	id      core.ID
 	call    uint64
 	Req     core.Request
 	State   GrantState
-	Queued  bool // the service said that it waits
+	Queued  bool // the service reported the acquire as waiting
 	Token   uint64
 	Outcome history.Outcome
-	Lost    core.LostReason // why it was lost, if it was
+	Lost    core.LostReason // 0 unless the hold was lost
 	relCall uint64
 	seq     uint64
 	anew    uint64
 	own     Time
 	capAt   Time
 	cover   *cover
-	belief  bool
-	// granted, if set, runs when the application hears of the grant.
+	// belief is set while the application believes that it holds the lock.
+	belief bool
+	// granted, if set, is called when the application receives the grant.
 	granted func(*Grant)
-	// ended, if set, runs when it is over.
+	// ended, if set, is called when the state becomes Done.
 	ended func(*Grant)
 }
 
@@ -101,7 +101,7 @@ type clientStream struct {
 	echo    uint64
 }
 
-// Open begins a session with a TTL.
+// Open opens a stream session and makes it the client's current session.
 func (c *Client) Open(ttl Time) *Session {
 	w := c.w
 	c.sessions++
@@ -121,7 +121,7 @@ func (s *Session) do(step func(now core.Time)) {
 	s.carryOut()
 }
 
-// carryOut executes an output in the order of package sdk.
+// dispatch executes the core's output in the same order as package sdk.
 func (s *Session) carryOut() {
 	w, out := s.w, &s.out
 	for _, m := range out.Moves {
@@ -220,7 +220,8 @@ func (s *Session) tick() {
 	}
 }
 
-// flushSoon lets the writer take what gathers meanwhile along.
+// scheduleFlush sends the pending operations after a short delay, which models the batching of the SDK's
+// writer.
 func (s *Session) flushSoon() {
 	if s.flushing {
 		return
@@ -244,7 +245,7 @@ func (s *Session) flushSoon() {
 
 func (st *clientStream) connected(*conn) {
 	s := st.s
-	if s.streams[st.id] == st { // also when the session is over: then it is dropped
+	if s.streams[st.id] == st { // even if the session has ended, so that the core drops the stream
 		s.do(func(now core.Time) { s.core.Connected(now, st.id, &s.out) })
 	}
 }
@@ -264,7 +265,7 @@ func (st *clientStream) received(_ *conn, body any) {
 		}
 	}
 	if s.w.tracing() && len(f.Events) > 0 {
-		s.w.note(s.c.p, fmt.Sprintf("%s stream %d: hears %v", s.Name, st.id, f.Events))
+		s.w.note(s.c.p, fmt.Sprintf("%s stream %d: receives %v", s.Name, st.id, f.Events))
 	}
 	s.do(func(now core.Time) { s.core.Frame(now, st.id, f, &s.out) })
 }
@@ -283,7 +284,7 @@ func (st *clientStream) ended(_ *conn, f *lockv1.Failure) {
 	}
 }
 
-// ended: the session is over, by a close or by rejection.
+// ended records that the session was closed or rejected.
 func (s *Session) ended() {
 	s.over = true
 	if s.closeCall != 0 {
@@ -311,15 +312,14 @@ func (s *Session) Close() {
 	s.do(func(now core.Time) { s.core.Close(now, &s.out) })
 }
 
-// abandon gives a close up that nobody answers, as Session.Close of the SDK
-// does when its context ends.
+// abandon stops waiting for the response to Close, as the SDK's Session.Close does when its context ends.
 func (s *Session) abandon() {
 	if !s.over {
 		s.do(func(now core.Time) { s.core.Abandon(now, &s.out) })
 	}
 }
 
-// Kill ends the process for good. silent: with its host.
+// Kill terminates the process permanently. With silent, the host goes down too and resets no connections.
 func (c *Client) Kill(silent bool) {
 	if c.dead {
 		return
@@ -346,6 +346,6 @@ func (c *Client) Kill(silent bool) {
 	c.all, c.Session = nil, nil
 }
 
-// Pause stops the process; Resume lets it go on.
+// Pause and Resume stop and continue the client's process, like SIGSTOP and SIGCONT.
 func (c *Client) Pause()  { c.p.pause(false) }
 func (c *Client) Resume() { c.p.resume() }

@@ -7,10 +7,10 @@ import (
 	"github.com/mortise-lock/mortise/shard"
 )
 
-// Faults that are made of several, for moments that chance alone hits rarely.
+// Composite faults script sequences of events that independent random faults rarely produce.
 
-// brink pauses a client for about its TTL, and changes leaders at about the end
-// of its leases.
+// leaderChangeAtExpiry pauses a client for about one TTL, and transfers or crashes leaders around the time
+// that it resumes.
 func (w *World) brink() bool {
 	if len(w.Clients) == 0 {
 		return false
@@ -43,9 +43,9 @@ func (w *World) brink() bool {
 	return true
 }
 
-// swingVoter splits all nodes but one leader into halves that don't hear each
-// other, so that the leader's vote decides; it dies, and dies again right after
-// it has voted, each time for a moment only.
+// crashSwingVoter partitions all nodes except one leader into two halves, so that this node's vote decides
+// elections. It crashes the node to force an election, and again right after it votes. A vote that was not
+// persisted could then elect two leaders in one term.
 func (w *World) swingVoter() bool {
 	l := w.leader(pick(w, w.groups()))
 	if l == nil || w.lost() > 0 {
@@ -77,7 +77,7 @@ func (w *World) swingVoter() bool {
 	return true
 }
 
-// whenElected runs f when a shard has a new leader, or then.
+// whenElected calls f as soon as a running node leads the shard, or at time until.
 func (w *World) whenElected(id shard.ID, until Time, f func()) {
 	elected := w.now >= until
 	for _, n := range w.nodes {
@@ -93,7 +93,7 @@ func (w *World) whenElected(id shard.ID, until Time, f func()) {
 	w.after(5*ms, func() { w.whenElected(id, until, f) })
 }
 
-// expires returns a shard whose leader proposes an expiry in these messages.
+// findExpiry returns the shard of the first Expire command in the entries of msgs.
 func expires(msgs []worker.RaftMessage) (shard.ID, bool) {
 	for i := range msgs {
 		for _, e := range msgs[i].Msg.GetEntries() {
@@ -114,9 +114,9 @@ func expires(msgs []worker.RaftMessage) (shard.ID, bool) {
 	return 0, false
 }
 
-// outlived lets an actor wait for a name that goes to another shard, of which the old
-// one does not hear that it came. Its session can't be renewed in the old one either,
-// and expires there, while it lives on where the name is: there it waits on.
+// expireMigratedWaiter migrates a lock for which an actor waits, drops the destination's responses to the
+// source, and blocks renewals at the source. The actor's registration expires at the source, but its wait
+// must survive at the destination.
 func (w *World) outlived() bool {
 	cs, m := w.cast(2), w.maps.newest
 	if len(cs) < 2 {
@@ -136,7 +136,7 @@ func (w *World) outlived() bool {
 	to, ttl := pick(w, others), c.Session.core.TTL()
 	there := w.nameIn(name+"/there", shard.ID(to.Id), 0)
 	if there == "" {
-		return false // it has a single name
+		return false // the destination owns too few names
 	}
 	c.play(4*ttl + 12*second)
 	holder.play(4*ttl + 12*second)

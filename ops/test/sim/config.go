@@ -4,34 +4,34 @@ import (
 	"github.com/mortise-lock/mortise/node/worker"
 )
 
-// Config says what a world is made of. Unset fields get the value in brackets;
-// those of faults mean none.
+// Config describes a simulated cluster. Zero fields take the default in brackets; a zero fault probability
+// disables that fault.
 type Config struct {
-	// Seed pins everything that is drawn.
+	// Seed determines all random choices of the simulator.
 	Seed uint64
 	// Nodes [3], Workers per node [1], lock Shards [1], Gateways [Nodes],
 	// Clients [0].
 	Nodes, Workers, Shards, Gateways, Clients int
-	// Regions [1] that the nodes are in, as many in each, and gateways and clients. Each
-	// has Shards of its own.
+	// Regions is the number of regions [1]. Nodes, gateways and clients are spread over them, and Shards
+	// counts per region.
 	Regions int
-	// Ways [40 ms] is what a frame takes longer from one region to another, by their
-	// numbers, and WayJitter by how much more it may be.
+	// WANLatency is the additional one-way latency by source and destination region [40 ms]. WANJitter is the
+	// maximum random addition to it.
 	Ways      [maxRegions][maxRegions]Time
 	WayJitter Time
-	// Zones of each region that the nodes are in, the last one taking the rest; 0: none is known.
+	// Zones is the number of zones per region. Each has one node, except that the last has all remaining
+	// nodes. With 0, nodes have no zone.
 	Zones int
 	// Embedded puts gateway i into the process of node i.
 	Embedded bool
-	// ClockPPM bounds the rate error of every process's clock, in millionths.
+	// ClockPPM bounds the drift of each process's clock, in parts per million.
 	ClockPPM int64
-	// Latency [100 us] and Jitter [200 us] of every frame; Spikes is the part of
-	// frames that take up to 400 ms longer.
+	// Latency [100 us] and Jitter [200 us] apply to every frame. Spikes is the fraction of frames that take
+	// up to 400 ms longer.
 	Latency, Jitter Time
 	Spikes          float64
-	// Sync is what a sync takes on average [1 ms]; StepTime what a step may
-	// wait for its turn [50 us]; SnapshotTime what writing or sending a
-	// snapshot may take [200 ms].
+	// Sync is the mean fsync latency [1 ms], StepTime the maximum scheduling delay of an event loop step [50
+	// us], and SnapshotTime the maximum time to write or send a snapshot [200 ms].
 	Sync, StepTime, SnapshotTime Time
 	// CPUCost multiplies the CPU time that steps of workers and gateways take: 1 is the calibrated core of cpu.go, 4 a
 	// quarter of that core. With 0, steps take no time.
@@ -40,33 +40,33 @@ type Config struct {
 	Replicas int
 	// NoHistory disables the history and every check that needs it, so that memory does not grow with the operations.
 	NoHistory bool
-	// RaftDrop and RaftDup are the parts of frames between nodes that are lost
-	// or come twice; SnapDamage the part of snapshots damaged on their way.
+	// RaftDrop and RaftDup are the fractions of Raft frames that are dropped and duplicated. SnapCorruption
+	// is the fraction of snapshots that are corrupted in transit.
 	RaftDrop, RaftDup, SnapDamage float64
-	// Driver lets the leader of the meta shard place shards. ReplaceAfter is when
-	// replicas on dead nodes are replaced [by default]; CallLoss the part of the
-	// driver's calls that are lost or come late.
+	// Driver enables the placement driver. ReplaceAfter is the downtime after which a node's replicas are
+	// replaced [production default]. CallLoss is the fraction of the driver's RPCs that are lost or delayed.
 	Driver       bool
 	ReplaceAfter Time
 	CallLoss     float64
-	// StepLoss is the part of the commands from shard to shard that are lost, late or
-	// doubled. Slice is how many names in use move at a time [by default].
+	// StepLoss is the fraction of migration steps that are lost, delayed or duplicated. SpanNames is the
+	// number of locks per migration span [production default].
 	StepLoss float64
 	Slice    int
-	// Encode copies everything that crosses a wire through its encoding.
+	// Encode deep-copies or re-encodes network messages, so that sender and receiver share no memory.
 	Encode bool
 	// Snapshots and Limits of the workers.
 	Snapshots worker.SnapshotPolicy
 	Limits    worker.Limits
-	// Names in use by the workload [8].
+	// Names is the number of locks in the workload [8].
 	Names int
-	// Load is the workload of the clients; Storm the faults. Nil: none.
+	// Load is the clients' workload and Faults the mix of random faults. The function Run needs both;
+	// scenarios may leave them nil.
 	Load  *Load
 	Storm *Storm
-	// Tail is how long the clients go on after everything was healed, so that the
-	// checks which only judge calm times see something.
+	// Tail is how long the workload continues after all faults are healed. Some checks apply only to such
+	// fault-free periods.
 	Tail Time
-	// Trace gets a line for everything that happens.
+	// Trace, if set, receives the trace of the run line by line.
 	Trace func(line string)
 }
 
@@ -95,32 +95,30 @@ func (c *Config) setDefaults() {
 	orDefault(&c.Names, 8)
 }
 
-// Load says what the clients do by themselves.
+// Load describes the clients' random workload.
 type Load struct {
-	// OpEvery is the mean time between two acquires of a client, HoldFor the
-	// mean time that it keeps a lock.
+	// OpInterval is the mean time between two operations of a client, and HoldFor the mean duration of a
+	// hold.
 	OpEvery, HoldFor Time
-	// Parts of what a client begins: unary acquires, describes, what operators do
-	// (lists, forced releases, revocations), sessions closed and opened anew,
-	// acquires that are cancelled.
+	// Fractions of operations that are unary acquires, describes, admin calls (list, force-release, revoke)
+	// and session reopens. The remainder are stream acquires, of which the fraction Cancel is cancelled.
 	Unary, Describe, Operate, Reopen, Cancel float64
-	// Parts of acquires: with a lock-delay, with a longest hold, held for longer
-	// than a TTL.
+	// Fractions of acquires that set a lock-delay, set a maximum hold time, and hold for more than two TTLs.
 	LockDelay, MaxHold, LongHold float64
-	// TTLs to draw from.
+	// TTLs are the session TTLs to choose from.
 	TTLs []Time
 }
 
-// Stats count what happened in a run.
+// Stats holds the counters of a run.
 type Stats struct {
 	Events, Steps, Ops, Grants, Queued, Cancels, Unary, KeepAlives, Describes, Lists, Forced, Writes uint64
 	WritesRejected, Snapshots, Installed, Transfers, Stalls, Stale, DamageFound, MapChanges, Told    uint64
 	Moves                                                                                            uint64
-	// Slices of migrations by what became of them, and how long names waited for one
-	// at most while nothing was broken.
+	// Spans counts the state transitions of migration spans, by new state. MaxFreeze is the longest time that
+	// a span was frozen in a fault-free period.
 	Slices [6]uint64
 	Pause  Time
-	// Alone is what a free name took at most in a region that was cut off.
+	// MaxLocalGrant is the highest latency of an uncontended local acquire during a region partition.
 	Alone  Time
 	Failed [8]uint64
 	LostBy [16]uint64

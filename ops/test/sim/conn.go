@@ -6,7 +6,7 @@ import (
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 )
 
-// connKind is what a stream carries.
+// connKind identifies the protocol of a stream.
 type connKind uint8
 
 const (
@@ -15,16 +15,16 @@ const (
 	connKinds
 )
 
-// side is one end of a stream.
+// endpoint receives the events of one end of a stream.
 type side interface {
-	// connected: the other end took it. Dialler only.
+	// connected is called on the dialer when the peer has accepted the stream.
 	connected(c *conn)
 	received(c *conn, body any)
-	// ended: by the other end, or by a failure; not after a close of our own.
+	// ended is called when the peer closes the stream or it breaks, but not after a local close.
 	ended(c *conn, f *lockv1.Failure)
 }
 
-// rejection is why a stream was not taken.
+// rejection is the error with which a listener rejects a stream.
 type rejection struct{ f *lockv1.Failure }
 
 type (
@@ -34,12 +34,12 @@ type (
 	fin struct{ f *lockv1.Failure }
 )
 
-// conn is a stream between two processes, like one over TCP: in order, never
-// losing a frame without breaking.
+// conn models a stream over TCP between two processes. It delivers frames in order, and loses frames only by
+// breaking.
 type conn struct {
 	w        *World
 	kind     connKind
-	a, b     *proc // a dialled
+	a, b     *proc // a is the dialer, b the listener
 	ia, ib   uint64
 	sa, sb   side
 	aOpen    bool
@@ -49,7 +49,7 @@ type conn struct {
 
 var resetFailure = &lockv1.Failure{Code: 14, Message: "connection reset"}
 
-// dial begins a stream.
+// dial opens a stream from a to b, with s as the dialer's endpoint.
 func (w *World) dial(kind connKind, a, b *proc, s side) *conn {
 	c := &conn{w: w, kind: kind, a: a, b: b, ia: a.inc, sa: s, aOpen: true}
 	c.up = pipe{w: w, from: a, to: b, sink: c.atB, patience: 20 * second}
@@ -60,7 +60,7 @@ func (w *World) dial(kind connKind, a, b *proc, s side) *conn {
 	return c
 }
 
-// timeOut: the kernel of one end gave up.
+// abort breaks the stream, as a TCP timeout does: it drops the frames in flight and notifies both ends.
 func (c *conn) timeOut() {
 	c.up.purge()
 	c.down.purge()
@@ -88,7 +88,7 @@ func (c *conn) closeB() {
 	}
 }
 
-// atB handles what arrives at the end that was dialled.
+// arriveAtB handles a frame that reaches the listener.
 func (c *conn) atB(body any) {
 	if _, ok := body.(syn); ok {
 		if !c.b.up || c.b.accept[c.kind] == nil {
@@ -157,7 +157,7 @@ func (c *conn) handleA(body any) {
 	}
 }
 
-// send sends a frame from an end; into a closed one it goes nowhere.
+// send sends a frame from the given end, or drops it if that end is closed.
 func (c *conn) send(from side, body any) {
 	if c.w.onFrame != nil {
 		c.w.onFrame(body)
@@ -170,7 +170,7 @@ func (c *conn) send(from side, body any) {
 	}
 }
 
-// close ends the stream from one end, after what was sent.
+// close closes one end. The peer is notified after the frames already sent.
 func (c *conn) close(from side, f *lockv1.Failure) {
 	switch {
 	case from == c.sa && c.aOpen:
@@ -182,7 +182,7 @@ func (c *conn) close(from side, f *lockv1.Failure) {
 	}
 }
 
-// reset: the process at one end is gone.
+// reset closes the ends that belonged to the exited process p and sends a reset to the peer.
 func (c *conn) reset(p *proc) {
 	if c.a == p && c.aOpen && c.ia != p.inc {
 		c.closeA()
@@ -192,10 +192,4 @@ func (c *conn) reset(p *proc) {
 		c.closeB()
 		c.down.send(fin{f: resetFailure})
 	}
-}
-
-// snap breaks a stream at both ends, for no reason.
-func (c *conn) snap() {
-	c.w.count(FaultStreamBreak)
-	c.timeOut()
 }

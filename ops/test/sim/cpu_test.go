@@ -29,7 +29,7 @@ func TestCPUCostLimitsThroughput(t *testing.T) {
 func TestRestartDuringCostlyStep(t *testing.T) {
 	w := scenario(t, Config{Seed: 301, Nodes: 1, Embedded: true, CPUCost: 10})
 	s := w.AddClient().Open(10 * second)
-	g := s.Acquire(excl("x", Wait))
+	g := s.Acquire(exclusive("x", Wait))
 	if !w.Until(second, func() bool { return w.gws[0].cpu.busy && len(w.gws[0].out.Streams) > 0 }) {
 		t.Fatal("the gateway never withheld a response")
 	}

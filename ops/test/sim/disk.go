@@ -15,8 +15,8 @@ import (
 	"github.com/mortise-lock/mortise/node/worker"
 )
 
-// disk is what survives a node's process: the model of the log store, and the
-// real snapshot folder on a file system that forgets what was not synced.
+// disk is a node's persistent state: an in-memory log store, and the production snapshot directory on a file
+// system that loses unsynced writes in a crash.
 type disk struct {
 	n     *node
 	store *mem.Store
@@ -24,18 +24,19 @@ type disk struct {
 	files *snapshot.Folder
 
 	syncing bool
-	begun   Time // of the sync
-	stuck   bool // syncs don't end until it is freed
+	begun   Time // start of the sync in progress
+	stuck   bool // no sync completes until unstall
 	stuckAt Time
-	ready   bool // a sync ended while stuck
+	ready   bool // a sync would have completed during the stall
 	batch   int
-	extra   Time // added to every sync
+	extra   Time // latency added to every sync
 	failing bool // the next sync fails
 	low     bool // nearly full: new work is rejected
-	full    bool // snapshots can't be written
-	// damage, if set, is done to what is read at the next start.
+	full    bool // snapshot writes fail
+	// corrupt, if set, corrupts the state that the next start loads. It returns a description, or "" if it
+	// changed nothing.
 	damage  func(states []logstore.ReplicaState) (what string)
-	damaged bool // was done at this start
+	damaged bool // the latest start loaded corrupted state
 }
 
 const snapDir = "/snapshots"
@@ -55,8 +56,7 @@ func (d *disk) open() {
 	d.store.SetOnSynced(d.n.synced)
 }
 
-// crash loses what was not synced; of what was submitted to the log, a random
-// part may have reached the disk.
+// crash discards unsynced writes, except that a random part of the submitted log appends may survive.
 func (d *disk) crash(rng *rand.Rand) {
 	d.syncing, d.ready = false, false
 	d.store.Crash(rng)
@@ -100,7 +100,7 @@ func (d *disk) synced() {
 		return
 	}
 	d.syncing, d.ready = false, false
-	// The process hears of it when it runs.
+	// A paused process sees the completion only when it resumes.
 	n := d.batch
 	d.n.p.whenAwake(false, func() {
 		d.store.Sync(n)
@@ -108,16 +108,15 @@ func (d *disk) synced() {
 	})
 }
 
-// How long a file operation may take until the node says that its disk does not
-// answer, and until it ends; and how often an idle disk is tried. As in
-// node/logstore/disk.
+// Disk health thresholds, as in node/logstore/disk: the latency at which the disk counts as stalled, the
+// latency at which the node exits, and the interval at which an idle disk is probed.
 const (
 	diskStallAfter  = 2 * second
 	diskGiveUpAfter = 60 * second
 	diskTryEvery    = 10 * second
 )
 
-// silence is how long the disk has not answered.
+// pendingFor returns the age of the sync or idle probe in progress. It is not positive if there is none.
 func (d *disk) silence() Time {
 	switch {
 	case d.syncing:
@@ -128,14 +127,14 @@ func (d *disk) silence() Time {
 	return 0
 }
 
-// stick lets no sync end from now on.
+// stall blocks the completion of syncs until unstall.
 func (d *disk) stick() {
 	if !d.stuck {
 		d.stuck, d.stuckAt = true, d.n.w.now
 	}
 }
 
-// unstick lets a stuck sync end.
+// unstall ends a stall and completes the blocked sync, if any.
 func (d *disk) unstick() {
 	d.stuck = false
 	if d.ready && d.n.p.up {
@@ -143,7 +142,7 @@ func (d *disk) unstick() {
 	}
 }
 
-// load reads what is durable, through the damage that a fault may do.
+// load reads the durable replica states and applies any pending corruption fault.
 func (d *disk) load() ([]logstore.ReplicaState, error) {
 	states, err := d.store.Load()
 	if err != nil {
@@ -155,7 +154,7 @@ func (d *disk) load() ([]logstore.ReplicaState, error) {
 		d.damage = nil
 		what := f(states)
 		d.damaged = what != ""
-		d.n.w.note(d.n.p, "read back damaged: "+what)
+		d.n.w.note(d.n.p, "injected corruption: "+what)
 		for i := range states {
 			if err := logstore.Check(&states[i]); err != nil {
 				return nil, err
@@ -167,7 +166,7 @@ func (d *disk) load() ([]logstore.ReplicaState, error) {
 
 var errFull = errors.New("no space left on device")
 
-// writeSnapshot writes a captured state, a while after it was captured.
+// writeSnapshot writes a snapshot file after a random delay and reports the result to the worker.
 func (l *loop) writeSnapshot(s worker.WriteSnapshot) {
 	n := l.n
 	inc := n.p.inc
@@ -203,10 +202,10 @@ func (n *node) putSnapshot(s *worker.WriteSnapshot) (int64, error) {
 	return f.Commit()
 }
 
-// snapTransfer is a snapshot on its way to a peer.
+// snapTransfer is a snapshot in flight to a peer.
 type snapTransfer struct {
 	from, to *node
-	inc      uint64 // of the sender
+	inc      uint64 // the sender's incarnation
 	toInc    uint64
 	m        worker.RaftMessage
 	content  []byte
@@ -240,15 +239,14 @@ func (n *node) sendSnapshot(m worker.RaftMessage) {
 		f.Close()
 	}
 	if err != nil {
-		w.violate("W10", fmt.Sprintf("node %d shard %d sends a snapshot that can't be read: %v", n.id, m.Shard, err))
+		w.violate("W10", fmt.Sprintf("node %d shard %d: cannot read outgoing snapshot: %v", n.id, m.Shard, err))
 		return
 	}
 	t.toInc = to.p.inc
 	w.after(w.net.delay(n.p, to.p)+ms+w.upTo(w.cfg.SnapshotTime), func() { t.arrive(w.now + 13*second) })
 }
 
-// arrive lets the last frame wait for the end of a partition, like any other
-// stream between nodes.
+// arrive delivers the snapshot. During a partition it retries, and fails the transfer at time until.
 func (t *snapTransfer) arrive(until Time) {
 	w := t.from.w
 	switch {
@@ -256,11 +254,11 @@ func (t *snapTransfer) arrive(until Time) {
 	case w.net.isCut(t.from.p.id, t.to.p.id) && w.now < until:
 		w.after(100*ms+w.upTo(100*ms), func() { t.arrive(until) })
 	case w.now >= until || !t.to.running() || t.to.p.inc != t.toInc:
-		t.done(errors.New("the peer went away"))
+		t.done(errors.New("peer unreachable"))
 	default:
 		t.to.p.whenAwake(false, t.receive)
-		// A receiver that stands still is found dead after a while.
-		w.after(until-w.now, func() { t.done(errors.New("the peer is silent")) })
+		// Time out if the receiver stays paused.
+		w.after(until-w.now, func() { t.done(errors.New("snapshot transfer timed out")) })
 	}
 }
 
@@ -293,7 +291,7 @@ func (t *snapTransfer) receive() {
 		}
 	}
 	if err == nil && damaged {
-		w.violate("corruption", "a snapshot that was damaged on its way was taken for good")
+		w.violate("corruption", "a snapshot that was corrupted in transit was accepted")
 	}
 	if err != nil {
 		t.done(err)
@@ -312,7 +310,7 @@ func (t *snapTransfer) receive() {
 	t.done(nil)
 }
 
-// flip changes one bit of a snapshot file.
+// flipBit flips one bit of a snapshot file, selected by the random value x.
 func (d *disk) flip(name string, x uint64) {
 	path := snapDir + "/" + name
 	f, err := d.fs.OpenReadWrite(path, vfs.WriteCategoryUnspecified)

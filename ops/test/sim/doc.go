@@ -1,12 +1,8 @@
-// Package sim runs a whole cluster of Mortise with its clients in one thread on
-// virtual time, breaks things, and looks whether the promises hold. What
-// decides is the real code: the state machine (shard), the worker with raft
-// (node/worker), leases (node/lease), snapshot files (node/snapshot), the
-// gateway (gateway/core), the SDK's session (sdk/core), and what places shards
-// (placement/planner, placement/executor). What is modelled is what surrounds
-// them: clocks, network, disk, processes, and the glue that node/host,
-// node/driver, gateway and sdk put around the cores.
+// Package sim is a deterministic simulator. It runs a Mortise cluster and its clients on one goroutine in
+// virtual time, injects faults, and checks the guarantees P1 to P9 of ARCHITECTURE.md.
 //
-// README.md beside this file says how to run seeds, read a failure and write a
-// scenario.
+// The state machine, Raft workers, replica lifecycle, placement controller, gateway core and SDK core are
+// production code. Clocks, network, disks, processes and the goroutines around those cores are modelled.
+//
+// README.md explains how to run seeds, debug a failure and write a scenario.
 package sim

@@ -51,7 +51,7 @@ func newFleet(t *testing.T, w *World, sessions, locksPerSession int) *fleet {
 // acquire requests a fresh 60-byte name in the next session.
 func (f *fleet) acquire(wait Time) *Grant {
 	f.serial++
-	return f.sessions[f.serial%len(f.sessions)].Acquire(excl(fmt.Sprintf("fleet/%054d", f.serial), wait))
+	return f.sessions[f.serial%len(f.sessions)].Acquire(exclusive(fmt.Sprintf("fleet/%054d", f.serial), wait))
 }
 
 // offer starts acquire+release pairs as a Poisson process, and then waits for the last deadline. Goodput is the

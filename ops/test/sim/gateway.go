@@ -13,8 +13,8 @@ import (
 	"google.golang.org/grpc/codes"
 )
 
-// gateway is what package gateway is in production: the core, a stream to
-// every node, the streams of clients, and unary calls.
+// gateway is the simulated counterpart of package gateway. It connects gateway/core to node streams, client
+// streams and unary calls.
 type gateway struct {
 	w   *World
 	p   *proc
@@ -27,16 +27,16 @@ type gateway struct {
 	cpu     cpu
 	armed   bool
 	wakeAt  Time
-	started Time // on the clock that stands still
+	started Time // on the monotonic clock
 	inc     uint64
 	lastID  uint64
 	nodes   map[uint64]*nodeConn
 	streams map[gwcore.StreamID]*gwStream
 	calls   map[gwcore.CallID]*gwCall
-	order   []*gwStream // open, in order of opening
-	// generation of the map in use; follows is the node that is asked for maps, by turns,
-	// unless mapAt says which. They change with wishes, which may have named one, once a
-	// second: kicked was the last.
+	order   []*gwStream // open client streams, oldest first
+	// generation is that of the placement map in use. mapSource is the round-robin index of the node that is
+	// polled for maps; mapAt, if set, overrides it for one poll. When the core requests a newer map,
+	// mapSource advances and mapAt takes the core's mapHint, at most once per second.
 	generation uint64
 	follows    int
 	mapAt      worker.NodeID
@@ -55,7 +55,7 @@ func (w *World) newGateway(idx int, p *proc) *gateway {
 	return g
 }
 
-// start makes a gateway that knows nothing yet; it gets the map from a node.
+// start starts the gateway with empty state.
 func (g *gateway) start() {
 	w := g.w
 	g.inc, g.started = g.p.inc, g.p.mono()
@@ -66,20 +66,20 @@ func (g *gateway) start() {
 	g.streams, g.calls, g.order = map[gwcore.StreamID]*gwStream{}, map[gwcore.CallID]*gwCall{}, nil
 	g.nodes = map[uint64]*nodeConn{}
 	g.p.later(5*ms+w.upTo(200*ms), func() {
-		g.adopt(w.placed) // the file that it kept may be old
+		g.adopt(w.placed) // models a stale cached map
 		g.follow()
 	})
-	w.note(g.p, "gateway runs")
+	w.note(g.p, "gateway started")
 }
 
-// die kills a gateway that has a process of its own.
+// crash kills a standalone gateway.
 func (g *gateway) die(silent bool) {
-	g.w.note(g.p, "gateway dies")
+	g.w.note(g.p, "gateway crashed")
 	g.p.die(silent)
 	g.gone()
 }
 
-// gone: the process died. Who waits for an answer hears so.
+// teardown drops the state of an exited gateway and fails its unary calls with a connection reset.
 func (g *gateway) gone() {
 	for _, id := range slices.Sorted(maps.Keys(g.calls)) {
 		g.calls[id].call.back(g, nil, resetFailure)
@@ -147,7 +147,7 @@ func (g *gateway) finishStep() {
 	g.carryOut()
 	g.out.Reset()
 	if at, ok := g.core.Next(); ok {
-		// mono and local differ by a constant while nothing sleeps.
+		// Convert from the monotonic clock to the local clock, which also counts suspended time.
 		when := max(g.p.at(at+g.started+g.p.slept), g.w.now)
 		if g.wakeAt == 0 || when < g.wakeAt {
 			g.wakeAt = when
@@ -190,7 +190,7 @@ func (g *gateway) toClient(s *gwcore.StreamSend) {
 		return
 	}
 	f := &lockv1.SessionResponse{ServerTimeMs: s.Time, Events: s.Events}
-	s.Events = nil // the core gives it away
+	s.Events = nil // the frame now owns the slice
 	if g.w.cfg.Encode {
 		f = clone(f)
 	}
@@ -259,13 +259,12 @@ type nodeConn struct {
 	began Time
 	wait  Time
 	gen   uint64
-	gone  bool // the map does not list the node any more
-	// pinged is when the newest ping left on this stream, trip what answers take,
-	// smoothed: gateway/rtt.go.
+	gone  bool // the node is no longer in the map
+	// lastPing is the stream's age when the latest ping was sent. rtt is the smoothed round-trip time.
 	pinged, trip Time
 }
 
-// nodesOf opens and closes connections so that they match the map.
+// syncNodeConns opens and closes node connections to match the map.
 func (g *gateway) nodesOf(m *placementv1.Map) {
 	for _, id := range slices.Sorted(maps.Keys(g.nodes)) {
 		if placement.NodeByID(m, id) == nil {
@@ -295,7 +294,7 @@ func (nc *nodeConn) dial() {
 	nc.gen++
 	gen := nc.gen
 	nc.c = g.w.dial(exchangeConn, g.p, nc.n.p, nc)
-	// A connection attempt gets 3 s.
+	// Dial timeout.
 	g.p.later(3*second, func() {
 		if nc.gen == gen && !nc.up {
 			nc.c.close(nc, nil)
@@ -321,12 +320,13 @@ func (nc *nodeConn) received(_ *conn, body any) {
 	nc.g.post(gwcore.Input{Kind: gwcore.NodeFrame, Node: uint64(nc.n.id), Response: f, RoundTrip: nc.trip})
 }
 
-// age of the stream, from 1 on.
+// age returns the time since the dial. It is always positive, because a ping value of 0 means no ping.
 func (nc *nodeConn) age() Time { return nc.g.p.mono() - nc.began + 1 }
 
 func (nc *nodeConn) ended(*conn, *lockv1.Failure) { nc.over() }
 
-// over: the stream ended; another attempt follows.
+// disconnected reports the stream's end to the core and redials with exponential backoff, unless the node was
+// removed.
 func (nc *nodeConn) over() {
 	g := nc.g
 	if nc.up {
@@ -353,7 +353,7 @@ func (nc *nodeConn) reset() {
 
 func (nc *nodeConn) send(s *gwcore.NodeSend) {
 	if !nc.up {
-		return // it would be dropped when the next stream opens
+		return // production also drops frames queued while disconnected
 	}
 	f := &nodev1.ExchangeRequest{EchoMs: s.Echo, Requests: s.Requests}
 	if age := nc.age(); nc.pinged == 0 || age-nc.pinged >= second {
@@ -372,7 +372,7 @@ func (nc *nodeConn) send(s *gwcore.NodeSend) {
 	nc.c.send(nc, f)
 }
 
-// gwCall is a unary call that a gateway works on.
+// gwCall is a unary call in progress at a gateway.
 type gwCall struct {
 	call *unary
 	req  any
@@ -380,7 +380,7 @@ type gwCall struct {
 	left bool // the caller disconnected
 }
 
-// callArrives: a unary call reached the gateway.
+// startCall passes a newly arrived unary call to the core.
 func (g *gateway) callArrives(u *unary) {
 	if g.core == nil || !g.p.up {
 		u.back(g, nil, &lockv1.Failure{Code: int32(codes.Unavailable), Message: "connection refused"})
@@ -401,12 +401,12 @@ func (g *gateway) callArrives(u *unary) {
 	g.post(in)
 }
 
-// callLeft: the caller went away.
+// callerDisconnected notifies the core that the client has abandoned a unary call.
 func (g *gateway) callLeft(u *unary) {
 	c := g.calls[u.id]
 	if c == nil || c.call != u {
 		if u.answered != nil && u.own {
-			// Written to nobody.
+			// The response was not delivered, and the client has no request ID with which to cancel a grant.
 			if a, ok := u.answered.(*lockv1.AcquireResponse); ok && a.Granted {
 				g.post(gwcore.Input{Kind: gwcore.CallUndelivered, Request: u.req})
 			}

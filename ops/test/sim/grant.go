@@ -11,7 +11,7 @@ import (
 
 func modeOf(m lockv1.Mode) history.Mode { return history.Mode(m) }
 
-// Acquire asks for a lock; the Grant tells how it goes on.
+// Acquire starts an acquire and returns the Grant that tracks it. The default mode is exclusive.
 func (s *Session) Acquire(req core.Request) *Grant {
 	if req.Mode == 0 {
 		req.Mode = lockv1.Mode_MODE_EXCLUSIVE
@@ -24,15 +24,15 @@ func (s *Session) Acquire(req core.Request) *Grant {
 	w.stats.Ops++
 	s.list = append(s.list, g)
 	s.do(func(now core.Time) {
-		// The core's answer may come within the call.
-		req.NoSuspect = len(s.list)%4 != 0 // both kinds of timers
+		// Register the grant before dispatch, because the core may produce a result immediately.
+		req.NoSuspect = len(s.list)%4 != 0 // exercise holds with and without a suspect timer
 		g.id = s.core.Acquire(now, req, &s.out)
 		s.grants[g.id] = g
 	})
 	return g
 }
 
-// result passes news on to a grant.
+// handleResult applies a result from the SDK core to its Grant and records it in the history.
 func (s *Session) result(r *core.Result) {
 	g := s.grants[r.ID]
 	if g == nil {
@@ -86,7 +86,7 @@ func (s *Session) result(r *core.Result) {
 		case r.Failure != nil:
 			o = history.Lost
 		case s.closeCall != 0 || s.out.Closed:
-			o = history.OutcomeUnknown // only the end of the session answers it
+			o = history.OutcomeUnknown // completed by the session's close, not by a response
 		}
 		g.released(o)
 		g.over()
@@ -120,10 +120,10 @@ func (g *Grant) over() {
 	}
 }
 
-// Protected: the application may act as a holder at this moment.
+// Protected reports whether the application may currently act as the lock's holder.
 func (g *Grant) Protected() bool { return g.belief }
 
-// until is the present deadline, on the client's clock.
+// deadline returns the time, on the client's clock, until which the hold is valid.
 func (g *Grant) until() Time {
 	d := max(g.own, g.cover.deadline)
 	if g.capAt != 0 {
@@ -135,7 +135,7 @@ func (g *Grant) until() Time {
 func (g *Grant) beginBelief() {
 	s := g.s
 	if s.c.p.local() >= g.until() {
-		return // over before it began
+		return // the lease expired before the grant arrived
 	}
 	g.belief = true
 	s.w.record(history.Event{Kind: history.BeliefBegins, Client: s.c.Index, Node: -1, Call: g.call, Session: s.Name, Name: g.Req.Name,
@@ -153,8 +153,8 @@ func (g *Grant) endBelief() {
 		Mode: modeOf(g.Req.Mode)})
 }
 
-// beliefCheck looks whether the clock has passed the deadline, also while the
-// process stands still: from then on whoever asks is told that it is over.
+// grantDeadline is the event that ends a client's belief in a hold at its deadline. It fires even while the
+// process is paused, because the SDK reads the clock whenever the application checks a hold.
 type beliefCheck struct{ *Grant }
 
 func (b beliefCheck) fire(inc uint64) {
@@ -168,7 +168,7 @@ func (b beliefCheck) fire(inc uint64) {
 		return
 	}
 	g.endBelief()
-	// The application may look before the timer comes.
+	// Sometimes the application checks the hold before the SDK's timer fires.
 	if !p.paused && !g.s.over && p.w.rng.IntN(2) == 0 {
 		why := core.LostDeadline
 		if g.capAt != 0 && p.local() >= g.capAt {
@@ -178,17 +178,17 @@ func (b beliefCheck) fire(inc uint64) {
 	}
 }
 
-// Release gives the lock back.
+// Release releases the lock. It does nothing unless the state is Held.
 func (g *Grant) Release() {
 	s := g.s
 	if g.State != Held || s.over {
 		return
 	}
 	if g.belief && s.c.p.local() >= g.until() {
-		g.endBelief() // looking tells
+		g.endBelief() // the SDK checks the deadline on release
 	}
 	if !g.belief {
-		// Lost by the clock; what the service still has is freed.
+		// The lease expired locally, but the service may still have the hold.
 		s.do(func(now core.Time) {
 			s.core.ConcludeLost(now, g.id, core.LostDeadline, &s.out)
 			s.core.Release(now, g.id, &s.out)
@@ -202,7 +202,7 @@ func (g *Grant) Release() {
 	s.do(func(now core.Time) { s.core.Release(now, g.id, &s.out) })
 }
 
-// Cancel gives an acquire up that has no answer yet.
+// Cancel cancels the acquire. It does nothing unless the state is Pending.
 func (g *Grant) Cancel() {
 	s := g.s
 	if g.State != Asked || s.over {

@@ -28,7 +28,7 @@ func TestIdleRegistrations(t *testing.T) {
 	a, b := w.AddClient(), w.AddClient()
 	a.Open(ttl)
 	for _, id := range w.locks() {
-		w.Lock(a.Session, excl(w.nameIn("x", id, 0), 0), 5*second).Release()
+		w.Lock(a.Session, exclusive(w.nameIn("x", id, 0), 0), 5*second).Release()
 	}
 	w.Run(ttl)
 	before := renewals()
@@ -38,11 +38,11 @@ func TestIdleRegistrations(t *testing.T) {
 	}
 
 	name := w.nameIn("x", 1, 0)
-	if g := w.Lock(a.Session, excl(name, 0), 50*ms); g.State != Held {
+	if g := w.Lock(a.Session, exclusive(name, 0), 50*ms); g.State != Held {
 		t.Fatal("the grant in an idle registration had to wait for a renewal")
 	}
 	a.Kill(false)
-	next := b.Open(ttl).Acquire(excl(name, Wait))
+	next := b.Open(ttl).Acquire(exclusive(name, Wait))
 	if !w.Until(ttl+second/2, func() bool { return next.State == Held }) {
 		t.Fatal("the dead client's hold did not expire")
 	}

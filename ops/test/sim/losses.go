@@ -9,9 +9,7 @@ import (
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 )
 
-// What is lost for good, and what may be.
-
-// lost counts the nodes that are gone for good, or will be, and that a map lists.
+// lostNodes counts the nodes in the map that are permanently down or will fail their next start.
 func (w *World) lost() int {
 	k := 0
 	for _, n := range w.maps.newest.Nodes {
@@ -24,8 +22,8 @@ func (w *World) lost() int {
 
 func (n *node) lost() bool { return n.dead || n.disk.damage != nil }
 
-// expendable: every shard has a majority without the node, whichever of the
-// members that the map lists its group has now.
+// expendable reports whether the cluster stays available if n is lost permanently. Every shard must keep a
+// quorum at every stage of a pending conf change, and n's region must keep half of its gateways.
 func (w *World) expendable(n *node) bool {
 	if n.lost() || n.id == 0 {
 		return false
@@ -61,8 +59,8 @@ func (w *World) expendable(n *node) bool {
 	return true
 }
 
-// homeWithout: names can come to the node's region without it, to a shard that has its
-// replicas there or to one that is made.
+// regionViableWithout reports whether n's region can still receive migrations without n: it has three nodes
+// for a new shard, or an existing shard with at least three replicas.
 func (w *World) homeWithout(n *node) bool {
 	left := 0
 	for _, o := range w.nodes {
@@ -75,13 +73,13 @@ func (w *World) homeWithout(n *node) bool {
 	})
 }
 
-// someDamage draws what a bad disk does to what is read back: an entry of the
-// log that is gone, a hard state of another time, or a bit of a snapshot.
+// randomCorruption returns a function that corrupts one of n's replicas: it removes a log entry, inflates the
+// commit index, or flips a bit in the snapshot.
 func (w *World) someDamage(n *node) func([]logstore.ReplicaState) string {
 	kind, x := w.rng.IntN(3), w.rng.Uint64()
 	return func(states []logstore.ReplicaState) string {
-		// What the map does not list any more, nobody reads; what waits for its first
-		// snapshot has nothing.
+		// Skip replicas that the start does not read: those absent from the map and those without a snapshot
+		// yet.
 		var used []*logstore.ReplicaState
 		for i := range states {
 			if s := &states[i]; s.Base.Snapshot != "" && placement.ReplicaByID(placement.ShardByID(n.storedMap, uint32(s.Shard)), s.Replica) != nil {
@@ -96,12 +94,12 @@ func (w *World) someDamage(n *node) func([]logstore.ReplicaState) string {
 		case kind == 0 && len(s.Entries) > 2:
 			i := 1 + int(x>>8)%(len(s.Entries)-2)
 			s.Entries = slices.Delete(slices.Clone(s.Entries), i, i+1)
-			return "an entry of the log is missing"
+			return "missing log entry"
 		case kind == 1:
 			s.HardState.Commit += 1 << 20
-			return "the commit index is wrong"
+			return "commit index out of range"
 		}
 		n.disk.flip(s.Base.Snapshot, x)
-		return "a bit of a snapshot is wrong"
+		return "bit flip in a snapshot"
 	}
 }

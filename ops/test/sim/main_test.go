@@ -6,7 +6,8 @@ import (
 	"testing"
 )
 
-// A world is a few megabytes that die young: collecting less often is faster.
+// TestMain makes garbage collection less frequent, because runs allocate heavily but have a live heap of a
+// few megabytes.
 func TestMain(m *testing.M) {
 	debug.SetGCPercent(800)
 	os.Exit(m.Run())

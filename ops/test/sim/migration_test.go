@@ -16,7 +16,7 @@ func TestMigrationListsOnlyMovedHolds(t *testing.T) {
 	s := w.AddClient().Open(10 * second)
 	var grants []*Grant
 	for i := range 1000 {
-		grants = append(grants, s.Acquire(excl(fmt.Sprint("job/", i), Wait)))
+		grants = append(grants, s.Acquire(exclusive(fmt.Sprint("job/", i), Wait)))
 	}
 	w.Run(10 * second)
 	listed := 0
@@ -48,10 +48,10 @@ func TestWaitMigratesToRemovedRegistration(t *testing.T) {
 	w := scenario(t, Config{Seed: 1, Shards: 2, Driver: true})
 	open := func() *Session { return w.AddClient().Open(30 * second) }
 	name, s := w.nameIn("x", 1, 0), open()
-	held := w.Lock(open(), excl(name, 0), 5*second)
-	w.Lock(s, excl(w.nameIn("y", 2, 0), 0), 5*second).Release()
-	first := w.Lock(s, excl(name, Wait), second)
-	w.Lock(open(), excl(name, Wait), second)
+	held := w.Lock(open(), exclusive(name, 0), 5*second)
+	w.Lock(s, exclusive(w.nameIn("y", 2, 0), 0), 5*second).Release()
+	first := w.Lock(s, exclusive(name, Wait), second)
+	w.Lock(open(), exclusive(name, Wait), second)
 	w.Run(30 * second)
 	w.Transfer(2, w.Leader(2)%3+1)
 	w.Run(shard.LeaveAfter)

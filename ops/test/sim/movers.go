@@ -8,23 +8,23 @@ import (
 	"github.com/mortise-lock/mortise/shard"
 )
 
-// What people do to names: they split shards, merge them, give a name a shard of its
-// own, and call that off. With few shards the same names soon come back to where they
-// were, while something of the last time is still on its way.
+// Migration faults model admins who split and merge shards and isolate locks. With few shards, names soon
+// return to a previous owner while delayed steps of the earlier migration are still in flight.
 
-// moreShards bounds how many shards splits may add.
+// maxExtraShards bounds the number of shards that migration faults add.
 const moreShards = 6
 
-// movers does one of these kinds of faults; false if it can't happen now.
+// cancelMigration cancels a random migration in progress.
+func (w *World) cancelMigration() bool {
+	m := w.maps.newest
+	return len(m.Migrations) > 0 &&
+		w.propose(placement.CancelOperator{Operator: pick(w, m.Migrations).Id, Reason: "the simulator says so"}, nil)
+}
+
+// startMigration proposes a random split, merge or isolation, depending on the fault's kind.
 func (w *World) movers(f Fault) bool {
 	m := w.maps.newest
-	if f == FaultMoveOff {
-		if len(m.Migrations) == 0 {
-			return false
-		}
-		return w.propose(placement.CancelOperator{Operator: pick(w, m.Migrations).Id, Reason: "the simulator says so"}, nil)
-	}
-	var named []*placementv1.Shard // with names, and in no migration
+	var named []*placementv1.Shard // shards that own names and are not migrating
 	for _, s := range m.Shards[1:] {
 		if len(s.Owns) > 0 && placement.MigrationOf(m, s.Id) == nil {
 			named = append(named, s)
@@ -58,22 +58,23 @@ func (w *World) movers(f Fault) bool {
 	}
 	switch l := w.leader(shard.ID(c.From)); {
 	case len(others) > 0 && (w.rng.IntN(2) == 0 || enough):
-		c.To = pick(w, others).Id // of names that others have, too
+		c.To = pick(w, others).Id // a shard that already owns names
 	case l == nil || enough:
 		return false
 	default:
-		c.Founder = uint64(l.id) // of a new shard, if none is without names
+		c.Founder = uint64(l.id) // used if there is no empty shard to reuse
 	}
 	return w.propose(c, nil)
 }
 
-// only selects one name.
+// selectName returns the selectors that isolate one name.
 func only(name string) []shard.Selector {
 	h := shard.HashName(name)
 	return []shard.Selector{{Prefix: name, HashFirst: h, HashLast: h}}
 }
 
-// moveOn lets people go on with that while nothing is broken, if they did before.
+// keepMigrating continues the seed's migration and pin faults after the fault phase, so that migrations are
+// also checked in a healthy cluster.
 func (w *World) moveOn(until Time) {
 	var kinds []Fault
 	for _, f := range []Fault{FaultSplit, FaultMerge, FaultIsolate, FaultMoveOff, FaultPin} {
@@ -96,7 +97,7 @@ func (w *World) moveOn(until Time) {
 	})
 }
 
-// part draws what of a shard's names is to go: the upper end of one of its selectors.
+// randomSplit returns a random upper part of the hash range of one of the selectors.
 func (w *World) part(owns []shard.Selector) []shard.Selector {
 	s := pick(w, owns)
 	if size := s.HashLast - s.HashFirst; size > 0 {
@@ -105,9 +106,11 @@ func (w *World) part(owns []shard.Selector) []shard.Selector {
 	return []shard.Selector{s}
 }
 
-// midway waits until names are frozen. Then a leader of either shard dies, stands still
-// or hands its office over, or the two don't hear each other while a client is away, or
-// a gateway reaches the old one only. Or their regions are cut off from each other.
+// disruptMigration arms a fault that fires shortly after the next span is frozen. The fault is one of:
+//   - a partition of the source's region;
+//   - a crash, pause or leadership transfer of the source or destination leader;
+//   - a partition from source to destination, with a paused client;
+//   - a partition from a gateway to the destination.
 func (w *World) midway() {
 	if w.onFrozen != nil {
 		return

@@ -8,9 +8,8 @@ import (
 	"github.com/mortise-lock/mortise/shard"
 )
 
-// TestHoldersNoticeNoMigrations: names go from shard to shard and back to where they
-// were, are split off and get a shard of their own, while they are held and waited
-// for. Holders keep their locks, waiters their places, and nobody waits for long.
+// TestMigrationsPreserveHoldsAndWaits merges, isolates and splits shards with held and contended locks. Holds
+// and queue order must survive, and freezes must be short.
 func TestHoldersNoticeNoMigrations(t *testing.T) {
 	w := scenario(t, Config{Seed: 310, Shards: 3, Gateways: 2, Driver: true, Slice: 3})
 	w.owners.calm = 0
@@ -18,7 +17,7 @@ func TestHoldersNoticeNoMigrations(t *testing.T) {
 	for k := range 10 {
 		name := w.NameIn(1, k)
 		for _, list := range []*[]*Grant{&held, &next, &last} {
-			*list = append(*list, w.Lock(w.AddClient().Open(10*second), excl(name, Wait), second))
+			*list = append(*list, w.Lock(w.AddClient().Open(10*second), exclusive(name, Wait), second))
 		}
 	}
 	name := held[0].Req.Name
@@ -51,12 +50,12 @@ func TestHoldersNoticeNoMigrations(t *testing.T) {
 			heir := order[1][i]
 			g.Release()
 			if !w.Until(second, func() bool { return heir.State == Held }) || heir.Token <= g.Token {
-				t.Fatalf("%s: after token %d the next one is in state %d with token %d", g.Req.Name, g.Token, heir.State, heir.Token)
+				t.Fatalf("%s: after token %d, the next waiter has state %d and token %d; want Held with a greater token", g.Req.Name, g.Token, heir.State, heir.Token)
 			}
 		}
 	}
 	if w.stats.Pause > 300*ms || w.stats.Slices[shard.SlicePurged] < 10 {
-		t.Errorf("%d slices moved, and names waited for up to %v", w.stats.Slices[shard.SlicePurged], w.stats.Pause)
+		t.Errorf("got %d spans migrated and a longest freeze of %v, want at least 10 and at most 300ms", w.stats.Slices[shard.SlicePurged], w.stats.Pause)
 	}
 	end(t, w)
 }

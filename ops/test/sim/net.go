@@ -2,17 +2,15 @@ package sim
 
 import "slices"
 
-// network decides how long a frame is on its way between two hosts, and
-// whether it gets there at all. Streams keep their order; what is sent into a
-// partition waits in the sender's kernel and arrives after the partition, if
-// the stream lives that long.
+// network models latency and partitions between hosts. As with TCP, frames sent into a partition are buffered
+// and delivered in order after it heals, unless the stream times out first.
 type network struct {
 	w    *World
-	cut  [][]int16 // from, to: how many faults cut this direction
-	slow [][]Time  // from, to: added to every frame
-	held []*pipe   // pipes that wait for a partition to end
+	cut  [][]int16 // [from][to]: number of active partitions
+	slow [][]Time  // [from][to]: additional latency
+	held []*pipe   // pipes blocked by a partition
 	ways [maxRegions][maxRegions]way
-	cuts int // of ways between regions, in force
+	cuts int // number of active partitions over all WAN links
 }
 
 func (n *network) grow(size int) {
@@ -30,8 +28,7 @@ func (n *network) isCut(from, to int) bool {
 	return n.cut[from][to] > 0 || n.cuts > 0 && n.ways[n.w.procs[from].region][n.w.procs[to].region].cuts > 0
 }
 
-// cutOneWay adds (1) or takes away (-1) a fault that swallows everything from
-// one host to another.
+// cutOneWay adds (by = 1) or removes (by = -1) a one-way partition between two hosts.
 func (n *network) cutOneWay(from, to int, by int16) {
 	if from == to {
 		return
@@ -42,7 +39,7 @@ func (n *network) cutOneWay(from, to int, by int16) {
 	}
 }
 
-// isolate cuts a host off from all others, both ways.
+// isolate adds (by = 1) or removes (by = -1) a two-way partition between a host and all others.
 func (n *network) isolate(id int, by int16) {
 	for o := range n.cut {
 		n.cutOneWay(id, o, by)
@@ -56,13 +53,13 @@ func (n *network) release(which func(*pipe) bool) {
 			return false
 		}
 		p.held = false
-		// The sender's kernel tries again at growing intervals.
+		// Delivery resumes with the next TCP retransmission.
 		n.w.q.push(n.w.now+n.w.upTo(200*ms), p, p.gen)
 		return true
 	})
 }
 
-// delay draws how long a frame takes.
+// delay returns a random one-way latency for a frame.
 func (n *network) delay(from, to *proc) Time {
 	w := n.w
 	if from == to {
@@ -82,15 +79,15 @@ func (n *network) delay(from, to *proc) Time {
 type pipe struct {
 	w        *World
 	from, to *proc
-	last     Time // when the newest frame arrives
+	last     Time // arrival time of the newest frame
 	queue    []packet
 	head     int
 	armed    bool
-	gen      uint64 // rises with every purge; what was armed before counts for nothing
+	gen      uint64 // incremented by purge to invalidate scheduled deliveries
 	held     bool
-	since    Time // held since
+	since    Time // time at which a partition blocked the pipe
 	sink     func(body any)
-	// broken is called when frames were held for too long.
+	// broken is called when the pipe has been blocked for longer than timeout.
 	broken   func()
 	patience Time
 }
@@ -100,10 +97,8 @@ type packet struct {
 	body any
 }
 
-func (p *pipe) send(body any) { p.sendAfter(0, body) }
-
-func (p *pipe) sendAfter(extra Time, body any) {
-	at := max(p.w.now+extra+p.w.net.delay(p.from, p.to), p.last)
+func (p *pipe) send(body any) {
+	at := max(p.w.now+p.w.net.delay(p.from, p.to), p.last)
 	p.last = at
 	p.queue = append(p.queue, packet{at, body})
 	if !p.armed {
@@ -138,8 +133,7 @@ func (p *pipe) fire(gen uint64) {
 	p.queue, p.head, p.armed = p.queue[:0], 0, false
 }
 
-// purge drops everything on its way. What is sent after it, by another
-// connection, does not queue behind that.
+// purge drops all frames in flight, so that the frames of a new connection do not queue behind them.
 func (p *pipe) purge() {
 	clear(p.queue)
 	p.queue, p.head, p.last, p.armed = p.queue[:0], 0, 0, false
@@ -150,7 +144,8 @@ func (p *pipe) purge() {
 	}
 }
 
-// impatient breaks what was held for too long. Called once a second.
+// expireBlocked breaks the pipes that a partition has blocked for longer than their timeout. It runs once per
+// second.
 func (n *network) impatient() {
 	for _, p := range slices.Clone(n.held) {
 		if p.held && p.patience > 0 && n.w.now-p.since > p.patience && p.broken != nil {

@@ -10,9 +10,7 @@ import (
 	"github.com/mortise-lock/mortise/shard"
 )
 
-// What operators do besides describing: lists, forced releases, revocations.
-
-// operate does one of them at random.
+// randomAdminOp lists locks, lists sessions, force-releases a lock or revokes a session.
 func (c *Client) operate() {
 	w := c.w
 	switch w.rng.IntN(4) {
@@ -41,12 +39,11 @@ func (c *Client) operate() {
 	}
 }
 
-// someGateway is where a call goes.
+// randomGateway picks one of the client's endpoints.
 func (c *Client) someGateway() *gateway { return pick(c.w, c.gws) }
 
-// List asks for a page of names after a page token, and for the pages that
-// follow. Each page is as good as a describe of every name on it, and of every
-// name that it leaves out.
+// List pages through the locks with a prefix, starting at a page token. Each page is recorded in the history
+// as a Describe of every workload lock in its range; a lock that the page omits counts as free.
 func (c *Client) List(prefix, token string) {
 	w := c.w
 	w.stats.Ops++
@@ -65,13 +62,13 @@ func (c *Client) List(prefix, token string) {
 			return
 		}
 		if len(r.Locks) > int(size) {
-			w.violate("list", "a page has more names than were asked for")
+			w.violate("list", "a page exceeds the requested size")
 		}
 		listed := map[string]*lockv1.DescribeResponse{}
 		last := ""
 		for _, d := range r.Locks {
 			if d.Name <= last || !strings.HasPrefix(d.Name, prefix) {
-				w.violate("list", "a page is out of order or has foreign names: "+d.Name+" after "+last)
+				w.violate("list", "a page is unsorted or has a name outside the prefix: "+d.Name+" after "+last)
 			}
 			listed[d.Name], last = d, d.Name
 		}
@@ -87,7 +84,7 @@ func (c *Client) List(prefix, token string) {
 			case d == nil:
 				d = &lockv1.DescribeResponse{Name: n.name}
 			case len(d.Holders) >= shard.MaxHoldersShown:
-				continue // lists don't show more
+				continue // the holder list may be truncated
 			}
 			c.described(calls[n.name], asked, n.name, d)
 		}
@@ -97,7 +94,7 @@ func (c *Client) List(prefix, token string) {
 	})
 }
 
-// ListSessions asks for all live sessions.
+// ListSessions lists the live sessions and, on success, passes them to then, which may be nil.
 func (c *Client) ListSessions(then func([]*lockv1.SessionInfo)) {
 	w := c.w
 	w.stats.Ops++
@@ -108,7 +105,7 @@ func (c *Client) ListSessions(then func([]*lockv1.SessionInfo)) {
 			return
 		}
 		if !slices.IsSortedFunc(r.Sessions, func(a, b *lockv1.SessionInfo) int { return strings.Compare(a.Client, b.Client) }) {
-			w.violate("list", "sessions are not in the order of their clients' names")
+			w.violate("list", "sessions are not sorted by client name")
 		}
 		if then != nil {
 			then(r.Sessions)
@@ -116,7 +113,7 @@ func (c *Client) ListSessions(then func([]*lockv1.SessionInfo)) {
 	})
 }
 
-// ForceRelease ends holds of a name against their holders' will; token 0: all.
+// ForceRelease force-releases the hold with the given token, or all holds of the lock if token is 0.
 func (c *Client) ForceRelease(name string, token uint64) {
 	w := c.w
 	w.stats.Ops++
@@ -136,7 +133,7 @@ func (c *Client) ForceRelease(name string, token uint64) {
 	})
 }
 
-// Revoke ends a session from outside, by the id that ListSessions shows.
+// Revoke revokes a session, given the ID and client name that ListSessions reports.
 func (c *Client) Revoke(id, client string) {
 	w := c.w
 	w.stats.Ops++
@@ -152,11 +149,11 @@ func (c *Client) Revoke(id, client string) {
 	})
 }
 
-// pageStart is the name after which a page begins.
+// pageStart decodes a page token into the name after which the page begins.
 func pageStart(token string) string {
 	b, err := base64.RawURLEncoding.DecodeString(token)
 	if err != nil {
-		panic(err) // the service made it
+		panic(err) // tokens come only from the service
 	}
 	return string(b)
 }

@@ -9,17 +9,16 @@ import (
 	"github.com/mortise-lock/mortise/shard"
 )
 
-// owners is what each shard owns by the newest state of it that was committed:
-// that of the replica which has applied most. At no moment do two of them serve a
-// name, and each name is at some shard, if only frozen.
+// ownershipChecker tracks the names that each shard owns according to its most advanced replica. It checks
+// that no two shards serve the same name and that every name has an owner, possibly in a frozen span.
 type owners struct {
-	all []*owned // in the order in which they were seen
+	all []*owned // in order of first appearance
 	of  map[shard.ID]*owned
-	// frozen are the slices that are frozen now, since when.
+	// frozen maps each frozen span to the time at which it was frozen.
 	frozen map[sliceID]Time
-	// calm is from when on nothing is broken and nothing late arrives any more.
+	// healthyFrom is the time after which no fault is active and no delayed message is in flight.
 	calm Time
-	// changes counts the steps of migrations.
+	// changes counts the ownership changes observed in all shards.
 	changes int
 }
 
@@ -28,7 +27,7 @@ type owned struct {
 	generation uint64
 	applied    uint64 // the highest index that any replica has applied
 	owns       []shard.Selector
-	serves     []shard.Selector // without what is frozen
+	serves     []shard.Selector // owns minus the frozen spans
 	slices     map[uint64][]shard.SliceState
 }
 
@@ -38,9 +37,8 @@ type sliceID struct {
 	slice     uint32
 }
 
-// pauseWithin is how long a slice may be frozen in calm times, beside ten round trips to
-// another region: an attempt that takes longer than a second is called off, and that
-// takes some time, too.
+// maxFreeze, plus ten WAN round trips, bounds how long a span may stay frozen in a healthy cluster. It covers
+// the source's one-second timeout and the abort that follows.
 const pauseWithin = 3 * second
 
 func newOwners(m *placementv1.Map) owners {
@@ -63,7 +61,7 @@ func (o *owners) get(id shard.ID) *owned {
 	return x
 }
 
-// sawState looks at the state of a replica that has applied something.
+// observe checks the ownership invariants after a replica has applied entries.
 func (w *World) sawState(id shard.ID, m *shard.Machine) {
 	o := w.owners.get(id)
 	if m == nil {
@@ -92,13 +90,13 @@ func (w *World) sawState(id shard.ID, m *shard.Machine) {
 		}
 	}
 	if !shard.Covers(owned, everything) {
-		w.violate("owners", fmt.Sprintf("after a change of shard %d there are names that no shard owns", id))
+		w.violate("owners", fmt.Sprintf("some names have no owner after an ownership change of shard %d", id))
 	}
 }
 
 var everything = shard.Selector{HashLast: 1<<64 - 1}
 
-// sawSlices counts what became of slices, and how long names had to wait.
+// observeSpans counts span state transitions, measures freeze times and fires the onFrozen fault hook.
 func (w *World) sawSlices(o *owned, m *shard.Machine) {
 	now := map[uint64][]shard.SliceState{}
 	for _, h := range m.Migrations() {
@@ -134,12 +132,12 @@ func (w *World) thawed(k sliceID, since Time) {
 	}
 	w.stats.Pause = max(w.stats.Pause, w.now-since)
 	if w.now-since > pauseWithin+10*w.farthest() {
-		w.violate("pause", fmt.Sprintf("slice %d of migration %d of shard %d was frozen for %v while nothing was broken", k.slice, k.migration, k.from, w.now-since))
+		w.violate("pause", fmt.Sprintf("span %d of migration %d of shard %d was frozen for %v without any fault", k.slice, k.migration, k.from, w.now-since))
 	}
 }
 
-// astray names what the map and the shards don't agree on, or what is on its way;
-// "" if nothing is.
+// mismatch describes an unfinished migration or a shard whose ownership differs from m. It returns "" if
+// there is neither.
 func (w *World) astray(m *placementv1.Map) string {
 	for _, h := range m.Migrations {
 		return fmt.Sprintf("migration %d from shard %d to %d has not ended", h.Id, h.FromShard, h.ToShard)

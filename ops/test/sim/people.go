@@ -9,15 +9,15 @@ import (
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 )
 
-// What people do to a cluster that places its shards by itself: they move
-// replicas, drain nodes, add and remove them, replace dead ones, pause it.
+// Membership faults model admins who move replicas, pause the balancer, and add, drain, decommission or
+// replace nodes.
 
-// mostNodes bounds the nodes that a world may have at a time, and mostFar those of each
-// region where there are several.
+// FaultJoin adds no node to a region that has maxNodes live nodes, or maxNodesMultiRegion in a multi-region
+// cluster.
 const mostNodes, mostFar = 8, 4
 
-// insist proposes a change until the map has it, a rule forbids it, or people want
-// something else of the same thing: a node by its id, or 0 for the balance.
+// proposeWithRetry proposes a map change every 2 s until it is applied, rejected by a placement rule, or
+// superseded by a later call with the same key. The key is a node ID, or 0 for cluster-wide changes.
 func (w *World) insist(of worker.NodeID, c placement.Command) {
 	w.wishes[of]++
 	w.keepAsking(of, w.wishes[of], c)
@@ -36,16 +36,16 @@ func (w *World) keepAsking(of worker.NodeID, wish int, c placement.Command) {
 	})
 }
 
-// newcomer starts a node with an empty disk, which joins.
+// addNode starts a node with an empty disk that joins the cluster.
 func (w *World) newcomer(region int) *node {
 	n := w.newNode(region)
 	n.nonce = w.rng.Uint64() | 1
-	w.note(n.p, "a new node")
+	w.note(n.p, "node added")
 	n.p.later(w.upTo(second), n.join)
 	return n
 }
 
-// join asks the cluster for an id until it has one, and starts the node as it.
+// join proposes AddNode at the meta shard's leader once per second until the node has an ID.
 func (n *node) join() {
 	w, i := n.w, n.w.nodeInfo(n.idx, n.p.region)
 	if l := w.leader(0); l != nil {
@@ -73,21 +73,21 @@ func (n *node) joined(m *placementv1.Map) {
 	}
 	n.id, n.storedMap = worker.NodeID(placement.NodeByNonce(m, n.nonce).Id), m
 	if err := n.start(); err != nil {
-		n.w.violate("placement", fmt.Sprintf("node %d can't start after it has joined: %v", n.id, err))
+		n.w.violate("placement", fmt.Sprintf("node %d failed to start after joining: %v", n.id, err))
 	}
 }
 
-// left: the map does not list the node any more. Somebody stops it for good.
+// retire permanently stops a node that was removed from the map, as an admin would.
 func (n *node) left() {
 	if n.dead {
 		return
 	}
-	n.w.note(n.p, "has left the cluster")
+	n.w.note(n.p, "removed from the cluster")
 	n.dead = true
 	n.crash(false)
 }
 
-// countNodes counts those of a region that are there or about to join.
+// countNodes counts a region's nodes that are not permanently down, including those still joining.
 func (w *World) countNodes(region int) int {
 	k := 0
 	for _, n := range w.nodes {
@@ -98,7 +98,8 @@ func (w *World) countNodes(region int) int {
 	return k
 }
 
-// moveByHand moves a replica of some shard to a node that has none.
+// tryMoveReplica proposes to move a random replica to a random node. It returns false if that node is
+// ineligible or the meta shard has no leader.
 func (w *World) moveByHand() bool {
 	s := pick(w, w.maps.newest.Shards)
 	r, to := pick(w, s.Replicas), pick(w, w.maps.newest.Nodes)

@@ -6,8 +6,6 @@ import (
 	"github.com/mortise-lock/mortise/placement"
 )
 
-// What people do to regions, and what becomes of the ways between them.
-
 // regional does one of the kinds of faults that take several regions; false if it can't
 // happen now.
 func (w *World) regional(f Fault) bool {
@@ -54,8 +52,8 @@ func (w *World) regional(f Fault) bool {
 	return true
 }
 
-// changePin changes where some names belong: a few of the workload's, or all. Some
-// homes the cluster chooses itself.
+// changePin sets or removes a random pin. The prefix covers all names, the composite faults' names, or some
+// of the workload's. A quarter of the new pins are automatic.
 func (w *World) changePin() bool {
 	m := w.maps.newest
 	if len(m.Pins) > 1 && w.rng.IntN(4) == 0 {
@@ -75,7 +73,8 @@ func (w *World) changePin() bool {
 	return w.propose(c, nil)
 }
 
-// atHome: no name is on its way, or due to go, to where it belongs.
+// rehomed reports whether no name is misplaced or migrating. To save time, it returns false except at every
+// 64th event.
 func (w *World) atHome() bool {
 	l := w.leader(0)
 	return w.stats.Events%64 == 0 && l != nil && len(l.currentMap.Migrations) == 0 && len(placement.Astray(l.currentMap)) == 0

@@ -7,13 +7,13 @@ import (
 	"github.com/mortise-lock/mortise/shard"
 )
 
-// TestHoldersNoticeNoMoves: all nodes of a cluster are exchanged, one after the
-// other, some in good order and one by its death. Whoever holds a lock keeps it.
+// TestNodeReplacementPreservesHolds replaces every node in turn, one of them after a permanent crash. No hold
+// may be lost.
 func TestHoldersNoticeNoMoves(t *testing.T) {
 	w := scenario(t, Config{Seed: 300, Nodes: 4, Shards: 3, Gateways: 2, Driver: true, ReplaceAfter: 10 * second})
 	var held []*Grant
 	for id := range shard.ID(3) {
-		held = append(held, w.Lock(w.AddClient().Open(10*second), excl(w.NameIn(id+1, 0), 0), 5*second))
+		held = append(held, w.Lock(w.AddClient().Open(10*second), exclusive(w.NameIn(id+1, 0), 0), 5*second))
 	}
 	for i := range 4 {
 		n := w.nodes[i]
@@ -28,7 +28,7 @@ func TestHoldersNoticeNoMoves(t *testing.T) {
 		w.setState(n, placementv1.NodeState_NODE_STATE_DECOMMISSIONING)
 		gone := func() bool { return w.maps.newest.Nodes[0].Id > uint64(i+1) }
 		if !w.Until(120*second, gone) {
-			t.Fatalf("node %d has not left: %s", i+1, w.restless())
+			t.Fatalf("node %d was not removed: %s", i+1, w.restless())
 		}
 	}
 	for _, g := range held {

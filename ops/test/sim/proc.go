@@ -7,35 +7,35 @@ import (
 	"github.com/mortise-lock/mortise/ops/test/history"
 )
 
-// proc is one operating-system process on a host of its own: it has a clock
-// with an offset and a rate error, it can crash, stand still, and be cut off.
+// proc is a process on its own host. It has a clock with an offset and a drift, and it can crash, pause and
+// be partitioned.
 type proc struct {
 	w    *World
 	id   int // index in World.procs; also the address in the network
 	name string
-	// region is where it runs, from 0 on.
+	// region is an index into regionNames.
 	region int
 
 	offset Time
-	ppm    int64 // rate error, in millionths
-	wall   int64 // what the wall clock is wrong by, in ms
+	ppm    int64 // clock drift in parts per million
+	wall   int64 // wall clock error in ms
 
 	up     bool
 	inc    uint64 // incarnation; rises with every start and crash
 	paused bool
-	asleep bool // paused by suspending the host: CLOCK_MONOTONIC stands still
-	since  Time // of the pause, on its own clock
-	slept  Time // lengths of all suspensions of this incarnation
+	asleep bool // the pause is a host suspend, which stops CLOCK_MONOTONIC
+	since  Time // start of the pause, on the local clock
+	slept  Time // total suspended time of this incarnation
 	mail   []letter
 	// client and node are the indices for the history, -1 for none.
 	client, node int
 
-	conns []*conn // open ends here, in order of opening
-	// accept takes a stream of a kind; nil: rejected.
+	conns []*conn // open streams, oldest first
+	// accept has the listener for each kind of stream. Without one, the connection is reset.
 	accept [connKinds]func(c *conn) (side, *rejection)
 }
 
-// letter is something that came while the process stood still.
+// deferredEvent is a timer or I/O event that became due while the process was paused.
 type letter struct {
 	timer bool
 	run   func()
@@ -54,16 +54,16 @@ func (w *World) newProc(name string, region int) *proc {
 	return p
 }
 
-// local is the process's clock: it goes on while the host is suspended.
+// local returns the process's CLOCK_BOOTTIME, which advances while the host is suspended.
 func (p *proc) local() Time { return p.localAt(p.w.now) }
 
-// localAt is exact for runs of up to ten days.
+// localAt converts world time to the local clock. It does not overflow in runs of up to ten days.
 func (p *proc) localAt(t Time) Time { return p.offset + t + t*Time(p.ppm)/1_000_000 }
 
-// mono is the clock that stands still while the host is suspended.
+// mono returns the process's CLOCK_MONOTONIC, which excludes suspended time.
 func (p *proc) mono() Time { return p.local() - p.slept }
 
-// at returns the first moment at which the process's clock shows local or more.
+// at returns the world time at which the local clock reaches local, or the current time if it already has.
 func (p *proc) at(local Time) Time {
 	d := local - p.local()
 	if d <= 0 {
@@ -72,7 +72,7 @@ func (p *proc) at(local Time) Time {
 	if p.ppm == 0 {
 		return p.w.now + d
 	}
-	t := p.w.now + d - d/1_000_000*Time(p.ppm) // off by 1% of 1% at most
+	t := p.w.now + d - d/1_000_000*Time(p.ppm) // first-order estimate, refined below
 	for e := local - p.localAt(t); e > 0 || e < -1_000; e = local - p.localAt(t) {
 		t += e
 		if e > 0 {
@@ -84,7 +84,7 @@ func (p *proc) at(local Time) Time {
 
 func (p *proc) wallMS() int64 { return 1_700_000_000_000 + p.wall + int64(p.w.now/ms) }
 
-// later runs f in this incarnation of the process after a true delay.
+// later runs f after d of world time, unless the process exits first. A pause defers the call.
 func (p *proc) later(d Time, f func()) {
 	inc := p.inc
 	p.w.after(d, func() {
@@ -94,7 +94,8 @@ func (p *proc) later(d Time, f func()) {
 	})
 }
 
-// whenAwake runs f now, or when the process goes on.
+// whenAwake runs f immediately or, if the process is paused, when it resumes. timer distinguishes timers from
+// I/O.
 func (p *proc) whenAwake(timer bool, f func()) {
 	if !p.paused {
 		f()
@@ -103,7 +104,7 @@ func (p *proc) whenAwake(timer bool, f func()) {
 	p.mail = append(p.mail, letter{timer, f})
 }
 
-// pause stops the process. asleep: with its whole host.
+// pause stops the process. With suspended, its monotonic clock stops too.
 func (p *proc) pause(asleep bool) {
 	if !p.up || p.paused {
 		return
@@ -115,8 +116,7 @@ func (p *proc) pause(asleep bool) {
 	}
 }
 
-// resume lets it go on. What waited in its sockets and what its timers missed
-// comes now, either first.
+// resume continues a paused process and runs its deferred events: at random, either timers or I/O first.
 func (p *proc) resume() {
 	if !p.up || !p.paused {
 		return
@@ -141,8 +141,8 @@ func (p *proc) resume() {
 	}
 }
 
-// die ends this incarnation: the kernel closes its connections. silent: the
-// whole host is gone, so that nobody hears of it until it is back.
+// exit ends this incarnation and resets its connections. With silent, the host goes down too, and peers see
+// the resets only when it is back.
 func (p *proc) die(silent bool) {
 	if !p.up {
 		return
@@ -159,7 +159,7 @@ func (p *proc) die(silent bool) {
 	p.conns = nil
 }
 
-// born begins an incarnation.
+// boot starts a new incarnation, and reconnects the host if it was down.
 func (p *proc) born() {
 	if i := slices.Index(p.w.silent, p); i >= 0 {
 		p.w.silent = slices.Delete(p.w.silent, i, i+1)

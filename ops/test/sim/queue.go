@@ -1,10 +1,10 @@
 package sim
 
-// handler is what an event wakes. arg is its own business.
+// handler is the target of an event. arg is the value given to push, usually an incarnation that identifies
+// stale events.
 type handler interface{ fire(arg uint64) }
 
-// event is one thing that will happen. Equal times fire in the order in which
-// they were scheduled.
+// event is a scheduled call of a handler. Events with equal times fire in scheduling order.
 type event struct {
 	at  Time
 	seq uint64
@@ -12,7 +12,7 @@ type event struct {
 	arg uint64
 }
 
-// queue is a 4-ary heap of values: scheduling allocates nothing but its growth.
+// queue is a 4-ary min-heap of events. It stores values, so push allocates only to grow the slice.
 type queue struct {
 	heap []event
 	seq  uint64
@@ -58,7 +58,7 @@ func (q *queue) pop() event {
 	}
 }
 
-// call is a handler that runs a function once.
+// funcHandler adapts a function to the handler interface.
 type call func()
 
 func (f call) fire(uint64) { f() }

@@ -6,8 +6,7 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// Classes of traffic between nodes; each has a stream of its own, so that
-// messages of different classes overtake each other.
+// Raft traffic classes. Each has its own stream, so messages of different classes can be reordered.
 const (
 	classControl = iota
 	classAppend
@@ -22,7 +21,7 @@ type raftLink struct {
 	class    int
 	up       bool
 	redial   Time
-	told     bool // PeersDown was told since it broke
+	told     bool // PeersDown was reported since the stream broke
 	inc      uint64
 	pipe     pipe
 	dialling bool
@@ -30,7 +29,7 @@ type raftLink struct {
 
 // raftBatch is a frame between nodes.
 type raftBatch struct {
-	inc  uint64 // of the receiver that the stream was opened to
+	inc  uint64 // the receiver's incarnation when the stream was opened
 	msgs []worker.RaftMessage
 }
 
@@ -42,7 +41,7 @@ func newRaftLink(n, to *node, class int) *raftLink {
 	return l
 }
 
-// open dials at the start of a node.
+// open resets the link and schedules its first dial.
 func (l *raftLink) open() {
 	l.up, l.told, l.redial = false, true, 50*ms
 	l.pipe.purge()
@@ -68,7 +67,7 @@ func (l *raftLink) dial() {
 	switch {
 	case l.up || !l.n.p.up || l.to.dead:
 	case w.net.isCut(l.n.p.id, l.to.p.id) || w.net.isCut(l.to.p.id, l.n.p.id) || l.to.p.paused:
-		l.dialSoon(second) // no answer
+		l.dialSoon(second) // the dial timed out
 	case l.to.p.up && l.to.running():
 		l.up, l.inc, l.redial = true, l.to.p.inc, 50*ms
 	default:
@@ -84,7 +83,7 @@ func (l *raftLink) dial() {
 	}
 }
 
-// broken: the stream ended, or frames were stuck for too long.
+// broken handles a reset or timeout of the stream: it reports the peer as unreachable and redials.
 func (l *raftLink) broken() {
 	l.pipe.purge()
 	if !l.up || !l.n.p.up {
@@ -100,7 +99,7 @@ func (l *raftLink) broken() {
 func (l *raftLink) send(msgs []worker.RaftMessage) {
 	w := l.n.w
 	if l.up && l.pipe.last-w.now > l.pipe.patience {
-		l.broken() // so slow that the transport's own question found no answer
+		l.broken() // the transport's keepalive would time out
 	}
 	if !l.up || w.cfg.RaftDrop > 0 && w.chance(w.cfg.RaftDrop) {
 		if l.up {
@@ -130,7 +129,7 @@ func (l *raftLink) send(msgs []worker.RaftMessage) {
 	}
 }
 
-// duplicate lets a second copy come later, out of order.
+// duplicate delivers a copy of a frame later and out of order.
 func (l *raftLink) duplicate(b *raftBatch) {
 	w := l.n.w
 	w.after(w.net.delay(l.n.p, l.to.p)+w.upTo(50*ms), func() {
@@ -155,7 +154,7 @@ func recode(m *raftpb.Message) *raftpb.Message {
 func (l *raftLink) arrive(b *raftBatch) {
 	t := l.to
 	if !t.p.up || t.p.inc != b.inc || !t.running() {
-		// The kernel there knows no such connection, and says so.
+		// The process that accepted the stream has exited, so its host responds with a reset.
 		l.n.w.after(l.n.w.net.delay(t.p, l.n.p), func() {
 			if l.up && l.inc == b.inc && !l.n.w.net.isCut(t.p.id, l.n.p.id) {
 				l.broken()

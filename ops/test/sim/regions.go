@@ -7,24 +7,20 @@ import (
 	"github.com/mortise-lock/mortise/placement"
 )
 
-// Regions are groups of processes with a long way between them. Nodes, gateways and
-// clients live in each; clients know the gateways of their own region.
-
-// maxRegions are those of a seed, and one that may join.
+// maxRegions allows for three initial regions and one that joins during the run.
 const maxRegions = 4
 
 var regionNames = [maxRegions]string{"eu", "us", "ap", "sa"}
 
-// way is what lies between one region and another, in one direction.
+// wanLink is the one-way network path between two regions.
 type way struct {
 	takes Time
-	// extra and loss are those of faults: a frame that is lost comes again later, and
-	// what was sent after it waits for it.
+	// extra and loss are the latency and packet loss rate added by faults. A lost frame is retransmitted with
+	// exponential backoff and delays the frames behind it.
 	extra Time
 	loss  float64
-	// cuts are the faults that swallow everything, in force since.
-	cuts  int
-	since Time
+	// cuts is the number of active partitions.
+	cuts int
 }
 
 func (y *way) delay(w *World) Time {
@@ -43,13 +39,9 @@ func (n *network) layWays() {
 	}
 }
 
-// cutWay adds (1) or takes away (-1) a fault that swallows everything from one region
-// to another.
+// cutWAN adds (by = 1) or removes (by = -1) a one-way partition between two regions.
 func (n *network) cutWay(from, to, by int) {
 	y := &n.ways[from][to]
-	if y.cuts == 0 {
-		y.since = n.w.now
-	}
 	y.cuts += by
 	n.cuts += by
 	if y.cuts == 0 {
@@ -59,8 +51,7 @@ func (n *network) cutWay(from, to, by int) {
 	}
 }
 
-// CutRegion takes a region off from all others until the function that it returns is
-// called: nothing that it says arrives, or nothing that it is told, or neither.
+// CutRegion blocks a region's outbound traffic, inbound traffic or both until heal is called.
 func (w *World) CutRegion(region int, says, hears bool) (heal func()) {
 	set := func(by int) {
 		for o := range maxRegions {
@@ -76,15 +67,15 @@ func (w *World) CutRegion(region int, says, hears bool) (heal func()) {
 	return func() { set(-1) }
 }
 
-// regionOf is that of a node of the beginning.
+// regionOf returns the region of the initial node with index idx.
 func (w *World) regionOf(idx int) int { return idx * w.cfg.Regions / w.cfg.Nodes }
 
-// gatewaysIn are those that clients of a region know.
+// gatewaysIn returns the gateways of a region.
 func (w *World) gatewaysIn(region int) []*gateway {
 	return slices.DeleteFunc(slices.Clone(w.gws), func(g *gateway) bool { return g.p.region != region })
 }
 
-// farthest is the longest way there and back.
+// maxWANRTT returns the highest round-trip time between two regions without faults, or 0 for a single region.
 func (w *World) farthest() (trip Time) {
 	if w.cfg.Regions == 1 {
 		return 0
@@ -97,8 +88,8 @@ func (w *World) farthest() (trip Time) {
 	return trip
 }
 
-// noMetaMajority cuts all regions off from each other. Where one has the majority of the
-// meta shard all the same, some of its nodes are down as long.
+// breakMetaQuorum partitions all regions from each other for the given duration. If one region has a quorum
+// of the meta shard's voters, it also keeps enough of them down.
 func (w *World) noMetaMajority(stay Time) {
 	here := make([][]*node, maxRegions)
 	voters := 0

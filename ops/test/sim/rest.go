@@ -9,24 +9,23 @@ import (
 	"github.com/mortise-lock/mortise/shard"
 )
 
-// restWithin bounds how long placement may go on after everything was healed: what
-// people began may be called off only after two minutes without progress, and a
-// node that came back is trusted after one at the earliest.
+// quiesceTimeout bounds placement activity after all faults are healed. It is long because a stuck operator
+// is cancelled only after two minutes, and the planner avoids a restarted node for at least one.
 const restWithin = 600 * second
 
-// atRest: nodes have the replicas that the map lists and no others, groups have them
-// as members, and the driver has done nothing for a while.
+// placementQuiescent reports whether the nodes' replicas and the Raft configurations match the map and the
+// driver has been idle for 5 s. To save time, it returns false except at every 256th event.
 func (w *World) atRest() bool { return w.stats.Events%256 == 0 && w.restless() == "" }
 
-// hasDead: a replica is on a node that is gone for good. It may have lost its vote, which it
-// can't get back; and while there is no other node for it, the map goes on listing it.
+// hasDeadReplica reports whether the shard has a replica on a permanently lost node. The map lists such a
+// replica until a replacement node exists, even if Raft has demoted it, so the two may never agree.
 func (w *World) hasDead(s *placementv1.Shard) bool {
 	return slices.ContainsFunc(s.GetReplicas(), func(r *placementv1.Replica) bool {
 		return slices.ContainsFunc(w.nodes, func(n *node) bool { return n.dead && uint64(n.id) == r.Node })
 	})
 }
 
-// restless names what is not at rest; "" if everything is.
+// pendingPlacement describes why placement is not quiescent, or returns "".
 func (w *World) restless() string {
 	l := w.leader(0)
 	if l == nil {
@@ -38,7 +37,7 @@ func (w *World) restless() string {
 			continue
 		}
 		if !n.running() || n.id == 0 {
-			return fmt.Sprintf("%v does not run", n.p)
+			return fmt.Sprintf("%v is not running", n.p)
 		}
 		for _, s := range m.Shards {
 			id := shard.ID(s.Id)
@@ -50,7 +49,7 @@ func (w *World) restless() string {
 				}
 				want = r.Id
 				if has && w.cfg.Driver && r.Learner != (st.Role == "LEARNER") {
-					return fmt.Sprintf("replica %d of shard %d is a %s, and not what the map lists", want, id, st.Role)
+					return fmt.Sprintf("replica %d of shard %d has role %s, which contradicts the map", want, id, st.Role)
 				}
 			}
 			if has != (want != 0) || st.Replica != want {
@@ -63,7 +62,7 @@ func (w *World) restless() string {
 		for _, lp := range n.loops {
 			for _, s := range lp.w.Loads() {
 				if s.Unsettled && !w.hasDead(placement.ShardByID(m, s.Shard)) {
-					return fmt.Sprintf("the members of shard %d are not those of the map", s.Shard)
+					return fmt.Sprintf("the Raft configuration of shard %d differs from the map", s.Shard)
 				}
 			}
 		}
@@ -72,7 +71,7 @@ func (w *World) restless() string {
 		return ""
 	}
 	if l.driver == nil {
-		return "nobody places shards"
+		return "the placement driver is not running"
 	}
 	for _, o := range m.Operators {
 		return fmt.Sprintf("operator %d of shard %d: %s", o.Id, o.Shard, l.driver.ctl.Executor.Progress(m, o).Step)
@@ -84,7 +83,7 @@ func (w *World) restless() string {
 		return fmt.Sprintf("names of %q are in shard %d and belong in %s", x.Pin.Prefix, x.Shard, x.Region)
 	}
 	if ago := w.now - l.driver.lastEffect; ago < 5*second {
-		return fmt.Sprintf("the driver did something %v ago", ago)
+		return fmt.Sprintf("the placement driver was active %v ago", ago)
 	}
 	return ""
 }

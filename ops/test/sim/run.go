@@ -13,25 +13,25 @@ import (
 	"github.com/mortise-lock/mortise/shard"
 )
 
-// Result is what a run came to.
+// Result is the outcome of a run.
 type Result struct {
 	Hash     uint64
-	Took     Time // virtual
+	Took     Time // virtual time
 	Stats    Stats
 	Problems []Problem
 	History  []history.Event
 }
 
-// Bounds of the phases after the storm.
+// Liveness bounds in a healed cluster: for every shard to grant a lock, for sessions to close, and for an
+// abandoned lock to become free.
 const (
 	serveWithin = 20 * second
 	closeWithin = 40 * second
 	freeWithin  = 20 * second
 )
 
-// Run lives through a whole run: a start, the storm, healing, the proof that
-// every shard serves again, the end of all clients, and the count of what is
-// left.
+// Run simulates one seed: it starts the cluster, runs the workload under faults, heals them, and performs the
+// end-of-run checks. It stops at the first violation.
 func Run(cfg Config) Result {
 	w := New(cfg)
 	w.survive(w.life)
@@ -40,7 +40,7 @@ func Run(cfg Config) Result {
 	return Result{Hash: w.hash, Took: w.now, Stats: w.stats, Problems: w.problems, History: w.history}
 }
 
-// survive turns a panic of the code under test into a problem.
+// catchPanic runs f and records a panic as a violation.
 func (w *World) survive(f func()) {
 	defer func() {
 		if r := recover(); r != nil {
@@ -50,17 +50,17 @@ func (w *World) survive(f func()) {
 	f()
 }
 
-// judge hands the history to the checker, which knows every promise.
+// checkHistory runs package checker on the recorded history.
 func (w *World) judge() {
 	if len(w.problems) > 0 {
-		return // the history ends in the middle
+		return // the run stopped early, so the history is incomplete
 	}
 	for _, v := range checker.Check(w.history, checker.Options{ServeWithin: history.Time(serveWithin), Shards: w.probed, FreeWithin: history.Time(freeWithin), MaxViolations: 3}) {
 		w.problems = append(w.problems, Problem{Time(v.At), v.Promise, v.String() + w.quote(v.Events)})
 	}
 }
 
-// quote prints the events that a violation speaks of.
+// formatEvents formats the history events with the given indices, one per line.
 func (w *World) quote(events []int) string {
 	s := ""
 	for _, i := range events {
@@ -70,8 +70,7 @@ func (w *World) quote(events []int) string {
 }
 
 func (w *World) life() {
-	if !w.Until(20*second, w.allLed) {
-		w.stuck("liveness", "not every shard has a leader 20 s after the start")
+	if w.Start(); len(w.problems) > 0 {
 		return
 	}
 	for _, c := range w.Clients {
@@ -93,8 +92,8 @@ func (w *World) life() {
 	w.finish()
 }
 
-// lookAtAll describes every name of the workload and of the composite faults:
-// what nobody relies on any more must not be held.
+// describeAll describes every lock of the workload and the composite faults, so that the history reveals
+// orphaned holds.
 func (w *World) lookAtAll() {
 	c := w.AddClient()
 	c.quiet = true
@@ -107,13 +106,15 @@ func (w *World) lookAtAll() {
 	w.Run(4 * second)
 }
 
+// violateIfFirst records a violation unless there already is one. It is for timeouts, since any violation
+// makes Until fail.
 func (w *World) stuck(promise, text string) {
 	if len(w.problems) == 0 {
 		w.violate(promise, text)
 	}
 }
 
-// allLed: each shard has a leader that is ready.
+// allShardsHaveLeaders reports whether every shard has a leader that is ready to serve.
 func (w *World) allLed() bool {
 	for _, id := range w.groups() {
 		if w.leader(id) == nil {
@@ -123,8 +124,8 @@ func (w *World) allLed() bool {
 	return true
 }
 
-// finish ends all clients in good order and counts what is left: first when
-// everybody has given back what it had, then when all sessions are closed.
+// checkShutdown releases all locks and then closes all sessions, checking for leaks after each stage. It then
+// waits for placement, replicas and maps to converge.
 func (w *World) finish() {
 	if len(w.problems) > 0 {
 		return
@@ -141,13 +142,13 @@ func (w *World) finish() {
 			}
 		}
 	}
-	// The holds of the dead come free when their sessions expire.
+	// Holds of killed clients remain until their sessions expire.
 	longest := 10 * second
 	if w.cfg.Load != nil {
 		longest = max(longest, slices.Max(w.cfg.Load.TTLs))
 	}
 	if !w.Until(longest+10*second, func() bool { return w.stats.Events%64 == 0 && w.heldOrQueued() == "" }) {
-		w.stuck("P6", "after all clients have given back what they had: "+w.heldOrQueued()+w.whoHolds())
+		w.stuck("P6", "after all clients released their locks: "+w.heldOrQueued()+w.whoHolds())
 		return
 	}
 	var sessions []*Session
@@ -164,32 +165,32 @@ func (w *World) finish() {
 		return !slices.ContainsFunc(sessions, func(s *Session) bool { return !s.over })
 	}
 	if !w.Until(closeWithin, over) {
-		w.stuck("liveness", fmt.Sprintf("sessions could not be closed within %v after the healing", closeWithin))
+		w.stuck("liveness", fmt.Sprintf("sessions did not close within %v in the healed cluster", closeWithin))
 		return
 	}
-	w.every(second, func() { // also without a trace, so that the run is the same
+	w.every(second, func() { // scheduled even without a trace, so that tracing does not change the run
 		if w.tracing() {
-			w.note(nil, "left: "+w.leftOver())
+			w.note(nil, "remaining state: "+w.leftOver())
 		}
 	})
 	if !w.Until(longest+15*second, w.atBaseline) {
-		w.stuck("P6", "after all clients have gone: "+w.leftOver())
+		w.stuck("P6", "after all sessions closed: "+w.leftOver())
 		return
 	}
 	if !w.Until(restWithin, w.atRest) {
-		w.stuck("placement", fmt.Sprintf("no rest within %v: %s", restWithin, w.restless()))
+		w.stuck("placement", fmt.Sprintf("placement did not quiesce within %v: %s", restWithin, w.restless()))
 		return
 	}
 	if !w.Until(10*second, w.replicasEqual) {
-		w.stuck("P9", "replicas do not come to the same index after the healing: "+w.describe())
+		w.stuck("P9", "replicas did not converge on one applied index: "+w.describe())
 	}
 	if !w.Until(10*second, w.mapsEqual) {
-		w.stuck("P9", "the map in use is not the newest everywhere: "+w.staleMap())
+		w.stuck("P9", "placement maps did not converge: "+w.staleMap())
 	}
 	w.tellBaseline()
 }
 
-// heldOrQueued names a shard where something is held or waits; "" if none is.
+// remainingLocks describes a shard that has holds or waits or lacks a leader, or returns "".
 func (w *World) heldOrQueued() string {
 	for _, id := range w.born() {
 		n := w.leader(id)
@@ -203,8 +204,8 @@ func (w *World) heldOrQueued() string {
 	return ""
 }
 
-// born are the lock shards, but for those without a leader that were made for names that
-// never came, and have their founder alone. If that is dead, they go with their migration.
+// establishedShards returns the lock shards, except leaderless new shards that have only their bootstrap
+// replica. If that replica is lost, the shard is removed when its migration is cancelled.
 func (w *World) born() []shard.ID {
 	return slices.DeleteFunc(w.locks(), func(id shard.ID) bool {
 		s := placement.ShardByID(w.maps.newest, uint32(id))
@@ -212,7 +213,8 @@ func (w *World) born() []shard.ID {
 	})
 }
 
-// whoHolds asks who holds the names of the workload.
+// formatHolders describes the workload's locks and formats their holders for a violation message. It advances
+// virtual time.
 func (w *World) whoHolds() string {
 	s := ""
 	c := w.AddClient()
@@ -225,7 +227,7 @@ func (w *World) whoHolds() string {
 	return s
 }
 
-// leftOver names what is not gone; "" if everything is.
+// leakedState describes session or request state that remains in a shard leader or gateway, or returns "".
 func (w *World) leftOver() string {
 	for _, id := range w.born() {
 		n := w.leader(id)
@@ -233,16 +235,16 @@ func (w *World) leftOver() string {
 			return fmt.Sprintf("shard %d has no leader", id)
 		}
 		st, _ := n.loopOf(id).w.Status(id)
-		// Those of which only outcomes came with names from elsewhere are nobody's.
+		// Count only registrations with a lease. The others are idle or contain only migrated cached results.
 		sessions := 0
 		n.loopOf(id).w.Machine(id).Registrations(func(v shard.RegistrationView) bool {
-			if v.NeedsLease() { // the others leave after ten minutes; see TestIdleRegistrations
+			if v.NeedsLease() { // TestIdleRegistrations covers the collection of the others
 				sessions++
 			}
 			return true
 		})
 		if st.Holds != 0 || st.Waits != 0 || sessions != 0 || st.Pending != 0 || st.Queued != 0 || st.Waiters != 0 {
-			return fmt.Sprintf("shard %d has %d holds, %d waits, %d sessions, %d pending and %d queued commands, %d callers who wait",
+			return fmt.Sprintf("shard %d has %d holds, %d waits, %d sessions, %d pending and %d queued commands, %d waiting callers",
 				id, st.Holds, st.Waits, sessions, st.Pending, st.Queued, st.Waiters)
 		}
 	}
@@ -253,7 +255,7 @@ func (w *World) leftOver() string {
 		if s := g.core.Stats(); s.Streams+s.Calls+s.Outstanding+s.Locates+s.Homeless > 0 {
 			who := ""
 			for _, st := range g.order {
-				who += fmt.Sprintf(" (stream of %v, open there %v)", st.c.a, st.c.aOpen)
+				who += fmt.Sprintf("(stream from %v, open at the client: %v) ", st.c.a, st.c.aOpen)
 			}
 			return who + fmt.Sprintf("gateway %d has %d streams, %d calls, %d requests outstanding, %d locates, %d without a route",
 				g.idx+1, s.Streams, s.Calls, s.Outstanding, s.Locates, s.Homeless)
@@ -263,7 +265,7 @@ func (w *World) leftOver() string {
 }
 
 func (w *World) atBaseline() bool {
-	// Not after every event: it looks at everything.
+	// leakedState scans the whole cluster, which is too slow to do after every event.
 	return w.stats.Events%64 == 0 && w.leftOver() == ""
 }
 
@@ -305,7 +307,7 @@ func (w *World) replicasEqual() bool {
 	return true
 }
 
-// describe says how every node sees every shard.
+// clusterStatus formats the Raft status of every replica, one line per node.
 func (w *World) describe() string {
 	s := ""
 	for _, n := range w.nodes {

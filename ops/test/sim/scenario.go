@@ -8,10 +8,9 @@ import (
 	"github.com/mortise-lock/mortise/shard"
 )
 
-// What scenarios are written with, besides New, Run, Until, AddClient and the
-// methods of Client, Session and Grant. Nodes are numbered from 1.
+// This file has the API for scripted scenarios. Nodes and gateways are numbered from 1.
 
-// Wait is a wait without a limit, for core.Request.
+// Wait is a core.Request.Wait that never times out within a run.
 const Wait = 48 * hour
 
 // Start waits until every shard has a leader.
@@ -21,7 +20,7 @@ func (w *World) Start() {
 	}
 }
 
-// Leader is the node that leads a shard and is ready; 0 if none is.
+// Leader returns the number of the node that is the shard's ready leader, or 0.
 func (w *World) Leader(id shard.ID) int {
 	if n := w.leader(id); n != nil {
 		return n.idx + 1
@@ -33,15 +32,15 @@ func (w *World) Leader(id shard.ID) int {
 func (w *World) Crash(node int)   { w.nodes[node-1].crash(false) }
 func (w *World) Restart(node int) { w.nodes[node-1].restart() }
 
-// Pause stops a node's process; Resume lets it go on.
+// Pause and Resume stop and continue a node's process, like SIGSTOP and SIGCONT.
 func (w *World) Pause(node int)  { w.nodes[node-1].p.pause(false) }
 func (w *World) Resume(node int) { w.nodes[node-1].p.resume() }
 
-// Stick lets no sync of a node's disk end until Unstick.
+// StallDisk blocks all syncs of a node's disk until UnstallDisk.
 func (w *World) Stick(node int)   { w.nodes[node-1].disk.stick() }
 func (w *World) Unstick(node int) { w.nodes[node-1].disk.unstick() }
 
-// Transfer hands a shard's leadership to a node and waits until it leads.
+// Transfer transfers a shard's leadership to a node, and reports whether that node leads within 5 s.
 func (w *World) Transfer(id shard.ID, node int) bool {
 	l := w.leader(id)
 	if l == nil || l.idx == node-1 {
@@ -51,8 +50,8 @@ func (w *World) Transfer(id shard.ID, node int) bool {
 	return w.Until(5*second, func() bool { return w.Leader(id) == node })
 }
 
-// Cut takes hosts off from all others until the function that it returns is
-// called. Hosts are nodes, gateways and clients: see Node, Gateway, Host.
+// Cut partitions the given hosts from all other existing hosts until heal is called. Node, Gateway and
+// Client.Host return host addresses.
 func (w *World) Cut(hosts ...int) (heal func()) {
 	in := map[int]bool{}
 	for _, h := range hosts {
@@ -72,41 +71,38 @@ func (w *World) Cut(hosts ...int) (heal func()) {
 	return func() { set(-1) }
 }
 
-// CutOneWay swallows everything from one host to another until healed.
+// CutOneWay blocks all traffic from one host to another until heal is called.
 func (w *World) CutOneWay(from, to int) (heal func()) {
 	w.net.cutOneWay(from, to, 1)
 	return func() { w.net.cutOneWay(from, to, -1) }
 }
 
-// Slow makes what leaves one host for another from now on take longer by d,
-// until healed.
+// Slow adds a latency of d to frames sent from one host to another until heal is called.
 func (w *World) Slow(from, to int, d Time) (heal func()) {
 	w.net.slow[from][to] += d
 	return func() { w.net.slow[from][to] -= d }
 }
 
-// Node, Gateway and Host are addresses for Cut. Gateways are numbered from 1.
+// Node, Gateway and Host return host addresses for Cut, CutOneWay and Slow.
 func (w *World) Node(n int) int    { return w.nodes[n-1].p.id }
 func (w *World) Gateway(n int) int { return w.gws[n-1].p.id }
 func (c *Client) Host() int        { return c.p.id }
 
-// KillGateway kills a gateway that has a process of its own; StartGateway
-// starts it again.
+// KillGateway kills a standalone gateway; StartGateway restarts it.
 func (w *World) KillGateway(n int) { w.gws[n-1].die(false) }
 func (w *World) StartGateway(n int) {
 	w.gws[n-1].p.born()
 	w.gws[n-1].start()
 }
 
-// Lock acquires and waits for the answer, at most d.
+// Lock starts an acquire and runs the world until it is granted or fails, for at most d.
 func (w *World) Lock(s *Session, req core.Request, d Time) *Grant {
 	g := s.Acquire(req)
 	w.Until(d, func() bool { return g.State != Asked })
 	return g
 }
 
-// Holders asks a gateway who holds a name, linearizably; nil if there is no
-// answer within d.
+// Holders returns a lock's holders from a linearizable Describe, or nil if there is no response within d.
 func (w *World) Holders(c *Client, name string, d Time) []history.Holder {
 	from := len(w.history)
 	c.Describe(name)
@@ -123,8 +119,8 @@ func (w *World) Holders(c *Client, name string, d Time) []history.Holder {
 	return found
 }
 
-// End heals everything, proves that all shards serve, ends all clients, and
-// counts what is left, as a seed does.
+// End heals the cluster, runs the end-of-run liveness, leak and convergence checks, and returns the first
+// violation of the run.
 func (w *World) End() error {
 	w.Heal()
 	w.serve()
@@ -135,7 +131,7 @@ func (w *World) End() error {
 	return nil
 }
 
-// Expired counts the registrations that leaders ended because of their leases.
+// Expired returns the number of registrations that the running nodes have expired since they started.
 func (w *World) Expired() uint64 {
 	k := uint64(0)
 	for _, n := range w.nodes {

@@ -8,7 +8,8 @@ import (
 	"github.com/mortise-lock/mortise/sdk/core"
 )
 
-// scenario builds a calm world whose raft is pinned, too.
+// scenario starts a world without random faults. It also seeds crypto/rand, from which Raft draws election
+// timeouts.
 func scenario(t *testing.T, c Config) *World {
 	t.Helper()
 	cryptotest.SetGlobalRandom(t, c.Seed)
@@ -20,7 +21,7 @@ func scenario(t *testing.T, c Config) *World {
 	return w
 }
 
-// end demands that nothing was broken and nothing is left.
+// end runs the end-of-run checks and fails the test on any violation.
 func end(t *testing.T, w *World) {
 	t.Helper()
 	if err := w.End(); err != nil {
@@ -28,17 +29,13 @@ func end(t *testing.T, w *World) {
 	}
 }
 
-func excl(name string, wait Time) core.Request {
-	return core.Request{Name: name, Mode: lockv1.Mode_MODE_EXCLUSIVE, Wait: wait}
-}
-
-// TestDeadWaiter (T1): a waiter whose session died is never granted; whoever
-// waits behind it is, in its place.
+// TestDeadWaiter checks that a lock skips a waiter whose session has expired and passes to the next one (trap
+// T1).
 func TestDeadWaiter(t *testing.T) {
 	for _, mode := range []lockv1.Mode{lockv1.Mode_MODE_EXCLUSIVE, lockv1.Mode_MODE_SHARED, lockv1.Mode_MODE_COUNTED} {
 		w := scenario(t, Config{Seed: 1})
 		a, b, c := w.AddClient(), w.AddClient(), w.AddClient()
-		holds := w.Lock(a.Open(20*second), excl("x", 0), 5*second)
+		holds := w.Lock(a.Open(20*second), exclusive("x", 0), 5*second)
 		req := core.Request{Name: "x", Mode: mode, Wait: Wait}
 		if mode == lockv1.Mode_MODE_COUNTED {
 			req.Name, req.Permits, req.Limit = "y", 1, 1
@@ -61,20 +58,20 @@ func TestDeadWaiter(t *testing.T) {
 	}
 }
 
-// TestDeposedLeaderExpiresNobody (T4): a leader whose disk stood still for three
-// TTLs wakes up after another was elected; sessions that renewed there live.
+// TestDeposedLeaderCannotExpire stalls a leader's disk for three TTLs. When it recovers, it must not expire
+// the sessions that renewed with its successor (trap T4).
 func TestDeposedLeaderExpiresNobody(t *testing.T) {
 	w := scenario(t, Config{Seed: 2, Shards: 2})
 	var held []*Grant
 	for i := range 20 {
-		g := w.Lock(w.AddClient().Open(5*second), excl(w.NameIn(1, i), 0), 5*second)
+		g := w.Lock(w.AddClient().Open(5*second), exclusive(w.NameIn(1, i), 0), 5*second)
 		held = append(held, g)
 	}
 	old := w.Leader(1)
 	w.Stick(old)
 	w.Run(15 * second)
 	if l := w.Leader(1); l == 0 || l == old {
-		t.Fatalf("node %d leads while the disk of node %d stands still", l, old)
+		t.Fatalf("got leader %d, want a leader other than the stalled node %d", l, old)
 	}
 	w.Unstick(old)
 	w.Run(10 * second)
@@ -89,37 +86,36 @@ func TestDeposedLeaderExpiresNobody(t *testing.T) {
 	end(t, w)
 }
 
-// TestDeposedLeaderRenewsNobody (T5): the old leader is cut off together with a
-// gateway and the holder; the holder must learn of its loss before the majority
-// grants the lock to somebody else.
+// TestDeposedLeaderCannotRenew partitions the leader together with a gateway and a holder. The holder must
+// detect the loss before the majority grants the lock again (trap T5).
 func TestDeposedLeaderRenewsNobody(t *testing.T) {
 	w := scenario(t, Config{Seed: 3})
 	a, b := w.AddClient(), w.AddClient()
-	g := w.Lock(a.Open(3*second), excl("x", 0), 5*second)
+	g := w.Lock(a.Open(3*second), exclusive("x", 0), 5*second)
 	l := w.Leader(1)
 	heal := w.Cut(w.Node(l), w.Gateway(1), a.Host())
-	next := b.Open(10 * second).Acquire(excl("x", Wait))
+	next := b.Open(10 * second).Acquire(exclusive("x", Wait))
 	if !w.Until(30*second, func() bool { return next.State == Held }) {
 		t.Fatal("the majority did not grant the lock")
 	}
-	if g.Protected() { // P1 is watched, too
-		t.Fatal("the holder that is cut off still relies on its lock")
+	if g.Protected() { // the online checker also verifies mutual exclusion
+		t.Fatal("the partitioned holder still relies on its lock")
 	}
 	if next.Token <= g.Token {
-		t.Errorf("token %d after %d", next.Token, g.Token)
+		t.Errorf("got token %d, want more than %d", next.Token, g.Token)
 	}
 	heal()
 	w.Run(5 * second)
 	end(t, w)
 }
 
-// TestLeaderChangesKeepNoDeadAlive (T10): transfers, however many, give a dead
-// holder no more than a TTL and a little.
+// TestTransfersDoNotExtendLeases checks that a killed holder expires after about one TTL despite repeated
+// leadership transfers (trap T10).
 func TestLeaderChangesKeepNoDeadAlive(t *testing.T) {
 	w := scenario(t, Config{Seed: 4})
 	a, b := w.AddClient(), w.AddClient()
-	w.Lock(a.Open(15*second), excl("x", 0), 5*second)
-	next := b.Open(10 * second).Acquire(excl("x", Wait))
+	w.Lock(a.Open(15*second), exclusive("x", 0), 5*second)
+	next := b.Open(10 * second).Acquire(exclusive("x", Wait))
 	w.Run(second)
 	a.Kill(true)
 	died := w.Now()
@@ -128,24 +124,24 @@ func TestLeaderChangesKeepNoDeadAlive(t *testing.T) {
 		w.Run(2 * second)
 	}
 	if next.State != Held {
-		t.Fatal("the dead holder's lock never came free")
+		t.Fatal("the killed holder's lock never expired")
 	}
 	if took := w.Now() - died; took > 20*second {
-		t.Errorf("a TTL of 15 s took %v", took)
+		t.Errorf("expiry with a TTL of 15s took %v, want at most 20s", took)
 	}
 	end(t, w)
 }
 
-// TestCancelMeetsGrant (T6): an acquire that is cancelled at any moment of its
-// life leaves no hold and no wait.
+// TestCancelRacesWithGrant cancels acquires at varying times around their grant. No hold or wait may remain
+// (trap T6).
 func TestCancelMeetsGrant(t *testing.T) {
 	w := scenario(t, Config{Seed: 5, Latency: ms, Jitter: 4 * ms})
 	a, b, c := w.AddClient(), w.AddClient(), w.AddClient()
 	sa, sb, sc := a.Open(10*second), b.Open(10*second), c.Open(10*second)
 	w.Run(second)
 	for i := range 200 {
-		g := w.Lock(sa, excl("x", Wait), 10*second)
-		h := sb.Acquire(excl("x", Wait))
+		g := w.Lock(sa, exclusive("x", Wait), 10*second)
+		h := sb.Acquire(exclusive("x", Wait))
 		w.Run(Time(i%20) * ms)
 		g.Release()
 		w.Run(Time(i%7) * ms)
@@ -153,8 +149,8 @@ func TestCancelMeetsGrant(t *testing.T) {
 			w.Transfer(1, 1+w.Leader(1)%3)
 		}
 		h.Cancel()
-		h.Release() // it may have been granted before
-		if g := w.Lock(sc, excl("x", Wait), 5*second); g.State != Held {
+		h.Release() // in case the grant arrived first
+		if g := w.Lock(sc, exclusive("x", Wait), 5*second); g.State != Held {
 			t.Fatalf("round %d: the lock is stuck", i)
 		} else {
 			g.Release()
@@ -163,14 +159,14 @@ func TestCancelMeetsGrant(t *testing.T) {
 	end(t, w)
 }
 
-// TestBlindHolder (T3): everything between the holder and the world is swallowed
-// without a word; it learns of its loss by its own clock, before the next grant.
+// TestPartitionedHolderDetectsLoss silently blocks all of a holder's traffic. It must detect the loss by its
+// own clock before the next grant (trap T3).
 func TestBlindHolder(t *testing.T) {
 	for ppm := range int64(3) {
 		w := scenario(t, Config{Seed: 6 + uint64(ppm), ClockPPM: ppm * 5000})
 		a, b := w.AddClient(), w.AddClient()
-		g := w.Lock(a.Open(6*second), excl("x", 0), 5*second)
-		next := b.Open(10 * second).Acquire(excl("x", Wait))
+		g := w.Lock(a.Open(6*second), exclusive("x", 0), 5*second)
+		next := b.Open(10 * second).Acquire(exclusive("x", Wait))
 		w.Run(second)
 		cut := w.Now()
 		heal := w.Cut(a.Host())
@@ -189,56 +185,54 @@ func TestBlindHolder(t *testing.T) {
 	}
 }
 
-// TestWaiterSurvivesGateway (T31): the gateway through which a waiter waits dies
-// just when the lock comes free; the grant reaches the waiter by another one.
+// TestWaiterSurvivesGateway kills a gateway just as a lock is released. The grant must reach the waiter
+// through the other gateway (trap T31).
 func TestWaiterSurvivesGateway(t *testing.T) {
 	for seed := range uint64(6) {
 		w := scenario(t, Config{Seed: 20 + seed, Gateways: 2})
 		a, b := w.AddClient(), w.AddClient()
-		g := w.Lock(a.Open(10*second), excl("x", 0), 5*second)
-		next := w.Lock(b.Open(5*second), excl("x", Wait), second)
+		g := w.Lock(a.Open(10*second), exclusive("x", 0), 5*second)
+		next := w.Lock(b.Open(5*second), exclusive("x", Wait), second)
 		w.KillGateway(1)
 		w.Run(Time(seed) * ms)
 		g.Release()
 		if !w.Until(8*second, func() bool { return next.State == Held }) {
-			t.Fatalf("seed %d: the waiter hears nothing", seed)
+			t.Fatalf("seed %d: the waiter did not receive the grant", seed)
 		}
 		w.StartGateway(1)
 		end(t, w)
 	}
 }
 
-// TestMinorityRejects (P8): a leader that is cut off from the others answers no
-// read.
+// TestMinorityRejects checks that a leader without a quorum serves no reads (P8).
 func TestMinorityRejects(t *testing.T) {
 	w := scenario(t, Config{Seed: 30})
 	a := w.AddClient()
-	g := w.Lock(a.Open(5*second), excl("x", 0), 5*second)
+	g := w.Lock(a.Open(5*second), exclusive("x", 0), 5*second)
 	if h := w.Holders(a, "x", 3*second); len(h) != 1 || h[0].Token != g.Token {
 		t.Fatalf("holders: %v", h)
 	}
 	heal := w.Cut(w.Node(w.Leader(1)), w.Gateway(1), w.Gateway(2), w.Gateway(3), a.Host())
 	w.Run(100 * ms)
 	if h := w.Holders(a, "x", 5*second); h != nil {
-		t.Errorf("a minority says that %v hold the lock", h)
+		t.Errorf("got holders %v from a minority, want no response", h)
 	}
 	heal()
 	end(t, w)
 }
 
-// TestRejectionAfterGrant: the leader dies after it proposed an acquire, and the
-// next one, whose disk is nearly full, rejects it without a look at what the
-// first did. The holder that nobody knows of must not stay.
+// TestRejectionAfterGrant crashes the leader after it has proposed an acquire. The next leader is low on disk
+// space and rejects the retry without deduplicating it. The first attempt must not leave an orphaned hold.
 func TestRejectionAfterGrant(t *testing.T) {
 	for seed := range uint64(10) {
 		w := scenario(t, Config{Seed: 40 + seed, Sync: 100 * us})
 		a := w.AddClient()
-		w.Lock(a.Open(5*second), excl("y", 0), 5*second).Release()
+		w.Lock(a.Open(5*second), exclusive("y", 0), 5*second).Release()
 		l := w.Leader(1)
 		for n := range 3 {
 			w.nodes[n].disk.low = n+1 != l
 		}
-		g := a.Session.Acquire(excl("x", Wait))
+		g := a.Session.Acquire(exclusive("x", Wait))
 		w.Run(second/1000 + Time(seed)*200*us)
 		w.Crash(l)
 		w.Run(4 * second)
@@ -255,10 +249,8 @@ func TestRejectionAfterGrant(t *testing.T) {
 	}
 }
 
-// TestRepetitionAfterUnavailable: a unary acquire under the caller's request id
-// gets no answer through a gateway that is cut off from the leader, and is
-// repeated at another, which grants it. Nothing that the first one does later
-// takes the grant away.
+// TestRetryAfterUnavailable sends a unary acquire to a gateway that cannot reach the leader, and retries it
+// with the same request ID at another. The first gateway must not undo the grant when the partition heals.
 func TestRepetitionAfterUnavailable(t *testing.T) {
 	w := scenario(t, Config{Seed: 60, Gateways: 2})
 	a := w.AddClient()
@@ -272,7 +264,7 @@ func TestRepetitionAfterUnavailable(t *testing.T) {
 	heal()
 	w.Run(15 * second)
 	if h.token != 0 && w.heldOrQueued() == "" {
-		t.Fatal("the grant was taken away")
+		t.Fatal("the hold was released after the partition healed")
 	}
 	end(t, w)
 }

@@ -14,15 +14,15 @@ import (
 var (
 	seedsFlag  = flag.Int("seeds", 5, "how many seeds TestSeeds runs")
 	firstFlag  = flag.Uint64("first", 0, "the first seed")
-	replayFlag = flag.Int64("replay", -1, "run this seed alone")
-	traceFlag  = flag.Bool("trace", false, "print everything that happens")
-	allFlag    = flag.Bool("all", false, "go on after a failure, and print each in a line")
-	onlyFlag   = flag.String("only", "", "only kinds of faults whose names contain this, in every seed")
-	withFlag   = flag.String("with", "", "only seeds that have a kind of fault whose name contains this")
+	replayFlag = flag.Int64("replay", -1, "run only this seed")
+	traceFlag  = flag.Bool("trace", false, "print the full trace")
+	allFlag    = flag.Bool("all", false, "continue after a failed seed and print one line per failure")
+	onlyFlag   = flag.String("only", "", "in every seed, inject only the faults whose names contain this string")
+	withFlag   = flag.String("with", "", "run only the seeds that enable a fault whose name contains this string")
 	tailFlag   = flag.Int("tail", 80, "lines of the trace that a failure prints")
 )
 
-// runSeed pins all randomness and runs a seed.
+// runSeed runs one seed deterministically.
 func runSeed(t *testing.T, seed uint64, trace func(string)) Result {
 	cryptotest.SetGlobalRandom(t, seed) // raft's election jitter
 	c := Swarm(seed)
@@ -38,7 +38,7 @@ func runSeed(t *testing.T, seed uint64, trace func(string)) Result {
 	return Run(c)
 }
 
-// wanted: the seed may have what -with asks for.
+// wanted reports whether the seed passes the -with filter.
 func wanted(seed uint64) bool {
 	c := Swarm(seed)
 	for f, weight := range c.Storm.Weights {
@@ -49,7 +49,7 @@ func wanted(seed uint64) bool {
 	return *withFlag == ""
 }
 
-// tail keeps the last lines.
+// traceTail is a ring buffer of the last trace lines.
 type tail struct {
 	lines []string
 	next  int
@@ -68,15 +68,15 @@ func (l *tail) String() string {
 	return strings.Join(append(append([]string(nil), l.lines[l.next:]...), l.lines[:l.next]...), "\n")
 }
 
-// fail prints what went wrong, how to see it again, and its last moments, which
-// come from a second run of the same seed.
+// failSeed reruns a failed seed with tracing, and reports the violation, the replay command and the end of
+// the trace.
 func fail(t *testing.T, seed uint64, r Result) {
 	t.Helper()
 	last := &tail{}
 	again := runSeed(t, seed, last.add)
-	same := "the same to the last event"
+	same := "deterministic"
 	if again.Hash != r.Hash {
-		same = "NOT the same: something in the run is not pinned by the seed"
+		same = "NONDETERMINISTIC: the rerun differed"
 	}
 	t.Fatalf("seed %d: %v\nreplay (%s): go test ./ops/test/sim -count=1 -run TestSeeds -args -replay %d -trace\nlast events:\n%s", seed, r.Problems[0], same, seed, last)
 }
@@ -131,9 +131,9 @@ func TestSeeds(t *testing.T) {
 	fmt.Printf("sim: %d seeds from %d: %v simulated in %v (%.0f times real time), %d events (%.0f a second), %d operations, %d grants, %d describes, %d writes (%d rejected)\n",
 		ran, first, virtual.Round(time.Second), took.Round(time.Millisecond), virtual.Seconds()/took.Seconds(), sum.Events, float64(sum.Events)/took.Seconds(),
 		sum.Ops, sum.Grants, sum.Describes, sum.Writes, sum.WritesRejected)
-	fmt.Printf("sim: %d snapshots, %d installed, %d transfers, %d changes of members, %d stalls, %d stale frames, %d damaged disks found; failed acquires %v; lost by %v\n",
+	fmt.Printf("sim: %d snapshots, %d installed, %d transfers, %d operators, %d process pauses, %d stale frames, %d corrupt disks detected; failed acquires by outcome %v; lost holds by reason %v\n",
 		sum.Snapshots, sum.Installed, sum.Transfers, sum.Moves, sum.Stalls, sum.Stale, sum.DamageFound, sum.Failed, sum.LostBy)
-	fmt.Printf("sim: %d slices of migrations purged, %d unfrozen, %d imported, %d rejected; names waited for one for %v at most in calm times; in regions that were cut off free names took up to %v\n",
+	fmt.Printf("sim: %d migration spans purged, %d unfrozen, %d imported, %d rejected; longest fault-free freeze %v; slowest local grant in a partitioned region %v\n",
 		sum.Slices[shard.SlicePurged], sum.Slices[shard.SliceUnfrozen], sum.Slices[shard.SliceImported], sum.Slices[shard.SliceRejected], sum.Pause, sum.Alone)
 	var b strings.Builder
 	for f := range faults {
@@ -167,7 +167,7 @@ func TestRegressionSeeds(t *testing.T) {
 	}
 }
 
-// TestSame: a seed run twice gives the same run.
+// TestDeterminism checks that two runs of a seed are identical.
 func TestSame(t *testing.T) {
 	for seed := uint64(100); seed < 103; seed++ {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
@@ -179,13 +179,13 @@ func TestSame(t *testing.T) {
 	}
 }
 
-// TestTraceChangesNothing: a run that is traced is the run that was not.
+// TestTraceChangesNothing checks that tracing does not affect a run.
 func TestTraceChangesNothing(t *testing.T) {
 	for seed := uint64(200); seed < 203; seed++ {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			a, b := runSeed(t, seed, nil), runSeed(t, seed, func(string) {})
 			if a.Hash != b.Hash {
-				t.Fatalf("hashes %x and %x", a.Hash, b.Hash)
+				t.Fatalf("got hash %x without tracing and %x with it", a.Hash, b.Hash)
 			}
 		})
 	}

@@ -11,14 +11,13 @@ import (
 	"github.com/mortise-lock/mortise/shard"
 )
 
-// namesTried bounds the search for a name of a shard: one that has a single name
-// has no other.
+// maxNameAttempts bounds the search for a name in a given shard, which may own only one isolated name.
 const namesTried = 5000
 
 // NameIn returns the k-th name that belongs to a shard.
 func (w *World) NameIn(id shard.ID, k int) string { return w.nameIn("name", id, k) }
 
-// nameIn is "" if the shard has too few of such names.
+// nameIn returns the k-th name of the form prefix/N that the shard owns, or "" if it finds too few.
 func (w *World) nameIn(prefix string, id shard.ID, k int) string {
 	for i := range namesTried {
 		name := fmt.Sprintf("%s/%d", prefix, i)
@@ -31,12 +30,12 @@ func (w *World) nameIn(prefix string, id shard.ID, k int) string {
 	return ""
 }
 
-// neighbour is a fresh name in the same shard as another, if there is one.
+// neighbour derives another name from name, in the same shard if possible.
 func (w *World) neighbour(name string) string {
 	return cmp.Or(w.nameIn(name+"/kept", w.shardOf(name), 0), name+"/kept")
 }
 
-// serve asks every shard that has names for a fresh lock after the healing.
+// checkServing checks that every shard that owns names serves a request within serveTimeout.
 func (w *World) serve() {
 	if len(w.problems) > 0 {
 		return
@@ -59,13 +58,13 @@ func (w *World) serve() {
 		}
 	}
 	if !w.Until(serveWithin, func() bool { return len(left) == 0 }) {
-		w.stuck("liveness", fmt.Sprintf("shards %d of %d granted nothing within %v after the healing: %s", left, w.locks(), serveWithin, w.describe()))
+		w.stuck("liveness", fmt.Sprintf("shards %d of %d granted no lock within %v in the healed cluster: %s", left, w.locks(), serveWithin, w.describe()))
 	}
 }
 
-// probe calls served when a shard has granted a fresh lock. Its names may move on
-// meanwhile: then whoever has them serves for it. One that has but a name or two,
-// which are in use, only has to say who holds them. False if no name is known.
+// probe acquires a fresh name of the shard and calls served on the grant, even if the name has migrated by
+// then. If the shard owns only isolated workload locks, which may be held, a Describe suffices. probe returns
+// false if it finds no name in the shard.
 func (w *World) probe(s *Session, id shard.ID, served func()) bool {
 	name := w.nameIn("probe", id, 0)
 	if name == "" {

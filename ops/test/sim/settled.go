@@ -7,21 +7,20 @@ import (
 	"github.com/mortise-lock/mortise/sdk/core"
 )
 
-// ledger knows what sessions asked for under which number, and what the service
-// has said is over. What the service has called over holds nothing from then on,
-// at any moment, whatever still travels: that is stricter than the checker, which
-// knows no numbers and allows for bounds of time.
+// ledger tracks the acquires that the service has not yet reported as completed. A completed acquire must
+// never hold a lock, even briefly through a delayed request. This is stricter than package checker, which
+// allows an orphaned hold for a bounded time.
 type ledger map[ledgerKey]*account
 
 type ledgerKey struct{ session, name string }
 
-// account is that of one session at one name.
+// ledgerEntry tracks the acquires of one session for one lock.
 type account struct {
 	open map[uint64]bool // acquires that may hold or wait
-	last Time            // when the last one was closed
+	last Time            // time of the latest completion
 }
 
-// opens notes that a session asks for a name, under a number of its own.
+// trackAcquire adds an acquire to the ledger. id must be unique within the session.
 func (w *World) opens(session, name string, id uint64) *account {
 	k := ledgerKey{session, name}
 	acc := w.ledger[k]
@@ -40,7 +39,7 @@ func (a *account) close(id uint64, now Time) {
 	}
 }
 
-// asks notes an operation that is about to leave.
+// trackOp adds an outgoing operation to the ledger if it is an acquire.
 func (s *Session) asks(op *lockv1.SessionOp) {
 	if a := op.GetAcquire(); a != nil && !s.w.cfg.NoHistory {
 		if s.askedFor[a.Seq] != nil {
@@ -50,9 +49,9 @@ func (s *Session) asks(op *lockv1.SessionOp) {
 	}
 }
 
-// told notes that the service calls an acquire over. One that ended because its
-// registration did may act under the next registration yet; of one that was asked for
-// twice only the answer to a cancel speaks for both askings.
+// trackEvent updates the ledger from a session event. The end of a registration does not complete an acquire,
+// which may be retried in the next one. Nor does BUSY or WAIT_TIMEOUT complete a resent acquire, whose other
+// copy may still be in flight.
 func (s *Session) told(e *lockv1.SessionEvent) {
 	seq := uint64(0)
 	switch e := e.Event.(type) {
@@ -85,9 +84,8 @@ func (s *Session) told(e *lockv1.SessionEvent) {
 	}
 }
 
-// mayWaitAnew: a registration ended of which something had moved, or may have. The
-// library asks under the same number for what waited there, since it may still wait
-// where it went; if it does not, its place is gone.
+// markRequeued exempts the session's waits from the FIFO check. When a registration ends after a migration,
+// the SDK retries its waits with the same seq, and a wait that did not migrate loses its queue position.
 func (s *Session) mayWaitAnew() {
 	for _, g := range s.list {
 		if g.Queued {
@@ -96,10 +94,8 @@ func (s *Session) mayWaitAnew() {
 	}
 }
 
-// grantedElsewhere: an acquire was granted under another registration than it waited
-// under. If that one had no lease any more, nothing took the place along: the session
-// was cut off for too long, and its library asked again under the same number when it
-// came back.
+// trackGrant calls markRequeued if an acquire waited in one registration and was granted in another after the
+// first one's lease ran out. The SDK then may have requeued it with the same seq.
 func (s *Session) grantedElsewhere(e *lockv1.GrantedEvent) {
 	was, waited := s.waits[e.Seq]
 	delete(s.waits, e.Seq)
@@ -111,20 +107,21 @@ func (s *Session) grantedElsewhere(e *lockv1.GrantedEvent) {
 	}
 }
 
-// anew tells the numbers of acquires that may have lost their place from those that
-// kept it.
+// requeuedSeqBit is set in the recorded seq of an acquire that may have lost its queue position, so that the
+// checker treats it as a new wait.
 const anew = 1 << 62
 
-// settled notes that the service calls a unary acquire over.
+// markCompleted records in the ledger that the service reported the unary acquire as completed.
 func (h *unaryHold) settled() {
 	h.account.close(h.call, h.u.w.now)
 }
 
-// shown compares a describe's answer with what was said before it was asked.
+// checkHolders reports a violation if a Describe shows a holder whose acquires had all completed before the
+// Describe was sent.
 func (w *World) shown(name string, asked Time, holders []*lockv1.Holder) {
 	for _, h := range holders {
 		if acc := w.ledger[ledgerKey{h.Client, name}]; acc != nil && len(acc.open) == 0 && acc.last < asked {
-			w.violate("P6", fmt.Sprintf("a describe of %s that was asked for at %v shows session %s as holder with token %d; at %v the service had called over all that the session had asked for",
+			w.violate("P6", fmt.Sprintf("Describe of %s sent at %v shows holder %s with token %d, but all its acquires had completed by %v",
 				name, asked, h.Client, h.Token, acc.last))
 		}
 	}

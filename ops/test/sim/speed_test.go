@@ -7,13 +7,13 @@ import (
 	"github.com/mortise-lock/mortise/node/worker"
 )
 
-// BenchmarkSpeed tells how many times faster than real time a cluster of five
-// nodes with 16 shards and 20 clients runs in fair weather.
+// BenchmarkSpeed measures the ratio of virtual to real time for five nodes, 16 shards and 20 clients without
+// faults.
 func BenchmarkSpeed(b *testing.B) {
 	var simulated time.Duration
 	var events uint64
 	for b.Loop() {
-		// Spelled out, so that figures of different versions can be compared.
+		// The configuration is fixed rather than drawn by Swarm, to keep results comparable across versions.
 		c := Config{Seed: 7, Nodes: 5, Workers: 2, Shards: 16, Gateways: 5, Clients: 20, Names: 32, Driver: true, ReplaceAfter: 30 * second,
 			Sync: 4750 * us, StepTime: 244 * us, SnapshotTime: 1884 * ms, Snapshots: worker.SnapshotPolicy{Entries: 218, KeepEntries: 1},
 			Load: &Load{OpEvery: 2 * second, HoldFor: 1639 * ms, Unary: 0.225, Describe: 0.12, Cancel: 0.114,

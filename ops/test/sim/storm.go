@@ -94,17 +94,17 @@ var faultNames = [faults]string{"crash", "crash within a step", "host lost witho
 
 func (f Fault) String() string { return faultNames[f] }
 
-// Storm says which faults happen and how often.
+// FaultMix configures the fault phase of a run.
 type Storm struct {
-	// Length of it, and the mean time between two faults.
+	// Length is the duration of the phase, and Interval the mean time between two faults.
 	Length, Every Time
-	// Weights of the kinds; 0: never.
+	// Weights are the relative frequencies of the kinds of faults; 0 disables a kind.
 	Weights [faults]float64
-	// Longest time that a fault stays.
+	// MaxDuration bounds the duration of faults that do not choose their own.
 	Stay Time
 }
 
-// storm is one under way: what is in force and must be healed.
+// faultPhase is the state of a fault phase in progress.
 type storm struct {
 	w    *World
 	c    *Storm
@@ -113,7 +113,7 @@ type storm struct {
 	undo []*repair
 }
 
-// repair ends one fault; at most once.
+// repair undoes one fault, at most once.
 type repair struct {
 	done bool
 	f    func()
@@ -148,7 +148,7 @@ func (s *storm) next() {
 	})
 }
 
-// stay undoes a fault after a while, or when the storm ends.
+// undoAfter calls f after d or at the end of the fault phase, whichever is first.
 func (w *World) stay(d Time, f func()) *repair {
 	r := &repair{f: f}
 	if w.storm != nil {
@@ -165,7 +165,8 @@ func (r *repair) run() {
 	}
 }
 
-// Heal ends the storm and every fault in force. Wiped nodes stay away.
+// heal ends the fault phase, undoes its faults, and restarts all nodes and gateways that are not permanently
+// lost.
 func (w *World) Heal() {
 	if s := w.storm; s != nil {
 		w.storm = nil
@@ -195,7 +196,7 @@ func (w *World) Heal() {
 		}
 	}
 	w.cfg.RaftDrop, w.cfg.RaftDup, w.cfg.SnapDamage, w.cfg.Spikes, w.cfg.CallLoss, w.cfg.StepLoss = 0, 0, 0, 0, 0, 0
-	w.owners.calm = w.now + 20*second // what is late comes up to 15 s late
+	w.owners.calm = w.now + 20*second // faults delay messages by up to 15 s
 	w.note(nil, "healed")
 	w.record(history.Event{Kind: history.Healed, Client: -1, Node: -1})
 }
@@ -204,8 +205,7 @@ func (w *World) isDeadNode(p *proc) bool {
 	return p.node >= 0 && w.nodes[p.node].dead
 }
 
-// groups are all shards of the newest map, in order of id, and locks those with
-// names: all but the first one, which has the map.
+// allShards returns the shard IDs of the newest map in ascending order. The first is the meta shard.
 func (w *World) groups() []shard.ID {
 	ids := make([]shard.ID, len(w.maps.newest.Shards))
 	for i, s := range w.maps.newest.Shards {
@@ -218,7 +218,7 @@ func (w *World) locks() []shard.ID { return w.groups()[1:] }
 
 func pick[T any](w *World, list []T) T { return list[w.rng.IntN(len(list))] }
 
-// someNode prefers the leader of some shard.
+// randomNode picks a node, with a bias towards leaders of lock shards.
 func (w *World) someNode() *node {
 	if w.rng.IntN(2) == 0 {
 		if n := w.leader(pick(w, w.locks())); n != nil {
@@ -228,12 +228,12 @@ func (w *World) someNode() *node {
 	return pick(w, w.nodes)
 }
 
-// someHost is a node with a replica of the shard by the newest map.
+// randomReplicaNode picks a node that has a replica of the shard in the newest map.
 func (w *World) someHost(id shard.ID) *node {
 	return w.byID[worker.NodeID(pick(w, placement.ShardByID(w.maps.newest, uint32(id)).Replicas).Node)]
 }
 
-// leader returns the node that leads a shard and is ready; nil if none does.
+// leader returns the unpaused node that is the shard's ready leader in the highest term, or nil.
 func (w *World) leader(id shard.ID) *node {
 	var best *node
 	var term uint64
@@ -380,7 +380,7 @@ func (w *World) inject(f Fault) {
 		if len(p.conns) == 0 {
 			return
 		}
-		pick(w, p.conns).snap()
+		pick(w, p.conns).timeOut()
 		return // counted there
 	case FaultSlowDisk:
 		d := ms + w.upTo(w.upTo(second))

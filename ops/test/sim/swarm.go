@@ -6,8 +6,8 @@ import (
 	"github.com/mortise-lock/mortise/node/worker"
 )
 
-// Swarm draws the world of a seed: its size, its weather, and its own mix of
-// faults, so that rare combinations come up which no fixed mix has.
+// Swarm derives a Config from a seed: cluster size, latencies, workload and a subset of the faults. Varying
+// the subset reaches states that one fixed mix rarely does (Groce et al., "Swarm Testing", ISSTA 2012).
 func Swarm(seed uint64) Config {
 	r := rand.New(rand.NewPCG(seed, 0x737761726d))
 	between := func(a, b Time) Time { return a + Time(r.Int64N(int64(b-a)+1)) }
@@ -26,8 +26,8 @@ func Swarm(seed uint64) Config {
 		c.Shards = 1 + r.IntN(16)
 	}
 	if chance(0.4) {
-		// More nodes than a shard has replicas: 3 of 4, 5 of 6 or 7, or 3 of any where
-		// two of three zones have one node each.
+		// Use more nodes than replicas per shard. Shards have 3 replicas on 4 nodes and 5 on 6 or 7 nodes,
+		// but always 3 if two of three zones have a single node.
 		c.Nodes = 4 + r.IntN(4)
 		if c.Nodes == 5 || chance(0.4) {
 			c.Zones = 3
@@ -35,7 +35,7 @@ func Swarm(seed uint64) Config {
 	}
 	c.Gateways = 1 + r.IntN(c.Nodes)
 	if c.Embedded {
-		c.Gateways = c.Nodes // one of them may be lost for good
+		c.Gateways = c.Nodes // a gateway may be lost permanently with its node
 	}
 	if chance(0.5) {
 		c.Driver = true
@@ -70,8 +70,8 @@ func Swarm(seed uint64) Config {
 	}
 	if chance(0.1) {
 		c.Limits = worker.Limits{PendingCommands: 8 + r.IntN(50), InflightEntries: 1 + r.IntN(8), BatchCommands: 1 + r.IntN(16), ExpirePerEntry: 1 + r.IntN(4)}
-		// Tight, but wide enough for the load: a shard that can't serve it on its best
-		// day rejects some caller for ever, and rightly (seed 90009594).
+		// Keep enough commands in flight for the workload. A permanently overloaded shard correctly keeps
+		// rejecting requests, which would fail the liveness checks (seed 90009594).
 		places := 4
 		if c.Latency+c.Jitter > 10*ms {
 			places = 16
@@ -81,8 +81,7 @@ func Swarm(seed uint64) Config {
 	c.Load = swarmLoad(r, &c)
 	c.Storm = swarmStorm(r)
 	if c.Driver && chance(0.2) {
-		// Some seeds are about changes of members: many of them, and what may disturb
-		// them. Few clients make them short.
+		// Focus on membership changes, with a few other faults. A small workload keeps these runs fast.
 		c.Clients, c.Load.OpEvery = 4, 500*ms
 		clear(c.Storm.Weights[:])
 		c.Storm.Every = 300*ms + Time(r.Int64N(int64(3*second)))
@@ -94,7 +93,7 @@ func Swarm(seed uint64) Config {
 		}
 	}
 	if c.Driver && chance(0.25) {
-		// Others are full of migrations, in slices of a name or two.
+		// Focus on migrations, with spans of one or two locks.
 		clear(c.Storm.Weights[:])
 		c.Storm.Every = 300*ms + Time(r.Int64N(int64(3*second)))
 		c.Slice, c.Names = 1+r.IntN(2), 8+r.IntN(17)
@@ -116,8 +115,8 @@ func Swarm(seed uint64) Config {
 		swarmRegions(far, &c)
 	}
 	if more := rand.New(rand.NewPCG(seed, 0x6f75746c69766564)); c.Driver && c.Shards > 1 && more.IntN(8) == 0 {
-		// And some about waits whose names have moved on when their registration expires:
-		// one in fifty of these comes to harm if that goes wrong.
+		// Focus on waits that migrate while their registration expires. Only about one such fault in fifty
+		// exposes a bug in that path.
 		clear(c.Storm.Weights[:])
 		c.Storm.Every = 500*ms + Time(more.Int64N(int64(2*second)))
 		c.Storm.Weights[FaultOutlived] = 1
@@ -134,7 +133,7 @@ func Swarm(seed uint64) Config {
 	return c
 }
 
-// swarmRegions makes it a world of two or three regions, with about as much to do.
+// swarmRegions turns c into a cluster of two or three regions that costs about as much to simulate.
 func swarmRegions(r *rand.Rand, c *Config) {
 	between := func(a, b Time) Time { return a + Time(r.Int64N(int64(b-a)+1)) }
 	c.Regions = 2
@@ -204,16 +203,16 @@ func swarmLoad(r *rand.Rand, c *Config) *Load {
 func swarmStorm(r *rand.Rand) *Storm {
 	s := &Storm{Length: 120 * second, Every: 300*ms + Time(r.Int64N(int64(8*second))), Stay: second + Time(r.Int64N(int64(30*second)))}
 	if r.IntN(10) == 0 {
-		s.Every = hour // calm
+		s.Every = hour // practically no faults
 	}
-	// About a third of all kinds.
+	// Enable about a third of the basic faults.
 	for f := range nearFaults {
 		if r.IntN(3) == 0 {
 			s.Weights[f] = 0.1 + r.Float64()
 		}
 	}
-	// Some seeds are about leases around changes of leaders, in otherwise good
-	// order: there, what needs several things to meet gets its chance.
+	// Focus on leases around leader changes. These composite faults need an otherwise healthy cluster to
+	// complete.
 	if r.IntN(6) == 0 {
 		clear(s.Weights[:])
 		s.Every, s.Stay = 500*ms+Time(r.Int64N(int64(2*second))), second+Time(r.Int64N(int64(5*second)))

@@ -10,7 +10,7 @@ import (
 
 func (w *World) tracing() bool { return w.trace != nil }
 
-// note tells the trace what was done to a process.
+// note adds a trace line for process p, or for the whole world if p is nil.
 func (w *World) note(p *proc, text string) {
 	if !w.tracing() {
 		return
@@ -30,7 +30,7 @@ func (w *World) traceEvent(e *history.Event) {
 	}
 }
 
-// eventText is a line that tells an event.
+// eventText formats a history event as a trace line.
 func eventText(e *history.Event) string {
 	var b strings.Builder
 	fmt.Fprintf(&b, "%12v ", Time(e.At))
@@ -73,7 +73,7 @@ func eventText(e *history.Event) string {
 	return b.String()
 }
 
-// trace tells what a worker decided, leaving the routine out.
+// trace adds a step's logs, responses and pushes to the trace. It omits Raft messages and renewal acks.
 func (l *loop) trace(out *worker.Output) {
 	w, who := l.n.w, l.n.p.String()
 	line := func(format string, args ...any) {

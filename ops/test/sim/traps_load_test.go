@@ -8,9 +8,8 @@ import (
 	"github.com/mortise-lock/mortise/shard"
 )
 
-// TestMapOutlivesItsLeader (T20): a change of the placement map that was
-// acknowledged is in use everywhere, also when the leader of the meta shard dies
-// right then, a node was away, and the clients go on meanwhile.
+// TestMapOutlivesItsLeader checks that acknowledged map changes reach all processes even if the meta shard's
+// leader crashes right afterwards and a follower missed them (trap T20).
 func TestMapOutlivesItsLeader(t *testing.T) {
 	for seed := range uint64(6) {
 		w := scenario(t, Config{Seed: 200 + seed, Shards: 4, Clients: 6, Snapshots: worker.SnapshotPolicy{Entries: 30, KeepEntries: 2},
@@ -43,8 +42,8 @@ func TestMapOutlivesItsLeader(t *testing.T) {
 	}
 }
 
-// TestSqueezedProcessors (T15): when every step of every node waits for its turn
-// for longer than raft's ticks are apart, leaders stay where they are.
+// TestSchedulingDelayCausesNoElections delays event loop steps by up to 150 ms, more than a Raft tick.
+// Leaders and holds must be unaffected (trap T15).
 func TestSqueezedProcessors(t *testing.T) {
 	w := scenario(t, Config{Seed: 210, Shards: 16, Clients: 20, Workers: 2, Load: &Load{OpEvery: 200 * ms, HoldFor: 100 * ms, TTLs: []Time{10 * second}}})
 	for _, c := range w.Clients {
@@ -61,10 +60,10 @@ func TestSqueezedProcessors(t *testing.T) {
 	w.cfg.StepTime = 150 * ms
 	w.Run(60 * second)
 	if after := terms(); after != before {
-		t.Errorf("%d elections in a minute in 17 groups", after-before)
+		t.Errorf("got %d elections in one minute, want 0", after-before)
 	}
 	if w.stats.Grants < granted+500 {
-		t.Errorf("only %d grants in that minute", w.stats.Grants-granted)
+		t.Errorf("got %d grants in one minute, want at least 500", w.stats.Grants-granted)
 	}
 	if w.stats.LostBy != lost {
 		t.Errorf("locks were lost: %v before, %v after", lost, w.stats.LostBy)
@@ -73,12 +72,12 @@ func TestSqueezedProcessors(t *testing.T) {
 	end(t, w)
 }
 
-// TestReleaseWakesOne (T32): with thousands of waiters for one name, a release
-// makes as many messages to clients as it would with two.
+// TestReleaseWakesOne checks that a release causes no more replies with 4,000 waiters than with two (trap
+// T32).
 func TestReleaseWakesOne(t *testing.T) {
 	messages := func(waiters int) uint64 {
 		w := scenario(t, Config{Seed: 220})
-		holder := w.Lock(w.AddClient().Open(60*second), excl("x", 0), 5*second)
+		holder := w.Lock(w.AddClient().Open(60*second), exclusive("x", 0), 5*second)
 		const each = 400
 		var first *Grant
 		var c *Client
@@ -88,7 +87,7 @@ func TestReleaseWakesOne(t *testing.T) {
 				c.Open(60 * second)
 				w.Run(100 * ms)
 			}
-			g := c.Session.Acquire(excl("x", Wait))
+			g := c.Session.Acquire(exclusive("x", Wait))
 			if first == nil {
 				first = g
 			}
@@ -98,7 +97,7 @@ func TestReleaseWakesOne(t *testing.T) {
 		}
 		w.Run(3 * second)
 		if st, _ := w.leader(1).loopOf(1).w.Status(1); st.Waits != waiters {
-			t.Fatalf("%d of %d wait", st.Waits, waiters)
+			t.Fatalf("got %d waits, want %d", st.Waits, waiters)
 		}
 		before := w.stats.Told
 		holder.Release()
@@ -111,12 +110,12 @@ func TestReleaseWakesOne(t *testing.T) {
 	few, many := messages(2), messages(4000)
 	t.Logf("%d and %d messages", few, many)
 	if many > few {
-		t.Errorf("a release with 2 waiters is %d messages to gateways, with 4,000 it is %d", few, many)
+		t.Errorf("a release caused %d replies with 2 waiters but %d with 4,000", few, many)
 	}
 }
 
-// TestLogStaysShort (T43): while a follower is away for long, the others cut
-// their logs; it comes back by a snapshot.
+// TestLogStaysShort checks that logs are compacted while a follower is down, and that the follower catches up
+// from a snapshot (trap T43).
 func TestLogStaysShort(t *testing.T) {
 	policy := worker.SnapshotPolicy{Entries: 200, KeepEntries: 50}
 	w := scenario(t, Config{Seed: 230, Shards: 2, Clients: 8, Snapshots: policy, SnapshotTime: 2 * second,
@@ -140,13 +139,13 @@ func TestLogStaysShort(t *testing.T) {
 	}
 	st, _ := w.nodes[w.Leader(1)-1].loopOf(1).w.Status(1)
 	if st.LastIndex < 10*policy.Entries {
-		t.Fatalf("the log only came to %d: this proves nothing", st.LastIndex)
+		t.Fatalf("last index %d is too low to exercise compaction", st.LastIndex)
 	}
-	// A fifth more than Entries until a snapshot is due, and what comes in while
-	// it is written.
+	// Allow for 20% jitter in the snapshot threshold and for the entries appended while a snapshot is
+	// written.
 	written := st.LastIndex / 60 * 3
 	if most := policy.Entries*6/5 + policy.KeepEntries + written; longest > most {
-		t.Errorf("a log of %d entries while a follower is down; at most %d were expected", longest, most)
+		t.Errorf("got a log of %d entries while a follower was down, want at most %d", longest, most)
 	}
 	installed := w.stats.Installed
 	w.Restart(away)
@@ -154,14 +153,13 @@ func TestLogStaysShort(t *testing.T) {
 		st, ok := w.nodes[away-1].loopOf(1).w.Status(1)
 		return ok && w.stats.Installed > installed && st.Applied > 10*policy.Entries
 	}) {
-		t.Error("the follower did not come back by a snapshot within 20 s")
+		t.Error("the follower did not catch up from a snapshot within 20 s")
 	}
 	end(t, w)
 }
 
-// TestThousandIdle (T33): 1,200 sessions, as many as instances that the design
-// counts with, each with three locks and nothing else to do, for half an hour:
-// none is lost, and nothing but heartbeats costs anything.
+// TestThousandIdle keeps 1,200 sessions with three locks each idle for 30 minutes. No lock may be lost, and
+// renewals must write no log entries (trap T33).
 func TestThousandIdle(t *testing.T) {
 	const sessions, locks = 1200, 3
 	w := scenario(t, Config{Seed: 240, Shards: 16, Jitter: ms, ClockPPM: 10_000})
@@ -169,7 +167,7 @@ func TestThousandIdle(t *testing.T) {
 	for i := range sessions {
 		s := w.AddClient().Open([]Time{10 * second, 60 * second}[i%2])
 		for k := range locks {
-			grants = append(grants, s.Acquire(excl(fmt.Sprintf("idle/%d/%d", i, k), 0)))
+			grants = append(grants, s.Acquire(exclusive(fmt.Sprintf("idle/%d/%d", i, k), 0)))
 		}
 		w.Run(ms)
 	}
@@ -193,7 +191,7 @@ func TestThousandIdle(t *testing.T) {
 		t.Errorf("%d registrations expired", n)
 	}
 	if n := proposals() - before; n > 0 {
-		t.Errorf("%d entries were written for sessions that only live", n)
+		t.Errorf("got %d proposals for idle sessions, want 0", n)
 	}
 	end(t, w)
 }

@@ -8,10 +8,9 @@ import (
 	"github.com/mortise-lock/mortise/shard"
 )
 
-// Scenarios for kinds of traps that docs/traps.md lists and no other test
-// states. The numbers are that table's.
+// Trap numbers refer to the table of known failure modes in docs/traps.md.
 
-// term is the highest term that any node knows of a shard.
+// term returns the shard's highest Raft term on any running node.
 func (w *World) term(id shard.ID) uint64 {
 	k := uint64(0)
 	for _, n := range w.nodes {
@@ -24,15 +23,14 @@ func (w *World) term(id shard.ID) uint64 {
 	return k
 }
 
-// TestOneWayCuts (T28): whichever direction between two nodes is lost, or all that
-// the leader hears, or all that it says, the shard serves while it is so, and its
-// term comes to rest.
+// TestOneWayCuts checks that a shard keeps serving and its term stabilizes under asymmetric partitions,
+// including the loss of all of the leader's inbound or outbound traffic (trap T28).
 func TestOneWayCuts(t *testing.T) {
-	type link struct{ from, to int } // 0: the leader, 1 and 2: the others
+	type link struct{ from, to int } // 0 is the leader; 1 and 2 are the followers
 	for k, cut := range [][]link{{{0, 1}}, {{1, 0}}, {{1, 2}}, {{1, 0}, {2, 0}}, {{0, 1}, {0, 2}}} {
 		w := scenario(t, Config{Seed: uint64(70 + k)})
 		s := w.AddClient().Open(10 * second)
-		w.Lock(s, excl("x", 0), 5*second).Release()
+		w.Lock(s, exclusive("x", 0), 5*second).Release()
 		l := w.Leader(1)
 		node := func(i int) int { return w.Node((l-1+i)%3 + 1) }
 		var heal []func()
@@ -41,14 +39,14 @@ func TestOneWayCuts(t *testing.T) {
 		}
 		for k := range 5 {
 			w.Run(4 * second)
-			if g := w.Lock(s, excl(fmt.Sprint("x", k), Wait), 5*second); g.State != Held {
-				t.Fatalf("%v are cut (0: node %d, which led): nothing is granted %v after the start", cut, l, w.Now())
+			if g := w.Lock(s, exclusive(fmt.Sprint("x", k), Wait), 5*second); g.State != Held {
+				t.Fatalf("links %v cut (0 is the old leader, node %d): no grant at %v", cut, l, w.Now())
 			}
 		}
 		before := w.term(1)
 		w.Run(60 * second)
 		if after := w.term(1); after > before+1 {
-			t.Errorf("%v are cut (0: node %d, which led): the term grew from %d to %d in a minute", cut, l, before, after)
+			t.Errorf("links %v cut (0 is the old leader, node %d): the term grew from %d to %d in a minute", cut, l, before, after)
 		}
 		for _, f := range heal {
 			f()
@@ -57,60 +55,60 @@ func TestOneWayCuts(t *testing.T) {
 	}
 }
 
-// TestReturningNode (T27): a node that was cut off for long deposes no healthy
-// leader when it comes back; if the leader dies just then, there is another.
+// TestReturningNode checks that a node that rejoins after a long partition does not depose a healthy leader,
+// and that an election succeeds if the leader crashes at that time (trap T27).
 func TestReturningNode(t *testing.T) {
 	for seed := range uint64(5) {
 		w := scenario(t, Config{Seed: 90 + seed})
 		s := w.AddClient().Open(10 * second)
-		w.Lock(s, excl("x", 0), 5*second)
+		w.Lock(s, exclusive("x", 0), 5*second)
 		l := w.Leader(1)
 		away := l%3 + 1
 		heal := w.Cut(w.Node(away))
 		w.Run(60 * second)
-		w.Lock(s, excl("y", 0), 5*second)
+		w.Lock(s, exclusive("y", 0), 5*second)
 		before := w.term(1)
 		heal()
 		w.Run(10 * second)
 		if w.Leader(1) != l || w.term(1) != before {
-			t.Fatalf("seed %d: node %d came back: node %d leads in term %d instead of %d in %d", seed, away, w.Leader(1), w.term(1), l, before)
+			t.Fatalf("seed %d: after node %d rejoined, got leader %d in term %d, want %d in term %d", seed, away, w.Leader(1), w.term(1), l, before)
 		}
 		heal = w.Cut(w.Node(away))
 		w.Run(30 * second)
 		w.Crash(l)
 		w.Run(Time(seed) * 400 * ms)
 		heal()
-		if g := w.Lock(s, excl("z", Wait), 10*second); g.State != Held {
+		if g := w.Lock(s, exclusive("z", Wait), 10*second); g.State != Held {
 			t.Fatalf("seed %d: no leader within 10 s", seed)
 		}
 		end(t, w)
 	}
 }
 
-// TestReleaseInTrouble (T8): a release whose request or answer is lost, or that
-// meets the death of the leader, is neither forgotten nor left to the TTL.
+// TestReleaseIsRetried checks that a release completes well before the TTL if its request or response is
+// blocked or the leader crashes (trap T8).
 func TestReleaseInTrouble(t *testing.T) {
 	for kind, trouble := range map[string]func(w *World, a *Client) (heal func()){
-		"request lost": func(w *World, a *Client) func() { return w.cutGateways(a, true) },
-		"answer lost":  func(w *World, a *Client) func() { return w.cutGateways(a, false) },
-		"leader dies":  func(w *World, _ *Client) func() { w.Crash(w.Leader(1)); return func() {} },
+		"request lost":  func(w *World, a *Client) func() { return w.cutGateways(a, true) },
+		"response lost": func(w *World, a *Client) func() { return w.cutGateways(a, false) },
+		"leader crash":  func(w *World, _ *Client) func() { w.Crash(w.Leader(1)); return func() {} },
 	} {
 		w := scenario(t, Config{Seed: 100})
 		a, b := w.AddClient(), w.AddClient()
-		g := w.Lock(a.Open(120*second), excl("x", 0), 5*second)
-		next := w.Lock(b.Open(120*second), excl("x", Wait), second)
+		g := w.Lock(a.Open(120*second), exclusive("x", 0), 5*second)
+		next := w.Lock(b.Open(120*second), exclusive("x", Wait), second)
 		heal := trouble(w, a)
 		g.Release()
 		w.Run(8 * second)
 		heal()
 		if !w.Until(25*second, func() bool { return next.State == Held && g.State == Over }) {
-			t.Fatalf("%s: after 33 s the release is in state %d, the next one in %d", kind, g.State, next.State)
+			t.Fatalf("%s: got holder state %d and waiter state %d after 33 s, want Done and Held", kind, g.State, next.State)
 		}
 		end(t, w)
 	}
 }
 
-// cutGateways swallows what a client sends to all gateways, or what it hears.
+// cutGateways blocks a client's traffic to all gateways if outbound is set, and from them otherwise.
 func (w *World) cutGateways(c *Client, sends bool) (heal func()) {
 	var undo []func()
 	for n := range w.gws {
@@ -127,30 +125,29 @@ func (w *World) cutGateways(c *Client, sends bool) (heal func()) {
 	}
 }
 
-// TestManyDieAtOnce (T29): hundreds of sessions end in one moment, and the leader
-// dies when the first of their expiries are under way. All of them end within
-// two TTLs and an election, those who live keep what they have.
+// TestMassExpiry kills 300 clients at once and crashes the leader during their expiry. All must expire within
+// two TTLs and an election, and a live session must keep its lock (trap T29).
 func TestManyDieAtOnce(t *testing.T) {
 	w := scenario(t, Config{Seed: 110})
 	var dead []*Client
 	for i := range 300 {
 		c := w.AddClient()
-		c.Open(5 * second).Acquire(excl(w.NameIn(1, i), 0))
+		c.Open(5 * second).Acquire(exclusive(w.NameIn(1, i), 0))
 		dead = append(dead, c)
 	}
-	alive := w.Lock(w.AddClient().Open(5*second), excl("mine", 0), 5*second)
+	alive := w.Lock(w.AddClient().Open(5*second), exclusive("mine", 0), 5*second)
 	heir := w.AddClient().Open(20 * second)
 	w.Run(2 * second)
 	var next []*Grant
 	for i := range 300 {
-		next = append(next, heir.Acquire(excl(w.NameIn(1, i), Wait)))
+		next = append(next, heir.Acquire(exclusive(w.NameIn(1, i), Wait)))
 	}
 	w.Run(second)
 	for _, c := range dead {
 		c.Kill(true)
 	}
 	if !w.Until(10*second, func() bool { return w.Expired() > 0 }) {
-		t.Fatal("nobody was expired")
+		t.Fatal("no registration expired")
 	}
 	w.Crash(w.Leader(1))
 	held := func() (k int) {
@@ -162,22 +159,21 @@ func TestManyDieAtOnce(t *testing.T) {
 		return k
 	}
 	if !w.Until(9*second, func() bool { return held() == 300 }) {
-		t.Fatalf("only %d of 300 locks of the dead came free", held())
+		t.Fatalf("got %d locks of killed clients granted again, want 300", held())
 	}
 	if !alive.Protected() {
-		t.Errorf("a living session lost its lock: %v", alive.Lost)
+		t.Errorf("a live session lost its lock: %v", alive.Lost)
 	}
 	end(t, w)
 }
 
-// TestWhoseTimeCounts (T30): wall clocks that jump by an hour end nothing; the
-// holder's TTL counts, not that of whoever waits; a holder whose host was
-// suspended for longer knows of its loss when it wakes.
+// TestLeaseClocks checks that wall clock jumps expire nothing, that expiry follows the holder's TTL rather
+// than the waiter's, and that a suspended holder detects the loss on resuming (trap T30).
 func TestWhoseTimeCounts(t *testing.T) {
 	w := scenario(t, Config{Seed: 120})
 	a, b := w.AddClient(), w.AddClient()
-	g := w.Lock(a.Open(20*second), excl("x", 0), 5*second)
-	next := w.Lock(b.Open(3*second), excl("x", Wait), second)
+	g := w.Lock(a.Open(20*second), exclusive("x", 0), 5*second)
+	next := w.Lock(b.Open(3*second), exclusive("x", Wait), second)
 	for i := range 30 {
 		for k, p := range w.procs {
 			p.wall += int64(1-2*((i+k)%2)) * 3_600_000
@@ -190,10 +186,10 @@ func TestWhoseTimeCounts(t *testing.T) {
 	a.p.pause(true)
 	asleep := w.Now()
 	if !w.Until(30*second, func() bool { return next.State == Held }) {
-		t.Fatal("the suspended holder's lock never came free")
+		t.Fatal("the suspended holder's lock never expired")
 	}
 	if took := w.Now() - asleep; took < 12*second || took > 21*second {
-		t.Errorf("the holder's TTL of 20 s, renewed every few seconds, took %v", took)
+		t.Errorf("expiry with a TTL of 20s took %v, want 12s to 21s", took)
 	}
 	a.Resume()
 	if g.Protected() {
@@ -202,8 +198,8 @@ func TestWhoseTimeCounts(t *testing.T) {
 	end(t, w)
 }
 
-// TestTransferToTheUnfit (T19): leadership that is to go to a node that is down,
-// or that needs a snapshot first, costs no more than an election.
+// TestTransferToIneligibleNode checks that a leadership transfer to a node that is down or needs a snapshot
+// interrupts service for no longer than an election (trap T19).
 func TestTransferToTheUnfit(t *testing.T) {
 	for _, up := range []bool{false, true} {
 		w := scenario(t, Config{Seed: 130, Snapshots: worker.SnapshotPolicy{Entries: 30, KeepEntries: 5}, SnapshotTime: 5 * second})
@@ -212,7 +208,7 @@ func TestTransferToTheUnfit(t *testing.T) {
 		unfit := l%3 + 1
 		w.Crash(unfit)
 		for i := range 100 {
-			w.Lock(s, excl(fmt.Sprint("x", i), 0), 5*second).Release()
+			w.Lock(s, exclusive(fmt.Sprint("x", i), 0), 5*second).Release()
 			w.Run(20 * ms)
 		}
 		if up {
@@ -223,7 +219,7 @@ func TestTransferToTheUnfit(t *testing.T) {
 			if n := w.leader(1); n != nil {
 				w.transfer(n, 1, w.nodes[unfit-1].id)
 			}
-			if g := w.Lock(s, excl(fmt.Sprint("y", i), Wait), 3*second); g.State != Held {
+			if g := w.Lock(s, exclusive(fmt.Sprint("y", i), Wait), 3*second); g.State != Held {
 				t.Fatalf("up %v, transfer %d: nothing is granted for 3 s", up, i)
 			}
 		}
@@ -231,14 +227,13 @@ func TestTransferToTheUnfit(t *testing.T) {
 	}
 }
 
-// TestSlowLinkIsGivenUp (T28): a moment in which a link took a minute for every
-// frame leaves the two nodes that are left apart for no longer than their
-// transport's patience. Seed 70001745 had them wait for the frames that were on
-// their way, which is a fault of the simulator's network and of no real one.
+// TestSlowLinkReconnects briefly adds a minute of latency between the only two live nodes. They must
+// reconnect within the transport's timeout instead of waiting for the delayed frames (trap T28). Seed
+// 70001745 found this bug in the network model.
 func TestSlowLinkIsGivenUp(t *testing.T) {
 	w := scenario(t, Config{Seed: 9})
 	a := w.AddClient()
-	w.Lock(a.Open(60*second), excl("x", 0), 5*second).Release()
+	w.Lock(a.Open(60*second), exclusive("x", 0), 5*second).Release()
 	l := w.Leader(1)
 	gone, other := l%3+1, (l+1)%3+1
 	w.Crash(gone)
@@ -246,8 +241,8 @@ func TestSlowLinkIsGivenUp(t *testing.T) {
 	w.Run(300 * ms)
 	heal()
 	w.Run(20 * second)
-	if g := w.Lock(a.Session, excl("y", Wait), 5*second); g.State != Held {
-		t.Errorf("nothing is granted 20 s after the link was well again: %s", w.describe())
+	if g := w.Lock(a.Session, exclusive("y", Wait), 5*second); g.State != Held {
+		t.Errorf("no grant 20 s after the link recovered: %s", w.describe())
 	}
 	end(t, w)
 }

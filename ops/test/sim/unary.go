@@ -7,7 +7,7 @@ import (
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 )
 
-// unary is one call of a client to a gateway, on a connection of its own.
+// unaryCall is one call from a client to a gateway, on its own connection.
 type unary struct {
 	c        *Client
 	g        *gateway
@@ -16,8 +16,8 @@ type unary struct {
 	done     func(resp any, f *lockv1.Failure)
 	over     bool
 	up, down pipe
-	inc      uint64 // of the client
-	gwInc    uint64 // of the gateway that took it
+	inc      uint64 // the client's incarnation
+	gwInc    uint64 // the incarnation of the gateway that received the call
 	id       gwcore.CallID
 	answered any
 	own      bool
@@ -30,11 +30,11 @@ type answerBody struct {
 	f    *lockv1.Failure
 }
 
-// deadlineExceeded is what a caller concludes by its own clock.
+// deadlineExceeded is the failure of a call that timed out at the client.
 var deadlineExceeded = &lockv1.Failure{Code: 4, Message: "deadline exceeded"}
 
-// unary makes a call. done is called once; a failure without an answer of the
-// service means that the outcome is unknown.
+// unary starts a call. done is called at most once. After a timeout or connection reset, the outcome is
+// ambiguous.
 func (c *Client) unary(g *gateway, req any, timeout Time, done func(resp any, f *lockv1.Failure)) {
 	u := &unary{c: c, g: g, req: req, timeout: timeout, done: done, inc: c.p.inc}
 	w := c.w

@@ -12,7 +12,7 @@ import (
 	"github.com/mortise-lock/mortise/shard"
 )
 
-// script is a unary session that makes only the calls that a test asks for.
+// script is a unary session that a test drives call by call, without automatic KeepAlives or retries.
 type script struct {
 	gwcore.Identity
 	t     *testing.T
@@ -203,7 +203,8 @@ func TestUnaryNamedHoldsAndRetriedClose(t *testing.T) {
 	s.expectHeld(far.Name, false)
 }
 
-// The home outlives a merge of its shard, and an idle period after which other empty registrations are dropped.
+// A session's home registration must survive a merge of its shard, and an idle period after which other empty
+// registrations are dropped.
 func TestUnarySessionSurvivesMergeOfItsHome(t *testing.T) {
 	w := scenario(t, Config{Seed: 310, Shards: 3, Gateways: 2, Driver: true})
 	s := openScript(t, w.AddClient(), 10*second)
@@ -235,7 +236,7 @@ func TestUnaryNoGrantAfterHomeExpired(t *testing.T) {
 
 func TestUnaryWaitRenewsOnlyWithoutHolds(t *testing.T) {
 	w := scenario(t, Config{Seed: 1, Shards: 2})
-	holder := w.Lock(w.AddClient().Open(10*second), excl("busy", 0), 5*second)
+	holder := w.Lock(w.AddClient().Open(10*second), exclusive("busy", 0), 5*second)
 	frozen := openScript(t, w.AddClient(), 2*second)
 	frozen.lock("other")
 	if r := frozen.acquire("busy", 30*second); r != nil || frozen.latency > 3*second {
@@ -254,10 +255,10 @@ func TestUnaryWaitRenewsOnlyWithoutHolds(t *testing.T) {
 func TestUnaryPollKeepsItsPosition(t *testing.T) {
 	w := scenario(t, Config{Seed: 1, Shards: 2, Gateways: 2, Driver: true})
 	name := w.NameIn(1, 0)
-	holder := w.Lock(w.AddClient().Open(10*second), excl(name, 0), 5*second)
+	holder := w.Lock(w.AddClient().Open(10*second), exclusive(name, 0), 5*second)
 	s := openScript(t, w.AddClient(), 10*second)
 	s.poll(name, 0)
-	behind := w.AddClient().Open(10 * second).Acquire(excl(name, Wait))
+	behind := w.AddClient().Open(10 * second).Acquire(exclusive(name, Wait))
 	w.merge(1, 2)
 	for i := range 4 {
 		s.via = w.gws[i%2]
@@ -280,7 +281,7 @@ func TestUnaryAbandonedPollEnds(t *testing.T) {
 	for _, granted := range []bool{false, true} {
 		w := scenario(t, Config{Seed: 1, Shards: 2, Driver: true})
 		name := w.NameIn(1, 0)
-		holder := w.Lock(w.AddClient().Open(10*second), excl(name, 0), 5*second)
+		holder := w.Lock(w.AddClient().Open(10*second), exclusive(name, 0), 5*second)
 		s := openScript(t, w.AddClient(), 20*second)
 		if s.poll(name, 0); granted {
 			holder.Release()

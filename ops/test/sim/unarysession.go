@@ -12,56 +12,57 @@ import (
 	"google.golang.org/grpc/codes"
 )
 
-// unarySession is a session of a client that uses unary calls only, as a
-// program without the SDK does: it keeps its own account of leases.
+// unarySession models a client without the SDK, which makes unary calls and tracks its lease deadlines
+// itself.
 type unarySession struct {
 	c     *Client
 	w     *World
 	Name  string
-	id    string // session string; "" until opened
+	id    string // session token; "" until opened
 	ttl   Time
 	inc   uint64
 	holds []*unaryHold
 	over  bool
 	gw    int
 	roams bool // sends each KeepAlive to the next gateway
-	// released is set by the random workload; see reacquire.
+	// released is the lock that the workload released last. The next KeepAlive races with an acquire in its
+	// shard.
 	released string
-	// patience is how much longer than its wait an acquire may take before the client
-	// gives up; 0: that is drawn for each.
+	// timeoutSlack is added to an acquire's wait to form the call's timeout. If 0, it is random for each
+	// call.
 	patience Time
-	// cancels under way; orphans are acquires without an answer whose request id
-	// only a gateway knew, so that nobody can cancel them if it died.
-	cancels, orphans int
+	// orphans counts the acquires that may hold a lock but that the client cannot clean up, because it has no
+	// request ID for them or has run out of retries.
+	orphans int
 }
 
-// unaryHold is a unary acquire and what it was granted.
+// unaryHold tracks one unary acquire and the resulting hold.
 type unaryHold struct {
 	u    *unarySession
 	req  *lockv1.AcquireRequest
 	call uint64
-	// cancelCall is that of the cancel, if there was one.
+	// cancelCall is the history's call ID of the Cancel, or 0.
 	cancelCall uint64
-	migrations int // owners.changes when it was requested
+	migrations int // number of ownership changes in the cluster before the request
 	wait       Time
 	tries      int
 	token      uint64
-	until      Time // on the client's clock
-	gotAt      Time // on the client's clock
-	named      bool // in KeepAlives
+	until      Time // lease deadline, on the client's clock
+	gotAt      Time // time of the grant, on the client's clock
+	named      bool // listed explicitly in KeepAlive requests
 	polls      int  // left before the client stops polling without a Cancel
 	belief     bool
-	over       bool // given back or given up: later answers are the past
+	over       bool // released or cancelled; later responses are ignored
 	granted    func(*unaryHold)
 	account    *account
 }
 
 func (u *unarySession) live() bool { return !u.over && u.c.p.inc == u.inc && !u.c.dead }
 
-// gateway is the one to call; after a failure another.
+// gateway returns the current endpoint. Callers increment gw to fail over.
 func (u *unarySession) gateway() *gateway { return u.c.gws[u.gw%len(u.c.gws)] }
 
-// openUnary begins a session by unary calls.
+// openUnary opens a unary session, retrying until it succeeds.
 func (c *Client) openUnary(ttl Time) *unarySession {
 	w := c.w
 	u := &unarySession{c: c, w: w, ttl: ttl, inc: c.p.inc, gw: w.rng.IntN(len(c.gws))}
@@ -76,8 +77,8 @@ func (u *unarySession) open() {
 	u.Name = fmt.Sprintf("u%d.%d", u.c.Index, u.c.sessions)
 	u.w.record(history.Event{Kind: history.SessionOpened, Client: u.c.Index, Node: -1, Session: u.Name,
 		TTL: history.Time(u.ttl)})
-	ms := uint64(u.ttl / ms)
-	u.c.unary(u.gateway(), &lockv1.OpenSessionRequest{Client: u.Name, TtlMs: &ms}, 2*second, func(resp any, f *lockv1.Failure) {
+	q := &lockv1.OpenSessionRequest{Client: u.Name, TtlMs: new(uint64(u.ttl / ms))}
+	u.c.unary(u.gateway(), q, 2*second, func(resp any, f *lockv1.Failure) {
 		if !u.live() {
 			return
 		}
@@ -87,7 +88,7 @@ func (u *unarySession) open() {
 			return
 		}
 		u.gw++
-		u.c.p.later(200_000_000, func() {
+		u.c.p.later(200*ms, func() {
 			if u.live() {
 				u.open()
 			}
@@ -95,7 +96,8 @@ func (u *unarySession) open() {
 	})
 }
 
-// margin is what a careful caller takes off a lease: both clocks may be 1% off.
+// margin is the time that the client subtracts from a lease, because its clock and the leader's may each
+// drift by 1%.
 func (u *unarySession) margin() Time { return u.ttl*21/1000 + 20*ms }
 
 func (u *unarySession) keepAlive() {
@@ -160,7 +162,8 @@ func (u *unarySession) drop(h *unaryHold) {
 	}
 }
 
-// acquire asks; unanswered calls are repeated under the same request id.
+// acquire starts an acquire. With ownID, the client chooses the request ID and may retry after an ambiguous
+// failure.
 func (u *unarySession) acquire(req core.Request, ownID bool) *unaryHold {
 	return u.request(req, ownID, 0)
 }
@@ -248,7 +251,7 @@ func (h *unaryHold) answered(sent Time, resp any, f *lockv1.Failure) {
 		u.drop(h)
 		u.end()
 	case codes.Code(f.Code) == codes.InvalidArgument || cause == reason.HoldEnded || cause == reason.Cancelled || codes.Code(f.Code) == codes.ResourceExhausted:
-		// Rejected; but an earlier try may have been granted and lost since.
+		// This attempt was rejected, but an earlier one may have been granted.
 		o := history.Rejected
 		if h.tries > 1 || h.req.Poll || cause == reason.HoldEnded || cause == reason.Cancelled {
 			o = history.OutcomeUnknown
@@ -287,7 +290,7 @@ func (w *World) currentState(id shard.ID) *shard.Machine {
 	return nil
 }
 
-// extend credits a renewal.
+// extend moves the hold's deadline forward after a renewal and checks it against the shard's lease.
 func (h *unaryHold) extend(until Time) {
 	if h.until = max(h.until, until); h.belief {
 		id, _ := h.u.w.codec.Verify(h.u.id)
@@ -342,7 +345,8 @@ func (h *unaryHold) checkLink() {
 	}
 }
 
-// queued polls again, sometimes too late, or leaves it to the service to end the acquire.
+// queued handles a poll response that reports the acquire as waiting. It polls again, sometimes too late, or
+// abandons the acquire for the service to time out.
 func (h *unaryHold) queued() {
 	u := h.u
 	h.tries--
@@ -356,13 +360,13 @@ func (h *unaryHold) queued() {
 	}
 	h.finish(history.OutcomeUnknown)
 	u.drop(h)
-	if h.tries > 0 { // an unanswered poll may still collect the grant
+	if h.tries > 0 { // a poll that got no response may still collect the grant
 		h.cancel(0)
 	}
 }
 
-// freeze stops the session's client for good while a call waits for a lock that the session itself holds. The
-// connection stays open, so the hold expires only if the wait does not renew it.
+// hang permanently stops the session's KeepAlives while a call waits for a lock that the session itself
+// holds. The connection stays open, so the hold expires only if the wait does not renew it.
 func (h *unaryHold) freeze() {
 	u := h.u
 	if u.live() && h.belief {
@@ -374,8 +378,8 @@ func (h *unaryHold) freeze() {
 	h.release()
 }
 
-// disconnectOnceLost ends a frozen client's waiting call once its hold is gone, because the call would then rightly
-// keep the session alive. It keeps looking for a while, since the call may reach the gateway late.
+// disconnectOnceLost ends a hung client's waiting call once its hold is gone, because the call would then
+// legitimately keep the session alive. It polls for ten minutes, since the call may reach the gateway late.
 func (h *unaryHold) disconnectOnceLost(g *gateway, requestID string, sinceLost Time) {
 	w := h.u.w
 	held := slices.ContainsFunc(w.locks(), func(id shard.ID) bool {
@@ -402,7 +406,7 @@ func (h *unaryHold) finish(o history.Outcome) {
 		Mode: modeOf(h.req.Mode), Permits: h.req.GetPermits(), Limit: h.req.GetLimit(), Token: h.token, Outcome: o})
 }
 
-// cancel makes sure that nothing is held for an acquire without an answer.
+// cancel cancels an acquire with an ambiguous outcome, with retries, so that it leaves no hold.
 func (h *unaryHold) cancel(tries int) {
 	u := h.u
 	if !u.live() {
@@ -413,25 +417,23 @@ func (h *unaryHold) cancel(tries int) {
 		h.cancelCall = u.w.newCall()
 		e.Call = h.cancelCall
 		u.w.record(e)
-		u.cancels++
 	}
 	u.c.unary(u.gateway(), &lockv1.CancelRequest{SessionId: u.id, Name: h.req.Name, RequestId: h.req.RequestId}, 3*second,
 		func(resp any, f *lockv1.Failure) {
 			if f == nil && !u.c.dead {
 				e.Kind, e.Call, e.Outcome = history.Return, h.cancelCall, history.OK
 				u.w.record(e)
-				u.cancels--
 				h.settled()
 			}
 			if !u.live() || f == nil {
 				return
 			}
 			if tries > 50 {
-				u.orphans++ // it gives up, and may hold what it does not know of
+				u.orphans++ // out of retries; a hold may remain
 				return
 			}
 			if f.GetDetail().GetReason() == reason.SessionEnded {
-				u.end() // nobody renews what may come yet
+				u.end() // renewals stop, so a late grant will expire
 				return
 			}
 			u.gw++
@@ -464,7 +466,7 @@ func (b unaryCheck) fire(inc uint64) {
 	h.endBelief()
 }
 
-// release gives it back, repeating until there is an answer.
+// release releases the hold, retrying after ambiguous failures.
 func (h *unaryHold) release() {
 	u := h.u
 	if h.over {
@@ -472,9 +474,6 @@ func (h *unaryHold) release() {
 	}
 	h.checkLink()
 	h.over = true
-	if h.belief && u.c.p.local() >= h.until {
-		h.endBelief()
-	}
 	h.endBelief()
 	u.drop(h)
 	call := u.w.newCall()
@@ -494,7 +493,7 @@ func (h *unaryHold) giveBack(call uint64, tries int) {
 				return
 			}
 			if u.w.tracing() && f != nil {
-				u.w.note(u.c.p, fmt.Sprintf("call %d gives token %d back: %v", call, h.token, f))
+				u.w.note(u.c.p, fmt.Sprintf("call %d: release of token %d failed: %v", call, h.token, f))
 			}
 			ret := history.Event{Kind: history.Return, Client: u.c.Index, Node: -1, Op: history.Release, Call: call, Session: u.Name, Name: h.req.Name, Token: h.token}
 			switch cause := f.GetDetail().GetReason(); {
@@ -514,7 +513,7 @@ func (h *unaryHold) giveBack(call uint64, tries int) {
 		})
 }
 
-// end: the service says that the session is over.
+// end ends the session on the client side: it stops renewing and relying on its holds.
 func (u *unarySession) end() {
 	if u.over {
 		return
@@ -567,8 +566,8 @@ func (u *unarySession) closing(id string, call uint64, tries int) {
 	})
 }
 
-// settle gives back what the session has. One that may hold something which it
-// can't know of is closed.
+// releaseAll releases or cancels all of the session's acquires. It closes the session if orphaned holds may
+// remain.
 func (u *unarySession) settle() {
 	for _, h := range slices.Clone(u.holds) {
 		switch {

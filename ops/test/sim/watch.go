@@ -6,18 +6,18 @@ import (
 	"github.com/mortise-lock/mortise/ops/test/history"
 )
 
-// watch judges events as they come, so that a run stops at the first broken
-// promise. It is no more than that: package checker judges whole histories.
+// onlineChecker checks history events as they are recorded, so that a run stops at the first safety
+// violation. Package checker does the complete analysis after the run.
 type watch struct {
 	w       *World
-	beliefs map[string][]*history.Event // by name: those that are alive
-	granted map[nameToken]uint64        // by which call
+	beliefs map[string][]*history.Event // holds that clients currently rely on, by lock name
+	granted map[nameToken]uint64        // the call that received each token
 	applied map[shardIndex]appliedHash
-	// forces are operators' calls without an answer yet, by name and by session.
-	// What they may take away is left to the checker.
+	// forces counts unresolved forced releases by lock name, and revocations by session name. Holds that they
+	// may have ended are left to package checker.
 	forces map[string]int
 	taken  map[nameToken]bool
-	forced map[uint64]bool // beliefs that they may have ended, by call
+	forced map[uint64]bool // holds that an admin call may have ended, by call ID
 }
 
 type nameToken struct {
@@ -65,7 +65,7 @@ func (k *watch) see(e *history.Event) {
 		}
 		k.granted[t] = e.Call
 	case history.Write:
-		// A holder's write may be rejected only if it relies on its hold no more.
+		// The fenced store must not reject a write from a client that still relies on its exclusive hold.
 		if e.Accepted {
 			return
 		}
@@ -86,7 +86,7 @@ func (k *watch) see(e *history.Event) {
 
 func (k *watch) begins(e *history.Event) {
 	if k.forces[e.Name] > 0 || k.forces[e.Session] > 0 || k.taken[nameToken{e.Name, e.Token}] {
-		return // the checker judges what may have been taken away
+		return // an admin call may already have ended this hold
 	}
 	permits := uint64(e.Permits)
 	for _, b := range k.beliefs[e.Name] {
@@ -100,19 +100,19 @@ func (k *watch) begins(e *history.Event) {
 		}
 	}
 	if e.Mode == history.Counted && permits > uint64(e.Limit) {
-		k.w.violate("P1", fmt.Sprintf("%d permits of %s are relied on, the limit is %d", permits, e.Name, e.Limit))
+		k.w.violate("P1", fmt.Sprintf("clients rely on %d permits of %s, but the limit is %d", permits, e.Name, e.Limit))
 	}
 	copied := *e
 	k.beliefs[e.Name] = append(k.beliefs[e.Name], &copied)
 }
 
-// force notes that an operator's call begins or ends.
+// observeAdminCall tracks the invocation or return of a ForceRelease or Revoke.
 func (k *watch) force(e *history.Event) {
-	of := e.Name + e.Session // one of them is empty; they look different
+	of := e.Name + e.Session // exactly one is set, and lock and session names never collide
 	switch {
 	case e.Kind == history.Return && e.Outcome != history.OutcomeUnknown:
 		if e.Op == history.ForceRelease {
-			k.forces[of]-- // that of a session stays: its client may hear of a grant later
+			k.forces[of]-- // revocations stay counted, since the client may still receive an earlier grant
 		}
 		if e.Token != 0 {
 			k.taken[nameToken{e.Name, e.Token}] = true

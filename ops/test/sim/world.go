@@ -15,7 +15,7 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// Time is virtual time since the run began, as one true clock shows it.
+// Time is a virtual duration or instant. World time counts from the start of the run and has no drift.
 type Time = time.Duration
 
 const (
@@ -25,9 +25,8 @@ const (
 	hour   = time.Hour
 )
 
-// World is a cluster with its clients, disks and network, on one thread and
-// virtual time. The same Config gives the same run, to the last event, as long
-// as crypto/rand is pinned (see TestSeeds).
+// World is a simulated cluster with its clients, disks and network. It is not safe for concurrent use. Equal
+// Configs give identical runs if crypto/rand, which Raft uses, is seeded too (see runSeed).
 type World struct {
 	cfg   Config
 	now   Time
@@ -37,12 +36,12 @@ type World struct {
 	procs []*proc
 	nodes []*node
 	gws   []*gateway
-	// Clients are those that live, by slot.
+	// Clients has all clients except those killed by FaultClientCrash.
 	Clients []*Client
-	named   int // clients so far
+	named   int // index of the next client
 	silent  []*proc
 
-	placed *placementv1.Map // the first one
+	placed *placementv1.Map
 	codec  *sessionid.Codec
 	names  []lockName
 
@@ -55,7 +54,7 @@ type World struct {
 	batches  []*raftBatch
 	outbox   [][classes][]worker.RaftMessage
 	check    *watch
-	store    map[string]uint64 // the protected store: newest token by name
+	store    map[string]uint64 // the fenced store: highest token by lock name
 	ledger   ledger
 	maps     mapsSeen
 	owners   owners
@@ -66,7 +65,7 @@ type World struct {
 	fresh    int // names that composite faults have made up
 	storm    *storm
 	stopApps bool
-	steady   bool   // nothing was broken yet
+	steady   bool   // set while losing a lease counts as a violation
 	prober   string // the session that asks whether every shard serves; operators leave it alone
 	probed   []uint32
 	// onFrozen, if set, runs when names freeze next, on their way from a shard to another.
@@ -79,7 +78,7 @@ type World struct {
 	onRaftMessage func(from, to *node, m *raftpb.Message)
 }
 
-// Problem is a promise that was broken.
+// Problem is a violation of a guarantee or invariant. Promise is its tag, such as "P1" or "liveness".
 type Problem struct {
 	At      Time
 	Promise string
@@ -88,7 +87,7 @@ type Problem struct {
 
 func (p Problem) String() string { return fmt.Sprintf("%v: %s: %s", p.At, p.Promise, p.Text) }
 
-// New builds a world and starts everything in it.
+// New builds a world and starts its processes. It panics if cfg does not describe a valid cluster.
 func New(cfg Config) *World {
 	cfg.setDefaults()
 	w := &World{cfg: cfg, rng: rand.New(rand.NewPCG(cfg.Seed, 0x6d6f7274697365)), hash: 14695981039346656037, store: map[string]uint64{}, ledger: ledger{}, maps: mapsSeen{of: map[uint64]*placementv1.Map{}},
@@ -143,7 +142,7 @@ func New(cfg Config) *World {
 	return w
 }
 
-// AddClient starts another client process, in some region.
+// AddClient starts a client process in a random region.
 func (w *World) AddClient() *Client {
 	if w.cfg.Regions > 1 {
 		return w.AddClientIn(w.rng.IntN(w.cfg.Regions))
@@ -167,7 +166,7 @@ func (w *World) every(d Time, f func()) {
 	w.after(d, func() { f(); w.every(d, f) })
 }
 
-// Run lets d pass, or less if something is wrong.
+// Run advances virtual time by d. It stops early at a violation.
 func (w *World) Run(d Time) {
 	for end := w.now + d; len(w.problems) == 0; {
 		if len(w.q.heap) == 0 || w.q.heap[0].at > end {
@@ -178,7 +177,8 @@ func (w *World) Run(d Time) {
 	}
 }
 
-// Until runs until ok says so; false if that took longer than d.
+// Until processes events until ok returns true. It returns false after a violation or if that takes longer
+// than d.
 func (w *World) Until(d Time, ok func() bool) bool {
 	for end := w.now + d; !ok(); {
 		if len(w.problems) > 0 || len(w.q.heap) == 0 || w.q.heap[0].at > end {
@@ -202,21 +202,15 @@ func (w *World) mix(v uint64) {
 	w.hash ^= w.hash >> 29
 }
 
-// Now is the time that has passed.
+// Now returns the virtual time since the start of the run.
 func (w *World) Now() Time { return w.now }
 
-// Hash sums up everything that has happened.
+// Hash returns a digest of all events so far, for determinism checks.
 func (w *World) Hash() uint64 { return w.hash }
-
-// Problems are the promises found broken.
-func (w *World) Problems() []Problem { return w.problems }
-
-// History is what happened, for a checker.
-func (w *World) History() []history.Event { return w.history }
 
 func (w *World) chance(p float64) bool { return w.rng.Float64() < p }
 
-// upTo draws 0 to d.
+// upTo returns a uniformly random duration in [0, d].
 func (w *World) upTo(d Time) Time {
 	if d <= 0 {
 		return 0
