@@ -16,7 +16,7 @@ import (
 const maxActors = 6
 
 // pickActors returns up to k random actors that are running, connected and not reserved by another fault.
-func (w *World) cast(k int) []*Client {
+func (w *World) pickActors(k int) []*Client {
 	if len(w.actors) == 0 {
 		for range maxActors {
 			w.actors = append(w.actors, w.newActor())
@@ -28,7 +28,7 @@ func (w *World) cast(k int) []*Client {
 			c = w.newActor()
 			w.actors[i] = c
 		}
-		if c.p.paused || c.playing {
+		if c.p.paused || c.reserved {
 			continue
 		}
 		if c.Session == nil {
@@ -45,15 +45,15 @@ func (w *World) cast(k int) []*Client {
 
 func (w *World) newActor() *Client {
 	c := w.AddClient()
-	c.quiet = true
+	c.scripted = true
 	c.Open(second * Time(1+w.rng.IntN(3)))
 	return c
 }
 
 // freshName returns a lock name that has not been used before.
 func (w *World) freshName() string {
-	w.fresh++
-	return freshName(w.fresh)
+	w.freshNames++
+	return freshName(w.freshNames)
 }
 
 func freshName(k int) string { return fmt.Sprint(freshPrefix, k) }
@@ -64,14 +64,14 @@ func exclusive(name string, wait Time) core.Request {
 
 // acquireAs makes actor c acquire a lock and release it after hold. If the grant arrives during the fault
 // phase, it calls f, which may be nil.
-func (w *World) ask(c *Client, name string, hold Time, f func(*Grant)) *Grant {
+func (w *World) acquireAs(c *Client, name string, hold Time, f func(*Grant)) *Grant {
 	if c.dead || c.p.paused || c.Session == nil {
 		return nil
 	}
 	g := c.Session.Acquire(exclusive(name, 60*second))
 	g.granted = func(g *Grant) {
 		c.p.later(hold, g.Release)
-		if w.storm != nil && f != nil {
+		if w.phase != nil && f != nil {
 			f(g)
 		}
 	}
@@ -80,8 +80,8 @@ func (w *World) ask(c *Client, name string, hold Time, f func(*Grant)) *Grant {
 
 // withContendedLock makes one actor hold a fresh lock for six TTLs and another wait for it, and then calls f
 // with the hold. It returns false if too few actors are available.
-func (w *World) contended(f func(g *Grant)) bool {
-	cs := w.cast(3)
+func (w *World) withContendedLock(f func(g *Grant)) bool {
+	cs := w.pickActors(3)
 	if len(cs) < 2 {
 		return false
 	}
@@ -91,11 +91,11 @@ func (w *World) contended(f func(g *Grant)) bool {
 	}
 	name := w.freshName()
 	ttl := c.Session.core.TTL()
-	c.play(8*ttl + 10*second)
-	w.ask(c, name, 6*ttl, func(g *Grant) {
-		w.ask(rival, name, 200*ms, nil)
+	c.reserve(8*ttl + 10*second)
+	w.acquireAs(c, name, 6*ttl, func(g *Grant) {
+		w.acquireAs(rival, name, 200*ms, nil)
 		w.after(100*ms+w.upTo(400*ms), func() {
-			if w.storm != nil && g.State == Held && !c.p.paused {
+			if w.phase != nil && g.State == Held && !c.p.paused {
 				f(g)
 			}
 		})
@@ -104,15 +104,15 @@ func (w *World) contended(f func(g *Grant)) bool {
 }
 
 // reserve excludes an actor from other composite faults for d.
-func (c *Client) play(d Time) {
-	c.playing = true
-	c.w.after(d, func() { c.playing = false })
+func (c *Client) reserve(d Time) {
+	c.reserved = true
+	c.w.after(d, func() { c.reserved = false })
 }
 
 // isolateHolder partitions a holder, its gateway and its shard's leader from the rest. The deposed leader
 // must not keep extending the holder's lease.
-func (w *World) stranded() bool {
-	return w.contended(func(g *Grant) {
+func (w *World) isolateHolder() bool {
+	return w.withContendedLock(func(g *Grant) {
 		c, l := g.s.c, w.leader(w.shardOf(g.Req.Name))
 		if l == nil || g.s.cur == nil {
 			return
@@ -121,27 +121,27 @@ func (w *World) stranded() bool {
 		if gw.node >= 0 && gw != l.p && w.cfg.Nodes/w.cfg.Regions < 5 {
 			return // the two nodes could form a quorum
 		}
-		w.stay(2*second+w.upTo(3*g.s.core.TTL()), w.Cut(l.p.id, gw.id, c.p.id))
+		w.undoAfter(2*second+w.upTo(3*g.s.core.TTL()), w.Cut(l.p.id, gw.id, c.p.id))
 	})
 }
 
 // transferThenCrash attempts a leadership transfer while a paused holder's lease is nearly expired, lets the
 // holder renew, and then crashes the leader. The next leader must not use the stale lease checkpoint.
-func (w *World) twoChanges() bool {
-	return w.contended(func(g *Grant) {
+func (w *World) transferThenCrash() bool {
+	return w.withContendedLock(func(g *Grant) {
 		c, id, ttl := g.s.c, w.shardOf(g.Req.Name), g.s.core.TTL()
 		pause := ttl/2 + w.upTo(ttl*45/100)
 		c.p.pause(false)
-		w.stay(pause, c.p.resume)
+		w.undoAfter(pause, c.p.resume)
 		w.after(pause-w.upTo(ttl/5), func() {
-			if l := w.leader(id); l != nil && w.storm != nil {
-				w.transfer(l, id, w.someHost(id).id)
+			if l := w.leader(id); l != nil && w.phase != nil {
+				w.transfer(l, id, w.randomReplicaNode(id).id)
 			}
 		})
 		w.after(pause+ttl/3+w.upTo(2*ttl), func() {
-			if l := w.leader(id); l != nil && w.storm != nil {
+			if l := w.leader(id); l != nil && w.phase != nil {
 				l.crash(false)
-				w.stay(second+w.upTo(2*second), l.restart)
+				w.undoAfter(second+w.upTo(2*second), l.restart)
 			}
 		})
 	})
@@ -150,25 +150,25 @@ func (w *World) twoChanges() bool {
 // inheritExpiry pauses a waiter across its grant until the leader proposes to expire it. The leader crashes
 // after sending that entry, and the client resumes as soon as a new leader is elected. That leader must not
 // acknowledge a renewal before it has applied the inherited expiry.
-func (w *World) inherited() bool {
-	cs := w.cast(3)
+func (w *World) inheritExpiry() bool {
+	cs := w.pickActors(3)
 	if len(cs) < 3 {
 		return false
 	}
 	holder, c, rival := cs[0], cs[1], cs[2]
 	name, ttl := w.freshName(), c.Session.core.TTL()
 	id := w.shardOf(name)
-	c.play(3*ttl + 12*second)
-	w.ask(holder, name, 700*ms+w.upTo(ttl*8/10), func(*Grant) {
-		w.ask(c, name, second, nil)
-		w.after(200*ms, func() { w.ask(rival, name, 200*ms, nil) })
+	c.reserve(3*ttl + 12*second)
+	w.acquireAs(holder, name, 700*ms+w.upTo(ttl*8/10), func(*Grant) {
+		w.acquireAs(c, name, second, nil)
+		w.after(200*ms, func() { w.acquireAs(rival, name, 200*ms, nil) })
 		w.after(500*ms, func() {
-			if w.storm == nil || c.p.paused || c.dead {
+			if w.phase == nil || c.p.paused || c.dead {
 				return
 			}
 			c.p.pause(false)
-			r := w.stay(ttl+6*second, c.p.resume)
-			w.whenExpiring(id, ttl+6*second, func() {
+			r := w.undoAfter(ttl+6*second, c.p.resume)
+			w.crashOnExpiry(id, ttl+6*second, func() {
 				w.whenElected(id, w.now+4*second, r.run)
 			})
 		})
@@ -178,7 +178,7 @@ func (w *World) inherited() bool {
 
 // crashOnExpiry waits up to d for the shard's leader to send an expiry entry. It then crashes that leader,
 // slows all disks to delay the commit, and calls f.
-func (w *World) whenExpiring(id shard.ID, d Time, f func()) {
+func (w *World) crashOnExpiry(id shard.ID, d Time, f func()) {
 	for _, n := range w.nodes {
 		n.onExpire = func(of shard.ID) bool {
 			if of != id {
@@ -188,15 +188,15 @@ func (w *World) whenExpiring(id shard.ID, d Time, f func()) {
 				o.onExpire = nil
 				d := 50*ms + w.upTo(300*ms)
 				o.disk.extra += d
-				w.stay(4*second, func() { o.disk.extra = max(0, o.disk.extra-d) })
+				w.undoAfter(4*second, func() { o.disk.extra = max(0, o.disk.extra-d) })
 			}
 			n.crash(false)
-			w.stay(3*second, n.restart)
+			w.undoAfter(3*second, n.restart)
 			f()
 			return true
 		}
 	}
-	w.stay(d, func() {
+	w.undoAfter(d, func() {
 		for _, n := range w.nodes {
 			n.onExpire = nil
 		}
@@ -205,23 +205,23 @@ func (w *World) whenExpiring(id shard.ID, d Time, f func()) {
 
 // lateAcquire delays an acquire between gateway and leader while the client cancels it through another
 // gateway. A second actor describes the lock to check that the delayed request creates no hold.
-func (w *World) lateCommand() bool {
-	cs := w.cast(2)
+func (w *World) lateAcquire() bool {
+	cs := w.pickActors(2)
 	if len(cs) < 2 || len(cs[0].gws) < 2 {
 		return false
 	}
 	c, other := cs[0], cs[1]
 	d := second + w.upTo(4*second)
 	name := w.freshName()
-	c.play(d + 20*second)
+	c.reserve(d + 20*second)
 	if w.rng.IntN(3) == 0 {
-		w.lateUnary(c, name, d)
+		w.lateUnaryAcquire(c, name, d)
 	} else {
-		w.lateStream(c, name, d)
+		w.lateStreamAcquire(c, name, d)
 	}
 	for _, at := range []Time{d + w.upTo(second), d + second + w.upTo(3*second)} {
 		w.after(at, func() {
-			if !other.dead && !other.p.paused && w.storm != nil {
+			if !other.dead && !other.p.paused && w.phase != nil {
 				other.Describe(name)
 			}
 		})
@@ -230,40 +230,40 @@ func (w *World) lateCommand() bool {
 }
 
 // delayToNodes adds a latency of d to the frames that p sends to other nodes during the next window.
-func (w *World) slowDown(p *proc, d, moment Time) {
+func (w *World) delayToNodes(p *proc, d, window Time) {
 	for _, n := range w.nodes {
 		if n.p != p {
 			w.net.slow[p.id][n.p.id] += d
-			w.stay(moment, func() { w.net.slow[p.id][n.p.id] -= d })
+			w.undoAfter(window, func() { w.net.slow[p.id][n.p.id] -= d })
 		}
 	}
 }
 
-func (w *World) lateStream(c *Client, name string, d Time) {
+func (w *World) lateStreamAcquire(c *Client, name string, d Time) {
 	// Hold another lock in the shard first. That registers the session and pins its first incomplete seq,
 	// which would otherwise suffice to reject the late acquire.
 	first := c.Session.Acquire(exclusive(w.neighbour(name), 0))
 	first.granted = func(g *Grant) {
 		s := g.s
 		c.p.later(d+10*second, g.Release)
-		if s.cur == nil || s.over || w.storm == nil {
+		if s.cur == nil || s.closed || w.phase == nil {
 			return
 		}
 		st := s.cur
-		way := 5*ms + w.cfg.Latency + w.cfg.Jitter + w.cfg.StepTime + w.upTo(20*ms)
-		w.slowDown(st.c.b, d, way+50*ms)
+		transit := 5*ms + w.cfg.Latency + w.cfg.Jitter + w.cfg.StepTime + w.upTo(20*ms)
+		w.delayToNodes(st.c.b, d, transit+50*ms)
 		g2 := s.Acquire(exclusive(name, []Time{0, 60 * second}[w.rng.IntN(2)]))
-		c.p.later(way, func() {
+		c.p.later(transit, func() {
 			if s.cur == st {
-				st.c.timeOut()
+				st.c.abort()
 				g2.Cancel()
 			}
 		})
 	}
 }
 
-func (w *World) lateUnary(c *Client, name string, d Time) {
-	u := c.un
+func (w *World) lateUnaryAcquire(c *Client, name string, d Time) {
+	u := c.unarySession
 	if u == nil || u.id == "" || !u.live() {
 		if u == nil {
 			c.openUnary(20 * second)
@@ -273,16 +273,16 @@ func (w *World) lateUnary(c *Client, name string, d Time) {
 	kept := u.acquire(exclusive(w.neighbour(name), 0), true)
 	kept.granted = func(k *unaryHold) {
 		c.p.later(d+10*second, k.release)
-		if w.storm == nil {
+		if w.phase == nil {
 			return
 		}
-		way := 5*ms + w.cfg.Latency + w.cfg.Jitter + w.cfg.StepTime + w.upTo(20*ms)
-		w.slowDown(u.gateway().p, d, way+50*ms)
+		transit := 5*ms + w.cfg.Latency + w.cfg.Jitter + w.cfg.StepTime + w.upTo(20*ms)
+		w.delayToNodes(u.gateway().p, d, transit+50*ms)
 		h := u.acquire(exclusive(name, 0), true)
 		h.granted = func(h *unaryHold) { h.release() }
-		c.p.later(way, func() {
+		c.p.later(transit, func() {
 			if slices.Contains(u.holds, h) && h.token == 0 && u.live() { // no response yet
-				h.over = true
+				h.done = true
 				u.gw++
 				h.finish(history.OutcomeUnknown)
 				u.drop(h)

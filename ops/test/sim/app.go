@@ -34,12 +34,12 @@ func (w *World) makeNames() {
 }
 
 // randomName picks a workload lock. It is biased towards the first ones, to create contention.
-func (w *World) someName() lockName {
+func (w *World) randomName() lockName {
 	return w.names[min(w.rng.IntN(len(w.names)), w.rng.IntN(len(w.names)))]
 }
 
-func (w *World) someRequest(l *Load) core.Request {
-	n := w.someName()
+func (w *World) randomRequest(l *Load) core.Request {
+	n := w.randomName()
 	r := core.Request{Name: n.name, Mode: n.kind}
 	switch n.kind {
 	case lockv1.Mode_MODE_SHARED:
@@ -66,32 +66,32 @@ func (w *World) someRequest(l *Load) core.Request {
 }
 
 // runWorkload makes the client issue random operations until the workload is stopped.
-func (c *Client) work(l *Load) {
-	c.p.later(c.w.exp(l.OpEvery), func() {
-		if c.w.stopApps || c.quiet {
+func (c *Client) runWorkload(l *Load) {
+	c.p.later(c.w.exp(l.OpInterval), func() {
+		if c.w.workloadStopped || c.scripted {
 			return
 		}
-		c.doSomething(l)
-		c.work(l)
+		c.randomOp(l)
+		c.runWorkload(l)
 	})
 }
 
-func (w *World) ttl(l *Load) Time { return l.TTLs[w.rng.IntN(len(l.TTLs))] }
+func (w *World) randomTTL(l *Load) Time { return l.TTLs[w.rng.IntN(len(l.TTLs))] }
 
-func (c *Client) doSomething(l *Load) {
+func (c *Client) randomOp(l *Load) {
 	w := c.w
 	if c.Session == nil {
-		c.Open(w.ttl(l))
+		c.Open(w.randomTTL(l))
 		return
 	}
 	switch x := w.rng.Float64(); {
 	case x < l.Unary:
-		c.unaryWork(l)
+		c.randomUnaryOp(l)
 	case x < l.Unary+l.Describe:
-		c.Describe(w.someName().name)
-	case x < l.Unary+l.Describe+l.Operate:
-		c.operate()
-	case x < l.Unary+l.Describe+l.Operate+l.Reopen:
+		c.Describe(w.randomName().name)
+	case x < l.Unary+l.Describe+l.Admin:
+		c.randomAdminOp()
+	case x < l.Unary+l.Describe+l.Admin+l.Reopen:
 		s := c.Session
 		s.Close()
 		c.p.later(s.core.TTL()/2+5*second, s.abandon)
@@ -103,8 +103,8 @@ func (c *Client) doSomething(l *Load) {
 			g.Release()
 			return
 		}
-		g := s.Acquire(w.someRequest(l))
-		g.granted = func(g *Grant) { c.use(g, l) }
+		g := s.Acquire(w.randomRequest(l))
+		g.granted = func(g *Grant) { c.useLock(g, l) }
 		if w.chance(l.Cancel) {
 			c.p.later(w.exp(second), g.Cancel)
 		}
@@ -112,7 +112,7 @@ func (c *Client) doSomething(l *Load) {
 }
 
 // useLock schedules a holder's fenced writes and its release.
-func (c *Client) use(g *Grant, l *Load) {
+func (c *Client) useLock(g *Grant, l *Load) {
 	w := c.w
 	hold := w.exp(l.HoldFor)
 	if w.chance(l.LongHold) {
@@ -121,7 +121,7 @@ func (c *Client) use(g *Grant, l *Load) {
 	if g.Req.Mode == lockv1.Mode_MODE_EXCLUSIVE {
 		for range w.rng.IntN(3) {
 			c.p.later(w.upTo(hold), func() {
-				if g.belief && c.p.local() < g.until() {
+				if g.belief && c.p.local() < g.deadline() {
 					c.write(g.Req.Name, g.Token)
 				}
 			})
@@ -155,16 +155,16 @@ func (c *Client) Describe(name string) { c.describe(name, nil) }
 
 func (c *Client) describe(name string, then func([]*lockv1.Holder)) {
 	w := c.w
-	id, asked := w.newCall(), w.now
+	id, sentAt := w.newCall(), w.now
 	w.stats.Ops++
 	w.stats.Describes++
 	w.record(history.Event{Kind: history.Invoke, Client: c.Index, Node: -1, Op: history.Describe, Call: id, Name: name})
-	c.unary(c.someGateway(), &lockv1.DescribeRequest{Name: name}, 3*second, func(resp any, f *lockv1.Failure) {
+	c.unary(c.randomGateway(), &lockv1.DescribeRequest{Name: name}, 3*second, func(resp any, f *lockv1.Failure) {
 		r, ok := resp.(*lockv1.DescribeResponse)
 		if !ok || f != nil {
 			return
 		}
-		c.described(id, asked, name, r)
+		c.recordDescribe(id, sentAt, name, r)
 		if then != nil {
 			then(r.Holders)
 		}
@@ -173,23 +173,23 @@ func (c *Client) describe(name string, then func([]*lockv1.Holder)) {
 
 // recordDescribe adds a Describe response to the history and checks it against the ledger of completed
 // acquires.
-func (c *Client) described(call uint64, asked Time, name string, r *lockv1.DescribeResponse) {
+func (c *Client) recordDescribe(call uint64, sentAt Time, name string, r *lockv1.DescribeResponse) {
 	c.w.record(history.Event{Kind: history.Return, Client: c.Index, Node: -1, Op: history.Describe, Call: call, Name: name, Outcome: history.OK,
 		Waiters: int(r.Waiters), Holders: holdersOf(r.Holders)})
-	c.w.shown(name, asked, r.Holders)
+	c.w.checkHolders(name, sentAt, r.Holders)
 }
 
-func (c *Client) unaryWork(l *Load) {
+func (c *Client) randomUnaryOp(l *Load) {
 	w := c.w
-	u := c.un
+	u := c.unarySession
 	switch {
 	case u == nil:
-		c.openUnary(w.ttl(l)).roams = w.rng.IntN(2) == 0
+		c.openUnary(w.randomTTL(l)).roams = w.rng.IntN(2) == 0
 	case u.id == "" || len(u.holds) >= 4:
 	case w.chance(l.Reopen):
 		u.close()
 	default:
-		r := w.someRequest(l)
+		r := w.randomRequest(l)
 		r.Wait = min(r.Wait, 3*second)
 		ownID, polls := w.rng.IntN(4) > 0, 0
 		if ownID && w.rng.IntN(3) == 0 {
@@ -210,7 +210,7 @@ func (c *Client) unaryWork(l *Load) {
 				})
 			}
 			if h.req.Mode == lockv1.Mode_MODE_EXCLUSIVE && w.rng.IntN(30) == 0 {
-				c.p.later(hold, h.freeze)
+				c.p.later(hold, h.hang)
 				return
 			}
 			c.p.later(hold, func() {

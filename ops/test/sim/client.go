@@ -19,13 +19,13 @@ type Client struct {
 	// gws are the client's endpoints: the gateways of its region.
 	gws []*gateway
 	// Session is the current stream session. It is nil between Close and the next Open.
-	Session  *Session
-	sessions int
-	all      []*Session // stream sessions that have not ended
-	un       *unarySession
-	dead     bool
-	quiet    bool // does not run the random workload
-	playing  bool // in use by a composite fault
+	Session      *Session
+	sessions     int
+	openSessions []*Session // stream sessions that have not ended
+	unarySession *unarySession
+	dead         bool
+	scripted     bool // does not run the random workload
+	reserved     bool // in use by a composite fault
 }
 
 // Session is a stream session. It drives sdk/core on virtual time, in place of package sdk.
@@ -41,50 +41,50 @@ type Session struct {
 	cur     *clientStream
 	grants  map[core.ID]*Grant
 	list    []*Grant // unfinished acquires, in request order
-	covers  map[core.Registration]*cover
+	leases  map[core.Registration]*renewedLease
 	// openAcquires has the acquires that the service has not reported as completed, by seq.
-	askedFor   map[uint64]*account
-	askedTwice map[uint64]bool
+	openAcquires map[uint64]*ledgerEntry
+	resent       map[uint64]bool
 	// waits maps the seq of each queued acquire to the registration in which it waits.
 	waits  map[uint64]core.Registration
 	wakeAt Time
 	flushing,
-	over bool
+	closed bool
 	closeCall uint64
 }
 
 // renewedLease is the deadline, on the client's clock, to which renewals have extended the holds of one
 // registration.
-type cover struct{ deadline Time }
+type renewedLease struct{ deadline Time }
 
 // GrantState is the client-side state of an acquire.
 type GrantState uint8
 
 // States of a Grant.
 const (
-	Asked GrantState = iota
+	Pending GrantState = iota
 	Held
 	Releasing
-	Over
+	Done
 )
 
 // Grant tracks one acquire and the resulting hold.
 type Grant struct {
-	s       *Session
-	id      core.ID
-	call    uint64
-	Req     core.Request
-	State   GrantState
-	Queued  bool // the service reported the acquire as waiting
-	Token   uint64
-	Outcome history.Outcome
-	Lost    core.LostReason // 0 unless the hold was lost
-	relCall uint64
-	seq     uint64
-	anew    uint64
-	own     Time
-	capAt   Time
-	cover   *cover
+	s            *Session
+	id           core.ID
+	call         uint64
+	Req          core.Request
+	State        GrantState
+	Queued       bool // the service reported the acquire as waiting
+	Token        uint64
+	Outcome      history.Outcome
+	Lost         core.LostReason // 0 unless the hold was lost
+	relCall      uint64
+	seq          uint64
+	requeuedBit  uint64
+	grantedUntil Time
+	capAt        Time
+	lease        *renewedLease
 	// belief is set while the application believes that it holds the lock.
 	belief bool
 	// granted, if set, is called when the application receives the grant.
@@ -106,11 +106,11 @@ func (c *Client) Open(ttl Time) *Session {
 	w := c.w
 	c.sessions++
 	s := &Session{c: c, w: w, inc: c.p.inc, Name: fmt.Sprintf("c%d.%d", c.Index, c.sessions), streams: map[core.StreamID]*clientStream{},
-		grants: map[core.ID]*Grant{}, covers: map[core.Registration]*cover{}, askedFor: map[uint64]*account{}, askedTwice: map[uint64]bool{}, waits: map[uint64]core.Registration{}}
+		grants: map[core.ID]*Grant{}, leases: map[core.Registration]*renewedLease{}, openAcquires: map[uint64]*ledgerEntry{}, resent: map[uint64]bool{}, waits: map[uint64]core.Registration{}}
 	s.core = core.New(core.Config{Client: s.Name, TTL: ttl, DriftPPM: 21_000, Endpoints: len(c.gws), First: w.rng.IntN(len(c.gws)),
 		RetryBase: 25 * ms, RetryMax: 2 * second, Rand: w.rng.Uint64}, c.p.local())
 	c.Session = s
-	c.all = append(c.all, s)
+	c.openSessions = append(c.openSessions, s)
 	w.record(history.Event{Kind: history.SessionOpened, Client: c.Index, Node: -1, Session: s.Name, TTL: history.Time(ttl)})
 	s.do(func(now core.Time) { s.core.Tick(now, &s.out) })
 	return s
@@ -118,30 +118,30 @@ func (c *Client) Open(ttl Time) *Session {
 
 func (s *Session) do(step func(now core.Time)) {
 	step(s.c.p.local())
-	s.carryOut()
+	s.dispatch()
 }
 
 // dispatch executes the core's output in the same order as package sdk.
-func (s *Session) carryOut() {
+func (s *Session) dispatch() {
 	w, out := s.w, &s.out
 	for _, m := range out.Moves {
 		if g := s.grants[m.ID]; g != nil {
-			g.own, g.cover = m.Deadline, s.coverOf(m.Registration)
+			g.grantedUntil, g.lease = m.Deadline, s.leaseOf(m.Registration)
 		}
 	}
 	for _, c := range out.Covers {
-		s.coverOf(c.Registration).deadline = c.Deadline
+		s.leaseOf(c.Registration).deadline = c.Deadline
 	}
 	for i := range out.Results {
-		s.result(&out.Results[i])
+		s.handleResult(&out.Results[i])
 	}
 	for _, g := range s.list {
-		if len(out.Covers) > 0 && g.belief && g.until() > s.c.p.local() {
-			s.w.checkLease(s.id, g.Req.Name, g.Token, g.until()-s.c.p.local())
+		if len(out.Covers) > 0 && g.belief && g.deadline() > s.c.p.local() {
+			s.w.checkLease(s.id, g.Req.Name, g.Token, g.deadline()-s.c.p.local())
 		}
 	}
 	for _, r := range out.Ended {
-		delete(s.covers, r)
+		delete(s.leases, r)
 	}
 	for _, id := range out.Drop {
 		if st := s.streams[id]; st != nil {
@@ -153,10 +153,10 @@ func (s *Session) carryOut() {
 		s.cur = st
 		if len(out.Ops) > 0 {
 			for _, op := range out.Ops {
-				s.asks(op)
+				s.trackOp(op)
 			}
 			st.pending = append(st.pending, out.Ops...)
-			s.flushSoon()
+			s.scheduleFlush()
 		}
 	}
 	for _, d := range out.Dial {
@@ -164,21 +164,21 @@ func (s *Session) carryOut() {
 		s.streams[d.Stream] = st
 		st.c = w.dial(sessionConn, s.c.p, s.c.gws[d.Endpoint].p, st)
 	}
-	if out.Closed && !s.over {
+	if out.Closed && !s.closed {
 		s.ended()
 	}
 	wake := out.Wake
 	out.Reset()
-	if wake != 0 && !s.over {
+	if wake != 0 && !s.closed {
 		s.arm(wake)
 	}
 }
 
-func (s *Session) coverOf(r core.Registration) *cover {
-	c := s.covers[r]
+func (s *Session) leaseOf(r core.Registration) *renewedLease {
+	c := s.leases[r]
 	if c == nil {
-		c = &cover{}
-		s.covers[r] = c
+		c = &renewedLease{}
+		s.leases[r] = c
 	}
 	return c
 }
@@ -203,7 +203,7 @@ func (s *Session) arm(local Time) {
 
 func (e sessionWake) fire(inc uint64) {
 	s := e.Session
-	if s.over || s.c.p.inc != inc || s.wakeAt == 0 || s.w.now < s.wakeAt {
+	if s.closed || s.c.p.inc != inc || s.wakeAt == 0 || s.w.now < s.wakeAt {
 		return
 	}
 	s.wakeAt = 0
@@ -215,14 +215,14 @@ func (e sessionWake) fire(inc uint64) {
 }
 
 func (s *Session) tick() {
-	if !s.over {
+	if !s.closed {
 		s.do(func(now core.Time) { s.core.Tick(now, &s.out) })
 	}
 }
 
 // scheduleFlush sends the pending operations after a short delay, which models the batching of the SDK's
 // writer.
-func (s *Session) flushSoon() {
+func (s *Session) scheduleFlush() {
 	if s.flushing {
 		return
 	}
@@ -252,13 +252,13 @@ func (st *clientStream) connected(*conn) {
 
 func (st *clientStream) received(_ *conn, body any) {
 	s := st.s
-	if s.streams[st.id] != st || s.over {
+	if s.streams[st.id] != st || s.closed {
 		return
 	}
 	f := body.(*lockv1.SessionResponse)
 	st.echo = max(st.echo, f.ServerTimeMs)
 	for _, e := range f.Events {
-		s.told(e)
+		s.trackEvent(e)
 		if opened := e.GetOpened(); opened != nil {
 			id, _ := s.w.codec.Verify(opened.SessionId)
 			s.id = id.Session
@@ -279,20 +279,20 @@ func (st *clientStream) ended(_ *conn, f *lockv1.Failure) {
 	if f == endOK {
 		f = nil
 	}
-	if !s.over {
+	if !s.closed {
 		s.do(func(now core.Time) { s.core.Broken(now, st.id, f, &s.out) })
 	}
 }
 
 // ended records that the session was closed or rejected.
 func (s *Session) ended() {
-	s.over = true
+	s.closed = true
 	if s.closeCall != 0 {
 		s.w.record(history.Event{Kind: history.Return, Client: s.c.Index, Node: -1, Op: history.CloseSession, Call: s.closeCall, Outcome: history.OK, Session: s.Name})
 	}
 	s.w.record(history.Event{Kind: history.SessionOver, Client: s.c.Index, Node: -1, Session: s.Name})
-	if i := slices.Index(s.c.all, s); i >= 0 {
-		s.c.all = slices.Delete(s.c.all, i, i+1)
+	if i := slices.Index(s.c.openSessions, s); i >= 0 {
+		s.c.openSessions = slices.Delete(s.c.openSessions, i, i+1)
 	}
 	if s.c.Session == s {
 		s.c.Session = nil
@@ -301,7 +301,7 @@ func (s *Session) ended() {
 
 // Close ends the session.
 func (s *Session) Close() {
-	if s.over || s.closeCall != 0 {
+	if s.closed || s.closeCall != 0 {
 		return
 	}
 	s.closeCall = s.w.newCall()
@@ -314,7 +314,7 @@ func (s *Session) Close() {
 
 // abandon stops waiting for the response to Close, as the SDK's Session.Close does when its context ends.
 func (s *Session) abandon() {
-	if !s.over {
+	if !s.closed {
 		s.do(func(now core.Time) { s.core.Abandon(now, &s.out) })
 	}
 }
@@ -325,25 +325,25 @@ func (c *Client) Kill(silent bool) {
 		return
 	}
 	c.w.note(c.p, "killed")
-	for _, s := range c.all {
+	for _, s := range c.openSessions {
 		for _, g := range s.list {
 			g.endBelief()
 		}
 	}
-	if c.un != nil {
-		c.un.killed()
+	if c.unarySession != nil {
+		c.unarySession.killed()
 	}
 	name := ""
 	if c.Session != nil {
 		name = c.Session.Name
 	}
 	c.dead = true
-	c.p.die(silent)
+	c.p.exit(silent)
 	c.w.record(history.Event{Kind: history.ClientDied, Client: c.Index, Node: -1, Session: name})
-	for _, s := range c.all {
-		s.over = true
+	for _, s := range c.openSessions {
+		s.closed = true
 	}
-	c.all, c.Session = nil, nil
+	c.openSessions, c.Session = nil, nil
 }
 
 // Pause and Resume stop and continue the client's process, like SIGSTOP and SIGCONT.

@@ -11,7 +11,7 @@ import (
 
 // leaderChangeAtExpiry pauses a client for about one TTL, and transfers or crashes leaders around the time
 // that it resumes.
-func (w *World) brink() bool {
+func (w *World) leaderChangeAtExpiry() bool {
 	if len(w.Clients) == 0 {
 		return false
 	}
@@ -22,10 +22,10 @@ func (w *World) brink() bool {
 	ttl := c.Session.core.TTL()
 	c.p.pause(false)
 	pause := ttl/2 + w.upTo(ttl*6/10)
-	w.stay(pause, c.p.resume)
-	for _, id := range w.locks() {
+	w.undoAfter(pause, c.p.resume)
+	for _, id := range w.lockShards() {
 		w.after(pause-ttl/10+w.upTo(ttl*2/10), func() {
-			if w.storm == nil {
+			if w.phase == nil {
 				return
 			}
 			l := w.leader(id)
@@ -33,11 +33,11 @@ func (w *World) brink() bool {
 				return
 			}
 			if w.rng.IntN(2) == 0 {
-				w.transfer(l, id, w.someHost(id).id)
+				w.transfer(l, id, w.randomReplicaNode(id).id)
 				return
 			}
 			l.crash(false)
-			w.stay(ms+w.upTo(2*second), l.restart)
+			w.undoAfter(ms+w.upTo(2*second), l.restart)
 		})
 	}
 	return true
@@ -46,9 +46,9 @@ func (w *World) brink() bool {
 // crashSwingVoter partitions all nodes except one leader into two halves, so that this node's vote decides
 // elections. It crashes the node to force an election, and again right after it votes. A vote that was not
 // persisted could then elect two leaders in one term.
-func (w *World) swingVoter() bool {
-	l := w.leader(pick(w, w.groups()))
-	if l == nil || w.lost() > 0 {
+func (w *World) crashSwingVoter() bool {
+	l := w.leader(pick(w, w.allShards()))
+	if l == nil || w.lostNodes() > 0 {
 		return false
 	}
 	var others []*node
@@ -68,11 +68,11 @@ func (w *World) swingVoter() bool {
 		}
 	}
 	cut(1)
-	w.stay(2*second+w.upTo(4*second), func() { cut(-1) })
+	w.undoAfter(2*second+w.upTo(4*second), func() { cut(-1) })
 	l.crash(false)
-	w.stay(10*ms+w.upTo(500*ms), func() {
+	w.undoAfter(10*ms+w.upTo(500*ms), func() {
 		l.restart()
-		l.crashAfterVotes = 1 + w.rng.IntN(2*len(w.locks()))
+		l.crashAfterVotes = 1 + w.rng.IntN(2*len(w.lockShards()))
 	})
 	return true
 }
@@ -94,7 +94,7 @@ func (w *World) whenElected(id shard.ID, until Time, f func()) {
 }
 
 // findExpiry returns the shard of the first Expire command in the entries of msgs.
-func expires(msgs []worker.RaftMessage) (shard.ID, bool) {
+func findExpiry(msgs []worker.RaftMessage) (shard.ID, bool) {
 	for i := range msgs {
 		for _, e := range msgs[i].Msg.GetEntries() {
 			if msgs[i].Shard == 0 || len(e.GetData()) == 0 {
@@ -117,8 +117,8 @@ func expires(msgs []worker.RaftMessage) (shard.ID, bool) {
 // expireMigratedWaiter migrates a lock for which an actor waits, drops the destination's responses to the
 // source, and blocks renewals at the source. The actor's registration expires at the source, but its wait
 // must survive at the destination.
-func (w *World) outlived() bool {
-	cs, m := w.cast(2), w.maps.newest
+func (w *World) expireMigratedWaiter() bool {
+	cs, m := w.pickActors(2), w.maps.newest
 	if len(cs) < 2 {
 		return false
 	}
@@ -134,34 +134,34 @@ func (w *World) outlived() bool {
 		return false
 	}
 	to, ttl := pick(w, others), c.Session.core.TTL()
-	there := w.nameIn(name+"/there", shard.ID(to.Id), 0)
-	if there == "" {
+	destName := w.nameIn(name+"/there", shard.ID(to.Id), 0)
+	if destName == "" {
 		return false // the destination owns too few names
 	}
-	c.play(4*ttl + 12*second)
-	holder.play(4*ttl + 12*second)
-	w.ask(holder, name, 3*ttl+5*second, func(*Grant) {
-		w.ask(c, there, 4*ttl+10*second, nil)
-		w.ask(c, name, second, nil)
+	c.reserve(4*ttl + 12*second)
+	holder.reserve(4*ttl + 12*second)
+	w.acquireAs(holder, name, 3*ttl+5*second, func(*Grant) {
+		w.acquireAs(c, destName, 4*ttl+10*second, nil)
+		w.acquireAs(c, name, second, nil)
 		w.after(300*ms+w.upTo(300*ms), func() {
 			l := w.leader(shard.ID(from.Id))
-			if w.storm == nil || l == nil || l == w.leader(shard.ID(to.Id)) || !w.propose(placement.BeginMigration{
-				From: from.Id, To: to.Id, Names: only(name), Kind: placementv1.MigrationKind_MIGRATION_KIND_ISOLATE,
+			if w.phase == nil || l == nil || l == w.leader(shard.ID(to.Id)) || !w.propose(placement.BeginMigration{
+				From: from.Id, To: to.Id, Names: selectName(name), Kind: placementv1.MigrationKind_MIGRATION_KIND_ISOLATE,
 				Reason: "the simulator says so", By: "somebody", StartedUnixMS: uint64(w.procs[0].wallMS())}, nil) {
 				return
 			}
-			deafen := func(by int16) {
+			cutFromGateways := func(by int16) {
 				for _, g := range w.gws {
 					if g.p != l.p {
 						w.net.cutOneWay(g.p.id, l.p.id, by)
 					}
 				}
 			}
-			w.unheard[shard.ID(from.Id)] = true
-			deafen(1)
-			w.stay(ttl+second+w.upTo(ttl), func() {
-				delete(w.unheard, shard.ID(from.Id))
-				deafen(-1)
+			w.dropStepResults[shard.ID(from.Id)] = true
+			cutFromGateways(1)
+			w.undoAfter(ttl+second+w.upTo(ttl), func() {
+				delete(w.dropStepResults, shard.ID(from.Id))
+				cutFromGateways(-1)
 			})
 		})
 	})
@@ -171,39 +171,39 @@ func (w *World) outlived() bool {
 // idleAcquire lets a registration become idle and then acquires in it. While the acquire
 // is in flight, a leader transfer starts or the client dies.
 func (w *World) idleAcquire() bool {
-	cs, name, other := w.cast(2), w.freshName(), w.freshName()
+	cs, name, other := w.pickActors(2), w.freshName(), w.freshName()
 	id := w.shardOf(name)
 	if len(cs) < 2 || w.shardOf(other) == id {
 		return false
 	}
 	c, rival, ttl, dies := cs[0], cs[1], cs[0].Session.core.TTL(), w.rng.IntN(3) == 0
-	c.play(6 * ttl)
+	c.reserve(6 * ttl)
 	var onProposal func(polls int)
 	onProposal = func(polls int) {
 		l := w.leader(id)
-		if l == nil || w.storm == nil || polls == 0 {
+		if l == nil || w.phase == nil || polls == 0 {
 			return
 		}
 		if st, _ := l.loopOf(id).w.Status(id); st.Pending == 0 {
 			w.after(200*us, func() { onProposal(polls - 1) })
 		} else if !dies {
-			w.transfer(l, id, w.someHost(id).id)
+			w.transfer(l, id, w.randomReplicaNode(id).id)
 		} else if !c.dead && !c.p.paused {
 			c.Kill(false)
 		}
 	}
-	w.ask(c, name, ms, func(*Grant) {
-		w.ask(c, other, ms, nil) // a session keeps renewing the registration that it used last
+	w.acquireAs(c, name, ms, func(*Grant) {
+		w.acquireAs(c, other, ms, nil) // a session keeps renewing the registration that it used last
 		w.after(2*ttl, func() {
-			if w.storm == nil {
+			if w.phase == nil {
 				return
 			}
-			w.ask(c, name, ttl, func(*Grant) {
-				w.ask(rival, name, 200*ms, nil)
+			w.acquireAs(c, name, ttl, func(*Grant) {
+				w.acquireAs(rival, name, 200*ms, nil)
 				w.after(us, func() {
-					if w.storm != nil && !c.dead && !c.p.paused {
+					if w.phase != nil && !c.dead && !c.p.paused {
 						c.p.pause(false)
-						w.stay(ttl/2, c.p.resume)
+						w.undoAfter(ttl/2, c.p.resume)
 					}
 				})
 			})

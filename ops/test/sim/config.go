@@ -17,8 +17,8 @@ type Config struct {
 	Regions int
 	// WANLatency is the additional one-way latency by source and destination region [40 ms]. WANJitter is the
 	// maximum random addition to it.
-	Ways      [maxRegions][maxRegions]Time
-	WayJitter Time
+	WANLatency [maxRegions][maxRegions]Time
+	WANJitter  Time
 	// Zones is the number of zones per region. Each has one node, except that the last has all remaining
 	// nodes. With 0, nodes have no zone.
 	Zones int
@@ -42,7 +42,7 @@ type Config struct {
 	NoHistory bool
 	// RaftDrop and RaftDup are the fractions of Raft frames that are dropped and duplicated. SnapCorruption
 	// is the fraction of snapshots that are corrupted in transit.
-	RaftDrop, RaftDup, SnapDamage float64
+	RaftDrop, RaftDup, SnapCorruption float64
 	// Driver enables the placement driver. ReplaceAfter is the downtime after which a node's replicas are
 	// replaced [production default]. CallLoss is the fraction of the driver's RPCs that are lost or delayed.
 	Driver       bool
@@ -50,8 +50,8 @@ type Config struct {
 	CallLoss     float64
 	// StepLoss is the fraction of migration steps that are lost, delayed or duplicated. SpanNames is the
 	// number of locks per migration span [production default].
-	StepLoss float64
-	Slice    int
+	StepLoss  float64
+	SpanNames int
 	// Encode deep-copies or re-encodes network messages, so that sender and receiver share no memory.
 	Encode bool
 	// Snapshots and Limits of the workers.
@@ -61,8 +61,8 @@ type Config struct {
 	Names int
 	// Load is the clients' workload and Faults the mix of random faults. The function Run needs both;
 	// scenarios may leave them nil.
-	Load  *Load
-	Storm *Storm
+	Load   *Load
+	Faults *FaultMix
 	// Tail is how long the workload continues after all faults are healed. Some checks apply only to such
 	// fault-free periods.
 	Tail Time
@@ -79,9 +79,9 @@ func orDefault[T int | Time](v *T, d T) {
 func (c *Config) setDefaults() {
 	orDefault(&c.Regions, 1)
 	orDefault(&c.Nodes, 3*c.Regions)
-	for i := range c.Ways {
-		for j := range c.Ways[i] {
-			orDefault(&c.Ways[i][j], 40*ms)
+	for i := range c.WANLatency {
+		for j := range c.WANLatency[i] {
+			orDefault(&c.WANLatency[i][j], 40*ms)
 		}
 	}
 	orDefault(&c.Workers, 1)
@@ -99,10 +99,10 @@ func (c *Config) setDefaults() {
 type Load struct {
 	// OpInterval is the mean time between two operations of a client, and HoldFor the mean duration of a
 	// hold.
-	OpEvery, HoldFor Time
+	OpInterval, HoldFor Time
 	// Fractions of operations that are unary acquires, describes, admin calls (list, force-release, revoke)
 	// and session reopens. The remainder are stream acquires, of which the fraction Cancel is cancelled.
-	Unary, Describe, Operate, Reopen, Cancel float64
+	Unary, Describe, Admin, Reopen, Cancel float64
 	// Fractions of acquires that set a lock-delay, set a maximum hold time, and hold for more than two TTLs.
 	LockDelay, MaxHold, LongHold float64
 	// TTLs are the session TTLs to choose from.
@@ -111,18 +111,18 @@ type Load struct {
 
 // Stats holds the counters of a run.
 type Stats struct {
-	Events, Steps, Ops, Grants, Queued, Cancels, Unary, KeepAlives, Describes, Lists, Forced, Writes uint64
-	WritesRejected, Snapshots, Installed, Transfers, Stalls, Stale, DamageFound, MapChanges, Told    uint64
-	Moves                                                                                            uint64
+	Events, Steps, Ops, Grants, Queued, Cancels, Unary, KeepAlives, Describes, Lists, Forced, Writes  uint64
+	WritesRejected, Snapshots, Installed, Transfers, Stalls, Stale, CorruptDisks, MapChanges, Replies uint64
+	Operators                                                                                         uint64
 	// Spans counts the state transitions of migration spans, by new state. MaxFreeze is the longest time that
 	// a span was frozen in a fault-free period.
-	Slices [6]uint64
-	Pause  Time
+	Spans     [6]uint64
+	MaxFreeze Time
 	// MaxLocalGrant is the highest latency of an uncontended local acquire during a region partition.
-	Alone  Time
-	Failed [8]uint64
-	LostBy [16]uint64
-	Faults [faults]uint64
+	MaxLocalGrant Time
+	Failed        [8]uint64
+	LostBy        [16]uint64
+	Faults        [numFaults]uint64
 }
 
 func (s *Stats) add(o *Stats) {
@@ -130,12 +130,12 @@ func (s *Stats) add(o *Stats) {
 		{&s.Queued, &o.Queued}, {&s.Cancels, &o.Cancels}, {&s.Unary, &o.Unary}, {&s.KeepAlives, &o.KeepAlives}, {&s.Describes, &o.Describes},
 		{&s.Lists, &o.Lists}, {&s.Forced, &o.Forced},
 		{&s.Writes, &o.Writes}, {&s.WritesRejected, &o.WritesRejected}, {&s.Snapshots, &o.Snapshots}, {&s.Installed, &o.Installed},
-		{&s.Transfers, &o.Transfers}, {&s.Stalls, &o.Stalls}, {&s.Stale, &o.Stale}, {&s.DamageFound, &o.DamageFound}, {&s.MapChanges, &o.MapChanges}, {&s.Told, &o.Told}, {&s.Moves, &o.Moves}} {
+		{&s.Transfers, &o.Transfers}, {&s.Stalls, &o.Stalls}, {&s.Stale, &o.Stale}, {&s.CorruptDisks, &o.CorruptDisks}, {&s.MapChanges, &o.MapChanges}, {&s.Replies, &o.Replies}, {&s.Operators, &o.Operators}} {
 		*f.a += *f.b
 	}
-	s.Pause, s.Alone = max(s.Pause, o.Pause), max(s.Alone, o.Alone)
-	for i := range s.Slices {
-		s.Slices[i] += o.Slices[i]
+	s.MaxFreeze, s.MaxLocalGrant = max(s.MaxFreeze, o.MaxFreeze), max(s.MaxLocalGrant, o.MaxLocalGrant)
+	for i := range s.Spans {
+		s.Spans[i] += o.Spans[i]
 	}
 	for i := range s.Failed {
 		s.Failed[i] += o.Failed[i]

@@ -16,7 +16,7 @@ const (
 )
 
 // endpoint receives the events of one end of a stream.
-type side interface {
+type endpoint interface {
 	// connected is called on the dialer when the peer has accepted the stream.
 	connected(c *conn)
 	received(c *conn, body any)
@@ -37,40 +37,40 @@ type (
 // conn models a stream over TCP between two processes. It delivers frames in order, and loses frames only by
 // breaking.
 type conn struct {
-	w        *World
-	kind     connKind
-	a, b     *proc // a is the dialer, b the listener
-	ia, ib   uint64
-	sa, sb   side
-	aOpen    bool
-	bOpen    bool
-	up, down pipe
+	w          *World
+	kind       connKind
+	a, b       *proc // a is the dialer, b the listener
+	incA, incB uint64
+	endA, endB endpoint
+	aOpen      bool
+	bOpen      bool
+	up, down   pipe
 }
 
 var resetFailure = &lockv1.Failure{Code: 14, Message: "connection reset"}
 
 // dial opens a stream from a to b, with s as the dialer's endpoint.
-func (w *World) dial(kind connKind, a, b *proc, s side) *conn {
-	c := &conn{w: w, kind: kind, a: a, b: b, ia: a.inc, sa: s, aOpen: true}
-	c.up = pipe{w: w, from: a, to: b, sink: c.atB, patience: 20 * second}
-	c.down = pipe{w: w, from: b, to: a, sink: c.atA, patience: 20 * second}
-	c.up.broken, c.down.broken = c.timeOut, c.timeOut
+func (w *World) dial(kind connKind, a, b *proc, s endpoint) *conn {
+	c := &conn{w: w, kind: kind, a: a, b: b, incA: a.inc, endA: s, aOpen: true}
+	c.up = pipe{w: w, from: a, to: b, sink: c.arriveAtB, timeout: 20 * second}
+	c.down = pipe{w: w, from: b, to: a, sink: c.arriveAtA, timeout: 20 * second}
+	c.up.broken, c.down.broken = c.abort, c.abort
 	a.conns = append(a.conns, c)
 	c.up.send(syn{})
 	return c
 }
 
 // abort breaks the stream, as a TCP timeout does: it drops the frames in flight and notifies both ends.
-func (c *conn) timeOut() {
+func (c *conn) abort() {
 	c.up.purge()
 	c.down.purge()
 	if c.aOpen {
 		c.closeA()
-		c.a.whenAwake(false, func() { c.sa.ended(c, resetFailure) })
+		c.a.whenAwake(false, func() { c.endA.ended(c, resetFailure) })
 	}
 	if c.bOpen {
 		c.closeB()
-		c.b.whenAwake(false, func() { c.sb.ended(c, resetFailure) })
+		c.b.whenAwake(false, func() { c.endB.ended(c, resetFailure) })
 	}
 }
 
@@ -89,13 +89,13 @@ func (c *conn) closeB() {
 }
 
 // arriveAtB handles a frame that reaches the listener.
-func (c *conn) atB(body any) {
+func (c *conn) arriveAtB(body any) {
 	if _, ok := body.(syn); ok {
 		if !c.b.up || c.b.accept[c.kind] == nil {
 			c.down.send(fin{f: resetFailure})
 			return
 		}
-		c.ib, c.bOpen = c.b.inc, true
+		c.incB, c.bOpen = c.b.inc, true
 		c.b.conns = append(c.b.conns, c)
 		c.b.whenAwake(false, func() {
 			s, no := c.b.accept[c.kind](c)
@@ -104,12 +104,12 @@ func (c *conn) atB(body any) {
 				c.down.send(fin{f: no.f})
 				return
 			}
-			c.sb = s
+			c.endB = s
 			c.down.send(ack{})
 		})
 		return
 	}
-	if !c.bOpen || c.b.inc != c.ib {
+	if !c.bOpen || c.b.inc != c.incB {
 		return
 	}
 	if !c.b.paused {
@@ -120,19 +120,19 @@ func (c *conn) atB(body any) {
 }
 
 func (c *conn) handleB(body any) {
-	if !c.bOpen || c.sb == nil {
+	if !c.bOpen || c.endB == nil {
 		return
 	}
 	if f, ok := body.(fin); ok {
 		c.closeB()
-		c.sb.ended(c, f.f)
+		c.endB.ended(c, f.f)
 		return
 	}
-	c.sb.received(c, body)
+	c.endB.received(c, body)
 }
 
-func (c *conn) atA(body any) {
-	if !c.aOpen || c.a.inc != c.ia {
+func (c *conn) arriveAtA(body any) {
+	if !c.aOpen || c.a.inc != c.incA {
 		return
 	}
 	if !c.a.paused {
@@ -148,35 +148,35 @@ func (c *conn) handleA(body any) {
 	}
 	switch f := body.(type) {
 	case ack:
-		c.sa.connected(c)
+		c.endA.connected(c)
 	case fin:
 		c.closeA()
-		c.sa.ended(c, f.f)
+		c.endA.ended(c, f.f)
 	default:
-		c.sa.received(c, body)
+		c.endA.received(c, body)
 	}
 }
 
 // send sends a frame from the given end, or drops it if that end is closed.
-func (c *conn) send(from side, body any) {
+func (c *conn) send(from endpoint, body any) {
 	if c.w.onFrame != nil {
 		c.w.onFrame(body)
 	}
 	switch {
-	case from == c.sa && c.aOpen:
+	case from == c.endA && c.aOpen:
 		c.up.send(body)
-	case from == c.sb && c.bOpen:
+	case from == c.endB && c.bOpen:
 		c.down.send(body)
 	}
 }
 
 // close closes one end. The peer is notified after the frames already sent.
-func (c *conn) close(from side, f *lockv1.Failure) {
+func (c *conn) close(from endpoint, f *lockv1.Failure) {
 	switch {
-	case from == c.sa && c.aOpen:
+	case from == c.endA && c.aOpen:
 		c.closeA()
 		c.up.send(fin{f: f})
-	case from == c.sb && c.bOpen:
+	case from == c.endB && c.bOpen:
 		c.closeB()
 		c.down.send(fin{f: f})
 	}
@@ -184,11 +184,11 @@ func (c *conn) close(from side, f *lockv1.Failure) {
 
 // reset closes the ends that belonged to the exited process p and sends a reset to the peer.
 func (c *conn) reset(p *proc) {
-	if c.a == p && c.aOpen && c.ia != p.inc {
+	if c.a == p && c.aOpen && c.incA != p.inc {
 		c.closeA()
 		c.up.send(fin{f: resetFailure})
 	}
-	if c.b == p && c.bOpen && c.ib != p.inc {
+	if c.b == p && c.bOpen && c.incB != p.inc {
 		c.closeB()
 		c.down.send(fin{f: resetFailure})
 	}

@@ -23,20 +23,20 @@ type disk struct {
 	fs    *vfs.MemFS
 	files *snapshot.Folder
 
-	syncing bool
-	begun   Time // start of the sync in progress
-	stuck   bool // no sync completes until unstall
-	stuckAt Time
-	ready   bool // a sync would have completed during the stall
-	batch   int
-	extra   Time // latency added to every sync
-	failing bool // the next sync fails
-	low     bool // nearly full: new work is rejected
-	full    bool // snapshot writes fail
+	syncing   bool
+	syncStart Time // start of the sync in progress
+	stalled   bool // no sync completes until unstall
+	stalledAt Time
+	ready     bool // a sync would have completed during the stall
+	batch     int
+	extra     Time // latency added to every sync
+	failing   bool // the next sync fails
+	low       bool // nearly full: new work is rejected
+	full      bool // snapshot writes fail
 	// corrupt, if set, corrupts the state that the next start loads. It returns a description, or "" if it
 	// changed nothing.
-	damage  func(states []logstore.ReplicaState) (what string)
-	damaged bool // the latest start loaded corrupted state
+	corrupt   func(states []logstore.ReplicaState) (description string)
+	corrupted bool // the latest start loaded corrupted state
 }
 
 const snapDir = "/snapshots"
@@ -75,7 +75,7 @@ func (d *disk) sync() {
 		return
 	}
 	w := d.n.w
-	d.syncing, d.begun, d.batch = true, d.n.w.now, d.store.Pending()
+	d.syncing, d.syncStart, d.batch = true, d.n.w.now, d.store.Pending()
 	t := w.cfg.Sync/2 + w.upTo(w.cfg.Sync) + d.extra
 	if w.chance(0.001) {
 		t += w.upTo(300 * ms)
@@ -89,13 +89,13 @@ func (d *disk) sync() {
 }
 
 func (d *disk) synced() {
-	if d.stuck {
+	if d.stalled {
 		d.ready = true
 		return
 	}
 	if d.failing {
 		d.failing = false
-		d.n.w.count(FaultSyncFails)
+		d.n.w.countFault(FaultSyncFails)
 		d.n.fatal(errors.New("sync: input/output error"))
 		return
 	}
@@ -111,32 +111,32 @@ func (d *disk) synced() {
 // Disk health thresholds, as in node/logstore/disk: the latency at which the disk counts as stalled, the
 // latency at which the node exits, and the interval at which an idle disk is probed.
 const (
-	diskStallAfter  = 2 * second
-	diskGiveUpAfter = 60 * second
-	diskTryEvery    = 10 * second
+	diskStallThreshold = 2 * second
+	diskFatalTimeout   = 60 * second
+	diskProbeInterval  = 10 * second
 )
 
 // pendingFor returns the age of the sync or idle probe in progress. It is not positive if there is none.
-func (d *disk) silence() Time {
+func (d *disk) pendingFor() Time {
 	switch {
 	case d.syncing:
-		return d.n.w.now - d.begun
-	case d.stuck:
-		return d.n.w.now - d.stuckAt - diskTryEvery
+		return d.n.w.now - d.syncStart
+	case d.stalled:
+		return d.n.w.now - d.stalledAt - diskProbeInterval
 	}
 	return 0
 }
 
 // stall blocks the completion of syncs until unstall.
-func (d *disk) stick() {
-	if !d.stuck {
-		d.stuck, d.stuckAt = true, d.n.w.now
+func (d *disk) stall() {
+	if !d.stalled {
+		d.stalled, d.stalledAt = true, d.n.w.now
 	}
 }
 
 // unstall ends a stall and completes the blocked sync, if any.
-func (d *disk) unstick() {
-	d.stuck = false
+func (d *disk) unstall() {
+	d.stalled = false
 	if d.ready && d.n.p.up {
 		d.synced()
 	}
@@ -148,13 +148,13 @@ func (d *disk) load() ([]logstore.ReplicaState, error) {
 	if err != nil {
 		return nil, err
 	}
-	d.damaged = false
-	if d.damage != nil {
-		f := d.damage
-		d.damage = nil
-		what := f(states)
-		d.damaged = what != ""
-		d.n.w.note(d.n.p, "injected corruption: "+what)
+	d.corrupted = false
+	if d.corrupt != nil {
+		f := d.corrupt
+		d.corrupt = nil
+		description := f(states)
+		d.corrupted = description != ""
+		d.n.w.note(d.n.p, "injected corruption: "+description)
 		for i := range states {
 			if err := logstore.Check(&states[i]); err != nil {
 				return nil, err
@@ -209,14 +209,14 @@ type snapTransfer struct {
 	toInc    uint64
 	m        worker.RaftMessage
 	content  []byte
-	over     bool
+	finished bool
 }
 
 func (t *snapTransfer) done(err error) {
-	if t.over {
+	if t.finished {
 		return
 	}
-	t.over = true
+	t.finished = true
 	if t.from.p.inc != t.inc || !t.from.p.up {
 		return
 	}
@@ -265,13 +265,13 @@ func (t *snapTransfer) arrive(until Time) {
 func (t *snapTransfer) receive() {
 	n := t.to
 	w := n.w
-	if t.over {
+	if t.finished {
 		return
 	}
 	content := t.content
-	damaged := w.cfg.SnapDamage > 0 && w.chance(w.cfg.SnapDamage)
+	damaged := w.cfg.SnapCorruption > 0 && w.chance(w.cfg.SnapCorruption)
 	if damaged {
-		w.count(FaultDamagedTransfer)
+		w.countFault(FaultCorruptSnapshot)
 		content = slices.Clone(content)
 		content[w.rng.IntN(len(content))] ^= byte(1 << w.rng.IntN(8))
 	}
@@ -311,7 +311,7 @@ func (t *snapTransfer) receive() {
 }
 
 // flipBit flips one bit of a snapshot file, selected by the random value x.
-func (d *disk) flip(name string, x uint64) {
+func (d *disk) flipBit(name string, x uint64) {
 	path := snapDir + "/" + name
 	f, err := d.fs.OpenReadWrite(path, vfs.WriteCategoryUnspecified)
 	if err != nil {

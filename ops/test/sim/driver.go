@@ -101,7 +101,7 @@ func (d *driver) call(id uint64, done responder, serve func(to *node, respond re
 	from, to, w := d.n, d.n.w.byID[worker.NodeID(id)], d.n.w
 	late, lost := Time(0), false
 	if w.cfg.CallLoss > 0 && w.chance(w.cfg.CallLoss) {
-		w.count(FaultLostCall)
+		w.countFault(FaultLostCall)
 		if lost = w.rng.IntN(2) == 0; !lost {
 			late = w.upTo(15 * second)
 		}
@@ -142,7 +142,7 @@ func (w *World) transmit(from, to *proc, late Time, f func()) {
 // execute performs an effect and passes its result to the controller.
 func (d *driver) execute(e executor.Effect) {
 	// Polling a shard that has a dead replica may continue forever, so it does not prevent quiescence.
-	if e.SetMembers == nil || !d.n.w.hasDead(placement.ShardByID(d.ctl.Map, e.SetMembers.Shard)) {
+	if e.SetMembers == nil || !d.n.w.hasDeadReplica(placement.ShardByID(d.ctl.Map, e.SetMembers.Shard)) {
 		d.lastEffect = d.n.w.now
 	}
 	done := func(response any, err error) {
@@ -201,7 +201,7 @@ type loadReport struct {
 
 func (n *node) loadReport() *loadReport {
 	condition := lifecycle.Condition{Draining: n.draining, Removed: placement.NodeByID(n.currentMap, uint64(n.id)) == nil}
-	if n.disk.silence() > diskStallAfter {
+	if n.disk.pendingFor() > diskStallThreshold {
 		condition.DiskStall = "sync"
 	}
 	r := &loadReport{Report: load.Report{Node: uint64(n.id), Process: n.p.inc, Clock: n.p.local() - n.started + 1, MapGeneration: n.currentMap.Generation, NotReady: condition.Ineligible()}}

@@ -23,7 +23,7 @@ type nodeStream struct {
 
 func (n *node) uptimeMS() uint64 { return uint64((n.p.local()-n.started)/ms) + 1 }
 
-func (n *node) acceptExchange(c *conn) (side, *rejection) {
+func (n *node) acceptExchange(c *conn) (endpoint, *rejection) {
 	if n.draining || len(n.loops) == 0 {
 		return nil, &rejection{&lockv1.Failure{Code: int32(codes.Unavailable), Message: "this node is stopping"}}
 	}
@@ -67,7 +67,7 @@ func (s *nodeStream) flush(heartbeat bool) {
 		if s.n.w.cfg.Encode {
 			f = clone(f)
 		}
-		if s.c.sb == nil {
+		if s.c.endB == nil {
 			s.c.down.send(f) // the stream is still being accepted
 		} else {
 			s.c.send(s, f)
@@ -119,7 +119,7 @@ func (s *nodeStream) received(_ *conn, body any) {
 
 // reply sends replies on their streams.
 func (n *node) reply(rs []worker.Reply) {
-	n.w.stats.Told += uint64(len(rs))
+	n.w.stats.Replies += uint64(len(rs))
 	for _, s := range slices.Backward(n.streams) { // fail removes s
 		for i := range rs {
 			if rs[i].Stream != s.id {

@@ -124,7 +124,7 @@ func (f *fleet) checkDrained() {
 
 // state returns the holds at the leaders, and the unfinished requests in nodes and gateways.
 func (f *fleet) state() (holds, backlog int) {
-	for _, id := range f.w.locks() {
+	for _, id := range f.w.lockShards() {
 		if n := f.w.leader(id); n != nil {
 			st, _ := n.loopOf(id).w.Status(id)
 			holds += st.Holds

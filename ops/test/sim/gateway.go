@@ -37,11 +37,11 @@ type gateway struct {
 	// generation is that of the placement map in use. mapSource is the round-robin index of the node that is
 	// polled for maps; mapAt, if set, overrides it for one poll. When the core requests a newer map,
 	// mapSource advances and mapAt takes the core's mapHint, at most once per second.
-	generation uint64
-	follows    int
-	mapAt      worker.NodeID
-	named      worker.NodeID
-	kicked     Time
+	generation     uint64
+	mapSource      int
+	mapAt          worker.NodeID
+	mapHint        worker.NodeID
+	lastMapRequest Time
 }
 
 type (
@@ -62,27 +62,27 @@ func (g *gateway) start() {
 	g.core = gwcore.New(gwcore.Config{Sessions: w.codec, Random: w.rng.Uint64, Region: regionNames[g.p.region]})
 	g.inbox, g.armed, g.wakeAt = nil, false, 0
 	g.cpu, g.out = cpu{}, gwcore.Output{} // the previous process may have died during a step
-	g.generation, g.follows, g.mapAt, g.named, g.kicked = 0, g.idx, 0, 0, 0
+	g.generation, g.mapSource, g.mapAt, g.mapHint, g.lastMapRequest = 0, g.idx, 0, 0, 0
 	g.streams, g.calls, g.order = map[gwcore.StreamID]*gwStream{}, map[gwcore.CallID]*gwCall{}, nil
 	g.nodes = map[uint64]*nodeConn{}
 	g.p.later(5*ms+w.upTo(200*ms), func() {
-		g.adopt(w.placed) // models a stale cached map
-		g.follow()
+		g.setMap(w.initialMap) // models a stale cached map
+		g.watchMap()
 	})
 	w.note(g.p, "gateway started")
 }
 
 // crash kills a standalone gateway.
-func (g *gateway) die(silent bool) {
+func (g *gateway) crash(silent bool) {
 	g.w.note(g.p, "gateway crashed")
-	g.p.die(silent)
-	g.gone()
+	g.p.exit(silent)
+	g.teardown()
 }
 
 // teardown drops the state of an exited gateway and fails its unary calls with a connection reset.
-func (g *gateway) gone() {
+func (g *gateway) teardown() {
 	for _, id := range slices.Sorted(maps.Keys(g.calls)) {
-		g.calls[id].call.back(g, nil, resetFailure)
+		g.calls[id].call.respond(g, nil, resetFailure)
 	}
 	g.core, g.streams, g.calls, g.order, g.nodes = nil, nil, nil, nil, nil
 }
@@ -144,11 +144,11 @@ func (g *gateway) finishStep() {
 	clear(g.batch)
 	g.w.stats.Steps++
 	g.w.mix(1<<63 ^ uint64(g.idx)<<56 ^ uint64(len(g.out.Nodes))<<40 ^ uint64(len(g.out.Streams))<<20 ^ uint64(len(g.out.Answers)))
-	g.carryOut()
+	g.dispatch()
 	g.out.Reset()
 	if at, ok := g.core.Next(); ok {
 		// Convert from the monotonic clock to the local clock, which also counts suspended time.
-		when := max(g.p.at(at+g.started+g.p.slept), g.w.now)
+		when := max(g.p.at(at+g.started+g.p.suspendedFor), g.w.now)
 		if g.wakeAt == 0 || when < g.wakeAt {
 			g.wakeAt = when
 			g.w.q.push(when, gwWake{g}, g.inc)
@@ -156,7 +156,7 @@ func (g *gateway) finishStep() {
 	}
 }
 
-func (g *gateway) carryOut() {
+func (g *gateway) dispatch() {
 	out := &g.out
 	for i := range out.Nodes {
 		s := &out.Nodes[i]
@@ -173,14 +173,14 @@ func (g *gateway) carryOut() {
 		g.toClient(&out.Streams[i])
 	}
 	for i := range out.Answers {
-		g.answer(&out.Answers[i])
+		g.respond(&out.Answers[i])
 	}
 	if out.MapAt != 0 {
-		g.named = worker.NodeID(out.MapAt)
+		g.mapHint = worker.NodeID(out.MapAt)
 	}
-	if out.WantMap && g.w.now-g.kicked > second {
-		g.follows++
-		g.mapAt, g.named, g.kicked = g.named, 0, g.w.now
+	if out.WantMap && g.w.now-g.lastMapRequest > second {
+		g.mapSource++
+		g.mapAt, g.mapHint, g.lastMapRequest = g.mapHint, 0, g.w.now
 	}
 }
 
@@ -215,7 +215,7 @@ type gwStream struct {
 	id gwcore.StreamID
 }
 
-func (g *gateway) acceptSession(c *conn) (side, *rejection) {
+func (g *gateway) acceptSession(c *conn) (endpoint, *rejection) {
 	if g.core == nil {
 		return nil, &rejection{resetFailure}
 	}
@@ -251,33 +251,33 @@ func (st *gwStream) forget() {
 
 // nodeConn keeps one exchange stream to one node open.
 type nodeConn struct {
-	g     *gateway
-	n     *node
-	c     *conn
-	up    bool
-	first bool
-	began Time
-	wait  Time
-	gen   uint64
-	gone  bool // the node is no longer in the map
+	g        *gateway
+	n        *node
+	c        *conn
+	up       bool
+	first    bool
+	dialedAt Time
+	backoff  Time
+	gen      uint64
+	removed  bool // the node is no longer in the map
 	// lastPing is the stream's age when the latest ping was sent. rtt is the smoothed round-trip time.
-	pinged, trip Time
+	lastPing, rtt Time
 }
 
 // syncNodeConns opens and closes node connections to match the map.
-func (g *gateway) nodesOf(m *placementv1.Map) {
+func (g *gateway) syncNodeConns(m *placementv1.Map) {
 	for _, id := range slices.Sorted(maps.Keys(g.nodes)) {
 		if placement.NodeByID(m, id) == nil {
 			nc := g.nodes[id]
-			nc.gone = true
+			nc.removed = true
 			nc.c.close(nc, nil)
-			nc.over()
+			nc.disconnected()
 			delete(g.nodes, id)
 		}
 	}
 	for _, n := range m.Nodes {
 		if g.nodes[n.Id] == nil {
-			nc := &nodeConn{g: g, n: g.w.byID[worker.NodeID(n.Id)], wait: 50 * ms}
+			nc := &nodeConn{g: g, n: g.w.byID[worker.NodeID(n.Id)], backoff: 50 * ms}
 			g.nodes[n.Id] = nc
 			nc.dial()
 		}
@@ -286,11 +286,11 @@ func (g *gateway) nodesOf(m *placementv1.Map) {
 
 func (nc *nodeConn) dial() {
 	g := nc.g
-	if nc.gone {
+	if nc.removed {
 		return
 	}
-	nc.began, nc.first, nc.up = g.p.mono(), true, false
-	nc.pinged, nc.trip = 0, 0
+	nc.dialedAt, nc.first, nc.up = g.p.mono(), true, false
+	nc.lastPing, nc.rtt = 0, 0
 	nc.gen++
 	gen := nc.gen
 	nc.c = g.w.dial(exchangeConn, g.p, nc.n.p, nc)
@@ -298,7 +298,7 @@ func (nc *nodeConn) dial() {
 	g.p.later(3*second, func() {
 		if nc.gen == gen && !nc.up {
 			nc.c.close(nc, nil)
-			nc.over()
+			nc.disconnected()
 		}
 	})
 }
@@ -311,43 +311,43 @@ func (nc *nodeConn) connected(*conn) {
 func (nc *nodeConn) received(_ *conn, body any) {
 	f := body.(*nodev1.ExchangeResponse)
 	if f.Pong != 0 {
-		trip := max(nc.age()-Time(f.Pong), 1)
-		if nc.trip == 0 {
-			nc.trip = trip
+		rtt := max(nc.age()-Time(f.Pong), 1)
+		if nc.rtt == 0 {
+			nc.rtt = rtt
 		}
-		nc.trip += (trip - nc.trip) / 8
+		nc.rtt += (rtt - nc.rtt) / 8
 	}
-	nc.g.post(gwcore.Input{Kind: gwcore.NodeFrame, Node: uint64(nc.n.id), Response: f, RoundTrip: nc.trip})
+	nc.g.post(gwcore.Input{Kind: gwcore.NodeFrame, Node: uint64(nc.n.id), Response: f, RoundTrip: nc.rtt})
 }
 
 // age returns the time since the dial. It is always positive, because a ping value of 0 means no ping.
-func (nc *nodeConn) age() Time { return nc.g.p.mono() - nc.began + 1 }
+func (nc *nodeConn) age() Time { return nc.g.p.mono() - nc.dialedAt + 1 }
 
-func (nc *nodeConn) ended(*conn, *lockv1.Failure) { nc.over() }
+func (nc *nodeConn) ended(*conn, *lockv1.Failure) { nc.disconnected() }
 
 // disconnected reports the stream's end to the core and redials with exponential backoff, unless the node was
 // removed.
-func (nc *nodeConn) over() {
+func (nc *nodeConn) disconnected() {
 	g := nc.g
 	if nc.up {
 		nc.up = false
 		g.post(gwcore.Input{Kind: gwcore.NodeDown, Node: uint64(nc.n.id)})
 	}
 	nc.gen++
-	if nc.gone {
+	if nc.removed {
 		return
 	}
-	if g.p.mono()-nc.began > second {
-		nc.wait = 50 * ms
+	if g.p.mono()-nc.dialedAt > second {
+		nc.backoff = 50 * ms
 	}
-	g.p.later(nc.wait/2+g.w.upTo(nc.wait), nc.dial)
-	nc.wait = min(2*nc.wait, second)
+	g.p.later(nc.backoff/2+g.w.upTo(nc.backoff), nc.dial)
+	nc.backoff = min(2*nc.backoff, second)
 }
 
 func (nc *nodeConn) reset() {
 	if nc.up {
 		nc.c.close(nc, nil)
-		nc.over()
+		nc.disconnected()
 	}
 }
 
@@ -356,11 +356,11 @@ func (nc *nodeConn) send(s *gwcore.NodeSend) {
 		return // production also drops frames queued while disconnected
 	}
 	f := &nodev1.ExchangeRequest{EchoMs: s.Echo, Requests: s.Requests}
-	if age := nc.age(); nc.pinged == 0 || age-nc.pinged >= second {
-		nc.pinged, f.Ping = age, uint64(age)
+	if age := nc.age(); nc.lastPing == 0 || age-nc.lastPing >= second {
+		nc.lastPing, f.Ping = age, uint64(age)
 	}
 	if nc.first {
-		f.ClusterId, nc.first = nc.g.w.placed.ClusterId, false
+		f.ClusterId, nc.first = nc.g.w.initialMap.ClusterId, false
 	}
 	if len(s.Renew) > 0 {
 		f.Renew = &nodev1.RenewBatch{Renewals: s.Renew}
@@ -374,16 +374,16 @@ func (nc *nodeConn) send(s *gwcore.NodeSend) {
 
 // gwCall is a unary call in progress at a gateway.
 type gwCall struct {
-	call *unary
-	req  any
-	own  bool // the gateway chose the request id
-	left bool // the caller disconnected
+	call         *unaryCall
+	req          any
+	generatedID  bool // the gateway chose the request id
+	disconnected bool // the caller disconnected
 }
 
 // startCall passes a newly arrived unary call to the core.
-func (g *gateway) callArrives(u *unary) {
+func (g *gateway) startCall(u *unaryCall) {
 	if g.core == nil || !g.p.up {
-		u.back(g, nil, &lockv1.Failure{Code: int32(codes.Unavailable), Message: "connection refused"})
+		u.respond(g, nil, &lockv1.Failure{Code: int32(codes.Unavailable), Message: "connection refused"})
 		return
 	}
 	g.lastID++
@@ -393,7 +393,7 @@ func (g *gateway) callArrives(u *unary) {
 	if a, ok := u.req.(*lockv1.AcquireRequest); ok && a.RequestId == "" {
 		own, a.RequestId = true, g.w.newRequestID()
 	}
-	g.calls[id] = &gwCall{call: u, req: u.req, own: own}
+	g.calls[id] = &gwCall{call: u, req: u.req, generatedID: own}
 	in := gwcore.Input{Kind: gwcore.CallStarted, Call: id, Caller: "operator", Request: u.req, OwnID: own}
 	if u.timeout > 0 {
 		in.Deadline = max(g.now()+u.timeout, 1)
@@ -402,31 +402,31 @@ func (g *gateway) callArrives(u *unary) {
 }
 
 // callerDisconnected notifies the core that the client has abandoned a unary call.
-func (g *gateway) callLeft(u *unary) {
+func (g *gateway) callerDisconnected(u *unaryCall) {
 	c := g.calls[u.id]
 	if c == nil || c.call != u {
-		if u.answered != nil && u.own {
+		if u.response != nil && u.generatedID {
 			// The response was not delivered, and the client has no request ID with which to cancel a grant.
-			if a, ok := u.answered.(*lockv1.AcquireResponse); ok && a.Granted {
+			if a, ok := u.response.(*lockv1.AcquireResponse); ok && a.Granted {
 				g.post(gwcore.Input{Kind: gwcore.CallUndelivered, Request: u.req})
 			}
 		}
 		return
 	}
-	c.left = true
+	c.disconnected = true
 	g.post(gwcore.Input{Kind: gwcore.CallGone, Call: u.id})
 }
 
-func (g *gateway) answer(a *gwcore.Answer) {
+func (g *gateway) respond(a *gwcore.Answer) {
 	c := g.calls[a.Call]
 	if c == nil {
 		return
 	}
 	delete(g.calls, a.Call)
-	c.call.answered, c.call.own = a.Response, c.own
-	if c.left {
-		g.callLeft(c.call)
+	c.call.response, c.call.generatedID = a.Response, c.generatedID
+	if c.disconnected {
+		g.callerDisconnected(c.call)
 		return
 	}
-	c.call.back(g, a.Response, a.Failure)
+	c.call.respond(g, a.Response, a.Failure)
 }

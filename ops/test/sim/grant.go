@@ -33,19 +33,19 @@ func (s *Session) Acquire(req core.Request) *Grant {
 }
 
 // handleResult applies a result from the SDK core to its Grant and records it in the history.
-func (s *Session) result(r *core.Result) {
+func (s *Session) handleResult(r *core.Result) {
 	g := s.grants[r.ID]
 	if g == nil {
 		return
 	}
 	switch r.Kind {
 	case core.ResultGranted:
-		if g.State != Asked {
+		if g.State != Pending {
 			s.w.violate("sdk", fmt.Sprintf("client %d: acquire %d of %s was granted in state %d", s.c.Index, g.call, g.Req.Name, g.State))
 			return
 		}
 		g.seq = r.Seq
-		g.State, g.Token, g.own, g.capAt, g.cover = Held, r.Token, r.Deadline, r.CapAt, s.coverOf(r.Registration)
+		g.State, g.Token, g.grantedUntil, g.capAt, g.lease = Held, r.Token, r.Deadline, r.CapAt, s.leaseOf(r.Registration)
 		g.finish(history.OK)
 		s.w.stats.Grants++
 		g.beginBelief()
@@ -66,7 +66,7 @@ func (s *Session) result(r *core.Result) {
 		}
 		s.w.stats.Failed[o]++
 		g.finish(o)
-		g.over()
+		g.markDone()
 	case core.ResultQueued:
 		g.Queued = true
 		s.w.stats.Queued++
@@ -74,12 +74,12 @@ func (s *Session) result(r *core.Result) {
 	case core.ResultLost:
 		g.Lost = r.Lost
 		s.w.stats.LostBy[r.Lost]++
-		s.lostSteadily(r.Lost)
+		s.checkLeaseLoss(r.Lost)
 		g.endBelief()
 		if g.relCall != 0 {
 			g.released(history.Lost)
 		}
-		g.over()
+		g.markDone()
 	case core.ResultReleased:
 		o := history.OK
 		switch {
@@ -89,14 +89,14 @@ func (s *Session) result(r *core.Result) {
 			o = history.OutcomeUnknown // completed by the session's close, not by a response
 		}
 		g.released(o)
-		g.over()
+		g.markDone()
 	}
 }
 
 func (g *Grant) finish(o history.Outcome) {
 	g.Outcome = o
 	g.s.w.record(history.Event{Kind: history.Return, Client: g.s.c.Index, Node: -1, Op: history.Acquire, Call: g.call, Session: g.s.Name, Name: g.Req.Name,
-		Mode: modeOf(g.Req.Mode), Permits: g.Req.Permits, Limit: g.Req.Limit, Token: g.Token, Outcome: o, Seq: g.seq | g.anew})
+		Mode: modeOf(g.Req.Mode), Permits: g.Req.Permits, Limit: g.Req.Limit, Token: g.Token, Outcome: o, Seq: g.seq | g.requeuedBit})
 }
 
 func (g *Grant) released(o history.Outcome) {
@@ -105,11 +105,11 @@ func (g *Grant) released(o history.Outcome) {
 	g.relCall = 0
 }
 
-func (g *Grant) over() {
-	if g.State == Over {
+func (g *Grant) markDone() {
+	if g.State == Done {
 		return
 	}
-	g.State = Over
+	g.State = Done
 	s := g.s
 	delete(s.grants, g.id)
 	if i := slices.Index(s.list, g); i >= 0 {
@@ -124,8 +124,8 @@ func (g *Grant) over() {
 func (g *Grant) Protected() bool { return g.belief }
 
 // deadline returns the time, on the client's clock, until which the hold is valid.
-func (g *Grant) until() Time {
-	d := max(g.own, g.cover.deadline)
+func (g *Grant) deadline() Time {
+	d := max(g.grantedUntil, g.lease.deadline)
 	if g.capAt != 0 {
 		d = min(d, g.capAt)
 	}
@@ -134,13 +134,13 @@ func (g *Grant) until() Time {
 
 func (g *Grant) beginBelief() {
 	s := g.s
-	if s.c.p.local() >= g.until() {
+	if s.c.p.local() >= g.deadline() {
 		return // the lease expired before the grant arrived
 	}
 	g.belief = true
 	s.w.record(history.Event{Kind: history.BeliefBegins, Client: s.c.Index, Node: -1, Call: g.call, Session: s.Name, Name: g.Req.Name,
 		Mode: modeOf(g.Req.Mode), Permits: g.Req.Permits, Limit: g.Req.Limit, Token: g.Token})
-	s.w.q.push(s.c.p.at(g.until()), beliefCheck{g}, s.inc)
+	s.w.q.push(s.c.p.at(g.deadline()), grantDeadline{g}, s.inc)
 }
 
 func (g *Grant) endBelief() {
@@ -155,21 +155,21 @@ func (g *Grant) endBelief() {
 
 // grantDeadline is the event that ends a client's belief in a hold at its deadline. It fires even while the
 // process is paused, because the SDK reads the clock whenever the application checks a hold.
-type beliefCheck struct{ *Grant }
+type grantDeadline struct{ *Grant }
 
-func (b beliefCheck) fire(inc uint64) {
+func (b grantDeadline) fire(inc uint64) {
 	g := b.Grant
 	p := g.s.c.p
 	if !g.belief || p.inc != inc {
 		return
 	}
-	if p.local() < g.until() {
-		p.w.q.push(p.at(g.until()), b, inc)
+	if p.local() < g.deadline() {
+		p.w.q.push(p.at(g.deadline()), b, inc)
 		return
 	}
 	g.endBelief()
 	// Sometimes the application checks the hold before the SDK's timer fires.
-	if !p.paused && !g.s.over && p.w.rng.IntN(2) == 0 {
+	if !p.paused && !g.s.closed && p.w.rng.IntN(2) == 0 {
 		why := core.LostDeadline
 		if g.capAt != 0 && p.local() >= g.capAt {
 			why = core.LostMaxHold
@@ -181,10 +181,10 @@ func (b beliefCheck) fire(inc uint64) {
 // Release releases the lock. It does nothing unless the state is Held.
 func (g *Grant) Release() {
 	s := g.s
-	if g.State != Held || s.over {
+	if g.State != Held || s.closed {
 		return
 	}
-	if g.belief && s.c.p.local() >= g.until() {
+	if g.belief && s.c.p.local() >= g.deadline() {
 		g.endBelief() // the SDK checks the deadline on release
 	}
 	if !g.belief {
@@ -205,7 +205,7 @@ func (g *Grant) Release() {
 // Cancel cancels the acquire. It does nothing unless the state is Pending.
 func (g *Grant) Cancel() {
 	s := g.s
-	if g.State != Asked || s.over {
+	if g.State != Pending || s.closed {
 		return
 	}
 	s.w.stats.Ops++
@@ -213,6 +213,6 @@ func (g *Grant) Cancel() {
 	g.finish(history.Cancelled)
 	s.w.record(history.Event{Kind: history.Invoke, Client: s.c.Index, Node: -1, Op: history.Cancel, Call: s.w.newCall(), Of: g.call, Session: s.Name, Name: g.Req.Name})
 	id := g.id
-	g.over()
+	g.markDone()
 	s.do(func(now core.Time) { s.core.Cancel(now, id, &s.out) })
 }

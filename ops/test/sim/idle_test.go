@@ -20,14 +20,14 @@ func TestIdleRegistrations(t *testing.T) {
 		return sum
 	}
 	registrations := func() (sum uint64) {
-		for _, id := range w.locks() {
+		for _, id := range w.lockShards() {
 			sum += w.leader(id).loopOf(id).w.Machine(id).Stats().Registrations
 		}
 		return sum
 	}
 	a, b := w.AddClient(), w.AddClient()
 	a.Open(ttl)
-	for _, id := range w.locks() {
+	for _, id := range w.lockShards() {
 		w.Lock(a.Session, exclusive(w.nameIn("x", id, 0), 0), 5*second).Release()
 	}
 	w.Run(ttl)

@@ -10,7 +10,7 @@ import (
 )
 
 // lostNodes counts the nodes in the map that are permanently down or will fail their next start.
-func (w *World) lost() int {
+func (w *World) lostNodes() int {
 	k := 0
 	for _, n := range w.maps.newest.Nodes {
 		if w.byID[worker.NodeID(n.Id)].lost() {
@@ -20,7 +20,7 @@ func (w *World) lost() int {
 	return k
 }
 
-func (n *node) lost() bool { return n.dead || n.disk.damage != nil }
+func (n *node) lost() bool { return n.dead || n.disk.corrupt != nil }
 
 // expendable reports whether the cluster stays available if n is lost permanently. Every shard must keep a
 // quorum at every stage of a pending conf change, and n's region must keep half of its gateways.
@@ -39,7 +39,7 @@ func (w *World) expendable(n *node) bool {
 			return false
 		}
 	}
-	if w.cfg.Regions > 1 && !w.homeWithout(n) {
+	if w.cfg.Regions > 1 && !w.regionViableWithout(n) {
 		return false
 	}
 	for _, s := range w.maps.newest.Shards {
@@ -61,7 +61,7 @@ func (w *World) expendable(n *node) bool {
 
 // regionViableWithout reports whether n's region can still receive migrations without n: it has three nodes
 // for a new shard, or an existing shard with at least three replicas.
-func (w *World) homeWithout(n *node) bool {
+func (w *World) regionViableWithout(n *node) bool {
 	left := 0
 	for _, o := range w.nodes {
 		if o != n && o.p.region == n.p.region && !o.lost() {
@@ -75,7 +75,7 @@ func (w *World) homeWithout(n *node) bool {
 
 // randomCorruption returns a function that corrupts one of n's replicas: it removes a log entry, inflates the
 // commit index, or flips a bit in the snapshot.
-func (w *World) someDamage(n *node) func([]logstore.ReplicaState) string {
+func (w *World) randomCorruption(n *node) func([]logstore.ReplicaState) string {
 	kind, x := w.rng.IntN(3), w.rng.Uint64()
 	return func(states []logstore.ReplicaState) string {
 		// Skip replicas that the start does not read: those absent from the map and those without a snapshot
@@ -99,7 +99,7 @@ func (w *World) someDamage(n *node) func([]logstore.ReplicaState) string {
 			s.HardState.Commit += 1 << 20
 			return "commit index out of range"
 		}
-		n.disk.flip(s.Base.Snapshot, x)
+		n.disk.flipBit(s.Base.Snapshot, x)
 		return "bit flip in a snapshot"
 	}
 }

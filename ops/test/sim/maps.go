@@ -35,8 +35,8 @@ func (w *World) shardOf(name string) shard.ID {
 	return id
 }
 
-// sawMap records a map that a process uses, and registers the nodes that joined with it.
-func (w *World) sawMap(m *placementv1.Map) {
+// observeMap records a map that a process uses, and registers the nodes that joined with it.
+func (w *World) observeMap(m *placementv1.Map) {
 	o := w.maps.of[m.Generation]
 	if o == nil {
 		w.maps.of[m.Generation] = m
@@ -79,13 +79,13 @@ func (n *node) propose(c placement.Command, done func(worker.MapProposed)) {
 	in.MapProposals = append(in.MapProposals, worker.MapProposal{ID: id, Data: placement.EncodeCommand(c)})
 }
 
-// acknowledged records the result of a map proposal.
-func (w *World) acknowledged(p *worker.MapProposed) {
+// observeMapProposal records the result of a map proposal.
+func (w *World) observeMapProposal(p *worker.MapProposed) {
 	if p.Err != nil {
 		return // rejected or ambiguous
 	}
 	w.stats.MapChanges++
-	w.sawMap(p.Map)
+	w.observeMap(p.Map)
 	w.maps.acked = max(w.maps.acked, p.Map.Generation)
 }
 
@@ -118,28 +118,28 @@ func (g *gateway) mapSources() []*node {
 	return all
 }
 
-// follow models the gateway's map watch: it polls one node for a newer map, and switches nodes if that one is
+// watchMap models the gateway's map watch: it polls one node for a newer map, and switches nodes if that one is
 // unreachable.
-func (g *gateway) follow() {
+func (g *gateway) watchMap() {
 	w := g.w
 	all := g.mapSources()
-	n := all[g.follows%len(all)]
+	n := all[g.mapSource%len(all)]
 	if o := w.byID[g.mapAt]; o != nil {
 		n, g.mapAt = o, 0
 	}
 	if !n.running() || n.p.paused || w.net.isCut(g.p.id, n.p.id) || w.net.isCut(n.p.id, g.p.id) {
-		g.follows++
+		g.mapSource++
 	} else if m := n.currentMap; m.Generation > g.generation {
-		g.p.later(w.net.delay(g.p, n.p)+w.net.delay(n.p, g.p), func() { g.adopt(m) })
+		g.p.later(w.net.delay(g.p, n.p)+w.net.delay(n.p, g.p), func() { g.setMap(m) })
 	}
-	g.p.later(w.between(100*ms, 500*ms), g.follow)
+	g.p.later(w.between(100*ms, 500*ms), g.watchMap)
 }
 
-func (g *gateway) adopt(m *placementv1.Map) {
+func (g *gateway) setMap(m *placementv1.Map) {
 	if m.Generation <= g.generation {
 		return
 	}
-	g.w.sawMap(m)
+	g.w.observeMap(m)
 	r, err := placement.RouterFromMap(m)
 	if err != nil {
 		g.w.violate("map", err.Error())
@@ -147,7 +147,7 @@ func (g *gateway) adopt(m *placementv1.Map) {
 	}
 	g.generation = m.Generation
 	g.post(gwcore.Input{Kind: gwcore.MapUpdate, Map: m, Router: r})
-	g.nodesOf(m)
+	g.syncNodeConns(m)
 }
 
 // mapsEqual reports whether all nodes and gateways use the newest map, and that map includes all acknowledged

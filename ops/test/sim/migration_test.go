@@ -27,10 +27,10 @@ func TestMigrationListsOnlyMovedHolds(t *testing.T) {
 		}
 	}
 	from := w.shardOf("job/0")
-	w.propose(placement.BeginMigration{From: uint32(from), To: uint32(3 - from), Names: only("job/0"),
+	w.propose(placement.BeginMigration{From: uint32(from), To: uint32(3 - from), Names: selectName("job/0"),
 		Kind: placementv1.MigrationKind_MIGRATION_KIND_ISOLATE, Reason: "test", By: "test", StartedUnixMS: 1}, nil)
 	w.Run(20 * second)
-	s.cur.c.timeOut()
+	s.cur.c.abort()
 	w.Run(70 * second)
 	if w.shardOf("job/0") == from || listed == 0 || listed > 10 {
 		t.Errorf("moved from shard %d to %d; inventories had %d entries", from, w.shardOf("job/0"), listed)
@@ -55,7 +55,7 @@ func TestWaitMigratesToRemovedRegistration(t *testing.T) {
 	w.Run(30 * second)
 	w.Transfer(2, w.Leader(2)%3+1)
 	w.Run(shard.LeaveAfter)
-	w.propose(placement.BeginMigration{From: 1, To: 2, Names: only(name),
+	w.propose(placement.BeginMigration{From: 1, To: 2, Names: selectName(name),
 		Kind: placementv1.MigrationKind_MIGRATION_KIND_ISOLATE, Reason: "test", By: "test", StartedUnixMS: 1}, nil)
 	w.Run(10 * second)
 	held.Release()

@@ -37,7 +37,7 @@ func (n *node) sendStep(to *node, s worker.MigrationStep, done func(worker.Migra
 	w := n.w
 	times, late, lost := 1, Time(0), false
 	if w.cfg.StepLoss > 0 && w.chance(w.cfg.StepLoss) {
-		w.count(FaultLostStep)
+		w.countFault(FaultLostStep)
 		switch w.rng.IntN(3) {
 		case 0:
 			lost = true
@@ -48,7 +48,7 @@ func (n *node) sendStep(to *node, s worker.MigrationStep, done func(worker.Migra
 		}
 	}
 	respond := func(d worker.MigrationStepDone) {
-		if !lost && !(w.unheard[s.Migration.Peer] && s.Kind != shard.KindBegin) {
+		if !lost && !(w.dropStepResults[s.Migration.Peer] && s.Kind != shard.KindBegin) {
 			w.transmit(to.p, n.p, 0, func() { done(d) })
 		}
 	}

@@ -12,7 +12,7 @@ import (
 // return to a previous owner while delayed steps of the earlier migration are still in flight.
 
 // maxExtraShards bounds the number of shards that migration faults add.
-const moreShards = 6
+const maxExtraShards = 6
 
 // cancelMigration cancels a random migration in progress.
 func (w *World) cancelMigration() bool {
@@ -22,33 +22,33 @@ func (w *World) cancelMigration() bool {
 }
 
 // startMigration proposes a random split, merge or isolation, depending on the fault's kind.
-func (w *World) movers(f Fault) bool {
+func (w *World) startMigration(f Fault) bool {
 	m := w.maps.newest
-	var named []*placementv1.Shard // shards that own names and are not migrating
+	var candidates []*placementv1.Shard // shards that own names and are not migrating
 	for _, s := range m.Shards[1:] {
 		if len(s.Owns) > 0 && placement.MigrationOf(m, s.Id) == nil {
-			named = append(named, s)
+			candidates = append(candidates, s)
 		}
 	}
-	if len(named) == 0 {
+	if len(candidates) == 0 {
 		return false
 	}
-	from := pick(w, named)
+	from := pick(w, candidates)
 	c := placement.BeginMigration{From: from.Id, Reason: "the simulator says so", By: "somebody", StartedUnixMS: uint64(w.procs[0].wallMS())}
 	if f == FaultIsolate {
-		name := w.someName().name
-		i := slices.IndexFunc(named, func(s *placementv1.Shard) bool { return shard.ID(s.Id) == w.shardOf(name) })
+		name := w.randomName().name
+		i := slices.IndexFunc(candidates, func(s *placementv1.Shard) bool { return shard.ID(s.Id) == w.shardOf(name) })
 		if i < 0 {
 			return false
 		}
-		from = named[i]
-		c.From, c.Kind, c.Names = from.Id, placementv1.MigrationKind_MIGRATION_KIND_ISOLATE, only(name)
+		from = candidates[i]
+		c.From, c.Kind, c.Names = from.Id, placementv1.MigrationKind_MIGRATION_KIND_ISOLATE, selectName(name)
 	}
-	others := slices.DeleteFunc(named, func(s *placementv1.Shard) bool { return s == from || s.Region != from.Region })
-	enough := len(w.locks()) >= w.cfg.Shards*w.cfg.Regions+moreShards
+	others := slices.DeleteFunc(candidates, func(s *placementv1.Shard) bool { return s == from || s.Region != from.Region })
+	atLimit := len(w.lockShards()) >= w.cfg.Shards*w.cfg.Regions+maxExtraShards
 	switch f {
 	case FaultSplit:
-		c.Kind, c.Names = placementv1.MigrationKind_MIGRATION_KIND_SPLIT, w.part(placement.Selectors(from))
+		c.Kind, c.Names = placementv1.MigrationKind_MIGRATION_KIND_SPLIT, w.randomSplit(placement.Selectors(from))
 	case FaultMerge:
 		if len(others) == 0 {
 			return false
@@ -57,9 +57,9 @@ func (w *World) movers(f Fault) bool {
 		return w.propose(c, nil)
 	}
 	switch l := w.leader(shard.ID(c.From)); {
-	case len(others) > 0 && (w.rng.IntN(2) == 0 || enough):
+	case len(others) > 0 && (w.rng.IntN(2) == 0 || atLimit):
 		c.To = pick(w, others).Id // a shard that already owns names
-	case l == nil || enough:
+	case l == nil || atLimit:
 		return false
 	default:
 		c.Founder = uint64(l.id) // used if there is no empty shard to reuse
@@ -68,17 +68,17 @@ func (w *World) movers(f Fault) bool {
 }
 
 // selectName returns the selectors that isolate one name.
-func only(name string) []shard.Selector {
+func selectName(name string) []shard.Selector {
 	h := shard.HashName(name)
 	return []shard.Selector{{Prefix: name, HashFirst: h, HashLast: h}}
 }
 
 // keepMigrating continues the seed's migration and pin faults after the fault phase, so that migrations are
 // also checked in a healthy cluster.
-func (w *World) moveOn(until Time) {
+func (w *World) keepMigrating(until Time) {
 	var kinds []Fault
-	for _, f := range []Fault{FaultSplit, FaultMerge, FaultIsolate, FaultMoveOff, FaultPin} {
-		if w.cfg.Driver && w.cfg.Storm.Weights[f] > 0 {
+	for _, f := range []Fault{FaultSplit, FaultMerge, FaultIsolate, FaultCancelMigration, FaultPin} {
+		if w.cfg.Driver && w.cfg.Faults.Weights[f] > 0 {
 			kinds = append(kinds, f)
 		}
 	}
@@ -90,15 +90,15 @@ func (w *World) moveOn(until Time) {
 			if f := pick(w, kinds); f == FaultPin {
 				w.changePin()
 			} else {
-				w.movers(f)
+				w.startMigration(f)
 			}
-			w.moveOn(until)
+			w.keepMigrating(until)
 		}
 	})
 }
 
 // randomSplit returns a random upper part of the hash range of one of the selectors.
-func (w *World) part(owns []shard.Selector) []shard.Selector {
+func (w *World) randomSplit(owns []shard.Selector) []shard.Selector {
 	s := pick(w, owns)
 	if size := s.HashLast - s.HashFirst; size > 0 {
 		s.HashFirst += 1 + w.rng.Uint64N(size)
@@ -111,20 +111,20 @@ func (w *World) part(owns []shard.Selector) []shard.Selector {
 //   - a crash, pause or leadership transfer of the source or destination leader;
 //   - a partition from source to destination, with a paused client;
 //   - a partition from a gateway to the destination.
-func (w *World) midway() {
+func (w *World) disruptMigration() {
 	if w.onFrozen != nil {
 		return
 	}
 	w.onFrozen = func(from, to shard.ID) {
 		w.after(w.upTo(w.upTo(200*ms)), func() {
 			a, b := w.leader(from), w.leader(to)
-			if w.storm == nil || a == nil || b == nil {
+			if w.phase == nil || a == nil || b == nil {
 				return
 			}
-			w.count(FaultMidway)
+			w.countFault(FaultDuringFreeze)
 			if x, y := a.p.region, b.p.region; x != y && w.rng.IntN(2) == 0 {
-				says := w.rng.IntN(3)
-				w.stay(ms+w.upTo(w.upTo(40*second)), w.CutRegion(x, says > 0, says < 2))
+				outbound := w.rng.IntN(3)
+				w.undoAfter(ms+w.upTo(w.upTo(40*second)), w.CutRegion(x, outbound > 0, outbound < 2))
 				return
 			}
 			n, id := a, from
@@ -134,25 +134,25 @@ func (w *World) midway() {
 			switch w.rng.IntN(5) {
 			case 0:
 				n.crash(false)
-				w.stay(ms+w.upTo(3*second), n.restart)
+				w.undoAfter(ms+w.upTo(3*second), n.restart)
 			case 1:
 				n.p.pause(false)
-				w.stay(ms+w.upTo(8*second), n.p.resume)
+				w.undoAfter(ms+w.upTo(8*second), n.p.resume)
 			case 2:
-				w.transfer(n, id, w.someHost(id).id)
+				w.transfer(n, id, w.randomReplicaNode(id).id)
 			case 3:
 				w.net.cutOneWay(a.p.id, b.p.id, 1)
-				w.stay(second+w.upTo(10*second), func() { w.net.cutOneWay(a.p.id, b.p.id, -1) })
+				w.undoAfter(second+w.upTo(10*second), func() { w.net.cutOneWay(a.p.id, b.p.id, -1) })
 				if c := pick(w, w.Clients); c.p.up {
 					c.p.pause(false)
-					w.stay(second+w.upTo(10*second), c.p.resume)
+					w.undoAfter(second+w.upTo(10*second), c.p.resume)
 				}
 			case 4:
 				g := pick(w, w.gws).p
 				w.net.cutOneWay(g.id, b.p.id, 1)
-				w.stay(2*second+w.upTo(15*second), func() { w.net.cutOneWay(g.id, b.p.id, -1) })
+				w.undoAfter(2*second+w.upTo(15*second), func() { w.net.cutOneWay(g.id, b.p.id, -1) })
 			}
 		})
 	}
-	w.stay(20*second, func() { w.onFrozen = nil })
+	w.undoAfter(20*second, func() { w.onFrozen = nil })
 }

@@ -10,9 +10,9 @@ import (
 
 // TestMigrationsPreserveHoldsAndWaits merges, isolates and splits shards with held and contended locks. Holds
 // and queue order must survive, and freezes must be short.
-func TestHoldersNoticeNoMigrations(t *testing.T) {
-	w := scenario(t, Config{Seed: 310, Shards: 3, Gateways: 2, Driver: true, Slice: 3})
-	w.owners.calm = 0
+func TestMigrationsPreserveHoldsAndWaits(t *testing.T) {
+	w := scenario(t, Config{Seed: 310, Shards: 3, Gateways: 2, Driver: true, SpanNames: 3})
+	w.ownership.healthyFrom = 0
 	var held, next, last []*Grant
 	for k := range 10 {
 		name := w.NameIn(1, k)
@@ -35,9 +35,9 @@ func TestHoldersNoticeNoMigrations(t *testing.T) {
 		}
 		c.By, c.Founder = "somebody", uint64(w.leader(shard.ID(c.From)).id)
 		begun := w.maps.newest.NextOperatorId
-		w.insist(0, c)
+		w.proposeWithRetry(0, c)
 		if !w.Until(60*second, func() bool { return w.maps.newest.NextOperatorId > begun && len(w.maps.newest.Migrations) == 0 }) {
-			t.Fatalf("migration %d: %s; %v", i, w.restless(), w.problems)
+			t.Fatalf("migration %d: %s; %v", i, w.pendingPlacement(), w.problems)
 		}
 	}
 	for _, g := range held {
@@ -47,15 +47,15 @@ func TestHoldersNoticeNoMigrations(t *testing.T) {
 	}
 	for _, order := range [][2][]*Grant{{held, next}, {next, last}} {
 		for i, g := range order[0] {
-			heir := order[1][i]
+			waiter := order[1][i]
 			g.Release()
-			if !w.Until(second, func() bool { return heir.State == Held }) || heir.Token <= g.Token {
-				t.Fatalf("%s: after token %d, the next waiter has state %d and token %d; want Held with a greater token", g.Req.Name, g.Token, heir.State, heir.Token)
+			if !w.Until(second, func() bool { return waiter.State == Held }) || waiter.Token <= g.Token {
+				t.Fatalf("%s: after token %d, the next waiter has state %d and token %d; want Held with a greater token", g.Req.Name, g.Token, waiter.State, waiter.Token)
 			}
 		}
 	}
-	if w.stats.Pause > 300*ms || w.stats.Slices[shard.SlicePurged] < 10 {
-		t.Errorf("got %d spans migrated and a longest freeze of %v, want at least 10 and at most 300ms", w.stats.Slices[shard.SlicePurged], w.stats.Pause)
+	if w.stats.MaxFreeze > 300*ms || w.stats.Spans[shard.SlicePurged] < 10 {
+		t.Errorf("got %d spans migrated and a longest freeze of %v, want at least 10 and at most 300ms", w.stats.Spans[shard.SlicePurged], w.stats.MaxFreeze)
 	}
 	end(t, w)
 }

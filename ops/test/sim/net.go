@@ -5,12 +5,12 @@ import "slices"
 // network models latency and partitions between hosts. As with TCP, frames sent into a partition are buffered
 // and delivered in order after it heals, unless the stream times out first.
 type network struct {
-	w    *World
-	cut  [][]int16 // [from][to]: number of active partitions
-	slow [][]Time  // [from][to]: additional latency
-	held []*pipe   // pipes blocked by a partition
-	ways [maxRegions][maxRegions]way
-	cuts int // number of active partitions over all WAN links
+	w       *World
+	cut     [][]int16 // [from][to]: number of active partitions
+	slow    [][]Time  // [from][to]: additional latency
+	blocked []*pipe   // pipes blocked by a partition
+	wan     [maxRegions][maxRegions]wanLink
+	wanCuts int // number of active partitions over all WAN links
 }
 
 func (n *network) grow(size int) {
@@ -25,7 +25,7 @@ func (n *network) grow(size int) {
 }
 
 func (n *network) isCut(from, to int) bool {
-	return n.cut[from][to] > 0 || n.cuts > 0 && n.ways[n.w.procs[from].region][n.w.procs[to].region].cuts > 0
+	return n.cut[from][to] > 0 || n.wanCuts > 0 && n.wan[n.w.procs[from].region][n.w.procs[to].region].cuts > 0
 }
 
 // cutOneWay adds (by = 1) or removes (by = -1) a one-way partition between two hosts.
@@ -48,11 +48,11 @@ func (n *network) isolate(id int, by int16) {
 }
 
 func (n *network) release(which func(*pipe) bool) {
-	n.held = slices.DeleteFunc(n.held, func(p *pipe) bool {
+	n.blocked = slices.DeleteFunc(n.blocked, func(p *pipe) bool {
 		if !which(p) {
 			return false
 		}
-		p.held = false
+		p.blocked = false
 		// Delivery resumes with the next TCP retransmission.
 		n.w.q.push(n.w.now+n.w.upTo(200*ms), p, p.gen)
 		return true
@@ -70,26 +70,26 @@ func (n *network) delay(from, to *proc) Time {
 		d += w.upTo(400 * ms)
 	}
 	if from.region != to.region {
-		d += n.ways[from.region][to.region].delay(w)
+		d += n.wan[from.region][to.region].delay(w)
 	}
 	return d
 }
 
 // pipe carries frames one way, in order.
 type pipe struct {
-	w        *World
-	from, to *proc
-	last     Time // arrival time of the newest frame
-	queue    []packet
-	head     int
-	armed    bool
-	gen      uint64 // incremented by purge to invalidate scheduled deliveries
-	held     bool
-	since    Time // time at which a partition blocked the pipe
-	sink     func(body any)
+	w         *World
+	from, to  *proc
+	last      Time // arrival time of the newest frame
+	queue     []packet
+	head      int
+	armed     bool
+	gen       uint64 // incremented by purge to invalidate scheduled deliveries
+	blocked   bool
+	blockedAt Time // time at which a partition blocked the pipe
+	sink      func(body any)
 	// broken is called when the pipe has been blocked for longer than timeout.
-	broken   func()
-	patience Time
+	broken  func()
+	timeout Time
 }
 
 type packet struct {
@@ -117,9 +117,9 @@ func (p *pipe) fire(gen uint64) {
 			return
 		}
 		if p.w.net.isCut(p.from.id, p.to.id) {
-			if !p.held {
-				p.held, p.since = true, p.w.now
-				p.w.net.held = append(p.w.net.held, p)
+			if !p.blocked {
+				p.blocked, p.blockedAt = true, p.w.now
+				p.w.net.blocked = append(p.w.net.blocked, p)
 			}
 			return
 		}
@@ -138,17 +138,17 @@ func (p *pipe) purge() {
 	clear(p.queue)
 	p.queue, p.head, p.last, p.armed = p.queue[:0], 0, 0, false
 	p.gen++
-	if p.held {
-		p.held = false
-		p.w.net.held = slices.DeleteFunc(p.w.net.held, func(o *pipe) bool { return o == p })
+	if p.blocked {
+		p.blocked = false
+		p.w.net.blocked = slices.DeleteFunc(p.w.net.blocked, func(o *pipe) bool { return o == p })
 	}
 }
 
 // expireBlocked breaks the pipes that a partition has blocked for longer than their timeout. It runs once per
 // second.
-func (n *network) impatient() {
-	for _, p := range slices.Clone(n.held) {
-		if p.held && p.patience > 0 && n.w.now-p.since > p.patience && p.broken != nil {
+func (n *network) expireBlocked() {
+	for _, p := range slices.Clone(n.blocked) {
+		if p.blocked && p.timeout > 0 && n.w.now-p.blockedAt > p.timeout && p.broken != nil {
 			p.broken()
 		}
 	}

@@ -128,7 +128,7 @@ func (n *node) tick() {
 	n.w.q.push(n.p.at(at+eventloop.TickInterval), tickEvent{n}, n.p.inc)
 	n.sendHeartbeats()
 	switch {
-	case n.disk.silence() > diskGiveUpAfter:
+	case n.disk.pendingFor() > diskFatalTimeout:
 		n.fatal(errors.New("the disk has been stalled for a minute"))
 	case n.draining && n.drainEnd <= at:
 		n.finishShutdown()
@@ -158,7 +158,7 @@ func (l *loop) step() {
 	}
 	in.Ticks = min(in.Ticks, eventloop.MaxTicksPerStep)
 	in.Draining = n.draining
-	in.DiskStalled = n.disk.silence() > diskStallAfter
+	in.DiskStalled = n.disk.pendingFor() > diskStallThreshold
 	out := &l.out
 	before := l.w.Counters()
 	l.w.Step(in, out)
@@ -218,11 +218,11 @@ func (l *loop) dispatch(out *worker.Output, dieAfter int) {
 		if stage != dieAfter {
 			return false
 		}
-		n.w.count(FaultCrashInStep)
+		n.w.countFault(FaultCrashInStep)
 		n.crash(false)
-		if n.w.storm != nil {
+		if n.w.phase != nil {
 			// Schedule the restart only now: a pause may have delayed the crash by more than the downtime.
-			n.w.stay(ms+n.w.upTo(n.w.storm.c.Stay), n.restart)
+			n.w.undoAfter(ms+n.w.upTo(n.w.phase.mix.MaxDuration), n.restart)
 		}
 		return true
 	}
@@ -239,7 +239,7 @@ func (l *loop) dispatch(out *worker.Output, dieAfter int) {
 		return
 	}
 	if n.onExpire != nil {
-		if id, ok := expires(out.Messages); ok && n.onExpire(id) {
+		if id, ok := findExpiry(out.Messages); ok && n.onExpire(id) {
 			return
 		}
 	}
@@ -278,7 +278,7 @@ func (l *loop) dispatch(out *worker.Output, dieAfter int) {
 		n.setMap(out.Map)
 	}
 	for _, p := range out.MapProposed {
-		n.w.acknowledged(&p)
+		n.w.observeMapProposal(&p)
 		n.completeCall(p.ID, p)
 	}
 	for _, t := range out.Transfers {
@@ -310,7 +310,7 @@ func (n *node) crashOnVote(msgs []worker.RaftMessage) bool {
 		if m := msgs[i].Msg; n.crashAfterVotes > 0 && m.GetType() == raftpb.MsgVoteResp && !m.GetReject() {
 			if n.crashAfterVotes--; n.crashAfterVotes == 0 {
 				n.crash(false)
-				n.w.stay(ms+n.w.upTo(60*ms), n.restart)
+				n.w.undoAfter(ms+n.w.upTo(60*ms), n.restart)
 				return true
 			}
 		}
@@ -333,7 +333,7 @@ func (l *loop) sample() {
 		}
 		l.seen[id] = at
 		if id != 0 {
-			l.n.w.sawState(id, l.w.Machine(id))
+			l.n.w.observe(id, l.w.Machine(id))
 		}
 		if at%32 == 0 && at > 0 && !l.n.w.cfg.NoHistory {
 			_, hash, _ := l.w.Hash(id)

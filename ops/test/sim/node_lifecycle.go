@@ -62,11 +62,11 @@ func (n *node) start() error {
 	}
 	for _, r := range replicas {
 		if r.Meta != nil {
-			w.sawMap(r.Meta.Map())
+			w.observeMap(r.Meta.Map())
 		}
 	}
 	limits := w.cfg.Limits
-	limits.SliceNames = w.cfg.Slice
+	limits.SliceNames = w.cfg.SpanNames
 	workers, err := eventloop.NewWorkers(worker.Config{Node: n.id, Replicas: replicas, Snapshots: w.cfg.Snapshots, Limits: limits}, w.cfg.Workers)
 	if err != nil {
 		return err
@@ -101,7 +101,7 @@ func (n *node) crash(silent bool) {
 	}
 	w := n.w
 	w.note(n.p, "crash")
-	n.p.die(silent)
+	n.p.exit(silent)
 	n.teardown()
 	n.disk.crash(w.rng)
 }
@@ -129,7 +129,7 @@ func (n *node) teardown() {
 	}
 	for _, g := range w.gws {
 		if g.p == n.p {
-			g.gone()
+			g.teardown()
 		}
 	}
 }
@@ -140,21 +140,21 @@ func (n *node) restart() {
 	if n.p.up || n.dead {
 		return
 	}
-	n.p.born()
+	n.p.boot()
 	if n.id == 0 {
 		n.join()
 		return
 	}
 	n.catchUpMap()
 	err := n.start()
-	damaged := n.disk.damaged
+	damaged := n.disk.corrupted
 	switch {
 	case errors.Is(err, lifecycle.ErrRemoved):
 		n.w.note(n.p, "start failed: "+err.Error())
 		n.dead = true
 	case err != nil && damaged:
 		n.w.note(n.p, "start failed: "+err.Error())
-		n.w.stats.DamageFound++
+		n.w.stats.CorruptDisks++
 		n.dead = true
 	case err != nil:
 		n.w.violate("P9", fmt.Sprintf("node %d failed to restart: %v", n.id, err))
@@ -163,7 +163,7 @@ func (n *node) restart() {
 		n.w.violate("corruption", fmt.Sprintf("node %d started on damaged data", n.id))
 	}
 	if n.dead {
-		n.p.die(false)
+		n.p.exit(false)
 		n.teardown()
 		return
 	}
@@ -192,7 +192,7 @@ func (n *node) finishShutdown() {
 		return
 	}
 	n.w.note(n.p, "stopped")
-	n.p.die(false)
+	n.p.exit(false)
 	n.teardown()
 	n.disk.store.SetOnSynced(nil)
 	n.disk.store.Sync(-1)

@@ -11,7 +11,7 @@ import (
 )
 
 // randomAdminOp lists locks, lists sessions, force-releases a lock or revokes a session.
-func (c *Client) operate() {
+func (c *Client) randomAdminOp() {
 	w := c.w
 	switch w.rng.IntN(4) {
 	case 0:
@@ -19,7 +19,7 @@ func (c *Client) operate() {
 	case 1:
 		c.ListSessions(nil)
 	case 2:
-		name := w.someName().name
+		name := w.randomName().name
 		c.describe(name, func(holders []*lockv1.Holder) {
 			switch {
 			case w.rng.IntN(3) == 0:
@@ -30,8 +30,8 @@ func (c *Client) operate() {
 		})
 	case 3:
 		c.ListSessions(func(all []*lockv1.SessionInfo) {
-			all = slices.DeleteFunc(all, func(s *lockv1.SessionInfo) bool { return s.Client == w.prober })
-			if len(all) > 0 && !w.stopApps {
+			all = slices.DeleteFunc(all, func(s *lockv1.SessionInfo) bool { return s.Client == w.probeSession })
+			if len(all) > 0 && !w.workloadStopped {
 				s := all[w.rng.IntN(len(all))]
 				c.Revoke(s.Id, s.Client)
 			}
@@ -40,7 +40,7 @@ func (c *Client) operate() {
 }
 
 // randomGateway picks one of the client's endpoints.
-func (c *Client) someGateway() *gateway { return pick(c.w, c.gws) }
+func (c *Client) randomGateway() *gateway { return pick(c.w, c.gws) }
 
 // List pages through the locks with a prefix, starting at a page token. Each page is recorded in the history
 // as a Describe of every workload lock in its range; a lock that the page omits counts as free.
@@ -49,14 +49,14 @@ func (c *Client) List(prefix, token string) {
 	w.stats.Ops++
 	w.stats.Lists++
 	size := uint32(1 + w.rng.IntN(8))
-	asked := w.now
+	sentAt := w.now
 	calls := map[string]uint64{}
 	for _, n := range w.names {
 		id := w.newCall()
 		calls[n.name] = id
 		w.record(history.Event{Kind: history.Invoke, Client: c.Index, Node: -1, Op: history.Describe, Call: id, Name: n.name})
 	}
-	c.unary(c.someGateway(), &lockv1.ListRequest{Prefix: prefix, PageToken: token, PageSize: &size}, 3*second, func(resp any, f *lockv1.Failure) {
+	c.unary(c.randomGateway(), &lockv1.ListRequest{Prefix: prefix, PageToken: token, PageSize: &size}, 3*second, func(resp any, f *lockv1.Failure) {
 		r, ok := resp.(*lockv1.ListResponse)
 		if !ok || f != nil {
 			return
@@ -86,9 +86,9 @@ func (c *Client) List(prefix, token string) {
 			case len(d.Holders) >= shard.MaxHoldersShown:
 				continue // the holder list may be truncated
 			}
-			c.described(calls[n.name], asked, n.name, d)
+			c.recordDescribe(calls[n.name], sentAt, n.name, d)
 		}
-		if r.NextPageToken != "" && !c.quiet {
+		if r.NextPageToken != "" && !c.scripted {
 			c.List(prefix, r.NextPageToken)
 		}
 	})
@@ -99,7 +99,7 @@ func (c *Client) ListSessions(then func([]*lockv1.SessionInfo)) {
 	w := c.w
 	w.stats.Ops++
 	w.stats.Lists++
-	c.unary(c.someGateway(), &lockv1.ListSessionsRequest{}, 3*second, func(resp any, f *lockv1.Failure) {
+	c.unary(c.randomGateway(), &lockv1.ListSessionsRequest{}, 3*second, func(resp any, f *lockv1.Failure) {
 		r, ok := resp.(*lockv1.ListSessionsResponse)
 		if !ok || f != nil {
 			return
@@ -124,7 +124,7 @@ func (c *Client) ForceRelease(name string, token uint64) {
 		q.Token = &token
 	}
 	w.record(history.Event{Kind: history.Invoke, Client: c.Index, Node: -1, Op: history.ForceRelease, Call: id, Name: name, Token: token})
-	c.unary(c.someGateway(), q, 3*second, func(resp any, f *lockv1.Failure) {
+	c.unary(c.randomGateway(), q, 3*second, func(resp any, f *lockv1.Failure) {
 		e := history.Event{Kind: history.Return, Client: c.Index, Node: -1, Op: history.ForceRelease, Call: id, Name: name, Token: token}
 		if r, ok := resp.(*lockv1.ForceReleaseResponse); ok && f == nil {
 			e.Outcome, e.Holders = history.OK, holdersOf(r.Released)
@@ -140,7 +140,7 @@ func (c *Client) Revoke(id, client string) {
 	w.stats.Forced++
 	call := w.newCall()
 	w.record(history.Event{Kind: history.Invoke, Client: c.Index, Node: -1, Op: history.Revoke, Call: call, Session: client})
-	c.unary(c.someGateway(), &lockv1.RevokeSessionRequest{Id: id, Reason: "the simulator says so"}, 3*second, func(resp any, f *lockv1.Failure) {
+	c.unary(c.randomGateway(), &lockv1.RevokeSessionRequest{Id: id, Reason: "the simulator says so"}, 3*second, func(resp any, f *lockv1.Failure) {
 		e := history.Event{Kind: history.Return, Client: c.Index, Node: -1, Op: history.Revoke, Call: call, Session: client}
 		if f == nil && len(resp.(*lockv1.RevokeSessionResponse).UnreachableShards) == 0 {
 			e.Outcome = history.OK

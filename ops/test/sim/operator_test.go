@@ -10,8 +10,8 @@ import (
 
 // TestForceReleaseAndRevoke checks that both calls promptly pass the lock to the next waiter and notify the
 // holder, even during a leader change.
-func TestOperators(t *testing.T) {
-	for _, trouble := range []struct {
+func TestForceReleaseAndRevoke(t *testing.T) {
+	for _, fault := range []struct {
 		name string
 		do   func(w *World)
 	}{
@@ -21,25 +21,25 @@ func TestOperators(t *testing.T) {
 	} {
 		for _, revoke := range []bool{false, true} {
 			w := scenario(t, Config{Seed: 240})
-			a, b, operator := w.AddClient(), w.AddClient(), w.AddClient()
+			a, b, admin := w.AddClient(), w.AddClient(), w.AddClient()
 			g := w.Lock(a.Open(10*second), exclusive("x", 0), 5*second)
 			next := w.Lock(b.Open(60*second), exclusive("x", Wait), second)
 			want := core.LostForced
-			id := sessionOf(w, operator, g)
-			trouble.do(w)
+			id := sessionOf(w, admin, g)
+			fault.do(w)
 			if revoke {
 				want = core.LostRevoked
-				operator.Revoke(id, g.s.Name)
+				admin.Revoke(id, g.s.Name)
 			} else {
-				operator.ForceRelease("x", g.Token)
+				admin.ForceRelease("x", g.Token)
 			}
 			if !w.Until(5*second, func() bool { return next.State == Held }) {
-				t.Fatalf("%s, revoke %v: got waiter state %d after 5 s, want Held", trouble.name, revoke, next.State)
+				t.Fatalf("%s, revoke %v: got waiter state %d after 5 s, want Held", fault.name, revoke, next.State)
 			}
 			// A new leader does not know the holder's gateway, so the notification may have to wait for the
 			// next renewal.
-			if w.Until(5*second, func() bool { return g.State == Over }); g.State != Over || g.Lost != want {
-				t.Errorf("%s, revoke %v: got holder state %d and loss reason %q, want Done and %q", trouble.name, revoke, g.State, g.Lost, want)
+			if w.Until(5*second, func() bool { return g.State == Done }); g.State != Done || g.Lost != want {
+				t.Errorf("%s, revoke %v: got holder state %d and loss reason %q, want Done and %q", fault.name, revoke, g.State, g.Lost, want)
 			}
 			end(t, w)
 		}
@@ -47,8 +47,8 @@ func TestOperators(t *testing.T) {
 }
 
 // sessionOf looks up the ID of a holder's session with ListSessions, as an admin would.
-func sessionOf(w *World, operator *Client, g *Grant) (id string) {
-	operator.ListSessions(func(all []*lockv1.SessionInfo) {
+func sessionOf(w *World, admin *Client, g *Grant) (id string) {
+	admin.ListSessions(func(all []*lockv1.SessionInfo) {
 		for _, s := range all {
 			if s.Client == g.s.Name {
 				id = s.Id
@@ -61,15 +61,15 @@ func sessionOf(w *World, operator *Client, g *Grant) (id string) {
 
 // TestRevokedWhileDisconnected checks that a holder that reconnects within its TTL learns of a revocation
 // that it missed, even after a leader change.
-func TestRevokedWhileAway(t *testing.T) {
+func TestRevokedWhileDisconnected(t *testing.T) {
 	for _, leaderDies := range []bool{false, true} {
 		w := scenario(t, Config{Seed: 245})
-		a, b, operator := w.AddClient(), w.AddClient(), w.AddClient()
+		a, b, admin := w.AddClient(), w.AddClient(), w.AddClient()
 		g := w.Lock(a.Open(60*second), exclusive("x", 0), 5*second)
 		next := w.Lock(b.Open(60*second), exclusive("x", Wait), second)
-		id := sessionOf(w, operator, g)
+		id := sessionOf(w, admin, g)
 		heal := w.Cut(a.Host())
-		operator.Revoke(id, g.s.Name)
+		admin.Revoke(id, g.s.Name)
 		if !w.Until(2*second, func() bool { return next.State == Held }) {
 			t.Fatal("the revoked session's lock was not granted to the waiter")
 		}
@@ -79,7 +79,7 @@ func TestRevokedWhileAway(t *testing.T) {
 		}
 		w.Run(25 * second) // long enough for the holder's stream to time out
 		heal()
-		if w.Until(10*second, func() bool { return g.State == Over }); g.State != Over || g.Lost != core.LostRevoked {
+		if w.Until(10*second, func() bool { return g.State == Done }); g.State != Done || g.Lost != core.LostRevoked {
 			t.Errorf("leader crash %v: got holder state %d and loss reason %q, want Done and revoked", leaderDies, g.State, g.Lost)
 		}
 		end(t, w)
@@ -88,7 +88,7 @@ func TestRevokedWhileAway(t *testing.T) {
 
 // TestListMatchesDescribe checks that a paginated List reports the holder of each held lock and none for a
 // free lock.
-func TestListsAreDescribes(t *testing.T) {
+func TestListMatchesDescribe(t *testing.T) {
 	w := scenario(t, Config{Seed: 250, Shards: 4, Names: 24})
 	s := w.AddClient().Open(10 * second)
 	for i, n := range w.names {
@@ -99,14 +99,14 @@ func TestListsAreDescribes(t *testing.T) {
 	before := len(w.history)
 	w.AddClient().List("job/", "")
 	w.Run(2 * second)
-	told := map[string]int{}
+	listed := map[string]int{}
 	for _, e := range w.history[before:] {
 		if e.Kind == history.Return && e.Op == history.Describe && e.Outcome == history.OK {
-			told[e.Name] = len(e.Holders)
+			listed[e.Name] = len(e.Holders)
 		}
 	}
 	for i, n := range w.names {
-		if k, ok := told[n.name]; !ok || k != 1-i%2 {
+		if k, ok := listed[n.name]; !ok || k != 1-i%2 {
 			t.Errorf("%s: listed %v with %d holders, want %d", n.name, ok, k, 1-i%2)
 		}
 	}

@@ -11,38 +11,38 @@ import (
 
 // ownershipChecker tracks the names that each shard owns according to its most advanced replica. It checks
 // that no two shards serve the same name and that every name has an owner, possibly in a frozen span.
-type owners struct {
-	all []*owned // in order of first appearance
-	of  map[shard.ID]*owned
+type ownershipChecker struct {
+	all []*shardOwnership // in order of first appearance
+	of  map[shard.ID]*shardOwnership
 	// frozen maps each frozen span to the time at which it was frozen.
-	frozen map[sliceID]Time
+	frozen map[spanID]Time
 	// healthyFrom is the time after which no fault is active and no delayed message is in flight.
-	calm Time
+	healthyFrom Time
 	// changes counts the ownership changes observed in all shards.
 	changes int
 }
 
-type owned struct {
+type shardOwnership struct {
 	id         shard.ID
 	generation uint64
 	applied    uint64 // the highest index that any replica has applied
 	owns       []shard.Selector
 	serves     []shard.Selector // owns minus the frozen spans
-	slices     map[uint64][]shard.SliceState
+	spans      map[uint64][]shard.SliceState
 }
 
-type sliceID struct {
+type spanID struct {
 	from      shard.ID
 	migration uint64
-	slice     uint32
+	span      uint32
 }
 
 // maxFreeze, plus ten WAN round trips, bounds how long a span may stay frozen in a healthy cluster. It covers
 // the source's one-second timeout and the abort that follows.
-const pauseWithin = 3 * second
+const maxFreeze = 3 * second
 
-func newOwners(m *placementv1.Map) owners {
-	o := owners{of: map[shard.ID]*owned{}, frozen: map[sliceID]Time{}, calm: 1<<63 - 1}
+func newOwnershipChecker(m *placementv1.Map) ownershipChecker {
+	o := ownershipChecker{of: map[shard.ID]*shardOwnership{}, frozen: map[spanID]Time{}, healthyFrom: 1<<63 - 1}
 	for _, s := range m.Shards[1:] {
 		x := o.get(shard.ID(s.Id))
 		x.owns = placement.Selectors(s)
@@ -51,10 +51,10 @@ func newOwners(m *placementv1.Map) owners {
 	return o
 }
 
-func (o *owners) get(id shard.ID) *owned {
+func (o *ownershipChecker) get(id shard.ID) *shardOwnership {
 	x := o.of[id]
 	if x == nil {
-		x = &owned{id: id}
+		x = &shardOwnership{id: id}
 		o.of[id] = x
 		o.all = append(o.all, x)
 	}
@@ -62,23 +62,23 @@ func (o *owners) get(id shard.ID) *owned {
 }
 
 // observe checks the ownership invariants after a replica has applied entries.
-func (w *World) sawState(id shard.ID, m *shard.Machine) {
-	o := w.owners.get(id)
+func (w *World) observe(id shard.ID, m *shard.Machine) {
+	o := w.ownership.get(id)
 	if m == nil {
 		return
 	}
 	if o.applied = max(o.applied, m.Applied()); m.Generation() <= o.generation {
 		return
 	}
-	w.owners.changes++
+	w.ownership.changes++
 	o.generation = m.Generation()
-	w.sawSlices(o, m)
+	w.observeSpans(o, m)
 	o.owns, o.serves = m.Selectors(), m.Selectors()
 	for _, f := range m.FrozenSlices() {
 		o.serves = shard.Without(o.serves, f.Selector)
 	}
 	var owned []shard.Selector
-	for _, p := range w.owners.all {
+	for _, p := range w.ownership.all {
 		owned = append(owned, p.owns...)
 		if p == o {
 			continue
@@ -89,60 +89,60 @@ func (w *World) sawState(id shard.ID, m *shard.Machine) {
 			}
 		}
 	}
-	if !shard.Covers(owned, everything) {
+	if !shard.Covers(owned, allNames) {
 		w.violate("owners", fmt.Sprintf("some names have no owner after an ownership change of shard %d", id))
 	}
 }
 
-var everything = shard.Selector{HashLast: 1<<64 - 1}
+var allNames = shard.Selector{HashLast: 1<<64 - 1}
 
 // observeSpans counts span state transitions, measures freeze times and fires the onFrozen fault hook.
-func (w *World) sawSlices(o *owned, m *shard.Machine) {
+func (w *World) observeSpans(o *shardOwnership, m *shard.Machine) {
 	now := map[uint64][]shard.SliceState{}
 	for _, h := range m.Migrations() {
 		now[h.ID] = h.Slices
 		for i, state := range h.Slices {
 			before := shard.SliceUnknown
-			if old := o.slices[h.ID]; i < len(old) {
+			if old := o.spans[h.ID]; i < len(old) {
 				before = old[i]
 			}
 			if state == before {
 				continue
 			}
-			w.stats.Slices[state]++
-			k := sliceID{o.id, h.ID, uint32(i + 1)}
+			w.stats.Spans[state]++
+			k := spanID{o.id, h.ID, uint32(i + 1)}
 			if state == shard.SliceFrozen {
-				w.owners.frozen[k] = w.now
+				w.ownership.frozen[k] = w.now
 				if f := w.onFrozen; f != nil {
 					w.onFrozen = nil
 					f(o.id, h.Peer)
 				}
-			} else if since, ok := w.owners.frozen[k]; ok {
-				delete(w.owners.frozen, k)
-				w.thawed(k, since)
+			} else if since, ok := w.ownership.frozen[k]; ok {
+				delete(w.ownership.frozen, k)
+				w.checkFreezeTime(k, since)
 			}
 		}
 	}
-	o.slices = now
+	o.spans = now
 }
 
-func (w *World) thawed(k sliceID, since Time) {
-	if since < w.owners.calm {
+func (w *World) checkFreezeTime(k spanID, since Time) {
+	if since < w.ownership.healthyFrom {
 		return
 	}
-	w.stats.Pause = max(w.stats.Pause, w.now-since)
-	if w.now-since > pauseWithin+10*w.farthest() {
-		w.violate("pause", fmt.Sprintf("span %d of migration %d of shard %d was frozen for %v without any fault", k.slice, k.migration, k.from, w.now-since))
+	w.stats.MaxFreeze = max(w.stats.MaxFreeze, w.now-since)
+	if w.now-since > maxFreeze+10*w.maxWANRTT() {
+		w.violate("pause", fmt.Sprintf("span %d of migration %d of shard %d was frozen for %v without any fault", k.span, k.migration, k.from, w.now-since))
 	}
 }
 
 // mismatch describes an unfinished migration or a shard whose ownership differs from m. It returns "" if
 // there is neither.
-func (w *World) astray(m *placementv1.Map) string {
+func (w *World) mismatch(m *placementv1.Map) string {
 	for _, h := range m.Migrations {
 		return fmt.Sprintf("migration %d from shard %d to %d has not ended", h.Id, h.FromShard, h.ToShard)
 	}
-	for _, o := range w.owners.all {
+	for _, o := range w.ownership.all {
 		listed := placement.Selectors(placement.ShardByID(m, uint32(o.id)))
 		outside := func(of []shard.Selector) func(shard.Selector) bool {
 			return func(x shard.Selector) bool { return !shard.Covers(of, x) }

@@ -14,30 +14,30 @@ import (
 
 // FaultJoin adds no node to a region that has maxNodes live nodes, or maxNodesMultiRegion in a multi-region
 // cluster.
-const mostNodes, mostFar = 8, 4
+const maxNodes, maxNodesMultiRegion = 8, 4
 
 // proposeWithRetry proposes a map change every 2 s until it is applied, rejected by a placement rule, or
 // superseded by a later call with the same key. The key is a node ID, or 0 for cluster-wide changes.
-func (w *World) insist(of worker.NodeID, c placement.Command) {
-	w.wishes[of]++
-	w.keepAsking(of, w.wishes[of], c)
+func (w *World) proposeWithRetry(key worker.NodeID, c placement.Command) {
+	w.proposalGen[key]++
+	w.retryProposal(key, w.proposalGen[key], c)
 }
 
-func (w *World) keepAsking(of worker.NodeID, wish int, c placement.Command) {
-	settled := false
+func (w *World) retryProposal(key worker.NodeID, gen int, c placement.Command) {
+	resolved := false
 	w.propose(c, func(p worker.MapProposed) {
 		var rule *placement.RuleError
-		settled = p.Err == nil || errors.As(p.Err, &rule)
+		resolved = p.Err == nil || errors.As(p.Err, &rule)
 	})
 	w.after(2*second, func() {
-		if !settled && w.wishes[of] == wish {
-			w.keepAsking(of, wish, c)
+		if !resolved && w.proposalGen[key] == gen {
+			w.retryProposal(key, gen, c)
 		}
 	})
 }
 
 // addNode starts a node with an empty disk that joins the cluster.
-func (w *World) newcomer(region int) *node {
+func (w *World) addNode(region int) *node {
 	n := w.newNode(region)
 	n.nonce = w.rng.Uint64() | 1
 	w.note(n.p, "node added")
@@ -78,7 +78,7 @@ func (n *node) joined(m *placementv1.Map) {
 }
 
 // retire permanently stops a node that was removed from the map, as an admin would.
-func (n *node) left() {
+func (n *node) retire() {
 	if n.dead {
 		return
 	}
@@ -100,7 +100,7 @@ func (w *World) countNodes(region int) int {
 
 // tryMoveReplica proposes to move a random replica to a random node. It returns false if that node is
 // ineligible or the meta shard has no leader.
-func (w *World) moveByHand() bool {
+func (w *World) tryMoveReplica() bool {
 	s := pick(w, w.maps.newest.Shards)
 	r, to := pick(w, s.Replicas), pick(w, w.maps.newest.Nodes)
 	if !placement.Active(to) {
@@ -114,9 +114,9 @@ func (w *World) moveByHand() bool {
 	return w.propose(placement.BeginMove{Shard: s.Id, Leave: []uint64{r.Id}, Join: []uint64{to.Id}, By: "somebody", Reason: "the simulator says so"}, nil)
 }
 
-func (w *World) setState(n *node, s placementv1.NodeState) {
+func (w *World) setNodeState(n *node, s placementv1.NodeState) {
 	n.leaving = n.leaving || s == placementv1.NodeState_NODE_STATE_DECOMMISSIONING
-	w.insist(n.id, placement.SetNodeState{Node: uint64(n.id), State: s})
+	w.proposeWithRetry(n.id, placement.SetNodeState{Node: uint64(n.id), State: s})
 }
 
 // people does one of their kinds of faults; false if it can't happen now.
@@ -125,37 +125,37 @@ func (w *World) people(f Fault, n *node, stay Time) bool {
 		return false
 	}
 	switch f {
-	case FaultMove:
+	case FaultMoveReplica:
 		for range 8 {
-			if w.moveByHand() {
+			if w.tryMoveReplica() {
 				return true
 			}
 		}
 		return false
-	case FaultAway:
-		w.setState(n, placementv1.NodeState_NODE_STATE_DRAINING)
-		w.stay(stay, func() { w.setState(n, placementv1.NodeState_NODE_STATE_ACTIVE) })
+	case FaultDrainNode:
+		w.setNodeState(n, placementv1.NodeState_NODE_STATE_DRAINING)
+		w.undoAfter(stay, func() { w.setNodeState(n, placementv1.NodeState_NODE_STATE_ACTIVE) })
 	case FaultDecommission:
 		if w.countNodes(n.p.region) <= 3 || !w.expendable(n) {
 			return false
 		}
-		w.setState(n, placementv1.NodeState_NODE_STATE_DECOMMISSIONING)
+		w.setNodeState(n, placementv1.NodeState_NODE_STATE_DECOMMISSIONING)
 	case FaultJoin:
-		if k := w.countNodes(n.p.region); k >= mostNodes || w.cfg.Regions > 1 && k >= mostFar {
+		if k := w.countNodes(n.p.region); k >= maxNodes || w.cfg.Regions > 1 && k >= maxNodesMultiRegion {
 			return false
 		}
-		w.newcomer(n.p.region)
-	case FaultReplaced:
+		w.addNode(n.p.region)
+	case FaultReplaceNode:
 		if !w.expendable(n) {
 			return false
 		}
 		n.crash(false)
 		n.dead = true
-		w.after(w.upTo(20*second), func() { w.newcomer(n.p.region) })
-		w.after(w.upTo(60*second), func() { w.setState(n, placementv1.NodeState_NODE_STATE_DECOMMISSIONING) })
+		w.after(w.upTo(20*second), func() { w.addNode(n.p.region) })
+		w.after(w.upTo(60*second), func() { w.setNodeState(n, placementv1.NodeState_NODE_STATE_DECOMMISSIONING) })
 	case FaultPausedBalance:
-		w.insist(0, placement.UpdateBalance{PausedBy: new("somebody"), PauseReason: new("the simulator says so")})
-		w.stay(stay, func() { w.insist(0, placement.UpdateBalance{PausedBy: new("")}) })
+		w.proposeWithRetry(0, placement.UpdateBalance{PausedBy: new("somebody"), PauseReason: new("the simulator says so")})
+		w.undoAfter(stay, func() { w.proposeWithRetry(0, placement.UpdateBalance{PausedBy: new("")}) })
 	}
 	return true
 }

@@ -13,32 +13,32 @@ func (w *World) regional(f Fault) bool {
 	region := w.rng.IntN(w.cfg.Regions)
 	switch f {
 	case FaultRegionCut:
-		w.stay(stay, w.CutRegion(region, true, true))
-	case FaultRegionDeaf:
-		says := w.rng.IntN(2) == 0
-		w.stay(stay, w.CutRegion(region, says, !says))
-	case FaultNoMeta:
-		w.noMetaMajority(stay)
-	case FaultFarLink:
-		y := &w.net.ways[region][(region+1+w.rng.IntN(w.cfg.Regions-1))%w.cfg.Regions]
+		w.undoAfter(stay, w.CutRegion(region, true, true))
+	case FaultRegionOneWay:
+		outbound := w.rng.IntN(2) == 0
+		w.undoAfter(stay, w.CutRegion(region, outbound, !outbound))
+	case FaultNoMetaQuorum:
+		w.breakMetaQuorum(stay)
+	case FaultLossyWAN:
+		y := &w.net.wan[region][(region+1+w.rng.IntN(w.cfg.Regions-1))%w.cfg.Regions]
 		extra, loss := w.upTo(w.upTo(second)), 0.2*w.rng.Float64()
 		y.extra, y.loss = y.extra+extra, y.loss+loss
-		w.stay(stay, func() { y.extra, y.loss = y.extra-extra, max(0, y.loss-loss) })
+		w.undoAfter(stay, func() { y.extra, y.loss = y.extra-extra, max(0, y.loss-loss) })
 	case FaultPin:
 		return w.changePin()
-	case FaultPinDriver:
+	case FaultPinFailover:
 		if !w.changePin() {
 			return false
 		}
 		w.after(w.upTo(4*second), func() {
 			l := w.leader(0)
 			switch {
-			case l == nil || w.storm == nil:
+			case l == nil || w.phase == nil:
 			case w.rng.IntN(3) == 0:
-				w.transfer(l, 0, w.someHost(0).id)
+				w.transfer(l, 0, w.randomReplicaNode(0).id)
 			default:
 				l.crash(false)
-				w.stay(ms+w.upTo(10*second), l.restart)
+				w.undoAfter(ms+w.upTo(10*second), l.restart)
 			}
 		})
 	case FaultNewRegion:
@@ -46,7 +46,7 @@ func (w *World) regional(f Fault) bool {
 			return false
 		}
 		for range 3 {
-			w.newcomer(w.cfg.Regions)
+			w.addNode(w.cfg.Regions)
 		}
 	}
 	return true
@@ -60,7 +60,7 @@ func (w *World) changePin() bool {
 		return w.propose(placement.RemovePin{Prefix: pick(w, m.Pins[1:]).Prefix}, nil)
 	}
 	c := placement.SetPin{Region: pick(w, m.Nodes).Region, By: "somebody", Reason: "the simulator says so"}
-	switch name := w.someName().name; w.rng.IntN(8) {
+	switch name := w.randomName().name; w.rng.IntN(8) {
 	case 0:
 	case 1:
 		c.Prefix = freshPrefix
@@ -75,7 +75,7 @@ func (w *World) changePin() bool {
 
 // rehomed reports whether no name is misplaced or migrating. To save time, it returns false except at every
 // 64th event.
-func (w *World) atHome() bool {
+func (w *World) rehomed() bool {
 	l := w.leader(0)
 	return w.stats.Events%64 == 0 && l != nil && len(l.currentMap.Migrations) == 0 && len(placement.Astray(l.currentMap)) == 0
 }

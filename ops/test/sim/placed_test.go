@@ -9,7 +9,7 @@ import (
 
 // TestNodeReplacementPreservesHolds replaces every node in turn, one of them after a permanent crash. No hold
 // may be lost.
-func TestHoldersNoticeNoMoves(t *testing.T) {
+func TestNodeReplacementPreservesHolds(t *testing.T) {
 	w := scenario(t, Config{Seed: 300, Nodes: 4, Shards: 3, Gateways: 2, Driver: true, ReplaceAfter: 10 * second})
 	var held []*Grant
 	for id := range shard.ID(3) {
@@ -17,7 +17,7 @@ func TestHoldersNoticeNoMoves(t *testing.T) {
 	}
 	for i := range 4 {
 		n := w.nodes[i]
-		fresh := w.newcomer(0)
+		fresh := w.addNode(0)
 		if !w.Until(10*second, func() bool { return fresh.running() }) {
 			t.Fatalf("node %d did not join", fresh.idx+1)
 		}
@@ -25,10 +25,10 @@ func TestHoldersNoticeNoMoves(t *testing.T) {
 			n.crash(false)
 			n.dead = true
 		}
-		w.setState(n, placementv1.NodeState_NODE_STATE_DECOMMISSIONING)
+		w.setNodeState(n, placementv1.NodeState_NODE_STATE_DECOMMISSIONING)
 		gone := func() bool { return w.maps.newest.Nodes[0].Id > uint64(i+1) }
 		if !w.Until(120*second, gone) {
-			t.Fatalf("node %d was not removed: %s", i+1, w.restless())
+			t.Fatalf("node %d was not removed: %s", i+1, w.pendingPlacement())
 		}
 	}
 	for _, g := range held {

@@ -20,23 +20,23 @@ type proc struct {
 	ppm    int64 // clock drift in parts per million
 	wall   int64 // wall clock error in ms
 
-	up     bool
-	inc    uint64 // incarnation; rises with every start and crash
-	paused bool
-	asleep bool // the pause is a host suspend, which stops CLOCK_MONOTONIC
-	since  Time // start of the pause, on the local clock
-	slept  Time // total suspended time of this incarnation
-	mail   []letter
+	up           bool
+	inc          uint64 // incarnation; rises with every start and crash
+	paused       bool
+	suspended    bool // the pause is a host suspend, which stops CLOCK_MONOTONIC
+	pausedAt     Time // start of the pause, on the local clock
+	suspendedFor Time // total suspended time of this incarnation
+	deferred     []deferredEvent
 	// client and node are the indices for the history, -1 for none.
 	client, node int
 
 	conns []*conn // open streams, oldest first
 	// accept has the listener for each kind of stream. Without one, the connection is reset.
-	accept [connKinds]func(c *conn) (side, *rejection)
+	accept [connKinds]func(c *conn) (endpoint, *rejection)
 }
 
 // deferredEvent is a timer or I/O event that became due while the process was paused.
-type letter struct {
+type deferredEvent struct {
 	timer bool
 	run   func()
 }
@@ -47,7 +47,7 @@ func (w *World) newProc(name string, region int) *proc {
 	p.offset = Time(w.rng.Int64N(int64(48 * hour)))
 	w.procs = append(w.procs, p)
 	w.net.grow(len(w.procs))
-	for _, o := range w.silent {
+	for _, o := range w.downHosts {
 		w.net.cutOneWay(o.id, p.id, 1)
 		w.net.cutOneWay(p.id, o.id, 1)
 	}
@@ -61,7 +61,7 @@ func (p *proc) local() Time { return p.localAt(p.w.now) }
 func (p *proc) localAt(t Time) Time { return p.offset + t + t*Time(p.ppm)/1_000_000 }
 
 // mono returns the process's CLOCK_MONOTONIC, which excludes suspended time.
-func (p *proc) mono() Time { return p.local() - p.slept }
+func (p *proc) mono() Time { return p.local() - p.suspendedFor }
 
 // at returns the world time at which the local clock reaches local, or the current time if it already has.
 func (p *proc) at(local Time) Time {
@@ -101,15 +101,15 @@ func (p *proc) whenAwake(timer bool, f func()) {
 		f()
 		return
 	}
-	p.mail = append(p.mail, letter{timer, f})
+	p.deferred = append(p.deferred, deferredEvent{timer, f})
 }
 
 // pause stops the process. With suspended, its monotonic clock stops too.
-func (p *proc) pause(asleep bool) {
+func (p *proc) pause(suspended bool) {
 	if !p.up || p.paused {
 		return
 	}
-	p.paused, p.asleep, p.since = true, asleep, p.local()
+	p.paused, p.suspended, p.pausedAt = true, suspended, p.local()
 	p.w.note(p, "pause")
 	if p.client >= 0 {
 		p.w.record(history.Event{Kind: history.Paused, Client: p.client, Node: -1})
@@ -122,18 +122,18 @@ func (p *proc) resume() {
 		return
 	}
 	p.paused = false
-	if p.asleep {
-		p.slept += p.local() - p.since
+	if p.suspended {
+		p.suspendedFor += p.local() - p.pausedAt
 	}
 	if p.client >= 0 {
 		p.w.record(history.Event{Kind: history.Resumed, Client: p.client, Node: -1})
 	}
 	p.w.note(p, "resume")
-	mail, inc := p.mail, p.inc
-	p.mail = nil
+	deferred, inc := p.deferred, p.inc
+	p.deferred = nil
 	first := p.w.rng.IntN(2) == 0
 	for _, timers := range []bool{first, !first} {
-		for _, l := range mail {
+		for _, l := range deferred {
 			if l.timer == timers && p.inc == inc {
 				p.whenAwake(timers, l.run)
 			}
@@ -143,15 +143,15 @@ func (p *proc) resume() {
 
 // exit ends this incarnation and resets its connections. With silent, the host goes down too, and peers see
 // the resets only when it is back.
-func (p *proc) die(silent bool) {
+func (p *proc) exit(silent bool) {
 	if !p.up {
 		return
 	}
-	p.up, p.paused, p.mail = false, false, nil
+	p.up, p.paused, p.deferred = false, false, nil
 	p.inc++
 	if silent {
 		p.w.net.isolate(p.id, 1)
-		p.w.silent = append(p.w.silent, p)
+		p.w.downHosts = append(p.w.downHosts, p)
 	}
 	for _, c := range slices.Clone(p.conns) {
 		c.reset(p)
@@ -160,12 +160,12 @@ func (p *proc) die(silent bool) {
 }
 
 // boot starts a new incarnation, and reconnects the host if it was down.
-func (p *proc) born() {
-	if i := slices.Index(p.w.silent, p); i >= 0 {
-		p.w.silent = slices.Delete(p.w.silent, i, i+1)
+func (p *proc) boot() {
+	if i := slices.Index(p.w.downHosts, p); i >= 0 {
+		p.w.downHosts = slices.Delete(p.w.downHosts, i, i+1)
 		p.w.net.isolate(p.id, -1)
 	}
-	p.up, p.slept = true, 0
+	p.up, p.suspendedFor = true, 0
 	p.inc++
 }
 

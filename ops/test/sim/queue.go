@@ -59,6 +59,6 @@ func (q *queue) pop() event {
 }
 
 // funcHandler adapts a function to the handler interface.
-type call func()
+type funcHandler func()
 
-func (f call) fire(uint64) { f() }
+func (f funcHandler) fire(uint64) { f() }

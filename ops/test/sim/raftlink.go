@@ -16,15 +16,15 @@ const (
 // raftLink is one node's stream to a peer for one class. While it is down,
 // messages are dropped, as the transport does.
 type raftLink struct {
-	n        *node
-	to       *node
-	class    int
-	up       bool
-	redial   Time
-	told     bool // PeersDown was reported since the stream broke
-	inc      uint64
-	pipe     pipe
-	dialling bool
+	n            *node
+	to           *node
+	class        int
+	up           bool
+	redial       Time
+	reportedDown bool // PeersDown was reported since the stream broke
+	inc          uint64
+	pipe         pipe
+	dialling     bool
 }
 
 // raftBatch is a frame between nodes.
@@ -35,7 +35,7 @@ type raftBatch struct {
 
 func newRaftLink(n, to *node, class int) *raftLink {
 	l := &raftLink{n: n, to: to, class: class}
-	l.pipe = pipe{w: n.w, from: n.p, to: to.p, patience: 13 * second}
+	l.pipe = pipe{w: n.w, from: n.p, to: to.p, timeout: 13 * second}
 	l.pipe.sink = func(body any) { l.arrive(body.(*raftBatch)) }
 	l.pipe.broken = l.broken
 	return l
@@ -43,7 +43,7 @@ func newRaftLink(n, to *node, class int) *raftLink {
 
 // open resets the link and schedules its first dial.
 func (l *raftLink) open() {
-	l.up, l.told, l.redial = false, true, 50*ms
+	l.up, l.reportedDown, l.redial = false, true, 50*ms
 	l.pipe.purge()
 	l.dialSoon(l.n.w.upTo(20 * ms))
 }
@@ -71,8 +71,8 @@ func (l *raftLink) dial() {
 	case l.to.p.up && l.to.running():
 		l.up, l.inc, l.redial = true, l.to.p.inc, 50*ms
 	default:
-		if !l.told {
-			l.told = true
+		if !l.reportedDown {
+			l.reportedDown = true
 			for _, o := range l.n.loops {
 				o.in.PeersDown = append(o.in.PeersDown, l.to.id)
 				o.wake()
@@ -89,7 +89,7 @@ func (l *raftLink) broken() {
 	if !l.up || !l.n.p.up {
 		return
 	}
-	l.up, l.told = false, false
+	l.up, l.reportedDown = false, false
 	l.n.p.whenAwake(false, func() {
 		l.n.unreachable(l.to.id)
 		l.dialSoon(l.n.w.upTo(20 * ms))
@@ -98,12 +98,12 @@ func (l *raftLink) broken() {
 
 func (l *raftLink) send(msgs []worker.RaftMessage) {
 	w := l.n.w
-	if l.up && l.pipe.last-w.now > l.pipe.patience {
+	if l.up && l.pipe.last-w.now > l.pipe.timeout {
 		l.broken() // the transport's keepalive would time out
 	}
 	if !l.up || w.cfg.RaftDrop > 0 && w.chance(w.cfg.RaftDrop) {
 		if l.up {
-			w.count(FaultRaftDrop)
+			w.countFault(FaultRaftDrop)
 		}
 		l.n.unreachable(l.to.id)
 		return
@@ -122,7 +122,7 @@ func (l *raftLink) send(msgs []worker.RaftMessage) {
 	}
 	l.pipe.send(b)
 	if w.cfg.RaftDup > 0 && w.chance(w.cfg.RaftDup) {
-		w.count(FaultRaftDup)
+		w.countFault(FaultRaftDup)
 		c := w.newBatch(l.inc)
 		c.msgs = append(c.msgs, b.msgs...)
 		l.duplicate(c)

@@ -13,8 +13,8 @@ const maxRegions = 4
 var regionNames = [maxRegions]string{"eu", "us", "ap", "sa"}
 
 // wanLink is the one-way network path between two regions.
-type way struct {
-	takes Time
+type wanLink struct {
+	latency Time
 	// extra and loss are the latency and packet loss rate added by faults. A lost frame is retransmitted with
 	// exponential backoff and delays the frames behind it.
 	extra Time
@@ -23,28 +23,28 @@ type way struct {
 	cuts int
 }
 
-func (y *way) delay(w *World) Time {
-	d := y.takes + w.upTo(w.cfg.WayJitter) + y.extra
-	for again := 200*ms + 2*y.takes; y.loss > 0 && again < 10*second && w.chance(y.loss); again *= 2 {
-		d += again
+func (link *wanLink) delay(w *World) Time {
+	d := link.latency + w.upTo(w.cfg.WANJitter) + link.extra
+	for rto := 200*ms + 2*link.latency; link.loss > 0 && rto < 10*second && w.chance(link.loss); rto *= 2 {
+		d += rto
 	}
 	return d
 }
 
-func (n *network) layWays() {
-	for i := range n.ways {
-		for j := range n.ways[i] {
-			n.ways[i][j].takes = n.w.cfg.Ways[i][j]
+func (n *network) initWAN() {
+	for i := range n.wan {
+		for j := range n.wan[i] {
+			n.wan[i][j].latency = n.w.cfg.WANLatency[i][j]
 		}
 	}
 }
 
 // cutWAN adds (by = 1) or removes (by = -1) a one-way partition between two regions.
-func (n *network) cutWay(from, to, by int) {
-	y := &n.ways[from][to]
-	y.cuts += by
-	n.cuts += by
-	if y.cuts == 0 {
+func (n *network) cutWAN(from, to, by int) {
+	link := &n.wan[from][to]
+	link.cuts += by
+	n.wanCuts += by
+	if link.cuts == 0 {
 		n.release(func(p *pipe) bool {
 			return p.from.region == from && p.to.region == to && !n.isCut(p.from.id, p.to.id)
 		})
@@ -52,14 +52,14 @@ func (n *network) cutWay(from, to, by int) {
 }
 
 // CutRegion blocks a region's outbound traffic, inbound traffic or both until heal is called.
-func (w *World) CutRegion(region int, says, hears bool) (heal func()) {
+func (w *World) CutRegion(region int, outbound, inbound bool) (heal func()) {
 	set := func(by int) {
 		for o := range maxRegions {
-			if o != region && says {
-				w.net.cutWay(region, o, by)
+			if o != region && outbound {
+				w.net.cutWAN(region, o, by)
 			}
-			if o != region && hears {
-				w.net.cutWay(o, region, by)
+			if o != region && inbound {
+				w.net.cutWAN(o, region, by)
 			}
 		}
 	}
@@ -76,34 +76,34 @@ func (w *World) gatewaysIn(region int) []*gateway {
 }
 
 // maxWANRTT returns the highest round-trip time between two regions without faults, or 0 for a single region.
-func (w *World) farthest() (trip Time) {
+func (w *World) maxWANRTT() (rtt Time) {
 	if w.cfg.Regions == 1 {
 		return 0
 	}
 	for i := range maxRegions {
 		for j := range i {
-			trip = max(trip, w.cfg.Ways[i][j]+w.cfg.Ways[j][i]+2*w.cfg.WayJitter)
+			rtt = max(rtt, w.cfg.WANLatency[i][j]+w.cfg.WANLatency[j][i]+2*w.cfg.WANJitter)
 		}
 	}
-	return trip
+	return rtt
 }
 
 // breakMetaQuorum partitions all regions from each other for the given duration. If one region has a quorum
 // of the meta shard's voters, it also keeps enough of them down.
-func (w *World) noMetaMajority(stay Time) {
-	here := make([][]*node, maxRegions)
+func (w *World) breakMetaQuorum(duration Time) {
+	byRegion := make([][]*node, maxRegions)
 	voters := 0
 	for _, r := range placement.ShardByID(w.maps.newest, 0).Replicas {
 		if n := w.byID[worker.NodeID(r.Node)]; !r.Learner {
 			voters++
-			here[n.p.region] = append(here[n.p.region], n)
+			byRegion[n.p.region] = append(byRegion[n.p.region], n)
 		}
 	}
-	for r, nodes := range here {
-		w.stay(stay, w.CutRegion(r, true, false))
+	for r, nodes := range byRegion {
+		w.undoAfter(duration, w.CutRegion(r, true, false))
 		for _, n := range nodes[min(len(nodes), voters/2):] {
 			n.crash(false)
-			w.stay(stay, n.restart)
+			w.undoAfter(duration, n.restart)
 		}
 	}
 }

@@ -10,28 +10,28 @@ import (
 // pin pins a prefix to a region and waits until the map has the pin.
 func (w *World) pin(t *testing.T, prefix string, region int) {
 	t.Helper()
-	w.insist(0, placement.SetPin{Prefix: prefix, Region: regionNames[region], By: "somebody"})
+	w.proposeWithRetry(0, placement.SetPin{Prefix: prefix, Region: regionNames[region], By: "somebody"})
 	if !w.Until(20*second, func() bool { return placement.HomeOf(w.maps.newest, prefix) == regionNames[region] }) {
-		t.Fatalf("%q is not pinned: %s", prefix, w.describe())
+		t.Fatalf("%q is not pinned: %s", prefix, w.clusterStatus())
 	}
 }
 
 // awaitRehomed waits until all names are in their home regions.
-func (w *World) home(t *testing.T, within Time) {
+func (w *World) awaitRehomed(t *testing.T, within Time) {
 	t.Helper()
-	if !w.Until(within, w.atHome) {
-		t.Fatalf("names are still misplaced after %v: %s; %v", within, w.restless(), w.problems)
+	if !w.Until(within, w.rehomed) {
+		t.Fatalf("names are still misplaced after %v: %s; %v", within, w.pendingPlacement(), w.problems)
 	}
 }
 
 // TestPartitionedRegionServesLocalNames checks that both sides of a region partition keep granting their own
 // locks, with or without a meta shard quorum. A lock held across the partition expires and passes to its
 // waiter.
-func TestRegionAlone(t *testing.T) {
+func TestPartitionedRegionServesLocalNames(t *testing.T) {
 	for _, meta := range []bool{true, false} {
 		w := scenario(t, Config{Seed: 400, Regions: 2, Driver: true})
 		w.pin(t, "us/", 1)
-		w.home(t, 20*second)
+		w.awaitRehomed(t, 20*second)
 		w.Run(3 * second) // the gateways fetch the new map
 		eu, us := w.AddClientIn(0), w.AddClientIn(1)
 		far := w.Lock(us.Open(10*second), exclusive("eu/far", 0), 5*second)
@@ -41,7 +41,7 @@ func TestRegionAlone(t *testing.T) {
 		if meta {
 			heal = w.CutRegion(1, true, true)
 		} else {
-			w.noMetaMajority(60 * second)
+			w.breakMetaQuorum(60 * second)
 			w.Run(3 * second) // allow for an election
 		}
 		for i := range 25 {
@@ -69,13 +69,13 @@ func TestRegionAlone(t *testing.T) {
 
 // TestRehomingPreservesHoldsAndWaits pins contended locks to another region and some of them back. Holds and
 // queue order must survive, even if the balancer is paused or the placement driver crashes.
-func TestNamesGoHome(t *testing.T) {
-	for _, trouble := range []struct {
+func TestRehomingPreservesHoldsAndWaits(t *testing.T) {
+	for _, fault := range []struct {
 		name string
 		do   func(w *World)
 	}{
 		{"no fault", func(*World) {}},
-		{"balancer paused", func(w *World) { w.insist(0, placement.UpdateBalance{PausedBy: new("somebody")}) }},
+		{"balancer paused", func(w *World) { w.proposeWithRetry(0, placement.UpdateBalance{PausedBy: new("somebody")}) }},
 		{"driver crashes", func(w *World) {
 			for i := range 4 {
 				w.after(Time(i)*2500*ms, func() {
@@ -87,39 +87,39 @@ func TestNamesGoHome(t *testing.T) {
 			}
 		}},
 	} {
-		w := scenario(t, Config{Seed: 410, Regions: 2, Shards: 2, Driver: true, Slice: 3})
+		w := scenario(t, Config{Seed: 410, Regions: 2, Shards: 2, Driver: true, SpanNames: 3})
 		var held, next, last []*Grant
 		for k := range 12 {
 			for i, list := range []*[]*Grant{&held, &next, &last} {
 				*list = append(*list, w.Lock(w.AddClientIn((k+i)%2).Open(20*second), exclusive(fmt.Sprint("job/", k), Wait), second))
 			}
 		}
-		trouble.do(w)
+		fault.do(w)
 		w.pin(t, "job/", 1)
-		w.home(t, 60*second)
+		w.awaitRehomed(t, 60*second)
 		w.pin(t, "job/1", 0)
-		w.home(t, 60*second)
+		w.awaitRehomed(t, 60*second)
 		for k, g := range held {
 			region := placement.ShardByID(w.maps.newest, uint32(w.shardOf(g.Req.Name))).Region
 			if back := k == 1 || k >= 10; back != (region == "eu") {
-				t.Errorf("%s: %s is in %s", trouble.name, g.Req.Name, region)
+				t.Errorf("%s: %s is in %s", fault.name, g.Req.Name, region)
 			}
 		}
 		for _, g := range held {
 			if !g.Protected() {
-				t.Errorf("%s: %s was lost: %v", trouble.name, g.Req.Name, g.Lost)
+				t.Errorf("%s: %s was lost: %v", fault.name, g.Req.Name, g.Lost)
 			}
 		}
 		for _, order := range [][2][]*Grant{{held, next}, {next, last}} {
 			for i, g := range order[0] {
-				heir := order[1][i]
+				waiter := order[1][i]
 				g.Release()
-				if !w.Until(2*second, func() bool { return heir.State == Held }) || heir.Token <= g.Token {
-					t.Fatalf("%s: %s: after token %d, the next waiter has state %d and token %d; want Held with a greater token", trouble.name, g.Req.Name, g.Token, heir.State, heir.Token)
+				if !w.Until(2*second, func() bool { return waiter.State == Held }) || waiter.Token <= g.Token {
+					t.Fatalf("%s: %s: after token %d, the next waiter has state %d and token %d; want Held with a greater token", fault.name, g.Req.Name, g.Token, waiter.State, waiter.Token)
 				}
 			}
 		}
-		w.insist(0, placement.UpdateBalance{PausedBy: new("")})
+		w.proposeWithRetry(0, placement.UpdateBalance{PausedBy: new("")})
 		end(t, w)
 	}
 }
@@ -129,13 +129,13 @@ func TestNewRegion(t *testing.T) {
 	w := scenario(t, Config{Seed: 420, Driver: true})
 	g := w.Lock(w.AddClient().Open(10*second), exclusive("job/1", 0), 5*second)
 	for range 3 {
-		n := w.newcomer(1)
+		n := w.addNode(1)
 		if !w.Until(10*second, n.running) {
 			t.Fatal("a node did not join")
 		}
 	}
 	w.pin(t, "job/", 1)
-	w.home(t, 120*second)
+	w.awaitRehomed(t, 120*second)
 	s := placement.ShardByID(w.maps.newest, uint32(w.shardOf("job/1")))
 	if s.Region != "us" || len(s.Replicas) != 3 || !g.Protected() {
 		t.Errorf("got shard %d in %s with %d replicas, protected %v; want us, 3 replicas, true", s.Id, s.Region, len(s.Replicas), g.Protected())

@@ -79,13 +79,13 @@ func (n *node) bootstrap(m *placementv1.Map) error {
 
 // setMap adopts m if it is newer than the current map, and schedules persistMap.
 func (n *node) setMap(m *placementv1.Map) {
-	n.w.sawMap(m)
+	n.w.observeMap(m)
 	if n.currentMap != nil && n.currentMap.Generation >= m.Generation {
 		return
 	}
 	n.currentMap = m
 	if placement.NodeByID(m, uint64(n.id)) == nil {
-		n.p.later(n.w.upTo(5*second), n.left)
+		n.p.later(n.w.upTo(5*second), n.retire)
 	}
 	if n.driver != nil {
 		n.driver.wake()
@@ -98,7 +98,7 @@ func (n *node) setMap(m *placementv1.Map) {
 
 // persistMap writes the current map to disk and then applies it to the workers.
 func (n *node) persistMap() {
-	if n.disk.stuck {
+	if n.disk.stalled {
 		n.p.later(100*ms, n.persistMap)
 		return
 	}

@@ -11,22 +11,24 @@ import (
 
 // quiesceTimeout bounds placement activity after all faults are healed. It is long because a stuck operator
 // is cancelled only after two minutes, and the planner avoids a restarted node for at least one.
-const restWithin = 600 * second
+const quiesceTimeout = 600 * second
 
 // placementQuiescent reports whether the nodes' replicas and the Raft configurations match the map and the
 // driver has been idle for 5 s. To save time, it returns false except at every 256th event.
-func (w *World) atRest() bool { return w.stats.Events%256 == 0 && w.restless() == "" }
+func (w *World) placementQuiescent() bool {
+	return w.stats.Events%256 == 0 && w.pendingPlacement() == ""
+}
 
 // hasDeadReplica reports whether the shard has a replica on a permanently lost node. The map lists such a
 // replica until a replacement node exists, even if Raft has demoted it, so the two may never agree.
-func (w *World) hasDead(s *placementv1.Shard) bool {
+func (w *World) hasDeadReplica(s *placementv1.Shard) bool {
 	return slices.ContainsFunc(s.GetReplicas(), func(r *placementv1.Replica) bool {
 		return slices.ContainsFunc(w.nodes, func(n *node) bool { return n.dead && uint64(n.id) == r.Node })
 	})
 }
 
 // pendingPlacement describes why placement is not quiescent, or returns "".
-func (w *World) restless() string {
+func (w *World) pendingPlacement() string {
 	l := w.leader(0)
 	if l == nil {
 		return "the meta shard has no leader"
@@ -61,7 +63,7 @@ func (w *World) restless() string {
 		}
 		for _, lp := range n.loops {
 			for _, s := range lp.w.Loads() {
-				if s.Unsettled && !w.hasDead(placement.ShardByID(m, s.Shard)) {
+				if s.Unsettled && !w.hasDeadReplica(placement.ShardByID(m, s.Shard)) {
 					return fmt.Sprintf("the Raft configuration of shard %d differs from the map", s.Shard)
 				}
 			}
@@ -76,7 +78,7 @@ func (w *World) restless() string {
 	for _, o := range m.Operators {
 		return fmt.Sprintf("operator %d of shard %d: %s", o.Id, o.Shard, l.driver.ctl.Executor.Progress(m, o).Step)
 	}
-	if s := w.astray(m); s != "" {
+	if s := w.mismatch(m); s != "" {
 		return s
 	}
 	for _, x := range placement.Astray(m) {

@@ -16,7 +16,7 @@ import (
 // Result is the outcome of a run.
 type Result struct {
 	Hash     uint64
-	Took     Time // virtual time
+	Elapsed  Time // virtual time
 	Stats    Stats
 	Problems []Problem
 	History  []history.Event
@@ -25,23 +25,23 @@ type Result struct {
 // Liveness bounds in a healed cluster: for every shard to grant a lock, for sessions to close, and for an
 // abandoned lock to become free.
 const (
-	serveWithin = 20 * second
-	closeWithin = 40 * second
-	freeWithin  = 20 * second
+	serveTimeout = 20 * second
+	closeTimeout = 40 * second
+	freeTimeout  = 20 * second
 )
 
 // Run simulates one seed: it starts the cluster, runs the workload under faults, heals them, and performs the
 // end-of-run checks. It stops at the first violation.
 func Run(cfg Config) Result {
 	w := New(cfg)
-	w.survive(w.life)
-	w.judge()
-	w.stats.Moves = w.maps.newest.NextOperatorId
-	return Result{Hash: w.hash, Took: w.now, Stats: w.stats, Problems: w.problems, History: w.history}
+	w.catchPanic(w.runPhases)
+	w.checkHistory()
+	w.stats.Operators = w.maps.newest.NextOperatorId
+	return Result{Hash: w.hash, Elapsed: w.now, Stats: w.stats, Problems: w.problems, History: w.history}
 }
 
 // catchPanic runs f and records a panic as a violation.
-func (w *World) survive(f func()) {
+func (w *World) catchPanic(f func()) {
 	defer func() {
 		if r := recover(); r != nil {
 			w.violate("panic", fmt.Sprintf("%v\n%s", r, debug.Stack()))
@@ -51,17 +51,17 @@ func (w *World) survive(f func()) {
 }
 
 // checkHistory runs package checker on the recorded history.
-func (w *World) judge() {
+func (w *World) checkHistory() {
 	if len(w.problems) > 0 {
 		return // the run stopped early, so the history is incomplete
 	}
-	for _, v := range checker.Check(w.history, checker.Options{ServeWithin: history.Time(serveWithin), Shards: w.probed, FreeWithin: history.Time(freeWithin), MaxViolations: 3}) {
-		w.problems = append(w.problems, Problem{Time(v.At), v.Promise, v.String() + w.quote(v.Events)})
+	for _, v := range checker.Check(w.history, checker.Options{ServeWithin: history.Time(serveTimeout), Shards: w.probed, FreeWithin: history.Time(freeTimeout), MaxViolations: 3}) {
+		w.problems = append(w.problems, Problem{Time(v.At), v.Promise, v.String() + w.formatEvents(v.Events)})
 	}
 }
 
 // formatEvents formats the history events with the given indices, one per line.
-func (w *World) quote(events []int) string {
+func (w *World) formatEvents(events []int) string {
 	s := ""
 	for _, i := range events {
 		s += "\n    " + eventText(&w.history[i])
@@ -69,38 +69,38 @@ func (w *World) quote(events []int) string {
 	return s
 }
 
-func (w *World) life() {
+func (w *World) runPhases() {
 	if w.Start(); len(w.problems) > 0 {
 		return
 	}
 	for _, c := range w.Clients {
-		c.work(w.cfg.Load)
+		c.runWorkload(w.cfg.Load)
 	}
 	if w.cfg.Regions > 1 {
-		w.regionsAlone()
+		w.run()
 	}
-	w.startStorm(w.cfg.Storm)
-	w.Run(w.cfg.Storm.Length)
-	w.Heal()
-	w.serve()
+	w.startPhase(w.cfg.Faults)
+	w.Run(w.cfg.Faults.Length)
+	w.heal()
+	w.checkServing()
 	w.Run(2 * second)
 	if w.cfg.Tail > 0 {
-		w.moveOn(w.now + w.cfg.Tail)
+		w.keepMigrating(w.now + w.cfg.Tail)
 		w.Run(w.cfg.Tail)
-		w.lookAtAll()
+		w.describeAll()
 	}
-	w.finish()
+	w.checkShutdown()
 }
 
 // describeAll describes every lock of the workload and the composite faults, so that the history reveals
 // orphaned holds.
-func (w *World) lookAtAll() {
+func (w *World) describeAll() {
 	c := w.AddClient()
-	c.quiet = true
+	c.scripted = true
 	for _, n := range w.names {
 		c.Describe(n.name)
 	}
-	for k := range w.fresh {
+	for k := range w.freshNames {
 		c.Describe(freshName(k + 1))
 	}
 	w.Run(4 * second)
@@ -108,15 +108,15 @@ func (w *World) lookAtAll() {
 
 // violateIfFirst records a violation unless there already is one. It is for timeouts, since any violation
 // makes Until fail.
-func (w *World) stuck(promise, text string) {
+func (w *World) violateIfFirst(promise, text string) {
 	if len(w.problems) == 0 {
 		w.violate(promise, text)
 	}
 }
 
 // allShardsHaveLeaders reports whether every shard has a leader that is ready to serve.
-func (w *World) allLed() bool {
-	for _, id := range w.groups() {
+func (w *World) allShardsHaveLeaders() bool {
+	for _, id := range w.allShards() {
 		if w.leader(id) == nil {
 			return false
 		}
@@ -126,16 +126,16 @@ func (w *World) allLed() bool {
 
 // checkShutdown releases all locks and then closes all sessions, checking for leaks after each stage. It then
 // waits for placement, replicas and maps to converge.
-func (w *World) finish() {
+func (w *World) checkShutdown() {
 	if len(w.problems) > 0 {
 		return
 	}
-	w.stopApps = true
+	w.workloadStopped = true
 	for _, c := range w.Clients {
-		if c.un != nil {
-			c.un.settle()
+		if c.unarySession != nil {
+			c.unarySession.releaseAll()
 		}
-		for _, s := range c.all {
+		for _, s := range c.openSessions {
 			for _, g := range slices.Clone(s.list) {
 				g.Cancel()
 				g.Release()
@@ -147,52 +147,52 @@ func (w *World) finish() {
 	if w.cfg.Load != nil {
 		longest = max(longest, slices.Max(w.cfg.Load.TTLs))
 	}
-	if !w.Until(longest+10*second, func() bool { return w.stats.Events%64 == 0 && w.heldOrQueued() == "" }) {
-		w.stuck("P6", "after all clients released their locks: "+w.heldOrQueued()+w.whoHolds())
+	if !w.Until(longest+10*second, func() bool { return w.stats.Events%64 == 0 && w.remainingLocks() == "" }) {
+		w.violateIfFirst("P6", "after all clients released their locks: "+w.remainingLocks()+w.formatHolders())
 		return
 	}
 	var sessions []*Session
 	for _, c := range w.Clients {
-		if c.un != nil {
-			c.un.close()
+		if c.unarySession != nil {
+			c.unarySession.close()
 		}
-		for _, s := range slices.Clone(c.all) {
+		for _, s := range slices.Clone(c.openSessions) {
 			sessions = append(sessions, s)
 			s.Close()
 		}
 	}
-	over := func() bool {
-		return !slices.ContainsFunc(sessions, func(s *Session) bool { return !s.over })
+	allClosed := func() bool {
+		return !slices.ContainsFunc(sessions, func(s *Session) bool { return !s.closed })
 	}
-	if !w.Until(closeWithin, over) {
-		w.stuck("liveness", fmt.Sprintf("sessions did not close within %v in the healed cluster", closeWithin))
+	if !w.Until(closeTimeout, allClosed) {
+		w.violateIfFirst("liveness", fmt.Sprintf("sessions did not close within %v in the healed cluster", closeTimeout))
 		return
 	}
 	w.every(second, func() { // scheduled even without a trace, so that tracing does not change the run
 		if w.tracing() {
-			w.note(nil, "remaining state: "+w.leftOver())
+			w.note(nil, "remaining state: "+w.leakedState())
 		}
 	})
 	if !w.Until(longest+15*second, w.atBaseline) {
-		w.stuck("P6", "after all sessions closed: "+w.leftOver())
+		w.violateIfFirst("P6", "after all sessions closed: "+w.leakedState())
 		return
 	}
-	if !w.Until(restWithin, w.atRest) {
-		w.stuck("placement", fmt.Sprintf("placement did not quiesce within %v: %s", restWithin, w.restless()))
+	if !w.Until(quiesceTimeout, w.placementQuiescent) {
+		w.violateIfFirst("placement", fmt.Sprintf("placement did not quiesce within %v: %s", quiesceTimeout, w.pendingPlacement()))
 		return
 	}
 	if !w.Until(10*second, w.replicasEqual) {
-		w.stuck("P9", "replicas did not converge on one applied index: "+w.describe())
+		w.violateIfFirst("P9", "replicas did not converge on one applied index: "+w.clusterStatus())
 	}
 	if !w.Until(10*second, w.mapsEqual) {
-		w.stuck("P9", "placement maps did not converge: "+w.staleMap())
+		w.violateIfFirst("P9", "placement maps did not converge: "+w.staleMap())
 	}
-	w.tellBaseline()
+	w.recordBaseline()
 }
 
 // remainingLocks describes a shard that has holds or waits or lacks a leader, or returns "".
-func (w *World) heldOrQueued() string {
-	for _, id := range w.born() {
+func (w *World) remainingLocks() string {
+	for _, id := range w.establishedShards() {
 		n := w.leader(id)
 		if n == nil {
 			return fmt.Sprintf("shard %d has no leader", id)
@@ -206,8 +206,8 @@ func (w *World) heldOrQueued() string {
 
 // establishedShards returns the lock shards, except leaderless new shards that have only their bootstrap
 // replica. If that replica is lost, the shard is removed when its migration is cancelled.
-func (w *World) born() []shard.ID {
-	return slices.DeleteFunc(w.locks(), func(id shard.ID) bool {
+func (w *World) establishedShards() []shard.ID {
+	return slices.DeleteFunc(w.lockShards(), func(id shard.ID) bool {
 		s := placement.ShardByID(w.maps.newest, uint32(id))
 		return placement.Founds(s, placement.ReplicaByID(s, s.BootstrapReplica)) && w.leader(id) == nil
 	})
@@ -215,7 +215,7 @@ func (w *World) born() []shard.ID {
 
 // formatHolders describes the workload's locks and formats their holders for a violation message. It advances
 // virtual time.
-func (w *World) whoHolds() string {
+func (w *World) formatHolders() string {
 	s := ""
 	c := w.AddClient()
 	for _, n := range w.names {
@@ -228,8 +228,8 @@ func (w *World) whoHolds() string {
 }
 
 // leakedState describes session or request state that remains in a shard leader or gateway, or returns "".
-func (w *World) leftOver() string {
-	for _, id := range w.born() {
+func (w *World) leakedState() string {
+	for _, id := range w.establishedShards() {
 		n := w.leader(id)
 		if n == nil {
 			return fmt.Sprintf("shard %d has no leader", id)
@@ -253,11 +253,11 @@ func (w *World) leftOver() string {
 			continue
 		}
 		if s := g.core.Stats(); s.Streams+s.Calls+s.Outstanding+s.Locates+s.Homeless > 0 {
-			who := ""
+			streams := ""
 			for _, st := range g.order {
-				who += fmt.Sprintf("(stream from %v, open at the client: %v) ", st.c.a, st.c.aOpen)
+				streams += fmt.Sprintf("(stream from %v, open at the client: %v) ", st.c.a, st.c.aOpen)
 			}
-			return who + fmt.Sprintf("gateway %d has %d streams, %d calls, %d requests outstanding, %d locates, %d without a route",
+			return streams + fmt.Sprintf("gateway %d has %d streams, %d calls, %d requests outstanding, %d locates, %d without a route",
 				g.idx+1, s.Streams, s.Calls, s.Outstanding, s.Locates, s.Homeless)
 		}
 	}
@@ -266,12 +266,12 @@ func (w *World) leftOver() string {
 
 func (w *World) atBaseline() bool {
 	// leakedState scans the whole cluster, which is too slow to do after every event.
-	return w.stats.Events%64 == 0 && w.leftOver() == ""
+	return w.stats.Events%64 == 0 && w.leakedState() == ""
 }
 
-func (w *World) tellBaseline() {
-	for _, what := range []string{"holds", "waits", "sessions", "streams", "calls"} {
-		w.record(history.Event{Kind: history.Baseline, Client: -1, Node: -1, Note: what})
+func (w *World) recordBaseline() {
+	for _, resource := range []string{"holds", "waits", "sessions", "streams", "calls"} {
+		w.record(history.Event{Kind: history.Baseline, Client: -1, Node: -1, Note: resource})
 	}
 }
 
@@ -279,7 +279,7 @@ func (w *World) replicasEqual() bool {
 	if w.stats.Events%64 != 0 {
 		return false
 	}
-	for _, id := range w.groups() {
+	for _, id := range w.allShards() {
 		hashes := map[uint64]bool{}
 		applied := map[uint64]bool{}
 		for _, r := range placement.ShardByID(w.maps.newest, uint32(id)).Replicas {
@@ -308,14 +308,14 @@ func (w *World) replicasEqual() bool {
 }
 
 // clusterStatus formats the Raft status of every replica, one line per node.
-func (w *World) describe() string {
+func (w *World) clusterStatus() string {
 	s := ""
 	for _, n := range w.nodes {
 		s += fmt.Sprintf("\n  node %d: up %v, paused %v, dead %v", n.id, n.p.up, n.p.paused, n.dead)
 		if !n.running() {
 			continue
 		}
-		for _, id := range w.groups() {
+		for _, id := range w.allShards() {
 			st, ok := n.loopOf(id).w.Status(id)
 			if !ok {
 				continue

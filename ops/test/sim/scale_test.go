@@ -171,8 +171,8 @@ func busiestNodeLoad(t *testing.T, nodes int) (busiest nodeLoad) {
 		addCounters(1)
 		w.onRaftMessage = nil
 	})
-	if counts, _ := f.offer(bench.FleetRate, seconds*second); !counts.Sustained() || len(w.locks()) != shards {
-		t.Fatalf("%d nodes: the load is not comparable: %d shards, %+v", nodes, len(w.locks()), counts)
+	if counts, _ := f.offer(bench.FleetRate, seconds*second); !counts.Sustained() || len(w.lockShards()) != shards {
+		t.Fatalf("%d nodes: the load is not comparable: %d shards, %+v", nodes, len(w.lockShards()), counts)
 	}
 	f.checkDrained()
 	for _, l := range loads {

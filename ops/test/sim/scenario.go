@@ -15,8 +15,8 @@ const Wait = 48 * hour
 
 // Start waits until every shard has a leader.
 func (w *World) Start() {
-	if !w.Until(20*second, w.allLed) {
-		w.stuck("liveness", "not every shard has a leader 20 s after the start: "+w.describe())
+	if !w.Until(20*second, w.allShardsHaveLeaders) {
+		w.violateIfFirst("liveness", "not every shard has a leader 20 s after the start: "+w.clusterStatus())
 	}
 }
 
@@ -37,8 +37,8 @@ func (w *World) Pause(node int)  { w.nodes[node-1].p.pause(false) }
 func (w *World) Resume(node int) { w.nodes[node-1].p.resume() }
 
 // StallDisk blocks all syncs of a node's disk until UnstallDisk.
-func (w *World) Stick(node int)   { w.nodes[node-1].disk.stick() }
-func (w *World) Unstick(node int) { w.nodes[node-1].disk.unstick() }
+func (w *World) StallDisk(node int)   { w.nodes[node-1].disk.stall() }
+func (w *World) UnstallDisk(node int) { w.nodes[node-1].disk.unstall() }
 
 // Transfer transfers a shard's leadership to a node, and reports whether that node leads within 5 s.
 func (w *World) Transfer(id shard.ID, node int) bool {
@@ -89,16 +89,16 @@ func (w *World) Gateway(n int) int { return w.gws[n-1].p.id }
 func (c *Client) Host() int        { return c.p.id }
 
 // KillGateway kills a standalone gateway; StartGateway restarts it.
-func (w *World) KillGateway(n int) { w.gws[n-1].die(false) }
+func (w *World) KillGateway(n int) { w.gws[n-1].crash(false) }
 func (w *World) StartGateway(n int) {
-	w.gws[n-1].p.born()
+	w.gws[n-1].p.boot()
 	w.gws[n-1].start()
 }
 
 // Lock starts an acquire and runs the world until it is granted or fails, for at most d.
 func (w *World) Lock(s *Session, req core.Request, d Time) *Grant {
 	g := s.Acquire(req)
-	w.Until(d, func() bool { return g.State != Asked })
+	w.Until(d, func() bool { return g.State != Pending })
 	return g
 }
 
@@ -122,9 +122,9 @@ func (w *World) Holders(c *Client, name string, d Time) []history.Holder {
 // End heals the cluster, runs the end-of-run liveness, leak and convergence checks, and returns the first
 // violation of the run.
 func (w *World) End() error {
-	w.Heal()
-	w.serve()
-	w.finish()
+	w.heal()
+	w.checkServing()
+	w.checkShutdown()
 	if len(w.problems) > 0 {
 		return fmt.Errorf("%v", w.problems[0])
 	}

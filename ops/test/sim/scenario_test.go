@@ -60,7 +60,7 @@ func TestDeadWaiter(t *testing.T) {
 
 // TestDeposedLeaderCannotExpire stalls a leader's disk for three TTLs. When it recovers, it must not expire
 // the sessions that renewed with its successor (trap T4).
-func TestDeposedLeaderExpiresNobody(t *testing.T) {
+func TestDeposedLeaderCannotExpire(t *testing.T) {
 	w := scenario(t, Config{Seed: 2, Shards: 2})
 	var held []*Grant
 	for i := range 20 {
@@ -68,12 +68,12 @@ func TestDeposedLeaderExpiresNobody(t *testing.T) {
 		held = append(held, g)
 	}
 	old := w.Leader(1)
-	w.Stick(old)
+	w.StallDisk(old)
 	w.Run(15 * second)
 	if l := w.Leader(1); l == 0 || l == old {
 		t.Fatalf("got leader %d, want a leader other than the stalled node %d", l, old)
 	}
-	w.Unstick(old)
+	w.UnstallDisk(old)
 	w.Run(10 * second)
 	for _, g := range held {
 		if !g.Protected() {
@@ -88,7 +88,7 @@ func TestDeposedLeaderExpiresNobody(t *testing.T) {
 
 // TestDeposedLeaderCannotRenew partitions the leader together with a gateway and a holder. The holder must
 // detect the loss before the majority grants the lock again (trap T5).
-func TestDeposedLeaderRenewsNobody(t *testing.T) {
+func TestDeposedLeaderCannotRenew(t *testing.T) {
 	w := scenario(t, Config{Seed: 3})
 	a, b := w.AddClient(), w.AddClient()
 	g := w.Lock(a.Open(3*second), exclusive("x", 0), 5*second)
@@ -111,7 +111,7 @@ func TestDeposedLeaderRenewsNobody(t *testing.T) {
 
 // TestTransfersDoNotExtendLeases checks that a killed holder expires after about one TTL despite repeated
 // leadership transfers (trap T10).
-func TestLeaderChangesKeepNoDeadAlive(t *testing.T) {
+func TestTransfersDoNotExtendLeases(t *testing.T) {
 	w := scenario(t, Config{Seed: 4})
 	a, b := w.AddClient(), w.AddClient()
 	w.Lock(a.Open(15*second), exclusive("x", 0), 5*second)
@@ -119,7 +119,7 @@ func TestLeaderChangesKeepNoDeadAlive(t *testing.T) {
 	w.Run(second)
 	a.Kill(true)
 	died := w.Now()
-	for i := 0; next.State == Asked && w.Now()-died < 60*second; i++ {
+	for i := 0; next.State == Pending && w.Now()-died < 60*second; i++ {
 		w.Transfer(1, 1+i%3)
 		w.Run(2 * second)
 	}
@@ -134,7 +134,7 @@ func TestLeaderChangesKeepNoDeadAlive(t *testing.T) {
 
 // TestCancelRacesWithGrant cancels acquires at varying times around their grant. No hold or wait may remain
 // (trap T6).
-func TestCancelMeetsGrant(t *testing.T) {
+func TestCancelRacesWithGrant(t *testing.T) {
 	w := scenario(t, Config{Seed: 5, Latency: ms, Jitter: 4 * ms})
 	a, b, c := w.AddClient(), w.AddClient(), w.AddClient()
 	sa, sb, sc := a.Open(10*second), b.Open(10*second), c.Open(10*second)
@@ -161,7 +161,7 @@ func TestCancelMeetsGrant(t *testing.T) {
 
 // TestPartitionedHolderDetectsLoss silently blocks all of a holder's traffic. It must detect the loss by its
 // own clock before the next grant (trap T3).
-func TestBlindHolder(t *testing.T) {
+func TestPartitionedHolderDetectsLoss(t *testing.T) {
 	for ppm := range int64(3) {
 		w := scenario(t, Config{Seed: 6 + uint64(ppm), ClockPPM: ppm * 5000})
 		a, b := w.AddClient(), w.AddClient()
@@ -242,7 +242,7 @@ func TestRejectionAfterGrant(t *testing.T) {
 		for n := range 3 {
 			w.nodes[n].disk.low = false
 		}
-		if left := w.heldOrQueued(); left != "" {
+		if left := w.remainingLocks(); left != "" {
 			t.Fatalf("seed %d: %s", seed, left)
 		}
 		end(t, w)
@@ -251,7 +251,7 @@ func TestRejectionAfterGrant(t *testing.T) {
 
 // TestRetryAfterUnavailable sends a unary acquire to a gateway that cannot reach the leader, and retries it
 // with the same request ID at another. The first gateway must not undo the grant when the partition heals.
-func TestRepetitionAfterUnavailable(t *testing.T) {
+func TestRetryAfterUnavailable(t *testing.T) {
 	w := scenario(t, Config{Seed: 60, Gateways: 2})
 	a := w.AddClient()
 	u := a.openUnary(10 * second)
@@ -260,10 +260,10 @@ func TestRepetitionAfterUnavailable(t *testing.T) {
 	heal := w.CutOneWay(w.Gateway(1), w.Node(w.Leader(1)))
 	h := u.acquire(core.Request{Name: "x", Mode: lockv1.Mode_MODE_EXCLUSIVE, Wait: second}, true)
 	h.granted = func(*unaryHold) {}
-	w.Until(30*second, func() bool { return h.token != 0 || h.over })
+	w.Until(30*second, func() bool { return h.token != 0 || h.done })
 	heal()
 	w.Run(15 * second)
-	if h.token != 0 && w.heldOrQueued() == "" {
+	if h.token != 0 && w.remainingLocks() == "" {
 		t.Fatal("the hold was released after the partition healed")
 	}
 	end(t, w)

@@ -27,10 +27,10 @@ func runSeed(t *testing.T, seed uint64, trace func(string)) Result {
 	cryptotest.SetGlobalRandom(t, seed) // raft's election jitter
 	c := Swarm(seed)
 	if *onlyFlag != "" {
-		for f := range c.Storm.Weights {
-			c.Storm.Weights[f] = 0
+		for f := range c.Faults.Weights {
+			c.Faults.Weights[f] = 0
 			if strings.Contains(faultNames[f], *onlyFlag) {
-				c.Storm.Weights[f] = 1
+				c.Faults.Weights[f] = 1
 			}
 		}
 	}
@@ -41,8 +41,8 @@ func runSeed(t *testing.T, seed uint64, trace func(string)) Result {
 // wanted reports whether the seed passes the -with filter.
 func wanted(seed uint64) bool {
 	c := Swarm(seed)
-	for f, weight := range c.Storm.Weights {
-		if weight > 0 && strings.Contains(faultNames[f], *withFlag) && (c.Driver || f < int(FaultMove)) {
+	for f, weight := range c.Faults.Weights {
+		if weight > 0 && strings.Contains(faultNames[f], *withFlag) && (c.Driver || f < int(FaultMoveReplica)) {
 			return true
 		}
 	}
@@ -50,12 +50,12 @@ func wanted(seed uint64) bool {
 }
 
 // traceTail is a ring buffer of the last trace lines.
-type tail struct {
+type traceTail struct {
 	lines []string
 	next  int
 }
 
-func (l *tail) add(s string) {
+func (l *traceTail) add(s string) {
 	if len(l.lines) < *tailFlag {
 		l.lines = append(l.lines, s)
 		return
@@ -64,15 +64,15 @@ func (l *tail) add(s string) {
 	l.next = (l.next + 1) % len(l.lines)
 }
 
-func (l *tail) String() string {
+func (l *traceTail) String() string {
 	return strings.Join(append(append([]string(nil), l.lines[l.next:]...), l.lines[:l.next]...), "\n")
 }
 
 // failSeed reruns a failed seed with tracing, and reports the violation, the replay command and the end of
 // the trace.
-func fail(t *testing.T, seed uint64, r Result) {
+func failSeed(t *testing.T, seed uint64, r Result) {
 	t.Helper()
-	last := &tail{}
+	last := &traceTail{}
 	again := runSeed(t, seed, last.add)
 	same := "deterministic"
 	if again.Hash != r.Hash {
@@ -92,8 +92,8 @@ func TestSeeds(t *testing.T) {
 	}
 	var sum Stats
 	var virtual time.Duration
-	var with [faults]int
-	ran, began, told := 0, time.Now(), time.Now()
+	var with [numFaults]int
+	ran, began, lastReport := 0, time.Now(), time.Now()
 	for seed := first; seed < first+uint64(n); seed++ {
 		if n > 1 && !wanted(seed) {
 			continue
@@ -102,7 +102,7 @@ func TestSeeds(t *testing.T) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			r := runSeed(t, seed, trace)
 			sum.add(&r.Stats)
-			virtual += r.Took
+			virtual += r.Elapsed
 			for f, k := range r.Stats.Faults {
 				if k > 0 {
 					with[f]++
@@ -116,14 +116,14 @@ func TestSeeds(t *testing.T) {
 				if trace != nil {
 					t.Fatal(r.Problems[0])
 				}
-				fail(t, seed, r)
+				failSeed(t, seed, r)
 			}
 		})
 		if t.Failed() && !*allFlag {
 			break
 		}
-		if time.Since(told) > time.Minute {
-			told = time.Now()
+		if time.Since(lastReport) > time.Minute {
+			lastReport = time.Now()
 			fmt.Printf("sim: %d of %d seeds from %d, %v simulated\n", seed-first+1, n, first, virtual.Round(time.Second))
 		}
 	}
@@ -132,16 +132,16 @@ func TestSeeds(t *testing.T) {
 		ran, first, virtual.Round(time.Second), took.Round(time.Millisecond), virtual.Seconds()/took.Seconds(), sum.Events, float64(sum.Events)/took.Seconds(),
 		sum.Ops, sum.Grants, sum.Describes, sum.Writes, sum.WritesRejected)
 	fmt.Printf("sim: %d snapshots, %d installed, %d transfers, %d operators, %d process pauses, %d stale frames, %d corrupt disks detected; failed acquires by outcome %v; lost holds by reason %v\n",
-		sum.Snapshots, sum.Installed, sum.Transfers, sum.Moves, sum.Stalls, sum.Stale, sum.DamageFound, sum.Failed, sum.LostBy)
+		sum.Snapshots, sum.Installed, sum.Transfers, sum.Operators, sum.Stalls, sum.Stale, sum.CorruptDisks, sum.Failed, sum.LostBy)
 	fmt.Printf("sim: %d migration spans purged, %d unfrozen, %d imported, %d rejected; longest fault-free freeze %v; slowest local grant in a partitioned region %v\n",
-		sum.Slices[shard.SlicePurged], sum.Slices[shard.SliceUnfrozen], sum.Slices[shard.SliceImported], sum.Slices[shard.SliceRejected], sum.Pause, sum.Alone)
+		sum.Spans[shard.SlicePurged], sum.Spans[shard.SliceUnfrozen], sum.Spans[shard.SliceImported], sum.Spans[shard.SliceRejected], sum.MaxFreeze, sum.MaxLocalGrant)
 	var b strings.Builder
-	for f := range faults {
+	for f := range numFaults {
 		fmt.Fprintf(&b, "; %s %d in %d seeds", f, sum.Faults[f], with[f])
 	}
 	fmt.Printf("sim: faults%s\n", b.String()[1:])
 	if ran >= 500 && *withFlag == "" {
-		for f := range faults {
+		for f := range numFaults {
 			if with[f]*100 < ran {
 				t.Errorf("fault %q happened in %d of %d seeds, which is less than 1%%", f, with[f], ran)
 			}
@@ -161,14 +161,14 @@ func TestRegressionSeeds(t *testing.T) {
 	for _, seed := range regressionSeeds {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			if r := runSeed(t, seed, nil); len(r.Problems) > 0 {
-				fail(t, seed, r)
+				failSeed(t, seed, r)
 			}
 		})
 	}
 }
 
 // TestDeterminism checks that two runs of a seed are identical.
-func TestSame(t *testing.T) {
+func TestDeterminism(t *testing.T) {
 	for seed := uint64(100); seed < 103; seed++ {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			a, b := runSeed(t, seed, nil), runSeed(t, seed, nil)

@@ -12,14 +12,14 @@ import (
 )
 
 // maxNameAttempts bounds the search for a name in a given shard, which may own only one isolated name.
-const namesTried = 5000
+const maxNameAttempts = 5000
 
 // NameIn returns the k-th name that belongs to a shard.
 func (w *World) NameIn(id shard.ID, k int) string { return w.nameIn("name", id, k) }
 
 // nameIn returns the k-th name of the form prefix/N that the shard owns, or "" if it finds too few.
 func (w *World) nameIn(prefix string, id shard.ID, k int) string {
-	for i := range namesTried {
+	for i := range maxNameAttempts {
 		name := fmt.Sprintf("%s/%d", prefix, i)
 		if w.shardOf(name) == id {
 			if k--; k < 0 {
@@ -36,14 +36,14 @@ func (w *World) neighbour(name string) string {
 }
 
 // checkServing checks that every shard that owns names serves a request within serveTimeout.
-func (w *World) serve() {
+func (w *World) checkServing() {
 	if len(w.problems) > 0 {
 		return
 	}
 	c := w.AddClient()
-	c.quiet = true
+	c.scripted = true
 	s := c.Open(5 * second)
-	w.prober = s.Name
+	w.probeSession = s.Name
 	var left []shard.ID
 	w.probed = []uint32{}
 	for _, x := range w.maps.newest.Shards {
@@ -57,8 +57,8 @@ func (w *World) serve() {
 			w.probed = append(w.probed, x.Id)
 		}
 	}
-	if !w.Until(serveWithin, func() bool { return len(left) == 0 }) {
-		w.stuck("liveness", fmt.Sprintf("shards %d of %d granted no lock within %v in the healed cluster: %s", left, w.locks(), serveWithin, w.describe()))
+	if !w.Until(serveTimeout, func() bool { return len(left) == 0 }) {
+		w.violateIfFirst("liveness", fmt.Sprintf("shards %d of %d granted no lock within %v in the healed cluster: %s", left, w.lockShards(), serveTimeout, w.clusterStatus()))
 	}
 }
 
@@ -72,21 +72,21 @@ func (w *World) probe(s *Session, id shard.ID, served func()) bool {
 		if i < 0 {
 			return false
 		}
-		answered := false
-		var ask func()
-		ask = func() {
-			if answered {
+		responded := false
+		var poll func()
+		poll = func() {
+			if responded {
 				return
 			}
 			s.c.describe(w.names[i].name, func([]*lockv1.Holder) {
-				if !answered {
-					answered = true
+				if !responded {
+					responded = true
 					served()
 				}
 			})
-			s.c.p.later(second, ask)
+			s.c.p.later(second, poll)
 		}
-		ask()
+		poll()
 		return true
 	}
 	g := s.Acquire(core.Request{Name: name, Wait: 48 * hour})
@@ -96,7 +96,7 @@ func (w *World) probe(s *Session, id shard.ID, served func()) bool {
 	}
 	g.ended = func(g *Grant) {
 		if g.Outcome != history.OK {
-			w.stuck("liveness", fmt.Sprintf("the probe of shard %d ended with %s", id, outcomeNames[g.Outcome]))
+			w.violateIfFirst("liveness", fmt.Sprintf("the probe of shard %d ended with %s", id, outcomeNames[g.Outcome]))
 		}
 	}
 	return true

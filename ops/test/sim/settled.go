@@ -10,29 +10,29 @@ import (
 // ledger tracks the acquires that the service has not yet reported as completed. A completed acquire must
 // never hold a lock, even briefly through a delayed request. This is stricter than package checker, which
 // allows an orphaned hold for a bounded time.
-type ledger map[ledgerKey]*account
+type ledger map[ledgerKey]*ledgerEntry
 
 type ledgerKey struct{ session, name string }
 
 // ledgerEntry tracks the acquires of one session for one lock.
-type account struct {
+type ledgerEntry struct {
 	open map[uint64]bool // acquires that may hold or wait
 	last Time            // time of the latest completion
 }
 
 // trackAcquire adds an acquire to the ledger. id must be unique within the session.
-func (w *World) opens(session, name string, id uint64) *account {
+func (w *World) trackAcquire(session, name string, id uint64) *ledgerEntry {
 	k := ledgerKey{session, name}
-	acc := w.ledger[k]
-	if acc == nil {
-		acc = &account{open: map[uint64]bool{}}
-		w.ledger[k] = acc
+	entry := w.ledger[k]
+	if entry == nil {
+		entry = &ledgerEntry{open: map[uint64]bool{}}
+		w.ledger[k] = entry
 	}
-	acc.open[id] = true
-	return acc
+	entry.open[id] = true
+	return entry
 }
 
-func (a *account) close(id uint64, now Time) {
+func (a *ledgerEntry) close(id uint64, now Time) {
 	if a.open[id] {
 		delete(a.open, id)
 		a.last = now
@@ -40,19 +40,19 @@ func (a *account) close(id uint64, now Time) {
 }
 
 // trackOp adds an outgoing operation to the ledger if it is an acquire.
-func (s *Session) asks(op *lockv1.SessionOp) {
+func (s *Session) trackOp(op *lockv1.SessionOp) {
 	if a := op.GetAcquire(); a != nil && !s.w.cfg.NoHistory {
-		if s.askedFor[a.Seq] != nil {
-			s.askedTwice[a.Seq] = true
+		if s.openAcquires[a.Seq] != nil {
+			s.resent[a.Seq] = true
 		}
-		s.askedFor[a.Seq] = s.w.opens(s.Name, a.Name, a.Seq)
+		s.openAcquires[a.Seq] = s.w.trackAcquire(s.Name, a.Name, a.Seq)
 	}
 }
 
 // trackEvent updates the ledger from a session event. The end of a registration does not complete an acquire,
 // which may be retried in the next one. Nor does BUSY or WAIT_TIMEOUT complete a resent acquire, whose other
 // copy may still be in flight.
-func (s *Session) told(e *lockv1.SessionEvent) {
+func (s *Session) trackEvent(e *lockv1.SessionEvent) {
 	seq := uint64(0)
 	switch e := e.Event.(type) {
 	case *lockv1.SessionEvent_Cancelled:
@@ -64,65 +64,65 @@ func (s *Session) told(e *lockv1.SessionEvent) {
 			seq = e.Released.Seq
 		}
 	case *lockv1.SessionEvent_Ended:
-		if r := e.Ended.Reason; (r == lockv1.EndReason_END_REASON_BUSY || r == lockv1.EndReason_END_REASON_WAIT_TIMEOUT) && !s.askedTwice[e.Ended.Seq] {
+		if r := e.Ended.Reason; (r == lockv1.EndReason_END_REASON_BUSY || r == lockv1.EndReason_END_REASON_WAIT_TIMEOUT) && !s.resent[e.Ended.Seq] {
 			seq = e.Ended.Seq
 		}
 	case *lockv1.SessionEvent_Waiting:
 		s.waits[e.Waiting.Seq] = core.Registration{Shard: e.Waiting.Shard, Number: e.Waiting.Registration}
 	case *lockv1.SessionEvent_Granted:
-		s.grantedElsewhere(e.Granted)
+		s.trackGrant(e.Granted)
 	case *lockv1.SessionEvent_RegistrationEnded:
 		if len(e.RegistrationEnded.MovedToShards) > 0 {
-			s.mayWaitAnew()
+			s.markRequeued()
 		}
 	}
-	if acc := s.askedFor[seq]; acc != nil {
-		acc.close(seq, s.w.now)
-		delete(s.askedFor, seq)
-		delete(s.askedTwice, seq)
+	if entry := s.openAcquires[seq]; entry != nil {
+		entry.close(seq, s.w.now)
+		delete(s.openAcquires, seq)
+		delete(s.resent, seq)
 		delete(s.waits, seq)
 	}
 }
 
 // markRequeued exempts the session's waits from the FIFO check. When a registration ends after a migration,
 // the SDK retries its waits with the same seq, and a wait that did not migrate loses its queue position.
-func (s *Session) mayWaitAnew() {
+func (s *Session) markRequeued() {
 	for _, g := range s.list {
 		if g.Queued {
-			g.anew = anew
+			g.requeuedBit = requeuedSeqBit
 		}
 	}
 }
 
 // trackGrant calls markRequeued if an acquire waited in one registration and was granted in another after the
 // first one's lease ran out. The SDK then may have requeued it with the same seq.
-func (s *Session) grantedElsewhere(e *lockv1.GrantedEvent) {
+func (s *Session) trackGrant(e *lockv1.GrantedEvent) {
 	was, waited := s.waits[e.Seq]
 	delete(s.waits, e.Seq)
 	if !waited || was == (core.Registration{Shard: e.Shard, Number: e.Registration}) {
 		return
 	}
-	if c := s.covers[was]; c == nil || c.deadline <= s.c.p.local() {
-		s.mayWaitAnew()
+	if c := s.leases[was]; c == nil || c.deadline <= s.c.p.local() {
+		s.markRequeued()
 	}
 }
 
 // requeuedSeqBit is set in the recorded seq of an acquire that may have lost its queue position, so that the
 // checker treats it as a new wait.
-const anew = 1 << 62
+const requeuedSeqBit = 1 << 62
 
 // markCompleted records in the ledger that the service reported the unary acquire as completed.
-func (h *unaryHold) settled() {
-	h.account.close(h.call, h.u.w.now)
+func (h *unaryHold) markCompleted() {
+	h.ledgerEntry.close(h.call, h.u.w.now)
 }
 
 // checkHolders reports a violation if a Describe shows a holder whose acquires had all completed before the
 // Describe was sent.
-func (w *World) shown(name string, asked Time, holders []*lockv1.Holder) {
+func (w *World) checkHolders(name string, sentAt Time, holders []*lockv1.Holder) {
 	for _, h := range holders {
-		if acc := w.ledger[ledgerKey{h.Client, name}]; acc != nil && len(acc.open) == 0 && acc.last < asked {
+		if entry := w.ledger[ledgerKey{h.Client, name}]; entry != nil && len(entry.open) == 0 && entry.last < sentAt {
 			w.violate("P6", fmt.Sprintf("Describe of %s sent at %v shows holder %s with token %d, but all its acquires had completed by %v",
-				name, asked, h.Client, h.Token, acc.last))
+				name, sentAt, h.Client, h.Token, entry.last))
 		}
 	}
 }

@@ -33,55 +33,55 @@ const (
 	FaultRaftDrop
 	FaultRaftDup
 	FaultSlowDisk
-	FaultStuckDisk
+	FaultDiskStall
 	FaultSyncFails
 	FaultLowDisk
 	FaultFullDisk
-	FaultDamagedDisk
-	FaultDamagedTransfer
+	FaultCorruptDisk
+	FaultCorruptSnapshot
 	FaultWipe
-	FaultGatewayDeath
-	FaultClientDeath
+	FaultGatewayCrash
+	FaultClientCrash
 	FaultWallClock
 	FaultTransfer
-	FaultDrain
-	FaultBrink      // a lease about to end, and a leader change at that moment
-	FaultMinority   // a leader is cut off together with a gateway and clients
-	FaultInherited  // a leader dies when it has proposed to expire somebody
-	FaultSwingVoter // the one whose vote decides dies right after it voted
-	FaultStranded   // a holder is cut off with its gateway and its leader
-	FaultTwoChanges // a handover at a lease's end, and a leader's death after it
-	FaultLate       // an acquire arrives after it was withdrawn elsewhere
-	FaultMap        // the placement map changes
-	FaultMove       // a replica is moved by hand
-	FaultAway       // a node drains by the map, and is active again
+	FaultGracefulRestart
+	FaultLeaderChangeAtExpiry // a lease about to end, and a leader change at that moment
+	FaultIsolatedLeader       // a leader is cut off together with a gateway and clients
+	FaultInheritedExpiry      // a leader dies when it has proposed to expire somebody
+	FaultSwingVoter           // the one whose vote decides dies right after it voted
+	FaultIsolatedHolder       // a holder is cut off with its gateway and its leader
+	FaultTransferThenCrash    // a handover at a lease's end, and a leader's death after it
+	FaultLateAcquire          // an acquire arrives after it was withdrawn elsewhere
+	FaultMapChange            // the placement map changes
+	FaultMoveReplica          // a replica is moved by hand
+	FaultDrainNode            // a node drains by the map, and is active again
 	FaultDecommission
 	FaultJoin
-	FaultReplaced      // a node is lost for good, and another one takes its place
-	FaultPausedBalance // the cluster's own changes are paused
-	FaultLostCall      // a call of the driver is lost, or comes late
-	FaultSplit         // a part of a shard's names goes to another
-	FaultMerge         // all names of a shard go to another
-	FaultIsolate       // a name gets a shard of its own
-	FaultMoveOff       // a migration is called off
-	FaultLostStep      // a command from shard to shard is lost, late or doubled
-	FaultMidway        // trouble while names are frozen
-	FaultRegionCut     // a region and the others don't hear each other
-	FaultRegionDeaf    // only one side hears the other
-	FaultNoMeta        // regions are cut off so that the meta shard has no majority
-	FaultFarLink       // the way between two regions is slow and loses packets
-	FaultPin           // a pin is set, changed or removed
-	FaultPinDriver     // the driver dies while names go home
-	FaultNewRegion     // a region without shards joins
-	FaultOutlived      // a wait goes to another shard, and its session expires in the old one
-	FaultIdleAcquire   // an acquire in an idle registration races with a transfer or the client's death
-	faults
+	FaultReplaceNode          // a node is lost for good, and another one takes its place
+	FaultPausedBalance        // the cluster's own changes are paused
+	FaultLostCall             // a call of the driver is lost, or comes late
+	FaultSplit                // a part of a shard's names goes to another
+	FaultMerge                // all names of a shard go to another
+	FaultIsolate              // a name gets a shard of its own
+	FaultCancelMigration      // a migration is called off
+	FaultLostStep             // a command from shard to shard is lost, late or doubled
+	FaultDuringFreeze         // trouble while names are frozen
+	FaultRegionCut            // a region and the others don't hear each other
+	FaultRegionOneWay         // only one side hears the other
+	FaultNoMetaQuorum         // regions are cut off so that the meta shard has no majority
+	FaultLossyWAN             // the way between two regions is slow and loses packets
+	FaultPin                  // a pin is set, changed or removed
+	FaultPinFailover          // the driver dies while names go home
+	FaultNewRegion            // a region without shards joins
+	FaultMigratedWaiterExpiry // a wait goes to another shard, and its session expires in the old one
+	FaultIdleAcquire          // an acquire in an idle registration races with a transfer or the client's death
+	numFaults
 
-	// nearFaults are those that one region has, too.
-	nearFaults = FaultRegionCut
+	// numBasicFaults are those that one region has, too.
+	numBasicFaults = FaultRegionCut
 )
 
-var faultNames = [faults]string{"crash", "crash within a step", "host lost without a word", "power loss of all", "short pause", "pause longer than a lease",
+var faultNames = [numFaults]string{"crash", "crash within a step", "host lost without a word", "power loss of all", "short pause", "pause longer than a lease",
 	"suspended host", "paused client", "suspended client", "paused gateway", "partition", "one-way partition", "client cut off", "gateway cut off", "slow link",
 	"broken stream", "lost raft frame", "doubled raft frame", "slow disk", "stuck disk", "failed sync", "disk nearly full", "disk full", "damaged disk",
 	"damaged snapshot transfer", "wiped disk", "gateway death", "client death", "wall clock jump", "leader transfer", "drained node", "leader change at a lease's end", "leader cut off with clients", "inherited expiry", "death of a swing voter",
@@ -95,22 +95,22 @@ var faultNames = [faults]string{"crash", "crash within a step", "host lost witho
 func (f Fault) String() string { return faultNames[f] }
 
 // FaultMix configures the fault phase of a run.
-type Storm struct {
+type FaultMix struct {
 	// Length is the duration of the phase, and Interval the mean time between two faults.
-	Length, Every Time
+	Length, Interval Time
 	// Weights are the relative frequencies of the kinds of faults; 0 disables a kind.
-	Weights [faults]float64
+	Weights [numFaults]float64
 	// MaxDuration bounds the duration of faults that do not choose their own.
-	Stay Time
+	MaxDuration Time
 }
 
 // faultPhase is the state of a fault phase in progress.
-type storm struct {
-	w    *World
-	c    *Storm
-	sum  float64
-	end  Time
-	undo []*repair
+type faultPhase struct {
+	w           *World
+	mix         *FaultMix
+	totalWeight float64
+	end         Time
+	undo        []*repair
 }
 
 // repair undoes one fault, at most once.
@@ -119,40 +119,40 @@ type repair struct {
 	f    func()
 }
 
-func (w *World) count(f Fault) { w.stats.Faults[f]++ }
+func (w *World) countFault(f Fault) { w.stats.Faults[f]++ }
 
-func (w *World) startStorm(c *Storm) {
-	s := &storm{w: w, c: c, end: w.now + c.Length}
+func (w *World) startPhase(c *FaultMix) {
+	s := &faultPhase{w: w, mix: c, end: w.now + c.Length}
 	for _, x := range c.Weights {
-		s.sum += x
+		s.totalWeight += x
 	}
-	w.storm = s
-	if s.sum > 0 {
-		s.next()
+	w.phase = s
+	if s.totalWeight > 0 {
+		s.scheduleNext()
 	}
 }
 
-func (s *storm) next() {
-	s.w.after(s.w.exp(s.c.Every), func() {
-		if s.w.now >= s.end || s.w.storm != s {
+func (s *faultPhase) scheduleNext() {
+	s.w.after(s.w.exp(s.mix.Interval), func() {
+		if s.w.now >= s.end || s.w.phase != s {
 			return
 		}
-		x := s.w.rng.Float64() * s.sum
-		for f, weight := range s.c.Weights {
+		x := s.w.rng.Float64() * s.totalWeight
+		for f, weight := range s.mix.Weights {
 			if x -= weight; x < 0 {
 				s.w.inject(Fault(f))
 				break
 			}
 		}
-		s.next()
+		s.scheduleNext()
 	})
 }
 
 // undoAfter calls f after d or at the end of the fault phase, whichever is first.
-func (w *World) stay(d Time, f func()) *repair {
+func (w *World) undoAfter(d Time, f func()) *repair {
 	r := &repair{f: f}
-	if w.storm != nil {
-		w.storm.undo = append(w.storm.undo, r)
+	if w.phase != nil {
+		w.phase.undo = append(w.phase.undo, r)
 	}
 	w.after(d, r.run)
 	return r
@@ -167,36 +167,36 @@ func (r *repair) run() {
 
 // heal ends the fault phase, undoes its faults, and restarts all nodes and gateways that are not permanently
 // lost.
-func (w *World) Heal() {
-	if s := w.storm; s != nil {
-		w.storm = nil
+func (w *World) heal() {
+	if s := w.phase; s != nil {
+		w.phase = nil
 		for _, r := range s.undo {
 			r.run()
 		}
 	}
 	for _, n := range w.nodes {
-		n.disk.stuck, n.disk.low, n.disk.full, n.disk.extra, n.disk.failing, n.disk.damage = false, false, false, 0, false, nil
+		n.disk.stalled, n.disk.low, n.disk.full, n.disk.extra, n.disk.failing, n.disk.corrupt = false, false, false, 0, false, nil
 		n.crashIn = 0
-		n.disk.unstick()
+		n.disk.unstall()
 	}
 	for _, p := range w.procs {
 		p.resume()
 	}
-	for _, p := range slices.Clone(w.silent) {
+	for _, p := range slices.Clone(w.downHosts) {
 		w.net.isolate(p.id, -1)
 	}
-	w.silent = nil
+	w.downHosts = nil
 	for _, n := range w.nodes {
 		n.restart()
 	}
 	for _, g := range w.gws {
 		if !g.p.up && !w.isDeadNode(g.p) {
-			g.p.born()
+			g.p.boot()
 			g.start()
 		}
 	}
-	w.cfg.RaftDrop, w.cfg.RaftDup, w.cfg.SnapDamage, w.cfg.Spikes, w.cfg.CallLoss, w.cfg.StepLoss = 0, 0, 0, 0, 0, 0
-	w.owners.calm = w.now + 20*second // faults delay messages by up to 15 s
+	w.cfg.RaftDrop, w.cfg.RaftDup, w.cfg.SnapCorruption, w.cfg.Spikes, w.cfg.CallLoss, w.cfg.StepLoss = 0, 0, 0, 0, 0, 0
+	w.ownership.healthyFrom = w.now + 20*second // faults delay messages by up to 15 s
 	w.note(nil, "healed")
 	w.record(history.Event{Kind: history.Healed, Client: -1, Node: -1})
 }
@@ -206,7 +206,7 @@ func (w *World) isDeadNode(p *proc) bool {
 }
 
 // allShards returns the shard IDs of the newest map in ascending order. The first is the meta shard.
-func (w *World) groups() []shard.ID {
+func (w *World) allShards() []shard.ID {
 	ids := make([]shard.ID, len(w.maps.newest.Shards))
 	for i, s := range w.maps.newest.Shards {
 		ids[i] = shard.ID(s.Id)
@@ -214,14 +214,14 @@ func (w *World) groups() []shard.ID {
 	return ids
 }
 
-func (w *World) locks() []shard.ID { return w.groups()[1:] }
+func (w *World) lockShards() []shard.ID { return w.allShards()[1:] }
 
 func pick[T any](w *World, list []T) T { return list[w.rng.IntN(len(list))] }
 
 // randomNode picks a node, with a bias towards leaders of lock shards.
-func (w *World) someNode() *node {
+func (w *World) randomNode() *node {
 	if w.rng.IntN(2) == 0 {
-		if n := w.leader(pick(w, w.locks())); n != nil {
+		if n := w.leader(pick(w, w.lockShards())); n != nil {
 			return n
 		}
 	}
@@ -229,7 +229,7 @@ func (w *World) someNode() *node {
 }
 
 // randomReplicaNode picks a node that has a replica of the shard in the newest map.
-func (w *World) someHost(id shard.ID) *node {
+func (w *World) randomReplicaNode(id shard.ID) *node {
 	return w.byID[worker.NodeID(pick(w, placement.ShardByID(w.maps.newest, uint32(id)).Replicas).Node)]
 }
 
@@ -250,12 +250,12 @@ func (w *World) leader(id shard.ID) *node {
 
 // inject makes one fault happen, if it can happen now.
 func (w *World) inject(f Fault) {
-	s := w.storm.c
-	stay := ms + w.upTo(s.Stay)
+	s := w.phase.mix
+	stay := ms + w.upTo(s.MaxDuration)
 	if w.rng.IntN(3) > 0 {
-		stay = ms + w.upTo(s.Stay/8)
+		stay = ms + w.upTo(s.MaxDuration/8)
 	}
-	n := w.someNode()
+	n := w.randomNode()
 	switch f {
 	case FaultCrash, FaultCrashSilent:
 		if !n.p.up {
@@ -265,7 +265,7 @@ func (w *World) inject(f Fault) {
 		if w.rng.IntN(3) == 0 {
 			stay = ms + w.upTo(300*ms) // before anybody else is elected, or just then
 		}
-		w.stay(stay, n.restart)
+		w.undoAfter(stay, n.restart)
 	case FaultCrashInStep:
 		if !n.p.up || n.crashIn > 0 {
 			return
@@ -275,7 +275,7 @@ func (w *World) inject(f Fault) {
 	case FaultPowerLoss:
 		for _, n := range w.nodes {
 			n.crash(false)
-			w.stay(50*ms+w.upTo(3*second), n.restart)
+			w.undoAfter(50*ms+w.upTo(3*second), n.restart)
 		}
 	case FaultPause, FaultLongPause, FaultSuspend:
 		if !n.p.up || n.p.paused {
@@ -286,7 +286,7 @@ func (w *World) inject(f Fault) {
 			d = 2*second + w.upTo(40*second)
 		}
 		n.p.pause(f == FaultSuspend)
-		w.stay(d, n.p.resume)
+		w.undoAfter(d, n.p.resume)
 	case FaultPausedClient, FaultSuspendedClient:
 		if len(w.Clients) == 0 {
 			return
@@ -296,14 +296,14 @@ func (w *World) inject(f Fault) {
 			return
 		}
 		c.p.pause(f == FaultSuspendedClient)
-		w.stay(ms+w.upTo(w.upTo(45*second)), c.p.resume)
+		w.undoAfter(ms+w.upTo(w.upTo(45*second)), c.p.resume)
 	case FaultPausedGateway:
 		g := pick(w, w.gws)
 		if g.p.paused || !g.p.up {
 			return
 		}
 		g.p.pause(w.rng.IntN(2) == 0)
-		w.stay(stay, g.p.resume)
+		w.undoAfter(stay, g.p.resume)
 	case FaultPartition:
 		// Any minority, or a random half of everything.
 		ids := map[int]bool{n.p.id: true}
@@ -323,7 +323,7 @@ func (w *World) inject(f Fault) {
 			}
 		}
 		size := len(w.procs)
-		w.stay(stay, func() {
+		w.undoAfter(stay, func() {
 			for a := range size {
 				for b := range size {
 					if ids[a] != ids[b] {
@@ -341,9 +341,9 @@ func (w *World) inject(f Fault) {
 			return
 		}
 		w.net.cutOneWay(a, b, 1)
-		w.stay(stay, func() { w.net.cutOneWay(a, b, -1) })
-	case FaultMinority:
-		l := w.leader(pick(w, w.locks()))
+		w.undoAfter(stay, func() { w.net.cutOneWay(a, b, -1) })
+	case FaultIsolatedLeader:
+		l := w.leader(pick(w, w.lockShards()))
 		if l == nil {
 			return
 		}
@@ -353,7 +353,7 @@ func (w *World) inject(f Fault) {
 				hosts = append(hosts, c.p.id)
 			}
 		}
-		w.stay(2*second+w.upTo(8*second), w.Cut(hosts...))
+		w.undoAfter(2*second+w.upTo(8*second), w.Cut(hosts...))
 	case FaultClientCut, FaultGatewayCut:
 		p := pick(w, w.gws).p
 		if f == FaultClientCut {
@@ -370,25 +370,25 @@ func (w *World) inject(f Fault) {
 			}
 		}
 		cut(1)
-		w.stay(stay, func() { cut(-1) })
+		w.undoAfter(stay, func() { cut(-1) })
 	case FaultSlowLink:
 		a, b, d := n.p.id, pick(w, w.procs).id, ms+w.upTo(w.upTo(3*second))
 		w.net.slow[a][b] += d
-		w.stay(stay, func() { w.net.slow[a][b] -= d })
+		w.undoAfter(stay, func() { w.net.slow[a][b] -= d })
 	case FaultStreamBreak:
 		p := pick(w, w.procs)
 		if len(p.conns) == 0 {
 			return
 		}
-		pick(w, p.conns).timeOut()
+		pick(w, p.conns).abort()
 		return // counted there
 	case FaultSlowDisk:
 		d := ms + w.upTo(w.upTo(second))
 		n.disk.extra += d
-		w.stay(stay, func() { n.disk.extra = max(0, n.disk.extra-d) })
-	case FaultStuckDisk:
-		n.disk.stick()
-		w.stay(stay, n.disk.unstick)
+		w.undoAfter(stay, func() { n.disk.extra = max(0, n.disk.extra-d) })
+	case FaultDiskStall:
+		n.disk.stall()
+		w.undoAfter(stay, n.disk.unstall)
 	case FaultSyncFails:
 		if n.p.up {
 			n.disk.failing = true
@@ -396,20 +396,20 @@ func (w *World) inject(f Fault) {
 		return // counted when it fails
 	case FaultLowDisk:
 		n.disk.low = true
-		w.stay(stay, func() { n.disk.low = false })
+		w.undoAfter(stay, func() { n.disk.low = false })
 	case FaultFullDisk:
 		n.disk.low, n.disk.full = true, true
 		if w.rng.IntN(2) == 0 {
 			n.disk.failing = true
 		}
-		w.stay(stay, func() { n.disk.low, n.disk.full = false, false })
-	case FaultDamagedDisk:
+		w.undoAfter(stay, func() { n.disk.low, n.disk.full = false, false })
+	case FaultCorruptDisk:
 		if !w.expendable(n) {
 			return
 		}
-		n.disk.damage = w.someDamage(n)
+		n.disk.corrupt = w.randomCorruption(n)
 		n.crash(false)
-		w.stay(stay, n.restart)
+		w.undoAfter(stay, n.restart)
 	case FaultWipe:
 		if !w.expendable(n) {
 			return
@@ -417,26 +417,26 @@ func (w *World) inject(f Fault) {
 		n.crash(false)
 		if mutantReusedReplica && !w.cfg.Driver {
 			n.disk = newDisk(n)
-			if err := n.bootstrap(w.placed); err != nil {
+			if err := n.bootstrap(w.initialMap); err != nil {
 				panic(err)
 			}
-			w.stay(stay, n.restart)
+			w.undoAfter(stay, n.restart)
 			break
 		}
 		n.dead = true
-	case FaultGatewayDeath:
+	case FaultGatewayCrash:
 		g := pick(w, w.gws)
 		if w.cfg.Embedded || !g.p.up {
 			return
 		}
-		g.die(w.rng.IntN(3) == 0)
-		w.stay(stay, func() {
+		g.crash(w.rng.IntN(3) == 0)
+		w.undoAfter(stay, func() {
 			if !g.p.up {
-				g.p.born()
+				g.p.boot()
 				g.start()
 			}
 		})
-	case FaultClientDeath:
+	case FaultClientCrash:
 		if len(w.Clients) == 0 || w.cfg.Load == nil {
 			return
 		}
@@ -444,58 +444,58 @@ func (w *World) inject(f Fault) {
 		w.Clients = slices.Delete(w.Clients, slices.Index(w.Clients, c), slices.Index(w.Clients, c)+1)
 		c.Kill(w.rng.IntN(2) == 0)
 		fresh := w.AddClient()
-		fresh.p.later(w.upTo(second), func() { fresh.work(w.cfg.Load) })
+		fresh.p.later(w.upTo(second), func() { fresh.runWorkload(w.cfg.Load) })
 	case FaultWallClock:
 		pick(w, w.procs).wall += w.rng.Int64N(7_200_000) - 3_600_000
 	case FaultTransfer:
-		id := pick(w, w.groups())
+		id := pick(w, w.allShards())
 		l := w.leader(id)
 		if l == nil {
 			return
 		}
-		w.transfer(l, id, w.someHost(id).id)
-	case FaultDrain:
+		w.transfer(l, id, w.randomReplicaNode(id).id)
+	case FaultGracefulRestart:
 		if !n.p.up || n.p.paused {
 			return
 		}
 		n.drain()
-	case FaultBrink:
-		if !w.brink() {
+	case FaultLeaderChangeAtExpiry:
+		if !w.leaderChangeAtExpiry() {
 			return
 		}
-	case FaultInherited:
-		if !w.inherited() {
+	case FaultInheritedExpiry:
+		if !w.inheritExpiry() {
 			return
 		}
 	case FaultSwingVoter:
-		if !w.swingVoter() {
+		if !w.crashSwingVoter() {
 			return
 		}
-	case FaultStranded:
-		if !w.stranded() {
+	case FaultIsolatedHolder:
+		if !w.isolateHolder() {
 			return
 		}
-	case FaultTwoChanges:
-		if !w.twoChanges() {
+	case FaultTransferThenCrash:
+		if !w.transferThenCrash() {
 			return
 		}
-	case FaultLate:
-		if !w.lateCommand() {
+	case FaultLateAcquire:
+		if !w.lateAcquire() {
 			return
 		}
-	case FaultMap:
+	case FaultMapChange:
 		if !w.changeMap() {
 			return
 		}
-	case FaultMove, FaultAway, FaultDecommission, FaultJoin, FaultReplaced, FaultPausedBalance:
+	case FaultMoveReplica, FaultDrainNode, FaultDecommission, FaultJoin, FaultReplaceNode, FaultPausedBalance:
 		if !w.people(f, n, stay) {
 			return
 		}
-	case FaultSplit, FaultMerge, FaultIsolate, FaultMoveOff:
-		if !w.cfg.Driver || !w.movers(f) {
+	case FaultSplit, FaultMerge, FaultIsolate, FaultCancelMigration:
+		if !w.cfg.Driver || !w.startMigration(f) {
 			return
 		}
-	case FaultRegionCut, FaultRegionDeaf, FaultNoMeta, FaultFarLink, FaultPin, FaultPinDriver, FaultNewRegion:
+	case FaultRegionCut, FaultRegionOneWay, FaultNoMetaQuorum, FaultLossyWAN, FaultPin, FaultPinFailover, FaultNewRegion:
 		if w.cfg.Regions == 1 || !w.regional(f) {
 			return
 		}
@@ -503,17 +503,17 @@ func (w *World) inject(f Fault) {
 		if !w.idleAcquire() {
 			return
 		}
-	case FaultOutlived:
-		if !w.cfg.Driver || !w.outlived() {
+	case FaultMigratedWaiterExpiry:
+		if !w.cfg.Driver || !w.expireMigratedWaiter() {
 			return
 		}
-	case FaultMidway:
-		w.midway()
+	case FaultDuringFreeze:
+		w.disruptMigration()
 		return // counted when it happens
-	case FaultRaftDrop, FaultRaftDup, FaultDamagedTransfer, FaultLostCall, FaultLostStep:
+	case FaultRaftDrop, FaultRaftDup, FaultCorruptSnapshot, FaultLostCall, FaultLostStep:
 		return // parts of frames
 	}
-	w.count(f)
+	w.countFault(f)
 	w.record(history.Event{Kind: history.Fault, Client: -1, Node: n.idx, Note: f.String()})
 }
 

@@ -12,11 +12,11 @@ func Swarm(seed uint64) Config {
 	r := rand.New(rand.NewPCG(seed, 0x737761726d))
 	between := func(a, b Time) Time { return a + Time(r.Int64N(int64(b-a)+1)) }
 	chance := func(p float64) bool { return r.Float64() < p }
-	some := func(p, most float64) float64 {
+	some := func(p, limit float64) float64 {
 		if !chance(p) {
 			return 0
 		}
-		return most * r.Float64()
+		return limit * r.Float64()
 	}
 	c := Config{Seed: seed, Nodes: 3, Workers: 1 + r.IntN(2), Shards: 1 + r.IntN(4), Embedded: chance(0.4), Encode: chance(0.1)}
 	if chance(0.4) {
@@ -43,7 +43,7 @@ func Swarm(seed uint64) Config {
 		c.CallLoss = some(0.5, 0.05)
 		c.StepLoss = some(0.5, 0.1)
 		if chance(0.5) {
-			c.Slice = 1 + r.IntN(8)
+			c.SpanNames = 1 + r.IntN(8)
 		}
 	}
 	c.Clients = 4 + r.IntN(17)
@@ -63,7 +63,7 @@ func Swarm(seed uint64) Config {
 	c.StepTime = between(10*us, 300*us)
 	c.SnapshotTime = between(ms, 2*second)
 	c.RaftDrop, c.RaftDup = some(0.3, 0.02), some(0.3, 0.02)
-	c.SnapDamage = some(0.3, 0.3)
+	c.SnapCorruption = some(0.3, 0.3)
 	c.Snapshots = worker.SnapshotPolicy{Entries: uint64(20 + r.IntN(400)), KeepEntries: uint64(1 + r.IntN(100))}
 	if chance(0.2) {
 		c.Snapshots.KeepBytes = 1 + r.Int64N(5000)
@@ -72,60 +72,60 @@ func Swarm(seed uint64) Config {
 		c.Limits = worker.Limits{PendingCommands: 8 + r.IntN(50), InflightEntries: 1 + r.IntN(8), BatchCommands: 1 + r.IntN(16), ExpirePerEntry: 1 + r.IntN(4)}
 		// Keep enough commands in flight for the workload. A permanently overloaded shard correctly keeps
 		// rejecting requests, which would fail the liveness checks (seed 90009594).
-		places := 4
+		minInFlight := 4
 		if c.Latency+c.Jitter > 10*ms {
-			places = 16
+			minInFlight = 16
 		}
-		c.Limits.BatchCommands = max(c.Limits.BatchCommands, (places+c.Limits.InflightEntries-1)/c.Limits.InflightEntries)
+		c.Limits.BatchCommands = max(c.Limits.BatchCommands, (minInFlight+c.Limits.InflightEntries-1)/c.Limits.InflightEntries)
 	}
 	c.Load = swarmLoad(r, &c)
-	c.Storm = swarmStorm(r)
+	c.Faults = swarmFaults(r)
 	if c.Driver && chance(0.2) {
 		// Focus on membership changes, with a few other faults. A small workload keeps these runs fast.
-		c.Clients, c.Load.OpEvery = 4, 500*ms
-		clear(c.Storm.Weights[:])
-		c.Storm.Every = 300*ms + Time(r.Int64N(int64(3*second)))
-		for f := FaultMove; f <= FaultPausedBalance; f++ {
-			c.Storm.Weights[f] = r.Float64()
+		c.Clients, c.Load.OpInterval = 4, 500*ms
+		clear(c.Faults.Weights[:])
+		c.Faults.Interval = 300*ms + Time(r.Int64N(int64(3*second)))
+		for f := FaultMoveReplica; f <= FaultPausedBalance; f++ {
+			c.Faults.Weights[f] = r.Float64()
 		}
 		for range 6 {
-			c.Storm.Weights[r.IntN(int(nearFaults))] += 0.3
+			c.Faults.Weights[r.IntN(int(numBasicFaults))] += 0.3
 		}
 	}
 	if c.Driver && chance(0.25) {
 		// Focus on migrations, with spans of one or two locks.
-		clear(c.Storm.Weights[:])
-		c.Storm.Every = 300*ms + Time(r.Int64N(int64(3*second)))
-		c.Slice, c.Names = 1+r.IntN(2), 8+r.IntN(17)
+		clear(c.Faults.Weights[:])
+		c.Faults.Interval = 300*ms + Time(r.Int64N(int64(3*second)))
+		c.SpanNames, c.Names = 1+r.IntN(2), 8+r.IntN(17)
 		for f := FaultSplit; f <= FaultIsolate; f++ {
-			c.Storm.Weights[f] = 0.5 + r.Float64()
+			c.Faults.Weights[f] = 0.5 + r.Float64()
 		}
-		c.Storm.Weights[FaultMoveOff], c.Storm.Weights[FaultMidway] = 0.5*r.Float64(), 2*r.Float64()
+		c.Faults.Weights[FaultCancelMigration], c.Faults.Weights[FaultDuringFreeze] = 0.5*r.Float64(), 2*r.Float64()
 		for range 6 {
-			c.Storm.Weights[r.IntN(int(nearFaults))] += 0.3
+			c.Faults.Weights[r.IntN(int(numBasicFaults))] += 0.3
 		}
 	}
 	if chance(0.25) {
 		c.Tail = 60 * second
 	}
 	if seed%20 == 19 {
-		c.Storm.Length = 15 * 60 * second
-		c.Load.OpEvery *= 3
+		c.Faults.Length = 15 * 60 * second
+		c.Load.OpInterval *= 3
 	} else if far := rand.New(rand.NewPCG(seed, 0x726567696f6e)); far.IntN(3) == 0 {
 		swarmRegions(far, &c)
 	}
 	if more := rand.New(rand.NewPCG(seed, 0x6f75746c69766564)); c.Driver && c.Shards > 1 && more.IntN(8) == 0 {
 		// Focus on waits that migrate while their registration expires. Only about one such fault in fifty
 		// exposes a bug in that path.
-		clear(c.Storm.Weights[:])
-		c.Storm.Every = 500*ms + Time(more.Int64N(int64(2*second)))
-		c.Storm.Weights[FaultOutlived] = 1
+		clear(c.Faults.Weights[:])
+		c.Faults.Interval = 500*ms + Time(more.Int64N(int64(2*second)))
+		c.Faults.Weights[FaultMigratedWaiterExpiry] = 1
 		for range 3 {
-			c.Storm.Weights[more.IntN(int(nearFaults))] += 0.1
+			c.Faults.Weights[more.IntN(int(numBasicFaults))] += 0.1
 		}
 	}
 	if idle := rand.New(rand.NewPCG(seed, 0x69646c65)); c.Shards > 1 && idle.IntN(8) == 0 {
-		c.Storm.Weights[FaultIdleAcquire] = 2
+		c.Faults.Weights[FaultIdleAcquire] = 2
 	}
 	if small := rand.New(rand.NewPCG(seed, 0x73746570)); small.IntN(4) == 0 {
 		c.Limits.StepRequests = 1 + small.IntN(4) // requests queue, overtake each other and are shed
@@ -147,31 +147,31 @@ func swarmRegions(r *rand.Rand, c *Config) {
 	c.Latency, c.Jitter, c.Limits = between(100*us, ms), between(0, ms), worker.Limits{}
 	for i := range maxRegions {
 		for j := range i {
-			c.Ways[i][j] = between(15*ms, 150*ms)
-			c.Ways[j][i] = max(15*ms, c.Ways[i][j]*Time(90+r.IntN(21))/100)
+			c.WANLatency[i][j] = between(15*ms, 150*ms)
+			c.WANLatency[j][i] = max(15*ms, c.WANLatency[i][j]*Time(90+r.IntN(21))/100)
 		}
 	}
-	c.WayJitter = between(0, 20*ms)
+	c.WANJitter = between(0, 20*ms)
 	if !c.Driver {
 		c.Driver, c.ReplaceAfter = true, between(10*second, 60*second)
 	}
 	c.Clients, c.Names = 4+r.IntN(5), 4+r.IntN(17)
-	c.Load.OpEvery = 70 * second * Time(c.Clients) / Time(500+r.IntN(500))
+	c.Load.OpInterval = 70 * second * Time(c.Clients) / Time(500+r.IntN(500))
 	if r.IntN(2) == 0 {
-		c.Slice = 1 + r.IntN(4)
+		c.SpanNames = 1 + r.IntN(4)
 	}
-	s := c.Storm
+	s := c.Faults
 	clear(s.Weights[:])
-	s.Length, s.Every = 60*second, 500*ms+between(0, 4*second)
-	for f := nearFaults; f <= FaultNewRegion; f++ {
+	s.Length, s.Interval = 60*second, 500*ms+between(0, 4*second)
+	for f := numBasicFaults; f <= FaultNewRegion; f++ {
 		s.Weights[f] = r.Float64()
 	}
 	s.Weights[FaultPin], s.Weights[FaultNewRegion] = 1+2*r.Float64(), 0.1
-	for _, f := range []Fault{FaultMidway, FaultPausedBalance, FaultSplit, FaultMerge, FaultIsolate, FaultMoveOff} {
+	for _, f := range []Fault{FaultDuringFreeze, FaultPausedBalance, FaultSplit, FaultMerge, FaultIsolate, FaultCancelMigration} {
 		s.Weights[f] = max(0, r.Float64()-0.4)
 	}
 	for range 6 {
-		s.Weights[r.IntN(int(nearFaults))] += 0.3
+		s.Weights[r.IntN(int(numBasicFaults))] += 0.3
 	}
 	c.Tail /= 3
 }
@@ -183,14 +183,14 @@ func swarmLoad(r *rand.Rand, c *Config) *Load {
 		l.TTLs = append(l.TTLs, all[r.IntN(len(all))])
 	}
 	// At least a thousand operations, over all clients.
-	l.OpEvery = 70 * second * Time(c.Clients) / Time(1000+r.IntN(1000))
+	l.OpInterval = 70 * second * Time(c.Clients) / Time(1000+r.IntN(1000))
 	l.Describe = 0.2 * r.Float64()
 	if r.IntN(2) == 0 {
 		l.Unary = 0.4 * r.Float64()
 	}
 	l.Reopen = 0.05 * r.Float64()
 	if r.IntN(3) == 0 {
-		l.Operate = 0.1 * r.Float64()
+		l.Admin = 0.1 * r.Float64()
 	}
 	l.Cancel = 0.3 * r.Float64()
 	if r.IntN(2) == 0 {
@@ -200,13 +200,13 @@ func swarmLoad(r *rand.Rand, c *Config) *Load {
 	return l
 }
 
-func swarmStorm(r *rand.Rand) *Storm {
-	s := &Storm{Length: 120 * second, Every: 300*ms + Time(r.Int64N(int64(8*second))), Stay: second + Time(r.Int64N(int64(30*second)))}
+func swarmFaults(r *rand.Rand) *FaultMix {
+	s := &FaultMix{Length: 120 * second, Interval: 300*ms + Time(r.Int64N(int64(8*second))), MaxDuration: second + Time(r.Int64N(int64(30*second)))}
 	if r.IntN(10) == 0 {
-		s.Every = hour // practically no faults
+		s.Interval = hour // practically no faults
 	}
 	// Enable about a third of the basic faults.
-	for f := range nearFaults {
+	for f := range numBasicFaults {
 		if r.IntN(3) == 0 {
 			s.Weights[f] = 0.1 + r.Float64()
 		}
@@ -215,11 +215,11 @@ func swarmStorm(r *rand.Rand) *Storm {
 	// complete.
 	if r.IntN(6) == 0 {
 		clear(s.Weights[:])
-		s.Every, s.Stay = 500*ms+Time(r.Int64N(int64(2*second))), second+Time(r.Int64N(int64(5*second)))
-		for _, f := range []Fault{FaultBrink, FaultInherited, FaultStranded, FaultTwoChanges, FaultLate} {
+		s.Interval, s.MaxDuration = 500*ms+Time(r.Int64N(int64(2*second))), second+Time(r.Int64N(int64(5*second)))
+		for _, f := range []Fault{FaultLeaderChangeAtExpiry, FaultInheritedExpiry, FaultIsolatedHolder, FaultTransferThenCrash, FaultLateAcquire} {
 			s.Weights[f] = r.Float64()
 		}
-		s.Weights[r.IntN(int(nearFaults))] += 0.3
+		s.Weights[r.IntN(int(numBasicFaults))] += 0.3
 	}
 	return s
 }

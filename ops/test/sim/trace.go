@@ -15,11 +15,11 @@ func (w *World) note(p *proc, text string) {
 	if !w.tracing() {
 		return
 	}
-	who := "world"
+	source := "world"
 	if p != nil {
-		who = p.String()
+		source = p.String()
 	}
-	w.trace(fmt.Sprintf("%12v %-12s %s", w.now, who, text))
+	w.trace(fmt.Sprintf("%12v %-12s %s", w.now, source, text))
 }
 
 var outcomeNames = []string{"unknown", "ok", "busy", "cancelled", "rejected", "lost"}
@@ -34,14 +34,14 @@ func (w *World) traceEvent(e *history.Event) {
 func eventText(e *history.Event) string {
 	var b strings.Builder
 	fmt.Fprintf(&b, "%12v ", Time(e.At))
-	who := "world"
+	source := "world"
 	switch {
 	case e.Client >= 0:
-		who = fmt.Sprintf("client%d", e.Client)
+		source = fmt.Sprintf("client%d", e.Client)
 	case e.Node >= 0:
-		who = fmt.Sprintf("node%d", e.Node+1)
+		source = fmt.Sprintf("node%d", e.Node+1)
 	}
-	fmt.Fprintf(&b, "%-12s %v", who, e.Kind)
+	fmt.Fprintf(&b, "%-12s %v", source, e.Kind)
 	if e.Op != 0 {
 		fmt.Fprintf(&b, " %v", e.Op)
 	}
@@ -75,9 +75,9 @@ func eventText(e *history.Event) string {
 
 // trace adds a step's logs, responses and pushes to the trace. It omits Raft messages and renewal acks.
 func (l *loop) trace(out *worker.Output) {
-	w, who := l.n.w, l.n.p.String()
+	w, source := l.n.w, l.n.p.String()
 	line := func(format string, args ...any) {
-		w.trace(fmt.Sprintf("%12v %-12s %s", w.now, who, fmt.Sprintf(format, args...)))
+		w.trace(fmt.Sprintf("%12v %-12s %s", w.now, source, fmt.Sprintf(format, args...)))
 	}
 	for _, g := range out.Logs {
 		line("shard %d: %s %v", g.Shard, g.Message, g.Args)

@@ -13,14 +13,14 @@ import (
 func TestMapOutlivesItsLeader(t *testing.T) {
 	for seed := range uint64(6) {
 		w := scenario(t, Config{Seed: 200 + seed, Shards: 4, Clients: 6, Snapshots: worker.SnapshotPolicy{Entries: 30, KeepEntries: 2},
-			Load: &Load{OpEvery: 300 * ms, HoldFor: 100 * ms, TTLs: []Time{5 * second}}})
+			Load: &Load{OpInterval: 300 * ms, HoldFor: 100 * ms, TTLs: []Time{5 * second}}})
 		for _, c := range w.Clients {
-			c.work(w.cfg.Load)
+			c.runWorkload(w.cfg.Load)
 		}
 		for round := range 5 {
 			l := w.Leader(0)
-			away := l%3 + 1
-			w.Crash(away)
+			follower := l%3 + 1
+			w.Crash(follower)
 			for k := range 20 {
 				before := w.stats.MapChanges
 				if !w.changeMap() || !w.Until(2*second, func() bool { return w.stats.MapChanges > before }) {
@@ -28,7 +28,7 @@ func TestMapOutlivesItsLeader(t *testing.T) {
 				}
 			}
 			w.Crash(l)
-			w.Restart(away)
+			w.Restart(follower)
 			w.Run(w.upTo(second))
 			w.Restart(l)
 			if !w.Until(10*second, w.mapsEqual) {
@@ -44,10 +44,10 @@ func TestMapOutlivesItsLeader(t *testing.T) {
 
 // TestSchedulingDelayCausesNoElections delays event loop steps by up to 150 ms, more than a Raft tick.
 // Leaders and holds must be unaffected (trap T15).
-func TestSqueezedProcessors(t *testing.T) {
-	w := scenario(t, Config{Seed: 210, Shards: 16, Clients: 20, Workers: 2, Load: &Load{OpEvery: 200 * ms, HoldFor: 100 * ms, TTLs: []Time{10 * second}}})
+func TestSchedulingDelayCausesNoElections(t *testing.T) {
+	w := scenario(t, Config{Seed: 210, Shards: 16, Clients: 20, Workers: 2, Load: &Load{OpInterval: 200 * ms, HoldFor: 100 * ms, TTLs: []Time{10 * second}}})
 	for _, c := range w.Clients {
-		c.work(w.cfg.Load)
+		c.runWorkload(w.cfg.Load)
 	}
 	w.Run(5 * second)
 	terms := func() (sum uint64) {
@@ -99,13 +99,13 @@ func TestReleaseWakesOne(t *testing.T) {
 		if st, _ := w.leader(1).loopOf(1).w.Status(1); st.Waits != waiters {
 			t.Fatalf("got %d waits, want %d", st.Waits, waiters)
 		}
-		before := w.stats.Told
+		before := w.stats.Replies
 		holder.Release()
 		if !w.Until(2*second, func() bool { return first.State == Held }) {
 			t.Fatalf("with %d waiters the first was not granted", waiters)
 		}
 		w.Run(200 * ms)
-		return w.stats.Told - before
+		return w.stats.Replies - before
 	}
 	few, many := messages(2), messages(4000)
 	t.Logf("%d and %d messages", few, many)
@@ -119,12 +119,12 @@ func TestReleaseWakesOne(t *testing.T) {
 func TestLogStaysShort(t *testing.T) {
 	policy := worker.SnapshotPolicy{Entries: 200, KeepEntries: 50}
 	w := scenario(t, Config{Seed: 230, Shards: 2, Clients: 8, Snapshots: policy, SnapshotTime: 2 * second,
-		Load: &Load{OpEvery: 50 * ms, HoldFor: 20 * ms, TTLs: []Time{5 * second}}})
+		Load: &Load{OpInterval: 50 * ms, HoldFor: 20 * ms, TTLs: []Time{5 * second}}})
 	for _, c := range w.Clients {
-		c.work(w.cfg.Load)
+		c.runWorkload(w.cfg.Load)
 	}
-	away := w.Leader(1)%3 + 1
-	w.Crash(away)
+	follower := w.Leader(1)%3 + 1
+	w.Crash(follower)
 	longest := uint64(0)
 	for range 60 {
 		w.Run(second)
@@ -144,13 +144,13 @@ func TestLogStaysShort(t *testing.T) {
 	// Allow for 20% jitter in the snapshot threshold and for the entries appended while a snapshot is
 	// written.
 	written := st.LastIndex / 60 * 3
-	if most := policy.Entries*6/5 + policy.KeepEntries + written; longest > most {
-		t.Errorf("got a log of %d entries while a follower was down, want at most %d", longest, most)
+	if limit := policy.Entries*6/5 + policy.KeepEntries + written; longest > limit {
+		t.Errorf("got a log of %d entries while a follower was down, want at most %d", longest, limit)
 	}
 	installed := w.stats.Installed
-	w.Restart(away)
+	w.Restart(follower)
 	if !w.Until(20*second, func() bool {
-		st, ok := w.nodes[away-1].loopOf(1).w.Status(1)
+		st, ok := w.nodes[follower-1].loopOf(1).w.Status(1)
 		return ok && w.stats.Installed > installed && st.Applied > 10*policy.Entries
 	}) {
 		t.Error("the follower did not catch up from a snapshot within 20 s")

@@ -63,17 +63,17 @@ func TestReturningNode(t *testing.T) {
 		s := w.AddClient().Open(10 * second)
 		w.Lock(s, exclusive("x", 0), 5*second)
 		l := w.Leader(1)
-		away := l%3 + 1
-		heal := w.Cut(w.Node(away))
+		follower := l%3 + 1
+		heal := w.Cut(w.Node(follower))
 		w.Run(60 * second)
 		w.Lock(s, exclusive("y", 0), 5*second)
 		before := w.term(1)
 		heal()
 		w.Run(10 * second)
 		if w.Leader(1) != l || w.term(1) != before {
-			t.Fatalf("seed %d: after node %d rejoined, got leader %d in term %d, want %d in term %d", seed, away, w.Leader(1), w.term(1), l, before)
+			t.Fatalf("seed %d: after node %d rejoined, got leader %d in term %d, want %d in term %d", seed, follower, w.Leader(1), w.term(1), l, before)
 		}
-		heal = w.Cut(w.Node(away))
+		heal = w.Cut(w.Node(follower))
 		w.Run(30 * second)
 		w.Crash(l)
 		w.Run(Time(seed) * 400 * ms)
@@ -87,8 +87,8 @@ func TestReturningNode(t *testing.T) {
 
 // TestReleaseIsRetried checks that a release completes well before the TTL if its request or response is
 // blocked or the leader crashes (trap T8).
-func TestReleaseInTrouble(t *testing.T) {
-	for kind, trouble := range map[string]func(w *World, a *Client) (heal func()){
+func TestReleaseIsRetried(t *testing.T) {
+	for kind, fault := range map[string]func(w *World, a *Client) (heal func()){
 		"request lost":  func(w *World, a *Client) func() { return w.cutGateways(a, true) },
 		"response lost": func(w *World, a *Client) func() { return w.cutGateways(a, false) },
 		"leader crash":  func(w *World, _ *Client) func() { w.Crash(w.Leader(1)); return func() {} },
@@ -97,11 +97,11 @@ func TestReleaseInTrouble(t *testing.T) {
 		a, b := w.AddClient(), w.AddClient()
 		g := w.Lock(a.Open(120*second), exclusive("x", 0), 5*second)
 		next := w.Lock(b.Open(120*second), exclusive("x", Wait), second)
-		heal := trouble(w, a)
+		heal := fault(w, a)
 		g.Release()
 		w.Run(8 * second)
 		heal()
-		if !w.Until(25*second, func() bool { return next.State == Held && g.State == Over }) {
+		if !w.Until(25*second, func() bool { return next.State == Held && g.State == Done }) {
 			t.Fatalf("%s: got holder state %d and waiter state %d after 33 s, want Done and Held", kind, g.State, next.State)
 		}
 		end(t, w)
@@ -109,11 +109,11 @@ func TestReleaseInTrouble(t *testing.T) {
 }
 
 // cutGateways blocks a client's traffic to all gateways if outbound is set, and from them otherwise.
-func (w *World) cutGateways(c *Client, sends bool) (heal func()) {
+func (w *World) cutGateways(c *Client, outbound bool) (heal func()) {
 	var undo []func()
 	for n := range w.gws {
 		from, to := w.Gateway(n+1), c.Host()
-		if sends {
+		if outbound {
 			from, to = to, from
 		}
 		undo = append(undo, w.CutOneWay(from, to))
@@ -127,7 +127,7 @@ func (w *World) cutGateways(c *Client, sends bool) (heal func()) {
 
 // TestMassExpiry kills 300 clients at once and crashes the leader during their expiry. All must expire within
 // two TTLs and an election, and a live session must keep its lock (trap T29).
-func TestManyDieAtOnce(t *testing.T) {
+func TestMassExpiry(t *testing.T) {
 	w := scenario(t, Config{Seed: 110})
 	var dead []*Client
 	for i := range 300 {
@@ -136,11 +136,11 @@ func TestManyDieAtOnce(t *testing.T) {
 		dead = append(dead, c)
 	}
 	alive := w.Lock(w.AddClient().Open(5*second), exclusive("mine", 0), 5*second)
-	heir := w.AddClient().Open(20 * second)
+	waiter := w.AddClient().Open(20 * second)
 	w.Run(2 * second)
 	var next []*Grant
 	for i := range 300 {
-		next = append(next, heir.Acquire(exclusive(w.NameIn(1, i), Wait)))
+		next = append(next, waiter.Acquire(exclusive(w.NameIn(1, i), Wait)))
 	}
 	w.Run(second)
 	for _, c := range dead {
@@ -169,7 +169,7 @@ func TestManyDieAtOnce(t *testing.T) {
 
 // TestLeaseClocks checks that wall clock jumps expire nothing, that expiry follows the holder's TTL rather
 // than the waiter's, and that a suspended holder detects the loss on resuming (trap T30).
-func TestWhoseTimeCounts(t *testing.T) {
+func TestLeaseClocks(t *testing.T) {
 	w := scenario(t, Config{Seed: 120})
 	a, b := w.AddClient(), w.AddClient()
 	g := w.Lock(a.Open(20*second), exclusive("x", 0), 5*second)
@@ -180,7 +180,7 @@ func TestWhoseTimeCounts(t *testing.T) {
 		}
 		w.Run(second)
 	}
-	if !g.Protected() || w.Expired() != 0 || next.State != Asked {
+	if !g.Protected() || w.Expired() != 0 || next.State != Pending {
 		t.Fatalf("after jumps of wall clocks: protected %v, %d expired", g.Protected(), w.Expired())
 	}
 	a.p.pause(true)
@@ -200,24 +200,24 @@ func TestWhoseTimeCounts(t *testing.T) {
 
 // TestTransferToIneligibleNode checks that a leadership transfer to a node that is down or needs a snapshot
 // interrupts service for no longer than an election (trap T19).
-func TestTransferToTheUnfit(t *testing.T) {
+func TestTransferToIneligibleNode(t *testing.T) {
 	for _, up := range []bool{false, true} {
 		w := scenario(t, Config{Seed: 130, Snapshots: worker.SnapshotPolicy{Entries: 30, KeepEntries: 5}, SnapshotTime: 5 * second})
 		s := w.AddClient().Open(30 * second)
 		l := w.Leader(1)
-		unfit := l%3 + 1
-		w.Crash(unfit)
+		ineligible := l%3 + 1
+		w.Crash(ineligible)
 		for i := range 100 {
 			w.Lock(s, exclusive(fmt.Sprint("x", i), 0), 5*second).Release()
 			w.Run(20 * ms)
 		}
 		if up {
-			w.Restart(unfit)
+			w.Restart(ineligible)
 			w.Run(300 * ms)
 		}
 		for i := range 10 {
 			if n := w.leader(1); n != nil {
-				w.transfer(n, 1, w.nodes[unfit-1].id)
+				w.transfer(n, 1, w.nodes[ineligible-1].id)
 			}
 			if g := w.Lock(s, exclusive(fmt.Sprint("y", i), Wait), 3*second); g.State != Held {
 				t.Fatalf("up %v, transfer %d: nothing is granted for 3 s", up, i)
@@ -230,7 +230,7 @@ func TestTransferToTheUnfit(t *testing.T) {
 // TestSlowLinkReconnects briefly adds a minute of latency between the only two live nodes. They must
 // reconnect within the transport's timeout instead of waiting for the delayed frames (trap T28). Seed
 // 70001745 found this bug in the network model.
-func TestSlowLinkIsGivenUp(t *testing.T) {
+func TestSlowLinkReconnects(t *testing.T) {
 	w := scenario(t, Config{Seed: 9})
 	a := w.AddClient()
 	w.Lock(a.Open(60*second), exclusive("x", 0), 5*second).Release()
@@ -242,7 +242,7 @@ func TestSlowLinkIsGivenUp(t *testing.T) {
 	heal()
 	w.Run(20 * second)
 	if g := w.Lock(a.Session, exclusive("y", Wait), 5*second); g.State != Held {
-		t.Errorf("no grant 20 s after the link recovered: %s", w.describe())
+		t.Errorf("no grant 20 s after the link recovered: %s", w.clusterStatus())
 	}
 	end(t, w)
 }

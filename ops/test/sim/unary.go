@@ -8,24 +8,24 @@ import (
 )
 
 // unaryCall is one call from a client to a gateway, on its own connection.
-type unary struct {
-	c        *Client
-	g        *gateway
-	req      any
-	timeout  Time // on the caller's clock; 0: none
-	done     func(resp any, f *lockv1.Failure)
-	over     bool
-	up, down pipe
-	inc      uint64 // the client's incarnation
-	gwInc    uint64 // the incarnation of the gateway that received the call
-	id       gwcore.CallID
-	answered any
-	own      bool
+type unaryCall struct {
+	c           *Client
+	g           *gateway
+	req         any
+	timeout     Time // on the caller's clock; 0: none
+	done        func(resp any, f *lockv1.Failure)
+	finished    bool
+	up, down    pipe
+	inc         uint64 // the client's incarnation
+	gwInc       uint64 // the incarnation of the gateway that received the call
+	id          gwcore.CallID
+	response    any
+	generatedID bool
 }
 
 type callBody struct{}
-type leaveBody struct{}
-type answerBody struct {
+type disconnectBody struct{}
+type responseBody struct {
 	resp any
 	f    *lockv1.Failure
 }
@@ -36,10 +36,10 @@ var deadlineExceeded = &lockv1.Failure{Code: 4, Message: "deadline exceeded"}
 // unary starts a call. done is called at most once. After a timeout or connection reset, the outcome is
 // ambiguous.
 func (c *Client) unary(g *gateway, req any, timeout Time, done func(resp any, f *lockv1.Failure)) {
-	u := &unary{c: c, g: g, req: req, timeout: timeout, done: done, inc: c.p.inc}
+	u := &unaryCall{c: c, g: g, req: req, timeout: timeout, done: done, inc: c.p.inc}
 	w := c.w
-	u.up = pipe{w: w, from: c.p, to: g.p, sink: u.arrive, patience: 20 * second}
-	u.down = pipe{w: w, from: g.p, to: c.p, sink: u.answerArrives, patience: 20 * second}
+	u.up = pipe{w: w, from: c.p, to: g.p, sink: u.arrive, timeout: 20 * second}
+	u.down = pipe{w: w, from: g.p, to: c.p, sink: u.responseArrives, timeout: 20 * second}
 	u.up.broken = func() { u.up.purge(); u.finish(nil, resetFailure) }
 	u.down.broken = func() { u.down.purge(); u.finish(nil, resetFailure) }
 	if w.cfg.Encode {
@@ -48,48 +48,50 @@ func (c *Client) unary(g *gateway, req any, timeout Time, done func(resp any, f 
 	u.up.send(callBody{})
 	if timeout > 0 {
 		c.p.later(c.p.at(c.p.local()+timeout)-w.now, func() {
-			if !u.over {
-				u.up.send(leaveBody{})
+			if !u.finished {
+				u.up.send(disconnectBody{})
 				u.finish(nil, deadlineExceeded)
 			}
 		})
 	}
 }
 
-func (u *unary) arrive(body any) {
+func (u *unaryCall) arrive(body any) {
 	switch body.(type) {
 	case callBody:
 		if !u.g.p.up {
-			u.back(u.g, nil, resetFailure)
+			u.respond(u.g, nil, resetFailure)
 			return
 		}
 		u.gwInc = u.g.p.inc
-		u.g.p.whenAwake(false, func() { u.g.callArrives(u) })
-	case leaveBody:
+		u.g.p.whenAwake(false, func() { u.g.startCall(u) })
+	case disconnectBody:
 		if u.g.p.up && u.g.p.inc == u.gwInc {
-			u.g.p.whenAwake(false, func() { u.g.callLeft(u) })
+			u.g.p.whenAwake(false, func() { u.g.callerDisconnected(u) })
 		}
 	}
 }
 
-func (u *unary) back(_ *gateway, resp any, f *lockv1.Failure) { u.down.send(answerBody{resp, f}) }
+func (u *unaryCall) respond(_ *gateway, resp any, f *lockv1.Failure) {
+	u.down.send(responseBody{resp, f})
+}
 
-func (u *unary) answerArrives(body any) {
-	a := body.(answerBody)
+func (u *unaryCall) responseArrives(body any) {
+	a := body.(responseBody)
 	u.finish(a.resp, a.f)
 }
 
-func (u *unary) finish(resp any, f *lockv1.Failure) {
-	if u.over {
+func (u *unaryCall) finish(resp any, f *lockv1.Failure) {
+	if u.finished {
 		return
 	}
 	if u.c.p.inc != u.inc {
-		u.over = true
+		u.finished = true
 		return
 	}
 	u.c.p.whenAwake(false, func() {
-		if !u.over {
-			u.over = true
+		if !u.finished {
+			u.finished = true
 			u.done(resp, f)
 		}
 	})

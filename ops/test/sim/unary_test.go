@@ -105,7 +105,7 @@ func (s *script) expectHeld(name string, want bool) {
 
 // merge starts migrating all names of one shard to another.
 func (w *World) merge(from, to shard.ID) {
-	w.insist(0, placement.BeginMigration{Kind: placementv1.MigrationKind_MIGRATION_KIND_MERGE, From: uint32(from),
+	w.proposeWithRetry(0, placement.BeginMigration{Kind: placementv1.MigrationKind_MIGRATION_KIND_MERGE, From: uint32(from),
 		To: uint32(to), By: "test", Names: placement.Selectors(placement.ShardByID(w.maps.newest, uint32(from)))})
 }
 
@@ -119,7 +119,7 @@ func (w *World) expectMerged(t *testing.T, id shard.ID) {
 func twoRegions(t *testing.T) *World {
 	w := scenario(t, Config{Seed: 400, Regions: 2, Driver: true})
 	w.pin(t, "us/", 1)
-	w.home(t, 20*second)
+	w.awaitRehomed(t, 20*second)
 	w.Run(3 * second)
 	return w
 }
@@ -191,9 +191,9 @@ func TestUnaryNamedHoldsAndRetriedClose(t *testing.T) {
 		t.Error("CloseSession succeeded without reaching a hold")
 	}
 	s.expectHeld(near.Name, false)
-	s.via.die(true)
+	s.via.crash(true)
 	heal()
-	s.via.p.born()
+	s.via.p.boot()
 	s.via.start()
 	w.Run(5 * second)
 	s.expectHeld(far.Name, true)

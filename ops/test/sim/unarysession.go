@@ -22,7 +22,7 @@ type unarySession struct {
 	ttl   Time
 	inc   uint64
 	holds []*unaryHold
-	over  bool
+	ended bool
 	gw    int
 	roams bool // sends each KeepAlive to the next gateway
 	// released is the lock that the workload released last. The next KeepAlive races with an acquire in its
@@ -30,7 +30,7 @@ type unarySession struct {
 	released string
 	// timeoutSlack is added to an acquire's wait to form the call's timeout. If 0, it is random for each
 	// call.
-	patience Time
+	timeoutSlack Time
 	// orphans counts the acquires that may hold a lock but that the client cannot clean up, because it has no
 	// request ID for them or has run out of retries.
 	orphans int
@@ -42,22 +42,22 @@ type unaryHold struct {
 	req  *lockv1.AcquireRequest
 	call uint64
 	// cancelCall is the history's call ID of the Cancel, or 0.
-	cancelCall uint64
-	migrations int // number of ownership changes in the cluster before the request
-	wait       Time
-	tries      int
-	token      uint64
-	until      Time // lease deadline, on the client's clock
-	gotAt      Time // time of the grant, on the client's clock
-	named      bool // listed explicitly in KeepAlive requests
-	polls      int  // left before the client stops polling without a Cancel
-	belief     bool
-	over       bool // released or cancelled; later responses are ignored
-	granted    func(*unaryHold)
-	account    *account
+	cancelCall  uint64
+	migrations  int // number of ownership changes in the cluster before the request
+	wait        Time
+	tries       int
+	token       uint64
+	until       Time // lease deadline, on the client's clock
+	grantedAt   Time // time of the grant, on the client's clock
+	named       bool // listed explicitly in KeepAlive requests
+	polls       int  // left before the client stops polling without a Cancel
+	belief      bool
+	done        bool // released or cancelled; later responses are ignored
+	granted     func(*unaryHold)
+	ledgerEntry *ledgerEntry
 }
 
-func (u *unarySession) live() bool { return !u.over && u.c.p.inc == u.inc && !u.c.dead }
+func (u *unarySession) live() bool { return !u.ended && u.c.p.inc == u.inc && !u.c.dead }
 
 // gateway returns the current endpoint. Callers increment gw to fail over.
 func (u *unarySession) gateway() *gateway { return u.c.gws[u.gw%len(u.c.gws)] }
@@ -66,7 +66,7 @@ func (u *unarySession) gateway() *gateway { return u.c.gws[u.gw%len(u.c.gws)] }
 func (c *Client) openUnary(ttl Time) *unarySession {
 	w := c.w
 	u := &unarySession{c: c, w: w, ttl: ttl, inc: c.p.inc, gw: w.rng.IntN(len(c.gws))}
-	c.un = u
+	c.unarySession = u
 	u.open()
 	return u
 }
@@ -148,7 +148,7 @@ func (u *unarySession) keepAlive() {
 			return
 		}
 		for _, h := range u.holds {
-			if h.token != 0 && h.gotAt < sent {
+			if h.token != 0 && h.grantedAt < sent {
 				h.extend(sent + Time(r.LeaseForMs)*ms - u.margin())
 			}
 		}
@@ -182,36 +182,36 @@ func (u *unarySession) request(req core.Request, ownID bool, polls int) *unaryHo
 		ms := uint64(req.Wait / ms)
 		r.WaitMs = &ms
 	}
-	h := &unaryHold{u: u, req: r, call: w.newCall(), wait: req.Wait, polls: polls, migrations: w.owners.changes}
+	h := &unaryHold{u: u, req: r, call: w.newCall(), wait: req.Wait, polls: polls, migrations: w.ownership.changes}
 	if r.Poll {
 		req.Wait = Wait
 	}
-	h.account = w.opens(u.Name, req.Name, h.call)
+	h.ledgerEntry = w.trackAcquire(u.Name, req.Name, h.call)
 	u.holds = append(u.holds, h)
 	w.stats.Ops++
 	w.stats.Unary++
 	w.record(history.Event{Kind: history.Invoke, Client: u.c.Index, Node: -1, Op: history.Acquire, Call: h.call, Session: u.Name, Name: r.Name,
 		Mode: modeOf(req.Mode), Permits: req.Permits, Limit: req.Limit, WaitFor: history.Time(req.Wait)})
-	h.ask()
+	h.sendAcquire()
 	return h
 }
 
-func (h *unaryHold) ask() {
+func (h *unaryHold) sendAcquire() {
 	u := h.u
 	sent := u.c.p.local()
 	h.tries++
 	r := &lockv1.AcquireRequest{SessionId: h.req.SessionId, Name: h.req.Name, Mode: h.req.Mode, Permits: h.req.Permits, Limit: h.req.Limit,
 		WaitMs: h.req.WaitMs, RequestId: h.req.RequestId, Poll: h.req.Poll}
-	patience := u.patience
-	if patience == 0 {
-		patience = 2*second + u.w.upTo(4*second)
+	slack := u.timeoutSlack
+	if slack == 0 {
+		slack = 2*second + u.w.upTo(4*second)
 	}
-	u.c.unary(u.gateway(), r, h.wait+patience, func(resp any, f *lockv1.Failure) { h.answered(sent, resp, f) })
+	u.c.unary(u.gateway(), r, h.wait+slack, func(resp any, f *lockv1.Failure) { h.handleResponse(sent, resp, f) })
 }
 
-func (h *unaryHold) answered(sent Time, resp any, f *lockv1.Failure) {
+func (h *unaryHold) handleResponse(sent Time, resp any, f *lockv1.Failure) {
 	u := h.u
-	if !u.live() || h.over {
+	if !u.live() || h.done {
 		return
 	}
 	if r, ok := resp.(*lockv1.AcquireResponse); ok && f == nil {
@@ -221,11 +221,11 @@ func (h *unaryHold) answered(sent Time, resp any, f *lockv1.Failure) {
 		}
 		if !r.Granted {
 			h.finish(history.Busy)
-			h.settled()
+			h.markCompleted()
 			u.drop(h)
 			return
 		}
-		h.token, h.gotAt = r.Token, u.c.p.local()
+		h.token, h.grantedAt = r.Token, u.c.p.local()
 		h.until = sent + Time(r.LeaseForMs)*ms - u.margin()
 		h.finish(history.OK)
 		u.w.stats.Grants++
@@ -236,7 +236,7 @@ func (h *unaryHold) answered(sent Time, resp any, f *lockv1.Failure) {
 			h.belief = true
 			u.w.record(history.Event{Kind: history.BeliefBegins, Client: u.c.Index, Node: -1, Call: h.call, Session: u.Name, Name: h.req.Name,
 				Mode: modeOf(h.req.Mode), Permits: h.req.GetPermits(), Limit: h.req.GetLimit(), Token: h.token})
-			u.w.q.push(u.c.p.at(h.until), unaryCheck{h}, u.inc)
+			u.w.q.push(u.c.p.at(h.until), unaryDeadline{h}, u.inc)
 		}
 		h.checkLink()
 		h.granted(h)
@@ -266,8 +266,8 @@ func (h *unaryHold) answered(sent Time, resp any, f *lockv1.Failure) {
 	case h.req.RequestId != "" && h.tries < 3 && u.w.rng.IntN(4) > 0:
 		u.gw++
 		u.c.p.later(u.w.upTo(300*ms), func() {
-			if u.live() && !h.over {
-				h.ask()
+			if u.live() && !h.done {
+				h.sendAcquire()
 			}
 		})
 	default:
@@ -284,7 +284,7 @@ func (h *unaryHold) answered(sent Time, resp any, f *lockv1.Failure) {
 
 // currentState returns the state of a shard's leader, or nil if there is no leader or it lags.
 func (w *World) currentState(id shard.ID) *shard.Machine {
-	if n := w.leader(id); n != nil && n.loopOf(id).w.Machine(id).Applied() >= w.owners.get(id).applied {
+	if n := w.leader(id); n != nil && n.loopOf(id).w.Machine(id).Applied() >= w.ownership.get(id).applied {
 		return n.loopOf(id).w.Machine(id)
 	}
 	return nil
@@ -301,7 +301,7 @@ func (h *unaryHold) extend(until Time) {
 // checkLease verifies that the shard that serves a hold honours the lease that its client relies on. Without this
 // check, a wrongly credited renewal shows only if the client is cut off right afterwards.
 func (w *World) checkLease(session shard.SessionID, name string, token uint64, promised Time) {
-	for _, s := range w.locks() {
+	for _, s := range w.lockShards() {
 		m := w.currentState(s)
 		if m == nil || !m.CheckToken(name, shard.Token(token)) {
 			continue
@@ -317,7 +317,7 @@ func (w *World) checkLease(session shard.SessionID, name string, token uint64, p
 
 // reacquire races an acquire with the KeepAlive that deactivates the link of the lock released last.
 func (u *unarySession) reacquire() {
-	if u.live() && u.released != "" && !u.w.stopApps {
+	if u.live() && u.released != "" && !u.w.workloadStopped {
 		h := u.acquire(exclusive(u.w.neighbour(u.released), 0), true)
 		h.granted = func(*unaryHold) { u.c.p.later(second, h.release) }
 		u.released = ""
@@ -329,14 +329,14 @@ func (u *unarySession) reacquire() {
 func (h *unaryHold) checkLink() {
 	w := h.u.w
 	id, err := w.codec.Verify(h.u.id)
-	if err != nil || h.migrations != w.owners.changes {
+	if err != nil || h.migrations != w.ownership.changes {
 		return
 	}
 	home := w.currentState(id.Home.Shard)
 	if home == nil || home.Over(shard.Registration(id.Home.Registration)) {
 		return
 	}
-	for _, s := range w.locks() {
+	for _, s := range w.lockShards() {
 		active := func(l shard.Link) bool { return l.Shard == s && l.Active }
 		if m := w.currentState(s); m != nil && m.CheckToken(h.req.Name, shard.Token(h.token)) &&
 			!slices.ContainsFunc(home.Links(id.Session), active) {
@@ -352,8 +352,8 @@ func (h *unaryHold) queued() {
 	h.tries--
 	if h.polls--; h.polls > 0 {
 		u.c.p.later(u.w.upTo(u.w.upTo(2*u.ttl)), func() {
-			if u.live() && !h.over {
-				h.ask()
+			if u.live() && !h.done {
+				h.sendAcquire()
 			}
 		})
 		return
@@ -367,7 +367,7 @@ func (h *unaryHold) queued() {
 
 // hang permanently stops the session's KeepAlives while a call waits for a lock that the session itself
 // holds. The connection stays open, so the hold expires only if the wait does not renew it.
-func (h *unaryHold) freeze() {
+func (h *unaryHold) hang() {
 	u := h.u
 	if u.live() && h.belief {
 		wait := u.acquire(exclusive(h.req.Name, hour), true)
@@ -382,7 +382,7 @@ func (h *unaryHold) freeze() {
 // legitimately keep the session alive. It polls for ten minutes, since the call may reach the gateway late.
 func (h *unaryHold) disconnectOnceLost(g *gateway, requestID string, sinceLost Time) {
 	w := h.u.w
-	held := slices.ContainsFunc(w.locks(), func(id shard.ID) bool {
+	held := slices.ContainsFunc(w.lockShards(), func(id shard.ID) bool {
 		n := w.leader(id)
 		return n != nil && n.loopOf(id).w.Machine(id).CheckToken(h.req.Name, shard.Token(h.token))
 	})
@@ -390,7 +390,7 @@ func (h *unaryHold) disconnectOnceLost(g *gateway, requestID string, sinceLost T
 		sinceLost += second
 		for _, c := range g.calls {
 			if q, ok := c.req.(*lockv1.AcquireRequest); ok && q.RequestId == requestID {
-				g.callLeft(c.call)
+				g.callerDisconnected(c.call)
 				return
 			}
 		}
@@ -423,7 +423,7 @@ func (h *unaryHold) cancel(tries int) {
 			if f == nil && !u.c.dead {
 				e.Kind, e.Call, e.Outcome = history.Return, h.cancelCall, history.OK
 				u.w.record(e)
-				h.settled()
+				h.markCompleted()
 			}
 			if !u.live() || f == nil {
 				return
@@ -451,9 +451,9 @@ func (h *unaryHold) endBelief() {
 		Mode: modeOf(h.req.Mode)})
 }
 
-type unaryCheck struct{ *unaryHold }
+type unaryDeadline struct{ *unaryHold }
 
-func (b unaryCheck) fire(inc uint64) {
+func (b unaryDeadline) fire(inc uint64) {
 	h := b.unaryHold
 	p := h.u.c.p
 	if !h.belief || p.inc != inc {
@@ -469,20 +469,20 @@ func (b unaryCheck) fire(inc uint64) {
 // release releases the hold, retrying after ambiguous failures.
 func (h *unaryHold) release() {
 	u := h.u
-	if h.over {
+	if h.done {
 		return
 	}
 	h.checkLink()
-	h.over = true
+	h.done = true
 	h.endBelief()
 	u.drop(h)
 	call := u.w.newCall()
 	u.w.stats.Ops++
 	u.w.record(history.Event{Kind: history.Invoke, Client: u.c.Index, Node: -1, Op: history.Release, Call: call, Session: u.Name, Name: h.req.Name, Token: h.token})
-	h.giveBack(call, 0)
+	h.sendRelease(call, 0)
 }
 
-func (h *unaryHold) giveBack(call uint64, tries int) {
+func (h *unaryHold) sendRelease(call uint64, tries int) {
 	u := h.u
 	if !u.live() {
 		return
@@ -500,13 +500,13 @@ func (h *unaryHold) giveBack(call uint64, tries int) {
 			case f == nil:
 				ret.Outcome = history.OK
 				u.w.record(ret)
-				h.settled()
+				h.markCompleted()
 			case cause == reason.SessionEnded || cause == reason.TokenNotCurrent || cause == reason.HoldEnded:
 				ret.Outcome = history.Lost
 				u.w.record(ret)
 			case tries < 50:
 				u.gw++
-				u.c.p.later(u.w.upTo(500*ms), func() { h.giveBack(call, tries+1) })
+				u.c.p.later(u.w.upTo(500*ms), func() { h.sendRelease(call, tries+1) })
 			default:
 				u.orphans++
 			}
@@ -515,17 +515,17 @@ func (h *unaryHold) giveBack(call uint64, tries int) {
 
 // end ends the session on the client side: it stops renewing and relying on its holds.
 func (u *unarySession) end() {
-	if u.over {
+	if u.ended {
 		return
 	}
-	u.over = true
+	u.ended = true
 	for _, h := range u.holds {
 		h.endBelief()
 	}
 	u.holds = nil
 	u.w.record(history.Event{Kind: history.SessionOver, Client: u.c.Index, Node: -1, Session: u.Name})
-	if u.c.un == u {
-		u.c.un = nil
+	if u.c.unarySession == u {
+		u.c.unarySession = nil
 	}
 }
 
@@ -533,12 +533,12 @@ func (u *unarySession) killed() {
 	for _, h := range u.holds {
 		h.endBelief()
 	}
-	u.over = true
+	u.ended = true
 }
 
 // close ends the session.
 func (u *unarySession) close() {
-	if u.over {
+	if u.ended {
 		return
 	}
 	id := u.id
@@ -546,11 +546,11 @@ func (u *unarySession) close() {
 	u.w.record(history.Event{Kind: history.Invoke, Client: u.c.Index, Node: -1, Op: history.CloseSession, Call: call, Session: u.Name})
 	u.end()
 	if id != "" {
-		u.closing(id, call, 0)
+		u.sendClose(id, call, 0)
 	}
 }
 
-func (u *unarySession) closing(id string, call uint64, tries int) {
+func (u *unarySession) sendClose(id string, call uint64, tries int) {
 	u.c.unary(u.gateway(), &lockv1.CloseSessionRequest{SessionId: id}, 3*second, func(resp any, f *lockv1.Failure) {
 		if u.c.dead {
 			return
@@ -561,14 +561,14 @@ func (u *unarySession) closing(id string, call uint64, tries int) {
 		}
 		if tries < 20 {
 			u.gw++
-			u.c.p.later(u.w.upTo(500*ms), func() { u.closing(id, call, tries+1) })
+			u.c.p.later(u.w.upTo(500*ms), func() { u.sendClose(id, call, tries+1) })
 		}
 	})
 }
 
 // releaseAll releases or cancels all of the session's acquires. It closes the session if orphaned holds may
 // remain.
-func (u *unarySession) settle() {
+func (u *unarySession) releaseAll() {
 	for _, h := range slices.Clone(u.holds) {
 		switch {
 		case h.token != 0:
@@ -576,7 +576,7 @@ func (u *unarySession) settle() {
 		case h.req.RequestId == "":
 			u.orphans++
 		default:
-			h.over = true
+			h.done = true
 			h.finish(history.Cancelled)
 			u.drop(h)
 			h.cancel(0)

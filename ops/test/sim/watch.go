@@ -8,16 +8,16 @@ import (
 
 // onlineChecker checks history events as they are recorded, so that a run stops at the first safety
 // violation. Package checker does the complete analysis after the run.
-type watch struct {
+type onlineChecker struct {
 	w       *World
 	beliefs map[string][]*history.Event // holds that clients currently rely on, by lock name
 	granted map[nameToken]uint64        // the call that received each token
 	applied map[shardIndex]appliedHash
 	// forces counts unresolved forced releases by lock name, and revocations by session name. Holds that they
 	// may have ended are left to package checker.
-	forces map[string]int
-	taken  map[nameToken]bool
-	forced map[uint64]bool // holds that an admin call may have ended, by call ID
+	forces        map[string]int
+	forceReleased map[nameToken]bool
+	forced        map[uint64]bool // holds that an admin call may have ended, by call ID
 }
 
 type nameToken struct {
@@ -35,18 +35,18 @@ type appliedHash struct {
 	node int
 }
 
-func newWatch(w *World) *watch {
-	return &watch{w: w, beliefs: map[string][]*history.Event{}, granted: map[nameToken]uint64{}, applied: map[shardIndex]appliedHash{},
-		forces: map[string]int{}, taken: map[nameToken]bool{}, forced: map[uint64]bool{}}
+func newOnlineChecker(w *World) *onlineChecker {
+	return &onlineChecker{w: w, beliefs: map[string][]*history.Event{}, granted: map[nameToken]uint64{}, applied: map[shardIndex]appliedHash{},
+		forces: map[string]int{}, forceReleased: map[nameToken]bool{}, forced: map[uint64]bool{}}
 }
 
-func (k *watch) see(e *history.Event) {
+func (k *onlineChecker) observe(e *history.Event) {
 	if e.Op == history.ForceRelease || e.Op == history.Revoke {
-		k.force(e)
+		k.observeAdminCall(e)
 	}
 	switch e.Kind {
 	case history.BeliefBegins:
-		k.begins(e)
+		k.checkExclusion(e)
 	case history.BeliefEnds:
 		alive := k.beliefs[e.Name]
 		for i, b := range alive {
@@ -84,8 +84,8 @@ func (k *watch) see(e *history.Event) {
 	}
 }
 
-func (k *watch) begins(e *history.Event) {
-	if k.forces[e.Name] > 0 || k.forces[e.Session] > 0 || k.taken[nameToken{e.Name, e.Token}] {
+func (k *onlineChecker) checkExclusion(e *history.Event) {
+	if k.forces[e.Name] > 0 || k.forces[e.Session] > 0 || k.forceReleased[nameToken{e.Name, e.Token}] {
 		return // an admin call may already have ended this hold
 	}
 	permits := uint64(e.Permits)
@@ -107,21 +107,21 @@ func (k *watch) begins(e *history.Event) {
 }
 
 // observeAdminCall tracks the invocation or return of a ForceRelease or Revoke.
-func (k *watch) force(e *history.Event) {
-	of := e.Name + e.Session // exactly one is set, and lock and session names never collide
+func (k *onlineChecker) observeAdminCall(e *history.Event) {
+	key := e.Name + e.Session // exactly one is set, and lock and session names never collide
 	switch {
 	case e.Kind == history.Return && e.Outcome != history.OutcomeUnknown:
 		if e.Op == history.ForceRelease {
-			k.forces[of]-- // revocations stay counted, since the client may still receive an earlier grant
+			k.forces[key]-- // revocations stay counted, since the client may still receive an earlier grant
 		}
 		if e.Token != 0 {
-			k.taken[nameToken{e.Name, e.Token}] = true
+			k.forceReleased[nameToken{e.Name, e.Token}] = true
 		}
 		for _, h := range e.Holders {
-			k.taken[nameToken{e.Name, h.Token}] = true
+			k.forceReleased[nameToken{e.Name, h.Token}] = true
 		}
 	case e.Kind == history.Invoke:
-		k.forces[of]++
+		k.forces[key]++
 		for _, alive := range k.beliefs {
 			for _, b := range alive {
 				if b.Name == e.Name || b.Session == e.Session {

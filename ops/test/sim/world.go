@@ -37,41 +37,41 @@ type World struct {
 	nodes []*node
 	gws   []*gateway
 	// Clients has all clients except those killed by FaultClientCrash.
-	Clients []*Client
-	named   int // index of the next client
-	silent  []*proc
+	Clients    []*Client
+	nextClient int // index of the next client
+	downHosts  []*proc
 
-	placed *placementv1.Map
-	codec  *sessionid.Codec
-	names  []lockName
+	initialMap *placementv1.Map
+	codec      *sessionid.Codec
+	names      []lockName
 
-	lastCall uint64
-	history  []history.Event
-	hash     uint64
-	stats    Stats
-	problems []Problem
-	trace    func(line string)
-	batches  []*raftBatch
-	outbox   [][classes][]worker.RaftMessage
-	check    *watch
-	store    map[string]uint64 // the fenced store: highest token by lock name
-	ledger   ledger
-	maps     mapsSeen
-	owners   owners
+	lastCall  uint64
+	history   []history.Event
+	hash      uint64
+	stats     Stats
+	problems  []Problem
+	trace     func(line string)
+	batches   []*raftBatch
+	outbox    [][classes][]worker.RaftMessage
+	online    *onlineChecker
+	store     map[string]uint64 // the fenced store: highest token by lock name
+	ledger    ledger
+	maps      mapsSeen
+	ownership ownershipChecker
 	// byID has every node that a map lists.
-	byID     map[worker.NodeID]*node
-	wishes   map[worker.NodeID]int // see insist
-	actors   []*Client
-	fresh    int // names that composite faults have made up
-	storm    *storm
-	stopApps bool
-	steady   bool   // set while losing a lease counts as a violation
-	prober   string // the session that asks whether every shard serves; operators leave it alone
-	probed   []uint32
+	byID            map[worker.NodeID]*node
+	proposalGen     map[worker.NodeID]int // see insist
+	actors          []*Client
+	freshNames      int // names that composite faults have made up
+	phase           *faultPhase
+	workloadStopped bool
+	faultFree       bool   // set while losing a lease counts as a violation
+	probeSession    string // the session that asks whether every shard serves; operators leave it alone
+	probed          []uint32
 	// onFrozen, if set, runs when names freeze next, on their way from a shard to another.
 	onFrozen func(from, to shard.ID)
-	// unheard are shards that do not hear what became of the names which they hand over.
-	unheard map[shard.ID]bool
+	// dropStepResults are shards that do not hear what became of the names which they hand over.
+	dropStepResults map[shard.ID]bool
 	// onFrame, if set, observes the frames sent on established client-gateway and gateway-node streams.
 	onFrame func(frame any)
 	// onRaftMessage, if set, observes the messages sent between nodes, except snapshots.
@@ -91,11 +91,11 @@ func (p Problem) String() string { return fmt.Sprintf("%v: %s: %s", p.At, p.Prom
 func New(cfg Config) *World {
 	cfg.setDefaults()
 	w := &World{cfg: cfg, rng: rand.New(rand.NewPCG(cfg.Seed, 0x6d6f7274697365)), hash: 14695981039346656037, store: map[string]uint64{}, ledger: ledger{}, maps: mapsSeen{of: map[uint64]*placementv1.Map{}},
-		byID: map[worker.NodeID]*node{}, wishes: map[worker.NodeID]int{}, unheard: map[shard.ID]bool{}}
+		byID: map[worker.NodeID]*node{}, proposalGen: map[worker.NodeID]int{}, dropStepResults: map[shard.ID]bool{}}
 	w.net.w = w
-	w.net.layWays()
+	w.net.initWAN()
 	w.trace = cfg.Trace
-	w.check = newWatch(w)
+	w.online = newOnlineChecker(w)
 	var infos []placement.NodeInfo
 	for i := range cfg.Nodes {
 		infos = append(infos, w.nodeInfo(i, w.regionOf(i)))
@@ -107,9 +107,9 @@ func New(cfg Config) *World {
 	if cfg.ReplaceAfter > 0 {
 		m.Balance = &placementv1.Balance{ReplaceAfterMs: uint64(cfg.ReplaceAfter / ms), Replicas: uint32(cfg.Replicas)}
 	}
-	w.placed = m
-	w.sawMap(m)
-	w.owners = newOwners(m)
+	w.initialMap = m
+	w.observeMap(m)
+	w.ownership = newOwnershipChecker(m)
 	w.codec = sessionid.New([]byte("a cluster key of the simulator"))
 	for i := range cfg.Nodes {
 		n := w.newNode(w.regionOf(i))
@@ -138,7 +138,7 @@ func New(cfg Config) *World {
 	for range cfg.Clients {
 		w.AddClient()
 	}
-	w.every(second, w.net.impatient)
+	w.every(second, w.net.expireBlocked)
 	return w
 }
 
@@ -152,15 +152,15 @@ func (w *World) AddClient() *Client {
 
 // AddClientIn starts another client process in a region.
 func (w *World) AddClientIn(region int) *Client {
-	p := w.newProc(fmt.Sprintf("client%d", w.named), region)
-	c := &Client{w: w, p: p, Index: w.named, gws: w.gatewaysIn(region)}
-	p.client = w.named
-	w.named++
+	p := w.newProc(fmt.Sprintf("client%d", w.nextClient), region)
+	c := &Client{w: w, p: p, Index: w.nextClient, gws: w.gatewaysIn(region)}
+	p.client = w.nextClient
+	w.nextClient++
 	w.Clients = append(w.Clients, c)
 	return c
 }
 
-func (w *World) after(d Time, f func()) { w.q.push(w.now+max(d, 0), call(f), 0) }
+func (w *World) after(d Time, f func()) { w.q.push(w.now+max(d, 0), funcHandler(f), 0) }
 
 func (w *World) every(d Time, f func()) {
 	w.after(d, func() { f(); w.every(d, f) })
@@ -173,7 +173,7 @@ func (w *World) Run(d Time) {
 			w.now = end
 			return
 		}
-		w.one()
+		w.fireNext()
 	}
 }
 
@@ -184,12 +184,12 @@ func (w *World) Until(d Time, ok func() bool) bool {
 		if len(w.problems) > 0 || len(w.q.heap) == 0 || w.q.heap[0].at > end {
 			return false
 		}
-		w.one()
+		w.fireNext()
 	}
 	return true
 }
 
-func (w *World) one() {
+func (w *World) fireNext() {
 	e := w.q.pop()
 	w.now = e.at
 	w.stats.Events++
@@ -241,7 +241,7 @@ func (w *World) record(e history.Event) {
 		return
 	}
 	w.history = append(w.history, e)
-	w.check.see(&w.history[len(w.history)-1])
+	w.online.observe(&w.history[len(w.history)-1])
 	if w.tracing() {
 		w.traceEvent(&e)
 	}
