@@ -1,8 +1,6 @@
 package sim
 
-import (
-	"github.com/mortise-lock/mortise/node/worker"
-)
+import "github.com/mortise-lock/mortise/node/worker"
 
 // Config describes a simulated cluster. Zero fields take the default in brackets; a zero fault probability
 // disables that fault.

@@ -8,7 +8,6 @@ import (
 	"github.com/mortise-lock/mortise/node/worker"
 	"github.com/mortise-lock/mortise/placement"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
-	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 	"google.golang.org/grpc/codes"
 )
@@ -82,7 +81,7 @@ func (g *gateway) crash(silent bool) {
 // teardown drops the state of an exited gateway and fails its unary calls with a connection reset.
 func (g *gateway) teardown() {
 	for _, id := range slices.Sorted(maps.Keys(g.calls)) {
-		g.calls[id].call.respond(g, nil, resetFailure)
+		g.calls[id].call.respond(nil, resetFailure)
 	}
 	g.core, g.streams, g.calls, g.order, g.nodes = nil, nil, nil, nil, nil
 }
@@ -249,129 +248,6 @@ func (st *gwStream) forget() {
 	g.post(gwcore.Input{Kind: gwcore.StreamClosed, Stream: st.id})
 }
 
-// nodeConn keeps one exchange stream to one node open.
-type nodeConn struct {
-	g        *gateway
-	n        *node
-	c        *conn
-	up       bool
-	first    bool
-	dialedAt Time
-	backoff  Time
-	gen      uint64
-	removed  bool // the node is no longer in the map
-	// lastPing is the stream's age when the latest ping was sent. rtt is the smoothed round-trip time.
-	lastPing, rtt Time
-}
-
-// syncNodeConns opens and closes node connections to match the map.
-func (g *gateway) syncNodeConns(m *placementv1.Map) {
-	for _, id := range slices.Sorted(maps.Keys(g.nodes)) {
-		if placement.NodeByID(m, id) == nil {
-			nc := g.nodes[id]
-			nc.removed = true
-			nc.c.close(nc, nil)
-			nc.disconnected()
-			delete(g.nodes, id)
-		}
-	}
-	for _, n := range m.Nodes {
-		if g.nodes[n.Id] == nil {
-			nc := &nodeConn{g: g, n: g.w.byID[worker.NodeID(n.Id)], backoff: 50 * ms}
-			g.nodes[n.Id] = nc
-			nc.dial()
-		}
-	}
-}
-
-func (nc *nodeConn) dial() {
-	g := nc.g
-	if nc.removed {
-		return
-	}
-	nc.dialedAt, nc.first, nc.up = g.p.mono(), true, false
-	nc.lastPing, nc.rtt = 0, 0
-	nc.gen++
-	gen := nc.gen
-	nc.c = g.w.dial(exchangeConn, g.p, nc.n.p, nc)
-	// Dial timeout.
-	g.p.later(3*second, func() {
-		if nc.gen == gen && !nc.up {
-			nc.c.close(nc, nil)
-			nc.disconnected()
-		}
-	})
-}
-
-func (nc *nodeConn) connected(*conn) {
-	nc.up = true
-	nc.g.post(gwcore.Input{Kind: gwcore.NodeUp, Node: uint64(nc.n.id)})
-}
-
-func (nc *nodeConn) received(_ *conn, body any) {
-	f := body.(*nodev1.ExchangeResponse)
-	if f.Pong != 0 {
-		rtt := max(nc.age()-Time(f.Pong), 1)
-		if nc.rtt == 0 {
-			nc.rtt = rtt
-		}
-		nc.rtt += (rtt - nc.rtt) / 8
-	}
-	nc.g.post(gwcore.Input{Kind: gwcore.NodeFrame, Node: uint64(nc.n.id), Response: f, RoundTrip: nc.rtt})
-}
-
-// age returns the time since the dial. It is always positive, because a ping value of 0 means no ping.
-func (nc *nodeConn) age() Time { return nc.g.p.mono() - nc.dialedAt + 1 }
-
-func (nc *nodeConn) ended(*conn, *lockv1.Failure) { nc.disconnected() }
-
-// disconnected reports the stream's end to the core and redials with exponential backoff, unless the node was
-// removed.
-func (nc *nodeConn) disconnected() {
-	g := nc.g
-	if nc.up {
-		nc.up = false
-		g.post(gwcore.Input{Kind: gwcore.NodeDown, Node: uint64(nc.n.id)})
-	}
-	nc.gen++
-	if nc.removed {
-		return
-	}
-	if g.p.mono()-nc.dialedAt > second {
-		nc.backoff = 50 * ms
-	}
-	g.p.later(nc.backoff/2+g.w.upTo(nc.backoff), nc.dial)
-	nc.backoff = min(2*nc.backoff, second)
-}
-
-func (nc *nodeConn) reset() {
-	if nc.up {
-		nc.c.close(nc, nil)
-		nc.disconnected()
-	}
-}
-
-func (nc *nodeConn) send(s *gwcore.NodeSend) {
-	if !nc.up {
-		return // production also drops frames queued while disconnected
-	}
-	f := &nodev1.ExchangeRequest{EchoMs: s.Echo, Requests: s.Requests}
-	if age := nc.age(); nc.lastPing == 0 || age-nc.lastPing >= second {
-		nc.lastPing, f.Ping = age, uint64(age)
-	}
-	if nc.first {
-		f.ClusterId, nc.first = nc.g.w.initialMap.ClusterId, false
-	}
-	if len(s.Renew) > 0 {
-		f.Renew = &nodev1.RenewBatch{Renewals: s.Renew}
-	}
-	s.Requests, s.Renew = nil, nil
-	if nc.g.w.cfg.Encode {
-		f = clone(f)
-	}
-	nc.c.send(nc, f)
-}
-
 // gwCall is a unary call in progress at a gateway.
 type gwCall struct {
 	call         *unaryCall
@@ -383,7 +259,7 @@ type gwCall struct {
 // startCall passes a newly arrived unary call to the core.
 func (g *gateway) startCall(u *unaryCall) {
 	if g.core == nil || !g.p.up {
-		u.respond(g, nil, &lockv1.Failure{Code: int32(codes.Unavailable), Message: "connection refused"})
+		u.respond(nil, &lockv1.Failure{Code: int32(codes.Unavailable), Message: "connection refused"})
 		return
 	}
 	g.lastID++
@@ -394,7 +270,7 @@ func (g *gateway) startCall(u *unaryCall) {
 		own, a.RequestId = true, g.w.newRequestID()
 	}
 	g.calls[id] = &gwCall{call: u, req: u.req, generatedID: own}
-	in := gwcore.Input{Kind: gwcore.CallStarted, Call: id, Caller: "operator", Request: u.req, OwnID: own}
+	in := gwcore.Input{Kind: gwcore.CallStarted, Call: id, Caller: "simadmin", Request: u.req, OwnID: own}
 	if u.timeout > 0 {
 		in.Deadline = max(g.now()+u.timeout, 1)
 	}
@@ -428,5 +304,55 @@ func (g *gateway) respond(a *gwcore.Answer) {
 		g.callerDisconnected(c.call)
 		return
 	}
-	c.call.respond(g, a.Response, a.Failure)
+	c.call.respond(a.Response, a.Failure)
+}
+
+// mapSources returns the nodes in the gateway's map, those in its own region first. If none of them is
+// running, it returns all nodes, which stand in for the configured seeds.
+func (g *gateway) mapSources() []*node {
+	m := g.w.maps.of[g.generation]
+	all := slices.DeleteFunc(slices.Clone(g.w.nodes), func(n *node) bool { return placement.NodeByID(m, uint64(n.id)) == nil })
+	if !slices.ContainsFunc(all, (*node).running) {
+		all = slices.Clone(g.w.nodes)
+	}
+	far := func(n *node) int {
+		if n.p.region == g.p.region {
+			return 0
+		}
+		return 1
+	}
+	slices.SortStableFunc(all, func(a, b *node) int { return far(a) - far(b) })
+	return all
+}
+
+// watchMap models the gateway's map watch: it polls one node for a newer map, and switches nodes if that one is
+// unreachable.
+func (g *gateway) watchMap() {
+	w := g.w
+	all := g.mapSources()
+	n := all[g.mapSource%len(all)]
+	if o := w.byID[g.mapAt]; o != nil {
+		n, g.mapAt = o, 0
+	}
+	if !n.running() || n.p.paused || w.net.isCut(g.p.id, n.p.id) || w.net.isCut(n.p.id, g.p.id) {
+		g.mapSource++
+	} else if m := n.currentMap; m.Generation > g.generation {
+		g.p.later(w.net.delay(g.p, n.p)+w.net.delay(n.p, g.p), func() { g.setMap(m) })
+	}
+	g.p.later(w.between(100*ms, 500*ms), g.watchMap)
+}
+
+func (g *gateway) setMap(m *placementv1.Map) {
+	if m.Generation <= g.generation {
+		return
+	}
+	g.w.observeMap(m)
+	r, err := placement.RouterFromMap(m)
+	if err != nil {
+		g.w.violate("map", err.Error())
+		return
+	}
+	g.generation = m.Generation
+	g.post(gwcore.Input{Kind: gwcore.MapUpdate, Map: m, Router: r})
+	g.syncNodeConns(m)
 }

@@ -220,9 +220,9 @@ func (l *loop) dispatch(out *worker.Output, dieAfter int) {
 		}
 		n.w.countFault(FaultCrashInStep)
 		n.crash(false)
-		if n.w.phase != nil {
+		if n.w.faults.phase != nil {
 			// Schedule the restart only now: a pause may have delayed the crash by more than the downtime.
-			n.w.undoAfter(ms+n.w.upTo(n.w.phase.mix.MaxDuration), n.restart)
+			n.w.faults.undoAfter(ms+n.w.upTo(n.w.faults.phase.mix.MaxDuration), n.restart)
 		}
 		return true
 	}
@@ -310,7 +310,7 @@ func (n *node) crashOnVote(msgs []worker.RaftMessage) bool {
 		if m := msgs[i].Msg; n.crashAfterVotes > 0 && m.GetType() == raftpb.MsgVoteResp && !m.GetReject() {
 			if n.crashAfterVotes--; n.crashAfterVotes == 0 {
 				n.crash(false)
-				n.w.undoAfter(ms+n.w.upTo(60*ms), n.restart)
+				n.w.faults.undoAfter(ms+n.w.upTo(60*ms), n.restart)
 				return true
 			}
 		}
@@ -333,7 +333,7 @@ func (l *loop) sample() {
 		}
 		l.seen[id] = at
 		if id != 0 {
-			l.n.w.observe(id, l.w.Machine(id))
+			l.n.w.ownership.observe(id, l.w.Machine(id))
 		}
 		if at%32 == 0 && at > 0 && !l.n.w.cfg.NoHistory {
 			_, hash, _ := l.w.Hash(id)

@@ -10,6 +10,7 @@ import (
 	"github.com/mortise-lock/mortise/node/peerrpc"
 	"github.com/mortise-lock/mortise/node/worker"
 	"github.com/mortise-lock/mortise/placement"
+	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/shard"
 )
 
@@ -147,20 +148,20 @@ func (n *node) restart() {
 	}
 	n.catchUpMap()
 	err := n.start()
-	damaged := n.disk.corrupted
+	corrupted := n.disk.corrupted
 	switch {
 	case errors.Is(err, lifecycle.ErrRemoved):
 		n.w.note(n.p, "start failed: "+err.Error())
 		n.dead = true
-	case err != nil && damaged:
+	case err != nil && corrupted:
 		n.w.note(n.p, "start failed: "+err.Error())
 		n.w.stats.CorruptDisks++
 		n.dead = true
 	case err != nil:
 		n.w.violate("P9", fmt.Sprintf("node %d failed to restart: %v", n.id, err))
 		n.dead = true
-	case damaged:
-		n.w.violate("corruption", fmt.Sprintf("node %d started on damaged data", n.id))
+	case corrupted:
+		n.w.violate("corruption", fmt.Sprintf("node %d started on corrupted data", n.id))
 	}
 	if n.dead {
 		n.p.exit(false)
@@ -205,4 +206,55 @@ func (n *node) fatal(err error) {
 	n.w.note(n.p, "fatal error: "+err.Error())
 	n.crash(false)
 	n.w.after(n.w.between(500*ms, 5*second), n.restart)
+}
+
+// addNode starts a node with an empty disk that joins the cluster.
+func (w *World) addNode(region int) *node {
+	n := w.newNode(region)
+	n.nonce = w.rng.Uint64() | 1
+	w.note(n.p, "node added")
+	n.p.later(w.upTo(second), n.join)
+	return n
+}
+
+// join proposes AddNode at the meta shard's leader once per second until the node has an ID.
+func (n *node) join() {
+	w, i := n.w, n.w.nodeInfo(n.idx, n.p.region)
+	if l := w.leader(0); l != nil {
+		w.transmit(n.p, l.p, 0, func() {
+			if !l.running() {
+				return
+			}
+			l.propose(placement.AddNode{Nonce: n.nonce, Name: i.Name, Address: i.Address, Region: i.Region, Zone: i.Zone}, func(p worker.MapProposed) {
+				if p.Err == nil {
+					w.transmit(l.p, n.p, 0, func() { n.joined(p.Map) })
+				}
+			})
+		})
+	}
+	n.p.later(second, func() {
+		if n.id == 0 {
+			n.join()
+		}
+	})
+}
+
+func (n *node) joined(m *placementv1.Map) {
+	if n.id != 0 || !n.p.up {
+		return
+	}
+	n.id, n.storedMap = worker.NodeID(placement.NodeByNonce(m, n.nonce).Id), m
+	if err := n.start(); err != nil {
+		n.w.violate("placement", fmt.Sprintf("node %d failed to start after joining: %v", n.id, err))
+	}
+}
+
+// retire permanently stops a node that was removed from the map, as an admin would.
+func (n *node) retire() {
+	if n.dead {
+		return
+	}
+	n.w.note(n.p, "removed from the cluster")
+	n.dead = true
+	n.crash(false)
 }

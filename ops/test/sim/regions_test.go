@@ -10,7 +10,7 @@ import (
 // pin pins a prefix to a region and waits until the map has the pin.
 func (w *World) pin(t *testing.T, prefix string, region int) {
 	t.Helper()
-	w.proposeWithRetry(0, placement.SetPin{Prefix: prefix, Region: regionNames[region], By: "somebody"})
+	w.faults.proposeWithRetry(0, placement.SetPin{Prefix: prefix, Region: regionNames[region], By: "simadmin"})
 	if !w.Until(20*second, func() bool { return placement.HomeOf(w.maps.newest, prefix) == regionNames[region] }) {
 		t.Fatalf("%q is not pinned: %s", prefix, w.clusterStatus())
 	}
@@ -20,7 +20,7 @@ func (w *World) pin(t *testing.T, prefix string, region int) {
 func (w *World) awaitRehomed(t *testing.T, within Time) {
 	t.Helper()
 	if !w.Until(within, w.rehomed) {
-		t.Fatalf("names are still misplaced after %v: %s; %v", within, w.pendingPlacement(), w.problems)
+		t.Fatalf("names are still misplaced after %v: %s; %v", within, w.final.pendingPlacement(), w.problems)
 	}
 }
 
@@ -41,7 +41,7 @@ func TestPartitionedRegionServesLocalNames(t *testing.T) {
 		if meta {
 			heal = w.CutRegion(1, true, true)
 		} else {
-			w.breakMetaQuorum(60 * second)
+			w.faults.breakMetaQuorum(faultArgs{duration: 60 * second})
 			w.Run(3 * second) // allow for an election
 		}
 		for i := range 25 {
@@ -75,7 +75,7 @@ func TestRehomingPreservesHoldsAndWaits(t *testing.T) {
 		do   func(w *World)
 	}{
 		{"no fault", func(*World) {}},
-		{"balancer paused", func(w *World) { w.proposeWithRetry(0, placement.UpdateBalance{PausedBy: new("somebody")}) }},
+		{"balancer paused", func(w *World) { w.faults.proposeWithRetry(0, placement.UpdateBalance{PausedBy: new("simadmin")}) }},
 		{"driver crashes", func(w *World) {
 			for i := range 4 {
 				w.after(Time(i)*2500*ms, func() {
@@ -119,7 +119,7 @@ func TestRehomingPreservesHoldsAndWaits(t *testing.T) {
 				}
 			}
 		}
-		w.proposeWithRetry(0, placement.UpdateBalance{PausedBy: new("")})
+		w.faults.proposeWithRetry(0, placement.UpdateBalance{PausedBy: new("")})
 		end(t, w)
 	}
 }

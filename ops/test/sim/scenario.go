@@ -122,9 +122,9 @@ func (w *World) Holders(c *Client, name string, d Time) []history.Holder {
 // End heals the cluster, runs the end-of-run liveness, leak and convergence checks, and returns the first
 // violation of the run.
 func (w *World) End() error {
-	w.heal()
-	w.checkServing()
-	w.checkShutdown()
+	w.faults.heal()
+	w.final.checkServing()
+	w.final.checkShutdown()
 	if len(w.problems) > 0 {
 		return fmt.Errorf("%v", w.problems[0])
 	}

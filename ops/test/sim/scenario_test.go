@@ -242,7 +242,7 @@ func TestRejectionAfterGrant(t *testing.T) {
 		for n := range 3 {
 			w.nodes[n].disk.low = false
 		}
-		if left := w.remainingLocks(); left != "" {
+		if left := w.final.remainingLocks(); left != "" {
 			t.Fatalf("seed %d: %s", seed, left)
 		}
 		end(t, w)
@@ -263,7 +263,7 @@ func TestRetryAfterUnavailable(t *testing.T) {
 	w.Until(30*second, func() bool { return h.token != 0 || h.done })
 	heal()
 	w.Run(15 * second)
-	if h.token != 0 && w.remainingLocks() == "" {
+	if h.token != 0 && w.final.remainingLocks() == "" {
 		t.Fatal("the hold was released after the partition healed")
 	}
 	end(t, w)

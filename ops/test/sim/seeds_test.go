@@ -29,7 +29,7 @@ func runSeed(t *testing.T, seed uint64, trace func(string)) Result {
 	if *onlyFlag != "" {
 		for f := range c.Faults.Weights {
 			c.Faults.Weights[f] = 0
-			if strings.Contains(faultNames[f], *onlyFlag) {
+			if strings.Contains(faultTable[f].name, *onlyFlag) {
 				c.Faults.Weights[f] = 1
 			}
 		}
@@ -42,7 +42,7 @@ func runSeed(t *testing.T, seed uint64, trace func(string)) Result {
 func wanted(seed uint64) bool {
 	c := Swarm(seed)
 	for f, weight := range c.Faults.Weights {
-		if weight > 0 && strings.Contains(faultNames[f], *withFlag) && (c.Driver || f < int(FaultMoveReplica)) {
+		if weight > 0 && strings.Contains(faultTable[f].name, *withFlag) && (c.Driver || f < int(FaultMoveReplica)) {
 			return true
 		}
 	}

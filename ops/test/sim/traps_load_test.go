@@ -23,7 +23,7 @@ func TestMapOutlivesItsLeader(t *testing.T) {
 			w.Crash(follower)
 			for k := range 20 {
 				before := w.stats.MapChanges
-				if !w.changeMap() || !w.Until(2*second, func() bool { return w.stats.MapChanges > before }) {
+				if !w.faults.changeMap(faultArgs{}) || !w.Until(2*second, func() bool { return w.stats.MapChanges > before }) {
 					t.Fatalf("seed %d, round %d: change %d was not acknowledged", seed, round, k)
 				}
 			}
@@ -31,8 +31,8 @@ func TestMapOutlivesItsLeader(t *testing.T) {
 			w.Restart(follower)
 			w.Run(w.upTo(second))
 			w.Restart(l)
-			if !w.Until(10*second, w.mapsEqual) {
-				t.Fatalf("seed %d, round %d: %s", seed, round, w.staleMap())
+			if !w.Until(10*second, w.final.mapsEqual) {
+				t.Fatalf("seed %d, round %d: %s", seed, round, w.final.staleMap())
 			}
 			if w.maps.acked < uint64(20*(round+1)) {
 				t.Fatalf("seed %d, round %d: generation %d after 20 changes a round", seed, round, w.maps.acked)

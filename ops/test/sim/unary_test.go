@@ -105,7 +105,7 @@ func (s *script) expectHeld(name string, want bool) {
 
 // merge starts migrating all names of one shard to another.
 func (w *World) merge(from, to shard.ID) {
-	w.proposeWithRetry(0, placement.BeginMigration{Kind: placementv1.MigrationKind_MIGRATION_KIND_MERGE, From: uint32(from),
+	w.faults.proposeWithRetry(0, placement.BeginMigration{Kind: placementv1.MigrationKind_MIGRATION_KIND_MERGE, From: uint32(from),
 		To: uint32(to), By: "test", Names: placement.Selectors(placement.ShardByID(w.maps.newest, uint32(from)))})
 }
 

@@ -60,18 +60,10 @@ type World struct {
 	ownership ownershipChecker
 	// byID has every node that a map lists.
 	byID            map[worker.NodeID]*node
-	proposalGen     map[worker.NodeID]int // see insist
-	actors          []*Client
-	freshNames      int // names that composite faults have made up
-	phase           *faultPhase
+	faults          *injector
+	final           *finalChecker
 	workloadStopped bool
-	faultFree       bool   // set while losing a lease counts as a violation
-	probeSession    string // the session that asks whether every shard serves; operators leave it alone
-	probed          []uint32
-	// onFrozen, if set, runs when names freeze next, on their way from a shard to another.
-	onFrozen func(from, to shard.ID)
-	// dropStepResults are shards that do not hear what became of the names which they hand over.
-	dropStepResults map[shard.ID]bool
+	faultFree       bool // set while losing a lease counts as a violation
 	// onFrame, if set, observes the frames sent on established client-gateway and gateway-node streams.
 	onFrame func(frame any)
 	// onRaftMessage, if set, observes the messages sent between nodes, except snapshots.
@@ -91,7 +83,9 @@ func (p Problem) String() string { return fmt.Sprintf("%v: %s: %s", p.At, p.Prom
 func New(cfg Config) *World {
 	cfg.setDefaults()
 	w := &World{cfg: cfg, rng: rand.New(rand.NewPCG(cfg.Seed, 0x6d6f7274697365)), hash: 14695981039346656037, store: map[string]uint64{}, ledger: ledger{}, maps: mapsSeen{of: map[uint64]*placementv1.Map{}},
-		byID: map[worker.NodeID]*node{}, proposalGen: map[worker.NodeID]int{}, dropStepResults: map[shard.ID]bool{}}
+		byID: map[worker.NodeID]*node{}}
+	w.faults = &injector{w: w, proposalGen: map[worker.NodeID]int{}, dropStepResults: map[shard.ID]bool{}}
+	w.final = &finalChecker{w: w}
 	w.net.w = w
 	w.net.initWAN()
 	w.trace = cfg.Trace
@@ -109,7 +103,7 @@ func New(cfg Config) *World {
 	}
 	w.initialMap = m
 	w.observeMap(m)
-	w.ownership = newOwnershipChecker(m)
+	w.ownership = newOwnershipChecker(w, m)
 	w.codec = sessionid.New([]byte("a cluster key of the simulator"))
 	for i := range cfg.Nodes {
 		n := w.newNode(w.regionOf(i))
@@ -254,4 +248,14 @@ func cloneAny(m any) any {
 		return proto.Clone(p)
 	}
 	return m
+}
+
+func pick[T any](w *World, list []T) T { return list[w.rng.IntN(len(list))] }
+
+// violateIfFirst records a violation unless there already is one. It is for timeouts, since any violation
+// makes Until fail.
+func (w *World) violateIfFirst(promise, text string) {
+	if len(w.problems) == 0 {
+		w.violate(promise, text)
+	}
 }

@@ -60,7 +60,7 @@ func (u *unaryCall) arrive(body any) {
 	switch body.(type) {
 	case callBody:
 		if !u.g.p.up {
-			u.respond(u.g, nil, resetFailure)
+			u.respond(nil, resetFailure)
 			return
 		}
 		u.gwInc = u.g.p.inc
@@ -72,7 +72,7 @@ func (u *unaryCall) arrive(body any) {
 	}
 }
 
-func (u *unaryCall) respond(_ *gateway, resp any, f *lockv1.Failure) {
+func (u *unaryCall) respond(resp any, f *lockv1.Failure) {
 	u.down.send(responseBody{resp, f})
 }
 

@@ -25,10 +25,10 @@ func TestNodeReplacementPreservesHolds(t *testing.T) {
 			n.crash(false)
 			n.dead = true
 		}
-		w.setNodeState(n, placementv1.NodeState_NODE_STATE_DECOMMISSIONING)
+		w.faults.setNodeState(n, placementv1.NodeState_NODE_STATE_DECOMMISSIONING)
 		gone := func() bool { return w.maps.newest.Nodes[0].Id > uint64(i+1) }
 		if !w.Until(120*second, gone) {
-			t.Fatalf("node %d was not removed: %s", i+1, w.pendingPlacement())
+			t.Fatalf("node %d was not removed: %s", i+1, w.final.pendingPlacement())
 		}
 	}
 	for _, g := range held {

@@ -2,10 +2,8 @@ package sim
 
 import (
 	"fmt"
-	"slices"
 
 	"github.com/mortise-lock/mortise/placement"
-	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/shard"
 )
 
@@ -15,20 +13,13 @@ const quiesceTimeout = 600 * second
 
 // placementQuiescent reports whether the nodes' replicas and the Raft configurations match the map and the
 // driver has been idle for 5 s. To save time, it returns false except at every 256th event.
-func (w *World) placementQuiescent() bool {
-	return w.stats.Events%256 == 0 && w.pendingPlacement() == ""
-}
-
-// hasDeadReplica reports whether the shard has a replica on a permanently lost node. The map lists such a
-// replica until a replacement node exists, even if Raft has demoted it, so the two may never agree.
-func (w *World) hasDeadReplica(s *placementv1.Shard) bool {
-	return slices.ContainsFunc(s.GetReplicas(), func(r *placementv1.Replica) bool {
-		return slices.ContainsFunc(w.nodes, func(n *node) bool { return n.dead && uint64(n.id) == r.Node })
-	})
+func (fc *finalChecker) placementQuiescent() bool {
+	return fc.w.stats.Events%256 == 0 && fc.pendingPlacement() == ""
 }
 
 // pendingPlacement describes why placement is not quiescent, or returns "".
-func (w *World) pendingPlacement() string {
+func (fc *finalChecker) pendingPlacement() string {
+	w := fc.w
 	l := w.leader(0)
 	if l == nil {
 		return "the meta shard has no leader"
@@ -78,7 +69,7 @@ func (w *World) pendingPlacement() string {
 	for _, o := range m.Operators {
 		return fmt.Sprintf("operator %d of shard %d: %s", o.Id, o.Shard, l.driver.ctl.Executor.Progress(m, o).Step)
 	}
-	if s := w.mismatch(m); s != "" {
+	if s := w.ownership.mismatch(m); s != "" {
 		return s
 	}
 	for _, x := range placement.Astray(m) {

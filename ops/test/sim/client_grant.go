@@ -9,6 +9,42 @@ import (
 	"github.com/mortise-lock/mortise/sdk/core"
 )
 
+// GrantState is the client-side state of an acquire.
+type GrantState uint8
+
+// States of a Grant.
+const (
+	Pending GrantState = iota
+	Held
+	Releasing
+	Done
+)
+
+// Grant tracks one acquire and the resulting hold.
+type Grant struct {
+	s            *Session
+	id           core.ID
+	call         uint64
+	Req          core.Request
+	State        GrantState
+	Queued       bool // the service reported the acquire as waiting
+	Token        uint64
+	Outcome      history.Outcome
+	Lost         core.LostReason // 0 unless the hold was lost
+	relCall      uint64
+	seq          uint64
+	requeuedBit  uint64
+	grantedUntil Time
+	capAt        Time
+	lease        *renewedLease
+	// belief is set while the application believes that it holds the lock.
+	belief bool
+	// granted, if set, is called when the application receives the grant.
+	granted func(*Grant)
+	// ended, if set, is called when the state becomes Done.
+	ended func(*Grant)
+}
+
 func modeOf(m lockv1.Mode) history.Mode { return history.Mode(m) }
 
 // Acquire starts an acquire and returns the Grant that tracks it. The default mode is exclusive.

@@ -12,6 +12,7 @@ import (
 // ownershipChecker tracks the names that each shard owns according to its most advanced replica. It checks
 // that no two shards serve the same name and that every name has an owner, possibly in a frozen span.
 type ownershipChecker struct {
+	w   *World
 	all []*shardOwnership // in order of first appearance
 	of  map[shard.ID]*shardOwnership
 	// frozen maps each frozen span to the time at which it was frozen.
@@ -41,8 +42,8 @@ type spanID struct {
 // the source's one-second timeout and the abort that follows.
 const maxFreeze = 3 * second
 
-func newOwnershipChecker(m *placementv1.Map) ownershipChecker {
-	o := ownershipChecker{of: map[shard.ID]*shardOwnership{}, frozen: map[spanID]Time{}, healthyFrom: 1<<63 - 1}
+func newOwnershipChecker(w *World, m *placementv1.Map) ownershipChecker {
+	o := ownershipChecker{w: w, of: map[shard.ID]*shardOwnership{}, frozen: map[spanID]Time{}, healthyFrom: 1<<63 - 1}
 	for _, s := range m.Shards[1:] {
 		x := o.get(shard.ID(s.Id))
 		x.owns = placement.Selectors(s)
@@ -51,53 +52,53 @@ func newOwnershipChecker(m *placementv1.Map) ownershipChecker {
 	return o
 }
 
-func (o *ownershipChecker) get(id shard.ID) *shardOwnership {
-	x := o.of[id]
+func (oc *ownershipChecker) get(id shard.ID) *shardOwnership {
+	x := oc.of[id]
 	if x == nil {
 		x = &shardOwnership{id: id}
-		o.of[id] = x
-		o.all = append(o.all, x)
+		oc.of[id] = x
+		oc.all = append(oc.all, x)
 	}
 	return x
 }
 
 // observe checks the ownership invariants after a replica has applied entries.
-func (w *World) observe(id shard.ID, m *shard.Machine) {
-	o := w.ownership.get(id)
+func (oc *ownershipChecker) observe(id shard.ID, m *shard.Machine) {
+	o := oc.get(id)
 	if m == nil {
 		return
 	}
 	if o.applied = max(o.applied, m.Applied()); m.Generation() <= o.generation {
 		return
 	}
-	w.ownership.changes++
+	oc.changes++
 	o.generation = m.Generation()
-	w.observeSpans(o, m)
+	oc.observeSpans(o, m)
 	o.owns, o.serves = m.Selectors(), m.Selectors()
 	for _, f := range m.FrozenSlices() {
 		o.serves = shard.Without(o.serves, f.Selector)
 	}
 	var owned []shard.Selector
-	for _, p := range w.ownership.all {
+	for _, p := range oc.all {
 		owned = append(owned, p.owns...)
 		if p == o {
 			continue
 		}
 		for _, a := range o.serves {
 			if slices.ContainsFunc(p.serves, a.Overlaps) {
-				w.violate("P1", fmt.Sprintf("shards %d and %d both serve names of %+v", id, p.id, a))
+				oc.w.violate("P1", fmt.Sprintf("shards %d and %d both serve names of %+v", id, p.id, a))
 			}
 		}
 	}
 	if !shard.Covers(owned, allNames) {
-		w.violate("owners", fmt.Sprintf("some names have no owner after an ownership change of shard %d", id))
+		oc.w.violate("owners", fmt.Sprintf("some names have no owner after an ownership change of shard %d", id))
 	}
 }
 
 var allNames = shard.Selector{HashLast: 1<<64 - 1}
 
 // observeSpans counts span state transitions, measures freeze times and fires the onFrozen fault hook.
-func (w *World) observeSpans(o *shardOwnership, m *shard.Machine) {
+func (oc *ownershipChecker) observeSpans(o *shardOwnership, m *shard.Machine) {
 	now := map[uint64][]shard.SliceState{}
 	for _, h := range m.Migrations() {
 		now[h.ID] = h.Slices
@@ -109,25 +110,26 @@ func (w *World) observeSpans(o *shardOwnership, m *shard.Machine) {
 			if state == before {
 				continue
 			}
-			w.stats.Spans[state]++
+			oc.w.stats.Spans[state]++
 			k := spanID{o.id, h.ID, uint32(i + 1)}
 			if state == shard.SliceFrozen {
-				w.ownership.frozen[k] = w.now
-				if f := w.onFrozen; f != nil {
-					w.onFrozen = nil
+				oc.frozen[k] = oc.w.now
+				if f := oc.w.faults.onFrozen; f != nil {
+					oc.w.faults.onFrozen = nil
 					f(o.id, h.Peer)
 				}
-			} else if since, ok := w.ownership.frozen[k]; ok {
-				delete(w.ownership.frozen, k)
-				w.checkFreezeTime(k, since)
+			} else if since, ok := oc.frozen[k]; ok {
+				delete(oc.frozen, k)
+				oc.checkFreezeTime(k, since)
 			}
 		}
 	}
 	o.spans = now
 }
 
-func (w *World) checkFreezeTime(k spanID, since Time) {
-	if since < w.ownership.healthyFrom {
+func (oc *ownershipChecker) checkFreezeTime(k spanID, since Time) {
+	w := oc.w
+	if since < oc.healthyFrom {
 		return
 	}
 	w.stats.MaxFreeze = max(w.stats.MaxFreeze, w.now-since)
@@ -138,11 +140,11 @@ func (w *World) checkFreezeTime(k spanID, since Time) {
 
 // mismatch describes an unfinished migration or a shard whose ownership differs from m. It returns "" if
 // there is neither.
-func (w *World) mismatch(m *placementv1.Map) string {
+func (oc *ownershipChecker) mismatch(m *placementv1.Map) string {
 	for _, h := range m.Migrations {
 		return fmt.Sprintf("migration %d from shard %d to %d has not ended", h.Id, h.FromShard, h.ToShard)
 	}
-	for _, o := range w.ownership.all {
+	for _, o := range oc.all {
 		listed := placement.Selectors(placement.ShardByID(m, uint32(o.id)))
 		outside := func(of []shard.Selector) func(shard.Selector) bool {
 			return func(x shard.Selector) bool { return !shard.Covers(of, x) }

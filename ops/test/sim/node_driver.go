@@ -125,20 +125,6 @@ func (d *driver) call(id uint64, done responder, serve func(to *node, respond re
 	})
 }
 
-// transmit runs f on process to after the network delay plus late. Like TCP, it outlasts a short partition.
-func (w *World) transmit(from, to *proc, late Time, f func()) {
-	until := w.now + late + 13*second
-	var arrive func()
-	arrive = func() {
-		if !w.net.isCut(from.id, to.id) {
-			to.whenAwake(false, f)
-		} else if w.now < until {
-			w.after(100*ms+w.upTo(200*ms), arrive)
-		}
-	}
-	w.after(late+w.net.delay(from, to), arrive)
-}
-
 // execute performs an effect and passes its result to the controller.
 func (d *driver) execute(e executor.Effect) {
 	// Polling a shard that has a dead replica may continue forever, so it does not prevent quiescence.

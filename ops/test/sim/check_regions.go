@@ -18,28 +18,33 @@ const (
 	localGrantTimeout, electionAllowance = 2 * second, 4 * second
 )
 
+// regionChecker checks a multi-region cluster before the fault phase: pinned names reach their home region in
+// time, WAN latency alone expires no lease, and a partitioned region keeps granting its own locks.
+type regionChecker struct{ w *World }
+
 // run performs the multi-region checks while the workload is running.
-func (w *World) run() {
+func (rc regionChecker) run() {
+	w := rc.w
 	w.faultFree = true
 	for range 1 + w.rng.IntN(3) {
-		w.changePin()
+		w.faults.changePin(faultArgs{})
 		w.Run(w.upTo(2 * second))
 	}
 	if !w.Until(rehomeTimeout, w.rehomed) {
-		w.violateIfFirst("home", fmt.Sprintf("names are still misplaced %v after the last pin change: %s", rehomeTimeout, w.pendingPlacement()))
+		w.violateIfFirst("home", fmt.Sprintf("names are still misplaced %v after the last pin change: %s", rehomeTimeout, w.final.pendingPlacement()))
 		return
 	}
 	w.faultFree = false
 	if w.rng.IntN(2) == 0 { // partition while a migration is in flight
-		w.changePin()
+		w.faults.changePin(faultArgs{})
 		w.Run(w.upTo(4 * second))
 	}
 	duration, within, f := 2*second+w.upTo(w.upTo(30*second)), localGrantTimeout, FaultRegionCut
 	if w.rng.IntN(4) == 0 {
 		f, within = FaultNoMetaQuorum, within+electionAllowance
-		w.breakMetaQuorum(duration)
+		w.faults.breakMetaQuorum(faultArgs{duration: duration})
 	} else {
-		w.undoAfter(duration, w.CutRegion(w.rng.IntN(w.cfg.Regions), true, true))
+		w.faults.undoAfter(duration, w.CutRegion(w.rng.IntN(w.cfg.Regions), true, true))
 	}
 	w.countFault(f)
 	w.record(history.Event{Kind: history.Fault, Client: -1, Node: -1, Note: f.String()})
@@ -48,19 +53,20 @@ func (w *World) run() {
 		a.scripted, b.scripted = true, true
 		a.Open(5 * second)
 		b.openUnary(5 * second)
-		w.probeLocalNames(a, w.now+duration, within)
-		w.probeLocalNames(b, w.now+duration, within)
+		rc.probeLocalNames(a, w.now+duration, within)
+		rc.probeLocalNames(b, w.now+duration, within)
 	}
 	w.Run(duration + w.upTo(5*second))
 }
 
 // probeLocalNames makes c acquire a fresh name of its own region every 500 ms, and reports a violation if a
 // grant takes longer than within.
-func (w *World) probeLocalNames(c *Client, until, within Time) {
+func (rc regionChecker) probeLocalNames(c *Client, until, within Time) {
+	w := rc.w
 	if w.now >= until || c.Session == nil && c.unarySession == nil {
 		return
 	}
-	if o, name := w.localName(c); name != "" && (c.unarySession == nil || c.unarySession.id != "") {
+	if o, name := rc.localName(c); name != "" && (c.unarySession == nil || c.unarySession.id != "") {
 		limit, sentAt, satisfied, q := within, w.now, false, core.Request{Name: name, Mode: lockv1.Mode_MODE_EXCLUSIVE, Wait: second}
 		granted := func() {
 			satisfied = true
@@ -81,20 +87,20 @@ func (w *World) probeLocalNames(c *Client, until, within Time) {
 			w.after(q.Wait/2, func() { satisfied = satisfied || h.cancelCall != 0 })
 		}
 		w.after(limit, func() {
-			if revoked := w.online.forces[session] > 0; !satisfied && !revoked && w.routable(o, name, c) {
+			if revoked := w.online.forces[session] > 0; !satisfied && !revoked && rc.routable(o, name, c) {
 				w.violate("region", fmt.Sprintf("no grant %v after client %d requested the free lock %s from shard %d in its own region %s",
 					limit, c.Index, name, o.id, regionNames[c.p.region]))
 			}
 		})
 	}
-	c.p.later(500*ms, func() { w.probeLocalNames(c, until, within) })
+	c.p.later(500*ms, func() { rc.probeLocalNames(c, until, within) })
 }
 
 // localName returns a fresh name and the shard in the client's region that serves it, or "" if it finds none.
-func (w *World) localName(c *Client) (*shardOwnership, string) {
+func (rc regionChecker) localName(c *Client) (*shardOwnership, string) {
 	var local []*shardOwnership
-	for _, o := range w.ownership.all {
-		if s := placement.ShardByID(w.maps.newest, uint32(o.id)); s.GetRegion() == regionNames[c.p.region] && len(o.serves) > 0 {
+	for _, o := range rc.w.ownership.all {
+		if s := placement.ShardByID(rc.w.maps.newest, uint32(o.id)); s.GetRegion() == regionNames[c.p.region] && len(o.serves) > 0 {
 			local = append(local, o)
 		}
 	}
@@ -102,8 +108,8 @@ func (w *World) localName(c *Client) (*shardOwnership, string) {
 		if len(local) == 0 {
 			break
 		}
-		o := pick(w, local)
-		if name := fmt.Sprintf("%sown/%d", pick(w, o.serves).Prefix, w.newCall()); w.routable(o, name, c) {
+		o := pick(rc.w, local)
+		if name := fmt.Sprintf("%sown/%d", pick(rc.w, o.serves).Prefix, rc.w.newCall()); rc.routable(o, name, c) {
 			return o, name
 		}
 	}
@@ -113,21 +119,13 @@ func (w *World) localName(c *Client) (*shardOwnership, string) {
 // routable reports whether shard o serves the name and the maps of all the client's gateways say so. If a
 // name migrated just before the partition, a gateway with an older map depends on a redirect from the
 // unreachable source.
-func (w *World) routable(o *shardOwnership, name string, c *Client) bool {
+func (rc regionChecker) routable(o *shardOwnership, name string, c *Client) bool {
 	h := shard.HashName(name)
 	x := shard.Selector{Prefix: name, HashFirst: h, HashLast: h}
 	for _, g := range c.gws {
-		if !shard.Covers(placement.Selectors(placement.ShardByID(w.maps.of[g.generation], uint32(o.id))), x) {
+		if !shard.Covers(placement.Selectors(placement.ShardByID(rc.w.maps.of[g.generation], uint32(o.id))), x) {
 			return false
 		}
 	}
 	return shard.Covers(o.serves, x)
-}
-
-// checkLeaseLoss reports a violation if a lease expired before any fault was injected. Short TTLs are exempt,
-// because one latency spike can exhaust them.
-func (s *Session) checkLeaseLoss(why core.LostReason) {
-	if s.w.faultFree && why == core.LostDeadline && s.core.TTL() >= 3*second+5*s.w.maxWANRTT() {
-		s.w.violate("lease", fmt.Sprintf("session %s (TTL %v) lost its lease without any fault", s.Name, s.core.TTL()))
-	}
 }

@@ -14,15 +14,9 @@ import (
 // maxExtraShards bounds the number of shards that migration faults add.
 const maxExtraShards = 6
 
-// cancelMigration cancels a random migration in progress.
-func (w *World) cancelMigration() bool {
-	m := w.maps.newest
-	return len(m.Migrations) > 0 &&
-		w.propose(placement.CancelOperator{Operator: pick(w, m.Migrations).Id, Reason: "the simulator says so"}, nil)
-}
-
 // startMigration proposes a random split, merge or isolation, depending on the fault's kind.
-func (w *World) startMigration(f Fault) bool {
+func (in *injector) startMigration(f faultArgs) bool {
+	w := in.w
 	m := w.maps.newest
 	var candidates []*placementv1.Shard // shards that own names and are not migrating
 	for _, s := range m.Shards[1:] {
@@ -34,8 +28,8 @@ func (w *World) startMigration(f Fault) bool {
 		return false
 	}
 	from := pick(w, candidates)
-	c := placement.BeginMigration{From: from.Id, Reason: "the simulator says so", By: "somebody", StartedUnixMS: uint64(w.procs[0].wallMS())}
-	if f == FaultIsolate {
+	c := placement.BeginMigration{From: from.Id, Reason: "injected by simulator", By: "simadmin", StartedUnixMS: uint64(w.procs[0].wallMS())}
+	if f.kind == FaultIsolate {
 		name := w.randomName().name
 		i := slices.IndexFunc(candidates, func(s *placementv1.Shard) bool { return shard.ID(s.Id) == w.shardOf(name) })
 		if i < 0 {
@@ -46,9 +40,9 @@ func (w *World) startMigration(f Fault) bool {
 	}
 	others := slices.DeleteFunc(candidates, func(s *placementv1.Shard) bool { return s == from || s.Region != from.Region })
 	atLimit := len(w.lockShards()) >= w.cfg.Shards*w.cfg.Regions+maxExtraShards
-	switch f {
+	switch f.kind {
 	case FaultSplit:
-		c.Kind, c.Names = placementv1.MigrationKind_MIGRATION_KIND_SPLIT, w.randomSplit(placement.Selectors(from))
+		c.Kind, c.Names = placementv1.MigrationKind_MIGRATION_KIND_SPLIT, in.randomSplit(placement.Selectors(from))
 	case FaultMerge:
 		if len(others) == 0 {
 			return false
@@ -67,6 +61,13 @@ func (w *World) startMigration(f Fault) bool {
 	return w.propose(c, nil)
 }
 
+// cancelMigration cancels a random migration in progress.
+func (in *injector) cancelMigration(faultArgs) bool {
+	m := in.w.maps.newest
+	return len(m.Migrations) > 0 &&
+		in.w.propose(placement.CancelOperator{Operator: pick(in.w, m.Migrations).Id, Reason: "injected by simulator"}, nil)
+}
+
 // selectName returns the selectors that isolate one name.
 func selectName(name string) []shard.Selector {
 	h := shard.HashName(name)
@@ -75,33 +76,30 @@ func selectName(name string) []shard.Selector {
 
 // keepMigrating continues the seed's migration and pin faults after the fault phase, so that migrations are
 // also checked in a healthy cluster.
-func (w *World) keepMigrating(until Time) {
+func (in *injector) keepMigrating(until Time) {
 	var kinds []Fault
 	for _, f := range []Fault{FaultSplit, FaultMerge, FaultIsolate, FaultCancelMigration, FaultPin} {
-		if w.cfg.Driver && w.cfg.Faults.Weights[f] > 0 {
+		if in.w.cfg.Driver && in.w.cfg.Faults.Weights[f] > 0 {
 			kinds = append(kinds, f)
 		}
 	}
 	if len(kinds) == 0 {
 		return
 	}
-	w.after(w.exp(5*second), func() {
-		if w.now < until {
-			if f := pick(w, kinds); f == FaultPin {
-				w.changePin()
-			} else {
-				w.startMigration(f)
-			}
-			w.keepMigrating(until)
+	in.w.after(in.w.exp(5*second), func() {
+		if in.w.now < until {
+			kind := pick(in.w, kinds)
+			faultTable[kind].inject(in, faultArgs{kind: kind})
+			in.keepMigrating(until)
 		}
 	})
 }
 
 // randomSplit returns a random upper part of the hash range of one of the selectors.
-func (w *World) randomSplit(owns []shard.Selector) []shard.Selector {
-	s := pick(w, owns)
+func (in *injector) randomSplit(owns []shard.Selector) []shard.Selector {
+	s := pick(in.w, owns)
 	if size := s.HashLast - s.HashFirst; size > 0 {
-		s.HashFirst += 1 + w.rng.Uint64N(size)
+		s.HashFirst += 1 + in.w.rng.Uint64N(size)
 	}
 	return []shard.Selector{s}
 }
@@ -111,20 +109,21 @@ func (w *World) randomSplit(owns []shard.Selector) []shard.Selector {
 //   - a crash, pause or leadership transfer of the source or destination leader;
 //   - a partition from source to destination, with a paused client;
 //   - a partition from a gateway to the destination.
-func (w *World) disruptMigration() {
-	if w.onFrozen != nil {
-		return
+func (in *injector) disruptMigration(faultArgs) bool {
+	w := in.w
+	if in.onFrozen != nil {
+		return false
 	}
-	w.onFrozen = func(from, to shard.ID) {
+	in.onFrozen = func(from, to shard.ID) {
 		w.after(w.upTo(w.upTo(200*ms)), func() {
 			a, b := w.leader(from), w.leader(to)
-			if w.phase == nil || a == nil || b == nil {
+			if in.phase == nil || a == nil || b == nil {
 				return
 			}
 			w.countFault(FaultDuringFreeze)
 			if x, y := a.p.region, b.p.region; x != y && w.rng.IntN(2) == 0 {
-				outbound := w.rng.IntN(3)
-				w.undoAfter(ms+w.upTo(w.upTo(40*second)), w.CutRegion(x, outbound > 0, outbound < 2))
+				direction := w.rng.IntN(3)
+				in.undoAfter(ms+w.upTo(w.upTo(40*second)), w.CutRegion(x, direction > 0, direction < 2))
 				return
 			}
 			n, id := a, from
@@ -134,25 +133,24 @@ func (w *World) disruptMigration() {
 			switch w.rng.IntN(5) {
 			case 0:
 				n.crash(false)
-				w.undoAfter(ms+w.upTo(3*second), n.restart)
+				in.undoAfter(ms+w.upTo(3*second), n.restart)
 			case 1:
 				n.p.pause(false)
-				w.undoAfter(ms+w.upTo(8*second), n.p.resume)
+				in.undoAfter(ms+w.upTo(8*second), n.p.resume)
 			case 2:
-				w.transfer(n, id, w.randomReplicaNode(id).id)
+				w.transfer(n, id, in.randomReplicaNode(id).id)
 			case 3:
-				w.net.cutOneWay(a.p.id, b.p.id, 1)
-				w.undoAfter(second+w.upTo(10*second), func() { w.net.cutOneWay(a.p.id, b.p.id, -1) })
+				in.undoAfter(second+w.upTo(10*second), w.CutOneWay(a.p.id, b.p.id))
 				if c := pick(w, w.Clients); c.p.up {
 					c.p.pause(false)
-					w.undoAfter(second+w.upTo(10*second), c.p.resume)
+					in.undoAfter(second+w.upTo(10*second), c.p.resume)
 				}
 			case 4:
 				g := pick(w, w.gws).p
-				w.net.cutOneWay(g.id, b.p.id, 1)
-				w.undoAfter(2*second+w.upTo(15*second), func() { w.net.cutOneWay(g.id, b.p.id, -1) })
+				in.undoAfter(2*second+w.upTo(15*second), w.CutOneWay(g.id, b.p.id))
 			}
 		})
 	}
-	w.undoAfter(20*second, func() { w.onFrozen = nil })
+	in.undoAfter(20*second, func() { in.onFrozen = nil })
+	return false // counted when it fires
 }

@@ -1,11 +1,6 @@
 package sim
 
-import (
-	"slices"
-
-	"github.com/mortise-lock/mortise/node/worker"
-	"github.com/mortise-lock/mortise/placement"
-)
+import "slices"
 
 // maxRegions allows for three initial regions and one that joins during the run.
 const maxRegions = 4
@@ -86,24 +81,4 @@ func (w *World) maxWANRTT() (rtt Time) {
 		}
 	}
 	return rtt
-}
-
-// breakMetaQuorum partitions all regions from each other for the given duration. If one region has a quorum
-// of the meta shard's voters, it also keeps enough of them down.
-func (w *World) breakMetaQuorum(duration Time) {
-	byRegion := make([][]*node, maxRegions)
-	voters := 0
-	for _, r := range placement.ShardByID(w.maps.newest, 0).Replicas {
-		if n := w.byID[worker.NodeID(r.Node)]; !r.Learner {
-			voters++
-			byRegion[n.p.region] = append(byRegion[n.p.region], n)
-		}
-	}
-	for r, nodes := range byRegion {
-		w.undoAfter(duration, w.CutRegion(r, true, false))
-		for _, n := range nodes[min(len(nodes), voters/2):] {
-			n.crash(false)
-			w.undoAfter(duration, n.restart)
-		}
-	}
 }

@@ -30,7 +30,7 @@ func (c *Client) randomAdminOp() {
 		})
 	case 3:
 		c.ListSessions(func(all []*lockv1.SessionInfo) {
-			all = slices.DeleteFunc(all, func(s *lockv1.SessionInfo) bool { return s.Client == w.probeSession })
+			all = slices.DeleteFunc(all, func(s *lockv1.SessionInfo) bool { return s.Client == w.final.probeSession })
 			if len(all) > 0 && !w.workloadStopped {
 				s := all[w.rng.IntN(len(all))]
 				c.Revoke(s.Id, s.Client)
@@ -119,7 +119,7 @@ func (c *Client) ForceRelease(name string, token uint64) {
 	w.stats.Ops++
 	w.stats.Forced++
 	id := w.newCall()
-	q := &lockv1.ForceReleaseRequest{Name: name, Reason: "the simulator says so"}
+	q := &lockv1.ForceReleaseRequest{Name: name, Reason: "injected by simulator"}
 	if token != 0 {
 		q.Token = &token
 	}
@@ -140,7 +140,7 @@ func (c *Client) Revoke(id, client string) {
 	w.stats.Forced++
 	call := w.newCall()
 	w.record(history.Event{Kind: history.Invoke, Client: c.Index, Node: -1, Op: history.Revoke, Call: call, Session: client})
-	c.unary(c.randomGateway(), &lockv1.RevokeSessionRequest{Id: id, Reason: "the simulator says so"}, 3*second, func(resp any, f *lockv1.Failure) {
+	c.unary(c.randomGateway(), &lockv1.RevokeSessionRequest{Id: id, Reason: "injected by simulator"}, 3*second, func(resp any, f *lockv1.Failure) {
 		e := history.Event{Kind: history.Return, Client: c.Index, Node: -1, Op: history.Revoke, Call: call, Session: client}
 		if f == nil && len(resp.(*lockv1.RevokeSessionResponse).UnreachableShards) == 0 {
 			e.Outcome = history.OK

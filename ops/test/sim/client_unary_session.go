@@ -282,36 +282,11 @@ func (h *unaryHold) handleResponse(sent Time, resp any, f *lockv1.Failure) {
 	}
 }
 
-// currentState returns the state of a shard's leader, or nil if there is no leader or it lags.
-func (w *World) currentState(id shard.ID) *shard.Machine {
-	if n := w.leader(id); n != nil && n.loopOf(id).w.Machine(id).Applied() >= w.ownership.get(id).applied {
-		return n.loopOf(id).w.Machine(id)
-	}
-	return nil
-}
-
 // extend moves the hold's deadline forward after a renewal and checks it against the shard's lease.
 func (h *unaryHold) extend(until Time) {
 	if h.until = max(h.until, until); h.belief {
 		id, _ := h.u.w.codec.Verify(h.u.id)
 		h.u.w.checkLease(id.Session, h.req.Name, h.token, until-h.u.c.p.local())
-	}
-}
-
-// checkLease verifies that the shard that serves a hold honours the lease that its client relies on. Without this
-// check, a wrongly credited renewal shows only if the client is cut off right afterwards.
-func (w *World) checkLease(session shard.SessionID, name string, token uint64, promised Time) {
-	for _, s := range w.lockShards() {
-		m := w.currentState(s)
-		if m == nil || !m.CheckToken(name, shard.Token(token)) {
-			continue
-		}
-		place, _ := m.Where(name)
-		left, ok := w.leader(s).loopOf(s).w.LeaseLeft(s, session)
-		if ok && place == shard.Here && Time(left) < promised {
-			w.violate("P7", fmt.Sprintf("the holder of %s (token %d) relies on a lease of %v, but shard %d has %v left",
-				name, token, promised, s, Time(left)))
-		}
 	}
 }
 
@@ -321,27 +296,6 @@ func (u *unarySession) reacquire() {
 		h := u.acquire(exclusive(u.w.neighbour(u.released), 0), true)
 		h.granted = func(*unaryHold) { u.c.p.later(second, h.release) }
 		u.released = ""
-	}
-}
-
-// checkLink verifies that the session's home has an active link to a hold that never migrated. Idle links are
-// renewed too, so without this check a missing activation shows only if a partition follows.
-func (h *unaryHold) checkLink() {
-	w := h.u.w
-	id, err := w.codec.Verify(h.u.id)
-	if err != nil || h.migrations != w.ownership.changes {
-		return
-	}
-	home := w.currentState(id.Home.Shard)
-	if home == nil || home.Over(shard.Registration(id.Home.Registration)) {
-		return
-	}
-	for _, s := range w.lockShards() {
-		active := func(l shard.Link) bool { return l.Shard == s && l.Active }
-		if m := w.currentState(s); m != nil && m.CheckToken(h.req.Name, shard.Token(h.token)) &&
-			!slices.ContainsFunc(home.Links(id.Session), active) {
-			w.violate("P7", fmt.Sprintf("%s holds %s in shard %d without an active link", h.u.Name, h.req.Name, s))
-		}
 	}
 }
 

@@ -269,8 +269,8 @@ func (t *snapTransfer) receive() {
 		return
 	}
 	content := t.content
-	damaged := w.cfg.SnapCorruption > 0 && w.chance(w.cfg.SnapCorruption)
-	if damaged {
+	corrupted := w.cfg.SnapCorruption > 0 && w.chance(w.cfg.SnapCorruption)
+	if corrupted {
 		w.countFault(FaultCorruptSnapshot)
 		content = slices.Clone(content)
 		content[w.rng.IntN(len(content))] ^= byte(1 << w.rng.IntN(8))
@@ -290,7 +290,7 @@ func (t *snapTransfer) receive() {
 			f.Abort()
 		}
 	}
-	if err == nil && damaged {
+	if err == nil && corrupted {
 		w.violate("corruption", "a snapshot that was corrupted in transit was accepted")
 	}
 	if err != nil {
@@ -300,7 +300,7 @@ func (t *snapTransfer) receive() {
 	m := t.m
 	m.SnapshotFile = name
 	if m.Restored, m.RestoredMap, err = lifecycle.Restore(lifecycleEnv{n}, m.Shard, name); err != nil {
-		w.violate("snapshot", fmt.Sprintf("node %d shard %d can't restore a received snapshot: %v", n.id, m.Shard, err))
+		w.violate("snapshot", fmt.Sprintf("node %d shard %d cannot restore a received snapshot: %v", n.id, m.Shard, err))
 		return
 	}
 	w.stats.Installed++

@@ -1,0 +1,81 @@
+package sim
+
+import (
+	"fmt"
+	"slices"
+
+	"github.com/mortise-lock/mortise/node/worker"
+	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
+	"github.com/mortise-lock/mortise/shard"
+	"google.golang.org/protobuf/proto"
+)
+
+// mapsSeen records all maps in use, to check that each generation is unique and that no acknowledged change
+// is lost.
+type mapsSeen struct {
+	of    map[uint64]*placementv1.Map // by generation
+	acked uint64                      // the highest acknowledged generation
+	// newest is the map with the highest generation that any process has used.
+	newest *placementv1.Map
+	router *shard.Router // for newest; built on demand
+}
+
+// observeMap records a map that a process uses, and registers the nodes that joined with it.
+func (w *World) observeMap(m *placementv1.Map) {
+	o := w.maps.of[m.Generation]
+	if o == nil {
+		w.maps.of[m.Generation] = m
+		if m.Generation > w.maps.newest.GetGeneration() {
+			w.maps.newest = m
+		}
+		for _, n := range m.Nodes {
+			if w.byID[worker.NodeID(n.Id)] == nil {
+				i := slices.IndexFunc(w.nodes, func(o *node) bool { return o.nonce == n.JoinNonce })
+				if i >= 0 {
+					w.byID[worker.NodeID(n.Id)] = w.nodes[i]
+				}
+			}
+		}
+		return
+	}
+	if o != m && !proto.Equal(o, m) {
+		w.violate("P9", fmt.Sprintf("two different placement maps have generation %d", m.Generation))
+	}
+}
+
+// observeMapProposal records the result of a map proposal.
+func (w *World) observeMapProposal(p *worker.MapProposed) {
+	if p.Err != nil {
+		return // rejected or ambiguous
+	}
+	w.stats.MapChanges++
+	w.observeMap(p.Map)
+	w.maps.acked = max(w.maps.acked, p.Map.Generation)
+}
+
+// mapsEqual reports whether all nodes and gateways use the newest map, and that map includes all acknowledged
+// changes.
+func (fc *finalChecker) mapsEqual() bool { return fc.staleMap() == "" }
+
+// staleMap describes why mapsEqual is false, or returns "".
+func (fc *finalChecker) staleMap() string {
+	l := fc.w.leader(0)
+	if l == nil {
+		return "the meta shard has no leader"
+	}
+	newest := l.currentMap.Generation
+	if newest < fc.w.maps.acked {
+		return fmt.Sprintf("node %d, which leads the meta shard, has generation %d of the map; %d was acknowledged", l.id, newest, fc.w.maps.acked)
+	}
+	for _, n := range fc.w.nodes {
+		if n.running() && n.currentMap.Generation != newest {
+			return fmt.Sprintf("node %d uses generation %d of the map, node %d has %d", n.id, n.currentMap.Generation, l.id, newest)
+		}
+	}
+	for _, g := range fc.w.gws {
+		if g.core != nil && g.generation != newest {
+			return fmt.Sprintf("gateway %d uses generation %d of the map, node %d has %d", g.idx+1, g.generation, l.id, newest)
+		}
+	}
+	return ""
+}

@@ -1,0 +1,172 @@
+package sim
+
+import (
+	"slices"
+
+	"github.com/mortise-lock/mortise/node/worker"
+	"github.com/mortise-lock/mortise/ops/test/history"
+	"github.com/mortise-lock/mortise/placement"
+	"github.com/mortise-lock/mortise/shard"
+)
+
+// FaultMix configures the fault phase of a run.
+type FaultMix struct {
+	// Length is the duration of the phase, and Interval the mean time between two faults.
+	Length, Interval Time
+	// Weights are the relative frequencies of the kinds of faults; 0 disables a kind.
+	Weights [numFaults]float64
+	// MaxDuration bounds the duration of faults that do not choose their own.
+	MaxDuration Time
+}
+
+// injector injects faults into a World and undoes them.
+type injector struct {
+	w     *World
+	phase *faultPhase // nil outside the fault phase
+	// actors are the clients that composite faults script, and freshNames counts the locks created for them.
+	actors     []*Client
+	freshNames int
+	// proposalGen counts the proposeWithRetry calls for each key. Only the latest call keeps retrying.
+	proposalGen map[worker.NodeID]int
+	// onFrozen, if set, is called once when the next migration span is frozen.
+	onFrozen func(from, to shard.ID)
+	// dropStepResults has the source shards whose migration steps, except Begin, get no response.
+	dropStepResults map[shard.ID]bool
+}
+
+// faultPhase is the state of a fault phase in progress.
+type faultPhase struct {
+	w           *World
+	mix         *FaultMix
+	totalWeight float64
+	end         Time
+	undo        []*repair
+}
+
+// repair undoes one fault, at most once.
+type repair struct {
+	done bool
+	f    func()
+}
+
+func (w *World) countFault(f Fault) { w.stats.Faults[f]++ }
+
+func (in *injector) startPhase(c *FaultMix) {
+	s := &faultPhase{w: in.w, mix: c, end: in.w.now + c.Length}
+	for _, x := range c.Weights {
+		s.totalWeight += x
+	}
+	in.phase = s
+	if s.totalWeight > 0 {
+		s.scheduleNext()
+	}
+}
+
+func (s *faultPhase) scheduleNext() {
+	s.w.after(s.w.exp(s.mix.Interval), func() {
+		if s.w.now >= s.end || s.w.faults.phase != s {
+			return
+		}
+		x := s.w.rng.Float64() * s.totalWeight
+		for f, weight := range s.mix.Weights {
+			if x -= weight; x < 0 {
+				s.w.faults.inject(Fault(f))
+				break
+			}
+		}
+		s.scheduleNext()
+	})
+}
+
+// inject injects one fault with random parameters, unless the cluster's state rules it out.
+func (in *injector) inject(kind Fault) {
+	w := in.w
+	def, maxDuration := faultTable[kind], in.phase.mix.MaxDuration
+	f := faultArgs{kind: kind, duration: ms + w.upTo(maxDuration)}
+	if w.rng.IntN(3) > 0 {
+		f.duration = ms + w.upTo(maxDuration/8)
+	}
+	f.node = in.randomNode()
+	switch {
+	case def.inject == nil,
+		def.needs == needsDriver && !w.cfg.Driver,
+		def.needs == needsMember && (!w.cfg.Driver || f.node.id == 0 || f.node.dead),
+		def.needs == needsRegions && w.cfg.Regions == 1:
+		return
+	case def.needs == needsRegions:
+		f.duration, f.region = second+w.upTo(w.upTo(60*second)), w.rng.IntN(w.cfg.Regions)
+	}
+	if def.inject(in, f) {
+		w.countFault(kind)
+		w.record(history.Event{Kind: history.Fault, Client: -1, Node: f.node.idx, Note: def.name})
+	}
+}
+
+// undoAfter calls f after d or at the end of the fault phase, whichever is first.
+func (in *injector) undoAfter(d Time, f func()) *repair {
+	r := &repair{f: f}
+	if in.phase != nil {
+		in.phase.undo = append(in.phase.undo, r)
+	}
+	in.w.after(d, r.run)
+	return r
+}
+
+func (r *repair) run() {
+	if !r.done {
+		r.done = true
+		r.f()
+	}
+}
+
+// heal ends the fault phase, undoes its faults, and restarts all nodes and gateways that are not permanently
+// lost.
+func (in *injector) heal() {
+	w := in.w
+	if s := in.phase; s != nil {
+		in.phase = nil
+		for _, r := range s.undo {
+			r.run()
+		}
+	}
+	for _, n := range w.nodes {
+		n.disk.stalled, n.disk.low, n.disk.full, n.disk.extra, n.disk.failing, n.disk.corrupt = false, false, false, 0, false, nil
+		n.crashIn = 0
+		n.disk.unstall()
+	}
+	for _, p := range w.procs {
+		p.resume()
+	}
+	for _, p := range slices.Clone(w.downHosts) {
+		w.net.isolate(p.id, -1)
+	}
+	w.downHosts = nil
+	for _, n := range w.nodes {
+		n.restart()
+	}
+	for _, g := range w.gws {
+		if !g.p.up && !w.isDeadNode(g.p) {
+			g.p.boot()
+			g.start()
+		}
+	}
+	w.cfg.RaftDrop, w.cfg.RaftDup, w.cfg.SnapCorruption, w.cfg.Spikes, w.cfg.CallLoss, w.cfg.StepLoss = 0, 0, 0, 0, 0, 0
+	w.ownership.healthyFrom = w.now + 20*second // faults delay messages by up to 15 s
+	w.note(nil, "healed")
+	w.record(history.Event{Kind: history.Healed, Client: -1, Node: -1})
+}
+
+// randomNode picks a node, with a bias towards leaders of lock shards.
+func (in *injector) randomNode() *node {
+	if in.w.rng.IntN(2) == 0 {
+		if n := in.w.leader(pick(in.w, in.w.lockShards())); n != nil {
+			return n
+		}
+	}
+	return pick(in.w, in.w.nodes)
+}
+
+// randomReplicaNode picks a node that has a replica of the shard in the newest map.
+func (in *injector) randomReplicaNode(id shard.ID) *node {
+	return in.w.byID[worker.NodeID(pick(in.w, placement.ShardByID(in.w.maps.newest, uint32(id)).Replicas).Node)]
+}

@@ -1,0 +1,146 @@
+package sim
+
+import (
+	"errors"
+	"fmt"
+
+	"github.com/mortise-lock/mortise/node/worker"
+	"github.com/mortise-lock/mortise/placement"
+	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
+)
+
+// Membership faults model admins who move replicas, pause the balancer, and add, drain, decommission or
+// replace nodes.
+
+// FaultJoin adds no node to a region that has maxNodes live nodes, or maxNodesMultiRegion in a multi-region
+// cluster.
+const maxNodes, maxNodesMultiRegion = 8, 4
+
+// proposeWithRetry proposes a map change every 2 s until it is applied, rejected by a placement rule, or
+// superseded by a later call with the same key. The key is a node ID, or 0 for cluster-wide changes.
+func (in *injector) proposeWithRetry(key worker.NodeID, c placement.Command) {
+	in.proposalGen[key]++
+	in.retryProposal(key, in.proposalGen[key], c)
+}
+
+func (in *injector) retryProposal(key worker.NodeID, gen int, c placement.Command) {
+	resolved := false
+	in.w.propose(c, func(p worker.MapProposed) {
+		var rule *placement.RuleError
+		resolved = p.Err == nil || errors.As(p.Err, &rule)
+	})
+	in.w.after(2*second, func() {
+		if !resolved && in.proposalGen[key] == gen {
+			in.retryProposal(key, gen, c)
+		}
+	})
+}
+
+// countNodes counts a region's nodes that are not permanently down, including those still joining.
+func (in *injector) countNodes(region int) int {
+	k := 0
+	for _, n := range in.w.nodes {
+		if !n.dead && n.p.region == region {
+			k++
+		}
+	}
+	return k
+}
+
+// tryMoveReplica proposes to move a random replica to a random node. It returns false if that node is
+// ineligible or the meta shard has no leader.
+func (in *injector) tryMoveReplica() bool {
+	s := pick(in.w, in.w.maps.newest.Shards)
+	r, to := pick(in.w, s.Replicas), pick(in.w, in.w.maps.newest.Nodes)
+	if !placement.Active(to) {
+		return false
+	}
+	for _, o := range s.Replicas {
+		if o.Node == to.Id {
+			return false
+		}
+	}
+	return in.w.propose(placement.BeginMove{Shard: s.Id, Leave: []uint64{r.Id}, Join: []uint64{to.Id}, By: "simadmin", Reason: "injected by simulator"}, nil)
+}
+
+func (in *injector) setNodeState(n *node, s placementv1.NodeState) {
+	n.leaving = n.leaving || s == placementv1.NodeState_NODE_STATE_DECOMMISSIONING
+	in.proposeWithRetry(n.id, placement.SetNodeState{Node: uint64(n.id), State: s})
+}
+
+// transferLeadership starts a transfer of a random shard's leadership to a random replica.
+func (in *injector) transferLeadership(faultArgs) bool {
+	id := pick(in.w, in.w.allShards())
+	l := in.w.leader(id)
+	if l == nil {
+		return false
+	}
+	in.w.transfer(l, id, in.randomReplicaNode(id).id)
+	return true
+}
+
+// moveReplica makes up to eight attempts to start a random replica move.
+func (in *injector) moveReplica(faultArgs) bool {
+	for range 8 {
+		if in.tryMoveReplica() {
+			return true
+		}
+	}
+	return false
+}
+
+// drainNode marks a node as draining in the map, and later as active again.
+func (in *injector) drainNode(f faultArgs) bool {
+	in.setNodeState(f.node, placementv1.NodeState_NODE_STATE_DRAINING)
+	in.undoAfter(f.duration, func() { in.setNodeState(f.node, placementv1.NodeState_NODE_STATE_ACTIVE) })
+	return true
+}
+
+// decommissionNode decommissions an expendable node if its region has more than three.
+func (in *injector) decommissionNode(f faultArgs) bool {
+	if in.countNodes(f.node.p.region) <= 3 || !in.expendable(f.node) {
+		return false
+	}
+	in.setNodeState(f.node, placementv1.NodeState_NODE_STATE_DECOMMISSIONING)
+	return true
+}
+
+// joinNode adds a node to the target node's region.
+func (in *injector) joinNode(f faultArgs) bool {
+	if k := in.countNodes(f.node.p.region); k >= maxNodes || in.w.cfg.Regions > 1 && k >= maxNodesMultiRegion {
+		return false
+	}
+	in.w.addNode(f.node.p.region)
+	return true
+}
+
+// replaceNode crashes a node permanently, and later adds a new node and decommissions the lost one, in either
+// order.
+func (in *injector) replaceNode(f faultArgs) bool {
+	if !in.expendable(f.node) {
+		return false
+	}
+	f.node.crash(false)
+	f.node.dead = true
+	in.w.after(in.w.upTo(20*second), func() { in.w.addNode(f.node.p.region) })
+	in.w.after(in.w.upTo(60*second), func() { in.setNodeState(f.node, placementv1.NodeState_NODE_STATE_DECOMMISSIONING) })
+	return true
+}
+
+// pauseBalancer pauses automatic balancing and resumes it later.
+func (in *injector) pauseBalancer(f faultArgs) bool {
+	in.proposeWithRetry(0, placement.UpdateBalance{PausedBy: new("simadmin"), PauseReason: new("injected by simulator")})
+	in.undoAfter(f.duration, func() { in.proposeWithRetry(0, placement.UpdateBalance{PausedBy: new("")}) })
+	return true
+}
+
+// changeMap proposes a harmless map change, a new HTTP address for a random node, and checks the resulting
+// map.
+func (in *injector) changeMap(faultArgs) bool {
+	of, address := uint64(pick(in.w, in.w.nodes).id), fmt.Sprintf("gateway%d:7421", in.w.newCall())
+	return in.w.propose(placement.UpdateNode{Node: of, HTTPAddress: &address}, func(p worker.MapProposed) {
+		if p.Err == nil && placement.NodeByID(p.Map, of).HttpAddress != address {
+			in.w.violate("P9", fmt.Sprintf("map generation %d lacks the change that it acknowledged", p.Map.Generation))
+		}
+	})
+}

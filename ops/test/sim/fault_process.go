@@ -1,0 +1,118 @@
+package sim
+
+import "slices"
+
+// crashNode crashes a node, or its whole host, and restarts it later.
+func (in *injector) crashNode(f faultArgs) bool {
+	if !f.node.p.up {
+		return false
+	}
+	f.node.crash(f.kind == FaultCrashSilent)
+	if in.w.rng.IntN(3) == 0 {
+		f.duration = ms + in.w.upTo(300*ms) // restart before or during the election
+	}
+	in.undoAfter(f.duration, f.node.restart)
+	return true
+}
+
+// crashInStep arms a crash between two output stages of one of the node's next 40 steps.
+func (in *injector) crashInStep(f faultArgs) bool {
+	if !f.node.p.up || f.node.crashIn > 0 {
+		return false
+	}
+	f.node.crashIn, f.node.crashStage = 1+in.w.rng.IntN(40), in.w.rng.IntN(stages)
+	return false // counted when it happens
+}
+
+// powerLoss crashes all nodes at once.
+func (in *injector) powerLoss(faultArgs) bool {
+	for _, victim := range in.w.nodes {
+		victim.crash(false)
+		in.undoAfter(50*ms+in.w.upTo(3*second), victim.restart)
+	}
+	return true
+}
+
+// pauseNode pauses a node for up to 2 s, or up to 42 s for a long pause or host suspend.
+func (in *injector) pauseNode(f faultArgs) bool {
+	if !f.node.p.up || f.node.p.paused {
+		return false
+	}
+	d := ms + in.w.upTo(2*second)
+	if f.kind != FaultPause {
+		d = 2*second + in.w.upTo(40*second)
+	}
+	f.node.p.pause(f.kind == FaultSuspend)
+	in.undoAfter(d, f.node.p.resume)
+	return true
+}
+
+// pauseClient pauses or suspends a client for up to 45 s.
+func (in *injector) pauseClient(f faultArgs) bool {
+	if len(in.w.Clients) == 0 {
+		return false
+	}
+	c := pick(in.w, in.w.Clients)
+	if c.p.paused || !c.p.up {
+		return false
+	}
+	c.p.pause(f.kind == FaultSuspendedClient)
+	in.undoAfter(ms+in.w.upTo(in.w.upTo(45*second)), c.p.resume)
+	return true
+}
+
+// pauseGateway pauses or suspends a gateway, with its node if it is embedded.
+func (in *injector) pauseGateway(f faultArgs) bool {
+	g := pick(in.w, in.w.gws)
+	if g.p.paused || !g.p.up {
+		return false
+	}
+	g.p.pause(in.w.rng.IntN(2) == 0)
+	in.undoAfter(f.duration, g.p.resume)
+	return true
+}
+
+// crashGateway crashes a standalone gateway and restarts it later.
+func (in *injector) crashGateway(f faultArgs) bool {
+	g := pick(in.w, in.w.gws)
+	if in.w.cfg.Embedded || !g.p.up {
+		return false
+	}
+	g.crash(in.w.rng.IntN(3) == 0)
+	in.undoAfter(f.duration, func() {
+		if !g.p.up {
+			g.p.boot()
+			g.start()
+		}
+	})
+	return true
+}
+
+// crashClient kills a client and starts a new one in its place.
+func (in *injector) crashClient(faultArgs) bool {
+	w := in.w
+	if len(w.Clients) == 0 || w.cfg.Load == nil {
+		return false
+	}
+	c := pick(w, w.Clients)
+	w.Clients = slices.Delete(w.Clients, slices.Index(w.Clients, c), slices.Index(w.Clients, c)+1)
+	c.Kill(w.rng.IntN(2) == 0)
+	fresh := w.AddClient()
+	fresh.p.later(w.upTo(second), func() { fresh.runWorkload(w.cfg.Load) })
+	return true
+}
+
+// jumpWallClock moves a process's wall clock by up to an hour in either direction.
+func (in *injector) jumpWallClock(faultArgs) bool {
+	pick(in.w, in.w.procs).wall += in.w.rng.Int64N(7_200_000) - 3_600_000
+	return true
+}
+
+// restartGracefully makes a node transfer its leaderships, exit and restart.
+func (in *injector) restartGracefully(f faultArgs) bool {
+	if !f.node.p.up || f.node.p.paused {
+		return false
+	}
+	f.node.drain()
+	return true
+}
