@@ -2,6 +2,7 @@ package core
 
 import (
 	"fmt"
+	"slices"
 	"testing"
 	"time"
 
@@ -54,4 +55,45 @@ func TestShedOnlyUnderStandingQueue(t *testing.T) {
 	})
 	w.settle()
 	expect("drained", true, acquire)
+}
+
+// A session that resumes under load must not depend on an unreachable shard: its other renewal acks are sent promptly,
+// since its lease may be nearly over, and closing it involves only the listed shards.
+func TestResumeUnderLoad(t *testing.T) {
+	w := newSim(3, 4, 4)
+	w.boot()
+	names := map[int]string{}
+	for i := 0; len(names) < 4; i++ {
+		names[int(hashShard(w, fmt.Sprint(i)))] = fmt.Sprint(i)
+	}
+	a, load := w.open(1), w.open(2)
+	a.hold(t, names[0])
+	a.hold(t, names[3])
+	load.hold(t, names[1])
+	w.down(w.nodes[3])
+	for range route.MinInFlight {
+		load.acquire(names[1], 0)
+	}
+	w.nodes[1].in = nil // these stay in flight
+	w.step(Input{Kind: StreamClosed, Stream: a.id})
+	b := &client{w: w, id: 9, renew: a.renew, sessionToken: a.sessionToken}
+	renew := a.renewOp()
+	w.step(Input{Kind: StreamOpened, Stream: b.id})
+	b.send(&lockv1.SessionOp{Op: &lockv1.SessionOp_Resume{
+		Resume: &lockv1.ResumeOp{SessionId: a.sessionToken, StreamGen: 2},
+	}}, renew)
+	if n := len(w.nodes[0].in); n > 0 {
+		t.Fatalf("the resume sent %d requests under load, want none", n)
+	}
+	w.now += time.Second
+	w.run(100 * time.Millisecond)
+	if !slices.ContainsFunc(b.poll(), func(e *lockv1.SessionEvent) bool { return len(e.GetRenewed().GetAcks()) > 0 }) {
+		t.Error("a late renewal ack was delayed further")
+	}
+	renew = a.renewOp()
+	renew.GetRenew().Known = renew.GetRenew().Known[:1]
+	b.send(renew, &lockv1.SessionOp{Op: &lockv1.SessionOp_Close{Close: &lockv1.CloseOp{AllListed: true}}})
+	if w.settle(); !w.streamEnded[b.id] || w.streamStatus[b.id] != nil {
+		t.Errorf("the close did not complete: %v", w.streamStatus[b.id])
+	}
 }

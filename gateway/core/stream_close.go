@@ -32,8 +32,14 @@ type streamCloser struct {
 func (st *stream) close(allListed bool) {
 	s, x := &st.sess, &streamCloser{stream: st}
 	st.closer = x
-	uncached := func(k *lockv1.KnownEpoch) bool { return s.find(shard.ID(k.Shard)) == nil }
-	if s.streamGen > 1 && (!allListed || slices.ContainsFunc(st.heartbeat.listed, uncached)) {
+	for _, k := range st.heartbeat.listed {
+		if sh := st.routes.Shard(shard.ID(k.Shard)); sh == nil {
+			allListed = false
+		} else if s.streamGen > 1 {
+			st.register(s.findOrAdd(sh)) // in case load postponed it
+		}
+	}
+	if s.streamGen > 1 && !allListed {
 		x.startSearch()
 	}
 	x.timeout.Fire = func() {

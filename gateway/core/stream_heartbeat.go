@@ -43,11 +43,16 @@ type heartbeat struct {
 	// unplanned is set while pending has not been computed; that happens at most once per batch.
 	unplanned bool
 	nextPlan  Time
-	nextScan  Time // when pending is next checked for leader changes and timeouts
+	nextScan  Time // when pending is next checked for timeouts
+	// routeVersion is the routing version at the last check. A leader change triggers another at once.
+	routeVersion uint64
 
-	acks     *lockv1.RenewedEvent // not sent to the client yet
-	acksDue  timer.Timer
-	lastAcks []*lockv1.RenewAck // of the previous RenewedEvent
+	acks    *lockv1.RenewedEvent // not sent to the client yet
+	acksDue timer.Timer
+	// gatherUntil limits the extra delay of acknowledgements under load. Until then, the last fully acknowledged
+	// heartbeat leaves the client at least 40% of its lease.
+	gatherUntil Time
+	lastAcks    []*lockv1.RenewAck // of the previous RenewedEvent
 }
 
 // renewTarget is one shard in which a heartbeat must be acknowledged.
@@ -236,8 +241,8 @@ func (b *heartbeats) fire() {
 		}
 		if h.queued = len(h.pending) > 0 && b.now()-h.arrived <= st.sess.ttl/3; !h.queued {
 			st.checkDrained()
-		} else if b.now() >= h.nextScan {
-			h.nextScan = b.now() + st.ackDelay()
+		} else if b.now() >= h.nextScan || h.routeVersion != b.routes.Version {
+			h.nextScan, h.routeVersion = b.now()+st.ackDelay(), b.routes.Version
 			b.forward(st)
 		}
 		return !h.queued
@@ -307,6 +312,9 @@ func (b *heartbeats) acknowledged(st *stream, n *route.Node, r *nodev1.Renewed) 
 			}
 		}
 		h.pending = slices.DeleteFunc(h.pending, func(t renewTarget) bool { return t.acked })
+		if len(h.pending) == 0 {
+			h.gatherUntil = h.arrived + st.sess.ttl*3/5
+		}
 	}
 	if len(acks) > 0 {
 		b.gather(st, r.Number, acks)
@@ -326,7 +334,7 @@ func (b *heartbeats) gather(st *stream, number uint64, acks []*lockv1.RenewAck) 
 		h.acks = &lockv1.RenewedEvent{Number: number}
 		// Under load the nodes' responses are further apart, and a frame for each would add to the load.
 		now := b.now()
-		due := max(now+renewBatchInterval, h.arrived+st.ackDelay(), min(now+2*(now-h.arrived), h.arrived+st.sess.ttl/4))
+		due := max(now+renewBatchInterval, h.arrived+st.ackDelay(), min(now+2*(now-h.arrived), h.gatherUntil))
 		b.timers.Set(&h.acksDue, due)
 	}
 	h.acks.Acks = append(h.acks.Acks, acks...)

@@ -183,6 +183,7 @@ func (n *Node) start(id disk.Identity, states []logstore.ReplicaState) error {
 	}
 	proc, cfg := n.proc, &n.proc.cfg
 	mb := &member{clusterID: id.ClusterID, node: worker.NodeID(id.NodeID), replicas: n.storage.replicaManager(id.NodeID), driver: newDriver(n, id)}
+	proc.log.Info("loading replicas", "count", len(states))
 	replicas, err := mb.replicas.Load(m, states)
 	if err != nil {
 		return explainLoadError(err, cfg.DataDir, id)

@@ -72,7 +72,8 @@ type Store interface {
 	// node must not start.
 	Load() ([]ReplicaState, error)
 	// Submit queues appends without blocking on the disk. Once they are durable, the store passes them to its
-	// sync callback, in submission order and from one goroutine.
+	// sync callback, in submission order and from one goroutine. A crash preserves a prefix of the appends, and
+	// never separates a replica's destruction from a directly following creation, which recovery relies on.
 	Submit(appends []Append)
 	// Destroyed reports whether the shard's tombstone covers the replica ID. The tombstone may not be durable
 	// yet. Call it only after Load.

@@ -80,7 +80,7 @@ const (
 const (
 	// NotInitialized means that the node belongs to no cluster yet.
 	NotInitialized = "NOT_INITIALIZED"
-	// NoMap means that the gateway has no placement map yet.
+	// NoMap means that the gateway has no placement map, or timed out waiting for a newer one.
 	NoMap = "NO_MAP"
 	// NoLeader means that the gateway did not reach the shard's leader in time.
 	NoLeader = "NO_LEADER"

@@ -95,8 +95,9 @@ func Start(cfg Config) (*Gossip, error) {
 	}
 	g := &Gossip{log: cfg.Logger, self: cfg.Self, members: map[string]Member{}, dead: map[string]string{},
 		suspects: map[string]NameConflict{}, conflicts: map[string]NameConflict{}, done: make(chan struct{})}
-	if meta := g.NodeMeta(memberlist.MetaMaxSize); len(meta) == 0 {
-		return nil, fmt.Errorf("gossip: the metadata of node %s exceeds %d bytes; use shorter names and addresses", cfg.Self.Name, memberlist.MetaMaxSize-100)
+	const maxMeta = memberlist.MetaMaxSize - 100 // the cluster ID and node ID are added later
+	if g.NodeMeta(memberlist.MetaMaxSize) == nil || cfg.Self.ClusterID == "" && g.NodeMeta(maxMeta) == nil {
+		return nil, fmt.Errorf("gossip: the metadata of node %s exceeds %d bytes; use shorter names and addresses", cfg.Self.Name, maxMeta)
 	}
 	bind, advertise, err := resolveAddresses(cfg)
 	if err != nil {

@@ -36,13 +36,15 @@ type Cluster struct {
 	// GRPC and HTTP are the addresses of the gateway that the harness queries: that of `mortise dev`, or else the
 	// first server's. A test that stops this gateway can assign another.
 	GRPC, HTTP string
+	// StartTimeout is how long WaitReady waits for one server.
+	StartTimeout time.Duration
 
 	gossipAddrs []string
 }
 
 // New returns a cluster without servers.
 func New(t *testing.T) *Cluster {
-	c := &Cluster{T: t, Dir: t.TempDir()}
+	c := &Cluster{T: t, Dir: t.TempDir(), StartTimeout: 30 * time.Second}
 	t.Cleanup(func() {
 		c.killAll()
 		logs, _ := filepath.Glob(filepath.Join(c.Dir, "*", "*log*"))
@@ -107,7 +109,7 @@ func (c *Cluster) Launch(servers ...*Server) {
 func (c *Cluster) WaitReady(servers ...*Server) {
 	c.T.Helper()
 	for _, s := range servers {
-		Eventually(c.T, 30*time.Second, s.Name+" to be ready", func() error {
+		Eventually(c.T, c.StartTimeout, s.Name+" to be ready", func() error {
 			if s.Proc != nil && !s.Proc.Running() {
 				c.T.Fatalf("%s exited: %v", s.Name, s.Proc.Err)
 			}
@@ -144,7 +146,7 @@ func (c *Cluster) Kill(servers ...*Server) {
 func (c *Cluster) WaitExited(servers ...*Server) {
 	c.T.Helper()
 	for _, s := range servers {
-		Eventually(c.T, 10*time.Second, s.Name+"to exit", func() error {
+		Eventually(c.T, 10*time.Second, s.Name+" to exit", func() error {
 			if Alive(s.PID()) || s.Proc != nil && s.Proc.Running() {
 				return fmt.Errorf("pid %d is still running", s.PID())
 			}

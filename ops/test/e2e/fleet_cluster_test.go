@@ -45,6 +45,7 @@ func startFleetCluster(t *testing.T, nodes int, initArgs ...string) *fleetCluste
 		t.Skip("needs the whole machine: run make fleet")
 	}
 	f := &fleetCluster{Cluster: cluster.New(t)}
+	f.StartTimeout = 3 * time.Minute // a restarted node loads two million locks on a saturated machine
 	if *fleetProfilesFlag != "" {
 		f.profiles = filepath.Join(*fleetProfilesFlag, t.Name())
 		if err := os.MkdirAll(f.profiles, 0o755); err != nil {

@@ -24,7 +24,7 @@ func IsNotAdmitted(f *lockv1.Failure) bool {
 func NoMap() *lockv1.Failure {
 	return &lockv1.Failure{
 		Code:    int32(codes.Unavailable),
-		Message: "this gateway has no placement map yet: it has not reached any node of the cluster",
+		Message: "this gateway has no current placement map; check that it can reach the nodes",
 		Detail:  &lockv1.ErrorDetail{Reason: reason.NoMap, RetryAfterMs: RetryAfterMS},
 	}
 }
