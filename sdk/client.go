@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"maps"
 	"math/rand/v2"
 	"slices"
 	"strings"
@@ -16,29 +17,31 @@ import (
 	"google.golang.org/grpc/codes"
 )
 
-// Client takes and looks at locks. Safe for concurrent use; one per process is
-// enough. It has a session of its own, begun by Open and replaced when the
-// service rejects it.
+// Client acquires and inspects locks. It is safe for concurrent use, and one per process is usually enough.
+//
+// Its locks belong to a default [Session]. If the server revokes or permanently rejects that session, its
+// grants are lost and the next acquire starts a new one.
 type Client struct {
-	*shared
+	*clientState
 	ns string
 }
 
-// shared is what all views of a client have in common.
-type shared struct {
+// clientState is shared by a Client and the namespace views that In derives from it.
+type clientState struct {
 	cfg  Config
 	log  *slog.Logger
 	pool *pool
 
-	mu       sync.Mutex
-	own      *Session // the default session
-	sessions map[*Session]struct{}
-	over     bool
-	prefer   int // the gateway that answered last
+	mu             sync.Mutex
+	defaultSession *Session
+	sessions       map[*Session]struct{}
+	closed         bool
+	preferred      int // endpoint index for the next unary call
 }
 
-// Open makes a client. It does not wait for the network: the first acquire
-// does, within its own context. Everything wrong with cfg is reported at once.
+// Open returns a client that connects in the background, so an unreachable cluster is reported by the first
+// call, not by Open. ctx is only checked on entry; the client runs until [Client.Close]. If cfg is invalid,
+// the error wraps [ErrInvalid] and lists every invalid field.
 func Open(ctx context.Context, cfg Config) (*Client, error) {
 	if err := ctx.Err(); err != nil {
 		return nil, err
@@ -53,26 +56,25 @@ func Open(ctx context.Context, cfg Config) (*Client, error) {
 	rand.Shuffle(len(endpoints), func(i, j int) { endpoints[i], endpoints[j] = endpoints[j], endpoints[i] })
 	cfg.Endpoints, cfg.DialOptions = endpoints, slices.Clone(cfg.DialOptions)
 	c := &Client{ns: cfg.Namespace,
-		shared: &shared{cfg: cfg, log: cfg.Logger, pool: newPool(cfg), sessions: map[*Session]struct{}{}}}
+		clientState: &clientState{cfg: cfg, log: cfg.Logger, pool: newPool(cfg), sessions: map[*Session]struct{}{}}}
 	if _, err := c.session(); err != nil {
 		return nil, err
 	}
 	return c, nil
 }
 
-// In is a view of the client with another namespace in place of its own ("":
-// none). Session and connections are shared.
-func (c *Client) In(namespace string) *Client { return &Client{shared: c.shared, ns: namespace} }
+// In returns a view of c that uses namespace instead of c's namespace; "" means none. The view shares c's
+// sessions and connections, so closing either closes both.
+func (c *Client) In(namespace string) *Client {
+	return &Client{clientState: c.clientState, ns: namespace}
+}
 
-// Close ends every session of the client, and with them all grants, and waits
-// for what runs in the background. See Session.Close.
+// Close closes all of the client's sessions concurrently, as by [Session.Close], and then its connections. It
+// returns the sessions' errors joined. Later acquires fail with [ErrSessionEnded].
 func (c *Client) Close(ctx context.Context) error {
 	c.mu.Lock()
-	c.over = true
-	var list []*Session
-	for s := range c.sessions {
-		list = append(list, s)
-	}
+	c.closed = true
+	list := slices.Collect(maps.Keys(c.sessions))
 	c.mu.Unlock()
 	errs := make([]error, len(list))
 	var wg sync.WaitGroup
@@ -84,7 +86,7 @@ func (c *Client) Close(ctx context.Context) error {
 	return errors.Join(errs...)
 }
 
-// SessionOption changes a session.
+// SessionOption configures [Client.NewSession].
 type SessionOption interface{ applySession(*sessionSettings) }
 
 type sessionSettings struct {
@@ -96,18 +98,19 @@ type sessionOption func(*sessionSettings)
 
 func (f sessionOption) applySession(s *sessionSettings) { f(s) }
 
-// WithTTL gives the session a TTL other than Config.SessionTTL.
+// WithTTL overrides Config.SessionTTL for one session. d must be from [MinSessionTTL] to [MaxSessionTTL].
 func WithTTL(d time.Duration) SessionOption {
 	return sessionOption(func(s *sessionSettings) {
 		if d < MinSessionTTL || d > MaxSessionTTL {
-			s.err = fmt.Errorf("%w: TTL must be %v to %v (is %v)", ErrInvalid, MinSessionTTL, MaxSessionTTL, d)
+			s.err = fmt.Errorf("%w: TTL must be %v to %v (got %v)", ErrInvalid, MinSessionTTL, MaxSessionTTL, d)
 		}
 		s.ttl = d
 	})
 }
 
-// NewSession begins a session beside the client's own, for those who want one
-// liveness scope per worker. It does not wait for the network.
+// NewSession starts an additional session in c's namespace, for locks that need their own TTL or are to be
+// released together. It connects in the background; ctx is only checked on entry. It returns [ErrInvalid] for
+// an invalid option and [ErrSessionEnded] if c is closed.
 func (c *Client) NewSession(ctx context.Context, opts ...SessionOption) (*Session, error) {
 	set := sessionSettings{ttl: c.cfg.SessionTTL}
 	for _, o := range opts {
@@ -124,36 +127,36 @@ func (c *Client) NewSession(ctx context.Context, opts ...SessionOption) (*Sessio
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.over {
-		return nil, fmt.Errorf("%w: the client is closed", ErrSessionEnded)
+	if c.closed {
+		return nil, errClientClosed
 	}
 	s := newSession(c, c.ns, set.ttl)
 	c.sessions[s] = struct{}{}
 	return s, nil
 }
 
-// session is the default one; a new one if the service rejected the last.
+// session returns the default session, replacing it if it has ended.
 func (c *Client) session() (*Session, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.over {
-		return nil, fmt.Errorf("%w: the client is closed", ErrSessionEnded)
+	if c.closed {
+		return nil, errClientClosed
 	}
-	if c.own == nil || c.own.Err() != nil {
-		delete(c.sessions, c.own)
-		c.own = newSession(&Client{shared: c.shared, ns: c.cfg.Namespace}, c.cfg.Namespace, c.cfg.SessionTTL)
-		c.sessions[c.own] = struct{}{}
+	if c.defaultSession == nil || c.defaultSession.Err() != nil {
+		delete(c.sessions, c.defaultSession)
+		c.defaultSession = newSession(&Client{clientState: c.clientState, ns: c.cfg.Namespace}, c.cfg.Namespace, c.cfg.SessionTTL)
+		c.sessions[c.defaultSession] = struct{}{}
 	}
-	return c.own, nil
+	return c.defaultSession, nil
 }
 
-func (c *shared) forget(s *Session) {
+func (c *clientState) removeSession(s *Session) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	delete(c.sessions, s)
 }
 
-// fullName puts the namespace in front and checks the result.
+// fullName prefixes name with the namespace and validates the result.
 func fullName(ns, name string) (string, error) {
 	if err := checkText(name, MaxNameBytes); err != nil {
 		return "", fmt.Errorf("%w: name %w", ErrInvalid, err)
@@ -165,82 +168,79 @@ func fullName(ns, name string) (string, error) {
 		name = ns + name
 	}
 	if err := checkText(name, MaxNameBytes); err != nil {
-		return "", fmt.Errorf("%w: name with its namespace %w", ErrInvalid, err)
+		return "", fmt.Errorf("%w: name including namespace %w", ErrInvalid, err)
 	}
 	return name, nil
 }
 
-// unaryAttempt bounds one attempt of a unary call, so that a gateway that
-// swallows calls does not use up the caller's context.
-const unaryAttempt = 3 * time.Second
+// unaryAttemptTimeout keeps one unresponsive gateway from consuming the caller's whole deadline.
+const unaryAttemptTimeout = 3 * time.Second
 
-// unary makes an idempotent call, at one gateway after the other until the
-// context ends.
-func (c *shared) unary(ctx context.Context, call func(context.Context, lockv1.LockServiceClient) error) error {
+// unary runs an idempotent call, rotating through the endpoints until it succeeds, fails permanently or ctx
+// ends.
+func (c *clientState) unary(ctx context.Context, call func(context.Context, lockv1.LockServiceClient) error) error {
 	var last error
 	foreign := map[int]bool{} // endpoints that serve another cluster
 	for try := 0; ; try++ {
 		if ctx.Err() != nil {
-			return unavailable(ctx, last)
+			return unavailableError(ctx, last)
 		}
 		c.mu.Lock()
-		ep := c.prefer
-		over := c.over
+		ep := c.preferred
+		over := c.closed
 		c.mu.Unlock()
 		if over {
-			return fmt.Errorf("%w: the client is closed", ErrSessionEnded)
+			return errClientClosed
 		}
 		err := c.attempt(ctx, ep, call)
 		if err == nil {
 			return nil
 		}
 		f := failureOf(err)
-		wait, again := c.retry(f, try)
+		wait, again := c.retryAfter(f, try)
 		if f.GetDetail().GetReason() == reason.WrongCluster {
 			foreign[ep] = true
 			wait, again = c.cfg.Retry.Base, len(foreign) < len(c.cfg.Endpoints)
 		}
 		if !again {
 			if ctx.Err() != nil {
-				return unavailable(ctx, last)
+				return unavailableError(ctx, last)
 			}
 			return failureError(f)
 		}
 		last = failureError(f)
 		c.setPreferred((ep + 1) % len(c.cfg.Endpoints))
 		if try+1 < len(c.cfg.Endpoints) && f.Detail.GetRetryAfterMs() == 0 {
-			continue // the others at once
+			continue // no backoff during the first pass over the endpoints
 		}
-		t := time.NewTimer(wait)
 		select {
-		case <-t.C:
+		case <-time.After(wait):
 		case <-ctx.Done():
-			t.Stop()
 		}
 	}
 }
 
 // setPreferred selects the endpoint for unary calls.
-func (c *shared) setPreferred(endpoint int) {
+func (c *clientState) setPreferred(endpoint int) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.prefer = endpoint
+	c.preferred = endpoint
 }
 
-func (c *shared) attempt(ctx context.Context, ep int, call func(context.Context, lockv1.LockServiceClient) error) error {
+func (c *clientState) attempt(ctx context.Context, ep int, call func(context.Context, lockv1.LockServiceClient) error) error {
 	cn, err := c.pool.get(ep, false)
 	if err != nil {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(ctx, unaryAttempt)
+	ctx, cancel := context.WithTimeout(ctx, unaryAttemptTimeout)
 	defer cancel()
 	err = call(ctx, lockv1.NewLockServiceClient(cn.cc))
 	c.pool.put(cn, err)
 	return err
 }
 
-// retry says whether and when to ask again.
-func (c *shared) retry(f *lockv1.Failure, try int) (time.Duration, bool) {
+// retryAfter returns the backoff for a failed unary call and whether the failure is retryable.
+func (c *clientState) retryAfter(f *lockv1.Failure, try int) (time.Duration, bool) {
 	hint := time.Duration(min(f.GetDetail().GetRetryAfterMs(), 60_000)) * time.Millisecond
 	switch codes.Code(f.GetCode()) {
 	case codes.Unavailable, codes.DeadlineExceeded, codes.Aborted:
@@ -258,43 +258,44 @@ func (c *shared) retry(f *lockv1.Failure, try int) (time.Duration, bool) {
 	return d + time.Duration(rand.Int64N(int64(d)+1)), true
 }
 
-// unavailable is the end of a call whose context ended before an answer.
-func unavailable(ctx context.Context, last error) error {
+// unavailableError returns the error for a unary call whose context ended. last is the previous attempt's
+// error, if any.
+func unavailableError(ctx context.Context, last error) error {
 	if last == nil {
 		return fmt.Errorf("%w: %w", ErrUnavailable, context.Cause(ctx))
 	}
 	return fmt.Errorf("%w: %w; last attempt: %w", ErrUnavailable, context.Cause(ctx), last)
 }
 
-// Holder is one hold of a lock, as seen by others.
+// Holder describes one hold of a lock.
 type Holder struct {
-	Client  string
+	Client  string // the holder's Config.ClientName
 	Token   Token
 	Mode    Mode
-	Permits int
-	// Since is how long it has been held, by the service's clock.
+	Permits int // permits held, for a counted lock
+	// Since is the age of the hold on the server's clock, with millisecond resolution.
 	Since time.Duration
 }
 
-func holder(h *lockv1.Holder) Holder {
+func holderFromProto(h *lockv1.Holder) Holder {
 	return Holder{Client: h.GetClient(), Token: Token(h.GetToken()), Mode: Mode(h.GetMode()), Permits: int(h.GetPermits()),
 		Since: time.Duration(h.GetHeldForMs()) * time.Millisecond}
 }
 
-// LockInfo is a lock as the service sees it.
+// LockInfo is a snapshot of a lock's state.
 type LockInfo struct {
-	Name    string
+	Name    string   // including the namespace
 	Mode    Mode     // 0 for a free lock
 	Holders []Holder // empty for a free lock
-	Waiters int
-	Limit   int // counted locks: permits in all
-	Shard   int
-	// Delayed is how long a lock-delay keeps the lock unavailable yet.
+	Waiters int      // length of the queue
+	Limit   int      // total permits, for a counted lock
+	Shard   int      // ID of the shard that owns the lock
+	// Delayed is the remaining lock-delay, or 0. See [WithLockDelay].
 	Delayed time.Duration
 }
 
-// Describe tells who holds a lock. Linearizable: it sees every acquire that
-// returned before.
+// Describe returns the state of a lock; a name that is not in use is reported as free. The read is
+// linearizable. Transient failures are retried until ctx ends, and the error then wraps [ErrUnavailable].
 func (c *Client) Describe(ctx context.Context, name string) (LockInfo, error) {
 	full, err := fullName(c.ns, name)
 	if err != nil {
@@ -311,7 +312,7 @@ func (c *Client) Describe(ctx context.Context, name string) (LockInfo, error) {
 	info := LockInfo{Name: full, Mode: Mode(r.Mode), Waiters: int(r.Waiters), Limit: int(r.Limit), Shard: int(r.Shard),
 		Delayed: time.Duration(r.DelayedMs) * time.Millisecond}
 	for _, h := range r.Holders {
-		info.Holders = append(info.Holders, holder(h))
+		info.Holders = append(info.Holders, holderFromProto(h))
 	}
 	return info, nil
 }

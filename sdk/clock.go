@@ -1,9 +1,8 @@
+//go:build linux || darwin
+
 package mortise
 
-import "time"
+import "github.com/mortise-lock/mortise/proto/bootclock"
 
-var processStart = time.Now()
-
-// monotonic is Go's monotonic clock. On systems other than Linux it may stand
-// still while the host is suspended.
-func monotonic() time.Duration { return time.Since(processStart) + time.Hour }
+// leaseClock is monotonic and advances while the host is suspended.
+var leaseClock = bootclock.Now

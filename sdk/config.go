@@ -21,95 +21,87 @@ import (
 	"google.golang.org/grpc/credentials"
 )
 
-// Bounds and defaults.
+// Limits and defaults.
 const (
+	// DefaultSessionTTL, MinSessionTTL and MaxSessionTTL apply to Config.SessionTTL.
 	DefaultSessionTTL = 10 * time.Second
 	MinSessionTTL     = time.Second
 	MaxSessionTTL     = 10 * time.Minute
-	// MaxNameBytes bounds a name together with its namespace.
+	// MaxNameBytes is the maximum length of a lock name, including its namespace.
 	MaxNameBytes = 512
-	// MaxOwnerBytes bounds Config.Owner.
+	// MaxOwnerBytes is the maximum length of Config.ClientName.
 	MaxOwnerBytes = 256
-	// DefaultDriftPPM covers two clocks that are each 1% off, and a little.
+	// DefaultDriftPPM tolerates client and server clock rates that are each off by 1%.
 	DefaultDriftPPM = 21_000
-	// MaxPermits bounds Permits.Of.
+	// MaxPermits is the maximum capacity of a counted lock.
 	MaxPermits = 1 << 20
 )
 
-// Config says how to reach the service and as whom.
+// Config configures a [Client]. Only Endpoints is required.
 type Config struct {
 	// Endpoints are gateways, host:port; at least one. Each client prefers them in
 	// its own random order. Sessions fail over to the next one, and move back within
 	// about three minutes after a preferred one is ready again. They also fail over
 	// between the addresses of one host name, but do not move back between those.
 	Endpoints []string
-	// ClusterID is the expected cluster: 32 hexadecimal digits, as shown by "mortise
-	// cluster status". Default: the first cluster that responds. A client never changes
-	// clusters. It skips gateways of other clusters, and calls fail with ErrWrongCluster
-	// if all endpoints are such.
+	// ClusterID is the expected cluster: 32 lowercase hexadecimal digits, as shown by "mortise cluster
+	// status". Default: the first cluster that responds. A client never changes clusters. It skips gateways
+	// of other clusters, and calls fail with [ErrWrongCluster] if that excludes every endpoint.
 	ClusterID string
-	// Namespace is put in front of every name, with a slash between.
+	// Namespace, if set, prefixes every lock name: "billing" turns "job" into "billing/job".
 	Namespace string
-	// Owner is shown to operators and to those who wait: 1 to 256 bytes.
-	// Default: host/pid.
+	// Owner identifies this client to admins and waiters. It need not be unique. It is at most 256 bytes of
+	// UTF-8 without control or invisible characters. Default: "hostname/pid".
 	Owner string
-	// TLS of the connections. Nil: none, unless DialOptions say otherwise.
+	// TLS configures transport security. If nil, connections are plaintext unless DialOptions set
+	// credentials.
 	TLS *tls.Config
-	// Credentials are sent with every call.
+	// Credentials, if set, are attached to every RPC.
 	Credentials credentials.PerRPCCredentials
-	// SessionTTL is how long locks outlive a client that died: 1 s to 10 min,
-	// default 10 s. Renewals go out every third of it.
+	// SessionTTL is the lease duration, and so roughly how long a crashed client's locks stay held. Leases
+	// are renewed at least every third of it. Range: 1 s to 10 min. Default: 10 s.
 	SessionTTL time.Duration
-	// DriftPPM is the clock-rate margin of deadlines, in millionths of the
-	// TTL: 0 (default, 21,000) to 200,000.
+	// DriftPPM is the tolerated difference between client and server clock rates, in parts per million. Grant
+	// deadlines are shortened by that fraction of the TTL. Range: 1 to 200,000. Default: [DefaultDriftPPM].
 	DriftPPM int
-	// Retry bounds the delays between attempts.
+	// Retry configures the backoff after transient rejections.
 	Retry RetryPolicy
-	// Logger gets one record per state change. Default: none.
+	// Logger receives stream failures (Debug), grants and releases (Info), late renewals and lost locks
+	// (Warn), and rejected sessions (Error). Default: no logging.
 	Logger *slog.Logger
-	// DialOptions are added to each connection's.
+	// DialOptions are applied after the SDK's own options and can override them.
 	DialOptions []grpc.DialOption
 
-	rand   func() uint64                                            // tests
-	clock  func() time.Duration                                     // tests
-	lookup func(ctx context.Context, host string) ([]string, error) // tests
+	// Test hooks.
+	rand   func() uint64
+	clock  func() time.Duration
+	lookup func(ctx context.Context, host string) ([]string, error)
 }
 
-// RetryPolicy says how long to wait before asking again for what was rejected
-// with UNAVAILABLE or RESOURCE_EXHAUSTED. The service's own delay goes first.
-// Attempts end with the caller's context. The range is 1 ms <= Base <= Max <= 1 h.
+// RetryPolicy is an exponential backoff for transient rejections. Each delay is randomized to 50-100% of its
+// nominal value, and a retry hint from the server takes precedence. Valid policies have 1 ms <= Base <= Max
+// <= 1 h.
 type RetryPolicy struct {
-	Base time.Duration // first delay, jittered, doubled each time; default 25 ms
-	Max  time.Duration // longest delay; default 2 s
+	Base time.Duration // initial delay, doubled on each retry; default 25 ms
+	Max  time.Duration // maximum delay; default 2 s
 }
 
 // maxRetryDelay keeps the exponential backoff from overflowing.
 const maxRetryDelay = time.Hour
 
-// WithDefaults fills in what is unset.
+// WithDefaults returns a copy of c with defaults in place of zero values. [Open] calls it.
 func (c Config) WithDefaults() Config {
 	if c.Owner == "" {
 		host, err := os.Hostname()
 		if err != nil || host == "" {
 			host = "unknown"
 		}
-		if len(host) > MaxOwnerBytes/2 {
-			host = host[:MaxOwnerBytes/2]
-		}
-		c.Owner = fmt.Sprintf("%s/%d", host, os.Getpid())
+		c.Owner = fmt.Sprintf("%s/%d", host[:min(len(host), MaxOwnerBytes/2)], os.Getpid())
 	}
-	if c.SessionTTL == 0 {
-		c.SessionTTL = DefaultSessionTTL
-	}
-	if c.DriftPPM == 0 {
-		c.DriftPPM = DefaultDriftPPM
-	}
-	if c.Retry.Base == 0 {
-		c.Retry.Base = min(25*time.Millisecond, cmp.Or(c.Retry.Max, maxRetryDelay))
-	}
-	if c.Retry.Max == 0 {
-		c.Retry.Max = max(2*time.Second, c.Retry.Base)
-	}
+	c.SessionTTL = cmp.Or(c.SessionTTL, DefaultSessionTTL)
+	c.DriftPPM = cmp.Or(c.DriftPPM, DefaultDriftPPM)
+	c.Retry.Base = cmp.Or(c.Retry.Base, min(25*time.Millisecond, cmp.Or(c.Retry.Max, maxRetryDelay)))
+	c.Retry.Max = cmp.Or(c.Retry.Max, max(2*time.Second, c.Retry.Base))
 	if c.Logger == nil {
 		c.Logger = slog.New(slog.DiscardHandler)
 	}
@@ -117,7 +109,7 @@ func (c Config) WithDefaults() Config {
 		c.rand = rand.Uint64
 	}
 	if c.clock == nil {
-		c.clock = bootClock
+		c.clock = leaseClock
 	}
 	if c.lookup == nil {
 		c.lookup = net.DefaultResolver.LookupHost
@@ -125,7 +117,8 @@ func (c Config) WithDefaults() Config {
 	return c
 }
 
-// Validate reports every problem at once. It expects WithDefaults.
+// Validate returns nil, or an error that wraps [ErrInvalid] and lists every invalid field. Call it on the
+// result of [Config.WithDefaults].
 func (c Config) Validate() error {
 	var errs []error
 	bad := func(format string, args ...any) { errs = append(errs, fmt.Errorf(format, args...)) }
@@ -134,7 +127,7 @@ func (c Config) Validate() error {
 	}
 	for i, e := range c.Endpoints {
 		if !isHostPort(e) {
-			bad("Endpoints[%d] must be host:port with a port of 1 to 65535 (is %q)", i, e)
+			bad("Endpoints[%d] must be host:port with a port of 1 to 65535 (got %q)", i, e)
 		}
 	}
 	if err := lockv1.ValidateClusterID(c.ClusterID); err != nil && c.ClusterID != "" {
@@ -151,18 +144,18 @@ func (c Config) Validate() error {
 		}
 	}
 	if err := checkText(c.Owner, MaxOwnerBytes); err != nil {
-		bad("Owner %v", err)
-	} else if i := strings.IndexFunc(c.Owner, isUnseen); i >= 0 {
-		bad("Owner must not contain characters that are not seen or change the direction of text (at byte %d)", i)
+		bad("ClientName %v", err)
+	} else if i := strings.IndexFunc(c.Owner, isInvisible); i >= 0 {
+		bad("ClientName must not contain invisible or bidirectional formatting characters (at byte %d)", i)
 	}
 	if c.SessionTTL < MinSessionTTL || c.SessionTTL > MaxSessionTTL {
-		bad("SessionTTL must be %v to %v (is %v)", MinSessionTTL, MaxSessionTTL, c.SessionTTL)
+		bad("SessionTTL must be %v to %v (got %v)", MinSessionTTL, MaxSessionTTL, c.SessionTTL)
 	}
 	if c.DriftPPM < 0 || c.DriftPPM > 200_000 {
-		bad("DriftPPM must be 0 to 200000 (is %d)", c.DriftPPM)
+		bad("DriftPPM must be 0 to 200000 (got %d)", c.DriftPPM)
 	}
 	if c.Retry.Base < time.Millisecond || c.Retry.Max < c.Retry.Base || c.Retry.Max > maxRetryDelay {
-		bad("Retry must have 1ms <= Base <= Max <= 1h (is %v, %v)", c.Retry.Base, c.Retry.Max)
+		bad("Retry must have 1ms <= Base <= Max <= 1h (got %v, %v)", c.Retry.Base, c.Retry.Max)
 	}
 	if len(errs) == 0 {
 		return nil
@@ -179,9 +172,9 @@ func isHostPort(s string) bool {
 	return err == nil && n > 0
 }
 
-// isUnseen: as gateways see it, format characters, separators of lines and
-// paragraphs, and letters that are drawn as nothing.
-func isUnseen(r rune) bool {
+// isInvisible reports whether r is a format character, a line or paragraph separator, or a blank glyph. It
+// must match the gateway's validation.
+func isInvisible(r rune) bool {
 	switch r {
 	case 0x034f, 0x115f, 0x1160, 0x17b4, 0x17b5, 0x2800, 0x3164, 0xffa0:
 		return true
@@ -189,14 +182,13 @@ func isUnseen(r rune) bool {
 	return unicode.In(r, unicode.Cf, unicode.Zl, unicode.Zp)
 }
 
-// checkText says what is wrong with a text that must have 1 to max bytes of
-// UTF-8 without control characters.
+// checkText returns an error unless s is 1 to max bytes of UTF-8 without control characters.
 func checkText(s string, max int) error {
 	switch {
 	case s == "":
 		return errors.New("must not be empty")
 	case len(s) > max:
-		return fmt.Errorf("must have at most %d bytes (has %d)", max, len(s))
+		return fmt.Errorf("must have at most %d bytes (got %d)", max, len(s))
 	case !utf8.ValidString(s):
 		return errors.New("must be UTF-8")
 	case strings.ContainsFunc(s, unicode.IsControl):

@@ -6,12 +6,14 @@ import (
 	"testing"
 )
 
-// TestDependencies keeps the footprint of the SDK small: what an application
-// imports with it is listed here, each with its reason.
+// TestDependencies checks the SDK's transitive imports against an allowlist.
 func TestDependencies(t *testing.T) {
 	allowed := map[string]string{
 		"github.com/mortise-lock/mortise/sdk":                "the SDK itself",
 		"github.com/mortise-lock/mortise/proto/mortise/lock": "the wire contract",
+		"github.com/mortise-lock/mortise/proto/reason":       "error reason codes",
+		"github.com/mortise-lock/mortise/proto/rpc":          "dial options",
+		"github.com/mortise-lock/mortise/proto/bootclock":    "the lease clock",
 		"google.golang.org/grpc":                             "the transport",
 		"google.golang.org/protobuf":                         "the encoding",
 		"google.golang.org/genproto/googleapis/rpc":          "status details, imported by grpc",
@@ -30,7 +32,7 @@ func TestDependencies(t *testing.T) {
 				ok = ok || p == a || strings.HasPrefix(p, a+"/")
 			}
 			if !ok || strings.Contains(p, "fakeservice") {
-				t.Errorf("%s imports %s, which is not on the list", pkg, p)
+				t.Errorf("%s imports %s, which is not in the allowlist", pkg, p)
 			}
 		}
 	}

@@ -1,4 +1,4 @@
-// Package mortise takes locks from a Mortise cluster.
+// Package mortise is the Go client for the Mortise distributed lock service.
 //
 //	client, err := mortise.Open(ctx, mortise.Config{Endpoints: []string{"127.0.0.1:7420"}})
 //	...
@@ -7,49 +7,51 @@
 //		return err
 //	}
 //	defer grant.Release(ctx)
-//	// grant.Token() goes to whatever the lock protects; see package fence.
+//	// Work under grant.Context() and pass grant.Token() to the protected resource.
 //
-// Renewal, reconnecting and going on at another gateway are automatic, and
-// last until Release. Every acquire returns a new Grant; a Grant is never
-// re-locked. When protection ends, the context of the grant ends, with a
-// *LostError as its cause.
+// The client renews leases, reconnects and fails over between gateways in the background. If a lock is lost,
+// [Grant.Context] is cancelled with a [*LostError] as its cause. A lost lock is never reacquired
+// automatically.
 //
-// # Which one to take
+// # Choosing a method
 //
-//	one at a time                            Lock, TryLock, Do
-//	many readers or one writer               RLock, TryRLock, Lock
-//	up to N at a time                        Acquire
-//	the resource can check a token           Lock, TryLock or Do, with package fence
-//	the resource cannot                      any of these WithLockDelay
-//	one liveness scope per worker            NewSession
+//   - Mutex: [Client.Lock], [Client.TryLock] or [Client.Do].
+//   - Read-write lock: [Client.RLock] or [Client.TryRLock] for readers, and Lock for writers.
+//   - Semaphore: [Client.Acquire] or [Client.TryAcquire].
 //
-// # What a lock cannot do
+// # Fencing
 //
-// A process may stand still at any instruction: garbage collection, a stopped
-// container, a suspended host. It may hold a lock, stand still for longer than
-// the session's TTL, and go on with its next write without having looked at
-// anything, while another client has the lock. No lock service can prevent
-// that write. A token can: each grant of a name has a larger one, so a store
-// that rejects a smaller token than it has seen rejects that write. What the
-// SDK does is to tell of the loss before the service can grant the lock to
-// another, by a clock that runs on while the host is suspended, whenever
-// Grant.Err, Grant.Context or a context's Err is looked at.
+// A process can pause at any instruction, for example in a stopped container. If the pause outlasts its
+// lease, its next write may happen while another client holds the lock. Only the protected resource can
+// prevent that, by rejecting any [Token] lower than the highest it has seen. Package
+// [github.com/mortise-lock/mortise/sdk/fence] implements this for SQL databases. For resources that cannot
+// check tokens, [WithLockDelay] reduces the risk.
 //
-// Tokens compare within one name only, and order only those who exclude each
-// other: of two holders of a shared or counted lock the older is no less a holder.
+// Tokens are comparable only within one lock name. Concurrent holders of a shared or counted lock have
+// different tokens, so among them a lower token does not indicate a stale holder.
+//
+// # Loss detection
+//
+// [Grant.Err] and the grant's context read the clock on every call. They report an expired lease before the
+// server can grant the lock to another client, provided that clock drift is within Config.DriftPPM. On Linux
+// and macOS the clock includes time during which the host was suspended; on other systems it may not.
+//
+// A forced release, a release by token and a session revocation take effect on the server first, so the next
+// holder may start before this client is notified.
 //
 // # Sessions
 //
-// A client has a session of its own; all its grants live and die with it. A
-// Session without contact does not end: grants are lost at their deadlines,
-// and acquires go on when the service is back. Client.Close frees everything.
+// Every grant belongs to a [Session], which renews its lease: the client's default session, or one from
+// [Client.NewSession]. A session survives an outage. Its grants are lost at their deadlines, and its blocked
+// acquires continue when the cluster is reachable again.
 //
-// While a session waits for one lock for minutes, it can take about 270 others per
-// second in each shard (65,536 in four minutes). Further acquires are delayed or fail
-// with ErrQuota, so a busy worker should give long waits a session of their own.
+// While one acquire waits in a queue, the server caches the results of all later acquires of its session: up
+// to 65,536 per shard, for four minutes each. A long wait therefore limits its session to about 270 acquires
+// per second and shard, beyond which acquires are delayed or fail with [ErrQuota]. Busy clients should use a
+// separate session for long waits. Long holds have no such effect.
 //
 // # Overload
 //
-// An overloaded cluster rejects new acquires and keeps renewing leases. Try methods
-// return the rejection as ErrQuota; blocking methods retry until their context ends.
+// An overloaded cluster rejects new acquires and keeps renewing leases. Try methods return the rejection as
+// [ErrQuota]; blocking methods retry until their context ends.
 package mortise

@@ -11,57 +11,63 @@ import (
 	"google.golang.org/grpc/codes"
 )
 
-// Errors, all for use with errors.Is.
+// Sentinel errors. Test for them with [errors.Is]; one error may match several.
 var (
-	// ErrReleased is the cause of a grant's context after Release.
-	ErrReleased = errors.New("mortise: released")
-	// ErrNotHeld: protection had ended before the release or the check.
-	ErrNotHeld = errors.New("mortise: not held")
-	// ErrHeld: another holds the lock. See HeldError.
-	ErrHeld = errors.New("mortise: held by another")
-	// ErrSessionEnded: the session was closed, or rejected by the service.
+	// ErrReleased is the result of [Grant.Err], and the cause of the grant's context, after [Grant.Release].
+	ErrReleased = errors.New("mortise: lock released")
+	// ErrNotHeld means that the lock has been lost. Every [*LostError] matches it.
+	ErrNotHeld = errors.New("mortise: lock not held")
+	// ErrHeld means that an acquire failed because the lock is busy. [HeldError] has the details.
+	ErrHeld = errors.New("mortise: lock is already held")
+	// ErrSessionEnded means that the session or client was closed, or that the server revoked or permanently
+	// rejected the session.
 	ErrSessionEnded = errors.New("mortise: session ended")
-	// ErrDenied: the service does not permit it.
-	ErrDenied = errors.New("mortise: not permitted")
-	// ErrQuota: a limit was reached or the cluster is overloaded; retry later.
-	ErrQuota = errors.New("mortise: over quota")
-	// ErrUnavailable: no answer from the cluster.
-	ErrUnavailable = errors.New("mortise: no answer from the cluster")
-	// ErrUnknown: the outcome is not known yet; the SDK goes on in the
-	// background.
+	// ErrDenied means that authentication or authorization failed.
+	ErrDenied = errors.New("mortise: permission denied")
+	// ErrQuota means that a server limit was reached or the cluster is overloaded. [Reason] identifies which.
+	ErrQuota = errors.New("mortise: resource exhausted")
+	// ErrUnavailable means that the cluster was unreachable or could not serve the request in time.
+	ErrUnavailable = errors.New("mortise: cluster unavailable")
+	// ErrUnknown means that [Grant.Release] or [Session.Close] was not acknowledged in time and may or may
+	// not have taken effect. The caller need not retry.
 	ErrUnknown = errors.New("mortise: outcome unknown")
-	// ErrInvalid: a name, option or configuration breaks a rule.
-	ErrInvalid = errors.New("mortise: invalid")
-	// ErrWrongCluster means that every endpoint serves another cluster than the client is bound
-	// to. See Config.ClusterID.
+	// ErrInvalid means that a name, option or configuration is invalid. Retrying cannot succeed.
+	ErrInvalid = errors.New("mortise: invalid argument")
+	// ErrWrongCluster means that every endpoint belongs to a cluster other than the client's. See
+	// Config.ClusterID.
 	ErrWrongCluster = errors.New("mortise: wrong cluster")
 )
 
 var (
-	errNilOption = fmt.Errorf("%w: an option must not be nil", ErrInvalid)
-	errNilFunc   = fmt.Errorf("%w: fn must not be nil", ErrInvalid)
+	errClientClosed  = fmt.Errorf("%w: the client is closed", ErrSessionEnded)
+	errSessionClosed = fmt.Errorf("%w: closed by the client", ErrSessionEnded)
+	errNilOption     = fmt.Errorf("%w: an option must not be nil", ErrInvalid)
+	errNilFunc       = fmt.Errorf("%w: fn must not be nil", ErrInvalid)
 )
 
-// HeldError says who holds the lock that was asked for. errors.Is(err,
-// ErrHeld) holds for it.
+// HeldError reports that a lock was not granted because of a conflicting holder, earlier waiters or a
+// lock-delay. It matches [ErrHeld].
 type HeldError struct {
+	// Name is the lock name, including the namespace.
 	Name string
-	// Holder is the first one known; its Client is empty if none is.
+	// Holder is one of the holders, or the zero value if the server reported none.
 	Holder Holder
-	// Queue is how many waiters were in front when that was last told.
+	// Queue is the last reported number of waiters ahead. It is set only when the caller's context ended the
+	// wait.
 	Queue int
-	// Own: the holder has this client's own Owner. Locks are not re-entrant:
-	// two acquires of one process exclude each other.
+	// Own reports that Holder has this client's name, which suggests a self-deadlock: locks are not
+	// reentrant.
 	Own bool
 }
 
+// Error names the lock and, if known, its holder.
 func (e *HeldError) Error() string {
 	s := fmt.Sprintf("mortise: %q is held", e.Name)
 	if e.Holder.Client != "" {
 		s += fmt.Sprintf(" by %q for %v", e.Holder.Client, e.Holder.Since.Round(time.Millisecond))
 	}
 	if e.Own {
-		s += ", that is by this process itself; locks are not re-entrant"
+		s += " (this client's own name; locks are not reentrant)"
 	}
 	return s
 }
@@ -69,34 +75,46 @@ func (e *HeldError) Error() string {
 // Unwrap returns ErrHeld.
 func (e *HeldError) Unwrap() error { return ErrHeld }
 
-// LostReason says why a hold ended without a release.
-type LostReason = core.LostReason
+// LostReason is the reason why a grant ended without [Grant.Release].
+type LostReason uint8
 
-// Reasons; core.LostReason says what each means. The first two are the client's
-// own conclusions.
+// Values of [LostReason].
 const (
-	LostDeadline        = core.LostDeadline
-	LostMaxHold         = core.LostMaxHold
-	LostClosed          = core.LostClosed
-	LostExpired         = core.LostExpired
-	LostForced          = core.LostForced
-	LostRevoked         = core.LostRevoked
-	LostReleasedByToken = core.LostReleasedByToken
-	LostSession         = core.LostSession
+	// LostDeadline means that [Grant.Deadline] passed before a renewal was acknowledged, typically because of a
+	// network partition, an outage or a process pause.
+	LostDeadline = LostReason(core.LostDeadline)
+	// LostMaxHold means that the limit set by [WithMaxHold] was reached.
+	LostMaxHold = LostReason(core.LostMaxHold)
+	// LostClosed means that the session or client was closed.
+	LostClosed = LostReason(core.LostClosed)
+	// LostExpired means that the server expired the lease or no longer has the hold.
+	LostExpired = LostReason(core.LostExpired)
+	// LostForced means that an admin force-released the lock.
+	LostForced = LostReason(core.LostForced)
+	// LostRevoked means that an admin revoked the session.
+	LostRevoked = LostReason(core.LostRevoked)
+	// LostReleasedByToken means that another client released the hold by presenting its fencing token.
+	LostReleasedByToken = LostReason(core.LostReleasedByToken)
+	// LostSession means that the server permanently rejected the session. [Session.Err] has the details.
+	LostSession = LostReason(core.LostSession)
 )
 
-// LostError is the cause of a grant's context when protection ended without a
-// Release. Writes after it must be expected to meet another holder's.
+// String returns a human-readable description, whose wording may change between releases.
+func (r LostReason) String() string { return core.LostReason(r).String() }
+
+// LostError reports that a grant ended without [Grant.Release]. Another client may already hold the lock, so
+// the caller must stop using the protected resource. It matches [ErrNotHeld].
 type LostError struct {
 	Name   string
 	Token  Token
 	Reason LostReason
-	// By and Why are an operator's identity and words, where one did it.
+	// The admin's identity and comment, for [LostForced] and [LostRevoked].
 	By, Why string
-	// At is when it was concluded or heard, on the wall clock.
+	// At is the time at which the client detected the loss.
 	At time.Time
 }
 
+// Error names the lock, its token and the reason for the loss.
 func (e *LostError) Error() string {
 	s := fmt.Sprintf("mortise: lost %q (token %d): %v", e.Name, e.Token, e.Reason)
 	if e.Why != "" {
@@ -105,12 +123,12 @@ func (e *LostError) Error() string {
 	return s
 }
 
-// Is lets errors.Is(err, ErrNotHeld) hold for a loss.
+// Is reports whether target is [ErrNotHeld].
 func (e *LostError) Is(target error) bool { return target == ErrNotHeld }
 
-// serviceError carries a rejection in the service's own words.
+// serviceError is a failure reported by the server or by gRPC.
 type serviceError struct {
-	kind    error // one of the Err values; nil if none fits
+	kind    error // the matching sentinel error, if any
 	code    codes.Code
 	message string
 	detail  *lockv1.ErrorDetail
@@ -129,8 +147,8 @@ func (e *serviceError) Error() string {
 
 func (e *serviceError) Unwrap() error { return e.kind }
 
-// FromServer reports whether the service itself said so; otherwise the client
-// concluded it (from its clock, its context or a broken connection).
+// FromServer reports whether err wraps a response from the server, as opposed to a condition that the client
+// detected: a passed deadline, a closed session, a cancelled context or a broken connection.
 func FromServer(err error) bool {
 	if e, ok := errors.AsType[*LostError](err); ok {
 		return e.Reason > LostClosed
@@ -142,8 +160,8 @@ func FromServer(err error) bool {
 	return ok
 }
 
-// Reason returns the stable upper-case word with which the service rejected, or
-// "".
+// Reason returns the server's stable reason code in err, such as "OVERLOADED", or "" if there is none.
+// Package [reason] declares the codes.
 func Reason(err error) string {
 	if e, ok := errors.AsType[*serviceError](err); ok {
 		return e.detail.GetReason()
@@ -151,7 +169,7 @@ func Reason(err error) string {
 	return ""
 }
 
-// failureError translates a rejection.
+// failureError converts f to an error that wraps the matching sentinel. It returns nil if f is nil.
 func failureError(f *lockv1.Failure) error {
 	if f == nil {
 		return nil

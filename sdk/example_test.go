@@ -35,7 +35,7 @@ func ExampleClient_Do() {
 	defer client.Close(ctx)
 
 	err = client.Do(ctx, "report/daily", func(ctx context.Context, g *mortise.Grant) error {
-		// ctx ends when protection ends.
+		// ctx is cancelled if the lock is lost.
 		return makeReport(ctx, g.Token())
 	})
 	if lost, ok := errors.AsType[*mortise.LostError](err); ok {

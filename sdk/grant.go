@@ -3,7 +3,6 @@ package mortise
 import (
 	"cmp"
 	"context"
-	"database/sql/driver"
 	"errors"
 	"fmt"
 	"net/url"
@@ -17,56 +16,17 @@ import (
 	"github.com/mortise-lock/mortise/sdk/core"
 )
 
-// Token is a fencing token: it rises for each grant of a name and never
-// repeats. Always above 0 and below 2^53.
-type Token int64
-
-// Value stores it as a BIGINT.
-func (t Token) Value() (driver.Value, error) { return int64(t), nil }
-
-// MarshalText writes it in decimal.
-func (t Token) MarshalText() ([]byte, error) { return strconv.AppendInt(nil, int64(t), 10), nil }
-
-// UnmarshalText reads it from decimal.
-func (t *Token) UnmarshalText(b []byte) error {
-	n, err := strconv.ParseInt(string(b), 10, 64)
-	if err != nil || n <= 0 || n >= 1<<53 {
-		return fmt.Errorf("%w: token must be 1 to 2^53-1 (is %q)", ErrInvalid, b)
-	}
-	*t = Token(n)
-	return nil
-}
-
-// MarshalJSON writes the token as a number, as the HTTP API does.
-func (t Token) MarshalJSON() ([]byte, error) { return t.MarshalText() }
-
-// UnmarshalJSON reads a number, or a decimal string as in protobuf's JSON. It accepts 0, which the
-// HTTP API returns for a lock that was not granted; null leaves t unchanged.
-func (t *Token) UnmarshalJSON(b []byte) error {
-	if string(b) == "null" {
-		return nil
-	}
-	if len(b) >= 2 && b[0] == '"' {
-		b = b[1 : len(b)-1]
-	}
-	if string(b) == "0" {
-		*t = 0
-		return nil
-	}
-	return t.UnmarshalText(b)
-}
-
-// Mode says what other holders a hold tolerates.
+// Mode determines which holds of a lock can coexist. Holds of different modes never do.
 type Mode int
 
-// Modes.
+// Lock modes.
 const (
-	Exclusive Mode = iota + 1
-	Shared
-	Counted
+	Exclusive Mode = iota + 1 // a single holder
+	Shared                    // any number of readers
+	Counted                   // a semaphore; see Permits
 )
 
-// String names it as the service does.
+// String returns "exclusive", "shared" or "counted".
 func (m Mode) String() string {
 	switch m {
 	case Exclusive:
@@ -79,8 +39,9 @@ func (m Mode) String() string {
 	return "mode(" + strconv.Itoa(int(m)) + ")"
 }
 
-// Grant is one period of holding. It is single-use: once over, it stays over.
-// Its methods are safe for concurrent use.
+// Grant is the handle of a held lock. Its lease is renewed until it is released or lost, even if the Grant
+// becomes unreachable, so always call [Grant.Release]. A grant that has ended never becomes valid again. Its
+// methods are safe for concurrent use.
 type Grant struct {
 	s         *Session
 	id        core.ID
@@ -89,15 +50,15 @@ type Grant struct {
 	onSuspect func(Suspect)
 
 	// Written under Session.mu before the acquire returns.
-	call  *acquireCall // nil once the acquire has a result
-	token Token
-	capAt time.Duration // 0: none
+	call      *acquireCall // nil once the acquire has a result
+	token     Token
+	maxHoldAt time.Duration // when the WithMaxHold limit is reached; 0 if unlimited
 
-	// Written under Session.mu (belong), read by anybody.
-	own   atomic.Int64 // deadline by the grant itself, in time.Duration
-	cover atomic.Pointer[cover]
+	// Written under Session.mu and read without it. The later of the two deadlines applies.
+	ownDeadline atomic.Int64 // a time.Duration on the session's clock
+	lease       atomic.Pointer[sharedLease]
 
-	lazy atomic.Pointer[grantEnd] // see end
+	lazyEnd atomic.Pointer[grantEnd] // allocated by endState
 }
 
 // grantEnd is the state that signals the end of a grant. It is allocated on first
@@ -106,49 +67,51 @@ type grantEnd struct {
 	ctx    leaseContext
 	cancel context.CancelCauseFunc
 
-	releasing bool // under Session.mu
-	relOnce   sync.Once
-	relDone   chan struct{} // made under relOnce
-	relErr    error         // before relDone is closed
+	releasing   bool // guarded by Session.mu
+	releaseOnce sync.Once
+	releaseDone chan struct{} // created by releaseOnce
+	releaseErr  error         // written before releaseDone is closed
 }
 
-func (g *Grant) end() *grantEnd {
-	if g.lazy.Load() == nil {
-		e := &grantEnd{ctx: leaseContext{compare: g.compare}}
+func (g *Grant) endState() *grantEnd {
+	if g.lazyEnd.Load() == nil {
+		e := &grantEnd{ctx: leaseContext{checkDeadline: g.checkDeadline}}
 		e.ctx.inner, e.cancel = context.WithCancelCause(context.Background())
-		g.lazy.CompareAndSwap(nil, e)
+		g.lazyEnd.CompareAndSwap(nil, e)
 	}
-	return g.lazy.Load()
+	return g.lazyEnd.Load()
 }
 
-// cause returns the recorded reason why protection ended, or nil.
+// cause returns the recorded reason why the grant ended, or nil. It does not read the clock.
 func (g *Grant) cause() error {
-	if e := g.lazy.Load(); e != nil {
+	if e := g.lazyEnd.Load(); e != nil {
 		return context.Cause(e.ctx.inner)
 	}
 	return nil
 }
 
-// cover is the deadline that renewals of one registration have brought to all
-// of its holds, in time.Duration of the session's clock; 0: none.
-type cover struct{ deadline atomic.Int64 }
+// sharedLease is the deadline shared by all grants of a registration, so that a renewal ack costs one store.
+// It is a time.Duration on the session's clock, and 0 before the first ack.
+type sharedLease struct{ deadline atomic.Int64 }
 
-// Name is the lock's full name, its namespace included.
+// Name returns the lock name, including the namespace.
 func (g *Grant) Name() string { return g.name }
 
-// Mode is the mode that was asked for.
+// Mode returns the mode in which the lock was acquired.
 func (g *Grant) Mode() Mode { return g.mode }
 
-// Token is the fencing token: hand it to whatever the lock protects.
+// Token returns the fencing token, which is constant for the life of the grant. Pass it to the protected
+// resource with every write.
 func (g *Grant) Token() Token { return g.token }
 
-// Sequencer is a printable proof of the hold for other services: name, mode
-// and token. See ParseSequencer.
+// Sequencer encodes the grant for other services as "m1.<mode>.<token>.<URL-escaped name>", like a Chubby
+// sequencer. It is not signed, and the receiver must still check the token. See [ParseSequencer].
 func (g *Grant) Sequencer() string {
 	return "m1." + g.mode.String() + "." + strconv.FormatInt(int64(g.token), 10) + "." + url.PathEscape(g.name)
 }
 
-// ParseSequencer reads what Sequencer wrote.
+// ParseSequencer decodes the result of [Grant.Sequencer], or returns [ErrInvalid]. It does not check that the
+// lock is held.
 func ParseSequencer(s string) (name string, mode Mode, token Token, err error) {
 	p := strings.SplitN(s, ".", 4)
 	if len(p) == 4 && p[0] == "m1" {
@@ -162,74 +125,75 @@ func ParseSequencer(s string) (name string, mode Mode, token Token, err error) {
 			return name, mode, token, nil
 		}
 	}
-	return "", 0, 0, fmt.Errorf("%w: sequencer must be m1.<mode>.<token>.<name> (is %q)", ErrInvalid, s)
+	return "", 0, 0, fmt.Errorf("%w: sequencer must be m1.<mode>.<token>.<name> (got %q)", ErrInvalid, s)
 }
 
-// Context ends when protection ends; context.Cause is then a *LostError or
-// ErrReleased. Its Err and Done compare the clock, so they tell of a loss at
-// once after the process or host stood still. A context derived from it hears
-// of a loss a moment later, when a timer fires.
-func (g *Grant) Context() context.Context { return &g.end().ctx }
+// Context returns a context that is cancelled when the grant ends, with a [*LostError] or [ErrReleased] as
+// its [context.Cause]. It has no deadline and is independent of the context passed to the acquire.
+//
+// Its Err and Done methods read the clock, so they report a loss immediately after a process pause. Derived
+// contexts and goroutines already blocked on Done may be notified later, when the session's timer fires.
+func (g *Grant) Context() context.Context { return &g.endState().ctx }
 
-// belong puts the grant under the cover of a registration. own is not before what
-// until said.
-func (g *Grant) belong(own time.Duration, c *cover) {
-	g.own.Store(int64(own))
-	g.cover.Store(c)
+// setLease attaches the grant to a registration's lease. own must not be earlier than the current deadline.
+func (g *Grant) setLease(own time.Duration, c *sharedLease) {
+	g.ownDeadline.Store(int64(own))
+	g.lease.Store(c)
 }
 
-// until is the present deadline on the session's clock.
-func (g *Grant) until() time.Duration {
+// deadline returns the current deadline on the session's clock.
+func (g *Grant) deadline() time.Duration {
 	for {
-		c := g.cover.Load()
-		d := time.Duration(max(c.deadline.Load(), g.own.Load()))
-		if g.cover.Load() != c {
-			continue // the cover may have moved since it was no longer this grant's
+		c := g.lease.Load()
+		d := time.Duration(max(c.deadline.Load(), g.ownDeadline.Load()))
+		if g.lease.Load() != c {
+			continue // the hold migrated, so d may include an extension that does not apply to it
 		}
-		if g.capAt != 0 {
-			d = min(d, g.capAt)
+		if g.maxHoldAt != 0 {
+			d = min(d, g.maxHoldAt)
 		}
 		return d
 	}
 }
 
-// Deadline is until when protection is certain without another word from the
-// service. Renewals move it later. It says nothing of a grant that was lost or
-// released before it: see Err.
-func (g *Grant) Deadline() time.Time { return time.Now().Add(g.until() - g.s.clock()) }
+// Deadline returns the time at which the grant will be lost unless a renewal extends it. The lease cannot
+// expire on the server before then. Deadline does not reflect a release or a forced loss; use [Grant.Err] for
+// those.
+func (g *Grant) Deadline() time.Time { return time.Now().Add(g.deadline() - g.s.clock()) }
 
-// Err is nil while protected; else a *LostError or ErrReleased.
+// Err returns nil while the grant is valid, and afterwards a [*LostError] or [ErrReleased]. It reads the
+// local clock and makes no network call.
 func (g *Grant) Err() error {
-	g.compare()
+	g.checkDeadline()
 	return g.cause()
 }
 
-// compare ends the context if the clock says that the lease is over.
-func (g *Grant) compare() {
+// checkDeadline ends the grant if its deadline has passed.
+func (g *Grant) checkDeadline() {
 	if g.cause() != nil {
 		return
 	}
 	now := g.s.clock()
-	if now < g.until() {
+	if now < g.deadline() {
 		return
 	}
-	why := LostDeadline
-	if g.capAt != 0 && now >= g.capAt {
-		why = LostMaxHold
+	loss := core.LostDeadline
+	if g.maxHoldAt != 0 && now >= g.maxHoldAt {
+		loss = core.LostMaxHold
 	}
-	if err := g.lose(core.Loss{Reason: why}); err != nil {
+	if err := g.lose(core.Loss{Reason: loss}); err != nil {
 		g.logLost(err)
-		g.s.do(func(c *core.Session, now core.Time, out *core.Output) { c.ConcludeLost(now, g.id, why, out) })
+		g.s.step(func(c *core.Session, now core.Time, out *core.Output) { c.ConcludeLost(now, g.id, loss, out) })
 	}
 }
 
-// lose ends protection; it returns the loss if it did.
-func (g *Grant) lose(why core.Loss) *LostError {
+// lose ends the grant with a LostError and returns it. It returns nil if the grant had already ended.
+func (g *Grant) lose(loss core.Loss) *LostError {
 	if g.cause() != nil {
 		return nil
 	}
-	err := &LostError{Name: g.name, Token: g.token, Reason: why.Reason, By: why.By, Why: why.Why, At: time.Now()}
-	g.end().cancel(err)
+	err := &LostError{Name: g.name, Token: g.token, Reason: LostReason(loss.Reason), By: loss.By, Why: loss.Why, At: time.Now()}
+	g.endState().cancel(err)
 	if g.cause() != error(err) {
 		return nil
 	}
@@ -237,11 +201,13 @@ func (g *Grant) lose(why core.Loss) *LostError {
 }
 
 func (g *Grant) logLost(err *LostError) {
-	g.s.c.log.Warn("lock lost", "lock", g.name, "token", int64(g.token), "reason", err.Reason.String(), "by", err.By, "why", err.Why)
+	g.s.c.log.Warn("lock lost", "lock", g.name, "token", int64(g.token), "reason", err.Reason.String(), "actor", err.By, "comment", err.Why)
 }
 
-// Check asks the service whether the hold is current, linearizably. ErrNotHeld
-// if not. It retries until ctx ends or protection ends; in the latter case it returns Err.
+// Check verifies with a linearizable read that the server still has the hold, and returns [ErrNotHeld] if
+// not. It retries transient failures until ctx ends, returning [ErrUnavailable], or until the grant ends,
+// returning [Grant.Err]. The lock can be lost right after a successful check, so Check does not replace
+// fencing.
 func (g *Grant) Check(ctx context.Context) error {
 	if err := g.Err(); err != nil {
 		return err
@@ -288,75 +254,74 @@ func awaitAck(ctx context.Context, acked <-chan struct{}, lease time.Duration) e
 	}
 }
 
-// Release gives the lock back; protection ends at once. It may be repeated. It
-// waits for the service's acknowledgement until ctx ends or Deadline passes, but
-// allows at least two seconds, so it works with a cancelled context. Its error is
-// ErrNotHeld if protection had ended before, and ErrUnknown if no acknowledgement
-// came in time (the release is then retried in the background until the session ends).
+// Release ends the grant immediately and releases the lock. It is idempotent. It waits for the server's
+// acknowledgement until ctx ends or [Grant.Deadline] passes, but allows at least two seconds, so it works
+// with a cancelled context.
+//
+// It returns [ErrNotHeld] if the lock had already been lost, and [ErrUnknown] if the wait timed out. In the
+// latter case the release is retried in the background until the session ends.
 func (g *Grant) Release(ctx context.Context) error {
-	e := g.end()
-	e.relOnce.Do(func() {
-		e.relDone = make(chan struct{})
-		g.compare()
+	e := g.endState()
+	e.releaseOnce.Do(func() {
+		e.releaseDone = make(chan struct{})
+		g.checkDeadline()
 		e.cancel(ErrReleased)
 		cause := g.cause()
 		if cause != ErrReleased {
-			e.relErr = fmt.Errorf("%w: %w", ErrNotHeld, cause)
-			close(e.relDone)
+			e.releaseErr = fmt.Errorf("%w: %w", ErrNotHeld, cause)
+			close(e.releaseDone)
 		}
-		g.s.do(func(c *core.Session, now core.Time, out *core.Output) {
+		g.s.step(func(c *core.Session, now core.Time, out *core.Output) {
 			if cause == ErrReleased {
 				e.releasing = true
 				if g.s.grants[g.id] != g {
-					g.released(nil) // it ended a moment before, and with it the hold
+					g.finishRelease(nil) // the hold was lost concurrently, so no ack will arrive
 				}
 			}
-			c.Release(now, g.id, out) // also after a loss: frees what the service may still have
+			c.Release(now, g.id, out) // after a loss, this skips the remaining lock-delay
 		})
 	})
-	if err := awaitAck(ctx, e.relDone, g.until()-g.s.clock()); err != nil {
-		return fmt.Errorf("%w: release of %q was not answered yet and goes on in the background: %w",
+	if err := awaitAck(ctx, e.releaseDone, g.deadline()-g.s.clock()); err != nil {
+		return fmt.Errorf("%w: release of %q was not acknowledged; retrying in the background: %w",
 			ErrUnknown, g.name, err)
 	}
-	return e.relErr
+	return e.releaseErr
 }
 
-// released is the service's answer; under Session.mu.
-func (g *Grant) released(f *lockv1.Failure) {
-	e := g.end()
+// finishRelease completes a pending Release, with an error if f is not nil. It requires Session.mu.
+func (g *Grant) finishRelease(f *lockv1.Failure) {
+	e := g.endState()
 	if !e.releasing {
 		return
 	}
 	e.releasing = false
 	if f != nil {
-		err := failureError(f)
-		e.relErr = fmt.Errorf("%w: %w", ErrNotHeld, err)
+		e.releaseErr = fmt.Errorf("%w: %w", ErrNotHeld, failureError(f))
 	}
-	close(e.relDone)
+	close(e.releaseDone)
 }
 
-// leaseContext is a context that compares the clock whenever it is looked at.
+// leaseContext is a context that checks a grant's deadline in Done, Err and Value.
 type leaseContext struct {
-	inner   context.Context // ended by a cancel-cause function
-	compare func()
+	inner         context.Context // cancelled when the grant ends
+	checkDeadline func()
 }
 
-// Deadline reports none: the lease's end moves. See Grant.Deadline.
+// Deadline omits the lease deadline, because a context's deadline must be constant.
 func (c *leaseContext) Deadline() (time.Time, bool) { return c.inner.Deadline() }
 
 func (c *leaseContext) Done() <-chan struct{} {
-	c.compare()
+	c.checkDeadline()
 	return c.inner.Done()
 }
 
 func (c *leaseContext) Err() error {
-	c.compare()
+	c.checkDeadline()
 	return c.inner.Err()
 }
 
-// Value also serves context.Cause and derived contexts, which look here for
-// the inner context.
+// Value checks the deadline because context.Cause and derived contexts reach the inner context through it.
 func (c *leaseContext) Value(key any) any {
-	c.compare()
+	c.checkDeadline()
 	return c.inner.Value(key)
 }

@@ -1,6 +1,7 @@
 package mortise
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -11,108 +12,110 @@ import (
 	"google.golang.org/grpc/codes"
 )
 
-// Permits of a counted lock: to take Take of Of in all. Whoever uses the lock
-// first fixes Of until it is free again.
+// Permits requests Take permits from a counted lock (a semaphore) of capacity Of, where 1 <= Take <= Of <=
+// [MaxPermits]. The first acquire sets the capacity until the lock is free again, so all clients must use the
+// same Of.
 type Permits struct{ Take, Of int }
 
-// Lock takes the lock alone, waiting first come first served until ctx ends.
-// It is not re-entrant.
+// Lock is like [Client.Lock], but the grant belongs to s.
 func (s *Session) Lock(ctx context.Context, name string, opts ...AcquireOption) (*Grant, error) {
-	return s.acquire(ctx, s.ns, name, want{mode: Exclusive, wait: true}, opts)
+	return s.acquire(ctx, s.ns, name, acquireKind{mode: Exclusive, wait: true}, opts)
 }
 
-// TryLock takes the lock alone if it is free, else returns a *HeldError. Like
-// all Try methods it gives up with ErrUnavailable if the service does not answer
-// within TryLimit.
+// TryLock is like [Client.TryLock], but the grant belongs to s.
 func (s *Session) TryLock(ctx context.Context, name string, opts ...AcquireOption) (*Grant, error) {
-	return s.acquire(ctx, s.ns, name, want{mode: Exclusive}, opts)
+	return s.acquire(ctx, s.ns, name, acquireKind{mode: Exclusive}, opts)
 }
 
-// RLock takes the lock together with other readers. A reader behind a waiting
-// writer waits.
+// RLock is like [Client.RLock], but the grant belongs to s.
 func (s *Session) RLock(ctx context.Context, name string, opts ...AcquireOption) (*Grant, error) {
-	return s.acquire(ctx, s.ns, name, want{mode: Shared, wait: true}, opts)
+	return s.acquire(ctx, s.ns, name, acquireKind{mode: Shared, wait: true}, opts)
 }
 
-// TryRLock takes the lock as a reader if that needs no waiting.
+// TryRLock is like [Client.TryRLock], but the grant belongs to s.
 func (s *Session) TryRLock(ctx context.Context, name string, opts ...AcquireOption) (*Grant, error) {
-	return s.acquire(ctx, s.ns, name, want{mode: Shared}, opts)
+	return s.acquire(ctx, s.ns, name, acquireKind{mode: Shared}, opts)
 }
 
-// Acquire takes permits of a counted lock, waiting until ctx ends.
+// Acquire is like [Client.Acquire], but the grant belongs to s.
 func (s *Session) Acquire(ctx context.Context, name string, p Permits, opts ...AcquireOption) (*Grant, error) {
-	return s.acquire(ctx, s.ns, name, want{mode: Counted, wait: true, permits: p}, opts)
+	return s.acquire(ctx, s.ns, name, acquireKind{mode: Counted, wait: true, permits: p}, opts)
 }
 
-// TryAcquire takes permits of a counted lock if they are free, else returns a
-// *HeldError.
+// TryAcquire is like [Client.TryAcquire], but the grant belongs to s.
 func (s *Session) TryAcquire(ctx context.Context, name string, p Permits, opts ...AcquireOption) (*Grant, error) {
-	return s.acquire(ctx, s.ns, name, want{mode: Counted, permits: p}, opts)
+	return s.acquire(ctx, s.ns, name, acquireKind{mode: Counted, permits: p}, opts)
 }
 
-// Do holds the lock while fn runs. See Client.Do.
+// Do is like [Client.Do], but the grant belongs to s.
 func (s *Session) Do(ctx context.Context, name string, fn func(context.Context, *Grant) error, opts ...AcquireOption) error {
-	if fn == nil {
-		return errNilFunc
-	}
-	g, err := s.Lock(ctx, name, opts...)
-	if err != nil {
-		return err
-	}
-	return hold(ctx, g, fn)
+	return runLocked(ctx, s.Lock, name, fn, opts)
 }
 
-// Lock takes the lock alone, waiting first come first served until ctx ends.
-// It is not re-entrant: two acquires of one process exclude each other.
+// Lock acquires an exclusive lock, waiting in FIFO order until it is granted or ctx ends. ctx bounds only the
+// wait, not the grant. A waiter rejoins the back of the queue if its lease expires, and after every 24 hours.
+// Locks are not reentrant: a second Lock of the same name blocks, even on the same client.
+//
+// name must be non-empty UTF-8 without control characters, at most [MaxNameBytes] long including the
+// namespace.
+//
+// Transient failures are retried. If ctx ends during the call, the error wraps its cause and, where known,
+// the reason for the delay: a [*HeldError], [ErrQuota] or [ErrUnavailable]. Permanent failures include
+// [ErrInvalid], [ErrDenied], [ErrQuota] and [ErrSessionEnded]. After an error there is nothing to release; a
+// grant that arrives late is cancelled in the background.
 func (c *Client) Lock(ctx context.Context, name string, opts ...AcquireOption) (*Grant, error) {
-	return c.acquire(ctx, name, want{mode: Exclusive, wait: true}, opts)
+	return c.acquire(ctx, name, acquireKind{mode: Exclusive, wait: true}, opts)
 }
 
-// TryLock takes the lock alone if it is free, else returns a *HeldError. Like
-// all Try methods it gives up with ErrUnavailable if the service does not answer
-// within TryLimit.
+// TryLock is like [Client.Lock], but returns a [*HeldError] instead of queueing, and [ErrQuota] if the
+// cluster is overloaded. If the cluster is unreachable, it returns [ErrUnavailable] after at most [TryLimit].
 func (c *Client) TryLock(ctx context.Context, name string, opts ...AcquireOption) (*Grant, error) {
-	return c.acquire(ctx, name, want{mode: Exclusive}, opts)
+	return c.acquire(ctx, name, acquireKind{mode: Exclusive}, opts)
 }
 
-// RLock takes the lock together with other readers. A reader behind a waiting
-// writer waits.
+// RLock acquires a shared lock, which other readers can hold concurrently. Readers queue behind waiting
+// writers, so writers do not starve. Arguments and errors are as for [Client.Lock].
 func (c *Client) RLock(ctx context.Context, name string, opts ...AcquireOption) (*Grant, error) {
-	return c.acquire(ctx, name, want{mode: Shared, wait: true}, opts)
+	return c.acquire(ctx, name, acquireKind{mode: Shared, wait: true}, opts)
 }
 
-// TryRLock takes the lock as a reader if that needs no waiting.
+// TryRLock is like [Client.RLock], but does not queue. Errors are as for [Client.TryLock].
 func (c *Client) TryRLock(ctx context.Context, name string, opts ...AcquireOption) (*Grant, error) {
-	return c.acquire(ctx, name, want{mode: Shared}, opts)
+	return c.acquire(ctx, name, acquireKind{mode: Shared}, opts)
 }
 
-// Acquire takes permits of a counted lock, waiting until ctx ends.
+// Acquire atomically takes p.Take permits of a counted lock (a semaphore), waiting in FIFO order. Other
+// arguments and errors are as for [Client.Lock].
 func (c *Client) Acquire(ctx context.Context, name string, p Permits, opts ...AcquireOption) (*Grant, error) {
-	return c.acquire(ctx, name, want{mode: Counted, wait: true, permits: p}, opts)
+	return c.acquire(ctx, name, acquireKind{mode: Counted, wait: true, permits: p}, opts)
 }
 
-// TryAcquire takes permits of a counted lock if they are free, else returns a
-// *HeldError.
+// TryAcquire is like [Client.Acquire], but does not queue. Errors are as for [Client.TryLock].
 func (c *Client) TryAcquire(ctx context.Context, name string, p Permits, opts ...AcquireOption) (*Grant, error) {
-	return c.acquire(ctx, name, want{mode: Counted, permits: p}, opts)
+	return c.acquire(ctx, name, acquireKind{mode: Counted, permits: p}, opts)
 }
 
-// Do holds the lock while fn runs; renewals go on as long as it runs. fn's
-// context ends when ctx ends or protection ends. The result joins fn's error
-// with the *LostError if the lock was lost before fn returned, even when fn
-// returned nil.
+// Do acquires an exclusive lock as by [Client.Lock], calls fn, and releases the lock when fn returns or
+// panics. fn's context is cancelled when ctx or the grant ends; cancelling ctx does not release the lock
+// while fn runs.
+//
+// Do returns the error of Lock or fn. If the lock was lost before the release, the result also matches
+// [ErrNotHeld], even if fn returned nil. An unacknowledged release is retried in the background and is not an
+// error.
 func (c *Client) Do(ctx context.Context, name string, fn func(context.Context, *Grant) error, opts ...AcquireOption) error {
+	return runLocked(ctx, c.Lock, name, fn, opts)
+}
+
+type lockFunc func(context.Context, string, ...AcquireOption) (*Grant, error)
+
+func runLocked(ctx context.Context, lock lockFunc, name string, fn func(context.Context, *Grant) error, opts []AcquireOption) (err error) {
 	if fn == nil {
 		return errNilFunc
 	}
-	g, err := c.Lock(ctx, name, opts...)
+	g, err := lock(ctx, name, opts...)
 	if err != nil {
 		return err
 	}
-	return hold(ctx, g, fn)
-}
-
-func hold(ctx context.Context, g *Grant, fn func(context.Context, *Grant) error) (err error) {
 	inner, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	end := func() {
@@ -120,13 +123,13 @@ func hold(ctx context.Context, g *Grant, fn func(context.Context, *Grant) error)
 			cancel(lost)
 		}
 	}
-	stop := context.AfterFunc(g.end().ctx.inner, end)
+	stop := context.AfterFunc(g.endState().ctx.inner, end)
 	defer stop()
 	defer func() {
-		// Also when fn panics.
+		// Deferred so that a panic in fn releases the lock.
 		lost := g.Err()
 		if errors.Is(lost, ErrReleased) {
-			return // fn released it itself
+			return // fn released the lock
 		}
 		released := g.Release(ctx)
 		if lost != nil {
@@ -135,33 +138,33 @@ func hold(ctx context.Context, g *Grant, fn func(context.Context, *Grant) error)
 			err = errors.Join(err, released)
 		}
 	}()
-	return fn(&leaseContext{inner: inner, compare: end}, g)
+	return fn(&leaseContext{inner: inner, checkDeadline: end}, g)
 }
 
-// TryLimit is how long a Try method looks for a service that answers, unless its
-// context ends earlier.
+// TryLimit is the timeout of TryLock, TryRLock and TryAcquire, including retries. An earlier context deadline
+// takes precedence.
 const TryLimit = 10 * time.Second
 
-var errTryLimit = fmt.Errorf("mortise: gave up after %v", TryLimit)
+var errTryLimit = fmt.Errorf("mortise: timed out after %v", TryLimit)
 
 // acquireCall is the state of an acquire in progress. Session.mu guards it until ready is closed.
 type acquireCall struct {
-	asked  time.Duration
-	ready  chan struct{}
-	news   chan struct{} // capacity 1: queued changed; nil unless wanted
-	failed *core.Result  // nil if granted
-	queued *core.Result  // the newest ResultQueued
-	reject *lockv1.Failure
+	startedAt     time.Duration
+	ready         chan struct{}
+	queuedChanged chan struct{} // capacity 1; signals an update of queued; nil without WithOnQueued
+	failed        *core.Result  // nil if granted
+	queued        *core.Result  // the newest ResultQueued
+	rejection     *lockv1.Failure
 }
 
-// want is what an acquire asks for.
-type want struct {
+// acquireKind holds the parameters that distinguish the acquire methods.
+type acquireKind struct {
 	mode    Mode
 	wait    bool
 	permits Permits
 }
 
-func (c *Client) acquire(ctx context.Context, name string, w want, opts []AcquireOption) (*Grant, error) {
+func (c *Client) acquire(ctx context.Context, name string, w acquireKind, opts []AcquireOption) (*Grant, error) {
 	s, err := c.session()
 	if err != nil {
 		return nil, err
@@ -169,7 +172,7 @@ func (c *Client) acquire(ctx context.Context, name string, w want, opts []Acquir
 	return s.acquire(ctx, c.ns, name, w, opts)
 }
 
-func (s *Session) acquire(ctx context.Context, ns, name string, w want, opts []AcquireOption) (*Grant, error) {
+func (s *Session) acquire(ctx context.Context, ns, name string, w acquireKind, opts []AcquireOption) (*Grant, error) {
 	full, err := fullName(ns, name)
 	if err != nil {
 		return nil, err
@@ -185,7 +188,7 @@ func (s *Session) acquire(ctx context.Context, ns, name string, w want, opts []A
 		NoSuspect: set.onSuspect == nil}
 	if w.mode == Counted {
 		if w.permits.Of < 1 || w.permits.Of > MaxPermits || w.permits.Take < 1 || w.permits.Take > w.permits.Of {
-			set.errs = append(set.errs, fmt.Errorf("%w: permits must have 1 <= Take <= Of <= %d (is %d of %d)",
+			set.errs = append(set.errs, fmt.Errorf("%w: permits must have 1 <= Take <= Of <= %d (got %d of %d)",
 				ErrInvalid, MaxPermits, w.permits.Take, w.permits.Of))
 		}
 		req.Permits, req.Limit = uint32(w.permits.Take), uint32(w.permits.Of)
@@ -203,35 +206,35 @@ func (s *Session) acquire(ctx context.Context, ns, name string, w want, opts []A
 	} else {
 		req.Wait = 2 * core.MaxWait
 		if d, ok := ctx.Deadline(); ok {
-			// The service ends the wait by itself if our cancel gets lost.
+			// The server then times the wait out even if the cancel is lost.
 			req.Wait = min(req.Wait, max(time.Until(d), time.Millisecond))
 		}
 	}
-	call := &acquireCall{asked: s.clock(), ready: make(chan struct{})}
+	call := &acquireCall{startedAt: s.clock(), ready: make(chan struct{})}
 	if set.onQueued != nil {
-		call.news = make(chan struct{}, 1)
+		call.queuedChanged = make(chan struct{}, 1)
 	}
 	g := &Grant{s: s, name: full, mode: w.mode, onSuspect: set.onSuspect, call: call}
 
-	s.do(func(c *core.Session, now core.Time, out *core.Output) {
+	s.step(func(c *core.Session, now core.Time, out *core.Output) {
 		g.id = c.Acquire(now, req, out)
 		s.grants[g.id] = g
 	})
 	for {
 		select {
 		case <-call.ready:
-			if err := g.outcome(call.failed); err != nil {
+			if err := g.acquireError(call.failed); err != nil {
 				return nil, err
 			}
 			return g, nil
-		case <-call.news:
+		case <-call.queuedChanged:
 			s.mu.Lock()
 			q := call.queued
 			s.mu.Unlock()
 			g.notifyQueued(ctx, call, set.onQueued,
 				Queued{Name: full, Position: int(q.Position), Holder: firstHolder(q.Holders)})
 		case <-ctx.Done():
-			return nil, g.giveUp(ctx, call)
+			return nil, g.cancelAcquire(ctx, call)
 		}
 	}
 }
@@ -242,7 +245,7 @@ func (g *Grant) notifyQueued(ctx context.Context, call *acquireCall, fn func(Que
 	returned := false
 	defer func() {
 		if !returned {
-			_ = g.giveUp(ctx, call)
+			_ = g.cancelAcquire(ctx, call)
 		}
 	}()
 	fn(q)
@@ -253,52 +256,49 @@ func firstHolder(hs []*lockv1.Holder) Holder {
 	if len(hs) == 0 {
 		return Holder{}
 	}
-	return holder(hs[0])
+	return holderFromProto(hs[0])
 }
 
-// outcome is why an acquire that is over was not granted; nil if it was.
-func (g *Grant) outcome(r *core.Result) error {
+// acquireError converts a ResultFailed to an error. It returns nil if r is nil.
+func (g *Grant) acquireError(r *core.Result) error {
 	if r == nil {
 		return nil
 	}
 	switch r.Reason {
 	case lockv1.EndReason_END_REASON_BUSY:
-		return g.held(r)
+		return g.heldError(r)
 	case lockv1.EndReason_END_REASON_WAIT_TIMEOUT:
-		// The wait limit was the context's own deadline.
-		return fmt.Errorf("%w: %w", context.DeadlineExceeded, g.held(r))
+		// The server's wait timeout was derived from the context's deadline.
+		return fmt.Errorf("%w: %w", context.DeadlineExceeded, g.heldError(r))
 	case lockv1.EndReason_END_REASON_REJECTED:
 		return failureError(r.Failure)
 	}
-	if err := g.s.Err(); err != nil {
-		return err
-	}
-	return fmt.Errorf("%w: closed", ErrSessionEnded)
+	return cmp.Or(g.s.Err(), errSessionClosed)
 }
 
-func (g *Grant) held(r *core.Result) *HeldError {
+func (g *Grant) heldError(r *core.Result) *HeldError {
 	e := &HeldError{Name: g.name, Holder: firstHolder(r.Holders), Queue: int(r.Position)}
 	e.Own = e.Holder.Client == g.s.c.cfg.Owner
 	return e
 }
 
-// giveUp: the context ended first. Whatever the acquire has or gets is given
-// back in the background.
-func (g *Grant) giveUp(ctx context.Context, call *acquireCall) error {
+// cancelAcquire cancels the acquire in the background, even if it was just granted. It returns the context's
+// cause together with the best known reason for the delay.
+func (g *Grant) cancelAcquire(ctx context.Context, call *acquireCall) error {
 	s := g.s
 	var queued *core.Result
 	var rejected *lockv1.Failure
 	var last error
 	live := false
-	s.do(func(c *core.Session, now core.Time, out *core.Output) {
-		queued, rejected, last, live = call.queued, call.reject, s.last, c.Live()
+	s.step(func(c *core.Session, now core.Time, out *core.Output) {
+		queued, rejected, last, live = call.queued, call.rejection, s.streamErr, c.Live()
 		delete(s.grants, g.id)
 		c.Cancel(now, g.id, out)
 	})
 	cause := context.Cause(ctx)
 	switch {
 	case live && queued != nil:
-		return fmt.Errorf("%w: %w", cause, g.held(queued))
+		return fmt.Errorf("%w: %w", cause, g.heldError(queued))
 	case rejected != nil && codes.Code(rejected.Code) == codes.ResourceExhausted:
 		return fmt.Errorf("%w: %w", cause, failureError(rejected))
 	case rejected != nil:

@@ -7,7 +7,8 @@ import (
 	"github.com/mortise-lock/mortise/sdk/core"
 )
 
-// AcquireOption changes one acquire.
+// AcquireOption configures one acquire. A nil or out-of-range option makes the acquire fail with
+// [ErrInvalid].
 type AcquireOption interface{ applyAcquire(*acquireSettings) }
 
 type acquireSettings struct {
@@ -22,54 +23,60 @@ type acquireOption func(*acquireSettings)
 
 func (f acquireOption) applyAcquire(s *acquireSettings) { f(s) }
 
-// WithLockDelay keeps the lock unavailable for d after it was lost (not after a
-// release), for resources that cannot check tokens. Up to 60 s, in steps of a
-// millisecond.
+// WithLockDelay keeps the lock unavailable for d after its lease expires or its [WithMaxHold] limit is
+// reached. Like Chubby's lock-delay, this lets in-flight writes drain from a resource that cannot check
+// fencing tokens. d must be 0 to 60 s and is rounded up to a millisecond.
+//
+// A release causes no delay. Releasing a lost grant that the server has not yet expired skips the remaining
+// delay, so call [Grant.Release] only after work has stopped.
 func WithLockDelay(d time.Duration) AcquireOption {
 	return acquireOption(func(s *acquireSettings) {
 		if d < 0 || d > core.MaxLockDelay {
-			s.errs = append(s.errs, fmt.Errorf("%w: lock delay must be 0 to %v (is %v)", ErrInvalid, core.MaxLockDelay, d))
+			s.errs = append(s.errs, fmt.Errorf("%w: lock delay must be 0 to %v (got %v)", ErrInvalid, core.MaxLockDelay, d))
 		}
 		s.lockDelay = d
 	})
 }
 
-// WithMaxHold gives the lock up after d, even if renewals succeed. The grant
-// is then lost with LostMaxHold.
+// WithMaxHold ends the grant with [LostMaxHold] once it has been held for d, and then frees the lock. d must
+// be positive. The client enforces the limit; if the process is paused, the lock stays held until the lease
+// expires.
 func WithMaxHold(d time.Duration) AcquireOption {
 	return acquireOption(func(s *acquireSettings) {
 		if d <= 0 {
-			s.errs = append(s.errs, fmt.Errorf("%w: maximum hold must be above 0 (is %v)", ErrInvalid, d))
+			s.errs = append(s.errs, fmt.Errorf("%w: maximum hold time must be positive (got %v)", ErrInvalid, d))
 		}
 		s.maxHold = d
 	})
 }
 
-// Queued tells that an acquire waits.
+// Queued describes an acquire that is waiting in a lock's queue. See [WithOnQueued].
 type Queued struct {
 	Name string
-	// Position counts the waiters in front; 0 is next.
+	// Position is the number of waiters ahead; 0 is the head of the queue.
 	Position int
-	// Holder is the first one known; its Client is empty if none is.
+	// Holder is one of the holders, or the zero value if the server reported none.
 	Holder Holder
 }
 
-// WithOnQueued calls fn, on the goroutine that waits in Lock, whenever its
-// place in the queue is told.
+// WithOnQueued calls fn when the acquire joins the lock's queue, and possibly again after a reconnect or
+// migration. It does not track every change of position. fn runs on the acquiring goroutine, so the acquire
+// cannot return before fn does. A nil fn is ignored.
 func WithOnQueued(fn func(Queued)) AcquireOption {
 	return acquireOption(func(s *acquireSettings) { s.onQueued = fn })
 }
 
-// Suspect tells that renewals of a grant are late. It is a hint: the grant is
-// protected until Deadline.
+// Suspect warns that a grant's renewals are late. The grant will be lost at Deadline unless a renewal
+// succeeds. See [WithOnSuspect].
 type Suspect struct {
 	Name     string
 	Token    Token
 	Deadline time.Time
 }
 
-// WithOnSuspect calls fn, on a goroutine of its own, when half a TTL has passed
-// without an acknowledged renewal.
+// WithOnSuspect calls fn on a new goroutine when less than half a TTL of the grant's lease remains. It may be
+// called again if renewals recover and then fall behind. After a process pause, the grant can be lost without
+// this warning. A nil fn is ignored.
 func WithOnSuspect(fn func(Suspect)) AcquireOption {
 	return acquireOption(func(s *acquireSettings) { s.onSuspect = fn })
 }

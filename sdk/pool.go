@@ -4,23 +4,15 @@ import (
 	"context"
 	"net/url"
 	"sync"
-	"time"
 
 	"github.com/mortise-lock/mortise/proto/reason"
+	"github.com/mortise-lock/mortise/proto/rpc"
 	"google.golang.org/grpc"
-	"google.golang.org/grpc/backoff"
 	"google.golang.org/grpc/connectivity"
-	"google.golang.org/grpc/credentials"
-	"google.golang.org/grpc/credentials/insecure"
-	"google.golang.org/grpc/keepalive"
 )
 
-// maxServerFrame bounds a message from a gateway.
-const maxServerFrame = 64 << 20
-
-// pool has one connection per gateway, shared by sessions and unary calls. A
-// connection that may be dead is replaced; its users leave it at their own
-// time.
+// pool keeps one connection per endpoint, shared by sessions and unary calls. A replaced connection stays
+// open until its last user returns it.
 type pool struct {
 	cfg         Config
 	cluster     clusterBinding
@@ -32,8 +24,8 @@ type pool struct {
 	conns []*conn // by endpoint; nil: none
 	// slow has, by endpoint, a connection that was replaced while still connecting. Sessions redial
 	// quickly to recover from packet loss; this lets a slow handshake finish nevertheless.
-	slow []*conn
-	over bool
+	slow   []*conn
+	closed bool
 }
 
 func newPool(cfg Config) *pool {
@@ -53,12 +45,12 @@ func newPool(cfg Config) *pool {
 	return p
 }
 
-// conn is a counted connection; its fields are under pool.mu.
+// conn is a reference-counted connection. pool.mu guards its mutable fields.
 type conn struct {
 	endpoint int
 	cc       *grpc.ClientConn
 	users    int
-	stale    bool
+	retired  bool
 	// abandoned is set if its last user gave up before the handshake completed.
 	abandoned bool
 }
@@ -67,38 +59,19 @@ type conn struct {
 func (c *conn) is(state connectivity.State) bool { return c != nil && c.cc.GetState() == state }
 
 func (p *pool) options() []grpc.DialOption {
-	creds := insecure.NewCredentials()
-	if p.cfg.TLS != nil {
-		creds = credentials.NewTLS(p.cfg.TLS.Clone())
-	}
-	opts := []grpc.DialOption{
-		grpc.WithTransportCredentials(creds),
-		grpc.WithChainUnaryInterceptor(p.cluster.intercept),
-		grpc.WithConnectParams(grpc.ConnectParams{MinConnectTimeout: 20 * time.Second,
-			Backoff: backoff.Config{BaseDelay: 25 * time.Millisecond, Multiplier: 1.6, Jitter: 0.2, MaxDelay: time.Second}}),
-		grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: 30 * time.Second, Timeout: 10 * time.Second}),
-		// After a failover, unused connections would otherwise stay open or keep redialing.
-		grpc.WithIdleTimeout(30 * time.Second),
-		grpc.WithDisableServiceConfig(),
-		// Static: else gRPC pings about each time that something comes, to estimate what
-		// the connection carries.
-		grpc.WithStaticStreamWindowSize(1 << 20), grpc.WithStaticConnWindowSize(4 << 20),
-		// Lists of what a session has may be long.
-		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(maxServerFrame)),
-		grpc.WithDisableRetry(), // this package retries, and knows what is safe
-	}
+	opts := append(rpc.SDKDialOptions(p.cfg.TLS), grpc.WithChainUnaryInterceptor(p.cluster.intercept))
 	if p.cfg.Credentials != nil {
 		opts = append(opts, grpc.WithPerRPCCredentials(p.cfg.Credentials))
 	}
 	return append(opts, p.cfg.DialOptions...)
 }
 
-// get returns a connection to an endpoint; with fresh, one that nobody used
-// before.
+// get returns a connection to an endpoint, which the caller must return with put. With fresh, the pooled
+// connection is presumed dead and replaced, unless its handshake completed after its last user gave up.
 func (p *pool) get(endpoint int, fresh bool) (*conn, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.over {
+	if p.closed {
 		return nil, ErrSessionEnded
 	}
 	cur, slow := &p.conns[endpoint], &p.slow[endpoint]
@@ -113,7 +86,7 @@ func (p *pool) get(endpoint int, fresh bool) (*conn, error) {
 		p.retire(slow)
 		*cur, *slow = nil, *cur
 	case (*cur).is(connectivity.Ready) && (*cur).abandoned:
-		// It is as good as new. Replacing it would make slow handshakes cause more handshakes.
+		// The connection is still unused. Replacing it would make slow handshakes cause more handshakes.
 	case fresh:
 		p.retire(cur)
 	}
@@ -145,7 +118,7 @@ func (p *pool) newClient(endpoint int) (*grpc.ClientConn, error) {
 // retire empties a slot of conns or slow; its connection closes with its last user. It requires mu.
 func (p *pool) retire(slot **conn) {
 	if c := *slot; c != nil {
-		*slot, c.stale = nil, true
+		*slot, c.retired = nil, true
 		p.closeIfUnused(c)
 	}
 }
@@ -162,9 +135,9 @@ func (p *pool) put(c *conn, err error) {
 	p.closeIfUnused(c)
 }
 
-// closeIfUnused closes a stale connection that has no user; under mu.
+// closeIfUnused closes a retired connection that has no users. It requires mu.
 func (p *pool) closeIfUnused(c *conn) {
-	if c.users == 0 && c.stale {
+	if c.users == 0 && c.retired {
 		c.cc.Close()
 	}
 }
@@ -174,7 +147,7 @@ func (p *pool) close() {
 	p.lookups.Wait()
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.over = true
+	p.closed = true
 	for i := range p.conns {
 		p.retire(&p.conns[i])
 		p.retire(&p.slow[i])

@@ -17,30 +17,30 @@ import (
 	"google.golang.org/grpc/test/bufconn"
 )
 
-// bed is a service with gateways on in-memory connections.
-type bed struct {
+// testCluster is a fake service with gateways on in-memory connections.
+type testCluster struct {
 	t        *testing.T
 	svc      *fakeservice.Service
 	mu       sync.Mutex
-	gateways map[string]*gw
+	gateways map[string]*testGateway
 }
 
-type gw struct {
+type testGateway struct {
 	*fakeservice.Gateway
 	lis *bufconn.Listener
 	srv *grpc.Server
 }
 
-func newBed(t *testing.T, gateways ...string) *bed {
-	b := &bed{t: t, svc: fakeservice.NewService(4), gateways: map[string]*gw{}}
+func newTestCluster(t *testing.T, gateways ...string) *testCluster {
+	b := &testCluster{t: t, svc: fakeservice.NewService(4), gateways: map[string]*testGateway{}}
 	for _, g := range gateways {
 		b.start(g)
 	}
 	return b
 }
 
-func (b *bed) start(name string) {
-	g := &gw{Gateway: &fakeservice.Gateway{Service: b.svc}, lis: bufconn.Listen(1 << 18), srv: grpc.NewServer()}
+func (b *testCluster) start(name string) {
+	g := &testGateway{Gateway: &fakeservice.Gateway{Service: b.svc}, lis: bufconn.Listen(1 << 18), srv: grpc.NewServer()}
 	g.Register(g.srv)
 	b.mu.Lock()
 	b.gateways[name] = g
@@ -48,8 +48,8 @@ func (b *bed) start(name string) {
 	go g.srv.Serve(g.lis)
 }
 
-// kill ends a gateway; connections to it break.
-func (b *bed) kill(name string) {
+// kill stops a gateway and breaks its connections.
+func (b *testCluster) kill(name string) {
 	b.mu.Lock()
 	g := b.gateways[name]
 	delete(b.gateways, name)
@@ -57,7 +57,7 @@ func (b *bed) kill(name string) {
 	g.srv.Stop()
 }
 
-func (b *bed) stop() {
+func (b *testCluster) stop() {
 	b.mu.Lock()
 	var names []string
 	for n := range b.gateways {
@@ -70,7 +70,7 @@ func (b *bed) stop() {
 	b.svc.Stop()
 }
 
-func (b *bed) dial(ctx context.Context, addr string) (net.Conn, error) {
+func (b *testCluster) dial(ctx context.Context, addr string) (net.Conn, error) {
 	b.mu.Lock()
 	g := b.gateways[addr]
 	b.mu.Unlock()
@@ -80,8 +80,8 @@ func (b *bed) dial(ctx context.Context, addr string) (net.Conn, error) {
 	return g.lis.DialContext(ctx)
 }
 
-// config connects cfg to the bed's clock and network.
-func (b *bed) config(cfg Config) Config {
+// config makes cfg use virtual time and the in-memory network.
+func (b *testCluster) config(cfg Config) Config {
 	if cfg.clock == nil {
 		start := time.Now()
 		cfg.clock = func() time.Duration { return time.Since(start) + time.Hour }
@@ -95,7 +95,7 @@ func (b *bed) config(cfg Config) Config {
 	return cfg
 }
 
-func (b *bed) client(owner string, clock func() time.Duration, endpoints ...string) *Client {
+func (b *testCluster) client(owner string, clock func() time.Duration, endpoints ...string) *Client {
 	b.t.Helper()
 	c, err := Open(b.t.Context(), b.config(Config{Endpoints: endpoints, Owner: owner, clock: clock}))
 	if err != nil {
@@ -104,7 +104,7 @@ func (b *bed) client(owner string, clock func() time.Duration, endpoints ...stri
 	return c
 }
 
-func (b *bed) close(cs ...*Client) {
+func (b *testCluster) close(cs ...*Client) {
 	for _, c := range cs {
 		ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
 		if err := c.Close(ctx); err != nil {
@@ -125,7 +125,7 @@ func must(t *testing.T, g *Grant, err error) *Grant {
 
 func TestLockAndRelease(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		b := newBed(t, "g1:1")
+		b := newTestCluster(t, "g1:1")
 		a, o := b.client("a", nil, "g1:1"), b.client("o", nil, "g1:1")
 		ctx := t.Context()
 		g, err := a.In("team").Lock(ctx, "job")
@@ -158,7 +158,7 @@ func TestLockAndRelease(t *testing.T) {
 		if q := <-queued; q.Holder.Client != "a" || q.Position != 0 {
 			t.Fatalf("%+v", q)
 		}
-		time.Sleep(time.Minute) // virtual: many TTLs
+		time.Sleep(time.Minute) // six TTLs of virtual time
 		if err := g.Err(); err != nil {
 			t.Fatal(err)
 		}
@@ -166,10 +166,10 @@ func TestLockAndRelease(t *testing.T) {
 		if err != nil || len(info.Holders) != 1 || info.Holders[0].Client != "a" || info.Waiters != 1 {
 			t.Fatal(info, err)
 		}
-		over, cancel := context.WithCancel(ctx)
+		cancelled, cancel := context.WithCancel(ctx)
 		cancel()
-		if err := g.Release(over); err != nil {
-			t.Fatal("release with a context that is over:", err)
+		if err := g.Release(cancelled); err != nil {
+			t.Fatal("release with a cancelled context:", err)
 		}
 		if err := g.Release(ctx); err != nil {
 			t.Fatal("second release:", err)
@@ -179,7 +179,7 @@ func TestLockAndRelease(t *testing.T) {
 		}
 		g2 := <-second
 		if g2.Token() <= g.Token() {
-			t.Fatal("token did not rise")
+			t.Fatal("token did not increase")
 		}
 		b.close(a, o)
 		var lost *LostError
@@ -192,10 +192,10 @@ func TestLockAndRelease(t *testing.T) {
 	})
 }
 
-// The gateway dies, swallows, comes back: no grant is lost, no place either.
-func TestGatewayTroubleLosesNothing(t *testing.T) {
+// Holds and waits survive gateways that crash, hang and restart.
+func TestLocksSurviveGatewayFailures(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		b := newBed(t, "g1:1", "g2:1")
+		b := newTestCluster(t, "g1:1", "g2:1")
 		a, o := b.client("a", nil, "g1:1", "g2:1"), b.client("o", nil, "g1:1", "g2:1")
 		ctx := t.Context()
 		g, err := a.Lock(ctx, "job")
@@ -215,12 +215,12 @@ func TestGatewayTroubleLosesNothing(t *testing.T) {
 				time.Sleep(6 * time.Second)
 				b.start(n)
 				time.Sleep(2 * time.Second)
-				b.gateways[n].Swallow(true)
+				b.gateways[n].Blackhole.Store(true)
 				time.Sleep(7 * time.Second)
 				if err := g.Err(); err != nil {
-					t.Fatal("after a swallowing gateway:", err)
+					t.Fatal("after a gateway hung:", err)
 				}
-				b.gateways[n].Swallow(false)
+				b.gateways[n].Blackhole.Store(false)
 				time.Sleep(5 * time.Second)
 			}
 		}
@@ -238,13 +238,13 @@ func TestGatewayTroubleLosesNothing(t *testing.T) {
 	})
 }
 
-// The process stands still: the clock says so before any timer.
-func TestLossByTheClock(t *testing.T) {
+// After a host suspension, every accessor reports the loss before any timer fires.
+func TestLossAfterSuspension(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		b := newBed(t, "g1:1")
-		var leap atomic.Int64 // as if the host had been suspended
+		b := newTestCluster(t, "g1:1")
+		var suspended atomic.Int64 // simulated suspension time
 		start := time.Now()
-		clock := func() time.Duration { return time.Since(start) + time.Hour + time.Duration(leap.Load()) }
+		clock := func() time.Duration { return time.Since(start) + time.Hour + time.Duration(suspended.Load()) }
 		a := b.client("a", clock, "g1:1")
 		for i := range 50 {
 			name := fmt.Sprint("job", i)
@@ -253,13 +253,13 @@ func TestLossByTheClock(t *testing.T) {
 			child, cancel := context.WithCancel(g.Context())
 			other, err := a.RLock(t.Context(), "other"+name)
 			must(t, other, err)
-			leap.Add(int64(25 * time.Second))
+			suspended.Add(int64(25 * time.Second))
 			switch i % 4 {
 			case 0:
 				err = g.Err()
 			case 1:
 				if g.Context().Err() == nil {
-					t.Fatal("context not over")
+					t.Fatal("context not cancelled")
 				}
 				err = context.Cause(g.Context())
 			case 2:
@@ -284,7 +284,7 @@ func TestLossByTheClock(t *testing.T) {
 			if err := g.Release(t.Context()); !errors.Is(err, ErrNotHeld) {
 				t.Fatal(err)
 			}
-			// What the service still had is given back long before the TTL.
+			// The lost hold is cancelled on the server long before it would expire.
 			time.Sleep(100 * time.Millisecond)
 			g, err = a.TryLock(t.Context(), name)
 			must(t, g, err)
@@ -296,19 +296,19 @@ func TestLossByTheClock(t *testing.T) {
 	})
 }
 
-// Permits that don't fit are rejected at once, and taken once they fit.
+// TryAcquire fails immediately while too few permits are free.
 func TestTryAcquire(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		b := newBed(t, "g1:1")
+		b := newTestCluster(t, "g1:1")
 		a := b.client("a", nil, "g1:1")
 		g, err := a.TryAcquire(t.Context(), "sem", Permits{2, 3})
 		must(t, g, err)
-		begun := time.Now()
+		start := time.Now()
 		if _, err := a.TryAcquire(t.Context(), "sem", Permits{2, 3}); !errors.Is(err, ErrHeld) {
 			t.Fatal(err)
 		}
-		if waited := time.Since(begun); waited > time.Second {
-			t.Fatalf("it waited %v", waited)
+		if waited := time.Since(start); waited > time.Second {
+			t.Fatalf("TryAcquire took %v, want at most 1s", waited)
 		}
 		if err := g.Release(t.Context()); err != nil {
 			t.Fatal(err)
@@ -319,18 +319,18 @@ func TestTryAcquire(t *testing.T) {
 	})
 }
 
-// Where nothing answers, a Try method gives up by itself.
-func TestTryGivesUp(t *testing.T) {
+// A Try method times out after TryLimit if no gateway is reachable.
+func TestTryLockTimesOut(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		b := newBed(t)
-		a := b.client("a", nil, "nobody:1")
-		begun := time.Now()
+		b := newTestCluster(t)
+		a := b.client("a", nil, "unreachable:1")
+		start := time.Now()
 		_, err := a.TryLock(t.Context(), "x")
-		if !errors.Is(err, ErrUnavailable) || !strings.Contains(err.Error(), "gave up after 10s") {
+		if !errors.Is(err, ErrUnavailable) || !strings.Contains(err.Error(), "timed out after 10s") {
 			t.Errorf("got %v", err)
 		}
-		if took := time.Since(begun); took != TryLimit {
-			t.Errorf("it took %v", took)
+		if took := time.Since(start); took != TryLimit {
+			t.Errorf("TryLock took %v, want %v", took, TryLimit)
 		}
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
@@ -341,10 +341,10 @@ func TestTryGivesUp(t *testing.T) {
 	})
 }
 
-// No gateway answers: the loss is told before the service grants to another.
+// A partitioned holder sees its loss before the server grants the lock to the next waiter.
 func TestLossBeforeNextGrant(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		b := newBed(t, "g1:1", "g2:1")
+		b := newTestCluster(t, "g1:1", "g2:1")
 		suspects := make(chan Suspect, 10)
 		a, o := b.client("a", nil, "g1:1"), b.client("o", nil, "g2:1")
 		g, err := a.Lock(t.Context(), "job", WithOnSuspect(func(s Suspect) { suspects <- s }))
@@ -359,7 +359,7 @@ func TestLossBeforeNextGrant(t *testing.T) {
 			g2.Release(t.Context())
 		}()
 		time.Sleep(20 * time.Second)
-		b.gateways["g1:1"].Swallow(true)
+		b.gateways["g1:1"].Blackhole.Store(true)
 		<-g.Context().Done()
 		lostAt := time.Now()
 		if at := <-next; !lostAt.Before(at) || at.Sub(lostAt) > time.Second {
@@ -368,8 +368,8 @@ func TestLossBeforeNextGrant(t *testing.T) {
 		if s := <-suspects; s.Token != g.Token() {
 			t.Fatal(s)
 		}
-		if a.own.State() != Suspicious {
-			t.Fatal(a.own.State())
+		if a.defaultSession.State() != Suspicious {
+			t.Fatal(a.defaultSession.State())
 		}
 		ctx, cancel := context.WithTimeout(t.Context(), 3*time.Second)
 		_, err = a.Lock(ctx, "job")
@@ -377,12 +377,12 @@ func TestLossBeforeNextGrant(t *testing.T) {
 		if !errors.Is(err, ErrUnavailable) || !errors.Is(err, context.DeadlineExceeded) {
 			t.Fatal(err)
 		}
-		b.gateways["g1:1"].Swallow(false)
+		b.gateways["g1:1"].Blackhole.Store(false)
 		g, err = a.Lock(t.Context(), "job")
 		must(t, g, err)
-		time.Sleep(time.Second) // its next renewal does not wait for long
-		if a.own.State() != Healthy {
-			t.Fatal(a.own.State())
+		time.Sleep(time.Second) // allow for the next renewal
+		if a.defaultSession.State() != Healthy {
+			t.Fatal(a.defaultSession.State())
 		}
 		b.close(a, o)
 	})
@@ -390,7 +390,7 @@ func TestLossBeforeNextGrant(t *testing.T) {
 
 func TestDo(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		b := newBed(t, "g1:1")
+		b := newTestCluster(t, "g1:1")
 		a := b.client("a", nil, "g1:1")
 		boom := errors.New("boom")
 		if err := a.Do(t.Context(), "job", func(context.Context, *Grant) error { return boom }); !errors.Is(err, boom) {
@@ -416,7 +416,7 @@ func TestDo(t *testing.T) {
 		if !errors.As(err, &lost) || lost.Reason != LostMaxHold {
 			t.Fatal(err)
 		}
-		// A second acquire of the same client waits: not re-entrant.
+		// Locks are not reentrant, so a second acquire by the same client blocks.
 		g, err := a.Lock(t.Context(), "job")
 		must(t, g, err)
 		ctx, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond)
@@ -430,10 +430,10 @@ func TestDo(t *testing.T) {
 	})
 }
 
-// 200 workers of one session, permits and exclusion counted.
+// Mutual exclusion and permit limits hold among 200 goroutines that share a session.
 func TestManyWorkersOneSession(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		b := newBed(t, "g1:1")
+		b := newTestCluster(t, "g1:1")
 		a := b.client("a", nil, "g1:1")
 		var inside, permits atomic.Int64
 		var wg sync.WaitGroup
@@ -455,7 +455,7 @@ func TestManyWorkersOneSession(t *testing.T) {
 					}
 					err := a.Do(t.Context(), "one", func(context.Context, *Grant) error {
 						if inside.Add(1) != 1 {
-							t.Error("two inside")
+							t.Error("two concurrent holders of an exclusive lock")
 						}
 						time.Sleep(time.Duration(i) * time.Millisecond)
 						inside.Add(-1)
@@ -470,17 +470,17 @@ func TestManyWorkersOneSession(t *testing.T) {
 		wg.Wait()
 		b.svc.With(func(m *fakeservice.Model, _ fakeservice.Time) {
 			if len(m.Holds()) != 0 || m.Waits() != 0 {
-				t.Errorf("left over:\n%v", m)
+				t.Errorf("leaked holds or waits:\n%v", m)
 			}
 		})
 		b.close(a)
 	})
 }
 
-// Cancelled acquires leave nothing behind, whenever the cancel comes.
-func TestCancelLeavesNothing(t *testing.T) {
+// A cancelled acquire leaves no hold or wait, whenever it is cancelled.
+func TestCancelLeavesNoOrphans(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		b := newBed(t, "g1:1")
+		b := newTestCluster(t, "g1:1")
 		a, o := b.client("a", nil, "g1:1"), b.client("o", nil, "g1:1")
 		var wg sync.WaitGroup
 		for i := range 400 {
@@ -498,21 +498,21 @@ func TestCancelLeavesNothing(t *testing.T) {
 		time.Sleep(time.Second)
 		b.svc.With(func(m *fakeservice.Model, _ fakeservice.Time) {
 			if len(m.Holds()) != 0 || m.Waits() != 0 {
-				t.Errorf("left over:\n%v", m)
+				t.Errorf("leaked holds or waits:\n%v", m)
 			}
 		})
 		b.close(a, o)
 	})
 }
 
-func TestConfigReportsEverythingAtOnce(t *testing.T) {
+func TestConfigReportsAllErrors(t *testing.T) {
 	_, err := Open(t.Context(), Config{Endpoints: []string{"nowhere"}, Namespace: "a\x00", Owner: string(make([]byte, 300)),
 		SessionTTL: time.Millisecond, DriftPPM: -1, Retry: RetryPolicy{Base: -1}})
 	if !errors.Is(err, ErrInvalid) {
 		t.Fatal(err)
 	}
-	for _, field := range []string{"Endpoints[0]", "Namespace", "Owner", "SessionTTL", "DriftPPM", "Retry"} {
-		if !contains(err.Error(), field) {
+	for _, field := range []string{"Endpoints[0]", "Namespace", "ClientName", "SessionTTL", "DriftPPM", "Retry"} {
+		if !strings.Contains(err.Error(), field) {
 			t.Errorf("%s is not reported in: %v", field, err)
 		}
 	}
@@ -520,24 +520,15 @@ func TestConfigReportsEverythingAtOnce(t *testing.T) {
 		t.Error(err)
 	}
 	for _, owner := range []string{"a\u202eb", "a\u200bb", "\u3164", "a\u2028b"} {
-		if err := (Config{Endpoints: []string{"h:1"}, Owner: owner}).WithDefaults().Validate(); err == nil || !contains(err.Error(), "Owner") {
-			t.Errorf("Owner %q: %v", owner, err)
+		if err := (Config{Endpoints: []string{"h:1"}, Owner: owner}).WithDefaults().Validate(); err == nil || !strings.Contains(err.Error(), "ClientName") {
+			t.Errorf("ClientName %q: %v", owner, err)
 		}
 	}
-}
-
-func contains(s, sub string) bool {
-	for i := range s {
-		if len(s)-i >= len(sub) && s[i:i+len(sub)] == sub {
-			return true
-		}
-	}
-	return false
 }
 
 func TestBadNamesAndOptions(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		b := newBed(t, "g1:1")
+		b := newTestCluster(t, "g1:1")
 		a := b.client("a", nil, "g1:1")
 		for _, name := range []string{"", "a\nb", "\xff", string(make([]byte, 513))} {
 			if _, err := a.Lock(t.Context(), name); !errors.Is(err, ErrInvalid) {

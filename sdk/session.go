@@ -11,23 +11,23 @@ import (
 	"github.com/mortise-lock/mortise/sdk/core"
 )
 
-// State of a session.
+// State is the health of a [Session]. Use [Grant.Err] to check an individual lock.
 type State int
 
-// States. A session without contact stays Suspect: its grants are lost one by
-// one at their deadlines, and it goes on by itself when the service is back.
+// Session states. Lost and Closed are final.
 const (
-	// Healthy: renewals are acknowledged in time.
+	// Healthy means that a renewal sent within the last half TTL was acknowledged.
 	Healthy State = iota + 1
-	// Suspect: not connected yet, or renewals are late.
+	// Suspicious means that the session is disconnected or its renewals are late. Grants remain valid until
+	// their deadlines. The session keeps reconnecting, however long the outage lasts.
 	Suspicious
-	// Lost: the service rejected the session for good.
+	// Lost means that the server revoked or permanently rejected the session.
 	Lost
-	// Closed: by Close.
+	// Closed means that the session or its client was closed.
 	Closed
 )
 
-// String names the state.
+// String returns "healthy", "suspect", "lost" or "closed".
 func (s State) String() string {
 	switch s {
 	case Healthy:
@@ -42,47 +42,47 @@ func (s State) String() string {
 	return "unknown"
 }
 
-// Session is one liveness scope: its grants end together when its client dies.
-// Safe for concurrent use, by any number of goroutines; one is enough for a
-// process.
+// Session owns a set of grants and renews their leases with one TTL over one stream. Closing it releases them
+// all. It is safe for concurrent use. Most programs need only the default session of a [Client]; see
+// [Client.NewSession].
 type Session struct {
 	c     *Client
 	ns    string
 	clock func() time.Duration
 
-	mu     sync.Mutex
-	core   *core.Session
-	out    core.Output
-	grants map[core.ID]*Grant // asked for, held, or releasing
-	covers map[core.Registration]*cover
-	stream *stream // whose operations are in pending
-	open   map[core.StreamID]*stream
-	logs   []func()
-	timer  *time.Timer
-	armed  time.Duration
-	last   error // why there is no stream, for messages
-	state  State // Closed or Lost once over
-	err    error
+	mu        sync.Mutex
+	core      *core.Session
+	out       core.Output
+	grants    map[core.ID]*Grant // pending, held or being released
+	leases    map[core.Registration]*sharedLease
+	streams   map[core.StreamID]*stream
+	logs      []func() // log calls deferred until mu is released
+	timer     *time.Timer
+	timerAt   time.Duration
+	streamErr error // the most recent stream failure, for error messages
+	state     State // Closed or Lost; valid once err is set
+	err       error
 
-	done chan struct{} // closed when over
+	done chan struct{} // closed when err is set
 	wg   sync.WaitGroup
 }
 
 func newSession(c *Client, ns string, ttl time.Duration) *Session {
-	s := &Session{c: c, ns: ns, clock: c.cfg.clock, grants: map[core.ID]*Grant{}, covers: map[core.Registration]*cover{},
-		open: map[core.StreamID]*stream{}, done: make(chan struct{})}
+	s := &Session{c: c, ns: ns, clock: c.cfg.clock, grants: map[core.ID]*Grant{}, leases: map[core.Registration]*sharedLease{},
+		streams: map[core.StreamID]*stream{}, done: make(chan struct{})}
 	s.core = core.New(core.Config{Client: c.cfg.Owner, TTL: ttl, DriftPPM: c.cfg.DriftPPM, Endpoints: len(c.cfg.Endpoints),
 		RetryBase: c.cfg.Retry.Base, RetryMax: c.cfg.Retry.Max, Rand: c.cfg.rand}, s.clock())
-	s.do(func(c *core.Session, now core.Time, out *core.Output) { c.Tick(now, out) })
+	s.step(func(c *core.Session, now core.Time, out *core.Output) { c.Tick(now, out) })
 	return s
 }
 
-// do steps the core and carries out what it wants. Nothing under mu waits.
-func (s *Session) do(step func(c *core.Session, now core.Time, out *core.Output)) {
+// step calls fn on the state machine under mu and executes the resulting effects. Nothing blocks while mu is
+// held.
+func (s *Session) step(fn func(c *core.Session, now core.Time, out *core.Output)) {
 	s.mu.Lock()
 	now := s.clock()
-	step(s.core, now, &s.out)
-	s.carryOut(now)
+	fn(s.core, now, &s.out)
+	s.execute(now)
 	logs := s.logs
 	s.logs = nil
 	s.mu.Unlock()
@@ -91,44 +91,40 @@ func (s *Session) do(step func(c *core.Session, now core.Time, out *core.Output)
 	}
 }
 
-// carryOut executes an output; under mu.
-func (s *Session) carryOut(now core.Time) {
+// execute performs the effects in s.out and resets it. It requires mu.
+func (s *Session) execute(now core.Time) {
 	out := &s.out
 	for _, m := range out.Moves {
 		if g := s.grants[m.ID]; g != nil {
-			g.belong(m.Deadline, s.cover(m.Registration))
+			g.setLease(m.Deadline, s.leaseOf(m.Registration))
 		}
 	}
 	for _, c := range out.Covers {
-		s.cover(c.Registration).deadline.Store(int64(c.Deadline))
+		s.leaseOf(c.Registration).deadline.Store(int64(c.Deadline))
 	}
 	for i := range out.Results {
-		s.result(&out.Results[i], now)
+		s.applyResult(&out.Results[i], now)
 	}
 	if late := out.Late; late > 0 {
 		s.logs = append(s.logs, func() { s.c.log.Warn("renewals are late", "locks", late) })
 	}
 	for _, r := range out.Ended {
-		delete(s.covers, r)
+		delete(s.leases, r)
 	}
 	for _, id := range out.Drop {
-		if st := s.open[id]; st != nil {
-			delete(s.open, id)
-			if s.stream == st {
-				s.stream = nil
-			}
-			st.drop()
+		if st := s.streams[id]; st != nil {
+			delete(s.streams, id)
+			st.cancel()
 		}
 	}
-	if st := s.open[out.Stream]; st != nil {
-		s.stream = st
+	if st := s.streams[out.Stream]; st != nil {
 		st.push(out.Ops)
 	}
 	for _, d := range out.Dial {
 		s.dial(d)
 	}
 	if out.Closed && s.err == nil {
-		s.over(out.Failure)
+		s.markEnded(out.Failure)
 	}
 	if out.Wake != 0 && s.err == nil {
 		s.arm(out.Wake, now)
@@ -136,22 +132,23 @@ func (s *Session) carryOut(now core.Time) {
 	out.Reset()
 }
 
-// cover is that of a registration; with number 0 one that nothing moves.
-func (s *Session) cover(r core.Registration) *cover {
-	c := s.covers[r]
+// leaseDuration returns the shared lease of r, creating it if needed. Detached holds use that of the zero
+// Registration, which is never extended.
+func (s *Session) leaseOf(r core.Registration) *sharedLease {
+	c := s.leases[r]
 	if c == nil {
-		c = &cover{}
-		s.covers[r] = c
+		c = &sharedLease{}
+		s.leases[r] = c
 	}
 	return c
 }
 
 // arm sets the timer. Postponing it after an acknowledgement saves a wakeup per renewal.
 func (s *Session) arm(wake, now core.Time) {
-	if s.armed == wake {
+	if s.timerAt == wake {
 		return
 	}
-	s.armed = wake
+	s.timerAt = wake
 	d := max(wake-now, 0)
 	if s.timer == nil {
 		s.timer = time.AfterFunc(d, s.tick)
@@ -161,15 +158,15 @@ func (s *Session) arm(wake, now core.Time) {
 }
 
 func (s *Session) tick() {
-	s.do(func(c *core.Session, now core.Time, out *core.Output) {
-		s.armed = 0
+	s.step(func(c *core.Session, now core.Time, out *core.Output) {
+		s.timerAt = 0
 		c.Tick(now, out)
 	})
 }
 
-// over ends the session; under mu.
-func (s *Session) over(f *lockv1.Failure) {
-	s.state, s.err = Closed, fmt.Errorf("%w: closed", ErrSessionEnded)
+// markEnded moves the session to Closed, or to Lost if f is not nil. It requires mu.
+func (s *Session) markEnded(f *lockv1.Failure) {
+	s.state, s.err = Closed, errSessionClosed
 	if f != nil {
 		s.state, s.err = Lost, fmt.Errorf("%w: %w", ErrSessionEnded, failureError(f))
 		s.logs = append(s.logs, func() { s.c.log.Error("session rejected", "reason", s.err) })
@@ -180,19 +177,19 @@ func (s *Session) over(f *lockv1.Failure) {
 	close(s.done)
 }
 
-// result passes news on to a grant; under mu.
-func (s *Session) result(r *core.Result, now core.Time) {
+// applyResult updates the grant that r refers to and wakes its caller. It requires mu.
+func (s *Session) applyResult(r *core.Result, now core.Time) {
 	g := s.grants[r.ID]
 	if g == nil {
 		return
 	}
 	switch r.Kind {
 	case core.ResultGranted:
-		g.token, g.capAt = Token(r.Token), r.CapAt
-		g.belong(r.Deadline, s.cover(r.Registration))
+		g.token, g.maxHoldAt = Token(r.Token), r.CapAt
+		g.setLease(r.Deadline, s.leaseOf(r.Registration))
 		close(g.call.ready)
 		if s.logging(slog.LevelInfo) {
-			shard, waited := r.Registration.Shard, now-g.call.asked
+			shard, waited := r.Registration.Shard, now-g.call.startedAt
 			s.logs = append(s.logs, func() {
 				s.c.log.Info("lock granted", "lock", g.name, "token", int64(g.token), "shard", shard, "waited", waited)
 			})
@@ -205,11 +202,11 @@ func (s *Session) result(r *core.Result, now core.Time) {
 	case core.ResultQueued:
 		g.call.queued = new(*r)
 		select {
-		case g.call.news <- struct{}{}:
+		case g.call.queuedChanged <- struct{}{}:
 		default:
 		}
 	case core.ResultRetrying:
-		g.call.reject = r.Failure
+		g.call.rejection = r.Failure
 	case core.ResultSuspect:
 		go g.onSuspect(Suspect{Name: g.name, Token: g.token, Deadline: time.Now().Add(r.Deadline - now)})
 	case core.ResultLost:
@@ -217,10 +214,10 @@ func (s *Session) result(r *core.Result, now core.Time) {
 		if err := g.lose(core.Loss{Reason: r.Lost, By: r.By, Why: r.Why}); err != nil && s.logging(slog.LevelWarn) {
 			s.logs = append(s.logs, func() { g.logLost(err) })
 		}
-		g.released(nil)
+		g.finishRelease(nil)
 	case core.ResultReleased:
 		delete(s.grants, r.ID)
-		g.released(r.Failure)
+		g.finishRelease(r.Failure)
 		if s.logging(slog.LevelInfo) {
 			s.logs = append(s.logs, func() { s.c.log.Info("lock released", "lock", g.name, "token", int64(g.token)) })
 		}
@@ -229,7 +226,7 @@ func (s *Session) result(r *core.Result, now core.Time) {
 
 func (s *Session) logging(l slog.Level) bool { return s.c.log.Enabled(context.Background(), l) }
 
-// State says how the session is.
+// State returns the session's current state. It makes no network call.
 func (s *Session) State() State {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -242,24 +239,26 @@ func (s *Session) State() State {
 	return Healthy
 }
 
-// Done is closed when the session is over: closed, or rejected by the service.
+// Done returns a channel that is closed when the session becomes [Closed] or [Lost]. An outage does not close
+// it; use [Grant.Context] to detect lost locks.
 func (s *Session) Done() <-chan struct{} { return s.done }
 
-// Err is nil until Done is closed, then it wraps ErrSessionEnded.
+// Err returns nil until Done is closed, and then an error that wraps [ErrSessionEnded].
 func (s *Session) Err() error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.err
 }
 
-// Close ends the session and frees all that it holds; its grants are lost with
-// LostClosed at once. It waits for the service's acknowledgement until ctx or the
-// session's lease ends, but allows at least two seconds, so it works with a cancelled
-// context. Without an acknowledgement it returns ErrUnknown, and the locks expire.
-// The session's goroutines have exited when it returns.
+// Close ends the session and releases its locks. Its grants end immediately with [LostClosed], and pending
+// acquires fail with [ErrSessionEnded]. It is idempotent.
+//
+// Close waits for the server's response until ctx or the session's lease ends, but allows at least two
+// seconds, so it works with a cancelled context. Without a response it returns [ErrUnknown]. Locks that could
+// not be released expire with their leases. The session's stream goroutines have exited when Close returns.
 func (s *Session) Close(ctx context.Context) error {
 	var lease time.Duration
-	s.do(func(c *core.Session, now core.Time, out *core.Output) {
+	s.step(func(c *core.Session, now core.Time, out *core.Output) {
 		lease = c.TTL()
 		if renewed, ok := c.Renewed(); ok {
 			lease -= now - renewed
@@ -268,11 +267,11 @@ func (s *Session) Close(ctx context.Context) error {
 	})
 	err := awaitAck(ctx, s.done, lease)
 	if err != nil {
-		err = fmt.Errorf("%w: the end of the session was not acknowledged; its locks are free after a TTL: %w",
+		err = fmt.Errorf("%w: session close was not acknowledged; its locks will expire after the TTL: %w",
 			ErrUnknown, err)
-		s.do(func(c *core.Session, now core.Time, out *core.Output) { c.Abandon(now, out) })
+		s.step(func(c *core.Session, now core.Time, out *core.Output) { c.Abandon(now, out) })
 	}
 	s.wg.Wait()
-	s.c.forget(s)
+	s.c.removeSession(s)
 	return err
 }

@@ -9,17 +9,17 @@ import (
 	"time"
 )
 
-// withBed runs test in virtual time against the given gateways.
-func withBed(t *testing.T, gateways []string, test func(t *testing.T, b *bed)) {
+// withCluster runs test in virtual time against the given gateways.
+func withCluster(t *testing.T, gateways []string, test func(t *testing.T, b *testCluster)) {
 	synctest.Test(t, func(t *testing.T) {
-		b := newBed(t, gateways...)
+		b := newTestCluster(t, gateways...)
 		t.Cleanup(b.stop)
 		test(t, b)
 	})
 }
 
 // open returns a client that is closed when the test ends.
-func (b *bed) open(cfg Config) *Client {
+func (b *testCluster) open(cfg Config) *Client {
 	b.t.Helper()
 	c, err := Open(b.t.Context(), b.config(cfg))
 	if err != nil {
@@ -29,7 +29,7 @@ func (b *bed) open(cfg Config) *Client {
 	return c
 }
 
-func (b *bed) lock(c *Client, name string, opts ...AcquireOption) *Grant {
+func (b *testCluster) lock(c *Client, name string, opts ...AcquireOption) *Grant {
 	b.t.Helper()
 	g, err := c.TryLock(b.t.Context(), name, opts...)
 	return must(b.t, g, err)
@@ -42,7 +42,7 @@ func TestCallsReturnWhenTheLeaseEnds(t *testing.T) {
 		"Release": ErrUnknown, "Close": ErrUnknown, "Check": ErrNotHeld, "Do": nil,
 	} {
 		t.Run(call, func(t *testing.T) {
-			withBed(t, oneGateway, func(t *testing.T, b *bed) {
+			withCluster(t, oneGateway, func(t *testing.T, b *testCluster) {
 				c := b.open(Config{Endpoints: oneGateway})
 				ctx, cancel := context.WithTimeout(t.Context(), 6*DefaultSessionTTL)
 				defer cancel()
@@ -69,7 +69,7 @@ func TestCallsReturnWhenTheLeaseEnds(t *testing.T) {
 }
 
 func TestCloseWithCancelledContextFreesLocks(t *testing.T) {
-	withBed(t, oneGateway, func(t *testing.T, b *bed) {
+	withCluster(t, oneGateway, func(t *testing.T, b *testCluster) {
 		c, other := b.open(Config{Endpoints: oneGateway}), b.open(Config{Endpoints: oneGateway})
 		for i := range 10 {
 			b.lock(c, fmt.Sprint(i))
@@ -86,7 +86,7 @@ func TestCloseWithCancelledContextFreesLocks(t *testing.T) {
 }
 
 func TestPanicInOnQueuedCancelsTheAcquire(t *testing.T) {
-	withBed(t, oneGateway, func(t *testing.T, b *bed) {
+	withCluster(t, oneGateway, func(t *testing.T, b *testCluster) {
 		c := b.open(Config{Endpoints: oneGateway})
 		g := b.lock(c, "x")
 		func() {

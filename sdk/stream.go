@@ -8,19 +8,18 @@ import (
 	"runtime"
 	"slices"
 	"sync"
+	"sync/atomic"
 
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"github.com/mortise-lock/mortise/sdk/core"
 	"google.golang.org/grpc/status"
 )
 
-// maxFrameOps keeps a frame well under the service's bounds of 1,024
-// operations and 1 MiB.
+// maxFrameOps keeps a frame within the gateway's limits of 1,024 operations and 1 MiB.
 const maxFrameOps = 1000
 
-// stream is one attempt to have a stream, and then the stream: a goroutine that
-// dials and receives, and one that sends. What gathers while a frame is being
-// sent goes out as the next frame.
+// stream runs one session stream, with a goroutine that dials and receives and another that sends. Operations
+// queued during a send are batched into the next frame.
 type stream struct {
 	s      *Session
 	id     core.StreamID
@@ -28,25 +27,21 @@ type stream struct {
 	cancel context.CancelFunc
 	wake   chan bool // capacity 1; true if more operations are likely to follow
 
-	// Under Session.mu.
+	// Guarded by Session.mu.
 	pending []*lockv1.SessionOp
 
-	echoMu sync.Mutex
-	echo   uint64 // newest server time heard
+	echo atomic.Uint64 // highest server_time_ms received; written only by the receiver
 }
 
-// dial starts an attempt; under Session.mu.
+// dial starts a stream in the background. It requires Session.mu.
 func (s *Session) dial(d core.Dial) {
 	ctx, cancel := context.WithCancel(context.Background())
 	st := &stream{s: s, id: d.Stream, ctx: ctx, cancel: cancel, wake: make(chan bool, 1)}
-	s.open[d.Stream] = st
+	s.streams[d.Stream] = st
 	s.wg.Go(func() { st.run(d) })
 }
 
-// drop ends it; under Session.mu.
-func (st *stream) drop() { st.cancel() }
-
-// push queues operations; under Session.mu.
+// push queues operations for sending. It requires Session.mu.
 func (st *stream) push(ops []*lockv1.SessionOp) {
 	if len(ops) == 0 {
 		return
@@ -63,15 +58,10 @@ func (st *stream) run(d core.Dial) {
 	defer st.cancel()
 	err := st.receive(d)
 	f := failureOf(err)
-	st.s.mu.Lock()
-	st.s.last = fmt.Errorf("%s: %w", st.s.c.cfg.Endpoints[d.Endpoint], err)
-	st.s.mu.Unlock()
-	st.s.do(func(c *core.Session, now core.Time, out *core.Output) {
+	st.s.step(func(c *core.Session, now core.Time, out *core.Output) {
+		st.s.streamErr = fmt.Errorf("%s: %w", st.s.c.cfg.Endpoints[d.Endpoint], err)
 		c.Broken(now, st.id, f, out)
-		delete(st.s.open, st.id)
-		if st.s.stream == st {
-			st.s.stream = nil
-		}
+		delete(st.s.streams, st.id)
 	})
 	st.s.c.log.Debug("stream ended", "endpoint", st.s.c.cfg.Endpoints[d.Endpoint], "reason", err)
 }
@@ -91,7 +81,7 @@ func (st *stream) receive(d core.Dial) (err error) {
 			return err
 		}
 	}
-	st.s.do(func(c *core.Session, now core.Time, out *core.Output) { c.Connected(now, st.id, out) })
+	st.s.step(func(c *core.Session, now core.Time, out *core.Output) { c.Connected(now, st.id, out) })
 	var sender sync.WaitGroup
 	sender.Go(func() { st.send(rpc) })
 	defer sender.Wait()
@@ -100,16 +90,14 @@ func (st *stream) receive(d core.Dial) (err error) {
 		return err
 	}
 	st.s.c.setPreferred(d.Endpoint)
-	st.s.do(func(c *core.Session, now core.Time, out *core.Output) { c.Heard(now, st.id, out) })
+	st.s.step(func(c *core.Session, now core.Time, out *core.Output) { c.Heard(now, st.id, out) })
 	for {
 		f, err := rpc.Recv()
 		if err != nil {
 			return err
 		}
-		st.echoMu.Lock()
-		st.echo = max(st.echo, f.ServerTimeMs)
-		st.echoMu.Unlock()
-		st.s.do(func(c *core.Session, now core.Time, out *core.Output) { c.Frame(now, st.id, f, out) })
+		st.echo.Store(max(st.echo.Load(), f.ServerTimeMs))
+		st.s.step(func(c *core.Session, now core.Time, out *core.Output) { c.Frame(now, st.id, f, out) })
 	}
 }
 
@@ -128,7 +116,7 @@ func (st *stream) awaitHeader(rpc lockv1.LockService_SessionClient, d core.Dial)
 	return st.s.c.pool.cluster.check(header)
 }
 
-// send sends what is pending, as few frames as possible.
+// send writes pending operations in as few frames as possible until the stream ends.
 func (st *stream) send(rpc lockv1.LockService_SessionClient) {
 	var ops []*lockv1.SessionOp
 	for {
@@ -144,19 +132,17 @@ func (st *stream) send(rpc lockv1.LockService_SessionClient) {
 		ops, st.pending = st.pending, ops[:0]
 		done := st.s.core.FirstIncompleteSeq()
 		st.s.mu.Unlock()
-		for i := 0; i < len(ops); i += maxFrameOps {
-			st.echoMu.Lock()
-			echo := st.echo
-			st.echoMu.Unlock()
-			if rpc.Send(&lockv1.SessionRequest{EchoMs: echo, FirstIncompleteSeq: done, Ops: ops[i:min(i+maxFrameOps, len(ops))]}) != nil {
-				return // Recv tells why
+		for batch := range slices.Chunk(ops, maxFrameOps) {
+			if rpc.Send(&lockv1.SessionRequest{EchoMs: st.echo.Load(), FirstIncompleteSeq: done, Ops: batch}) != nil {
+				return // Recv returns the error
 			}
 		}
 		clear(ops)
 	}
 }
 
-// failureOf reads the rejection out of a stream's end. Nil: an orderly end.
+// failureOf converts a gRPC error to a Failure. It returns nil for nil and for io.EOF, the clean end of a
+// stream.
 func failureOf(err error) *lockv1.Failure {
 	if err == nil || errors.Is(err, io.EOF) {
 		return nil

@@ -10,8 +10,7 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// TestFailureOf: only the stream's own end is an orderly one, wrapped or not,
-// and not an error that merely reads like it.
+// Only io.EOF, wrapped or not, is a clean end of a stream. An error with the same text is not.
 func TestFailureOf(t *testing.T) {
 	for _, err := range []error{nil, io.EOF, fmt.Errorf("receive: %w", io.EOF)} {
 		if f := failureOf(err); f != nil {

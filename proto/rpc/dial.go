@@ -1,5 +1,5 @@
-// Package rpc creates the gRPC connections and servers of nodes, gateways and the CLI, so that TLS, name resolution,
-// backoff, keepalive and flow control are configured in one place.
+// Package rpc creates the gRPC connections and servers of nodes, gateways, the CLI and the SDK, so that TLS, name
+// resolution, backoff, keepalive and flow control are configured in one place.
 package rpc
 
 import (
@@ -30,6 +30,9 @@ const (
 	nodeStreamWindow = 4 << 20
 	nodeConnWindow   = 8 << 20
 	nodeWriteBuffer  = 128 << 10
+
+	gatewayStreamWindow = 1 << 20
+	gatewayConnWindow   = 4 << 20
 )
 
 // NodeOptions are the settings that differ between callers of DialNode.
@@ -50,16 +53,12 @@ func DialNode(address string, o NodeOptions) (*grpc.ClientConn, error) {
 }
 
 func newClient(address string, o NodeOptions, lookup lookupFunc) (*grpc.ClientConn, error) {
-	creds := insecure.NewCredentials()
-	if o.TLS != nil {
-		creds = credentials.NewTLS(o.TLS)
-	}
 	route := grpc.WithResolvers(resolverBuilder{address, lookup})
 	if o.Dialer != nil {
 		route = grpc.WithContextDialer(o.Dialer)
 	}
 	return grpc.NewClient(scheme+":///"+address, route,
-		grpc.WithTransportCredentials(creds),
+		withTLS(o.TLS),
 		grpc.WithNoProxy(),
 		grpc.WithDisableServiceConfig(),
 		grpc.WithConnectParams(grpc.ConnectParams{
@@ -81,4 +80,29 @@ func DialGateway(endpoint string) (*grpc.ClientConn, error) {
 	return grpc.NewClient("dns:///"+url.PathEscape(endpoint), grpc.WithDisableServiceConfig(),
 		grpc.WithTransportCredentials(insecure.NewCredentials()),
 		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(MaxMessageBytes)))
+}
+
+// SDKDialOptions returns the options for the SDK's long-lived connections to gateways. A nil config means plaintext.
+func SDKDialOptions(config *tls.Config) []grpc.DialOption {
+	return []grpc.DialOption{
+		withTLS(config),
+		grpc.WithConnectParams(grpc.ConnectParams{
+			MinConnectTimeout: 20 * time.Second,
+			Backoff:           backoff.Config{BaseDelay: 25 * time.Millisecond, Multiplier: 1.6, Jitter: 0.2, MaxDelay: time.Second},
+		}),
+		grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: 30 * time.Second, Timeout: 10 * time.Second}),
+		// After a failover, unused connections would otherwise stay open or keep redialing.
+		grpc.WithIdleTimeout(30 * time.Second),
+		grpc.WithDisableServiceConfig(),
+		grpc.WithStaticStreamWindowSize(gatewayStreamWindow), grpc.WithStaticConnWindowSize(gatewayConnWindow),
+		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(MaxMessageBytes)), // inventories can be large
+		grpc.WithDisableRetry(), // the SDK has its own retry logic
+	}
+}
+
+func withTLS(config *tls.Config) grpc.DialOption {
+	if config == nil {
+		return grpc.WithTransportCredentials(insecure.NewCredentials())
+	}
+	return grpc.WithTransportCredentials(credentials.NewTLS(config))
 }

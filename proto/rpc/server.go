@@ -24,7 +24,7 @@ func NewNodeServer(config *tls.Config) *grpc.Server {
 func NewGatewayServer(config *tls.Config, interceptors ...grpc.ServerOption) *grpc.Server {
 	return newServer(config, append([]grpc.ServerOption{
 		grpc.MaxRecvMsgSize(1 << 20), grpc.MaxConcurrentStreams(100_000),
-		grpc.StaticStreamWindowSize(1 << 20), grpc.StaticConnWindowSize(4 << 20),
+		grpc.StaticStreamWindowSize(gatewayStreamWindow), grpc.StaticConnWindowSize(gatewayConnWindow),
 		grpc.WaitForHandlers(true),
 	}, interceptors...)...)
 }

@@ -7,74 +7,121 @@ import (
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 )
 
-// Acquire begins an acquire for a caller.
+// phase is the state of an acquire.
+type phase uint8
+
+const (
+	phaseUnsent      phase = iota // not sent under this seq
+	phaseSent                     // sent; awaiting a response
+	phaseWaiting                  // queued at the shard
+	phaseBackoff                  // unsent; waiting for its timer or in the retryQueue
+	phaseUndelivered              // granted; withheld from the caller until a renewal ack or inventory confirms it
+	phaseHeld                     // delivered to the caller
+	phaseLost                     // lost locally; cancelled after its lock-delay, or by the cancelQueue
+	phaseReleasing                // awaiting the ack of its release
+	phaseCancelling               // awaiting the ack of its cancel
+)
+
+// acquire tracks one request from its start until the server confirms its end. id is 0 if it has no caller.
+type acquire struct {
+	id            ID
+	seq           uint64
+	req           Request
+	firstSent     Time
+	observedAt    Time // when it was first queued, granted, or found in reg after a migration
+	deliveredAt   Time // when ResultGranted was reported
+	ownLease      Time // lease end without reg's extensions and without the margin
+	maxHoldAt     Time
+	reg           Registration // zero until queued or granted, and while detached
+	token         uint64
+	epoch         uint64 // reg's epoch when the hold joined it
+	tries         int
+	memberIndex   int32 // index in the members of reg
+	phase         phase
+	throttled     bool // passed through the retryQueue and has not been admitted since
+	releaseResent bool // its release was sent more than once
+	// ambiguous is set if this seq was sent more than once, so that a failure may apply to only one copy.
+	ambiguous bool
+	suspect   bool
+	listed    bool // the inventory being handled lists the hold
+
+	due       Time // timer expiry; 0 if no timer is set
+	heapIndex int  // index in the timerHeap, or -1
+}
+
+// Acquire starts an acquire and returns the ID that its Results carry.
 func (s *Session) Acquire(now Time, req Request, out *Output) ID {
 	s.tick(now, out)
 	s.lastID++
 	id := s.lastID
-	if s.over || s.closing {
+	if s.closed || s.closing {
 		out.Results = append(out.Results, Result{ID: id, Kind: ResultFailed, Failure: out.Failure,
 			Reason: lockv1.EndReason_END_REASON_REGISTRATION_ENDED})
-		s.finish(now, out)
+		s.finish(out)
 		return id
 	}
-	a := &acquire{id: id, req: req, idx: -1}
+	a := &acquire{id: id, req: req, heapIndex: -1}
 	s.byID[id] = a
-	s.enter(a)
+	s.assignSeq(a)
 	if !s.retries.holdBack(s, a, now, out) {
-		s.ask(a, now, out)
+		s.sendAcquire(a, now, out)
 	}
-	s.finish(now, out)
+	s.finish(out)
 	return id
 }
 
-// enter gives an acquire its place in the table under a new seq (K5).
-func (s *Session) enter(a *acquire) {
+// assignSeq adds a to bySeq under a new seq (K5).
+func (s *Session) assignSeq(a *acquire) {
 	a.seq = s.nextSeq
 	s.nextSeq++
 	s.bySeq[a.seq] = a
 }
 
-// forget takes an acquire out of the table (K4).
-func (s *Session) forget(a *acquire) {
-	s.due.set(a, 0)
-	if a.phase == phaseBacked {
-		s.backed = slices.DeleteFunc(s.backed, func(b *acquire) bool { return b == a })
-	}
-	s.assign(a, Registration{})
+// remove deletes an acquire for which the server has no hold or wait (K4).
+func (s *Session) remove(a *acquire) {
+	s.timers.set(a, 0)
+	s.removeUndelivered(a)
+	s.setRegistration(a, Registration{})
 	delete(s.bySeq, a.seq)
 	if a.id != 0 {
 		delete(s.byID, a.id)
 	}
-	s.passDone()
+	s.advanceFirstIncomplete()
 }
 
-// passDone raises first_incomplete_seq over everything that will not be asked for again: what is
-// over, and what is held. If it stopped at holds, one long hold would keep the outcomes
-// of all later acquires at the service.
-func (s *Session) passDone() {
+func (s *Session) removeUndelivered(a *acquire) {
+	if a.phase == phaseUndelivered {
+		s.undelivered = slices.DeleteFunc(s.undelivered, func(b *acquire) bool { return b == a })
+	}
+}
+
+// advanceFirstIncomplete moves the deduplication watermark past acquires that will not be resent: those that
+// have ended or were delivered. If it stopped at holds, one long hold would force the server to cache the
+// results of all later acquires.
+func (s *Session) advanceFirstIncomplete() {
 	for ; s.firstIncompleteSeq < s.nextSeq; s.firstIncompleteSeq++ {
-		if a := s.bySeq[s.firstIncompleteSeq]; a != nil && a.phase != phaseHeld && a.phase != phaseReleasing && a.phase != phaseLingering {
+		if a := s.bySeq[s.firstIncompleteSeq]; a != nil && a.phase != phaseHeld && a.phase != phaseReleasing && a.phase != phaseLost {
 			return
 		}
 	}
 }
 
-// ask sends the acquire; without a stream it waits for one.
-func (s *Session) ask(a *acquire, now Time, out *Output) {
-	if s.dialNow(); !s.ready() {
+// sendAcquire sends a, after any queued cancel of the same lock. Without a ready stream it leaves a for
+// sendIncomplete.
+func (s *Session) sendAcquire(a *acquire, now Time, out *Output) {
+	if s.conn.dialNow(); !s.conn.ready() {
 		return
 	}
 	s.cancels.expedite(s, a.req.Name, out)
 	if a.firstSent == 0 {
 		a.firstSent = max(now, 1)
 	}
-	if a.phase == phaseQueued {
-		a.phase = phaseAsked
+	if a.phase == phaseUnsent {
+		a.phase = phaseSent
 	} else {
-		a.doubt = true
+		a.ambiguous = true
 	}
-	op := &lockv1.AcquireOp{Seq: a.seq, Name: a.req.Name, Mode: a.req.Mode, Resent: a.doubt}
+	op := &lockv1.AcquireOp{Seq: a.seq, Name: a.req.Name, Mode: a.req.Mode, Resent: a.ambiguous}
 	if a.req.Mode == lockv1.Mode_MODE_COUNTED {
 		op.Permits, op.Limit = &a.req.Permits, &a.req.Limit
 	}
@@ -84,218 +131,215 @@ func (s *Session) ask(a *acquire, now Time, out *Output) {
 	if a.req.LockDelay > 0 {
 		op.LockDelayMs = new(uint64((a.req.LockDelay + time.Millisecond - 1) / time.Millisecond))
 	}
-	s.emit(out, &lockv1.SessionOp{Op: &lockv1.SessionOp_Acquire{Acquire: op}})
+	out.send(&lockv1.SessionOp{Op: &lockv1.SessionOp_Acquire{Acquire: op}})
 }
 
-// again asks anew under a new seq, after a delay (0: at once). The old seq is
-// over already, or is handed to a canceller of its own: also when it was asked
-// for more than once, since one of the askings may still be on its way and act
-// under a registration that does not exist yet, and when no more is known than that
-// its registration ended, since its name may have gone to another shard before.
-func (s *Session) again(a *acquire, cancelOld bool, delay time.Duration, now Time, out *Output) {
-	if a.phase == phaseBacked {
-		s.backed = slices.DeleteFunc(s.backed, func(b *acquire) bool { return b == a })
-	}
+// retryWithNewSeq restarts a under a new seq after delay, or immediately if delay is 0. The old seq is
+// cancelled if cancelOld is set or if it was sent more than once, because a copy still in flight could be
+// applied under a future registration. Callers set cancelOld when the old seq may survive, for example on the
+// destination of a migration.
+func (s *Session) retryWithNewSeq(a *acquire, cancelOld bool, delay time.Duration, now Time, out *Output) {
+	s.removeUndelivered(a)
 	old := a.seq
-	cancelOld = cancelOld || a.doubt
-	s.due.set(a, 0)
-	s.assign(a, Registration{})
-	a.firstSent, a.own, a.token, a.doubt = 0, 0, 0, false
+	cancelOld = cancelOld || a.ambiguous
+	s.timers.set(a, 0)
+	s.setRegistration(a, Registration{})
+	a.firstSent, a.ownLease, a.token, a.ambiguous = 0, 0, 0, false
 	a.tries++
 	delete(s.bySeq, old)
-	s.enter(a)
+	s.assignSeq(a)
 	if cancelOld {
-		c := &acquire{seq: old, req: a.req, phase: phaseCancelling, idx: -1}
+		c := &acquire{seq: old, req: a.req, phase: phaseCancelling, heapIndex: -1}
 		s.bySeq[old] = c
-		s.emitCancel(c, out)
+		s.sendCancel(c, out)
 	}
-	s.passDone()
+	s.advanceFirstIncomplete()
 	if delay > 0 {
-		a.phase = phasePaused
-		s.due.set(a, now+delay)
+		a.phase = phaseBackoff
+		s.timers.set(a, now+delay)
 		return
 	}
-	a.phase = phaseQueued
-	s.ask(a, now, out)
+	a.phase = phaseUnsent
+	s.sendAcquire(a, now, out)
 }
 
-// soon is the delay before asking anew after n attempts that the service
-// ended: the first at once.
-func (s *Session) soon(tries int) time.Duration {
+// retryDelay returns the backoff after the given number of retries. The first retry is immediate.
+func (s *Session) retryDelay(tries int) time.Duration {
 	if tries == 0 {
 		return 0
 	}
-	d := min(s.cfg.RetryBase<<min(tries, 16), s.cfg.RetryMax)
-	return d/2 + s.jitter(d/2)
+	return s.cfg.backoff(tries)
 }
 
-// Cancel: the caller gave up. Nothing may be held for it from now on.
+// Cancel abandons an acquire. Its wait or hold is removed in the background, and no further Result is
+// reported. It has no effect after Release.
 func (s *Session) Cancel(now Time, id ID, out *Output) {
 	s.tick(now, out)
 	if a := s.byID[id]; a != nil && a.phase != phaseReleasing {
 		s.abandon(a, out)
 	}
-	s.finish(now, out)
+	s.finish(out)
 }
 
-// abandon makes an acquire that has no caller any more hold nothing.
+// abandon unlinks a from its caller and cancels it if it was sent.
 func (s *Session) abandon(a *acquire, out *Output) {
 	delete(s.byID, a.id)
 	a.id = 0
 	switch a.phase {
-	case phaseQueued, phasePaused:
-		s.forget(a) // never sent under this seq
+	case phaseUnsent, phaseBackoff:
+		s.remove(a) // never sent under this seq
 		return
 	case phaseCancelling:
 		return
-	case phaseBacked:
-		s.backed = slices.DeleteFunc(s.backed, func(b *acquire) bool { return b == a })
 	}
+	s.removeUndelivered(a)
 	a.phase = phaseCancelling
-	s.due.set(a, 0)
-	s.emitCancel(a, out)
+	s.timers.set(a, 0)
+	s.sendCancel(a, out)
 }
 
-func (s *Session) emitCancel(a *acquire, out *Output) {
-	if s.dialNow(); s.ready() {
-		s.emit(out, &lockv1.SessionOp{Op: &lockv1.SessionOp_Cancel{Cancel: &lockv1.CancelOp{Seq: a.seq, Name: a.req.Name}}})
+func (s *Session) sendCancel(a *acquire, out *Output) {
+	if s.conn.dialNow(); s.conn.ready() {
+		out.send(&lockv1.SessionOp{Op: &lockv1.SessionOp_Cancel{Cancel: &lockv1.CancelOp{Seq: a.seq, Name: a.req.Name}}})
 	}
 }
 
-// Release: the caller is done with its hold. Answered by ResultReleased, or by
-// ResultLost from before. Releasing a lost hold skips the rest of its lock-delay.
+// Release releases a hold; ResultReleased reports completion. For a hold already reported as lost it only
+// skips the rest of the lock-delay.
 func (s *Session) Release(now Time, id ID, out *Output) {
 	s.tick(now, out)
 	if a := s.byID[id]; a != nil {
 		switch a.phase {
 		case phaseHeld:
 			a.phase = phaseReleasing
-			s.due.set(a, 0)
-			s.emitRelease(a, out)
-		case phaseLingering:
+			s.timers.set(a, 0)
+			s.sendRelease(a, out)
+		case phaseLost:
 			s.abandon(a, out)
 		}
 	}
-	s.finish(now, out)
+	s.finish(out)
 }
 
-func (s *Session) emitRelease(a *acquire, out *Output) {
-	if s.dialNow(); s.ready() {
-		s.emit(out, &lockv1.SessionOp{Op: &lockv1.SessionOp_Release{Release: &lockv1.ReleaseOp{Seq: a.seq, Name: a.req.Name, Token: a.token}}})
+func (s *Session) sendRelease(a *acquire, out *Output) {
+	if s.conn.dialNow(); s.conn.ready() {
+		out.send(&lockv1.SessionOp{Op: &lockv1.SessionOp_Release{Release: &lockv1.ReleaseOp{Seq: a.seq, Name: a.req.Name, Token: a.token}}})
 	}
 }
 
-// ConcludeLost: the caller compared the clock before the timer came.
-func (s *Session) ConcludeLost(now Time, id ID, why LostReason, out *Output) {
+// ConcludeLost marks a hold as lost. The driver calls it when it sees a deadline pass before the timer fires.
+func (s *Session) ConcludeLost(now Time, id ID, loss LostReason, out *Output) {
 	s.tick(now, out)
 	if a := s.byID[id]; a != nil && a.phase == phaseHeld {
-		s.lostHere(a, why, now, out)
+		s.loseLocally(a, loss, now, out)
 		s.cancels.advance(s, now, out)
 	}
-	s.finish(now, out)
+	s.finish(out)
 }
 
-// lostHere: by the clock alone. The service may still honour the hold, so it
-// must be cancelled (K3); with a lock-delay only after that delay.
-func (s *Session) lostHere(a *acquire, why LostReason, now Time, out *Output) {
-	out.Results = append(out.Results, Result{ID: a.id, Kind: ResultLost, Token: a.token, Registration: a.reg, Lost: why})
+// loseLocally reports a loss detected by the local clock. The server may still have the hold, so it is
+// cancelled (K3), after its lock-delay if it has one.
+func (s *Session) loseLocally(a *acquire, loss LostReason, now Time, out *Output) {
+	out.Results = append(out.Results, Result{ID: a.id, Kind: ResultLost, Token: a.token, Registration: a.reg, Lost: loss})
 	if a.req.LockDelay > 0 {
-		a.phase = phaseLingering
-		s.due.set(a, now+a.req.LockDelay)
+		a.phase = phaseLost
+		s.timers.set(a, now+a.req.LockDelay)
 		return
 	}
-	if why == LostDeadline {
+	if loss == LostDeadline {
 		s.cancels.push(s, a, out)
 		return
 	}
 	s.abandon(a, out)
 }
 
-// lostThere: the service says that the acquire's hold is over.
-func (s *Session) lostThere(a *acquire, why Loss, now Time, out *Output) {
+// handleServerLoss handles the server's report that the hold or wait of a has ended.
+func (s *Session) handleServerLoss(a *acquire, loss Loss, now Time, out *Output) {
 	switch a.phase {
 	case phaseHeld:
-		out.Results = append(out.Results, Result{ID: a.id, Kind: ResultLost, Token: a.token, Registration: a.reg, Lost: why.Reason, By: why.By, Why: why.Why})
-		s.forget(a)
+		out.Results = append(out.Results, Result{ID: a.id, Kind: ResultLost, Token: a.token, Registration: a.reg, Lost: loss.Reason, By: loss.By, Why: loss.Why})
+		s.remove(a)
 	case phaseReleasing:
-		// It ended before the release arrived, or because of it.
+		// The hold ended before the release arrived, or because of it.
 		out.Results = append(out.Results, Result{ID: a.id, Kind: ResultReleased})
-		s.forget(a)
-	case phaseLingering:
-		s.forget(a)
+		s.remove(a)
+	case phaseLost:
+		s.remove(a)
 	case phaseCancelling:
-		if why.Reason != LostExpired { // else the answer to the cancel says so (K4)
-			s.forget(a)
+		if loss.Reason != LostExpired { // after an expiry, wait for the cancel's ack (K4)
+			s.remove(a)
 		}
-	case phaseAsked, phaseWaiting, phaseBacked:
-		// The grant itself is still under way, or was held back: it is over.
-		s.again(a, why.Reason == LostExpired && !mutantEndedOnItsWay, s.soon(a.tries), now, out)
+	case phaseSent, phaseWaiting, phaseUndelivered:
+		// The caller never saw a grant, so retry transparently.
+		s.retryWithNewSeq(a, loss.Reason == LostExpired && !mutantEndedOnItsWay, s.retryDelay(a.tries), now, out)
 	}
 }
 
-// lease is how long the service honours a hold, for all we know; deadline is
-// how long the caller may believe it.
-func (s *Session) lease(a *acquire) Time {
-	lease := a.own
-	if r := s.registrationOf(a); r != nil && r.isCov {
-		lease = max(lease, r.covered+s.ttl)
+// leaseEnd returns the earliest time at which the server may expire the hold, assuming no clock drift.
+func (s *Session) leaseEnd(a *acquire) Time {
+	lease := a.ownLease
+	if r := s.registrationOf(a); r != nil && r.renewed {
+		lease = max(lease, r.renewedAt+s.cfg.TTL)
 	}
 	return lease
 }
 
+// deadline returns the time until which the caller may rely on the hold.
 func (s *Session) deadline(a *acquire) Time {
-	d := s.lease(a) - s.Margin()
-	if a.capAt != 0 {
-		d = min(d, a.capAt)
+	d := s.leaseEnd(a) - s.Margin()
+	if a.maxHoldAt != 0 {
+		d = min(d, a.maxHoldAt)
 	}
 	return d
 }
 
-// watch plans the next look at a hold: to call it suspect, or lost.
-func (s *Session) watch(a *acquire) {
+// scheduleHoldTimer sets the timer that reports a hold as suspect or lost. While renewals are on time, the
+// registration's timer serves all of its holds.
+func (s *Session) scheduleHoldTimer(a *acquire) {
 	if r := s.registrationOf(a); r != nil && (r.lateAt != 0 || a.req.NoSuspect && r.deadline != 0) {
 		a.suspect = false
-		s.due.set(a, a.capAt) // watchLate calls again if renewals stop
+		s.timers.set(a, a.maxHoldAt) // checkLateRenewals reschedules it if renewals stop
 		return
 	}
 	d := s.deadline(a)
-	if suspectAt := s.lease(a) - s.ttl/2; !a.suspect && !a.req.NoSuspect && suspectAt < d {
+	if suspectAt := s.leaseEnd(a) - s.cfg.TTL/2; !a.suspect && !a.req.NoSuspect && suspectAt < d {
 		d = suspectAt
 	}
-	s.due.set(a, max(d, 1))
+	s.timers.set(a, max(d, 1))
 }
 
-// fire serves an acquire that is due.
-func (s *Session) fire(a *acquire, now Time, out *Output) {
+// fireTimer handles the expiry of an acquire's timer, whose meaning depends on the phase.
+func (s *Session) fireTimer(a *acquire, now Time, out *Output) {
 	switch a.phase {
-	case phasePaused:
-		a.phase = phaseQueued
-		s.ask(a, now, out)
+	case phaseBackoff:
+		a.phase = phaseUnsent
+		s.sendAcquire(a, now, out)
 	case phaseWaiting:
-		s.again(a, true, 0, now, out)
-	case phaseBacked:
-		// A whole TTL without a cover: give it back, and ask anew.
-		s.again(a, true, s.soon(a.tries), now, out)
+		// A migrated wait was not found within its lease, so its queue position may be lost.
+		s.retryWithNewSeq(a, true, 0, now, out)
+	case phaseUndelivered:
+		// No renewal made the grant deliverable within a TTL. Cancel it and retry.
+		s.retryWithNewSeq(a, true, s.retryDelay(a.tries), now, out)
 	case phaseHeld:
 		d := s.deadline(a)
 		switch {
-		case now >= d && a.capAt != 0 && now >= a.capAt:
-			s.lostHere(a, LostMaxHold, now, out)
+		case now >= d && a.maxHoldAt != 0 && now >= a.maxHoldAt:
+			s.loseLocally(a, LostMaxHold, now, out)
 		case now >= d:
-			s.lostHere(a, LostDeadline, now, out)
+			s.loseLocally(a, LostDeadline, now, out)
 		default:
-			late := now >= s.lease(a)-s.ttl/2
+			late := now >= s.leaseEnd(a)-s.cfg.TTL/2
 			if late && !a.suspect && !a.req.NoSuspect {
 				out.Results = append(out.Results, Result{ID: a.id, Kind: ResultSuspect, Deadline: d})
 			}
 			a.suspect = late
-			s.watch(a)
+			s.scheduleHoldTimer(a)
 		}
-	case phaseLingering:
+	case phaseLost:
 		s.cancels.push(s, a, out)
 	case phaseCancelling:
-		s.emitCancel(a, out)
+		s.sendCancel(a, out)
 	case phaseReleasing:
-		s.emitRelease(a, out)
+		s.sendRelease(a, out)
 	}
 }

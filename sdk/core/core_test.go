@@ -10,8 +10,8 @@ import (
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 )
 
-// rig is one session, its service played by the test line by line.
-type rig struct {
+// harness drives one session, with the test scripting the server's events.
+type harness struct {
 	t   *testing.T
 	s   *Session
 	out Output
@@ -21,8 +21,8 @@ type rig struct {
 
 const ttl = 10 * time.Second
 
-func newRig(t *testing.T) *rig {
-	r := &rig{t: t, now: time.Hour}
+func newHarness(t *testing.T) *harness {
+	r := &harness{t: t, now: time.Hour}
 	r.s = New(Config{Client: "c", TTL: ttl, DriftPPM: 21_000, Endpoints: 2, RetryBase: 25 * time.Millisecond, RetryMax: time.Second,
 		Rand: func() uint64 { return 0 }}, r.now)
 	r.step(func() { r.s.Tick(r.now, &r.out) }, "dial 0")
@@ -32,17 +32,17 @@ func newRig(t *testing.T) *rig {
 	return r
 }
 
-// step runs f and compares what it wants with want.
-func (r *rig) step(f func(), want ...string) {
+// step runs f and compares the resulting effects with want.
+func (r *harness) step(f func(), want ...string) {
 	r.t.Helper()
 	r.out.Reset()
 	f()
-	if got := r.words(); !slices.Equal(got, want) {
+	if got := r.effects(); !slices.Equal(got, want) {
 		r.t.Fatalf("at %v: got %q, want %q", r.now-time.Hour, got, want)
 	}
 }
 
-func (r *rig) words() (w []string) {
+func (r *harness) effects() (w []string) {
 	for _, d := range r.out.Dial {
 		w = append(w, fmt.Sprint("dial ", d.Endpoint))
 	}
@@ -79,25 +79,25 @@ func (r *rig) words() (w []string) {
 	return w
 }
 
-func (r *rig) event(e *lockv1.SessionEvent, want ...string) {
+func (r *harness) event(e *lockv1.SessionEvent, want ...string) {
 	r.t.Helper()
 	r.step(func() { r.s.Frame(r.now, r.id, &lockv1.SessionResponse{Events: []*lockv1.SessionEvent{e}}, &r.out) }, want...)
 }
 
-func (r *rig) acquire(want ...string) {
+func (r *harness) acquire(want ...string) {
 	r.t.Helper()
 	r.step(func() {
 		r.s.Acquire(r.now, Request{Name: "n", Mode: lockv1.Mode_MODE_EXCLUSIVE, Wait: time.Hour}, &r.out)
 	}, want...)
 }
 
-func (r *rig) granted(seq, token uint64, lease time.Duration, reg uint64, want ...string) {
+func (r *harness) granted(seq, token uint64, lease time.Duration, reg uint64, want ...string) {
 	r.t.Helper()
 	r.event(&lockv1.SessionEvent{Event: &lockv1.SessionEvent_Granted{Granted: &lockv1.GrantedEvent{Seq: seq, Token: token,
 		LeaseMs: uint64(lease / time.Millisecond), Shard: 1, Registration: reg, Epoch: 50}}}, want...)
 }
 
-func (r *rig) renewed(number uint64, c *lockv1.RenewAck, want ...string) {
+func (r *harness) renewed(number uint64, c *lockv1.RenewAck, want ...string) {
 	r.t.Helper()
 	e := &lockv1.RenewedEvent{Number: number}
 	if c != nil {
@@ -107,8 +107,8 @@ func (r *rig) renewed(number uint64, c *lockv1.RenewAck, want ...string) {
 	r.event(&lockv1.SessionEvent{Event: &lockv1.SessionEvent_Renewed{Renewed: e}}, want...)
 }
 
-// tick lets time pass.
-func (r *rig) tick(d time.Duration, want ...string) {
+// tick advances the clock by d and checks the effects of Tick.
+func (r *harness) tick(d time.Duration, want ...string) {
 	r.t.Helper()
 	r.now += d
 	r.step(func() { r.s.Tick(r.now, &r.out) }, want...)
@@ -118,11 +118,11 @@ func lostEvent(epoch, seq, token uint64) *lockv1.EpochEvent {
 	return &lockv1.EpochEvent{Epoch: epoch, Kind: &lockv1.EpochEvent_Lost{Lost: &lockv1.LostHold{Name: "n", Seq: seq, Token: token, Reason: lockv1.LostReason_LOST_REASON_FORCED}}}
 }
 
-func TestLeaseCountsFromSending(t *testing.T) {
-	r := newRig(t)
+func TestLeaseStartsAtSendTime(t *testing.T) {
+	r := newHarness(t)
 	sent := r.now
 	r.acquire("acquire 1")
-	r.now += 2 * time.Second // the answer takes long
+	r.now += 2 * time.Second // a slow response
 	r.granted(1, 7, 8*time.Second, 5, "granted #1")
 	a := r.s.bySeq[1]
 	margin := 210*time.Millisecond + 50*time.Millisecond
@@ -133,48 +133,47 @@ func TestLeaseCountsFromSending(t *testing.T) {
 	if got := r.s.deadline(a); got != sent+ttl-margin {
 		t.Fatalf("deadline %v after the renewal", got-sent)
 	}
-	// A new registration ended the old one. The hold may be at another shard, so that
-	// it keeps the lease that it has, and nothing more.
+	// A new registration ends the old one. The hold may have migrated, so it keeps its lease.
 	r.renewed(1, &lockv1.RenewAck{Registration: 6, Epoch: 60})
-	if got := r.s.deadline(a); got != sent+ttl-margin || !a.isStray() {
+	if got := r.s.deadline(a); got != sent+ttl-margin || !a.isDetached() {
 		t.Fatalf("deadline %v after its registration ended", got-sent)
 	}
 }
 
 func TestLocalLossCancelsAndIsFinal(t *testing.T) {
-	r := newRig(t)
+	r := newHarness(t)
 	r.acquire("acquire 1")
 	r.granted(1, 7, ttl, 5, "granted #1")
-	r.now += ttl - 261*time.Millisecond // stood still, just not too long
+	r.now += ttl - 261*time.Millisecond // pause until 1 ms before the deadline
 	r.step(func() { r.s.Tick(r.now, &r.out) }, "dial 1", "renew 2", "suspect #1")
-	r.now += 2 * time.Millisecond // an acknowledgement that was in the buffer comes too late
+	r.now += 2 * time.Millisecond // the buffered ack is read after the deadline
 	r.renewed(2, &lockv1.RenewAck{Registration: 5, Epoch: 50}, "cancel 1", "lost #1 1")
 	r.granted(1, 7, ttl, 5) // a duplicate changes nothing
-	r.event(&lockv1.SessionEvent{Event: &lockv1.SessionEvent_Cancelled{Cancelled: &lockv1.CancelledEvent{Seq: 1}}})
+	r.event(cancelledEvent(1))
 	if r.s.FirstIncompleteSeq() != 2 || r.s.Len() != 0 {
 		t.Fatal(r.s.FirstIncompleteSeq(), r.s.Len())
 	}
 }
 
 func TestLostBeforeItsGrant(t *testing.T) {
-	r := newRig(t)
+	r := newHarness(t)
 	r.acquire("acquire 1")
 	r.renewed(1, &lockv1.RenewAck{Registration: 5, Epoch: 51, Events: []*lockv1.EpochEvent{lostEvent(51, 1, 7)}}, "acquire 2")
-	r.granted(1, 7, ttl, 5, "inventory 1") // of a seq that is over: is anything held for it?
+	r.granted(1, 7, ttl, 5, "inventory 1") // a grant for an ended seq may be an orphan
 	r.granted(2, 8, ttl, 5, "granted #1")
 	r.event(&lockv1.SessionEvent{Event: &lockv1.SessionEvent_Lost{Lost: &lockv1.LostEvent{Shard: 1, Registration: 5, Epoch: 52,
 		Hold: lostEvent(52, 2, 8).GetLost()}}}, "lost #1 5")
-	r.renewed(1, &lockv1.RenewAck{Registration: 5, Epoch: 52, Events: []*lockv1.EpochEvent{lostEvent(52, 2, 8)}}) // told again
+	r.renewed(1, &lockv1.RenewAck{Registration: 5, Epoch: 52, Events: []*lockv1.EpochEvent{lostEvent(52, 2, 8)}}) // duplicate event
 }
 
-func TestGrantWhoseLeaseIsOverIsHeldBack(t *testing.T) {
-	r := newRig(t)
+func TestExpiredGrantIsNotDelivered(t *testing.T) {
+	r := newHarness(t)
 	r.acquire("acquire 1")
 	r.granted(1, 7, 0, 5)
-	r.tick(ttl/10, "renew 2") // sooner than its turn
+	r.tick(ttl/10, "renew 2") // earlier than the regular interval
 	r.renewed(2, &lockv1.RenewAck{Registration: 5, Epoch: 50}, "granted #1")
 
-	r = newRig(t)
+	r = newHarness(t)
 	r.acquire("acquire 1")
 	r.granted(1, 7, 0, 5)
 	for i := range uint64(20) {
@@ -182,39 +181,39 @@ func TestGrantWhoseLeaseIsOverIsHeldBack(t *testing.T) {
 		r.out.Reset()
 		r.s.Tick(r.now, &r.out)
 		r.s.Frame(r.now, r.id, &lockv1.SessionResponse{Events: []*lockv1.SessionEvent{{Event: &lockv1.SessionEvent_Renewed{
-			Renewed: &lockv1.RenewedEvent{Number: r.s.lastRenew}}}}}, &r.out)
-		if w := strings.Join(r.words(), ","); i == 19 && !strings.Contains(w, "cancel 1,acquire 2") || i < 19 && strings.Contains(w, "cancel") {
+			Renewed: &lockv1.RenewedEvent{Number: r.s.renewals.last}}}}}, &r.out)
+		if w := strings.Join(r.effects(), ","); i == 19 && !strings.Contains(w, "cancel 1,acquire 2") || i < 19 && strings.Contains(w, "cancel") {
 			t.Fatal(i, w)
 		}
 	}
 }
 
 func TestEventsDroppedNeedTheInventory(t *testing.T) {
-	r := newRig(t)
+	r := newHarness(t)
 	r.acquire("acquire 1")
 	r.granted(1, 7, ttl, 5, "granted #1")
 	r.now += 2 * time.Second
 	r.renewed(1, &lockv1.RenewAck{Registration: 5, Epoch: 90, EventsDropped: true}, "inventory 1") // of this shard only
-	if r.s.shards[1].isCov {
-		t.Fatal("credited before the inventory")
+	if r.s.shards[1].renewed {
+		t.Fatal("lease extended before the inventory")
 	}
 	r.now++
 	inv := &lockv1.InventoryEvent{Shard: 1, Registration: 5, Epoch: 90, Holds: []*lockv1.InventoryHold{{Seq: 1, Name: "n", Token: 7}}}
 	r.event(&lockv1.SessionEvent{Event: &lockv1.SessionEvent_Inventory{Inventory: inv}})
 	r.renewed(1, &lockv1.RenewAck{Registration: 5, Epoch: 90})
-	if !r.s.shards[1].isCov {
-		t.Fatal("not credited after the inventory")
+	if !r.s.shards[1].renewed {
+		t.Fatal("lease not extended after the inventory")
 	}
 }
 
 func TestInventoryReconciles(t *testing.T) {
-	r := newRig(t)
+	r := newHarness(t)
 	r.acquire("acquire 1")
 	r.granted(1, 7, ttl, 5, "granted #1")
 	r.acquire("acquire 2")
 	r.now++
 	r.step(func() { r.s.Cancel(r.now, 2, &r.out) }, "cancel 2")
-	r.event(&lockv1.SessionEvent{Event: &lockv1.SessionEvent_Cancelled{Cancelled: &lockv1.CancelledEvent{Seq: 2}}})
+	r.event(cancelledEvent(2))
 	r.step(func() { r.s.Broken(r.now, 1, nil, &r.out) })
 	r.tick(10*time.Millisecond, "dial 1")
 	r.id = 2
@@ -223,8 +222,8 @@ func TestInventoryReconciles(t *testing.T) {
 	r.event(&lockv1.SessionEvent{Event: &lockv1.SessionEvent_Inventory{Inventory: inv}}, "release 2 8", "lost #1 4")
 }
 
-func TestReleaseIsRepeatedUntilAnswered(t *testing.T) {
-	r := newRig(t)
+func TestReleaseIsRetriedUntilAcked(t *testing.T) {
+	r := newHarness(t)
 	r.acquire("acquire 1")
 	r.granted(1, 7, ttl, 5, "granted #1")
 	r.step(func() { r.s.Release(r.now, 1, &r.out) }, "release 1 7")
@@ -242,14 +241,13 @@ func TestReleaseIsRepeatedUntilAnswered(t *testing.T) {
 	r.event(released(nil))
 }
 
-// TestFirstIncompleteSeqPassesHolds: one long hold doesn't keep what is remembered of all that
-// came after it. It stops at what may be asked for again.
+// The watermark passes delivered holds and stops at acquires that may still be retried.
 func TestFirstIncompleteSeqPassesHolds(t *testing.T) {
-	r := newRig(t)
+	r := newHarness(t)
 	below := func(want uint64) {
 		t.Helper()
 		if got := r.s.FirstIncompleteSeq(); got != want {
-			t.Fatalf("done below %d, want %d", got, want)
+			t.Fatalf("got first incomplete seq %d, want %d", got, want)
 		}
 	}
 	r.acquire("acquire 1")
@@ -260,7 +258,7 @@ func TestFirstIncompleteSeqPassesHolds(t *testing.T) {
 	r.acquire("acquire 3")
 	r.granted(3, 8, ttl, 5, "granted #3")
 	below(2)
-	r.granted(2, 9, 0, 5) // its lease is over: nobody was told yet, and it may be asked for anew
+	r.granted(2, 9, 0, 5) // no lease left, so it is undelivered and may be retried
 	below(2)
 	r.tick(ttl/10, "renew 2")
 	r.renewed(2, &lockv1.RenewAck{Registration: 5, Epoch: 50}, "granted #2")
@@ -268,7 +266,7 @@ func TestFirstIncompleteSeqPassesHolds(t *testing.T) {
 }
 
 func TestRejectionsAreRetriedWithTheirDelay(t *testing.T) {
-	r := newRig(t)
+	r := newHarness(t)
 	r.acquire("acquire 1")
 	end := func(seq uint64, code int32, ms uint64) *lockv1.SessionEvent {
 		return &lockv1.SessionEvent{Event: &lockv1.SessionEvent_Ended{Ended: &lockv1.EndedEvent{Seq: seq, Reason: lockv1.EndReason_END_REASON_REJECTED,
@@ -277,8 +275,8 @@ func TestRejectionsAreRetriedWithTheirDelay(t *testing.T) {
 	r.event(end(1, 8, 200), "retrying #1")
 	r.tick(199 * time.Millisecond)
 	r.tick(2*time.Millisecond, "acquire 2")
-	r.event(end(2, 14, 0), "cancel 2", "retrying #1") // unavailable: it may have had an effect
-	r.event(&lockv1.SessionEvent{Event: &lockv1.SessionEvent_Cancelled{Cancelled: &lockv1.CancelledEvent{Seq: 2}}})
+	r.event(end(2, 14, 0), "cancel 2", "retrying #1") // UNAVAILABLE is ambiguous
+	r.event(cancelledEvent(2))
 	r.tick(time.Second, "acquire 3")
 	r.event(end(3, 8, 0), "failed #1")
 	if r.s.FirstIncompleteSeq() != 4 {
@@ -286,8 +284,8 @@ func TestRejectionsAreRetriedWithTheirDelay(t *testing.T) {
 	}
 }
 
-func TestLockDelayHoldsTheCancelBack(t *testing.T) {
-	r := newRig(t)
+func TestLockDelayDefersCancel(t *testing.T) {
+	r := newHarness(t)
 	r.step(func() {
 		r.s.Acquire(r.now, Request{Name: "n", Mode: lockv1.Mode_MODE_EXCLUSIVE, LockDelay: 3 * time.Second, MaxHold: time.Second}, &r.out)
 	}, "acquire 1")
@@ -298,10 +296,9 @@ func TestLockDelayHoldsTheCancelBack(t *testing.T) {
 	r.tick(1, "cancel 1")
 }
 
-// TestInventoryInParts: a list is compared when its last part is there, and the
-// parts of one that was broken off count for nothing.
+// An inventory is applied when its last part arrives. An incomplete one is discarded.
 func TestInventoryInParts(t *testing.T) {
-	r := newRig(t)
+	r := newHarness(t)
 	r.acquire("acquire 1")
 	r.granted(1, 7, ttl, 5, "granted #1")
 	r.acquire("acquire 2")
@@ -318,17 +315,21 @@ func TestInventoryInParts(t *testing.T) {
 		}
 		return &lockv1.SessionEvent{Event: &lockv1.SessionEvent_Inventory{Inventory: e}}
 	}
-	r.event(part(90, 0, true, 1, 2)) // by a node that went down before the end
+	r.event(part(90, 0, true, 1, 2)) // its leader fails before the last part
 	r.event(part(91, 0, true, 1))
-	r.event(part(91, 2, true, 50)) // out of order: not of this list
+	r.event(part(91, 2, true, 50)) // out of order
 	r.event(part(91, 1, false, 50))
 	if a := r.s.bySeq[2]; a == nil || a.phase != phaseHeld {
-		t.Fatal("a list without its middle was compared")
+		t.Fatal("an inventory with a missing part was applied")
 	}
 	r.event(part(91, 0, true, 1))
 	r.event(part(91, 1, true))
 	r.event(part(91, 2, false, 60), "lost #2 4")
 	if a := r.s.bySeq[1]; a == nil || a.phase != phaseHeld {
-		t.Fatal("what the first part lists is not held any more")
+		t.Fatal("the hold listed in the first part was lost")
 	}
+}
+
+func cancelledEvent(seq uint64) *lockv1.SessionEvent {
+	return &lockv1.SessionEvent{Event: &lockv1.SessionEvent_Cancelled{Cancelled: &lockv1.CancelledEvent{Seq: seq}}}
 }

@@ -9,88 +9,87 @@ import (
 	"google.golang.org/grpc/codes"
 )
 
-// Frame takes one frame of a stream.
+// Frame handles a response frame. Frames of any stream but the current one are ignored.
 func (s *Session) Frame(now Time, id StreamID, f *lockv1.SessionResponse, out *Output) {
 	s.tick(now, out)
-	if s.over || s.cur == nil || s.cur.id != id {
-		s.finish(now, out)
+	if s.closed || s.conn.cur == nil || s.conn.cur.id != id {
+		s.finish(out)
 		return
 	}
-	if s.cur.ready && s.doubted(now) { // it is back: so may the leases be
+	if s.conn.cur.ready && s.conn.needsFailover(now) { // the stream recovered; renew before leases run out
 		s.renewBy(now)
 	}
-	s.hear(now)
+	s.conn.recordReceive(now)
 	for _, e := range f.Events {
-		if s.over || s.cur == nil || s.cur.id != id {
+		if s.closed || s.conn.cur == nil || s.conn.cur.id != id {
 			break
 		}
-		s.event(e, now, out)
+		s.handleEvent(e, now, out)
 	}
 	s.tick(now, out)
-	s.finish(now, out)
+	s.finish(out)
 }
 
-func (s *Session) event(e *lockv1.SessionEvent, now Time, out *Output) {
+func (s *Session) handleEvent(e *lockv1.SessionEvent, now Time, out *Output) {
 	switch e := e.GetEvent().(type) {
 	case *lockv1.SessionEvent_Opened:
 		if s.id != "" || e.Opened.SessionId == "" {
 			return
 		}
 		s.id = e.Opened.SessionId
-		s.established(e.Opened.TtlMs, now)
-		s.cur.ready = true
-		s.sendAll(now, out)
+		s.handleEstablished(e.Opened.TtlMs, now)
+		s.conn.cur.ready = true
+		s.sendIncomplete(now, out)
 	case *lockv1.SessionEvent_Resumed:
-		s.established(e.Resumed.TtlMs, now)
+		s.handleEstablished(e.Resumed.TtlMs, now)
 	case *lockv1.SessionEvent_Renewed:
-		s.renewed(e.Renewed, now, out)
+		s.handleRenewed(e.Renewed, now, out)
 	case *lockv1.SessionEvent_Granted:
-		s.granted(e.Granted, now, out)
+		s.handleGranted(e.Granted, now, out)
 	case *lockv1.SessionEvent_Waiting:
-		s.waiting(e.Waiting, now, out)
+		s.handleWaiting(e.Waiting, now, out)
 	case *lockv1.SessionEvent_Ended:
-		s.ended(e.Ended, now, out)
+		s.handleEnded(e.Ended, now, out)
 	case *lockv1.SessionEvent_Cancelled:
-		s.cancelled(e.Cancelled, now)
+		s.handleCancelled(e.Cancelled, now)
 	case *lockv1.SessionEvent_Released:
-		s.released(e.Released, now, out)
+		s.handleReleased(e.Released, now, out)
 	case *lockv1.SessionEvent_Lost:
-		if r := s.at(e.Lost.Shard, e.Lost.Registration, now, out); r != nil {
-			s.lostHold(e.Lost.Shard, e.Lost.Registration, e.Lost.Hold, now, out)
-			if r.known != 0 && e.Lost.Epoch == r.known+1 {
-				r.known++ // with a gap the next Renewed tells what is missing (K6)
+		if r := s.observeRegistration(e.Lost.Shard, e.Lost.Registration, now, out); r != nil {
+			s.handleLostHold(e.Lost.Shard, e.Lost.Registration, e.Lost.Hold, now, out)
+			if r.knownEpoch != 0 && e.Lost.Epoch == r.knownEpoch+1 {
+				r.knownEpoch++ // after a gap, the next renewal ack carries the missing events (K6)
 			}
 		}
 	case *lockv1.SessionEvent_RegistrationEnded:
 		r := e.RegistrationEnded
-		after := isGone
+		fate := fateLost
 		if len(r.MovedToShards) > 0 {
-			after = livesOn
+			fate = fateMigrated
 		}
-		s.registrationEnded(r.Shard, r.Registration, Loss{lostReason(r.Reason), r.Actor, r.Comment}, after, now, out)
-		s.expectStrays(r.MovedToShards)
+		s.endRegistration(r.Shard, r.Registration, Loss{lostReason(r.Reason), r.Actor, r.Comment}, fate, now, out)
+		s.searchShards(r.MovedToShards)
 	case *lockv1.SessionEvent_Inventory:
-		s.inventory(e.Inventory, now, out)
+		s.handleInventory(e.Inventory, now, out)
 	case *lockv1.SessionEvent_Closed:
 		if s.closing {
 			s.end(Loss{Reason: LostSession}, e.Closed.Failure, out)
 		}
 	case *lockv1.SessionEvent_GoAway:
-		s.cur.leaving = true
+		s.conn.cur.goAway = true
 	case *lockv1.SessionEvent_Failed:
-		s.lose(e.Failed.Failure, now, out)
+		s.handleStreamEnd(e.Failed.Failure, now, out)
 	}
 }
 
-// established: the gateway took the session.
-func (s *Session) established(ttlMS uint64, now Time) {
+// handleEstablished records that the gateway opened or resumed the session, and adopts its TTL.
+func (s *Session) handleEstablished(ttlMS uint64, now Time) {
 	if ttl := time.Duration(ttlMS) * time.Millisecond; ttl > 0 && ttl <= time.Hour {
-		s.ttl = ttl
-		// Sessions that begin or come back all at once don't stay in step.
-		s.renewAt = min(s.renewAt, now+s.beat()-s.jitter(s.beat()))
+		s.cfg.TTL = ttl
+		// Desynchronize the renewals of sessions that connect at the same time.
+		s.renewAt = min(s.renewAt, now+s.renewInterval()-s.cfg.jitter(s.renewInterval()))
 	}
-	s.cur.established = true
-	s.fails, s.rejectedBy = 0, nil
+	s.conn.cur.established, s.conn.failedDials, s.conn.rejectedBy = true, 0, nil
 }
 
 func lostReason(r lockv1.LostReason) LostReason {
@@ -107,187 +106,182 @@ func lostReason(r lockv1.LostReason) LostReason {
 	return LostExpired
 }
 
-// granted: the acquire holds its lock, unless that is over already.
-func (s *Session) granted(g *lockv1.GrantedEvent, now Time, out *Output) {
+// handleGranted records a grant and delivers it if enough of its lease remains.
+func (s *Session) handleGranted(g *lockv1.GrantedEvent, now Time, out *Output) {
 	a := s.bySeq[g.Seq]
 	if a == nil {
 		if g.Seq == 0 || g.Seq >= s.nextSeq {
 			return
 		}
-		// Nobody has it. If the service still holds it, the list will say so.
-		s.suspectGhost(g.Shard, now)
+		// The acquire has ended locally, so this hold may be an orphan.
+		s.suspectOrphan(g.Shard, now)
 		return
 	}
 	switch a.phase {
-	case phaseAsked, phaseWaiting:
-	case phaseBacked, phaseHeld:
+	case phaseSent, phaseWaiting:
+	case phaseUndelivered, phaseHeld:
 		if g.Token == a.token {
-			a.own = max(a.own, a.firstSent+leaseOf(g.LeaseMs))
-			s.deliverIfLasting(a, now, out)
+			a.ownLease = max(a.ownLease, a.firstSent+leaseDuration(g.LeaseMs))
+			s.deliverIfFresh(a, now, out)
 		} else {
-			s.suspectGhost(g.Shard, now)
+			s.suspectOrphan(g.Shard, now)
 		}
 		return
 	default:
-		return // a release or cancel is on its way
+		return // a release or cancel is pending
 	}
-	if s.at(g.Shard, g.Registration, now, out) == nil {
-		if s.bySeq[g.Seq] == a && (a.phase == phaseAsked || a.phase == phaseWaiting) {
-			s.again(a, true, s.soon(a.tries), now, out) // of a registration that is over; the hold may live on
+	if s.observeRegistration(g.Shard, g.Registration, now, out) == nil {
+		if s.bySeq[g.Seq] == a && (a.phase == phaseSent || a.phase == phaseWaiting) {
+			s.retryWithNewSeq(a, true, s.retryDelay(a.tries), now, out) // the registration ended, but the hold may have migrated
 		}
 		return
 	}
-	if s.bySeq[g.Seq] != a || a.phase != phaseAsked && a.phase != phaseWaiting {
-		return // it went with the registration before
+	if s.bySeq[g.Seq] != a || a.phase != phaseSent && a.phase != phaseWaiting {
+		return // observeRegistration ended the previous registration and retried a
 	}
 	s.retries.admitted(s, a, now, out)
-	s.assign(a, Registration{g.Shard, g.Registration})
+	s.setRegistration(a, Registration{g.Shard, g.Registration})
 	a.token, a.epoch = g.Token, g.Epoch
-	a.own, a.at = a.firstSent+leaseOf(g.LeaseMs), now
-	a.phase = phaseBacked
-	s.backed = append(s.backed, a)
-	s.due.set(a, now+s.ttl)
-	s.deliverIfLasting(a, now, out)
-	if a.phase == phaseBacked {
+	a.ownLease, a.observedAt = a.firstSent+leaseDuration(g.LeaseMs), now
+	a.phase = phaseUndelivered
+	s.undelivered = append(s.undelivered, a)
+	s.timers.set(a, now+s.cfg.TTL)
+	s.deliverIfFresh(a, now, out)
+	if a.phase == phaseUndelivered {
 		s.renewBy(now)
 	} else if !s.shards[g.Shard].listed {
-		s.renewBy(s.lease(a) - s.ttl/2) // no renewal in flight extends this lease
+		s.renewBy(s.leaseEnd(a) - s.cfg.TTL/2) // no renewal in flight extends this lease
 	}
 }
 
-func leaseOf(ms uint64) time.Duration {
+func leaseDuration(ms uint64) time.Duration {
 	return time.Duration(min(ms, 3_600_000)) * time.Millisecond
 }
 
-// deliverIfLasting leaves a grant whose lease is nearly over to the next cover, which is
-// a round trip away. Leases of waits count from when they were asked for: if such a wait
-// has moved to a shard that has acknowledged nothing yet, its holder would lose it before
-// the renewal that follows the grant is acknowledged.
-func (s *Session) deliverIfLasting(a *acquire, now Time, out *Output) {
-	if s.lease(a)-now >= s.ttl/3 {
+// deliverIfFresh delivers a grant that has at least TTL/3 of lease left; other grants wait for the next
+// renewal ack. A lease starts when the acquire is sent, so after a long wait that migrated to a shard with no
+// ack yet, the caller could otherwise lose the hold almost immediately.
+func (s *Session) deliverIfFresh(a *acquire, now Time, out *Output) {
+	if s.leaseEnd(a)-now >= s.cfg.TTL/3 {
 		s.deliver(a, now, out)
 	}
 }
 
-// deliver hands a granted acquire to its caller if its lease is not over, and no
-// event that was dropped since the grant may have ended it: a list may show that none did.
+// deliver reports a grant to its caller, unless the hold is detached, its deadline has passed, or a dropped
+// event may have ended it. An inventory that lists the hold rules out the last case.
 func (s *Session) deliver(a *acquire, now Time, out *Output) {
-	if a.phase != phaseBacked || a.isStray() || !a.listed && s.shards[a.reg.Shard].needed() > a.epoch || now >= s.deadline(a) {
+	if a.phase != phaseUndelivered || a.isDetached() || !a.listed && s.shards[a.reg.Shard].deferredEpoch() > a.epoch || now >= s.deadline(a) {
 		return
 	}
-	for i, b := range s.backed {
-		if b == a {
-			s.backed = append(s.backed[:i], s.backed[i+1:]...)
-			break
-		}
-	}
-	a.phase, a.suspect, a.tries, a.toldAt = phaseHeld, false, 0, now
-	s.passDone()
+	s.removeUndelivered(a)
+	a.phase, a.suspect, a.tries, a.deliveredAt = phaseHeld, false, 0, now
+	s.advanceFirstIncomplete()
 	if a.req.MaxHold > 0 {
-		a.capAt = now + min(a.req.MaxHold, math.MaxInt64-now)
+		a.maxHoldAt = now + min(a.req.MaxHold, math.MaxInt64-now)
 	}
 	out.Results = append(out.Results, Result{ID: a.id, Kind: ResultGranted, Seq: a.seq, Token: a.token, Registration: a.reg,
-		Deadline: a.own - s.Margin(), CapAt: a.capAt})
-	s.watch(a)
+		Deadline: a.ownLease - s.Margin(), CapAt: a.maxHoldAt})
+	s.scheduleHoldTimer(a)
 }
 
-func (s *Session) waiting(w *lockv1.WaitingEvent, now Time, out *Output) {
+func (s *Session) handleWaiting(w *lockv1.WaitingEvent, now Time, out *Output) {
 	a := s.bySeq[w.Seq]
 	if a == nil && w.Seq != 0 && w.Seq < s.nextSeq {
-		s.suspectGhost(w.Shard, now)
+		s.suspectOrphan(w.Shard, now)
 	}
-	if a == nil || a.phase != phaseAsked && a.phase != phaseWaiting {
+	if a == nil || a.phase != phaseSent && a.phase != phaseWaiting {
 		return
 	}
-	if s.at(w.Shard, w.Registration, now, out) == nil || s.bySeq[w.Seq] != a {
+	if s.observeRegistration(w.Shard, w.Registration, now, out) == nil || s.bySeq[w.Seq] != a {
 		return
 	}
 	s.retries.admitted(s, a, now, out)
 	a.phase, a.tries = phaseWaiting, 0
-	s.settled(a, Registration{w.Shard, w.Registration})
-	if a.at == 0 {
-		a.at = now
+	s.attachWait(a, Registration{w.Shard, w.Registration})
+	if a.observedAt == 0 {
+		a.observedAt = now
 	}
 	out.Results = append(out.Results, Result{ID: a.id, Kind: ResultQueued, Seq: a.seq, Position: w.Position, Holders: w.Holders})
 }
 
-// ended: the acquire holds nothing and never will.
-func (s *Session) ended(e *lockv1.EndedEvent, now Time, out *Output) {
+// handleEnded handles the server's final failure of a seq by retrying the acquire or reporting the failure.
+func (s *Session) handleEnded(e *lockv1.EndedEvent, now Time, out *Output) {
 	a := s.bySeq[e.Seq]
 	if a == nil {
 		return
 	}
 	switch a.phase {
-	case phaseAsked, phaseWaiting, phaseBacked:
-	case phaseHeld, phaseReleasing, phaseLingering, phaseCancelling:
+	case phaseSent, phaseWaiting, phaseUndelivered:
+	case phaseHeld, phaseReleasing, phaseLost, phaseCancelling:
 		switch {
-		case e.Reason == lockv1.EndReason_END_REASON_REGISTRATION_ENDED && s.livesElsewhere(a):
-			s.suspectGhost(a.reg.Shard, now)
+		case e.Reason == lockv1.EndReason_END_REASON_REGISTRATION_ENDED && s.survivesRegistrationEnd(a):
+			s.suspectOrphan(a.reg.Shard, now)
 		case e.Reason == lockv1.EndReason_END_REASON_HOLD_ENDED || e.Reason == lockv1.EndReason_END_REASON_REGISTRATION_ENDED:
-			s.lostThere(a, Loss{Reason: LostExpired}, now, out)
+			s.handleServerLoss(a, Loss{Reason: LostExpired}, now, out)
 		}
 		return
 	default:
 		return
 	}
-	if a.phase == phaseBacked && e.Reason == lockv1.EndReason_END_REASON_REJECTED {
-		return // of another asking; the inventory said that it is granted
+	if a.phase == phaseUndelivered && e.Reason == lockv1.EndReason_END_REASON_REJECTED {
+		return // a duplicate was rejected; the original was granted
 	}
 	switch e.Reason {
 	case lockv1.EndReason_END_REASON_BUSY:
 		s.fail(a, e, out)
 	case lockv1.EndReason_END_REASON_WAIT_TIMEOUT:
 		if a.req.Wait > MaxWait {
-			s.again(a, false, 0, now, out)
+			s.retryWithNewSeq(a, false, 0, now, out)
 			return
 		}
 		s.fail(a, e, out)
 	case lockv1.EndReason_END_REASON_REJECTED:
 		if e.Failure.GetDetail().GetReason() == reason.SessionEnded {
-			// A shard remembers that the session was closed or revoked, although the
-			// news of it did not come: it can't go on there, nor is it to elsewhere.
+			// The session was closed or revoked and the notification was lost. It must not continue on other
+			// shards either.
 			s.end(Loss{Reason: LostSession}, e.Failure, out)
 			return
 		}
 		shed := e.Failure.GetDetail().GetReason() == reason.Overloaded
 		if d, ok := s.retryAfter(e.Failure, a.tries); ok && (!shed || a.req.Wait > 0) {
 			out.Results = append(out.Results, Result{ID: a.id, Kind: ResultRetrying, Failure: e.Failure})
-			s.again(a, unknown(e.Failure), d, now, out)
+			s.retryWithNewSeq(a, isAmbiguous(e.Failure), d, now, out)
 			if shed {
-				s.due.set(a, 0)
-				s.retries.push(a, e.Failure, max(d, s.soon(s.retries.failures)), now)
+				s.timers.set(a, 0)
+				s.retries.push(a, e.Failure, max(d, s.retryDelay(s.retries.failures)), now)
 			}
 			return
 		}
 		s.fail(a, e, out)
 	default:
-		s.again(a, e.Reason == lockv1.EndReason_END_REASON_REGISTRATION_ENDED && !mutantEndedOnItsWay, s.soon(a.tries), now, out)
+		s.retryWithNewSeq(a, e.Reason == lockv1.EndReason_END_REASON_REGISTRATION_ENDED && !mutantEndedOnItsWay, s.retryDelay(a.tries), now, out)
 	}
 }
 
-// livesElsewhere: the end of a registration, which is told before that of what it had, was
-// not that of this hold's. An earlier asking went there, and the hold has moved since.
-func (s *Session) livesElsewhere(a *acquire) bool {
+// survivesRegistrationEnd reports whether a is a hold that is detached or in a live registration.
+// RegistrationEnded precedes the Ended events that it causes, so for such a hold REGISTRATION_ENDED refers to
+// a duplicate sent to the source of a migration.
+func (s *Session) survivesRegistrationEnd(a *acquire) bool {
 	r := s.shards[a.reg.Shard]
 	return a.token != 0 && (a.reg.Number == 0 || r != nil && r.number == a.reg.Number)
 }
 
-// fail tells the caller that it is not granted. What another asking under the same seq
-// may come to is cancelled: it may act in a shard that has not heard of this end.
+// fail reports ResultFailed. An ambiguous acquire is also cancelled, because a duplicate may be applied by a
+// shard that has not cached this result.
 func (s *Session) fail(a *acquire, e *lockv1.EndedEvent, out *Output) {
 	out.Results = append(out.Results, Result{ID: a.id, Kind: ResultFailed, Reason: e.Reason, Holders: e.Holders, Failure: e.Failure})
-	if a.doubt || unknown(e.Failure) {
+	if a.ambiguous || isAmbiguous(e.Failure) {
 		s.abandon(a, out)
 		return
 	}
-	s.forget(a)
+	s.remove(a)
 }
 
-// unknown: what was rejected is a repetition by the gateway; its first sending
-// may have been applied.
-func unknown(f *lockv1.Failure) bool { return codes.Code(f.GetCode()) == codes.Unavailable }
+// isAmbiguous reports whether the request may have been applied despite f. A gateway returns UNAVAILABLE when
+// its own retry is rejected.
+func isAmbiguous(f *lockv1.Failure) bool { return codes.Code(f.GetCode()) == codes.Unavailable }
 
-func (s *Session) cancelled(c *lockv1.CancelledEvent, now Time) {
+func (s *Session) handleCancelled(c *lockv1.CancelledEvent, now Time) {
 	a := s.bySeq[c.Seq]
 	if a == nil || a.phase != phaseCancelling {
 		return
@@ -295,14 +289,14 @@ func (s *Session) cancelled(c *lockv1.CancelledEvent, now Time) {
 	if c.Failure != nil {
 		if d, ok := s.retryAfter(c.Failure, a.tries); ok {
 			a.tries++
-			s.due.set(a, now+d)
+			s.timers.set(a, now+d)
 			return
 		}
 	}
-	s.forget(a)
+	s.remove(a)
 }
 
-func (s *Session) released(r *lockv1.ReleasedEvent, now Time, out *Output) {
+func (s *Session) handleReleased(r *lockv1.ReleasedEvent, now Time, out *Output) {
 	a := s.bySeq[r.Seq]
 	if a == nil || a.phase != phaseReleasing {
 		return
@@ -311,16 +305,16 @@ func (s *Session) released(r *lockv1.ReleasedEvent, now Time, out *Output) {
 	if f != nil {
 		if d, ok := s.retryAfter(f, a.tries); ok {
 			a.tries++
-			a.resent = true
-			s.due.set(a, now+d)
+			a.releaseResent = true
+			s.timers.set(a, now+d)
 			return
 		}
-		if a.resent {
-			f = nil // its first sending may have done it, and it was protected until then
+		if a.releaseResent {
+			f = nil // an earlier attempt may have released the hold
 		}
 	}
 	if a.id != 0 {
 		out.Results = append(out.Results, Result{ID: a.id, Kind: ResultReleased, Token: a.token, Failure: f})
 	}
-	s.forget(a)
+	s.remove(a)
 }

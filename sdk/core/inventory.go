@@ -2,22 +2,20 @@ package core
 
 import (
 	"slices"
-	"time"
 
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 )
 
-// inventorySoon plans a comparison that is needed; not more often than once in
-// inventoryGap, or an eighth of the TTL.
-func (s *Session) inventorySoon(now Time) {
-	s.inventoryAt = earlier(s.inventoryAt, max(now, s.inventoryOn+min(inventoryGap, s.ttl/8), 1))
+// scheduleInventory schedules an inventory request as early as the rate limit allows.
+func (s *Session) scheduleInventory(now Time) {
+	s.inventoryAt = earlier(s.inventoryAt, max(now, s.lastInventoryAt+min(minInventoryInterval, s.cfg.TTL/8), 1))
 }
 
-// suspectGhost requests the inventory of a shard that may have an orphaned hold or wait.
-func (s *Session) suspectGhost(shard uint32, now Time) {
+// suspectOrphan requests the inventory of a shard that may have an orphaned hold or wait.
+func (s *Session) suspectOrphan(shard uint32, now Time) {
 	if shard != 0 {
 		s.shard(shard).resync = true
-		s.inventorySoon(now)
+		s.scheduleInventory(now)
 	}
 }
 
@@ -31,64 +29,65 @@ func (r *registration) diverged(diff int64, number uint64, now Time) bool {
 	if r.diff, r.diffNumber = diff, number; previous == 0 {
 		r.diffSince = now
 	}
-	return diff != 0 && (diff == previous || now-r.diffSince >= inventoryEvery)
+	return diff != 0 && (diff == previous || now-r.diffSince >= checksumMismatchTimeout)
 }
 
-// askInventory requests the inventories that are needed to credit a renewal, find a
+// requestInventories requests the inventories that are needed to apply a deferred ack, find a
 // migrated hold or remove an orphan.
-func (s *Session) askInventory(now Time, out *Output) {
+func (s *Session) requestInventories(now Time, out *Output) {
 	s.inventoryAt = 0
-	if s.pruneStrays() {
-		s.lookAgain(now)
+	if s.pruneDetached() {
+		s.scheduleSearch(now)
 	}
 	op := &lockv1.InventoryOp{}
 	for _, id := range s.shardOrder {
 		if r := s.shards[id]; r.needsInventory() {
 			op.Shards = append(op.Shards, id)
-			if !r.resync && r.known != 0 {
-				op.Since = append(op.Since, &lockv1.KnownEpoch{Shard: id, Registration: r.number, Epoch: r.known})
+			if !r.resync && r.knownEpoch != 0 {
+				op.Since = append(op.Since, &lockv1.KnownEpoch{Shard: id, Registration: r.number, Epoch: r.knownEpoch})
 			}
-			if r.resync = false; !r.pending {
-				r.asked, r.pending = now, true
+			if r.resync = false; !r.inventoryPending {
+				r.requestedAt, r.inventoryPending = now, true
 			}
 		}
 	}
 	if len(op.Shards) > 0 {
-		s.inventoryOn = now
-		s.emit(out, &lockv1.SessionOp{Op: &lockv1.SessionOp_Inventory{Inventory: op}})
+		s.lastInventoryAt = now
+		out.send(&lockv1.SessionOp{Op: &lockv1.SessionOp_Inventory{Inventory: op}})
 	}
 }
 
-func (r *registration) needsInventory() bool { return r.resync || r.mayHaveStrays || len(r.owed) > 0 }
+func (r *registration) needsInventory() bool {
+	return r.resync || r.mayHaveDetached || len(r.deferredAcks) > 0
+}
 
-// inventory compares. What the service lists and nobody here has is cancelled.
-// What was believed under another registration belongs to this one now. What was
-// held here before the list was asked for and is not in it, is lost, unless
-// something of the registration is elsewhere. A wait that is missing is asked for
-// again under its seq, which is harmless.
-func (s *Session) inventory(e *lockv1.InventoryEvent, now Time, out *Output) {
-	r := s.at(e.Shard, e.Registration, now, out)
+// handleInventory reconciles local state with a registration's inventory:
+//   - Listed holds and waits are attached to the registration, or removed as orphans if unknown.
+//   - A missing hold that predates the request is lost, and such a wait is resent under its seq.
+//   - If the inventory names migration destinations, missing holds and waits are detached instead.
+func (s *Session) handleInventory(e *lockv1.InventoryEvent, now Time, out *Output) {
+	r := s.observeRegistration(e.Shard, e.Registration, now, out)
 	if r == nil {
 		return
 	}
-	if e = r.join(e); e == nil {
+	if e = r.assembleInventory(e); e == nil {
 		return
 	}
-	asked, answers := s.cur.begunAt, r.pending
-	if answers {
-		asked = r.asked
+	requestedAt, solicited := s.conn.cur.startedAt, r.inventoryPending
+	if solicited {
+		requestedAt = r.requestedAt
 	}
-	r.pending, r.diff = false, 0
+	r.inventoryPending, r.diff = false, 0
 
 	reg := Registration{e.Shard, e.Registration}
-	listed := make(map[uint64]uint64, len(e.Holds)+len(e.Waits)) // seq to token; 0: waits
+	listed := make(map[uint64]uint64, len(e.Holds)+len(e.Waits)) // token by seq; 0 for a wait
 	for _, h := range e.Holds {
 		listed[h.Seq] = h.Token
 		if a := s.bySeq[h.Seq]; a != nil && a.token == h.Token && a.reg != reg {
-			// One that was found elsewhere since this list was asked for has left.
-			if a.isStray() || a.reg.Number != 0 && (!answers || a.at < asked) {
-				s.belong(a, reg, now, out)
-				a.at, a.epoch = now, e.Epoch
+			// Ignore the entry if another registration listed the hold after this inventory was requested.
+			if a.isDetached() || a.reg.Number != 0 && (!solicited || a.observedAt < requestedAt) {
+				s.reassign(a, reg, now, out)
+				a.observedAt, a.epoch = now, e.Epoch
 			}
 		}
 		if a := s.bySeq[h.Seq]; a != nil && a.token == h.Token && a.reg == reg {
@@ -98,65 +97,64 @@ func (s *Session) inventory(e *lockv1.InventoryEvent, now Time, out *Output) {
 	for _, w := range e.Waits {
 		listed[w.Seq] = 0
 		if a := s.bySeq[w.Seq]; a != nil && a.phase == phaseWaiting {
-			s.settled(a, reg)
+			s.attachWait(a, reg)
 		}
 	}
-	// complete: the list says nothing of a hold that was granted after it was
-	// asked for. Whether that is younger than the list or was lost before it, the
-	// events tell, which are therefore not taken for known (K6).
+	// A missing hold that was granted after the request may be newer than the inventory, or already lost.
+	// Only the epoch events can distinguish the two, so the known epoch must not advance past them (K6).
 	complete := true
 	for _, a := range s.inScope(r, e.Delta) {
 		token, ok := listed[a.seq]
 		switch {
 		case s.bySeq[a.seq] != a:
-		case (a.phase == phaseHeld || a.phase == phaseBacked || a.phase == phaseLingering) && (!ok || token != a.token):
+		case (a.phase == phaseHeld || a.phase == phaseUndelivered || a.phase == phaseLost) && (!ok || token != a.token):
 			switch {
-			case a.at >= asked:
+			case a.observedAt >= requestedAt:
 				complete = false
 			case len(e.MovedToShards) > 0:
-				s.stray(a, now, out)
+				s.detach(a, now, out)
 			default:
-				s.lostThere(a, Loss{Reason: LostExpired}, now, out)
+				s.handleServerLoss(a, Loss{Reason: LostExpired}, now, out)
 			}
-		case a.phase == phaseWaiting && !ok && a.at < asked && len(e.MovedToShards) > 0:
-			s.stray(a, now, out)
-		case a.phase == phaseWaiting && !ok && a.at < asked:
-			s.ask(a, now, out)
+		case a.phase == phaseWaiting && !ok && a.observedAt < requestedAt && len(e.MovedToShards) > 0:
+			s.detach(a, now, out)
+		case a.phase == phaseWaiting && !ok && a.observedAt < requestedAt:
+			s.sendAcquire(a, now, out)
 		}
 	}
 	if len(e.MovedToShards) > 0 {
-		s.expectStrays(append([]uint32{e.Shard}, e.MovedToShards...)) // an aborted slice returns to e.Shard
+		s.searchShards(append([]uint32{e.Shard}, e.MovedToShards...)) // an aborted span returns to e.Shard
 	}
 	if complete {
-		r.known = max(r.known, e.Epoch)
+		r.knownEpoch = max(r.knownEpoch, e.Epoch)
 	}
 	for _, h := range e.Holds {
 		switch a := s.bySeq[h.Seq]; {
 		case h.Seq == 0 || h.Seq >= s.nextSeq:
-			// Of unary calls, or not ours to judge.
+			// Not acquired by this stream session, for example by a unary call.
 		case a == nil:
-			s.ghost(h.Seq, h.Name, h.Token, out)
-		case a.phase == phaseAsked || a.phase == phaseWaiting:
-			// The grant was missed. Its lease needs a cover.
-			s.granted(&lockv1.GrantedEvent{Seq: h.Seq, Token: h.Token, Shard: e.Shard, Registration: e.Registration, Epoch: e.Epoch}, now, out)
+			s.removeOrphan(h.Seq, h.Name, h.Token, out)
+		case a.phase == phaseSent || a.phase == phaseWaiting:
+			// The GrantedEvent was lost. The hold has no lease until a renewal ack provides one.
+			s.handleGranted(&lockv1.GrantedEvent{Seq: h.Seq, Token: h.Token, Shard: e.Shard, Registration: e.Registration, Epoch: e.Epoch}, now, out)
 		}
 	}
 	for _, w := range e.Waits {
 		if w.Seq != 0 && w.Seq < s.nextSeq && s.bySeq[w.Seq] == nil {
-			s.ghost(w.Seq, w.Name, 0, out)
+			s.removeOrphan(w.Seq, w.Name, 0, out)
 		}
 	}
 	if e.Delta != nil && e.Delta.Checksum != r.checksum {
-		s.suspectGhost(e.Shard, now)
+		s.suspectOrphan(e.Shard, now)
 	} else if e.Delta != nil {
-		for _, a := range s.backed {
+		for _, a := range s.undelivered {
 			_, changed := slices.BinarySearch(e.Delta.Scope, a.seq)
 			a.listed = a.listed || a.reg == reg && !changed
 		}
 	}
-	s.settle(e, r, complete, now, out)
-	for _, a := range s.backed {
-		a.listed = false // what ended it since would be told by the next list
+	s.applyDeferredAcks(e, r, complete, now, out)
+	for _, a := range s.undelivered {
+		a.listed = false // valid only while this inventory is handled
 	}
 }
 
@@ -173,13 +171,13 @@ func (s *Session) inScope(r *registration, delta *lockv1.InventoryDelta) (member
 	return members
 }
 
-// settle credits what waited for a list, as far as this one tells enough. What was
-// acknowledged since it was asked for waits for the next one: if nothing counted before
-// all did, lists that take longer than the time between two renewals would end every lease.
-func (s *Session) settle(e *lockv1.InventoryEvent, r *registration, complete bool, now Time, out *Output) {
+// applyDeferredAcks applies the deferred acks up to the inventory's epoch; newer ones wait for the next
+// inventory. Applying all or none would let every lease expire when inventories take longer than the renewal
+// interval.
+func (s *Session) applyDeferredAcks(e *lockv1.InventoryEvent, r *registration, complete bool, now Time, out *Output) {
 	if complete {
-		sent, ok := r.covered, r.isCov
-		r.owed = slices.DeleteFunc(r.owed, func(o owing) bool {
+		sent, ok := r.renewedAt, r.renewed
+		r.deferredAcks = slices.DeleteFunc(r.deferredAcks, func(o deferredAck) bool {
 			if o.epoch > e.Epoch {
 				return false
 			}
@@ -189,22 +187,22 @@ func (s *Session) settle(e *lockv1.InventoryEvent, r *registration, complete boo
 			return true
 		})
 		if ok {
-			s.credit(e.Shard, r, sent, now, out)
+			s.extendLease(e.Shard, r, sent, now, out)
 		}
 	}
-	if len(r.owed) > 0 {
-		s.inventorySoon(now)
+	if len(r.deferredAcks) > 0 {
+		s.scheduleInventory(now)
 	}
 }
 
-// join gathers the parts of a list, and returns it when the last is there. What
-// came of a list that was begun anew, at another node, says nothing any more.
-func (r *registration) join(e *lockv1.InventoryEvent) *lockv1.InventoryEvent {
+// assembleInventory buffers the parts of an inventory and returns the whole after the last part, or else nil.
+// Part 0 discards the buffer, since a new leader restarts the inventory.
+func (r *registration) assembleInventory(e *lockv1.InventoryEvent) *lockv1.InventoryEvent {
 	switch {
 	case e.Part == 0:
 		r.parts = e
 	case r.parts == nil || e.Part != r.parts.Part+1 || e.Epoch != r.parts.Epoch:
-		r.parts = nil // its beginning went to an earlier stream
+		r.parts = nil // an earlier part is missing
 		return nil
 	default:
 		e.Holds, e.Waits = append(r.parts.Holds, e.Holds...), append(r.parts.Waits, e.Waits...)
@@ -218,20 +216,14 @@ func (r *registration) join(e *lockv1.InventoryEvent) *lockv1.InventoryEvent {
 	return e
 }
 
-// ghost gives back what the service holds (token) or queues for an acquire
-// that is over here.
-func (s *Session) ghost(seq uint64, name string, token uint64, out *Output) {
-	a := &acquire{seq: seq, req: Request{Name: name}, token: token, idx: -1, phase: phaseCancelling}
+// removeOrphan releases an orphaned hold, or cancels an orphaned wait if token is 0.
+func (s *Session) removeOrphan(seq uint64, name string, token uint64, out *Output) {
+	a := &acquire{seq: seq, req: Request{Name: name}, token: token, heapIndex: -1, phase: phaseCancelling}
 	s.bySeq[seq] = a
 	if token != 0 {
-		a.phase, a.resent = phaseReleasing, true
-		s.emitRelease(a, out)
+		a.phase, a.releaseResent = phaseReleasing, true
+		s.sendRelease(a, out)
 		return
 	}
-	s.emitCancel(a, out)
-}
-
-// Stale reports that no renewal sent within d was acknowledged.
-func (s *Session) Stale(now Time, d time.Duration) bool {
-	return s.cur == nil || !s.acked || now-s.ackedAt > d
+	s.sendCancel(a, out)
 }

@@ -8,32 +8,31 @@ import (
 	"github.com/mortise-lock/mortise/proto/reason"
 )
 
-// TestOperatorsWordsArrive: by whom and why a hold was taken away reaches its
-// caller, by whichever way the news comes.
-func TestOperatorsWordsArrive(t *testing.T) {
+// Every event that reports a loss passes the admin's identity and comment to the caller.
+func TestLossCarriesActorAndComment(t *testing.T) {
 	hold := &lockv1.LostHold{Name: "n", Token: 9, Seq: 1, Reason: lockv1.LostReason_LOST_REASON_FORCED, Actor: "ops", Comment: "stuck"}
-	for way, e := range map[string]*lockv1.SessionEvent{
+	for source, e := range map[string]*lockv1.SessionEvent{
 		"push": {Event: &lockv1.SessionEvent_Lost{Lost: &lockv1.LostEvent{Shard: 1, Registration: 7, Epoch: 51, Hold: hold}}},
 		"renewal": {Event: &lockv1.SessionEvent_Renewed{Renewed: &lockv1.RenewedEvent{Number: 1, Acks: []*lockv1.RenewAck{{Shard: 1, Registration: 7,
 			Epoch: 51, Events: []*lockv1.EpochEvent{{Epoch: 51, Kind: &lockv1.EpochEvent_Lost{Lost: hold}}}}}}}},
 		"revocation": {Event: &lockv1.SessionEvent_RegistrationEnded{RegistrationEnded: &lockv1.RegistrationEndedEvent{Shard: 1, Registration: 7,
 			Reason: lockv1.LostReason_LOST_REASON_REVOKED, Actor: "ops", Comment: "stuck"}}},
 	} {
-		t.Run(way, func(t *testing.T) {
-			r := newRig(t)
+		t.Run(source, func(t *testing.T) {
+			r := newHarness(t)
 			r.acquire("acquire 1")
 			r.granted(1, 9, ttl, 7, "granted #1")
 			r.out.Reset()
 			r.s.Frame(r.now, r.id, &lockv1.SessionResponse{Events: []*lockv1.SessionEvent{e}}, &r.out)
 			if n := len(r.out.Results); n != 1 {
-				t.Fatalf("%d results: %q", n, r.words())
+				t.Fatalf("%d results: %q", n, r.effects())
 			}
 			x := r.out.Results[0]
 			want := LostForced
-			if way == "revocation" {
+			if source == "revocation" {
 				want = LostRevoked
 				if !r.out.Closed || !strings.Contains(r.out.Failure.GetMessage(), "ops") || !strings.Contains(r.out.Failure.GetMessage(), "stuck") {
-					t.Errorf("the end of the session does not say why: %v", r.out.Failure)
+					t.Errorf("got session failure %v, want the actor and comment in it", r.out.Failure)
 				}
 			}
 			if x.Kind != ResultLost || x.Lost != want || x.By != "ops" || x.Why != "stuck" {
@@ -43,11 +42,9 @@ func TestOperatorsWordsArrive(t *testing.T) {
 	}
 }
 
-// TestSessionEndedInOneShard: a shard that remembers the end of the session
-// rejects its acquires; the session is over then, also if the news of that end
-// got lost.
+// A SESSION_ENDED rejection from one shard ends the session, even if the original notification was lost.
 func TestSessionEndedInOneShard(t *testing.T) {
-	r := newRig(t)
+	r := newHarness(t)
 	r.acquire("acquire 1")
 	r.granted(1, 9, ttl, 7, "granted #1")
 	r.acquire("acquire 2")
@@ -56,6 +53,6 @@ func TestSessionEndedInOneShard(t *testing.T) {
 		Reason:  lockv1.EndReason_END_REASON_REJECTED,
 		Failure: &lockv1.Failure{Code: 9, Message: "revoked", Detail: &lockv1.ErrorDetail{Reason: reason.SessionEnded}}}}}}}, &r.out)
 	if !r.out.Closed || r.out.Failure.GetMessage() != "revoked" {
-		t.Fatalf("the session goes on: %q", r.words())
+		t.Fatalf("got effects %q, want the session to end", r.effects())
 	}
 }

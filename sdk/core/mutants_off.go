@@ -2,8 +2,7 @@
 
 package core
 
-// Known bugs that test builds can switch on, one at a time, to prove that the
-// simulator finds them (ops/test/sim). Here they are off, and the compiler drops them.
+// Mutants are deliberate bugs that the simulator (ops/test/sim) must detect. Normal builds compile them out.
 const (
 	mutantStaleUnchanged  = false
 	mutantLeaseFromAck    = false

@@ -2,7 +2,7 @@
 
 package core
 
-// Known bugs, off until switched on.
+// Mutant switches, off by default.
 var (
 	mutantStaleUnchanged  bool
 	mutantLeaseFromAck    bool
@@ -10,7 +10,7 @@ var (
 	mutantEndedOnItsWay   bool
 )
 
-// Mutants are the switches by name. Test builds only.
+// Mutants maps each mutant's name to its switch.
 var Mutants = map[string]*bool{
 	"unchanged acknowledgement refers to a stale list": &mutantStaleUnchanged,
 	"lease counted from the acknowledgement":           &mutantLeaseFromAck,

@@ -7,17 +7,17 @@ import (
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 )
 
-// cancelBatch is the number of lost holds that a session cancels at a time.
+// cancelBatch is the number of paced cancels that a session keeps in flight.
 const cancelBatch = 16
 
 // pausedPollInterval is how often paused acquires check whether they can be sent.
 const pausedPollInterval = 250 * time.Millisecond
 
-// cancelQueue paces the cancels of holds whose deadline passed. All holds of all
-// clients may be lost at once, and unpaced cancels would keep the cluster overloaded.
+// cancelQueue paces the cancels of holds whose deadline passed, and the cancels resent after a reconnect. All
+// holds of all clients may be lost at once, and unpaced cancels would keep the cluster overloaded.
 type cancelQueue struct {
-	queue  []*acquire          // in phaseLingering or phaseCancelling, unless they have ended since
-	byName map[string]*acquire // the same acquires
+	queue  []*acquire          // in phaseLost or phaseCancelling, unless they have ended since
+	byName map[string]*acquire // the unsent entries of queue; at most one per lock name
 	batch  []*acquire          // in flight
 	// timeout keeps an unavailable shard from blocking the queue.
 	timeout Time
@@ -25,13 +25,15 @@ type cancelQueue struct {
 	firstDone, lastDone Time
 }
 
+// push unlinks a from its caller and queues its cancel. An earlier queued cancel of the same lock is sent
+// immediately.
 func (q *cancelQueue) push(s *Session, a *acquire, out *Output) {
 	q.expedite(s, a.req.Name, out)
 	delete(s.byID, a.id)
 	if a.id = 0; a.phase != phaseCancelling {
-		a.phase = phaseLingering
+		a.phase = phaseLost
 	}
-	s.due.set(a, 0)
+	s.timers.set(a, 0)
 	if q.byName == nil {
 		q.byName = map[string]*acquire{}
 	}
@@ -48,9 +50,9 @@ func (q *cancelQueue) resend(s *Session, a *acquire, now Time, out *Output) {
 		q.push(s, a, out)
 		return
 	}
-	s.due.set(a, 0)
-	s.emitCancel(a, out)
-	q.batch, q.timeout = append(q.batch, a), now+s.interval()
+	s.timers.set(a, 0)
+	s.sendCancel(a, out)
+	q.batch, q.timeout = append(q.batch, a), now+s.cfg.baseInterval()
 }
 
 // expedite sends a name's queued cancel now, so that a new acquire of the name follows it.
@@ -59,7 +61,7 @@ func (q *cancelQueue) expedite(s *Session, name string, out *Output) {
 		delete(q.byName, name)
 		if s.bySeq[a.seq] == a {
 			a.phase = phaseCancelling
-			s.emitCancel(a, out)
+			s.sendCancel(a, out)
 		}
 	}
 }
@@ -74,8 +76,8 @@ func (q *cancelQueue) advance(s *Session, now Time, out *Output) {
 	if len(q.batch) < sent {
 		q.firstDone, q.lastDone = earlier(q.firstDone, now), now
 	}
-	if now >= q.timeout && s.ready() {
-		if q.timeout = now + s.interval(); !s.unreachable(now) {
+	if now >= q.timeout && s.conn.ready() {
+		if q.timeout = now + s.cfg.baseInterval(); !s.conn.unreachable(now) {
 			q.batch = nil
 		}
 	}
@@ -83,7 +85,7 @@ func (q *cancelQueue) advance(s *Session, now Time, out *Output) {
 		a := q.queue[0]
 		if q.queue = q.queue[1:]; s.bySeq[a.seq] == a && q.byName[a.req.Name] == a {
 			q.expedite(s, a.req.Name, out)
-			q.batch, q.timeout = append(q.batch, a), now+s.interval()
+			q.batch, q.timeout = append(q.batch, a), now+s.cfg.baseInterval()
 		}
 	}
 	if len(q.queue) == 0 {
@@ -93,19 +95,14 @@ func (q *cancelQueue) advance(s *Session, now Time, out *Output) {
 
 // draining reports whether a large backlog is making progress, for at most two TTLs.
 func (q *cancelQueue) draining(s *Session, now Time) bool {
-	return len(q.queue) > 4*cancelBatch && q.lastDone != 0 && now < min(q.lastDone+s.interval(), q.firstDone+2*s.ttl)
-}
-
-// unreachable reports whether the current stream is unresponsive and an attempt to replace it has failed.
-func (s *Session) unreachable(now Time) bool {
-	return s.cur != nil && s.fails > 0 && now-s.cur.heardAt > s.interval() && s.doubted(now)
+	return len(q.queue) > 4*cancelBatch && q.lastDone != 0 && now < min(q.lastDone+s.cfg.baseInterval(), q.firstDone+2*s.cfg.TTL)
 }
 
 // acquiresPaused reports whether blocking acquires wait in the retry queue. On an unresponsive stream they would pile
 // up, each followed by its cancel. After a mass loss they would renew registrations that otherwise expire in one log
 // entry, with all their lost holds.
 func (s *Session) acquiresPaused(now Time) bool {
-	return s.unreachable(now) || s.cancels.draining(s, now)
+	return s.conn.unreachable(now) || s.cancels.draining(s, now)
 }
 
 func (q *cancelQueue) wake() Time {
@@ -115,14 +112,14 @@ func (q *cancelQueue) wake() Time {
 	return q.timeout
 }
 
-// retryQueue holds the blocking acquires that were rejected because of overload.
-// An eighth of them is retried per backoff interval, and two more for each retry that
-// is admitted, as in TCP slow start, so the retry rate follows the service's capacity.
+// retryQueue holds the blocking acquires that were rejected because of overload, or deferred by holdBack. An
+// eighth of them is retried per backoff interval, and two more for each retry that is admitted, as in TCP
+// slow start, so the retry rate follows the service's capacity.
 type retryQueue struct {
-	queue     []*acquire // in phasePaused, unless they have been cancelled since
+	queue     []*acquire // in phaseBackoff, unless they have been cancelled since
 	next      Time
 	backoff   time.Duration
-	rejection *lockv1.Failure // the last one
+	rejection *lockv1.Failure // the most recent overload rejection
 	failures  int             // rejections since the last admitted acquire
 }
 
@@ -130,7 +127,7 @@ func (q *retryQueue) push(a *acquire, f *lockv1.Failure, backoff time.Duration, 
 	if len(q.queue) == 0 {
 		q.next = now + backoff
 	}
-	a.shed = true
+	a.throttled = true
 	q.queue, q.backoff, q.rejection = append(q.queue, a), backoff, f
 	q.failures++
 }
@@ -148,27 +145,28 @@ func (q *retryQueue) holdBack(s *Session, a *acquire, now Time, out *Output) boo
 	case len(q.queue) == 0:
 		q.backoff, q.next = pausedPollInterval, now+pausedPollInterval
 	}
-	a.phase, a.shed = phasePaused, true
+	a.phase, a.throttled = phaseBackoff, true
 	q.queue = append(q.queue, a)
 	return true
 }
 
 // admitted records that the service has accepted an acquire.
 func (q *retryQueue) admitted(s *Session, a *acquire, now Time, out *Output) {
-	if q.failures = 0; a.shed {
-		a.shed = false
+	if q.failures = 0; a.throttled {
+		a.throttled = false
 		q.retry(s, 2, now, out)
 	}
 }
 
+// retry sends up to n queued acquires, unless acquires are paused, and restarts the backoff timer.
 func (q *retryQueue) retry(s *Session, n int, now Time, out *Output) {
 	for ; n > 0 && len(q.queue) > 0; q.queue = q.queue[1:] {
 		if a := q.queue[0]; s.bySeq[a.seq] == a && !s.closing {
 			if s.acquiresPaused(now) {
 				break
 			}
-			a.phase = phaseQueued
-			s.ask(a, now, out)
+			a.phase = phaseUnsent
+			s.sendAcquire(a, now, out)
 			n--
 		}
 		q.queue[0] = nil

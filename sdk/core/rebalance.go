@@ -21,8 +21,8 @@ const (
 
 // rebalancer decides when to probe which endpoint.
 type rebalancer struct {
-	due      Time // of the next probe; 0: not scheduled
-	rank     int  // of the next endpoint to probe; 0 is Config.First
+	due      Time // time of the next probe; 0 if not scheduled
+	rank     int  // preference rank of the next endpoint to probe; 0 is Config.First
 	unstable int  // consecutive moves whose stream did not last minRebalanceDelay
 }
 
@@ -37,7 +37,7 @@ func (r *rebalancer) streamChanged(cur *stream) {
 // probe returns the endpoint to probe now, if any. ackedAt is the send time of the newest
 // acknowledged renewal: probes directly follow an acknowledgement, when leases have the most time left.
 func (r *rebalancer) probe(cfg *Config, cur *stream, ackedAt, now Time) (endpoint int, ok bool) {
-	if cur.rebalance && ackedAt-cur.begunAt >= minRebalanceDelay {
+	if cur.rebalance && ackedAt-cur.startedAt >= minRebalanceDelay {
 		r.unstable = 0
 	}
 	endpoint = (cfg.First + r.rank) % cfg.Endpoints

@@ -12,10 +12,10 @@ import (
 )
 
 // count runs f and returns the number of its operations and results of one kind.
-func (r *rig) count(kind string, f func()) (n int) {
+func (r *harness) count(kind string, f func()) (n int) {
 	r.out.Reset()
 	f()
-	for _, w := range r.words() {
+	for _, w := range r.effects() {
 		if strings.HasPrefix(w, kind) {
 			n++
 		}
@@ -23,12 +23,12 @@ func (r *rig) count(kind string, f func()) (n int) {
 	return n
 }
 
-func (r *rig) frame(e *lockv1.SessionEvent) {
+func (r *harness) frame(e *lockv1.SessionEvent) {
 	r.s.Frame(r.now, r.id, &lockv1.SessionResponse{Events: []*lockv1.SessionEvent{e}}, &r.out)
 }
 
 // holdMany acquires the locks "1" to n under a renewed registration.
-func (r *rig) holdMany(n uint64) {
+func (r *harness) holdMany(n uint64) {
 	r.renewed(1, &lockv1.RenewAck{Registration: 5, Epoch: 50})
 	for seq := uint64(1); seq <= n; seq++ {
 		r.s.Acquire(r.now, Request{Name: fmt.Sprint(seq), NoSuspect: true}, &r.out)
@@ -37,22 +37,22 @@ func (r *rig) holdMany(n uint64) {
 }
 
 func TestIdleSessionHasNoWorkPerLock(t *testing.T) {
-	r := newRig(t)
+	r := newHarness(t)
 	r.holdMany(1000)
 	for number := uint64(2); number < 60; number++ {
 		r.tick(ttl/3, fmt.Sprint("renew ", number))
-		if op := r.out.Ops[0].GetRenew(); op.Unchanged != (number > 2) || len(r.s.due) != 0 {
-			t.Fatalf("renewal %v with %d timers", op, len(r.s.due))
+		if op := r.out.Ops[0].GetRenew(); op.Unchanged != (number > 2) || len(r.s.timers) != 0 {
+			t.Fatalf("renewal %v with %d timers", op, len(r.s.timers))
 		}
 		r.event(&lockv1.SessionEvent{Event: &lockv1.SessionEvent_Renewed{Renewed: &lockv1.RenewedEvent{Number: number, Unchanged: true}}})
 	}
-	if r.tick(ttl*2/3, "renew 60"); r.out.Late != 1000 || len(r.s.due) != 0 {
-		t.Errorf("late renewals: %d holds reported, %d timers", r.out.Late, len(r.s.due))
+	if r.tick(ttl*2/3, "renew 60"); r.out.Late != 1000 || len(r.s.timers) != 0 {
+		t.Errorf("late renewals: %d holds reported, %d timers", r.out.Late, len(r.s.timers))
 	}
 }
 
 func TestStableChecksumDifferenceResyncs(t *testing.T) {
-	r := newRig(t)
+	r := newHarness(t)
 	r.holdMany(1)
 	for i, diff := range []int64{3, -4, 0, 7} { // operations in flight
 		r.tick(ttl/3, fmt.Sprint("renew ", i+2))
@@ -64,7 +64,7 @@ func TestStableChecksumDifferenceResyncs(t *testing.T) {
 
 func TestMassLossCancelsInBatches(t *testing.T) {
 	const holds = 10 * cancelBatch
-	r := newRig(t)
+	r := newHarness(t)
 	r.holdMany(holds)
 	r.now += ttl
 	sent := r.count("cancel", func() { r.s.Tick(r.now, &r.out) })
@@ -75,7 +75,7 @@ func TestMassLossCancelsInBatches(t *testing.T) {
 		fmt.Sprint("cancel ", holds), fmt.Sprint("acquire ", holds+1))
 	for seq := 1; seq <= holds; seq++ {
 		sent += r.count("cancel", func() {
-			r.frame(&lockv1.SessionEvent{Event: &lockv1.SessionEvent_Cancelled{Cancelled: &lockv1.CancelledEvent{Seq: uint64(seq)}}})
+			r.frame(cancelledEvent(uint64(seq)))
 		})
 		if sent-seq > cancelBatch {
 			t.Fatalf("%d cancels in flight", sent-seq)
@@ -87,7 +87,7 @@ func TestMassLossCancelsInBatches(t *testing.T) {
 }
 
 func TestOverloadRetriesFollowAdmissions(t *testing.T) {
-	r := newRig(t)
+	r := newHarness(t)
 	shed := func(seq uint64, want string) {
 		r.event(&lockv1.SessionEvent{Event: &lockv1.SessionEvent_Ended{Ended: &lockv1.EndedEvent{
 			Seq: seq, Reason: lockv1.EndReason_END_REASON_REJECTED, Failure: &lockv1.Failure{Code: int32(codes.ResourceExhausted),
@@ -113,7 +113,7 @@ func TestOverloadRetriesFollowAdmissions(t *testing.T) {
 
 func TestIdleSessionDefersItsReconnect(t *testing.T) {
 	for _, release := range []bool{false, true} {
-		r := newRig(t)
+		r := newHarness(t)
 		r.holdMany(1)
 		r.s.cfg.Rand = func() uint64 { return uint64(ttl - 1) }
 		r.step(func() { r.s.Broken(r.now, r.id, nil, &r.out) })
@@ -126,13 +126,13 @@ func TestIdleSessionDefersItsReconnect(t *testing.T) {
 	}
 }
 
-func (r *rig) cancelled(seq uint64) {
-	r.frame(&lockv1.SessionEvent{Event: &lockv1.SessionEvent_Cancelled{Cancelled: &lockv1.CancelledEvent{Seq: seq}}})
+func (r *harness) cancelled(seq uint64) {
+	r.frame(cancelledEvent(seq))
 }
 
 func TestResumeResendsOneBatchOfCancels(t *testing.T) {
 	const cancels = 5 * cancelBatch
-	r := newRig(t)
+	r := newHarness(t)
 	for i := range cancels {
 		r.s.Cancel(r.now, r.s.Acquire(r.now, Request{Name: fmt.Sprint(i)}, &r.out), &r.out)
 	}
@@ -154,7 +154,7 @@ func TestResumeResendsOneBatchOfCancels(t *testing.T) {
 }
 
 func TestAcquiresWaitWhileLostHoldsDrain(t *testing.T) {
-	r := newRig(t)
+	r := newHarness(t)
 	r.holdMany(10 * cancelBatch)
 	r.now += ttl
 	r.s.Tick(r.now, &r.out)
@@ -169,7 +169,7 @@ func TestAcquiresWaitWhileLostHoldsDrain(t *testing.T) {
 }
 
 func TestAcquiresWaitForAnUnresponsiveStream(t *testing.T) {
-	r := newRig(t)
+	r := newHarness(t)
 	r.tick(ttl, "dial 1", "renew 2")
 	r.s.Broken(r.now, 2, nil, &r.out)
 	r.acquire()
@@ -180,9 +180,9 @@ func TestAcquiresWaitForAnUnresponsiveStream(t *testing.T) {
 }
 
 func TestQueueingDelayAddsNoRenewals(t *testing.T) {
-	r := newRig(t)
+	r := newHarness(t)
 	r.now += 3 * time.Second
-	if r.renewed(1, nil); r.s.beat() != ttl/3 {
-		t.Errorf("got a renewal every %v, want %v", r.s.beat(), ttl/3)
+	if r.renewed(1, nil); r.s.renewInterval() != ttl/3 {
+		t.Errorf("got a renewal every %v, want %v", r.s.renewInterval(), ttl/3)
 	}
 }

@@ -13,9 +13,8 @@ import (
 	"github.com/mortise-lock/mortise/sdk/internal/fakeservice"
 )
 
-// A simulation of clients around one service in virtual time. Clients' clocks
-// run up to 1% fast or slow, links delay, break, or swallow frames in either
-// direction without telling, and clients stand still for longer than a TTL.
+// This file simulates several clients and a fake service in virtual time. Client clocks drift by up to 1%,
+// links delay, break or silently drop frames, and clients pause for longer than a TTL.
 
 type event struct {
 	at  Time
@@ -39,27 +38,27 @@ func (q *queue) Pop() any {
 }
 
 type sim struct {
-	t      *testing.T
-	rnd    *rand.Rand
-	now    Time
-	ord    int
-	q      queue
-	svc    *fakeservice.Model
-	links  map[uint64]*link
-	cl     []*simClient
-	calm   bool // no more faults
-	tokens map[string]uint64
-	stats  map[string]int
-	forced map[uint64]bool
-	far    *far // nil: the service is near
+	t        *testing.T
+	rnd      *rand.Rand
+	now      Time
+	ord      int
+	q        queue
+	svc      *fakeservice.Model
+	links    map[uint64]*link
+	clients  []*simClient
+	noFaults bool // disables faults
+	tokens   map[string]uint64
+	stats    map[string]int
+	forced   map[uint64]bool
+	wan      *wanModel // nil for a local network
 }
 
 // link is one stream between a client and the service.
 type link struct {
 	c            *simClient
 	id           StreamID
-	up, down     bool // a direction that works
-	upAt, downAt Time // order is kept
+	up, down     bool // whether each direction delivers frames
+	upAt, downAt Time // latest delivery times, which keep each direction FIFO
 	gone         bool
 }
 
@@ -74,18 +73,18 @@ type grantView struct {
 }
 
 type simClient struct {
-	s      *sim
-	name   string
-	rate   float64
-	core   *Session
-	out    Output
-	frozen Time // until
-	views  map[ID]*grantView
-	covers map[Registration]Time
-	links  map[StreamID]*link
-	inbox  []func()
-	wakeID int
-	lists  int // asked for
+	s                 *sim
+	name              string
+	rate              float64
+	core              *Session
+	out               Output
+	pausedUntil       Time // end of the current process pause
+	views             map[ID]*grantView
+	leases            map[Registration]Time
+	links             map[StreamID]*link
+	inbox             []func()
+	wakeID            int
+	inventoryRequests int
 }
 
 func (s *sim) after(d Time, run func()) {
@@ -93,20 +92,26 @@ func (s *sim) after(d Time, run func()) {
 	heap.Push(&s.q, event{s.now + d, s.ord, run})
 }
 
-// clock is the client's own time.
+// tickService ticks the service now and at every interval.
+func (s *sim) tickService(interval Time) {
+	s.svc.Tick(s.now)
+	s.after(interval, func() { s.tickService(interval) })
+}
+
+// clock returns the client's local time, which drifts.
 func (c *simClient) clock() Time { return Time(float64(c.s.now)*c.rate) + time.Hour }
 
 func (c *simClient) do(f func(now Time)) {
-	if c.frozen > c.s.now {
+	if c.pausedUntil > c.s.now {
 		c.inbox = append(c.inbox, func() { c.do(f) })
 		return
 	}
 	f(c.clock())
-	c.carryOut()
+	c.execute()
 }
 
-func (c *simClient) thaw() {
-	if c.frozen > c.s.now {
+func (c *simClient) unpause() {
+	if c.pausedUntil > c.s.now {
 		return
 	}
 	in := c.inbox
@@ -119,27 +124,27 @@ func (c *simClient) thaw() {
 
 func (c *simClient) tick() { c.do(func(now Time) { c.core.Tick(now, &c.out) }) }
 
-func (c *simClient) until(v *grantView) Time {
-	d := max(v.own, c.covers[v.reg])
+func (c *simClient) deadline(v *grantView) Time {
+	d := max(v.own, c.leases[v.reg])
 	if v.capAt != 0 {
 		d = min(d, v.capAt)
 	}
 	return d
 }
 
-func (c *simClient) carryOut() {
+func (c *simClient) execute() {
 	s, out := c.s, &c.out
 	for _, m := range out.Moves {
 		if v := c.views[m.ID]; v != nil {
-			if m.Deadline < c.until(v) {
-				s.t.Fatalf("%s: the deadline of acquire %d fell by %v as it moved", c.name, m.ID, c.until(v)-m.Deadline)
+			if m.Deadline < c.deadline(v) {
+				s.t.Fatalf("%s: a migration shortened the deadline of acquire %d by %v", c.name, m.ID, c.deadline(v)-m.Deadline)
 			}
 			v.reg, v.own = m.Registration, m.Deadline
 			s.stats["moved"]++
 		}
 	}
 	for _, cv := range out.Covers {
-		c.covers[cv.Registration] = cv.Deadline
+		c.leases[cv.Registration] = cv.Deadline
 	}
 	for _, r := range out.Results {
 		v := c.views[r.ID]
@@ -175,11 +180,11 @@ func (c *simClient) carryOut() {
 	}
 	for _, op := range out.Ops {
 		if op.GetInventory() != nil {
-			c.lists++
+			c.inventoryRequests++
 		}
 	}
 	if l := c.links[out.Stream]; l != nil && len(out.Ops) > 0 {
-		s.up(l, &lockv1.SessionRequest{FirstIncompleteSeq: c.core.FirstIncompleteSeq(), Ops: append([]*lockv1.SessionOp(nil), out.Ops...)})
+		s.sendRequest(l, &lockv1.SessionRequest{FirstIncompleteSeq: c.core.FirstIncompleteSeq(), Ops: append([]*lockv1.SessionOp(nil), out.Ops...)})
 	}
 	for _, d := range out.Dial {
 		c.dial(d)
@@ -199,7 +204,7 @@ func (c *simClient) carryOut() {
 }
 
 func (l *link) key() uint64 {
-	for i, c := range l.c.s.cl {
+	for i, c := range l.c.s.clients {
 		if c == l.c {
 			return uint64(i+1)<<32 | uint64(l.id)
 		}
@@ -208,11 +213,11 @@ func (l *link) key() uint64 {
 }
 
 func (s *sim) delay() Time {
-	if s.far != nil {
-		return s.far.delay(s)
+	if s.wan != nil {
+		return s.wan.delay(s)
 	}
 	d := time.Duration(s.rnd.IntN(4000)) * time.Microsecond
-	if !s.calm && s.rnd.IntN(50) == 0 {
+	if !s.noFaults && s.rnd.IntN(50) == 0 {
 		d += time.Duration(s.rnd.IntN(400)) * time.Millisecond
 	}
 	return d
@@ -223,11 +228,11 @@ func (c *simClient) dial(d Dial) {
 	l := &link{c: c, id: d.Stream, up: true, down: true}
 	c.links[d.Stream] = l
 	s.links[l.key()] = l
-	s.after(s.far.connects(s, d), func() {
-		if s.far.isDown(s) {
+	s.after(s.wan.dialLatency(s, d), func() {
+		if s.wan.isDown(s) {
 			return
 		}
-		if !s.calm && s.rnd.IntN(4) == 0 {
+		if !s.noFaults && s.rnd.IntN(4) == 0 {
 			if s.rnd.IntN(2) == 0 {
 				return // black hole
 			}
@@ -238,9 +243,9 @@ func (c *simClient) dial(d Dial) {
 	})
 }
 
-// up carries a frame to the service, in order.
-func (s *sim) up(l *link, f *lockv1.SessionRequest) {
-	f = s.far.passes(l, f)
+// sendRequest delivers a frame to the service, in order.
+func (s *sim) sendRequest(l *link, f *lockv1.SessionRequest) {
+	f = s.wan.filterRequest(l, f)
 	l.upAt = max(l.upAt, s.now+s.delay())
 	s.after(l.upAt-s.now, func() {
 		if l.up && !l.gone {
@@ -249,13 +254,13 @@ func (s *sim) up(l *link, f *lockv1.SessionRequest) {
 	})
 }
 
-// send carries events to the client, in order.
+// send delivers events to the client, in order.
 func (s *sim) send(stream uint64, events ...*lockv1.SessionEvent) {
 	l := s.links[stream]
 	if l == nil {
 		return
 	}
-	if s.far.gathers(l, events) {
+	if s.wan.delayAck(l, events) {
 		return
 	}
 	l.downAt = max(l.downAt, s.now+s.delay())
@@ -266,23 +271,22 @@ func (s *sim) send(stream uint64, events ...*lockv1.SessionEvent) {
 	})
 }
 
-// granted is the check of promises 1, 2 and 7: nobody else believes in a hold
-// that excludes this one, unless it stands still and its clock says that the
-// lease is over.
-func (s *sim) granted(h *fakeservice.Hold, now Time) {
+// checkGrant checks promises P1, P2 and P7 for a new hold: its token increases, and no client has a
+// conflicting grant that is still valid by its own clock, except after a forced release.
+func (s *sim) checkGrant(h *fakeservice.Hold, now Time) {
 	if h.Token <= s.tokens[h.Name] {
-		s.t.Fatalf("token of %s fell", h.Name)
+		s.t.Fatalf("token of %s did not increase", h.Name)
 	}
 	s.tokens[h.Name] = h.Token
-	for _, c := range s.cl {
+	for _, c := range s.clients {
 		for id, v := range c.views {
-			if v.name == h.Name && v.state == ResultGranted && v.token != h.Token && c.clock() < c.until(v) &&
+			if v.name == h.Name && v.state == ResultGranted && v.token != h.Token && c.clock() < c.deadline(v) &&
 				(v.mode == lockv1.Mode_MODE_EXCLUSIVE || h.Mode == lockv1.Mode_MODE_EXCLUSIVE) {
 				if s.forced[v.token] {
 					continue
 				}
-				s.t.Fatalf("%v: %s believes for %v in its hold %d of %s (token %d) while %s is granted token %d",
-					s.now, c.name, c.until(v)-c.clock(), id, v.name, v.token, h.Session.Client, h.Token)
+				s.t.Fatalf("%v: %s has %v left on hold %d of %s (token %d) while %s is granted token %d",
+					s.now, c.name, c.deadline(v)-c.clock(), id, v.name, v.token, h.Session.Client, h.Token)
 			}
 		}
 	}
@@ -291,15 +295,15 @@ func (s *sim) granted(h *fakeservice.Hold, now Time) {
 func newSim(t *testing.T, seed uint64) *sim {
 	s := &sim{t: t, rnd: rand.New(rand.NewPCG(seed, 7)), links: map[uint64]*link{}, tokens: map[string]uint64{}, stats: map[string]int{}, forced: map[uint64]bool{}}
 	s.svc = fakeservice.New(3, s.send)
-	s.svc.OnGrant = s.granted
-	s.svc.Soon = func(f func(now Time)) { s.after(s.delay(), func() { f(s.now) }) }
+	s.svc.OnGrant = s.checkGrant
+	s.svc.Defer = func(f func(now Time)) { s.after(s.delay(), func() { f(s.now) }) }
 	return s
 }
 
 func (s *sim) client(rate float64, endpoints int, ttl time.Duration) *simClient {
-	c := &simClient{s: s, name: fmt.Sprint("client", len(s.cl)), rate: rate, views: map[ID]*grantView{}, covers: map[Registration]Time{},
+	c := &simClient{s: s, name: fmt.Sprint("client", len(s.clients)), rate: rate, views: map[ID]*grantView{}, leases: map[Registration]Time{},
 		links: map[StreamID]*link{}}
-	s.cl = append(s.cl, c)
+	s.clients = append(s.clients, c)
 	c.core = New(Config{Client: c.name, TTL: ttl, DriftPPM: 21_000, Endpoints: endpoints, RetryBase: 25 * time.Millisecond,
 		RetryMax: 2 * time.Second, Rand: s.rnd.Uint64}, c.clock())
 	c.tick()
@@ -309,7 +313,7 @@ func (s *sim) client(rate float64, endpoints int, ttl time.Duration) *simClient 
 func runSim(t *testing.T, seed uint64) map[string]int {
 	s := newSim(t, seed)
 	s.svc.Reject = func(op *lockv1.AcquireOp) *lockv1.Failure {
-		if !s.calm && s.rnd.IntN(20) == 0 {
+		if !s.noFaults && s.rnd.IntN(20) == 0 {
 			return &lockv1.Failure{Code: 14, Message: "not now", Detail: &lockv1.ErrorDetail{RetryAfterMs: uint64(s.rnd.IntN(100))}}
 		}
 		return nil
@@ -317,31 +321,26 @@ func runSim(t *testing.T, seed uint64) map[string]int {
 	for i, rate := range []float64{1.01, 0.99, 1, 1.005} {
 		s.client(rate, 1+i, time.Duration(1+s.rnd.IntN(10))*time.Second)
 	}
-	const storm, total = 120 * time.Second, 300 * time.Second
-	var beat, act func()
-	beat = func() { s.svc.Tick(s.now); s.after(20*time.Millisecond, beat) }
+	const faultPeriod, total = 120 * time.Second, 300 * time.Second
+	var act func()
 	act = func() {
-		s.act()
-		if s.now < storm {
+		s.randomStep()
+		if s.now < faultPeriod {
 			s.after(time.Duration(s.rnd.IntN(60))*time.Millisecond, act)
 		}
 	}
-	beat()
+	s.tickService(20 * time.Millisecond)
 	act()
-	// A direction that swallows stays that way: the client must leave it.
-	s.after(storm, func() { s.calm = true })
-	for len(s.q) > 0 && s.now < total {
-		e := heap.Pop(&s.q).(event)
-		s.now = e.at
-		e.run()
-	}
-	s.settled()
+	// Blackholed links never heal, so clients must fail over.
+	s.after(faultPeriod, func() { s.noFaults = true })
+	s.runUntil(total)
+	s.checkConverged()
 	return s.stats
 }
 
-// act does something at random: a user's call, or a fault.
-func (s *sim) act() {
-	c := s.cl[s.rnd.IntN(len(s.cl))]
+// randomStep performs a random client call or injects a fault.
+func (s *sim) randomStep() {
+	c := s.clients[s.rnd.IntN(len(s.clients))]
 	names := []string{"a", "bb", "ccc", "dddd", "e"}
 	switch n := s.rnd.IntN(100); {
 	case n < 45:
@@ -366,7 +365,7 @@ func (s *sim) act() {
 	case n < 90:
 		ids := slices.Sorted(maps.Keys(c.views))
 		s.rnd.Shuffle(len(ids), func(i, j int) { ids[i], ids[j] = ids[j], ids[i] })
-		for _, id := range ids { // any one
+		for _, id := range ids { // release or cancel one acquire
 			v := c.views[id]
 			switch v.state {
 			case ResultGranted:
@@ -399,7 +398,7 @@ func (s *sim) act() {
 			c.do(func(now Time) { c.core.Broken(now, id, nil, &c.out) })
 			break
 		}
-	case n < 94: // swallows
+	case n < 94: // one direction drops all frames
 		for _, id := range slices.Sorted(maps.Keys(c.links)) {
 			l := c.links[id]
 			if s.rnd.IntN(2) == 0 {
@@ -408,9 +407,9 @@ func (s *sim) act() {
 				l.down = false
 			}
 		}
-	case n < 95 && s.rnd.IntN(4) == 0: // stands still
-		c.frozen = s.now + time.Duration(s.rnd.IntN(25_000))*time.Millisecond
-		s.after(c.frozen-s.now+1, c.thaw)
+	case n < 95 && s.rnd.IntN(4) == 0: // process pause
+		c.pausedUntil = s.now + time.Duration(s.rnd.IntN(25_000))*time.Millisecond
+		s.after(c.pausedUntil-s.now+1, c.unpause)
 	case n < 96:
 		name := names[s.rnd.IntN(len(names))]
 		for _, h := range s.svc.Holds() {
@@ -421,37 +420,37 @@ func (s *sim) act() {
 		s.svc.Force(name, s.now)
 	case n < 97:
 		c.do(func(now Time) { c.core.Heard(now, 1, &c.out) })
-	default: // names move, or are about to
+	default: // migration, sometimes aborted
 		i := s.rnd.IntN(len(names))
 		some := names[i:min(i+1+s.rnd.IntN(2), len(names))]
-		s.move(some, uint32(1+s.rnd.IntN(3)), time.Duration(s.rnd.IntN(200))*time.Millisecond, s.rnd.IntN(4) == 0)
+		s.migrate(some, uint32(1+s.rnd.IntN(3)), time.Duration(s.rnd.IntN(200))*time.Millisecond, s.rnd.IntN(4) == 0)
 	}
 }
 
-// move takes names to another shard, unless that is called off.
-func (s *sim) move(names []string, to uint32, takes time.Duration, off bool) {
+// migrate freezes names, then commits or aborts their migration after the given duration.
+func (s *sim) migrate(names []string, to uint32, latency time.Duration, abort bool) {
 	if !s.svc.Freeze(names, to, s.now) {
 		return
 	}
-	s.after(takes, func() {
-		if off {
-			s.svc.Thaw(names[0], s.now)
+	s.after(latency, func() {
+		if abort {
+			s.svc.Abort(names[0], s.now)
 		} else {
-			s.svc.Land(names[0], s.now)
+			s.svc.Commit(names[0], s.now)
 		}
 	})
 }
 
-// settled: after the storm both sides agree: no ghost holds, no ghost waits,
-// nothing left in flight.
-func (s *sim) settled() {
+// checkConverged checks that clients and service agree after the faults end, with no orphans and no
+// operations in flight.
+func (s *sim) checkConverged() {
 	held := map[uint64]bool{}
-	for _, c := range s.cl {
+	for _, c := range s.clients {
 		n := 0
 		for id, v := range c.views {
 			if v.state == 0 {
 				if c.core.byID[id] == nil {
-					s.t.Fatalf("%s: acquire %d of %s was forgotten without an answer", c.name, id, v.name)
+					s.t.Fatalf("%s: acquire %d of %s was removed without a result", c.name, id, v.name)
 				}
 				n++
 			}
@@ -459,28 +458,28 @@ func (s *sim) settled() {
 				n++
 				held[v.token] = true
 				if !s.svc.Current(v.name, v.token) {
-					s.t.Fatalf("%s believes in %s token %d, the service does not", c.name, v.name, v.token)
+					s.t.Fatalf("%s holds %s with token %d, but the service has no such hold", c.name, v.name, v.token)
 				}
 			}
 		}
 		if c.core.Len() != n {
-			for _, a := range c.core.inOrder(func(*acquire) bool { return true }) {
+			for _, a := range c.core.sortedAcquires(func(*acquire) bool { return true }) {
 				s.t.Logf("%s: seq %d id %d %s phase %d due %v", c.name, a.seq, a.id, a.req.Name, a.phase, a.due)
 			}
-			s.t.Fatalf("%s: %d acquires in the table, %d of callers", c.name, c.core.Len(), n)
+			s.t.Fatalf("%s: got %d tracked acquires, want %d", c.name, c.core.Len(), n)
 		}
 		if !c.core.Live() {
-			s.t.Fatalf("%s has no stream in calm weather", c.name)
+			s.t.Fatalf("%s has no stream after the faults ended", c.name)
 		}
 	}
 	for _, h := range s.svc.Holds() {
 		if !held[h.Token] {
-			s.t.Fatalf("ghost: %s seq %d holds %s token %d\n%v", h.Session.Client, h.Seq, h.Name, h.Token, s.svc)
+			s.t.Fatalf("orphan: %s seq %d holds %s token %d\n%v", h.Session.Client, h.Seq, h.Name, h.Token, s.svc)
 		}
 	}
 }
 
-func TestStorms(t *testing.T) {
+func TestRandomFaults(t *testing.T) {
 	n := uint64(60)
 	if testing.Short() {
 		n = 10
@@ -498,12 +497,12 @@ func TestStorms(t *testing.T) {
 	t.Log(sum)
 	for _, k := range []ResultKind{ResultGranted, ResultFailed, ResultQueued, ResultSuspect, ResultLost, ResultReleased, ResultRetrying} {
 		if sum[fmt.Sprint("kind ", k)] == 0 {
-			t.Errorf("no result of kind %d in any storm", k)
+			t.Errorf("no result of kind %d in any run", k)
 		}
 	}
 	for _, k := range []LostReason{LostDeadline, LostMaxHold, LostForced, LostExpired} {
 		if sum[fmt.Sprint("lost ", k)] == 0 {
-			t.Logf("no loss with reason %d in any storm", k)
+			t.Logf("no loss with reason %d in any run", k)
 		}
 	}
 }

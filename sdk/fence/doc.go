@@ -1,23 +1,21 @@
-// Package fence is the half of fencing that lives at the store: a table that
-// remembers, per protected resource, the largest token seen, and rejects
-// smaller ones inside the transaction of the protected write.
+// Package fence enforces fencing tokens in PostgreSQL and SQLite. A table stores the highest token seen for each
+// resource, and lower tokens are rejected in the same transaction as the protected write.
 //
 //	table := fence.Table{Dialect: fence.Postgres}
 //	err := table.Tx(ctx, db, grant, func(tx *sql.Tx) error {
 //		_, err := tx.ExecContext(ctx, `UPDATE invoice SET paid = true WHERE id = $1`, id)
 //		return err
 //	})
-//	if errors.Is(err, fence.ErrStale) { ... } // a later holder was here
+//	if errors.Is(err, fence.ErrStale) { ... } // a newer holder has written
 //
-// Check locks the resource's row until the transaction ends, so a stale and a
-// fresh holder cannot interleave: either the stale one commits before the fresh
-// one's Check, or it is rejected. Equal tokens pass, so one holder may write
-// often. SQLite has one writer at a time; there Check takes the write lock.
+// [Table.Check] locks the resource's row (in SQLite, the database) until the transaction ends. A stale holder
+// therefore either commits before the new holder's check or is rejected. Equal tokens are accepted, so a
+// holder can write repeatedly.
 //
-// Only exclusive locks can be fenced: the holders of a shared or counted one
-// write side by side, and the older of them has the smaller token. Tokens of
-// different names don't compare, so a resource has one name for good.
+// Only exclusive locks can be fenced, because concurrent holders of a shared or counted lock have different
+// tokens. Tokens of different locks are not comparable, so a resource must always be protected by the same
+// lock name.
 //
-// The package imports no database driver; it works through database/sql.
-// Create the table with DDL, as the owner of the schema, in a migration.
+// The package uses database/sql and imports no driver. Create the table with [Table.DDL] in a schema
+// migration.
 package fence

@@ -13,9 +13,9 @@ import (
 
 var block = regexp.MustCompile("(?s)```(sql|sh|python)\n(.*?)```")
 
-// documented returns what docs/fencing.md shows in a language, under the first
-// line of each block without its comment mark.
-func documented(t *testing.T, language string) map[string]string {
+// codeBlocks returns the code blocks of one language in docs/fencing.md, keyed by their first line without
+// the SQL comment marker.
+func codeBlocks(t *testing.T, language string) map[string]string {
 	t.Helper()
 	text, err := os.ReadFile("../../docs/fencing.md")
 	if err != nil {
@@ -31,15 +31,14 @@ func documented(t *testing.T, language string) map[string]string {
 	return out
 }
 
-// TestDocumentedSQL runs the statements of docs/fencing.md as a program in another
-// language would, on a table that sdk/fence uses, too.
+// TestDocumentedSQL checks that the statements in docs/fencing.md work and use the same schema as Table.DDL.
 func TestDocumentedSQL(t *testing.T) {
-	all := documented(t, "sql")
-	stores(t, func(t *testing.T, db *sql.DB, table Table) {
+	all := codeBlocks(t, "sql")
+	forEachDatabase(t, func(t *testing.T, db *sql.DB, table Table) {
 		store := strings.TrimPrefix(t.Name(), "TestDocumentedSQL/")
 		create, check := all[store+": the table, once"], all[store+": the check; no row affected means stale"]
 		if !strings.Contains(create, table.DDL()+"\n") {
-			t.Errorf("sdk/fence makes another table than %s", create)
+			t.Errorf("the documented schema differs from Table.DDL: %s", create)
 		}
 		mustExec(t, db, "DROP TABLE mortise_fence")
 		mustExec(t, db, create)
@@ -55,15 +54,14 @@ func TestDocumentedSQL(t *testing.T) {
 	})
 }
 
-// TestDocumentedScripts runs the two examples with a token that is good and with
-// one that is stale.
+// TestDocumentedScripts runs the shell and Python examples with current and stale tokens.
 func TestDocumentedScripts(t *testing.T) {
-	stores(t, func(t *testing.T, db *sql.DB, table Table) {
+	forEachDatabase(t, func(t *testing.T, db *sql.DB, table Table) {
 		var cmd func() *exec.Cmd
 		dir := t.TempDir()
 		if table.Dialect == Postgres {
 			mustExec(t, db, "DROP TABLE IF EXISTS invoice")
-			script := documented(t, "sh")["#!/bin/sh"]
+			script := codeBlocks(t, "sh")["#!/bin/sh"]
 			cmd = func() *exec.Cmd {
 				c := exec.Command("sh", "-c", script)
 				c.Env = append(os.Environ(), "PATH="+postgresBin(t)+":"+os.Getenv("PATH"), "PGHOST=127.0.0.1", "PGPORT="+strconv.Itoa(pg.port), "PGUSER=fence", "PGDATABASE=postgres")
@@ -79,7 +77,7 @@ func TestDocumentedScripts(t *testing.T) {
 			}
 			defer db.Close()
 			mustExec(t, db, table.DDL())
-			script := documented(t, "python")["import os, sqlite3, sys"]
+			script := codeBlocks(t, "python")["import os, sqlite3, sys"]
 			cmd = func() *exec.Cmd { return exec.Command(python, "-c", script) }
 		}
 		mustExec(t, db, "CREATE TABLE invoice (id TEXT, paid INTEGER)")

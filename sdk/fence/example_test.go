@@ -24,6 +24,6 @@ func ExampleTable_Tx() {
 		})
 	})
 	if errors.Is(err, fence.ErrStale) {
-		log.Print("a later holder was here; nothing was written")
+		log.Print("stale fencing token; the transaction was rolled back")
 	}
 }

@@ -10,51 +10,52 @@ import (
 	mortise "github.com/mortise-lock/mortise/sdk"
 )
 
-// DefaultName is the table's name where Table.Name is empty.
+// DefaultName is the table name used if Table.Name is empty.
 const DefaultName = "mortise_fence"
 
-// MaxResourceBytes bounds a resource's name.
+// MaxResourceBytes is the maximum length of a resource name.
 const MaxResourceBytes = 1024
 
-// ErrStale: the token is smaller than one that the resource has seen. A later
-// holder was here; the transaction must not commit.
+// ErrStale means that the resource has accepted a higher token from a newer holder. The transaction must be
+// rolled back.
 var ErrStale = errors.New("fence: stale token")
 
-// StaleError says what was rejected. errors.Is(err, ErrStale) holds for it.
+// StaleError identifies a rejected token and its resource. It matches [ErrStale].
 type StaleError struct {
 	Resource string
 	Token    mortise.Token
 }
 
+// Error names the token and the resource.
 func (e *StaleError) Error() string {
-	return fmt.Sprintf("fence: stale token %d for %q: a later holder was here", e.Token, e.Resource)
+	return fmt.Sprintf("fence: stale token %d for %q: a higher token was already accepted", e.Token, e.Resource)
 }
 
 // Unwrap returns ErrStale.
 func (e *StaleError) Unwrap() error { return ErrStale }
 
-// Dialect of SQL.
+// Dialect selects the SQL syntax. The zero value is invalid.
 type Dialect int
 
-// Dialects.
+// Supported dialects.
 const (
 	Postgres Dialect = iota + 1
 	SQLite           // version 3.24 or newer
 )
 
-// Table is where tokens are remembered. The zero Name means DefaultName;
-// Dialect must be set.
+// Table describes the SQL table that stores the highest token of each resource. Dialect is required. A Table
+// is stateless and safe for concurrent use.
 type Table struct {
-	// Name may be qualified by a schema: letters, digits, underscores and one
-	// dot, at most 127 bytes.
+	// Name is "table" or "schema.table", at most 127 bytes. Each part consists of ASCII letters, digits and
+	// underscores and does not start with a digit. Default: [DefaultName].
 	Name    string
 	Dialect Dialect
 }
 
-// name returns the table's name, checked, since it becomes part of statements.
+// name returns the table name after validating it, since it is interpolated into SQL.
 func (t Table) name() (string, error) {
 	if t.Dialect != Postgres && t.Dialect != SQLite {
-		return "", fmt.Errorf("fence: Table.Dialect must be Postgres or SQLite (is %d)", t.Dialect)
+		return "", fmt.Errorf("fence: Table.Dialect must be Postgres or SQLite (got %d)", t.Dialect)
 	}
 	if t.Name == "" {
 		return DefaultName, nil
@@ -71,13 +72,12 @@ func (t Table) name() (string, error) {
 		}
 	}
 	if dots > 1 || len(t.Name) > 127 {
-		return "", fmt.Errorf("fence: Table.Name must be letters, digits, underscores and one dot, at most 127 bytes (is %q)", t.Name)
+		return "", fmt.Errorf("fence: Table.Name must be letters, digits, underscores and one dot, at most 127 bytes (got %q)", t.Name)
 	}
 	return t.Name, nil
 }
 
-// DDL creates the table unless it exists. It panics if the Table breaks its
-// rules: it is meant for migrations, with constants.
+// DDL returns the CREATE TABLE IF NOT EXISTS statement for t. It panics if Name or Dialect is invalid.
 func (t Table) DDL() string {
 	name, err := t.name()
 	if err != nil {
@@ -89,27 +89,27 @@ func (t Table) DDL() string {
 	return "CREATE TABLE IF NOT EXISTS " + name + " (resource TEXT PRIMARY KEY, token BIGINT NOT NULL)"
 }
 
-// Check admits tok for resource inside tx, or returns a *StaleError; then the
-// transaction must be rolled back. It locks the resource's row until tx ends.
-// Call it before the protected write, in the same transaction. Unlike Tx it sets
-// no timeouts: without them, a caller that pauses inside tx blocks the next holder.
+// Check records tok for resource, or returns a [*StaleError] if a higher token is recorded. Call it in the
+// transaction of the protected write, before that write, and roll back on any error. resource must be 1 to
+// [MaxResourceBytes] bytes.
 //
-// In PostgreSQL at REPEATABLE READ or SERIALIZABLE, a Check that met a
-// concurrent one fails with a serialization error (SQLSTATE 40001), as any
-// write would; repeat the transaction.
+// Check locks the resource's row until tx ends. Unlike [Table.Tx] it sets no timeouts, so a caller that
+// pauses inside tx blocks the next holder.
+//
+// In PostgreSQL at REPEATABLE READ or SERIALIZABLE, concurrent checks can fail with a serialization error
+// (SQLSTATE 40001); retry the transaction.
 func (t Table) Check(ctx context.Context, tx *sql.Tx, resource string, tok mortise.Token) error {
 	name, err := t.name()
 	if err != nil {
 		return err
 	}
 	if resource == "" || len(resource) > MaxResourceBytes {
-		return fmt.Errorf("fence: resource must have 1 to %d bytes (has %d)", MaxResourceBytes, len(resource))
+		return fmt.Errorf("fence: resource must have 1 to %d bytes (got %d)", MaxResourceBytes, len(resource))
 	}
-	if tok <= 0 || tok >= 1<<53 { // no later grant could pass a larger one
-		return fmt.Errorf("fence: token must be 1 to 2^53-1 (is %d)", tok)
+	if tok <= 0 || tok >= 1<<53 { // a larger value would fence out all future grants
+		return fmt.Errorf("fence: token must be 1 to 2^53-1 (got %d)", tok)
 	}
-	// One statement: the conflicting row is locked before its token is looked
-	// at, and no row is affected when it is higher.
+	// The upsert locks the row before comparing tokens, and affects no row if the stored token is higher.
 	stmt := "INSERT INTO " + name + " AS f (resource, token) VALUES ($1, $2) " +
 		"ON CONFLICT (resource) DO UPDATE SET token = excluded.token WHERE f.token <= excluded.token"
 	r, err := tx.ExecContext(ctx, stmt, resource, int64(tok))
@@ -126,14 +126,13 @@ func (t Table) Check(ctx context.Context, tx *sql.Tx, resource string, tok morti
 	return nil
 }
 
-// ErrNotExclusive: holders of a shared or counted lock hold it side by side, so
-// that a smaller token is no sign of a stale one. Fence with an exclusive lock.
-var ErrNotExclusive = errors.New("fence: only an exclusive lock's token can be checked")
+// ErrNotExclusive is returned by [Table.Tx] for a shared or counted grant, for which a lower token does not
+// imply a stale holder.
+var ErrNotExclusive = errors.New("fence: fencing requires an exclusive lock")
 
-// Tx begins a transaction, checks the grant's token for its name, runs fn and
-// commits. It rejects to commit when the grant's protection has ended, and
-// rolls back when anything fails. The grant must be of an exclusive lock, else
-// the error is ErrNotExclusive.
+// Tx begins a transaction, calls [Table.Check] with the grant's name and token, runs fn and commits. It rolls back and
+// returns the cause if the check or fn fails, or if the grant ends before the commit starts. A grant that is not
+// exclusive yields [ErrNotExclusive].
 //
 // A paused holder must not block the next one on the fence row. On PostgreSQL, Tx
 // therefore limits each statement, and each gap between statements, to the lease that
@@ -145,7 +144,7 @@ func (t Table) Tx(ctx context.Context, db *sql.DB, g *mortise.Grant, fn func(*sq
 		return errors.New("fence: the grant must not be nil")
 	}
 	if g.Mode() != mortise.Exclusive {
-		return fmt.Errorf("%w; %s is held %s", ErrNotExclusive, g.Name(), g.Mode())
+		return fmt.Errorf("%w; %s is held in %s mode", ErrNotExclusive, g.Name(), g.Mode())
 	}
 	if db == nil || fn == nil {
 		return errors.New("fence: db and fn must not be nil")
@@ -174,7 +173,7 @@ func (t Table) run(ctx context.Context, db *sql.DB, resource string, tok mortise
 	if err != nil {
 		return errors.Join(fmt.Errorf("fence: begin: %w", err), l.Err())
 	}
-	defer tx.Rollback() // without effect after Commit
+	defer tx.Rollback() // a no-op after Commit
 	if err = t.checkWithTimeouts(ctx, tx, resource, tok, l); err == nil {
 		err = fn(tx)
 	}
@@ -219,18 +218,20 @@ func (t Table) limitToLease(ctx context.Context, tx *sql.Tx, l lease, settings s
 	return nil
 }
 
-// Where is the predicate for a token column on the protected row itself, in
-// place of a Table: `UPDATE … SET …, fence_token = $3 WHERE id = $1 AND ` +
-// Where(d, "fence_token", 3). No affected row means stale (or no such row).
-// A NULL column admits any token.
-// column must be a plain identifier; arg is the number of the token's
-// placeholder, from 1. It panics if they are not.
+// Where returns an SQL predicate for fencing with a token column in the protected row, as an alternative to a
+// [Table]:
+//
+//	"UPDATE doc SET body = $2, token = $3 WHERE id = $1 AND " + fence.Where(fence.Postgres, "token", 3)
+//
+// If no row is affected, the token is stale or the row does not exist. A NULL column accepts any token.
+// column follows the rules of Table.Name, and arg is the 1-based number of the token's placeholder. Where
+// panics if an argument is invalid.
 func Where(d Dialect, column string, arg int) string {
 	if _, err := (Table{Name: column, Dialect: d}).name(); err != nil || column == "" {
-		panic(fmt.Sprintf("fence: Where needs a dialect and a plain column name (has %d, %q)", d, column))
+		panic(fmt.Sprintf("fence: Where needs a dialect and a plain column name (got %d, %q)", d, column))
 	}
 	if arg < 1 {
-		panic(fmt.Sprintf("fence: Where's placeholder must be 1 or more (is %d)", arg))
+		panic(fmt.Sprintf("fence: Where's placeholder must be 1 or more (got %d)", arg))
 	}
 	if d == SQLite {
 		return fmt.Sprintf("(%[1]s IS NULL OR %[1]s <= ?%[2]d)", column, arg)

@@ -27,7 +27,7 @@ func (l testLease) Err() error               { return context.Cause(l.ctx) }
 func (l testLease) Deadline() time.Time      { return time.Now().Add(l.remaining) }
 func (l testLease) Context() context.Context { return l.ctx }
 
-var protected = testLease{context.Background(), 10 * time.Minute}
+var validLease = testLease{context.Background(), 10 * time.Minute}
 
 func write(ctx context.Context, tok mortise.Token) func(*sql.Tx) error {
 	return func(tx *sql.Tx) error {
@@ -38,9 +38,9 @@ func write(ctx context.Context, tok mortise.Token) func(*sql.Tx) error {
 }
 
 func TestStaleTokenIsRejected(t *testing.T) {
-	stores(t, func(t *testing.T, db *sql.DB, table Table) {
+	forEachDatabase(t, func(t *testing.T, db *sql.DB, table Table) {
 		ctx := t.Context()
-		run := func(tok mortise.Token) error { return table.run(ctx, db, "d", tok, protected, write(ctx, tok)) }
+		run := func(tok mortise.Token) error { return table.run(ctx, db, "d", tok, validLease, write(ctx, tok)) }
 		for _, step := range []struct {
 			tok   mortise.Token
 			stale bool
@@ -52,16 +52,16 @@ func TestStaleTokenIsRejected(t *testing.T) {
 		}
 		var tok, n int64
 		if err := db.QueryRow("SELECT token, n FROM doc").Scan(&tok, &n); err != nil || tok != 1<<53-1 || n != 4 {
-			t.Fatalf("the rejected writes left a trace: token %d, n %d, %v", tok, n, err)
+			t.Fatalf("got token %d after %d writes (%v), want 2^53-1 after 4", tok, n, err)
 		}
-		if err := table.run(ctx, db, "other", 1, protected, write(ctx, 1)); err != nil {
-			t.Fatalf("resources are independent: %v", err)
+		if err := table.run(ctx, db, "other", 1, validLease, write(ctx, 1)); err != nil {
+			t.Fatalf("low token for another resource: got %v, want nil", err)
 		}
 	})
 }
 
 func TestLostGrantDoesNotCommit(t *testing.T) {
-	stores(t, func(t *testing.T, db *sql.DB, table Table) {
+	forEachDatabase(t, func(t *testing.T, db *sql.DB, table Table) {
 		ctx := t.Context()
 		lost := &mortise.LostError{Name: "d", Token: 5, Reason: mortise.LostDeadline}
 		held, lose := context.WithCancelCause(ctx)
@@ -74,20 +74,19 @@ func TestLostGrantDoesNotCommit(t *testing.T) {
 		}
 		var n int
 		if err := db.QueryRow("SELECT (SELECT count(*) FROM doc) + (SELECT count(*) FROM mortise_fence)").Scan(&n); err != nil || n != 0 {
-			t.Fatalf("something was committed: %d rows, %v", n, err)
+			t.Fatalf("got %d committed rows (%v), want 0", n, err)
 		}
-		if err := table.run(ctx, db, "d", 5, protected, func(*sql.Tx) error { return sql.ErrNoRows }); !errors.Is(err, sql.ErrNoRows) {
+		if err := table.run(ctx, db, "d", 5, validLease, func(*sql.Tx) error { return sql.ErrNoRows }); !errors.Is(err, sql.ErrNoRows) {
 			t.Fatalf("fn's error was not passed through: %v", err)
 		}
 	})
 }
 
-// Writers whose tokens are drawn before their transactions begin, so that any
-// of them may be stale by then, leave a history in which the token of accepted
-// writes never falls.
+// Concurrent writers take their tokens before starting a transaction, so any may be stale. The tokens of
+// accepted writes must never decrease.
 func TestInterleavedWritersStayInOrder(t *testing.T) {
 	const workers, each = 8, 25
-	stores(t, func(t *testing.T, db *sql.DB, table Table) {
+	forEachDatabase(t, func(t *testing.T, db *sql.DB, table Table) {
 		ctx := t.Context()
 		mustExec(t, db, "DROP TABLE IF EXISTS history")
 		if table.Dialect == Postgres {
@@ -104,7 +103,7 @@ func TestInterleavedWritersStayInOrder(t *testing.T) {
 				for range each {
 					tok := mortise.Token(next.Add(1))
 					for range 2 { // each holder writes twice
-						err := table.run(ctx, db, "d", tok, protected, func(tx *sql.Tx) error {
+						err := table.run(ctx, db, "d", tok, validLease, func(tx *sql.Tx) error {
 							_, err := tx.ExecContext(ctx, "INSERT INTO history (token) VALUES ($1)", int64(tok))
 							return err
 						})
@@ -146,10 +145,9 @@ func TestInterleavedWritersStayInOrder(t *testing.T) {
 	})
 }
 
-// A stale holder that has checked and not yet committed holds the fresh one
-// back: the fresh write comes after.
-func TestFreshHolderWaitsForCheckedOne(t *testing.T) {
-	stores(t, func(t *testing.T, db *sql.DB, table Table) {
+// The new holder's check blocks until an older holder that passed its check has committed.
+func TestCheckBlocksNextHolder(t *testing.T) {
+	forEachDatabase(t, func(t *testing.T, db *sql.DB, table Table) {
 		ctx := t.Context()
 		old, err := db.BeginTx(ctx, nil)
 		if err != nil {
@@ -164,9 +162,9 @@ func TestFreshHolderWaitsForCheckedOne(t *testing.T) {
 		var committed atomic.Bool
 		go func() {
 			close(began)
-			fresh <- table.run(ctx, db, "d", 2, protected, func(*sql.Tx) error {
+			fresh <- table.run(ctx, db, "d", 2, validLease, func(*sql.Tx) error {
 				if !committed.Load() {
-					return errors.New("admitted while the older one was in its transaction")
+					return errors.New("check passed while the older holder's transaction was open")
 				}
 				return nil
 			})
@@ -179,16 +177,16 @@ func TestFreshHolderWaitsForCheckedOne(t *testing.T) {
 		if err := <-fresh; err != nil {
 			t.Fatal(err)
 		}
-		if err := table.run(ctx, db, "d", 1, protected, func(*sql.Tx) error { return nil }); !errors.Is(err, ErrStale) {
+		if err := table.run(ctx, db, "d", 1, validLease, func(*sql.Tx) error { return nil }); !errors.Is(err, ErrStale) {
 			t.Fatalf("got %v", err)
 		}
 	})
 }
 
-func TestRules(t *testing.T) {
+func TestValidation(t *testing.T) {
 	for _, name := range []string{"a b", "x;DROP TABLE y", "a.b.c", ".a", "a.", "1a", "a.1", `"a"`, strings.Repeat("a", 128)} {
 		if _, err := (Table{Name: name, Dialect: Postgres}).name(); err == nil {
-			t.Errorf("name %q was taken", name)
+			t.Errorf("invalid name %q was accepted", name)
 		}
 	}
 	for _, name := range []string{"", "mortise_fence", "app.fence2"} {
@@ -197,7 +195,7 @@ func TestRules(t *testing.T) {
 		}
 	}
 	if _, err := (Table{}).name(); err == nil {
-		t.Error("a table without a dialect was taken")
+		t.Error("a table without a dialect was accepted")
 	}
 	if got := Where(Postgres, "fence_token", 3); got != "(fence_token IS NULL OR fence_token <= $3)" {
 		t.Error(got)
@@ -207,13 +205,12 @@ func TestRules(t *testing.T) {
 	}
 	for _, tok := range []mortise.Token{0, -1, 1 << 53} {
 		if err := (Table{Dialect: SQLite}).Check(t.Context(), nil, "d", tok); err == nil {
-			t.Errorf("token %d was taken", tok)
+			t.Errorf("invalid token %d was accepted", tok)
 		}
 	}
 }
 
-// Holders of a shared or counted lock write side by side: no order of their
-// tokens says that one of them is stale.
+// Shared and counted locks have concurrent holders, so a lower token does not imply a stale one.
 func TestOnlyExclusiveLocksAreFenced(t *testing.T) {
 	gateway := &fakeservice.Gateway{Service: fakeservice.NewService(1)}
 	lis, srv := bufconn.Listen(1<<16), grpc.NewServer()
@@ -243,7 +240,7 @@ func TestOnlyExclusiveLocksAreFenced(t *testing.T) {
 }
 
 func TestWhere(t *testing.T) {
-	stores(t, func(t *testing.T, db *sql.DB, table Table) {
+	forEachDatabase(t, func(t *testing.T, db *sql.DB, table Table) {
 		mustExec(t, db, "INSERT INTO doc (id) VALUES ('d'), ('other')")
 		update := "UPDATE doc SET token = $1 WHERE id = 'd' AND " + Where(table.Dialect, "token", 1)
 		for _, step := range []struct{ token, rows int64 }{{10, 1}, {10, 1}, {9, 0}, {1<<53 - 1, 1}} {
@@ -259,13 +256,13 @@ func TestWhere(t *testing.T) {
 }
 
 func TestLostHolderUnlocksTheRow(t *testing.T) {
-	stores(t, func(t *testing.T, db *sql.DB, table Table) {
+	forEachDatabase(t, func(t *testing.T, db *sql.DB, table Table) {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
 		held, lose := context.WithCancelCause(t.Context())
 		err := table.run(t.Context(), db, "d", 1, testLease{held, time.Hour}, func(*sql.Tx) error {
 			lose(mortise.ErrNotHeld)
-			if err := table.run(ctx, db, "d", 2, protected, write(ctx, 2)); err != nil {
+			if err := table.run(ctx, db, "d", 2, validLease, write(ctx, 2)); err != nil {
 				t.Errorf("next holder: %v", err)
 			}
 			return nil

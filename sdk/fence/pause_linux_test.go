@@ -39,7 +39,7 @@ func TestStoppedHolderDoesNotBlockTheNext(t *testing.T) {
 		stopInsideTx(t, url, os.Getenv("FENCE_TEST_QUERY"))
 	}
 	self := "-test.run=^" + t.Name() + "$"
-	stores(t, func(t *testing.T, db *sql.DB, table Table) {
+	forEachDatabase(t, func(t *testing.T, db *sql.DB, table Table) {
 		if table.Dialect != Postgres {
 			return
 		}
@@ -64,7 +64,7 @@ func TestStoppedHolderDoesNotBlockTheNext(t *testing.T) {
 				}
 				ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 				defer cancel()
-				if err := table.run(ctx, db, query, 2, protected, write(ctx, 2)); err != nil {
+				if err := table.run(ctx, db, query, 2, validLease, write(ctx, 2)); err != nil {
 					t.Fatal(err)
 				}
 			})
@@ -73,14 +73,14 @@ func TestStoppedHolderDoesNotBlockTheNext(t *testing.T) {
 }
 
 func TestTimeoutsAreLocalAndOnlyLowered(t *testing.T) {
-	stores(t, func(t *testing.T, db *sql.DB, table Table) {
+	forEachDatabase(t, func(t *testing.T, db *sql.DB, table Table) {
 		if table.Dialect != Postgres {
 			return
 		}
 		db.SetMaxOpenConns(1)
 		mustExec(t, db, "SET statement_timeout = '1min'")
 		var got string
-		err := table.run(t.Context(), db, "d", 1, protected, func(tx *sql.Tx) error {
+		err := table.run(t.Context(), db, "d", 1, validLease, func(tx *sql.Tx) error {
 			return tx.QueryRow("SHOW statement_timeout").Scan(&got)
 		})
 		if err != nil || got != "1min" {

@@ -18,7 +18,7 @@ import (
 	_ "modernc.org/sqlite"
 )
 
-// postgresBin finds initdb and postgres, of the newest version installed.
+// postgresBin returns a directory that contains initdb and postgres, or skips the test.
 func postgresBin(t *testing.T) string {
 	dirs, _ := filepath.Glob("/usr/lib/postgresql/*/bin")
 	slices.Sort(dirs)
@@ -54,8 +54,8 @@ func TestMain(m *testing.M) {
 	os.Exit(code)
 }
 
-// startPostgres runs a private server in a temporary directory, on a free port
-// of loopback, as a user that is not root: the server rejects root.
+// startPostgres runs a server in a temporary directory on a free loopback port. It drops root privileges, as
+// PostgreSQL requires.
 func startPostgres(bin string) (err error) {
 	if pg.dir, err = os.MkdirTemp("", "fence-pg-"); err != nil {
 		return err
@@ -98,7 +98,7 @@ func startPostgres(bin string) (err error) {
 		return err
 	}
 	pg.cmd = cmd
-	// pg_isready waits for us, one attempt per call.
+	// Poll until the server accepts connections.
 	for range 200 {
 		ready := exec.Command(filepath.Join(bin, "pg_isready"), "-h", "127.0.0.1", "-p", strconv.Itoa(pg.port), "-t", "1")
 		if ready.Run() == nil {
@@ -114,15 +114,15 @@ func startPostgres(bin string) (err error) {
 		}
 	}
 	text, _ := os.ReadFile(log.Name())
-	return fmt.Errorf("the server did not begin to answer: %s", text)
+	return fmt.Errorf("PostgreSQL did not become ready: %s", text)
 }
 
 func pgURL() string {
 	return fmt.Sprintf("postgres://fence@127.0.0.1:%d/postgres?sslmode=disable", pg.port)
 }
 
-// stores runs a test on each of the real databases, each with fresh tables.
-func stores(t *testing.T, test func(t *testing.T, db *sql.DB, table Table)) {
+// forEachDatabase runs test against PostgreSQL and SQLite, with fresh tables.
+func forEachDatabase(t *testing.T, test func(t *testing.T, db *sql.DB, table Table)) {
 	t.Run("PostgreSQL", func(t *testing.T) {
 		bin := postgresBin(t)
 		pg.once.Do(func() { pg.err = startPostgres(bin) })

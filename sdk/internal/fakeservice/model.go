@@ -1,7 +1,6 @@
-// Package fakeservice is a model of the service as one client sees it: session
-// streams of one gateway or several, over one truth that never fails. It is
-// for tests. It is simple on purpose (linear searches, one map per thing), and
-// its clock is an argument, so that tests can let it run fast or slow.
+// Package fakeservice is an in-memory lock service for SDK tests: one unreplicated lock table behind any
+// number of gateways. It favours simplicity over speed. The model takes the time as an argument, so tests
+// control its clock.
 package fakeservice
 
 import (
@@ -15,10 +14,10 @@ import (
 	"google.golang.org/grpc/codes"
 )
 
-// Time is the model's own clock.
+// Time is a reading of the model's clock.
 type Time = time.Duration
 
-// Hold is one hold.
+// Hold is a granted acquire.
 type Hold struct {
 	Session *Session
 	Shard   uint32
@@ -30,7 +29,7 @@ type Hold struct {
 	Permits uint32
 	Limit   uint32
 	delay   time.Duration
-	dead    bool // its registration ended while its name was on its way
+	dead    bool // its registration ended while the lock was frozen
 }
 
 // wait is a queued acquire.
@@ -39,32 +38,32 @@ type wait struct {
 	until Time
 }
 
-// Session is what the model knows of one.
+// Session is the server-side state of a stream session.
 type Session struct {
-	ID         string
-	Client     string
-	TTL        time.Duration
-	attachment uint64
-	stream     uint64 // 0: none
-	regs       map[uint32]*reg
-	listed     []*lockv1.KnownEpoch // by the last RenewOp
-	over       map[uint64]outcome   // by seq
+	ID        string
+	Client    string
+	TTL       time.Duration
+	streamGen uint64
+	stream    uint64 // 0: none
+	regs      map[uint32]*registration
+	listed    []*lockv1.KnownEpoch    // the registrations listed by the last RenewOp
+	results   map[uint64]cachedResult // by seq
 }
 
-// outcome is how an acquire ended.
-type outcome struct {
+// cachedResult is the final result of an acquire, kept to deduplicate resends.
+type cachedResult struct {
 	shard uint32
 	name  string
-	why   lockv1.EndReason
+	cause lockv1.EndReason
 }
 
-type reg struct {
+type registration struct {
 	number   uint64
 	deadline Time
 	epoch    uint64
-	events   []*lockv1.EpochEvent // without a kind: something left or came
-	moved    []uint32             // where to
-	attached bool                 // the stream was told what is here
+	events   []*lockv1.EpochEvent // an event with a nil Kind marks a migration
+	moved    []uint32             // destination shards of completed migrations
+	attached bool                 // the client has been notified of this registration
 }
 
 // Model is the service. Not safe for concurrent use.
@@ -72,43 +71,43 @@ type Model struct {
 	Shards  uint32
 	Send    func(stream uint64, events ...*lockv1.SessionEvent)
 	OnGrant func(h *Hold, now Time)
-	// Reject, if set, may reject an acquire.
+	// Reject, if set, rejects a new acquire by returning a failure.
 	Reject func(op *lockv1.AcquireOp) *lockv1.Failure
 
-	// Soon, if set, runs what the gateway does by itself a moment later.
-	Soon func(func(now Time))
+	// Defer, if set, schedules the gateway's asynchronous work. By default that work runs immediately.
+	Defer func(func(now Time))
 
-	places   map[string]uint32   // of names that have moved
-	transits map[string]*transit // of names that are on their way
-	sessions map[string]*Session
-	order    []*Session
-	streams  map[uint64]*Session
-	holds    []*Hold
-	waits    []*wait
-	delayed  map[string]Time
-	next     uint64 // tokens, registrations, epochs
+	owners     map[string]uint32     // owning shard of each migrated lock
+	migrations map[string]*migration // migration in progress, by lock name
+	sessions   map[string]*Session
+	order      []*Session
+	streams    map[uint64]*Session
+	holds      []*Hold
+	waits      []*wait
+	delayed    map[string]Time
+	next       uint64 // tokens, registrations, epochs
 }
 
-// New makes a model with that many shards.
+// New returns a model with shards numbered from 1 that delivers its events through send.
 func New(shards uint32, send func(stream uint64, events ...*lockv1.SessionEvent)) *Model {
 	return &Model{Shards: shards, Send: send, sessions: map[string]*Session{}, streams: map[uint64]*Session{}, delayed: map[string]Time{}, next: 1000,
-		places: map[string]uint32{}, transits: map[string]*transit{}}
+		owners: map[string]uint32{}, migrations: map[string]*migration{}}
 }
 
-// Holds lists what is held.
+// Holds returns all current holds.
 func (m *Model) Holds() []*Hold { return m.holds }
 
-// Waits counts what waits.
+// Waits returns the number of queued acquires.
 func (m *Model) Waits() int { return len(m.waits) }
 
 func (m *Model) shard(name string) uint32 {
-	if id := m.places[name]; id != 0 {
+	if id := m.owners[name]; id != 0 {
 		return id
 	}
 	return 1 + uint32(len(name)+int(name[len(name)-1]))%m.Shards
 }
 
-// Frame takes a frame of a stream.
+// Frame applies a request frame received on a stream.
 func (m *Model) Frame(stream uint64, f *lockv1.SessionRequest, now Time) {
 	m.Tick(now)
 	for _, op := range f.Ops {
@@ -116,7 +115,7 @@ func (m *Model) Frame(stream uint64, f *lockv1.SessionRequest, now Time) {
 	}
 }
 
-// Hangup: a stream ended. Nothing is cancelled.
+// Hangup ends a stream. Its session keeps all holds and waits.
 func (m *Model) Hangup(stream uint64) {
 	if s := m.streams[stream]; s != nil && s.stream == stream {
 		s.stream = 0
@@ -124,18 +123,16 @@ func (m *Model) Hangup(stream uint64) {
 	delete(m.streams, stream)
 }
 
-func ev(e *lockv1.SessionEvent) *lockv1.SessionEvent { return e }
-
 func (m *Model) op(stream uint64, op *lockv1.SessionOp, now Time) {
 	s := m.streams[stream]
 	switch o := op.Op.(type) {
 	case *lockv1.SessionOp_Open:
 		m.next++
 		s = &Session{ID: fmt.Sprintf("s_%d", m.next), Client: o.Open.Client, TTL: time.Duration(o.Open.GetTtlMs()) * time.Millisecond,
-			attachment: 1, stream: stream, regs: map[uint32]*reg{}, over: map[uint64]outcome{}}
+			streamGen: 1, stream: stream, regs: map[uint32]*registration{}, results: map[uint64]cachedResult{}}
 		m.sessions[s.ID], m.streams[stream] = s, s
 		m.order = append(m.order, s)
-		m.Send(stream, ev(&lockv1.SessionEvent{Event: &lockv1.SessionEvent_Opened{Opened: &lockv1.OpenedEvent{SessionId: s.ID, TtlMs: o.Open.GetTtlMs()}}}))
+		m.Send(stream, &lockv1.SessionEvent{Event: &lockv1.SessionEvent_Opened{Opened: &lockv1.OpenedEvent{SessionId: s.ID, TtlMs: o.Open.GetTtlMs()}}})
 	case *lockv1.SessionOp_Resume:
 		m.resume(stream, o.Resume, now)
 	case nil:
@@ -150,68 +147,68 @@ func (m *Model) op(stream uint64, op *lockv1.SessionOp, now Time) {
 func (m *Model) resume(stream uint64, r *lockv1.ResumeOp, now Time) {
 	s := m.sessions[r.SessionId]
 	if s == nil {
-		m.failed(stream, codes.FailedPrecondition, reason.SessionInvalid)
+		m.sendFailed(stream, codes.FailedPrecondition, reason.SessionInvalid)
 		return
 	}
-	if r.StreamGen <= s.attachment {
-		m.failed(stream, codes.Aborted, reason.StreamGenSuperseded)
+	if r.StreamGen <= s.streamGen {
+		m.sendFailed(stream, codes.Aborted, reason.StreamGenSuperseded)
 		return
 	}
 	if s.stream != 0 {
-		m.failed(s.stream, codes.Aborted, reason.StreamGenSuperseded)
+		m.sendFailed(s.stream, codes.Aborted, reason.StreamGenSuperseded)
 	}
-	s.attachment, s.stream = r.StreamGen, stream
+	s.streamGen, s.stream = r.StreamGen, stream
 	m.streams[stream] = s
-	m.Send(stream, ev(&lockv1.SessionEvent{Event: &lockv1.SessionEvent_Resumed{Resumed: &lockv1.ResumedEvent{TtlMs: uint64(s.TTL / time.Millisecond)}}}))
+	m.Send(stream, &lockv1.SessionEvent{Event: &lockv1.SessionEvent_Resumed{Resumed: &lockv1.ResumedEvent{TtlMs: uint64(s.TTL / time.Millisecond)}}})
 }
 
-func (m *Model) failed(stream uint64, code codes.Code, reason string) {
-	m.Send(stream, ev(&lockv1.SessionEvent{Event: &lockv1.SessionEvent_Failed{Failed: &lockv1.FailedEvent{
-		Failure: &lockv1.Failure{Code: int32(code), Message: reason, Detail: &lockv1.ErrorDetail{Reason: reason}}}}}))
+func (m *Model) sendFailed(stream uint64, code codes.Code, reason string) {
+	m.Send(stream, &lockv1.SessionEvent{Event: &lockv1.SessionEvent_Failed{Failed: &lockv1.FailedEvent{
+		Failure: &lockv1.Failure{Code: int32(code), Message: reason, Detail: &lockv1.ErrorDetail{Reason: reason}}}}})
 }
 
-func (m *Model) inventory(s *Session) {
+func (m *Model) sendInventories(s *Session) {
 	for id := uint32(1); id <= m.Shards; id++ {
-		m.list(s, id)
+		m.sendInventory(s, id)
 	}
 }
 
-// list tells what the session has in one shard, but for what is on its way.
-func (m *Model) list(s *Session, id uint32) {
+// sendInventory sends the session's holds and waits in one shard, omitting frozen locks.
+func (m *Model) sendInventory(s *Session, id uint32) {
 	r := s.regs[id]
 	if r == nil {
 		return
 	}
 	r.attached = true
-	inv := &lockv1.InventoryEvent{Shard: id, Registration: r.number, Epoch: r.epoch, MovedToShards: m.elsewhere(s, id)}
+	inv := &lockv1.InventoryEvent{Shard: id, Registration: r.number, Epoch: r.epoch, MovedToShards: m.movedToShards(s, id)}
 	for _, h := range m.holds {
-		if h.Session == s && h.Shard == id && m.transits[h.Name] == nil {
+		if h.Session == s && h.Shard == id && m.migrations[h.Name] == nil {
 			inv.Holds = append(inv.Holds, &lockv1.InventoryHold{Seq: h.Seq, Name: h.Name, Token: h.Token})
 		}
 	}
 	for _, w := range m.waits {
-		if w.Session == s && w.Shard == id && m.transits[w.Name] == nil {
+		if w.Session == s && w.Shard == id && m.migrations[w.Name] == nil {
 			inv.Waits = append(inv.Waits, &lockv1.InventoryWait{Seq: w.Seq, Name: w.Name})
 		}
 	}
-	m.Send(s.stream, ev(&lockv1.SessionEvent{Event: &lockv1.SessionEvent_Inventory{Inventory: inv}}))
+	m.Send(s.stream, &lockv1.SessionEvent{Event: &lockv1.SessionEvent_Inventory{Inventory: inv}})
 }
 
-func (m *Model) at(s *Session, shard uint32, now Time) *reg {
+func (m *Model) register(s *Session, shard uint32, now Time) *registration {
 	r := s.regs[shard]
 	if r == nil {
 		m.next++
-		r = &reg{number: m.next, epoch: m.next, deadline: now + s.TTL, attached: true}
+		r = &registration{number: m.next, epoch: m.next, deadline: now + s.TTL, attached: true}
 		s.regs[shard] = r
 	} else if !r.attached {
-		m.list(s, shard) // before anything else of it
+		m.sendInventory(s, shard) // the inventory precedes all other events of an imported registration
 	}
 	return r
 }
 
 func (m *Model) sessionOp(s *Session, op *lockv1.SessionOp, now Time) {
-	if t := m.transits[nameOf(op)]; t != nil {
-		t.rest = append(t.rest, func(now Time) {
+	if t := m.migrations[nameOf(op)]; t != nil {
+		t.deferred = append(t.deferred, func(now Time) {
 			if s.stream != 0 {
 				m.sessionOp(s, op, now)
 			}
@@ -251,31 +248,31 @@ func (m *Model) sessionOp(s *Session, op *lockv1.SessionOp, now Time) {
 			}
 			e.Acks = append(e.Acks, c)
 		}
-		m.Send(s.stream, ev(&lockv1.SessionEvent{Event: &lockv1.SessionEvent_Renewed{Renewed: e}}))
+		m.Send(s.stream, &lockv1.SessionEvent{Event: &lockv1.SessionEvent_Renewed{Renewed: e}})
 	case *lockv1.SessionOp_Acquire:
 		m.acquire(s, o.Acquire, now)
 	case *lockv1.SessionOp_Cancel:
-		m.at(s, m.shard(o.Cancel.Name), now)
-		m.end(s, o.Cancel.Seq, o.Cancel.Name, lockv1.EndReason_END_REASON_CANCELLED)
+		m.register(s, m.shard(o.Cancel.Name), now)
+		m.cacheResult(s, o.Cancel.Seq, o.Cancel.Name, lockv1.EndReason_END_REASON_CANCELLED)
 		m.drop(s, o.Cancel.Seq, now)
-		m.Send(s.stream, ev(&lockv1.SessionEvent{Event: &lockv1.SessionEvent_Cancelled{Cancelled: &lockv1.CancelledEvent{Seq: o.Cancel.Seq}}}))
+		m.Send(s.stream, &lockv1.SessionEvent{Event: &lockv1.SessionEvent_Cancelled{Cancelled: &lockv1.CancelledEvent{Seq: o.Cancel.Seq}}})
 	case *lockv1.SessionOp_Release:
-		m.at(s, m.shard(o.Release.Name), now)
+		m.register(s, m.shard(o.Release.Name), now)
 		e := &lockv1.ReleasedEvent{Seq: o.Release.Seq}
-		if !m.drop(s, o.Release.Seq, now) && s.over[o.Release.Seq].why != lockv1.EndReason_END_REASON_HOLD_ENDED {
+		if !m.drop(s, o.Release.Seq, now) && s.results[o.Release.Seq].cause != lockv1.EndReason_END_REASON_HOLD_ENDED {
 			e.Failure = &lockv1.Failure{Code: int32(codes.FailedPrecondition), Message: "not current", Detail: &lockv1.ErrorDetail{Reason: reason.TokenNotCurrent}}
 		}
-		m.end(s, o.Release.Seq, o.Release.Name, lockv1.EndReason_END_REASON_HOLD_ENDED)
-		m.Send(s.stream, ev(&lockv1.SessionEvent{Event: &lockv1.SessionEvent_Released{Released: e}}))
+		m.cacheResult(s, o.Release.Seq, o.Release.Name, lockv1.EndReason_END_REASON_HOLD_ENDED)
+		m.Send(s.stream, &lockv1.SessionEvent{Event: &lockv1.SessionEvent_Released{Released: e}})
 	case *lockv1.SessionOp_Inventory:
-		m.inventory(s)
+		m.sendInventories(s)
 	case *lockv1.SessionOp_Close:
 		stream := s.stream
 		s.stream = 0
 		for id := uint32(1); id <= m.Shards; id++ {
-			m.endReg(s, id, lockv1.LostReason_LOST_REASON_CLOSED, now)
+			m.endRegistration(s, id, lockv1.LostReason_LOST_REASON_CLOSED, now)
 		}
-		m.Send(stream, ev(&lockv1.SessionEvent{Event: &lockv1.SessionEvent_Closed{Closed: &lockv1.ClosedEvent{}}}))
+		m.Send(stream, &lockv1.SessionEvent{Event: &lockv1.SessionEvent_Closed{Closed: &lockv1.ClosedEvent{}}})
 	}
 }
 
@@ -293,50 +290,50 @@ func (m *Model) checksum(s *Session, shard uint32) (sum uint64) {
 	return sum
 }
 
-// end remembers how an acquire ended.
-func (m *Model) end(s *Session, seq uint64, name string, why lockv1.EndReason) {
-	s.over[seq] = outcome{m.shard(name), name, why}
+// cacheResult records the final result of an acquire.
+func (m *Model) cacheResult(s *Session, seq uint64, name string, cause lockv1.EndReason) {
+	s.results[seq] = cachedResult{m.shard(name), name, cause}
 }
 
 func (m *Model) acquire(s *Session, a *lockv1.AcquireOp, now Time) {
 	id := m.shard(a.Name)
-	r := m.at(s, id, now)
+	r := m.register(s, id, now)
 	for _, h := range m.holds {
 		if h.Session == s && h.Seq == a.Seq {
-			m.tellGranted(h, r, now)
+			m.sendGranted(h, r, now)
 			return
 		}
 	}
 	for _, w := range m.waits {
 		if w.Session == s && w.Seq == a.Seq {
-			m.tellWaiting(w)
+			m.sendWaiting(w)
 			return
 		}
 	}
-	if o, ok := s.over[a.Seq]; ok {
-		m.ended(s, a.Seq, o.why, nil)
+	if o, ok := s.results[a.Seq]; ok {
+		m.sendEnded(s, a.Seq, o.cause, nil)
 		return
 	}
 	if m.Reject != nil {
 		if f := m.Reject(a); f != nil {
-			m.ended(s, a.Seq, lockv1.EndReason_END_REASON_REJECTED, f)
+			m.sendEnded(s, a.Seq, lockv1.EndReason_END_REASON_REJECTED, f)
 			return
 		}
 	}
 	w := &wait{Hold: Hold{Session: s, Shard: id, Reg: r.number, Seq: a.Seq, Name: a.Name, Mode: a.Mode, Permits: a.GetPermits(), Limit: a.GetLimit(),
 		delay: time.Duration(a.GetLockDelayMs()) * time.Millisecond}, until: now + time.Duration(a.GetWaitMs())*time.Millisecond}
 	m.waits = append(m.waits, w)
-	m.advance(a.Name, now)
+	m.grantWaiters(a.Name, now)
 	if !slices.Contains(m.waits, w) {
 		return
 	}
 	if a.GetWaitMs() == 0 {
 		m.waits = slices.DeleteFunc(m.waits, func(x *wait) bool { return x == w })
-		m.end(s, a.Seq, a.Name, lockv1.EndReason_END_REASON_BUSY)
-		m.ended(s, a.Seq, lockv1.EndReason_END_REASON_BUSY, nil)
+		m.cacheResult(s, a.Seq, a.Name, lockv1.EndReason_END_REASON_BUSY)
+		m.sendEnded(s, a.Seq, lockv1.EndReason_END_REASON_BUSY, nil)
 		return
 	}
-	m.tellWaiting(w)
+	m.sendWaiting(w)
 }
 
 func (m *Model) holders(name string) (list []*lockv1.Holder) {
@@ -348,12 +345,12 @@ func (m *Model) holders(name string) (list []*lockv1.Holder) {
 	return list
 }
 
-func (m *Model) ended(s *Session, seq uint64, why lockv1.EndReason, f *lockv1.Failure) {
-	e := &lockv1.EndedEvent{Seq: seq, Reason: why, Failure: f}
-	m.Send(s.stream, ev(&lockv1.SessionEvent{Event: &lockv1.SessionEvent_Ended{Ended: e}}))
+func (m *Model) sendEnded(s *Session, seq uint64, cause lockv1.EndReason, f *lockv1.Failure) {
+	e := &lockv1.EndedEvent{Seq: seq, Reason: cause, Failure: f}
+	m.Send(s.stream, &lockv1.SessionEvent{Event: &lockv1.SessionEvent_Ended{Ended: e}})
 }
 
-func (m *Model) tellWaiting(w *wait) {
+func (m *Model) sendWaiting(w *wait) {
 	pos := 0
 	for _, x := range m.waits {
 		if x == w {
@@ -363,17 +360,17 @@ func (m *Model) tellWaiting(w *wait) {
 			pos++
 		}
 	}
-	m.Send(w.Session.stream, ev(&lockv1.SessionEvent{Event: &lockv1.SessionEvent_Waiting{Waiting: &lockv1.WaitingEvent{Seq: w.Seq, Position: uint64(pos),
-		Shard: w.Shard, Registration: w.Reg, Holders: m.holders(w.Name)}}}))
+	m.Send(w.Session.stream, &lockv1.SessionEvent{Event: &lockv1.SessionEvent_Waiting{Waiting: &lockv1.WaitingEvent{Seq: w.Seq, Position: uint64(pos),
+		Shard: w.Shard, Registration: w.Reg, Holders: m.holders(w.Name)}}})
 }
 
-func (m *Model) tellGranted(h *Hold, r *reg, now Time) {
-	m.Send(h.Session.stream, ev(&lockv1.SessionEvent{Event: &lockv1.SessionEvent_Granted{Granted: &lockv1.GrantedEvent{Seq: h.Seq, Token: h.Token,
-		LeaseMs: uint64(max(r.deadline-now, 0) / time.Millisecond), Shard: h.Shard, Registration: r.number, Epoch: r.epoch}}}))
+func (m *Model) sendGranted(h *Hold, r *registration, now Time) {
+	m.Send(h.Session.stream, &lockv1.SessionEvent{Event: &lockv1.SessionEvent_Granted{Granted: &lockv1.GrantedEvent{Seq: h.Seq, Token: h.Token,
+		LeaseMs: uint64(max(r.deadline-now, 0) / time.Millisecond), Shard: h.Shard, Registration: r.number, Epoch: r.epoch}}})
 }
 
-// fits reports whether a waiter may hold beside the present holders.
-func (m *Model) fits(w *wait) bool {
+// compatible reports whether w can be granted alongside the current holders.
+func (m *Model) compatible(w *wait) bool {
 	used := w.Permits
 	for _, h := range m.holds {
 		if h.Name != w.Name {
@@ -387,11 +384,11 @@ func (m *Model) fits(w *wait) bool {
 	return w.Mode != lockv1.Mode_MODE_COUNTED || used <= w.Limit
 }
 
-// advance grants what can be granted, in order.
-func (m *Model) advance(name string, now Time) {
-	for m.delayed[name] <= now && m.transits[name] == nil {
+// grantWaiters grants a lock to its waiters in FIFO order until one conflicts.
+func (m *Model) grantWaiters(name string, now Time) {
+	for m.delayed[name] <= now && m.migrations[name] == nil {
 		i := slices.IndexFunc(m.waits, func(w *wait) bool { return w.Name == name })
-		if i < 0 || !m.fits(m.waits[i]) {
+		if i < 0 || !m.compatible(m.waits[i]) {
 			return
 		}
 		w := m.waits[i]
@@ -403,11 +400,11 @@ func (m *Model) advance(name string, now Time) {
 		if m.OnGrant != nil {
 			m.OnGrant(&h, now)
 		}
-		m.tellGranted(&h, h.Session.regs[h.Shard], now)
+		m.sendGranted(&h, h.Session.regs[h.Shard], now)
 	}
 }
 
-// drop removes the hold or wait of a seq.
+// drop removes the hold or wait of a seq and reports whether it was a hold.
 func (m *Model) drop(s *Session, seq uint64, now Time) bool {
 	m.waits = slices.DeleteFunc(m.waits, func(w *wait) bool {
 		return w.Session == s && w.Seq == seq
@@ -415,15 +412,15 @@ func (m *Model) drop(s *Session, seq uint64, now Time) bool {
 	for i, h := range m.holds {
 		if h.Session == s && h.Seq == seq {
 			m.holds = slices.Delete(m.holds, i, i+1)
-			m.advance(h.Name, now)
+			m.grantWaiters(h.Name, now)
 			return true
 		}
 	}
-	m.advanceAll(now)
+	m.grantAllWaiters(now)
 	return false
 }
 
-func (m *Model) advanceAll(now Time) {
+func (m *Model) grantAllWaiters(now Time) {
 	var names []string
 	for _, w := range m.waits {
 		if !slices.Contains(names, w.Name) {
@@ -431,65 +428,65 @@ func (m *Model) advanceAll(now Time) {
 		}
 	}
 	for _, n := range names {
-		m.advance(n, now)
+		m.grantWaiters(n, now)
 	}
 }
 
-// endReg ends a registration with everything that it holds.
-func (m *Model) endReg(s *Session, id uint32, why lockv1.LostReason, now Time) {
+// endRegistration ends a registration with its holds and waits.
+func (m *Model) endRegistration(s *Session, id uint32, cause lockv1.LostReason, now Time) {
 	r := s.regs[id]
 	if r == nil {
 		return
 	}
-	elsewhere := m.elsewhere(s, id)
+	movedTo := m.movedToShards(s, id)
 	delete(s.regs, id)
-	for seq, o := range s.over {
-		if o.shard == id && m.transits[o.name] == nil {
-			delete(s.over, seq)
+	for seq, o := range s.results {
+		if o.shard == id && m.migrations[o.name] == nil {
+			delete(s.results, seq)
 		}
 	}
-	m.waits = slices.DeleteFunc(m.waits, func(w *wait) bool { return w.Session == s && w.Shard == id && !m.kept(&w.Hold) })
+	m.waits = slices.DeleteFunc(m.waits, func(w *wait) bool { return w.Session == s && w.Shard == id && !m.markDeadIfFrozen(&w.Hold) })
 	var gone []*Hold
 	m.holds = slices.DeleteFunc(m.holds, func(h *Hold) bool {
-		if h.Session == s && h.Shard == id && !m.kept(h) {
+		if h.Session == s && h.Shard == id && !m.markDeadIfFrozen(h) {
 			gone = append(gone, h)
 			return true
 		}
 		return false
 	})
-	m.Send(s.stream, ev(&lockv1.SessionEvent{Event: &lockv1.SessionEvent_RegistrationEnded{RegistrationEnded: &lockv1.RegistrationEndedEvent{
-		Shard: id, Registration: r.number, Reason: why, MovedToShards: elsewhere}}}))
+	m.Send(s.stream, &lockv1.SessionEvent{Event: &lockv1.SessionEvent_RegistrationEnded{RegistrationEnded: &lockv1.RegistrationEndedEvent{
+		Shard: id, Registration: r.number, Reason: cause, MovedToShards: movedTo}}})
 	for _, h := range gone {
-		if h.delay > 0 && why == lockv1.LostReason_LOST_REASON_EXPIRED {
+		if h.delay > 0 && cause == lockv1.LostReason_LOST_REASON_EXPIRED {
 			m.delayed[h.Name] = now + h.delay
 		}
 	}
-	m.advanceAll(now)
+	m.grantAllWaiters(now)
 }
 
-// Tick expires what is due.
+// Tick expires registrations, waits and lock-delays.
 func (m *Model) Tick(now Time) {
 	for _, s := range m.order {
 		for id := uint32(1); id <= m.Shards; id++ {
 			if r := s.regs[id]; r != nil && r.deadline < now {
-				m.endReg(s, id, lockv1.LostReason_LOST_REASON_EXPIRED, now)
+				m.endRegistration(s, id, lockv1.LostReason_LOST_REASON_EXPIRED, now)
 			}
 		}
 	}
 	for _, w := range slices.Clone(m.waits) {
-		if w.until < now && m.transits[w.Name] == nil && slices.Contains(m.waits, w) {
+		if w.until < now && m.migrations[w.Name] == nil && slices.Contains(m.waits, w) {
 			m.waits = slices.DeleteFunc(m.waits, func(x *wait) bool { return x == w })
-			m.end(w.Session, w.Seq, w.Name, lockv1.EndReason_END_REASON_WAIT_TIMEOUT)
-			m.ended(w.Session, w.Seq, lockv1.EndReason_END_REASON_WAIT_TIMEOUT, nil)
+			m.cacheResult(w.Session, w.Seq, w.Name, lockv1.EndReason_END_REASON_WAIT_TIMEOUT)
+			m.sendEnded(w.Session, w.Seq, lockv1.EndReason_END_REASON_WAIT_TIMEOUT, nil)
 		}
 	}
-	m.advanceAll(now)
+	m.grantAllWaiters(now)
 }
 
-// Force ends every hold of a name, as an operator would.
+// Force force-releases every hold of a lock, unless the lock is frozen.
 func (m *Model) Force(name string, now Time) {
-	if m.transits[name] != nil {
-		return // it would wait
+	if m.migrations[name] != nil {
+		return // the real service would retry after the migration
 	}
 	for _, h := range slices.Clone(m.holds) {
 		if h.Name != name {
@@ -499,14 +496,14 @@ func (m *Model) Force(name string, now Time) {
 		r.epoch++
 		lost := &lockv1.LostHold{Name: name, Token: h.Token, Seq: h.Seq, Reason: lockv1.LostReason_LOST_REASON_FORCED}
 		r.events = append(r.events, &lockv1.EpochEvent{Epoch: r.epoch, Kind: &lockv1.EpochEvent_Lost{Lost: lost}})
-		m.end(h.Session, h.Seq, name, lockv1.EndReason_END_REASON_HOLD_ENDED)
-		m.Send(h.Session.stream, ev(&lockv1.SessionEvent{Event: &lockv1.SessionEvent_Lost{Lost: &lockv1.LostEvent{Shard: h.Shard, Registration: r.number, Epoch: r.epoch, Hold: lost}}}))
+		m.cacheResult(h.Session, h.Seq, name, lockv1.EndReason_END_REASON_HOLD_ENDED)
+		m.Send(h.Session.stream, &lockv1.SessionEvent{Event: &lockv1.SessionEvent_Lost{Lost: &lockv1.LostEvent{Shard: h.Shard, Registration: r.number, Epoch: r.epoch, Hold: lost}}})
 		m.holds = slices.DeleteFunc(m.holds, func(x *Hold) bool { return x == h })
 	}
-	m.advanceAll(now)
+	m.grantAllWaiters(now)
 }
 
-// Describe tells who holds a name.
+// Describe returns a lock's holders and queue length.
 func (m *Model) Describe(name string) *lockv1.DescribeResponse {
 	d := &lockv1.DescribeResponse{Name: name, Holders: m.holders(name), Shard: m.shard(name)}
 	for _, h := range d.Holders {
@@ -520,7 +517,7 @@ func (m *Model) Describe(name string) *lockv1.DescribeResponse {
 	return d
 }
 
-// Current reports whether a token is that of a present hold.
+// Current reports whether token belongs to a current hold of the lock.
 func (m *Model) Current(name string, token uint64) bool {
 	return slices.ContainsFunc(m.holds, func(h *Hold) bool { return h.Name == name && h.Token == token })
 }

@@ -25,7 +25,7 @@ type Service struct {
 	stop   chan struct{}
 }
 
-// NewService makes a service and begins to expire sessions every 10 ms.
+// NewService returns a service that checks for expiries every 10 ms until Stop is called.
 func NewService(shards uint32) *Service {
 	s := &Service{start: time.Now(), out: map[uint64]chan *lockv1.SessionEvent{}, stop: make(chan struct{})}
 	s.model = New(shards, func(stream uint64, events ...*lockv1.SessionEvent) {
@@ -33,7 +33,7 @@ func NewService(shards uint32) *Service {
 			for _, e := range events {
 				select {
 				case c <- e:
-				default: // a client that does not read
+				default: // the client is not reading; drop the event
 				}
 			}
 		}
@@ -53,51 +53,34 @@ func NewService(shards uint32) *Service {
 	return s
 }
 
-// With runs f on the model.
+// With calls f with exclusive access to the model.
 func (s *Service) With(f func(m *Model, now Time)) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	f(s.model, time.Since(s.start))
 }
 
-// Stop ends its goroutine.
+// Stop ends the expiry goroutine.
 func (s *Service) Stop() { close(s.stop) }
 
-// Gateway is one gRPC face of a service.
+// Gateway exposes a Service over gRPC.
 type Gateway struct {
 	lockv1.UnimplementedLockServiceServer
 	Service *Service
 	// Unready is reported in the header of new session streams.
 	Unready atomic.Bool
+	// Blackhole silently drops all stream frames in both directions.
+	Blackhole atomic.Bool
 
-	mu sync.Mutex
-	// swallow: frames in either direction vanish; nobody is told.
-	swallow bool
-	streams int
-	conns   int
+	openStreams, totalStreams atomic.Int64
 }
 
-// Swallow makes frames vanish, or stops that.
-func (g *Gateway) Swallow(on bool) {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	g.swallow = on
+// Streams returns the number of open session streams and the total ever opened.
+func (g *Gateway) Streams() (open, total int) {
+	return int(g.openStreams.Load()), int(g.totalStreams.Load())
 }
 
-func (g *Gateway) swallows() bool {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	return g.swallow
-}
-
-// Streams returns how many session streams are open, and were ever.
-func (g *Gateway) Streams() (now, ever int) {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	return g.streams, g.conns
-}
-
-// Register puts the gateway on a gRPC server.
+// Register adds the gateway's LockService to s.
 func (g *Gateway) Register(s *grpc.Server) { lockv1.RegisterLockServiceServer(s, g) }
 
 func (g *Gateway) header() metadata.MD {
@@ -108,10 +91,9 @@ func (g *Gateway) header() metadata.MD {
 // Session serves a stream.
 func (g *Gateway) Session(rpc grpc.BidiStreamingServer[lockv1.SessionRequest, lockv1.SessionResponse]) error {
 	s := g.Service
-	g.mu.Lock()
-	g.streams++
-	g.conns++
-	g.mu.Unlock()
+	g.totalStreams.Add(1)
+	g.openStreams.Add(1)
+	defer g.openStreams.Add(-1)
 	out := make(chan *lockv1.SessionEvent, 100_000)
 	s.mu.Lock()
 	s.nextID++
@@ -123,11 +105,8 @@ func (g *Gateway) Session(rpc grpc.BidiStreamingServer[lockv1.SessionRequest, lo
 		delete(s.out, id)
 		s.model.Hangup(id)
 		s.mu.Unlock()
-		g.mu.Lock()
-		g.streams--
-		g.mu.Unlock()
 	}()
-	if !g.swallows() {
+	if !g.Blackhole.Load() {
 		if err := rpc.SendHeader(g.header()); err != nil {
 			return err
 		}
@@ -140,7 +119,7 @@ func (g *Gateway) Session(rpc grpc.BidiStreamingServer[lockv1.SessionRequest, lo
 				ended <- err
 				return
 			}
-			if !g.swallows() {
+			if !g.Blackhole.Load() {
 				s.With(func(m *Model, now Time) { m.Frame(id, f, now) })
 			}
 		}
@@ -152,7 +131,7 @@ func (g *Gateway) Session(rpc grpc.BidiStreamingServer[lockv1.SessionRequest, lo
 			for len(out) > 0 && len(f.Events) < 1000 {
 				f.Events = append(f.Events, <-out)
 			}
-			if g.swallows() {
+			if g.Blackhole.Load() {
 				continue
 			}
 			if err := rpc.Send(f); err != nil {
@@ -169,13 +148,13 @@ func (g *Gateway) Session(rpc grpc.BidiStreamingServer[lockv1.SessionRequest, lo
 	}
 }
 
-// Describe tells who holds a lock.
+// Describe implements lockv1.LockServiceServer.
 func (g *Gateway) Describe(ctx context.Context, r *lockv1.DescribeRequest) (d *lockv1.DescribeResponse, _ error) {
 	g.Service.With(func(m *Model, _ Time) { d = m.Describe(r.Name) })
 	return d, grpc.SetHeader(ctx, g.header())
 }
 
-// CheckToken tells whether a token is current.
+// CheckToken implements lockv1.LockServiceServer.
 func (g *Gateway) CheckToken(_ context.Context, r *lockv1.CheckTokenRequest) (c *lockv1.CheckTokenResponse, _ error) {
 	g.Service.With(func(m *Model, _ Time) { c = &lockv1.CheckTokenResponse{Current: m.Current(r.Name, r.Token)} })
 	return c, nil

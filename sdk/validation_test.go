@@ -53,7 +53,7 @@ func TestExtremeConfig(t *testing.T) {
 }
 
 func TestExtremeArguments(t *testing.T) {
-	withBed(t, oneGateway, func(t *testing.T, b *bed) {
+	withCluster(t, oneGateway, func(t *testing.T, b *testCluster) {
 		c, ctx := b.open(Config{Endpoints: oneGateway}), t.Context()
 		g := b.lock(c, "long", WithMaxHold(math.MaxInt64), WithLockDelay(0), WithOnQueued(nil), WithOnSuspect(nil))
 		<-time.After(time.Minute)

@@ -18,7 +18,7 @@ import (
 var threeGateways = []string{"g1:1", "g2:1", "g3:1"}
 
 // streams returns the number of open streams per gateway, and the total ever opened.
-func (b *bed) streams(gateways []string) (open []int, total int) {
+func (b *testCluster) streams(gateways []string) (open []int, total int) {
 	for _, name := range gateways {
 		now, ever := b.gateways[name].Streams()
 		open, total = append(open, now), total+ever
@@ -26,7 +26,7 @@ func (b *bed) streams(gateways []string) (open []int, total int) {
 	return open, total
 }
 
-func (b *bed) holders(n int, cfg Config) (grants []*Grant) {
+func (b *testCluster) holders(n int, cfg Config) (grants []*Grant) {
 	b.t.Helper()
 	for i := range n {
 		grants = append(grants, b.lock(b.open(cfg), fmt.Sprint(i)))
@@ -48,7 +48,7 @@ func TestClientsSpreadAfterRollingRestart(t *testing.T) {
 		"all up": threeGateways, "one dead": append([]string{"dead:1"}, threeGateways...),
 	} {
 		t.Run(name, func(t *testing.T) {
-			withBed(t, threeGateways, func(t *testing.T, b *bed) {
+			withCluster(t, threeGateways, func(t *testing.T, b *testCluster) {
 				grants := b.holders(12, Config{Endpoints: endpoints})
 				before, _ := b.streams(threeGateways)
 				for _, g := range threeGateways {
@@ -73,12 +73,12 @@ func TestClientsSpreadAfterRollingRestart(t *testing.T) {
 }
 
 func TestNoRebalanceToUnreadyGateway(t *testing.T) {
-	withBed(t, oneGateway, func(t *testing.T, b *bed) {
+	withCluster(t, oneGateway, func(t *testing.T, b *testCluster) {
 		grants := b.holders(10, Config{Endpoints: threeGateways})
 		b.start("g2:1")
 		b.gateways["g2:1"].Unready.Store(true)
 		b.start("g3:1")
-		b.gateways["g3:1"].Swallow(true)
+		b.gateways["g3:1"].Blackhole.Store(true)
 		<-time.After(4 * time.Minute)
 		if open, total := b.streams(oneGateway); open[0] != 10 || total != 10 {
 			t.Errorf("the ready gateway has %d of its %d streams left", open[0], total)
@@ -88,7 +88,7 @@ func TestNoRebalanceToUnreadyGateway(t *testing.T) {
 }
 
 // startForeign starts a gateway of a second cluster.
-func (b *bed) startForeign(name string) {
+func (b *testCluster) startForeign(name string) {
 	own := b.svc
 	b.svc = fakeservice.NewService(4)
 	b.svc.ClusterID = strings.Repeat("b", 32)
@@ -98,7 +98,7 @@ func (b *bed) startForeign(name string) {
 }
 
 func TestClientStaysWithItsCluster(t *testing.T) {
-	withBed(t, oneGateway, func(t *testing.T, b *bed) {
+	withCluster(t, oneGateway, func(t *testing.T, b *testCluster) {
 		b.svc.ClusterID = strings.Repeat("a", 32)
 		c := b.open(Config{Endpoints: threeGateways[:2]})
 		g := b.lock(c, "x")
@@ -127,7 +127,7 @@ func TestClientStaysWithItsCluster(t *testing.T) {
 
 // The delay stands for a slow proxy, TLS handshake or custom dialer.
 func TestSlowConnect(t *testing.T) {
-	withBed(t, oneGateway, func(t *testing.T, b *bed) {
+	withCluster(t, oneGateway, func(t *testing.T, b *testCluster) {
 		slow := grpc.WithContextDialer(func(ctx context.Context, addr string) (net.Conn, error) {
 			select {
 			case <-time.After(5 * time.Second):
@@ -141,7 +141,7 @@ func TestSlowConnect(t *testing.T) {
 }
 
 func TestConfiguredClusterID(t *testing.T) {
-	withBed(t, oneGateway, func(t *testing.T, b *bed) {
+	withCluster(t, oneGateway, func(t *testing.T, b *testCluster) {
 		b.svc.ClusterID = strings.Repeat("a", 32)
 		b.startForeign("g2:1")
 		b.startForeign("g3:1")
@@ -155,7 +155,7 @@ func TestConfiguredClusterID(t *testing.T) {
 // withDNS returns a Config for the endpoint "gw:1". Like net.Dialer, its dialer resolves a host name
 // and connects to the first address. Connections to a killed gateway open but never respond, as with
 // a stopped process.
-func (b *bed) withDNS(delay time.Duration, records func() []string) Config {
+func (b *testCluster) withDNS(delay time.Duration, records func() []string) Config {
 	lookup := func(ctx context.Context, _ string) ([]string, error) {
 		select {
 		case <-time.After(delay):
@@ -196,7 +196,7 @@ func TestFailoverBetweenAddresses(t *testing.T) {
 		"address changes":        {0, both[:1], both[1:], nil},
 	} {
 		t.Run(name, func(t *testing.T) {
-			withBed(t, []string{"10.0.0.1:1", "10.0.0.2:1"}, func(t *testing.T, b *bed) {
+			withCluster(t, []string{"10.0.0.1:1", "10.0.0.2:1"}, func(t *testing.T, b *testCluster) {
 				var records atomic.Pointer[[]string]
 				records.Store(&tc.before)
 				cfg := b.withDNS(tc.delay, func() []string { return *records.Load() })
@@ -208,7 +208,7 @@ func TestFailoverBetweenAddresses(t *testing.T) {
 				hung := b.gateways["10.0.0.1:1"]
 				delete(b.gateways, "10.0.0.1:1")
 				b.mu.Unlock()
-				hung.Swallow(true)
+				hung.Blackhole.Store(true)
 				defer hung.srv.Stop()
 				<-time.After(3 * DefaultSessionTTL)
 				requireHeld(t, grants...)

@@ -1,0 +1,275 @@
+package core
+
+import (
+	"slices"
+	"time"
+
+	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+	"github.com/mortise-lock/mortise/proto/reason"
+	"google.golang.org/grpc/codes"
+)
+
+// connManager keeps a session connected. It dials endpoints, measures latency, detects an unresponsive stream and
+// fails over. Renewals serve as its heartbeats; it has no knowledge of locks.
+type connManager struct {
+	cfg      *Config     // read-only
+	renewals *renewalLog // read-only
+
+	cur        *stream // carries the session; nil while disconnected
+	dialing    *stream // the dial in flight, if any
+	lastStream StreamID
+
+	endpoint     int   // the next endpoint to dial
+	dialAt       Time  // earliest time of the next dial
+	dialDeferred bool  // an idle session is delaying its reconnect
+	failedDials  int   // consecutive dials that produced no established stream
+	flaps        int   // consecutive established streams that were replaced before any renewal ack
+	rejectedBy   []int // endpoints that rejected the session since the last established stream
+	rebalancer   rebalancer
+
+	ackLatency time.Duration // decaying maximum of the renewal ack latency
+	gatewayRTT time.Duration // fastest response time of the current gateway
+}
+
+// stream is the state of one gateway stream, starting with its dial.
+type stream struct {
+	id           StreamID
+	endpoint     int
+	dialledAt    Time
+	dialDeadline Time // the dial times out at this time
+	awaitHeader  bool // the dial completes only when the gateway responds
+	rebalance    bool // requested with Dial.Rebalance
+	startedAt    Time // when the open or resume was sent
+	receivedAt   Time // when the last header or frame arrived
+	received     bool
+	established  bool   // an OpenedEvent or ResumedEvent arrived
+	goAway       bool   // the gateway sent GoAway
+	acked        uint64 // newest renewal acknowledged on this stream; initially the last one sent before it
+	renewed      bool   // a renewal was acknowledged on this stream
+	ready        bool   // operations may be sent
+
+	// The lists that an unchanged RenewOp and RenewedEvent refer to.
+	listed []*lockv1.KnownEpoch
+	acks   []*lockv1.RenewAck
+}
+
+// ready reports whether operations may be sent.
+func (m *connManager) ready() bool { return m.cur != nil && m.cur.ready }
+
+// ackDeadline returns the time at which the current stream counts as unresponsive, measured from its oldest
+// unacknowledged renewal. It returns 0 if there is no such renewal.
+func (m *connManager) ackDeadline() Time {
+	c := m.cur
+	first := c.acked + 1
+	if first > m.renewals.last {
+		return 0
+	}
+	since := c.startedAt
+	if m.renewals.last-first < renewalLogSize {
+		since = m.renewals.sentAt(first)
+	}
+	// On a slow link, allow twice the ack latency, and enough time for the next renewal's ack. Cap that at
+	// two intervals unless acks normally take longer.
+	timeout := max(m.cfg.baseInterval(), 100*time.Millisecond,
+		min(max(2*m.ackLatency, m.cfg.baseInterval()+4*m.gatewayRTT), max(2*m.cfg.baseInterval(), m.ackLatency*5/4)))
+	if !c.renewed {
+		// Back off after failed streams: a resume may be waiting for an election, and with a timeout below
+		// the RTT no stream would ever succeed.
+		timeout += timeout * time.Duration(min(m.failedDials+m.flaps, 6)) / 2
+	}
+	if c.established && c.received && c.receivedAt > since {
+		// The gateway is responding, so the likely cause is a shard without a leader.
+		timeout = max(timeout, 2*m.cfg.baseInterval())
+	}
+	return since + timeout
+}
+
+// needsFailover reports whether the current stream, which must exist, is unresponsive or received GoAway.
+func (m *connManager) needsFailover(now Time) bool {
+	if m.cur.goAway {
+		return true
+	}
+	at := m.ackDeadline()
+	return at != 0 && now >= at
+}
+
+// unreachable reports whether the current stream is unresponsive and an attempt to replace it has failed.
+func (m *connManager) unreachable(now Time) bool {
+	return m.cur != nil && m.failedDials > 0 && now-m.cur.receivedAt > m.cfg.baseInterval() && m.needsFailover(now)
+}
+
+// tick times out the dial in flight, and starts a failover dial or a rebalancing probe if one is due.
+func (m *connManager) tick(now Time, closing bool, out *Output) {
+	healthy := m.cur != nil && !m.needsFailover(now)
+	if m.dialing != nil && m.dialing.rebalance && (!healthy || closing || now >= m.dialing.dialDeadline) {
+		// A probe neither delays a failover nor counts as a failed dial.
+		out.Drop = append(out.Drop, m.dialing.id)
+		m.dialing = nil
+	}
+	if m.dialing != nil {
+		if now < m.dialing.dialDeadline {
+			return
+		}
+		out.Drop = append(out.Drop, m.dialing.id)
+		m.dialFailed(now)
+	}
+	if healthy && m.cur.established {
+		m.failedDials, m.endpoint = 0, (m.cur.endpoint+1)%m.cfg.Endpoints
+	}
+	if healthy && !closing && m.ackLatency*moveRoundTrips <= m.cfg.TTL/3 {
+		if ep, ok := m.rebalancer.probe(m.cfg, m.cur, m.renewals.ackedAt, now); ok {
+			m.dial(Dial{Endpoint: ep, Rebalance: true}, now, out)
+		}
+	}
+	if healthy || now < m.dialAt {
+		return
+	}
+	ep := m.endpoint
+	// The current endpoint comes last, but is not skipped: only its connection may be broken.
+	fresh := m.cur != nil && ep == m.cur.endpoint
+	m.endpoint = (ep + 1) % m.cfg.Endpoints
+	m.dial(Dial{Endpoint: ep, Fresh: fresh || m.failedDials >= m.cfg.Endpoints}, now, out)
+}
+
+// wake returns the time at which tick must run next, or 0 for never.
+func (m *connManager) wake() Time {
+	switch {
+	case m.dialing != nil:
+		return m.dialing.dialDeadline
+	case m.cur == nil || m.cur.goAway:
+		return max(m.dialAt, 1)
+	}
+	if at := m.ackDeadline(); at != 0 {
+		return max(at, m.dialAt)
+	}
+	return 0
+}
+
+// dial assigns a stream ID to d and requests the dial from the driver.
+func (m *connManager) dial(d Dial, now Time, out *Output) {
+	m.lastStream++
+	m.dialDeferred = false
+	d.Stream, d.Alive = m.lastStream, m.cur != nil
+	m.dialing = &stream{id: d.Stream, endpoint: d.Endpoint, dialledAt: now, dialDeadline: now + m.dialTimeout(),
+		awaitHeader: d.Alive, rebalance: d.Rebalance}
+	out.Dial = append(out.Dial, d)
+}
+
+// dialTimeout returns a base timeout plus four RTTs, since connecting takes three. The base doubles with each
+// failed pass over the endpoints, in case the RTT is unknown.
+func (m *connManager) dialTimeout() time.Duration {
+	base := min(max(m.cfg.TTL/10, 250*time.Millisecond), maxDialTimeout/2)
+	return min(base<<min(m.failedDials/m.cfg.Endpoints, 4), maxDialTimeout) + 4*m.gatewayRTT
+}
+
+// dialFailed schedules the next dial: within 10 ms during a pass over the endpoints, and with exponential
+// backoff between passes.
+func (m *connManager) dialFailed(now Time) {
+	m.dialing = nil
+	m.failedDials++
+	if m.failedDials%m.cfg.Endpoints != 0 {
+		m.dialAt = now + m.cfg.jitter(10*time.Millisecond)
+		return
+	}
+	d := min(25*time.Millisecond<<min(m.failedDials/m.cfg.Endpoints, 10), maxDialBackoff, max(m.cfg.TTL/5, 25*time.Millisecond))
+	m.dialAt = now + d/2 + m.cfg.jitter(d/2)
+}
+
+// connected makes a newly dialled stream current and returns true, or drops it if it is no longer needed.
+func (m *connManager) connected(id StreamID, now Time, out *Output) bool {
+	switch {
+	case m.dialing == nil || m.dialing.id != id:
+		out.Drop = append(out.Drop, id)
+	case m.cur != nil && !m.needsFailover(now) && !m.dialing.rebalance:
+		// The current stream recovered during the dial.
+		out.Drop = append(out.Drop, id)
+		m.dialing = nil
+	default:
+		if m.cur != nil {
+			out.Drop = append(out.Drop, m.cur.id)
+			switch {
+			case !m.cur.established:
+				m.failedDials++
+			case !m.cur.renewed:
+				m.flaps++
+			}
+		}
+		m.cur, m.dialing = m.dialing, nil
+		m.endpoint = (m.cur.endpoint + 1) % m.cfg.Endpoints
+		m.rebalancer.streamChanged(m.cur)
+		if m.cur.awaitHeader {
+			m.cur.received, m.cur.receivedAt, m.gatewayRTT = true, now, now-m.cur.dialledAt
+		}
+		return true
+	}
+	return false
+}
+
+// scheduleReconnect schedules the dial that replaces the ended stream c.
+func (m *connManager) scheduleReconnect(c *stream, idle bool, renewAt, now Time) {
+	if m.dialing != nil {
+		return // a dial is already in flight
+	}
+	if c.established {
+		m.dialAt = now + m.cfg.jitter(10*time.Millisecond)
+		// All clients of a failed gateway reconnect at once. An idle one needs no stream
+		// before its next renewal, which spreads their handshakes over a renewal interval.
+		if m.dialDeferred = idle; idle {
+			m.dialAt = max(m.dialAt, min(renewAt, now+m.cfg.jitter(m.cfg.TTL)))
+		}
+		return
+	}
+	m.dialFailed(now)
+}
+
+// dialNow ends the delay of a reconnect, because an operation needs the stream.
+func (m *connManager) dialNow() {
+	if m.dialDeferred {
+		m.dialAt, m.dialDeferred = 0, false
+	}
+}
+
+// recordFailure notes an endpoint's failure and reports whether it is fatal to the session. Authentication
+// and validation errors are fatal only until the session has been opened.
+func (m *connManager) recordFailure(endpoint int, f *lockv1.Failure, opened bool) bool {
+	switch f.GetDetail().GetReason() {
+	case reason.SessionInvalid, reason.SessionEnded, reason.WrongCluster:
+		// A single gateway may be misconfigured, so all endpoints must agree.
+		if !slices.Contains(m.rejectedBy, endpoint) {
+			m.rejectedBy = append(m.rejectedBy, endpoint)
+		}
+		return len(m.rejectedBy) >= m.cfg.Endpoints
+	}
+	switch codes.Code(f.GetCode()) {
+	case codes.Unauthenticated, codes.PermissionDenied, codes.Unimplemented, codes.InvalidArgument:
+		return !opened
+	}
+	return false
+}
+
+// recordReceive notes a response on the current stream. The first one provides an RTT sample.
+func (m *connManager) recordReceive(now Time) {
+	if !m.cur.received {
+		m.gatewayRTT = now - m.cur.startedAt
+	}
+	m.cur.received, m.cur.receivedAt = true, now
+}
+
+// recordAck updates the latency estimates with the first ack of a renewal on the current stream.
+func (m *connManager) recordAck(number uint64, now Time) {
+	if number > m.cur.acked {
+		m.cur.acked, m.cur.renewed, m.flaps = number, true, 0
+		latency := now - m.renewals.sentAt(number)
+		m.ackLatency, m.gatewayRTT = min(max(latency, m.ackLatency-m.ackLatency/4), m.cfg.TTL), min(m.gatewayRTT, latency)
+	}
+}
+
+// close drops all streams and withdraws any dial in out.
+func (m *connManager) close(out *Output) {
+	for _, c := range []*stream{m.cur, m.dialing} {
+		if c != nil {
+			out.Drop = append(out.Drop, c.id)
+		}
+	}
+	m.cur, m.dialing, out.Dial = nil, nil, out.Dial[:0]
+}

@@ -1,0 +1,88 @@
+package core
+
+import "slices"
+
+// See "Migration" in doc.go for the safety argument.
+
+// isDetached reports whether a is a hold that left its registration and has not appeared in an inventory
+// since.
+func (a *acquire) isDetached() bool {
+	return a.token != 0 && a.reg.Number == 0 && (a.phase == phaseHeld || a.phase == phaseUndelivered || a.phase == phaseLost)
+}
+
+// detach removes a from its registration because it may have migrated. A hold keeps its current lease. A wait
+// is resent under the same seq, which locates it without losing its queue position; if no response arrives
+// within its lease, it is retried under a new seq.
+func (s *Session) detach(a *acquire, now Time, out *Output) {
+	if a.phase == phaseWaiting {
+		a.ownLease = max(a.ownLease, a.firstSent+s.cfg.TTL)
+	}
+	s.reassign(a, Registration{}, now, out)
+	switch {
+	case a.isDetached():
+		s.detached = append(s.detached, a)
+		s.scheduleSearch(now)
+	case a.phase == phaseWaiting:
+		s.timers.set(a, max(a.ownLease-s.Margin(), now+1))
+		s.sendAcquire(a, now, out)
+	case a.phase == phaseReleasing:
+		a.releaseResent = true
+		s.sendRelease(a, out)
+	}
+}
+
+// searchShards marks shards for renewals and inventory requests until every detached hold is found.
+func (s *Session) searchShards(shards []uint32) {
+	if len(s.detached) > 0 {
+		for _, id := range shards {
+			s.shard(id).mayHaveDetached = true
+		}
+	}
+}
+
+// pruneDetached drops the holds that were found or have ended, and reports whether any remain.
+func (s *Session) pruneDetached() bool {
+	if len(s.detached) == 0 {
+		return false
+	}
+	s.detached = slices.DeleteFunc(s.detached, func(a *acquire) bool { return !a.isDetached() || a.id == 0 || s.bySeq[a.seq] != a })
+	if len(s.detached) > 0 {
+		return true
+	}
+	for _, r := range s.shards {
+		r.mayHaveDetached = false
+	}
+	s.detached = nil
+	return false
+}
+
+// attachWait records the registration in which a is queued, and stops the timer set by detach.
+func (s *Session) attachWait(a *acquire, reg Registration) {
+	s.setRegistration(a, reg)
+	a.ownLease = 0
+	s.timers.set(a, 0)
+}
+
+// scheduleSearch schedules the next inventory request for detached holds. It is a fallback: inventories
+// triggered by renewal acks usually find them sooner.
+func (s *Session) scheduleSearch(now Time) { s.inventoryAt = earlier(s.inventoryAt, now+s.cfg.TTL/6) }
+
+// reassign moves a to reg, preserving its lease, and notifies the driver if the grant was delivered.
+func (s *Session) reassign(a *acquire, reg Registration, now Time, out *Output) {
+	a.ownLease = s.leaseEnd(a)
+	s.setRegistration(a, reg)
+	if a.phase != phaseHeld {
+		return
+	}
+	s.scheduleHoldTimer(a)
+	m := Move{ID: a.id, Registration: reg, Deadline: a.ownLease - s.Margin()}
+	if a.deliveredAt == now {
+		for i := range out.Results { // Moves are applied before Results, so update a grant in the same Output in place
+			if r := &out.Results[i]; r.ID == a.id && r.Kind == ResultGranted {
+				r.Registration, r.Deadline = m.Registration, m.Deadline
+				return
+			}
+		}
+	}
+	out.Moves = append(out.Moves, m)
+}

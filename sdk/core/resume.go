@@ -1,0 +1,123 @@
+package core
+
+import (
+	"time"
+
+	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+)
+
+// Connected reports that a dial succeeded. The session switches to the new stream or drops it.
+func (s *Session) Connected(now Time, id StreamID, out *Output) {
+	s.tick(now, out)
+	if s.conn.connected(id, now, out) {
+		out.Ops = out.Ops[:0] // these were for the previous stream
+		s.openOrResume(now, out)
+	}
+	s.finish(out)
+}
+
+// openOrResume opens or resumes the session on a new stream. A resume also resends incomplete operations.
+func (s *Session) openOrResume(now Time, out *Output) {
+	c := s.conn.cur
+	c.startedAt, c.acked = now, s.renewals.last
+	if s.id == "" {
+		s.streamGen = 1
+		ttl := uint64(s.cfg.TTL / time.Millisecond)
+		out.send(&lockv1.SessionOp{Op: &lockv1.SessionOp_Open{Open: &lockv1.OpenOp{Client: s.cfg.Client, TtlMs: &ttl}}})
+		s.renew(now, out)
+		return // acquires wait for OpenedEvent: without the session token, their holds would be orphans
+	}
+	s.streamGen++
+	for _, r := range s.shards {
+		r.used = r.used || len(r.members) > 0 // if it has ended, listing it saves the cancels of its lost holds
+	}
+	out.send(&lockv1.SessionOp{Op: &lockv1.SessionOp_Resume{Resume: &lockv1.ResumeOp{SessionId: s.id, StreamGen: s.streamGen}}})
+	s.renew(now, out)
+	c.ready = true
+	if s.closing {
+		out.send(&lockv1.SessionOp{Op: &lockv1.SessionOp_Close{Close: &lockv1.CloseOp{}}})
+		return
+	}
+	for _, id := range s.shardOrder {
+		r := s.shards[id]
+		r.resync, r.inventoryPending, r.parts = r.resync || r.inventoryPending, false, nil
+		if r.needsInventory() {
+			s.scheduleInventory(now)
+		}
+	}
+	s.sendIncomplete(now, out)
+}
+
+// sendIncomplete sends every acquire, release and cancel that has no final response, in seq order.
+func (s *Session) sendIncomplete(now Time, out *Output) {
+	s.cancels.batch = nil
+	for _, a := range s.sortedAcquires(func(a *acquire) bool { return a.phase != phaseHeld && a.phase != phaseLost }) {
+		switch a.phase {
+		case phaseUnsent, phaseSent, phaseWaiting:
+			s.sendAcquire(a, now, out)
+		case phaseReleasing:
+			s.timers.set(a, 0)
+			a.releaseResent = true
+			s.sendRelease(a, out)
+		case phaseCancelling:
+			s.cancels.resend(s, a, now, out)
+		}
+	}
+}
+
+// Heard reports that a stream's response header arrived.
+func (s *Session) Heard(now Time, id StreamID, out *Output) {
+	s.tick(now, out)
+	if s.conn.cur != nil && s.conn.cur.id == id {
+		s.conn.recordReceive(now)
+	}
+	s.finish(out)
+}
+
+// Broken reports that a stream ended or a dial failed. f is the error, or nil for a clean end.
+func (s *Session) Broken(now Time, id StreamID, f *lockv1.Failure, out *Output) {
+	s.tick(now, out)
+	switch {
+	case s.closed:
+	case s.conn.dialing != nil && s.conn.dialing.id == id:
+		if s.conn.dialing.rebalance {
+			s.conn.dialing = nil
+		} else if s.conn.recordFailure(s.conn.dialing.endpoint, f, s.id != "") {
+			s.end(Loss{Reason: LostSession}, f, out)
+		} else {
+			s.conn.dialFailed(now)
+		}
+	case s.conn.cur != nil && s.conn.cur.id == id:
+		s.handleStreamEnd(f, now, out)
+	}
+	s.tick(now, out)
+	s.finish(out)
+}
+
+// handleStreamEnd drops the current stream, then schedules a reconnect or ends the session.
+func (s *Session) handleStreamEnd(f *lockv1.Failure, now Time, out *Output) {
+	c := s.conn.cur
+	out.Drop = append(out.Drop, c.id)
+	out.Ops = out.Ops[:0]
+	s.conn.cur = nil
+	if s.closing && f == nil && c.established {
+		// The gateway ended the stream cleanly after Close.
+		s.end(Loss{Reason: LostSession}, nil, out)
+		return
+	}
+	if s.conn.recordFailure(c.endpoint, f, s.id != "") {
+		s.end(Loss{Reason: LostSession}, f, out)
+		return
+	}
+	s.conn.scheduleReconnect(c, s.idle(), s.renewAt, now)
+}
+
+// idle reports whether the session only has holds, and the last renewal extended them all.
+func (s *Session) idle() bool {
+	for _, a := range s.bySeq {
+		if a.phase != phaseHeld || s.leaseEnd(a) < s.renewals.lastSentAt()+s.cfg.TTL {
+			return false
+		}
+	}
+	return !s.closing
+}
