@@ -52,7 +52,10 @@ func (q *cancelQueue) resend(s *Session, a *acquire, now Time, out *Output) {
 	}
 	s.timers.set(a, 0)
 	s.sendCancel(a, out)
-	q.batch, q.timeout = append(q.batch, a), now+s.cfg.baseInterval()
+	q.batch = append(q.batch, a)
+	if len(q.queue) == 0 { // otherwise frequent reconnects would postpone the timeout forever
+		q.timeout = now + s.cfg.baseInterval()
+	}
 }
 
 // expedite sends a name's queued cancel now, so that a new acquire of the name follows it.
@@ -68,11 +71,12 @@ func (q *cancelQueue) expedite(s *Session, name string, out *Output) {
 
 // advance replaces the cancels that have completed, or all of them after the timeout.
 func (q *cancelQueue) advance(s *Session, now Time, out *Output) {
+	// Prune even without a backlog, or these completions would count as progress of the next one.
+	sent := len(q.batch)
+	q.batch = slices.DeleteFunc(q.batch, func(a *acquire) bool { return s.bySeq[a.seq] != a })
 	if len(q.queue) == 0 {
 		return
 	}
-	sent := len(q.batch)
-	q.batch = slices.DeleteFunc(q.batch, func(a *acquire) bool { return s.bySeq[a.seq] != a })
 	if len(q.batch) < sent {
 		q.firstDone, q.lastDone = earlier(q.firstDone, now), now
 	}
@@ -143,7 +147,7 @@ func (q *retryQueue) holdBack(s *Session, a *acquire, now Time, out *Output) boo
 	case !s.acquiresPaused(now):
 		return false
 	case len(q.queue) == 0:
-		q.backoff, q.next = pausedPollInterval, now+pausedPollInterval
+		*q = retryQueue{backoff: pausedPollInterval, next: now + pausedPollInterval} // forget any earlier overload
 	}
 	a.phase, a.throttled = phaseBackoff, true
 	q.queue = append(q.queue, a)
@@ -156,6 +160,17 @@ func (q *retryQueue) admitted(s *Session, a *acquire, now Time, out *Output) {
 		a.throttled = false
 		q.retry(s, 2, now, out)
 	}
+}
+
+// tick retries an eighth of the queue when the backoff has elapsed.
+func (q *retryQueue) tick(s *Session, now Time, out *Output) {
+	if len(q.queue) == 0 || now < q.next {
+		return
+	}
+	if s.acquiresPaused(now) { // cancelled acquires would accumulate behind a blocked head
+		q.queue = slices.DeleteFunc(q.queue, func(a *acquire) bool { return s.bySeq[a.seq] != a })
+	}
+	q.retry(s, 1+len(q.queue)/8, now, out)
 }
 
 // retry sends up to n queued acquires, unless acquires are paused, and restarts the backoff timer.

@@ -186,3 +186,54 @@ func TestQueueingDelayAddsNoRenewals(t *testing.T) {
 		t.Errorf("got a renewal every %v, want %v", r.s.renewInterval(), ttl/3)
 	}
 }
+
+// reconnect breaks the stream and resumes on a new one a second later.
+func (r *harness) reconnect() {
+	r.s.Broken(r.now, r.id, nil, &r.out)
+	r.now, r.id = r.now+time.Second, r.id+1
+	r.s.Tick(r.now, &r.out)
+	r.s.Connected(r.now, r.id, &r.out)
+}
+
+// The first batch is never acknowledged, as if its shard were down.
+func TestReconnectsDoNotStarveQueuedCancels(t *testing.T) {
+	r := newHarness(t)
+	for i := range cancelBatch + 1 {
+		r.s.Cancel(r.now, r.s.Acquire(r.now, Request{Name: fmt.Sprint(i)}, &r.out), &r.out)
+	}
+	for range 10 {
+		r.reconnect()
+		if r.count(fmt.Sprint("cancel ", cancelBatch+1), func() { r.s.Tick(r.now, &r.out) }) > 0 {
+			return
+		}
+	}
+	t.Error("the cancel behind the first batch was not resent within a TTL")
+}
+
+func TestEarlierCancelIsNotBacklogProgress(t *testing.T) {
+	const holds = 10 * cancelBatch
+	r := newHarness(t)
+	r.holdMany(holds)
+	r.s.Cancel(r.now, 1, &r.out)
+	r.reconnect()
+	r.cancelled(1)
+	r.now += ttl
+	r.s.Tick(r.now, &r.out)
+	r.acquire(fmt.Sprint("acquire ", holds+1))
+}
+
+// Acquires that time out during an outage neither accumulate nor report an earlier overload.
+func TestPausedAcquiresThatTimeOut(t *testing.T) {
+	r := newHarness(t)
+	r.s.retries.failures = 2
+	r.tick(ttl, "dial 1", "renew 2")
+	r.s.Broken(r.now, 2, nil, &r.out)
+	r.acquire()
+	for range 100 {
+		r.s.Cancel(r.now, r.s.Acquire(r.now, Request{Name: "n", Wait: time.Second}, &r.out), &r.out)
+	}
+	r.s.Tick(r.now+pausedPollInterval, &r.out)
+	if len(r.s.retries.queue) != 1 || len(r.out.Results) != 0 {
+		t.Errorf("got %d queued acquires and %d results, want 1 and 0", len(r.s.retries.queue), len(r.out.Results))
+	}
+}

@@ -94,9 +94,7 @@ func (s *Session) tick(now Time, out *Output) {
 		s.fireTimer(a, now, out)
 	}
 	s.cancels.advance(s, now, out)
-	if at := s.retries.wake(); at != 0 && now >= at {
-		s.retries.retry(s, 1+len(s.retries.queue)/8, now, out)
-	}
+	s.retries.tick(s, now, out)
 	s.conn.tick(now, s.closing, out)
 	if s.conn.ready() && now >= s.renewAt {
 		s.renew(now, out)
