@@ -18,14 +18,14 @@ import (
 // callTable maps each pending unary call to the channel on which its handler waits.
 type callTable struct {
 	mu    sync.Mutex
-	calls map[core.CallID]chan core.Answer
+	calls map[core.CallID]chan core.CallResult
 }
 
-func (t *callTable) add(id core.CallID) chan core.Answer {
-	ch := make(chan core.Answer, 1)
+func (t *callTable) add(id core.CallID) chan core.CallResult {
+	ch := make(chan core.CallResult, 1)
 	t.mu.Lock()
 	if t.calls == nil {
-		t.calls = map[core.CallID]chan core.Answer{}
+		t.calls = map[core.CallID]chan core.CallResult{}
 	}
 	t.calls[id] = ch
 	t.mu.Unlock()
@@ -38,7 +38,7 @@ func (t *callTable) remove(id core.CallID) {
 	t.mu.Unlock()
 }
 
-func (t *callTable) deliver(a *core.Answer) {
+func (t *callTable) deliver(a *core.CallResult) {
 	// Sending under mu guarantees that a handler sees the result after remove returns. The channel is buffered.
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -55,7 +55,7 @@ func (b backend) lockCall(ctx context.Context, caller api.Caller, method api.Met
 	if acquire, ok := req.(*lockv1.AcquireRequest); ok && acquire.RequestId == "" {
 		var id [16]byte
 		rand.Read(id[:]) // never fails
-		acquire.RequestId, in.OwnID = hex.EncodeToString(id[:]), true
+		acquire.RequestId, in.GeneratedID = hex.EncodeToString(id[:]), true
 	}
 	req.ProtoReflect().SetUnknown(nil) // a waiting call would retain them for up to a day
 	result, err := b.runInLoop(ctx, in, proto.Size(req))
@@ -72,7 +72,7 @@ func (b backend) lockCall(ctx context.Context, caller api.Caller, method api.Met
 	resp := api.Response{Message: msg}
 	if grant, ok := msg.(*lockv1.AcquireResponse); ok && grant.Granted {
 		grant.LeaseUntilUnixMs = arrived.UnixMilli() + int64(grant.LeaseForMs)
-		if in.OwnID {
+		if in.GeneratedID {
 			resp.Undo = func() { b.g.loop.post(core.Input{Kind: core.CallUndelivered, Request: req}) }
 		}
 	}
@@ -91,7 +91,7 @@ func (b backend) runInLoop(ctx context.Context, in core.Input, size int) (any, e
 	g.loop.postSized(in, size)
 	// The core responds to every call, even after the client has disconnected. Returning early could drop a grant
 	// that was already queued, and its hold would never be cancelled.
-	stop := context.AfterFunc(ctx, func() { g.loop.post(core.Input{Kind: core.CallGone, Call: id}) })
+	stop := context.AfterFunc(ctx, func() { g.loop.post(core.Input{Kind: core.CallDisconnected, Call: id}) })
 	defer stop()
 	select {
 	case r := <-results:

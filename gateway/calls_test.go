@@ -27,7 +27,7 @@ func TestGrantRacingWithDisconnectIsCancelled(t *testing.T) {
 		synctest.Wait()
 		disconnect()
 		synctest.Wait()
-		g.calls.deliver(&core.Answer{Call: core.CallID(g.lastID.Load()), Response: &lockv1.AcquireResponse{Granted: true}})
+		g.calls.deliver(&core.CallResult{Call: core.CallID(g.lastID.Load()), Response: &lockv1.AcquireResponse{Granted: true}})
 		synctest.Wait()
 		if last := g.loop.inbox[len(g.loop.inbox)-1]; last.Kind != core.CallUndelivered {
 			t.Fatalf("last input has kind %d, want CallUndelivered", last.Kind)

@@ -139,10 +139,10 @@ func New(cfg Config) (*Gateway, error) {
 	g := &Gateway{cfg: cfg, log: cfg.Logger, nodes: map[uint64]*nodeConn{}, nodeDone: map[uint64]chan struct{}{}, disconnected: make(chan struct{})}
 	g.ctx, g.cancel = context.WithCancel(context.Background())
 	g.core = core.New(core.Config{
-		Sessions: sessionid.New(cfg.ClusterKey),
-		Random:   secureRandom(),
-		Limits:   cfg.Limits,
-		Region:   cfg.Region,
+		Tokens: sessionid.New(cfg.ClusterKey),
+		Random: secureRandom(),
+		Limits: cfg.Limits,
+		Region: cfg.Region,
 	})
 	g.loop, g.grants = newLoop(g), newGrantStats()
 	g.maps.changed = make(chan struct{})
@@ -281,8 +281,8 @@ func (g *Gateway) Serve(ctx context.Context) error {
 	return err
 }
 
-// Cut returns a channel that is closed once Serve has closed the listeners and client connections.
-func (g *Gateway) Cut() <-chan struct{} { return g.disconnected }
+// Disconnected returns a channel that is closed once Serve has closed the listeners and client connections.
+func (g *Gateway) Disconnected() <-chan struct{} { return g.disconnected }
 
 // Shutdown sends GoAway to all session streams, waits until they have closed or ctx is done, and then stops
 // Serve.
@@ -335,10 +335,10 @@ func (g *Gateway) dispatch(out *core.Output, now core.Time) {
 	for i := range out.Streams {
 		g.clients.deliver(g, &out.Streams[i])
 	}
-	for i := range out.Answers {
-		g.calls.deliver(&out.Answers[i])
+	for i := range out.Results {
+		g.calls.deliver(&out.Results[i])
 	}
-	for _, n := range out.Notes {
+	for _, n := range out.Logs {
 		if n.Audit {
 			g.log.Warn(n.Message, append([]any{"audit", true}, n.Attrs...)...)
 		} else {
@@ -348,7 +348,7 @@ func (g *Gateway) dispatch(out *core.Output, now core.Time) {
 	if out.WantMap {
 		g.maps.refresh(out.MapAt)
 	}
-	if st := g.state.Load(); st.routes != g.core.Routes() || time.Since(st.at) > 200*time.Millisecond {
+	if st := g.state.Load(); st.routes != g.core.RoutingVersion() || time.Since(st.at) > 200*time.Millisecond {
 		g.publish()
 	}
 }
@@ -357,7 +357,7 @@ func (g *Gateway) dispatch(out *core.Output, now core.Time) {
 func (g *Gateway) publish() {
 	ok, shards, led := g.core.Ready()
 	ok = ok && !g.hasWrongKey()
-	g.state.Store(&loopState{Stats: g.core.Stats(), shards: shards, led: led, routes: g.core.Routes(), at: time.Now()})
+	g.state.Store(&loopState{Stats: g.core.Stats(), shards: shards, led: led, routes: g.core.RoutingVersion(), at: time.Now()})
 	if g.ctx.Err() == nil && g.ready.Swap(ok) != ok {
 		s := healthpb.HealthCheckResponse_NOT_SERVING
 		if ok {

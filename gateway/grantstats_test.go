@@ -60,7 +60,7 @@ func TestGrantStats(t *testing.T) {
 	if len(got) != 2 || got[0].Prefix != "orders/" || got[0].Acquires != 1 || got[0].LatencySumUs != 80_000 || got[1].Prefix != "jobs/eu/" || got[1].Acquires != 1 {
 		t.Fatalf("got report %v, want one acquire each for orders/ and jobs/eu/", got)
 	}
-	if k := locality.TookOf(got[0].LatencyBuckets, got[0].LatencySumUs); k.Total() != 1 || k.Mean() != 80*time.Millisecond {
+	if k := locality.HistogramOf(got[0].LatencyBuckets, got[0].LatencySumUs); k.Total() != 1 || k.Mean() != 80*time.Millisecond {
 		t.Errorf("got latencies %v, want one of 80ms", k)
 	}
 	tr.respond(tr.send("orders/4"), grantedResult)

@@ -189,7 +189,7 @@ func (nc *nodeConn) exchange(ctx context.Context, client nodev1.NodeServiceClien
 	}()
 	defer func() { cancel(nil); <-writer }()
 	for err == nil {
-		nc.g.loop.post(core.Input{Kind: core.NodeFrame, Node: nc.id, Response: f, RoundTrip: rtt.onPong(f.Pong)})
+		nc.g.loop.post(core.Input{Kind: core.NodeFrame, Node: nc.id, Response: f, RTT: rtt.onPong(f.Pong)})
 		f, err = stream.Recv()
 	}
 	return true, causeOr(ctx, err)

@@ -68,11 +68,11 @@ func commandFromProto(msg *placementv1.Command) Command {
 		c := kind.BeginMove
 		return BeginMove{
 			Shard: c.Shard, Leave: c.RemoveReplicas, Join: c.AddNodes,
-			By: c.Actor, Reason: c.Reason, StartedUnixMS: c.StartedUnixMs,
+			Actor: c.Actor, Reason: c.Reason, StartedUnixMS: c.StartedUnixMs,
 		}
 	case *placementv1.Command_EndMove:
 		c := kind.EndMove
-		return EndMove{Operator: c.Operator, Gone: c.RemovedReplicas}
+		return EndMove{Operator: c.Operator, Removed: c.RemovedReplicas}
 	case *placementv1.Command_CancelOperator:
 		c := kind.CancelOperator
 		return CancelOperator{Operator: c.Operator, Reason: c.Reason}
@@ -80,19 +80,19 @@ func commandFromProto(msg *placementv1.Command) Command {
 		c := kind.UpdateBalance
 		return UpdateBalance{
 			PausedBy: c.PausedBy, PauseReason: c.PauseReason, ReplaceAfterMS: c.ReplaceAfterMs,
-			IncomingPerNode: c.MaxIncomingPerNode, OperatorsInAll: c.MaxOperators, Replicas: c.Replicas,
+			MaxIncomingPerNode: c.MaxIncomingPerNode, MaxOperators: c.MaxOperators, Replicas: c.Replicas,
 		}
 	case *placementv1.Command_BeginMigration:
 		c := kind.BeginMigration
 		return BeginMigration{
 			Kind: c.Kind, From: c.FromShard, To: c.ToShard,
-			Names: selectorsFromProto(c.Names), Founder: c.BootstrapNode, By: c.Actor,
+			Names: selectorsFromProto(c.Names), BootstrapNode: c.BootstrapNode, Actor: c.Actor,
 			Reason: c.Reason, StartedUnixMS: c.StartedUnixMs,
 		}
 	case *placementv1.Command_RecordMigration:
 		c := kind.RecordMigration
 		return RecordMigration{
-			Migration: c.Migration, Moved: selectorsFromProto(c.Moved), Over: c.Completed,
+			Migration: c.Migration, Moved: selectorsFromProto(c.Moved), Completed: c.Completed,
 		}
 	case *placementv1.Command_RecoverShard:
 		c := kind.RecoverShard
@@ -101,7 +101,7 @@ func commandFromProto(msg *placementv1.Command) Command {
 		c := kind.SetPin
 		return SetPin{
 			Prefix: c.Prefix, Region: c.Region, Fallbacks: regionsFromProto(c.Fallbacks),
-			Automatic: c.Automatic, By: c.Actor, Reason: c.Reason,
+			Automatic: c.Automatic, Actor: c.Actor, Reason: c.Reason,
 		}
 	case *placementv1.Command_RemovePin:
 		c := kind.RemovePin
@@ -110,7 +110,7 @@ func commandFromProto(msg *placementv1.Command) Command {
 		c := kind.PromotePin
 		return PromotePin{
 			Prefix: c.Prefix, Region: c.Region, From: c.FromShards,
-			By: c.Actor, Reason: c.Reason,
+			Actor: c.Actor, Reason: c.Reason,
 		}
 	case *placementv1.Command_EndAssignment:
 		c := kind.EndAssignment
@@ -154,14 +154,14 @@ func (c BeginMove) toProto() *placementv1.Command {
 	return &placementv1.Command{Kind: &placementv1.Command_BeginMove{
 		BeginMove: &placementv1.BeginMoveCommand{
 			Shard: c.Shard, RemoveReplicas: c.Leave, AddNodes: c.Join,
-			Actor: c.By, Reason: c.Reason, StartedUnixMs: c.StartedUnixMS,
+			Actor: c.Actor, Reason: c.Reason, StartedUnixMs: c.StartedUnixMS,
 		},
 	}}
 }
 
 func (c EndMove) toProto() *placementv1.Command {
 	return &placementv1.Command{Kind: &placementv1.Command_EndMove{
-		EndMove: &placementv1.EndMoveCommand{Operator: c.Operator, RemovedReplicas: c.Gone},
+		EndMove: &placementv1.EndMoveCommand{Operator: c.Operator, RemovedReplicas: c.Removed},
 	}}
 }
 
@@ -175,7 +175,7 @@ func (c UpdateBalance) toProto() *placementv1.Command {
 	return &placementv1.Command{Kind: &placementv1.Command_UpdateBalance{
 		UpdateBalance: &placementv1.UpdateBalanceCommand{
 			PausedBy: c.PausedBy, PauseReason: c.PauseReason, ReplaceAfterMs: c.ReplaceAfterMS,
-			MaxIncomingPerNode: c.IncomingPerNode, MaxOperators: c.OperatorsInAll, Replicas: c.Replicas,
+			MaxIncomingPerNode: c.MaxIncomingPerNode, MaxOperators: c.MaxOperators, Replicas: c.Replicas,
 		},
 	}}
 }
@@ -184,7 +184,7 @@ func (c BeginMigration) toProto() *placementv1.Command {
 	return &placementv1.Command{Kind: &placementv1.Command_BeginMigration{
 		BeginMigration: &placementv1.BeginMigrationCommand{
 			Kind: c.Kind, FromShard: c.From, ToShard: c.To,
-			Names: selectorsToProto(c.Names), BootstrapNode: c.Founder, Actor: c.By,
+			Names: selectorsToProto(c.Names), BootstrapNode: c.BootstrapNode, Actor: c.Actor,
 			Reason: c.Reason, StartedUnixMs: c.StartedUnixMS,
 		},
 	}}
@@ -193,7 +193,7 @@ func (c BeginMigration) toProto() *placementv1.Command {
 func (c RecordMigration) toProto() *placementv1.Command {
 	return &placementv1.Command{Kind: &placementv1.Command_RecordMigration{
 		RecordMigration: &placementv1.RecordMigrationCommand{
-			Migration: c.Migration, Moved: selectorsToProto(c.Moved), Completed: c.Over,
+			Migration: c.Migration, Moved: selectorsToProto(c.Moved), Completed: c.Completed,
 		},
 	}}
 }
@@ -208,7 +208,7 @@ func (c SetPin) toProto() *placementv1.Command {
 	return &placementv1.Command{Kind: &placementv1.Command_SetPin{
 		SetPin: &placementv1.SetPinCommand{
 			Prefix: c.Prefix, Region: c.Region, Fallbacks: regionsToProto(c.Fallbacks),
-			Automatic: c.Automatic, Actor: c.By, Reason: c.Reason,
+			Automatic: c.Automatic, Actor: c.Actor, Reason: c.Reason,
 		},
 	}}
 }
@@ -223,7 +223,7 @@ func (c PromotePin) toProto() *placementv1.Command {
 	return &placementv1.Command{Kind: &placementv1.Command_PromotePin{
 		PromotePin: &placementv1.PromotePinCommand{
 			Prefix: c.Prefix, Region: c.Region, FromShards: c.From,
-			Actor: c.By, Reason: c.Reason,
+			Actor: c.Actor, Reason: c.Reason,
 		},
 	}}
 }

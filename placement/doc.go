@@ -7,39 +7,39 @@
 // A published *placementv1.Map is immutable. Machine copies on write, so readers need no locks. Validate
 // checks these invariants:
 //
-//   - P1. Generation is at least 1 and increases by one with every change.
-//   - P2. Nodes, shards and pins are strictly sorted by ID or prefix.
-//   - P3. Shard 0 is the meta shard and owns no names.
-//   - P4. Replica IDs are unique, at least 1 and below NextReplicaId. Shard IDs are below NextShardId and
+//   - M1. Generation is at least 1 and increases by one with every change.
+//   - M2. Nodes, shards and pins are strictly sorted by ID or prefix.
+//   - M3. Shard 0 is the meta shard and owns no names.
+//   - M4. Replica IDs are unique, at least 1 and below NextReplicaId. Shard IDs are below NextShardId and
 //     node IDs below NextNodeId.
-//   - P5. No shard has two replicas on one node, and every replica's node exists.
-//   - P6. The empty prefix is pinned, and each pin's home region has nodes. Pins state the desired region of
+//   - M5. No shard has two replicas on one node, and every replica's node exists.
+//   - M6. The empty prefix is pinned, and each pin's home region has nodes. Pins state the desired region of
 //     a name; the shards' selectors state its current owner.
-//   - P7. A lock shard's replicas are in the shard's region.
-//   - P8. Node names, node addresses and join nonces are unique.
-//   - P9. Operators are strictly sorted by ID, below NextOperatorId, and at most one per shard. The shard
+//   - M7. A lock shard's replicas are in the shard's region.
+//   - M8. Node names, node addresses and join nonces are unique.
+//   - M9. Operators are strictly sorted by ID, below NextOperatorId, and at most one per shard. The shard
 //     lists all replicas that its operator refers to, the new ones as learners.
-//   - P10. Settings are within their bounds.
+//   - M10. Settings are within their bounds.
 //
 // The commands maintain these as well:
 //
-//   - P11. A replica is listed from before it is created until its Raft group has removed it or is dropped.
+//   - M11. A replica is listed from before it is created until its Raft group has removed it or is dropped.
 //     Every replica that can exist is therefore in the map, and its node never changes.
-//   - P12. A replica is added only on an active node in the right region, and never makes zone spread worse.
+//   - M12. A replica is added only on an active node in the right region, and never makes zone spread worse.
 //     A successful operator leaves an odd number of replicas.
-//   - P13. A paused balancer starts no operator or migration.
-//   - P14. Migrations are strictly sorted by ID and share the operators' ID space. Each is between two lock
+//   - M13. A paused balancer starts no operator or migration.
+//   - M14. Migrations are strictly sorted by ID and share the operators' ID space. Each is between two lock
 //     shards that are in no other migration and together own all its names. Both are in one region, except in
 //     a rehoming, whose destination is in the region that the pin named at the start. Validate checks all of
 //     this but the pin.
-//   - P15. The map follows the reports of a migration's source. One command moves names from source to
+//   - M15. The map follows the reports of a migration's source. One command moves names from source to
 //     destination and increments both shards' generations, so every name has exactly one owner in every map.
-//   - P16. A shard created for a migration starts with its bootstrap replica as the only voter. If it needs
+//   - M16. A shard created for a migration starts with its bootstrap replica as the only voter. If it needs
 //     more voters but has received neither those nor names when the migration ends, it is dropped. Other
 //     empty shards remain as spares.
-//   - P17. A shard recovered from quorum loss lists only one replica, under an ID that the lost replicas have
+//   - M17. A shard recovered from quorum loss lists only one replica, under an ID that the lost replicas have
 //     never seen. Its migration, if any, is canceled.
-//   - P18. After a promotion the map is authoritative: every shard that lost or gained names has an
+//   - M18. After a promotion the map is authoritative: every shard that lost or gained names has an
 //     assignment, and cannot join a migration until it reports having applied it.
 //
 // # Commands

@@ -22,8 +22,8 @@ func PinOf(m *placementv1.Map, name string) (best *placementv1.Pin) {
 // HomeOf returns the home region of name. The shard that currently owns name may be in another region.
 func HomeOf(m *placementv1.Map, name string) string { return PinOf(m, name).GetRegion() }
 
-// Stray is a set of names that a shard owns although their home is another region.
-type Stray struct {
+// Misplaced is a set of names that a shard owns although their home is another region.
+type Misplaced struct {
 	Shard uint32
 	// Region is the home region according to Pin.
 	Region string
@@ -31,10 +31,10 @@ type Stray struct {
 	Pin    *placementv1.Pin
 }
 
-// Astray lists all misplaced names, sorted by shard and prefix. It is empty if and only if every name's owner
+// MisplacedNames lists all misplaced names, sorted by shard and prefix. It is empty if and only if every name's owner
 // is in that name's home region.
-func Astray(m *placementv1.Map) []Stray {
-	var out []Stray
+func MisplacedNames(m *placementv1.Map) []Misplaced {
+	var out []Misplaced
 	x := NewMisplacedFinder(m)
 	for _, s := range m.GetShards() {
 		out = append(out, x.Of(s, func(string) bool { return true })...)
@@ -56,27 +56,27 @@ func NewMisplacedFinder(m *placementv1.Map) *MisplacedFinder {
 }
 
 // Of lists the misplaced names of s whose home region satisfies to, sorted by prefix.
-func (x *MisplacedFinder) Of(s *placementv1.Shard, to func(region string) bool) []Stray {
-	var out []Stray
+func (x *MisplacedFinder) Of(s *placementv1.Shard, to func(region string) bool) []Misplaced {
+	var out []Misplaced
 	for _, owned := range Selectors(s) {
 		for _, i := range x.pins(s.Region, &owned) {
 			p := x.m.Pins[i]
 			if !to(p.Region) {
 				continue
 			}
-			names, some := owned.Common(x.pinned[i])
+			names, some := owned.Intersect(x.pinned[i])
 			if !some {
 				continue
 			}
-			at := slices.IndexFunc(out, func(o Stray) bool { return o.Pin == p })
+			at := slices.IndexFunc(out, func(o Misplaced) bool { return o.Pin == p })
 			if at < 0 {
 				at = len(out)
-				out = append(out, Stray{Shard: s.Id, Region: p.Region, Pin: p})
+				out = append(out, Misplaced{Shard: s.Id, Region: p.Region, Pin: p})
 			}
 			out[at].Names = shard.With(out[at].Names, names)
 		}
 	}
-	slices.SortFunc(out, func(a, b Stray) int { return strings.Compare(a.Pin.Prefix, b.Pin.Prefix) })
+	slices.SortFunc(out, func(a, b Misplaced) int { return strings.Compare(a.Pin.Prefix, b.Pin.Prefix) })
 	return out
 }
 
@@ -96,19 +96,19 @@ func (x *MisplacedFinder) pins(region string, s *shard.Selector) []int {
 	return pins
 }
 
-// AstrayAmong lists the misplaced subset of names.
-func AstrayAmong(m *placementv1.Map, names shard.Selector) []Stray {
-	out := Astray(m)
+// MisplacedAmong lists the misplaced subset of names.
+func MisplacedAmong(m *placementv1.Map, names shard.Selector) []Misplaced {
+	out := MisplacedNames(m)
 	for i := range out {
 		var among []shard.Selector
 		for _, s := range out[i].Names {
-			if both, some := s.Common(names); some {
+			if both, some := s.Intersect(names); some {
 				among = append(among, both)
 			}
 		}
 		out[i].Names = among
 	}
-	return slices.DeleteFunc(out, func(x Stray) bool { return len(x.Names) == 0 })
+	return slices.DeleteFunc(out, func(x Misplaced) bool { return len(x.Names) == 0 })
 }
 
 // PinnedNames returns the names that the pin of prefix governs, or false if there is no such pin.

@@ -183,10 +183,10 @@ func FuzzDecodeCommand(f *testing.F) {
 		RecoverShard{1, 2}, EndAssignment{1, 2}, RemovePin{}, PromotePin{"a", "eu", []uint32{1}, "ann", "why"},
 		SetPin{"\xff", "eu", []string{"us"}, new(false), "ann", "why"}, SetPin{}, SetPin{Fallbacks: []string{}},
 		UpdateBalance{new(""), new("why"), new(uint64(0)), new(uint64(1)), new(uint64(2)), new(uint64(3))},
-		BeginMove{Shard: 3, Leave: []uint64{4}, Join: []uint64{5}, Reason: "why", By: "ann", StartedUnixMS: 1 << 40},
-		EndMove{1, []uint64{2, 3}}, CancelOperator{1, "why"}, UpdateBalance{PausedBy: new("ann"), OperatorsInAll: new(uint64(7))},
-		BeginMigration{Kind: 1, From: 1, To: 2, Names: []shard.Selector{{Prefix: "a", Excluded: []string{"ab"}, HashLast: 1 << 63}}, Founder: 1, Reason: "why", By: "ann", StartedUnixMS: 1 << 40},
-		RecordMigration{Migration: 1, Moved: []shard.Selector{{HashFirst: 7, HashLast: 9}}, Over: true},
+		BeginMove{Shard: 3, Leave: []uint64{4}, Join: []uint64{5}, Reason: "why", Actor: "ann", StartedUnixMS: 1 << 40},
+		EndMove{1, []uint64{2, 3}}, CancelOperator{1, "why"}, UpdateBalance{PausedBy: new("ann"), MaxOperators: new(uint64(7))},
+		BeginMigration{Kind: 1, From: 1, To: 2, Names: []shard.Selector{{Prefix: "a", Excluded: []string{"ab"}, HashLast: 1 << 63}}, BootstrapNode: 1, Reason: "why", Actor: "ann", StartedUnixMS: 1 << 40},
+		RecordMigration{Migration: 1, Moved: []shard.Selector{{HashFirst: 7, HashLast: 9}}, Completed: true},
 	} {
 		checkRoundTrip(f, c)
 		f.Add(EncodeCommand(c))

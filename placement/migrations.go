@@ -26,12 +26,12 @@ type BeginMigration struct {
 	From, To uint32
 	// Names are at most MaxSelectors disjoint selectors.
 	Names []shard.Selector
-	// Founder is the node that hosts the bootstrap replica if a shard is created. It must be active and,
+	// BootstrapNode is the node that hosts the bootstrap replica if a shard is created. It must be active and,
 	// within a region, host a replica of From. For a rehoming with To 0, it also determines the destination
 	// region.
-	Founder uint64
-	// Reason, By and StartedUnixMS are as in BeginMove.
-	Reason, By    string
+	BootstrapNode uint64
+	// Reason, Actor and StartedUnixMS are as in BeginMove.
+	Reason, Actor string
 	StartedUnixMS uint64
 }
 
@@ -40,8 +40,8 @@ type RecordMigration struct {
 	Migration uint64
 	// Moved are the names that the source no longer owns. Names already recorded may be omitted.
 	Moved []shard.Selector
-	// Over marks the final record, which removes the migration from the map.
-	Over bool
+	// Completed marks the final record, which removes the migration from the map.
+	Completed bool
 }
 
 // SpareOf returns the region's first lock shard that has no names, migration or assignment, or nil.
@@ -98,7 +98,7 @@ func (c BeginMigration) apply(m *mutableMap) (bool, error) {
 		}
 		owned, names = shard.Without(owned, s), shard.With(names, s)
 	}
-	if err := CheckAuthor(c.By, c.Reason); err != nil {
+	if err := CheckActor(c.Actor, c.Reason); err != nil {
 		return false, err
 	}
 	if err := c.checkLimits(m.Map); err != nil {
@@ -110,7 +110,7 @@ func (c BeginMigration) apply(m *mutableMap) (bool, error) {
 	}
 	mig := &placementv1.Migration{
 		Id: max(1, m.NextOperatorId), Kind: c.Kind, FromShard: c.From, ToShard: to, Names: EncodeSelectors(names),
-		Reason: c.Reason, Actor: c.By, StartedUnixMs: c.StartedUnixMS,
+		Reason: c.Reason, Actor: c.Actor, StartedUnixMs: c.StartedUnixMS,
 	}
 	m.Migrations = append(m.Migrations, mig)
 	m.NextOperatorId = mig.Id + 1
@@ -129,7 +129,7 @@ func (c BeginMigration) destination(m *mutableMap, from *placementv1.Shard) (uin
 	default:
 		return 0, ruleErrorf("kind", "must be split, merge, isolate or home, not %d", c.Kind)
 	}
-	n, to, region := NodeByID(m.Map, c.Founder), ShardByID(m.Map, c.To), from.Region
+	n, to, region := NodeByID(m.Map, c.BootstrapNode), ShardByID(m.Map, c.To), from.Region
 	if c.To != 0 && (to == nil || c.To == c.From) {
 		return 0, ruleErrorf("to", "must be another shard of the cluster; %d is not", c.To)
 	}
@@ -158,7 +158,7 @@ func (c BeginMigration) destination(m *mutableMap, from *placementv1.Shard) (uin
 	}
 	switch {
 	case n == nil:
-		return 0, noSuchNode(c.Founder)
+		return 0, noSuchNode(c.BootstrapNode)
 	case !Active(n):
 		return 0, ruleErrorf("bootstrap_node", "must be active to receive a replica; %s is %s", n.Name, StateName(n))
 	case region == from.Region && !slices.ContainsFunc(from.Replicas, func(r *placementv1.Replica) bool { return r.Node == n.Id }):
@@ -182,7 +182,7 @@ func (c BeginMigration) checkLimits(m *placementv1.Map) error {
 	if len(m.Migrations) >= MaxMigrations {
 		return ruleErrorf("migrations", "in progress must not exceed %d: wait for one to finish or cancel one", MaxMigrations)
 	}
-	if c.By != "" {
+	if c.Actor != "" {
 		return nil
 	}
 	if b := BalanceOf(m); b.PausedBy != "" {
@@ -233,13 +233,13 @@ func (c RecordMigration) apply(m *mutableMap) (bool, error) {
 		from.Generation++
 		to.Generation++
 	}
-	if c.Over {
+	if c.Completed {
 		m.Migrations = slices.Delete(m.Migrations, i, i+1)
 		if _, wants := DestinationVoters(m.Map, mig); wants > 1 {
 			m.dropUnusedShard(to)
 		}
 	}
-	return moved || c.Over, nil
+	return moved || c.Completed, nil
 }
 
 // dropUnusedShard drops a shard that was created for a migration but received neither names nor a second voter. If
@@ -255,10 +255,10 @@ func (m *mutableMap) dropUnusedShard(s *placementv1.Shard) {
 	m.Operators = slices.DeleteFunc(m.Operators, func(o *placementv1.Operator) bool { return o.Shard == s.Id })
 }
 
-// Founds reports whether r, for which its node has neither state nor a tombstone, should bootstrap the
+// ShouldBootstrap reports whether r, for which its node has neither state nor a tombstone, should bootstrap the
 // shard's Raft group. Once the shard has another voter or owns names, the group has already run: missing
 // state then means data loss, and bootstrapping again would be unsafe.
-func Founds(s *placementv1.Shard, r *placementv1.Replica) bool {
+func ShouldBootstrap(s *placementv1.Shard, r *placementv1.Replica) bool {
 	if r.GetId() == 0 || r.GetId() != s.BootstrapReplica || len(s.Owns) > 0 {
 		return false
 	}

@@ -40,7 +40,7 @@ func drawBeginMigration(t *rapid.T, m *placementv1.Map) Command {
 	from := m.Shards[rapid.IntRange(0, len(m.Shards)-1).Draw(t, "from")]
 	c := BeginMigration{
 		Kind: placementv1.MigrationKind(rapid.IntRange(1, 3).Draw(t, "kind")), From: from.Id, Names: drawParts(t, Selectors(from)),
-		Founder: rapid.SampledFrom(from.Replicas).Draw(t, "bootstrap node").Node, By: rapid.SampledFrom([]string{"", "ann"}).Draw(t, "by"),
+		BootstrapNode: rapid.SampledFrom(from.Replicas).Draw(t, "bootstrap node").Node, Actor: rapid.SampledFrom([]string{"", "ann"}).Draw(t, "by"),
 	}
 	if rapid.Bool().Draw(t, "to one that exists") {
 		c.To = uint32(rapid.IntRange(0, int(m.NextShardId)).Draw(t, "to"))
@@ -59,7 +59,7 @@ func TestMigration(t *testing.T) {
 	first.HashLast = mid + 1000
 	rest.HashFirst = mid + 1001
 
-	must(t, m, BeginMigration{Kind: split, From: 2, Names: []shard.Selector{rest, first}, Founder: 3, Reason: "a test", StartedUnixMS: 5})
+	must(t, m, BeginMigration{Kind: split, From: 2, Names: []shard.Selector{rest, first}, BootstrapNode: 3, Reason: "a test", StartedUnixMS: 5})
 	h, s := MigrationOf(m.Map(), 2), ShardByID(m.Map(), 5)
 	if h == nil || h != MigrationOf(m.Map(), 5) || h.Id != 1 || h.ToShard != 5 || len(h.Names) != 1 || h.StartedUnixMs != 5 {
 		t.Fatalf("migration %v", h)
@@ -90,15 +90,15 @@ func TestMigration(t *testing.T) {
 	if res := apply(t, m, RecordMigration{Migration: 1, Moved: []shard.Selector{first}}); res.Changed || res.Rejected != nil {
 		t.Errorf("repeated command: got %+v, want a no-op", res)
 	}
-	must(t, m, CancelOperator{1, "no more"}, RecordMigration{Migration: 1, Moved: []shard.Selector{upper}, Over: true})
+	must(t, m, CancelOperator{1, "no more"}, RecordMigration{Migration: 1, Moved: []shard.Selector{upper}, Completed: true})
 	if MigrationOf(m.Map(), 2) != nil || !slices.Equal(owner(math.MaxUint64/2), []uint32{5}) || len(ShardByID(m.Map(), 5).Owns) != 1 {
 		t.Errorf("after the end: %v", m.Map())
 	}
-	if res := apply(t, m, RecordMigration{Migration: 1, Over: true}); res.Changed || res.Rejected != nil {
+	if res := apply(t, m, RecordMigration{Migration: 1, Completed: true}); res.Changed || res.Rejected != nil {
 		t.Errorf("repeated end: got %+v, want a no-op", res)
 	}
 
-	must(t, m, BeginMigration{Kind: merge, From: 5, To: 2, Names: []shard.Selector{upper}}, RecordMigration{Migration: 2, Moved: []shard.Selector{upper}, Over: true})
+	must(t, m, BeginMigration{Kind: merge, From: 5, To: 2, Names: []shard.Selector{upper}}, RecordMigration{Migration: 2, Moved: []shard.Selector{upper}, Completed: true})
 	if got := Selectors(ShardByID(m.Map(), 2)); len(got) != 1 || got[0].HashFirst != all.HashFirst || got[0].HashLast != all.HashLast {
 		t.Errorf("after the merge: got %v, want the original range", got)
 	}
@@ -106,7 +106,7 @@ func TestMigration(t *testing.T) {
 		t.Fatalf("the empty shard is not a spare: %v", m.Map().Shards)
 	}
 	one := shard.Selector{HashFirst: all.HashFirst + 7, HashLast: all.HashFirst + 7}
-	must(t, m, BeginMigration{Kind: isolate, From: 2, Names: []shard.Selector{one}, Founder: 77}, RecordMigration{Migration: 3, Moved: []shard.Selector{one}, Over: true})
+	must(t, m, BeginMigration{Kind: isolate, From: 2, Names: []shard.Selector{one}, BootstrapNode: 77}, RecordMigration{Migration: 3, Moved: []shard.Selector{one}, Completed: true})
 	if len(m.Map().Shards) != 6 || !slices.Equal(owner(one.HashFirst), []uint32{5}) || len(ShardByID(m.Map(), 2).Owns) != 2 {
 		t.Errorf("after the isolation: %v", m.Map().Shards)
 	}
@@ -116,10 +116,10 @@ func TestMigration(t *testing.T) {
 // its migration ends, and that an up-replicated one is kept.
 func TestUnusedShardIsDropped(t *testing.T) {
 	begin := func(m *Machine) BeginMigration {
-		return BeginMigration{Kind: split, From: 1, Names: Selectors(m.Map().Shards[1]), Founder: 1}
+		return BeginMigration{Kind: split, From: 1, Names: Selectors(m.Map().Shards[1]), BootstrapNode: 1}
 	}
 	m := testMachine(t)
-	must(t, m, begin(m), BeginMove{Shard: 5, Join: []uint64{2, 3}}, CancelOperator{1, "why"}, RecordMigration{Migration: 1, Over: true})
+	must(t, m, begin(m), BeginMove{Shard: 5, Join: []uint64{2, 3}}, CancelOperator{1, "why"}, RecordMigration{Migration: 1, Completed: true})
 	if ShardByID(m.Map(), 5) != nil || len(m.Map().Operators) != 0 {
 		t.Errorf("the shard or its operator was not dropped: %v", m.Map())
 	}
@@ -130,7 +130,7 @@ func TestUnusedShardIsDropped(t *testing.T) {
 	if ShardByID(m.Map(), 6) == nil {
 		t.Errorf("a shard ID was reused: %v", m.Map().Shards)
 	}
-	must(t, m, BeginMove{Shard: 6, Join: []uint64{2, 3}}, EndMove{4, nil}, RecordMigration{Migration: 3, Over: true})
+	must(t, m, BeginMove{Shard: 6, Join: []uint64{2, 3}}, EndMove{4, nil}, RecordMigration{Migration: 3, Completed: true})
 	if SpareOf(m.Map(), "eu").GetId() != 6 {
 		t.Errorf("the up-replicated shard was not kept as a spare: %v", m.Map().Shards)
 	}
@@ -138,8 +138,8 @@ func TestUnusedShardIsDropped(t *testing.T) {
 	m = testMachine(t) // if one voter suffices, a span may already have been sent
 	from := m.Map().Shards[1].Replicas[0]
 	alone := begin(m)
-	alone.Founder = from.Node
-	must(t, m, RecoverShard{Shard: 1, Replica: from.Id}, alone, CancelOperator{1, "why"}, RecordMigration{Migration: 1, Over: true})
+	alone.BootstrapNode = from.Node
+	must(t, m, RecoverShard{Shard: 1, Replica: from.Id}, alone, CancelOperator{1, "why"}, RecordMigration{Migration: 1, Completed: true})
 	if ShardByID(m.Map(), 5) == nil {
 		t.Errorf("dropped a shard that may have registrations: %v", m.Map().Shards)
 	}
@@ -149,7 +149,7 @@ func TestMigrationRejected(t *testing.T) {
 	whole := Selectors(testMachine(t).Map().Shards[1])
 	half := slices.Clone(whole)
 	half[0].HashLast /= 2
-	ok := BeginMigration{Kind: split, From: 1, Names: whole, Founder: 1}
+	ok := BeginMigration{Kind: split, From: 1, Names: whole, BootstrapNode: 1}
 	with := func(change func(*BeginMigration)) BeginMigration {
 		c := ok
 		change(&c)
@@ -173,8 +173,8 @@ func TestMigrationRejected(t *testing.T) {
 		{"merge without destination", "to must name the destination shard", nil, with(func(c *BeginMigration) { c.Kind = merge })},
 		{"to itself", "to must be another shard", nil, with(func(c *BeginMigration) { c.To = 1 })},
 		{"to nowhere", "to must be another shard", nil, with(func(c *BeginMigration) { c.To = 9 })},
-		{"unknown bootstrap node", "node must be a node", nil, with(func(c *BeginMigration) { c.Founder = 9 })},
-		{"bootstrap node without a replica", "bootstrap_node must have a replica of shard 1; x has none", []Command{other}, with(func(c *BeginMigration) { c.Founder = 4 })},
+		{"unknown bootstrap node", "node must be a node", nil, with(func(c *BeginMigration) { c.BootstrapNode = 9 })},
+		{"bootstrap node without a replica", "bootstrap_node must have a replica of shard 1; x has none", []Command{other}, with(func(c *BeginMigration) { c.BootstrapNode = 4 })},
 		{"bootstrap node drains", "bootstrap_node must be active", []Command{SetNodeState{1, placementv1.NodeState_NODE_STATE_DRAINING}}, ok},
 		{"source is busy", "shard 1 is in migration 1", []Command{with(func(c *BeginMigration) { c.Names = half })}, ok},
 		{"destination is busy", "to must not be in another migration", []Command{ok}, BeginMigration{Kind: merge, From: 2, To: 5, Names: Selectors(testMachine(t).Map().Shards[2])}},
@@ -209,7 +209,7 @@ func TestMigrationLimits(t *testing.T) {
 		t.Fatal(err)
 	}
 	begin := func(shard uint32, by string) Result {
-		return apply(t, m, BeginMigration{Kind: split, From: shard, Names: Selectors(ShardByID(m.Map(), shard)), Founder: 1, By: by})
+		return apply(t, m, BeginMigration{Kind: split, From: shard, Names: Selectors(ShardByID(m.Map(), shard)), BootstrapNode: 1, Actor: by})
 	}
 	for i := range uint32(MaxMigrations) {
 		by := ""
@@ -245,7 +245,7 @@ func TestShouldBootstrap(t *testing.T) {
 		{&placementv1.Shard{BootstrapReplica: 7, Replicas: []*placementv1.Replica{alone}, Owns: []*placementv1.Selector{{}}}, false},
 		{&placementv1.Shard{BootstrapReplica: 6, Replicas: []*placementv1.Replica{alone}}, false},
 	} {
-		if got := Founds(c.s, alone); got != c.want {
+		if got := ShouldBootstrap(c.s, alone); got != c.want {
 			t.Errorf("%v: got %t, want %t", c.s, got, c.want)
 		}
 	}

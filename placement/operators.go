@@ -16,20 +16,20 @@ type BeginMove struct {
 	Join  []uint64
 	// Reason is shown to admins. It has at most MaxReasonBytes.
 	Reason string
-	// By is the requesting admin, at most MaxLabelBytes. It is empty for the balancer, which is subject to
+	// Actor is the requesting admin, at most MaxLabelBytes. It is empty for the balancer, which is subject to
 	// the pause and limits in Balance.
-	By string
+	Actor string
 	// StartedUnixMS is wall-clock time, for display only.
 	StartedUnixMS uint64
 }
 
 // EndMove completes an operator once the Raft group has reached its final configuration. It removes the
-// replicas in Gone from the map and marks all others as voters.
+// replicas in Removed from the map and marks all others as voters.
 type EndMove struct {
 	Operator uint64
-	// Gone lists the replicas removed from the group: the old ones after success, the new ones after a
+	// Removed lists the replicas removed from the group: the old ones after success, the new ones after a
 	// rollback.
-	Gone []uint64
+	Removed []uint64
 }
 
 // CancelOperator requests the cancellation of an operator or migration.
@@ -51,7 +51,7 @@ func (c BeginMove) apply(m *mutableMap) (bool, error) {
 	if kind == placementv1.OperatorKind_OPERATOR_KIND_UNSPECIFIED {
 		return false, ruleErrorf("replicas", "must change by swapping one, adding up to two or removing up to two; got %d to add and %d to remove", len(c.Join), len(c.Leave))
 	}
-	if err := CheckAuthor(c.By, c.Reason); err != nil {
+	if err := CheckActor(c.Actor, c.Reason); err != nil {
 		return false, err
 	}
 	before, after := make([]*placementv1.Node, 0, len(s.Replicas)), make([]*placementv1.Node, 0, len(s.Replicas)+2)
@@ -92,7 +92,7 @@ func (c BeginMove) apply(m *mutableMap) (bool, error) {
 
 	o := &placementv1.Operator{
 		Id: max(1, m.NextOperatorId), Kind: kind, Shard: c.Shard, OldReplicas: slices.Clone(c.Leave),
-		Reason: c.Reason, Actor: c.By, StartedUnixMs: c.StartedUnixMS,
+		Reason: c.Reason, Actor: c.Actor, StartedUnixMs: c.StartedUnixMS,
 	}
 	s = m.shard(c.Shard)
 	for _, id := range c.Join {
@@ -124,20 +124,20 @@ func (c BeginMove) checkLimits(m *placementv1.Map) error {
 	if len(m.Operators) >= MaxOperators {
 		return ruleErrorf("operators", "in progress must not exceed %d: wait for one to finish or cancel one", MaxOperators)
 	}
-	if c.By != "" {
+	if c.Actor != "" {
 		return nil
 	}
 	b := BalanceOf(m)
 	if b.PausedBy != "" {
 		return ruleErrorf("balance", "must not be paused; %s paused it: %s", b.PausedBy, b.PauseReason)
 	}
-	if RunningOperators(m) >= b.OperatorsInAll {
-		return ruleErrorf("operators", "in progress must not exceed max_operators (%d)", b.OperatorsInAll)
+	if RunningOperators(m) >= b.MaxOperators {
+		return ruleErrorf("operators", "in progress must not exceed max_operators (%d)", b.MaxOperators)
 	}
 	incoming := incomingReplicas(m)
 	for _, id := range c.Join {
-		if incoming[id] >= b.IncomingPerNode {
-			return ruleErrorf("operators", "must add at most %d replicas to a node at a time; %s is at that limit", b.IncomingPerNode, NodeByID(m, id).Name)
+		if incoming[id] >= b.MaxIncomingPerNode {
+			return ruleErrorf("operators", "must add at most %d replicas to a node at a time; %s is at that limit", b.MaxIncomingPerNode, NodeByID(m, id).Name)
 		}
 	}
 	return nil
@@ -179,12 +179,12 @@ func (c EndMove) apply(m *mutableMap) (bool, error) {
 	}
 	o := m.Operators[i]
 	s := m.shard(o.Shard)
-	for _, id := range c.Gone {
+	for _, id := range c.Removed {
 		if !slices.Contains(o.NewReplicas, id) && !slices.Contains(o.OldReplicas, id) {
 			return false, ruleErrorf("replicas", "to remove must belong to the operator; replica %d does not belong to operator %d", id, o.Id)
 		}
 	}
-	s.Replicas = slices.DeleteFunc(s.Replicas, func(r *placementv1.Replica) bool { return slices.Contains(c.Gone, r.Id) })
+	s.Replicas = slices.DeleteFunc(s.Replicas, func(r *placementv1.Replica) bool { return slices.Contains(c.Removed, r.Id) })
 	for _, r := range s.Replicas {
 		r.Learner = false
 	}

@@ -107,8 +107,8 @@ func TestMoveRejected(t *testing.T) {
 		{"other region", "must be in the shard's region eu", []Command{AddNode{Nonce: 1, Name: "x", Address: "x:1", Region: "us"}}, move(1, 4, 5)},
 		{"second operator", "no other operator in progress", []Command{move(1, 4, 4)}, move(1, 4, 4)},
 		{"paused", "ann paused it: disks", []Command{UpdateBalance{PausedBy: new("ann"), PauseReason: new("disks")}}, move(1, 4, 4)},
-		{"node limit", "at most 1 replicas to a node at a time; eu-n4", []Command{UpdateBalance{IncomingPerNode: new(uint64(1))}, move(2, 7, 4)}, move(1, 4, 4)},
-		{"limit", "must not exceed max_operators (1)", []Command{UpdateBalance{OperatorsInAll: new(uint64(1))}, move(2, 7, 4)}, move(1, 4, 4)},
+		{"node limit", "at most 1 replicas to a node at a time; eu-n4", []Command{UpdateBalance{MaxIncomingPerNode: new(uint64(1))}, move(2, 7, 4)}, move(1, 4, 4)},
+		{"limit", "must not exceed max_operators (1)", []Command{UpdateBalance{MaxOperators: new(uint64(1))}, move(2, 7, 4)}, move(1, 4, 4)},
 		{"long reason", "at most 256 bytes", nil, BeginMove{Shard: 1, Leave: []uint64{4}, Join: []uint64{4}, Reason: strings.Repeat("x", 257)}},
 		{"lines", "one line", []Command{move(1, 4, 4)}, CancelOperator{1, "a\nb"}},
 		{"no reason", "reason must not be empty", []Command{move(1, 4, 4)}, CancelOperator{1, ""}},
@@ -122,7 +122,7 @@ func TestMoveRejected(t *testing.T) {
 		{"nonce", "join_nonce must be", nil, AddNode{}},
 		{"no zone", "zone must be set on every node of region", nil, AddNode{Nonce: 1, Name: "x", Address: "x:1", Region: "eu"}},
 		{"settings", "replace_after_ms must be", nil, UpdateBalance{ReplaceAfterMS: new(uint64(5))}},
-		{"many operators", "max_operators must be", nil, UpdateBalance{OperatorsInAll: new(uint64(1 << 40))}},
+		{"many operators", "max_operators must be", nil, UpdateBalance{MaxOperators: new(uint64(1 << 40))}},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			m := testMachine(t)
@@ -139,7 +139,7 @@ func TestMoveRejected(t *testing.T) {
 	t.Run("admins bypass the pause", func(t *testing.T) {
 		m := testMachine(t)
 		forced := move(1, 4, 4)
-		forced.By = "ann"
+		forced.Actor = "ann"
 		must(t, m, join("eu-n4", "a"), UpdateBalance{PausedBy: new("ann")}, forced, UpdateBalance{PausedBy: new("")})
 	})
 }
@@ -168,7 +168,7 @@ func drawCommand(t *rapid.T, m *placementv1.Map) Command {
 	case 5:
 		return UpdateBalance{
 			PausedBy: rapid.Ptr(rapid.SampledFrom([]string{"", "", "ann"}), true).Draw(t, "by"), ReplaceAfterMS: rapid.Ptr(rapid.SampledFrom([]uint64{0, 1, 60_000}), true).Draw(t, "ms"),
-			OperatorsInAll: rapid.Ptr(rapid.Uint64Range(0, 300), true).Draw(t, "in all"),
+			MaxOperators: rapid.Ptr(rapid.Uint64Range(0, 300), true).Draw(t, "in all"),
 		}
 	case 6, 7:
 		var known []uint64
@@ -181,7 +181,7 @@ func drawCommand(t *rapid.T, m *placementv1.Map) Command {
 	case 8, 9, 10:
 		return drawBeginMigration(t, m)
 	case 11, 12, 13:
-		c := RecordMigration{Migration: operator, Over: rapid.Bool().Draw(t, "over")}
+		c := RecordMigration{Migration: operator, Completed: rapid.Bool().Draw(t, "over")}
 		if len(m.Migrations) > 0 {
 			h := rapid.SampledFrom(m.Migrations).Draw(t, "migration")
 			c.Migration, c.Moved = h.Id, drawParts(t, DecodeSelectors(h.Names))
@@ -210,7 +210,7 @@ func drawCommand(t *rapid.T, m *placementv1.Map) Command {
 	for _, n := range m.Nodes {
 		nodes = append(nodes, n.Id)
 	}
-	return BeginMove{Shard: s.Id, Leave: some("leave", replicas), Join: some("join", nodes), By: rapid.SampledFrom([]string{"", "ann"}).Draw(t, "by")}
+	return BeginMove{Shard: s.Id, Leave: some("leave", replicas), Join: some("join", nodes), Actor: rapid.SampledFrom([]string{"", "ann"}).Draw(t, "by")}
 }
 
 // TestCommands applies random commands to two replicas, one of which is restored from a snapshot each time.

@@ -20,8 +20,8 @@ type SetPin struct {
 	Fallbacks []string
 	// Automatic lets the balancer change the home region. If it is nil, the setting is unchanged.
 	Automatic *bool
-	// By and Reason are as in BeginMove.
-	By, Reason string
+	// Actor and Reason are as in BeginMove.
+	Actor, Reason string
 }
 
 // RemovePin removes a pin. Its names then follow the next shorter matching pin.
@@ -40,7 +40,7 @@ func (c SetPin) apply(m *mutableMap) (bool, error) {
 		m.Pins = slices.Insert(m.Pins, at, &placementv1.Pin{Prefix: c.Prefix, Region: c.Region})
 	}
 	old := m.Pins[at]
-	if c.By == "" && old.Actor != "" && !old.Automatic {
+	if c.Actor == "" && old.Actor != "" && !old.Automatic {
 		// The balancer's proposal may have raced with an admin's.
 		return false, ruleErrorf("actor", "is required: %s set the pin of %.64q and did not allow automatic changes", old.Actor, c.Prefix)
 	}
@@ -54,7 +54,7 @@ func (c SetPin) apply(m *mutableMap) (bool, error) {
 	if c.Automatic != nil {
 		p.Automatic = *c.Automatic
 	}
-	p.Region, p.Actor, p.Reason = c.Region, c.By, c.Reason
+	p.Region, p.Actor, p.Reason = c.Region, c.Actor, c.Reason
 	return !known || !proto.Equal(old, p), validatePins(m.Map, nil)
 }
 
@@ -107,7 +107,7 @@ func validatePins(m *placementv1.Map, regions map[string]bool) error {
 				return ruleErrorf("fallbacks", "must be different regions and not the home region; %s appears twice", region)
 			}
 		}
-		if err := CheckAuthor(p.Actor, p.Reason); err != nil {
+		if err := CheckActor(p.Actor, p.Reason); err != nil {
 			return err
 		}
 	}

@@ -32,7 +32,7 @@ func threeRegions(t testing.TB, shards int) *Machine {
 
 func TestPins(t *testing.T) {
 	m := threeRegions(t, 2)
-	must(t, m, SetPin{Prefix: "pay/", Region: "eu", Fallbacks: []string{"us", "ap"}, By: "ann", Reason: "they are there"},
+	must(t, m, SetPin{Prefix: "pay/", Region: "eu", Fallbacks: []string{"us", "ap"}, Actor: "ann", Reason: "they are there"},
 		SetPin{Prefix: "pay/us/", Region: "us", Automatic: new(true)})
 	for name, want := range map[string]string{"x": "ap", "pay": "ap", "pay/1": "eu", "pay/us": "eu", "pay/us/1": "us"} {
 		if got := HomeOf(m.Map(), name); got != want {
@@ -45,11 +45,11 @@ func TestPins(t *testing.T) {
 	if res := apply(t, m, SetPin{Prefix: "pay/us/", Region: "us"}); res.Changed || res.Rejected != nil {
 		t.Errorf("repeated command: got %+v, want a no-op", res)
 	}
-	must(t, m, SetPin{Prefix: "pay/", Region: "us", By: "bob"})
+	must(t, m, SetPin{Prefix: "pay/", Region: "us", Actor: "bob"})
 	if p := PinOf(m.Map(), "pay/1"); p.Region != "us" || !slices.Equal(p.Fallbacks, []string{"eu", "ap"}) || p.Actor != "bob" || p.Reason != "" {
 		t.Errorf("unexpected pin after changing its region: %v", p)
 	}
-	must(t, m, SetPin{Prefix: "pay/", Region: "us", By: "bob", Fallbacks: []string{}}, RemovePin{"pay/us/"}, SetPin{Region: "eu"})
+	must(t, m, SetPin{Prefix: "pay/", Region: "us", Actor: "bob", Fallbacks: []string{}}, RemovePin{"pay/us/"}, SetPin{Region: "eu"})
 	if p := PinOf(m.Map(), "pay/us/1"); len(m.Map().Pins) != 2 || p.Prefix != "pay/" || len(p.Fallbacks) != 0 || HomeOf(m.Map(), "x") != "eu" {
 		t.Errorf("unexpected pins after the removal: %v", m.Map().Pins)
 	}
@@ -101,7 +101,7 @@ func TestRehomingValidation(t *testing.T) {
 	m := threeRegions(t, 2)
 	all := Selectors(m.Map().Shards[1])
 	pay := []shard.Selector{{Prefix: "pay/", HashLast: all[0].HashLast}}
-	begin := BeginMigration{Kind: home, From: 1, To: 3, Names: pay, Founder: 4, By: "ann"}
+	begin := BeginMigration{Kind: home, From: 1, To: 3, Names: pay, BootstrapNode: 4, Actor: "ann"}
 	rejected := func(c BeginMigration, want string) {
 		t.Helper()
 		if res := apply(t, m, c); res.Rejected == nil || !strings.Contains(res.Rejected.Error(), want) {
@@ -115,7 +115,7 @@ func TestRehomingValidation(t *testing.T) {
 	}
 	rejected(BeginMigration{Kind: split, From: 1, To: 3, Names: pay}, "to must be in the region of shard 1")
 	begin.To = 0
-	must(t, m, begin, RecordMigration{Migration: 1, Moved: pay, Over: true})
+	must(t, m, begin, RecordMigration{Migration: 1, Moved: pay, Completed: true})
 	if s := ShardByID(m.Map(), 3); !slices.Equal([]string{s.Owns[0].Prefix}, []string{"pay/"}) || ShardByID(m.Map(), 1).Owns[0].Excluded[0] != "pay/" {
 		t.Errorf("after the migration: %v", m.Map().Shards)
 	}
@@ -129,7 +129,7 @@ func TestRehomingValidation(t *testing.T) {
 		t.Fatal(err)
 	}
 	must(t, m, AddNode{Nonce: 1, Name: "x", Address: "x:1", Region: "us"}, SetPin{Prefix: "pay/", Region: "us"},
-		BeginMigration{Kind: home, From: 1, Names: []shard.Selector{{Prefix: "pay/", HashLast: math.MaxUint64}}, Founder: 4})
+		BeginMigration{Kind: home, From: 1, Names: []shard.Selector{{Prefix: "pay/", HashLast: math.MaxUint64}}, BootstrapNode: 4})
 	if s := ShardByID(m.Map(), 2); s.Region != "us" || len(s.Replicas) != 1 || s.Replicas[0].Node != 4 || s.BootstrapReplica == 0 {
 		t.Errorf("the new shard is %v", s)
 	}
@@ -156,26 +156,26 @@ func TestMisplacedNames(t *testing.T) {
 				}
 			}
 			left := rapid.IntRange(0, 10).Draw(rt, "moves")
-			for misplaced := Astray(m.Map()); len(misplaced) > 0 && left > 0; misplaced = Astray(m.Map()) {
+			for misplaced := MisplacedNames(m.Map()); len(misplaced) > 0 && left > 0; misplaced = MisplacedNames(m.Map()) {
 				checkMisplaced(rt, m.Map(), misplaced, names)
 				left--
 				x := rapid.SampledFrom(misplaced).Draw(rt, "stray")
 				i := slices.IndexFunc(m.Map().Shards, func(s *placementv1.Shard) bool { return s.Id != 0 && s.Region == x.Region })
-				must(t, m, BeginMigration{Kind: home, From: x.Shard, To: m.Map().Shards[i].Id, Names: x.Names, By: "ann"})
+				must(t, m, BeginMigration{Kind: home, From: x.Shard, To: m.Map().Shards[i].Id, Names: x.Names, Actor: "ann"})
 				h := m.Map().Migrations[0]
-				must(t, m, RecordMigration{Migration: h.Id, Moved: drawParts(rt, x.Names), Over: true})
+				must(t, m, RecordMigration{Migration: h.Id, Moved: drawParts(rt, x.Names), Completed: true})
 			}
 		}
-		for misplaced := Astray(m.Map()); len(misplaced) > 0; misplaced = Astray(m.Map()) {
+		for misplaced := MisplacedNames(m.Map()); len(misplaced) > 0; misplaced = MisplacedNames(m.Map()) {
 			i := slices.IndexFunc(m.Map().Shards, func(s *placementv1.Shard) bool { return s.Id != 0 && s.Region == misplaced[0].Region })
-			must(t, m, BeginMigration{Kind: home, From: misplaced[0].Shard, To: m.Map().Shards[i].Id, Names: misplaced[0].Names, By: "ann"})
-			must(t, m, RecordMigration{Migration: m.Map().Migrations[0].Id, Moved: misplaced[0].Names, Over: true})
+			must(t, m, BeginMigration{Kind: home, From: misplaced[0].Shard, To: m.Map().Shards[i].Id, Names: misplaced[0].Names, Actor: "ann"})
+			must(t, m, RecordMigration{Migration: m.Map().Migrations[0].Id, Moved: misplaced[0].Names, Completed: true})
 		}
 		checkMisplaced(rt, m.Map(), nil, names)
 	})
 }
 
-func checkMisplaced(t *rapid.T, m *placementv1.Map, misplaced []Stray, names []string) {
+func checkMisplaced(t *rapid.T, m *placementv1.Map, misplaced []Misplaced, names []string) {
 	r, err := RouterFromMap(m)
 	if err != nil {
 		t.Fatal(err)
@@ -183,7 +183,7 @@ func checkMisplaced(t *rapid.T, m *placementv1.Map, misplaced []Stray, names []s
 	for _, name := range names {
 		id, _ := r.Route(name)
 		owner := ShardByID(m, uint32(id))
-		var found []Stray
+		var found []Misplaced
 		for _, x := range misplaced {
 			if slices.ContainsFunc(x.Names, func(s shard.Selector) bool { return s.Contains(name) }) {
 				found = append(found, x)
@@ -204,7 +204,7 @@ func checkMisplaced(t *rapid.T, m *placementv1.Map, misplaced []Stray, names []s
 func TestBalancerRespectsAdminPin(t *testing.T) {
 	for _, automatic := range []bool{false, true} {
 		m := threeRegions(t, 2)
-		must(t, m, SetPin{Prefix: "pay/", Region: "eu", By: "ana", Automatic: new(automatic)})
+		must(t, m, SetPin{Prefix: "pay/", Region: "eu", Actor: "ana", Automatic: new(automatic)})
 		if res := apply(t, m, SetPin{Prefix: "pay/", Region: "us"}); (res.Rejected == nil) != automatic {
 			t.Errorf("automatic %t: %v", automatic, res.Rejected)
 		}

@@ -20,12 +20,12 @@ type PromotePin struct {
 	Region string
 	// From lists the lost shards, which must be outside Region.
 	From []uint32
-	// By and Reason are as in SetPin.
-	By, Reason string
+	// Actor and Reason are as in SetPin.
+	Actor, Reason string
 }
 
-// Concerns reports whether s owns any of names or is in a migration that includes any.
-func Concerns(m *placementv1.Map, s *placementv1.Shard, names shard.Selector) bool {
+// OwnsOrMigrates reports whether s owns any of names or is in a migration that includes any.
+func OwnsOrMigrates(m *placementv1.Map, s *placementv1.Shard, names shard.Selector) bool {
 	mig := MigrationOf(m, s.Id)
 	return slices.ContainsFunc(Selectors(s), names.Overlaps) || mig != nil && slices.ContainsFunc(DecodeSelectors(mig.Names), names.Overlaps)
 }
@@ -46,7 +46,7 @@ func (c PromotePin) apply(m *mutableMap) (bool, error) {
 			return false, ruleErrorf("from", "must be lock shards of other regions than %.64q; %d is not", c.Region, id)
 		}
 	}
-	if _, err := (SetPin{Prefix: c.Prefix, Region: c.Region, By: c.By, Reason: c.Reason}).apply(m); err != nil {
+	if _, err := (SetPin{Prefix: c.Prefix, Region: c.Region, Actor: c.Actor, Reason: c.Reason}).apply(m); err != nil {
 		return false, err
 	}
 	id := max(1, m.NextOperatorId)
@@ -100,7 +100,7 @@ func (m *mutableMap) reassign(from, to uint32, names []shard.Selector) (bool, er
 	var gone []shard.Selector
 	for _, has := range left {
 		for _, s := range names {
-			if part, some := has.Common(s); some {
+			if part, some := has.Intersect(s); some {
 				gone = append(gone, part)
 			}
 		}

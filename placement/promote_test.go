@@ -16,16 +16,16 @@ func TestPromotePin(t *testing.T) {
 	rapid.Check(t, func(rt *rapid.T) {
 		m := threeRegions(t, rapid.IntRange(1, 4).Draw(rt, "shards"))
 		must(t, m, SetPin{Prefix: "pay/", Region: "eu"}, SetPin{Prefix: "pay/us/", Region: "us"})
-		for _, x := range Astray(m.Map()) {
-			h := BeginMigration{Kind: home, From: x.Shard, To: Homes(m.Map(), x.Region)[0].Shard, Names: x.Names, By: "ann"}
+		for _, x := range MisplacedNames(m.Map()) {
+			h := BeginMigration{Kind: home, From: x.Shard, To: Homes(m.Map(), x.Region)[0].Shard, Names: x.Names, Actor: "ann"}
 			if rapid.Bool().Draw(rt, "moves") && apply(t, m, h).Changed {
 				over := rapid.Bool().Draw(rt, "over")
-				apply(t, m, RecordMigration{Migration: m.Map().Migrations[len(m.Map().Migrations)-1].Id, Moved: drawParts(rt, x.Names), Over: over})
+				apply(t, m, RecordMigration{Migration: m.Map().Migrations[len(m.Map().Migrations)-1].Id, Moved: drawParts(rt, x.Names), Completed: over})
 			}
 		}
 		before := m.Map()
 		prefix := rapid.SampledFrom([]string{"", "pay/", "pay/us/"}).Draw(rt, "prefix")
-		c := PromotePin{Prefix: prefix, Region: "us", By: "ann"}
+		c := PromotePin{Prefix: prefix, Region: "us", Actor: "ann"}
 		for _, s := range before.Shards[1:] {
 			if s.Region == "ap" {
 				c.From = append(c.From, s.Id)
@@ -73,7 +73,7 @@ func TestPromotePin(t *testing.T) {
 				rt.Fatalf("shard %d is still in a migration", s.Id)
 			}
 			if len(s.Owns) > 0 {
-				split := BeginMigration{Kind: split, From: s.Id, Names: []shard.Selector{Selectors(s)[0]}, Founder: s.Replicas[0].Node, By: "ann"}
+				split := BeginMigration{Kind: split, From: s.Id, Names: []shard.Selector{Selectors(s)[0]}, BootstrapNode: s.Replicas[0].Node, Actor: "ann"}
 				if res := apply(t, m, split); res.Rejected == nil || !strings.Contains(res.Rejected.Error(), "must have no pending assignment") {
 					rt.Fatalf("migration with a pending assignment: got %+v, want a rejection", res)
 				}
@@ -101,22 +101,22 @@ func TestPromotePin(t *testing.T) {
 // shard, because it may already have imported them.
 func TestPromoteDuringMigration(t *testing.T) {
 	m := threeRegions(t, 4)
-	must(t, m, SetPin{Prefix: "pay/", Region: "us", By: "ann"})
+	must(t, m, SetPin{Prefix: "pay/", Region: "us", Actor: "ann"})
 	homes := Homes(m.Map(), "us")
-	st := Astray(m.Map())
+	st := MisplacedNames(m.Map())
 	// One shard's names have been rehomed and will be split into a spare shard.
 	last := st[3]
-	must(t, m, BeginMigration{Kind: home, From: last.Shard, To: homes[3].Shard, Names: last.Names, By: "ann"})
-	must(t, m, RecordMigration{Migration: m.Map().Migrations[0].Id, Moved: last.Names, Over: true})
+	must(t, m, BeginMigration{Kind: home, From: last.Shard, To: homes[3].Shard, Names: last.Names, Actor: "ann"})
+	must(t, m, RecordMigration{Migration: m.Map().Migrations[0].Id, Moved: last.Names, Completed: true})
 	// Two more rehomings are in flight.
 	for i := range 2 {
-		must(t, m, BeginMigration{Kind: home, From: st[i].Shard, To: homes[i].Shard, Names: st[i].Names, By: "ann"})
+		must(t, m, BeginMigration{Kind: home, From: st[i].Shard, To: homes[i].Shard, Names: st[i].Names, Actor: "ann"})
 	}
 	s := ShardByID(m.Map(), homes[3].Shard)
 	own := Selectors(s)[0]
 	must(t, m, BeginMigration{Kind: split, From: s.Id, Names: []shard.Selector{{Prefix: own.Prefix, Excluded: own.Excluded, HashFirst: own.HashFirst + 1<<60, HashLast: own.HashLast}},
-		Founder: s.Replicas[0].Node, By: "ann"})
-	c := PromotePin{Prefix: "pay/", Region: "us", By: "ann", From: []uint32{1, 2, 3, 4}}
+		BootstrapNode: s.Replicas[0].Node, Actor: "ann"})
+	c := PromotePin{Prefix: "pay/", Region: "us", Actor: "ann", From: []uint32{1, 2, 3, 4}}
 	before, _ := RouterFromMap(m.Map())
 	hs := m.Map().Migrations
 	must(t, m, c)

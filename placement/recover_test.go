@@ -44,10 +44,10 @@ func TestRecoverShard(t *testing.T) {
 			leaves = r
 		}
 	}
-	if r := apply(BeginMove{Shard: 1, Leave: []uint64{leaves.Id}, Join: []uint64{free}, By: "ops"}); r.Rejected != nil {
+	if r := apply(BeginMove{Shard: 1, Leave: []uint64{leaves.Id}, Join: []uint64{free}, Actor: "ops"}); r.Rejected != nil {
 		t.Fatal(r.Rejected)
 	}
-	if r := apply(BeginMigration{Kind: placementv1.MigrationKind_MIGRATION_KIND_MERGE, From: 2, To: 1, Names: Selectors(first.Shards[2]), By: "ops"}); r.Rejected != nil {
+	if r := apply(BeginMigration{Kind: placementv1.MigrationKind_MIGRATION_KIND_MERGE, From: 2, To: 1, Names: Selectors(first.Shards[2]), Actor: "ops"}); r.Rejected != nil {
 		t.Fatal(r.Rejected)
 	}
 	chosen := s.Replicas[1]

@@ -25,10 +25,10 @@ type Balance struct {
 	PausedBy, PauseReason string
 	// ReplaceAfter is how long a node must be down before its replicas are replaced.
 	ReplaceAfter time.Duration
-	// IncomingPerNode bounds the replicas that the balancer adds to one node concurrently.
-	IncomingPerNode int
-	// OperatorsInAll is the number of running operators at which the balancer stops starting new ones.
-	OperatorsInAll int
+	// MaxIncomingPerNode bounds the replicas that the balancer adds to one node concurrently.
+	MaxIncomingPerNode int
+	// MaxOperators is the number of running operators at which the balancer stops starting new ones.
+	MaxOperators int
 	// Replicas is the replica count of lock shards in regions with enough nodes and zones.
 	Replicas int
 }
@@ -38,22 +38,22 @@ func BalanceOf(m *placementv1.Map) Balance {
 	b := m.GetBalance()
 	return Balance{
 		PausedBy: b.GetPausedBy(), PauseReason: b.GetPauseReason(),
-		ReplaceAfter:    cmp.Or(time.Duration(b.GetReplaceAfterMs())*time.Millisecond, DefaultReplaceAfter),
-		IncomingPerNode: cmp.Or(int(b.GetMaxIncomingPerNode()), DefaultIncomingPerNode),
-		OperatorsInAll:  cmp.Or(int(b.GetMaxOperators()), DefaultMaxOperators),
-		Replicas:        cmp.Or(int(b.GetReplicas()), DefaultReplicas),
+		ReplaceAfter:       cmp.Or(time.Duration(b.GetReplaceAfterMs())*time.Millisecond, DefaultReplaceAfter),
+		MaxIncomingPerNode: cmp.Or(int(b.GetMaxIncomingPerNode()), DefaultIncomingPerNode),
+		MaxOperators:       cmp.Or(int(b.GetMaxOperators()), DefaultMaxOperators),
+		Replicas:           cmp.Or(int(b.GetReplicas()), DefaultReplicas),
 	}
 }
 
 // UpdateBalance changes the balancer's settings. A nil field is left unchanged, and 0 selects the default.
 type UpdateBalance struct {
 	// PausedBy pauses the balancer in the name of that admin. An empty string resumes it.
-	PausedBy        *string
-	PauseReason     *string
-	ReplaceAfterMS  *uint64
-	IncomingPerNode *uint64
-	OperatorsInAll  *uint64
-	Replicas        *uint64
+	PausedBy           *string
+	PauseReason        *string
+	ReplaceAfterMS     *uint64
+	MaxIncomingPerNode *uint64
+	MaxOperators       *uint64
+	Replicas           *uint64
 }
 
 func (c UpdateBalance) apply(m *mutableMap) (bool, error) {
@@ -83,8 +83,8 @@ func (c UpdateBalance) apply(m *mutableMap) (bool, error) {
 		max  uint64
 		name string
 	}{
-		{&b.MaxIncomingPerNode, c.IncomingPerNode, MaxIncomingPerNode, "max_incoming_per_node"},
-		{&b.MaxOperators, c.OperatorsInAll, MaxOperators, "max_operators"},
+		{&b.MaxIncomingPerNode, c.MaxIncomingPerNode, MaxIncomingPerNode, "max_incoming_per_node"},
+		{&b.MaxOperators, c.MaxOperators, MaxOperators, "max_operators"},
 	} {
 		if v.from == nil {
 			continue

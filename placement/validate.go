@@ -88,7 +88,7 @@ func checkAddress(field, s string, emptyOK bool) error {
 	return nil
 }
 
-// Validate checks the format of every field and the map's structural invariants (P1 to P10 and P14 in the
+// Validate checks the format of every field and the map's structural invariants (M1 to M10 and M14 in the
 // package comment). The error is a *RuleError.
 func Validate(m *placementv1.Map) error {
 	if m == nil {
@@ -235,9 +235,9 @@ func checkNode(name, address, httpAddress, gatewayAddress, region, zone string) 
 	return nil
 }
 
-// CheckAuthor validates the actor and reason recorded with a change: printable text of at most MaxLabelBytes
+// CheckActor validates the actor and reason recorded with a change: printable text of at most MaxLabelBytes
 // and MaxReasonBytes. The error is a *RuleError.
-func CheckAuthor(by, reason string) error {
+func CheckActor(by, reason string) error {
 	if err := checkText("actor", by, MaxLabelBytes); err != nil {
 		return err
 	}

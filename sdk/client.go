@@ -269,17 +269,17 @@ func unavailableError(ctx context.Context, last error) error {
 
 // Holder describes one hold of a lock.
 type Holder struct {
-	Client  string // the holder's Config.ClientName
-	Token   Token
-	Mode    Mode
-	Permits int // permits held, for a counted lock
-	// Since is the age of the hold on the server's clock, with millisecond resolution.
-	Since time.Duration
+	ClientName string // the holder's Config.ClientName
+	Token      Token
+	Mode       Mode
+	Permits    int // permits held, for a counted lock
+	// HeldFor is the age of the hold on the server's clock, with millisecond resolution.
+	HeldFor time.Duration
 }
 
 func holderFromProto(h *lockv1.Holder) Holder {
-	return Holder{Client: h.GetClient(), Token: Token(h.GetToken()), Mode: Mode(h.GetMode()), Permits: int(h.GetPermits()),
-		Since: time.Duration(h.GetHeldForMs()) * time.Millisecond}
+	return Holder{ClientName: h.GetClient(), Token: Token(h.GetToken()), Mode: Mode(h.GetMode()), Permits: int(h.GetPermits()),
+		HeldFor: time.Duration(h.GetHeldForMs()) * time.Millisecond}
 }
 
 // LockInfo is a snapshot of a lock's state.
@@ -290,8 +290,8 @@ type LockInfo struct {
 	Waiters int      // length of the queue
 	Limit   int      // total permits, for a counted lock
 	Shard   int      // ID of the shard that owns the lock
-	// Delayed is the remaining lock-delay, or 0. See [WithLockDelay].
-	Delayed time.Duration
+	// DelayRemaining is the remaining lock-delay, or 0. See [WithLockDelay].
+	DelayRemaining time.Duration
 }
 
 // Describe returns the state of a lock; a name that is not in use is reported as free. The read is
@@ -310,7 +310,7 @@ func (c *Client) Describe(ctx context.Context, name string) (LockInfo, error) {
 		return LockInfo{}, err
 	}
 	info := LockInfo{Name: full, Mode: Mode(r.Mode), Waiters: int(r.Waiters), Limit: int(r.Limit), Shard: int(r.Shard),
-		Delayed: time.Duration(r.DelayedMs) * time.Millisecond}
+		DelayRemaining: time.Duration(r.DelayedMs) * time.Millisecond}
 	for _, h := range r.Holders {
 		info.Holders = append(info.Holders, holderFromProto(h))
 	}

@@ -29,8 +29,8 @@ const (
 	MaxSessionTTL     = 10 * time.Minute
 	// MaxNameBytes is the maximum length of a lock name, including its namespace.
 	MaxNameBytes = 512
-	// MaxOwnerBytes is the maximum length of Config.ClientName.
-	MaxOwnerBytes = 256
+	// MaxClientNameBytes is the maximum length of Config.ClientName.
+	MaxClientNameBytes = 256
 	// DefaultDriftPPM tolerates client and server clock rates that are each off by 1%.
 	DefaultDriftPPM = 21_000
 	// MaxPermits is the maximum capacity of a counted lock.
@@ -50,9 +50,9 @@ type Config struct {
 	ClusterID string
 	// Namespace, if set, prefixes every lock name: "billing" turns "job" into "billing/job".
 	Namespace string
-	// Owner identifies this client to admins and waiters. It need not be unique. It is at most 256 bytes of
+	// ClientName identifies this client to admins and waiters. It need not be unique. It is at most 256 bytes of
 	// UTF-8 without control or invisible characters. Default: "hostname/pid".
-	Owner string
+	ClientName string
 	// TLS configures transport security. If nil, connections are plaintext unless DialOptions set
 	// credentials.
 	TLS *tls.Config
@@ -91,12 +91,12 @@ const maxRetryDelay = time.Hour
 
 // WithDefaults returns a copy of c with defaults in place of zero values. [Open] calls it.
 func (c Config) WithDefaults() Config {
-	if c.Owner == "" {
+	if c.ClientName == "" {
 		host, err := os.Hostname()
 		if err != nil || host == "" {
 			host = "unknown"
 		}
-		c.Owner = fmt.Sprintf("%s/%d", host[:min(len(host), MaxOwnerBytes/2)], os.Getpid())
+		c.ClientName = fmt.Sprintf("%s/%d", host[:min(len(host), MaxClientNameBytes/2)], os.Getpid())
 	}
 	c.SessionTTL = cmp.Or(c.SessionTTL, DefaultSessionTTL)
 	c.DriftPPM = cmp.Or(c.DriftPPM, DefaultDriftPPM)
@@ -143,9 +143,9 @@ func (c Config) Validate() error {
 			bad("Namespace %v", err)
 		}
 	}
-	if err := checkText(c.Owner, MaxOwnerBytes); err != nil {
+	if err := checkText(c.ClientName, MaxClientNameBytes); err != nil {
 		bad("ClientName %v", err)
-	} else if i := strings.IndexFunc(c.Owner, isInvisible); i >= 0 {
+	} else if i := strings.IndexFunc(c.ClientName, isInvisible); i >= 0 {
 		bad("ClientName must not contain invisible or bidirectional formatting characters (at byte %d)", i)
 	}
 	if c.SessionTTL < MinSessionTTL || c.SessionTTL > MaxSessionTTL {

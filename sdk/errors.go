@@ -52,21 +52,21 @@ type HeldError struct {
 	Name string
 	// Holder is one of the holders, or the zero value if the server reported none.
 	Holder Holder
-	// Queue is the last reported number of waiters ahead. It is set only when the caller's context ended the
+	// Position is the last reported number of waiters ahead. It is set only when the caller's context ended the
 	// wait.
-	Queue int
-	// Own reports that Holder has this client's name, which suggests a self-deadlock: locks are not
+	Position int
+	// SameClient reports that Holder has this client's name, which suggests a self-deadlock: locks are not
 	// reentrant.
-	Own bool
+	SameClient bool
 }
 
 // Error names the lock and, if known, its holder.
 func (e *HeldError) Error() string {
 	s := fmt.Sprintf("mortise: %q is held", e.Name)
-	if e.Holder.Client != "" {
-		s += fmt.Sprintf(" by %q for %v", e.Holder.Client, e.Holder.Since.Round(time.Millisecond))
+	if e.Holder.ClientName != "" {
+		s += fmt.Sprintf(" by %q for %v", e.Holder.ClientName, e.Holder.HeldFor.Round(time.Millisecond))
 	}
-	if e.Own {
+	if e.SameClient {
 		s += " (this client's own name; locks are not reentrant)"
 	}
 	return s
@@ -109,7 +109,7 @@ type LostError struct {
 	Token  Token
 	Reason LostReason
 	// The admin's identity and comment, for [LostForced] and [LostRevoked].
-	By, Why string
+	Actor, Comment string
 	// At is the time at which the client detected the loss.
 	At time.Time
 }
@@ -117,8 +117,8 @@ type LostError struct {
 // Error names the lock, its token and the reason for the loss.
 func (e *LostError) Error() string {
 	s := fmt.Sprintf("mortise: lost %q (token %d): %v", e.Name, e.Token, e.Reason)
-	if e.Why != "" {
-		s += fmt.Sprintf(" (%s: %s)", e.By, e.Why)
+	if e.Comment != "" {
+		s += fmt.Sprintf(" (%s: %s)", e.Actor, e.Comment)
 	}
 	return s
 }

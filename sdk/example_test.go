@@ -53,7 +53,7 @@ func ExampleClient_TryLock() {
 
 	grant, err := client.TryLock(ctx, "cleanup", mortise.WithMaxHold(time.Minute))
 	if held, ok := errors.AsType[*mortise.HeldError](err); ok {
-		fmt.Println("busy:", held.Holder.Client)
+		fmt.Println("busy:", held.Holder.ClientName)
 		return
 	}
 	if err != nil {

@@ -183,7 +183,7 @@ func (g *Grant) checkDeadline() {
 	}
 	if err := g.lose(core.Loss{Reason: loss}); err != nil {
 		g.logLost(err)
-		g.s.step(func(c *core.Session, now core.Time, out *core.Output) { c.ConcludeLost(now, g.id, loss, out) })
+		g.s.step(func(c *core.Session, now core.Time, out *core.Output) { c.MarkLost(now, g.id, loss, out) })
 	}
 }
 
@@ -192,7 +192,7 @@ func (g *Grant) lose(loss core.Loss) *LostError {
 	if g.cause() != nil {
 		return nil
 	}
-	err := &LostError{Name: g.name, Token: g.token, Reason: LostReason(loss.Reason), By: loss.By, Why: loss.Why, At: time.Now()}
+	err := &LostError{Name: g.name, Token: g.token, Reason: LostReason(loss.Reason), Actor: loss.Actor, Comment: loss.Comment, At: time.Now()}
 	g.endState().cancel(err)
 	if g.cause() != error(err) {
 		return nil
@@ -201,7 +201,7 @@ func (g *Grant) lose(loss core.Loss) *LostError {
 }
 
 func (g *Grant) logLost(err *LostError) {
-	g.s.c.log.Warn("lock lost", "lock", g.name, "token", int64(g.token), "reason", err.Reason.String(), "actor", err.By, "comment", err.Why)
+	g.s.c.log.Warn("lock lost", "lock", g.name, "token", int64(g.token), "reason", err.Reason.String(), "actor", err.Actor, "comment", err.Comment)
 }
 
 // Check verifies with a linearizable read that the server still has the hold, and returns [ErrNotHeld] if

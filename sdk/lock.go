@@ -277,8 +277,8 @@ func (g *Grant) acquireError(r *core.Result) error {
 }
 
 func (g *Grant) heldError(r *core.Result) *HeldError {
-	e := &HeldError{Name: g.name, Holder: firstHolder(r.Holders), Queue: int(r.Position)}
-	e.Own = e.Holder.Client == g.s.c.cfg.Owner
+	e := &HeldError{Name: g.name, Holder: firstHolder(r.Holders), Position: int(r.Position)}
+	e.SameClient = e.Holder.ClientName == g.s.c.cfg.ClientName
 	return e
 }
 

@@ -15,7 +15,7 @@ func TestDeadlineDuringMigration(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := newTestCluster(t, "g1:1")
 		// Disable jitter, because a renewal during a freeze does not extend the frozen hold.
-		a, err := Open(t.Context(), b.config(Config{Endpoints: []string{"g1:1"}, Owner: "a", rand: func() uint64 { return 0 }}))
+		a, err := Open(t.Context(), b.config(Config{Endpoints: []string{"g1:1"}, ClientName: "a", rand: func() uint64 { return 0 }}))
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -97,7 +97,7 @@ func (b *testCluster) config(cfg Config) Config {
 
 func (b *testCluster) client(owner string, clock func() time.Duration, endpoints ...string) *Client {
 	b.t.Helper()
-	c, err := Open(b.t.Context(), b.config(Config{Endpoints: endpoints, Owner: owner, clock: clock}))
+	c, err := Open(b.t.Context(), b.config(Config{Endpoints: endpoints, ClientName: owner, clock: clock}))
 	if err != nil {
 		b.t.Fatal(err)
 	}
@@ -155,7 +155,7 @@ func TestLockAndRelease(t *testing.T) {
 			}
 			second <- g2
 		}()
-		if q := <-queued; q.Holder.Client != "a" || q.Position != 0 {
+		if q := <-queued; q.Holder.ClientName != "a" || q.Position != 0 {
 			t.Fatalf("%+v", q)
 		}
 		time.Sleep(time.Minute) // six TTLs of virtual time
@@ -163,7 +163,7 @@ func TestLockAndRelease(t *testing.T) {
 			t.Fatal(err)
 		}
 		info, err := o.Describe(ctx, "team/job")
-		if err != nil || len(info.Holders) != 1 || info.Holders[0].Client != "a" || info.Waiters != 1 {
+		if err != nil || len(info.Holders) != 1 || info.Holders[0].ClientName != "a" || info.Waiters != 1 {
 			t.Fatal(info, err)
 		}
 		cancelled, cancel := context.WithCancel(ctx)
@@ -423,7 +423,7 @@ func TestDo(t *testing.T) {
 		_, err = a.Lock(ctx, "job")
 		cancel()
 		var held *HeldError
-		if !errors.As(err, &held) || !held.Own || !errors.Is(err, context.DeadlineExceeded) {
+		if !errors.As(err, &held) || !held.SameClient || !errors.Is(err, context.DeadlineExceeded) {
 			t.Fatal(err)
 		}
 		b.close(a)
@@ -506,7 +506,7 @@ func TestCancelLeavesNoOrphans(t *testing.T) {
 }
 
 func TestConfigReportsAllErrors(t *testing.T) {
-	_, err := Open(t.Context(), Config{Endpoints: []string{"nowhere"}, Namespace: "a\x00", Owner: string(make([]byte, 300)),
+	_, err := Open(t.Context(), Config{Endpoints: []string{"nowhere"}, Namespace: "a\x00", ClientName: string(make([]byte, 300)),
 		SessionTTL: time.Millisecond, DriftPPM: -1, Retry: RetryPolicy{Base: -1}})
 	if !errors.Is(err, ErrInvalid) {
 		t.Fatal(err)
@@ -520,7 +520,7 @@ func TestConfigReportsAllErrors(t *testing.T) {
 		t.Error(err)
 	}
 	for _, owner := range []string{"a\u202eb", "a\u200bb", "\u3164", "a\u2028b"} {
-		if err := (Config{Endpoints: []string{"h:1"}, Owner: owner}).WithDefaults().Validate(); err == nil || !strings.Contains(err.Error(), "ClientName") {
+		if err := (Config{Endpoints: []string{"h:1"}, ClientName: owner}).WithDefaults().Validate(); err == nil || !strings.Contains(err.Error(), "ClientName") {
 			t.Errorf("ClientName %q: %v", owner, err)
 		}
 	}

@@ -70,7 +70,7 @@ type Session struct {
 func newSession(c *Client, ns string, ttl time.Duration) *Session {
 	s := &Session{c: c, ns: ns, clock: c.cfg.clock, grants: map[core.ID]*Grant{}, leases: map[core.Registration]*sharedLease{},
 		streams: map[core.StreamID]*stream{}, done: make(chan struct{})}
-	s.core = core.New(core.Config{Client: c.cfg.Owner, TTL: ttl, DriftPPM: c.cfg.DriftPPM, Endpoints: len(c.cfg.Endpoints),
+	s.core = core.New(core.Config{Client: c.cfg.ClientName, TTL: ttl, DriftPPM: c.cfg.DriftPPM, Endpoints: len(c.cfg.Endpoints),
 		RetryBase: c.cfg.Retry.Base, RetryMax: c.cfg.Retry.Max, Rand: c.cfg.rand}, s.clock())
 	s.step(func(c *core.Session, now core.Time, out *core.Output) { c.Tick(now, out) })
 	return s
@@ -99,7 +99,7 @@ func (s *Session) execute(now core.Time) {
 			g.setLease(m.Deadline, s.leaseOf(m.Registration))
 		}
 	}
-	for _, c := range out.Covers {
+	for _, c := range out.Extensions {
 		s.leaseOf(c.Registration).deadline.Store(int64(c.Deadline))
 	}
 	for i := range out.Results {
@@ -185,7 +185,7 @@ func (s *Session) applyResult(r *core.Result, now core.Time) {
 	}
 	switch r.Kind {
 	case core.ResultGranted:
-		g.token, g.maxHoldAt = Token(r.Token), r.CapAt
+		g.token, g.maxHoldAt = Token(r.Token), r.MaxHoldAt
 		g.setLease(r.Deadline, s.leaseOf(r.Registration))
 		close(g.call.ready)
 		if s.logging(slog.LevelInfo) {
@@ -211,7 +211,7 @@ func (s *Session) applyResult(r *core.Result, now core.Time) {
 		go g.onSuspect(Suspect{Name: g.name, Token: g.token, Deadline: time.Now().Add(r.Deadline - now)})
 	case core.ResultLost:
 		delete(s.grants, r.ID)
-		if err := g.lose(core.Loss{Reason: r.Lost, By: r.By, Why: r.Why}); err != nil && s.logging(slog.LevelWarn) {
+		if err := g.lose(core.Loss{Reason: r.Lost, Actor: r.Actor, Comment: r.Comment}); err != nil && s.logging(slog.LevelWarn) {
 			s.logs = append(s.logs, func() { g.logLost(err) })
 		}
 		g.finishRelease(nil)

@@ -76,7 +76,7 @@ func (st *stream) receive(d core.Dial) (err error) {
 	if err != nil {
 		return err
 	}
-	if d.Alive {
+	if d.AwaitHeader {
 		if err := st.awaitHeader(rpc, d); err != nil {
 			return err
 		}
@@ -90,7 +90,7 @@ func (st *stream) receive(d core.Dial) (err error) {
 		return err
 	}
 	st.s.c.setPreferred(d.Endpoint)
-	st.s.step(func(c *core.Session, now core.Time, out *core.Output) { c.Heard(now, st.id, out) })
+	st.s.step(func(c *core.Session, now core.Time, out *core.Output) { c.HeaderReceived(now, st.id, out) })
 	for {
 		f, err := rpc.Recv()
 		if err != nil {

@@ -33,13 +33,13 @@ func (m *Machine) acquire(c *Command, res *Result) {
 		return
 	}
 	if c.Acquire.Seq != 0 && c.Acquire.Seq < m.regs.At(slot).firstIncompleteSeq {
-		res.Status = StatusStale
+		res.Status = StatusStaleSeq
 		return
 	}
 	if h := m.findAcquire(slot, c.Acquire, c.Name, hash); h != none && !mutantNoDedup {
 		a := m.acqs.At(h)
 		if !m.matchesName(a, c.Name, hash) || a.mode != 0 && (a.mode != c.Mode || !m.fingerprintMatches(a, c)) {
-			res.Status = StatusMismatch
+			res.Status = StatusRequestMismatch
 			return
 		}
 		if c.Poll {
@@ -48,21 +48,21 @@ func (m *Machine) acquire(c *Command, res *Result) {
 		m.reportDuplicate(h, c.Name, hash, res)
 		return
 	}
-	if n := m.limits.OutcomesPerRegistration; m.countResults(slot, n) >= n {
-		m.reject(slot, c, hash, ReasonNone, StatusLimit, limitResultsPerRegistration, res)
+	if n := m.limits.ResultsPerRegistration; m.countResults(slot, n) >= n {
+		m.reject(slot, c, hash, ReasonNone, StatusLimitExceeded, limitResultsPerRegistration, res)
 		return
 	}
 	if m.numHolds+m.numWaits >= uint64(m.limits.Holds) {
-		m.reject(slot, c, hash, ReasonNone, StatusLimit, limitHolds, res)
+		m.reject(slot, c, hash, ReasonNone, StatusLimitExceeded, limitHolds, res)
 		return
 	}
 	r := m.regs.At(slot)
 	if r.numHolds+r.numWaits >= m.limits.HoldsPerRegistration {
-		m.reject(slot, c, hash, ReasonNone, StatusLimit, limitHoldsPerRegistration, res)
+		m.reject(slot, c, hash, ReasonNone, StatusLimitExceeded, limitHoldsPerRegistration, res)
 		return
 	}
 	if m.limits.ContendedPerRegistration <= r.numContended+r.numWaits && c.Mode != Exclusive {
-		m.reject(slot, c, hash, ReasonNone, StatusLimit, limitContendedPerRegistration, res)
+		m.reject(slot, c, hash, ReasonNone, StatusLimitExceeded, limitContendedPerRegistration, res)
 		return
 	}
 	lock := m.findLiveLock(c.Name, hash)
@@ -82,7 +82,7 @@ func (m *Machine) acquire(c *Command, res *Result) {
 			return
 		}
 		if c.Mode == Counted && x.limit != c.Limit {
-			m.reject(slot, c, hash, ReasonNone, StatusLimitDisagrees, limitNone, res)
+			m.reject(slot, c, hash, ReasonNone, StatusPermitLimitMismatch, limitNone, res)
 			return
 		}
 	}
@@ -100,7 +100,7 @@ func (m *Machine) acquire(c *Command, res *Result) {
 		return
 	}
 	if code := m.checkWaitLimits(slot, l, x); code != limitNone {
-		m.reject(slot, c, hash, ReasonNone, StatusLimit, code, res)
+		m.reject(slot, c, hash, ReasonNone, StatusLimitExceeded, code, res)
 		return
 	}
 	h := m.newAcquire(slot, c.Acquire)
@@ -190,7 +190,7 @@ func (m *Machine) reject(slot uint32, c *Command, hash uint64, reason Reason, st
 func (m *Machine) reportEnded(name string, hash uint64, reason Reason, status Status, code limitCode, res *Result) {
 	res.Status, res.State, res.Reason = status, AcquireEnded, reason
 	res.LimitName, res.LimitValue = m.limits.name(code)
-	if status != StatusModeConflict && status != StatusLimitDisagrees && reason != ReasonBusy && reason != ReasonWaitOver {
+	if status != StatusModeConflict && status != StatusPermitLimitMismatch && reason != ReasonBusy && reason != ReasonWaitTimeout {
 		return
 	}
 	if h := m.findLock(name, hash); h != none {

@@ -2,7 +2,7 @@ package shard
 
 // A polled acquire stays queued between the client's calls. If the client stops polling, its KeepAlives would preserve
 // a grant that it never saw. So the wait has a deadline that each poll extends, and the grant inherits that deadline
-// until a poll collects it. KindWaitOver enforces both.
+// until a poll collects it. KindWaitTimeout enforces both.
 
 // pollDeadline returns the deadline of a polled wait or an uncollected grant, and 0 for any other acquire.
 func (s *state) pollDeadline(a *acqRec) int64 {

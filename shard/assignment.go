@@ -20,7 +20,7 @@ func (m *Machine) assign(h *Migration, res *Result) {
 	}
 	for len(m.frozen) > 0 {
 		f := &m.frozen[0]
-		m.unfreeze(&Migration{ID: f.migration, Slice: f.span, Peer: f.to})
+		m.unfreeze(&Migration{ID: f.migration, Span: f.span, Peer: f.to})
 	}
 	for i, s := range withoutAll(m.owns, h.Owns) {
 		f := frozenSpan{migration: h.ID, span: uint32(i + 1), to: h.Peer, sel: s}
@@ -47,7 +47,7 @@ func (m *Machine) reportDiscarded(f *frozenSpan) {
 	for _, x := range f.members {
 		if a := m.acqs.At(x.acq); !x.waits && a.bits&flagRequestID != 0 {
 			m.addEpochEvent(a.reg, nil, EpochEvent{Name: string(m.nameOf(m.locks.At(a.lock))), Token: Token(a.token),
-				Acquire: m.acquireID(a), Reason: ReasonForced, By: "operator", Why: "promoted to another region"}, 0)
+				Acquire: m.acquireID(a), Reason: ReasonForced, Actor: "operator", Comment: "promoted to another region"}, 0)
 		}
 	}
 }

@@ -36,14 +36,14 @@ func TestAssign(t *testing.T) {
 			names[name] = uint64(r.m.Describe(name).Holders[0].Token)
 		}
 		for i := range uint32(2) {
-			r.step(KindFreeze, Migration{ID: 1, Slice: i + 1, Peer: 2, Selector: eighth(rng.IntN(8))})
+			r.step(KindFreeze, Migration{ID: 1, Span: i + 1, Peer: 2, Selector: eighth(rng.IntN(8))})
 		}
 		closed := rng.IntN(3)
 		r.apply(Command{Kind: KindClose, Registration: regs[closed]})
 		was := slices.Clone(r.m.Selectors())
 
 		owns, floor := draw(), uint64(seed)<<45
-		h := Migration{ID: 5, Below: 5, Peer: 3, Owns: owns, Floor: floor}
+		h := Migration{ID: 5, CompletedBelow: 5, Peer: 3, Owns: owns, Floor: floor}
 		before := r.m.nextToken
 		if res := r.apply(Command{Kind: KindAssign, Migration: &h})[0]; res.Status != StatusOK {
 			t.Fatalf("seed %d: %+v", seed, res)
@@ -51,8 +51,8 @@ func TestAssign(t *testing.T) {
 		if err := r.m.Check(); err != nil {
 			t.Fatalf("seed %d: %v", seed, err)
 		}
-		if len(r.m.FrozenSlices()) > 0 || r.m.OverBelow() != 6 {
-			t.Errorf("seed %d: got frozen spans %v, completed below %d; want none, 6", seed, r.m.FrozenSlices(), r.m.OverBelow())
+		if len(r.m.FrozenSpans()) > 0 || r.m.CompletedBelow() != 6 {
+			t.Errorf("seed %d: got frozen spans %v, completed below %d; want none, 6", seed, r.m.FrozenSpans(), r.m.CompletedBelow())
 		}
 		for name, token := range names {
 			wanted := slices.ContainsFunc(owns, func(s Selector) bool { return s.Contains(name) })

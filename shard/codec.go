@@ -110,7 +110,7 @@ func (c *coder) command(x *Command) {
 		c.varint(&x.Wait)
 		c.varint(&x.LockDelay)
 		c.flag(&x.Poll)
-	case KindWaitOver:
+	case KindWaitTimeout:
 		c.uvarint((*uint64)(&x.Registration))
 		c.id(&x.Acquire)
 		c.text(&x.Name)
@@ -130,21 +130,21 @@ func (c *coder) command(x *Command) {
 	case KindClose:
 		c.sessionHeader(x)
 		c.uint8((*uint8)(&x.Reason))
-		c.text(&x.By)
-		c.text(&x.Why)
-	case KindLeave:
+		c.text(&x.Actor)
+		c.text(&x.Comment)
+	case KindDropIdle:
 		c.uvarint((*uint64)(&x.Registration))
-	case KindWake:
+	case KindEndLockDelay:
 		c.text(&x.Name)
 		c.uvarint((*uint64)(&x.Token))
 	case KindForceRelease:
 		c.text(&x.Name)
 		c.uvarint((*uint64)(&x.Token))
-		c.text(&x.By)
-		c.text(&x.Why)
+		c.text(&x.Actor)
+		c.text(&x.Comment)
 	case KindLeaseCheckpoint:
 		c.leases(&x.LeaseCheckpoint)
-	case KindBegin, KindFreeze, KindImport, KindPurge, KindReject, KindUnfreeze, KindAssign:
+	case KindBeginMigration, KindFreeze, KindImport, KindPurge, KindRejectSpan, KindUnfreeze, KindAssign:
 		if c.reading {
 			x.Migration = new(Migration)
 		}
@@ -154,21 +154,21 @@ func (c *coder) command(x *Command) {
 	}
 }
 
-func (c *coder) leases(x *[]Remaining) {
+func (c *coder) leases(x *[]LeaseRemainder) {
 	for i := range listLen(c, x) {
 		r := &(*x)[i]
 		c.uvarint((*uint64)(&r.Registration))
 		c.uvarint(&r.Epoch)
-		c.varint(&r.Left)
+		c.varint(&r.Remaining)
 	}
 }
 
 func (c *coder) migration(k Kind, h *Migration) {
 	c.uvarint(&h.ID)
-	c.uvarint(&h.Below)
+	c.uvarint(&h.CompletedBelow)
 	c.uvarint32((*uint32)(&h.Peer))
 	switch k {
-	case KindBegin:
+	case KindBeginMigration:
 		return
 	case KindAssign:
 		c.uvarint(&h.Floor)
@@ -177,14 +177,14 @@ func (c *coder) migration(k Kind, h *Migration) {
 		}
 		return
 	}
-	c.uvarint32(&h.Slice)
+	c.uvarint32(&h.Span)
 	c.uvarint(&h.Generation)
 	switch k {
 	case KindFreeze:
 		c.selector(&h.Selector)
-		c.leases(&h.Left)
+		c.leases(&h.Leases)
 	case KindImport:
-		c.uvarint(&h.Read)
+		c.uvarint(&h.ExportIndex)
 		c.uvarint32(&h.Chunk)
 		c.text(&h.Data)
 		if c.reading && len(h.Data) > 0 && h.Data[0] > snapshotFormat {

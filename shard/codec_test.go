@@ -12,25 +12,25 @@ func sampleBatch() Batch {
 	return Batch{Time: 5, WallMS: -3, Commands: []Command{
 		{Kind: KindRegister, Session: SessionID{9}, Client: "c", TTL: 1e10, StreamGen: 2, FirstIncompleteSeq: 4},
 		{Kind: KindAcquire, Registration: 1, StreamGen: 2, FirstIncompleteSeq: 3, Acquire: id, Name: "n", Mode: Counted, Permits: 2, Limit: 3, Wait: 4, LockDelay: 5},
-		{Kind: KindWaitOver, Registration: 1, Acquire: rid, Name: "n"},
+		{Kind: KindWaitTimeout, Registration: 1, Acquire: rid, Name: "n"},
 		{Kind: KindCancel, Registration: 1, StreamGen: 1, FirstIncompleteSeq: 1, Acquire: rid, Name: "n"},
 		{Kind: KindRelease, Registration: 1, StreamGen: 1, FirstIncompleteSeq: 1, Acquire: id, Name: "n", Token: 1 << 52},
 		{Kind: KindExpire, Registration: 1, Epoch: 2, Term: 3},
-		{Kind: KindClose, Registration: 1, StreamGen: 2, FirstIncompleteSeq: 3, Reason: ReasonRevoked, By: "op", Why: "gone"},
-		{Kind: KindLeave, Registration: 1},
-		{Kind: KindWake, Name: "n", Token: 7},
-		{Kind: KindForceRelease, Name: "n", Token: 7, By: "op", Why: "stuck"},
-		{Kind: KindLeaseCheckpoint, LeaseCheckpoint: []Remaining{{1, 2, 3}, {4, 5, -6}}},
-		{Kind: KindBegin, Migration: &Migration{ID: 1, Peer: 2}},
+		{Kind: KindClose, Registration: 1, StreamGen: 2, FirstIncompleteSeq: 3, Reason: ReasonRevoked, Actor: "op", Comment: "gone"},
+		{Kind: KindDropIdle, Registration: 1},
+		{Kind: KindEndLockDelay, Name: "n", Token: 7},
+		{Kind: KindForceRelease, Name: "n", Token: 7, Actor: "op", Comment: "stuck"},
+		{Kind: KindLeaseCheckpoint, LeaseCheckpoint: []LeaseRemainder{{1, 2, 3}, {4, 5, -6}}},
+		{Kind: KindBeginMigration, Migration: &Migration{ID: 1, Peer: 2}},
 		{Kind: KindFreeze, Migration: &Migration{
-			ID: 1, Below: 1, Peer: 2, Slice: 1, Generation: 2, Left: []Remaining{{1, 1, 5}},
+			ID: 1, CompletedBelow: 1, Peer: 2, Span: 1, Generation: 2, Leases: []LeaseRemainder{{1, 1, 5}},
 			Selector: Selector{Prefix: "n", Excluded: []string{"na", "nb"}, HashFirst: 1, HashLast: maxHash},
 		}},
-		{Kind: KindReject, Migration: &Migration{ID: 1, Peer: 2, Slice: 2, Generation: 3}},
-		{Kind: KindImport, Migration: &Migration{ID: 1, Peer: 2, Slice: 3, Generation: 4, Read: 5, Chunk: 1, Data: "\x03rest"}},
-		{Kind: KindUnfreeze, Migration: &Migration{ID: 1, Peer: 2, Slice: 1, Generation: 3}},
-		{Kind: KindPurge, Migration: &Migration{ID: 1, Peer: 2, Slice: 1, Generation: 3}},
-		{Kind: KindAssign, Migration: &Migration{ID: 4, Below: 4, Peer: 2, Floor: 1 << 51, Owns: []Selector{{Prefix: "n", HashLast: 5}, {HashFirst: 6, HashLast: maxHash}}}},
+		{Kind: KindRejectSpan, Migration: &Migration{ID: 1, Peer: 2, Span: 2, Generation: 3}},
+		{Kind: KindImport, Migration: &Migration{ID: 1, Peer: 2, Span: 3, Generation: 4, ExportIndex: 5, Chunk: 1, Data: "\x03rest"}},
+		{Kind: KindUnfreeze, Migration: &Migration{ID: 1, Peer: 2, Span: 1, Generation: 3}},
+		{Kind: KindPurge, Migration: &Migration{ID: 1, Peer: 2, Span: 1, Generation: 3}},
+		{Kind: KindAssign, Migration: &Migration{ID: 4, CompletedBelow: 4, Peer: 2, Floor: 1 << 51, Owns: []Selector{{Prefix: "n", HashLast: 5}, {HashFirst: 6, HashLast: maxHash}}}},
 	}}
 }
 
@@ -97,7 +97,7 @@ func FuzzDecodeBatch(f *testing.F) {
 			t.Fatalf("not canonical:\n%x\n%x", data, again)
 		}
 		m := New(Config{ID: 1, Floor: 1, Owns: everything()})
-		var out Outcome
+		var out ApplyResult
 		if err := m.Apply(1, 1, data, &out); err != nil {
 			t.Fatal(err)
 		}

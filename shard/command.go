@@ -40,22 +40,22 @@ type Command struct {
 
 	// Reason is ReasonRevoked if a KindClose is a revocation. Actor and Comment are the audit fields of
 	// KindClose and KindForceRelease; they are reported to the sessions that lose holds.
-	Reason Reason
-	By     string
-	Why    string
+	Reason  Reason
+	Actor   string
+	Comment string
 
 	// LeaseCheckpoint is the payload of KindLeaseCheckpoint.
-	LeaseCheckpoint []Remaining
+	LeaseCheckpoint []LeaseRemainder
 
 	// Migration holds the arguments of the migration commands and of KindAssign.
 	Migration *Migration
 }
 
-// Remaining is the time left on a registration's lease at a leadership transfer or a freeze.
-type Remaining struct {
+// LeaseRemainder is the time left on a registration's lease at a leadership transfer or a freeze.
+type LeaseRemainder struct {
 	Registration Registration
 	Epoch        uint64
-	Left         int64 // ns
+	Remaining    int64 // ns
 }
 
 // Batch is the content of one log entry.
@@ -76,11 +76,11 @@ type Result struct {
 	Epoch        uint64
 	// State is the acquire's current state, Token its fencing token if granted, and Position the number of
 	// waits ahead of it if queued.
-	State    AcquireState
-	Token    Token
-	Reason   Reason // why the acquire, hold or session ended
-	By, Why  string
-	Position int
+	State          AcquireState
+	Token          Token
+	Reason         Reason // why the acquire, hold or session ended
+	Actor, Comment string
+	Position       int
 	// Activated is set if the acquire made an empty registration of a stream session non-empty.
 	Activated bool
 	// Holders lists up to MaxHoldersShown current holders if the acquire waits, timed out, or found the lock
@@ -92,8 +92,8 @@ type Result struct {
 	// LimitName and LimitValue identify the limit for StatusLimitExceeded.
 	LimitName  string
 	LimitValue uint64
-	// Ended is the number of holds that a cancel, close, expiry or forced release ended.
-	Ended int
+	// NumEnded is the number of holds that a cancel, close, expiry or forced release ended.
+	NumEnded int
 	// EndedHolds lists up to MaxHoldersShown of the holds that KindForceRelease ended.
 	EndedHolds []HolderView
 	// Client and Waits are the client name and wait count of the registration that KindClose ended. Lost
@@ -103,10 +103,10 @@ type Result struct {
 	Lost   []LostHold
 	// Shard is the migration's destination, for StatusFrozen and StatusMoved.
 	Shard ID
-	// Elsewhere lists, for KindClose, the shards to which the registration's holds or waits are migrating or
+	// MigrationTargets lists, for KindClose, the shards to which the registration's holds or waits are migrating or
 	// have recently migrated. The close must not be acknowledged until the session is closed there too, or
 	// the span has been unfrozen.
-	Elsewhere []ID
+	MigrationTargets []ID
 	// Migration is set for migration commands and KindAssign.
 	Migration *MigrationResult
 }
@@ -118,8 +118,8 @@ type EventKind uint8
 const (
 	// EventGranted: a waiting acquire now holds its lock.
 	EventGranted EventKind = 1
-	// EventEnded: a wait ended without a grant.
-	EventEnded EventKind = 2
+	// EventWaitEnded: a wait ended without a grant.
+	EventWaitEnded EventKind = 2
 	// EventLost: a hold ended without a release or cancel from its session's current stream.
 	EventLost EventKind = 3
 	// EventRegistered: a registration was created. If Shard is set, an import from that shard created it, and
@@ -148,20 +148,20 @@ type Event struct {
 	Name            string
 	Token           Token
 	Reason          Reason
-	By, Why         string // audit fields of a forced release or a revocation
+	Actor, Comment  string // audit fields of a forced release or a revocation
 	TTL             int64  // EventRegistered
 	Holders         []HolderView
-	LeaseCheckpoint []Remaining
+	LeaseCheckpoint []LeaseRemainder
 	Selector        *Selector // read-only
 	Shard           ID
-	// Left is the remaining lease of the imported holds and waits in ns, for EventImported. It may extend the
+	// LeaseRemaining is the remaining lease of the imported holds and waits in ns, for EventImported. It may extend the
 	// registration's deadline but never shortens it.
-	Left int64
+	LeaseRemaining int64
 }
 
-// Outcome is the output of one log entry: a result per command, in order, and the events. It may be reused
+// ApplyResult is the output of one log entry: a result per command, in order, and the events. It may be reused
 // across calls to Apply, which resets it.
-type Outcome struct {
+type ApplyResult struct {
 	Results []Result
 	Events  []Event
 }
@@ -206,12 +206,12 @@ const MaxQueueShown = 100
 // EpochEvent is a change to a registration's holds or waits that its client did not request. ChangeLost uses
 // the fields from Name to Comment; the other changes use Selector and Shard.
 type EpochEvent struct {
-	Epoch   uint64
-	Name    string
-	Token   Token
-	Acquire AcquireID
-	Reason  Reason
-	By, Why string // audit fields of a forced release
+	Epoch          uint64
+	Name           string
+	Token          Token
+	Acquire        AcquireID
+	Reason         Reason
+	Actor, Comment string // audit fields of a forced release
 
 	Change   Change
 	Selector *Selector

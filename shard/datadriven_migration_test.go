@@ -33,13 +33,13 @@ func (s *scenario) switchShard(name string) {
 // parseMigration parses a command such as "freeze 1/2 to=b prefix=jobs/".
 func (s *scenario) parseMigration(f []string) (Command, bool) {
 	kind := map[string]Kind{
-		"begin": KindBegin, "freeze": KindFreeze, "purge": KindPurge, "reject": KindReject, "unfreeze": KindUnfreeze,
+		"begin": KindBeginMigration, "freeze": KindFreeze, "purge": KindPurge, "reject": KindRejectSpan, "unfreeze": KindUnfreeze,
 	}[f[0]]
 	if kind == 0 {
 		return Command{}, false
 	}
 	h := &Migration{Generation: s.m.Generation()}
-	h.ID, h.Slice = parseSpanID(f[1])
+	h.ID, h.Span = parseSpanID(f[1])
 	if kind == KindFreeze {
 		h.Selector.HashLast = maxHash
 	}
@@ -53,12 +53,12 @@ func (s *scenario) parseMigration(f []string) (Command, bool) {
 		case "generation":
 			h.Generation, _ = strconv.ParseUint(v, 10, 64)
 		case "completed-below":
-			h.Below, _ = strconv.ParseUint(v, 10, 64)
+			h.CompletedBelow, _ = strconv.ParseUint(v, 10, 64)
 		case "lease":
 			client, left, _ := strings.Cut(v, ":")
 			d, _ := time.ParseDuration(left)
 			r, _ := s.m.Get(s.regs[client])
-			h.Left = append(h.Left, Remaining{r.Registration, r.Epoch, int64(d)})
+			h.Leases = append(h.Leases, LeaseRemainder{r.Registration, r.Epoch, int64(d)})
 		}
 	}
 	return Command{Kind: kind, Migration: h}, true
@@ -73,19 +73,19 @@ func parseSpanID(s string) (uint64, uint32) {
 
 func showMigration(c Command) string {
 	name := map[Kind]string{
-		KindBegin: "begin", KindFreeze: "freeze", KindImport: "import", KindPurge: "purge", KindReject: "reject", KindUnfreeze: "unfreeze",
+		KindBeginMigration: "begin", KindFreeze: "freeze", KindImport: "import", KindPurge: "purge", KindRejectSpan: "reject", KindUnfreeze: "unfreeze",
 	}[c.Kind]
-	if c.Kind == KindBegin {
+	if c.Kind == KindBeginMigration {
 		return fmt.Sprintf("%s %d", name, c.Migration.ID)
 	}
-	return fmt.Sprintf("%s %d/%d", name, c.Migration.ID, c.Migration.Slice)
+	return fmt.Sprintf("%s %d/%d", name, c.Migration.ID, c.Migration.Span)
 }
 
 func showSpan(r Result) string {
 	h := r.Migration
 	s := fmt.Sprintf(", generation %d", h.Generation)
-	if h.Slice != SliceUnknown {
-		s = fmt.Sprintf(", span %s", [...]string{"", "frozen", "purged", "unfrozen", "imported", "rejected"}[h.Slice]) + s
+	if h.SpanState != SpanUnknown {
+		s = fmt.Sprintf(", span %s", [...]string{"", "frozen", "purged", "unfrozen", "imported", "rejected"}[h.SpanState]) + s
 	}
 	if h.Chunks > 0 {
 		s += fmt.Sprintf(", %d chunks staged", h.Chunks)
@@ -104,8 +104,8 @@ func showChange(e Event) string {
 		return label + " moved to " + peer
 	}
 	s := label + " imported from " + peer
-	if e.Left > 0 {
-		s += fmt.Sprintf(" with %s left", time.Duration(e.Left))
+	if e.LeaseRemaining > 0 {
+		s += fmt.Sprintf(" with %s left", time.Duration(e.LeaseRemaining))
 	}
 	return s
 }
@@ -147,7 +147,7 @@ func (s *scenario) owns(out *strings.Builder) {
 		}
 		out.WriteByte('\n')
 	}
-	for _, f := range s.m.FrozenSlices() {
+	for _, f := range s.m.FrozenSpans() {
 		fmt.Fprintf(out, "frozen %s*, %d locks, migrating to %s\n", f.Selector.Prefix, f.Names, shardName(f.To))
 	}
 }

@@ -101,7 +101,7 @@ func (s *scenario) directive(t *testing.T, d *datadriven.TestData) string {
 				fmt.Fprintf(&out, "%d: %s\n", e.Epoch, showChange(Event{Kind: EventFrozen + EventKind(e.Change) - 1, Selector: e.Selector, Shard: e.Shard}))
 				continue
 			}
-			fmt.Fprintf(&out, "%d: lost %s (%s) token %d: %s%s\n", e.Epoch, e.Name, showID(e.Acquire), e.Token, showReason(e.Reason), showAudit(e.By, e.Why))
+			fmt.Fprintf(&out, "%d: lost %s (%s) token %d: %s%s\n", e.Epoch, e.Name, showID(e.Acquire), e.Token, showReason(e.Reason), showAudit(e.Actor, e.Comment))
 		}
 	case "tombstone":
 		id := SessionID{}
@@ -110,7 +110,7 @@ func (s *scenario) directive(t *testing.T, d *datadriven.TestData) string {
 		if !ok {
 			return "no tombstone\n"
 		}
-		fmt.Fprintf(&out, "registration %d %s%s, %d holds\n", e.Registration, showReason(e.Reason), showAudit(e.By, e.Why), e.Holds)
+		fmt.Fprintf(&out, "registration %d %s%s, %d holds\n", e.Registration, showReason(e.Reason), showAudit(e.Actor, e.Comment), e.Holds)
 		for _, l := range e.Lost {
 			fmt.Fprintf(&out, "lost %s (%s) token %d\n", l.Name, showID(l.Acquire), l.Token)
 		}
@@ -191,21 +191,21 @@ func (s *scenario) parse(t *testing.T, d *datadriven.TestData, f []string) Comma
 		case "reason":
 			c.Reason = map[string]Reason{"revoked": ReasonRevoked}[v]
 		case "actor":
-			c.By = v
+			c.Actor = v
 		case "comment":
-			c.Why = v
+			c.Comment = v
 		default:
 			d.Fatalf(t, "unknown argument %s", w)
 		}
 	}
 	kinds := map[string]Kind{
 		"register": KindRegister, "acquire": KindAcquire, "cancel": KindCancel, "release": KindRelease,
-		"expire": KindExpire, "close": KindClose, "drop-idle": KindLeave, "end-lock-delay": KindWake, "force-release": KindForceRelease,
+		"expire": KindExpire, "close": KindClose, "drop-idle": KindDropIdle, "end-lock-delay": KindEndLockDelay, "force-release": KindForceRelease,
 	}
 	if c.Kind = kinds[f[0]]; c.Kind == 0 {
 		d.Fatalf(t, "unknown command %s", f[0])
 	}
-	if c.Kind == KindWake || c.Kind == KindForceRelease || c.Kind == KindRelease && len(words) == 1 {
+	if c.Kind == KindEndLockDelay || c.Kind == KindForceRelease || c.Kind == KindRelease && len(words) == 1 {
 		c.Name = words[0]
 		return c
 	}
@@ -246,7 +246,7 @@ func (s *scenario) run(out *strings.Builder, c []Command) {
 		switch e.Kind {
 		case EventGranted:
 			fmt.Fprintf(out, "-> %s: granted %s (%s) token %d\n", client, e.Name, showID(e.Acquire), e.Token)
-		case EventEnded:
+		case EventWaitEnded:
 			fmt.Fprintf(out, "-> %s: wait for %s (%s) ended: %s\n", client, e.Name, showID(e.Acquire), showReason(e.Reason))
 		case EventLost:
 			fmt.Fprintf(out, "-> %s: lost %s (%s) token %d: %s, epoch %d\n", client, e.Name, showID(e.Acquire), e.Token, showReason(e.Reason), e.Epoch)
@@ -272,8 +272,8 @@ func (s *scenario) command(c Command) string {
 		return showMigration(c)
 	}
 	name := map[Kind]string{
-		KindRegister: "register", KindAcquire: "acquire", KindWaitOver: "wait-timeout", KindCancel: "cancel",
-		KindRelease: "release", KindExpire: "expire", KindClose: "close", KindLeave: "drop-idle", KindWake: "end-lock-delay", KindForceRelease: "force-release",
+		KindRegister: "register", KindAcquire: "acquire", KindWaitTimeout: "wait-timeout", KindCancel: "cancel",
+		KindRelease: "release", KindExpire: "expire", KindClose: "close", KindDropIdle: "drop-idle", KindEndLockDelay: "end-lock-delay", KindForceRelease: "force-release",
 	}[c.Kind]
 	if c.Client != "" {
 		name += " " + c.Client
@@ -340,14 +340,14 @@ func showResult(k Kind, r Result) string {
 	if r.Migration != nil {
 		return s + showSpan(r)
 	}
-	for _, id := range r.Elsewhere {
+	for _, id := range r.MigrationTargets {
 		s += ", to be closed at " + shardName(id)
 	}
 	switch {
 	case k == KindRegister && r.Status == StatusOK:
 		s += fmt.Sprintf(", registration %d", r.Registration)
 	case r.Status == StatusSessionEnded:
-		s += ": " + showReason(r.Reason) + showAudit(r.By, r.Why)
+		s += ": " + showReason(r.Reason) + showAudit(r.Actor, r.Comment)
 	case r.Status == StatusOldStreamGen:
 		s += fmt.Sprintf(", current %d", r.StreamGen)
 	case r.State == AcquireGranted:
@@ -356,8 +356,8 @@ func showResult(k Kind, r Result) string {
 		s = fmt.Sprintf("waiting, %d in front", r.Position)
 	case r.State == AcquireEnded && r.Status == StatusOK:
 		s = "ended: " + showReason(r.Reason)
-	case r.Ended > 0:
-		s += fmt.Sprintf(", %d holds ended", r.Ended)
+	case r.NumEnded > 0:
+		s += fmt.Sprintf(", %d holds ended", r.NumEnded)
 	}
 	if r.Mode != 0 {
 		s += fmt.Sprintf(", current mode %d limit %d", r.Mode, r.Limit)

@@ -8,7 +8,7 @@ import (
 
 // resultLive reports whether a cached result is within ResultRetention and its registration is live.
 func (s *state) resultLive(a *acqRec) bool {
-	return a.at > s.time-OutcomeRetention && s.regs.At(a.reg).state == regLive
+	return a.at > s.time-ResultRetention && s.regs.At(a.reg).state == regLive
 }
 
 // cacheResult converts an acquire into a cached result, or frees it if the client will not retry it. The
@@ -137,7 +137,7 @@ func (m *Machine) countResults(slot uint32, limit uint32) uint32 {
 // canCacheResult reports whether the registration is below the hard cap on cached results, which is twice the
 // limit that rejects new acquires.
 func (m *Machine) canCacheResult(slot uint32) bool {
-	n := m.limits.OutcomesPerRegistration
+	n := m.limits.ResultsPerRegistration
 	return uint64(m.countResults(slot, n)) < 2*uint64(n)
 }
 

@@ -46,7 +46,7 @@ func newHistory(t testing.TB, seed int64) *history {
 	if rng.Intn(2) == 0 {
 		l = Limits{
 			Registrations: 4, WaitersPerName: 3, WaitsPerRegistration: 4, HoldsPerRegistration: 6,
-			ContendedPerRegistration: 5, OutcomesPerRegistration: 4, EventsPerRegistration: 2, EndedRegistrations: 3, LostHolds: 4,
+			ContendedPerRegistration: 5, ResultsPerRegistration: 4, EventsPerRegistration: 2, Tombstones: 3, LostHolds: 4,
 			Holds: 12, Waits: 5,
 		}
 		l.setDefaults()
@@ -172,24 +172,24 @@ func (h *history) command() Command {
 	case n < 89:
 		act.Kind = KindClose
 		act.Reason = Reason(r.Intn(6))
-		act.By, act.Why = "op", fmt.Sprint("reason ", r.Intn(9))
+		act.Actor, act.Comment = "op", fmt.Sprint("reason ", r.Intn(9))
 		return act
 	case n < 90:
-		return Command{Kind: KindLeave, Registration: reg}
+		return Command{Kind: KindDropIdle, Registration: reg}
 	case n < 93:
-		return Command{Kind: KindWake, Name: c.Name, Token: pick(h, h.tokens)}
+		return Command{Kind: KindEndLockDelay, Name: c.Name, Token: pick(h, h.tokens)}
 	case n < 95:
-		c = Command{Kind: KindForceRelease, Name: c.Name, By: "op", Why: "test"}
+		c = Command{Kind: KindForceRelease, Name: c.Name, Actor: "op", Comment: "test"}
 		if r.Intn(2) == 0 {
 			c.Token = pick(h, h.tokens)
 		}
 	case n < 96:
-		return Command{Kind: KindLeaseCheckpoint, LeaseCheckpoint: []Remaining{{Registration: reg, Epoch: 3, Left: 7}}}
+		return Command{Kind: KindLeaseCheckpoint, LeaseCheckpoint: []LeaseRemainder{{Registration: reg, Epoch: 3, Remaining: 7}}}
 	default:
 		if due := h.rep[0].Due(h.time, 3); len(due) > 0 {
 			return pick(h, due)
 		}
-		c = Command{Kind: KindWaitOver, Registration: reg, Acquire: h.id(), Name: c.Name}
+		c = Command{Kind: KindWaitTimeout, Registration: reg, Acquire: h.id(), Name: c.Name}
 	}
 	return c
 }
@@ -238,7 +238,7 @@ func (h *history) apply(b Batch) {
 	h.log = append(h.log, entry{h.term, data})
 	h.model.apply(h.term, b)
 	for i, m := range h.rep {
-		var out Outcome
+		var out ApplyResult
 		if err := m.Apply(m.Applied()+1, h.term, data, &out); err != nil {
 			t.Fatal(err)
 		}
@@ -401,7 +401,7 @@ func (h *history) maybeRestart() {
 	// Replay the log tail and replace a replica.
 	i := h.rng.Intn(len(h.rep))
 	m.gcBudget = h.rep[i].gcBudget
-	var out Outcome
+	var out ApplyResult
 	for _, e := range h.log[s.Index()-h.cfg.Index:] {
 		if err := m.Apply(m.Applied()+1, e.term, e.data, &out); err != nil {
 			h.t.Fatal(err)

@@ -273,7 +273,7 @@ func (k *checker) tombstones() {
 	if n != m.numTombstones || lost != m.numLostHolds || len(m.tombstoneOf) != int(n) || m.tombstoneList.tail != prev {
 		k.fail(11, "%d tombstones with %d lost holds, counted %d with %d", m.numTombstones, m.numLostHolds, n, lost)
 	}
-	if n > m.limits.EndedRegistrations || lost > uint64(m.limits.LostHolds) {
+	if n > m.limits.Tombstones || lost > uint64(m.limits.LostHolds) {
 		k.fail(8, "%d tombstones with %d lost holds exceed the limits", n, lost)
 	}
 }

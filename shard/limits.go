@@ -23,31 +23,31 @@ type Limits struct {
 	// with waiters ("contended_per_registration"). Ending the registration processes all of these in one
 	// entry.
 	ContendedPerRegistration uint32
-	// OutcomesPerRegistration is the number of cached results at which a registration's new acquires are
+	// ResultsPerRegistration is the number of cached results at which a registration's new acquires are
 	// rejected ("cached_results_per_registration"). Those rejections, and cancels that precede their acquire, are
 	// cached up to twice the limit. Results of holds and waits are always cached.
-	OutcomesPerRegistration uint32
+	ResultsPerRegistration uint32
 	// EventsPerRegistration bounds a registration's epoch events. The oldest are evicted.
 	EventsPerRegistration uint32
-	// EndedRegistrations bounds the tombstones of ended registrations, and LostHolds the holds listed in all
+	// Tombstones bounds the tombstones of ended registrations, and LostHolds the holds listed in all
 	// of them. The oldest tombstones are evicted.
-	EndedRegistrations uint32
-	LostHolds          uint32
+	Tombstones uint32
+	LostHolds  uint32
 	// Holds and Waits bound the whole shard ("holds", "waits"). A wait also counts against Holds, since it
 	// may be granted.
 	Holds uint32
 	Waits uint32
 	// Migrations, SpansPerMigration and FrozenSpans bound the incomplete migrations, the spans of each, and
 	// the spans frozen at once ("migrations", "spans_per_migration", "frozen_spans").
-	Migrations         uint32
-	SlicesPerMigration uint32
-	FrozenSlices       uint32
+	Migrations        uint32
+	SpansPerMigration uint32
+	FrozenSpans       uint32
 	// StagedBytes bounds the total size of partially imported spans ("staged_bytes").
 	StagedBytes uint32
 	// Selectors bounds the number of selectors that the shard owns ("selectors").
 	Selectors uint32
-	// MovedSlices bounds the redirects kept for migrated spans. The oldest are evicted.
-	MovedSlices uint32
+	// MovedSpans bounds the redirects kept for migrated spans. The oldest are evicted.
+	MovedSpans uint32
 }
 
 // DefaultLimits returns limits that keep a shard within a few gigabytes.
@@ -58,18 +58,18 @@ func DefaultLimits() Limits {
 		WaitsPerRegistration:     8_192,
 		HoldsPerRegistration:     1_000_000,
 		ContendedPerRegistration: 8_192,
-		OutcomesPerRegistration:  65_536,
+		ResultsPerRegistration:   65_536,
 		EventsPerRegistration:    128,
-		EndedRegistrations:       65_536,
+		Tombstones:               65_536,
 		LostHolds:                65_536,
 		Holds:                    10_000_000,
 		Waits:                    1_000_000,
 		Migrations:               64,
-		SlicesPerMigration:       16_384,
-		FrozenSlices:             8,
+		SpansPerMigration:        16_384,
+		FrozenSpans:              8,
 		StagedBytes:              64 << 20,
 		Selectors:                1_024,
-		MovedSlices:              1_024,
+		MovedSpans:               1_024,
 	}
 }
 
@@ -77,9 +77,9 @@ func DefaultLimits() Limits {
 func (l *Limits) fields() []*uint32 {
 	return []*uint32{
 		&l.Registrations, &l.WaitersPerName, &l.WaitsPerRegistration, &l.HoldsPerRegistration,
-		&l.ContendedPerRegistration, &l.OutcomesPerRegistration, &l.EventsPerRegistration,
-		&l.EndedRegistrations, &l.LostHolds,
-		&l.Holds, &l.Waits, &l.Migrations, &l.SlicesPerMigration, &l.FrozenSlices, &l.StagedBytes, &l.Selectors, &l.MovedSlices,
+		&l.ContendedPerRegistration, &l.ResultsPerRegistration, &l.EventsPerRegistration,
+		&l.Tombstones, &l.LostHolds,
+		&l.Holds, &l.Waits, &l.Migrations, &l.SpansPerMigration, &l.FrozenSpans, &l.StagedBytes, &l.Selectors, &l.MovedSpans,
 	}
 }
 
@@ -127,7 +127,7 @@ func (l *Limits) name(c limitCode) (string, uint64) {
 	case limitContendedPerRegistration:
 		return "contended_per_registration", uint64(l.ContendedPerRegistration)
 	case limitResultsPerRegistration:
-		return "cached_results_per_registration", uint64(l.OutcomesPerRegistration)
+		return "cached_results_per_registration", uint64(l.ResultsPerRegistration)
 	case limitHolds:
 		return "holds", uint64(l.Holds)
 	case limitWaits:
@@ -135,9 +135,9 @@ func (l *Limits) name(c limitCode) (string, uint64) {
 	case limitMigrations:
 		return "migrations", uint64(l.Migrations)
 	case limitSpansPerMigration:
-		return "spans_per_migration", uint64(l.SlicesPerMigration)
+		return "spans_per_migration", uint64(l.SpansPerMigration)
 	case limitFrozenSpans:
-		return "frozen_spans", uint64(l.FrozenSlices)
+		return "frozen_spans", uint64(l.FrozenSpans)
 	case limitStagedBytes:
 		return "staged_bytes", uint64(l.StagedBytes)
 	case limitSelectors:
@@ -161,20 +161,20 @@ const (
 	// MinTTL and MaxTTL bound the TTL of a session.
 	MinTTL = int64(time.Second)
 	MaxTTL = int64(10 * time.Minute)
-	// OutcomeRetention is how long an acquire's result is cached after the acquire ends.
-	OutcomeRetention = int64(4 * time.Minute)
-	// EndedRetention is how long an ended registration's tombstone is kept. It exceeds MaxTTL.
-	EndedRetention = int64(15 * time.Minute)
-	// MaxLostNamed is the most lost holds that a tombstone lists. Above it, only their count is kept.
-	MaxLostNamed = 1024
-	// MaxLeft is the maximum length of Migration.Leases.
-	MaxLeft = 8_192
+	// ResultRetention is how long an acquire's result is cached after the acquire ends.
+	ResultRetention = int64(4 * time.Minute)
+	// TombstoneRetention is how long an ended registration's tombstone is kept. It exceeds MaxTTL.
+	TombstoneRetention = int64(15 * time.Minute)
+	// MaxLostListed is the most lost holds that a tombstone lists. Above it, only their count is kept.
+	MaxLostListed = 1024
+	// MaxFreezeLeases is the maximum length of Migration.Leases.
+	MaxFreezeLeases = 8_192
 	// MaxImport is the maximum size of an import chunk in bytes. Export produces much smaller ones.
 	MaxImport = 1 << 20
 	// MovedRetention is how long the source redirects the registrations of a migrated span.
 	MovedRetention = int64(10 * time.Minute)
-	// LeaveAfter is how long an empty registration must be unused before it is dropped.
-	LeaveAfter = 600_000_000_000 // 10 minutes; untyped because callers use their own time types
+	// IdleTimeout is how long an empty registration must be unused before it is dropped.
+	IdleTimeout = 600_000_000_000 // 10 minutes; untyped because callers use their own time types
 	// MaxCounter bounds tokens, registration numbers and epochs: 2^53, exact
 	// in JSON and in a BIGINT.
 	MaxCounter = 1 << 53
@@ -209,6 +209,6 @@ func (m *Machine) exceedsLimit(n int, code limitCode, res *Result) bool {
 	if uint64(n) <= limit {
 		return false
 	}
-	res.Status, res.LimitName, res.LimitValue = StatusLimit, name, limit
+	res.Status, res.LimitName, res.LimitValue = StatusLimitExceeded, name, limit
 	return true
 }

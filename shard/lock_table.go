@@ -297,10 +297,10 @@ func (m *Machine) emitWaitEnded(h uint32, reason Reason) {
 	r := m.regs.At(a.reg)
 	l := m.locks.At(a.lock)
 	e := Event{
-		Kind: EventEnded, Session: r.session, Registration: r.number, Epoch: r.epoch,
+		Kind: EventWaitEnded, Session: r.session, Registration: r.number, Epoch: r.epoch,
 		Acquire: m.acquireID(a), Name: string(m.nameOf(l)), Reason: reason,
 	}
-	if reason == ReasonWaitOver {
+	if reason == ReasonWaitTimeout {
 		e.Holders = m.holdersOf(l)
 	}
 	m.emit(e)

@@ -38,7 +38,7 @@ type Machine struct {
 
 	// Scratch state of the current Apply call.
 	batch   Batch
-	out     *Outcome
+	out     *ApplyResult
 	cmd     *Command
 	touched []uint32
 	scratch []uint32
@@ -101,7 +101,7 @@ func (m *Machine) Selectors() []Selector { return m.owns }
 // Apply applies the log entry at index, which must be Applied()+1, and overwrites out. Empty data is a no-op
 // entry. On error the state is unchanged and the replica must stop, because skipping the entry would make it
 // diverge.
-func (m *Machine) Apply(index, term uint64, data []byte, out *Outcome) error {
+func (m *Machine) Apply(index, term uint64, data []byte, out *ApplyResult) error {
 	clear(out.Results)
 	clear(out.Events)
 	out.Results, out.Events = out.Results[:0], out.Events[:0]
@@ -143,7 +143,7 @@ func (m *Machine) applyCommand(c *Command, res *Result) {
 		m.updateLinks(c, res)
 	case KindAcquire:
 		m.acquire(c, res)
-	case KindWaitOver:
+	case KindWaitTimeout:
 		m.waitTimeout(c, res)
 	case KindCancel:
 		m.cancel(c, res)
@@ -153,15 +153,15 @@ func (m *Machine) applyCommand(c *Command, res *Result) {
 		m.expire(c, res)
 	case KindClose:
 		m.close(c, res)
-	case KindLeave:
+	case KindDropIdle:
 		m.dropIdle(c, res)
-	case KindWake:
+	case KindEndLockDelay:
 		m.endLockDelay(c, res)
 	case KindForceRelease:
 		m.forceRelease(c, res)
 	case KindLeaseCheckpoint:
 		m.emit(Event{Kind: EventLeaseCheckpoint, LeaseCheckpoint: c.LeaseCheckpoint})
-	case KindBegin, KindFreeze, KindImport, KindPurge, KindReject, KindUnfreeze:
+	case KindBeginMigration, KindFreeze, KindImport, KindPurge, KindRejectSpan, KindUnfreeze:
 		m.applyMigration(c, res)
 	case KindAssign:
 		m.assign(c.Migration, res)

@@ -10,56 +10,56 @@ import (
 type Migration struct {
 	// ID identifies the migration. IDs increase and are never reused.
 	ID uint64
-	// Below declares that all migrations with lower IDs are complete: no shard has a frozen span for them.
+	// CompletedBelow declares that all migrations with lower IDs are complete: no shard has a frozen span for them.
 	// The shard drops their records.
-	Below uint64
-	// Slice numbers the span within the migration, from 1. A number is never reused for another selector.
-	Slice uint32
+	CompletedBelow uint64
+	// Span numbers the span within the migration, from 1. A number is never reused for another selector.
+	Span uint32
 	// Generation must equal the generation of the applying shard. KindBeginMigration ignores it.
 	Generation uint64
 	// Peer is the destination in commands applied by the source, and vice versa.
 	Peer ID
 	// Selector is the set of names that KindFreeze freezes.
 	Selector Selector
-	// Left lists up to MaxFreezeLeases remaining lease times, for KindFreeze. A registration that is missing,
+	// Leases lists up to MaxFreezeLeases remaining lease times, for KindFreeze. A registration that is missing,
 	// or listed with a stale epoch, gets a full TTL at the destination.
-	Left []Remaining
-	// Read is the source's applied index at the export, Chunk the chunk number from 1, and Data its payload.
+	Leases []LeaseRemainder
+	// ExportIndex is the source's applied index at the export, Chunk the chunk number from 1, and Data its payload.
 	// Export sets them for KindImport.
-	Read  uint64
-	Chunk uint32
-	Data  string
+	ExportIndex uint64
+	Chunk       uint32
+	Data        string
 	// Owns is the shard's complete ownership after KindAssign. If the shard gains names, its later tokens
 	// exceed Floor.
 	Owns  []Selector
 	Floor uint64
 }
 
-// SliceState is the state of a span on one shard. The values are persisted.
-type SliceState uint8
+// SpanState is the state of a span on one shard. The values are persisted.
+type SpanState uint8
 
 // States of a span: at its source it is frozen, then purged or unfrozen; at its
 // destination it is imported or rejected.
 const (
-	SliceUnknown  SliceState = 0
-	SliceFrozen   SliceState = 1
-	SlicePurged   SliceState = 2
-	SliceUnfrozen SliceState = 3
-	SliceImported SliceState = 4
-	SliceRejected SliceState = 5
-	numSpanStates SliceState = 6
+	SpanUnknown   SpanState = 0
+	SpanFrozen    SpanState = 1
+	SpanPurged    SpanState = 2
+	SpanUnfrozen  SpanState = 3
+	SpanImported  SpanState = 4
+	SpanRejected  SpanState = 5
+	numSpanStates SpanState = 6
 )
 
 // MigrationResult is returned for every well-formed migration command, including rejected ones.
 type MigrationResult struct {
 	// Generation of the shard after the command.
 	Generation uint64
-	// Slice is the span's state on this shard.
-	Slice SliceState
-	// Read and Chunks give the progress of a partial import: the destination expects chunk Chunks+1 of the
+	// SpanState is the span's state on this shard.
+	SpanState SpanState
+	// ExportIndex and Chunks give the progress of a partial import: the destination expects chunk Chunks+1 of the
 	// export at that index. Both are 0 if nothing is staged.
-	Read   uint64
-	Chunks uint32
+	ExportIndex uint64
+	Chunks      uint32
 }
 
 // Change is the kind of an EpochEvent.
@@ -79,9 +79,9 @@ const (
 type migrationRec struct {
 	id         uint64
 	peer       ID
-	incoming   bool         // this shard is the destination
-	lastActive int64        // leader time of the last Begin or Import
-	spans      []SliceState // indexed by span number minus 1
+	incoming   bool        // this shard is the destination
+	lastActive int64       // leader time of the last Begin or Import
+	spans      []SpanState // indexed by span number minus 1
 }
 
 // frozenSpan is a span that this shard has frozen as the source of a migration.
@@ -90,7 +90,7 @@ type frozenSpan struct {
 	span      uint32
 	to        ID
 	sel       Selector
-	leases    []Remaining // in order of registration
+	leases    []LeaseRemainder // in order of registration
 
 	// locks and members are derived by collectMembers. Their handles stay valid because the span is
 	// immutable.
@@ -130,10 +130,10 @@ type stagedSpan struct {
 
 // valid checks the rules that all commands of a migration share.
 func (h *Migration) valid(k Kind, self ID) bool {
-	if h == nil || h.ID == 0 || h.Peer == self || (h.Slice == 0) != (k == KindBegin) {
+	if h == nil || h.ID == 0 || h.Peer == self || (h.Span == 0) != (k == KindBeginMigration) {
 		return false
 	}
-	return k != KindFreeze || len(h.Left) <= MaxLeft && h.Selector.Validate() == nil
+	return k != KindFreeze || len(h.Leases) <= MaxFreezeLeases && h.Selector.Validate() == nil
 }
 
 // Validate returns a *RuleError if shard self must not propose a migration command received from another
@@ -145,7 +145,7 @@ func (h *Migration) Validate(k Kind, self ID) error {
 	switch {
 	case !h.valid(k, self):
 		return &RuleError{Field: "migration", Rule: "must have an ID, a peer other than this shard, and a span number except in a begin command",
-			Got: fmt.Sprintf("id %d, shard %d, span %d", h.ID, h.Peer, h.Slice)}
+			Got: fmt.Sprintf("id %d, shard %d, span %d", h.ID, h.Peer, h.Span)}
 	case k == KindImport && (len(h.Data) == 0 || len(h.Data) > MaxImport):
 		return &RuleError{Field: "data", Rule: fmt.Sprintf("must have 1 to %d bytes", MaxImport), Got: fmt.Sprintf("%d", len(h.Data))}
 	case k == KindImport && h.Data[0] != snapshotFormat:
@@ -162,32 +162,32 @@ func (m *Machine) applyMigration(c *Command, res *Result) {
 		res.Status = StatusInvalid
 		return
 	}
-	m.dropMigrationsBelow(h.Below)
+	m.dropMigrationsBelow(h.CompletedBelow)
 	defer func() { res.Migration = m.migrationResult(h, c.Kind) }()
-	want := [...]SliceState{
-		KindFreeze: SliceFrozen, KindPurge: SlicePurged, KindUnfreeze: SliceUnfrozen, KindImport: SliceImported, KindReject: SliceRejected,
+	want := [...]SpanState{
+		KindFreeze: SpanFrozen, KindPurge: SpanPurged, KindUnfreeze: SpanUnfrozen, KindImport: SpanImported, KindRejectSpan: SpanRejected,
 	}[c.Kind]
 	rec := m.findMigration(h.ID)
-	state := rec.state(h.Slice)
+	state := rec.state(h.Span)
 	endsFreeze := c.Kind == KindPurge || c.Kind == KindUnfreeze
 	switch {
-	case c.Kind == KindBegin:
+	case c.Kind == KindBeginMigration:
 		m.beginMigration(h, rec, res)
 		return
 	case mutantLatePurge && c.Kind == KindPurge && m.purgeAgain(h), state == want:
 		return
-	case state != SliceUnknown && !(endsFreeze && state == SliceFrozen), endsFreeze && state == SliceUnknown:
+	case state != SpanUnknown && !(endsFreeze && state == SpanFrozen), endsFreeze && state == SpanUnknown:
 		res.Status = StatusNoEffect
 		return
-	case rec == nil && h.ID < m.completedBelow && c.Kind == KindReject:
+	case rec == nil && h.ID < m.completedBelow && c.Kind == KindRejectSpan:
 		return
 	case rec == nil && h.ID < m.completedBelow, rec != nil && rec.peer != h.Peer, c.Kind == KindImport && (rec == nil || !rec.incoming):
 		res.Status = StatusNoMigration
 		return
 	case h.Generation != m.generation:
-		res.Status = StatusGeneration
+		res.Status = StatusWrongGeneration
 		return
-	case rec == nil && m.exceedsLimit(len(m.migrations)+1, limitMigrations, res), m.exceedsLimit(int(h.Slice), limitSpansPerMigration, res):
+	case rec == nil && m.exceedsLimit(len(m.migrations)+1, limitMigrations, res), m.exceedsLimit(int(h.Span), limitSpansPerMigration, res):
 		return
 	}
 	switch c.Kind {
@@ -195,9 +195,9 @@ func (m *Machine) applyMigration(c *Command, res *Result) {
 		m.freeze(h, res)
 	case KindImport:
 		m.importChunk(h, res)
-	case KindReject:
+	case KindRejectSpan:
 		m.unstage(h)
-		m.setSpanState(h, SliceRejected)
+		m.setSpanState(h, SpanRejected)
 	case KindPurge:
 		m.purge(h)
 	case KindUnfreeze:
@@ -206,14 +206,14 @@ func (m *Machine) applyMigration(c *Command, res *Result) {
 }
 
 func (m *Machine) migrationResult(h *Migration, k Kind) *MigrationResult {
-	out := &MigrationResult{Generation: m.generation, Slice: m.findMigration(h.ID).state(h.Slice)}
-	if out.Slice == SliceUnknown && h.ID < m.completedBelow && (k == KindReject || k == KindImport) {
+	out := &MigrationResult{Generation: m.generation, SpanState: m.findMigration(h.ID).state(h.Span)}
+	if out.SpanState == SpanUnknown && h.ID < m.completedBelow && (k == KindRejectSpan || k == KindImport) {
 		// The migration is complete and its record is gone. The source has purged every imported span, and no
 		// other span can be imported now, so reporting a rejection is safe.
-		out.Slice = SliceRejected
+		out.SpanState = SpanRejected
 	}
 	if i := m.stagedIndex(h); i >= 0 {
-		out.Read, out.Chunks = m.staged[i].exportIndex, uint32(len(m.staged[i].chunks))
+		out.ExportIndex, out.Chunks = m.staged[i].exportIndex, uint32(len(m.staged[i].chunks))
 	}
 	return out
 }
@@ -227,9 +227,9 @@ func (m *Machine) findMigration(id uint64) *migrationRec {
 	return nil
 }
 
-func (r *migrationRec) state(span uint32) SliceState {
+func (r *migrationRec) state(span uint32) SpanState {
 	if r == nil || span == 0 || int(span) > len(r.spans) {
-		return SliceUnknown
+		return SpanUnknown
 	}
 	return r.spans[span-1]
 }
@@ -262,13 +262,13 @@ func (m *Machine) mutableMigration(h *Migration) *migrationRec {
 }
 
 // setSpanState records a span's transition and increments the generation.
-func (m *Machine) setSpanState(h *Migration, to SliceState) {
+func (m *Machine) setSpanState(h *Migration, to SpanState) {
 	rec := m.mutableMigration(h)
 	rec.spans = slices.Clone(rec.spans)
-	for len(rec.spans) < int(h.Slice) {
-		rec.spans = append(rec.spans, SliceUnknown)
+	for len(rec.spans) < int(h.Span) {
+		rec.spans = append(rec.spans, SpanUnknown)
 	}
-	rec.spans[h.Slice-1] = to
+	rec.spans[h.Span-1] = to
 	m.generation++
 }
 
@@ -291,9 +291,9 @@ type MigrationView struct {
 	Peer ID
 	// Incoming is set at the destination. LastActive is the leader time of the last begin or import command
 	// there.
-	Incoming bool
-	Alive    LeaderTime
-	Slices   []SliceState // indexed by span number minus 1; read-only
+	Incoming   bool
+	LastActive LeaderTime
+	Spans      []SpanState // indexed by span number minus 1; read-only
 }
 
 // Migrations returns the migrations that are not known to be complete, oldest first.
@@ -305,20 +305,20 @@ func (m *Machine) Migrations() []MigrationView {
 	return out
 }
 
-// FrozenSlice describes a span that the source has yet to purge or unfreeze.
-type FrozenSlice struct {
+// FrozenSpan describes a span that the source has yet to purge or unfreeze.
+type FrozenSpan struct {
 	Migration uint64
-	Slice     uint32
+	Span      uint32
 	To        ID
 	Selector  Selector
 	Names     int // number of locks
 }
 
-// FrozenSlices returns the frozen spans, oldest first.
-func (m *Machine) FrozenSlices() []FrozenSlice {
-	out := make([]FrozenSlice, len(m.frozen))
+// FrozenSpans returns the frozen spans, oldest first.
+func (m *Machine) FrozenSpans() []FrozenSpan {
+	out := make([]FrozenSpan, len(m.frozen))
 	for i, f := range m.frozen {
-		out[i] = FrozenSlice{f.migration, f.span, f.to, f.sel, len(f.locks)}
+		out[i] = FrozenSpan{f.migration, f.span, f.to, f.sel, len(f.locks)}
 	}
 	return out
 }
@@ -331,5 +331,5 @@ func (f *frozenSpan) memberRange(r Registration) (first, end int) {
 	return first, end
 }
 
-// OverBelow returns the ID below which all migrations and assignments have completed.
-func (m *Machine) OverBelow() uint64 { return m.completedBelow }
+// CompletedBelow returns the ID below which all migrations and assignments have completed.
+func (m *Machine) CompletedBelow() uint64 { return m.completedBelow }

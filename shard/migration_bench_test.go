@@ -17,9 +17,9 @@ func BenchmarkMigration(b *testing.B) {
 			for k := range c.sessions {
 				src.acquireMany(src.register(k), k*each, each, 0)
 			}
-			x := NewCutting(everything()[0])
-			src.m.Count(x, 1<<30)
-			cuts := x.Slices(20_000)
+			x := NewSplitter(everything()[0])
+			src.m.ScanSplitter(x, 1<<30)
+			cuts := x.Spans(20_000)
 			best := map[string]time.Duration{}
 			clock := func(label string, f func()) {
 				runtime.GC()
@@ -39,8 +39,8 @@ func BenchmarkMigration(b *testing.B) {
 			for i := range b.N {
 				id := uint64(i + 1)
 				dst := &rig{t: b, m: New(Config{ID: 2})}
-				do(dst, KindBegin, Migration{ID: id, Peer: 1, Below: id})
-				h := Migration{ID: id, Slice: 1, Peer: 2, Selector: cuts[0], Below: id}
+				do(dst, KindBeginMigration, Migration{ID: id, Peer: 1, CompletedBelow: id})
+				h := Migration{ID: id, Span: 1, Peer: 2, Selector: cuts[0], CompletedBelow: id}
 				clock("freeze-us", func() { do(src, KindFreeze, h) })
 				var chunks []*Command
 				clock("export-us", func() {
@@ -64,7 +64,7 @@ func BenchmarkMigration(b *testing.B) {
 				}
 				clock("unfreeze-us", func() { do(src, KindUnfreeze, h) })
 				// Measure the purge at the destination, so that the source can be reused.
-				h.ID, h.Below, h.Peer = id+1, 0, 3
+				h.ID, h.CompletedBelow, h.Peer = id+1, 0, 3
 				do(dst, KindFreeze, h)
 				clock("purge-us", func() { do(dst, KindPurge, h) })
 				b.ReportMetric(float64(len(chunks)), "chunks")

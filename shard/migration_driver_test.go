@@ -74,17 +74,17 @@ func (w *world) begin() {
 		h.ID = w.migrations
 	}
 	if w.rng.Intn(5) == 0 {
-		h.Below = w.oldest()
+		h.CompletedBelow = w.oldest()
 	}
-	if r, ok := w.send(dst, KindBegin, h); !ok || r.Status != StatusOK {
+	if r, ok := w.send(dst, KindBeginMigration, h); !ok || r.Status != StatusOK {
 		return
 	}
 	w.spans[h.ID]++
-	h.Peer, h.Slice = dst.id, w.spans[h.ID]
+	h.Peer, h.Span = dst.id, w.spans[h.ID]
 	h.Selector = randomSpan(w.rng, owns[w.rng.Intn(len(owns))])
 	for _, id := range w.sessions {
 		if v, ok := src.rep[0].Lookup(id); ok && w.rng.Intn(2) == 0 {
-			h.Left = append(h.Left, Remaining{v.Registration, v.Epoch, 5e9})
+			h.Leases = append(h.Leases, LeaseRemainder{v.Registration, v.Epoch, 5e9})
 		}
 	}
 	w.send(src, KindFreeze, h)
@@ -105,25 +105,25 @@ func (w *world) oldest() uint64 {
 // according to the destination's response.
 func (w *world) advance(src *testShard, f frozenSpan) {
 	dst := w.shards[f.to-1]
-	state := SliceUnknown
+	state := SpanUnknown
 	if w.rng.Intn(4) > 0 {
 		state = w.transfer(src, dst, f)
 	}
-	if state == SliceUnknown && w.rng.Intn(2) == 0 {
-		if r, ok := w.send(dst, KindReject, Migration{ID: f.migration, Slice: f.span, Peer: src.id}); ok {
-			state = r.Migration.Slice
+	if state == SpanUnknown && w.rng.Intn(2) == 0 {
+		if r, ok := w.send(dst, KindRejectSpan, Migration{ID: f.migration, Span: f.span, Peer: src.id}); ok {
+			state = r.Migration.SpanState
 		}
 	}
-	end := Migration{ID: f.migration, Slice: f.span, Peer: dst.id}
+	end := Migration{ID: f.migration, Span: f.span, Peer: dst.id}
 	switch state {
-	case SliceImported:
+	case SpanImported:
 		w.send(src, KindPurge, end)
-	case SliceRejected:
+	case SpanRejected:
 		w.send(src, KindUnfreeze, end)
 	}
 }
 
-func (w *world) transfer(src, dst *testShard, f frozenSpan) SliceState {
+func (w *world) transfer(src, dst *testShard, f frozenSpan) SpanState {
 	x, y := src.rep[0].Export(f.migration, f.span), src.rep[1].Export(f.migration, f.span)
 	defer x.Close()
 	defer y.Close()
@@ -147,15 +147,15 @@ func (w *world) transfer(src, dst *testShard, f frozenSpan) SliceState {
 		if !reflect.DeepEqual(c, d) {
 			w.t.Fatal("two replicas export different bytes")
 		}
-		w.exports[exportKey{f.migration, f.span, c.Migration.Read}] = exported
-		if r, ok := w.send(dst, KindImport, *c.Migration); ok && r.Migration.Slice != SliceUnknown {
-			return r.Migration.Slice
+		w.exports[exportKey{f.migration, f.span, c.Migration.ExportIndex}] = exported
+		if r, ok := w.send(dst, KindImport, *c.Migration); ok && r.Migration.SpanState != SpanUnknown {
+			return r.Migration.SpanState
 		}
 		if w.rng.Intn(40) == 0 {
-			return SliceUnknown // simulate a driver crash
+			return SpanUnknown // simulate a driver crash
 		}
 	}
-	return SliceUnknown
+	return SpanUnknown
 }
 
 // deliver applies a migration command and mirrors the reported transition in the model.
@@ -166,13 +166,13 @@ func (w *world) deliver(s *testShard, c Command) Result {
 		if r.Migration == nil || r.Migration.Generation == before {
 			return
 		}
-		requireResult(w.t, r.Status == StatusOK && (c.Kind == KindBegin || h.Generation == before), c, r)
+		requireResult(w.t, r.Status == StatusOK && (c.Kind == KindBeginMigration || h.Generation == before), c, r)
 		now := int64(s.time)
-		i := slices.IndexFunc(s.frozen, func(f frozenSpan) bool { return f.migration == h.ID && f.span == h.Slice })
+		i := slices.IndexFunc(s.frozen, func(f frozenSpan) bool { return f.migration == h.ID && f.span == h.Span })
 		switch c.Kind {
 		case KindFreeze:
 			requireResult(w.t, i < 0, c, r)
-			s.frozen = append(s.frozen, frozenSpan{migration: h.ID, span: h.Slice, to: h.Peer, sel: h.Selector})
+			s.frozen = append(s.frozen, frozenSpan{migration: h.ID, span: h.Span, to: h.Peer, sel: h.Selector})
 		case KindPurge, KindUnfreeze:
 			requireResult(w.t, i >= 0, c, r)
 			f := s.frozen[i]
@@ -190,7 +190,7 @@ func (w *world) deliver(s *testShard, c Command) Result {
 			w.count[map[Kind]string{KindPurge: "purged", KindUnfreeze: "unfrozen"}[c.Kind]]++
 		case KindImport:
 			w.count["imported"]++
-			exported := w.exports[exportKey{h.ID, h.Slice, h.Read}]
+			exported := w.exports[exportKey{h.ID, h.Span, h.ExportIndex}]
 			for name, p := range exported.locks {
 				if s.id == 1 {
 					w.count["back"]++

@@ -41,7 +41,7 @@ type exportLock struct {
 // Export starts an export from a new snapshot, or returns nil if the span is not frozen. The caller must
 // close it.
 func (m *Machine) Export(migration uint64, span uint32) *Export {
-	if m.findMigration(migration).state(span) != SliceFrozen {
+	if m.findMigration(migration).state(span) != SpanFrozen {
 		return nil
 	}
 	s := m.Snapshot()
@@ -98,7 +98,7 @@ func (x *Export) Next(limit int) (c *Command, done bool) {
 	if len(x.ready) > 0 {
 		x.chunk++
 		c = &Command{Kind: KindImport, Migration: &Migration{
-			ID: x.f.migration, Slice: x.f.span, Peer: x.s.id, Read: x.s.index, Chunk: x.chunk, Data: x.ready[0],
+			ID: x.f.migration, Span: x.f.span, Peer: x.s.id, ExportIndex: x.s.index, Chunk: x.chunk, Data: x.ready[0],
 		}}
 		x.ready = x.ready[1:]
 	}

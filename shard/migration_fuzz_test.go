@@ -22,8 +22,8 @@ func importSamples(t testing.TB) (out []importSample) {
 				c, _ := x.Next(1 << 30)
 				x.Close()
 				dst := w.shards[f.to-1].rep[0]
-				if len(out) < 6 && len(src.rep[0].FrozenSlices()) > 0 && dst.findMigration(f.migration).state(f.span) == SliceUnknown {
-					c.Migration.Read += 1 << 20
+				if len(out) < 6 && len(src.rep[0].FrozenSpans()) > 0 && dst.findMigration(f.migration).state(f.span) == SpanUnknown {
+					c.Migration.ExportIndex += 1 << 20
 					out = append(out, importSample{encodeSnapshot(t, dst), c.Migration.Data, *c.Migration})
 				}
 			}
@@ -42,7 +42,7 @@ func (e *importSample) tryImport(t testing.TB, data string) (imported bool) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	var out Outcome
+	var out ApplyResult
 	apply := func(c Command) {
 		t.Helper()
 		b := Batch{Time: m.Time(), Commands: []Command{c}}
@@ -56,7 +56,7 @@ func (e *importSample) tryImport(t testing.TB, data string) (imported bool) {
 	h := e.h
 	h.Data, h.Generation = data, m.Generation()
 	apply(Command{Kind: KindImport, Migration: &h})
-	if len(out.Results) == 0 || out.Results[0].Migration.Slice != SliceImported {
+	if len(out.Results) == 0 || out.Results[0].Migration.SpanState != SpanImported {
 		return false
 	}
 	var all []RegistrationView

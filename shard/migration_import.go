@@ -13,7 +13,7 @@ import (
 
 // stagedIndex returns the index of a span in m.staged, or -1.
 func (m *Machine) stagedIndex(h *Migration) int {
-	return slices.IndexFunc(m.staged, func(s stagedSpan) bool { return s.migration == h.ID && s.span == h.Slice })
+	return slices.IndexFunc(m.staged, func(s stagedSpan) bool { return s.migration == h.ID && s.span == h.Span })
 }
 
 func (m *Machine) unstage(h *Migration) {
@@ -25,13 +25,13 @@ func (m *Machine) unstage(h *Migration) {
 // importChunk stages one chunk, and merges the span if it was the last. Duplicate and out-of-order chunks are
 // ignored. An export at a higher index replaces the staged chunks of an earlier one.
 func (m *Machine) importChunk(h *Migration, res *Result) {
-	st := stagedSpan{migration: h.ID, span: h.Slice, exportIndex: h.Read}
-	if i := m.stagedIndex(h); i >= 0 && m.staged[i].exportIndex >= h.Read {
+	st := stagedSpan{migration: h.ID, span: h.Span, exportIndex: h.ExportIndex}
+	if i := m.stagedIndex(h); i >= 0 && m.staged[i].exportIndex >= h.ExportIndex {
 		st = m.staged[i]
 	}
 	n := len(st.chunks)
 	switch {
-	case st.exportIndex != h.Read || int(h.Chunk) > n+1 || h.Chunk == 0:
+	case st.exportIndex != h.ExportIndex || int(h.Chunk) > n+1 || h.Chunk == 0:
 		res.Status = StatusNoEffect
 		return
 	case int(h.Chunk) <= n:
@@ -62,7 +62,7 @@ func (m *Machine) importChunk(h *Migration, res *Result) {
 	t := st.load.m
 	if m.canMerge(t, h, res) {
 		m.merge(t)
-		m.setSpanState(h, SliceImported)
+		m.setSpanState(h, SpanImported)
 		m.recordOwnershipChange(t.frozen[0].sel)
 	}
 }
@@ -85,7 +85,7 @@ func (m *Machine) canMerge(t *Machine, h *Migration, res *Result) bool {
 		return false
 	}
 	f := &t.frozen[0]
-	if f.migration != h.ID || f.span != h.Slice || f.to != m.id || !f.sel.equal(&t.owns[0]) {
+	if f.migration != h.ID || f.span != h.Span || f.to != m.id || !f.sel.equal(&t.owns[0]) {
 		res.Status = StatusInvalid
 		return false
 	}
@@ -160,8 +160,8 @@ func (m *Machine) merge(t *Machine) {
 			continue
 		}
 		left := r.ttl
-		if i, ok := slices.BinarySearchFunc(f.leases, r.number, func(x Remaining, n Registration) int { return cmp.Compare(x.Registration, n) }); ok {
-			left = f.leases[i].Left
+		if i, ok := slices.BinarySearchFunc(f.leases, r.number, func(x LeaseRemainder, n Registration) int { return cmp.Compare(x.Registration, n) }); ok {
+			left = f.leases[i].Remaining
 		}
 		m.addEpochEvent(in.slots[s].slot, f.seqs(r.number), EpochEvent{Change: ChangeImported, Selector: &sel, Shard: t.id}, left)
 	}

@@ -182,7 +182,7 @@ func (w *world) checkOwnership() {
 	for _, name := range w.names {
 		serving, has := 0, 0
 		for _, s := range w.shards {
-			if place, _ := s.rep[0].Where(name); place == Here {
+			if place, _ := s.rep[0].Locate(name); place == LocationLocal {
 				serving++
 			}
 			if s.rep[0].Owns(name) {

@@ -106,7 +106,7 @@ func (s *testShard) apply(c Command, updateModel func(r Result)) Result {
 	b := Batch{Time: s.time, Commands: []Command{c}}
 	data := b.AppendTo(nil)
 	s.log = append(s.log, entry{1, data})
-	var outs [2]Outcome
+	var outs [2]ApplyResult
 	for i, m := range s.rep {
 		if err := m.Apply(m.Applied()+1, 1, data, &outs[i]); err != nil {
 			t.Fatal(err)
@@ -164,7 +164,7 @@ func (s *testShard) restart() {
 	if m.Hash() != s.open.Hash() {
 		w.t.Fatal("hash mismatch in a restored snapshot")
 	}
-	var out Outcome
+	var out ApplyResult
 	for _, e := range s.log[s.open.Index()-10:] {
 		if err := m.Apply(m.Applied()+1, e.term, e.data, &out); err != nil {
 			w.t.Fatal(err)
@@ -295,7 +295,7 @@ func (w *world) sendAcquire(id SessionID, c Command) {
 			return
 		}
 		if w.ended[seq] {
-			requireResult(w.t, r.State == AcquireEnded || r.Status == StatusStale, c, r)
+			requireResult(w.t, r.State == AcquireEnded || r.Status == StatusStaleSeq, c, r)
 			return
 		}
 		p.grantWaiters(now) // a lock-delay without waiters ends without a command
@@ -388,7 +388,7 @@ func (w *world) closeAll() {
 				for name, p := range s.locks {
 					f := s.frozenAt(name)
 					if f != nil && slices.ContainsFunc(append(slices.Clone(p.holds), p.queue...), func(a acquireModel) bool { return a.session == id && a.endedAt == 0 }) {
-						requireResult(w.t, slices.Contains(r.Elsewhere, f.to), c, r)
+						requireResult(w.t, slices.Contains(r.MigrationTargets, f.to), c, r)
 					}
 				}
 				s.endSession(id, false)
@@ -429,7 +429,7 @@ func (s *testShard) due() {
 	due := s.rep[0].Due(s.time, 1000)
 	for name, p := range s.locks {
 		for _, a := range p.queue {
-			same := func(c Command) bool { return c.Kind == KindWaitOver && c.Name == name && seqOf(c.Acquire) == a.seq }
+			same := func(c Command) bool { return c.Kind == KindWaitTimeout && c.Name == name && seqOf(c.Acquire) == a.seq }
 			if slices.ContainsFunc(due, same) != (a.deadline <= int64(s.time) && s.frozenAt(name) == nil) {
 				s.w.t.Fatalf("shard %d: %s: %+v is due at the wrong time, now is %d", s.id, name, a, s.time)
 			}
@@ -439,9 +439,9 @@ func (s *testShard) due() {
 		s.apply(c, func(r Result) {
 			p, now := s.locks[c.Name], int64(s.time)
 			switch {
-			case c.Kind == KindLeave:
+			case c.Kind == KindDropIdle:
 				s.endSession(s.session(c.Registration), false)
-			case c.Kind == KindWake:
+			case c.Kind == KindEndLockDelay:
 				requireResult(s.w.t, (r.Status == StatusOK) == (p.delay != 0) && p.delay <= now, c, r)
 				p.delay = 0
 				p.grantWaiters(now)
@@ -476,9 +476,9 @@ func TestEqualTokens(t *testing.T) {
 	for i, name := range []string{"x", "y", "z"} {
 		src := &rig{t: t, m: New(Config{ID: ID(i + 1), Owns: []Selector{{Prefix: name, HashLast: maxHash}}})}
 		src.apply(Command{Kind: KindAcquire, Registration: src.register(1), Acquire: AcquireID{Seq: uint64(i + 1)}, Name: name, Mode: Exclusive})
-		h := Migration{ID: uint64(i + 1), Slice: 1, Peer: 9, Selector: src.m.Selectors()[0]}
+		h := Migration{ID: uint64(i + 1), Span: 1, Peer: 9, Selector: src.m.Selectors()[0]}
 		do(src, KindFreeze, h)
-		do(dst, KindBegin, Migration{ID: h.ID, Peer: src.m.ID()})
+		do(dst, KindBeginMigration, Migration{ID: h.ID, Peer: src.m.ID()})
 		x := src.m.Export(h.ID, 1)
 		c, _ := x.Next(1000)
 		x.Close()
@@ -493,7 +493,7 @@ func TestEqualTokens(t *testing.T) {
 	m := other.m
 	v, _ := m.Lookup(SessionID{1, 1})
 	for _, r := range []*rig{dst, other} {
-		if res := r.apply(Command{Kind: KindExpire, Registration: v.Registration, Epoch: v.Epoch, Term: 1}); res[0].Ended != 3 {
+		if res := r.apply(Command{Kind: KindExpire, Registration: v.Registration, Epoch: v.Epoch, Term: 1}); res[0].NumEnded != 3 {
 			t.Fatal(res)
 		}
 	}

@@ -5,31 +5,31 @@ import (
 	"slices"
 )
 
-// Place is the ownership status of a lock name on one shard.
-type Place uint8
+// Location is the ownership status of a lock name on one shard.
+type Location uint8
 
 // Locations.
 const (
-	Elsewhere Place = 0 // not owned, and the owner is unknown
-	Here      Place = 1
-	Frozen    Place = 2 // owned but migrating; reads must wait
-	Moved     Place = 3 // migrated to a known shard
+	LocationUnknown Location = 0 // not owned, and the owner is unknown
+	LocationLocal   Location = 1
+	LocationFrozen  Location = 2 // owned but migrating; reads must wait
+	LocationMoved   Location = 3 // migrated to a known shard
 )
 
-// Where returns a name's location and, if it is frozen or moved, the destination. Call it at the same applied
+// Locate returns a name's location and, if it is frozen or moved, the destination. Call it at the same applied
 // index as the read that it guards.
-func (m *Machine) Where(name string) (Place, ID) {
+func (m *Machine) Locate(name string) (Location, ID) {
 	var res Result
 	if m.serves(name, HashName(name), &res) {
-		return Here, 0
+		return LocationLocal, 0
 	}
 	switch res.Status {
 	case StatusFrozen:
-		return Frozen, res.Shard
+		return LocationFrozen, res.Shard
 	case StatusMoved:
-		return Moved, res.Shard
+		return LocationMoved, res.Shard
 	}
-	return Elsewhere, 0
+	return LocationUnknown, 0
 }
 
 // Generation returns a counter that each migration step on this shard increments.
@@ -151,8 +151,8 @@ func (m *Machine) MovedTo(r Registration) []ID {
 	return slices.Compact(out)
 }
 
-// Elsewhere is like MovedTo, but includes the destinations of frozen spans in which r has a hold or wait.
-func (m *Machine) Elsewhere(r Registration) []ID {
+// MigrationTargets is like MovedTo, but includes the destinations of frozen spans in which r has a hold or wait.
+func (m *Machine) MigrationTargets(r Registration) []ID {
 	out := m.MovedTo(r)
 	for i := range m.frozen {
 		if lo, hi := m.frozen[i].memberRange(r); lo < hi {
@@ -168,7 +168,7 @@ func (m *Machine) Elsewhere(r Registration) []ID {
 func (m *Machine) Destinations(r Registration) (moved, frozen []ID) {
 	moved = m.MovedTo(r)
 	slot, live := m.regByNumber[r]
-	if live && len(m.moved) == int(m.limits.MovedSlices) && m.movedRecently(&m.moved[0]) {
+	if live && len(m.moved) == int(m.limits.MovedSpans) && m.movedRecently(&m.moved[0]) {
 		// The limit may have evicted recent spans.
 		for _, e := range m.regs.At(slot).events {
 			if e.Change == ChangeMoved {

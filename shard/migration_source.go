@@ -26,23 +26,23 @@ func (m *Machine) freeze(h *Migration, res *Result) {
 		m.exceedsLimit(len(Without(m.owns, sel)), limitSelectors, res):
 		return
 	}
-	f := frozenSpan{migration: h.ID, span: h.Slice, to: h.Peer, sel: sel}
+	f := frozenSpan{migration: h.ID, span: h.Span, to: h.Peer, sel: sel}
 	m.gcSelector(&f.sel)
 	m.collectMembers(&f)
-	for _, l := range h.Left {
+	for _, l := range h.Leases {
 		slot, ok := m.regByNumber[l.Registration]
-		if !ok || m.regs.At(slot).epoch != l.Epoch || l.Left < 0 || l.Left > m.regs.At(slot).ttl {
+		if !ok || m.regs.At(slot).epoch != l.Epoch || l.Remaining < 0 || l.Remaining > m.regs.At(slot).ttl {
 			continue
 		}
 		if first, end := f.memberRange(l.Registration); first < end {
-			f.leases = append(f.leases, Remaining{Registration: l.Registration, Left: l.Left})
+			f.leases = append(f.leases, LeaseRemainder{Registration: l.Registration, Remaining: l.Remaining})
 		}
 	}
-	slices.SortStableFunc(f.leases, func(a, b Remaining) int { return cmp.Compare(a.Registration, b.Registration) })
-	f.leases = slices.CompactFunc(f.leases, func(a, b Remaining) bool { return a.Registration == b.Registration })
+	slices.SortStableFunc(f.leases, func(a, b LeaseRemainder) int { return cmp.Compare(a.Registration, b.Registration) })
+	f.leases = slices.CompactFunc(f.leases, func(a, b LeaseRemainder) bool { return a.Registration == b.Registration })
 	m.frozen = append(slices.Clone(m.frozen), f)
 	m.suspendTimers(&f)
-	m.setSpanState(h, SliceFrozen)
+	m.setSpanState(h, SpanFrozen)
 	m.notifyMembers(&f, ChangeFrozen)
 }
 
@@ -199,7 +199,7 @@ func (m *Machine) endRetained(members []spanMember) {
 
 // takeFrozen removes a span from m.frozen and returns it.
 func (m *Machine) takeFrozen(h *Migration) frozenSpan {
-	i := slices.IndexFunc(m.frozen, func(f frozenSpan) bool { return f.migration == h.ID && f.span == h.Slice })
+	i := slices.IndexFunc(m.frozen, func(f frozenSpan) bool { return f.migration == h.ID && f.span == h.Span })
 	f := m.frozen[i]
 	m.frozen = slices.Delete(slices.Clone(m.frozen), i, i+1)
 	return f
@@ -208,7 +208,7 @@ func (m *Machine) takeFrozen(h *Migration) frozenSpan {
 // unfreeze resumes serving a span that the destination has rejected.
 func (m *Machine) unfreeze(h *Migration) {
 	f := m.takeFrozen(h)
-	m.setSpanState(h, SliceUnfrozen)
+	m.setSpanState(h, SpanUnfrozen)
 	m.resumeTimers(&f)
 	m.notifyMembers(&f, ChangeUnfrozen)
 	m.endRetained(f.members)
@@ -217,7 +217,7 @@ func (m *Machine) unfreeze(h *Migration) {
 // purge removes a span that its destination has imported.
 func (m *Machine) purge(h *Migration) {
 	f := m.takeFrozen(h)
-	m.setSpanState(h, SlicePurged)
+	m.setSpanState(h, SpanPurged)
 	m.disownSpan(&f)
 }
 
@@ -234,7 +234,7 @@ func (m *Machine) disownSpan(f *frozenSpan) {
 	}
 	m.removeAll(f)
 	m.moved = append(slices.Clone(m.moved), v)
-	if n := len(m.moved) - int(m.limits.MovedSlices); n > 0 {
+	if n := len(m.moved) - int(m.limits.MovedSpans); n > 0 {
 		m.moved = m.moved[n:]
 		m.movedTrimmed = max(m.movedTrimmed-n, 0)
 	}

@@ -5,9 +5,9 @@ import "github.com/cespare/xxhash/v2"
 // splitBuckets is the number of equal-width buckets in a Splitter's histogram.
 const splitBuckets = 1 << 16
 
-// Cutting divides a selector into spans with similar lock counts. Machine.ScanSplitter builds its histogram
+// Splitter divides a selector into spans with similar lock counts. Machine.ScanSplitter builds its histogram
 // of name hashes incrementally.
-type Cutting struct {
+type Splitter struct {
 	sel    Selector
 	width  uint64 // hashes per bucket
 	counts []uint32
@@ -15,14 +15,14 @@ type Cutting struct {
 	next   uint32 // handle of the next lock record to scan
 }
 
-// NewCutting returns a Splitter for sel with an empty histogram.
-func NewCutting(sel Selector) *Cutting {
-	return &Cutting{sel: sel, width: (sel.HashLast-sel.HashFirst)/splitBuckets + 1, counts: make([]uint32, splitBuckets), next: 1}
+// NewSplitter returns a Splitter for sel with an empty histogram.
+func NewSplitter(sel Selector) *Splitter {
+	return &Splitter{sel: sel, width: (sel.HashLast-sel.HashFirst)/splitBuckets + 1, counts: make([]uint32, splitBuckets), next: 1}
 }
 
-// Count adds up to limit more lock records to x and reports whether the scan is complete. All calls for x
+// ScanSplitter adds up to limit more lock records to x and reports whether the scan is complete. All calls for x
 // must use the same machine.
-func (m *Machine) Count(x *Cutting, limit int) (done bool) {
+func (m *Machine) ScanSplitter(x *Splitter, limit int) (done bool) {
 	for ; x.next < m.locks.End() && limit > 0; limit-- {
 		l := m.locks.At(x.next)
 		x.next++
@@ -39,11 +39,11 @@ func (m *Machine) Count(x *Cutting, limit int) (done bool) {
 }
 
 // Names returns the number of matching locks scanned so far.
-func (x *Cutting) Names() int { return x.names }
+func (x *Splitter) Names() int { return x.names }
 
-// Slices partitions the selector, in hash order, into spans of at most limit locks. A span is larger only if
+// Spans partitions the selector, in hash order, into spans of at most limit locks. A span is larger only if
 // a single bucket is. limit must be positive.
-func (x *Cutting) Slices(limit int) []Selector {
+func (x *Splitter) Spans(limit int) []Selector {
 	var out []Selector
 	rest, n := x.sel, 0
 	for i, c := range x.counts {

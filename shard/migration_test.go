@@ -50,9 +50,9 @@ func (p pair) transfer(id uint64, span uint32) (r Result) {
 // TestMigrationLimits checks that each limit rejects a migration step by name and that no span is imported.
 func TestMigrationLimits(t *testing.T) {
 	names := func(s string) Selector { return Selector{Prefix: s, HashLast: maxHash} }
-	begin := func(p pair) { p.dst.step(KindBegin, Migration{ID: 1, Peer: 1}) }
+	begin := func(p pair) { p.dst.step(KindBeginMigration, Migration{ID: 1, Peer: 1}) }
 	freeze := func(p pair, n uint32, s string) Result {
-		return p.src.step(KindFreeze, Migration{ID: 1, Slice: n, Peer: 2, Selector: names(s)})
+		return p.src.step(KindFreeze, Migration{ID: 1, Span: n, Peer: 2, Selector: names(s)})
 	}
 	hold := func(p pair, n int, wait int64) {
 		for i := range n {
@@ -65,17 +65,17 @@ func TestMigrationLimits(t *testing.T) {
 	}{
 		"migrations": {Limits{Migrations: 2}, func(p pair) Result {
 			begin(p)
-			p.dst.step(KindBegin, Migration{ID: 2, Peer: 1})
-			return p.dst.step(KindBegin, Migration{ID: 3, Peer: 1})
+			p.dst.step(KindBeginMigration, Migration{ID: 2, Peer: 1})
+			return p.dst.step(KindBeginMigration, Migration{ID: 3, Peer: 1})
 		}},
-		"spans_per_migration": {Limits{SlicesPerMigration: 3}, func(p pair) Result { return freeze(p, 4, "x") }},
-		"frozen_spans": {Limits{FrozenSlices: 2}, func(p pair) Result {
+		"spans_per_migration": {Limits{SpansPerMigration: 3}, func(p pair) Result { return freeze(p, 4, "x") }},
+		"frozen_spans": {Limits{FrozenSpans: 2}, func(p pair) Result {
 			freeze(p, 1, "x")
 			freeze(p, 2, "y")
 			return freeze(p, 3, "z")
 		}},
 		"selectors": {Limits{Selectors: 1}, func(p pair) Result {
-			return p.src.step(KindFreeze, Migration{ID: 1, Slice: 1, Peer: 2, Selector: Selector{HashFirst: 5, HashLast: 9}})
+			return p.src.step(KindFreeze, Migration{ID: 1, Span: 1, Peer: 2, Selector: Selector{HashFirst: 5, HashLast: 9}})
 		}},
 		"staged_bytes": {Limits{StagedBytes: 700}, func(p pair) Result {
 			begin(p)
@@ -107,7 +107,7 @@ func TestMigrationLimits(t *testing.T) {
 	} {
 		p := newPair(t, c.l)
 		r := c.run(p)
-		if r.Status != StatusLimit || r.LimitName != want || r.LimitValue == 0 || r.Migration == nil {
+		if r.Status != StatusLimitExceeded || r.LimitName != want || r.LimitValue == 0 || r.Migration == nil {
 			t.Errorf("%s: %+v", want, r)
 		}
 		if n := len(p.dst.m.Selectors()); n != 0 {
@@ -126,9 +126,9 @@ func TestListable(t *testing.T) {
 			t.Errorf("Listable(%q, %d) = %v, %v, want %v, %v", prefix, since, a, b, ok, wait)
 		}
 	}
-	p.dst.step(KindBegin, Migration{ID: 1, Peer: 1})
+	p.dst.step(KindBeginMigration, Migration{ID: 1, Peer: 1})
 	here := p.dst.m.Generation()
-	h := Migration{ID: 1, Slice: 1, Peer: 2, Selector: Selector{Prefix: "x/", HashLast: maxHash}}
+	h := Migration{ID: 1, Span: 1, Peer: 2, Selector: Selector{Prefix: "x/", HashLast: maxHash}}
 	p.src.step(KindFreeze, h)
 	expect(p.src, "", at, false, true)
 	expect(p.src, "x", at, false, true)
@@ -143,7 +143,7 @@ func TestListable(t *testing.T) {
 	expect(p.src, "y", at, true, false)
 	expect(p.src, "x", p.src.m.Generation(), true, false)
 	for i := range maxOwnershipChanges {
-		h.Slice, h.Selector.Prefix = uint32(i+2), fmt.Sprintf("%c/", 'A'+i)
+		h.Span, h.Selector.Prefix = uint32(i+2), fmt.Sprintf("%c/", 'A'+i)
 		p.src.step(KindFreeze, h)
 		p.src.step(KindPurge, h)
 	}
@@ -153,12 +153,12 @@ func TestListable(t *testing.T) {
 
 // TestMovedTo checks that redirects last for MovedRetention for registrations, and until eviction for names.
 func TestMovedTo(t *testing.T) {
-	p := newPair(t, Limits{MovedSlices: 2})
+	p := newPair(t, Limits{MovedSpans: 2})
 	ann, ben := p.src.register(1), p.src.register(2)
 	for i := range 3 {
 		name := fmt.Sprintf("%d/", i)
 		p.src.apply(Command{Kind: KindAcquire, Registration: ann, Acquire: AcquireID{Seq: uint64(i + 1)}, Name: name, Mode: Exclusive})
-		h := Migration{ID: 1, Slice: uint32(i + 1), Peer: 2, Selector: Selector{Prefix: name, HashLast: maxHash}}
+		h := Migration{ID: 1, Span: uint32(i + 1), Peer: 2, Selector: Selector{Prefix: name, HashLast: maxHash}}
 		p.src.step(KindFreeze, h)
 		p.src.step(KindPurge, h)
 		if got := p.src.m.MovedTo(ann); !slices.Equal(got, []ID{2}) || p.src.m.MovedTo(ben) != nil {
@@ -167,13 +167,13 @@ func TestMovedTo(t *testing.T) {
 	}
 	p.src.time += LeaderTime(MovedRetention)
 	for range 5 {
-		p.src.apply(Command{Kind: KindWake, Name: "none"})
+		p.src.apply(Command{Kind: KindEndLockDelay, Name: "none"})
 	}
 	if got := p.src.m.MovedTo(ann); got != nil || p.src.m.movedTrimmed != 2 {
 		t.Error(got, p.src.m.movedTrimmed)
 	}
-	for name, want := range map[string]Place{"0/a": Elsewhere, "1/a": Moved, "2/a": Moved, "3/a": Here} {
-		if got, _ := p.src.m.Where(name); got != want {
+	for name, want := range map[string]Location{"0/a": LocationUnknown, "1/a": LocationMoved, "2/a": LocationMoved, "3/a": LocationLocal} {
+		if got, _ := p.src.m.Locate(name); got != want {
 			t.Errorf("%s: %d, want %d", name, got, want)
 		}
 	}
@@ -184,10 +184,10 @@ func TestSplitter(t *testing.T) {
 	r := newRig(t)
 	r.acquireMany(r.register(1), 0, 5_000, 0)
 	cut := func(sel Selector, limit int) []Selector {
-		x := NewCutting(sel)
-		for !r.m.Count(x, 999) {
+		x := NewSplitter(sel)
+		for !r.m.ScanSplitter(x, 999) {
 		}
-		return x.Slices(limit)
+		return x.Spans(limit)
 	}
 	whole := Selector{Prefix: "tenant-00", Excluded: []string{"tenant-001"}, HashLast: maxHash}
 	parts := cut(whole, 30)
@@ -235,7 +235,7 @@ func TestConcurrentExport(t *testing.T) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	for i := range 12 {
-		h := Migration{ID: uint64(i + 1), Slice: 1, Peer: 2, Selector: Selector{HashFirst: uint64(i) << 60, HashLast: uint64(i)<<60 + (1<<60 - 1)}}
+		h := Migration{ID: uint64(i + 1), Span: 1, Peer: 2, Selector: Selector{HashFirst: uint64(i) << 60, HashLast: uint64(i)<<60 + (1<<60 - 1)}}
 		p.src.step(KindFreeze, h)
 		want, snapshot, hash := read(p.src.m.Export(h.ID, 1)), p.src.m.Snapshot(), p.src.m.Hash()
 		x := p.src.m.Export(h.ID, 1)
@@ -268,8 +268,8 @@ func TestImportOverGarbage(t *testing.T) {
 	hold(p.src, ann, 1e9)
 	p.src.apply(Command{Kind: KindExpire, Registration: ann, Epoch: 1, Term: 1})
 	p.src.time += 2e9
-	h := Migration{ID: 1, Slice: 1, Peer: 2, Selector: Selector{Prefix: "x", HashLast: maxHash}}
-	p.dst.step(KindBegin, Migration{ID: 1, Peer: 1})
+	h := Migration{ID: 1, Span: 1, Peer: 2, Selector: Selector{Prefix: "x", HashLast: maxHash}}
+	p.dst.step(KindBeginMigration, Migration{ID: 1, Peer: 1})
 	p.src.step(KindFreeze, h)
 	p.transfer(1, 1)
 	p.src.step(KindPurge, h)
@@ -278,10 +278,10 @@ func TestImportOverGarbage(t *testing.T) {
 	}
 	hold(p.dst, p.dst.register(2), 0)
 	h.ID, h.Peer = 2, 1
-	p.src.step(KindBegin, Migration{ID: 2, Peer: 2})
+	p.src.step(KindBeginMigration, Migration{ID: 2, Peer: 2})
 	p.dst.step(KindFreeze, h)
 	back := pair{p.dst, p.src}
-	if r := back.transfer(2, 1); r.Migration.Slice != SliceImported || len(p.src.m.Describe("x").Holders) != 1 {
+	if r := back.transfer(2, 1); r.Migration.SpanState != SpanImported || len(p.src.m.Describe("x").Holders) != 1 {
 		t.Fatalf("%+v", r)
 	}
 }
@@ -296,13 +296,13 @@ func TestRegistrationsMove(t *testing.T) {
 	p.src.acquireMany(bob, 2, 2, 0)
 	where := func(want ...ID) {
 		t.Helper()
-		if got := p.src.m.Elsewhere(ann); !slices.Equal(got, want) {
+		if got := p.src.m.MigrationTargets(ann); !slices.Equal(got, want) {
 			t.Fatalf("got migration targets %v, want %v", got, want)
 		}
 	}
 	where()
-	h := Migration{ID: 1, Slice: 1, Peer: 2, Selector: everything()[0]}
-	p.dst.step(KindBegin, Migration{ID: 1, Peer: 1})
+	h := Migration{ID: 1, Span: 1, Peer: 2, Selector: everything()[0]}
+	p.dst.step(KindBeginMigration, Migration{ID: 1, Peer: 1})
 	p.src.step(KindFreeze, h)
 	where(2)
 	if got := p.src.m.MovedTo(ann); got != nil {
@@ -334,16 +334,16 @@ func TestValidateMigration(t *testing.T) {
 		h  *Migration
 		ok bool
 	}{
-		{KindBegin, nil, false},
-		{KindBegin, &Migration{ID: 1, Peer: 2}, true},
-		{KindBegin, &Migration{ID: 1, Peer: 1}, false},
-		{KindBegin, &Migration{ID: 1, Peer: 2, Slice: 1}, false},
-		{KindReject, &Migration{ID: 1, Peer: 2, Slice: 1}, true},
-		{KindReject, &Migration{Peer: 2, Slice: 1}, false},
-		{KindImport, &Migration{ID: 1, Peer: 2, Slice: 1}, false},
-		{KindImport, &Migration{ID: 1, Peer: 2, Slice: 1, Data: string([]byte{snapshotFormat})}, true},
-		{KindImport, &Migration{ID: 1, Peer: 2, Slice: 1, Data: string([]byte{snapshotFormat + 1})}, false},
-		{KindImport, &Migration{ID: 1, Peer: 2, Slice: 1, Data: string(make([]byte, MaxImport+1))}, false},
+		{KindBeginMigration, nil, false},
+		{KindBeginMigration, &Migration{ID: 1, Peer: 2}, true},
+		{KindBeginMigration, &Migration{ID: 1, Peer: 1}, false},
+		{KindBeginMigration, &Migration{ID: 1, Peer: 2, Span: 1}, false},
+		{KindRejectSpan, &Migration{ID: 1, Peer: 2, Span: 1}, true},
+		{KindRejectSpan, &Migration{Peer: 2, Span: 1}, false},
+		{KindImport, &Migration{ID: 1, Peer: 2, Span: 1}, false},
+		{KindImport, &Migration{ID: 1, Peer: 2, Span: 1, Data: string([]byte{snapshotFormat})}, true},
+		{KindImport, &Migration{ID: 1, Peer: 2, Span: 1, Data: string([]byte{snapshotFormat + 1})}, false},
+		{KindImport, &Migration{ID: 1, Peer: 2, Span: 1, Data: string(make([]byte, MaxImport+1))}, false},
 	} {
 		if err := c.h.Validate(c.k, 1); (err == nil) != c.ok {
 			t.Errorf("%d %+v: %v", c.k, c.h, err)
@@ -359,17 +359,17 @@ func TestCloseDuringMigration(t *testing.T) {
 	for i, reg := range []Registration{ann, ben} {
 		p.src.apply(Command{Kind: KindAcquire, Registration: reg, Acquire: AcquireID{Seq: uint64(i + 1)}, Name: "x", Mode: Exclusive, Wait: 1e9})
 	}
-	h := Migration{ID: 1, Slice: 1, Peer: 2, Selector: Selector{HashLast: maxHash}}
-	p.dst.step(KindBegin, Migration{ID: 1, Peer: 1})
+	h := Migration{ID: 1, Span: 1, Peer: 2, Selector: Selector{HashLast: maxHash}}
+	p.dst.step(KindBeginMigration, Migration{ID: 1, Peer: 1})
 	p.src.step(KindFreeze, h)
 	x := p.src.m.Export(1, 1)
 	defer x.Close()
 	read, _ := x.Next(1000)
-	if res := p.src.apply(Command{Kind: KindClose, Registration: ann})[0]; !slices.Equal(res.Elsewhere, []ID{2}) {
+	if res := p.src.apply(Command{Kind: KindClose, Registration: ann})[0]; !slices.Equal(res.MigrationTargets, []ID{2}) {
 		t.Fatalf("%+v", res)
 	}
 	p.dst.apply(Command{Kind: KindClose, Registration: p.dst.register(1)})
-	if r := p.dst.step(KindImport, *read.Migration); r.Migration.Slice != SliceImported {
+	if r := p.dst.step(KindImport, *read.Migration); r.Migration.SpanState != SpanImported {
 		t.Fatalf("%+v", r)
 	}
 	if v := p.dst.m.Describe("x"); len(v.Holders) != 1 || v.Holders[0].Session != (SessionID{1, 2}) || v.Waiters != 0 {

@@ -82,7 +82,7 @@ func (m *model) apply(term uint64, b Batch) {
 func (m *model) clean() {
 	for _, r := range m.regs {
 		for id, a := range r.acqs {
-			if a.state == AcquireEnded && (a.at+OutcomeRetention <= m.time || id.Seq != 0 && id.Seq < r.firstIncompleteSeq && (a.token == 0 || isRelease(a.reason))) {
+			if a.state == AcquireEnded && (a.at+ResultRetention <= m.time || id.Seq != 0 && id.Seq < r.firstIncompleteSeq && (a.token == 0 || isRelease(a.reason))) {
 				delete(r.acqs, id)
 			}
 		}
@@ -162,14 +162,14 @@ func (m *model) command(c Command) (res Result) {
 			}
 		}
 		e := m.ended(c.Session)
-		if e != nil && (e.Reason == ReasonLeft || e.Reason == ReasonExpired) && c.StreamGen != 0 && c.StreamGen < e.StreamGen {
+		if e != nil && (e.Reason == ReasonIdle || e.Reason == ReasonExpired) && c.StreamGen != 0 && c.StreamGen < e.StreamGen {
 			return Result{Status: StatusOldStreamGen, StreamGen: e.StreamGen}
 		}
-		if e != nil && e.Reason != ReasonLeft && (c.StreamGen == 0 || e.Reason != ReasonExpired) {
-			return Result{Status: StatusSessionEnded, Reason: e.Reason, By: e.By, Why: e.Why}
+		if e != nil && e.Reason != ReasonIdle && (c.StreamGen == 0 || e.Reason != ReasonExpired) {
+			return Result{Status: StatusSessionEnded, Reason: e.Reason, Actor: e.Actor, Comment: e.Comment}
 		}
 		if uint32(len(m.regs)) >= m.limits.Registrations {
-			return Result{Status: StatusLimit, LimitName: "registrations", LimitValue: uint64(m.limits.Registrations)}
+			return Result{Status: StatusLimitExceeded, LimitName: "registrations", LimitValue: uint64(m.limits.Registrations)}
 		}
 		r := &mReg{acqs: map[AcquireID]*mAcq{}, firstIncompleteSeq: c.FirstIncompleteSeq, lastUsed: m.time}
 		r.view = RegistrationView{Session: c.Session, Client: c.Client, TTL: c.TTL, Registration: Registration(m.reg), Epoch: m.firstEpoch, StreamGen: c.StreamGen}
@@ -179,7 +179,7 @@ func (m *model) command(c Command) (res Result) {
 		m.events = append(m.events, Event{Kind: EventRegistered, Session: c.Session, Registration: res.Registration, Epoch: res.Epoch, TTL: c.TTL})
 	case KindAcquire:
 		m.acquire(c, &res)
-	case KindWaitOver:
+	case KindWaitTimeout:
 		res.Status = StatusNoEffect
 		r := m.regs[c.Registration]
 		if r == nil {
@@ -189,7 +189,7 @@ func (m *model) command(c Command) (res Result) {
 		if a == nil || a.state != AcquireWaiting || a.name != c.Name || a.deadline > m.time {
 			return res
 		}
-		m.endWait(a, ReasonWaitOver)
+		m.endWait(a, ReasonWaitTimeout)
 		m.reportRegistration(r, &res)
 		res.Status = StatusOK
 	case KindCancel:
@@ -202,7 +202,7 @@ func (m *model) command(c Command) (res Result) {
 			return Result{Status: StatusNoEffect}
 		}
 		res.Registration, res.Epoch = c.Registration, c.Epoch
-		res.Ended = m.end(r, ReasonExpired, Command{})
+		res.NumEnded = m.end(r, ReasonExpired, Command{})
 	case KindClose:
 		if r := m.useRegistration(c, &res); r != nil {
 			reason := ReasonClosed
@@ -210,18 +210,18 @@ func (m *model) command(c Command) (res Result) {
 				reason = ReasonRevoked
 			}
 			res.Client, res.Waits = r.view.Client, int(r.count(AcquireWaiting, nil))
-			res.Ended = m.end(r, reason, c)
+			res.NumEnded = m.end(r, reason, c)
 			if e := m.ended(r.view.Session); e != nil {
-				res.Lost, res.By, res.Why = e.Lost, e.By, e.Why
+				res.Lost, res.Actor, res.Comment = e.Lost, e.Actor, e.Comment
 			}
 		}
-	case KindLeave:
+	case KindDropIdle:
 		r := m.regs[c.Registration]
-		if r == nil || r.count(AcquireGranted, nil)+r.count(AcquireWaiting, nil) > 0 || m.time-r.lastUsed < LeaveAfter {
+		if r == nil || r.count(AcquireGranted, nil)+r.count(AcquireWaiting, nil) > 0 || m.time-r.lastUsed < IdleTimeout {
 			return Result{Status: StatusNoEffect}
 		}
-		m.end(r, ReasonLeft, Command{})
-	case KindWake:
+		m.end(r, ReasonIdle, Command{})
+	case KindEndLockDelay:
 		l := m.locks[c.Name]
 		if l == nil || l.delayUntil == 0 || l.delayToken != c.Token || l.delayUntil > m.time {
 			return Result{Status: StatusNoEffect}
@@ -260,7 +260,7 @@ func (m *model) acquire(c Command, res *Result) {
 		return
 	}
 	if c.Acquire.Seq != 0 && c.Acquire.Seq < r.firstIncompleteSeq {
-		res.Status = StatusStale
+		res.Status = StatusStaleSeq
 		return
 	}
 	nonEmpty := func() bool { return r.count(AcquireGranted, nil)+r.count(AcquireWaiting, nil) > 0 }
@@ -269,7 +269,7 @@ func (m *model) acquire(c Command, res *Result) {
 	}
 	if a := r.acqs[c.Acquire]; a != nil {
 		if a.name != c.Name || a.mode != 0 && (a.mode != c.Mode || c.Acquire.Seq == 0 && !sameParams(a.request, c)) {
-			res.Status = StatusMismatch
+			res.Status = StatusRequestMismatch
 			return
 		}
 		m.report(a, res)
@@ -278,7 +278,7 @@ func (m *model) acquire(c Command, res *Result) {
 	a := &mAcq{reg: r, id: c.Acquire, name: c.Name, mode: c.Mode, permits: max(c.Permits, 1), delay: c.LockDelay, at: m.time, request: c}
 	reject := func(st Status, reason Reason, limit string, v uint32) {
 		a.state, a.status, a.reason, a.limit, a.limitVal = AcquireEnded, st, reason, limit, uint64(v)
-		if limit != "cached_results_per_registration" || r.count(AcquireEnded, nil) < 2*m.limits.OutcomesPerRegistration {
+		if limit != "cached_results_per_registration" || r.count(AcquireEnded, nil) < 2*m.limits.ResultsPerRegistration {
 			r.acqs[a.id] = a
 		}
 		m.report(a, res)
@@ -292,23 +292,23 @@ func (m *model) acquire(c Command, res *Result) {
 	inUse := len(in.holds)+len(in.queue) > 0
 	lim := m.limits
 	switch {
-	case r.count(AcquireEnded, nil) >= lim.OutcomesPerRegistration:
-		reject(StatusLimit, 0, "cached_results_per_registration", lim.OutcomesPerRegistration)
+	case r.count(AcquireEnded, nil) >= lim.ResultsPerRegistration:
+		reject(StatusLimitExceeded, 0, "cached_results_per_registration", lim.ResultsPerRegistration)
 		return
 	case m.count(AcquireGranted)+m.count(AcquireWaiting) >= lim.Holds:
-		reject(StatusLimit, 0, "holds", lim.Holds)
+		reject(StatusLimitExceeded, 0, "holds", lim.Holds)
 		return
 	case r.count(AcquireGranted, nil)+r.count(AcquireWaiting, nil) >= lim.HoldsPerRegistration:
-		reject(StatusLimit, 0, "holds_per_registration", lim.HoldsPerRegistration)
+		reject(StatusLimitExceeded, 0, "holds_per_registration", lim.HoldsPerRegistration)
 		return
 	case m.numContended(r) >= lim.ContendedPerRegistration && c.Mode != Exclusive:
-		reject(StatusLimit, 0, "contended_per_registration", lim.ContendedPerRegistration)
+		reject(StatusLimitExceeded, 0, "contended_per_registration", lim.ContendedPerRegistration)
 		return
 	case inUse && (in.mode() == Counted) != (c.Mode == Counted):
 		reject(StatusModeConflict, 0, "", 0)
 		return
 	case inUse && c.Mode == Counted && in.limit != c.Limit:
-		reject(StatusLimitDisagrees, 0, "", 0)
+		reject(StatusPermitLimitMismatch, 0, "", 0)
 		return
 	}
 	if !inUse {
@@ -327,16 +327,16 @@ func (m *model) acquire(c Command, res *Result) {
 	}
 	switch {
 	case m.count(AcquireWaiting) >= lim.Waits:
-		reject(StatusLimit, 0, "waits", lim.Waits)
+		reject(StatusLimitExceeded, 0, "waits", lim.Waits)
 		return
 	case uint32(len(in.queue)) >= lim.WaitersPerName:
-		reject(StatusLimit, 0, "waiters_per_name", lim.WaitersPerName)
+		reject(StatusLimitExceeded, 0, "waiters_per_name", lim.WaitersPerName)
 		return
 	case r.count(AcquireWaiting, nil) >= lim.WaitsPerRegistration:
-		reject(StatusLimit, 0, "waits_per_registration", lim.WaitsPerRegistration)
+		reject(StatusLimitExceeded, 0, "waits_per_registration", lim.WaitsPerRegistration)
 		return
 	case m.numContended(r) >= lim.ContendedPerRegistration:
-		reject(StatusLimit, 0, "contended_per_registration", lim.ContendedPerRegistration)
+		reject(StatusLimitExceeded, 0, "contended_per_registration", lim.ContendedPerRegistration)
 		return
 	}
 	if len(in.queue) == 0 && len(in.holds) == 1 && in.holds[0].mode == Exclusive {
@@ -345,7 +345,7 @@ func (m *model) acquire(c Command, res *Result) {
 			n++
 		}
 		if n >= lim.ContendedPerRegistration {
-			reject(StatusLimit, 0, "contended_per_registration", lim.ContendedPerRegistration)
+			reject(StatusLimitExceeded, 0, "contended_per_registration", lim.ContendedPerRegistration)
 			return
 		}
 	}
@@ -363,7 +363,7 @@ func sameParams(a, b Command) bool {
 // ended returns a session's unexpired tombstone, or nil.
 func (m *model) ended(s SessionID) *EndedView {
 	for i := range m.ends {
-		if e := &m.ends[i]; e.Session == s && int64(e.At)+EndedRetention > m.time {
+		if e := &m.ends[i]; e.Session == s && int64(e.At)+TombstoneRetention > m.time {
 			return e
 		}
 	}
@@ -399,9 +399,9 @@ func (m *model) grantWaiters(l *mLock) {
 
 func (m *model) emit(k EventKind, a *mAcq, reason Reason) {
 	e := Event{Kind: k, Session: a.reg.view.Session, Registration: a.reg.view.Registration, Epoch: a.reg.view.Epoch, Acquire: a.id, Name: a.name, Reason: reason}
-	if k != EventEnded {
+	if k != EventWaitEnded {
 		e.Token = a.token
-	} else if reason == ReasonWaitOver {
+	} else if reason == ReasonWaitTimeout {
 		e.Holders = m.holders(a.name)
 	}
 	m.events = append(m.events, e)
@@ -416,12 +416,12 @@ func (m *model) report(a *mAcq, res *Result) {
 	case a.state == AcquireWaiting:
 		res.Position = slices.Index(l.queue, a)
 		res.Holders = m.holders(a.name)
-	case a.status == StatusModeConflict || a.status == StatusLimitDisagrees:
+	case a.status == StatusModeConflict || a.status == StatusPermitLimitMismatch:
 		res.Holders = m.holders(a.name)
 		if l != nil {
 			res.Mode, res.Limit = l.mode(), l.limit
 		}
-	case a.reason == ReasonBusy || a.reason == ReasonWaitOver:
+	case a.reason == ReasonBusy || a.reason == ReasonWaitTimeout:
 		res.Holders = m.holders(a.name)
 	}
 }
@@ -454,10 +454,10 @@ func (m *model) endAcquire(a *mAcq, reason Reason, notify bool) *mLock {
 		if reason == ReasonForced && v.StreamGen == 0 {
 			a.reg.lastUsed = m.time
 		}
-		a.reg.events = append(a.reg.events, EpochEvent{Epoch: v.Epoch, Name: a.name, Token: a.token, Acquire: a.id, Reason: reason, By: by.By, Why: by.Why})
+		a.reg.events = append(a.reg.events, EpochEvent{Epoch: v.Epoch, Name: a.name, Token: a.token, Acquire: a.id, Reason: reason, Actor: by.Actor, Comment: by.Comment})
 		m.emit(EventLost, a, reason)
 		last := &m.events[len(m.events)-1]
-		last.By, last.Why = by.By, by.Why
+		last.Actor, last.Comment = by.Actor, by.Comment
 	}
 	l.holds, l.queue = without(l.holds, a), without(l.queue, a)
 	a.reg.order = without(a.reg.order, a)
@@ -466,7 +466,7 @@ func (m *model) endAcquire(a *mAcq, reason Reason, notify bool) *mLock {
 }
 
 func (m *model) endWait(a *mAcq, reason Reason) {
-	m.emit(EventEnded, a, reason)
+	m.emit(EventWaitEnded, a, reason)
 	m.grantWaiters(m.endAcquire(a, reason, false))
 }
 
@@ -481,14 +481,14 @@ func (m *model) cancel(c Command, res *Result) {
 	case !m.owns.Contains(c.Name):
 		res.Status = StatusNotOwner
 	case a == nil && c.Acquire.Seq != 0 && c.Acquire.Seq < r.firstIncompleteSeq:
-	case a == nil && r.count(AcquireEnded, nil) >= 2*m.limits.OutcomesPerRegistration:
-		res.Status, res.LimitName, res.LimitValue = StatusLimit, "cached_results_per_registration", uint64(m.limits.OutcomesPerRegistration)
+	case a == nil && r.count(AcquireEnded, nil) >= 2*m.limits.ResultsPerRegistration:
+		res.Status, res.LimitName, res.LimitValue = StatusLimitExceeded, "cached_results_per_registration", uint64(m.limits.ResultsPerRegistration)
 	case a == nil:
 		r.acqs[c.Acquire] = &mAcq{reg: r, id: c.Acquire, name: c.Name, state: AcquireEnded, reason: ReasonCancelled, at: m.time}
 	case a.name != c.Name:
-		res.Status = StatusMismatch
+		res.Status = StatusRequestMismatch
 	case a.state == AcquireGranted:
-		res.Ended = 1
+		res.NumEnded = 1
 		m.grantWaiters(m.endAcquire(a, ReasonCancelled, c.StreamGen != r.view.StreamGen))
 	case a.state == AcquireWaiting:
 		m.endWait(a, ReasonCancelled)
@@ -545,7 +545,7 @@ func (m *model) release(c Command, res *Result) {
 			}
 		}
 	case a.name != c.Name:
-		res.Status = StatusMismatch
+		res.Status = StatusRequestMismatch
 	case a.state == AcquireGranted && right:
 		if c.StreamGen == r.view.StreamGen {
 			m.grantWaiters(m.endAcquire(a, ReasonReleased, false))
@@ -574,19 +574,19 @@ func (m *model) force(c Command, res *Result) {
 		for i, h := range slices.Clone(l.holds) {
 			if c.Token == 0 || c.Token == h.token {
 				res.EndedHolds = append(res.EndedHolds, views[i])
-				res.Ended++
+				res.NumEnded++
 				m.endAcquire(h, ReasonForced, true)
 			}
 		}
 		m.grantWaiters(l)
 	}
-	if c.Token != 0 && res.Ended == 0 {
+	if c.Token != 0 && res.NumEnded == 0 {
 		res.Status = StatusTokenNotCurrent
 	}
 }
 
 func (m *model) end(r *mReg, reason Reason, by Command) int {
-	m.events = append(m.events, Event{Kind: EventRegistrationEnded, Session: r.view.Session, Registration: r.view.Registration, Epoch: r.view.Epoch, Reason: reason, By: by.By, Why: by.Why})
+	m.events = append(m.events, Event{Kind: EventRegistrationEnded, Session: r.view.Session, Registration: r.view.Registration, Epoch: r.view.Epoch, Reason: reason, Actor: by.Actor, Comment: by.Comment})
 	var holds []*mAcq
 	for _, a := range r.acqs {
 		if a.state == AcquireGranted {
@@ -595,7 +595,7 @@ func (m *model) end(r *mReg, reason Reason, by Command) int {
 	}
 	sort.Slice(holds, func(i, j int) bool { return holds[i].token < holds[j].token })
 	m.ends = slices.DeleteFunc(m.ends, func(e EndedView) bool { return e.Session == r.view.Session })
-	e := EndedView{Session: r.view.Session, Registration: r.view.Registration, At: LeaderTime(m.time), Reason: reason, StreamGen: r.view.StreamGen, By: by.By, Why: by.Why, Holds: len(holds)}
+	e := EndedView{Session: r.view.Session, Registration: r.view.Registration, At: LeaderTime(m.time), Reason: reason, StreamGen: r.view.StreamGen, Actor: by.Actor, Comment: by.Comment, Holds: len(holds)}
 	if reason == ReasonExpired || reason == ReasonRevoked {
 		for _, a := range holds {
 			e.Lost = append(e.Lost, LostHold{a.name, a.token, a.id})
@@ -607,14 +607,14 @@ func (m *model) end(r *mReg, reason Reason, by Command) int {
 		for _, e := range m.ends {
 			lost += len(e.Lost)
 		}
-		if len(m.ends) <= int(m.limits.EndedRegistrations) && lost <= int(m.limits.LostHolds) {
+		if len(m.ends) <= int(m.limits.Tombstones) && lost <= int(m.limits.LostHolds) {
 			break
 		}
 		m.ends = m.ends[1:]
 	}
 	var names []*mLock
 	for _, a := range r.order {
-		m.emit(EventEnded, a, ReasonRegistrationEnded)
+		m.emit(EventWaitEnded, a, ReasonRegistrationEnded)
 	}
 	for _, a := range holds {
 		l := m.endAcquire(a, reason, false)

@@ -58,11 +58,11 @@ func (m *Machine) freezeAnew() {
 
 // purgeAgain lets a duplicate purge delete names that have since migrated back.
 func (m *Machine) purgeAgain(h *Migration) bool {
-	i := slices.IndexFunc(m.moved, func(v movedSpan) bool { return v.migration == h.ID && v.span == h.Slice })
+	i := slices.IndexFunc(m.moved, func(v movedSpan) bool { return v.migration == h.ID && v.span == h.Span })
 	if i < 0 || !Covers(m.owns, m.moved[i].sel) || slices.ContainsFunc(m.frozen, func(f frozenSpan) bool { return f.sel.Overlaps(m.moved[i].sel) }) {
 		return false
 	}
-	f := frozenSpan{migration: h.ID, span: h.Slice, to: m.moved[i].to, sel: m.moved[i].sel}
+	f := frozenSpan{migration: h.ID, span: h.Span, to: m.moved[i].to, sel: m.moved[i].sel}
 	m.gcSelector(&f.sel)
 	m.collectMembers(&f)
 	m.frozen = append(slices.Clone(m.frozen), f)

@@ -134,14 +134,14 @@ func (m *Machine) Get(r Registration) (RegistrationView, bool) {
 	return m.registrationView(slot), true
 }
 
-// Over reports whether registration number r has been issued and is no longer live.
-func (m *Machine) Over(r Registration) bool {
+// HasEnded reports whether registration number r has been issued and is no longer live.
+func (m *Machine) HasEnded(r Registration) bool {
 	_, live := m.regByNumber[r]
 	return !live && r > 0 && uint64(r) < m.nextReg
 }
 
-// Knows reports whether r has a hold, wait or cached result with the given ID and lock name.
-func (m *Machine) Knows(r Registration, id AcquireID, name string) bool {
+// HasAcquire reports whether r has a hold, wait or cached result with the given ID and lock name.
+func (m *Machine) HasAcquire(r Registration, id AcquireID, name string) bool {
 	slot, ok := m.regByNumber[r]
 	if !ok {
 		return false
@@ -203,10 +203,10 @@ func (m *Machine) Stats() Stats {
 	return Stats{Holds: m.numHolds, Waits: m.numWaits, Registrations: m.numRegs, Bytes: uint64(b)}
 }
 
-// UnnamedLoss returns the latest epoch at which a live registration may have lost a hold involuntarily
+// UnlistedLossEpoch returns the latest epoch at which a live registration may have lost a hold involuntarily
 // without Events listing it, because the event was evicted or the shard was recovered. It returns 0 if there
 // is none.
-func (m *Machine) UnnamedLoss(r Registration) uint64 {
+func (m *Machine) UnlistedLossEpoch(r Registration) uint64 {
 	if slot, live := m.regByNumber[r]; live {
 		return m.regs.At(slot).lossEpoch
 	}

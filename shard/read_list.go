@@ -37,9 +37,9 @@ func NewListing(prefix, after string, max int) *Listing {
 	return &Listing{prefix: []byte(prefix), after: []byte(after), max: max, next: 1}
 }
 
-// Scan advances x by up to limit lock records and reports whether the scan is complete. All calls for x must
+// ScanListing advances x by up to limit lock records and reports whether the scan is complete. All calls for x must
 // use the same machine.
-func (m *Machine) Scan(x *Listing, limit int) (done bool) {
+func (m *Machine) ScanListing(x *Listing, limit int) (done bool) {
 	for ; x.next < m.locks.End() && limit > 0; limit-- {
 		l := m.locks.At(x.next)
 		x.next++
@@ -71,10 +71,10 @@ func (m *Machine) Scan(x *Listing, limit int) (done bool) {
 	return x.next >= m.locks.End()
 }
 
-// Listed returns the current state of the locks that x found, and whether more follow last. Each has at most
+// ListingPage returns the current state of the locks that x found, and whether more follow last. Each has at most
 // MaxHoldersShown holders and no queue. Locks freed during the scan are omitted, so the page can be empty
 // although more is true; continue with x.After(last).
-func (m *Machine) Listed(x *Listing) (locks []LockView, last string, more bool) {
+func (m *Machine) ListingPage(x *Listing) (locks []LockView, last string, more bool) {
 	slices.Sort(x.top)
 	x.top = slices.Compact(x.top) // a lock freed and recreated during the scan can appear twice
 	for _, name := range x.top {
@@ -99,7 +99,7 @@ func (m *Machine) List(prefix, after string, max int) (locks []LockView, more bo
 		return nil, false
 	}
 	x := NewListing(prefix, after, max)
-	m.Scan(x, int(m.locks.End()))
-	locks, _, more = m.Listed(x)
+	m.ScanListing(x, int(m.locks.End()))
+	locks, _, more = m.ListingPage(x)
 	return locks, more
 }

@@ -14,9 +14,9 @@ type Tally struct {
 // NewTally returns an empty tally for disjoint selectors.
 func NewTally(names []Selector) *Tally { return &Tally{sels: names, next: 1} }
 
-// Tally adds up to limit more lock records to x and reports whether the scan is complete. All calls for x
+// ScanTally adds up to limit more lock records to x and reports whether the scan is complete. All calls for x
 // must use the same machine.
-func (m *Machine) Tally(x *Tally, limit int) (done bool) {
+func (m *Machine) ScanTally(x *Tally, limit int) (done bool) {
 	for ; x.next < m.locks.End() && limit > 0; limit-- {
 		l := m.locks.At(x.next)
 		x.next++

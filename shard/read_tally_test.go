@@ -27,7 +27,7 @@ func TestTally(t *testing.T) {
 			}
 		}
 		x := NewTally(names)
-		for !r.m.Tally(x, 1+rng.IntN(20)) {
+		for !r.m.ScanTally(x, 1+rng.IntN(20)) {
 		}
 		if x.Names != want.Names || x.Holds != want.Holds || x.Waits != want.Waits || x.Waits == 0 {
 			t.Fatalf("seed %d: got %+v, want %+v", seed, x, want)

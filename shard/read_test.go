@@ -59,7 +59,7 @@ func TestListingUnderChurn(t *testing.T) {
 		for more {
 			x := NewListing(prefix, after, limit)
 			for x != nil {
-				for !r.m.Scan(x, 1+rng.IntN(40)) {
+				for !r.m.ScanListing(x, 1+rng.IntN(40)) {
 					for range rng.IntN(6) {
 						if rng.IntN(2) == 0 {
 							acquire()
@@ -79,7 +79,7 @@ func TestListingUnderChurn(t *testing.T) {
 				}
 				var locks []LockView
 				var last string
-				if locks, last, more = r.m.Listed(x); len(locks) == 0 && more {
+				if locks, last, more = r.m.ListingPage(x); len(locks) == 0 && more {
 					x = x.After(last)
 				} else {
 					x = nil
@@ -120,7 +120,7 @@ func TestHasAcquire(t *testing.T) {
 		name string
 		want bool
 	}{{a, 1, "x", true}, {b, 1, "x", true}, {b, 2, "x", true}, {a, 2, "x", false}, {a, 1, "y", false}, {99, 1, "x", false}} {
-		if got := r.m.Knows(c.reg, AcquireID{Seq: c.seq}, c.name); got != c.want {
+		if got := r.m.HasAcquire(c.reg, AcquireID{Seq: c.seq}, c.name); got != c.want {
 			t.Errorf("registration %d, seq %d, %s: %v", c.reg, c.seq, c.name, got)
 		}
 	}

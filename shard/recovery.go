@@ -17,10 +17,10 @@ func (m *Machine) Recover(floor uint64, owns, undecided []Selector) {
 	for _, c := range []*uint64{&m.nextToken, &m.nextReg, &m.firstEpoch} {
 		*c = min(max(*c+recoveryJump, floor), MaxCounter)
 	}
-	m.out, m.cmd = new(Outcome), new(Command) // events are discarded
+	m.out, m.cmd = new(ApplyResult), new(Command) // events are discarded
 	for _, f := range m.frozen {
 		if !Covers(undecided, f.sel) { // the migration has completed, and its destination may no longer exist
-			m.unfreeze(&Migration{ID: f.migration, Slice: f.span, Peer: f.to})
+			m.unfreeze(&Migration{ID: f.migration, Span: f.span, Peer: f.to})
 		}
 	}
 	for _, s := range withoutAll(withoutAll(m.owns, owns), undecided) {

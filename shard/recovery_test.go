@@ -12,7 +12,7 @@ func TestRecover(t *testing.T) {
 	r.apply(
 		Command{Kind: KindAcquire, Registration: a, Acquire: AcquireID{Seq: 1}, Name: "x", Mode: Exclusive},
 		Command{Kind: KindAcquire, Registration: a, Acquire: AcquireID{Seq: 2}, Name: "y", Mode: Exclusive},
-		Command{Kind: KindForceRelease, Name: "y", By: "ops", Why: "test"},
+		Command{Kind: KindForceRelease, Name: "y", Actor: "ops", Comment: "test"},
 	)
 	known, _, _, _ := r.m.Events(a, 0)
 	for _, floor := range []uint64{1, 1 << 51} {
@@ -56,8 +56,8 @@ func TestRecoverOwnership(t *testing.T) {
 		r.apply(Command{Kind: KindAcquire, Registration: reg, Acquire: id, Name: name, Mode: Exclusive},
 			Command{Kind: KindAcquire, Registration: other, Acquire: id, Name: name, Mode: Exclusive, Wait: 60e9})
 	}
-	r.step(KindFreeze, Migration{ID: 1, Slice: 1, Peer: 2, Selector: quarter(frozen)})
-	r.step(KindFreeze, Migration{ID: 1, Slice: 2, Peer: 2, Selector: quarter(here)})
+	r.step(KindFreeze, Migration{ID: 1, Span: 1, Peer: 2, Selector: quarter(frozen)})
+	r.step(KindFreeze, Migration{ID: 1, Span: 2, Peer: 2, Selector: quarter(here)})
 	r.apply(Command{Kind: KindClose, Registration: reg}) // grants the waiters, except in frozen spans
 
 	before := r.m.nextToken
@@ -65,7 +65,7 @@ func TestRecoverOwnership(t *testing.T) {
 	if err := r.m.Check(); err != nil {
 		t.Fatal(err)
 	}
-	if len(r.m.FrozenSlices()) != 0 {
+	if len(r.m.FrozenSpans()) != 0 {
 		t.Error("a span of a completed migration is still frozen")
 	}
 	for name, q := range names {

@@ -100,7 +100,7 @@ func (m *Machine) linkRegistration(slot uint32) {
 	m.numRegs++
 	m.regBySession[r.session] = slot
 	m.regByNumber[r.number] = slot
-	m.idleTimers.set(slot, r.lastUsed+LeaveAfter)
+	m.idleTimers.set(slot, r.lastUsed+IdleTimeout)
 }
 
 // addEpochEvent advances a registration's epoch, and records and emits e. seqs are the affected acquires.
@@ -125,8 +125,8 @@ func (m *Machine) addEpochEvent(slot uint32, seqs []uint64, e EpochEvent, left i
 	m.emit(Event{
 		Kind:    [numChanges]EventKind{EventLost, EventFrozen, EventUnfrozen, EventMoved, EventImported}[e.Change],
 		Session: r.session, Registration: r.number, Epoch: r.epoch,
-		Acquire: e.Acquire, Name: e.Name, Token: e.Token, Reason: e.Reason, By: e.By, Why: e.Why,
-		Selector: e.Selector, Shard: e.Shard, Left: left,
+		Acquire: e.Acquire, Name: e.Name, Token: e.Token, Reason: e.Reason, Actor: e.Actor, Comment: e.Comment,
+		Selector: e.Selector, Shard: e.Shard, LeaseRemaining: left,
 	})
 }
 
@@ -137,11 +137,11 @@ func (m *Machine) expire(c *Command, res *Result) {
 		return
 	}
 	res.Registration, res.Epoch = c.Registration, c.Epoch
-	res.Ended = m.endRegistration(slot, ReasonExpired)
+	res.NumEnded = m.endRegistration(slot, ReasonExpired)
 }
 
 func (m *Machine) close(c *Command, res *Result) {
-	if len(c.By) > MaxText || len(c.Why) > MaxText {
+	if len(c.Actor) > MaxText || len(c.Comment) > MaxText {
 		res.Status = StatusInvalid
 		return
 	}
@@ -156,10 +156,10 @@ func (m *Machine) close(c *Command, res *Result) {
 	}
 	res.Client, res.Waits = m.regs.At(slot).client, int(m.regs.At(slot).numWaits)
 	session := m.regs.At(slot).session
-	res.Elsewhere = m.Elsewhere(c.Registration)
-	res.Ended = m.endRegistration(slot, reason)
+	res.MigrationTargets = m.MigrationTargets(c.Registration)
+	res.NumEnded = m.endRegistration(slot, reason)
 	if e, ok := m.Ended(session); ok {
-		res.Lost, res.By, res.Why = e.Lost, e.By, e.Why
+		res.Lost, res.Actor, res.Comment = e.Lost, e.Actor, e.Comment
 	}
 }
 
@@ -169,11 +169,11 @@ func (m *Machine) dropIdle(c *Command, res *Result) {
 		res.Status = StatusNoEffect
 		return
 	}
-	m.endRegistration(slot, ReasonLeft)
+	m.endRegistration(slot, ReasonIdle)
 }
 
 func (m *Machine) isIdle(r *regRec, now int64) bool {
-	return r.numHolds == 0 && r.numWaits == 0 && !r.isHome() && now-r.lastUsed >= LeaveAfter
+	return r.numHolds == 0 && r.numWaits == 0 && !r.isHome() && now-r.lastUsed >= IdleTimeout
 }
 
 // endRegistration ends a registration and returns the number of holds it had.
@@ -184,9 +184,9 @@ func (m *Machine) isIdle(r *regRec, now int64) bool {
 func (m *Machine) endRegistration(slot uint32, reason Reason) int {
 	r := m.regs.Mut(&m.cow, slot)
 	ended := int(r.numHolds)
-	m.emit(Event{Kind: EventRegistrationEnded, Session: r.session, Registration: r.number, Epoch: r.epoch, Reason: reason, By: m.cmd.By, Why: m.cmd.Why})
+	m.emit(Event{Kind: EventRegistrationEnded, Session: r.session, Registration: r.number, Epoch: r.epoch, Reason: reason, Actor: m.cmd.Actor, Comment: m.cmd.Comment})
 	m.putTombstone(tombstone{session: r.session, number: r.number, at: m.time, reason: reason, streamGen: r.streamGen,
-		actor: strings.Clone(m.cmd.By), comment: strings.Clone(m.cmd.Why), holds: r.numHolds, lost: m.lostHolds(r, reason),
+		actor: strings.Clone(m.cmd.Actor), comment: strings.Clone(m.cmd.Comment), holds: r.numHolds, lost: m.lostHolds(r, reason),
 		links: m.Links(r.session)})
 	r.state, r.endedAt, r.reason = regEnded, m.time, reason
 	r.events = nil

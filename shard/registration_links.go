@@ -61,7 +61,7 @@ func (m *Machine) updateLinks(c *Command, res *Result) {
 	slot, ok := m.regByNumber[c.Registration]
 	if !ok || m.regs.At(slot).session != c.Session || !m.regs.At(slot).isHome() {
 		e, _ := m.Ended(c.Session)
-		res.Status, res.Reason, res.By, res.Why = StatusSessionEnded, e.Reason, e.By, e.Why
+		res.Status, res.Reason, res.Actor, res.Comment = StatusSessionEnded, e.Reason, e.Actor, e.Comment
 		return
 	}
 	r := m.regs.Mut(&m.cow, slot)

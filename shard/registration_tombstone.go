@@ -31,12 +31,12 @@ type LostHold struct {
 
 // EndedView describes an ended registration.
 type EndedView struct {
-	Session      SessionID
-	Registration Registration
-	At           LeaderTime
-	Reason       Reason
-	StreamGen    uint64 // last stream generation
-	By, Why      string
+	Session        SessionID
+	Registration   Registration
+	At             LeaderTime
+	Reason         Reason
+	StreamGen      uint64 // last stream generation
+	Actor, Comment string
 	// Holds is the number of holds at the end. After an expiry or a revocation, Lost lists them in token
 	// order, unless there were more than MaxLostListed.
 	Holds int
@@ -52,11 +52,11 @@ func (m *Machine) Ended(s SessionID) (EndedView, bool) {
 	}
 	e := m.tombstones.At(h)
 	return EndedView{Session: s, Registration: e.number, At: LeaderTime(e.at), Reason: e.reason, StreamGen: e.streamGen,
-		By: e.actor, Why: e.comment, Holds: int(e.holds), Lost: e.lost}, true
+		Actor: e.actor, Comment: e.comment, Holds: int(e.holds), Lost: e.lost}, true
 }
 
 // tombstoneLive reports whether e is within TombstoneRetention.
-func (s *state) tombstoneLive(e *tombstone) bool { return e.at > s.time-EndedRetention }
+func (s *state) tombstoneLive(e *tombstone) bool { return e.at > s.time-TombstoneRetention }
 
 // findTombstone returns the handle of a session's unexpired tombstone, or none.
 func (m *Machine) findTombstone(s SessionID) uint32 {
@@ -84,21 +84,21 @@ func (m *Machine) mayRegister(c *Command, res *Result) bool {
 		return true
 	}
 	e := m.tombstones.At(h)
-	if c.StreamGen != 0 && c.StreamGen < e.streamGen && !mutantOldStreamGen && (e.reason == ReasonLeft || e.reason == ReasonExpired) {
+	if c.StreamGen != 0 && c.StreamGen < e.streamGen && !mutantOldStreamGen && (e.reason == ReasonIdle || e.reason == ReasonExpired) {
 		res.Status, res.StreamGen = StatusOldStreamGen, e.streamGen
 		return false
 	}
-	if e.reason == ReasonLeft || e.reason == ReasonExpired && c.StreamGen != 0 {
+	if e.reason == ReasonIdle || e.reason == ReasonExpired && c.StreamGen != 0 {
 		return true
 	}
-	res.Status, res.Reason, res.By, res.Why = StatusSessionEnded, e.reason, e.actor, e.comment
+	res.Status, res.Reason, res.Actor, res.Comment = StatusSessionEnded, e.reason, e.actor, e.comment
 	return false
 }
 
 // lostHolds lists the holds that r loses by ending, in token order. It returns nil if the end is voluntary or
 // there are more than MaxLostListed.
 func (m *Machine) lostHolds(r *regRec, reason Reason) []LostHold {
-	if !isInvoluntary(reason) || r.numHolds > MaxLostNamed {
+	if !isInvoluntary(reason) || r.numHolds > MaxLostListed {
 		return nil
 	}
 	var out []LostHold
@@ -124,7 +124,7 @@ func (m *Machine) putTombstone(e tombstone) {
 		m.dropTombstone(h)
 	}
 	m.appendTombstone(e)
-	for m.tombstoneList.head != none && (m.numTombstones > m.limits.EndedRegistrations || m.numLostHolds > uint64(m.limits.LostHolds)) {
+	for m.tombstoneList.head != none && (m.numTombstones > m.limits.Tombstones || m.numLostHolds > uint64(m.limits.LostHolds)) {
 		m.dropTombstone(m.tombstoneList.head)
 	}
 }

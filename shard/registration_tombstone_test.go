@@ -6,7 +6,7 @@ import "testing"
 // with more than MaxLostListed holds keeps only their count.
 func TestTombstoneLimits(t *testing.T) {
 	r := newRig(t)
-	r.m.limits.EndedRegistrations, r.m.limits.LostHolds = 10, 2*MaxLostNamed+5
+	r.m.limits.Tombstones, r.m.limits.LostHolds = 10, 2*MaxLostListed+5
 	expire := func(reg Registration) {
 		t.Helper()
 		if res := r.apply(Command{Kind: KindExpire, Registration: reg, Epoch: 1, Term: 1}); res[0].Status != StatusOK {
@@ -35,16 +35,16 @@ func TestTombstoneLimits(t *testing.T) {
 		t.Error("the newest tombstone was evicted")
 	}
 	first := 0
-	for i, holds := range []int{MaxLostNamed, MaxLostNamed, 6, MaxLostNamed + 1} {
+	for i, holds := range []int{MaxLostListed, MaxLostListed, 6, MaxLostListed + 1} {
 		reg := r.register(30 + i)
 		r.acquireMany(reg, first, holds, 0)
 		first += holds
 		expire(reg)
 	}
-	if n, lost := known(); n != 3 || lost != MaxLostNamed+6 {
-		t.Errorf("got %d tombstones with %d lost holds, want 3 with %d", n, lost, MaxLostNamed+6)
+	if n, lost := known(); n != 3 || lost != MaxLostListed+6 {
+		t.Errorf("got %d tombstones with %d lost holds, want 3 with %d", n, lost, MaxLostListed+6)
 	}
-	if e, _ := r.m.Ended(SessionID{1, 33}); e.Holds != MaxLostNamed+1 || len(e.Lost) != 0 {
+	if e, _ := r.m.Ended(SessionID{1, 33}); e.Holds != MaxLostListed+1 || len(e.Lost) != 0 {
 		t.Errorf("oversized tombstone counts %d holds and lists %d, want all counted and none listed", e.Holds, len(e.Lost))
 	}
 }

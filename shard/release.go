@@ -72,7 +72,7 @@ func (m *Machine) releaseByID(slot uint32, c *Command, hash uint64, res *Result)
 	}
 	a := m.acqs.At(h)
 	if !m.matchesName(a, c.Name, hash) {
-		res.Status = StatusMismatch
+		res.Status = StatusRequestMismatch
 		return
 	}
 	tokenMatches := c.Token == 0 || uint64(c.Token) == a.token
@@ -138,7 +138,7 @@ func (m *Machine) retireHold(h uint32, hash uint64, reason Reason, notify bool) 
 	if notify {
 		m.addEpochEvent(slot, []uint64{a.checksum()}, EpochEvent{
 			Name: string(m.nameOf(m.locks.At(a.lock))), Token: Token(a.token), Acquire: m.acquireID(a), Reason: reason,
-			By: strings.Clone(m.cmd.By), Why: strings.Clone(m.cmd.Why),
+			Actor: strings.Clone(m.cmd.Actor), Comment: strings.Clone(m.cmd.Comment),
 		}, 0)
 	}
 	m.removeHolder(h)
@@ -180,7 +180,7 @@ func (m *Machine) cancel(c *Command, res *Result) {
 	}
 	a := m.acqs.At(h)
 	if !m.matchesName(a, c.Name, hash) {
-		res.Status = StatusMismatch
+		res.Status = StatusRequestMismatch
 		return
 	}
 	switch a.state() {
@@ -188,7 +188,7 @@ func (m *Machine) cancel(c *Command, res *Result) {
 		if mutantCancelLoses {
 			return
 		}
-		res.Ended = 1
+		res.NumEnded = 1
 		m.endHold(h, hash, ReasonCancelled, !m.fromHolder(slot, c))
 	case acqWaiting:
 		m.endWait(h, hash, ReasonCancelled)
@@ -206,7 +206,7 @@ func (m *Machine) cancelUnseen(slot uint32, c *Command, hash uint64, res *Result
 		return
 	}
 	if !m.canCacheResult(slot) {
-		res.Status = StatusLimit
+		res.Status = StatusLimitExceeded
 		res.LimitName, res.LimitValue = m.limits.name(limitResultsPerRegistration)
 		return
 	}
@@ -238,15 +238,15 @@ func (m *Machine) forceRelease(c *Command, res *Result) {
 			return
 		}
 		res.EndedHolds = append(res.EndedHolds, m.holderView(m.acqs.At(h)))
-		res.Ended = 1
+		res.NumEnded = 1
 		m.endHold(h, hash, ReasonForced, true)
 		return
 	}
 	for h := m.locks.At(lock).holder; h != none; h = m.locks.At(lock).holder {
-		if res.Ended < MaxHoldersShown {
+		if res.NumEnded < MaxHoldersShown {
 			res.EndedHolds = append(res.EndedHolds, m.holderView(m.acqs.At(h)))
 		}
-		res.Ended++
+		res.NumEnded++
 		m.retireHold(h, hash, ReasonForced, true)
 	}
 	m.settle(lock)

@@ -10,7 +10,7 @@ import (
 type rig struct {
 	t    testing.TB
 	m    *Machine
-	out  Outcome
+	out  ApplyResult
 	time LeaderTime
 	buf  []byte
 }

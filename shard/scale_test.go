@@ -29,7 +29,7 @@ func BenchmarkBytesPerHeldLock(b *testing.B) {
 		for k := range regs {
 			r.acquireMany(r.register(k), k*(n/regs), n/regs, 0)
 		}
-		r.buf, r.out = nil, Outcome{}
+		r.buf, r.out = nil, ApplyResult{}
 		after := heapInUse()
 		s := r.m.Stats()
 		if s.Holds != n {
@@ -89,12 +89,12 @@ func BenchmarkExpireLargeRegistration(b *testing.B) {
 				t := time.Now()
 				res := r.apply(Command{Kind: KindExpire, Registration: reg, Epoch: 1, Term: 1})
 				best = min(best, time.Since(t))
-				if res[0].Ended != 200_000 || len(r.out.Events) != 1+contended {
+				if res[0].NumEnded != 200_000 || len(r.out.Events) != 1+contended {
 					b.Fatal(res[0], len(r.out.Events))
 				}
 				for r.m.gcQueue != nil {
 					t = time.Now()
-					r.apply(Command{Kind: KindWake, Name: "none"})
+					r.apply(Command{Kind: KindEndLockDelay, Name: "none"})
 					worstLater = max(worstLater, time.Since(t))
 				}
 			}
@@ -166,11 +166,11 @@ func TestManyNames(t *testing.T) {
 		t.Fatal(len(all))
 	}
 	for r.m.gcQueue != nil {
-		r.apply(Command{Kind: KindLeave})
+		r.apply(Command{Kind: KindDropIdle})
 	}
-	r.time += LeaderTime(OutcomeRetention)
+	r.time += LeaderTime(ResultRetention)
 	for range 200 {
-		r.apply(Command{Kind: KindLeave})
+		r.apply(Command{Kind: KindDropIdle})
 	}
 	check()
 	if r.m.acqs.Len() != n/2 || r.m.locks.Len() != n/2 || r.m.regs.Len() != 1 {

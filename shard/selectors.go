@@ -85,8 +85,8 @@ func (s Selector) Overlaps(o Selector) bool {
 	return matchesPrefixes(&s, p) && matchesPrefixes(&o, p)
 }
 
-// Common returns the intersection of s and o, or false if it is empty.
-func (s Selector) Common(o Selector) (Selector, bool) {
+// Intersect returns the intersection of s and o, or false if it is empty.
+func (s Selector) Intersect(o Selector) (Selector, bool) {
 	if !s.Overlaps(o) {
 		return Selector{}, false
 	}

@@ -63,7 +63,7 @@ func TestSelectorAlgebra(t *testing.T) {
 			t.Fatal(a, b)
 		}
 		rest, common := a.subtract(b), false
-		both, any := a.Common(b)
+		both, any := a.Intersect(b)
 		var list []Selector // a set made of several selectors
 		for range 4 {
 			s := randomSelector(rng)

@@ -56,7 +56,7 @@ func (s *state) writeFrozen(c *coder, f *frozenSpan, n *endRecord, flush func())
 	for _, l := range f.leases {
 		c.kind(recLease)
 		c.uvarint((*uint64)(&l.Registration))
-		c.varint(&l.Left)
+		c.varint(&l.Remaining)
 		flush()
 	}
 }
@@ -132,7 +132,7 @@ func (l *loader) migrationRecord(k recordKind, c *coder) error {
 			}
 		}
 		if r.id == 0 || m.findMigration(r.id) != nil || r.lastActive < 0 || r.lastActive > m.time ||
-			len(m.migrations) >= int(m.limits.Migrations) || len(r.spans) > int(m.limits.SlicesPerMigration) {
+			len(m.migrations) >= int(m.limits.Migrations) || len(r.spans) > int(m.limits.SpansPerMigration) {
 			err = errMigrations
 		}
 		m.migrations = append(m.migrations, r)
@@ -144,11 +144,11 @@ func (l *loader) migrationRecord(k recordKind, c *coder) error {
 			err = l.frozen(&f)
 		}
 	case recLease:
-		var r Remaining
+		var r LeaseRemainder
 		c.uvarint((*uint64)(&r.Registration))
-		c.varint(&r.Left)
+		c.varint(&r.Remaining)
 		f := &m.frozen[len(m.frozen)-1]
-		if n := len(f.leases); n >= MaxLeft || n > 0 && f.leases[n-1].Registration >= r.Registration || r.Left < 0 || r.Left > MaxTTL {
+		if n := len(f.leases); n >= MaxFreezeLeases || n > 0 && f.leases[n-1].Registration >= r.Registration || r.Remaining < 0 || r.Remaining > MaxTTL {
 			err = errMigrations
 		}
 		f.leases = append(f.leases, r)
@@ -156,7 +156,7 @@ func (l *loader) migrationRecord(k recordKind, c *coder) error {
 		var v movedSpan
 		c.movedRecord(&v)
 		if c.err == nil && (!v.sel.isCanonical() || v.at < 0 || v.at > m.time || len(m.moved) > 0 && m.moved[len(m.moved)-1].at > v.at ||
-			len(m.moved) >= int(m.limits.MovedSlices) || !slices.IsSorted(v.regs)) {
+			len(m.moved) >= int(m.limits.MovedSpans) || !slices.IsSorted(v.regs)) {
 			err = errMigrations
 		}
 		v.sel = v.sel.clone()
@@ -165,7 +165,7 @@ func (l *loader) migrationRecord(k recordKind, c *coder) error {
 	case recStaged:
 		var s stagedSpan
 		c.stagedRecord(&s)
-		if h := (Migration{ID: s.migration, Slice: s.span}); m.stagedIndex(&h) >= 0 || m.findMigration(h.ID).state(h.Slice) != SliceUnknown {
+		if h := (Migration{ID: s.migration, Span: s.span}); m.stagedIndex(&h) >= 0 || m.findMigration(h.ID).state(h.Span) != SpanUnknown {
 			err = errMigrations
 		}
 		s.load = newSpanLoader()
@@ -192,8 +192,8 @@ func (l *loader) migrationRecord(k recordKind, c *coder) error {
 
 func (l *loader) frozen(f *frozenSpan) error {
 	m := l.m
-	if !f.sel.isCanonical() || f.span == 0 || !Covers(m.owns, f.sel) || len(m.frozen) >= int(m.limits.FrozenSlices) ||
-		!l.span && m.findMigration(f.migration).state(f.span) != SliceFrozen ||
+	if !f.sel.isCanonical() || f.span == 0 || !Covers(m.owns, f.sel) || len(m.frozen) >= int(m.limits.FrozenSpans) ||
+		!l.span && m.findMigration(f.migration).state(f.span) != SpanFrozen ||
 		slices.ContainsFunc(m.frozen, func(o frozenSpan) bool {
 			return o.sel.Overlaps(f.sel) || o.migration == f.migration && o.span == f.span
 		}) {
@@ -208,7 +208,7 @@ func (l *loader) frozen(f *frozenSpan) error {
 func (l *loader) retainedRegistration(r *regRec) error {
 	m := l.m
 	if _, twice := l.retained[r.number]; twice || m.regByNumber[r.number] != none || r.number < 1 || uint64(r.number) >= m.nextReg ||
-		validateText("client", r.client, MaxClient) != nil || r.endedAt < -maxTime || r.endedAt > m.time || r.reason == ReasonNone || r.reason > ReasonLeft ||
+		validateText("client", r.client, MaxClient) != nil || r.endedAt < -maxTime || r.endedAt > m.time || r.reason == ReasonNone || r.reason > ReasonIdle ||
 		len(r.events) > 0 || r.dormant {
 		return errors.New("invalid retained registration")
 	}
@@ -231,7 +231,7 @@ func (l *loader) finishMigrations() error {
 	frozen := 0
 	for i := range m.migrations {
 		for _, s := range m.migrations[i].spans {
-			if s == SliceFrozen {
+			if s == SpanFrozen {
 				frozen++
 			}
 		}

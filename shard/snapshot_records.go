@@ -77,8 +77,8 @@ func (c *coder) registration(r *regRec) {
 		c.uvarint((*uint64)(&e.Token))
 		c.id(&e.Acquire)
 		c.uint8((*uint8)(&e.Reason))
-		c.text(&e.By)
-		c.text(&e.Why)
+		c.text(&e.Actor)
+		c.text(&e.Comment)
 		c.change(e)
 	}
 }

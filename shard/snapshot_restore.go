@@ -213,7 +213,7 @@ func (l *loader) registration(x *regRec) error {
 		if e.Change >= numChanges {
 			return errors.New("unknown epoch event kind")
 		}
-		e.Name, e.By, e.Why = strings.Clone(e.Name), strings.Clone(e.By), strings.Clone(e.Why)
+		e.Name, e.Actor, e.Comment = strings.Clone(e.Name), strings.Clone(e.Actor), strings.Clone(e.Comment)
 		if e.Selector != nil {
 			s := e.Selector.clone()
 			e.Selector = &s
@@ -395,11 +395,11 @@ func (l *loader) wait(h uint32, x *acquireRecord) error {
 func (l *loader) cachedResult(slot uint32, x *acquireRecord) error {
 	m := l.m
 	st, code := Status(x.permits>>8), limitCode(x.permits>>16)
-	okStatus := st == StatusOK || st == StatusModeConflict || st == StatusLimitDisagrees || st == StatusLimit
-	if !okStatus || code >= numLimitCodes || x.permits>>24 != 0 || x.token >= m.nextToken || Reason(x.permits) > ReasonLeft {
+	okStatus := st == StatusOK || st == StatusModeConflict || st == StatusPermitLimitMismatch || st == StatusLimitExceeded
+	if !okStatus || code >= numLimitCodes || x.permits>>24 != 0 || x.token >= m.nextToken || Reason(x.permits) > ReasonIdle {
 		return errors.New("cached result field out of range")
 	}
-	if x.at < 0 || x.at <= m.time-OutcomeRetention || m.results.tail != none && m.acqs.At(m.results.tail).at > x.at {
+	if x.at < 0 || x.at <= m.time-ResultRetention || m.results.tail != none && m.acqs.At(m.results.tail).at > x.at {
 		return errors.New("cached result is out of order or expired")
 	}
 	if resultObsolete(x.id.Seq, m.regs.At(slot).firstIncompleteSeq, x.token, Reason(x.permits)) {
@@ -471,13 +471,13 @@ func (l *loader) tombstone(e *tombstone) error {
 	switch {
 	case e.number < 1 || uint64(e.number) >= m.nextReg || e.session == SessionID{}:
 		return errors.New("tombstone has an invalid session or registration number")
-	case e.at < 0 || e.at <= m.time-EndedRetention || e.at > m.time || m.tombstoneList.tail != none && m.tombstones.At(m.tombstoneList.tail).at > e.at:
+	case e.at < 0 || e.at <= m.time-TombstoneRetention || e.at > m.time || m.tombstoneList.tail != none && m.tombstones.At(m.tombstoneList.tail).at > e.at:
 		return errors.New("tombstone is out of order or expired")
-	case e.reason != ReasonClosed && e.reason != ReasonLeft && !isInvoluntary(e.reason):
+	case e.reason != ReasonClosed && e.reason != ReasonIdle && !isInvoluntary(e.reason):
 		return errors.New("tombstone has an invalid reason")
 	case len(e.actor) > MaxText || len(e.comment) > MaxText:
 		return errors.New("tombstone actor or comment is too long")
-	case len(e.lost) > MaxLostNamed || len(e.lost) > 0 && len(e.lost) != int(e.holds):
+	case len(e.lost) > MaxLostListed || len(e.lost) > 0 && len(e.lost) != int(e.holds):
 		return errors.New("tombstone has the wrong number of lost holds")
 	case m.tombstoneOf[e.session] != none:
 		return errors.New("duplicate tombstone")
@@ -495,7 +495,7 @@ func (l *loader) tombstone(e *tombstone) error {
 	}
 	m.appendTombstone(*e)
 	l.n.tombstones++
-	if m.numTombstones > m.limits.EndedRegistrations || m.numLostHolds > uint64(m.limits.LostHolds) {
+	if m.numTombstones > m.limits.Tombstones || m.numLostHolds > uint64(m.limits.LostHolds) {
 		return errors.New("tombstones exceed the limits")
 	}
 	return nil

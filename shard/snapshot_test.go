@@ -124,7 +124,7 @@ func FuzzRestoreRecords(f *testing.F) {
 		if m.Applied() == 1<<64-1 {
 			return
 		}
-		var out Outcome
+		var out ApplyResult
 		if err := m.Apply(m.Applied()+1, 1<<64-1, entry, &out); err != nil {
 			t.Fatal(err)
 		}

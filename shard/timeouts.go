@@ -11,7 +11,7 @@ func (m *Machine) Due(now LeaderTime, max int) []Command {
 	waitOver := func(h uint32) bool {
 		a := m.acqs.At(h)
 		out = append(out, Command{
-			Kind: KindWaitOver, Registration: m.regs.At(a.reg).number,
+			Kind: KindWaitTimeout, Registration: m.regs.At(a.reg).number,
 			Acquire: m.acquireID(a), Name: string(m.nameOf(m.locks.At(a.lock))),
 		})
 		return len(out) < max
@@ -25,7 +25,7 @@ func (m *Machine) Due(now LeaderTime, max int) []Command {
 	}
 	m.delayTimers.due(int64(now), func(h uint32) bool {
 		x := m.exts.At(h)
-		out = append(out, Command{Kind: KindWake, Name: string(m.nameOf(m.locks.At(x.lock))), Token: x.delayToken})
+		out = append(out, Command{Kind: KindEndLockDelay, Name: string(m.nameOf(m.locks.At(x.lock))), Token: x.delayToken})
 		return len(out) < max
 	})
 	// Idle timers are not reset on each use, so they can fire early. Reschedule those that did.
@@ -38,24 +38,24 @@ func (m *Machine) Due(now LeaderTime, max int) []Command {
 		r := m.regs.At(t.h)
 		switch {
 		case m.isIdle(r, int64(now)):
-			out = append(out, Command{Kind: KindLeave, Registration: r.number})
+			out = append(out, Command{Kind: KindDropIdle, Registration: r.number})
 			m.idleTimers.drop(t.h)
 			again = append(again, t.h)
 		case r.numHolds == 0 && r.numWaits == 0 && !r.isHome():
-			m.idleTimers.set(t.h, r.lastUsed+LeaveAfter)
+			m.idleTimers.set(t.h, r.lastUsed+IdleTimeout)
 		default:
-			m.idleTimers.set(t.h, int64(now)+LeaveAfter)
+			m.idleTimers.set(t.h, int64(now)+IdleTimeout)
 		}
 	}
 	for _, h := range again {
-		m.idleTimers.set(h, m.regs.At(h).lastUsed+LeaveAfter)
+		m.idleTimers.set(h, m.regs.At(h).lastUsed+IdleTimeout)
 	}
 	return out
 }
 
-// Awaited reports whether a wait timeout, a lock-delay with waiters or an uncollected grant depends on leader
+// HasClientTimers reports whether a wait timeout, a lock-delay with waiters or an uncollected grant depends on leader
 // time advancing. Idle timers are excluded, so that a shard with only idle sessions writes no entries.
-func (m *Machine) Awaited() bool {
+func (m *Machine) HasClientTimers() bool {
 	_, wait := m.waitTimers.first()
 	_, delay := m.delayTimers.first()
 	_, grant := m.uncollected.first()
@@ -94,19 +94,19 @@ func (m *Machine) waitTimeout(c *Command, res *Result) {
 	}
 	a := m.acqs.At(h)
 	if mutantWaitOverFrees && a.state() == acqGranted {
-		m.endHold(h, hash, ReasonWaitOver, true)
+		m.endHold(h, hash, ReasonWaitTimeout, true)
 		res.Status = StatusOK
 		return
 	}
 	if at := m.pollDeadline(a); a.state() == acqGranted && at != 0 && at <= m.time && m.matchesName(a, c.Name, hash) {
-		m.endHold(h, hash, ReasonWaitOver, false)
+		m.endHold(h, hash, ReasonWaitTimeout, false)
 		res.Status = StatusOK
 		return
 	}
 	if a.state() != acqWaiting || !m.matchesName(a, c.Name, hash) || m.waits.At(uint32(a.aux)).deadline > m.time {
 		return
 	}
-	m.endWait(h, hash, ReasonWaitOver)
+	m.endWait(h, hash, ReasonWaitTimeout)
 	m.reportRegistration(slot, res)
 	res.Status = StatusOK
 }

@@ -19,7 +19,7 @@ func TestDueIsExact(t *testing.T) {
 		t.Fatal(c)
 	}
 	r.time = 5e9
-	if c := r.m.Due(r.time, 10); len(c) != 1 || c[0].Kind != KindWaitOver || r.apply(c...)[0].Status != StatusOK {
+	if c := r.m.Due(r.time, 10); len(c) != 1 || c[0].Kind != KindWaitTimeout || r.apply(c...)[0].Status != StatusOK {
 		t.Fatal(c)
 	}
 	r.apply(Command{Kind: KindExpire, Registration: a, Epoch: 1, Term: 1})
@@ -27,14 +27,14 @@ func TestDueIsExact(t *testing.T) {
 		t.Fatal(at, ok)
 	}
 	r.time = 25e9
-	if c := r.m.Due(r.time, 10); len(c) != 1 || c[0].Kind != KindWake || r.apply(c...)[0].Status != StatusOK {
+	if c := r.m.Due(r.time, 10); len(c) != 1 || c[0].Kind != KindEndLockDelay || r.apply(c...)[0].Status != StatusOK {
 		t.Fatal(c)
 	}
 	if !r.m.CheckToken("x", 2) {
 		t.Fatal("the waiter was not granted")
 	}
 	// A registration with a hold is not idle, so its timer is rescheduled.
-	r.time = LeaveAfter * 3
+	r.time = IdleTimeout * 3
 	if c := r.m.Due(r.time, 10); len(c) != 0 {
 		t.Fatal(c)
 	}
@@ -43,11 +43,11 @@ func TestDueIsExact(t *testing.T) {
 	}
 	r.apply(Command{Kind: KindRelease, Name: "x", Token: 2})
 	at, _ := r.m.NextDue()
-	if c := r.m.Due(at, 10); len(c) != 1 || c[0].Kind != KindLeave {
+	if c := r.m.Due(at, 10); len(c) != 1 || c[0].Kind != KindDropIdle {
 		t.Fatal(c)
 	}
 	r.time = at
-	r.apply(Command{Kind: KindLeave, Registration: b})
+	r.apply(Command{Kind: KindDropIdle, Registration: b})
 	if _, ok := r.m.NextDue(); ok {
 		t.Fatal("empty shard has a pending timer")
 	}

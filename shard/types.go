@@ -33,8 +33,8 @@ const (
 	KindRegister Kind = 1
 	// KindAcquire grants, enqueues or rejects an acquire.
 	KindAcquire Kind = 3
-	// KindWaitOver ends a wait or an uncollected grant whose deadline has passed.
-	KindWaitOver Kind = 4
+	// KindWaitTimeout ends a wait or an uncollected grant whose deadline has passed.
+	KindWaitTimeout Kind = 4
 	// KindCancel ends an acquire in any state, even one that has not arrived yet.
 	KindCancel Kind = 5
 	// KindRelease releases a hold, identified by acquire ID or by token.
@@ -43,21 +43,21 @@ const (
 	KindExpire Kind = 7
 	// KindClose closes or revokes a registration. Lock-delays apply only to a revocation.
 	KindClose Kind = 8
-	// KindLeave ends an empty registration that has been unused for IdleTimeout.
-	KindLeave Kind = 9
-	// KindWake ends an elapsed lock-delay and grants the lock to its waiters.
-	KindWake Kind = 10
+	// KindDropIdle ends an empty registration that has been unused for IdleTimeout.
+	KindDropIdle Kind = 9
+	// KindEndLockDelay ends an elapsed lock-delay and grants the lock to its waiters.
+	KindEndLockDelay Kind = 10
 	// KindForceRelease ends holds on behalf of an admin.
 	KindForceRelease Kind = 11
 	// KindLeaseCheckpoint records remaining lease times before a leadership transfer. It only emits an event.
 	KindLeaseCheckpoint Kind = 12
 	// Migration commands; see the package comment.
-	KindBegin    Kind = 13
-	KindFreeze   Kind = 14
-	KindImport   Kind = 15
-	KindPurge    Kind = 16
-	KindReject   Kind = 17
-	KindUnfreeze Kind = 18
+	KindBeginMigration Kind = 13
+	KindFreeze         Kind = 14
+	KindImport         Kind = 15
+	KindPurge          Kind = 16
+	KindRejectSpan     Kind = 17
+	KindUnfreeze       Kind = 18
 	// KindAssign imposes the placement map's ownership on the shard without a migration.
 	KindAssign Kind = 19
 	// KindUpdateLinks changes the links of a unary session's home registration.
@@ -76,11 +76,11 @@ const (
 	ReasonReleasedByToken   Reason = 4 // released other than by the session's current stream
 	ReasonClosed            Reason = 5 // session closed
 	ReasonBusy              Reason = 6 // the lock was unavailable and the acquire did not wait
-	ReasonWaitOver          Reason = 7 // the wait timed out
+	ReasonWaitTimeout       Reason = 7 // the wait timed out
 	ReasonCancelled         Reason = 8 // cancelled by the caller
 	ReasonReleased          Reason = 9 // released by the session itself
 	ReasonRegistrationEnded Reason = 10
-	ReasonLeft              Reason = 11 // the empty registration reached IdleTimeout
+	ReasonIdle              Reason = 11 // the empty registration reached IdleTimeout
 )
 
 // Status is the result code of a command.
@@ -94,21 +94,21 @@ const (
 	StatusNoRegistration Status = 1
 	// StatusOldStreamGen: the command came from a superseded stream.
 	StatusOldStreamGen Status = 2
-	// StatusStale: the acquire is below first_incomplete_seq.
-	StatusStale Status = 3
-	// StatusMismatch: an acquire ID was reused with another name or mode, or a request ID with other
+	// StatusStaleSeq: the acquire is below first_incomplete_seq.
+	StatusStaleSeq Status = 3
+	// StatusRequestMismatch: an acquire ID was reused with another name or mode, or a request ID with other
 	// parameters.
-	StatusMismatch Status = 4
+	StatusRequestMismatch Status = 4
 	// StatusNotOwner: the shard does not own the name.
 	StatusNotOwner Status = 5
 	// StatusTokenNotCurrent: no current hold of the lock has the token.
 	StatusTokenNotCurrent Status = 6
 	// StatusModeConflict: counted and non-counted acquires cannot share a lock.
 	StatusModeConflict Status = 7
-	// StatusLimitDisagrees: the counted lock is in use with a different permit limit.
-	StatusLimitDisagrees Status = 8
-	// StatusLimit: a limit of the shard was reached; see Result.LimitName.
-	StatusLimit Status = 9
+	// StatusPermitLimitMismatch: the counted lock is in use with a different permit limit.
+	StatusPermitLimitMismatch Status = 8
+	// StatusLimitExceeded: a limit of the shard was reached; see Result.LimitName.
+	StatusLimitExceeded Status = 9
 	// StatusNoEffect: an expiry, timer or migration command was obsolete or out of order.
 	StatusNoEffect Status = 10
 	// StatusInvalid: the command is malformed. Gateways normally reject such requests first.
@@ -122,8 +122,8 @@ const (
 	StatusFrozen Status = 14
 	// StatusMoved: the name, or the registration's acquires, migrated to Result.Shard.
 	StatusMoved Status = 15
-	// StatusGeneration: a migration command did not carry the shard's current generation.
-	StatusGeneration Status = 16
+	// StatusWrongGeneration: a migration command did not carry the shard's current generation.
+	StatusWrongGeneration Status = 16
 	// StatusNoMigration: the migration is unknown, is complete, or has a different peer.
 	StatusNoMigration Status = 17
 	// StatusOverlap: the imported span overlaps names that the shard already owns.

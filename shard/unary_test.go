@@ -25,7 +25,7 @@ func TestLinks(t *testing.T) {
 	if idle.Active {
 		t.Error("link is still active")
 	}
-	if due := r.m.Due(2*LeaveAfter, 10); slices.ContainsFunc(due, func(c Command) bool { return c.Kind == KindLeave }) {
+	if due := r.m.Due(2*IdleTimeout, 10); slices.ContainsFunc(due, func(c Command) bool { return c.Kind == KindDropIdle }) {
 		t.Error("an unused home registration is due to leave")
 	}
 	r.apply(Command{Kind: KindClose, Registration: home})
@@ -57,7 +57,7 @@ func TestCollectionRacesWithTimeout(t *testing.T) {
 			t.Fatal(err)
 		}
 		granted := slices.ContainsFunc(r.out.Results, func(res Result) bool { return res.State == AcquireGranted })
-		if r.reload(t); granted != pollFirst || (r.m.Stats().Holds == 1) != pollFirst || r.m.Awaited() {
+		if r.reload(t); granted != pollFirst || (r.m.Stats().Holds == 1) != pollFirst || r.m.HasClientTimers() {
 			t.Errorf("poll first %v: granted %v, %+v", pollFirst, granted, r.m.Stats())
 		}
 	}
@@ -72,12 +72,12 @@ func TestEvictedLoss(t *testing.T) {
 	for _, first := range []Kind{KindRelease, KindForceRelease} {
 		r := newRig(t)
 		reg := r.register(1)
-		r.apply(Command{Kind: first, Name: "x", Token: r.holdUnary(reg, 0), By: "op", Why: "test"})
+		r.apply(Command{Kind: first, Name: "x", Token: r.holdUnary(reg, 0), Actor: "op", Comment: "test"})
 		for i := range byte(200) {
 			r.apply(Command{Kind: KindRelease, Name: "x", Token: r.holdUnary(reg, i+1)})
 		}
-		if r.reload(t); (r.m.UnnamedLoss(reg) != 0) != (first == KindForceRelease) {
-			t.Errorf("kind %d: unnamed loss at epoch %d", first, r.m.UnnamedLoss(reg))
+		if r.reload(t); (r.m.UnlistedLossEpoch(reg) != 0) != (first == KindForceRelease) {
+			t.Errorf("kind %d: unnamed loss at epoch %d", first, r.m.UnlistedLossEpoch(reg))
 		}
 	}
 }
@@ -86,13 +86,13 @@ func TestEvictedLoss(t *testing.T) {
 // IdleTimeout.
 func TestUnaryLossIsKept(t *testing.T) {
 	for _, c := range []Command{
-		{Kind: KindForceRelease, Name: "x", By: "op", Why: "test"},
-		{Kind: KindAssign, Migration: &Migration{ID: 5, Below: 5, Peer: 99}},
+		{Kind: KindForceRelease, Name: "x", Actor: "op", Comment: "test"},
+		{Kind: KindAssign, Migration: &Migration{ID: 5, CompletedBelow: 5, Peer: 99}},
 	} {
 		r := newRig(t)
 		reg := r.register(1)
 		token := r.holdUnary(reg, 0)
-		b := Batch{Time: 2 * LeaveAfter, Commands: []Command{c, {Kind: KindLeave, Registration: reg}}}
+		b := Batch{Time: 2 * IdleTimeout, Commands: []Command{c, {Kind: KindDropIdle, Registration: reg}}}
 		if err := r.m.Apply(r.m.Applied()+1, 1, b.AppendTo(nil), &r.out); err != nil {
 			t.Fatal(err)
 		}
@@ -113,7 +113,7 @@ func TestRecoverHome(t *testing.T) {
 	if links := r.m.Links(session); len(links) != 2 || !links[1].Active {
 		t.Errorf("links: %v", links)
 	}
-	if held, epoch := r.m.Holds(home, "x", token), r.m.UnnamedLoss(home); !held || epoch == 0 {
+	if held, epoch := r.m.Holds(home, "x", token), r.m.UnlistedLossEpoch(home); !held || epoch == 0 {
 		t.Errorf("held %v, unnamed loss at epoch %d", held, epoch)
 	}
 }

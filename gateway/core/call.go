@@ -79,7 +79,7 @@ func (cl *call) respond(resp any, f *lockv1.Failure) {
 	if f != nil {
 		resp = nil
 	}
-	cl.out.Answers = append(cl.out.Answers, Answer{Call: cl.id, Response: resp, Failure: f})
+	cl.out.Results = append(cl.out.Results, CallResult{Call: cl.id, Response: resp, Failure: f})
 	cl.done = true
 	delete(cl.table.byID, cl.id)
 	cl.timers.Stop(&cl.timer)

@@ -64,7 +64,7 @@ func TestListingsNameUnreachableShards(t *testing.T) {
 	w.core.routes.Shard(1).MigrationSource = w.core.routes.Shard(2)
 	w.core.routes.Shard(2).Owns = []shard.Selector{{HashLast: math.MaxUint64}}
 	w.down(w.nodes[1])
-	list := func(id CallID, req any, wait time.Duration) Answer {
+	list := func(id CallID, req any, wait time.Duration) CallResult {
 		t.Helper()
 		w.step(Input{Kind: CallStarted, Call: id, Request: req})
 		if w.run(wait); len(w.results[id]) != 1 {
@@ -130,7 +130,7 @@ func TestListingsBoundRowsInFlight(t *testing.T) {
 	if rows := w.core.Stats().InFlight * MaxSessions; rows > maxListingRows {
 		t.Errorf("%d rows are in flight", rows)
 	}
-	w.step(Input{Kind: CallGone, Call: 2})
+	w.step(Input{Kind: CallDisconnected, Call: 2})
 	w.settle()
 	if r, ok := w.results[1][0].Response.(*lockv1.ListSessionsResponse); !ok || len(r.UnreachableShards) > 0 {
 		t.Errorf("first call: %v", w.results[1])

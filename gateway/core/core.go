@@ -34,7 +34,7 @@ type env struct {
 func (e *env) now() Time { return e.timers.Now }
 
 func (e *env) audit(msg string, attrs ...any) {
-	e.out.Notes = append(e.out.Notes, Note{Audit: true, Message: msg, Attrs: attrs})
+	e.out.Logs = append(e.out.Logs, LogRecord{Audit: true, Message: msg, Attrs: attrs})
 }
 
 // New returns a Core without a placement map or connected nodes.
@@ -80,7 +80,7 @@ func (c *Core) Step(in *Input, now Time, out *Output) {
 		if f := c.startCall(cl, in); f != nil {
 			cl.fail(f)
 		}
-	case CallGone:
+	case CallDisconnected:
 		if cl := c.calls.byID[in.Call]; cl != nil {
 			cl.disconnect()
 		}
@@ -91,7 +91,7 @@ func (c *Core) Step(in *Input, now Time, out *Output) {
 	case NodeDown:
 		c.routes.NodeDown(in.Node)
 	case NodeFrame:
-		if n := c.routes.BeginFrame(in.Node, in.Response, in.RoundTrip); n != nil {
+		if n := c.routes.BeginFrame(in.Node, in.Response, in.RTT); n != nil {
 			c.handleNodeFrame(n, in.Response)
 		}
 	case MapUpdate:
@@ -122,7 +122,7 @@ func (c *Core) startCall(cl *call, in *Input) *lockv1.Failure {
 	case *lockv1.KeepAliveRequest:
 		return c.unary.keepAlive(cl, r)
 	case *lockv1.AcquireRequest:
-		return c.unary.acquire(cl, r, in.OwnID)
+		return c.unary.acquire(cl, r, in.GeneratedID)
 	case *lockv1.CancelRequest:
 		return c.unary.cancel(cl, r)
 	case *lockv1.ReleaseRequest:
@@ -195,8 +195,8 @@ type Stats struct {
 	InFlight, Outstanding int
 	// Locates counts running searches for a session's registrations.
 	Locates int
-	// Homeless counts the work that waits for a newer placement map.
-	Homeless int
+	// Unrouted counts the work that waits for a newer placement map.
+	Unrouted int
 	Timers   int
 	// Nodes counts connected nodes.
 	Nodes int
@@ -205,13 +205,13 @@ type Stats struct {
 // Stats returns the current table sizes.
 func (c *Core) Stats() Stats {
 	s := Stats{Streams: len(c.streams.byID), Calls: len(c.calls.byID), UnarySessions: len(c.unary.sessions),
-		Homeless: len(c.routes.Unrouted), Timers: c.timers.Len()}
+		Unrouted: len(c.routes.Unrouted), Timers: c.timers.Len()}
 	s.InFlight, s.Outstanding, s.Locates, s.Nodes = c.routes.Stats()
 	return s
 }
 
-// Routes returns a counter that increases whenever a routing change may have affected Ready.
-func (c *Core) Routes() uint64 { return c.routes.Version }
+// RoutingVersion returns a counter that increases whenever a routing change may have affected Ready.
+func (c *Core) RoutingVersion() uint64 { return c.routes.Version }
 
 // Ready reports whether the gateway has a map, is not shutting down, and is connected to the leader of every shard in its
 // region. shards counts the shards of all regions, and led those with a connected leader.

@@ -34,7 +34,7 @@ func TestWaitMigratesToFullDisk(t *testing.T) {
 		} else {
 			wait := uint64(60_000)
 			s := w.openSession(t, 2)
-			w.step(Input{Kind: CallStarted, Call: 3, OwnID: via == "unary",
+			w.step(Input{Kind: CallStarted, Call: 3, GeneratedID: via == "unary",
 				Request: &lockv1.AcquireRequest{SessionId: s, Name: name, WaitMs: &wait, RequestId: hexID(3)}})
 		}
 		w.settle()

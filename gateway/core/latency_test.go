@@ -109,7 +109,7 @@ func (l *wan) flush() {
 		for _, f := range n.out {
 			l.transmit(1, n.id, func() {
 				if n.up {
-					l.step(Input{Kind: NodeFrame, Node: n.id, Response: f, RoundTrip: 2 * l.latency[n.id]})
+					l.step(Input{Kind: NodeFrame, Node: n.id, Response: f, RTT: 2 * l.latency[n.id]})
 				}
 			})
 		}
@@ -360,7 +360,7 @@ func TestLocalLocksAvoidRemoteRegions(t *testing.T) {
 	do := func(req any) (any, time.Duration) {
 		call++
 		start := l.now
-		l.step(Input{Kind: CallStarted, Call: call, Request: req, OwnID: true})
+		l.step(Input{Kind: CallStarted, Call: call, Request: req, GeneratedID: true})
 		l.run(start+10*time.Second, func() bool { return len(l.results[call]) > 0 })
 		if len(l.results[call]) != 1 || l.results[call][0].Failure != nil {
 			t.Fatalf("%T: %v", req, l.results[call])
@@ -399,7 +399,7 @@ func TestRTTIsCapped(t *testing.T) {
 	w := newSim(1, 1, 3)
 	w.boot()
 	for _, n := range w.core.routes.Nodes {
-		w.step(Input{Kind: NodeFrame, Node: n.ID, Response: &nodev1.ExchangeResponse{}, RoundTrip: 10 * time.Second})
+		w.step(Input{Kind: NodeFrame, Node: n.ID, Response: &nodev1.ExchangeResponse{}, RTT: 10 * time.Second})
 		if got := n.Timeout(time.Second); got <= time.Second || got > 3*time.Second {
 			t.Errorf("node %d: got timeout %v, want 1 to 3 s", n.ID, got)
 		}

@@ -180,14 +180,14 @@ func TestBackgroundCancelsAreBounded(t *testing.T) {
 	}
 	rejected := 0
 	for id := CallID(3); id < 103; id++ {
-		w.step(Input{Kind: CallStarted, Call: id, OwnID: true, Request: &lockv1.AcquireRequest{SessionId: s, Name: "y", RequestId: hexID(uint64(id))}})
+		w.step(Input{Kind: CallStarted, Call: id, GeneratedID: true, Request: &lockv1.AcquireRequest{SessionId: s, Name: "y", RequestId: hexID(uint64(id))}})
 		for _, a := range w.results[id] {
 			if d := a.Failure.GetDetail(); d.GetLimitName() != "calls" {
 				t.Fatalf("rejected with %v", a.Failure)
 			}
 			rejected++
 		}
-		w.step(Input{Kind: CallGone, Call: id})
+		w.step(Input{Kind: CallDisconnected, Call: id})
 	}
 	if w.core.unary.backgroundCancels > 20 || rejected < 80 {
 		t.Errorf("%d cancels in the background, %d calls rejected; the limit is 20", w.core.unary.backgroundCancels, rejected)

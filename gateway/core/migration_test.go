@@ -324,7 +324,7 @@ func TestMigratedWaitNotAdmitted(t *testing.T) {
 		w.settle()
 		a.poll()
 		wait := uint64(60_000)
-		w.step(Input{Kind: CallStarted, Call: 2, OwnID: ownID,
+		w.step(Input{Kind: CallStarted, Call: 2, GeneratedID: ownID,
 			Request: &lockv1.AcquireRequest{SessionId: w.openSession(t, 1), Name: name, RequestId: hexID(2), WaitMs: &wait}})
 		w.settle()
 		x := mv.freeze([]string{name}, w.shards[1])
@@ -456,7 +456,7 @@ func TestFrozenForTooLong(t *testing.T) {
 	for i, req := range []any{&lockv1.DescribeRequest{Name: name}, &lockv1.ReleaseRequest{Name: name, Token: 1}, &lockv1.ReleaseRequest{SessionId: s, Name: name, Token: 1},
 		&lockv1.AcquireRequest{SessionId: s, Name: name, RequestId: hexID(3)}, &lockv1.ListRequest{}} {
 		start := w.now
-		w.step(Input{Kind: CallStarted, Call: CallID(10 + i), Request: req, OwnID: true, Deadline: w.now + time.Second})
+		w.step(Input{Kind: CallStarted, Call: CallID(10 + i), Request: req, GeneratedID: true, Deadline: w.now + time.Second})
 		w.run(2 * time.Second)
 		as := w.results[CallID(10+i)]
 		if len(as) != 1 || reason.Of(as[0].Failure) != reason.Frozen || codes.Code(as[0].Failure.Code) != codes.Unavailable || as[0].Failure.Detail.RetryAfterMs == 0 {

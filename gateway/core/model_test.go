@@ -365,8 +365,8 @@ type sim struct {
 	events       map[StreamID][]*lockv1.SessionEvent
 	streamStatus map[StreamID]*lockv1.Failure
 	streamEnded  map[StreamID]bool
-	results      map[CallID][]Answer
-	notes        []Note
+	results      map[CallID][]CallResult
+	notes        []LogRecord
 	mapRequests  int // steps that set Output.WantMap
 	// observe, if set, observes each request that reaches a node.
 	observe func(op any)
@@ -402,7 +402,7 @@ func (plainSessions) Verify(s string) (Identity, error) {
 
 func newSim(seed uint64, shards, nodes int) *sim {
 	w := &sim{rng: rand.New(rand.NewPCG(seed, 7)), events: map[StreamID][]*lockv1.SessionEvent{}, streamStatus: map[StreamID]*lockv1.Failure{},
-		streamEnded: map[StreamID]bool{}, results: map[CallID][]Answer{}}
+		streamEnded: map[StreamID]bool{}, results: map[CallID][]CallResult{}}
 	w.reported = map[[2]uint64]bool{}
 	w.m = &placementv1.Map{Generation: 1, Shards: []*placementv1.Shard{{Id: 0}}}
 	for i := range nodes {
@@ -423,7 +423,7 @@ func newSim(seed uint64, shards, nodes int) *sim {
 }
 
 func (w *sim) newCore() *Core {
-	return New(Config{Sessions: plainSessions{}, Random: w.rng.Uint64, Region: w.region})
+	return New(Config{Tokens: plainSessions{}, Random: w.rng.Uint64, Region: w.region})
 }
 
 // boot gives the core its map and nodes.
@@ -460,10 +460,10 @@ func (w *sim) step(in Input) {
 			w.streamStatus[s.Stream] = s.Failure
 		}
 	}
-	for _, a := range w.out.Answers {
+	for _, a := range w.out.Results {
 		w.results[a.Call] = append(w.results[a.Call], a)
 	}
-	w.notes = append(w.notes, w.out.Notes...)
+	w.notes = append(w.notes, w.out.Logs...)
 	if w.out.WantMap {
 		w.mapRequests++
 	}

@@ -24,7 +24,7 @@ func TestRegisterRejectedForMany(t *testing.T) {
 	}
 	const calls = 5
 	for i := range CallID(calls) {
-		w.step(Input{Kind: CallStarted, Call: 10 + i, OwnID: i%2 == 0,
+		w.step(Input{Kind: CallStarted, Call: 10 + i, GeneratedID: i%2 == 0,
 			Request: &lockv1.AcquireRequest{SessionId: s, Name: "x", RequestId: hexID(uint64(i))}})
 	}
 	w.settleFor(time.Minute)
@@ -59,7 +59,7 @@ func TestOnlyGeneratedIDsAreCancelled(t *testing.T) {
 				return nil
 			}
 			wait := uint64(60_000)
-			in := Input{Kind: CallStarted, Call: 4, OwnID: own, Deadline: w.now + 5*time.Second,
+			in := Input{Kind: CallStarted, Call: 4, GeneratedID: own, Deadline: w.now + 5*time.Second,
 				Request: &lockv1.AcquireRequest{SessionId: s2, Name: "x", RequestId: hexID(4), WaitMs: &wait}}
 			w.step(in)
 			w.settleFor(time.Second)
@@ -70,7 +70,7 @@ func TestOnlyGeneratedIDsAreCancelled(t *testing.T) {
 				w.settleFor(10 * time.Second)
 				loseResponses = false
 			case "caller gone":
-				w.step(Input{Kind: CallGone, Call: 4})
+				w.step(Input{Kind: CallDisconnected, Call: 4})
 			}
 			w.settleFor(10 * time.Second)
 			if (cancels > 0) != own {
@@ -113,7 +113,7 @@ func TestRetryNotAdmitted(t *testing.T) {
 				}
 			} else {
 				s := w.openSession(t, 1)
-				w.step(Input{Kind: CallStarted, Call: 2, OwnID: via == "unary", Request: &lockv1.AcquireRequest{SessionId: s, Name: "x", RequestId: hexID(2)}})
+				w.step(Input{Kind: CallStarted, Call: 2, GeneratedID: via == "unary", Request: &lockv1.AcquireRequest{SessionId: s, Name: "x", RequestId: hexID(2)}})
 				w.settle()
 				if len(w.results[2]) == 1 {
 					got = w.results[2][0].Failure

@@ -19,7 +19,7 @@ func TestShutdownCancelsUnaryAcquires(t *testing.T) {
 		t.Fatal("a free lock was not granted")
 	}
 	wait := uint64(20_000)
-	w.step(Input{Kind: CallStarted, Call: 4, OwnID: true, Request: &lockv1.AcquireRequest{SessionId: s2, Name: "x", RequestId: hexID(4), WaitMs: &wait}})
+	w.step(Input{Kind: CallStarted, Call: 4, GeneratedID: true, Request: &lockv1.AcquireRequest{SessionId: s2, Name: "x", RequestId: hexID(4), WaitMs: &wait}})
 	w.settleFor(300 * time.Millisecond)
 	if len(w.results[4]) > 0 {
 		t.Fatalf("got %v, want the acquire to wait", w.results[4])

@@ -204,7 +204,7 @@ func (st *stream) handleFirstOp(first *lockv1.SessionOp, following []*lockv1.Ses
 		if f == nil {
 			st.bind(id, 1)
 			st.emit(&lockv1.SessionEvent{Event: &lockv1.SessionEvent_Opened{Opened: &lockv1.OpenedEvent{
-				SessionId: st.cfg.Sessions.Mint(id), TtlMs: millis(id.TTL)}}})
+				SessionId: st.cfg.Tokens.Mint(id), TtlMs: millis(id.TTL)}}})
 		}
 		return f
 	case *lockv1.SessionOp_Resume:

@@ -36,8 +36,8 @@ const (
 	StreamClosed
 	// CallStarted reports a new unary call (Call, Caller, Request, Deadline, GeneratedID).
 	CallStarted
-	// CallGone reports that the caller disconnected. A call that has no response yet fails with CANCELLED (Call).
-	CallGone
+	// CallDisconnected reports that the caller disconnected. A call that has no response yet fails with CANCELLED (Call).
+	CallDisconnected
 	// CallUndelivered reports that the response to an acquire with a gateway-generated request ID could not be written
 	// (Request: the AcquireRequest, including that ID).
 	CallUndelivered
@@ -65,14 +65,14 @@ type Input struct {
 	Deadline Time // 0 if the call has none
 	// Caller identifies the client of a unary call. It is recorded as the actor of a forced release or revocation.
 	Caller string
-	// OwnID is set if the gateway generated the acquire's request ID because the caller supplied none.
-	OwnID    bool
-	Node     uint64
-	Response *nodev1.ExchangeResponse
-	// RoundTrip is the smoothed RTT to the node, or 0 if unknown.
-	RoundTrip time.Duration
-	Map       *placementv1.Map
-	Router    Router
+	// GeneratedID is set if the gateway generated the acquire's request ID because the caller supplied none.
+	GeneratedID bool
+	Node        uint64
+	Response    *nodev1.ExchangeResponse
+	// RTT is the smoothed RTT to the node, or 0 if unknown.
+	RTT    time.Duration
+	Map    *placementv1.Map
+	Router Router
 }
 
 // Router maps lock names to shards according to one placement map.
@@ -87,8 +87,8 @@ type Output struct {
 	route.Output
 	// Streams has at most one frame per client stream.
 	Streams []StreamSend
-	Answers []Answer
-	Notes   []Note
+	Results []CallResult
+	Logs    []LogRecord
 }
 
 // StreamSend is one frame to a client. If End is set, the stream is then closed with status Failure, or OK if that is nil.
@@ -100,15 +100,15 @@ type StreamSend struct {
 	Failure *lockv1.Failure
 }
 
-// Answer is the result of a unary call.
-type Answer struct {
+// CallResult is the result of a unary call.
+type CallResult struct {
 	Call     CallID
 	Response any // a *lockv1.XxxResponse, or nil if Failure is set
 	Failure  *lockv1.Failure
 }
 
-// Note is a structured log record.
-type Note struct {
+// LogRecord is a structured log record.
+type LogRecord struct {
 	// Audit records are logged regardless of the log level.
 	Audit   bool
 	Message string
@@ -119,14 +119,14 @@ type Note struct {
 func (o *Output) Reset() {
 	clear(o.Nodes)
 	clear(o.Streams)
-	clear(o.Answers)
-	clear(o.Notes)
+	clear(o.Results)
+	clear(o.Logs)
 	*o = Output{Output: route.Output{Nodes: o.Nodes[:0], DropNodes: o.DropNodes[:0]},
-		Streams: o.Streams[:0], Answers: o.Answers[:0], Notes: o.Notes[:0]}
+		Streams: o.Streams[:0], Results: o.Results[:0], Logs: o.Logs[:0]}
 }
 
-// Sessions signs and verifies session tokens.
-type Sessions interface {
+// TokenSigner signs and verifies session tokens.
+type TokenSigner interface {
 	Mint(Identity) string
 	// Verify decodes a token. It returns an error unless the token was minted with the cluster's key.
 	Verify(token string) (Identity, error)
@@ -151,7 +151,7 @@ type Home struct {
 
 // Config configures a Core. Tokens and Random are required.
 type Config struct {
-	Sessions Sessions
+	Tokens TokenSigner
 	// Random returns 64 random bits, for jitter and session IDs.
 	Random func() uint64
 	Limits Limits

@@ -59,7 +59,7 @@ func (t *unaryTable) open(cl *call, r *lockv1.OpenSessionRequest) *lockv1.Failur
 			f = t.routes.Unreachable(home.ID)
 		}
 		id.Home = Home{home.ID, resp.GetRegister().GetRegistration()}
-		cl.respond(&lockv1.OpenSessionResponse{SessionId: t.cfg.Sessions.Mint(id), TtlMs: millis(id.TTL)}, f)
+		cl.respond(&lockv1.OpenSessionResponse{SessionId: t.cfg.Tokens.Mint(id), TtlMs: millis(id.TTL)}, f)
 	}))
 	return nil
 }

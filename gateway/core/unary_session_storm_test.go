@@ -46,7 +46,7 @@ func homeStorm(t *testing.T, seed uint64, moving bool) {
 		g.boot()
 	}
 	next := CallID(0)
-	call := func(k int, req any) Answer {
+	call := func(k int, req any) CallResult {
 		g := gs[k]
 		for _, x := range gs {
 			x.now = max(x.now, w.now)

@@ -21,7 +21,7 @@ func (w *sim) newGateway() *sim {
 		x.nodes = append(x.nodes, &modelNode{id: n.id, waits: n.waits, pushFor: n.pushFor})
 	}
 	x.out = Output{}
-	x.results = map[CallID][]Answer{}
+	x.results = map[CallID][]CallResult{}
 	x.core = x.newCore()
 	return &x
 }
@@ -37,14 +37,14 @@ func TestEndedSessionStaysEnded(t *testing.T) {
 				s := w.openAt(1)
 				id, _ := plainSessions{}.Verify(s)
 				next := CallID(10)
-				call := func(g *sim, req any) Answer {
+				call := func(g *sim, req any) CallResult {
 					next++
 					g.now = max(g.now, w.now)
 					a := g.call(t, next, req)
 					w.now = max(g.now, w.now)
 					return a
 				}
-				acquire := func(g *sim, name string, rid uint64) Answer {
+				acquire := func(g *sim, name string, rid uint64) CallResult {
 					return call(g, &lockv1.AcquireRequest{SessionId: s, Name: name, RequestId: hexID(rid)})
 				}
 				if how == "closed unused" {

@@ -12,7 +12,7 @@ import (
 )
 
 // call runs a unary call to completion.
-func (w *sim) call(t *testing.T, id CallID, req any) Answer {
+func (w *sim) call(t *testing.T, id CallID, req any) CallResult {
 	t.Helper()
 	w.step(Input{Kind: CallStarted, Call: id, Request: req})
 	for range 100 {
@@ -237,14 +237,14 @@ func unaryStorm(t *testing.T, seed uint64, moving bool) {
 			wait := uint64(w.rng.IntN(2) * 3000)
 			acqs[next] = a
 			order = append(order, next)
-			w.step(Input{Kind: CallStarted, Call: next, OwnID: true,
+			w.step(Input{Kind: CallStarted, Call: next, GeneratedID: true,
 				Request: &lockv1.AcquireRequest{SessionId: a.sess, Name: a.name, RequestId: hexID(uint64(next)), WaitMs: &wait}})
 		case 2:
 			if len(order) > 0 {
 				id := order[len(order)-1-w.rng.IntN(min(4, len(order)))]
 				if len(w.results[id]) == 0 && !acqs[id].gone {
 					acqs[id].gone = true
-					w.step(Input{Kind: CallGone, Call: id})
+					w.step(Input{Kind: CallDisconnected, Call: id})
 				}
 			}
 		case 3:
@@ -324,7 +324,7 @@ func TestBeforeTheMap(t *testing.T) {
 	// A call whose caller disconnects before the first map leaves no state behind.
 	w2 := newSim(6, 2, 3)
 	w2.step(Input{Kind: CallStarted, Call: 1, Request: &lockv1.DescribeRequest{Name: "x"}})
-	w2.step(Input{Kind: CallGone, Call: 1})
+	w2.step(Input{Kind: CallDisconnected, Call: 1})
 	w2.boot()
 	if a := w2.results[1]; len(a) != 1 || reason.Of(a[0].Failure) != reason.Cancelled {
 		t.Fatal("an operation outlived its caller")

@@ -214,7 +214,7 @@ func (e *env) verify(s string) (Identity, *lockv1.Failure) {
 	if s == "" {
 		return Identity{}, invalid("session_id", "must be set; OpenSession returns one")
 	}
-	id, err := e.cfg.Sessions.Verify(s)
+	id, err := e.cfg.Tokens.Verify(s)
 	if err == nil && id.Cluster != e.routes.ClusterID {
 		if !e.routes.HasMap() {
 			return Identity{}, route.NoMap()

@@ -16,7 +16,7 @@ import (
 
 // checkActor validates a request's audit fields.
 func checkActor(actor, reason string, required bool) error {
-	err := placement.CheckAuthor(actor, reason)
+	err := placement.CheckActor(actor, reason)
 	if err == nil && required && actor == "" {
 		err = &placement.RuleError{Field: "actor", Rule: "must not be empty"}
 	}
@@ -60,7 +60,7 @@ func (d *Driver) UpdateBalance(ctx context.Context, q *placementv1.UpdateBalance
 		return new(uint64(*v))
 	}
 	m, err := d.env.Propose(ctx, placement.UpdateBalance{PausedBy: q.PausedBy, PauseReason: q.PauseReason, ReplaceAfterMS: q.ReplaceAfterMs,
-		IncomingPerNode: wide(q.MaxIncomingPerNode), OperatorsInAll: wide(q.MaxOperators), Replicas: wide(q.Replicas)})
+		MaxIncomingPerNode: wide(q.MaxIncomingPerNode), MaxOperators: wide(q.MaxOperators), Replicas: wide(q.Replicas)})
 	if err != nil {
 		return nil, err
 	}
@@ -89,7 +89,7 @@ func (d *Driver) MoveReplica(ctx context.Context, q *placementv1.MoveReplicaRequ
 		return nil, status.Errorf(codes.InvalidArgument, "from_node: %s has no replica of shard %d", placement.NodeName(m, q.FromNode), q.Shard)
 	}
 	m, err := d.env.Propose(ctx, placement.BeginMove{Shard: q.Shard, Leave: []uint64{s.Replicas[i].Id}, Join: []uint64{q.ToNode},
-		Reason: q.Reason, By: q.Actor, StartedUnixMS: unixMS()})
+		Reason: q.Reason, Actor: q.Actor, StartedUnixMS: unixMS()})
 	if err != nil {
 		return nil, err
 	}

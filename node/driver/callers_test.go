@@ -23,7 +23,7 @@ func (c *cluster) remoteCallersEnv(ctx context.Context) Env {
 		placement.AddNode{Nonce: 2, Name: "far2", Address: "far2:7422", Region: "us"},
 		placement.AddNode{Nonce: 3, Name: "far3", Address: "far3:7422", Region: "us"},
 		placement.AddNode{Nonce: 4, Name: "tie", Address: "tie:7422", Region: "tie"}, // too small to be a home region
-		placement.SetPin{Prefix: "orders/", Region: "eu", Automatic: new(true), By: "ana"},
+		placement.SetPin{Prefix: "orders/", Region: "eu", Automatic: new(true), Actor: "ana"},
 	} {
 		if _, err := c.propose(ctx, cmd); err != nil {
 			c.t.Fatal(err)
@@ -36,9 +36,9 @@ func (c *cluster) remoteCallersEnv(ctx context.Context) Env {
 		if err != nil || node != 1 {
 			return r, err
 		}
-		report := load.Report{Distances: map[string]time.Duration{"eu": time.Millisecond, "us": 80 * time.Millisecond},
+		report := load.Report{RTTs: map[string]time.Duration{"eu": time.Millisecond, "us": 80 * time.Millisecond},
 			Callers: locality.Report{Window: time.Minute, Counts: []locality.Count{{Prefix: "orders/", Region: "us", Acquires: 6000, Error: 60}}}}
-		report.Callers.Counts[0].Took.Note(84*time.Millisecond, 6000)
+		report.Callers.Counts[0].Latency.Observe(84*time.Millisecond, 6000)
 		encodeCallers(r, &report)
 		return r, nil
 	}
@@ -114,12 +114,12 @@ func TestAutomaticPin(t *testing.T) {
 			return placement.PinOf(c.currentMap(), "orders/1")
 		}
 		pause("ana")
-		advance(locality.Rest + time.Minute)
+		advance(locality.MoveCooldown + time.Minute)
 		if p := home(); p.Region != "eu" {
 			t.Fatalf("moved while paused: %v", p)
 		}
 		pause("")
-		advance(locality.Held + time.Minute)
+		advance(locality.MinBetterDuration + time.Minute)
 		if p := home(); p.Region != "us" || !p.Automatic || p.Actor != "" || p.Reason == "" {
 			t.Errorf("got pin %v, want an automatic pin to us", p)
 		}

@@ -37,7 +37,7 @@ func (d *Driver) StartMigration(ctx context.Context, q *placementv1.StartMigrati
 	if err != nil {
 		return nil, err
 	}
-	c.By, c.Reason, c.StartedUnixMS = q.Actor, q.Reason, unixMS()
+	c.Actor, c.Reason, c.StartedUnixMS = q.Actor, q.Reason, unixMS()
 	m, err := d.env.Propose(ctx, c)
 	if err != nil {
 		return nil, err
@@ -87,7 +87,7 @@ func (lt *leaderTerm) split(q *placementv1.SplitShard) (c placement.BeginMigrati
 			return c, invalid("at_hash", "must lie inside the hash range of shard %d; %016x does not", s.Id, *q.AtHash)
 		}
 	}
-	return placement.BeginMigration{Kind: placementv1.MigrationKind_MIGRATION_KIND_SPLIT, From: s.Id, Names: names, Founder: lt.bootstrapNode(s)}, nil
+	return placement.BeginMigration{Kind: placementv1.MigrationKind_MIGRATION_KIND_SPLIT, From: s.Id, Names: names, BootstrapNode: lt.bootstrapNode(s)}, nil
 }
 
 func (lt *leaderTerm) merge(q *placementv1.MergeShards) (c placement.BeginMigration, err error) {
@@ -119,7 +119,7 @@ func (lt *leaderTerm) isolate(name string) (c placement.BeginMigration, err erro
 	if len(owned) == 1 && owned[0].HashFirst == owned[0].HashLast {
 		return c, invalid("name", "%q is already isolated in shard %d", name, s.Id)
 	}
-	return placement.BeginMigration{Kind: placementv1.MigrationKind_MIGRATION_KIND_ISOLATE, From: s.Id, Names: []shard.Selector{isolated}, Founder: lt.bootstrapNode(s)}, nil
+	return placement.BeginMigration{Kind: placementv1.MigrationKind_MIGRATION_KIND_ISOLATE, From: s.Id, Names: []shard.Selector{isolated}, BootstrapNode: lt.bootstrapNode(s)}, nil
 }
 
 // bootstrapNode chooses the node for the bootstrap replica of a shard split off from s, among the active
@@ -135,7 +135,7 @@ func (lt *leaderTerm) bootstrapNode(s *placementv1.Shard) (best uint64) {
 		if r.Node == lead {
 			rank++
 		}
-		if lt.ctl.Loads.Silent(r.Node, now) < load.Absence {
+		if lt.ctl.Loads.HeartbeatAge(r.Node, now) < load.HeartbeatTimeout {
 			rank += 2
 		}
 		if rank > top {

@@ -27,7 +27,7 @@ const (
 
 // SetPin creates or changes a pin, and reports the names that migrate as a result.
 func (d *Driver) SetPin(ctx context.Context, q *placementv1.SetPinRequest) (*placementv1.SetPinResponse, error) {
-	c := placement.SetPin{Prefix: q.Prefix, Region: q.Region, Automatic: q.Automatic, By: q.Actor, Reason: q.Reason}
+	c := placement.SetPin{Prefix: q.Prefix, Region: q.Region, Automatic: q.Automatic, Actor: q.Actor, Reason: q.Reason}
 	if q.Fallbacks != nil {
 		c.Fallbacks = append([]string{}, q.Fallbacks.Regions...) // nil would keep the current fallbacks
 	}
@@ -75,7 +75,7 @@ func (d *Driver) changePin(ctx context.Context, c placement.Command, prefix, act
 		with = m
 	}
 	names, _ := placement.PinnedNames(with, prefix)
-	moves := d.countMoves(ctx, next, placement.AstrayAmong(next, names))
+	moves := d.countMoves(ctx, next, placement.MisplacedAmong(next, names))
 	if dry {
 		return m.Generation, moves, nil
 	}
@@ -90,12 +90,12 @@ func (d *Driver) changePin(ctx context.Context, c placement.Command, prefix, act
 
 // countMoves sums the names in use, holds and waits over the misplaced selectors. Shards that do not respond
 // are listed in UncountedShards.
-func (d *Driver) countMoves(ctx context.Context, m *placementv1.Map, misplaced []placement.Stray) *placementv1.Rehoming {
+func (d *Driver) countMoves(ctx context.Context, m *placementv1.Map, misplaced []placement.Misplaced) *placementv1.Rehoming {
 	ctx, cancel := context.WithTimeout(ctx, countTimeout)
 	defer cancel()
 	leaders, out := make([]uint64, len(misplaced)), new(placementv1.Rehoming)
 	_ = d.withTerm(func(lt *leaderTerm) error {
-		rtts := lt.ctl.Callers(d.env.Now()).Distances
+		rtts := lt.ctl.Callers(d.env.Now()).RTTs
 		for i, x := range misplaced {
 			leaders[i] = lt.ctl.Loads.Shard(x.Shard).Leader
 			if rtt, _ := rtts.Between(placement.ShardByID(m, x.Shard).Region, x.Region); rtt > 0 {
@@ -131,7 +131,7 @@ func (d *Driver) countMoves(ctx context.Context, m *placementv1.Map, misplaced [
 
 // countAtLeader calls CountNames on a shard's presumed leader, then follows leader hints or tries the other
 // replicas.
-func (d *Driver) countAtLeader(ctx context.Context, m *placementv1.Map, likely uint64, x placement.Stray) (r *nodev1.CountNamesResponse, err error) {
+func (d *Driver) countAtLeader(ctx context.Context, m *placementv1.Map, likely uint64, x placement.Misplaced) (r *nodev1.CountNamesResponse, err error) {
 	q := &nodev1.CountNamesRequest{ClusterId: m.ClusterId, Shard: x.Shard, Names: placement.EncodeSelectors(x.Names)}
 	var tried []uint64
 	for _, replica := range placement.ShardByID(m, x.Shard).Replicas {
@@ -156,7 +156,7 @@ func (d *Driver) ListPins(context.Context, *placementv1.ListPinsRequest) (r *pla
 	err = d.withTerm(func(lt *leaderTerm) error {
 		r = new(placementv1.ListPinsResponse)
 		misplaced := make(map[string][]uint32)
-		for _, x := range placement.Astray(lt.ctl.Map) {
+		for _, x := range placement.MisplacedNames(lt.ctl.Map) {
 			misplaced[x.Pin.Prefix] = append(misplaced[x.Pin.Prefix], x.Shard)
 		}
 		for _, p := range lt.ctl.Map.Pins {

@@ -145,7 +145,7 @@ func TestPromotePin(t *testing.T) {
 			t.Fatalf("promoted: %v %v", r, err)
 		}
 		m := c.currentMap()
-		if placement.HomeOf(m, "pay/1") != "eu" || len(placement.Astray(m)) != 0 || placement.ShardByID(m, r.FromShards[0]).Assignment == nil {
+		if placement.HomeOf(m, "pay/1") != "eu" || len(placement.MisplacedNames(m)) != 0 || placement.ShardByID(m, r.FromShards[0]).Assignment == nil {
 			t.Errorf("unexpected map after the promotion: %v", m)
 		}
 	})

@@ -20,12 +20,12 @@ type savedPlan struct {
 	planner.Plan
 }
 
-func plannedOf(kind placementv1.PlannedKind, shard uint32, why planner.Why) *placementv1.PlannedChange {
+func plannedOf(kind placementv1.PlannedKind, shard uint32, why planner.Explanation) *placementv1.PlannedChange {
 	return &placementv1.PlannedChange{Kind: kind, Shard: shard, Rule: why.Rule, Reason: why.Reason, Effect: why.Effect}
 }
 
 func transferOf(t planner.Transfer) *placementv1.PlannedChange {
-	c := plannedOf(placementv1.PlannedKind_PLANNED_KIND_LEADER, t.Shard, t.Why)
+	c := plannedOf(placementv1.PlannedKind_PLANNED_KIND_LEADER, t.Shard, t.Explanation)
 	c.FromNodes, c.ToNodes = []uint64{t.From}, []uint64{t.To}
 	return c
 }
@@ -40,7 +40,7 @@ func (d *Driver) PlanBalance(context.Context, *placementv1.PlanBalanceRequest) (
 			m.Balance.PausedBy, m.Balance.PauseReason = "", ""
 		}
 		d.lastPlanID++
-		p := savedPlan{fmt.Sprintf("%d-%d", lt.ctl.Term, d.lastPlanID), m.Generation, planner.Make(lt.ctl.Executor.Picture(d.env.Now(), m, lt.ctl.Loads))}
+		p := savedPlan{fmt.Sprintf("%d-%d", lt.ctl.Term, d.lastPlanID), m.Generation, planner.Make(lt.ctl.Executor.ClusterState(d.env.Now(), m, lt.ctl.Loads))}
 		if lt.plans = append(lt.plans, p); len(lt.plans) > maxPlans {
 			lt.plans = lt.plans[1:]
 		}
@@ -57,12 +57,12 @@ func (d *Driver) PlanBalance(context.Context, *placementv1.PlanBalanceRequest) (
 			r.Changes = append(r.Changes, transferOf(t))
 		}
 		for _, mv := range p.Moves {
-			c := plannedOf(placementv1.PlannedKind_PLANNED_KIND_MEMBERS, mv.Shard, mv.Why)
+			c := plannedOf(placementv1.PlannedKind_PLANNED_KIND_MEMBERS, mv.Shard, mv.Explanation)
 			c.FromNodes, c.ToNodes = lt.nodesOf(mv.Shard, mv.Leave), mv.Join
 			r.Changes = append(r.Changes, c)
 		}
 		for _, h := range p.Migrations {
-			c := plannedOf(placementv1.PlannedKind_PLANNED_KIND_MIGRATION, h.From, h.Why)
+			c := plannedOf(placementv1.PlannedKind_PLANNED_KIND_MIGRATION, h.From, h.Explanation)
 			c.ToShard = h.To
 			r.Changes = append(r.Changes, c)
 		}
@@ -107,11 +107,11 @@ func (d *Driver) ApplyPlan(ctx context.Context, q *placementv1.ApplyPlanRequest)
 		propose(c, fmt.Sprintf("cancel operator %d", c.Operator))
 	}
 	for _, mv := range p.Moves {
-		mv.BeginMove.By, mv.StartedUnixMS = q.Actor, unixMS()
+		mv.BeginMove.Actor, mv.StartedUnixMS = q.Actor, unixMS()
 		propose(mv.BeginMove, fmt.Sprintf("change members of shard %d", mv.Shard))
 	}
 	for _, h := range p.Migrations {
-		h.BeginMigration.By, h.StartedUnixMS = q.Actor, unixMS()
+		h.BeginMigration.Actor, h.StartedUnixMS = q.Actor, unixMS()
 		propose(h.BeginMigration, fmt.Sprintf("migrate names from shard %d", h.From))
 	}
 	return r, nil

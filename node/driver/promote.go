@@ -25,7 +25,7 @@ func (d *Driver) PromotePin(ctx context.Context, q *placementv1.PromotePinReques
 	if err := checkActor(q.Actor, q.Reason, true); err != nil {
 		return nil, err
 	}
-	c := placement.PromotePin{Prefix: q.Prefix, Region: q.Region, By: q.Actor, Reason: q.Reason}
+	c := placement.PromotePin{Prefix: q.Prefix, Region: q.Region, Actor: q.Actor, Reason: q.Reason}
 	if err := d.withTerm(func(lt *leaderTerm) error { return lt.resolvePromotion(&c) }); err != nil {
 		return nil, err
 	}
@@ -62,10 +62,10 @@ func (lt *leaderTerm) resolvePromotion(c *placement.PromotePin) error {
 		if s.Id == 0 || s.Region == c.Region {
 			continue
 		}
-		if now-max(lt.ctl.Loads.Shard(s.Id).Heard, lt.ctl.Loads.Since()) < regionLostTimeout {
+		if now-max(lt.ctl.Loads.Shard(s.Id).LastReport, lt.ctl.Loads.Since()) < regionLostTimeout {
 			liveShard[s.Region] = s.Id
 		}
-		if placement.Concerns(lt.ctl.Map, s, names) {
+		if placement.OwnsOrMigrates(lt.ctl.Map, s, names) {
 			c.From = append(c.From, s.Id)
 		}
 	}
@@ -83,6 +83,6 @@ func (lt *leaderTerm) resolvePromotion(c *placement.PromotePin) error {
 // reachable reports whether an active node of the region has reported recently.
 func (lt *leaderTerm) reachable(region string, now time.Duration) bool {
 	return slices.ContainsFunc(lt.ctl.Map.Nodes, func(n *placementv1.Node) bool {
-		return n.Region == region && placement.Active(n) && lt.ctl.Loads.Node(n.Id).Ever && lt.ctl.Loads.Silent(n.Id, now) < load.Absence
+		return n.Region == region && placement.Active(n) && lt.ctl.Loads.Node(n.Id).Reported && lt.ctl.Loads.HeartbeatAge(n.Id, now) < load.HeartbeatTimeout
 	})
 }

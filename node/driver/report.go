@@ -20,7 +20,7 @@ func decodeReport(r *nodev1.LoadResponse) load.Report {
 		MapGeneration: r.MapGeneration, NotReady: r.NotReady, Total: decodeCounters(r.Total), Leads: make([]load.ShardReport, len(r.LedShards))}
 	for i, s := range r.LedShards {
 		out.Leads[i] = load.ShardReport{Shard: s.Shard, Term: s.Term, Counters: decodeCounters(s.Counters), Histogram: s.Histogram,
-			Unfit: s.IneligibleNodes, Unsettled: s.ConfChangePending, OverBelow: s.CompletedBelow, Holds: s.Holds,
+			Ineligible: s.IneligibleNodes, PendingConfChange: s.ConfChangePending, CompletedBelow: s.CompletedBelow, Holds: s.Holds,
 			Busy: load.Busy{Window: time.Duration(s.WindowMs) * time.Millisecond, Counted: s.WindowAcquires}}
 		for _, b := range s.HotNames {
 			out.Leads[i].Busiest = append(out.Leads[i].Busiest, sketch.Item{Name: b.Name, Count: b.Count, Error: b.ErrorBound})
@@ -42,7 +42,7 @@ func EncodeReport(r load.Report, replicas int) *nodev1.LoadResponse {
 	out.Overloaded = r.Overloaded
 	for i, s := range r.Leads {
 		out.LedShards[i] = &nodev1.ShardLoadReport{Shard: s.Shard, Term: s.Term, Counters: encodeCounters(s.Counters), Histogram: s.Histogram,
-			WindowMs: uint64(s.Window / time.Millisecond), WindowAcquires: s.Counted, IneligibleNodes: s.Unfit, ConfChangePending: s.Unsettled, CompletedBelow: s.OverBelow,
+			WindowMs: uint64(s.Window / time.Millisecond), WindowAcquires: s.Counted, IneligibleNodes: s.Ineligible, ConfChangePending: s.PendingConfChange, CompletedBelow: s.CompletedBelow,
 			Holds: s.Holds}
 		for _, b := range s.Busiest {
 			out.LedShards[i].HotNames = append(out.LedShards[i].HotNames, &nodev1.HotName{Name: b.Name, Count: b.Count, ErrorBound: b.Error})
@@ -58,10 +58,10 @@ func encodeCallers(out *nodev1.LoadResponse, r *load.Report) {
 	for i := range r.Callers.Counts {
 		c := &r.Callers.Counts[i]
 		out.Callers = append(out.Callers, &nodev1.CallerCount{Prefix: c.Prefix, Region: c.Region, Acquires: c.Acquires, ErrorBound: c.Error,
-			LatencyBuckets: locality.Trim(c.Took.Counts[:]), LatencySumUs: uint64(c.Took.Sum / time.Microsecond)})
+			LatencyBuckets: locality.Trim(c.Latency.Counts[:]), LatencySumUs: uint64(c.Latency.Sum / time.Microsecond)})
 	}
-	for _, region := range slices.Sorted(maps.Keys(r.Distances)) {
-		out.Rtts = append(out.Rtts, &nodev1.RegionRTT{Region: region, RttUs: uint64(r.Distances[region] / time.Microsecond)})
+	for _, region := range slices.Sorted(maps.Keys(r.RTTs)) {
+		out.Rtts = append(out.Rtts, &nodev1.RegionRTT{Region: region, RttUs: uint64(r.RTTs[region] / time.Microsecond)})
 	}
 }
 
@@ -69,10 +69,10 @@ func encodeCallers(out *nodev1.LoadResponse, r *load.Report) {
 func decodeCallers(out *load.Report, r *nodev1.LoadResponse) {
 	out.Callers = locality.Report{Window: time.Duration(r.CallersWindowMs) * time.Millisecond, Counts: make([]locality.Count, len(r.Callers))}
 	for i, c := range r.Callers {
-		out.Callers.Counts[i] = locality.Count{Prefix: c.Prefix, Region: c.Region, Acquires: c.Acquires, Error: c.ErrorBound, Took: locality.TookOf(c.LatencyBuckets, c.LatencySumUs)}
+		out.Callers.Counts[i] = locality.Count{Prefix: c.Prefix, Region: c.Region, Acquires: c.Acquires, Error: c.ErrorBound, Latency: locality.HistogramOf(c.LatencyBuckets, c.LatencySumUs)}
 	}
-	out.Distances = make(map[string]time.Duration, len(r.Rtts))
+	out.RTTs = make(map[string]time.Duration, len(r.Rtts))
 	for _, d := range r.Rtts {
-		out.Distances[d.Region] = time.Duration(d.RttUs) * time.Microsecond
+		out.RTTs[d.Region] = time.Duration(d.RttUs) * time.Microsecond
 	}
 }

@@ -46,7 +46,7 @@ func (d *Driver) GetMap(context.Context, *placementv1.GetMapRequest) (r *placeme
 
 // currentLoad returns a shard's load, or the zero value if no leader has reported it recently.
 func (lt *leaderTerm) currentLoad(id uint32, now time.Duration) load.Shard {
-	if l := lt.ctl.Loads.Shard(id); now-l.Heard < load.Absence {
+	if l := lt.ctl.Loads.Shard(id); now-l.LastReport < load.HeartbeatTimeout {
 		return l
 	}
 	return load.Shard{}
@@ -56,7 +56,7 @@ func (lt *leaderTerm) currentLoad(id uint32, now time.Duration) load.Shard {
 func balanceSettings(m *placementv1.Map) *placementv1.Balance {
 	b := placement.BalanceOf(m)
 	return &placementv1.Balance{PausedBy: b.PausedBy, PauseReason: b.PauseReason, ReplaceAfterMs: uint64(b.ReplaceAfter.Milliseconds()),
-		MaxIncomingPerNode: uint32(b.IncomingPerNode), MaxOperators: uint32(b.OperatorsInAll),
+		MaxIncomingPerNode: uint32(b.MaxIncomingPerNode), MaxOperators: uint32(b.MaxOperators),
 		Replicas: uint32(b.Replicas)}
 }
 
@@ -80,7 +80,7 @@ func (lt *leaderTerm) nodesOf(shard uint32, replicas []uint64) (nodes []uint64) 
 
 // nodeStatuses returns each node's liveness, its replica and leader counts, and whether it is safe to stop.
 func (lt *leaderTerm) nodeStatuses(now time.Duration) []*placementv1.NodePlacement {
-	picture := lt.ctl.Executor.Picture(now, lt.ctl.Map, lt.ctl.Loads)
+	picture := lt.ctl.Executor.ClusterState(now, lt.ctl.Map, lt.ctl.Loads)
 	listed, leads := lt.ctl.ListedReplicas(), make(map[uint64]uint32)
 	for _, s := range lt.ctl.Map.Shards {
 		leads[lt.currentLoad(s.Id, now).Leader]++
@@ -88,9 +88,9 @@ func (lt *leaderTerm) nodeStatuses(now time.Duration) []*placementv1.NodePlaceme
 	out := make([]*placementv1.NodePlacement, len(lt.ctl.Map.Nodes))
 	for i, n := range lt.ctl.Map.Nodes {
 		safe, why := planner.SafeToStop(picture, n.Id)
-		out[i] = &placementv1.NodePlacement{Node: n.Id, HeartbeatAgeMs: uint64(lt.ctl.Loads.Silent(n.Id, now) / time.Millisecond), Reported: lt.ctl.Loads.Node(n.Id).Ever,
+		out[i] = &placementv1.NodePlacement{Node: n.Id, HeartbeatAgeMs: uint64(lt.ctl.Loads.HeartbeatAge(n.Id, now) / time.Millisecond), Reported: lt.ctl.Loads.Node(n.Id).Reported,
 			Leaders: leads[n.Id], Replicas: lt.ctl.StoredReplicas[n.Id], ReplicasListed: listed[n.Id], SafeToStop: safe, UnsafeReason: strings.Join(why, "; "),
-			Down: lt.ctl.Loads.Silent(n.Id, now) >= load.Absence}
+			Down: lt.ctl.Loads.HeartbeatAge(n.Id, now) >= load.HeartbeatTimeout}
 	}
 	return out
 }
@@ -112,11 +112,11 @@ func (d *Driver) Loads(_ context.Context, q *placementv1.LoadsRequest) (r *place
 		r = new(placementv1.LoadsResponse)
 		for _, n := range lt.ctl.Map.Nodes {
 			l := lt.ctl.Loads.Node(n.Id)
-			if now-l.Heard >= load.Absence {
+			if now-l.LastReport >= load.HeartbeatTimeout {
 				l = load.Node{} // averages do not decay without reports
 			}
 			r.Nodes = append(r.Nodes, &placementv1.NodeLoad{Node: n.Id, Recent: ratesOf(l.Fast), Minute: ratesOf(l.Slow),
-				Reporting: l.Ever})
+				Reporting: l.Reported})
 		}
 		for _, s := range lt.ctl.Map.Shards {
 			l, owned := lt.currentLoad(s.Id, now), placement.Selectors(s)

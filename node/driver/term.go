@@ -33,7 +33,7 @@ type leaderTerm struct {
 func (lt *leaderTerm) step(now time.Duration, m *placementv1.Map, round bool) time.Duration {
 	out := lt.ctl.Step(now, unixMS(), m, round)
 	for _, p := range out.Proposals {
-		lt.spawn(executor.AnswerTimeout, func(ctx context.Context) { lt.propose(ctx, p) })
+		lt.spawn(executor.ResponseTimeout, func(ctx context.Context) { lt.propose(ctx, p) })
 	}
 	for _, node := range out.Poll {
 		lt.spawn(controller.PollTimeout, func(ctx context.Context) { lt.poll(ctx, node) })
@@ -42,7 +42,7 @@ func (lt *leaderTerm) step(now time.Duration, m *placementv1.Map, round bool) ti
 		lt.recordEvent(&e.Shard, e.Operator, e.Text)
 	}
 	for _, e := range out.Effects {
-		lt.spawn(executor.AnswerTimeout, func(ctx context.Context) { lt.execute(ctx, m.ClusterId, e) })
+		lt.spawn(executor.ResponseTimeout, func(ctx context.Context) { lt.execute(ctx, m.ClusterId, e) })
 	}
 	return out.Next - now
 }

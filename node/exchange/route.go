@@ -52,7 +52,7 @@ func Route(stream worker.StreamID, requests []*nodev1.Request, workers int, lowO
 			for i := range out.ByWorker {
 				out.ByWorker[i] = append(out.ByWorker[i], r)
 			}
-		case lowOnSpace && worker.NeedsRoom(q):
+		case lowOnSpace && worker.NeedsDiskSpace(q):
 			out.Rejected = append(out.Rejected, worker.Reply{Stream: stream, Response: &nodev1.Response{Id: q.Id, Failure: worker.DiskFull()}})
 		default:
 			i := eventloop.WorkerOf(shard.ID(q.Shard), workers)

@@ -41,7 +41,7 @@ func (c *callerCounts) add(now time.Duration, region string, samples []*nodev1.C
 		label = otherRegions
 	}
 	for _, s := range samples {
-		latency := locality.TookOf(s.LatencyBuckets, s.LatencySumUs)
+		latency := locality.HistogramOf(s.LatencyBuckets, s.LatencySumUs)
 		c.window.Add(now, s.Prefix, region, &latency)
 		c.total[label] += latency.Total()
 	}

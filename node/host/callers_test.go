@@ -43,7 +43,7 @@ func TestCallersOfGateways(t *testing.T) {
 	for i := range 2 * maxCallerRegions {
 		n.callers.add(0, fmt.Sprint("region", i), sample)
 	}
-	if got := n.callers.totals(); len(got) != maxCallerRegions+1 || got[otherRegions] != 3*(maxCallerRegions+3) || len(n.callers.report(0).Counts) > locality.Most {
+	if got := n.callers.totals(); len(got) != maxCallerRegions+1 || got[otherRegions] != 3*(maxCallerRegions+3) || len(n.callers.report(0).Counts) > locality.MaxPairs {
 		t.Errorf("got %d regions and %d acquires in the overflow label", len(got), got[otherRegions])
 	}
 }

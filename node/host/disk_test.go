@@ -51,7 +51,7 @@ func withStalledDisk(t *testing.T, giveUp time.Duration) (c *testCluster, m *pla
 		disks[i] = newStallingDisk()
 	}
 	c = newTestClusterOf(t, 3, func(i int, cfg *Config) {
-		cfg.Store = disk.Options{FS: disks[i], SlowDisk: 200 * time.Millisecond, StallAfter: 300 * time.Millisecond, ProbeEvery: 100 * time.Millisecond, GiveUpAfter: giveUp}
+		cfg.Store = disk.Options{FS: disks[i], SlowThreshold: 200 * time.Millisecond, StallThreshold: 300 * time.Millisecond, ProbeInterval: 100 * time.Millisecond, StallTimeout: giveUp}
 	})
 	m = c.init(6)
 	i = int(c.nodes[0].leaders.get(1).Leader) - 1

@@ -57,7 +57,7 @@ func (n *Node) dispatch(l *loop, out *worker.Output) {
 	for _, m := range out.MembersSet {
 		mb.workers.calls.complete(m.ID, m)
 	}
-	for _, m := range out.NamesMoved {
+	for _, m := range out.MigrationProgress {
 		mb.workers.calls.complete(m.ID, m)
 	}
 	for _, g := range out.Logs {

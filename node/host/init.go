@@ -196,7 +196,7 @@ func (in *initializer) newPlan(q *placementv1.InitRequest) (*nodev1.InitPlan, er
 		infos = append(infos, placement.NodeInfo{Name: g.Name, Address: g.Address, HTTPAddress: g.HTTPAddress, GatewayAddress: g.GatewayAddress, Region: g.Region, Zone: g.Zone})
 		names = append(names, g.Name)
 	}
-	if conflicts := in.peers.gossip.Namesakes(); len(conflicts) > 0 {
+	if conflicts := in.peers.gossip.NameConflicts(); len(conflicts) > 0 {
 		return nil, status.Errorf(codes.FailedPrecondition, "%v: restart one of them under another name, then rerun the init", conflicts[0])
 	}
 	if len(infos) < int(want) {

@@ -259,7 +259,7 @@ func TestDuplicateNodeName(t *testing.T) {
 		t.Fatal(err)
 	}
 	c.eventually("the name conflict has cleared", func() bool {
-		return len(c.nodes[1].peers.gossip.Namesakes())+len(c.nodes[0].peers.gossip.Namesakes()) == 0
+		return len(c.nodes[1].peers.gossip.NameConflicts())+len(c.nodes[0].peers.gossip.NameConflicts()) == 0
 	})
 	c.init(1)
 	second = start()

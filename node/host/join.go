@@ -61,7 +61,7 @@ func (b *bootstrapper) discover() {
 // nameConflictError distinguishes a live node with the same name from a lost disk.
 func (b *bootstrapper) nameConflictError(cluster string) error {
 	cfg := &b.proc.cfg
-	for _, conflict := range b.peers.gossip.Namesakes() {
+	for _, conflict := range b.peers.gossip.NameConflicts() {
 		if conflict.Known.Name == cfg.Name {
 			return fmt.Errorf("cluster %s already has a node of this name: %v; configure a unique name and data_dir", cluster, conflict)
 		}

@@ -128,12 +128,12 @@ func (l *loop) run(proc *process, dispatch func(*loop, *worker.Output), stepSeco
 		l.notFull.Broadcast()
 
 		now, total := proc.readClock()
-		in.Now, in.Stalled, paused = now, int64(total-paused), total
+		in.Now, in.ProcessPause, paused = now, int64(total-paused), total
 		wall := time.Now()
 		in.WallMS = wall.UnixMilli()
-		if in.Stalled > 0 {
+		if in.ProcessPause > 0 {
 			l.pauses.Add(1)
-			proc.log.Warn("process pause detected; extending lease deadlines", "for", time.Duration(in.Stalled).Round(time.Millisecond))
+			proc.log.Warn("process pause detected; extending lease deadlines", "for", time.Duration(in.ProcessPause).Round(time.Millisecond))
 		}
 		in.Ticks = min(in.Ticks, eventloop.MaxTicksPerStep)
 		in.Draining = proc.draining.Load()

@@ -147,7 +147,7 @@ func (m *metrics) register() {
 		func() float64 { return boolValue(m.latest.Load().lowOnSpace) })
 	m.add("disk_stalled_seconds", "Age of the oldest pending file operation; 0 below 2 s.", func() float64 {
 		if s := n.proc.diskStall.Load(); s != nil {
-			return s.For.Seconds()
+			return s.Duration.Seconds()
 		}
 		return 0
 	})
@@ -197,7 +197,7 @@ var workerMetrics = []metricDef[workerSample]{
 	{"reads_total", "Reads served.",
 		func(s *workerSample) uint64 { return s.Reads }},
 	{"read_rounds_total", "ReadIndex rounds started.",
-		func(s *workerSample) uint64 { return s.Rounds }},
+		func(s *workerSample) uint64 { return s.ReadIndexRounds }},
 	{"expired_total", "Registrations whose lease expired.",
 		func(s *workerSample) uint64 { return s.Expired }},
 	{"rejected_total", "Commands rejected because of a limit.",
@@ -217,9 +217,9 @@ var workerMetrics = []metricDef[workerSample]{
 	{"names_moved_total", "Locks that leaders on this node migrated to other shards.",
 		func(s *workerSample) uint64 { return s.NamesMoved }},
 	{"spans_moved_total", "Spans that leaders on this node migrated to other shards.",
-		func(s *workerSample) uint64 { return s.SlicesMoved }},
+		func(s *workerSample) uint64 { return s.SpansMoved }},
 	{"spans_aborted_total", "Spans unfrozen at the source because the destination did not import them in time.",
-		func(s *workerSample) uint64 { return s.SlicesUnfrozen }},
+		func(s *workerSample) uint64 { return s.SpansUnfrozen }},
 	{"snapshots_written_total", "Snapshots written.",
 		func(s *workerSample) uint64 { return s.SnapshotsWritten }},
 	{"snapshots_installed_total", "Snapshots installed from peers.",

@@ -80,7 +80,7 @@ func TestStepsFindTheLeader(t *testing.T) {
 	c := newManualCluster(t, 4)
 	m := c.init(2)
 	step := func(n *Node, id uint32, migration uint64) worker.MigrationStepDone {
-		return n.member.Load().relay.deliver(worker.MigrationStep{Shard: shard.ID(id), Kind: shard.KindBegin, Migration: &shard.Migration{ID: migration, Peer: 99}})
+		return n.member.Load().relay.deliver(worker.MigrationStep{Shard: shard.ID(id), Kind: shard.KindBeginMigration, Migration: &shard.Migration{ID: migration, Peer: 99}})
 	}
 	for round := range uint64(2) {
 		for i, n := range c.nodes {
@@ -122,7 +122,7 @@ func TestStepsFindTheLeader(t *testing.T) {
 	if d := step(c.nodes[0], 77, 1); !errors.Is(d.Err, worker.ErrNotLeader) {
 		t.Errorf("unknown shard: got %+v, want ErrNotLeader", d)
 	}
-	for desc, command := range map[string][]shard.Command{"none": nil, "another": {{Kind: shard.KindLeave, Registration: 1}}, "two": {{Kind: shard.KindBegin, Migration: &shard.Migration{ID: 1}}, {Kind: shard.KindBegin, Migration: &shard.Migration{ID: 1}}}} {
+	for desc, command := range map[string][]shard.Command{"none": nil, "another": {{Kind: shard.KindDropIdle, Registration: 1}}, "two": {{Kind: shard.KindBeginMigration, Migration: &shard.Migration{ID: 1}}, {Kind: shard.KindBeginMigration, Migration: &shard.Migration{ID: 1}}}} {
 		b := shard.Batch{Commands: command}
 		_, err := peerService{n: c.nodes[0]}.MigrationStep(t.Context(), &nodev1.MigrationStepRequest{ClusterId: m.ClusterId, Shard: 1, Command: b.AppendTo(nil)})
 		if status.Code(err) != codes.InvalidArgument || !strings.HasPrefix(status.Convert(err).Message(), "command") {

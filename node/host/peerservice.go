@@ -125,7 +125,7 @@ func (s peerService) DriveMigration(ctx context.Context, q *nodev1.DriveMigratio
 	if err != nil {
 		return nil, err
 	}
-	result, err := callWorker[worker.NamesMoved](ctx, mb.workers, shard.ID(q.Migration.GetFromShard()), func(id uint64, in *worker.Input) {
+	result, err := callWorker[worker.MigrationProgress](ctx, mb.workers, shard.ID(q.Migration.GetFromShard()), func(id uint64, in *worker.Input) {
 		in.DriveMigration = append(in.DriveMigration, peerrpc.DriveMigrationInput(id, q.Migration))
 	})
 	if err != nil {
@@ -180,7 +180,7 @@ func (s peerService) CountNames(ctx context.Context, q *nodev1.CountNamesRequest
 			if m != scanned { // the first batch, or a snapshot has replaced the state machine
 				scanned, tally = m, shard.NewTally(names)
 			}
-			done = m.Tally(tally, countBatchSize)
+			done = m.ScanTally(tally, countBatchSize)
 		}) {
 			return nil, errStopping
 		}

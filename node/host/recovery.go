@@ -23,7 +23,7 @@ func (a placementService) RecoverShards(ctx context.Context, q *placementv1.Reco
 	if m == nil {
 		return nil, n.peers.noClusterError()
 	}
-	if err := placement.CheckAuthor(q.Actor, q.Reason); err != nil {
+	if err := placement.CheckActor(q.Actor, q.Reason); err != nil {
 		return nil, status.Error(codes.InvalidArgument, err.Error())
 	}
 	meta := slices.ContainsFunc(q.Survivors, func(s *placementv1.Survivor) bool { return s.GetShard() == 0 })

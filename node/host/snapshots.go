@@ -25,7 +25,7 @@ const (
 
 // snapshotStore is the snapshot directory, with rate-limited writes. It implements transport.Files.
 type snapshotStore struct {
-	*snapshot.Folder
+	*snapshot.Dir
 	proc  *process
 	fs    vfs.FS
 	pacer *transport.Pacer
@@ -68,7 +68,7 @@ func (s *snapshotStore) Create(ctx context.Context, name string, id shard.ID, in
 
 // write durably writes a snapshot file and returns its size.
 func (s *snapshotStore) write(name string, id shard.ID, index uint64, content func(io.Writer) (int64, error)) (int64, error) {
-	w, err := s.Folder.Create(name, id, index)
+	w, err := s.Dir.Create(name, id, index)
 	if err != nil {
 		return 0, s.checkSync(err)
 	}

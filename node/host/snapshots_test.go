@@ -82,7 +82,7 @@ func TestSnapshotWritesArePaced(t *testing.T) {
 func TestFailedSyncOfReceivedSnapshot(t *testing.T) {
 	mem := vfs.NewMem()
 	src, _ := snapshotsOn(t, mem)
-	w, err := src.Folder.Create("7-1-9.snap", 7, 9)
+	w, err := src.Dir.Create("7-1-9.snap", 7, 9)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -54,7 +54,7 @@ func (n *Node) updateHealth() {
 
 // onDiskStall is the log store's callback for a stalled file operation. A zero duration means that the stall has ended.
 func (n *Node) onDiskStall(s disk.Stall) {
-	if s.For == 0 {
+	if s.Duration == 0 {
 		n.proc.diskStall.Store(nil)
 	} else {
 		n.proc.diskStall.Store(&s)
@@ -113,7 +113,7 @@ func voterProgress(members []worker.Member) (voters []*placementv1.VoterProgress
 func (n *Node) loadReport() *nodev1.LoadResponse {
 	r := n.member.Load()
 	report := load.Report{Node: uint64(r.node), Process: n.proc.id, Clock: n.proc.uptime() + 1,
-		MapGeneration: n.maps.get().GetGeneration(), NotReady: n.condition().Ineligible(), Callers: n.gateways.callers.report(n.proc.uptime()), Distances: n.gateways.regionRTTs()}
+		MapGeneration: n.maps.get().GetGeneration(), NotReady: n.condition().Ineligible(), Callers: n.gateways.callers.report(n.proc.uptime()), RTTs: n.gateways.regionRTTs()}
 	replicas := 0
 	for _, l := range r.workers.loops {
 		l.call(func(w *worker.Worker) {

@@ -54,7 +54,7 @@ func (s *storage) replicaManager(node uint64) *lifecycle.Manager {
 }
 
 func (s *storage) OpenSnapshot(name string) (io.ReadCloser, error) {
-	return s.snapshots.Folder.Open(name)
+	return s.snapshots.Dir.Open(name)
 }
 
 func (s *storage) WriteSnapshot(name string, id shard.ID, index uint64, content io.WriterTo) error {
@@ -63,7 +63,7 @@ func (s *storage) WriteSnapshot(name string, id shard.ID, index uint64, content 
 }
 
 func (s *storage) CollectSnapshots(keep map[string]bool) error {
-	_, err := s.snapshots.Collect(keep)
+	_, err := s.snapshots.RemoveUnused(keep)
 	return err
 }
 

@@ -75,7 +75,7 @@ func (mg *Manager) Load(m *placementv1.Map, states []logstore.ReplicaState) ([]w
 			continue
 		}
 		st := findState(states, s.Id, r.Id)
-		if (r.Learner || placement.Founds(s, r)) && (st == nil || neverRan(st)) {
+		if (r.Learner || placement.ShouldBootstrap(s, r)) && (st == nil || neverRan(st)) {
 			continue // created when the map is applied; see Place
 		}
 		if st == nil {
@@ -127,15 +127,15 @@ func (mg *Manager) Place(m *placementv1.Map, workers Workers) ([]*worker.Placeme
 			mg.Logger.Error("placement map lists a destroyed replica; not recreating it", "shard", s.Id, "replica", r.Id)
 			placed.Replicas = slices.DeleteFunc(placed.Replicas, func(p worker.Peer) bool { return p.Replica == r.Id })
 		case r.RecoveredFrom != 0:
-			placed.Founder, err = mg.recoverRunning(m, s, r, workers)
-		case placement.Founds(s, r):
-			placed.Founder, err = mg.bootstrapShard(m, s, r, workers)
+			placed.Bootstrap, err = mg.recoverRunning(m, s, r, workers)
+		case placement.ShouldBootstrap(s, r):
+			placed.Bootstrap, err = mg.bootstrapShard(m, s, r, workers)
 		}
 		if err != nil {
 			return nil, err
 		}
 		if a := s.Assignment; a != nil {
-			placed.Assign = &shard.Migration{ID: a.Id, Below: a.Id, Peer: shard.ID(a.Peer), Owns: placement.Selectors(s), Floor: TokenFloor(mg.WallClock())}
+			placed.Assign = &shard.Migration{ID: a.Id, CompletedBelow: a.Id, Peer: shard.ID(a.Peer), Owns: placement.Selectors(s), Floor: TokenFloor(mg.WallClock())}
 		}
 		p := byWorker[eventloop.WorkerOf(id, len(byWorker))]
 		p.Shards = append(p.Shards, placed)

@@ -115,7 +115,7 @@ func (mg *Manager) Replay(survivor logstore.ReplicaState) (lock *shard.Machine, 
 	if lock, meta, err = Restore(mg.Storage, survivor.Shard, survivor.Base.Snapshot); err != nil {
 		return nil, nil, err
 	}
-	var out shard.Outcome
+	var out shard.ApplyResult
 	for _, e := range survivor.Entries {
 		if e.GetIndex() <= survivor.Base.Index {
 			continue

@@ -71,24 +71,24 @@ func DriveMigrationInput(id uint64, m *placementv1.Migration) worker.DriveMigrat
 }
 
 // DriveMigrationResponse converts a worker's result for m to a response or a gRPC error.
-func DriveMigrationResponse(m *placementv1.Migration, res worker.NamesMoved) (*nodev1.DriveMigrationResponse, error) {
+func DriveMigrationResponse(m *placementv1.Migration, res worker.MigrationProgress) (*nodev1.DriveMigrationResponse, error) {
 	switch {
 	case errors.Is(res.Err, worker.ErrNotLeader):
 		return nil, NotLeader(&nodev1.LeaderHint{Shard: m.GetFromShard(), Term: res.Term, Node: uint64(res.Leader)})
 	case res.Err != nil:
 		return nil, status.Error(codes.Unavailable, res.Err.Error())
 	}
-	return &nodev1.DriveMigrationResponse{LeaderNode: uint64(res.Leader), Term: res.Term, Moved: placement.EncodeSelectors(res.Moved), Completed: res.Over,
-		NamesMoved: res.NamesMoved, Names: res.Names, BlockedOn: res.Waits}, nil
+	return &nodev1.DriveMigrationResponse{LeaderNode: uint64(res.Leader), Term: res.Term, Moved: placement.EncodeSelectors(res.Moved), Completed: res.Completed,
+		NamesMoved: res.NamesMoved, Names: res.NamesTotal, BlockedOn: res.BlockedReason}, nil
 }
 
 // EffectResult converts the response to an executor's effect. Only the responses to SetMembers and DriveMigration
 // carry data; any other is ignored.
-func EffectResult(id uint64, response any, err error) executor.Answer {
+func EffectResult(id uint64, response any, err error) executor.Response {
 	if err != nil {
-		return executor.Answer{ID: id, Err: status.Convert(err).Message(), Leader: LeaderHint(err)}
+		return executor.Response{ID: id, Err: status.Convert(err).Message(), Leader: LeaderHint(err)}
 	}
-	res := executor.Answer{ID: id}
+	res := executor.Response{ID: id}
 	switch r := response.(type) {
 	case *nodev1.SetMembersResponse:
 		g := &executor.Group{Leader: r.LeaderNode, Joint: r.Joint, Settled: r.Converged, Rejected: r.RejectReason, Configuration: r.Configuration}
@@ -98,7 +98,7 @@ func EffectResult(id uint64, response any, err error) executor.Answer {
 		}
 		res.Group = g
 	case *nodev1.DriveMigrationResponse:
-		res.Moved = &executor.Moved{Leader: r.LeaderNode, Names: r.Moved, Over: r.Completed, Moved: r.NamesMoved, Found: r.Names, Waits: r.BlockedOn}
+		res.Moved = &executor.MigrationStatus{Leader: r.LeaderNode, Names: r.Moved, Completed: r.Completed, Moved: r.NamesMoved, Found: r.Names, BlockedOn: r.BlockedOn}
 	}
 	return res
 }
@@ -112,7 +112,7 @@ func EncodeStep(clusterID string, s worker.MigrationStep) *nodev1.MigrationStepR
 // DecodeStep is the inverse of EncodeStep. It returns INVALID_ARGUMENT for any command that a source shard may not send.
 func DecodeStep(q *nodev1.MigrationStepRequest) (worker.MigrationStep, error) {
 	b, err := shard.DecodeBatch(q.Command)
-	if err != nil || len(b.Commands) != 1 || !slices.Contains([]shard.Kind{shard.KindBegin, shard.KindImport, shard.KindReject}, b.Commands[0].Kind) {
+	if err != nil || len(b.Commands) != 1 || !slices.Contains([]shard.Kind{shard.KindBeginMigration, shard.KindImport, shard.KindRejectSpan}, b.Commands[0].Kind) {
 		return worker.MigrationStep{}, status.Errorf(codes.InvalidArgument, "command must be exactly one Begin, Import or Reject in a supported format (decode error: %v)", err)
 	}
 	return worker.MigrationStep{Shard: shard.ID(q.Shard), Kind: b.Commands[0].Kind, Migration: b.Commands[0].Migration}, nil
@@ -129,7 +129,7 @@ func EncodeStepResult(id shard.ID, d worker.MigrationStepDone) (*nodev1.Migratio
 		return nil, status.Error(codes.Unavailable, d.Err.Error())
 	}
 	m := d.Result.Migration
-	return &nodev1.MigrationStepResponse{Status: uint32(d.Result.Status), Generation: m.Generation, Span: uint32(m.Slice), Read: m.Read, Chunks: m.Chunks,
+	return &nodev1.MigrationStepResponse{Status: uint32(d.Result.Status), Generation: m.Generation, Span: uint32(m.SpanState), Read: m.ExportIndex, Chunks: m.Chunks,
 		LimitName: d.Result.LimitName, LimitValue: d.Result.LimitValue}, nil
 }
 
@@ -138,7 +138,7 @@ func DecodeStepResult(r *nodev1.MigrationStepResponse, err error) worker.Migrati
 	switch status.Code(err) {
 	case codes.OK:
 		return worker.MigrationStepDone{Result: shard.Result{Status: shard.Status(r.Status), LimitName: r.LimitName, LimitValue: r.LimitValue,
-			Migration: &shard.MigrationResult{Generation: r.Generation, Slice: shard.SliceState(r.Span), Read: r.Read, Chunks: r.Chunks}}}
+			Migration: &shard.MigrationResult{Generation: r.Generation, SpanState: shard.SpanState(r.Span), ExportIndex: r.Read, Chunks: r.Chunks}}}
 	case codes.FailedPrecondition:
 		return worker.MigrationStepDone{Err: worker.ErrNotLeader, Leader: worker.NodeID(LeaderHint(err))}
 	case codes.ResourceExhausted:

@@ -37,8 +37,8 @@ var (
 	ErrNewer = errors.New("snapshot was written by a newer version")
 )
 
-// Folder is a directory of snapshot files. It is safe for concurrent use.
-type Folder struct {
+// Dir is a directory of snapshot files. It is safe for concurrent use.
+type Dir struct {
 	dir string
 	fs  vfs.FS
 	// tmp is a counter that makes temporary file names unique.
@@ -51,11 +51,11 @@ type Folder struct {
 
 // Open opens or creates a snapshot directory. A nil fsys means vfs.Default. The caller must ensure exclusive
 // access, normally through the log store's directory lock.
-func Open(dir string, fsys vfs.FS) (*Folder, error) {
+func Open(dir string, fsys vfs.FS) (*Dir, error) {
 	if fsys == nil {
 		fsys = vfs.Default
 	}
-	f := &Folder{dir: dir, fs: fsys, writing: map[string]bool{}}
+	f := &Dir{dir: dir, fs: fsys, writing: map[string]bool{}}
 	if err := fsys.MkdirAll(dir, 0o700); err != nil {
 		return nil, fmt.Errorf("snapshot directory: %w", err)
 	}
@@ -66,10 +66,10 @@ func Open(dir string, fsys vfs.FS) (*Folder, error) {
 	return f, nil
 }
 
-func (f *Folder) path(name string) string { return f.fs.PathJoin(f.dir, name) }
+func (f *Dir) path(name string) string { return f.fs.PathJoin(f.dir, name) }
 
 // sync syncs a directory.
-func (f *Folder) sync(dir string) error {
+func (f *Dir) sync(dir string) error {
 	d, err := f.fs.OpenDir(dir)
 	if err != nil {
 		return fmt.Errorf("%w: %w", ErrSync, err)
@@ -98,7 +98,7 @@ func CheckName(name string) error {
 }
 
 // Remove deletes a committed file if it exists. Open readers are unaffected.
-func (f *Folder) Remove(name string) error {
+func (f *Dir) Remove(name string) error {
 	if err := CheckName(name); err != nil {
 		return err
 	}
@@ -109,7 +109,7 @@ func (f *Folder) Remove(name string) error {
 }
 
 // Names returns the sorted names of the committed files.
-func (f *Folder) Names() ([]string, error) {
+func (f *Dir) Names() ([]string, error) {
 	all, err := f.fs.List(f.dir)
 	if err != nil {
 		return nil, fmt.Errorf("snapshot directory: %w", err)
@@ -119,10 +119,10 @@ func (f *Folder) Names() ([]string, error) {
 	return all, nil
 }
 
-// Collect deletes abandoned temporary files and the snapshots not in keep, and returns their number. Call it
+// RemoveUnused deletes abandoned temporary files and the snapshots not in keep, and returns their number. Call it
 // at startup with the snapshots that the log store refers to. If one of those is missing, it deletes nothing
 // and returns an error that wraps logstore.ErrCorrupt.
-func (f *Folder) Collect(keep map[string]bool) (removed int, err error) {
+func (f *Dir) RemoveUnused(keep map[string]bool) (removed int, err error) {
 	all, err := f.fs.List(f.dir)
 	if err != nil {
 		return 0, fmt.Errorf("snapshot directory: %w", err)

@@ -27,14 +27,14 @@ type Reader struct {
 // Open checks a whole file and opens it. A file that is damaged or missing is
 // an error that wraps ErrDamaged (a missing one also wraps
 // fs.ErrNotExist).
-func (f *Folder) Open(name string) (*Reader, error) {
+func (f *Dir) Open(name string) (*Reader, error) {
 	if err := CheckName(name); err != nil {
 		return nil, err
 	}
 	return f.open(name)
 }
 
-func (f *Folder) open(name string) (*Reader, error) {
+func (f *Dir) open(name string) (*Reader, error) {
 	file, size, err := f.openFile(name)
 	if err != nil {
 		return nil, err
@@ -48,7 +48,7 @@ func (f *Folder) open(name string) (*Reader, error) {
 	return r, nil
 }
 
-func (f *Folder) openFile(name string) (vfs.File, int64, error) {
+func (f *Dir) openFile(name string) (vfs.File, int64, error) {
 	file, err := f.fs.Open(f.path(name), vfs.SequentialReadsOption)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, 0, fmt.Errorf("%w: %s is missing: %w", ErrDamaged, name, err)
@@ -119,7 +119,7 @@ type File struct {
 
 // OpenFile checks a whole file, as Open does, and opens it with its header and
 // trailer.
-func (f *Folder) OpenFile(name string) (*File, error) {
+func (f *Dir) OpenFile(name string) (*File, error) {
 	r, err := f.Open(name)
 	if err != nil {
 		return nil, err

@@ -15,7 +15,7 @@ import (
 	"github.com/mortise-lock/mortise/node/logstore"
 )
 
-func openDir(t *testing.T, fs vfs.FS) *Folder {
+func openDir(t *testing.T, fs vfs.FS) *Dir {
 	t.Helper()
 	f, err := Open("snapshots", fs)
 	if err != nil {
@@ -32,7 +32,7 @@ func content(rng *rand.Rand, n int) []byte {
 	return b
 }
 
-func put(f *Folder, name string, index uint64, b []byte) (int64, error) {
+func put(f *Dir, name string, index uint64, b []byte) (int64, error) {
 	w, err := f.Create(name, 7, index)
 	if err != nil {
 		return 0, err
@@ -48,7 +48,7 @@ func put(f *Folder, name string, index uint64, b []byte) (int64, error) {
 	return w.Commit()
 }
 
-func get(f *Folder, name string) ([]byte, error) {
+func get(f *Dir, name string) ([]byte, error) {
 	r, err := f.Open(name)
 	if err != nil {
 		return nil, err
@@ -206,10 +206,10 @@ func TestRemoveUnused(t *testing.T) {
 	if err := other.Close(); err != nil {
 		t.Fatal(err)
 	}
-	if n, err := f.Collect(map[string]bool{"b.snap": true, "z.snap": true}); n != 0 || !errors.Is(err, logstore.ErrCorrupt) {
+	if n, err := f.RemoveUnused(map[string]bool{"b.snap": true, "z.snap": true}); n != 0 || !errors.Is(err, logstore.ErrCorrupt) {
 		t.Fatalf("a missing file: %d removed, %v", n, err)
 	}
-	if n, err := f.Collect(map[string]bool{"b.snap": true}); err != nil || n != 3 {
+	if n, err := f.RemoveUnused(map[string]bool{"b.snap": true}); err != nil || n != 3 {
 		t.Fatalf("%d removed, %v", n, err)
 	}
 	if _, err := mine.Commit(); err != nil {
@@ -252,7 +252,7 @@ func TestCrashClones(t *testing.T) {
 		}
 		for i, c := range append(clones, mem.CrashClone(vfs.CrashCloneCfg{})) {
 			f := openDir(t, c)
-			if _, err := f.Collect(map[string]bool{"a.snap": true}); err != nil {
+			if _, err := f.RemoveUnused(map[string]bool{"a.snap": true}); err != nil {
 				t.Fatalf("seed %d, crash %d: %v", seed, i, err)
 			}
 			got, err := get(f, "a.snap")
@@ -302,7 +302,7 @@ func TestFailures(t *testing.T) {
 			if _, err := put(f, "b.snap", 1, make([]byte, 200_000)); err != nil {
 				t.Fatal(err)
 			}
-			if _, err := f.Collect(map[string]bool{"b.snap": true}); err != nil {
+			if _, err := f.RemoveUnused(map[string]bool{"b.snap": true}); err != nil {
 				t.Fatal(err)
 			}
 		}

@@ -30,7 +30,7 @@ var errEnded = errors.New("snapshot was committed or aborted already")
 
 // tmpFile is an uncommitted snapshot file.
 type tmpFile struct {
-	dir       *Folder
+	dir       *Dir
 	name, tmp string
 	file      vfs.File
 	buf       *bufio.Writer
@@ -39,7 +39,7 @@ type tmpFile struct {
 	ended     bool
 }
 
-func (f *Folder) create(name string) (*tmpFile, error) {
+func (f *Dir) create(name string) (*tmpFile, error) {
 	if err := CheckName(name); err != nil {
 		return nil, err
 	}
@@ -57,7 +57,7 @@ func (f *Folder) create(name string) (*tmpFile, error) {
 	return t, nil
 }
 
-func (f *Folder) untrack(tmp string) {
+func (f *Dir) untrack(tmp string) {
 	f.mu.Lock()
 	delete(f.writing, tmp)
 	f.mu.Unlock()
@@ -150,7 +150,7 @@ type Writer struct {
 }
 
 // Create starts writing a snapshot of a shard at a log index. The caller must call Commit or Abort.
-func (f *Folder) Create(name string, s shard.ID, index uint64) (*Writer, error) {
+func (f *Dir) Create(name string, s shard.ID, index uint64) (*Writer, error) {
 	t, err := f.create(name)
 	if err != nil {
 		return nil, err
@@ -189,7 +189,7 @@ type Receiver struct {
 }
 
 // Receive starts receiving a snapshot of the given shard and index. The caller must call Commit or Abort.
-func (f *Folder) Receive(name string, s shard.ID, index uint64) (*Receiver, error) {
+func (f *Dir) Receive(name string, s shard.ID, index uint64) (*Receiver, error) {
 	t, err := f.create(name)
 	if err != nil {
 		return nil, err

@@ -23,15 +23,15 @@ func TestAssignment(t *testing.T) {
 	for i := range placed.Shards {
 		switch s := &placed.Shards[i]; s.Shard {
 		case 1:
-			s.Assign = &shard.Migration{ID: 9, Below: 9, Peer: 2}
+			s.Assign = &shard.Migration{ID: 9, CompletedBelow: 9, Peer: 2}
 		case 2:
-			s.Assign = &shard.Migration{ID: 9, Below: 9, Peer: 1, Owns: all}
+			s.Assign = &shard.Migration{ID: 9, CompletedBelow: 9, Peer: 1, Owns: all}
 		}
 	}
 	h.placed = &placed
 	h.stepNet.lose = nil
 	h.until(5*second, "both shards apply the assignment", func() bool {
-		return h.leader(1).w.byShard[1].m.OverBelow() == 10 && h.leader(2).w.byShard[2].m.OverBelow() == 10
+		return h.leader(1).w.byShard[1].m.CompletedBelow() == 10 && h.leader(2).w.byShard[2].m.CompletedBelow() == 10
 	})
 	h.run(second)
 	check := func() {
@@ -87,7 +87,7 @@ func TestMigrationAfterAnAssignment(t *testing.T) {
 		all := s.owned(1)
 		m := s.migrate(5, 1, 2, all...)
 		s.stepNet.lose = func(st *MigrationStep, _ *MigrationStepDone) bool { return st.Kind == shard.KindImport }
-		s.until(2*second, "a frozen span", func() bool { m.act(); return len(s.leader(1).w.byShard[1].m.FrozenSlices()) > 0 })
+		s.until(2*second, "a frozen span", func() bool { m.act(); return len(s.leader(1).w.byShard[1].m.FrozenSpans()) > 0 })
 		s.stepNet.lose = func(st *MigrationStep, _ *MigrationStepDone) bool { return st.Shard == 2 } // shard 2 is lost
 		for end := s.now + 5*second; s.now < end; s.run(milli) {
 			m.act()
@@ -96,11 +96,11 @@ func TestMigrationAfterAnAssignment(t *testing.T) {
 		placed.Generation, placed.Shards = placed.Generation+1, slices.Clone(placed.Shards)
 		for i := range placed.Shards {
 			if p := &placed.Shards[i]; p.Shard == 1 {
-				p.Assign = &shard.Migration{ID: 9, Below: 9, Peer: 2, Owns: all}
+				p.Assign = &shard.Migration{ID: 9, CompletedBelow: 9, Peer: 2, Owns: all}
 			}
 		}
 		s.placed = &placed
-		s.until(5*second, "the assignment applies", func() bool { return s.leader(1).w.byShard[1].m.OverBelow() == 10 })
+		s.until(5*second, "the assignment applies", func() bool { return s.leader(1).w.byShard[1].m.CompletedBelow() == 10 })
 		if !lost {
 			s.stepNet.lose = nil
 		}
@@ -110,7 +110,7 @@ func TestMigrationAfterAnAssignment(t *testing.T) {
 		for s.now < begun+10*second && !next.act() {
 			s.run(milli)
 		}
-		if !next.last.Over {
+		if !next.last.Completed {
 			t.Errorf("destination lost=%v: next migration is stuck at %+v, call %+v", lost, next.last, s.leader(1).w.byShard[1].leader.source.call)
 		}
 	}

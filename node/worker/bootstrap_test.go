@@ -30,7 +30,7 @@ func (n *simNode) placement() *Placement {
 		sh := &p.Shards[i]
 		for _, r := range sh.Replicas {
 			if r.Node == n.id && r.Replica == n.s.bootstrapReplicas[sh.Shard] && n.disk[sh.Shard] == nil {
-				sh.Founder = n.bootstrapReplica(sh.Shard, r.Replica)
+				sh.Bootstrap = n.bootstrapReplica(sh.Shard, r.Replica)
 			}
 		}
 	}

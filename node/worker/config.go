@@ -70,8 +70,8 @@ type Limits struct {
 	Transfers int
 	// Campaigns bounds the early campaigns started per tick. Default: 64.
 	Campaigns int
-	// SliceNames is the approximate number of locks in one span of a migration. Default: 5,000.
-	SliceNames int
+	// SpanNames is the approximate number of locks in one span of a migration. Default: 5,000.
+	SpanNames int
 }
 
 // SnapshotPolicy controls snapshots and log compaction.
@@ -109,7 +109,7 @@ func (c *Config) setDefaults() {
 	orDefault(&c.Limits.ExpirePerEntry, 512)
 	orDefault(&c.Limits.Transfers, 8)
 	orDefault(&c.Limits.Campaigns, 64)
-	orDefault(&c.Limits.SliceNames, 5000)
+	orDefault(&c.Limits.SpanNames, 5000)
 	orDefault(&c.Snapshots.Entries, 100_000)
 	orDefault(&c.Snapshots.Bytes, 8<<20)
 	orDefault(&c.Snapshots.KeepEntries, 4096)

@@ -50,7 +50,7 @@ func endReason(x shard.Reason) lockv1.EndReason {
 	switch x {
 	case shard.ReasonBusy:
 		return lockv1.EndReason_END_REASON_BUSY
-	case shard.ReasonWaitOver:
+	case shard.ReasonWaitTimeout:
 		return lockv1.EndReason_END_REASON_WAIT_TIMEOUT
 	case shard.ReasonCancelled:
 		return lockv1.EndReason_END_REASON_CANCELLED
@@ -73,7 +73,7 @@ func lostReason(x shard.Reason) lockv1.LostReason {
 		return lockv1.LostReason_LOST_REASON_RELEASED_BY_TOKEN
 	case shard.ReasonClosed:
 		return lockv1.LostReason_LOST_REASON_CLOSED
-	case shard.ReasonLeft:
+	case shard.ReasonIdle:
 		return lockv1.LostReason_LOST_REASON_IDLE
 	}
 	return lockv1.LostReason_LOST_REASON_UNSPECIFIED

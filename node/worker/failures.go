@@ -137,10 +137,10 @@ func (r *replica) failure(o *op, res *shard.Result) *lockv1.Failure {
 	case shard.StatusOldStreamGen:
 		f = fail(codes.Aborted, reason.OldStreamGen, "the session was resumed by a newer stream")
 		f.Detail.Field = "stream_gen"
-	case shard.StatusStale:
+	case shard.StatusStaleSeq:
 		f = fail(codes.FailedPrecondition, reason.StaleRequest, "seq is below first_incomplete_seq: that acquire was declared finished")
 		f.Detail.Field, f.Detail.Rule = "seq", "must not be below first_incomplete_seq"
-	case shard.StatusMismatch:
+	case shard.StatusRequestMismatch:
 		field := "request_id"
 		if o.acq.Seq != 0 {
 			field = "seq"
@@ -165,10 +165,10 @@ func (r *replica) failure(o *op, res *shard.Result) *lockv1.Failure {
 	case shard.StatusModeConflict:
 		f = fail(codes.FailedPrecondition, reason.ModeConflict, "the lock is in use in mode %s", modeName(res.Mode))
 		f.Detail.Field, f.Detail.Rule = "mode", "must be compatible with the mode in use"
-	case shard.StatusLimitDisagrees:
+	case shard.StatusPermitLimitMismatch:
 		f = fail(codes.FailedPrecondition, reason.LimitMismatch, "the lock is in use with limit %d", res.Limit)
 		f.Detail.Field, f.Detail.Rule, f.Detail.LimitValue = "limit", "must equal the limit in use", uint64(res.Limit)
-	case shard.StatusLimit:
+	case shard.StatusLimitExceeded:
 		f = fail(codes.ResourceExhausted, reason.LimitReached, "shard %d has reached the limit %s of %d", r.shard, res.LimitName, res.LimitValue)
 		f.Detail.LimitName, f.Detail.LimitValue, f.Detail.RetryAfterMs = res.LimitName, res.LimitValue, 1000
 	default:
@@ -188,7 +188,7 @@ func sessionEnded(res *shard.Result) *lockv1.Failure {
 	case shard.ReasonClosed:
 		cause = "it was closed"
 	case shard.ReasonRevoked:
-		cause = fmt.Sprintf("it was revoked by %s: %s", res.By, res.Why)
+		cause = fmt.Sprintf("it was revoked by %s: %s", res.Actor, res.Comment)
 	}
 	f := fail(codes.FailedPrecondition, reason.SessionEnded, "the session has ended: %s; open a new session", cause)
 	f.Detail.Field, f.Detail.Rule = "session_id", "must be live"

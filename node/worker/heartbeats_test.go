@@ -25,7 +25,7 @@ func TestRenewalsShareHeartbeats(t *testing.T) {
 			}
 		}
 	}
-	rounds := n.w.Counters().Rounds
+	rounds := n.w.Counters().ReadIndexRounds
 	const duration = 4 * second
 	for end := s.now + duration; s.now < end; {
 		for _, c := range cs {
@@ -37,7 +37,7 @@ func TestRenewalsShareHeartbeats(t *testing.T) {
 			}
 		}
 	}
-	if got := n.w.Counters().Rounds - rounds; got > uint64(duration/(200*milli))+1 {
+	if got := n.w.Counters().ReadIndexRounds - rounds; got > uint64(duration/(200*milli))+1 {
 		t.Errorf("%d rounds in 4 s for 500 renewals, want one with each heartbeat at most", got)
 	}
 	for _, p := range s.nodes {
@@ -74,12 +74,12 @@ func TestBatchableInventoriesShareHeartbeats(t *testing.T) {
 	request := func(batchable bool) uint64 {
 		return s.send(n, c.stream, 1, &nodev1.Request{Op: &nodev1.Request_Inventory{Inventory: &nodev1.Inventory{Registration: c.reg, Batchable: batchable}}})
 	}
-	rounds, sentAt := n.w.Counters().Rounds, map[uint64]Time{}
+	rounds, sentAt := n.w.Counters().ReadIndexRounds, map[uint64]Time{}
 	const load = 4 * second
 	for end := s.now + load; s.now < end; s.run(10 * milli) {
 		sentAt[request(true)] = s.now
 	}
-	if got := n.w.Counters().Rounds - rounds; got > uint64(load/(200*milli))+1 {
+	if got := n.w.Counters().ReadIndexRounds - rounds; got > uint64(load/(200*milli))+1 {
 		t.Errorf("%d rounds in 4 s for %d inventories, want at most one per heartbeat", got, len(sentAt))
 	}
 	s.run(250 * milli)

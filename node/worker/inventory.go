@@ -41,9 +41,9 @@ func (rd *reader) inventory(s StreamID, q *nodev1.Inventory, resp *nodev1.Respon
 		return
 	}
 	rd.w.budget -= len(holds) + len(waits) + len(delta.Scope)
-	movedTo, frozen := shardIDs(rd.r.m.Elsewhere(reg)), rd.r.m.FrozenSlices()
+	movedTo, frozen := shardIDs(rd.r.m.MigrationTargets(reg)), rd.r.m.FrozenSpans()
 	isFrozen := func(name string) bool {
-		return slices.ContainsFunc(frozen, func(f shard.FrozenSlice) bool { return f.Selector.Contains(name) })
+		return slices.ContainsFunc(frozen, func(f shard.FrozenSpan) bool { return f.Selector.Contains(name) })
 	}
 	holds = slices.DeleteFunc(holds, func(h shard.InventoryHold) bool { return isFrozen(h.Name) })
 	waits = slices.DeleteFunc(waits, func(x shard.InventoryWait) bool { return isFrozen(x.Name) })

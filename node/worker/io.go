@@ -101,9 +101,9 @@ type Placement struct {
 type PlacedShard struct {
 	Shard    shard.ID
 	Replicas []Peer
-	// Founder is the bootstrap replica with its initial state, if it belongs on this node. It is created
+	// Bootstrap is the bootstrap replica with its initial state, if it belongs on this node. It is created
 	// unless it exists.
-	Founder *Replica
+	Bootstrap *Replica
 	// Assign is the ownership assignment that the map imposes on the shard, or nil. The leader proposes it
 	// ahead of client commands.
 	Assign *shard.Migration
@@ -155,8 +155,8 @@ type DriveMigration struct {
 	Stop bool
 }
 
-// NamesMoved is the response to a DriveMigration.
-type NamesMoved struct {
+// MigrationProgress is the response to a DriveMigration.
+type MigrationProgress struct {
 	ID uint64
 	// Err is ErrNotLeader or ErrOverloaded; then only Leader and Term are set.
 	Err    error
@@ -164,12 +164,12 @@ type NamesMoved struct {
 	Term   uint64
 	// Moved is the subset of the requested names that the shard no longer owns.
 	Moved []shard.Selector
-	// Over is set once no span of the migration is frozen and no delayed command can freeze one.
-	Over bool
+	// Completed is set once no span of the migration is frozen and no delayed command can freeze one.
+	Completed bool
 	// NamesMoved counts the locks that this leader has migrated, out of an estimated total of Names.
-	NamesMoved, Names uint64
-	// Waits describes why the migration is blocked, or is empty.
-	Waits string
+	NamesMoved, NamesTotal uint64
+	// BlockedReason describes why the migration is blocked, or is empty.
+	BlockedReason string
 }
 
 // MigrationStep is a Begin, Import or Reject command for a migration's destination. The host delivers it from
@@ -215,8 +215,8 @@ type Input struct {
 	// Ticks is how many raft ticks (100 ms) have passed since the last step;
 	// the caller caps it at the election timeout.
 	Ticks int
-	// Stalled is the length of a detected process pause, in nanoseconds. Lease deadlines are extended by it.
-	Stalled       int64
+	// ProcessPause is the length of a detected process pause, in nanoseconds. Lease deadlines are extended by it.
+	ProcessPause  int64
 	Messages      []RaftMessage
 	Requests      []Request
 	Renewals      []Renewals
@@ -291,16 +291,16 @@ type Log struct {
 // waiting for the disk. The next Step reuses the slices, but never modifies the values that their elements
 // point to.
 type Output struct {
-	Appends     []logstore.Append
-	Messages    []RaftMessage
-	Replies     []Reply
-	Snapshots   []WriteSnapshot
-	RemoveFiles []string
-	Leaders     []LeaderChange
-	Transfers   []TransferDone
-	MapProposed []MapProposed
-	MembersSet  []MembersSet
-	NamesMoved  []NamesMoved
+	Appends           []logstore.Append
+	Messages          []RaftMessage
+	Replies           []Reply
+	Snapshots         []WriteSnapshot
+	RemoveFiles       []string
+	Leaders           []LeaderChange
+	Transfers         []TransferDone
+	MapProposed       []MapProposed
+	MembersSet        []MembersSet
+	MigrationProgress []MigrationProgress
 	// MigrationSteps must be delivered to the leaders of their shards, which may be on this node.
 	// MigrationStepsDone are the responses to Input.MigrationSteps.
 	MigrationSteps     []MigrationStep
@@ -321,7 +321,7 @@ func (o *Output) reset() {
 	*o = Output{
 		Appends: emptied(o.Appends), Messages: emptied(o.Messages), Replies: emptied(o.Replies),
 		Snapshots: emptied(o.Snapshots), MapProposed: emptied(o.MapProposed), MembersSet: emptied(o.MembersSet),
-		NamesMoved: emptied(o.NamesMoved), MigrationSteps: emptied(o.MigrationSteps),
+		MigrationProgress: emptied(o.MigrationProgress), MigrationSteps: emptied(o.MigrationSteps),
 		MigrationStepsDone: emptied(o.MigrationStepsDone),
 		RemoveFiles:        o.RemoveFiles[:0], Leaders: o.Leaders[:0], Transfers: o.Transfers[:0], Logs: o.Logs[:0],
 	}

@@ -120,7 +120,7 @@ func (l *leader) advance() {
 	l.r.sm.propose(&l.proposer)
 	// Raft would postpone a ReadIndex until the term's first entry has committed.
 	if l.ready && l.reads.queue.Start(l.r.group) {
-		l.w.counters.Rounds++
+		l.w.counters.ReadIndexRounds++
 	}
 }
 
@@ -164,7 +164,7 @@ func (l *leader) checkDisk() {
 }
 
 // applied responds to the commands of an applied lock shard entry and delivers its events.
-func (l *leader) applied(e *raftpb.Entry, size int, out *shard.Outcome) {
+func (l *leader) applied(e *raftpb.Entry, size int, out *shard.ApplyResult) {
 	l.stats.Commands += uint64(len(out.Results))
 	l.stats.Bytes += uint64(size)
 	l.maybeBecomeReady(e)
@@ -193,12 +193,12 @@ func (l *leader) complete(o *op, res *shard.Result, proposed Time) {
 		if res.Status != shard.StatusOK {
 			l.leases.table.CancelExpiry(o.reg) // retried if the deadline is still in the past
 		}
-	case shard.KindWaitOver, shard.KindLeave, shard.KindWake:
+	case shard.KindWaitTimeout, shard.KindDropIdle, shard.KindEndLockDelay:
 		l.proposer.pendingTimers--
 	case shard.KindLeaseCheckpoint:
 	case shard.KindFreeze, shard.KindPurge, shard.KindUnfreeze, shard.KindAssign:
 		l.source.applied(o, res, proposed)
-	case shard.KindBegin, shard.KindImport, shard.KindReject:
+	case shard.KindBeginMigration, shard.KindImport, shard.KindRejectSpan:
 		l.w.out.MigrationStepsDone = append(l.w.out.MigrationStepsDone, MigrationStepDone{ID: o.id, Result: *res})
 	default:
 		l.responder.respond(o, res, proposed)

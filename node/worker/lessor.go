@@ -26,7 +26,7 @@ type lessor struct {
 // leaseCheckpoint is an applied LeaseCheckpoint command and its log index.
 type leaseCheckpoint struct {
 	index     uint64
-	remaining []shard.Remaining
+	remaining []shard.LeaseRemainder
 }
 
 // start builds the lease table. Every registration gets a full TTL, unless a lease checkpoint directly
@@ -43,7 +43,7 @@ func (ls *lessor) start() {
 	if r.checkpoint.index == ls.l.raft.FirstIndex-1 || mutantStaleLeaseCheckpoint {
 		for _, c := range r.checkpoint.remaining {
 			if v, ok := r.m.Get(c.Registration); ok && v.Epoch == c.Epoch {
-				ls.table.Cap(c.Registration, c.Left, now)
+				ls.table.Cap(c.Registration, c.Remaining, now)
 			}
 		}
 	}
@@ -92,7 +92,7 @@ func (ls *lessor) observe(ev *shard.Event) {
 		}
 	case shard.EventImported:
 		if !(mutantIdleAfterImport && ls.table.Idle(ev.Registration)) {
-			ls.table.Extend(ev.Registration, ev.Left, now)
+			ls.table.Extend(ev.Registration, ev.LeaseRemaining, now)
 		}
 	case shard.EventRegistrationEnded:
 		ls.table.Forget(ev.Registration)
@@ -131,15 +131,15 @@ func (ls *lessor) expire() {
 
 // checkpoint returns the remaining lease times of the registrations that were not renewed within a third of
 // their TTL. It omits empty registrations, so that an acquire in flight can still raise their deadlines.
-func (ls *lessor) checkpoint() []shard.Remaining {
+func (ls *lessor) checkpoint() []shard.LeaseRemainder {
 	left := ls.table.Checkpoint(int64(ls.w.now), func(reg shard.Registration) bool {
 		v, ok := ls.r.m.Get(reg)
 		return ok && (v.NeedsLease() || mutantRaisedAfterRecord)
 	})
-	out := make([]shard.Remaining, 0, len(left))
+	out := make([]shard.LeaseRemainder, 0, len(left))
 	for _, l := range left {
 		if v, ok := ls.r.m.Get(l.Registration); ok {
-			out = append(out, shard.Remaining{Registration: l.Registration, Epoch: v.Epoch, Left: l.Left})
+			out = append(out, shard.LeaseRemainder{Registration: l.Registration, Epoch: v.Epoch, Remaining: l.Left})
 		}
 	}
 	return out

@@ -33,7 +33,7 @@ func (w *Worker) applyPlacement(p *Placement) {
 		peers := listed[r.shard]
 		if !slices.ContainsFunc(peers, func(p Peer) bool { return p.Replica == r.group.ID }) {
 			w.destroy(r)
-			if i := slices.IndexFunc(p.Shards, func(s PlacedShard) bool { return s.Shard == r.shard }); i >= 0 && p.Shards[i].Founder != nil {
+			if i := slices.IndexFunc(p.Shards, func(s PlacedShard) bool { return s.Shard == r.shard }); i >= 0 && p.Shards[i].Bootstrap != nil {
 				w.bootstrap(&p.Shards[i]) // adjacent writes, so that the log store commits both or neither (W19)
 			}
 			continue
@@ -46,7 +46,7 @@ func (w *Worker) applyPlacement(p *Placement) {
 		if j < 0 || w.byShard[s.Shard] != nil {
 			continue
 		}
-		if f := s.Founder; f != nil && f.Replica == s.Replicas[j].Replica {
+		if f := s.Bootstrap; f != nil && f.Replica == s.Replicas[j].Replica {
 			w.bootstrap(s)
 			continue
 		}
@@ -79,7 +79,7 @@ func (w *Worker) createLearner(s *PlacedShard, id uint64) {
 
 // bootstrap starts a group from an initial or recovered state. As its only voter, the replica campaigns immediately.
 func (w *Worker) bootstrap(s *PlacedShard) {
-	c := *s.Founder
+	c := *s.Bootstrap
 	c.Peers = s.Replicas
 	if r := w.addReplica(&c); r != nil {
 		r.plannedTerm = r.group.Term + 1

@@ -69,7 +69,7 @@ func (ls *lister) checkOwnership(x *listing) bool {
 
 // scan advances the oldest list by one step's share.
 func (ls *lister) scan() {
-	if len(ls.active) > 0 && ls.r.m.Scan(ls.active[0].cursor, scanPerStep) && ls.finish(&ls.active[0]) {
+	if len(ls.active) > 0 && ls.r.m.ScanListing(ls.active[0].cursor, scanPerStep) && ls.finish(&ls.active[0]) {
 		ls.active = slices.Delete(ls.active, 0, 1)
 	}
 	if len(ls.active) > 0 {
@@ -83,7 +83,7 @@ func (ls *lister) finish(x *listing) bool {
 	if !ls.checkOwnership(x) {
 		return true
 	}
-	locks, last, more := ls.r.m.Listed(x.cursor)
+	locks, last, more := ls.r.m.ListingPage(x.cursor)
 	res := &nodev1.ListResult{More: more, Owns: placement.EncodeSelectors(ls.r.m.Selectors())}
 	for i := range locks {
 		// Skip locks whose lock-delay has elapsed since the last entry.

@@ -83,14 +83,14 @@ func (w *Worker) Loads() []load.ShardReport {
 
 func (l *leader) loadReport() load.ShardReport {
 	t := &l.stats
-	s := load.ShardReport{Shard: uint32(l.r.shard), Term: l.r.group.Term, Counters: t.Counters, Unsettled: l.raft.ConfChangePending() || !l.r.group.MatchesPeers()}
+	s := load.ShardReport{Shard: uint32(l.r.shard), Term: l.r.group.Term, Counters: t.Counters, PendingConfChange: l.raft.ConfChangePending() || !l.r.group.MatchesPeers()}
 	for _, m := range l.raft.Members() {
 		if m.Voter && !m.CaughtUp() {
-			s.Unfit = append(s.Unfit, uint64(m.Node))
+			s.Ineligible = append(s.Ineligible, uint64(m.Node))
 		}
 	}
 	if l.servesLocks() {
-		s.OverBelow, s.Holds = l.r.m.OverBelow(), uint64(l.r.m.Stats().Holds)
+		s.CompletedBelow, s.Holds = l.r.m.CompletedBelow(), uint64(l.r.m.Stats().Holds)
 	}
 	if t.histogram == nil {
 		return s

@@ -35,7 +35,7 @@ func TestLoads(t *testing.T) {
 		return l.w.Loads()[i]
 	}
 	r := report()
-	if r.Acquires != 12 || r.Waits != 0 || r.Commands < 25 || r.Bytes == 0 || r.Unsettled || len(r.Unfit) != 0 {
+	if r.Acquires != 12 || r.Waits != 0 || r.Commands < 25 || r.Bytes == 0 || r.PendingConfChange || len(r.Ineligible) != 0 {
 		t.Errorf("report %+v", r)
 	}
 	if len(r.Busiest) != 2 || r.Busiest[0] != (sketch.Item{Name: hot, Count: 9}) || r.Counted != 12 || r.Window <= 0 || r.Window > time.Minute {
@@ -53,12 +53,12 @@ func TestLoads(t *testing.T) {
 	other := s.nodes[l.id%3]
 	other.crash()
 	s.run(3 * second)
-	if r := report(); !slices.Equal(r.Unfit, []uint64{uint64(other.id)}) {
-		t.Errorf("node %d is down, but the ineligible nodes are %v", other.id, r.Unfit)
+	if r := report(); !slices.Equal(r.Ineligible, []uint64{uint64(other.id)}) {
+		t.Errorf("node %d is down, but the ineligible nodes are %v", other.id, r.Ineligible)
 	}
 	peers := l.w.byShard[1].group.Peers
 	l.w.byShard[1].group.Peers = append(slices.Clone(peers), Peer{Replica: 99, Node: 99, Learner: true})
-	if !report().Unsettled {
+	if !report().PendingConfChange {
 		t.Error("a listed replica that is not a member was not reported")
 	}
 }

@@ -533,12 +533,12 @@ func runMigrationSoak(t *testing.T, seed uint64, opts ...func(*sim)) {
 	var c Counters
 	for _, n := range s.nodes {
 		x := n.w.Counters()
-		c.SlicesMoved += x.SlicesMoved
-		c.SlicesUnfrozen += x.SlicesUnfrozen
+		c.SpansMoved += x.SpansMoved
+		c.SpansUnfrozen += x.SpansUnfrozen
 		c.PauseLongest = max(c.PauseLongest, x.PauseLongest)
 	}
 	if testing.Verbose() {
-		t.Logf("seed %d: %d spans migrated, %d unfrozen, longest pause %d ms, %v", seed, c.SlicesMoved, c.SlicesUnfrozen, c.PauseLongest/1e6, k.counts)
+		t.Logf("seed %d: %d spans migrated, %d unfrozen, longest pause %d ms, %v", seed, c.SpansMoved, c.SpansUnfrozen, c.PauseLongest/1e6, k.counts)
 	}
 	if k.counts["grants"] < 100 || k.counts["migrations"] < 8 || k.counts["migrated holds"] == 0 {
 		t.Errorf("seed %d: too few grants, migrations or migrated holds", seed)

@@ -55,7 +55,7 @@ type migrationJob struct {
 	completed   bool // no further span can be frozen (W17)
 
 	unsplit      []shard.Selector // not yet divided into spans
-	splitter     *shard.Cutting   // scan of unsplit[0]
+	splitter     *shard.Splitter  // scan of unsplit[0]
 	spans        []shard.Selector // not yet frozen
 	total, moved uint64           // lock counts
 	// window is the number of spans that one Freeze may combine, and freezing the number in the last Freeze.
@@ -108,13 +108,13 @@ func (j *migrationJob) backOff(now Time, reason string) {
 // split does one step's share of dividing the names into spans of about size locks.
 func (j *migrationJob) split(m *shard.Machine, size int) {
 	if j.splitter == nil {
-		j.splitter = shard.NewCutting(j.unsplit[0])
+		j.splitter = shard.NewSplitter(j.unsplit[0])
 	}
-	if m.Count(j.splitter, scanPerStep) {
+	if m.ScanSplitter(j.splitter, scanPerStep) {
 		if j.rtt >= remoteRTT {
 			size = min(size, remoteSpanNames)
 		}
-		j.spans = append(j.spans, j.splitter.Slices(size)...)
+		j.spans = append(j.spans, j.splitter.Spans(size)...)
 		j.total += uint64(j.splitter.Names())
 		j.unsplit, j.splitter = j.unsplit[1:], nil
 	}
@@ -125,7 +125,7 @@ func (j *migrationJob) split(m *shard.Machine, size int) {
 func (w *Worker) driveMigration(q DriveMigration) {
 	switch r := w.byShard[q.Shard]; {
 	case r == nil:
-		w.out.NamesMoved = append(w.out.NamesMoved, NamesMoved{ID: q.ID, Err: ErrNotLeader})
+		w.out.MigrationProgress = append(w.out.MigrationProgress, MigrationProgress{ID: q.ID, Err: ErrNotLeader})
 	case r.m == nil:
 		r.rejectRead(&readItem{migration: &q}, ErrNotLeader)
 	default:
@@ -139,20 +139,20 @@ func (s *migrationSource) drive(q *DriveMigration) {
 	if j.req == nil || j.req.Migration < q.Migration {
 		*j = migrationJob{req: q}
 	}
-	resp := NamesMoved{ID: q.ID, Leader: s.w.cfg.Node, Term: s.r.group.Term, Moved: subtract(q.Names, s.r.m.Selectors())}
+	resp := MigrationProgress{ID: q.ID, Leader: s.w.cfg.Node, Term: s.r.group.Term, Moved: subtract(q.Names, s.r.m.Selectors())}
 	if j.is(q.Migration) {
 		j.requestedAt = s.w.now
 		j.req.Stop = j.req.Stop || q.Stop // a delayed request must not undo a stop
-		resp.Over, resp.NamesMoved, resp.Names = j.completed, j.moved, j.total
+		resp.Completed, resp.NamesMoved, resp.NamesTotal = j.completed, j.moved, j.total
 		switch {
 		case j.completed:
 		case !s.mayFreeze():
-			resp.Waits = transferInProgress
+			resp.BlockedReason = transferInProgress
 		default:
-			resp.Waits = j.blockedReason
+			resp.BlockedReason = j.blockedReason
 		}
 	}
-	s.w.out.NamesMoved = append(s.w.out.NamesMoved, resp)
+	s.w.out.MigrationProgress = append(s.w.out.MigrationProgress, resp)
 }
 
 // subtract returns the names that are in a but not in b.
@@ -174,7 +174,7 @@ func (s *migrationSource) advance() {
 	if !s.l.servesLocks() || s.commandPending {
 		return
 	}
-	if a := s.r.assign; a != nil && s.r.m.OverBelow() <= a.ID {
+	if a := s.r.assign; a != nil && s.r.m.CompletedBelow() <= a.ID {
 		s.enqueue(shard.KindAssign, new(*a))
 		return
 	}
@@ -183,7 +183,7 @@ func (s *migrationSource) advance() {
 		return
 	}
 	running := s.job.req != nil && !s.job.completed
-	if frozen := s.r.m.FrozenSlices(); len(frozen) > 0 && !(mutantFrozenTwice && len(frozen) == 1 && s.span.migration == 0 && running) {
+	if frozen := s.r.m.FrozenSpans(); len(frozen) > 0 && !(mutantFrozenTwice && len(frozen) == 1 && s.span.migration == 0 && running) {
 		s.advanceSpan(&frozen[0])
 		return
 	}
@@ -222,14 +222,14 @@ func (s *migrationSource) advanceJob() {
 	case req.Stop || len(j.unsplit)+len(j.spans) == 0:
 		// After this entry the state machine rejects any delayed Freeze of the migration (W17).
 		j.unsplit, j.splitter, j.spans, s.call = nil, nil, nil, nil
-		s.enqueue(shard.KindUnfreeze, &shard.Migration{ID: req.Migration, Below: req.Migration + 1, Slice: sealSpan, Peer: req.To})
+		s.enqueue(shard.KindUnfreeze, &shard.Migration{ID: req.Migration, CompletedBelow: req.Migration + 1, Span: sealSpan, Peer: req.To})
 	case !s.mayFreeze(), now-j.requestedAt > driveTimeout, now < j.notBefore, s.yieldsToLists():
 		s.call = nil
 	case s.call != nil:
 		s.maybeSend()
 	case j.rtt != 0 && len(j.unsplit) > 0: // scan is splitting the names; the span size depends on the RTT
 	case j.rtt == 0 || j.liveAt == 0 || now-j.liveAt >= destinationLiveness+j.rtt:
-		s.startCall(req.To, shard.KindBegin, &shard.Migration{ID: req.Migration, Below: req.Migration, Peer: s.r.shard})
+		s.startCall(req.To, shard.KindBeginMigration, &shard.Migration{ID: req.Migration, CompletedBelow: req.Migration, Peer: s.r.shard})
 	default:
 		s.freezeDue = s.l.proposer.canPropose()
 	}
@@ -248,7 +248,7 @@ func (s *migrationSource) scan() {
 	case s.span.exporting():
 		s.exportChunk()
 	case s.span.migration == 0 && s.job.rtt != 0 && len(s.job.unsplit) > 0:
-		s.job.split(s.r.m, s.w.cfg.Limits.SliceNames)
+		s.job.split(s.r.m, s.w.cfg.Limits.SpanNames)
 	default:
 		return
 	}
@@ -265,16 +265,16 @@ func (s *migrationSource) takeFreeze() *shard.Migration {
 	}
 	s.freezeDue = false
 	req := s.job.req
-	m := &shard.Migration{ID: req.Migration, Below: req.Migration, Slice: 1, Peer: req.To, Generation: s.r.m.Generation(),
-		Selector: s.job.nextSpan(), Left: s.l.leases.checkpoint()}
-	if len(m.Left) > shard.MaxLeft {
+	m := &shard.Migration{ID: req.Migration, CompletedBelow: req.Migration, Span: 1, Peer: req.To, Generation: s.r.m.Generation(),
+		Selector: s.job.nextSpan(), Leases: s.l.leases.checkpoint()}
+	if len(m.Leases) > shard.MaxFreezeLeases {
 		// Keep the shortest leases. Omitted registrations get a full TTL.
-		slices.SortStableFunc(m.Left, func(a, b shard.Remaining) int { return cmp.Compare(a.Left, b.Left) })
-		m.Left = m.Left[:shard.MaxLeft]
+		slices.SortStableFunc(m.Leases, func(a, b shard.LeaseRemainder) int { return cmp.Compare(a.Remaining, b.Remaining) })
+		m.Leases = m.Leases[:shard.MaxFreezeLeases]
 	}
 	for _, v := range s.r.m.Migrations() {
 		if v.ID == m.ID {
-			m.Slice = uint32(len(v.Slices)) + 1
+			m.Span = uint32(len(v.Spans)) + 1
 		}
 	}
 	return m
@@ -296,22 +296,22 @@ func (s *migrationSource) applied(o *op, res *shard.Result, proposed Time) {
 		// An assignment cancels earlier migrations and their frozen spans.
 		s.call, j.req, s.r.assign = nil, nil, nil
 		s.r.Log(raftgroup.LevelWarn, "applied ownership assignment from the placement map", "assignment", m.ID, "status", res.Status)
-	case res.Status == shard.StatusGeneration: // advance retries with the current generation
-	case m.Slice == sealSpan:
+	case res.Status == shard.StatusWrongGeneration: // advance retries with the current generation
+	case m.Span == sealSpan:
 		if current {
 			j.completed = true
 			s.r.Log(raftgroup.LevelInfo, "migration completed", "migration", m.ID, "to_shard", uint32(m.Peer), "names_moved", j.moved)
 		}
 	case o.kind == shard.KindPurge:
 		s.r.repeated.keep(m, s.w.now)
-		s.w.counters.SlicesMoved++
+		s.w.counters.SpansMoved++
 		s.w.counters.NamesMoved += s.span.names
 		if current {
 			j.moved += s.span.names
 			j.total, j.backoff, j.blockedReason = max(j.total, j.moved), 0, ""
 		}
 	case o.kind == shard.KindUnfreeze:
-		s.w.counters.SlicesUnfrozen++
+		s.w.counters.SpansUnfrozen++
 		j.backOff(s.w.now, j.blockedReason)
 	case res.Status == shard.StatusOK: // this and the remaining cases are results of a Freeze
 		s.frozeAt = proposed

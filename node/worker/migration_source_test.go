@@ -56,11 +56,11 @@ func TestMigration(t *testing.T) {
 			t.Fatalf("%s at its old shard: %v", name, r)
 		}
 	}
-	if moved < 10 || moved > 30 || m.last.NamesMoved != uint64(moved) || m.last.Names != uint64(moved) {
+	if moved < 10 || moved > 30 || m.last.NamesMoved != uint64(moved) || m.last.NamesTotal != uint64(moved) {
 		t.Fatalf("%d names moved, %+v", moved, m.last)
 	}
 	c := n.w.Counters()
-	if c.SlicesMoved != 1 || c.NamesMoved != uint64(moved) || c.PauseLongest == 0 {
+	if c.SpansMoved != 1 || c.NamesMoved != uint64(moved) || c.PauseLongest == 0 {
 		t.Errorf("unexpected result: %+v", c)
 	}
 	t.Logf("spans were frozen for %d µs", c.PauseLongest/1000)
@@ -115,18 +115,18 @@ func TestMigrationToRemoteShard(t *testing.T) {
 	begun := s.now
 	m.finish(30 * second)
 	k, steps := n.w.Counters(), s.stepNet.sent
-	t.Logf("%d names in %d spans after %d ms; spans were frozen for %d ms at most; steps %v", held, k.SlicesMoved, (s.now-begun)/milli, k.PauseLongest/uint64(milli), steps)
-	if held != names || k.NamesMoved != names || k.SlicesUnfrozen > 0 {
+	t.Logf("%d names in %d spans after %d ms; spans were frozen for %d ms at most; steps %v", held, k.SpansMoved, (s.now-begun)/milli, k.PauseLongest/uint64(milli), steps)
+	if held != names || k.NamesMoved != names || k.SpansUnfrozen > 0 {
 		t.Errorf("of %d names %d have moved: %+v", held, k.NamesMoved, k)
 	}
 	if pause := Time(k.PauseLongest); pause < 2*away || pause > 3*away {
 		t.Errorf("spans were frozen for %d ms, %d round trips", pause/milli, pause/(2*away))
 	}
-	if steps[shard.KindImport] != int(k.SlicesMoved) || steps[shard.KindReject] > 0 || steps[shard.KindBegin] > 3 {
-		t.Errorf("%d spans took these steps: %v", k.SlicesMoved, steps)
+	if steps[shard.KindImport] != int(k.SpansMoved) || steps[shard.KindRejectSpan] > 0 || steps[shard.KindBeginMigration] > 3 {
+		t.Errorf("%d spans took these steps: %v", k.SpansMoved, steps)
 	}
-	if k.SlicesMoved < 4 || k.SlicesMoved > 8 {
-		t.Errorf("%d spans", k.SlicesMoved)
+	if k.SpansMoved < 4 || k.SpansMoved > 8 {
+		t.Errorf("%d spans", k.SpansMoved)
 	}
 	s.checkOwnership()
 	s.checkReplicas()

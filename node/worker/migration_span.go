@@ -25,12 +25,12 @@ type frozenSpan struct {
 	export      *shard.Export
 	exported    bool // the last chunk was sent
 	ackedChunks uint32
-	aborting    bool             // a Reject was sent
-	outcome     shard.SliceState // the destination's decision
+	aborting    bool            // a Reject was sent
+	outcome     shard.SpanState // the destination's decision
 }
 
 func (f *frozenSpan) exporting() bool {
-	return f.migration != 0 && f.outcome == shard.SliceUnknown && !f.aborting
+	return f.migration != 0 && f.outcome == shard.SpanUnknown && !f.aborting
 }
 
 func (f *frozenSpan) closeExport() {
@@ -42,19 +42,19 @@ func (f *frozenSpan) closeExport() {
 
 // advanceSpan purges or unfreezes a span once the destination has decided (W16). Until then it handles
 // retries and the timeout.
-func (s *migrationSource) advanceSpan(frozen *shard.FrozenSlice) {
+func (s *migrationSource) advanceSpan(frozen *shard.FrozenSpan) {
 	f, now := &s.span, s.w.now
-	if f.migration != frozen.Migration || f.number != frozen.Slice {
+	if f.migration != frozen.Migration || f.number != frozen.Span {
 		f.closeExport()
-		*f = frozenSpan{migration: frozen.Migration, number: frozen.Slice, to: frozen.To, names: uint64(frozen.Names),
+		*f = frozenSpan{migration: frozen.Migration, number: frozen.Span, to: frozen.To, names: uint64(frozen.Names),
 			trackedAt: now, frozenAt: cmp.Or(s.frozeAt, now)}
 		s.frozeAt, s.call, s.job.blockedReason = 0, nil, ""
 	}
-	m := &shard.Migration{ID: f.migration, Below: f.migration, Slice: f.number, Peer: f.to}
+	m := &shard.Migration{ID: f.migration, CompletedBelow: f.migration, Span: f.number, Peer: f.to}
 	switch {
-	case f.outcome == shard.SliceImported:
+	case f.outcome == shard.SpanImported:
 		s.enqueue(shard.KindPurge, m)
-	case f.outcome == shard.SliceRejected, mutantEarlyUnfreeze && now-f.trackedAt >= importTimeout:
+	case f.outcome == shard.SpanRejected, mutantEarlyUnfreeze && now-f.trackedAt >= importTimeout:
 		s.enqueue(shard.KindUnfreeze, m)
 	case !f.aborting && now-f.trackedAt >= s.job.timeout(importTimeout):
 		s.abortImport(cmp.Or(s.job.blockedReason, fmt.Sprintf("the import into shard %d timed out", f.to)))
@@ -77,7 +77,7 @@ func (s *migrationSource) exportChunk() {
 		f.closeExport()
 	}
 	f.sentAt = cmp.Or(f.sentAt, s.w.now)
-	cmd.Migration.Generation, cmd.Migration.Below = s.destGeneration, f.migration
+	cmd.Migration.Generation, cmd.Migration.CompletedBelow = s.destGeneration, f.migration
 	s.startCall(f.to, shard.KindImport, cmd.Migration)
 }
 
@@ -87,26 +87,26 @@ func (s *migrationSource) abortImport(reason string) {
 	f := &s.span
 	f.closeExport()
 	f.aborting, s.job.blockedReason = true, reason
-	s.startCall(f.to, shard.KindReject, &shard.Migration{ID: f.migration, Below: f.migration, Slice: f.number, Peer: s.r.shard, Generation: s.destGeneration})
+	s.startCall(f.to, shard.KindRejectSpan, &shard.Migration{ID: f.migration, CompletedBelow: f.migration, Span: f.number, Peer: s.r.shard, Generation: s.destGeneration})
 }
 
 // handleSpanResult handles the destination's response to an Import or a Reject.
 func (s *migrationSource) handleSpanResult(c *stepCall, res *shard.Result) {
 	switch f, m := &s.span, res.Migration; {
-	case m.Slice == shard.SliceImported:
+	case m.SpanState == shard.SpanImported:
 		f.closeExport()
-		f.outcome = m.Slice
+		f.outcome = m.SpanState
 		s.job.adjustWindow(s.w.now - f.sentAt)
 		pause := uint64(s.w.now - f.frozenAt)
 		s.w.counters.PauseSum += pause
 		s.w.counters.PauseLongest = max(s.w.counters.PauseLongest, pause)
-	case m.Slice == shard.SliceRejected:
+	case m.SpanState == shard.SpanRejected:
 		f.closeExport()
-		f.outcome = m.Slice
-	case c.kind == shard.KindReject:
+		f.outcome = m.SpanState
+	case c.kind == shard.KindRejectSpan:
 		s.call = c // retry until the destination decides
 		s.job.blockedReason = fmt.Sprintf("shard %d has neither imported nor rejected the span: %s", c.to, rejection(res))
-	case res.Status == shard.StatusOK && m.Read == c.migration.Read && !f.exported:
+	case res.Status == shard.StatusOK && m.ExportIndex == c.migration.ExportIndex && !f.exported:
 		f.ackedChunks = m.Chunks
 	case res.Status == shard.StatusOK || res.Status == shard.StatusNoEffect:
 		// The destination lacks earlier chunks. Restart the export.
@@ -120,7 +120,7 @@ func (s *migrationSource) handleSpanResult(c *stepCall, res *shard.Result) {
 // rejection describes why a shard rejected a migration command.
 func rejection(res *shard.Result) string {
 	switch res.Status {
-	case shard.StatusLimit:
+	case shard.StatusLimitExceeded:
 		return fmt.Sprintf("it has reached its limit %s of %d", res.LimitName, res.LimitValue)
 	case shard.StatusNoMigration:
 		return "the migration is not active there"

@@ -39,9 +39,9 @@ func (h *migrationFixture) freeze() *simNode {
 	return h.leader(1)
 }
 
-func (h *migrationFixture) frozen() []shard.FrozenSlice {
+func (h *migrationFixture) frozen() []shard.FrozenSpan {
 	if n := h.leader(1); n != nil {
-		return n.w.byShard[1].m.FrozenSlices()
+		return n.w.byShard[1].m.FrozenSpans()
 	}
 	return nil
 }
@@ -118,7 +118,7 @@ func TestWaitOutlivesItsRegistration(t *testing.T) {
 	b.seq++
 	wait := h.send(h.leader(1), b.stream, 1, b.acquireReq(b.seq, h.names[0], 60_000))
 	h.stepNet.lose = func(st *MigrationStep, resp *MigrationStepDone) bool {
-		return resp != nil && st.Kind != shard.KindBegin
+		return resp != nil && st.Kind != shard.KindBeginMigration
 	}
 	h.until(10*second, "the end of the registration", func() bool { h.act(); return len(h.responses[wait]) > 1 })
 	again := h.send(h.leader(1), b.stream, 1, b.acquireReq(b.seq, h.names[0], 60_000))
@@ -158,7 +158,7 @@ func TestImportTimeoutUnfreezesSpan(t *testing.T) {
 	if a, b := times[1]-times[0], times[2]-times[1]; a < 2*second || b < a+second {
 		t.Errorf("retried after %d and %d ms, want exponential backoff", a/milli, b/milli)
 	}
-	if h.last.Waits == "" {
+	if h.last.BlockedReason == "" {
 		t.Error("the response gives no reason for the delay")
 	}
 	h.stepNet.lose = nil
@@ -187,7 +187,7 @@ func TestLostImportResponses(t *testing.T) {
 	h.stepNet.lose = func(st *MigrationStep, d *MigrationStepDone) bool { return st.Kind == shard.KindImport && d != nil }
 	h.finish(5 * second)
 	h.checkHeldAt(2)
-	if h.stepNet.sent[shard.KindReject] == 0 {
+	if h.stepNet.sent[shard.KindRejectSpan] == 0 {
 		t.Error("no Reject was sent")
 	}
 }
@@ -244,7 +244,7 @@ func TestCompletedMigrationCannotRestart(t *testing.T) {
 			t.Fatal("a delayed request froze a span")
 		}
 	}
-	if a := h.stepNet.moved[late.ID]; !a.Over {
+	if a := h.stepNet.moved[late.ID]; !a.Completed {
 		t.Fatalf("unexpected result: %+v", a)
 	}
 	h.nodes[0].restart()
@@ -275,11 +275,11 @@ func TestNoFreezeWhileDraining(t *testing.T) {
 	m := s.migrate(5, 1, 2, s.owned(1)...)
 	n.draining = true
 	for end := s.now + 2*second; s.now < end; s.run(milli) {
-		if m.act(); len(n.w.byShard[1].m.FrozenSlices()) > 0 {
+		if m.act(); len(n.w.byShard[1].m.FrozenSpans()) > 0 {
 			t.Fatal("a draining leader froze a span")
 		}
 	}
-	if m.last.Waits == "" {
+	if m.last.BlockedReason == "" {
 		t.Error("the response gives no reason for the delay")
 	}
 	n.draining = false
@@ -397,19 +397,19 @@ func TestManySpans(t *testing.T) {
 		switch rs := s.responses[list]; {
 		case len(rs) == 0 && list != 0:
 		case list != 0 && rs[0].GetList() != nil:
-			if !m.last.Over {
+			if !m.last.Completed {
 				lists++
 			}
 			list, next = 0, s.now+100*milli
 		case list != 0:
 			list, next = 0, s.now+10*milli
-		case s.now >= next && n.w.Counters().SlicesMoved > 0:
+		case s.now >= next && n.w.Counters().SpansMoved > 0:
 			list = s.send(n, 9, 1, &nodev1.Request{Op: &nodev1.Request_List{List: &nodev1.List{}}})
 		}
 		return m.act()
 	})
 	x := n.w.Counters()
-	if x.SlicesMoved < 6 || x.SlicesMoved > 8 || x.NamesMoved != locks || x.SlicesUnfrozen != 0 {
+	if x.SpansMoved < 6 || x.SpansMoved > 8 || x.NamesMoved != locks || x.SpansUnfrozen != 0 {
 		t.Errorf("unexpected result: %+v", x)
 	}
 	if x.PauseLongest > uint64(50*milli) {
@@ -418,6 +418,6 @@ func TestManySpans(t *testing.T) {
 	if lists == 0 {
 		t.Error("no list completed during the migration")
 	}
-	t.Logf("%d spans in %d ms; spans were frozen for %d ms, at most %d", x.SlicesMoved, (s.now-begun)/milli, Time(x.PauseSum/x.SlicesMoved)/milli, Time(x.PauseLongest)/milli)
+	t.Logf("%d spans in %d ms; spans were frozen for %d ms, at most %d", x.SpansMoved, (s.now-begun)/milli, Time(x.PauseSum/x.SpansMoved)/milli, Time(x.PauseLongest)/milli)
 	s.checkReplicas()
 }

@@ -30,7 +30,7 @@ type stepAttempt struct {
 
 // isMigrationStep reports whether k is a command that a source sends to a destination.
 func isMigrationStep(k shard.Kind) bool {
-	return k == shard.KindBegin || k == shard.KindImport || k == shard.KindReject
+	return k == shard.KindBeginMigration || k == shard.KindImport || k == shard.KindRejectSpan
 }
 
 // startCall sends a step to the destination and abandons the previous call.
@@ -77,18 +77,18 @@ func (s *migrationSource) handleResponse(d *MigrationStepDone, latency Time) {
 		return
 	}
 	s.call, s.destGeneration = nil, res.Migration.Generation
-	if c.kind == shard.KindBegin {
+	if c.kind == shard.KindBeginMigration {
 		j.rtt = min(max(latency, 1), maxRTT)
 	}
-	if c.kind != shard.KindReject && res.Status == shard.StatusOK && j.is(c.migration.ID) {
+	if c.kind != shard.KindRejectSpan && res.Status == shard.StatusOK && j.is(c.migration.ID) {
 		j.liveAt = c.startedAt
 	}
 	switch {
-	case res.Status == shard.StatusGeneration:
+	case res.Status == shard.StatusWrongGeneration:
 		m := *c.migration // the host may still be reading the original
 		m.Generation = s.destGeneration
 		s.startCall(c.to, c.kind, &m)
-	case c.kind != shard.KindBegin:
+	case c.kind != shard.KindBeginMigration:
 		s.handleSpanResult(c, res)
 	case res.Status == shard.StatusOK:
 		j.blockedReason = ""

@@ -120,7 +120,7 @@ func (l *leader) admitAcquire(stream StreamID, id uint64, c *shard.Command) bool
 	if l.ready {
 		backlogged := l.proposer.pendingCommands >= w.cfg.Limits.PendingCommands/8
 		limit, retryAfter := l.limiter.charge(w.now, hash, w.cfg.Limits.NameAcquires, c.Wait >= minQueueingWait, backlogged)
-		if limit != 0 && !l.r.m.Knows(c.Registration, c.Acquire, c.Name) {
+		if limit != 0 && !l.r.m.HasAcquire(c.Registration, c.Acquire, c.Name) {
 			w.counters.Rejected++
 			w.counters.NameRejected++
 			f := fail(codes.ResourceExhausted, reason.ShardOverloaded, "this lock exceeds %d acquires per second (limit name_acquires) on a shard with other load: "+

@@ -65,9 +65,9 @@ func (ls *lessor) serveProbe(q *nodev1.Probe, admitted shard.Registration, resp 
 	e, ended := ls.r.m.Ended(session)
 	if ended {
 		res.Ended = &nodev1.EndedRegistration{Registration: uint64(e.Registration), Reason: lostReason(e.Reason),
-			Actor: e.By, Comment: e.Why}
+			Actor: e.Actor, Comment: e.Comment}
 		if q.LossesAfter != nil && (e.Reason == shard.ReasonExpired || e.Reason == shard.ReasonRevoked) {
-			res.Ended.Holds, res.Ended.Lost = uint64(e.Holds), lostHolds(e.Lost, e.Reason, e.By, e.Why)
+			res.Ended.Holds, res.Ended.Lost = uint64(e.Holds), lostHolds(e.Lost, e.Reason, e.Actor, e.Comment)
 		}
 	}
 	for _, reg := range []shard.Registration{v.Registration, e.Registration} {
@@ -76,11 +76,11 @@ func (ls *lessor) serveProbe(q *nodev1.Probe, admitted shard.Registration, resp 
 	}
 	for _, l := range ls.r.m.Links(session) {
 		res.Links = append(res.Links, &nodev1.Link{Shard: uint32(l.Shard), Version: l.Version, Active: l.Active,
-			Old: int64(ls.l.leaderTime())-l.Version >= shard.LeaveAfter})
+			Old: int64(ls.l.leaderTime())-l.Version >= shard.IdleTimeout})
 	}
 	if q.LossesAfter != nil {
 		res.Losses = lossesAfter(ls.r.m, v.Registration, q.LossesAfter)
-		res.UnnamedLossEpoch = ls.r.m.UnnamedLoss(v.Registration)
+		res.UnnamedLossEpoch = ls.r.m.UnlistedLossEpoch(v.Registration)
 	}
 }
 
@@ -93,7 +93,7 @@ func lossesAfter(m *shard.Machine, reg shard.Registration, known *lockv1.KnownEp
 	for _, e := range events {
 		if e.Change == shard.ChangeLost {
 			hold := &lockv1.LostHold{Name: e.Name, Token: uint64(e.Token), Reason: lostReason(e.Reason),
-				Actor: e.By, Comment: e.Why}
+				Actor: e.Actor, Comment: e.Comment}
 			losses = append(losses, &lockv1.EpochEvent{Epoch: e.Epoch, Kind: &lockv1.EpochEvent_Lost{Lost: hold}})
 		}
 	}

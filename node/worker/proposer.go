@@ -62,9 +62,9 @@ type proposal struct {
 
 // commandSize estimates the encoded size of a command, in bytes.
 func commandSize(c *shard.Command) int {
-	n := 96 + len(c.Name) + len(c.Client) + len(c.By) + len(c.Why) + 24*len(c.LeaseCheckpoint) + 16*len(c.Links)
+	n := 96 + len(c.Name) + len(c.Client) + len(c.Actor) + len(c.Comment) + 24*len(c.LeaseCheckpoint) + 16*len(c.Links)
 	if h := c.Migration; h != nil {
-		n += len(h.Data) + 24*len(h.Left) + len(h.Selector.Prefix)
+		n += len(h.Data) + 24*len(h.Leases) + len(h.Selector.Prefix)
 		for _, x := range h.Selector.Excluded {
 			n += len(x) + 1
 		}
@@ -84,7 +84,7 @@ func (p *proposer) admit(stream StreamID, id uint64, c *shard.Command, waited Ti
 	late := waited+p.queueDelay() > maxQueueDelay
 	// Rejecting a resent wait would cost it its queue position, here or at its destination.
 	sheddable := c.Kind == shard.KindAcquire && (late || p.pendingCommands >= commands || p.pendingBytes >= bytes) &&
-		r.m.Owns(c.Name) && !r.m.Knows(c.Registration, c.Acquire, c.Name)
+		r.m.Owns(c.Name) && !r.m.HasAcquire(c.Registration, c.Acquire, c.Name)
 	if !sheddable {
 		// Other commands get 25% headroom, since most of them free resources.
 		commands, bytes = commands+commands/4, bytes+bytes/4
@@ -133,13 +133,13 @@ func (p *proposer) enqueueTimers() {
 
 // entryDue reports whether an entry is needed regardless of client commands.
 func (p *proposer) entryDue() bool {
-	return len(p.internal) > 0 || p.needEntry || p.l.ready && p.w.now-p.lastProposed >= timeEntryInterval && p.r.m.Awaited()
+	return len(p.internal) > 0 || p.needEntry || p.l.ready && p.w.now-p.lastProposed >= timeEntryInterval && p.r.m.HasClientTimers()
 }
 
 // nextDeadline returns the next time at which a proposal becomes due, or 0.
 func (p *proposer) nextDeadline() Time {
 	at := p.delayedUntil
-	if p.r.m.Awaited() {
+	if p.r.m.HasClientTimers() {
 		at = earliest(at, p.lastProposed+timeEntryInterval)
 	}
 	if due, ok := p.r.m.NextDue(); ok && p.pendingTimers == 0 {

@@ -76,7 +76,7 @@ func (r *replica) rejectRead(it *readItem, err error) {
 		}
 		out.MembersSet = append(out.MembersSet, resp)
 	case it.migration != nil:
-		out.NamesMoved = append(out.NamesMoved, NamesMoved{ID: it.migration.ID, Err: err, Leader: r.remoteLeader(), Term: r.group.Term})
+		out.MigrationProgress = append(out.MigrationProgress, MigrationProgress{ID: it.migration.ID, Err: err, Leader: r.remoteLeader(), Term: r.group.Term})
 	case it.locate != nil:
 		it.locate.result.LeaderHints = append(it.locate.result.LeaderHints, r.leaderHint())
 		it.locate.done(r.w)
@@ -156,14 +156,14 @@ func (r *replica) failUnlessServed(name string, resp *nodev1.Response) bool {
 	if resp.Failure = checkName(name); resp.Failure != nil {
 		return true
 	}
-	place, to := r.m.Where(name)
+	place, to := r.m.Locate(name)
 	res := shard.Result{Status: shard.StatusNotOwner, Shard: to}
 	switch place {
-	case shard.Here:
+	case shard.LocationLocal:
 		return false
-	case shard.Frozen:
+	case shard.LocationFrozen:
 		res.Status = shard.StatusFrozen
-	case shard.Moved:
+	case shard.LocationMoved:
 		res.Status = shard.StatusMoved
 	}
 	resp.Failure, resp.MovedTo = r.failure(&op{}, &res), uint32(to)

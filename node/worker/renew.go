@@ -34,12 +34,12 @@ func (w *Worker) renew(b *Renewals) {
 // becomes live again.
 func (ls *lessor) notifyIfEnded(x *renewal, k *lockv1.KnownEpoch) {
 	m, reg := ls.r.m, shard.Registration(k.Registration)
-	if !m.Over(reg) {
+	if !m.HasEnded(reg) {
 		return
 	}
-	e := &lockv1.RegistrationEndedEvent{Shard: k.Shard, Registration: k.Registration, MovedToShards: shardIDs(m.Elsewhere(reg))}
+	e := &lockv1.RegistrationEndedEvent{Shard: k.Shard, Registration: k.Registration, MovedToShards: shardIDs(m.MigrationTargets(reg))}
 	if v, ok := m.Ended(x.session); ok && v.Registration == reg {
-		e.Reason, e.Actor, e.Comment = lostReason(v.Reason), v.By, v.Why
+		e.Reason, e.Actor, e.Comment = lostReason(v.Reason), v.Actor, v.Comment
 	}
 	ls.w.out.Replies = append(ls.w.out.Replies, Reply{Stream: x.stream, Push: &nodev1.Push{SessionId: x.req.SessionId,
 		Event: &nodev1.Push_RegistrationEnded{RegistrationEnded: e}}})
@@ -107,7 +107,7 @@ func (ls *lessor) acknowledge(it *readItem) {
 			continue
 		}
 		c.Events = append(c.Events, &lockv1.EpochEvent{Epoch: e.Epoch, Kind: &lockv1.EpochEvent_Lost{Lost: &lockv1.LostHold{
-			Name: e.Name, Token: uint64(e.Token), Seq: e.Acquire.Seq, Reason: lostReason(e.Reason), Actor: e.By, Comment: e.Why}}})
+			Name: e.Name, Token: uint64(e.Token), Seq: e.Acquire.Seq, Reason: lostReason(e.Reason), Actor: e.Actor, Comment: e.Comment}}})
 	}
 	reply := x.response()
 	reply.Acks = append(reply.Acks, c)

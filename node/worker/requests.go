@@ -70,9 +70,9 @@ func isRead(req *nodev1.Request) bool {
 	return false
 }
 
-// NeedsRoom reports whether a node with a nearly full disk must reject the request. That applies to acquires
+// NeedsDiskSpace reports whether a node with a nearly full disk must reject the request. That applies to acquires
 // and to registrations of sessions without state. Existing holds can still be released.
-func NeedsRoom(q *nodev1.Request) bool {
+func NeedsDiskSpace(q *nodev1.Request) bool {
 	r := q.GetRegister()
 	return q.GetAcquire() != nil || r != nil && !r.HasState
 }
@@ -135,7 +135,7 @@ func command(req *nodev1.Request, c *shard.Command) *lockv1.Failure {
 			c.Reason = shard.ReasonClosed
 		}
 		if c.Reason == shard.ReasonRevoked {
-			c.By, c.Why = op.Close.Actor, op.Close.Comment
+			c.Actor, c.Comment = op.Close.Actor, op.Close.Comment
 			if f := checkAuditFields(c); f != nil {
 				return f
 			}
@@ -143,7 +143,7 @@ func command(req *nodev1.Request, c *shard.Command) *lockv1.Failure {
 		return checkRegistration(c)
 	case *nodev1.Request_ForceRelease:
 		q := op.ForceRelease
-		c.Kind, c.Name, c.Token, c.By, c.Why = shard.KindForceRelease, q.Name, shard.Token(q.Token), q.Actor, q.Reason
+		c.Kind, c.Name, c.Token, c.Actor, c.Comment = shard.KindForceRelease, q.Name, shard.Token(q.Token), q.Actor, q.Reason
 		if q.Token > maxToken {
 			return invalid("token", "must be at most 9007199254740991")
 		}
@@ -157,7 +157,7 @@ func command(req *nodev1.Request, c *shard.Command) *lockv1.Failure {
 
 // checkAuditFields validates the actor and comment of an admin command.
 func checkAuditFields(c *shard.Command) *lockv1.Failure {
-	for _, w := range []struct{ field, text string }{{"actor", c.By}, {"reason", c.Why}} {
+	for _, w := range []struct{ field, text string }{{"actor", c.Actor}, {"reason", c.Comment}} {
 		if !isText(w.text, maxText) {
 			return invalid(w.field, "must be 1 to 512 bytes of UTF-8 without control characters")
 		}

@@ -55,12 +55,12 @@ func (rs *responder) respond(o *op, res *shard.Result, proposed Time) {
 		left, _ := rs.l.leases.table.Remaining(o.reg, int64(proposed))
 		resp.Result = &nodev1.Response_UpdateLinks{UpdateLinks: &nodev1.UpdateLinksResult{LeaseMs: uint64(left / ms)}}
 	case shard.KindClose:
-		resp.Result = &nodev1.Response_Close{Close: &nodev1.CloseResult{HoldsReleased: uint64(res.Ended),
-			Client: res.Client, WaitsEnded: uint64(res.Waits), Lost: lostHolds(res.Lost, shard.ReasonRevoked, res.By, res.Why),
-			MovedToShards: shardIDs(res.Elsewhere)}}
+		resp.Result = &nodev1.Response_Close{Close: &nodev1.CloseResult{HoldsReleased: uint64(res.NumEnded),
+			Client: res.Client, WaitsEnded: uint64(res.Waits), Lost: lostHolds(res.Lost, shard.ReasonRevoked, res.Actor, res.Comment),
+			MovedToShards: shardIDs(res.MigrationTargets)}}
 	case shard.KindForceRelease:
 		resp.Result = &nodev1.Response_ForceRelease{ForceRelease: &lockv1.ForceReleaseResponse{
-			Released: holders(res.EndedHolds), HoldsReleased: uint64(res.Ended)}}
+			Released: holders(res.EndedHolds), HoldsReleased: uint64(res.NumEnded)}}
 	case shard.KindAcquire:
 		rs.bindStream(o.reg, o.stream)
 		if res.Activated {
@@ -128,12 +128,12 @@ func (rs *responder) notify(ev *shard.Event, proposed Time) {
 		if w, ok := rs.takeWaiter(ev); ok {
 			rs.sendAcquire(w.stream, w.id, rs.granted(ev.Registration, ev.Acquire, ev.Token, ev.Epoch, proposed))
 		}
-	case shard.EventEnded:
+	case shard.EventWaitEnded:
 		w, ok := rs.takeWaiter(ev)
 		if !ok {
 			return
 		}
-		if place, to := r.m.Where(ev.Name); place != shard.Here && ev.Reason == shard.ReasonRegistrationEnded && !mutantEndedInMigration {
+		if place, to := r.m.Locate(ev.Name); place != shard.LocationLocal && ev.Reason == shard.ReasonRegistrationEnded && !mutantEndedInMigration {
 			// The migration's destination may already have imported the wait, which then continues there.
 			rs.redirect(w, to)
 		} else {
@@ -143,11 +143,11 @@ func (rs *responder) notify(ev *shard.Event, proposed Time) {
 		rs.push(ev, &nodev1.Push{Event: &nodev1.Push_Lost{Lost: &lockv1.LostEvent{
 			Shard: uint32(r.shard), Registration: uint64(ev.Registration), Epoch: ev.Epoch,
 			Hold: &lockv1.LostHold{Name: ev.Name, Token: uint64(ev.Token), Seq: ev.Acquire.Seq, Reason: lostReason(ev.Reason),
-				Actor: ev.By, Comment: ev.Why}}}})
+				Actor: ev.Actor, Comment: ev.Comment}}}})
 	case shard.EventRegistrationEnded:
 		rs.push(ev, &nodev1.Push{Event: &nodev1.Push_RegistrationEnded{
 			RegistrationEnded: &lockv1.RegistrationEndedEvent{Shard: uint32(r.shard), Registration: uint64(ev.Registration), Reason: lostReason(ev.Reason),
-				Actor: ev.By, Comment: ev.Why, MovedToShards: shardIDs(r.m.Elsewhere(ev.Registration))}}})
+				Actor: ev.Actor, Comment: ev.Comment, MovedToShards: shardIDs(r.m.MigrationTargets(ev.Registration))}}})
 		delete(rs.streams, ev.Registration)
 	case shard.EventMoved:
 		if rs.redirected != ev.Selector { // all events of a Purge share one selector

@@ -13,7 +13,7 @@ type stepNetwork struct {
 	pending []delivery
 	from    map[uint64]sender // by the id that a step has at its destination
 	nextID  uint64
-	moved   map[uint64]NamesMoved
+	moved   map[uint64]MigrationProgress
 	// lose reports whether to drop a step (resp is nil) or its response.
 	lose func(st *MigrationStep, resp *MigrationStepDone) bool
 	// sent counts the steps sent, by kind.
@@ -56,9 +56,9 @@ func (m *stepNetwork) delay(s *sim) Time {
 // take collects the migration effects of a worker's step.
 func (m *stepNetwork) take(s *sim, n *simNode, o *Output) {
 	if m.from == nil {
-		m.from, m.moved, m.sent = map[uint64]sender{}, map[uint64]NamesMoved{}, map[shard.Kind]int{}
+		m.from, m.moved, m.sent = map[uint64]sender{}, map[uint64]MigrationProgress{}, map[shard.Kind]int{}
 	}
-	for _, a := range o.NamesMoved {
+	for _, a := range o.MigrationProgress {
 		m.moved[a.ID] = a
 	}
 	for _, st := range o.MigrationSteps {
@@ -120,7 +120,7 @@ type migrationDriver struct {
 	q           DriveMigration
 	requestedAt Time
 	ids         []uint64
-	last        NamesMoved
+	last        MigrationProgress
 }
 
 var lastDriveID uint64
@@ -140,7 +140,7 @@ func (m *migrationDriver) act() bool {
 		}
 		delete(m.s.stepNet.moved, id)
 	}
-	if m.last.Over {
+	if m.last.Completed {
 		return true
 	}
 	if n := m.s.leader(m.from); n != nil && m.s.now-m.requestedAt >= 100*milli {

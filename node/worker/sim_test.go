@@ -306,7 +306,7 @@ func (n *simNode) pause() {
 
 func (n *simNode) resume() {
 	n.paused = false
-	n.in.Stalled = int64(n.s.now - n.pausedAt)
+	n.in.ProcessPause = int64(n.s.now - n.pausedAt)
 }
 
 func (s *sim) isCut(a, b NodeID) bool { return s.cut[[2]NodeID{a, b}] }
@@ -459,7 +459,7 @@ func (n *simNode) pending() bool {
 	i := &n.in
 	return len(i.Messages)+i.Ticks+len(i.Requests)+len(i.Renewals)+len(i.Synced)+len(i.StreamsClosed)+len(i.SnapshotsSent)+
 		len(i.SnapshotsWritten)+len(i.PeersDown)+len(i.Unreachable)+len(i.Transfers)+len(i.MapProposals)+len(i.SetMembers)+
-		len(i.DriveMigration)+len(i.MigrationSteps)+len(i.MigrationStepsDone) > 0 || i.Stalled > 0 || i.Placement != nil
+		len(i.DriveMigration)+len(i.MigrationSteps)+len(i.MigrationStepsDone) > 0 || i.ProcessPause > 0 || i.Placement != nil
 }
 
 func (n *simNode) step() {

@@ -420,7 +420,7 @@ func TestDeterminism(t *testing.T) {
 // traceTo returns a trace function that writes the workers' output to h.
 func traceTo(h io.Writer) func(*simNode, *Input, *Output) {
 	return func(n *simNode, _ *Input, o *Output) {
-		fmt.Fprint(h, n.id, n.s.now, o.Next, len(o.Snapshots), o.RemoveFiles, o.Leaders, o.Transfers, o.Logs, o.NamesMoved)
+		fmt.Fprint(h, n.id, n.s.now, o.Next, len(o.Snapshots), o.RemoveFiles, o.Leaders, o.Transfers, o.Logs, o.MigrationProgress)
 		for _, m := range o.Messages {
 			b, _ := proto.MarshalOptions{Deterministic: true}.Marshal(m.Msg)
 			fmt.Fprint(h, m.Shard, m.Peer, b)

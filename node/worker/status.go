@@ -142,8 +142,8 @@ type Counters struct {
 	Acquires, Waits uint64
 	// Expired counts the registration expiries applied by leaders.
 	Expired uint64
-	// Renewals counts acknowledged renewals, Reads served reads, and Rounds started ReadIndex rounds.
-	Renewals, Reads, Rounds uint64
+	// Renewals counts acknowledged renewals, Reads served reads, and ReadIndexRounds started ReadIndex rounds.
+	Renewals, Reads, ReadIndexRounds uint64
 	// Rejected counts requests rejected by any limit, and NameRejected those rejected by the per-name rate limit.
 	Rejected, NameRejected uint64
 	// Misdirected counts raft messages dropped as malformed or for an unknown shard, sender or recipient.
@@ -162,7 +162,7 @@ type Counters struct {
 	// DiskStalls counts the times that a leader began to resign because of a stalled disk.
 	DiskStalls uint64
 	// These count the spans migrated to other shards, the locks in them, and the spans whose import was aborted.
-	SlicesMoved, NamesMoved, SlicesUnfrozen uint64
+	SpansMoved, NamesMoved, SpansUnfrozen uint64
 	// PauseSum and PauseLongest measure how long migrated spans were unavailable, in nanoseconds, from the
 	// proposal of the Freeze to the response to the last Import.
 	PauseSum, PauseLongest uint64

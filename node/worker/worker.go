@@ -48,7 +48,7 @@ type Worker struct {
 	failed          bool
 
 	// Buffers shared by all replicas.
-	applyResult shard.Outcome
+	applyResult shard.ApplyResult
 	scratch     []byte
 	expired     []shard.Registration
 
@@ -124,11 +124,11 @@ func (w *Worker) Step(in *Input, out *Output) {
 
 // handleEvents processes the input from the clock, the placement map, peers and the disk.
 func (w *Worker) handleEvents(in *Input) {
-	if in.Stalled > 0 {
+	if in.ProcessPause > 0 {
 		for _, r := range w.replicas {
-			r.group.DiscountPause(Time(in.Stalled))
+			r.group.DiscountPause(Time(in.ProcessPause))
 			if r.leader != nil {
-				r.leader.leases.extendForPause(in.Stalled)
+				r.leader.leases.extendForPause(in.ProcessPause)
 			}
 		}
 	}

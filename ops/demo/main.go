@@ -152,7 +152,7 @@ func run(s settings) error {
 
 // workerB waits for the lock and pays.
 func workerB(ctx context.Context, endpoint string, st *store, ttl time.Duration, frozen time.Time) error {
-	client, err := mortise.Open(ctx, mortise.Config{Endpoints: []string{endpoint}, Owner: "worker-B", SessionTTL: ttl})
+	client, err := mortise.Open(ctx, mortise.Config{Endpoints: []string{endpoint}, ClientName: "worker-B", SessionTTL: ttl})
 	if err != nil {
 		return err
 	}
@@ -180,7 +180,7 @@ func workerA(s settings) error {
 		return err
 	}
 	defer st.db.Close()
-	client, err := mortise.Open(ctx, mortise.Config{Endpoints: []string{s.endpoint}, Owner: "worker-A", SessionTTL: s.ttl})
+	client, err := mortise.Open(ctx, mortise.Config{Endpoints: []string{s.endpoint}, ClientName: "worker-A", SessionTTL: s.ttl})
 	if err != nil {
 		return err
 	}

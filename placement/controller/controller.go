@@ -46,7 +46,7 @@ type Controller struct {
 	lastStep time.Duration
 
 	// The executor runs when it has input, when the map is newer than executedGeneration, or at executorDue.
-	results            []executor.Answer
+	results            []executor.Response
 	transfers          []planner.Transfer
 	executedGeneration uint64
 	executorDue        time.Duration
@@ -84,7 +84,7 @@ func New(term uint64, now time.Duration) *Controller {
 // Stale reports whether c must be discarded. term is the term in which the node leads the meta shard, or 0. A
 // controller is also stale after a process pause: it has missed reports and would consider healthy nodes down.
 func (c *Controller) Stale(term uint64, now time.Duration) bool {
-	return term != c.Term || now-c.lastStep >= load.Absence
+	return term != c.Term || now-c.lastStep >= load.HeartbeatTimeout
 }
 
 // SetMap adopts m if it is newer than the current map.
@@ -102,7 +102,7 @@ func (c *Controller) Step(now time.Duration, unixMS uint64, m *placementv1.Map, 
 	c.SetMap(m)
 	var plan planner.Plan
 	if round {
-		plan = planner.Make(c.Executor.Picture(now, c.Map, c.Loads))
+		plan = planner.Make(c.Executor.ClusterState(now, c.Map, c.Loads))
 		c.Notes = plan.Notes
 		out.Proposals = append(c.removeEmptyNodes(now), c.moveAutomaticPins(now)...)
 		for _, n := range c.Map.Nodes {
@@ -115,13 +115,13 @@ func (c *Controller) Step(now time.Duration, unixMS uint64, m *placementv1.Map, 
 		return out
 	}
 	plan.Transfers = append(plan.Transfers, c.transfers...)
-	out.Output = c.Executor.Step(executor.Input{Now: now, Map: c.Map, Loads: c.Loads, Answers: c.results, Plan: plan, UnixMS: unixMS})
+	out.Output = c.Executor.Step(executor.Input{Now: now, Map: c.Map, Loads: c.Loads, Responses: c.results, Plan: plan, UnixMS: unixMS})
 	c.results, c.transfers, c.executedGeneration, c.executorDue = nil, nil, c.Map.Generation, out.Next
 	return out
 }
 
 // EffectDone queues the result of an effect for the next Step.
-func (c *Controller) EffectDone(result executor.Answer) { c.results = append(c.results, result) }
+func (c *Controller) EffectDone(result executor.Response) { c.results = append(c.results, result) }
 
 // AddTransfers queues leadership transfers that an admin requested for the next Step.
 func (c *Controller) AddTransfers(transfers []planner.Transfer) {
@@ -150,10 +150,10 @@ func (c *Controller) removeEmptyNodes(now time.Duration) (proposals []Proposal) 
 	}
 	listed := c.ListedReplicas()
 	for _, n := range c.Map.Nodes {
-		down := c.Loads.Silent(n.Id, now) >= load.Absence
-		empty := c.Loads.Node(n.Id).Ever && c.StoredReplicas[n.Id] == 0
+		down := c.Loads.HeartbeatAge(n.Id, now) >= load.HeartbeatTimeout
+		empty := c.Loads.Node(n.Id).Reported && c.StoredReplicas[n.Id] == 0
 		at, proposed := c.removalProposed[n.Id]
-		if decommissioning(n) && listed[n.Id] == 0 && (down || empty) && (!proposed || now-at >= executor.AnswerTimeout) {
+		if decommissioning(n) && listed[n.Id] == 0 && (down || empty) && (!proposed || now-at >= executor.ResponseTimeout) {
 			c.removalProposed[n.Id] = now
 			proposals = append(proposals, Proposal{
 				Command:   placement.RemoveNode{Node: n.Id},

@@ -15,9 +15,9 @@ const pinCheckInterval = 10 * time.Second
 
 // Callers returns the traffic by prefix and caller region, the RTTs between regions, and the regions that are eligible
 // as home regions.
-func (c *Controller) Callers(now time.Duration) locality.Picture {
+func (c *Controller) Callers(now time.Duration) locality.ClusterState {
 	traffic, rtts := c.Loads.Callers(now, c.Map)
-	p := locality.Picture{Pins: c.Map.Pins, Traffic: traffic, Distances: rtts}
+	p := locality.ClusterState{Pins: c.Map.Pins, Traffic: traffic, RTTs: rtts}
 	for _, n := range c.Map.Nodes {
 		if n.State != placementv1.NodeState_NODE_STATE_DECOMMISSIONING {
 			p.Regions = append(p.Regions, n.Region)

@@ -15,8 +15,8 @@ type Input struct {
 	Now   time.Duration
 	Map   *placementv1.Map
 	Loads *load.Tracker
-	// Answers holds the responses to earlier effects, in any order.
-	Answers []Answer
+	// Responses holds the responses to earlier effects, in any order.
+	Responses []Response
 	// Plan holds the changes to start. It may be empty.
 	Plan planner.Plan
 	// UnixMS is wall-clock time, for display only.
@@ -66,8 +66,8 @@ type DriveMigration struct {
 	Migration *placementv1.Migration
 }
 
-// Answer is the response to the effect with the same ID.
-type Answer struct {
+// Response is the response to the effect with the same ID.
+type Response struct {
 	ID uint64
 	// Err describes a failed or ambiguous effect. It is empty on success.
 	Err string
@@ -75,20 +75,20 @@ type Answer struct {
 	Leader uint64
 	// Group is set for SetMembers and Moved for DriveMigration.
 	Group *Group
-	Moved *Moved
+	Moved *MigrationStatus
 }
 
-// Moved is the progress of a migration as reported by the source's leader.
-type Moved struct {
+// MigrationStatus is the progress of a migration as reported by the source's leader.
+type MigrationStatus struct {
 	Leader uint64
 	// Names is the subset of the migration's names that the source no longer owns.
 	Names []*placementv1.Selector
-	// Over means that the migration has ended at the source: no span is or will be frozen.
-	Over bool
+	// Completed means that the migration has ended at the source: no span is or will be frozen.
+	Completed bool
 	// Moved and Found count the locks that this leader has migrated and that it found to migrate.
 	Moved, Found uint64
-	// Waits describes why the migration is blocked, or is empty.
-	Waits string
+	// BlockedOn describes why the migration is blocked, or is empty.
+	BlockedOn string
 }
 
 // Group is the membership of a Raft group as reported by its leader.

@@ -13,8 +13,8 @@ import (
 )
 
 const (
-	// AnswerTimeout is how long the executor waits for the response to an effect.
-	AnswerTimeout = 10 * time.Second
+	// ResponseTimeout is how long the executor waits for the response to an effect.
+	ResponseTimeout = 10 * time.Second
 	// An operator or migration is canceled after StallTimeout without progress or OperatorTimeout in total.
 	StallTimeout    = 2 * time.Minute
 	OperatorTimeout = 30 * time.Minute
@@ -74,8 +74,8 @@ func New() *Executor {
 	}
 }
 
-// Picture returns the planner's input. It is valid until the next Step.
-func (e *Executor) Picture(now time.Duration, m *placementv1.Map, loads *load.Tracker) planner.ClusterState {
+// ClusterState returns the planner's input. It is valid until the next Step.
+func (e *Executor) ClusterState(now time.Duration, m *placementv1.Map, loads *load.Tracker) planner.ClusterState {
 	e.history.Transfers = e.history.Transfers[:0]
 	for _, t := range e.transfers {
 		e.history.Transfers = append(e.history.Transfers, t.Transfer)
@@ -86,7 +86,7 @@ func (e *Executor) Picture(now time.Duration, m *placementv1.Map, loads *load.Tr
 // Step processes the input and returns the effects to perform.
 func (e *Executor) Step(in Input) Output {
 	e.in, e.out = in, Output{Next: in.Now + slowPollInterval}
-	for _, a := range in.Answers {
+	for _, a := range in.Responses {
 		e.handleResponse(a)
 	}
 	e.expireProposals()
@@ -147,16 +147,16 @@ func (e *Executor) startPlan(p planner.Plan) {
 			continue
 		}
 		m.StartedUnixMS = e.in.UnixMS
-		e.event(m.Shard, 0, "changing replicas (%s)", m.Why)
+		e.event(m.Shard, 0, "changing replicas (%s)", m.Explanation)
 		e.propose(m.BeginMove, proposal{begins: true, shard: m.Shard})
-		e.startCooldown(m.Shard, m.Why)
+		e.startCooldown(m.Shard, m.Explanation)
 	}
 	for _, mig := range p.Migrations {
 		if e.transferring(mig.From) || e.proposing(mig.From) {
 			continue
 		}
 		mig.StartedUnixMS = e.in.UnixMS
-		e.event(mig.From, 0, "starting migration (%s)", mig.Why)
+		e.event(mig.From, 0, "starting migration (%s)", mig.Explanation)
 		e.propose(mig.BeginMigration, proposal{begins: true, shard: mig.From})
 	}
 }
@@ -174,7 +174,7 @@ func (e *Executor) transferring(shard uint32) bool {
 	return slices.ContainsFunc(e.transfers, func(t *transfer) bool { return t.Shard == shard })
 }
 
-func (e *Executor) handleResponse(a Answer) {
+func (e *Executor) handleResponse(a Response) {
 	if p := e.proposals[a.ID]; p != nil {
 		delete(e.proposals, a.ID)
 		if a.Err != "" {
@@ -203,7 +203,7 @@ func (e *Executor) handleResponse(a Answer) {
 }
 
 // startCooldown starts the shard's cooldown and schedules a review if the change is for load balancing.
-func (e *Executor) startCooldown(shard uint32, why planner.Why) {
+func (e *Executor) startCooldown(shard uint32, why planner.Explanation) {
 	if why.Influence == nil {
 		return
 	}
@@ -218,7 +218,7 @@ func (e *Executor) startCooldown(shard uint32, why planner.Why) {
 
 func (e *Executor) expireProposals() {
 	for id, p := range e.proposals {
-		if e.in.Now-p.at >= AnswerTimeout {
+		if e.in.Now-p.at >= ResponseTimeout {
 			delete(e.proposals, id)
 		}
 	}
@@ -234,7 +234,7 @@ func (e *Executor) review() {
 	if n == 0 {
 		return
 	}
-	for i, text := range planner.Review(e.Picture(e.in.Now, e.in.Map, e.in.Loads), due) {
+	for i, text := range planner.Review(e.ClusterState(e.in.Now, e.in.Map, e.in.Loads), due) {
 		e.event(e.reviews[i].shard, 0, "one minute after rebalancing, %s", text)
 	}
 	e.reviews = e.reviews[n:]
@@ -262,7 +262,7 @@ func (e *Executor) updateHistory() {
 // endAssignments proposes EndAssignment for each shard whose leader reports having applied its assignment.
 func (e *Executor) endAssignments() {
 	for _, s := range e.in.Map.Shards {
-		if a := s.Assignment; a != nil && e.in.Loads.Shard(s.Id).OverBelow > a.Id && !e.proposing(s.Id) {
+		if a := s.Assignment; a != nil && e.in.Loads.Shard(s.Id).CompletedBelow > a.Id && !e.proposing(s.Id) {
 			e.event(s.Id, a.Id, "applied the ownership change of a region promotion")
 			e.propose(placement.EndAssignment{Shard: s.Id, Assignment: a.Id}, proposal{shard: s.Id})
 		}

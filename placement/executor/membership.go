@@ -35,7 +35,7 @@ func (e *Executor) driveTasks() {
 	reconciling := 0
 	for _, s := range e.in.Map.Shards {
 		_, busy := wanted[s.Id]
-		if !busy && reconciling < maxReconcileTasks && e.in.Loads.Shard(s.Id).Unsettled {
+		if !busy && reconciling < maxReconcileTasks && e.in.Loads.Shard(s.Id).PendingConfChange {
 			wanted[s.Id] = 0
 			reconciling++
 		}
@@ -56,10 +56,10 @@ func (e *Executor) driveTasks() {
 }
 
 func (e *Executor) driveTask(t *task) {
-	if e.timedOut(&t.poller, AnswerTimeout) {
+	if e.timedOut(&t.poller, ResponseTimeout) {
 		e.retryTask(t, 0)
 	}
-	if !e.readyToSend(&t.poller, AnswerTimeout) {
+	if !e.readyToSend(&t.poller, ResponseTimeout) {
 		return
 	}
 	if t.group == nil || t.group.Joint {
@@ -144,7 +144,7 @@ func (e *Executor) endOperator(t *task, o *placementv1.Operator, to targetConfig
 		}
 	}
 	e.reportEnd(&t.poller, o.CancelReason)
-	e.propose(placement.EndMove{Operator: o.Id, Gone: gone}, proposal{shard: t.shard})
+	e.propose(placement.EndMove{Operator: o.Id, Removed: gone}, proposal{shard: t.shard})
 	t.due = e.in.Now + slowPollInterval
 }
 
@@ -163,7 +163,7 @@ func (e *Executor) sendSetMembers(t *task, desired []*placementv1.Replica, inter
 		s.Configuration = t.group.Configuration
 	}
 	t.inFlight = e.effect(Effect{SetMembers: s})
-	e.wake(t.sentAt + AnswerTimeout)
+	e.wake(t.sentAt + ResponseTimeout)
 }
 
 // retryTask discards the cached group state and schedules a retry.
@@ -172,7 +172,7 @@ func (e *Executor) retryTask(t *task, leader uint64) {
 	e.backOff(&t.poller, leader)
 }
 
-func (e *Executor) handleTaskResponse(t *task, a Answer) {
+func (e *Executor) handleTaskResponse(t *task, a Response) {
 	if transferee := t.transferee; transferee != 0 {
 		if a.Err != "" {
 			e.history.LastFailed[planner.Target{Shard: t.shard, Node: transferee}] = e.in.Now
@@ -234,7 +234,7 @@ func (e *Executor) transferLeader(t *task, o *placementv1.Operator, to targetCon
 	}
 	t.transferee, t.sentAt = g.Members[best].Node, e.in.Now
 	t.inFlight = e.effect(Effect{Transfer: &Transfer{Node: g.Leader, Shard: t.shard, To: t.transferee}})
-	e.wake(t.sentAt + AnswerTimeout)
+	e.wake(t.sentAt + ResponseTimeout)
 }
 
 // cancelStalledOperator cancels o if it has stalled or timed out, and reports whether it did.

@@ -31,7 +31,7 @@ func beginMove(t *testing.T) (*placementv1.Map, *Group) {
 		free -= r.Node
 		group.Members = append(group.Members, Member{Replica: r.Id, Node: r.Node, Voter: true, Replicating: true, Active: true, Match: 10})
 	}
-	res, err := machine.Apply(1, 1, placement.EncodeCommand(placement.BeginMove{Shard: 1, Leave: []uint64{s.Replicas[2].Id}, Join: []uint64{free}, By: "alice"}))
+	res, err := machine.Apply(1, 1, placement.EncodeCommand(placement.BeginMove{Shard: 1, Leave: []uint64{s.Replicas[2].Id}, Join: []uint64{free}, Actor: "alice"}))
 	if err != nil || res.Rejected != nil {
 		t.Fatal(err, res.Rejected)
 	}
@@ -42,15 +42,15 @@ func beginMove(t *testing.T) (*placementv1.Map, *Group) {
 func runUntilProposal(t *testing.T, limit time.Duration, m *placementv1.Map, respond func(desired []*placementv1.Replica) *Group) (placement.Command, time.Duration) {
 	t.Helper()
 	e, loads, now := New(), load.NewTracker(0), time.Duration(0)
-	var responses []Answer
+	var responses []Response
 	for now < limit {
-		out := e.Step(Input{Now: now, Map: m, Loads: loads, Answers: responses})
+		out := e.Step(Input{Now: now, Map: m, Loads: loads, Responses: responses})
 		responses = nil
 		for _, f := range out.Effects {
 			if f.Propose != nil {
 				return f.Propose, now
 			}
-			responses = append(responses, Answer{ID: f.ID, Group: respond(f.SetMembers.Members)})
+			responses = append(responses, Response{ID: f.ID, Group: respond(f.SetMembers.Members)})
 		}
 		now = max(out.Next, now+time.Millisecond)
 	}
@@ -91,7 +91,7 @@ func TestDemotedDeadVoter(t *testing.T) {
 			return group
 		})
 		end, ok := c.(placement.EndMove)
-		if !ok || len(end.Gone) != 1 || group.voter(dead) {
+		if !ok || len(end.Removed) != 1 || group.voter(dead) {
 			t.Errorf("canceled=%t: got %#v after %s with group %+v, want EndMove of one replica", canceled, c, now, group)
 		}
 	}

@@ -30,7 +30,7 @@ type migration struct {
 	poller
 	to uint32
 	// status is the source's latest response, or nil.
-	status *Moved
+	status *MigrationStatus
 	// recorded and record are the time and effect ID of the latest RecordMigration proposal.
 	recorded time.Duration
 	record   uint64
@@ -101,7 +101,7 @@ func (t *migration) noteProgress(now time.Duration, voters, names uint64) {
 	}
 }
 
-func (e *Executor) handleMigrationResponse(t *migration, a Answer) {
+func (e *Executor) handleMigrationResponse(t *migration, a Response) {
 	if a.Err != "" || a.Moved == nil {
 		e.backOff(&t.poller, a.Leader)
 		return
@@ -112,11 +112,11 @@ func (e *Executor) handleMigrationResponse(t *migration, a Answer) {
 	t.inFlight, t.failures, t.status, t.leader = 0, 0, a.Moved, a.Moved.Leader
 	t.noteProgress(e.in.Now, t.reached[0], a.Moved.Moved)
 	switch {
-	case a.Moved.Over:
+	case a.Moved.Completed:
 		t.due = e.in.Now
-	case a.Moved.Waits != "":
+	case a.Moved.BlockedOn != "":
 		t.due = e.in.Now + slowPollInterval
-		e.reportStatus(&t.poller, StepBlocked+": "+a.Moved.Waits)
+		e.reportStatus(&t.poller, StepBlocked+": "+a.Moved.BlockedOn)
 	default:
 		t.due = e.in.Now + migrationPollInterval
 	}
@@ -129,20 +129,20 @@ func (e *Executor) recordMoved(t *migration, mig *placementv1.Migration) bool {
 		return false
 	}
 	if _, proposed := e.proposals[t.record]; proposed {
-		return t.status.Over
+		return t.status.Completed
 	}
 	batch, all := unrecorded(e.in.Map, mig, t.status.Names)
-	if !t.status.Over && (len(batch) == 0 || e.in.Now < t.recorded+recordInterval) {
+	if !t.status.Completed && (len(batch) == 0 || e.in.Now < t.recorded+recordInterval) {
 		return false
 	}
-	c := placement.RecordMigration{Migration: mig.Id, Moved: batch, Over: t.status.Over && all}
+	c := placement.RecordMigration{Migration: mig.Id, Moved: batch, Completed: t.status.Completed && all}
 	t.recorded = e.in.Now
 	t.record = e.propose(c, proposal{shard: t.shard})
-	if c.Over {
+	if c.Completed {
 		t.due = e.in.Now + slowPollInterval
 		e.reportEnd(&t.poller, mig.CancelReason)
 	}
-	return t.status.Over
+	return t.status.Completed
 }
 
 // unrecorded returns as many migrated but unrecorded selectors as fit in one command, and whether those are

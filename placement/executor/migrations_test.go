@@ -18,7 +18,7 @@ type migrationHarness struct {
 	machine   *placement.Machine
 	e         *Executor
 	now       time.Duration
-	responses []Answer
+	responses []Response
 
 	leader uint64
 	left   int // eighths
@@ -45,7 +45,7 @@ func newMigrationHarness(t *testing.T) *migrationHarness {
 		t.Fatal(err)
 	}
 	w := &migrationHarness{t: t, machine: machine, e: New(), leader: 2, left: 8}
-	w.apply(placement.BeginMigration{Kind: placementv1.MigrationKind_MIGRATION_KIND_SPLIT, From: 1, Names: placement.Selectors(m.Shards[1]), Founder: 1, By: "ann"})
+	w.apply(placement.BeginMigration{Kind: placementv1.MigrationKind_MIGRATION_KIND_SPLIT, From: 1, Names: placement.Selectors(m.Shards[1]), BootstrapNode: 1, Actor: "ann"})
 	return w
 }
 
@@ -58,7 +58,7 @@ func (w *migrationHarness) apply(c placement.Command) {
 
 // grow gives the new shard its replicas.
 func (w *migrationHarness) grow() {
-	w.apply(placement.BeginMove{Shard: 3, Join: []uint64{2, 3}, By: "ann"})
+	w.apply(placement.BeginMove{Shard: 3, Join: []uint64{2, 3}, Actor: "ann"})
 	w.apply(placement.EndMove{Operator: 2})
 }
 
@@ -70,7 +70,7 @@ func (w *migrationHarness) run(d, change time.Duration) {
 		if change > 0 && (w.now-began)/change != (w.now-began-50*time.Millisecond)/change {
 			w.e, w.responses = New(), nil
 		}
-		out := w.e.Step(Input{Now: w.now, Map: w.machine.Map(), Loads: load.NewTracker(0), Answers: w.responses})
+		out := w.e.Step(Input{Now: w.now, Map: w.machine.Map(), Loads: load.NewTracker(0), Responses: w.responses})
 		w.responses = nil
 		for _, f := range out.Effects {
 			switch {
@@ -82,7 +82,7 @@ func (w *migrationHarness) run(d, change time.Duration) {
 			case f.Propose != nil:
 				w.apply(f.Propose)
 				w.records = append(w.records, w.now)
-				w.responses = append(w.responses, Answer{ID: f.ID})
+				w.responses = append(w.responses, Response{ID: f.ID})
 			default:
 				w.t.Fatalf("unexpected: %+v", f)
 			}
@@ -91,13 +91,13 @@ func (w *migrationHarness) run(d, change time.Duration) {
 	}
 }
 
-func (w *migrationHarness) driveMigration(q *DriveMigration) (Answer, bool) {
+func (w *migrationHarness) driveMigration(q *DriveMigration) (Response, bool) {
 	if w.lose > 0 {
 		w.lose--
-		return Answer{}, false
+		return Response{}, false
 	}
 	if q.Node != w.leader {
-		return Answer{Err: "not the leader", Leader: w.leader}, true
+		return Response{Err: "not the leader", Leader: w.leader}, true
 	}
 	if len(w.polls) == 0 {
 		w.since = w.now
@@ -107,7 +107,7 @@ func (w *migrationHarness) driveMigration(q *DriveMigration) (Answer, bool) {
 	if q.Migration.CancelReason == "" && w.waits == "" {
 		w.left = min(w.left, max(0, 8-int((w.now-w.since)/time.Second)))
 	}
-	a := &Moved{Leader: w.leader, Over: w.left == 0 || q.Migration.CancelReason != "", Moved: uint64(8 - w.left), Found: 8, Waits: w.waits}
+	a := &MigrationStatus{Leader: w.leader, Completed: w.left == 0 || q.Migration.CancelReason != "", Moved: uint64(8 - w.left), Found: 8, BlockedOn: w.waits}
 	if w.left < 8 {
 		all.HashLast = all.HashFirst + (all.HashLast-all.HashFirst)/8*uint64(8-w.left)
 		if w.left == 0 {
@@ -115,7 +115,7 @@ func (w *migrationHarness) driveMigration(q *DriveMigration) (Answer, bool) {
 		}
 		a.Names = placement.EncodeSelectors([]shard.Selector{all})
 	}
-	return Answer{Moved: a}, true
+	return Response{Moved: a}, true
 }
 
 // TestMigration checks that a migration waits for the destination's replicas, records progress periodically,

@@ -90,7 +90,7 @@ func (e *Executor) cancelIfStalled(q *poller) bool {
 	default:
 		return false
 	}
-	if with := reason + " (" + q.lastStatus + ")"; q.lastStatus != "" && placement.CheckAuthor("", with) == nil {
+	if with := reason + " (" + q.lastStatus + ")"; q.lastStatus != "" && placement.CheckActor("", with) == nil {
 		reason = with
 	}
 	e.event(q.shard, q.operator, "canceling: %s", reason)

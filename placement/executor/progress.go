@@ -104,7 +104,7 @@ func (e *Executor) MigrationProgress(m *placementv1.Map, mig *placementv1.Migrat
 	has, wants := placement.DestinationVoters(m, mig)
 	grows := mig.CancelReason == "" && t.status == nil && has < wants && !hasMigratedNames(m, mig)
 	switch b := placement.BalanceOf(m); {
-	case t.status != nil && t.status.Over:
+	case t.status != nil && t.status.Completed:
 		p.Step = StepFinish
 	case grows && mig.Actor == "" && b.PausedBy != "":
 		p.Step = StepPaused + ": paused by " + b.PausedBy
@@ -116,8 +116,8 @@ func (e *Executor) MigrationProgress(m *placementv1.Map, mig *placementv1.Migrat
 		p.Step = StepCancel
 	case t.status == nil:
 		p.Step = StepQueryLeader
-	case t.status.Waits != "":
-		p.Step = StepBlocked + ": " + t.status.Waits
+	case t.status.BlockedOn != "":
+		p.Step = StepBlocked + ": " + t.status.BlockedOn
 	default:
 		p.Step = StepMigrate
 	}

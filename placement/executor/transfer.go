@@ -19,13 +19,13 @@ type transfer struct {
 }
 
 func (e *Executor) beginTransfer(t planner.Transfer) {
-	e.event(t.Shard, 0, "transferring leadership from %s to %s (%s)", placement.NodeName(e.in.Map, t.From), placement.NodeName(e.in.Map, t.To), t.Why)
+	e.event(t.Shard, 0, "transferring leadership from %s to %s (%s)", placement.NodeName(e.in.Map, t.From), placement.NodeName(e.in.Map, t.To), t.Explanation)
 	id := e.effect(Effect{Transfer: &Transfer{Node: t.From, Shard: t.Shard, To: t.To}})
 	e.transfers = append(e.transfers, &transfer{Transfer: t, id: id, at: e.in.Now})
-	e.startCooldown(t.Shard, t.Why)
+	e.startCooldown(t.Shard, t.Explanation)
 }
 
-func (e *Executor) handleTransferResponse(t *transfer, a Answer) {
+func (e *Executor) handleTransferResponse(t *transfer, a Response) {
 	if a.Err != "" {
 		e.transferFailed(t, a.Err)
 		return
@@ -42,7 +42,7 @@ func (e *Executor) transferFailed(t *transfer, reason string) {
 func (e *Executor) driveTransfers() {
 	for _, t := range slices.Clone(e.transfers) {
 		switch {
-		case !t.done && e.in.Now-t.at >= AnswerTimeout:
+		case !t.done && e.in.Now-t.at >= ResponseTimeout:
 			e.transferFailed(t, "timed out")
 		case t.done && (e.in.Loads.Shard(t.Shard).Leader == t.To || e.in.Now-t.at >= transferReportTimeout):
 			e.transfers = slices.DeleteFunc(e.transfers, func(o *transfer) bool { return o == t })

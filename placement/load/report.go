@@ -38,8 +38,8 @@ type Report struct {
 	// it.
 	Leads []ShardReport
 	// Callers holds the acquire counts received from gateways, and Distances the RTTs to gateways by region.
-	Callers   locality.Report
-	Distances map[string]time.Duration
+	Callers locality.Report
+	RTTs    map[string]time.Duration
 }
 
 // ShardReport is a leader's report on its shard.
@@ -52,13 +52,13 @@ type ShardReport struct {
 	// shard.
 	Histogram []uint64
 	Busy
-	// Unfit lists the nodes whose voters cannot take leadership because they are inactive, lag or need a
+	// Ineligible lists the nodes whose voters cannot take leadership because they are inactive, lag or need a
 	// snapshot.
-	Unfit []uint64
-	// Unsettled is set while the group's configuration is joint or differs from the map.
-	Unsettled bool
-	// OverBelow is a watermark: the shard has completed all migrations and assignments with lower IDs.
-	OverBelow uint64
+	Ineligible []uint64
+	// PendingConfChange is set while the group's configuration is joint or differs from the map.
+	PendingConfChange bool
+	// CompletedBelow is a watermark: the shard has completed all migrations and assignments with lower IDs.
+	CompletedBelow uint64
 	// Holds is the number of holds in the shard.
 	Holds uint64
 }

@@ -11,9 +11,9 @@ import (
 
 // Node is the tracked state of a node.
 type Node struct {
-	// Heard is the driver's time at the latest report. It is valid only if the node has ever reported.
-	Heard time.Duration
-	Ever  bool
+	// LastReport is the driver's time at the latest report. It is valid only if the node has ever reported.
+	LastReport time.Duration
+	Reported   bool
 	// Since is the time of the first report after the node's latest restart or outage. Probation is how long
 	// it must stay up from then on to take part in balancing; it doubles each time the node flaps.
 	Since, Probation time.Duration
@@ -31,21 +31,21 @@ type Shard struct {
 	// Leader is the leader's node, or 0 if no node reports leading the shard.
 	Leader uint64
 	Term   uint64
-	// Heard is the driver's time at the latest report from a leader.
-	Heard time.Duration
+	// LastReport is the driver's time at the latest report from a leader.
+	LastReport time.Duration
 	// Fast, Slow and Long are moving averages with those time constants. Seen is the time that they cover.
 	Fast, Slow, Long Rates
 	Seen             time.Duration
 	// The remaining fields come from the leader's latest ShardReport.
-	Unfit     []uint64
-	Unsettled bool
-	OverBelow uint64
-	Holds     uint64
+	Ineligible        []uint64
+	PendingConfChange bool
+	CompletedBelow    uint64
+	Holds             uint64
 	Busy
 }
 
-// Absence is the time without a report after which a node counts as down.
-const Absence = 5 * time.Second
+// HeartbeatTimeout is the time without a report after which a node counts as down.
+const HeartbeatTimeout = 5 * time.Second
 
 // OverloadCooldown is how long a node counts as overloaded after reporting it. Rejected clients back off, so one
 // report without rejections does not show that the overload has ended.
@@ -153,7 +153,7 @@ func (t *Tracker) Add(now time.Duration, r Report) {
 		n = &node{}
 		t.nodes[r.Node] = n
 	}
-	same := n.Ever && n.process == r.Process
+	same := n.Reported && n.process == r.Process
 	if same && r.Clock <= n.clock {
 		return
 	}
@@ -163,17 +163,17 @@ func (t *Tracker) Add(now time.Duration, r Report) {
 			n.Fast, n.Slow = n.averages.fast.value(), n.averages.slow.value()
 		}
 	}
-	if !same || now-n.Heard >= Absence {
-		if n.Ever && n.Heard-n.Since < 10*n.Probation {
+	if !same || now-n.LastReport >= HeartbeatTimeout {
+		if n.Reported && n.LastReport-n.Since < 10*n.Probation {
 			n.Probation = min(2*n.Probation, MaxProbation)
 		} else {
 			n.Probation = MinProbation
 		}
 		n.Since = now
 	}
-	n.Heard, n.Ever, n.MapGeneration, n.NotReady = now, true, r.MapGeneration, r.NotReady
+	n.LastReport, n.Reported, n.MapGeneration, n.NotReady = now, true, r.MapGeneration, r.NotReady
 	n.process, n.clock, n.total = r.Process, r.Clock, r.Total
-	n.callers, n.distances = r.Callers, r.Distances
+	n.callers, n.distances = r.Callers, r.RTTs
 	if r.Overloaded {
 		n.OverloadedUntil = now + OverloadCooldown
 	}
@@ -212,8 +212,8 @@ func (t *Tracker) addShard(now time.Duration, r *Report, sr *ShardReport) bool {
 			s.addHistogram(sr.Histogram, interval)
 		}
 	}
-	s.Leader, s.Term, s.Heard = r.Node, sr.Term, now
-	s.Unfit, s.Unsettled, s.OverBelow, s.Holds, s.Busy = sr.Unfit, sr.Unsettled, sr.OverBelow, sr.Holds, sr.Busy
+	s.Leader, s.Term, s.LastReport = r.Node, sr.Term, now
+	s.Ineligible, s.PendingConfChange, s.CompletedBelow, s.Holds, s.Busy = sr.Ineligible, sr.PendingConfChange, sr.CompletedBelow, sr.Holds, sr.Busy
 	s.last, s.histogram, s.process, s.clock = sr.Counters, sr.Histogram, r.Process, r.Clock
 	s.report = t.added
 	return true
@@ -232,12 +232,12 @@ func (s *shard) addHistogram(h []uint64, interval time.Duration) {
 
 // Callers returns the acquire traffic by prefix and region and the RTTs between regions, as reported by the
 // nodes of m that are up.
-func (t *Tracker) Callers(now time.Duration, m *placementv1.Map) ([]locality.Traffic, locality.Distances) {
+func (t *Tracker) Callers(now time.Duration, m *placementv1.Map) ([]locality.Traffic, locality.RTTs) {
 	var sources []locality.Source
-	distances := make(locality.Distances)
+	distances := make(locality.RTTs)
 	for _, x := range m.GetNodes() {
 		n := t.nodes[x.Id]
-		if n == nil || now-n.Heard >= Absence {
+		if n == nil || now-n.LastReport >= HeartbeatTimeout {
 			continue
 		}
 		sources = append(sources, locality.Source{Region: x.Region, Report: n.callers})
@@ -248,13 +248,13 @@ func (t *Tracker) Callers(now time.Duration, m *placementv1.Map) ([]locality.Tra
 	return locality.Gather(sources), distances
 }
 
-// Silent returns the time since the node's latest report, or since the tracker started if there was none.
-func (t *Tracker) Silent(id uint64, now time.Duration) time.Duration {
+// HeartbeatAge returns the time since the node's latest report, or since the tracker started if there was none.
+func (t *Tracker) HeartbeatAge(id uint64, now time.Duration) time.Duration {
 	if n := t.nodes[id]; n != nil {
-		return now - n.Heard
+		return now - n.LastReport
 	}
 	return now - t.since
 }
 
-// Fit reports whether the shard's leader considers the node's replica eligible for leadership.
-func (s *Shard) Fit(node uint64) bool { return !slices.Contains(s.Unfit, node) }
+// Eligible reports whether the shard's leader considers the node's replica eligible for leadership.
+func (s *Shard) Eligible(node uint64) bool { return !slices.Contains(s.Ineligible, node) }

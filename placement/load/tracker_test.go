@@ -48,15 +48,15 @@ func TestAverages(t *testing.T) {
 	if got := run(Fast, 1100); !near(got.Fast.Commands, 100+1000*(1-1/math.E)) || !near(got.Slow.Commands, 100+1000*(1-math.Exp(-1./6))) {
 		t.Errorf("unexpected averages 10s after a load increase: %+v", got)
 	}
-	if got := tr.Node(1); !near(got.Fast.Commands, 732) || got.Heard != now || got.Since != time.Second {
+	if got := tr.Node(1); !near(got.Fast.Commands, 732) || got.LastReport != now || got.Since != time.Second {
 		t.Errorf("unexpected node state: %+v", got)
 	}
-	now += Absence
+	now += HeartbeatTimeout
 	run(time.Second, 100)
 	if got := tr.Node(1); got.Since != now || got.Probation != MinProbation {
 		t.Errorf("after one outage: got %+v, want MinProbation", got)
 	}
-	now += Absence
+	now += HeartbeatTimeout
 	run(time.Second, 100)
 	if got := tr.Node(1); got.Probation != 2*MinProbation {
 		t.Errorf("after flapping: got %+v, want a doubled probation", got)
@@ -98,7 +98,7 @@ func TestUnreliableReportsDoNotInflateLoad(t *testing.T) {
 			}
 			late = nil
 			got := tr.Shard(1)
-			if got.Leader != s.node || got.Term != s.term || got.Heard != now {
+			if got.Leader != s.node || got.Term != s.term || got.LastReport != now {
 				t.Fatalf("leader of term %d is node %d, got %+v", s.term, s.node, got)
 			}
 			if got.Seen > 0 && !near(got.Slow.Commands, rate) && got.Slow.Commands > rate {
@@ -126,11 +126,11 @@ func TestLeadershipEnds(t *testing.T) {
 	if got := tr.Shard(1); got.Leader != 2 || got.Term != 6 {
 		t.Errorf("node 2 leads in term 6, got %+v", got)
 	}
-	if tr.Silent(2, 10) != 8 || tr.Silent(9, 10) != 10 {
-		t.Errorf("got heartbeat ages %v and %v, want 8ns and 10ns", tr.Silent(2, 10), tr.Silent(9, 10))
+	if tr.HeartbeatAge(2, 10) != 8 || tr.HeartbeatAge(9, 10) != 10 {
+		t.Errorf("got heartbeat ages %v and %v, want 8ns and 10ns", tr.HeartbeatAge(2, 10), tr.HeartbeatAge(9, 10))
 	}
 	tr.Forget(&placementv1.Map{Nodes: []*placementv1.Node{{Id: 1}}, Shards: []*placementv1.Shard{{Id: 1}}})
-	if tr.Shard(1).Leader != 0 || tr.Node(2).Ever || !tr.Node(1).Ever {
+	if tr.Shard(1).Leader != 0 || tr.Node(2).Reported || !tr.Node(1).Reported {
 		t.Error("a node that is not in the map is still known")
 	}
 	tr.Forget(&placementv1.Map{})
@@ -144,10 +144,10 @@ func TestDownNodeTrafficExpires(t *testing.T) {
 	tr := NewTracker(0)
 	m := &placementv1.Map{Nodes: []*placementv1.Node{{Id: 1, Region: "eu"}, {Id: 2, Region: "us"}}}
 	for i, node := range []uint64{1, 2} {
-		tr.Add(time.Duration(i)*time.Second, Report{Node: node, Clock: 1, Distances: map[string]time.Duration{"ap": time.Duration(node)},
+		tr.Add(time.Duration(i)*time.Second, Report{Node: node, Clock: 1, RTTs: map[string]time.Duration{"ap": time.Duration(node)},
 			Callers: locality.Report{Window: time.Second, Counts: []locality.Count{{Prefix: "a/", Region: "ap", Acquires: node}}}})
 	}
-	for now, want := range map[time.Duration][2]float64{time.Second: {3, 2}, Absence: {2, 1}, Absence + time.Second: {0, 0}} {
+	for now, want := range map[time.Duration][2]float64{time.Second: {3, 2}, HeartbeatTimeout: {2, 1}, HeartbeatTimeout + time.Second: {0, 0}} {
 		traffic, distances := tr.Callers(now, m)
 		got := [2]float64{0, float64(len(distances))}
 		if len(traffic) > 0 {

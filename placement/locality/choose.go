@@ -4,10 +4,10 @@ import "time"
 
 // Thresholds for changing a pin's home region automatically (C4).
 const (
-	// Held is how long the new home must have been continuously better.
-	Held = 10 * time.Minute
-	// Rest is the minimum time between any change of a pin's home and an automatic one.
-	Rest = time.Hour
+	// MinBetterDuration is how long the new home must have been continuously better.
+	MinBetterDuration = 10 * time.Minute
+	// MoveCooldown is the minimum time between any change of a pin's home and an automatic one.
+	MoveCooldown = time.Hour
 	// MinGain and MinShare are the required absolute and relative reductions in mean acquire latency.
 	MinGain  = 10 * time.Millisecond
 	MinShare = 1. / 3
@@ -30,7 +30,7 @@ type pinState struct {
 
 // Choose returns the pin changes that are due at now. A change that the caller does not apply must qualify
 // again from the start.
-func (c *Chooser) Choose(now time.Duration, p Picture) (due []Suggestion) {
+func (c *Chooser) Choose(now time.Duration, p ClusterState) (due []Suggestion) {
 	pins, known := NewPins(p.Pins), c.pins
 	c.pins = make(map[string]*pinState, len(p.Pins))
 	traffic := make(map[string][]*Traffic)
@@ -57,7 +57,7 @@ func (c *Chooser) Choose(now time.Duration, p Picture) (due []Suggestion) {
 			if !before {
 				since, w.better[region] = now, now
 			}
-			if now-since >= Held && now-w.since >= Rest && (best == nil || s.total() > best.total()) {
+			if now-since >= MinBetterDuration && now-w.since >= MoveCooldown && (best == nil || s.total() > best.total()) {
 				best = &s
 			}
 		}

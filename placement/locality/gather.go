@@ -28,7 +28,7 @@ type Caller struct {
 	Region string
 	// Rate is in acquires/s. The true rate is in [Rate-Error, Rate].
 	Rate, Error float64
-	Took        Took
+	Latency     Histogram
 }
 
 // minRate returns the lower bound of the rate (C2).
@@ -57,7 +57,7 @@ func Gather(sources []Source) []Traffic {
 		// A window shorter than a second would inflate the rates.
 		per := 1 / max(s.Window, time.Second).Seconds()
 		least := 0.
-		if len(s.Counts) >= Most {
+		if len(s.Counts) >= MaxPairs {
 			least = float64(s.Counts[len(s.Counts)-1].Acquires) * per
 		}
 		missing += least
@@ -70,7 +70,7 @@ func Gather(sources []Source) []Traffic {
 			}
 			p.Rate += float64(c.Acquires) * per
 			p.Error += float64(c.Error) * per
-			p.Took.Add(&c.Took)
+			p.Latency.Add(&c.Latency)
 			p.listed += least
 			served[pair{c.Prefix, s.Region}] += float64(c.Acquires-min(c.Error, c.Acquires)) * per
 		}
@@ -102,5 +102,5 @@ func Gather(sources []Source) []Traffic {
 	slices.SortFunc(out, func(a, b Traffic) int {
 		return cmp.Or(cmp.Compare(b.minRate(), a.minRate()), strings.Compare(a.Prefix, b.Prefix))
 	})
-	return out[:min(len(out), Most)]
+	return out[:min(len(out), MaxPairs)]
 }

@@ -17,15 +17,15 @@ func TestGather(t *testing.T) {
 		for n := range rapid.IntRange(1, 4).Draw(t, "nodes") {
 			w := NewWindow(time.Minute, 0)
 			for i := range rapid.IntRange(0, 500).Draw(t, "pairs") {
-				var k Took
-				k.Note(time.Millisecond, uint64(1+3000/(1+(i*(n+1))%251)))
+				var k Histogram
+				k.Observe(time.Millisecond, uint64(1+3000/(1+(i*(n+1))%251)))
 				w.Add(0, fmt.Sprint(i/2, "/"), fmt.Sprint("r", i%2), &k)
 				exact[fmt.Sprint(i/2, "/r", i%2)] += float64(k.Total()) / 10
 			}
 			sources = append(sources, Source{fmt.Sprint("home", n%2), w.Report(10 * time.Second)})
 		}
 		got := Gather(sources)
-		if len(got) > Most {
+		if len(got) > MaxPairs {
 			t.Fatalf("%d prefixes", len(got))
 		}
 		for i, x := range got {
@@ -53,7 +53,7 @@ func TestRegionOfNames(t *testing.T) {
 }
 
 func TestRTTs(t *testing.T) {
-	d := make(Distances)
+	d := make(RTTs)
 	d.Add("us", "eu", 90*time.Millisecond)
 	d.Add("eu", "us", 80*time.Millisecond)
 	d.Add("eu", "ap", 200*time.Millisecond)

@@ -8,8 +8,8 @@ import (
 // Buckets is the number of buckets in a latency histogram.
 const Buckets = 64
 
-// Took is a log-linear histogram of acquire latencies.
-type Took struct {
+// Histogram is a log-linear histogram of acquire latencies.
+type Histogram struct {
 	// Counts[0] covers latencies below 256 µs. Above that, each power of two has four equal buckets. The last
 	// bucket covers 12.6 s and more.
 	Counts [Buckets]uint64
@@ -39,8 +39,8 @@ func bucketStart(bucket int) time.Duration {
 	return time.Duration(4+quarter) << (doubling + minExponent - 2) * time.Microsecond
 }
 
-// TookOf decodes a histogram from its counts, which may omit trailing zeros, and its sum in µs.
-func TookOf(counts []uint64, us uint64) (t Took) {
+// HistogramOf decodes a histogram from its counts, which may omit trailing zeros, and its sum in µs.
+func HistogramOf(counts []uint64, us uint64) (t Histogram) {
 	copy(t.Counts[:], counts)
 	t.Sum = time.Duration(us) * time.Microsecond
 	return t
@@ -54,14 +54,14 @@ func Trim(counts []uint64) []uint64 {
 	return counts
 }
 
-// Note records n acquires with latency d.
-func (t *Took) Note(d time.Duration, n uint64) {
+// Observe records n acquires with latency d.
+func (t *Histogram) Observe(d time.Duration, n uint64) {
 	t.Counts[BucketOf(d)] += n
 	t.Sum += time.Duration(n) * d
 }
 
 // Add merges o into t.
-func (t *Took) Add(o *Took) {
+func (t *Histogram) Add(o *Histogram) {
 	for i, n := range o.Counts {
 		t.Counts[i] += n
 	}
@@ -69,7 +69,7 @@ func (t *Took) Add(o *Took) {
 }
 
 // Total returns the number of samples.
-func (t *Took) Total() (n uint64) {
+func (t *Histogram) Total() (n uint64) {
 	for _, c := range t.Counts {
 		n += c
 	}
@@ -77,7 +77,7 @@ func (t *Took) Total() (n uint64) {
 }
 
 // Quantile returns the q-quantile, for q in [0, 1], to about 10%. It returns 0 if there are no samples.
-func (t *Took) Quantile(q float64) time.Duration {
+func (t *Histogram) Quantile(q float64) time.Duration {
 	rank := q * float64(t.Total())
 	for i, n := range t.Counts {
 		if n == 0 {
@@ -93,6 +93,6 @@ func (t *Took) Quantile(q float64) time.Duration {
 }
 
 // Mean returns the mean latency, or 0 if there are no samples.
-func (t *Took) Mean() time.Duration {
+func (t *Histogram) Mean() time.Duration {
 	return t.Sum / time.Duration(max(t.Total(), 1))
 }

@@ -2,9 +2,9 @@ package locality
 
 import "time"
 
-// Distances holds the RTTs between regions. RTTs are symmetric; of several measurements the lowest is kept,
+// RTTs holds the RTTs between regions. RTTs are symmetric; of several measurements the lowest is kept,
 // because it includes the least queueing.
-type Distances map[RegionPair]time.Duration
+type RTTs map[RegionPair]time.Duration
 
 // RegionPair is an unordered pair of regions, stored with From <= To.
 type RegionPair struct{ From, To string }
@@ -12,7 +12,7 @@ type RegionPair struct{ From, To string }
 func pairOf(a, b string) RegionPair { return RegionPair{min(a, b), max(a, b)} }
 
 // Add records a measurement. Zero RTTs and RTTs within a region are ignored.
-func (d Distances) Add(from, to string, rtt time.Duration) {
+func (d RTTs) Add(from, to string, rtt time.Duration) {
 	w := pairOf(from, to)
 	if known := d[w]; from != to && rtt > 0 && (known == 0 || rtt < known) {
 		d[w] = rtt
@@ -20,7 +20,7 @@ func (d Distances) Add(from, to string, rtt time.Duration) {
 }
 
 // Between returns the RTT between two regions, or false if it is unknown. It is 0 within a region.
-func (d Distances) Between(a, b string) (time.Duration, bool) {
+func (d RTTs) Between(a, b string) (time.Duration, bool) {
 	rtt, ok := d[pairOf(a, b)]
 	return rtt, ok || a == b
 }

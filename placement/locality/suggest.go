@@ -9,14 +9,14 @@ import (
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 )
 
-// Picture is the input for suggestions.
-type Picture struct {
+// ClusterState is the input for suggestions.
+type ClusterState struct {
 	// Pins are the map's pins, sorted by prefix.
 	Pins []*placementv1.Pin
 	// Regions are the candidate home regions.
-	Regions   []string
-	Traffic   []Traffic
-	Distances Distances
+	Regions []string
+	Traffic []Traffic
+	RTTs    RTTs
 }
 
 // Suggestion is a proposed home region for a prefix, with its expected effect on latency.
@@ -26,8 +26,8 @@ type Suggestion struct {
 	From, To string
 	// Faster and Slower are the acquires/s whose latency would and would not decrease.
 	Faster, Slower float64
-	// Now and Then are the current and projected mean acquire latencies.
-	Now, Then time.Duration
+	// Current and Projected are the current and projected mean acquire latencies.
+	Current, Projected time.Duration
 }
 
 // Thresholds for a suggestion. A smaller gain is indistinguishable from queueing noise.
@@ -42,30 +42,30 @@ const (
 
 // gains reports whether mean latency would drop by at least the given duration and fraction.
 func (s *Suggestion) gains(least time.Duration, share float64) bool {
-	gain := s.Now - s.Then
-	return gain >= least && float64(gain) >= share*float64(s.Now)
+	gain := s.Current - s.Projected
+	return gain >= least && float64(gain) >= share*float64(s.Current)
 }
 
 // total returns the latency saved per second, summed over all acquires.
-func (s *Suggestion) total() float64 { return (s.Faster + s.Slower) * float64(s.Now-s.Then) }
+func (s *Suggestion) total() float64 { return (s.Faster + s.Slower) * float64(s.Current-s.Projected) }
 
 // compare estimates the effect of moving a prefix to another region. It returns false if there is too little
 // data.
-func (p *Picture) compare(prefix, from, to string, traffic []*Traffic) (Suggestion, bool) {
+func (p *ClusterState) compare(prefix, from, to string, traffic []*Traffic) (Suggestion, bool) {
 	s := Suggestion{Prefix: prefix, From: from, To: to}
 	known, unknown, current, projected := 0., 0., 0., 0.
 	for _, t := range traffic {
 		for i := range t.From {
 			c := &t.From[i]
 			rate := c.minRate()
-			oldRTT, ok := p.Distances.Between(c.Region, from)
-			newRTT, newOK := p.Distances.Between(c.Region, to)
+			oldRTT, ok := p.RTTs.Between(c.Region, from)
+			newRTT, newOK := p.RTTs.Between(c.Region, to)
 			if !ok || !newOK {
 				unknown += rate
 				continue
 			}
 			// A move changes only the RTT component of the latency.
-			latency := max(c.Took.Mean(), oldRTT)
+			latency := max(c.Latency.Mean(), oldRTT)
 			known, current, projected = known+rate, current+rate*float64(latency), projected+rate*float64(latency-oldRTT+newRTT)
 			if newRTT < oldRTT {
 				s.Faster += rate
@@ -77,7 +77,7 @@ func (p *Picture) compare(prefix, from, to string, traffic []*Traffic) (Suggesti
 	if known < minSuggestRate || unknown > maxUnknownShare*(known+unknown) {
 		return s, false
 	}
-	s.Now, s.Then = time.Duration(current/known), time.Duration(projected/known)
+	s.Current, s.Projected = time.Duration(current/known), time.Duration(projected/known)
 	return s, true
 }
 
@@ -89,7 +89,7 @@ type group struct {
 }
 
 // choose sets best to the region with the largest gain, if any qualifies.
-func (g *group) choose(p *Picture) {
+func (g *group) choose(p *ClusterState) {
 	g.best = nil
 	for _, region := range p.Regions {
 		s, ok := p.compare(g.prefix, g.home, region, g.traffic)
@@ -106,7 +106,7 @@ func (g *group) before(o *group) bool {
 
 // Suggest returns pins that would reduce acquire latency, largest gain first. Each suggestion assumes that
 // the earlier ones are applied.
-func Suggest(p Picture) []Suggestion {
+func Suggest(p ClusterState) []Suggestion {
 	pins, byPrefix := NewPins(p.Pins), make(map[string]*group)
 	var groups []*group
 	add := func(prefix, home string, t *Traffic) {
@@ -168,7 +168,7 @@ func (s *Suggestion) Text() string {
 // Effect describes the expected change in latency.
 func (s *Suggestion) Effect() string {
 	text := fmt.Sprintf("mean acquire latency would be %s ms instead of %s ms; %s acquires/s become faster",
-		formatNumber(s.Then.Seconds()*1e3), formatNumber(s.Now.Seconds()*1e3), formatNumber(s.Faster))
+		formatNumber(s.Projected.Seconds()*1e3), formatNumber(s.Current.Seconds()*1e3), formatNumber(s.Faster))
 	if s.Slower > 0 {
 		text += fmt.Sprintf(", %s/s slower", formatNumber(s.Slower))
 	}

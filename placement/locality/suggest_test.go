@@ -11,22 +11,22 @@ import (
 )
 
 // threeRegions has three regions: eu and us 80 ms apart, ap 200 ms from eu and 130 from us.
-func threeRegions() Picture {
-	d := make(Distances)
+func threeRegions() ClusterState {
+	d := make(RTTs)
 	d.Add("eu", "us", 80*time.Millisecond)
 	d.Add("eu", "ap", 200*time.Millisecond)
 	d.Add("us", "ap", 130*time.Millisecond)
-	return Picture{Regions: []string{"ap", "eu", "us"}, Distances: d, Pins: []*placementv1.Pin{{Region: "eu"}}}
+	return ClusterState{Regions: []string{"ap", "eu", "us"}, RTTs: d, Pins: []*placementv1.Pin{{Region: "eu"}}}
 }
 
 // addTraffic adds traffic, given as "region rate, region rate", on a prefix served in home.
-func (p *Picture) addTraffic(prefix, home, callers string) {
+func (p *ClusterState) addTraffic(prefix, home, callers string) {
 	t := Traffic{Prefix: prefix, Region: home}
 	for s := range strings.SplitSeq(callers, ", ") {
 		c := Caller{}
 		fmt.Sscan(s, &c.Region, &c.Rate)
-		rtt, _ := p.Distances.Between(c.Region, home)
-		c.Took.Note(rtt+2*time.Millisecond, 100)
+		rtt, _ := p.RTTs.Between(c.Region, home)
+		c.Latency.Observe(rtt+2*time.Millisecond, 100)
 		t.From = append(t.From, c)
 	}
 	p.Traffic = append(p.Traffic, t)
@@ -110,7 +110,7 @@ func TestSuggestionsConverge(t *testing.T) {
 				t.Fatalf("suggestions did not converge: %+v", all)
 			}
 			s := all[0]
-			if s.Then >= s.Now || s.Faster == 0 || s.From == s.To {
+			if s.Projected >= s.Current || s.Faster == 0 || s.From == s.To {
 				t.Fatalf("no gain: %+v", s)
 			}
 			next := map[string]string{s.Prefix: s.To}

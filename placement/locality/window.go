@@ -7,16 +7,16 @@ import (
 	"github.com/mortise-lock/mortise/placement/sketch"
 )
 
-// Most bounds the (prefix, region) pairs that a node reports.
-const Most = 256
+// MaxPairs bounds the (prefix, region) pairs that a node reports.
+const MaxPairs = 256
 
 // Count is the number of acquires on one prefix from one region.
 type Count struct {
 	Prefix, Region string
 	// Acquires is at least the true count, and at most Error above it (C2).
 	Acquires, Error uint64
-	// Took holds the latencies. It may cover only some of the acquires.
-	Took Took
+	// Latency holds the latencies. It may cover only some of the acquires.
+	Latency Histogram
 }
 
 // Report holds one node's recent acquire counts.
@@ -40,24 +40,24 @@ type Window struct {
 // halves holds the histograms of the current and the previous half-window.
 type halves struct {
 	half              int64 // sequence number of the current half-window
-	current, previous Took
+	current, previous Histogram
 }
 
 // NewWindow returns a window of the given positive length. Times may come from any monotonic clock.
 func NewWindow(length, now time.Duration) *Window {
-	return &Window{half: length / 2, began: now, counts: sketch.NewWindow(length, Most, now), latencies: make(map[string]*halves)}
+	return &Window{half: length / 2, began: now, counts: sketch.NewWindow(length, MaxPairs, now), latencies: make(map[string]*halves)}
 }
 
 // separator cannot occur in a lock name or region.
 const separator = "\x00"
 
 // Add records acquires on prefix from region.
-func (w *Window) Add(now time.Duration, prefix, region string, took *Took) {
+func (w *Window) Add(now time.Duration, prefix, region string, took *Histogram) {
 	pair := prefix + separator + region
 	w.counts.Add(now, pair, took.Total())
 	h := w.latencies[pair]
 	if h == nil {
-		if len(w.latencies) >= 2*Most {
+		if len(w.latencies) >= 2*MaxPairs {
 			w.prune(now)
 		}
 		h = &halves{half: w.halfAt(now)}
@@ -76,15 +76,15 @@ func (h *halves) slide(half int64) {
 	case half == h.half+1:
 		h.previous = h.current
 	default:
-		h.previous = Took{} // the previous half-window was empty
+		h.previous = Histogram{} // the previous half-window was empty
 	}
-	h.half, h.current = half, Took{}
+	h.half, h.current = half, Histogram{}
 }
 
 // prune drops the histograms of pairs that the sketch has evicted.
 func (w *Window) prune(now time.Duration) {
-	listed := make(map[string]*halves, 2*Most)
-	for _, it := range w.counts.Recent(now).Top(Most) {
+	listed := make(map[string]*halves, 2*MaxPairs)
+	for _, it := range w.counts.Recent(now).Top(MaxPairs) {
 		if h := w.latencies[it.Name]; h != nil {
 			listed[it.Name] = h
 		}
@@ -94,15 +94,15 @@ func (w *Window) prune(now time.Duration) {
 
 // Report returns the counts in the window that ends at now.
 func (w *Window) Report(now time.Duration) Report {
-	top := w.counts.Recent(now).Top(Most)
+	top := w.counts.Recent(now).Top(MaxPairs)
 	r := Report{Window: w.counts.Covers(now), Counts: make([]Count, 0, len(top))}
 	for _, it := range top {
 		prefix, region, _ := strings.Cut(it.Name, separator)
 		c := Count{Prefix: prefix, Region: region, Acquires: it.Count, Error: it.Error}
 		if h := w.latencies[it.Name]; h != nil {
 			h.slide(w.halfAt(now))
-			c.Took = h.current
-			c.Took.Add(&h.previous)
+			c.Latency = h.current
+			c.Latency.Add(&h.previous)
 		}
 		r.Counts = append(r.Counts, c)
 	}

@@ -17,9 +17,9 @@ func TestHistogram(t *testing.T) {
 		if d < bucketStart(i) || i < Buckets-1 && d >= bucketStart(i+1)+time.Microsecond {
 			t.Fatalf("%v is in bucket %d, from %v to %v", d, i, bucketStart(i), bucketStart(i+1))
 		}
-		var k Took
-		k.Note(d.Truncate(time.Microsecond), 3)
-		if sent := Trim(k.Counts[:]); TookOf(sent, uint64(k.Sum/time.Microsecond)) != k || len(sent) != i+1 {
+		var k Histogram
+		k.Observe(d.Truncate(time.Microsecond), 3)
+		if sent := Trim(k.Counts[:]); HistogramOf(sent, uint64(k.Sum/time.Microsecond)) != k || len(sent) != i+1 {
 			t.Fatalf("%v was sent as %v", k, sent)
 		}
 		if p50 := k.Quantile(0.5); i > 0 && i < Buckets-1 && math.Abs(float64(p50-d)) > 0.13*float64(d) {
@@ -29,12 +29,12 @@ func TestHistogram(t *testing.T) {
 			t.Fatalf("%v has the mean %v", d, k.Mean())
 		}
 	})
-	var k Took
+	var k Histogram
 	if k.Quantile(0.99) != 0 || k.Mean() != 0 || len(Trim(k.Counts[:])) != 0 || BucketOf(-1) != 0 {
 		t.Error("want zero statistics for an empty histogram and bucket 0 for a negative latency")
 	}
-	k.Note(2*time.Millisecond, 98)
-	k.Note(80*time.Millisecond, 2)
+	k.Observe(2*time.Millisecond, 98)
+	k.Observe(80*time.Millisecond, 2)
 	if p50, p99 := k.Quantile(0.5), k.Quantile(0.99); p50 > 3*time.Millisecond || p99 < 70*time.Millisecond {
 		t.Errorf("median %v, 99th percentile %v", p50, p99)
 	}
@@ -57,8 +57,8 @@ func TestWindow(t *testing.T) {
 			first := rapid.IntRange(0, 900).Draw(t, "first")
 			for i := first; i < first+rapid.IntRange(0, 400).Draw(t, "pairs"); i++ {
 				n := uint64(1 + 1000/(1+i%37))
-				var k Took
-				k.Note(time.Duration(i)*time.Millisecond, n)
+				var k Histogram
+				k.Observe(time.Duration(i)*time.Millisecond, n)
 				w.Add(now, fmt.Sprint(i/2, "/"), fmt.Sprint(i%2), &k)
 				events = append(events, event{now, fmt.Sprint(i/2, "/", i%2), n})
 			}
@@ -72,21 +72,21 @@ func TestWindow(t *testing.T) {
 				}
 			}
 			r := w.Report(now)
-			if len(r.Counts) > Most || len(w.latencies) > 2*Most || r.Window > length {
+			if len(r.Counts) > MaxPairs || len(w.latencies) > 2*MaxPairs || r.Window > length {
 				t.Fatalf("%d pairs are reported for %v, %d remembered", len(r.Counts), r.Window, len(w.latencies))
 			}
 			for _, c := range r.Counts {
 				pair := c.Prefix + c.Region
-				if c.Acquires < least[pair] || c.Acquires-c.Error > most[pair] || c.Took.Total() > most[pair] {
-					t.Fatalf("%s had %d to %d, it is reported as %d with an error of %d and %d durations", pair, least[pair], most[pair], c.Acquires, c.Error, c.Took.Total())
+				if c.Acquires < least[pair] || c.Acquires-c.Error > most[pair] || c.Latency.Total() > most[pair] {
+					t.Fatalf("%s had %d to %d, it is reported as %d with an error of %d and %d durations", pair, least[pair], most[pair], c.Acquires, c.Error, c.Latency.Total())
 				}
-				if c.Error == 0 && c.Took.Total() < least[pair] {
-					t.Fatalf("%s had %d, the durations of %d are known", pair, least[pair], c.Took.Total())
+				if c.Error == 0 && c.Latency.Total() < least[pair] {
+					t.Fatalf("%s had %d, the durations of %d are known", pair, least[pair], c.Latency.Total())
 				}
 				delete(least, pair)
 			}
 			for pair, n := range least {
-				if len(r.Counts) < Most || n > r.Counts[Most-1].Acquires {
+				if len(r.Counts) < MaxPairs || n > r.Counts[MaxPairs-1].Acquires {
 					t.Fatalf("%s is missing with %d", pair, n)
 				}
 			}

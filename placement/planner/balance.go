@@ -62,10 +62,10 @@ func imbalanced(from, to, mean scores, tolerance float64, started bool) bool {
 func percent(s, mean scores) int { return int(100 * s.slow / mean.slow) }
 
 // explainBalance explains a balancing change by its effect on both nodes' load.
-func explainBalance(leaders bool, from, to *node, mean, work scores) Why {
+func explainBalance(leaders bool, from, to *node, mean, work scores) Explanation {
 	f := &Influence{Leaders: leaders, From: from.Id, To: to.Id}
 	a, b := f.of(from), f.of(to)
-	return Why{
+	return Explanation{
 		Reason: fmt.Sprintf("%s has above-average %s", from.Name, f.metric()),
 		Effect: fmt.Sprintf("%s goes from %d%% to %d%% of the region average, %s from %d%% to %d%%",
 			from.Name, percent(a, mean), percent(a.minus(work), mean), to.Name, percent(b, mean), percent(b.plus(work), mean)),

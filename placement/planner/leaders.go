@@ -31,14 +31,14 @@ func (ps *planState) transferee(s *shard) int {
 
 // mayLead reports whether replica r on node n is an eligible transferee (B5).
 func (ps *planState) mayLead(s *shard, r *placementv1.Replica, n *node) bool {
-	return !r.Learner && n.ready && s.load.Fit(n.Id) && !ps.recentlyFailed(s.Id, n.Id)
+	return !r.Learner && n.ready && s.load.Eligible(n.Id) && !ps.recentlyFailed(s.Id, n.Id)
 }
 
 // transfer plans a leadership transfer to the node with index to and updates the node loads.
-func (ps *planState) transfer(s *shard, to int, why Why) {
+func (ps *planState) transfer(s *shard, to int, why Explanation) {
 	why.Rule = ps.rule
 	from := &ps.nodes[s.leader]
-	ps.plan.Transfers = append(ps.plan.Transfers, Transfer{Shard: s.Id, From: from.Id, To: ps.nodes[to].Id, Why: why})
+	ps.plan.Transfers = append(ps.plan.Transfers, Transfer{Shard: s.Id, From: from.Id, To: ps.nodes[to].Id, Explanation: why})
 	from.leaderLoad = from.leaderLoad.minus(s.leaderLoad)
 	ps.nodes[to].leaderLoad = ps.nodes[to].leaderLoad.plus(s.leaderLoad)
 	s.leader, s.busy = to, true

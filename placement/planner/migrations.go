@@ -104,7 +104,7 @@ func (ps *planState) splitDestination(s *shard) (uint32, bool) {
 }
 
 // migrate plans a migration and marks both shards as migrating.
-func (ps *planState) migrate(s *shard, h placement.BeginMigration, why Why) {
+func (ps *planState) migrate(s *shard, h placement.BeginMigration, why Explanation) {
 	why.Rule = ps.rule
 	h.Reason = why.short()
 	ps.plan.Migrations = append(ps.plan.Migrations, Migration{h, why})

@@ -121,13 +121,13 @@ func TestHotShard(t *testing.T) {
 func TestUpReplicate(t *testing.T) {
 	c := cluster{nodes: 5, shards: 3}
 	m := c.state(t, 0).Map
-	begin := placement.BeginMigration{Kind: placementv1.MigrationKind_MIGRATION_KIND_SPLIT, From: 1, Names: placement.Selectors(m.Shards[1]), Founder: m.Shards[1].Replicas[0].Node}
+	begin := placement.BeginMigration{Kind: placementv1.MigrationKind_MIGRATION_KIND_SPLIT, From: 1, Names: placement.Selectors(m.Shards[1]), BootstrapNode: m.Shards[1].Replicas[0].Node}
 	pause := placement.UpdateBalance{PausedBy: new("bob")}
 	for _, by := range []string{"", "ann"} {
-		begin.By = by
+		begin.Actor = by
 		p := c.state(t, time.Minute, begin)
 		plan := Make(p)
-		if len(plan.Moves) != 1 || plan.Moves[0].Shard != 4 || len(plan.Moves[0].Join) != 2 || plan.Moves[0].By != by {
+		if len(plan.Moves) != 1 || plan.Moves[0].Shard != 4 || len(plan.Moves[0].Join) != 2 || plan.Moves[0].Actor != by {
 			t.Errorf("for %q: %s", by, plan.Describe(p.Map))
 		}
 		p = c.state(t, time.Minute, begin, pause)
@@ -144,9 +144,9 @@ func TestMerge(t *testing.T) {
 	m := c.state(t, 0).Map
 	upper := placement.SelectFrom(placement.Selectors(m.Shards[2]), math.MaxUint64/2)
 	made := []placement.Command{
-		placement.BeginMigration{Kind: placementv1.MigrationKind_MIGRATION_KIND_SPLIT, From: 2, Names: upper, Founder: m.Shards[2].Replicas[0].Node},
+		placement.BeginMigration{Kind: placementv1.MigrationKind_MIGRATION_KIND_SPLIT, From: 2, Names: upper, BootstrapNode: m.Shards[2].Replicas[0].Node},
 		placement.BeginMove{Shard: 4, Join: []uint64{m.Shards[2].Replicas[1].Node, m.Shards[2].Replicas[2].Node}},
-		placement.EndMove{Operator: 2}, placement.RecordMigration{Migration: 1, Moved: upper, Over: true},
+		placement.EndMove{Operator: 2}, placement.RecordMigration{Migration: 1, Moved: upper, Completed: true},
 	}
 	all := map[uint32]time.Duration{1: 0, 2: 0, 3: 0, 4: 0}
 	p := c.state(t, MergeDelay+time.Minute, made...)

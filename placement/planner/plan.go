@@ -72,23 +72,23 @@ type Plan struct {
 type Transfer struct {
 	Shard    uint32
 	From, To uint64
-	Why
+	Explanation
 }
 
 // Move is a planned operator.
 type Move struct {
 	placement.BeginMove
-	Why
+	Explanation
 }
 
 // Migration is a planned migration.
 type Migration struct {
 	placement.BeginMigration
-	Why
+	Explanation
 }
 
-// Why explains a planned change to admins.
-type Why struct {
+// Explanation explains a planned change to admins.
+type Explanation struct {
 	// Rule is the name of the rule that planned the change.
 	Rule string
 	// Reason describes the problem and the optional Effect the expected improvement.
@@ -97,7 +97,7 @@ type Why struct {
 	Influence *Influence
 }
 
-func (w Why) String() string {
+func (w Explanation) String() string {
 	if w.Effect == "" {
 		return w.Rule + ": " + w.Reason
 	}
@@ -105,9 +105,9 @@ func (w Why) String() string {
 }
 
 // short returns the longest form of the explanation that the map accepts as a reason.
-func (w Why) short() string {
+func (w Explanation) short() string {
 	for _, s := range []string{w.String(), w.Rule + ": " + w.Reason} {
-		if placement.CheckAuthor("", s) == nil {
+		if placement.CheckActor("", s) == nil {
 			return s
 		}
 	}
@@ -122,7 +122,7 @@ func (p Plan) Describe(m *placementv1.Map) string {
 		fmt.Fprintf(&b, "cancel operator %d: %s\n", c.Operator, c.Reason)
 	}
 	for _, t := range p.Transfers {
-		fmt.Fprintf(&b, "shard %d: transfer leadership from %s to %s (%s)\n", t.Shard, name(t.From), name(t.To), t.Why)
+		fmt.Fprintf(&b, "shard %d: transfer leadership from %s to %s (%s)\n", t.Shard, name(t.From), name(t.To), t.Explanation)
 	}
 	for _, mv := range p.Moves {
 		s := placement.ShardByID(m, mv.Shard)
@@ -133,7 +133,7 @@ func (p Plan) Describe(m *placementv1.Map) string {
 		for _, id := range mv.Leave {
 			steps = append(steps, "remove the replica on "+name(placement.ReplicaByID(s, id).GetNode()))
 		}
-		fmt.Fprintf(&b, "shard %d: %s (%s)\n", mv.Shard, strings.Join(steps, ", "), mv.Why)
+		fmt.Fprintf(&b, "shard %d: %s (%s)\n", mv.Shard, strings.Join(steps, ", "), mv.Explanation)
 	}
 	for _, h := range p.Migrations {
 		subject, to := "half of its load", "a new shard"
@@ -148,7 +148,7 @@ func (p Plan) Describe(m *placementv1.Map) string {
 		if h.To != 0 {
 			to = fmt.Sprintf("shard %d", h.To)
 		}
-		fmt.Fprintf(&b, "shard %d: migrate %s to %s (%s)\n", h.From, subject, to, h.Why)
+		fmt.Fprintf(&b, "shard %d: migrate %s to %s (%s)\n", h.From, subject, to, h.Explanation)
 	}
 	for _, n := range p.Notes {
 		fmt.Fprintf(&b, "note: %s\n", n)

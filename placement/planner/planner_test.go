@@ -91,7 +91,7 @@ func (c cluster) watch(t fatal, m *placementv1.Map, length time.Duration) Cluste
 				}
 				for _, rep := range s.Replicas {
 					if at, dies := c.silent[rep.Node]; (dies && p.Now >= at) || c.unfit[rep.Node] {
-						sr.Unfit = append(sr.Unfit, rep.Node)
+						sr.Ineligible = append(sr.Ineligible, rep.Node)
 					}
 				}
 				r.Leads = append(r.Leads, sr)
@@ -275,7 +275,7 @@ func TestLostShardDoesNotBlockRepairs(t *testing.T) {
 	}
 	m := c.state(t, 0).Map
 	s := placement.ShardByID(m, lost)
-	commands := []placement.Command{placement.UpdateBalance{ReplaceAfterMS: new(uint64(10_000)), OperatorsInAll: new(uint64(1))},
+	commands := []placement.Command{placement.UpdateBalance{ReplaceAfterMS: new(uint64(10_000)), MaxOperators: new(uint64(1))},
 		placement.BeginMove{Shard: lost, Leave: []uint64{s.Replicas[0].Id, s.Replicas[1].Id}, Reason: "a test"}}
 	plan := Make(c.state(t, time.Minute, commands...))
 	if len(plan.Cancels) != 1 || len(plan.Moves) != 0 {

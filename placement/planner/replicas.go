@@ -30,7 +30,7 @@ func (ps *planState) replace(from func(*node) bool, only func(*shard, *node) boo
 			}
 			for _, r := range s.Replicas {
 				if r.Node == n.Id {
-					candidates = append(candidates, candidate{j, len(s.Replicas) - len(s.load.Unfit), r.Id, n})
+					candidates = append(candidates, candidate{j, len(s.Replicas) - len(s.load.Ineligible), r.Id, n})
 				}
 			}
 		}
@@ -48,7 +48,7 @@ func (ps *planState) replace(from func(*node) bool, only func(*shard, *node) boo
 			continue // the resize rule removes surplus replicas
 		}
 		if s.evenReplicas() {
-			ps.move(s, []uint64{w.replica}, nil, Why{Reason: reason(w.node)})
+			ps.move(s, []uint64{w.replica}, nil, Explanation{Reason: reason(w.node)})
 			continue
 		}
 		spread := ps.spreadOf(s)
@@ -57,7 +57,7 @@ func (ps *planState) replace(from func(*node) bool, only func(*shard, *node) boo
 			stuck[w.node]++
 			continue
 		}
-		ps.move(s, []uint64{w.replica}, []int{to}, Why{Reason: reason(w.node)})
+		ps.move(s, []uint64{w.replica}, []int{to}, Explanation{Reason: reason(w.node)})
 	}
 	for i := range ps.nodes {
 		if n := &ps.nodes[i]; stuck[n] > 0 {
@@ -67,7 +67,7 @@ func (ps *planState) replace(from func(*node) bool, only func(*shard, *node) boo
 }
 
 // grow plans up to two more replicas towards want, or returns false if they cannot be placed.
-func (ps *planState) grow(s *shard, want int, why Why) bool {
+func (ps *planState) grow(s *shard, want int, why Explanation) bool {
 	join, ok := ps.pickTargets(s, min(want, len(s.Replicas)+1+len(s.Replicas)%2))
 	if ok {
 		ps.move(s, nil, join, why)
@@ -132,7 +132,7 @@ func (ps *planState) pickTarget(s *shard, members []*placementv1.Node, maxExcess
 			if n.replicaLoad.slow > maxLoad {
 				break
 			}
-			if !n.ready || n.incoming >= ps.settings.IncomingPerNode || slices.Contains(members, n.Node) || ps.recentlyFailed(s.Id, n.Id) ||
+			if !n.ready || n.incoming >= ps.settings.MaxIncomingPerNode || slices.Contains(members, n.Node) || ps.recentlyFailed(s.Id, n.Id) ||
 				slices.ContainsFunc(s.Replicas, func(r *placementv1.Replica) bool { return r.Node == n.Id }) || (filter != nil && !filter(n)) {
 				continue
 			}
@@ -146,9 +146,9 @@ func (ps *planState) pickTarget(s *shard, members []*placementv1.Node, maxExcess
 }
 
 // move plans an operator and updates the node loads. leave holds replica IDs and join node indexes.
-func (ps *planState) move(s *shard, leave []uint64, join []int, why Why) {
+func (ps *planState) move(s *shard, leave []uint64, join []int, why Explanation) {
 	why.Rule = ps.rule
-	m := Move{BeginMove: placement.BeginMove{Shard: s.Id, Leave: leave, Reason: why.short()}, Why: why}
+	m := Move{BeginMove: placement.BeginMove{Shard: s.Id, Leave: leave, Reason: why.short()}, Explanation: why}
 	for _, id := range leave {
 		n := &ps.nodes[ps.nodeIndex[placement.ReplicaByID(s.Shard, id).GetNode()]]
 		n.replicaLoad = n.replicaLoad.minus(s.replicaLoad)
@@ -170,7 +170,7 @@ func (ps *planState) move(s *shard, leave []uint64, join []int, why Why) {
 // the limit, so they do not delay repairs.
 func (ps *planState) canStartOperator(urgent bool) bool {
 	if urgent {
-		return ps.operators < ps.settings.OperatorsInAll
+		return ps.operators < ps.settings.MaxOperators
 	}
-	return ps.operators < max(1, ps.settings.OperatorsInAll/2)
+	return ps.operators < max(1, ps.settings.MaxOperators/2)
 }

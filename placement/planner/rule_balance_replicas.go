@@ -30,7 +30,7 @@ func (ps *planState) balanceReplicas() {
 					replica = r.Id
 				}
 			}
-			if placement.ReplicaByID(s.Shard, replica) == nil || len(s.load.Unfit) > 0 || ps.overloaded(s) {
+			if placement.ReplicaByID(s.Shard, replica) == nil || len(s.load.Ineligible) > 0 || ps.overloaded(s) {
 				continue
 			}
 			excess := ps.spreadOf(s).Excess(ps.members(s))

@@ -24,7 +24,7 @@ func (ps *planState) mergeColdShard() {
 		}
 		if to := ps.mergeDestination(s, limits[s.Region]); to != nil && !ps.overloaded(s) && !ps.overloaded(to) {
 			ps.migrate(s, placement.BeginMigration{Kind: placementv1.MigrationKind_MIGRATION_KIND_MERGE, From: s.Id, To: to.Id, Names: placement.Selectors(s.Shard)},
-				Why{Reason: "the shard has been nearly idle for " + formatDuration(ps.Now-since), Effect: "merging frees it for reuse"})
+				Explanation{Reason: "the shard has been nearly idle for " + formatDuration(ps.Now-since), Effect: "merging frees it for reuse"})
 			return
 		}
 	}

@@ -41,7 +41,7 @@ func (ps *planState) splitOrIsolate(s *shard, led []scores) {
 		return // already a single hash
 	}
 	h := placement.BeginMigration{Kind: placementv1.MigrationKind_MIGRATION_KIND_SPLIT, From: s.Id, Names: upper}
-	why := Why{Reason: fmt.Sprintf("%.0f acquires/s are too many for one shard", s.load.Slow.Acquires), Effect: "a split lets two nodes share the load"}
+	why := Explanation{Reason: fmt.Sprintf("%.0f acquires/s are too many for one shard", s.load.Slow.Acquires), Effect: "a split lets two nodes share the load"}
 	for _, it := range s.load.Busiest {
 		name, ok := placement.SelectName(owned, it.Name)
 		if !ok {
@@ -49,7 +49,7 @@ func (ps *planState) splitOrIsolate(s *shard, led []scores) {
 		}
 		if share := s.shareOf(float64(it.Count-it.Error) / float64(max(1, s.load.Counted))); share >= max(lighter, minMigratedShare) {
 			h.Kind, h.Names = placementv1.MigrationKind_MIGRATION_KIND_ISOLATE, append(h.Names[:0], name)
-			why = Why{Reason: fmt.Sprintf("lock %.24q causes %.0f%% of the shard's load", it.Name, 100*share), Effect: "isolating it protects the shard's other locks"}
+			why = Explanation{Reason: fmt.Sprintf("lock %.24q causes %.0f%% of the shard's load", it.Name, 100*share), Effect: "isolating it protects the shard's other locks"}
 			lighter = share
 		}
 		break
@@ -62,7 +62,7 @@ func (ps *planState) splitOrIsolate(s *shard, led []scores) {
 		return
 	}
 	if to, ok := ps.splitDestination(s); ok {
-		h.To, h.Founder = to, ps.bootstrapNode(s)
+		h.To, h.BootstrapNode = to, ps.bootstrapNode(s)
 		ps.migrate(s, h, why)
 	}
 }

@@ -8,6 +8,6 @@ func (ps *planState) returnMetaLeader() {
 		return
 	}
 	if to := ps.transferee(s); to >= 0 && ps.nodes[to].Region == s.Region {
-		ps.transfer(s, to, Why{Reason: "the meta shard's leader is outside its home region " + s.Region})
+		ps.transfer(s, to, Explanation{Reason: "the meta shard's leader is outside its home region " + s.Region})
 	}
 }

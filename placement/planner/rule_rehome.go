@@ -37,18 +37,18 @@ func (ps *planState) rehome() {
 		}
 		found := finder.Of(s.Shard, func(region string) bool { return inFlight[[2]string{s.Region, region}] < maxRehomingsPerRegionPair })
 		for j, x := range found {
-			h := placement.BeginMigration{Kind: kindRehome, From: s.Id, By: pinActor(x.Pin)}
-			if h.By == "" && (ps.settings.PausedBy != "" || ps.migrations >= placement.MaxAutoMigrations || ps.overloaded(s)) {
+			h := placement.BeginMigration{Kind: kindRehome, From: s.Id, Actor: pinActor(x.Pin)}
+			if h.Actor == "" && (ps.settings.PausedBy != "" || ps.migrations >= placement.MaxAutoMigrations || ps.overloaded(s)) {
 				continue
 			}
 			// Batch the names of other pins with the same region and actor.
 			for _, o := range found[j+1:] {
-				if o.Region == x.Region && pinActor(o.Pin) == h.By {
+				if o.Region == x.Region && pinActor(o.Pin) == h.Actor {
 					x.Names = append(x.Names, o.Names...)
 				}
 			}
 			if ps.findHome(&h, x) {
-				ps.migrate(s, h, Why{Reason: fmt.Sprintf("%s belong in region %s", describePrefix(x.Pin.Prefix), x.Region), Effect: x.Pin.Reason})
+				ps.migrate(s, h, Explanation{Reason: fmt.Sprintf("%s belong in region %s", describePrefix(x.Pin.Prefix), x.Region), Effect: x.Pin.Reason})
 				inFlight[[2]string{s.Region, x.Region}]++
 				running++
 				break
@@ -75,13 +75,13 @@ func describePrefix(prefix string) string {
 
 // findHome fills in h with a destination shard and the part of x that it should receive, or with a bootstrap
 // node if the home region has no shards. It returns false if neither is available.
-func (ps *planState) findHome(h *placement.BeginMigration, x placement.Stray) bool {
+func (ps *planState) findHome(h *placement.BeginMigration, x placement.Misplaced) bool {
 	homes, led := placement.Homes(ps.Map, x.Region), false
 	for _, home := range homes {
 		to := &ps.shards[ps.index(home.Shard)]
 		led = led || to.leader >= 0
 		names := placement.SelectBetween(x.Names, home.HashFirst, home.HashLast)
-		if len(names) > 0 && !to.migrating && !to.busy && to.leader >= 0 && (h.By != "" || !ps.overloaded(to)) {
+		if len(names) > 0 && !to.migrating && !to.busy && to.leader >= 0 && (h.Actor != "" || !ps.overloaded(to)) {
 			h.To, h.Names = to.Id, names[:placement.FitInCommand(names)]
 			return true
 		}
@@ -97,6 +97,6 @@ func (ps *planState) findHome(h *placement.BeginMigration, x placement.Stray) bo
 	if bootstrap < 0 {
 		return false
 	}
-	h.Founder, h.Names = ps.nodes[bootstrap].Id, x.Names[:placement.FitInCommand(x.Names)]
+	h.BootstrapNode, h.Names = ps.nodes[bootstrap].Id, x.Names[:placement.FitInCommand(x.Names)]
 	return true
 }

@@ -19,11 +19,11 @@ func TestRehome(t *testing.T) {
 	with := func(more ...placement.Command) ClusterState {
 		return c.state(t, 2*time.Minute, append(join, more...)...)
 	}
-	pin := placement.SetPin{Prefix: "pay/", Region: "us", By: "ann", Reason: "the tills are there"}
+	pin := placement.SetPin{Prefix: "pay/", Region: "us", Actor: "ann", Reason: "the tills are there"}
 
 	p := with(pin)
 	plan := Make(p)
-	if len(plan.Migrations) != 1 || plan.Migrations[0].To != 0 || placement.NodeByID(p.Map, plan.Migrations[0].Founder).Region != "us" || plan.Migrations[0].By != "ann" {
+	if len(plan.Migrations) != 1 || plan.Migrations[0].To != 0 || placement.NodeByID(p.Map, plan.Migrations[0].BootstrapNode).Region != "us" || plan.Migrations[0].Actor != "ann" {
 		t.Fatalf("want one migration to a new shard in us, got: %s", plan.Describe(p.Map))
 	}
 	begin := plan.Migrations[0].BeginMigration
@@ -31,7 +31,7 @@ func TestRehome(t *testing.T) {
 	if plan = Make(p); len(plan.Migrations) > 0 {
 		t.Errorf("want no migration while the only destination is busy, got: %s", plan.Describe(p.Map))
 	}
-	p = with(pin, begin, placement.SetPin{Prefix: "pay/", Region: "eu", By: "ann"})
+	p = with(pin, begin, placement.SetPin{Prefix: "pay/", Region: "eu", Actor: "ann"})
 	if plan = Make(p); len(plan.Cancels) != 1 || plan.Cancels[0].Operator != 1 {
 		t.Errorf("want a cancellation after the pin changed back, got: %s", plan.Describe(p.Map))
 	}
@@ -49,7 +49,7 @@ func TestRehome(t *testing.T) {
 		{[]placement.Command{placement.SetPin{Region: "us"}, paused}, "init", true},
 	} {
 		p := with(c.commands...)
-		if plan := Make(p); (len(plan.Migrations) == 1) != c.begins || c.begins && plan.Migrations[0].By != c.by {
+		if plan := Make(p); (len(plan.Migrations) == 1) != c.begins || c.begins && plan.Migrations[0].Actor != c.by {
 			t.Errorf("%d: %s", i, plan.Describe(p.Map))
 		}
 	}

@@ -9,7 +9,7 @@ import (
 // repair replaces the replicas of dead nodes. The shard's leader must also report the replica as ineligible,
 // because the node may only be partitioned from the driver.
 func (ps *planState) repair() {
-	ps.replace(ps.dead, func(s *shard, n *node) bool { return !s.load.Fit(n.Id) },
+	ps.replace(ps.dead, func(s *shard, n *node) bool { return !s.load.Eligible(n.Id) },
 		func(n *node) string {
 			return fmt.Sprintf("%s has been down for %s", n.Name, formatDuration(n.heartbeatAge))
 		})

@@ -16,7 +16,7 @@ func TestEvenShardIsRepaired(t *testing.T) {
 	var swap placement.BeginMove // nodes 1 and 4 are in one zone
 	for _, r := range s.Replicas {
 		if r.Node == 1 || r.Node == 4 {
-			swap = placement.BeginMove{Shard: 1, Leave: []uint64{r.Id}, Join: []uint64{5 - r.Node}, By: "ann"}
+			swap = placement.BeginMove{Shard: 1, Leave: []uint64{r.Id}, Join: []uint64{5 - r.Node}, Actor: "ann"}
 		}
 	}
 	c.silent = map[uint64]time.Duration{2: 0}

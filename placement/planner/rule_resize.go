@@ -29,8 +29,8 @@ func (ps *planState) resize() {
 	}
 }
 
-func explainResize(s *shard, want int) Why {
-	return Why{Reason: fmt.Sprintf("the shard has %d replicas and the target is %d", len(s.Replicas), want)}
+func explainResize(s *shard, want int) Explanation {
+	return Explanation{Reason: fmt.Sprintf("the shard has %d replicas and the target is %d", len(s.Replicas), want)}
 }
 
 // shrink plans the removal of up to two replicas towards want.
@@ -49,7 +49,7 @@ func (ps *planState) shrink(s *shard, want int) {
 			// overfull zone, an unhealthy one, a follower, and the one on the most loaded node.
 			now := [...]float64{
 				-indicator(n.State == placementv1.NodeState_NODE_STATE_DECOMMISSIONING), -indicator(ps.dead(n)),
-				float64(ps.spreadOf(s).Excess(ps.members(s, append(leave, r.Id)...))), -indicator(!s.load.Fit(n.Id)), indicator(i == s.leader), -n.replicaLoad.slow,
+				float64(ps.spreadOf(s).Excess(ps.members(s, append(leave, r.Id)...))), -indicator(!s.load.Eligible(n.Id)), indicator(i == s.leader), -n.replicaLoad.slow,
 			}
 			if best == 0 || slices.Compare(now[:], rank[:]) < 0 {
 				best, rank = r.Id, now
@@ -62,7 +62,7 @@ func (ps *planState) shrink(s *shard, want int) {
 		return
 	}
 	for _, n := range after {
-		if !s.load.Fit(n.Id) || ps.nodes[ps.nodeIndex[n.Id]].heartbeatAge >= load.Absence {
+		if !s.load.Eligible(n.Id) || ps.nodes[ps.nodeIndex[n.Id]].heartbeatAge >= load.HeartbeatTimeout {
 			return // all remaining replicas must be healthy
 		}
 	}

@@ -6,7 +6,7 @@ import (
 )
 
 // staleTimeout is how long an operator's shard may be leaderless, or its target node down, before it is canceled.
-const staleTimeout = 6 * load.Absence
+const staleTimeout = 6 * load.HeartbeatTimeout
 
 // cancelStale cancels automatic operators whose shard has no leader or whose target node is down or no longer
 // active. An admin's operators are left to the admin and the executor's timeouts.
@@ -15,7 +15,7 @@ func (ps *planState) cancelStale() {
 		if o.Actor != "" || o.CancelReason != "" {
 			continue
 		}
-		if age := ps.Now - max(ps.Loads.Shard(o.Shard).Heard, ps.Loads.Since()); age >= staleTimeout {
+		if age := ps.Now - max(ps.Loads.Shard(o.Shard).LastReport, ps.Loads.Since()); age >= staleTimeout {
 			ps.cancel(o.Id, placement.CancelNoLeader.With("no leader has reported for %s", formatDuration(age)))
 			continue
 		}

@@ -18,10 +18,10 @@ func (ps *planState) upReplicate() {
 		if has >= wants {
 			continue
 		}
-		if !ps.grow(s, wants, Why{Reason: fmt.Sprintf("the shard needs %d replicas to receive locks from shard %d", wants, h.FromShard)}) {
+		if !ps.grow(s, wants, Explanation{Reason: fmt.Sprintf("the shard needs %d replicas to receive locks from shard %d", wants, h.FromShard)}) {
 			ps.note("shard %d needs %d replicas to receive locks but has %d, and no suitable node is available", s.Id, wants, has)
 			continue
 		}
-		ps.plan.Moves[len(ps.plan.Moves)-1].By = h.Actor
+		ps.plan.Moves[len(ps.plan.Moves)-1].Actor = h.Actor
 	}
 }

@@ -26,7 +26,7 @@ func SafeToStop(p ClusterState, id uint64) (bool, []string) {
 				continue
 			}
 			voters++
-			if r.Node != id && l.Fit(r.Node) && p.Loads.Node(r.Node).Ever && p.Loads.Silent(r.Node, p.Now) < load.Absence {
+			if r.Node != id && l.Eligible(r.Node) && p.Loads.Node(r.Node).Reported && p.Loads.HeartbeatAge(r.Node, p.Now) < load.HeartbeatTimeout {
 				fit++
 			}
 		}
@@ -34,7 +34,7 @@ func SafeToStop(p ClusterState, id uint64) (bool, []string) {
 		case l.Leader == id:
 			led++
 		case !hosts:
-		case l.Leader == 0 || p.Now-l.Heard >= load.Absence:
+		case l.Leader == 0 || p.Now-l.LastReport >= load.HeartbeatTimeout:
 			missing++
 		case fit <= voters/2:
 			weak++
@@ -44,7 +44,7 @@ func SafeToStop(p ClusterState, id uint64) (bool, []string) {
 		why = append(why, "it is not draining, so it may become a leader at any time")
 	}
 	switch l := p.Loads.Node(id); {
-	case !l.Ever || p.Loads.Silent(id, p.Now) >= load.Absence:
+	case !l.Reported || p.Loads.HeartbeatAge(id, p.Now) >= load.HeartbeatTimeout:
 		why = append(why, "it is not sending heartbeats, so it may still lead shards")
 	case l.MapGeneration < p.Map.Generation && !placement.Active(n):
 		why = append(why, "it has not received the latest placement map")

@@ -86,8 +86,8 @@ func newPlanState(p ClusterState) *planState {
 			ps.zones = append(ps.zones, zone{region: n.Region, name: n.Zone})
 		}
 		l := p.Loads.Node(n.Id)
-		silent := p.Loads.Silent(n.Id, p.Now)
-		ready := placement.Active(n) && l.Ever && silent < load.Absence && l.NotReady == ""
+		silent := p.Loads.HeartbeatAge(n.Id, p.Now)
+		ready := placement.Active(n) && l.Reported && silent < load.HeartbeatTimeout && l.NotReady == ""
 		ps.nodes[i] = node{Node: n, heartbeatAge: silent, ready: ready, steady: ready && p.Now-l.Since >= l.Probation, zone: z}
 		ps.nodes[i].overloaded = p.Now < l.OverloadedUntil
 		ps.zones[z].nodes = append(ps.zones[z].nodes, i)
@@ -146,7 +146,7 @@ func (ps *planState) computeLoads() {
 			}
 			n.replicaLoad = n.replicaLoad.plus(s.replicaLoad)
 			n.hosted = append(n.hosted, i)
-			if r.Node == leader && n.heartbeatAge < load.Absence {
+			if r.Node == leader && n.heartbeatAge < load.HeartbeatTimeout {
 				s.leader = ps.nodeIndex[r.Node]
 				n.leaderLoad = n.leaderLoad.plus(s.leaderLoad)
 				n.led = append(n.led, i)
@@ -185,7 +185,7 @@ func (ps *planState) unreportedNodes() string {
 	}
 	var names []string
 	for _, n := range ps.nodes {
-		if !ps.Loads.Node(n.Id).Ever {
+		if !ps.Loads.Node(n.Id).Reported {
 			names = append(names, n.Name)
 		}
 	}

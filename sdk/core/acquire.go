@@ -227,8 +227,8 @@ func (s *Session) sendRelease(a *acquire, out *Output) {
 	}
 }
 
-// ConcludeLost marks a hold as lost. The driver calls it when it sees a deadline pass before the timer fires.
-func (s *Session) ConcludeLost(now Time, id ID, loss LostReason, out *Output) {
+// MarkLost marks a hold as lost. The driver calls it when it sees a deadline pass before the timer fires.
+func (s *Session) MarkLost(now Time, id ID, loss LostReason, out *Output) {
 	s.tick(now, out)
 	if a := s.byID[id]; a != nil && a.phase == phaseHeld {
 		s.loseLocally(a, loss, now, out)
@@ -257,7 +257,7 @@ func (s *Session) loseLocally(a *acquire, loss LostReason, now Time, out *Output
 func (s *Session) handleServerLoss(a *acquire, loss Loss, now Time, out *Output) {
 	switch a.phase {
 	case phaseHeld:
-		out.Results = append(out.Results, Result{ID: a.id, Kind: ResultLost, Token: a.token, Registration: a.reg, Lost: loss.Reason, By: loss.By, Why: loss.Why})
+		out.Results = append(out.Results, Result{ID: a.id, Kind: ResultLost, Token: a.token, Registration: a.reg, Lost: loss.Reason, Actor: loss.Actor, Comment: loss.Comment})
 		s.remove(a)
 	case phaseReleasing:
 		// The hold ended before the release arrived, or because of it.

@@ -149,9 +149,9 @@ func (m *connManager) wake() Time {
 func (m *connManager) dial(d Dial, now Time, out *Output) {
 	m.lastStream++
 	m.dialDeferred = false
-	d.Stream, d.Alive = m.lastStream, m.cur != nil
+	d.Stream, d.AwaitHeader = m.lastStream, m.cur != nil
 	m.dialing = &stream{id: d.Stream, endpoint: d.Endpoint, dialledAt: now, dialDeadline: now + m.dialTimeout(),
-		awaitHeader: d.Alive, rebalance: d.Rebalance}
+		awaitHeader: d.AwaitHeader, rebalance: d.Rebalance}
 	out.Dial = append(out.Dial, d)
 }
 

@@ -180,7 +180,7 @@ func (s *Session) deliver(a *acquire, now Time, out *Output) {
 		a.maxHoldAt = now + min(a.req.MaxHold, math.MaxInt64-now)
 	}
 	out.Results = append(out.Results, Result{ID: a.id, Kind: ResultGranted, Seq: a.seq, Token: a.token, Registration: a.reg,
-		Deadline: a.ownLease - s.Margin(), CapAt: a.maxHoldAt})
+		Deadline: a.ownLease - s.Margin(), MaxHoldAt: a.maxHoldAt})
 	s.scheduleHoldTimer(a)
 }
 

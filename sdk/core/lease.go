@@ -166,7 +166,7 @@ func (s *Session) extendLease(shard uint32, r *registration, sent Time, now Time
 			r.lateAt = sent + s.cfg.TTL/2
 		}
 		s.lateAt = earlier(s.lateAt, earlier(r.lateAt, r.deadline))
-		out.Covers = append(out.Covers, Cover{Registration{shard, r.number}, r.deadline})
+		out.Extensions = append(out.Extensions, LeaseExtension{Registration{shard, r.number}, r.deadline})
 	}
 	for _, a := range slices.Clone(s.undelivered) {
 		if a.reg.Shard == shard {

@@ -35,7 +35,7 @@ func TestLossCarriesActorAndComment(t *testing.T) {
 					t.Errorf("got session failure %v, want the actor and comment in it", r.out.Failure)
 				}
 			}
-			if x.Kind != ResultLost || x.Lost != want || x.By != "ops" || x.Why != "stuck" {
+			if x.Kind != ResultLost || x.Lost != want || x.Actor != "ops" || x.Comment != "stuck" {
 				t.Errorf("%+v", x)
 			}
 		})

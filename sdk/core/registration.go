@@ -146,8 +146,8 @@ func (s *Session) endRegistration(shard uint32, number uint64, loss Loss, fate h
 	if loss.Reason == LostRevoked {
 		// A revocation applies to the whole session, which must not register again on any shard.
 		message := "an admin revoked the session"
-		if loss.By != "" {
-			message = fmt.Sprintf("%s revoked the session: %s", loss.By, loss.Why)
+		if loss.Actor != "" {
+			message = fmt.Sprintf("%s revoked the session: %s", loss.Actor, loss.Comment)
 		}
 		s.end(loss, &lockv1.Failure{Code: int32(codes.Aborted), Message: message,
 			Detail: &lockv1.ErrorDetail{Reason: reason.SessionRevoked}}, out)

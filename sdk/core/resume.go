@@ -65,8 +65,8 @@ func (s *Session) sendIncomplete(now Time, out *Output) {
 	}
 }
 
-// Heard reports that a stream's response header arrived.
-func (s *Session) Heard(now Time, id StreamID, out *Output) {
+// HeaderReceived reports that a stream's response header arrived.
+func (s *Session) HeaderReceived(now Time, id StreamID, out *Output) {
 	s.tick(now, out)
 	if s.conn.cur != nil && s.conn.cur.id == id {
 		s.conn.recordReceive(now)

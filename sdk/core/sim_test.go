@@ -143,7 +143,7 @@ func (c *simClient) execute() {
 			s.stats["moved"]++
 		}
 	}
-	for _, cv := range out.Covers {
+	for _, cv := range out.Extensions {
 		c.leases[cv.Registration] = cv.Deadline
 	}
 	for _, r := range out.Results {
@@ -157,7 +157,7 @@ func (c *simClient) execute() {
 			if v.state == ResultGranted {
 				s.t.Fatalf("%s: acquire %d was granted twice", c.name, r.ID)
 			}
-			v.token, v.reg, v.own, v.capAt = r.Token, r.Registration, r.Deadline, r.CapAt
+			v.token, v.reg, v.own, v.capAt = r.Token, r.Registration, r.Deadline, r.MaxHoldAt
 		case ResultQueued, ResultRetrying, ResultSuspect:
 			s.stats[fmt.Sprint("kind ", r.Kind)]++
 			continue
@@ -419,7 +419,7 @@ func (s *sim) randomStep() {
 		}
 		s.svc.Force(name, s.now)
 	case n < 97:
-		c.do(func(now Time) { c.core.Heard(now, 1, &c.out) })
+		c.do(func(now Time) { c.core.HeaderReceived(now, 1, &c.out) })
 	default: // migration, sometimes aborted
 		i := s.rnd.IntN(len(names))
 		some := names[i:min(i+1+s.rnd.IntN(2), len(names))]

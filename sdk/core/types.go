@@ -75,16 +75,16 @@ type Dial struct {
 	Endpoint int
 	// Fresh requests a new connection, because the pooled one may be dead.
 	Fresh bool
-	// Alive delays Connected until the gateway's response header arrives. It is set when the dial would
+	// AwaitHeader delays Connected until the gateway's response header arrives. It is set when the dial would
 	// replace an existing stream.
-	Alive bool
+	AwaitHeader bool
 	// Rebalance means that the current stream is healthy. The driver calls Connected only if the response
 	// header reports the gateway as ready, and Broken otherwise.
 	Rebalance bool
 }
 
-// Cover extends the deadline of every hold in a registration.
-type Cover struct {
+// LeaseExtension extends the deadline of every hold in a registration.
+type LeaseExtension struct {
 	Registration Registration
 	Deadline     Time
 }
@@ -156,8 +156,8 @@ func (r LostReason) String() string {
 
 // Loss is the reason for a lost hold, with the admin's identity and comment if an admin caused it.
 type Loss struct {
-	Reason  LostReason
-	By, Why string
+	Reason         LostReason
+	Actor, Comment string
 }
 
 // Result reports the progress or outcome of an acquire. Kind determines which fields are set.
@@ -170,28 +170,28 @@ type Result struct {
 	Registration Registration
 	// Deadline excludes the registration's lease extensions for ResultGranted, and includes them for
 	// ResultSuspect.
-	Deadline Time
-	CapAt    Time // when Request.MaxHold elapses; 0 if unlimited
-	Lost     LostReason
-	By, Why  string // set if an admin caused the loss
-	Reason   lockv1.EndReason
-	Position uint64
-	Holders  []*lockv1.Holder
-	Failure  *lockv1.Failure
+	Deadline       Time
+	MaxHoldAt      Time // when Request.MaxHold elapses; 0 if unlimited
+	Lost           LostReason
+	Actor, Comment string // set if an admin caused the loss
+	Reason         lockv1.EndReason
+	Position       uint64
+	Holders        []*lockv1.Holder
+	Failure        *lockv1.Failure
 }
 
 // Output accumulates effects for the driver, which executes them and calls Reset. It must apply Moves first,
 // then lease extensions, then Results.
 type Output struct {
-	Dial    []Dial
-	Drop    []StreamID
-	Ops     []*lockv1.SessionOp // to send on Stream, in order
-	Stream  StreamID            // the current stream; 0 if none
-	Results []Result
-	Moves   []Move
-	Covers  []Cover
-	Ended   []Registration // registrations whose leases will not be extended again
-	Late    int            // holds and waits whose renewals have just become late
+	Dial       []Dial
+	Drop       []StreamID
+	Ops        []*lockv1.SessionOp // to send on Stream, in order
+	Stream     StreamID            // the current stream; 0 if none
+	Results    []Result
+	Moves      []Move
+	Extensions []LeaseExtension
+	Ended      []Registration // registrations whose leases will not be extended again
+	Late       int            // holds and waits whose renewals have just become late
 	// Closed reports that the session has ended. Failure is nil unless the server reported an error.
 	Closed  bool
 	Failure *lockv1.Failure
@@ -209,5 +209,5 @@ func (o *Output) Reset() {
 		o.Results = nil // a mass loss has one result per hold
 	}
 	*o = Output{Dial: o.Dial[:0], Drop: o.Drop[:0], Ops: o.Ops[:0], Results: o.Results[:0],
-		Moves: o.Moves[:0], Covers: o.Covers[:0], Ended: o.Ended[:0]}
+		Moves: o.Moves[:0], Extensions: o.Extensions[:0], Ended: o.Ended[:0]}
 }

@@ -56,7 +56,7 @@ func (f *wanModel) dialLatency(s *sim, d Dial) Time {
 	if d.Fresh || len(f.dials) == 1 {
 		latency = f.delay(s) + 5*f.oneWay
 	}
-	if d.Alive {
+	if d.AwaitHeader {
 		latency += f.delay(s) + f.oneWay
 	}
 	return latency
@@ -84,7 +84,7 @@ func (f *wanModel) filterRequest(l *link, r *lockv1.SessionRequest) *lockv1.Sess
 			f.resumes = append(f.resumes, s.now)
 		}
 		if (op.GetResume() != nil || op.GetOpen() != nil) && !f.localGateway {
-			s.after(f.delay(s)+f.oneWay, func() { l.c.do(func(now Time) { l.c.core.Heard(now, l.id, &l.c.out) }) })
+			s.after(f.delay(s)+f.oneWay, func() { l.c.do(func(now Time) { l.c.core.HeaderReceived(now, l.id, &l.c.out) }) })
 		}
 		if op.GetRenew() != nil && f.localGateway {
 			s.after(2*time.Millisecond, func() {

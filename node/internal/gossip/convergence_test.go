@@ -173,7 +173,7 @@ func (v *cluster) awaitConvergence(desc string, within time.Duration) {
 			if got := v.seen(g); len(got) != len(v.members) {
 				odd = append(odd, fmt.Sprint(name, " sees ", got))
 			}
-			if twice := g.Namesakes(); len(twice) > 0 { // an address change must not count as a conflict
+			if twice := g.NameConflicts(); len(twice) > 0 { // an address change must not count as a conflict
 				v.t.Fatalf("%s: %s reports a false conflict: %v", desc, name, twice[0])
 			}
 		}

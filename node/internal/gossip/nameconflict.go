@@ -21,9 +21,9 @@ type NameConflict struct {
 // maxSuspects bounds the unconfirmed name conflicts.
 const maxSuspects = 64
 
-// Namesakes returns the confirmed name conflicts, sorted by name. In a conflict over this node's name, Known
+// NameConflicts returns the confirmed name conflicts, sorted by name. In a conflict over this node's name, Known
 // is this node.
-func (g *Gossip) Namesakes() []NameConflict {
+func (g *Gossip) NameConflicts() []NameConflict {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	all := slices.Collect(maps.Values(g.conflicts))

@@ -19,10 +19,10 @@ func TestNameConflict(t *testing.T) {
 			t.Fatal(err)
 		}
 		v.advance(3 * time.Second)
-		if got := second.Namesakes(); len(got) != 1 || got[0].Known.Address != "copy:1" || got[0].Other.Address != "x:1" || got[0].Other.Gossip != at(2) {
+		if got := second.NameConflicts(); len(got) != 1 || got[0].Known.Address != "copy:1" || got[0].Other.Address != "x:1" || got[0].Other.Gossip != at(2) {
 			t.Errorf("the second n2 sees %v", got)
 		}
-		if got := v.members["n1"].Namesakes(); len(got) != 1 || got[0].String() != "two nodes are named n2, at x:1 and copy:1; names must be unique" {
+		if got := v.members["n1"].NameConflicts(); len(got) != 1 || got[0].String() != "two nodes are named n2, at x:1 and copy:1; names must be unique" {
 			t.Errorf("n1 sees %v", got)
 		}
 		v.advance(time.Minute)

@@ -133,7 +133,7 @@ type node struct {
 	id   worker.NodeID
 	addr string
 	fs   *vfs.MemFS
-	dir  *snapshot.Folder
+	dir  *snapshot.Dir
 	logs bytesLog
 
 	tr  *Transport

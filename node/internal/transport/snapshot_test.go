@@ -409,7 +409,7 @@ func TestPartialSnapshotIsRemovedAfterCrash(t *testing.T) {
 		if got := b.list(); len(got) != 2 || !strings.HasSuffix(got[0], ".tmp") {
 			t.Fatalf("after the crash there are %v; want an unfinished file and one snapshot", got)
 		}
-		if n, err := b.dir.Collect(map[string]bool{fileName(5): true}); n != 1 || err != nil {
+		if n, err := b.dir.RemoveUnused(map[string]bool{fileName(5): true}); n != 1 || err != nil {
 			t.Fatalf("%d removed, %v", n, err)
 		}
 		if got := b.list(); len(got) != 1 || got[0] != fileName(5) {

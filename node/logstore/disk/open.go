@@ -65,18 +65,18 @@ type Options struct {
 	// OnFatal is called at most once, when the store fails, and should exit the process. It may run with
 	// Pebble's locks held, so it must call no Store method except Failed. If nil, the failure is only logged.
 	OnFatal func(error)
-	// SlowDisk is the latency from which a file operation counts in Stats.SlowOps. Default 500 ms.
-	SlowDisk time.Duration
+	// SlowThreshold is the latency from which a file operation counts in Stats.SlowOps. Default 500 ms.
+	SlowThreshold time.Duration
 	// OnStall is called several times per second while an operation has been in flight for StallThreshold
 	// (default 2 s), and with the zero Stall when that ends. It is called from one goroutine and must not
 	// block.
-	OnStall    func(Stall)
-	StallAfter time.Duration
-	// ProbeEvery is the interval at which an idle store rewrites its watermark to detect a disk failure.
+	OnStall        func(Stall)
+	StallThreshold time.Duration
+	// ProbeInterval is the interval at which an idle store rewrites its watermark to detect a disk failure.
 	// Default 10 s.
-	ProbeEvery time.Duration
-	// GiveUpAfter is the duration of a file operation at which the store fails. Default 60 s.
-	GiveUpAfter time.Duration
+	ProbeInterval time.Duration
+	// StallTimeout is the duration of a file operation at which the store fails. Default 60 s.
+	StallTimeout time.Duration
 	// MemTableSize is Pebble's memtable size in bytes. Default 64 MiB.
 	MemTableSize int
 	// LowSpace is the threshold of LowOnSpace in bytes. Default 256 MiB.
@@ -131,10 +131,10 @@ func Open(o Options) (*Store, error) {
 	if o.Logger == nil {
 		o.Logger = slog.New(slog.DiscardHandler)
 	}
-	o.SlowDisk = cmp.Or(o.SlowDisk, defaultSlowThreshold)
-	o.StallAfter = cmp.Or(o.StallAfter, defaultStallThreshold)
-	o.ProbeEvery = cmp.Or(o.ProbeEvery, defaultProbeInterval)
-	o.GiveUpAfter = cmp.Or(o.GiveUpAfter, defaultStallTimeout)
+	o.SlowThreshold = cmp.Or(o.SlowThreshold, defaultSlowThreshold)
+	o.StallThreshold = cmp.Or(o.StallThreshold, defaultStallThreshold)
+	o.ProbeInterval = cmp.Or(o.ProbeInterval, defaultProbeInterval)
+	o.StallTimeout = cmp.Or(o.StallTimeout, defaultStallTimeout)
 	o.MemTableSize = cmp.Or(o.MemTableSize, defaultMemTableSize)
 	o.LowSpace = cmp.Or(o.LowSpace, defaultLowSpace)
 	s := &Store{opts: o, log: o.Logger, shards: map[shard.ID]*replica{},

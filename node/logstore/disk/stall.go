@@ -15,13 +15,13 @@ import (
 type Stall struct {
 	// Op is the operation, such as "syncing", and Path its file.
 	Op, Path string
-	// For is the time elapsed so far, excluding process pauses.
-	For time.Duration
+	// Duration is the time elapsed so far, excluding process pauses.
+	Duration time.Duration
 }
 
 // String formats the stall with its duration in whole seconds.
 func (s Stall) String() string {
-	return fmt.Sprintf("%s %s has taken %v so far", s.Op, s.Path, s.For.Truncate(time.Second))
+	return fmt.Sprintf("%s %s has taken %v so far", s.Op, s.Path, s.Duration.Truncate(time.Second))
 }
 
 const (
@@ -55,7 +55,7 @@ type operation struct {
 }
 
 func newStallDetector(o *Options, fail func(error)) *stallDetector {
-	return &stallDetector{slowThreshold: o.SlowDisk, stallThreshold: o.StallAfter, timeout: o.GiveUpAfter, log: o.Logger, onStall: o.OnStall, fail: fail,
+	return &stallDetector{slowThreshold: o.SlowThreshold, stallThreshold: o.StallThreshold, timeout: o.StallTimeout, log: o.Logger, onStall: o.OnStall, fail: fail,
 		stop: make(chan struct{}), done: make(chan struct{})}
 }
 
@@ -115,17 +115,17 @@ func (p *stallDetector) tick(passed time.Duration) bool {
 	p.clock.Add(int64(passed))
 	s := p.oldest()
 	switch was := p.current.Load(); {
-	case s.For >= p.stallThreshold:
-		if was == nil || s.For >= p.lastLogged+stallLogInterval || s.For < p.lastLogged {
-			p.lastLogged = s.For
-			p.log.Warn("disk stall detected", "operation", s.Op, "file", s.Path, "duration", s.For.Round(100*time.Millisecond), "exit_after", p.timeout)
+	case s.Duration >= p.stallThreshold:
+		if was == nil || s.Duration >= p.lastLogged+stallLogInterval || s.Duration < p.lastLogged {
+			p.lastLogged = s.Duration
+			p.log.Warn("disk stall detected", "operation", s.Op, "file", s.Path, "duration", s.Duration.Round(100*time.Millisecond), "exit_after", p.timeout)
 		}
 		p.publish(&s)
 	case was != nil:
 		p.log.Info("disk stall ended")
 		p.publish(nil)
 	}
-	if s.For < p.timeout {
+	if s.Duration < p.timeout {
 		return true
 	}
 	p.fail(fmt.Errorf("%w: %v; check the disk, then restart the node (no acknowledged write is lost)", ErrStalled, s))

@@ -48,7 +48,7 @@ func newStalls() *stalls {
 
 func (x *stalls) record(s Stall) {
 	to := x.started
-	if s.For == 0 {
+	if s.Duration == 0 {
 		to = x.ended
 	}
 	select {
@@ -72,7 +72,7 @@ func kind(k ...errorfs.OpKind) func(errorfs.Op) bool {
 func TestSlowDisk(t *testing.T) {
 	h, x, a := hang(vfs.NewMem(), isSync), newStalls(), newAcks()
 	o := testOptions(h, a)
-	o.SlowDisk, o.StallAfter, o.OnStall = time.Millisecond, 8*time.Millisecond, x.record
+	o.SlowThreshold, o.StallThreshold, o.OnStall = time.Millisecond, 8*time.Millisecond, x.record
 	s, err := Open(o)
 	if err != nil {
 		t.Fatal(err)
@@ -85,7 +85,7 @@ func TestSlowDisk(t *testing.T) {
 	step := newHistory(rand.New(rand.NewPCG(4, 4))).nextAppend(1)
 	step.NeedSync = true
 	s.Submit([]logstore.Append{step})
-	if st := <-x.started; st.Op != "syncing" || !strings.HasSuffix(st.Path, ".log") || st.For < o.StallAfter {
+	if st := <-x.started; st.Op != "syncing" || !strings.HasSuffix(st.Path, ".log") || st.Duration < o.StallThreshold {
 		t.Errorf("unexpected stall %v", st)
 	}
 	if _, ok := s.Stalled(); !ok {
@@ -124,7 +124,7 @@ func TestPermanentStall(t *testing.T) {
 			var log safeBuffer
 			o := testOptions(h, a)
 			o.Logger = slog.New(slog.NewTextHandler(&log, nil))
-			o.StallAfter, o.GiveUpAfter, o.OnStall = 20*time.Millisecond, 80*time.Millisecond, x.record
+			o.StallThreshold, o.StallTimeout, o.OnStall = 20*time.Millisecond, 80*time.Millisecond, x.record
 			s, err := Open(o)
 			if err != nil {
 				t.Fatal(err)
@@ -146,7 +146,7 @@ func TestPermanentStall(t *testing.T) {
 				}
 			}()
 			st := <-x.started
-			if st.For < o.StallAfter || st.Op == "" || st.Path == "" {
+			if st.Duration < o.StallThreshold || st.Op == "" || st.Path == "" {
 				t.Errorf("unexpected stall %v", st)
 			}
 			s.Stats() // does not hang
@@ -200,7 +200,7 @@ func TestStallWhileIdle(t *testing.T) {
 	h, x := hang(vfs.NewMem(), isWrite), newStalls()
 	defer h.end()
 	o := testOptions(h, newAcks())
-	o.StallAfter, o.ProbeEvery, o.OnStall = 8*time.Millisecond, time.Millisecond, x.record
+	o.StallThreshold, o.ProbeInterval, o.OnStall = 8*time.Millisecond, time.Millisecond, x.record
 	s, err := Open(o)
 	if err != nil {
 		t.Fatal(err)
@@ -230,7 +230,7 @@ func TestOpenOnStalledDisk(t *testing.T) {
 			h.armed.Store(true)
 			defer h.end()
 			o := testOptions(h, a)
-			o.StallAfter, o.GiveUpAfter = 10*time.Millisecond, 40*time.Millisecond
+			o.StallThreshold, o.StallTimeout = 10*time.Millisecond, 40*time.Millisecond
 			if _, err := Open(o); !errors.Is(err, ErrStalled) {
 				t.Errorf("%v, want ErrStalled", err)
 			}
@@ -245,7 +245,7 @@ func TestOpenOnStalledDisk(t *testing.T) {
 func TestStallDetector(t *testing.T) {
 	var log safeBuffer
 	x, failed := newStalls(), error(nil)
-	p := newStallDetector(&Options{SlowDisk: time.Second, StallAfter: 2 * time.Second, GiveUpAfter: time.Minute, OnStall: x.record,
+	p := newStallDetector(&Options{SlowThreshold: time.Second, StallThreshold: 2 * time.Second, StallTimeout: time.Minute, OnStall: x.record,
 		Logger: slog.New(slog.NewTextHandler(&log, nil))}, func(err error) { failed = err })
 	short := func(n int) { // n ticks, each with an operation that completes
 		for range n {

@@ -45,7 +45,7 @@ func (s *Store) startWatermarks() {
 	w.stop, w.done = make(chan struct{}), make(chan struct{})
 	go func() {
 		defer close(w.done)
-		probe := time.NewTicker(s.opts.ProbeEvery)
+		probe := time.NewTicker(s.opts.ProbeInterval)
 		defer probe.Stop()
 		for seen := uint64(0); ; {
 			select {

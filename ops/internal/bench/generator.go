@@ -49,7 +49,7 @@ func (g *generator) connect(ctx context.Context) error {
 	for i := range g.share(g.Clients) {
 		c, err := mortise.Open(ctx, mortise.Config{
 			Endpoints:   g.Endpoints,
-			Owner:       fmt.Sprintf("bench-%s-%d-%d", g.Run, g.Index, i),
+			ClientName:  fmt.Sprintf("bench-%s-%d-%d", g.Run, g.Index, i),
 			SessionTTL:  g.TTL,
 			DialOptions: []grpc.DialOption{grpc.WithChainStreamInterceptor(g.intercept)},
 		})

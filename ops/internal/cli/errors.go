@@ -90,8 +90,8 @@ func lostText(err error) string {
 	if !ok {
 		return sdkText(err)
 	}
-	if e.Why != "" {
-		return fmt.Sprintf("%v (%s: %s), token %d", e.Reason, e.By, e.Why, e.Token)
+	if e.Comment != "" {
+		return fmt.Sprintf("%v (%s: %s), token %d", e.Reason, e.Actor, e.Comment, e.Token)
 	}
 	return fmt.Sprintf("%v, token %d", e.Reason, e.Token)
 }

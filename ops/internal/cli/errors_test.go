@@ -123,7 +123,7 @@ func TestAcquireTimeoutMessages(t *testing.T) {
 		want string
 	}{
 		{func(e error) error {
-			return fmt.Errorf("%w: %w", e, &mortise.HeldError{Name: "x", Holder: mortise.Holder{Client: "a/7"}})
+			return fmt.Errorf("%w: %w", e, &mortise.HeldError{Name: "x", Holder: mortise.Holder{ClientName: "a/7"}})
 		}, NotAcquired, `lock x was not acquired within 20ms: held by "a/7"`},
 		{func(e error) error { return fmt.Errorf("%w: %w", e, &mortise.HeldError{Name: "x"}) }, NotAcquired, "lock x was not acquired within 20ms"},
 		{func(e error) error { return e }, NotAcquired, "lock x was not acquired within 20ms"},
@@ -175,7 +175,7 @@ func TestLostText(t *testing.T) {
 	for want, err := range map[string]error{
 		errLeaseExpired.Error():                                errLeaseExpired,
 		mortise.LostDeadline.String() + ", token 7":            fmt.Errorf("%w: more", error(&mortise.LostError{Name: "x", Token: 7, Reason: mortise.LostDeadline})),
-		mortise.LostForced.String() + " (ops: stuck), token 7": &mortise.LostError{Name: "x", Token: 7, Reason: mortise.LostForced, By: "ops", Why: "stuck"},
+		mortise.LostForced.String() + " (ops: stuck), token 7": &mortise.LostError{Name: "x", Token: 7, Reason: mortise.LostForced, Actor: "ops", Comment: "stuck"},
 	} {
 		if got := lostText(err); got != want {
 			t.Errorf("got %q, want %q", got, want)

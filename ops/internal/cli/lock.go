@@ -65,7 +65,7 @@ type heldLock interface {
 // openSDK returns a lockSource backed by the SDK.
 func openSDK(ctx context.Context, c lockConfig) (lockSource, error) {
 	client, err := mortise.Open(ctx, mortise.Config{Endpoints: c.endpoints, ClusterID: c.clusterID,
-		Owner: c.owner, SessionTTL: c.ttl})
+		ClientName: c.owner, SessionTTL: c.ttl})
 	if err != nil {
 		return nil, err
 	}
@@ -345,10 +345,10 @@ func (a *app) shardUnavailableCause(name string) string {
 
 // heldBy returns a message suffix that names the holder, if known.
 func heldBy(e *mortise.HeldError) string {
-	if e == nil || e.Holder.Client == "" {
+	if e == nil || e.Holder.ClientName == "" {
 		return ""
 	}
-	return fmt.Sprintf(": held by %q", e.Holder.Client)
+	return fmt.Sprintf(": held by %q", e.Holder.ClientName)
 }
 
 // interrupted returns the error for an interrupted acquire, including any quota or availability error seen

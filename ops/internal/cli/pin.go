@@ -64,7 +64,7 @@ func noPin(prefix string) error {
 // longer pin are ignored.
 func misplacedShards(m *placementv1.Map, prefix string) (ids []uint32) {
 	pin := placement.PinOf(m, prefix)
-	for _, x := range placement.AstrayAmong(m, shard.Selector{Prefix: prefix, HashLast: math.MaxUint64}) {
+	for _, x := range placement.MisplacedAmong(m, shard.Selector{Prefix: prefix, HashLast: math.MaxUint64}) {
 		if x.Pin == pin {
 			ids = append(ids, x.Shard)
 		}

@@ -34,7 +34,7 @@ type promotionRow struct {
 func ownersOutside(m *placementv1.Map, prefix, region string) (ids []uint32) {
 	names, _ := placement.PinnedNames(m, prefix)
 	for _, s := range m.GetShards() {
-		if s.Id != 0 && s.Region != region && placement.Concerns(m, s, names) {
+		if s.Id != 0 && s.Region != region && placement.OwnsOrMigrates(m, s, names) {
 			ids = append(ids, s.Id)
 		}
 	}

@@ -28,7 +28,7 @@ func newFakeRegions(t *testing.T, lost string) *fakePlacement {
 	}
 	m.NextOperatorId = 17
 	f := &fakePlacement{m: m, lost: lost}
-	if _, err := f.rehome(false, "jobs/", placement.SetPin{Prefix: "jobs/", Region: "us", Fallbacks: []string{"eu"}, Automatic: new(true), By: "alice", Reason: "audit"}); err != nil {
+	if _, err := f.rehome(false, "jobs/", placement.SetPin{Prefix: "jobs/", Region: "us", Fallbacks: []string{"eu"}, Automatic: new(true), Actor: "alice", Reason: "audit"}); err != nil {
 		t.Fatal(err)
 	}
 	for f.next != nil {
@@ -84,7 +84,7 @@ func (f *fakePlacement) rehome(dry bool, prefix string, c placement.Command) (*p
 // migrateNext starts the migration of the next shard with misplaced names.
 func (f *fakePlacement) migrateNext() {
 	f.m.Migrations = nil
-	misplaced := placement.Astray(f.m)
+	misplaced := placement.MisplacedNames(f.m)
 	if len(misplaced) == 0 {
 		return
 	}
@@ -105,7 +105,7 @@ func (f *fakePlacement) migrateNext() {
 func (f *fakePlacement) SetPin(_ context.Context, q *placementv1.SetPinRequest) (*placementv1.SetPinResponse, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	c := placement.SetPin{Prefix: q.Prefix, Region: q.Region, Automatic: q.Automatic, By: "alice", Reason: q.Reason}
+	c := placement.SetPin{Prefix: q.Prefix, Region: q.Region, Automatic: q.Automatic, Actor: "alice", Reason: q.Reason}
 	if q.Fallbacks != nil {
 		c.Fallbacks = append([]string{}, q.Fallbacks.Regions...)
 	}

@@ -169,7 +169,7 @@ available until they migrate there.
 			return err
 		}
 		misplaced := map[uint32][]string{}
-		for _, x := range placement.Astray(m) {
+		for _, x := range placement.MisplacedNames(m) {
 			misplaced[x.Shard] = append(misplaced[x.Shard], x.Pin.Prefix)
 		}
 		rows := []ownerRow{}

@@ -251,7 +251,7 @@ func (s *Server) disconnectClients() {
 	cancel()
 	_ = s.gateway.Shutdown(now) // reports only that clients were disconnected
 	select {
-	case <-s.gateway.Cut():
+	case <-s.gateway.Disconnected():
 	case <-time.After(200 * time.Millisecond):
 	}
 }

@@ -98,7 +98,7 @@ func runClient() int {
 func openClient(ctx context.Context, o *clientSpec, owner string, opts ...grpc.DialOption) *mortise.Client {
 	i := rand.IntN(len(o.Endpoints))
 	for {
-		c, err := mortise.Open(ctx, mortise.Config{Endpoints: append(o.Endpoints[i:len(o.Endpoints):len(o.Endpoints)], o.Endpoints[:i]...), Owner: owner, SessionTTL: o.TTL,
+		c, err := mortise.Open(ctx, mortise.Config{Endpoints: append(o.Endpoints[i:len(o.Endpoints):len(o.Endpoints)], o.Endpoints[:i]...), ClientName: owner, SessionTTL: o.TTL,
 			DialOptions: opts})
 		if err == nil {
 			return c
@@ -280,7 +280,7 @@ func describe(stop context.Context, c *mortise.Client, r *recorder, owner, name 
 	if err == nil {
 		e.Outcome, e.Waiters, e.Limit = history.OK, info.Waiters, uint32(info.Limit)
 		for _, h := range info.Holders {
-			e.Holders = append(e.Holders, history.Holder{Session: h.Client, Client: h.Client, Token: uint64(h.Token),
+			e.Holders = append(e.Holders, history.Holder{Session: h.ClientName, Client: h.ClientName, Token: uint64(h.Token),
 				Mode: history.Mode(h.Mode), Permits: uint32(h.Permits)})
 		}
 	}

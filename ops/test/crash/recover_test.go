@@ -20,7 +20,7 @@ import (
 type recovered struct {
 	node   worker.NodeID
 	states map[shard.ID]logstore.ReplicaState
-	folder *snapshot.Folder
+	folder *snapshot.Dir
 }
 
 // recoverNode opens a node's log store and snapshots as the node does at startup.
@@ -50,7 +50,7 @@ func recoverNode(fs vfs.FS) (*recovered, error) {
 		r.states[st.Shard] = st
 		keep[st.Base.Snapshot] = true
 	}
-	_, err = r.folder.Collect(keep)
+	_, err = r.folder.RemoveUnused(keep)
 	return r, err
 }
 
@@ -106,7 +106,7 @@ func (r *recovered) replay(id shard.ID, to uint64) (*shard.Machine, error) {
 	if err != nil {
 		return nil, err
 	}
-	var out shard.Outcome
+	var out shard.ApplyResult
 	for _, e := range r.states[id].Entries {
 		if e.GetIndex() <= m.Applied() || e.GetIndex() > to {
 			continue

@@ -105,7 +105,7 @@ func (v *verifier) checkShard(m *shard.Machine) error {
 
 // checkNextToken applies an acquire to m and verifies the token that it is granted.
 func (v *verifier) checkNextToken(m *shard.Machine) error {
-	var out shard.Outcome
+	var out shard.ApplyResult
 	name := unusedName(m)
 	b := shard.Batch{Time: m.Time(), Commands: []shard.Command{{Kind: shard.KindRegister, Session: shard.SessionID{1}, Client: "next", TTL: int64(time.Minute)}}}
 	if err := m.Apply(m.Applied()+1, m.AppliedTerm(), b.AppendTo(nil), &out); err != nil {

@@ -67,7 +67,7 @@ func runHelper(spec string) int {
 
 func holdLocks(s holderSpec) error {
 	ctx := context.Background()
-	client, err := mortise.Open(ctx, mortise.Config{Endpoints: s.Endpoints, Owner: s.Owner, SessionTTL: s.TTL})
+	client, err := mortise.Open(ctx, mortise.Config{Endpoints: s.Endpoints, ClientName: s.Owner, SessionTTL: s.TTL})
 	if err != nil {
 		return err
 	}

@@ -92,7 +92,7 @@ func tryCall(addr, method string, body any) (int, object, error) {
 // open returns an SDK client that is closed at the end of the test.
 func open(t *testing.T, owner string, ttl time.Duration, endpoints ...string) *mortise.Client {
 	t.Helper()
-	c, err := mortise.Open(context.Background(), mortise.Config{Endpoints: endpoints, Owner: owner, SessionTTL: ttl})
+	c, err := mortise.Open(context.Background(), mortise.Config{Endpoints: endpoints, ClientName: owner, SessionTTL: ttl})
 	if err != nil {
 		t.Fatal(err)
 	}

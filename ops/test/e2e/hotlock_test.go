@@ -32,7 +32,7 @@ func contend(s holderSpec) error {
 	contenders := make([]*mortise.Client, s.Contenders)
 	for i := range contenders {
 		var err error
-		if contenders[i], err = mortise.Open(context.Background(), mortise.Config{Endpoints: s.Endpoints, Owner: fmt.Sprint(s.Owner, i), SessionTTL: s.TTL}); err != nil {
+		if contenders[i], err = mortise.Open(context.Background(), mortise.Config{Endpoints: s.Endpoints, ClientName: fmt.Sprint(s.Owner, i), SessionTTL: s.TTL}); err != nil {
 			return err
 		}
 	}

@@ -115,7 +115,7 @@ func (l *load) checkExclusion(ctx context.Context, held []*mortise.Grant, every 
 		case ctx.Err() != nil:
 		case err == nil:
 			l.report("%s was granted with token %d while another held it with token %d", g.Name(), twice.Token(), g.Token())
-		case !errors.As(err, &by) || (by.Holder.Client != "" && by.Holder.Token != g.Token()):
+		case !errors.As(err, &by) || (by.Holder.ClientName != "" && by.Holder.Token != g.Token()):
 			l.report("trying to lock %s, which is held with token %d: %v", g.Name(), g.Token(), err)
 		}
 	}

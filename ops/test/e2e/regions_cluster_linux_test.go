@@ -118,7 +118,7 @@ func checkRehomed(m *placementv1.Map, prefix, region string) error {
 	if len(m.Migrations) > 0 {
 		return fmt.Errorf("%d migrations in flight", len(m.Migrations))
 	}
-	if misplaced := placement.Astray(m); len(misplaced) > 0 {
+	if misplaced := placement.MisplacedNames(m); len(misplaced) > 0 {
 		return fmt.Errorf("shard %d has names that belong in %s", misplaced[0].Shard, misplaced[0].Region)
 	}
 	return nil

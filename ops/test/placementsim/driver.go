@@ -15,7 +15,7 @@ type driver struct {
 	node, term uint64
 	loads      *load.Tracker
 	executor   *executor.Executor
-	responses  []executor.Answer
+	responses  []executor.Response
 	next       time.Duration
 }
 
@@ -33,12 +33,12 @@ func (c *Cluster) drive(second bool) {
 	var plan planner.Plan
 	if second {
 		c.report(d.loads)
-		plan = c.cfg.Plan(d.executor.Picture(c.now, c.Map(), d.loads))
+		plan = c.cfg.Plan(d.executor.ClusterState(c.now, c.Map(), d.loads))
 	}
 	if !second && len(d.responses) == 0 && c.now < d.next {
 		return
 	}
-	out := d.executor.Step(executor.Input{Now: c.now, Map: c.Map(), Loads: d.loads, Answers: d.responses, Plan: plan})
+	out := d.executor.Step(executor.Input{Now: c.now, Map: c.Map(), Loads: d.loads, Responses: d.responses, Plan: plan})
 	d.responses, d.next = nil, out.Next
 	for _, e := range out.Events {
 		c.Events = append(c.Events, fmt.Sprintf("%v shard %d: %s", c.now, e.Shard, e.Text))
@@ -51,7 +51,7 @@ func (c *Cluster) drive(second bool) {
 // execute performs an effect and responds, unless the response is dropped. Requests to shards take effect
 // even if the driver has since been deposed.
 func (c *Cluster) execute(d *driver, e executor.Effect) {
-	a := executor.Answer{}
+	a := executor.Response{}
 	switch {
 	case e.Propose != nil:
 		if c.driver != d {
@@ -102,12 +102,12 @@ func (c *Cluster) report(t *load.Tracker) {
 		r := load.ShardReport{Shard: g.id, Term: g.term}
 		g.fillReport(&r, c.now)
 		listed := placement.ShardByID(c.Map(), g.id).Replicas
-		r.Unsettled = g.changing || len(g.members) != len(listed)
+		r.PendingConfChange = g.changing || len(g.members) != len(listed)
 		for _, m := range g.members {
 			if m.voter && (!c.up(m.node) || m.ready > c.now) && !g.hideIneligible {
-				r.Unfit = append(r.Unfit, m.node)
+				r.Ineligible = append(r.Ineligible, m.node)
 			}
-			r.Unsettled = r.Unsettled || !m.voter
+			r.PendingConfChange = r.PendingConfChange || !m.voter
 		}
 		leads[g.leader] = append(leads[g.leader], r)
 	}

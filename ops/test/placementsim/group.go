@@ -101,10 +101,10 @@ func (c *Cluster) lead(g *group, node uint64) {
 }
 
 // setMembers validates a request like a real leader and applies the conf change one tick later.
-func (c *Cluster) setMembers(q *executor.SetMembers) executor.Answer {
+func (c *Cluster) setMembers(q *executor.SetMembers) executor.Response {
 	g := c.groups[q.Shard]
 	if g.leader != q.Node {
-		return executor.Answer{Err: "not the leader", Leader: g.leader}
+		return executor.Response{Err: "not the leader", Leader: g.leader}
 	}
 	a := &executor.Group{Leader: g.leader}
 	for _, m := range g.members {
@@ -117,7 +117,7 @@ func (c *Cluster) setMembers(q *executor.SetMembers) executor.Answer {
 		})
 	}
 	if g.changing {
-		return executor.Answer{Group: a}
+		return executor.Response{Group: a}
 	}
 	var desired []*member
 	promoted, stayed := 0, 0
@@ -180,7 +180,7 @@ func (c *Cluster) setMembers(q *executor.SetMembers) executor.Answer {
 			}
 		})
 	}
-	return executor.Answer{Group: a}
+	return executor.Response{Group: a}
 }
 
 func (c *Cluster) transfer(q *executor.Transfer) string {

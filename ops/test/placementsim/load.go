@@ -73,7 +73,7 @@ func (g *group) addHotLockLoad(f HotLock, now time.Duration) {
 
 // fillReport copies the group's counters into r.
 func (g *group) fillReport(r *load.ShardReport, now time.Duration) {
-	r.OverBelow = g.completedBelow
+	r.CompletedBelow = g.completedBelow
 	r.Counters = load.Counters{Commands: uint64(g.count), Acquires: uint64(g.acquires), Waits: uint64(g.waits)}
 	if g.acquires == 0 {
 		return

@@ -51,11 +51,11 @@ func (c *Cluster) assign() {
 }
 
 // driveMigration handles a DriveMigration request like the source's leader.
-func (c *Cluster) driveMigration(q *executor.DriveMigration) executor.Answer {
+func (c *Cluster) driveMigration(q *executor.DriveMigration) executor.Response {
 	h := q.Migration
 	g := c.groups[h.FromShard]
 	if g.leader != q.Node {
-		return executor.Answer{Err: "not the leader", Leader: g.leader}
+		return executor.Response{Err: "not the leader", Leader: g.leader}
 	}
 	all := placement.DecodeSelectors(h.Names)
 	if h.Id > g.sealed {
@@ -76,7 +76,7 @@ func (c *Cluster) driveMigration(q *executor.DriveMigration) executor.Answer {
 	for _, s := range g.owns {
 		gone = shard.Without(gone, s)
 	}
-	return executor.Answer{Moved: &executor.Moved{Leader: g.leader, Names: placement.EncodeSelectors(gone), Over: h.Id <= g.sealed, Moved: g.moved, Found: g.moved + uint64(len(g.left))}}
+	return executor.Response{Moved: &executor.MigrationStatus{Leader: g.leader, Names: placement.EncodeSelectors(gone), Completed: h.Id <= g.sealed, Moved: g.moved, Found: g.moved + uint64(len(g.left))}}
 }
 
 // cut divides a selector into spans.

@@ -28,7 +28,7 @@ func large(t testing.TB) *Cluster {
 func BenchmarkPass(b *testing.B) {
 	c := large(b)
 	pass := func(name string) {
-		state := c.driver.executor.Picture(c.now, c.Map(), c.driver.loads)
+		state := c.driver.executor.ClusterState(c.now, c.Map(), c.driver.loads)
 		b.Run(name, func(b *testing.B) {
 			for b.Loop() {
 				planner.Make(state)

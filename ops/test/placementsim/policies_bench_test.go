@@ -45,7 +45,7 @@ func greedy(p planner.ClusterState) planner.Plan {
 	for from, id := range hottest {
 		to := from
 		for _, r := range placement.ShardByID(p.Map, id).Replicas {
-			if l := p.Loads.Shard(id); l.Fit(r.Node) && work[r.Node] < work[to] {
+			if l := p.Loads.Shard(id); l.Eligible(r.Node) && work[r.Node] < work[to] {
 				to = r.Node
 			}
 		}

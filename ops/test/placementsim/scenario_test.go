@@ -101,12 +101,12 @@ func (s *scenario) command(t *testing.T, d *datadriven.TestData) string {
 		}
 	case "pin": // prefix=region ...; the input is the reason
 		for _, a := range d.CmdArgs {
-			if err := s.c.Apply(placement.SetPin{Prefix: a.Key, Region: a.Vals[0], By: "ann", Reason: strings.TrimSpace(d.Input)}); err != nil {
+			if err := s.c.Apply(placement.SetPin{Prefix: a.Key, Region: a.Vals[0], Actor: "ann", Reason: strings.TrimSpace(d.Input)}); err != nil {
 				return err.Error() + "\n"
 			}
 		}
 	case "promote": // prefix=region, from all leaderless shards in other regions; "all" is the empty prefix
-		c := placement.PromotePin{Prefix: strings.TrimPrefix(d.CmdArgs[0].Key, "all"), Region: d.CmdArgs[0].Vals[0], By: "ann"}
+		c := placement.PromotePin{Prefix: strings.TrimPrefix(d.CmdArgs[0].Key, "all"), Region: d.CmdArgs[0].Vals[0], Actor: "ann"}
 		for _, g := range s.c.groups[1:] {
 			if x := placement.ShardByID(s.c.Map(), g.id); x != nil && g.leader == 0 && x.Region != c.Region && len(x.Owns) > 0 {
 				c.From = append(c.From, g.id)
@@ -117,7 +117,7 @@ func (s *scenario) command(t *testing.T, d *datadriven.TestData) string {
 		return result(s.c.Apply(placement.RemovePin{Prefix: d.CmdArgs[0].Key}))
 	case "misplaced":
 		out := ""
-		for _, x := range placement.Astray(s.c.Map()) {
+		for _, x := range placement.MisplacedNames(s.c.Map()) {
 			out += fmt.Sprintf("shard %d has names of %q, which belong in %s\n", x.Shard, x.Pin.Prefix, x.Region)
 		}
 		return cmp.Or(out, "no misplaced names\n")
@@ -169,15 +169,15 @@ func (s *scenario) command(t *testing.T, d *datadriven.TestData) string {
 		for i := range a {
 			a[i], _ = strconv.ParseUint(d.CmdArgs[i].Key, 10, 64)
 		}
-		return result(s.c.Apply(placement.BeginMove{Shard: uint32(a[0]), Leave: a[1:2], Join: a[2:3], By: "ann", Reason: "by hand"}))
+		return result(s.c.Apply(placement.BeginMove{Shard: uint32(a[0]), Leave: a[1:2], Join: a[2:3], Actor: "ann", Reason: "by hand"}))
 	case "plan": // a dry run
-		if out := planner.Make(s.c.driver.executor.Picture(s.c.now, s.c.Map(), s.c.driver.loads)).Describe(s.c.Map()); out != "" {
+		if out := planner.Make(s.c.driver.executor.ClusterState(s.c.now, s.c.Map(), s.c.driver.loads)).Describe(s.c.Map()); out != "" {
 			return out
 		}
 		return "no changes planned\n"
 	case "safe":
 		return s.each(d, func(id uint64) error {
-			ok, why := planner.SafeToStop(s.c.driver.executor.Picture(s.c.now, s.c.Map(), s.c.driver.loads), id)
+			ok, why := planner.SafeToStop(s.c.driver.executor.ClusterState(s.c.now, s.c.Map(), s.c.driver.loads), id)
 			if ok {
 				return fmt.Errorf("node %d is safe to stop", id)
 			}

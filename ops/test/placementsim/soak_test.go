@@ -101,7 +101,7 @@ func soak(t *testing.T, seed uint64) {
 			if rng.rand(3) == 0 {
 				record("unpin %q: %v", prefix, c.Apply(placement.RemovePin{Prefix: prefix}))
 			} else {
-				record("pin %q to %s: %v", prefix, region, c.Apply(placement.SetPin{Prefix: prefix, Region: region, By: "ann"}))
+				record("pin %q to %s: %v", prefix, region, c.Apply(placement.SetPin{Prefix: prefix, Region: region, Actor: "ann"}))
 			}
 		case 11, 12:
 			hotLocks = []HotLock{{fmt.Sprint("name", rng.rand(100)), float64(rng.rand(300))}}
@@ -136,7 +136,7 @@ func checkConverged(t *testing.T, c *Cluster) {
 	if len(c.Map().Operators) > 0 {
 		t.Errorf("unfinished operators: %v", c.Map().Operators)
 	}
-	if misplaced := placement.Astray(c.Map()); len(misplaced) > 0 {
+	if misplaced := placement.MisplacedNames(c.Map()); len(misplaced) > 0 {
 		t.Errorf("misplaced names: %v", misplaced)
 	}
 	if len(c.Map().Migrations) > 0 {

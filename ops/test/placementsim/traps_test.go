@@ -126,7 +126,7 @@ func TestRulesAgree(t *testing.T) {
 	c = start(t, Config{Nodes: map[string]int{"eu": 9}, Shards: 60})
 	c.Run(2 * time.Minute)
 	for _, cmd := range []placement.Command{
-		placement.UpdateBalance{OperatorsInAll: new(uint64(2))},
+		placement.UpdateBalance{MaxOperators: new(uint64(2))},
 		placement.SetNodeState{Node: 1, State: placementv1.NodeState_NODE_STATE_DECOMMISSIONING},
 	} {
 		if err := c.Apply(cmd); err != nil {
@@ -228,7 +228,7 @@ func TestDriverFailover(t *testing.T) {
 			for _, g := range c.groups {
 				led += int(indicator(g.leader == 3))
 			}
-			if ok, _ := planner.SafeToStop(c.driver.executor.Picture(c.now, c.Map(), c.driver.loads), 3); ok && led > 0 {
+			if ok, _ := planner.SafeToStop(c.driver.executor.ClusterState(c.now, c.Map(), c.driver.loads), 3); ok && led > 0 {
 				t.Fatalf("after %d steps node 3 is called safe to stop and leads %d shards", i, led)
 			}
 		}
@@ -259,7 +259,7 @@ func TestDriverFailover(t *testing.T) {
 	if !proto.Equal(settings, c.Map().Balance) {
 		t.Errorf("settings were %v and are %v", settings, c.Map().Balance)
 	}
-	if ok, why := planner.SafeToStop(c.driver.executor.Picture(c.now, c.Map(), c.driver.loads), 3); !ok {
+	if ok, why := planner.SafeToStop(c.driver.executor.ClusterState(c.now, c.Map(), c.driver.loads), 3); !ok {
 		t.Errorf("drained node 3 is not safe to stop: %v", why)
 	}
 	checkConverged(t, c)

@@ -149,7 +149,7 @@ func (fc *finalChecker) remainingLocks() string {
 func (fc *finalChecker) establishedShards() []shard.ID {
 	return slices.DeleteFunc(fc.w.lockShards(), func(id shard.ID) bool {
 		s := placement.ShardByID(fc.w.maps.newest, uint32(id))
-		return placement.Founds(s, placement.ReplicaByID(s, s.BootstrapReplica)) && fc.w.leader(id) == nil
+		return placement.ShouldBootstrap(s, placement.ReplicaByID(s, s.BootstrapReplica)) && fc.w.leader(id) == nil
 	})
 }
 
@@ -192,13 +192,13 @@ func (fc *finalChecker) leakedState() string {
 		if g.core == nil {
 			continue
 		}
-		if s := g.core.Stats(); s.Streams+s.Calls+s.Outstanding+s.Locates+s.Homeless > 0 {
+		if s := g.core.Stats(); s.Streams+s.Calls+s.Outstanding+s.Locates+s.Unrouted > 0 {
 			streams := ""
 			for _, st := range g.order {
 				streams += fmt.Sprintf("(stream from %v, open at the client: %v) ", st.c.a, st.c.aOpen)
 			}
 			return streams + fmt.Sprintf("gateway %d has %d streams, %d calls, %d requests outstanding, %d locates, %d without a route",
-				g.idx+1, s.Streams, s.Calls, s.Outstanding, s.Locates, s.Homeless)
+				g.idx+1, s.Streams, s.Calls, s.Outstanding, s.Locates, s.Unrouted)
 		}
 	}
 	return ""

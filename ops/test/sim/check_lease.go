@@ -16,9 +16,9 @@ func (w *World) checkLease(session shard.SessionID, name string, token uint64, p
 		if m == nil || !m.CheckToken(name, shard.Token(token)) {
 			continue
 		}
-		place, _ := m.Where(name)
+		place, _ := m.Locate(name)
 		left, ok := w.leader(s).loopOf(s).w.LeaseLeft(s, session)
-		if ok && place == shard.Here && Time(left) < promised {
+		if ok && place == shard.LocationLocal && Time(left) < promised {
 			w.violate("P7", fmt.Sprintf("the holder of %s (token %d) relies on a lease of %v, but shard %d has %v left",
 				name, token, promised, s, Time(left)))
 		}
@@ -34,7 +34,7 @@ func (h *unaryHold) checkLink() {
 		return
 	}
 	home := w.currentState(id.Home.Shard)
-	if home == nil || home.Over(shard.Registration(id.Home.Registration)) {
+	if home == nil || home.HasEnded(shard.Registration(id.Home.Registration)) {
 		return
 	}
 	for _, s := range w.lockShards() {

@@ -29,7 +29,7 @@ type shardOwnership struct {
 	applied    uint64 // the highest index that any replica has applied
 	owns       []shard.Selector
 	serves     []shard.Selector // owns minus the frozen spans
-	spans      map[uint64][]shard.SliceState
+	spans      map[uint64][]shard.SpanState
 }
 
 type spanID struct {
@@ -75,7 +75,7 @@ func (oc *ownershipChecker) observe(id shard.ID, m *shard.Machine) {
 	o.generation = m.Generation()
 	oc.observeSpans(o, m)
 	o.owns, o.serves = m.Selectors(), m.Selectors()
-	for _, f := range m.FrozenSlices() {
+	for _, f := range m.FrozenSpans() {
 		o.serves = shard.Without(o.serves, f.Selector)
 	}
 	var owned []shard.Selector
@@ -99,11 +99,11 @@ var allNames = shard.Selector{HashLast: 1<<64 - 1}
 
 // observeSpans counts span state transitions, measures freeze times and fires the onFrozen fault hook.
 func (oc *ownershipChecker) observeSpans(o *shardOwnership, m *shard.Machine) {
-	now := map[uint64][]shard.SliceState{}
+	now := map[uint64][]shard.SpanState{}
 	for _, h := range m.Migrations() {
-		now[h.ID] = h.Slices
-		for i, state := range h.Slices {
-			before := shard.SliceUnknown
+		now[h.ID] = h.Spans
+		for i, state := range h.Spans {
+			before := shard.SpanUnknown
 			if old := o.spans[h.ID]; i < len(old) {
 				before = old[i]
 			}
@@ -112,7 +112,7 @@ func (oc *ownershipChecker) observeSpans(o *shardOwnership, m *shard.Machine) {
 			}
 			oc.w.stats.Spans[state]++
 			k := spanID{o.id, h.ID, uint32(i + 1)}
-			if state == shard.SliceFrozen {
+			if state == shard.SpanFrozen {
 				oc.frozen[k] = oc.w.now
 				if f := oc.w.faults.onFrozen; f != nil {
 					oc.w.faults.onFrozen = nil

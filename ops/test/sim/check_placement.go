@@ -54,7 +54,7 @@ func (fc *finalChecker) pendingPlacement() string {
 		}
 		for _, lp := range n.loops {
 			for _, s := range lp.w.Loads() {
-				if s.Unsettled && !w.hasDeadReplica(placement.ShardByID(m, s.Shard)) {
+				if s.PendingConfChange && !w.hasDeadReplica(placement.ShardByID(m, s.Shard)) {
 					return fmt.Sprintf("the Raft configuration of shard %d differs from the map", s.Shard)
 				}
 			}
@@ -72,7 +72,7 @@ func (fc *finalChecker) pendingPlacement() string {
 	if s := w.ownership.mismatch(m); s != "" {
 		return s
 	}
-	for _, x := range placement.Astray(m) {
+	for _, x := range placement.MisplacedNames(m) {
 		return fmt.Sprintf("names of %q are in shard %d and belong in %s", x.Pin.Prefix, x.Shard, x.Region)
 	}
 	if ago := w.now - l.driver.lastEffect; ago < 5*second {

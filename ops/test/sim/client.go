@@ -93,14 +93,14 @@ func (s *Session) dispatch() {
 			g.grantedUntil, g.lease = m.Deadline, s.leaseOf(m.Registration)
 		}
 	}
-	for _, c := range out.Covers {
+	for _, c := range out.Extensions {
 		s.leaseOf(c.Registration).deadline = c.Deadline
 	}
 	for i := range out.Results {
 		s.handleResult(&out.Results[i])
 	}
 	for _, g := range s.list {
-		if len(out.Covers) > 0 && g.belief && g.deadline() > s.c.p.local() {
+		if len(out.Extensions) > 0 && g.belief && g.deadline() > s.c.p.local() {
 			s.w.checkLease(s.id, g.Req.Name, g.Token, g.deadline()-s.c.p.local())
 		}
 	}

@@ -81,7 +81,7 @@ func (s *Session) handleResult(r *core.Result) {
 			return
 		}
 		g.seq = r.Seq
-		g.State, g.Token, g.grantedUntil, g.capAt, g.lease = Held, r.Token, r.Deadline, r.CapAt, s.leaseOf(r.Registration)
+		g.State, g.Token, g.grantedUntil, g.capAt, g.lease = Held, r.Token, r.Deadline, r.MaxHoldAt, s.leaseOf(r.Registration)
 		g.finish(history.OK)
 		s.w.stats.Grants++
 		g.beginBelief()
@@ -210,7 +210,7 @@ func (b grantDeadline) fire(inc uint64) {
 		if g.capAt != 0 && p.local() >= g.capAt {
 			why = core.LostMaxHold
 		}
-		g.s.do(func(now core.Time) { g.s.core.ConcludeLost(now, g.id, why, &g.s.out) })
+		g.s.do(func(now core.Time) { g.s.core.MarkLost(now, g.id, why, &g.s.out) })
 	}
 }
 
@@ -226,7 +226,7 @@ func (g *Grant) Release() {
 	if !g.belief {
 		// The lease expired locally, but the service may still have the hold.
 		s.do(func(now core.Time) {
-			s.core.ConcludeLost(now, g.id, core.LostDeadline, &s.out)
+			s.core.MarkLost(now, g.id, core.LostDeadline, &s.out)
 			s.core.Release(now, g.id, &s.out)
 		})
 		return

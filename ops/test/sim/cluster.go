@@ -122,7 +122,7 @@ func (w *World) hasDeadReplica(s *placementv1.Shard) bool {
 // 64th event.
 func (w *World) rehomed() bool {
 	l := w.leader(0)
-	return w.stats.Events%64 == 0 && l != nil && len(l.currentMap.Migrations) == 0 && len(placement.Astray(l.currentMap)) == 0
+	return w.stats.Events%64 == 0 && l != nil && len(l.currentMap.Migrations) == 0 && len(placement.MisplacedNames(l.currentMap)) == 0
 }
 
 // maxNameAttempts bounds the search for a name in a given shard, which may own only one isolated name.

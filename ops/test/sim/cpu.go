@@ -87,7 +87,7 @@ func gatewayStepCost(in []gwcore.Input, out *gwcore.Output) Time {
 	for _, s := range out.Streams {
 		bytes += encodedSize(s.Events)
 	}
-	frames := len(in) + len(out.Nodes) + len(out.Streams) + len(out.Answers)
+	frames := len(in) + len(out.Nodes) + len(out.Streams) + len(out.Results)
 	return costStep + costByte*Time(bytes) + costGatewayFrame*Time(frames) +
 		costGatewayOp*Time(ops) + costGatewayRequest*Time(requests)
 }

@@ -153,7 +153,7 @@ func (in *injector) expireMigratedWaiter(faultArgs) bool {
 			l := w.leader(shard.ID(from.Id))
 			if in.phase == nil || l == nil || l == w.leader(shard.ID(to.Id)) || !w.propose(placement.BeginMigration{
 				From: from.Id, To: to.Id, Names: selectName(name), Kind: placementv1.MigrationKind_MIGRATION_KIND_ISOLATE,
-				Reason: "injected by simulator", By: "simadmin", StartedUnixMS: uint64(w.procs[0].wallMS())}, nil) {
+				Reason: "injected by simulator", Actor: "simadmin", StartedUnixMS: uint64(w.procs[0].wallMS())}, nil) {
 				return
 			}
 			cutFromGateways := func(by int16) {

@@ -60,7 +60,7 @@ func (in *injector) tryMoveReplica() bool {
 			return false
 		}
 	}
-	return in.w.propose(placement.BeginMove{Shard: s.Id, Leave: []uint64{r.Id}, Join: []uint64{to.Id}, By: "simadmin", Reason: "injected by simulator"}, nil)
+	return in.w.propose(placement.BeginMove{Shard: s.Id, Leave: []uint64{r.Id}, Join: []uint64{to.Id}, Actor: "simadmin", Reason: "injected by simulator"}, nil)
 }
 
 func (in *injector) setNodeState(n *node, s placementv1.NodeState) {

@@ -28,7 +28,7 @@ func (in *injector) startMigration(f faultArgs) bool {
 		return false
 	}
 	from := pick(w, candidates)
-	c := placement.BeginMigration{From: from.Id, Reason: "injected by simulator", By: "simadmin", StartedUnixMS: uint64(w.procs[0].wallMS())}
+	c := placement.BeginMigration{From: from.Id, Reason: "injected by simulator", Actor: "simadmin", StartedUnixMS: uint64(w.procs[0].wallMS())}
 	if f.kind == FaultIsolate {
 		name := w.randomName().name
 		i := slices.IndexFunc(candidates, func(s *placementv1.Shard) bool { return shard.ID(s.Id) == w.shardOf(name) })
@@ -56,7 +56,7 @@ func (in *injector) startMigration(f faultArgs) bool {
 	case l == nil || atLimit:
 		return false
 	default:
-		c.Founder = uint64(l.id) // used if there is no empty shard to reuse
+		c.BootstrapNode = uint64(l.id) // used if there is no empty shard to reuse
 	}
 	return w.propose(c, nil)
 }

@@ -15,7 +15,7 @@ func (in *injector) changePin(faultArgs) bool {
 	if len(m.Pins) > 1 && w.rng.IntN(4) == 0 {
 		return w.propose(placement.RemovePin{Prefix: pick(w, m.Pins[1:]).Prefix}, nil)
 	}
-	c := placement.SetPin{Region: pick(w, m.Nodes).Region, By: "simadmin", Reason: "injected by simulator"}
+	c := placement.SetPin{Region: pick(w, m.Nodes).Region, Actor: "simadmin", Reason: "injected by simulator"}
 	switch name := w.randomName().name; w.rng.IntN(8) {
 	case 0:
 	case 1:
@@ -24,7 +24,7 @@ func (in *injector) changePin(faultArgs) bool {
 		c.Prefix = name[:len(namePrefix)+w.rng.IntN(len(name)-len(namePrefix)+1)]
 	}
 	if w.rng.IntN(4) == 0 {
-		c.By, c.Automatic = "", new(true)
+		c.Actor, c.Automatic = "", new(true)
 	}
 	return w.propose(c, nil)
 }

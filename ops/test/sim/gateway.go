@@ -58,7 +58,7 @@ func (w *World) newGateway(idx int, p *proc) *gateway {
 func (g *gateway) start() {
 	w := g.w
 	g.inc, g.started = g.p.inc, g.p.mono()
-	g.core = gwcore.New(gwcore.Config{Sessions: w.codec, Random: w.rng.Uint64, Region: regionNames[g.p.region]})
+	g.core = gwcore.New(gwcore.Config{Tokens: w.codec, Random: w.rng.Uint64, Region: regionNames[g.p.region]})
 	g.inbox, g.armed, g.wakeAt = nil, false, 0
 	g.cpu, g.out = cpu{}, gwcore.Output{} // the previous process may have died during a step
 	g.generation, g.mapSource, g.mapAt, g.mapHint, g.lastMapRequest = 0, g.idx, 0, 0, 0
@@ -142,7 +142,7 @@ func (g *gateway) step() {
 func (g *gateway) finishStep() {
 	clear(g.batch)
 	g.w.stats.Steps++
-	g.w.mix(1<<63 ^ uint64(g.idx)<<56 ^ uint64(len(g.out.Nodes))<<40 ^ uint64(len(g.out.Streams))<<20 ^ uint64(len(g.out.Answers)))
+	g.w.mix(1<<63 ^ uint64(g.idx)<<56 ^ uint64(len(g.out.Nodes))<<40 ^ uint64(len(g.out.Streams))<<20 ^ uint64(len(g.out.Results)))
 	g.dispatch()
 	g.out.Reset()
 	if at, ok := g.core.Next(); ok {
@@ -171,8 +171,8 @@ func (g *gateway) dispatch() {
 	for i := range out.Streams {
 		g.toClient(&out.Streams[i])
 	}
-	for i := range out.Answers {
-		g.respond(&out.Answers[i])
+	for i := range out.Results {
+		g.respond(&out.Results[i])
 	}
 	if out.MapAt != 0 {
 		g.mapHint = worker.NodeID(out.MapAt)
@@ -270,7 +270,7 @@ func (g *gateway) startCall(u *unaryCall) {
 		own, a.RequestId = true, g.w.newRequestID()
 	}
 	g.calls[id] = &gwCall{call: u, req: u.req, generatedID: own}
-	in := gwcore.Input{Kind: gwcore.CallStarted, Call: id, Caller: "simadmin", Request: u.req, OwnID: own}
+	in := gwcore.Input{Kind: gwcore.CallStarted, Call: id, Caller: "simadmin", Request: u.req, GeneratedID: own}
 	if u.timeout > 0 {
 		in.Deadline = max(g.now()+u.timeout, 1)
 	}
@@ -290,10 +290,10 @@ func (g *gateway) callerDisconnected(u *unaryCall) {
 		return
 	}
 	c.disconnected = true
-	g.post(gwcore.Input{Kind: gwcore.CallGone, Call: u.id})
+	g.post(gwcore.Input{Kind: gwcore.CallDisconnected, Call: u.id})
 }
 
-func (g *gateway) respond(a *gwcore.Answer) {
+func (g *gateway) respond(a *gwcore.CallResult) {
 	c := g.calls[a.Call]
 	if c == nil {
 		return

@@ -80,7 +80,7 @@ func (nc *nodeConn) received(_ *conn, body any) {
 		}
 		nc.rtt += (rtt - nc.rtt) / 8
 	}
-	nc.g.post(gwcore.Input{Kind: gwcore.NodeFrame, Node: uint64(nc.n.id), Response: f, RoundTrip: nc.rtt})
+	nc.g.post(gwcore.Input{Kind: gwcore.NodeFrame, Node: uint64(nc.n.id), Response: f, RTT: nc.rtt})
 }
 
 // age returns the time since the dial. It is always positive, because a ping value of 0 means no ping.

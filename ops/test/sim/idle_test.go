@@ -47,7 +47,7 @@ func TestIdleRegistrations(t *testing.T) {
 		t.Fatal("the dead client's hold did not expire")
 	}
 	b.Session.Close()
-	if w.Run(shard.LeaveAfter + 10*second); registrations() != 0 {
+	if w.Run(shard.IdleTimeout + 10*second); registrations() != 0 {
 		t.Errorf("%d registrations were not collected", registrations())
 	}
 	end(t, w)

@@ -28,7 +28,7 @@ func TestMigrationListsOnlyMovedHolds(t *testing.T) {
 	}
 	from := w.shardOf("job/0")
 	w.propose(placement.BeginMigration{From: uint32(from), To: uint32(3 - from), Names: selectName("job/0"),
-		Kind: placementv1.MigrationKind_MIGRATION_KIND_ISOLATE, Reason: "test", By: "test", StartedUnixMS: 1}, nil)
+		Kind: placementv1.MigrationKind_MIGRATION_KIND_ISOLATE, Reason: "test", Actor: "test", StartedUnixMS: 1}, nil)
 	w.Run(20 * second)
 	s.cur.c.abort()
 	w.Run(70 * second)
@@ -54,9 +54,9 @@ func TestWaitMigratesToRemovedRegistration(t *testing.T) {
 	w.Lock(open(), exclusive(name, Wait), second)
 	w.Run(30 * second)
 	w.Transfer(2, w.Leader(2)%3+1)
-	w.Run(shard.LeaveAfter)
+	w.Run(shard.IdleTimeout)
 	w.propose(placement.BeginMigration{From: 1, To: 2, Names: selectName(name),
-		Kind: placementv1.MigrationKind_MIGRATION_KIND_ISOLATE, Reason: "test", By: "test", StartedUnixMS: 1}, nil)
+		Kind: placementv1.MigrationKind_MIGRATION_KIND_ISOLATE, Reason: "test", Actor: "test", StartedUnixMS: 1}, nil)
 	w.Run(10 * second)
 	held.Release()
 	if !w.Until(15*second, func() bool { return first.State == Held }) || w.shardOf(name) != 2 {
@@ -89,7 +89,7 @@ func TestMigrationsPreserveHoldsAndWaits(t *testing.T) {
 		if c.Names == nil {
 			c.Names = all(c.From)
 		}
-		c.By, c.Founder = "simadmin", uint64(w.leader(shard.ID(c.From)).id)
+		c.Actor, c.BootstrapNode = "simadmin", uint64(w.leader(shard.ID(c.From)).id)
 		begun := w.maps.newest.NextOperatorId
 		w.faults.proposeWithRetry(0, c)
 		if !w.Until(60*second, func() bool { return w.maps.newest.NextOperatorId > begun && len(w.maps.newest.Migrations) == 0 }) {
@@ -110,8 +110,8 @@ func TestMigrationsPreserveHoldsAndWaits(t *testing.T) {
 			}
 		}
 	}
-	if w.stats.MaxFreeze > 300*ms || w.stats.Spans[shard.SlicePurged] < 10 {
-		t.Errorf("got %d spans migrated and a longest freeze of %v, want at least 10 and at most 300ms", w.stats.Spans[shard.SlicePurged], w.stats.MaxFreeze)
+	if w.stats.MaxFreeze > 300*ms || w.stats.Spans[shard.SpanPurged] < 10 {
+		t.Errorf("got %d spans migrated and a longest freeze of %v, want at least 10 and at most 300ms", w.stats.Spans[shard.SpanPurged], w.stats.MaxFreeze)
 	}
 	end(t, w)
 }

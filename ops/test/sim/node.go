@@ -153,7 +153,7 @@ func (l *loop) step() {
 	l.in, l.spare = l.spare, in
 	in.Now, in.WallMS = worker.Time(n.p.local()), n.p.wallMS()
 	if total := n.pauses.Observe(in.Now); total > l.paused {
-		in.Stalled, l.paused = int64(total-l.paused), total
+		in.ProcessPause, l.paused = int64(total-l.paused), total
 		n.w.stats.Stalls++
 	}
 	in.Ticks = min(in.Ticks, eventloop.MaxTicksPerStep)
@@ -290,7 +290,7 @@ func (l *loop) dispatch(out *worker.Output, dieAfter int) {
 	for _, m := range out.MembersSet {
 		n.completeCall(m.ID, m)
 	}
-	for _, m := range out.NamesMoved {
+	for _, m := range out.MigrationProgress {
 		n.completeCall(m.ID, m)
 	}
 	l.drained = out.Drained

@@ -21,7 +21,7 @@ type disk struct {
 	n     *node
 	store *mem.Store
 	fs    *vfs.MemFS
-	files *snapshot.Folder
+	files *snapshot.Dir
 
 	syncing   bool
 	syncStart Time // start of the sync in progress

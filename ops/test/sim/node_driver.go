@@ -155,7 +155,7 @@ func (d *driver) execute(e executor.Effect) {
 	case e.DriveMigration != nil:
 		m := e.DriveMigration.Migration
 		d.call(e.DriveMigration.Node, done, func(to *node, respond responder) {
-			id := to.registerCall(func(v any) { respond(peerrpc.DriveMigrationResponse(m, v.(worker.NamesMoved))) })
+			id := to.registerCall(func(v any) { respond(peerrpc.DriveMigrationResponse(m, v.(worker.MigrationProgress))) })
 			in := to.inbox(shard.ID(m.FromShard))
 			in.DriveMigration = append(in.DriveMigration, peerrpc.DriveMigrationInput(id, m))
 		})

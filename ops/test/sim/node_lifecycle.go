@@ -67,7 +67,7 @@ func (n *node) start() error {
 		}
 	}
 	limits := w.cfg.Limits
-	limits.SliceNames = w.cfg.SpanNames
+	limits.SpanNames = w.cfg.SpanNames
 	workers, err := eventloop.NewWorkers(worker.Config{Node: n.id, Replicas: replicas, Snapshots: w.cfg.Snapshots, Limits: limits}, w.cfg.Workers)
 	if err != nil {
 		return err

@@ -48,7 +48,7 @@ func (n *node) sendStep(to *node, s worker.MigrationStep, done func(worker.Migra
 		}
 	}
 	respond := func(d worker.MigrationStepDone) {
-		if !lost && !(w.faults.dropStepResults[s.Migration.Peer] && s.Kind != shard.KindBegin) {
+		if !lost && !(w.faults.dropStepResults[s.Migration.Peer] && s.Kind != shard.KindBeginMigration) {
 			w.transmit(to.p, n.p, 0, func() { done(d) })
 		}
 	}

@@ -40,7 +40,7 @@ func (e lifecycleEnv) WriteSnapshot(name string, id shard.ID, index uint64, cont
 }
 
 func (e lifecycleEnv) CollectSnapshots(keep map[string]bool) error {
-	_, err := e.n.disk.files.Collect(keep)
+	_, err := e.n.disk.files.RemoveUnused(keep)
 	return err
 }
 

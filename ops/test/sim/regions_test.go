@@ -10,7 +10,7 @@ import (
 // pin pins a prefix to a region and waits until the map has the pin.
 func (w *World) pin(t *testing.T, prefix string, region int) {
 	t.Helper()
-	w.faults.proposeWithRetry(0, placement.SetPin{Prefix: prefix, Region: regionNames[region], By: "simadmin"})
+	w.faults.proposeWithRetry(0, placement.SetPin{Prefix: prefix, Region: regionNames[region], Actor: "simadmin"})
 	if !w.Until(20*second, func() bool { return placement.HomeOf(w.maps.newest, prefix) == regionNames[region] }) {
 		t.Fatalf("%q is not pinned: %s", prefix, w.clusterStatus())
 	}

@@ -134,7 +134,7 @@ func TestSeeds(t *testing.T) {
 	fmt.Printf("sim: %d snapshots, %d installed, %d transfers, %d operators, %d process pauses, %d stale frames, %d corrupt disks detected; failed acquires by outcome %v; lost holds by reason %v\n",
 		sum.Snapshots, sum.Installed, sum.Transfers, sum.Operators, sum.Stalls, sum.Stale, sum.CorruptDisks, sum.Failed, sum.LostBy)
 	fmt.Printf("sim: %d migration spans purged, %d unfrozen, %d imported, %d rejected; longest fault-free freeze %v; slowest local grant in a partitioned region %v\n",
-		sum.Spans[shard.SlicePurged], sum.Spans[shard.SliceUnfrozen], sum.Spans[shard.SliceImported], sum.Spans[shard.SliceRejected], sum.MaxFreeze, sum.MaxLocalGrant)
+		sum.Spans[shard.SpanPurged], sum.Spans[shard.SpanUnfrozen], sum.Spans[shard.SpanImported], sum.Spans[shard.SpanRejected], sum.MaxFreeze, sum.MaxLocalGrant)
 	var b strings.Builder
 	for f := range numFaults {
 		fmt.Fprintf(&b, "; %s %d in %d seeds", f, sum.Faults[f], with[f])

@@ -106,7 +106,7 @@ func (s *script) expectHeld(name string, want bool) {
 // merge starts migrating all names of one shard to another.
 func (w *World) merge(from, to shard.ID) {
 	w.faults.proposeWithRetry(0, placement.BeginMigration{Kind: placementv1.MigrationKind_MIGRATION_KIND_MERGE, From: uint32(from),
-		To: uint32(to), By: "test", Names: placement.Selectors(placement.ShardByID(w.maps.newest, uint32(from)))})
+		To: uint32(to), Actor: "test", Names: placement.Selectors(placement.ShardByID(w.maps.newest, uint32(from)))})
 }
 
 func (w *World) expectMerged(t *testing.T, id shard.ID) {
@@ -213,7 +213,7 @@ func TestUnarySessionSurvivesMergeOfItsHome(t *testing.T) {
 	s.via = w.gws[1]
 	s.renewFor(30 * second)
 	w.expectMerged(t, s.Home.Shard)
-	s.renewFor(shard.LeaveAfter + 60*second)
+	s.renewFor(shard.IdleTimeout + 60*second)
 	s.expectHeld(h.Name, true)
 	s.close()
 	s.expectHeld(h.Name, false)

@@ -135,7 +135,7 @@ func (d *Dispatcher) updateShards(descs []*placementv1.Shard) {
 			}
 		}
 		s.Owns, s.MigrationSource, s.Local = placement.Selectors(desc), nil, desc.Region == d.region
-		s.bootstrapping = placement.Founds(desc, placement.ReplicaByID(desc, desc.BootstrapReplica))
+		s.bootstrapping = placement.ShouldBootstrap(desc, placement.ReplicaByID(desc, desc.BootstrapReplica))
 		s.Voters = s.Voters[:0]
 		for _, replica := range desc.Replicas {
 			if !replica.Learner {
