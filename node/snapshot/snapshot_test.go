@@ -331,7 +331,7 @@ type corruptingFile struct {
 
 func (f corruptingFile) Write(p []byte) (int, error) {
 	if *f.c.left--; *f.c.left == 0 {
-		//lint:ignore SA1023 modifying the caller's buffer is the simulated fault
+		//nolint:staticcheck // modifying the caller's buffer is the simulated fault
 		p[f.c.rng.IntN(len(p))] ^= 1 << f.c.rng.IntN(8)
 	}
 	return f.File.Write(p)

@@ -2,7 +2,6 @@ package lint
 
 import (
 	"go/ast"
-	"go/format"
 	"go/token"
 	"io/fs"
 	"os"
@@ -123,18 +122,17 @@ func TestNoTodoMarkers(t *testing.T) {
 	}
 }
 
-func TestFormatted(t *testing.T) {
+// nonstandardTerm matches wording for which docs/glossary.md or common usage has a precise term.
+var nonstandardTerm = regexp.MustCompile(
+	`(?i)\b(somebody|nobody|anybody|everybody|whoever|patience|handoffs?|founder|` +
+		`in office|for good|on its way|called off)\b`)
+
+func TestCommentsUseStandardTerms(t *testing.T) {
 	for _, f := range goFiles(t) {
-		src, err := os.ReadFile(filepath.Join(root, f.path))
-		if err != nil {
-			t.Fatal(err)
-		}
-		want, err := format.Source(src)
-		if err != nil {
-			t.Fatal(err)
-		}
-		if string(src) != string(want) && !f.generated {
-			t.Errorf("%s is not formatted: run `make fmt`", f.path)
+		for _, c := range f.ast.Comments {
+			if term := nonstandardTerm.FindString(c.Text()); term != "" {
+				t.Errorf("%s: replace %q with a noun or a term from docs/glossary.md", position(c.Pos()), term)
+			}
 		}
 	}
 }

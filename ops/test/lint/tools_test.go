@@ -10,17 +10,10 @@ import (
 	"testing"
 )
 
-func TestVet(t *testing.T) {
+func TestGolangciLint(t *testing.T) {
 	t.Parallel()
-	if out, err := try("go", "vet", "./..."); err != nil {
-		t.Errorf("go vet: %v\n%s", err, out)
-	}
-}
-
-func TestStaticcheck(t *testing.T) {
-	t.Parallel()
-	if out, err := try(tool(t, "staticcheck"), "./..."); err != nil {
-		t.Errorf("staticcheck: %v\n%s", err, out)
+	if out, err := try(tool(t, "golangci-lint"), "run", "--config", "ops/tools/lint/golangci.yaml"); err != nil {
+		t.Errorf("golangci-lint: %v\n%s", err, out)
 	}
 }
 
