@@ -26,7 +26,7 @@ FUZZTIME := 20s
 # except ops/test/crash, whose node code is race-tested in node/host.
 SERIAL := ./gateway/core ./node/worker ./ops/test/checker ./ops/test/crash ./ops/test/placementsim ./sdk/core ./sdk/fence
 # Pattern of all packages excluded from the race run: SERIAL, lint and the system tests.
-APART := /ops/(demo|test/(lint|e2e|chaos|sim|wan))$$|$(subst $() ,|,$(patsubst ./%,/%$$,$(SERIAL)))
+APART := /ops/(demo|test/(lint|mutants|e2e|chaos|sim|wan))$$|$(subst $() ,|,$(patsubst ./%,/%$$,$(SERIAL)))
 # Duration of fault injection in `make chaos`.
 DURATION := 5m
 # `make test` simulates this many seeds, from 0, on the CPU time that the end-to-end tests leave idle.
@@ -60,7 +60,7 @@ demo: build ## Show fencing: pause a lock holder past its lease and see its writ
 .PHONY: test
 test: deps tools build ## Run lint, unit tests with -race, the simulator and end-to-end tests
 	( units=$$(go list ./... | grep -vE '$(APART)'); failed=0; \
-	  go test -json -count=1 -timeout $(UNIT_TIMEOUT) ./ops/test/lint > $(BIN)/lint.json & lint=$$!; \
+	  go test -json -count=1 -timeout 30m ./ops/test/lint ./ops/test/mutants > $(BIN)/lint.json & lint=$$!; \
 	  go test -json -timeout $(UNIT_TIMEOUT) $(SERIAL) || failed=1; \
 	  $(subst go test,go test -json,$(RACE)) -timeout $(UNIT_TIMEOUT) -p 3 $$units || failed=1; \
 	  wait $$lint || failed=1; cat $(BIN)/lint.json; \
@@ -79,8 +79,8 @@ e2e: build ## End-to-end tests only, with real processes; ARGS=-long runs the lo
 	MORTISE_BIN=$(CURDIR)/bin/mortise go test -count=1 -v -timeout 180m ./ops/test/e2e -args $(ARGS)
 
 .PHONY: lint
-lint: tools ## House rules, vet, staticcheck, gofmt, go mod tidy, buf, generated code, documents
-	go test -count=1 ./ops/test/lint
+lint: tools ## Run golangci-lint and buf, and check the import rules, generated code and documents
+	go test -count=1 -timeout 30m ./ops/test/lint
 
 .PHONY: generate
 generate: tools ## Regenerate the code that comes from proto/ and from go:generate lines
@@ -119,8 +119,8 @@ chaos: build ## Inject faults into real processes for DURATION (5m) and check th
 	MORTISE_BIN=$(CURDIR)/bin/mortise go test -count=1 -v -timeout 0 ./ops/test/chaos -args -seed 0 -duration $(DURATION) $(ARGS)
 
 .PHONY: sim-mutants
-sim-mutants: ## Switch known bugs on, one at a time (MUTANT: names that contain it): the simulator must find each within 2,000 seeds
-	go test -tags mutants ./ops/test/sim -v -count=1 -timeout 0 -run '^TestMutants$$' -args -mutant '$(MUTANT)'
+sim-mutants: ## Check that the simulator detects each mutant (or those matching MUTANT) within 2,000 seeds
+	go test ./ops/test/mutants -v -count=1 -timeout 0 -run 'TestMutants/$(MUTANT)' -args -seeds 2000
 
 .PHONY: placement-sim
 placement-sim: ## Benchmark the planner against no balancing and a greedy policy on modeled clusters
@@ -139,16 +139,16 @@ bench: build ## Load an endpoint (ENDPOINTS, default 127.0.0.1:7420) and print p
 	bin/mortise bench pairs --endpoints $${ENDPOINTS:-127.0.0.1:7420} $(ARGS)
 
 .PHONY: tools
-tools: $(BIN)/.tools $(BIN)/.buf ## Build the pinned tools into .cache/bin
+tools: $(BIN)/.tools $(BIN)/.buf $(BIN)/.lint ## Build the pinned tools into .cache/bin
 
 $(BIN)/.tools: ops/tools/go.mod ops/tools/go.sum
 	@mkdir -p $(BIN)
 	cd ops/tools && GOBIN=$(BIN) go install tool
 	@touch $@
 
-$(BIN)/.buf: ops/tools/buf/go.mod ops/tools/buf/go.sum
+$(BIN)/.buf $(BIN)/.lint: $(BIN)/.%: ops/tools/%/go.mod ops/tools/%/go.sum
 	@mkdir -p $(BIN)
-	cd ops/tools/buf && GOBIN=$(BIN) go install tool
+	cd ops/tools/$* && GOBIN=$(BIN) go install tool
 	@touch $@
 
 # PostgreSQL is for the tests of sdk/fence; the race detector needs a C

@@ -126,7 +126,7 @@ func pinnedNames(m *placementv1.Map) []shard.Selector {
 	for i, p := range m.GetPins() {
 		s := shard.Selector{Prefix: p.Prefix, HashLast: math.MaxUint64}
 		for _, longer := range m.Pins[i+1:] {
-			if mutantGreedyPin || !strings.HasPrefix(longer.Prefix, p.Prefix) {
+			if !strings.HasPrefix(longer.Prefix, p.Prefix) {
 				break
 			}
 			if n := len(s.Excluded); n == 0 || !strings.HasPrefix(longer.Prefix, s.Excluded[n-1]) {

@@ -36,7 +36,7 @@ func (m *Machine) acquire(c *Command, res *Result) {
 		res.Status = StatusStaleSeq
 		return
 	}
-	if h := m.findAcquire(slot, c.Acquire, c.Name, hash); h != none && !mutantNoDedup {
+	if h := m.findAcquire(slot, c.Acquire, c.Name, hash); h != none {
 		a := m.acqs.At(h)
 		if !m.matchesName(a, c.Name, hash) || a.mode != 0 && (a.mode != c.Mode || !m.fingerprintMatches(a, c)) {
 			res.Status = StatusRequestMismatch

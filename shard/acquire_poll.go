@@ -37,7 +37,7 @@ func (m *Machine) poll(h uint32, c *Command) {
 // armCollection starts the timer of a hold if it is uncollected.
 func (m *Machine) armCollection(h uint32) {
 	a := m.acqs.At(h)
-	if at := m.pollDeadline(a); at != 0 && a.state() == acqGranted && a.bits&flagRetained == 0 && !mutantUncollectedGrant {
+	if at := m.pollDeadline(a); at != 0 && a.state() == acqGranted && a.bits&flagRetained == 0 {
 		m.uncollected.set(h, at)
 	}
 }

@@ -30,9 +30,6 @@ func (m *Machine) matchesID(a *acqRec, slot uint32, id AcquireID) bool {
 		return false
 	}
 	if a.bits&flagRequestID != 0 {
-		if mutantMixedRequests {
-			return id.Seq == 0
-		}
 		return m.requests.At(uint32(a.id)).id == id.RequestID
 	}
 	return id.Seq != 0 && a.id == id.Seq

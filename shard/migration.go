@@ -174,7 +174,7 @@ func (m *Machine) applyMigration(c *Command, res *Result) {
 	case c.Kind == KindBeginMigration:
 		m.beginMigration(h, rec, res)
 		return
-	case mutantLatePurge && c.Kind == KindPurge && m.purgeAgain(h), state == want:
+	case state == want:
 		return
 	case state != SpanUnknown && !(endsFreeze && state == SpanFrozen), endsFreeze && state == SpanUnknown:
 		res.Status = StatusNoEffect

@@ -140,9 +140,7 @@ type merger struct {
 // times are translated to m's leader time.
 func (m *Machine) merge(t *Machine) {
 	f := &t.frozen[0]
-	if !mutantStaleCounter || f.span == 1 {
-		m.nextToken = max(m.nextToken, t.nextToken)
-	}
+	m.nextToken = max(m.nextToken, t.nextToken)
 	m.owns = With(m.owns, f.sel)
 	in := &merger{Machine: m, from: t, slots: make(map[uint32]importTarget), ended: make(map[uint32]uint32), load: loader{m: m}}
 	in.registrations()
@@ -191,10 +189,6 @@ func (in *merger) registrations() {
 			*in.regs.Mut(&in.cow, slot) = regRec{client: strings.Clone(r.client), state: regEnded, endedAt: in.time, reason: ReasonClosed}
 			in.slots[s] = importTarget{slot, true, true}
 			continue
-		}
-		if mutantOverwritingImport && ok {
-			in.endRegistration(slot, ReasonExpired)
-			ok = false
 		}
 		if !ok {
 			slot = in.regs.Add(&in.cow)

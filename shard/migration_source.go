@@ -19,7 +19,7 @@ func (m *Machine) freeze(h *Migration, res *Result) {
 	case !Covers(m.owns, sel):
 		res.Status = StatusNotOwner
 		return
-	case i >= 0 && !mutantFrozenTwice:
+	case i >= 0:
 		res.Status, res.Shard = StatusFrozen, m.frozen[i].to
 		return
 	case m.exceedsLimit(len(m.frozen)+1, limitFrozenSpans, res),

@@ -15,7 +15,7 @@ func (m *Machine) useRegistration(c *Command, res *Result) (slot uint32, ok bool
 		return none, false
 	}
 	r := m.regs.At(slot)
-	if c.StreamGen > 0 && c.StreamGen < r.streamGen && !mutantOldStreamGen {
+	if c.StreamGen > 0 && c.StreamGen < r.streamGen {
 		res.Status = StatusOldStreamGen
 		m.reportRegistration(slot, res)
 		return none, false
@@ -193,9 +193,7 @@ func (m *Machine) endRegistration(slot uint32, reason Reason) int {
 	m.numHolds -= uint64(r.numHolds)
 	m.numWaits -= uint64(r.numWaits)
 	m.unlinkRegistration(slot)
-	if !mutantFrozenExpiry {
-		m.retainFrozen(slot)
-	}
+	m.retainFrozen(slot)
 
 	holds := m.sortedAcquires(r.contended)
 	touched := m.touched[:0]
@@ -206,9 +204,6 @@ func (m *Machine) endRegistration(slot uint32, reason Reason) int {
 		m.endContended(h)
 	}
 	waits := m.sortedAcquires(m.regs.At(slot).waits)
-	if mutantDeadWaiter {
-		waits = nil
-	}
 	for _, h := range waits {
 		touched = append(touched, m.acqs.At(h).lock)
 		m.emitWaitEnded(h, ReasonRegistrationEnded)
@@ -219,9 +214,6 @@ func (m *Machine) endRegistration(slot uint32, reason Reason) int {
 		m.settle(lock)
 	}
 	m.touched = touched[:0]
-	if mutantFrozenExpiry {
-		m.freezeAnew()
-	}
 	if !m.freeIfEmpty(slot) {
 		m.gcQueue = append(m.gcQueue, endedReg{slot, m.regs.At(slot).number})
 	}
@@ -266,9 +258,6 @@ func (m *Machine) unlinkRegistration(slot uint32) {
 		m.lastReg = prev
 	}
 	m.numRegs--
-	if mutantReusedRegistration && uint64(r.number) == m.nextReg-1 {
-		m.nextReg--
-	}
 	delete(m.regBySession, r.session)
 	delete(m.regByNumber, r.number)
 	m.idleTimers.drop(slot)

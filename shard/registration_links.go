@@ -47,7 +47,7 @@ func ApplyLinkUpdates(links []Link, updates []LinkUpdate, now LeaderTime) []Link
 			}
 			links[i].Version = max(links[i].Version+1, int64(now))
 			links[i].Active = links[i].Active || u.Op == LinkActivate
-		case !found || links[i].Version != u.Version && !mutantStaleDeactivation:
+		case !found || links[i].Version != u.Version:
 		case u.Op == LinkDeactivate:
 			links[i].Active = false
 		case u.Op == LinkRemove:

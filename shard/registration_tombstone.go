@@ -84,7 +84,7 @@ func (m *Machine) mayRegister(c *Command, res *Result) bool {
 		return true
 	}
 	e := m.tombstones.At(h)
-	if c.StreamGen != 0 && c.StreamGen < e.streamGen && !mutantOldStreamGen && (e.reason == ReasonIdle || e.reason == ReasonExpired) {
+	if c.StreamGen != 0 && c.StreamGen < e.streamGen && (e.reason == ReasonIdle || e.reason == ReasonExpired) {
 		res.Status, res.StreamGen = StatusOldStreamGen, e.streamGen
 		return false
 	}

@@ -185,9 +185,6 @@ func (m *Machine) cancel(c *Command, res *Result) {
 	}
 	switch a.state() {
 	case acqGranted:
-		if mutantCancelLoses {
-			return
-		}
 		res.NumEnded = 1
 		m.endHold(h, hash, ReasonCancelled, !m.fromHolder(slot, c))
 	case acqWaiting:
@@ -200,9 +197,6 @@ func (m *Machine) cancel(c *Command, res *Result) {
 // cancelUnseen caches a cancel that arrived before its acquire, so that the acquire is never granted.
 func (m *Machine) cancelUnseen(slot uint32, c *Command, hash uint64, res *Result) {
 	if c.Acquire.Seq != 0 && c.Acquire.Seq < m.regs.At(slot).firstIncompleteSeq {
-		return
-	}
-	if mutantUnseenCancel || mutantOldStreamGen {
 		return
 	}
 	if !m.canCacheResult(slot) {

@@ -88,7 +88,7 @@ func (s *Snapshot) WriteTo(w io.Writer) (int64, error) {
 	for h := uint32(1); h < s.locks.End() && k.err == nil; h++ {
 		s.writeLock(c, h, &n, k.maybeFlush)
 	}
-	for h := s.results.head; h != none && k.err == nil && !mutantForgetfulSnapshot; h = s.acqs.At(h).lnext {
+	for h := s.results.head; h != none && k.err == nil; h = s.acqs.At(h).lnext {
 		if s.writeResult(c, h) {
 			n.results++
 			k.maybeFlush()

@@ -30,9 +30,6 @@ func Restore(r io.Reader) (*Machine, error) {
 	if !l.done {
 		return nil, fmt.Errorf("%w: the end record is missing", ErrCorrupt)
 	}
-	if mutantRebuiltToken {
-		l.m.nextToken = max(l.m.index, 1)
-	}
 	return l.m, nil
 }
 

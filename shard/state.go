@@ -295,9 +295,6 @@ func nameHash32(hash uint64) uint32 { return uint32(hash) }
 
 // idHash is the hash by which acquires are indexed.
 func idHash(reg uint32, id AcquireID) uint32 {
-	if mutantMixedRequests {
-		clear(id.RequestID[:])
-	}
 	var b [20]byte
 	binary.LittleEndian.PutUint32(b[:], reg)
 	if id.Seq != 0 {

@@ -93,11 +93,6 @@ func (m *Machine) waitTimeout(c *Command, res *Result) {
 		return
 	}
 	a := m.acqs.At(h)
-	if mutantWaitOverFrees && a.state() == acqGranted {
-		m.endHold(h, hash, ReasonWaitTimeout, true)
-		res.Status = StatusOK
-		return
-	}
 	if at := m.pollDeadline(a); a.state() == acqGranted && at != 0 && at <= m.time && m.matchesName(a, c.Name, hash) {
 		m.endHold(h, hash, ReasonWaitTimeout, false)
 		res.Status = StatusOK

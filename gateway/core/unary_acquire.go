@@ -157,17 +157,13 @@ func (a *acquireCall) endPoll() {
 func (a *acquireCall) onGranted(grant *lockv1.GrantedEvent) {
 	o := a.op
 	o.check.Stop()
-	if o.params.poll && o.Waiting && !mutantSkippedCollect {
+	if o.params.poll && o.Waiting {
 		o.Ambiguous = true // a grant to a queued poll is provisional until a repeated request collects it
 		o.submit()
 		return
 	}
 	o.done, a.grant = true, grant
-	change := nodev1.LinkOp_LINK_OP_ACTIVATE
-	if mutantInactiveLink {
-		change = nodev1.LinkOp_LINK_OP_ADD
-	}
-	o.link(change, func(homeDeadline Time) {
+	o.link(nodev1.LinkOp_LINK_OP_ACTIVATE, func(homeDeadline Time) {
 		a.leaseEnd = min(a.arrived+fromMillis(grant.LeaseMs), homeDeadline)
 		if a.leaseEnd-a.now() >= a.sess.ttl/2 || a.now() >= a.softDeadline {
 			a.respondWithGrant()

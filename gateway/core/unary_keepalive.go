@@ -58,7 +58,7 @@ func keepAliveResponse(w *sweep) (*lockv1.KeepAliveResponse, *lockv1.Failure) {
 	}
 	resp := &lockv1.KeepAliveResponse{}
 	fresh := s.losses.report(resp, w.now(), s.ttl)
-	resp.Renewed = s.ended == nil && !fresh && (w.complete() || mutantPartialRenewal)
+	resp.Renewed = s.ended == nil && !fresh && w.complete()
 	for i, h := range w.named {
 		state := lockv1.HoldState_HOLD_STATE_LOST
 		switch p := w.holds[i]; {

@@ -171,7 +171,7 @@ func (w *sweep) renewIdle(l *nodev1.Link) {
 
 // follow extends the sweep to the destination of a migration.
 func (w *sweep) follow(m migration) {
-	if slices.Contains(w.migrations, m) || mutantIgnoredMigration {
+	if slices.Contains(w.migrations, m) {
 		return
 	}
 	w.migrations = append(w.migrations, m)
@@ -204,7 +204,7 @@ func (w *sweep) finish() {
 	if w.finished {
 		return
 	}
-	if w.mode == renewUnlessHolding && w.sess.ended == nil && (w.holdsOnlyNamed() || mutantWaitRenewsHolds) {
+	if w.mode == renewUnlessHolding && w.sess.ended == nil && w.holdsOnlyNamed() {
 		w.mode = renewAlways
 		w.start()
 		return

@@ -71,9 +71,6 @@ func (rd *reader) inventory(s StreamID, q *nodev1.Inventory, resp *nodev1.Respon
 		reserve(x.Name)
 		inv.Waits = append(inv.Waits, &lockv1.InventoryWait{Seq: x.Acquire.Seq, Name: x.Name})
 	}
-	if mutantDeltaWithoutScope {
-		delta.Scope = nil
-	}
 	if isDelta {
 		inv.Delta = &lockv1.InventoryDelta{Scope: delta.Scope, Checksum: delta.Checksum}
 	}

@@ -140,7 +140,7 @@ type MembersSet struct {
 }
 
 // DriveMigration requests that a shard migrate names to another shard. The leader keeps starting spans as
-// long as the request is repeated at least every 5 s. It reports progress in Output.NamesMoved after a
+// long as the request is repeated at least every 5 s. It reports progress in Output.MigrationProgress after a
 // ReadIndex round.
 type DriveMigration struct {
 	ID    uint64

@@ -86,7 +86,6 @@ func (r *replica) stepDown() {
 	r.transfer.steppedDown(l.proposer.queue)
 	r.rejectQueued(l.proposer.internal)
 	l.source.span.closeExport()
-	r.former.keep(l.leases.table)
 }
 
 // maybeBecomeReady starts serving if the applied entry e is the first of the term.

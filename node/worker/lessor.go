@@ -37,10 +37,7 @@ func (ls *lessor) start() {
 	for v := range r.m.Registrations {
 		ls.table.Grant(v.Registration, v.TTL, now)
 	}
-	if mutantFormerLeases && r.former.table() != nil {
-		ls.table = r.former.table()
-	}
-	if r.checkpoint.index == ls.l.raft.FirstIndex-1 || mutantStaleLeaseCheckpoint {
+	if r.checkpoint.index == ls.l.raft.FirstIndex-1 {
 		for _, c := range r.checkpoint.remaining {
 			if v, ok := r.m.Get(c.Registration); ok && v.Epoch == c.Epoch {
 				ls.table.Cap(c.Registration, c.Remaining, now)
@@ -91,9 +88,7 @@ func (ls *lessor) observe(ev *shard.Event) {
 			ls.table.Cap(ev.Registration, 0, now)
 		}
 	case shard.EventImported:
-		if !(mutantIdleAfterImport && ls.table.Idle(ev.Registration)) {
-			ls.table.Extend(ev.Registration, ev.LeaseRemaining, now)
-		}
+		ls.table.Extend(ev.Registration, ev.LeaseRemaining, now)
 	case shard.EventRegistrationEnded:
 		ls.table.Forget(ev.Registration)
 	}
@@ -101,9 +96,7 @@ func (ls *lessor) observe(ev *shard.Event) {
 
 // activate starts the lease of a registration that an acquire made non-empty (W20).
 func (ls *lessor) activate(reg shard.Registration, proposed Time) {
-	if !(mutantIdleAfterAcquire && ls.table.Idle(reg)) {
-		ls.table.Activate(reg, int64(proposed), ls.barrier != 0 && !mutantRaisedAfterRecord)
-	}
+	ls.table.Activate(reg, int64(proposed), ls.barrier != 0)
 }
 
 // expire queues an Expire for each registration whose deadline has passed. The command has no effect in
@@ -134,7 +127,7 @@ func (ls *lessor) expire() {
 func (ls *lessor) checkpoint() []shard.LeaseRemainder {
 	left := ls.table.Checkpoint(int64(ls.w.now), func(reg shard.Registration) bool {
 		v, ok := ls.r.m.Get(reg)
-		return ok && (v.NeedsLease() || mutantRaisedAfterRecord)
+		return ok && v.NeedsLease()
 	})
 	out := make([]shard.LeaseRemainder, 0, len(left))
 	for _, l := range left {

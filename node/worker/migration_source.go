@@ -178,12 +178,8 @@ func (s *migrationSource) advance() {
 		s.enqueue(shard.KindAssign, new(*a))
 		return
 	}
-	if m := s.r.repeated.due(s.w.now); m != nil {
-		s.enqueue(shard.KindPurge, m)
-		return
-	}
 	running := s.job.req != nil && !s.job.completed
-	if frozen := s.r.m.FrozenSpans(); len(frozen) > 0 && !(mutantFrozenTwice && len(frozen) == 1 && s.span.migration == 0 && running) {
+	if frozen := s.r.m.FrozenSpans(); len(frozen) > 0 {
 		s.advanceSpan(&frozen[0])
 		return
 	}
@@ -303,7 +299,6 @@ func (s *migrationSource) applied(o *op, res *shard.Result, proposed Time) {
 			s.r.Log(raftgroup.LevelInfo, "migration completed", "migration", m.ID, "to_shard", uint32(m.Peer), "names_moved", j.moved)
 		}
 	case o.kind == shard.KindPurge:
-		s.r.repeated.keep(m, s.w.now)
 		s.w.counters.SpansMoved++
 		s.w.counters.NamesMoved += s.span.names
 		if current {

@@ -54,7 +54,7 @@ func (s *migrationSource) advanceSpan(frozen *shard.FrozenSpan) {
 	switch {
 	case f.outcome == shard.SpanImported:
 		s.enqueue(shard.KindPurge, m)
-	case f.outcome == shard.SpanRejected, mutantEarlyUnfreeze && now-f.trackedAt >= importTimeout:
+	case f.outcome == shard.SpanRejected:
 		s.enqueue(shard.KindUnfreeze, m)
 	case !f.aborting && now-f.trackedAt >= s.job.timeout(importTimeout):
 		s.abortImport(cmp.Or(s.job.blockedReason, fmt.Sprintf("the import into shard %d timed out", f.to)))

@@ -186,9 +186,7 @@ func (p *proposer) proposeFreeze(m *shard.Migration) {
 	}
 	p.account(1, commandSize(&q.cmd))
 	p.l.source.commandPending = true
-	if !mutantAckInTransit {
-		p.l.leases.barrier = before // W6
-	}
+	p.l.leases.barrier = before // W6
 }
 
 // flush proposes as many queued commands as the limits allow in one MsgProp, usually as one entry. If raft

@@ -47,12 +47,6 @@ func (rd *reader) enqueue(it readItem) {
 
 // admitRead queues an item for a ReadIndex round, or rejects it.
 func (r *replica) admitRead(it readItem) {
-	if name := it.req.GetDescribe().GetName() + it.req.GetCheckToken().GetName(); mutantEarlyOwner && name != "" && !r.m.Owns(name) {
-		if resp := (&nodev1.Response{Id: it.req.Id}); r.failUnlessServed(name, resp) {
-			r.w.respond(it.stream, resp)
-			return
-		}
-	}
 	switch {
 	case r.leader == nil:
 		r.rejectRead(&it, ErrNotLeader)
@@ -128,11 +122,11 @@ func (rd *reader) serve(it *readItem) {
 	r, resp := rd.r, &nodev1.Response{Id: it.req.Id}
 	switch op := it.req.Op.(type) {
 	case *nodev1.Request_Describe:
-		if mutantEarlyOwner || !r.failUnlessServed(op.Describe.Name, resp) {
+		if !r.failUnlessServed(op.Describe.Name, resp) {
 			resp.Result = &nodev1.Response_Describe{Describe: rd.l.describe(r.m.Describe(op.Describe.Name))}
 		}
 	case *nodev1.Request_CheckToken:
-		if mutantEarlyOwner || !r.failUnlessServed(op.CheckToken.Name, resp) {
+		if !r.failUnlessServed(op.CheckToken.Name, resp) {
 			resp.Result = &nodev1.Response_CheckToken{CheckToken: &lockv1.CheckTokenResponse{
 				Current: r.m.CheckToken(op.CheckToken.Name, shard.Token(op.CheckToken.Token))}}
 		}

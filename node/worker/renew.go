@@ -55,16 +55,10 @@ func (ls *lessor) renew(x *renewal, entry int) {
 	ls.l.responder.bindStream(v.Registration, x.stream)
 	x.pending++
 	switch it := (readItem{renew: x, entry: entry, reg: v.Registration}); {
-	case mutantEarlyAck && !ls.l.ready:
-		ls.acknowledge(&it)
 	case ls.blocked():
 		ls.deferred = append(ls.deferred, it)
 	default:
 		ls.table.Renew(v.Registration, int64(ls.w.now))
-		if mutantUnconfirmedAck {
-			ls.acknowledge(&it)
-			return
-		}
 		ls.l.reads.queue.Add(it)
 	}
 }
@@ -85,14 +79,14 @@ func (ls *lessor) acknowledge(it *readItem) {
 	x := it.renew
 	defer ls.w.renewals.done(x, ls.w.out)
 	v, ok := ls.r.m.Get(it.reg)
-	if !ok || superseded(x.req, &v) || !(mutantEarlyAck && ls.table == nil) && ls.table.Expiring(it.reg) {
+	if !ok || superseded(x.req, &v) || ls.table.Expiring(it.reg) {
 		return
 	}
 	ls.w.counters.Renewals++
 	since, diff := uint64(0), v.Checksum
 	if x.known[it.entry].Registration == uint64(it.reg) {
 		since, diff = x.known[it.entry].Epoch, v.Checksum-x.known[it.entry].Checksum
-		if x.abbreviated() && (since == v.Epoch && diff == 0 || mutantUnchangedEpoch) {
+		if x.abbreviated() && since == v.Epoch && diff == 0 {
 			x.markUnchanged(it.entry)
 			return
 		}
@@ -103,7 +97,7 @@ func (ls *lessor) acknowledge(it *readItem) {
 	for _, e := range events {
 		if e.Change != shard.ChangeLost {
 			// A migration changed the registration. The client must resync to learn which holds the ack covers (W18).
-			c.EventsDropped = c.EventsDropped || !mutantAckInTransit
+			c.EventsDropped = true
 			continue
 		}
 		c.Events = append(c.Events, &lockv1.EpochEvent{Epoch: e.Epoch, Kind: &lockv1.EpochEvent_Lost{Lost: &lockv1.LostHold{

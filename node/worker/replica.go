@@ -39,10 +39,6 @@ type replica struct {
 	plannedTerm     uint64
 	leaderlessTicks int
 	commits         commitHistory
-
-	// Used by mutants only.
-	former   formerLeases
-	repeated repeatedPurge
 }
 
 func newReplica(w *Worker, c *Replica) (r *replica, err error) {
@@ -83,16 +79,6 @@ func (r *replica) Log(level int, msg string, args ...any) {
 }
 
 func (r *replica) Persist(a logstore.Append) {
-	if mutantForgottenVote && a.HardState != nil {
-		a.HardState.Vote = 0
-	}
-	if mutantAnswerEarly {
-		for _, m := range a.Responses {
-			if m.GetTo() != r.group.ID {
-				r.group.Send(m)
-			}
-		}
-	}
 	r.w.out.Appends = append(r.w.out.Appends, a)
 }
 

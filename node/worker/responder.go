@@ -133,7 +133,7 @@ func (rs *responder) notify(ev *shard.Event, proposed Time) {
 		if !ok {
 			return
 		}
-		if place, to := r.m.Locate(ev.Name); place != shard.LocationLocal && ev.Reason == shard.ReasonRegistrationEnded && !mutantEndedInMigration {
+		if place, to := r.m.Locate(ev.Name); place != shard.LocationLocal && ev.Reason == shard.ReasonRegistrationEnded {
 			// The migration's destination may already have imported the wait, which then continues there.
 			rs.redirect(w, to)
 		} else {

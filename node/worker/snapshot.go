@@ -121,9 +121,6 @@ func (s *snapshotter) written(res *SnapshotWritten) {
 		return
 	}
 	s.fileBytes, s.damaged = res.Bytes, false
-	if mutantLateMembers {
-		s.conf = log.Conf
-	}
 	to := log.CompactionIndex(res.Index, w.cfg.Snapshots.KeepEntries, w.cfg.Snapshots.KeepBytes)
 	for _, o := range s.sending {
 		to = min(to, o.index) // the recipient needs the entries after its snapshot

@@ -53,9 +53,6 @@ func (r *replica) applyEntry(e *raftpb.Entry) error {
 	case raftpb.EntryNormal:
 		data = e.GetData()
 	case raftpb.EntryConfChange, raftpb.EntryConfChangeV2:
-		if mutantOldMembers && r.leader == nil {
-			break
-		}
 		if err := r.group.ApplyConfChange(e); err != nil {
 			return err
 		}

@@ -271,7 +271,7 @@ func (s *Session) handleServerLoss(a *acquire, loss Loss, now Time, out *Output)
 		}
 	case phaseSent, phaseWaiting, phaseUndelivered:
 		// The caller never saw a grant, so retry transparently.
-		s.retryWithNewSeq(a, loss.Reason == LostExpired && !mutantEndedOnItsWay, s.retryDelay(a.tries), now, out)
+		s.retryWithNewSeq(a, loss.Reason == LostExpired, s.retryDelay(a.tries), now, out)
 	}
 }
 

@@ -254,7 +254,7 @@ func (s *Session) handleEnded(e *lockv1.EndedEvent, now Time, out *Output) {
 		}
 		s.fail(a, e, out)
 	default:
-		s.retryWithNewSeq(a, e.Reason == lockv1.EndReason_END_REASON_REGISTRATION_ENDED && !mutantEndedOnItsWay, s.retryDelay(a.tries), now, out)
+		s.retryWithNewSeq(a, e.Reason == lockv1.EndReason_END_REASON_REGISTRATION_ENDED, s.retryDelay(a.tries), now, out)
 	}
 }
 

@@ -105,7 +105,7 @@ func (s *Session) checkLateRenewals(now Time, out *Output) {
 // handleRenewed extends the leases of the acknowledged registrations, and no others, to one TTL after the
 // renewal's send time.
 func (s *Session) handleRenewed(e *lockv1.RenewedEvent, now Time, out *Output) {
-	if !e.Unchanged && !(mutantStaleUnchanged && len(e.Acks) < len(s.conn.cur.acks)) {
+	if !e.Unchanged {
 		s.conn.cur.acks = e.Acks
 	}
 	acks := e.Acks
@@ -116,19 +116,9 @@ func (s *Session) handleRenewed(e *lockv1.RenewedEvent, now Time, out *Output) {
 		return
 	}
 	sent := s.renewals.sentAt(e.Number)
-	if mutantLeaseFromAck {
-		sent = now
-	}
 	s.conn.recordAck(e.Number, now)
 	if !s.renewals.acked || sent > s.renewals.ackedAt {
 		s.renewals.acked, s.renewals.ackedAt = true, sent
-	}
-	if mutantCreditBySilence {
-		for _, id := range s.shardOrder {
-			if r := s.shards[id]; r.number != 0 {
-				s.extendLease(id, r, sent, now, out)
-			}
-		}
 	}
 	for _, c := range acks {
 		r := s.observeRegistration(c.Shard, c.Registration, now, out)

@@ -26,7 +26,7 @@ func TestPowerLoss(t *testing.T) {
 	began := time.Now()
 	s := crash(t, c, *clones)
 	for _, f := range s.found {
-		t.Error(f)
+		t.Error("violation:", f)
 	}
 	t.Logf("%d crashes under load in %v: %d grants acknowledged; verified %d holds, %d waits, %d ended holds; "+
 		"after %d restarts %d leaders rejected %d names that were held and granted %d that were free",

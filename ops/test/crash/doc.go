@@ -14,5 +14,5 @@
 // (TestLostSyncsAreFound) and with a mutant that acknowledges entries before syncing them.
 //
 //	go test ./ops/test/crash -args -clones 1000
-//	go test -tags mutants ./ops/test/crash -run EarlyAck
+//	make sim-mutants MUTANT=power-loss
 package crash

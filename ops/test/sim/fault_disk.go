@@ -64,14 +64,6 @@ func (in *injector) wipeDisk(f faultArgs) bool {
 		return false
 	}
 	f.node.crash(false)
-	if mutantReusedReplica && !in.w.cfg.Driver {
-		f.node.disk = newDisk(f.node)
-		if err := f.node.bootstrap(in.w.initialMap); err != nil {
-			panic(err)
-		}
-		in.undoAfter(f.duration, f.node.restart)
-		return true
-	}
 	f.node.dead = true
 	return true
 }

@@ -1,0 +1,150 @@
+package mutants
+
+import (
+	"bufio"
+	"encoding/json"
+	"flag"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"testing"
+)
+
+const root = "../../.."
+
+var seedsFlag = flag.Int("seeds", 0, "number of seeds within which each mutant must be detected; 0 only compiles them")
+
+type hunk struct{ file, old, new string }
+
+type mutant struct {
+	name, faults string
+	hunks        []*hunk
+}
+
+func check(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+func parse(t *testing.T, file string) mutant {
+	text, err := os.ReadFile(file)
+	check(t, err)
+	m, h := mutant{name: strings.TrimSuffix(filepath.Base(file), ".txt")}, new(hunk)
+	for line := range strings.Lines(string(text)) {
+		switch prefix, value, _ := strings.Cut(line, " "); prefix {
+		case "faults:":
+			m.faults = strings.TrimSpace(value)
+		case "@":
+			h = &hunk{file: strings.TrimSpace(value)}
+			m.hunks = append(m.hunks, h)
+		case "-":
+			h.old += value
+		case "+":
+			h.new += value
+		}
+	}
+	return m
+}
+
+// apply adds the mutant to sources, which maps paths to modified contents. The variable that enables the mutant is
+// declared in a new file of each package that it touches.
+func (m mutant) apply(t *testing.T, sources map[string]string) {
+	variable := "mutant_" + strings.ReplaceAll(m.name, "-", "_")
+	for _, h := range m.hunks {
+		src, ok := sources[h.file]
+		if !ok {
+			text, err := os.ReadFile(filepath.Join(root, h.file))
+			check(t, err)
+			src = string(text)
+		}
+		pattern := strings.Join(strings.Fields(regexp.QuoteMeta(h.old)), `\s+`)
+		if h.old == "" {
+			pattern = `\n\z`
+			h.new = "\n" + h.new + "\n"
+		}
+		old := regexp.MustCompile(pattern)
+		if n := len(old.FindAllString(src, -1)); n != 1 {
+			t.Errorf("%s: got %d matches in %s, want 1:\n%s", m.name, n, h.file, h.old)
+		}
+		replacement := strings.ReplaceAll(strings.TrimSuffix(h.new, "\n"), "MUTANT", variable)
+		sources[h.file] = old.ReplaceAllLiteralString(src, replacement)
+		dir := filepath.Dir(h.file)
+		sources[filepath.Join(dir, m.name+".go")] = fmt.Sprintf(
+			`package %s; import "os"; var %s = os.Getenv("MUTANT") == %q`, filepath.Base(dir), variable, m.name)
+	}
+}
+
+// build compiles a package's tests with the given sources and returns the binary.
+func build(t *testing.T, pkg string, sources map[string]string) string {
+	dir, replace := t.TempDir(), map[string]string{}
+	for file, src := range sources {
+		replace[file] = filepath.Join(dir, strings.ReplaceAll(file, "/", "."))
+		check(t, os.WriteFile(replace[file], []byte(src), 0o644))
+	}
+	text, err := json.Marshal(map[string]any{"Replace": replace})
+	check(t, err)
+	overlay, binary := filepath.Join(dir, "overlay.json"), filepath.Join(dir, "mutants.test")
+	check(t, os.WriteFile(overlay, text, 0o644))
+	cmd := exec.Command("go", "test", "-vet=off", "-overlay", overlay, "-c", "-o", binary, pkg)
+	cmd.Dir = root
+	if out, err := cmd.CombinedOutput(); err != nil {
+		t.Fatalf("compiling the mutants: %v\n%s", err, out)
+	}
+	return binary
+}
+
+// search runs seeds with the mutant enabled, and returns the first failing seed and its violation.
+func (m mutant) search(t *testing.T, binary string) (seed int, violation string) {
+	cmd := exec.Command(binary, "-test.run=^TestSeeds$", "-all", "-seeds", fmt.Sprint(*seedsFlag), "-with", m.faults)
+	cmd.Env, cmd.Stderr = append(os.Environ(), "MUTANT="+m.name, "GOMAXPROCS=1"), t.Output()
+	out, err := cmd.StdoutPipe()
+	check(t, err)
+	check(t, cmd.Start())
+	defer func() { _, _ = cmd.Process.Kill(), cmd.Wait() }()
+	for lines := bufio.NewScanner(out); lines.Scan(); {
+		if _, err := fmt.Sscanf(lines.Text(), "seed %d:", &seed); err == nil {
+			return seed, lines.Text()
+		}
+	}
+	t.Fatalf("not detected within %d seeds", *seedsFlag)
+	return
+}
+
+func TestMutants(t *testing.T) {
+	files, err := filepath.Glob("testdata/*.txt")
+	check(t, err)
+	sources := map[string]string{}
+	for _, file := range files {
+		parse(t, file).apply(t, sources)
+	}
+	binary := build(t, "./ops/test/sim", sources)
+	if *seedsFlag == 0 {
+		return
+	}
+	t.Run("power-loss", func(t *testing.T) { // the real log store's crash test must detect an early ack too
+		t.Parallel()
+		cmd := exec.Command(build(t, "./ops/test/crash", sources), "-test.run=^TestPowerLoss$", "-clones=300")
+		cmd.Env = append(os.Environ(), "MUTANT=raft-ack-before-sync")
+		if out, _ := cmd.CombinedOutput(); !strings.Contains(string(out), "violation:") {
+			t.Errorf("not detected: %.500s", out)
+		}
+	})
+	for _, file := range files {
+		m := parse(t, file)
+		t.Run(m.name, func(t *testing.T) {
+			t.Parallel()
+			seed, violation := m.search(t, binary)
+			t.Logf("%.200s", violation)
+			clean := exec.Command(binary, "-test.run=^TestSeeds$", "-all", "-replay", fmt.Sprint(seed))
+			clean.Env = append(os.Environ(), "MUTANT=")
+			if out, err := clean.CombinedOutput(); err != nil {
+				t.Errorf("seed %d also fails without the mutant: %.500s", seed, out)
+			}
+		})
+	}
+}

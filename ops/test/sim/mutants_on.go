@@ -1,5 +1,0 @@
-//go:build mutants
-
-package sim
-
-var mutantReusedReplica bool
