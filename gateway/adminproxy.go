@@ -108,7 +108,8 @@ func explainWrongPort(addr string, err error) error {
 		return err
 	}
 	return status.Errorf(codes.Unavailable,
-		"%s does not serve gRPC; gateway.seeds must contain the nodes' listen addresses, not their gossip or HTTP addresses", addr)
+		"%s does not serve gRPC; gateway.seeds must contain the nodes' listen addresses, not their gossip or "+
+			"HTTP addresses", addr)
 }
 
 // initCluster always uses the same node. That node persists the plan and its progress, whereas a retry at another
@@ -123,7 +124,8 @@ func (p adminProxy) initCluster(ctx context.Context, req *placementv1.InitReques
 	}
 	resp, err := placementv1.NewPlacementServiceClient(cc).Init(ctx, req)
 	if status.Code(err) == codes.Unavailable {
-		err = status.Errorf(codes.Unavailable, "node %s, to which this gateway sends init: %s", addr, status.Convert(explainWrongPort(addr, err)).Message())
+		err = status.Errorf(codes.Unavailable, "node %s, to which this gateway sends init: %s",
+			addr, status.Convert(explainWrongPort(addr, err)).Message())
 	}
 	return resp, err
 }

@@ -49,7 +49,9 @@ func (t *callTable) deliver(a *core.CallResult) {
 }
 
 // lockCall handles a unary LockService call.
-func (b backend) lockCall(ctx context.Context, caller api.Caller, method api.Method, req proto.Message) (api.Response, error) {
+func (b backend) lockCall(
+	ctx context.Context, caller api.Caller, method api.Method, req proto.Message,
+) (api.Response, error) {
 	arrived := time.Now()
 	in := core.Input{Kind: core.CallStarted, Caller: caller.String(), Request: req}
 	if acquire, ok := req.(*lockv1.AcquireRequest); ok && acquire.RequestId == "" {
@@ -67,7 +69,8 @@ func (b backend) lockCall(ctx context.Context, caller api.Caller, method api.Met
 	}
 	msg, ok := result.(proto.Message)
 	if !ok || !msg.ProtoReflect().IsValid() || msg.ProtoReflect().Type() != method.ResponseType() {
-		return api.Response{}, status.Errorf(codes.Internal, "%s: unexpected response type from the node", method.Name())
+		return api.Response{}, status.Errorf(codes.Internal, "%s: unexpected response type from the node",
+			method.Name())
 	}
 	resp := api.Response{Message: msg}
 	if grant, ok := msg.(*lockv1.AcquireResponse); ok && grant.Granted {

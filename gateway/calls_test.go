@@ -21,13 +21,16 @@ func TestGrantRacingWithDisconnectIsCancelled(t *testing.T) {
 		g.ctx = t.Context()
 		ctx, disconnect := context.WithCancel(t.Context())
 		go func() {
-			resp, _ := g.service.Call(ctx, api.Caller{}, lockv1.LockService_Acquire_FullMethodName, &lockv1.AcquireRequest{Name: "x"})
+			resp, _ := g.service.Call(ctx, api.Caller{}, lockv1.LockService_Acquire_FullMethodName,
+				&lockv1.AcquireRequest{Name: "x"})
 			resp.Discard()
 		}()
 		synctest.Wait()
 		disconnect()
 		synctest.Wait()
-		g.calls.deliver(&core.CallResult{Call: core.CallID(g.lastID.Load()), Response: &lockv1.AcquireResponse{Granted: true}})
+		g.calls.deliver(&core.CallResult{
+			Call: core.CallID(g.lastID.Load()), Response: &lockv1.AcquireResponse{Granted: true},
+		})
 		synctest.Wait()
 		if last := g.loop.inbox[len(g.loop.inbox)-1]; last.Kind != core.CallUndelivered {
 			t.Fatalf("last input has kind %d, want CallUndelivered", last.Kind)

@@ -136,7 +136,10 @@ func New(cfg Config) (*Gateway, error) {
 		cfg.Registry = prometheus.NewRegistry()
 	}
 	cfg.Limits = cfg.Limits.WithDefaults()
-	g := &Gateway{cfg: cfg, log: cfg.Logger, nodes: map[uint64]*nodeConn{}, nodeDone: map[uint64]chan struct{}{}, disconnected: make(chan struct{})}
+	g := &Gateway{
+		cfg: cfg, log: cfg.Logger, nodes: map[uint64]*nodeConn{}, nodeDone: map[uint64]chan struct{}{},
+		disconnected: make(chan struct{}),
+	}
 	g.ctx, g.cancel = context.WithCancel(context.Background())
 	g.core = core.New(core.Config{
 		Tokens: sessionid.New(cfg.ClusterKey),
@@ -357,7 +360,9 @@ func (g *Gateway) dispatch(out *core.Output, now core.Time) {
 func (g *Gateway) publish() {
 	ok, shards, led := g.core.Ready()
 	ok = ok && !g.hasWrongKey()
-	g.state.Store(&loopState{Stats: g.core.Stats(), shards: shards, led: led, routes: g.core.RoutingVersion(), at: time.Now()})
+	g.state.Store(&loopState{
+		Stats: g.core.Stats(), shards: shards, led: led, routes: g.core.RoutingVersion(), at: time.Now(),
+	})
 	if g.ctx.Err() == nil && g.ready.Swap(ok) != ok {
 		s := healthpb.HealthCheckResponse_NOT_SERVING
 		if ok {
@@ -365,7 +370,8 @@ func (g *Gateway) publish() {
 		}
 		g.health.SetServingStatus("", s)
 		g.health.SetServingStatus(lockv1.LockService_ServiceDesc.ServiceName, s)
-		g.log.Info("gateway readiness changed", "ready", ok, "shards", shards, "led", led, "map_generation", g.generation())
+		g.log.Info("gateway readiness changed",
+			"ready", ok, "shards", shards, "led", led, "map_generation", g.generation())
 	}
 }
 

@@ -43,12 +43,15 @@ func (f *fakeNode) WatchMap(r *placementv1.WatchMapRequest, s placementv1.Placem
 	return s.Context().Err()
 }
 
-func (f *fakeNode) ClusterStatus(context.Context, *placementv1.ClusterStatusRequest) (*placementv1.ClusterStatusResponse, error) {
+func (f *fakeNode) ClusterStatus(
+	context.Context, *placementv1.ClusterStatusRequest,
+) (*placementv1.ClusterStatusResponse, error) {
 	return &placementv1.ClusterStatusResponse{Map: f.m}, nil
 }
 
 func (f *fakeNode) Exchange(s nodev1.NodeService_ExchangeServer) error {
-	if err := s.Send(&nodev1.ExchangeResponse{NodeTimeMs: 1, Leaders: []*nodev1.LeaderHint{{Shard: 1, Term: 6, Node: 1}}}); err != nil {
+	if err := s.Send(&nodev1.ExchangeResponse{NodeTimeMs: 1,
+		Leaders: []*nodev1.LeaderHint{{Shard: 1, Term: 6, Node: 1}}}); err != nil {
 		return err
 	}
 	first := true
@@ -91,7 +94,9 @@ func (f *fakeNode) serve(q *nodev1.Request) *nodev1.Response {
 			f.next++
 			f.regs[k] = f.next
 		}
-		r.Result = &nodev1.Response_Register{Register: &nodev1.RegisterResult{Registration: f.regs[k], StreamGen: op.Register.StreamGen}}
+		r.Result = &nodev1.Response_Register{
+			Register: &nodev1.RegisterResult{Registration: f.regs[k], StreamGen: op.Register.StreamGen},
+		}
 	case *nodev1.Request_Probe:
 		p := &nodev1.ProbeResult{Registration: f.regs[string(op.Probe.SessionId)], LeaseMs: 10000}
 		r.Result = &nodev1.Response_Probe{Probe: p}
@@ -154,7 +159,10 @@ func startCluster(t testing.TB, clusterID string) (*Gateway, *fakeNode) {
 	f.m = &placementv1.Map{ClusterId: clusterID, Generation: 1,
 		Nodes: []*placementv1.Node{{Id: 1, Name: "n1", Address: lis.Addr().String(), Region: "eu", Zone: "eu-a"}},
 		Shards: []*placementv1.Shard{{Id: 0, Region: "eu", Replicas: []*placementv1.Replica{{Id: 1, Node: 1}}},
-			{Id: 1, Region: "eu", Owns: []*placementv1.Selector{{HashLast: 1<<64 - 1}}, Replicas: []*placementv1.Replica{{Id: 2, Node: 1}}, Generation: 1}},
+			{
+				Id: 1, Region: "eu", Owns: []*placementv1.Selector{{HashLast: 1<<64 - 1}},
+				Replicas: []*placementv1.Replica{{Id: 2, Node: 1}}, Generation: 1,
+			}},
 		Pins: []*placementv1.Pin{{Prefix: "", Region: "eu"}}, NextNodeId: 2, NextShardId: 2, NextReplicaId: 3}
 	f.run(t, lis)
 	g, err := New(Config{ClusterKey: []byte("0123456789abcdef"), Seeds: []string{lis.Addr().String()},
@@ -224,25 +232,30 @@ func TestStreamAndHTTP(t *testing.T) {
 		return m
 	}
 	s := post("OpenSession", `{"client":"curl","ttl_ms":10000}`)["session_id"].(string)
-	if a := post("Acquire", fmt.Sprintf(`{"session_id":%q,"name":"x"}`, s)); a["granted"] != false || a["holder"] != "someone" {
+	if a := post("Acquire", fmt.Sprintf(`{"session_id":%q,"name":"x"}`, s)); a["granted"] != false ||
+		a["holder"] != "someone" {
 		t.Errorf("acquire: %v", a)
 	}
-	if a := post("Release", fmt.Sprintf(`{"name":"x","token":%d}`, token+1)); a["error"].(map[string]any)["field"] != "token" {
+	if a := post("Release", fmt.Sprintf(`{"name":"x","token":%d}`,
+		token+1)); a["error"].(map[string]any)["field"] != "token" {
 		t.Errorf("release: %v", a)
 	}
 	if a := post("Release", fmt.Sprintf(`{"name":"x","token":%d}`, token)); len(a) != 0 {
 		t.Errorf("release: %v", a)
 	}
-	if a := post("Acquire", fmt.Sprintf(`{"session_id":%q,"name":"x"}`, s)); a["granted"] != true || a["lease_for_ms"] != 10000.0 {
+	if a := post("Acquire", fmt.Sprintf(`{"session_id":%q,"name":"x"}`, s)); a["granted"] != true ||
+		a["lease_for_ms"] != 10000.0 {
 		t.Errorf("acquire: %v", a)
 	}
 	if a := post("KeepAlive", fmt.Sprintf(`{"session_id":%q}`, s)); a["renewed"] != true {
 		t.Errorf("keep-alive: %v", a)
 	}
-	if h, err := healthpb.NewHealthClient(cc).Check(ctx, &healthpb.HealthCheckRequest{}); err != nil || h.Status != healthpb.HealthCheckResponse_SERVING {
+	if h, err := healthpb.NewHealthClient(cc).Check(ctx, &healthpb.HealthCheckRequest{}); err != nil ||
+		h.Status != healthpb.HealthCheckResponse_SERVING {
 		t.Errorf("health: %v %v", h, err)
 	}
-	if r, err := placementv1.NewPlacementServiceClient(cc).ClusterStatus(ctx, &placementv1.ClusterStatusRequest{}); err != nil || r.Map == nil {
+	if r, err := placementv1.NewPlacementServiceClient(cc).ClusterStatus(ctx,
+		&placementv1.ClusterStatusRequest{}); err != nil || r.Map == nil {
 		t.Errorf("cluster status: %v %v", r, err)
 	}
 	for _, path := range []string{"/livez", "/readyz", "/metrics"} {
@@ -298,7 +311,9 @@ func BenchmarkPairs(b *testing.B) {
 		if err != nil {
 			b.Fatal(err)
 		}
-		st.Send(&lockv1.SessionRequest{Ops: []*lockv1.SessionOp{{Op: &lockv1.SessionOp_Open{Open: &lockv1.OpenOp{Client: "c"}}}}})
+		st.Send(&lockv1.SessionRequest{
+			Ops: []*lockv1.SessionOp{{Op: &lockv1.SessionOp_Open{Open: &lockv1.OpenOp{Client: "c"}}}},
+		})
 		wg.Go(func() {
 			left := per * workers / 8
 			seq := uint64(0)
@@ -323,8 +338,9 @@ func BenchmarkPairs(b *testing.B) {
 				}
 				for _, e := range f.Events {
 					if gr := e.GetGranted(); gr != nil {
-						ops = append(ops, &lockv1.SessionOp{Op: &lockv1.SessionOp_Release{Release: &lockv1.ReleaseOp{Seq: gr.Seq,
-							Name: fmt.Sprintf("bench/client-%d/lock-%030d", c, gr.Seq), Token: gr.Token}}})
+						ops = append(ops,
+							&lockv1.SessionOp{Op: &lockv1.SessionOp_Release{Release: &lockv1.ReleaseOp{Seq: gr.Seq,
+								Name: fmt.Sprintf("bench/client-%d/lock-%030d", c, gr.Seq), Token: gr.Token}}})
 					} else if e.GetReleased() != nil {
 						left--
 						add()
@@ -338,13 +354,17 @@ func BenchmarkPairs(b *testing.B) {
 }
 
 func TestReadyzBeforeInit(t *testing.T) {
-	g, err := New(Config{ClusterKey: []byte("0123456789abcdef"), Seeds: []string{"127.0.0.1:1"}, Listen: "127.0.0.1:0", HTTPListen: "127.0.0.1:0"})
+	g, err := New(Config{
+		ClusterKey: []byte("0123456789abcdef"), Seeds: []string{"127.0.0.1:1"}, Listen: "127.0.0.1:0",
+		HTTPListen: "127.0.0.1:0",
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
 	w := httptest.NewRecorder()
 	g.httpHandler().ServeHTTP(w, httptest.NewRequest("GET", "/readyz", nil))
-	if w.Code != http.StatusServiceUnavailable || !strings.Contains(w.Body.String(), noMapText) || g.Unready() != noMapText {
+	if w.Code != http.StatusServiceUnavailable || !strings.Contains(w.Body.String(), noMapText) ||
+		g.Unready() != noMapText {
 		t.Errorf("got status %d, body %q, Unready %q; want 503 and noMapText", w.Code, w.Body, g.Unready())
 	}
 	over, cancel := context.WithCancel(t.Context())

@@ -45,7 +45,9 @@ type nodeReport struct {
 }
 
 func newGrantStats() *grantStats {
-	return &grantStats{pins: locality.NewPins(nil), sent: make([]sentAcquire, maxTrackedRequests), nodes: map[uint64]*nodeReport{}}
+	return &grantStats{
+		pins: locality.NewPins(nil), sent: make([]sentAcquire, maxTrackedRequests), nodes: map[uint64]*nodeReport{},
+	}
 }
 
 // observe records the inputs and node requests of one loop iteration.

@@ -34,7 +34,8 @@ func (tr *traffic) send(name string) uint64 {
 
 func (tr *traffic) respond(id uint64, r *nodev1.AcquireResult) {
 	resp := &nodev1.Response{Id: id, Result: &nodev1.Response_Acquire{Acquire: r}}
-	tr.observe([]core.Input{{Kind: core.NodeFrame, Node: 1, Response: &nodev1.ExchangeResponse{Responses: []*nodev1.Response{resp}}}}, nil, tr.now)
+	tr.observe([]core.Input{{Kind: core.NodeFrame, Node: 1,
+		Response: &nodev1.ExchangeResponse{Responses: []*nodev1.Response{resp}}}}, nil, tr.now)
 }
 
 var (
@@ -57,10 +58,12 @@ func TestGrantStats(t *testing.T) {
 	tr.respond(waits, grantedResult)
 	tr.respond(pinned, grantedResult)
 	got := tr.takeReport(1, tr.now)
-	if len(got) != 2 || got[0].Prefix != "orders/" || got[0].Acquires != 1 || got[0].LatencySumUs != 80_000 || got[1].Prefix != "jobs/eu/" || got[1].Acquires != 1 {
+	if len(got) != 2 || got[0].Prefix != "orders/" || got[0].Acquires != 1 || got[0].LatencySumUs != 80_000 ||
+		got[1].Prefix != "jobs/eu/" || got[1].Acquires != 1 {
 		t.Fatalf("got report %v, want one acquire each for orders/ and jobs/eu/", got)
 	}
-	if k := locality.HistogramOf(got[0].LatencyBuckets, got[0].LatencySumUs); k.Total() != 1 || k.Mean() != 80*time.Millisecond {
+	if k := locality.HistogramOf(got[0].LatencyBuckets, got[0].LatencySumUs); k.Total() != 1 ||
+		k.Mean() != 80*time.Millisecond {
 		t.Errorf("got latencies %v, want one of 80ms", k)
 	}
 	tr.respond(tr.send("orders/4"), grantedResult)
@@ -87,8 +90,10 @@ func TestReportPrefixesAreBounded(t *testing.T) {
 		sum += s.Acquires
 		byPrefix[s.Prefix] = s.Acquires
 	}
-	if sum != 4*maxReportPrefixes || len(byPrefix) != maxReportPrefixes+2 || byPrefix[""] != 3*maxReportPrefixes/2 || byPrefix["b"] != 3*maxReportPrefixes/2 {
-		t.Errorf("%d acquires under %d prefixes: %d under the empty one, %d under b", sum, len(byPrefix), byPrefix[""], byPrefix["b"])
+	if sum != 4*maxReportPrefixes || len(byPrefix) != maxReportPrefixes+2 || byPrefix[""] != 3*maxReportPrefixes/2 ||
+		byPrefix["b"] != 3*maxReportPrefixes/2 {
+		t.Errorf("%d acquires under %d prefixes: %d under the empty one, %d under b",
+			sum, len(byPrefix), byPrefix[""], byPrefix["b"])
 	}
 }
 
@@ -110,7 +115,9 @@ func countOne() func() {
 	q := &nodev1.Request{Op: &nodev1.Request_Acquire{Acquire: &nodev1.Acquire{Name: "tenant-0500/orders/00017"}}}
 	resp := &nodev1.Response{Result: &nodev1.Response_Acquire{Acquire: grantedResult}}
 	sent := []core.NodeSend{{Node: 1, Requests: []*nodev1.Request{q}}}
-	inputs := []core.Input{{Kind: core.NodeFrame, Node: 1, Response: &nodev1.ExchangeResponse{Responses: []*nodev1.Response{resp}}}}
+	inputs := []core.Input{
+		{Kind: core.NodeFrame, Node: 1, Response: &nodev1.ExchangeResponse{Responses: []*nodev1.Response{resp}}},
+	}
 	return func() {
 		q.Id++
 		resp.Id++

@@ -85,7 +85,8 @@ func (g *Gateway) applyMap(m *placementv1.Map, from string) error {
 	close(g.maps.changed)
 	g.maps.changed = make(chan struct{})
 	g.maps.mu.Unlock()
-	g.log.Info("placement map updated", "generation", m.Generation, "cluster", m.ClusterId, "nodes", len(m.Nodes), "shards", len(m.Shards), "from", from)
+	g.log.Info("placement map updated", "generation", m.Generation, "cluster", m.ClusterId, "nodes", len(m.Nodes),
+		"shards", len(m.Shards), "from", from)
 	g.loop.post(core.Input{Kind: core.MapUpdate, Map: m, Router: r})
 	g.syncNodeConns(m)
 	return nil
@@ -168,7 +169,8 @@ func (g *Gateway) watchMap(addr string) error {
 	if err != nil {
 		return err
 	}
-	stream, err := placementv1.NewPlacementServiceClient(cc).WatchMap(ctx, &placementv1.WatchMapRequest{AfterGeneration: g.generation()})
+	stream, err := placementv1.NewPlacementServiceClient(cc).WatchMap(ctx,
+		&placementv1.WatchMapRequest{AfterGeneration: g.generation()})
 	if err != nil {
 		return explainWrongPort(addr, err)
 	}

@@ -37,9 +37,11 @@ func TestSeedWithWrongPort(t *testing.T) {
 	g := &Gateway{ctx: t.Context(), cfg: Config{Seeds: []string{lis.Addr().String()}}}
 	g.maps.changed, g.conns.g = make(chan struct{}), g
 	defer g.conns.close()
-	_, forwardErr := adminProxy{g}.forward(t.Context(), placementv1.PlacementService_ClusterStatus_FullMethodName, &placementv1.ClusterStatusRequest{})
+	_, forwardErr := adminProxy{g}.forward(t.Context(), placementv1.PlacementService_ClusterStatus_FullMethodName,
+		&placementv1.ClusterStatusRequest{})
 	for name, err := range map[string]error{"watchMap": g.watchMap(lis.Addr().String()), "forward": forwardErr} {
-		if err == nil || !strings.Contains(err.Error(), lis.Addr().String()+" does not serve gRPC") || strings.Contains(err.Error(), "frame") {
+		if err == nil || !strings.Contains(err.Error(), lis.Addr().String()+" does not serve gRPC") ||
+			strings.Contains(err.Error(), "frame") {
 			t.Errorf("%s: got %v, want a configuration hint", name, err)
 		}
 	}
@@ -57,7 +59,9 @@ func TestRefreshPrefersHintedNode(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer lis[i].Close()
-		m.Nodes = append(m.Nodes, &placementv1.Node{Id: uint64(i + 2), Name: fmt.Sprint("n", i+2), Address: lis[i].Addr().String(), Region: "eu"})
+		m.Nodes = append(m.Nodes, &placementv1.Node{
+			Id: uint64(i + 2), Name: fmt.Sprint("n", i+2), Address: lis[i].Addr().String(), Region: "eu",
+		})
 	}
 	if err := g.applyMap(m, "the test"); err != nil {
 		t.Fatal(err)
@@ -82,7 +86,8 @@ func TestRefreshPrefersHintedNode(t *testing.T) {
 
 func TestLocalNodesFirst(t *testing.T) {
 	g := &Gateway{cfg: Config{Seeds: []string{"seed:1"}, Region: "eu"}}
-	g.maps.m = &placementv1.Map{Nodes: []*placementv1.Node{{Address: "us:1", Region: "us"}, {Address: "eu:1", Region: "eu"},
+	g.maps.m = &placementv1.Map{Nodes: []*placementv1.Node{{Address: "us:1", Region: "us"},
+		{Address: "eu:1", Region: "eu"},
 		{Address: "seed:1", Region: "us"}, {Address: "eu:2", Region: "eu"}}}
 	if got := g.nodeAddresses(); !slices.Equal(got, []string{"seed:1", "eu:1", "eu:2", "us:1"}) {
 		t.Errorf("got %v, want seeds, then local nodes, then remote nodes", got)

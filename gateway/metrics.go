@@ -23,7 +23,8 @@ type metrics struct {
 
 var opNames = [...]string{"unknown", "open", "resume", "renew", "acquire", "cancel", "release", "close", "inventory"}
 
-var eventNames = [...]string{"unknown", "opened", "resumed", "renewed", "granted", "waiting", "ended", "cancelled", "released",
+var eventNames = [...]string{"unknown", "opened", "resumed", "renewed", "granted", "waiting", "ended", "cancelled",
+	"released",
 	"lost", "registration_ended", "inventory", "closed", "go_away", "failed"}
 
 const (
@@ -41,7 +42,8 @@ func newMetrics(g *Gateway, reg *prometheus.Registry) *metrics {
 		slowReaders: prometheus.NewCounter(prometheus.CounterOpts{Name: "mortise_gateway_slow_readers_total",
 			Help: "Clients disconnected because they did not read their stream."}),
 		batch: prometheus.NewHistogram(prometheus.HistogramOpts{Name: "mortise_gateway_loop_batch",
-			Help: "Inputs processed per iteration of the event loop.", Buckets: prometheus.ExponentialBuckets(1, 4, 8)}),
+			Help:    "Inputs processed per iteration of the event loop.",
+			Buckets: prometheus.ExponentialBuckets(1, 4, 8)}),
 	}
 	ops := prometheus.NewCounterVec(prometheus.CounterOpts{Name: "mortise_gateway_stream_ops_total",
 		Help: "Operations received on session streams."}, []string{"op"})
@@ -60,13 +62,18 @@ func newMetrics(g *Gateway, reg *prometheus.Registry) *metrics {
 	}
 	gauge("streams", "Open session streams.", func(s *loopState) int { return s.Streams })
 	gauge("calls", "Unary calls in progress.", func(s *loopState) int { return s.Calls })
-	gauge("outstanding_requests", "Accepted requests that have not completed, including waits.", func(s *loopState) int { return s.Outstanding })
+	gauge("outstanding_requests", "Accepted requests that have not completed, including waits.",
+		func(s *loopState) int {
+			return s.Outstanding
+		})
 	gauge("inflight_requests", "Requests in flight at a node.", func(s *loopState) int { return s.InFlight })
 	gauge("unary_sessions", "Cached unary sessions.", func(s *loopState) int { return s.UnarySessions })
 	gauge("nodes_connected", "Nodes whose stream is up.", func(s *loopState) int { return s.Nodes })
 	gauge("shards", "Lock shards in the placement map.", func(s *loopState) int { return s.shards })
 	gauge("shards_led", "Lock shards whose leader this gateway can reach.", func(s *loopState) int { return s.led })
-	gauge("map_generation", "Generation of the placement map in use.", func(*loopState) int { return int(g.generation()) })
+	gauge("map_generation", "Generation of the placement map in use.", func(*loopState) int {
+		return int(g.generation())
+	})
 	return m
 }
 
@@ -76,7 +83,9 @@ type instrumented struct {
 	metrics *metrics
 }
 
-func (s instrumented) Call(ctx context.Context, caller api.Caller, method api.Method, req proto.Message) (api.Response, error) {
+func (s instrumented) Call(
+	ctx context.Context, caller api.Caller, method api.Method, req proto.Message,
+) (api.Response, error) {
 	start := time.Now()
 	resp, err := s.Service.Call(ctx, caller, method, req)
 	if method.IsLockService() {

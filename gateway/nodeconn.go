@@ -37,7 +37,8 @@ type nodeConn struct {
 	cancelStream context.CancelFunc // cancels the current stream
 }
 
-const wrongKeyText = "this gateway's cluster key differs from that of most nodes: correct its cluster_key_file and restart it"
+const wrongKeyText = "this gateway's cluster key differs from that of most nodes: correct its cluster_key_file " +
+	"and restart it"
 
 // hasWrongKey reports whether most connected nodes have a different cluster key than this gateway.
 func (g *Gateway) hasWrongKey() bool {
@@ -89,7 +90,9 @@ func (g *Gateway) syncNodeConns(m *placementv1.Map) {
 		if g.nodes[id] != nil || g.ctx.Err() != nil {
 			continue
 		}
-		nc := &nodeConn{g: g, id: id, addr: addr, out: newNodeOutbox(), done: make(chan struct{}), prevDone: g.nodeDone[id]}
+		nc := &nodeConn{
+			g: g, id: id, addr: addr, out: newNodeOutbox(), done: make(chan struct{}), prevDone: g.nodeDone[id],
+		}
 		g.nodeDone[id] = nc.done
 		var ctx context.Context
 		ctx, nc.cancel = context.WithCancel(g.ctx)

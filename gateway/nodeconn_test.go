@@ -14,7 +14,10 @@ import (
 func TestNodeConnectionsDoNotOverlap(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
-		g := &Gateway{ctx: ctx, log: slog.New(slog.DiscardHandler), nodes: map[uint64]*nodeConn{}, nodeDone: map[uint64]chan struct{}{}}
+		g := &Gateway{
+			ctx: ctx, log: slog.New(slog.DiscardHandler), nodes: map[uint64]*nodeConn{},
+			nodeDone: map[uint64]chan struct{}{},
+		}
 		slow := make(chan struct{})
 		g.nodes[5] = &nodeConn{g: g, id: 5, addr: "127.0.0.1:1", cancel: func() {}, done: slow}
 		g.nodeDone[5] = slow

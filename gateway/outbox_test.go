@@ -71,7 +71,10 @@ func TestSlowReaderIsDisconnected(t *testing.T) {
 		each  int
 		want  int
 	}{
-		{"events", &lockv1.SessionEvent{Event: &lockv1.SessionEvent_Released{Released: &lockv1.ReleasedEvent{}}}, 1024, maxStreamBacklog / 1024},
+		{
+			"events", &lockv1.SessionEvent{Event: &lockv1.SessionEvent_Released{Released: &lockv1.ReleasedEvent{}}},
+			1024, maxStreamBacklog / 1024,
+		},
 		{"bytes", inventoryEvent(1 << 20), 1, maxStreamBytes >> 20},
 	} {
 		t.Run(c.name, func(t *testing.T) {

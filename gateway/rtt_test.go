@@ -38,7 +38,8 @@ func TestRTTEstimator(t *testing.T) {
 		for range 2 * minRTTWindow {
 			ping(3 * base)
 		}
-		if d := p.stats(); d.Min != 3*base || d.Smoothed < 3*base-time.Millisecond || d.Smoothed > 3*base+time.Millisecond {
+		if d := p.stats(); d.Min != 3*base || d.Smoothed < 3*base-time.Millisecond ||
+			d.Smoothed > 3*base+time.Millisecond {
 			t.Errorf("after the RTT tripled: %+v", d)
 		}
 	})

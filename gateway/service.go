@@ -28,7 +28,9 @@ var errStopping = status.Error(codes.Unavailable, "this gateway is stopping")
 // requests to the admin proxy.
 type backend struct{ g *Gateway }
 
-func (b backend) Call(ctx context.Context, caller api.Caller, method api.Method, req proto.Message) (api.Response, error) {
+func (b backend) Call(
+	ctx context.Context, caller api.Caller, method api.Method, req proto.Message,
+) (api.Response, error) {
 	if method.IsLockService() {
 		return b.lockCall(ctx, caller, method, req)
 	}
@@ -39,7 +41,8 @@ func (b backend) Call(ctx context.Context, caller api.Caller, method api.Method,
 func (b backend) Stream(_ api.Caller, method api.Method, stream grpc.ServerStream) error {
 	switch method {
 	case lockv1.LockService_Session_FullMethodName:
-		return b.serveSession(&grpc.GenericServerStream[lockv1.SessionRequest, lockv1.SessionResponse]{ServerStream: stream})
+		return b.serveSession(
+			&grpc.GenericServerStream[lockv1.SessionRequest, lockv1.SessionResponse]{ServerStream: stream})
 	case placementv1.PlacementService_WatchMap_FullMethodName:
 		return adminProxy(b).watchMap(stream)
 	}

@@ -145,6 +145,7 @@ func (b backend) serveSession(stream lockv1.LockService_SessionServer) error {
 			}
 		}
 		g.metrics.slowReaders.Inc()
-		return status.Error(codes.ResourceExhausted, "the client reads its stream too slowly; resume the session on a new one")
+		return status.Error(codes.ResourceExhausted,
+			"the client reads its stream too slowly; resume the session on a new one")
 	}
 }

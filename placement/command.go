@@ -37,7 +37,8 @@ func DecodeCommand(data []byte) (Command, error) {
 	// bytes because protobuf does not guarantee the same field order across versions.
 	c := commandFromProto(&msg)
 	if c == nil || proto.Size(c.toProto()) != len(data) {
-		return nil, errors.New("placement command has unknown or redundant fields: run the build that wrote it, or a newer one")
+		return nil, errors.New("placement command has unknown or redundant fields: run the build that wrote it, or " +
+			"a newer one")
 	}
 	return c, nil
 }

@@ -74,7 +74,8 @@ func InitialMap(clusterID string, nodes []NodeInfo, shards, replicas int) (*plac
 	byRegion := make(map[string][]NodeInfo)
 	for _, n := range sorted {
 		m.Nodes = append(m.Nodes, &placementv1.Node{
-			Id: n.ID, Name: n.Name, Address: n.Address, HttpAddress: n.HTTPAddress, GatewayAddress: n.GatewayAddress, Region: n.Region, Zone: n.Zone,
+			Id: n.ID, Name: n.Name, Address: n.Address, HttpAddress: n.HTTPAddress, GatewayAddress: n.GatewayAddress,
+			Region: n.Region, Zone: n.Zone,
 		})
 		m.NextNodeId = max(m.NextNodeId, n.ID+1)
 		if byRegion[n.Region] == nil {

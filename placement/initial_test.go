@@ -25,8 +25,9 @@ func zonesOf(region string, zones ...string) []NodeInfo {
 	var nodes []NodeInfo
 	for i, z := range zones {
 		nodes = append(nodes, NodeInfo{
-			Name:    fmt.Sprintf("%s-n%d", region, i+1),
-			Address: fmt.Sprintf("10.0.%d.%d:7422", len(region), i+1), HTTPAddress: fmt.Sprintf("10.0.%d.%d:7421", len(region), i+1),
+			Name:           fmt.Sprintf("%s-n%d", region, i+1),
+			Address:        fmt.Sprintf("10.0.%d.%d:7422", len(region), i+1),
+			HTTPAddress:    fmt.Sprintf("10.0.%d.%d:7421", len(region), i+1),
 			GatewayAddress: fmt.Sprintf("10.0.%d.%d:7420", len(region), i+1),
 			Region:         region, Zone: z,
 		})
@@ -78,7 +79,8 @@ func TestInitialMapGolden(t *testing.T) {
 // formatMap formats a map as text, with a star on each preferred leader.
 func formatMap(m *placementv1.Map) string {
 	var b bytes.Buffer
-	fmt.Fprintf(&b, "cluster %s generation %d next node %d shard %d replica %d\n", m.ClusterId, m.Generation, m.NextNodeId, m.NextShardId, m.NextReplicaId)
+	fmt.Fprintf(&b, "cluster %s generation %d next node %d shard %d replica %d\n",
+		m.ClusterId, m.Generation, m.NextNodeId, m.NextShardId, m.NextReplicaId)
 	replicas, leads := make(map[uint64]int), make(map[uint64]int)
 	for _, s := range m.Shards {
 		leads[PreferredLeader(s)]++
@@ -87,7 +89,8 @@ func formatMap(m *placementv1.Map) string {
 		}
 	}
 	for _, n := range m.Nodes {
-		fmt.Fprintf(&b, "node %d %s %s http %s gateway %s region %s zone %q: replicas %d leads %d\n", n.Id, n.Name, n.Address, n.HttpAddress, n.GatewayAddress, n.Region, n.Zone, replicas[n.Id], leads[n.Id])
+		fmt.Fprintf(&b, "node %d %s %s http %s gateway %s region %s zone %q: replicas %d leads %d\n",
+			n.Id, n.Name, n.Address, n.HttpAddress, n.GatewayAddress, n.Region, n.Zone, replicas[n.Id], leads[n.Id])
 	}
 	for _, s := range m.Shards {
 		fmt.Fprintf(&b, "shard %d region %s generation %d owns", s.Id, s.Region, s.Generation)
@@ -130,7 +133,9 @@ func TestInitialMapRejects(t *testing.T) {
 		{"too many shards", zonesOf("eu", "a", "b", "c"), 4097, "shards must be 1 to 4096"},
 		{"same name", edit(func(n *NodeInfo) { n.Name = "eu-n1" }), 1, `two are called "eu-n1"`},
 		{"same address", edit(func(n *NodeInfo) { n.Address = "10.0.2.1:7422" }), 1, "unique names and addresses"},
-		{"unreachable address", edit(func(n *NodeInfo) { n.Address = "0.0.0.0:7422" }), 1, "address must be an address that others can reach"},
+		{"unreachable address", edit(func(n *NodeInfo) {
+			n.Address = "0.0.0.0:7422"
+		}), 1, "address must be an address that others can reach"},
 		{"no port", edit(func(n *NodeInfo) { n.Address = "10.0.0.1" }), 1, "address must be host:port"},
 		{"no region", edit(func(n *NodeInfo) { n.Region = "" }), 1, "region must have 1 to 64 bytes"},
 		{"odd name", edit(func(n *NodeInfo) { n.Name = "a b" }), 1, `it has ' '`},

@@ -65,7 +65,8 @@ func (m *Machine) Applied() uint64 { return m.applied }
 // the replica.
 func (m *Machine) Apply(index, term uint64, data []byte) (Result, error) {
 	if index != m.applied+1 {
-		return Result{}, fmt.Errorf("placement: entry %d of term %d does not follow applied index %d", index, term, m.applied)
+		return Result{}, fmt.Errorf("placement: entry %d of term %d does not follow applied index %d",
+			index, term, m.applied)
 	}
 	if len(data) == 0 {
 		m.applied = index

@@ -35,7 +35,8 @@ func TestUpdateNode(t *testing.T) {
 	if err != nil || !res.Changed || res.Rejected != nil || res.Map != m.Map() {
 		t.Fatalf("got %+v, %v", res, err)
 	}
-	if n := m.Map().Nodes[1]; n.Address != "10.9.9.9:1" || n.Zone != "d" || n.HttpAddress != "10.0.2.2:7421" || m.Map().Generation != 2 {
+	if n := m.Map().Nodes[1]; n.Address != "10.9.9.9:1" || n.Zone != "d" || n.HttpAddress != "10.0.2.2:7421" ||
+		m.Map().Generation != 2 {
 		t.Errorf("got node %v at generation %d", n, m.Map().Generation)
 	}
 	if !proto.Equal(before, copied) {
@@ -58,7 +59,8 @@ func TestUpdateNodeRejected(t *testing.T) {
 		cmd        UpdateNode
 	}{
 		{"unknown node", "node must be a node of the cluster", UpdateNode{Node: 9, Zone: new("a")}},
-		{"another's address", "address must be unique; 10.0.2.1:7422 is used by node eu-n1", UpdateNode{Node: 2, Address: new("10.0.2.1:7422")}},
+		{"another's address", "address must be unique; 10.0.2.1:7422 is used by node eu-n1",
+			UpdateNode{Node: 2, Address: new("10.0.2.1:7422")}},
 		{"empty address", "address must be host:port", UpdateNode{Node: 2, Address: new("")}},
 		{"port 0", "port from 1 to 65535", UpdateNode{Node: 2, Address: new("h:0")}},
 		{"unspecified", "others can reach", UpdateNode{Node: 2, HTTPAddress: new("[::]:1")}},
@@ -122,7 +124,8 @@ func TestSnapshotRoundTrip(t *testing.T) {
 	if back.Hash() != hash || back.Applied() != 10 || snapshot.Index() != 10 {
 		t.Errorf("restored hash %x applied %d", back.Hash(), back.Applied())
 	}
-	if _, err := back.Apply(11, 6, EncodeCommand(UpdateNode{Node: 1, Zone: new("z")})); err != nil || back.Hash() != m.Hash() {
+	if _, err := back.Apply(11, 6, EncodeCommand(UpdateNode{Node: 1, Zone: new("z")})); err != nil ||
+		back.Hash() != m.Hash() {
 		t.Errorf("replicas differ after a restore (%v)", err)
 	}
 }
@@ -184,8 +187,13 @@ func FuzzDecodeCommand(f *testing.F) {
 		SetPin{"\xff", "eu", []string{"us"}, new(false), "ann", "why"}, SetPin{}, SetPin{Fallbacks: []string{}},
 		UpdateBalance{new(""), new("why"), new(uint64(0)), new(uint64(1)), new(uint64(2)), new(uint64(3))},
 		BeginMove{Shard: 3, Leave: []uint64{4}, Join: []uint64{5}, Reason: "why", Actor: "ann", StartedUnixMS: 1 << 40},
-		EndMove{1, []uint64{2, 3}}, CancelOperator{1, "why"}, UpdateBalance{PausedBy: new("ann"), MaxOperators: new(uint64(7))},
-		BeginMigration{Kind: 1, From: 1, To: 2, Names: []shard.Selector{{Prefix: "a", Excluded: []string{"ab"}, HashLast: 1 << 63}}, BootstrapNode: 1, Reason: "why", Actor: "ann", StartedUnixMS: 1 << 40},
+		EndMove{1, []uint64{2, 3}}, CancelOperator{1, "why"}, UpdateBalance{
+			PausedBy: new("ann"), MaxOperators: new(uint64(7)),
+		},
+		BeginMigration{
+			Kind: 1, From: 1, To: 2, Names: []shard.Selector{{Prefix: "a", Excluded: []string{"ab"},
+				HashLast: 1 << 63}}, BootstrapNode: 1, Reason: "why", Actor: "ann", StartedUnixMS: 1 << 40,
+		},
 		RecordMigration{Migration: 1, Moved: []shard.Selector{{HashFirst: 7, HashLast: 9}}, Completed: true},
 	} {
 		checkRoundTrip(f, c)
@@ -258,7 +266,8 @@ func TestValidate(t *testing.T) {
 		},
 		"migration id": func(m *placementv1.Map) { m.Migrations = []*placementv1.Migration{migration(m, 1, 1, 2)} },
 		"migration with an operator's id": func(m *placementv1.Map) {
-			m.NextOperatorId, m.Operators, m.Migrations = 2, []*placementv1.Operator{{Id: 1}}, []*placementv1.Migration{migration(m, 1, 1, 2)}
+			m.NextOperatorId, m.Operators, m.Migrations = 2, []*placementv1.Operator{{Id: 1}},
+				[]*placementv1.Migration{migration(m, 1, 1, 2)}
 		},
 		"migration within a shard": func(m *placementv1.Map) {
 			m.NextOperatorId, m.Migrations = 2, []*placementv1.Migration{migration(m, 1, 1, 1)}

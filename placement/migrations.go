@@ -138,12 +138,14 @@ func (c BeginMigration) destination(m *mutableMap, from *placementv1.Shard) (uin
 			region = n.GetRegion()
 		}
 		if region == from.Region || !BelongTo(m.Map, region, c.Names) {
-			return 0, ruleErrorf("names", "must all be pinned to the destination region %q, which must differ from the source region", region)
+			return 0, ruleErrorf("names",
+				"must all be pinned to the destination region %q, which must differ from the source region", region)
 		}
 	}
 	if c.To != 0 {
 		if to.Region != region {
-			return 0, ruleErrorf("to", "must be in the region of shard %d, %s; shard %d is in %s", c.From, from.Region, c.To, to.Region)
+			return 0, ruleErrorf("to", "must be in the region of shard %d, %s; shard %d is in %s",
+				c.From, from.Region, c.To, to.Region)
 		}
 		if mig := MigrationOf(m.Map, c.To); mig != nil {
 			return 0, errInMigration("to", c.To, mig)
@@ -161,7 +163,9 @@ func (c BeginMigration) destination(m *mutableMap, from *placementv1.Shard) (uin
 		return 0, noSuchNode(c.BootstrapNode)
 	case !Active(n):
 		return 0, ruleErrorf("bootstrap_node", "must be active to receive a replica; %s is %s", n.Name, StateName(n))
-	case region == from.Region && !slices.ContainsFunc(from.Replicas, func(r *placementv1.Replica) bool { return r.Node == n.Id }):
+	case region == from.Region && !slices.ContainsFunc(from.Replicas, func(r *placementv1.Replica) bool {
+		return r.Node == n.Id
+	}):
 		return 0, ruleErrorf("bootstrap_node", "must have a replica of shard %d; %s has none", c.From, n.Name)
 	case len(m.Shards) >= MaxShards:
 		return 0, ruleErrorf("shards", "must be at most %d: merge some", MaxShards)
@@ -180,7 +184,8 @@ func (c BeginMigration) destination(m *mutableMap, from *placementv1.Shard) (uin
 // ones.
 func (c BeginMigration) checkLimits(m *placementv1.Map) error {
 	if len(m.Migrations) >= MaxMigrations {
-		return ruleErrorf("migrations", "in progress must not exceed %d: wait for one to finish or cancel one", MaxMigrations)
+		return ruleErrorf("migrations", "in progress must not exceed %d: wait for one to finish or cancel one",
+			MaxMigrations)
 	}
 	if c.Actor != "" {
 		return nil
@@ -271,11 +276,13 @@ func ShouldBootstrap(s *placementv1.Shard, r *placementv1.Replica) bool {
 }
 
 func errInMigration(field string, id uint32, mig *placementv1.Migration) error {
-	return ruleErrorf(field, "must not be in another migration; shard %d is in migration %d (%s)", id, mig.Id, mig.Reason)
+	return ruleErrorf(field, "must not be in another migration; shard %d is in migration %d (%s)",
+		id, mig.Id, mig.Reason)
 }
 
 func errAssignmentPending(field string, id uint32) error {
-	return ruleErrorf(field, "must have no pending assignment; shard %d has not yet applied the ownership change of a region promotion", id)
+	return ruleErrorf(field,
+		"must have no pending assignment; shard %d has not yet applied the ownership change of a region promotion", id)
 }
 
 func validateMigrations(m *placementv1.Map) error {
@@ -284,16 +291,23 @@ func validateMigrations(m *placementv1.Map) error {
 	}
 	last, busy := uint64(0), make(map[uint32]bool, 2*len(m.Migrations))
 	for _, mig := range m.Migrations {
-		if mig.GetId() <= last || mig.GetId() >= m.NextOperatorId || slices.ContainsFunc(m.Operators, func(o *placementv1.Operator) bool { return o.Id == mig.Id }) {
-			return ruleErrorf("migrations", "must have increasing ids in [1, next_operator_id=%d) that no operator uses", m.NextOperatorId)
+		if mig.GetId() <= last || mig.GetId() >= m.NextOperatorId ||
+			slices.ContainsFunc(m.Operators, func(o *placementv1.Operator) bool {
+				return o.Id == mig.Id
+			}) {
+			return ruleErrorf("migrations",
+				"must have increasing ids in [1, next_operator_id=%d) that no operator uses", m.NextOperatorId)
 		}
 		last = mig.Id
 		from, to := ShardByID(m, mig.FromShard), ShardByID(m, mig.ToShard)
-		if from == nil || to == nil || from.Id == 0 || to.Id == 0 || (from.Region != to.Region) != (mig.Kind == placementv1.MigrationKind_MIGRATION_KIND_HOME) {
-			return ruleErrorf("migrations", "must be between two lock shards, in different regions exactly when rehoming; migration %d is not", mig.Id)
+		if from == nil || to == nil || from.Id == 0 || to.Id == 0 ||
+			(from.Region != to.Region) != (mig.Kind == placementv1.MigrationKind_MIGRATION_KIND_HOME) {
+			return ruleErrorf("migrations", "must be between two lock shards, in different regions exactly when "+
+				"rehoming; migration %d is not", mig.Id)
 		}
 		if from == to || busy[from.Id] || busy[to.Id] {
-			return ruleErrorf("migrations", "must be at most one per shard; shard %d or %d of migration %d is used twice", from.Id, to.Id, mig.Id)
+			return ruleErrorf("migrations",
+				"must be at most one per shard; shard %d or %d of migration %d is used twice", from.Id, to.Id, mig.Id)
 		}
 		busy[from.Id], busy[to.Id] = true, true
 		names := DecodeSelectors(mig.Names)
@@ -301,8 +315,11 @@ func validateMigrations(m *placementv1.Map) error {
 			return err
 		}
 		owned := slices.Concat(Selectors(from), Selectors(to))
-		if len(names) == 0 || slices.ContainsFunc(names, func(s shard.Selector) bool { return !shard.Covers(owned, s) }) {
-			return ruleErrorf("migrations", "must cover only names that their source or destination owns; migration %d does not", mig.Id)
+		if len(names) == 0 || slices.ContainsFunc(names, func(s shard.Selector) bool {
+			return !shard.Covers(owned, s)
+		}) {
+			return ruleErrorf("migrations",
+				"must cover only names that their source or destination owns; migration %d does not", mig.Id)
 		}
 	}
 	return nil

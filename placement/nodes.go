@@ -37,12 +37,14 @@ type SetNodeState struct {
 
 // StateName returns "active", "draining" or "decommissioning".
 func StateName(n *placementv1.Node) string {
-	return strings.ToLower(strings.TrimPrefix(cmp.Or(n.State, placementv1.NodeState_NODE_STATE_ACTIVE).String(), "NODE_STATE_"))
+	return strings.ToLower(strings.TrimPrefix(cmp.Or(n.State, placementv1.NodeState_NODE_STATE_ACTIVE).String(),
+		"NODE_STATE_"))
 }
 
 // Active reports whether n may receive replicas and leaders.
 func Active(n *placementv1.Node) bool {
-	return n != nil && (n.State == placementv1.NodeState_NODE_STATE_UNSPECIFIED || n.State == placementv1.NodeState_NODE_STATE_ACTIVE)
+	return n != nil && (n.State == placementv1.NodeState_NODE_STATE_UNSPECIFIED ||
+		n.State == placementv1.NodeState_NODE_STATE_ACTIVE)
 }
 
 func (c AddNode) apply(m *mutableMap) (bool, error) {
@@ -58,19 +60,22 @@ func (c AddNode) apply(m *mutableMap) (bool, error) {
 	for _, o := range m.Nodes {
 		if o.Name == c.Name || o.Address == c.Address {
 			return false, ruleErrorf("nodes",
-				"must have unique names and addresses; %s at %s is already in the cluster: decommission and remove that one first, or give this one another name and address", o.Name, o.Address)
+				"must have unique names and addresses; %s at %s is already in the cluster: decommission and remove "+
+					"that one first, or give this one another name and address", o.Name, o.Address)
 		}
 		if o.Region == c.Region && (o.Zone == "") != (c.Zone == "") {
 			// Zone spread is undefined if only some nodes have a zone.
-			return false, ruleErrorf("zone", "must be set on every node of region %q or on none; %s has zone %q", o.Region, o.Name, o.Zone)
+			return false, ruleErrorf("zone", "must be set on every node of region %q or on none; %s has zone %q",
+				o.Region, o.Name, o.Zone)
 		}
 	}
 	if len(m.Nodes) >= MaxNodes {
 		return false, ruleErrorf("nodes", "must be at most %d", MaxNodes)
 	}
 	m.Nodes = append(m.Nodes, &placementv1.Node{
-		Id: m.NextNodeId, Name: c.Name, Address: c.Address, HttpAddress: c.HTTPAddress, GatewayAddress: c.GatewayAddress,
-		Region: c.Region, Zone: c.Zone, JoinNonce: c.Nonce,
+		Id: m.NextNodeId, Name: c.Name, Address: c.Address, HttpAddress: c.HTTPAddress,
+		GatewayAddress: c.GatewayAddress,
+		Region:         c.Region, Zone: c.Zone, JoinNonce: c.Nonce,
 	})
 	m.NextNodeId++
 	return true, nil
@@ -97,7 +102,8 @@ func (c RemoveNode) apply(m *mutableMap) (bool, error) {
 		}
 	}
 	if replicas > 0 {
-		return false, ruleErrorf("node", "must have no replicas when it is removed; %s has %d: decommission it and wait until they have moved", n.Name, replicas)
+		return false, ruleErrorf("node", "must have no replicas when it is removed; %s has %d: decommission it and "+
+			"wait until they have moved", n.Name, replicas)
 	}
 	m.Nodes = slices.DeleteFunc(m.Nodes, func(o *placementv1.Node) bool { return o.Id == c.Node })
 	return true, nil
@@ -109,7 +115,8 @@ func (c SetNodeState) apply(m *mutableMap) (bool, error) {
 		return false, noSuchNode(c.Node)
 	}
 	switch c.State {
-	case placementv1.NodeState_NODE_STATE_ACTIVE, placementv1.NodeState_NODE_STATE_DRAINING, placementv1.NodeState_NODE_STATE_DECOMMISSIONING:
+	case placementv1.NodeState_NODE_STATE_ACTIVE, placementv1.NodeState_NODE_STATE_DRAINING,
+		placementv1.NodeState_NODE_STATE_DECOMMISSIONING:
 	default:
 		return false, ruleErrorf("state", "must be active, draining or decommissioning, not %d", c.State)
 	}
@@ -134,7 +141,8 @@ func checkCapacityWithout(m *placementv1.Map, n *placementv1.Node) error {
 		}
 		if want := SpreadOf(m, s.Region, s.Id == 0).Replicas; want == 0 || (want < 3 && len(s.Replicas) >= 3) {
 			return ruleErrorf("node",
-				"cannot be decommissioned: without %s, region %s has too few nodes or zones for three replicas of shard %d; add a node first", n.Name, n.Region, s.Id)
+				"cannot be decommissioned: without %s, region %s has too few nodes or zones for three replicas of "+
+					"shard %d; add a node first", n.Name, n.Region, s.Id)
 		}
 		if s.Id != 0 {
 			return nil // all lock shards of a region have the same constraints
@@ -177,7 +185,9 @@ func (c UpdateNode) apply(m *mutableMap) (bool, error) {
 		}
 		for _, o := range m.Nodes {
 			if o.Id != c.Node && o.Address == *c.Address {
-				return false, &RuleError{Field: "address", Rule: fmt.Sprintf("must be unique; %s is used by node %s", *c.Address, o.Name)}
+				return false, &RuleError{
+					Field: "address", Rule: fmt.Sprintf("must be unique; %s is used by node %s", *c.Address, o.Name),
+				}
 			}
 		}
 	}

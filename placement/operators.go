@@ -45,11 +45,13 @@ func (c BeginMove) apply(m *mutableMap) (bool, error) {
 		return false, ruleErrorf("shard", "must be a shard of the cluster; %d is not", c.Shard)
 	}
 	if o := OperatorOf(m.Map, c.Shard); o != nil {
-		return false, ruleErrorf("shard", "must have no other operator in progress; shard %d has operator %d (%s)", c.Shard, o.Id, o.Reason)
+		return false, ruleErrorf("shard", "must have no other operator in progress; shard %d has operator %d (%s)",
+			c.Shard, o.Id, o.Reason)
 	}
 	kind := kindOfMove(len(c.Leave), len(c.Join))
 	if kind == placementv1.OperatorKind_OPERATOR_KIND_UNSPECIFIED {
-		return false, ruleErrorf("replicas", "must change by swapping one, adding up to two or removing up to two; got %d to add and %d to remove", len(c.Join), len(c.Leave))
+		return false, ruleErrorf("replicas", "must change by swapping one, adding up to two or removing up to two; "+
+			"got %d to add and %d to remove", len(c.Join), len(c.Leave))
 	}
 	if err := CheckActor(c.Actor, c.Reason); err != nil {
 		return false, err
@@ -63,7 +65,8 @@ func (c BeginMove) apply(m *mutableMap) (bool, error) {
 		}
 	}
 	if len(after) != len(before)-len(c.Leave) {
-		return false, ruleErrorf("replicas", "to remove must be distinct replicas of shard %d; %v are not", c.Shard, c.Leave)
+		return false, ruleErrorf("replicas", "to remove must be distinct replicas of shard %d; %v are not",
+			c.Shard, c.Leave)
 	}
 	for _, id := range c.Join {
 		n := NodeByID(m.Map, id)
@@ -73,18 +76,23 @@ func (c BeginMove) apply(m *mutableMap) (bool, error) {
 		case !Active(n):
 			return false, ruleErrorf("node", "must be active to receive a replica; %s is %s", n.Name, StateName(n))
 		case s.Id != 0 && n.Region != s.Region:
-			return false, ruleErrorf("node", "must be in the shard's region %s; %s is in %s", s.Region, n.Name, n.Region)
-		case slices.ContainsFunc(s.Replicas, func(r *placementv1.Replica) bool { return r.Node == id }), slices.Contains(after[len(before)-len(c.Leave):], n):
+			return false, ruleErrorf("node", "must be in the shard's region %s; %s is in %s",
+				s.Region, n.Name, n.Region)
+		case slices.ContainsFunc(s.Replicas, func(r *placementv1.Replica) bool {
+			return r.Node == id
+		}), slices.Contains(after[len(before)-len(c.Leave):], n):
 			return false, ruleErrorf("node", "must not have a replica of shard %d; %s has one", s.Id, n.Name)
 		}
 		after = append(after, n)
 	}
 	if len(after)%2 == 0 {
-		return false, ruleErrorf("replicas", "must be an odd number after the change, not %d: an even count adds no fault tolerance", len(after))
+		return false, ruleErrorf("replicas",
+			"must be an odd number after the change, not %d: an even count adds no fault tolerance", len(after))
 	}
 	spread := SpreadOf(m.Map, s.Region, s.Id == 0)
 	if e := spread.Excess(after); e > 0 && e > spread.Excess(before) {
-		return false, ruleErrorf("node", "must preserve zone spread: after this change, shard %d would lose quorum if one zone or region failed", s.Id)
+		return false, ruleErrorf("node", "must preserve zone spread: after this change, shard %d would lose quorum "+
+			"if one zone or region failed", s.Id)
 	}
 	if err := c.checkLimits(m.Map); err != nil {
 		return false, err
@@ -122,7 +130,8 @@ func kindOfMove(leave, join int) placementv1.OperatorKind {
 // checkLimits enforces MaxOperators on all operators, and the pause and limits in Balance on automatic ones.
 func (c BeginMove) checkLimits(m *placementv1.Map) error {
 	if len(m.Operators) >= MaxOperators {
-		return ruleErrorf("operators", "in progress must not exceed %d: wait for one to finish or cancel one", MaxOperators)
+		return ruleErrorf("operators", "in progress must not exceed %d: wait for one to finish or cancel one",
+			MaxOperators)
 	}
 	if c.Actor != "" {
 		return nil
@@ -137,7 +146,8 @@ func (c BeginMove) checkLimits(m *placementv1.Map) error {
 	incoming := incomingReplicas(m)
 	for _, id := range c.Join {
 		if incoming[id] >= b.MaxIncomingPerNode {
-			return ruleErrorf("operators", "must add at most %d replicas to a node at a time; %s is at that limit", b.MaxIncomingPerNode, NodeByID(m, id).Name)
+			return ruleErrorf("operators", "must add at most %d replicas to a node at a time; %s is at that limit",
+				b.MaxIncomingPerNode, NodeByID(m, id).Name)
 		}
 	}
 	return nil
@@ -181,10 +191,13 @@ func (c EndMove) apply(m *mutableMap) (bool, error) {
 	s := m.shard(o.Shard)
 	for _, id := range c.Removed {
 		if !slices.Contains(o.NewReplicas, id) && !slices.Contains(o.OldReplicas, id) {
-			return false, ruleErrorf("replicas", "to remove must belong to the operator; replica %d does not belong to operator %d", id, o.Id)
+			return false, ruleErrorf("replicas",
+				"to remove must belong to the operator; replica %d does not belong to operator %d", id, o.Id)
 		}
 	}
-	s.Replicas = slices.DeleteFunc(s.Replicas, func(r *placementv1.Replica) bool { return slices.Contains(c.Removed, r.Id) })
+	s.Replicas = slices.DeleteFunc(s.Replicas, func(r *placementv1.Replica) bool {
+		return slices.Contains(c.Removed, r.Id)
+	})
 	for _, r := range s.Replicas {
 		r.Learner = false
 	}

@@ -33,7 +33,10 @@ func must(t testing.TB, m *Machine, cs ...Command) {
 }
 
 func join(name, zone string) AddNode {
-	return AddNode{Nonce: uint64(len(name))<<32 | uint64(name[len(name)-1]), Name: name, Address: name + ":7422", Region: "eu", Zone: zone}
+	return AddNode{
+		Nonce: uint64(len(name))<<32 | uint64(name[len(name)-1]), Name: name, Address: name + ":7422", Region: "eu",
+		Zone: zone,
+	}
 }
 
 func TestAddNode(t *testing.T) {
@@ -48,7 +51,8 @@ func TestAddNode(t *testing.T) {
 	}
 	wiped := join("n4", "a")
 	wiped.Nonce++
-	if res := apply(t, m, wiped); res.Rejected == nil || !strings.Contains(res.Rejected.Error(), "decommission and remove that one first") {
+	if res := apply(t, m, wiped); res.Rejected == nil ||
+		!strings.Contains(res.Rejected.Error(), "decommission and remove that one first") {
 		t.Errorf("rejoin with a wiped disk: got %+v, want a rejection", res)
 	}
 	must(t, m, SetNodeState{4, placementv1.NodeState_NODE_STATE_DECOMMISSIONING}, RemoveNode{4}, wiped)
@@ -65,11 +69,13 @@ func TestMove(t *testing.T) {
 	m := testMachine(t)
 	must(t, m, join("n4", "a"), BeginMove{Shard: 1, Leave: []uint64{4}, Join: []uint64{4}, Reason: "test"})
 	s, o := m.Map().Shards[1], m.Map().Operators[0]
-	if o.Id != 1 || o.Kind != placementv1.OperatorKind_OPERATOR_KIND_MOVE || !slices.Equal(o.NewReplicas, []uint64{16}) || len(s.Replicas) != 4 || !s.Replicas[3].Learner {
+	if o.Id != 1 || o.Kind != placementv1.OperatorKind_OPERATOR_KIND_MOVE ||
+		!slices.Equal(o.NewReplicas, []uint64{16}) || len(s.Replicas) != 4 || !s.Replicas[3].Learner {
 		t.Fatalf("operator %v, shard %v", o, s)
 	}
 	must(t, m, EndMove{1, o.OldReplicas})
-	if s := m.Map().Shards[1]; len(s.Replicas) != 3 || s.Replicas[2].Node != 4 || s.Replicas[2].Learner || len(m.Map().Operators) != 0 {
+	if s := m.Map().Shards[1]; len(s.Replicas) != 3 || s.Replicas[2].Node != 4 || s.Replicas[2].Learner ||
+		len(m.Map().Operators) != 0 {
 		t.Fatalf("after the move: %v", s)
 	}
 	if res := apply(t, m, EndMove{1, o.OldReplicas}); res.Changed || res.Rejected != nil {
@@ -103,24 +109,54 @@ func TestMoveRejected(t *testing.T) {
 		{"nothing", "must change by swapping one", nil, BeginMove{Shard: 1}},
 		{"even", "odd number", nil, BeginMove{Shard: 1, Join: []uint64{4}}},
 		{"zone", "must preserve zone spread", nil, move(1, 5, 4)},
-		{"draining", "must be active", []Command{SetNodeState{4, placementv1.NodeState_NODE_STATE_DRAINING}}, move(1, 4, 4)},
-		{"other region", "must be in the shard's region eu", []Command{AddNode{Nonce: 1, Name: "x", Address: "x:1", Region: "us"}}, move(1, 4, 5)},
+		{
+			"draining", "must be active", []Command{SetNodeState{4, placementv1.NodeState_NODE_STATE_DRAINING}},
+			move(1, 4, 4),
+		},
+		{
+			"other region", "must be in the shard's region eu",
+			[]Command{AddNode{Nonce: 1, Name: "x", Address: "x:1", Region: "us"}}, move(1, 4, 5),
+		},
 		{"second operator", "no other operator in progress", []Command{move(1, 4, 4)}, move(1, 4, 4)},
-		{"paused", "ann paused it: disks", []Command{UpdateBalance{PausedBy: new("ann"), PauseReason: new("disks")}}, move(1, 4, 4)},
-		{"node limit", "at most 1 replicas to a node at a time; eu-n4", []Command{UpdateBalance{MaxIncomingPerNode: new(uint64(1))}, move(2, 7, 4)}, move(1, 4, 4)},
-		{"limit", "must not exceed max_operators (1)", []Command{UpdateBalance{MaxOperators: new(uint64(1))}, move(2, 7, 4)}, move(1, 4, 4)},
-		{"long reason", "at most 256 bytes", nil, BeginMove{Shard: 1, Leave: []uint64{4}, Join: []uint64{4}, Reason: strings.Repeat("x", 257)}},
+		{
+			"paused", "ann paused it: disks", []Command{UpdateBalance{PausedBy: new("ann"), PauseReason: new("disks")}},
+			move(1, 4, 4),
+		},
+		{
+			"node limit", "at most 1 replicas to a node at a time; eu-n4",
+			[]Command{UpdateBalance{MaxIncomingPerNode: new(uint64(1))}, move(2, 7, 4)}, move(1, 4, 4),
+		},
+		{
+			"limit", "must not exceed max_operators (1)",
+			[]Command{UpdateBalance{MaxOperators: new(uint64(1))}, move(2, 7, 4)}, move(1, 4, 4),
+		},
+		{
+			"long reason", "at most 256 bytes", nil, BeginMove{
+				Shard: 1, Leave: []uint64{4}, Join: []uint64{4}, Reason: strings.Repeat("x", 257),
+			},
+		},
 		{"lines", "one line", []Command{move(1, 4, 4)}, CancelOperator{1, "a\nb"}},
 		{"no reason", "reason must not be empty", []Command{move(1, 4, 4)}, CancelOperator{1, ""}},
 		{"unknown operator", "operator must be in progress", nil, CancelOperator{1, "x"}},
 		{"end of nothing", "operator must be in progress", nil, EndMove{1, nil}},
 		{"end takes others", "must belong to the operator", []Command{move(1, 4, 4)}, EndMove{1, []uint64{5}}},
 		{"remove with replicas", "must be decommissioned", nil, RemoveNode{1}},
-		{"too few nodes left", "add a node first", []Command{SetNodeState{4, placementv1.NodeState_NODE_STATE_DECOMMISSIONING}}, SetNodeState{1, placementv1.NodeState_NODE_STATE_DECOMMISSIONING}},
-		{"decommissioned with replicas", "must have no replicas", []Command{SetNodeState{1, placementv1.NodeState_NODE_STATE_DECOMMISSIONING}}, RemoveNode{1}},
+		{
+			"too few nodes left", "add a node first",
+			[]Command{SetNodeState{4, placementv1.NodeState_NODE_STATE_DECOMMISSIONING}}, SetNodeState{
+				1, placementv1.NodeState_NODE_STATE_DECOMMISSIONING,
+			},
+		},
+		{
+			"decommissioned with replicas", "must have no replicas",
+			[]Command{SetNodeState{1, placementv1.NodeState_NODE_STATE_DECOMMISSIONING}}, RemoveNode{1},
+		},
 		{"state", "state must be active", nil, SetNodeState{1, 9}},
 		{"nonce", "join_nonce must be", nil, AddNode{}},
-		{"no zone", "zone must be set on every node of region", nil, AddNode{Nonce: 1, Name: "x", Address: "x:1", Region: "eu"}},
+		{
+			"no zone", "zone must be set on every node of region",
+			nil, AddNode{Nonce: 1, Name: "x", Address: "x:1", Region: "eu"},
+		},
 		{"settings", "replace_after_ms must be", nil, UpdateBalance{ReplaceAfterMS: new(uint64(5))}},
 		{"many operators", "max_operators must be", nil, UpdateBalance{MaxOperators: new(uint64(1 << 40))}},
 	} {
@@ -147,7 +183,8 @@ func TestMoveRejected(t *testing.T) {
 // drawCommand draws a command that is often valid.
 func drawCommand(t *rapid.T, m *placementv1.Map) Command {
 	id := func(name string) uint64 { return rapid.Uint64Range(1, 8).Draw(t, name) }
-	operator := rapid.Uint64Range(max(1, m.NextOperatorId)-min(2, m.NextOperatorId), m.NextOperatorId+1).Draw(t, "operator")
+	operator := rapid.Uint64Range(max(1, m.NextOperatorId)-min(2, m.NextOperatorId), m.NextOperatorId+1).Draw(t,
+		"operator")
 	some := func(name string, from []uint64) []uint64 {
 		if len(from) == 0 {
 			return nil
@@ -156,9 +193,12 @@ func drawCommand(t *rapid.T, m *placementv1.Map) Command {
 	}
 	switch rapid.IntRange(0, 19).Draw(t, "command") {
 	case 0:
-		return UpdateNode{Node: id("node"), Zone: rapid.Ptr(rapid.SampledFrom([]string{"", "a", "b", "x/y"}), true).Draw(t, "zone")}
+		return UpdateNode{
+			Node: id("node"), Zone: rapid.Ptr(rapid.SampledFrom([]string{"", "a", "b", "x/y"}), true).Draw(t, "zone"),
+		}
 	case 1:
-		return join(rapid.SampledFrom([]string{"m1", "m2", "m3", "m4", "m5"}).Draw(t, "name"), rapid.SampledFrom([]string{"a", "b", "c"}).Draw(t, "zone"))
+		return join(rapid.SampledFrom([]string{"m1", "m2", "m3", "m4", "m5"}).Draw(t, "name"),
+			rapid.SampledFrom([]string{"a", "b", "c"}).Draw(t, "zone"))
 	case 2:
 		return RemoveNode{id("node")}
 	case 3:
@@ -167,8 +207,9 @@ func drawCommand(t *rapid.T, m *placementv1.Map) Command {
 		return CancelOperator{operator, rapid.SampledFrom([]string{"", "why"}).Draw(t, "reason")}
 	case 5:
 		return UpdateBalance{
-			PausedBy: rapid.Ptr(rapid.SampledFrom([]string{"", "", "ann"}), true).Draw(t, "by"), ReplaceAfterMS: rapid.Ptr(rapid.SampledFrom([]uint64{0, 1, 60_000}), true).Draw(t, "ms"),
-			MaxOperators: rapid.Ptr(rapid.Uint64Range(0, 300), true).Draw(t, "in all"),
+			PausedBy:       rapid.Ptr(rapid.SampledFrom([]string{"", "", "ann"}), true).Draw(t, "by"),
+			ReplaceAfterMS: rapid.Ptr(rapid.SampledFrom([]uint64{0, 1, 60_000}), true).Draw(t, "ms"),
+			MaxOperators:   rapid.Ptr(rapid.Uint64Range(0, 300), true).Draw(t, "in all"),
 		}
 	case 6, 7:
 		var known []uint64
@@ -188,11 +229,14 @@ func drawCommand(t *rapid.T, m *placementv1.Map) Command {
 		}
 		return c
 	case 14:
-		return SetPin{Prefix: rapid.SampledFrom([]string{"", "a", "a/b"}).Draw(t, "prefix"), Region: rapid.SampledFrom([]string{"eu", "us"}).Draw(t, "region"),
-			Fallbacks: rapid.SampledFrom([][]string{nil, {}, {"eu"}}).Draw(t, "fallbacks"), Automatic: rapid.Ptr(rapid.Bool(), true).Draw(t, "automatic")}
+		return SetPin{Prefix: rapid.SampledFrom([]string{"", "a", "a/b"}).Draw(t, "prefix"),
+			Region:    rapid.SampledFrom([]string{"eu", "us"}).Draw(t, "region"),
+			Fallbacks: rapid.SampledFrom([][]string{nil, {}, {"eu"}}).Draw(t, "fallbacks"),
+			Automatic: rapid.Ptr(rapid.Bool(), true).Draw(t, "automatic")}
 	case 16:
-		return PromotePin{Prefix: rapid.SampledFrom([]string{"", "a", "a/b"}).Draw(t, "prefix"), Region: rapid.SampledFrom([]string{"eu", "us"}).Draw(t, "region"),
-			From: rapid.SliceOfN(rapid.Uint32Range(0, 6), 0, 3).Draw(t, "from")}
+		return PromotePin{Prefix: rapid.SampledFrom([]string{"", "a", "a/b"}).Draw(t, "prefix"),
+			Region: rapid.SampledFrom([]string{"eu", "us"}).Draw(t, "region"),
+			From:   rapid.SliceOfN(rapid.Uint32Range(0, 6), 0, 3).Draw(t, "from")}
 	case 17:
 		c := EndAssignment{Shard: rapid.Uint32Range(0, 6).Draw(t, "shard"), Assignment: operator}
 		if a := ShardByID(m, c.Shard).GetAssignment(); a != nil && rapid.Bool().Draw(t, "the present one") {
@@ -210,7 +254,10 @@ func drawCommand(t *rapid.T, m *placementv1.Map) Command {
 	for _, n := range m.Nodes {
 		nodes = append(nodes, n.Id)
 	}
-	return BeginMove{Shard: s.Id, Leave: some("leave", replicas), Join: some("join", nodes), Actor: rapid.SampledFrom([]string{"", "ann"}).Draw(t, "by")}
+	return BeginMove{
+		Shard: s.Id, Leave: some("leave", replicas), Join: some("join", nodes),
+		Actor: rapid.SampledFrom([]string{"", "ann"}).Draw(t, "by"),
+	}
 }
 
 // TestCommands applies random commands to two replicas, one of which is restored from a snapshot each time.
@@ -240,7 +287,9 @@ func TestCommands(t *testing.T) {
 			if ra.Changed {
 				changes++
 			}
-			if m.NextNodeId < before.NextNodeId || m.NextReplicaId < before.NextReplicaId || m.NextOperatorId < before.NextOperatorId || m.NextShardId < before.NextShardId || m.Generation != uint64(1+changes) {
+			if m.NextNodeId < before.NextNodeId || m.NextReplicaId < before.NextReplicaId ||
+				m.NextOperatorId < before.NextOperatorId || m.NextShardId < before.NextShardId ||
+				m.Generation != uint64(1+changes) {
 				rt.Fatalf("a counter decreased: %v to %v", before, m)
 			}
 			for _, s := range m.Shards {
@@ -263,7 +312,8 @@ func TestCommands(t *testing.T) {
 // the next change.
 func TestEditKeepsEverything(t *testing.T) {
 	m := proto.CloneOf(testMachine(t).Map())
-	m.NextOperatorId, m.Operators, m.Balance = 9, []*placementv1.Operator{{Id: 1}}, &placementv1.Balance{PausedBy: "ann"}
+	m.NextOperatorId, m.Operators, m.Balance = 9, []*placementv1.Operator{{Id: 1}},
+		&placementv1.Balance{PausedBy: "ann"}
 	m.Migrations = []*placementv1.Migration{{Id: 2}}
 	m.ProtoReflect().SetUnknown([]byte{0xf8, 0x07, 1})
 	fields := m.ProtoReflect().Descriptor().Fields()

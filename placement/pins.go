@@ -35,14 +35,17 @@ func (c SetPin) apply(m *mutableMap) (bool, error) {
 			return false, ruleErrorf(field, "must be a region that has nodes; %.64q has none", region)
 		}
 	}
-	at, known := slices.BinarySearchFunc(m.Pins, c.Prefix, func(p *placementv1.Pin, prefix string) int { return strings.Compare(p.Prefix, prefix) })
+	at, known := slices.BinarySearchFunc(m.Pins, c.Prefix, func(p *placementv1.Pin, prefix string) int {
+		return strings.Compare(p.Prefix, prefix)
+	})
 	if !known {
 		m.Pins = slices.Insert(m.Pins, at, &placementv1.Pin{Prefix: c.Prefix, Region: c.Region})
 	}
 	old := m.Pins[at]
 	if c.Actor == "" && old.Actor != "" && !old.Automatic {
 		// The balancer's proposal may have raced with an admin's.
-		return false, ruleErrorf("actor", "is required: %s set the pin of %.64q and did not allow automatic changes", old.Actor, c.Prefix)
+		return false, ruleErrorf("actor", "is required: %s set the pin of %.64q and did not allow automatic changes",
+			old.Actor, c.Prefix)
 	}
 	p := m.pin(c.Prefix)
 	if i := slices.Index(p.Fallbacks, c.Region); i >= 0 {
@@ -60,7 +63,9 @@ func (c SetPin) apply(m *mutableMap) (bool, error) {
 
 func (c RemovePin) apply(m *mutableMap) (bool, error) {
 	if c.Prefix == "" {
-		return false, &RuleError{"prefix", "must not be empty: the default pin cannot be removed; set it to another region instead"}
+		return false, &RuleError{
+			"prefix", "must not be empty: the default pin cannot be removed; set it to another region instead",
+		}
 	}
 	if m.pin(c.Prefix) == nil {
 		return false, ruleErrorf("prefix", "must match an existing pin; there is none for %.64q", c.Prefix)
@@ -80,7 +85,8 @@ func validatePins(m *placementv1.Map, regions map[string]bool) error {
 		return ruleErrorf("pins", "must begin with the empty prefix")
 	}
 	if len(m.Pins) > MaxPins {
-		return ruleErrorf("pins", "must be at most %d, got %d: remove some, or pin a prefix that several have in common", MaxPins, len(m.Pins))
+		return ruleErrorf("pins", "must be at most %d, got %d: remove some, or pin a prefix that several "+
+			"have in common", MaxPins, len(m.Pins))
 	}
 	bytes := 0
 	for i, p := range m.Pins {
@@ -88,13 +94,16 @@ func validatePins(m *placementv1.Map, regions map[string]bool) error {
 			return ruleErrorf("pins", "must be strictly sorted by prefix")
 		}
 		if bytes += len(p.Prefix) + 1; bytes > MaxPinBytes {
-			return ruleErrorf("pins", "must have prefixes of at most %d bytes in total: remove some pins or use shorter prefixes", MaxPinBytes)
+			return ruleErrorf("pins", "must have prefixes of at most %d bytes in total: remove some pins or use "+
+				"shorter prefixes", MaxPinBytes)
 		}
 		if i > 0 && shard.ValidateName(p.Prefix) != nil {
-			return ruleErrorf("prefix", "must be empty, or at most %d bytes of UTF-8 without control characters", shard.MaxName)
+			return ruleErrorf("prefix", "must be empty, or at most %d bytes of UTF-8 without control characters",
+				shard.MaxName)
 		}
 		if regions != nil && !regions[p.Region] {
-			return ruleErrorf("pins", "must name a region that has nodes; %q has none but is the home of prefix %q: pin that prefix to another region first", p.Region, p.Prefix)
+			return ruleErrorf("pins", "must name a region that has nodes; %q has none but is the home of prefix %q: "+
+				"pin that prefix to another region first", p.Region, p.Prefix)
 		}
 		if len(p.Fallbacks) > MaxFallbacks {
 			return ruleErrorf("fallbacks", "must be at most %d, not %d", MaxFallbacks, len(p.Fallbacks))
@@ -104,7 +113,8 @@ func validatePins(m *placementv1.Map, regions map[string]bool) error {
 				return err
 			}
 			if region == p.Region || slices.Contains(p.Fallbacks[:j], region) {
-				return ruleErrorf("fallbacks", "must be different regions and not the home region; %s appears twice", region)
+				return ruleErrorf("fallbacks", "must be different regions and not the home region; %s appears twice",
+					region)
 			}
 		}
 		if err := CheckActor(p.Actor, p.Reason); err != nil {

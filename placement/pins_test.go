@@ -32,7 +32,9 @@ func threeRegions(t testing.TB, shards int) *Machine {
 
 func TestPins(t *testing.T) {
 	m := threeRegions(t, 2)
-	must(t, m, SetPin{Prefix: "pay/", Region: "eu", Fallbacks: []string{"us", "ap"}, Actor: "ann", Reason: "they are there"},
+	must(t, m, SetPin{
+		Prefix: "pay/", Region: "eu", Fallbacks: []string{"us", "ap"}, Actor: "ann", Reason: "they are there",
+	},
 		SetPin{Prefix: "pay/us/", Region: "us", Automatic: new(true)})
 	for name, want := range map[string]string{"x": "ap", "pay": "ap", "pay/1": "eu", "pay/us": "eu", "pay/us/1": "us"} {
 		if got := HomeOf(m.Map(), name); got != want {
@@ -46,11 +48,14 @@ func TestPins(t *testing.T) {
 		t.Errorf("repeated command: got %+v, want a no-op", res)
 	}
 	must(t, m, SetPin{Prefix: "pay/", Region: "us", Actor: "bob"})
-	if p := PinOf(m.Map(), "pay/1"); p.Region != "us" || !slices.Equal(p.Fallbacks, []string{"eu", "ap"}) || p.Actor != "bob" || p.Reason != "" {
+	if p := PinOf(m.Map(), "pay/1"); p.Region != "us" || !slices.Equal(p.Fallbacks, []string{"eu", "ap"}) ||
+		p.Actor != "bob" || p.Reason != "" {
 		t.Errorf("unexpected pin after changing its region: %v", p)
 	}
-	must(t, m, SetPin{Prefix: "pay/", Region: "us", Actor: "bob", Fallbacks: []string{}}, RemovePin{"pay/us/"}, SetPin{Region: "eu"})
-	if p := PinOf(m.Map(), "pay/us/1"); len(m.Map().Pins) != 2 || p.Prefix != "pay/" || len(p.Fallbacks) != 0 || HomeOf(m.Map(), "x") != "eu" {
+	must(t, m, SetPin{Prefix: "pay/", Region: "us", Actor: "bob", Fallbacks: []string{}}, RemovePin{"pay/us/"},
+		SetPin{Region: "eu"})
+	if p := PinOf(m.Map(), "pay/us/1"); len(m.Map().Pins) != 2 || p.Prefix != "pay/" || len(p.Fallbacks) != 0 ||
+		HomeOf(m.Map(), "x") != "eu" {
 		t.Errorf("unexpected pins after the removal: %v", m.Map().Pins)
 	}
 }
@@ -83,7 +88,8 @@ func TestPinsRejected(t *testing.T) {
 	for i := range MaxPins - 1 {
 		must(t, m, SetPin{Prefix: string(rune(0x100 + i)), Region: "eu"})
 	}
-	if res := apply(t, m, SetPin{Prefix: "a", Region: "eu"}); res.Rejected == nil || !strings.Contains(res.Rejected.Error(), "pins must be at most 1024") {
+	if res := apply(t, m, SetPin{Prefix: "a", Region: "eu"}); res.Rejected == nil ||
+		!strings.Contains(res.Rejected.Error(), "pins must be at most 1024") {
 		t.Errorf("above MaxPins: got %+v, want a rejection", res)
 	}
 	m = threeRegions(t, 1)
@@ -110,13 +116,17 @@ func TestRehomingValidation(t *testing.T) {
 	}
 	rejected(begin, "names must all be pinned to the destination region")
 	must(t, m, SetPin{Prefix: "pay/", Region: "eu"})
-	for _, c := range []BeginMigration{{Kind: home, From: 1, To: 5, Names: pay}, {Kind: home, From: 1, To: 2, Names: pay}, {Kind: home, From: 1, To: 3, Names: all}, {Kind: home, From: 1, Names: pay}} {
+	for _, c := range []BeginMigration{
+		{Kind: home, From: 1, To: 5, Names: pay}, {Kind: home, From: 1, To: 2, Names: pay}, {Kind: home, From: 1, To: 3,
+			Names: all}, {Kind: home, From: 1, Names: pay},
+	} {
 		rejected(c, "names must all be pinned to the destination region")
 	}
 	rejected(BeginMigration{Kind: split, From: 1, To: 3, Names: pay}, "to must be in the region of shard 1")
 	begin.To = 0
 	must(t, m, begin, RecordMigration{Migration: 1, Moved: pay, Completed: true})
-	if s := ShardByID(m.Map(), 3); !slices.Equal([]string{s.Owns[0].Prefix}, []string{"pay/"}) || ShardByID(m.Map(), 1).Owns[0].Excluded[0] != "pay/" {
+	if s := ShardByID(m.Map(), 3); !slices.Equal([]string{s.Owns[0].Prefix}, []string{"pay/"}) ||
+		ShardByID(m.Map(), 1).Owns[0].Excluded[0] != "pay/" {
 		t.Errorf("after the migration: %v", m.Map().Shards)
 	}
 
@@ -129,8 +139,11 @@ func TestRehomingValidation(t *testing.T) {
 		t.Fatal(err)
 	}
 	must(t, m, AddNode{Nonce: 1, Name: "x", Address: "x:1", Region: "us"}, SetPin{Prefix: "pay/", Region: "us"},
-		BeginMigration{Kind: home, From: 1, Names: []shard.Selector{{Prefix: "pay/", HashLast: math.MaxUint64}}, BootstrapNode: 4})
-	if s := ShardByID(m.Map(), 2); s.Region != "us" || len(s.Replicas) != 1 || s.Replicas[0].Node != 4 || s.BootstrapReplica == 0 {
+		BeginMigration{
+			Kind: home, From: 1, Names: []shard.Selector{{Prefix: "pay/", HashLast: math.MaxUint64}}, BootstrapNode: 4,
+		})
+	if s := ShardByID(m.Map(), 2); s.Region != "us" || len(s.Replicas) != 1 || s.Replicas[0].Node != 4 ||
+		s.BootstrapReplica == 0 {
 		t.Errorf("the new shard is %v", s)
 	}
 	if has, wants := DestinationVoters(m.Map(), m.Map().Migrations[0]); has != 1 || wants != 1 {
@@ -156,19 +169,28 @@ func TestMisplacedNames(t *testing.T) {
 				}
 			}
 			left := rapid.IntRange(0, 10).Draw(rt, "moves")
-			for misplaced := MisplacedNames(m.Map()); len(misplaced) > 0 && left > 0; misplaced = MisplacedNames(m.Map()) {
+			for misplaced := MisplacedNames(m.Map()); len(misplaced) > 0 &&
+				left > 0; misplaced = MisplacedNames(m.Map()) {
 				checkMisplaced(rt, m.Map(), misplaced, names)
 				left--
 				x := rapid.SampledFrom(misplaced).Draw(rt, "stray")
-				i := slices.IndexFunc(m.Map().Shards, func(s *placementv1.Shard) bool { return s.Id != 0 && s.Region == x.Region })
-				must(t, m, BeginMigration{Kind: home, From: x.Shard, To: m.Map().Shards[i].Id, Names: x.Names, Actor: "ann"})
+				i := slices.IndexFunc(m.Map().Shards, func(s *placementv1.Shard) bool {
+					return s.Id != 0 && s.Region == x.Region
+				})
+				must(t, m, BeginMigration{
+					Kind: home, From: x.Shard, To: m.Map().Shards[i].Id, Names: x.Names, Actor: "ann",
+				})
 				h := m.Map().Migrations[0]
 				must(t, m, RecordMigration{Migration: h.Id, Moved: drawParts(rt, x.Names), Completed: true})
 			}
 		}
 		for misplaced := MisplacedNames(m.Map()); len(misplaced) > 0; misplaced = MisplacedNames(m.Map()) {
-			i := slices.IndexFunc(m.Map().Shards, func(s *placementv1.Shard) bool { return s.Id != 0 && s.Region == misplaced[0].Region })
-			must(t, m, BeginMigration{Kind: home, From: misplaced[0].Shard, To: m.Map().Shards[i].Id, Names: misplaced[0].Names, Actor: "ann"})
+			i := slices.IndexFunc(m.Map().Shards, func(s *placementv1.Shard) bool {
+				return s.Id != 0 && s.Region == misplaced[0].Region
+			})
+			must(t, m, BeginMigration{
+				Kind: home, From: misplaced[0].Shard, To: m.Map().Shards[i].Id, Names: misplaced[0].Names, Actor: "ann",
+			})
 			must(t, m, RecordMigration{Migration: m.Map().Migrations[0].Id, Moved: misplaced[0].Names, Completed: true})
 		}
 		checkMisplaced(rt, m.Map(), nil, names)
@@ -194,8 +216,10 @@ func checkMisplaced(t *rapid.T, m *placementv1.Map, misplaced []Misplaced, names
 			if len(found) != 0 {
 				t.Fatalf("%q is in its home region but listed as misplaced: %v", name, found)
 			}
-		case len(found) != 1 || found[0].Shard != owner.Id || found[0].Region != HomeOf(m, name) || found[0].Pin != PinOf(m, name):
-			t.Fatalf("%q is in shard %d of %s and belongs in %s: %v", name, owner.Id, owner.Region, HomeOf(m, name), found)
+		case len(found) != 1 || found[0].Shard != owner.Id || found[0].Region != HomeOf(m, name) ||
+			found[0].Pin != PinOf(m, name):
+			t.Fatalf("%q is in shard %d of %s and belongs in %s: %v", name, owner.Id, owner.Region, HomeOf(m, name),
+				found)
 		}
 	}
 }

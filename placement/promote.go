@@ -27,7 +27,8 @@ type PromotePin struct {
 // OwnsOrMigrates reports whether s owns any of names or is in a migration that includes any.
 func OwnsOrMigrates(m *placementv1.Map, s *placementv1.Shard, names shard.Selector) bool {
 	mig := MigrationOf(m, s.Id)
-	return slices.ContainsFunc(Selectors(s), names.Overlaps) || mig != nil && slices.ContainsFunc(DecodeSelectors(mig.Names), names.Overlaps)
+	return slices.ContainsFunc(Selectors(s), names.Overlaps) ||
+		mig != nil && slices.ContainsFunc(DecodeSelectors(mig.Names), names.Overlaps)
 }
 
 // EndAssignment records that a shard has applied its assignment.
@@ -76,7 +77,8 @@ func (c PromotePin) apply(m *mutableMap) (bool, error) {
 	}
 	homes := slices.DeleteFunc(Homes(m.Map, c.Region), func(h Home) bool { return MigrationOf(m.Map, h.Shard) != nil })
 	if len(homes) == 0 {
-		return false, ruleErrorf("region", "must have a shard that takes part in no migration; %s has none: wait for a migration to finish, or pin other names there first", c.Region)
+		return false, ruleErrorf("region", "must have a shard that takes part in no migration; %s has none: wait "+
+			"for a migration to finish, or pin other names there first", c.Region)
 	}
 	for _, lost := range c.From {
 		assign(lost, homes[0].Shard)
@@ -109,7 +111,8 @@ func (m *mutableMap) reassign(from, to uint32, names []shard.Selector) (bool, er
 		left, owns = shard.Without(left, s), shard.With(owns, s)
 	}
 	if len(owns) > MaxSelectors {
-		return false, ruleErrorf("region", "cannot take the names: shard %d would own more than %d selectors", to, MaxSelectors)
+		return false, ruleErrorf("region", "cannot take the names: shard %d would own more than %d selectors",
+			to, MaxSelectors)
 	}
 	m.shard(from).Owns, m.shard(to).Owns = EncodeSelectors(left), EncodeSelectors(owns)
 	return len(gone) > 0, nil

@@ -17,10 +17,15 @@ func TestPromotePin(t *testing.T) {
 		m := threeRegions(t, rapid.IntRange(1, 4).Draw(rt, "shards"))
 		must(t, m, SetPin{Prefix: "pay/", Region: "eu"}, SetPin{Prefix: "pay/us/", Region: "us"})
 		for _, x := range MisplacedNames(m.Map()) {
-			h := BeginMigration{Kind: home, From: x.Shard, To: Homes(m.Map(), x.Region)[0].Shard, Names: x.Names, Actor: "ann"}
+			h := BeginMigration{
+				Kind: home, From: x.Shard, To: Homes(m.Map(), x.Region)[0].Shard, Names: x.Names, Actor: "ann",
+			}
 			if rapid.Bool().Draw(rt, "moves") && apply(t, m, h).Changed {
 				over := rapid.Bool().Draw(rt, "over")
-				apply(t, m, RecordMigration{Migration: m.Map().Migrations[len(m.Map().Migrations)-1].Id, Moved: drawParts(rt, x.Names), Completed: over})
+				apply(t, m, RecordMigration{
+					Migration: m.Map().Migrations[len(m.Map().Migrations)-1].Id, Moved: drawParts(rt, x.Names),
+					Completed: over,
+				})
 			}
 		}
 		before := m.Map()
@@ -50,7 +55,10 @@ func TestPromotePin(t *testing.T) {
 			old, _ := old.Route(name)
 			now, _ := r.Route(name)
 			lost := slices.Contains(c.From, uint32(old))
-			if h := MigrationOf(before, uint32(old)); lost && h != nil && !slices.Contains(c.From, h.ToShard) && slices.ContainsFunc(DecodeSelectors(h.Names), func(s shard.Selector) bool { return s.Contains(name) }) {
+			if h := MigrationOf(before, uint32(old)); lost && h != nil && !slices.Contains(c.From, h.ToShard) &&
+				slices.ContainsFunc(DecodeSelectors(h.Names), func(s shard.Selector) bool {
+					return s.Contains(name)
+				}) {
 				if uint32(now) != h.ToShard {
 					rt.Fatalf("%s was migrating from shard %d to %d but is now owned by %d", name, old, h.ToShard, now)
 				}
@@ -62,8 +70,11 @@ func TestPromotePin(t *testing.T) {
 			}
 		}
 		for i, s := range m.Map().Shards {
-			changed := !slices.EqualFunc(s.Owns, before.Shards[i].Owns, func(a, b *placementv1.Selector) bool { return a.String() == b.String() })
-			if (changed || slices.Contains(c.From, s.Id)) && s.Assignment == nil || s.Assignment != nil && s.Assignment.Peer == s.Id {
+			changed := !slices.EqualFunc(s.Owns, before.Shards[i].Owns, func(a, b *placementv1.Selector) bool {
+				return a.String() == b.String()
+			})
+			if (changed || slices.Contains(c.From, s.Id)) && s.Assignment == nil ||
+				s.Assignment != nil && s.Assignment.Peer == s.Id {
 				rt.Fatalf("shard %d changed: %v, %v", s.Id, changed, s)
 			}
 			if s.Assignment == nil {
@@ -73,13 +84,18 @@ func TestPromotePin(t *testing.T) {
 				rt.Fatalf("shard %d is still in a migration", s.Id)
 			}
 			if len(s.Owns) > 0 {
-				split := BeginMigration{Kind: split, From: s.Id, Names: []shard.Selector{Selectors(s)[0]}, BootstrapNode: s.Replicas[0].Node, Actor: "ann"}
-				if res := apply(t, m, split); res.Rejected == nil || !strings.Contains(res.Rejected.Error(), "must have no pending assignment") {
+				split := BeginMigration{
+					Kind: split, From: s.Id, Names: []shard.Selector{Selectors(s)[0]},
+					BootstrapNode: s.Replicas[0].Node, Actor: "ann",
+				}
+				if res := apply(t, m, split); res.Rejected == nil ||
+					!strings.Contains(res.Rejected.Error(), "must have no pending assignment") {
 					rt.Fatalf("migration with a pending assignment: got %+v, want a rejection", res)
 				}
 			}
 			must(t, m, EndAssignment{Shard: s.Id, Assignment: s.Assignment.Id})
-			if res := apply(t, m, EndAssignment{Shard: s.Id, Assignment: s.Assignment.Id}); res.Changed || res.Rejected != nil {
+			if res := apply(t, m, EndAssignment{Shard: s.Id, Assignment: s.Assignment.Id}); res.Changed ||
+				res.Rejected != nil {
 				rt.Fatalf("repeated command: got %+v, want a no-op", res)
 			}
 		}
@@ -114,7 +130,9 @@ func TestPromoteDuringMigration(t *testing.T) {
 	}
 	s := ShardByID(m.Map(), homes[3].Shard)
 	own := Selectors(s)[0]
-	must(t, m, BeginMigration{Kind: split, From: s.Id, Names: []shard.Selector{{Prefix: own.Prefix, Excluded: own.Excluded, HashFirst: own.HashFirst + 1<<60, HashLast: own.HashLast}},
+	must(t, m, BeginMigration{Kind: split, From: s.Id, Names: []shard.Selector{
+		{Prefix: own.Prefix, Excluded: own.Excluded, HashFirst: own.HashFirst + 1<<60, HashLast: own.HashLast},
+	},
 		BootstrapNode: s.Replicas[0].Node, Actor: "ann"})
 	c := PromotePin{Prefix: "pay/", Region: "us", Actor: "ann", From: []uint32{1, 2, 3, 4}}
 	before, _ := RouterFromMap(m.Map())
@@ -127,7 +145,8 @@ func TestPromoteDuringMigration(t *testing.T) {
 		now, _ := r.Route(n)
 		for _, h := range hs {
 			if h.FromShard == uint32(old) && h.Kind == home && uint32(now) != h.ToShard {
-				t.Fatalf("%s was migrating from lost shard %d to live shard %d but is now owned by %d", n, old, h.ToShard, now)
+				t.Fatalf("%s was migrating from lost shard %d to live shard %d but is now owned by %d",
+					n, old, h.ToShard, now)
 			}
 		}
 	}

@@ -15,7 +15,9 @@ func Selectors(s *placementv1.Shard) []shard.Selector { return DecodeSelectors(s
 func DecodeSelectors(list []*placementv1.Selector) []shard.Selector {
 	out := make([]shard.Selector, len(list))
 	for i, o := range list {
-		out[i] = shard.Selector{Prefix: o.GetPrefix(), Excluded: o.GetExcluded(), HashFirst: o.GetHashFirst(), HashLast: o.GetHashLast()}
+		out[i] = shard.Selector{
+			Prefix: o.GetPrefix(), Excluded: o.GetExcluded(), HashFirst: o.GetHashFirst(), HashLast: o.GetHashLast(),
+		}
 	}
 	return out
 }
@@ -24,7 +26,9 @@ func DecodeSelectors(list []*placementv1.Selector) []shard.Selector {
 func EncodeSelectors(list []shard.Selector) []*placementv1.Selector {
 	out := make([]*placementv1.Selector, len(list))
 	for i, s := range list {
-		out[i] = &placementv1.Selector{Prefix: s.Prefix, Excluded: s.Excluded, HashFirst: s.HashFirst, HashLast: s.HashLast}
+		out[i] = &placementv1.Selector{
+			Prefix: s.Prefix, Excluded: s.Excluded, HashFirst: s.HashFirst, HashLast: s.HashLast,
+		}
 	}
 	return out
 }

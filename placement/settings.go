@@ -112,7 +112,8 @@ func validateBalance(b *placementv1.Balance) error {
 		return ruleErrorf("replace_after_ms", "must be %d to %d, or 0 for the default, not %d", lo, hi, ms)
 	}
 	if n := b.GetMaxIncomingPerNode(); n > MaxIncomingPerNode {
-		return ruleErrorf("max_incoming_per_node", "must be 1 to %d, or 0 for the default, not %d", MaxIncomingPerNode, n)
+		return ruleErrorf("max_incoming_per_node", "must be 1 to %d, or 0 for the default, not %d",
+			MaxIncomingPerNode, n)
 	}
 	if n := b.GetMaxOperators(); n > MaxOperators {
 		return ruleErrorf("max_operators", "must be 1 to %d, or 0 for the default, not %d", MaxOperators, n)

@@ -109,7 +109,8 @@ func replicationFactor(region string, nodes []NodeInfo, limit int) (int, spreadR
 		}
 	}
 	return 0, spreadRule{}, ruleErrorf("zone",
-		"must name at least three zones in region %q, or the same one on all nodes: with %d zones, losing one of them can stop every lock",
+		"must name at least three zones in region %q, or the same one on all nodes: with %d zones, losing one of "+
+			"them can stop every lock",
 		region, len(zones))
 }
 

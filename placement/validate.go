@@ -157,7 +157,8 @@ func validateShards(m *placementv1.Map, nodes map[uint64]*placementv1.Node, regi
 			return ruleErrorf("shards", "must live in a region that has nodes; shard %d lives in %q", s.Id, s.Region)
 		}
 		if a := s.Assignment; a != nil && (a.Id == 0 || a.Id >= m.NextOperatorId) {
-			return ruleErrorf("shards", "must have assignment ids in [1, next_operator_id=%d); shard %d does not", m.NextOperatorId, s.Id)
+			return ruleErrorf("shards", "must have assignment ids in [1, next_operator_id=%d); shard %d does not",
+				m.NextOperatorId, s.Id)
 		}
 		if len(s.Replicas) == 0 {
 			return ruleErrorf("shards", "must have replicas; shard %d has none", s.Id)
@@ -165,11 +166,13 @@ func validateShards(m *placementv1.Map, nodes map[uint64]*placementv1.Node, regi
 		for j, r := range s.Replicas {
 			switch n := nodes[r.GetNode()]; {
 			case r.GetId() == 0 || r.GetId() >= m.NextReplicaId:
-				return ruleErrorf("replicas", "must have ids in [1, next_replica_id=%d); replica %d of shard %d does not", m.NextReplicaId, r.GetId(), s.Id)
+				return ruleErrorf("replicas", "must have ids in [1, next_replica_id=%d); replica %d of shard "+
+					"%d does not", m.NextReplicaId, r.GetId(), s.Id)
 			case n == nil:
 				return ruleErrorf("replicas", "must be on a node of the cluster; %d of shard %d is not", r.Id, s.Id)
 			case slices.ContainsFunc(s.Replicas[:j], func(o *placementv1.Replica) bool { return o.Node == r.Node }):
-				return ruleErrorf("replicas", "of one shard must be on different nodes; shard %d has two on %s", s.Id, n.Name)
+				return ruleErrorf("replicas", "of one shard must be on different nodes; shard %d has two on %s",
+					s.Id, n.Name)
 			case s.Id != 0 && n.Region != s.Region:
 				return ruleErrorf("replicas", "must live in their shard's region; %d of shard %d does not", r.Id, s.Id)
 			}
@@ -207,12 +210,14 @@ func validateOperators(m *placementv1.Map) error {
 		s := ShardByID(m, o.Shard)
 		for _, id := range o.NewReplicas {
 			if r := ReplicaByID(s, id); r == nil || !r.Learner {
-				return ruleErrorf("operators", "must have their new replicas listed as learners; replica %d of operator %d is not", id, o.Id)
+				return ruleErrorf("operators",
+					"must have their new replicas listed as learners; replica %d of operator %d is not", id, o.Id)
 			}
 		}
 		for _, id := range o.OldReplicas {
 			if ReplicaByID(s, id) == nil {
-				return ruleErrorf("operators", "must have their old replicas listed in the shard; replica %d of operator %d is not", id, o.Id)
+				return ruleErrorf("operators",
+					"must have their old replicas listed in the shard; replica %d of operator %d is not", id, o.Id)
 			}
 		}
 	}

@@ -144,7 +144,8 @@ func (c *Client) session() (*Session, error) {
 	}
 	if c.defaultSession == nil || c.defaultSession.Err() != nil {
 		delete(c.sessions, c.defaultSession)
-		c.defaultSession = newSession(&Client{clientState: c.clientState, ns: c.cfg.Namespace}, c.cfg.Namespace, c.cfg.SessionTTL)
+		c.defaultSession = newSession(&Client{clientState: c.clientState, ns: c.cfg.Namespace}, c.cfg.Namespace,
+			c.cfg.SessionTTL)
 		c.sessions[c.defaultSession] = struct{}{}
 	}
 	return c.defaultSession, nil
@@ -227,7 +228,9 @@ func (c *clientState) setPreferred(endpoint int) {
 	c.preferred = endpoint
 }
 
-func (c *clientState) attempt(ctx context.Context, ep int, call func(context.Context, lockv1.LockServiceClient) error) error {
+func (c *clientState) attempt(
+	ctx context.Context, ep int, call func(context.Context, lockv1.LockServiceClient) error,
+) error {
 	cn, err := c.pool.get(ep, false)
 	if err != nil {
 		return err
@@ -278,7 +281,8 @@ type Holder struct {
 }
 
 func holderFromProto(h *lockv1.Holder) Holder {
-	return Holder{ClientName: h.GetClient(), Token: Token(h.GetToken()), Mode: Mode(h.GetMode()), Permits: int(h.GetPermits()),
+	return Holder{ClientName: h.GetClient(), Token: Token(h.GetToken()), Mode: Mode(h.GetMode()),
+		Permits: int(h.GetPermits()),
 		HeldFor: time.Duration(h.GetHeldForMs()) * time.Millisecond}
 }
 

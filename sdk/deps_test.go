@@ -22,7 +22,8 @@ func TestDependencies(t *testing.T) {
 		"golang.org/x/sys":                                   "CLOCK_BOOTTIME; imported by grpc, too",
 	}
 	for _, pkg := range []string{".", "./fence"} {
-		out, err := exec.CommandContext(t.Context(), "go", "list", "-deps", "-f", "{{if not .Standard}}{{.ImportPath}}{{end}}", pkg).CombinedOutput()
+		out, err := exec.CommandContext(t.Context(), "go", "list", "-deps", "-f",
+			"{{if not .Standard}}{{.ImportPath}}{{end}}", pkg).CombinedOutput()
 		if err != nil {
 			t.Fatalf("go list: %v: %s", err, out)
 		}

@@ -192,7 +192,10 @@ func (g *Grant) lose(loss core.Loss) *LostError {
 	if g.cause() != nil {
 		return nil
 	}
-	err := &LostError{Name: g.name, Token: g.token, Reason: LostReason(loss.Reason), Actor: loss.Actor, Comment: loss.Comment, At: time.Now()}
+	err := &LostError{
+		Name: g.name, Token: g.token, Reason: LostReason(loss.Reason), Actor: loss.Actor, Comment: loss.Comment,
+		At: time.Now(),
+	}
 	g.endState().cancel(err)
 	if g.cause() != error(err) {
 		return nil
@@ -201,7 +204,8 @@ func (g *Grant) lose(loss core.Loss) *LostError {
 }
 
 func (g *Grant) logLost(err *LostError) {
-	g.s.c.log.Warn("lock lost", "lock", g.name, "token", int64(g.token), "reason", err.Reason.String(), "actor", err.Actor, "comment", err.Comment)
+	g.s.c.log.Warn("lock lost", "lock", g.name, "token", int64(g.token), "reason", err.Reason.String(),
+		"actor", err.Actor, "comment", err.Comment)
 }
 
 // Check verifies with a linearizable read that the server still has the hold, and returns [ErrNotHeld] if

@@ -48,7 +48,9 @@ func (s *Session) TryAcquire(ctx context.Context, name string, p Permits, opts .
 }
 
 // Do is like [Client.Do], but the grant belongs to s.
-func (s *Session) Do(ctx context.Context, name string, fn func(context.Context, *Grant) error, opts ...AcquireOption) error {
+func (s *Session) Do(
+	ctx context.Context, name string, fn func(context.Context, *Grant) error, opts ...AcquireOption,
+) error {
 	return runLocked(ctx, s.Lock, name, fn, opts)
 }
 
@@ -102,13 +104,17 @@ func (c *Client) TryAcquire(ctx context.Context, name string, p Permits, opts ..
 // Do returns the error of Lock or fn. If the lock was lost before the release, the result also matches
 // [ErrNotHeld], even if fn returned nil. An unacknowledged release is retried in the background and is not an
 // error.
-func (c *Client) Do(ctx context.Context, name string, fn func(context.Context, *Grant) error, opts ...AcquireOption) error {
+func (c *Client) Do(
+	ctx context.Context, name string, fn func(context.Context, *Grant) error, opts ...AcquireOption,
+) error {
 	return runLocked(ctx, c.Lock, name, fn, opts)
 }
 
 type lockFunc func(context.Context, string, ...AcquireOption) (*Grant, error)
 
-func runLocked(ctx context.Context, lock lockFunc, name string, fn func(context.Context, *Grant) error, opts []AcquireOption) (err error) {
+func runLocked(
+	ctx context.Context, lock lockFunc, name string, fn func(context.Context, *Grant) error, opts []AcquireOption,
+) (err error) {
 	if fn == nil {
 		return errNilFunc
 	}

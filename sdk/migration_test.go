@@ -15,7 +15,9 @@ func TestDeadlineDuringMigration(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := newTestCluster(t, "g1:1")
 		// Disable jitter, because a renewal during a freeze does not extend the frozen hold.
-		a, err := Open(t.Context(), b.config(Config{Endpoints: []string{"g1:1"}, ClientName: "a", rand: func() uint64 { return 0 }}))
+		a, err := Open(t.Context(), b.config(Config{Endpoints: []string{"g1:1"}, ClientName: "a", rand: func() uint64 {
+			return 0
+		}}))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -48,7 +50,8 @@ func TestDeadlineDuringMigration(t *testing.T) {
 		for range 24 {
 			time.Sleep(500 * time.Millisecond)
 			if g.Err() == nil && g.Deadline().Sub(began) > 10*time.Second {
-				t.Fatalf("%v after the freeze: got a deadline of freeze + %v, want at most one TTL", time.Since(began), g.Deadline().Sub(began))
+				t.Fatalf("%v after the freeze: got a deadline of freeze + %v, want at most one TTL",
+					time.Since(began), g.Deadline().Sub(began))
 			}
 		}
 		var lost *LostError

@@ -32,7 +32,8 @@ func (f acquireOption) applyAcquire(s *acquireSettings) { f(s) }
 func WithLockDelay(d time.Duration) AcquireOption {
 	return acquireOption(func(s *acquireSettings) {
 		if d < 0 || d > core.MaxLockDelay {
-			s.errs = append(s.errs, fmt.Errorf("%w: lock delay must be 0 to %v (got %v)", ErrInvalid, core.MaxLockDelay, d))
+			s.errs = append(s.errs, fmt.Errorf("%w: lock delay must be 0 to %v (got %v)",
+				ErrInvalid, core.MaxLockDelay, d))
 		}
 		s.lockDelay = d
 	})

@@ -40,7 +40,9 @@ func newTestCluster(t *testing.T, gateways ...string) *testCluster {
 }
 
 func (b *testCluster) start(name string) {
-	g := &testGateway{Gateway: &fakeservice.Gateway{Service: b.svc}, lis: bufconn.Listen(1 << 18), srv: grpc.NewServer()}
+	g := &testGateway{
+		Gateway: &fakeservice.Gateway{Service: b.svc}, lis: bufconn.Listen(1 << 18), srv: grpc.NewServer(),
+	}
 	g.Register(g.srv)
 	b.mu.Lock()
 	b.gateways[name] = g
@@ -139,7 +141,8 @@ func TestLockAndRelease(t *testing.T) {
 		if err := g.Check(ctx); err != nil {
 			t.Fatal(err)
 		}
-		if n, m, tok, err := ParseSequencer(g.Sequencer()); n != g.Name() || m != Exclusive || tok != g.Token() || err != nil {
+		if n, m, tok, err := ParseSequencer(g.Sequencer()); n != g.Name() || m != Exclusive || tok != g.Token() ||
+			err != nil {
 			t.Fatal(n, m, tok, err)
 		}
 		_, err = o.TryLock(ctx, "team/job")
@@ -506,7 +509,8 @@ func TestCancelLeavesNoOrphans(t *testing.T) {
 }
 
 func TestConfigReportsAllErrors(t *testing.T) {
-	_, err := Open(t.Context(), Config{Endpoints: []string{"nowhere"}, Namespace: "a\x00", ClientName: string(make([]byte, 300)),
+	_, err := Open(t.Context(), Config{Endpoints: []string{"nowhere"}, Namespace: "a\x00",
+		ClientName: string(make([]byte, 300)),
 		SessionTTL: time.Millisecond, DriftPPM: -1, Retry: RetryPolicy{Base: -1}})
 	if !errors.Is(err, ErrInvalid) {
 		t.Fatal(err)
@@ -520,7 +524,8 @@ func TestConfigReportsAllErrors(t *testing.T) {
 		t.Error(err)
 	}
 	for _, owner := range []string{"a\u202eb", "a\u200bb", "\u3164", "a\u2028b"} {
-		if err := (Config{Endpoints: []string{"h:1"}, ClientName: owner}).WithDefaults().Validate(); err == nil || !strings.Contains(err.Error(), "ClientName") {
+		if err := (Config{Endpoints: []string{"h:1"}, ClientName: owner}).WithDefaults().Validate(); err == nil ||
+			!strings.Contains(err.Error(), "ClientName") {
 			t.Errorf("ClientName %q: %v", owner, err)
 		}
 	}

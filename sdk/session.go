@@ -68,9 +68,11 @@ type Session struct {
 }
 
 func newSession(c *Client, ns string, ttl time.Duration) *Session {
-	s := &Session{c: c, ns: ns, clock: c.cfg.clock, grants: map[core.ID]*Grant{}, leases: map[core.Registration]*sharedLease{},
+	s := &Session{c: c, ns: ns, clock: c.cfg.clock, grants: map[core.ID]*Grant{},
+		leases:  map[core.Registration]*sharedLease{},
 		streams: map[core.StreamID]*stream{}, done: make(chan struct{})}
-	s.core = core.New(core.Config{Client: c.cfg.ClientName, TTL: ttl, DriftPPM: c.cfg.DriftPPM, Endpoints: len(c.cfg.Endpoints),
+	s.core = core.New(core.Config{Client: c.cfg.ClientName, TTL: ttl, DriftPPM: c.cfg.DriftPPM,
+		Endpoints: len(c.cfg.Endpoints),
 		RetryBase: c.cfg.Retry.Base, RetryMax: c.cfg.Retry.Max, Rand: c.cfg.rand}, s.clock())
 	s.step(func(c *core.Session, now core.Time, out *core.Output) { c.Tick(now, out) })
 	return s
@@ -211,7 +213,8 @@ func (s *Session) applyResult(r *core.Result, now core.Time) {
 		go g.onSuspect(Suspect{Name: g.name, Token: g.token, Deadline: time.Now().Add(r.Deadline - now)})
 	case core.ResultLost:
 		delete(s.grants, r.ID)
-		if err := g.lose(core.Loss{Reason: r.Lost, Actor: r.Actor, Comment: r.Comment}); err != nil && s.logging(slog.LevelWarn) {
+		if err := g.lose(core.Loss{Reason: r.Lost, Actor: r.Actor, Comment: r.Comment}); err != nil &&
+			s.logging(slog.LevelWarn) {
 			s.logs = append(s.logs, func() { g.logLost(err) })
 		}
 		g.finishRelease(nil)

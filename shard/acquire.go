@@ -176,7 +176,9 @@ func (m *Machine) reportGranted(h uint32, res *Result) {
 
 // reject rejects a new acquire and caches the result, so that a delayed duplicate is not granted after the
 // client has seen the rejection.
-func (m *Machine) reject(slot uint32, c *Command, hash uint64, reason Reason, status Status, code limitCode, res *Result) {
+func (m *Machine) reject(
+	slot uint32, c *Command, hash uint64, reason Reason, status Status, code limitCode, res *Result,
+) {
 	if code != limitResultsPerRegistration || m.canCacheResult(slot) {
 		h := m.newAcquire(slot, c.Acquire)
 		m.setParams(h, c)
@@ -190,7 +192,8 @@ func (m *Machine) reject(slot uint32, c *Command, hash uint64, reason Reason, st
 func (m *Machine) reportEnded(name string, hash uint64, reason Reason, status Status, code limitCode, res *Result) {
 	res.Status, res.State, res.Reason = status, AcquireEnded, reason
 	res.LimitName, res.LimitValue = m.limits.name(code)
-	if status != StatusModeConflict && status != StatusPermitLimitMismatch && reason != ReasonBusy && reason != ReasonWaitTimeout {
+	if status != StatusModeConflict && status != StatusPermitLimitMismatch && reason != ReasonBusy &&
+		reason != ReasonWaitTimeout {
 		return
 	}
 	if h := m.findLock(name, hash); h != none {

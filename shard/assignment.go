@@ -47,7 +47,8 @@ func (m *Machine) reportDiscarded(f *frozenSpan) {
 	for _, x := range f.members {
 		if a := m.acqs.At(x.acq); !x.waits && a.bits&flagRequestID != 0 {
 			m.addEpochEvent(a.reg, nil, EpochEvent{Name: string(m.nameOf(m.locks.At(a.lock))), Token: Token(a.token),
-				Acquire: m.acquireID(a), Reason: ReasonForced, Actor: "operator", Comment: "promoted to another region"}, 0)
+				Acquire: m.acquireID(a), Reason: ReasonForced, Actor: "operator",
+				Comment: "promoted to another region"}, 0)
 		}
 	}
 }

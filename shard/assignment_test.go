@@ -11,7 +11,10 @@ import (
 // token monotonicity, idempotence and the snapshot round trip.
 func TestAssign(t *testing.T) {
 	eighth := func(i int) Selector {
-		return Selector{Prefix: []string{"", "a/"}[i%2], Excluded: [][]string{{"a/"}, nil}[i%2], HashFirst: uint64(i/2) << 62, HashLast: uint64(i/2)<<62 + 1<<62 - 1}
+		return Selector{
+			Prefix: []string{"", "a/"}[i%2], Excluded: [][]string{{"a/"}, nil}[i%2], HashFirst: uint64(i/2) << 62,
+			HashLast: uint64(i/2)<<62 + 1<<62 - 1,
+		}
 	}
 	for seed := range uint64(60) {
 		rng := rand.New(rand.NewPCG(seed, 3))
@@ -31,7 +34,10 @@ func TestAssign(t *testing.T) {
 			name := fmt.Sprintf("%s%d", []string{"a/", "b"}[i%2], i/2)
 			id := AcquireID{Seq: uint64(i + 1)}
 			for range 1 + rng.IntN(3) {
-				r.apply(Command{Kind: KindAcquire, Registration: regs[rng.IntN(3)], Acquire: id, Name: name, Mode: Exclusive, Wait: 60e9})
+				r.apply(Command{
+					Kind: KindAcquire, Registration: regs[rng.IntN(3)], Acquire: id, Name: name, Mode: Exclusive,
+					Wait: 60e9,
+				})
 			}
 			names[name] = uint64(r.m.Describe(name).Holders[0].Token)
 		}
@@ -52,7 +58,8 @@ func TestAssign(t *testing.T) {
 			t.Fatalf("seed %d: %v", seed, err)
 		}
 		if len(r.m.FrozenSpans()) > 0 || r.m.CompletedBelow() != 6 {
-			t.Errorf("seed %d: got frozen spans %v, completed below %d; want none, 6", seed, r.m.FrozenSpans(), r.m.CompletedBelow())
+			t.Errorf("seed %d: got frozen spans %v, completed below %d; want none, 6",
+				seed, r.m.FrozenSpans(), r.m.CompletedBelow())
 		}
 		for name, token := range names {
 			wanted := slices.ContainsFunc(owns, func(s Selector) bool { return s.Contains(name) })
@@ -65,11 +72,13 @@ func TestAssign(t *testing.T) {
 			}
 		}
 		if gained := len(withoutAll(owns, was)) > 0; gained != (r.m.nextToken >= max(before, floor)+assignTokenJump) {
-			t.Errorf("seed %d: next token %d after %d, with floor %d; gained names: %v", seed, r.m.nextToken, before, floor, gained)
+			t.Errorf("seed %d: next token %d after %d, with floor %d; gained names: %v",
+				seed, r.m.nextToken, before, floor, gained)
 		}
 		got := slices.Clone(r.m.Selectors())
 		h.Owns = nil
-		if res := r.apply(Command{Kind: KindAssign, Migration: &h})[0]; res.Status != StatusNoEffect || len(r.m.Selectors()) != len(got) {
+		if res := r.apply(Command{Kind: KindAssign, Migration: &h})[0]; res.Status != StatusNoEffect ||
+			len(r.m.Selectors()) != len(got) {
 			t.Errorf("seed %d: duplicate assignment took effect: %+v", seed, res)
 		}
 		r.reload(t)

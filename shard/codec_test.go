@@ -11,12 +11,21 @@ func sampleBatch() Batch {
 	id, rid := AcquireID{Seq: 300}, AcquireID{RequestID: [16]byte{1, 2}}
 	return Batch{Time: 5, WallMS: -3, Commands: []Command{
 		{Kind: KindRegister, Session: SessionID{9}, Client: "c", TTL: 1e10, StreamGen: 2, FirstIncompleteSeq: 4},
-		{Kind: KindAcquire, Registration: 1, StreamGen: 2, FirstIncompleteSeq: 3, Acquire: id, Name: "n", Mode: Counted, Permits: 2, Limit: 3, Wait: 4, LockDelay: 5},
+		{
+			Kind: KindAcquire, Registration: 1, StreamGen: 2, FirstIncompleteSeq: 3, Acquire: id, Name: "n",
+			Mode: Counted, Permits: 2, Limit: 3, Wait: 4, LockDelay: 5,
+		},
 		{Kind: KindWaitTimeout, Registration: 1, Acquire: rid, Name: "n"},
 		{Kind: KindCancel, Registration: 1, StreamGen: 1, FirstIncompleteSeq: 1, Acquire: rid, Name: "n"},
-		{Kind: KindRelease, Registration: 1, StreamGen: 1, FirstIncompleteSeq: 1, Acquire: id, Name: "n", Token: 1 << 52},
+		{
+			Kind: KindRelease, Registration: 1, StreamGen: 1, FirstIncompleteSeq: 1, Acquire: id, Name: "n",
+			Token: 1 << 52,
+		},
 		{Kind: KindExpire, Registration: 1, Epoch: 2, Term: 3},
-		{Kind: KindClose, Registration: 1, StreamGen: 2, FirstIncompleteSeq: 3, Reason: ReasonRevoked, Actor: "op", Comment: "gone"},
+		{
+			Kind: KindClose, Registration: 1, StreamGen: 2, FirstIncompleteSeq: 3, Reason: ReasonRevoked, Actor: "op",
+			Comment: "gone",
+		},
 		{Kind: KindDropIdle, Registration: 1},
 		{Kind: KindEndLockDelay, Name: "n", Token: 7},
 		{Kind: KindForceRelease, Name: "n", Token: 7, Actor: "op", Comment: "stuck"},
@@ -27,10 +36,20 @@ func sampleBatch() Batch {
 			Selector: Selector{Prefix: "n", Excluded: []string{"na", "nb"}, HashFirst: 1, HashLast: maxHash},
 		}},
 		{Kind: KindRejectSpan, Migration: &Migration{ID: 1, Peer: 2, Span: 2, Generation: 3}},
-		{Kind: KindImport, Migration: &Migration{ID: 1, Peer: 2, Span: 3, Generation: 4, ExportIndex: 5, Chunk: 1, Data: "\x03rest"}},
+		{
+			Kind: KindImport, Migration: &Migration{
+				ID: 1, Peer: 2, Span: 3, Generation: 4, ExportIndex: 5, Chunk: 1, Data: "\x03rest",
+			},
+		},
 		{Kind: KindUnfreeze, Migration: &Migration{ID: 1, Peer: 2, Span: 1, Generation: 3}},
 		{Kind: KindPurge, Migration: &Migration{ID: 1, Peer: 2, Span: 1, Generation: 3}},
-		{Kind: KindAssign, Migration: &Migration{ID: 4, CompletedBelow: 4, Peer: 2, Floor: 1 << 51, Owns: []Selector{{Prefix: "n", HashLast: 5}, {HashFirst: 6, HashLast: maxHash}}}},
+		{
+			Kind: KindAssign, Migration: &Migration{
+				ID: 4, CompletedBelow: 4, Peer: 2, Floor: 1 << 51, Owns: []Selector{
+					{Prefix: "n", HashLast: 5}, {HashFirst: 6, HashLast: maxHash},
+				},
+			},
+		},
 	}}
 }
 

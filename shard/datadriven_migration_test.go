@@ -24,7 +24,10 @@ func shardID(name string) ID { return ID(name[0]-'a') + 1 }
 func (s *scenario) switchShard(name string) {
 	x := s.shards[name]
 	if x == nil {
-		x = &scenarioShard{&rig{t: s.t, m: New(Config{ID: shardID(name), Owns: []Selector{{Prefix: name + "/", HashLast: maxHash}}}), time: 100e9}, map[string]Registration{}}
+		x = &scenarioShard{
+			&rig{t: s.t, m: New(Config{ID: shardID(name), Owns: []Selector{{Prefix: name + "/", HashLast: maxHash}}}),
+				time: 100e9}, map[string]Registration{},
+		}
 		s.shards[name] = x
 	}
 	s.rig, s.regs = x.rig, x.regs
@@ -33,7 +36,8 @@ func (s *scenario) switchShard(name string) {
 // parseMigration parses a command such as "freeze 1/2 to=b prefix=jobs/".
 func (s *scenario) parseMigration(f []string) (Command, bool) {
 	kind := map[string]Kind{
-		"begin": KindBeginMigration, "freeze": KindFreeze, "purge": KindPurge, "reject": KindRejectSpan, "unfreeze": KindUnfreeze,
+		"begin": KindBeginMigration, "freeze": KindFreeze, "purge": KindPurge, "reject": KindRejectSpan,
+		"unfreeze": KindUnfreeze,
 	}[f[0]]
 	if kind == 0 {
 		return Command{}, false
@@ -73,7 +77,8 @@ func parseSpanID(s string) (uint64, uint32) {
 
 func showMigration(c Command) string {
 	name := map[Kind]string{
-		KindBeginMigration: "begin", KindFreeze: "freeze", KindImport: "import", KindPurge: "purge", KindRejectSpan: "reject", KindUnfreeze: "unfreeze",
+		KindBeginMigration: "begin", KindFreeze: "freeze", KindImport: "import", KindPurge: "purge",
+		KindRejectSpan: "reject", KindUnfreeze: "unfreeze",
 	}[c.Kind]
 	if c.Kind == KindBeginMigration {
 		return fmt.Sprintf("%s %d", name, c.Migration.ID)
@@ -85,7 +90,8 @@ func showSpan(r Result) string {
 	h := r.Migration
 	s := fmt.Sprintf(", generation %d", h.Generation)
 	if h.SpanState != SpanUnknown {
-		s = fmt.Sprintf(", span %s", [...]string{"", "frozen", "purged", "unfrozen", "imported", "rejected"}[h.SpanState]) + s
+		s = fmt.Sprintf(", span %s", [...]string{"", "frozen", "purged", "unfrozen", "imported",
+			"rejected"}[h.SpanState]) + s
 	}
 	if h.Chunks > 0 {
 		s += fmt.Sprintf(", %d chunks staged", h.Chunks)

@@ -98,10 +98,13 @@ func (s *scenario) directive(t *testing.T, d *datadriven.TestData) string {
 		fmt.Fprintf(&out, "epoch %d dropped %t\n", epoch, dropped)
 		for _, e := range events {
 			if e.Change != ChangeLost {
-				fmt.Fprintf(&out, "%d: %s\n", e.Epoch, showChange(Event{Kind: EventFrozen + EventKind(e.Change) - 1, Selector: e.Selector, Shard: e.Shard}))
+				fmt.Fprintf(&out, "%d: %s\n", e.Epoch, showChange(Event{
+					Kind: EventFrozen + EventKind(e.Change) - 1, Selector: e.Selector, Shard: e.Shard,
+				}))
 				continue
 			}
-			fmt.Fprintf(&out, "%d: lost %s (%s) token %d: %s%s\n", e.Epoch, e.Name, showID(e.Acquire), e.Token, showReason(e.Reason), showAudit(e.Actor, e.Comment))
+			fmt.Fprintf(&out, "%d: lost %s (%s) token %d: %s%s\n",
+				e.Epoch, e.Name, showID(e.Acquire), e.Token, showReason(e.Reason), showAudit(e.Actor, e.Comment))
 		}
 	case "tombstone":
 		id := SessionID{}
@@ -110,7 +113,8 @@ func (s *scenario) directive(t *testing.T, d *datadriven.TestData) string {
 		if !ok {
 			return "no tombstone\n"
 		}
-		fmt.Fprintf(&out, "registration %d %s%s, %d holds\n", e.Registration, showReason(e.Reason), showAudit(e.Actor, e.Comment), e.Holds)
+		fmt.Fprintf(&out, "registration %d %s%s, %d holds\n",
+			e.Registration, showReason(e.Reason), showAudit(e.Actor, e.Comment), e.Holds)
 		for _, l := range e.Lost {
 			fmt.Fprintf(&out, "lost %s (%s) token %d\n", l.Name, showID(l.Acquire), l.Token)
 		}
@@ -124,7 +128,10 @@ func (s *scenario) directive(t *testing.T, d *datadriven.TestData) string {
 		d.ScanArgs(t, "count", &count)
 		var c []Command
 		for i := first; i < first+count; i++ {
-			c = append(c, Command{Kind: KindAcquire, Registration: s.regs[client], Acquire: AcquireID{Seq: uint64(i)}, Name: fmt.Sprintf("%s%d", arg(0), i), Mode: Exclusive})
+			c = append(c, Command{
+				Kind: KindAcquire, Registration: s.regs[client], Acquire: AcquireID{Seq: uint64(i)},
+				Name: fmt.Sprintf("%s%d", arg(0), i), Mode: Exclusive,
+			})
 		}
 		n := 0
 		for _, r := range s.apply(c...) {
@@ -200,7 +207,8 @@ func (s *scenario) parse(t *testing.T, d *datadriven.TestData, f []string) Comma
 	}
 	kinds := map[string]Kind{
 		"register": KindRegister, "acquire": KindAcquire, "cancel": KindCancel, "release": KindRelease,
-		"expire": KindExpire, "close": KindClose, "drop-idle": KindDropIdle, "end-lock-delay": KindEndLockDelay, "force-release": KindForceRelease,
+		"expire": KindExpire, "close": KindClose, "drop-idle": KindDropIdle, "end-lock-delay": KindEndLockDelay,
+		"force-release": KindForceRelease,
 	}
 	if c.Kind = kinds[f[0]]; c.Kind == 0 {
 		d.Fatalf(t, "unknown command %s", f[0])
@@ -247,9 +255,11 @@ func (s *scenario) run(out *strings.Builder, c []Command) {
 		case EventGranted:
 			fmt.Fprintf(out, "-> %s: granted %s (%s) token %d\n", client, e.Name, showID(e.Acquire), e.Token)
 		case EventWaitEnded:
-			fmt.Fprintf(out, "-> %s: wait for %s (%s) ended: %s\n", client, e.Name, showID(e.Acquire), showReason(e.Reason))
+			fmt.Fprintf(out, "-> %s: wait for %s (%s) ended: %s\n",
+				client, e.Name, showID(e.Acquire), showReason(e.Reason))
 		case EventLost:
-			fmt.Fprintf(out, "-> %s: lost %s (%s) token %d: %s, epoch %d\n", client, e.Name, showID(e.Acquire), e.Token, showReason(e.Reason), e.Epoch)
+			fmt.Fprintf(out, "-> %s: lost %s (%s) token %d: %s, epoch %d\n",
+				client, e.Name, showID(e.Acquire), e.Token, showReason(e.Reason), e.Epoch)
 		case EventRegistrationEnded:
 			fmt.Fprintf(out, "-> %s: registration %d ended: %s\n", client, e.Registration, showReason(e.Reason))
 		case EventFrozen, EventUnfrozen, EventMoved, EventImported:
@@ -273,7 +283,8 @@ func (s *scenario) command(c Command) string {
 	}
 	name := map[Kind]string{
 		KindRegister: "register", KindAcquire: "acquire", KindWaitTimeout: "wait-timeout", KindCancel: "cancel",
-		KindRelease: "release", KindExpire: "expire", KindClose: "close", KindDropIdle: "drop-idle", KindEndLockDelay: "end-lock-delay", KindForceRelease: "force-release",
+		KindRelease: "release", KindExpire: "expire", KindClose: "close", KindDropIdle: "drop-idle",
+		KindEndLockDelay: "end-lock-delay", KindForceRelease: "force-release",
 	}[c.Kind]
 	if c.Client != "" {
 		name += " " + c.Client
@@ -301,7 +312,8 @@ func (s *scenario) describe(out *strings.Builder, l LockView) {
 	}
 	out.WriteByte('\n')
 	for _, h := range l.Holders {
-		fmt.Fprintf(out, "  held by %s, token %d, permits %d, for %s\n", h.Client, h.Token, h.Permits, time.Duration(h.HeldFor))
+		fmt.Fprintf(out, "  held by %s, token %d, permits %d, for %s\n",
+			h.Client, h.Token, h.Permits, time.Duration(h.HeldFor))
 	}
 	for _, w := range l.Queue {
 		fmt.Fprintf(out, "  %s waits, permits %d, for %s\n", w.Client, w.Permits, time.Duration(w.Waiting))
@@ -324,13 +336,15 @@ func showAudit(by, reason string) string {
 
 func showReason(r Reason) string {
 	return [...]string{
-		"none", "expired", "forced", "revoked", "released by token", "closed", "busy", "wait timeout", "cancelled", "released", "registration ended", "idle",
+		"none", "expired", "forced", "revoked", "released by token", "closed", "busy", "wait timeout", "cancelled",
+		"released", "registration ended", "idle",
 	}[r]
 }
 
 func showResult(k Kind, r Result) string {
 	s := [...]string{
-		"ok", "no registration", "old stream generation", "stale", "mismatch", "not owner", "token not current", "mode conflict", "permit limit mismatch",
+		"ok", "no registration", "old stream generation", "stale", "mismatch", "not owner", "token not current",
+		"mode conflict", "permit limit mismatch",
 		"limit", "no effect", "invalid", "session ended", "not the holder",
 		"frozen, migrating to ", "moved to ", "wrong generation", "no such migration", "overlap",
 	}[r.Status]

@@ -105,7 +105,8 @@ func (m *Machine) dropObsoleteResults(slot uint32, id AcquireID, firstIncomplete
 	for {
 		h := m.byID.Find(idHash(slot, id), func(h uint32) bool {
 			a := m.acqs.At(h)
-			return a.state() == acqCached && m.matchesID(a, slot, id) && resultObsolete(id.Seq, firstIncompleteSeq, a.token, a.reason())
+			return a.state() == acqCached && m.matchesID(a, slot, id) &&
+				resultObsolete(id.Seq, firstIncompleteSeq, a.token, a.reason())
 		})
 		if h == none {
 			return

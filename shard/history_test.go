@@ -46,14 +46,19 @@ func newHistory(t testing.TB, seed int64) *history {
 	if rng.Intn(2) == 0 {
 		l = Limits{
 			Registrations: 4, WaitersPerName: 3, WaitsPerRegistration: 4, HoldsPerRegistration: 6,
-			ContendedPerRegistration: 5, ResultsPerRegistration: 4, EventsPerRegistration: 2, Tombstones: 3, LostHolds: 4,
-			Holds: 12, Waits: 5,
+			ContendedPerRegistration: 5, ResultsPerRegistration: 4, EventsPerRegistration: 2, Tombstones: 3,
+			LostHolds: 4,
+			Holds:     12, Waits: 5,
 		}
 		l.setDefaults()
 	}
 	h := &history{
 		t: t, rng: rng, term: 5,
-		cfg: Config{ID: 7, Floor: 1000, Index: 10, Term: 5, Limits: l, Owns: []Selector{{Excluded: []string{"not/"}, HashLast: 1<<64 - 1}}},
+		cfg: Config{
+			ID: 7, Floor: 1000, Index: 10, Term: 5, Limits: l, Owns: []Selector{
+				{Excluded: []string{"not/"}, HashLast: 1<<64 - 1},
+			},
+		},
 	}
 	h.model = newModel(h.cfg)
 	for range 3 {
@@ -109,7 +114,10 @@ func (h *history) command() Command {
 	c.Name = pick(h, h.names)
 	switch n := r.Intn(100); {
 	case n < 8 || reg == 0:
-		return Command{Kind: KindRegister, Session: SessionID{byte(1 + r.Intn(5))}, Client: fmt.Sprintf("c%d", r.Intn(9)), TTL: 1e10, StreamGen: act.StreamGen}
+		return Command{
+			Kind: KindRegister, Session: SessionID{byte(1 + r.Intn(5))}, Client: fmt.Sprintf("c%d", r.Intn(9)),
+			TTL: 1e10, StreamGen: act.StreamGen,
+		}
 	case n < 55:
 		c.Kind, c.Acquire, c.Mode = KindAcquire, h.id(), Mode(1+r.Intn(3))
 		if r.Intn(3) > 0 { // favour one mode per name, so that queues form
@@ -184,7 +192,9 @@ func (h *history) command() Command {
 			c.Token = pick(h, h.tokens)
 		}
 	case n < 96:
-		return Command{Kind: KindLeaseCheckpoint, LeaseCheckpoint: []LeaseRemainder{{Registration: reg, Epoch: 3, Remaining: 7}}}
+		return Command{
+			Kind: KindLeaseCheckpoint, LeaseCheckpoint: []LeaseRemainder{{Registration: reg, Epoch: 3, Remaining: 7}},
+		}
 	default:
 		if due := h.rep[0].Due(h.time, 3); len(due) > 0 {
 			return pick(h, due)
@@ -252,7 +262,8 @@ func (h *history) apply(b Batch) {
 			if tok := out.Results[j].Token; tok != 0 && i == 0 {
 				h.tokens = append(h.tokens, tok)
 			}
-			if b.Commands[j].Kind == KindRegister && i == 0 && out.Results[j].Registration != 0 && !slices.Contains(h.regs, out.Results[j].Registration) {
+			if b.Commands[j].Kind == KindRegister && i == 0 && out.Results[j].Registration != 0 &&
+				!slices.Contains(h.regs, out.Results[j].Registration) {
 				h.regs = append(h.regs, out.Results[j].Registration)
 			}
 		}
@@ -261,7 +272,8 @@ func (h *history) apply(b Batch) {
 		}
 		for j := range out.Events {
 			if !reflect.DeepEqual(out.Events[j], h.model.events[j]) {
-				t.Fatalf("replica %d, event %d of %s:\n got %+v\nwant %+v", i, j, show(b), out.Events[j], h.model.events[j])
+				t.Fatalf("replica %d, event %d of %s:\n got %+v\nwant %+v",
+					i, j, show(b), out.Events[j], h.model.events[j])
 			}
 		}
 		if m.Hash() != h.rep[0].Hash() {
@@ -285,7 +297,10 @@ func (h *history) compareReads() {
 			want.Mode, want.Limit, want.Waiters = l.mode(), l.limit, len(l.queue)
 			want.Delayed = max(0, l.delayUntil-mo.time)
 			for _, a := range l.queue {
-				want.Queue = append(want.Queue, WaiterView{Client: a.reg.view.Client, Session: a.reg.view.Session, Mode: a.mode, Permits: a.permits, Waiting: mo.time - a.at})
+				want.Queue = append(want.Queue, WaiterView{
+					Client: a.reg.view.Client, Session: a.reg.view.Session, Mode: a.mode, Permits: a.permits,
+					Waiting: mo.time - a.at,
+				})
 			}
 			inUse = append(inUse, n)
 			for _, a := range l.holds {

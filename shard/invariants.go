@@ -218,7 +218,8 @@ func (k *checker) lock(h uint32, l *lockRec, name string, frozen bool) {
 			k.fail(4, "%q: the first waiter is grantable", name)
 		}
 	}
-	if holders+waiters == 0 && (x.delayUntil == 0 || l.mode != 0) || l.mode == Exclusive && holders == 1 && waiters == 0 {
+	if holders+waiters == 0 && (x.delayUntil == 0 || l.mode != 0) || l.mode == Exclusive && holders == 1 &&
+		waiters == 0 {
 		k.fail(5, "%q: unnecessary extension record", name)
 	}
 	if x.delayUntil != 0 && (!frozen || m.gcDelayTimers.has(l.ext) || m.delayTimers.has(l.ext)) {
@@ -240,7 +241,8 @@ func (k *checker) results() {
 			k.fail(7, "cached results are out of order")
 			return
 		}
-		if r := m.regs.At(a.reg); r.state == regLive && a.bits&flagRequestID == 0 && resultObsolete(a.id, r.firstIncompleteSeq, a.token, a.reason()) {
+		if r := m.regs.At(a.reg); r.state == regLive && a.bits&flagRequestID == 0 &&
+			resultObsolete(a.id, r.firstIncompleteSeq, a.token, a.reason()) {
 			k.fail(7, "registration %d: obsolete cached result below first_incomplete_seq", r.number)
 		}
 		if resultIndexedByToken(a) {
@@ -318,7 +320,9 @@ func (k *checker) migrations() {
 	}
 	for i := range m.frozen {
 		f := &m.frozen[i]
-		if !Covers(m.owns, f.sel) || slices.ContainsFunc(m.frozen[:i], func(o frozenSpan) bool { return o.sel.Overlaps(f.sel) }) {
+		if !Covers(m.owns, f.sel) || slices.ContainsFunc(m.frozen[:i], func(o frozenSpan) bool {
+			return o.sel.Overlaps(f.sel)
+		}) {
 			k.fail(12, "span %d of migration %d is frozen but not owned, or overlaps another", f.span, f.migration)
 		}
 		again := frozenSpan{sel: f.sel}

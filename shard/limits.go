@@ -79,7 +79,8 @@ func (l *Limits) fields() []*uint32 {
 		&l.Registrations, &l.WaitersPerName, &l.WaitsPerRegistration, &l.HoldsPerRegistration,
 		&l.ContendedPerRegistration, &l.ResultsPerRegistration, &l.EventsPerRegistration,
 		&l.Tombstones, &l.LostHolds,
-		&l.Holds, &l.Waits, &l.Migrations, &l.SpansPerMigration, &l.FrozenSpans, &l.StagedBytes, &l.Selectors, &l.MovedSpans,
+		&l.Holds, &l.Waits, &l.Migrations, &l.SpansPerMigration, &l.FrozenSpans, &l.StagedBytes, &l.Selectors,
+		&l.MovedSpans,
 	}
 }
 

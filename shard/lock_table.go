@@ -39,7 +39,9 @@ func (m *Machine) findLiveLock(name string, hash uint64) uint32 {
 // addLock creates the record of a lock that has none.
 func (m *Machine) addLock(name string, hash uint64) uint32 {
 	h := m.locks.Add(&m.cow)
-	*m.locks.Mut(&m.cow, h) = lockRec{cell: m.names.Add(&m.cow, name), length: uint16(len(name)), hash: nameHash32(hash), hashTop: uint8(hash >> 56)}
+	*m.locks.Mut(&m.cow, h) = lockRec{
+		cell: m.names.Add(&m.cow, name), length: uint16(len(name)), hash: nameHash32(hash), hashTop: uint8(hash >> 56),
+	}
 	m.byName.Insert(nameHash32(hash), h)
 	return h
 }

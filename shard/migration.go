@@ -144,12 +144,17 @@ func (h *Migration) Validate(k Kind, self ID) error {
 	}
 	switch {
 	case !h.valid(k, self):
-		return &RuleError{Field: "migration", Rule: "must have an ID, a peer other than this shard, and a span number except in a begin command",
-			Got: fmt.Sprintf("id %d, shard %d, span %d", h.ID, h.Peer, h.Span)}
+		return &RuleError{Field: "migration",
+			Rule: "must have an ID, a peer other than this shard, and a span number except in a begin command",
+			Got:  fmt.Sprintf("id %d, shard %d, span %d", h.ID, h.Peer, h.Span)}
 	case k == KindImport && (len(h.Data) == 0 || len(h.Data) > MaxImport):
-		return &RuleError{Field: "data", Rule: fmt.Sprintf("must have 1 to %d bytes", MaxImport), Got: fmt.Sprintf("%d", len(h.Data))}
+		return &RuleError{
+			Field: "data", Rule: fmt.Sprintf("must have 1 to %d bytes", MaxImport), Got: fmt.Sprintf("%d", len(h.Data)),
+		}
 	case k == KindImport && h.Data[0] != snapshotFormat:
-		return &RuleError{Field: "data", Rule: fmt.Sprintf("must have format %d", snapshotFormat), Got: fmt.Sprintf("%d", h.Data[0])}
+		return &RuleError{
+			Field: "data", Rule: fmt.Sprintf("must have format %d", snapshotFormat), Got: fmt.Sprintf("%d", h.Data[0]),
+		}
 	}
 	return nil
 }
@@ -165,7 +170,8 @@ func (m *Machine) applyMigration(c *Command, res *Result) {
 	m.dropMigrationsBelow(h.CompletedBelow)
 	defer func() { res.Migration = m.migrationResult(h, c.Kind) }()
 	want := [...]SpanState{
-		KindFreeze: SpanFrozen, KindPurge: SpanPurged, KindUnfreeze: SpanUnfrozen, KindImport: SpanImported, KindRejectSpan: SpanRejected,
+		KindFreeze: SpanFrozen, KindPurge: SpanPurged, KindUnfreeze: SpanUnfrozen, KindImport: SpanImported,
+		KindRejectSpan: SpanRejected,
 	}[c.Kind]
 	rec := m.findMigration(h.ID)
 	state := rec.state(h.Span)
@@ -181,13 +187,15 @@ func (m *Machine) applyMigration(c *Command, res *Result) {
 		return
 	case rec == nil && h.ID < m.completedBelow && c.Kind == KindRejectSpan:
 		return
-	case rec == nil && h.ID < m.completedBelow, rec != nil && rec.peer != h.Peer, c.Kind == KindImport && (rec == nil || !rec.incoming):
+	case rec == nil && h.ID < m.completedBelow, rec != nil && rec.peer != h.Peer, c.Kind == KindImport &&
+		(rec == nil || !rec.incoming):
 		res.Status = StatusNoMigration
 		return
 	case h.Generation != m.generation:
 		res.Status = StatusWrongGeneration
 		return
-	case rec == nil && m.exceedsLimit(len(m.migrations)+1, limitMigrations, res), m.exceedsLimit(int(h.Span), limitSpansPerMigration, res):
+	case rec == nil && m.exceedsLimit(len(m.migrations)+1, limitMigrations, res), m.exceedsLimit(int(h.Span),
+		limitSpansPerMigration, res):
 		return
 	}
 	switch c.Kind {

@@ -22,7 +22,8 @@ func importSamples(t testing.TB) (out []importSample) {
 				c, _ := x.Next(1 << 30)
 				x.Close()
 				dst := w.shards[f.to-1].rep[0]
-				if len(out) < 6 && len(src.rep[0].FrozenSpans()) > 0 && dst.findMigration(f.migration).state(f.span) == SpanUnknown {
+				if len(out) < 6 && len(src.rep[0].FrozenSpans()) > 0 &&
+					dst.findMigration(f.migration).state(f.span) == SpanUnknown {
 					c.Migration.ExportIndex += 1 << 20
 					out = append(out, importSample{encodeSnapshot(t, dst), c.Migration.Data, *c.Migration})
 				}

@@ -99,7 +99,8 @@ func (m *Machine) canMerge(t *Machine, h *Migration, res *Result) bool {
 		sum := *r
 		if slot, ok := m.regBySession[r.session]; ok {
 			d := m.regs.At(slot)
-			sum.numHolds, sum.numWaits, sum.numContended = sum.numHolds+d.numHolds, sum.numWaits+d.numWaits, sum.numContended+d.numContended
+			sum.numHolds, sum.numWaits, sum.numContended = sum.numHolds+d.numHolds, sum.numWaits+d.numWaits,
+				sum.numContended+d.numContended
 		} else {
 			fresh++
 		}
@@ -142,7 +143,9 @@ func (m *Machine) merge(t *Machine) {
 	f := &t.frozen[0]
 	m.nextToken = max(m.nextToken, t.nextToken)
 	m.owns = With(m.owns, f.sel)
-	in := &merger{Machine: m, from: t, slots: make(map[uint32]importTarget), ended: make(map[uint32]uint32), load: loader{m: m}}
+	in := &merger{
+		Machine: m, from: t, slots: make(map[uint32]importTarget), ended: make(map[uint32]uint32), load: loader{m: m},
+	}
 	in.registrations()
 	in.renumberWaits()
 	for h := uint32(1); h < t.locks.End(); h++ {
@@ -158,10 +161,13 @@ func (m *Machine) merge(t *Machine) {
 			continue
 		}
 		left := r.ttl
-		if i, ok := slices.BinarySearchFunc(f.leases, r.number, func(x LeaseRemainder, n Registration) int { return cmp.Compare(x.Registration, n) }); ok {
+		if i, ok := slices.BinarySearchFunc(f.leases, r.number, func(x LeaseRemainder, n Registration) int {
+			return cmp.Compare(x.Registration, n)
+		}); ok {
 			left = f.leases[i].Remaining
 		}
-		m.addEpochEvent(in.slots[s].slot, f.seqs(r.number), EpochEvent{Change: ChangeImported, Selector: &sel, Shard: t.id}, left)
+		m.addEpochEvent(in.slots[s].slot, f.seqs(r.number), EpochEvent{Change: ChangeImported, Selector: &sel,
+			Shard: t.id}, left)
 	}
 	var retained []spanMember
 	for _, x := range f.members {
@@ -186,14 +192,17 @@ func (in *merger) registrations() {
 		if inUse && (!ok || in.regs.At(slot).dormant) && in.wasClosed(r.session) {
 			// The session was closed here, but the export predates its close at the source.
 			slot = in.regs.Add(&in.cow)
-			*in.regs.Mut(&in.cow, slot) = regRec{client: strings.Clone(r.client), state: regEnded, endedAt: in.time, reason: ReasonClosed}
+			*in.regs.Mut(&in.cow, slot) = regRec{
+				client: strings.Clone(r.client), state: regEnded, endedAt: in.time, reason: ReasonClosed,
+			}
 			in.slots[s] = importTarget{slot, true, true}
 			continue
 		}
 		if !ok {
 			slot = in.regs.Add(&in.cow)
 			*in.regs.Mut(&in.cow, slot) = regRec{
-				number: Registration(in.nextReg), session: r.session, client: strings.Clone(r.client), ttl: r.ttl, epoch: in.firstEpoch,
+				number: Registration(in.nextReg), session: r.session, client: strings.Clone(r.client), ttl: r.ttl,
+				epoch:    in.firstEpoch,
 				lastUsed: in.time, state: regLive, dormant: true,
 			}
 			in.nextReg++
@@ -216,7 +225,9 @@ func (in *merger) registrations() {
 			continue
 		}
 		slot := in.regs.Add(&in.cow)
-		*in.regs.Mut(&in.cow, slot) = regRec{client: r.client, state: regEnded, endedAt: in.translateTime(r.endedAt), reason: r.reason}
+		*in.regs.Mut(&in.cow, slot) = regRec{
+			client: r.client, state: regEnded, endedAt: in.translateTime(r.endedAt), reason: r.reason,
+		}
 		in.slots[s] = importTarget{slot, true, false}
 	}
 }
@@ -303,7 +314,8 @@ func (in *merger) cachedResult(a *acqRec) {
 		return
 	}
 	slot := in.slots[a.reg].slot
-	if resultObsolete(r.id.Seq, in.regs.At(slot).firstIncompleteSeq, r.token, Reason(r.permits)) || !in.dropStaleResult(slot, r.id, uint64(r.aux)) {
+	if resultObsolete(r.id.Seq, in.regs.At(slot).firstIncompleteSeq, r.token, Reason(r.permits)) ||
+		!in.dropStaleResult(slot, r.id, uint64(r.aux)) {
 		return
 	}
 	r.at = in.time

@@ -118,7 +118,9 @@ func (s *testShard) endSession(id SessionID, expired bool) {
 	now := int64(s.time)
 	for name, p := range s.locks {
 		if s.frozenAt(name) == nil {
-			p.end(now, func(a *acquireModel) (int64, bool, bool) { return now, expired, a.session == id && a.endedAt == 0 })
+			p.end(now, func(a *acquireModel) (int64, bool, bool) {
+				return now, expired, a.session == id && a.endedAt == 0
+			})
 			continue
 		}
 		for _, list := range [][]acquireModel{p.holds, p.queue} {
@@ -161,7 +163,8 @@ func (s *testShard) compare() {
 			}
 			continue
 		}
-		if len(v.Holders) != len(p.holds) || len(v.Queue) != len(p.queue) || v.Delayed != max(0, p.delay-int64(s.time)) {
+		if len(v.Holders) != len(p.holds) || len(v.Queue) != len(p.queue) ||
+			v.Delayed != max(0, p.delay-int64(s.time)) {
 			t.Fatalf("shard %d: %s\n got %+v\nwant %+v at %d", s.id, name, v, *p, s.time)
 		}
 		for i, h := range v.Holders {

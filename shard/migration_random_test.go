@@ -56,8 +56,9 @@ type exportedModel struct {
 
 func newWorld(t testing.TB, seed int64) *world {
 	w := &world{
-		t: t, rng: rand.New(rand.NewSource(seed)), last: map[string]Token{}, ended: map[uint64]bool{}, closed: map[SessionID]bool{},
-		spans: map[uint64]uint32{}, exports: map[exportKey]exportedModel{}, count: map[string]int{},
+		t: t, rng: rand.New(rand.NewSource(seed)), last: map[string]Token{}, ended: map[uint64]bool{},
+		closed: map[SessionID]bool{},
+		spans:  map[uint64]uint32{}, exports: map[exportKey]exportedModel{}, count: map[string]int{},
 	}
 	for i := range 8 {
 		w.names = append(w.names, fmt.Sprintf("%s%d", []string{"a/", "a/b/", "c"}[i%3], i))
@@ -65,7 +66,10 @@ func newWorld(t testing.TB, seed int64) *world {
 	for i := range 3 {
 		// Equal floors make tokens collide across shards.
 		cfg := Config{ID: ID(i + 1), Floor: uint64(1000 * (1 + i*w.rng.Intn(2))), Index: 10, Term: 1}
-		s := &testShard{w: w, id: cfg.ID, time: LeaderTime(i * 50e9), locks: map[string]*lockModel{}, regs: map[SessionID]Registration{}, closed: map[SessionID]bool{}}
+		s := &testShard{
+			w: w, id: cfg.ID, time: LeaderTime(i * 50e9), locks: map[string]*lockModel{},
+			regs: map[SessionID]Registration{}, closed: map[SessionID]bool{},
+		}
 		if i == 0 {
 			cfg.Owns = everything()
 			for _, n := range w.names {
@@ -116,7 +120,8 @@ func (s *testShard) apply(c Command, updateModel func(r Result)) Result {
 		}
 	}
 	if !reflect.DeepEqual(outs[0], outs[1]) {
-		t.Fatalf("shard %d: replicas returned different results for %+v %+v\n%+v\n%+v", s.id, c, c.Migration, outs[0], outs[1])
+		t.Fatalf("shard %d: replicas returned different results for %+v %+v\n%+v\n%+v",
+			s.id, c, c.Migration, outs[0], outs[1])
 	}
 	if s.rep[0].Hash() != s.rep[1].Hash() {
 		t.Fatalf("shard %d: replicas differ after %+v %+v", s.id, c, c.Migration)
@@ -299,7 +304,9 @@ func (w *world) sendAcquire(id SessionID, c Command) {
 			return
 		}
 		p.grantWaiters(now) // a lock-delay without waiters ends without a command
-		p.queue = append(p.queue, acquireModel{session: id, seq: seq, mode: c.Mode, delay: c.LockDelay, deadline: now + c.Wait})
+		p.queue = append(p.queue, acquireModel{
+			session: id, seq: seq, mode: c.Mode, delay: c.LockDelay, deadline: now + c.Wait,
+		})
 		p.grantWaiters(now)
 		if n := len(p.holds); n > 0 && p.holds[n-1].is(id, seq) {
 			requireResult(w.t, r.State == AcquireGranted, c, r)
@@ -330,7 +337,9 @@ func (w *world) releaseOrCancel() {
 		return
 	}
 	seq := seqOf(a.cmd.Acquire)
-	c := Command{Kind: KindCancel, Registration: s.regs[a.session], Acquire: a.cmd.Acquire, Name: a.cmd.Name, StreamGen: 1}
+	c := Command{
+		Kind: KindCancel, Registration: s.regs[a.session], Acquire: a.cmd.Acquire, Name: a.cmd.Name, StreamGen: 1,
+	}
 	if w.rng.Intn(2) == 0 {
 		c.Kind = KindRelease
 	}
@@ -387,7 +396,10 @@ func (w *world) closeAll() {
 				s.closed[id] = true
 				for name, p := range s.locks {
 					f := s.frozenAt(name)
-					if f != nil && slices.ContainsFunc(append(slices.Clone(p.holds), p.queue...), func(a acquireModel) bool { return a.session == id && a.endedAt == 0 }) {
+					if f != nil && slices.ContainsFunc(append(slices.Clone(p.holds), p.queue...),
+						func(a acquireModel) bool {
+							return a.session == id && a.endedAt == 0
+						}) {
 						requireResult(w.t, slices.Contains(r.MigrationTargets, f.to), c, r)
 					}
 				}
@@ -429,7 +441,9 @@ func (s *testShard) due() {
 	due := s.rep[0].Due(s.time, 1000)
 	for name, p := range s.locks {
 		for _, a := range p.queue {
-			same := func(c Command) bool { return c.Kind == KindWaitTimeout && c.Name == name && seqOf(c.Acquire) == a.seq }
+			same := func(c Command) bool {
+				return c.Kind == KindWaitTimeout && c.Name == name && seqOf(c.Acquire) == a.seq
+			}
 			if slices.ContainsFunc(due, same) != (a.deadline <= int64(s.time) && s.frozenAt(name) == nil) {
 				s.w.t.Fatalf("shard %d: %s: %+v is due at the wrong time, now is %d", s.id, name, a, s.time)
 			}
@@ -475,7 +489,10 @@ func TestEqualTokens(t *testing.T) {
 	}
 	for i, name := range []string{"x", "y", "z"} {
 		src := &rig{t: t, m: New(Config{ID: ID(i + 1), Owns: []Selector{{Prefix: name, HashLast: maxHash}}})}
-		src.apply(Command{Kind: KindAcquire, Registration: src.register(1), Acquire: AcquireID{Seq: uint64(i + 1)}, Name: name, Mode: Exclusive})
+		src.apply(Command{
+			Kind: KindAcquire, Registration: src.register(1), Acquire: AcquireID{Seq: uint64(i + 1)}, Name: name,
+			Mode: Exclusive,
+		})
 		h := Migration{ID: uint64(i + 1), Span: 1, Peer: 9, Selector: src.m.Selectors()[0]}
 		do(src, KindFreeze, h)
 		do(dst, KindBeginMigration, Migration{ID: h.ID, Peer: src.m.ID()})
@@ -486,14 +503,18 @@ func TestEqualTokens(t *testing.T) {
 	}
 	ben := dst.register(2)
 	for i, name := range []string{"z", "x", "y"} {
-		dst.apply(Command{Kind: KindAcquire, Registration: ben, Acquire: AcquireID{Seq: uint64(i + 1)}, Name: name, Mode: Exclusive, Wait: 1e9})
+		dst.apply(Command{
+			Kind: KindAcquire, Registration: ben, Acquire: AcquireID{Seq: uint64(i + 1)}, Name: name, Mode: Exclusive,
+			Wait: 1e9,
+		})
 	}
 	other := &rig{t: t, m: dst.m}
 	other.reload(t)
 	m := other.m
 	v, _ := m.Lookup(SessionID{1, 1})
 	for _, r := range []*rig{dst, other} {
-		if res := r.apply(Command{Kind: KindExpire, Registration: v.Registration, Epoch: v.Epoch, Term: 1}); res[0].NumEnded != 3 {
+		if res := r.apply(Command{Kind: KindExpire, Registration: v.Registration, Epoch: v.Epoch,
+			Term: 1}); res[0].NumEnded != 3 {
 			t.Fatal(res)
 		}
 	}

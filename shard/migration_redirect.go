@@ -61,7 +61,8 @@ func (m *Machine) Listable(prefix string, since uint64) (ok, wait bool) {
 			return false, false
 		}
 	}
-	if len(m.ownershipChanges) == maxOwnershipChanges && m.ownershipChanges[0].generation > since+1 || m.restoredGen > since {
+	if len(m.ownershipChanges) == maxOwnershipChanges && m.ownershipChanges[0].generation > since+1 ||
+		m.restoredGen > since {
 		return false, false // the history does not reach back to since
 	}
 	wait = slices.ContainsFunc(m.frozen, func(f frozenSpan) bool { return f.sel.Overlaps(all) })

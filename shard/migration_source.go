@@ -38,7 +38,9 @@ func (m *Machine) freeze(h *Migration, res *Result) {
 			f.leases = append(f.leases, LeaseRemainder{Registration: l.Registration, Remaining: l.Remaining})
 		}
 	}
-	slices.SortStableFunc(f.leases, func(a, b LeaseRemainder) int { return cmp.Compare(a.Registration, b.Registration) })
+	slices.SortStableFunc(f.leases, func(a, b LeaseRemainder) int {
+		return cmp.Compare(a.Registration, b.Registration)
+	})
 	f.leases = slices.CompactFunc(f.leases, func(a, b LeaseRemainder) bool { return a.Registration == b.Registration })
 	m.frozen = append(slices.Clone(m.frozen), f)
 	m.suspendTimers(&f)
@@ -74,7 +76,9 @@ func (m *Machine) collectMembers(f *frozenSpan) {
 		for _, first := range []uint32{v.holder, v.waiter} {
 			for a := first; a != none; a = m.acqs.At(a).lnext {
 				r := m.acqs.At(a)
-				f.members = append(f.members, spanMember{m.regs.At(r.reg).number, r.token, r.checksum(), a, r.state() == acqWaiting})
+				f.members = append(f.members, spanMember{
+					m.regs.At(r.reg).number, r.token, r.checksum(), a, r.state() == acqWaiting,
+				})
 				if l.ext == none {
 					break
 				}

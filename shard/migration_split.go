@@ -17,7 +17,9 @@ type Splitter struct {
 
 // NewSplitter returns a Splitter for sel with an empty histogram.
 func NewSplitter(sel Selector) *Splitter {
-	return &Splitter{sel: sel, width: (sel.HashLast-sel.HashFirst)/splitBuckets + 1, counts: make([]uint32, splitBuckets), next: 1}
+	return &Splitter{
+		sel: sel, width: (sel.HashLast-sel.HashFirst)/splitBuckets + 1, counts: make([]uint32, splitBuckets), next: 1,
+	}
 }
 
 // ScanSplitter adds up to limit more lock records to x and reports whether the scan is complete. All calls for x
@@ -30,7 +32,8 @@ func (m *Machine) ScanSplitter(x *Splitter, limit int) (done bool) {
 			continue
 		}
 		name := m.nameOf(l)
-		if hash := xxhash.Sum64(name); hash >= x.sel.HashFirst && hash <= x.sel.HashLast && matchesPrefixes(&x.sel, name) {
+		if hash := xxhash.Sum64(name); hash >= x.sel.HashFirst && hash <= x.sel.HashLast &&
+			matchesPrefixes(&x.sel, name) {
 			x.counts[(hash-x.sel.HashFirst)/x.width]++
 			x.names++
 		}

@@ -56,7 +56,10 @@ func TestMigrationLimits(t *testing.T) {
 	}
 	hold := func(p pair, n int, wait int64) {
 		for i := range n {
-			p.src.apply(Command{Kind: KindAcquire, Registration: p.src.register(i % 2), Acquire: AcquireID{Seq: uint64(i + 1)}, Name: fmt.Sprintf("x%d", i/2), Mode: Exclusive, Wait: wait})
+			p.src.apply(Command{
+				Kind: KindAcquire, Registration: p.src.register(i % 2), Acquire: AcquireID{Seq: uint64(i + 1)},
+				Name: fmt.Sprintf("x%d", i/2), Mode: Exclusive, Wait: wait,
+			})
 		}
 	}
 	for want, c := range map[string]struct {
@@ -75,7 +78,9 @@ func TestMigrationLimits(t *testing.T) {
 			return freeze(p, 3, "z")
 		}},
 		"selectors": {Limits{Selectors: 1}, func(p pair) Result {
-			return p.src.step(KindFreeze, Migration{ID: 1, Span: 1, Peer: 2, Selector: Selector{HashFirst: 5, HashLast: 9}})
+			return p.src.step(KindFreeze, Migration{
+				ID: 1, Span: 1, Peer: 2, Selector: Selector{HashFirst: 5, HashLast: 9},
+			})
 		}},
 		"staged_bytes": {Limits{StagedBytes: 700}, func(p pair) Result {
 			begin(p)
@@ -157,7 +162,9 @@ func TestMovedTo(t *testing.T) {
 	ann, ben := p.src.register(1), p.src.register(2)
 	for i := range 3 {
 		name := fmt.Sprintf("%d/", i)
-		p.src.apply(Command{Kind: KindAcquire, Registration: ann, Acquire: AcquireID{Seq: uint64(i + 1)}, Name: name, Mode: Exclusive})
+		p.src.apply(Command{
+			Kind: KindAcquire, Registration: ann, Acquire: AcquireID{Seq: uint64(i + 1)}, Name: name, Mode: Exclusive,
+		})
 		h := Migration{ID: 1, Span: uint32(i + 1), Peer: 2, Selector: Selector{Prefix: name, HashLast: maxHash}}
 		p.src.step(KindFreeze, h)
 		p.src.step(KindPurge, h)
@@ -172,7 +179,9 @@ func TestMovedTo(t *testing.T) {
 	if got := p.src.m.MovedTo(ann); got != nil || p.src.m.movedTrimmed != 2 {
 		t.Error(got, p.src.m.movedTrimmed)
 	}
-	for name, want := range map[string]Location{"0/a": LocationUnknown, "1/a": LocationMoved, "2/a": LocationMoved, "3/a": LocationLocal} {
+	for name, want := range map[string]Location{
+		"0/a": LocationUnknown, "1/a": LocationMoved, "2/a": LocationMoved, "3/a": LocationLocal,
+	} {
 		if got, _ := p.src.m.Locate(name); got != want {
 			t.Errorf("%s: %d, want %d", name, got, want)
 		}
@@ -210,7 +219,8 @@ func TestSplitter(t *testing.T) {
 	// Hash ranges narrower than the bucket count.
 	h := HashName(name60(7))
 	for _, last := range []uint64{h, h + 9} {
-		if got := cut(Selector{HashFirst: h, HashLast: last}, 1); len(got) != 1 || got[0].HashFirst != h || got[0].HashLast != last {
+		if got := cut(Selector{HashFirst: h, HashLast: last}, 1); len(got) != 1 || got[0].HashFirst != h ||
+			got[0].HashLast != last {
 			t.Fatal(got)
 		}
 	}
@@ -235,7 +245,11 @@ func TestConcurrentExport(t *testing.T) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	for i := range 12 {
-		h := Migration{ID: uint64(i + 1), Span: 1, Peer: 2, Selector: Selector{HashFirst: uint64(i) << 60, HashLast: uint64(i)<<60 + (1<<60 - 1)}}
+		h := Migration{
+			ID: uint64(i + 1), Span: 1, Peer: 2, Selector: Selector{
+				HashFirst: uint64(i) << 60, HashLast: uint64(i)<<60 + (1<<60 - 1),
+			},
+		}
 		p.src.step(KindFreeze, h)
 		want, snapshot, hash := read(p.src.m.Export(h.ID, 1)), p.src.m.Snapshot(), p.src.m.Hash()
 		x := p.src.m.Export(h.ID, 1)
@@ -247,7 +261,9 @@ func TestConcurrentExport(t *testing.T) {
 		})
 		for j := range 50 {
 			k := i*50 + j
-			p.src.apply(Command{Kind: KindRelease, Registration: ann, Acquire: AcquireID{Seq: uint64(k + 1)}, Name: name60(k)})
+			p.src.apply(Command{
+				Kind: KindRelease, Registration: ann, Acquire: AcquireID{Seq: uint64(k + 1)}, Name: name60(k),
+			})
 		}
 		p.src.step([]Kind{KindPurge, KindUnfreeze}[i%2], h)
 	}
@@ -259,7 +275,9 @@ func TestImportOverGarbage(t *testing.T) {
 	p := newPair(t, Limits{})
 	p.src.m.gcBudget = gcBudget{}
 	hold := func(r *rig, reg Registration, delay int64) {
-		c := Command{Kind: KindAcquire, Registration: reg, Acquire: AcquireID{Seq: 1}, Name: "x", Mode: Shared, LockDelay: delay}
+		c := Command{
+			Kind: KindAcquire, Registration: reg, Acquire: AcquireID{Seq: 1}, Name: "x", Mode: Shared, LockDelay: delay,
+		}
 		if res := r.apply(c)[0]; res.State != AcquireGranted {
 			t.Fatal(res)
 		}
@@ -316,7 +334,8 @@ func TestRegistrationsMove(t *testing.T) {
 			fresh[e.Registration] = e.Shard == 1
 		case EventImported:
 			if fresh[e.Registration] == (e.Registration == known) {
-				t.Errorf("registration %d: existed = %v, reported as new = %v", e.Registration, e.Registration == known, fresh[e.Registration])
+				t.Errorf("registration %d: existed = %v, reported as new = %v",
+					e.Registration, e.Registration == known, fresh[e.Registration])
 			}
 		}
 	}
@@ -357,7 +376,10 @@ func TestCloseDuringMigration(t *testing.T) {
 	p := newPair(t, Limits{})
 	ann, ben := p.src.register(1), p.src.register(2)
 	for i, reg := range []Registration{ann, ben} {
-		p.src.apply(Command{Kind: KindAcquire, Registration: reg, Acquire: AcquireID{Seq: uint64(i + 1)}, Name: "x", Mode: Exclusive, Wait: 1e9})
+		p.src.apply(Command{
+			Kind: KindAcquire, Registration: reg, Acquire: AcquireID{Seq: uint64(i + 1)}, Name: "x", Mode: Exclusive,
+			Wait: 1e9,
+		})
 	}
 	h := Migration{ID: 1, Span: 1, Peer: 2, Selector: Selector{HashLast: maxHash}}
 	p.dst.step(KindBeginMigration, Migration{ID: 1, Peer: 1})
@@ -365,7 +387,8 @@ func TestCloseDuringMigration(t *testing.T) {
 	x := p.src.m.Export(1, 1)
 	defer x.Close()
 	read, _ := x.Next(1000)
-	if res := p.src.apply(Command{Kind: KindClose, Registration: ann})[0]; !slices.Equal(res.MigrationTargets, []ID{2}) {
+	if res := p.src.apply(Command{Kind: KindClose, Registration: ann})[0]; !slices.Equal(res.MigrationTargets,
+		[]ID{2}) {
 		t.Fatalf("%+v", res)
 	}
 	p.dst.apply(Command{Kind: KindClose, Registration: p.dst.register(1)})

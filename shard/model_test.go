@@ -82,7 +82,8 @@ func (m *model) apply(term uint64, b Batch) {
 func (m *model) clean() {
 	for _, r := range m.regs {
 		for id, a := range r.acqs {
-			if a.state == AcquireEnded && (a.at+ResultRetention <= m.time || id.Seq != 0 && id.Seq < r.firstIncompleteSeq && (a.token == 0 || isRelease(a.reason))) {
+			if a.state == AcquireEnded && (a.at+ResultRetention <= m.time ||
+				id.Seq != 0 && id.Seq < r.firstIncompleteSeq && (a.token == 0 || isRelease(a.reason))) {
 				delete(r.acqs, id)
 			}
 		}
@@ -162,21 +163,29 @@ func (m *model) command(c Command) (res Result) {
 			}
 		}
 		e := m.ended(c.Session)
-		if e != nil && (e.Reason == ReasonIdle || e.Reason == ReasonExpired) && c.StreamGen != 0 && c.StreamGen < e.StreamGen {
+		if e != nil && (e.Reason == ReasonIdle || e.Reason == ReasonExpired) && c.StreamGen != 0 &&
+			c.StreamGen < e.StreamGen {
 			return Result{Status: StatusOldStreamGen, StreamGen: e.StreamGen}
 		}
 		if e != nil && e.Reason != ReasonIdle && (c.StreamGen == 0 || e.Reason != ReasonExpired) {
 			return Result{Status: StatusSessionEnded, Reason: e.Reason, Actor: e.Actor, Comment: e.Comment}
 		}
 		if uint32(len(m.regs)) >= m.limits.Registrations {
-			return Result{Status: StatusLimitExceeded, LimitName: "registrations", LimitValue: uint64(m.limits.Registrations)}
+			return Result{
+				Status: StatusLimitExceeded, LimitName: "registrations", LimitValue: uint64(m.limits.Registrations),
+			}
 		}
 		r := &mReg{acqs: map[AcquireID]*mAcq{}, firstIncompleteSeq: c.FirstIncompleteSeq, lastUsed: m.time}
-		r.view = RegistrationView{Session: c.Session, Client: c.Client, TTL: c.TTL, Registration: Registration(m.reg), Epoch: m.firstEpoch, StreamGen: c.StreamGen}
+		r.view = RegistrationView{
+			Session: c.Session, Client: c.Client, TTL: c.TTL, Registration: Registration(m.reg), Epoch: m.firstEpoch,
+			StreamGen: c.StreamGen,
+		}
 		m.reg++
 		m.regs[r.view.Registration] = r
 		m.reportRegistration(r, &res)
-		m.events = append(m.events, Event{Kind: EventRegistered, Session: c.Session, Registration: res.Registration, Epoch: res.Epoch, TTL: c.TTL})
+		m.events = append(m.events, Event{
+			Kind: EventRegistered, Session: c.Session, Registration: res.Registration, Epoch: res.Epoch, TTL: c.TTL,
+		})
 	case KindAcquire:
 		m.acquire(c, &res)
 	case KindWaitTimeout:
@@ -217,7 +226,8 @@ func (m *model) command(c Command) (res Result) {
 		}
 	case KindDropIdle:
 		r := m.regs[c.Registration]
-		if r == nil || r.count(AcquireGranted, nil)+r.count(AcquireWaiting, nil) > 0 || m.time-r.lastUsed < IdleTimeout {
+		if r == nil || r.count(AcquireGranted, nil)+r.count(AcquireWaiting, nil) > 0 ||
+			m.time-r.lastUsed < IdleTimeout {
 			return Result{Status: StatusNoEffect}
 		}
 		m.end(r, ReasonIdle, Command{})
@@ -275,10 +285,14 @@ func (m *model) acquire(c Command, res *Result) {
 		m.report(a, res)
 		return
 	}
-	a := &mAcq{reg: r, id: c.Acquire, name: c.Name, mode: c.Mode, permits: max(c.Permits, 1), delay: c.LockDelay, at: m.time, request: c}
+	a := &mAcq{
+		reg: r, id: c.Acquire, name: c.Name, mode: c.Mode, permits: max(c.Permits, 1), delay: c.LockDelay, at: m.time,
+		request: c,
+	}
 	reject := func(st Status, reason Reason, limit string, v uint32) {
 		a.state, a.status, a.reason, a.limit, a.limitVal = AcquireEnded, st, reason, limit, uint64(v)
-		if limit != "cached_results_per_registration" || r.count(AcquireEnded, nil) < 2*m.limits.ResultsPerRegistration {
+		if limit != "cached_results_per_registration" ||
+			r.count(AcquireEnded, nil) < 2*m.limits.ResultsPerRegistration {
 			r.acqs[a.id] = a
 		}
 		m.report(a, res)
@@ -357,7 +371,8 @@ func (m *model) acquire(c Command, res *Result) {
 }
 
 func sameParams(a, b Command) bool {
-	return max(a.Permits, 1) == max(b.Permits, 1) && a.Limit == b.Limit && a.Wait == b.Wait && a.LockDelay == b.LockDelay
+	return max(a.Permits, 1) == max(b.Permits, 1) && a.Limit == b.Limit && a.Wait == b.Wait &&
+		a.LockDelay == b.LockDelay
 }
 
 // ended returns a session's unexpired tombstone, or nil.
@@ -398,7 +413,10 @@ func (m *model) grantWaiters(l *mLock) {
 }
 
 func (m *model) emit(k EventKind, a *mAcq, reason Reason) {
-	e := Event{Kind: k, Session: a.reg.view.Session, Registration: a.reg.view.Registration, Epoch: a.reg.view.Epoch, Acquire: a.id, Name: a.name, Reason: reason}
+	e := Event{
+		Kind: k, Session: a.reg.view.Session, Registration: a.reg.view.Registration, Epoch: a.reg.view.Epoch,
+		Acquire: a.id, Name: a.name, Reason: reason,
+	}
 	if k != EventWaitEnded {
 		e.Token = a.token
 	} else if reason == ReasonWaitTimeout {
@@ -432,7 +450,10 @@ func (m *model) holders(name string) (out []HolderView) {
 		return nil
 	}
 	for _, a := range l.holds {
-		out = append(out, HolderView{Client: a.reg.view.Client, Session: a.reg.view.Session, Token: a.token, Mode: a.mode, Permits: a.permits, HeldFor: m.time - a.at, GrantedMS: a.wall})
+		out = append(out, HolderView{
+			Client: a.reg.view.Client, Session: a.reg.view.Session, Token: a.token, Mode: a.mode, Permits: a.permits,
+			HeldFor: m.time - a.at, GrantedMS: a.wall,
+		})
 	}
 	return out
 }
@@ -454,7 +475,10 @@ func (m *model) endAcquire(a *mAcq, reason Reason, notify bool) *mLock {
 		if reason == ReasonForced && v.StreamGen == 0 {
 			a.reg.lastUsed = m.time
 		}
-		a.reg.events = append(a.reg.events, EpochEvent{Epoch: v.Epoch, Name: a.name, Token: a.token, Acquire: a.id, Reason: reason, Actor: by.Actor, Comment: by.Comment})
+		a.reg.events = append(a.reg.events, EpochEvent{
+			Epoch: v.Epoch, Name: a.name, Token: a.token, Acquire: a.id, Reason: reason, Actor: by.Actor,
+			Comment: by.Comment,
+		})
 		m.emit(EventLost, a, reason)
 		last := &m.events[len(m.events)-1]
 		last.Actor, last.Comment = by.Actor, by.Comment
@@ -482,9 +506,12 @@ func (m *model) cancel(c Command, res *Result) {
 		res.Status = StatusNotOwner
 	case a == nil && c.Acquire.Seq != 0 && c.Acquire.Seq < r.firstIncompleteSeq:
 	case a == nil && r.count(AcquireEnded, nil) >= 2*m.limits.ResultsPerRegistration:
-		res.Status, res.LimitName, res.LimitValue = StatusLimitExceeded, "cached_results_per_registration", uint64(m.limits.ResultsPerRegistration)
+		res.Status, res.LimitName, res.LimitValue = StatusLimitExceeded, "cached_results_per_registration",
+			uint64(m.limits.ResultsPerRegistration)
 	case a == nil:
-		r.acqs[c.Acquire] = &mAcq{reg: r, id: c.Acquire, name: c.Name, state: AcquireEnded, reason: ReasonCancelled, at: m.time}
+		r.acqs[c.Acquire] = &mAcq{
+			reg: r, id: c.Acquire, name: c.Name, state: AcquireEnded, reason: ReasonCancelled, at: m.time,
+		}
 	case a.name != c.Name:
 		res.Status = StatusRequestMismatch
 	case a.state == AcquireGranted:
@@ -526,7 +553,8 @@ func (m *model) release(c Command, res *Result) {
 		}
 		if r != nil {
 			for _, a := range r.acqs {
-				if a.id.Seq == 0 && a.state == AcquireEnded && a.name == c.Name && a.token != 0 && a.token == c.Token && isRelease(a.reason) {
+				if a.id.Seq == 0 && a.state == AcquireEnded && a.name == c.Name && a.token != 0 && a.token == c.Token &&
+					isRelease(a.reason) {
 					return
 				}
 			}
@@ -540,7 +568,9 @@ func (m *model) release(c Command, res *Result) {
 	case a == nil:
 		if c.Acquire.Seq == 0 || c.Acquire.Seq >= r.firstIncompleteSeq {
 			res.Status = StatusTokenNotCurrent
-			if l := m.locks[c.Name]; l != nil && slices.ContainsFunc(l.holds, func(h *mAcq) bool { return h.token == c.Token && h.reg != r }) {
+			if l := m.locks[c.Name]; l != nil && slices.ContainsFunc(l.holds, func(h *mAcq) bool {
+				return h.token == c.Token && h.reg != r
+			}) {
 				res.Status = StatusNotHolder
 			}
 		}
@@ -586,7 +616,10 @@ func (m *model) force(c Command, res *Result) {
 }
 
 func (m *model) end(r *mReg, reason Reason, by Command) int {
-	m.events = append(m.events, Event{Kind: EventRegistrationEnded, Session: r.view.Session, Registration: r.view.Registration, Epoch: r.view.Epoch, Reason: reason, Actor: by.Actor, Comment: by.Comment})
+	m.events = append(m.events, Event{
+		Kind: EventRegistrationEnded, Session: r.view.Session, Registration: r.view.Registration, Epoch: r.view.Epoch,
+		Reason: reason, Actor: by.Actor, Comment: by.Comment,
+	})
 	var holds []*mAcq
 	for _, a := range r.acqs {
 		if a.state == AcquireGranted {
@@ -595,7 +628,10 @@ func (m *model) end(r *mReg, reason Reason, by Command) int {
 	}
 	sort.Slice(holds, func(i, j int) bool { return holds[i].token < holds[j].token })
 	m.ends = slices.DeleteFunc(m.ends, func(e EndedView) bool { return e.Session == r.view.Session })
-	e := EndedView{Session: r.view.Session, Registration: r.view.Registration, At: LeaderTime(m.time), Reason: reason, StreamGen: r.view.StreamGen, Actor: by.Actor, Comment: by.Comment, Holds: len(holds)}
+	e := EndedView{
+		Session: r.view.Session, Registration: r.view.Registration, At: LeaderTime(m.time), Reason: reason,
+		StreamGen: r.view.StreamGen, Actor: by.Actor, Comment: by.Comment, Holds: len(holds),
+	}
 	if reason == ReasonExpired || reason == ReasonRevoked {
 		for _, a := range holds {
 			e.Lost = append(e.Lost, LostHold{a.name, a.token, a.id})

@@ -34,23 +34,32 @@ func validateText(field, s string, limit int) error {
 		return &RuleError{Field: field, Rule: fmt.Sprintf("must have 1 to %d bytes", limit), Got: "none"}
 	}
 	if len(s) > limit {
-		return &RuleError{Field: field, Rule: fmt.Sprintf("must have 1 to %d bytes", limit), Got: fmt.Sprintf("%d bytes", len(s))}
+		return &RuleError{
+			Field: field, Rule: fmt.Sprintf("must have 1 to %d bytes", limit), Got: fmt.Sprintf("%d bytes", len(s)),
+		}
 	}
 	for i := 0; i < len(s); {
 		c := s[i]
 		if c < utf8.RuneSelf {
 			if c < 0x20 || c == 0x7f {
-				return &RuleError{Field: field, Rule: "must not contain control characters", Got: fmt.Sprintf("U+%04X at byte %d", c, i)}
+				return &RuleError{
+					Field: field, Rule: "must not contain control characters",
+					Got: fmt.Sprintf("U+%04X at byte %d", c, i),
+				}
 			}
 			i++
 			continue
 		}
 		r, n := utf8.DecodeRuneInString(s[i:])
 		if r == utf8.RuneError && n <= 1 {
-			return &RuleError{Field: field, Rule: "must be valid UTF-8", Got: fmt.Sprintf("byte 0x%02x at byte %d", c, i)}
+			return &RuleError{
+				Field: field, Rule: "must be valid UTF-8", Got: fmt.Sprintf("byte 0x%02x at byte %d", c, i),
+			}
 		}
 		if unicode.IsControl(r) {
-			return &RuleError{Field: field, Rule: "must not contain control characters", Got: fmt.Sprintf("U+%04X at byte %d", r, i)}
+			return &RuleError{
+				Field: field, Rule: "must not contain control characters", Got: fmt.Sprintf("U+%04X at byte %d", r, i),
+			}
 		}
 		i += n
 	}

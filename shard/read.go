@@ -66,7 +66,9 @@ func (m *Machine) describe(name string, l *lockRec, holders, queue int) LockView
 	for h := v.waiter; h != none && len(out.Queue) < queue; {
 		a := m.acqs.At(h)
 		g := m.regs.At(a.reg)
-		out.Queue = append(out.Queue, WaiterView{Client: g.client, Session: g.session, Mode: a.mode, Permits: a.permits, Waiting: m.time - a.at})
+		out.Queue = append(out.Queue, WaiterView{
+			Client: g.client, Session: g.session, Mode: a.mode, Permits: a.permits, Waiting: m.time - a.at,
+		})
 		h = a.lnext
 	}
 	return out
@@ -83,7 +85,9 @@ func (m *Machine) Inventory(r Registration) (epoch uint64, holds []InventoryHold
 	for _, l := range []list{g.uncontended, g.contended} {
 		for h := l.head; h != none; {
 			a := m.acqs.At(h)
-			holds = append(holds, InventoryHold{Acquire: m.acquireID(a), Name: string(m.nameOf(m.locks.At(a.lock))), Token: Token(a.token)})
+			holds = append(holds, InventoryHold{
+				Acquire: m.acquireID(a), Name: string(m.nameOf(m.locks.At(a.lock))), Token: Token(a.token),
+			})
 			h = a.next
 		}
 	}

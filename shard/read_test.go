@@ -27,7 +27,8 @@ func TestListingUnderChurn(t *testing.T) {
 			if slices.ContainsFunc(held, func(h lock) bool { return h.name == l.name }) {
 				return
 			}
-			if res := r.apply(Command{Kind: KindAcquire, Registration: reg, Acquire: AcquireID{Seq: l.seq}, Name: l.name, Mode: Exclusive}); res[0].Status != StatusOK {
+			if res := r.apply(Command{Kind: KindAcquire, Registration: reg, Acquire: AcquireID{Seq: l.seq},
+				Name: l.name, Mode: Exclusive}); res[0].Status != StatusOK {
 				t.Fatalf("%+v", res)
 			}
 			held, ever[l.name] = append(held, l), true
@@ -36,7 +37,8 @@ func TestListingUnderChurn(t *testing.T) {
 			i := rng.IntN(len(held))
 			l := held[i]
 			held = slices.Delete(held, i, i+1)
-			if res := r.apply(Command{Kind: KindRelease, Registration: reg, Acquire: AcquireID{Seq: l.seq}, Name: l.name}); res[0].Status != StatusOK {
+			if res := r.apply(Command{Kind: KindRelease, Registration: reg, Acquire: AcquireID{Seq: l.seq},
+				Name: l.name}); res[0].Status != StatusOK {
 				t.Fatalf("%+v", res)
 			}
 		}
@@ -119,7 +121,10 @@ func TestHasAcquire(t *testing.T) {
 		seq  uint64
 		name string
 		want bool
-	}{{a, 1, "x", true}, {b, 1, "x", true}, {b, 2, "x", true}, {a, 2, "x", false}, {a, 1, "y", false}, {99, 1, "x", false}} {
+	}{
+		{a, 1, "x", true}, {b, 1, "x", true}, {b, 2, "x", true}, {a, 2, "x", false}, {a, 1, "y", false},
+		{99, 1, "x", false},
+	} {
 		if got := r.m.HasAcquire(c.reg, AcquireID{Seq: c.seq}, c.name); got != c.want {
 			t.Errorf("registration %d, seq %d, %s: %v", c.reg, c.seq, c.name, got)
 		}

@@ -22,7 +22,8 @@ func TestRecover(t *testing.T) {
 			t.Fatal(err)
 		}
 		if r.m.nextToken < max(token+recoveryJump, floor) || r.m.nextReg < max(reg+recoveryJump, floor) {
-			t.Errorf("with floor %d: next token %d after %d, next registration %d after %d", floor, r.m.nextToken, token, r.m.nextReg, reg)
+			t.Errorf("with floor %d: next token %d after %d, next registration %d after %d",
+				floor, r.m.nextToken, token, r.m.nextReg, reg)
 		}
 	}
 	if !r.m.CheckToken("x", 1) {

@@ -51,7 +51,9 @@ func (m *Machine) register(c *Command, res *Result) {
 			}
 			m.activateDormant(slot, 0)
 		}
-		as := Command{Registration: m.regs.At(slot).number, StreamGen: c.StreamGen, FirstIncompleteSeq: c.FirstIncompleteSeq}
+		as := Command{
+			Registration: m.regs.At(slot).number, StreamGen: c.StreamGen, FirstIncompleteSeq: c.FirstIncompleteSeq,
+		}
 		if _, ok := m.useRegistration(&as, res); ok {
 			m.reportRegistration(slot, res)
 		}
@@ -63,7 +65,8 @@ func (m *Machine) register(c *Command, res *Result) {
 	slot := m.regs.Add(&m.cow)
 	*m.regs.Mut(&m.cow, slot) = regRec{
 		number: Registration(m.nextReg), session: c.Session, client: strings.Clone(c.Client), ttl: c.TTL,
-		epoch: m.firstEpoch, streamGen: c.StreamGen, firstIncompleteSeq: c.FirstIncompleteSeq, lastUsed: m.time, state: regLive,
+		epoch: m.firstEpoch, streamGen: c.StreamGen, firstIncompleteSeq: c.FirstIncompleteSeq, lastUsed: m.time,
+		state: regLive,
 	}
 	if c.Home {
 		m.regs.Mut(&m.cow, slot).links = []Link{{Shard: m.id, Active: true}}
@@ -78,7 +81,9 @@ func (m *Machine) register(c *Command, res *Result) {
 // otherwise 0.
 func (m *Machine) emitRegistered(slot uint32, from ID) {
 	r := m.regs.At(slot)
-	m.emit(Event{Kind: EventRegistered, Session: r.session, Registration: r.number, Epoch: r.epoch, TTL: r.ttl, Shard: from})
+	m.emit(Event{
+		Kind: EventRegistered, Session: r.session, Registration: r.number, Epoch: r.epoch, TTL: r.ttl, Shard: from,
+	})
 }
 
 // activateDormant makes a dormant registration visible and emits EventRegistered.
@@ -184,9 +189,13 @@ func (m *Machine) isIdle(r *regRec, now int64) bool {
 func (m *Machine) endRegistration(slot uint32, reason Reason) int {
 	r := m.regs.Mut(&m.cow, slot)
 	ended := int(r.numHolds)
-	m.emit(Event{Kind: EventRegistrationEnded, Session: r.session, Registration: r.number, Epoch: r.epoch, Reason: reason, Actor: m.cmd.Actor, Comment: m.cmd.Comment})
+	m.emit(Event{
+		Kind: EventRegistrationEnded, Session: r.session, Registration: r.number, Epoch: r.epoch, Reason: reason,
+		Actor: m.cmd.Actor, Comment: m.cmd.Comment,
+	})
 	m.putTombstone(tombstone{session: r.session, number: r.number, at: m.time, reason: reason, streamGen: r.streamGen,
-		actor: strings.Clone(m.cmd.Actor), comment: strings.Clone(m.cmd.Comment), holds: r.numHolds, lost: m.lostHolds(r, reason),
+		actor: strings.Clone(m.cmd.Actor), comment: strings.Clone(m.cmd.Comment), holds: r.numHolds,
+		lost:  m.lostHolds(r, reason),
 		links: m.Links(r.session)})
 	r.state, r.endedAt, r.reason = regEnded, m.time, reason
 	r.events = nil

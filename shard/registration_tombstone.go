@@ -105,7 +105,9 @@ func (m *Machine) lostHolds(r *regRec, reason Reason) []LostHold {
 	for _, l := range []list{r.uncontended, r.contended} {
 		for h := l.head; h != none; h = m.acqs.At(h).next {
 			a := m.acqs.At(h)
-			out = append(out, LostHold{Name: string(m.nameOf(m.locks.At(a.lock))), Token: Token(a.token), Acquire: m.acquireID(a)})
+			out = append(out, LostHold{
+				Name: string(m.nameOf(m.locks.At(a.lock))), Token: Token(a.token), Acquire: m.acquireID(a),
+			})
 		}
 	}
 	slices.SortFunc(out, func(a, b LostHold) int {
@@ -124,7 +126,8 @@ func (m *Machine) putTombstone(e tombstone) {
 		m.dropTombstone(h)
 	}
 	m.appendTombstone(e)
-	for m.tombstoneList.head != none && (m.numTombstones > m.limits.Tombstones || m.numLostHolds > uint64(m.limits.LostHolds)) {
+	for m.tombstoneList.head != none &&
+		(m.numTombstones > m.limits.Tombstones || m.numLostHolds > uint64(m.limits.LostHolds)) {
 		m.dropTombstone(m.tombstoneList.head)
 	}
 }

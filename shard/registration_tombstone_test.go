@@ -45,6 +45,7 @@ func TestTombstoneLimits(t *testing.T) {
 		t.Errorf("got %d tombstones with %d lost holds, want 3 with %d", n, lost, MaxLostListed+6)
 	}
 	if e, _ := r.m.Ended(SessionID{1, 33}); e.Holds != MaxLostListed+1 || len(e.Lost) != 0 {
-		t.Errorf("oversized tombstone counts %d holds and lists %d, want all counted and none listed", e.Holds, len(e.Lost))
+		t.Errorf("oversized tombstone counts %d holds and lists %d, want all counted and none listed",
+			e.Holds, len(e.Lost))
 	}
 }

@@ -3,7 +3,8 @@ package shard
 import "strings"
 
 func (m *Machine) release(c *Command, res *Result) {
-	if ValidateName(c.Name) != nil || c.Acquire != (AcquireID{}) && !validID(c.Acquire) || c.Acquire != (AcquireID{}) && c.Registration == 0 {
+	if ValidateName(c.Name) != nil || c.Acquire != (AcquireID{}) && !validID(c.Acquire) || c.Acquire != (AcquireID{}) &&
+		c.Registration == 0 {
 		res.Status = StatusInvalid
 		return
 	}

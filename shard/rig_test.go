@@ -31,7 +31,8 @@ func (r *rig) apply(c ...Command) []Result {
 
 func (r *rig) register(n int) Registration {
 	r.t.Helper()
-	return r.apply(Command{Kind: KindRegister, Session: SessionID{1, byte(n), byte(n >> 8)}, Client: fmt.Sprintf("client-%d", n), TTL: 1e10})[0].Registration
+	return r.apply(Command{Kind: KindRegister, Session: SessionID{1, byte(n), byte(n >> 8)},
+		Client: fmt.Sprintf("client-%d", n), TTL: 1e10})[0].Registration
 }
 
 // name60 returns names of 60 bytes.
@@ -45,7 +46,10 @@ func (r *rig) acquireMany(reg Registration, first, count int, wait int64) {
 	for i := first; i < first+count; i += 500 {
 		var c []Command
 		for j := i; j < min(i+500, first+count); j++ {
-			c = append(c, Command{Kind: KindAcquire, Registration: reg, Acquire: AcquireID{Seq: uint64(j + 1)}, Name: name60(j), Mode: Exclusive, Wait: wait})
+			c = append(c, Command{
+				Kind: KindAcquire, Registration: reg, Acquire: AcquireID{Seq: uint64(j + 1)}, Name: name60(j),
+				Mode: Exclusive, Wait: wait,
+			})
 		}
 		for _, res := range r.apply(c...) {
 			if res.Status != StatusOK {

@@ -67,7 +67,11 @@ func TestRouterAgreesWithSelectors(t *testing.T) {
 
 func TestRouterOneHotName(t *testing.T) {
 	h := HashName("hot")
-	routes := []Route{{Selector{HashLast: h - 1}, 1}, {Selector{HashFirst: h, HashLast: h}, 2}, {Selector{HashFirst: h + 1, HashLast: maxHash}, 3}}
+	routes := []Route{
+		{Selector{HashLast: h - 1}, 1}, {Selector{HashFirst: h, HashLast: h}, 2}, {
+			Selector{HashFirst: h + 1, HashLast: maxHash}, 3,
+		},
+	}
 	r, err := NewRouter(1, routes)
 	if err != nil {
 		t.Fatal(err)

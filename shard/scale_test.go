@@ -65,7 +65,10 @@ func BenchmarkAcquireRelease(b *testing.B) {
 	b.ReportAllocs()
 	for i := range b.N {
 		seq := AcquireID{Seq: uint64(i + 1)}
-		r.apply(Command{Kind: KindAcquire, Registration: reg, Acquire: seq, FirstIncompleteSeq: uint64(i), Name: "a/name", Mode: Exclusive})
+		r.apply(Command{
+			Kind: KindAcquire, Registration: reg, Acquire: seq, FirstIncompleteSeq: uint64(i), Name: "a/name",
+			Mode: Exclusive,
+		})
 		r.apply(Command{Kind: KindRelease, Registration: reg, Acquire: seq, Name: "a/name"})
 	}
 }
@@ -141,7 +144,8 @@ func TestManyNames(t *testing.T) {
 	r.acquireMany(reg, 0, n, 0)
 	check()
 	for i := range n / 2 {
-		if res := r.apply(Command{Kind: KindRelease, Registration: reg, Acquire: AcquireID{Seq: uint64(i + 1)}, Name: name60(i)}); res[0].Status != StatusOK {
+		if res := r.apply(Command{Kind: KindRelease, Registration: reg, Acquire: AcquireID{Seq: uint64(i + 1)},
+			Name: name60(i)}); res[0].Status != StatusOK {
 			t.Fatal(res[0])
 		}
 	}
@@ -187,7 +191,10 @@ func TestPosition(t *testing.T) {
 	}
 	const n = 1000
 	acquire := func(i int) Result {
-		return r.apply(Command{Kind: KindAcquire, Registration: regs[i%4], Acquire: AcquireID{Seq: uint64(i + 1)}, Name: "x", Mode: Exclusive, Wait: 1e12})[0]
+		return r.apply(Command{
+			Kind: KindAcquire, Registration: regs[i%4], Acquire: AcquireID{Seq: uint64(i + 1)}, Name: "x",
+			Mode: Exclusive, Wait: 1e12,
+		})[0]
 	}
 	for i := range n {
 		if res := acquire(i); i > 0 && res.Position != i-1 {

@@ -20,7 +20,10 @@ func (s Selector) Validate() error {
 		n += len(x) + 1
 	}
 	if n > MaxSelector {
-		return &RuleError{Field: "selector", Rule: fmt.Sprintf("prefixes must total at most %d bytes", MaxSelector), Got: fmt.Sprintf("%d bytes", n)}
+		return &RuleError{
+			Field: "selector", Rule: fmt.Sprintf("prefixes must total at most %d bytes", MaxSelector),
+			Got: fmt.Sprintf("%d bytes", n),
+		}
 	}
 	return s.wellFormed()
 }
@@ -28,11 +31,17 @@ func (s Selector) Validate() error {
 // wellFormed is Validate without the size limit.
 func (s *Selector) wellFormed() error {
 	if s.HashFirst > s.HashLast {
-		return &RuleError{Field: "selector", Rule: "hash_first must not be above hash_last", Got: fmt.Sprintf("%#x and %#x", s.HashFirst, s.HashLast)}
+		return &RuleError{
+			Field: "selector", Rule: "hash_first must not be above hash_last",
+			Got: fmt.Sprintf("%#x and %#x", s.HashFirst, s.HashLast),
+		}
 	}
 	for _, x := range s.Excluded {
 		if len(x) <= len(s.Prefix) || !strings.HasPrefix(x, s.Prefix) {
-			return &RuleError{Field: "selector", Rule: "excluded prefixes must be longer than its prefix and begin with it", Got: fmt.Sprintf("%.64q", x)}
+			return &RuleError{
+				Field: "selector", Rule: "excluded prefixes must be longer than its prefix and begin with it",
+				Got: fmt.Sprintf("%.64q", x),
+			}
 		}
 	}
 	return nil
@@ -70,7 +79,8 @@ func (s Selector) clone() Selector {
 }
 
 func (s *Selector) equal(o *Selector) bool {
-	return s.Prefix == o.Prefix && s.HashFirst == o.HashFirst && s.HashLast == o.HashLast && slices.Equal(s.Excluded, o.Excluded)
+	return s.Prefix == o.Prefix && s.HashFirst == o.HashFirst && s.HashLast == o.HashLast &&
+		slices.Equal(s.Excluded, o.Excluded)
 }
 
 // Overlaps reports whether s and o may have a name in common.

@@ -93,7 +93,8 @@ func TestSelectorAlgebra(t *testing.T) {
 				t.Fatalf("%+v doesn't cover %+v: %q", list, b, name)
 			}
 		}
-		if common && !a.Overlaps(b) || a.Overlaps(b) != b.Overlaps(a) || (len(a.subtract(b)) == 0) != Covers([]Selector{b}, a) {
+		if common && !a.Overlaps(b) || a.Overlaps(b) != b.Overlaps(a) ||
+			(len(a.subtract(b)) == 0) != Covers([]Selector{b}, a) {
 			t.Fatalf("%+v and %+v: overlaps is wrong", a, b)
 		}
 		if Covers(less, b) || !Covers(With(less, b), b) {
@@ -112,7 +113,9 @@ func TestSelectorsJoinAgain(t *testing.T) {
 	whole := Selector{Excluded: []string{"us/"}, HashLast: maxHash}
 	var parts []Selector
 	for i := range uint64(16) {
-		parts = append(parts, Selector{Prefix: "eu/", Excluded: []string{"eu/x"}, HashFirst: i << 60, HashLast: i<<60 + (1<<60 - 1)})
+		parts = append(parts, Selector{
+			Prefix: "eu/", Excluded: []string{"eu/x"}, HashFirst: i << 60, HashLast: i<<60 + (1<<60 - 1),
+		})
 	}
 	list := []Selector{whole}
 	for _, i := range rng.Perm(16) {
@@ -142,7 +145,8 @@ func TestSelectorValidate(t *testing.T) {
 	} {
 		err := c.s.Validate()
 		var rule *RuleError
-		if c.want == "" && err != nil || c.want != "" && (!errors.As(err, &rule) || !strings.Contains(rule.Rule, c.want)) {
+		if c.want == "" && err != nil ||
+			c.want != "" && (!errors.As(err, &rule) || !strings.Contains(rule.Rule, c.want)) {
 			t.Errorf("%.40v: %v", c.s, err)
 		}
 	}

@@ -148,14 +148,16 @@ func (l *loader) migrationRecord(k recordKind, c *coder) error {
 		c.uvarint((*uint64)(&r.Registration))
 		c.varint(&r.Remaining)
 		f := &m.frozen[len(m.frozen)-1]
-		if n := len(f.leases); n >= MaxFreezeLeases || n > 0 && f.leases[n-1].Registration >= r.Registration || r.Remaining < 0 || r.Remaining > MaxTTL {
+		if n := len(f.leases); n >= MaxFreezeLeases || n > 0 && f.leases[n-1].Registration >= r.Registration ||
+			r.Remaining < 0 || r.Remaining > MaxTTL {
 			err = errMigrations
 		}
 		f.leases = append(f.leases, r)
 	case recMoved:
 		var v movedSpan
 		c.movedRecord(&v)
-		if c.err == nil && (!v.sel.isCanonical() || v.at < 0 || v.at > m.time || len(m.moved) > 0 && m.moved[len(m.moved)-1].at > v.at ||
+		if c.err == nil && (!v.sel.isCanonical() || v.at < 0 || v.at > m.time ||
+			len(m.moved) > 0 && m.moved[len(m.moved)-1].at > v.at ||
 			len(m.moved) >= int(m.limits.MovedSpans) || !slices.IsSorted(v.regs)) {
 			err = errMigrations
 		}
@@ -165,7 +167,8 @@ func (l *loader) migrationRecord(k recordKind, c *coder) error {
 	case recStaged:
 		var s stagedSpan
 		c.stagedRecord(&s)
-		if h := (Migration{ID: s.migration, Span: s.span}); m.stagedIndex(&h) >= 0 || m.findMigration(h.ID).state(h.Span) != SpanUnknown {
+		if h := (Migration{ID: s.migration, Span: s.span}); m.stagedIndex(&h) >= 0 ||
+			m.findMigration(h.ID).state(h.Span) != SpanUnknown {
 			err = errMigrations
 		}
 		s.load = newSpanLoader()
@@ -207,8 +210,10 @@ func (l *loader) frozen(f *frozenSpan) error {
 
 func (l *loader) retainedRegistration(r *regRec) error {
 	m := l.m
-	if _, twice := l.retained[r.number]; twice || m.regByNumber[r.number] != none || r.number < 1 || uint64(r.number) >= m.nextReg ||
-		validateText("client", r.client, MaxClient) != nil || r.endedAt < -maxTime || r.endedAt > m.time || r.reason == ReasonNone || r.reason > ReasonIdle ||
+	if _, twice := l.retained[r.number]; twice || m.regByNumber[r.number] != none || r.number < 1 ||
+		uint64(r.number) >= m.nextReg ||
+		validateText("client", r.client, MaxClient) != nil || r.endedAt < -maxTime || r.endedAt > m.time ||
+		r.reason == ReasonNone || r.reason > ReasonIdle ||
 		len(r.events) > 0 || r.dormant {
 		return errors.New("invalid retained registration")
 	}

@@ -172,7 +172,8 @@ func (c *coder) kind(k recordKind) { c.out = append(c.out, byte(k)) }
 func (s *state) headerRecord() headerRecord {
 	return headerRecord{
 		id: uint64(s.id), index: s.index, term: s.term, time: s.time,
-		nextToken: s.nextToken, nextReg: s.nextReg, firstEpoch: s.firstEpoch, nextArrival: s.nextArrival, limits: s.limits, owns: s.owns,
+		nextToken: s.nextToken, nextReg: s.nextReg, firstEpoch: s.firstEpoch, nextArrival: s.nextArrival,
+		limits: s.limits, owns: s.owns,
 		generation: s.generation, completedBelow: s.completedBelow,
 	}
 }

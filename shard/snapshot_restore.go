@@ -99,7 +99,8 @@ func rank(k recordKind) int {
 		return 0 // rejected as unknown
 	}
 	return [...]int{
-		recHeader: 1, recMigration: 2, recFrozen: 3, recLease: 3, recMoved: 4, recStaged: 5, recChunk: 5, recRegistration: 6, recRetained: 7,
+		recHeader: 1, recMigration: 2, recFrozen: 3, recLease: 3, recMoved: 4, recStaged: 5, recChunk: 5,
+		recRegistration: 6, recRetained: 7,
 		recLock: 8, recHold: 8, recWait: 8, recResult: 9, recTombstone: 10, recEnd: 11,
 	}[k]
 }
@@ -165,7 +166,8 @@ func counterOK(v uint64) bool { return v >= 1 && v <= 2*MaxCounter }
 
 func (l *loader) header(x *headerRecord) error {
 	if x.id > 1<<32-1 || x.time < 0 || x.time > maxTime ||
-		!counterOK(x.nextToken) || !counterOK(x.nextReg) || !counterOK(x.firstEpoch) || x.nextArrival < 1 || x.generation < 1 {
+		!counterOK(x.nextToken) || !counterOK(x.nextReg) || !counterOK(x.firstEpoch) || x.nextArrival < 1 ||
+		x.generation < 1 {
 		return errors.New("header field out of range")
 	}
 	m := l.m
@@ -240,7 +242,8 @@ func (l *loader) lock(x *lockRecord) error {
 	if x.mode > maxMode || (x.mode == Counted) != (x.limit > 0) {
 		return errors.New("a lock's mode and limit disagree")
 	}
-	if x.delayUntil < 0 || x.delayUntil > m.time+MaxLockDelay || (x.delayUntil == 0) != (x.delayToken == 0) || uint64(x.delayToken) >= m.nextToken {
+	if x.delayUntil < 0 || x.delayUntil > m.time+MaxLockDelay || (x.delayUntil == 0) != (x.delayToken == 0) ||
+		uint64(x.delayToken) >= m.nextToken {
 		return errors.New("a lock-delay is out of range")
 	}
 	h := m.addLock(x.name, hash)
@@ -365,7 +368,8 @@ func (l *loader) wait(h uint32, x *acquireRecord) error {
 		return errors.New("a wait in a lock without a queue")
 	}
 	e := m.exts.Mut(&m.cow, lk.ext)
-	if x.token <= l.lastArrival || x.token >= m.nextArrival || x.place >= e.enqueued || e.waiters > 0 && x.place <= l.lastPlace {
+	if x.token <= l.lastArrival || x.token >= m.nextArrival || x.place >= e.enqueued ||
+		e.waiters > 0 && x.place <= l.lastPlace {
 		return errors.New("waits out of order")
 	}
 	l.lastArrival, l.lastPlace = x.token, x.place
@@ -392,8 +396,10 @@ func (l *loader) wait(h uint32, x *acquireRecord) error {
 func (l *loader) cachedResult(slot uint32, x *acquireRecord) error {
 	m := l.m
 	st, code := Status(x.permits>>8), limitCode(x.permits>>16)
-	okStatus := st == StatusOK || st == StatusModeConflict || st == StatusPermitLimitMismatch || st == StatusLimitExceeded
-	if !okStatus || code >= numLimitCodes || x.permits>>24 != 0 || x.token >= m.nextToken || Reason(x.permits) > ReasonIdle {
+	okStatus := st == StatusOK || st == StatusModeConflict || st == StatusPermitLimitMismatch ||
+		st == StatusLimitExceeded
+	if !okStatus || code >= numLimitCodes || x.permits>>24 != 0 || x.token >= m.nextToken ||
+		Reason(x.permits) > ReasonIdle {
 		return errors.New("cached result field out of range")
 	}
 	if x.at < 0 || x.at <= m.time-ResultRetention || m.results.tail != none && m.acqs.At(m.results.tail).at > x.at {
@@ -468,7 +474,8 @@ func (l *loader) tombstone(e *tombstone) error {
 	switch {
 	case e.number < 1 || uint64(e.number) >= m.nextReg || e.session == SessionID{}:
 		return errors.New("tombstone has an invalid session or registration number")
-	case e.at < 0 || e.at <= m.time-TombstoneRetention || e.at > m.time || m.tombstoneList.tail != none && m.tombstones.At(m.tombstoneList.tail).at > e.at:
+	case e.at < 0 || e.at <= m.time-TombstoneRetention || e.at > m.time || m.tombstoneList.tail != none &&
+		m.tombstones.At(m.tombstoneList.tail).at > e.at:
 		return errors.New("tombstone is out of order or expired")
 	case e.reason != ReasonClosed && e.reason != ReasonIdle && !isInvoluntary(e.reason):
 		return errors.New("tombstone has an invalid reason")

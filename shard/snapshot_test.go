@@ -49,7 +49,8 @@ func TestSnapshotDamage(t *testing.T) {
 		}
 		bad := bytes.Clone(data)
 		bad[i] ^= 0x10
-		if m, err := Restore(bytes.NewReader(bad)); !errors.Is(err, ErrCorrupt) && !errors.Is(err, ErrNewerFormat) || m != nil {
+		if m, err := Restore(bytes.NewReader(bad)); !errors.Is(err, ErrCorrupt) && !errors.Is(err, ErrNewerFormat) ||
+			m != nil {
 			t.Fatalf("flipped at %d: %v", i, err)
 		}
 	}

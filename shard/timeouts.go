@@ -25,7 +25,9 @@ func (m *Machine) Due(now LeaderTime, max int) []Command {
 	}
 	m.delayTimers.due(int64(now), func(h uint32) bool {
 		x := m.exts.At(h)
-		out = append(out, Command{Kind: KindEndLockDelay, Name: string(m.nameOf(m.locks.At(x.lock))), Token: x.delayToken})
+		out = append(out, Command{
+			Kind: KindEndLockDelay, Name: string(m.nameOf(m.locks.At(x.lock))), Token: x.delayToken,
+		})
 		return len(out) < max
 	})
 	// Idle timers are not reset on each use, so they can fire early. Reschedule those that did.

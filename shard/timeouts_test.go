@@ -8,7 +8,9 @@ func TestDueIsExact(t *testing.T) {
 	r := newRig(t)
 	a, b := r.register(1), r.register(2)
 	r.apply(
-		Command{Kind: KindAcquire, Registration: a, Acquire: AcquireID{Seq: 1}, Name: "x", Mode: Exclusive, LockDelay: 20e9},
+		Command{
+			Kind: KindAcquire, Registration: a, Acquire: AcquireID{Seq: 1}, Name: "x", Mode: Exclusive, LockDelay: 20e9,
+		},
 		Command{Kind: KindAcquire, Registration: b, Acquire: AcquireID{Seq: 1}, Name: "x", Mode: Exclusive, Wait: 5e9},
 		Command{Kind: KindAcquire, Registration: b, Acquire: AcquireID{Seq: 2}, Name: "x", Mode: Exclusive, Wait: 50e9},
 	)

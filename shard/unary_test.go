@@ -9,7 +9,9 @@ func TestLinks(t *testing.T) {
 	r, session := newRig(t), SessionID{1}
 	home := r.apply(Command{Kind: KindRegister, Session: session, Client: "c", TTL: MinTTL, Home: true})[0].Registration
 	update := func(op LinkOp, version int64) (Link, Status) {
-		c := Command{Kind: KindUpdateLinks, Session: session, Registration: home, Links: []LinkUpdate{{99, op, version}}}
+		c := Command{
+			Kind: KindUpdateLinks, Session: session, Registration: home, Links: []LinkUpdate{{99, op, version}},
+		}
 		status := r.apply(c)[0].Status
 		r.reload(t)
 		return r.m.Links(session)[1], status
@@ -25,7 +27,9 @@ func TestLinks(t *testing.T) {
 	if idle.Active {
 		t.Error("link is still active")
 	}
-	if due := r.m.Due(2*IdleTimeout, 10); slices.ContainsFunc(due, func(c Command) bool { return c.Kind == KindDropIdle }) {
+	if due := r.m.Due(2*IdleTimeout, 10); slices.ContainsFunc(due, func(c Command) bool {
+		return c.Kind == KindDropIdle
+	}) {
 		t.Error("an unused home registration is due to leave")
 	}
 	r.apply(Command{Kind: KindClose, Registration: home})

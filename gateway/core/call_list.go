@@ -190,7 +190,8 @@ func (p *listingPart) OnResponse(resp *nodev1.Response) {
 			l.out.WantMap = true
 			l.routes.AwaitMap(l)
 		}
-	case result == pageShort && l.now()-l.call.arrived < (l.call.softDeadline-l.call.arrived)/4: // time for another round
+	case result == pageShort && l.now()-l.call.arrived < (l.call.softDeadline-l.call.arrived)/4:
+		// time for another round
 		l.Reroute()
 	default:
 		l.call.respond(l.page.response(nil), nil)

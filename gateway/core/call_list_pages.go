@@ -50,7 +50,8 @@ func checkPageSize(field string, size *uint32, unset, limit uint32) (int, *lockv
 		return int(unset), nil
 	}
 	if *size < 1 || *size > limit {
-		return 0, invalid(field, fmt.Sprintf("must be 1 to %d (is %d); omit it for the default of %d", limit, *size, unset))
+		return 0, invalid(field, fmt.Sprintf("must be 1 to %d (is %d); omit it for the default of %d",
+			limit, *size, unset))
 	}
 	return int(*size), nil
 }

@@ -227,7 +227,9 @@ func TestListDuringMigration(t *testing.T) {
 			if k >= 0 && announced {
 				w.m = proto.CloneOf(w.m)
 				w.m.Generation++
-				w.m.Migrations = []*placementv1.Migration{{Id: uint64(i + 1), FromShard: uint32(from + 1), ToShard: uint32(to + 1)}}
+				w.m.Migrations = []*placementv1.Migration{
+					{Id: uint64(i + 1), FromShard: uint32(from + 1), ToShard: uint32(to + 1)},
+				}
 				w.step(Input{Kind: MapUpdate, Map: w.m, Router: hashRouter(4)})
 			}
 			w.step(Input{Kind: CallStarted, Call: i + 1, Request: &lockv1.ListRequest{}})
@@ -280,7 +282,8 @@ func TestListWithStaleMap(t *testing.T) {
 	w.step(Input{Kind: CallStarted, Call: 1, Request: &lockv1.ListRequest{}})
 	w.run(time.Second)
 	if len(w.results[1]) > 0 || attempts > 20 || w.mapRequests == 0 {
-		t.Errorf("got responses %v, %d list requests, %d map requests; want none, at most 20, at least 1", w.results[1], attempts, w.mapRequests)
+		t.Errorf("got responses %v, %d list requests, %d map requests; want none, at most 20, at least 1",
+			w.results[1], attempts, w.mapRequests)
 	}
 	w.m = proto.CloneOf(full)
 	w.m.Generation = 2

@@ -39,7 +39,9 @@ func checkLockToken(cl *call, r *lockv1.CheckTokenRequest) *lockv1.Failure {
 		return f
 	}
 	msg := &nodev1.Request{Op: &nodev1.Request_CheckToken{CheckToken: &nodev1.CheckToken{Name: r.Name, Token: r.Token}}}
-	cl.forward(r.Name, msg, func(_ *route.RPC, resp *nodev1.Response) { cl.respond(resp.GetCheckToken(), resp.Failure) })
+	cl.forward(r.Name, msg, func(_ *route.RPC, resp *nodev1.Response) {
+		cl.respond(resp.GetCheckToken(), resp.Failure)
+	})
 	return nil
 }
 
@@ -78,7 +80,8 @@ func forceRelease(cl *call, r *lockv1.ForceReleaseRequest) *lockv1.Failure {
 		}
 		if f == nil {
 			cl.audit("force release", "name", r.Name, "token", r.GetToken(), "by", cl.caller, "reason", r.Reason,
-				"released", result.GetHoldsReleased(), "holders", formatHolders(result.GetReleased()), "shard", uint32(rpc.Target))
+				"released", result.GetHoldsReleased(), "holders", formatHolders(result.GetReleased()),
+				"shard", uint32(rpc.Target))
 		}
 		cl.respond(result, f)
 	})

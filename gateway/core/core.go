@@ -47,7 +47,9 @@ func New(cfg Config) *Core {
 		streams: streamTable{env: e, byID: map[StreamID]*stream{}, bySession: map[shard.SessionID]*stream{},
 			heartbeats: heartbeats{env: e}},
 		calls: callTable{env: e, byID: map[CallID]*call{}},
-		unary: unaryTable{env: e, sessions: map[shard.SessionID]*unarySession{}, acquires: map[acquireKey]*acquireCall{}},
+		unary: unaryTable{
+			env: e, sessions: map[shard.SessionID]*unarySession{}, acquires: map[acquireKey]*acquireCall{},
+		},
 	}
 	c.streams.heartbeats.timer.Fire = c.streams.heartbeats.fire
 	e.shed = func(name string) *lockv1.Failure { return e.routes.Shed(name, len(c.streams.heartbeats.streams)) }
@@ -213,8 +215,8 @@ func (c *Core) Stats() Stats {
 // RoutingVersion returns a counter that increases whenever a routing change may have affected Ready.
 func (c *Core) RoutingVersion() uint64 { return c.routes.Version }
 
-// Ready reports whether the gateway has a map, is not shutting down, and is connected to the leader of every shard in its
-// region. shards counts the shards of all regions, and led those with a connected leader.
+// Ready reports whether the gateway has a map, is not shutting down, and is connected to the leader of every shard in
+// its region. shards counts the shards of all regions, and led those with a connected leader.
 func (c *Core) Ready() (ok bool, shards, led int) {
 	ok = c.routes.HasMap() && !c.stopping
 	for _, s := range c.routes.Shards {

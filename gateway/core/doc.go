@@ -1,8 +1,8 @@
 // Package core is the deterministic logic of a gateway. It routes client requests to shard leaders, and registers,
 // renews and closes sessions.
 //
-// It uses no clock, goroutines or I/O, and takes randomness from its Config. Core.Step handles one Input and appends the
-// effects to an Output. Package gateway owns the streams and the timer.
+// It uses no clock, goroutines or I/O, and takes randomness from its Config. Core.Step handles one Input and appends
+// the effects to an Output. Package gateway owns the streams and the timer.
 //
 // # Structure
 //

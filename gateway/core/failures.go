@@ -40,7 +40,8 @@ func shuttingDown() *lockv1.Failure {
 // registrationEnded returns the failure for an operation whose registration ended for an unknown reason.
 func registrationEnded() *lockv1.Failure {
 	return fail(codes.FailedPrecondition, reason.SessionEnded, "session_id", "must be live",
-		"the session has ended in this lock's shard (expired, closed or revoked); its locks in that shard were released")
+		"the session has ended in this lock's shard (expired, closed or revoked); its locks in that shard "+
+			"were released")
 }
 
 // sessionEndedBy returns the failure for a session that has ended. actor and comment describe a revocation.
@@ -67,7 +68,8 @@ func unexpectedAcquireResult() *lockv1.Failure {
 	return fail(codes.Internal, reason.Internal, "", "", "the shard returned an unexpected result for an acquire")
 }
 
-// ambiguousAcquire converts the rejection of a retry into UNAVAILABLE, because an earlier attempt may have been applied.
+// ambiguousAcquire converts the rejection of a retry into UNAVAILABLE, because an earlier attempt may have been
+// applied.
 func ambiguousAcquire(rejection *lockv1.Failure) *lockv1.Failure {
 	f := fail(codes.Unavailable, reason.Of(rejection), "", "",
 		rejection.Message+"; an earlier attempt may have been applied: retry with the same ID, or cancel the acquire")

@@ -59,7 +59,8 @@ func TestWaitMigratesToFullDisk(t *testing.T) {
 		}
 		waiting := len(w.shards[1].lock(name).queue)
 		// With a seq or a caller-supplied request ID, the wait remains and the failure is ambiguous.
-		if unknown := codes.Code(got.GetCode()) == codes.Unavailable; unknown != (via != "unary") || unknown != (waiting == 1) {
+		if unknown := codes.Code(got.GetCode()) == codes.Unavailable; unknown != (via != "unary") ||
+			unknown != (waiting == 1) {
 			t.Errorf("%s: %d waiters remain after %v", via, waiting, got)
 		}
 	}
@@ -79,8 +80,14 @@ func TestCancelOnFullDisk(t *testing.T) {
 		return nil
 	}
 	name := nameIn(w, 2)
-	w.step(Input{Kind: CallStarted, Call: 3, Request: &lockv1.AcquireRequest{SessionId: session, Name: name, RequestId: hexID(3)}})
-	w.step(Input{Kind: CallStarted, Call: 4, Request: &lockv1.CancelRequest{SessionId: session, Name: name, RequestId: hexID(4)}})
+	w.step(Input{
+		Kind: CallStarted, Call: 3, Request: &lockv1.AcquireRequest{
+			SessionId: session, Name: name, RequestId: hexID(3),
+		},
+	})
+	w.step(Input{
+		Kind: CallStarted, Call: 4, Request: &lockv1.CancelRequest{SessionId: session, Name: name, RequestId: hexID(4)},
+	})
 	w.settle()
 	if a := w.results[3]; len(a) != 1 || reason.Of(a[0].Failure) != "DISK_FULL" {
 		t.Errorf("acquire: got %v, want DISK_FULL", a)

@@ -18,9 +18,12 @@ func FuzzFrames(f *testing.F) {
 		{Op: &lockv1.SessionOp_Release{Release: &lockv1.ReleaseOp{Seq: 1, Name: "x", Token: 3}}},
 		{Op: &lockv1.SessionOp_Renew{Renew: &lockv1.RenewOp{Number: 1}}},
 		{Op: &lockv1.SessionOp_Close{Close: &lockv1.CloseOp{}}}}})
-	nodeSeed, _ := proto.Marshal(&nodev1.ExchangeResponse{Responses: []*nodev1.Response{{Id: 1, Failure: reject(14, "NOT_LEADER").Failure,
-		Leader: &nodev1.LeaderHint{Shard: 1, Term: 9, Node: 2}}}, Renewed: []*nodev1.Renewed{{SessionId: make([]byte, 16), Number: 1}},
-		Pushes: []*nodev1.Push{{SessionId: make([]byte, 16)}}})
+	nodeSeed, _ := proto.Marshal(
+		&nodev1.ExchangeResponse{Responses: []*nodev1.Response{{Id: 1, Failure: reject(14, "NOT_LEADER").Failure,
+			Leader: &nodev1.LeaderHint{Shard: 1, Term: 9, Node: 2}}}, Renewed: []*nodev1.Renewed{
+			{SessionId: make([]byte, 16), Number: 1},
+		},
+			Pushes: []*nodev1.Push{{SessionId: make([]byte, 16)}}})
 	f.Add(seed, nodeSeed)
 	f.Fuzz(func(t *testing.T, frame, node []byte) {
 		w := newSim(1, 2, 3)

@@ -164,7 +164,9 @@ func uniformLatency(nodes int, latency time.Duration) map[uint64]time.Duration {
 	return m
 }
 
-var latencies = []time.Duration{500 * time.Microsecond, 40 * time.Millisecond, 150 * time.Millisecond, 300 * time.Millisecond}
+var latencies = []time.Duration{
+	500 * time.Microsecond, 40 * time.Millisecond, 150 * time.Millisecond, 300 * time.Millisecond,
+}
 
 // TestOneRoundTrip checks that a remote acquire costs one round trip once the session is registered. No
 // acquire is resent while its response is in flight, even on a stalling link or before the leader is known.
@@ -182,12 +184,15 @@ func TestOneRoundTrip(t *testing.T) {
 			cold := took("x")
 			l.runFor(10 * time.Second)
 			l.stall = [2]Time{l.now + latency, l.now + latency + stall}
-			if d := took("x2"); hashShard(l.sim, "x2") != hashShard(l.sim, "x") || d < 2*latency || d > 2*latency+stall {
+			if d := took("x2"); hashShard(l.sim, "x2") != hashShard(l.sim, "x") || d < 2*latency ||
+				d > 2*latency+stall {
 				t.Errorf("latency %v, stall %v: acquire took %v, want one round trip", latency, stall, d)
 			}
 			l.runFor(10 * time.Second)
-			if l.received["acquire 1"] != 1 || l.received["acquire 2"] != 1 || l.received["Register"] > 2 || cold > 6*latency {
-				t.Errorf("latency %v, stall %v: first acquire took %v; nodes received %v", latency, stall, cold, l.received)
+			if l.received["acquire 1"] != 1 || l.received["acquire 2"] != 1 || l.received["Register"] > 2 ||
+				cold > 6*latency {
+				t.Errorf("latency %v, stall %v: first acquire took %v; nodes received %v",
+					latency, stall, cold, l.received)
 			}
 		}
 	}
@@ -213,13 +218,14 @@ func TestRemoteRenewals(t *testing.T) {
 			}
 		}
 		if l.received["renewal"] != beats || acked != beats {
-			t.Errorf("latency %v: sent %d heartbeats, node received %d, client got %d acks", latency, beats, l.received["renewal"], acked)
+			t.Errorf("latency %v: sent %d heartbeats, node received %d, client got %d acks",
+				latency, beats, l.received["renewal"], acked)
 		}
 	}
 }
 
-// TestRemoteHeartbeatGetsEmptyFrame checks that a heartbeat for a remote shard gets an empty frame immediately, so that the
-// client does not fail over while the ack is in flight.
+// TestRemoteHeartbeatGetsEmptyFrame checks that a heartbeat for a remote shard gets an empty frame immediately, so that
+// the client does not fail over while the ack is in flight.
 func TestRemoteHeartbeatGetsEmptyFrame(t *testing.T) {
 	for _, region := range []string{"eu", "us"} {
 		w := newSim(1, 2, 3)
@@ -233,8 +239,10 @@ func TestRemoteHeartbeatGetsEmptyFrame(t *testing.T) {
 		c.acquire(name, 0)
 		w.settle()
 		var out Output
-		w.core.Step(&Input{Kind: StreamFrame, Stream: 1, Frame: &lockv1.SessionRequest{EchoMs: c.echo, Ops: []*lockv1.SessionOp{c.renewOp()}}}, w.now, &out)
-		if n := len(out.Streams); n != map[string]int{"eu": 0, "us": 1}[region] || n > 0 && len(out.Streams[0].Events) > 0 {
+		w.core.Step(&Input{Kind: StreamFrame, Stream: 1,
+			Frame: &lockv1.SessionRequest{EchoMs: c.echo, Ops: []*lockv1.SessionOp{c.renewOp()}}}, w.now, &out)
+		if n := len(out.Streams); n != map[string]int{"eu": 0, "us": 1}[region] ||
+			n > 0 && len(out.Streams[0].Events) > 0 {
 			t.Errorf("shard in %s: unexpected immediate frames %v", region, out.Streams)
 		}
 	}
@@ -256,12 +264,16 @@ func TestResumeRenewsRemoteLeases(t *testing.T) {
 			known = append(known, &lockv1.KnownEpoch{Shard: s.id, Registration: r.num, Epoch: r.epoch})
 		}
 		l.step(Input{Kind: StreamClosed, Stream: c.id})
-		r := &client{w: l.sim, id: 9, names: c.names, tokens: map[uint64]uint64{}, pending: map[uint64]bool{}, finals: map[uint64]int{}, renew: c.renew, seq: c.seq}
+		r := &client{
+			w: l.sim, id: 9, names: c.names, tokens: map[uint64]uint64{}, pending: map[uint64]bool{},
+			finals: map[uint64]int{}, renew: c.renew, seq: c.seq,
+		}
 		l.step(Input{Kind: StreamOpened, Stream: 9})
 		renew := r.renewOp()
 		renew.GetRenew().Known = known
 		start := l.now
-		r.send(&lockv1.SessionOp{Op: &lockv1.SessionOp_Resume{Resume: &lockv1.ResumeOp{SessionId: c.sessionToken, StreamGen: 2}}}, renew)
+		r.send(&lockv1.SessionOp{Op: &lockv1.SessionOp_Resume{Resume: &lockv1.ResumeOp{SessionId: c.sessionToken,
+			StreamGen: 2}}}, renew)
 		acked, listed := Time(0), 0
 		l.run(start+10*time.Second, func() bool {
 			for _, e := range r.poll() {
@@ -277,7 +289,8 @@ func TestResumeRenewsRemoteLeases(t *testing.T) {
 			return false
 		})
 		if limit := 2*latency + leaderBatchDelay + renewBatchInterval; acked == 0 || acked > limit || listed != 0 {
-			t.Errorf("latency %v: renewed %v after the resume, want at most %v; hold listed in %d inventories, want 0", latency, acked, limit, listed)
+			t.Errorf("latency %v: renewed %v after the resume, want at most %v; hold listed in %d inventories, want 0",
+				latency, acked, limit, listed)
 		}
 	}
 }
@@ -373,7 +386,9 @@ func TestLocalLocksAvoidRemoteRegions(t *testing.T) {
 		for hashShard(w, name) != shard {
 			name += "x"
 		}
-		r, d := do(&lockv1.AcquireRequest{SessionId: id.(*lockv1.OpenSessionResponse).SessionId, Name: name, RequestId: fmt.Sprintf("%032x", call+1)})
+		r, d := do(&lockv1.AcquireRequest{
+			SessionId: id.(*lockv1.OpenSessionResponse).SessionId, Name: name, RequestId: fmt.Sprintf("%032x", call+1),
+		})
 		if !r.(*lockv1.AcquireResponse).Granted {
 			t.Fatalf("%s was not granted", name)
 		}

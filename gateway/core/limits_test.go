@@ -180,7 +180,10 @@ func TestBackgroundCancelsAreBounded(t *testing.T) {
 	}
 	rejected := 0
 	for id := CallID(3); id < 103; id++ {
-		w.step(Input{Kind: CallStarted, Call: id, GeneratedID: true, Request: &lockv1.AcquireRequest{SessionId: s, Name: "y", RequestId: hexID(uint64(id))}})
+		w.step(Input{
+			Kind: CallStarted, Call: id, GeneratedID: true,
+			Request: &lockv1.AcquireRequest{SessionId: s, Name: "y", RequestId: hexID(uint64(id))},
+		})
 		for _, a := range w.results[id] {
 			if d := a.Failure.GetDetail(); d.GetLimitName() != "calls" {
 				t.Fatalf("rejected with %v", a.Failure)
@@ -190,7 +193,8 @@ func TestBackgroundCancelsAreBounded(t *testing.T) {
 		w.step(Input{Kind: CallDisconnected, Call: id})
 	}
 	if w.core.unary.backgroundCancels > 20 || rejected < 80 {
-		t.Errorf("%d cancels in the background, %d calls rejected; the limit is 20", w.core.unary.backgroundCancels, rejected)
+		t.Errorf("%d cancels in the background, %d calls rejected; the limit is 20",
+			w.core.unary.backgroundCancels, rejected)
 	}
 	for _, n := range w.nodes {
 		w.up(n)
@@ -199,7 +203,8 @@ func TestBackgroundCancelsAreBounded(t *testing.T) {
 	if w.core.unary.backgroundCancels != 0 {
 		t.Errorf("got %d background cancels, want 0", w.core.unary.backgroundCancels)
 	}
-	if a := w.call(t, 200, &lockv1.AcquireRequest{SessionId: s, Name: "z", RequestId: hexID(200)}); a.Failure.GetDetail().GetLimitName() != "" {
+	if a := w.call(t, 200, &lockv1.AcquireRequest{SessionId: s, Name: "z",
+		RequestId: hexID(200)}); a.Failure.GetDetail().GetLimitName() != "" {
 		t.Errorf("still rejected: %v", a.Failure)
 	}
 }

@@ -67,7 +67,8 @@ func TestKeepAliveWithPartitionedRegion(t *testing.T) {
 			other = nameIn(w, 2)
 		}
 		for i, n := range []string{home, other} {
-			if a := w.call(t, CallID(10+i), &lockv1.AcquireRequest{SessionId: s, Name: n, RequestId: hexID(uint64(i))}); a.Failure != nil {
+			if a := w.call(t, CallID(10+i),
+				&lockv1.AcquireRequest{SessionId: s, Name: n, RequestId: hexID(uint64(i))}); a.Failure != nil {
 				t.Fatal(a.Failure)
 			}
 		}
@@ -126,9 +127,13 @@ func (a *client) hold(t *testing.T, name string) {
 // resume closes a client's stream and resumes its session on a new one.
 func (w *sim) resume(id StreamID, a *client) *client {
 	w.step(Input{Kind: StreamClosed, Stream: a.id})
-	b := &client{w: w, id: id, names: a.names, tokens: a.tokens, pending: map[uint64]bool{}, finals: map[uint64]int{}, renew: a.renew, seq: a.seq}
+	b := &client{
+		w: w, id: id, names: a.names, tokens: a.tokens, pending: map[uint64]bool{}, finals: map[uint64]int{},
+		renew: a.renew, seq: a.seq,
+	}
 	w.step(Input{Kind: StreamOpened, Stream: id})
-	b.send(&lockv1.SessionOp{Op: &lockv1.SessionOp_Resume{Resume: &lockv1.ResumeOp{SessionId: a.sessionToken, StreamGen: 2}}}, b.renewOp())
+	b.send(&lockv1.SessionOp{Op: &lockv1.SessionOp_Resume{Resume: &lockv1.ResumeOp{SessionId: a.sessionToken,
+		StreamGen: 2}}}, b.renewOp())
 	return b
 }
 
@@ -169,7 +174,8 @@ func TestListWithoutARegion(t *testing.T) {
 	w.boot()
 	w.open(1).hold(t, near)
 	w.down(w.nodes[1])
-	if r, _ := w.call(t, 10, &lockv1.ListRequest{Prefix: near}).Response.(*lockv1.ListResponse); len(r.GetLocks()) != 1 {
+	if r, _ := w.call(t, 10, &lockv1.ListRequest{Prefix: near}).Response.(*lockv1.ListResponse); len(r.GetLocks()) !=
+		1 {
 		t.Errorf("listed: %v", r)
 	}
 	w.step(Input{Kind: CallStarted, Call: 11, Request: &lockv1.ListRequest{}, Deadline: w.now + time.Second})

@@ -58,7 +58,8 @@ func TestMigrationPreservesWaitOrder(t *testing.T) {
 			}
 			for _, later := range cs[i+1:] {
 				if later.poll(); len(later.tokens) != 0 || len(later.pending) != len(names) {
-					t.Fatalf("seed %d: client %d holds %v and waits for %v before its turn", seed, later.id, later.tokens, later.pending)
+					t.Fatalf("seed %d: client %d holds %v and waits for %v before its turn",
+						seed, later.id, later.tokens, later.pending)
 				}
 			}
 			for seq := range c.seq {
@@ -84,7 +85,10 @@ func TestRenewalsFollowMigrations(t *testing.T) {
 		mv.ttl = time.Second
 		w.boot()
 		ttl := uint64(1000)
-		a := &client{w: w, id: 1, names: map[uint64]string{}, tokens: map[uint64]uint64{}, pending: map[uint64]bool{}, finals: map[uint64]int{}}
+		a := &client{
+			w: w, id: 1, names: map[uint64]string{}, tokens: map[uint64]uint64{}, pending: map[uint64]bool{},
+			finals: map[uint64]int{},
+		}
 		w.step(Input{Kind: StreamOpened, Stream: 1})
 		a.send(&lockv1.SessionOp{Op: &lockv1.SessionOp_Open{Open: &lockv1.OpenOp{Client: "a", TtlMs: &ttl}}})
 		var names []string
@@ -124,9 +128,13 @@ func TestRenewalsFollowMigrations(t *testing.T) {
 			}
 			for _, e := range a.poll() {
 				if inv := e.GetInventory(); inv != nil {
-					known[inv.Shard] = &lockv1.KnownEpoch{Shard: inv.Shard, Registration: inv.Registration, Epoch: inv.Epoch}
+					known[inv.Shard] = &lockv1.KnownEpoch{
+						Shard: inv.Shard, Registration: inv.Registration, Epoch: inv.Epoch,
+					}
 				}
-				if slices.ContainsFunc(e.GetRenewed().GetAcks(), func(c *lockv1.RenewAck) bool { return c.EventsDropped }) {
+				if slices.ContainsFunc(e.GetRenewed().GetAcks(), func(c *lockv1.RenewAck) bool {
+					return c.EventsDropped
+				}) {
 					resyncs++
 					a.send(&lockv1.SessionOp{Op: &lockv1.SessionOp_Inventory{Inventory: &lockv1.InventoryOp{}}})
 				}
@@ -138,8 +146,8 @@ func TestRenewalsFollowMigrations(t *testing.T) {
 	}
 }
 
-// TestHeartbeatDoesNotWaitForRegister checks that the latest heartbeat is sent to a migration's destination without waiting
-// for Register, because the migrated lease may be about to expire.
+// TestHeartbeatDoesNotWaitForRegister checks that the latest heartbeat is sent to a migration's destination without
+// waiting for Register, because the migrated lease may be about to expire.
 func TestHeartbeatDoesNotWaitForRegister(t *testing.T) {
 	w := newSim(3, 2, 3)
 	mv := w.enableMigrations()
@@ -189,9 +197,14 @@ func TestCloseDuringMigration(t *testing.T) {
 				case "stream":
 					a.send(&lockv1.SessionOp{Op: &lockv1.SessionOp_Close{Close: &lockv1.CloseOp{}}})
 				case "close":
-					w.step(Input{Kind: CallStarted, Call: 1, Request: &lockv1.CloseSessionRequest{SessionId: a.sessionToken}})
+					w.step(Input{
+						Kind: CallStarted, Call: 1, Request: &lockv1.CloseSessionRequest{SessionId: a.sessionToken},
+					})
 				case "revoke":
-					w.step(Input{Kind: CallStarted, Call: 1, Request: &lockv1.RevokeSessionRequest{Id: fmt.Sprintf("%x", id.Session[:]), Reason: "test"}})
+					w.step(Input{
+						Kind: CallStarted, Call: 1,
+						Request: &lockv1.RevokeSessionRequest{Id: fmt.Sprintf("%x", id.Session[:]), Reason: "test"},
+					})
 				}
 				for range between {
 					w.deliverOne()
@@ -203,13 +216,16 @@ func TestCloseDuringMigration(t *testing.T) {
 					}
 				}
 				w.settle()
-				if how == "stream" && (!w.streamEnded[1] || w.streamStatus[1] != nil) || how != "stream" && (len(w.results[1]) != 1 || w.results[1][0].Failure != nil) {
-					t.Fatalf("%s, %d steps before and %d messages between: ended %v, %v, responses %v", how, before, between, w.streamEnded[1], w.streamStatus[1], w.results[1])
+				if how == "stream" && (!w.streamEnded[1] || w.streamStatus[1] != nil) ||
+					how != "stream" && (len(w.results[1]) != 1 || w.results[1][0].Failure != nil) {
+					t.Fatalf("%s, %d steps before and %d messages between: ended %v, %v, responses %v",
+						how, before, between, w.streamEnded[1], w.streamStatus[1], w.results[1])
 				}
 				for _, s := range w.shards {
 					for _, r := range s.regs {
 						if r.live && r.sess == id.Session {
-							t.Errorf("%s, %d steps before and %d messages between: the session is still registered in shard %d", how, before, between, s.id)
+							t.Errorf("%s, %d steps before and %d messages between: the session is still registered "+
+								"in shard %d", how, before, between, s.id)
 						}
 					}
 				}
@@ -325,7 +341,9 @@ func TestMigratedWaitNotAdmitted(t *testing.T) {
 		a.poll()
 		wait := uint64(60_000)
 		w.step(Input{Kind: CallStarted, Call: 2, GeneratedID: ownID,
-			Request: &lockv1.AcquireRequest{SessionId: w.openSession(t, 1), Name: name, RequestId: hexID(2), WaitMs: &wait}})
+			Request: &lockv1.AcquireRequest{
+				SessionId: w.openSession(t, 1), Name: name, RequestId: hexID(2), WaitMs: &wait,
+			}})
 		w.settle()
 		x := mv.freeze([]string{name}, w.shards[1])
 		mv.importSpan(x)
@@ -337,7 +355,8 @@ func TestMigratedWaitNotAdmitted(t *testing.T) {
 		}
 		mv.endSpan(x)
 		w.settle()
-		if got := w.results[2]; len(got) != 1 || reason.Of(got[0].Failure) != "DISK_FULL" || !ownID && codes.Code(got[0].Failure.Code) != codes.Unavailable {
+		if got := w.results[2]; len(got) != 1 || reason.Of(got[0].Failure) != "DISK_FULL" ||
+			!ownID && codes.Code(got[0].Failure.Code) != codes.Unavailable {
 			t.Errorf("generated ID=%v: got %v, want DISK_FULL", ownID, got)
 		}
 		a.release(held)
@@ -411,7 +430,9 @@ func TestUnaryReleaseAfterSourceExpiry(t *testing.T) {
 		}
 		w = w.newGateway()
 		w.boot()
-		r := w.call(t, 3, &lockv1.ReleaseRequest{SessionId: session, Name: name, Token: a.Response.(*lockv1.AcquireResponse).Token})
+		r := w.call(t, 3, &lockv1.ReleaseRequest{
+			SessionId: session, Name: name, Token: a.Response.(*lockv1.AcquireResponse).Token,
+		})
 		if r.Failure != nil {
 			t.Errorf("after %d migrations: the release was rejected: %v", moves, r.Failure)
 		}
@@ -427,8 +448,12 @@ func TestCancelUnconfirmedAfterIdleDrop(t *testing.T) {
 	w.enableMigrations()
 	w.boot()
 	session := w.openAt(2)
-	for i, cause := range []lockv1.LostReason{lockv1.LostReason_LOST_REASON_IDLE, lockv1.LostReason_LOST_REASON_EXPIRED} {
-		w.call(t, CallID(2+i), &lockv1.AcquireRequest{SessionId: session, Name: nameIn(w, uint32(i+1)), RequestId: hexID(uint64(2 + i))})
+	for i, cause := range []lockv1.LostReason{
+		lockv1.LostReason_LOST_REASON_IDLE, lockv1.LostReason_LOST_REASON_EXPIRED,
+	} {
+		w.call(t, CallID(2+i), &lockv1.AcquireRequest{
+			SessionId: session, Name: nameIn(w, uint32(i+1)), RequestId: hexID(uint64(2 + i)),
+		})
 		for _, r := range w.shards[i].liveRegs() {
 			w.shards[i].end(r, cause)
 		}
@@ -436,7 +461,8 @@ func TestCancelUnconfirmedAfterIdleDrop(t *testing.T) {
 	name := nameIn(w, 1)
 	w = w.newGateway()
 	w.boot()
-	if a := w.call(t, 4, &lockv1.CancelRequest{SessionId: session, Name: name, RequestId: hexID(9)}); reason.Of(a.Failure) != reason.SessionEnded {
+	if a := w.call(t, 4, &lockv1.CancelRequest{SessionId: session, Name: name, RequestId: hexID(9)}); reason.Of(
+		a.Failure) != reason.SessionEnded {
 		t.Errorf("cancel: got %v, want SESSION_ENDED", a)
 	}
 }
@@ -453,13 +479,17 @@ func TestFrozenForTooLong(t *testing.T) {
 		t.Fatal(a.Failure)
 	}
 	x := mv.freeze([]string{name}, w.shards[1])
-	for i, req := range []any{&lockv1.DescribeRequest{Name: name}, &lockv1.ReleaseRequest{Name: name, Token: 1}, &lockv1.ReleaseRequest{SessionId: s, Name: name, Token: 1},
+	for i, req := range []any{&lockv1.DescribeRequest{Name: name}, &lockv1.ReleaseRequest{Name: name, Token: 1},
+		&lockv1.ReleaseRequest{SessionId: s, Name: name, Token: 1},
 		&lockv1.AcquireRequest{SessionId: s, Name: name, RequestId: hexID(3)}, &lockv1.ListRequest{}} {
 		start := w.now
-		w.step(Input{Kind: CallStarted, Call: CallID(10 + i), Request: req, GeneratedID: true, Deadline: w.now + time.Second})
+		w.step(Input{
+			Kind: CallStarted, Call: CallID(10 + i), Request: req, GeneratedID: true, Deadline: w.now + time.Second,
+		})
 		w.run(2 * time.Second)
 		as := w.results[CallID(10+i)]
-		if len(as) != 1 || reason.Of(as[0].Failure) != reason.Frozen || codes.Code(as[0].Failure.Code) != codes.Unavailable || as[0].Failure.Detail.RetryAfterMs == 0 {
+		if len(as) != 1 || reason.Of(as[0].Failure) != reason.Frozen ||
+			codes.Code(as[0].Failure.Code) != codes.Unavailable || as[0].Failure.Detail.RetryAfterMs == 0 {
 			t.Errorf("%T after %v: %v", req, w.now-start, as)
 		}
 	}
@@ -575,7 +605,8 @@ func TestKeepAliveDuringMigration(t *testing.T) {
 		var names []string
 		for i := range 10 {
 			names = append(names, fmt.Sprint("n", i))
-			if a := w.call(t, CallID(10+i), &lockv1.AcquireRequest{SessionId: s, Name: names[i], RequestId: hexID(uint64(i))}); a.Failure != nil {
+			if a := w.call(t, CallID(10+i), &lockv1.AcquireRequest{SessionId: s, Name: names[i],
+				RequestId: hexID(uint64(i))}); a.Failure != nil {
 				t.Fatal(a.Failure)
 			}
 		}
@@ -612,7 +643,8 @@ func TestKeepAliveDuringMigration(t *testing.T) {
 							}
 						}
 						if until < lease-time.Millisecond {
-							t.Fatalf("seed %d: keep-alive %d promised %v, but %s in shard %d has %v", seed, i, lease-w.now, o.name, sh.id, until-w.now)
+							t.Fatalf("seed %d: keep-alive %d promised %v, but %s in shard %d has %v",
+								seed, i, lease-w.now, o.name, sh.id, until-w.now)
 						}
 					}
 				}

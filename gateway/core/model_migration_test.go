@@ -278,7 +278,9 @@ func (m *migrator) importSpan(x *span) {
 }
 
 func sortedRegs(s *modelShard) []*modelRegistration {
-	return slices.SortedFunc(maps.Values(s.regs), func(a, b *modelRegistration) int { return cmp.Compare(a.num, b.num) })
+	return slices.SortedFunc(maps.Values(s.regs), func(a, b *modelRegistration) int {
+		return cmp.Compare(a.num, b.num)
+	})
 }
 
 func (m *migrator) endDeferred(x *span, s *modelShard) {
@@ -321,8 +323,11 @@ func (m *migrator) endSpan(x *span) {
 		}
 		r.movedTo = append(r.movedTo, x.to.id)
 		if n.up && n.pushFor[r.sess] {
-			n.out = append(n.out, &nodev1.ExchangeResponse{NodeTimeMs: millis(m.w.now), Pushes: []*nodev1.Push{{SessionId: r.sess[:],
-				Event: &nodev1.Push_Moved{Moved: &nodev1.Moved{Shard: x.from.id, Registration: r.num, ToShard: x.to.id}}}}})
+			n.out = append(n.out, &nodev1.ExchangeResponse{NodeTimeMs: millis(m.w.now),
+				Pushes: []*nodev1.Push{{SessionId: r.sess[:],
+					Event: &nodev1.Push_Moved{
+						Moved: &nodev1.Moved{Shard: x.from.id, Registration: r.num, ToShard: x.to.id},
+					}}}})
 		}
 	}
 	for _, k := range x.waits {
@@ -330,7 +335,9 @@ func (m *migrator) endSpan(x *span) {
 			delete(n.waits, k)
 			r := reject(codes.FailedPrecondition, "MOVED")
 			r.Id, r.MovedTo = id, x.to.id
-			n.out = append(n.out, &nodev1.ExchangeResponse{NodeTimeMs: millis(m.w.now), Responses: []*nodev1.Response{r}})
+			n.out = append(n.out, &nodev1.ExchangeResponse{
+				NodeTimeMs: millis(m.w.now), Responses: []*nodev1.Response{r},
+			})
 		}
 	}
 }
@@ -383,7 +390,9 @@ func (m *migrator) publish() {
 	m.w.m.Generation++
 	m.w.m.Migrations = nil
 	for i, x := range m.spans {
-		m.w.m.Migrations = append(m.w.m.Migrations, &placementv1.Migration{Id: uint64(i + 1), FromShard: x.from.id, ToShard: x.to.id})
+		m.w.m.Migrations = append(m.w.m.Migrations, &placementv1.Migration{
+			Id: uint64(i + 1), FromShard: x.from.id, ToShard: x.to.id,
+		})
 	}
 	m.w.step(Input{Kind: MapUpdate, Map: m.w.m, Router: movedRouter{hashRouter(len(m.w.shards)), place}})
 }

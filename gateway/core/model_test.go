@@ -74,7 +74,10 @@ type modelShard struct {
 }
 
 func newShard(id uint32, leader uint64) *modelShard {
-	return &modelShard{id: id, leader: leader, term: 5, next: 100, regs: map[uint64]*modelRegistration{}, locks: map[string]*modelLock{}}
+	return &modelShard{
+		id: id, leader: leader, term: 5, next: 100, regs: map[uint64]*modelRegistration{},
+		locks: map[string]*modelLock{},
+	}
 }
 
 func (s *modelShard) lock(name string) *modelLock {
@@ -193,7 +196,8 @@ func (s *modelShard) apply(req *nodev1.Request) *nodev1.Response {
 				r = x
 			}
 		}
-		if e := s.lastEnd(id); r == nil && e != nil && (q.Register.StreamGen == 0 && e.endReason != lockv1.LostReason_LOST_REASON_IDLE || endsSession(e.endReason)) {
+		if e := s.lastEnd(id); r == nil && e != nil && (q.Register.StreamGen == 0 &&
+			e.endReason != lockv1.LostReason_LOST_REASON_IDLE || endsSession(e.endReason)) {
 			return &nodev1.Response{Failure: sessionEndedBy(e.endReason, "op", "test")}
 		}
 		if e := s.lastEnd(id); r == nil && e != nil && q.Register.StreamGen != 0 && q.Register.StreamGen < e.streamGen {
@@ -212,7 +216,11 @@ func (s *modelShard) apply(req *nodev1.Request) *nodev1.Response {
 			return reject(codes.Aborted, reason.OldStreamGen)
 		}
 		r.streamGen = max(r.streamGen, q.Register.StreamGen)
-		return &nodev1.Response{Result: &nodev1.Response_Register{Register: &nodev1.RegisterResult{Registration: r.num, StreamGen: r.streamGen, Epoch: r.epoch}}}
+		return &nodev1.Response{
+			Result: &nodev1.Response_Register{
+				Register: &nodev1.RegisterResult{Registration: r.num, StreamGen: r.streamGen, Epoch: r.epoch},
+			},
+		}
 	case *nodev1.Request_Probe:
 		return s.probe(q.Probe)
 	case *nodev1.Request_UpdateLinks:
@@ -247,7 +255,10 @@ func (s *modelShard) apply(req *nodev1.Request) *nodev1.Response {
 		k := idKey(q.Cancel.Id)
 		o := r.acquires[k]
 		if o == nil {
-			r.acquires[k] = &modelAcquire{reg: r, key: k, name: q.Cancel.Name, state: stateEnded, endReason: lockv1.EndReason_END_REASON_CANCELLED}
+			r.acquires[k] = &modelAcquire{
+				reg: r, key: k, name: q.Cancel.Name, state: stateEnded,
+				endReason: lockv1.EndReason_END_REASON_CANCELLED,
+			}
 		} else if o.state != stateEnded {
 			s.free(o, lockv1.EndReason_END_REASON_CANCELLED)
 		}
@@ -278,7 +289,8 @@ func (s *modelShard) apply(req *nodev1.Request) *nodev1.Response {
 		}
 		movedTo := s.migrator.movedToShards(r)
 		s.end(r, q.Close.Reason)
-		return &nodev1.Response{Result: &nodev1.Response_Close{Close: &nodev1.CloseResult{Client: "c", HoldsReleased: uint64(len(r.lost)), Lost: r.lost,
+		return &nodev1.Response{Result: &nodev1.Response_Close{Close: &nodev1.CloseResult{Client: "c",
+			HoldsReleased: uint64(len(r.lost)), Lost: r.lost,
 			MovedToShards: movedTo}}}
 	case *nodev1.Request_Inventory:
 		r := s.regs[q.Inventory.Registration]
@@ -309,7 +321,8 @@ func (s *modelShard) apply(req *nodev1.Request) *nodev1.Response {
 		l := &nodev1.ListResult{Owns: s.migrator.owns(s)}
 		var names []string
 		for n, k := range s.locks {
-			if k.holder != nil && n > q.List.After && len(n) >= len(q.List.Prefix) && n[:len(q.List.Prefix)] == q.List.Prefix {
+			if k.holder != nil && n > q.List.After && len(n) >= len(q.List.Prefix) &&
+				n[:len(q.List.Prefix)] == q.List.Prefix {
 				names = append(names, n)
 			}
 		}
@@ -326,7 +339,9 @@ func (s *modelShard) apply(req *nodev1.Request) *nodev1.Response {
 		l := &nodev1.ListRegistrationsResult{}
 		for _, r := range s.regs {
 			if r.live {
-				l.Registrations = append(l.Registrations, &nodev1.RegistrationInfo{SessionId: r.sess[:], Client: "c", Registration: r.num})
+				l.Registrations = append(l.Registrations, &nodev1.RegistrationInfo{
+					SessionId: r.sess[:], Client: "c", Registration: r.num,
+				})
 			}
 		}
 		return &nodev1.Response{Result: &nodev1.Response_ListRegistrations{ListRegistrations: l}}
@@ -393,7 +408,8 @@ func (plainSessions) Mint(id Identity) string {
 func (plainSessions) Verify(s string) (Identity, error) {
 	var id Identity
 	var b []byte
-	if _, err := fmt.Sscanf(s, "%32x:%d:%d:%d:%s", &b, &id.TTL, &id.Home.Shard, &id.Home.Registration, &id.Client); err != nil {
+	if _, err := fmt.Sscanf(s, "%32x:%d:%d:%d:%s", &b, &id.TTL, &id.Home.Shard, &id.Home.Registration,
+		&id.Client); err != nil {
 		return id, fmt.Errorf("malformed")
 	}
 	copy(id.Session[:], b)
@@ -401,12 +417,15 @@ func (plainSessions) Verify(s string) (Identity, error) {
 }
 
 func newSim(seed uint64, shards, nodes int) *sim {
-	w := &sim{rng: rand.New(rand.NewPCG(seed, 7)), events: map[StreamID][]*lockv1.SessionEvent{}, streamStatus: map[StreamID]*lockv1.Failure{},
-		streamEnded: map[StreamID]bool{}, results: map[CallID][]CallResult{}}
+	w := &sim{rng: rand.New(rand.NewPCG(seed, 7)), events: map[StreamID][]*lockv1.SessionEvent{},
+		streamStatus: map[StreamID]*lockv1.Failure{},
+		streamEnded:  map[StreamID]bool{}, results: map[CallID][]CallResult{}}
 	w.reported = map[[2]uint64]bool{}
 	w.m = &placementv1.Map{Generation: 1, Shards: []*placementv1.Shard{{Id: 0}}}
 	for i := range nodes {
-		w.nodes = append(w.nodes, &modelNode{id: uint64(i + 1), waits: map[string]uint64{}, pushFor: map[shard.SessionID]bool{}})
+		w.nodes = append(w.nodes, &modelNode{
+			id: uint64(i + 1), waits: map[string]uint64{}, pushFor: map[shard.SessionID]bool{},
+		})
 		w.m.Nodes = append(w.m.Nodes, &placementv1.Node{Id: uint64(i + 1)})
 	}
 	for i := range shards {
@@ -505,7 +524,9 @@ func (w *sim) elect(s *modelShard, node uint64) {
 			}
 		}
 		if n.up && w.rng.IntN(4) > 0 {
-			n.out = append(n.out, &nodev1.ExchangeResponse{NodeTimeMs: millis(w.now), Leaders: []*nodev1.LeaderHint{w.hint(s)}})
+			n.out = append(n.out, &nodev1.ExchangeResponse{
+				NodeTimeMs: millis(w.now), Leaders: []*nodev1.LeaderHint{w.hint(s)},
+			})
 		}
 	}
 }
@@ -532,7 +553,9 @@ func (w *sim) serve(n *modelNode, req *nodev1.Request) {
 		res := &nodev1.LocateResult{MapGeneration: w.m.Generation}
 		id, _ := sessionID(q.SessionId)
 		for _, s := range w.shards {
-			if !slices.ContainsFunc(w.m.Shards[s.id].Replicas, func(r *placementv1.Replica) bool { return r.Node == n.id }) {
+			if !slices.ContainsFunc(w.m.Shards[s.id].Replicas, func(r *placementv1.Replica) bool {
+				return r.Node == n.id
+			}) {
 				continue
 			}
 			if s.leader != n.id || w.rng.IntN(10) == 0 {
@@ -542,7 +565,9 @@ func (w *sim) serve(n *modelNode, req *nodev1.Request) {
 			for _, r := range s.regs {
 				if r.live && r.sess == id {
 					n.pushFor[id] = true
-					res.Located = append(res.Located, &nodev1.Located{Shard: s.id, Registration: r.num, StreamGen: r.streamGen})
+					res.Located = append(res.Located, &nodev1.Located{
+						Shard: s.id, Registration: r.num, StreamGen: r.streamGen,
+					})
 				}
 			}
 		}
@@ -603,16 +628,20 @@ func (w *sim) notify(s *modelShard) {
 				delete(n.waits, k)
 				r := s.result(o)
 				r.Id = id
-				n.out = append(n.out, &nodev1.ExchangeResponse{NodeTimeMs: millis(w.now), Responses: []*nodev1.Response{r}})
+				n.out = append(n.out, &nodev1.ExchangeResponse{
+					NodeTimeMs: millis(w.now), Responses: []*nodev1.Response{r},
+				})
 			}
 		}
 	}
 	s.resolved = nil
 	for _, r := range s.ended {
 		if n := w.nodes[s.leader-1]; n.up && n.pushFor[r.sess] {
-			n.out = append(n.out, &nodev1.ExchangeResponse{NodeTimeMs: millis(w.now), Pushes: []*nodev1.Push{{SessionId: r.sess[:],
-				Event: &nodev1.Push_RegistrationEnded{RegistrationEnded: &lockv1.RegistrationEndedEvent{Shard: s.id, Registration: r.num, Reason: r.endReason, Actor: "op", Comment: "test",
-					MovedToShards: s.migrator.movedToShards(r)}}}}})
+			n.out = append(n.out, &nodev1.ExchangeResponse{NodeTimeMs: millis(w.now),
+				Pushes: []*nodev1.Push{{SessionId: r.sess[:],
+					Event: &nodev1.Push_RegistrationEnded{RegistrationEnded: &lockv1.RegistrationEndedEvent{Shard: s.id,
+						Registration: r.num, Reason: r.endReason, Actor: "op", Comment: "test",
+						MovedToShards: s.migrator.movedToShards(r)}}}}})
 		}
 	}
 	s.ended = nil
@@ -667,7 +696,9 @@ func (w *sim) serveRenew(n *modelNode, r *nodev1.Renew) {
 		for _, g := range s.regs {
 			if g.live && g.sess == id && (r.StreamGen == 0 || r.StreamGen >= g.streamGen) {
 				g.renew(s)
-				a.Acks = append(a.Acks, &lockv1.RenewAck{Shard: s.id, Registration: g.num, Epoch: g.epoch, EventsDropped: g.eventsDropped(s.id, r.Known)})
+				a.Acks = append(a.Acks, &lockv1.RenewAck{
+					Shard: s.id, Registration: g.num, Epoch: g.epoch, EventsDropped: g.eventsDropped(s.id, r.Known),
+				})
 			}
 		}
 	}

@@ -36,7 +36,8 @@ func TestShedOnlyUnderStandingQueue(t *testing.T) {
 		for _, e := range c.poll() {
 			f = e.GetEnded().GetFailure()
 		}
-		if (len(n.in) > before) != forwarded || (reason.Of(f) == reason.Overloaded && f.Detail.RetryAfterMs > 0) == forwarded {
+		if (len(n.in) > before) != forwarded ||
+			(reason.Of(f) == reason.Overloaded && f.Detail.RetryAfterMs > 0) == forwarded {
 			t.Fatalf("%s: %d requests forwarded, failure %v", when, len(n.in)-before, f)
 		}
 	}

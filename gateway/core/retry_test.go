@@ -45,7 +45,8 @@ func TestOnlyGeneratedIDsAreCancelled(t *testing.T) {
 			w := newSim(12, 1, 3)
 			w.boot()
 			s1, s2 := w.openSession(t, 1), w.openSession(t, 2)
-			if g := w.call(t, 3, &lockv1.AcquireRequest{SessionId: s1, Name: "x", RequestId: hexID(3)}).Response.(*lockv1.AcquireResponse); !g.Granted {
+			if g := w.call(t, 3, &lockv1.AcquireRequest{SessionId: s1, Name: "x",
+				RequestId: hexID(3)}).Response.(*lockv1.AcquireResponse); !g.Granted {
 				t.Fatal("not granted")
 			}
 			cancels, loseResponses := 0, false
@@ -113,7 +114,10 @@ func TestRetryNotAdmitted(t *testing.T) {
 				}
 			} else {
 				s := w.openSession(t, 1)
-				w.step(Input{Kind: CallStarted, Call: 2, GeneratedID: via == "unary", Request: &lockv1.AcquireRequest{SessionId: s, Name: "x", RequestId: hexID(2)}})
+				w.step(Input{
+					Kind: CallStarted, Call: 2, GeneratedID: via == "unary",
+					Request: &lockv1.AcquireRequest{SessionId: s, Name: "x", RequestId: hexID(2)},
+				})
 				w.settle()
 				if len(w.results[2]) == 1 {
 					got = w.results[2][0].Failure
@@ -141,7 +145,8 @@ func TestReleaseWithStaleRegistration(t *testing.T) {
 		w.boot()
 		s := w.openSession(t, 1)
 		id, _ := plainSessions{}.Verify(s)
-		g := w.call(t, 2, &lockv1.AcquireRequest{SessionId: s, Name: "x", RequestId: hexID(2)}).Response.(*lockv1.AcquireResponse)
+		g := w.call(t, 2,
+			&lockv1.AcquireRequest{SessionId: s, Name: "x", RequestId: hexID(2)}).Response.(*lockv1.AcquireResponse)
 		if !g.Granted {
 			t.Fatal("not granted")
 		}
@@ -152,31 +157,39 @@ func TestReleaseWithStaleRegistration(t *testing.T) {
 			}
 		}
 		sh.next++
-		sh.regs[sh.next] = &modelRegistration{num: sh.next, sess: id.Session, acquires: map[string]*modelAcquire{}, live: true}
+		sh.regs[sh.next] = &modelRegistration{
+			num: sh.next, sess: id.Session, acquires: map[string]*modelAcquire{}, live: true,
+		}
 		rid := make([]byte, 16)
 		rid[15] = 4 // hexID(3)
-		resp := sh.apply(&nodev1.Request{Op: &nodev1.Request_Acquire{Acquire: &nodev1.Acquire{Header: &nodev1.SessionHeader{Registration: sh.next},
-			Id: &nodev1.AcquireId{RequestId: rid}, Name: "y", Mode: lockv1.Mode_MODE_EXCLUSIVE}}})
+		resp := sh.apply(
+			&nodev1.Request{Op: &nodev1.Request_Acquire{Acquire: &nodev1.Acquire{Header: &nodev1.SessionHeader{Registration: sh.next},
+				Id: &nodev1.AcquireId{RequestId: rid}, Name: "y", Mode: lockv1.Mode_MODE_EXCLUSIVE}}})
 		token := resp.GetAcquire().GetGranted().GetToken()
 		if token == 0 {
 			t.Fatalf("got %v, want a grant", resp)
 		}
 		switch via {
 		case "release":
-			if a := w.call(t, 3, &lockv1.ReleaseRequest{SessionId: s, Name: "y", Token: token, RequestId: hexID(3)}); a.Failure != nil {
+			if a := w.call(t, 3, &lockv1.ReleaseRequest{SessionId: s, Name: "y", Token: token,
+				RequestId: hexID(3)}); a.Failure != nil {
 				t.Errorf("release: %v", a.Failure)
 			}
 		case "cancel":
-			if a := w.call(t, 3, &lockv1.CancelRequest{SessionId: s, Name: "y", RequestId: hexID(3)}); a.Failure != nil {
+			if a := w.call(t, 3, &lockv1.CancelRequest{SessionId: s, Name: "y", RequestId: hexID(3)}); a.Failure !=
+				nil {
 				t.Errorf("cancel: %v", a.Failure)
 			}
 		case "undelivered":
-			w.step(Input{Kind: CallUndelivered, Request: &lockv1.AcquireRequest{SessionId: s, Name: "y", RequestId: hexID(3)}})
+			w.step(Input{
+				Kind: CallUndelivered, Request: &lockv1.AcquireRequest{SessionId: s, Name: "y", RequestId: hexID(3)},
+			})
 			w.settle()
 		}
 		w.checkEmpty(t)
 		// The hold of the ended registration no longer exists.
-		if a := w.call(t, 5, &lockv1.ReleaseRequest{SessionId: s, Name: "x", Token: g.Token, RequestId: hexID(2)}); a.Failure == nil {
+		if a := w.call(t, 5, &lockv1.ReleaseRequest{SessionId: s, Name: "x", Token: g.Token,
+			RequestId: hexID(2)}); a.Failure == nil {
 			t.Errorf("%s: the release of an expired hold succeeded", via)
 		}
 		w.settleFor(3 * time.Minute)
@@ -201,7 +214,11 @@ func TestForceReleaseOnce(t *testing.T) {
 					t.Errorf("got token %d, want %d", f.Token, token)
 				}
 				if attempts++; attempts > 1 {
-					return &nodev1.Response{Result: &nodev1.Response_ForceRelease{ForceRelease: &lockv1.ForceReleaseResponse{HoldsReleased: 1}}}
+					return &nodev1.Response{
+						Result: &nodev1.Response_ForceRelease{
+							ForceRelease: &lockv1.ForceReleaseResponse{HoldsReleased: 1},
+						},
+					}
 				}
 				if how != "outcome unknown" {
 					w.elect(w.shards[0], w.shards[0].leader%3+1)
@@ -223,7 +240,8 @@ func TestForceReleaseOnce(t *testing.T) {
 			if len(w.results[5]) != 1 {
 				t.Fatalf("%s, token %d: got %d responses, want 1", how, token, len(w.results[5]))
 			}
-			if f := w.results[5][0].Failure; token != 0 && f != nil || token == 0 && (codes.Code(f.GetCode()) != codes.Unknown || reason.Of(f) != "OUTCOME_UNKNOWN") {
+			if f := w.results[5][0].Failure; token != 0 && f != nil ||
+				token == 0 && (codes.Code(f.GetCode()) != codes.Unknown || reason.Of(f) != "OUTCOME_UNKNOWN") {
 				t.Errorf("%s, token %d: unexpected result %v", how, token, f)
 			}
 			if want := min(token, 1) + 1; uint64(attempts) != want {

@@ -24,7 +24,9 @@ type session struct {
 }
 
 func (s *session) index(id shard.ID) (int, bool) {
-	return slices.BinarySearchFunc(s.regs, id, func(g *registration, id shard.ID) int { return cmp.Compare(g.shard.ID, id) })
+	return slices.BinarySearchFunc(s.regs, id, func(g *registration, id shard.ID) int {
+		return cmp.Compare(g.shard.ID, id)
+	})
 }
 
 // find returns the session's registration in a shard, or nil.
@@ -103,7 +105,9 @@ func (q *regRequest) OnResponse(resp *nodev1.Response) {
 
 // OnAssignment reroutes the queued operations whose names the shard has lost.
 func (q *regRequest) OnAssignment(s *route.Shard) {
-	q.reg.queue = slices.DeleteFunc(q.reg.queue, func(o operation) bool { return !o.base().done && s.Evict(&o.base().Request) })
+	q.reg.queue = slices.DeleteFunc(q.reg.queue, func(o operation) bool {
+		return !o.base().done && s.Evict(&o.base().Request)
+	})
 }
 
 // fail removes the registration after a permanent failure, and rejects its queued operations. If admission control
@@ -126,7 +130,8 @@ func (q *regRequest) fail(f *lockv1.Failure) (onlyNewWork bool) {
 func (g *registration) register(hasState bool, handle func(*regRequest, *nodev1.Response)) {
 	g.state = regRegistering
 	s, q := g.sess, &regRequest{reg: g, handle: handle}
-	q.Msg.Op = &nodev1.Request_Register{Register: &nodev1.Register{SessionId: s.id[:], Client: s.client, TtlMs: millis(s.ttl),
+	q.Msg.Op = &nodev1.Request_Register{Register: &nodev1.Register{SessionId: s.id[:], Client: s.client,
+		TtlMs:     millis(s.ttl),
 		StreamGen: s.streamGen, HasState: hasState || slices.ContainsFunc(g.queue, operation.mayHaveState)}}
 	q.start()
 }
@@ -227,7 +232,9 @@ func (o *op) mayHaveState() bool { return o.kind != opAcquire || o.Ambiguous }
 // encode builds the request of the given kind under the registration number o.regNum.
 func (o *op) encode(kind opKind, id *nodev1.AcquireId) {
 	s, p := o.reg.sess, &o.params
-	header := &nodev1.SessionHeader{Registration: o.regNum, StreamGen: s.streamGen, FirstIncompleteSeq: s.firstIncompleteSeq}
+	header := &nodev1.SessionHeader{
+		Registration: o.regNum, StreamGen: s.streamGen, FirstIncompleteSeq: s.firstIncompleteSeq,
+	}
 	switch kind {
 	case opAcquire:
 		o.Msg.Op = &nodev1.Request_Acquire{Acquire: &nodev1.Acquire{Header: header, Id: id, Name: o.Name, Mode: p.mode,
@@ -235,7 +242,9 @@ func (o *op) encode(kind opKind, id *nodev1.AcquireId) {
 	case opCancel:
 		o.Msg.Op = &nodev1.Request_Cancel{Cancel: &nodev1.Cancel{Header: header, Id: id, Name: o.Name}}
 	case opRelease:
-		o.Msg.Op = &nodev1.Request_Release{Release: &nodev1.Release{Header: header, Id: id, Name: o.Name, Token: o.token}}
+		o.Msg.Op = &nodev1.Request_Release{
+			Release: &nodev1.Release{Header: header, Id: id, Name: o.Name, Token: o.token},
+		}
 	}
 }
 

@@ -14,12 +14,16 @@ func TestShutdownCancelsUnaryAcquires(t *testing.T) {
 	w := newSim(5, 2, 3)
 	w.boot()
 	s1, s2 := w.openSession(t, 1), w.openSession(t, 2)
-	g := w.call(t, 3, &lockv1.AcquireRequest{SessionId: s1, Name: "x", RequestId: hexID(3)}).Response.(*lockv1.AcquireResponse)
+	g := w.call(t, 3,
+		&lockv1.AcquireRequest{SessionId: s1, Name: "x", RequestId: hexID(3)}).Response.(*lockv1.AcquireResponse)
 	if !g.Granted {
 		t.Fatal("a free lock was not granted")
 	}
 	wait := uint64(20_000)
-	w.step(Input{Kind: CallStarted, Call: 4, GeneratedID: true, Request: &lockv1.AcquireRequest{SessionId: s2, Name: "x", RequestId: hexID(4), WaitMs: &wait}})
+	w.step(Input{
+		Kind: CallStarted, Call: 4, GeneratedID: true,
+		Request: &lockv1.AcquireRequest{SessionId: s2, Name: "x", RequestId: hexID(4), WaitMs: &wait},
+	})
 	w.settleFor(300 * time.Millisecond)
 	if len(w.results[4]) > 0 {
 		t.Fatalf("got %v, want the acquire to wait", w.results[4])
@@ -28,7 +32,8 @@ func TestShutdownCancelsUnaryAcquires(t *testing.T) {
 	if len(w.results[4]) != 1 || reason.Of(w.results[4][0].Failure) != reason.ShuttingDown {
 		t.Errorf("waiting acquire: got %v, want SHUTTING_DOWN", w.results[4])
 	}
-	if a := w.call(t, 5, &lockv1.AcquireRequest{SessionId: s2, Name: "y", RequestId: hexID(5)}); reason.Of(a.Failure) != reason.ShuttingDown {
+	if a := w.call(t, 5, &lockv1.AcquireRequest{SessionId: s2, Name: "y", RequestId: hexID(5)}); reason.Of(a.Failure) !=
+		reason.ShuttingDown {
 		t.Errorf("new acquire: got %v, want SHUTTING_DOWN", a)
 	}
 	w.settleFor(300 * time.Millisecond)

@@ -232,7 +232,9 @@ func (st *stream) resume(r *lockv1.ResumeOp, following []*lockv1.SessionOp) *loc
 		previous.end(superseded())
 	}
 	st.bind(id, r.StreamGen)
-	st.emit(&lockv1.SessionEvent{Event: &lockv1.SessionEvent_Resumed{Resumed: &lockv1.ResumedEvent{TtlMs: millis(id.TTL)}}})
+	st.emit(&lockv1.SessionEvent{
+		Event: &lockv1.SessionEvent_Resumed{Resumed: &lockv1.ResumedEvent{TtlMs: millis(id.TTL)}},
+	})
 	return nil
 }
 

@@ -14,7 +14,8 @@ import (
 	"google.golang.org/grpc/codes"
 )
 
-// closeTimeout is how long closing a stream session waits for unresponsive shards, whose region may be permanently lost.
+// closeTimeout is how long closing a stream session waits for unresponsive shards, whose region may be permanently
+// lost.
 // The session's registrations in them expire, since they are no longer renewed.
 const closeTimeout = 30 * time.Second
 
@@ -44,7 +45,8 @@ func (st *stream) close(allListed bool) {
 	}
 	x.timeout.Fire = func() {
 		x.finish(fail(codes.Unavailable, reason.NoLeader, "", "",
-			fmt.Sprintf("some shards did not respond within %v; the session's locks in them are released when its lease expires", closeTimeout)))
+			fmt.Sprintf("some shards did not respond within %v; the session's locks in them are released when its "+
+				"lease expires", closeTimeout)))
 	}
 	st.timers.After(&x.timeout, closeTimeout)
 	st.heartbeat.stop()
@@ -79,7 +81,8 @@ func (x *streamCloser) startSearch() {
 	})
 }
 
-// advance closes each registration whose number is known, and finishes once no shard remains. It does nothing if x is nil.
+// advance closes each registration whose number is known, and finishes once no shard remains. It does nothing if x is
+// nil.
 func (x *streamCloser) advance() {
 	if x == nil {
 		return
@@ -118,9 +121,9 @@ func (x *streamCloser) closeRegistration(g *registration) {
 	g.shard.Start(r)
 }
 
-// registerInDestinations finds holds and waits that migrated during the close. Register returns the registration that an
-// import created, even in a shard that closed the session earlier. Without an import, such a shard rejects the request,
-// and any other shard creates a registration whose close leaves a record that the session has ended.
+// registerInDestinations finds holds and waits that migrated during the close. Register returns the registration that
+// an import created, even in a shard that closed the session earlier. Without an import, such a shard rejects the
+// request, and any other shard creates a registration whose close leaves a record that the session has ended.
 func (x *streamCloser) registerInDestinations() {
 	st, destinations := x.stream, x.destinations
 	x.destinations = nil

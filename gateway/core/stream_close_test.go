@@ -120,9 +120,13 @@ func TestCloseWithStaleMap(t *testing.T) {
 		w.m = proto.CloneOf(w.m)
 		w.m.Generation++
 		w.m.Shards[s.id].Replicas = []*placementv1.Replica{{Id: s.leader, Node: s.leader}}
-		a2 := &client{w: w, id: 9, names: a.names, tokens: map[uint64]uint64{}, pending: map[uint64]bool{}, finals: map[uint64]int{}, renew: a.renew, seq: a.seq}
+		a2 := &client{
+			w: w, id: 9, names: a.names, tokens: map[uint64]uint64{}, pending: map[uint64]bool{},
+			finals: map[uint64]int{}, renew: a.renew, seq: a.seq,
+		}
 		w.step(Input{Kind: StreamOpened, Stream: 9})
-		a2.send(&lockv1.SessionOp{Op: &lockv1.SessionOp_Resume{Resume: &lockv1.ResumeOp{SessionId: a.sessionToken, StreamGen: 2}}}, a2.renewOp(),
+		a2.send(&lockv1.SessionOp{Op: &lockv1.SessionOp_Resume{Resume: &lockv1.ResumeOp{SessionId: a.sessionToken,
+			StreamGen: 2}}}, a2.renewOp(),
 			&lockv1.SessionOp{Op: &lockv1.SessionOp_Close{Close: &lockv1.CloseOp{}}})
 		w.settle()
 		w.step(Input{Kind: MapUpdate, Map: w.m, Router: hashRouter(len(w.shards))})
@@ -147,9 +151,13 @@ func TestResumeWithUnreachableShard(t *testing.T) {
 	w.down(w.nodes[3]) // which leads shard 4
 	w.step(Input{Kind: StreamClosed, Stream: 1})
 	start := w.now
-	b := &client{w: w, sessionToken: a.sessionToken, id: 9, names: a.names, tokens: a.tokens, pending: map[uint64]bool{}, finals: map[uint64]int{}, renew: a.renew, seq: a.seq}
+	b := &client{
+		w: w, sessionToken: a.sessionToken, id: 9, names: a.names, tokens: a.tokens, pending: map[uint64]bool{},
+		finals: map[uint64]int{}, renew: a.renew, seq: a.seq,
+	}
 	w.step(Input{Kind: StreamOpened, Stream: 9})
-	b.send(&lockv1.SessionOp{Op: &lockv1.SessionOp_Resume{Resume: &lockv1.ResumeOp{SessionId: a.sessionToken, StreamGen: 2}}}, b.renewOp())
+	b.send(&lockv1.SessionOp{Op: &lockv1.SessionOp_Resume{Resume: &lockv1.ResumeOp{SessionId: a.sessionToken,
+		StreamGen: 2}}}, b.renewOp())
 	for acked := 0; acked == 0; {
 		w.run(10 * time.Millisecond)
 		if w.now-start > DefaultTTL/3 {

@@ -90,7 +90,9 @@ func (h *heartbeat) setListed(known []*lockv1.KnownEpoch) {
 
 // registration returns the registration that the client lists for a shard, or 0.
 func (h *heartbeat) registration(shard uint32) uint64 {
-	i, ok := slices.BinarySearchFunc(h.listed, shard, func(k *lockv1.KnownEpoch, s uint32) int { return cmp.Compare(k.Shard, s) })
+	i, ok := slices.BinarySearchFunc(h.listed, shard, func(k *lockv1.KnownEpoch, s uint32) int {
+		return cmp.Compare(k.Shard, s)
+	})
 	if !ok {
 		return 0
 	}
@@ -98,7 +100,9 @@ func (h *heartbeat) registration(shard uint32) uint64 {
 }
 
 func (h *heartbeat) index(shard uint32) (int, bool) {
-	return slices.BinarySearchFunc(h.pending, shard, func(t renewTarget, s uint32) int { return cmp.Compare(t.Shard, s) })
+	return slices.BinarySearchFunc(h.pending, shard, func(t renewTarget, s uint32) int {
+		return cmp.Compare(t.Shard, s)
+	})
 }
 
 // include adds a shard in which the session may have state that the client does not know yet.
@@ -286,7 +290,8 @@ func (b *heartbeats) forward(st *stream) {
 	for _, r := range records {
 		msg := &nodev1.Renew{SessionId: st.sess.id[:], Number: h.number, StreamGen: st.sess.streamGen}
 		l := h.listsOf(r.node.ID)
-		if !r.retry && l.sentAt > r.node.ConnectedAt && b.now()-l.sentAt < listCacheTTL && slices.EqualFunc(r.known, l.cached.GetKnown(), sameEntry) {
+		if !r.retry && l.sentAt > r.node.ConnectedAt && b.now()-l.sentAt < listCacheTTL &&
+			slices.EqualFunc(r.known, l.cached.GetKnown(), sameEntry) {
 			msg.ListId, l.abbreviated = l.cached.ListId, l.cached
 		} else {
 			b.lastList++

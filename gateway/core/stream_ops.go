@@ -27,7 +27,8 @@ func (st *stream) acquire(a *lockv1.AcquireOp) {
 	case f != nil:
 	case a.Seq < st.sess.firstIncompleteSeq:
 		f = fail(codes.FailedPrecondition, reason.StaleRequest, "seq", "must not be below first_incomplete_seq",
-			fmt.Sprintf("seq %d is below first_incomplete_seq %d: the client has declared that acquire complete", a.Seq, st.sess.firstIncompleteSeq))
+			fmt.Sprintf("seq %d is below first_incomplete_seq %d: the client has declared that acquire complete",
+				a.Seq, st.sess.firstIncompleteSeq))
 	case existing != nil && (existing.Name != params.name || existing.params.mode != params.mode):
 		f = fail(codes.InvalidArgument, reason.SeqReused, "seq", "must not be used for two acquires",
 			fmt.Sprintf("seq %d is in use for an acquire of another name or mode", a.Seq))
@@ -103,8 +104,8 @@ func (o *streamOp) OnFrozen(dest shard.ID) {
 	}
 }
 
-// OnRetryNotAdmitted reports an acquire as ambiguous. Only the client may cancel it, because the client may have learned
-// of a grant in the meantime.
+// OnRetryNotAdmitted reports an acquire as ambiguous. Only the client may cancel it, because the client may have
+// learned of a grant in the meantime.
 func (o *streamOp) OnRetryNotAdmitted(f *lockv1.Failure) bool {
 	if o.kind == opAcquire {
 		o.reject(ambiguousAcquire(f))
@@ -207,7 +208,11 @@ func completionEvent(kind opKind, seq uint64, f *lockv1.Failure) *lockv1.Session
 		return &lockv1.SessionEvent{Event: &lockv1.SessionEvent_Ended{Ended: &lockv1.EndedEvent{Seq: seq,
 			Reason: lockv1.EndReason_END_REASON_REJECTED, Holders: f.GetDetail().GetHolders(), Failure: f}}}
 	case opCancel:
-		return &lockv1.SessionEvent{Event: &lockv1.SessionEvent_Cancelled{Cancelled: &lockv1.CancelledEvent{Seq: seq, Failure: f}}}
+		return &lockv1.SessionEvent{
+			Event: &lockv1.SessionEvent_Cancelled{Cancelled: &lockv1.CancelledEvent{Seq: seq, Failure: f}},
+		}
 	}
-	return &lockv1.SessionEvent{Event: &lockv1.SessionEvent_Released{Released: &lockv1.ReleasedEvent{Seq: seq, Failure: f}}}
+	return &lockv1.SessionEvent{
+		Event: &lockv1.SessionEvent_Released{Released: &lockv1.ReleasedEvent{Seq: seq, Failure: f}},
+	}
 }

@@ -21,7 +21,8 @@ type streamRegistration struct {
 	usedAt Time // when the last command was sent
 	// migrationDest is set if holds or waits of the session have migrated to this shard, or are about to.
 	migrationDest bool
-	// renewUntil is the time until which heartbeats include this migration destination even if the client does not list it.
+	// renewUntil is the time until which heartbeats include this migration destination even if the client does not list
+	// it.
 	renewUntil Time
 	// deferredPushes arrived before the registration was live. The client must get the inventory first.
 	deferredPushes []*nodev1.Push
@@ -44,7 +45,8 @@ func (st *stream) invalidateIfIdle(g *registration) {
 func (st *stream) register(g *registration) {
 	if g.state == regNone {
 		g.usedAt = st.now()
-		g.register(st.closer != nil || g.migrationDest || st.heartbeat.registration(uint32(g.shard.ID)) != 0, st.onRegisterResponse)
+		g.register(st.closer != nil || g.migrationDest || st.heartbeat.registration(uint32(g.shard.ID)) != 0,
+			st.onRegisterResponse)
 	}
 }
 

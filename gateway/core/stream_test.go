@@ -29,7 +29,10 @@ type client struct {
 }
 
 func (w *sim) open(id StreamID) *client {
-	c := &client{w: w, id: id, names: map[uint64]string{}, tokens: map[uint64]uint64{}, pending: map[uint64]bool{}, finals: map[uint64]int{}}
+	c := &client{
+		w: w, id: id, names: map[uint64]string{}, tokens: map[uint64]uint64{}, pending: map[uint64]bool{},
+		finals: map[uint64]int{},
+	}
 	w.step(Input{Kind: StreamOpened, Stream: id})
 	c.send(&lockv1.SessionOp{Op: &lockv1.SessionOp_Open{Open: &lockv1.OpenOp{Client: fmt.Sprint("client-", id)}}})
 	c.poll()
@@ -37,12 +40,18 @@ func (w *sim) open(id StreamID) *client {
 }
 
 func (c *client) send(ops ...*lockv1.SessionOp) {
-	c.w.step(Input{Kind: StreamFrame, Stream: c.id, Frame: &lockv1.SessionRequest{EchoMs: c.echo, FirstIncompleteSeq: c.firstIncompleteSeq, Ops: ops}})
+	c.w.step(Input{
+		Kind: StreamFrame, Stream: c.id, Frame: &lockv1.SessionRequest{
+			EchoMs: c.echo, FirstIncompleteSeq: c.firstIncompleteSeq, Ops: ops,
+		},
+	})
 	c.echo = millis(c.w.now)
 }
 
 func (c *client) acquireOp(seq uint64, wait uint64) *lockv1.SessionOp {
-	return &lockv1.SessionOp{Op: &lockv1.SessionOp_Acquire{Acquire: &lockv1.AcquireOp{Seq: seq, Name: c.names[seq], WaitMs: &wait}}}
+	return &lockv1.SessionOp{
+		Op: &lockv1.SessionOp_Acquire{Acquire: &lockv1.AcquireOp{Seq: seq, Name: c.names[seq], WaitMs: &wait}},
+	}
 }
 
 func (c *client) acquire(name string, wait uint64) uint64 {
@@ -55,7 +64,9 @@ func (c *client) acquire(name string, wait uint64) uint64 {
 func (c *client) release(seq uint64) {
 	t := c.tokens[seq]
 	delete(c.tokens, seq)
-	c.send(&lockv1.SessionOp{Op: &lockv1.SessionOp_Release{Release: &lockv1.ReleaseOp{Seq: seq, Name: c.names[seq], Token: t}}})
+	c.send(&lockv1.SessionOp{
+		Op: &lockv1.SessionOp_Release{Release: &lockv1.ReleaseOp{Seq: seq, Name: c.names[seq], Token: t}},
+	})
 }
 
 func (c *client) cancel(seq uint64) {
@@ -129,8 +140,11 @@ func (w *sim) checkNoLeaks(t *testing.T) {
 	if st != (Stats{}) {
 		t.Errorf("tables are not empty at the end: %+v", st)
 	}
-	if w.core.unary.backgroundCancels != 0 || w.core.streams.ops != 0 || len(w.core.streams.bySession) != 0 || len(w.core.unary.acquires) != 0 || len(w.core.streams.heartbeats.streams) != 0 {
-		t.Errorf("leak: %d cancels, %d operations, %d sessions, %d acquires, %d renewals", w.core.unary.backgroundCancels, w.core.streams.ops, len(w.core.streams.bySession), len(w.core.unary.acquires), len(w.core.streams.heartbeats.streams))
+	if w.core.unary.backgroundCancels != 0 || w.core.streams.ops != 0 || len(w.core.streams.bySession) != 0 ||
+		len(w.core.unary.acquires) != 0 || len(w.core.streams.heartbeats.streams) != 0 {
+		t.Errorf("leak: %d cancels, %d operations, %d sessions, %d acquires, %d renewals",
+			w.core.unary.backgroundCancels, w.core.streams.ops, len(w.core.streams.bySession),
+			len(w.core.unary.acquires), len(w.core.streams.heartbeats.streams))
 	}
 }
 
@@ -300,7 +314,8 @@ func storm(t *testing.T, seed uint64, moving bool) {
 			t.Errorf("client %d: acquires %v never ended", c.id, c.pending)
 		}
 		for _, e := range w.events[c.id] {
-			if e.GetEnded().GetReason() == lockv1.EndReason_END_REASON_REGISTRATION_ENDED || e.GetRegistrationEnded() != nil {
+			if e.GetEnded().GetReason() == lockv1.EndReason_END_REASON_REGISTRATION_ENDED ||
+				e.GetRegistrationEnded() != nil {
 				t.Errorf("client %d got %v, but no registration has ended", c.id, e)
 			}
 		}
@@ -334,9 +349,14 @@ func TestResumeOnNewStream(t *testing.T) {
 		w.step(Input{Kind: StreamClosed, Stream: a.id})
 		b.release(other)
 		w.settle()
-		a2 := &client{w: w, sessionToken: a.sessionToken, id: 9, names: a.names, tokens: map[uint64]uint64{}, pending: map[uint64]bool{wait: true}, finals: map[uint64]int{}, renew: a.renew, seq: a.seq}
+		a2 := &client{
+			w: w, sessionToken: a.sessionToken, id: 9, names: a.names, tokens: map[uint64]uint64{},
+			pending: map[uint64]bool{wait: true}, finals: map[uint64]int{}, renew: a.renew, seq: a.seq,
+		}
 		w.step(Input{Kind: StreamOpened, Stream: 9})
-		a2.send(&lockv1.SessionOp{Op: &lockv1.SessionOp_Resume{Resume: &lockv1.ResumeOp{SessionId: a.sessionToken, StreamGen: 2}}},
+		a2.send(&lockv1.SessionOp{
+			Op: &lockv1.SessionOp_Resume{Resume: &lockv1.ResumeOp{SessionId: a.sessionToken, StreamGen: 2}},
+		},
 			a2.renewOp(), a2.acquireOp(wait, 60000))
 		w.settle()
 		var resumed *lockv1.ResumedEvent
@@ -365,7 +385,8 @@ func TestResumeOnNewStream(t *testing.T) {
 		// An older stream generation is rejected.
 		w.step(Input{Kind: StreamOpened, Stream: 10})
 		old := &client{w: w, id: 10}
-		old.send(&lockv1.SessionOp{Op: &lockv1.SessionOp_Resume{Resume: &lockv1.ResumeOp{SessionId: a.sessionToken, StreamGen: 1}}}, old.renewOp())
+		old.send(&lockv1.SessionOp{Op: &lockv1.SessionOp_Resume{Resume: &lockv1.ResumeOp{SessionId: a.sessionToken,
+			StreamGen: 1}}}, old.renewOp())
 		w.settle()
 		if !w.streamEnded[10] || reason.Of(w.streamStatus[10]) != reason.StreamGenSuperseded {
 			t.Fatalf("older stream generation: got %v, want STREAM_GEN_SUPERSEDED", w.streamStatus[10])
@@ -433,7 +454,8 @@ func TestStaleFramesAndIdleStreams(t *testing.T) {
 	a.send(a.acquireOp(1, 0))
 	w.settle()
 	if !w.streamEnded[1] || reason.Of(w.streamStatus[1]) != reason.StaleRequest || len(w.shards[0].grants) != 0 {
-		t.Fatalf("a frame with a 40 s old echo was not rejected: status %v, grants %v", w.streamStatus[1], w.shards[0].grants)
+		t.Fatalf("a frame with a 40 s old echo was not rejected: status %v, grants %v",
+			w.streamStatus[1], w.shards[0].grants)
 	}
 	b := w.open(2)
 	w.settleFor(40 * time.Second)
@@ -459,10 +481,19 @@ func TestRejectionsNameTheField(t *testing.T) {
 		{&lockv1.AcquireOp{Seq: 2, Name: "x", Mode: 9}, codes.InvalidArgument, "mode"},
 		{&lockv1.AcquireOp{Seq: 3, Name: "x", Tier: lockv1.Tier_TIER_FAST}, codes.FailedPrecondition, "tier"},
 		{&lockv1.AcquireOp{Seq: 4, Name: "x", WaitMs: u(MaxWaitMS + 1)}, codes.InvalidArgument, "wait_ms"},
-		{&lockv1.AcquireOp{Seq: 5, Name: "x", LockDelayMs: u(MaxLockDelayMS + 1)}, codes.InvalidArgument, "lock_delay_ms"},
+		{
+			&lockv1.AcquireOp{Seq: 5, Name: "x", LockDelayMs: u(MaxLockDelayMS + 1)}, codes.InvalidArgument,
+			"lock_delay_ms",
+		},
 		{&lockv1.AcquireOp{Seq: 6, Name: "x", Mode: lockv1.Mode_MODE_COUNTED}, codes.InvalidArgument, "limit"},
-		{&lockv1.AcquireOp{Seq: 7, Name: "x", Mode: lockv1.Mode_MODE_COUNTED, Limit: p(3), Permits: p(0)}, codes.InvalidArgument, "permits"},
-		{&lockv1.AcquireOp{Seq: 8, Name: "x", Mode: lockv1.Mode_MODE_COUNTED, Limit: p(3), Permits: p(4)}, codes.InvalidArgument, "permits"},
+		{
+			&lockv1.AcquireOp{Seq: 7, Name: "x", Mode: lockv1.Mode_MODE_COUNTED, Limit: p(3), Permits: p(0)},
+			codes.InvalidArgument, "permits",
+		},
+		{
+			&lockv1.AcquireOp{Seq: 8, Name: "x", Mode: lockv1.Mode_MODE_COUNTED, Limit: p(3), Permits: p(4)},
+			codes.InvalidArgument, "permits",
+		},
 		{&lockv1.AcquireOp{Seq: 9, Name: "x", Limit: p(3)}, codes.InvalidArgument, "limit"},
 	} {
 		a.send(&lockv1.SessionOp{Op: &lockv1.SessionOp_Acquire{Acquire: tc.op}})

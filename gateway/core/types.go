@@ -36,7 +36,8 @@ const (
 	StreamClosed
 	// CallStarted reports a new unary call (Call, Caller, Request, Deadline, GeneratedID).
 	CallStarted
-	// CallDisconnected reports that the caller disconnected. A call that has no response yet fails with CANCELLED (Call).
+	// CallDisconnected reports that the caller disconnected. A call that has no response yet fails with CANCELLED
+	// (Call).
 	CallDisconnected
 	// CallUndelivered reports that the response to an acquire with a gateway-generated request ID could not be written
 	// (Request: the AcquireRequest, including that ID).
@@ -91,7 +92,8 @@ type Output struct {
 	Logs    []LogRecord
 }
 
-// StreamSend is one frame to a client. If End is set, the stream is then closed with status Failure, or OK if that is nil.
+// StreamSend is one frame to a client. If End is set, the stream is then closed with status Failure, or OK if that is
+// nil.
 type StreamSend struct {
 	Stream  StreamID
 	Time    uint64 // the gateway's clock in milliseconds
@@ -165,7 +167,8 @@ type Limits struct {
 	Streams int
 	// StreamOps limits the incomplete operations of one stream, including waits. The default is 65,536.
 	StreamOps int
-	// Ops is the number of incomplete operations, over all streams, at which acquires are rejected. The default is 262,144.
+	// Ops is the number of incomplete operations, over all streams, at which acquires are rejected. The default is
+	// 262,144.
 	Ops int
 	// Calls limits concurrent unary calls. The default is 20,000.
 	Calls int

@@ -63,8 +63,10 @@ func (t *unaryTable) acquire(cl *call, r *lockv1.AcquireRequest, generatedID boo
 	// A retry replaces the earlier call, because the shard reports a grant only to the latest request.
 	if earlier := t.acquires[key]; earlier != nil {
 		if !earlier.op.params.matches(params) {
-			return fail(codes.InvalidArgument, reason.RequestIDReused, "request_id", "must not be used for two acquires",
-				"request_id is in use by an acquire with different parameters (name, mode, permits, limit, wait_ms, lock_delay_ms, poll)")
+			return fail(codes.InvalidArgument, reason.RequestIDReused,
+				"request_id", "must not be used for two acquires",
+				"request_id is in use by an acquire with different parameters (name, mode, permits, limit, wait_ms, "+
+					"lock_delay_ms, poll)")
 		}
 		earlier.fail(fail(codes.Aborted, reason.CallSuperseded, "request_id", "",
 			"a newer call with the same request_id replaced this one and will receive the result"))
@@ -84,7 +86,9 @@ func (t *unaryTable) acquire(cl *call, r *lockv1.AcquireRequest, generatedID boo
 // shutdown cancels the acquires with gateway-generated request IDs while the node streams are still open. Their callers
 // could not cancel them later.
 func (t *unaryTable) shutdown() {
-	for _, a := range slices.SortedFunc(maps.Values(t.acquires), func(a, b *acquireCall) int { return cmp.Compare(a.id, b.id) }) {
+	for _, a := range slices.SortedFunc(maps.Values(t.acquires), func(a, b *acquireCall) int {
+		return cmp.Compare(a.id, b.id)
+	}) {
 		if a.generatedID {
 			a.abort(shuttingDown())
 		}
@@ -122,14 +126,16 @@ func (a *acquireCall) onEnded(e *lockv1.EndedEvent) {
 	case lockv1.EndReason_END_REASON_BUSY, lockv1.EndReason_END_REASON_WAIT_TIMEOUT:
 		a.respond(&lockv1.AcquireResponse{Holders: e.Holders, Fenced: true}, nil)
 	case lockv1.EndReason_END_REASON_CANCELLED:
-		a.fail(fail(codes.Aborted, reason.Cancelled, "request_id", "", "this acquire was cancelled; retry with a new request_id"))
+		a.fail(fail(codes.Aborted, reason.Cancelled,
+			"request_id", "", "this acquire was cancelled; retry with a new request_id"))
 	case lockv1.EndReason_END_REASON_HOLD_ENDED:
 		a.fail(fail(codes.FailedPrecondition, reason.HoldEnded, "request_id", "",
 			"this acquire was granted, but the hold has since ended; retry with a new request_id"))
 	case lockv1.EndReason_END_REASON_REGISTRATION_ENDED:
 		a.op.endRegistration()
 	default:
-		a.fail(cmp.Or(e.Failure, fail(codes.Internal, reason.Internal, "", "", "the shard rejected the acquire without a reason")))
+		a.fail(cmp.Or(e.Failure, fail(codes.Internal, reason.Internal,
+			"", "", "the shard rejected the acquire without a reason")))
 	}
 }
 
@@ -173,8 +179,8 @@ func (a *acquireCall) onGranted(grant *lockv1.GrantedEvent) {
 	})
 }
 
-// confirmLease obtains a longer lease for the grant. After a wait the client may be paused, so the call must not renew its
-// other holds; if it has any, the grant gets only the lease from the client's own KeepAlives.
+// confirmLease obtains a longer lease for the grant. After a wait the client may be paused, so the call must not renew
+// its other holds; if it has any, the grant gets only the lease from the client's own KeepAlives.
 func (a *acquireCall) confirmLease() {
 	s := a.sess
 	w := s.newSweep(renewAlways, &lockv1.HoldRef{Name: a.op.Name, Token: a.grant.Token})
@@ -199,7 +205,9 @@ func (a *acquireCall) confirmLease() {
 // respondWithGrant returns the grant to the caller, unless its confirmed lease has already run out.
 func (a *acquireCall) respondWithGrant() {
 	if a.leaseEnd > a.now() {
-		a.respond(&lockv1.AcquireResponse{Granted: true, Token: a.grant.Token, Fenced: true, LeaseForMs: millis(a.leaseEnd - a.arrived)}, nil)
+		a.respond(&lockv1.AcquireResponse{
+			Granted: true, Token: a.grant.Token, Fenced: true, LeaseForMs: millis(a.leaseEnd - a.arrived),
+		}, nil)
 		return
 	}
 	advice := "retry with the same request_id, or cancel the acquire"

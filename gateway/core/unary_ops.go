@@ -328,7 +328,8 @@ func (o *unaryOp) onRegistrationEnded() {
 		o.retried = true
 		o.resubmit()
 	case o.kind != opAcquire && o.reg != o.knownEnded:
-		// Another gateway may have registered the session again and acquired the lock. A probe finds the current number.
+		// Another gateway may have registered the session again and acquired the lock. A probe finds the current
+		// number.
 		o.retried = true
 		o.resubmit()
 	case o.kind == opCancel:

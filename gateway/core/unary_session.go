@@ -50,7 +50,8 @@ func (t *unaryTable) open(cl *call, r *lockv1.OpenSessionRequest) *lockv1.Failur
 	if home == nil {
 		return route.NoMap()
 	}
-	// Bypass admission control: a nearly full disk in the home shard must not keep the client from locks in other shards.
+	// Bypass admission control: a nearly full disk in the home shard must not keep the client from locks in other
+	// shards.
 	msg := registerRequest(id.Session, id.Client, id.TTL)
 	msg.GetRegister().Home = true
 	cl.await(t.routes.Call(home.ID, msg, func(resp *nodev1.Response) {
@@ -105,7 +106,9 @@ func (t *unaryTable) session(id Identity) (*unarySession, *lockv1.Failure) {
 		if len(t.sessions) >= t.cfg.Limits.UnarySessions {
 			return nil, LimitReached("unary_sessions", t.cfg.Limits.UnarySessions)
 		}
-		s = &unarySession{env: t.env, table: t, home: id.Home, session: session{id: id.Session, ttl: id.TTL, client: id.Client}}
+		s = &unarySession{
+			env: t.env, table: t, home: id.Home, session: session{id: id.Session, ttl: id.TTL, client: id.Client},
+		}
 		s.renewTimer.Fire, s.evictTimer.Fire = s.renewWhileWaiting, s.evictIfIdle
 		t.sessions[id.Session] = s
 	}

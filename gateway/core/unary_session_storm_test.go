@@ -60,8 +60,10 @@ func homeStorm(t *testing.T, seed uint64, moving bool) {
 	open := func() {
 		next++
 		a := call(rng.IntN(3), &lockv1.OpenSessionRequest{Client: fmt.Sprint("c", next)})
-		ss = append(ss, &stormSession{id: a.Response.(*lockv1.OpenSessionResponse).SessionId, requested: map[uint64]string{}, granted: map[uint64]string{},
-			held: map[string]bool{}, lost: map[string]bool{}, reported: []map[string]bool{{}, {}, {}}, lastKeepAlive: make([]Time, 3), expired: map[uint32]bool{}})
+		ss = append(ss, &stormSession{id: a.Response.(*lockv1.OpenSessionResponse).SessionId,
+			requested: map[uint64]string{}, granted: map[uint64]string{},
+			held: map[string]bool{}, lost: map[string]bool{}, reported: []map[string]bool{{}, {}, {}},
+			lastKeepAlive: make([]Time, 3), expired: map[uint32]bool{}})
 	}
 	shardOf := func(name string) *modelShard { return w.shards[mv.ownerOf(name)-1] }
 	rid := uint64(0)
@@ -93,7 +95,8 @@ func homeStorm(t *testing.T, seed uint64, moving bool) {
 			s.granted[r], s.held[hold] = hold, true
 		// The gateways keep their first map, so requests pass through former owners, in which the session may
 		// have expired.
-		case !s.ended && !s.expired[sh.id] && (!moving || len(s.expired) == 0) && reason.Of(a.Failure) == reason.SessionEnded:
+		case !s.ended && !s.expired[sh.id] && (!moving || len(s.expired) == 0) &&
+			reason.Of(a.Failure) == reason.SessionEnded:
 			t.Fatalf("gateway %d: an acquire in shard %d of a live session: %v", k, sh.id, a.Failure)
 		}
 	}
@@ -188,14 +191,17 @@ func homeStorm(t *testing.T, seed uint64, moving bool) {
 					continue // there is no registration to revoke
 				}
 				id, _ := plainSessions{}.Verify(s.id)
-				err = call(k, &lockv1.RevokeSessionRequest{Id: fmt.Sprintf("%x", id.Session[:]), Reason: "test"}).Failure
+				err = call(k, &lockv1.RevokeSessionRequest{Id: fmt.Sprintf("%x", id.Session[:]),
+					Reason: "test"}).Failure
 			}
 			s.ended = s.ended || err == nil
 		case 10: // expire the session in one shard or in all
 			one := rng.IntN(2) == 0
 			which := uint32(rng.IntN(4) + 1)
 			w.now += 10 * time.Millisecond
-			end(s, lockv1.LostReason_LOST_REASON_EXPIRED, func(sh *modelShard, _ *modelRegistration) bool { return !one || sh.id == which })
+			end(s, lockv1.LostReason_LOST_REASON_EXPIRED, func(sh *modelShard, _ *modelRegistration) bool {
+				return !one || sh.id == which
+			})
 		case 11: // drop idle registrations; the session stays live
 			w.now += 10 * time.Millisecond
 			end(s, lockv1.LostReason_LOST_REASON_IDLE, func(_ *modelShard, r *modelRegistration) bool {
@@ -232,7 +238,8 @@ func homeStorm(t *testing.T, seed uint64, moving bool) {
 			}
 			keepAlive(s, k)
 			for hold := range s.lost {
-				if !s.reported[0][hold] && !s.reported[1][hold] && !s.reported[2][hold] && !moving { // an import may replace the record of the expiry
+				// an import may replace the record of the expiry
+				if !s.reported[0][hold] && !s.reported[1][hold] && !s.reported[2][hold] && !moving {
 					t.Errorf("no gateway reported the loss of %s", hold)
 				}
 			}

@@ -29,7 +29,9 @@ func (w *sim) newGateway() *sim {
 // TestEndedSessionStaysEnded checks that the token of a closed, revoked or expired session cannot be used again: in any
 // shard, through any gateway, and even after the shards have dropped their records of the session.
 func TestEndedSessionStaysEnded(t *testing.T) {
-	for _, how := range []string{"closed", "closed unused", "closed elsewhere", "revoked", "revoked elsewhere", "expired"} {
+	for _, how := range []string{
+		"closed", "closed unused", "closed elsewhere", "revoked", "revoked elsewhere", "expired",
+	} {
 		for _, registered := range []int{1, 3} {
 			t.Run(fmt.Sprint(how, registered), func(t *testing.T) {
 				w := newSim(21, 4, 3)
@@ -74,13 +76,15 @@ func TestEndedSessionStaysEnded(t *testing.T) {
 				case "revoked", "revoked elsewhere":
 					a := call(g, &lockv1.RevokeSessionRequest{Id: fmt.Sprintf("%x", id.Session[:]), Reason: "test"})
 					r, _ := a.Response.(*lockv1.RevokeSessionResponse)
-					if r.GetHoldsReleased() != uint64(registered) || len(r.GetReleased()) != registered || r.GetShards() != uint32(registered) || r.GetClient() == "" {
+					if r.GetHoldsReleased() != uint64(registered) || len(r.GetReleased()) != registered ||
+						r.GetShards() != uint32(registered) || r.GetClient() == "" {
 						t.Errorf("revoke: %v", a)
 					}
 					line := g.notes[len(g.notes)-1]
 					text := fmt.Sprint(line.Attrs...)
 					for i := range registered {
-						if !line.Audit || !strings.Contains(text, nameIn(w, uint32(i+1))+" (token ") || !strings.Contains(text, "test") {
+						if !line.Audit || !strings.Contains(text, nameIn(w, uint32(i+1))+" (token ") ||
+							!strings.Contains(text, "test") {
 							t.Errorf("the audit line is %+v", line)
 						}
 					}
@@ -100,7 +104,8 @@ func TestEndedSessionStaysEnded(t *testing.T) {
 						}
 					}
 					ka := call(g, &lockv1.KeepAliveRequest{SessionId: s})
-					if loses := how != "closed" && how != "closed unused" && how != "closed elsewhere"; loses && remembered {
+					if loses := how != "closed" && how != "closed unused" && how != "closed elsewhere"; loses &&
+						remembered {
 						r, _ := ka.Response.(*lockv1.KeepAliveResponse)
 						if r == nil || r.Renewed || r.LeaseForMs != 0 || len(r.Lost) != registered {
 							t.Errorf("keep-alive: %v, want %d lost", ka, registered)
@@ -108,24 +113,31 @@ func TestEndedSessionStaysEnded(t *testing.T) {
 					} else if reason.Of(ka.Failure) != reason.SessionEnded {
 						t.Errorf("keep-alive: %v", ka)
 					}
-					if a := call(g, &lockv1.ReleaseRequest{SessionId: s, Name: "x", Token: 5}); reason.Of(a.Failure) != reason.SessionEnded {
+					if a := call(g, &lockv1.ReleaseRequest{SessionId: s, Name: "x", Token: 5}); reason.Of(a.Failure) !=
+						reason.SessionEnded {
 						t.Errorf("release: %v", a)
 					}
 					// A cancel must succeed in a shard whose record of the end prevents registration. Other
 					// shards cannot rule out a delayed acquire.
-					if a := call(g, &lockv1.CancelRequest{SessionId: s, Name: nameIn(w, 1), RequestId: hexID(9)}); a.Failure != nil &&
+					if a := call(g, &lockv1.CancelRequest{SessionId: s, Name: nameIn(w, 1),
+						RequestId: hexID(9)}); a.Failure != nil &&
 						(registered > 0 && remembered || reason.Of(a.Failure) != reason.SessionEnded) {
 						t.Errorf("cancel: %v", a)
 					}
 					// Only the first gateway is checked, because the repeated close below may leave a record
 					// in this shard.
-					if a := call(g, &lockv1.CancelRequest{SessionId: s, Name: nameIn(w, 4), RequestId: hexID(9)}); g == w && registered > 0 && reason.Of(a.Failure) != reason.SessionEnded {
+					if a := call(g, &lockv1.CancelRequest{SessionId: s, Name: nameIn(w, 4),
+						RequestId: hexID(9)}); g == w && registered > 0 && reason.Of(a.Failure) != reason.SessionEnded {
 						t.Errorf("cancel in an unused shard: got %v, want SESSION_ENDED", a)
 					}
 					if a := call(g, &lockv1.CloseSessionRequest{SessionId: s}); a.Failure != nil {
 						t.Errorf("close: %v", a)
 					}
-					g.step(Input{Kind: CallUndelivered, Request: &lockv1.AcquireRequest{SessionId: s, Name: "x", RequestId: hexID(9)}})
+					g.step(Input{
+						Kind: CallUndelivered, Request: &lockv1.AcquireRequest{
+							SessionId: s, Name: "x", RequestId: hexID(9),
+						},
+					})
 					g.settle()
 					for _, sh := range w.shards {
 						for _, r := range sh.regs {
@@ -167,7 +179,8 @@ func TestKeepAliveReportsLosses(t *testing.T) {
 	w.boot()
 	s := w.openAt(3)
 	for i := range 3 {
-		if a := w.call(t, CallID(2+i), &lockv1.AcquireRequest{SessionId: s, Name: nameIn(w, uint32(i+1)), RequestId: hexID(uint64(i))}); a.Failure != nil {
+		if a := w.call(t, CallID(2+i), &lockv1.AcquireRequest{SessionId: s, Name: nameIn(w, uint32(i+1)),
+			RequestId: hexID(uint64(i))}); a.Failure != nil {
 			t.Fatal(a.Failure)
 		}
 	}
@@ -197,7 +210,8 @@ func TestKeepAliveReportsLosses(t *testing.T) {
 		}
 		w.notify(sh)
 		w.settle()
-		if r := keepAlive(w); r.Renewed || r.LeaseForMs < 9000 || len(r.Lost) == 0 || r.Lost[len(r.Lost)-1].Name != nameIn(w, sh.id) {
+		if r := keepAlive(w); r.Renewed || r.LeaseForMs < 9000 || len(r.Lost) == 0 ||
+			r.Lost[len(r.Lost)-1].Name != nameIn(w, sh.id) {
 			t.Errorf("first report: got %v, want the loss and renewed=false", r)
 		}
 		if r := keepAlive(w); !r.Renewed || r.LeaseForMs < 9000 || len(r.Lost) == 0 {
@@ -226,7 +240,8 @@ func TestLinkLifecycle(t *testing.T) {
 	home := w.shards[0].liveRegs()[0]
 	expect := func(call CallID, want string) {
 		t.Helper()
-		if a := w.call(t, call, &lockv1.KeepAliveRequest{SessionId: s}); !a.Response.(*lockv1.KeepAliveResponse).Renewed {
+		if a := w.call(t, call,
+			&lockv1.KeepAliveRequest{SessionId: s}); !a.Response.(*lockv1.KeepAliveResponse).Renewed {
 			t.Fatalf("KeepAlive: %v", a)
 		}
 		got := "removed"
@@ -271,7 +286,8 @@ func TestUnrelatedShardUnreachable(t *testing.T) {
 	g := w.newGateway()
 	g.boot()
 	g.down(g.nodes[2]) // the leader of shard 3
-	if a := g.call(t, 2, &lockv1.AcquireRequest{SessionId: s, Name: nameIn(w, 1), RequestId: hexID(2)}); a.Failure != nil {
+	if a := g.call(t, 2, &lockv1.AcquireRequest{SessionId: s, Name: nameIn(w, 1), RequestId: hexID(2)}); a.Failure !=
+		nil {
 		t.Errorf("a new session: %v", a)
 	}
 	g.settleFor(3 * time.Minute)
@@ -284,7 +300,8 @@ func TestRequestIDReused(t *testing.T) {
 	w := newSim(26, 2, 3)
 	w.boot()
 	s1, s2 := w.openSession(t, 1), w.openSession(t, 2)
-	g := w.call(t, 3, &lockv1.AcquireRequest{SessionId: s1, Name: "x", RequestId: hexID(3)}).Response.(*lockv1.AcquireResponse)
+	g := w.call(t, 3,
+		&lockv1.AcquireRequest{SessionId: s1, Name: "x", RequestId: hexID(3)}).Response.(*lockv1.AcquireResponse)
 	wait, longer := uint64(20_000), uint64(21_000)
 	first := &lockv1.AcquireRequest{SessionId: s2, Name: "x", RequestId: hexID(4), WaitMs: &wait}
 	w.step(Input{Kind: CallStarted, Call: 4, Request: first})
@@ -295,7 +312,8 @@ func TestRequestIDReused(t *testing.T) {
 		{SessionId: s2, Name: "x", RequestId: hexID(4), WaitMs: &wait, Mode: lockv1.Mode_MODE_SHARED},
 		{SessionId: s2, Name: "x", RequestId: hexID(4), WaitMs: &wait, LockDelayMs: &wait},
 	} {
-		if a := w.call(t, CallID(10+i), r); reason.Of(a.Failure) != reason.RequestIDReused || a.Failure.Detail.Field != "request_id" {
+		if a := w.call(t, CallID(10+i), r); reason.Of(a.Failure) != reason.RequestIDReused ||
+			a.Failure.Detail.Field != "request_id" {
 			t.Errorf("%v: %v", r, a)
 		}
 	}
@@ -329,7 +347,11 @@ func TestStreamOfAnEndedSession(t *testing.T) {
 	if reason.Of(ended.GetFailure()) != reason.SessionEnded {
 		t.Errorf("the acquire ended with %v", ended)
 	}
-	w.step(Input{Kind: StreamFrame, Stream: 1, Frame: &lockv1.SessionRequest{Ops: []*lockv1.SessionOp{{Op: &lockv1.SessionOp_Close{Close: &lockv1.CloseOp{}}}}}})
+	w.step(Input{
+		Kind: StreamFrame, Stream: 1, Frame: &lockv1.SessionRequest{
+			Ops: []*lockv1.SessionOp{{Op: &lockv1.SessionOp_Close{Close: &lockv1.CloseOp{}}}},
+		},
+	})
 	w.settle()
 	if !w.streamEnded[1] {
 		t.Error("the stream did not end after Close")
@@ -344,7 +366,8 @@ func TestRevokeTimeout(t *testing.T) {
 	s := w.openAt(1)
 	id, _ := plainSessions{}.Verify(s)
 	for i := range 2 {
-		if a := w.call(t, CallID(2+i), &lockv1.AcquireRequest{SessionId: s, Name: nameIn(w, uint32(i+1)), RequestId: hexID(uint64(i))}); a.Failure != nil {
+		if a := w.call(t, CallID(2+i), &lockv1.AcquireRequest{SessionId: s, Name: nameIn(w, uint32(i+1)),
+			RequestId: hexID(uint64(i))}); a.Failure != nil {
 			t.Fatal(a.Failure)
 		}
 	}
@@ -381,7 +404,8 @@ func TestPartialKeepAlive(t *testing.T) {
 		s := w.openAt(3)
 		g := w
 		for i := range 2 {
-			if a := w.call(t, CallID(2+i), &lockv1.AcquireRequest{SessionId: s, Name: nameIn(w, uint32(i+1)), RequestId: hexID(uint64(i))}); a.Failure != nil {
+			if a := w.call(t, CallID(2+i), &lockv1.AcquireRequest{SessionId: s, Name: nameIn(w, uint32(i+1)),
+				RequestId: hexID(uint64(i))}); a.Failure != nil {
 				t.Fatal(a.Failure)
 			}
 		}
@@ -409,7 +433,9 @@ func TestEvictedLossesAreCounted(t *testing.T) {
 		released := &lockv1.LostHold{Reason: lockv1.LostReason_LOST_REASON_RELEASED_BY_TOKEN}
 		for range 2 * maxLosses {
 			p.Epoch++
-			p.Losses = append(p.Losses, &lockv1.EpochEvent{Epoch: p.Epoch, Kind: &lockv1.EpochEvent_Lost{Lost: released}})
+			p.Losses = append(p.Losses, &lockv1.EpochEvent{
+				Epoch: p.Epoch, Kind: &lockv1.EpochEvent_Lost{Lost: released},
+			})
 		}
 		var g lossLog
 		for _, want := range []bool{unnamed > 0, false} {

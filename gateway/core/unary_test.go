@@ -43,22 +43,26 @@ func TestUnaryCalls(t *testing.T) {
 	if !ka.Renewed || ka.LeaseForMs != 10000 {
 		t.Errorf("a fresh session: %v", ka)
 	}
-	g := w.call(t, 4, &lockv1.AcquireRequest{SessionId: s1, Name: "x", RequestId: hexID(4)}).Response.(*lockv1.AcquireResponse)
+	g := w.call(t, 4,
+		&lockv1.AcquireRequest{SessionId: s1, Name: "x", RequestId: hexID(4)}).Response.(*lockv1.AcquireResponse)
 	if !g.Granted || g.Token == 0 || g.LeaseForMs == 0 || !g.Fenced {
 		t.Fatalf("acquire: %v", g)
 	}
-	again := w.call(t, 5, &lockv1.AcquireRequest{SessionId: s1, Name: "x", RequestId: hexID(4)}).Response.(*lockv1.AcquireResponse)
+	again := w.call(t, 5,
+		&lockv1.AcquireRequest{SessionId: s1, Name: "x", RequestId: hexID(4)}).Response.(*lockv1.AcquireResponse)
 	if again.Token != g.Token {
 		t.Errorf("the same request id gave token %d, then %d", g.Token, again.Token)
 	}
-	if b := w.call(t, 6, &lockv1.AcquireRequest{SessionId: s2, Name: "x", RequestId: hexID(6)}).Response.(*lockv1.AcquireResponse); b.Granted {
+	if b := w.call(t, 6, &lockv1.AcquireRequest{SessionId: s2, Name: "x",
+		RequestId: hexID(6)}).Response.(*lockv1.AcquireResponse); b.Granted {
 		t.Error("two holders")
 	}
 	ka = w.call(t, 7, &lockv1.KeepAliveRequest{SessionId: s1}).Response.(*lockv1.KeepAliveResponse)
 	if !ka.Renewed || ka.LeaseForMs < 9000 {
 		t.Errorf("keep-alive of a holder: %v", ka)
 	}
-	if d := w.call(t, 8, &lockv1.DescribeRequest{Name: "x"}).Response.(*lockv1.DescribeResponse); len(d.Holders) != 1 || d.Holders[0].Token != g.Token {
+	if d := w.call(t, 8, &lockv1.DescribeRequest{Name: "x"}).Response.(*lockv1.DescribeResponse); len(d.Holders) != 1 ||
+		d.Holders[0].Token != g.Token {
 		t.Errorf("describe: %v", d)
 	}
 	a := w.call(t, 9, &lockv1.ReleaseRequest{Name: "x", Token: g.Token + 1})
@@ -66,17 +70,21 @@ func TestUnaryCalls(t *testing.T) {
 		t.Errorf("release with a wrong token: %v", a)
 	}
 	for i := range CallID(2) { // a release with a request ID is idempotent
-		if a := w.call(t, 10+i, &lockv1.ReleaseRequest{Name: "x", Token: g.Token, SessionId: s1, RequestId: hexID(4)}); a.Failure != nil {
+		if a := w.call(t, 10+i, &lockv1.ReleaseRequest{Name: "x", Token: g.Token, SessionId: s1,
+			RequestId: hexID(4)}); a.Failure != nil {
 			t.Errorf("release %d: %v", i, a.Failure)
 		}
 	}
 	for i := range CallID(7) {
-		w.call(t, 20+i, &lockv1.AcquireRequest{SessionId: s1, Name: fmt.Sprint("list/", i), RequestId: hexID(uint64(20 + i))})
+		w.call(t, 20+i, &lockv1.AcquireRequest{
+			SessionId: s1, Name: fmt.Sprint("list/", i), RequestId: hexID(uint64(20 + i)),
+		})
 	}
 	var names []string
 	token, n := "", uint32(3)
 	for i := CallID(30); ; i++ {
-		l := w.call(t, i, &lockv1.ListRequest{Prefix: "list/", PageSize: &n, PageToken: token}).Response.(*lockv1.ListResponse)
+		l := w.call(t, i, &lockv1.ListRequest{Prefix: "list/", PageSize: &n,
+			PageToken: token}).Response.(*lockv1.ListResponse)
 		for _, d := range l.Locks {
 			names = append(names, d.Name)
 		}
@@ -95,7 +103,8 @@ func TestUnaryCalls(t *testing.T) {
 		t.Errorf("close: %v", a)
 	}
 	w.checkEmpty(t)
-	if a := w.call(t, 42, &lockv1.KeepAliveRequest{SessionId: s1}); a.Failure == nil || reason.Of(a.Failure) != reason.SessionEnded {
+	if a := w.call(t, 42, &lockv1.KeepAliveRequest{SessionId: s1}); a.Failure == nil ||
+		reason.Of(a.Failure) != reason.SessionEnded {
 		t.Errorf("keep-alive of a closed session: %v", a)
 	}
 	w.settleFor(3 * time.Minute)
@@ -145,7 +154,8 @@ func TestUnaryRejections(t *testing.T) {
 		{&lockv1.RevokeSessionRequest{Id: "zz", Reason: "r"}, "id"},
 	} {
 		a := w.call(t, CallID(100+i), tc.req)
-		if a.Failure == nil || codes.Code(a.Failure.Code) != codes.InvalidArgument || a.Failure.Detail.Field != tc.field || a.Failure.Detail.Rule == "" {
+		if a.Failure == nil || codes.Code(a.Failure.Code) != codes.InvalidArgument ||
+			a.Failure.Detail.Field != tc.field || a.Failure.Detail.Rule == "" {
 			t.Errorf("%T %v: %v", tc.req, tc.req, a.Failure)
 		}
 	}
@@ -158,10 +168,15 @@ func TestUnaryLongWait(t *testing.T) {
 	w := newSim(4, 2, 3)
 	w.boot()
 	s1, s2 := w.openSession(t, 1), w.openSession(t, 2)
-	g := w.call(t, 3, &lockv1.AcquireRequest{SessionId: s1, Name: "x", RequestId: hexID(3)}).Response.(*lockv1.AcquireResponse)
+	g := w.call(t, 3,
+		&lockv1.AcquireRequest{SessionId: s1, Name: "x", RequestId: hexID(3)}).Response.(*lockv1.AcquireResponse)
 	wait := uint64(60_000)
 	from := w.now
-	w.step(Input{Kind: CallStarted, Call: 4, Request: &lockv1.AcquireRequest{SessionId: s2, Name: "x", RequestId: hexID(4), WaitMs: &wait}})
+	w.step(Input{
+		Kind: CallStarted, Call: 4, Request: &lockv1.AcquireRequest{
+			SessionId: s2, Name: "x", RequestId: hexID(4), WaitMs: &wait,
+		},
+	})
 	w.settleFor(25 * time.Second)
 	w.call(t, 5, &lockv1.ReleaseRequest{Name: "x", Token: g.Token})
 	w.settle()
@@ -169,7 +184,8 @@ func TestUnaryLongWait(t *testing.T) {
 		t.Fatalf("got responses %v, want one", w.results[4])
 	}
 	a := w.results[4][0].Response.(*lockv1.AcquireResponse)
-	if left := time.Duration(a.LeaseForMs)*time.Millisecond - (w.now - from); !a.Granted || left < 2*time.Second || left > 10*time.Second {
+	if left := time.Duration(a.LeaseForMs)*time.Millisecond - (w.now - from); !a.Granted || left < 2*time.Second ||
+		left > 10*time.Second {
 		t.Fatalf("granted %v with %v left of its lease", a, left)
 	}
 }
@@ -183,10 +199,12 @@ func TestUnaryMinority(t *testing.T) {
 	}
 	from := w.now
 	for i, req := range []any{
-		&lockv1.AcquireRequest{SessionId: s, Name: "x", RequestId: hexID(3)}, &lockv1.DescribeRequest{Name: "x"}, &lockv1.KeepAliveRequest{SessionId: s},
+		&lockv1.AcquireRequest{SessionId: s, Name: "x", RequestId: hexID(3)}, &lockv1.DescribeRequest{Name: "x"},
+		&lockv1.KeepAliveRequest{SessionId: s},
 	} {
 		a := w.call(t, CallID(10+i), req)
-		if a.Failure == nil || codes.Code(a.Failure.Code) != codes.Unavailable || w.now-from > time.Duration(i+1)*6*time.Second {
+		if a.Failure == nil || codes.Code(a.Failure.Code) != codes.Unavailable ||
+			w.now-from > time.Duration(i+1)*6*time.Second {
 			t.Errorf("%T after %v: %v", req, w.now-from, a)
 		}
 	}
@@ -238,7 +256,9 @@ func unaryStorm(t *testing.T, seed uint64, moving bool) {
 			acqs[next] = a
 			order = append(order, next)
 			w.step(Input{Kind: CallStarted, Call: next, GeneratedID: true,
-				Request: &lockv1.AcquireRequest{SessionId: a.sess, Name: a.name, RequestId: hexID(uint64(next)), WaitMs: &wait}})
+				Request: &lockv1.AcquireRequest{
+					SessionId: a.sess, Name: a.name, RequestId: hexID(uint64(next)), WaitMs: &wait,
+				}})
 		case 2:
 			if len(order) > 0 {
 				id := order[len(order)-1-w.rng.IntN(min(4, len(order)))]
@@ -261,7 +281,10 @@ func unaryStorm(t *testing.T, seed uint64, moving bool) {
 					if r, ok := as[0].Response.(*lockv1.AcquireResponse); ok && r.Granted {
 						released[id] = true
 						next++
-						w.step(Input{Kind: CallStarted, Call: next, Request: &lockv1.ReleaseRequest{Name: acqs[id].name, Token: r.Token}})
+						w.step(Input{
+							Kind: CallStarted, Call: next,
+							Request: &lockv1.ReleaseRequest{Name: acqs[id].name, Token: r.Token},
+						})
 						break
 					}
 				}
@@ -288,8 +311,9 @@ func unaryStorm(t *testing.T, seed uint64, moving bool) {
 			if as := w.results[id]; len(as) > 0 {
 				if r, ok := as[0].Response.(*lockv1.AcquireResponse); ok && r.Granted {
 					next++
-					w.step(Input{Kind: CallStarted, Call: next, Request: &lockv1.ReleaseRequest{Name: acqs[id].name, Token: r.Token,
-						SessionId: acqs[id].sess, RequestId: hexID(uint64(id))}})
+					w.step(Input{Kind: CallStarted, Call: next,
+						Request: &lockv1.ReleaseRequest{Name: acqs[id].name, Token: r.Token,
+							SessionId: acqs[id].sess, RequestId: hexID(uint64(id))}})
 				}
 			}
 		}
@@ -298,7 +322,8 @@ func unaryStorm(t *testing.T, seed uint64, moving bool) {
 	for _, id := range order {
 		n := len(w.results[id])
 		if n != 1 || acqs[id].gone && w.results[id][0].Failure == nil {
-			t.Errorf("call %d (disconnected=%v): got %d responses, want one, and a failure if disconnected", id, acqs[id].gone, n)
+			t.Errorf("call %d (disconnected=%v): got %d responses, want one, and a failure if disconnected",
+				id, acqs[id].gone, n)
 		}
 	}
 	w.checkEmpty(t)

@@ -41,7 +41,8 @@ func checkText(field, s string, maxBytes int) *lockv1.Failure {
 	case strings.ContainsFunc(s, isInvisible):
 		i := strings.IndexFunc(s, isInvisible)
 		r, _ := utf8.DecodeRuneInString(s[i:])
-		return invalid(field, fmt.Sprintf("must not contain invisible or text direction characters (%U at byte %d)", r, i))
+		return invalid(field, fmt.Sprintf("must not contain invisible or text direction characters (%U at byte %d)",
+			r, i))
 	}
 	return nil
 }
@@ -62,7 +63,8 @@ func checkTTL(ms *uint64) (time.Duration, *lockv1.Failure) {
 		return DefaultTTL, nil
 	}
 	if *ms < uint64(MinTTL/time.Millisecond) || *ms > uint64(MaxTTL/time.Millisecond) {
-		return 0, invalid("ttl_ms", fmt.Sprintf("must be 1000 to 600000 (is %d); omit it for the default of %d", *ms, DefaultTTL/time.Millisecond))
+		return 0, invalid("ttl_ms", fmt.Sprintf("must be 1000 to 600000 (is %d); omit it for the default of %d",
+			*ms, DefaultTTL/time.Millisecond))
 	}
 	return time.Duration(*ms) * time.Millisecond, nil
 }
@@ -113,7 +115,9 @@ type acquireFields interface {
 }
 
 func checkAcquire(m acquireFields, permits, limit *uint32) (acquireParams, *lockv1.Failure) {
-	p := acquireParams{name: m.GetName(), mode: m.GetMode(), permits: 1, waitMS: m.GetWaitMs(), delayMS: m.GetLockDelayMs()}
+	p := acquireParams{
+		name: m.GetName(), mode: m.GetMode(), permits: 1, waitMS: m.GetWaitMs(), delayMS: m.GetLockDelayMs(),
+	}
 	if f := checkName(p.name); f != nil {
 		return p, f
 	}
@@ -173,7 +177,8 @@ func checkRequestID(s string) ([]byte, *lockv1.Failure) {
 func checkPageToken(s string) (string, *lockv1.Failure) {
 	after, err := base64.RawURLEncoding.DecodeString(s)
 	// Re-encode to reject line breaks and nonzero padding bits, which the decoder ignores.
-	if err != nil || base64.RawURLEncoding.EncodeToString(after) != s || len(after) > 0 && checkName(string(after)) != nil {
+	if err != nil || base64.RawURLEncoding.EncodeToString(after) != s ||
+		len(after) > 0 && checkName(string(after)) != nil {
 		return "", invalid("page_token", "must be empty or the next_page_token of a previous response")
 	}
 	return string(after), nil

@@ -179,7 +179,9 @@ func holdRefs(p *[]*lockv1.HoldRef) field {
 	}
 }
 
-var modeNames = map[string]lockv1.Mode{"exclusive": lockv1.Mode_MODE_EXCLUSIVE, "shared": lockv1.Mode_MODE_SHARED, "counted": lockv1.Mode_MODE_COUNTED}
+var modeNames = map[string]lockv1.Mode{
+	"exclusive": lockv1.Mode_MODE_EXCLUSIVE, "shared": lockv1.Mode_MODE_SHARED, "counted": lockv1.Mode_MODE_COUNTED,
+}
 
 func mode(p *lockv1.Mode) field {
 	return func(v value) string {
@@ -249,7 +251,9 @@ func readBody(w http.ResponseWriter, r *http.Request, fs fields) error {
 		}
 		var v value
 		if err := d.Decode(&v.raw); err != nil {
-			return &fieldErr{name, "the body must be one JSON object: the value of " + strconv.Quote(clip(name)) + " is not JSON"}
+			return &fieldErr{
+				name, "the body must be one JSON object: the value of " + strconv.Quote(clip(name)) + " is not JSON",
+			}
 		}
 		if err := fs.set(name, v, seen); err != nil {
 			return err
@@ -275,7 +279,10 @@ func readQuery(r *http.Request, fs fields) error {
 		key, val, _ := strings.Cut(part, "=")
 		name, err := url.QueryUnescape(key)
 		if err != nil || !utf8.ValidString(name) {
-			return &fieldErr{"", fmt.Sprintf("the query is malformed: the parameter name %q is not percent-encoded UTF-8", clip(key))}
+			return &fieldErr{
+				"", fmt.Sprintf("the query is malformed: the parameter name %q is not percent-encoded UTF-8",
+					clip(key)),
+			}
 		}
 		s, err := url.QueryUnescape(val)
 		if fs[name] != nil && (err != nil || !utf8.ValidString(s)) {

@@ -21,9 +21,13 @@ var allCalls = []callFields{
 	{"OpenSession", false, []string{"client"}, map[string]string{"ttl_ms": "1000 to 600000"}},
 	{"KeepAlive", false, []string{"session_id"}, nil},
 	{"CloseSession", false, []string{"session_id"}, nil},
-	{"Acquire", false, []string{"session_id", "name", "request_id"}, map[string]string{"permits": "1 to 1048576", "limit": "1 to 1048576",
+	{"Acquire", false, []string{"session_id", "name", "request_id"}, map[string]string{"permits": "1 to 1048576",
+		"limit":   "1 to 1048576",
 		"wait_ms": "0 to 30000", "lock_delay_ms": "0 to 60000"}},
-	{"Release", false, []string{"session_id", "name", "request_id"}, map[string]string{"token": "1 to 9007199254740991"}},
+	{
+		"Release", false, []string{"session_id", "name", "request_id"},
+		map[string]string{"token": "1 to 9007199254740991"},
+	},
 	{"Cancel", false, []string{"session_id", "name", "request_id"}, nil},
 	{"CheckToken", false, []string{"name"}, map[string]string{"token": "1 to 9007199254740991"}},
 	{"ForceRelease", false, []string{"name", "reason"}, map[string]string{"token": "1 to 9007199254740991"}},
@@ -44,8 +48,10 @@ func TestEveryField(t *testing.T) {
 		}
 		code, response, _ := do(t, h, method, path, body)
 		var e errorBody
-		if err := json.Unmarshal([]byte(response), &e); err != nil || code != http.StatusBadRequest || e.Error.Code != "INVALID_ARGUMENT" ||
-			e.Error.Field != field || !strings.HasPrefix(e.Error.Message, field+" ") || !strings.Contains(e.Error.Message, part) {
+		if err := json.Unmarshal([]byte(response), &e); err != nil || code != http.StatusBadRequest ||
+			e.Error.Code != "INVALID_ARGUMENT" ||
+			e.Error.Field != field || !strings.HasPrefix(e.Error.Message, field+" ") ||
+			!strings.Contains(e.Error.Message, part) {
 			t.Errorf("%s with %s %s: %d %s, want %q", c.name, field, raw, code, response, part)
 		}
 	}
@@ -60,12 +66,16 @@ func TestEveryField(t *testing.T) {
 			for _, raw := range []string{`7`, `true`, `["a"]`, `{}`} {
 				rejected(c, f, raw, "must be a string")
 			}
-			for _, raw := range []string{`"\ud800"`, `"a\udc00b"`, `"\ud800\ud800"`, `"\udc00\ud800"`, `"\ud83dx\ude00"`, `"\ud83d\n\ude00"`, `"\uD83D\u0041"`} {
+			for _, raw := range []string{
+				`"\ud800"`, `"a\udc00b"`, `"\ud800\ud800"`, `"\udc00\ud800"`, `"\ud83dx\ude00"`, `"\ud83d\n\ude00"`,
+				`"\uD83D\u0041"`,
+			} {
 				rejected(c, f, raw, "surrogate")
 			}
 		}
 		for f, r := range c.numbers {
-			for _, raw := range []string{"18446744073709551616", "99999999999999999999999999", "-1", "-0", "1.5", "1e3", "0x10"} {
+			for _, raw := range []string{"18446744073709551616", "99999999999999999999999999",
+				"-1", "-0", "1.5", "1e3", "0x10"} {
 				if raw == "0x10" && !c.query {
 					continue // not valid JSON
 				}

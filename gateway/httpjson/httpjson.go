@@ -65,7 +65,9 @@ type endpoint struct {
 	encode func(req, resp proto.Message) any
 }
 
-func newEndpoint[Req, Resp any](httpMethod string, method api.Method, in func(*Req) fields, out func(*Req, *Resp) any) endpoint {
+func newEndpoint[Req, Resp any](
+	httpMethod string, method api.Method, in func(*Req) fields, out func(*Req, *Resp) any,
+) endpoint {
 	return endpoint{
 		httpMethod: httpMethod,
 		method:     method,
@@ -134,7 +136,8 @@ func (h *handler) call(w http.ResponseWriter, r *http.Request) {
 	e := endpoints[i]
 	if r.Method != e.httpMethod {
 		w.Header().Set("Allow", e.httpMethod)
-		writeErrorStatus(w, http.StatusMethodNotAllowed, status.Errorf(codes.Unimplemented, "%s requires %s", r.URL.Path, e.httpMethod))
+		writeErrorStatus(w, http.StatusMethodNotAllowed, status.Errorf(codes.Unimplemented,
+			"%s requires %s", r.URL.Path, e.httpMethod))
 		return
 	}
 	// CSRF protection: a cross-origin page in an admin's browser must not acquire or release locks.
@@ -189,8 +192,9 @@ func (h *handler) invoke(w http.ResponseWriter, r *http.Request, e endpoint) (er
 func writeJSON(w http.ResponseWriter, code int, v any) {
 	b, err := json.Marshal(v)
 	if err != nil {
-		code, b = http.StatusInternalServerError, []byte(`{"error":{"code":"INTERNAL","message":"failed to encode the response",`+
-			`"field":"","reason":"INTERNAL","retry_after_ms":0}}`)
+		code, b = http.StatusInternalServerError,
+			[]byte(`{"error":{"code":"INTERNAL","message":"failed to encode the response",`+
+				`"field":"","reason":"INTERNAL","retry_after_ms":0}}`)
 	}
 	b = append(b, '\n')
 	w.Header().Set("Content-Type", "application/json")

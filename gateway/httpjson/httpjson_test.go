@@ -27,7 +27,9 @@ type fake struct {
 	undone  atomic.Bool
 }
 
-func (f *fake) Call(ctx context.Context, caller api.Caller, method api.Method, req proto.Message) (api.Response, error) {
+func (f *fake) Call(
+	ctx context.Context, caller api.Caller, method api.Method, req proto.Message,
+) (api.Response, error) {
 	if f.entered != nil {
 		f.entered <- caller
 		<-ctx.Done()
@@ -61,7 +63,12 @@ func do(t *testing.T, h http.Handler, method, path, body string) (int, string, h
 func TestShapes(t *testing.T) {
 	f := &fake{}
 	held := &lockv1.DescribeResponse{Name: "invoice/INV-55102", Mode: lockv1.Mode_MODE_EXCLUSIVE, Waiters: 3,
-		Holders: []*lockv1.Holder{{Client: "payouts-worker-17", Token: 90412, Mode: lockv1.Mode_MODE_EXCLUSIVE, Permits: 1, HeldForMs: 1840, Session: "7f2c910000000000000000000000beef"}}}
+		Holders: []*lockv1.Holder{
+			{
+				Client: "payouts-worker-17", Token: 90412, Mode: lockv1.Mode_MODE_EXCLUSIVE, Permits: 1,
+				HeldForMs: 1840, Session: "7f2c910000000000000000000000beef",
+			},
+		}}
 	h := New(Config{Service: f, Ready: func() (bool, string) { return false, "no map" }})
 	const p = "/v1/LockService/"
 	granted := &lockv1.AcquireResponse{Granted: true, Token: 90412, LeaseForMs: 10000, LeaseUntilUnixMs: 1790000010000}
@@ -72,19 +79,35 @@ func TestShapes(t *testing.T) {
 		acquire                  *lockv1.AcquireResponse
 		describe                 *lockv1.DescribeResponse
 	}{
-		{name: "open", method: "POST", path: p + "OpenSession", body: `{"client":"w","ttl_ms":10000}`, code: 200, want: `{"session_id":"s_w"}`},
-		{name: "keep alive", method: "POST", path: p + "KeepAlive", body: `{"session_id":"s_"}`, code: 200, want: `{"renewed":true,"lease_for_ms":10000,"lost":[],"lost_unnamed":0}`},
-		{name: "granted", method: "POST", path: p + "Acquire", body: `{"session_id":"s_","name":"invoice/INV-55102","mode":"exclusive","tier":"strict","wait_ms":2000}`,
-			code: 200, want: `{"granted":true,"token":90412,"lease_until_ms":1790000010000,"lease_for_ms":10000}`, acquire: granted},
+		{
+			name: "open", method: "POST", path: p + "OpenSession", body: `{"client":"w","ttl_ms":10000}`, code: 200,
+			want: `{"session_id":"s_w"}`,
+		},
+		{
+			name: "keep alive", method: "POST", path: p + "KeepAlive", body: `{"session_id":"s_"}`, code: 200,
+			want: `{"renewed":true,"lease_for_ms":10000,"lost":[],"lost_unnamed":0}`,
+		},
+		{name: "granted", method: "POST", path: p + "Acquire",
+			body: `{"session_id":"s_","name":"invoice/INV-55102","mode":"exclusive","tier":"strict","wait_ms":2000}`,
+			code: 200, want: `{"granted":true,"token":90412,"lease_until_ms":1790000010000,"lease_for_ms":10000}`,
+			acquire: granted},
 		{name: "not granted", method: "POST", path: p + "Acquire", body: `{"session_id":"s_","name":"x"}`, code: 200,
-			want: `{"granted":false,"holder":"payouts-worker-03"}`, acquire: &lockv1.AcquireResponse{Holders: []*lockv1.Holder{{Client: "payouts-worker-03"}}}},
-		{name: "release", method: "POST", path: p + "Release", body: `{"name":"x","token":90412}`, code: 200, want: `{}`},
+			want:    `{"granted":false,"holder":"payouts-worker-03"}`,
+			acquire: &lockv1.AcquireResponse{Holders: []*lockv1.Holder{{Client: "payouts-worker-03"}}}},
+		{
+			name: "release", method: "POST", path: p + "Release", body: `{"name":"x","token":90412}`, code: 200,
+			want: `{}`,
+		},
 		{name: "close", method: "POST", path: p + "CloseSession", body: `{"session_id":"s_"}`, code: 200, want: `{}`},
-		{name: "check", method: "POST", path: p + "CheckToken", body: `{"name":"x","token":90412}`, code: 200, want: `{"current":true}`},
+		{
+			name: "check", method: "POST", path: p + "CheckToken", body: `{"name":"x","token":90412}`, code: 200,
+			want: `{"current":true}`,
+		},
 		{name: "describe", method: "GET", path: p + "Describe?name=invoice/INV-55102", code: 200, describe: held,
 			want: `{"holder":"payouts-worker-17","token":90412,"waiters":3,"held_for_ms":1840,"mode":"exclusive","holders":[{"holder":"payouts-worker-17","token":90412,"mode":"exclusive","permits":1,"held_for_ms":1840,"session":"7f2c910000000000000000000000beef"}],"limit":0,"delayed_ms":0,"queue":[]}`},
-		{name: "describe free", method: "GET", path: p + "Describe?name=x", code: 200, describe: &lockv1.DescribeResponse{},
-			want: `{"holder":"","token":0,"waiters":0,"held_for_ms":0,"mode":"","holders":[],"limit":0,"delayed_ms":0,"queue":[]}`},
+		{name: "describe free", method: "GET", path: p + "Describe?name=x", code: 200,
+			describe: &lockv1.DescribeResponse{},
+			want:     `{"holder":"","token":0,"waiters":0,"held_for_ms":0,"mode":"","holders":[],"limit":0,"delayed_ms":0,"queue":[]}`},
 		{name: "list", method: "GET", path: p + "List?prefix=invoice/&page_token=", code: 200, describe: held,
 			want: `{"locks":[{"name":"invoice/INV-55102","mode":"exclusive","holder":"payouts-worker-17","token":90412,"waiters":3,"held_for_ms":1840}],"next_page_token":"bmV4dA","unreachable_shards":[]}`},
 		{name: "livez", method: "GET", path: "/livez", code: 200, want: "ok"},
@@ -113,12 +136,21 @@ func TestRejections(t *testing.T) {
 		{"POST", p + "KeepAlive", `{"holds":["x"]}`, 400, `"field":"holds"`},
 		{"POST", p + "KeepAlive", `{"holds":[{"name":"x","token":-1}]}`, 400, `holds entry 0: token must be`},
 		{"POST", p + "Acquire", `{"tier":1}`, 400, `"field":"tier"`},
-		{"POST", p + "Acquire", `{"wait_ms":30001}`, 400, `wait_ms must be a whole number, 0 to 30000 over HTTP (is 30001)`},
+		{
+			"POST", p + "Acquire", `{"wait_ms":30001}`, 400,
+			`wait_ms must be a whole number, 0 to 30000 over HTTP (is 30001)`,
+		},
 		{"POST", p + "Acquire", `{"wait_ms":-1}`, 400, `wait_ms must be a whole number, 0 to 30000 over HTTP (is -1)`},
 		{"POST", p + "Acquire", `{"wait_ms":"5"}`, 400, `wait_ms must be a whole number`},
 		{"POST", p + "Acquire", `{"wait_ms":1.5}`, 400, `wait_ms must be a whole number`},
-		{"POST", p + "Acquire", `{"permits":4294967296}`, 400, `permits must be a whole number, 1 to 1048576 (is 4294967296)`},
-		{"POST", p + "Release", `{"token":18446744073709551616}`, 400, `token must be a whole number, 1 to 9007199254740991 (is 18446744073709551616)`},
+		{
+			"POST", p + "Acquire", `{"permits":4294967296}`, 400,
+			`permits must be a whole number, 1 to 1048576 (is 4294967296)`,
+		},
+		{
+			"POST", p + "Release", `{"token":18446744073709551616}`,
+			400, `token must be a whole number, 1 to 9007199254740991 (is 18446744073709551616)`,
+		},
 		{"POST", p + "Acquire", `{"name":"x","name":"y"}`, 400, `name must be given once`},
 		{"POST", p + "Acquire", `[]`, 400, `one JSON object`},
 		{"POST", p + "Acquire", ``, 400, `one JSON object`},
@@ -145,8 +177,9 @@ func TestServiceError(t *testing.T) {
 		&lockv1.ErrorDetail{Reason: "TOKEN_NOT_CURRENT", Field: "token", RetryAfterMs: 1500})
 	h := New(Config{Service: &fake{err: st.Err()}})
 	code, body, head := do(t, h, "POST", "/v1/LockService/Release", `{"name":"x","token":1}`)
-	if code != 400 || body != `{"error":{"code":"FAILED_PRECONDITION","message":"the token is not current","field":"token",`+
-		`"reason":"TOKEN_NOT_CURRENT","retry_after_ms":1500}}` {
+	if code != 400 ||
+		body != `{"error":{"code":"FAILED_PRECONDITION","message":"the token is not current","field":"token",`+
+			`"reason":"TOKEN_NOT_CURRENT","retry_after_ms":1500}}` {
 		t.Errorf("got %d %s, want 400 with the error detail", code, body)
 	}
 	if head.Get("Retry-After") != "2" {
@@ -158,7 +191,8 @@ func TestDisconnectUndoesGrant(t *testing.T) {
 	f := &fake{acquire: &lockv1.AcquireResponse{Granted: true, Token: 5}, entered: make(chan api.Caller)}
 	srv := httptest.NewServer(New(Config{Service: f}))
 	ctx, cancel := context.WithCancel(t.Context())
-	req, _ := http.NewRequestWithContext(ctx, "POST", srv.URL+"/v1/LockService/Acquire", strings.NewReader(`{"session_id":"s","name":"x"}`))
+	req, _ := http.NewRequestWithContext(ctx, "POST", srv.URL+"/v1/LockService/Acquire",
+		strings.NewReader(`{"session_id":"s","name":"x"}`))
 	go func() {
 		resp, err := http.DefaultTransport.RoundTrip(req)
 		if err == nil {

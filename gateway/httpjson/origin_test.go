@@ -24,7 +24,8 @@ func TestCrossOriginIsRejected(t *testing.T) {
 		{"Sec-Fetch-Site", "cross-site", true},
 		{"Sec-Fetch-Site", "same-origin", false},
 	} {
-		r := httptest.NewRequest(http.MethodPost, "http://example.com/v1/LockService/Acquire", strings.NewReader(`{"session_id":"s","name":"x"}`))
+		r := httptest.NewRequest(http.MethodPost, "http://example.com/v1/LockService/Acquire",
+			strings.NewReader(`{"session_id":"s","name":"x"}`))
 		if c.header != "" {
 			r.Header.Set(c.header, c.value)
 		}

@@ -71,8 +71,10 @@ func closeSessionIn(q *lockv1.CloseSessionRequest) fields {
 
 func acquireIn(q *lockv1.AcquireRequest) fields {
 	return fields{"session_id": text(&q.SessionId), "name": text(&q.Name), "mode": mode(&q.Mode), "tier": tier(&q.Tier),
-		"permits": optU32(&q.Permits, permitsBounds), "limit": optU32(&q.Limit, permitsBounds), "wait_ms": optU64(&q.WaitMs, waitBounds),
-		"lock_delay_ms": optU64(&q.LockDelayMs, delayBounds), "request_id": text(&q.RequestId), "poll": boolean(&q.Poll)}
+		"permits": optU32(&q.Permits, permitsBounds), "limit": optU32(&q.Limit, permitsBounds),
+		"wait_ms":       optU64(&q.WaitMs, waitBounds),
+		"lock_delay_ms": optU64(&q.LockDelayMs, delayBounds), "request_id": text(&q.RequestId),
+		"poll": boolean(&q.Poll)}
 }
 
 func acquireOut(q *lockv1.AcquireRequest, a *lockv1.AcquireResponse) any {
@@ -97,7 +99,10 @@ func acquireOut(q *lockv1.AcquireRequest, a *lockv1.AcquireResponse) any {
 }
 
 func releaseIn(q *lockv1.ReleaseRequest) fields {
-	return fields{"name": text(&q.Name), "token": u64(&q.Token, tokenBounds), "session_id": text(&q.SessionId), "request_id": text(&q.RequestId)}
+	return fields{
+		"name": text(&q.Name), "token": u64(&q.Token, tokenBounds), "session_id": text(&q.SessionId),
+		"request_id": text(&q.RequestId),
+	}
 }
 
 func cancelIn(q *lockv1.CancelRequest) fields {
@@ -152,7 +157,10 @@ func describeOut(_ *lockv1.DescribeRequest, a *lockv1.DescribeResponse) any {
 		Limit     uint32       `json:"limit"`
 		DelayedMS uint64       `json:"delayed_ms"`
 		Queue     []waiterJSON `json:"queue"`
-	}{h.GetClient(), h.GetToken(), a.Waiters, h.GetHeldForMs(), modeName(a.Mode), holdersOut(a.Holders), a.Limit, a.DelayedMs, queueOut(a.Queue)}
+	}{
+		h.GetClient(), h.GetToken(), a.Waiters, h.GetHeldForMs(), modeName(a.Mode), holdersOut(a.Holders), a.Limit,
+		a.DelayedMs, queueOut(a.Queue),
+	}
 }
 
 type waiterJSON struct {
@@ -172,7 +180,9 @@ func queueOut(ws []*lockv1.Waiter) []waiterJSON {
 }
 
 func listIn(q *lockv1.ListRequest) fields {
-	return fields{"prefix": text(&q.Prefix), "page_token": text(&q.PageToken), "page_size": optU32(&q.PageSize, pageBounds)}
+	return fields{
+		"prefix": text(&q.Prefix), "page_token": text(&q.PageToken), "page_size": optU32(&q.PageSize, pageBounds),
+	}
 }
 
 type listedJSON struct {
@@ -192,7 +202,9 @@ func listOut(_ *lockv1.ListRequest, a *lockv1.ListResponse) any {
 	}{[]listedJSON{}, a.NextPageToken, append([]uint32{}, a.UnreachableShards...)}
 	for _, l := range a.Locks {
 		h := first(l.Holders)
-		out.Locks = append(out.Locks, listedJSON{l.Name, modeName(l.Mode), h.GetClient(), h.GetToken(), l.Waiters, h.GetHeldForMs()})
+		out.Locks = append(out.Locks, listedJSON{
+			l.Name, modeName(l.Mode), h.GetClient(), h.GetToken(), l.Waiters, h.GetHeldForMs(),
+		})
 	}
 	return out
 }
@@ -245,5 +257,8 @@ func revokeSessionOut(_ *lockv1.RevokeSessionRequest, a *lockv1.RevokeSessionRes
 		Shards        uint32     `json:"shards"`
 		Released      []lostJSON `json:"released"`
 		Unreachable   []uint32   `json:"unreachable_shards"`
-	}{a.HoldsReleased, a.Client, a.WaitsEnded, a.Shards, lostOut(a.Released), append([]uint32{}, a.UnreachableShards...)}
+	}{
+		a.HoldsReleased, a.Client, a.WaitsEnded, a.Shards, lostOut(a.Released),
+		append([]uint32{}, a.UnreachableShards...),
+	}
 }

@@ -28,7 +28,8 @@ func TestRoundTripAndRejections(t *testing.T) {
 		if got, err := c.Verify(string(b)); err == nil {
 			t.Errorf("flipping a bit of byte %d was accepted: %+v", i, got)
 		} else if errors.Is(err, ErrForeign) && !strings.Contains(err.Error(), "corrupted") {
-			t.Errorf("flipping a bit of byte %d: %v", i, err) // corruption is the likelier cause, so the message must mention it
+			// corruption is the likelier cause, so the message must mention it
+			t.Errorf("flipping a bit of byte %d: %v", i, err)
 		}
 	}
 	for i := range len(s) + 1 { // non-canonical encodings

@@ -38,7 +38,9 @@ func (d *Driver) recordAction(shard *uint32, operator uint64, actor, text, reaso
 }
 
 // SetNodeState drains, decommissions or reactivates a node.
-func (d *Driver) SetNodeState(ctx context.Context, q *placementv1.SetNodeStateRequest) (*placementv1.SetNodeStateResponse, error) {
+func (d *Driver) SetNodeState(
+	ctx context.Context, q *placementv1.SetNodeStateRequest,
+) (*placementv1.SetNodeStateResponse, error) {
 	if err := checkActor(q.Actor, q.Reason, false); err != nil {
 		return nil, err
 	}
@@ -47,19 +49,23 @@ func (d *Driver) SetNodeState(ctx context.Context, q *placementv1.SetNodeStateRe
 		return nil, err
 	}
 	state := strings.ToLower(strings.TrimPrefix(q.State.String(), "NODE_STATE_"))
-	d.recordAction(nil, 0, q.Actor, fmt.Sprintf("set node %s to %s", placement.NodeByID(m, q.Node).GetName(), state), q.Reason)
+	d.recordAction(nil, 0, q.Actor, fmt.Sprintf("set node %s to %s", placement.NodeByID(m, q.Node).GetName(), state),
+		q.Reason)
 	return &placementv1.SetNodeStateResponse{MapGeneration: m.Generation}, nil
 }
 
 // UpdateBalance changes the balancer settings that are set in the request.
-func (d *Driver) UpdateBalance(ctx context.Context, q *placementv1.UpdateBalanceRequest) (*placementv1.UpdateBalanceResponse, error) {
+func (d *Driver) UpdateBalance(
+	ctx context.Context, q *placementv1.UpdateBalanceRequest,
+) (*placementv1.UpdateBalanceResponse, error) {
 	wide := func(v *uint32) *uint64 {
 		if v == nil {
 			return nil
 		}
 		return new(uint64(*v))
 	}
-	m, err := d.env.Propose(ctx, placement.UpdateBalance{PausedBy: q.PausedBy, PauseReason: q.PauseReason, ReplaceAfterMS: q.ReplaceAfterMs,
+	m, err := d.env.Propose(ctx, placement.UpdateBalance{PausedBy: q.PausedBy, PauseReason: q.PauseReason,
+		ReplaceAfterMS:     q.ReplaceAfterMs,
 		MaxIncomingPerNode: wide(q.MaxIncomingPerNode), MaxOperators: wide(q.MaxOperators), Replicas: wide(q.Replicas)})
 	if err != nil {
 		return nil, err
@@ -75,7 +81,9 @@ func (d *Driver) UpdateBalance(ctx context.Context, q *placementv1.UpdateBalance
 }
 
 // MoveReplica starts an operator that moves a replica to another node.
-func (d *Driver) MoveReplica(ctx context.Context, q *placementv1.MoveReplicaRequest) (*placementv1.MoveReplicaResponse, error) {
+func (d *Driver) MoveReplica(
+	ctx context.Context, q *placementv1.MoveReplicaRequest,
+) (*placementv1.MoveReplicaResponse, error) {
 	if err := checkActor(q.Actor, q.Reason, true); err != nil {
 		return nil, err
 	}
@@ -86,20 +94,25 @@ func (d *Driver) MoveReplica(ctx context.Context, q *placementv1.MoveReplicaRequ
 	}
 	i := slices.IndexFunc(s.Replicas, func(r *placementv1.Replica) bool { return r.Node == q.FromNode })
 	if i < 0 {
-		return nil, status.Errorf(codes.InvalidArgument, "from_node: %s has no replica of shard %d", placement.NodeName(m, q.FromNode), q.Shard)
+		return nil, status.Errorf(codes.InvalidArgument, "from_node: %s has no replica of shard %d",
+			placement.NodeName(m, q.FromNode), q.Shard)
 	}
-	m, err := d.env.Propose(ctx, placement.BeginMove{Shard: q.Shard, Leave: []uint64{s.Replicas[i].Id}, Join: []uint64{q.ToNode},
+	m, err := d.env.Propose(ctx, placement.BeginMove{Shard: q.Shard, Leave: []uint64{s.Replicas[i].Id},
+		Join:   []uint64{q.ToNode},
 		Reason: q.Reason, Actor: q.Actor, StartedUnixMS: unixMS()})
 	if err != nil {
 		return nil, err
 	}
 	op := placement.OperatorOf(m, q.Shard)
-	d.recordAction(&q.Shard, op.GetId(), q.Actor, fmt.Sprintf("started moving a replica from node %s to node %s", placement.NodeName(m, q.FromNode), placement.NodeName(m, q.ToNode)), q.Reason)
+	d.recordAction(&q.Shard, op.GetId(), q.Actor, fmt.Sprintf("started moving a replica from node %s to node %s",
+		placement.NodeName(m, q.FromNode), placement.NodeName(m, q.ToNode)), q.Reason)
 	return &placementv1.MoveReplicaResponse{Operator: op.GetId()}, nil
 }
 
 // CancelOperator cancels an operator or a migration.
-func (d *Driver) CancelOperator(ctx context.Context, q *placementv1.CancelOperatorRequest) (*placementv1.CancelOperatorResponse, error) {
+func (d *Driver) CancelOperator(
+	ctx context.Context, q *placementv1.CancelOperatorRequest,
+) (*placementv1.CancelOperatorResponse, error) {
 	if _, err := d.env.Propose(ctx, placement.CancelOperator{Operator: q.Operator, Reason: q.Reason}); err != nil {
 		return nil, err
 	}
@@ -109,19 +122,23 @@ func (d *Driver) CancelOperator(ctx context.Context, q *placementv1.CancelOperat
 
 // Join adds a node to the map and returns its ID. It is idempotent by the request's nonce.
 func (d *Driver) Join(ctx context.Context, q *nodev1.JoinRequest) (*nodev1.JoinResponse, error) {
-	m, err := d.env.Propose(ctx, placement.AddNode{Nonce: q.Nonce, Name: q.Name, Address: q.Address, HTTPAddress: q.HttpAddress,
+	m, err := d.env.Propose(ctx, placement.AddNode{Nonce: q.Nonce, Name: q.Name, Address: q.Address,
+		HTTPAddress:    q.HttpAddress,
 		GatewayAddress: q.GatewayAddress, Region: q.Region, Zone: q.Zone})
 	if err != nil {
 		return nil, err
 	}
 	n := placement.NodeByNonce(m, q.Nonce)
-	d.recordAction(nil, 0, "node "+n.GetName(), fmt.Sprintf("has joined as node %d, in region %s, zone %q", n.GetId(), n.GetRegion(), n.GetZone()), "")
+	d.recordAction(nil, 0, "node "+n.GetName(), fmt.Sprintf("has joined as node %d, in region %s, zone %q",
+		n.GetId(), n.GetRegion(), n.GetZone()), "")
 	return &nodev1.JoinResponse{Node: n.GetId(), Map: m}, nil
 }
 
 // RecoverShards records the recovery of lock shards in the map. The caller must have verified that they have
 // lost their quorum.
-func (d *Driver) RecoverShards(ctx context.Context, q *placementv1.RecoverShardsRequest) (*placementv1.RecoverShardsResponse, error) {
+func (d *Driver) RecoverShards(
+	ctx context.Context, q *placementv1.RecoverShardsRequest,
+) (*placementv1.RecoverShardsResponse, error) {
 	r := new(placementv1.RecoverShardsResponse)
 	for _, s := range q.Survivors {
 		m, err := d.env.Propose(ctx, placement.RecoverShard{Shard: s.Shard, Replica: s.Replica})
@@ -130,7 +147,8 @@ func (d *Driver) RecoverShards(ctx context.Context, q *placementv1.RecoverShards
 		}
 		r.MapGeneration = m.Generation
 		on := placement.NodeByID(m, placement.ShardByID(m, s.Shard).Replicas[0].Node)
-		d.recordAction(&s.Shard, 0, q.Actor, fmt.Sprintf("recovered the shard from its replica on %s; entries stored only on the lost replicas are lost", on.GetName()), q.Reason)
+		d.recordAction(&s.Shard, 0, q.Actor, fmt.Sprintf("recovered the shard from its replica on %s; entries "+
+			"stored only on the lost replicas are lost", on.GetName()), q.Reason)
 	}
 	return r, nil
 }

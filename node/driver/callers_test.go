@@ -37,7 +37,11 @@ func (c *cluster) remoteCallersEnv(ctx context.Context) Env {
 			return r, err
 		}
 		report := load.Report{RTTs: map[string]time.Duration{"eu": time.Millisecond, "us": 80 * time.Millisecond},
-			Callers: locality.Report{Window: time.Minute, Counts: []locality.Count{{Prefix: "orders/", Region: "us", Acquires: 6000, Error: 60}}}}
+			Callers: locality.Report{
+				Window: time.Minute, Counts: []locality.Count{
+					{Prefix: "orders/", Region: "us", Acquires: 6000, Error: 60},
+				},
+			}}
 		report.Callers.Counts[0].Latency.Observe(84*time.Millisecond, 6000)
 		encodeCallers(r, &report)
 		return r, nil
@@ -73,11 +77,14 @@ func TestListPinsReportsCallers(t *testing.T) {
 			t.Fatalf("got %v", r)
 		}
 		x := r.Callers[0]
-		if x.Prefix != "orders/" || x.Region != "eu" || len(x.From) != 1 || x.From[0].Region != "us" || x.From[0].Acquires != 100 || x.From[0].ErrorBound != 1 ||
+		if x.Prefix != "orders/" || x.Region != "eu" || len(x.From) != 1 || x.From[0].Region != "us" ||
+			x.From[0].Acquires != 100 || x.From[0].ErrorBound != 1 ||
 			x.From[0].P50Us < 80_000 || x.From[0].P99Us > 100_000 {
 			t.Errorf("callers: %v", x)
 		}
-		if s := r.Suggestions[0]; s.Prefix != "orders/" || s.FromRegion != "eu" || s.ToRegion != "us" || s.FasterRate != 99 || s.SlowerRate != 0 || s.CurrentLatencyMs != 84 || s.ProjectedLatencyMs != 4 || s.Text == "" {
+		if s := r.Suggestions[0]; s.Prefix != "orders/" || s.FromRegion != "eu" || s.ToRegion != "us" ||
+			s.FasterRate != 99 || s.SlowerRate != 0 || s.CurrentLatencyMs != 84 || s.ProjectedLatencyMs != 4 ||
+			s.Text == "" {
 			t.Errorf("suggestion: %v", s)
 		}
 		if w := r.Rtts[1]; w.FromRegion != "us" || w.ToRegion != "eu" || w.RttUs != 80_000 {
@@ -123,7 +130,9 @@ func TestAutomaticPin(t *testing.T) {
 		if p := home(); p.Region != "us" || !p.Automatic || p.Actor != "" || p.Reason == "" {
 			t.Errorf("got pin %v, want an automatic pin to us", p)
 		}
-		if s := c.status(d); !slices.ContainsFunc(s.Events, func(e *placementv1.PlacementEvent) bool { return strings.Contains(e.Text, `pinned "orders/" to us`) }) {
+		if s := c.status(d); !slices.ContainsFunc(s.Events, func(e *placementv1.PlacementEvent) bool {
+			return strings.Contains(e.Text, `pinned "orders/" to us`)
+		}) {
 			t.Errorf("no pin event in %v", s.Events)
 		}
 	})

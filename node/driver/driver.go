@@ -29,11 +29,14 @@ type Env struct {
 	Propose func(context.Context, placement.Command) (*placementv1.Map, error)
 	// Load, SetMembers, DriveMigration, CountNames and Transfer call the given node, which may be the local
 	// one.
-	Load           func(ctx context.Context, node uint64) (*nodev1.LoadResponse, error)
-	SetMembers     func(ctx context.Context, node uint64, q *nodev1.SetMembersRequest) (*nodev1.SetMembersResponse, error)
-	DriveMigration func(ctx context.Context, node uint64, q *nodev1.DriveMigrationRequest) (*nodev1.DriveMigrationResponse, error)
-	CountNames     func(ctx context.Context, node uint64, q *nodev1.CountNamesRequest) (*nodev1.CountNamesResponse, error)
-	Transfer       func(ctx context.Context, node uint64, shard uint32, to uint64) error
+	Load       func(ctx context.Context, node uint64) (*nodev1.LoadResponse, error)
+	SetMembers func(ctx context.Context, node uint64, q *nodev1.SetMembersRequest) (*nodev1.SetMembersResponse,
+		error)
+	DriveMigration func(ctx context.Context, node uint64,
+		q *nodev1.DriveMigrationRequest) (*nodev1.DriveMigrationResponse, error)
+	CountNames func(ctx context.Context, node uint64, q *nodev1.CountNamesRequest) (*nodev1.CountNamesResponse,
+		error)
+	Transfer func(ctx context.Context, node uint64, shard uint32, to uint64) error
 	// Now is a monotonic clock. The default is the time since New.
 	Now func() time.Duration
 	// RoundInterval overrides controller.RoundInterval.

@@ -37,7 +37,10 @@ type cluster struct {
 func newCluster(t *testing.T, nodes, shards int) *cluster {
 	var infos []placement.NodeInfo
 	for i := range nodes {
-		infos = append(infos, placement.NodeInfo{Name: fmt.Sprintf("n%d", i+1), Address: fmt.Sprintf("n%d:7422", i+1), Region: "eu", Zone: string(rune('a' + i%3))})
+		infos = append(infos, placement.NodeInfo{
+			Name: fmt.Sprintf("n%d", i+1), Address: fmt.Sprintf("n%d:7422", i+1), Region: "eu",
+			Zone: string(rune('a' + i%3)),
+		})
 	}
 	m, err := placement.InitialMap("00112233445566778899aabbccddeeff", infos, shards, 0)
 	if err != nil {
@@ -47,12 +50,15 @@ func newCluster(t *testing.T, nodes, shards int) *cluster {
 	if err != nil {
 		t.Fatal(err)
 	}
-	c := &cluster{t: t, machine: machine, mapChanged: make(chan struct{}), term: 1, groups: make(map[uint32]*nodev1.SetMembersResponse),
-		down: make(map[uint64]bool), calls: make(map[string]int), start: time.Now()}
+	c := &cluster{t: t, machine: machine, mapChanged: make(chan struct{}), term: 1,
+		groups: make(map[uint32]*nodev1.SetMembersResponse),
+		down:   make(map[uint64]bool), calls: make(map[string]int), start: time.Now()}
 	for _, s := range m.Shards {
 		g := &nodev1.SetMembersResponse{LeaderNode: placement.PreferredLeader(s), Term: 1, Converged: true}
 		for _, r := range s.Replicas {
-			g.Members = append(g.Members, &nodev1.MemberStatus{Replica: r.Id, Node: r.Node, Voter: true, Replicating: true, Active: true, Match: 100})
+			g.Members = append(g.Members, &nodev1.MemberStatus{
+				Replica: r.Id, Node: r.Node, Voter: true, Replicating: true, Active: true, Match: 100,
+			})
 		}
 		c.groups[s.Id] = g
 	}
@@ -72,7 +78,8 @@ func (c *cluster) env() Env {
 			defer c.lock()()
 			return c.machine.Map(), c.mapChanged
 		},
-		Propose: c.propose, Load: c.load, SetMembers: c.setMembers, DriveMigration: c.driveMigration, CountNames: c.countNames, Transfer: c.transfer,
+		Propose: c.propose, Load: c.load, SetMembers: c.setMembers, DriveMigration: c.driveMigration,
+		CountNames: c.countNames, Transfer: c.transfer,
 	}
 }
 
@@ -89,7 +96,12 @@ func (c *cluster) propose(_ context.Context, cmd placement.Command) (*placementv
 	for _, s := range res.Map.Shards {
 		if c.groups[s.Id] == nil { // a new shard bootstraps instantly
 			c.groups[s.Id] = &nodev1.SetMembersResponse{LeaderNode: s.Replicas[0].Node, Term: 1, Converged: true,
-				Members: []*nodev1.MemberStatus{{Replica: s.BootstrapReplica, Node: s.Replicas[0].Node, Voter: true, Replicating: true, Active: true, Match: 100}}}
+				Members: []*nodev1.MemberStatus{
+					{
+						Replica: s.BootstrapReplica, Node: s.Replicas[0].Node, Voter: true, Replicating: true,
+						Active: true, Match: 100,
+					},
+				}}
 		}
 	}
 	if res.Changed {
@@ -119,14 +131,18 @@ func (c *cluster) load(ctx context.Context, node uint64) (*nodev1.LoadResponse, 
 		return nil, err
 	}
 	defer c.lock()()
-	r := &nodev1.LoadResponse{Node: node, Process: node, ClockUs: uint64(time.Since(c.start).Microseconds()) + 1, MapGeneration: c.machine.Map().Generation}
+	r := &nodev1.LoadResponse{
+		Node: node, Process: node, ClockUs: uint64(time.Since(c.start).Microseconds()) + 1,
+		MapGeneration: c.machine.Map().Generation,
+	}
 	for _, s := range c.machine.Map().Shards {
 		g := c.groups[s.Id]
 		if slices.ContainsFunc(g.Members, func(m *nodev1.MemberStatus) bool { return m.Node == node }) {
 			r.Replicas++
 		}
 		if g.LeaderNode == node {
-			x := &nodev1.ShardLoadReport{Shard: s.Id, Term: g.Term, Counters: &nodev1.LoadCounters{Acquires: r.ClockUs / 10_000}, WindowMs: 30_000, WindowAcquires: 3000,
+			x := &nodev1.ShardLoadReport{Shard: s.Id, Term: g.Term,
+				Counters: &nodev1.LoadCounters{Acquires: r.ClockUs / 10_000}, WindowMs: 30_000, WindowAcquires: 3000,
 				HotNames: []*nodev1.HotName{{Name: hotName(s), Count: 300 * uint64(s.Id), ErrorBound: 30}}}
 			for _, m := range g.Members {
 				if c.down[m.Node] {
@@ -139,24 +155,30 @@ func (c *cluster) load(ctx context.Context, node uint64) (*nodev1.LoadResponse, 
 	return r, nil
 }
 
-func (c *cluster) setMembers(ctx context.Context, node uint64, q *nodev1.SetMembersRequest) (*nodev1.SetMembersResponse, error) {
+func (c *cluster) setMembers(
+	ctx context.Context, node uint64, q *nodev1.SetMembersRequest,
+) (*nodev1.SetMembersResponse, error) {
 	if err := c.roundTrip(ctx, "members", node); err != nil {
 		return nil, err
 	}
 	defer c.lock()()
 	g := c.groups[q.Shard]
 	if g.LeaderNode != node {
-		st, _ := status.New(codes.FailedPrecondition, "not the leader").WithDetails(&nodev1.LeaderHint{Shard: q.Shard, Node: g.LeaderNode})
+		st, _ := status.New(codes.FailedPrecondition, "not the leader").WithDetails(&nodev1.LeaderHint{Shard: q.Shard,
+			Node: g.LeaderNode})
 		return nil, st.Err()
 	}
 	if len(q.Members) > 0 {
 		g.Members = nil
 		for _, r := range q.Members {
-			g.Members = append(g.Members, &nodev1.MemberStatus{Replica: r.Id, Node: r.Node, Voter: !r.Learner, Learner: r.Learner,
+			g.Members = append(g.Members, &nodev1.MemberStatus{Replica: r.Id, Node: r.Node, Voter: !r.Learner,
+				Learner:     r.Learner,
 				Replicating: !c.down[r.Node], Active: !c.down[r.Node], Match: 100})
 		}
 	}
-	return &nodev1.SetMembersResponse{Members: g.Members, Converged: len(q.Members) > 0, LeaderNode: node, Term: g.Term}, nil
+	return &nodev1.SetMembersResponse{
+		Members: g.Members, Converged: len(q.Members) > 0, LeaderNode: node, Term: g.Term,
+	}, nil
 }
 
 func (c *cluster) transfer(ctx context.Context, node uint64, shard uint32, to uint64) error {
@@ -218,7 +240,8 @@ func TestBalancedClusterIsIdle(t *testing.T) {
 		was, loads := c.currentMap().Generation, c.count("load")
 		transfers, members := c.count("transfer"), c.count("members")
 		advance(time.Hour)
-		if c.currentMap().Generation != was || c.count("propose") != 0 || c.count("transfer") != transfers || c.count("members") != members {
+		if c.currentMap().Generation != was || c.count("propose") != 0 || c.count("transfer") != transfers ||
+			c.count("members") != members {
 			t.Errorf("got calls %v, want only load polls after balancing", c.calls)
 		}
 		if n := c.count("load") - loads; n != 3*3600 {
@@ -281,11 +304,13 @@ func TestDownNodeIsReplaced(t *testing.T) {
 				t.Errorf("node %d is reported safe to stop while a node is down", n.Node)
 			}
 		}
-		if _, err := d.UpdateBalance(t.Context(), &placementv1.UpdateBalanceRequest{ReplaceAfterMs: new(uint64(30_000))}); err != nil {
+		if _, err := d.UpdateBalance(t.Context(),
+			&placementv1.UpdateBalanceRequest{ReplaceAfterMs: new(uint64(30_000))}); err != nil {
 			t.Fatal(err)
 		}
 		advance(time.Minute)
-		if _, err := d.SetNodeState(t.Context(), &placementv1.SetNodeStateRequest{Node: 4, State: placementv1.NodeState_NODE_STATE_DECOMMISSIONING}); err != nil {
+		if _, err := d.SetNodeState(t.Context(), &placementv1.SetNodeStateRequest{Node: 4,
+			State: placementv1.NodeState_NODE_STATE_DECOMMISSIONING}); err != nil {
 			t.Fatal(err)
 		}
 		advance(30 * time.Second)
@@ -338,12 +363,14 @@ func TestProcessPause(t *testing.T) {
 func TestPlans(t *testing.T) {
 	run(t, 3, 6, func(c *cluster, d *Driver) {
 		ctx := t.Context()
-		if _, err := d.UpdateBalance(ctx, &placementv1.UpdateBalanceRequest{PausedBy: new("alice"), PauseReason: new("sale")}); err != nil {
+		if _, err := d.UpdateBalance(ctx, &placementv1.UpdateBalanceRequest{PausedBy: new("alice"),
+			PauseReason: new("sale")}); err != nil {
 			t.Fatal(err)
 		}
 		join := &nodev1.JoinRequest{Nonce: 7, Name: "n4", Address: "n4:7422", Region: "eu", Zone: "a"}
 		for range 2 {
-			if r, err := d.Join(ctx, join); err != nil || r.Node != 4 || placement.NodeByID(r.Map, 4).GetName() != "n4" {
+			if r, err := d.Join(ctx, join); err != nil || r.Node != 4 ||
+				placement.NodeByID(r.Map, 4).GetName() != "n4" {
 				t.Fatalf("%v %v", r, err)
 			}
 		}
@@ -360,7 +387,8 @@ func TestPlans(t *testing.T) {
 		}
 		old, p := made(), made()
 		for _, ch := range p.Changes {
-			if ch.Kind == placementv1.PlannedKind_PLANNED_KIND_MEMBERS && (len(ch.FromNodes) != 1 || !slices.Equal(ch.ToNodes, []uint64{4}) || ch.Reason == "") {
+			if ch.Kind == placementv1.PlannedKind_PLANNED_KIND_MEMBERS &&
+				(len(ch.FromNodes) != 1 || !slices.Equal(ch.ToNodes, []uint64{4}) || ch.Reason == "") {
 				t.Errorf("change %v", ch)
 			}
 		}
@@ -368,16 +396,20 @@ func TestPlans(t *testing.T) {
 		if err != nil || int(r.Started) != len(p.Changes) || len(r.Rejected) > 0 {
 			t.Fatalf("%v %v", r, err)
 		}
-		if ops := c.status(d).Operators; len(ops) == 0 || ops[0].Operator.Actor != "bob" || ops[0].ToNodes[0] != 4 || ops[0].Step == "" {
+		if ops := c.status(d).Operators; len(ops) == 0 || ops[0].Operator.Actor != "bob" || ops[0].ToNodes[0] != 4 ||
+			ops[0].Step == "" {
 			t.Errorf("operators %v", ops)
 		}
-		if _, err := d.ApplyPlan(ctx, &placementv1.ApplyPlanRequest{Id: old.Id, Actor: "bob"}); status.Code(err) != codes.FailedPrecondition {
+		if _, err := d.ApplyPlan(ctx, &placementv1.ApplyPlanRequest{Id: old.Id, Actor: "bob"}); status.Code(err) !=
+			codes.FailedPrecondition {
 			t.Errorf("stale plan: got %v, want FAILED_PRECONDITION", err)
 		}
-		if _, err := d.ApplyPlan(ctx, &placementv1.ApplyPlanRequest{Id: p.Id, Actor: "bob"}); status.Code(err) != codes.NotFound {
+		if _, err := d.ApplyPlan(ctx, &placementv1.ApplyPlanRequest{Id: p.Id, Actor: "bob"}); status.Code(err) !=
+			codes.NotFound {
 			t.Errorf("plan applied twice: got %v, want NOT_FOUND", err)
 		}
-		if _, err := d.ApplyPlan(ctx, &placementv1.ApplyPlanRequest{Id: old.Id}); status.Code(err) != codes.InvalidArgument {
+		if _, err := d.ApplyPlan(ctx,
+			&placementv1.ApplyPlanRequest{Id: old.Id}); status.Code(err) != codes.InvalidArgument {
 			t.Errorf("no actor: got %v, want INVALID_ARGUMENT", err)
 		}
 		advance(time.Minute)
@@ -406,11 +438,14 @@ func TestManualMove(t *testing.T) {
 		if err != nil || r.Operator == 0 {
 			t.Fatal(r, err)
 		}
-		if _, err := d.CancelOperator(ctx, &placementv1.CancelOperatorRequest{Operator: r.Operator, Reason: "changed my mind"}); err != nil {
+		if _, err := d.CancelOperator(ctx, &placementv1.CancelOperatorRequest{Operator: r.Operator,
+			Reason: "changed my mind"}); err != nil {
 			t.Fatal(err)
 		}
 		advance(5 * time.Second)
-		if !slices.ContainsFunc(placement.ShardByID(c.currentMap(), 1).Replicas, func(r *placementv1.Replica) bool { return r.Node == from }) {
+		if !slices.ContainsFunc(placement.ShardByID(c.currentMap(), 1).Replicas, func(r *placementv1.Replica) bool {
+			return r.Node == from
+		}) {
 			t.Error("the replica moved despite the cancellation")
 		}
 		events := ""
@@ -423,12 +458,17 @@ func TestManualMove(t *testing.T) {
 			}
 		}
 		for field, change := range map[string]func(*placementv1.MoveReplicaRequest){
-			"shard": func(q *placementv1.MoveReplicaRequest) { q.Shard = 99 }, "from_node": func(q *placementv1.MoveReplicaRequest) { q.FromNode = to },
-			"node": func(q *placementv1.MoveReplicaRequest) { q.ToNode = from }, "actor": func(q *placementv1.MoveReplicaRequest) { q.Actor = "" },
+			"shard": func(q *placementv1.MoveReplicaRequest) {
+				q.Shard = 99
+			}, "from_node": func(q *placementv1.MoveReplicaRequest) { q.FromNode = to },
+			"node": func(q *placementv1.MoveReplicaRequest) {
+				q.ToNode = from
+			}, "actor": func(q *placementv1.MoveReplicaRequest) { q.Actor = "" },
 		} {
 			q := &placementv1.MoveReplicaRequest{Shard: 1, FromNode: from, ToNode: to, Actor: "alice"}
 			change(q)
-			if _, err := d.MoveReplica(ctx, q); status.Code(err) != codes.InvalidArgument || !strings.HasPrefix(status.Convert(err).Message(), field) {
+			if _, err := d.MoveReplica(ctx, q); status.Code(err) != codes.InvalidArgument ||
+				!strings.HasPrefix(status.Convert(err).Message(), field) {
 				t.Errorf("invalid %s: got %v, want INVALID_ARGUMENT for that field", field, err)
 			}
 		}
@@ -442,7 +482,8 @@ func TestLoads(t *testing.T) {
 		if err != nil || len(r.Nodes) != 3 || len(r.Shards) != 4 || len(r.Names) != 2 {
 			t.Fatal(r, err)
 		}
-		if n := r.Names[0]; n.Name != hotName(c.currentMap().Shards[3]) || n.Shard != 3 || n.Rate != 30 || n.ErrorBound != 1 || n.Share != 0.3 {
+		if n := r.Names[0]; n.Name != hotName(c.currentMap().Shards[3]) || n.Shard != 3 || n.Rate != 30 ||
+			n.ErrorBound != 1 || n.Share != 0.3 {
 			t.Errorf("the busiest name: %v", n)
 		}
 		if a := r.Shards[1].Recent.Acquires; a < 99 || a > 101 {

@@ -16,7 +16,9 @@ import (
 
 // StartMigration starts a split, a merge or the isolation of a name. It returns once the map records the
 // migration.
-func (d *Driver) StartMigration(ctx context.Context, q *placementv1.StartMigrationRequest) (*placementv1.StartMigrationResponse, error) {
+func (d *Driver) StartMigration(
+	ctx context.Context, q *placementv1.StartMigrationRequest,
+) (*placementv1.StartMigrationResponse, error) {
 	if err := checkActor(q.Actor, q.Reason, true); err != nil {
 		return nil, err
 	}
@@ -44,7 +46,8 @@ func (d *Driver) StartMigration(ctx context.Context, q *placementv1.StartMigrati
 	}
 	h := placement.MigrationOf(m, c.From)
 	if h == nil { // m already includes later changes
-		return nil, status.Errorf(codes.Aborted, "shard %d: the migration started and has already ended; see mortise shard balance history", c.From)
+		return nil, status.Errorf(codes.Aborted,
+			"shard %d: the migration started and has already ended; see mortise shard balance history", c.From)
 	}
 	text := fmt.Sprintf("started a migration to shard %d", h.ToShard)
 	if name := q.GetIsolate().GetName(); name != "" {
@@ -79,15 +82,22 @@ func (lt *leaderTerm) split(q *placementv1.SplitShard) (c placement.BeginMigrati
 	}
 	names := planner.SplitAt(lt.ctl.Loads, lt.ctl.Map, s.Id)
 	if names == nil {
-		return c, invalid("shard", "must own more than one name; shard %d owns a single lock, which cannot be split", s.Id)
+		return c, invalid("shard", "must own more than one name; shard %d owns a single lock, which cannot be split",
+			s.Id)
 	}
 	if q.AtHash != nil {
 		owned := placement.Selectors(s)
-		if names = placement.SelectFrom(owned, *q.AtHash); len(names) == 0 || slices.EqualFunc(names, owned, func(a, b shard.Selector) bool { return a.HashFirst == b.HashFirst }) {
+		if names = placement.SelectFrom(owned, *q.AtHash); len(names) == 0 ||
+			slices.EqualFunc(names, owned, func(a, b shard.Selector) bool {
+				return a.HashFirst == b.HashFirst
+			}) {
 			return c, invalid("at_hash", "must lie inside the hash range of shard %d; %016x does not", s.Id, *q.AtHash)
 		}
 	}
-	return placement.BeginMigration{Kind: placementv1.MigrationKind_MIGRATION_KIND_SPLIT, From: s.Id, Names: names, BootstrapNode: lt.bootstrapNode(s)}, nil
+	return placement.BeginMigration{
+		Kind: placementv1.MigrationKind_MIGRATION_KIND_SPLIT, From: s.Id, Names: names,
+		BootstrapNode: lt.bootstrapNode(s),
+	}, nil
 }
 
 func (lt *leaderTerm) merge(q *placementv1.MergeShards) (c placement.BeginMigration, err error) {
@@ -98,7 +108,10 @@ func (lt *leaderTerm) merge(q *placementv1.MergeShards) (c placement.BeginMigrat
 	if q.GetToShard() == 0 {
 		return c, invalid("to_shard", "must be a lock shard (1 or higher)")
 	}
-	return placement.BeginMigration{Kind: placementv1.MigrationKind_MIGRATION_KIND_MERGE, From: from.Id, To: q.GetToShard(), Names: placement.Selectors(from)}, nil
+	return placement.BeginMigration{
+		Kind: placementv1.MigrationKind_MIGRATION_KIND_MERGE, From: from.Id, To: q.GetToShard(),
+		Names: placement.Selectors(from),
+	}, nil
 }
 
 func (lt *leaderTerm) isolate(name string) (c placement.BeginMigration, err error) {
@@ -119,7 +132,10 @@ func (lt *leaderTerm) isolate(name string) (c placement.BeginMigration, err erro
 	if len(owned) == 1 && owned[0].HashFirst == owned[0].HashLast {
 		return c, invalid("name", "%q is already isolated in shard %d", name, s.Id)
 	}
-	return placement.BeginMigration{Kind: placementv1.MigrationKind_MIGRATION_KIND_ISOLATE, From: s.Id, Names: []shard.Selector{isolated}, BootstrapNode: lt.bootstrapNode(s)}, nil
+	return placement.BeginMigration{
+		Kind: placementv1.MigrationKind_MIGRATION_KIND_ISOLATE, From: s.Id, Names: []shard.Selector{isolated},
+		BootstrapNode: lt.bootstrapNode(s),
+	}, nil
 }
 
 // bootstrapNode chooses the node for the bootstrap replica of a shard split off from s, among the active

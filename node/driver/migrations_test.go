@@ -16,7 +16,9 @@ import (
 
 // driveMigration completes a migration on every third call. A canceled migration completes at once and moves
 // nothing.
-func (c *cluster) driveMigration(ctx context.Context, node uint64, q *nodev1.DriveMigrationRequest) (*nodev1.DriveMigrationResponse, error) {
+func (c *cluster) driveMigration(
+	ctx context.Context, node uint64, q *nodev1.DriveMigrationRequest,
+) (*nodev1.DriveMigrationResponse, error) {
 	if err := c.roundTrip(ctx, "names", node); err != nil {
 		return nil, err
 	}
@@ -51,16 +53,21 @@ func TestManualMigrations(t *testing.T) {
 			return r.Migration
 		}
 		before := owns(1)
-		split := &placementv1.StartMigrationRequest{Reason: "sale", Kind: &placementv1.StartMigrationRequest_Split{Split: &placementv1.SplitShard{Shard: 1}}}
+		split := &placementv1.StartMigrationRequest{
+			Reason: "sale", Kind: &placementv1.StartMigrationRequest_Split{Split: &placementv1.SplitShard{Shard: 1}},
+		}
 		h := start(split)
-		if _, err := d.StartMigration(ctx, split); status.Code(err) != codes.InvalidArgument || !strings.Contains(err.Error(), "in another migration") {
+		if _, err := d.StartMigration(ctx, split); status.Code(err) != codes.InvalidArgument ||
+			!strings.Contains(err.Error(), "in another migration") {
 			t.Errorf("concurrent split: got %v, want INVALID_ARGUMENT", err)
 		}
 		advance(time.Minute)
-		if got := placement.ShardByID(c.currentMap(), h.ToShard); len(got.Replicas) != 3 || !shard.Covers(owns(h.ToShard), placement.DecodeSelectors(h.Names)[0]) || shard.Covers(owns(1), before[0]) {
+		if got := placement.ShardByID(c.currentMap(), h.ToShard); len(got.Replicas) != 3 ||
+			!shard.Covers(owns(h.ToShard), placement.DecodeSelectors(h.Names)[0]) || shard.Covers(owns(1), before[0]) {
 			t.Fatalf("after a minute the new shard is %v; %v", got, c.status(d))
 		}
-		if start(&placementv1.StartMigrationRequest{Kind: &placementv1.StartMigrationRequest_Merge{Merge: &placementv1.MergeShards{FromShard: h.ToShard, ToShard: 1}}}); len(owns(1)) == 0 {
+		if start(
+			&placementv1.StartMigrationRequest{Kind: &placementv1.StartMigrationRequest_Merge{Merge: &placementv1.MergeShards{FromShard: h.ToShard, ToShard: 1}}}); len(owns(1)) == 0 {
 			t.Fatal("the destination lost its names")
 		}
 		advance(10 * time.Second)
@@ -68,7 +75,9 @@ func TestManualMigrations(t *testing.T) {
 			t.Fatalf("after the merge shard %d has %v", h.ToShard, owns(h.ToShard))
 		}
 		isolate := func(name string) *placementv1.StartMigrationRequest {
-			return &placementv1.StartMigrationRequest{Kind: &placementv1.StartMigrationRequest_Isolate{Isolate: &placementv1.IsolateName{Name: name}}}
+			return &placementv1.StartMigrationRequest{
+				Kind: &placementv1.StartMigrationRequest_Isolate{Isolate: &placementv1.IsolateName{Name: name}},
+			}
 		}
 		if again := start(isolate("jobs")); again.ToShard != h.ToShard {
 			t.Errorf("want spare shard %d to be reused, got shard %d", h.ToShard, again.ToShard)
@@ -78,29 +87,42 @@ func TestManualMigrations(t *testing.T) {
 			t.Fatalf("the isolating shard owns %v, want only jobs", isolated)
 		}
 		h = start(isolate("other"))
-		if _, err := d.CancelOperator(ctx, &placementv1.CancelOperatorRequest{Operator: h.Id, Reason: "changed my mind"}); err != nil {
+		if _, err := d.CancelOperator(ctx, &placementv1.CancelOperatorRequest{Operator: h.Id,
+			Reason: "changed my mind"}); err != nil {
 			t.Fatal(err)
 		}
 		advance(10 * time.Second)
-		if st := c.status(d); len(st.Migrations) > 0 || placement.ShardByID(c.currentMap(), h.ToShard) != nil && len(owns(h.ToShard)) > 0 {
+		if st := c.status(d); len(st.Migrations) > 0 || placement.ShardByID(c.currentMap(), h.ToShard) != nil &&
+			len(owns(h.ToShard)) > 0 {
 			t.Errorf("the canceled migration is still active or moved names: %v", st)
 		}
 
 		at := func(id uint32, hash uint64) *placementv1.StartMigrationRequest {
-			return &placementv1.StartMigrationRequest{Kind: &placementv1.StartMigrationRequest_Split{Split: &placementv1.SplitShard{Shard: id, AtHash: &hash}}}
+			return &placementv1.StartMigrationRequest{
+				Kind: &placementv1.StartMigrationRequest_Split{
+					Split: &placementv1.SplitShard{Shard: id, AtHash: &hash},
+				},
+			}
 		}
 		merge := func(from, to uint32) *placementv1.StartMigrationRequest {
-			return &placementv1.StartMigrationRequest{Kind: &placementv1.StartMigrationRequest_Merge{Merge: &placementv1.MergeShards{FromShard: from, ToShard: to}}}
+			return &placementv1.StartMigrationRequest{
+				Kind: &placementv1.StartMigrationRequest_Merge{
+					Merge: &placementv1.MergeShards{FromShard: from, ToShard: to},
+				},
+			}
 		}
 		for _, bad := range []struct {
 			field string
 			q     *placementv1.StartMigrationRequest
 		}{
-			{"kind", new(placementv1.StartMigrationRequest)}, {"shard", at(0, 1)}, {"shard", at(99, 1)}, {"at_hash", at(1, 0)}, {"at_hash", at(1, 1<<64-1)},
-			{"from_shard", merge(0, 1)}, {"to_shard", merge(1, 0)}, {"to", merge(1, 1)}, {"to", merge(1, 99)}, {"name", isolate("")}, {"name", isolate("jobs")},
+			{"kind", new(placementv1.StartMigrationRequest)}, {"shard", at(0, 1)}, {"shard", at(99, 1)},
+			{"at_hash", at(1, 0)}, {"at_hash", at(1, 1<<64-1)},
+			{"from_shard", merge(0, 1)}, {"to_shard", merge(1, 0)}, {"to", merge(1, 1)}, {"to", merge(1, 99)},
+			{"name", isolate("")}, {"name", isolate("jobs")},
 		} {
 			bad.q.Actor = "alice"
-			if _, err := d.StartMigration(ctx, bad.q); status.Code(err) != codes.InvalidArgument || !strings.HasPrefix(status.Convert(err).Message(), bad.field) {
+			if _, err := d.StartMigration(ctx, bad.q); status.Code(err) != codes.InvalidArgument ||
+				!strings.HasPrefix(status.Convert(err).Message(), bad.field) {
 				t.Errorf("%v: got %v, want INVALID_ARGUMENT for %s", bad.q, err, bad.field)
 			}
 		}

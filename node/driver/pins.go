@@ -31,7 +31,8 @@ func (d *Driver) SetPin(ctx context.Context, q *placementv1.SetPinRequest) (*pla
 	if q.Fallbacks != nil {
 		c.Fallbacks = append([]string{}, q.Fallbacks.Regions...) // nil would keep the current fallbacks
 	}
-	generation, moves, err := d.changePin(ctx, c, q.Prefix, q.Actor, q.Reason, q.DryRun, fmt.Sprintf("pinned %s to %s", describePrefix(q.Prefix), q.Region))
+	generation, moves, err := d.changePin(ctx, c, q.Prefix, q.Actor, q.Reason, q.DryRun,
+		fmt.Sprintf("pinned %s to %s", describePrefix(q.Prefix), q.Region))
 	if err != nil {
 		return nil, err
 	}
@@ -39,8 +40,11 @@ func (d *Driver) SetPin(ctx context.Context, q *placementv1.SetPinRequest) (*pla
 }
 
 // RemovePin removes a pin, and reports the names that migrate as a result.
-func (d *Driver) RemovePin(ctx context.Context, q *placementv1.RemovePinRequest) (*placementv1.RemovePinResponse, error) {
-	generation, moves, err := d.changePin(ctx, placement.RemovePin{Prefix: q.Prefix}, q.Prefix, q.Actor, q.Reason, q.DryRun, "removed the pin of "+describePrefix(q.Prefix))
+func (d *Driver) RemovePin(
+	ctx context.Context, q *placementv1.RemovePinRequest,
+) (*placementv1.RemovePinResponse, error) {
+	generation, moves, err := d.changePin(ctx, placement.RemovePin{Prefix: q.Prefix}, q.Prefix, q.Actor, q.Reason,
+		q.DryRun, "removed the pin of "+describePrefix(q.Prefix))
 	if err != nil {
 		return nil, err
 	}
@@ -56,7 +60,9 @@ func describePrefix(prefix string) string {
 
 // changePin counts the names that c would move and then, unless dry is set, proposes c. It returns the map
 // generation and the counts.
-func (d *Driver) changePin(ctx context.Context, c placement.Command, prefix, actor, reason string, dry bool, text string) (uint64, *placementv1.Rehoming, error) {
+func (d *Driver) changePin(
+	ctx context.Context, c placement.Command, prefix, actor, reason string, dry bool, text string,
+) (uint64, *placementv1.Rehoming, error) {
 	if err := checkActor(actor, reason, true); err != nil {
 		return 0, nil, err
 	}
@@ -90,7 +96,9 @@ func (d *Driver) changePin(ctx context.Context, c placement.Command, prefix, act
 
 // countMoves sums the names in use, holds and waits over the misplaced selectors. Shards that do not respond
 // are listed in UncountedShards.
-func (d *Driver) countMoves(ctx context.Context, m *placementv1.Map, misplaced []placement.Misplaced) *placementv1.Rehoming {
+func (d *Driver) countMoves(
+	ctx context.Context, m *placementv1.Map, misplaced []placement.Misplaced,
+) *placementv1.Rehoming {
 	ctx, cancel := context.WithTimeout(ctx, countTimeout)
 	defer cancel()
 	leaders, out := make([]uint64, len(misplaced)), new(placementv1.Rehoming)
@@ -131,7 +139,9 @@ func (d *Driver) countMoves(ctx context.Context, m *placementv1.Map, misplaced [
 
 // countAtLeader calls CountNames on a shard's presumed leader, then follows leader hints or tries the other
 // replicas.
-func (d *Driver) countAtLeader(ctx context.Context, m *placementv1.Map, likely uint64, x placement.Misplaced) (r *nodev1.CountNamesResponse, err error) {
+func (d *Driver) countAtLeader(
+	ctx context.Context, m *placementv1.Map, likely uint64, x placement.Misplaced,
+) (r *nodev1.CountNamesResponse, err error) {
 	q := &nodev1.CountNamesRequest{ClusterId: m.ClusterId, Shard: x.Shard, Names: placement.EncodeSelectors(x.Names)}
 	var tried []uint64
 	for _, replica := range placement.ShardByID(m, x.Shard).Replicas {

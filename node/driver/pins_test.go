@@ -15,13 +15,16 @@ import (
 )
 
 // countNames reports ten names in use for any request to the shard's leader.
-func (c *cluster) countNames(ctx context.Context, node uint64, q *nodev1.CountNamesRequest) (*nodev1.CountNamesResponse, error) {
+func (c *cluster) countNames(
+	ctx context.Context, node uint64, q *nodev1.CountNamesRequest,
+) (*nodev1.CountNamesResponse, error) {
 	if err := c.roundTrip(ctx, "count", node); err != nil {
 		return nil, err
 	}
 	defer c.lock()()
 	if g := c.groups[q.Shard]; g.LeaderNode != node {
-		st, _ := status.New(codes.FailedPrecondition, "not the leader").WithDetails(&nodev1.LeaderHint{Shard: q.Shard, Node: g.LeaderNode})
+		st, _ := status.New(codes.FailedPrecondition, "not the leader").WithDetails(&nodev1.LeaderHint{Shard: q.Shard,
+			Node: g.LeaderNode})
 		return nil, st.Err()
 	}
 	return &nodev1.CountNamesResponse{Names: 10, Holds: 11, Waits: 5}, nil
@@ -33,7 +36,8 @@ func TestSetAndRemovePin(t *testing.T) {
 	run(t, 3, 3, func(c *cluster, d *Driver) {
 		ctx := c.t.Context()
 		for i, name := range []string{"u1", "u2", "u3"} {
-			if _, err := c.propose(ctx, placement.AddNode{Nonce: uint64(i + 1), Name: name, Address: name + ":1", Region: "us", Zone: name}); err != nil {
+			if _, err := c.propose(ctx, placement.AddNode{Nonce: uint64(i + 1), Name: name, Address: name + ":1",
+				Region: "us", Zone: name}); err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -44,14 +48,16 @@ func TestSetAndRemovePin(t *testing.T) {
 		if err != nil || c.currentMap() != before || r.MapGeneration != before.Generation {
 			t.Fatalf("a dry run: %v %v", r, err)
 		}
-		if m := r.Moves; m.Names != 30 || m.Holds != 33 || m.Waits != 15 || !slices.Equal(m.FromShards, []uint32{1, 2, 3}) || len(m.UncountedShards) != 0 {
+		if m := r.Moves; m.Names != 30 || m.Holds != 33 || m.Waits != 15 ||
+			!slices.Equal(m.FromShards, []uint32{1, 2, 3}) || len(m.UncountedShards) != 0 {
 			t.Errorf("would move %v", m)
 		}
 		c.mu.Lock()
 		lost := c.groups[2].LeaderNode
 		c.down[lost] = true
 		c.mu.Unlock()
-		if r, err = d.SetPin(ctx, q); err != nil || !slices.Contains(r.Moves.UncountedShards, 2) || r.Moves.Names == 30 {
+		if r, err = d.SetPin(ctx, q); err != nil || !slices.Contains(r.Moves.UncountedShards, 2) ||
+			r.Moves.Names == 30 {
 			t.Errorf("without one leader: %v %v", r, err)
 		}
 		c.mu.Lock()
@@ -92,8 +98,12 @@ func TestSetAndRemovePin(t *testing.T) {
 		if got := misplaced(); len(got) != 0 {
 			t.Errorf("shards %v are still misplaced after RemovePin", got)
 		}
-		for field, q := range map[string]*placementv1.SetPinRequest{"actor": {Region: "us"}, "region": {Region: "mars", Actor: "ann"}, "fallbacks": {Region: "us", Actor: "ann", Fallbacks: &placementv1.Fallbacks{Regions: []string{"us"}}}} {
-			if _, err := d.SetPin(ctx, q); status.Code(err) != codes.InvalidArgument || !strings.HasPrefix(status.Convert(err).Message(), field) {
+		for field, q := range map[string]*placementv1.SetPinRequest{
+			"actor": {Region: "us"}, "region": {Region: "mars", Actor: "ann"},
+			"fallbacks": {Region: "us", Actor: "ann", Fallbacks: &placementv1.Fallbacks{Regions: []string{"us"}}},
+		} {
+			if _, err := d.SetPin(ctx, q); status.Code(err) != codes.InvalidArgument ||
+				!strings.HasPrefix(status.Convert(err).Message(), field) {
 				t.Errorf("%v: got %v, want INVALID_ARGUMENT for %s", q, err, field)
 			}
 		}
@@ -106,23 +116,29 @@ func TestPromotePin(t *testing.T) {
 	run(t, 3, 2, func(c *cluster, d *Driver) {
 		ctx := c.t.Context()
 		for i, name := range []string{"u1", "a1"} {
-			if _, err := c.propose(ctx, placement.AddNode{Nonce: uint64(i + 1), Name: name, Address: name + ":1", Region: name[:1]}); err != nil {
+			if _, err := c.propose(ctx, placement.AddNode{Nonce: uint64(i + 1), Name: name, Address: name + ":1",
+				Region: name[:1]}); err != nil {
 				t.Fatal(err)
 			}
 		}
 		advance(2 * time.Second)
 		for _, prefix := range []string{"pay/", "x/"} { // creates a shard in each new region
-			if _, err := d.SetPin(ctx, &placementv1.SetPinRequest{Prefix: prefix, Region: map[string]string{"pay/": "u", "x/": "a"}[prefix], Actor: "ann",
+			if _, err := d.SetPin(ctx, &placementv1.SetPinRequest{Prefix: prefix,
+				Region: map[string]string{"pay/": "u", "x/": "a"}[prefix], Actor: "ann",
 				Fallbacks: &placementv1.Fallbacks{Regions: []string{"eu"}}}); err != nil {
 				t.Fatal(err)
 			}
 		}
 		advance(time.Minute)
-		if _, err := d.SetPin(ctx, &placementv1.SetPinRequest{Prefix: "x/", Region: "a", Actor: "ann", Fallbacks: &placementv1.Fallbacks{}}); err != nil || len(placement.PinOf(c.currentMap(), "x/").Fallbacks) > 0 {
+		if _, err := d.SetPin(ctx, &placementv1.SetPinRequest{Prefix: "x/", Region: "a", Actor: "ann",
+			Fallbacks: &placementv1.Fallbacks{}}); err != nil ||
+			len(placement.PinOf(c.currentMap(), "x/").Fallbacks) > 0 {
 			t.Errorf("fallbacks can't be cleared: %v, %v", placement.PinOf(c.currentMap(), "x/"), err)
 		}
 		promote := func(prefix, region string) (*placementv1.PromotePinResponse, error) {
-			return d.PromotePin(ctx, &placementv1.PromotePinRequest{Prefix: prefix, Region: region, Actor: "ann", Reason: "flood"})
+			return d.PromotePin(ctx, &placementv1.PromotePinRequest{
+				Prefix: prefix, Region: region, Actor: "ann", Reason: "flood",
+			})
 		}
 		rejected := func(code codes.Code, prefix, region, want string) {
 			t.Helper()
@@ -145,7 +161,8 @@ func TestPromotePin(t *testing.T) {
 			t.Fatalf("promoted: %v %v", r, err)
 		}
 		m := c.currentMap()
-		if placement.HomeOf(m, "pay/1") != "eu" || len(placement.MisplacedNames(m)) != 0 || placement.ShardByID(m, r.FromShards[0]).Assignment == nil {
+		if placement.HomeOf(m, "pay/1") != "eu" || len(placement.MisplacedNames(m)) != 0 ||
+			placement.ShardByID(m, r.FromShards[0]).Assignment == nil {
 			t.Errorf("unexpected map after the promotion: %v", m)
 		}
 	})

@@ -32,7 +32,9 @@ func transferOf(t planner.Transfer) *placementv1.PlannedChange {
 
 // PlanBalance returns the changes that the balancer would make now if it were not paused. It starts none of
 // them.
-func (d *Driver) PlanBalance(context.Context, *placementv1.PlanBalanceRequest) (r *placementv1.PlanBalanceResponse, err error) {
+func (d *Driver) PlanBalance(
+	context.Context, *placementv1.PlanBalanceRequest,
+) (r *placementv1.PlanBalanceResponse, err error) {
 	err = d.withTerm(func(lt *leaderTerm) error {
 		m := lt.ctl.Map
 		if placement.BalanceOf(m).PausedBy != "" {
@@ -40,17 +42,23 @@ func (d *Driver) PlanBalance(context.Context, *placementv1.PlanBalanceRequest) (
 			m.Balance.PausedBy, m.Balance.PauseReason = "", ""
 		}
 		d.lastPlanID++
-		p := savedPlan{fmt.Sprintf("%d-%d", lt.ctl.Term, d.lastPlanID), m.Generation, planner.Make(lt.ctl.Executor.ClusterState(d.env.Now(), m, lt.ctl.Loads))}
+		p := savedPlan{
+			fmt.Sprintf("%d-%d", lt.ctl.Term, d.lastPlanID), m.Generation,
+			planner.Make(lt.ctl.Executor.ClusterState(d.env.Now(), m, lt.ctl.Loads)),
+		}
 		if lt.plans = append(lt.plans, p); len(lt.plans) > maxPlans {
 			lt.plans = lt.plans[1:]
 		}
 		r = &placementv1.PlanBalanceResponse{Id: p.id, MapGeneration: p.generation, Notes: p.Notes}
 		for _, c := range p.Cancels {
 			shard := uint32(0)
-			if i := slices.IndexFunc(m.Operators, func(op *placementv1.Operator) bool { return op.Id == c.Operator }); i >= 0 {
+			if i := slices.IndexFunc(m.Operators, func(op *placementv1.Operator) bool {
+				return op.Id == c.Operator
+			}); i >= 0 {
 				shard = m.Operators[i].Shard
 			}
-			r.Changes = append(r.Changes, &placementv1.PlannedChange{Kind: placementv1.PlannedKind_PLANNED_KIND_CANCEL, Shard: shard,
+			r.Changes = append(r.Changes, &placementv1.PlannedChange{Kind: placementv1.PlannedKind_PLANNED_KIND_CANCEL,
+				Shard:    shard,
 				Operator: c.Operator, Rule: "stale", Reason: c.Reason})
 		}
 		for _, t := range p.Transfers {
@@ -73,7 +81,9 @@ func (d *Driver) PlanBalance(context.Context, *placementv1.PlanBalanceRequest) (
 
 // ApplyPlan starts the changes of a plan from PlanBalance. A plan can be applied once, in the same term, and
 // only if the map has not changed.
-func (d *Driver) ApplyPlan(ctx context.Context, q *placementv1.ApplyPlanRequest) (*placementv1.ApplyPlanResponse, error) {
+func (d *Driver) ApplyPlan(
+	ctx context.Context, q *placementv1.ApplyPlanRequest,
+) (*placementv1.ApplyPlanResponse, error) {
 	if err := checkActor(q.Actor, "", true); err != nil {
 		return nil, err
 	}
@@ -81,10 +91,12 @@ func (d *Driver) ApplyPlan(ctx context.Context, q *placementv1.ApplyPlanRequest)
 	err := d.withTerm(func(lt *leaderTerm) error {
 		i := slices.IndexFunc(lt.plans, func(p savedPlan) bool { return p.id == q.Id })
 		if i < 0 {
-			return status.Errorf(codes.NotFound, "id: plan %q is unknown, expired or already applied; create a new plan", q.Id)
+			return status.Errorf(codes.NotFound,
+				"id: plan %q is unknown, expired or already applied; create a new plan", q.Id)
 		}
 		if p = lt.plans[i]; p.generation != lt.ctl.Map.Generation {
-			return status.Errorf(codes.FailedPrecondition, "id: plan %s is for map generation %d, but the current one is %d; create a new plan", q.Id, p.generation, lt.ctl.Map.Generation)
+			return status.Errorf(codes.FailedPrecondition, "id: plan %s is for map generation %d, but the current "+
+				"one is %d; create a new plan", q.Id, p.generation, lt.ctl.Map.Generation)
 		}
 		lt.plans = slices.Delete(lt.plans, i, i+1)
 		lt.ctl.AddTransfers(p.Transfers)

@@ -21,7 +21,9 @@ const regionLostTimeout = 10 * time.Second
 
 // PromotePin gives a pin a new home region after the old one is permanently lost. Holds and waits in the lost
 // shards are discarded.
-func (d *Driver) PromotePin(ctx context.Context, q *placementv1.PromotePinRequest) (*placementv1.PromotePinResponse, error) {
+func (d *Driver) PromotePin(
+	ctx context.Context, q *placementv1.PromotePinRequest,
+) (*placementv1.PromotePinResponse, error) {
 	if err := checkActor(q.Actor, q.Reason, true); err != nil {
 		return nil, err
 	}
@@ -33,8 +35,10 @@ func (d *Driver) PromotePin(ctx context.Context, q *placementv1.PromotePinReques
 	if err != nil {
 		return nil, err
 	}
-	d.env.Logger.Warn("pin promoted after the loss of its home region", "audit", true, "by", q.Actor, "reason", q.Reason, "prefix", q.Prefix, "region", c.Region, "from_shards", c.From)
-	d.recordAction(nil, 0, q.Actor, fmt.Sprintf("promoted %s to %s, discarding the state of the lost shards %v", describePrefix(q.Prefix), c.Region, c.From), q.Reason)
+	d.env.Logger.Warn("pin promoted after the loss of its home region",
+		"audit", true, "by", q.Actor, "reason", q.Reason, "prefix", q.Prefix, "region", c.Region, "from_shards", c.From)
+	d.recordAction(nil, 0, q.Actor, fmt.Sprintf("promoted %s to %s, discarding the state of the lost shards %v",
+		describePrefix(q.Prefix), c.Region, c.From), q.Reason)
 	d.Wake()
 	return &placementv1.PromotePinResponse{MapGeneration: m.Generation, Region: c.Region, FromShards: c.From}, nil
 }
@@ -48,9 +52,12 @@ func (lt *leaderTerm) resolvePromotion(c *placement.PromotePin) error {
 		return invalid("prefix", "must match a pin; there is none for %.64q", c.Prefix)
 	}
 	if c.Region == "" {
-		at := slices.IndexFunc(lt.ctl.Map.Pins[i].Fallbacks, func(region string) bool { return lt.reachable(region, now) })
+		at := slices.IndexFunc(lt.ctl.Map.Pins[i].Fallbacks, func(region string) bool {
+			return lt.reachable(region, now)
+		})
 		if at < 0 {
-			return invalid("region", "must be given: no fallback region of %q is reachable (%s)", c.Prefix, cmp.Or(strings.Join(lt.ctl.Map.Pins[i].Fallbacks, ", "), "none"))
+			return invalid("region", "must be given: no fallback region of %q is reachable (%s)",
+				c.Prefix, cmp.Or(strings.Join(lt.ctl.Map.Pins[i].Fallbacks, ", "), "none"))
 		}
 		c.Region = lt.ctl.Map.Pins[i].Fallbacks[at]
 	} else if !lt.reachable(c.Region, now) {
@@ -73,8 +80,10 @@ func (lt *leaderTerm) resolvePromotion(c *placement.PromotePin) error {
 	lost := slices.DeleteFunc(slices.Clone(c.From), inLiveRegion)
 	if len(lost) == 0 && len(c.From) > 0 {
 		region := placement.ShardByID(lt.ctl.Map, c.From[0]).Region
-		return status.Errorf(codes.FailedPrecondition, "region %s owns the names and is not lost (the leader of shard %d reported less than %v ago): "+
-			"set the pin instead to migrate them safely; if individual shards have lost their quorum, see mortise recover", region, liveShard[region], regionLostTimeout)
+		return status.Errorf(codes.FailedPrecondition,
+			"region %s owns the names and is not lost (the leader of shard %d reported less than %v ago): "+
+				"set the pin instead to migrate them safely; if individual shards have lost their quorum, see "+
+				"mortise recover", region, liveShard[region], regionLostTimeout)
 	}
 	c.From = lost // names in live regions migrate normally
 	return nil
@@ -83,6 +92,7 @@ func (lt *leaderTerm) resolvePromotion(c *placement.PromotePin) error {
 // reachable reports whether an active node of the region has reported recently.
 func (lt *leaderTerm) reachable(region string, now time.Duration) bool {
 	return slices.ContainsFunc(lt.ctl.Map.Nodes, func(n *placementv1.Node) bool {
-		return n.Region == region && placement.Active(n) && lt.ctl.Loads.Node(n.Id).Reported && lt.ctl.Loads.HeartbeatAge(n.Id, now) < load.HeartbeatTimeout
+		return n.Region == region && placement.Active(n) && lt.ctl.Loads.Node(n.Id).Reported &&
+			lt.ctl.Loads.HeartbeatAge(n.Id, now) < load.HeartbeatTimeout
 	})
 }

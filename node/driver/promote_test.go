@@ -19,7 +19,8 @@ func TestDestinationRegionLost(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
 		e, stuck := c.env(), false
 		moves := e.DriveMigration
-		e.DriveMigration = func(ctx context.Context, node uint64, q *nodev1.DriveMigrationRequest) (*nodev1.DriveMigrationResponse, error) {
+		e.DriveMigration = func(ctx context.Context, node uint64,
+			q *nodev1.DriveMigrationRequest) (*nodev1.DriveMigrationResponse, error) {
 			if stuck { // the span stays frozen and nothing moves
 				return &nodev1.DriveMigrationResponse{LeaderNode: node, BlockedOn: "import into shard 3 timed out"}, nil
 			}
@@ -34,7 +35,8 @@ func TestDestinationRegionLost(t *testing.T) {
 		}
 		advance(2 * time.Second)
 		set := func(prefix string) {
-			if _, err := d.SetPin(ctx, &placementv1.SetPinRequest{Prefix: prefix, Region: "u", Actor: "ann", Fallbacks: &placementv1.Fallbacks{Regions: []string{"eu"}}}); err != nil {
+			if _, err := d.SetPin(ctx, &placementv1.SetPinRequest{Prefix: prefix, Region: "u", Actor: "ann",
+				Fallbacks: &placementv1.Fallbacks{Regions: []string{"eu"}}}); err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -50,7 +52,8 @@ func TestDestinationRegionLost(t *testing.T) {
 		c.down[4] = true
 		c.mu.Unlock()
 		advance(time.Minute)
-		if _, err := d.PromotePin(ctx, &placementv1.PromotePinRequest{Prefix: "pay/", Region: "eu", Actor: "ann", Reason: "flood"}); err != nil {
+		if _, err := d.PromotePin(ctx, &placementv1.PromotePinRequest{Prefix: "pay/", Region: "eu", Actor: "ann",
+			Reason: "flood"}); err != nil {
 			t.Error(err)
 		}
 		advance(time.Second)

@@ -14,17 +14,23 @@ import (
 )
 
 // PlacementStatus returns the changes in progress, the recent events and the state of each node.
-func (d *Driver) PlacementStatus(context.Context, *placementv1.PlacementStatusRequest) (r *placementv1.PlacementStatusResponse, err error) {
+func (d *Driver) PlacementStatus(
+	context.Context, *placementv1.PlacementStatusRequest,
+) (r *placementv1.PlacementStatusResponse, err error) {
 	err = d.withTerm(func(lt *leaderTerm) error {
 		now := d.env.Now()
-		r = &placementv1.PlacementStatusResponse{LeaderNode: d.env.Node, LeaderUptimeMs: uint64((now - lt.ctl.Loads.Since()) / time.Millisecond),
-			MapGeneration: lt.ctl.Map.Generation, Balance: balanceSettings(lt.ctl.Map), Notes: slices.Clone(lt.ctl.Notes), Events: slices.Clone(lt.events)}
+		r = &placementv1.PlacementStatusResponse{LeaderNode: d.env.Node,
+			LeaderUptimeMs: uint64((now - lt.ctl.Loads.Since()) / time.Millisecond),
+			MapGeneration:  lt.ctl.Map.Generation, Balance: balanceSettings(lt.ctl.Map),
+			Notes: slices.Clone(lt.ctl.Notes), Events: slices.Clone(lt.events)}
 		for _, op := range lt.ctl.Map.Operators {
 			r.Operators = append(r.Operators, lt.operatorStatus(op))
 		}
 		for _, h := range lt.ctl.Map.Migrations {
 			p := lt.ctl.Executor.MigrationProgress(lt.ctl.Map, h)
-			r.Migrations = append(r.Migrations, &placementv1.MigrationStatus{Migration: h, Step: p.Step, NamesMoved: p.Moved, Names: p.Found})
+			r.Migrations = append(r.Migrations, &placementv1.MigrationStatus{
+				Migration: h, Step: p.Step, NamesMoved: p.Moved, Names: p.Found,
+			})
 		}
 		for _, t := range lt.ctl.Executor.Transfers() {
 			r.Transfers = append(r.Transfers, transferOf(t))
@@ -55,15 +61,17 @@ func (lt *leaderTerm) currentLoad(id uint32, now time.Duration) load.Shard {
 // balanceSettings returns the effective balancer settings, with defaults filled in.
 func balanceSettings(m *placementv1.Map) *placementv1.Balance {
 	b := placement.BalanceOf(m)
-	return &placementv1.Balance{PausedBy: b.PausedBy, PauseReason: b.PauseReason, ReplaceAfterMs: uint64(b.ReplaceAfter.Milliseconds()),
+	return &placementv1.Balance{PausedBy: b.PausedBy, PauseReason: b.PauseReason,
+		ReplaceAfterMs:     uint64(b.ReplaceAfter.Milliseconds()),
 		MaxIncomingPerNode: uint32(b.MaxIncomingPerNode), MaxOperators: uint32(b.MaxOperators),
 		Replicas: uint32(b.Replicas)}
 }
 
 func (lt *leaderTerm) operatorStatus(op *placementv1.Operator) *placementv1.OperatorStatus {
 	p := lt.ctl.Executor.Progress(lt.ctl.Map, op)
-	s := &placementv1.OperatorStatus{Operator: op, FromNodes: lt.nodesOf(op.Shard, op.OldReplicas), ToNodes: lt.nodesOf(op.Shard, op.NewReplicas),
-		Step: p.Step, LagEntries: p.Lag}
+	s := &placementv1.OperatorStatus{Operator: op, FromNodes: lt.nodesOf(op.Shard, op.OldReplicas),
+		ToNodes: lt.nodesOf(op.Shard, op.NewReplicas),
+		Step:    p.Step, LagEntries: p.Lag}
 	if p.Match > 0 {
 		s.CaughtUpPercent = uint32(100 * float64(p.Match) / float64(p.Match+p.Lag))
 	}
@@ -88,9 +96,11 @@ func (lt *leaderTerm) nodeStatuses(now time.Duration) []*placementv1.NodePlaceme
 	out := make([]*placementv1.NodePlacement, len(lt.ctl.Map.Nodes))
 	for i, n := range lt.ctl.Map.Nodes {
 		safe, why := planner.SafeToStop(picture, n.Id)
-		out[i] = &placementv1.NodePlacement{Node: n.Id, HeartbeatAgeMs: uint64(lt.ctl.Loads.HeartbeatAge(n.Id, now) / time.Millisecond), Reported: lt.ctl.Loads.Node(n.Id).Reported,
-			Leaders: leads[n.Id], Replicas: lt.ctl.StoredReplicas[n.Id], ReplicasListed: listed[n.Id], SafeToStop: safe, UnsafeReason: strings.Join(why, "; "),
-			Down: lt.ctl.Loads.HeartbeatAge(n.Id, now) >= load.HeartbeatTimeout}
+		out[i] = &placementv1.NodePlacement{Node: n.Id, HeartbeatAgeMs: uint64(lt.ctl.Loads.HeartbeatAge(n.Id,
+			now) / time.Millisecond), Reported: lt.ctl.Loads.Node(n.Id).Reported,
+			Leaders: leads[n.Id], Replicas: lt.ctl.StoredReplicas[n.Id], ReplicasListed: listed[n.Id], SafeToStop: safe,
+			UnsafeReason: strings.Join(why, "; "),
+			Down:         lt.ctl.Loads.HeartbeatAge(n.Id, now) >= load.HeartbeatTimeout}
 	}
 	return out
 }
@@ -115,12 +125,15 @@ func (d *Driver) Loads(_ context.Context, q *placementv1.LoadsRequest) (r *place
 			if now-l.LastReport >= load.HeartbeatTimeout {
 				l = load.Node{} // averages do not decay without reports
 			}
-			r.Nodes = append(r.Nodes, &placementv1.NodeLoad{Node: n.Id, Recent: ratesOf(l.Fast), Minute: ratesOf(l.Slow),
+			r.Nodes = append(r.Nodes, &placementv1.NodeLoad{Node: n.Id, Recent: ratesOf(l.Fast),
+				Minute:    ratesOf(l.Slow),
 				Reporting: l.Reported})
 		}
 		for _, s := range lt.ctl.Map.Shards {
 			l, owned := lt.currentLoad(s.Id, now), placement.Selectors(s)
-			x := &placementv1.ShardLoad{Shard: s.Id, LeaderNode: l.Leader, Recent: ratesOf(l.Fast), Minute: ratesOf(l.Slow)}
+			x := &placementv1.ShardLoad{
+				Shard: s.Id, LeaderNode: l.Leader, Recent: ratesOf(l.Fast), Minute: ratesOf(l.Slow),
+			}
 			if h := lt.ctl.Loads.Histogram(s.Id); l.Seen > 0 && h != [load.Buckets]float64{} {
 				x.Buckets = h[:]
 			}
@@ -131,8 +144,9 @@ func (d *Driver) Loads(_ context.Context, q *placementv1.LoadsRequest) (r *place
 				}
 				// A very short window would inflate the rates.
 				per := 1 / max(l.Window, time.Second).Seconds()
-				r.Names = append(r.Names, &placementv1.NameLoad{Name: b.Name, Shard: s.Id, Rate: float64(b.Count) * per, ErrorBound: float64(b.Error) * per,
-					Share: float64(b.Count) / float64(max(l.Counted, b.Count))})
+				r.Names = append(r.Names, &placementv1.NameLoad{Name: b.Name, Shard: s.Id, Rate: float64(b.Count) * per,
+					ErrorBound: float64(b.Error) * per,
+					Share:      float64(b.Count) / float64(max(l.Counted, b.Count))})
 			}
 		}
 		return nil

@@ -87,9 +87,14 @@ func (lt *leaderTerm) execute(ctx context.Context, clusterID string, e executor.
 	case e.Transfer != nil:
 		err = env.Transfer(ctx, e.Transfer.Node, e.Transfer.Shard, e.Transfer.To)
 	case e.SetMembers != nil:
-		response, err = env.SetMembers(ctx, e.SetMembers.Node, &nodev1.SetMembersRequest{ClusterId: clusterID, Shard: e.SetMembers.Shard, Members: e.SetMembers.Members, Configuration: e.SetMembers.Configuration})
+		response, err = env.SetMembers(ctx, e.SetMembers.Node, &nodev1.SetMembersRequest{
+			ClusterId: clusterID, Shard: e.SetMembers.Shard, Members: e.SetMembers.Members,
+			Configuration: e.SetMembers.Configuration,
+		})
 	case e.DriveMigration != nil:
-		response, err = env.DriveMigration(ctx, e.DriveMigration.Node, &nodev1.DriveMigrationRequest{ClusterId: clusterID, Migration: e.DriveMigration.Migration})
+		response, err = env.DriveMigration(ctx, e.DriveMigration.Node, &nodev1.DriveMigrationRequest{
+			ClusterId: clusterID, Migration: e.DriveMigration.Migration,
+		})
 	}
 	lt.d.mu.Lock()
 	lt.ctl.EffectDone(peerrpc.EffectResult(e.ID, response, err))
@@ -104,7 +109,9 @@ func (lt *leaderTerm) recordEvent(shard *uint32, operator uint64, text string) {
 	if len(lt.events) >= maxEvents {
 		lt.events = lt.events[1:]
 	}
-	lt.events = append(lt.events, &placementv1.PlacementEvent{UnixMs: unixMS(), Shard: shard, Operator: operator, Text: text})
+	lt.events = append(lt.events, &placementv1.PlacementEvent{
+		UnixMs: unixMS(), Shard: shard, Operator: operator, Text: text,
+	})
 	args := make([]any, 0, 4)
 	if shard != nil {
 		args = append(args, "shard", *shard)

@@ -39,7 +39,8 @@ func TestBacklogRejectsListings(t *testing.T) {
 		}
 	}
 	if lists*part < maxBulkBytes || lists*part > maxBulkBytes+2*part || rejected == 0 {
-		t.Errorf("got %d queued and %d rejected listings of 1 MiB, want about %d bytes queued", lists, rejected, maxBulkBytes)
+		t.Errorf("got %d queued and %d rejected listings of 1 MiB, want about %d bytes queued",
+			lists, rejected, maxBulkBytes)
 	}
 	_ = o.Put([]worker.Reply{{Response: &nodev1.Response{Id: 8, Result: &nodev1.Response_Done{Done: &nodev1.Done{}}}}})
 	if last := o.queued.replies[len(o.queued.replies)-1].Response; last.GetDone() == nil {

@@ -45,7 +45,9 @@ func NewOutbox(mapGeneration func() uint64) *Outbox {
 // ExpectLocates makes Put merge the responses of all workers to each of these requests.
 func (o *Outbox) ExpectLocates(ids []uint64, workers int) {
 	for _, id := range ids {
-		o.locates[id] = &pendingLocate{workers, &nodev1.Response{Id: id, Result: &nodev1.Response_Locate{Locate: &nodev1.LocateResult{}}}}
+		o.locates[id] = &pendingLocate{
+			workers, &nodev1.Response{Id: id, Result: &nodev1.Response_Locate{Locate: &nodev1.LocateResult{}}},
+		}
 	}
 }
 
@@ -71,7 +73,8 @@ func (o *Outbox) Put(replies []worker.Reply) error {
 	}
 	if len(o.queued.replies) > maxOutboxReplies || o.bytes > maxOutboxBytes {
 		o.overflowed, o.queued.replies = true, nil
-		return status.Errorf(codes.ResourceExhausted, "the gateway reads too slowly: more than %d replies or %d bytes are queued", maxOutboxReplies, maxOutboxBytes)
+		return status.Errorf(codes.ResourceExhausted, "the gateway reads too slowly: more than %d replies or %d "+
+			"bytes are queued", maxOutboxReplies, maxOutboxBytes)
 	}
 	return nil
 }
@@ -133,7 +136,9 @@ func replySize(r *worker.Reply) (size int, bulk bool) {
 func bulkRejected() *lockv1.Failure {
 	return &lockv1.Failure{Code: int32(codes.ResourceExhausted),
 		Message: "the node's outbox for this gateway is backlogged; retry the listing later",
-		Detail:  &lockv1.ErrorDetail{Reason: reason.ShardOverloaded, LimitName: "outbox_bytes", LimitValue: maxBulkBytes, RetryAfterMs: 100}}
+		Detail: &lockv1.ErrorDetail{
+			Reason: reason.ShardOverloaded, LimitName: "outbox_bytes", LimitValue: maxBulkBytes, RetryAfterMs: 100,
+		}}
 }
 
 // Batch is output taken from an Outbox. It shares no state with the outbox, so it can be sent without holding a lock.

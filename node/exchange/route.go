@@ -25,7 +25,8 @@ const (
 // Both arguments are node uptimes. openedMS, the start of the stream, applies until the gateway has a time to echo.
 func CheckAge(f *nodev1.ExchangeRequest, openedMS, nowMS uint64) error {
 	if age := int64(nowMS) - int64(max(f.EchoMs, openedMS)); age > maxFrameAge.Milliseconds() {
-		return status.Errorf(codes.DeadlineExceeded, "stale frame rejected: it is %d ms old, and the limit is %d ms", age, maxFrameAge.Milliseconds())
+		return status.Errorf(codes.DeadlineExceeded, "stale frame rejected: it is %d ms old, and the limit is %d ms",
+			age, maxFrameAge.Milliseconds())
 	}
 	return nil
 }
@@ -53,7 +54,9 @@ func Route(stream worker.StreamID, requests []*nodev1.Request, workers int, lowO
 				out.ByWorker[i] = append(out.ByWorker[i], r)
 			}
 		case lowOnSpace && worker.NeedsDiskSpace(q):
-			out.Rejected = append(out.Rejected, worker.Reply{Stream: stream, Response: &nodev1.Response{Id: q.Id, Failure: worker.DiskFull()}})
+			out.Rejected = append(out.Rejected, worker.Reply{
+				Stream: stream, Response: &nodev1.Response{Id: q.Id, Failure: worker.DiskFull()},
+			})
 		default:
 			i := eventloop.WorkerOf(shard.ID(q.Shard), workers)
 			out.ByWorker[i] = append(out.ByWorker[i], r)

@@ -33,7 +33,8 @@ func (r *addressReporter) run() {
 	for {
 		m, changed := r.maps.watch()
 		self := placement.NodeByID(m, uint64(r.member.node))
-		if self == nil || (self.Address == q.Address && self.GatewayAddress == q.GatewayAddress && self.HttpAddress == q.HttpAddress) {
+		if self == nil || (self.Address == q.Address && self.GatewayAddress == q.GatewayAddress &&
+			self.HttpAddress == q.HttpAddress) {
 			if !receive(r.proc.ctx, changed) {
 				return
 			}

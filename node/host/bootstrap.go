@@ -37,14 +37,16 @@ func (b *bootstrapper) bootstrap(q *nodev1.BootstrapRequest) error {
 	}
 	self := placement.NodeByID(m, q.Node)
 	if self == nil || self.Name != b.proc.cfg.Name {
-		return status.Errorf(codes.InvalidArgument, "node %d of the plan is %s, this one is %s", q.Node, self.GetName(), b.proc.cfg.Name)
+		return status.Errorf(codes.InvalidArgument, "node %d of the plan is %s, this one is %s",
+			q.Node, self.GetName(), b.proc.cfg.Name)
 	}
 	want := disk.Identity{ClusterID: m.ClusterId, NodeID: q.Node}
 	if have, ok := b.storage.log.Identity(); ok {
 		if have.ClusterID == want.ClusterID && have.NodeID == want.NodeID {
 			return b.checkRunning()
 		}
-		return status.Errorf(codes.FailedPrecondition, "node %s already belongs to cluster %s (as node %d): restart it with an empty data directory to use it in another cluster",
+		return status.Errorf(codes.FailedPrecondition, "node %s already belongs to cluster %s (as node %d): restart "+
+			"it with an empty data directory to use it in another cluster",
 			b.proc.cfg.Name, have.ClusterID, have.NodeID)
 	}
 	states, err := b.storage.replicaManager(q.Node).Bootstrap(m, q.TokenFloor)
@@ -65,7 +67,8 @@ func (b *bootstrapper) commitIdentity(id disk.Identity, states []logstore.Replic
 	}
 	if err := b.start(id, states); err != nil {
 		// The identity is durable, so only a restart of the process can retry.
-		b.proc.fatal(fmt.Errorf("node %s became a member of cluster %s but failed to start: %w", b.proc.cfg.Name, id.ClusterID, err))
+		b.proc.fatal(fmt.Errorf("node %s became a member of cluster %s but failed to start: %w",
+			b.proc.cfg.Name, id.ClusterID, err))
 		return status.Errorf(codes.Internal, "node %s failed to start: %v", b.proc.cfg.Name, err)
 	}
 	return nil

@@ -29,7 +29,9 @@ type callerCounts struct {
 }
 
 func newCallerCounts(region string) *callerCounts {
-	return &callerCounts{window: locality.NewWindow(callersWindow, 0), total: map[string]uint64{cmp.Or(region, unknownRegion): 0}}
+	return &callerCounts{
+		window: locality.NewWindow(callersWindow, 0), total: map[string]uint64{cmp.Or(region, unknownRegion): 0},
+	}
 }
 
 // add records the samples of a gateway in region. now is the node's uptime.
@@ -60,7 +62,8 @@ func (c *callerCounts) totals() map[string]uint64 {
 }
 
 func (c *callerCounts) register(reg *prometheus.Registry) {
-	desc := prometheus.NewDesc("mortise_node_acquires_total", "Acquires granted without waiting, by the region of the caller's gateway.", []string{"caller_region"}, nil)
+	desc := prometheus.NewDesc("mortise_node_acquires_total",
+		"Acquires granted without waiting, by the region of the caller's gateway.", []string{"caller_region"}, nil)
 	reg.MustRegister(collector{desc, func(ch chan<- prometheus.Metric) {
 		for region, n := range c.totals() {
 			ch <- prometheus.MustNewConstMetric(desc, prometheus.CounterValue, float64(n), region)

@@ -13,12 +13,17 @@ import (
 // Samples count toward the region that the gateway reported earlier. A region's RTT is that of its nearest
 // gateway.
 func TestCallersOfGateways(t *testing.T) {
-	n := &nodeService{proc: newProcess(Config{}, nil), callers: newCallerCounts("eu"), streams: map[worker.StreamID]*stream{}}
+	n := &nodeService{
+		proc: newProcess(Config{}, nil), callers: newCallerCounts("eu"), streams: map[worker.StreamID]*stream{},
+	}
 	sample := []*nodev1.CallerSample{{Prefix: "a/", LatencyBuckets: []uint64{0, 3}, LatencySumUs: 900}}
 	for i, g := range []struct {
 		region string
 		rtts   []time.Duration
-	}{{"us", []time.Duration{90 * time.Millisecond, 81 * time.Millisecond}}, {"us", []time.Duration{84 * time.Millisecond}}, {"eu", nil}, {"", []time.Duration{time.Second}}} {
+	}{
+		{"us", []time.Duration{90 * time.Millisecond, 81 * time.Millisecond}},
+		{"us", []time.Duration{84 * time.Millisecond}}, {"eu", nil}, {"", []time.Duration{time.Second}},
+	} {
 		s := &stream{id: worker.StreamID(i)}
 		n.streams[s.id] = s
 		n.recordCallers(s, &nodev1.ExchangeRequest{Region: g.region})
@@ -43,7 +48,8 @@ func TestCallersOfGateways(t *testing.T) {
 	for i := range 2 * maxCallerRegions {
 		n.callers.add(0, fmt.Sprint("region", i), sample)
 	}
-	if got := n.callers.totals(); len(got) != maxCallerRegions+1 || got[otherRegions] != 3*(maxCallerRegions+3) || len(n.callers.report(0).Counts) > locality.MaxPairs {
+	if got := n.callers.totals(); len(got) != maxCallerRegions+1 || got[otherRegions] != 3*(maxCallerRegions+3) ||
+		len(n.callers.report(0).Counts) > locality.MaxPairs {
 		t.Errorf("got %d regions and %d acquires in the overflow label", len(got), got[otherRegions])
 	}
 }

@@ -19,8 +19,8 @@ type Config struct {
 	Region, Zone string
 	// DataDir is created if missing, and locked against other processes.
 	DataDir string
-	// Listen is the address of the internal gRPC listener; port 0 picks a free port. Advertise is the address that peers
-	// and gateways dial, by default the listener's.
+	// Listen is the address of the internal gRPC listener; port 0 picks a free port. Advertise is the address that
+	// peers and gateways dial, by default the listener's.
 	Listen, Advertise string
 	Gossip            GossipConfig
 	// Unready, if set, returns a reason outside the node, such as its gateway, why the process is not ready, or "". It

@@ -51,7 +51,10 @@ func withStalledDisk(t *testing.T, giveUp time.Duration) (c *testCluster, m *pla
 		disks[i] = newStallingDisk()
 	}
 	c = newTestClusterOf(t, 3, func(i int, cfg *Config) {
-		cfg.Store = disk.Options{FS: disks[i], SlowThreshold: 200 * time.Millisecond, StallThreshold: 300 * time.Millisecond, ProbeInterval: 100 * time.Millisecond, StallTimeout: giveUp}
+		cfg.Store = disk.Options{
+			FS: disks[i], SlowThreshold: 200 * time.Millisecond, StallThreshold: 300 * time.Millisecond,
+			ProbeInterval: 100 * time.Millisecond, StallTimeout: giveUp,
+		}
 	})
 	m = c.init(6)
 	i = int(c.nodes[0].leaders.get(1).Leader) - 1
@@ -98,7 +101,9 @@ func TestDiskStall(t *testing.T) {
 	t.Parallel()
 	c, m, i, d := withStalledDisk(t, time.Hour)
 	n := c.nodes[i]
-	c.eventually("the node reports the stall", func() bool { return strings.Contains(n.Unready(), "the disk is stalled") })
+	c.eventually("the node reports the stall", func() bool {
+		return strings.Contains(n.Unready(), "the disk is stalled")
+	})
 	if n.Ready() || healthOf(t, n) != healthpb.HealthCheckResponse_NOT_SERVING {
 		t.Error("the node is still ready")
 	}

@@ -61,7 +61,8 @@ func (n *Node) dispatch(l *loop, out *worker.Output) {
 		mb.workers.calls.complete(m.ID, m)
 	}
 	for _, g := range out.Logs {
-		n.proc.log.Log(context.Background(), slog.Level(g.Level), g.Message, append([]any{"shard", uint32(g.Shard)}, g.Args...)...)
+		n.proc.log.Log(context.Background(), slog.Level(g.Level), g.Message, append([]any{"shard", uint32(g.Shard)},
+			g.Args...)...)
 	}
 	l.drained.Store(out.Drained)
 	if errors.Is(out.Fatal, logstore.ErrCorrupt) {

@@ -34,7 +34,8 @@ func newDriver(n *Node, id disk.Identity) *driver.Driver {
 				_, err := n.member.Load().workers.transferLeader(ctx, q)
 				return err
 			}
-			_, err := placementv1.NewPlacementServiceClient(n.peers.connByID(node)).TransferLeader(markForwarded(ctx), q)
+			_, err := placementv1.NewPlacementServiceClient(n.peers.connByID(node)).TransferLeader(markForwarded(ctx),
+				q)
 			return err
 		},
 		Logger: n.proc.log,

@@ -60,7 +60,8 @@ func (p *driverClock) install(env *driver.Env) {
 		defer begin()()
 		return propose(ctx, c)
 	}
-	env.SetMembers = func(ctx context.Context, node uint64, q *nodev1.SetMembersRequest) (*nodev1.SetMembersResponse, error) {
+	env.SetMembers = func(ctx context.Context, node uint64, q *nodev1.SetMembersRequest) (*nodev1.SetMembersResponse,
+		error) {
 		defer begin()()
 		return members(ctx, node, q)
 	}
@@ -98,7 +99,8 @@ func (c *testCluster) placementStatus() (r *placementv1.PlacementStatusResponse)
 				continue
 			}
 			var err error
-			if r, err = (placementService{n: n}).PlacementStatus(c.t.Context(), &placementv1.PlacementStatusRequest{}); err == nil {
+			if r, err = (placementService{n: n}).PlacementStatus(c.t.Context(),
+				&placementv1.PlacementStatusRequest{}); err == nil {
 				return true
 			}
 		}
@@ -161,16 +163,24 @@ func TestJoinDrainDecommission(t *testing.T) {
 	check()
 
 	state := func(node uint64, s placementv1.NodeState) error {
-		_, err := placementService{n: added}.SetNodeState(t.Context(), &placementv1.SetNodeStateRequest{Node: node, State: s, Actor: "alice", Reason: "kernel"})
+		_, err := placementService{n: added}.SetNodeState(t.Context(), &placementv1.SetNodeStateRequest{
+			Node: node, State: s, Actor: "alice", Reason: "kernel",
+		})
 		return err
 	}
-	c.eventually("node 2 is draining", func() bool { return state(2, placementv1.NodeState_NODE_STATE_DRAINING) == nil })
+	c.eventually("node 2 is draining", func() bool {
+		return state(2, placementv1.NodeState_NODE_STATE_DRAINING) == nil
+	})
 	c.eventually("node 2 is safe to stop", func() bool { return placementOf(c.placementStatus(), 2).SafeToStop })
 	check()
 	c.eventually("node 2 is active", func() bool { return state(2, placementv1.NodeState_NODE_STATE_ACTIVE) == nil })
 
-	c.eventually("node 1 is decommissioning", func() bool { return state(1, placementv1.NodeState_NODE_STATE_DECOMMISSIONING) == nil })
-	c.eventually("node 1 reports its removal", func() bool { return strings.Contains(c.nodes[0].Unready(), "has left the cluster") })
+	c.eventually("node 1 is decommissioning", func() bool {
+		return state(1, placementv1.NodeState_NODE_STATE_DECOMMISSIONING) == nil
+	})
+	c.eventually("node 1 reports its removal", func() bool {
+		return strings.Contains(c.nodes[0].Unready(), "has left the cluster")
+	})
 	if err := c.nodes[0].Shutdown(t.Context()); err != nil {
 		t.Fatal(err)
 	}
@@ -189,7 +199,8 @@ func TestDeadNodeIsReplaced(t *testing.T) {
 	check := c.holdLocks(c.init(3))
 	c.logEventsOnFailure()
 	c.eventually("replace_after is set", func() bool {
-		r, err := placementService{n: c.nodes[1]}.UpdateBalance(t.Context(), &placementv1.UpdateBalanceRequest{ReplaceAfterMs: new(uint64(10_000))})
+		r, err := placementService{n: c.nodes[1]}.UpdateBalance(t.Context(),
+			&placementv1.UpdateBalanceRequest{ReplaceAfterMs: new(uint64(10_000))})
 		return err == nil && r.Balance.ReplaceAfterMs == 10_000 && r.Balance.MaxOperators > 0
 	})
 	if err := c.nodes[0].Kill(); err != nil {
@@ -202,7 +213,8 @@ func TestDeadNodeIsReplaced(t *testing.T) {
 	})
 	check()
 	c.eventually("the dead node is decommissioning", func() bool {
-		_, err := placementService{n: c.nodes[1]}.SetNodeState(t.Context(), &placementv1.SetNodeStateRequest{Node: 1, State: placementv1.NodeState_NODE_STATE_DECOMMISSIONING})
+		_, err := placementService{n: c.nodes[1]}.SetNodeState(t.Context(),
+			&placementv1.SetNodeStateRequest{Node: 1, State: placementv1.NodeState_NODE_STATE_DECOMMISSIONING})
 		return err == nil
 	})
 	c.eventually("the dead node is removed", func() bool { return placementOf(c.placementStatus(), 1) == nil })
@@ -212,7 +224,10 @@ func TestDeadNodeIsReplaced(t *testing.T) {
 		t.Fatal(err)
 	}
 	c.start(0)
-	c.eventually("the node has rejoined", func() bool { n := placementOf(c.placementStatus(), 5); return n != nil && n.Reported })
+	c.eventually("the node has rejoined", func() bool {
+		n := placementOf(c.placementStatus(), 5)
+		return n != nil && n.Reported
+	})
 	check()
 }
 
@@ -224,7 +239,8 @@ func TestMoveSurvivesDriverFailover(t *testing.T) {
 	check := c.holdLocks(m)
 	c.logEventsOnFailure()
 	c.eventually("the balancer is paused", func() bool {
-		_, err := placementService{n: c.nodes[0]}.UpdateBalance(t.Context(), &placementv1.UpdateBalanceRequest{PausedBy: new("alice"), PauseReason: new("test")})
+		_, err := placementService{n: c.nodes[0]}.UpdateBalance(t.Context(),
+			&placementv1.UpdateBalanceRequest{PausedBy: new("alice"), PauseReason: new("test")})
 		return err == nil
 	})
 	drivers := map[uint64]bool{}
@@ -240,7 +256,8 @@ func TestMoveSurvivesDriverFailover(t *testing.T) {
 			}
 		}
 		c.eventually("the move has started", func() bool {
-			r, err := placementService{n: c.nodes[0]}.MoveReplica(t.Context(), &placementv1.MoveReplicaRequest{Shard: 1, FromNode: from, ToNode: to, Actor: "alice"})
+			r, err := placementService{n: c.nodes[0]}.MoveReplica(t.Context(),
+				&placementv1.MoveReplicaRequest{Shard: 1, FromNode: from, ToNode: to, Actor: "alice"})
 			return err == nil && r.Operator > 0
 		})
 		transfers := 0
@@ -249,7 +266,8 @@ func TestMoveSurvivesDriverFailover(t *testing.T) {
 			drivers[r.LeaderNode] = true
 			for _, p := range placement.ShardByID(m, 0).Replicas {
 				if len(r.Operators) > 0 && p.Node != r.LeaderNode && transfers < 3 {
-					if _, err := (placementService{n: c.nodes[0]}).TransferLeader(t.Context(), &placementv1.TransferLeaderRequest{Shard: 0, ToNode: p.Node}); err == nil {
+					if _, err := (placementService{n: c.nodes[0]}).TransferLeader(t.Context(),
+						&placementv1.TransferLeaderRequest{Shard: 0, ToNode: p.Node}); err == nil {
 						transfers++
 					}
 					break
@@ -257,7 +275,9 @@ func TestMoveSurvivesDriverFailover(t *testing.T) {
 			}
 			return len(r.Operators) == 0
 		})
-		c.eventually("the replica has moved", func() bool { return hosted(c.nodes[from-1], 1) == "" && hosted(c.nodes[to-1], 1) != "" })
+		c.eventually("the replica has moved", func() bool {
+			return hosted(c.nodes[from-1], 1) == "" && hosted(c.nodes[to-1], 1) != ""
+		})
 		if len(s.Replicas) != 3 {
 			t.Fatalf("shard 1 has %v", s.Replicas)
 		}
@@ -276,7 +296,8 @@ func TestSingleNodeClusterMoves(t *testing.T) {
 	c.logEventsOnFailure()
 	c.add()
 	c.eventually("node 1 is decommissioning", func() bool {
-		_, err := placementService{n: c.nodes[1]}.SetNodeState(t.Context(), &placementv1.SetNodeStateRequest{Node: 1, State: placementv1.NodeState_NODE_STATE_DECOMMISSIONING})
+		_, err := placementService{n: c.nodes[1]}.SetNodeState(t.Context(),
+			&placementv1.SetNodeStateRequest{Node: 1, State: placementv1.NodeState_NODE_STATE_DECOMMISSIONING})
 		return err == nil
 	})
 	c.eventually("node 1 reports its removal", func() bool { return c.nodes[0].condition().Removed })
@@ -327,7 +348,9 @@ func TestAddressReuse(t *testing.T) {
 			}
 			return i >= 0
 		})
-		_, err := lead.member.Load().proposer.propose(t.Context(), placement.AddNode{Nonce: 7, Name: "copy", Address: again, Region: "eu", Zone: "a"})
+		_, err := lead.member.Load().proposer.propose(t.Context(), placement.AddNode{
+			Nonce: 7, Name: "copy", Address: again, Region: "eu", Zone: "a",
+		})
 		return err
 	}
 	if err := join(); status.Code(err) != codes.InvalidArgument {
@@ -339,7 +362,8 @@ func TestAddressReuse(t *testing.T) {
 	c.nodes[2] = nil
 	n := c.add()
 	m := n.maps.get()
-	if n.Address() != again || placement.NodeByID(m, 4).GetAddress() != again || placement.NodeByID(m, 3).GetAddress() == again {
+	if n.Address() != again || placement.NodeByID(m, 4).GetAddress() != again ||
+		placement.NodeByID(m, 3).GetAddress() == again {
 		t.Errorf("got address %s, want %s reassigned to node 4; nodes: %v", n.Address(), again, m.Nodes)
 	}
 }

@@ -27,8 +27,10 @@ func markForwarded(ctx context.Context) context.Context {
 
 // callMetaLeader serves a call with local if this node runs the placement driver. Otherwise it forwards the call with
 // remote to all other nodes that host the meta shard, of which only the leader executes it.
-func callMetaLeader[Q, R, C any](ctx context.Context, n *Node, q Q, local func(*driver.Driver, context.Context, Q) (R, error),
-	client func(grpc.ClientConnInterface) C, remote func(C, context.Context, Q, ...grpc.CallOption) (R, error)) (zero R, _ error) {
+func callMetaLeader[Q, R, C any](ctx context.Context, n *Node, q Q,
+	local func(*driver.Driver, context.Context, Q) (R, error),
+	client func(grpc.ClientConnInterface) C, remote func(C, context.Context, Q, ...grpc.CallOption) (R, error)) (zero R,
+	_ error) {
 	mb := n.member.Load()
 	if mb == nil {
 		return zero, n.peers.noClusterError()
@@ -42,8 +44,8 @@ func callMetaLeader[Q, R, C any](ctx context.Context, n *Node, q Q, local func(*
 		return zero, err
 	}
 	ctx = markForwarded(ctx)
-	// Call all candidates in parallel, since a partitioned one blocks until the deadline. Reserve a fifth of the remaining
-	// time, so that the client gets an explanation instead of a timeout.
+	// Call all candidates in parallel, since a partitioned one blocks until the deadline. Reserve a fifth of the
+	// remaining time, so that the client gets an explanation instead of a timeout.
 	var cancel context.CancelFunc
 	if end, ok := ctx.Deadline(); ok {
 		ctx, cancel = context.WithDeadline(ctx, end.Add(-time.Until(end)/5))
@@ -88,7 +90,9 @@ func callDriver[Q, R any](ctx context.Context, n *Node, q Q, local func(*driver.
 }
 
 // PlacementStatus implements PlacementService.
-func (a placementService) PlacementStatus(ctx context.Context, q *placementv1.PlacementStatusRequest) (*placementv1.PlacementStatusResponse, error) {
+func (a placementService) PlacementStatus(
+	ctx context.Context, q *placementv1.PlacementStatusRequest,
+) (*placementv1.PlacementStatusResponse, error) {
 	return callDriver(ctx, a.n, q, (*driver.Driver).PlacementStatus, placementClient.PlacementStatus)
 }
 
@@ -98,56 +102,78 @@ func (a placementService) Loads(ctx context.Context, q *placementv1.LoadsRequest
 }
 
 // SetNodeState implements PlacementService.
-func (a placementService) SetNodeState(ctx context.Context, q *placementv1.SetNodeStateRequest) (*placementv1.SetNodeStateResponse, error) {
+func (a placementService) SetNodeState(
+	ctx context.Context, q *placementv1.SetNodeStateRequest,
+) (*placementv1.SetNodeStateResponse, error) {
 	return callDriver(ctx, a.n, q, (*driver.Driver).SetNodeState, placementClient.SetNodeState)
 }
 
 // UpdateBalance implements PlacementService.
-func (a placementService) UpdateBalance(ctx context.Context, q *placementv1.UpdateBalanceRequest) (*placementv1.UpdateBalanceResponse, error) {
+func (a placementService) UpdateBalance(
+	ctx context.Context, q *placementv1.UpdateBalanceRequest,
+) (*placementv1.UpdateBalanceResponse, error) {
 	return callDriver(ctx, a.n, q, (*driver.Driver).UpdateBalance, placementClient.UpdateBalance)
 }
 
 // MoveReplica implements PlacementService.
-func (a placementService) MoveReplica(ctx context.Context, q *placementv1.MoveReplicaRequest) (*placementv1.MoveReplicaResponse, error) {
+func (a placementService) MoveReplica(
+	ctx context.Context, q *placementv1.MoveReplicaRequest,
+) (*placementv1.MoveReplicaResponse, error) {
 	return callDriver(ctx, a.n, q, (*driver.Driver).MoveReplica, placementClient.MoveReplica)
 }
 
 // CancelOperator implements PlacementService.
-func (a placementService) CancelOperator(ctx context.Context, q *placementv1.CancelOperatorRequest) (*placementv1.CancelOperatorResponse, error) {
+func (a placementService) CancelOperator(
+	ctx context.Context, q *placementv1.CancelOperatorRequest,
+) (*placementv1.CancelOperatorResponse, error) {
 	return callDriver(ctx, a.n, q, (*driver.Driver).CancelOperator, placementClient.CancelOperator)
 }
 
 // PlanBalance implements PlacementService.
-func (a placementService) PlanBalance(ctx context.Context, q *placementv1.PlanBalanceRequest) (*placementv1.PlanBalanceResponse, error) {
+func (a placementService) PlanBalance(
+	ctx context.Context, q *placementv1.PlanBalanceRequest,
+) (*placementv1.PlanBalanceResponse, error) {
 	return callDriver(ctx, a.n, q, (*driver.Driver).PlanBalance, placementClient.PlanBalance)
 }
 
 // ApplyPlan implements PlacementService.
-func (a placementService) ApplyPlan(ctx context.Context, q *placementv1.ApplyPlanRequest) (*placementv1.ApplyPlanResponse, error) {
+func (a placementService) ApplyPlan(
+	ctx context.Context, q *placementv1.ApplyPlanRequest,
+) (*placementv1.ApplyPlanResponse, error) {
 	return callDriver(ctx, a.n, q, (*driver.Driver).ApplyPlan, placementClient.ApplyPlan)
 }
 
 // StartMigration implements PlacementService.
-func (a placementService) StartMigration(ctx context.Context, q *placementv1.StartMigrationRequest) (*placementv1.StartMigrationResponse, error) {
+func (a placementService) StartMigration(
+	ctx context.Context, q *placementv1.StartMigrationRequest,
+) (*placementv1.StartMigrationResponse, error) {
 	return callDriver(ctx, a.n, q, (*driver.Driver).StartMigration, placementClient.StartMigration)
 }
 
 // SetPin implements PlacementService.
-func (a placementService) SetPin(ctx context.Context, q *placementv1.SetPinRequest) (*placementv1.SetPinResponse, error) {
+func (a placementService) SetPin(
+	ctx context.Context, q *placementv1.SetPinRequest,
+) (*placementv1.SetPinResponse, error) {
 	return callDriver(ctx, a.n, q, (*driver.Driver).SetPin, placementClient.SetPin)
 }
 
 // RemovePin implements PlacementService.
-func (a placementService) RemovePin(ctx context.Context, q *placementv1.RemovePinRequest) (*placementv1.RemovePinResponse, error) {
+func (a placementService) RemovePin(
+	ctx context.Context, q *placementv1.RemovePinRequest,
+) (*placementv1.RemovePinResponse, error) {
 	return callDriver(ctx, a.n, q, (*driver.Driver).RemovePin, placementClient.RemovePin)
 }
 
 // ListPins implements PlacementService.
-func (a placementService) ListPins(ctx context.Context, q *placementv1.ListPinsRequest) (*placementv1.ListPinsResponse, error) {
+func (a placementService) ListPins(
+	ctx context.Context, q *placementv1.ListPinsRequest,
+) (*placementv1.ListPinsResponse, error) {
 	return callDriver(ctx, a.n, q, (*driver.Driver).ListPins, placementClient.ListPins)
 }
 
 // PromotePin implements PlacementService.
-func (a placementService) PromotePin(ctx context.Context, q *placementv1.PromotePinRequest) (*placementv1.PromotePinResponse, error) {
+func (a placementService) PromotePin(
+	ctx context.Context, q *placementv1.PromotePinRequest,
+) (*placementv1.PromotePinResponse, error) {
 	return callDriver(ctx, a.n, q, (*driver.Driver).PromotePin, placementClient.PromotePin)
 }

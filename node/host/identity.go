@@ -71,7 +71,8 @@ func (c *identityChecker) checkName() error {
 	id, _ := c.storage.log.Identity()
 	if self := placement.NodeByID(m, id.NodeID); self != nil && self.Name != c.proc.cfg.Name {
 		return fmt.Errorf("data directory %s belongs to node %s of cluster %s, but this one is configured as %s: "+
-			"give each node its own data_dir, or set name: %s", c.proc.cfg.DataDir, self.Name, id.ClusterID, c.proc.cfg.Name, self.Name)
+			"give each node its own data_dir, or set name: %s", c.proc.cfg.DataDir, self.Name, id.ClusterID,
+			c.proc.cfg.Name, self.Name)
 	}
 	return nil
 }
@@ -81,11 +82,14 @@ func (c *identityChecker) checkName() error {
 func (c *identityChecker) checkSeeds() {
 	for c.proc.uptime() < seedCheckPeriod && receive(c.proc.ctx, time.After(seedCheckInterval)) {
 		for _, g := range c.peers.gossip.Members() {
-			if g.ClusterID == "" || g.ClusterID == c.maps.get().ClusterId || !slices.Contains(c.proc.cfg.Gossip.Join, g.Gossip) {
+			if g.ClusterID == "" || g.ClusterID == c.maps.get().ClusterId ||
+				!slices.Contains(c.proc.cfg.Gossip.Join, g.Gossip) {
 				continue
 			}
-			c.proc.fatal(fmt.Errorf("data directory %s belongs to cluster %s, but gossip.join names %s (node %s) of another cluster, %s: "+
-				"correct gossip.join, or use an empty data directory", c.proc.cfg.DataDir, c.maps.get().ClusterId, g.Gossip, g.Name, g.ClusterID))
+			c.proc.fatal(fmt.Errorf("data directory %s belongs to cluster %s, but gossip.join names %s (node %s) of "+
+				"another cluster, %s: "+
+				"correct gossip.join, or use an empty data directory", c.proc.cfg.DataDir, c.maps.get().ClusterId,
+				g.Gossip, g.Name, g.ClusterID))
 			return
 		}
 	}

@@ -44,7 +44,8 @@ func (in *initializer) run(ctx context.Context, q *placementv1.InitRequest) (*pl
 	}
 	if plan == nil {
 		if m := in.maps.get(); m != nil {
-			return nil, status.Errorf(codes.AlreadyExists, "cluster %s is already initialized, with %d nodes and %d shards", m.ClusterId, len(m.Nodes), len(m.Shards)-1)
+			return nil, status.Errorf(codes.AlreadyExists, "cluster %s is already initialized, with %d nodes "+
+				"and %d shards", m.ClusterId, len(m.Nodes), len(m.Shards)-1)
 		}
 		if plan, err = in.newPlan(q); err != nil {
 			return nil, err
@@ -52,7 +53,8 @@ func (in *initializer) run(ctx context.Context, q *placementv1.InitRequest) (*pl
 		if err := in.savePlan(plan); err != nil {
 			return nil, status.Error(codes.Internal, err.Error())
 		}
-		in.proc.log.Info("initializing a cluster", "cluster", plan.Map.ClusterId, "nodes", len(plan.Map.Nodes), "shards", len(plan.Map.Shards)-1)
+		in.proc.log.Info("initializing a cluster", "cluster", plan.Map.ClusterId, "nodes", len(plan.Map.Nodes),
+			"shards", len(plan.Map.Shards)-1)
 	} else if len(pendingNodes(plan)) == 0 {
 		return nil, status.Errorf(codes.AlreadyExists, "cluster %s is already initialized, with %d nodes and %d shards",
 			plan.Map.ClusterId, len(plan.Map.Nodes), len(plan.Map.Shards)-1)
@@ -76,22 +78,24 @@ func (in *initializer) run(ctx context.Context, q *placementv1.InitRequest) (*pl
 			err = in.savePlan(plan)
 		}
 		if err != nil {
-			failures = append(failures, fmt.Sprintf("node %s (%s): %s", p.Name, p.Address, status.Convert(err).Message()))
+			failures = append(failures, fmt.Sprintf("node %s (%s): %s", p.Name, p.Address,
+				status.Convert(err).Message()))
 			if len(plan.BootstrappedNodes) == 0 {
 				break // the first node has not accepted this plan
 			}
 		}
 	}
 	if len(failures) > 0 {
-		return nil, status.Errorf(codes.Unavailable, "%d of %d nodes are not bootstrapped; fix the errors and rerun the same init: %s",
+		return nil, status.Errorf(codes.Unavailable,
+			"%d of %d nodes are not bootstrapped; fix the errors and rerun the same init: %s",
 			len(pendingNodes(plan)), len(plan.Map.Nodes), strings.Join(failures, "; "))
 	}
 	in.spreadLeaders(ctx, plan.Map)
 	return &placementv1.InitResponse{Map: plan.Map}, nil
 }
 
-// abort ends an init after finding that node p belongs to another cluster. It discards the plan unless a node has already
-// been bootstrapped from it.
+// abort ends an init after finding that node p belongs to another cluster. It discards the plan unless a node has
+// already been bootstrapped from it.
 func (in *initializer) abort(plan *nodev1.InitPlan, p *placementv1.Node, err error) error {
 	if len(plan.BootstrappedNodes) > 0 {
 		var names []string
@@ -99,13 +103,15 @@ func (in *initializer) abort(plan *nodev1.InitPlan, p *placementv1.Node, err err
 			names = append(names, placement.NodeByID(plan.Map, id).GetName())
 		}
 		return status.Errorf(codes.Aborted, "conflicting inits: nodes %s were bootstrapped into cluster %s, but %s; "+
-			"keep one cluster and restart the other's nodes with empty data directories", strings.Join(names, ", "), plan.Map.ClusterId, status.Convert(err).Message())
+			"keep one cluster and restart the other's nodes with empty data directories", strings.Join(names, ", "),
+			plan.Map.ClusterId, status.Convert(err).Message())
 	}
 	if e := in.storage.log.PutMeta(metaInit, nil); e != nil {
 		return status.Error(codes.Internal, e.Error())
 	}
 	in.proc.log.Warn("init aborted because a concurrent init won", "node", p.Name, "error", err)
-	return status.Errorf(codes.Aborted, "a concurrent init won, and this one changed nothing: %s", status.Convert(err).Message())
+	return status.Errorf(codes.Aborted, "a concurrent init won, and this one changed nothing: %s",
+		status.Convert(err).Message())
 }
 
 // checkRetry returns ABORTED if the parameters of a retried init contradict the stored plan.
@@ -129,7 +135,8 @@ func checkRetry(p *nodev1.InitPlan, q *placementv1.InitRequest) error {
 	default:
 		return nil
 	}
-	return status.Errorf(codes.Aborted, "this node has an unfinished init of cluster %s: %s; rerun it with the original parameters", p.Map.ClusterId, mismatch)
+	return status.Errorf(codes.Aborted, "this node has an unfinished init of cluster %s: %s; rerun it with the "+
+		"original parameters", p.Map.ClusterId, mismatch)
 }
 
 // pendingNodes returns the nodes that are not yet bootstrapped, in ID order.
@@ -169,9 +176,11 @@ func (in *initializer) newPlan(q *placementv1.InitRequest) (*nodev1.InitPlan, er
 	// Validate the arguments first, so that a client does not wait for nodes only to be rejected.
 	switch {
 	case want == 0, want == 2, want > placement.MaxNodes:
-		return nil, status.Errorf(codes.InvalidArgument, "nodes must be 1, or 3 to %d; %d is not (with two nodes, losing either would stop every lock)", placement.MaxNodes, want)
+		return nil, status.Errorf(codes.InvalidArgument, "nodes must be 1, or 3 to %d; %d is not (with two nodes, "+
+			"losing either would stop every lock)", placement.MaxNodes, want)
 	case q.Shards != nil && (shards < 1 || shards > placement.MaxShardsPerRegion):
-		return nil, status.Errorf(codes.InvalidArgument, "shards must be 1 to %d; %d is not", placement.MaxShardsPerRegion, shards)
+		return nil, status.Errorf(codes.InvalidArgument, "shards must be 1 to %d; %d is not",
+			placement.MaxShardsPerRegion, shards)
 	}
 	if err := placement.CheckReplicas(uint64(q.GetReplicas())); err != nil {
 		return nil, status.Error(codes.InvalidArgument, err.Error())
@@ -190,17 +199,24 @@ func (in *initializer) newPlan(q *placementv1.InitRequest) (*nodev1.InitPlan, er
 	var names []string
 	for _, g := range in.peers.gossip.Members() {
 		if g.ClusterID != "" {
-			return nil, status.Errorf(codes.FailedPrecondition, "node %s (%s) already belongs to cluster %s; rerun an unfinished init against the node where it started, "+
-				"or stop the nodes of the other cluster", g.Name, g.Address, g.ClusterID)
+			return nil, status.Errorf(codes.FailedPrecondition,
+				"node %s (%s) already belongs to cluster %s; rerun an unfinished init against the node where "+
+					"it started, "+
+					"or stop the nodes of the other cluster", g.Name, g.Address, g.ClusterID)
 		}
-		infos = append(infos, placement.NodeInfo{Name: g.Name, Address: g.Address, HTTPAddress: g.HTTPAddress, GatewayAddress: g.GatewayAddress, Region: g.Region, Zone: g.Zone})
+		infos = append(infos, placement.NodeInfo{
+			Name: g.Name, Address: g.Address, HTTPAddress: g.HTTPAddress, GatewayAddress: g.GatewayAddress,
+			Region: g.Region, Zone: g.Zone,
+		})
 		names = append(names, g.Name)
 	}
 	if conflicts := in.peers.gossip.NameConflicts(); len(conflicts) > 0 {
-		return nil, status.Errorf(codes.FailedPrecondition, "%v: restart one of them under another name, then rerun the init", conflicts[0])
+		return nil, status.Errorf(codes.FailedPrecondition,
+			"%v: restart one of them under another name, then rerun the init", conflicts[0])
 	}
 	if len(infos) < int(want) {
-		return nil, status.Errorf(codes.FailedPrecondition, "joined so far: %d (%s), needed: %d; start the others, check their gossip.join, and run it again",
+		return nil, status.Errorf(codes.FailedPrecondition,
+			"joined so far: %d (%s), needed: %d; start the others, check their gossip.join, and run it again",
 			len(infos), strings.Join(names, ", "), want)
 	}
 	var id [16]byte

@@ -61,7 +61,8 @@ func TestConcurrentInits(t *testing.T) {
 		}
 	}
 	for _, n := range c.nodes {
-		if _, err := (placementService{n: n}).Init(t.Context(), &placementv1.InitRequest{}); status.Code(err) != codes.AlreadyExists {
+		if _, err := (placementService{n: n}).Init(t.Context(),
+			&placementv1.InitRequest{}); status.Code(err) != codes.AlreadyExists {
 			t.Errorf("an init afterwards: %v", err)
 		}
 	}
@@ -77,14 +78,17 @@ func TestInitValidatesArguments(t *testing.T) {
 		"shards must be 1 to 4096; 4097": {Shards: new(uint32(4097))},
 		"token_floor must be below":      {TokenFloor: new(uint64(1 << 52))},
 	} {
-		if _, err := (placementService{n: c.nodes[0]}).Init(t.Context(), q); status.Code(err) != codes.InvalidArgument || !strings.Contains(err.Error(), want) {
+		if _, err := (placementService{n: c.nodes[0]}).Init(t.Context(),
+			q); status.Code(err) != codes.InvalidArgument || !strings.Contains(err.Error(), want) {
 			t.Errorf("%v: got %v, want %q", q, err, want)
 		}
 	}
-	if _, err := (placementService{n: c.nodes[0]}).Init(t.Context(), &placementv1.InitRequest{}); status.Code(err) != codes.FailedPrecondition {
+	if _, err := (placementService{n: c.nodes[0]}).Init(t.Context(),
+		&placementv1.InitRequest{}); status.Code(err) != codes.FailedPrecondition {
 		t.Errorf("valid arguments: got %v, want FAILED_PRECONDITION", err)
 	}
-	if _, err := (placementService{n: c.nodes[0]}).ClusterStatus(t.Context(), nil); status.Code(err) != codes.Unavailable || !strings.Contains(err.Error(), "run mortise server init") {
+	if _, err := (placementService{n: c.nodes[0]}).ClusterStatus(t.Context(),
+		nil); status.Code(err) != codes.Unavailable || !strings.Contains(err.Error(), "run mortise server init") {
 		t.Errorf("the status of an idle node: %v", err)
 	}
 }
@@ -111,7 +115,8 @@ func TestRejectedJoinSuggestsNoInit(t *testing.T) {
 	c.eventually("the node reports the existing cluster", func() bool {
 		_, err := (placementService{n: c.nodes[3]}).ClusterStatus(t.Context(), nil)
 		text := status.Convert(err).Message()
-		return status.Code(err) == codes.Unavailable && strings.HasPrefix(text, "node n4 is not part of cluster "+c.nodes[0].clusterID()) && !strings.Contains(text, "init")
+		return status.Code(err) == codes.Unavailable && strings.HasPrefix(text, "node n4 is not part of cluster "+
+			c.nodes[0].clusterID()) && !strings.Contains(text, "init")
 	})
 }
 
@@ -137,10 +142,12 @@ func TestConflictingInitPlans(t *testing.T) {
 	planAt(t, c.nodes[1])
 	q := &placementv1.InitRequest{Shards: new(uint32(2))}
 	for desc, q := range map[string]*placementv1.InitRequest{
-		"nodes": {Nodes: new(uint32(4))}, "shards": {Shards: new(uint32(3))}, "token_floor": {TokenFloor: new(uint64(7))},
-		"replicas": {Replicas: new(uint32(3))},
+		"nodes": {Nodes: new(uint32(4))}, "shards": {Shards: new(uint32(3))},
+		"token_floor": {TokenFloor: new(uint64(7))},
+		"replicas":    {Replicas: new(uint32(3))},
 	} {
-		if _, err := (placementService{n: c.nodes[2]}).Init(t.Context(), q); status.Code(err) != codes.Aborted || !strings.Contains(err.Error(), desc+" is") {
+		if _, err := (placementService{n: c.nodes[2]}).Init(t.Context(), q); status.Code(err) != codes.Aborted ||
+			!strings.Contains(err.Error(), desc+" is") {
 			t.Errorf("retry with different %s: got %v, want ABORTED", desc, err)
 		}
 	}
@@ -148,10 +155,12 @@ func TestConflictingInitPlans(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err := (placementService{n: c.nodes[1]}).Init(t.Context(), q); status.Code(err) != codes.Aborted || !strings.Contains(err.Error(), "changed nothing") {
+	if _, err := (placementService{n: c.nodes[1]}).Init(t.Context(), q); status.Code(err) != codes.Aborted ||
+		!strings.Contains(err.Error(), "changed nothing") {
 		t.Fatalf("the second init: %v", err)
 	}
-	if _, err := (placementService{n: c.nodes[1]}).Init(t.Context(), q); status.Code(err) != codes.AlreadyExists || !strings.Contains(err.Error(), r.Map.ClusterId) {
+	if _, err := (placementService{n: c.nodes[1]}).Init(t.Context(), q); status.Code(err) != codes.AlreadyExists ||
+		!strings.Contains(err.Error(), r.Map.ClusterId) {
 		t.Fatalf("the second init, again: %v", err)
 	}
 	c.ready()
@@ -166,7 +175,8 @@ func TestInitStopsAtTheFirstNode(t *testing.T) {
 		t.Fatal(err)
 	}
 	c.nodes[0] = nil
-	if _, err := (placementService{n: c.nodes[1]}).Init(t.Context(), &placementv1.InitRequest{}); status.Code(err) != codes.Unavailable || !strings.Contains(err.Error(), "node n1") {
+	if _, err := (placementService{n: c.nodes[1]}).Init(t.Context(), &placementv1.InitRequest{}); status.Code(err) !=
+		codes.Unavailable || !strings.Contains(err.Error(), "node n1") {
 		t.Errorf("an init whose first node is down: %v", err)
 	}
 	for _, n := range c.nodes[1:] {
@@ -190,19 +200,22 @@ func TestBootstrapRetry(t *testing.T) {
 		t.Errorf("for another cluster: %v", err)
 	}
 	r := n.member.Swap(nil)
-	if err := n.boot.bootstrap(q); status.Code(err) != codes.Unavailable || !strings.Contains(err.Error(), "is starting") {
+	if err := n.boot.bootstrap(q); status.Code(err) != codes.Unavailable ||
+		!strings.Contains(err.Error(), "is starting") {
 		t.Errorf("while it starts: %v", err)
 	}
 	n.member.Store(r)
 	n.proc.failed.Store(true)
-	if err := n.boot.bootstrap(q); status.Code(err) != codes.Unavailable || !strings.Contains(err.Error(), "has failed") {
+	if err := n.boot.bootstrap(q); status.Code(err) != codes.Unavailable ||
+		!strings.Contains(err.Error(), "has failed") {
 		t.Errorf("after a fatal error: %v", err)
 	}
 }
 
 func mapOf(t *testing.T, cluster string) *placementv1.Map {
 	t.Helper()
-	m, err := placement.InitialMap(cluster, []placement.NodeInfo{{Name: "n1", Address: "127.0.0.1:1", Region: "eu"}}, 1, 0)
+	m, err := placement.InitialMap(cluster, []placement.NodeInfo{{Name: "n1", Address: "127.0.0.1:1", Region: "eu"}}, 1,
+		0)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -253,7 +266,8 @@ func TestDuplicateNodeName(t *testing.T) {
 	second := start()
 	c.eventually("init reports the duplicate name", func() bool {
 		_, err := placementService{n: c.nodes[1]}.Init(t.Context(), &placementv1.InitRequest{Nodes: new(uint32(4))})
-		return strings.Contains(err.Error(), "two nodes are named n1, at ") && strings.Contains(err.Error(), second.Address())
+		return strings.Contains(err.Error(), "two nodes are named n1, at ") &&
+			strings.Contains(err.Error(), second.Address())
 	})
 	if err := second.Kill(); err != nil {
 		t.Fatal(err)
@@ -265,7 +279,8 @@ func TestDuplicateNodeName(t *testing.T) {
 	second = start()
 	select {
 	case err := <-c.fatal:
-		if !strings.Contains(err.Error(), "already has a node of this name") || !strings.Contains(err.Error(), c.nodes[0].Address()) {
+		if !strings.Contains(err.Error(), "already has a node of this name") ||
+			!strings.Contains(err.Error(), c.nodes[0].Address()) {
 			t.Error(err)
 		}
 	case <-time.After(30 * time.Second):

@@ -29,7 +29,8 @@ func (c *testCluster) copyNode(i int) Config {
 	c.ready()
 	for _, n := range c.nodes {
 		c.eventually("the map lists the new address", func() bool {
-			return placement.NodeByID(n.maps.get(), uint64(c.nodes[i].member.Load().node)).Address == c.nodes[i].proc.address
+			return placement.NodeByID(n.maps.get(), uint64(c.nodes[i].member.Load().node)).Address ==
+				c.nodes[i].proc.address
 		})
 	}
 	return cfg

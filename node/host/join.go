@@ -35,7 +35,9 @@ func (b *bootstrapper) discover() {
 		if err == nil && m != nil {
 			nonce, err = b.joinNonce()
 		}
-		nameTaken := slices.ContainsFunc(m.GetNodes(), func(o *placementv1.Node) bool { return o.Name == b.proc.cfg.Name && o.JoinNonce != nonce })
+		nameTaken := slices.ContainsFunc(m.GetNodes(), func(o *placementv1.Node) bool {
+			return o.Name == b.proc.cfg.Name && o.JoinNonce != nonce
+		})
 		switch {
 		case err != nil || m == nil:
 		case !nameTaken:
@@ -63,10 +65,12 @@ func (b *bootstrapper) nameConflictError(cluster string) error {
 	cfg := &b.proc.cfg
 	for _, conflict := range b.peers.gossip.NameConflicts() {
 		if conflict.Known.Name == cfg.Name {
-			return fmt.Errorf("cluster %s already has a node of this name: %v; configure a unique name and data_dir", cluster, conflict)
+			return fmt.Errorf("cluster %s already has a node of this name: %v; configure a unique name and data_dir",
+				cluster, conflict)
 		}
 	}
-	return fmt.Errorf("data directory %s is empty, but cluster %s has a node named %s: a node that lost its disk has forgotten its votes, "+
+	return fmt.Errorf("data directory %s is empty, but cluster %s has a node named %s: a node that lost its disk "+
+		"has forgotten its votes, "+
 		"so it must not rejoin under its old name or from a backup; if the disk is only unmounted, mount it; "+
 		"otherwise start this node under a new name, then run: mortise node decommission %s "+
 		"(if mortise server init did not finish, rerun it against the same node, then restart this one)",
@@ -82,7 +86,8 @@ func (b *bootstrapper) discoverMap() (*placementv1.Map, error) {
 		case g.ClusterID == "" || g.Name == b.proc.cfg.Name:
 			continue
 		case cluster != "" && g.ClusterID != cluster:
-			return nil, fmt.Errorf("gossip found nodes of two clusters, %s and %s: list only one cluster in gossip.join, and use a different key for each", cluster, g.ClusterID)
+			return nil, fmt.Errorf("gossip found nodes of two clusters, %s and %s: list only one cluster in "+
+				"gossip.join, and use a different key for each", cluster, g.ClusterID)
 		}
 		cluster = g.ClusterID
 		if found == nil {
@@ -108,8 +113,10 @@ func (b *bootstrapper) joinNonce() (uint64, error) {
 
 // join obtains a node ID from the cluster and starts the node.
 func (b *bootstrapper) join(cluster string, nonce uint64) error {
-	q := &nodev1.JoinRequest{ClusterId: cluster, Nonce: nonce, KeyCheck: b.proc.cfg.KeyCheck, Name: b.proc.cfg.Name, Address: b.proc.address,
-		GatewayAddress: b.proc.cfg.GatewayAddress, HttpAddress: b.proc.cfg.HTTPAddress, Region: b.proc.cfg.Region, Zone: b.proc.cfg.Zone}
+	q := &nodev1.JoinRequest{ClusterId: cluster, Nonce: nonce, KeyCheck: b.proc.cfg.KeyCheck, Name: b.proc.cfg.Name,
+		Address:        b.proc.address,
+		GatewayAddress: b.proc.cfg.GatewayAddress, HttpAddress: b.proc.cfg.HTTPAddress, Region: b.proc.cfg.Region,
+		Zone: b.proc.cfg.Zone}
 	var r *nodev1.JoinResponse
 	err := status.Error(codes.Unavailable, "no node of the cluster is reachable")
 	for _, g := range b.peers.gossip.Members() {

@@ -37,7 +37,10 @@ type loop struct {
 }
 
 func newLoop(w *worker.Worker) *loop {
-	l := &loop{w: w, inbox: new(worker.Input), wake: make(chan struct{}, 1), stop: make(chan struct{}), done: make(chan struct{})}
+	l := &loop{
+		w: w, inbox: new(worker.Input), wake: make(chan struct{}, 1), stop: make(chan struct{}),
+		done: make(chan struct{}),
+	}
 	l.notFull.L = &l.mu
 	return l
 }
@@ -133,7 +136,8 @@ func (l *loop) run(proc *process, dispatch func(*loop, *worker.Output), stepSeco
 		in.WallMS = wall.UnixMilli()
 		if in.ProcessPause > 0 {
 			l.pauses.Add(1)
-			proc.log.Warn("process pause detected; extending lease deadlines", "for", time.Duration(in.ProcessPause).Round(time.Millisecond))
+			proc.log.Warn("process pause detected; extending lease deadlines",
+				"for", time.Duration(in.ProcessPause).Round(time.Millisecond))
 		}
 		in.Ticks = min(in.Ticks, eventloop.MaxTicksPerStep)
 		in.Draining = proc.draining.Load()
@@ -147,7 +151,8 @@ func (l *loop) run(proc *process, dispatch func(*loop, *worker.Output), stepSeco
 		eventloop.ResetInput(in)
 		spare = in
 		if out.Next != 0 {
-			timer.Reset(max(time.Duration(out.Next-now)-time.Since(wall), 0)) // avoids readClock, which is a system call
+			// avoids readClock, which is a system call
+			timer.Reset(max(time.Duration(out.Next-now)-time.Since(wall), 0))
 		}
 	}
 }

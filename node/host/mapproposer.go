@@ -57,7 +57,9 @@ func (p *mapProposer) propose(ctx context.Context, c placement.Command) (*placem
 }
 
 func (p *mapProposer) updateAddresses(ctx context.Context, q *nodev1.ReportRequest) (*nodev1.ReportResponse, error) {
-	m, err := p.propose(ctx, placement.UpdateNode{Node: q.Node, Address: &q.Address, HTTPAddress: &q.HttpAddress, GatewayAddress: &q.GatewayAddress})
+	m, err := p.propose(ctx, placement.UpdateNode{
+		Node: q.Node, Address: &q.Address, HTTPAddress: &q.HttpAddress, GatewayAddress: &q.GatewayAddress,
+	})
 	if err != nil {
 		return nil, err
 	}
@@ -80,6 +82,9 @@ func (p *mapProposer) reclaimAddress(ctx context.Context, address string, node u
 	if err != nil || r.Status.GetNode() != node {
 		return // the proposal will be rejected as a duplicate address
 	}
-	_, err = p.propose(ctx, placement.UpdateNode{Node: old.Id, Address: new(old.Name + ".invalid:1"), HTTPAddress: new(""), GatewayAddress: new("")})
-	p.log.Info("clearing a node's address because another node now uses it", "node", old.Name, "address", address, "error", err)
+	_, err = p.propose(ctx, placement.UpdateNode{
+		Node: old.Id, Address: new(old.Name + ".invalid:1"), HTTPAddress: new(""), GatewayAddress: new(""),
+	})
+	p.log.Info("clearing a node's address because another node now uses it",
+		"node", old.Name, "address", address, "error", err)
 }

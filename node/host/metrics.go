@@ -13,8 +13,8 @@ import (
 // sampleInterval is the time between two samples of the workers' statistics.
 const sampleInterval = time.Second
 
-// metrics exports the node's Prometheus metrics. Worker statistics are sampled in the background, so that a scrape never
-// waits for a worker.
+// metrics exports the node's Prometheus metrics. Worker statistics are sampled in the background, so that a scrape
+// never waits for a worker.
 type metrics struct {
 	n                        *Node
 	syncSeconds, stepSeconds prometheus.Histogram
@@ -53,7 +53,8 @@ func (m *metrics) sample() {
 	n := m.n
 	s := &nodeSample{diskBytes: n.storage.log.Stats().DiskUsage, lowOnSpace: n.storage.log.LowOnSpace()}
 	if wasLow := m.latest.Load().lowOnSpace; s.lowOnSpace && !wasLow {
-		n.proc.log.Warn("the disk is nearly full: the shards that this node leads reject new locks until space is freed", "data_dir", n.proc.cfg.DataDir)
+		n.proc.log.Warn("the disk is nearly full: the shards that this node leads reject new locks until "+
+			"space is freed", "data_dir", n.proc.cfg.DataDir)
 	} else if wasLow && !s.lowOnSpace {
 		n.proc.log.Info("disk space is available again; accepting new locks", "data_dir", n.proc.cfg.DataDir)
 	}
@@ -98,7 +99,8 @@ func (m *metrics) sum(value func(*workerSample) uint64) (total float64) {
 
 func (m *metrics) register() {
 	n, reg := m.n, m.n.proc.cfg.Registry
-	info := prometheus.NewGaugeVec(prometheus.GaugeOpts{Namespace: "mortise", Subsystem: "node", Name: "info", Help: "Build information; always 1."}, []string{"version"})
+	info := prometheus.NewGaugeVec(prometheus.GaugeOpts{Namespace: "mortise", Subsystem: "node", Name: "info",
+		Help: "Build information; always 1."}, []string{"version"})
 	info.WithLabelValues(n.proc.cfg.Version).Set(1)
 	reg.MustRegister(info, m.syncSeconds, m.stepSeconds)
 	n.gateways.callers.register(reg)
@@ -117,12 +119,13 @@ func (m *metrics) register() {
 		func() float64 {
 			return m.sum(func(s *workerSample) uint64 { return s.PauseSum }) / float64(time.Second)
 		})
-	m.add("span_freeze_max_seconds", "Longest freeze of a migrated span since the process started.", func() (longest float64) {
-		for _, s := range m.latest.Load().workers {
-			longest = max(longest, time.Duration(s.PauseLongest).Seconds())
-		}
-		return longest
-	})
+	m.add("span_freeze_max_seconds", "Longest freeze of a migrated span since the process started.",
+		func() (longest float64) {
+			for _, s := range m.latest.Load().workers {
+				longest = max(longest, time.Duration(s.PauseLongest).Seconds())
+			}
+			return longest
+		})
 	m.add("leaders", "Shards whose leader is on this node and ready to serve.", func() float64 {
 		_, _, ready := n.leaders.counts()
 		return float64(ready)
@@ -131,10 +134,11 @@ func (m *metrics) register() {
 	m.add("slow_gateways_total", "Gateways disconnected because their outbox overflowed.",
 		func() float64 { return float64(n.gateways.slowGateways.Load()) })
 
-	m.add("placement_is_leader", "1 while this node leads the meta shard and runs the placement driver.", func() float64 {
-		mb := n.member.Load()
-		return boolValue(mb != nil && mb.driver.Leads())
-	})
+	m.add("placement_is_leader", "1 while this node leads the meta shard and runs the placement driver.",
+		func() float64 {
+			mb := n.member.Load()
+			return boolValue(mb != nil && mb.driver.Leads())
+		})
 	m.add("operators", "Replica changes in progress in the cluster.",
 		func() float64 { return float64(len(n.maps.get().GetOperators())) })
 	m.add("migrations", "Migrations in progress in the cluster.",

@@ -65,8 +65,13 @@ func TestBootstrapReplica(t *testing.T) {
 
 	m, second := withNewShard(m, 3)
 	n := c.nodes[2]
-	n.storage.log.Submit([]logstore.Append{{Shard: shardID(second.Id), Replica: second.BootstrapReplica, HardState: &logstore.HardState{Term: lifecycle.InitialTerm, Commit: lifecycle.InitialIndex}, ResetLog: true, NeedSync: true,
-		Base: &logstore.Base{Index: lifecycle.InitialIndex, Term: lifecycle.InitialTerm, Snapshot: "gone.snap", ConfState: &raftpb.ConfState{Voters: []uint64{98, second.BootstrapReplica}}}}})
+	n.storage.log.Submit([]logstore.Append{{Shard: shardID(second.Id), Replica: second.BootstrapReplica,
+		HardState: &logstore.HardState{Term: lifecycle.InitialTerm, Commit: lifecycle.InitialIndex}, ResetLog: true,
+		NeedSync: true,
+		Base: &logstore.Base{
+			Index: lifecycle.InitialIndex, Term: lifecycle.InitialTerm, Snapshot: "gone.snap",
+			ConfState: &raftpb.ConfState{Voters: []uint64{98, second.BootstrapReplica}},
+		}}})
 	if err := n.maps.save(m); err != nil {
 		t.Fatal(err)
 	}
@@ -80,7 +85,9 @@ func TestStepsFindTheLeader(t *testing.T) {
 	c := newManualCluster(t, 4)
 	m := c.init(2)
 	step := func(n *Node, id uint32, migration uint64) worker.MigrationStepDone {
-		return n.member.Load().relay.deliver(worker.MigrationStep{Shard: shard.ID(id), Kind: shard.KindBeginMigration, Migration: &shard.Migration{ID: migration, Peer: 99}})
+		return n.member.Load().relay.deliver(worker.MigrationStep{
+			Shard: shard.ID(id), Kind: shard.KindBeginMigration, Migration: &shard.Migration{ID: migration, Peer: 99},
+		})
 	}
 	for round := range uint64(2) {
 		for i, n := range c.nodes {
@@ -90,7 +97,8 @@ func TestStepsFindTheLeader(t *testing.T) {
 					d = step(n, id, 10+round)
 					return d.Err == nil
 				})
-				if d.Result.Status != shard.StatusOK || d.Result.Migration == nil || d.Result.Migration.Generation == 0 {
+				if d.Result.Status != shard.StatusOK || d.Result.Migration == nil ||
+					d.Result.Migration.Generation == 0 {
 					t.Fatalf("node %d, shard %d: %+v", i+1, id, d)
 				}
 			}
@@ -102,7 +110,8 @@ func TestStepsFindTheLeader(t *testing.T) {
 				if to < 0 {
 					return false
 				}
-				_, err := placementService{n: c.nodes[to]}.TransferLeader(t.Context(), &placementv1.TransferLeaderRequest{Shard: id, ToNode: uint64(to + 1)})
+				_, err := placementService{n: c.nodes[to]}.TransferLeader(t.Context(),
+					&placementv1.TransferLeaderRequest{Shard: id, ToNode: uint64(to + 1)})
 				return err == nil
 			})
 		}
@@ -122,14 +131,23 @@ func TestStepsFindTheLeader(t *testing.T) {
 	if d := step(c.nodes[0], 77, 1); !errors.Is(d.Err, worker.ErrNotLeader) {
 		t.Errorf("unknown shard: got %+v, want ErrNotLeader", d)
 	}
-	for desc, command := range map[string][]shard.Command{"none": nil, "another": {{Kind: shard.KindDropIdle, Registration: 1}}, "two": {{Kind: shard.KindBeginMigration, Migration: &shard.Migration{ID: 1}}, {Kind: shard.KindBeginMigration, Migration: &shard.Migration{ID: 1}}}} {
+	for desc, command := range map[string][]shard.Command{
+		"none": nil, "another": {{Kind: shard.KindDropIdle, Registration: 1}}, "two": {
+			{Kind: shard.KindBeginMigration, Migration: &shard.Migration{ID: 1}}, {
+				Kind: shard.KindBeginMigration, Migration: &shard.Migration{ID: 1},
+			},
+		},
+	} {
 		b := shard.Batch{Commands: command}
-		_, err := peerService{n: c.nodes[0]}.MigrationStep(t.Context(), &nodev1.MigrationStepRequest{ClusterId: m.ClusterId, Shard: 1, Command: b.AppendTo(nil)})
+		_, err := peerService{n: c.nodes[0]}.MigrationStep(t.Context(), &nodev1.MigrationStepRequest{
+			ClusterId: m.ClusterId, Shard: 1, Command: b.AppendTo(nil),
+		})
 		if status.Code(err) != codes.InvalidArgument || !strings.HasPrefix(status.Convert(err).Message(), "command") {
 			t.Errorf("invalid commands (%s): got %v, want INVALID_ARGUMENT", desc, err)
 		}
 	}
-	if _, err := (peerService{n: c.nodes[0]}).DriveMigration(t.Context(), &nodev1.DriveMigrationRequest{ClusterId: "other"}); status.Code(err) != codes.PermissionDenied {
+	if _, err := (peerService{n: c.nodes[0]}).DriveMigration(t.Context(),
+		&nodev1.DriveMigrationRequest{ClusterId: "other"}); status.Code(err) != codes.PermissionDenied {
 		t.Errorf("wrong cluster ID: got %v, want PERMISSION_DENIED", err)
 	}
 }

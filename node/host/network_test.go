@@ -124,7 +124,8 @@ func newProxiedCluster(t *testing.T) (*testCluster, []*faultProxy) {
 // fill acquires all names, to enlarge a shard's state.
 func fill(t *testing.T, leader *Node, id uint32, names []string, reg uint64) {
 	t.Helper()
-	conn, err := grpc.NewClient("passthrough:///"+leader.Address(), grpc.WithTransportCredentials(insecure.NewCredentials()))
+	conn, err := grpc.NewClient("passthrough:///"+leader.Address(),
+		grpc.WithTransportCredentials(insecure.NewCredentials()))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -138,8 +139,11 @@ func fill(t *testing.T, leader *Node, id uint32, names []string, reg uint64) {
 		for i := first; i < min(first+100, len(names)); i++ {
 			rid := make([]byte, 16)
 			copy(rid, fmt.Sprint(i))
-			f.Requests = append(f.Requests, &nodev1.Request{Id: uint64(i + 1), Shard: id, Op: &nodev1.Request_Acquire{Acquire: &nodev1.Acquire{
-				Header: &nodev1.SessionHeader{Registration: reg}, Id: &nodev1.AcquireId{RequestId: rid}, Name: names[i], Mode: lockv1.Mode_MODE_EXCLUSIVE, Permits: 1}}})
+			f.Requests = append(f.Requests,
+				&nodev1.Request{Id: uint64(i + 1), Shard: id, Op: &nodev1.Request_Acquire{Acquire: &nodev1.Acquire{
+					Header: &nodev1.SessionHeader{Registration: reg}, Id: &nodev1.AcquireId{RequestId: rid},
+					Name: names[i],
+					Mode: lockv1.Mode_MODE_EXCLUSIVE, Permits: 1}}})
 		}
 		if err := s.Send(f); err != nil {
 			t.Fatal(err)
@@ -231,7 +235,9 @@ func TestSnapshotInterrupted(t *testing.T) {
 			cl.ready()
 			checkStateHashes(t, cl, len(m.Shards))
 			if n := metric(t, cl.nodes[behind], "snapshots_installed_total"); n == 0 {
-				cl.eventually("the metrics follow", func() bool { return metric(t, cl.nodes[behind], "snapshots_installed_total") > 0 })
+				cl.eventually("the metrics follow", func() bool {
+					return metric(t, cl.nodes[behind], "snapshots_installed_total") > 0
+				})
 			}
 			failed := 0.0
 			for _, n := range cl.nodes {

@@ -78,7 +78,9 @@ func Open(cfg Config) (*Node, error) {
 		lowOnSpace: func() bool { return n.storage.log.LowOnSpace() },
 		callers:    newCallerCounts(cfg.Region), streams: map[worker.StreamID]*stream{}}
 	n.identity = &identityChecker{proc: proc, storage: &n.storage, maps: n.maps, peers: n.peers}
-	n.boot = &bootstrapper{proc: proc, storage: &n.storage, maps: n.maps, peers: n.peers, member: n.member.Load, start: n.start}
+	n.boot = &bootstrapper{
+		proc: proc, storage: &n.storage, maps: n.maps, peers: n.peers, member: n.member.Load, start: n.start,
+	}
 	n.initializer = &initializer{proc: proc, storage: &n.storage, maps: n.maps, peers: n.peers, boot: n.boot}
 	n.metrics = newMetrics(n)
 	if err := n.open(); err != nil {
@@ -113,14 +115,16 @@ func (n *Node) open() error {
 	n.proc.address = cmp.Or(n.proc.cfg.Advertise, n.lis.Addr().String())
 	// Not earlier: callers retry Open with the same registry while the directory is in use.
 	n.metrics.register()
-	self := gossip.Member{Name: n.proc.cfg.Name, Address: n.proc.address, GatewayAddress: n.proc.cfg.GatewayAddress, HTTPAddress: n.proc.cfg.HTTPAddress,
-		Region: n.proc.cfg.Region, Zone: n.proc.cfg.Zone}
+	self := gossip.Member{Name: n.proc.cfg.Name, Address: n.proc.address, GatewayAddress: n.proc.cfg.GatewayAddress,
+		HTTPAddress: n.proc.cfg.HTTPAddress,
+		Region:      n.proc.cfg.Region, Zone: n.proc.cfg.Zone}
 	id, known := n.storage.log.Identity()
 	if known {
 		self.ClusterID, self.Node = id.ClusterID, id.NodeID
 	}
-	if n.peers.gossip, err = gossip.Start(gossip.Config{Self: self, Listen: n.proc.cfg.Gossip.Listen, Advertise: n.proc.cfg.Gossip.Advertise,
-		Join: n.proc.cfg.Gossip.Join, Key: n.proc.cfg.Gossip.Key, Logger: n.proc.log}); err != nil {
+	if n.peers.gossip, err = gossip.Start(gossip.Config{Self: self, Listen: n.proc.cfg.Gossip.Listen,
+		Advertise: n.proc.cfg.Gossip.Advertise,
+		Join:      n.proc.cfg.Gossip.Join, Key: n.proc.cfg.Gossip.Key, Logger: n.proc.log}); err != nil {
 		return err
 	}
 	n.serve()
@@ -136,7 +140,8 @@ func (n *Node) open() error {
 		}
 		n.proc.work.Go(n.identity.checkSeeds)
 	} else {
-		n.proc.log.Info("this node belongs to no cluster yet; waiting to discover one, or for mortise server init", "name", n.proc.cfg.Name, "address", n.proc.address)
+		n.proc.log.Info("this node belongs to no cluster yet; waiting to discover one, or for mortise server init",
+			"name", n.proc.cfg.Name, "address", n.proc.address)
 		n.proc.work.Go(n.boot.discover)
 	}
 	n.proc.work.Go(func() { n.proc.every(sampleInterval, n.metrics.sample) })
@@ -182,7 +187,10 @@ func (n *Node) start(id disk.Identity, states []logstore.ReplicaState) error {
 		return err
 	}
 	proc, cfg := n.proc, &n.proc.cfg
-	mb := &member{clusterID: id.ClusterID, node: worker.NodeID(id.NodeID), replicas: n.storage.replicaManager(id.NodeID), driver: newDriver(n, id)}
+	mb := &member{
+		clusterID: id.ClusterID, node: worker.NodeID(id.NodeID), replicas: n.storage.replicaManager(id.NodeID),
+		driver: newDriver(n, id),
+	}
 	proc.log.Info("loading replicas", "count", len(states))
 	replicas, err := mb.replicas.Load(m, states)
 	if err != nil {
@@ -196,7 +204,10 @@ func (n *Node) start(id disk.Identity, states []logstore.ReplicaState) error {
 		return err
 	}
 	mb.workers = newWorkerPool(proc, workers)
-	mb.relay = &stepRelay{proc: proc, maps: n.maps, peers: n.peers, leaders: &n.leaders, workers: mb.workers, node: mb.node, router: peerrpc.NewStepRouter(mb.node)}
+	mb.relay = &stepRelay{
+		proc: proc, maps: n.maps, peers: n.peers, leaders: &n.leaders, workers: mb.workers, node: mb.node,
+		router: peerrpc.NewStepRouter(mb.node),
+	}
 	mb.proposer = &mapProposer{log: proc.log, maps: n.maps, peers: n.peers, leaders: &n.leaders, workers: mb.workers}
 	mb.transport = transport.New(transport.Config{
 		ClusterID: id.ClusterID, Node: mb.node, TLS: cfg.ClientTLS, Logger: proc.log, Files: n.storage.snapshots,
@@ -214,10 +225,15 @@ func (n *Node) start(id disk.Identity, states []logstore.ReplicaState) error {
 	n.member.Store(mb)
 	n.maps.set(m)
 	mb.workers.start(n.dispatch, n.metrics.stepSeconds)
-	n.peers.gossip.SetSelf(func(g *gossip.Member) { g.ClusterID, g.Node, g.MapGeneration = id.ClusterID, id.NodeID, m.Generation })
-	n.proc.log.Info("node started", "cluster", id.ClusterID, "node_id", id.NodeID, "name", n.proc.cfg.Name, "replicas", len(replicas), "address", n.proc.address)
+	n.peers.gossip.SetSelf(func(g *gossip.Member) {
+		g.ClusterID, g.Node, g.MapGeneration = id.ClusterID, id.NodeID, m.Generation
+	})
+	n.proc.log.Info("node started", "cluster", id.ClusterID, "node_id", id.NodeID, "name", n.proc.cfg.Name,
+		"replicas", len(replicas), "address", n.proc.address)
 	follower := &mapFollower{proc: proc, maps: n.maps, peers: n.peers, member: mb, onRemoved: n.updateHealth}
-	reporter := &addressReporter{proc: proc, maps: n.maps, peers: n.peers, leaders: &n.leaders, identity: n.identity, member: mb}
+	reporter := &addressReporter{
+		proc: proc, maps: n.maps, peers: n.peers, leaders: &n.leaders, identity: n.identity, member: mb,
+	}
 	proc.work.Go(follower.run)
 	proc.work.Go(reporter.run)
 	proc.work.Go(func() { mb.driver.Run(proc.ctx) })

@@ -42,7 +42,10 @@ func newTestCluster(t *testing.T, n int) *testCluster {
 
 // newTestClusterOf is newTestCluster with changes to each node's configuration.
 func newTestClusterOf(t *testing.T, n int, change func(i int, cfg *Config)) *testCluster {
-	c := &testCluster{t: t, dir: t.TempDir(), nodes: make([]*Node, n), gossip: make([]string, n), fatal: make(chan error, 16), change: change}
+	c := &testCluster{
+		t: t, dir: t.TempDir(), nodes: make([]*Node, n), gossip: make([]string, n), fatal: make(chan error, 16),
+		change: change,
+	}
 	for i := range c.nodes {
 		c.start(i)
 	}
@@ -72,8 +75,9 @@ func (c *testCluster) config(i int) Config {
 	if os.Getenv("MORTISE_TEST_LOG") != "" {
 		log = slog.New(slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: slog.LevelDebug})).With("at", i)
 	}
-	cfg := Config{Name: fmt.Sprintf("n%d", i+1), Region: "eu", Zone: string(rune('a' + i%3)), DataDir: filepath.Join(c.dir, fmt.Sprint(i)),
-		Listen: "127.0.0.1:0", Gossip: GossipConfig{Listen: "127.0.0.1:0", Join: join}, Workers: 2, Logger: log,
+	cfg := Config{Name: fmt.Sprintf("n%d", i+1), Region: "eu", Zone: string(rune('a' + i%3)),
+		DataDir: filepath.Join(c.dir, fmt.Sprint(i)),
+		Listen:  "127.0.0.1:0", Gossip: GossipConfig{Listen: "127.0.0.1:0", Join: join}, Workers: 2, Logger: log,
 		OnFatal: func(err error) { c.fatal <- err }}
 	c.change(i, &cfg)
 	return cfg
@@ -108,7 +112,9 @@ func (c *testCluster) eventually(desc string, ok func() bool) {
 func (c *testCluster) init(shards uint32) *placementv1.Map {
 	c.t.Helper()
 	c.eventually("all nodes joined", func() bool { return len(c.nodes[0].peers.gossip.Members()) == len(c.nodes) })
-	r, err := placementService{n: c.nodes[0]}.Init(c.t.Context(), &placementv1.InitRequest{Nodes: new(uint32(len(c.nodes))), Shards: &shards})
+	r, err := placementService{n: c.nodes[0]}.Init(c.t.Context(), &placementv1.InitRequest{
+		Nodes: new(uint32(len(c.nodes))), Shards: &shards,
+	})
 	if err != nil {
 		c.t.Fatal(err)
 	}
@@ -144,7 +150,8 @@ func (g *testGateway) call(q *nodev1.Request) *nodev1.Response {
 			}
 			g.id++
 			q.Id = g.id
-			if last = exchangeOnce(g.c.t, n, q); last != nil && codes.Code(last.GetFailure().GetCode()) != codes.Unavailable {
+			if last = exchangeOnce(g.c.t, n, q); last != nil &&
+				codes.Code(last.GetFailure().GetCode()) != codes.Unavailable {
 				return true
 			}
 		}
@@ -186,7 +193,11 @@ func (g *testGateway) register(shard uint32, session byte) uint64 {
 	g.c.t.Helper()
 	id := make([]byte, 16)
 	id[0] = session
-	r := g.call(&nodev1.Request{Shard: shard, Op: &nodev1.Request_Register{Register: &nodev1.Register{SessionId: id, Client: "c", TtlMs: cmp.Or(g.ttlMS, 60_000)}}})
+	r := g.call(&nodev1.Request{
+		Shard: shard, Op: &nodev1.Request_Register{
+			Register: &nodev1.Register{SessionId: id, Client: "c", TtlMs: cmp.Or(g.ttlMS, 60_000)},
+		},
+	})
 	if r.Failure != nil {
 		g.c.t.Fatal(r.Failure)
 	}
@@ -199,8 +210,9 @@ func (g *testGateway) acquire(m *placementv1.Map, session byte, name string) *lo
 	reg := g.register(shard, session)
 	rid := make([]byte, 16)
 	copy(rid, name)
-	r := g.call(&nodev1.Request{Shard: shard, Op: &nodev1.Request_Acquire{Acquire: &nodev1.Acquire{Header: &nodev1.SessionHeader{Registration: reg},
-		Id: &nodev1.AcquireId{RequestId: rid}, Name: name, Mode: lockv1.Mode_MODE_EXCLUSIVE, Permits: 1}}})
+	r := g.call(&nodev1.Request{Shard: shard,
+		Op: &nodev1.Request_Acquire{Acquire: &nodev1.Acquire{Header: &nodev1.SessionHeader{Registration: reg},
+			Id: &nodev1.AcquireId{RequestId: rid}, Name: name, Mode: lockv1.Mode_MODE_EXCLUSIVE, Permits: 1}}})
 	if r.GetAcquire().GetGranted() == nil {
 		g.c.t.Fatalf("acquire of %s: %v", name, r)
 	}
@@ -209,7 +221,9 @@ func (g *testGateway) acquire(m *placementv1.Map, session byte, name string) *lo
 
 func (g *testGateway) describe(m *placementv1.Map, name string) *lockv1.DescribeResponse {
 	g.c.t.Helper()
-	r := g.call(&nodev1.Request{Shard: shardOf(g.c.t, m, name), Op: &nodev1.Request_Describe{Describe: &nodev1.Describe{Name: name}}})
+	r := g.call(&nodev1.Request{
+		Shard: shardOf(g.c.t, m, name), Op: &nodev1.Request_Describe{Describe: &nodev1.Describe{Name: name}},
+	})
 	if r.GetDescribe() == nil {
 		g.c.t.Fatalf("describe of %s: %v", name, r)
 	}
@@ -268,7 +282,8 @@ func TestClusterServesAndSurvivesRestarts(t *testing.T) {
 		}
 		return true
 	})
-	if _, err := (placementService{n: c.nodes[0]}).Init(t.Context(), &placementv1.InitRequest{}); status.Code(err) != codes.AlreadyExists {
+	if _, err := (placementService{n: c.nodes[0]}).Init(t.Context(),
+		&placementv1.InitRequest{}); status.Code(err) != codes.AlreadyExists {
 		t.Fatalf("a second init: %v", err)
 	}
 	checkStateHashes(t, c, len(m.Shards))
@@ -328,7 +343,8 @@ func TestTransferLeaderIsForwarded(t *testing.T) {
 	to := from%3 + 1
 	for _, n := range c.nodes { // the leader, the target, a bystander
 		c.eventually("the transfer", func() bool {
-			r, err := placementService{n: n}.TransferLeader(t.Context(), &placementv1.TransferLeaderRequest{Shard: 1, ToNode: to})
+			r, err := placementService{n: n}.TransferLeader(t.Context(),
+				&placementv1.TransferLeaderRequest{Shard: 1, ToNode: to})
 			if status.Code(err) == codes.Unavailable || status.Code(err) == codes.FailedPrecondition {
 				return false
 			}
@@ -339,11 +355,13 @@ func TestTransferLeaderIsForwarded(t *testing.T) {
 		})
 		to = to%3 + 1
 	}
-	_, err := placementService{n: c.nodes[0]}.TransferLeader(t.Context(), &placementv1.TransferLeaderRequest{Shard: 9, ToNode: 1})
+	_, err := placementService{n: c.nodes[0]}.TransferLeader(t.Context(),
+		&placementv1.TransferLeaderRequest{Shard: 9, ToNode: 1})
 	if status.Code(err) != codes.NotFound || !strings.Contains(err.Error(), "no shard 9") {
 		t.Error(err)
 	}
-	_, err = placementService{n: c.nodes[0]}.TransferLeader(t.Context(), &placementv1.TransferLeaderRequest{Shard: 1, ToNode: 9})
+	_, err = placementService{n: c.nodes[0]}.TransferLeader(t.Context(),
+		&placementv1.TransferLeaderRequest{Shard: 1, ToNode: 9})
 	if status.Code(err) != codes.InvalidArgument || !strings.Contains(err.Error(), "to_node") {
 		t.Error(err)
 	}
@@ -372,7 +390,9 @@ func TestInvalidStarts(t *testing.T) {
 		t.Fatal(err)
 	}
 	c.nodes[2] = nil
-	rejected("a port in use", "address already in use", func(cfg *Config) { cfg.DataDir, cfg.Listen = dir, c.nodes[0].Address() })
+	rejected("a port in use", "address already in use", func(cfg *Config) {
+		cfg.DataDir, cfg.Listen = dir, c.nodes[0].Address()
+	})
 	rejected("another node's directory", "belongs to node n3", func(cfg *Config) { cfg.DataDir = dir })
 
 	// Simulate a lost disk.
@@ -393,7 +413,8 @@ func TestInvalidStarts(t *testing.T) {
 func TestInitNeedsItsNodes(t *testing.T) {
 	c := newTestCluster(t, 1)
 	_, err := placementService{n: c.nodes[0]}.Init(t.Context(), &placementv1.InitRequest{})
-	if status.Code(err) != codes.FailedPrecondition || !strings.Contains(err.Error(), "joined so far: 1 (n1), needed: 3") {
+	if status.Code(err) != codes.FailedPrecondition ||
+		!strings.Contains(err.Error(), "joined so far: 1 (n1), needed: 3") {
 		t.Fatal(err)
 	}
 	c.init(1)

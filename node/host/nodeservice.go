@@ -160,7 +160,8 @@ func (ns *nodeService) readLoop(g nodev1.NodeService_ExchangeServer, s *stream, 
 			return err
 		}
 		if first && f.ClusterId != "" && f.ClusterId != mb.clusterID {
-			return status.Errorf(codes.FailedPrecondition, "this node belongs to cluster %s, not %s", mb.clusterID, f.ClusterId)
+			return status.Errorf(codes.FailedPrecondition, "this node belongs to cluster %s, not %s",
+				mb.clusterID, f.ClusterId)
 		}
 		if err := exchange.CheckAge(f, openedMS, ns.proc.uptimeMS()); err != nil {
 			return err

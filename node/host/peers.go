@@ -87,7 +87,8 @@ func (d *peerDirectory) newestMap(m *placementv1.Map) *placementv1.Map {
 func (d *peerDirectory) noClusterError() error {
 	for _, g := range d.gossip.Members() {
 		if g.ClusterID != "" {
-			return status.Errorf(codes.Unavailable, "node %s is not part of cluster %s yet; if this persists, see its log; meanwhile use the gateway of a member, such as %s (%s)",
+			return status.Errorf(codes.Unavailable, "node %s is not part of cluster %s yet; if this persists, see "+
+				"its log; meanwhile use the gateway of a member, such as %s (%s)",
 				d.proc.cfg.Name, g.ClusterID, g.Name, cmp.Or(g.GatewayAddress, g.Address))
 		}
 	}
@@ -133,6 +134,8 @@ type failedConn struct{ err error }
 
 func (f failedConn) Invoke(context.Context, string, any, any, ...grpc.CallOption) error { return f.err }
 
-func (f failedConn) NewStream(context.Context, *grpc.StreamDesc, string, ...grpc.CallOption) (grpc.ClientStream, error) {
+func (f failedConn) NewStream(
+	context.Context, *grpc.StreamDesc, string, ...grpc.CallOption,
+) (grpc.ClientStream, error) {
 	return nil, f.err
 }

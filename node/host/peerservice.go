@@ -16,8 +16,9 @@ import (
 )
 
 var (
-	errNoCluster = reason.Error(codes.Unavailable, reason.NotInitialized, "this node belongs to no cluster yet: run mortise server init")
-	errStopping  = status.Error(codes.Unavailable, "this node is stopping")
+	errNoCluster = reason.Error(codes.Unavailable, reason.NotInitialized,
+		"this node belongs to no cluster yet: run mortise server init")
+	errStopping = status.Error(codes.Unavailable, "this node is stopping")
 )
 
 // peerService implements PeerService, the calls between nodes.
@@ -31,7 +32,8 @@ func (s peerService) authorize(clusterID string) (*member, error) {
 	if mb := s.n.member.Load(); mb != nil && mb.clusterID == clusterID {
 		return mb, nil
 	}
-	return nil, status.Errorf(codes.PermissionDenied, "this node belongs to cluster %q, not %q", s.n.clusterID(), clusterID)
+	return nil, status.Errorf(codes.PermissionDenied, "this node belongs to cluster %q, not %q",
+		s.n.clusterID(), clusterID)
 }
 
 // Raft implements PeerService.
@@ -67,9 +69,11 @@ func (s peerService) Join(ctx context.Context, q *nodev1.JoinRequest) (*nodev1.J
 		return nil, err
 	}
 	if q.KeyCheck != s.n.proc.cfg.KeyCheck {
-		return nil, status.Errorf(codes.PermissionDenied, "the cluster_key of node %s differs from the cluster's", q.Name)
+		return nil, status.Errorf(codes.PermissionDenied, "the cluster_key of node %s differs from the cluster's",
+			q.Name)
 	}
-	return callMetaLeader(ctx, s.n, q, (*driver.Driver).Join, nodev1.NewPeerServiceClient, nodev1.PeerServiceClient.Join)
+	return callMetaLeader(ctx, s.n, q, (*driver.Driver).Join, nodev1.NewPeerServiceClient,
+		nodev1.PeerServiceClient.Join)
 }
 
 // Identify implements PeerService.
@@ -120,14 +124,17 @@ func (s peerService) SetMembers(ctx context.Context, q *nodev1.SetMembersRequest
 }
 
 // DriveMigration implements PeerService.
-func (s peerService) DriveMigration(ctx context.Context, q *nodev1.DriveMigrationRequest) (*nodev1.DriveMigrationResponse, error) {
+func (s peerService) DriveMigration(
+	ctx context.Context, q *nodev1.DriveMigrationRequest,
+) (*nodev1.DriveMigrationResponse, error) {
 	mb, err := s.authorize(q.ClusterId)
 	if err != nil {
 		return nil, err
 	}
-	result, err := callWorker[worker.MigrationProgress](ctx, mb.workers, shard.ID(q.Migration.GetFromShard()), func(id uint64, in *worker.Input) {
-		in.DriveMigration = append(in.DriveMigration, peerrpc.DriveMigrationInput(id, q.Migration))
-	})
+	result, err := callWorker[worker.MigrationProgress](ctx, mb.workers, shard.ID(q.Migration.GetFromShard()),
+		func(id uint64, in *worker.Input) {
+			in.DriveMigration = append(in.DriveMigration, peerrpc.DriveMigrationInput(id, q.Migration))
+		})
 	if err != nil {
 		return nil, err
 	}
@@ -135,7 +142,9 @@ func (s peerService) DriveMigration(ctx context.Context, q *nodev1.DriveMigratio
 }
 
 // MigrationStep implements PeerService.
-func (s peerService) MigrationStep(ctx context.Context, q *nodev1.MigrationStepRequest) (*nodev1.MigrationStepResponse, error) {
+func (s peerService) MigrationStep(
+	ctx context.Context, q *nodev1.MigrationStepRequest,
+) (*nodev1.MigrationStepResponse, error) {
 	mb, err := s.authorize(q.ClusterId)
 	if err != nil {
 		return nil, err

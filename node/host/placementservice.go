@@ -41,7 +41,9 @@ func (a placementService) Init(ctx context.Context, q *placementv1.InitRequest) 
 }
 
 // GetMap implements PlacementService.
-func (a placementService) GetMap(ctx context.Context, q *placementv1.GetMapRequest) (*placementv1.GetMapResponse, error) {
+func (a placementService) GetMap(
+	ctx context.Context, q *placementv1.GetMapRequest,
+) (*placementv1.GetMapResponse, error) {
 	m := a.n.maps.get()
 	if m == nil {
 		return nil, a.n.peers.noClusterError()
@@ -62,7 +64,9 @@ func (a placementService) GetMap(ctx context.Context, q *placementv1.GetMapReque
 }
 
 // WatchMap implements PlacementService.
-func (a placementService) WatchMap(q *placementv1.WatchMapRequest, s grpc.ServerStreamingServer[placementv1.WatchMapResponse]) error {
+func (a placementService) WatchMap(
+	q *placementv1.WatchMapRequest, s grpc.ServerStreamingServer[placementv1.WatchMapResponse],
+) error {
 	after := q.AfterGeneration
 	for {
 		m, changed := a.n.maps.watch()
@@ -86,7 +90,9 @@ func (a placementService) WatchMap(q *placementv1.WatchMapRequest, s grpc.Server
 }
 
 // ClusterStatus implements PlacementService: it queries every node in the map.
-func (a placementService) ClusterStatus(ctx context.Context, _ *placementv1.ClusterStatusRequest) (*placementv1.ClusterStatusResponse, error) {
+func (a placementService) ClusterStatus(
+	ctx context.Context, _ *placementv1.ClusterStatusRequest,
+) (*placementv1.ClusterStatusResponse, error) {
 	latest, err := a.GetMap(ctx, &placementv1.GetMapRequest{Latest: true})
 	if err != nil {
 		return nil, err
@@ -144,14 +150,17 @@ func (a placementService) refreshStatus(ctx context.Context, m *placementv1.Map,
 }
 
 // TransferLeader implements PlacementService.
-func (a placementService) TransferLeader(ctx context.Context, q *placementv1.TransferLeaderRequest) (*placementv1.TransferLeaderResponse, error) {
+func (a placementService) TransferLeader(
+	ctx context.Context, q *placementv1.TransferLeaderRequest,
+) (*placementv1.TransferLeaderResponse, error) {
 	m := a.n.maps.get()
 	if m == nil {
 		return nil, a.n.peers.noClusterError()
 	}
 	s := placement.ShardByID(m, q.Shard)
 	if s == nil {
-		return nil, status.Errorf(codes.NotFound, "shard: there is no shard %d; shards are 0 to %d", q.Shard, len(m.Shards)-1)
+		return nil, status.Errorf(codes.NotFound, "shard: there is no shard %d; shards are 0 to %d",
+			q.Shard, len(m.Shards)-1)
 	}
 	voter := false
 	var hosts []string
@@ -161,7 +170,8 @@ func (a placementService) TransferLeader(ctx context.Context, q *placementv1.Tra
 		hosts = append(hosts, fmt.Sprint(r.Node))
 	}
 	if !voter {
-		return nil, status.Errorf(codes.InvalidArgument, "to_node: node %d has no voter of shard %d; its replicas are on nodes %s", q.ToNode, q.Shard, strings.Join(hosts, ", "))
+		return nil, status.Errorf(codes.InvalidArgument, "to_node: node %d has no voter of shard %d; its replicas "+
+			"are on nodes %s", q.ToNode, q.Shard, strings.Join(hosts, ", "))
 	}
 	lead := a.n.leaders.get(shard.ID(q.Shard))
 	if lead.Leader == a.n.member.Load().node {

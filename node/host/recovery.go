@@ -17,7 +17,9 @@ import (
 
 // RecoverShards implements PlacementService. The recovery of a lock shard is an ordinary map change. The meta shard
 // cannot commit its own recovery, so the survivor's node builds the next map itself.
-func (a placementService) RecoverShards(ctx context.Context, q *placementv1.RecoverShardsRequest) (*placementv1.RecoverShardsResponse, error) {
+func (a placementService) RecoverShards(
+	ctx context.Context, q *placementv1.RecoverShardsRequest,
+) (*placementv1.RecoverShardsResponse, error) {
 	n := a.n
 	m := n.maps.get()
 	if m == nil {
@@ -33,9 +35,11 @@ func (a placementService) RecoverShards(ctx context.Context, q *placementv1.Reco
 	case len(q.Survivors) == 0:
 		return nil, status.Error(codes.InvalidArgument, "survivors must name a replica")
 	case meta && len(q.Survivors) > 1:
-		return nil, status.Error(codes.InvalidArgument, "survivors: the meta shard must be recovered first, in a separate request")
+		return nil, status.Error(codes.InvalidArgument,
+			"survivors: the meta shard must be recovered first, in a separate request")
 	case !meta:
-		return callDriver(ctx, n, q, func(d *driver.Driver, ctx context.Context, q *placementv1.RecoverShardsRequest) (*placementv1.RecoverShardsResponse, error) {
+		return callDriver(ctx, n, q, func(d *driver.Driver, ctx context.Context,
+			q *placementv1.RecoverShardsRequest) (*placementv1.RecoverShardsResponse, error) {
 			if _, err := a.checkRecoverable(ctx, q.Survivors); err != nil {
 				return nil, err
 			}
@@ -44,7 +48,8 @@ func (a placementService) RecoverShards(ctx context.Context, q *placementv1.Reco
 	}
 	r := placement.ReplicaByID(m.Shards[0], q.Survivors[0].Replica)
 	if r == nil {
-		return nil, status.Errorf(codes.InvalidArgument, "survivors: %d is not a replica of the meta shard", q.Survivors[0].Replica)
+		return nil, status.Errorf(codes.InvalidArgument, "survivors: %d is not a replica of the meta shard",
+			q.Survivors[0].Replica)
 	}
 	if worker.NodeID(r.Node) == n.member.Load().node {
 		return a.recoverMeta(ctx, q)
@@ -58,7 +63,9 @@ func (a placementService) RecoverShards(ctx context.Context, q *placementv1.Reco
 
 // checkRecoverable queries all nodes and applies lifecycle.CheckRecoverable to each survivor. It returns the map that
 // it used.
-func (a placementService) checkRecoverable(ctx context.Context, survivors []*placementv1.Survivor) (*placementv1.Map, error) {
+func (a placementService) checkRecoverable(
+	ctx context.Context, survivors []*placementv1.Survivor,
+) (*placementv1.Map, error) {
 	st, err := a.ClusterStatus(ctx, nil)
 	if err != nil {
 		return nil, err
@@ -73,7 +80,8 @@ func (a placementService) checkRecoverable(ctx context.Context, survivors []*pla
 	for _, v := range survivors {
 		s := placement.ShardByID(st.Map, v.GetShard())
 		if placement.ReplicaByID(s, v.GetReplica()) == nil {
-			return nil, status.Errorf(codes.InvalidArgument, "survivors: %d is not a replica of shard %d", v.GetReplica(), v.GetShard())
+			return nil, status.Errorf(codes.InvalidArgument, "survivors: %d is not a replica of shard %d",
+				v.GetReplica(), v.GetShard())
 		}
 		statuses := make([]*placementv1.ReplicaStatus, len(s.Replicas))
 		for i, r := range s.Replicas {
@@ -89,7 +97,9 @@ func (a placementService) checkRecoverable(ctx context.Context, survivors []*pla
 }
 
 // recoverMeta recovers the meta shard from the local replica and waits until that is the leader.
-func (a placementService) recoverMeta(ctx context.Context, q *placementv1.RecoverShardsRequest) (*placementv1.RecoverShardsResponse, error) {
+func (a placementService) recoverMeta(
+	ctx context.Context, q *placementv1.RecoverShardsRequest,
+) (*placementv1.RecoverShardsResponse, error) {
 	n, replica := a.n, q.Survivors[0].Replica
 	n.boot.mu.Lock()
 	defer n.boot.mu.Unlock()
@@ -101,7 +111,8 @@ func (a placementService) recoverMeta(ctx context.Context, q *placementv1.Recove
 	ok := false
 	n.member.Load().workers.Inspect(0, func(w *worker.Worker) { survivor, ok = w.Survivor(0, replica, false) })
 	if !ok {
-		return nil, status.Errorf(codes.FailedPrecondition, "replica %d of the meta shard is the leader or is uninitialized", replica)
+		return nil, status.Errorf(codes.FailedPrecondition,
+			"replica %d of the meta shard is the leader or is uninitialized", replica)
 	}
 	_, meta, err := n.member.Load().replicas.Replay(survivor)
 	if err != nil {
@@ -116,12 +127,14 @@ func (a placementService) recoverMeta(ctx context.Context, q *placementv1.Recove
 	if err != nil {
 		return nil, status.Errorf(codes.FailedPrecondition, "the meta shard cannot be recovered: %v", err)
 	}
-	n.proc.log.Warn("meta shard lost its quorum; recovering it from the local replica", "audit", true, "by", q.Actor, "reason", q.Reason,
+	n.proc.log.Warn("meta shard lost its quorum; recovering it from the local replica",
+		"audit", true, "by", q.Actor, "reason", q.Reason,
 		"replica", replica, "map_generation", newest.Generation, "next_generation", next.Generation)
 	n.maps.set(next)
 	for !n.leaders.get(0).Ready {
 		if !receive(ctx, time.After(leaderPollInterval)) {
-			return nil, status.Error(codes.Unavailable, "the recovery of the meta shard has started, but it has no leader yet; see mortise cluster status")
+			return nil, status.Error(codes.Unavailable,
+				"the recovery of the meta shard has started, but it has no leader yet; see mortise cluster status")
 		}
 	}
 	return &placementv1.RecoverShardsResponse{MapGeneration: next.Generation}, nil

@@ -43,7 +43,9 @@ func TestRecoveryFromSingleSurvivor(t *testing.T) {
 	n := c.nodes[0]
 	old := func(shard uint32) uint64 { return placementReplica(n, shard).Id }
 	recoverMeta := func() error {
-		_, err := placementService{n: n}.RecoverShards(t.Context(), &placementv1.RecoverShardsRequest{Survivors: []*placementv1.Survivor{{Replica: old(0)}}, Actor: "ops", Reason: "test"})
+		_, err := placementService{n: n}.RecoverShards(t.Context(), &placementv1.RecoverShardsRequest{
+			Survivors: []*placementv1.Survivor{{Replica: old(0)}}, Actor: "ops", Reason: "test",
+		})
 		return err
 	}
 	if recoverMeta() == nil {
@@ -52,7 +54,8 @@ func TestRecoveryFromSingleSurvivor(t *testing.T) {
 	was := n.maps.get()
 	c.eventually("the meta shard is recovered", func() bool { return recoverMeta() == nil })
 	m = n.maps.get()
-	if s := m.Shards[0]; len(s.Replicas) != 1 || s.Replicas[0].Id <= was.NextReplicaId || s.Replicas[0].Node != 1 || m.Generation <= was.Generation+1000 {
+	if s := m.Shards[0]; len(s.Replicas) != 1 || s.Replicas[0].Id <= was.NextReplicaId || s.Replicas[0].Node != 1 ||
+		m.Generation <= was.Generation+1000 {
 		t.Fatalf("unexpected map after the recovery: %v", m)
 	}
 

@@ -32,13 +32,17 @@ func newManualCluster(t *testing.T, n int) *testCluster {
 
 // injectReplicas gives one node a map with changed replicas, bypassing the meta shard. The other nodes fetch
 // it from there.
-func injectReplicas(at *Node, m *placementv1.Map, shard uint32, change func([]*placementv1.Replica) []*placementv1.Replica) *placementv1.Map {
+func injectReplicas(
+	at *Node, m *placementv1.Map, shard uint32, change func([]*placementv1.Replica) []*placementv1.Replica,
+) *placementv1.Map {
 	m = withReplicas(m, shard, change)
 	at.maps.set(m)
 	return m
 }
 
-func withReplicas(m *placementv1.Map, shard uint32, change func([]*placementv1.Replica) []*placementv1.Replica) *placementv1.Map {
+func withReplicas(
+	m *placementv1.Map, shard uint32, change func([]*placementv1.Replica) []*placementv1.Replica,
+) *placementv1.Map {
 	m = proto.CloneOf(m)
 	m.Generation++
 	m.NextReplicaId++
@@ -52,7 +56,9 @@ func replicasOf(m *placementv1.Map, shard uint32) []*placementv1.Replica {
 }
 
 // setMembers tries SetMembers on each node until it finds the leader.
-func (c *testCluster) setMembers(m *placementv1.Map, shard uint32, members []*placementv1.Replica) *nodev1.SetMembersResponse {
+func (c *testCluster) setMembers(
+	m *placementv1.Map, shard uint32, members []*placementv1.Replica,
+) *nodev1.SetMembersResponse {
 	c.t.Helper()
 	for _, n := range c.nodes {
 		q := &nodev1.SetMembersRequest{ClusterId: m.ClusterId, Shard: shard}
@@ -113,7 +119,9 @@ func TestMoveToAnotherNode(t *testing.T) {
 			}
 		}
 		add := &placementv1.Replica{Id: m.NextReplicaId, Node: uint64(free + 1), Learner: true}
-		m = injectReplicas(c.nodes[0], m, shard, func(rs []*placementv1.Replica) []*placementv1.Replica { return append(rs, add) })
+		m = injectReplicas(c.nodes[0], m, shard, func(rs []*placementv1.Replica) []*placementv1.Replica {
+			return append(rs, add)
+		})
 
 		c.eventually("the learner has caught up", func() bool {
 			take()
@@ -127,19 +135,29 @@ func TestMoveToAnotherNode(t *testing.T) {
 		remaining := append(without(before, old.Id), voter)
 		c.eventually("the voters are swapped", func() bool {
 			take()
-			r := c.setMembers(m, shard, append(slices.Clone(remaining), &placementv1.Replica{Id: old.Id, Node: old.Node, Learner: true}))
+			r := c.setMembers(m, shard, append(slices.Clone(remaining), &placementv1.Replica{
+				Id: old.Id, Node: old.Node, Learner: true,
+			}))
 			if strings.Contains(r.RejectReason, "transfer the leadership first") {
-				_, _ = placementService{n: c.nodes[0]}.TransferLeader(t.Context(), &placementv1.TransferLeaderRequest{Shard: shard, ToNode: remaining[0].Node})
+				_, _ = placementService{n: c.nodes[0]}.TransferLeader(t.Context(),
+					&placementv1.TransferLeaderRequest{Shard: shard, ToNode: remaining[0].Node})
 			}
 			return r.Converged && !r.Joint
 		})
-		c.eventually("the old replica is removed from the group", func() bool { take(); return c.setMembers(m, shard, remaining).Converged })
-		m = injectReplicas(c.nodes[1], m, shard, func([]*placementv1.Replica) []*placementv1.Replica { return remaining })
+		c.eventually("the old replica is removed from the group", func() bool {
+			take()
+			return c.setMembers(m, shard, remaining).Converged
+		})
+		m = injectReplicas(c.nodes[1], m, shard, func([]*placementv1.Replica) []*placementv1.Replica {
+			return remaining
+		})
 		gone := c.nodes[old.Node-1]
 		c.eventually("the old replica and its files are destroyed", func() bool {
 			names, err := gone.storage.snapshots.Names()
 			return err == nil && hosted(gone, shard) == "" && gone.storage.log.Destroyed(shardID(shard), old.Id) &&
-				!slices.ContainsFunc(names, func(f string) bool { return strings.HasPrefix(f, fmt.Sprintf("%d-", shard)) })
+				!slices.ContainsFunc(names, func(f string) bool {
+					return strings.HasPrefix(f, fmt.Sprintf("%d-", shard))
+				})
 		})
 		c.eventually("the new replica is a voter", func() bool {
 			got := hosted(c.nodes[free], shard)
@@ -192,16 +210,23 @@ func TestCrashAfterPersistingMap(t *testing.T) {
 		restart(listed)
 		c.eventually("the learner is created", func() bool { return hosted(c.nodes[i], 1) == "LEARNER" })
 	}
-	dropped := withReplicas(listed, 1, func(rs []*placementv1.Replica) []*placementv1.Replica { return without(rs, add.Id) })
+	dropped := withReplicas(listed, 1, func(rs []*placementv1.Replica) []*placementv1.Replica {
+		return without(rs, add.Id)
+	})
 	restart(dropped)
-	c.eventually("the replica is destroyed", func() bool { return hosted(c.nodes[i], 1) == "" && c.nodes[i].storage.log.Destroyed(1, add.Id) })
+	c.eventually("the replica is destroyed", func() bool {
+		return hosted(c.nodes[i], 1) == "" && c.nodes[i].storage.log.Destroyed(1, add.Id)
+	})
 	// Even an invalid map that lists the replica again must not recreate it.
-	again := injectReplicas(c.nodes[i], dropped, 1, func(rs []*placementv1.Replica) []*placementv1.Replica { return append(rs, add) })
+	again := injectReplicas(c.nodes[i], dropped, 1, func(rs []*placementv1.Replica) []*placementv1.Replica {
+		return append(rs, add)
+	})
 	restart(again)
 	if hosted(c.nodes[i], 1) != "" {
 		t.Fatal("a destroyed replica came back")
 	}
-	_, err := peerService{n: c.nodes[i]}.SetMembers(t.Context(), &nodev1.SetMembersRequest{ClusterId: "other", Shard: 1})
+	_, err := peerService{n: c.nodes[i]}.SetMembers(t.Context(),
+		&nodev1.SetMembersRequest{ClusterId: "other", Shard: 1})
 	if status.Code(err) != codes.PermissionDenied {
 		t.Errorf("wrong cluster ID: got %v, want PERMISSION_DENIED", err)
 	}
@@ -215,8 +240,12 @@ func TestAbandonedInit(t *testing.T) {
 	for _, n := range c.nodes {
 		count := n.storage.startupWrites.submit(2)
 		for shard := range shardID(2) {
-			n.storage.log.Submit([]logstore.Append{{Shard: shard + 1, Replica: 99, HardState: &first, ResetLog: true, NeedSync: true,
-				Base: &logstore.Base{Index: lifecycle.InitialIndex, Term: lifecycle.InitialTerm, Snapshot: "gone.snap", ConfState: &raftpb.ConfState{Voters: []uint64{99}}}}})
+			n.storage.log.Submit([]logstore.Append{{Shard: shard + 1, Replica: 99, HardState: &first, ResetLog: true,
+				NeedSync: true,
+				Base: &logstore.Base{
+					Index: lifecycle.InitialIndex, Term: lifecycle.InitialTerm, Snapshot: "gone.snap",
+					ConfState: &raftpb.ConfState{Voters: []uint64{99}},
+				}}})
 		}
 		if err := n.storage.startupWrites.wait(t.Context(), count); err != nil {
 			t.Fatal(err)
@@ -234,9 +263,13 @@ func TestAbandonedInit(t *testing.T) {
 	}
 	add := &placementv1.Replica{Id: m.NextReplicaId, Node: uint64(i + 1), Learner: true}
 	old := replicasOf(m, 1)
-	m = injectReplicas(c.nodes[i], m, 1, func(rs []*placementv1.Replica) []*placementv1.Replica { return append(rs, add) })
+	m = injectReplicas(c.nodes[i], m, 1, func(rs []*placementv1.Replica) []*placementv1.Replica {
+		return append(rs, add)
+	})
 	c.eventually("the new replica has caught up", func() bool {
 		r := c.setMembers(m, 1, append(slices.Clone(old), add))
-		return r.Converged && slices.ContainsFunc(r.Members, func(x *nodev1.MemberStatus) bool { return x.Replica == add.Id && x.Replicating })
+		return r.Converged && slices.ContainsFunc(r.Members, func(x *nodev1.MemberStatus) bool {
+			return x.Replica == add.Id && x.Replicating
+		})
 	})
 }

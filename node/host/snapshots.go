@@ -67,7 +67,9 @@ func (s *snapshotStore) Create(ctx context.Context, name string, id shard.ID, in
 }
 
 // write durably writes a snapshot file and returns its size.
-func (s *snapshotStore) write(name string, id shard.ID, index uint64, content func(io.Writer) (int64, error)) (int64, error) {
+func (s *snapshotStore) write(
+	name string, id shard.ID, index uint64, content func(io.Writer) (int64, error),
+) (int64, error) {
 	w, err := s.Dir.Create(name, id, index)
 	if err != nil {
 		return 0, s.checkSync(err)

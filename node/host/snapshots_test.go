@@ -66,13 +66,15 @@ func TestSnapshotWritesArePaced(t *testing.T) {
 				t.Error(err)
 			}
 		}
-		if took, want := time.Since(began).Seconds(), float64(2*size-snapshotWriteBurst)/snapshotWriteRate; took < want-0.01 || took > want+0.01 {
+		if took, want := time.Since(began).Seconds(),
+			float64(2*size-snapshotWriteBurst)/snapshotWriteRate; took < want-0.01 || took > want+0.01 {
 			t.Errorf("took %.3f s, want %.3f", took, want)
 		}
 		ctx, cancel := context.WithCancel(t.Context())
 		cancel()
 		var b bytes.Buffer
-		if n, err := (pacedWriter{&b, ctx, f.pacer}).Write(make([]byte, size)); n != 0 || !errors.Is(err, context.Canceled) {
+		if n, err := (pacedWriter{&b, ctx, f.pacer}).Write(make([]byte, size)); n != 0 ||
+			!errors.Is(err, context.Canceled) {
 			t.Errorf("canceled write: got %d, %v", n, err)
 		}
 	})

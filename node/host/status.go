@@ -65,8 +65,10 @@ func (n *Node) onDiskStall(s disk.Stall) {
 // status returns the status of the node and its replicas, with their state hashes if requested.
 func (n *Node) status(hashes bool) *placementv1.NodeStatus {
 	st := n.storage.log.Stats()
-	s := &placementv1.NodeStatus{Reachable: true, Version: n.proc.cfg.Version, UptimeMs: n.proc.uptimeMS(), Pid: uint64(os.Getpid()),
-		DiskBytes: st.DiskUsage, FsyncP50Us: uint64(st.P50 / time.Microsecond), FsyncP99Us: uint64(st.P99 / time.Microsecond),
+	s := &placementv1.NodeStatus{Reachable: true, Version: n.proc.cfg.Version, UptimeMs: n.proc.uptimeMS(),
+		Pid:       uint64(os.Getpid()),
+		DiskBytes: st.DiskUsage, FsyncP50Us: uint64(st.P50 / time.Microsecond),
+		FsyncP99Us: uint64(st.P99 / time.Microsecond),
 		LowOnSpace: n.storage.log.LowOnSpace(), NotReady: n.Unready()}
 	if s.NotReady == "" && n.proc.cfg.Unready != nil {
 		s.NotReady = n.proc.cfg.Unready()
@@ -83,9 +85,12 @@ func (n *Node) status(hashes bool) *placementv1.NodeStatus {
 				if !ok {
 					continue
 				}
-				rep := &placementv1.ReplicaStatus{Shard: uint32(id), Replica: x.Replica, Role: x.Role, Term: x.Term, LeaderNode: uint64(x.Leader),
-					CommitIndex: x.Commit, AppliedIndex: x.Applied, Holds: uint64(x.Holds), Waits: uint64(x.Waits), Registrations: uint64(x.Sessions),
-					FirstIndex: x.FirstIndex, LastIndex: x.LastIndex, LastTerm: x.LastTerm, LeaderlessMs: uint64(x.LeaderlessMS)}
+				rep := &placementv1.ReplicaStatus{Shard: uint32(id), Replica: x.Replica, Role: x.Role, Term: x.Term,
+					LeaderNode:  uint64(x.Leader),
+					CommitIndex: x.Commit, AppliedIndex: x.Applied, Holds: uint64(x.Holds), Waits: uint64(x.Waits),
+					Registrations: uint64(x.Sessions),
+					FirstIndex:    x.FirstIndex, LastIndex: x.LastIndex, LastTerm: x.LastTerm,
+					LeaderlessMs: uint64(x.LeaderlessMS)}
 				rep.PastCommitIndex, rep.Voters = x.PastCommit, voterProgress(w.Members(id))
 				if hashes {
 					rep.AppliedIndex, rep.StateHash, _ = w.Hash(id)
@@ -113,7 +118,8 @@ func voterProgress(members []worker.Member) (voters []*placementv1.VoterProgress
 func (n *Node) loadReport() *nodev1.LoadResponse {
 	r := n.member.Load()
 	report := load.Report{Node: uint64(r.node), Process: n.proc.id, Clock: n.proc.uptime() + 1,
-		MapGeneration: n.maps.get().GetGeneration(), NotReady: n.condition().Ineligible(), Callers: n.gateways.callers.report(n.proc.uptime()), RTTs: n.gateways.regionRTTs()}
+		MapGeneration: n.maps.get().GetGeneration(), NotReady: n.condition().Ineligible(),
+		Callers: n.gateways.callers.report(n.proc.uptime()), RTTs: n.gateways.regionRTTs()}
 	replicas := 0
 	for _, l := range r.workers.loops {
 		l.call(func(w *worker.Worker) {

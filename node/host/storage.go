@@ -75,7 +75,8 @@ func (s *storage) Append(writes []logstore.Append, wait bool) error {
 	if !wait {
 		return nil
 	}
-	ctx, cancel := context.WithTimeoutCause(s.proc.ctx, startupSyncTimeout, fmt.Errorf("the disk did not sync within %v", startupSyncTimeout))
+	ctx, cancel := context.WithTimeoutCause(s.proc.ctx, startupSyncTimeout,
+		fmt.Errorf("the disk did not sync within %v", startupSyncTimeout))
 	defer cancel()
 	return s.startupWrites.wait(ctx, count)
 }

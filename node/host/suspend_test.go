@@ -41,8 +41,11 @@ func TestSuspendedHost(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	old := &nodev1.ExchangeRequest{EchoMs: was, Requests: []*nodev1.Request{{Id: 1, Shard: 1, Op: &nodev1.Request_Acquire{Acquire: &nodev1.Acquire{
-		Header: &nodev1.SessionHeader{Registration: g.register(1, 1)}, Id: &nodev1.AcquireId{RequestId: make([]byte, 16)}, Name: "late", Mode: lockv1.Mode_MODE_EXCLUSIVE, Permits: 1}}}}}
+	old := &nodev1.ExchangeRequest{EchoMs: was,
+		Requests: []*nodev1.Request{{Id: 1, Shard: 1, Op: &nodev1.Request_Acquire{Acquire: &nodev1.Acquire{
+			Header: &nodev1.SessionHeader{Registration: g.register(1, 1)},
+			Id:     &nodev1.AcquireId{RequestId: make([]byte, 16)}, Name: "late", Mode: lockv1.Mode_MODE_EXCLUSIVE,
+			Permits: 1}}}}}
 	if err := s.Send(&nodev1.ExchangeRequest{EchoMs: was}); err != nil { // accepted
 		t.Fatal(err)
 	}
@@ -50,8 +53,9 @@ func TestSuspendedHost(t *testing.T) {
 		t.Fatal(err)
 	}
 	pauses := n.loops()[1%len(n.loops())].pauses.Load()
-	slept[lead].Store(int64(time.Hour))                  // far beyond the TTL of a minute
-	if err := s.Send(old); err != nil && err != io.EOF { // EOF: the previous frame was already stale; Recv returns the status
+	slept[lead].Store(int64(time.Hour)) // far beyond the TTL of a minute
+	// EOF: the previous frame was already stale; Recv returns the status
+	if err := s.Send(old); err != nil && err != io.EOF {
 		t.Fatal(err)
 	}
 	for err == nil {

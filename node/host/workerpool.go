@@ -128,9 +128,13 @@ func (p *workerPool) awaitDrained(ctx context.Context) bool {
 }
 
 // transferLeader transfers the leadership of a shard that this node leads, and waits for the result.
-func (p *workerPool) transferLeader(ctx context.Context, q *placementv1.TransferLeaderRequest) (*placementv1.TransferLeaderResponse, error) {
+func (p *workerPool) transferLeader(
+	ctx context.Context, q *placementv1.TransferLeaderRequest,
+) (*placementv1.TransferLeaderResponse, error) {
 	done, err := callWorker[worker.TransferDone](ctx, p, shard.ID(q.Shard), func(id uint64, in *worker.Input) {
-		in.Transfers = append(in.Transfers, worker.Transfer{ID: id, Shard: shard.ID(q.Shard), To: worker.NodeID(q.ToNode)})
+		in.Transfers = append(in.Transfers, worker.Transfer{
+			ID: id, Shard: shard.ID(q.Shard), To: worker.NodeID(q.ToNode),
+		})
 	})
 	switch {
 	case err != nil:
@@ -158,7 +162,9 @@ func (p *workerPool) migrationStep(ctx context.Context, s worker.MigrationStep) 
 
 // callWorker lets add queue an input under a new call ID at a shard's worker, and waits for the output with that ID,
 // which must have type R. It fails, with a gRPC status error, only if ctx ends.
-func callWorker[R any](ctx context.Context, p *workerPool, s shard.ID, add func(id uint64, in *worker.Input)) (zero R, _ error) {
+func callWorker[R any](
+	ctx context.Context, p *workerPool, s shard.ID, add func(id uint64, in *worker.Input),
+) (zero R, _ error) {
 	id, result := p.calls.lastID.Add(1), make(chan any, 1)
 	p.calls.results.Store(id, result)
 	defer p.calls.results.Delete(id)

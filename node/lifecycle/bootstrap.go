@@ -37,7 +37,9 @@ func (mg *Manager) Bootstrap(m *placementv1.Map, floor uint64) ([]logstore.Repli
 
 // bootstrapShard builds the bootstrap replica of a new shard, or returns nil if it is already running. The worker
 // writes its log record; a crash before that leaves only an unused snapshot file, which Load removes.
-func (mg *Manager) bootstrapShard(m *placementv1.Map, s *placementv1.Shard, r *placementv1.Replica, workers Workers) (*worker.Replica, error) {
+func (mg *Manager) bootstrapShard(
+	m *placementv1.Map, s *placementv1.Shard, r *placementv1.Replica, workers Workers,
+) (*worker.Replica, error) {
 	id, running := shard.ID(s.Id), false
 	if !workers.Inspect(id, func(w *worker.Worker) { _, running = w.Status(id) }) || running {
 		return nil, nil
@@ -63,7 +65,9 @@ func (mg *Manager) initialReplica(m *placementv1.Map, s *placementv1.Shard, id, 
 	}
 	replica := newReplica(s, id, InitialIndex, InitialTerm, conf)
 	if s.Id != 0 {
-		replica.Machine = shard.New(shard.Config{ID: replica.Shard, Owns: placement.Selectors(s), Floor: floor, Index: InitialIndex, Term: InitialTerm})
+		replica.Machine = shard.New(shard.Config{
+			ID: replica.Shard, Owns: placement.Selectors(s), Floor: floor, Index: InitialIndex, Term: InitialTerm,
+		})
 	}
 	return replica, mg.writeBase(m, replica)
 }
@@ -73,7 +77,9 @@ func newReplica(s *placementv1.Shard, id, index, term uint64, conf *raftpb.ConfS
 	return &worker.Replica{Shard: shard.ID(s.Id), Replica: id, Peers: peersOf(s), State: logstore.ReplicaState{
 		Shard: shard.ID(s.Id), Replica: id,
 		HardState: logstore.HardState{Term: term, Commit: index},
-		Base:      logstore.Base{Index: index, Term: term, ConfState: conf, Snapshot: fmt.Sprintf("%d-%d-%d.snap", s.Id, id, index)},
+		Base: logstore.Base{
+			Index: index, Term: term, ConfState: conf, Snapshot: fmt.Sprintf("%d-%d-%d.snap", s.Id, id, index),
+		},
 	}}
 }
 

@@ -79,7 +79,8 @@ func (mg *Manager) Load(m *placementv1.Map, states []logstore.ReplicaState) ([]w
 			continue // created when the map is applied; see Place
 		}
 		if st == nil {
-			return nil, fmt.Errorf("%w: the placement map lists replica %d of shard %d on this node, but it is not on disk", logstore.ErrCorrupt, r.Id, s.Id)
+			return nil, fmt.Errorf("%w: the placement map lists replica %d of shard %d on this node, but it is "+
+				"not on disk", logstore.ErrCorrupt, r.Id, s.Id)
 		}
 		replica := worker.Replica{Shard: st.Shard, Replica: r.Id, State: *st, Peers: peersOf(s)}
 		if st.Base.Index != 0 { // otherwise it is waiting for its first snapshot
@@ -124,7 +125,8 @@ func (mg *Manager) Place(m *placementv1.Map, workers Workers) ([]*worker.Placeme
 		switch {
 		case r == nil:
 		case mg.Storage.Destroyed(id, r.Id):
-			mg.Logger.Error("placement map lists a destroyed replica; not recreating it", "shard", s.Id, "replica", r.Id)
+			mg.Logger.Error("placement map lists a destroyed replica; not recreating it",
+				"shard", s.Id, "replica", r.Id)
 			placed.Replicas = slices.DeleteFunc(placed.Replicas, func(p worker.Peer) bool { return p.Replica == r.Id })
 		case r.RecoveredFrom != 0:
 			placed.Bootstrap, err = mg.recoverRunning(m, s, r, workers)
@@ -135,7 +137,10 @@ func (mg *Manager) Place(m *placementv1.Map, workers Workers) ([]*worker.Placeme
 			return nil, err
 		}
 		if a := s.Assignment; a != nil {
-			placed.Assign = &shard.Migration{ID: a.Id, CompletedBelow: a.Id, Peer: shard.ID(a.Peer), Owns: placement.Selectors(s), Floor: TokenFloor(mg.WallClock())}
+			placed.Assign = &shard.Migration{
+				ID: a.Id, CompletedBelow: a.Id, Peer: shard.ID(a.Peer), Owns: placement.Selectors(s),
+				Floor: TokenFloor(mg.WallClock()),
+			}
 		}
 		p := byWorker[eventloop.WorkerOf(id, len(byWorker))]
 		p.Shards = append(p.Shards, placed)
@@ -163,7 +168,8 @@ func Restore(storage Storage, id shard.ID, file string) (lock *shard.Machine, me
 		return nil, nil, fmt.Errorf("snapshot %s of shard %d: %w", file, id, err)
 	}
 	if lock != nil && lock.ID() != id {
-		return nil, nil, fmt.Errorf("%w: snapshot %s belongs to shard %d, not %d", logstore.ErrCorrupt, file, lock.ID(), id)
+		return nil, nil, fmt.Errorf("%w: snapshot %s belongs to shard %d, not %d",
+			logstore.ErrCorrupt, file, lock.ID(), id)
 	}
 	return lock, meta, nil
 }
@@ -188,7 +194,10 @@ func findState(states []logstore.ReplicaState, id uint32, replica uint64) *logst
 }
 
 func createRecord(st *logstore.ReplicaState) logstore.Append {
-	return logstore.Append{Shard: st.Shard, Replica: st.Replica, Base: new(st.Base), HardState: new(st.HardState), ResetLog: true, NeedSync: true}
+	return logstore.Append{
+		Shard: st.Shard, Replica: st.Replica, Base: new(st.Base), HardState: new(st.HardState), ResetLog: true,
+		NeedSync: true,
+	}
 }
 
 func destroyRecord(st *logstore.ReplicaState) logstore.Append {

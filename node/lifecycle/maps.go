@@ -14,7 +14,8 @@ const MapPollInterval = time.Second
 
 // Supersedes reports whether a node may replace its current map with one fetched from a peer, which may be nil.
 func Supersedes(fetched, current *placementv1.Map) bool {
-	return fetched.GetClusterId() == current.ClusterId && fetched.GetGeneration() > current.Generation && placement.Validate(fetched) == nil
+	return fetched.GetClusterId() == current.ClusterId && fetched.GetGeneration() > current.Generation &&
+		placement.Validate(fetched) == nil
 }
 
 // CatchUpTimeout returns how long a starting node in region waits for its peers' maps.

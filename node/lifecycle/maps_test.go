@@ -10,7 +10,8 @@ import (
 
 // A node starts with the newer of its persisted map and the map in its meta snapshot.
 func TestStartupMap(t *testing.T) {
-	old, err := placement.InitialMap("00112233445566778899aabbccddeeff", []placement.NodeInfo{{ID: 1, Name: "n1", Address: "127.0.0.1:1", Region: "eu"}}, 1, 0)
+	old, err := placement.InitialMap("00112233445566778899aabbccddeeff",
+		[]placement.NodeInfo{{ID: 1, Name: "n1", Address: "127.0.0.1:1", Region: "eu"}}, 1, 0)
 	if err != nil {
 		t.Fatal(err)
 	}

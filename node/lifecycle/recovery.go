@@ -32,7 +32,9 @@ const (
 
 // recoverRunning builds r from its running survivor, which it disconnects from its peers. It returns nil if the
 // survivor has already been replaced.
-func (mg *Manager) recoverRunning(m *placementv1.Map, s *placementv1.Shard, r *placementv1.Replica, workers Workers) (*worker.Replica, error) {
+func (mg *Manager) recoverRunning(
+	m *placementv1.Map, s *placementv1.Shard, r *placementv1.Replica, workers Workers,
+) (*worker.Replica, error) {
 	var survivor logstore.ReplicaState
 	id, running, ok := shard.ID(s.Id), false, false
 	workers.Inspect(id, func(w *worker.Worker) {
@@ -70,12 +72,15 @@ func (mg *Manager) recoverStored(m *placementv1.Map, states []logstore.ReplicaSt
 }
 
 // recoverReplica builds r from the survivor's state and writes its snapshot.
-func (mg *Manager) recoverReplica(m *placementv1.Map, s *placementv1.Shard, r *placementv1.Replica, survivor logstore.ReplicaState) (*worker.Replica, error) {
+func (mg *Manager) recoverReplica(
+	m *placementv1.Map, s *placementv1.Shard, r *placementv1.Replica, survivor logstore.ReplicaState,
+) (*worker.Replica, error) {
 	last := survivor.Base.Index
 	if k := len(survivor.Entries); k > 0 {
 		last = max(last, survivor.Entries[k-1].GetIndex())
 	}
-	recovered := newReplica(s, r.Id, last, survivor.HardState.Term+recoveryTermJump, &raftpb.ConfState{Voters: []uint64{r.Id}})
+	recovered := newReplica(s, r.Id, last, survivor.HardState.Term+recoveryTermJump,
+		&raftpb.ConfState{Voters: []uint64{r.Id}})
 	lock, _, err := mg.Replay(survivor) // for the meta shard, m was derived from the replayed state
 	if lock != nil {
 		lock.Recover(TokenFloor(mg.WallClock()), placement.Selectors(s), migratingNames(m, s.Id))
@@ -88,7 +93,8 @@ func (mg *Manager) recoverReplica(m *placementv1.Map, s *placementv1.Shard, r *p
 	if err != nil {
 		return nil, fmt.Errorf("shard %d: recover replica %d from replica %d: %w", s.Id, r.Id, r.RecoveredFrom, err)
 	}
-	mg.Logger.Warn("shard recovered from a single replica; entries stored only on the lost replicas are lost", "audit", true, "shard", s.Id,
+	mg.Logger.Warn("shard recovered from a single replica; entries stored only on the lost replicas are lost",
+		"audit", true, "shard", s.Id,
 		"replica", r.Id, "recovered_from", r.RecoveredFrom, "index", last, "known_committed", survivor.HardState.Commit)
 	return recovered, nil
 }
@@ -150,7 +156,9 @@ func shardsWithNames(m *placementv1.Map) (ids []shard.ID) {
 
 // CheckRecoverable returns an error unless shard s has lost its quorum and replica chosen has the most up-to-date log
 // among the reachable ones. statuses[i] is the status of s.Replicas[i], or nil if that replica is unreachable.
-func CheckRecoverable(m *placementv1.Map, s *placementv1.Shard, chosen uint64, statuses []*placementv1.ReplicaStatus) error {
+func CheckRecoverable(
+	m *placementv1.Map, s *placementv1.Shard, chosen uint64, statuses []*placementv1.ReplicaStatus,
+) error {
 	var best, candidate *placementv1.ReplicaStatus
 	var reachable []string // node names of the reachable voters
 	voters, leaderless := 0, uint64(math.MaxUint64)
@@ -175,7 +183,8 @@ func CheckRecoverable(m *placementv1.Map, s *placementv1.Shard, chosen uint64, s
 	}
 	switch {
 	case len(reachable) > voters/2:
-		return fmt.Errorf("%d of %d voters are reachable (%s), which is a quorum; no recovery is needed", len(reachable), voters, strings.Join(reachable, ", "))
+		return fmt.Errorf("%d of %d voters are reachable (%s), which is a quorum; no recovery is needed",
+			len(reachable), voters, strings.Join(reachable, ", "))
 	case candidate == nil:
 		return fmt.Errorf("replica %d is unreachable", chosen)
 	case candidate.LastIndex == 0:
@@ -183,7 +192,8 @@ func CheckRecoverable(m *placementv1.Map, s *placementv1.Shard, chosen uint64, s
 	case leaderless < uint64(minLeaderless.Milliseconds()):
 		return fmt.Errorf("it had a leader less than %v ago; try again shortly", minLeaderless)
 	case candidate.LastTerm != best.LastTerm || candidate.LastIndex != best.LastIndex:
-		return fmt.Errorf("replica %d has a more recent log than replica %d (index %d, term %d against index %d, term %d)",
+		return fmt.Errorf("replica %d has a more recent log than replica %d (index %d, term %d against index "+
+			"%d, term %d)",
 			best.Replica, chosen, best.LastIndex, best.LastTerm, candidate.LastIndex, candidate.LastTerm)
 	}
 	return nil

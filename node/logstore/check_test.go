@@ -38,15 +38,17 @@ func TestCheck(t *testing.T) {
 		{"commit before the base", 1, 5, 10, 5, 9, es(11, 5), "commit index 9"},
 		{"old hard state", 1, 5, 10, 5, 10, es(11, 6), "lower than term 6"},
 	} {
-		err := logstore.Check(&logstore.ReplicaState{Shard: 77, Replica: c.replica, HardState: logstore.HardState{Term: c.term, Commit: c.commit},
-			Base: logstore.Base{Index: c.base, Term: c.bterm}, Entries: c.entries})
+		err := logstore.Check(&logstore.ReplicaState{Shard: 77, Replica: c.replica,
+			HardState: logstore.HardState{Term: c.term, Commit: c.commit},
+			Base:      logstore.Base{Index: c.base, Term: c.bterm}, Entries: c.entries})
 		if c.want == "" {
 			if err != nil {
 				t.Errorf("%s: %v", c.name, err)
 			}
 			continue
 		}
-		if !errors.Is(err, logstore.ErrCorrupt) || !strings.Contains(err.Error(), c.want) || !strings.Contains(err.Error(), "shard 77") {
+		if !errors.Is(err, logstore.ErrCorrupt) || !strings.Contains(err.Error(), c.want) ||
+			!strings.Contains(err.Error(), "shard 77") {
 			t.Errorf("%s: %v, want ErrCorrupt with shard 77 and %q", c.name, err, c.want)
 		}
 	}

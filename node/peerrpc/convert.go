@@ -21,7 +21,8 @@ import (
 func NotLeader(hint *nodev1.LeaderHint) error {
 	st := status.Newf(codes.FailedPrecondition, "this node does not lead shard %d; node %d does", hint.Shard, hint.Node)
 	if hint.Node == 0 {
-		st = status.Newf(codes.FailedPrecondition, "this node does not lead shard %d; the leader is unknown", hint.Shard)
+		st = status.Newf(codes.FailedPrecondition, "this node does not lead shard %d; the leader is unknown",
+			hint.Shard)
 	}
 	if with, err := st.WithDetails(hint); err == nil {
 		st = with
@@ -43,7 +44,9 @@ func LeaderHint(err error) uint64 {
 func SetMembersInput(id uint64, q *nodev1.SetMembersRequest) worker.SetMembers {
 	in := worker.SetMembers{ID: id, Shard: shard.ID(q.Shard), Configuration: q.Configuration}
 	for _, m := range q.Members {
-		in.Members = append(in.Members, worker.Peer{Replica: m.GetId(), Node: worker.NodeID(m.GetNode()), Learner: m.GetLearner()})
+		in.Members = append(in.Members, worker.Peer{
+			Replica: m.GetId(), Node: worker.NodeID(m.GetNode()), Learner: m.GetLearner(),
+		})
 	}
 	return in
 }
@@ -56,29 +59,38 @@ func SetMembersResponse(q *nodev1.SetMembersRequest, res worker.MembersSet) (*no
 	case res.Err != nil:
 		return nil, status.Error(codes.Unavailable, res.Err.Error())
 	}
-	r := &nodev1.SetMembersResponse{Joint: res.Joint, Converged: res.Settled, LeaderNode: uint64(res.Leader), Term: res.Term, RejectReason: res.Rejected, Configuration: res.Configuration}
+	r := &nodev1.SetMembersResponse{
+		Joint: res.Joint, Converged: res.Settled, LeaderNode: uint64(res.Leader), Term: res.Term,
+		RejectReason: res.Rejected, Configuration: res.Configuration,
+	}
 	for _, m := range res.Members {
-		r.Members = append(r.Members, &nodev1.MemberStatus{Replica: m.Replica, Node: uint64(m.Node), Voter: m.Voter, Learner: m.Learner,
-			Replicating: m.Replicating, Active: m.Active, Match: m.Match, LagEntries: m.Lag, NeedsSnapshot: m.NeedsSnapshot})
+		r.Members = append(r.Members, &nodev1.MemberStatus{Replica: m.Replica, Node: uint64(m.Node), Voter: m.Voter,
+			Learner:     m.Learner,
+			Replicating: m.Replicating, Active: m.Active, Match: m.Match, LagEntries: m.Lag,
+			NeedsSnapshot: m.NeedsSnapshot})
 	}
 	return r, nil
 }
 
 // DriveMigrationInput converts a migration to the input, with the given call ID, for the source shard's worker.
 func DriveMigrationInput(id uint64, m *placementv1.Migration) worker.DriveMigration {
-	return worker.DriveMigration{ID: id, Shard: shard.ID(m.GetFromShard()), Migration: m.GetId(), To: shard.ID(m.GetToShard()),
+	return worker.DriveMigration{ID: id, Shard: shard.ID(m.GetFromShard()), Migration: m.GetId(),
+		To:    shard.ID(m.GetToShard()),
 		Names: placement.DecodeSelectors(m.GetNames()), Stop: m.GetCancelReason() != ""}
 }
 
 // DriveMigrationResponse converts a worker's result for m to a response or a gRPC error.
-func DriveMigrationResponse(m *placementv1.Migration, res worker.MigrationProgress) (*nodev1.DriveMigrationResponse, error) {
+func DriveMigrationResponse(
+	m *placementv1.Migration, res worker.MigrationProgress,
+) (*nodev1.DriveMigrationResponse, error) {
 	switch {
 	case errors.Is(res.Err, worker.ErrNotLeader):
 		return nil, NotLeader(&nodev1.LeaderHint{Shard: m.GetFromShard(), Term: res.Term, Node: uint64(res.Leader)})
 	case res.Err != nil:
 		return nil, status.Error(codes.Unavailable, res.Err.Error())
 	}
-	return &nodev1.DriveMigrationResponse{LeaderNode: uint64(res.Leader), Term: res.Term, Moved: placement.EncodeSelectors(res.Moved), Completed: res.Completed,
+	return &nodev1.DriveMigrationResponse{LeaderNode: uint64(res.Leader), Term: res.Term,
+		Moved: placement.EncodeSelectors(res.Moved), Completed: res.Completed,
 		NamesMoved: res.NamesMoved, Names: res.NamesTotal, BlockedOn: res.BlockedReason}, nil
 }
 
@@ -91,14 +103,20 @@ func EffectResult(id uint64, response any, err error) executor.Response {
 	res := executor.Response{ID: id}
 	switch r := response.(type) {
 	case *nodev1.SetMembersResponse:
-		g := &executor.Group{Leader: r.LeaderNode, Joint: r.Joint, Settled: r.Converged, Rejected: r.RejectReason, Configuration: r.Configuration}
+		g := &executor.Group{
+			Leader: r.LeaderNode, Joint: r.Joint, Settled: r.Converged, Rejected: r.RejectReason,
+			Configuration: r.Configuration,
+		}
 		for _, m := range r.Members {
 			g.Members = append(g.Members, executor.Member{Replica: m.Replica, Node: m.Node, Voter: m.Voter,
 				Replicating: m.Replicating, Active: m.Active, Match: m.Match, Lag: m.LagEntries})
 		}
 		res.Group = g
 	case *nodev1.DriveMigrationResponse:
-		res.Moved = &executor.MigrationStatus{Leader: r.LeaderNode, Names: r.Moved, Completed: r.Completed, Moved: r.NamesMoved, Found: r.Names, BlockedOn: r.BlockedOn}
+		res.Moved = &executor.MigrationStatus{
+			Leader: r.LeaderNode, Names: r.Moved, Completed: r.Completed, Moved: r.NamesMoved, Found: r.Names,
+			BlockedOn: r.BlockedOn,
+		}
 	}
 	return res
 }
@@ -109,13 +127,18 @@ func EncodeStep(clusterID string, s worker.MigrationStep) *nodev1.MigrationStepR
 	return &nodev1.MigrationStepRequest{ClusterId: clusterID, Shard: uint32(s.Shard), Command: b.AppendTo(nil)}
 }
 
-// DecodeStep is the inverse of EncodeStep. It returns INVALID_ARGUMENT for any command that a source shard may not send.
+// DecodeStep is the inverse of EncodeStep. It returns INVALID_ARGUMENT for any command that a source shard may not
+// send.
 func DecodeStep(q *nodev1.MigrationStepRequest) (worker.MigrationStep, error) {
 	b, err := shard.DecodeBatch(q.Command)
-	if err != nil || len(b.Commands) != 1 || !slices.Contains([]shard.Kind{shard.KindBeginMigration, shard.KindImport, shard.KindRejectSpan}, b.Commands[0].Kind) {
-		return worker.MigrationStep{}, status.Errorf(codes.InvalidArgument, "command must be exactly one Begin, Import or Reject in a supported format (decode error: %v)", err)
+	if err != nil || len(b.Commands) != 1 || !slices.Contains([]shard.Kind{shard.KindBeginMigration, shard.KindImport,
+		shard.KindRejectSpan}, b.Commands[0].Kind) {
+		return worker.MigrationStep{}, status.Errorf(codes.InvalidArgument,
+			"command must be exactly one Begin, Import or Reject in a supported format (decode error: %v)", err)
 	}
-	return worker.MigrationStep{Shard: shard.ID(q.Shard), Kind: b.Commands[0].Kind, Migration: b.Commands[0].Migration}, nil
+	return worker.MigrationStep{
+		Shard: shard.ID(q.Shard), Kind: b.Commands[0].Kind, Migration: b.Commands[0].Migration,
+	}, nil
 }
 
 // EncodeStepResult converts the result of a step on shard id to a response or a gRPC error.
@@ -129,7 +152,8 @@ func EncodeStepResult(id shard.ID, d worker.MigrationStepDone) (*nodev1.Migratio
 		return nil, status.Error(codes.Unavailable, d.Err.Error())
 	}
 	m := d.Result.Migration
-	return &nodev1.MigrationStepResponse{Status: uint32(d.Result.Status), Generation: m.Generation, Span: uint32(m.SpanState), Read: m.ExportIndex, Chunks: m.Chunks,
+	return &nodev1.MigrationStepResponse{Status: uint32(d.Result.Status), Generation: m.Generation,
+		Span: uint32(m.SpanState), Read: m.ExportIndex, Chunks: m.Chunks,
 		LimitName: d.Result.LimitName, LimitValue: d.Result.LimitValue}, nil
 }
 
@@ -137,8 +161,11 @@ func EncodeStepResult(id shard.ID, d worker.MigrationStepDone) (*nodev1.Migratio
 func DecodeStepResult(r *nodev1.MigrationStepResponse, err error) worker.MigrationStepDone {
 	switch status.Code(err) {
 	case codes.OK:
-		return worker.MigrationStepDone{Result: shard.Result{Status: shard.Status(r.Status), LimitName: r.LimitName, LimitValue: r.LimitValue,
-			Migration: &shard.MigrationResult{Generation: r.Generation, SpanState: shard.SpanState(r.Span), ExportIndex: r.Read, Chunks: r.Chunks}}}
+		return worker.MigrationStepDone{Result: shard.Result{Status: shard.Status(r.Status), LimitName: r.LimitName,
+			LimitValue: r.LimitValue,
+			Migration: &shard.MigrationResult{
+				Generation: r.Generation, SpanState: shard.SpanState(r.Span), ExportIndex: r.Read, Chunks: r.Chunks,
+			}}}
 	case codes.FailedPrecondition:
 		return worker.MigrationStepDone{Err: worker.ErrNotLeader, Leader: worker.NodeID(LeaderHint(err))}
 	case codes.ResourceExhausted:

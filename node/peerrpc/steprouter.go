@@ -60,7 +60,9 @@ type Delivery struct {
 
 // Start begins the delivery of s. leader is the destination's leader according to the local replica, or 0. If too many
 // steps are in flight, the delivery is already complete, with worker.ErrOverloaded.
-func (r *StepRouter) Start(now time.Duration, m *placementv1.Map, s worker.MigrationStep, leader worker.NodeID) *Delivery {
+func (r *StepRouter) Start(
+	now time.Duration, m *placementv1.Map, s worker.MigrationStep, leader worker.NodeID,
+) *Delivery {
 	if r.inFlight >= maxStepsInFlight {
 		return &Delivery{Result: worker.MigrationStepDone{ID: s.ID, Err: worker.ErrOverloaded}, done: true}
 	}

@@ -75,7 +75,8 @@ func (g *Group) ApplyConfChange(e *raftpb.Entry) error {
 	// Persist the commit index now: an idle group might not write again for a long time.
 	g.Submit(logstore.Append{HardState: new(g.Log.Hard), NeedSync: true})
 	if c := g.Log.Conf; g.leader != nil {
-		g.host.Log(LevelInfo, "members changed", "voters", c.Voters, "learners", c.Learners, "outgoing_voters", c.VotersOutgoing)
+		g.host.Log(LevelInfo, "members changed", "voters", c.Voters, "learners", c.Learners,
+			"outgoing_voters", c.VotersOutgoing)
 		if !g.IsVoter(g.ID) {
 			g.leader.nominateSuccessor()
 		}
@@ -158,7 +159,9 @@ func NextConfChange(c *raftpb.ConfState, target []Peer) *raftpb.ConfChangeV2 {
 			add(raftpb.ConfChangeAddLearnerNode, p.Replica, isVoter)
 		}
 	}
-	inTarget := func(id uint64) bool { return slices.ContainsFunc(target, func(p Peer) bool { return p.Replica == id }) }
+	inTarget := func(id uint64) bool {
+		return slices.ContainsFunc(target, func(p Peer) bool { return p.Replica == id })
+	}
 	for _, id := range c.Voters {
 		if !inTarget(id) {
 			add(raftpb.ConfChangeAddLearnerNode, id, true)
@@ -183,8 +186,11 @@ func (l *Leader) CheckMembers(target []Peer) string {
 			m = current[k]
 		}
 		switch {
-		case p.Replica == 0 || slices.ContainsFunc(target[:i], func(o Peer) bool { return o.Replica == p.Replica || o.Node == p.Node && p.Node != 0 }):
-			return fmt.Sprintf("members must have different ids and nodes; replica %d on node %d is invalid or a duplicate", p.Replica, p.Node)
+		case p.Replica == 0 || slices.ContainsFunc(target[:i], func(o Peer) bool {
+			return o.Replica == p.Replica || o.Node == p.Node && p.Node != 0
+		}):
+			return fmt.Sprintf("members must have different ids and nodes; replica %d on node %d is invalid or "+
+				"a duplicate", p.Replica, p.Node)
 		case l.g.node(p.Replica) == 0 && m.Replica == 0:
 			// Only new members must be listed. A delayed request can re-add a replica that the map has
 			// dropped, and that replica must not block later changes.
@@ -206,7 +212,8 @@ func (l *Leader) CheckMembers(target []Peer) string {
 		case !m.Learner:
 			return fmt.Sprintf("replica %d must be a learner before it becomes a voter", p.Replica)
 		case !m.CaughtUp():
-			return fmt.Sprintf("replica %d has not caught up: %d entries behind, %d are allowed", p.Replica, m.Lag, maxPromotionLag)
+			return fmt.Sprintf("replica %d has not caught up: %d entries behind, %d are allowed",
+				p.Replica, m.Lag, maxPromotionLag)
 		}
 	}
 	removed := len(l.g.Log.Conf.Voters) - (voters - added)
@@ -216,7 +223,8 @@ func (l *Leader) CheckMembers(target []Peer) string {
 	case !slices.ContainsFunc(target, func(p Peer) bool { return p.Replica == l.g.ID && !p.Learner }):
 		return fmt.Sprintf("replica %d is the leader and must stay a voter: transfer the leadership first", l.g.ID)
 	case added+removed > 2:
-		return fmt.Sprintf("at most two voters may change at a time; the request adds %d and removes %d", added, removed)
+		return fmt.Sprintf("at most two voters may change at a time; the request adds %d and removes %d",
+			added, removed)
 	case up <= voters/2:
 		return fmt.Sprintf("only %d of the %d voters would be up", up, voters)
 	}

@@ -146,7 +146,8 @@ func (g *Group) Append(m *raftpb.Message) {
 	}
 	if !raft.IsEmptySnap(m.GetSnapshot()) {
 		a.Base, a.ResetLog, a.NeedSync = new(g.Log.Base), true, true
-	} else if h := a.HardState; len(a.Entries) == 0 && !a.NeedSync && h != nil && h.Term == g.stored.Term && h.Vote == g.stored.Vote {
+	} else if h := a.HardState; len(a.Entries) == 0 && !a.NeedSync && h != nil && h.Term == g.stored.Term &&
+		h.Vote == g.stored.Vote {
 		return // only the commit index changed; the next write includes it (W11)
 	}
 	g.Log.append(a.Entries)

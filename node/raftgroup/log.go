@@ -173,7 +173,8 @@ func (l *Log) Snapshot() (*raftpb.Snapshot, error) {
 func containsMembers(a, b *raftpb.ConfState) bool {
 	for _, ids := range [][]uint64{b.Voters, b.VotersOutgoing, b.Learners, b.LearnersNext} {
 		for _, id := range ids {
-			if !slices.Contains(a.GetVoters(), id) && !slices.Contains(a.GetLearners(), id) && !slices.Contains(a.GetVotersOutgoing(), id) {
+			if !slices.Contains(a.GetVoters(), id) && !slices.Contains(a.GetLearners(), id) &&
+				!slices.Contains(a.GetVotersOutgoing(), id) {
 				return false
 			}
 		}

@@ -24,7 +24,8 @@ func (g *Group) Valid(from NodeID, m *raftpb.Message) bool {
 		return m.GetReject() || m.GetTerm() < g.Term || m.GetIndex() <= g.Log.Last()
 	case raftpb.MsgSnap:
 		md := m.GetSnapshot().GetMetadata()
-		return md.GetIndex() > 0 && md.GetTerm() > 0 && md.GetTerm() <= m.GetTerm() && len(md.GetConfState().GetVoters()) > 0
+		return md.GetIndex() > 0 && md.GetTerm() > 0 && md.GetTerm() <= m.GetTerm() &&
+			len(md.GetConfState().GetVoters()) > 0
 	case raftpb.MsgApp:
 		return validAppend(m)
 	}

@@ -92,6 +92,8 @@ func (l *Leader) nominateSuccessor() {
 		}
 	}
 	if best != 0 {
-		l.g.Send(&raftpb.Message{Type: raftpb.MsgTimeoutNow.Enum(), To: new(best), From: new(l.g.ID), Term: new(l.g.Term)})
+		l.g.Send(&raftpb.Message{
+			Type: raftpb.MsgTimeoutNow.Enum(), To: new(best), From: new(l.g.ID), Term: new(l.g.Term),
+		})
 	}
 }

@@ -89,10 +89,12 @@ func (f *Dir) sync(dir string) error {
 func CheckName(name string) error {
 	ok := strings.HasSuffix(name, suffix) && len(name) > len(suffix) && len(name) <= maxName && name[0] != '.'
 	for _, c := range []byte(name) {
-		ok = ok && (c >= 'a' && c <= 'z' || c >= 'A' && c <= 'Z' || c >= '0' && c <= '9' || c == '-' || c == '_' || c == '.')
+		ok = ok && (c >= 'a' && c <= 'z' || c >= 'A' && c <= 'Z' || c >= '0' && c <= '9' || c == '-' || c == '_' ||
+			c == '.')
 	}
 	if !ok {
-		return fmt.Errorf("%w: %.64q: want up to %d letters, digits, '-', '_' or '.', and %q at the end", ErrName, name, maxName, suffix)
+		return fmt.Errorf("%w: %.64q: want up to %d letters, digits, '-', '_' or '.', and %q at the end",
+			ErrName, name, maxName, suffix)
 	}
 	return nil
 }

@@ -170,7 +170,10 @@ func TestBitFlips(t *testing.T) {
 
 func TestNames(t *testing.T) {
 	f := openDir(t, vfs.NewMem())
-	for _, name := range []string{"", ".snap", "a", "../a.snap", "a/b.snap", "a.snap.tmp", ".a.snap", "a\x00.snap", "ä.snap", string(bytes.Repeat([]byte("a"), 300)) + ".snap"} {
+	for _, name := range []string{
+		"", ".snap", "a", "../a.snap", "a/b.snap", "a.snap.tmp", ".a.snap", "a\x00.snap", "ä.snap",
+		string(bytes.Repeat([]byte("a"), 300)) + ".snap",
+	} {
 		_, e1 := f.Create(name, 1, 1)
 		_, e2 := f.Receive(name, 1, 1)
 		_, e3 := f.Open(name)
@@ -206,7 +209,8 @@ func TestRemoveUnused(t *testing.T) {
 	if err := other.Close(); err != nil {
 		t.Fatal(err)
 	}
-	if n, err := f.RemoveUnused(map[string]bool{"b.snap": true, "z.snap": true}); n != 0 || !errors.Is(err, logstore.ErrCorrupt) {
+	if n, err := f.RemoveUnused(map[string]bool{"b.snap": true, "z.snap": true}); n != 0 ||
+		!errors.Is(err, logstore.ErrCorrupt) {
 		t.Fatalf("a missing file: %d removed, %v", n, err)
 	}
 	if n, err := f.RemoveUnused(map[string]bool{"b.snap": true}); err != nil || n != 3 {

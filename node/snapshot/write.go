@@ -125,7 +125,8 @@ func (t *tmpFile) verify(s shard.ID, index uint64) error {
 	}
 	defer func() { _ = in.Close() }()
 	if in.Shard != s || in.Index != index {
-		return fmt.Errorf("%w: %s: got shard %d at index %d, want shard %d at index %d", ErrDamaged, t.name, in.Shard, in.Index, s, index)
+		return fmt.Errorf("%w: %s: got shard %d at index %d, want shard %d at index %d",
+			ErrDamaged, t.name, in.Shard, in.Index, s, index)
 	}
 	return nil
 }

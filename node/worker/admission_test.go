@@ -82,7 +82,8 @@ func TestBacklogShedsOnlyNewAcquires(t *testing.T) {
 		if held := len(n.w.Machine(1).Describe(name).Holders) > 0; held != (f == nil) {
 			t.Errorf("%s: held %v, failure %v", name, held, f)
 		}
-		if codes.Code(f.GetCode()) == codes.ResourceExhausted && f.Detail.Reason == reason.Overloaded && f.Detail.RetryAfterMs > 0 {
+		if codes.Code(f.GetCode()) == codes.ResourceExhausted && f.Detail.Reason == reason.Overloaded &&
+			f.Detail.RetryAfterMs > 0 {
 			shed++
 		}
 	}

@@ -50,7 +50,8 @@ func TestAssignment(t *testing.T) {
 		if token := e.mustAcquire(name); token < 1<<40 {
 			t.Errorf("%s: token went from %d to %d, want at least 2^40", name, h.held[i], token)
 		}
-		if r := h.do(1, 9, &nodev1.Request{Op: &nodev1.Request_Describe{Describe: &nodev1.Describe{Name: name}}}); r.MovedTo != 2 {
+		if r := h.do(1, 9,
+			&nodev1.Request{Op: &nodev1.Request_Describe{Describe: &nodev1.Describe{Name: name}}}); r.MovedTo != 2 {
 			t.Errorf("%s at its old shard: %v", name, r)
 		}
 	}
@@ -87,7 +88,10 @@ func TestMigrationAfterAnAssignment(t *testing.T) {
 		all := s.owned(1)
 		m := s.migrate(5, 1, 2, all...)
 		s.stepNet.lose = func(st *MigrationStep, _ *MigrationStepDone) bool { return st.Kind == shard.KindImport }
-		s.until(2*second, "a frozen span", func() bool { m.act(); return len(s.leader(1).w.byShard[1].m.FrozenSpans()) > 0 })
+		s.until(2*second, "a frozen span", func() bool {
+			m.act()
+			return len(s.leader(1).w.byShard[1].m.FrozenSpans()) > 0
+		})
 		s.stepNet.lose = func(st *MigrationStep, _ *MigrationStepDone) bool { return st.Shard == 2 } // shard 2 is lost
 		for end := s.now + 5*second; s.now < end; s.run(milli) {
 			m.act()
@@ -100,7 +104,9 @@ func TestMigrationAfterAnAssignment(t *testing.T) {
 			}
 		}
 		s.placed = &placed
-		s.until(5*second, "the assignment applies", func() bool { return s.leader(1).w.byShard[1].m.CompletedBelow() == 10 })
+		s.until(5*second, "the assignment applies", func() bool {
+			return s.leader(1).w.byShard[1].m.CompletedBelow() == 10
+		})
 		if !lost {
 			s.stepNet.lose = nil
 		}
@@ -111,7 +117,8 @@ func TestMigrationAfterAnAssignment(t *testing.T) {
 			s.run(milli)
 		}
 		if !next.last.Completed {
-			t.Errorf("destination lost=%v: next migration is stuck at %+v, call %+v", lost, next.last, s.leader(1).w.byShard[1].leader.source.call)
+			t.Errorf("destination lost=%v: next migration is stuck at %+v, call %+v",
+				lost, next.last, s.leader(1).w.byShard[1].leader.source.call)
 		}
 	}
 }

@@ -39,7 +39,9 @@ func BenchmarkPairs(b *testing.B) {
 			}
 			for _, sn := range o.Snapshots {
 				sn.Snapshot.Close()
-				ins[i].SnapshotsWritten = append(ins[i].SnapshotsWritten, SnapshotWritten{Shard: sn.Shard, File: sn.File, Index: sn.Index, Bytes: 1})
+				ins[i].SnapshotsWritten = append(ins[i].SnapshotsWritten, SnapshotWritten{
+					Shard: sn.Shard, File: sn.File, Index: sn.Index, Bytes: 1,
+				})
 			}
 			for _, r := range o.Replies {
 				if r.Response == nil {
@@ -48,8 +50,12 @@ func BenchmarkPairs(b *testing.B) {
 				c := int(r.Stream) - 1
 				if g := r.Response.GetAcquire().GetGranted(); g != nil {
 					id++
-					ins[l.id-1].Requests = append(ins[l.id-1].Requests, Request{Stream: r.Stream, Req: &nodev1.Request{Id: id, Shard: 1, Op: &nodev1.Request_Release{Release: &nodev1.Release{
-						Header: &nodev1.SessionHeader{Registration: cs[c].reg, StreamGen: 1, FirstIncompleteSeq: g.Seq}, Id: &nodev1.AcquireId{Seq: g.Seq}, Name: names[c], Token: g.Token}}}})
+					ins[l.id-1].Requests = append(ins[l.id-1].Requests, Request{Stream: r.Stream,
+						Req: &nodev1.Request{Id: id, Shard: 1, Op: &nodev1.Request_Release{Release: &nodev1.Release{
+							Header: &nodev1.SessionHeader{
+								Registration: cs[c].reg, StreamGen: 1, FirstIncompleteSeq: g.Seq,
+							},
+							Id: &nodev1.AcquireId{Seq: g.Seq}, Name: names[c], Token: g.Token}}}})
 				} else if r.Response.GetDone() != nil {
 					pairs++
 					cs[c].seq++
@@ -62,7 +68,10 @@ func BenchmarkPairs(b *testing.B) {
 		}
 	}
 	reset := func(in *Input) {
-		*in = Input{Messages: in.Messages[:0], Requests: in.Requests[:0], Synced: append([]logstore.Append(nil), in.Synced[:0]...)}
+		*in = Input{
+			Messages: in.Messages[:0], Requests: in.Requests[:0],
+			Synced: append([]logstore.Append(nil), in.Synced[:0]...),
+		}
 	}
 	for c := range cs {
 		cs[c].seq++

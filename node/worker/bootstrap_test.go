@@ -49,7 +49,9 @@ func (n *simNode) bootstrapReplica(id shard.ID, replica uint64) *Replica {
 	n.files[name] = b.Bytes()
 	return &Replica{Shard: id, Replica: replica, Machine: m, State: logstore.ReplicaState{Shard: id, Replica: replica,
 		HardState: logstore.HardState{Term: startTerm, Commit: startIndex},
-		Base:      logstore.Base{Index: startIndex, Term: startTerm, ConfState: &raftpb.ConfState{Voters: []uint64{replica}}, Snapshot: name}}}
+		Base: logstore.Base{
+			Index: startIndex, Term: startTerm, ConfState: &raftpb.ConfState{Voters: []uint64{replica}}, Snapshot: name,
+		}}}
 }
 
 // A bootstrap replica becomes leader immediately and survives a crash at any point. The shard then gains

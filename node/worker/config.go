@@ -122,7 +122,8 @@ func (c *Config) validate() error {
 		return fmt.Errorf("worker: node id must not be 0")
 	}
 	if c.ElectionTick <= c.HeartbeatTick {
-		return fmt.Errorf("worker: election tick %d must be greater than heartbeat tick %d", c.ElectionTick, c.HeartbeatTick)
+		return fmt.Errorf("worker: election tick %d must be greater than heartbeat tick %d",
+			c.ElectionTick, c.HeartbeatTick)
 	}
 	seen := map[shard.ID]bool{}
 	for i := range c.Replicas {
@@ -182,12 +183,15 @@ func (r *Replica) validate(node NodeID) error {
 	last := s.Base.Index
 	if n := len(s.Entries); n > 0 {
 		last = s.Entries[n-1].GetIndex()
-		if first := s.Entries[0].GetIndex(); last != first+uint64(n)-1 || first > s.Base.Index+1 || last < s.Base.Index {
-			return fmt.Errorf("%d stored entries %d to %d are not contiguous with the snapshot at %d: the log is damaged", n, first, last, s.Base.Index)
+		if first := s.Entries[0].GetIndex(); last != first+uint64(n)-1 || first > s.Base.Index+1 ||
+			last < s.Base.Index {
+			return fmt.Errorf("%d stored entries %d to %d are not contiguous with the snapshot at %d: the "+
+				"log is damaged", n, first, last, s.Base.Index)
 		}
 	}
 	if s.HardState.Commit < s.Base.Index || s.HardState.Commit > last {
-		return fmt.Errorf("stored commit %d is not within %d to %d: the log is damaged", s.HardState.Commit, s.Base.Index, last)
+		return fmt.Errorf("stored commit %d is not within %d to %d: the log is damaged",
+			s.HardState.Commit, s.Base.Index, last)
 	}
 	if s.Base.ConfState == nil || len(s.Base.ConfState.GetVoters()) == 0 {
 		return fmt.Errorf("stored base has no voters")

@@ -40,7 +40,8 @@ func (w *Worker) drain() {
 
 // drainExhausted reports whether the drain has given up on this shard.
 func (t *transfer) drainExhausted() bool {
-	return t.drainAttempts >= drainAttemptsPerPeer*len(t.r.group.Peers) || t.drainTicks >= maxDrainTicks || !t.r.group.HasReachableVoter()
+	return t.drainAttempts >= drainAttemptsPerPeer*len(t.r.group.Peers) || t.drainTicks >= maxDrainTicks ||
+		!t.r.group.HasReachableVoter()
 }
 
 // blocksDrain reports whether a drain must keep waiting for this replica.

@@ -12,7 +12,9 @@ import (
 )
 
 func fail(code codes.Code, reason, format string, args ...any) *lockv1.Failure {
-	return &lockv1.Failure{Code: int32(code), Message: fmt.Sprintf(format, args...), Detail: &lockv1.ErrorDetail{Reason: reason}}
+	return &lockv1.Failure{
+		Code: int32(code), Message: fmt.Sprintf(format, args...), Detail: &lockv1.ErrorDetail{Reason: reason},
+	}
 }
 
 func invalid(field, rule string) *lockv1.Failure {
@@ -34,15 +36,18 @@ func (w *Worker) respond(s StreamID, resp *nodev1.Response) {
 
 func (r *replica) failAmbiguous(s StreamID, id uint64) {
 	r.w.counters.OutcomeUnknown++
-	f := fail(codes.Unavailable, reason.OutcomeUnknown, "the leader of shard %d changed before the outcome was known; retry the same request", r.shard)
+	f := fail(codes.Unavailable, reason.OutcomeUnknown,
+		"the leader of shard %d changed before the outcome was known; retry the same request", r.shard)
 	f.Detail.Shard = uint32(r.shard)
 	r.w.reject(s, id, f, r.leaderHint())
 }
 
 func (r *replica) rejectOverloaded(s StreamID, id uint64, limit string, value int) {
 	r.w.counters.Rejected++
-	f := fail(codes.ResourceExhausted, reason.ShardOverloaded, "shard %d has reached the limit %s of %d; retry later", r.shard, limit, value)
-	f.Detail.Shard, f.Detail.LimitName, f.Detail.LimitValue, f.Detail.RetryAfterMs = uint32(r.shard), limit, uint64(value), 100
+	f := fail(codes.ResourceExhausted, reason.ShardOverloaded, "shard %d has reached the limit %s of %d; retry later",
+		r.shard, limit, value)
+	f.Detail.Shard, f.Detail.LimitName, f.Detail.LimitValue, f.Detail.RetryAfterMs = uint32(r.shard), limit,
+		uint64(value), 100
 	r.w.reject(s, id, f, nil)
 }
 
@@ -116,7 +121,9 @@ func (r *replica) rejectQueued(queue []queued) {
 		case o.mapID != 0:
 			out.MapProposed = append(out.MapProposed, MapProposed{ID: o.mapID, Err: ErrNotLeader})
 		case isMigrationStep(o.kind):
-			out.MigrationStepsDone = append(out.MigrationStepsDone, MigrationStepDone{ID: o.id, Err: ErrNotLeader, Leader: r.remoteLeader()})
+			out.MigrationStepsDone = append(out.MigrationStepsDone, MigrationStepDone{
+				ID: o.id, Err: ErrNotLeader, Leader: r.remoteLeader(),
+			})
 		case o.stream != 0:
 			r.rejectNotLeader(o.stream, o.id)
 		}
@@ -133,19 +140,22 @@ func (r *replica) failure(o *op, res *shard.Result) *lockv1.Failure {
 	var f *lockv1.Failure
 	switch res.Status {
 	case shard.StatusNoRegistration:
-		f = fail(codes.FailedPrecondition, reason.NoRegistration, "registration %d of shard %d is not live", o.reg, r.shard)
+		f = fail(codes.FailedPrecondition, reason.NoRegistration, "registration %d of shard %d is not live",
+			o.reg, r.shard)
 	case shard.StatusOldStreamGen:
 		f = fail(codes.Aborted, reason.OldStreamGen, "the session was resumed by a newer stream")
 		f.Detail.Field = "stream_gen"
 	case shard.StatusStaleSeq:
-		f = fail(codes.FailedPrecondition, reason.StaleRequest, "seq is below first_incomplete_seq: that acquire was declared finished")
+		f = fail(codes.FailedPrecondition, reason.StaleRequest,
+			"seq is below first_incomplete_seq: that acquire was declared finished")
 		f.Detail.Field, f.Detail.Rule = "seq", "must not be below first_incomplete_seq"
 	case shard.StatusRequestMismatch:
 		field := "request_id"
 		if o.acq.Seq != 0 {
 			field = "seq"
 		}
-		f = fail(codes.InvalidArgument, reason.RequestIDReused, "%s was already used for an acquire with different parameters (name, mode, permits, limit, wait_ms, lock_delay_ms, poll)", field)
+		f = fail(codes.InvalidArgument, reason.RequestIDReused, "%s was already used for an acquire with different "+
+			"parameters (name, mode, permits, limit, wait_ms, lock_delay_ms, poll)", field)
 		f.Detail.Field, f.Detail.Rule = field, "must not be used for two acquires"
 	case shard.StatusNotOwner:
 		f = fail(codes.FailedPrecondition, reason.NotOwner, "shard %d does not own the name", r.shard)
@@ -153,12 +163,14 @@ func (r *replica) failure(o *op, res *shard.Result) *lockv1.Failure {
 		f = fail(codes.Unavailable, reason.Frozen, "shard %d is migrating the requested names; retry shortly", r.shard)
 		f.Detail.RetryAfterMs = 10
 	case shard.StatusMoved:
-		f = fail(codes.FailedPrecondition, reason.Moved, "the requested state has migrated from shard %d to shard %d", r.shard, res.Shard)
+		f = fail(codes.FailedPrecondition, reason.Moved, "the requested state has migrated from shard %d to shard %d",
+			r.shard, res.Shard)
 	case shard.StatusTokenNotCurrent:
 		f = fail(codes.FailedPrecondition, reason.TokenNotCurrent, "the token does not belong to a current hold")
 		f.Detail.Field, f.Detail.Rule = "token", "must belong to a current hold"
 	case shard.StatusNotHolder:
-		f = fail(codes.FailedPrecondition, reason.NotHolder, "the token belongs to another session; pass the holder's session_id or omit it")
+		f = fail(codes.FailedPrecondition, reason.NotHolder,
+			"the token belongs to another session; pass the holder's session_id or omit it")
 		f.Detail.Field, f.Detail.Rule = "session_id", "must be the session that has the hold"
 	case shard.StatusSessionEnded:
 		f = sessionEnded(res)
@@ -169,7 +181,8 @@ func (r *replica) failure(o *op, res *shard.Result) *lockv1.Failure {
 		f = fail(codes.FailedPrecondition, reason.LimitMismatch, "the lock is in use with limit %d", res.Limit)
 		f.Detail.Field, f.Detail.Rule, f.Detail.LimitValue = "limit", "must equal the limit in use", uint64(res.Limit)
 	case shard.StatusLimitExceeded:
-		f = fail(codes.ResourceExhausted, reason.LimitReached, "shard %d has reached the limit %s of %d", r.shard, res.LimitName, res.LimitValue)
+		f = fail(codes.ResourceExhausted, reason.LimitReached, "shard %d has reached the limit %s of %d",
+			r.shard, res.LimitName, res.LimitValue)
 		f.Detail.LimitName, f.Detail.LimitValue, f.Detail.RetryAfterMs = res.LimitName, res.LimitValue, 1000
 	default:
 		f = fail(codes.InvalidArgument, reason.InvalidField, "shard %d rejected the command as invalid", r.shard)

@@ -72,7 +72,9 @@ func TestBatchableInventoriesShareHeartbeats(t *testing.T) {
 		}
 	}
 	request := func(batchable bool) uint64 {
-		return s.send(n, c.stream, 1, &nodev1.Request{Op: &nodev1.Request_Inventory{Inventory: &nodev1.Inventory{Registration: c.reg, Batchable: batchable}}})
+		return s.send(n, c.stream, 1, &nodev1.Request{
+			Op: &nodev1.Request_Inventory{Inventory: &nodev1.Inventory{Registration: c.reg, Batchable: batchable}},
+		})
 	}
 	rounds, sentAt := n.w.Counters().ReadIndexRounds, map[uint64]Time{}
 	const load = 4 * second

@@ -62,7 +62,8 @@ func TestRolledBackReplicaWithStaleSuffixStops(t *testing.T) {
 	s.checkReplicas()
 	s.run(second)
 	restore()
-	if last, commit := old.w.byShard[1].group.Log.Last(), s.waitLeader(1).w.byShard[1].group.Log.Hard.Commit; last < commit {
+	if last, commit := old.w.byShard[1].group.Log.Last(),
+		s.waitLeader(1).w.byShard[1].group.Log.Hard.Commit; last < commit {
 		t.Fatalf("the restored log ends at %d, before the commit index %d", last, commit)
 	}
 	old.mustStop(raftgroup.ErrRolledBack)

@@ -51,7 +51,9 @@ func (rd *reader) inventory(s StreamID, q *nodev1.Inventory, resp *nodev1.Respon
 	var part uint32
 	size := 0
 	startPart := func() {
-		inv, size = &lockv1.InventoryEvent{Shard: uint32(rd.r.shard), Registration: uint64(reg), Epoch: epoch, Part: part, MovedToShards: movedTo}, 0
+		inv, size = &lockv1.InventoryEvent{
+			Shard: uint32(rd.r.shard), Registration: uint64(reg), Epoch: epoch, Part: part, MovedToShards: movedTo,
+		}, 0
 		part++
 	}
 	reserve := func(name string) {

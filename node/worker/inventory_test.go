@@ -23,7 +23,9 @@ func TestInventoryInParts(t *testing.T) {
 		}
 	}
 	s.run(second)
-	id := s.send(n, c.stream, 1, &nodev1.Request{Op: &nodev1.Request_Inventory{Inventory: &nodev1.Inventory{Registration: c.reg}}})
+	id := s.send(n, c.stream, 1, &nodev1.Request{
+		Op: &nodev1.Request_Inventory{Inventory: &nodev1.Inventory{Registration: c.reg}},
+	})
 	s.run(100 * milli)
 	parts := s.responses[id]
 	if len(parts) < 4 {
@@ -32,8 +34,10 @@ func TestInventoryInParts(t *testing.T) {
 	seen := map[uint64]bool{}
 	for i, p := range parts {
 		inv := p.GetInventory()
-		if inv.GetPart() != uint32(i) || inv.GetMore() != (i < len(parts)-1) || inv.GetEpoch() != parts[0].GetInventory().GetEpoch() {
-			t.Fatalf("part %d of %d says part %d, more %v, epoch %d", i, len(parts), inv.GetPart(), inv.GetMore(), inv.GetEpoch())
+		if inv.GetPart() != uint32(i) || inv.GetMore() != (i < len(parts)-1) ||
+			inv.GetEpoch() != parts[0].GetInventory().GetEpoch() {
+			t.Fatalf("part %d of %d says part %d, more %v, epoch %d",
+				i, len(parts), inv.GetPart(), inv.GetMore(), inv.GetEpoch())
 		}
 		if size := proto.Size(p); size > 2*inventoryPartBytes {
 			t.Errorf("part %d has %d bytes", i, size)

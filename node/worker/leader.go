@@ -173,7 +173,9 @@ func (l *leader) applied(e *raftpb.Entry, size int, out *shard.ApplyResult) {
 	if l.ready {
 		p = l.proposer.take(e)
 	}
-	if p.index != 0 && slices.ContainsFunc(out.Events, func(ev shard.Event) bool { return ev.Kind == shard.EventGranted }) {
+	if p.index != 0 && slices.ContainsFunc(out.Events, func(ev shard.Event) bool {
+		return ev.Kind == shard.EventGranted
+	}) {
 		l.throttle.granted(l.w.now, p.at, l.w.counters.AppliedCommands-l.stats.Commands)
 	}
 	for i := range p.ops {

@@ -117,7 +117,9 @@ func (ls *lessor) expire() {
 			// positions.
 			ls.table.Suspend(reg)
 		default:
-			p.enqueueInternal(shard.Command{Kind: shard.KindExpire, Registration: reg, Epoch: v.Epoch, Term: ls.r.group.Term}, 0)
+			p.enqueueInternal(shard.Command{
+				Kind: shard.KindExpire, Registration: reg, Epoch: v.Epoch, Term: ls.r.group.Term,
+			}, 0)
 		}
 	}
 }

@@ -31,7 +31,8 @@ func TestAckAfterLeaseCheckpoint(t *testing.T) {
 	n.crash()
 	s.until(5*second, "a new leader", func() bool { return s.leader(1) != nil })
 	if l := s.leader(1).w.byShard[1]; l.checkpoint.index != l.leader.raft.FirstIndex-1 {
-		t.Fatalf("the lease checkpoint at %d does not directly precede the new leader's first entry %d", l.checkpoint.index, l.leader.raft.FirstIndex)
+		t.Fatalf("the lease checkpoint at %d does not directly precede the new leader's first entry %d",
+			l.checkpoint.index, l.leader.raft.FirstIndex)
 	}
 	for c.live() && s.now-sent < 5*second {
 		s.run(10 * milli)
@@ -66,7 +67,8 @@ func TestPauseAfterLeaseCheckpoint(t *testing.T) {
 		t.Fatal("the transfer ended during the pause")
 	}
 	if left := r.left(c); left > before-(s.now-at)+5*milli {
-		t.Errorf("%d ms were left at the lease checkpoint, and %d ms later %d", before/milli, (s.now-at)/milli, left/milli)
+		t.Errorf("%d ms were left at the lease checkpoint, and %d ms later %d",
+			before/milli, (s.now-at)/milli, left/milli)
 	}
 }
 
@@ -151,7 +153,8 @@ func TestGrantDuringExpiry(t *testing.T) {
 	}
 	s.until(500*milli, "the expiry", func() bool { return !c.live() })
 	if lived := uint64((s.now - sentAt) / milli); g.LeaseMs > lived {
-		t.Errorf("a lease of %d ms was promised, and the session expired %d ms after the request was sent", g.LeaseMs, lived)
+		t.Errorf("a lease of %d ms was promised, and the session expired %d ms after the request was sent",
+			g.LeaseMs, lived)
 	}
 }
 
@@ -165,7 +168,9 @@ func TestExpireAgain(t *testing.T) {
 	c.mustAcquire(name)
 	c.mustAcquire(s.nameIn(1, 2)) // an empty registration does not expire
 	s.runUntilNearExpiry(c)
-	s.send(n, 99, 1, &nodev1.Request{Op: &nodev1.Request_ForceRelease{ForceRelease: &nodev1.ForceRelease{Name: name, Actor: "op", Reason: "test"}}})
+	s.send(n, 99, 1, &nodev1.Request{
+		Op: &nodev1.Request_ForceRelease{ForceRelease: &nodev1.ForceRelease{Name: name, Actor: "op", Reason: "test"}},
+	})
 	s.run(50 * milli)
 	if !c.live() {
 		t.Fatal("expired too early for this test")
@@ -204,7 +209,9 @@ func TestStaleReadAfterPause(t *testing.T) {
 		name := s.nameIn(1, 1)
 		token := c.mustAcquire(name)
 		read := func() uint64 {
-			return s.send(n, 9, 1, &nodev1.Request{Op: &nodev1.Request_CheckToken{CheckToken: &nodev1.CheckToken{Name: name, Token: token}}})
+			return s.send(n, 9, 1, &nodev1.Request{
+				Op: &nodev1.Request_CheckToken{CheckToken: &nodev1.CheckToken{Name: name, Token: token}},
+			})
 		}
 		before := read()
 		n.pause()

@@ -33,7 +33,9 @@ func (w *Worker) applyPlacement(p *Placement) {
 		peers := listed[r.shard]
 		if !slices.ContainsFunc(peers, func(p Peer) bool { return p.Replica == r.group.ID }) {
 			w.destroy(r)
-			if i := slices.IndexFunc(p.Shards, func(s PlacedShard) bool { return s.Shard == r.shard }); i >= 0 && p.Shards[i].Bootstrap != nil {
+			if i := slices.IndexFunc(p.Shards, func(s PlacedShard) bool {
+				return s.Shard == r.shard
+			}); i >= 0 && p.Shards[i].Bootstrap != nil {
 				w.bootstrap(&p.Shards[i]) // adjacent writes, so that the log store commits both or neither (W19)
 			}
 			continue
@@ -52,8 +54,9 @@ func (w *Worker) applyPlacement(p *Placement) {
 		}
 		if !s.Replicas[j].Learner {
 			// A voter must have had state on this node. Recreated empty, it could vote twice in a term.
-			l := Log{Level: raftgroup.LevelError, Shard: s.Shard, Message: "the placement map lists a voter whose data is missing on this node; not recreating it",
-				Args: []any{"replica", s.Replicas[j].Replica}}
+			l := Log{Level: raftgroup.LevelError, Shard: s.Shard,
+				Message: "the placement map lists a voter whose data is missing on this node; not recreating it",
+				Args:    []any{"replica", s.Replicas[j].Replica}}
 			w.logs = append(w.logs, l)
 			continue
 		}
@@ -101,9 +104,13 @@ func (w *Worker) addReplica(c *Replica) *replica {
 		return nil
 	}
 	w.byShard[r.shard] = r
-	i, _ := slices.BinarySearchFunc(w.replicas, r.shard, func(r *replica, id shard.ID) int { return cmp.Compare(r.shard, id) })
+	i, _ := slices.BinarySearchFunc(w.replicas, r.shard, func(r *replica, id shard.ID) int {
+		return cmp.Compare(r.shard, id)
+	})
 	w.replicas = slices.Insert(w.replicas, i, r)
-	r.group.Submit(logstore.Append{Base: new(c.State.Base), HardState: new(c.State.HardState), ResetLog: true, NeedSync: true})
+	r.group.Submit(logstore.Append{
+		Base: new(c.State.Base), HardState: new(c.State.HardState), ResetLog: true, NeedSync: true,
+	})
 	return r
 }
 
@@ -161,5 +168,8 @@ func (w *Worker) Survivor(id shard.ID, replica uint64, isolate bool) (logstore.R
 	if isolate {
 		r.group.Peers = nil
 	}
-	return logstore.ReplicaState{Shard: r.shard, Replica: r.group.ID, HardState: r.group.Log.Hard, Base: r.group.Log.Base, Entries: r.group.Log.All()}, true
+	return logstore.ReplicaState{
+		Shard: r.shard, Replica: r.group.ID, HardState: r.group.Log.Hard, Base: r.group.Log.Base,
+		Entries: r.group.Log.All(),
+	}, true
 }

@@ -49,7 +49,9 @@ func (ls *lister) start(s StreamID, id uint64, q *nodev1.List) {
 		ls.r.rejectOverloaded(s, id, "lists", maxLists)
 		return
 	}
-	x := listing{s, id, shard.NewListing(q.Prefix, q.After, pageSize(q.Max, maxListedLocks)), q.Prefix, ls.r.m.Generation()}
+	x := listing{
+		s, id, shard.NewListing(q.Prefix, q.After, pageSize(q.Max, maxListedLocks)), q.Prefix, ls.r.m.Generation(),
+	}
 	if ls.checkOwnership(&x) {
 		ls.active = append(ls.active, x)
 		ls.r.Wake()

@@ -47,7 +47,8 @@ func TestListsDoNotBlockRequests(t *testing.T) {
 			if res := resp.GetList(); len(res.GetLocks()) != 1000 || !res.More {
 				t.Fatalf("list %d: %d locks, more %v, %v", i, len(res.GetLocks()), res.GetMore(), resp.GetFailure())
 			}
-		} else if d := resp.GetFailure().GetDetail(); d.GetReason() != reason.ShardOverloaded || d.GetLimitName() != "lists" {
+		} else if d := resp.GetFailure().GetDetail(); d.GetReason() != reason.ShardOverloaded ||
+			d.GetLimitName() != "lists" {
 			t.Errorf("list %d exceeds the limit but got %v", i, resp)
 		}
 	}
@@ -56,7 +57,8 @@ func TestListsDoNotBlockRequests(t *testing.T) {
 	s.until(second, "a list in progress", func() bool { return len(n.w.byShard[1].leader.lists.active) > 0 })
 	s.partition(n.id)
 	s.until(5*second, "a response", func() bool { return len(s.responses[id]) > 0 })
-	if d := s.responses[id][0].GetFailure().GetDetail(); s.responses[id][0].GetList() == nil && d.GetReason() != reason.NotLeader {
+	if d := s.responses[id][0].GetFailure().GetDetail(); s.responses[id][0].GetList() == nil &&
+		d.GetReason() != reason.NotLeader {
 		t.Errorf("got %v, want a list or NOT_LEADER", s.responses[id][0])
 	}
 }
@@ -81,7 +83,9 @@ func TestDurationsAdvanceWithoutWrites(t *testing.T) {
 	if len(d.GetHolders()) != 1 || len(d.GetQueue()) != 1 || len(l) != 1 || len(l[0].Holders) != 1 {
 		t.Fatalf("%v; %v", d, l)
 	}
-	for desc, got := range map[string]uint64{"describe": d.Holders[0].HeldForMs, "list": l[0].Holders[0].HeldForMs, "the queue": d.Queue[0].WaitingMs} {
+	for desc, got := range map[string]uint64{
+		"describe": d.Holders[0].HeldForMs, "list": l[0].Holders[0].HeldForMs, "the queue": d.Queue[0].WaitingMs,
+	} {
 		if got < 3300 || got > 4000 {
 			t.Errorf("%s reports %d ms, want 3300 to 4000", desc, got)
 		}

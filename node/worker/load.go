@@ -83,7 +83,10 @@ func (w *Worker) Loads() []load.ShardReport {
 
 func (l *leader) loadReport() load.ShardReport {
 	t := &l.stats
-	s := load.ShardReport{Shard: uint32(l.r.shard), Term: l.r.group.Term, Counters: t.Counters, PendingConfChange: l.raft.ConfChangePending() || !l.r.group.MatchesPeers()}
+	s := load.ShardReport{
+		Shard: uint32(l.r.shard), Term: l.r.group.Term, Counters: t.Counters,
+		PendingConfChange: l.raft.ConfChangePending() || !l.r.group.MatchesPeers(),
+	}
 	for _, m := range l.raft.Members() {
 		if m.Voter && !m.CaughtUp() {
 			s.Ineligible = append(s.Ineligible, uint64(m.Node))

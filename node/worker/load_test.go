@@ -35,10 +35,12 @@ func TestLoads(t *testing.T) {
 		return l.w.Loads()[i]
 	}
 	r := report()
-	if r.Acquires != 12 || r.Waits != 0 || r.Commands < 25 || r.Bytes == 0 || r.PendingConfChange || len(r.Ineligible) != 0 {
+	if r.Acquires != 12 || r.Waits != 0 || r.Commands < 25 || r.Bytes == 0 || r.PendingConfChange ||
+		len(r.Ineligible) != 0 {
 		t.Errorf("report %+v", r)
 	}
-	if len(r.Busiest) != 2 || r.Busiest[0] != (sketch.Item{Name: hot, Count: 9}) || r.Counted != 12 || r.Window <= 0 || r.Window > time.Minute {
+	if len(r.Busiest) != 2 || r.Busiest[0] != (sketch.Item{Name: hot, Count: 9}) || r.Counted != 12 || r.Window <= 0 ||
+		r.Window > time.Minute {
 		t.Errorf("names %+v", r.Busy)
 	}
 	first, last := hashRange(l.w.byShard[1].m.Selectors())

@@ -35,7 +35,10 @@ func TestMoveReplica(t *testing.T) {
 	for _, id := range []shard.ID{1, 0} {
 		for from := range NodeID(3) {
 			from++
-			s := newSim(t, uint64(from), 4, 1, withSpare(1), func(s *sim) { s.policy = SnapshotPolicy{Entries: 10, KeepEntries: 2}; s.snapshotTime = 30 * milli })
+			s := newSim(t, uint64(from), 4, 1, withSpare(1), func(s *sim) {
+				s.policy = SnapshotPolicy{Entries: 10, KeepEntries: 2}
+				s.snapshotTime = 30 * milli
+			})
 			s.waitLeader(id)
 			s.waitLeader(1)
 			c, d := s.client(1, 60_000), s.client(1, 60_000)
@@ -70,7 +73,10 @@ func TestMoveReplica(t *testing.T) {
 
 // Destroying a replica deletes all its snapshot files, including one that is being written.
 func TestDestroyRemovesSnapshotFiles(t *testing.T) {
-	s := newSim(t, 4, 4, 1, withSpare(1), func(s *sim) { s.policy = SnapshotPolicy{Entries: 10, KeepEntries: 2}; s.snapshotTime = 30 * milli })
+	s := newSim(t, 4, 4, 1, withSpare(1), func(s *sim) {
+		s.policy = SnapshotPolicy{Entries: 10, KeepEntries: 2}
+		s.snapshotTime = 30 * milli
+	})
 	s.waitLeader(1)
 	l := &busySession{c: s.client(1, 60_000), name: s.nameIn(1, 2)}
 	m := s.move(1, 2, 4)
@@ -79,7 +85,8 @@ func TestDestroyRemovesSnapshotFiles(t *testing.T) {
 	}
 	n := s.nodes[1]
 	s.until(5*second, "the files are gone", func() bool {
-		return n.w.byShard[1] == nil && len(n.files) == 1 && len(n.w.destroyed)+len(n.w.abandonedWrites)+n.w.snapshotWrites == 0
+		return n.w.byShard[1] == nil && len(n.files) == 1 &&
+			len(n.w.destroyed)+len(n.w.abandonedWrites)+n.w.snapshotWrites == 0
 	})
 }
 
@@ -161,7 +168,8 @@ func TestLearnerThatNeverCatchesUp(t *testing.T) {
 	m.step = moveSwap
 	id := s.setMembers(n, 1, m.target())
 	s.run(100 * milli)
-	if a := s.membersSet[id]; !strings.Contains(a.Rejected, "has not caught up") && !strings.Contains(a.Rejected, "transfer the leadership first") {
+	if a := s.membersSet[id]; !strings.Contains(a.Rejected, "has not caught up") &&
+		!strings.Contains(a.Rejected, "transfer the leadership first") {
 		t.Fatalf("unexpected result: %+v", a)
 	}
 	(&move{s: s, id: 1, from: m.to, step: moveRemove}).finish()
@@ -240,7 +248,8 @@ func TestRejectedMembers(t *testing.T) {
 		id := s.setMembers(n, 1, c.target)
 		s.run(50 * milli)
 		a, ok := s.membersSet[id]
-		if !ok || a.Err != nil || a.Leader != n.id || a.Settled != (c.want == "") || (c.want == "") != (a.Rejected == "") || !strings.Contains(a.Rejected, c.want) {
+		if !ok || a.Err != nil || a.Leader != n.id || a.Settled != (c.want == "") ||
+			(c.want == "") != (a.Rejected == "") || !strings.Contains(a.Rejected, c.want) {
 			t.Errorf("%v: %+v, want %q", c.target, a, c.want)
 		}
 	}
@@ -361,14 +370,27 @@ func TestRemovedVoterCannotDisruptLeader(t *testing.T) {
 	s.until(5*second, "the replica's destruction", func() bool { return out.w.byShard[1] == nil })
 	before := lead.w.counters.Misdirected
 	r := lead.w.byShard[1]
-	for _, typ := range []raftpb.MessageType{raftpb.MsgVote, raftpb.MsgAppResp, raftpb.MsgHeartbeat, raftpb.MsgTimeoutNow} {
-		lead.in.Messages = append(lead.in.Messages, RaftMessage{Shard: 1, Peer: out.id, Msg: &raftpb.Message{Type: typ.Enum(), From: new(p.Replica), To: new(r.group.ID), Term: new(r.group.Term + 5)}})
+	for _, typ := range []raftpb.MessageType{
+		raftpb.MsgVote, raftpb.MsgAppResp, raftpb.MsgHeartbeat, raftpb.MsgTimeoutNow,
+	} {
+		lead.in.Messages = append(lead.in.Messages, RaftMessage{
+			Shard: 1, Peer: out.id, Msg: &raftpb.Message{
+				Type: typ.Enum(), From: new(p.Replica), To: new(r.group.ID), Term: new(r.group.Term + 5),
+			},
+		})
 	}
-	out.in.Messages = append(out.in.Messages, RaftMessage{Shard: 1, Peer: lead.id, Msg: &raftpb.Message{Type: raftpb.MsgApp.Enum(), From: new(r.group.ID), To: new(p.Replica), Term: new(r.group.Term), Index: new(uint64(20)), LogTerm: new(r.group.Term)}})
+	out.in.Messages = append(out.in.Messages, RaftMessage{
+		Shard: 1, Peer: lead.id, Msg: &raftpb.Message{
+			Type: raftpb.MsgApp.Enum(), From: new(r.group.ID), To: new(p.Replica), Term: new(r.group.Term),
+			Index: new(uint64(20)), LogTerm: new(r.group.Term),
+		},
+	})
 	dropped := out.w.counters.Misdirected
 	s.run(100 * milli)
-	if now, _ := lead.w.Status(1); now.Term != st.Term || lead.w.counters.Misdirected != before+4 || out.w.counters.Misdirected != dropped+1 || out.w.byShard[1] != nil {
-		t.Fatalf("late messages of a removed replica: term %d, then %d; dropped %d", st.Term, now.Term, lead.w.counters.Misdirected-before)
+	if now, _ := lead.w.Status(1); now.Term != st.Term || lead.w.counters.Misdirected != before+4 ||
+		out.w.counters.Misdirected != dropped+1 || out.w.byShard[1] != nil {
+		t.Fatalf("late messages of a removed replica: term %d, then %d; dropped %d",
+			st.Term, now.Term, lead.w.counters.Misdirected-before)
 	}
 }
 
@@ -388,8 +410,9 @@ func TestNoVoteWithoutState(t *testing.T) {
 			t.Fatalf("unexpected result: %+v", r)
 		}
 		for _, typ := range []raftpb.MessageType{raftpb.MsgVote, raftpb.MsgPreVote} {
-			n.in.Messages = append(n.in.Messages, RaftMessage{Shard: 1, Peer: 1, Msg: &raftpb.Message{Type: typ.Enum(), From: new(s.on(1, 1).Replica), To: new(r.group.ID),
-				Term: new(r.group.Term + 1), Index: new(uint64(1000)), LogTerm: new(r.group.Term)}})
+			n.in.Messages = append(n.in.Messages, RaftMessage{Shard: 1, Peer: 1,
+				Msg: &raftpb.Message{Type: typ.Enum(), From: new(s.on(1, 1).Replica), To: new(r.group.ID),
+					Term: new(r.group.Term + 1), Index: new(uint64(1000)), LogTerm: new(r.group.Term)}})
 		}
 		before := n.w.counters.Misdirected
 		s.run(10 * milli)
@@ -427,7 +450,9 @@ func TestDestroyFailsPendingRequests(t *testing.T) {
 	gone := slices.DeleteFunc(slices.Clone(s.listed(1)), func(p Peer) bool { return p.Node == n.id })
 	s.relist(1, gone)
 	s.until(200*milli, "the replica's destruction", func() bool { return n.w.byShard[1] == nil })
-	for id, want := range map[uint64]string{waits: reason.OutcomeUnknown, proposed: reason.OutcomeUnknown, queued: reason.NotLeader} {
+	for id, want := range map[uint64]string{
+		waits: reason.OutcomeUnknown, proposed: reason.OutcomeUnknown, queued: reason.NotLeader,
+	} {
 		rs := s.responses[id]
 		if len(rs) == 0 || rs[len(rs)-1].GetFailure().GetDetail().GetReason() != want {
 			t.Errorf("request %d: %v, want %s", id, rs, want)

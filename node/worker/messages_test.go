@@ -50,7 +50,8 @@ func TestRaftLogReachesOutput(t *testing.T) {
 				return g.Level == level && g.Shard == 1 && strings.Contains(g.Message, text)
 			})
 		}
-		if !logged(raftgroup.LevelWarn, "quorum is not active") || logged(raftgroup.LevelDebug, "became follower") != debug {
+		if !logged(raftgroup.LevelWarn, "quorum is not active") ||
+			logged(raftgroup.LevelDebug, "became follower") != debug {
 			t.Errorf("debug=%v: logged %v", debug, logs)
 		}
 	}
@@ -75,12 +76,16 @@ func TestInvalidMessages(t *testing.T) {
 		for range 400 {
 			n := s.nodes[rng.IntN(3)]
 			m := RaftMessage{Shard: shard.ID(rng.IntN(3)), Peer: NodeID(rng.IntN(5)), Msg: &raftpb.Message{
-				Type: raftpb.MessageType(rng.IntN(26)).Enum(), To: new(uint64(100 + rng.IntN(5))), From: new(uint64(100 + rng.IntN(5))),
-				Term: small(), Index: num(), LogTerm: small(), Commit: num(), RejectHint: num(), Context: make([]byte, rng.IntN(10)), Reject: new(rng.IntN(2) == 0)}}
+				Type: raftpb.MessageType(rng.IntN(26)).Enum(), To: new(uint64(100 + rng.IntN(5))),
+				From: new(uint64(100 + rng.IntN(5))),
+				Term: small(), Index: num(), LogTerm: small(), Commit: num(), RejectHint: num(),
+				Context: make([]byte, rng.IntN(10)), Reject: new(rng.IntN(2) == 0)}}
 			// Keep the term stale: a well-formed message of a later term would be legitimate.
 			*m.Msg.Term %= 6
 			for i := range rng.IntN(3) {
-				m.Msg.Entries = append(m.Msg.Entries, &raftpb.Entry{Index: new(m.Msg.GetIndex() + uint64(i) + uint64(rng.IntN(2))), Term: small()})
+				m.Msg.Entries = append(m.Msg.Entries, &raftpb.Entry{
+					Index: new(m.Msg.GetIndex() + uint64(i) + uint64(rng.IntN(2))), Term: small(),
+				})
 			}
 			n.in.Messages = append(n.in.Messages, m)
 			s.run(milli)
@@ -95,7 +100,11 @@ func TestInvalidMessages(t *testing.T) {
 			{Type: raftpb.MsgHeartbeatResp.Enum(), Context: []byte{1, 2, 3}},
 			{Type: raftpb.MsgReadIndex.Enum()},
 			{Type: raftpb.MsgProp.Enum()},
-			{Type: raftpb.MsgProp.Enum(), Entries: []*raftpb.Entry{{Type: raftpb.EntryConfChange.Enum(), Data: []byte{255}}}},
+			{
+				Type: raftpb.MsgProp.Enum(), Entries: []*raftpb.Entry{
+					{Type: raftpb.EntryConfChange.Enum(), Data: []byte{255}},
+				},
+			},
 			{Type: raftpb.MsgSnap.Enum()},
 			{Type: raftpb.MsgStorageAppendResp.Enum()},
 		} {
@@ -106,15 +115,23 @@ func TestInvalidMessages(t *testing.T) {
 			// Well-formed messages that contradict the log stop the replica instead: see integrity_test.go.
 			{Type: raftpb.MsgApp.Enum(), Entries: entriesFrom(1, 6)},
 			{Type: raftpb.MsgApp.Enum(), Index: new(uint64(10)), LogTerm: new(uint64(5)), Entries: entriesFrom(11, 4)},
-			{Type: raftpb.MsgApp.Enum(), Index: new(uint64(10)), LogTerm: new(uint64(5)), Entries: []*raftpb.Entry{{Index: new(uint64(13)), Term: new(uint64(6))}}},
-			{Type: raftpb.MsgSnap.Enum(), Snapshot: &raftpb.Snapshot{Metadata: &raftpb.SnapshotMetadata{Index: new(uint64(1 << 40)), Term: new(uint64(6))}}},
+			{
+				Type: raftpb.MsgApp.Enum(), Index: new(uint64(10)), LogTerm: new(uint64(5)),
+				Entries: []*raftpb.Entry{{Index: new(uint64(13)), Term: new(uint64(6))}},
+			},
+			{
+				Type: raftpb.MsgSnap.Enum(), Snapshot: &raftpb.Snapshot{
+					Metadata: &raftpb.SnapshotMetadata{Index: new(uint64(1 << 40)), Term: new(uint64(6))},
+				},
+			},
 		} {
 			m.To, m.From, m.Term = new(fr.group.ID), new(r.group.ID), new(r.group.Term)
 			f.in.Messages = append(f.in.Messages, RaftMessage{Shard: 1, Peer: l.id, Msg: m})
 		}
 		s.run(100 * milli)
 		if l.w.Counters().Misdirected < 7 || f.w.Counters().Misdirected < 3 {
-			t.Fatalf("dropped %d at the leader and %d at the follower", l.w.Counters().Misdirected, f.w.Counters().Misdirected)
+			t.Fatalf("dropped %d at the leader and %d at the follower",
+				l.w.Counters().Misdirected, f.w.Counters().Misdirected)
 		}
 		c.mustAcquire(s.nameIn(1, 2))
 		s.checkReplicas()

@@ -30,14 +30,17 @@ func TestMapProposal(t *testing.T) {
 		}
 	}
 	var rule *placement.RuleError
-	if p := propose(n, 2, placement.UpdateNode{Node: 77, Zone: new("z9")}); !errors.As(p.Err, &rule) || p.Map.GetGeneration() != 2 {
+	if p := propose(n, 2, placement.UpdateNode{Node: 77, Zone: new("z9")}); !errors.As(p.Err, &rule) ||
+		p.Map.GetGeneration() != 2 {
 		t.Fatalf("unexpected result: %+v", p)
 	}
 	// An undecodable command must not be proposed.
-	if p := propose(n, 4, placement.UpdateNode{Node: 2, Zone: new(strings.Repeat("z", placement.MaxCommandBytes))}); !errors.Is(p.Err, ErrInvalid) {
+	if p := propose(n, 4, placement.UpdateNode{Node: 2,
+		Zone: new(strings.Repeat("z", placement.MaxCommandBytes))}); !errors.Is(p.Err, ErrInvalid) {
 		t.Errorf("a command that is too long to be applied: %v, want ErrInvalid", p.Err)
 	}
-	if p := propose(s.nodes[int(n.id)%3], 3, placement.UpdateNode{Node: 2, Zone: new("z1")}); !errors.Is(p.Err, ErrNotLeader) {
+	if p := propose(s.nodes[int(n.id)%3], 3, placement.UpdateNode{Node: 2, Zone: new("z1")}); !errors.Is(p.Err,
+		ErrNotLeader) {
 		t.Fatalf("unexpected result: %+v", p)
 	}
 	// A lagging follower receives the map in a snapshot.
@@ -52,7 +55,8 @@ func TestMapProposal(t *testing.T) {
 	away.start()
 	s.checkReplicas()
 	if away.w.Counters().SnapshotsInstalled == 0 || away.lastMap.GetGeneration() != 32 {
-		t.Errorf("%d snapshots installed, generation %d", away.w.Counters().SnapshotsInstalled, away.lastMap.GetGeneration())
+		t.Errorf("%d snapshots installed, generation %d",
+			away.w.Counters().SnapshotsInstalled, away.lastMap.GetGeneration())
 	}
 }
 
@@ -82,7 +86,11 @@ func TestMetaShardSpansRegions(t *testing.T) {
 			var took []Time
 			for i := range uint64(60) {
 				at := s.now
-				n.in.MapProposals = append(n.in.MapProposals, MapProposal{ID: i, Data: placement.EncodeCommand(placement.UpdateNode{Node: 2, Zone: new([]string{"za", "zb"}[i%2])})})
+				n.in.MapProposals = append(n.in.MapProposals, MapProposal{
+					ID: i, Data: placement.EncodeCommand(placement.UpdateNode{
+						Node: 2, Zone: new([]string{"za", "zb"}[i%2]),
+					}),
+				})
 				s.until(5*second, "a change of the map", func() bool { _, ok := s.proposed[i]; return ok })
 				if p := s.proposed[i]; p.Err != nil {
 					t.Fatalf("%d ms delay, seed %d: %v", way/milli, seed, p.Err)
@@ -98,7 +106,9 @@ func TestMetaShardSpansRegions(t *testing.T) {
 				t.Errorf("%d ms delay, seed %d: %d changes of leaders in a minute", way/milli, seed, d)
 			}
 			// Conf changes need a ReadIndex round, so reads must work at this latency too.
-			id := s.send(s.leader(1), 1, 1, &nodev1.Request{Op: &nodev1.Request_Describe{Describe: &nodev1.Describe{Name: s.nameIn(1, 1)}}})
+			id := s.send(s.leader(1), 1, 1, &nodev1.Request{
+				Op: &nodev1.Request_Describe{Describe: &nodev1.Describe{Name: s.nameIn(1, 1)}},
+			})
 			s.until(5*second, "a read", func() bool { return len(s.responses[id]) > 0 })
 			if f := s.responses[id][0].Failure; f != nil {
 				t.Errorf("%d ms delay, seed %d: a read failed: %v", way/milli, seed, f)

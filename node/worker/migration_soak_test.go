@@ -120,7 +120,9 @@ func (r *migratingClient) ensureRegistered(id shard.ID) bool {
 		p.requestID = r.send(id, &nodev1.Request{Op: &nodev1.Request_Register{Register: &nodev1.Register{
 			SessionId: r.session[:], Client: "roamer", TtlMs: uint64(r.ttl / milli), StreamGen: 1}}})
 	} else {
-		p.requestID = r.send(id, &nodev1.Request{Op: &nodev1.Request_Inventory{Inventory: &nodev1.Inventory{Registration: p.reg}}})
+		p.requestID = r.send(id, &nodev1.Request{
+			Op: &nodev1.Request_Inventory{Inventory: &nodev1.Inventory{Registration: p.reg}},
+		})
 	}
 	return false
 }
@@ -157,14 +159,17 @@ func (r *migratingClient) act() {
 	r.retryAt = k.now + 700*milli
 	header, id := &nodev1.SessionHeader{Registration: r.regs[r.at].reg, StreamGen: 1}, &nodev1.AcquireId{Seq: r.seq}
 	if r.state == releasing {
-		r.requestID = r.send(r.at, &nodev1.Request{Op: &nodev1.Request_Release{Release: &nodev1.Release{Header: header, Id: id, Name: r.name, Token: r.token}}})
+		r.requestID = r.send(r.at, &nodev1.Request{
+			Op: &nodev1.Request_Release{Release: &nodev1.Release{Header: header, Id: id, Name: r.name, Token: r.token}},
+		})
 		return
 	}
 	if r.sentAt == 0 {
 		r.sentAt = k.now
 	}
-	r.requestID = r.send(r.at, &nodev1.Request{Op: &nodev1.Request_Acquire{Acquire: &nodev1.Acquire{Header: header, Id: id, Name: r.name,
-		Mode: lockv1.Mode_MODE_EXCLUSIVE, WaitMs: 3000}}})
+	r.requestID = r.send(r.at,
+		&nodev1.Request{Op: &nodev1.Request_Acquire{Acquire: &nodev1.Acquire{Header: header, Id: id, Name: r.name,
+			Mode: lockv1.Mode_MODE_EXCLUSIVE, WaitMs: 3000}}})
 }
 
 func (r *migratingClient) renew() {
@@ -178,7 +183,9 @@ func (r *migratingClient) renew() {
 	}
 	for _, node := range r.k.nodes {
 		if node.up && r.reaches(node) {
-			node.in.Renewals = append(node.in.Renewals, Renewals{Stream: r.stream, Batch: &nodev1.RenewBatch{Renewals: []*nodev1.Renew{n}}})
+			node.in.Renewals = append(node.in.Renewals, Renewals{
+				Stream: r.stream, Batch: &nodev1.RenewBatch{Renewals: []*nodev1.Renew{n}},
+			})
 		}
 	}
 }
@@ -275,7 +282,9 @@ func (r *migratingClient) inventory(inv *lockv1.InventoryEvent) {
 	if r.state != holding || r.grantAt >= p.requestedAt {
 		return
 	}
-	if slices.ContainsFunc(inv.Holds, func(h *lockv1.InventoryHold) bool { return h.Seq == r.seq && h.Token == r.token && h.Name == r.name }) {
+	if slices.ContainsFunc(inv.Holds, func(h *lockv1.InventoryHold) bool {
+		return h.Seq == r.seq && h.Token == r.token && h.Name == r.name
+	}) {
 		if r.owner != id {
 			r.k.counts["migrated holds"]++
 		}
@@ -368,7 +377,9 @@ func (k *migrationSoak) read() {
 	if r.token == 0 || !n.up || !over && !r.leaseValid() {
 		return
 	}
-	id := k.send(n, 1<<40, k.shards[k.rng.IntN(len(k.shards))], &nodev1.Request{Op: &nodev1.Request_CheckToken{CheckToken: &nodev1.CheckToken{Name: r.name, Token: r.token}}})
+	id := k.send(n, 1<<40, k.shards[k.rng.IntN(len(k.shards))], &nodev1.Request{
+		Op: &nodev1.Request_CheckToken{CheckToken: &nodev1.CheckToken{Name: r.name, Token: r.token}},
+	})
 	k.reads[id] = migrationRead{r, r.name, r.token, over}
 }
 
@@ -440,9 +451,15 @@ func runMigrationSoak(t *testing.T, seed uint64, opts ...func(*sim)) {
 			o(s)
 		}
 	})
-	k := &migrationSoak{sim: s, tokens: map[string]uint64{}, released: map[uint64]bool{}, reads: map[uint64]migrationRead{}, counts: map[string]int{}}
+	k := &migrationSoak{
+		sim: s, tokens: map[string]uint64{}, released: map[uint64]bool{}, reads: map[uint64]migrationRead{},
+		counts: map[string]int{},
+	}
 	for i := range 12 {
-		r := &migratingClient{k: k, stream: StreamID(1000 + i), ttl: 2 * second, regs: make([]shardSession, len(s.shards)+1), sent: map[uint64]Time{}}
+		r := &migratingClient{
+			k: k, stream: StreamID(1000 + i), ttl: 2 * second, regs: make([]shardSession, len(s.shards)+1),
+			sent: map[uint64]Time{},
+		}
 		binary.BigEndian.PutUint64(r.session[8:], uint64(i+1))
 		k.rs = append(k.rs, r)
 	}
@@ -462,7 +479,8 @@ func runMigrationSoak(t *testing.T, seed uint64, opts ...func(*sim)) {
 				continue
 			}
 			if o := holders[r.name]; o != nil {
-				t.Fatalf("seed %d at %d ms: sessions %d (token %d, by shard %d) and %d (token %d, by shard %d) both hold %s", seed, s.now/milli,
+				t.Fatalf("seed %d at %d ms: sessions %d (token %d, by shard %d) and %d (token %d, by shard %d) "+
+					"both hold %s", seed, s.now/milli,
 					o.stream, o.token, o.owner, r.stream, r.token, r.owner, r.name)
 			}
 			holders[r.name] = r
@@ -538,7 +556,8 @@ func runMigrationSoak(t *testing.T, seed uint64, opts ...func(*sim)) {
 		c.PauseLongest = max(c.PauseLongest, x.PauseLongest)
 	}
 	if testing.Verbose() {
-		t.Logf("seed %d: %d spans migrated, %d unfrozen, longest pause %d ms, %v", seed, c.SpansMoved, c.SpansUnfrozen, c.PauseLongest/1e6, k.counts)
+		t.Logf("seed %d: %d spans migrated, %d unfrozen, longest pause %d ms, %v",
+			seed, c.SpansMoved, c.SpansUnfrozen, c.PauseLongest/1e6, k.counts)
 	}
 	if k.counts["grants"] < 100 || k.counts["migrations"] < 8 || k.counts["migrated holds"] == 0 {
 		t.Errorf("seed %d: too few grants, migrations or migrated holds", seed)

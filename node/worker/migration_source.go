@@ -139,7 +139,9 @@ func (s *migrationSource) drive(q *DriveMigration) {
 	if j.req == nil || j.req.Migration < q.Migration {
 		*j = migrationJob{req: q}
 	}
-	resp := MigrationProgress{ID: q.ID, Leader: s.w.cfg.Node, Term: s.r.group.Term, Moved: subtract(q.Names, s.r.m.Selectors())}
+	resp := MigrationProgress{
+		ID: q.ID, Leader: s.w.cfg.Node, Term: s.r.group.Term, Moved: subtract(q.Names, s.r.m.Selectors()),
+	}
 	if j.is(q.Migration) {
 		j.requestedAt = s.w.now
 		j.req.Stop = j.req.Stop || q.Stop // a delayed request must not undo a stop
@@ -218,14 +220,18 @@ func (s *migrationSource) advanceJob() {
 	case req.Stop || len(j.unsplit)+len(j.spans) == 0:
 		// After this entry the state machine rejects any delayed Freeze of the migration (W17).
 		j.unsplit, j.splitter, j.spans, s.call = nil, nil, nil, nil
-		s.enqueue(shard.KindUnfreeze, &shard.Migration{ID: req.Migration, CompletedBelow: req.Migration + 1, Span: sealSpan, Peer: req.To})
+		s.enqueue(shard.KindUnfreeze, &shard.Migration{
+			ID: req.Migration, CompletedBelow: req.Migration + 1, Span: sealSpan, Peer: req.To,
+		})
 	case !s.mayFreeze(), now-j.requestedAt > driveTimeout, now < j.notBefore, s.yieldsToLists():
 		s.call = nil
 	case s.call != nil:
 		s.maybeSend()
 	case j.rtt != 0 && len(j.unsplit) > 0: // scan is splitting the names; the span size depends on the RTT
 	case j.rtt == 0 || j.liveAt == 0 || now-j.liveAt >= destinationLiveness+j.rtt:
-		s.startCall(req.To, shard.KindBeginMigration, &shard.Migration{ID: req.Migration, CompletedBelow: req.Migration, Peer: s.r.shard})
+		s.startCall(req.To, shard.KindBeginMigration, &shard.Migration{
+			ID: req.Migration, CompletedBelow: req.Migration, Peer: s.r.shard,
+		})
 	default:
 		s.freezeDue = s.l.proposer.canPropose()
 	}
@@ -261,11 +267,14 @@ func (s *migrationSource) takeFreeze() *shard.Migration {
 	}
 	s.freezeDue = false
 	req := s.job.req
-	m := &shard.Migration{ID: req.Migration, CompletedBelow: req.Migration, Span: 1, Peer: req.To, Generation: s.r.m.Generation(),
-		Selector: s.job.nextSpan(), Leases: s.l.leases.checkpoint()}
+	m := &shard.Migration{ID: req.Migration, CompletedBelow: req.Migration, Span: 1, Peer: req.To,
+		Generation: s.r.m.Generation(),
+		Selector:   s.job.nextSpan(), Leases: s.l.leases.checkpoint()}
 	if len(m.Leases) > shard.MaxFreezeLeases {
 		// Keep the shortest leases. Omitted registrations get a full TTL.
-		slices.SortStableFunc(m.Leases, func(a, b shard.LeaseRemainder) int { return cmp.Compare(a.Remaining, b.Remaining) })
+		slices.SortStableFunc(m.Leases, func(a, b shard.LeaseRemainder) int {
+			return cmp.Compare(a.Remaining, b.Remaining)
+		})
 		m.Leases = m.Leases[:shard.MaxFreezeLeases]
 	}
 	for _, v := range s.r.m.Migrations() {
@@ -291,12 +300,14 @@ func (s *migrationSource) applied(o *op, res *shard.Result, proposed Time) {
 	case o.kind == shard.KindAssign:
 		// An assignment cancels earlier migrations and their frozen spans.
 		s.call, j.req, s.r.assign = nil, nil, nil
-		s.r.Log(raftgroup.LevelWarn, "applied ownership assignment from the placement map", "assignment", m.ID, "status", res.Status)
+		s.r.Log(raftgroup.LevelWarn, "applied ownership assignment from the placement map",
+			"assignment", m.ID, "status", res.Status)
 	case res.Status == shard.StatusWrongGeneration: // advance retries with the current generation
 	case m.Span == sealSpan:
 		if current {
 			j.completed = true
-			s.r.Log(raftgroup.LevelInfo, "migration completed", "migration", m.ID, "to_shard", uint32(m.Peer), "names_moved", j.moved)
+			s.r.Log(raftgroup.LevelInfo, "migration completed", "migration", m.ID, "to_shard", uint32(m.Peer),
+				"names_moved", j.moved)
 		}
 	case o.kind == shard.KindPurge:
 		s.w.counters.SpansMoved++

@@ -48,11 +48,13 @@ func TestMigration(t *testing.T) {
 		if len(rs) != 2 || rs[1].GetFailure().GetDetail().GetReason() != reason.Moved || rs[1].MovedTo != 2 {
 			t.Fatalf("waiter for %s got %v, want WAITING and MOVED", name, rs)
 		}
-		r := s.do(2, 9, &nodev1.Request{Op: &nodev1.Request_Describe{Describe: &nodev1.Describe{Name: name}}}).GetDescribe()
+		r := s.do(2, 9,
+			&nodev1.Request{Op: &nodev1.Request_Describe{Describe: &nodev1.Describe{Name: name}}}).GetDescribe()
 		if len(r.GetHolders()) != 1 || r.Holders[0].Token != token || r.Waiters != 1 {
 			t.Fatalf("%s at its new shard: %v", name, r)
 		}
-		if r := s.do(1, 9, &nodev1.Request{Op: &nodev1.Request_Describe{Describe: &nodev1.Describe{Name: name}}}); r.MovedTo != 2 {
+		if r := s.do(1, 9,
+			&nodev1.Request{Op: &nodev1.Request_Describe{Describe: &nodev1.Describe{Name: name}}}); r.MovedTo != 2 {
 			t.Fatalf("%s at its old shard: %v", name, r)
 		}
 	}
@@ -115,14 +117,16 @@ func TestMigrationToRemoteShard(t *testing.T) {
 	begun := s.now
 	m.finish(30 * second)
 	k, steps := n.w.Counters(), s.stepNet.sent
-	t.Logf("%d names in %d spans after %d ms; spans were frozen for %d ms at most; steps %v", held, k.SpansMoved, (s.now-begun)/milli, k.PauseLongest/uint64(milli), steps)
+	t.Logf("%d names in %d spans after %d ms; spans were frozen for %d ms at most; steps %v",
+		held, k.SpansMoved, (s.now-begun)/milli, k.PauseLongest/uint64(milli), steps)
 	if held != names || k.NamesMoved != names || k.SpansUnfrozen > 0 {
 		t.Errorf("of %d names %d have moved: %+v", held, k.NamesMoved, k)
 	}
 	if pause := Time(k.PauseLongest); pause < 2*away || pause > 3*away {
 		t.Errorf("spans were frozen for %d ms, %d round trips", pause/milli, pause/(2*away))
 	}
-	if steps[shard.KindImport] != int(k.SpansMoved) || steps[shard.KindRejectSpan] > 0 || steps[shard.KindBeginMigration] > 3 {
+	if steps[shard.KindImport] != int(k.SpansMoved) || steps[shard.KindRejectSpan] > 0 ||
+		steps[shard.KindBeginMigration] > 3 {
 		t.Errorf("%d spans took these steps: %v", k.SpansMoved, steps)
 	}
 	if k.SpansMoved < 4 || k.SpansMoved > 8 {

@@ -87,7 +87,9 @@ func (s *migrationSource) abortImport(reason string) {
 	f := &s.span
 	f.closeExport()
 	f.aborting, s.job.blockedReason = true, reason
-	s.startCall(f.to, shard.KindRejectSpan, &shard.Migration{ID: f.migration, CompletedBelow: f.migration, Span: f.number, Peer: s.r.shard, Generation: s.destGeneration})
+	s.startCall(f.to, shard.KindRejectSpan, &shard.Migration{
+		ID: f.migration, CompletedBelow: f.migration, Span: f.number, Peer: s.r.shard, Generation: s.destGeneration,
+	})
 }
 
 // handleSpanResult handles the destination's response to an Import or a Reject.
@@ -105,7 +107,8 @@ func (s *migrationSource) handleSpanResult(c *stepCall, res *shard.Result) {
 		f.outcome = m.SpanState
 	case c.kind == shard.KindRejectSpan:
 		s.call = c // retry until the destination decides
-		s.job.blockedReason = fmt.Sprintf("shard %d has neither imported nor rejected the span: %s", c.to, rejection(res))
+		s.job.blockedReason = fmt.Sprintf("shard %d has neither imported nor rejected the span: %s",
+			c.to, rejection(res))
 	case res.Status == shard.StatusOK && m.ExportIndex == c.migration.ExportIndex && !f.exported:
 		f.ackedChunks = m.Chunks
 	case res.Status == shard.StatusOK || res.Status == shard.StatusNoEffect:

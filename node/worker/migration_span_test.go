@@ -78,30 +78,39 @@ func TestWhileFrozen(t *testing.T) {
 		for _, r := range []*nodev1.Response{
 			h.request(h.c.acquireReq(h.c.seq, name, 0)),
 			h.request(&nodev1.Request{Op: &nodev1.Request_Describe{Describe: &nodev1.Describe{Name: name}}}),
-			h.request(&nodev1.Request{Op: &nodev1.Request_CheckToken{CheckToken: &nodev1.CheckToken{Name: name, Token: h.held[i]}}}),
+			h.request(&nodev1.Request{
+				Op: &nodev1.Request_CheckToken{CheckToken: &nodev1.CheckToken{Name: name, Token: h.held[i]}},
+			}),
 		} {
-			flagged := r.GetFailure().GetDetail().GetReason() == reason.Frozen && r.MovedTo == 2 && r.Failure.Detail.RetryAfterMs > 0
+			flagged := r.GetFailure().GetDetail().GetReason() == reason.Frozen && r.MovedTo == 2 &&
+				r.Failure.Detail.RetryAfterMs > 0
 			if flagged != frozen(name) {
 				t.Errorf("%s, frozen %v: %v", name, frozen(name), r)
 			}
 		}
 	}
-	inv := h.request(&nodev1.Request{Op: &nodev1.Request_Inventory{Inventory: &nodev1.Inventory{Registration: h.c.reg}}}).GetInventory()
+	inv := h.request(
+		&nodev1.Request{Op: &nodev1.Request_Inventory{Inventory: &nodev1.Inventory{Registration: h.c.reg}}}).GetInventory()
 	for _, x := range inv.GetHolds() {
 		if frozen(x.Name) {
 			t.Errorf("the inventory lists %s", x.Name)
 		}
 	}
-	if len(inv.GetHolds()) == 0 || len(inv.Holds) == len(h.names) || len(inv.MovedToShards) != 1 || inv.MovedToShards[0] != 2 {
+	if len(inv.GetHolds()) == 0 || len(inv.Holds) == len(h.names) || len(inv.MovedToShards) != 1 ||
+		inv.MovedToShards[0] != 2 {
 		t.Errorf("unexpected result: %v", inv)
 	}
-	if r := h.request(&nodev1.Request{Op: &nodev1.Request_List{List: &nodev1.List{}}}); r.GetFailure().GetDetail().GetReason() != reason.Frozen {
+	if r := h.request(
+		&nodev1.Request{Op: &nodev1.Request_List{List: &nodev1.List{}}}); r.GetFailure().GetDetail().GetReason() !=
+		reason.Frozen {
 		t.Errorf("list: %v", r)
 	}
 	if len(h.frozen()) == 0 {
 		t.Fatal("the span was unfrozen before the checks finished")
 	}
-	r := h.request(&nodev1.Request{Op: &nodev1.Request_Close{Close: &nodev1.CloseRegistration{Registration: h.c.reg, StreamGen: h.c.streamGen}}})
+	r := h.request(&nodev1.Request{
+		Op: &nodev1.Request_Close{Close: &nodev1.CloseRegistration{Registration: h.c.reg, StreamGen: h.c.streamGen}},
+	})
 	if e := r.GetClose().GetMovedToShards(); len(e) != 1 || e[0] != 2 {
 		t.Errorf("close: %v", r)
 	}
@@ -184,7 +193,9 @@ func TestDeadDestination(t *testing.T) {
 // source purges the span.
 func TestLostImportResponses(t *testing.T) {
 	h := newMigrationFixture(t, 53, 60_000)
-	h.stepNet.lose = func(st *MigrationStep, d *MigrationStepDone) bool { return st.Kind == shard.KindImport && d != nil }
+	h.stepNet.lose = func(st *MigrationStep, d *MigrationStepDone) bool {
+		return st.Kind == shard.KindImport && d != nil
+	}
 	h.finish(5 * second)
 	h.checkHeldAt(2)
 	if h.stepNet.sent[shard.KindRejectSpan] == 0 {
@@ -362,7 +373,8 @@ func TestMigrationEventsRequireResync(t *testing.T) {
 		if last.EventsDropped != flagged {
 			t.Errorf("%s: %v", when, last)
 		}
-		h.c.epoch = h.request(&nodev1.Request{Op: &nodev1.Request_Inventory{Inventory: &nodev1.Inventory{Registration: h.c.reg}}}).GetInventory().GetEpoch()
+		h.c.epoch = h.request(
+			&nodev1.Request{Op: &nodev1.Request_Inventory{Inventory: &nodev1.Inventory{Registration: h.c.reg}}}).GetInventory().GetEpoch()
 	}
 	renew("at first", false)
 	h.freeze()
@@ -418,6 +430,7 @@ func TestManySpans(t *testing.T) {
 	if lists == 0 {
 		t.Error("no list completed during the migration")
 	}
-	t.Logf("%d spans in %d ms; spans were frozen for %d ms, at most %d", x.SpansMoved, (s.now-begun)/milli, Time(x.PauseSum/x.SpansMoved)/milli, Time(x.PauseLongest)/milli)
+	t.Logf("%d spans in %d ms; spans were frozen for %d ms, at most %d",
+		x.SpansMoved, (s.now-begun)/milli, Time(x.PauseSum/x.SpansMoved)/milli, Time(x.PauseLongest)/milli)
 	s.checkReplicas()
 }

@@ -50,7 +50,9 @@ func (s *migrationSource) maybeSend() {
 		c.attempts = c.attempts[1:]
 	}
 	c.retryAt = w.now + s.job.timeout(stepTimeout)
-	w.out.MigrationSteps = append(w.out.MigrationSteps, MigrationStep{ID: w.lastStepID, Shard: c.to, Kind: c.kind, Migration: c.migration})
+	w.out.MigrationSteps = append(w.out.MigrationSteps, MigrationStep{
+		ID: w.lastStepID, Shard: c.to, Kind: c.kind, Migration: c.migration,
+	})
 }
 
 // migrationStepDone routes a destination's response to the leader that sent the step.
@@ -107,8 +109,11 @@ func (w *Worker) admitMigrationStep(q *MigrationStep) {
 	case r.leader == nil:
 		d.Err, d.Leader = ErrNotLeader, r.remoteLeader()
 	case !isMigrationStep(q.Kind) || q.Migration.Validate(q.Kind, q.Shard) != nil:
-		d.Result = shard.Result{Status: shard.StatusInvalid, Migration: &shard.MigrationResult{Generation: r.m.Generation()}}
-	case r.leader.proposer.pendingCommands >= w.cfg.Limits.PendingCommands*5/4, r.leader.proposer.pendingBytes >= w.cfg.Limits.PendingBytes*5/4:
+		d.Result = shard.Result{
+			Status: shard.StatusInvalid, Migration: &shard.MigrationResult{Generation: r.m.Generation()},
+		}
+	case r.leader.proposer.pendingCommands >= w.cfg.Limits.PendingCommands*5/4,
+		r.leader.proposer.pendingBytes >= w.cfg.Limits.PendingBytes*5/4:
 		w.counters.Rejected++
 		d.Err = ErrOverloaded
 	default:

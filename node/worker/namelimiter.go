@@ -45,7 +45,9 @@ type nameBucket struct {
 
 // charge accounts for one acquire. It returns zeros if the acquire is admitted, and otherwise the exceeded
 // limit per second and a retry delay.
-func (b *nameLimiter) charge(at Time, name uint64, rate int, queues, backlogged bool) (limit int, retryAfter time.Duration) {
+func (b *nameLimiter) charge(
+	at Time, name uint64, rate int, queues, backlogged bool,
+) (limit int, retryAfter time.Duration) {
 	b.rotateWindow(at)
 	n := b.find(at, name)
 	if n == nil { // all buckets are in use, so the load is spread over many names
@@ -119,12 +121,14 @@ func (l *leader) admitAcquire(stream StreamID, id uint64, c *shard.Command) bool
 	l.stats.recordAttempt(w.now, l.r.m, c.Name)
 	if l.ready {
 		backlogged := l.proposer.pendingCommands >= w.cfg.Limits.PendingCommands/8
-		limit, retryAfter := l.limiter.charge(w.now, hash, w.cfg.Limits.NameAcquires, c.Wait >= minQueueingWait, backlogged)
+		limit, retryAfter := l.limiter.charge(w.now, hash, w.cfg.Limits.NameAcquires, c.Wait >= minQueueingWait,
+			backlogged)
 		if limit != 0 && !l.r.m.HasAcquire(c.Registration, c.Acquire, c.Name) {
 			w.counters.Rejected++
 			w.counters.NameRejected++
-			f := fail(codes.ResourceExhausted, reason.ShardOverloaded, "this lock exceeds %d acquires per second (limit name_acquires) on a shard with other load: "+
-				"wait in its queue instead of retrying, or use finer-grained locks", limit)
+			f := fail(codes.ResourceExhausted, reason.ShardOverloaded,
+				"this lock exceeds %d acquires per second (limit name_acquires) on a shard with other load: "+
+					"wait in its queue instead of retrying, or use finer-grained locks", limit)
 			f.Detail.Field, f.Detail.Rule = "name", "must not exceed the per-name acquire rate"
 			f.Detail.Shard, f.Detail.LimitName, f.Detail.LimitValue = uint32(l.r.shard), "name_acquires", uint64(limit)
 			f.Detail.RetryAfterMs = uint64(retryAfter.Milliseconds())

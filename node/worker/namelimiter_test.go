@@ -85,7 +85,8 @@ func TestHotNameDoesNotStarveShard(t *testing.T) {
 		l := s.leader(1)
 		sentAt := map[uint64]Time{}
 		s.onReply = func(_ *simNode, r Reply) {
-			if at, ok := sentAt[r.Response.GetId()]; ok && r.Response.GetAcquire().GetGranted() != nil && s.now-at <= 50*milli {
+			if at, ok := sentAt[r.Response.GetId()]; ok && r.Response.GetAcquire().GetGranted() != nil &&
+				s.now-at <= 50*milli {
 				granted++
 			}
 			delete(s.responses, r.Response.GetId())
@@ -140,14 +141,16 @@ func TestNameOverLimit(t *testing.T) {
 		}
 	}
 	d := rejected.GetDetail()
-	if codes.Code(rejected.GetCode()) != codes.ResourceExhausted || d.GetLimitName() != "name_acquires" || d.LimitValue != 10 || d.RetryAfterMs < 20 || d.RetryAfterMs > 1000 {
+	if codes.Code(rejected.GetCode()) != codes.ResourceExhausted || d.GetLimitName() != "name_acquires" ||
+		d.LimitValue != 10 || d.RetryAfterMs < 20 || d.RetryAfterMs > 1000 {
 		t.Fatalf("unexpected result: %v", rejected)
 	}
 	// The gateway repeats the wait, as after a change of leader.
 	if r := s.do(1, c.stream, c.acquireReq(waits, "hot", 60_000)); r.GetAcquire().GetWaiting() == nil {
 		t.Errorf("a wait that is known was rejected: %v", r)
 	}
-	if r := s.do(1, c.stream, &nodev1.Request{Op: c.acquireReq(c.seq+1, "hot", 60_000).Op}); r.GetAcquire().GetWaiting() == nil {
+	if r := s.do(1, c.stream,
+		&nodev1.Request{Op: c.acquireReq(c.seq+1, "hot", 60_000).Op}); r.GetAcquire().GetWaiting() == nil {
 		t.Errorf("a queueing acquire was starved by try-locks: %v", r)
 	}
 	if n := s.leader(1).w.Counters().NameRejected; n == 0 {

@@ -98,7 +98,10 @@ func (p *proposer) admit(stream StreamID, id uint64, c *shard.Command, waited Ti
 		r.shed(stream, id)
 	case c.Kind != shard.KindAcquire || p.l.admitAcquire(stream, id, c):
 		p.account(1, commandSize(c))
-		p.queue = append(p.queue, queued{op: op{stream: stream, id: id, kind: c.Kind, reg: c.Registration, acq: c.Acquire, name: c.Name}, cmd: *c, at: p.w.now})
+		p.queue = append(p.queue, queued{
+			op: op{stream: stream, id: id, kind: c.Kind, reg: c.Registration, acq: c.Acquire, name: c.Name}, cmd: *c,
+			at: p.w.now,
+		})
 		r.Wake()
 	}
 }
@@ -115,7 +118,9 @@ func (p *proposer) queueDelay() Time {
 // enqueueInternal queues a command ahead of all client commands. stepID is the ID of its MigrationStep, or 0.
 func (p *proposer) enqueueInternal(c shard.Command, stepID uint64) {
 	p.account(1, commandSize(&c))
-	p.internal = append(p.internal, queued{op: op{id: stepID, kind: c.Kind, reg: c.Registration, acq: c.Acquire, migration: c.Migration}, cmd: c})
+	p.internal = append(p.internal, queued{
+		op: op{id: stepID, kind: c.Kind, reg: c.Registration, acq: c.Acquire, migration: c.Migration}, cmd: c,
+	})
 }
 
 // enqueueTimers queues the commands for the state machine's due timers, unless an earlier batch is unapplied.
@@ -133,7 +138,8 @@ func (p *proposer) enqueueTimers() {
 
 // entryDue reports whether an entry is needed regardless of client commands.
 func (p *proposer) entryDue() bool {
-	return len(p.internal) > 0 || p.needEntry || p.l.ready && p.w.now-p.lastProposed >= timeEntryInterval && p.r.m.HasClientTimers()
+	return len(p.internal) > 0 || p.needEntry || p.l.ready && p.w.now-p.lastProposed >= timeEntryInterval &&
+		p.r.m.HasClientTimers()
 }
 
 // nextDeadline returns the next time at which a proposal becomes due, or 0.
@@ -203,7 +209,8 @@ func (p *proposer) flush() bool {
 			ops: make([]op, 0, min(len(internal)+len(queue), limits.BatchCommands))}
 		batch.Commands = batch.Commands[:0]
 		fill := func(qs []queued) []queued {
-			for len(qs) > 0 && len(next.ops) < limits.BatchCommands && (next.bytes+commandSize(&qs[0].cmd) <= limits.BatchBytes || len(next.ops) == 0) {
+			for len(qs) > 0 && len(next.ops) < limits.BatchCommands &&
+				(next.bytes+commandSize(&qs[0].cmd) <= limits.BatchBytes || len(next.ops) == 0) {
 				next.bytes += commandSize(&qs[0].cmd)
 				next.ops = append(next.ops, qs[0].op)
 				batch.Commands = append(batch.Commands, qs[0].cmd)
@@ -245,7 +252,9 @@ func (p *proposer) proposeEntry(o op, data []byte, size int) bool {
 	if !p.l.raft.Propose(&raftpb.Entry{Data: data}) {
 		return false
 	}
-	p.inflight = append(p.inflight, proposal{index: p.l.raft.LastIndex, term: p.r.group.Term, at: p.w.now, ops: []op{o}, bytes: size})
+	p.inflight = append(p.inflight, proposal{
+		index: p.l.raft.LastIndex, term: p.r.group.Term, at: p.w.now, ops: []op{o}, bytes: size,
+	})
 	return true
 }
 

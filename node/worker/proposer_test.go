@@ -15,7 +15,8 @@ func TestProposalsAreCopied(t *testing.T) {
 	s := newSim(t, 1, 1, 1)
 	r := s.waitLeader(1).w.byShard[1]
 	data := []byte("some bytes")
-	if err := r.group.Raft.Step(&raftpb.Message{Type: raftpb.MsgProp.Enum(), From: new(r.group.ID), Entries: []*raftpb.Entry{{Data: data}}}); err != nil {
+	if err := r.group.Raft.Step(&raftpb.Message{Type: raftpb.MsgProp.Enum(), From: new(r.group.ID),
+		Entries: []*raftpb.Entry{{Data: data}}}); err != nil {
 		t.Fatal(err)
 	}
 	rd := r.group.Raft.Ready()
@@ -41,7 +42,8 @@ func TestFlowControl(t *testing.T) {
 		ids = append(ids, s.send(n, c.stream, 1, c.acquireReq(c.seq, s.nameIn(1, 2), 0)))
 	}
 	rel := s.send(n, c.stream, 1, &nodev1.Request{Op: &nodev1.Request_Release{Release: &nodev1.Release{
-		Header: &nodev1.SessionHeader{Registration: c.reg, StreamGen: 1}, Id: &nodev1.AcquireId{Seq: 1}, Name: name, Token: token}}})
+		Header: &nodev1.SessionHeader{Registration: c.reg, StreamGen: 1}, Id: &nodev1.AcquireId{Seq: 1}, Name: name,
+		Token: token}}})
 	s.run(second)
 	rejected := 0
 	for _, id := range ids {
@@ -49,7 +51,8 @@ func TestFlowControl(t *testing.T) {
 			t.Fatalf("request %d: %v", id, s.responses[id])
 		}
 		if f := s.responses[id][0].Failure; f != nil {
-			if d := f.Detail; d.Reason != reason.ShardOverloaded || d.RetryAfterMs == 0 || d.LimitName != "pending_commands" {
+			if d := f.Detail; d.Reason != reason.ShardOverloaded || d.RetryAfterMs == 0 ||
+				d.LimitName != "pending_commands" {
 				t.Fatalf("unexpected result: %v", f)
 			}
 			rejected++
@@ -68,6 +71,7 @@ func TestFlowControl(t *testing.T) {
 		t.Errorf("the release got %v", s.responses[rel])
 	}
 	if r := n.w.byShard[1]; r.leader.proposer.pendingCommands != 0 || r.leader.proposer.pendingBytes != 0 {
-		t.Errorf("idle shard has %d pending commands and %d bytes, want 0", r.leader.proposer.pendingCommands, r.leader.proposer.pendingBytes)
+		t.Errorf("idle shard has %d pending commands and %d bytes, want 0",
+			r.leader.proposer.pendingCommands, r.leader.proposer.pendingBytes)
 	}
 }

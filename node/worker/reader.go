@@ -70,7 +70,9 @@ func (r *replica) rejectRead(it *readItem, err error) {
 		}
 		out.MembersSet = append(out.MembersSet, resp)
 	case it.migration != nil:
-		out.MigrationProgress = append(out.MigrationProgress, MigrationProgress{ID: it.migration.ID, Err: err, Leader: r.remoteLeader(), Term: r.group.Term})
+		out.MigrationProgress = append(out.MigrationProgress, MigrationProgress{
+			ID: it.migration.ID, Err: err, Leader: r.remoteLeader(), Term: r.group.Term,
+		})
 	case it.locate != nil:
 		it.locate.result.LeaderHints = append(it.locate.result.LeaderHints, r.leaderHint())
 		it.locate.done(r.w)
@@ -106,7 +108,8 @@ func (rd *reader) dispatch(it *readItem) {
 	case it.locate != nil:
 		if v, ok := rd.r.m.Lookup(it.locate.session); ok {
 			it.locate.result.Located = append(it.locate.result.Located, &nodev1.Located{
-				Shard: uint32(rd.r.shard), Registration: uint64(v.Registration), Epoch: v.Epoch, StreamGen: v.StreamGen})
+				Shard: uint32(rd.r.shard), Registration: uint64(v.Registration), Epoch: v.Epoch,
+				StreamGen: v.StreamGen})
 		}
 		it.locate.done(rd.w)
 	case it.req.GetInventory() != nil:
@@ -175,13 +178,17 @@ func (l *leader) describe(v shard.LockView) *lockv1.DescribeResponse {
 		v.Queue[i].Waiting += elapsed
 	}
 	v.Delayed -= elapsed
-	d := &lockv1.DescribeResponse{Name: v.Name, Holders: holders(v.Holders), Waiters: uint64(v.Waiters), Mode: lockv1.Mode(v.Mode),
+	d := &lockv1.DescribeResponse{Name: v.Name, Holders: holders(v.Holders), Waiters: uint64(v.Waiters),
+		Mode:  lockv1.Mode(v.Mode),
 		Limit: v.Limit, Shard: uint32(l.r.shard), DelayedMs: uint64((max(v.Delayed, 0) + ms - 1) / ms)}
 	for i, h := range v.Holders {
 		d.Holders[i].Session = hex.EncodeToString(h.Session[:])
 	}
 	for _, q := range v.Queue {
-		d.Queue = append(d.Queue, &lockv1.Waiter{Client: q.Client, Session: hex.EncodeToString(q.Session[:]), Mode: lockv1.Mode(q.Mode), Permits: q.Permits, WaitingMs: uint64(max(q.Waiting, 0) / ms)})
+		d.Queue = append(d.Queue, &lockv1.Waiter{
+			Client: q.Client, Session: hex.EncodeToString(q.Session[:]), Mode: lockv1.Mode(q.Mode), Permits: q.Permits,
+			WaitingMs: uint64(max(q.Waiting, 0) / ms),
+		})
 	}
 	return d
 }
@@ -202,7 +209,9 @@ func (w *Worker) locate(s StreamID, id uint64, q *nodev1.Locate) {
 		return
 	}
 	// The initial count keeps an immediate rejection from completing the call during the loop.
-	c := &locateCall{stream: s, id: id, session: shard.SessionID(q.SessionId), pending: 1, result: &nodev1.LocateResult{}}
+	c := &locateCall{
+		stream: s, id: id, session: shard.SessionID(q.SessionId), pending: 1, result: &nodev1.LocateResult{},
+	}
 	for _, r := range w.replicas {
 		if r.m != nil && r.group.Initialized() {
 			c.pending++

@@ -37,7 +37,9 @@ func (ls *lessor) notifyIfEnded(x *renewal, k *lockv1.KnownEpoch) {
 	if !m.HasEnded(reg) {
 		return
 	}
-	e := &lockv1.RegistrationEndedEvent{Shard: k.Shard, Registration: k.Registration, MovedToShards: shardIDs(m.MigrationTargets(reg))}
+	e := &lockv1.RegistrationEndedEvent{
+		Shard: k.Shard, Registration: k.Registration, MovedToShards: shardIDs(m.MigrationTargets(reg)),
+	}
 	if v, ok := m.Ended(x.session); ok && v.Registration == reg {
 		e.Reason, e.Actor, e.Comment = lostReason(v.Reason), v.Actor, v.Comment
 	}
@@ -100,8 +102,10 @@ func (ls *lessor) acknowledge(it *readItem) {
 			c.EventsDropped = true
 			continue
 		}
-		c.Events = append(c.Events, &lockv1.EpochEvent{Epoch: e.Epoch, Kind: &lockv1.EpochEvent_Lost{Lost: &lockv1.LostHold{
-			Name: e.Name, Token: uint64(e.Token), Seq: e.Acquire.Seq, Reason: lostReason(e.Reason), Actor: e.Actor, Comment: e.Comment}}})
+		c.Events = append(c.Events,
+			&lockv1.EpochEvent{Epoch: e.Epoch, Kind: &lockv1.EpochEvent_Lost{Lost: &lockv1.LostHold{
+				Name: e.Name, Token: uint64(e.Token), Seq: e.Acquire.Seq, Reason: lostReason(e.Reason), Actor: e.Actor,
+				Comment: e.Comment}}})
 	}
 	reply := x.response()
 	reply.Acks = append(reply.Acks, c)

@@ -51,7 +51,10 @@ func newReplica(w *Worker, c *Replica) (r *replica, err error) {
 	default:
 		r.setMachine(shard.New(shard.Config{ID: c.Shard}), nil)
 	}
-	cfg := raftgroup.Config{Tick: w.cfg.Tick, ElectionTick: w.cfg.ElectionTick, HeartbeatTick: w.cfg.HeartbeatTick, DebugLog: w.cfg.DebugLog}
+	cfg := raftgroup.Config{
+		Tick: w.cfg.Tick, ElectionTick: w.cfg.ElectionTick, HeartbeatTick: w.cfg.HeartbeatTick,
+		DebugLog: w.cfg.DebugLog,
+	}
 	if r.group, err = raftgroup.New(cfg, r, &c.State, c.Peers); err != nil {
 		return nil, err
 	}
@@ -94,7 +97,8 @@ func (r *replica) Send(to NodeID, m *raftpb.Message) {
 // receive steps an inbound raft message. Invalid messages are counted and dropped.
 func (w *Worker) receive(m *RaftMessage) {
 	r := w.byShard[m.Shard]
-	if r == nil || m.Msg == nil || !r.group.Valid(m.Peer, m.Msg) || m.Msg.GetType() == raftpb.MsgSnap && !m.hasRestoredState() {
+	if r == nil || m.Msg == nil || !r.group.Valid(m.Peer, m.Msg) || m.Msg.GetType() == raftpb.MsgSnap &&
+		!m.hasRestoredState() {
 		w.counters.Misdirected++
 		if m.SnapshotFile != "" {
 			w.out.RemoveFiles = append(w.out.RemoveFiles, m.SnapshotFile)
@@ -228,7 +232,8 @@ func (r *replica) reportLeader() {
 		return
 	}
 	if r.reported.Leader != now.Leader || r.reported.Term != now.Term {
-		r.Log(raftgroup.LevelInfo, "leader changed", "term", now.Term, "leader", uint64(now.Leader), "replica", r.group.ID)
+		r.Log(raftgroup.LevelInfo, "leader changed", "term", now.Term, "leader", uint64(now.Leader),
+			"replica", r.group.ID)
 	}
 	r.reported = now
 	r.w.out.Leaders = append(r.w.out.Leaders, now)

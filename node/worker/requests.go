@@ -36,7 +36,8 @@ func (w *Worker) request(q *arrival) {
 	}
 	r := w.lockReplica(shard.ID(req.GetShard()))
 	if r == nil {
-		f := fail(codes.Unavailable, reason.NotLeader, "node %d has no replica of lock shard %d", w.cfg.Node, req.GetShard())
+		f := fail(codes.Unavailable, reason.NotLeader, "node %d has no replica of lock shard %d",
+			w.cfg.Node, req.GetShard())
 		f.Detail.Shard, f.Detail.RetryAfterMs = req.GetShard(), 100
 		w.reject(q.Stream, req.GetId(), f, &nodev1.LeaderHint{Shard: req.GetShard()})
 		return
@@ -127,7 +128,8 @@ func command(req *nodev1.Request, c *shard.Command) *lockv1.Failure {
 		}
 		return acquireID(q.Id, c, false)
 	case *nodev1.Request_Close:
-		c.Kind, c.Registration, c.StreamGen = shard.KindClose, shard.Registration(op.Close.Registration), op.Close.StreamGen
+		c.Kind, c.Registration, c.StreamGen = shard.KindClose, shard.Registration(op.Close.Registration),
+			op.Close.StreamGen
 		switch op.Close.Reason {
 		case lockv1.LostReason_LOST_REASON_REVOKED:
 			c.Reason = shard.ReasonRevoked
@@ -143,7 +145,8 @@ func command(req *nodev1.Request, c *shard.Command) *lockv1.Failure {
 		return checkRegistration(c)
 	case *nodev1.Request_ForceRelease:
 		q := op.ForceRelease
-		c.Kind, c.Name, c.Token, c.Actor, c.Comment = shard.KindForceRelease, q.Name, shard.Token(q.Token), q.Actor, q.Reason
+		c.Kind, c.Name, c.Token, c.Actor, c.Comment = shard.KindForceRelease, q.Name, shard.Token(q.Token), q.Actor,
+			q.Reason
 		if q.Token > maxToken {
 			return invalid("token", "must be at most 9007199254740991")
 		}
@@ -196,7 +199,8 @@ func acquireCommand(q *nodev1.Acquire, c *shard.Command) *lockv1.Failure {
 }
 
 func copyHeader(a *nodev1.SessionHeader, c *shard.Command) {
-	c.Registration, c.StreamGen, c.FirstIncompleteSeq = shard.Registration(a.GetRegistration()), a.GetStreamGen(), a.GetFirstIncompleteSeq()
+	c.Registration, c.StreamGen, c.FirstIncompleteSeq = shard.Registration(a.GetRegistration()), a.GetStreamGen(),
+		a.GetFirstIncompleteSeq()
 }
 
 func acquireID(id *nodev1.AcquireId, c *shard.Command, required bool) *lockv1.Failure {
@@ -255,7 +259,9 @@ func updateLinksCommand(q *nodev1.UpdateLinks, c *shard.Command) *lockv1.Failure
 		if u.Op < nodev1.LinkOp_LINK_OP_ADD || u.Op > nodev1.LinkOp_LINK_OP_REMOVE {
 			return invalid("op", "must be add, activate, deactivate or remove")
 		}
-		c.Links = append(c.Links, shard.LinkUpdate{Shard: shard.ID(u.Shard), Op: shard.LinkOp(u.Op), Version: u.Version})
+		c.Links = append(c.Links, shard.LinkUpdate{
+			Shard: shard.ID(u.Shard), Op: shard.LinkOp(u.Op), Version: u.Version,
+		})
 	}
 	return checkRegistration(c)
 }

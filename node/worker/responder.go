@@ -56,7 +56,8 @@ func (rs *responder) respond(o *op, res *shard.Result, proposed Time) {
 		resp.Result = &nodev1.Response_UpdateLinks{UpdateLinks: &nodev1.UpdateLinksResult{LeaseMs: uint64(left / ms)}}
 	case shard.KindClose:
 		resp.Result = &nodev1.Response_Close{Close: &nodev1.CloseResult{HoldsReleased: uint64(res.NumEnded),
-			Client: res.Client, WaitsEnded: uint64(res.Waits), Lost: lostHolds(res.Lost, shard.ReasonRevoked, res.Actor, res.Comment),
+			Client: res.Client, WaitsEnded: uint64(res.Waits), Lost: lostHolds(res.Lost, shard.ReasonRevoked, res.Actor,
+				res.Comment),
 			MovedToShards: shardIDs(res.MigrationTargets)}}
 	case shard.KindForceRelease:
 		resp.Result = &nodev1.Response_ForceRelease{ForceRelease: &lockv1.ForceReleaseResponse{
@@ -89,7 +90,8 @@ func (rs *responder) trackAcquire(o *op, res *shard.Result, proposed Time) *node
 			rs.waiters[key] = waiter{o.stream, o.id, o.name}
 		}
 		return &nodev1.AcquireResult{State: &nodev1.AcquireResult_Waiting{Waiting: &lockv1.WaitingEvent{
-			Seq: o.acq.Seq, Position: uint64(max(res.Position, 0)), Shard: uint32(rs.r.shard), Registration: uint64(o.reg), Holders: holders(res.Holders)}}}
+			Seq: o.acq.Seq, Position: uint64(max(res.Position, 0)), Shard: uint32(rs.r.shard),
+			Registration: uint64(o.reg), Holders: holders(res.Holders)}}}
 	}
 	delete(rs.waiters, key)
 	if res.State == shard.AcquireGranted {
@@ -107,13 +109,16 @@ func (rs *responder) sendAcquire(s StreamID, id uint64, res *nodev1.AcquireResul
 //
 // Any successor honours this lease: it grants either a full TTL from a later time, or the time in a lease
 // checkpoint, after which no deadline moves (W6). If an expiry is in flight, the lease is 0.
-func (rs *responder) granted(reg shard.Registration, acq shard.AcquireID, token shard.Token, epoch uint64, proposed Time) *nodev1.AcquireResult {
+func (rs *responder) granted(
+	reg shard.Registration, acq shard.AcquireID, token shard.Token, epoch uint64, proposed Time,
+) *nodev1.AcquireResult {
 	var left int64
 	if proposed != 0 && rs.l.leases.table != nil {
 		left, _ = rs.l.leases.table.Remaining(reg, int64(proposed))
 	}
 	return &nodev1.AcquireResult{State: &nodev1.AcquireResult_Granted{Granted: &lockv1.GrantedEvent{
-		Seq: acq.Seq, Token: uint64(token), LeaseMs: uint64(left / ms), Shard: uint32(rs.r.shard), Registration: uint64(reg), Epoch: epoch}}}
+		Seq: acq.Seq, Token: uint64(token), LeaseMs: uint64(left / ms), Shard: uint32(rs.r.shard),
+		Registration: uint64(reg), Epoch: epoch}}}
 }
 
 func acquireEnded(acq shard.AcquireID, reason shard.Reason, hs []shard.HolderView) *nodev1.AcquireResult {
@@ -133,7 +138,8 @@ func (rs *responder) notify(ev *shard.Event, proposed Time) {
 		if !ok {
 			return
 		}
-		if place, to := r.m.Locate(ev.Name); place != shard.LocationLocal && ev.Reason == shard.ReasonRegistrationEnded {
+		if place, to := r.m.Locate(ev.Name); place != shard.LocationLocal &&
+			ev.Reason == shard.ReasonRegistrationEnded {
 			// The migration's destination may already have imported the wait, which then continues there.
 			rs.redirect(w, to)
 		} else {
@@ -142,11 +148,13 @@ func (rs *responder) notify(ev *shard.Event, proposed Time) {
 	case shard.EventLost:
 		rs.push(ev, &nodev1.Push{Event: &nodev1.Push_Lost{Lost: &lockv1.LostEvent{
 			Shard: uint32(r.shard), Registration: uint64(ev.Registration), Epoch: ev.Epoch,
-			Hold: &lockv1.LostHold{Name: ev.Name, Token: uint64(ev.Token), Seq: ev.Acquire.Seq, Reason: lostReason(ev.Reason),
-				Actor: ev.Actor, Comment: ev.Comment}}}})
+			Hold: &lockv1.LostHold{Name: ev.Name, Token: uint64(ev.Token), Seq: ev.Acquire.Seq,
+				Reason: lostReason(ev.Reason),
+				Actor:  ev.Actor, Comment: ev.Comment}}}})
 	case shard.EventRegistrationEnded:
 		rs.push(ev, &nodev1.Push{Event: &nodev1.Push_RegistrationEnded{
-			RegistrationEnded: &lockv1.RegistrationEndedEvent{Shard: uint32(r.shard), Registration: uint64(ev.Registration), Reason: lostReason(ev.Reason),
+			RegistrationEnded: &lockv1.RegistrationEndedEvent{Shard: uint32(r.shard),
+				Registration: uint64(ev.Registration), Reason: lostReason(ev.Reason),
 				Actor: ev.Actor, Comment: ev.Comment, MovedToShards: shardIDs(r.m.MigrationTargets(ev.Registration))}}})
 		delete(rs.streams, ev.Registration)
 	case shard.EventMoved:
@@ -180,7 +188,9 @@ func (rs *responder) takeWaiters(match func(name string) bool) (ws []waiter) {
 			delete(rs.waiters, k)
 		}
 	}
-	slices.SortFunc(ws, func(a, b waiter) int { return cmp.Or(cmp.Compare(a.stream, b.stream), cmp.Compare(a.id, b.id)) })
+	slices.SortFunc(ws, func(a, b waiter) int {
+		return cmp.Or(cmp.Compare(a.stream, b.stream), cmp.Compare(a.id, b.id))
+	})
 	return ws
 }
 

@@ -15,7 +15,8 @@ func TestClosedStreamDoesNotDivertGrant(t *testing.T) {
 	s.run(100 * milli)
 	request := func(c *client, stream StreamID) *nodev1.Request {
 		return &nodev1.Request{Op: &nodev1.Request_Acquire{Acquire: &nodev1.Acquire{
-			Header: &nodev1.SessionHeader{Registration: c.reg, StreamGen: c.streamGen}, Id: &nodev1.AcquireId{Seq: 1}, Name: "x", Mode: 1, WaitMs: 60_000}}}
+			Header: &nodev1.SessionHeader{Registration: c.reg, StreamGen: c.streamGen}, Id: &nodev1.AcquireId{Seq: 1},
+			Name: "x", Mode: 1, WaitMs: 60_000}}}
 	}
 	granted := s.do(1, a.stream, request(a, a.stream)).GetAcquire().GetGranted()
 	if granted == nil {
@@ -32,7 +33,8 @@ func TestClosedStreamDoesNotDivertGrant(t *testing.T) {
 	late := s.send(n, old, 1, request(b, old)) // delayed by a full inbox
 	s.run(100 * milli)
 	s.do(1, a.stream, &nodev1.Request{Op: &nodev1.Request_Release{Release: &nodev1.Release{
-		Header: &nodev1.SessionHeader{Registration: a.reg, StreamGen: a.streamGen}, Id: &nodev1.AcquireId{Seq: 1}, Name: "x", Token: granted.Token}}})
+		Header: &nodev1.SessionHeader{Registration: a.reg, StreamGen: a.streamGen}, Id: &nodev1.AcquireId{Seq: 1},
+		Name: "x", Token: granted.Token}}})
 	s.run(500 * milli)
 	gotGrant := func(id uint64) bool {
 		for _, r := range s.responses[id] {
@@ -43,7 +45,8 @@ func TestClosedStreamDoesNotDivertGrant(t *testing.T) {
 		return false
 	}
 	if !gotGrant(resend) || gotGrant(late) {
-		t.Errorf("grant sent to the new stream: %v, to the closed stream: %v; want true, false", gotGrant(resend), gotGrant(late))
+		t.Errorf("grant sent to the new stream: %v, to the closed stream: %v; want true, false",
+			gotGrant(resend), gotGrant(late))
 	}
 }
 

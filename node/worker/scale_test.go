@@ -39,8 +39,10 @@ func (s *sim) registerMany(id shard.ID, n int, ttlMS uint64) {
 		registered := await(ids)
 		for i := range ids {
 			ids[i] = s.send(lead, stream, id, &nodev1.Request{Op: &nodev1.Request_Acquire{Acquire: &nodev1.Acquire{
-				Header: &nodev1.SessionHeader{Registration: registered[i].GetRegister().GetRegistration(), StreamGen: 1},
-				Id:     &nodev1.AcquireId{Seq: 1}, Name: s.nameIn(id, left-i), Mode: lockv1.Mode_MODE_EXCLUSIVE}}})
+				Header: &nodev1.SessionHeader{
+					Registration: registered[i].GetRegister().GetRegistration(), StreamGen: 1,
+				},
+				Id: &nodev1.AcquireId{Seq: 1}, Name: s.nameIn(id, left-i), Mode: lockv1.Mode_MODE_EXCLUSIVE}}})
 		}
 		for _, r := range await(ids) {
 			if r.GetAcquire().GetGranted() == nil {
@@ -93,7 +95,8 @@ func TestMassExpiry(t *testing.T) {
 		}
 		if sessions() == 1 {
 			over = s.now
-			t.Logf("%d sessions ended within %d ms; a pair took at most %d ms, before %d ms; %d pairs", count, (over-begun)/milli, worst/milli, baseline/milli, i)
+			t.Logf("%d sessions ended within %d ms; a pair took at most %d ms, before %d ms; %d pairs",
+				count, (over-begun)/milli, worst/milli, baseline/milli, i)
 			break
 		}
 	}

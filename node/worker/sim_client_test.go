@@ -80,7 +80,9 @@ func (s *sim) do(id shard.ID, stream StreamID, req *nodev1.Request) *nodev1.Resp
 }
 
 func (c *client) acquireReq(seq uint64, name string, waitMS uint64) *nodev1.Request {
-	return &nodev1.Request{Op: &nodev1.Request_Acquire{Acquire: &nodev1.Acquire{Header: &nodev1.SessionHeader{Registration: c.reg, StreamGen: c.streamGen},
+	return &nodev1.Request{Op: &nodev1.Request_Acquire{Acquire: &nodev1.Acquire{Header: &nodev1.SessionHeader{
+		Registration: c.reg, StreamGen: c.streamGen,
+	},
 		Id: &nodev1.AcquireId{Seq: seq}, Name: name, Mode: lockv1.Mode_MODE_EXCLUSIVE, WaitMs: waitMS}}}
 }
 
@@ -104,7 +106,8 @@ func (c *client) mustAcquire(name string) uint64 {
 func (c *client) release(seq uint64, name string, token uint64) *nodev1.Response {
 	c.s.t.Helper()
 	return c.s.do(c.shard, c.stream, &nodev1.Request{Op: &nodev1.Request_Release{Release: &nodev1.Release{
-		Header: &nodev1.SessionHeader{Registration: c.reg, StreamGen: c.streamGen}, Id: &nodev1.AcquireId{Seq: seq}, Name: name, Token: token}}})
+		Header: &nodev1.SessionHeader{Registration: c.reg, StreamGen: c.streamGen}, Id: &nodev1.AcquireId{Seq: seq},
+		Name: name, Token: token}}})
 }
 
 // renew sends one heartbeat to the nodes given, or to all that are up.
@@ -116,9 +119,10 @@ func (c *client) renew(nodes ...*simNode) uint64 {
 	}
 	for _, n := range nodes {
 		if n.up {
-			n.in.Renewals = append(n.in.Renewals, Renewals{Stream: c.stream, Batch: &nodev1.RenewBatch{Renewals: []*nodev1.Renew{{
-				SessionId: c.session[:], Number: c.number, ListId: c.number, StreamGen: c.streamGen,
-				Known: []*lockv1.KnownEpoch{{Shard: uint32(c.shard), Registration: c.reg, Epoch: c.epoch}}}}}})
+			n.in.Renewals = append(n.in.Renewals, Renewals{Stream: c.stream,
+				Batch: &nodev1.RenewBatch{Renewals: []*nodev1.Renew{{
+					SessionId: c.session[:], Number: c.number, ListId: c.number, StreamGen: c.streamGen,
+					Known: []*lockv1.KnownEpoch{{Shard: uint32(c.shard), Registration: c.reg, Epoch: c.epoch}}}}}})
 		}
 	}
 	return c.number

@@ -186,7 +186,8 @@ func (n *simNode) checkChanges(d *logstore.ReplicaState) {
 			continue
 		}
 		if last > d.HardState.Commit {
-			n.s.t.Fatalf("node %d shard %d stores a conf change at %d, but the previous one at %d is above the stored commit index %d",
+			n.s.t.Fatalf("node %d shard %d stores a conf change at %d, but the previous one at %d is above the "+
+				"stored commit index %d",
 				n.id, d.Shard, e.GetIndex(), last, d.HardState.Commit)
 		}
 		last = e.GetIndex()

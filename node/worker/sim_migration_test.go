@@ -126,7 +126,9 @@ type migrationDriver struct {
 var lastDriveID uint64
 
 func (s *sim) migrate(migration uint64, from, to shard.ID, names ...shard.Selector) *migrationDriver {
-	return &migrationDriver{s: s, from: from, q: DriveMigration{Shard: from, Migration: migration, To: to, Names: names}}
+	return &migrationDriver{
+		s: s, from: from, q: DriveMigration{Shard: from, Migration: migration, To: to, Names: names},
+	}
 }
 
 // act repeats the request every 100 ms and reports whether the migration has completed.

@@ -143,7 +143,8 @@ func newSim(t testing.TB, seed uint64, nodes, shards int, opts ...func(*sim)) *s
 		cryptotest.SetGlobalRandom(t, seed) // raft's election jitter
 	}
 	s := &sim{t: t, rng: rand.New(rand.NewPCG(seed, 7)), now: second, delayMax: 1 * milli, cut: map[[2]NodeID]bool{},
-		responses: map[uint64][]*nodev1.Response{}, transfers: map[uint64]TransferDone{}, proposed: map[uint64]MapProposed{},
+		responses: map[uint64][]*nodev1.Response{}, transfers: map[uint64]TransferDone{},
+		proposed:   map[uint64]MapProposed{},
 		membersSet: map[uint64]MembersSet{}, placed: &Placement{Generation: 1}, nextReplica: 1 << 20}
 	for i := range shards {
 		s.shards = append(s.shards, shard.ID(i+1))
@@ -152,7 +153,8 @@ func newSim(t testing.TB, seed uint64, nodes, shards int, opts ...func(*sim)) *s
 		o(s)
 	}
 	for i := range nodes {
-		n := &simNode{s: s, id: NodeID(i + 1), disk: map[shard.ID]*logstore.ReplicaState{}, tombs: map[shard.ID]uint64{},
+		n := &simNode{s: s, id: NodeID(i + 1), disk: map[shard.ID]*logstore.ReplicaState{},
+			tombs: map[shard.ID]uint64{},
 			files: map[string][]byte{}, syncTime: 1 * milli}
 		s.nodes = append(s.nodes, n)
 	}
@@ -169,11 +171,13 @@ func (s *sim) replicaID(id shard.ID, n NodeID) uint64 {
 }
 
 func (s *sim) initialMap() *placementv1.Map {
-	m := &placementv1.Map{ClusterId: "00112233445566778899aabbccddeeff", Generation: 1, NextNodeId: 100, NextShardId: 1000, NextReplicaId: 1 << 20,
+	m := &placementv1.Map{ClusterId: "00112233445566778899aabbccddeeff", Generation: 1, NextNodeId: 100,
+		NextShardId: 1000, NextReplicaId: 1 << 20,
 		Pins: []*placementv1.Pin{{Region: "eu"}}}
 	for _, n := range s.nodes {
-		m.Nodes = append(m.Nodes, &placementv1.Node{Id: uint64(n.id), Name: fmt.Sprintf("n%d", n.id), Address: fmt.Sprintf("127.0.0.1:%d", 7000+n.id),
-			Region: "eu", Zone: fmt.Sprintf("z%d", n.id)})
+		m.Nodes = append(m.Nodes, &placementv1.Node{Id: uint64(n.id), Name: fmt.Sprintf("n%d", n.id),
+			Address: fmt.Sprintf("127.0.0.1:%d", 7000+n.id),
+			Region:  "eu", Zone: fmt.Sprintf("z%d", n.id)})
 	}
 	for i, id := range append([]shard.ID{0}, s.shards...) {
 		sh := &placementv1.Shard{Id: uint32(id), Region: "eu", Generation: 1}
@@ -233,8 +237,9 @@ func (n *simNode) bootstrap(m *placementv1.Map) {
 		for _, r := range sh.Replicas {
 			cs.Voters = append(cs.Voters, r.Id)
 		}
-		n.disk[id] = &logstore.ReplicaState{Shard: id, Replica: n.s.replicaID(id, n.id), HardState: logstore.HardState{Term: startTerm, Commit: startIndex},
-			Base: logstore.Base{Index: startIndex, Term: startTerm, ConfState: cs, Snapshot: name}}
+		n.disk[id] = &logstore.ReplicaState{Shard: id, Replica: n.s.replicaID(id, n.id),
+			HardState: logstore.HardState{Term: startTerm, Commit: startIndex},
+			Base:      logstore.Base{Index: startIndex, Term: startTerm, ConfState: cs, Snapshot: name}}
 	}
 }
 
@@ -333,14 +338,19 @@ func (s *sim) post(from *simNode, m RaftMessage) {
 			s.t.Fatalf("node %d shard %d sends a snapshot whose file %q is gone", from.id, m.Shard, m.SnapshotFile)
 		}
 	}
-	if s.isCut(from.id, p.to) || s.rng.Float64() < s.drop || p.content != nil && s.snapshotOK != nil && !s.snapshotOK(p.to) {
+	if s.isCut(from.id, p.to) || s.rng.Float64() < s.drop || p.content != nil && s.snapshotOK != nil &&
+		!s.snapshotOK(p.to) {
 		if p.content != nil {
-			from.in.SnapshotsSent = append(from.in.SnapshotsSent, SnapshotSent{Shard: m.Shard, Replica: m.Msg.GetTo(), Err: errors.New("dropped")})
+			from.in.SnapshotsSent = append(from.in.SnapshotsSent, SnapshotSent{
+				Shard: m.Shard, Replica: m.Msg.GetTo(), Err: errors.New("dropped"),
+			})
 		}
 		return
 	}
 	if p.content != nil && from.damaged[m.SnapshotFile] {
-		from.in.SnapshotsSent = append(from.in.SnapshotsSent, SnapshotSent{Shard: m.Shard, Replica: m.Msg.GetTo(), Err: errors.New("damaged"), Damaged: true})
+		from.in.SnapshotsSent = append(from.in.SnapshotsSent, SnapshotSent{
+			Shard: m.Shard, Replica: m.Msg.GetTo(), Err: errors.New("damaged"), Damaged: true,
+		})
 		return
 	}
 	for {
@@ -363,7 +373,9 @@ func (s *sim) arrive(p packet) {
 	n := s.nodes[p.to-1]
 	sent := func(err error) {
 		if f := s.nodes[p.from-1]; p.content != nil && f.up {
-			f.in.SnapshotsSent = append(f.in.SnapshotsSent, SnapshotSent{Shard: p.m.Shard, Replica: p.m.Msg.GetTo(), Err: err})
+			f.in.SnapshotsSent = append(f.in.SnapshotsSent, SnapshotSent{
+				Shard: p.m.Shard, Replica: p.m.Msg.GetTo(), Err: err,
+			})
 		}
 	}
 	if !n.up {
@@ -457,9 +469,12 @@ func (n *simNode) advance() {
 
 func (n *simNode) pending() bool {
 	i := &n.in
-	return len(i.Messages)+i.Ticks+len(i.Requests)+len(i.Renewals)+len(i.Synced)+len(i.StreamsClosed)+len(i.SnapshotsSent)+
-		len(i.SnapshotsWritten)+len(i.PeersDown)+len(i.Unreachable)+len(i.Transfers)+len(i.MapProposals)+len(i.SetMembers)+
-		len(i.DriveMigration)+len(i.MigrationSteps)+len(i.MigrationStepsDone) > 0 || i.ProcessPause > 0 || i.Placement != nil
+	return len(i.Messages)+i.Ticks+len(i.Requests)+len(i.Renewals)+len(i.Synced)+len(i.StreamsClosed)+
+		len(i.SnapshotsSent)+
+		len(i.SnapshotsWritten)+len(i.PeersDown)+len(i.Unreachable)+len(i.Transfers)+len(i.MapProposals)+
+		len(i.SetMembers)+
+		len(i.DriveMigration)+len(i.MigrationSteps)+len(i.MigrationStepsDone) > 0 || i.ProcessPause > 0 ||
+		i.Placement != nil
 }
 
 func (n *simNode) step() {
@@ -539,7 +554,8 @@ func (n *simNode) persist(a *logstore.Append) {
 		n.disk[a.Shard] = d
 	}
 	if d.Replica != a.Replica {
-		n.s.t.Fatalf("node %d: write for replica %d of shard %d, but the disk has replica %d", n.id, a.Replica, a.Shard, d.Replica)
+		n.s.t.Fatalf("node %d: write for replica %d of shard %d, but the disk has replica %d",
+			n.id, a.Replica, a.Shard, d.Replica)
 	}
 	if a.ResetLog {
 		d.Entries = nil

@@ -85,7 +85,9 @@ func (s *snapshotter) maybeWrite() {
 		s.lastIndex, s.conf, s.logBytes = r.sm.Applied(), r.group.Log.Conf, 0
 		s.writing = fmt.Sprintf("%d-%d-%d.snap", r.shard, r.group.ID, s.lastIndex)
 		s.w.snapshotWrites++
-		s.w.out.Snapshots = append(s.w.out.Snapshots, WriteSnapshot{Shard: r.shard, Index: s.lastIndex, File: s.writing, Snapshot: r.sm.snapshot()})
+		s.w.out.Snapshots = append(s.w.out.Snapshots, WriteSnapshot{
+			Shard: r.shard, Index: s.lastIndex, File: s.writing, Snapshot: r.sm.snapshot(),
+		})
 	}
 }
 
@@ -151,7 +153,9 @@ func (s *snapshotter) baseDurable(base *logstore.Base) {
 
 func (s *snapshotter) removeObsolete() {
 	s.obsolete = slices.DeleteFunc(s.obsolete, func(o obsoleteFile) bool {
-		if !o.successorDurable || slices.ContainsFunc(s.sending, func(x outgoingSnapshot) bool { return x.file == o.name }) {
+		if !o.successorDurable || slices.ContainsFunc(s.sending, func(x outgoingSnapshot) bool {
+			return x.file == o.name
+		}) {
 			return false
 		}
 		s.w.out.RemoveFiles = append(s.w.out.RemoveFiles, o.name)
@@ -162,7 +166,9 @@ func (s *snapshotter) removeObsolete() {
 // attachFile sets the file of an outbound MsgSnap. It returns false if the message must be dropped.
 func (s *snapshotter) attachFile(m *RaftMessage) bool {
 	to, index := m.Msg.GetTo(), m.Msg.GetSnapshot().GetMetadata().GetIndex()
-	if index != s.r.group.Log.Base.Index || slices.ContainsFunc(s.sending, func(x outgoingSnapshot) bool { return x.replica == to }) {
+	if index != s.r.group.Log.Base.Index || slices.ContainsFunc(s.sending, func(x outgoingSnapshot) bool {
+		return x.replica == to
+	}) {
 		// The snapshot was superseded in this step, or an earlier one is still in flight. Raft will retry.
 		s.r.group.Raft.ReportSnapshot(to, raft.SnapshotFailure)
 		return false
@@ -186,7 +192,8 @@ func (s *snapshotter) sent(res *SnapshotSent) {
 	}
 	if res.Damaged && !s.damaged {
 		s.damaged = true
-		s.r.Log(raftgroup.LevelError, "local snapshot is damaged; writing a new one after the next entry", "file", s.r.group.Log.Base.Snapshot)
+		s.r.Log(raftgroup.LevelError, "local snapshot is damaged; writing a new one after the next entry",
+			"file", s.r.group.Log.Base.Snapshot)
 	}
 	s.r.group.Raft.ReportSnapshot(res.Replica, status)
 	s.r.Wake()
@@ -194,7 +201,8 @@ func (s *snapshotter) sent(res *SnapshotSent) {
 
 // hasRestoredState reports whether an inbound MsgSnap has a file and a state machine of the right type and index.
 func (m *RaftMessage) hasRestoredState() bool {
-	return m.SnapshotFile != "" && m.restoredIndex() == m.Msg.GetSnapshot().GetMetadata().GetIndex() && (m.Restored != nil) == (m.Shard != 0)
+	return m.SnapshotFile != "" && m.restoredIndex() == m.Msg.GetSnapshot().GetMetadata().GetIndex() &&
+		(m.Restored != nil) == (m.Shard != 0)
 }
 
 func (m *RaftMessage) restoredIndex() uint64 {
@@ -235,11 +243,14 @@ func (s *snapshotter) beforeAppend(m *raftpb.Message) {
 func (s *snapshotter) install(md *raftpb.SnapshotMetadata) {
 	r, in := s.r, s.incoming
 	if in == nil || in.restoredIndex() != md.GetIndex() {
-		panic(fmt.Sprintf("worker: shard %d: raft accepted a snapshot at index %d that was not received", r.shard, md.GetIndex()))
+		panic(fmt.Sprintf("worker: shard %d: raft accepted a snapshot at index %d that was not received",
+			r.shard, md.GetIndex()))
 	}
 	s.w.sessions.removeAll(r)
 	r.setMachine(in.Restored, in.RestoredMap)
-	base := logstore.Base{Index: md.GetIndex(), Term: md.GetTerm(), ConfState: md.GetConfState(), Snapshot: in.SnapshotFile}
+	base := logstore.Base{
+		Index: md.GetIndex(), Term: md.GetTerm(), ConfState: md.GetConfState(), Snapshot: in.SnapshotFile,
+	}
 	s.setBase(base)
 	r.group.Log.Reset(base)
 	s.incoming, s.logBytes, s.lastIndex, s.damaged = nil, 0, base.Index, false

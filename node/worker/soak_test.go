@@ -102,7 +102,9 @@ func (k *soak) read() {
 	if c.token == 0 || !n.up || !k.released[c.token] && !c.leaseValid() {
 		return
 	}
-	id := k.send(n, 1<<40, 1, &nodev1.Request{Op: &nodev1.Request_CheckToken{CheckToken: &nodev1.CheckToken{Name: c.name, Token: c.token}}})
+	id := k.send(n, 1<<40, 1, &nodev1.Request{
+		Op: &nodev1.Request_CheckToken{CheckToken: &nodev1.CheckToken{Name: c.name, Token: c.token}},
+	})
 	k.reads[id] = soakRead{c, c.token, k.released[c.token]}
 }
 
@@ -268,7 +270,8 @@ func (c *soaker) act() {
 	case releasing:
 		if again {
 			c.requestID = send(&nodev1.Request{Op: &nodev1.Request_Release{Release: &nodev1.Release{
-				Header: &nodev1.SessionHeader{Registration: c.reg, StreamGen: c.streamGen}, Id: &nodev1.AcquireId{Seq: c.seq}, Name: c.name, Token: c.token}}})
+				Header: &nodev1.SessionHeader{Registration: c.reg, StreamGen: c.streamGen},
+				Id:     &nodev1.AcquireId{Seq: c.seq}, Name: c.name, Token: c.token}}})
 		}
 	}
 }
@@ -292,7 +295,10 @@ func runSoak(t *testing.T, seed uint64, opts ...func(*sim)) {
 			o(s)
 		}
 	})
-	k := &soak{sim: s, byID: map[uint64]*soaker{}, tokens: map[string]uint64{}, reads: map[uint64]soakRead{}, released: map[uint64]bool{}}
+	k := &soak{
+		sim: s, byID: map[uint64]*soaker{}, tokens: map[string]uint64{}, reads: map[uint64]soakRead{},
+		released: map[uint64]bool{},
+	}
 	s.waitLeader(1)
 	for range 12 {
 		k.cs = append(k.cs, &soaker{client: s.client(1, 2_000), k: k})
@@ -312,7 +318,8 @@ func runSoak(t *testing.T, seed uint64, opts ...func(*sim)) {
 		for _, c := range k.cs {
 			if c.leaseValid() {
 				if o := holders[c.name]; o != nil {
-					t.Fatalf("seed %d at %d ms: clients %d (token %d) and %d (token %d) both hold %s", seed, s.now/milli, o.stream, o.token, c.stream, c.token, c.name)
+					t.Fatalf("seed %d at %d ms: clients %d (token %d) and %d (token %d) both hold %s",
+						seed, s.now/milli, o.stream, o.token, c.stream, c.token, c.name)
 				}
 				holders[c.name] = c
 			}
@@ -397,13 +404,16 @@ func runSoak(t *testing.T, seed uint64, opts ...func(*sim)) {
 			c.Renewals += x.Renewals
 			c.Misdirected += x.Misdirected
 		}
-		t.Logf("seed %d: %d grants, %d reads, %d transfers, %d moves, %+v", seed, k.grants, k.served, transferID, k.moves, c)
+		t.Logf("seed %d: %d grants, %d reads, %d transfers, %d moves, %+v",
+			seed, k.grants, k.served, transferID, k.moves, c)
 	}
 }
 
 // Identical inputs produce byte-identical outputs (W9).
 func TestDeterminism(t *testing.T) {
-	for desc, run := range map[string]func(*testing.T, uint64, ...func(*sim)){"soak": runSoak, "migrations": runMigrationSoak} {
+	for desc, run := range map[string]func(*testing.T, uint64, ...func(*sim)){
+		"soak": runSoak, "migrations": runMigrationSoak,
+	} {
 		var sums [2]uint64
 		for i := range sums {
 			h := fnv.New64a()
@@ -420,7 +430,8 @@ func TestDeterminism(t *testing.T) {
 // traceTo returns a trace function that writes the workers' output to h.
 func traceTo(h io.Writer) func(*simNode, *Input, *Output) {
 	return func(n *simNode, _ *Input, o *Output) {
-		fmt.Fprint(h, n.id, n.s.now, o.Next, len(o.Snapshots), o.RemoveFiles, o.Leaders, o.Transfers, o.Logs, o.MigrationProgress)
+		fmt.Fprint(h, n.id, n.s.now, o.Next, len(o.Snapshots), o.RemoveFiles, o.Leaders, o.Transfers, o.Logs,
+			o.MigrationProgress)
 		for _, m := range o.Messages {
 			b, _ := proto.MarshalOptions{Deterministic: true}.Marshal(m.Msg)
 			fmt.Fprint(h, m.Shard, m.Peer, b)

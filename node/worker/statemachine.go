@@ -38,7 +38,8 @@ func (r *replica) setMachine(locks *shard.Machine, meta *placement.Machine) {
 func (r *replica) apply(m *raftpb.Message) {
 	for _, e := range m.GetEntries() {
 		if err := r.applyEntry(e); err != nil {
-			r.w.fatal(fmt.Errorf("shard %d replica %d can't apply entry %d of term %d: %w", r.shard, r.group.ID, e.GetIndex(), e.GetTerm(), err))
+			r.w.fatal(fmt.Errorf("shard %d replica %d can't apply entry %d of term %d: %w",
+				r.shard, r.group.ID, e.GetIndex(), e.GetTerm(), err))
 			return
 		}
 	}

@@ -65,7 +65,8 @@ func (w *Worker) Status(id shard.ID) (Status, bool) {
 	if r == nil {
 		return Status{}, false
 	}
-	s := Status{Shard: id, Replica: r.group.ID, Term: r.group.Term, Leader: r.group.LeaderNode(), Ready: r.readyLeader(), Commit: r.group.Log.Hard.Commit,
+	s := Status{Shard: id, Replica: r.group.ID, Term: r.group.Term, Leader: r.group.LeaderNode(),
+		Ready: r.readyLeader(), Commit: r.group.Log.Hard.Commit,
 		Applied: r.sm.Applied(), LastIndex: r.group.Log.Last(), LogBytes: r.group.Log.Bytes,
 		Queued: len(r.transfer.parked), PastCommit: r.commits.past, StalledNS: int64(r.group.SyncDelay())}
 	if l := r.leader; l != nil {
@@ -87,7 +88,8 @@ func (w *Worker) Status(id shard.ID) (Status, bool) {
 	}
 	if r.m != nil {
 		st := r.m.Stats()
-		s.Holds, s.Waits, s.Sessions, s.MachineBytes = int(st.Holds), int(st.Waits), int(st.Registrations), int64(st.Bytes)
+		s.Holds, s.Waits, s.Sessions, s.MachineBytes = int(st.Holds), int(st.Waits), int(st.Registrations),
+			int64(st.Bytes)
 	}
 	return s, true
 }

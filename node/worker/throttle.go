@@ -42,7 +42,8 @@ func (t *hotLockThrottle) delayUntil(m *shard.Machine, queue []queued, inflight 
 		c := &queue[i].cmd
 		waiters, held := m.Queue(c.Name)
 		// The commands in flight could free the lock only if they outnumber its waiters.
-		onlyEnqueue = onlyEnqueue && c.Kind == shard.KindAcquire && c.Wait >= minQueueingWait && held && inflight <= waiters
+		onlyEnqueue = onlyEnqueue && c.Kind == shard.KindAcquire && c.Wait >= minQueueingWait && held &&
+			inflight <= waiters
 		onlyHot = onlyHot && waiters >= hotLockWaiters
 	}
 	if onlyEnqueue {
@@ -59,7 +60,8 @@ func (t *hotLockThrottle) delayUntil(m *shard.Machine, queue []queued, inflight 
 func (t *hotLockThrottle) granted(now, proposed Time, otherCommands uint64) {
 	t.cooldownUntil = now + min(cooldownFactor*(now-proposed), maxCooldown)
 	if elapsed := now - t.sampledAt; elapsed >= Time(time.Second) {
-		t.competing = t.sampledAt != 0 && Time(otherCommands-t.otherCommands)*Time(time.Second) >= minCompetingRate*elapsed
+		t.competing = t.sampledAt != 0 &&
+			Time(otherCommands-t.otherCommands)*Time(time.Second) >= minCompetingRate*elapsed
 		t.sampledAt, t.otherCommands = now, otherCommands
 	}
 }

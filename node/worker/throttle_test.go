@@ -51,7 +51,8 @@ func TestEnqueueOnlyAcquiresAreBatched(t *testing.T) {
 	name = other
 	s.run(100 * milli)
 	s.send(n, holder.stream, 1, &nodev1.Request{Op: &nodev1.Request_Release{Release: &nodev1.Release{
-		Header: &nodev1.SessionHeader{Registration: holder.reg, StreamGen: holder.streamGen}, Id: &nodev1.AcquireId{Seq: holder.seq}, Name: other, Token: token}}})
+		Header: &nodev1.SessionHeader{Registration: holder.reg, StreamGen: holder.streamGen},
+		Id:     &nodev1.AcquireId{Seq: holder.seq}, Name: other, Token: token}}})
 	s.run(1)
 	id, sent := request(30_000), s.now
 	s.until(second, "the grant", func() bool { return len(s.responses[id]) > 0 })
@@ -110,7 +111,8 @@ func TestHotLockIsThrottled(t *testing.T) {
 	const held = 20 * milli
 	alone, loaded, short, slow := serve(20, false, 0), serve(20, true, 0), serve(4, true, 0), serve(20, true, held)-held
 	inMS := func(t Time) float64 { return float64(t) / float64(milli) }
-	t.Logf("ms per grant: %.1f alone, %.1f with other load, %.1f with a short queue, %.1f beyond a long hold", inMS(alone), inMS(loaded), inMS(short), inMS(slow))
+	t.Logf("ms per grant: %.1f alone, %.1f with other load, %.1f with a short queue, %.1f beyond a long hold",
+		inMS(alone), inMS(loaded), inMS(short), inMS(slow))
 	if loaded < 2*alone || loaded > 5*alone || short > alone+alone/4 || slow > alone+alone/4 {
 		t.Error("want throttling only with other load, a long queue and short holds")
 	}

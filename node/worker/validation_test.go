@@ -22,7 +22,11 @@ func TestInvalidRequests(t *testing.T) {
 		c.acquireReq(1, "", 0),
 		c.acquireReq(1, "a\x00b", 0),
 		c.acquireReq(1, "x", 1<<60),
-		{Op: &nodev1.Request_Register{Register: &nodev1.Register{SessionId: []byte("short"), Client: "c", TtlMs: 10_000}}},
+		{
+			Op: &nodev1.Request_Register{
+				Register: &nodev1.Register{SessionId: []byte("short"), Client: "c", TtlMs: 10_000},
+			},
+		},
 		{Op: &nodev1.Request_Register{Register: &nodev1.Register{SessionId: c.session[:], Client: "c", TtlMs: 1}}},
 		{Op: &nodev1.Request_Register{Register: &nodev1.Register{SessionId: c.session[:], TtlMs: 10_000}}},
 		{Op: &nodev1.Request_Release{Release: &nodev1.Release{Name: "x", Token: 1 << 60}}},
@@ -56,7 +60,9 @@ func TestDamagedState(t *testing.T) {
 		st := *n.disk[1]
 		st.Base.Index, st.HardState = startIndex, logstore.HardState{Term: 5, Commit: 10}
 		st.Entries = nil
-		return Replica{Shard: 1, Replica: st.Replica, State: st, Machine: m, Peers: []Peer{{Replica: st.Replica, Node: 1}}}
+		return Replica{
+			Shard: 1, Replica: st.Replica, State: st, Machine: m, Peers: []Peer{{Replica: st.Replica, Node: 1}},
+		}
 	}
 	for name, breakIt := range map[string]func(*Replica){
 		"":                  func(*Replica) {},

@@ -76,7 +76,8 @@ func New(cfg Config) (*Worker, error) {
 	for i := range cfg.Replicas {
 		r, err := newReplica(w, &cfg.Replicas[i])
 		if err != nil {
-			return nil, fmt.Errorf("worker: shard %d replica %d: %w", cfg.Replicas[i].Shard, cfg.Replicas[i].Replica, err)
+			return nil, fmt.Errorf("worker: shard %d replica %d: %w", cfg.Replicas[i].Shard, cfg.Replicas[i].Replica,
+				err)
 		}
 		w.replicas = append(w.replicas, r)
 		w.byShard[r.shard] = r

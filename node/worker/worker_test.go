@@ -79,7 +79,8 @@ func TestWaitLimit(t *testing.T) {
 	at := s.now
 	id := s.send(n, b.stream, 1, b.acquireReq(1, name, 1500))
 	s.until(3*second, "the end of the wait", func() bool { return len(s.responses[id]) == 2 })
-	if e := s.responses[id][1].GetAcquire().GetEnded(); e == nil || e.Reason.String() != "END_REASON_WAIT_TIMEOUT" || len(e.Holders) != 1 {
+	if e := s.responses[id][1].GetAcquire().GetEnded(); e == nil || e.Reason.String() != "END_REASON_WAIT_TIMEOUT" ||
+		len(e.Holders) != 1 {
 		t.Fatalf("unexpected result: %v", s.responses[id][1])
 	}
 	if took := s.now - at; took < 1500*milli || took > 1600*milli {
@@ -188,7 +189,9 @@ func TestDeposedLeader(t *testing.T) {
 	s.partition(n.id)
 	before := acks.byNode[n.id]
 	cutAt := s.now
-	read := s.send(n, c.stream, 1, &nodev1.Request{Op: &nodev1.Request_Describe{Describe: &nodev1.Describe{Name: name}}})
+	read := s.send(n, c.stream, 1, &nodev1.Request{
+		Op: &nodev1.Request_Describe{Describe: &nodev1.Describe{Name: name}},
+	})
 	s.until(10*second, "a new leader", func() bool {
 		if (s.now/milli)%100 == 0 {
 			c.renew(n) // only at the old leader
@@ -293,7 +296,9 @@ func TestRestartOfAll(t *testing.T) {
 			s.waitLeader(id)
 		}
 		for _, h := range holds {
-			d := s.do(h.c.shard, 1, &nodev1.Request{Op: &nodev1.Request_CheckToken{CheckToken: &nodev1.CheckToken{Name: h.name, Token: h.token}}})
+			d := s.do(h.c.shard, 1, &nodev1.Request{
+				Op: &nodev1.Request_CheckToken{CheckToken: &nodev1.CheckToken{Name: h.name, Token: h.token}},
+			})
 			if !d.GetCheckToken().GetCurrent() {
 				t.Fatalf("hold of %s with token %d is gone: %v", h.name, h.token, d)
 			}
@@ -315,7 +320,9 @@ func TestLocate(t *testing.T) {
 	c.mustAcquire(s.nameIn(1, 1))
 	found, hints := 0, 0
 	for _, n := range s.nodes {
-		id := s.send(n, c.stream, 0, &nodev1.Request{Op: &nodev1.Request_Locate{Locate: &nodev1.Locate{SessionId: c.session[:]}}})
+		id := s.send(n, c.stream, 0, &nodev1.Request{
+			Op: &nodev1.Request_Locate{Locate: &nodev1.Locate{SessionId: c.session[:]}},
+		})
 		s.until(second, "the response", func() bool { return len(s.responses[id]) == 1 })
 		l := s.responses[id][0].GetLocate()
 		found += len(l.GetLocated())
@@ -329,7 +336,8 @@ func TestLocate(t *testing.T) {
 	if found != 1 || hints != 6 {
 		t.Fatalf("got %d locations and %d leader hints, want 1 and 6", found, hints)
 	}
-	inv := s.do(1, 1, &nodev1.Request{Op: &nodev1.Request_Inventory{Inventory: &nodev1.Inventory{Registration: c.reg}}}).GetInventory()
+	inv := s.do(1, 1,
+		&nodev1.Request{Op: &nodev1.Request_Inventory{Inventory: &nodev1.Inventory{Registration: c.reg}}}).GetInventory()
 	if len(inv.GetHolds()) != 1 {
 		t.Fatalf("inventory %v", inv)
 	}
@@ -337,12 +345,14 @@ func TestLocate(t *testing.T) {
 	if len(ls.GetLocks()) != 1 || ls.More {
 		t.Fatalf("list %v", ls)
 	}
-	rs := s.do(1, 1, &nodev1.Request{Op: &nodev1.Request_ListRegistrations{ListRegistrations: &nodev1.ListRegistrations{}}}).GetListRegistrations()
+	rs := s.do(1, 1,
+		&nodev1.Request{Op: &nodev1.Request_ListRegistrations{ListRegistrations: &nodev1.ListRegistrations{}}}).GetListRegistrations()
 	if len(rs.GetRegistrations()) != 1 || rs.Registrations[0].Holds != 1 {
 		t.Fatalf("registrations %v", rs)
 	}
 	other := s.nameIn(2, 1)
-	if r := s.do(1, 1, &nodev1.Request{Op: &nodev1.Request_Describe{Describe: &nodev1.Describe{Name: other}}}); r.GetFailure().GetDetail().GetReason() != reason.NotOwner {
+	if r := s.do(1, 1,
+		&nodev1.Request{Op: &nodev1.Request_Describe{Describe: &nodev1.Describe{Name: other}}}); r.GetFailure().GetDetail().GetReason() != reason.NotOwner {
 		t.Fatalf("describe of a foreign name: %v", r)
 	}
 }

@@ -45,7 +45,8 @@ type settings struct {
 
 func main() {
 	var s settings
-	flag.StringVar(&s.binary, "binary", os.Getenv("MORTISE_BIN"), "the mortise program; default: $MORTISE_BIN, else bin/mortise")
+	flag.StringVar(&s.binary, "binary", os.Getenv("MORTISE_BIN"),
+		"the mortise program; default: $MORTISE_BIN, else bin/mortise")
 	flag.DurationVar(&s.ttl, "ttl", 10*time.Second, "TTL of the workers' sessions")
 	flag.DurationVar(&s.freeze, "freeze", 25*time.Second, "how long to freeze worker A; must exceed the TTL")
 	flag.StringVar(&s.postgres, "postgres", "", "PostgreSQL connection string; default: SQLite in a temporary file")
@@ -100,7 +101,8 @@ func run(s settings) error {
 	if err != nil {
 		return err
 	}
-	a := exec.Command(self, "--worker-endpoint", endpoint, "--worker-database", s.database, "--postgres", s.postgres, "--ttl", s.ttl.String())
+	a := exec.Command(self, "--worker-endpoint", endpoint, "--worker-database", s.database, "--postgres", s.postgres,
+		"--ttl", s.ttl.String())
 	a.Stderr = os.Stderr
 	out, err := a.StdoutPipe()
 	if err != nil {
@@ -152,7 +154,9 @@ func run(s settings) error {
 
 // workerB waits for the lock and pays.
 func workerB(ctx context.Context, endpoint string, st *store, ttl time.Duration, frozen time.Time) error {
-	client, err := mortise.Open(ctx, mortise.Config{Endpoints: []string{endpoint}, ClientName: "worker-B", SessionTTL: ttl})
+	client, err := mortise.Open(ctx, mortise.Config{
+		Endpoints: []string{endpoint}, ClientName: "worker-B", SessionTTL: ttl,
+	})
 	if err != nil {
 		return err
 	}
@@ -164,8 +168,11 @@ func workerB(ctx context.Context, endpoint string, st *store, ttl time.Duration,
 	if err != nil {
 		return err
 	}
-	logf("B", "acquired the lock with token %d, %v after A froze (TTL %v)", g.Token(), time.Since(frozen).Round(time.Millisecond), ttl)
-	if err := st.fence.Tx(ctx, st.db, g, func(tx *sql.Tx) error { return st.pay(ctx, tx, "B", g.Token()) }); err != nil {
+	logf("B", "acquired the lock with token %d, %v after A froze (TTL %v)",
+		g.Token(), time.Since(frozen).Round(time.Millisecond), ttl)
+	if err := st.fence.Tx(ctx, st.db, g, func(tx *sql.Tx) error {
+		return st.pay(ctx, tx, "B", g.Token())
+	}); err != nil {
 		return err
 	}
 	logf("B", "paid; the store recorded its token")
@@ -180,7 +187,9 @@ func workerA(s settings) error {
 		return err
 	}
 	defer st.db.Close()
-	client, err := mortise.Open(ctx, mortise.Config{Endpoints: []string{s.endpoint}, ClientName: "worker-A", SessionTTL: s.ttl})
+	client, err := mortise.Open(ctx, mortise.Config{
+		Endpoints: []string{s.endpoint}, ClientName: "worker-A", SessionTTL: s.ttl,
+	})
 	if err != nil {
 		return err
 	}
@@ -248,7 +257,8 @@ func (st *store) create(ctx context.Context) error {
 }
 
 func (st *store) pay(ctx context.Context, tx *sql.Tx, actor string, token mortise.Token) error {
-	_, err := tx.ExecContext(ctx, "INSERT INTO mortise_demo_payments (invoice, paid_by, token) VALUES ($1, $2, $3)", invoice, actor, int64(token))
+	_, err := tx.ExecContext(ctx, "INSERT INTO mortise_demo_payments (invoice, paid_by, token) VALUES ($1, $2, $3)",
+		invoice, actor, int64(token))
 	return err
 }
 

@@ -15,7 +15,8 @@ import (
 
 // codes maps error kinds to the exit codes documented in "mortise help exit-codes".
 var codes = map[cli.Kind]int{
-	cli.Failed: 1, cli.Usage: 2, cli.Degraded: 3, cli.NotFound: 66, cli.Unreachable: 69, cli.NotAcquired: 75, cli.Denied: 77,
+	cli.Failed: 1, cli.Usage: 2, cli.Degraded: 3, cli.NotFound: 66, cli.Unreachable: 69, cli.NotAcquired: 75,
+	cli.Denied:    77,
 	cli.BadConfig: 78, cli.LockLost: 80, cli.NotStarted: 125, cli.CantExecute: 126, cli.NoCommand: 127,
 }
 
@@ -28,12 +29,16 @@ func main() {
 		signal.Notify(interrupted, syscall.SIGINT)
 	}
 	signals := make(chan os.Signal, 16)
-	signal.Notify(signals, syscall.SIGINT, syscall.SIGTERM, syscall.SIGHUP, syscall.SIGQUIT, syscall.SIGUSR1, syscall.SIGUSR2, syscall.SIGWINCH)
+	signal.Notify(signals, syscall.SIGINT, syscall.SIGTERM, syscall.SIGHUP, syscall.SIGQUIT, syscall.SIGUSR1,
+		syscall.SIGUSR2, syscall.SIGWINCH)
 	self, err := os.Executable()
 	if err != nil {
 		self = os.Args[0]
 	}
-	env := &cli.Env{In: os.Stdin, Out: os.Stdout, Err: os.Stderr, Environ: os.Environ(), Signals: signals, Self: self, Version: version}
+	env := &cli.Env{
+		In: os.Stdin, Out: os.Stdout, Err: os.Stderr, Environ: os.Environ(), Signals: signals, Self: self,
+		Version: version,
+	}
 	status := code(cli.Run(context.Background(), env, os.Args[1:]))
 	signal.Stop(interrupted) // waits for a signal in flight
 	if status == 128+int(syscall.SIGINT) && len(interrupted) > 0 {

@@ -77,8 +77,9 @@ type Proposal struct {
 
 // New returns the controller for a term.
 func New(term uint64, now time.Duration) *Controller {
-	return &Controller{Term: term, Loads: load.NewTracker(now), Executor: executor.New(), StoredReplicas: map[uint64]uint32{},
-		lastStep: now, polling: map[uint64]bool{}, removalProposed: map[uint64]time.Duration{}}
+	return &Controller{Term: term, Loads: load.NewTracker(now), Executor: executor.New(),
+		StoredReplicas: map[uint64]uint32{},
+		lastStep:       now, polling: map[uint64]bool{}, removalProposed: map[uint64]time.Duration{}}
 }
 
 // Stale reports whether c must be discarded. term is the term in which the node leads the meta shard, or 0. A
@@ -110,12 +111,15 @@ func (c *Controller) Step(now time.Duration, unixMS uint64, m *placementv1.Map, 
 				c.polling[n.Id], out.Poll = true, append(out.Poll, n.Id)
 			}
 		}
-	} else if c.executedGeneration == c.Map.Generation && len(c.results) == 0 && len(c.transfers) == 0 && now < c.executorDue {
+	} else if c.executedGeneration == c.Map.Generation && len(c.results) == 0 && len(c.transfers) == 0 &&
+		now < c.executorDue {
 		out.Next = c.executorDue
 		return out
 	}
 	plan.Transfers = append(plan.Transfers, c.transfers...)
-	out.Output = c.Executor.Step(executor.Input{Now: now, Map: c.Map, Loads: c.Loads, Responses: c.results, Plan: plan, UnixMS: unixMS})
+	out.Output = c.Executor.Step(executor.Input{
+		Now: now, Map: c.Map, Loads: c.Loads, Responses: c.results, Plan: plan, UnixMS: unixMS,
+	})
 	c.results, c.transfers, c.executedGeneration, c.executorDue = nil, nil, c.Map.Generation, out.Next
 	return out
 }
@@ -143,7 +147,9 @@ func (c *Controller) PollFailed(node uint64) { delete(c.polling, node) }
 
 // removeEmptyNodes proposes the removal of the nodes whose decommissioning is complete (V2).
 func (c *Controller) removeEmptyNodes(now time.Duration) (proposals []Proposal) {
-	decommissioning := func(n *placementv1.Node) bool { return n.State == placementv1.NodeState_NODE_STATE_DECOMMISSIONING }
+	decommissioning := func(n *placementv1.Node) bool {
+		return n.State == placementv1.NodeState_NODE_STATE_DECOMMISSIONING
+	}
 	if !slices.ContainsFunc(c.Map.Nodes, decommissioning) {
 		clear(c.removalProposed)
 		return nil
@@ -153,12 +159,14 @@ func (c *Controller) removeEmptyNodes(now time.Duration) (proposals []Proposal) 
 		down := c.Loads.HeartbeatAge(n.Id, now) >= load.HeartbeatTimeout
 		empty := c.Loads.Node(n.Id).Reported && c.StoredReplicas[n.Id] == 0
 		at, proposed := c.removalProposed[n.Id]
-		if decommissioning(n) && listed[n.Id] == 0 && (down || empty) && (!proposed || now-at >= executor.ResponseTimeout) {
+		if decommissioning(n) && listed[n.Id] == 0 && (down || empty) &&
+			(!proposed || now-at >= executor.ResponseTimeout) {
 			c.removalProposed[n.Id] = now
 			proposals = append(proposals, Proposal{
-				Command:   placement.RemoveNode{Node: n.Id},
-				Succeeded: fmt.Sprintf("node %s is decommissioned and has left the cluster; it can be shut down", n.Name),
-				Failed:    "failed to remove node " + n.Name,
+				Command: placement.RemoveNode{Node: n.Id},
+				Succeeded: fmt.Sprintf("node %s is decommissioned and has left the cluster; it can be shut down",
+					n.Name),
+				Failed: "failed to remove node " + n.Name,
 			})
 		}
 	}

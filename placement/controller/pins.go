@@ -48,9 +48,10 @@ func (c *Controller) moveAutomaticPins(now time.Duration) (proposals []Proposal)
 	}
 	for _, s := range moves {
 		proposals = append(proposals, Proposal{
-			Command:   placement.SetPin{Prefix: s.Prefix, Region: s.To, Reason: "closer to the callers: " + s.Effect()},
-			Succeeded: fmt.Sprintf("pinned %q to %s (was %s) to be closer to its callers: %s", s.Prefix, s.To, s.From, s.Effect()),
-			Failed:    fmt.Sprintf("failed to pin %q to %s", s.Prefix, s.To),
+			Command: placement.SetPin{Prefix: s.Prefix, Region: s.To, Reason: "closer to the callers: " + s.Effect()},
+			Succeeded: fmt.Sprintf("pinned %q to %s (was %s) to be closer to its callers: %s",
+				s.Prefix, s.To, s.From, s.Effect()),
+			Failed: fmt.Sprintf("failed to pin %q to %s", s.Prefix, s.To),
 		})
 	}
 	return proposals

@@ -14,13 +14,17 @@ func TestNextStep(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		g := &Group{}
 		for id := uint64(1); id <= uint64(rapid.IntRange(1, 6).Draw(t, "members")); id++ {
-			g.Members = append(g.Members, Member{Replica: id, Node: id, Voter: id == 1 || rapid.Bool().Draw(t, "voter"), Replicating: true, Active: true})
+			g.Members = append(g.Members, Member{
+				Replica: id, Node: id, Voter: id == 1 || rapid.Bool().Draw(t, "voter"), Replicating: true, Active: true,
+			})
 		}
 		g.Leader = 1
 		var to targetConfig
 		for id := uint64(1); id <= 8; id++ {
 			if rapid.IntRange(0, 2).Draw(t, "wanted") > 0 {
-				to = append(to, &placementv1.Replica{Id: id, Node: id, Learner: len(to) > 0 && rapid.IntRange(0, 4).Draw(t, "learner") == 0})
+				to = append(to, &placementv1.Replica{
+					Id: id, Node: id, Learner: len(to) > 0 && rapid.IntRange(0, 4).Draw(t, "learner") == 0,
+				})
 			}
 		}
 		if len(to) == 0 {
@@ -60,7 +64,9 @@ func TestNextStep(t *testing.T) {
 				if !m.Voter && !r.Learner {
 					promoted++
 				}
-				members = append(members, Member{Replica: r.Id, Node: r.Node, Voter: !r.Learner, Replicating: true, Active: true})
+				members = append(members, Member{
+					Replica: r.Id, Node: r.Node, Voter: !r.Learner, Replicating: true, Active: true,
+				})
 			}
 			after := &Group{Leader: g.Leader, Members: members}
 			for _, m := range g.Members {
@@ -69,7 +75,8 @@ func TestNextStep(t *testing.T) {
 				}
 			}
 			if promoted+demoted > 2 || !after.voter(g.Leader) || s.blocked != "" {
-				t.Fatalf("invalid step from %+v with leader %d to %+v, target %v (%s)", g.Members, g.Leader, members, to, s.blocked)
+				t.Fatalf("invalid step from %+v with leader %d to %+v, target %v (%s)",
+					g.Members, g.Leader, members, to, s.blocked)
 			}
 			g = after
 		}
@@ -83,7 +90,9 @@ func TestOddVoters(t *testing.T) {
 	for _, c := range [][2]uint64{{3, 5}, {5, 3}} {
 		g, to := &Group{Leader: 1}, targetConfig{}
 		for id := range uint64(5) {
-			g.Members = append(g.Members, Member{Replica: id + 1, Node: id + 1, Voter: id < c[0], Replicating: true, Active: true})
+			g.Members = append(g.Members, Member{
+				Replica: id + 1, Node: id + 1, Voter: id < c[0], Replicating: true, Active: true,
+			})
 			if id < c[1] {
 				to = append(to, &placementv1.Replica{Id: id + 1, Node: id + 1})
 			}
@@ -133,7 +142,8 @@ func TestNextStepBlocked(t *testing.T) {
 	}
 	// Of two voters to remove, the inactive one is swapped out first.
 	swap := group(func(g *Group) { g.Members[2].Active = false })
-	if s := nextStep(swap, targetConfig{{Id: 1, Node: 1}, {Id: 4, Node: 4}}); s.members[1].Learner || !s.members[2].Learner || s.members[3].Learner {
+	if s := nextStep(swap, targetConfig{{Id: 1, Node: 1}, {Id: 4, Node: 4}}); s.members[1].Learner ||
+		!s.members[2].Learner || s.members[3].Learner {
 		t.Errorf("an active voter was demoted before an inactive one: %+v", s.members)
 	}
 }

@@ -31,8 +31,8 @@ const (
 	// Changes beyond maxReviews pending reviews get no such event.
 	reviewDelay = time.Minute
 	maxReviews  = 32
-	// transferReportTimeout is how long a successful leadership transfer counts as in flight unless a load report confirms
-	// it.
+	// transferReportTimeout is how long a successful leadership transfer counts as in flight unless a load report
+	// confirms it.
 	transferReportTimeout = 5 * time.Second
 )
 
@@ -66,7 +66,8 @@ type review struct {
 // New returns an executor with no changes in flight.
 func New() *Executor {
 	return &Executor{
-		history: planner.History{LastBalanced: make(map[uint32]time.Duration), LastTransferred: make(map[uint32]time.Duration), LastFailed: make(map[planner.Target]time.Duration),
+		history: planner.History{LastBalanced: make(map[uint32]time.Duration),
+			LastTransferred: make(map[uint32]time.Duration), LastFailed: make(map[planner.Target]time.Duration),
 			LastMigrated: make(map[uint32]time.Duration), ColdSince: make(map[uint32]time.Duration)},
 		tasks:      make(map[uint32]*task),
 		migrations: make(map[uint64]*migration),
@@ -252,11 +253,17 @@ func (e *Executor) updateHistory() {
 			e.history.ColdSince[s.Id] = e.in.Now
 		}
 	}
-	maps.DeleteFunc(e.history.LastMigrated, func(_ uint32, at time.Duration) bool { return e.in.Now-at >= planner.MigrationCooldown })
+	maps.DeleteFunc(e.history.LastMigrated, func(_ uint32, at time.Duration) bool {
+		return e.in.Now-at >= planner.MigrationCooldown
+	})
 	for _, balanced := range []map[uint32]time.Duration{e.history.LastBalanced, e.history.LastTransferred} {
-		maps.DeleteFunc(balanced, func(_ uint32, at time.Duration) bool { return e.in.Now-at >= planner.BalanceCooldown })
+		maps.DeleteFunc(balanced, func(_ uint32, at time.Duration) bool {
+			return e.in.Now-at >= planner.BalanceCooldown
+		})
 	}
-	maps.DeleteFunc(e.history.LastFailed, func(_ planner.Target, at time.Duration) bool { return e.in.Now-at >= planner.FailureBackoff })
+	maps.DeleteFunc(e.history.LastFailed, func(_ planner.Target, at time.Duration) bool {
+		return e.in.Now-at >= planner.FailureBackoff
+	})
 }
 
 // endAssignments proposes EndAssignment for each shard whose leader reports having applied its assignment.

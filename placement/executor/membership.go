@@ -67,7 +67,8 @@ func (e *Executor) driveTask(t *task) {
 		return
 	}
 	o := operator(e.in.Map, t.operator)
-	if o != nil && o.Actor == "" && o.CancelReason == "" && placement.BalanceOf(e.in.Map).PausedBy != "" && !votersChanged(o, t.group) {
+	if o != nil && o.Actor == "" && o.CancelReason == "" && placement.BalanceOf(e.in.Map).PausedBy != "" &&
+		!votersChanged(o, t.group) {
 		t.progressed, t.began = e.in.Now, e.in.Now
 		return
 	}
@@ -92,7 +93,9 @@ func (e *Executor) driveTask(t *task) {
 
 // votersChanged reports whether o has changed a voter, after which it cannot be rolled back.
 func votersChanged(o *placementv1.Operator, g *Group) bool {
-	return slices.ContainsFunc(o.NewReplicas, g.voter) || slices.ContainsFunc(o.OldReplicas, func(id uint64) bool { return !g.voter(id) })
+	return slices.ContainsFunc(o.NewReplicas, g.voter) || slices.ContainsFunc(o.OldReplicas, func(id uint64) bool {
+		return !g.voter(id)
+	})
 }
 
 // targetConfigOf returns the group's target configuration: the map's replicas with o, if any, either completed
@@ -140,7 +143,8 @@ func (e *Executor) endOperator(t *task, o *placementv1.Operator, to targetConfig
 	s := placement.ShardByID(e.in.Map, t.shard)
 	for _, id := range o.NewReplicas {
 		if !to.has(id) {
-			e.history.LastFailed[planner.Target{Shard: t.shard, Node: placement.ReplicaByID(s, id).GetNode()}] = e.in.Now
+			e.history.LastFailed[planner.Target{Shard: t.shard,
+				Node: placement.ReplicaByID(s, id).GetNode()}] = e.in.Now
 		}
 	}
 	e.reportEnd(&t.poller, o.CancelReason)
@@ -151,7 +155,9 @@ func (e *Executor) endOperator(t *task, o *placementv1.Operator, to targetConfig
 // sendSetMembers sends SetMembers to the presumed leader; nil members only query the group. An identical request is
 // repeated at most once per interval.
 func (e *Executor) sendSetMembers(t *task, desired []*placementv1.Replica, interval time.Duration) {
-	same := t.sentAt != 0 && slices.EqualFunc(desired, t.requested, func(a, b *placementv1.Replica) bool { return a.Id == b.Id && a.Learner == b.Learner })
+	same := t.sentAt != 0 && slices.EqualFunc(desired, t.requested, func(a, b *placementv1.Replica) bool {
+		return a.Id == b.Id && a.Learner == b.Learner
+	})
 	if same && e.in.Now < t.sentAt+interval {
 		t.due = t.sentAt + interval
 		e.wake(t.due)
@@ -217,7 +223,8 @@ func (e *Executor) transferLeader(t *task, o *placementv1.Operator, to targetCon
 		if !m.Voter || !to.voter(m.Replica) || !m.Active || !m.Replicating || m.Node == g.Leader {
 			continue
 		}
-		if at, ok := e.history.LastFailed[planner.Target{Shard: t.shard, Node: m.Node}]; ok && e.in.Now-at < planner.FailureBackoff {
+		if at, ok := e.history.LastFailed[planner.Target{Shard: t.shard, Node: m.Node}]; ok &&
+			e.in.Now-at < planner.FailureBackoff {
 			continue
 		}
 		stays := placement.Active(placement.NodeByID(e.in.Map, m.Node))

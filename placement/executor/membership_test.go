@@ -29,9 +29,13 @@ func beginMove(t *testing.T) (*placementv1.Map, *Group) {
 	free := uint64(1 + 2 + 3 + 4)
 	for _, r := range s.Replicas {
 		free -= r.Node
-		group.Members = append(group.Members, Member{Replica: r.Id, Node: r.Node, Voter: true, Replicating: true, Active: true, Match: 10})
+		group.Members = append(group.Members, Member{
+			Replica: r.Id, Node: r.Node, Voter: true, Replicating: true, Active: true, Match: 10,
+		})
 	}
-	res, err := machine.Apply(1, 1, placement.EncodeCommand(placement.BeginMove{Shard: 1, Leave: []uint64{s.Replicas[2].Id}, Join: []uint64{free}, Actor: "alice"}))
+	res, err := machine.Apply(1, 1, placement.EncodeCommand(placement.BeginMove{
+		Shard: 1, Leave: []uint64{s.Replicas[2].Id}, Join: []uint64{free}, Actor: "alice",
+	}))
 	if err != nil || res.Rejected != nil {
 		t.Fatal(err, res.Rejected)
 	}
@@ -39,7 +43,9 @@ func beginMove(t *testing.T) (*placementv1.Map, *Group) {
 }
 
 // runUntilProposal steps an executor, serving its SetMembers requests with the callback, until it proposes a command.
-func runUntilProposal(t *testing.T, limit time.Duration, m *placementv1.Map, respond func(desired []*placementv1.Replica) *Group) (placement.Command, time.Duration) {
+func runUntilProposal(
+	t *testing.T, limit time.Duration, m *placementv1.Map, respond func(desired []*placementv1.Replica) *Group,
+) (placement.Command, time.Duration) {
 	t.Helper()
 	e, loads, now := New(), load.NewTracker(0), time.Duration(0)
 	var responses []Response
@@ -83,7 +89,10 @@ func TestDemotedDeadVoter(t *testing.T) {
 		c, now := runUntilProposal(t, time.Minute, m, func(desired []*placementv1.Replica) *Group {
 			next := &Group{Leader: group.Leader, Settled: true}
 			for _, r := range desired {
-				next.Members = append(next.Members, Member{Replica: r.Id, Node: r.Node, Voter: !r.Learner, Replicating: r.Id != dead, Active: r.Id != dead, Match: 10})
+				next.Members = append(next.Members, Member{
+					Replica: r.Id, Node: r.Node, Voter: !r.Learner, Replicating: r.Id != dead, Active: r.Id != dead,
+					Match: 10,
+				})
 			}
 			if len(desired) > 0 {
 				group = next
@@ -92,7 +101,8 @@ func TestDemotedDeadVoter(t *testing.T) {
 		})
 		end, ok := c.(placement.EndMove)
 		if !ok || len(end.Removed) != 1 || group.voter(dead) {
-			t.Errorf("canceled=%t: got %#v after %s with group %+v, want EndMove of one replica", canceled, c, now, group)
+			t.Errorf("canceled=%t: got %#v after %s with group %+v, want EndMove of one replica",
+				canceled, c, now, group)
 		}
 	}
 }

@@ -45,7 +45,10 @@ func (e *Executor) driveMigrations() {
 		listed[mig.Id] = true
 		t := e.migrations[mig.Id]
 		if t == nil {
-			t = &migration{poller: poller{shard: mig.FromShard, operator: mig.Id, began: e.in.Now, progressed: e.in.Now}, to: mig.ToShard}
+			t = &migration{
+				poller: poller{shard: mig.FromShard, operator: mig.Id, began: e.in.Now, progressed: e.in.Now},
+				to:     mig.ToShard,
+			}
 			e.migrations[mig.Id] = t
 		}
 		e.driveMigration(t, mig)
@@ -68,7 +71,8 @@ func (e *Executor) driveMigration(t *migration, mig *placementv1.Migration) {
 	if mig.CancelReason == "" {
 		has, wants := placement.DestinationVoters(e.in.Map, mig)
 		t.noteProgress(e.in.Now, uint64(has), t.reached[1])
-		waits := has < wants && t.status == nil && !hasMigratedNames(e.in.Map, mig) && (has < minDestinationVoters || e.in.Now-t.progressed < upReplicationTimeout)
+		waits := has < wants && t.status == nil && !hasMigratedNames(e.in.Map, mig) &&
+			(has < minDestinationVoters || e.in.Now-t.progressed < upReplicationTimeout)
 		if waits && mig.Actor == "" && placement.BalanceOf(e.in.Map).PausedBy != "" {
 			t.progressed, t.began = e.in.Now, e.in.Now
 		}
@@ -91,7 +95,9 @@ func (e *Executor) driveMigration(t *migration, mig *placementv1.Migration) {
 // migration continues regardless of the destination's voter count.
 func hasMigratedNames(m *placementv1.Map, mig *placementv1.Migration) bool {
 	destOwns := placement.Selectors(placement.ShardByID(m, mig.ToShard))
-	return slices.ContainsFunc(placement.DecodeSelectors(mig.Names), func(s shard.Selector) bool { return slices.ContainsFunc(destOwns, s.Overlaps) })
+	return slices.ContainsFunc(placement.DecodeSelectors(mig.Names), func(s shard.Selector) bool {
+		return slices.ContainsFunc(destOwns, s.Overlaps)
+	})
 }
 
 // noteProgress resets the stall timer if either counter has changed.
@@ -147,9 +153,13 @@ func (e *Executor) recordMoved(t *migration, mig *placementv1.Migration) bool {
 
 // unrecorded returns as many migrated but unrecorded selectors as fit in one command, and whether those are
 // all.
-func unrecorded(m *placementv1.Map, mig *placementv1.Migration, moved []*placementv1.Selector) (batch []shard.Selector, all bool) {
+func unrecorded(
+	m *placementv1.Map, mig *placementv1.Migration, moved []*placementv1.Selector,
+) (batch []shard.Selector, all bool) {
 	destOwns := placement.Selectors(placement.ShardByID(m, mig.ToShard))
-	batch = slices.DeleteFunc(placement.DecodeSelectors(moved), func(s shard.Selector) bool { return shard.Covers(destOwns, s) })
+	batch = slices.DeleteFunc(placement.DecodeSelectors(moved), func(s shard.Selector) bool {
+		return shard.Covers(destOwns, s)
+	})
 	n := placement.FitInCommand(batch)
 	return batch[:n], n == len(batch)
 }

@@ -34,7 +34,9 @@ type migrationHarness struct {
 func newMigrationHarness(t *testing.T) *migrationHarness {
 	var infos []placement.NodeInfo
 	for i := range 3 {
-		infos = append(infos, placement.NodeInfo{Name: fmt.Sprint("n", i+1), Address: fmt.Sprintf("n%d:1", i+1), Region: "eu"})
+		infos = append(infos, placement.NodeInfo{
+			Name: fmt.Sprint("n", i+1), Address: fmt.Sprintf("n%d:1", i+1), Region: "eu",
+		})
 	}
 	m, err := placement.InitialMap("00112233445566778899aabbccddeeff", infos, 2, 0)
 	if err != nil {
@@ -45,13 +47,17 @@ func newMigrationHarness(t *testing.T) *migrationHarness {
 		t.Fatal(err)
 	}
 	w := &migrationHarness{t: t, machine: machine, e: New(), leader: 2, left: 8}
-	w.apply(placement.BeginMigration{Kind: placementv1.MigrationKind_MIGRATION_KIND_SPLIT, From: 1, Names: placement.Selectors(m.Shards[1]), BootstrapNode: 1, Actor: "ann"})
+	w.apply(placement.BeginMigration{
+		Kind: placementv1.MigrationKind_MIGRATION_KIND_SPLIT, From: 1, Names: placement.Selectors(m.Shards[1]),
+		BootstrapNode: 1, Actor: "ann",
+	})
 	return w
 }
 
 func (w *migrationHarness) apply(c placement.Command) {
 	w.t.Helper()
-	if res, err := w.machine.Apply(w.machine.Applied()+1, 1, placement.EncodeCommand(c)); err != nil || res.Rejected != nil {
+	if res, err := w.machine.Apply(w.machine.Applied()+1, 1, placement.EncodeCommand(c)); err != nil ||
+		res.Rejected != nil {
 		w.t.Fatalf("%T%+v: %v %v", c, c, err, res.Rejected)
 	}
 }
@@ -107,7 +113,10 @@ func (w *migrationHarness) driveMigration(q *DriveMigration) (Response, bool) {
 	if q.Migration.CancelReason == "" && w.waits == "" {
 		w.left = min(w.left, max(0, 8-int((w.now-w.since)/time.Second)))
 	}
-	a := &MigrationStatus{Leader: w.leader, Completed: w.left == 0 || q.Migration.CancelReason != "", Moved: uint64(8 - w.left), Found: 8, BlockedOn: w.waits}
+	a := &MigrationStatus{
+		Leader: w.leader, Completed: w.left == 0 || q.Migration.CancelReason != "", Moved: uint64(8 - w.left), Found: 8,
+		BlockedOn: w.waits,
+	}
 	if w.left < 8 {
 		all.HashLast = all.HashFirst + (all.HashLast-all.HashFirst)/8*uint64(8-w.left)
 		if w.left == 0 {
@@ -136,7 +145,8 @@ func TestMigration(t *testing.T) {
 				t.Fatalf("not completed after %v: %v", w.now, w.machine.Map().Migrations)
 			}
 			m := w.machine.Map()
-			if len(m.Shards[1].Owns) != 0 || !shard.Covers(placement.Selectors(m.Shards[3]), placement.DecodeSelectors(names)[0]) {
+			if len(m.Shards[1].Owns) != 0 ||
+				!shard.Covers(placement.Selectors(m.Shards[3]), placement.DecodeSelectors(names)[0]) {
 				t.Errorf("got %v, want shard 3 to own all names of shard 1", m.Shards)
 			}
 			for i := 1; i < len(w.polls); i++ {
@@ -211,7 +221,8 @@ func TestLongRecords(t *testing.T) {
 	if _, err := placement.DecodeCommand(c); err != nil {
 		t.Error(err)
 	}
-	if batch, all = unrecorded(m, m.Migrations[0], placement.EncodeSelectors(slices.Clone(moved[:3]))); !all || len(batch) != 3 {
+	if batch, all = unrecorded(m, m.Migrations[0], placement.EncodeSelectors(slices.Clone(moved[:3]))); !all ||
+		len(batch) != 3 {
 		t.Errorf("%v, all %v", batch, all)
 	}
 }

@@ -68,7 +68,8 @@ func (e *Executor) Progress(m *placementv1.Map, o *placementv1.Operator) Progres
 			p.Match, p.Lag = r.Match, r.Lag
 		}
 	}
-	if b := placement.BalanceOf(m); o.Actor == "" && o.CancelReason == "" && b.PausedBy != "" && !votersChanged(o, t.group) {
+	if b := placement.BalanceOf(m); o.Actor == "" && o.CancelReason == "" && b.PausedBy != "" &&
+		!votersChanged(o, t.group) {
 		p.Step = StepPaused + ": paused by " + b.PausedBy
 		return p
 	}

@@ -19,7 +19,8 @@ type transfer struct {
 }
 
 func (e *Executor) beginTransfer(t planner.Transfer) {
-	e.event(t.Shard, 0, "transferring leadership from %s to %s (%s)", placement.NodeName(e.in.Map, t.From), placement.NodeName(e.in.Map, t.To), t.Explanation)
+	e.event(t.Shard, 0, "transferring leadership from %s to %s (%s)",
+		placement.NodeName(e.in.Map, t.From), placement.NodeName(e.in.Map, t.To), t.Explanation)
 	id := e.effect(Effect{Transfer: &Transfer{Node: t.From, Shard: t.Shard, To: t.To}})
 	e.transfers = append(e.transfers, &transfer{Transfer: t, id: id, at: e.in.Now})
 	e.startCooldown(t.Shard, t.Explanation)

@@ -62,7 +62,8 @@ func (a *averages) add(r Rates, interval time.Duration) {
 
 // ratesBetween returns the rates between two samples, or false if a counter was reset or no time has passed.
 func ratesBetween(old, new Counters, interval time.Duration) (Rates, bool) {
-	if interval <= 0 || new.Commands < old.Commands || new.Acquires < old.Acquires || new.Waits < old.Waits || new.Bytes < old.Bytes {
+	if interval <= 0 || new.Commands < old.Commands || new.Acquires < old.Acquires || new.Waits < old.Waits ||
+		new.Bytes < old.Bytes {
 		return Rates{}, false
 	}
 	per := 1 / interval.Seconds()

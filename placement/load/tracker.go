@@ -208,12 +208,14 @@ func (t *Tracker) addShard(now time.Duration, r *Report, sr *ShardReport) bool {
 	if s.Leader == r.Node && s.Term == sr.Term && s.process == r.Process {
 		if rates, ok := ratesBetween(s.last, sr.Counters, interval); ok {
 			s.averages.add(rates, interval)
-			s.Fast, s.Slow, s.Long, s.Seen = s.averages.fast.value(), s.averages.slow.value(), s.averages.long.value(), s.averages.seen
+			s.Fast, s.Slow, s.Long, s.Seen = s.averages.fast.value(), s.averages.slow.value(), s.averages.long.value(),
+				s.averages.seen
 			s.addHistogram(sr.Histogram, interval)
 		}
 	}
 	s.Leader, s.Term, s.LastReport = r.Node, sr.Term, now
-	s.Ineligible, s.PendingConfChange, s.CompletedBelow, s.Holds, s.Busy = sr.Ineligible, sr.PendingConfChange, sr.CompletedBelow, sr.Holds, sr.Busy
+	s.Ineligible, s.PendingConfChange, s.CompletedBelow, s.Holds, s.Busy = sr.Ineligible, sr.PendingConfChange,
+		sr.CompletedBelow, sr.Holds, sr.Busy
 	s.last, s.histogram, s.process, s.clock = sr.Counters, sr.Histogram, r.Process, r.Clock
 	s.report = t.added
 	return true

@@ -24,7 +24,10 @@ func (s *source) pass(d time.Duration, rate float64) {
 
 func (s *source) report() Report {
 	c := Counters{Commands: s.count}
-	return Report{Node: s.node, Process: s.process, Clock: s.clock, Total: c, Leads: []ShardReport{{Shard: 1, Term: s.term, Counters: c}}}
+	return Report{
+		Node: s.node, Process: s.process, Clock: s.clock, Total: c,
+		Leads: []ShardReport{{Shard: 1, Term: s.term, Counters: c}},
+	}
 }
 
 func near(got, want float64) bool { return math.Abs(got-want) <= want/50+1 }
@@ -41,11 +44,13 @@ func TestAverages(t *testing.T) {
 		}
 		return tr.Shard(1)
 	}
-	if got := run(2*time.Second, 100); !near(got.Fast.Commands, 100) || !near(got.Slow.Commands, 100) || got.Seen != time.Second || got.Leader != 1 {
+	if got := run(2*time.Second, 100); !near(got.Fast.Commands, 100) || !near(got.Slow.Commands, 100) ||
+		got.Seen != time.Second || got.Leader != 1 {
 		t.Errorf("after the first interval: %+v", got)
 	}
 	run(10*time.Minute, 100)
-	if got := run(Fast, 1100); !near(got.Fast.Commands, 100+1000*(1-1/math.E)) || !near(got.Slow.Commands, 100+1000*(1-math.Exp(-1./6))) {
+	if got := run(Fast, 1100); !near(got.Fast.Commands, 100+1000*(1-1/math.E)) ||
+		!near(got.Slow.Commands, 100+1000*(1-math.Exp(-1./6))) {
 		t.Errorf("unexpected averages 10s after a load increase: %+v", got)
 	}
 	if got := tr.Node(1); !near(got.Fast.Commands, 732) || got.LastReport != now || got.Since != time.Second {
@@ -63,8 +68,8 @@ func TestAverages(t *testing.T) {
 	}
 }
 
-// TestUnreliableReportsDoNotInflateLoad checks that lost, late and duplicate reports, leader changes, restarts and counter
-// resets do not inflate a steady load.
+// TestUnreliableReportsDoNotInflateLoad checks that lost, late and duplicate reports, leader changes, restarts and
+// counter resets do not inflate a steady load.
 func TestUnreliableReportsDoNotInflateLoad(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		const rate = 1000
@@ -76,7 +81,8 @@ func TestUnreliableReportsDoNotInflateLoad(t *testing.T) {
 			d := time.Duration(rapid.IntRange(200, 3000).Draw(t, "ms")) * time.Millisecond
 			now += d
 			s.pass(d, rate)
-			switch rapid.SampledFrom([]string{"", "", "", "lost", "late", "twice", "leader", "process", "reset"}).Draw(t, "event") {
+			switch rapid.SampledFrom([]string{"", "", "", "lost", "late", "twice", "leader", "process", "reset"}).Draw(
+				t, "event") {
 			case "lost":
 				continue
 			case "late":
@@ -85,7 +91,10 @@ func TestUnreliableReportsDoNotInflateLoad(t *testing.T) {
 			case "twice":
 				tr.Add(now, s.report())
 			case "leader":
-				s = source{node: s.node%3 + 1, process: s.process, term: s.term + 1, clock: s.clock, count: uint64(rapid.IntRange(0, 1e9).Draw(t, "count"))}
+				s = source{
+					node: s.node%3 + 1, process: s.process, term: s.term + 1, clock: s.clock,
+					count: uint64(rapid.IntRange(0, 1e9).Draw(t, "count")),
+				}
 			case "process":
 				s.process, s.clock, s.count, s.term = s.process+1, time.Millisecond, 0, s.term+1
 				late = nil // a restart drops reports in flight
@@ -144,10 +153,15 @@ func TestDownNodeTrafficExpires(t *testing.T) {
 	tr := NewTracker(0)
 	m := &placementv1.Map{Nodes: []*placementv1.Node{{Id: 1, Region: "eu"}, {Id: 2, Region: "us"}}}
 	for i, node := range []uint64{1, 2} {
-		tr.Add(time.Duration(i)*time.Second, Report{Node: node, Clock: 1, RTTs: map[string]time.Duration{"ap": time.Duration(node)},
-			Callers: locality.Report{Window: time.Second, Counts: []locality.Count{{Prefix: "a/", Region: "ap", Acquires: node}}}})
+		tr.Add(time.Duration(i)*time.Second, Report{Node: node, Clock: 1,
+			RTTs: map[string]time.Duration{"ap": time.Duration(node)},
+			Callers: locality.Report{
+				Window: time.Second, Counts: []locality.Count{{Prefix: "a/", Region: "ap", Acquires: node}},
+			}})
 	}
-	for now, want := range map[time.Duration][2]float64{time.Second: {3, 2}, HeartbeatTimeout: {2, 1}, HeartbeatTimeout + time.Second: {0, 0}} {
+	for now, want := range map[time.Duration][2]float64{
+		time.Second: {3, 2}, HeartbeatTimeout: {2, 1}, HeartbeatTimeout + time.Second: {0, 0},
+	} {
 		traffic, distances := tr.Callers(now, m)
 		got := [2]float64{0, float64(len(distances))}
 		if len(traffic) > 0 {
@@ -164,7 +178,11 @@ func TestHistogram(t *testing.T) {
 	h := make([]uint64, Buckets)
 	for i := range 600 {
 		h[3] += 50
-		tr.Add(time.Duration(i), Report{Node: 1, Clock: time.Duration(i+1) * time.Second, Leads: []ShardReport{{Shard: 1, Term: 1, Histogram: append([]uint64(nil), h...)}}})
+		tr.Add(time.Duration(i), Report{
+			Node: 1, Clock: time.Duration(i+1) * time.Second, Leads: []ShardReport{
+				{Shard: 1, Term: 1, Histogram: append([]uint64(nil), h...)},
+			},
+		})
 	}
 	if got := tr.Histogram(1); !near(got[3], 50) || got[4] != 0 {
 		t.Errorf("got %v", got)
@@ -186,7 +204,8 @@ func TestBucketOf(t *testing.T) {
 				t.Fatalf("the ends of [%x, %x] are in %d and %d", first, last, i, j)
 			}
 			k := rapid.IntRange(1, Buckets-1).Draw(t, "bucket")
-			if start := BucketStart(first, last, k); BucketOf(first, last, start) != k || BucketOf(first, last, start-1) != k-1 {
+			if start := BucketStart(first, last, k); BucketOf(first, last, start) != k ||
+				BucketOf(first, last, start-1) != k-1 {
 				t.Fatalf("bucket %d of [%x, %x] does not begin at %x", k, first, last, start)
 			}
 			hi, lo := bits.Mul64(last-first, 5)

@@ -57,7 +57,8 @@ func (c *Chooser) Choose(now time.Duration, p ClusterState) (due []Suggestion) {
 			if !before {
 				since, w.better[region] = now, now
 			}
-			if now-since >= MinBetterDuration && now-w.since >= MoveCooldown && (best == nil || s.total() > best.total()) {
+			if now-since >= MinBetterDuration && now-w.since >= MoveCooldown &&
+				(best == nil || s.total() > best.total()) {
 				best = &s
 			}
 		}

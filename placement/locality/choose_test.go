@@ -22,7 +22,8 @@ func (c *cluster) run(d time.Duration, callers string) (moves []Suggestion) {
 	for end := c.now + d; c.now < end; {
 		c.now += 10 * time.Second
 		p := threeRegions()
-		p.Pins = append([]*placementv1.Pin{{Region: "eu"}, {Prefix: "a/", Region: c.home, Automatic: c.auto}}, c.more...)
+		p.Pins = append([]*placementv1.Pin{{Region: "eu"}, {Prefix: "a/", Region: c.home, Automatic: c.auto}},
+			c.more...)
 		if callers != "" {
 			p.addTraffic("a/", c.home, callers)
 		}
@@ -82,7 +83,8 @@ func TestChooserCooldown(t *testing.T) {
 		c := cluster{home: "eu", auto: true}
 		last := time.Duration(0)
 		for range rapid.IntRange(1, 10).Draw(t, "changes") {
-			callers := rapid.SampledFrom([]string{"us 100", "eu 100", "ap 100", "ap 40, eu 50, us 60", ""}).Draw(t, "callers")
+			callers := rapid.SampledFrom([]string{"us 100", "eu 100", "ap 100", "ap 40, eu 50, us 60", ""}).Draw(t,
+				"callers")
 			for range rapid.IntRange(1, 60).Draw(t, "minutes") {
 				for range c.run(time.Minute, callers) {
 					if c.now-last < MoveCooldown {

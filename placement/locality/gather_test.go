@@ -34,7 +34,8 @@ func TestGather(t *testing.T) {
 			}
 			for _, c := range x.From {
 				if rate := exact[x.Prefix+c.Region]; rate > c.Rate+1e-6 || rate < c.Rate-c.Error-1e-6 {
-					t.Fatalf("%s from %s has %.1f/s, reported as %.1f with an error of %.1f", x.Prefix, c.Region, rate, c.Rate, c.Error)
+					t.Fatalf("%s from %s has %.1f/s, reported as %.1f with an error of %.1f",
+						x.Prefix, c.Region, rate, c.Rate, c.Error)
 				}
 			}
 		}
@@ -63,7 +64,9 @@ func TestRTTs(t *testing.T) {
 		a, b string
 		want time.Duration
 		ok   bool
-	}{{"eu", "us", 80 * time.Millisecond, true}, {"us", "eu", 80 * time.Millisecond, true}, {"ap", "eu", 200 * time.Millisecond, true},
+	}{{"eu", "us", 80 * time.Millisecond, true}, {"us", "eu", 80 * time.Millisecond, true}, {
+		"ap", "eu", 200 * time.Millisecond, true,
+	},
 		{"eu", "eu", 0, true}, {"ap", "us", 0, false}} {
 		if got, ok := d.Between(c.a, c.b); got != c.want || ok != c.ok {
 			t.Errorf("%s to %s: %v, %v", c.a, c.b, got, ok)

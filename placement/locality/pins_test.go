@@ -53,7 +53,8 @@ func TestOneHomeForAPrefix(t *testing.T) {
 func TestPrefix(t *testing.T) {
 	pins := NewPins(pinsOf("orders/eu/", "ord", "jobs/"))
 	for name, want := range map[string]string{
-		"orders/17": "orders/", "orders/eu/17": "orders/eu/", "jobs/a/b": "jobs/", "ordinal": "ord", "x": "", "/": "/", "": "",
+		"orders/17": "orders/", "orders/eu/17": "orders/eu/", "jobs/a/b": "jobs/", "ordinal": "ord", "x": "", "/": "/",
+		"": "",
 	} {
 		if got := pins.Prefix(name); got != want {
 			t.Errorf("%q is counted under %q, want %q", name, got, want)

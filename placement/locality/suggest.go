@@ -66,7 +66,8 @@ func (p *ClusterState) compare(prefix, from, to string, traffic []*Traffic) (Sug
 			}
 			// A move changes only the RTT component of the latency.
 			latency := max(c.Latency.Mean(), oldRTT)
-			known, current, projected = known+rate, current+rate*float64(latency), projected+rate*float64(latency-oldRTT+newRTT)
+			known, current, projected = known+rate, current+rate*float64(latency),
+				projected+rate*float64(latency-oldRTT+newRTT)
 			if newRTT < oldRTT {
 				s.Faster += rate
 			} else {
@@ -93,7 +94,8 @@ func (g *group) choose(p *ClusterState) {
 	g.best = nil
 	for _, region := range p.Regions {
 		s, ok := p.compare(g.prefix, g.home, region, g.traffic)
-		if ok && region != g.home && s.gains(minSuggestGain, minSuggestShare) && (g.best == nil || s.total() > g.best.total()) {
+		if ok && region != g.home && s.gains(minSuggestGain, minSuggestShare) &&
+			(g.best == nil || s.total() > g.best.total()) {
 			g.best = &s
 		}
 	}
@@ -101,7 +103,8 @@ func (g *group) choose(p *ClusterState) {
 
 // before orders by descending gain. Ties go to the longer prefix, which moves fewer names.
 func (g *group) before(o *group) bool {
-	return cmp.Or(cmp.Compare(o.best.total(), g.best.total()), cmp.Compare(len(o.prefix), len(g.prefix)), cmp.Compare(g.prefix, o.prefix)) < 0
+	return cmp.Or(cmp.Compare(o.best.total(), g.best.total()), cmp.Compare(len(o.prefix), len(g.prefix)),
+		cmp.Compare(g.prefix, o.prefix)) < 0
 }
 
 // Suggest returns pins that would reduce acquire latency, largest gain first. Each suggestion assumes that

@@ -45,10 +45,16 @@ func TestSuggest(t *testing.T) {
 		{"most of them elsewhere", nil, [][3]string{{"a/", "eu", "eu 10, us 100"}}, "a/>us"},
 		{"as many at home", nil, [][3]string{{"a/", "eu", "eu 100, us 100"}}, ""},
 		{"in the middle", nil, [][3]string{{"a/", "eu", "ap 100, eu 10, us 60"}}, "a/>ap"},
-		{"the largest gain first", nil, [][3]string{{"a/", "eu", "us 10"}, {"b/", "eu", "us 90"}, {"c/", "eu", "eu 900"}}, "b/>us a/>us"},
+		{
+			"the largest gain first", nil, [][3]string{{"a/", "eu", "us 10"}, {"b/", "eu", "us 90"},
+				{"c/", "eu", "eu 900"}}, "b/>us a/>us",
+		},
 		{"a pin moves with all its names", []*placementv1.Pin{pin("", "eu"), pin("te", "eu")},
 			[][3]string{{"team/", "eu", "us 10"}, {"test/", "eu", "us 10"}, {"x/", "eu", "eu 100"}}, "te>us"},
-		{"rehoming in progress", []*placementv1.Pin{pin("", "eu"), pin("a/", "us")}, [][3]string{{"a/", "eu", "us 100"}}, ""},
+		{
+			"rehoming in progress", []*placementv1.Pin{pin("", "eu"), pin("a/", "us")},
+			[][3]string{{"a/", "eu", "us 100"}}, "",
+		},
 		{"rate too low", nil, [][3]string{{"a/", "eu", "us 0.05"}}, ""},
 		{"many callers with unknown RTT", nil, [][3]string{{"a/", "eu", "us 100, mars 50"}}, ""},
 		{"few callers with unknown RTT", nil, [][3]string{{"a/", "eu", "us 100, mars 5"}}, "a/>us"},
@@ -77,7 +83,8 @@ func TestSuggestionText(t *testing.T) {
 	if len(got) != 1 {
 		t.Fatalf("got %v", got)
 	}
-	const want = "names that begin with orders/ are closer to their callers in us than in eu: mean acquire latency would be 5.2 ms instead of 79 ms; 288 acquires/s become faster, 12/s slower"
+	const want = "names that begin with orders/ are closer to their callers in us than in eu: mean acquire latency " +
+		"would be 5.2 ms instead of 79 ms; 288 acquires/s become faster, 12/s slower"
 	if text := got[0].Text(); text != want {
 		t.Errorf("got %s", text)
 	}

@@ -45,7 +45,10 @@ type halves struct {
 
 // NewWindow returns a window of the given positive length. Times may come from any monotonic clock.
 func NewWindow(length, now time.Duration) *Window {
-	return &Window{half: length / 2, began: now, counts: sketch.NewWindow(length, MaxPairs, now), latencies: make(map[string]*halves)}
+	return &Window{
+		half: length / 2, began: now, counts: sketch.NewWindow(length, MaxPairs, now),
+		latencies: make(map[string]*halves),
+	}
 }
 
 // separator cannot occur in a lock name or region.

@@ -78,7 +78,8 @@ func TestWindow(t *testing.T) {
 			for _, c := range r.Counts {
 				pair := c.Prefix + c.Region
 				if c.Acquires < least[pair] || c.Acquires-c.Error > most[pair] || c.Latency.Total() > most[pair] {
-					t.Fatalf("%s had %d to %d, it is reported as %d with an error of %d and %d durations", pair, least[pair], most[pair], c.Acquires, c.Error, c.Latency.Total())
+					t.Fatalf("%s had %d to %d, it is reported as %d with an error of %d and %d durations",
+						pair, least[pair], most[pair], c.Acquires, c.Error, c.Latency.Total())
 				}
 				if c.Error == 0 && c.Latency.Total() < least[pair] {
 					t.Fatalf("%s had %d, the durations of %d are known", pair, least[pair], c.Latency.Total())

@@ -68,7 +68,8 @@ func explainBalance(leaders bool, from, to *node, mean, work scores) Explanation
 	return Explanation{
 		Reason: fmt.Sprintf("%s has above-average %s", from.Name, f.metric()),
 		Effect: fmt.Sprintf("%s goes from %d%% to %d%% of the region average, %s from %d%% to %d%%",
-			from.Name, percent(a, mean), percent(a.minus(work), mean), to.Name, percent(b, mean), percent(b.plus(work), mean)),
+			from.Name, percent(a, mean), percent(a.minus(work), mean), to.Name, percent(b, mean),
+			percent(b.plus(work), mean)),
 		Influence: f,
 	}
 }

@@ -66,7 +66,8 @@ func Review(p ClusterState, fs []*Influence) []string {
 	for i, f := range fs {
 		from, to := ps.shares(f)
 		out[i] = fmt.Sprintf("%s is %d%% of the region average on %s (predicted %d%%) and %d%% on %s (predicted %d%%)",
-			f.metric(), from, placement.NodeName(p.Map, f.From), f.FromShare, to, placement.NodeName(p.Map, f.To), f.ToShare)
+			f.metric(), from, placement.NodeName(p.Map, f.From), f.FromShare, to, placement.NodeName(p.Map, f.To),
+			f.ToShare)
 	}
 	return out
 }

@@ -38,7 +38,9 @@ func (ps *planState) mayLead(s *shard, r *placementv1.Replica, n *node) bool {
 func (ps *planState) transfer(s *shard, to int, why Explanation) {
 	why.Rule = ps.rule
 	from := &ps.nodes[s.leader]
-	ps.plan.Transfers = append(ps.plan.Transfers, Transfer{Shard: s.Id, From: from.Id, To: ps.nodes[to].Id, Explanation: why})
+	ps.plan.Transfers = append(ps.plan.Transfers, Transfer{
+		Shard: s.Id, From: from.Id, To: ps.nodes[to].Id, Explanation: why,
+	})
 	from.leaderLoad = from.leaderLoad.minus(s.leaderLoad)
 	ps.nodes[to].leaderLoad = ps.nodes[to].leaderLoad.plus(s.leaderLoad)
 	s.leader, s.busy = to, true

@@ -87,7 +87,8 @@ func (ps *planState) splitDestination(s *shard) (uint32, bool) {
 		}
 	}
 	if made >= maxAddedShardsPerNode*nodes {
-		ps.note("cannot split shard %d: region %s has reached its limit with %d added shards; add nodes to raise it", s.Id, s.Region, made)
+		ps.note("cannot split shard %d: region %s has reached its limit with %d added shards; add nodes to raise it",
+			s.Id, s.Region, made)
 		return 0, false
 	}
 	bootstrap := ps.bootstrapNode(s)
@@ -95,7 +96,11 @@ func (ps *planState) splitDestination(s *shard) (uint32, bool) {
 		return 0, false
 	}
 	// Do not create a shard whose replicas cannot be placed: its migration would stall and be canceled.
-	o := &shard{Shard: &placementv1.Shard{Id: ps.Map.NextShardId, Region: s.Region, Replicas: []*placementv1.Replica{{Node: bootstrap}}}}
+	o := &shard{
+		Shard: &placementv1.Shard{
+			Id: ps.Map.NextShardId, Region: s.Region, Replicas: []*placementv1.Replica{{Node: bootstrap}},
+		},
+	}
 	if _, ok := ps.pickTargets(o, min(3, len(s.Replicas))); !ok {
 		ps.note("cannot split shard %d: too few nodes are ready to host a new shard", s.Id)
 		return 0, false

@@ -25,7 +25,8 @@ func TestHalve(t *testing.T) {
 		}
 		first := rapid.Uint64().Draw(t, "first")
 		owned := []lock.Selector{{HashFirst: first, HashLast: rapid.Uint64Range(first, math.MaxUint64).Draw(t, "last")}}
-		if mid := owned[0].HashFirst + (owned[0].HashLast-owned[0].HashFirst)/2; mid > first && rapid.Bool().Draw(t, "hole") {
+		if mid := owned[0].HashFirst + (owned[0].HashLast-owned[0].HashFirst)/2; mid > first &&
+			rapid.Bool().Draw(t, "hole") {
 			owned = lock.Without(owned, lock.Selector{HashFirst: mid, HashLast: mid})
 		}
 		upper, lighter := halve(owned, rates)
@@ -105,7 +106,8 @@ func TestHotShard(t *testing.T) {
 			if len(plan.Migrations) != 1 || plan.Migrations[0].Kind != c.want || plan.Migrations[0].From != 4 {
 				t.Fatalf("planned: %s", plan.Describe(p.Map))
 			}
-			if h := plan.Migrations[0]; c.want == isolate && (len(h.Names) != 1 || !h.Names[0].Contains(name) || h.Names[0].HashFirst != h.Names[0].HashLast) {
+			if h := plan.Migrations[0]; c.want == isolate && (len(h.Names) != 1 || !h.Names[0].Contains(name) ||
+				h.Names[0].HashFirst != h.Names[0].HashLast) {
 				t.Errorf("isolated %+v", h.Names)
 			}
 			p.LastMigrated = map[uint32]time.Duration{4: p.Now - MigrationCooldown + time.Second}
@@ -121,13 +123,17 @@ func TestHotShard(t *testing.T) {
 func TestUpReplicate(t *testing.T) {
 	c := cluster{nodes: 5, shards: 3}
 	m := c.state(t, 0).Map
-	begin := placement.BeginMigration{Kind: placementv1.MigrationKind_MIGRATION_KIND_SPLIT, From: 1, Names: placement.Selectors(m.Shards[1]), BootstrapNode: m.Shards[1].Replicas[0].Node}
+	begin := placement.BeginMigration{
+		Kind: placementv1.MigrationKind_MIGRATION_KIND_SPLIT, From: 1, Names: placement.Selectors(m.Shards[1]),
+		BootstrapNode: m.Shards[1].Replicas[0].Node,
+	}
 	pause := placement.UpdateBalance{PausedBy: new("bob")}
 	for _, by := range []string{"", "ann"} {
 		begin.Actor = by
 		p := c.state(t, time.Minute, begin)
 		plan := Make(p)
-		if len(plan.Moves) != 1 || plan.Moves[0].Shard != 4 || len(plan.Moves[0].Join) != 2 || plan.Moves[0].Actor != by {
+		if len(plan.Moves) != 1 || plan.Moves[0].Shard != 4 || len(plan.Moves[0].Join) != 2 ||
+			plan.Moves[0].Actor != by {
 			t.Errorf("for %q: %s", by, plan.Describe(p.Map))
 		}
 		p = c.state(t, time.Minute, begin, pause)
@@ -144,7 +150,10 @@ func TestMerge(t *testing.T) {
 	m := c.state(t, 0).Map
 	upper := placement.SelectFrom(placement.Selectors(m.Shards[2]), math.MaxUint64/2)
 	made := []placement.Command{
-		placement.BeginMigration{Kind: placementv1.MigrationKind_MIGRATION_KIND_SPLIT, From: 2, Names: upper, BootstrapNode: m.Shards[2].Replicas[0].Node},
+		placement.BeginMigration{
+			Kind: placementv1.MigrationKind_MIGRATION_KIND_SPLIT, From: 2, Names: upper,
+			BootstrapNode: m.Shards[2].Replicas[0].Node,
+		},
 		placement.BeginMove{Shard: 4, Join: []uint64{m.Shards[2].Replicas[1].Node, m.Shards[2].Replicas[2].Node}},
 		placement.EndMove{Operator: 2}, placement.RecordMigration{Migration: 1, Moved: upper, Completed: true},
 	}

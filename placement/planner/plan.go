@@ -122,7 +122,8 @@ func (p Plan) Describe(m *placementv1.Map) string {
 		fmt.Fprintf(&b, "cancel operator %d: %s\n", c.Operator, c.Reason)
 	}
 	for _, t := range p.Transfers {
-		fmt.Fprintf(&b, "shard %d: transfer leadership from %s to %s (%s)\n", t.Shard, name(t.From), name(t.To), t.Explanation)
+		fmt.Fprintf(&b, "shard %d: transfer leadership from %s to %s (%s)\n",
+			t.Shard, name(t.From), name(t.To), t.Explanation)
 	}
 	for _, mv := range p.Moves {
 		s := placement.ShardByID(m, mv.Shard)

@@ -40,7 +40,10 @@ func (c cluster) state(t fatal, length time.Duration, commands ...placement.Comm
 	t.Helper()
 	var infos []placement.NodeInfo
 	for i := range c.nodes {
-		infos = append(infos, placement.NodeInfo{Name: fmt.Sprintf("n%02d", i+1), Address: fmt.Sprintf("n%d:1", i+1), Region: "eu", Zone: string(rune('a' + i%3))})
+		infos = append(infos, placement.NodeInfo{
+			Name: fmt.Sprintf("n%02d", i+1), Address: fmt.Sprintf("n%d:1", i+1), Region: "eu",
+			Zone: string(rune('a' + i%3)),
+		})
 	}
 	m, err := placement.InitialMap("00112233445566778899aabbccddeeff", infos, c.shards, 0)
 	if err != nil {
@@ -87,7 +90,10 @@ func (c cluster) watch(t fatal, m *placementv1.Map, length time.Duration) Cluste
 					for i := range sr.Histogram {
 						sr.Histogram[i] = sr.Acquires / load.Buckets
 					}
-					sr.Busy = load.Busy{Window: time.Minute, Counted: uint64(60 * acquires), Busiest: []sketch.Item{{Name: "hot", Count: uint64(60 * acquires * one)}}}
+					sr.Busy = load.Busy{
+						Window: time.Minute, Counted: uint64(60 * acquires),
+						Busiest: []sketch.Item{{Name: "hot", Count: uint64(60 * acquires * one)}},
+					}
 				}
 				for _, rep := range s.Replicas {
 					if at, dies := c.silent[rep.Node]; (dies && p.Now >= at) || c.unfit[rep.Node] {
@@ -106,11 +112,16 @@ func (c cluster) watch(t fatal, m *placementv1.Map, length time.Duration) Cluste
 // two, that transferees are eligible and that planning is deterministic (B1, B4, B5, B6).
 func TestPlansAreLegal(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		c := cluster{nodes: rapid.IntRange(3, 12).Draw(t, "nodes"), shards: rapid.IntRange(1, 30).Draw(t, "shards"), silent: make(map[uint64]time.Duration), unfit: make(map[uint64]bool)}
+		c := cluster{
+			nodes: rapid.IntRange(3, 12).Draw(t, "nodes"), shards: rapid.IntRange(1, 30).Draw(t, "shards"),
+			silent: make(map[uint64]time.Duration), unfit: make(map[uint64]bool),
+		}
 		rates := rapid.SliceOfN(rapid.Float64Range(0, 3000), c.shards+1, c.shards+1).Draw(t, "rates")
 		c.rate = func(s uint32) float64 { return rates[s] }
 		contention := rapid.Float64Range(0, 1).Draw(t, "fought")
-		c.heat = func(s uint32) (float64, float64, float64) { return rates[s] / 2, rates[s] / 2 * contention, contention }
+		c.heat = func(s uint32) (float64, float64, float64) {
+			return rates[s] / 2, rates[s] / 2 * contention, contention
+		}
 		tilt := rapid.IntRange(0, 4).Draw(t, "tilt")
 		c.lead = func(s *placementv1.Shard) uint64 { return s.Replicas[min(tilt, len(s.Replicas)-1)].Node }
 		var commands []placement.Command
@@ -167,8 +178,11 @@ func TestPlansAreLegal(t *testing.T) {
 		for _, tr := range plan.Transfers {
 			s, n := placement.ShardByID(p.Map, tr.Shard), placement.NodeByID(p.Map, tr.To)
 			_, silent := c.silent[tr.To]
-			if touched[tr.Shard] || migrating[tr.Shard] || !placement.Active(n) || silent || c.unfit[tr.To] || tr.From != c.lead(s) ||
-				!slices.ContainsFunc(s.Replicas, func(r *placementv1.Replica) bool { return r.Node == tr.To && !r.Learner }) {
+			if touched[tr.Shard] || migrating[tr.Shard] || !placement.Active(n) || silent || c.unfit[tr.To] ||
+				tr.From != c.lead(s) ||
+				!slices.ContainsFunc(s.Replicas, func(r *placementv1.Replica) bool {
+					return r.Node == tr.To && !r.Learner
+				}) {
 				t.Fatalf("transfer %+v", tr)
 			}
 			touched[tr.Shard] = true
@@ -243,11 +257,24 @@ func TestSafeToStop(t *testing.T) {
 		commands   []placement.Command
 	}{
 		{"active", "it is not draining", cluster{lead: elsewhere}, nil},
-		{"leads", "it leads 4 shards", cluster{lead: func(*placementv1.Shard) uint64 { return 2 }}, []placement.Command{drain}},
-		{"silent", "not sending heartbeats", cluster{lead: elsewhere, silent: map[uint64]time.Duration{2: 0}}, []placement.Command{drain}},
-		{"another is dead", "would lose quorum", cluster{lead: elsewhere, silent: map[uint64]time.Duration{3: 0}}, []placement.Command{drain}},
-		{"another lags", "would lose quorum", cluster{lead: elsewhere, unfit: map[uint64]bool{3: true}}, []placement.Command{drain}},
-		{"no leader", "have no known leader", cluster{lead: func(*placementv1.Shard) uint64 { return 0 }}, []placement.Command{drain}},
+		{"leads", "it leads 4 shards", cluster{lead: func(*placementv1.Shard) uint64 {
+			return 2
+		}}, []placement.Command{drain}},
+		{
+			"silent", "not sending heartbeats", cluster{lead: elsewhere, silent: map[uint64]time.Duration{2: 0}},
+			[]placement.Command{drain},
+		},
+		{
+			"another is dead", "would lose quorum", cluster{lead: elsewhere, silent: map[uint64]time.Duration{3: 0}},
+			[]placement.Command{drain},
+		},
+		{
+			"another lags", "would lose quorum", cluster{lead: elsewhere, unfit: map[uint64]bool{3: true}},
+			[]placement.Command{drain},
+		},
+		{"no leader", "have no known leader", cluster{lead: func(*placementv1.Shard) uint64 {
+			return 0
+		}}, []placement.Command{drain}},
 		{"old map", "not received the latest placement map", cluster{lead: elsewhere}, []placement.Command{drain}},
 	} {
 		c.cluster.nodes, c.cluster.shards = 3, 3
@@ -275,7 +302,9 @@ func TestLostShardDoesNotBlockRepairs(t *testing.T) {
 	}
 	m := c.state(t, 0).Map
 	s := placement.ShardByID(m, lost)
-	commands := []placement.Command{placement.UpdateBalance{ReplaceAfterMS: new(uint64(10_000)), MaxOperators: new(uint64(1))},
+	commands := []placement.Command{placement.UpdateBalance{
+		ReplaceAfterMS: new(uint64(10_000)), MaxOperators: new(uint64(1)),
+	},
 		placement.BeginMove{Shard: lost, Leave: []uint64{s.Replicas[0].Id, s.Replicas[1].Id}, Reason: "a test"}}
 	plan := Make(c.state(t, time.Minute, commands...))
 	if len(plan.Cancels) != 1 || len(plan.Moves) != 0 {

@@ -61,7 +61,8 @@ func (ps *planState) replace(from func(*node) bool, only func(*shard, *node) boo
 	}
 	for i := range ps.nodes {
 		if n := &ps.nodes[i]; stuck[n] > 0 {
-			ps.note("%s, but %d of its replicas cannot move yet: no node in a suitable zone can accept them", reason(n), stuck[n])
+			ps.note("%s, but %d of its replicas cannot move yet: no node in a suitable zone can accept them",
+				reason(n), stuck[n])
 		}
 	}
 }
@@ -116,7 +117,9 @@ func (ps *planState) members(s *shard, leave ...uint64) []*placementv1.Node {
 
 // pickTarget returns the index of the best node for a replica in addition to members, or -1. It minimizes spread
 // excess and then replica load, subject to maxExcess, maxLoad and the optional filter.
-func (ps *planState) pickTarget(s *shard, members []*placementv1.Node, maxExcess int, maxLoad float64, filter func(*node) bool) int {
+func (ps *planState) pickTarget(
+	s *shard, members []*placementv1.Node, maxExcess int, maxLoad float64, filter func(*node) bool,
+) int {
 	spread, best, least := ps.spreadOf(s), -1, maxExcess+1
 	for z := range ps.zones {
 		zone := &ps.zones[z]
@@ -132,8 +135,11 @@ func (ps *planState) pickTarget(s *shard, members []*placementv1.Node, maxExcess
 			if n.replicaLoad.slow > maxLoad {
 				break
 			}
-			if !n.ready || n.incoming >= ps.settings.MaxIncomingPerNode || slices.Contains(members, n.Node) || ps.recentlyFailed(s.Id, n.Id) ||
-				slices.ContainsFunc(s.Replicas, func(r *placementv1.Replica) bool { return r.Node == n.Id }) || (filter != nil && !filter(n)) {
+			if !n.ready || n.incoming >= ps.settings.MaxIncomingPerNode || slices.Contains(members, n.Node) ||
+				ps.recentlyFailed(s.Id, n.Id) ||
+				slices.ContainsFunc(s.Replicas, func(r *placementv1.Replica) bool {
+					return r.Node == n.Id
+				}) || (filter != nil && !filter(n)) {
 				continue
 			}
 			if excess < least || n.replicaLoad.slow < ps.nodes[best].replicaLoad.slow {

@@ -15,17 +15,22 @@ func (ps *planState) balanceLeaders() {
 			continue
 		}
 		started := false
-		for _, j := range ps.movable(n.led, n.leaderLoad.peak()-l.lowest.slow, work, func(s *shard) bool { return s.leader == i && s.Id != 0 && !ps.inBalanceCooldown(s, ps.LastTransferred) }) {
+		for _, j := range ps.movable(n.led, n.leaderLoad.peak()-l.lowest.slow, work, func(s *shard) bool {
+			return s.leader == i && s.Id != 0 && !ps.inBalanceCooldown(s, ps.LastTransferred)
+		}) {
 			s, best := &ps.shards[j], -1
 			for _, r := range s.Replicas {
 				k := ps.nodeIndex[r.Node]
 				o := &ps.nodes[k]
-				if k != i && o.steady && o.Region == n.Region && ps.mayLead(s, r, o) && to[o.Id] < max(minTransferBudget, len(o.led)/leadersPerTransfer) &&
+				if k != i && o.steady && o.Region == n.Region && ps.mayLead(s, r, o) &&
+					to[o.Id] < max(minTransferBudget, len(o.led)/leadersPerTransfer) &&
 					!o.overloaded && (best < 0 || o.leaderLoad.slow < ps.nodes[best].leaderLoad.slow) {
 					best = k
 				}
 			}
-			if best < 0 || !improvesBalance(n.leaderLoad, ps.nodes[best].leaderLoad, s.leaderLoad, l.mean, leaderTolerance) || !imbalanced(n.leaderLoad, ps.nodes[best].leaderLoad, l.mean, leaderTolerance, started) {
+			if best < 0 || !improvesBalance(n.leaderLoad, ps.nodes[best].leaderLoad, s.leaderLoad, l.mean,
+				leaderTolerance) || !imbalanced(n.leaderLoad, ps.nodes[best].leaderLoad, l.mean, leaderTolerance,
+				started) {
 				continue
 			}
 			o := &ps.nodes[best]

@@ -30,7 +30,8 @@ func (ps *planState) drain() {
 			ps.transfer(s, to, Explanation{Reason: n.Name + " is " + placement.StateName(n.Node)})
 		}
 		if stuck > 0 {
-			ps.note("%s still leads %d shards with no eligible new leader: their other replicas are down, lagging or also being drained", n.Name, stuck)
+			ps.note("%s still leads %d shards with no eligible new leader: their other replicas are down, lagging "+
+				"or also being drained", n.Name, stuck)
 		}
 	}
 }

@@ -26,8 +26,10 @@ func (ps *planState) splitHotShards() {
 	slices.SortStableFunc(hottest, func(a, b *shard) int { return cmp.Compare(b.heat().slow, a.heat().slow) })
 	for _, s := range hottest {
 		h, limit := s.heat(), limits[s.Region]
-		if h.fast >= limit.fast && h.slow >= limit.slow && h.slow >= minSustainedRatio*h.fast && s.load.Seen >= minObservation &&
-			s.Id != 0 && s.leader >= 0 && !s.busy && !ps.inMigrationCooldown(s) && ps.migrations < placement.MaxAutoMigrations {
+		if h.fast >= limit.fast && h.slow >= limit.slow && h.slow >= minSustainedRatio*h.fast &&
+			s.load.Seen >= minObservation &&
+			s.Id != 0 && s.leader >= 0 && !s.busy && !ps.inMigrationCooldown(s) &&
+			ps.migrations < placement.MaxAutoMigrations {
 			ps.splitOrIsolate(s, led)
 		}
 	}
@@ -41,15 +43,22 @@ func (ps *planState) splitOrIsolate(s *shard, led []scores) {
 		return // already a single hash
 	}
 	h := placement.BeginMigration{Kind: placementv1.MigrationKind_MIGRATION_KIND_SPLIT, From: s.Id, Names: upper}
-	why := Explanation{Reason: fmt.Sprintf("%.0f acquires/s are too many for one shard", s.load.Slow.Acquires), Effect: "a split lets two nodes share the load"}
+	why := Explanation{
+		Reason: fmt.Sprintf("%.0f acquires/s are too many for one shard", s.load.Slow.Acquires),
+		Effect: "a split lets two nodes share the load",
+	}
 	for _, it := range s.load.Busiest {
 		name, ok := placement.SelectName(owned, it.Name)
 		if !ok {
 			continue // the name has migrated away
 		}
-		if share := s.shareOf(float64(it.Count-it.Error) / float64(max(1, s.load.Counted))); share >= max(lighter, minMigratedShare) {
+		if share := s.shareOf(float64(it.Count-it.Error) / float64(max(1, s.load.Counted))); share >= max(lighter,
+			minMigratedShare) {
 			h.Kind, h.Names = placementv1.MigrationKind_MIGRATION_KIND_ISOLATE, append(h.Names[:0], name)
-			why = Explanation{Reason: fmt.Sprintf("lock %.24q causes %.0f%% of the shard's load", it.Name, 100*share), Effect: "isolating it protects the shard's other locks"}
+			why = Explanation{
+				Reason: fmt.Sprintf("lock %.24q causes %.0f%% of the shard's load", it.Name, 100*share),
+				Effect: "isolating it protects the shard's other locks",
+			}
 			lighter = share
 		}
 		break
@@ -58,7 +67,8 @@ func (ps *planState) splitOrIsolate(s *shard, led []scores) {
 		return
 	}
 	// Isolation protects the shard's other names and moves a single lock, so it needs no spare capacity.
-	if h.Kind == placementv1.MigrationKind_MIGRATION_KIND_SPLIT && (ps.overloaded(s) || !ps.splitHelps(s, lighter, led)) {
+	if h.Kind == placementv1.MigrationKind_MIGRATION_KIND_SPLIT &&
+		(ps.overloaded(s) || !ps.splitHelps(s, lighter, led)) {
 		return
 	}
 	if to, ok := ps.splitDestination(s); ok {

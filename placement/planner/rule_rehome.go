@@ -9,8 +9,8 @@ import (
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 )
 
-// maxRehomingsPerRegionPair bounds the concurrent migrations from one region to another, because they share a WAN link with
-// client traffic.
+// maxRehomingsPerRegionPair bounds the concurrent migrations from one region to another, because they share a WAN link
+// with client traffic.
 const maxRehomingsPerRegionPair = 4
 
 const kindRehome = placementv1.MigrationKind_MIGRATION_KIND_HOME
@@ -35,10 +35,13 @@ func (ps *planState) rehome() {
 		if s.Id == 0 || s.migrating || s.busy || s.leader < 0 || running >= placement.MaxMigrations {
 			continue
 		}
-		found := finder.Of(s.Shard, func(region string) bool { return inFlight[[2]string{s.Region, region}] < maxRehomingsPerRegionPair })
+		found := finder.Of(s.Shard, func(region string) bool {
+			return inFlight[[2]string{s.Region, region}] < maxRehomingsPerRegionPair
+		})
 		for j, x := range found {
 			h := placement.BeginMigration{Kind: kindRehome, From: s.Id, Actor: pinActor(x.Pin)}
-			if h.Actor == "" && (ps.settings.PausedBy != "" || ps.migrations >= placement.MaxAutoMigrations || ps.overloaded(s)) {
+			if h.Actor == "" && (ps.settings.PausedBy != "" || ps.migrations >= placement.MaxAutoMigrations ||
+				ps.overloaded(s)) {
 				continue
 			}
 			// Batch the names of other pins with the same region and actor.
@@ -48,7 +51,10 @@ func (ps *planState) rehome() {
 				}
 			}
 			if ps.findHome(&h, x) {
-				ps.migrate(s, h, Explanation{Reason: fmt.Sprintf("%s belong in region %s", describePrefix(x.Pin.Prefix), x.Region), Effect: x.Pin.Reason})
+				ps.migrate(s, h, Explanation{
+					Reason: fmt.Sprintf("%s belong in region %s", describePrefix(x.Pin.Prefix), x.Region),
+					Effect: x.Pin.Reason,
+				})
 				inFlight[[2]string{s.Region, x.Region}]++
 				running++
 				break
@@ -87,9 +93,12 @@ func (ps *planState) findHome(h *placement.BeginMigration, x placement.Misplaced
 		}
 	}
 	if !led && len(homes) > 0 {
-		ps.note("%s cannot migrate to their home region %s: no shard there has a leader", describePrefix(x.Pin.Prefix), x.Region)
+		ps.note("%s cannot migrate to their home region %s: no shard there has a leader",
+			describePrefix(x.Pin.Prefix), x.Region)
 	}
-	if len(homes) > 0 || slices.ContainsFunc(ps.plan.Migrations, func(o Migration) bool { return o.To == 0 && o.Kind == kindRehome }) {
+	if len(homes) > 0 || slices.ContainsFunc(ps.plan.Migrations, func(o Migration) bool {
+		return o.To == 0 && o.Kind == kindRehome
+	}) {
 		return false
 	}
 	made := &shard{Shard: &placementv1.Shard{Id: ps.Map.NextShardId, Region: x.Region}}

@@ -23,7 +23,9 @@ func TestRehome(t *testing.T) {
 
 	p := with(pin)
 	plan := Make(p)
-	if len(plan.Migrations) != 1 || plan.Migrations[0].To != 0 || placement.NodeByID(p.Map, plan.Migrations[0].BootstrapNode).Region != "us" || plan.Migrations[0].Actor != "ann" {
+	if len(plan.Migrations) != 1 || plan.Migrations[0].To != 0 ||
+		placement.NodeByID(p.Map, plan.Migrations[0].BootstrapNode).Region != "us" ||
+		plan.Migrations[0].Actor != "ann" {
 		t.Fatalf("want one migration to a new shard in us, got: %s", plan.Describe(p.Map))
 	}
 	begin := plan.Migrations[0].BeginMigration
@@ -60,7 +62,9 @@ func TestRehome(t *testing.T) {
 func TestHomesShareTheHashes(t *testing.T) {
 	var infos []placement.NodeInfo
 	for _, name := range []string{"e1", "e2", "e3", "u1", "u2", "u3"} {
-		infos = append(infos, placement.NodeInfo{Name: name, Address: name + ":1", Region: map[byte]string{'e': "eu", 'u': "us"}[name[0]]})
+		infos = append(infos, placement.NodeInfo{
+			Name: name, Address: name + ":1", Region: map[byte]string{'e': "eu", 'u': "us"}[name[0]],
+		})
 	}
 	m, err := placement.InitialMap("00112233445566778899aabbccddeeff", infos, 6, 0)
 	if err != nil {

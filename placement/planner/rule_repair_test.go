@@ -21,7 +21,8 @@ func TestEvenShardIsRepaired(t *testing.T) {
 	}
 	c.silent = map[uint64]time.Duration{2: 0}
 	c.lead = func(*placementv1.Shard) uint64 { return 3 }
-	p := c.state(t, 2*time.Minute, placement.UpdateBalance{ReplaceAfterMS: new(uint64(10_000))}, swap, placement.EndMove{Operator: 1})
+	p := c.state(t, 2*time.Minute, placement.UpdateBalance{ReplaceAfterMS: new(uint64(10_000))}, swap,
+		placement.EndMove{Operator: 1})
 	for _, m := range Make(p).Moves {
 		if m.Shard == 1 {
 			if len(m.Leave) != 1 || len(m.Join) != 0 || placement.ReplicaByID(p.Map.Shards[1], m.Leave[0]).Node != 2 {

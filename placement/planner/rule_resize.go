@@ -49,7 +49,8 @@ func (ps *planState) shrink(s *shard, want int) {
 			// overfull zone, an unhealthy one, a follower, and the one on the most loaded node.
 			now := [...]float64{
 				-indicator(n.State == placementv1.NodeState_NODE_STATE_DECOMMISSIONING), -indicator(ps.dead(n)),
-				float64(ps.spreadOf(s).Excess(ps.members(s, append(leave, r.Id)...))), -indicator(!s.load.Eligible(n.Id)), indicator(i == s.leader), -n.replicaLoad.slow,
+				float64(ps.spreadOf(s).Excess(ps.members(s, append(leave, r.Id)...))),
+				-indicator(!s.load.Eligible(n.Id)), indicator(i == s.leader), -n.replicaLoad.slow,
 			}
 			if best == 0 || slices.Compare(now[:], rank[:]) < 0 {
 				best, rank = r.Id, now

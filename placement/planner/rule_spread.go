@@ -21,7 +21,9 @@ func (ps *planState) spread() {
 		}
 		for _, r := range s.Replicas {
 			if to := ps.pickTarget(s, ps.members(s, r.Id), excess-1, math.MaxFloat64, nil); to >= 0 {
-				ps.move(s, []uint64{r.Id}, []int{to}, Explanation{Reason: "the shard would lose quorum if one zone or region failed"})
+				ps.move(s, []uint64{r.Id}, []int{to}, Explanation{
+					Reason: "the shard would lose quorum if one zone or region failed",
+				})
 				break
 			}
 		}

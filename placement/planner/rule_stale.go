@@ -26,7 +26,8 @@ func (ps *planState) cancelStale() {
 			case !placement.Active(n.Node):
 				ps.cancel(o.Id, placement.CancelTargetInactive.With("%s is %s", n.Name, placement.StateName(n.Node)))
 			case n.heartbeatAge >= staleTimeout:
-				ps.cancel(o.Id, placement.CancelTargetDown.With("no heartbeat from %s for %s", n.Name, formatDuration(n.heartbeatAge)))
+				ps.cancel(o.Id, placement.CancelTargetDown.With("no heartbeat from %s for %s",
+					n.Name, formatDuration(n.heartbeatAge)))
 			default:
 				continue
 			}

@@ -44,7 +44,8 @@ func Make(state ClusterState) Plan {
 	ps := newPlanState(state)
 	met, note := warmedUp, ""
 	if ps.settings.PausedBy != "" {
-		met, note = always, fmt.Sprintf("the balancer is paused by %s: %s", ps.settings.PausedBy, ps.settings.PauseReason)
+		met, note = always, fmt.Sprintf("the balancer is paused by %s: %s",
+			ps.settings.PausedBy, ps.settings.PauseReason)
 	} else if nodes := ps.unreportedNodes(); nodes != "" {
 		met, note = unpaused, "the placement driver has just started; balancing waits for the first report of "+nodes
 	}

@@ -26,7 +26,8 @@ func SafeToStop(p ClusterState, id uint64) (bool, []string) {
 				continue
 			}
 			voters++
-			if r.Node != id && l.Eligible(r.Node) && p.Loads.Node(r.Node).Reported && p.Loads.HeartbeatAge(r.Node, p.Now) < load.HeartbeatTimeout {
+			if r.Node != id && l.Eligible(r.Node) && p.Loads.Node(r.Node).Reported &&
+				p.Loads.HeartbeatAge(r.Node, p.Now) < load.HeartbeatTimeout {
 				fit++
 			}
 		}

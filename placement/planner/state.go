@@ -73,8 +73,10 @@ func (s *shard) evenReplicas() bool { return len(s.Replicas)%2 == 0 }
 func newPlanState(p ClusterState) *planState {
 	ps := &planState{
 		ClusterState: p, settings: placement.BalanceOf(p.Map),
-		nodes: make([]node, len(p.Map.Nodes)), nodeIndex: make(map[uint64]int, len(p.Map.Nodes)), shards: make([]shard, len(p.Map.Shards)),
-		spreads: make(map[string]placement.Spread), operators: placement.RunningOperators(p.Map), migrations: placement.AutoMigrations(p.Map),
+		nodes: make([]node, len(p.Map.Nodes)), nodeIndex: make(map[uint64]int, len(p.Map.Nodes)),
+		shards:  make([]shard, len(p.Map.Shards)),
+		spreads: make(map[string]placement.Spread), operators: placement.RunningOperators(p.Map),
+		migrations: placement.AutoMigrations(p.Map),
 	}
 	zones := make(map[[2]string]int)
 	for i, n := range p.Map.Nodes {
@@ -88,7 +90,9 @@ func newPlanState(p ClusterState) *planState {
 		l := p.Loads.Node(n.Id)
 		silent := p.Loads.HeartbeatAge(n.Id, p.Now)
 		ready := placement.Active(n) && l.Reported && silent < load.HeartbeatTimeout && l.NotReady == ""
-		ps.nodes[i] = node{Node: n, heartbeatAge: silent, ready: ready, steady: ready && p.Now-l.Since >= l.Probation, zone: z}
+		ps.nodes[i] = node{
+			Node: n, heartbeatAge: silent, ready: ready, steady: ready && p.Now-l.Since >= l.Probation, zone: z,
+		}
 		ps.nodes[i].overloaded = p.Now < l.OverloadedUntil
 		ps.zones[z].nodes = append(ps.zones[z].nodes, i)
 		ps.nodeIndex[n.Id] = i
@@ -114,7 +118,9 @@ func (ps *planState) computeLoads() {
 	for i, ms := range ps.Map.Shards {
 		s := &ps.shards[i]
 		*s = shard{Shard: ms, load: ps.Loads.Shard(ms.Id), leader: -1}
-		s.leaderLoad = scores{baseLoad + s.load.Fast.Cost(), baseLoad + s.load.Slow.Cost(), baseLoad + s.load.Long.Cost()}
+		s.leaderLoad = scores{
+			baseLoad + s.load.Fast.Cost(), baseLoad + s.load.Slow.Cost(), baseLoad + s.load.Long.Cost(),
+		}
 		most = most.plus(s.leaderLoad)
 	}
 	most = most.times(2 / float64(len(ps.shards)))
@@ -157,7 +163,9 @@ func (ps *planState) computeLoads() {
 
 // index returns the index of a shard, which must be in the map.
 func (ps *planState) index(id uint32) int {
-	i, _ := slices.BinarySearchFunc(ps.Map.Shards, id, func(s *placementv1.Shard, id uint32) int { return cmp.Compare(s.Id, id) })
+	i, _ := slices.BinarySearchFunc(ps.Map.Shards, id, func(s *placementv1.Shard, id uint32) int {
+		return cmp.Compare(s.Id, id)
+	})
 	return i
 }
 

@@ -14,7 +14,9 @@ type Window struct {
 // NewWindow returns a window of the given positive length that tracks size names. Times may come from any
 // monotonic clock.
 func NewWindow(length time.Duration, size int, now time.Duration) *Window {
-	return &Window{half: length / 2, size: size, next: now + length/2, began: now, current: New(size), previous: New(size)}
+	return &Window{
+		half: length / 2, size: size, next: now + length/2, began: now, current: New(size), previous: New(size),
+	}
 }
 
 // Add increases the count of name by n at time now.

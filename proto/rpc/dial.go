@@ -88,7 +88,9 @@ func SDKDialOptions(config *tls.Config) []grpc.DialOption {
 		withTLS(config),
 		grpc.WithConnectParams(grpc.ConnectParams{
 			MinConnectTimeout: 20 * time.Second,
-			Backoff:           backoff.Config{BaseDelay: 25 * time.Millisecond, Multiplier: 1.6, Jitter: 0.2, MaxDelay: time.Second},
+			Backoff: backoff.Config{
+				BaseDelay: 25 * time.Millisecond, Multiplier: 1.6, Jitter: 0.2, MaxDelay: time.Second,
+			},
 		}),
 		grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: 30 * time.Second, Timeout: 10 * time.Second}),
 		// After a failover, unused connections would otherwise stay open or keep redialing.

@@ -36,6 +36,8 @@ func newServer(config *tls.Config, opts ...grpc.ServerOption) *grpc.Server {
 	return grpc.NewServer(append(opts,
 		// Pings detect a dead client host, whose waiting unary acquire would otherwise keep its session alive.
 		grpc.KeepaliveParams(keepalive.ServerParameters{Time: 10 * time.Second, Timeout: 5 * time.Second}),
-		grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{MinTime: 5 * time.Second, PermitWithoutStream: true}),
+		grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{
+			MinTime: 5 * time.Second, PermitWithoutStream: true,
+		}),
 	)...)
 }

@@ -100,7 +100,8 @@ func (s *Session) removeUndelivered(a *acquire) {
 // results of all later acquires.
 func (s *Session) advanceFirstIncomplete() {
 	for ; s.firstIncompleteSeq < s.nextSeq; s.firstIncompleteSeq++ {
-		if a := s.bySeq[s.firstIncompleteSeq]; a != nil && a.phase != phaseHeld && a.phase != phaseReleasing && a.phase != phaseLost {
+		if a := s.bySeq[s.firstIncompleteSeq]; a != nil && a.phase != phaseHeld && a.phase != phaseReleasing &&
+			a.phase != phaseLost {
 			return
 		}
 	}
@@ -200,7 +201,9 @@ func (s *Session) abandon(a *acquire, out *Output) {
 
 func (s *Session) sendCancel(a *acquire, out *Output) {
 	if s.conn.dialNow(); s.conn.ready() {
-		out.send(&lockv1.SessionOp{Op: &lockv1.SessionOp_Cancel{Cancel: &lockv1.CancelOp{Seq: a.seq, Name: a.req.Name}}})
+		out.send(&lockv1.SessionOp{
+			Op: &lockv1.SessionOp_Cancel{Cancel: &lockv1.CancelOp{Seq: a.seq, Name: a.req.Name}},
+		})
 	}
 }
 
@@ -223,7 +226,9 @@ func (s *Session) Release(now Time, id ID, out *Output) {
 
 func (s *Session) sendRelease(a *acquire, out *Output) {
 	if s.conn.dialNow(); s.conn.ready() {
-		out.send(&lockv1.SessionOp{Op: &lockv1.SessionOp_Release{Release: &lockv1.ReleaseOp{Seq: a.seq, Name: a.req.Name, Token: a.token}}})
+		out.send(&lockv1.SessionOp{
+			Op: &lockv1.SessionOp_Release{Release: &lockv1.ReleaseOp{Seq: a.seq, Name: a.req.Name, Token: a.token}},
+		})
 	}
 }
 
@@ -240,7 +245,9 @@ func (s *Session) MarkLost(now Time, id ID, loss LostReason, out *Output) {
 // loseLocally reports a loss detected by the local clock. The server may still have the hold, so it is
 // cancelled (K3), after its lock-delay if it has one.
 func (s *Session) loseLocally(a *acquire, loss LostReason, now Time, out *Output) {
-	out.Results = append(out.Results, Result{ID: a.id, Kind: ResultLost, Token: a.token, Registration: a.reg, Lost: loss})
+	out.Results = append(out.Results, Result{
+		ID: a.id, Kind: ResultLost, Token: a.token, Registration: a.reg, Lost: loss,
+	})
 	if a.req.LockDelay > 0 {
 		a.phase = phaseLost
 		s.timers.set(a, now+a.req.LockDelay)
@@ -257,7 +264,10 @@ func (s *Session) loseLocally(a *acquire, loss LostReason, now Time, out *Output
 func (s *Session) handleServerLoss(a *acquire, loss Loss, now Time, out *Output) {
 	switch a.phase {
 	case phaseHeld:
-		out.Results = append(out.Results, Result{ID: a.id, Kind: ResultLost, Token: a.token, Registration: a.reg, Lost: loss.Reason, Actor: loss.Actor, Comment: loss.Comment})
+		out.Results = append(out.Results, Result{
+			ID: a.id, Kind: ResultLost, Token: a.token, Registration: a.reg, Lost: loss.Reason, Actor: loss.Actor,
+			Comment: loss.Comment,
+		})
 		s.remove(a)
 	case phaseReleasing:
 		// The hold ended before the release arrived, or because of it.

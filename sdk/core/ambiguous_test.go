@@ -8,7 +8,9 @@ import (
 )
 
 func rejectedEvent(seq uint64, code codes.Code, retryMS uint64) *lockv1.SessionEvent {
-	f := &lockv1.Failure{Code: int32(code), Message: "full", Detail: &lockv1.ErrorDetail{Reason: "DISK_FULL", RetryAfterMs: retryMS}}
+	f := &lockv1.Failure{
+		Code: int32(code), Message: "full", Detail: &lockv1.ErrorDetail{Reason: "DISK_FULL", RetryAfterMs: retryMS},
+	}
 	return &lockv1.SessionEvent{Event: &lockv1.SessionEvent_Ended{Ended: &lockv1.EndedEvent{Seq: seq,
 		Reason: lockv1.EndReason_END_REASON_REJECTED, Failure: f}}}
 }
@@ -71,7 +73,8 @@ func TestRejectionAfterInventory(t *testing.T) {
 	r := newHarness(t)
 	r.acquire("acquire 1")
 	r.failOver()
-	r.event(&lockv1.SessionEvent{Event: &lockv1.SessionEvent_Inventory{Inventory: &lockv1.InventoryEvent{Shard: 1, Registration: 7, Epoch: 50,
+	r.event(&lockv1.SessionEvent{Event: &lockv1.SessionEvent_Inventory{Inventory: &lockv1.InventoryEvent{Shard: 1,
+		Registration: 7, Epoch: 50,
 		Holds: []*lockv1.InventoryHold{{Seq: 1, Name: "n", Token: 30}}}}})
 	r.event(rejectedEvent(1, codes.Unavailable, 100))
 	r.renewed(2, &lockv1.RenewAck{Registration: 7, Epoch: 50}, "granted #1")
@@ -83,11 +86,19 @@ func TestRegistrationEndsAfterResend(t *testing.T) {
 	r := newHarness(t)
 	r.acquire("acquire 1")
 	waiting := func(seq, reg uint64) *lockv1.SessionEvent {
-		return &lockv1.SessionEvent{Event: &lockv1.SessionEvent_Waiting{Waiting: &lockv1.WaitingEvent{Seq: seq, Position: 1, Shard: 1, Registration: reg}}}
+		return &lockv1.SessionEvent{
+			Event: &lockv1.SessionEvent_Waiting{
+				Waiting: &lockv1.WaitingEvent{Seq: seq, Position: 1, Shard: 1, Registration: reg},
+			},
+		}
 	}
 	r.event(waiting(1, 7), "queued #1")
 	r.failOver()
-	r.event(&lockv1.SessionEvent{Event: &lockv1.SessionEvent_RegistrationEnded{RegistrationEnded: &lockv1.RegistrationEndedEvent{Shard: 1, Registration: 7}}},
+	r.event(&lockv1.SessionEvent{
+		Event: &lockv1.SessionEvent_RegistrationEnded{
+			RegistrationEnded: &lockv1.RegistrationEndedEvent{Shard: 1, Registration: 7},
+		},
+	},
 		"cancel 1", "acquire 2")
 	r.event(waiting(1, 8))
 	r.event(waiting(2, 8), "queued #1")
@@ -101,11 +112,14 @@ func TestRegistrationEndsAfterResend(t *testing.T) {
 // A resent acquire that fails with BUSY or WAIT_TIMEOUT is also cancelled: after a migration, the other copy
 // may reach a shard that has not cached the result.
 func TestAmbiguousFailureIsCancelled(t *testing.T) {
-	for _, reason := range []lockv1.EndReason{lockv1.EndReason_END_REASON_BUSY, lockv1.EndReason_END_REASON_WAIT_TIMEOUT} {
+	for _, reason := range []lockv1.EndReason{
+		lockv1.EndReason_END_REASON_BUSY, lockv1.EndReason_END_REASON_WAIT_TIMEOUT,
+	} {
 		r := newHarness(t)
 		r.acquire("acquire 1")
 		r.failOver()
-		r.event(&lockv1.SessionEvent{Event: &lockv1.SessionEvent_Ended{Ended: &lockv1.EndedEvent{Seq: 1, Reason: reason}}}, "cancel 1", "failed #1")
+		r.event(&lockv1.SessionEvent{Event: &lockv1.SessionEvent_Ended{Ended: &lockv1.EndedEvent{Seq: 1,
+			Reason: reason}}}, "cancel 1", "failed #1")
 		r.event(cancelledEvent(1))
 		if n := r.s.Len(); n != 0 {
 			t.Errorf("%v: got %d acquires after the cancel, want 0", reason, n)

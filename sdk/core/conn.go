@@ -171,7 +171,8 @@ func (m *connManager) dialFailed(now Time) {
 		m.dialAt = now + m.cfg.jitter(10*time.Millisecond)
 		return
 	}
-	d := min(25*time.Millisecond<<min(m.failedDials/m.cfg.Endpoints, 10), maxDialBackoff, max(m.cfg.TTL/5, 25*time.Millisecond))
+	d := min(25*time.Millisecond<<min(m.failedDials/m.cfg.Endpoints, 10), maxDialBackoff,
+		max(m.cfg.TTL/5, 25*time.Millisecond))
 	m.dialAt = now + d/2 + m.cfg.jitter(d/2)
 }
 
@@ -260,7 +261,8 @@ func (m *connManager) recordAck(number uint64, now Time) {
 	if number > m.cur.acked {
 		m.cur.acked, m.cur.renewed, m.flaps = number, true, 0
 		latency := now - m.renewals.sentAt(number)
-		m.ackLatency, m.gatewayRTT = min(max(latency, m.ackLatency-m.ackLatency/4), m.cfg.TTL), min(m.gatewayRTT, latency)
+		m.ackLatency, m.gatewayRTT = min(max(latency, m.ackLatency-m.ackLatency/4), m.cfg.TTL),
+			min(m.gatewayRTT, latency)
 	}
 }
 

@@ -23,12 +23,15 @@ const ttl = 10 * time.Second
 
 func newHarness(t *testing.T) *harness {
 	r := &harness{t: t, now: time.Hour}
-	r.s = New(Config{Client: "c", TTL: ttl, DriftPPM: 21_000, Endpoints: 2, RetryBase: 25 * time.Millisecond, RetryMax: time.Second,
-		Rand: func() uint64 { return 0 }}, r.now)
+	r.s = New(Config{Client: "c", TTL: ttl, DriftPPM: 21_000, Endpoints: 2, RetryBase: 25 * time.Millisecond,
+		RetryMax: time.Second,
+		Rand:     func() uint64 { return 0 }}, r.now)
 	r.step(func() { r.s.Tick(r.now, &r.out) }, "dial 0")
 	r.step(func() { r.s.Connected(r.now, 1, &r.out) }, "open", "renew 1")
 	r.id = 1
-	r.event(&lockv1.SessionEvent{Event: &lockv1.SessionEvent_Opened{Opened: &lockv1.OpenedEvent{SessionId: "s", TtlMs: 10_000}}})
+	r.event(&lockv1.SessionEvent{
+		Event: &lockv1.SessionEvent_Opened{Opened: &lockv1.OpenedEvent{SessionId: "s", TtlMs: 10_000}},
+	})
 	return r
 }
 
@@ -67,7 +70,8 @@ func (r *harness) effects() (w []string) {
 		}
 	}
 	for _, x := range r.out.Results {
-		s := [...]string{"", "granted", "failed", "queued", "retrying", "suspect", "lost", "released"}[x.Kind] + fmt.Sprint(" #", x.ID)
+		s := [...]string{"", "granted", "failed", "queued", "retrying", "suspect", "lost", "released"}[x.Kind] +
+			fmt.Sprint(" #", x.ID)
 		if x.Kind == ResultLost {
 			s += fmt.Sprint(" ", int(x.Lost))
 		}
@@ -81,7 +85,9 @@ func (r *harness) effects() (w []string) {
 
 func (r *harness) event(e *lockv1.SessionEvent, want ...string) {
 	r.t.Helper()
-	r.step(func() { r.s.Frame(r.now, r.id, &lockv1.SessionResponse{Events: []*lockv1.SessionEvent{e}}, &r.out) }, want...)
+	r.step(func() {
+		r.s.Frame(r.now, r.id, &lockv1.SessionResponse{Events: []*lockv1.SessionEvent{e}}, &r.out)
+	}, want...)
 }
 
 func (r *harness) acquire(want ...string) {
@@ -93,7 +99,8 @@ func (r *harness) acquire(want ...string) {
 
 func (r *harness) granted(seq, token uint64, lease time.Duration, reg uint64, want ...string) {
 	r.t.Helper()
-	r.event(&lockv1.SessionEvent{Event: &lockv1.SessionEvent_Granted{Granted: &lockv1.GrantedEvent{Seq: seq, Token: token,
+	r.event(&lockv1.SessionEvent{Event: &lockv1.SessionEvent_Granted{Granted: &lockv1.GrantedEvent{Seq: seq,
+		Token:   token,
 		LeaseMs: uint64(lease / time.Millisecond), Shard: 1, Registration: reg, Epoch: 50}}}, want...)
 }
 
@@ -115,7 +122,11 @@ func (r *harness) tick(d time.Duration, want ...string) {
 }
 
 func lostEvent(epoch, seq, token uint64) *lockv1.EpochEvent {
-	return &lockv1.EpochEvent{Epoch: epoch, Kind: &lockv1.EpochEvent_Lost{Lost: &lockv1.LostHold{Name: "n", Seq: seq, Token: token, Reason: lockv1.LostReason_LOST_REASON_FORCED}}}
+	return &lockv1.EpochEvent{
+		Epoch: epoch, Kind: &lockv1.EpochEvent_Lost{
+			Lost: &lockv1.LostHold{Name: "n", Seq: seq, Token: token, Reason: lockv1.LostReason_LOST_REASON_FORCED},
+		},
+	}
 }
 
 func TestLeaseStartsAtSendTime(t *testing.T) {
@@ -158,12 +169,15 @@ func TestLocalLossCancelsAndIsFinal(t *testing.T) {
 func TestLostBeforeItsGrant(t *testing.T) {
 	r := newHarness(t)
 	r.acquire("acquire 1")
-	r.renewed(1, &lockv1.RenewAck{Registration: 5, Epoch: 51, Events: []*lockv1.EpochEvent{lostEvent(51, 1, 7)}}, "acquire 2")
+	r.renewed(1, &lockv1.RenewAck{Registration: 5, Epoch: 51, Events: []*lockv1.EpochEvent{lostEvent(51, 1, 7)}},
+		"acquire 2")
 	r.granted(1, 7, ttl, 5, "inventory 1") // a grant for an ended seq may be an orphan
 	r.granted(2, 8, ttl, 5, "granted #1")
-	r.event(&lockv1.SessionEvent{Event: &lockv1.SessionEvent_Lost{Lost: &lockv1.LostEvent{Shard: 1, Registration: 5, Epoch: 52,
-		Hold: lostEvent(52, 2, 8).GetLost()}}}, "lost #1 5")
-	r.renewed(1, &lockv1.RenewAck{Registration: 5, Epoch: 52, Events: []*lockv1.EpochEvent{lostEvent(52, 2, 8)}}) // duplicate event
+	r.event(&lockv1.SessionEvent{Event: &lockv1.SessionEvent_Lost{Lost: &lockv1.LostEvent{Shard: 1, Registration: 5,
+		Epoch: 52,
+		Hold:  lostEvent(52, 2, 8).GetLost()}}}, "lost #1 5")
+	// duplicate event
+	r.renewed(1, &lockv1.RenewAck{Registration: 5, Epoch: 52, Events: []*lockv1.EpochEvent{lostEvent(52, 2, 8)}})
 }
 
 func TestExpiredGrantIsNotDelivered(t *testing.T) {
@@ -180,9 +194,11 @@ func TestExpiredGrantIsNotDelivered(t *testing.T) {
 		r.now += ttl / 20
 		r.out.Reset()
 		r.s.Tick(r.now, &r.out)
-		r.s.Frame(r.now, r.id, &lockv1.SessionResponse{Events: []*lockv1.SessionEvent{{Event: &lockv1.SessionEvent_Renewed{
-			Renewed: &lockv1.RenewedEvent{Number: r.s.renewals.last}}}}}, &r.out)
-		if w := strings.Join(r.effects(), ","); i == 19 && !strings.Contains(w, "cancel 1,acquire 2") || i < 19 && strings.Contains(w, "cancel") {
+		r.s.Frame(r.now, r.id,
+			&lockv1.SessionResponse{Events: []*lockv1.SessionEvent{{Event: &lockv1.SessionEvent_Renewed{
+				Renewed: &lockv1.RenewedEvent{Number: r.s.renewals.last}}}}}, &r.out)
+		if w := strings.Join(r.effects(), ","); i == 19 && !strings.Contains(w, "cancel 1,acquire 2") ||
+			i < 19 && strings.Contains(w, "cancel") {
 			t.Fatal(i, w)
 		}
 	}
@@ -198,7 +214,9 @@ func TestEventsDroppedNeedTheInventory(t *testing.T) {
 		t.Fatal("lease extended before the inventory")
 	}
 	r.now++
-	inv := &lockv1.InventoryEvent{Shard: 1, Registration: 5, Epoch: 90, Holds: []*lockv1.InventoryHold{{Seq: 1, Name: "n", Token: 7}}}
+	inv := &lockv1.InventoryEvent{
+		Shard: 1, Registration: 5, Epoch: 90, Holds: []*lockv1.InventoryHold{{Seq: 1, Name: "n", Token: 7}},
+	}
 	r.event(&lockv1.SessionEvent{Event: &lockv1.SessionEvent_Inventory{Inventory: inv}})
 	r.renewed(1, &lockv1.RenewAck{Registration: 5, Epoch: 90})
 	if !r.s.shards[1].renewed {
@@ -218,7 +236,11 @@ func TestInventoryReconciles(t *testing.T) {
 	r.tick(10*time.Millisecond, "dial 1")
 	r.id = 2
 	r.step(func() { r.s.Connected(r.now, 2, &r.out) }, "resume 2", "renew 2")
-	inv := &lockv1.InventoryEvent{Shard: 1, Registration: 5, Epoch: 90, Holds: []*lockv1.InventoryHold{{Seq: 2, Name: "n", Token: 8}, {Seq: 99, Name: "z", Token: 9}}}
+	inv := &lockv1.InventoryEvent{
+		Shard: 1, Registration: 5, Epoch: 90, Holds: []*lockv1.InventoryHold{
+			{Seq: 2, Name: "n", Token: 8}, {Seq: 99, Name: "z", Token: 9},
+		},
+	}
 	r.event(&lockv1.SessionEvent{Event: &lockv1.SessionEvent_Inventory{Inventory: inv}}, "release 2 8", "lost #1 4")
 }
 
@@ -229,7 +251,9 @@ func TestReleaseIsRetriedUntilAcked(t *testing.T) {
 	r.step(func() { r.s.Release(r.now, 1, &r.out) }, "release 1 7")
 	busy := &lockv1.Failure{Code: 14, Detail: &lockv1.ErrorDetail{RetryAfterMs: 100}}
 	released := func(f *lockv1.Failure) *lockv1.SessionEvent {
-		return &lockv1.SessionEvent{Event: &lockv1.SessionEvent_Released{Released: &lockv1.ReleasedEvent{Seq: 1, Failure: f}}}
+		return &lockv1.SessionEvent{
+			Event: &lockv1.SessionEvent_Released{Released: &lockv1.ReleasedEvent{Seq: 1, Failure: f}},
+		}
 	}
 	r.event(released(busy))
 	r.tick(101*time.Millisecond, "release 1 7")
@@ -269,7 +293,8 @@ func TestRejectionsAreRetriedWithTheirDelay(t *testing.T) {
 	r := newHarness(t)
 	r.acquire("acquire 1")
 	end := func(seq uint64, code int32, ms uint64) *lockv1.SessionEvent {
-		return &lockv1.SessionEvent{Event: &lockv1.SessionEvent_Ended{Ended: &lockv1.EndedEvent{Seq: seq, Reason: lockv1.EndReason_END_REASON_REJECTED,
+		return &lockv1.SessionEvent{Event: &lockv1.SessionEvent_Ended{Ended: &lockv1.EndedEvent{Seq: seq,
+			Reason:  lockv1.EndReason_END_REASON_REJECTED,
 			Failure: &lockv1.Failure{Code: code, Detail: &lockv1.ErrorDetail{RetryAfterMs: ms}}}}}
 	}
 	r.event(end(1, 8, 200), "retrying #1")
@@ -287,7 +312,8 @@ func TestRejectionsAreRetriedWithTheirDelay(t *testing.T) {
 func TestLockDelayDefersCancel(t *testing.T) {
 	r := newHarness(t)
 	r.step(func() {
-		r.s.Acquire(r.now, Request{Name: "n", Mode: lockv1.Mode_MODE_EXCLUSIVE, LockDelay: 3 * time.Second, MaxHold: time.Second}, &r.out)
+		r.s.Acquire(r.now, Request{Name: "n", Mode: lockv1.Mode_MODE_EXCLUSIVE, LockDelay: 3 * time.Second,
+			MaxHold: time.Second}, &r.out)
 	}, "acquire 1")
 	r.granted(1, 7, ttl, 5, "granted #1")
 	r.renewed(1, &lockv1.RenewAck{Registration: 5, Epoch: 50})

@@ -132,7 +132,8 @@ func (s *Session) handleGranted(g *lockv1.GrantedEvent, now Time, out *Output) {
 	}
 	if s.observeRegistration(g.Shard, g.Registration, now, out) == nil {
 		if s.bySeq[g.Seq] == a && (a.phase == phaseSent || a.phase == phaseWaiting) {
-			s.retryWithNewSeq(a, true, s.retryDelay(a.tries), now, out) // the registration ended, but the hold may have migrated
+			// the registration ended, but the hold may have migrated
+			s.retryWithNewSeq(a, true, s.retryDelay(a.tries), now, out)
 		}
 		return
 	}
@@ -170,7 +171,8 @@ func (s *Session) deliverIfFresh(a *acquire, now Time, out *Output) {
 // deliver reports a grant to its caller, unless the hold is detached, its deadline has passed, or a dropped
 // event may have ended it. An inventory that lists the hold rules out the last case.
 func (s *Session) deliver(a *acquire, now Time, out *Output) {
-	if a.phase != phaseUndelivered || a.isDetached() || !a.listed && s.shards[a.reg.Shard].deferredEpoch() > a.epoch || now >= s.deadline(a) {
+	if a.phase != phaseUndelivered || a.isDetached() || !a.listed && s.shards[a.reg.Shard].deferredEpoch() > a.epoch ||
+		now >= s.deadline(a) {
 		return
 	}
 	s.removeUndelivered(a)
@@ -179,8 +181,9 @@ func (s *Session) deliver(a *acquire, now Time, out *Output) {
 	if a.req.MaxHold > 0 {
 		a.maxHoldAt = now + min(a.req.MaxHold, math.MaxInt64-now)
 	}
-	out.Results = append(out.Results, Result{ID: a.id, Kind: ResultGranted, Seq: a.seq, Token: a.token, Registration: a.reg,
-		Deadline: a.ownLease - s.Margin(), MaxHoldAt: a.maxHoldAt})
+	out.Results = append(out.Results, Result{ID: a.id, Kind: ResultGranted, Seq: a.seq, Token: a.token,
+		Registration: a.reg,
+		Deadline:     a.ownLease - s.Margin(), MaxHoldAt: a.maxHoldAt})
 	s.scheduleHoldTimer(a)
 }
 
@@ -201,7 +204,9 @@ func (s *Session) handleWaiting(w *lockv1.WaitingEvent, now Time, out *Output) {
 	if a.observedAt == 0 {
 		a.observedAt = now
 	}
-	out.Results = append(out.Results, Result{ID: a.id, Kind: ResultQueued, Seq: a.seq, Position: w.Position, Holders: w.Holders})
+	out.Results = append(out.Results, Result{
+		ID: a.id, Kind: ResultQueued, Seq: a.seq, Position: w.Position, Holders: w.Holders,
+	})
 }
 
 // handleEnded handles the server's final failure of a seq by retrying the acquire or reporting the failure.
@@ -216,7 +221,8 @@ func (s *Session) handleEnded(e *lockv1.EndedEvent, now Time, out *Output) {
 		switch {
 		case e.Reason == lockv1.EndReason_END_REASON_REGISTRATION_ENDED && s.survivesRegistrationEnd(a):
 			s.suspectOrphan(a.reg.Shard, now)
-		case e.Reason == lockv1.EndReason_END_REASON_HOLD_ENDED || e.Reason == lockv1.EndReason_END_REASON_REGISTRATION_ENDED:
+		case e.Reason == lockv1.EndReason_END_REASON_HOLD_ENDED ||
+			e.Reason == lockv1.EndReason_END_REASON_REGISTRATION_ENDED:
 			s.handleServerLoss(a, Loss{Reason: LostExpired}, now, out)
 		}
 		return
@@ -254,7 +260,8 @@ func (s *Session) handleEnded(e *lockv1.EndedEvent, now Time, out *Output) {
 		}
 		s.fail(a, e, out)
 	default:
-		s.retryWithNewSeq(a, e.Reason == lockv1.EndReason_END_REASON_REGISTRATION_ENDED, s.retryDelay(a.tries), now, out)
+		s.retryWithNewSeq(a, e.Reason == lockv1.EndReason_END_REASON_REGISTRATION_ENDED, s.retryDelay(a.tries), now,
+			out)
 	}
 }
 
@@ -269,7 +276,9 @@ func (s *Session) survivesRegistrationEnd(a *acquire) bool {
 // fail reports ResultFailed. An ambiguous acquire is also cancelled, because a duplicate may be applied by a
 // shard that has not cached this result.
 func (s *Session) fail(a *acquire, e *lockv1.EndedEvent, out *Output) {
-	out.Results = append(out.Results, Result{ID: a.id, Kind: ResultFailed, Reason: e.Reason, Holders: e.Holders, Failure: e.Failure})
+	out.Results = append(out.Results, Result{
+		ID: a.id, Kind: ResultFailed, Reason: e.Reason, Holders: e.Holders, Failure: e.Failure,
+	})
 	if a.ambiguous || isAmbiguous(e.Failure) {
 		s.abandon(a, out)
 		return

@@ -11,11 +11,18 @@ import (
 func TestRenewIntervalIsCapped(t *testing.T) {
 	for _, ttl := range []time.Duration{time.Second, 10 * time.Second, time.Minute, 10 * time.Minute} {
 		r := &harness{t: t, now: time.Hour, id: 1}
-		r.s = New(Config{Client: "c", TTL: ttl, DriftPPM: 21_000, Endpoints: 1, RetryBase: 25 * time.Millisecond, RetryMax: time.Second,
-			Rand: func() uint64 { return 0 }}, r.now)
+		r.s = New(Config{Client: "c", TTL: ttl, DriftPPM: 21_000, Endpoints: 1, RetryBase: 25 * time.Millisecond,
+			RetryMax: time.Second,
+			Rand:     func() uint64 { return 0 }}, r.now)
 		r.s.Tick(r.now, &r.out)
 		r.s.Connected(r.now, 1, &r.out)
-		events := []*lockv1.SessionEvent{{Event: &lockv1.SessionEvent_Opened{Opened: &lockv1.OpenedEvent{SessionId: "s", TtlMs: uint64(ttl.Milliseconds())}}}}
+		events := []*lockv1.SessionEvent{
+			{
+				Event: &lockv1.SessionEvent_Opened{
+					Opened: &lockv1.OpenedEvent{SessionId: "s", TtlMs: uint64(ttl.Milliseconds())},
+				},
+			},
+		}
 		lastSent, longest, renewals := r.now, time.Duration(0), 0
 		for end := r.now + 30*time.Minute; r.now < end; {
 			r.out.Reset()
@@ -24,7 +31,9 @@ func TestRenewIntervalIsCapped(t *testing.T) {
 			for _, op := range r.out.Ops {
 				longest, lastSent, renewals = max(longest, r.now-lastSent), r.now, renewals+1
 				if n := op.GetRenew().GetNumber(); n != 0 {
-					events = append(events, &lockv1.SessionEvent{Event: &lockv1.SessionEvent_Renewed{Renewed: &lockv1.RenewedEvent{Number: n}}})
+					events = append(events, &lockv1.SessionEvent{
+						Event: &lockv1.SessionEvent_Renewed{Renewed: &lockv1.RenewedEvent{Number: n}},
+					})
 				}
 			}
 			if len(events) == 0 {
@@ -44,8 +53,9 @@ func TestSlowLinkDoesNotFlap(t *testing.T) {
 		for _, part := range []int{10, 30, 50, 75, 90} { // RTT as a percentage of the TTL
 			slow := ttl * time.Duration(part) / 100
 			r := &harness{t: t, now: time.Hour}
-			r.s = New(Config{Client: "c", TTL: ttl, DriftPPM: 21_000, Endpoints: 2, RetryBase: 25 * time.Millisecond, RetryMax: time.Second,
-				Rand: func() uint64 { return 0 }}, r.now)
+			r.s = New(Config{Client: "c", TTL: ttl, DriftPPM: 21_000, Endpoints: 2, RetryBase: 25 * time.Millisecond,
+				RetryMax: time.Second,
+				Rand:     func() uint64 { return 0 }}, r.now)
 			var lastDial Time
 			dials := 0
 			var pending []func()
@@ -68,11 +78,21 @@ func TestSlowLinkDoesNotFlap(t *testing.T) {
 				for _, op := range ops {
 					switch o := op.Op.(type) {
 					case *lockv1.SessionOp_Open:
-						frame(id, &lockv1.SessionEvent{Event: &lockv1.SessionEvent_Opened{Opened: &lockv1.OpenedEvent{SessionId: "s", TtlMs: uint64(ttl.Milliseconds())}}})
+						frame(id, &lockv1.SessionEvent{
+							Event: &lockv1.SessionEvent_Opened{
+								Opened: &lockv1.OpenedEvent{SessionId: "s", TtlMs: uint64(ttl.Milliseconds())},
+							},
+						})
 					case *lockv1.SessionOp_Resume:
-						frame(id, &lockv1.SessionEvent{Event: &lockv1.SessionEvent_Resumed{Resumed: &lockv1.ResumedEvent{TtlMs: uint64(ttl.Milliseconds())}}})
+						frame(id, &lockv1.SessionEvent{
+							Event: &lockv1.SessionEvent_Resumed{
+								Resumed: &lockv1.ResumedEvent{TtlMs: uint64(ttl.Milliseconds())},
+							},
+						})
 					case *lockv1.SessionOp_Renew:
-						frame(id, &lockv1.SessionEvent{Event: &lockv1.SessionEvent_Renewed{Renewed: &lockv1.RenewedEvent{Number: o.Renew.Number}}})
+						frame(id, &lockv1.SessionEvent{
+							Event: &lockv1.SessionEvent_Renewed{Renewed: &lockv1.RenewedEvent{Number: o.Renew.Number}},
+						})
 					}
 				}
 			}
@@ -93,12 +113,14 @@ func TestSlowLinkDoesNotFlap(t *testing.T) {
 					continue
 				}
 				f := pending[which]
-				pending, dueAt = append(pending[:which:which], pending[which+1:]...), append(dueAt[:which:which], dueAt[which+1:]...)
+				pending, dueAt = append(pending[:which:which], pending[which+1:]...), append(dueAt[:which:which],
+					dueAt[which+1:]...)
 				f()
 			}
 			sent, acked := r.s.Renewed()
 			if settled := lastDial - start; settled > 10*ttl || !acked || r.now-sent > ttl/3+slow+time.Millisecond {
-				t.Errorf("TTL %v, RTT %v: the last of %d streams was dialled after %v; renewed %v ago", ttl, slow, dials, settled, r.now-sent)
+				t.Errorf("TTL %v, RTT %v: the last of %d streams was dialled after %v; renewed %v ago",
+					ttl, slow, dials, settled, r.now-sent)
 			}
 		}
 	}

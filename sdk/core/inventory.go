@@ -136,7 +136,8 @@ func (s *Session) handleInventory(e *lockv1.InventoryEvent, now Time, out *Outpu
 			s.removeOrphan(h.Seq, h.Name, h.Token, out)
 		case a.phase == phaseSent || a.phase == phaseWaiting:
 			// The GrantedEvent was lost. The hold has no lease until a renewal ack provides one.
-			s.handleGranted(&lockv1.GrantedEvent{Seq: h.Seq, Token: h.Token, Shard: e.Shard, Registration: e.Registration, Epoch: e.Epoch}, now, out)
+			s.handleGranted(&lockv1.GrantedEvent{Seq: h.Seq, Token: h.Token, Shard: e.Shard,
+				Registration: e.Registration, Epoch: e.Epoch}, now, out)
 		}
 	}
 	for _, w := range e.Waits {

@@ -29,8 +29,9 @@ func (c *Config) baseInterval() time.Duration { return min(c.TTL/3, maxRenewInte
 // maxNetworkRTT is the longest acknowledgement latency that is attributed to the network rather than to queueing.
 const maxNetworkRTT = time.Second
 
-// renewInterval returns the time between renewals. If one renewal is lost, the next must be acknowledged before the lease
-// ends, even at twice the usual latency. Queueing delay does not shorten it: more renewals would lengthen the queue.
+// renewInterval returns the time between renewals. If one renewal is lost, the next must be acknowledged before the
+// lease ends, even at twice the usual latency. Queueing delay does not shorten it: more renewals would lengthen the
+// queue.
 func (s *Session) renewInterval() time.Duration {
 	return min(s.cfg.baseInterval(), max((s.cfg.TTL-s.Margin()-2*min(s.conn.ackLatency, maxNetworkRTT))/2, s.cfg.TTL/5))
 }
@@ -56,7 +57,9 @@ func (s *Session) renew(now Time, out *Output) {
 func (s *Session) renewalList() (list []*lockv1.KnownEpoch) {
 	add := func(id uint32, r *registration) {
 		r.listed = true
-		list = append(list, &lockv1.KnownEpoch{Shard: id, Registration: r.number, Epoch: r.knownEpoch, Checksum: r.checksum})
+		list = append(list, &lockv1.KnownEpoch{
+			Shard: id, Registration: r.number, Epoch: r.knownEpoch, Checksum: r.checksum,
+		})
 	}
 	s.pruneDetached()
 	for _, id := range s.shardOrder {

@@ -7,7 +7,8 @@ import "slices"
 // isDetached reports whether a is a hold that left its registration and has not appeared in an inventory
 // since.
 func (a *acquire) isDetached() bool {
-	return a.token != 0 && a.reg.Number == 0 && (a.phase == phaseHeld || a.phase == phaseUndelivered || a.phase == phaseLost)
+	return a.token != 0 && a.reg.Number == 0 && (a.phase == phaseHeld || a.phase == phaseUndelivered ||
+		a.phase == phaseLost)
 }
 
 // detach removes a from its registration because it may have migrated. A hold keeps its current lease. A wait
@@ -45,7 +46,9 @@ func (s *Session) pruneDetached() bool {
 	if len(s.detached) == 0 {
 		return false
 	}
-	s.detached = slices.DeleteFunc(s.detached, func(a *acquire) bool { return !a.isDetached() || a.id == 0 || s.bySeq[a.seq] != a })
+	s.detached = slices.DeleteFunc(s.detached, func(a *acquire) bool {
+		return !a.isDetached() || a.id == 0 || s.bySeq[a.seq] != a
+	})
 	if len(s.detached) > 0 {
 		return true
 	}

@@ -102,7 +102,8 @@ func TestAckIsDeferredUntilInventory(t *testing.T) {
 	// A grant that is newer than the dropped events needs no inventory.
 	r.event(ackEvent(2, 1, 5, 64, true))
 	r.acquire("acquire 2")
-	r.event(&lockv1.SessionEvent{Event: &lockv1.SessionEvent_Granted{Granted: &lockv1.GrantedEvent{Seq: 2, Token: 9, LeaseMs: 9000, Shard: 1,
+	r.event(&lockv1.SessionEvent{Event: &lockv1.SessionEvent_Granted{Granted: &lockv1.GrantedEvent{Seq: 2, Token: 9,
+		LeaseMs: 9000, Shard: 1,
 		Registration: 5, Epoch: 64}}}, "granted #2")
 }
 
@@ -136,8 +137,9 @@ func TestShortLeaseDelaysDelivery(t *testing.T) {
 		r.now = max(r.now+1, r.out.Wake)
 		r.out.Reset()
 		r.s.Tick(r.now, &r.out)
-		r.s.Frame(r.now, r.id, &lockv1.SessionResponse{Events: []*lockv1.SessionEvent{{Event: &lockv1.SessionEvent_Renewed{
-			Renewed: &lockv1.RenewedEvent{Number: r.s.renewals.last}}}}}, &r.out)
+		r.s.Frame(r.now, r.id,
+			&lockv1.SessionResponse{Events: []*lockv1.SessionEvent{{Event: &lockv1.SessionEvent_Renewed{
+				Renewed: &lockv1.RenewedEvent{Number: r.s.renewals.last}}}}}, &r.out)
 	}
 	r.granted(1, 7, ttl, 5)
 	r.tick(ttl/10, fmt.Sprintf("renew %d", r.s.renewals.last+1))
@@ -161,14 +163,18 @@ func TestDeliveryWithSlowInventories(t *testing.T) {
 	}
 	for sentAt := r.now; r.now < sentAt+ttl*3/4; {
 		step(func() []*lockv1.SessionEvent {
-			return []*lockv1.SessionEvent{{Event: &lockv1.SessionEvent_Renewed{Renewed: &lockv1.RenewedEvent{Number: r.s.renewals.last}}}}
+			return []*lockv1.SessionEvent{
+				{Event: &lockv1.SessionEvent_Renewed{Renewed: &lockv1.RenewedEvent{Number: r.s.renewals.last}}},
+			}
 		})
 	}
 	r.granted(1, 7, ttl, 5)
 	for start := r.now; r.s.bySeq[1].phase != phaseHeld; {
 		step(func() []*lockv1.SessionEvent {
 			epoch := 60 + r.s.renewals.last
-			return []*lockv1.SessionEvent{ackEvent(r.s.renewals.last, 1, 5, epoch, true), inventoryEvent(1, 5, epoch-1, nil, 1, 7)}
+			return []*lockv1.SessionEvent{
+				ackEvent(r.s.renewals.last, 1, 5, epoch, true), inventoryEvent(1, 5, epoch-1, nil, 1, 7),
+			}
 		})
 		if r.now > start+ttl || r.s.bySeq[1] == nil {
 			t.Fatalf("not delivered after %v", r.now-start)
@@ -183,8 +189,10 @@ func TestEndedDuplicateDoesNotCompleteRelease(t *testing.T) {
 	r.acquire("acquire 1")
 	r.granted(1, 7, ttl, 5, "granted #1")
 	r.step(func() { r.s.Release(r.now, 1, &r.out) }, "release 1 7")
-	r.event(&lockv1.SessionEvent{Event: &lockv1.SessionEvent_Ended{Ended: &lockv1.EndedEvent{Seq: 1, Reason: lockv1.EndReason_END_REASON_REGISTRATION_ENDED}}}, "inventory 1")
-	r.event(&lockv1.SessionEvent{Event: &lockv1.SessionEvent_Released{Released: &lockv1.ReleasedEvent{Seq: 1}}}, "released #1")
+	r.event(&lockv1.SessionEvent{Event: &lockv1.SessionEvent_Ended{Ended: &lockv1.EndedEvent{Seq: 1,
+		Reason: lockv1.EndReason_END_REASON_REGISTRATION_ENDED}}}, "inventory 1")
+	r.event(&lockv1.SessionEvent{Event: &lockv1.SessionEvent_Released{Released: &lockv1.ReleasedEvent{Seq: 1}}},
+		"released #1")
 }
 
 // A detached hold stays valid and is searched for until its deadline, and is then cancelled.
@@ -207,7 +215,9 @@ func TestDetachedHoldEndsWithItsLease(t *testing.T) {
 			r.now = max(r.now+1, r.out.Wake)
 			r.out.Reset()
 			r.s.Tick(r.now, &r.out)
-			events := []*lockv1.SessionEvent{{Event: &lockv1.SessionEvent_Renewed{Renewed: &lockv1.RenewedEvent{Number: r.s.renewals.last}}}}
+			events := []*lockv1.SessionEvent{
+				{Event: &lockv1.SessionEvent_Renewed{Renewed: &lockv1.RenewedEvent{Number: r.s.renewals.last}}},
+			}
 			r.s.Frame(r.now, r.id, &lockv1.SessionResponse{Events: events}, &r.out)
 			w := r.effects()
 			if slices.Contains(w, map[string]string{"list": "inventory 1 2", "end": "inventory 2"}[how]) {
@@ -230,7 +240,8 @@ func TestDetachedHoldEndsWithItsLease(t *testing.T) {
 func TestWaitMigrates(t *testing.T) {
 	r := newHarness(t)
 	r.acquire("acquire 1")
-	r.event(&lockv1.SessionEvent{Event: &lockv1.SessionEvent_Waiting{Waiting: &lockv1.WaitingEvent{Seq: 1, Shard: 1, Registration: 5}}}, "queued #1")
+	r.event(&lockv1.SessionEvent{Event: &lockv1.SessionEvent_Waiting{Waiting: &lockv1.WaitingEvent{Seq: 1, Shard: 1,
+		Registration: 5}}}, "queued #1")
 	r.now++
 	r.s.shards[1].inventoryPending, r.s.shards[1].requestedAt = true, r.now
 	r.event(inventoryEvent(1, 5, 61, []uint32{2}), "acquire 1")
@@ -246,7 +257,8 @@ func TestWaitMigrates(t *testing.T) {
 func TestDetachedWaitIsRetried(t *testing.T) {
 	r := newHarness(t)
 	r.acquire("acquire 1")
-	r.event(&lockv1.SessionEvent{Event: &lockv1.SessionEvent_Waiting{Waiting: &lockv1.WaitingEvent{Seq: 1, Shard: 1, Registration: 5}}}, "queued #1")
+	r.event(&lockv1.SessionEvent{Event: &lockv1.SessionEvent_Waiting{Waiting: &lockv1.WaitingEvent{Seq: 1, Shard: 1,
+		Registration: 5}}}, "queued #1")
 	r.now++
 	r.s.shards[1].inventoryPending, r.s.shards[1].requestedAt = true, r.now
 	r.event(inventoryEvent(1, 5, 61, []uint32{2}), "acquire 1")
@@ -294,7 +306,8 @@ func testContinuousMigration(t *testing.T, ttl time.Duration) {
 			run(5 * time.Millisecond)
 		}
 	}
-	inventories, start := [3]int{s.clients[0].inventoryRequests, s.clients[1].inventoryRequests, s.clients[2].inventoryRequests}, s.now
+	inventories, start := [3]int{s.clients[0].inventoryRequests, s.clients[1].inventoryRequests,
+		s.clients[2].inventoryRequests}, s.now
 	rounds := max(9, 3*int(ttl/time.Second))
 	for round := range rounds {
 		for i := 0; i < len(names); i += 5 {
@@ -347,10 +360,24 @@ func testContinuousMigration(t *testing.T, ttl time.Duration) {
 // When a wait's registration ends, the wait may already have migrated. The retry must cancel the old seq,
 // whichever event reported the end.
 func TestEndedRegistrationCancelsWait(t *testing.T) {
-	wait := &lockv1.SessionEvent{Event: &lockv1.SessionEvent_Waiting{Waiting: &lockv1.WaitingEvent{Seq: 1, Shard: 1, Registration: 5}}}
-	regEnded := &lockv1.SessionEvent{Event: &lockv1.SessionEvent_RegistrationEnded{RegistrationEnded: &lockv1.RegistrationEndedEvent{Shard: 1, Registration: 5}}}
-	grant := &lockv1.SessionEvent{Event: &lockv1.SessionEvent_Granted{Granted: &lockv1.GrantedEvent{Seq: 1, Token: 7, LeaseMs: 9000, Shard: 1, Registration: 5, Epoch: 50}}}
-	ended := &lockv1.SessionEvent{Event: &lockv1.SessionEvent_Ended{Ended: &lockv1.EndedEvent{Seq: 1, Reason: lockv1.EndReason_END_REASON_REGISTRATION_ENDED}}}
+	wait := &lockv1.SessionEvent{
+		Event: &lockv1.SessionEvent_Waiting{Waiting: &lockv1.WaitingEvent{Seq: 1, Shard: 1, Registration: 5}},
+	}
+	regEnded := &lockv1.SessionEvent{
+		Event: &lockv1.SessionEvent_RegistrationEnded{
+			RegistrationEnded: &lockv1.RegistrationEndedEvent{Shard: 1, Registration: 5},
+		},
+	}
+	grant := &lockv1.SessionEvent{
+		Event: &lockv1.SessionEvent_Granted{
+			Granted: &lockv1.GrantedEvent{Seq: 1, Token: 7, LeaseMs: 9000, Shard: 1, Registration: 5, Epoch: 50},
+		},
+	}
+	ended := &lockv1.SessionEvent{
+		Event: &lockv1.SessionEvent_Ended{
+			Ended: &lockv1.EndedEvent{Seq: 1, Reason: lockv1.EndReason_END_REASON_REGISTRATION_ENDED},
+		},
+	}
 	for name, events := range map[string][]*lockv1.SessionEvent{
 		"wait ended":                     {wait, ended},
 		"registration ended":             {wait, regEnded},

@@ -99,7 +99,8 @@ func (q *cancelQueue) advance(s *Session, now Time, out *Output) {
 
 // draining reports whether a large backlog is making progress, for at most two TTLs.
 func (q *cancelQueue) draining(s *Session, now Time) bool {
-	return len(q.queue) > 4*cancelBatch && q.lastDone != 0 && now < min(q.lastDone+s.cfg.baseInterval(), q.firstDone+2*s.cfg.TTL)
+	return len(q.queue) > 4*cancelBatch && q.lastDone != 0 &&
+		now < min(q.lastDone+s.cfg.baseInterval(), q.firstDone+2*s.cfg.TTL)
 }
 
 // acquiresPaused reports whether blocking acquires wait in the retry queue. On an unresponsive stream they would pile

@@ -62,7 +62,8 @@ func (r *registration) deferredEpoch() (epoch uint64) {
 
 func (r *registration) deferAck(epoch uint64, sent Time) {
 	if len(r.deferredAcks) == maxDeferredAcks { // merge the oldest two; the result needs the later epoch
-		r.deferredAcks[1].epoch, r.deferredAcks[1].sent = max(r.deferredAcks[0].epoch, r.deferredAcks[1].epoch), max(r.deferredAcks[0].sent, r.deferredAcks[1].sent)
+		r.deferredAcks[1].epoch, r.deferredAcks[1].sent = max(r.deferredAcks[0].epoch, r.deferredAcks[1].epoch),
+			max(r.deferredAcks[0].sent, r.deferredAcks[1].sent)
 		r.deferredAcks = r.deferredAcks[1:]
 	}
 	r.deferredAcks = append(r.deferredAcks, deferredAck{epoch, sent})
@@ -182,7 +183,9 @@ func (s *Session) handleLostHold(shard uint32, number uint64, h *lockv1.LostHold
 	}
 	a := s.bySeq[h.Seq]
 	if a == nil && h.Seq == 0 {
-		for _, b := range s.sortedAcquires(func(b *acquire) bool { return b.token == h.Token && b.req.Name == h.Name }) {
+		for _, b := range s.sortedAcquires(func(b *acquire) bool {
+			return b.token == h.Token && b.req.Name == h.Name
+		}) {
 			a = b
 		}
 	}

@@ -31,7 +31,9 @@ func (s *Session) openOrResume(now Time, out *Output) {
 	for _, r := range s.shards {
 		r.used = r.used || len(r.members) > 0 // if it has ended, listing it saves the cancels of its lost holds
 	}
-	out.send(&lockv1.SessionOp{Op: &lockv1.SessionOp_Resume{Resume: &lockv1.ResumeOp{SessionId: s.id, StreamGen: s.streamGen}}})
+	out.send(&lockv1.SessionOp{
+		Op: &lockv1.SessionOp_Resume{Resume: &lockv1.ResumeOp{SessionId: s.id, StreamGen: s.streamGen}},
+	})
 	s.renew(now, out)
 	c.ready = true
 	if s.closing {

@@ -44,7 +44,9 @@ func TestIdleSessionHasNoWorkPerLock(t *testing.T) {
 		if op := r.out.Ops[0].GetRenew(); op.Unchanged != (number > 2) || len(r.s.timers) != 0 {
 			t.Fatalf("renewal %v with %d timers", op, len(r.s.timers))
 		}
-		r.event(&lockv1.SessionEvent{Event: &lockv1.SessionEvent_Renewed{Renewed: &lockv1.RenewedEvent{Number: number, Unchanged: true}}})
+		r.event(&lockv1.SessionEvent{
+			Event: &lockv1.SessionEvent_Renewed{Renewed: &lockv1.RenewedEvent{Number: number, Unchanged: true}},
+		})
 	}
 	if r.tick(ttl*2/3, "renew 60"); r.out.Late != 1000 || len(r.s.timers) != 0 {
 		t.Errorf("late renewals: %d holds reported, %d timers", r.out.Late, len(r.s.timers))
@@ -90,7 +92,8 @@ func TestOverloadRetriesFollowAdmissions(t *testing.T) {
 	r := newHarness(t)
 	shed := func(seq uint64, want string) {
 		r.event(&lockv1.SessionEvent{Event: &lockv1.SessionEvent_Ended{Ended: &lockv1.EndedEvent{
-			Seq: seq, Reason: lockv1.EndReason_END_REASON_REJECTED, Failure: &lockv1.Failure{Code: int32(codes.ResourceExhausted),
+			Seq: seq, Reason: lockv1.EndReason_END_REASON_REJECTED,
+			Failure: &lockv1.Failure{Code: int32(codes.ResourceExhausted),
 				Detail: &lockv1.ErrorDetail{Reason: reason.Overloaded, RetryAfterMs: 200}}}}}, want)
 	}
 	r.s.Acquire(r.now, Request{Name: "try"}, &r.out)

@@ -183,7 +183,10 @@ func (s *Session) allListed() bool {
 func (s *Session) reportSessionEnd(a *acquire, loss Loss, f *lockv1.Failure, out *Output) {
 	switch a.phase {
 	case phaseHeld:
-		out.Results = append(out.Results, Result{ID: a.id, Kind: ResultLost, Token: a.token, Lost: loss.Reason, Actor: loss.Actor, Comment: loss.Comment, Failure: f})
+		out.Results = append(out.Results, Result{
+			ID: a.id, Kind: ResultLost, Token: a.token, Lost: loss.Reason, Actor: loss.Actor, Comment: loss.Comment,
+			Failure: f,
+		})
 	case phaseReleasing:
 		out.Results = append(out.Results, Result{ID: a.id, Kind: ResultReleased})
 	case phaseUnsent, phaseSent, phaseWaiting, phaseBackoff, phaseUndelivered:

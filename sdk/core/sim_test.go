@@ -137,7 +137,8 @@ func (c *simClient) execute() {
 	for _, m := range out.Moves {
 		if v := c.views[m.ID]; v != nil {
 			if m.Deadline < c.deadline(v) {
-				s.t.Fatalf("%s: a migration shortened the deadline of acquire %d by %v", c.name, m.ID, c.deadline(v)-m.Deadline)
+				s.t.Fatalf("%s: a migration shortened the deadline of acquire %d by %v",
+					c.name, m.ID, c.deadline(v)-m.Deadline)
 			}
 			v.reg, v.own = m.Registration, m.Deadline
 			s.stats["moved"]++
@@ -184,7 +185,9 @@ func (c *simClient) execute() {
 		}
 	}
 	if l := c.links[out.Stream]; l != nil && len(out.Ops) > 0 {
-		s.sendRequest(l, &lockv1.SessionRequest{FirstIncompleteSeq: c.core.FirstIncompleteSeq(), Ops: append([]*lockv1.SessionOp(nil), out.Ops...)})
+		s.sendRequest(l, &lockv1.SessionRequest{
+			FirstIncompleteSeq: c.core.FirstIncompleteSeq(), Ops: append([]*lockv1.SessionOp(nil), out.Ops...),
+		})
 	}
 	for _, d := range out.Dial {
 		c.dial(d)
@@ -293,7 +296,10 @@ func (s *sim) checkGrant(h *fakeservice.Hold, now Time) {
 }
 
 func newSim(t *testing.T, seed uint64) *sim {
-	s := &sim{t: t, rnd: rand.New(rand.NewPCG(seed, 7)), links: map[uint64]*link{}, tokens: map[string]uint64{}, stats: map[string]int{}, forced: map[uint64]bool{}}
+	s := &sim{
+		t: t, rnd: rand.New(rand.NewPCG(seed, 7)), links: map[uint64]*link{}, tokens: map[string]uint64{},
+		stats: map[string]int{}, forced: map[uint64]bool{},
+	}
 	s.svc = fakeservice.New(3, s.send)
 	s.svc.OnGrant = s.checkGrant
 	s.svc.Defer = func(f func(now Time)) { s.after(s.delay(), func() { f(s.now) }) }
@@ -301,11 +307,13 @@ func newSim(t *testing.T, seed uint64) *sim {
 }
 
 func (s *sim) client(rate float64, endpoints int, ttl time.Duration) *simClient {
-	c := &simClient{s: s, name: fmt.Sprint("client", len(s.clients)), rate: rate, views: map[ID]*grantView{}, leases: map[Registration]Time{},
-		links: map[StreamID]*link{}}
+	c := &simClient{s: s, name: fmt.Sprint("client", len(s.clients)), rate: rate, views: map[ID]*grantView{},
+		leases: map[Registration]Time{},
+		links:  map[StreamID]*link{}}
 	s.clients = append(s.clients, c)
-	c.core = New(Config{Client: c.name, TTL: ttl, DriftPPM: 21_000, Endpoints: endpoints, RetryBase: 25 * time.Millisecond,
-		RetryMax: 2 * time.Second, Rand: s.rnd.Uint64}, c.clock())
+	c.core = New(Config{Client: c.name, TTL: ttl, DriftPPM: 21_000, Endpoints: endpoints,
+		RetryBase: 25 * time.Millisecond,
+		RetryMax:  2 * time.Second, Rand: s.rnd.Uint64}, c.clock())
 	c.tick()
 	return c
 }
@@ -314,7 +322,9 @@ func runSim(t *testing.T, seed uint64) map[string]int {
 	s := newSim(t, seed)
 	s.svc.Reject = func(op *lockv1.AcquireOp) *lockv1.Failure {
 		if !s.noFaults && s.rnd.IntN(20) == 0 {
-			return &lockv1.Failure{Code: 14, Message: "not now", Detail: &lockv1.ErrorDetail{RetryAfterMs: uint64(s.rnd.IntN(100))}}
+			return &lockv1.Failure{
+				Code: 14, Message: "not now", Detail: &lockv1.ErrorDetail{RetryAfterMs: uint64(s.rnd.IntN(100))},
+			}
 		}
 		return nil
 	}
@@ -495,7 +505,9 @@ func TestRandomFaults(t *testing.T) {
 		}
 	}
 	t.Log(sum)
-	for _, k := range []ResultKind{ResultGranted, ResultFailed, ResultQueued, ResultSuspect, ResultLost, ResultReleased, ResultRetrying} {
+	for _, k := range []ResultKind{
+		ResultGranted, ResultFailed, ResultQueued, ResultSuspect, ResultLost, ResultReleased, ResultRetrying,
+	} {
 		if sum[fmt.Sprint("kind ", k)] == 0 {
 			t.Errorf("no result of kind %d in any run", k)
 		}

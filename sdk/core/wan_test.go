@@ -84,7 +84,9 @@ func (f *wanModel) filterRequest(l *link, r *lockv1.SessionRequest) *lockv1.Sess
 			f.resumes = append(f.resumes, s.now)
 		}
 		if (op.GetResume() != nil || op.GetOpen() != nil) && !f.localGateway {
-			s.after(f.delay(s)+f.oneWay, func() { l.c.do(func(now Time) { l.c.core.HeaderReceived(now, l.id, &l.c.out) }) })
+			s.after(f.delay(s)+f.oneWay, func() {
+				l.c.do(func(now Time) { l.c.core.HeaderReceived(now, l.id, &l.c.out) })
+			})
 		}
 		if op.GetRenew() != nil && f.localGateway {
 			s.after(2*time.Millisecond, func() {
@@ -150,38 +152,44 @@ func TestLeasesSurviveWANFaults(t *testing.T) {
 					"stalls":        {},
 					"packet loss":   {lossOneIn: 100},
 				} {
-					t.Run(fmt.Sprint("ttl=", ttl, "/latency=", oneWay, "/localGateway=", localGateway, "/", fault), func(t *testing.T) {
-						runs, lost, limit := uint64(20), 0, 0
-						if f.lossOneIn != 0 && ttl == 2*time.Second {
-							if limit = 1; oneWay > 100*time.Millisecond {
-								limit = 3
-							}
-						}
-						for seed := range runs {
-							f := &wanModel{oneWay: oneWay, localGateway: localGateway, drops: f.drops, lossOneIn: f.lossOneIn}
-							s := newWANSim(t, f, seed+1)
-							c := s.client(1.01, 2, ttl)
-							s.runUntil(5 * time.Second)
-							c.hold("a")
-							s.runUntil(10 * time.Second)
-							dials := len(f.dials)
-							for s.now < duration {
-								if fault == "stalls" {
-									at := s.now + time.Duration(s.rnd.IntN(int(ttl)))
-									f.stall = [2]Time{at, at + 700*time.Millisecond}
+					t.Run(fmt.Sprint("ttl=", ttl, "/latency=", oneWay, "/localGateway=", localGateway, "/", fault),
+						func(t *testing.T) {
+							runs, lost, limit := uint64(20), 0, 0
+							if f.lossOneIn != 0 && ttl == 2*time.Second {
+								if limit = 1; oneWay > 100*time.Millisecond {
+									limit = 3
 								}
-								s.runUntil(s.now + 2*ttl)
 							}
-							if s.stats["kind 1"] != 1 || s.stats["kind 6"] != 0 || len(f.dials) > dials {
-								lost++
-								t.Logf("seed %d: granted %d times, lost %d times, %d more streams were dialled, %d sessions resumed",
-									seed+1, s.stats["kind 1"], s.stats["kind 6"], len(f.dials)-dials, len(f.resumes))
+							for seed := range runs {
+								f := &wanModel{
+									oneWay: oneWay, localGateway: localGateway, drops: f.drops, lossOneIn: f.lossOneIn,
+								}
+								s := newWANSim(t, f, seed+1)
+								c := s.client(1.01, 2, ttl)
+								s.runUntil(5 * time.Second)
+								c.hold("a")
+								s.runUntil(10 * time.Second)
+								dials := len(f.dials)
+								for s.now < duration {
+									if fault == "stalls" {
+										at := s.now + time.Duration(s.rnd.IntN(int(ttl)))
+										f.stall = [2]Time{at, at + 700*time.Millisecond}
+									}
+									s.runUntil(s.now + 2*ttl)
+								}
+								if s.stats["kind 1"] != 1 || s.stats["kind 6"] != 0 || len(f.dials) > dials {
+									lost++
+									t.Logf("seed %d: granted %d times, lost %d times, %d more streams were "+
+										"dialled, %d "+
+										"sessions resumed",
+										seed+1, s.stats["kind 1"], s.stats["kind 6"], len(f.dials)-dials,
+										len(f.resumes))
+								}
 							}
-						}
-						if lost > limit {
-							t.Errorf("got a loss or redial in %d of %d runs, want at most %d", lost, runs, limit)
-						}
-					})
+							if lost > limit {
+								t.Errorf("got a loss or redial in %d of %d runs, want at most %d", lost, runs, limit)
+							}
+						})
 				}
 			}
 		}
@@ -247,9 +255,11 @@ func TestReconnectAfterPartition(t *testing.T) {
 				took := s.now - back
 				s.runUntil(back + 30*time.Second)
 				if took > 10*time.Second || len(f.resumes) > sessions*3/2 || live() != sessions {
-					t.Errorf("%d sessions live %v after the partition healed; %d dials, %d resumes", live(), took, len(f.dials)-tried, len(f.resumes))
+					t.Errorf("%d sessions live %v after the partition healed; %d dials, %d resumes",
+						live(), took, len(f.dials)-tried, len(f.resumes))
 				}
-				t.Logf("%.1f dials/s during the partition; then %d dials, %d resumes, all live after %v", float64(tried)/out.Seconds(), len(f.dials)-tried, len(f.resumes), took)
+				t.Logf("%.1f dials/s during the partition; then %d dials, %d resumes, all live after %v",
+					float64(tried)/out.Seconds(), len(f.dials)-tried, len(f.resumes), took)
 			})
 		}
 	}

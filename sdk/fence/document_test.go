@@ -64,7 +64,9 @@ func TestDocumentedScripts(t *testing.T) {
 			script := codeBlocks(t, "sh")["#!/bin/sh"]
 			cmd = func() *exec.Cmd {
 				c := exec.Command("sh", "-c", script)
-				c.Env = append(os.Environ(), "PATH="+postgresBin(t)+":"+os.Getenv("PATH"), "PGHOST=127.0.0.1", "PGPORT="+strconv.Itoa(pg.port), "PGUSER=fence", "PGDATABASE=postgres")
+				c.Env = append(os.Environ(), "PATH="+postgresBin(t)+":"+os.Getenv("PATH"),
+					"PGHOST=127.0.0.1", "PGPORT="+
+						strconv.Itoa(pg.port), "PGUSER=fence", "PGDATABASE=postgres")
 				return c
 			}
 		} else {
@@ -94,7 +96,8 @@ func TestDocumentedScripts(t *testing.T) {
 			c.Dir, c.Env = dir, append(c.Env, "MORTISE_LOCK=it's/INV-7", "MORTISE_TOKEN="+step.token)
 			out, err := c.CombinedOutput()
 			paid := 0
-			if e := db.QueryRow("SELECT paid FROM invoice").Scan(&paid); e != nil || (err == nil) != step.ok || paid != step.paid {
+			if e := db.QueryRow("SELECT paid FROM invoice").Scan(&paid); e != nil || (err == nil) != step.ok ||
+				paid != step.paid {
 				t.Errorf("token %s: %v, %v, paid %d times, want %d: %s", step.token, err, e, paid, step.paid, out)
 			}
 		}

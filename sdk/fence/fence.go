@@ -72,7 +72,8 @@ func (t Table) name() (string, error) {
 		}
 	}
 	if dots > 1 || len(t.Name) > 127 {
-		return "", fmt.Errorf("fence: Table.Name must be letters, digits, underscores and one dot, at most 127 bytes (got %q)", t.Name)
+		return "", fmt.Errorf("fence: Table.Name must be letters, digits, underscores and one dot, at most 127 "+
+			"bytes (got %q)", t.Name)
 	}
 	return t.Name, nil
 }
@@ -84,7 +85,8 @@ func (t Table) DDL() string {
 		panic(err)
 	}
 	if t.Dialect == SQLite {
-		return "CREATE TABLE IF NOT EXISTS " + name + " (resource TEXT PRIMARY KEY, token INTEGER NOT NULL) WITHOUT ROWID"
+		return "CREATE TABLE IF NOT EXISTS " + name +
+			" (resource TEXT PRIMARY KEY, token INTEGER NOT NULL) WITHOUT ROWID"
 	}
 	return "CREATE TABLE IF NOT EXISTS " + name + " (resource TEXT PRIMARY KEY, token BIGINT NOT NULL)"
 }

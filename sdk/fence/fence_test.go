@@ -73,10 +73,13 @@ func TestLostGrantDoesNotCommit(t *testing.T) {
 			t.Fatalf("got %v", err)
 		}
 		var n int
-		if err := db.QueryRow("SELECT (SELECT count(*) FROM doc) + (SELECT count(*) FROM mortise_fence)").Scan(&n); err != nil || n != 0 {
+		if err := db.QueryRow("SELECT (SELECT count(*) FROM doc) + (SELECT count(*) FROM mortise_fence)").Scan(
+			&n); err != nil || n != 0 {
 			t.Fatalf("got %d committed rows (%v), want 0", n, err)
 		}
-		if err := table.run(ctx, db, "d", 5, validLease, func(*sql.Tx) error { return sql.ErrNoRows }); !errors.Is(err, sql.ErrNoRows) {
+		if err := table.run(ctx, db, "d", 5, validLease, func(*sql.Tx) error {
+			return sql.ErrNoRows
+		}); !errors.Is(err, sql.ErrNoRows) {
 			t.Fatalf("fn's error was not passed through: %v", err)
 		}
 	})
@@ -177,14 +180,18 @@ func TestCheckBlocksNextHolder(t *testing.T) {
 		if err := <-fresh; err != nil {
 			t.Fatal(err)
 		}
-		if err := table.run(ctx, db, "d", 1, validLease, func(*sql.Tx) error { return nil }); !errors.Is(err, ErrStale) {
+		if err := table.run(ctx, db, "d", 1, validLease, func(*sql.Tx) error {
+			return nil
+		}); !errors.Is(err, ErrStale) {
 			t.Fatalf("got %v", err)
 		}
 	})
 }
 
 func TestValidation(t *testing.T) {
-	for _, name := range []string{"a b", "x;DROP TABLE y", "a.b.c", ".a", "a.", "1a", "a.1", `"a"`, strings.Repeat("a", 128)} {
+	for _, name := range []string{
+		"a b", "x;DROP TABLE y", "a.b.c", ".a", "a.", "1a", "a.1", `"a"`, strings.Repeat("a", 128),
+	} {
 		if _, err := (Table{Name: name, Dialect: Postgres}).name(); err == nil {
 			t.Errorf("invalid name %q was accepted", name)
 		}

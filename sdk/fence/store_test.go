@@ -76,7 +76,8 @@ func startPostgres(bin string) (err error) {
 		}
 	}
 	data := filepath.Join(pg.dir, "data")
-	init := exec.Command(filepath.Join(bin, "initdb"), "-D", data, "-U", "fence", "-A", "trust", "--no-sync", "-E", "UTF8", "--locale=C")
+	init := exec.Command(filepath.Join(bin, "initdb"), "-D", data, "-U", "fence", "-A", "trust", "--no-sync", "-E",
+		"UTF8", "--locale=C")
 	init.SysProcAttr, init.Dir = attr, pg.dir
 	if out, err := init.CombinedOutput(); err != nil {
 		return fmt.Errorf("initdb: %w: %s", err, out)
@@ -100,7 +101,8 @@ func startPostgres(bin string) (err error) {
 	pg.cmd = cmd
 	// Poll until the server accepts connections.
 	for range 200 {
-		ready := exec.Command(filepath.Join(bin, "pg_isready"), "-h", "127.0.0.1", "-p", strconv.Itoa(pg.port), "-t", "1")
+		ready := exec.Command(filepath.Join(bin, "pg_isready"), "-h", "127.0.0.1", "-p", strconv.Itoa(pg.port),
+			"-t", "1")
 		if ready.Run() == nil {
 			return nil
 		}
@@ -134,7 +136,8 @@ func forEachDatabase(t *testing.T, test func(t *testing.T, db *sql.DB, table Tab
 			t.Fatal(err)
 		}
 		t.Cleanup(func() { db.Close() })
-		for _, s := range []string{"DROP TABLE IF EXISTS mortise_fence", "DROP TABLE IF EXISTS doc", "CREATE TABLE doc (id TEXT PRIMARY KEY, token BIGINT, n BIGINT)"} {
+		for _, s := range []string{"DROP TABLE IF EXISTS mortise_fence", "DROP TABLE IF EXISTS doc",
+			"CREATE TABLE doc (id TEXT PRIMARY KEY, token BIGINT, n BIGINT)"} {
 			mustExec(t, db, s)
 		}
 		table := Table{Dialect: Postgres}
@@ -143,7 +146,8 @@ func forEachDatabase(t *testing.T, test func(t *testing.T, db *sql.DB, table Tab
 		test(t, db, table)
 	})
 	t.Run("SQLite", func(t *testing.T) {
-		db, err := sql.Open("sqlite", "file:"+filepath.Join(t.TempDir(), "f.db")+"?_pragma=busy_timeout(20000)&_pragma=journal_mode(WAL)&_txlock=immediate")
+		db, err := sql.Open("sqlite", "file:"+filepath.Join(t.TempDir(), "f.db")+
+			"?_pragma=busy_timeout(20000)&_pragma=journal_mode(WAL)&_txlock=immediate")
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -18,7 +18,9 @@ type grantingService struct {
 	undone bool
 }
 
-func (s *grantingService) Call(_ context.Context, caller api.Caller, _ api.Method, _ proto.Message) (api.Response, error) {
+func (s *grantingService) Call(
+	_ context.Context, caller api.Caller, _ api.Method, _ proto.Message,
+) (api.Response, error) {
 	s.caller = caller
 	return api.Response{Message: &lockv1.AcquireResponse{Granted: true}, Undo: func() { s.undone = true }}, nil
 }

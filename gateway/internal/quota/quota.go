@@ -43,7 +43,9 @@ type resource struct {
 	limitName string // reported in ErrorDetail.limit_name
 }
 
-func (q *perAddress) Call(ctx context.Context, caller api.Caller, method api.Method, req proto.Message) (api.Response, error) {
+func (q *perAddress) Call(
+	ctx context.Context, caller api.Caller, method api.Method, req proto.Message,
+) (api.Response, error) {
 	if caller.Addr.IsValid() && method.IsLockService() {
 		r := resource{caller.Addr, "calls_per_address"}
 		if err := q.acquire(r, core.CallLimit(req, q.maxCalls)); err != nil {

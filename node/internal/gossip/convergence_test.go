@@ -36,7 +36,10 @@ type port struct {
 func (c *network) open(addr string) *port {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	p := &port{c: c, addr: addr, packets: make(chan *memberlist.Packet, 1024), streams: make(chan net.Conn, 64), done: make(chan struct{})}
+	p := &port{
+		c: c, addr: addr, packets: make(chan *memberlist.Packet, 1024), streams: make(chan net.Conn, 64),
+		done: make(chan struct{}),
+	}
 	c.at[addr] = p
 	return p
 }
@@ -142,7 +145,10 @@ func at(i int) string { return fmt.Sprintf("10.0.0.%d:7421", i) }
 func (v *cluster) start(i int, addr string, join ...string) {
 	v.t.Helper()
 	name := fmt.Sprintf("n%d", i)
-	g, err := Start(Config{Self: Member{Name: name, Address: "x:1", Region: "eu", Node: uint64(i)}, Listen: addr, Join: join, transport: v.c.open(addr)})
+	g, err := Start(Config{
+		Self: Member{Name: name, Address: "x:1", Region: "eu", Node: uint64(i)}, Listen: addr, Join: join,
+		transport: v.c.open(addr),
+	})
 	if err != nil {
 		v.t.Fatal(err)
 	}
@@ -215,7 +221,8 @@ func TestPartitionHeals(t *testing.T) {
 				v.setFaults(func(from, to string) bool { return low(from) != low(to) }, nil)
 				v.advance(d)
 				for name, g := range v.members {
-					if got, half := v.seen(g), 3-slices.Index([]string{"n1", "n2"}, name); d > time.Minute && len(got) > max(half-1, 3) {
+					if got, half := v.seen(g), 3-slices.Index([]string{"n1", "n2"}, name); d > time.Minute &&
+						len(got) > max(half-1, 3) {
 						t.Errorf("%s sees %v across a partition of %v", name, got, d)
 					}
 				}

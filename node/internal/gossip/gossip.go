@@ -97,7 +97,8 @@ func Start(cfg Config) (*Gossip, error) {
 		suspects: map[string]NameConflict{}, conflicts: map[string]NameConflict{}, done: make(chan struct{})}
 	const maxMeta = memberlist.MetaMaxSize - 100 // the cluster ID and node ID are added later
 	if g.NodeMeta(memberlist.MetaMaxSize) == nil || cfg.Self.ClusterID == "" && g.NodeMeta(maxMeta) == nil {
-		return nil, fmt.Errorf("gossip: the metadata of node %s exceeds %d bytes; use shorter names and addresses", cfg.Self.Name, maxMeta)
+		return nil, fmt.Errorf("gossip: the metadata of node %s exceeds %d bytes; use shorter names and addresses",
+			cfg.Self.Name, maxMeta)
 	}
 	bind, advertise, err := resolveAddresses(cfg)
 	if err != nil {
@@ -122,7 +123,9 @@ func Start(cfg Config) (*Gossip, error) {
 	}
 	ctx, cancel := context.WithCancel(context.Background())
 	g.cancel = cancel
-	join := slices.DeleteFunc(slices.Clone(cfg.Join), func(a string) bool { return a == cfg.Listen || a == cfg.Advertise })
+	join := slices.DeleteFunc(slices.Clone(cfg.Join), func(a string) bool {
+		return a == cfg.Listen || a == cfg.Advertise
+	})
 	go func() {
 		defer close(g.done)
 		var both sync.WaitGroup
@@ -300,7 +303,8 @@ func (w *logWriter) logKeyMismatch(line string) {
 	w.mu.Unlock()
 	if due {
 		_, from, _ := strings.Cut(line, "from=")
-		w.log.Error("cannot decrypt gossip from a node with a different cluster key: give all nodes and gateways the same "+
+		w.log.Error("cannot decrypt gossip from a node with a different cluster key: give all nodes and "+
+			"gateways the same "+
 			"cluster_key_file, and restart the misconfigured process", "from", from)
 	}
 }
@@ -310,7 +314,8 @@ func (w *logWriter) Write(p []byte) (int, error) {
 	if i := strings.Index(line, "["); i >= 0 {
 		line = line[i:] // strip memberlist's timestamp
 	}
-	if l := strings.ToLower(line); strings.Contains(l, "decrypt") || strings.Contains(l, "encryption is configured but remote state is not encrypted") {
+	if l := strings.ToLower(line); strings.Contains(l, "decrypt") ||
+		strings.Contains(l, "encryption is configured but remote state is not encrypted") {
 		w.logKeyMismatch(line)
 	}
 	level := slog.LevelDebug

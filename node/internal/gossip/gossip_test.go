@@ -25,8 +25,9 @@ func eventually(t *testing.T, desc string, ok func() bool) {
 
 func start(t *testing.T, name string, join ...string) *Gossip {
 	t.Helper()
-	g, err := Start(Config{Self: Member{Name: name, Address: "127.0.0.1:1", Region: "eu", Zone: "a"}, Listen: "127.0.0.1:0",
-		Join: join, Key: []byte("0123456789abcdef0123456789abcdef")})
+	g, err := Start(Config{Self: Member{Name: name, Address: "127.0.0.1:1", Region: "eu", Zone: "a"},
+		Listen: "127.0.0.1:0",
+		Join:   join, Key: []byte("0123456789abcdef0123456789abcdef")})
 	if err != nil {
 		t.Fatal(err)
 	}

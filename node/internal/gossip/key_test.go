@@ -41,7 +41,9 @@ func TestKeyMismatch(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer wrong.Close()
-	eventually(t, "two join attempts with the wrong key", func() bool { return strings.Count(out.String(), "could decrypt") >= 2 })
+	eventually(t, "two join attempts with the wrong key", func() bool {
+		return strings.Count(out.String(), "could decrypt") >= 2
+	})
 	if n := strings.Count(out.String(), "level=ERROR"); n != 1 || !strings.Contains(out.String(), "cluster_key_file") {
 		t.Errorf("got %d errors, want one that mentions cluster_key_file; log:\n%s", n, out.String())
 	}

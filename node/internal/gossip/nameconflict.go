@@ -115,5 +115,6 @@ func (m Member) displayAddress() string {
 
 // String describes the conflict for an error message.
 func (n NameConflict) String() string {
-	return "two nodes are named " + n.Known.Name + ", at " + n.Known.displayAddress() + " and " + n.Other.displayAddress() + "; names must be unique"
+	return "two nodes are named " + n.Known.Name + ", at " + n.Known.displayAddress() + " and " +
+		n.Other.displayAddress() + "; names must be unique"
 }

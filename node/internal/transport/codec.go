@@ -30,7 +30,8 @@ const (
 )
 
 // maxFrameCost bounds the summed message and entry costs of a decoded frame, and so the decoder's allocations. A
-// sender closes a frame at maxFrameBytes; raft's size limit keeps the entries of the last message below another maxFrameBytes.
+// sender closes a frame at maxFrameBytes; raft's size limit keeps the entries of the last message below another
+// maxFrameBytes.
 const maxFrameCost = 2 * maxFrameBytes
 
 // appendFrame encodes messages until their cost reaches maxFrameBytes, and returns how many it encoded.
@@ -89,7 +90,8 @@ func appendMessage(dst []byte, m *worker.RaftMessage) []byte {
 		md := p.GetSnapshot().GetMetadata()
 		conf, err := proto.Marshal(md.GetConfState())
 		if err != nil {
-			panic(fmt.Sprintf("transport: marshalling ConfState: %v", err)) // unreachable: it has no strings or required fields
+			// unreachable: it has no strings or required fields
+			panic(fmt.Sprintf("transport: marshalling ConfState: %v", err))
 		}
 		dst = binary.AppendUvarint(dst, md.GetIndex())
 		dst = binary.AppendUvarint(dst, md.GetTerm())
@@ -191,7 +193,9 @@ func (d *decoder) message() (worker.RaftMessage, bool) {
 		p.Entries = d.entries(n[3], n[4])
 	}
 	if flags&flagSnapshot != 0 {
-		md := &raftpb.SnapshotMetadata{Index: new(d.uvarint()), Term: new(d.uvarint()), ConfState: new(raftpb.ConfState)}
+		md := &raftpb.SnapshotMetadata{
+			Index: new(d.uvarint()), Term: new(d.uvarint()), ConfState: new(raftpb.ConfState),
+		}
 		if conf := d.bytes(); !d.charge(uint64(len(conf))*entryCost) || proto.Unmarshal(conf, md.ConfState) != nil {
 			d.bad = true
 		}

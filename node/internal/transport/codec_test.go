@@ -14,8 +14,9 @@ import (
 )
 
 func message(typ raftpb.MessageType) *raftpb.Message {
-	return &raftpb.Message{Type: &typ, To: new(uint64(7)), From: new(uint64(9)), Term: new(uint64(12)), LogTerm: new(uint64(11)),
-		Index: new(uint64(300)), Commit: new(uint64(299))}
+	return &raftpb.Message{Type: &typ, To: new(uint64(7)), From: new(uint64(9)), Term: new(uint64(12)),
+		LogTerm: new(uint64(11)),
+		Index:   new(uint64(300)), Commit: new(uint64(299))}
 }
 
 func samples() []worker.RaftMessage {
@@ -125,7 +126,9 @@ func TestLargestFramesDecode(t *testing.T) {
 	beats := slices.Repeat([]worker.RaftMessage{{Msg: message(raftpb.MsgHeartbeat)}}, maxQueueBytes/messageCost)
 	// The worker's log counts at least 32 bytes per entry towards raft's 1 MiB message limit.
 	largest := worker.RaftMessage{Msg: &raftpb.Message{Entries: make([]*raftpb.Entry, 1<<20/32)}}
-	for _, queue := range [][]worker.RaftMessage{beats, append(slices.Clone(beats[:maxFrameBytes/messageCost-1]), largest)} {
+	for _, queue := range [][]worker.RaftMessage{
+		beats, append(slices.Clone(beats[:maxFrameBytes/messageCost-1]), largest),
+	} {
 		frame, n := appendFrame(nil, queue)
 		if got, err := decodeMessages(nil, frame, 1); err != nil || len(got) != n {
 			t.Errorf("decoded %d of %d messages: %v", len(got), n, err)
@@ -134,10 +137,12 @@ func TestLargestFramesDecode(t *testing.T) {
 }
 
 // The codec would silently drop a field that a new raft version adds. If this test fails, encode the field or verify
-// that it is never sent, then update the list. Message.responses is local to a node, and Snapshot.data is sent as a file.
+// that it is never sent, then update the list. Message.responses is local to a node, and Snapshot.data is sent as a
+// file.
 func TestCodecCoversRaftFields(t *testing.T) {
 	for m, want := range map[proto.Message]string{
-		&raftpb.Message{}:          "commit context entries from index logTerm reject rejectHint responses snapshot term to type vote",
+		&raftpb.Message{}: "commit context entries from index logTerm reject rejectHint responses snapshot " +
+			"term to type vote",
 		&raftpb.Entry{}:            "Data Index Term Type",
 		&raftpb.Snapshot{}:         "data metadata",
 		&raftpb.SnapshotMetadata{}: "conf_state index term",

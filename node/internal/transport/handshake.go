@@ -33,11 +33,14 @@ func (t *Transport) checkHandshake(ctx context.Context, cluster string, from, to
 	switch {
 	case err != nil:
 	case cluster != t.cfg.ClusterID:
-		err = status.Errorf(codes.FailedPrecondition, "node %d belongs to cluster %.64q, but the node at this address belongs to cluster %q: "+
-			"check gossip.join and the advertised addresses of both; to move a node to another cluster, start it with an empty data directory", from, cluster, t.cfg.ClusterID)
+		err = status.Errorf(codes.FailedPrecondition,
+			"node %d belongs to cluster %.64q, but the node at this address belongs to cluster %q: "+
+				"check gossip.join and the advertised addresses of both; to move a node to another cluster, start it "+
+				"with an empty data directory", from, cluster, t.cfg.ClusterID)
 	case worker.NodeID(to) != t.cfg.Node:
 		err = status.Errorf(codes.FailedPrecondition, "node %d dialed node %d, but node %d is at this address: "+
-			"check that the two advertise different addresses; if node %d moved, gossip will discover its new address once it is running", from, to, t.cfg.Node, to)
+			"check that the two advertise different addresses; if node %d moved, gossip will discover its new "+
+			"address once it is running", from, to, t.cfg.Node, to)
 	case worker.NodeID(from) == t.cfg.Node:
 		err = status.Errorf(codes.FailedPrecondition, "two processes run as node %d of cluster %q: "+
 			"stop the one with the copied data directory and restart it with an empty one", from, cluster)
@@ -97,10 +100,12 @@ func (t *Transport) checkVersion(ctx context.Context, from uint64) error {
 	case err != nil || len(values) > 1:
 		return status.Errorf(codes.InvalidArgument, "header %s must be a single integer", versionHeader)
 	case v > wireVersion:
-		return status.Errorf(codes.FailedPrecondition, "node %d uses peer protocol version %d, but node %d supports at most %d: upgrade node %d",
+		return status.Errorf(codes.FailedPrecondition,
+			"node %d uses peer protocol version %d, but node %d supports at most %d: upgrade node %d",
 			from, v, t.cfg.Node, wireVersion, t.cfg.Node)
 	case v < minWireVersion:
-		return status.Errorf(codes.FailedPrecondition, "node %d uses peer protocol version %d, but node %d requires at least %d: upgrade node %d",
+		return status.Errorf(codes.FailedPrecondition,
+			"node %d uses peer protocol version %d, but node %d requires at least %d: upgrade node %d",
 			from, v, t.cfg.Node, minWireVersion, from)
 	}
 	return nil

@@ -82,29 +82,43 @@ func TestHello(t *testing.T) {
 		code     codes.Code
 		wantText string
 	}{
-		"good":               {header("1"), good(), codes.OK, ""},
-		"before versions":    {nil, good(), codes.OK, ""},
-		"newer version":      {header(strconv.Itoa(wireVersion + 1)), good(), codes.FailedPrecondition, "upgrade node 2"},
+		"good":            {header("1"), good(), codes.OK, ""},
+		"before versions": {nil, good(), codes.OK, ""},
+		"newer version": {
+			header(strconv.Itoa(wireVersion + 1)), good(), codes.FailedPrecondition, "upgrade node 2",
+		},
 		"newer, not decoded": {header("4000000000"), good(), codes.FailedPrecondition, "upgrade node 2"},
 		"too old":            {header("0"), good(), codes.FailedPrecondition, "upgrade node 1"},
 		"no version":         {header("new"), good(), codes.InvalidArgument, versionHeader},
 		"two versions":       {header("1", "2"), good(), codes.InvalidArgument, versionHeader},
-		"foreign cluster":    {header("1"), with(func(h *nodev1.RaftHello) { h.ClusterId = "c9" }), codes.FailedPrecondition, "empty data directory"},
-		"wrong node":         {header("1"), with(func(h *nodev1.RaftHello) { h.ToNode = 3 }), codes.FailedPrecondition, "advertise different addresses"},
-		"copy of itself":     {header("1"), with(func(h *nodev1.RaftHello) { h.FromNode = 2 }), codes.FailedPrecondition, "two processes"},
-		"zero sender":        {header("1"), with(func(h *nodev1.RaftHello) { h.FromNode = 0 }), codes.InvalidArgument, "from_node"},
-		"unknown class":      {header("1"), with(func(h *nodev1.RaftHello) { h.Class = "BULK" }), codes.InvalidArgument, `"APPEND"`},
-		"no hello":           {header("1"), &nodev1.RaftRequest{}, codes.InvalidArgument, "must be a hello"},
+		"foreign cluster": {header("1"), with(func(h *nodev1.RaftHello) {
+			h.ClusterId = "c9"
+		}), codes.FailedPrecondition, "empty data directory"},
+		"wrong node": {header("1"), with(func(h *nodev1.RaftHello) {
+			h.ToNode = 3
+		}), codes.FailedPrecondition, "advertise different addresses"},
+		"copy of itself": {header("1"), with(func(h *nodev1.RaftHello) {
+			h.FromNode = 2
+		}), codes.FailedPrecondition, "two processes"},
+		"zero sender": {header("1"), with(func(h *nodev1.RaftHello) {
+			h.FromNode = 0
+		}), codes.InvalidArgument, "from_node"},
+		"unknown class": {header("1"), with(func(h *nodev1.RaftHello) {
+			h.Class = "BULK"
+		}), codes.InvalidArgument, `"APPEND"`},
+		"no hello": {header("1"), &nodev1.RaftRequest{}, codes.InvalidArgument, "must be a hello"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			inBubble(t, func(t *testing.T, net *network, a, b *node) {
 				b.start()
-				conn, err := grpc.NewClient("passthrough:///"+b.addr, grpc.WithTransportCredentials(insecure.NewCredentials()), grpc.WithContextDialer(net.dial))
+				conn, err := grpc.NewClient("passthrough:///"+b.addr,
+					grpc.WithTransportCredentials(insecure.NewCredentials()), grpc.WithContextDialer(net.dial))
 				if err != nil {
 					t.Fatal(err)
 				}
 				defer conn.Close()
-				s, err := nodev1.NewPeerServiceClient(conn).Raft(metadata.NewOutgoingContext(context.Background(), c.md))
+				s, err := nodev1.NewPeerServiceClient(conn).Raft(metadata.NewOutgoingContext(context.Background(),
+					c.md))
 				if err != nil {
 					t.Fatal(err)
 				}
@@ -147,7 +161,8 @@ func TestLateFramesOfBrokenStream(t *testing.T) {
 	inBubble(t, func(t *testing.T, net *network, a, b *node) {
 		b.start()
 		open := func() (grpc.BidiStreamingClient[nodev1.RaftRequest, nodev1.RaftResponse], func()) {
-			conn, err := grpc.NewClient("passthrough:///"+b.addr, grpc.WithTransportCredentials(insecure.NewCredentials()), grpc.WithContextDialer(net.dial))
+			conn, err := grpc.NewClient("passthrough:///"+b.addr,
+				grpc.WithTransportCredentials(insecure.NewCredentials()), grpc.WithContextDialer(net.dial))
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -155,7 +170,8 @@ func TestLateFramesOfBrokenStream(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			if err := s.Send(&nodev1.RaftRequest{Hello: &nodev1.RaftHello{ClusterId: "c1", FromNode: 1, ToNode: 2, Class: "CONTROL"}}); err != nil {
+			if err := s.Send(&nodev1.RaftRequest{Hello: &nodev1.RaftHello{ClusterId: "c1", FromNode: 1, ToNode: 2,
+				Class: "CONTROL"}}); err != nil {
 				t.Fatal(err)
 			}
 			if _, err := s.Recv(); err != nil {

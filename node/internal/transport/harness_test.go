@@ -47,7 +47,10 @@ const (
 )
 
 func newNetwork() *network {
-	return &network{lis: map[string]*bufconn.Listener{}, mode: map[string]linkMode{}, conns: map[string][]*link{}, dials: map[string]int{}}
+	return &network{
+		lis: map[string]*bufconn.Listener{}, mode: map[string]linkMode{}, conns: map[string][]*link{},
+		dials: map[string]int{},
+	}
 }
 
 func (n *network) dial(ctx context.Context, address string) (net.Conn, error) {
@@ -173,7 +176,8 @@ func (l *bytesLog) count(s string) int {
 }
 
 func newNode(t *testing.T, net *network, id worker.NodeID) *node {
-	n := &node{t: t, net: net, id: id, addr: fmt.Sprintf("n%d", id), fs: vfs.NewCrashableMem(), cluster: "c1", available: 1 << 40,
+	n := &node{t: t, net: net, id: id, addr: fmt.Sprintf("n%d", id), fs: vfs.NewCrashableMem(), cluster: "c1",
+		available:   1 << 40,
 		unreachable: map[worker.NodeID]int{}, down: map[worker.NodeID]int{}}
 	n.openFolder()
 	return n
@@ -356,6 +360,8 @@ func control(to *node, index uint64) worker.RaftMessage {
 func entries(to *node, index uint64, size int) worker.RaftMessage {
 	m := message(raftpb.MsgApp)
 	m.Index = &index
-	m.Entries = []*raftpb.Entry{{Term: new(uint64(12)), Index: new(index + 1), Type: new(raftpb.EntryNormal), Data: make([]byte, size)}}
+	m.Entries = []*raftpb.Entry{
+		{Term: new(uint64(12)), Index: new(index + 1), Type: new(raftpb.EntryNormal), Data: make([]byte, size)},
+	}
 	return worker.RaftMessage{Shard: 1, Peer: to.id, Msg: m}
 }

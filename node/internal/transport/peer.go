@@ -149,13 +149,15 @@ func (p *peer) run(class int) {
 			// A short-lived stream backs off like a failed attempt.
 		case broke:
 			broke = false
-			t.log.Info("peer is down", "peer", uint64(p.node), "address", p.address, "class", classNames[class], "error", err)
+			t.log.Info("peer is down", "peer", uint64(p.node), "address", p.address, "class", classNames[class],
+				"error", err)
 			t.cfg.PeerDown(p.node)
 		}
 		if isPermanent(err) {
 			limit = maxRejectedBackoff
 			if t.logLimit.allow(p.address + err.Error()) {
-				t.log.Warn("peer rejected the stream", "peer", uint64(p.node), "address", p.address, "error", status.Convert(err).Message())
+				t.log.Warn("peer rejected the stream", "peer", uint64(p.node), "address", p.address,
+					"error", status.Convert(err).Message())
 			}
 		}
 		wait = min(wait, limit)
@@ -182,7 +184,9 @@ func (p *peer) stream(class int) (opened bool, err error) {
 	if err != nil {
 		return false, err
 	}
-	hello := &nodev1.RaftHello{ClusterId: p.t.cfg.ClusterID, FromNode: uint64(p.t.cfg.Node), ToNode: uint64(p.node), Class: classNames[class]}
+	hello := &nodev1.RaftHello{
+		ClusterId: p.t.cfg.ClusterID, FromNode: uint64(p.t.cfg.Node), ToNode: uint64(p.node), Class: classNames[class],
+	}
 	// If Send fails, Recv returns the stream's error.
 	_ = s.Send(&nodev1.RaftRequest{Hello: hello})
 	if _, err = s.Recv(); err != nil {

@@ -71,7 +71,8 @@ func TestCorruptionIsAttributed(t *testing.T) {
 		a.tr.Send([]worker.RaftMessage{snapshotOf(1, b)})
 		settle(5 * time.Second)
 		sent := a.sentSnapshots()
-		if len(sent) != 1 || sent[0].Damaged || status.Code(sent[0].Err) != codes.DataLoss || !strings.Contains(sent[0].Err.Error(), "arrived damaged from node 1") ||
+		if len(sent) != 1 || sent[0].Damaged || status.Code(sent[0].Err) != codes.DataLoss ||
+			!strings.Contains(sent[0].Err.Error(), "arrived damaged from node 1") ||
 			strings.Contains(sent[0].Err.Error(), "log store") {
 			t.Fatalf("got results %+v, want one DataLoss error without Damaged", sent)
 		}

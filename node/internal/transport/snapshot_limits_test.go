@@ -136,7 +136,8 @@ func TestDiskSpaceIsReserved(t *testing.T) {
 		c.tr.Send([]worker.RaftMessage{snapshotOf(2, b)})
 		settle(time.Second)
 		got := c.sentSnapshots()
-		if len(got) != 1 || status.Code(got[0].Err) != codes.ResourceExhausted || !strings.Contains(got[0].Err.Error(), "free disk space") {
+		if len(got) != 1 || status.Code(got[0].Err) != codes.ResourceExhausted ||
+			!strings.Contains(got[0].Err.Error(), "free disk space") {
 			t.Errorf("got %v, want ResourceExhausted for disk space", got)
 		}
 		close(hold)

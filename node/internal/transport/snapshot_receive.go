@@ -73,7 +73,8 @@ func (in *incoming) reserve(f Files, size uint64) error {
 		return status.Error(codes.Internal, err.Error())
 	}
 	if size > available || in.unwritten > available-size {
-		return status.Errorf(codes.ResourceExhausted, "the snapshot needs %d bytes, but this node has %d available, of which %d are reserved for other snapshots: free disk space",
+		return status.Errorf(codes.ResourceExhausted, "the snapshot needs %d bytes, but this node has %d available, "+
+			"of which %d are reserved for other snapshots: free disk space",
 			size, available, in.unwritten)
 	}
 	in.unwritten += size
@@ -100,7 +101,8 @@ func (t *Transport) ServeSnapshot(s grpc.ClientStreamingServer[nodev1.SnapshotRe
 			t.Stats.SnapshotsDamaged.Add(1)
 		}
 		if t.logLimit.allow(fmt.Sprint("snapshot ", h.FromNode, " ", status.Code(err))) {
-			t.log.Warn("failed to receive a snapshot; the peer will retry", "shard", h.Shard, "peer", h.FromNode, "error", status.Convert(err).Message())
+			t.log.Warn("failed to receive a snapshot; the peer will retry",
+				"shard", h.Shard, "peer", h.FromNode, "error", status.Convert(err).Message())
 		}
 		return err
 	}
@@ -108,9 +110,12 @@ func (t *Transport) ServeSnapshot(s grpc.ClientStreamingServer[nodev1.SnapshotRe
 	return s.SendAndClose(&nodev1.SnapshotResponse{})
 }
 
-func (t *Transport) receive(s grpc.ClientStreamingServer[nodev1.SnapshotRequest, nodev1.SnapshotResponse], h *nodev1.SnapshotHeader) error {
+func (t *Transport) receive(
+	s grpc.ClientStreamingServer[nodev1.SnapshotRequest, nodev1.SnapshotResponse], h *nodev1.SnapshotHeader,
+) error {
 	messages, err := decodeMessages(nil, h.Message, worker.NodeID(h.FromNode))
-	if err != nil || len(messages) != 1 || messages[0].Msg.GetType() != raftpb.MsgSnap || uint32(messages[0].Shard) != h.Shard {
+	if err != nil || len(messages) != 1 || messages[0].Msg.GetType() != raftpb.MsgSnap ||
+		uint32(messages[0].Shard) != h.Shard {
 		return status.Error(codes.InvalidArgument, "the header does not contain a MsgSnap for its shard")
 	}
 	m := messages[0]
@@ -126,7 +131,8 @@ func (t *Transport) receive(s grpc.ClientStreamingServer[nodev1.SnapshotRequest,
 	defer func() { t.incoming.written(left) }()
 	// The name is unique because the file of an earlier attempt may still be in use.
 	index := m.Msg.GetSnapshot().GetMetadata().GetIndex()
-	m.SnapshotFile = fmt.Sprintf("%d-%d-%d-in%d-%d.snap", m.Shard, m.Msg.GetTo(), index, time.Now().UnixNano(), t.fileSeq.Add(1))
+	m.SnapshotFile = fmt.Sprintf("%d-%d-%d-in%d-%d.snap", m.Shard, m.Msg.GetTo(), index, time.Now().UnixNano(),
+		t.fileSeq.Add(1))
 	f, err := t.cfg.Files.Create(s.Context(), m.SnapshotFile, m.Shard, index)
 	if err != nil {
 		return status.Error(codes.Internal, err.Error())
@@ -175,7 +181,8 @@ func installError(m *worker.RaftMessage, err error) error {
 	case errors.Is(err, snapshot.ErrDamaged):
 		return damagedError(m, err)
 	case errors.Is(err, snapshot.ErrNewer):
-		return status.Errorf(codes.FailedPrecondition, "the snapshot of shard %d from node %d: %v: upgrade this node", m.Shard, m.Peer, err)
+		return status.Errorf(codes.FailedPrecondition, "the snapshot of shard %d from node %d: %v: upgrade this node",
+			m.Shard, m.Peer, err)
 	}
 	return status.Error(codes.Internal, err.Error())
 }

@@ -68,7 +68,8 @@ func (f *snapshotFailures) log(t *Transport, p *peer, s *worker.SnapshotSent) {
 	f.failing = true
 	f.unlogged++
 	if now := time.Now(); f.logged.IsZero() || now.Sub(f.logged) >= logInterval {
-		t.log.Warn("failed to send snapshots to peer; retrying", "peer", uint64(p.node), "address", p.address, "failures", f.unlogged,
+		t.log.Warn("failed to send snapshots to peer; retrying", "peer", uint64(p.node), "address", p.address,
+			"failures", f.unlogged,
 			"last_shard", uint32(s.Shard), "last_error", s.Err)
 		f.logged, f.unlogged = now, 0
 	}
@@ -157,7 +158,8 @@ func (p *peer) streamSnapshot(m *worker.RaftMessage) error {
 		return causeOr(ctx, err)
 	}
 	q := &nodev1.SnapshotRequest{Header: &nodev1.SnapshotHeader{ClusterId: p.t.cfg.ClusterID,
-		FromNode: uint64(p.t.cfg.Node), ToNode: uint64(p.node), Shard: uint32(m.Shard), Message: appendMessage(nil, m), Size: uint64(size)}}
+		FromNode: uint64(p.t.cfg.Node), ToNode: uint64(p.node), Shard: uint32(m.Shard), Message: appendMessage(nil, m),
+		Size: uint64(size)}}
 	buf := make([]byte, chunkSize)
 	for left := size; ; {
 		if s.Send(q) != nil {
@@ -187,7 +189,8 @@ func (p *peer) streamSnapshot(m *worker.RaftMessage) error {
 
 // causeOr returns ctx's cause if its cancellation produced err, and otherwise err.
 func causeOr(ctx context.Context, err error) error {
-	if c := status.Code(err); err != nil && ctx.Err() != nil && (c == codes.Canceled || c == codes.DeadlineExceeded || c == codes.Unknown) {
+	if c := status.Code(err); err != nil && ctx.Err() != nil && (c == codes.Canceled || c == codes.DeadlineExceeded ||
+		c == codes.Unknown) {
 		return context.Cause(ctx)
 	}
 	return err

@@ -60,7 +60,8 @@ func put(t *testing.T, n *node, s shard.ID, size int) {
 
 func snapshotOf(s shard.ID, to *node) worker.RaftMessage {
 	m := message(raftpb.MsgSnap)
-	m.Snapshot = &raftpb.Snapshot{Metadata: &raftpb.SnapshotMetadata{Index: new(uint64(snapIndex)), Term: new(uint64(11)),
+	m.Snapshot = &raftpb.Snapshot{Metadata: &raftpb.SnapshotMetadata{Index: new(uint64(snapIndex)),
+		Term:      new(uint64(11)),
 		ConfState: &raftpb.ConfState{Voters: []uint64{1, 2, 3}}}}
 	return worker.RaftMessage{Shard: s, Peer: to.id, Msg: m, SnapshotFile: fileName(s)}
 }
@@ -251,8 +252,12 @@ func (f *fullDisk) Write(b []byte) (int, error) {
 }
 
 // rawSnapshot sends a snapshot without a Transport, passing each chunk through change.
-func rawSnapshot(n *network, b *node, change func(i int, q *nodev1.SnapshotRequest) []*nodev1.SnapshotRequest, file []byte, header *nodev1.SnapshotHeader) error {
-	c, err := grpc.NewClient("passthrough:///"+b.addr, grpc.WithTransportCredentials(insecure.NewCredentials()), grpc.WithContextDialer(n.dial))
+func rawSnapshot(
+	n *network, b *node, change func(i int, q *nodev1.SnapshotRequest) []*nodev1.SnapshotRequest, file []byte,
+	header *nodev1.SnapshotHeader,
+) error {
+	c, err := grpc.NewClient("passthrough:///"+b.addr, grpc.WithTransportCredentials(insecure.NewCredentials()),
+		grpc.WithContextDialer(n.dial))
 	if err != nil {
 		return err
 	}
@@ -299,21 +304,39 @@ func TestInvalidSnapshotStreams(t *testing.T) {
 			q.Chunk = bytes.Clone(q.Chunk)
 			q.Chunk[7] ^= 1
 			return []*request{q}
-		}), nil, codes.DataLoss, "the snapshot of shard 1 at index 300 arrived damaged from node 1: the checksum of the chunk at 262144 does not match"},
-		"wrong chunk checksum": {second(func(q *request) []*request { q.Crc++; return []*request{q} }), nil, codes.DataLoss, "arrived damaged"},
-		"chunk twice":          {second(func(q *request) []*request { return []*request{q, q} }), nil, codes.DataLoss, "received more than"},
-		"chunk missing":        {second(func(q *request) []*request { return nil }), nil, codes.DataLoss, "were declared"},
+		}), nil, codes.DataLoss, "the snapshot of shard 1 at index 300 arrived damaged from node 1: the checksum of " +
+			"the chunk at 262144 does not match"},
+		"wrong chunk checksum": {second(func(q *request) []*request {
+			q.Crc++
+			return []*request{q}
+		}), nil, codes.DataLoss, "arrived damaged"},
+		"chunk twice": {second(func(q *request) []*request {
+			return []*request{q, q}
+		}), nil, codes.DataLoss, "received more than"},
+		"chunk missing": {second(func(q *request) []*request {
+			return nil
+		}), nil, codes.DataLoss, "were declared"},
 		"chunk twice, declared": {second(func(q *request) []*request { return []*request{q, q} }),
 			func(h *nodev1.SnapshotHeader) { h.Size += chunkSize }, codes.DataLoss, "arrived damaged from node 1: "},
 		"chunk missing, declared": {second(func(q *request) []*request { return nil }),
 			func(h *nodev1.SnapshotHeader) { h.Size -= chunkSize }, codes.DataLoss, "arrived damaged from node 1: "},
-		"empty chunk":      {second(func(q *request) []*request { return []*request{{}, q} }), nil, codes.InvalidArgument, "is empty"},
+		"empty chunk": {second(func(q *request) []*request {
+			return []*request{{}, q}
+		}), nil, codes.InvalidArgument, "is empty"},
 		"declared shorter": {same, func(h *nodev1.SnapshotHeader) { h.Size-- }, codes.DataLoss, "received more than"},
 		"declared longer":  {same, func(h *nodev1.SnapshotHeader) { h.Size++ }, codes.DataLoss, "were declared"},
-		"declared huge":    {same, func(h *nodev1.SnapshotHeader) { h.Size = 1<<64 - 1 }, codes.ResourceExhausted, "free disk space"},
-		"no header":        {same, func(h *nodev1.SnapshotHeader) { h.Message = nil }, codes.InvalidArgument, "does not contain a MsgSnap"},
-		"shards differ":    {same, func(h *nodev1.SnapshotHeader) { h.Shard++ }, codes.InvalidArgument, "does not contain a MsgSnap"},
-		"another cluster":  {same, func(h *nodev1.SnapshotHeader) { h.ClusterId = "c2" }, codes.FailedPrecondition, "gossip.join"},
+		"declared huge": {same, func(h *nodev1.SnapshotHeader) {
+			h.Size = 1<<64 - 1
+		}, codes.ResourceExhausted, "free disk space"},
+		"no header": {same, func(h *nodev1.SnapshotHeader) {
+			h.Message = nil
+		}, codes.InvalidArgument, "does not contain a MsgSnap"},
+		"shards differ": {same, func(h *nodev1.SnapshotHeader) {
+			h.Shard++
+		}, codes.InvalidArgument, "does not contain a MsgSnap"},
+		"another cluster": {same, func(h *nodev1.SnapshotHeader) {
+			h.ClusterId = "c2"
+		}, codes.FailedPrecondition, "gossip.join"},
 		"of another index": {same, func(h *nodev1.SnapshotHeader) {
 			m := snapshotOf(1, &node{})
 			*m.Msg.Snapshot.Metadata.Index++
@@ -333,7 +356,10 @@ func TestInvalidSnapshotStreams(t *testing.T) {
 				}
 				pair(a, b)
 				m := snapshotOf(1, b)
-				h := &nodev1.SnapshotHeader{ClusterId: "c1", FromNode: 1, ToNode: 2, Shard: 1, Message: appendMessage(nil, &m), Size: uint64(len(raw))}
+				h := &nodev1.SnapshotHeader{
+					ClusterId: "c1", FromNode: 1, ToNode: 2, Shard: 1, Message: appendMessage(nil, &m),
+					Size: uint64(len(raw)),
+				}
 				if c.header != nil {
 					c.header(h)
 				}
@@ -348,7 +374,8 @@ func TestInvalidSnapshotStreams(t *testing.T) {
 					if l, i := b.list(), b.installs(); len(l)+len(i) != 0 {
 						t.Errorf("left behind: %v, installed %v", l, i)
 					}
-					if left := b.tr.incoming.unwritten; left != 0 || len(b.tr.incoming.slots)+len(b.tr.incoming.shards) != 0 {
+					if left := b.tr.incoming.unwritten; left != 0 ||
+						len(b.tr.incoming.slots)+len(b.tr.incoming.shards) != 0 {
 						t.Errorf("still reserved: %d bytes, %d slots", left, len(b.tr.incoming.slots))
 					}
 					a.tr.Send([]worker.RaftMessage{snapshotOf(1, b)})

@@ -248,7 +248,8 @@ func TestPeerLeaves(t *testing.T) {
 		calls := net.dialled(b.addr)
 		settle(10 * time.Minute)
 		if more := net.dialled(b.addr) - calls; more != 0 || a.logs.count("peer rejected the stream") != 0 {
-			t.Errorf("got %d dials and %d rejections after removing the peer, want none", more, a.logs.count("peer rejected the stream"))
+			t.Errorf("got %d dials and %d rejections after removing the peer, want none",
+				more, a.logs.count("peer rejected the stream"))
 		}
 	})
 }

@@ -124,7 +124,8 @@ func New(cfg Config) *Transport {
 	if cfg.Logger == nil {
 		cfg.Logger = slog.New(slog.DiscardHandler)
 	}
-	t := &Transport{cfg: cfg, log: cfg.Logger, peers: map[worker.NodeID]*peer{}, fences: map[worker.NodeID]*peerFences{},
+	t := &Transport{cfg: cfg, log: cfg.Logger, peers: map[worker.NodeID]*peer{},
+		fences:   map[worker.NodeID]*peerFences{},
 		outgoing: make(chan struct{}, maxSnapshots), pacer: NewPacer(snapshotRate, snapshotBurst)}
 	t.incoming.init()
 	t.ctx, t.cancel = context.WithCancel(context.Background())

@@ -38,7 +38,9 @@ func BenchmarkAppend(b *testing.B) {
 		b.Run(c.name, func(b *testing.B) {
 			var mu sync.Mutex
 			waiting := map[shard.ID]chan struct{}{}
-			s, err := Open(Options{Dir: b.TempDir(), OnFatal: func(err error) { b.Error(err) }, OnSynced: func(appends []logstore.Append) {
+			s, err := Open(Options{Dir: b.TempDir(), OnFatal: func(err error) {
+				b.Error(err)
+			}, OnSynced: func(appends []logstore.Append) {
 				mu.Lock()
 				defer mu.Unlock()
 				for i := range appends {

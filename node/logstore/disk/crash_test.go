@@ -96,7 +96,8 @@ func TestCrashClones(t *testing.T) {
 			n += len(submits[i])
 		}
 		if found < 0 {
-			t.Fatalf("round %d: recovered state is not a prefix of the %d submits that includes the %d acknowledged appends", round, len(submits), acked)
+			t.Fatalf("round %d: recovered state is not a prefix of the %d submits that includes the %d "+
+				"acknowledged appends", round, len(submits), acked)
 		}
 		for _, appends := range submits[:found] {
 			for _, a := range appends {
@@ -182,7 +183,9 @@ func TestBitFlips(t *testing.T) {
 	s := mustOpen(t, fs, newAcks())
 	want := mustLoad(t, s)
 	mustClose(t, s)
-	flipBits(t, files(t, fs), 10, func(_ string, _ int, got []logstore.ReplicaState) error { return diffStates(got, want) })
+	flipBits(t, files(t, fs), 10, func(_ string, _ int, got []logstore.ReplicaState) error {
+		return diffStates(got, want)
+	})
 }
 
 // TestBitFlipsAfterKill corrupts the files of a killed store and checks that any loss is detected. After
@@ -211,7 +214,9 @@ func TestBitFlipsAfterKill(t *testing.T) {
 	all := files(t, fs.CrashClone(vfs.CrashCloneCfg{}))
 	mustClose(t, s)
 	want := states[len(states)-1]
-	flipBits(t, files(t, killed), 12, func(_ string, _ int, got []logstore.ReplicaState) error { return diffStates(got, want) })
+	flipBits(t, files(t, killed), 12, func(_ string, _ int, got []logstore.ReplicaState) error {
+		return diffStates(got, want)
+	})
 	flipBits(t, all, 12, func(name string, at int, got []logstore.ReplicaState) error {
 		err := diffStates(got, want)
 		if last := (len(all[name]) - 1) / block * block; err == nil || !strings.HasSuffix(name, ".log") || at < last {
@@ -227,7 +232,9 @@ func TestBitFlipsAfterKill(t *testing.T) {
 }
 
 // flipBits flips n bits in each file, one at a time. If the store still loads, verify must accept its state.
-func flipBits(t *testing.T, all map[string][]byte, n int, verify func(name string, at int, got []logstore.ReplicaState) error) {
+func flipBits(
+	t *testing.T, all map[string][]byte, n int, verify func(name string, at int, got []logstore.ReplicaState) error,
+) {
 	t.Helper()
 	rng := rand.New(rand.NewPCG(9, 5))
 	rejected, harmless := 0, 0
@@ -239,7 +246,8 @@ func flipBits(t *testing.T, all map[string][]byte, n int, verify func(name strin
 			b := append([]byte(nil), content...)
 			at := rng.IntN(len(b))
 			if i%3 == 0 {
-				at = len(b) - 1 - rng.IntN(min(len(b), 200)) // bias towards the tail, where damage resembles a torn write
+				// bias towards the tail, where damage resembles a torn write
+				at = len(b) - 1 - rng.IntN(min(len(b), 200))
 			}
 			b[at] ^= 1 << rng.IntN(8)
 			damaged := maps.Clone(all)

@@ -18,8 +18,12 @@ func uninitialised(replica uint64) logstore.Append {
 }
 
 func installSnapshot(replica uint64) logstore.Append {
-	return logstore.Append{Shard: 1, Replica: replica, NeedSync: true, ResetLog: true, HardState: &logstore.HardState{Term: 6, Commit: 40},
-		Base: &logstore.Base{Index: 40, Term: 6, Snapshot: "a.snap", ConfState: &raftpb.ConfState{Voters: []uint64{1}, Learners: []uint64{replica}}}}
+	return logstore.Append{Shard: 1, Replica: replica, NeedSync: true, ResetLog: true,
+		HardState: &logstore.HardState{Term: 6, Commit: 40},
+		Base: &logstore.Base{
+			Index: 40, Term: 6, Snapshot: "a.snap",
+			ConfState: &raftpb.ConfState{Voters: []uint64{1}, Learners: []uint64{replica}},
+		}}
 }
 
 // lifecycle returns submits that create, initialize and destroy successive replicas of one shard.
@@ -28,7 +32,13 @@ func lifecycle() [][]logstore.Append {
 		{uninitialised(7)},
 		{{Shard: 1, Replica: 7, HardState: &logstore.HardState{Term: 6}, NeedSync: true}},
 		{installSnapshot(7)},
-		{{Shard: 1, Replica: 7, NeedSync: true, Entries: []*raftpb.Entry{{Index: new(uint64(41)), Term: new(uint64(6)), Type: raftpb.EntryNormal.Enum()}}}},
+		{
+			{
+				Shard: 1, Replica: 7, NeedSync: true, Entries: []*raftpb.Entry{
+					{Index: new(uint64(41)), Term: new(uint64(6)), Type: raftpb.EntryNormal.Enum()},
+				},
+			},
+		},
 		{{Shard: 1, Replica: 7, Destroy: true, NeedSync: true}},
 		{uninitialised(9)},
 		{installSnapshot(9)},
@@ -66,7 +76,8 @@ func TestCrashInALifecycle(t *testing.T) {
 		model, done := mem.New(nil), 0
 		for i, all := 0, lifecycle(); done < acked || diffStates(mustLoad(t, model), got) != nil; i++ {
 			if i == len(all) {
-				t.Fatalf("failure %d: state %v is not a prefix that includes the %d acknowledged appends", n, got, acked)
+				t.Fatalf("failure %d: state %v is not a prefix that includes the %d acknowledged appends",
+					n, got, acked)
 			}
 			model.Submit(all[i])
 			model.Sync(-1)
@@ -91,7 +102,11 @@ func TestCrashInALifecycle(t *testing.T) {
 // after a restart.
 func TestTombstoneRejectsAppends(t *testing.T) {
 	for _, restart := range []bool{false, true} {
-		for _, late := range []logstore.Append{uninitialised(9), uninitialised(3), installSnapshot(9), {Shard: 1, Replica: 9, Destroy: true, NeedSync: true}} {
+		for _, late := range []logstore.Append{
+			uninitialised(9), uninitialised(3), installSnapshot(9), {
+				Shard: 1, Replica: 9, Destroy: true, NeedSync: true,
+			},
+		} {
 			fs, a := vfs.NewMem(), newAcks()
 			s := mustOpen(t, fs, a)
 			mustLoad(t, s)

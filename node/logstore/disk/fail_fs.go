@@ -38,7 +38,9 @@ func (w failStopFS) ReuseForWrite(oldname, newname string, category vfs.DiskWrit
 }
 
 // OpenReadWrite implements vfs.FS.
-func (w failStopFS) OpenReadWrite(name string, category vfs.DiskWriteCategory, opts ...vfs.OpenOption) (vfs.File, error) {
+func (w failStopFS) OpenReadWrite(
+	name string, category vfs.DiskWriteCategory, opts ...vfs.OpenOption,
+) (vfs.File, error) {
 	f, err := w.FS.OpenReadWrite(name, category, opts...)
 	if err != nil {
 		return nil, err

@@ -71,12 +71,14 @@ func runWithFault(t *testing.T, seed uint64, cause error, when func(errorfs.Op) 
 	if !errors.Is(failure, cause) {
 		t.Fatalf("got %v, want an error that wraps %v", failure, cause)
 	}
-	if errors.Is(cause, syscall.ENOSPC) && (!errors.Is(failure, ErrNoSpace) || !strings.Contains(failure.Error(), "free some space")) {
+	if errors.Is(cause, syscall.ENOSPC) &&
+		(!errors.Is(failure, ErrNoSpace) || !strings.Contains(failure.Error(), "free some space")) {
 		t.Fatalf("a full disk is reported as %v", failure)
 	}
 
 	// Simulate power loss and reopen without faults.
-	s2, err := Open(testOptions(fs.CrashClone(vfs.CrashCloneCfg{UnsyncedDataPercent: rng.IntN(101), RNG: rng}), newAcks()))
+	s2, err := Open(testOptions(fs.CrashClone(vfs.CrashCloneCfg{UnsyncedDataPercent: rng.IntN(101), RNG: rng}),
+		newAcks()))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -104,7 +106,8 @@ func nthMatch(n int32, pred func(errorfs.Op) bool) func(errorfs.Op) bool {
 }
 
 func isSync(op errorfs.Op) bool {
-	return (op.Kind == errorfs.OpFileSyncData || op.Kind == errorfs.OpFileSync || op.Kind == errorfs.OpFileSyncTo) && strings.HasSuffix(op.Path, ".log")
+	return (op.Kind == errorfs.OpFileSyncData || op.Kind == errorfs.OpFileSync || op.Kind == errorfs.OpFileSyncTo) &&
+		strings.HasSuffix(op.Path, ".log")
 }
 
 func isWrite(op errorfs.Op) bool {
@@ -233,8 +236,13 @@ func TestOpenRejects(t *testing.T) {
 	for _, c := range []struct {
 		id   Identity
 		want string
-	}{{Identity{ClusterID: "c2", NodeID: 3}, "cluster c1, want c2"}, {Identity{ClusterID: "c1", NodeID: 4}, "node 3, want 4"}} {
-		if err := s.PutIdentity(c.id); !errors.Is(err, ErrForeign) || !strings.Contains(err.Error(), c.want) || !strings.Contains(err.Error(), o.Dir) {
+	}{
+		{Identity{ClusterID: "c2", NodeID: 3}, "cluster c1, want c2"}, {
+			Identity{ClusterID: "c1", NodeID: 4}, "node 3, want 4",
+		},
+	} {
+		if err := s.PutIdentity(c.id); !errors.Is(err, ErrForeign) || !strings.Contains(err.Error(), c.want) ||
+			!strings.Contains(err.Error(), o.Dir) {
 			t.Errorf("got %v, want ErrForeign, %q and the directory", err, c.want)
 		}
 	}
@@ -243,7 +251,8 @@ func TestOpenRejects(t *testing.T) {
 		t.Fatal(err)
 	}
 	mustClose(t, s)
-	if _, err := Open(o); !errors.Is(err, ErrNewer) || !strings.Contains(err.Error(), "run that version or a newer one") {
+	if _, err := Open(o); !errors.Is(err, ErrNewer) ||
+		!strings.Contains(err.Error(), "run that version or a newer one") {
 		t.Errorf("newer format: %v, want ErrNewer", err)
 	}
 	if _, err := Open(Options{}); err == nil {
@@ -281,7 +290,9 @@ func TestInvalidAppend(t *testing.T) {
 	if err := a.wait(1); err != nil {
 		t.Fatal(err)
 	}
-	s.Submit([]logstore.Append{{Shard: 1, Replica: good.Replica, HardState: &logstore.HardState{Term: 9, Commit: 99}, NeedSync: true}})
+	s.Submit([]logstore.Append{
+		{Shard: 1, Replica: good.Replica, HardState: &logstore.HardState{Term: 9, Commit: 99}, NeedSync: true},
+	})
 	if err := a.wait(2); !errors.Is(err, logstore.ErrInvalid) {
 		t.Fatalf("%v, want ErrInvalid", err)
 	}

@@ -25,7 +25,9 @@ func TestTruncationBoundsGrowth(t *testing.T) {
 		size    = 300
 	)
 	synced := make(chan int, 16)
-	o := Options{Dir: "data", FS: vfs.NewMem(), MemTableSize: 1 << 20, OnSynced: func(appends []logstore.Append) { synced <- len(appends) }}
+	o := Options{Dir: "data", FS: vfs.NewMem(), MemTableSize: 1 << 20, OnSynced: func(appends []logstore.Append) {
+		synced <- len(appends)
+	}}
 	s, err := Open(o)
 	if err != nil {
 		t.Fatal(err)
@@ -45,11 +47,16 @@ func TestTruncationBoundsGrowth(t *testing.T) {
 	}
 	data := make([]byte, size)
 	base := func(i uint64) *logstore.Base {
-		return &logstore.Base{Index: i, Term: 5, Snapshot: fmt.Sprintf("%d.snap", i), ConfState: &raftpb.ConfState{Voters: []uint64{1, 2, 3}}}
+		return &logstore.Base{
+			Index: i, Term: 5, Snapshot: fmt.Sprintf("%d.snap", i),
+			ConfState: &raftpb.ConfState{Voters: []uint64{1, 2, 3}},
+		}
 	}
 	var first []logstore.Append
 	for id := range shard.ID(shards) {
-		first = append(first, logstore.Append{Shard: id, Replica: 1, HardState: &logstore.HardState{Term: 5, Commit: 10}, Base: base(10), ResetLog: true})
+		first = append(first, logstore.Append{
+			Shard: id, Replica: 1, HardState: &logstore.HardState{Term: 5, Commit: 10}, Base: base(10), ResetLog: true,
+		})
 	}
 	submit(first)
 	live := uint64(shards * (between + keep) * (size + 40))
@@ -75,16 +82,23 @@ func TestTruncationBoundsGrowth(t *testing.T) {
 			for id := range shard.ID(shards) {
 				var es []*raftpb.Entry
 				for i := range uint64(8) {
-					es = append(es, &raftpb.Entry{Index: new(last + 1 + i), Term: new(uint64(5)), Type: new(raftpb.EntryNormal), Data: data})
+					es = append(es, &raftpb.Entry{
+						Index: new(last + 1 + i), Term: new(uint64(5)), Type: new(raftpb.EntryNormal), Data: data,
+					})
 				}
-				appends = append(appends, logstore.Append{Shard: id, Replica: 1, Entries: es, HardState: &logstore.HardState{Term: 5, Commit: last + 8}})
+				appends = append(appends, logstore.Append{
+					Shard: id, Replica: 1, Entries: es, HardState: &logstore.HardState{Term: 5, Commit: last + 8},
+				})
 			}
 			submit(appends)
 			last += 8
 		}
 		var appends []logstore.Append
 		for id := range shard.ID(shards) {
-			appends = append(appends, logstore.Append{Shard: id, Replica: 1, HardState: &logstore.HardState{Term: 5, Commit: last}, Base: base(last), TruncateTo: last - keep})
+			appends = append(appends, logstore.Append{
+				Shard: id, Replica: 1, HardState: &logstore.HardState{Term: 5, Commit: last}, Base: base(last),
+				TruncateTo: last - keep,
+			})
 		}
 		submit(appends)
 		if round == *growthRounds/4 {
@@ -95,7 +109,8 @@ func TestTruncationBoundsGrowth(t *testing.T) {
 	s.refreshUsage()
 	m, used, after := s.db.Metrics(), s.Stats().DiskUsage, memory()
 	written := (last - 10) * shards * size
-	t.Logf("%d MiB were written; %d KiB are live; %d KiB used after a quarter, %d KiB now; %d tombstones; memory %d KiB, then %d KiB",
+	t.Logf("%d MiB were written; %d KiB are live; %d KiB used after a quarter, %d KiB now; %d tombstones; memory %d "+
+		"KiB, then %d KiB",
 		written>>20, live>>10, early>>10, used>>10, m.Keys.TombstoneCount, before>>10, after>>10)
 	// Allow for ten WALs and flushes in progress.
 	if limit := 3*live + 20<<20; used > limit || used > 2*early+8<<20 {
@@ -119,7 +134,8 @@ func TestTruncationBoundsGrowth(t *testing.T) {
 	}
 	for _, st := range states {
 		if st.Base.Index != last || len(st.Entries) != keep || st.Entries[0].GetIndex() != last-keep+1 {
-			t.Fatalf("shard %d loaded with unexpected base %d or entry count %d", st.Shard, st.Base.Index, len(st.Entries))
+			t.Fatalf("shard %d loaded with unexpected base %d or entry count %d",
+				st.Shard, st.Base.Index, len(st.Entries))
 		}
 	}
 	mustClose(t, s)

@@ -117,7 +117,9 @@ func (h *history) nextAppend(id shard.ID) logstore.Append {
 	case v == nil || r < 2: // bootstrap a replica
 		h.nextID++
 		a.ResetLog = v != nil || r%2 == 0
-		v = &logModel{replica: h.nextID, hard: logstore.HardState{Term: 5, Commit: 10}, base: *h.newBase(10, 5), truncated: 10}
+		v = &logModel{
+			replica: h.nextID, hard: logstore.HardState{Term: 5, Commit: 10}, base: *h.newBase(10, 5), truncated: 10,
+		}
 		h.shards[id] = v
 		a.Base, a.HardState = new(v.base), new(v.hard)
 	case r < 8 || v.base.Index == 0: // install a received snapshot
@@ -161,7 +163,8 @@ func (h *history) diffTombstones(a, b logstore.Store) error {
 	for id := range shard.ID(4) {
 		for r := range h.nextID + 1 {
 			if a.Destroyed(id, r) != b.Destroyed(id, r) {
-				return fmt.Errorf("shard %d replica %d: destroyed %v vs %v", id, r, a.Destroyed(id, r), b.Destroyed(id, r))
+				return fmt.Errorf("shard %d replica %d: destroyed %v vs %v",
+					id, r, a.Destroyed(id, r), b.Destroyed(id, r))
 			}
 		}
 	}
@@ -176,9 +179,11 @@ func diffStates(a, b []logstore.ReplicaState) error {
 	for i := range a {
 		x, y := &a[i], &b[i]
 		if x.Shard != y.Shard || x.Replica != y.Replica || x.HardState != y.HardState {
-			return fmt.Errorf("shard %d replica %d %+v vs shard %d replica %d %+v", x.Shard, x.Replica, x.HardState, y.Shard, y.Replica, y.HardState)
+			return fmt.Errorf("shard %d replica %d %+v vs shard %d replica %d %+v",
+				x.Shard, x.Replica, x.HardState, y.Shard, y.Replica, y.HardState)
 		}
-		if x.Base.Index != y.Base.Index || x.Base.Term != y.Base.Term || x.Base.Snapshot != y.Base.Snapshot || !proto.Equal(x.Base.ConfState, y.Base.ConfState) {
+		if x.Base.Index != y.Base.Index || x.Base.Term != y.Base.Term || x.Base.Snapshot != y.Base.Snapshot ||
+			!proto.Equal(x.Base.ConfState, y.Base.ConfState) {
 			return fmt.Errorf("shard %d: base %v vs %v", x.Shard, x.Base, y.Base)
 		}
 		if !slices.EqualFunc(x.Entries, y.Entries, func(e, f *raftpb.Entry) bool { return proto.Equal(e, f) }) {
@@ -283,7 +288,10 @@ func newModel(t *testing.T, states []logstore.ReplicaState) *mem.Store {
 		low := s.Base
 		low.Index = first - 1
 		m.Submit([]logstore.Append{
-			{Shard: s.Shard, Replica: s.Replica, Base: &low, HardState: &logstore.HardState{Term: s.HardState.Term, Commit: first - 1}},
+			{
+				Shard: s.Shard, Replica: s.Replica, Base: &low,
+				HardState: &logstore.HardState{Term: s.HardState.Term, Commit: first - 1},
+			},
 			{Shard: s.Shard, Replica: s.Replica, Entries: s.Entries, HardState: &s.HardState},
 			{Shard: s.Shard, Replica: s.Replica, Base: &s.Base},
 		})
@@ -318,7 +326,8 @@ func TestDifferential(t *testing.T) {
 				t.Fatalf("seed %d: %d of %d appends reported, fatal %v", seed, len(a.appends), n, a.fatal)
 			}
 			for i := range want {
-				if want[i].Shard != a.appends[i].Shard || want[i].HardState != a.appends[i].HardState || len(want[i].Entries) != len(a.appends[i].Entries) {
+				if want[i].Shard != a.appends[i].Shard || want[i].HardState != a.appends[i].HardState ||
+					len(want[i].Entries) != len(a.appends[i].Entries) {
 					t.Fatalf("seed %d: append %d was reported out of order", seed, i)
 				}
 			}

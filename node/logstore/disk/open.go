@@ -185,7 +185,8 @@ func (s *Store) open() error {
 		return err
 	}
 	if d.Exists && d.FormatMajorVersion > pebble.FormatNewest {
-		return fmt.Errorf("%w: Pebble format %d, newest supported is %d", ErrNewer, d.FormatMajorVersion, pebble.FormatNewest)
+		return fmt.Errorf("%w: Pebble format %d, newest supported is %d",
+			ErrNewer, d.FormatMajorVersion, pebble.FormatNewest)
 	}
 	if !d.Exists && used {
 		return fmt.Errorf("%w: the database is missing, but its watermark file exists", logstore.ErrCorrupt)
@@ -288,11 +289,13 @@ func (s *Store) annotate(err error) error {
 	case errors.Is(err, ErrInUse):
 		return fmt.Errorf("%s: %w: stop the other process, or use a separate directory for each node", dir, err)
 	case errors.Is(err, ErrNewer):
-		return fmt.Errorf("%s: %w: run that version or a newer one, or use an empty directory to join as a new node", dir, err)
+		return fmt.Errorf("%s: %w: run that version or a newer one, or use an empty directory to join as a new node",
+			dir, err)
 	case errors.Is(err, ErrForeign):
 		return fmt.Errorf("%s: %w: use this node's directory, or an empty one to join as a new node", dir, err)
 	case errors.Is(err, logstore.ErrCorrupt):
-		return fmt.Errorf("%s: %w: do not restart the node with this data; move the directory away and join as a new node", dir, err)
+		return fmt.Errorf("%s: %w: do not restart the node with this data; move the directory away and join "+
+			"as a new node", dir, err)
 	case vfs.IsNoSpaceError(err):
 		return fmt.Errorf("%s: %w: free some space and restart the node: %w", dir, ErrNoSpace, err)
 	case errors.Is(err, fs.ErrPermission), errors.Is(err, syscall.EROFS):

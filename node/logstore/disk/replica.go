@@ -35,7 +35,8 @@ type writePlan struct {
 // logstore.ErrInvalid.
 func (r *replica) plan(a *logstore.Append) (p writePlan, err error) {
 	bad := func(format string, args ...any) (writePlan, error) {
-		return p, fmt.Errorf("%w: shard %d, replica %d: %s", logstore.ErrInvalid, a.Shard, a.Replica, fmt.Sprintf(format, args...))
+		return p, fmt.Errorf("%w: shard %d, replica %d: %s",
+			logstore.ErrInvalid, a.Shard, a.Replica, fmt.Sprintf(format, args...))
 	}
 	fresh := r == nil
 	if !fresh {

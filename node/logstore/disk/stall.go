@@ -55,7 +55,8 @@ type operation struct {
 }
 
 func newStallDetector(o *Options, fail func(error)) *stallDetector {
-	return &stallDetector{slowThreshold: o.SlowThreshold, stallThreshold: o.StallThreshold, timeout: o.StallTimeout, log: o.Logger, onStall: o.OnStall, fail: fail,
+	return &stallDetector{slowThreshold: o.SlowThreshold, stallThreshold: o.StallThreshold, timeout: o.StallTimeout,
+		log: o.Logger, onStall: o.OnStall, fail: fail,
 		stop: make(chan struct{}), done: make(chan struct{})}
 }
 
@@ -118,7 +119,8 @@ func (p *stallDetector) tick(passed time.Duration) bool {
 	case s.Duration >= p.stallThreshold:
 		if was == nil || s.Duration >= p.lastLogged+stallLogInterval || s.Duration < p.lastLogged {
 			p.lastLogged = s.Duration
-			p.log.Warn("disk stall detected", "operation", s.Op, "file", s.Path, "duration", s.Duration.Round(100*time.Millisecond), "exit_after", p.timeout)
+			p.log.Warn("disk stall detected", "operation", s.Op, "file", s.Path,
+				"duration", s.Duration.Round(100*time.Millisecond), "exit_after", p.timeout)
 		}
 		p.publish(&s)
 	case was != nil:

@@ -153,7 +153,8 @@ func TestPermanentStall(t *testing.T) {
 			s.LowOnSpace()
 			<-s.failure.done
 			err = s.Failed()
-			if !errors.Is(err, ErrStalled) || !strings.Contains(err.Error(), st.Path) || !strings.Contains(err.Error(), o.Dir) {
+			if !errors.Is(err, ErrStalled) || !strings.Contains(err.Error(), st.Path) ||
+				!strings.Contains(err.Error(), o.Dir) {
 				t.Errorf("failed with %v, want ErrStalled, %s and the directory", err, st.Path)
 			}
 			if err := s.Close(); !errors.Is(err, ErrStalled) {
@@ -245,7 +246,8 @@ func TestOpenOnStalledDisk(t *testing.T) {
 func TestStallDetector(t *testing.T) {
 	var log safeBuffer
 	x, failed := newStalls(), error(nil)
-	p := newStallDetector(&Options{SlowThreshold: time.Second, StallThreshold: 2 * time.Second, StallTimeout: time.Minute, OnStall: x.record,
+	p := newStallDetector(&Options{SlowThreshold: time.Second, StallThreshold: 2 * time.Second,
+		StallTimeout: time.Minute, OnStall: x.record,
 		Logger: slog.New(slog.NewTextHandler(&log, nil))}, func(err error) { failed = err })
 	short := func(n int) { // n ticks, each with an operation that completes
 		for range n {

@@ -129,7 +129,8 @@ func (s *Store) readWatermarks() (mark uint64, used bool, err error) {
 		switch {
 		case errors.Is(err, fs.ErrNotExist):
 			continue
-		case errors.Is(err, errChecksum) && file == liveWatermarkFile: // overwritten in place, so power loss can tear it
+		case errors.Is(err, errChecksum) && file == liveWatermarkFile:
+			// overwritten in place, so power loss can tear it
 			s.log.Warn("ignoring a torn watermark", "file", s.fs.PathJoin(s.opts.Dir, file))
 		case err != nil:
 			return 0, false, err
@@ -165,7 +166,8 @@ func (s *Store) checkWatermark(mark uint64) error {
 		return err
 	}
 	if seq < mark {
-		return fmt.Errorf("%w: last batch is %d, but batch %d was durable: synced writes are gone", logstore.ErrCorrupt, seq, mark)
+		return fmt.Errorf("%w: last batch is %d, but batch %d was durable: synced writes are gone",
+			logstore.ErrCorrupt, seq, mark)
 	}
 	s.seq = seq
 	s.marks.durable.Store(seq)

@@ -150,7 +150,8 @@ func (s *Store) nextBatch() []logstore.Append {
 func (s *Store) addAppend(b *pebble.Batch, enc *encoder, a *logstore.Append) error {
 	r := s.shards[a.Shard]
 	if next := s.tombs.get(a.Shard); a.Replica < next {
-		return fmt.Errorf("%w: shard %d, replica %d: replicas below %d were destroyed here", logstore.ErrInvalid, a.Shard, a.Replica, next)
+		return fmt.Errorf("%w: shard %d, replica %d: replicas below %d were destroyed here",
+			logstore.ErrInvalid, a.Shard, a.Replica, next)
 	}
 	if a.Destroy {
 		return s.addDestroy(b, enc, a, r)

@@ -142,7 +142,8 @@ func (s *Store) Close() error {
 // apply validates an append and applies it to all.
 func apply(all map[shard.ID]state, a *logstore.Append) error {
 	bad := func(format string, args ...any) error {
-		return fmt.Errorf("%w: shard %d, replica %d: %s", logstore.ErrInvalid, a.Shard, a.Replica, fmt.Sprintf(format, args...))
+		return fmt.Errorf("%w: shard %d, replica %d: %s",
+			logstore.ErrInvalid, a.Shard, a.Replica, fmt.Sprintf(format, args...))
 	}
 	st := all[a.Shard]
 	known := st.replica != 0

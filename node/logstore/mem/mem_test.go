@@ -11,7 +11,9 @@ import (
 
 func begin(commit uint64) logstore.Append {
 	return logstore.Append{Shard: 1, Replica: 7, NeedSync: true,
-		Base:      &logstore.Base{Index: 10, Term: 5, Snapshot: "a.snap", ConfState: &raftpb.ConfState{Voters: []uint64{7}}},
+		Base: &logstore.Base{
+			Index: 10, Term: 5, Snapshot: "a.snap", ConfState: &raftpb.ConfState{Voters: []uint64{7}},
+		},
 		HardState: &logstore.HardState{Term: 5, Commit: commit}}
 }
 

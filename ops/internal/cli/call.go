@@ -21,7 +21,9 @@ import (
 // call tries do on each endpoint in turn until one returns a definitive response, so do must be safe to
 // repeat. If all endpoints fail, it returns the most informative error. A signal cancels the call. op names
 // the operation in error messages.
-func call[R any](ctx context.Context, a *app, op string, do func(context.Context, *grpc.ClientConn) (R, error)) (R, error) {
+func call[R any](
+	ctx context.Context, a *app, op string, do func(context.Context, *grpc.ClientConn) (R, error),
+) (R, error) {
 	ctx, cancel := context.WithTimeout(ctx, a.timeout)
 	defer cancel()
 	ctx, release := a.interruptible(ctx)

@@ -35,8 +35,10 @@ func TestMostInformativeErrorWins(t *testing.T) {
 	silent := peer(t, func(c net.Conn) { _, _ = io.Copy(io.Discard, c) })
 	for _, all := range [][]string{{at, closedPort(t), closedPort(t)}, {closedPort(t), at}, {at, silent}} {
 		for _, line := range []string{"lock ls", "lock show x", "session ls"} {
-			s := run(t, nil, append(strings.Fields(line), "--request-timeout", "1s", "--endpoints", strings.Join(all, ","))...)
-			if want := line + ": " + at + " responded: " + cause; s.err == nil || s.err.Kind != Unreachable || s.err.Err.Error() != want {
+			s := run(t, nil, append(strings.Fields(line), "--request-timeout", "1s", "--endpoints", strings.Join(all,
+				","))...)
+			if want := line + ": " + at + " responded: " + cause; s.err == nil || s.err.Kind != Unreachable ||
+				s.err.Err.Error() != want {
 				t.Errorf("%v: got %v, want %q", all, s.err, want)
 			}
 		}
@@ -47,7 +49,8 @@ func TestMostInformativeErrorWins(t *testing.T) {
 type uninitialised struct{ *fakeCluster }
 
 func (uninitialised) GetMap(context.Context, *placementv1.GetMapRequest) (*placementv1.GetMapResponse, error) {
-	return nil, reason.Error(codes.Unavailable, reason.NotInitialized, "this node belongs to no cluster yet: run mortise server init")
+	return nil, reason.Error(codes.Unavailable, reason.NotInitialized,
+		"this node belongs to no cluster yet: run mortise server init")
 }
 
 // Before initialisation, every command suggests server init.
@@ -55,7 +58,8 @@ func TestBeforeInit(t *testing.T) {
 	f := &fakeCluster{fail: status.Error(codes.Unavailable, "this gateway has no placement map yet")}
 	for _, line := range []string{"lock ls", "lock show x", "session ls"} {
 		s := run(t, serve(t, f, uninitialised{f}), strings.Fields(line)...)
-		if s.err == nil || !strings.Contains(s.err.Err.Error(), "run mortise server init") || !strings.HasPrefix(s.err.Next, "mortise server init --endpoints ") {
+		if s.err == nil || !strings.Contains(s.err.Err.Error(), "run mortise server init") ||
+			!strings.HasPrefix(s.err.Next, "mortise server init --endpoints ") {
 			t.Errorf("%s: got %v", line, s.err)
 		}
 	}

@@ -75,8 +75,10 @@ func statusRows(st *placementv1.ClusterStatusResponse) (nodes []nodeRow, shards 
 	for _, n := range st.Map.Nodes {
 		nodesByID[n.Id] = n
 		s := statuses[n.Id]
-		r := nodeRow{ID: n.Id, Name: n.Name, Region: n.Region, Zone: n.Zone, Address: n.Address, GatewayAddress: n.GatewayAddress, HTTPAddress: n.HttpAddress,
-			Reachable: s.GetReachable(), Error: s.GetError(), Version: s.GetVersion(), PID: s.GetPid(), UptimeMS: s.GetUptimeMs(),
+		r := nodeRow{ID: n.Id, Name: n.Name, Region: n.Region, Zone: n.Zone, Address: n.Address,
+			GatewayAddress: n.GatewayAddress, HTTPAddress: n.HttpAddress,
+			Reachable: s.GetReachable(), Error: s.GetError(), Version: s.GetVersion(), PID: s.GetPid(),
+			UptimeMS: s.GetUptimeMs(),
 			Replicas: len(s.GetReplicas()), DiskBytes: s.GetDiskBytes(), LowOnSpace: s.GetLowOnSpace(),
 			NotReady: s.GetNotReady(), FsyncP50US: s.GetFsyncP50Us(), FsyncP99US: s.GetFsyncP99Us(),
 			AdminState: stateName(n.State)}
@@ -102,7 +104,9 @@ func statusRows(st *placementv1.ClusterStatusResponse) (nodes []nodeRow, shards 
 		row := shardRow{ID: m.Id, Region: m.Region, Replicas: []replicaRow{}, State: enumName(h.State, "SHARD_STATE_")}
 		for _, rep := range m.Replicas {
 			on := nodesByID[rep.Node]
-			r := replicaRow{Replica: rep.Id, Node: on.GetName(), Region: on.GetRegion(), Zone: on.GetZone(), Role: roleUnreachable}
+			r := replicaRow{
+				Replica: rep.Id, Node: on.GetName(), Region: on.GetRegion(), Zone: on.GetZone(), Role: roleUnreachable,
+			}
 			if slices.Contains(h.DownNodes, rep.Node) {
 				r.Problem = "down"
 			} else if slices.Contains(h.LaggingNodes, rep.Node) {

@@ -21,7 +21,8 @@ func (a *app) clusterStatus(ctx context.Context, op string) (*placementv1.Cluste
 	return call(ctx, a, op, func(ctx context.Context, cc *grpc.ClientConn) (*placementv1.ClusterStatusResponse, error) {
 		st, err := placementv1.NewPlacementServiceClient(cc).ClusterStatus(ctx, &placementv1.ClusterStatusRequest{})
 		if err == nil && (st.Health == nil || len(st.Shards) != len(st.Map.GetShards())) {
-			return nil, status.Error(codes.FailedPrecondition, "the server reports no health; it is older than this CLI")
+			return nil, status.Error(codes.FailedPrecondition,
+				"the server reports no health; it is older than this CLI")
 		}
 		return st, err
 	})
@@ -56,7 +57,8 @@ func newClusterStatus(a *app) *cobra.Command {
 		Short: "Show cluster health",
 		Long: example(`
 			mortise cluster status
-			mortise cluster status --wait 5m             # between the steps of a rolling restart`) + `Reports the cluster's health. In JSON, state is one of:
+			mortise cluster status --wait 5m             # between the steps of a rolling restart`) +
+			`Reports the cluster's health. In JSON, state is one of:
 
   healthy      every node is ready and every replica is up to date
   degraded     all locks are served, but a node is down, not ready or full, or a
@@ -101,7 +103,10 @@ that appears down may only be partitioned and still serve its own locks.
 			if len(regions) > 1 && err == nil {
 				var table [][]string
 				for _, r := range regions {
-					table = append(table, []string{r.Name, fmt.Sprint(r.Nodes), fmt.Sprint(r.Shards), fmt.Sprint(r.Holds), fmt.Sprint(r.Waits), r.Health})
+					table = append(table, []string{
+						r.Name, fmt.Sprint(r.Nodes), fmt.Sprint(r.Shards), fmt.Sprint(r.Holds), fmt.Sprint(r.Waits),
+						r.Health,
+					})
 				}
 				fmt.Fprintln(a.Out)
 				err = a.print(nil, "REGION NODES SHARDS HOLDS WAITS HEALTH", table)
@@ -115,7 +120,8 @@ that appears down may only be partitioned and still serve its own locks.
 			next = "restart the unreachable nodes; 'mortise node ls' lists them"
 			for _, r := range regions {
 				if r.NodesDown == r.Nodes && len(regions) > 1 {
-					next = "query a gateway in region " + r.Name + ", which may be partitioned and still serving its own locks"
+					next = "query a gateway in region " + r.Name +
+						", which may be partitioned and still serving its own locks"
 				}
 			}
 		}
@@ -127,7 +133,9 @@ that appears down may only be partitioned and still serve its own locks.
 				next = "mortise shard ls"
 			}
 			n := len(h.ShardsWithoutLeader) + len(h.ShardsWithoutQuorum)
-			return &Error{Kind: Unreachable, Err: fmt.Errorf("%d of %d shards are unavailable", n, h.Shards), Next: next}
+			return &Error{
+				Kind: Unreachable, Err: fmt.Errorf("%d of %d shards are unavailable", n, h.Shards), Next: next,
+			}
 		case waits() && h.State != placementv1.HealthState_HEALTH_STATE_HEALTHY:
 			return &Error{Kind: Degraded, Err: fmt.Errorf("the cluster is still degraded after %v", wait), Next: next}
 		}
@@ -138,7 +146,9 @@ that appears down may only be partitioned and still serve its own locks.
 
 // waitHealthy polls until the cluster is healthy or limit elapses, and returns the last result. st and err
 // are the result of the caller's first poll.
-func (a *app) waitHealthy(ctx context.Context, st *placementv1.ClusterStatusResponse, err error, limit time.Duration) (*placementv1.ClusterStatusResponse, error) {
+func (a *app) waitHealthy(
+	ctx context.Context, st *placementv1.ClusterStatusResponse, err error, limit time.Duration,
+) (*placementv1.ClusterStatusResponse, error) {
 	start, reported := time.Now(), ""
 	for {
 		var cliErr *Error
@@ -185,7 +195,8 @@ type regionRow struct {
 func regionRows(regions []*placementv1.Health) []regionRow {
 	rows := []regionRow{}
 	for _, h := range regions {
-		rows = append(rows, regionRow{h.Region, enumName(h.State, "HEALTH_STATE_"), h.Summary, h.Nodes, uint32(len(h.NodesDown)),
+		rows = append(rows, regionRow{h.Region, enumName(h.State, "HEALTH_STATE_"), h.Summary, h.Nodes,
+			uint32(len(h.NodesDown)),
 			h.Shards, len(h.ShardsWithoutLeader), h.Holds, h.Waits})
 	}
 	return rows

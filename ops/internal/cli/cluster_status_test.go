@@ -81,7 +81,9 @@ type recovering struct {
 	down  int32
 }
 
-func (r *recovering) ClusterStatus(context.Context, *placementv1.ClusterStatusRequest) (*placementv1.ClusterStatusResponse, error) {
+func (r *recovering) ClusterStatus(
+	context.Context, *placementv1.ClusterStatusRequest,
+) (*placementv1.ClusterStatusResponse, error) {
 	switch n := r.polls.Add(1); {
 	case n > r.down:
 		return statusOf(map[uint32]bool{0: true, 1: true}, nil), nil
@@ -110,7 +112,8 @@ func TestStatusWaits(t *testing.T) {
 	} {
 		f := &fakeCluster{}
 		s := run(t, serve(t, f, &recovering{fakeCluster: f, down: c.down}), strings.Fields(c.line)...)
-		if c.kind == -1 && s.err != nil || c.kind != -1 && (s.err == nil || s.err.Kind != c.kind) || !strings.Contains(s.out, c.out) {
+		if c.kind == -1 && s.err != nil || c.kind != -1 && (s.err == nil || s.err.Kind != c.kind) ||
+			!strings.Contains(s.out, c.out) {
 			t.Errorf("%s: got %v, and %q, %q", c.line, s.err, s.out, s.errs)
 		}
 	}

@@ -31,12 +31,15 @@ func (a *app) complete(c *cobra.Command, source ...func(ctx context.Context, pre
 
 // completeFlag registers a completion source for a flag.
 func (a *app) completeFlag(c *cobra.Command, name string, source func(context.Context, string) ([]string, error)) {
-	_ = c.RegisterFlagCompletionFunc(name, func(cmd *cobra.Command, _ []string, prefix string) ([]string, cobra.ShellCompDirective) {
-		return a.runCompletion(cmd, prefix, source)
-	}) // fails only for unknown flags
+	_ = c.RegisterFlagCompletionFunc(name,
+		func(cmd *cobra.Command, _ []string, prefix string) ([]string, cobra.ShellCompDirective) {
+			return a.runCompletion(cmd, prefix, source)
+		}) // fails only for unknown flags
 }
 
-func (a *app) runCompletion(cmd *cobra.Command, prefix string, source func(context.Context, string) ([]string, error)) ([]string, cobra.ShellCompDirective) {
+func (a *app) runCompletion(
+	cmd *cobra.Command, prefix string, source func(context.Context, string) ([]string, error),
+) ([]string, cobra.ShellCompDirective) {
 	var all []string
 	if a.prepare(cmd) == nil {
 		a.timeout = completionTimeout
@@ -64,7 +67,8 @@ func (a *app) nodeNames(ctx context.Context, _ string) (names []string, err erro
 }
 
 func (a *app) sessionIDs(ctx context.Context, _ string) (ids []string, err error) {
-	r, err := call(ctx, a, "session ls", func(ctx context.Context, cc *grpc.ClientConn) (*lockv1.ListSessionsResponse, error) {
+	r, err := call(ctx, a, "session ls", func(ctx context.Context, cc *grpc.ClientConn) (*lockv1.ListSessionsResponse,
+		error) {
 		return lockClient(cc).ListSessions(ctx, &lockv1.ListSessionsRequest{MaxSessions: new(uint32(maxCompletions))})
 	})
 	for _, s := range r.GetSessions() {

@@ -29,7 +29,8 @@ func (a *app) confirm(cmd *cobra.Command, yes bool, plan string) error {
 // error that suggests flag.
 func (a *app) prompt(cmd *cobra.Command, question, flag string) (string, error) {
 	if _, err := unix.IoctlGetWinsize(int(a.In.Fd()), unix.TIOCGWINSZ); err != nil {
-		return "", usagef("rerun with "+flag, "%s requires confirmation, but standard input is not a terminal", cmd.CommandPath())
+		return "", usagef("rerun with "+flag, "%s requires confirmation, but standard input is not a terminal",
+			cmd.CommandPath())
 	}
 	a.Err.Write([]byte(question))
 	reply := make(chan string, 1)
@@ -59,12 +60,16 @@ func (a *app) confirmCluster(cmd *cobra.Command, id, given, next string) error {
 	digits := id[:min(confirmDigits, len(id))]
 	if given == "" {
 		var err error
-		if given, err = a.prompt(cmd, fmt.Sprintf("To accept the data loss, type the cluster ID prefix (%s): ", digits), "--cluster "+digits); err != nil {
+		if given, err = a.prompt(cmd, fmt.Sprintf("To accept the data loss, type the cluster ID prefix (%s): ",
+			digits), "--cluster "+digits); err != nil {
 			return err
 		}
 	}
 	if len(given) < len(digits) || !strings.HasPrefix(id, strings.ToLower(given)) {
-		return &Error{Kind: Failed, Err: fmt.Errorf("cluster ID mismatch (expected %s, got %q): %w", digits, given, errNotConfirmed), Next: next}
+		return &Error{
+			Kind: Failed, Err: fmt.Errorf("cluster ID mismatch (expected %s, got %q): %w",
+				digits, given, errNotConfirmed), Next: next,
+		}
 	}
 	return nil
 }

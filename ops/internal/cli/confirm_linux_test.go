@@ -57,7 +57,8 @@ func TestConfirm(t *testing.T) {
 		f, signals, done := &fakeCluster{}, make(chan os.Signal, 1), make(chan error, 1)
 		env := &Env{In: program, Out: write, Err: write, Signals: signals, Environ: serveFake(t, f)}
 		go func() {
-			done <- Run(context.Background(), env, strings.Fields("lock release --force --reason x --token 1876543210987655 job/1"))
+			done <- Run(context.Background(), env,
+				strings.Fields("lock release --force --reason x --token 1876543210987655 job/1"))
 			write.Close()
 		}()
 		output := bufio.NewReader(read)

@@ -70,11 +70,13 @@ client in another region, use a gateway from 'mortise node ls'.
 	fl.Uint32Var(&f.shards, "shards", 0, shardsUsage)
 	fl.StringSliceVar(&f.regions, "regions", []string{"main"}, "comma-separated region names")
 	fl.BoolVar(&f.processes, "processes", false, "run each node as a separate process")
-	fl.BoolVar(&f.pprof, "pprof", false, "serve Go profiles of each process on a free loopback port, and print the URLs")
+	fl.BoolVar(&f.pprof, "pprof", false,
+		"serve Go profiles of each process on a free loopback port, and print the URLs")
 	fl.StringVar(&f.data, "data", "", "data directory (default: a temporary directory, removed on exit)")
 	fl.StringVar(&f.grpc, "grpc", defaultEndpoint, "gRPC listen address; must be loopback")
 	fl.StringVar(&f.http, "http", "127.0.0.1:7421", "HTTP/JSON listen address; must be loopback")
-	fl.StringSliceVar(&f.strictOnly, "strict-only", nil, "name patterns that may not use the fast tier (no effect: that tier is not implemented)")
+	fl.StringSliceVar(&f.strictOnly, "strict-only", nil,
+		"name patterns that may not use the fast tier (no effect: that tier is not implemented)")
 	return c
 }
 
@@ -87,9 +89,12 @@ func (f *devFlags) check() error {
 		// Two nodes lose quorum if either fails, so they are less available than one.
 		return usagef("mortise dev --nodes 3", "--nodes must be 1, or 3 to %d, got %d", maxDevNodes, f.nodes)
 	case f.totalNodes() == 2:
-		return usagef("mortise dev --nodes 3 --regions "+strings.Join(f.regions, ","), "--nodes must be at least 3 with two regions: a two-node cluster loses quorum if either node fails")
+		return usagef("mortise dev --nodes 3 --regions "+strings.Join(f.regions, ","),
+			"--nodes must be at least 3 with two regions: a two-node cluster loses quorum if either node fails")
 	case f.totalNodes() > maxDevNodes:
-		return usagef("mortise dev --nodes 3 --regions eu,us", "--nodes %d in %d regions is %d nodes in total; the maximum is %d", f.nodes, len(f.regions), f.totalNodes(), maxDevNodes)
+		return usagef("mortise dev --nodes 3 --regions eu,us",
+			"--nodes %d in %d regions is %d nodes in total; the maximum is %d",
+			f.nodes, len(f.regions), f.totalNodes(), maxDevNodes)
 	case f.shardsSet && (f.shards < 1 || f.shards > 4096):
 		return usagef("mortise dev --shards 16", "--shards must be 1 to 4096, got %d", f.shards)
 	case !isHostPort(f.grpc):
@@ -144,7 +149,8 @@ func (a *app) dev(ctx context.Context, f *devFlags) (err error) {
 	}
 	// Start the gateway first, to fail early if another dev cluster is using its ports.
 	gw := config.Default()
-	gw.Mode, gw.Region, gw.DataDir, gw.ClusterKey = config.ModeGateway, f.regions[0], filepath.Join(f.data, "gateway"), key
+	gw.Mode, gw.Region, gw.DataDir, gw.ClusterKey = config.ModeGateway, f.regions[0], filepath.Join(f.data, "gateway"),
+		key
 	gw.Gateway.GRPC, gw.Gateway.HTTP, gw.Log.Level = f.grpc, f.http, "warn"
 	for _, n := range nodes {
 		gw.Gateway.Seeds = append(gw.Gateway.Seeds, n.loaded.Listen)
@@ -217,7 +223,9 @@ func (a *app) dev(ctx context.Context, f *devFlags) (err error) {
 }
 
 // startInProcess starts all nodes in this process. The channel receives their fatal errors.
-func (a *app) startInProcess(ctx context.Context, nodes []*devNode, logger func(config.Log) *slog.Logger) (running []*server.Server, ended <-chan error, err error) {
+func (a *app) startInProcess(
+	ctx context.Context, nodes []*devNode, logger func(config.Log) *slog.Logger,
+) (running []*server.Server, ended <-chan error, err error) {
 	ends := make(chan error, len(nodes))
 	for _, n := range nodes {
 		s, err := server.Start(n.loaded, a.build().Version, logger(n.loaded.Log).With("node", n.name))
@@ -235,7 +243,9 @@ func (a *app) startInProcess(ctx context.Context, nodes []*devNode, logger func(
 }
 
 // devInit initialises the cluster if necessary and waits until every shard has a leader.
-func (a *app) devInit(ctx context.Context, f *devFlags, first *devNode, gateway *server.Server, ended <-chan error) error {
+func (a *app) devInit(
+	ctx context.Context, f *devFlags, first *devNode, gateway *server.Server, ended <-chan error,
+) error {
 	deadline := time.Now().Add(time.Minute)
 	cc, err := rpc.DialGateway(first.loaded.Listen)
 	if err != nil {
@@ -279,13 +289,17 @@ func (a *app) devInit(ctx context.Context, f *devFlags, first *devNode, gateway 
 			if last == nil || alreadyInitialised(last) {
 				last = errors.New("not every shard has a leader")
 			}
-			return &Error{Kind: Unreachable, Err: fmt.Errorf("the cluster did not become ready within a minute: %w", last), Next: "check the logs in " + f.data}
+			return &Error{
+				Kind: Unreachable, Err: fmt.Errorf("the cluster did not become ready within a minute: %w", last),
+				Next: "check the logs in " + f.data,
+			}
 		}
 	}
 	// An existing cluster keeps its original shard count.
 	have := shardsPerRegion(st.Map)
 	if f.shardsSet && have != f.shards {
-		return usagef("mortise dev --data "+f.data, "--shards is %d, but the cluster in %s was created with %d%s; omit --shards or use another directory",
+		return usagef("mortise dev --data "+f.data,
+			"--shards is %d, but the cluster in %s was created with %d%s; omit --shards or use another directory",
 			f.shards, f.data, have, f.perRegionSuffix())
 	}
 	f.shards = have

@@ -47,7 +47,8 @@ func (f *devFlags) checkRegions() error {
 	for i, r := range f.regions {
 		switch {
 		case !config.IsLabel(r):
-			return usagef("mortise dev --regions eu,us", "--regions must be names of 1 to 64 letters, digits, dots, underscores and hyphens, got %q", r)
+			return usagef("mortise dev --regions eu,us",
+				"--regions must be names of 1 to 64 letters, digits, dots, underscores and hyphens, got %q", r)
 		case slices.Contains(f.regions[:i], r):
 			return usagef("mortise dev --regions eu,us", "--regions lists %s twice", r)
 		}
@@ -127,14 +128,16 @@ func (f *devFlags) matchExisting(nodes []*devNode) error {
 	}
 	// The order may differ; it only selects the gateway's region.
 	if f.regionsSet && !slices.Equal(slices.Sorted(slices.Values(f.regions)), slices.Sorted(slices.Values(regions))) {
-		return usagef("mortise dev --data "+f.data, "--regions is %s, but the cluster in %s has %s; omit --regions or use another directory",
+		return usagef("mortise dev --data "+f.data,
+			"--regions is %s, but the cluster in %s has %s; omit --regions or use another directory",
 			strings.Join(f.regions, ","), f.data, strings.Join(regions, ","))
 	}
 	if !f.regionsSet {
 		f.regions = regions
 	}
 	if f.nodesSet && f.totalNodes() != len(nodes) {
-		return usagef("mortise dev --data "+f.data, "--nodes is %d, but the cluster in %s has %d%s; omit --nodes or use another directory",
+		return usagef("mortise dev --data "+f.data,
+			"--nodes is %d, but the cluster in %s has %d%s; omit --nodes or use another directory",
 			f.nodes, f.data, len(nodes)/len(regions), f.perRegionSuffix())
 	}
 	f.nodes = len(nodes) / len(regions)

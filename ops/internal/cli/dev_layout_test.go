@@ -28,8 +28,14 @@ func TestDevRegionLayout(t *testing.T) {
 		{flags: devFlags{nodes: 3, regions: []string{"main"}}, gateway: "eu"},
 		{flags: devFlags{nodes: 3, regions: []string{"us", "eu"}, regionsSet: true}, gateway: "us"},
 		{flags: devFlags{nodes: 4, regions: []string{"main"}, nodesSet: true}, gateway: "eu"},
-		{flags: devFlags{nodes: 4, regions: []string{"eu"}, regionsSet: true}, wrong: "--regions is eu, but the cluster in " + dir + " has eu,us"},
-		{flags: devFlags{nodes: 8, regions: []string{"main"}, nodesSet: true}, wrong: "--nodes is 8, but the cluster in " + dir + " has 4 in each region"},
+		{
+			flags: devFlags{nodes: 4, regions: []string{"eu"}, regionsSet: true},
+			wrong: "--regions is eu, but the cluster in " + dir + " has eu,us",
+		},
+		{
+			flags: devFlags{nodes: 8, regions: []string{"main"}, nodesSet: true},
+			wrong: "--nodes is 8, but the cluster in " + dir + " has 4 in each region",
+		},
 	} {
 		got, gateway, err := plan(c.flags)
 		if c.wrong != "" {

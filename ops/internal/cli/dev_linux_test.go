@@ -34,7 +34,8 @@ func startDev(t *testing.T, flags ...string) *devProcess {
 		t.Fatal(err)
 	}
 	d := &devProcess{data: t.TempDir(), lines: map[string]string{}}
-	d.cmd = exec.Command(self, "dev", "--processes", "--shards", "1", "--data", d.data, "--grpc", at[0], "--http", at[1])
+	d.cmd = exec.Command(self, "dev", "--processes", "--shards", "1", "--data", d.data, "--grpc", at[0],
+		"--http", at[1])
 	d.cmd.Args = append(d.cmd.Args, flags...)
 	d.cmd.Env = append(os.Environ(), asProgram+"=1")
 	d.cmd.Stderr = os.Stderr
@@ -55,7 +56,8 @@ func startDev(t *testing.T, flags ...string) *devProcess {
 		}
 	})
 	for lines := bufio.NewScanner(out); lines.Scan(); {
-		if node, line, ok := strings.Cut(strings.TrimPrefix(lines.Text(), "node "), ": "); ok && strings.HasPrefix(lines.Text(), "node ") {
+		if node, line, ok := strings.Cut(strings.TrimPrefix(lines.Text(), "node "), ": "); ok &&
+			strings.HasPrefix(lines.Text(), "node ") {
 			d.lines[node] = line
 		}
 		if strings.HasPrefix(lines.Text(), "pprof ") {
@@ -119,7 +121,9 @@ func TestKilledDevLeavesNoNodes(t *testing.T) {
 		t.Fatal(err)
 	}
 	d.cmd.Wait()
-	await(t, "both nodes are gone", func() bool { return !runsWithConfig(n1, d.file("n1")) && !runsWithConfig(n3, d.file("n3")) })
+	await(t, "both nodes are gone", func() bool {
+		return !runsWithConfig(n1, d.file("n1")) && !runsWithConfig(n3, d.file("n3"))
+	})
 	if !runsWithConfig(again.Process.Pid, d.file("n2")) {
 		t.Error("the manually restarted node exited with dev")
 	}
@@ -146,7 +150,8 @@ func TestServerSurvivesHUP(t *testing.T) {
 		t.Fatal(err)
 	}
 	await(t, "the reload is logged", func() bool {
-		return strings.Contains(log(), "log.level: info -> debug") && strings.Contains(log(), "limits.calls: 20000 -> 9")
+		return strings.Contains(log(), "log.level: info -> debug") &&
+			strings.Contains(log(), "limits.calls: 20000 -> 9")
 	})
 	if err := os.WriteFile(d.file("n1"), append(b, "regoin: eu\n"...), 0o600); err != nil {
 		t.Fatal(err)

@@ -18,7 +18,8 @@ import (
 func (a *app) startProcesses(nodes []*devNode, pprof bool) error {
 	for _, n := range nodes {
 		var err error
-		if n.log, err = os.OpenFile(filepath.Join(n.dir, "server.log"), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600); err != nil {
+		if n.log, err = os.OpenFile(filepath.Join(n.dir, "server.log"), os.O_CREATE|os.O_APPEND|os.O_WRONLY,
+			0o600); err != nil {
 			return err
 		}
 		n.cmd = exec.Command(a.Self, "server", "run", "--config", n.file)

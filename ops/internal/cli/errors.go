@@ -99,8 +99,8 @@ func lostText(err error) string {
 // rpcText returns a user-facing description of a gRPC error.
 func rpcText(err error) string { return simplifyTransportError(status.Convert(err).Message()) }
 
-// simplifyTransportError shortens a gRPC transport error to an actionable message, and returns other messages unchanged. It
-// has to match on text because gRPC flattens transport errors into the status message.
+// simplifyTransportError shortens a gRPC transport error to an actionable message, and returns other messages
+// unchanged. It has to match on text because gRPC flattens transport errors into the status message.
 func simplifyTransportError(text string) string {
 	// Errors from broken streams include gRPC's status prefix.
 	if i := strings.LastIndex(text, "rpc error: code = "); i >= 0 {
@@ -109,7 +109,8 @@ func simplifyTransportError(text string) string {
 	switch {
 	case strings.Contains(text, "connection refused"):
 		return "connection refused"
-	case strings.Contains(text, "server preface") && (strings.Contains(text, "closed network connection") || strings.Contains(text, "deadline exceeded")):
+	case strings.Contains(text, "server preface") && (strings.Contains(text, "closed network connection") ||
+		strings.Contains(text, "deadline exceeded")):
 		return timedOut // gRPC timed out waiting for the HTTP/2 preface
 	case strings.Contains(text, "frame too large"), strings.Contains(text, "server preface"):
 		return "not a gRPC server; is this the HTTP port? The default gRPC port is 7420"
@@ -122,7 +123,8 @@ func simplifyTransportError(text string) string {
 	case text == context.DeadlineExceeded.Error(), text == context.Canceled.Error(), text == "",
 		strings.Contains(text, "while waiting for connections to become ready"), strings.Contains(text, "i/o timeout"):
 		return timedOut
-	case strings.Contains(text, "connection reset"), strings.Contains(text, "broken pipe"), strings.HasSuffix(text, "EOF"):
+	case strings.Contains(text, "connection reset"), strings.Contains(text, "broken pipe"),
+		strings.HasSuffix(text, "EOF"):
 		return "connection closed by the peer; the endpoint must serve plaintext gRPC"
 	}
 	return text
@@ -185,7 +187,9 @@ func fromRPC(err error, op string, endpoints []string) error {
 			return &Error{Kind: Failed, Err: fmt.Errorf("%s: %w", op, err)}
 		}
 	}
-	e := &Error{Kind: Failed, Err: fmt.Errorf("%s: %s", op, s.Message()), Next: "mortise cluster status --endpoints " + at}
+	e := &Error{
+		Kind: Failed, Err: fmt.Errorf("%s: %s", op, s.Message()), Next: "mortise cluster status --endpoints " + at,
+	}
 	switch s.Code() {
 	case codes.Unavailable, codes.DeadlineExceeded:
 		e.Kind = Unreachable

@@ -92,7 +92,10 @@ func TestEndpointIsNotAGateway(t *testing.T) {
 // checkNoRawErrors fails if text contains raw gRPC or context errors, or a repeated prefix.
 func checkNoRawErrors(t *testing.T, text string) {
 	t.Helper()
-	for _, raw := range []string{"rpc error", "code =", "desc =", "context deadline", "context canceled", "mortise: mortise:", ": mortise:", "transport:", "connection error"} {
+	for _, raw := range []string{
+		"rpc error", "code =", "desc =", "context deadline", "context canceled", "mortise: mortise:", ": mortise:",
+		"transport:", "connection error",
+	} {
 		if strings.Contains(text, raw) {
 			t.Errorf("%q is in %q", raw, text)
 		}
@@ -125,18 +128,26 @@ func TestAcquireTimeoutMessages(t *testing.T) {
 		{func(e error) error {
 			return fmt.Errorf("%w: %w", e, &mortise.HeldError{Name: "x", Holder: mortise.Holder{ClientName: "a/7"}})
 		}, NotAcquired, `lock x was not acquired within 20ms: held by "a/7"`},
-		{func(e error) error { return fmt.Errorf("%w: %w", e, &mortise.HeldError{Name: "x"}) }, NotAcquired, "lock x was not acquired within 20ms"},
-		{func(e error) error { return e }, NotAcquired, "lock x was not acquired within 20ms"},
-		{func(e error) error { return fmt.Errorf("%w: %w", e, mortise.ErrUnavailable) }, Unreachable, "lock x: no response from 127.0.0.1:1: timed out"},
 		{func(e error) error {
-			return fmt.Errorf("%w: %w: %w", e, mortise.ErrUnavailable, errors.New("h:1: rpc error: code = Unavailable desc = error reading from server: EOF"))
-		}, Unreachable, "lock x: no response from 127.0.0.1:1: connection closed by the peer; the endpoint must serve plaintext gRPC"},
+			return fmt.Errorf("%w: %w", e, &mortise.HeldError{Name: "x"})
+		}, NotAcquired, "lock x was not acquired within 20ms"},
+		{func(e error) error { return e }, NotAcquired, "lock x was not acquired within 20ms"},
+		{func(e error) error {
+			return fmt.Errorf("%w: %w", e, mortise.ErrUnavailable)
+		}, Unreachable, "lock x: no response from 127.0.0.1:1: timed out"},
+		{func(e error) error {
+			return fmt.Errorf("%w: %w: %w", e, mortise.ErrUnavailable,
+				errors.New("h:1: rpc error: code = Unavailable desc = error reading from server: EOF"))
+		}, Unreachable, "lock x: no response from 127.0.0.1:1: connection closed by the peer; the endpoint must " +
+			"serve plaintext gRPC"},
 	} {
 		env := &Env{In: in, Out: io.Discard, Err: io.Discard, Signals: make(chan os.Signal),
 			openLock: func(context.Context, lockConfig) (lockSource, error) {
 				return failing{&unresponsiveCluster{t: t, lost: make(chan struct{})}, c.err}, nil
 			}}
-		err := Run(context.Background(), env, []string{"lock", "run", "--timeout", "20ms", "--endpoints", "127.0.0.1:1", "x", "--", "true"})
+		err := Run(context.Background(), env, []string{
+			"lock", "run", "--timeout", "20ms", "--endpoints", "127.0.0.1:1", "x", "--", "true",
+		})
 		var e *Error
 		if !errors.As(err, &e) || e.Kind != c.kind || e.Err.Error() != c.want {
 			t.Errorf("got %v, want %q", err, c.want)
@@ -162,20 +173,28 @@ func TestAcquireReportsUnavailableShard(t *testing.T) {
 	at := strings.TrimPrefix(serve(t, f, f.fakeCluster)[0], "MORTISE_ENDPOINTS=")
 	env := &Env{In: in, Out: io.Discard, Err: io.Discard, Signals: make(chan os.Signal),
 		openLock: func(context.Context, lockConfig) (lockSource, error) {
-			return failing{&unresponsiveCluster{t: t, lost: make(chan struct{})}, func(e error) error { return fmt.Errorf("%w: %w", e, mortise.ErrUnavailable) }}, nil
+			return failing{&unresponsiveCluster{t: t, lost: make(chan struct{})}, func(e error) error {
+				return fmt.Errorf("%w: %w", e, mortise.ErrUnavailable)
+			}}, nil
 		}}
-	err = Run(context.Background(), env, []string{"lock", "run", "--timeout", "20ms", "--endpoints", at, "x", "--", "true"})
+	err = Run(context.Background(), env, []string{
+		"lock", "run", "--timeout", "20ms", "--endpoints", at, "x", "--", "true",
+	})
 	var e *Error
-	if !errors.As(err, &e) || e.Kind != Unreachable || e.Err.Error() != "lock x: shard 22 timed out: no leader is known" {
+	if !errors.As(err, &e) || e.Kind != Unreachable ||
+		e.Err.Error() != "lock x: shard 22 timed out: no leader is known" {
 		t.Errorf("got %v", err)
 	}
 }
 
 func TestLostText(t *testing.T) {
 	for want, err := range map[string]error{
-		errLeaseExpired.Error():                                errLeaseExpired,
-		mortise.LostDeadline.String() + ", token 7":            fmt.Errorf("%w: more", error(&mortise.LostError{Name: "x", Token: 7, Reason: mortise.LostDeadline})),
-		mortise.LostForced.String() + " (ops: stuck), token 7": &mortise.LostError{Name: "x", Token: 7, Reason: mortise.LostForced, Actor: "ops", Comment: "stuck"},
+		errLeaseExpired.Error(): errLeaseExpired,
+		mortise.LostDeadline.String() + ", token 7": fmt.Errorf("%w: more",
+			error(&mortise.LostError{Name: "x", Token: 7, Reason: mortise.LostDeadline})),
+		mortise.LostForced.String() + " (ops: stuck), token 7": &mortise.LostError{
+			Name: "x", Token: 7, Reason: mortise.LostForced, Actor: "ops", Comment: "stuck",
+		},
 	} {
 		if got := lostText(err); got != want {
 			t.Errorf("got %q, want %q", got, want)
@@ -187,7 +206,8 @@ func TestLostText(t *testing.T) {
 func TestRejectionHints(t *testing.T) {
 	gone := status.Error(codes.NotFound, "there is none")
 	for op, want := range map[string]string{
-		"session revoke": "mortise session ls", "shard transfer-leader": "mortise shard ls", "lock release x": "mortise lock ls",
+		"session revoke": "mortise session ls", "shard transfer-leader": "mortise shard ls",
+		"lock release x": "mortise lock ls",
 	} {
 		var e *Error
 		if err := fromRPC(gone, op, []string{"h:1"}); !errors.As(err, &e) || e.Kind != NotFound || e.Next != want {
@@ -195,10 +215,12 @@ func TestRejectionHints(t *testing.T) {
 		}
 	}
 	var e *Error
-	if err := fromRPC(status.Error(codes.FailedPrecondition, "joined so far: 1"), "server init", []string{"h:1"}); !errors.As(err, &e) || strings.Contains(e.Next, "cluster status") {
+	if err := fromRPC(status.Error(codes.FailedPrecondition, "joined so far: 1"),
+		"server init", []string{"h:1"}); !errors.As(err, &e) || strings.Contains(e.Next, "cluster status") {
 		t.Errorf("got %v", err)
 	}
-	if err := fromRPC(status.Error(codes.InvalidArgument, "wrong"), "server init", []string{"h:1"}); !errors.As(err, &e) || e.Kind != Usage || e.Next != "mortise server init --help" {
+	if err := fromRPC(status.Error(codes.InvalidArgument, "wrong"), "server init", []string{"h:1"}); !errors.As(err,
+		&e) || e.Kind != Usage || e.Next != "mortise server init --help" {
 		t.Errorf("got %v", err)
 	}
 }

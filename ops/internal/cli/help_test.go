@@ -32,7 +32,8 @@ func commands(c *cobra.Command) [][]string {
 func helpOf(t *testing.T, words []string) string {
 	t.Helper()
 	var out, errs bytes.Buffer
-	if err := Run(context.Background(), &Env{In: os.Stdin, Out: &out, Err: &errs}, append(words, "--help")); err != nil {
+	if err := Run(context.Background(), &Env{In: os.Stdin, Out: &out, Err: &errs},
+		append(words, "--help")); err != nil {
 		t.Fatal(err)
 	}
 	if errs.Len() > 0 {
@@ -76,7 +77,8 @@ func valid(line string) error {
 	line, _, _ = strings.Cut(line, " &") // in the background
 	line, _, _ = strings.Cut(line, ";")
 	line, _, _ = strings.Cut(line, ")")
-	cmd, rest, err := newRoot(&Env{}).Find(joinOptionalValues(strings.Fields(strings.ReplaceAll(strings.ReplaceAll(line, "'worker 17 is gone'", "gone"), "'host is gone'", "gone"))))
+	cmd, rest, err := newRoot(&Env{}).Find(joinOptionalValues(strings.Fields(strings.ReplaceAll(strings.ReplaceAll(line,
+		"'worker 17 is gone'", "gone"), "'host is gone'", "gone"))))
 	if err != nil {
 		return err
 	}

@@ -42,7 +42,9 @@ func exitCodesHelp(codes ...int) string {
 }
 
 func newNames() *cobra.Command {
-	return &cobra.Command{Use: "names", Short: "Rules for lock names", Long: example("mortise lock run invoice/INV-55102 -- ./pay.sh") + fmt.Sprintf(`A lock name is 1 to %d bytes of UTF-8 without control characters. Names are
+	return &cobra.Command{Use: "names", Short: "Rules for lock names",
+		Long: example("mortise lock run invoice/INV-55102 -- ./pay.sh") +
+			fmt.Sprintf(`A lock name is 1 to %d bytes of UTF-8 without control characters. Names are
 case-sensitive, and locks need not be created before use. By convention a name
 starts with a resource type and a slash, so that 'mortise lock ls invoice/' lists
 related locks. Quote names that contain spaces or shell metacharacters, and put --
@@ -52,11 +54,14 @@ before a name that starts with a dash.
 
 func newExitCodes() *cobra.Command {
 	var b strings.Builder
-	b.WriteString(example("mortise lock run --try backup -- ./backup.sh; [ $? = 75 ] && echo busy") + "Exit codes of mortise:\n\n")
+	b.WriteString(example("mortise lock run --try backup -- ./backup.sh; [ $? = 75 ] && echo busy") +
+		"Exit codes of mortise:\n\n")
 	for _, x := range exitCodes {
 		fmt.Fprintf(&b, "  %-12d %s\n", x.code, x.meaning)
 	}
-	b.WriteString("  otherwise    the command's exit status, or 128 + n if signal n killed the command\n               or interrupted mortise before the command started\n" +
-		"\n'lock run' and 'lock hold' exit with 1, not 75, if the lock is in use with an\nincompatible mode (counted versus not counted) or a different permit limit.\n")
+	b.WriteString("  otherwise    the command's exit status, or 128 + n if signal n killed the command\n            " +
+		"   or interrupted mortise before the command started\n" +
+		"\n'lock run' and 'lock hold' exit with 1, not 75, if the lock is in use with an\nincompatible mode " +
+		"(counted versus not counted) or a different permit limit.\n")
 	return &cobra.Command{Use: "exit-codes", Short: "Exit codes of all commands", Long: b.String()}
 }

@@ -45,8 +45,11 @@ func (r ratesRow) cells() []string {
 }
 
 // loads fetches load statistics, including the given number of hottest locks, and the placement map.
-func (a *app) loads(ctx context.Context, op string, names uint32) (*placementv1.LoadsResponse, *placementv1.Map, error) {
-	r, err := callPlacement(ctx, a, op, &placementv1.LoadsRequest{Names: names}, placementv1.PlacementServiceClient.Loads)
+func (a *app) loads(
+	ctx context.Context, op string, names uint32,
+) (*placementv1.LoadsResponse, *placementv1.Map, error) {
+	r, err := callPlacement(ctx, a, op, &placementv1.LoadsRequest{Names: names},
+		placementv1.PlacementServiceClient.Loads)
 	if err != nil {
 		return nil, nil, err
 	}

@@ -113,7 +113,8 @@ func newHotNames(a *app) *cobra.Command {
 	c := &cobra.Command{
 		Use:   "names",
 		Short: "List the most frequently acquired locks",
-		Long: example("mortise hot names --limit 50") + `Lists locks by acquires per second over the last minute, busiest first. Rates are
+		Long: example("mortise hot names --limit 50") +
+			`Lists locks by acquires per second over the last minute, busiest first. Rates are
 estimated in bounded memory, so rarely used locks may be missing; 'mortise lock ls'
 lists all locks in use.
 
@@ -156,7 +157,10 @@ safe only if each protected resource always maps to the same lock name.
 			if h.Waiters >= 0 {
 				waits = fmt.Sprint(h.Waiters)
 			}
-			table = append(table, []string{h.Name, fmt.Sprint(h.Shard), orDash(h.Leader), formatRate(h.AcquiresPerS), formatRate(h.ErrorBoundPerS), waits, fmt.Sprintf("%.0f%%", 100*h.Share), orDash(h.Hint)})
+			table = append(table, []string{
+				h.Name, fmt.Sprint(h.Shard), orDash(h.Leader), formatRate(h.AcquiresPerS), formatRate(h.ErrorBoundPerS),
+				waits, fmt.Sprintf("%.0f%%", 100*h.Share), orDash(h.Hint),
+			})
 		}
 		return a.print(hotNameList{Names: rows}, "NAME SHARD LEADER ACQUIRES/S MAX-OVERCOUNT WAITERS SHARE HINT", table)
 	}

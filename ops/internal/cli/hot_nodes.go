@@ -42,7 +42,8 @@ func newHotNodes(a *app) *cobra.Command {
 	c := &cobra.Command{
 		Use:   "nodes",
 		Short: "List nodes by load",
-		Long: example("mortise hot nodes --watch") + `Lists nodes by commands per second over the last minute, busiest first. COMMANDS/S
+		Long: example("mortise hot nodes --watch") +
+			`Lists nodes by commands per second over the last minute, busiest first. COMMANDS/S
 includes follower replicas. LEADERS is the number of shards that the node leads;
 ACQUIRES/S and WAITS/S count only those shards. Busy nodes more than 15% above the
 mean get a hint.
@@ -70,9 +71,13 @@ mean get a hint.
 		rows := []hotNode{}
 		var table [][]string
 		for _, n := range r.Nodes {
-			h := hotNode{n.Node, nodeName(m, n.Node), leads[n.Node], ratesOf(n.Recent), ratesOf(n.Minute), n.Reporting, nodeHint(n, sum/float64(max(1, reporting)), balancerHint(m))}
+			h := hotNode{
+				n.Node, nodeName(m, n.Node), leads[n.Node], ratesOf(n.Recent), ratesOf(n.Minute), n.Reporting,
+				nodeHint(n, sum/float64(max(1, reporting)), balancerHint(m)),
+			}
 			rows = append(rows, h)
-			table = append(table, slices.Concat([]string{h.Name, fmt.Sprint(h.Leaders)}, h.Minute.cells(), []string{orDash(h.Hint)}))
+			table = append(table, slices.Concat([]string{h.Name, fmt.Sprint(h.Leaders)}, h.Minute.cells(),
+				[]string{orDash(h.Hint)}))
 		}
 		return a.print(hotNodeList{Nodes: rows}, "NODE LEADERS COMMANDS/S ACQUIRES/S WAITS/S BYTES/S HINT", table)
 	}

@@ -24,7 +24,9 @@ type hotShard struct {
 }
 
 // shardHint suggests a remedy for a hot shard. names lists the cluster's hot locks, busiest first.
-func shardHint(m *placementv1.Map, s *placementv1.ShardLoad, share float64, shards int, names []*placementv1.NameLoad) string {
+func shardHint(
+	m *placementv1.Map, s *placementv1.ShardLoad, share float64, shards int, names []*placementv1.NameLoad,
+) string {
 	if s.Minute.GetCommands() < minHintRate {
 		return ""
 	}
@@ -56,7 +58,8 @@ func newHotShards(a *app) *cobra.Command {
 	c := &cobra.Command{
 		Use:   "shards",
 		Short: "List shards by load",
-		Long: example("mortise hot shards --watch") + `Lists shards by commands per second over the last minute, busiest first. SHARE is
+		Long: example("mortise hot shards --watch") +
+			`Lists shards by commands per second over the last minute, busiest first. SHARE is
 the shard's share of all commands. HINT suggests isolating a dominant lock or
 splitting the shard. The balancer splits shards that stay hot automatically.
 ` + exitCodesHelp(69),
@@ -82,7 +85,10 @@ splitting the shard. The balancer splits shards that stay hot automatically.
 		rows := []hotShard{}
 		var table [][]string
 		for _, s := range r.Shards[:min(int(limit), len(r.Shards))] {
-			h := hotShard{Shard: s.Shard, Recent: ratesOf(s.Recent), Minute: ratesOf(s.Minute), Buckets: append([]float64{}, s.Buckets...)}
+			h := hotShard{
+				Shard: s.Shard, Recent: ratesOf(s.Recent), Minute: ratesOf(s.Minute),
+				Buckets: append([]float64{}, s.Buckets...),
+			}
 			if s.LeaderNode != 0 {
 				h.Leader = nodeName(m, s.LeaderNode)
 			}
@@ -91,9 +97,11 @@ splitting the shard. The balancer splits shards that stay hot automatically.
 			}
 			h.Hint = shardHint(m, s, h.Share, len(r.Shards), r.Names)
 			rows = append(rows, h)
-			table = append(table, slices.Concat([]string{fmt.Sprint(h.Shard), orDash(h.Leader)}, h.Minute.cells(), []string{fmt.Sprintf("%.0f%%", 100*h.Share), orDash(h.Hint)}))
+			table = append(table, slices.Concat([]string{fmt.Sprint(h.Shard), orDash(h.Leader)}, h.Minute.cells(),
+				[]string{fmt.Sprintf("%.0f%%", 100*h.Share), orDash(h.Hint)}))
 		}
-		return a.print(hotShardList{Shards: rows}, "SHARD LEADER COMMANDS/S ACQUIRES/S WAITS/S BYTES/S SHARE HINT", table)
+		return a.print(hotShardList{Shards: rows}, "SHARD LEADER COMMANDS/S ACQUIRES/S WAITS/S BYTES/S SHARE HINT",
+			table)
 	}
 	return a.watchable(c)
 }

@@ -133,7 +133,8 @@ func (f *acquireFlags) add(c *cobra.Command) {
 	fl.IntVarP(&f.busyCode, "busy-code", "E", 0, "exit code when the lock is not acquired, instead of 75")
 	fl.BoolVar(&f.shared, "shared", false, "acquire in shared mode")
 	fl.StringVar(&f.permits, "permits", "", "acquire permits of a counted lock (semaphore): 2/10 takes two of ten")
-	fl.DurationVar(&f.lockDelay, "lock-delay", 0, "keep the lock unavailable for this long if the session expires, such as 5s")
+	fl.DurationVar(&f.lockDelay, "lock-delay", 0,
+		"keep the lock unavailable for this long if the session expires, such as 5s")
 	fl.DurationVar(&f.ttl, "ttl", 10*time.Second, "session TTL: how long the lock outlives the last renewal, 1s to 10m")
 	fl.StringVar(&f.owner, "owner", "", "client name shown in listings (default: host and process)")
 	fl.BoolVar(&f.verbose, "verbose", false, "print the queue position to standard error")
@@ -170,7 +171,8 @@ func (f *acquireFlags) request(cmd *cobra.Command, name string) (lockRequest, er
 		t, err1 := strconv.Atoi(take)
 		n, err2 := strconv.Atoi(of)
 		if !ok || err1 != nil || err2 != nil || t < 1 || n < t {
-			return r, usagef(path+" --permits 2/10 NAME", "--permits must be TAKE/OF with 1 <= TAKE <= OF, got %q", f.permits)
+			return r, usagef(path+" --permits 2/10 NAME", "--permits must be TAKE/OF with 1 <= TAKE <= OF, got %q",
+				f.permits)
 		}
 		r.permits = mortise.Permits{Take: t, Of: n}
 	}
@@ -209,7 +211,8 @@ func (a *app) acquire(ctx context.Context, f *acquireFlags, r lockRequest) (lock
 // healthCheckDelay is how long an acquire may block before the CLI checks the gateways' health.
 const healthCheckDelay = 1500 * time.Millisecond
 
-// warnIfUnavailable waits for healthCheckDelay and then, if no gateway is ready, prints a warning and returns the cause.
+// warnIfUnavailable waits for healthCheckDelay and then, if no gateway is ready, prints a warning and returns the
+// cause.
 // It returns nil if a gateway is ready or ctx is done. The acquire keeps retrying either way.
 func (a *app) warnIfUnavailable(ctx context.Context, f *acquireFlags) error {
 	select {
@@ -324,8 +327,8 @@ func (a *app) sdkError(err error, f *acquireFlags, name string, healthErr error)
 	return e
 }
 
-// shardUnavailableCause queries the gateways for the reason why a lock is unavailable, such as a leaderless shard. It returns
-// "" if none gives a reason.
+// shardUnavailableCause queries the gateways for the reason why a lock is unavailable, such as a leaderless shard. It
+// returns "" if none gives a reason.
 func (a *app) shardUnavailableCause(name string) string {
 	ctx, cancel := context.WithTimeout(context.Background(), 500*time.Millisecond)
 	defer cancel()

@@ -19,7 +19,8 @@ func newLockHold(a *app) *cobra.Command {
 		Long: example(`
 			mortise lock hold invoice/7                  # until Ctrl-D or Ctrl-C
 			sleep 60 | mortise lock hold invoice/7       # for a minute
-			mortise lock hold invoice/7 &                # in a script, until kill $!`) + `Acquires the lock and holds it until standard input is closed or a signal arrives.
+			mortise lock hold invoice/7 &                # in a script, until kill $!`) +
+			`Acquires the lock and holds it until standard input is closed or a signal arrives.
 If standard input is /dev/null, as for a background job in a script, only a signal
 releases the lock. Exits with 80 if the lock is lost.
 
@@ -56,7 +57,8 @@ func (a *app) lockHold(ctx context.Context, f *acquireFlags, r lockRequest) erro
 		return err
 	}
 	defer a.releaseAndClose(src, held, f.ttl)
-	if err := a.printJSON(grantLine{r.name, int64(held.Token()), held.Mode().String(), held.Sequencer(), time.Until(held.Deadline()).Milliseconds(), os.Getpid()}, ""); err != nil {
+	if err := a.printJSON(grantLine{r.name, int64(held.Token()), held.Mode().String(), held.Sequencer(),
+		time.Until(held.Deadline()).Milliseconds(), os.Getpid()}, ""); err != nil {
 		return &Error{Kind: Failed, Err: err}
 	}
 	input := make(chan struct{})
@@ -81,7 +83,10 @@ func (a *app) lockHold(ctx context.Context, f *acquireFlags, r lockRequest) erro
 		case <-ticker.C:
 		}
 		if err := held.Err(); err != nil {
-			return &Error{Kind: LockLost, Err: fmt.Errorf("lock %s was lost: %s", r.name, lostText(err)), Next: "mortise lock show " + r.name}
+			return &Error{
+				Kind: LockLost, Err: fmt.Errorf("lock %s was lost: %s", r.name, lostText(err)),
+				Next: "mortise lock show " + r.name,
+			}
 		}
 		if done {
 			return nil

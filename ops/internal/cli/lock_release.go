@@ -17,7 +17,8 @@ func newLockRelease(a *app) *cobra.Command {
 	c := &cobra.Command{
 		Use:   "release --force --reason TEXT NAME",
 		Short: "Force-release a lock held by another client",
-		Long: example("mortise lock release --force --reason 'worker 17 is gone' invoice/7") + `Lists the lock's current holds (at most 1,000), asks for confirmation, and releases
+		Long: example("mortise lock release --force --reason 'worker 17 is gone' invoice/7") +
+			`Lists the lock's current holds (at most 1,000), asks for confirmation, and releases
 them. With --token, releases only that hold. Holds granted in the meantime are not
 affected.
 
@@ -47,7 +48,9 @@ with audit=true.
 			return err
 		}
 		if len(r.Holders) == 0 {
-			return &Error{Kind: NotFound, Err: fmt.Errorf("lock %s is not held", name), Next: "mortise lock show " + name}
+			return &Error{
+				Kind: NotFound, Err: fmt.Errorf("lock %s is not held", name), Next: "mortise lock show " + name,
+			}
 		}
 		plan := "this will force-release " + name + ", held by"
 		var tokens []string
@@ -60,7 +63,10 @@ with audit=true.
 			}
 		}
 		if len(targets) == 0 {
-			return &Error{Kind: NotFound, Err: fmt.Errorf("no hold of %s has token %d; current tokens: %s", name, token, strings.Join(tokens, ", ")), Next: "mortise lock show " + name}
+			return &Error{
+				Kind: NotFound, Err: fmt.Errorf("no hold of %s has token %d; current tokens: %s",
+					name, token, strings.Join(tokens, ", ")), Next: "mortise lock show " + name,
+			}
 		}
 		if err := a.confirm(cmd, yes, plan+"; the holder may still be running"); err != nil {
 			return err
@@ -69,13 +75,14 @@ with audit=true.
 		ended := 0
 		for _, t := range targets {
 			req := &lockv1.ForceReleaseRequest{Name: name, Token: &t, Reason: withUser(reason)}
-			res, err := call(cmd.Context(), a, "lock release "+name, func(ctx context.Context, cc *grpc.ClientConn) (*lockv1.ForceReleaseResponse, error) {
-				res, err := lockClient(cc).ForceRelease(ctx, req)
-				if token == 0 && tokenNotCurrent(err) {
-					return nil, nil // the hold has already ended
-				}
-				return res, err
-			})
+			res, err := call(cmd.Context(), a, "lock release "+name,
+				func(ctx context.Context, cc *grpc.ClientConn) (*lockv1.ForceReleaseResponse, error) {
+					res, err := lockClient(cc).ForceRelease(ctx, req)
+					if token == 0 && tokenNotCurrent(err) {
+						return nil, nil // the hold has already ended
+					}
+					return res, err
+				})
 			if err != nil {
 				if ended > 0 {
 					a.logf("released %s of %s before the failure", plural(ended, "hold"), name)

@@ -7,7 +7,8 @@ import (
 
 // A forced release of an unknown token fails before the prompt and lists the current tokens.
 func TestReleaseOfAnotherToken(t *testing.T) {
-	s := run(t, serveFake(t, &fakeCluster{}), strings.Fields("lock release --force --reason x --token 5 --yes job/1")...)
+	s := run(t, serveFake(t, &fakeCluster{}),
+		strings.Fields("lock release --force --reason x --token 5 --yes job/1")...)
 	if s.err == nil || s.err.Kind != NotFound || s.err.Next != "mortise lock show job/1" ||
 		s.err.Err.Error() != "no hold of job/1 has token 5; current tokens: 1876543210987654, 1876543210987655" {
 		t.Errorf("got %v", s.err)
@@ -29,7 +30,9 @@ func TestReleaseNamesTokens(t *testing.T) {
 	if len(f.ended) != 2 || f.ended[0].GetToken() != 1876543210987654 || f.ended[1].GetToken() != 1876543210987655 {
 		t.Errorf("got requests %v, want one per token", f.ended)
 	}
-	if s := run(t, endpoint, strings.Fields("lock release --force --reason x --yes --token 1876543210987654 job/1")...); s.err == nil || s.err.Next != "mortise lock show job/1" {
+	if s := run(t, endpoint,
+		strings.Fields("lock release --force --reason x --yes --token 1876543210987654 job/1")...); s.err == nil ||
+		s.err.Next != "mortise lock show job/1" {
 		t.Errorf("releasing an ended hold: got %v, want an error that suggests lock show", s.err)
 	}
 }

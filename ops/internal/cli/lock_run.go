@@ -82,8 +82,10 @@ counted) or a different permit limit.
 	})
 	f.add(c)
 	a.complete(c, a.lockNames)
-	c.Flags().DurationVar(&grace, "grace", 0, "time between TERM and KILL when the lease ends (default: 2s, at most --ttl/4)")
-	c.Flags().DurationVar(&maxHold, "max-hold", 0, "stop the command with TERM, then KILL, after this time, such as 1h (default: no limit)")
+	c.Flags().DurationVar(&grace, "grace", 0,
+		"time between TERM and KILL when the lease ends (default: 2s, at most --ttl/4)")
+	c.Flags().DurationVar(&maxHold, "max-hold", 0,
+		"stop the command with TERM, then KILL, after this time, such as 1h (default: no limit)")
 	c.RunE = func(cmd *cobra.Command, args []string) error {
 		r, err := f.request(cmd, args[0])
 		if !cmd.Flags().Changed("grace") {
@@ -95,9 +97,11 @@ counted) or a different permit limit.
 		case grace < 0 || grace > f.ttl/2:
 			// Leases are renewed every TTL/3. A longer grace period could trigger SIGTERM before the next
 			// renewal.
-			return usagef("mortise lock run --grace 2s NAME -- COMMAND", "--grace must be between 0 and half of --ttl (%v), got %v", f.ttl, grace)
+			return usagef("mortise lock run --grace 2s NAME -- COMMAND",
+				"--grace must be between 0 and half of --ttl (%v), got %v", f.ttl, grace)
 		case maxHold < 0:
-			return usagef("mortise lock run --max-hold 1h NAME -- COMMAND", "--max-hold must not be negative, got %v", maxHold)
+			return usagef("mortise lock run --max-hold 1h NAME -- COMMAND", "--max-hold must not be negative, got %v",
+				maxHold)
 		}
 		return a.lockRun(cmd.Context(), f, r, args[1:], supervise.Options{Grace: grace, MaxHold: maxHold})
 	}
@@ -128,7 +132,9 @@ func (a *app) lockRun(ctx context.Context, f *acquireFlags, r lockRequest, argv 
 	cmd := exec.Command(path, argv[1:]...)
 	cmd.Args[0] = argv[0]
 	cmd.Stdin, cmd.Stdout, cmd.Stderr = a.In, asFile(a.Out), stderr
-	cmd.Env = append(slices.DeleteFunc(slices.Clone(a.Environ), func(kv string) bool { return strings.HasPrefix(kv, deadlineVariable) }),
+	cmd.Env = append(slices.DeleteFunc(slices.Clone(a.Environ), func(kv string) bool {
+		return strings.HasPrefix(kv, deadlineVariable)
+	}),
 		"MORTISE_LOCK="+r.name, fmt.Sprintf("MORTISE_TOKEN=%d", held.Token()), "MORTISE_SEQUENCER="+held.Sequencer())
 	if deadlines != "" {
 		cmd.Env = append(cmd.Env, deadlineVariable+deadlines)
@@ -149,7 +155,10 @@ func (a *app) lockRun(ctx context.Context, f *acquireFlags, r lockRequest, argv 
 		if cause == nil {
 			cause = errors.New(res.Stop.String())
 		}
-		return &Error{Kind: LockLost, Err: fmt.Errorf("lock %s was lost and the command stopped: %s", r.name, lostText(cause)), Next: "mortise lock show " + r.name}
+		return &Error{
+			Kind: LockLost, Err: fmt.Errorf("lock %s was lost and the command stopped: %s", r.name, lostText(cause)),
+			Next: "mortise lock show " + r.name,
+		}
 	}
 }
 

@@ -52,9 +52,15 @@ func modeName(m lockv1.Mode) string {
 }
 
 func lockRowOf(d *lockv1.DescribeResponse) lockRow {
-	r := lockRow{Name: d.Name, Mode: modeName(d.Mode), Limit: d.Limit, Holders: []holderRow{}, Waiters: d.Waiters, Queue: []waiterRow{}, DelayedMS: d.DelayedMs, Shard: d.Shard}
+	r := lockRow{
+		Name: d.Name, Mode: modeName(d.Mode), Limit: d.Limit, Holders: []holderRow{}, Waiters: d.Waiters,
+		Queue: []waiterRow{}, DelayedMS: d.DelayedMs, Shard: d.Shard,
+	}
 	for _, h := range d.Holders {
-		r.Holders = append(r.Holders, holderRow{h.Client, h.Token, modeName(h.Mode), h.Permits, h.HeldForMs, time.UnixMilli(h.GrantedUnixMs).UTC().Format(time.RFC3339Nano), h.Session})
+		r.Holders = append(r.Holders, holderRow{
+			h.Client, h.Token, modeName(h.Mode), h.Permits, h.HeldForMs,
+			time.UnixMilli(h.GrantedUnixMs).UTC().Format(time.RFC3339Nano), h.Session,
+		})
 	}
 	for _, w := range d.Queue {
 		r.Queue = append(r.Queue, waiterRow{w.Client, modeName(w.Mode), w.Permits, w.WaitingMs, w.Session})
@@ -73,7 +79,10 @@ func (r lockRow) cells() [][]string {
 	}
 	var out [][]string
 	for _, h := range r.Holders {
-		out = append(out, []string{r.Name, h.Mode, formatPermits(h.Permits, r.Limit), h.Client, fmt.Sprint(h.Token), formatMillis(h.HeldForMS), fmt.Sprint(r.Waiters)})
+		out = append(out, []string{
+			r.Name, h.Mode, formatPermits(h.Permits, r.Limit), h.Client, fmt.Sprint(h.Token), formatMillis(h.HeldForMS),
+			fmt.Sprint(r.Waiters),
+		})
 	}
 	return out
 }
@@ -115,14 +124,16 @@ func newLockLs(a *app) *cobra.Command {
 	c := &cobra.Command{
 		Use:   "ls [PREFIX]",
 		Short: "List the locks in use",
-		Long: example("mortise lock ls invoice/ -o json") + `Lists locks that have a holder, a waiter or a lock-delay, sorted by name. With
+		Long: example("mortise lock ls invoice/ -o json") +
+			`Lists locks that have a holder, a waiter or a lock-delay, sorted by name. With
 PREFIX, lists only names that start with it.
 ` +
 			partialListHelp + exitCodesHelp(69),
 		Aliases: []string{"list"},
 		Args: func(cmd *cobra.Command, args []string) error {
 			if len(args) > 1 {
-				return usagef("mortise lock ls PREFIX", "mortise lock ls takes at most one prefix, got %s", plural(len(args), "argument"))
+				return usagef("mortise lock ls PREFIX", "mortise lock ls takes at most one prefix, got %s",
+					plural(len(args), "argument"))
 			}
 			return nil
 		},
@@ -138,9 +149,12 @@ PREFIX, lists only names that start with it.
 		var unreachable []uint32
 		page, more := "", true
 		for more && len(rows) < limit {
-			r, err := call(cmd.Context(), a, "lock ls", func(ctx context.Context, cc *grpc.ClientConn) (*lockv1.ListResponse, error) {
-				return lockClient(cc).List(ctx, &lockv1.ListRequest{Prefix: prefix, PageToken: page, PageSize: new(uint32(min(limit-len(rows), 1000)))})
-			})
+			r, err := call(cmd.Context(), a,
+				"lock ls", func(ctx context.Context, cc *grpc.ClientConn) (*lockv1.ListResponse, error) {
+					return lockClient(cc).List(ctx, &lockv1.ListRequest{
+						Prefix: prefix, PageToken: page, PageSize: new(uint32(min(limit-len(rows), 1000))),
+					})
+				})
 			if err != nil {
 				return err
 			}
@@ -165,9 +179,10 @@ PREFIX, lists only names that start with it.
 }
 
 func (a *app) describe(ctx context.Context, name string) (lockRow, error) {
-	d, err := call(ctx, a, "lock show "+name, func(ctx context.Context, cc *grpc.ClientConn) (*lockv1.DescribeResponse, error) {
-		return lockClient(cc).Describe(ctx, &lockv1.DescribeRequest{Name: name})
-	})
+	d, err := call(ctx, a, "lock show "+name,
+		func(ctx context.Context, cc *grpc.ClientConn) (*lockv1.DescribeResponse, error) {
+			return lockClient(cc).Describe(ctx, &lockv1.DescribeRequest{Name: name})
+		})
 	if err != nil {
 		return lockRow{}, err
 	}
@@ -180,7 +195,8 @@ func newLockShow(a *app) *cobra.Command {
 	c := &cobra.Command{
 		Use:   "show NAME",
 		Short: "Show a lock's holders and waiters",
-		Long: example("mortise lock show invoice/7") + `Shows the holders and waiters of a lock, using a linearizable read. The session IDs
+		Long: example("mortise lock show invoice/7") +
+			`Shows the holders and waiters of a lock, using a linearizable read. The session IDs
 can be passed to 'mortise session revoke'. Exits with 66 if the lock is free.
 ` + exitCodesHelp(66, 69),
 		Args: exactArgs(1, "one name"),
@@ -196,7 +212,10 @@ can be passed to 'mortise session revoke'. Exits with 66 if the lock is free.
 		} else if err = a.print(nil, lockHeader+" SESSION", r.cellsWithSession()); err == nil && len(r.Queue) > 0 {
 			var rows [][]string
 			for i, w := range r.Queue {
-				rows = append(rows, []string{fmt.Sprint(i), w.Client, w.Mode, formatPermits(w.Permits, r.Limit), formatMillis(w.WaitingMS), orDash(w.Session)})
+				rows = append(rows, []string{
+					fmt.Sprint(i), w.Client, w.Mode, formatPermits(w.Permits, r.Limit), formatMillis(w.WaitingMS),
+					orDash(w.Session),
+				})
 			}
 			fmt.Fprintln(a.Out)
 			err = a.print(nil, "POSITION WAITER MODE PERMITS WAITING SESSION", rows)
@@ -214,7 +233,8 @@ func newLockWatch(a *app) *cobra.Command {
 	c := &cobra.Command{
 		Use:   "watch NAME",
 		Short: "Show a lock whenever it changes",
-		Long: example("mortise lock watch invoice/7 -o json") + `Polls a lock until interrupted, and prints it whenever its holders or waiters have
+		Long: example("mortise lock watch invoice/7 -o json") +
+			`Polls a lock until interrupted, and prints it whenever its holders or waiters have
 changed. Changes between polls can be missed. With -o json, prints one line per
 change, with a timestamp in "at".
 ` + exitCodesHelp(69),
@@ -224,7 +244,8 @@ change, with a timestamp in "at".
 	c.Flags().DurationVar(&interval, "interval", 500*time.Millisecond, "polling interval, at least 100ms")
 	c.RunE = func(cmd *cobra.Command, args []string) error {
 		if interval < 100*time.Millisecond {
-			return usagef("mortise lock watch --interval 500ms NAME", "--interval must be at least 100ms, got %v", interval)
+			return usagef("mortise lock watch --interval 500ms NAME", "--interval must be at least 100ms, got %v",
+				interval)
 		}
 		last := ""
 		for {

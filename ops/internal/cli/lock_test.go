@@ -73,8 +73,14 @@ func TestExitsWhenClusterUnreachable(t *testing.T) {
 	}{
 		{"hold, deadline passed", []string{"lock", "hold", "--ttl", "1s", "x"}, 0, LockLost, "close"},
 		{"hold, input ends", []string{"lock", "hold", "--ttl", "1s", "x"}, ttl, -1, "release close"},
-		{"run, deadline passed", []string{"lock", "run", "--ttl", "1s", "--grace", "0s", "x", "--", "sleep", "600"}, 0, LockLost, "close"},
-		{"run, lease ends meanwhile", []string{"lock", "run", "--ttl", "1s", "--grace", "100ms", "x", "--", "sleep", "600"}, 300 * time.Millisecond, LockLost, "release close"},
+		{
+			"run, deadline passed", []string{"lock", "run", "--ttl", "1s", "--grace", "0s", "x", "--", "sleep", "600"},
+			0, LockLost, "close",
+		},
+		{
+			"run, lease ends meanwhile", []string{"lock", "run", "--ttl", "1s", "--grace", "100ms", "x", "--", "sleep",
+				"600"}, 300 * time.Millisecond, LockLost, "release close",
+		},
 		{"run, command ends", []string{"lock", "run", "--ttl", "1s", "--grace", "0s", "x", "--", "true"},
 			time.Hour, CommandStatus, "release close"},
 	} {
@@ -101,7 +107,8 @@ func TestExitsWhenClusterUnreachable(t *testing.T) {
 			case c.want != -1 && (!errors.As(err, &e) || e.Kind != c.want):
 				t.Errorf("got %v, want kind %d", err, c.want)
 			}
-			if got := strings.Join(g.calls, " "); got != c.calls && !(c.calls == "release close" && got == "close" && c.want == LockLost) {
+			if got := strings.Join(g.calls, " "); got != c.calls &&
+				!(c.calls == "release close" && got == "close" && c.want == LockLost) {
 				t.Errorf("got calls %q, want %q", got, c.calls)
 			}
 			for i, d := range g.waits {
@@ -178,7 +185,8 @@ func TestNotAcquiredWithin(t *testing.T) {
 		}}
 	err = Run(context.Background(), env, []string{"lock", "hold", "--timeout", "20ms", "-E", "9", "x"})
 	var e *Error
-	if !errors.As(err, &e) || e.Kind != NotAcquired || e.Code != 9 || e.Err.Error() != "lock x was not acquired within 20ms" {
+	if !errors.As(err, &e) || e.Kind != NotAcquired || e.Code != 9 ||
+		e.Err.Error() != "lock x was not acquired within 20ms" {
 		t.Errorf("got %v", err)
 	}
 }
@@ -244,11 +252,15 @@ func TestRunWithoutDeadlineFile(t *testing.T) {
 	t.Setenv("TMPDIR", "/nonexistent")
 	g := &unresponsiveCluster{t: t, deadline: time.Now().Add(time.Hour), lost: make(chan struct{})}
 	var errs bytes.Buffer
-	env := &Env{In: os.Stdin, Out: io.Discard, Err: &errs, Environ: append(os.Environ(), "MORTISE_DEADLINE_FILE=/another"), Signals: make(chan os.Signal),
+	env := &Env{In: os.Stdin, Out: io.Discard, Err: &errs,
+		Environ: append(os.Environ(), "MORTISE_DEADLINE_FILE=/another"), Signals: make(chan os.Signal),
 		openLock: func(context.Context, lockConfig) (lockSource, error) { return g, nil }}
-	err := Run(context.Background(), env, []string{"lock", "run", "--ttl", "1s", "x", "--", "sh", "-c", `test -z "${MORTISE_DEADLINE_FILE+set}" && exit 7`})
+	err := Run(context.Background(), env, []string{
+		"lock", "run", "--ttl", "1s", "x", "--", "sh", "-c", `test -z "${MORTISE_DEADLINE_FILE+set}" && exit 7`,
+	})
 	var e *Error
-	if !errors.As(err, &e) || e.Kind != CommandStatus || e.Code != 7 || !strings.Contains(errs.String(), "no deadline file") {
+	if !errors.As(err, &e) || e.Kind != CommandStatus || e.Code != 7 ||
+		!strings.Contains(errs.String(), "no deadline file") {
 		t.Errorf("got %v, and %q", err, &errs)
 	}
 }
@@ -285,7 +297,9 @@ func TestLockWatchJSON(t *testing.T) {
 	signals, done := make(chan os.Signal, 1), make(chan error, 1)
 	start := time.Now().Truncate(time.Second)
 	go func() {
-		done <- Run(context.Background(), &Env{In: os.Stdin, Out: write, Err: os.Stderr, Environ: env, Signals: signals},
+		done <- Run(context.Background(), &Env{
+			In: os.Stdin, Out: write, Err: os.Stderr, Environ: env, Signals: signals,
+		},
 			[]string{"lock", "watch", "-o", "json", "invoice/7"})
 		write.Close()
 	}()
@@ -299,7 +313,8 @@ func TestLockWatchJSON(t *testing.T) {
 		Limit   int         `json:"limit"`
 		Holders []holderRow `json:"holders"`
 	}
-	if err := json.Unmarshal(lines.Bytes(), &got); err != nil || got.Name != "invoice/7" || got.Limit != 3 || got.Holders[0].HeldForMS != 1840 {
+	if err := json.Unmarshal(lines.Bytes(), &got); err != nil || got.Name != "invoice/7" || got.Limit != 3 ||
+		got.Holders[0].HeldForMS != 1840 {
 		t.Errorf("%v: %s", err, lines.Text())
 	}
 	if got.At.Before(start) || got.At.After(time.Now()) {

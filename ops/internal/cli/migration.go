@@ -36,8 +36,10 @@ func (p placementState) migrations() []migrationRow {
 	rows := []migrationRow{}
 	for _, s := range p.PlacementStatusResponse.Migrations {
 		h := s.Migration
-		rows = append(rows, migrationRow{ID: h.Id, Kind: strings.ToLower(strings.TrimPrefix(h.Kind.String(), "MIGRATION_KIND_")), FromShard: h.FromShard, ToShard: h.ToShard,
-			Names: selectorRows(h.Names), Actor: h.Actor, Reason: h.Reason, StartedAt: formatTime(h.StartedUnixMs), Step: s.Step, NamesMoved: s.NamesMoved, NamesFound: s.Names, CancelReason: h.CancelReason})
+		rows = append(rows, migrationRow{ID: h.Id, Kind: strings.ToLower(strings.TrimPrefix(h.Kind.String(),
+			"MIGRATION_KIND_")), FromShard: h.FromShard, ToShard: h.ToShard,
+			Names: selectorRows(h.Names), Actor: h.Actor, Reason: h.Reason, StartedAt: formatTime(h.StartedUnixMs),
+			Step: s.Step, NamesMoved: s.NamesMoved, NamesFound: s.Names, CancelReason: h.CancelReason})
 	}
 	return rows
 }
@@ -48,7 +50,8 @@ func (h migrationRow) cells() []string {
 	if h.NamesFound > 0 {
 		done = fmt.Sprintf("%d%%", 100*min(h.NamesMoved, h.NamesFound)/h.NamesFound)
 	}
-	return changeCells(h.ID, h.FromShard, fmt.Sprintf("shard %d", h.FromShard), fmt.Sprintf("shard %d", h.ToShard), h.Actor, done, h.Step, h.Reason, h.CancelReason)
+	return changeCells(h.ID, h.FromShard, fmt.Sprintf("shard %d", h.FromShard), fmt.Sprintf("shard %d", h.ToShard),
+		h.Actor, done, h.Step, h.Reason, h.CancelReason)
 }
 
 // migrationOf returns the ID of the migration from or to shard id, or 0.
@@ -119,15 +122,20 @@ func (n *migrationCommand) run(cmd *cobra.Command, op, plan, next string, q *pla
 			return err
 		}
 		if p.sourceOwnsAny(h) {
-			return &Error{Kind: Failed, Err: errors.New(op + ": migration incomplete: " + orDash(p.lastEvent(h.Id))), Next: "mortise shard balance history"}
+			return &Error{
+				Kind: Failed, Err: errors.New(op + ": migration incomplete: " + orDash(p.lastEvent(h.Id))),
+				Next: "mortise shard balance history",
+			}
 		}
 		moved = true
 	}
-	message := fmt.Sprintf("started operator %d: migrating locks from shard %d to shard %d", h.Id, h.FromShard, h.ToShard)
+	message := fmt.Sprintf("started operator %d: migrating locks from shard %d to shard %d",
+		h.Id, h.FromShard, h.ToShard)
 	if moved {
 		message = fmt.Sprintf("migrated locks from shard %d to shard %d", h.FromShard, h.ToShard)
 	}
-	return n.printResult(migrationResult{Operator: h.Id, FromShard: h.FromShard, ToShard: h.ToShard, Moved: moved}, message)
+	return n.printResult(migrationResult{Operator: h.Id, FromShard: h.FromShard, ToShard: h.ToShard, Moved: moved},
+		message)
 }
 
 // sourceOwnsAny reports whether the source shard still owns any of the migration's names.

@@ -15,7 +15,9 @@ import (
 
 // StartMigration starts a migration that succeeds, or is cancelled if its source is shard 2. Splits and
 // isolations create a new shard.
-func (f *fakePlacement) StartMigration(_ context.Context, q *placementv1.StartMigrationRequest) (*placementv1.StartMigrationResponse, error) {
+func (f *fakePlacement) StartMigration(
+	_ context.Context, q *placementv1.StartMigrationRequest,
+) (*placementv1.StartMigrationResponse, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	h := &placementv1.Migration{Id: f.m.NextOperatorId, Actor: "alice", Reason: q.Reason, StartedUnixMs: 1790000000123}
@@ -27,18 +29,27 @@ func (f *fakePlacement) StartMigration(_ context.Context, q *placementv1.StartMi
 			return nil, status.Error(codes.InvalidArgument, "shard: must not be 0, the meta shard: it has no names")
 		}
 		all := f.m.Shards[h.FromShard].Owns[0]
-		h.Names = []*placementv1.Selector{{HashFirst: cmp.Or(q.GetSplit().GetAtHash(), all.HashFirst+(all.HashLast-all.HashFirst)/2+1), HashLast: all.HashLast}}
+		h.Names = []*placementv1.Selector{
+			{
+				HashFirst: cmp.Or(q.GetSplit().GetAtHash(), all.HashFirst+(all.HashLast-all.HashFirst)/2+1),
+				HashLast:  all.HashLast,
+			},
+		}
 	case q.GetMerge() != nil:
-		h.Kind, h.FromShard, h.ToShard = placementv1.MigrationKind_MIGRATION_KIND_MERGE, q.GetMerge().FromShard, q.GetMerge().ToShard
+		h.Kind, h.FromShard, h.ToShard = placementv1.MigrationKind_MIGRATION_KIND_MERGE, q.GetMerge().FromShard,
+			q.GetMerge().ToShard
 		h.Names = f.m.Shards[h.FromShard].Owns
 	default:
 		name := q.GetIsolate().Name
 		hash := shard.HashName(name)
-		h.Kind, h.FromShard, h.Names = placementv1.MigrationKind_MIGRATION_KIND_ISOLATE, uint32(hash>>63)+1, []*placementv1.Selector{{HashFirst: hash, HashLast: hash}}
+		h.Kind, h.FromShard, h.Names = placementv1.MigrationKind_MIGRATION_KIND_ISOLATE, uint32(hash>>63)+1,
+			[]*placementv1.Selector{{HashFirst: hash, HashLast: hash}}
 	}
 	if h.ToShard == 0 {
 		h.ToShard = uint32(len(f.m.Shards))
-		f.m.Shards = append(f.m.Shards, &placementv1.Shard{Id: h.ToShard, Region: "main", Replicas: f.m.Shards[1].Replicas})
+		f.m.Shards = append(f.m.Shards, &placementv1.Shard{
+			Id: h.ToShard, Region: "main", Replicas: f.m.Shards[1].Replicas,
+		})
 	}
 	f.m.Migrations = []*placementv1.Migration{h}
 	f.m.Generation++

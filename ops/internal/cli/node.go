@@ -25,7 +25,8 @@ func newNodeLs(a *app) *cobra.Command {
 	c := &cobra.Command{
 		Use:   "ls",
 		Short: "List nodes",
-		Long: example("mortise node ls -o json") + `Lists the nodes in the placement map with the status that each reports.
+		Long: example("mortise node ls -o json") +
+			`Lists the nodes in the placement map with the status that each reports.
 
   STATE    up, draining, decommissioning, down, full (low disk space) or unready
   LEADERS  shards that the node leads / replicas that it hosts
@@ -47,17 +48,20 @@ func newNodeLs(a *app) *cobra.Command {
 		nodes = slices.DeleteFunc(nodes, func(n nodeRow) bool { return only.excludes(n.Region) })
 		var table [][]string
 		for _, n := range nodes {
-			state, pid, leads, fsync := "up", fmt.Sprint(n.PID), fmt.Sprintf("%d/%d", n.Leaders, n.Replicas), (time.Duration(n.FsyncP99US) * time.Microsecond).String()
+			state, pid, leads, fsync := "up", fmt.Sprint(n.PID), fmt.Sprintf("%d/%d", n.Leaders, n.Replicas),
+				(time.Duration(n.FsyncP99US) * time.Microsecond).String()
 			if !n.Reachable {
 				pid, leads, fsync = "-", "-", "-"
 			}
 			if n.State != "active" {
 				state = n.State
 			}
-			table = append(table, []string{fmt.Sprint(n.ID), n.Name, n.Region, orDash(n.Zone), state, n.Address, orDash(n.GatewayAddress), orDash(n.HTTPAddress),
+			table = append(table, []string{fmt.Sprint(n.ID), n.Name, n.Region, orDash(n.Zone), state, n.Address,
+				orDash(n.GatewayAddress), orDash(n.HTTPAddress),
 				pid, leads, fsync})
 		}
-		return a.print(nodeList{Nodes: nodes}, "ID NAME REGION ZONE STATE ADDRESS GATEWAY HTTP PID LEADERS FSYNC-P99", table)
+		return a.print(nodeList{Nodes: nodes}, "ID NAME REGION ZONE STATE ADDRESS GATEWAY HTTP PID LEADERS FSYNC-P99",
+			table)
 	}
 	return a.watchable(c)
 }

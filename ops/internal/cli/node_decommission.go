@@ -14,7 +14,8 @@ func newNodeDecommission(a *app) *cobra.Command {
 	c := &cobra.Command{
 		Use:   "decommission NODE",
 		Short: "Move all replicas off a node and remove it from the cluster",
-		Long: example("mortise node decommission n2 --wait") + `Moves the node's replicas to other nodes without downtime, then permanently removes
+		Long: example("mortise node decommission n2 --wait") +
+			`Moves the node's replicas to other nodes without downtime, then permanently removes
 it from the cluster. Afterwards it is safe to stop the node and erase its data. Dead
 nodes can be decommissioned too.
 
@@ -32,7 +33,8 @@ shard; add a node first. To cancel, run 'mortise node undrain'.
 		}
 		if node.State != placementv1.NodeState_NODE_STATE_DECOMMISSIONING {
 			r := p.node(node.Id)
-			plan := fmt.Sprintf("this will move %s off %s and permanently remove it from the cluster", plural(int(r.Listed), "replica"), node.Name)
+			plan := fmt.Sprintf("this will move %s off %s and permanently remove it from the cluster",
+				plural(int(r.Listed), "replica"), node.Name)
 			if err := a.confirm(cmd, n.yes, plan); err != nil {
 				return err
 			}
@@ -48,7 +50,8 @@ func newNodeReplace(a *app) *cobra.Command {
 	c := &cobra.Command{
 		Use:   "replace OLD --by NEW",
 		Short: "Decommission a node once its replacement has joined",
-		Long: example("mortise node replace n2 --by n5 --wait") + `Checks that the new node has joined, then decommissions the old one, whether it is
+		Long: example("mortise node replace n2 --by n5 --wait") +
+			`Checks that the new node has joined, then decommissions the old one, whether it is
 up or down. First start the new node in the old node's zone, with a new name and an
 empty data_dir; it joins automatically. The balancer chooses where each replica
 goes, and prefers the least loaded node.
@@ -91,12 +94,15 @@ With --wait, waits for the new node to join and for the old one to be removed.
 		case next.Id == old.Id:
 			return usagef(again[:strings.LastIndex(again, " ")]+" NEW", "--by must name a node other than %s", old.Name)
 		case stateName(next.State) != "active":
-			return usagef("mortise node undrain "+next.Name, "--by must be an active node; %s is %s", next.Name, stateName(next.State))
+			return usagef("mortise node undrain "+next.Name, "--by must be an active node; %s is %s",
+				next.Name, stateName(next.State))
 		case next.Region != old.Region:
-			return usagef("mortise node ls", "--by must be in the same region as %s (%s), but %s is in %s", old.Name, old.Region, next.Name, next.Region)
+			return usagef("mortise node ls", "--by must be in the same region as %s (%s), but %s is in %s",
+				old.Name, old.Region, next.Name, next.Region)
 		}
 		if old.State != placementv1.NodeState_NODE_STATE_DECOMMISSIONING {
-			plan := fmt.Sprintf("this will move %s off %s and permanently remove it from the cluster; its replacement is %s", plural(int(p.node(old.Id).Listed), "replica"), old.Name, next.Name)
+			plan := fmt.Sprintf("this will move %s off %s and permanently remove it from the cluster; its "+
+				"replacement is %s", plural(int(p.node(old.Id).Listed), "replica"), old.Name, next.Name)
 			if next.Zone != old.Zone {
 				plan += fmt.Sprintf(" (in zone %q, not %q; zone constraints still apply)", next.Zone, old.Zone)
 			}

@@ -12,7 +12,8 @@ func newNodeDrain(a *app) *cobra.Command {
 	c := &cobra.Command{
 		Use:   "drain NODE",
 		Short: "Move all leaders off a node before maintenance",
-		Long: example("mortise node drain n2 --wait                 # then stop the node") + `Transfers all leaders off the node. It keeps its replicas, but receives no new
+		Long: example("mortise node drain n2 --wait                 # then stop the node") +
+			`Transfers all leaders off the node. It keeps its replicas, but receives no new
 leaders or replicas until 'mortise node undrain'.
 
 Reports whether the node is safe to stop: it leads no shard, and each of its shards
@@ -31,7 +32,8 @@ its replicas are replaced.
 		}
 		if node.State != placementv1.NodeState_NODE_STATE_DRAINING {
 			r := p.node(node.Id)
-			plan := fmt.Sprintf("this will move %s off %s and assign it no new work until 'mortise node undrain %s'", plural(int(r.Leaders), "leader"), node.Name, node.Name)
+			plan := fmt.Sprintf("this will move %s off %s and assign it no new work until 'mortise node undrain %s'",
+				plural(int(r.Leaders), "leader"), node.Name, node.Name)
 			if node.State == placementv1.NodeState_NODE_STATE_DECOMMISSIONING {
 				plan += "; its decommission will be cancelled"
 			}
@@ -72,7 +74,8 @@ func newNodeUndrain(a *app) *cobra.Command {
 	c := &cobra.Command{
 		Use:   "undrain NODE",
 		Short: "Return a drained node to service",
-		Long: example("mortise node undrain n2 --yes") + `Cancels a drain or an unfinished decommission. The node can receive leaders and
+		Long: example("mortise node undrain n2 --yes") +
+			`Cancels a drain or an unfinished decommission. The node can receive leaders and
 replicas again, and the balancer moves load back to it within a few minutes.
 ` + exitCodesHelp(66, 69),
 		Args: exactArgs(1, "one node"),
@@ -85,7 +88,8 @@ replicas again, and the balancer moves load back to it within a few minutes.
 			return err
 		}
 		if stateName(node.State) != "active" {
-			if err := a.confirm(cmd, n.yes, "this will return "+node.Name+" to service; it is currently "+stateName(node.State)); err != nil {
+			if err := a.confirm(cmd, n.yes, "this will return "+node.Name+" to service; it is currently "+
+				stateName(node.State)); err != nil {
 				return err
 			}
 			if err := n.set(cmd.Context(), op, node, placementv1.NodeState_NODE_STATE_ACTIVE); err != nil {

@@ -42,7 +42,8 @@ func (p placementState) node(id uint64) nodePlacementRow {
 	}
 	for _, n := range p.PlacementStatusResponse.Nodes {
 		if n.Node == id {
-			r.HeartbeatAgeMS, r.Reported, r.Leaders, r.Replicas, r.Listed = n.HeartbeatAgeMs, n.Reported, n.Leaders, n.Replicas, n.ReplicasListed
+			r.HeartbeatAgeMS, r.Reported, r.Leaders, r.Replicas, r.Listed = n.HeartbeatAgeMs, n.Reported, n.Leaders,
+				n.Replicas, n.ReplicasListed
 			r.Down = n.Down
 			r.SafeToStop, r.UnsafeReason = n.SafeToStop, n.UnsafeReason
 		}
@@ -83,7 +84,9 @@ func (n *nodeStateCommand) find(ctx context.Context, op, name string) (*placemen
 
 // set commits the node's admin state. Later status requests observe it.
 func (n *nodeStateCommand) set(ctx context.Context, op string, node *placementv1.Node, s placementv1.NodeState) error {
-	_, err := callPlacement(ctx, n.app, op, &placementv1.SetNodeStateRequest{Node: node.Id, State: s, Actor: currentUser(), Reason: n.reason},
+	_, err := callPlacement(ctx, n.app, op, &placementv1.SetNodeStateRequest{
+		Node: node.Id, State: s, Actor: currentUser(), Reason: n.reason,
+	},
 		placementv1.PlacementServiceClient.SetNodeState)
 	return err
 }

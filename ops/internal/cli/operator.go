@@ -40,8 +40,10 @@ type operatorRow struct {
 func (p placementState) operators() []operatorRow {
 	rows := []operatorRow{}
 	for _, o := range p.PlacementStatusResponse.Operators {
-		rows = append(rows, operatorRow{ID: o.Operator.Id, Shard: o.Operator.Shard, From: nodeNamesOf(p.Map, o.FromNodes), To: nodeNamesOf(p.Map, o.ToNodes),
-			Actor: o.Operator.Actor, Reason: o.Operator.Reason, StartedAt: formatTime(o.Operator.StartedUnixMs), Step: o.Step,
+		rows = append(rows, operatorRow{ID: o.Operator.Id, Shard: o.Operator.Shard,
+			From: nodeNamesOf(p.Map, o.FromNodes), To: nodeNamesOf(p.Map, o.ToNodes),
+			Actor: o.Operator.Actor, Reason: o.Operator.Reason, StartedAt: formatTime(o.Operator.StartedUnixMs),
+			Step:            o.Step,
 			CaughtUpPercent: o.CaughtUpPercent, LagEntries: o.LagEntries, CancelReason: o.Operator.CancelReason})
 	}
 	return rows
@@ -59,7 +61,8 @@ func operatorTable(operators []operatorRow, migrations []migrationRow) (table []
 		if len(o.To) > 0 {
 			done = fmt.Sprintf("%d%%", o.CaughtUpPercent)
 		}
-		table = append(table, changeCells(o.ID, o.Shard, formatList(o.From), formatList(o.To), o.Actor, done, o.Step, o.Reason, o.CancelReason))
+		table = append(table, changeCells(o.ID, o.Shard, formatList(o.From), formatList(o.To), o.Actor, done, o.Step,
+			o.Reason, o.CancelReason))
 	}
 	for _, h := range migrations {
 		table = append(table, h.cells())
@@ -93,7 +96,9 @@ func (p placementState) inProgress() (all []change) {
 }
 
 // waitForChanges waits until no running change satisfies match, and returns the final placement state.
-func (a *app) waitForChanges(ctx context.Context, w *waitOptions, op string, match func(change) bool) (placementState, error) {
+func (a *app) waitForChanges(
+	ctx context.Context, w *waitOptions, op string, match func(change) bool,
+) (placementState, error) {
 	return a.waitFor(ctx, w, op, func(p placementState) (bool, string) {
 		var left []string
 		for _, c := range p.inProgress() {
@@ -128,7 +133,8 @@ func newOperatorLs(a *app) *cobra.Command {
 	c := &cobra.Command{
 		Use:   "ls",
 		Short: "List running operators",
-		Long: example("mortise operator ls --watch") + `Lists running operators. An operator adds, removes or moves replicas of one shard,
+		Long: example("mortise operator ls --watch") +
+			`Lists running operators. An operator adds, removes or moves replicas of one shard,
 or migrates locks to another shard. PROGRESS is the share of the Raft log that new
 replicas have received, or the share of locks migrated. Leadership transfers take
 milliseconds and are not listed.
@@ -143,7 +149,8 @@ milliseconds and are not listed.
 			return err
 		}
 		operators, migrations := p.operators(), p.migrations()
-		return a.print(operatorList{Operators: operators, Migrations: migrations}, operatorHeader, operatorTable(operators, migrations))
+		return a.print(operatorList{Operators: operators, Migrations: migrations}, operatorHeader,
+			operatorTable(operators, migrations))
 	}
 	return a.watchable(c)
 }
@@ -155,7 +162,8 @@ func newOperatorCancel(a *app) *cobra.Command {
 	c := &cobra.Command{
 		Use:   "cancel ID --reason TEXT",
 		Short: "Cancel a running operator",
-		Long: example("mortise operator cancel 17 --reason mistake") + `Cancels an operator and removes the replicas that it was adding. An operator that
+		Long: example("mortise operator cancel 17 --reason mistake") +
+			`Cancels an operator and removes the replicas that it was adding. An operator that
 has already changed the shard's voters runs to completion. A cancelled migration is
 not rolled back: locks that have moved stay on the destination.
 
@@ -184,12 +192,14 @@ change again; 'mortise shard balance pause' prevents that.
 		plan := ""
 		for _, o := range p.operators() {
 			if o.ID == id {
-				plan = fmt.Sprintf("this will cancel operator %d on shard %d, from %s to %s%s", id, o.Shard, formatList(o.From), formatList(o.To), parenthesize(o.Reason))
+				plan = fmt.Sprintf("this will cancel operator %d on shard %d, from %s to %s%s",
+					id, o.Shard, formatList(o.From), formatList(o.To), parenthesize(o.Reason))
 			}
 		}
 		for _, h := range p.migrations() {
 			if h.ID == id {
-				plan = fmt.Sprintf("this will cancel operator %d, a migration from shard %d to shard %d%s; locks already migrated will not move back", id, h.FromShard, h.ToShard, parenthesize(h.Reason))
+				plan = fmt.Sprintf("this will cancel operator %d, a migration from shard %d to shard %d%s; locks "+
+					"already migrated will not move back", id, h.FromShard, h.ToShard, parenthesize(h.Reason))
 			}
 		}
 		if plan == "" {
@@ -202,7 +212,8 @@ change again; 'mortise shard balance pause' prevents that.
 		if err := a.confirm(cmd, yes, plan); err != nil {
 			return err
 		}
-		if _, err := callPlacement(cmd.Context(), a, op, &placementv1.CancelOperatorRequest{Operator: id, Reason: withUser(reason)},
+		if _, err := callPlacement(cmd.Context(), a, op,
+			&placementv1.CancelOperatorRequest{Operator: id, Reason: withUser(reason)},
 			placementv1.PlacementServiceClient.CancelOperator); err != nil {
 			return withHint(err, "mortise operator ls")
 		}

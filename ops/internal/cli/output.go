@@ -81,7 +81,8 @@ func formatTime(unixMS uint64) string {
 // shellQuote quotes s for a POSIX shell, if necessary.
 func shellQuote(s string) string {
 	plain := func(r rune) bool {
-		return r >= 'a' && r <= 'z' || r >= 'A' && r <= 'Z' || r >= '0' && r <= '9' || strings.ContainsRune("/._-:@%+,=", r)
+		return r >= 'a' && r <= 'z' || r >= 'A' && r <= 'Z' || r >= '0' && r <= '9' ||
+			strings.ContainsRune("/._-:@%+,=", r)
 	}
 	switch {
 	case s == "":

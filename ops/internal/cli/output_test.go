@@ -28,10 +28,13 @@ type fakeCluster struct {
 }
 
 // ForceRelease records the request. The first of the lock's two holds has already ended.
-func (f *fakeCluster) ForceRelease(_ context.Context, r *lockv1.ForceReleaseRequest) (*lockv1.ForceReleaseResponse, error) {
+func (f *fakeCluster) ForceRelease(
+	_ context.Context, r *lockv1.ForceReleaseRequest,
+) (*lockv1.ForceReleaseResponse, error) {
 	f.ended = append(f.ended, r)
 	if r.GetToken() == 1876543210987654 {
-		s, err := status.New(codes.FailedPrecondition, "over").WithDetails(&lockv1.ErrorDetail{Reason: "TOKEN_NOT_CURRENT"})
+		s, err := status.New(codes.FailedPrecondition, "over").WithDetails(
+			&lockv1.ErrorDetail{Reason: "TOKEN_NOT_CURRENT"})
 		if err != nil {
 			return nil, err
 		}
@@ -41,12 +44,24 @@ func (f *fakeCluster) ForceRelease(_ context.Context, r *lockv1.ForceReleaseRequ
 }
 
 func (f *fakeCluster) lock(name string) *lockv1.DescribeResponse {
-	return &lockv1.DescribeResponse{Name: name, Mode: lockv1.Mode_MODE_COUNTED, Limit: 3, Waiters: 1, Shard: 4, DelayedMs: 0,
+	return &lockv1.DescribeResponse{Name: name, Mode: lockv1.Mode_MODE_COUNTED, Limit: 3, Waiters: 1, Shard: 4,
+		DelayedMs: 0,
 		Holders: []*lockv1.Holder{
-			{Client: "payouts-17", Token: 1876543210987654, Mode: lockv1.Mode_MODE_COUNTED, Permits: 2, HeldForMs: 1840, GrantedUnixMs: 1790000000123, Session: "7f2c910000000000000000000000beef"},
-			{Client: "payouts-18", Token: 1876543210987655, Mode: lockv1.Mode_MODE_COUNTED, Permits: 1, HeldForMs: 40, GrantedUnixMs: 1790000001923},
+			{
+				Client: "payouts-17", Token: 1876543210987654, Mode: lockv1.Mode_MODE_COUNTED, Permits: 2,
+				HeldForMs: 1840, GrantedUnixMs: 1790000000123, Session: "7f2c910000000000000000000000beef",
+			},
+			{
+				Client: "payouts-18", Token: 1876543210987655, Mode: lockv1.Mode_MODE_COUNTED, Permits: 1,
+				HeldForMs: 40, GrantedUnixMs: 1790000001923,
+			},
 		},
-		Queue: []*lockv1.Waiter{{Client: "<payouts> & more", Mode: lockv1.Mode_MODE_COUNTED, Permits: 2, WaitingMs: 700, Session: "7f2c910000000000000000000000bee5"}}}
+		Queue: []*lockv1.Waiter{
+			{
+				Client: "<payouts> & more", Mode: lockv1.Mode_MODE_COUNTED, Permits: 2, WaitingMs: 700,
+				Session: "7f2c910000000000000000000000bee5",
+			},
+		}}
 }
 
 func (f *fakeCluster) Describe(_ context.Context, r *lockv1.DescribeRequest) (*lockv1.DescribeResponse, error) {
@@ -73,11 +88,18 @@ func (f *fakeCluster) ListSessions(context.Context, *lockv1.ListSessionsRequest)
 	if f.fail != nil || f.empty {
 		return &lockv1.ListSessionsResponse{}, f.fail
 	}
-	return &lockv1.ListSessionsResponse{Truncated: true, UnreachableShards: []uint32{7}, Sessions: []*lockv1.SessionInfo{
-		{Id: "7f2c910000000000000000000000beef", Client: "payouts-17", TtlMs: 10_000, Holds: 3, Waits: 1, Shards: 2}}}, nil
+	return &lockv1.ListSessionsResponse{Truncated: true, UnreachableShards: []uint32{7},
+			Sessions: []*lockv1.SessionInfo{
+				{
+					Id: "7f2c910000000000000000000000beef", Client: "payouts-17", TtlMs: 10_000, Holds: 3, Waits: 1,
+					Shards: 2,
+				}}},
+		nil
 }
 
-func (f *fakeCluster) ClusterStatus(context.Context, *placementv1.ClusterStatusRequest) (*placementv1.ClusterStatusResponse, error) {
+func (f *fakeCluster) ClusterStatus(
+	context.Context, *placementv1.ClusterStatusRequest,
+) (*placementv1.ClusterStatusResponse, error) {
 	if f.fail != nil {
 		return nil, f.fail
 	}
@@ -88,14 +110,28 @@ func (f *fakeCluster) ClusterStatus(context.Context, *placementv1.ClusterStatusR
 	return evaluated(&placementv1.ClusterStatusResponse{
 		Map: &placementv1.Map{ClusterId: "c1", Generation: 7,
 			Nodes: []*placementv1.Node{
-				{Id: 1, Name: "n1", Address: "10.0.0.1:7422", Region: "main", Zone: "a", HttpAddress: "10.0.0.1:7421", GatewayAddress: "10.0.0.1:7420"},
+				{
+					Id: 1, Name: "n1", Address: "10.0.0.1:7422", Region: "main", Zone: "a",
+					HttpAddress: "10.0.0.1:7421", GatewayAddress: "10.0.0.1:7420",
+				},
 				{Id: 2, Name: "n2", Address: "10.0.0.2:7422", Region: "main", Zone: "b"},
 			},
-			Shards: []*placementv1.Shard{{Id: 0, Region: "main", Replicas: replicas}, {Id: 1, Region: "main", Replicas: replicas, Owns: []*placementv1.Selector{{HashLast: 1}}}}},
+			Shards: []*placementv1.Shard{
+				{Id: 0, Region: "main", Replicas: replicas}, {
+					Id: 1, Region: "main", Replicas: replicas, Owns: []*placementv1.Selector{{HashLast: 1}},
+				},
+			}},
 		Nodes: []*placementv1.NodeStatus{
-			{Node: 1, Reachable: true, Version: "v0.1.0", UptimeMs: 60_000, Pid: 4711, DiskBytes: 1 << 20, FsyncP50Us: 600, FsyncP99Us: 2100, Replicas: []*placementv1.ReplicaStatus{
-				{Shard: 0, Replica: 11, Role: "LEADER", Term: 3, LeaderNode: 1, CommitIndex: 20, AppliedIndex: 20, FirstIndex: 1, LastIndex: 20},
-				{Shard: 1, Replica: 11, Role: "FOLLOWER", Term: 2, CommitIndex: 9, AppliedIndex: 9, FirstIndex: 1, LastIndex: 9}}},
+			{Node: 1, Reachable: true, Version: "v0.1.0", UptimeMs: 60_000, Pid: 4711, DiskBytes: 1 << 20,
+				FsyncP50Us: 600, FsyncP99Us: 2100, Replicas: []*placementv1.ReplicaStatus{
+					{
+						Shard: 0, Replica: 11, Role: "LEADER", Term: 3, LeaderNode: 1, CommitIndex: 20,
+						AppliedIndex: 20, FirstIndex: 1, LastIndex: 20,
+					},
+					{
+						Shard: 1, Replica: 11, Role: "FOLLOWER", Term: 2, CommitIndex: 9, AppliedIndex: 9,
+						FirstIndex: 1, LastIndex: 9,
+					}}},
 			{Node: 2, Error: "connection refused"},
 		}}), nil
 }
@@ -204,13 +240,16 @@ func TestVersionJSON(t *testing.T) {
 // Each gRPC status code maps to an error kind.
 func TestRejections(t *testing.T) {
 	for code, want := range map[codes.Code]Kind{
-		codes.Unavailable: Unreachable, codes.DeadlineExceeded: Unreachable, codes.NotFound: NotFound, codes.PermissionDenied: Denied,
-		codes.Unauthenticated: Denied, codes.ResourceExhausted: Denied, codes.InvalidArgument: Usage, codes.Internal: Failed, codes.FailedPrecondition: Failed,
+		codes.Unavailable: Unreachable, codes.DeadlineExceeded: Unreachable, codes.NotFound: NotFound,
+		codes.PermissionDenied: Denied,
+		codes.Unauthenticated:  Denied, codes.ResourceExhausted: Denied, codes.InvalidArgument: Usage,
+		codes.Internal: Failed, codes.FailedPrecondition: Failed,
 	} {
 		env := serveFake(t, &fakeCluster{fail: status.Error(code, "because of this")})
 		for _, line := range []string{"lock ls", "lock show x", "session ls", "cluster status", "node ls", "shard ls"} {
 			s := run(t, env, strings.Fields(line)...)
-			if s.err == nil || s.err.Kind != want || !strings.Contains(s.err.Error(), "because of this") || s.err.Next == "" {
+			if s.err == nil || s.err.Kind != want || !strings.Contains(s.err.Error(), "because of this") ||
+				s.err.Next == "" {
 				t.Errorf("%s with %v: got %v, want kind %d", line, code, s.err, want)
 			}
 			if s.out != "" {

@@ -100,7 +100,8 @@ func (r rehomingRow) effect() string {
 	}
 	switch {
 	case r.Names == 0 && len(r.FromShards) > 0 && len(r.UncountedShards) == len(r.FromShards):
-		return "no response from " + formatShards(r.FromShards) + "; the locks cannot migrate until their region is reachable.\n" +
+		return "no response from " + formatShards(r.FromShards) +
+			"; the locks cannot migrate until their region is reachable.\n" +
 			"If the region is permanently lost, leave the pin unchanged and see 'mortise pin promote'"
 	case r.Names == 0:
 		return "no locks in use need to migrate" + uncounted
@@ -109,7 +110,8 @@ func (r rehomingRow) effect() string {
 	if r.PauseMS > 0 {
 		pause = "estimated pause per lock: " + formatMillis(r.PauseMS)
 	}
-	return fmt.Sprintf("to migrate: %s with %s and %s, from %s\n%s", plural(int(r.Names), "lock"), plural(int(r.Holds), "holder"),
+	return fmt.Sprintf("to migrate: %s with %s and %s, from %s\n%s",
+		plural(int(r.Names), "lock"), plural(int(r.Holds), "holder"),
 		plural(int(r.Waits), "waiter"), formatShards(r.FromShards), pause) + uncounted
 }
 
@@ -132,11 +134,15 @@ func (p *pinCommand) add(c *cobra.Command) {
 
 // run previews the change with a dry run, asks for confirmation, and applies it. send issues the RPC,
 // and plan describes the change.
-func (p *pinCommand) run(cmd *cobra.Command, op, plan, prefix, region string, send func(dry bool) (*placementv1.Rehoming, error)) error {
+func (p *pinCommand) run(
+	cmd *cobra.Command, op, plan, prefix, region string, send func(dry bool) (*placementv1.Rehoming, error),
+) error {
 	row := func(dry bool) (rehomingRow, error) {
 		m, err := send(dry)
-		return rehomingRow{Prefix: prefix, Region: region, DryRun: dry, Names: m.GetNames(), Holds: m.GetHolds(), Waits: m.GetWaits(),
-			FromShards: append([]uint32{}, m.GetFromShards()...), UncountedShards: append([]uint32{}, m.GetUncountedShards()...), PauseMS: m.GetPauseMs()}, withHint(err, "mortise pin ls")
+		return rehomingRow{Prefix: prefix, Region: region, DryRun: dry, Names: m.GetNames(), Holds: m.GetHolds(),
+			Waits:      m.GetWaits(),
+			FromShards: append([]uint32{}, m.GetFromShards()...), UncountedShards: append([]uint32{},
+				m.GetUncountedShards()...), PauseMS: m.GetPauseMs()}, withHint(err, "mortise pin ls")
 	}
 	r, err := row(true)
 	if err != nil {
@@ -158,7 +164,8 @@ func (p *pinCommand) run(cmd *cobra.Command, op, plan, prefix, region string, se
 		}
 		r.Moved = true
 	}
-	message := fmt.Sprintf("%s are migrating to region %s; see 'mortise pin ls' for progress", describePrefix(prefix), region)
+	message := fmt.Sprintf("%s are migrating to region %s; see 'mortise pin ls' for progress",
+		describePrefix(prefix), region)
 	if r.Moved || len(r.FromShards) == 0 {
 		message = fmt.Sprintf("%s are in region %s", describePrefix(prefix), region)
 	}

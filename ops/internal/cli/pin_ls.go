@@ -112,7 +112,10 @@ suggest'.
 		pins, callers, rtts := []pinRow{}, []callersRow{}, []rttRow{}
 		var table, calls, rttTable [][]string
 		for _, s := range r.Pins {
-			p := pinRow{s.Pin.Prefix, s.Pin.Region, append([]string{}, s.Pin.Fallbacks...), s.Pin.Automatic, s.Pin.Actor, s.Pin.Reason, append([]uint32{}, s.MisplacedShards...)}
+			p := pinRow{
+				s.Pin.Prefix, s.Pin.Region, append([]string{}, s.Pin.Fallbacks...), s.Pin.Automatic, s.Pin.Actor,
+				s.Pin.Reason, append([]uint32{}, s.MisplacedShards...),
+			}
 			pins = append(pins, p)
 			auto, left := "no", "-"
 			if p.Automatic {
@@ -121,7 +124,9 @@ suggest'.
 			if len(p.MisplacedShards) > 0 {
 				left = formatShards(p.MisplacedShards)
 			}
-			table = append(table, []string{shellQuote(p.Prefix), p.Region, formatList(p.Fallbacks), auto, left, orDash(p.Actor), orDash(p.Reason)})
+			table = append(table, []string{
+				shellQuote(p.Prefix), p.Region, formatList(p.Fallbacks), auto, left, orDash(p.Actor), orDash(p.Reason),
+			})
 		}
 		for _, c := range r.Callers {
 			of := callersRow{c.Prefix, c.Region, []callerRow{}}
@@ -131,7 +136,8 @@ suggest'.
 				if i > 0 {
 					cells = []string{"", ""}
 				}
-				calls = append(calls, append(cells, f.Region, formatRate(f.Acquires), formatMicros(f.P50Us), formatMicros(f.P99Us)))
+				calls = append(calls, append(cells, f.Region, formatRate(f.Acquires), formatMicros(f.P50Us),
+					formatMicros(f.P99Us)))
 			}
 			callers = append(callers, of)
 		}

@@ -44,7 +44,9 @@ func ownersOutside(m *placementv1.Map, prefix, region string) (ids []uint32) {
 // planPromotion plans a promotion to region or, if that is empty, to the first reachable fallback. It fails if
 // the old home is still available, because a migration then avoids the data loss.
 func planPromotion(st *placementv1.ClusterStatusResponse, prefix, region string) (promotionRow, error) {
-	r := promotionRow{Prefix: prefix, Region: region, FromShards: []uint32{}, FromRegions: []string{}, UnreachableNodes: []string{}}
+	r := promotionRow{
+		Prefix: prefix, Region: region, FromShards: []uint32{}, FromRegions: []string{}, UnreachableNodes: []string{},
+	}
 	p := pinOf(st.Map, prefix)
 	if p == nil {
 		return r, noPin(prefix)
@@ -57,21 +59,29 @@ func planPromotion(st *placementv1.ClusterStatusResponse, prefix, region string)
 		r.Region = p.Fallbacks[i]
 	}
 	if r.Region == "" && reachable(p.Region) {
-		return r, &Error{Kind: Failed, Err: fmt.Errorf("%s are in region %s, which is reachable; migrate them instead, without data loss", describePrefix(prefix), p.Region),
+		return r, &Error{Kind: Failed,
+			Err: fmt.Errorf("%s are in region %s, which is reachable; migrate them instead, without data loss",
+				describePrefix(prefix), p.Region),
 			Next: "mortise pin set " + shellQuote(prefix) + " REGION"}
 	}
 	if r.Region == "" {
-		return r, usagef("mortise pin promote "+shellQuote(prefix)+" REGION", "the pin for %s has no reachable fallback; specify a region", shellQuote(prefix))
+		return r, usagef("mortise pin promote "+shellQuote(prefix)+" REGION",
+			"the pin for %s has no reachable fallback; specify a region", shellQuote(prefix))
 	}
 	if err := checkRegion(st.Map, r.Region); err != nil {
 		return r, err
 	}
 	have := ownersOutside(st.Map, prefix, r.Region)
 	if len(have) == 0 {
-		return r, &Error{Kind: Failed, Err: fmt.Errorf("%s are already in region %s", describePrefix(prefix), r.Region), Next: "mortise pin ls"}
+		return r, &Error{
+			Kind: Failed, Err: fmt.Errorf("%s are already in region %s", describePrefix(prefix), r.Region),
+			Next: "mortise pin ls",
+		}
 	}
 	if all[0].Leader == "" {
-		return r, &Error{Kind: Unreachable, Err: errors.New("promotion requires the meta shard, which has no leader; if it has permanently lost quorum, recover it first"),
+		return r, &Error{Kind: Unreachable,
+			Err: errors.New("promotion requires the meta shard, which has no leader; if it has permanently lost " +
+				"quorum, recover it first"),
 			Next: "mortise recover --shard 0"}
 	}
 	available := map[string]bool{}
@@ -88,7 +98,9 @@ func planPromotion(st *placementv1.ClusterStatusResponse, prefix, region string)
 	}
 	if len(r.FromShards) == 0 {
 		i := slices.IndexFunc(all, func(s shardRow) bool { return slices.Contains(have, s.ID) })
-		return r, &Error{Kind: Failed, Err: fmt.Errorf("%s are in region %s, which is reachable; migrate them instead, without data loss", describePrefix(prefix), all[i].Region),
+		return r, &Error{Kind: Failed,
+			Err: fmt.Errorf("%s are in region %s, which is reachable; migrate them instead, without data loss",
+				describePrefix(prefix), all[i].Region),
 			Next: "mortise pin set " + shellQuote(prefix) + " " + shellQuote(r.Region)}
 	}
 	for _, n := range nodes {
@@ -109,7 +121,8 @@ If these nodes can be restarted or reconnected, do that instead: it loses no dat
 WARNING: promoting region %s discards all holders and waiters of these locks. A lock can
 have two holders until the old holder's lease expires, and waiters must retry. New fencing
 tokens exceed all old ones, so stores that check tokens will reject the old holders.`,
-		describePrefix(r.Prefix), formatList(r.FromRegions), len(r.UnreachableNodes), r.Nodes, strings.Join(r.UnreachableNodes, ", "), r.Region)
+		describePrefix(r.Prefix), formatList(r.FromRegions), len(r.UnreachableNodes), r.Nodes,
+		strings.Join(r.UnreachableNodes, ", "), r.Region)
 }
 
 func newPinPromote(a *app) *cobra.Command {
@@ -120,7 +133,8 @@ func newPinPromote(a *app) *cobra.Command {
 		Short: "Fail over a pin after permanent loss of its home region (unsafe)",
 		Long: example(`
 			mortise pin promote ledger/ --dry-run        # preview the data loss
-			mortise pin promote ledger/ us --reason flood`) + `Assigns a pin's locks to REGION, or to its first reachable fallback, after the home
+			mortise pin promote ledger/ us --reason flood`) +
+			`Assigns a pin's locks to REGION, or to its first reachable fallback, after the home
 region is permanently lost. Locks are not replicated across regions, so all their
 holders and waiters are discarded. Each pin is promoted separately.
 
@@ -137,7 +151,8 @@ Asks for confirmation and then for the cluster ID. In scripts, pass --yes and
 ` + exitCodesHelp(66, 69),
 		Args: func(cmd *cobra.Command, args []string) error {
 			if len(args) < 1 || len(args) > 2 {
-				return usagef(cmd.CommandPath()+" --help", "%s takes a prefix and an optional region, got %s", cmd.CommandPath(), plural(len(args), "argument"))
+				return usagef(cmd.CommandPath()+" --help", "%s takes a prefix and an optional region, got %s",
+					cmd.CommandPath(), plural(len(args), "argument"))
 			}
 			return nil
 		},
@@ -169,15 +184,19 @@ Asks for confirmation and then for the cluster ID. In scripts, pass --yes and
 		if err := a.confirm(cmd, yes, r.String()); err != nil {
 			return err
 		}
-		if err := a.confirmCluster(cmd, st.Map.ClusterId, cluster, "mortise pin promote "+shellQuote(prefix)+" --dry-run"); err != nil {
+		if err := a.confirmCluster(cmd, st.Map.ClusterId, cluster, "mortise pin promote "+shellQuote(prefix)+
+			" --dry-run"); err != nil {
 			return err
 		}
-		done, err := a.promote(cmd.Context(), op, &placementv1.PromotePinRequest{Prefix: prefix, Region: r.Region, Actor: currentUser(), Reason: reason})
+		done, err := a.promote(cmd.Context(), op, &placementv1.PromotePinRequest{
+			Prefix: prefix, Region: r.Region, Actor: currentUser(), Reason: reason,
+		})
 		if err != nil {
 			return withHint(err, "mortise cluster status")
 		}
 		r.Region, r.FromShards = done.Region, append([]uint32{}, done.FromShards...)
-		return a.printResult(r, fmt.Sprintf("%s are now served by region %s; their state on %s was discarded", describePrefix(prefix), r.Region, formatShards(r.FromShards)))
+		return a.printResult(r, fmt.Sprintf("%s are now served by region %s; their state on %s was discarded",
+			describePrefix(prefix), r.Region, formatShards(r.FromShards)))
 	}
 	return c
 }
@@ -187,10 +206,13 @@ const promoteRetryTimeout = 15 * time.Second
 
 // promote requests the promotion, and retries while the server rejects it because the old region's last
 // heartbeat is too recent.
-func (a *app) promote(ctx context.Context, op string, q *placementv1.PromotePinRequest) (*placementv1.PromotePinResponse, error) {
+func (a *app) promote(
+	ctx context.Context, op string, q *placementv1.PromotePinRequest,
+) (*placementv1.PromotePinResponse, error) {
 	for end, reported := time.Now().Add(promoteRetryTimeout), false; ; reported = true {
 		var rpcErr error
-		r, err := callPlacement(ctx, a, op, q, func(c placementv1.PlacementServiceClient, ctx context.Context, q *placementv1.PromotePinRequest, o ...grpc.CallOption) (r *placementv1.PromotePinResponse, _ error) {
+		r, err := callPlacement(ctx, a, op, q, func(c placementv1.PlacementServiceClient, ctx context.Context,
+			q *placementv1.PromotePinRequest, o ...grpc.CallOption) (r *placementv1.PromotePinResponse, _ error) {
 			r, rpcErr = c.PromotePin(ctx, q, o...)
 			return r, rpcErr
 		})

@@ -19,7 +19,8 @@ func newPinSet(a *app) *cobra.Command {
 			mortise pin set ledger/ us --dry-run
 			mortise pin set ledger/ us --wait --reason audit
 			mortise pin set ledger/ us --fallback eu,ap  # candidates for promotion
-			mortise pin set "" eu                        # change the default home region`) + `Sets the home region of locks whose names start with PREFIX, and migrates them
+			mortise pin set "" eu                        # change the default home region`) +
+			`Sets the home region of locks whose names start with PREFIX, and migrates them
 online. Holders keep their locks and fencing tokens, and waiters keep their queue
 positions. Before asking for confirmation, shows the number of locks and the
 estimated pause per lock. The old region serves each lock until it has migrated.
@@ -37,7 +38,8 @@ hour.
 	p.add(c)
 	a.complete(c, a.activePrefixes, a.regions)
 	f := c.Flags()
-	f.StringSliceVar(&fallbacks, "fallback", nil, "regions to promote if the home is permanently lost, in order of preference")
+	f.StringSliceVar(&fallbacks, "fallback", nil,
+		"regions to promote if the home is permanently lost, in order of preference")
 	f.BoolVar(&automatic, "automatic", false, "let the cluster change the home region based on traffic")
 	a.completeFlag(c, "fallback", a.regions)
 	c.RunE = func(cmd *cobra.Command, args []string) error {
@@ -82,7 +84,8 @@ func newPinRm(a *app) *cobra.Command {
 	c := &cobra.Command{
 		Use:   "rm PREFIX",
 		Short: "Remove a pin",
-		Long: example("mortise pin rm ledger/ --dry-run") + `Removes the pin for a prefix. Its locks migrate to the home region of the longest
+		Long: example("mortise pin rm ledger/ --dry-run") +
+			`Removes the pin for a prefix. Its locks migrate to the home region of the longest
 remaining pin that matches, as with 'mortise pin set'. The default pin, "", cannot
 be removed.
 ` + exitCodesHelp(66, 69),
@@ -105,7 +108,8 @@ be removed.
 		}
 		next := placement.PinOf(m, prefix[:len(prefix)-1]) // the longest remaining pin that matches
 		q := &placementv1.RemovePinRequest{Prefix: prefix, Actor: currentUser(), Reason: p.reason}
-		plan := fmt.Sprintf("this will remove the pin for %s; its locks will inherit region %s from the pin for %s", shellQuote(prefix), next.Region, shellQuote(next.Prefix))
+		plan := fmt.Sprintf("this will remove the pin for %s; its locks will inherit region %s from the pin for %s",
+			shellQuote(prefix), next.Region, shellQuote(next.Prefix))
 		return p.run(cmd, op, plan, prefix, next.Region, func(dry bool) (*placementv1.Rehoming, error) {
 			q.DryRun = dry
 			r, err := callPlacement(cmd.Context(), a, op, q, placementv1.PlacementServiceClient.RemovePin)

@@ -31,7 +31,8 @@ func newPinSuggest(a *app) *cobra.Command {
 	c := &cobra.Command{
 		Use:   "suggest",
 		Short: "Suggest home regions that would reduce latency",
-		Long: example("mortise pin suggest") + `Suggests home regions from the last minute's traffic and the measured round-trip
+		Long: example("mortise pin suggest") +
+			`Suggests home regions from the last minute's traffic and the measured round-trip
 times, largest gain first. Each row shows the current and projected mean acquire
 latency, the acquires per second that would become faster and slower, and the
 command that applies the suggestion.
@@ -51,14 +52,23 @@ nothing; the cluster applies suggestions only to pins set with --automatic.
 		var table [][]string
 		for _, s := range r.Suggestions {
 			do := "mortise pin set " + shellQuote(s.Prefix) + " " + shellQuote(s.ToRegion)
-			rows = append(rows, suggestionRow{s.Prefix, s.FromRegion, s.ToRegion, s.CurrentLatencyMs, s.ProjectedLatencyMs, s.FasterRate, s.SlowerRate, s.Text, do})
-			table = append(table, []string{shellQuote(s.Prefix), s.FromRegion, formatMicros(uint64(1000 * s.CurrentLatencyMs)), formatMicros(uint64(1000 * s.ProjectedLatencyMs)), formatRate(s.FasterRate), formatRate(s.SlowerRate), do})
+			rows = append(rows, suggestionRow{
+				s.Prefix, s.FromRegion, s.ToRegion, s.CurrentLatencyMs, s.ProjectedLatencyMs, s.FasterRate,
+				s.SlowerRate, s.Text, do,
+			})
+			table = append(table, []string{
+				shellQuote(s.Prefix), s.FromRegion, formatMicros(uint64(1000 * s.CurrentLatencyMs)),
+				formatMicros(uint64(1000 * s.ProjectedLatencyMs)), formatRate(s.FasterRate), formatRate(s.SlowerRate),
+				do,
+			})
 		}
 		if len(rows) == 0 && a.output != "json" {
-			_, err := fmt.Fprintln(a.Out, "no suggestions: no other home region would reduce latency for current traffic")
+			_, err := fmt.Fprintln(a.Out,
+				"no suggestions: no other home region would reduce latency for current traffic")
 			return err
 		}
-		return a.print(suggestionList{Suggestions: rows}, "PREFIX HOME LATENCY PROJECTED FASTER/S SLOWER/S COMMAND", table)
+		return a.print(suggestionList{Suggestions: rows}, "PREFIX HOME LATENCY PROJECTED FASTER/S SLOWER/S COMMAND",
+			table)
 	}
 	return a.watchable(c)
 }

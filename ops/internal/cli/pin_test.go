@@ -20,7 +20,10 @@ func newFakeRegions(t *testing.T, lost string) *fakePlacement {
 	var nodes []placement.NodeInfo
 	for i := range 6 {
 		name := "n" + string(rune('1'+i))
-		nodes = append(nodes, placement.NodeInfo{Name: name, Address: name + ":7422", GatewayAddress: name + ":7420", Region: []string{"eu", "us"}[i/3], Zone: "abcabc"[i : i+1]})
+		nodes = append(nodes, placement.NodeInfo{
+			Name: name, Address: name + ":7422", GatewayAddress: name + ":7420", Region: []string{"eu", "us"}[i/3],
+			Zone: "abcabc"[i : i+1],
+		})
 	}
 	m, err := placement.InitialMap("1f2e3d4c"+strings.Repeat("0", 24), nodes, 2, 0)
 	if err != nil {
@@ -28,7 +31,8 @@ func newFakeRegions(t *testing.T, lost string) *fakePlacement {
 	}
 	m.NextOperatorId = 17
 	f := &fakePlacement{m: m, lost: lost}
-	if _, err := f.rehome(false, "jobs/", placement.SetPin{Prefix: "jobs/", Region: "us", Fallbacks: []string{"eu"}, Automatic: new(true), Actor: "alice", Reason: "audit"}); err != nil {
+	if _, err := f.rehome(false, "jobs/", placement.SetPin{Prefix: "jobs/", Region: "us", Fallbacks: []string{"eu"},
+		Automatic: new(true), Actor: "alice", Reason: "audit"}); err != nil {
 		t.Fatal(err)
 	}
 	for f.next != nil {
@@ -37,7 +41,9 @@ func newFakeRegions(t *testing.T, lost string) *fakePlacement {
 	return f
 }
 
-func (f *fakePlacement) ClusterStatus(context.Context, *placementv1.ClusterStatusRequest) (*placementv1.ClusterStatusResponse, error) {
+func (f *fakePlacement) ClusterStatus(
+	context.Context, *placementv1.ClusterStatusRequest,
+) (*placementv1.ClusterStatusResponse, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	st := &placementv1.ClusterStatusResponse{Map: proto.CloneOf(f.m)}
@@ -90,8 +96,10 @@ func (f *fakePlacement) migrateNext() {
 	}
 	x := misplaced[0]
 	from, to := f.m.Shards[x.Shard], f.m.Shards[placement.Homes(f.m, x.Region)[0].Shard]
-	f.m.Migrations = []*placementv1.Migration{{Id: f.m.NextOperatorId, Kind: placementv1.MigrationKind_MIGRATION_KIND_HOME, FromShard: from.Id, ToShard: to.Id,
-		Names: placement.EncodeSelectors(x.Names), Actor: x.Pin.Actor, Reason: x.Pin.Reason, StartedUnixMs: 1790000000123}}
+	f.m.Migrations = []*placementv1.Migration{{Id: f.m.NextOperatorId,
+		Kind: placementv1.MigrationKind_MIGRATION_KIND_HOME, FromShard: from.Id, ToShard: to.Id,
+		Names: placement.EncodeSelectors(x.Names), Actor: x.Pin.Actor, Reason: x.Pin.Reason,
+		StartedUnixMs: 1790000000123}}
 	f.m.NextOperatorId++
 	f.next = func() {
 		for _, s := range x.Names {
@@ -113,20 +121,26 @@ func (f *fakePlacement) SetPin(_ context.Context, q *placementv1.SetPinRequest) 
 	return &placementv1.SetPinResponse{MapGeneration: f.m.Generation, Moves: moves}, err
 }
 
-func (f *fakePlacement) RemovePin(_ context.Context, q *placementv1.RemovePinRequest) (*placementv1.RemovePinResponse, error) {
+func (f *fakePlacement) RemovePin(
+	_ context.Context, q *placementv1.RemovePinRequest,
+) (*placementv1.RemovePinResponse, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	moves, err := f.rehome(q.DryRun, q.Prefix, placement.RemovePin{Prefix: q.Prefix})
 	return &placementv1.RemovePinResponse{MapGeneration: f.m.Generation, Moves: moves}, err
 }
 
-func (f *fakePlacement) PromotePin(_ context.Context, q *placementv1.PromotePinRequest) (*placementv1.PromotePinResponse, error) {
+func (f *fakePlacement) PromotePin(
+	_ context.Context, q *placementv1.PromotePinRequest,
+) (*placementv1.PromotePinResponse, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if f.failures--; f.failures >= 0 {
 		return nil, status.Error(codes.FailedPrecondition, "region us sent a heartbeat too recently")
 	}
-	return &placementv1.PromotePinResponse{MapGeneration: f.m.Generation + 1, Region: q.Region, FromShards: ownersOutside(f.m, q.Prefix, q.Region)}, nil
+	return &placementv1.PromotePinResponse{
+		MapGeneration: f.m.Generation + 1, Region: q.Region, FromShards: ownersOutside(f.m, q.Prefix, q.Region),
+	}, nil
 }
 
 func (f *fakePlacement) ListPins(context.Context, *placementv1.ListPinsRequest) (*placementv1.ListPinsResponse, error) {
@@ -137,17 +151,31 @@ func (f *fakePlacement) ListPins(context.Context, *placementv1.ListPinsRequest) 
 	}
 	r := &placementv1.ListPinsResponse{}
 	for _, p := range f.m.Pins {
-		r.Pins = append(r.Pins, &placementv1.PinStatus{Pin: proto.CloneOf(p), MisplacedShards: misplacedShards(f.m, p.Prefix)})
+		r.Pins = append(r.Pins, &placementv1.PinStatus{
+			Pin: proto.CloneOf(p), MisplacedShards: misplacedShards(f.m, p.Prefix),
+		})
 	}
 	if f.lost != "" {
 		return r, nil
 	}
 	r.Callers = []*placementv1.PrefixCallers{
-		{Prefix: "ledger/", Region: "eu", From: []*placementv1.RegionCallers{{Region: "eu", Acquires: 4, P50Us: 1240, P99Us: 8000}, {Region: "us", Acquires: 120, ErrorBound: 2, P50Us: 82_345, P99Us: 95_000}}},
+		{
+			Prefix: "ledger/", Region: "eu", From: []*placementv1.RegionCallers{
+				{Region: "eu", Acquires: 4, P50Us: 1240, P99Us: 8000}, {
+					Region: "us", Acquires: 120, ErrorBound: 2, P50Us: 82_345, P99Us: 95_000,
+				},
+			},
+		},
 		{Prefix: "it's/", Region: "eu", From: []*placementv1.RegionCallers{{Region: "us", Acquires: 1}}}}
 	r.Rtts = []*placementv1.RegionPairRTT{{FromRegion: "eu", ToRegion: "us", RttUs: 80_100}}
-	r.Suggestions = []*placementv1.PinSuggestion{{Prefix: "ledger/", FromRegion: "eu", ToRegion: "us", FasterRate: 120, SlowerRate: 4, CurrentLatencyMs: 79.7, ProjectedLatencyMs: 3.8, Text: "summary"},
-		{Prefix: "it's/", FromRegion: "eu", ToRegion: "us", FasterRate: 1, CurrentLatencyMs: 80, ProjectedLatencyMs: 1.2, Text: "summary"}}
+	r.Suggestions = []*placementv1.PinSuggestion{{
+		Prefix: "ledger/", FromRegion: "eu", ToRegion: "us", FasterRate: 120, SlowerRate: 4, CurrentLatencyMs: 79.7,
+		ProjectedLatencyMs: 3.8, Text: "summary",
+	},
+		{
+			Prefix: "it's/", FromRegion: "eu", ToRegion: "us", FasterRate: 1, CurrentLatencyMs: 80,
+			ProjectedLatencyMs: 1.2, Text: "summary",
+		}}
 	return r, nil
 }
 
@@ -172,10 +200,13 @@ func TestPinsWithoutTheMetaShard(t *testing.T) {
 
 func TestPinsAreCompleted(t *testing.T) {
 	env := servePlacement(t, newFakeRegions(t, ""))
-	for line, want := range map[string]string{"pin set |": "ledger/ it's/", "pin set ledger/ |": "eu us", "pin rm |": "jobs/", "pin promote jobs/ |": "eu us",
+	for line, want := range map[string]string{"pin set |": "ledger/ it's/", "pin set ledger/ |": "eu us",
+		"pin rm |": "jobs/", "pin promote jobs/ |": "eu us",
 		"pin set a b --fallback |": "eu us", "node ls --region |": "eu us", "pin rm jobs/ |": ""} {
-		s := run(t, env, append(append([]string{"__complete"}, strings.Fields(strings.TrimSuffix(line, "|"))...), "")...)
-		if got, _, _ := strings.Cut(strings.Join(strings.Fields(s.out), " "), ":"); s.err != nil || strings.TrimSpace(got) != want {
+		s := run(t, env, append(append([]string{"__complete"}, strings.Fields(strings.TrimSuffix(line, "|"))...),
+			"")...)
+		if got, _, _ := strings.Cut(strings.Join(strings.Fields(s.out), " "), ":"); s.err != nil ||
+			strings.TrimSpace(got) != want {
 			t.Errorf("%s: got %q, %v, want %q", line, got, s.err, want)
 		}
 	}

@@ -16,7 +16,10 @@ import (
 
 // callPlacement calls an RPC that the meta shard's leader serves. It retries until the request timeout while the
 // meta shard has no leader.
-func callPlacement[Q, R any](ctx context.Context, a *app, op string, q Q, send func(placementv1.PlacementServiceClient, context.Context, Q, ...grpc.CallOption) (R, error)) (R, error) {
+func callPlacement[Q, R any](
+	ctx context.Context, a *app, op string, q Q,
+	send func(placementv1.PlacementServiceClient, context.Context, Q, ...grpc.CallOption) (R, error),
+) (R, error) {
 	end := time.Now().Add(a.timeout)
 	for {
 		var rpcErr error
@@ -24,7 +27,8 @@ func callPlacement[Q, R any](ctx context.Context, a *app, op string, q Q, send f
 			r, rpcErr = send(placementv1.NewPlacementServiceClient(cc), ctx, q)
 			return r, rpcErr
 		})
-		again := status.Code(rpcErr) == codes.Unavailable && isGatewayMessage(status.Convert(rpcErr).Message()) && !needsInit(rpcErr)
+		again := status.Code(rpcErr) == codes.Unavailable && isGatewayMessage(status.Convert(rpcErr).Message()) &&
+			!needsInit(rpcErr)
 		if !again || time.Now().Add(pollInterval).After(end) {
 			return r, err
 		}
@@ -43,7 +47,8 @@ type placementState struct {
 // placement fetches the driver's status, then waits up to the request timeout for a map that is at least as
 // recent.
 func (a *app) placement(ctx context.Context, op string) (placementState, error) {
-	st, err := callPlacement(ctx, a, op, &placementv1.PlacementStatusRequest{}, placementv1.PlacementServiceClient.PlacementStatus)
+	st, err := callPlacement(ctx, a, op, &placementv1.PlacementStatusRequest{},
+		placementv1.PlacementServiceClient.PlacementStatus)
 	if err != nil {
 		return placementState{}, err
 	}

@@ -43,7 +43,9 @@ type fakePlacement struct {
 func newFakePlacement() *fakePlacement {
 	f := &fakePlacement{m: &placementv1.Map{ClusterId: "c1", Generation: 7, NextOperatorId: 17}}
 	for id := uint64(1); id <= 4; id++ {
-		f.m.Nodes = append(f.m.Nodes, &placementv1.Node{Id: id, Name: "n" + string(rune('0'+id)), Region: "main", Zone: "abca"[id-1 : id]})
+		f.m.Nodes = append(f.m.Nodes, &placementv1.Node{
+			Id: id, Name: "n" + string(rune('0'+id)), Region: "main", Zone: "abca"[id-1 : id],
+		})
 	}
 	for id := range uint32(3) {
 		s := &placementv1.Shard{Id: id, Region: "main"}
@@ -73,14 +75,18 @@ func (f *fakePlacement) GetMap(context.Context, *placementv1.GetMapRequest) (*pl
 	return &placementv1.GetMapResponse{Map: proto.CloneOf(f.m)}, nil
 }
 
-func (f *fakePlacement) PlacementStatus(context.Context, *placementv1.PlacementStatusRequest) (*placementv1.PlacementStatusResponse, error) {
+func (f *fakePlacement) PlacementStatus(
+	context.Context, *placementv1.PlacementStatusRequest,
+) (*placementv1.PlacementStatusResponse, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if f.failures--; f.failures >= 0 {
 		return nil, status.Error(codes.Unavailable, "the meta shard has no leader")
 	}
-	r := &placementv1.PlacementStatusResponse{LeaderNode: 1, LeaderUptimeMs: 90_000, MapGeneration: f.m.Generation, Events: slices.Clone(f.events),
-		Balance: &placementv1.Balance{PausedBy: f.m.Balance.GetPausedBy(), PauseReason: f.m.Balance.GetPauseReason(), ReplaceAfterMs: max(f.m.Balance.GetReplaceAfterMs(), 600_000), MaxIncomingPerNode: 2, MaxOperators: 32,
+	r := &placementv1.PlacementStatusResponse{LeaderNode: 1, LeaderUptimeMs: 90_000, MapGeneration: f.m.Generation,
+		Events: slices.Clone(f.events),
+		Balance: &placementv1.Balance{PausedBy: f.m.Balance.GetPausedBy(), PauseReason: f.m.Balance.GetPauseReason(),
+			ReplaceAfterMs: max(f.m.Balance.GetReplaceAfterMs(), 600_000), MaxIncomingPerNode: 2, MaxOperators: 32,
 			Replicas: 5},
 		Notes: []string{"repair: n9 is dead"}}
 	for _, n := range f.m.Nodes {
@@ -99,10 +105,15 @@ func (f *fakePlacement) PlacementStatus(context.Context, *placementv1.PlacementS
 		r.Nodes = append(r.Nodes, p)
 	}
 	for _, o := range f.m.Operators {
-		r.Operators = append(r.Operators, &placementv1.OperatorStatus{Operator: proto.CloneOf(o), FromNodes: []uint64{1}, ToNodes: []uint64{4}, Step: "catching up", CaughtUpPercent: 45, LagEntries: 1200})
+		r.Operators = append(r.Operators, &placementv1.OperatorStatus{
+			Operator: proto.CloneOf(o), FromNodes: []uint64{1}, ToNodes: []uint64{4}, Step: "catching up",
+			CaughtUpPercent: 45, LagEntries: 1200,
+		})
 	}
 	for _, h := range f.m.Migrations {
-		r.Migrations = append(r.Migrations, &placementv1.MigrationStatus{Migration: proto.CloneOf(h), Step: "migrating", NamesMoved: 30, Names: 40})
+		r.Migrations = append(r.Migrations, &placementv1.MigrationStatus{
+			Migration: proto.CloneOf(h), Step: "migrating", NamesMoved: 30, Names: 40,
+		})
 	}
 	if f.next != nil {
 		f.step()
@@ -118,7 +129,9 @@ func (f *fakePlacement) step() {
 	f.m.Generation++
 }
 
-func (f *fakePlacement) SetNodeState(_ context.Context, q *placementv1.SetNodeStateRequest) (*placementv1.SetNodeStateResponse, error) {
+func (f *fakePlacement) SetNodeState(
+	_ context.Context, q *placementv1.SetNodeStateRequest,
+) (*placementv1.SetNodeStateResponse, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	n := nodeNamed(f.m, "n"+string(rune('0'+q.Node)))
@@ -146,11 +159,14 @@ func (f *fakePlacement) SetNodeState(_ context.Context, q *placementv1.SetNodeSt
 	return &placementv1.SetNodeStateResponse{MapGeneration: f.m.Generation}, nil
 }
 
-func (f *fakePlacement) UpdateBalance(_ context.Context, q *placementv1.UpdateBalanceRequest) (*placementv1.UpdateBalanceResponse, error) {
+func (f *fakePlacement) UpdateBalance(
+	_ context.Context, q *placementv1.UpdateBalanceRequest,
+) (*placementv1.UpdateBalanceResponse, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	b := &placementv1.Balance{ReplaceAfterMs: max(q.GetReplaceAfterMs(), 600_000), MaxIncomingPerNode: 2, MaxOperators: 32,
-		Replicas: 5}
+	b := &placementv1.Balance{ReplaceAfterMs: max(q.GetReplaceAfterMs(), 600_000), MaxIncomingPerNode: 2,
+		MaxOperators: 32,
+		Replicas:     5}
 	if q.GetPausedBy() != "" {
 		b.PausedBy, b.PauseReason = "alice", q.GetPauseReason()
 	}
@@ -160,7 +176,10 @@ func (f *fakePlacement) UpdateBalance(_ context.Context, q *placementv1.UpdateBa
 }
 
 func (f *fakePlacement) begin(shard uint32, by string) uint64 {
-	o := &placementv1.Operator{Id: f.m.NextOperatorId, Kind: placementv1.OperatorKind_OPERATOR_KIND_MOVE, Shard: shard, Actor: by, Reason: "because", StartedUnixMs: 1790000000123}
+	o := &placementv1.Operator{
+		Id: f.m.NextOperatorId, Kind: placementv1.OperatorKind_OPERATOR_KIND_MOVE, Shard: shard, Actor: by,
+		Reason: "because", StartedUnixMs: 1790000000123,
+	}
 	f.m.Operators = []*placementv1.Operator{o}
 	f.m.NextOperatorId++
 	f.m.Generation++
@@ -169,7 +188,9 @@ func (f *fakePlacement) begin(shard uint32, by string) uint64 {
 
 // MoveReplica starts a move that succeeds if its target is n4 and is cancelled otherwise. A move of the meta
 // shard runs until CancelOperator.
-func (f *fakePlacement) MoveReplica(_ context.Context, q *placementv1.MoveReplicaRequest) (*placementv1.MoveReplicaResponse, error) {
+func (f *fakePlacement) MoveReplica(
+	_ context.Context, q *placementv1.MoveReplicaRequest,
+) (*placementv1.MoveReplicaResponse, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if q.FromNode == q.ToNode {
@@ -191,7 +212,9 @@ func (f *fakePlacement) MoveReplica(_ context.Context, q *placementv1.MoveReplic
 	return &placementv1.MoveReplicaResponse{Operator: id}, nil
 }
 
-func (f *fakePlacement) CancelOperator(_ context.Context, q *placementv1.CancelOperatorRequest) (*placementv1.CancelOperatorResponse, error) {
+func (f *fakePlacement) CancelOperator(
+	_ context.Context, q *placementv1.CancelOperatorRequest,
+) (*placementv1.CancelOperatorResponse, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.next = func() {
@@ -201,19 +224,36 @@ func (f *fakePlacement) CancelOperator(_ context.Context, q *placementv1.CancelO
 	return &placementv1.CancelOperatorResponse{}, nil
 }
 
-func (f *fakePlacement) PlanBalance(context.Context, *placementv1.PlanBalanceRequest) (*placementv1.PlanBalanceResponse, error) {
+func (f *fakePlacement) PlanBalance(
+	context.Context, *placementv1.PlanBalanceRequest,
+) (*placementv1.PlanBalanceResponse, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.plan = f.m.Generation
-	return &placementv1.PlanBalanceResponse{Id: "7-1", MapGeneration: f.plan, Notes: []string{"repair: n9 is dead"}, Changes: []*placementv1.PlannedChange{
-		{Kind: placementv1.PlannedKind_PLANNED_KIND_CANCEL, Shard: 2, Operator: 16, Rule: "stale", Reason: "n3 is decommissioning"},
-		{Kind: placementv1.PlannedKind_PLANNED_KIND_LEADER, Shard: 2, FromNodes: []uint64{2}, ToNodes: []uint64{1}, Rule: "balance", Reason: "n2 leads more than others", Effect: "n2 400/s less"},
-		{Kind: placementv1.PlannedKind_PLANNED_KIND_MEMBERS, Shard: 1, FromNodes: []uint64{1}, ToNodes: []uint64{4}, Rule: "balance", Reason: "n4 is empty"},
-		{Kind: placementv1.PlannedKind_PLANNED_KIND_MIGRATION, Shard: 2, Rule: "hot-shard", Reason: "shard 2 exceeds the mean node load", Effect: "halves its load"},
-	}}, nil
+	return &placementv1.PlanBalanceResponse{Id: "7-1", MapGeneration: f.plan, Notes: []string{"repair: n9 is dead"},
+		Changes: []*placementv1.PlannedChange{
+			{
+				Kind: placementv1.PlannedKind_PLANNED_KIND_CANCEL, Shard: 2, Operator: 16, Rule: "stale",
+				Reason: "n3 is decommissioning",
+			},
+			{
+				Kind: placementv1.PlannedKind_PLANNED_KIND_LEADER, Shard: 2, FromNodes: []uint64{2},
+				ToNodes: []uint64{1}, Rule: "balance", Reason: "n2 leads more than others", Effect: "n2 400/s less",
+			},
+			{
+				Kind: placementv1.PlannedKind_PLANNED_KIND_MEMBERS, Shard: 1, FromNodes: []uint64{1},
+				ToNodes: []uint64{4}, Rule: "balance", Reason: "n4 is empty",
+			},
+			{
+				Kind: placementv1.PlannedKind_PLANNED_KIND_MIGRATION, Shard: 2, Rule: "hot-shard",
+				Reason: "shard 2 exceeds the mean node load", Effect: "halves its load",
+			},
+		}}, nil
 }
 
-func (f *fakePlacement) ApplyPlan(_ context.Context, q *placementv1.ApplyPlanRequest) (*placementv1.ApplyPlanResponse, error) {
+func (f *fakePlacement) ApplyPlan(
+	_ context.Context, q *placementv1.ApplyPlanRequest,
+) (*placementv1.ApplyPlanResponse, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	switch {
@@ -238,10 +278,20 @@ func (f *fakePlacement) Loads(_ context.Context, q *placementv1.LoadsRequest) (*
 		return &placementv1.Rates{Commands: 2 * r, Acquires: r, Waits: r / 10, Bytes: 300 * r}
 	}
 	r := &placementv1.LoadsResponse{
-		Nodes: []*placementv1.NodeLoad{{Node: 1, Recent: rates(300), Minute: rates(320), Reporting: true}, {Node: 2, Recent: rates(2000), Minute: rates(1500), Reporting: true}, {Node: 3}},
-		Shards: []*placementv1.ShardLoad{{Shard: 0, LeaderNode: 1}, {Shard: 1, LeaderNode: 2, Recent: rates(1900), Minute: rates(1400), Buckets: []float64{0, 1400}},
-			{Shard: 2, Recent: rates(200), Minute: rates(210)}, {Shard: 3, LeaderNode: 2, Recent: rates(1900), Minute: rates(1800)}},
-		Names: []*placementv1.NameLoad{{Name: "jobs", Shard: 1, Rate: 1300, ErrorBound: 20, Share: 0.93}, {Name: "a/7", Shard: 2, Rate: 180, ErrorBound: 10, Share: 0.4}, {Name: "a/8", Shard: 2, Rate: 9, Share: 0.04}},
+		Nodes: []*placementv1.NodeLoad{
+			{Node: 1, Recent: rates(300), Minute: rates(320), Reporting: true}, {Node: 2, Recent: rates(2000),
+				Minute: rates(1500), Reporting: true}, {Node: 3},
+		},
+		Shards: []*placementv1.ShardLoad{{Shard: 0, LeaderNode: 1}, {
+			Shard: 1, LeaderNode: 2, Recent: rates(1900), Minute: rates(1400), Buckets: []float64{0, 1400},
+		},
+			{Shard: 2, Recent: rates(200), Minute: rates(210)}, {
+				Shard: 3, LeaderNode: 2, Recent: rates(1900), Minute: rates(1800),
+			}},
+		Names: []*placementv1.NameLoad{
+			{Name: "jobs", Shard: 1, Rate: 1300, ErrorBound: 20, Share: 0.93}, {Name: "a/7", Shard: 2, Rate: 180,
+				ErrorBound: 10, Share: 0.4}, {Name: "a/8", Shard: 2, Rate: 9, Share: 0.04},
+		},
 	}
 	r.Names = r.Names[:min(int(q.Names), len(r.Names))]
 	return r, nil
@@ -346,7 +396,8 @@ func TestNodesAreCompleted(t *testing.T) {
 	env := servePlacement(t, newFakePlacement())
 	for _, line := range []string{"node drain ", "shard move 1 --to ", "node replace n1 --by "} {
 		var out bytes.Buffer
-		if err := Run(context.Background(), &Env{In: os.Stdin, Out: &out, Err: &bytes.Buffer{}, Environ: env}, append([]string{"__complete"}, strings.Split(line, " ")...)); err != nil {
+		if err := Run(context.Background(), &Env{In: os.Stdin, Out: &out, Err: &bytes.Buffer{}, Environ: env},
+			append([]string{"__complete"}, strings.Split(line, " ")...)); err != nil {
 			t.Fatal(err)
 		}
 		if !strings.HasPrefix(out.String(), "n1\nn2\nn3\nn4\n") {

@@ -31,7 +31,8 @@ func newRecover(a *app) *cobra.Command {
 		GroupID: "run",
 		Long: example(`
 			mortise recover                              # list the survivors; changes nothing
-			mortise recover --unsafe --reason 'host is gone'`) + `Restarts each shard that has lost quorum from its most up-to-date surviving replica.
+			mortise recover --unsafe --reason 'host is gone'`) +
+			`Restarts each shard that has lost quorum from its most up-to-date surviving replica.
 If the failed nodes can be restarted with their data, do that instead: it loses
 nothing.
 
@@ -83,7 +84,10 @@ rejoins.
 			a.logf("every shard has a reachable quorum; nothing to recover")
 		}
 		if !unsafe || len(r.lost) == 0 {
-			return a.print(recoveryPreview{ClusterID: st.Map.ClusterId, LostShards: r.lost, WithoutReplica: r.noSurvivor, UnreachableNodes: r.unreachable, Survivors: r.survivors},
+			return a.print(recoveryPreview{
+				ClusterID: st.Map.ClusterId, LostShards: r.lost, WithoutReplica: r.noSurvivor,
+				UnreachableNodes: r.unreachable, Survivors: r.survivors,
+			},
 				"SHARD NODE REPLICA LAST-TERM LAST-INDEX LEADERLESS-FOR SELECTED", r.table())
 		}
 		if err := a.confirmRecovery(cmd, st.Map.ClusterId, r, yes, cluster); err != nil {
@@ -109,7 +113,8 @@ func (a *app) confirmRecovery(cmd *cobra.Command, id string, r recoveryPlan, yes
 If these nodes can be restarted, do that instead: it loses no data.
 WARNING: each shard will restart from a single replica, on %s. Writes that did not reach
 that replica are lost, so a recently granted lock can have two holders. Never restart the
-failed nodes where they cannot reach the recovered cluster.`, formatRanges(r.lost), strings.Join(r.unreachable, ", "), strings.Join(on, ", "))
+failed nodes where they cannot reach the recovered cluster.`, formatRanges(r.lost), strings.Join(r.unreachable, ", "),
+		strings.Join(on, ", "))
 	if len(r.migrating) > 0 {
 		plan += fmt.Sprintf(`
 WARNING: a migration involves %s. After recovery, two shards may serve the same locks.
@@ -162,7 +167,10 @@ func (a *app) recover(ctx context.Context, r recoveryPlan, reason string) error 
 			break
 		}
 		if time.Now().After(end) {
-			return &Error{Kind: Unreachable, Err: fmt.Errorf("shards %s have no leader yet", strings.Join(waits, ", ")), Next: "mortise cluster status --wait"}
+			return &Error{
+				Kind: Unreachable, Err: fmt.Errorf("shards %s have no leader yet", strings.Join(waits, ", ")),
+				Next: "mortise cluster status --wait",
+			}
 		}
 		if err := a.sleep(ctx, pollInterval/10); err != nil {
 			return err
@@ -171,10 +179,14 @@ func (a *app) recover(ctx context.Context, r recoveryPlan, reason string) error 
 	if len(r.noSurvivor) > 0 {
 		return a.noSurvivorError(r)
 	}
-	return a.printResult(recoveryResult{Recovered: r.best()}, plural(len(r.best()), "shard")+" recovered with one replica each; the cluster will add replicas as nodes allow")
+	return a.printResult(recoveryResult{Recovered: r.best()}, plural(len(r.best()), "shard")+
+		" recovered with one replica each; the cluster will add replicas as nodes allow")
 }
 
 // noSurvivorError returns the error for shards without a reachable replica.
 func (a *app) noSurvivorError(r recoveryPlan) error {
-	return &Error{Kind: Unreachable, Err: errors.New("no reachable replica of " + formatShards(r.noSurvivor)), Next: "start a node that has a replica, or see docs/operations.md"}
+	return &Error{
+		Kind: Unreachable, Err: errors.New("no reachable replica of " + formatShards(r.noSurvivor)),
+		Next: "start a node that has a replica, or see docs/operations.md",
+	}
 }

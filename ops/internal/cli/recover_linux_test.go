@@ -16,7 +16,9 @@ type lossyCluster struct {
 	recovered []uint64
 }
 
-func (l *lossyCluster) RecoverShards(_ context.Context, q *placementv1.RecoverShardsRequest) (*placementv1.RecoverShardsResponse, error) {
+func (l *lossyCluster) RecoverShards(
+	_ context.Context, q *placementv1.RecoverShardsRequest,
+) (*placementv1.RecoverShardsResponse, error) {
 	for _, s := range q.Survivors {
 		l.recovered = append(l.recovered, s.Replica)
 	}

@@ -55,7 +55,10 @@ func planRecovery(st *placementv1.ClusterStatusResponse) recoveryPlan {
 				if x.Role != "LEARNER" {
 					reachable++
 				}
-				rows = append(rows, survivorRow{Shard: s.Id, Node: nodeName(st.Map, rep.Node), Replica: rep.Id, LastTerm: x.LastTerm, LastIndex: x.LastIndex, LeaderlessMS: x.LeaderlessMs})
+				rows = append(rows, survivorRow{
+					Shard: s.Id, Node: nodeName(st.Map, rep.Node), Replica: rep.Id, LastTerm: x.LastTerm,
+					LastIndex: x.LastIndex, LeaderlessMS: x.LeaderlessMs,
+				})
 			}
 		}
 		if reachable > voters/2 {
@@ -86,11 +89,15 @@ func (r recoveryPlan) only(shards []uint32) (recoveryPlan, error) {
 	}
 	for _, id := range shards {
 		if !slices.Contains(r.lost, id) {
-			return r, &Error{Kind: Failed, Err: fmt.Errorf("shard %d has a reachable quorum and needs no recovery", id), Next: fmt.Sprintf("mortise shard show %d", id)}
+			return r, &Error{
+				Kind: Failed, Err: fmt.Errorf("shard %d has a reachable quorum and needs no recovery", id),
+				Next: fmt.Sprintf("mortise shard show %d", id),
+			}
 		}
 	}
 	if slices.Contains(r.lost, 0) && !slices.Contains(shards, 0) {
-		return r, usagef("mortise recover --shard 0", "the meta shard (shard 0) has also lost quorum and must be recovered first")
+		return r, usagef("mortise recover --shard 0",
+			"the meta shard (shard 0) has also lost quorum and must be recovered first")
 	}
 	other := func(id uint32) bool { return !slices.Contains(shards, id) }
 	for _, ids := range []*[]uint32{&r.lost, &r.noSurvivor, &r.migrating} {
@@ -111,7 +118,10 @@ func (r recoveryPlan) table() (rows [][]string) {
 		if s.Best {
 			selected = "yes"
 		}
-		rows = append(rows, []string{fmt.Sprint(s.Shard), s.Node, fmt.Sprint(s.Replica), fmt.Sprint(s.LastTerm), fmt.Sprint(s.LastIndex), formatMillis(s.LeaderlessMS), selected})
+		rows = append(rows, []string{
+			fmt.Sprint(s.Shard), s.Node, fmt.Sprint(s.Replica), fmt.Sprint(s.LastTerm), fmt.Sprint(s.LastIndex),
+			formatMillis(s.LeaderlessMS), selected,
+		})
 	}
 	return rows
 }

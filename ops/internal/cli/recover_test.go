@@ -27,7 +27,9 @@ func TestRecovery(t *testing.T) {
 	on(2, 1, 2, 3, 4, 5)
 	on(3, 2, 3, 4, 5)
 	report := func(n int, shard uint32, role string, term, index uint64) {
-		st.Nodes[n-1].Replicas = append(st.Nodes[n-1].Replicas, &placementv1.ReplicaStatus{Shard: shard, Replica: uint64(shard)*10 + uint64(n), Role: role, LastTerm: term, LastIndex: index})
+		st.Nodes[n-1].Replicas = append(st.Nodes[n-1].Replicas, &placementv1.ReplicaStatus{
+			Shard: shard, Replica: uint64(shard)*10 + uint64(n), Role: role, LastTerm: term, LastIndex: index,
+		})
 	}
 	report(1, 0, "LEADER", 3, 9)
 	report(2, 0, "FOLLOWER", 3, 9)
@@ -39,7 +41,8 @@ func TestRecovery(t *testing.T) {
 	report(2, 3, "LEARNER", 0, 0)
 
 	r := planRecovery(st)
-	if formatRanges(r.lost) != "1-3" || formatRanges(r.noSurvivor) != "3" || strings.Join(r.unreachable, " ") != "n3 n4 n5" {
+	if formatRanges(r.lost) != "1-3" || formatRanges(r.noSurvivor) != "3" ||
+		strings.Join(r.unreachable, " ") != "n3 n4 n5" {
 		t.Fatalf("%+v", r)
 	}
 	if b := r.best(); len(b) != 2 || b[0].Replica != 11 || b[1].Replica != 22 {
@@ -48,7 +51,8 @@ func TestRecovery(t *testing.T) {
 	if formatRanges(r.migrating) != "2" {
 		t.Errorf("got migrating shards %v, want 2", r.migrating)
 	}
-	if one, err := r.only([]uint32{2}); err != nil || len(one.best()) != 1 || len(one.noSurvivor) != 0 || len(r.lost) != 3 {
+	if one, err := r.only([]uint32{2}); err != nil || len(one.best()) != 1 || len(one.noSurvivor) != 0 ||
+		len(r.lost) != 3 {
 		t.Errorf("%+v, %v", one, err)
 	}
 	if _, err := r.only([]uint32{0}); err == nil || !strings.Contains(err.Error(), "needs no recovery") {

@@ -103,7 +103,9 @@ order of precedence. Durations require a unit: 500ms, 30s, 1h30m.
 		Args:                       cobra.ArbitraryArgs,
 	}
 	f := root.PersistentFlags()
-	f.StringSliceVar(&a.endpoints, "endpoints", nil, "comma-separated gateway addresses (default $MORTISE_ENDPOINTS or "+defaultEndpoint+")")
+	f.StringSliceVar(&a.endpoints, "endpoints", nil,
+		"comma-separated gateway addresses (default $MORTISE_ENDPOINTS or "+
+			defaultEndpoint+")")
 	f.StringVar(&a.clusterID, "cluster-id", "", "use only gateways of this cluster (default $MORTISE_CLUSTER_ID)")
 	root.PersistentPreRunE = func(cmd *cobra.Command, _ []string) error { return a.prepare(cmd) }
 	root.SetFlagErrorFunc(flagError)
@@ -142,7 +144,8 @@ func (a *app) prepare(cmd *cobra.Command) error {
 	}
 	from := "--endpoints"
 	if len(a.endpoints) == 0 && cmd.Flags().Changed("endpoints") {
-		return usagef(cmd.CommandPath()+" --endpoints "+defaultEndpoint, "--endpoints is empty; omit it to use $MORTISE_ENDPOINTS or %s", defaultEndpoint)
+		return usagef(cmd.CommandPath()+" --endpoints "+defaultEndpoint,
+			"--endpoints is empty; omit it to use $MORTISE_ENDPOINTS or %s", defaultEndpoint)
 	}
 	if len(a.endpoints) == 0 {
 		a.endpoints, from = splitList(a.getenv("MORTISE_ENDPOINTS")), "MORTISE_ENDPOINTS"
@@ -152,7 +155,8 @@ func (a *app) prepare(cmd *cobra.Command) error {
 	}
 	for _, e := range a.endpoints {
 		if !isHostPort(e) {
-			return usagef(cmd.CommandPath()+" --endpoints "+defaultEndpoint, "%s must be host:port, separated by commas, got %q", from, e)
+			return usagef(cmd.CommandPath()+" --endpoints "+defaultEndpoint,
+				"%s must be host:port, separated by commas, got %q", from, e)
 		}
 	}
 	from, explicit := "--cluster-id", cmd.Flags().Changed("cluster-id")
@@ -166,7 +170,8 @@ func (a *app) prepare(cmd *cobra.Command) error {
 		return usagef(cmd.CommandPath()+" -o json", "-o must be table or json, got %q", a.output)
 	}
 	if cmd.Flags().Lookup("request-timeout") != nil && a.timeout <= 0 {
-		return usagef(cmd.CommandPath()+" --request-timeout 10s", "--request-timeout must be positive, got %v", a.timeout)
+		return usagef(cmd.CommandPath()+" --request-timeout 10s", "--request-timeout must be positive, got %v",
+			a.timeout)
 	}
 	return nil
 }
@@ -175,7 +180,8 @@ func (a *app) prepare(cmd *cobra.Command) error {
 // commands.
 func customizeBuiltins(root *cobra.Command) {
 	// Groups have a RunE only to report unknown subcommands, so hide their own usage line.
-	root.SetUsageTemplate(strings.Replace(root.UsageTemplate(), "{{if .Runnable}}", "{{if and .Runnable (not .HasAvailableSubCommands)}}", 1))
+	root.SetUsageTemplate(strings.Replace(root.UsageTemplate(),
+		"{{if .Runnable}}", "{{if and .Runnable (not .HasAvailableSubCommands)}}", 1))
 	for _, c := range root.Commands() {
 		switch c.Name() {
 		case "help":
@@ -188,12 +194,14 @@ func customizeBuiltins(root *cobra.Command) {
 				return about.Help()
 			}
 			c.Short = "Show help for a command"
-			c.Long = example("mortise help lock run") + `Shows help for a command, like --help. See also 'mortise help exit-codes' and
+			c.Long = example("mortise help lock run") +
+				`Shows help for a command, like --help. See also 'mortise help exit-codes' and
 'mortise help names'.
 `
 		case "completion":
 			c.Short = "Generate a shell completion script"
-			c.Long = example("source <(mortise completion bash)") + `Generates a completion script for the given shell. See each subcommand's help for
+			c.Long = example("source <(mortise completion bash)") +
+				`Generates a completion script for the given shell. See each subcommand's help for
 installation instructions.
 `
 			c.RunE, c.Args, c.ValidArgs = groupOnly, cobra.ArbitraryArgs, nil
@@ -245,7 +253,8 @@ func groupOnly(cmd *cobra.Command, args []string) error {
 
 // group returns a command that only contains subcommands.
 func group(use, short, id, examples string, children ...*cobra.Command) *cobra.Command {
-	c := &cobra.Command{Use: use, Short: short, Long: example(examples) + short + ".\n", GroupID: id, RunE: groupOnly, Args: cobra.ArbitraryArgs,
+	c := &cobra.Command{Use: use, Short: short, Long: example(examples) + short + ".\n", GroupID: id, RunE: groupOnly,
+		Args:                       cobra.ArbitraryArgs,
 		SuggestionsMinimumDistance: maxSuggestionDistance}
 	c.AddCommand(children...)
 	return c
@@ -287,7 +296,8 @@ func splitList(text string) []string {
 func exactArgs(n int, description string) cobra.PositionalArgs {
 	return func(cmd *cobra.Command, args []string) error {
 		if len(args) != n {
-			return usagef(cmd.CommandPath()+" --help", "%s takes %s, got %s", cmd.CommandPath(), description, plural(len(args), "argument"))
+			return usagef(cmd.CommandPath()+" --help", "%s takes %s, got %s", cmd.CommandPath(), description,
+				plural(len(args), "argument"))
 		}
 		return nil
 	}

@@ -50,7 +50,8 @@ func newServerRun(a *app) *cobra.Command {
 	c := &cobra.Command{
 		Use:   "run --config FILE",
 		Short: "Run a node or a standalone gateway",
-		Long: example("mortise server run --config /etc/mortise/n1.yaml") + `Runs a node with its embedded gateway, or a standalone gateway, depending on the
+		Long: example("mortise server run --config /etc/mortise/n1.yaml") +
+			`Runs a node with its embedded gateway, or a standalone gateway, depending on the
 configured mode.
 
 SIGTERM or SIGINT shuts down gracefully: clients move to other gateways and leaders
@@ -122,7 +123,8 @@ func newServerCheck(a *app) *cobra.Command {
 	c := &cobra.Command{
 		Use:   "check-config --config FILE",
 		Short: "Validate a configuration",
-		Long: example("mortise server check-config --config n1.yaml") + `Validates a configuration without starting a server, and reports every problem with
+		Long: example("mortise server check-config --config n1.yaml") +
+			`Validates a configuration without starting a server, and reports every problem with
 its file and line.
 ` + exitCodesHelp(78),
 		Args: exactArgs(0, "no arguments"),
@@ -145,7 +147,8 @@ func newServerPrint(a *app) *cobra.Command {
 	c := &cobra.Command{
 		Use:   "print-config --config FILE",
 		Short: "Show the effective configuration and the source of each value",
-		Long: example("mortise server print-config --config n1.yaml") + `Shows the configuration that a server would use with the same file, environment and
+		Long: example("mortise server print-config --config n1.yaml") +
+			`Shows the configuration that a server would use with the same file, environment and
 flags. Flags override the environment, which overrides the file.
 ` + exitCodesHelp(78),
 		Args: exactArgs(0, "no arguments"),

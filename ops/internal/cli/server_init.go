@@ -21,7 +21,8 @@ func newServerInit(a *app) *cobra.Command {
 	c := &cobra.Command{
 		Use:   "init",
 		Short: "Initialise a new cluster",
-		Long: example("mortise server init --endpoints n1:7420 --nodes 3") + `Creates a cluster from the nodes that have joined by gossip: generates a cluster ID,
+		Long: example("mortise server init --endpoints n1:7420 --nodes 3") +
+			`Creates a cluster from the nodes that have joined by gossip: generates a cluster ID,
 places the shards, and waits until each has a leader. Shards get five replicas if
 there are enough nodes and otherwise three, spread over zones. A single node is
 supported; two nodes are not.
@@ -46,9 +47,11 @@ node by name; use 'mortise pin set' to move them.
 	c.RunE = func(cmd *cobra.Command, _ []string) error {
 		switch {
 		case nodes == 0 || nodes == 2:
-			return usagef("mortise server init --nodes 3", "--nodes must be 1, or at least 3, got %d (two nodes lose quorum if either fails)", nodes)
+			return usagef("mortise server init --nodes 3",
+				"--nodes must be 1, or at least 3, got %d (two nodes lose quorum if either fails)", nodes)
 		case f.Changed("shards") && (shards < 1 || shards > placement.MaxShardsPerRegion):
-			return usagef("mortise server init --shards 16", "--shards must be 1 to %d, got %d", placement.MaxShardsPerRegion, shards)
+			return usagef("mortise server init --shards 16", "--shards must be 1 to %d, got %d",
+				placement.MaxShardsPerRegion, shards)
 		case floor >= 1<<52:
 			return usagef("mortise server init", "--token-floor must be below 2^52, got %d", floor)
 		}
@@ -59,8 +62,9 @@ node by name; use 'mortise pin set' to move them.
 		if shards != 0 {
 			req.Shards, layout = &shards, plural(int(shards), "shard")
 		}
-		if err := a.confirm(cmd, yes, fmt.Sprintf("this will initialise a cluster of at least %s with %s per region, through %s",
-			plural(int(nodes), "node"), layout, strings.Join(a.endpoints, ","))); err != nil {
+		if err := a.confirm(cmd, yes,
+			fmt.Sprintf("this will initialise a cluster of at least %s with %s per region, through %s",
+				plural(int(nodes), "node"), layout, strings.Join(a.endpoints, ","))); err != nil {
 			return err
 		}
 		if floor != 0 {
@@ -69,10 +73,11 @@ node by name; use 'mortise pin set' to move them.
 		// Never fail over: Init on two different nodes could create two clusters.
 		a.endpoints = a.endpoints[:1]
 		var rpcErr error
-		r, err := call(cmd.Context(), a, "server init", func(ctx context.Context, cc *grpc.ClientConn) (r *placementv1.InitResponse, _ error) {
-			r, rpcErr = placementv1.NewPlacementServiceClient(cc).Init(ctx, req)
-			return r, rpcErr
-		})
+		r, err := call(cmd.Context(), a,
+			"server init", func(ctx context.Context, cc *grpc.ClientConn) (r *placementv1.InitResponse, _ error) {
+				r, rpcErr = placementv1.NewPlacementServiceClient(cc).Init(ctx, req)
+				return r, rpcErr
+			})
 		m := r.GetMap()
 		if alreadyInitialised(rpcErr) {
 			m, err = a.checkExistingCluster(cmd, req)
@@ -80,7 +85,8 @@ node by name; use 'mortise pin set' to move them.
 		if err != nil {
 			return err
 		}
-		a.logf("cluster %s has %s and %s", m.ClusterId, plural(len(m.Nodes), "node"), plural(len(m.Shards)-1, "lock shard"))
+		a.logf("cluster %s has %s and %s",
+			m.ClusterId, plural(len(m.Nodes), "node"), plural(len(m.Shards)-1, "lock shard"))
 		return a.waitServing(cmd.Context(), m.ClusterId)
 	}
 	return c
@@ -88,9 +94,10 @@ node by name; use 'mortise pin set' to move them.
 
 // checkExistingCluster returns the map of an already initialised cluster, or an error if it conflicts with q.
 func (a *app) checkExistingCluster(cmd *cobra.Command, q *placementv1.InitRequest) (*placementv1.Map, error) {
-	r, err := call(cmd.Context(), a, "server init", func(ctx context.Context, cc *grpc.ClientConn) (*placementv1.GetMapResponse, error) {
-		return placementv1.NewPlacementServiceClient(cc).GetMap(ctx, &placementv1.GetMapRequest{})
-	})
+	r, err := call(cmd.Context(), a,
+		"server init", func(ctx context.Context, cc *grpc.ClientConn) (*placementv1.GetMapResponse, error) {
+			return placementv1.NewPlacementServiceClient(cc).GetMap(ctx, &placementv1.GetMapRequest{})
+		})
 	if err != nil {
 		return nil, err
 	}
@@ -107,7 +114,9 @@ func (a *app) checkExistingCluster(cmd *cobra.Command, q *placementv1.InitReques
 		cause = "--token-floor can no longer be set"
 	}
 	if cause != "" {
-		return nil, &Error{Kind: Failed, Err: fmt.Errorf("server init: cluster %s is already initialised and was not changed: %s", m.ClusterId, cause),
+		return nil, &Error{Kind: Failed,
+			Err: fmt.Errorf("server init: cluster %s is already initialised and was not changed: %s",
+				m.ClusterId, cause),
 			Next: "mortise cluster status --endpoints " + a.endpoints[0]}
 	}
 	a.logf("the cluster is already initialised; nothing was changed")
@@ -124,14 +133,17 @@ func (a *app) waitServing(ctx context.Context, cluster string) error {
 	defer notice.Stop()
 	for {
 		if serving, err := checkHealth(ctx, a.endpoints[0]); err == nil && serving {
-			if st, err := a.clusterStatus(ctx, "server init"); err == nil && len(st.Health.GetShardsWithoutLeader()) == 0 {
+			if st, err := a.clusterStatus(ctx, "server init"); err == nil &&
+				len(st.Health.GetShardsWithoutLeader()) == 0 {
 				a.logf("all shards are ready")
 				return nil
 			}
 		}
 		select {
 		case <-ctx.Done():
-			return &Error{Kind: Unreachable, Err: fmt.Errorf("cluster %s is initialised, but some shards have no leader reachable from %s", cluster, a.endpoints[0]),
+			return &Error{Kind: Unreachable,
+				Err: fmt.Errorf("cluster %s is initialised, but some shards have no leader reachable from %s",
+					cluster, a.endpoints[0]),
 				Next: "mortise cluster status --endpoints " + a.endpoints[0]}
 		case <-notice.C:
 			a.logf("waiting until every shard has a leader")

@@ -36,7 +36,8 @@ func TestInitAgain(t *testing.T) {
 		"--token-floor 0 --request-timeout 5s": "",
 	} {
 		s := run(t, env, strings.Fields("server init --yes "+line)...)
-		if cause == "" && (s.err != nil || !strings.Contains(s.errs, "is already initialised; nothing was changed") || !strings.HasSuffix(s.errs, "all shards are ready\n")) {
+		if cause == "" && (s.err != nil || !strings.Contains(s.errs, "is already initialised; nothing was changed") ||
+			!strings.HasSuffix(s.errs, "all shards are ready\n")) {
 			t.Errorf("%s: got %v, and %q", line, s.err, s.errs)
 		}
 		if cause != "" && (s.err == nil || s.err.Kind != Failed || !strings.HasSuffix(s.err.Err.Error(), cause)) {
@@ -54,7 +55,9 @@ type electing struct {
 	polls atomic.Int32
 }
 
-func (e *electing) ClusterStatus(context.Context, *placementv1.ClusterStatusRequest) (*placementv1.ClusterStatusResponse, error) {
+func (e *electing) ClusterStatus(
+	context.Context, *placementv1.ClusterStatusRequest,
+) (*placementv1.ClusterStatusResponse, error) {
 	return statusOf(map[uint32]bool{0: true, 1: e.polls.Add(1) > 1}, nil), nil
 }
 
@@ -63,13 +66,16 @@ type unreadyGateway struct {
 	placementv1.UnimplementedPlacementServiceServer
 }
 
-var errUninitialised = reason.Error(codes.Unavailable, reason.NotInitialized, "this node belongs to no cluster yet: run mortise server init")
+var errUninitialised = reason.Error(codes.Unavailable, reason.NotInitialized,
+	"this node belongs to no cluster yet: run mortise server init")
 
 func (unreadyGateway) GetMap(context.Context, *placementv1.GetMapRequest) (*placementv1.GetMapResponse, error) {
 	return nil, errUninitialised
 }
 
-func (unreadyGateway) ClusterStatus(context.Context, *placementv1.ClusterStatusRequest) (*placementv1.ClusterStatusResponse, error) {
+func (unreadyGateway) ClusterStatus(
+	context.Context, *placementv1.ClusterStatusRequest,
+) (*placementv1.ClusterStatusResponse, error) {
 	return nil, errUninitialised
 }
 
@@ -129,10 +135,12 @@ func TestTryBeforeInit(t *testing.T) {
 	err = Run(context.Background(), env, []string{"lock", "run", "--try", "--endpoints", at, "x", "--", "true"})
 	const cause = "this node belongs to no cluster yet: run mortise server init"
 	var e *Error
-	if !errors.As(err, &e) || e.Kind != Unreachable || e.Err.Error() != "lock x: no response from "+at+": "+cause || e.Next != "mortise server init --endpoints "+at {
+	if !errors.As(err, &e) || e.Kind != Unreachable || e.Err.Error() != "lock x: no response from "+at+": "+cause ||
+		e.Next != "mortise server init --endpoints "+at {
 		t.Errorf("got %v", err)
 	}
-	if want := "mortise: no gateway at " + at + " is ready (" + cause + "); --try gives up after 10s\n"; errs.String() != want {
+	if want := "mortise: no gateway at " + at + " is ready (" + cause +
+		"); --try gives up after 10s\n"; errs.String() != want {
 		t.Errorf("got %q, want %q", errs.String(), want)
 	}
 }

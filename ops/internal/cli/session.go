@@ -45,7 +45,8 @@ func newSessionLs(a *app) *cobra.Command {
 	c := &cobra.Command{
 		Use:   "ls",
 		Short: "List live sessions",
-		Long: example("mortise session ls --client payouts-") + `Lists live sessions that have requested at least one lock. HOLDS and WAITS are
+		Long: example("mortise session ls --client payouts-") +
+			`Lists live sessions that have requested at least one lock. HOLDS and WAITS are
 totals over all shards. SHARDS is the number of shards on which the session is
 registered.
 ` +
@@ -60,9 +61,12 @@ registered.
 		if limit < 1 || limit > maxSessions {
 			return usagef("mortise session ls --limit 1000", "--limit must be 1 to %d, got %d", maxSessions, limit)
 		}
-		r, err := call(cmd.Context(), a, "session ls", func(ctx context.Context, cc *grpc.ClientConn) (*lockv1.ListSessionsResponse, error) {
-			return lockClient(cc).ListSessions(ctx, &lockv1.ListSessionsRequest{ClientPrefix: client, MaxSessions: &limit})
-		})
+		r, err := call(cmd.Context(), a,
+			"session ls", func(ctx context.Context, cc *grpc.ClientConn) (*lockv1.ListSessionsResponse, error) {
+				return lockClient(cc).ListSessions(ctx, &lockv1.ListSessionsRequest{
+					ClientPrefix: client, MaxSessions: &limit,
+				})
+			})
 		if err != nil {
 			return err
 		}
@@ -70,7 +74,9 @@ registered.
 		var table [][]string
 		for _, s := range r.Sessions {
 			rows = append(rows, sessionRow{s.Id, s.Client, s.TtlMs, s.Holds, s.Waits, s.Shards})
-			table = append(table, []string{s.Id, s.Client, formatMillis(s.TtlMs), fmt.Sprint(s.Holds), fmt.Sprint(s.Waits), fmt.Sprint(s.Shards)})
+			table = append(table, []string{
+				s.Id, s.Client, formatMillis(s.TtlMs), fmt.Sprint(s.Holds), fmt.Sprint(s.Waits), fmt.Sprint(s.Shards),
+			})
 		}
 		if r.Truncated {
 			a.logf("output truncated at %d sessions; raise --limit or use --client", limit)
@@ -88,7 +94,8 @@ func newSessionRevoke(a *app) *cobra.Command {
 	c := &cobra.Command{
 		Use:   "revoke --reason TEXT ID",
 		Short: "Revoke a session and release its locks",
-		Long: example("mortise session revoke --reason 'host is gone' 7f2c910000000000000000000000beef") + `Ends the session on every shard and releases its locks, as if it had expired. The
+		Long: example("mortise session revoke --reason 'host is gone' 7f2c910000000000000000000000beef") +
+			`Ends the session on every shard and releases its locks, as if it had expired. The
 client is notified but may still be running. ID is a session ID from 'mortise
 session ls' or 'mortise lock show', or a session token (s_...) from the HTTP API.
 ` + exitCodesHelp(66, 69),
@@ -105,18 +112,21 @@ session ls' or 'mortise lock show', or a session token (s_...) from the HTTP API
 		if err != nil {
 			return err
 		}
-		if err := a.confirm(cmd, yes, "this will revoke session "+id+" and release all its locks; the client may still be running"); err != nil {
+		if err := a.confirm(cmd, yes, "this will revoke session "+id+
+			" and release all its locks; the client may still be running"); err != nil {
 			return err
 		}
-		r, err := call(cmd.Context(), a, "session revoke", func(ctx context.Context, cc *grpc.ClientConn) (*lockv1.RevokeSessionResponse, error) {
-			return lockClient(cc).RevokeSession(ctx, &lockv1.RevokeSessionRequest{Id: id, Reason: withUser(reason)})
-		})
+		r, err := call(cmd.Context(), a,
+			"session revoke", func(ctx context.Context, cc *grpc.ClientConn) (*lockv1.RevokeSessionResponse, error) {
+				return lockClient(cc).RevokeSession(ctx, &lockv1.RevokeSessionRequest{Id: id, Reason: withUser(reason)})
+			})
 		if err != nil {
 			return err
 		}
 		if len(r.UnreachableShards) > 0 {
 			return &Error{Kind: Unreachable, Next: "retry when those shards are available",
-				Err: fmt.Errorf("session partially revoked: %s released, but shards %v did not respond and may have more",
+				Err: fmt.Errorf("session partially revoked: %s released, but shards %v did not respond and "+
+					"may have more",
 					plural(int(r.HoldsReleased), "hold"), r.UnreachableShards)}
 		}
 		a.logf("session revoked; %s released", plural(int(r.HoldsReleased), "hold"))
@@ -136,7 +146,8 @@ func parseSessionID(text string) (string, error) {
 		return hex.EncodeToString(id[:]), nil
 	}
 	if b, err := hex.DecodeString(text); err != nil || len(b) != len(shard.SessionID{}) {
-		return "", usagef("mortise session ls", "the session must be 32 hexadecimal digits or a session token (s_...), got %q", text)
+		return "", usagef("mortise session ls",
+			"the session must be 32 hexadecimal digits or a session token (s_...), got %q", text)
 	}
 	return strings.ToLower(text), nil
 }

@@ -27,7 +27,8 @@ func newShardLs(a *app) *cobra.Command {
 	c := &cobra.Command{
 		Use:   "ls",
 		Short: "List shards",
-		Long: example("mortise shard ls -o json") + `Lists the shards (Raft groups) with their leaders and the nodes that host their
+		Long: example("mortise shard ls -o json") +
+			`Lists the shards (Raft groups) with their leaders and the nodes that host their
 replicas. Shard 0 is the meta shard, which stores the placement map and spans
 regions. Every other shard stores a subset of one region's locks.
 
@@ -59,9 +60,11 @@ in JSON.
 			}
 			term, holds, waits, sessions := "-", "-", "-", "-" // unknown without a leader
 			if s.Leader != "" {
-				term, holds, waits, sessions = fmt.Sprint(s.Term), fmt.Sprint(s.Holds), fmt.Sprint(s.Waits), fmt.Sprint(s.Sessions)
+				term, holds, waits, sessions = fmt.Sprint(s.Term), fmt.Sprint(s.Holds), fmt.Sprint(s.Waits),
+					fmt.Sprint(s.Sessions)
 			}
-			table = append(table, []string{fmt.Sprint(s.ID), formatList(s.regions()), orDash(s.Leader), term, strings.Join(on, ","),
+			table = append(table, []string{fmt.Sprint(s.ID), formatList(s.regions()), orDash(s.Leader), term,
+				strings.Join(on, ","),
 				holds, waits, sessions, s.State})
 		}
 		return a.print(shardList{Shards: shards}, "ID REGION LEADER TERM NODES HOLDS WAITS SESSIONS STATE", table)

@@ -14,7 +14,8 @@ func newShardBalance(a *app) *cobra.Command {
 		mortise shard balance status
 		mortise shard balance plan
 		mortise shard balance pause --reason maintenance`,
-		newBalanceStatus(a), newBalancePlan(a), newBalanceApply(a), newBalancePause(a), newBalanceResume(a), newBalanceSet(a), newBalanceHistory(a))
+		newBalanceStatus(a), newBalancePlan(a), newBalanceApply(a), newBalancePause(a), newBalanceResume(a),
+		newBalanceSet(a), newBalanceHistory(a))
 	c.Long += exitCodesHelp(66, 69)
 	return c
 }
@@ -65,7 +66,8 @@ func newBalancePause(a *app) *cobra.Command {
 	c := &cobra.Command{
 		Use:   "pause --reason TEXT",
 		Short: "Pause automatic balancing and repair",
-		Long: example("mortise shard balance pause --reason maintenance") + `While paused, the cluster does not balance load or move replicas automatically, not
+		Long: example("mortise shard balance pause --reason maintenance") +
+			`While paused, the cluster does not balance load or move replicas automatically, not
 even off dead or decommissioning nodes. Manual operations still run, and leaders
 still move off draining nodes.
 ` + exitCodesHelp(69),
@@ -78,10 +80,13 @@ still move off draining nodes.
 		if reason == "" {
 			return usagef("mortise shard balance pause --reason TEXT", "--reason is required")
 		}
-		if err := a.confirm(cmd, yes, "this will pause load balancing and dead node replacement until 'mortise shard balance resume'"); err != nil {
+		if err := a.confirm(cmd, yes, "this will pause load balancing and dead node replacement until 'mortise "+
+			"shard balance resume'"); err != nil {
 			return err
 		}
-		return a.updateBalance(cmd, "shard balance pause", &placementv1.UpdateBalanceRequest{PausedBy: new(currentUser()), PauseReason: &reason})
+		return a.updateBalance(cmd, "shard balance pause", &placementv1.UpdateBalanceRequest{
+			PausedBy: new(currentUser()), PauseReason: &reason,
+		})
 	}
 	return c
 }
@@ -91,7 +96,8 @@ func newBalanceResume(a *app) *cobra.Command {
 	c := &cobra.Command{
 		Use:   "resume",
 		Short: "Resume automatic balancing and repair",
-		Long: example("mortise shard balance resume") + `Resumes a paused balancer. Pending changes start immediately; preview them with
+		Long: example("mortise shard balance resume") +
+			`Resumes a paused balancer. Pending changes start immediately; preview them with
 'mortise shard balance plan'.
 ` + exitCodesHelp(69),
 		Args: exactArgs(0, "no arguments"),
@@ -114,7 +120,8 @@ func newBalanceSet(a *app) *cobra.Command {
 	c := &cobra.Command{
 		Use:   "set",
 		Short: "Change the replica count and the balancer's limits",
-		Long: example("mortise shard balance set --replace-after 30m") + `Changes the given settings and leaves the others unchanged. A value of 0 restores
+		Long: example("mortise shard balance set --replace-after 30m") +
+			`Changes the given settings and leaves the others unchanged. A value of 0 restores
 the default. The replicas of a node that is down for longer than --replace-after are
 rebuilt on other nodes, so choose a value longer than a restart takes. After a
 change of --replicas, existing shards are resized online.
@@ -123,8 +130,10 @@ change of --replicas, existing shards are resized online.
 	}
 	a.outputFlags(c)
 	f := c.Flags()
-	f.DurationVar(&after, "replace-after", 0, "downtime after which a node's replicas are replaced, 10s to 168h (default 10m)")
-	f.Uint32Var(&incoming, "max-incoming-per-node", 0, "maximum concurrent replica moves to one node, 1 to 64 (default 2)")
+	f.DurationVar(&after, "replace-after", 0,
+		"downtime after which a node's replicas are replaced, 10s to 168h (default 10m)")
+	f.Uint32Var(&incoming, "max-incoming-per-node", 0,
+		"maximum concurrent replica moves to one node, 1 to 64 (default 2)")
 	f.Uint32Var(&all, "max-operators", 0, "maximum concurrent operators in the cluster, 1 to 256 (default 32)")
 	f.Uint32Var(&replicas, "replicas", 0, replicasUsage)
 	f.BoolVar(&yes, "yes", false, yesUsage)
@@ -142,9 +151,11 @@ change of --replicas, existing shards are resized online.
 		set("replicas", func() { q.Replicas = &replicas })
 		switch {
 		case len(plan) == 0:
-			return usagef("mortise shard balance set --replace-after 30m", "mortise shard balance set takes at least one setting")
+			return usagef("mortise shard balance set --replace-after 30m",
+				"mortise shard balance set takes at least one setting")
 		case after != 0 && (after < 10*time.Second || after > 168*time.Hour):
-			return usagef("mortise shard balance set --replace-after 30m", "--replace-after must be 10s to 168h, or 0 for the default, got %v", after)
+			return usagef("mortise shard balance set --replace-after 30m",
+				"--replace-after must be 10s to 168h, or 0 for the default, got %v", after)
 		}
 		if err := a.confirm(cmd, yes, "this will set "+strings.Join(plan, ", ")); err != nil {
 			return err

@@ -30,7 +30,10 @@ type changeRow struct {
 func (p placementState) changes(cs []*placementv1.PlannedChange) []changeRow {
 	rows := []changeRow{}
 	for _, c := range cs {
-		rows = append(rows, changeRow{enumName(c.Kind, "PLANNED_KIND_"), c.Shard, nodeNamesOf(p.Map, c.FromNodes), nodeNamesOf(p.Map, c.ToNodes), c.Operator, c.Rule, c.Reason, c.Effect, c.ToShard})
+		rows = append(rows, changeRow{
+			enumName(c.Kind, "PLANNED_KIND_"), c.Shard, nodeNamesOf(p.Map, c.FromNodes), nodeNamesOf(p.Map, c.ToNodes),
+			c.Operator, c.Rule, c.Reason, c.Effect, c.ToShard,
+		})
 	}
 	return rows
 }
@@ -46,12 +49,15 @@ type planRow struct {
 
 // plan computes a balancing plan without starting it.
 func (a *app) plan(ctx context.Context, op string) (planRow, error) {
-	r, err := callPlacement(ctx, a, op, &placementv1.PlanBalanceRequest{}, placementv1.PlacementServiceClient.PlanBalance)
+	r, err := callPlacement(ctx, a, op, &placementv1.PlanBalanceRequest{},
+		placementv1.PlacementServiceClient.PlanBalance)
 	if err != nil {
 		return planRow{}, err
 	}
 	m, err := a.placementMap(ctx, op)
-	return planRow{r.Id, r.MapGeneration, placementState{nil, m}.changes(r.Changes), append([]string{}, r.Notes...)}, err
+	return planRow{
+		r.Id, r.MapGeneration, placementState{nil, m}.changes(r.Changes), append([]string{}, r.Notes...),
+	}, err
 }
 
 // show prints the plan as a table.
@@ -65,14 +71,17 @@ func (p planRow) show(a *app) error {
 	}
 	var table [][]string
 	for _, c := range p.Changes {
-		action := map[string]string{"members": "change replicas", "leader": "transfer leader", "migration": "migrate locks", "cancel": fmt.Sprintf("cancel operator %d", c.Operator)}[c.Kind]
+		action := map[string]string{"members": "change replicas", "leader": "transfer leader",
+			"migration": "migrate locks", "cancel": fmt.Sprintf("cancel operator %d", c.Operator)}[c.Kind]
 		to := formatList(c.To)
 		if c.Kind == "migration" {
 			if to = "new shard"; c.ToShard != 0 {
 				to = fmt.Sprintf("shard %d", c.ToShard)
 			}
 		}
-		table = append(table, []string{fmt.Sprint(c.Shard), action, formatList(c.From), to, c.Rule + ": " + c.Reason, orDash(c.Effect)})
+		table = append(table, []string{
+			fmt.Sprint(c.Shard), action, formatList(c.From), to, c.Rule + ": " + c.Reason, orDash(c.Effect),
+		})
 	}
 	return a.print(nil, "SHARD ACTION FROM TO REASON EFFECT", table)
 }
@@ -81,7 +90,8 @@ func newBalancePlan(a *app) *cobra.Command {
 	c := &cobra.Command{
 		Use:   "plan",
 		Short: "Preview the balancer's next changes",
-		Long: example("mortise shard balance plan") + `Shows the changes that the balancer would start now if it were not paused, each with
+		Long: example("mortise shard balance plan") +
+			`Shows the changes that the balancer would start now if it were not paused, each with
 its reason and expected effect. Changes nothing. Use 'mortise shard balance apply'
 to start exactly these changes.
 ` + exitCodesHelp(69),
@@ -117,7 +127,8 @@ func newBalanceApply(a *app) *cobra.Command {
 	c := &cobra.Command{
 		Use:   "apply PLAN",
 		Short: "Start the changes of a plan",
-		Long: example("mortise shard balance apply 7-3 --wait") + `Starts the changes that 'mortise shard balance plan' listed under this ID, even if
+		Long: example("mortise shard balance apply 7-3 --wait") +
+			`Starts the changes that 'mortise shard balance plan' listed under this ID, even if
 the balancer is paused. The plan is rejected if the placement map has changed since
 it was computed. With --wait, returns when all changes have finished.
 ` + exitCodesHelp(66, 69),
@@ -135,7 +146,8 @@ it was computed. With --wait, returns when all changes have finished.
 		if err != nil {
 			return err
 		}
-		r, err := callPlacement(cmd.Context(), a, op, &placementv1.ApplyPlanRequest{Id: args[0], Actor: by}, placementv1.PlacementServiceClient.ApplyPlan)
+		r, err := callPlacement(cmd.Context(), a, op, &placementv1.ApplyPlanRequest{Id: args[0], Actor: by},
+			placementv1.PlacementServiceClient.ApplyPlan)
 		if err != nil {
 			return withHint(err, "mortise shard balance plan")
 		}
@@ -144,11 +156,14 @@ it was computed. With --wait, returns when all changes have finished.
 		}
 		if w.enabled() {
 			first := before.NextOperatorId
-			if _, err := a.waitForChanges(cmd.Context(), &w, op, func(c change) bool { return c.actor == by && c.id >= first }); err != nil {
+			if _, err := a.waitForChanges(cmd.Context(), &w, op, func(c change) bool {
+				return c.actor == by && c.id >= first
+			}); err != nil {
 				return err
 			}
 		}
-		err = a.printResult(applyResult{Started: r.Started, Rejected: append([]string{}, r.Rejected...)}, "started "+plural(int(r.Started), "change"))
+		err = a.printResult(applyResult{Started: r.Started, Rejected: append([]string{}, r.Rejected...)},
+			"started "+plural(int(r.Started), "change"))
 		if err == nil && r.Started == 0 && len(r.Rejected) > 0 {
 			err = &Error{Kind: Failed, Err: errors.New("nothing was changed"), Next: "mortise shard balance plan"}
 		}

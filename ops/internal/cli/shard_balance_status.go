@@ -24,7 +24,8 @@ func newBalanceStatus(a *app) *cobra.Command {
 	c := &cobra.Command{
 		Use:   "status",
 		Short: "Show balancer settings, node states and running operators",
-		Long: example("mortise shard balance status --watch") + `Shows the balancer's settings, blocked changes, nodes and running operators.
+		Long: example("mortise shard balance status --watch") +
+			`Shows the balancer's settings, blocked changes, nodes and running operators.
 
   STATE         down after 5s without a heartbeat; unknown before the first one
   HEARTBEAT     the node's last report to the meta shard's leader
@@ -63,20 +64,26 @@ func newBalanceStatus(a *app) *cobra.Command {
 			case !r.SafeToStop:
 				stop = "no: " + r.UnsafeReason
 			}
-			table = append(table, []string{r.Name, state, heartbeat, fmt.Sprint(r.Leaders), fmt.Sprint(r.Replicas), stop})
+			table = append(table, []string{
+				r.Name, state, heartbeat, fmt.Sprint(r.Leaders), fmt.Sprint(r.Replicas), stop,
+			})
 		}
-		balance, leader, notes := balanceOf(p.PlacementStatusResponse.Balance), nodeName(p.Map, p.LeaderNode), append([]string{}, p.Notes...)
+		balance, leader, notes := balanceOf(p.PlacementStatusResponse.Balance), nodeName(p.Map, p.LeaderNode),
+			append([]string{}, p.Notes...)
 		operators, migrations := p.operators(), p.migrations()
 		if a.output == "json" {
-			return a.printJSON(balanceStatusResult{Leader: leader, LeaderUptimeMS: p.LeaderUptimeMs, MapGeneration: p.MapGeneration, Balance: balance,
-				Nodes: nodes, Operators: operators, Migrations: migrations, Transfers: p.changes(p.Transfers), Notes: notes}, "  ")
+			return a.printJSON(balanceStatusResult{Leader: leader, LeaderUptimeMS: p.LeaderUptimeMs,
+				MapGeneration: p.MapGeneration, Balance: balance,
+				Nodes: nodes, Operators: operators, Migrations: migrations, Transfers: p.changes(p.Transfers),
+				Notes: notes}, "  ")
 		}
 		fmt.Fprintf(a.Out, "%s\nmeta shard leader: %s, map generation %d\n", balance, leader, p.MapGeneration)
 		for _, n := range notes {
 			fmt.Fprintln(a.Out, "note: "+n)
 		}
 		fmt.Fprintln(a.Out)
-		if err := a.print(nil, "NODE STATE HEARTBEAT LEADERS REPLICAS SAFE-TO-STOP", table); err != nil || len(operators)+len(migrations) == 0 {
+		if err := a.print(nil, "NODE STATE HEARTBEAT LEADERS REPLICAS SAFE-TO-STOP", table); err != nil ||
+			len(operators)+len(migrations) == 0 {
 			return err
 		}
 		fmt.Fprintln(a.Out)
@@ -107,7 +114,8 @@ func newBalanceHistory(a *app) *cobra.Command {
 	c := &cobra.Command{
 		Use:   "history",
 		Short: "Show recent placement events",
-		Long: example("mortise shard balance history --limit 200") + `Shows recent automatic and manual placement changes, oldest first. The meta shard's
+		Long: example("mortise shard balance history --limit 200") +
+			`Shows recent automatic and manual placement changes, oldest first. The meta shard's
 leader keeps the last 200 events in memory. Events from earlier leaders are only in
 those nodes' logs.
 ` + exitCodesHelp(69),
@@ -134,9 +142,12 @@ those nodes' logs.
 				operator = fmt.Sprint(e.Operator)
 			}
 			rows = append(rows, r)
-			table = append(table, []string{time.UnixMilli(int64(e.UnixMs)).Format(time.DateTime), shard, operator, e.Text})
+			table = append(table, []string{
+				time.UnixMilli(int64(e.UnixMs)).Format(time.DateTime), shard, operator, e.Text,
+			})
 		}
-		return a.print(historyResult{Events: rows, Leader: nodeName(p.Map, p.LeaderNode), LeaderUptimeMS: p.LeaderUptimeMs}, "TIME SHARD OPERATOR EVENT", table)
+		return a.print(historyResult{Events: rows, Leader: nodeName(p.Map, p.LeaderNode),
+			LeaderUptimeMS: p.LeaderUptimeMs}, "TIME SHARD OPERATOR EVENT", table)
 	}
 	return a.watchable(c)
 }

@@ -27,7 +27,8 @@ func newShardMove(a *app) *cobra.Command {
 	c := &cobra.Command{
 		Use:   "move SHARD --from NODE --to NODE",
 		Short: "Move a replica of a shard to another node",
-		Long: example("mortise shard move 3 --from n1 --to n4 --wait") + `Moves one replica online. If it is the leader, requests pause for a few
+		Long: example("mortise shard move 3 --from n1 --to n4 --wait") +
+			`Moves one replica online. If it is the leader, requests pause for a few
 milliseconds. Moves that violate zone constraints are rejected. Prints an operator
 ID; 'mortise operator ls' shows its progress.
 
@@ -62,10 +63,13 @@ that.
 		case target == nil:
 			return noNode(to)
 		}
-		if err := a.confirm(cmd, yes, fmt.Sprintf("this will move the replica of shard %d from %s to %s", id, source.Name, target.Name)); err != nil {
+		if err := a.confirm(cmd, yes, fmt.Sprintf("this will move the replica of shard %d from %s to %s",
+			id, source.Name, target.Name)); err != nil {
 			return err
 		}
-		r, err := callPlacement(cmd.Context(), a, op, &placementv1.MoveReplicaRequest{Shard: id, FromNode: source.Id, ToNode: target.Id, Actor: currentUser(), Reason: reason},
+		r, err := callPlacement(cmd.Context(), a, op, &placementv1.MoveReplicaRequest{
+			Shard: id, FromNode: source.Id, ToNode: target.Id, Actor: currentUser(), Reason: reason,
+		},
 			placementv1.PlacementServiceClient.MoveReplica)
 		if err != nil {
 			return withHint(err, "mortise shard show "+args[0])
@@ -83,7 +87,10 @@ that.
 				moved = moved || s.Id == id && on(target) && !on(source)
 			}
 			if !moved {
-				return &Error{Kind: Failed, Err: fmt.Errorf("%s: the replica was not moved: %s", op, orDash(p.lastEvent(r.Operator))), Next: "mortise shard balance history"}
+				return &Error{
+					Kind: Failed, Err: fmt.Errorf("%s: the replica was not moved: %s",
+						op, orDash(p.lastEvent(r.Operator))), Next: "mortise shard balance history",
+				}
 			}
 		}
 		message := fmt.Sprintf("started operator %d", r.Operator)
@@ -101,7 +108,8 @@ func newShardTransfer(a *app) *cobra.Command {
 	c := &cobra.Command{
 		Use:   "transfer-leader SHARD --to NODE",
 		Short: "Transfer a shard's leadership to another node",
-		Long: example("mortise shard transfer-leader 3 --to n2") + `Transfers leadership to a node that has a replica of the shard. Requests pause for a
+		Long: example("mortise shard transfer-leader 3 --to n2") +
+			`Transfers leadership to a node that has a replica of the shard. Requests pause for a
 few milliseconds; holders and waiters are preserved. If the target replica is
 lagging, the transfer is retried for up to 5s.
 ` + exitCodesHelp(66, 69),
@@ -127,10 +135,12 @@ lagging, the transfer is retried for up to 5s.
 		if node == nil {
 			return noNode(to)
 		}
-		if err := a.confirm(cmd, yes, fmt.Sprintf("this will transfer the leadership of shard %d to %s", id, node.Name)); err != nil {
+		if err := a.confirm(cmd, yes, fmt.Sprintf("this will transfer the leadership of shard %d to %s",
+			id, node.Name)); err != nil {
 			return err
 		}
-		if err := a.transfer(cmd.Context(), &placementv1.TransferLeaderRequest{Shard: id, ToNode: node.Id}); err != nil {
+		if err := a.transfer(cmd.Context(), &placementv1.TransferLeaderRequest{Shard: id, ToNode: node.Id}); err !=
+			nil {
 			return err
 		}
 		a.logf("%s is now the leader of shard %d", node.Name, id)
@@ -147,15 +157,19 @@ func (a *app) transfer(ctx context.Context, q *placementv1.TransferLeaderRequest
 	end := time.Now().Add(min(catchUpTimeout, a.timeout))
 	for reported := false; ; reported = true {
 		var rpcErr error
-		_, err := call(ctx, a, "shard transfer-leader", func(ctx context.Context, cc *grpc.ClientConn) (r *placementv1.TransferLeaderResponse, _ error) {
-			r, rpcErr = placementv1.NewPlacementServiceClient(cc).TransferLeader(ctx, q)
-			return r, rpcErr
-		})
+		_, err := call(ctx, a, "shard transfer-leader",
+			func(ctx context.Context, cc *grpc.ClientConn) (r *placementv1.TransferLeaderResponse, _ error) {
+				r, rpcErr = placementv1.NewPlacementServiceClient(cc).TransferLeader(ctx, q)
+				return r, rpcErr
+			})
 		if status.Code(rpcErr) != codes.FailedPrecondition {
 			return err
 		}
 		if time.Now().After(end) {
-			return &Error{Kind: Failed, Err: fmt.Errorf("%w; check that the node is up, then retry", errors.Unwrap(err)), Next: "mortise node ls"}
+			return &Error{
+				Kind: Failed, Err: fmt.Errorf("%w; check that the node is up, then retry", errors.Unwrap(err)),
+				Next: "mortise node ls",
+			}
 		}
 		if !reported {
 			a.logf("the target replica has not caught up; retrying for up to %v", min(catchUpTimeout, a.timeout))

@@ -16,7 +16,9 @@ type lagging struct {
 	left int
 }
 
-func (l *lagging) TransferLeader(context.Context, *placementv1.TransferLeaderRequest) (*placementv1.TransferLeaderResponse, error) {
+func (l *lagging) TransferLeader(
+	context.Context, *placementv1.TransferLeaderRequest,
+) (*placementv1.TransferLeaderResponse, error) {
 	if l.left--; l.left >= 0 {
 		return nil, status.Error(codes.FailedPrecondition, "to_node: the target is not a caught-up voter of the shard")
 	}
@@ -32,11 +34,14 @@ func serveLagging(t *testing.T, calls int) []string {
 // A transfer to a lagging target is retried, and fails if the target does not catch up.
 func TestTransferToALaggingNode(t *testing.T) {
 	s := run(t, serveLagging(t, 2), strings.Fields("shard transfer-leader 1 --to n2 --yes")...)
-	if s.err != nil || strings.Count(s.errs, "has not caught up") != 1 || !strings.HasSuffix(s.errs, "n2 is now the leader of shard 1\n") {
+	if s.err != nil || strings.Count(s.errs, "has not caught up") != 1 ||
+		!strings.HasSuffix(s.errs, "n2 is now the leader of shard 1\n") {
 		t.Errorf("got %v, and %q", s.err, s.errs)
 	}
-	s = run(t, serveLagging(t, 1<<30), strings.Fields("shard transfer-leader 1 --to n2 --yes --request-timeout 300ms")...)
-	if s.err == nil || s.err.Kind != Failed || !strings.Contains(s.err.Error(), "not a caught-up voter of the shard; check that the node is up") {
+	s = run(t, serveLagging(t, 1<<30),
+		strings.Fields("shard transfer-leader 1 --to n2 --yes --request-timeout 300ms")...)
+	if s.err == nil || s.err.Kind != Failed ||
+		!strings.Contains(s.err.Error(), "not a caught-up voter of the shard; check that the node is up") {
 		t.Errorf("got %v", s.err)
 	}
 }

@@ -41,7 +41,10 @@ const spareShardText = "no locks (spare shard)"
 func selectorRows(of []*placementv1.Selector) []selectorRow {
 	rows := []selectorRow{}
 	for _, o := range of {
-		rows = append(rows, selectorRow{o.Prefix, append([]string{}, o.Excluded...), fmt.Sprintf("%016x", o.HashFirst), fmt.Sprintf("%016x", o.HashLast)})
+		rows = append(rows, selectorRow{
+			o.Prefix, append([]string{}, o.Excluded...), fmt.Sprintf("%016x", o.HashFirst),
+			fmt.Sprintf("%016x", o.HashLast),
+		})
 	}
 	return rows
 }
@@ -59,7 +62,8 @@ func newShardShow(a *app) *cobra.Command {
 	c := &cobra.Command{
 		Use:   "show SHARD",
 		Short: "Show details of a shard",
-		Long: example("mortise shard show 3") + `Shows the lock names that the shard owns, its replicas with their applied Raft
+		Long: example("mortise shard show 3") +
+			`Shows the lock names that the shard owns, its replicas with their applied Raft
 indexes, and any running operator. See 'mortise operator ls' for progress, and
 'mortise shard map' for all shards.
 ` + exitCodesHelp(66, 69),
@@ -97,7 +101,8 @@ indexes, and any running operator. See 'mortise operator ls' for progress, and
 		}
 		about := []string{fmt.Sprintf("shard %d in region %s", id, formatList(s.regions())), "no leader"}
 		if s.Leader != "" {
-			about = append(about[:1], "leader "+s.Leader, plural(int(s.Holds), "hold"), plural(int(s.Waits), "waiter"), plural(int(s.Sessions), "session"))
+			about = append(about[:1], "leader "+s.Leader, plural(int(s.Holds), "hold"), plural(int(s.Waits), "waiter"),
+				plural(int(s.Sessions), "session"))
 		}
 		if changing != 0 {
 			about = append(about, fmt.Sprintf("changing replicas (operator %d)", changing))
@@ -121,7 +126,8 @@ indexes, and any running operator. See 'mortise operator ls' for progress, and
 			if r.Role == roleUnreachable {
 				applied = "-"
 			}
-			table = append(table, []string{fmt.Sprint(r.Replica), r.Node, r.Region, orDash(r.Zone), strings.ToLower(r.Role),
+			table = append(table, []string{fmt.Sprint(r.Replica), r.Node, r.Region, orDash(r.Zone),
+				strings.ToLower(r.Role),
 				applied, orDash(r.Problem)})
 		}
 		return a.print(nil, "REPLICA NODE REGION ZONE ROLE APPLIED PROBLEM", table)
@@ -151,7 +157,8 @@ func newShardMap(a *app) *cobra.Command {
 	c := &cobra.Command{
 		Use:   "map",
 		Short: "Show the lock names that each shard owns",
-		Long: example("mortise shard map") + `Lists the lock names that each shard owns, by prefix and hash range. A shard that
+		Long: example("mortise shard map") +
+			`Lists the lock names that each shard owns, by prefix and hash range. A shard that
 owns none is a spare for the next split. MIGRATION is the operator that is moving
 locks from or to the shard. Misplaced locks are pinned to another region and remain
 available until they migrate there.
@@ -178,7 +185,9 @@ available until they migrate there.
 			if s.Id == 0 || only.excludes(s.Region) {
 				continue
 			}
-			r := ownerRow{s.Id, s.Region, selectorRows(s.Owns), migrationOf(m, s.Id), append([]string{}, misplaced[s.Id]...)}
+			r := ownerRow{
+				s.Id, s.Region, selectorRows(s.Owns), migrationOf(m, s.Id), append([]string{}, misplaced[s.Id]...),
+			}
 			rows = append(rows, r)
 			moving, owns := "-", []string{spareShardText}
 			if r.Migration != 0 {

@@ -82,16 +82,25 @@ func TestWrongUsage(t *testing.T) {
 		{"lock hold -E 0 x", "-E must be 1 to 255, got 0", "-E 75"},
 		{"completion tcsh", `mortise completion has no command "tcsh"`, "mortise completion"},
 		{"completion fihs", `no command "fihs"`, "mortise completion fish"},
-		{"lock run --ttl 5 x -- true", `--ttl must be a duration such as 500ms, 30s or 1h30m, got "5"`, "mortise lock run --help"},
+		{"lock run --ttl 5 x -- true", `--ttl must be a duration such as 500ms, 30s or 1h30m, got "5"`,
+			"mortise lock run --help"},
 		{"lock ls --limit many", `--limit must be an integer, got "many"`, "mortise lock ls --help"},
-		{"lock release --token abc x", `--token must be a non-negative integer, got "abc"`, "mortise lock release --help"},
-		{"dev --grpc 0.0.0.0:7420", "--grpc must be a loopback address, got 0.0.0.0:7420", "mortise dev --grpc 127.0.0.1:7420"},
+		{"lock release --token abc x", `--token must be a non-negative integer, got "abc"`,
+			"mortise lock release --help"},
+		{"dev --grpc 0.0.0.0:7420", "--grpc must be a loopback address, got 0.0.0.0:7420",
+			"mortise dev --grpc 127.0.0.1:7420"},
 		{"dev --regions eu,eu", "--regions lists eu twice", "mortise dev --regions eu,us"},
-		{"dev --regions e/u", `--regions must be names of 1 to 64 letters, digits, dots, underscores and hyphens, got "e/u"`, "mortise dev --regions eu,us"},
+		{
+			"dev --regions e/u",
+			`--regions must be names of 1 to 64 letters, digits, dots, underscores and hyphens, got "e/u"`,
+			"mortise dev --regions eu,us",
+		},
 		{"dev --regions= ", "--regions must name at least one region", "mortise dev --regions eu,us"},
-		{"dev --regions eu,us --nodes 1", "--nodes must be at least 3 with two regions", "mortise dev --nodes 3 --regions eu,us"},
+		{"dev --regions eu,us --nodes 1", "--nodes must be at least 3 with two regions",
+			"mortise dev --nodes 3 --regions eu,us"},
 		{"dev --regions eu,us --nodes 40", "80 nodes in total; the maximum is 64", "mortise dev --nodes 3"},
-		{"dev --http host:7421", "--http must be a loopback address, got host:7421", "mortise dev --http 127.0.0.1:7421"},
+		{"dev --http host:7421", "--http must be a loopback address, got host:7421",
+			"mortise dev --http 127.0.0.1:7421"},
 		{"help nonsense", `mortise has no command "nonsense"`, "mortise --help"},
 		{"help lock shwo", `no command "shwo"`, "mortise lock show"},
 		{"server check-config", "--config is required", "mortise server check-config --config FILE"},
@@ -111,14 +120,16 @@ func TestWrongUsage(t *testing.T) {
 		{"session ls --limit 0", "--limit must be 1 to 10000, got 0", "--limit 1000"},
 		{"session ls --limit 10001", "--limit must be 1 to 10000, got 10001", "--limit 1000"},
 
-		{"lock ls --endpoints localhost", `--endpoints must be host:port, separated by commas, got "localhost"`, "--endpoints 127.0.0.1:7420"},
+		{"lock ls --endpoints localhost", `--endpoints must be host:port, separated by commas, got "localhost"`,
+			"--endpoints 127.0.0.1:7420"},
 		{"lock ls --endpoints 127.0.0.1:7420,:1", `got ":1"`, "--endpoints 127.0.0.1:7420"},
 		{"lock ls --endpoints h:99999", `got "h:99999"`, "--endpoints 127.0.0.1:7420"},
 		{"lock ls --endpoints=", "--endpoints is empty", "--endpoints 127.0.0.1:7420"},
 		{"lock release x", "requires --force", "mortise lock release --force --reason TEXT x"},
 		{"lock release --force x", "--reason is required", "mortise lock release --force --reason TEXT x"},
 		{"session revoke 7f", "--reason is required", "mortise session revoke --reason TEXT 7f"},
-		{"session revoke --reason why 7f", `32 hexadecimal digits or a session token (s_...), got "7f"`, "mortise session ls"},
+		{"session revoke --reason why 7f", `32 hexadecimal digits or a session token (s_...), got "7f"`,
+			"mortise session ls"},
 		{"session revoke --reason why s_AQ", "invalid session token", "mortise session ls"},
 		{"session revoke --reason why 7f2c910000000000000000000000beef", "not a terminal", "--yes"},
 		{"server init", "not a terminal", "--yes"},
@@ -157,7 +168,8 @@ func TestWrongUsage(t *testing.T) {
 
 func TestEndpointsVariableIsChecked(t *testing.T) {
 	s := run(t, []string{"MORTISE_ENDPOINTS=somewhere"}, "lock", "ls")
-	if s.err == nil || s.err.Kind != Usage || !strings.Contains(s.err.Error(), "MORTISE_ENDPOINTS") || !strings.Contains(s.err.Error(), "somewhere") {
+	if s.err == nil || s.err.Kind != Usage || !strings.Contains(s.err.Error(), "MORTISE_ENDPOINTS") ||
+		!strings.Contains(s.err.Error(), "somewhere") {
 		t.Errorf("got %v", s.err)
 	}
 }

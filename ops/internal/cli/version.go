@@ -40,7 +40,8 @@ func newVersion(a *app) *cobra.Command {
 	c := &cobra.Command{
 		Use:   "version",
 		Short: "Show the version of this program",
-		Long: example("mortise version -o json") + `Shows the version of this binary. For the versions of a cluster's nodes, use
+		Long: example("mortise version -o json") +
+			`Shows the version of this binary. For the versions of a cluster's nodes, use
 'mortise node ls -o json'.
 `,
 		Args: exactArgs(0, "no arguments"),

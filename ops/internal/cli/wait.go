@@ -106,7 +106,9 @@ const stallThreshold = 15 * time.Second
 
 // waitFor polls the placement state until done returns true, and prints done's progress message whenever it
 // changes. A timeout or signal does not cancel the operation in the cluster.
-func (a *app) waitFor(ctx context.Context, w *waitOptions, op string, done func(placementState) (bool, string)) (placementState, error) {
+func (a *app) waitFor(
+	ctx context.Context, w *waitOptions, op string, done func(placementState) (bool, string),
+) (placementState, error) {
 	changed, reported, noted := time.Now(), "", false
 	if w.start.IsZero() {
 		w.start = changed
@@ -137,7 +139,9 @@ func (a *app) waitFor(ctx context.Context, w *waitOptions, op string, done func(
 		}
 		pause := nextPoll(w.start, w.limit)
 		if pause == 0 {
-			return p, &Error{Kind: Failed, Err: fmt.Errorf("%s: timed out after %v: %s; the operation continues in the background", op, w.limit, left),
+			return p, &Error{Kind: Failed,
+				Err: fmt.Errorf("%s: timed out after %v: %s; the operation continues in the background",
+					op, w.limit, left),
 				Next: cmp.Or(w.next, "mortise shard balance status")}
 		}
 		if err := a.sleep(ctx, pause); err != nil {

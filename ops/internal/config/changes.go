@@ -30,12 +30,16 @@ func Changes(old, updated *Loaded) []Change {
 	var out []Change
 	for _, f := range fields() {
 		before, after := f.get(&old.Config), f.get(&updated.Config)
-		c := Change{Path: f.path, Reloadable: f.reloadable, field: f, text: fmt.Sprintf("%s: %s -> %s", f.path, formatValue(before), formatValue(after))}
+		c := Change{
+			Path: f.path, Reloadable: f.reloadable, field: f,
+			text: fmt.Sprintf("%s: %s -> %s", f.path, formatValue(before), formatValue(after)),
+		}
 		switch {
 		case f.path == "cluster_key":
 			// Never log the key.
 			c.text = f.path
-		case f.path == "cluster_key_file" && reflect.DeepEqual(before, after) && !bytes.Equal(old.Key, updated.Key) && after != "":
+		case f.path == "cluster_key_file" && reflect.DeepEqual(before, after) && !bytes.Equal(old.Key, updated.Key) &&
+			after != "":
 			c.text = f.path + ": contents changed"
 			out = append(out, c)
 			continue

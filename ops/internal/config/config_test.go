@@ -149,7 +149,9 @@ func TestParseKey(t *testing.T) {
 }
 
 func TestNearest(t *testing.T) {
-	for key, want := range map[string]string{"lisen": "listen", "gatway.grpc": "gateway.grpc", "Nmae": "name", "zzzzzzzz": ""} {
+	for key, want := range map[string]string{
+		"lisen": "listen", "gatway.grpc": "gateway.grpc", "Nmae": "name", "zzzzzzzz": "",
+	} {
 		if got := nearest(key, Paths()); got != want {
 			t.Errorf("nearest to %q: %q, want %q", key, got, want)
 		}

@@ -120,7 +120,9 @@ func (l *loader) errorAtLine(line int, format string, args ...any) {
 
 // errorAtSetting reports a problem at the source of the setting with the given path.
 func (l *loader) errorAtSetting(path, format string, args ...any) {
-	l.problems = append(l.problems, Problem{cmp.Or(l.Origin[path], l.name), fmt.Sprintf(format, args...), l.lines[path]})
+	l.problems = append(l.problems, Problem{
+		cmp.Or(l.Origin[path], l.name), fmt.Sprintf(format, args...), l.lines[path],
+	})
 }
 
 func (l *loader) file(path string) error {
@@ -178,7 +180,8 @@ func (l *loader) mapping(n *yaml.Node, t reflect.Type, prefix string) {
 		n = n.Alias
 	}
 	if n.Kind != yaml.MappingNode {
-		l.errorAtLine(n.Line, "%s must be a mapping of keys to values", cmp.Or(strings.TrimSuffix(prefix, "."), "the file"))
+		l.errorAtLine(n.Line, "%s must be a mapping of keys to values",
+			cmp.Or(strings.TrimSuffix(prefix, "."), "the file"))
 		return
 	}
 	keys := make(map[string]reflect.StructField)
@@ -254,7 +257,8 @@ func (l *loader) value(path string, line int, n *yaml.Node) {
 		target.Set(reflect.ValueOf(list))
 		return
 	}
-	want := map[reflect.Kind]string{reflect.String: "!!str", reflect.Bool: "!!bool", reflect.Int: "!!int", reflect.Uint64: "!!int"}[f.typ.Kind()]
+	want := map[reflect.Kind]string{reflect.String: "!!str", reflect.Bool: "!!bool", reflect.Int: "!!int",
+		reflect.Uint64: "!!int"}[f.typ.Kind()]
 	if n.Kind != yaml.ScalarNode {
 		l.errorAtLine(n.Line, "%s must be %s, not a list or a mapping", path, kindName(f.typ))
 		return

@@ -79,7 +79,8 @@ func section(b *bytes.Buffer, structs map[string]*ast.StructType, name, prefix s
 		if def.reloadable {
 			reload = " Reloaded on HUP."
 		}
-		fmt.Fprintf(b, "\n### %s\n\n%s. Default: %s. Variable: `%s`.%s\n\n%s\n", path, capital(kindName(def.typ)), value, Env(path), reload, text)
+		fmt.Fprintf(b, "\n### %s\n\n%s. Default: %s. Variable: `%s`.%s\n\n%s\n",
+			path, capital(kindName(def.typ)), value, Env(path), reload, text)
 	}
 	return nil
 }

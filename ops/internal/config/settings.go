@@ -169,6 +169,8 @@ func Default() Config {
 		Gossip:  Gossip{Listen: "127.0.0.1:7423"},
 		Gateway: Gateway{Enabled: true, GRPC: "127.0.0.1:7420", HTTP: "127.0.0.1:7421"},
 		Log:     Log{Level: "info", Format: "text"},
-		Limits:  Limits{Streams: 20_000, StreamOps: 65_536, Calls: 20_000, UnarySessions: 100_000, Ops: 262_144, AddressShare: 50},
+		Limits: Limits{
+			Streams: 20_000, StreamOps: 65_536, Calls: 20_000, UnarySessions: 100_000, Ops: 262_144, AddressShare: 50,
+		},
 	}
 }

@@ -21,7 +21,8 @@ const maxTokenFloor = 1 << 52
 
 func (l *loader) check() {
 	c := &l.Config
-	c.DataDir, c.ClusterKeyFile = l.resolvePath("data_dir", c.DataDir), l.resolvePath("cluster_key_file", c.ClusterKeyFile)
+	c.DataDir, c.ClusterKeyFile = l.resolvePath("data_dir", c.DataDir),
+		l.resolvePath("cluster_key_file", c.ClusterKeyFile)
 	c.PIDFile = l.resolvePath("pid_file", c.PIDFile)
 	if c.Mode == ModeGateway && l.Origin["data_dir"] == "" {
 		c.DataDir = "" // the default directory may belong to a node on the same host
@@ -40,7 +41,8 @@ func (l *loader) check() {
 	l.checkLimit("limits.ops", c.Limits.Ops, 10_000_000)
 	l.checkLimit("limits.address_share", c.Limits.AddressShare, 100)
 	if c.TokenFloor > maxTokenFloor {
-		l.errorAtSetting("token_floor", "token_floor must be at most 2^52 (%d), got %d", uint64(maxTokenFloor), c.TokenFloor)
+		l.errorAtSetting("token_floor", "token_floor must be at most 2^52 (%d), got %d",
+			uint64(maxTokenFloor), c.TokenFloor)
 	}
 	if c.Mode == ModeGateway {
 		l.checkGateway()
@@ -50,7 +52,8 @@ func (l *loader) check() {
 	l.checkListeners()
 	for i, h := range c.HTTPHosts {
 		if slices.ContainsFunc(strings.Split(h, "."), func(part string) bool { return !IsLabel(part) }) {
-			l.errorAtSetting("http_hosts", "http_hosts[%d] must be a host name without scheme, port or wildcard, got %q", i, h)
+			l.errorAtSetting("http_hosts",
+				"http_hosts[%d] must be a host name without scheme, port or wildcard, got %q", i, h)
 		}
 	}
 }
@@ -79,7 +82,8 @@ func (l *loader) checkNode() {
 	} else {
 		for _, p := range []string{"gateway.grpc", "gateway.http", "gateway.advertise", "gateway.http_advertise"} {
 			if l.Origin[p] != "" {
-				l.errorAtSetting(p, "%s requires gateway.enabled (for /metrics without a gateway, use metrics_listen)", p)
+				l.errorAtSetting(p, "%s requires gateway.enabled (for /metrics without a gateway, use metrics_listen)",
+					p)
 			}
 		}
 	}
@@ -88,7 +92,8 @@ func (l *loader) checkNode() {
 func (l *loader) checkGateway() {
 	c := &l.Config
 	if len(c.Gateway.Seeds) == 0 {
-		l.errorAtSetting("gateway.seeds", "gateway.seeds must name the internal address (host:port) of at least one node in mode gateway")
+		l.errorAtSetting("gateway.seeds",
+			"gateway.seeds must name the internal address (host:port) of at least one node in mode gateway")
 	}
 	for i, a := range c.Gateway.Seeds {
 		l.checkAddress(fmt.Sprintf("gateway.seeds[%d]", i), "gateway.seeds", a)
@@ -96,7 +101,8 @@ func (l *loader) checkGateway() {
 	if !c.Gateway.Enabled {
 		l.errorAtSetting("gateway.enabled", "gateway.enabled must be true in mode gateway")
 	}
-	for _, p := range []string{"listen", "advertise", "gossip.listen", "gossip.advertise", "gossip.join", "gateway.advertise", "gateway.http_advertise",
+	for _, p := range []string{"listen", "advertise", "gossip.listen", "gossip.advertise", "gossip.join",
+		"gateway.advertise", "gateway.http_advertise",
 		"zone", "token_floor"} {
 		if l.Origin[p] != "" {
 			l.errorAtSetting(p, "%s is not allowed in mode gateway; remove it, or set mode: node", p)
@@ -130,7 +136,8 @@ func (l *loader) checkListeners() {
 		}
 		taken = append(taken, n)
 		if host, _, _ := net.SplitHostPort(n.address); !IsLoopback(host) && !c.Insecure {
-			l.errorAtSetting(n.path, "%s is not a loopback address (%s) and has no TLS, so any client that can connect can acquire and release any lock; "+
+			l.errorAtSetting(n.path, "%s is not a loopback address (%s) and has no TLS, so any client that can "+
+				"connect can acquire and release any lock; "+
 				"listen on 127.0.0.1, or accept the risk with insecure: true (--insecure)", n.path, n.address)
 		}
 	}
@@ -196,7 +203,8 @@ func IsLoopback(host string) bool {
 
 func (l *loader) checkOneOf(path, v string, allowed ...string) {
 	if !slices.Contains(allowed, v) {
-		l.errorAtSetting(path, "%s must be one of %s, got %q%s", path, strings.Join(allowed, ", "), v, didYouMean(v, allowed))
+		l.errorAtSetting(path, "%s must be one of %s, got %q%s",
+			path, strings.Join(allowed, ", "), v, didYouMean(v, allowed))
 	}
 }
 
@@ -223,7 +231,8 @@ func (l *loader) checkLabel(path, v string, emptyOK bool) {
 func IsLabel(v string) bool {
 	ok := v != "" && len(v) <= 64
 	for _, r := range v {
-		ok = ok && (r >= 'a' && r <= 'z' || r >= 'A' && r <= 'Z' || r >= '0' && r <= '9' || strings.ContainsRune("._-", r))
+		ok = ok && (r >= 'a' && r <= 'z' || r >= 'A' && r <= 'Z' || r >= '0' && r <= '9' ||
+			strings.ContainsRune("._-", r))
 	}
 	return ok
 }
@@ -265,8 +274,9 @@ func (l *loader) loadKey() {
 			l.errorAtSetting("cluster_key_file", "the key in %s %v", c.ClusterKeyFile, err)
 		}
 	default:
-		l.errorAtSetting("cluster_key_file", "cluster_key_file is required (or MORTISE_CLUSTER_KEY): a file with 32 bytes in hexadecimal, "+
-			"identical on every node; generate one with: openssl rand -hex 32")
+		l.errorAtSetting("cluster_key_file",
+			"cluster_key_file is required (or MORTISE_CLUSTER_KEY): a file with 32 bytes in hexadecimal, "+
+				"identical on every node; generate one with: openssl rand -hex 32")
 	}
 }
 
@@ -276,10 +286,13 @@ func ParseKey(text string) ([]byte, error) {
 	if b, err := hex.DecodeString(text); err == nil && len(b) == keyBytes {
 		return b, nil
 	}
-	for _, enc := range []*base64.Encoding{base64.StdEncoding, base64.URLEncoding, base64.RawStdEncoding, base64.RawURLEncoding} {
+	for _, enc := range []*base64.Encoding{
+		base64.StdEncoding, base64.URLEncoding, base64.RawStdEncoding, base64.RawURLEncoding,
+	} {
 		if b, err := enc.DecodeString(text); err == nil && len(b) == keyBytes {
 			return b, nil
 		}
 	}
-	return nil, fmt.Errorf("must be %d bytes as %d hexadecimal digits or in base64, got %d characters", keyBytes, 2*keyBytes, len(text))
+	return nil, fmt.Errorf("must be %d bytes as %d hexadecimal digits or in base64, got %d characters",
+		keyBytes, 2*keyBytes, len(text))
 }

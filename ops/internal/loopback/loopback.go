@@ -37,7 +37,8 @@ func Addrs(n int) ([]string, error) {
 			reserved.next = 0
 		}
 		if tried >= maxBlocks*(blockSize-1) || len(reserved.ports) == 0 {
-			return nil, fmt.Errorf("found %d free ports on 127.0.0.1 from %d to %d, need %d", len(addrs), firstPort, lastPort-1, n)
+			return nil, fmt.Errorf("found %d free ports on 127.0.0.1 from %d to %d, need %d",
+				len(addrs), firstPort, lastPort-1, n)
 		}
 		if address := addressOf(reserved.ports[reserved.next]); free(address) {
 			addrs = append(addrs, address)

@@ -18,7 +18,8 @@ func TestFatalErrorDisconnectsClients(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := stream.Send(&lockv1.SessionRequest{Ops: []*lockv1.SessionOp{{Op: &lockv1.SessionOp_Open{Open: &lockv1.OpenOp{Client: "c"}}}}}); err != nil {
+	if err := stream.Send(
+		&lockv1.SessionRequest{Ops: []*lockv1.SessionOp{{Op: &lockv1.SessionOp_Open{Open: &lockv1.OpenOp{Client: "c"}}}}}); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := stream.Recv(); err != nil {
@@ -37,7 +38,8 @@ func TestFatalErrorDisconnectsClients(t *testing.T) {
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
-	if _, err := lockv1.NewLockServiceClient(cc).Describe(ctx, &lockv1.DescribeRequest{Name: "x"}); status.Code(err) != codes.Unavailable {
+	if _, err := lockv1.NewLockServiceClient(cc).Describe(ctx,
+		&lockv1.DescribeRequest{Name: "x"}); status.Code(err) != codes.Unavailable {
 		t.Errorf("later call: got %v, want Unavailable", err)
 	}
 }

@@ -55,7 +55,8 @@ func startOne(t *testing.T) (*Server, *grpc.ClientConn) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	l, err := config.Load(config.Sources{Set: []string{"name=n1", "data_dir=" + t.TempDir(), "cluster_key=" + strings.Repeat("ab", 32),
+	l, err := config.Load(config.Sources{Set: []string{"name=n1", "data_dir=" + t.TempDir(),
+		"cluster_key=" + strings.Repeat("ab", 32),
 		"listen=" + at[0], "gossip.listen=" + at[1], "gateway.grpc=" + at[2], "gateway.http=" + at[3]}})
 	if err != nil {
 		t.Fatal(err)
@@ -80,7 +81,8 @@ func startOne(t *testing.T) (*Server, *grpc.ClientConn) {
 	one := uint32(1)
 	shards := uint32(2)
 	until(t, "a cluster of one", func() bool {
-		_, err = placementv1.NewPlacementServiceClient(dial(s.Address())).Init(t.Context(), &placementv1.InitRequest{Nodes: &one, Shards: &shards})
+		_, err = placementv1.NewPlacementServiceClient(dial(s.Address())).Init(t.Context(),
+			&placementv1.InitRequest{Nodes: &one, Shards: &shards})
 		return err == nil
 	})
 	until(t, "ready", s.Ready)
@@ -138,7 +140,8 @@ func described(t *testing.T, reg *prometheus.Registry) map[string]metric {
 	t.Helper()
 	descs := make(chan *prometheus.Desc, 1000)
 	go func() { reg.Describe(descs); close(descs) }()
-	form := regexp.MustCompile(`^Desc\{fqName: "([^"]*)", help: ("(?:[^"\\]|\\.)*"), (?:unit: "[^"]*", )?constLabels: \{(.*)\}, variableLabels: \{(.*)\}\}$`)
+	form := regexp.MustCompile(
+		`^Desc\{fqName: "([^"]*)", help: ("(?:[^"\\]|\\.)*"), (?:unit: "[^"]*", )?constLabels: \{(.*)\}, variableLabels: \{(.*)\}\}$`)
 	out := map[string]metric{}
 	for d := range descs {
 		m := form.FindStringSubmatch(d.String())
@@ -209,10 +212,12 @@ func TestMetricsDocument(t *testing.T) {
 				t.Errorf("%s has label %s, which has no documented cardinality bound", name, l)
 			}
 		}
-		rows = append(rows, fmt.Sprintf("| `%s` | %s | %s | %s | %s |", name, m.kind, orNone(strings.Join(m.labels, ", ")), unit(name), m.help))
+		rows = append(rows, fmt.Sprintf("| `%s` | %s | %s | %s | %s |",
+			name, m.kind, orNone(strings.Join(m.labels, ", ")), unit(name), m.help))
 	}
 	slices.Sort(rows)
-	table := "\n| name | type | labels | unit | meaning |\n| --- | --- | --- | --- | --- |\n" + strings.Join(rows, "\n") + "\n"
+	table := "\n| name | type | labels | unit | meaning |\n| --- | --- | --- | --- | --- |\n" +
+		strings.Join(rows, "\n") + "\n"
 	var bounds []string
 	for l, b := range labels {
 		bounds = append(bounds, fmt.Sprintf("| `%s` | %s |", l, b))
@@ -238,7 +243,8 @@ func TestMetricsDocument(t *testing.T) {
 		was = table
 	}
 	if was != table {
-		t.Errorf("%s is not up to date; go test ./ops/internal/server -run TestMetricsDocument -rewrite. Want:\n%s", file, table)
+		t.Errorf("%s is not up to date; go test ./ops/internal/server -run TestMetricsDocument -rewrite. Want:\n%s",
+			file, table)
 	}
 	for _, name := range regexp.MustCompile(`mortise_[a-z0-9_]+`).FindAllString(before+after, -1) {
 		family := strings.TrimSuffix(strings.TrimSuffix(name, "_bucket"), "_sum")
@@ -258,7 +264,8 @@ func TestCallersAreCounted(t *testing.T) {
 			return false
 		}
 		c := r.Callers[0]
-		if c.Prefix != "" || c.Region != "main" || len(c.From) != 1 || c.From[0].Region != "main" || c.From[0].Acquires == 0 || c.From[0].P50Us == 0 {
+		if c.Prefix != "" || c.Region != "main" || len(c.From) != 1 || c.From[0].Region != "main" ||
+			c.From[0].Acquires == 0 || c.From[0].P50Us == 0 {
 			t.Fatalf("callers: %v", c)
 		}
 		return true
@@ -268,7 +275,8 @@ func TestCallersAreCounted(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, f := range families {
-		if f.GetName() == "mortise_node_acquires_total" && (f.Metric[0].Label[0].GetValue() != "main" || f.Metric[0].Counter.GetValue() != 1) {
+		if f.GetName() == "mortise_node_acquires_total" &&
+			(f.Metric[0].Label[0].GetValue() != "main" || f.Metric[0].Counter.GetValue() != 1) {
 			t.Errorf("got %v, want one acquire from region main", f.Metric)
 		}
 	}

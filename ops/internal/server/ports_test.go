@@ -38,7 +38,8 @@ func TestPortInUse(t *testing.T) {
 		err := awaitPorts(l, time.Now())
 		var port *PortError
 		if !errors.As(err, &port) || port.Setting != setting || port.Address != address ||
-			err.Error() != setting+": "+address+" is in use by another process; stop that process or choose another port" {
+			err.Error() != setting+": "+address+
+				" is in use by another process; stop that process or choose another port" {
 			t.Errorf("%s in use: got %v", setting, err)
 		}
 	}
@@ -62,7 +63,8 @@ func TestPortInUse(t *testing.T) {
 func TestForeignAddress(t *testing.T) {
 	l := &config.Loaded{Config: config.Config{Mode: config.ModeGateway, MetricsListen: "192.0.2.1:7420"}}
 	err := awaitPorts(l, time.Now().Add(time.Hour))
-	if err == nil || !strings.HasPrefix(err.Error(), "metrics_listen: cannot listen on 192.0.2.1:7420: ") || strings.Count(err.Error(), "192.0.2.1") > 1 {
+	if err == nil || !strings.HasPrefix(err.Error(), "metrics_listen: cannot listen on 192.0.2.1:7420: ") ||
+		strings.Count(err.Error(), "192.0.2.1") > 1 {
 		t.Errorf("got %v", err)
 	}
 }
@@ -71,7 +73,8 @@ func TestForeignAddress(t *testing.T) {
 func TestDirectoryInUse(t *testing.T) {
 	dir := t.TempDir()
 	c := func() host.Config { // fresh ports and registry for each node
-		return host.Config{Name: "n1", Region: "eu", DataDir: dir, Listen: "127.0.0.1:0", Gossip: host.GossipConfig{Listen: "127.0.0.1:0"},
+		return host.Config{Name: "n1", Region: "eu", DataDir: dir, Listen: "127.0.0.1:0",
+			Gossip:   host.GossipConfig{Listen: "127.0.0.1:0"},
 			Registry: prometheus.NewRegistry(), Logger: slog.New(slog.DiscardHandler), OnFatal: func(error) {}}
 	}
 	first, err := openNode(c(), time.Now())
@@ -81,7 +84,8 @@ func TestDirectoryInUse(t *testing.T) {
 	defer first.Kill()
 	_, err = openNode(c(), time.Now())
 	if !errors.Is(err, disk.ErrInUse) ||
-		err.Error() != "data_dir "+dir+": "+disk.ErrInUse.Error()+"; stop that process or give each node its own directory" {
+		err.Error() != "data_dir "+dir+": "+disk.ErrInUse.Error()+
+			"; stop that process or give each node its own directory" {
 		t.Errorf("got %v", err)
 	}
 }

@@ -98,7 +98,9 @@ func TestReloadReportsRestartRequired(t *testing.T) {
 
 func TestReloadIgnoresInvalidFile(t *testing.T) {
 	c := startReloads(t, "log: {level: debug}\n")
-	for _, bad := range []string{"log: {level: eror}\nregoin: eu\n", "log: [", "log: {level: error}\nlimits: {calls: 0}\n"} {
+	for _, bad := range []string{
+		"log: {level: eror}\nregoin: eu\n", "log: [", "log: {level: error}\nlimits: {calls: 0}\n",
+	} {
 		c.write(bad)
 		wantIn(t, c.reload(), "level=ERROR", "was not reloaded", "n1.yaml:")
 		if !c.debugs() {

@@ -70,7 +70,8 @@ type PortError struct {
 
 func (e *PortError) Error() string {
 	if errors.Is(e.Err, syscall.EADDRINUSE) {
-		return fmt.Sprintf("%s: %s is in use by another process; stop that process or choose another port", e.Setting, e.Address)
+		return fmt.Sprintf("%s: %s is in use by another process; stop that process or choose another port",
+			e.Setting, e.Address)
 	}
 	cause := e.Err
 	if op, ok := errors.AsType[*net.OpError](e.Err); ok {
@@ -134,16 +135,21 @@ func openNode(h host.Config, deadline time.Time) (*host.Node, error) {
 			return n, err
 		case time.Now().After(deadline):
 			// Omit the file lock's errno, which adds no information.
-			return nil, fmt.Errorf("data_dir %s: %w; stop that process or give each node its own directory", h.DataDir, disk.ErrInUse)
+			return nil, fmt.Errorf("data_dir %s: %w; stop that process or give each node its own directory",
+				h.DataDir, disk.ErrInUse)
 		}
 		time.Sleep(busyRetryInterval)
 	}
 }
 
 func (s *Server) start(c *config.Loaded, version string, reg *prometheus.Registry, deadline time.Time) error {
-	g := gateway.Config{ClusterKey: c.Key, KeyCheck: c.KeyCheck(), Seeds: c.Gateway.Seeds, Region: c.Region, Listen: c.Gateway.GRPC, HTTPListen: c.Gateway.HTTP,
+	g := gateway.Config{ClusterKey: c.Key, KeyCheck: c.KeyCheck(), Seeds: c.Gateway.Seeds, Region: c.Region,
+		Listen: c.Gateway.GRPC, HTTPListen: c.Gateway.HTTP,
 		Logger: s.log.With("part", "gateway"), Registry: reg,
-		Limits:       core.Limits{Streams: c.Limits.Streams, StreamOps: c.Limits.StreamOps, Calls: c.Limits.Calls, UnarySessions: c.Limits.UnarySessions, Ops: c.Limits.Ops},
+		Limits: core.Limits{
+			Streams: c.Limits.Streams, StreamOps: c.Limits.StreamOps, Calls: c.Limits.Calls,
+			UnarySessions: c.Limits.UnarySessions, Ops: c.Limits.Ops,
+		},
 		AddressShare: c.Limits.AddressShare}
 	conns, err := readConnLimits()
 	if err != nil {
@@ -156,15 +162,19 @@ func (s *Server) start(c *config.Loaded, version string, reg *prometheus.Registr
 	}
 	var own atomic.Pointer[gateway.Gateway]
 	if c.Mode == config.ModeNode {
-		h := host.Config{Name: c.Name, Region: c.Region, Zone: c.Zone, DataDir: c.DataDir, Listen: c.Listen, Advertise: c.Advertise,
-			Gossip: host.GossipConfig{Listen: c.Gossip.Listen, Advertise: c.Gossip.Advertise, Join: c.Gossip.Join, Key: c.Key},
+		h := host.Config{Name: c.Name, Region: c.Region, Zone: c.Zone, DataDir: c.DataDir, Listen: c.Listen,
+			Advertise: c.Advertise,
+			Gossip: host.GossipConfig{
+				Listen: c.Gossip.Listen, Advertise: c.Gossip.Advertise, Join: c.Gossip.Join, Key: c.Key,
+			},
 			Unready: func() string {
 				if g := own.Load(); g != nil {
 					return g.Unready()
 				}
 				return ""
 			},
-			KeyCheck: c.KeyCheck(), TokenFloor: c.TokenFloor, Version: version, Logger: s.log.With("part", "node"), Registry: reg,
+			KeyCheck: c.KeyCheck(), TokenFloor: c.TokenFloor, Version: version, Logger: s.log.With("part", "node"),
+			Registry: reg,
 			OnFatal: func(err error) {
 				select {
 				case s.fatal <- err:
@@ -172,7 +182,8 @@ func (s *Server) start(c *config.Loaded, version string, reg *prometheus.Registr
 				}
 			}}
 		if c.Gateway.Enabled {
-			h.GatewayAddress, h.HTTPAddress = cmp.Or(c.Gateway.Advertise, c.Gateway.GRPC), cmp.Or(c.Gateway.HTTPAdvertise, c.Gateway.HTTP)
+			h.GatewayAddress, h.HTTPAddress = cmp.Or(c.Gateway.Advertise, c.Gateway.GRPC),
+				cmp.Or(c.Gateway.HTTPAdvertise, c.Gateway.HTTP)
 		}
 		if s.node, err = openNode(h, deadline); err != nil {
 			return err
@@ -240,8 +251,8 @@ func (s *Server) Wait(ctx context.Context) error {
 	}
 }
 
-// disconnectClients closes client connections immediately. A process with a thread stuck in disk I/O cannot exit, and would
-// otherwise keep them open.
+// disconnectClients closes client connections immediately. A process with a thread stuck in disk I/O cannot exit, and
+// would otherwise keep them open.
 func (s *Server) disconnectClients() {
 	_ = s.closeHTTP() // the fatal error takes precedence
 	if s.gateway == nil {

@@ -65,7 +65,9 @@ const (
 )
 
 func (s Stop) String() string {
-	return [...]string{"not stopped", "the lease was not renewed in time", "the lock was lost", "--max-hold exceeded"}[s]
+	return [...]string{
+		"not stopped", "the lease was not renewed in time", "the lock was lost", "--max-hold exceeded",
+	}[s]
 }
 
 // Result describes how the command ended.
@@ -92,7 +94,10 @@ func Find(name string) (string, error) {
 	if err == nil || errors.Is(err, exec.ErrDot) {
 		return path, nil
 	}
-	return "", &StartError{errors.Is(err, exec.ErrNotFound) || errors.Is(err, os.ErrNotExist), fmt.Errorf("command %s: %w", name, errors.Unwrap(err))}
+	return "", &StartError{
+		errors.Is(err, exec.ErrNotFound) || errors.Is(err, os.ErrNotExist), fmt.Errorf("command %s: %w", name,
+			errors.Unwrap(err)),
+	}
 }
 
 // Run runs the command that cmd describes and returns when the lock may be released; see the package comment. The
@@ -175,7 +180,8 @@ type runner struct {
 func (r *runner) start() {
 	r.deadline = r.lease.Deadline()
 	if left := time.Until(r.deadline); left < r.o.Grace {
-		r.o.Logf("only %v of the lease remains, less than the grace period of %v; the command may be stopped immediately",
+		r.o.Logf("only %v of the lease remains, less than the grace period of %v; the command may be stopped "+
+			"immediately",
 			left.Round(time.Millisecond), r.o.Grace)
 	}
 	r.publishDeadline()

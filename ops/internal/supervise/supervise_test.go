@@ -32,7 +32,8 @@ func TestMain(m *testing.M) {
 		<-time.After(time.Hour) // an empty select would be a deadlock to the runtime
 	case "signals": // prints each signal received, and exits with 7 on TERM
 		c := make(chan os.Signal, 16)
-		signal.Notify(c, syscall.SIGHUP, syscall.SIGUSR1, syscall.SIGUSR2, syscall.SIGQUIT, syscall.SIGINT, syscall.SIGWINCH, syscall.SIGTERM)
+		signal.Notify(c, syscall.SIGHUP, syscall.SIGUSR1, syscall.SIGUSR2, syscall.SIGQUIT, syscall.SIGINT,
+			syscall.SIGWINCH, syscall.SIGTERM)
 		os.Stdout.WriteString("ready\n")
 		for s := range c {
 			os.Stdout.WriteString(strconv.Itoa(int(s.(syscall.Signal))) + "\n")
@@ -137,7 +138,8 @@ func TestStatus(t *testing.T) {
 		}
 	}
 	c := exec.Command("/bin/sh", "-c", "kill -9 $$")
-	if res, err := Run(lease(time.Hour), c, Options{Grace: time.Second}); err != nil || res.Code != 128+9 || res.Stop != NotStopped {
+	if res, err := Run(lease(time.Hour), c, Options{Grace: time.Second}); err != nil || res.Code != 128+9 ||
+		res.Stop != NotStopped {
 		t.Errorf("killed: got %+v, %v", res, err)
 	}
 }
@@ -147,7 +149,9 @@ func TestDoesNotStart(t *testing.T) {
 	if err := os.WriteFile(plain, []byte("no program"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	for name, notFound := range map[string]bool{"no-such-command-anywhere": true, plain + "-absent": true, plain: false} {
+	for name, notFound := range map[string]bool{
+		"no-such-command-anywhere": true, plain + "-absent": true, plain: false,
+	} {
 		var start *StartError
 		if _, err := Find(name); !errors.As(err, &start) || start.NotFound != notFound {
 			t.Errorf("find %s: %v", name, err)
@@ -241,7 +245,9 @@ func TestRenewalsKeepItRunning(t *testing.T) {
 		}
 		signals <- syscall.SIGTERM
 	}()
-	res, err := Run(l, c, Options{Grace: 200 * time.Millisecond, Signals: signals, Renewed: func(d time.Time) { reported = append(reported, d) }})
+	res, err := Run(l, c, Options{Grace: 200 * time.Millisecond, Signals: signals, Renewed: func(d time.Time) {
+		reported = append(reported, d)
+	}})
 	if err != nil || res.Stop != NotStopped || res.Code != 7 {
 		t.Errorf("got %+v, %v", res, err)
 	}
@@ -259,7 +265,10 @@ func TestSignalsAreForwarded(t *testing.T) {
 	go func() {
 		defer close(done)
 		out.Scan()
-		for _, s := range []syscall.Signal{syscall.SIGHUP, syscall.SIGUSR1, syscall.SIGUSR2, syscall.SIGQUIT, syscall.SIGINT, syscall.SIGWINCH, syscall.SIGTERM} {
+		for _, s := range []syscall.Signal{
+			syscall.SIGHUP, syscall.SIGUSR1, syscall.SIGUSR2, syscall.SIGQUIT, syscall.SIGINT, syscall.SIGWINCH,
+			syscall.SIGTERM,
+		} {
 			signals <- s
 			out.Scan()
 			got = append(got, out.Text())

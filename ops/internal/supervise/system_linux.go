@@ -37,7 +37,8 @@ func ownProgram() (string, error) { return "/proc/self/exe", nil }
 // checkPIDNamespace returns an error unless the PIDs in /proc are the ones that kill(2) takes.
 func checkPIDNamespace() error {
 	if self, _ := os.Readlink("/proc/self"); self != strconv.Itoa(os.Getpid()) {
-		return errors.New("/proc is missing or belongs to another PID namespace; mount it, as unshare --mount-proc does")
+		return errors.New("/proc is missing or belongs to another PID namespace; mount it, as unshare " +
+			"--mount-proc does")
 	}
 	return nil
 }

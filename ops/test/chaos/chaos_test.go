@@ -56,8 +56,9 @@ type clientProcess struct {
 
 func newWorld(t *testing.T, seed uint64) *world {
 	t.Helper()
-	w := &world{t: t, rng: rand.New(rand.NewPCG(seed, 2)), net: newNetwork(t), log: &history.Log{}, faults: map[string]int{},
-		store: filepath.Join(t.TempDir(), "store")}
+	w := &world{t: t, rng: rand.New(rand.NewPCG(seed, 2)), net: newNetwork(t), log: &history.Log{},
+		faults: map[string]int{},
+		store:  filepath.Join(t.TempDir(), "store")}
 	for i := range 14 {
 		w.names = append(w.names, fmt.Sprintf("%c/chaos/%d", "xxxxsk"[i%6], i))
 	}
@@ -105,7 +106,9 @@ func (w *world) startClient(h *host, o clientSpec) *clientProcess {
 		w.t.Fatal(err)
 	}
 	cmd.Stdout = to
-	c := &clientProcess{w: w, index: o.Index, host: h, in: in, proc: cluster.StartProcess(w.t, fmt.Sprint("client ", o.Index), cmd)}
+	c := &clientProcess{
+		w: w, index: o.Index, host: h, in: in, proc: cluster.StartProcess(w.t, fmt.Sprint("client ", o.Index), cmd),
+	}
 	to.Close()
 	c.read.Go(func() {
 		defer out.Close()
@@ -214,13 +217,16 @@ func (w *world) checkHistory() {
 	for _, f := range faults {
 		done = append(done, fmt.Sprintf("%s %d", f.name, w.faults[f.name]))
 	}
-	w.t.Logf("figure: %v of faults: %d events, %d grants, %d beliefs, %d writes (%d rejected), %d describes, %d waits (%d granted without requeueing), %d ambiguous results; faults: %s",
-		*duration, len(events), stats.Grants, stats.Beliefs, stats.Writes, rejected, stats.Describes, len(waits), kept, unknown, strings.Join(done, ", "))
+	w.t.Logf("figure: %v of faults: %d events, %d grants, %d beliefs, %d writes (%d rejected), %d describes, %d "+
+		"waits (%d granted without requeueing), %d ambiguous results; faults: %s",
+		*duration, len(events), stats.Grants, stats.Beliefs, stats.Writes, rejected, stats.Describes, len(waits), kept,
+		unknown, strings.Join(done, ", "))
 	if served < lockShards {
 		w.t.Errorf("only %d of %d shards granted a lock after healing", served, lockShards)
 	}
 	if stats.Grants < 50 || stats.Describes < 20 || kept < 20 {
-		w.t.Errorf("only %d grants, %d describes and %d grants after a wait were seen", stats.Grants, stats.Describes, kept)
+		w.t.Errorf("only %d grants, %d describes and %d grants after a wait were seen",
+			stats.Grants, stats.Describes, kept)
 	}
 }
 

@@ -98,7 +98,8 @@ func runClient() int {
 func openClient(ctx context.Context, o *clientSpec, owner string, opts ...grpc.DialOption) *mortise.Client {
 	i := rand.IntN(len(o.Endpoints))
 	for {
-		c, err := mortise.Open(ctx, mortise.Config{Endpoints: append(o.Endpoints[i:len(o.Endpoints):len(o.Endpoints)], o.Endpoints[:i]...), ClientName: owner, SessionTTL: o.TTL,
+		c, err := mortise.Open(ctx, mortise.Config{Endpoints: append(o.Endpoints[i:len(o.Endpoints):len(o.Endpoints)],
+			o.Endpoints[:i]...), ClientName: owner, SessionTTL: o.TTL,
 			DialOptions: opts})
 		if err == nil {
 			return c
@@ -161,7 +162,10 @@ func runSession(ctx context.Context, o *clientSpec, r *recorder, i int) {
 func hold(stop context.Context, c *mortise.Client, r *recorder, o *clientSpec, owner, name string, seqs *seqTracker) {
 	ctx, cancel := context.WithTimeout(stop, time.Duration(200+rand.IntN(8000))*time.Millisecond)
 	defer cancel()
-	e := history.Event{Op: history.Acquire, Call: r.newCall(), Session: owner, Name: name, WaitFor: -1, Mode: history.Exclusive, Permits: 1}
+	e := history.Event{
+		Op: history.Acquire, Call: r.newCall(), Session: owner, Name: name, WaitFor: -1, Mode: history.Exclusive,
+		Permits: 1,
+	}
 	invoke := e
 	invoke.Kind = history.Invoke
 	if name[0] == 'k' {
@@ -216,7 +220,8 @@ func hold(stop context.Context, c *mortise.Client, r *recorder, o *clientSpec, o
 	r.record(belief)
 	start := belief.At
 	deadline := grantDeadline(g)
-	for end := time.Now().Add(rand.N(400 * time.Millisecond)); time.Now().Before(end) && g.Err() == nil && stop.Err() == nil; {
+	for end := time.Now().Add(rand.N(400 * time.Millisecond)); time.Now().Before(end) && g.Err() == nil &&
+		stop.Err() == nil; {
 		if d := grantDeadline(g); g.Err() == nil {
 			deadline = d
 		}
@@ -237,7 +242,10 @@ func hold(stop context.Context, c *mortise.Client, r *recorder, o *clientSpec, o
 	belief.Kind, belief.At = history.BeliefEnds, at
 	r.record(belief)
 	deadline = grantDeadline(g)
-	rel := history.Event{Kind: history.Invoke, Op: history.Release, Call: r.newCall(), Session: owner, Name: name, Token: uint64(g.Token())}
+	rel := history.Event{
+		Kind: history.Invoke, Op: history.Release, Call: r.newCall(), Session: owner, Name: name,
+		Token: uint64(g.Token()),
+	}
 	r.record(rel)
 	// After one TTL the outcome is recorded as unknown anyway.
 	callCtx, done := context.WithTimeout(context.Background(), o.TTL)
@@ -280,8 +288,9 @@ func describe(stop context.Context, c *mortise.Client, r *recorder, owner, name 
 	if err == nil {
 		e.Outcome, e.Waiters, e.Limit = history.OK, info.Waiters, uint32(info.Limit)
 		for _, h := range info.Holders {
-			e.Holders = append(e.Holders, history.Holder{Session: h.ClientName, Client: h.ClientName, Token: uint64(h.Token),
-				Mode: history.Mode(h.Mode), Permits: uint32(h.Permits)})
+			e.Holders = append(e.Holders, history.Holder{Session: h.ClientName, Client: h.ClientName,
+				Token: uint64(h.Token),
+				Mode:  history.Mode(h.Mode), Permits: uint32(h.Permits)})
 		}
 	}
 	r.record(e)

@@ -82,8 +82,12 @@ var faults = []fault{
 		}
 	})},
 	{"unplug clients", "clients", func(w *world) (func(), bool) { return pick(w, w.clientHosts).unplug(), true }},
-	{"drop packets from clients", "clients", func(w *world) (func(), bool) { return pick(w, w.clientHosts).dropOutbound(), true }},
-	{"drop packets to clients", "clients", func(w *world) (func(), bool) { return pick(w, w.clientHosts).dropInbound(), true }},
+	{"drop packets from clients", "clients", func(w *world) (func(), bool) {
+		return pick(w, w.clientHosts).dropOutbound(), true
+	}},
+	{"drop packets to clients", "clients", func(w *world) (func(), bool) {
+		return pick(w, w.clientHosts).dropInbound(), true
+	}},
 	{"pause clients", "clients", func(w *world) (func(), bool) {
 		c := pick(w, w.clients)
 		w.log.Record(history.Event{At: now(), Kind: history.Paused, Client: c.index, Node: -1})
@@ -116,7 +120,8 @@ var faults = []fault{
 		to := pick(w, w.servers)
 		for range 4 {
 			// Failures are expected while another fault is active.
-			_, _ = cli(w.clientHosts[0], pick(w, w.servers).GRPC, "shard", "transfer-leader", fmt.Sprint(1+w.rng.IntN(lockShards)), "--to", to.Name, "--yes")
+			_, _ = cli(w.clientHosts[0], pick(w, w.servers).GRPC, "shard", "transfer-leader",
+				fmt.Sprint(1+w.rng.IntN(lockShards)), "--to", to.Name, "--yes")
 		}
 		return func() {}, true
 	}},
@@ -165,7 +170,9 @@ func (w *world) injectFaults(d time.Duration) {
 		w.faults[f.name]++
 		w.t.Logf("%s", f.name)
 		w.log.Record(history.Event{At: now(), Kind: history.Fault, Client: -1, Node: -1, Note: f.name})
-		open = append(open, activeFault{f.group, time.Now().Add(time.Duration(500+w.rng.IntN(6500)) * time.Millisecond), undo})
+		open = append(open, activeFault{
+			f.group, time.Now().Add(time.Duration(500+w.rng.IntN(6500)) * time.Millisecond), undo,
+		})
 	}
 	heal(true)
 	pauseFor(time.Second)

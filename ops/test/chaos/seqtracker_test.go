@@ -32,7 +32,8 @@ func newSeqTracker() *seqTracker {
 
 // option installs the tracker on a client's connections.
 func (s *seqTracker) option() grpc.DialOption {
-	return grpc.WithChainStreamInterceptor(func(ctx context.Context, d *grpc.StreamDesc, cc *grpc.ClientConn, method string, open grpc.Streamer, opts ...grpc.CallOption) (grpc.ClientStream, error) {
+	return grpc.WithChainStreamInterceptor(func(ctx context.Context, d *grpc.StreamDesc, cc *grpc.ClientConn,
+		method string, open grpc.Streamer, opts ...grpc.CallOption) (grpc.ClientStream, error) {
 		st, err := open(ctx, d, cc, method, opts...)
 		return trackedStream{st, s}, err
 	})

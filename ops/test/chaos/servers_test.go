@@ -53,7 +53,8 @@ func (s *server) fillDisk() (undo func()) {
 // cli runs a mortise command on a host, with a timeout of 10 s. The test process itself has no route to the
 // nodes.
 func cli(h *host, endpoint string, args ...string) (string, error) {
-	out, err := h.ns.Command("timeout", append([]string{"10", cluster.Binary, "--endpoints", endpoint}, args...)...).CombinedOutput()
+	out, err := h.ns.Command("timeout", append([]string{"10", cluster.Binary, "--endpoints", endpoint},
+		args...)...).CombinedOutput()
 	return string(out), err
 }
 

@@ -35,7 +35,9 @@ func (s *store) serve(l net.Listener) {
 			s.mu.Lock()
 			ok := w.Token >= s.seen[w.Name]
 			s.seen[w.Name] = max(s.seen[w.Name], w.Token)
-			s.log.Record(history.Event{At: now(), Kind: history.Write, Client: w.Client, Node: -1, Name: w.Name, Token: w.Token, Accepted: ok})
+			s.log.Record(history.Event{
+				At: now(), Kind: history.Write, Client: w.Client, Node: -1, Name: w.Name, Token: w.Token, Accepted: ok,
+			})
 			s.mu.Unlock()
 			_, _ = c.Write([]byte{1}) // acknowledge only after recording
 		}()

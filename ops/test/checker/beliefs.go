@@ -82,8 +82,10 @@ func (x *index) checkOverlap(l *lock, b *belief, until history.Time, now []activ
 			continue
 		}
 		x.report("P1", "belief", b.begin, []int{a.begin, b.begin, a.end, b.end},
-			"lock %q: overlapping holders: from %v %s acts as holder with token %d (%s), while %s does so with token %d (%s) from %v until %v",
-			l.name, when(begin), b.actor(), b.token, formatMode(b.mode, b.permits, b.limit), a.actor(), a.token, formatMode(a.mode, a.permits, a.limit), x.at(a.begin), x.until(a.until))
+			"lock %q: overlapping holders: from %v %s acts as holder with token %d (%s), while %s does so with "+
+				"token %d (%s) from %v until %v",
+			l.name, when(begin), b.actor(), b.token, formatMode(b.mode, b.permits, b.limit), a.actor(), a.token,
+			formatMode(a.mode, a.permits, a.limit), x.at(a.begin), x.until(a.until))
 		return false
 	}
 	return true
@@ -100,7 +102,8 @@ func (x *index) checkPermits(l *lock, b *belief, until history.Time, now []activ
 		}
 	}
 	if sum > uint64(b.limit) {
-		x.report("P1", "belief", b.begin, events, "lock %q: limit exceeded: at %v %s acts as holder with token %d and %d permits, so %d permits are in use; the limit is %d",
+		x.report("P1", "belief", b.begin, events, "lock %q: limit exceeded: at %v %s acts as holder with token %d "+
+			"and %d permits, so %d permits are in use; the limit is %d",
 			l.name, when(begin), b.actor(), b.token, b.permits, sum, b.limit)
 	}
 }

@@ -38,7 +38,10 @@ func TestManyReaders(t *testing.T) {
 	for i := range readers {
 		call, token := uint64(i+1), uint64(i+1)
 		add(history.Event{Kind: history.Invoke, Op: history.Acquire, Call: call, Client: i, Session: "s"})
-		add(history.Event{Kind: history.Return, Op: history.Acquire, Outcome: history.OK, Call: call, Client: i, Session: "s", Token: token})
+		add(history.Event{
+			Kind: history.Return, Op: history.Acquire, Outcome: history.OK, Call: call, Client: i, Session: "s",
+			Token: token,
+		})
 		add(history.Event{Kind: history.BeliefBegins, Call: call, Client: i, Session: "s", Token: token})
 	}
 	writer := uint64(readers + 1)
@@ -68,7 +71,8 @@ func deaths(clients int) []history.Event {
 			{Kind: history.BeliefBegins, Token: call},
 			{Kind: history.ClientDied},
 		} {
-			e.At, e.Client, e.Session, e.Name, e.Call, e.Mode = history.Time(len(events)), i, session, name, call, history.Exclusive
+			e.At, e.Client, e.Session, e.Name, e.Call, e.Mode = history.Time(len(events)), i, session, name, call,
+				history.Exclusive
 			events = append(events, e)
 		}
 	}

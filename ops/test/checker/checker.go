@@ -56,14 +56,16 @@ func (v Violation) String() string { return v.Promise + " (" + v.Check + "): " +
 
 // Checks maps the ID of each check to the property that it verifies.
 var Checks = map[string]string{
-	"history":   "The history is well formed (see package history).",
-	"belief":    "Clients act as holders of a lock concurrently only if their modes and permits allow it.",
-	"token":     "Each token is granted once and exceeds every token observed before its acquire was invoked.",
-	"fence":     "The fenced store accepts a write if and only if it has seen no greater token.",
-	"held":      "A hold excludes conflicting holds and appears in every describe from its grant to its end, and in none after.",
-	"order":     "The grants, hold ends and describes of each lock are linearizable.",
-	"fifo":      "An acquire invoked after another was acknowledged as queued is granted after it.",
-	"orphan":    "Every hold stems from an acquire, and a hold that its client abandoned or never received is freed in time.",
+	"history": "The history is well formed (see package history).",
+	"belief":  "Clients act as holders of a lock concurrently only if their modes and permits allow it.",
+	"token":   "Each token is granted once and exceeds every token observed before its acquire was invoked.",
+	"fence":   "The fenced store accepts a write if and only if it has seen no greater token.",
+	"held": "A hold excludes conflicting holds and appears in every describe from its grant to its end, and in " +
+		"none after.",
+	"order": "The grants, hold ends and describes of each lock are linearizable.",
+	"fifo":  "An acquire invoked after another was acknowledged as queued is granted after it.",
+	"orphan": "Every hold stems from an acquire, and a hold that its client abandoned or never received is " +
+		"freed in time.",
 	"stuck":     "With no fault active, a free lock is granted to a waiter in time.",
 	"death":     "A dead session's holds are freed within its TTL plus FreeWithin.",
 	"baseline":  "No state remains after all clients have gone.",

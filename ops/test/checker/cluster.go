@@ -32,12 +32,14 @@ func (x *index) checkCluster() {
 			if j, ok := hashes[p]; !ok {
 				hashes[p] = i
 			} else if x.ev[j].Hash != e.Hash {
-				x.report("P9", "same-hash", i, []int{j, i}, "shard %d: replicas diverge at index %d: hash %x on node %d (at %s), %x on node %d (at %v)",
+				x.report("P9", "same-hash", i, []int{j, i},
+					"shard %d: replicas diverge at index %d: hash %x on node %d (at %s), %x on node %d (at %v)",
 					e.Shard, e.Index, x.ev[j].Hash, x.ev[j].Node, x.at(j), e.Hash, e.Node, when(e.At))
 			}
 		case history.Baseline:
 			if e.Count != 0 {
-				x.report("P6", "baseline", i, []int{i}, "leak: at %v, after all clients have gone, %d %s remain", when(e.At), e.Count, e.Note)
+				x.report("P6", "baseline", i, []int{i}, "leak: at %v, after all clients have gone, %d %s remain",
+					when(e.At), e.Count, e.Note)
 			}
 		}
 	}
@@ -74,7 +76,8 @@ func (x *index) checkServes(healed int, must []uint32) {
 	}
 	for _, s := range must {
 		if !served[s] {
-			x.report("serve", "serve", min(i, len(x.ev)-1), []int{healed}, "shard %d granted no lock within %v after faults were healed at %s", s, when(x.opts.ServeWithin), x.at(healed))
+			x.report("serve", "serve", min(i, len(x.ev)-1), []int{healed}, "shard %d granted no lock within %v "+
+				"after faults were healed at %s", s, when(x.opts.ServeWithin), x.at(healed))
 		}
 	}
 }

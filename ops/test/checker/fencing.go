@@ -22,10 +22,12 @@ func (x *index) checkFencing() {
 		should := !ok || e.Token >= s.token
 		switch {
 		case e.Accepted && !should:
-			x.report("P2", "fence", i, []int{s.event, i}, "store of %q: stale write accepted: at %v client %d wrote with token %d, after client %d wrote with token %d at %s",
+			x.report("P2", "fence", i, []int{s.event, i}, "store of %q: stale write accepted: at %v client %d wrote "+
+				"with token %d, after client %d wrote with token %d at %s",
 				e.Name, when(e.At), e.Client, e.Token, x.ev[s.event].Client, s.token, x.at(s.event))
 		case !e.Accepted && should:
-			x.report("P2", "fence", i, []int{i}, "store of %q: valid write rejected: at %v client %d wrote with token %d; the greatest token seen is %d",
+			x.report("P2", "fence", i, []int{i},
+				"store of %q: valid write rejected: at %v client %d wrote with token %d; the greatest token seen is %d",
 				e.Name, when(e.At), e.Client, e.Token, s.token)
 		}
 		if e.Accepted && should {

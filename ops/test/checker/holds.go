@@ -136,7 +136,10 @@ func (x *index) orphansOf(l *lock, rank map[uint64]int) []hold {
 					}
 				}
 			}
-			h := hold{token: sh.Token, session: sh.Session, mode: sh.Mode, permits: sh.Permits, grantLo: invoked[sh.Session], grantHi: d.ret, endHi: len(x.ev)}
+			h := hold{
+				token: sh.Token, session: sh.Session, mode: sh.Mode, permits: sh.Permits, grantLo: invoked[sh.Session],
+				grantHi: d.ret, endHi: len(x.ev),
+			}
 			h.endLo, h.limit = h.grantLo, limit
 			if e, ok := l.ended[sh.Token]; ok {
 				h.endHi = min(h.endHi, e)
@@ -246,13 +249,17 @@ func (x *index) checkBounds(l *lock, holds []hold) bool {
 		}
 		reported[pair] = true
 		if badEnd {
-			x.report(x.violatedPromise(h.endLo, h.endHi), "held", h.endHi, []int{h.grantLo, h.grantHi, h.endLo, h.endHi},
-				"lock %q: contradictory end of a hold: %s held token %d (%s) until at least %s (%s), but the hold had ended earlier (%s)",
-				l.name, h.actor(), h.token, formatMode(h.mode, h.permits, h.limit), x.at(h.endLo), x.explain(h.endLo), x.explain(h.endHi))
+			x.report(x.violatedPromise(h.endLo, h.endHi), "held", h.endHi, []int{h.grantLo, h.grantHi, h.endLo,
+				h.endHi},
+				"lock %q: contradictory end of a hold: %s held token %d (%s) until at least %s (%s), but the hold "+
+					"had ended earlier (%s)",
+				l.name, h.actor(), h.token, formatMode(h.mode, h.permits, h.limit), x.at(h.endLo), x.explain(h.endLo),
+				x.explain(h.endHi))
 			continue
 		}
 		x.report(x.violatedPromise(h.grantLo, h.grantHi), "held", h.grantHi, []int{h.grantLo, h.grantHi},
-			"lock %q: contradictory grant time: token %d cannot have been granted to %s before %s (%s), but was granted by %s (%s)",
+			"lock %q: contradictory grant time: token %d cannot have been granted to %s before %s (%s), but was "+
+				"granted by %s (%s)",
 			l.name, h.token, h.actor(), x.at(h.grantLo), x.explain(h.grantLo), x.at(h.grantHi), x.explain(h.grantHi))
 	}
 	return len(reported) > 0
@@ -312,7 +319,8 @@ func (x *index) checkLimit(l *lock, holds []hold) bool {
 		sum += s.delta
 		h := &holds[s.hold]
 		if s.delta > 0 && h.limit > 0 && sum > int64(h.limit) {
-			x.report("P1", "held", s.at, []int{h.grantLo, s.at}, "lock %q: limit exceeded: with token %d of %s, %d permits are in use (%s); the limit is %d",
+			x.report("P1", "held", s.at, []int{h.grantLo, s.at},
+				"lock %q: limit exceeded: with token %d of %s, %d permits are in use (%s); the limit is %d",
 				l.name, h.token, h.actor(), sum, x.explain(s.at), h.limit)
 			return true
 		}

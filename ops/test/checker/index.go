@@ -95,7 +95,8 @@ type faultPhase struct {
 }
 
 func newIndex(events []history.Event, opts Options) *index {
-	x := &index{ev: events, opts: opts, locks: map[string]*lock{}, sessions: map[string]*session{}, clients: map[int][]*session{}, pauses: map[int][]pause{},
+	x := &index{ev: events, opts: opts, locks: map[string]*lock{}, sessions: map[string]*session{},
+		clients: map[int][]*session{}, pauses: map[int][]pause{},
 		acquires: map[uint64]*acquire{}, calls: map[uint64]int{}, phases: []faultPhase{{0, 0}}}
 	believed := map[uint64]*belief{}
 	living := map[int][]*belief{} // by client; may include ended beliefs
@@ -124,8 +125,10 @@ func newIndex(events []history.Event, opts Options) *index {
 				}
 			case history.Acquire:
 				l := x.lock(e.Name)
-				a := &acquire{call: e.Call, invoke: i, ret: none, client: e.Client, session: e.Session, mode: e.Mode, permits: e.Permits,
-					limit: e.Limit, waiting: none, released: none, cancelled: none, floor: l.known, floorBy: l.knownBy}
+				a := &acquire{call: e.Call, invoke: i, ret: none, client: e.Client, session: e.Session, mode: e.Mode,
+					permits: e.Permits,
+					limit:   e.Limit, waiting: none, released: none, cancelled: none, floor: l.known,
+					floorBy: l.knownBy}
 				l.acquires = append(l.acquires, a)
 				x.acquires[e.Call] = a
 			}
@@ -170,7 +173,10 @@ func newIndex(events []history.Event, opts Options) *index {
 				a.waiting, a.waitingSeq = i, e.Seq
 			}
 		case history.BeliefBegins:
-			b := &belief{begin: i, invoked: i, end: none, client: e.Client, session: e.Session, mode: e.Mode, permits: e.Permits, limit: e.Limit, token: e.Token}
+			b := &belief{
+				begin: i, invoked: i, end: none, client: e.Client, session: e.Session, mode: e.Mode, permits: e.Permits,
+				limit: e.Limit, token: e.Token,
+			}
 			l := x.lock(e.Name)
 			l.beliefs = append(l.beliefs, b)
 			if believed[e.Call] != nil {
@@ -321,7 +327,8 @@ func (x *index) report(promise, check string, at int, events []int, format strin
 
 func (x *index) malformed(i int, format string, args ...any) {
 	e := &x.ev[i]
-	x.report("history", "history", i, []int{i}, "event %d (%v %v of client %d, call %d, at %v) %s", i, e.Kind, e.Op, e.Client, e.Call, when(e.At), fmt.Sprintf(format, args...))
+	x.report("history", "history", i, []int{i}, "event %d (%v %v of client %d, call %d, at %v) %s",
+		i, e.Kind, e.Op, e.Client, e.Call, when(e.At), fmt.Sprintf(format, args...))
 }
 
 // healthySince returns the start of the fault-free period that contains event i, or false if a fault is

@@ -47,7 +47,8 @@ func (x *index) checkLinearizable(l *lock, holds []hold, seen []observation) {
 	var w window
 	for _, it := range items {
 		quiet := it.from > w.to
-		if len(w.holds)+len(w.seen) > 0 && (quiet && len(w.holds)+len(w.seen) >= targetWindowItems || len(w.holds) == maxWindowHolds || len(w.seen) == maxWindowDescribes) {
+		if len(w.holds)+len(w.seen) > 0 && (quiet && len(w.holds)+len(w.seen) >= targetWindowItems ||
+			len(w.holds) == maxWindowHolds || len(w.seen) == maxWindowDescribes) {
 			if !x.searchWindow(l, holds, seen, &w) {
 				return
 			}
@@ -123,7 +124,9 @@ func (x *index) searchWindow(l *lock, holds []hold, seen []observation, w *windo
 	source := make([]int, 0, cap(ops)) // per operation: the hold's index, or -1 minus the observation's index
 	for r, i := range ranked {
 		h := &holds[i]
-		ops = append(ops, porcupine.Operation{Input: step{stepGrant, r, 0}, Call: int64(h.grantLo), Return: int64(h.grantHi)})
+		ops = append(ops, porcupine.Operation{
+			Input: step{stepGrant, r, 0}, Call: int64(h.grantLo), Return: int64(h.grantHi),
+		})
 		source = append(source, i)
 		if h.endLo < len(x.ev) {
 			ret := int64(h.endHi)
@@ -204,7 +207,9 @@ func compatible(holds []hold, ranked []int, held uint64, r int) bool {
 }
 
 // reportNotLinearizable reports the earliest operation that is in none of the longest partial linearizations.
-func (x *index) reportNotLinearizable(l *lock, holds []hold, seen []observation, ops []porcupine.Operation, source []int, m porcupine.Model, steps *int) {
+func (x *index) reportNotLinearizable(
+	l *lock, holds []hold, seen []observation, ops []porcupine.Operation, source []int, m porcupine.Model, steps *int,
+) {
 	*steps = 0
 	_, info := porcupine.CheckOperationsVerbose(m, ops, 0)
 	in := make([]bool, len(ops))
@@ -234,7 +239,8 @@ func (x *index) reportNotLinearizable(l *lock, holds []hold, seen []observation,
 	events := []int{int(ops[culprit].Call), int(ops[culprit].Return)}
 	for i, op := range ops {
 		st := op.Input.(step)
-		if i == culprit || st.kind == stepDescribe || op.Call > ops[culprit].Return || op.Return < ops[culprit].Call && len(around) > 0 {
+		if i == culprit || st.kind == stepDescribe || op.Call > ops[culprit].Return || op.Return < ops[culprit].Call &&
+			len(around) > 0 {
 			continue
 		}
 		if h := &holds[source[i]]; st.kind == stepGrant && len(around) < 6 {
@@ -254,7 +260,8 @@ func (x *index) reportNotLinearizable(l *lock, holds []hold, seen []observation,
 }
 
 func (h *hold) summary(x *index) string {
-	s := h.actor() + " had token " + strconv.FormatUint(h.token, 10) + " (" + formatMode(h.mode, h.permits, h.limit) + "), granted between " + x.at(h.grantLo) + " and " + x.at(h.grantHi)
+	s := h.actor() + " had token " + strconv.FormatUint(h.token, 10) + " (" + formatMode(h.mode, h.permits, h.limit) +
+		"), granted between " + x.at(h.grantLo) + " and " + x.at(h.grantHi)
 	if h.endLo >= len(x.ev) {
 		return s + ", held to the end"
 	}

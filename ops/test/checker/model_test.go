@@ -104,7 +104,10 @@ func randomHistory(seed uint64, length history.Time) []history.Event {
 }
 
 func newService(seed uint64) *service {
-	return &service{r: rand.New(rand.NewPCG(seed, 1)), stores: map[string]uint64{}, acquires: map[uint64]*modelAcquire{}, token: 100}
+	return &service{
+		r: rand.New(rand.NewPCG(seed, 1)), stores: map[string]uint64{}, acquires: map[uint64]*modelAcquire{},
+		token: 100,
+	}
 }
 
 func (s *service) run(length history.Time) []history.Event {
@@ -191,7 +194,9 @@ func (s *service) describe(u *user, l *modelLock) {
 		e := e
 		e.Kind, e.Outcome, e.Waiters = history.Return, history.OK, len(l.queue)
 		for _, w := range l.holds {
-			e.Holders = append(e.Holders, history.Holder{Session: w.u.session, Client: w.u.session, Token: w.token, Mode: w.mode, Permits: w.permits})
+			e.Holders = append(e.Holders, history.Holder{
+				Session: w.u.session, Client: w.u.session, Token: w.token, Mode: w.mode, Permits: w.permits,
+			})
 		}
 		s.after(s.latency(), func() {
 			if !u.dead {
@@ -243,7 +248,8 @@ func (s *service) acquire(u *user, l *modelLock) {
 }
 
 func (w *modelAcquire) event(k history.Kind, op history.Op) history.Event {
-	return history.Event{Kind: k, Op: op, Client: w.u.index, Session: w.u.session, Call: w.call, Name: w.l.name, Mode: w.mode,
+	return history.Event{Kind: k, Op: op, Client: w.u.index, Session: w.u.session, Call: w.call, Name: w.l.name,
+		Mode:    w.mode,
 		Permits: w.permits, Limit: w.l.limit}
 }
 

@@ -68,8 +68,11 @@ func (x *index) checkDeadSession(l *lock, d describe, h history.Holder, name str
 	if !ok || x.ev[d.invoke].At <= from+s.ttl+x.opts.FreeWithin {
 		return false
 	}
-	x.report("P4", "death", d.ret, []int{s.ended, d.invoke, d.ret}, "lock %q: hold outlives its session: session %s of client %d ended at %s (%v) with TTL %v, no fault since %v, but a describe from %s to %s shows its token %d; want it freed by %v",
-		l.name, name, s.client, x.at(s.ended), x.ev[s.ended].Kind, when(s.ttl), when(since), x.at(d.invoke), x.at(d.ret), h.Token, when(from+s.ttl+x.opts.FreeWithin))
+	x.report("P4", "death", d.ret, []int{s.ended, d.invoke, d.ret}, "lock %q: hold outlives its session: session %s "+
+		"of client %d ended at %s (%v) with TTL %v, no fault since %v, but a describe from %s to %s shows its token "+
+		"%d; want it freed by %v",
+		l.name, name, s.client, x.at(s.ended), x.ev[s.ended].Kind, when(s.ttl), when(since), x.at(d.invoke),
+		x.at(d.ret), h.Token, when(from+s.ttl+x.opts.FreeWithin))
 	return true
 }
 
@@ -91,7 +94,8 @@ func (x *index) checkAbandoned(l *lock, d describe, a *acquire) bool {
 	if x.ev[d.invoke].At <= bound {
 		return false
 	}
-	x.report("P6", "orphan", d.ret, []int{a.ret, end, d.invoke, d.ret}, "lock %q: abandoned hold: a describe from %s to %s shows %s with token %d, unused since %s (%v); want it released by %v",
+	x.report("P6", "orphan", d.ret, []int{a.ret, end, d.invoke, d.ret}, "lock %q: abandoned hold: a describe from "+
+		"%s to %s shows %s with token %d, unused since %s (%v); want it released by %v",
 		l.name, x.at(d.invoke), x.at(d.ret), a.actor(), a.token, x.at(end), x.ev[end].Kind, when(bound))
 	return true
 }
@@ -123,7 +127,8 @@ func (x *index) checkOrphan(l *lock, d describe, h history.Holder, acqs []*acqui
 		}
 	}
 	if last == nil && open == nil {
-		x.report("P6", "orphan", d.ret, []int{d.invoke, d.ret}, "lock %q: hold without an acquire: a describe from %s to %s shows %s with token %d",
+		x.report("P6", "orphan", d.ret, []int{d.invoke, d.ret},
+			"lock %q: hold without an acquire: a describe from %s to %s shows %s with token %d",
 			l.name, x.at(d.invoke), x.at(d.ret), actor, h.Token)
 		return true
 	}
@@ -142,7 +147,9 @@ func (x *index) checkOrphan(l *lock, d describe, h history.Holder, acqs []*acqui
 	if last.cancelled != none {
 		result = "was cancelled at " + x.at(last.cancelled)
 	}
-	x.report("P6", "orphan", d.ret, []int{last.invoke, last.ret, d.invoke, d.ret}, "lock %q: orphaned hold: a describe from %s to %s shows %s with token %d, which no acquire returned; the last candidate, by %s, %s; want it freed by %v",
+	x.report("P6", "orphan", d.ret, []int{last.invoke, last.ret, d.invoke, d.ret},
+		"lock %q: orphaned hold: a describe from %s to %s shows %s with token %d, which no acquire returned; the "+
+			"last candidate, by %s, %s; want it freed by %v",
 		l.name, x.at(d.invoke), x.at(d.ret), actor, h.Token, last.actor(), result, when(bound))
 	return true
 }
@@ -158,7 +165,9 @@ func (x *index) checkUndelivered(l *lock, d describe, h history.Holder, a *acqui
 	if x.ev[d.invoke].At <= bound {
 		return false
 	}
-	x.report("P6", "orphan", d.ret, []int{a.invoke, first, d.invoke, d.ret}, "lock %q: undelivered grant: the acquire of %s ran from %s to %s, but describes show its token %d from %s to %s; want it delivered or freed by %v",
+	x.report("P6", "orphan", d.ret, []int{a.invoke, first, d.invoke, d.ret}, "lock %q: undelivered grant: the "+
+		"acquire of %s ran from %s to %s, but describes show its token %d from %s to %s; want it delivered or "+
+		"freed by %v",
 		l.name, a.actor(), x.at(a.invoke), x.at(a.ret), h.Token, x.at(first), x.at(d.ret), when(bound))
 	return true
 }

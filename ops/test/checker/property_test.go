@@ -212,14 +212,17 @@ func lowerToken(r *rand.Rand, events []history.Event) []history.Event {
 func dropRelease(r *rand.Rand, events []history.Event) []history.Event {
 	i := pickEvent(r, events, func(i int, e *history.Event) bool {
 		return e.Kind == history.Invoke && e.Op == history.Release && e.Mode == history.Exclusive &&
-			slices.ContainsFunc(events[i:], func(o history.Event) bool { return granted(&o) && o.Name == e.Name && o.Token > e.Token })
+			slices.ContainsFunc(events[i:], func(o history.Event) bool {
+				return granted(&o) && o.Name == e.Name && o.Token > e.Token
+			})
 	})
 	if i < 0 {
 		return nil
 	}
 	rel := events[i]
 	return slices.DeleteFunc(events, func(e history.Event) bool {
-		return e.Op == history.Release && e.Call == rel.Call || e.Kind == history.BeliefEnds && e.Name == rel.Name && e.Token == rel.Token
+		return e.Op == history.Release && e.Call == rel.Call || e.Kind == history.BeliefEnds && e.Name == rel.Name &&
+			e.Token == rel.Token
 	})
 }
 
@@ -227,8 +230,12 @@ func stretchBelief(r *rand.Rand, events []history.Event) []history.Event {
 	next := -1
 	i := pickEvent(r, events, func(i int, e *history.Event) bool {
 		return e.Kind == history.BeliefEnds && e.Mode == history.Exclusive &&
-			!slices.ContainsFunc(events, func(o history.Event) bool { return o.Kind == history.ClientDied && o.Client == e.Client }) &&
-			slices.ContainsFunc(events[i:], func(o history.Event) bool { return o.Kind == history.BeliefBegins && o.Name == e.Name })
+			!slices.ContainsFunc(events, func(o history.Event) bool {
+				return o.Kind == history.ClientDied && o.Client == e.Client
+			}) &&
+			slices.ContainsFunc(events[i:], func(o history.Event) bool {
+				return o.Kind == history.BeliefBegins && o.Name == e.Name
+			})
 	})
 	if i < 0 {
 		return nil
@@ -260,12 +267,15 @@ func sameHolders(a, b *history.Event) bool {
 
 func staleDescribe(r *rand.Rand, events []history.Event) []history.Event {
 	old := -1
-	i := pickEvent(r, events, func(i int, e *history.Event) bool { return shown(e) && len(e.Holders) > 0 && i > len(events)/4 })
+	i := pickEvent(r, events, func(i int, e *history.Event) bool {
+		return shown(e) && len(e.Holders) > 0 && i > len(events)/4
+	})
 	if i < 0 {
 		return nil
 	}
 	for j := range i {
-		if e := &events[j]; shown(e) && e.Name == events[i].Name && e.At < events[i].At-200*ms && !sameHolders(e, &events[i]) {
+		if e := &events[j]; shown(e) && e.Name == events[i].Name && e.At < events[i].At-200*ms &&
+			!sameHolders(e, &events[i]) {
 			old = j
 		}
 	}
@@ -287,7 +297,10 @@ func believed(events []history.Event, token uint64, from, to int) bool {
 func missHolder(r *rand.Rand, events []history.Event) []history.Event {
 	i := pickEvent(r, events, func(i int, e *history.Event) bool {
 		// Choose a hold whose client acted as holder throughout the describe.
-		return shown(e) && len(e.Holders) > 0 && believed(events, e.Holders[0].Token, slices.IndexFunc(events, func(o history.Event) bool { return o.Call == e.Call }), i)
+		return shown(e) && len(e.Holders) > 0 &&
+			believed(events, e.Holders[0].Token, slices.IndexFunc(events, func(o history.Event) bool {
+				return o.Call == e.Call
+			}), i)
 	})
 	if i < 0 {
 		return nil
@@ -312,14 +325,16 @@ func showReleased(r *rand.Rand, events []history.Event) []history.Event {
 		return nil
 	}
 	for j := range i {
-		if e := &events[j]; e.Kind == history.Return && e.Op == history.Release && e.Name == events[i].Name && e.At < events[i].At-200*ms {
+		if e := &events[j]; e.Kind == history.Return && e.Op == history.Release && e.Name == events[i].Name &&
+			e.At < events[i].At-200*ms {
 			rel = *e
 		}
 	}
 	if rel.Token == 0 {
 		return nil
 	}
-	events[i].Holders = append([]history.Holder{{Session: rel.Session, Token: rel.Token, Mode: rel.Mode, Permits: rel.Permits}}, events[i].Holders...)
+	events[i].Holders = append([]history.Holder{{Session: rel.Session, Token: rel.Token, Mode: rel.Mode,
+		Permits: rel.Permits}}, events[i].Holders...)
 	return events
 }
 
@@ -336,7 +351,9 @@ func flipWrite(r *rand.Rand, events []history.Event) []history.Event {
 func overtake(r *rand.Rand, events []history.Event) []history.Event {
 	var a, b history.Event
 	i := pickEvent(r, events, func(_ int, e *history.Event) bool {
-		return e.Kind == history.Waiting && slices.ContainsFunc(events, func(o history.Event) bool { return granted(&o) && o.Call == e.Call })
+		return e.Kind == history.Waiting && slices.ContainsFunc(events, func(o history.Event) bool {
+			return granted(&o) && o.Call == e.Call
+		})
 	})
 	if i < 0 {
 		return nil

@@ -95,7 +95,8 @@ func parse(text string) ([]history.Event, error) {
 		case "ambiguous":
 			respond(history.Acquire, history.OutcomeUnknown)
 		case "believes":
-			e.Kind, e.Name, e.Mode, e.Permits, e.Limit = history.BeliefBegins, was.Name, was.Mode, was.Permits, was.Limit
+			e.Kind, e.Name, e.Mode, e.Permits, e.Limit = history.BeliefBegins, was.Name, was.Mode, was.Permits,
+				was.Limit
 		case "stops":
 			e.Kind, e.Name = history.BeliefEnds, was.Name
 		case "releases":

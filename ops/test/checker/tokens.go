@@ -11,9 +11,11 @@ func (x *index) checkTokens(l *lock) {
 		}
 		switch {
 		case a.token == 0:
-			x.report("P2", "token", a.ret, []int{a.ret}, "lock %q: at %s %s was granted without a token", l.name, x.at(a.ret), a.actor())
+			x.report("P2", "token", a.ret, []int{a.ret}, "lock %q: at %s %s was granted without a token",
+				l.name, x.at(a.ret), a.actor())
 		case a.token <= a.floor && a.floorBy != none:
-			x.report("P2", "token", a.ret, []int{a.floorBy, a.invoke, a.ret}, "lock %q: token did not increase: %s invoked an acquire at %s and was granted token %d at %s, but token %d was observed earlier (%s)",
+			x.report("P2", "token", a.ret, []int{a.floorBy, a.invoke, a.ret}, "lock %q: token did not increase: %s "+
+				"invoked an acquire at %s and was granted token %d at %s, but token %d was observed earlier (%s)",
 				l.name, a.actor(), x.at(a.invoke), a.token, x.at(a.ret), a.floor, x.explain(a.floorBy))
 		}
 	}
@@ -24,12 +26,15 @@ func (x *index) checkTokens(l *lock) {
 				continue
 			}
 			if h.Session != "" && a.session != "" && h.Session != a.session {
-				x.report("P2", "token", d.ret, []int{a.ret, d.invoke, d.ret}, "lock %q: token %d was granted to %s, but the describe that ended at %s shows it as held by session %s",
+				x.report("P2", "token", d.ret, []int{a.ret, d.invoke, d.ret}, "lock %q: token %d was granted to %s, "+
+					"but the describe that ended at %s shows it as held by session %s",
 					l.name, h.Token, a.actor(), x.at(d.ret), h.Session)
 			}
 			if h.Mode != 0 && a.mode != 0 && h.Mode != a.mode || h.Mode == history.Counted && h.Permits != a.permits {
-				x.report("P3", "token", d.ret, []int{a.ret, d.invoke, d.ret}, "lock %q: token %d was granted to %s as %s, but the describe that ended at %s shows it as %s",
-					l.name, h.Token, a.actor(), formatMode(a.mode, a.permits, a.limit), x.at(d.ret), formatMode(h.Mode, h.Permits, a.limit))
+				x.report("P3", "token", d.ret, []int{a.ret, d.invoke, d.ret},
+					"lock %q: token %d was granted to %s as %s, but the describe that ended at %s shows it as %s",
+					l.name, h.Token, a.actor(), formatMode(a.mode, a.permits, a.limit), x.at(d.ret),
+					formatMode(h.Mode, h.Permits, a.limit))
 			}
 		}
 	}
@@ -56,8 +61,10 @@ func (x *index) checkFIFO(l *lock) {
 		}
 		if ahead != nil && b.ret != none && b.outcome == history.OK && b.token < ahead.token {
 			x.report("P5", "fifo", b.ret, []int{ahead.invoke, ahead.waiting, b.invoke, b.ret, ahead.ret},
-				"lock %q: waiter overtaken: %s was queued by %s; %s invoked its acquire at %s but got token %d at %s, ahead of the waiter's token %d",
-				l.name, ahead.actor(), x.at(ahead.waiting), b.actor(), x.at(b.invoke), b.token, x.at(b.ret), ahead.token)
+				"lock %q: waiter overtaken: %s was queued by %s; %s invoked its acquire at %s but got token %d at "+
+					"%s, ahead of the waiter's token %d",
+				l.name, ahead.actor(), x.at(ahead.waiting), b.actor(), x.at(b.invoke), b.token, x.at(b.ret),
+				ahead.token)
 		}
 	}
 }

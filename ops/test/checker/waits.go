@@ -45,7 +45,8 @@ func (x *index) checkStuckWaiters(l *lock) {
 				at = a.ret
 			}
 			x.report("serve", "stuck", at, []int{a.invoke, a.waiting, a.ret},
-				"lock %q: stuck waiter: %s was queued from %s until at least %v, with no holder and no fault since %v; want a grant by %v",
+				"lock %q: stuck waiter: %s was queued from %s until at least %v, with no holder and no fault since "+
+					"%v; want a grant by %v",
 				l.name, a.actor(), x.at(a.waiting), when(min(f.to, to)), when(since), when(since+bound))
 			return
 		}

@@ -17,7 +17,8 @@ func StartDev(t *testing.T, nodes int, args ...string) *Cluster {
 	t.Helper()
 	c := New(t)
 	c.GRPC, c.HTTP = FreeAddr(t), FreeAddr(t)
-	args = append([]string{"dev", "--processes", "--nodes", fmt.Sprint(nodes), "--data", c.Dir, "--grpc", c.GRPC, "--http", c.HTTP}, args...)
+	args = append([]string{"dev", "--processes", "--nodes", fmt.Sprint(nodes), "--data", c.Dir, "--grpc", c.GRPC,
+		"--http", c.HTTP}, args...)
 	started := time.Now()
 	dev := StartProcess(t, "mortise dev", exec.Command(Binary, args...))
 	t.Cleanup(c.killAll) // kill the nodes before their parent

@@ -28,7 +28,8 @@ func Main(m *testing.M) {
 		}
 		defer os.RemoveAll(dir)
 		Binary = filepath.Join(dir, "mortise")
-		build := exec.Command("go", "build", "-buildvcs=false", "-o", Binary, "github.com/mortise-lock/mortise/ops/mortise")
+		build := exec.Command("go", "build", "-buildvcs=false", "-o", Binary,
+			"github.com/mortise-lock/mortise/ops/mortise")
 		if out, err := build.CombinedOutput(); err != nil {
 			panic(fmt.Sprintf("building ops/mortise: %v\n%s", err, out))
 		}

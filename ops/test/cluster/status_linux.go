@@ -127,7 +127,8 @@ func (c *Cluster) WaitCaughtUp(within time.Duration) {
 			}
 			for _, r := range n.Replicas {
 				if r.AppliedIndex < want[r.Shard] {
-					return fmt.Errorf("node %d applied %d of %d in shard %d", n.Node, r.AppliedIndex, want[r.Shard], r.Shard)
+					return fmt.Errorf("node %d applied %d of %d in shard %d",
+						n.Node, r.AppliedIndex, want[r.Shard], r.Shard)
 				}
 			}
 		}

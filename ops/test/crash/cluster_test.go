@@ -59,8 +59,11 @@ func start(t *testing.T, l *syncFault) *cluster {
 	for i := range nodes {
 		fs := vfs.NewCrashableMem()
 		c.disks = append(c.disks, fs)
-		n, err := host.Open(host.Config{Name: fmt.Sprintf("n%d", i+1), Region: "eu", Zone: fmt.Sprint("z", i+1), DataDir: dataDir,
-			Listen: addrs[i], Gossip: host.GossipConfig{Listen: addrs[nodes+i], Join: addrs[nodes : 2*nodes], Key: clusterKey},
+		n, err := host.Open(host.Config{Name: fmt.Sprintf("n%d", i+1), Region: "eu", Zone: fmt.Sprint("z", i+1),
+			DataDir: dataDir,
+			Listen:  addrs[i], Gossip: host.GossipConfig{
+				Listen: addrs[nodes+i], Join: addrs[nodes : 2*nodes], Key: clusterKey,
+			},
 			Logger:    slog.New(slog.NewTextHandler(events, nil)).With("node", i+1),
 			Snapshots: snapshots, Store: logdisk.Options{FS: disk{fs, &c.power[i], l}, MemTableSize: memTable},
 			OnFatal: func(err error) { t.Errorf("node %d stopped: %v", i+1, err) }})
@@ -85,7 +88,9 @@ func start(t *testing.T, l *syncFault) *cluster {
 		// The verifier assumes that lock names never change shards. The simulator covers crashes during
 		// migrations.
 		func() error {
-			_, err := placed.UpdateBalance(ctx, &placementv1.UpdateBalanceRequest{PausedBy: new("test"), PauseReason: new("the test needs a fixed placement")})
+			_, err := placed.UpdateBalance(ctx, &placementv1.UpdateBalanceRequest{
+				PausedBy: new("test"), PauseReason: new("the test needs a fixed placement"),
+			})
 			return err
 		},
 	} {

@@ -30,7 +30,8 @@ func TestPowerLoss(t *testing.T) {
 	}
 	t.Logf("%d crashes under load in %v: %d grants acknowledged; verified %d holds, %d waits, %d ended holds; "+
 		"after %d restarts %d leaders rejected %d names that were held and granted %d that were free",
-		s.crashes, time.Since(began).Round(time.Second), s.grants, s.holds, s.waits, s.ended, s.restarts, s.leaders, s.rejected, s.fresh)
+		s.crashes, time.Since(began).Round(time.Second), s.grants, s.holds, s.waits, s.ended, s.restarts, s.leaders,
+		s.rejected, s.fresh)
 	t.Logf("measured at %d crashes: %v", s.measured, s.lost)
 	if s.holds == 0 || s.waits == 0 || s.ended == 0 || s.rejected == 0 || s.fresh == 0 {
 		t.Error("a check was never exercised; see the counts above")
@@ -112,7 +113,8 @@ func crash(t *testing.T, c *cluster, times int) *summary {
 			s.lost.add(x.lossless, x.disks)
 		}
 		if err := v.verify(x.disks); err != nil {
-			s.found = append(s.found, fmt.Sprintf("crash %d, with %d%% of unsynced data surviving: %v", s.crashes, percent, err))
+			s.found = append(s.found, fmt.Sprintf("crash %d, with %d%% of unsynced data surviving: %v",
+				s.crashes, percent, err))
 		}
 	}
 	r.mu.Lock()

@@ -138,7 +138,9 @@ func load(ctx context.Context, t *testing.T, c *cluster, r *record, clients int)
 
 // runSession runs one session for 0.5 to 3.5 s and closes it.
 func runSession(ctx context.Context, c *cluster, r *record, owner string) error {
-	client, err := mortise.Open(ctx, mortise.Config{Endpoints: []string{c.endpoint}, ClientName: owner, SessionTTL: 2 * time.Minute})
+	client, err := mortise.Open(ctx, mortise.Config{
+		Endpoints: []string{c.endpoint}, ClientName: owner, SessionTTL: 2 * time.Minute,
+	})
 	if err != nil {
 		return err
 	}

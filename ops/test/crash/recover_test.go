@@ -26,7 +26,10 @@ type recovered struct {
 // recoverNode opens a node's log store and snapshots as the node does at startup.
 func recoverNode(fs vfs.FS) (*recovered, error) {
 	var fatal error
-	s, err := logdisk.Open(logdisk.Options{Dir: filepath.Join(dataDir, "log"), FS: fs, MemTableSize: memTable, OnFatal: func(err error) { fatal = err }})
+	s, err := logdisk.Open(logdisk.Options{Dir: filepath.Join(dataDir, "log"), FS: fs, MemTableSize: memTable,
+		OnFatal: func(err error) {
+			fatal = err
+		}})
 	if err != nil {
 		return nil, err
 	}

@@ -38,13 +38,17 @@ type restartedNode struct {
 }
 
 func restart(all []*recovered) (*restarted, error) {
-	c := &restarted{now: 1000 * milli, nodes: map[worker.NodeID]*restartedNode{}, responses: map[uint64]*nodev1.Response{}}
+	c := &restarted{
+		now: 1000 * milli, nodes: map[worker.NodeID]*restartedNode{}, responses: map[uint64]*nodev1.Response{},
+	}
 	for i, r := range all {
 		cfg, err := r.config()
 		if err != nil {
 			return nil, err
 		}
-		n := &restartedNode{recovered: r, c: c, tickAt: c.now + worker.Time(i)*30*milli, machines: map[shard.ID][]*shard.Machine{}}
+		n := &restartedNode{
+			recovered: r, c: c, tickAt: c.now + worker.Time(i)*30*milli, machines: map[shard.ID][]*shard.Machine{},
+		}
 		for _, rep := range cfg.Replicas {
 			if rep.Machine != nil {
 				n.machines[rep.Shard] = []*shard.Machine{rep.Machine}
@@ -81,7 +85,8 @@ func (c *restarted) until(desc string, ok func() bool) error {
 
 func (n *restartedNode) step() {
 	i := &n.in
-	if len(i.Messages)+i.Ticks+len(i.Requests)+len(i.Synced)+len(i.SnapshotsWritten)+len(i.SnapshotsSent) == 0 && (n.out.Next == 0 || n.out.Next > n.c.now) {
+	if len(i.Messages)+i.Ticks+len(i.Requests)+len(i.Synced)+len(i.SnapshotsWritten)+len(i.SnapshotsSent) == 0 &&
+		(n.out.Next == 0 || n.out.Next > n.c.now) {
 		return
 	}
 	i.Now = n.c.now

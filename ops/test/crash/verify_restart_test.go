@@ -122,5 +122,6 @@ func (s *probeSession) acquire(id shard.ID, name string) (uint64, error) {
 		return 0, fmt.Errorf("registration in shard %d failed: %v", id, s.c.responses[s.registered[id]])
 	}
 	return s.c.submit(id, &nodev1.Request{Op: &nodev1.Request_Acquire{Acquire: &nodev1.Acquire{
-		Header: &nodev1.SessionHeader{Registration: reg, StreamGen: 1}, Id: &nodev1.AcquireId{Seq: s.seq}, Name: name, Mode: lockv1.Mode_MODE_EXCLUSIVE}}})
+		Header: &nodev1.SessionHeader{Registration: reg, StreamGen: 1}, Id: &nodev1.AcquireId{Seq: s.seq}, Name: name,
+		Mode: lockv1.Mode_MODE_EXCLUSIVE}}})
 }

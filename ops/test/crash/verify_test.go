@@ -107,11 +107,20 @@ func (v *verifier) checkShard(m *shard.Machine) error {
 func (v *verifier) checkNextToken(m *shard.Machine) error {
 	var out shard.ApplyResult
 	name := unusedName(m)
-	b := shard.Batch{Time: m.Time(), Commands: []shard.Command{{Kind: shard.KindRegister, Session: shard.SessionID{1}, Client: "next", TTL: int64(time.Minute)}}}
+	b := shard.Batch{
+		Time: m.Time(), Commands: []shard.Command{
+			{Kind: shard.KindRegister, Session: shard.SessionID{1}, Client: "next", TTL: int64(time.Minute)},
+		},
+	}
 	if err := m.Apply(m.Applied()+1, m.AppliedTerm(), b.AppendTo(nil), &out); err != nil {
 		return err
 	}
-	b.Commands = []shard.Command{{Kind: shard.KindAcquire, Registration: out.Results[0].Registration, Acquire: shard.AcquireID{Seq: 1}, Name: name, Mode: shard.Exclusive}}
+	b.Commands = []shard.Command{
+		{
+			Kind: shard.KindAcquire, Registration: out.Results[0].Registration, Acquire: shard.AcquireID{Seq: 1},
+			Name: name, Mode: shard.Exclusive,
+		},
+	}
 	if err := m.Apply(m.Applied()+1, m.AppliedTerm(), b.AppendTo(nil), &out); err != nil {
 		return err
 	}
@@ -166,7 +175,8 @@ func (v *verifier) checkLock(l shard.LockView, ps []*attempt) error {
 		case b.state == granted && a.state == granted:
 			v.holds++
 			if !held {
-				return fmt.Errorf("acknowledged hold of %s with token %d is missing; the lock is %s", a.client, a.token, describe(l))
+				return fmt.Errorf("acknowledged hold of %s with token %d is missing; the lock is %s",
+					a.client, a.token, describe(l))
 			}
 		case b.state == queued && (a.state == queued || a.state == granted):
 			v.waits++
@@ -194,7 +204,8 @@ func (v *verifier) checkLock(l shard.LockView, ps []*attempt) error {
 			// x was queued before y was requested, so x must be ahead.
 			px, py := place(x.client), place(y.client)
 			if px >= 0 && (py < 0 || py < px) {
-				return fmt.Errorf("%s was overtaken by the later acquire of %s; the lock is %s", x.client, y.client, describe(l))
+				return fmt.Errorf("%s was overtaken by the later acquire of %s; the lock is %s",
+					x.client, y.client, describe(l))
 			}
 		}
 	}

@@ -18,7 +18,8 @@ import (
 // TestLockRun checks the environment variables and exit statuses of `mortise lock run`.
 func TestLockRun(t *testing.T) {
 	dev := shared.use(t)
-	out, errs, status := cluster.CLI(t, dev.env(), "lock", "run", "cli/run", "--", "sh", "-c", "echo $MORTISE_LOCK $MORTISE_TOKEN; exit 7")
+	out, errs, status := cluster.CLI(t, dev.env(), "lock", "run", "cli/run", "--", "sh", "-c",
+		"echo $MORTISE_LOCK $MORTISE_TOKEN; exit 7")
 	var name string
 	var token uint64
 	if _, err := fmt.Sscan(out, &name, &token); err != nil || name != "cli/run" || token == 0 || status != 7 {
@@ -33,7 +34,8 @@ func TestLockRun(t *testing.T) {
 	if _, errs, status := cluster.CLI(t, dev.env(), "lock", "run"); status != 2 {
 		t.Errorf("wrong usage: status %d, want 2; %s", status, errs)
 	}
-	if _, errs, status := cluster.CLI(t, []string{"MORTISE_ENDPOINTS=127.0.0.1:1"}, "lock", "run", "--timeout", "1s", "cli/run", "--", "true"); status != 69 {
+	if _, errs, status := cluster.CLI(t, []string{"MORTISE_ENDPOINTS=127.0.0.1:1"}, "lock", "run", "--timeout", "1s",
+		"cli/run", "--", "true"); status != 69 {
 		t.Errorf("no cluster: status %d, want 69; %s", status, errs)
 	}
 
@@ -46,7 +48,8 @@ func TestLockRun(t *testing.T) {
 			t.Errorf("%v while held: status %d, want 75 and the holder's name; %s", args, status, errs)
 		}
 	}
-	if code, o := call(t, dev.http, "Release", object{"name": "cli/busy", "token": o.number(t, "token")}); code != http.StatusOK {
+	if code, o := call(t, dev.http, "Release", object{"name": "cli/busy", "token": o.number(t, "token")}); code !=
+		http.StatusOK {
 		t.Errorf("release: %d %v", code, o)
 	}
 }
@@ -56,7 +59,8 @@ func TestLockRun(t *testing.T) {
 func TestLockRunStopsItsCommand(t *testing.T) {
 	dev := shared.use(t)
 	pidFile := filepath.Join(t.TempDir(), "pid")
-	cmd := exec.Command(cluster.Binary, "lock", "run", "cli/lost", "--", "sh", "-c", "echo $$ >"+pidFile+".new; mv "+pidFile+".new "+pidFile+"; sleep 600")
+	cmd := exec.Command(cluster.Binary, "lock", "run", "cli/lost", "--", "sh", "-c",
+		"echo $$ >"+pidFile+".new; mv "+pidFile+".new "+pidFile+"; sleep 600")
 	cmd.Env = append(os.Environ(), dev.env()...)
 	p := cluster.StartProcess(t, "lock run", cmd)
 	var pid int
@@ -64,7 +68,8 @@ func TestLockRunStopsItsCommand(t *testing.T) {
 		pid, err = cluster.ReadPID(pidFile)
 		return err
 	})
-	_, errs, status := cluster.CLI(t, dev.env(), "lock", "release", "--force", "--reason", "end-to-end test", "--yes", "cli/lost")
+	_, errs, status := cluster.CLI(t, dev.env(), "lock", "release", "--force", "--reason", "end-to-end test", "--yes",
+		"cli/lost")
 	if status != 0 {
 		t.Fatalf("lock release --force: status %d: %s", status, errs)
 	}
@@ -81,8 +86,10 @@ func TestLockRunStopsItsCommand(t *testing.T) {
 func TestLockRunKilled(t *testing.T) {
 	dev := shared.use(t)
 	pidFile := filepath.Join(t.TempDir(), "pid")
-	work := `trap "" TERM; echo $$ >` + pidFile + `.new; mv ` + pidFile + `.new ` + pidFile + `; while :; do sleep 0.1; done`
-	cmd := exec.Command(cluster.Binary, "lock", "run", "--ttl", "3s", "cli/killed", "--", "sh", "-c", "sh -c '"+work+"' & wait")
+	work := `trap "" TERM; echo $$ >` + pidFile + `.new; mv ` + pidFile + `.new ` + pidFile +
+		`; while :; do sleep 0.1; done`
+	cmd := exec.Command(cluster.Binary, "lock", "run", "--ttl", "3s", "cli/killed", "--", "sh", "-c", "sh -c '"+work+
+		"' & wait")
 	cmd.Env = append(os.Environ(), dev.env()...)
 	p := cluster.StartProcess(t, "lock run", cmd)
 	var pid int
@@ -92,7 +99,8 @@ func TestLockRunKilled(t *testing.T) {
 	})
 	next := make(chan string, 1)
 	go func() {
-		_, errs, status := cluster.CLI(t, dev.env(), "lock", "run", "cli/killed", "--", "sh", "-c", fmt.Sprintf("! grep -q '^State:.[^ZX]' /proc/%d/status 2>/dev/null", pid))
+		_, errs, status := cluster.CLI(t, dev.env(), "lock", "run", "cli/killed", "--", "sh", "-c",
+			fmt.Sprintf("! grep -q '^State:.[^ZX]' /proc/%d/status 2>/dev/null", pid))
 		next <- fmt.Sprint(status, errs)
 	}()
 	p.Kill()
@@ -110,13 +118,15 @@ func TestSessionRevokeByIDAndToken(t *testing.T) {
 		call(t, dev.http, "Acquire", object{"session_id": session, "name": "cli/whose"})
 		out, errs, status := cluster.CLI(t, dev.env(), "lock", "show", "-o", "json", "cli/whose")
 		var row struct{ Holders []struct{ Session string } }
-		if err := json.Unmarshal([]byte(out), &row); err != nil || status != 0 || len(row.Holders) != 1 || len(row.Holders[0].Session) != 32 {
+		if err := json.Unmarshal([]byte(out), &row); err != nil || status != 0 || len(row.Holders) != 1 ||
+			len(row.Holders[0].Session) != 32 {
 			t.Fatalf("lock show: status %d, %v, %s%s", status, err, out, errs)
 		}
 		if by == "id" {
 			session = row.Holders[0].Session
 		}
-		if _, errs, status := cluster.CLI(t, dev.env(), "session", "revoke", "--reason", "end-to-end test", "--yes", session); status != 0 || !strings.Contains(errs, "1 hold released") {
+		if _, errs, status := cluster.CLI(t, dev.env(), "session", "revoke", "--reason", "end-to-end test", "--yes",
+			session); status != 0 || !strings.Contains(errs, "1 hold released") {
 			t.Errorf("session revoke by %s: status %d, %s", by, status, errs)
 		}
 		if o := describe(t, dev.http, "cli/whose"); o.text(t, "holder") != "" {
@@ -139,7 +149,8 @@ func TestLockHold(t *testing.T) {
 	p := cluster.StartProcess(t, "lock hold", cmd)
 	log := p.WaitLog(t, "}\n", 10*time.Second)
 	var grant object
-	if err := json.Unmarshal([]byte(strings.TrimSpace(log)), &grant); err != nil || grant["token"] == nil || grant["name"] != "cli/hold" {
+	if err := json.Unmarshal([]byte(strings.TrimSpace(log)), &grant); err != nil || grant["token"] == nil ||
+		grant["name"] != "cli/hold" {
 		t.Fatalf("lock hold printed %q (%v), want one JSON line with name and token", log, err)
 	}
 	// Outlast the TTL to prove that the command renews its lease.

@@ -92,7 +92,9 @@ func tryCall(addr, method string, body any) (int, object, error) {
 // open returns an SDK client that is closed at the end of the test.
 func open(t *testing.T, owner string, ttl time.Duration, endpoints ...string) *mortise.Client {
 	t.Helper()
-	c, err := mortise.Open(context.Background(), mortise.Config{Endpoints: endpoints, ClientName: owner, SessionTTL: ttl})
+	c, err := mortise.Open(context.Background(), mortise.Config{
+		Endpoints: endpoints, ClientName: owner, SessionTTL: ttl,
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -167,7 +169,8 @@ type admin struct {
 
 // try runs a command and returns its stdout, or an error if the exit status is not 0.
 func (o admin) try(line string) (string, error) {
-	out, errs, status := cluster.CLI(o.t, []string{"MORTISE_ENDPOINTS=" + strings.Join(o.endpoints, ",")}, strings.Fields(line)...)
+	out, errs, status := cluster.CLI(o.t, []string{"MORTISE_ENDPOINTS=" + strings.Join(o.endpoints, ",")},
+		strings.Fields(line)...)
 	if status != 0 {
 		return "", fmt.Errorf("mortise %s: exit status %d: %s%s", line, status, out, errs)
 	}

@@ -13,7 +13,8 @@ func TestCommandsUseOnlyTheExpectedCluster(t *testing.T) {
 	for _, line := range []string{"lock ls", "shard ls", "lock run x -- true"} {
 		args := strings.Fields(line)
 		env := []string{"MORTISE_ENDPOINTS=" + other.Endpoints()[0], "MORTISE_CLUSTER_ID=" + id}
-		if _, stderr, code := cluster.CLI(t, env, args...); code == 0 || !strings.Contains(stderr, "expects cluster "+id) {
+		if _, stderr, code := cluster.CLI(t, env, args...); code == 0 ||
+			!strings.Contains(stderr, "expects cluster "+id) {
 			t.Errorf("%s at the other cluster: exit %d: %s", line, code, stderr)
 		}
 		env[0] += "," + own.Endpoints()[0]

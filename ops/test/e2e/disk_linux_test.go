@@ -113,7 +113,8 @@ func TestDiskStall(t *testing.T) {
 				cluster.Eventually(t, 20*time.Second, "a transfer", func() error {
 					ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
 					defer cancel()
-					_, err := c.Placement().TransferLeader(ctx, &placementv1.TransferLeaderRequest{Shard: id, ToNode: node})
+					_, err := c.Placement().TransferLeader(ctx,
+						&placementv1.TransferLeaderRequest{Shard: id, ToNode: node})
 					return err
 				})
 			}
@@ -125,7 +126,8 @@ func TestDiskStall(t *testing.T) {
 			lock(t, second, name, 15*time.Second)
 		}
 		_ = second.Close(t.Context())
-		figure(t, "after one of three disks froze, a lock of each of %d shards was taken within %v, one shard after the other", len(names), time.Since(began).Round(time.Millisecond))
+		figure(t, "after one of three disks froze, a lock of each of %d shards was taken within %v, one shard "+
+			"after the other", len(names), time.Since(began).Round(time.Millisecond))
 		cluster.Eventually(t, 20*time.Second, "the node to report the disk stall", func() error {
 			code, body, err := cluster.Get(own, "/readyz")
 			if err != nil || code != http.StatusServiceUnavailable || !strings.Contains(body, "the disk is stalled") {

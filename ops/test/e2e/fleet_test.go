@@ -77,7 +77,9 @@ func (f *fleetCluster) killClient(t *testing.T) {
 }
 
 // lockAll returns the time that c takes to acquire all names concurrently, and then closes c.
-func lockAll(t *testing.T, c *mortise.Client, names []string, timeout time.Duration, opts ...mortise.AcquireOption) time.Duration {
+func lockAll(
+	t *testing.T, c *mortise.Client, names []string, timeout time.Duration, opts ...mortise.AcquireOption,
+) time.Duration {
 	t.Helper()
 	start := time.Now()
 	ctx, cancel := context.WithTimeout(t.Context(), timeout)

@@ -70,5 +70,6 @@ func TestGatewayKilled(t *testing.T) {
 			release(t, q.grants[w])
 		}
 	}
-	t.Logf("%d sessions resumed at the other gateway; checks finished %v after the kill", 3*len(all), time.Since(killed).Round(time.Millisecond))
+	t.Logf("%d sessions resumed at the other gateway; checks finished %v after the kill",
+		3*len(all), time.Since(killed).Round(time.Millisecond))
 }

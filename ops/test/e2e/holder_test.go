@@ -56,10 +56,12 @@ func TestHolderKilled(t *testing.T) {
 				took := w.at.Sub(killed)
 				times = append(times, took)
 				if took < ttl-ttl/3 || *long && took > ttl+500*time.Millisecond {
-					t.Errorf("TTL %v: the waiter got %s %v after the kill, want %v to %v", ttl, w.g.Name(), took, ttl-ttl/3, ttl+500*time.Millisecond)
+					t.Errorf("TTL %v: the waiter got %s %v after the kill, want %v to %v",
+						ttl, w.g.Name(), took, ttl-ttl/3, ttl+500*time.Millisecond)
 				}
 				if uint64(w.g.Token()) <= tokens[w.g.Name()] {
-					t.Errorf("%s: the waiter's token %d is not above the dead holder's %d", w.g.Name(), w.g.Token(), tokens[w.g.Name()])
+					t.Errorf("%s: the waiter's token %d is not above the dead holder's %d",
+						w.g.Name(), w.g.Token(), tokens[w.g.Name()])
 				}
 				release(t, w.g)
 			}
@@ -100,15 +102,18 @@ func TestFrozenHolder(t *testing.T) {
 	h.Signal(syscall.SIGCONT)
 	e := h.next(t, "woke", 10*time.Second)
 	if e.Lost != len(names) || e.Ended != len(names) || e.Causes != len(names) {
-		t.Errorf("of %d grants, %d reported the loss by Err, %d contexts had ended, %d with a LostError as the cause", len(names), e.Lost, e.Ended, e.Causes)
+		t.Errorf("of %d grants, %d reported the loss by Err, %d contexts had ended, %d with a LostError as the cause",
+			len(names), e.Lost, e.Ended, e.Causes)
 	}
-	figure(t, "%d of %d grants of a holder frozen for %d ms (TTL %v) reported their loss at once", e.Lost, len(names), e.AfterMS, ttl)
+	figure(t, "%d of %d grants of a holder frozen for %d ms (TTL %v) reported their loss at once",
+		e.Lost, len(names), e.AfterMS, ttl)
 	// The server must treat the first holder's token as stale.
 	code, o := call(t, c.HTTP, "CheckToken", object{"name": names[0], "token": tokens[names[0]]})
 	if code != http.StatusOK || o["current"] != false {
 		t.Errorf("CheckToken of the frozen holder's token: %d %v", code, o)
 	}
-	if code, o := call(t, c.HTTP, "Release", object{"name": names[0], "token": tokens[names[0]]}); code != http.StatusBadRequest {
+	if code, o := call(t, c.HTTP, "Release", object{"name": names[0],
+		"token": tokens[names[0]]}); code != http.StatusBadRequest {
 		t.Errorf("release with the frozen holder's token: %d %v, want FAILED_PRECONDITION", code, o)
 	}
 }
@@ -162,9 +167,11 @@ func TestIdleSessionsSurviveLeaderKill(t *testing.T) {
 			}
 		}
 		if lost > 0 {
-			t.Fatalf("%d of %d holds of idle sessions were lost when the leader of %d of %d shards was killed", lost, len(all), len(led), len(shards))
+			t.Fatalf("%d of %d holds of idle sessions were lost when the leader of %d of %d shards was killed",
+				lost, len(all), len(led), len(shards))
 		}
-		figure(t, "%d sessions with %d holds survived the kill of the leader of %d of %d shards (TTL %v)", sessions, len(all), len(led), len(shards), ttl)
+		figure(t, "%d sessions with %d holds survived the kill of the leader of %d of %d shards (TTL %v)",
+			sessions, len(all), len(led), len(shards), ttl)
 		c.Restart(dead)
 		c.WaitCaughtUp(30 * time.Second)
 	}

@@ -32,7 +32,8 @@ func contend(s holderSpec) error {
 	contenders := make([]*mortise.Client, s.Contenders)
 	for i := range contenders {
 		var err error
-		if contenders[i], err = mortise.Open(context.Background(), mortise.Config{Endpoints: s.Endpoints, ClientName: fmt.Sprint(s.Owner, i), SessionTTL: s.TTL}); err != nil {
+		if contenders[i], err = mortise.Open(context.Background(), mortise.Config{Endpoints: s.Endpoints,
+			ClientName: fmt.Sprint(s.Owner, i), SessionTTL: s.TTL}); err != nil {
 			return err
 		}
 	}
@@ -74,7 +75,9 @@ func limitCPU(t *testing.T, p *cluster.Process, share float64) {
 	quota := int(share * period)
 	dir, limits := "/sys/fs/cgroup", map[string]string{"cpu.max": fmt.Sprint(quota, " ", period)}
 	if _, err := os.Stat(filepath.Join(dir, "cpu", "cpu.cfs_quota_us")); err == nil { // version 1
-		dir, limits = filepath.Join(dir, "cpu"), map[string]string{"cpu.cfs_period_us": strconv.Itoa(period), "cpu.cfs_quota_us": strconv.Itoa(quota)}
+		dir, limits = filepath.Join(dir, "cpu"), map[string]string{
+			"cpu.cfs_period_us": strconv.Itoa(period), "cpu.cfs_quota_us": strconv.Itoa(quota),
+		}
 	}
 	dir = filepath.Join(dir, fmt.Sprintf("mortise-e2e-%d", p.PID))
 	if err := os.Mkdir(dir, 0o755); err != nil {
@@ -101,7 +104,8 @@ func TestHotLockIsIsolated(t *testing.T) {
 	c := cluster.Start(t, 3)
 	var others latencies
 	// About 100 pairs/s, far below the capacity of the machine that the nodes and clients share.
-	l := startLoad(t, loadSpec{clients: 50, ttl: 10 * time.Second, think: 500 * time.Millisecond, names: 20, timeout: 30 * time.Second,
+	l := startLoad(t, loadSpec{clients: 50, ttl: 10 * time.Second, think: 500 * time.Millisecond, names: 20,
+		timeout: 30 * time.Second,
 		observe: func(_ string, acquire, _ time.Duration) { others.add(acquire) }}, c.Endpoints()...)
 	input, control, err := os.Pipe()
 	if err != nil {
@@ -110,7 +114,8 @@ func TestHotLockIsIsolated(t *testing.T) {
 	defer input.Close()
 	defer control.Close()
 	const name = "hot"
-	contenders := startHelper(t, holderSpec{Endpoints: c.Endpoints(), Owner: "contender-", TTL: 30 * time.Second, Names: []string{name}, Contenders: 300}, input)
+	contenders := startHelper(t, holderSpec{Endpoints: c.Endpoints(), Owner: "contender-", TTL: 30 * time.Second,
+		Names: []string{name}, Contenders: 300}, input)
 	limitCPU(t, contenders.Process, 0.3)
 	contenders.next(t, "ready", time.Minute)
 	toggle := func() {
@@ -133,7 +138,8 @@ func TestHotLockIsIsolated(t *testing.T) {
 			return err
 		}
 		id, _ := router.Route(name)
-		if owns := placement.ShardByID(r.Map, uint32(id)).Owns; len(owns) != 1 || owns[0].HashFirst != owns[0].HashLast {
+		if owns := placement.ShardByID(r.Map, uint32(id)).Owns; len(owns) != 1 ||
+			owns[0].HashFirst != owns[0].HashLast {
 			return fmt.Errorf("shard %d still owns other names", id)
 		}
 		return nil
@@ -157,7 +163,8 @@ func TestHotLockIsIsolated(t *testing.T) {
 		pause(t.Context(), phase)
 	})
 	l.stop()
-	figure(t, "300 clients on 0.3 cores contending for one lock: isolated after %v; %.0f grants/s; p99 of other locks %.2f times the baseline, median of %d rounds",
+	figure(t, "300 clients on 0.3 cores contending for one lock: isolated after %v; %.0f grants/s; p99 of other "+
+		"locks %.2f times the baseline, median of %d rounds",
 		isolated.Round(100*time.Millisecond), float64(grants)/(time.Duration(rounds)*phase).Seconds(), ratio, rounds)
 	if *long && (isolated > maxIsolationTime || ratio > maxHotLockP99Ratio) {
 		t.Errorf("want isolation within %v and a p99 ratio of at most %.1f", maxIsolationTime, maxHotLockP99Ratio)

@@ -45,17 +45,30 @@ func TestBadInput(t *testing.T) {
 		{"counted without limit", "Acquire", acquire(`"mode":"counted"`), "INVALID_ARGUMENT", "limit", ""},
 		{"limit 0", "Acquire", acquire(`"mode":"counted","limit":0`), "INVALID_ARGUMENT", "limit", "1"},
 		{"permits 0", "Acquire", acquire(`"mode":"counted","limit":3,"permits":0`), "INVALID_ARGUMENT", "permits", "1"},
-		{"more permits than the limit", "Acquire", acquire(`"mode":"counted","limit":3,"permits":4`), "INVALID_ARGUMENT", "permits", "limit"},
-		{"limit of an exclusive lock", "Acquire", acquire(`"mode":"exclusive","limit":3`), "INVALID_ARGUMENT", "limit", "counted"},
+		{
+			"more permits than the limit", "Acquire", acquire(`"mode":"counted","limit":3,"permits":4`),
+			"INVALID_ARGUMENT", "permits", "limit",
+		},
+		{
+			"limit of an exclusive lock", "Acquire", acquire(`"mode":"exclusive","limit":3`),
+			"INVALID_ARGUMENT", "limit", "counted",
+		},
 		{"bad request id", "Acquire", acquire(`"request_id":"zz"`), "INVALID_ARGUMENT", "request_id", "32"},
 		{"no session", "Acquire", `{"name":"bad/input"}`, "INVALID_ARGUMENT", "session_id", ""},
-		{"malformed session token", "Acquire", `{"session_id":"s_nonsense","name":"bad/input"}`, "INVALID_ARGUMENT", "session_id", ""},
-		{"tampered session", "KeepAlive", fmt.Sprintf(`{"session_id":%q}`, tamper(session)), "INVALID_ARGUMENT", "session_id", ""},
+		{"malformed session token", "Acquire", `{"session_id":"s_nonsense","name":"bad/input"}`,
+			"INVALID_ARGUMENT", "session_id", ""},
+		{
+			"tampered session", "KeepAlive", fmt.Sprintf(`{"session_id":%q}`, tamper(session)),
+			"INVALID_ARGUMENT", "session_id", "",
+		},
 		{"TTL 0", "OpenSession", `{"client":"c","ttl_ms":0}`, "INVALID_ARGUMENT", "ttl_ms", "1000"},
 		{"short TTL", "OpenSession", `{"client":"c","ttl_ms":999}`, "INVALID_ARGUMENT", "ttl_ms", "1000"},
 		{"long TTL", "OpenSession", `{"client":"c","ttl_ms":600001}`, "INVALID_ARGUMENT", "ttl_ms", "600000"},
 		{"no client", "OpenSession", `{}`, "INVALID_ARGUMENT", "client", "256"},
-		{"long client", "OpenSession", `{"client":"` + strings.Repeat("c", 257) + `"}`, "INVALID_ARGUMENT", "client", "256"},
+		{
+			"long client", "OpenSession", `{"client":"` + strings.Repeat("c", 257) + `"}`, "INVALID_ARGUMENT", "client",
+			"256",
+		},
 		{"no token", "Release", `{"name":"bad/input"}`, "INVALID_ARGUMENT", "token", ""},
 		{"stale token", "Release", `{"name":"bad/input","token":1}`, "FAILED_PRECONDITION", "token", ""},
 		{"page size 0", "List?prefix=a&page_size=0", "", "INVALID_ARGUMENT", "page_size", "1"},
@@ -67,7 +80,10 @@ func TestBadInput(t *testing.T) {
 		{"no JSON", "Acquire", `hello`, "INVALID_ARGUMENT", "", "JSON"},
 		{"half a JSON object", "Acquire", `{"name":`, "INVALID_ARGUMENT", "", "JSON"},
 		{"two JSON objects", "KeepAlive", `{}{}`, "INVALID_ARGUMENT", "", "JSON"},
-		{"huge body", "KeepAlive", `{"session_id":"` + strings.Repeat("s", 1<<20) + `"}`, "INVALID_ARGUMENT", "", "bytes"},
+		{
+			"huge body", "KeepAlive", `{"session_id":"` + strings.Repeat("s", 1<<20) + `"}`, "INVALID_ARGUMENT", "",
+			"bytes",
+		},
 	} {
 		var body any
 		if c.body != "" {
@@ -76,8 +92,10 @@ func TestBadInput(t *testing.T) {
 		status, o := call(t, dev.http, c.method, body)
 		e, _ := o["error"].(map[string]any)
 		message, _ := e["message"].(string)
-		if status != http.StatusBadRequest || e["code"] != c.code || e["field"] != c.field && c.field != "" || !strings.Contains(plainNumbers(message), c.rule) {
-			t.Errorf("%s: %d %v; want %d with code %s, field %q, and %q in the message", c.desc, status, o, http.StatusBadRequest, c.code, c.field, c.rule)
+		if status != http.StatusBadRequest || e["code"] != c.code || e["field"] != c.field && c.field != "" ||
+			!strings.Contains(plainNumbers(message), c.rule) {
+			t.Errorf("%s: %d %v; want %d with code %s, field %q, and %q in the message",
+				c.desc, status, o, http.StatusBadRequest, c.code, c.field, c.rule)
 		}
 		if c.field != "" && !strings.Contains(message, c.field) {
 			t.Errorf("%s: the message %q does not name the field %q", c.desc, message, c.field)
@@ -88,7 +106,8 @@ func TestBadInput(t *testing.T) {
 		t.Errorf("a rejected request holds the lock: %v", o)
 	}
 	status, o := call(t, dev.http, "Nonsense", "{}")
-	if e, _ := o["error"].(map[string]any); status != http.StatusNotFound && status != http.StatusNotImplemented || e["code"] == nil {
+	if e, _ := o["error"].(map[string]any); status != http.StatusNotFound && status != http.StatusNotImplemented ||
+		e["code"] == nil {
 		t.Errorf("an unknown call: %d %v", status, o)
 	}
 }
@@ -126,7 +145,8 @@ func TestCountedLimitsDisagree(t *testing.T) {
 		fields["session_id"], fields["name"] = session, "counted/disagree"
 		return call(t, dev.http, "Acquire", fields)
 	}
-	if code, o := take(object{"mode": "counted", "limit": 3, "permits": 2}); code != http.StatusOK || o["granted"] != true {
+	if code, o := take(object{"mode": "counted", "limit": 3, "permits": 2}); code != http.StatusOK ||
+		o["granted"] != true {
 		t.Fatalf("counted acquire: %d %v", code, o)
 	}
 	for _, c := range []struct {
@@ -140,11 +160,13 @@ func TestCountedLimitsDisagree(t *testing.T) {
 		code, o := take(c.fields)
 		e, _ := o["error"].(map[string]any)
 		message, _ := e["message"].(string)
-		if code != http.StatusBadRequest || e["code"] != "FAILED_PRECONDITION" || e["field"] != c.field || !strings.Contains(message, c.current) {
+		if code != http.StatusBadRequest || e["code"] != "FAILED_PRECONDITION" || e["field"] != c.field ||
+			!strings.Contains(message, c.current) {
 			t.Errorf("%v on a semaphore with limit 3: %d %v", c.fields, code, o)
 		}
 	}
-	if code, o := take(object{"mode": "counted", "limit": 3, "permits": 2}); code != http.StatusOK || o["granted"] != false {
+	if code, o := take(object{"mode": "counted", "limit": 3, "permits": 2}); code != http.StatusOK ||
+		o["granted"] != false {
 		t.Errorf("a fourth permit of three: %d %v", code, o)
 	}
 }
@@ -160,7 +182,9 @@ func TestBadFrameEndsItsStreamOnly(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		err = s.Send(&lockv1.SessionRequest{Ops: []*lockv1.SessionOp{{Op: &lockv1.SessionOp_Open{Open: &lockv1.OpenOp{Client: client}}}}})
+		err = s.Send(&lockv1.SessionRequest{
+			Ops: []*lockv1.SessionOp{{Op: &lockv1.SessionOp_Open{Open: &lockv1.OpenOp{Client: client}}}},
+		})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -192,11 +216,17 @@ func TestBadFrameEndsItsStreamOnly(t *testing.T) {
 	if !strings.Contains(plainNumbers(message), "1024") {
 		t.Errorf("frame of 1,025 operations: got error %q, want one that names the limit", message)
 	}
-	err := good.Send(&lockv1.SessionRequest{Ops: []*lockv1.SessionOp{{Op: &lockv1.SessionOp_Renew{Renew: &lockv1.RenewOp{Number: 1}}}}})
+	err := good.Send(&lockv1.SessionRequest{
+		Ops: []*lockv1.SessionOp{{Op: &lockv1.SessionOp_Renew{Renew: &lockv1.RenewOp{Number: 1}}}},
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
-	err = good.Send(&lockv1.SessionRequest{Ops: []*lockv1.SessionOp{{Op: &lockv1.SessionOp_Acquire{Acquire: &lockv1.AcquireOp{Seq: 1, Name: "frames/good"}}}}})
+	err = good.Send(&lockv1.SessionRequest{
+		Ops: []*lockv1.SessionOp{
+			{Op: &lockv1.SessionOp_Acquire{Acquire: &lockv1.AcquireOp{Seq: 1, Name: "frames/good"}}},
+		},
+	})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -103,7 +103,8 @@ func killUnderLoad(t *testing.T, c *cluster.Cluster, rounds int, victims func() 
 		killed := time.Now()
 		c.Signal(syscall.SIGKILL, dead...)
 		times := failoverTimes(l, probe, names, affected, killed)
-		t.Logf("round %d: killed %s, leaders of %d shards: first grants p50 %v, worst %v", round, namesOfServers(dead), len(affected),
+		t.Logf("round %d: killed %s, leaders of %d shards: first grants p50 %v, worst %v",
+			round, namesOfServers(dead), len(affected),
 			quantile(times, 0.5).Round(time.Millisecond), quantile(times, 1).Round(time.Millisecond))
 		all = append(all, times...)
 		c.WaitExited(dead...)
@@ -118,13 +119,16 @@ func killUnderLoad(t *testing.T, c *cluster.Cluster, rounds int, victims func() 
 		t.Errorf("%d kills hit only %d leaders", rounds, len(all))
 	}
 	if *long && (p50 > maxFailoverP50 || worst > maxFailover) {
-		t.Errorf("kill to first grant: p50 %v, worst %v; want at most %v and %v", p50, worst, maxFailoverP50, maxFailover)
+		t.Errorf("kill to first grant: p50 %v, worst %v; want at most %v and %v",
+			p50, worst, maxFailoverP50, maxFailover)
 	}
 }
 
 // failoverTimes acquires one lock in each of the shards concurrently, and returns the time from the fault to
 // each grant.
-func failoverTimes(l *load, c *mortise.Client, names map[uint32]string, shards []uint32, fault time.Time) []time.Duration {
+func failoverTimes(
+	l *load, c *mortise.Client, names map[uint32]string, shards []uint32, fault time.Time,
+) []time.Duration {
 	times := make([]time.Duration, len(shards))
 	var wg sync.WaitGroup
 	for i, shard := range shards {

@@ -17,7 +17,8 @@ func TestSIGTERMTransfersLeaders(t *testing.T) {
 	parallelUnlessLong(t)
 	c := cluster.Start(t, 3)
 	names := c.NamePerShard("probe/")
-	l := startLoad(t, loadSpec{clients: 60, ttl: 10 * time.Second, think: 100 * time.Millisecond, names: 8, contested: 10, timeout: 20 * time.Second}, c.Endpoints()...)
+	l := startLoad(t, loadSpec{clients: 60, ttl: 10 * time.Second, think: 100 * time.Millisecond, names: 8,
+		contested: 10, timeout: 20 * time.Second}, c.Endpoints()...)
 	probe := open(t, "probe", 10*time.Second, c.Endpoints()...)
 	for _, name := range names {
 		release(t, lock(t, probe, name, 10*time.Second))
@@ -30,8 +31,10 @@ func TestSIGTERMTransfersLeaders(t *testing.T) {
 		if status := s.Proc.Wait(t, 20*time.Second); status != 0 {
 			t.Errorf("%s exited with status %d after SIGTERM, want 0", s.Name, status)
 		}
-		figure(t, "round %d: SIGTERM to first grant in the %d shards led: p50 %v, worst %v; stopped after %v", round, len(led),
-			quantile(times, 0.5).Round(time.Millisecond), quantile(times, 1).Round(time.Millisecond), time.Since(terminated).Round(time.Millisecond))
+		figure(t, "round %d: SIGTERM to first grant in the %d shards led: p50 %v, worst %v; stopped after %v",
+			round, len(led),
+			quantile(times, 0.5).Round(time.Millisecond), quantile(times, 1).Round(time.Millisecond),
+			time.Since(terminated).Round(time.Millisecond))
 		c.Restart(s)
 		c.WaitCaughtUp(30 * time.Second)
 	}
@@ -80,7 +83,8 @@ func TestTransfersDoNotExtendLeases(t *testing.T) {
 				t.Fatal(w.err)
 			}
 			took := time.Since(killed)
-			figure(t, "TTL %v: a killed holder's lock was granted again after %v and %d leader transfers", ttl, took.Round(time.Millisecond), moves)
+			figure(t, "TTL %v: a killed holder's lock was granted again after %v and %d leader transfers",
+				ttl, took.Round(time.Millisecond), moves)
 			if *long && took > ttl+2*time.Second {
 				t.Errorf("lock granted again after %v, want at most one TTL (%v) plus one election", took, ttl)
 			}

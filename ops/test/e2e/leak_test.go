@@ -147,8 +147,11 @@ func TestBrokenClients(t *testing.T) {
 				one, stop := context.WithTimeout(ctx, 200*time.Millisecond)
 				defer stop()
 				// The call either fails with the deadline or returns "not granted" just before it.
-				g, err := healthy.Acquire(one, &lockv1.AcquireRequest{SessionId: s.SessionId, Name: name, WaitMs: &wait})
-				if c := status.Code(err); g.GetGranted() || (err != nil && c != codes.DeadlineExceeded && c != codes.Unavailable) {
+				g, err := healthy.Acquire(one, &lockv1.AcquireRequest{
+					SessionId: s.SessionId, Name: name, WaitMs: &wait,
+				})
+				if c := status.Code(err); g.GetGranted() ||
+					(err != nil && c != codes.DeadlineExceeded && c != codes.Unavailable) {
 					t.Errorf("acquire with an expiring deadline: %v, %v", g, err)
 				}
 			})
@@ -162,8 +165,10 @@ func TestBrokenClients(t *testing.T) {
 				}
 				body := fmt.Sprintf(`{"session_id":%q,"name":%q,"wait_ms":30000}`, o["session_id"], name)
 				for _, text := range []string{
-					fmt.Sprintf("POST /v1/LockService/Acquire HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\nContent-Length: %d\r\n\r\n%s", len(body), body),
-					fmt.Sprintf("POST /v1/LockService/Acquire HTTP/1.1\r\nHost: localhost\r\nContent-Length: %d\r\n\r\n%s", len(body)+1, body),
+					fmt.Sprintf("POST /v1/LockService/Acquire HTTP/1.1\r\nHost: localhost\r\nContent-Type: "+
+						"application/json\r\nContent-Length: %d\r\n\r\n%s", len(body), body),
+					fmt.Sprintf("POST /v1/LockService/Acquire HTTP/1.1\r\nHost: localhost\r\nContent-Length: "+
+						"%d\r\n\r\n%s", len(body)+1, body),
 					"\x16\x03\x01 not HTTP at all\r\n\r\n", "",
 				} {
 					n, err := net.Dial("tcp", httpAddr)
@@ -230,7 +235,8 @@ func TestBrokenClients(t *testing.T) {
 		return nil
 	})
 	figure(t, "after %d broken clients: goroutines %d, before %d", rounds*perRound*9, goroutines(s), before[s])
-	if g, err := holder.CheckToken(ctx, &lockv1.CheckTokenRequest{Name: name, Token: g.Token}); err != nil || !g.Current {
+	if g, err := holder.CheckToken(ctx, &lockv1.CheckTokenRequest{Name: name, Token: g.Token}); err != nil ||
+		!g.Current {
 		t.Errorf("the holder's token is no longer current: %v, %v", g, err)
 	}
 }
@@ -267,7 +273,8 @@ func TestWaitsOfOneConnection(t *testing.T) {
 			of = first
 		}
 		all.Go(func() {
-			if _, err := l.Acquire(of, &lockv1.AcquireRequest{SessionId: waiter, Name: name, WaitMs: &wait}); status.Code(err) != codes.Canceled {
+			if _, err := l.Acquire(of, &lockv1.AcquireRequest{SessionId: waiter, Name: name,
+				WaitMs: &wait}); status.Code(err) != codes.Canceled {
 				t.Errorf("cancelled wait: got %v, want Canceled", err)
 			}
 		})
@@ -316,7 +323,9 @@ func TestWaitsOfOneConnection(t *testing.T) {
 		await("acquire", func(e *lockv1.SessionEvent) bool { token = e.GetGranted().GetToken(); return token != 0 })
 		send(&lockv1.SessionOp{Op: &lockv1.SessionOp_Renew{Renew: &lockv1.RenewOp{Number: seq}}})
 		await("renew", func(e *lockv1.SessionEvent) bool { return e.GetRenewed().GetNumber() == seq })
-		send(&lockv1.SessionOp{Op: &lockv1.SessionOp_Release{Release: &lockv1.ReleaseOp{Seq: seq, Name: own, Token: token}}})
+		send(&lockv1.SessionOp{
+			Op: &lockv1.SessionOp_Release{Release: &lockv1.ReleaseOp{Seq: seq, Name: own, Token: token}},
+		})
 		await("release", func(e *lockv1.SessionEvent) bool { return e.GetReleased() != nil })
 		if a, err := l.Acquire(ctx, &lockv1.AcquireRequest{SessionId: holder, Name: own}); err != nil || !a.Granted {
 			t.Fatalf("Acquire with waits in flight: %v, %v", a, err)

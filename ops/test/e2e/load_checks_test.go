@@ -51,7 +51,8 @@ func (l *load) checkFIFO(ctx context.Context, name string, clients []*mortise.Cl
 			return
 		}
 		if w.of != next || w.g.Token() <= last {
-			l.report("%s granted to waiter %d with token %d, want waiter %d and a token above %d", name, w.of, w.g.Token(), next, last)
+			l.report("%s granted to waiter %d with token %d, want waiter %d and a token above %d",
+				name, w.of, w.g.Token(), next, last)
 		}
 		last = w.g.Token()
 		pause(ctx, hold)
@@ -114,7 +115,8 @@ func (l *load) checkExclusion(ctx context.Context, held []*mortise.Grant, every 
 		switch {
 		case ctx.Err() != nil:
 		case err == nil:
-			l.report("%s was granted with token %d while another held it with token %d", g.Name(), twice.Token(), g.Token())
+			l.report("%s was granted with token %d while another held it with token %d",
+				g.Name(), twice.Token(), g.Token())
 		case !errors.As(err, &by) || (by.Holder.ClientName != "" && by.Holder.Token != g.Token()):
 			l.report("trying to lock %s, which is held with token %d: %v", g.Name(), g.Token(), err)
 		}

@@ -75,7 +75,8 @@ func startLoad(t *testing.T, s loadSpec, endpoints ...string) *load {
 				if s.contested > 0 && n%10 == 9 {
 					name = fmt.Sprintf("%s/contested/%d", s.prefix, rand.IntN(s.contested))
 				}
-				if acquire, release, ok := l.pair(ctx, c, fmt.Sprintf("load-%d", i), name, s.timeout); ok && s.observe != nil {
+				if acquire, release, ok := l.pair(ctx, c, fmt.Sprintf("load-%d", i), name, s.timeout); ok &&
+					s.observe != nil {
 					s.observe(name, acquire, release)
 				}
 				first()
@@ -95,7 +96,9 @@ func pause(ctx context.Context, d time.Duration) {
 }
 
 // pair acquires and releases name once and returns both latencies. Cancellation of stop is not a failure.
-func (l *load) pair(stop context.Context, c *mortise.Client, owner, name string, timeout time.Duration) (acquire, release time.Duration, ok bool) {
+func (l *load) pair(
+	stop context.Context, c *mortise.Client, owner, name string, timeout time.Duration,
+) (acquire, release time.Duration, ok bool) {
 	ctx, cancel := context.WithTimeout(stop, timeout)
 	defer cancel()
 	started := time.Now()
@@ -131,7 +134,8 @@ func (l *load) enter(owner, name string, token mortise.Token, took time.Duration
 		l.names[name] = st
 	}
 	if st.holder != "" {
-		l.errs = append(l.errs, fmt.Sprintf("%s was granted to %s with token %d while %s held it with token %d", name, owner, token, st.holder, st.token))
+		l.errs = append(l.errs, fmt.Sprintf("%s was granted to %s with token %d while %s held it with token %d",
+			name, owner, token, st.holder, st.token))
 	}
 	if token <= st.token {
 		l.errs = append(l.errs, fmt.Sprintf("%s: token %d after token %d", name, token, st.token))
@@ -207,8 +211,10 @@ func (l *latencies) p99Ratio(t *testing.T, rounds int, with, without func()) flo
 		}
 		p99, baseline := quantile(a, 0.99), quantile(b, 0.99)
 		ratios = append(ratios, float64(p99)/float64(baseline))
-		t.Logf("round %d: p50 %v and p99 %v of %d acquires, baseline %v and %v of %d: ratio %.2f", round, quantile(a, 0.5).Round(10*time.Microsecond),
-			p99.Round(10*time.Microsecond), len(a), quantile(b, 0.5).Round(10*time.Microsecond), baseline.Round(10*time.Microsecond), len(b), ratios[round])
+		t.Logf("round %d: p50 %v and p99 %v of %d acquires, baseline %v and %v of %d: ratio %.2f",
+			round, quantile(a, 0.5).Round(10*time.Microsecond),
+			p99.Round(10*time.Microsecond), len(a), quantile(b, 0.5).Round(10*time.Microsecond),
+			baseline.Round(10*time.Microsecond), len(b), ratios[round])
 	}
 	slices.Sort(ratios)
 	return ratios[len(ratios)/2]

@@ -27,7 +27,8 @@ func TestMetaShardStopped(t *testing.T) {
 		}
 	}
 	if !slices.Contains(killed, c.Servers[3]) || len(killed) != 2 {
-		t.Fatalf("the meta shard should have one of three replicas in the second region; it has %v", st.Map.Shards[0].Replicas)
+		t.Fatalf("the meta shard should have one of three replicas in the second region; it has %v",
+			st.Map.Shards[0].Replicas)
 	}
 	o := admin{t, []string{c.GRPC}}
 	const change = "shard balance set --replace-after 11m --yes --request-timeout 2s"
@@ -39,7 +40,8 @@ func TestMetaShardStopped(t *testing.T) {
 	for _, name := range names {
 		held = append(held, lock(t, holder, name, ttl))
 	}
-	l := startLoad(t, loadSpec{clients: 20, ttl: ttl, think: 200 * time.Millisecond, names: 8, contested: 10, timeout: 20 * time.Second}, c.GRPC)
+	l := startLoad(t, loadSpec{clients: 20, ttl: ttl, think: 200 * time.Millisecond, names: 8, contested: 10,
+		timeout: 20 * time.Second}, c.GRPC)
 	led := 0
 	for _, s := range c.Leaders() {
 		if slices.Contains(killed, s) {
@@ -48,7 +50,9 @@ func TestMetaShardStopped(t *testing.T) {
 	}
 	c.Kill(killed...)
 	started, before := time.Now(), l.pairs.Load()
-	dead, tokens := startHolder(t, holderSpec{Endpoints: []string{c.GRPC}, Owner: "dead", TTL: ttl, Names: []string{"dead"}})
+	dead, tokens := startHolder(t, holderSpec{
+		Endpoints: []string{c.GRPC}, Owner: "dead", TTL: ttl, Names: []string{"dead"},
+	})
 	dead.Kill()
 	if g := lock(t, holder, "dead", 3*ttl); uint64(g.Token()) <= tokens["dead"] {
 		t.Errorf("token %d after %d", g.Token(), tokens["dead"])
@@ -63,7 +67,8 @@ func TestMetaShardStopped(t *testing.T) {
 		t.Errorf("placement change without meta quorum: got %s, %v; want an error that names the meta shard", out, err)
 	}
 	releaseAll(t, held)
-	figure(t, "no meta quorum for %v, leaders of %d shards killed: %d pairs completed, %d locks held throughout", time.Since(started).Round(time.Second), led, l.pairs.Load()-before, len(held))
+	figure(t, "no meta quorum for %v, leaders of %d shards killed: %d pairs completed, %d locks held throughout",
+		time.Since(started).Round(time.Second), led, l.pairs.Load()-before, len(held))
 
 	c.Restart(killed...)
 	cluster.Eventually(t, time.Minute, "a placement change to succeed", func() error {

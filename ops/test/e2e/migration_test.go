@@ -33,7 +33,9 @@ func TestMigrationsKeepHoldsAndQueues(t *testing.T) {
 		shard, n = 1, 24
 	)
 	holder := open(t, "holder", ttl, c.Endpoints()...)
-	waiters := []*mortise.Client{open(t, "first-waiter", ttl, c.Endpoints()...), open(t, "second-waiter", ttl, c.Endpoints()...)}
+	waiters := []*mortise.Client{
+		open(t, "first-waiter", ttl, c.Endpoints()...), open(t, "second-waiter", ttl, c.Endpoints()...),
+	}
 	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Minute)
 	defer cancel()
 	ownerOf := func(name string) uint64 {
@@ -65,7 +67,8 @@ func TestMigrationsKeepHoldsAndQueues(t *testing.T) {
 			awaitWaiters(t, c.HTTP, name, k+1)
 		}
 	}
-	l := startLoad(t, loadSpec{clients: 30, ttl: ttl, think: 50 * time.Millisecond, names: 8, contested: 10, timeout: 30 * time.Second}, c.Endpoints()...)
+	l := startLoad(t, loadSpec{clients: 30, ttl: ttl, think: 50 * time.Millisecond, names: 8, contested: 10,
+		timeout: 30 * time.Second}, c.Endpoints()...)
 
 	// move runs a migration command and returns the destination shard.
 	move := func(line string) uint64 {
@@ -74,7 +77,8 @@ func TestMigrationsKeepHoldsAndQueues(t *testing.T) {
 			To    uint64 `json:"to_shard"`
 			Moved bool
 		}
-		if err := json.Unmarshal([]byte(o.do(line+" --yes --wait 1m -o json", "to_shard")), &done); err != nil || !done.Moved {
+		if err := json.Unmarshal([]byte(o.do(line+" --yes --wait 1m -o json", "to_shard")), &done); err != nil ||
+			!done.Moved {
 			t.Fatalf("mortise %s: %+v, %v", line, done, err)
 		}
 		return done.To
@@ -124,7 +128,8 @@ func TestMigrationsKeepHoldsAndQueues(t *testing.T) {
 		if err := last.Err(); err != nil {
 			t.Errorf("the holder lost %s: %v", name, err)
 		}
-		if got := describe(t, c.HTTP, name); got.number(t, "token") != uint64(last.Token()) || got.number(t, "waiters") != uint64(len(q.won)) {
+		if got := describe(t, c.HTTP, name); got.number(t, "token") != uint64(last.Token()) ||
+			got.number(t, "waiters") != uint64(len(q.won)) {
 			t.Errorf("%s: token %d became %v", name, last.Token(), got)
 		}
 		for k, won := range q.won {

@@ -33,7 +33,8 @@ func TestMinorityRejects(t *testing.T) {
 	}
 	_, o := call(t, c.HTTP, "OpenSession", object{"client": "curl", "ttl_ms": 3000})
 	session := o.text(t, "session_id")
-	if code, o := call(t, c.HTTP, "Acquire", object{"session_id": session, "name": "minority/held"}); code != http.StatusOK || o["granted"] != true {
+	if code, o := call(t, c.HTTP, "Acquire", object{"session_id": session,
+		"name": "minority/held"}); code != http.StatusOK || o["granted"] != true {
 		t.Fatalf("acquire: %d %v", code, o)
 	}
 
@@ -51,10 +52,12 @@ func TestMinorityRejects(t *testing.T) {
 		}
 		var lost *mortise.LostError
 		if !errors.As(g.Err(), &lost) || !errors.As(context.Cause(g.Context()), &lost) {
-			t.Errorf("%s: Err is %v and the context's cause %v, want a *LostError", g.Name(), g.Err(), context.Cause(g.Context()))
+			t.Errorf("%s: Err is %v and the context's cause %v, want a *LostError",
+				g.Name(), g.Err(), context.Cause(g.Context()))
 		}
 	}
-	t.Logf("all %d holds were reported lost within %v of the stop (TTL %v)", len(grants), time.Since(stopped).Round(time.Millisecond), ttl)
+	t.Logf("all %d holds were reported lost within %v of the stop (TTL %v)",
+		len(grants), time.Since(stopped).Round(time.Millisecond), ttl)
 
 	rejected := func(desc string, code int, o object, took time.Duration) {
 		t.Helper()

@@ -139,7 +139,9 @@ func (m *mover) migrate(kind string, q *placementv1.StartMigrationRequest) uint3
 		h = r.GetMigration()
 		return err
 	}, func(now *placementv1.Map) bool {
-		return now.NextOperatorId > h.Id && !slices.ContainsFunc(now.Migrations, func(o *placementv1.Migration) bool { return o.Id == h.Id })
+		return now.NextOperatorId > h.Id && !slices.ContainsFunc(now.Migrations, func(o *placementv1.Migration) bool {
+			return o.Id == h.Id
+		})
 	})
 	return h.ToShard
 }
@@ -149,10 +151,18 @@ func (m *mover) migrate(kind string, q *placementv1.StartMigrationRequest) uint3
 func (m *mover) round(id uint32) {
 	m.T.Helper()
 	merge := func(from uint32) {
-		m.migrate("merge", &placementv1.StartMigrationRequest{Kind: &placementv1.StartMigrationRequest_Merge{Merge: &placementv1.MergeShards{FromShard: from, ToShard: id}}})
+		m.migrate("merge", &placementv1.StartMigrationRequest{
+			Kind: &placementv1.StartMigrationRequest_Merge{
+				Merge: &placementv1.MergeShards{FromShard: from, ToShard: id},
+			},
+		})
 	}
-	merge(m.migrate("split", &placementv1.StartMigrationRequest{Kind: &placementv1.StartMigrationRequest_Split{Split: &placementv1.SplitShard{Shard: id}}}))
-	merge(m.migrate("isolate", &placementv1.StartMigrationRequest{Kind: &placementv1.StartMigrationRequest_Isolate{Isolate: &placementv1.IsolateName{Name: m.names[0]}}}))
+	merge(m.migrate("split", &placementv1.StartMigrationRequest{
+		Kind: &placementv1.StartMigrationRequest_Split{Split: &placementv1.SplitShard{Shard: id}},
+	}))
+	merge(m.migrate("isolate", &placementv1.StartMigrationRequest{
+		Kind: &placementv1.StartMigrationRequest_Isolate{Isolate: &placementv1.IsolateName{Name: m.names[0]}},
+	}))
 
 	now := m.newestMap()
 	replicas := placement.ShardByID(now, id).Replicas
@@ -169,11 +179,15 @@ func (m *mover) round(id uint32) {
 	}
 	operator := uint64(0)
 	m.change("move", func(ctx context.Context) error {
-		r, err := m.api.MoveReplica(ctx, &placementv1.MoveReplicaRequest{Shard: id, FromNode: from.Id, ToNode: to.Id, Actor: "test"})
+		r, err := m.api.MoveReplica(ctx, &placementv1.MoveReplicaRequest{
+			Shard: id, FromNode: from.Id, ToNode: to.Id, Actor: "test",
+		})
 		operator = r.GetOperator()
 		return err
 	}, func(now *placementv1.Map) bool {
-		return now.NextOperatorId > operator && !slices.ContainsFunc(now.Operators, func(o *placementv1.Operator) bool { return o.Id == operator })
+		return now.NextOperatorId > operator && !slices.ContainsFunc(now.Operators, func(o *placementv1.Operator) bool {
+			return o.Id == operator
+		})
 	})
 	m.change("transfer", func(ctx context.Context) error {
 		_, err := m.api.TransferLeader(ctx, &placementv1.TransferLeaderRequest{Shard: id, ToNode: to.Id})
@@ -209,7 +223,8 @@ func TestMovesUnderLoad(t *testing.T) {
 	}
 
 	var others latencies
-	l := startLoad(t, loadSpec{clients: clients, ttl: ttl, think: time.Duration(clients) * 10 * time.Millisecond, names: 8, timeout: 30 * time.Second,
+	l := startLoad(t, loadSpec{clients: clients, ttl: ttl, think: time.Duration(clients) * 10 * time.Millisecond,
+		names: 8, timeout: 30 * time.Second,
 		observe: func(name string, acquire, _ time.Duration) {
 			if !moves(name) {
 				others.add(acquire)
@@ -251,7 +266,8 @@ func TestMovesUnderLoad(t *testing.T) {
 	for _, kind := range []string{"split", "merge", "isolate", "move", "transfer"} {
 		p := m.pauses[kind]
 		all = append(all, p...)
-		figure(t, "%s: an affected lock was blocked for p50 %v, p99 %v, max %v (%d samples)", kind, quantile(p, 0.5).Round(100*time.Microsecond),
+		figure(t, "%s: an affected lock was blocked for p50 %v, p99 %v, max %v (%d samples)",
+			kind, quantile(p, 0.5).Round(100*time.Microsecond),
 			quantile(p, 0.99).Round(100*time.Microsecond), quantile(p, 1).Round(100*time.Microsecond), len(p))
 	}
 	moved, seconds := 0.0, 0.0
@@ -260,10 +276,14 @@ func TestMovesUnderLoad(t *testing.T) {
 		seconds += cluster.Metric(t, s.HTTP, "mortise_node_span_freeze_seconds_total")
 	}
 	p50, p99 := quantile(all, 0.5), quantile(all, 0.99)
-	figure(t, "%d times split, merge, isolate, merge, move and transfer, with %d clients and %d locks held: none lost, none granted twice; "+
-		"affected locks blocked for p50 %v, p99 %v of %d (server metrics: mean %.1f ms over %.0f spans); p99 of other locks %.2f times the baseline, median of %d rounds",
-		changed, clients, held, p50.Round(100*time.Microsecond), p99.Round(100*time.Microsecond), len(all), 1000*seconds/max(1, moved), moved, ratio, rounds)
+	figure(t, "%d times split, merge, isolate, merge, move and transfer, with %d clients and %d locks held: none "+
+		"lost, none granted twice; "+
+		"affected locks blocked for p50 %v, p99 %v of %d (server metrics: mean %.1f ms over %.0f spans); p99 of "+
+		"other locks %.2f times the baseline, median of %d rounds",
+		changed, clients, held, p50.Round(100*time.Microsecond), p99.Round(100*time.Microsecond), len(all),
+		1000*seconds/max(1, moved), moved, ratio, rounds)
 	if *long && (p50 > maxMovePauseP50 || p99 > maxMovePauseP99 || ratio > maxUnaffectedP99Ratio) {
-		t.Errorf("want at most p50 %v, p99 %v and a ratio of %.1f", maxMovePauseP50, maxMovePauseP99, maxUnaffectedP99Ratio)
+		t.Errorf("want at most p50 %v, p99 %v and a ratio of %.1f",
+			maxMovePauseP50, maxMovePauseP99, maxUnaffectedP99Ratio)
 	}
 }

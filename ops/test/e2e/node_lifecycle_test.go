@@ -137,7 +137,8 @@ func TestNodeLifecycle(t *testing.T) {
 	for _, name := range c.NamePerShard("probe/") {
 		held = append(held, lock(t, holder, name, ttl))
 	}
-	l := startLoad(t, loadSpec{clients: 20, ttl: ttl, think: 100 * time.Millisecond, names: 8, contested: 10, timeout: 30 * time.Second}, c.Endpoints()...)
+	l := startLoad(t, loadSpec{clients: 20, ttl: ttl, think: 100 * time.Millisecond, names: 8, contested: 10,
+		timeout: 30 * time.Second}, c.Endpoints()...)
 
 	started := time.Now()
 	added := addNode(c, next(), n3.Zone)
@@ -163,10 +164,14 @@ func TestNodeLifecycle(t *testing.T) {
 
 	replacement := addNode(c, next(), n2.Zone)
 	o.do("shard balance set --replace-after 10s --yes", "replace-after 10s")
-	until("the replacement node to join", replacement.Name, time.Minute, func(n nodeRow) bool { return n.State == "active" })
+	until("the replacement node to join", replacement.Name, time.Minute, func(n nodeRow) bool {
+		return n.State == "active"
+	})
 	c.Kill(n2)
 	killed := time.Now()
-	until("the dead node's replicas to be replaced", "n2", 5*time.Minute, func(n nodeRow) bool { return n.Name != "" && n.Listed == 0 })
+	until("the dead node's replicas to be replaced", "n2", 5*time.Minute, func(n nodeRow) bool {
+		return n.Name != "" && n.Listed == 0
+	})
 	want := pick("[1 1 1]", "[2 2 1]")
 	cluster.Eventually(t, 2*time.Minute, "replicas in all zones", func() error {
 		if is, err := replicasPerZone(c); err != nil || is != want {
@@ -174,7 +179,8 @@ func TestNodeLifecycle(t *testing.T) {
 		}
 		return nil
 	})
-	figure(t, "permanent node loss: replicas per zone restored to %s %v after the kill, with --replace-after 10s", want, time.Since(killed).Round(time.Second))
+	figure(t, "permanent node loss: replicas per zone restored to %s %v after the kill, with --replace-after 10s",
+		want, time.Since(killed).Round(time.Second))
 	o.do("node replace n2 --by "+replacement.Name+" --yes --wait 2m", "n2 was removed from the cluster")
 	cluster.Eventually(t, time.Minute, "a healthy cluster", func() error {
 		out, err := o.try("cluster status")
@@ -202,7 +208,8 @@ func checkBalancerConverges(o admin, added time.Time) {
 	cluster.Eventually(o.t, maxConvergence+quiet+time.Minute, "ten minutes without changes", func() error {
 		pause(o.t.Context(), 5*time.Second)
 		if n, last = o.changes(added); time.Since(last) < quiet {
-			return fmt.Errorf("%d changes, the last one %v after the node was added", n, last.Sub(added).Round(time.Second))
+			return fmt.Errorf("%d changes, the last one %v after the node was added",
+				n, last.Sub(added).Round(time.Second))
 		}
 		return nil
 	})
@@ -214,7 +221,8 @@ func checkBalancerConverges(o admin, added time.Time) {
 	for _, n := range nodes {
 		has = append(has, fmt.Sprintf("%d of %d", n.Leaders, n.Listed))
 	}
-	figure(o.t, "a node was added under load: %d changes, the last one after %v, then none in %v; nodes lead %s replicas", n,
+	figure(o.t, "a node was added under load: %d changes, the last one after %v, then none in %v; nodes lead "+
+		"%s replicas", n,
 		last.Sub(added).Round(time.Second), quiet, strings.Join(has, ", "))
 	if n > maxChanges || last.Sub(added) > maxConvergence {
 		o.t.Errorf("want at most %d changes within %v", maxChanges, maxConvergence)

@@ -116,7 +116,9 @@ func TestReadme(t *testing.T) {
 		}
 	}
 	// Acquire the same lock again to check that its token increases.
-	_, o := call(t, dev.http, "Acquire", object{"session_id": dev.session(t, "again"), "name": "invoice/INV-55102", "wait_ms": 2000})
+	_, o := call(t, dev.http, "Acquire", object{
+		"session_id": dev.session(t, "again"), "name": "invoice/INV-55102", "wait_ms": 2000,
+	})
 	tokens = append(tokens, o.number(t, "token"))
 	if len(tokens) < 2 || !slices.IsSorted(tokens) || len(slices.Compact(slices.Clone(tokens))) != len(tokens) {
 		t.Errorf("tokens of the README's lock: %v, must rise", tokens)

@@ -43,11 +43,13 @@ func TestRecoverFromQuorumLoss(t *testing.T) {
 	}()
 	awaitWaiters(t, c.HTTP, first, 1)
 
-	if _, errs, status := recover("--unsafe", "--yes", "--cluster", id); status != 0 || !strings.Contains(errs, "nothing to recover") {
+	if _, errs, status := recover("--unsafe", "--yes", "--cluster", id); status != 0 ||
+		!strings.Contains(errs, "nothing to recover") {
 		t.Fatalf("with all nodes up: exit status %d: %s", status, errs)
 	}
 	c.Kill(c.Servers[2])
-	if _, errs, status := recover("--unsafe", "--yes", "--cluster", id, "--shard", "1"); status != 1 || !strings.Contains(errs, "needs no recovery") {
+	if _, errs, status := recover("--unsafe", "--yes", "--cluster", id, "--shard", "1"); status != 1 ||
+		!strings.Contains(errs, "needs no recovery") {
 		t.Fatalf("with quorum: exit status %d: %s", status, errs)
 	}
 	c.Kill(c.Servers[1])
@@ -56,10 +58,12 @@ func TestRecoverFromQuorumLoss(t *testing.T) {
 	if _, errs, status := recover("--unsafe", "--yes"); status != 2 || !strings.Contains(errs, "--cluster") {
 		t.Fatalf("--yes alone: exit status %d: %s", status, errs)
 	}
-	if _, errs, status := recover("--unsafe", "--yes", "--cluster", "00000000"); status != 1 || !strings.Contains(errs, "nothing was changed") {
+	if _, errs, status := recover("--unsafe", "--yes", "--cluster", "00000000"); status != 1 ||
+		!strings.Contains(errs, "nothing was changed") {
 		t.Fatalf("with another cluster's id: exit status %d: %s", status, errs)
 	}
-	cluster.Eventually(t, 30*time.Second, "mortise recover", func() error { // rejected until the shards have been leaderless for 5 s
+	// rejected until the shards have been leaderless for 5 s
+	cluster.Eventually(t, 30*time.Second, "mortise recover", func() error {
 		out, errs, status := recover("--unsafe", "--yes", "--cluster", id[:8], "--reason", "test")
 		if status != 0 {
 			return fmt.Errorf("exit status %d: %s%s", status, out, errs)
@@ -85,7 +89,8 @@ func TestRecoverFromQuorumLoss(t *testing.T) {
 	other := open(t, "other", ttl, c.GRPC)
 	g := lock(t, other, second, 10*time.Second)
 	if g.Token() <= held[second].Token()+1<<30 {
-		t.Errorf("got token %d, want one far enough above %d to exceed any token in the lost log entries", g.Token(), held[second].Token())
+		t.Errorf("got token %d, want one far enough above %d to exceed any token in the lost log entries",
+			g.Token(), held[second].Token())
 	}
 
 	// In the stale state of these nodes, the first client still holds every lock.

@@ -54,7 +54,8 @@ func TestGRPCByReflection(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, s := range []string{"mortise.lock.v1.LockService", "mortise.placement.v1.PlacementService", "grpc.health.v1.Health"} {
+	for _, s := range []string{"mortise.lock.v1.LockService", "mortise.placement.v1.PlacementService",
+		"grpc.health.v1.Health"} {
 		if !strings.Contains(list, s) {
 			t.Errorf("reflection does not list %s:\n%s", s, list)
 		}
@@ -87,11 +88,13 @@ func TestGRPCByReflection(t *testing.T) {
 	do("Release", object{"name": "reflected", "token": token, "session_id": session})
 	do("Release", object{"name": "reflected", "token": token, "session_id": session})
 	_, err = grpcurl(fmt.Sprintf(`{"name":"reflected","token":%q}`, token), "mortise.lock.v1.LockService/Release")
-	if err == nil || !strings.Contains(err.Error(), "FailedPrecondition") || !strings.Contains(err.Error(), "TOKEN_NOT_CURRENT") {
+	if err == nil || !strings.Contains(err.Error(), "FailedPrecondition") ||
+		!strings.Contains(err.Error(), "TOKEN_NOT_CURRENT") {
 		t.Errorf("release of a token that is not current: %v, want FailedPrecondition with its detail", err)
 	}
 	again := do("Acquire", object{"session_id": session, "name": "reflected"})
-	if o := do("ForceRelease", object{"name": "reflected", "reason": "end-to-end test"}); !strings.Contains(fmt.Sprint(o), fmt.Sprint(again["token"])) {
+	if o := do("ForceRelease", object{"name": "reflected", "reason": "end-to-end test"}); !strings.Contains(
+		fmt.Sprint(o), fmt.Sprint(again["token"])) {
 		t.Errorf("force-release: %v", o)
 	}
 	do("CloseSession", object{"session_id": session})
@@ -104,7 +107,8 @@ func TestGRPCByReflection(t *testing.T) {
 		{`{"acquire":{"seq":1,"name":"said at once"}},{"close":{}}`, []string{`"opened"`, `"closed"`}},
 		{`{"acquire":{"seq":1,"name":"said at once"}}`, []string{`"opened"`, `"renewed"`, `"granted"`, `"token"`}},
 	} {
-		received, err := grpcurl(`{"ops":[{"open":{"client":"stream","ttl_ms":1000}},{"renew":{"number":1}},`+tc.ops+`]}`,
+		received, err := grpcurl(`{"ops":[{"open":{"client":"stream","ttl_ms":1000}},{"renew":{"number":1}},`+tc.ops+
+			`]}`,
 			"mortise.lock.v1.LockService/Session")
 		if err != nil {
 			t.Errorf("a stream that was half-closed at once: %v", err)

@@ -38,7 +38,8 @@ func startRegions(t *testing.T, nodes int) *regions {
 	w := &regions{net: net}
 	t.Cleanup(func() {
 		if there, back := w.counts(); t.Failed() {
-			t.Logf("packets eu to us %+v, us to eu %+v; a large relay lag means that the machine was overloaded", there, back)
+			t.Logf("packets eu to us %+v, us to eu %+v; a large relay lag means that the machine was overloaded",
+				there, back)
 		}
 		if err := net.Close(); err != nil {
 			t.Error(err)
@@ -96,7 +97,9 @@ func (w *regions) pin(prefix, region string) {
 		_, err := api.SetPin(ctx, &placementv1.SetPinRequest{Prefix: prefix, Region: region, Actor: "test"})
 		return err
 	})
-	cluster.Eventually(w.T, time.Minute, fmt.Sprintf("the names of %q to be in %s", prefix, region), func() error { return checkRehomed(w.Status().Map, prefix, region) })
+	cluster.Eventually(w.T, time.Minute, fmt.Sprintf("the names of %q to be in %s", prefix, region), func() error {
+		return checkRehomed(w.Status().Map, prefix, region)
+	})
 	w.T.Logf("the names of %q were in %s after %v", prefix, region, time.Since(started).Round(time.Millisecond))
 }
 
@@ -163,9 +166,12 @@ type regionLoad struct {
 // startLocalLoads starts a regionLoad in each region. The prefix "us/" must already be pinned to "us".
 func (w *regions) loads(clients int, ttl time.Duration) []*regionLoad {
 	w.T.Helper()
-	out := []*regionLoad{{region: "eu", endpoints: cluster.Endpoints(w.home)}, {region: "us", endpoints: cluster.Endpoints(w.far)}}
+	out := []*regionLoad{
+		{region: "eu", endpoints: cluster.Endpoints(w.home)}, {region: "us", endpoints: cluster.Endpoints(w.far)},
+	}
 	for _, s := range out {
-		s.load = startLoad(w.T, loadSpec{clients: clients, ttl: ttl, think: 200 * time.Millisecond, names: 8, contested: 10, timeout: 20 * time.Second, prefix: s.region,
+		s.load = startLoad(w.T, loadSpec{clients: clients, ttl: ttl, think: 200 * time.Millisecond, names: 8,
+			contested: 10, timeout: 20 * time.Second, prefix: s.region,
 			observe: func(_ string, acquire, _ time.Duration) { s.took.add(acquire) }}, s.endpoints...)
 	}
 	return out

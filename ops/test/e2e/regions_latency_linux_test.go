@@ -55,9 +55,13 @@ func TestRegionsLatency(t *testing.T) {
 	rounds, n := pick(3, 5), pick(200, 3000)
 	calls := func(c *cluster.Cluster, owner string, at []string) *caller {
 		// Callers use disjoint names, because a remote caller holds each lock for at least one RTT.
-		return &caller{Client: open(t, owner, 10*time.Second, at...), names: slices.Collect(maps.Values(c.NamePerShard(owner + "/")))}
+		return &caller{
+			Client: open(t, owner, 10*time.Second, at...),
+			names:  slices.Collect(maps.Values(c.NamePerShard(owner + "/"))),
+		}
 	}
-	home, alone, far := calls(w.Cluster, "home", cluster.Endpoints(w.home)), calls(single, "alone", cluster.Endpoints(single.Servers)), calls(w.Cluster, "far", cluster.Endpoints(w.far))
+	home, alone, far := calls(w.Cluster, "home", cluster.Endpoints(w.home)),
+		calls(single, "alone", cluster.Endpoints(single.Servers)), calls(w.Cluster, "far", cluster.Endpoints(w.far))
 	measure(t, len(home.names), home, alone, far) // registers the sessions
 	var medians, tails []float64
 	var away []time.Duration
@@ -66,8 +70,10 @@ func TestRegionsLatency(t *testing.T) {
 		wg.Go(func() { measure(t, n/20, far) })
 		measure(t, n, home, alone)
 		wg.Wait()
-		p50, p99, p50Alone, p99Alone, p50Far := quantile(home.took, 0.5), quantile(home.took, 0.99), quantile(alone.took, 0.5), quantile(alone.took, 0.99), quantile(far.took, 0.5)
-		t.Logf("round %d: home p50 %v p99 %v, one region p50 %v p99 %v, from the other region p50 %v p99 %v", round, p50, p99, p50Alone, p99Alone, p50Far, quantile(far.took, 0.99))
+		p50, p99, p50Alone, p99Alone, p50Far := quantile(home.took, 0.5), quantile(home.took, 0.99),
+			quantile(alone.took, 0.5), quantile(alone.took, 0.99), quantile(far.took, 0.5)
+		t.Logf("round %d: home p50 %v p99 %v, one region p50 %v p99 %v, from the other region p50 %v p99 %v",
+			round, p50, p99, p50Alone, p99Alone, p50Far, quantile(far.took, 0.99))
 		medians = append(medians, float64(p50)/float64(p50Alone))
 		tails = append(tails, float64(p99)/float64(p99Alone))
 		away = append(away, p50Far-p50)
@@ -76,9 +82,12 @@ func TestRegionsLatency(t *testing.T) {
 	slices.Sort(tails)
 	middle := rounds / 2
 	slices.Sort(away)
-	figure(t, "two regions %v apart, medians of %d rounds of %d acquires: in the home region p50 %.2f and p99 %.2f times that of a cluster with one region; from the other region p50 %v longer",
+	figure(t, "two regions %v apart, medians of %d rounds of %d acquires: in the home region p50 %.2f and p99 %.2f "+
+		"times that of a cluster with one region; from the other region p50 %v longer",
 		roundTrip, rounds, n, medians[middle], tails[middle], away[middle].Round(100*time.Microsecond))
-	if *long && (medians[middle] > maxHomeP50Ratio || tails[middle] > maxHomeP99Ratio || away[middle] > maxRemoteOverhead) {
-		t.Errorf("want ratios of at most %.2f (p50) and %.2f (p99), and a remote overhead of at most %v", maxHomeP50Ratio, maxHomeP99Ratio, maxRemoteOverhead)
+	if *long && (medians[middle] > maxHomeP50Ratio || tails[middle] > maxHomeP99Ratio ||
+		away[middle] > maxRemoteOverhead) {
+		t.Errorf("want ratios of at most %.2f (p50) and %.2f (p99), and a remote overhead of at most %v",
+			maxHomeP50Ratio, maxHomeP99Ratio, maxRemoteOverhead)
 	}
 }

@@ -39,5 +39,6 @@ func TestRegionsKeepLeases(t *testing.T) {
 	if dropped == 0 {
 		t.Error("the link dropped no packets")
 	}
-	figure(t, "%d cross-region leases (TTL %v) survived %d partitions of TTL/3 and packet loss of 1%%: %d packets dropped", len(held), ttl, rounds, dropped)
+	figure(t, "%d cross-region leases (TTL %v) survived %d partitions of TTL/3 and packet loss of 1%%: %d "+
+		"packets dropped", len(held), ttl, rounds, dropped)
 }

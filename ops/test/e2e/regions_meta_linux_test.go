@@ -62,14 +62,17 @@ func TestRegionsWithoutMeta(t *testing.T) {
 		if g := lock(t, open(t, "successor-in-"+s.region, ttl, at...), name, 3*ttl); uint64(g.Token()) <= tokens[name] {
 			t.Errorf("%s: token %d after %d", name, g.Token(), tokens[name])
 		}
-		if out, err := (admin{t, at}).try(change); err == nil || !strings.Contains(err.Error(), "the meta shard has no leader") {
-			t.Errorf("placement change in %s without meta quorum: got %s, %v; want an error that names the meta shard", s.region, out, err)
+		if out, err := (admin{t, at}).try(change); err == nil ||
+			!strings.Contains(err.Error(), "the meta shard has no leader") {
+			t.Errorf("placement change in %s without meta quorum: got %s, %v; want an error that names the meta shard",
+				s.region, out, err)
 		}
 	}
 	pause(t.Context(), pick(0, time.Minute)-time.Since(started))
 	for i, s := range loads {
 		releaseAll(t, held[s.region])
-		figure(t, "%s served for %v without meta quorum: %d pairs completed, %d locks held throughout", s.region, time.Since(started).Round(time.Second), s.pairs.Load()-before[i], len(held[s.region]))
+		figure(t, "%s served for %v without meta quorum: %d pairs completed, %d locks held throughout",
+			s.region, time.Since(started).Round(time.Second), s.pairs.Load()-before[i], len(held[s.region]))
 	}
 
 	w.setLink(wan.Link{Delay: roundTrip / 2})

@@ -19,7 +19,8 @@ func TestRegionsCutOff(t *testing.T) {
 	parallelUnlessLong(t)
 	w := startRegions(t, 3)
 	w.pin("us/", "us")
-	ttl, phase, outage := pick(3*time.Second, 10*time.Second), pick(1500*time.Millisecond, time.Minute), pick(5*time.Second, time.Minute)
+	ttl, phase, outage := pick(3*time.Second, 10*time.Second), pick(1500*time.Millisecond, time.Minute),
+		pick(5*time.Second, time.Minute)
 	const n = 20
 	loads := w.loads(pick(10, 40), ttl)
 	type guest struct { // a client that holds locks of the other region
@@ -70,7 +71,8 @@ func TestRegionsCutOff(t *testing.T) {
 						t.Errorf("%s was not freed: %v", old.Name(), err)
 						return
 					case !errors.As(old.Err(), &lost) || lost.At.After(at):
-						t.Errorf("%s was granted again %v after the partition, before its holder detected the loss (Err: %v)", old.Name(), at.Sub(cut), old.Err())
+						t.Errorf("%s was granted again %v after the partition, before its holder detected the "+
+							"loss (Err: %v)", old.Name(), at.Sub(cut), old.Err())
 					case g.Token() <= old.Token():
 						t.Errorf("%s: token %d after %d", old.Name(), g.Token(), old.Token())
 					}
@@ -91,7 +93,8 @@ func TestRegionsCutOff(t *testing.T) {
 				mu.Lock()
 				defer mu.Unlock()
 				if err != nil || healed.IsZero() {
-					t.Errorf("remote acquire in %s: got error %v, healed at %v; want a grant after the partition healed", s.region, err, healed)
+					t.Errorf("remote acquire in %s: got error %v, healed at %v; want a grant after the "+
+						"partition healed", s.region, err, healed)
 					return
 				}
 				back = append(back, at.Sub(healed))
@@ -114,13 +117,18 @@ func TestRegionsCutOff(t *testing.T) {
 	}
 	first, last := quantile(free, 0), quantile(free, 1)
 	if first < ttl-ttl/3-roundTrip || *long && last > ttl+time.Second {
-		t.Errorf("remote clients' locks were freed %v to %v after the partition, want about the TTL of %v", first, last, ttl)
+		t.Errorf("remote clients' locks were freed %v to %v after the partition, want about the TTL of %v",
+			first, last, ttl)
 	}
-	figure(t, "partition of %v, TTL %v: %d locks of remote clients freed after %v to %v; blocked acquires granted within %v of healing",
-		outage, ttl, len(free), quantile(free, 0).Round(time.Millisecond), quantile(free, 1).Round(time.Millisecond), quantile(back, 1).Round(time.Millisecond))
+	figure(t, "partition of %v, TTL %v: %d locks of remote clients freed after %v to %v; blocked acquires granted "+
+		"within %v of healing",
+		outage, ttl, len(free), quantile(free, 0).Round(time.Millisecond), quantile(free, 1).Round(time.Millisecond),
+		quantile(back, 1).Round(time.Millisecond))
 	for i, s := range loads {
 		ratio := float64(during[i]) / float64(before[i])
-		figure(t, "local locks of %s: p99 %v before, %v during, %v after the partition", s.region, before[i].Round(100*time.Microsecond), during[i].Round(100*time.Microsecond), after[i].Round(100*time.Microsecond))
+		figure(t, "local locks of %s: p99 %v before, %v during, %v after the partition",
+			s.region, before[i].Round(100*time.Microsecond), during[i].Round(100*time.Microsecond),
+			after[i].Round(100*time.Microsecond))
 		if *long && ratio > maxUnaffectedP99Ratio {
 			t.Errorf("p99 in %s rose by a factor of %.2f, want at most %.1f", s.region, ratio, maxUnaffectedP99Ratio)
 		}

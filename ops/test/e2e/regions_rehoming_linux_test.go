@@ -23,7 +23,10 @@ func TestRehomingUnderLoad(t *testing.T) {
 	clients, held, queues, rounds := pick(20, 100), pick(2000, 20_000), pick(20, 125), pick(1, 5)
 	w := startRegions(t, 3)
 	m := &mover{Cluster: w.Cluster, api: w.Placement(), pauses: map[string][]time.Duration{}}
-	l := startLoad(t, loadSpec{clients: clients, ttl: ttl, think: time.Duration(clients) * 20 * time.Millisecond, names: 8, timeout: 30 * time.Second},
+	l := startLoad(t, loadSpec{
+		clients: clients, ttl: ttl, think: time.Duration(clients) * 20 * time.Millisecond, names: 8,
+		timeout: 30 * time.Second,
+	},
 		cluster.Endpoints(w.home)...)
 	kept := l.acquireMany(held, func(i int) string { return fmt.Sprintf("moving/kept/%d", i) })
 	ctx, cancel := context.WithCancel(t.Context())
@@ -48,7 +51,9 @@ func TestRehomingUnderLoad(t *testing.T) {
 		for _, region := range []string{"us", "eu"} {
 			started := time.Now()
 			m.change("to "+region, func(ctx context.Context) error {
-				_, err := m.api.SetPin(ctx, &placementv1.SetPinRequest{Prefix: "moving/", Region: region, Actor: "test"})
+				_, err := m.api.SetPin(ctx, &placementv1.SetPinRequest{
+					Prefix: "moving/", Region: region, Actor: "test",
+				})
 				return err
 			}, func(now *placementv1.Map) bool { return checkRehomed(now, "moving/", region) == nil })
 			took = append(took, time.Since(started))
@@ -71,8 +76,10 @@ func TestRehomingUnderLoad(t *testing.T) {
 	if want := len(m.names) * 2 * rounds; len(all) != want {
 		t.Errorf("%d probes saw their name move, want %d", len(all), want)
 	}
-	figure(t, "%d migrations to a region at RTT %v and back, with %d holds and %d waiters: none lost or granted twice; duration p50 %v; locks blocked for p50 %v, max %v (%d samples)",
-		rounds, roundTrip, held, queues*(turns-1), quantile(took, 0.5).Round(10*time.Millisecond), quantile(all, 0.5).Round(time.Millisecond), quantile(all, 1).Round(time.Millisecond), len(all))
+	figure(t, "%d migrations to a region at RTT %v and back, with %d holds and %d waiters: none lost or granted "+
+		"twice; duration p50 %v; locks blocked for p50 %v, max %v (%d samples)",
+		rounds, roundTrip, held, queues*(turns-1), quantile(took, 0.5).Round(10*time.Millisecond),
+		quantile(all, 0.5).Round(time.Millisecond), quantile(all, 1).Round(time.Millisecond), len(all))
 	if *long && quantile(all, 1) > maxRehomingPause {
 		t.Errorf("want locks blocked for at most %v", maxRehomingPause)
 	}

@@ -17,7 +17,8 @@ func TestPinSuggestionCutsLatency(t *testing.T) {
 	parallelUnlessLong(t)
 	w := startRegions(t, 3)
 	var took latencies
-	l := startLoad(t, loadSpec{clients: 4, ttl: 10 * time.Second, think: 100 * time.Millisecond, names: 4, timeout: 20 * time.Second, prefix: "orders",
+	l := startLoad(t, loadSpec{clients: 4, ttl: 10 * time.Second, think: 100 * time.Millisecond, names: 4,
+		timeout: 20 * time.Second, prefix: "orders",
 		observe: func(_ string, acquire, _ time.Duration) { took.add(acquire) }}, cluster.Endpoints(w.far)...)
 	pins := func(ok func(*placementv1.ListPinsResponse) error) {
 		t.Helper()
@@ -47,7 +48,8 @@ func TestPinSuggestionCutsLatency(t *testing.T) {
 	after := quantile(took.during(func() { time.Sleep(10 * time.Second) }), 0.5)
 	l.stop()
 	figure(t, "clients at RTT %v: acquire p50 %v (reported: %.0f ms); after pinning, projected %.0f ms, measured %v",
-		roundTrip, before.Round(time.Millisecond), s.CurrentLatencyMs, s.ProjectedLatencyMs, after.Round(time.Millisecond))
+		roundTrip, before.Round(time.Millisecond), s.CurrentLatencyMs, s.ProjectedLatencyMs,
+		after.Round(time.Millisecond))
 	// The projected gain should equal the RTT. The measured gain depends on machine load, so its limit is
 	// looser.
 	trip := float64(roundTrip.Milliseconds())

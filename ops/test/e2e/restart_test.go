@@ -24,7 +24,8 @@ type queued struct {
 func TestEverythingKilledAndRestarted(t *testing.T) {
 	c := cluster.Start(t, 3)
 	const ttl = 30 * time.Second
-	l := startLoad(t, loadSpec{clients: 50, ttl: ttl, think: 100 * time.Millisecond, names: 8, contested: 10, timeout: time.Minute}, c.Endpoints()...)
+	l := startLoad(t, loadSpec{clients: 50, ttl: ttl, think: 100 * time.Millisecond, names: 8, contested: 10,
+		timeout: time.Minute}, c.Endpoints()...)
 	holder := open(t, "holder", ttl, c.Endpoints()...)
 	waiters := [2]*mortise.Client{open(t, "first", ttl, c.Endpoints()...), open(t, "second", ttl, c.Endpoints()...)}
 	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Minute)
@@ -117,7 +118,8 @@ func (q *queued) waitQueue(t *testing.T, c *cluster.Cluster, n int) {
 func TestGrowthIsBounded(t *testing.T) {
 	parallelUnlessLong(t)
 	c := cluster.Start(t, 3)
-	l := startLoad(t, loadSpec{clients: 64, ttl: 10 * time.Second, think: pick(20*time.Millisecond, 0), names: 100, timeout: 30 * time.Second}, c.Endpoints()...)
+	l := startLoad(t, loadSpec{clients: 64, ttl: 10 * time.Second, think: pick(20*time.Millisecond, 0), names: 100,
+		timeout: 30 * time.Second}, c.Endpoints()...)
 	began := time.Now()
 	time.Sleep(pick(8*time.Second, 10*time.Minute))
 	l.stop()
@@ -132,7 +134,8 @@ func TestGrowthIsBounded(t *testing.T) {
 	c.Restart(s)
 	c.WaitCaughtUp(30 * time.Second)
 	figure(t, "after %v and %d pairs the data directories have %d, %d and %d MiB; restart to caught up took %v",
-		took.Round(time.Second), l.pairs.Load(), sizes[0]>>20, sizes[1]>>20, sizes[2]>>20, time.Since(started).Round(time.Millisecond))
+		took.Round(time.Second), l.pairs.Load(), sizes[0]>>20, sizes[1]>>20, sizes[2]>>20,
+		time.Since(started).Round(time.Millisecond))
 }
 
 func dirSize(t *testing.T, dir string) int64 {

@@ -67,19 +67,25 @@ func TestEndedSessions(t *testing.T) {
 			if how != "closed unused" {
 				for _, id := range []uint32{1, 2} {
 					name := client + "/" + names[id]
-					held[name] = grantHTTP(t, c.Servers[id%3].HTTP, object{"session_id": s, "name": name, "request_id": fmt.Sprintf("%032x", id)})
+					held[name] = grantHTTP(t, c.Servers[id%3].HTTP, object{
+						"session_id": s, "name": name, "request_id": fmt.Sprintf("%032x", id),
+					})
 				}
 			}
 			switch how {
 			case "closed", "closed unused":
 				for range 2 { // CloseSession is idempotent
-					if code, o := call(t, c.Servers[1].HTTP, "CloseSession", object{"session_id": s}); code != http.StatusOK {
+					if code, o := call(t, c.Servers[1].HTTP,
+						"CloseSession", object{"session_id": s}); code != http.StatusOK {
 						t.Fatalf("CloseSession: %d %v", code, o)
 					}
 				}
 			case "revoked":
-				code, o := call(t, c.Servers[1].HTTP, "RevokeSession", object{"id": sessionID(t, c.Servers[2].HTTP, client), "reason": "a test"})
-				if code != http.StatusOK || o.number(t, "holds_released") != 2 || o.text(t, "client") != client || len(o["released"].([]any)) != 2 {
+				code, o := call(t, c.Servers[1].HTTP, "RevokeSession", object{
+					"id": sessionID(t, c.Servers[2].HTTP, client), "reason": "a test",
+				})
+				if code != http.StatusOK || o.number(t, "holds_released") != 2 || o.text(t, "client") != client ||
+					len(o["released"].([]any)) != 2 {
 					t.Fatalf("RevokeSession: %d %v", code, o)
 				}
 			case "expired":
@@ -106,7 +112,8 @@ func TestEndedSessions(t *testing.T) {
 						}
 						code, o := call(t, g.HTTP, "Acquire", fields)
 						e, field, message := rejection(o)
-						if code != http.StatusBadRequest || e != "FAILED_PRECONDITION" || field != "session_id" || !strings.Contains(message, "has ended") {
+						if code != http.StatusBadRequest || e != "FAILED_PRECONDITION" || field != "session_id" ||
+							!strings.Contains(message, "has ended") {
 							t.Errorf("Acquire at gateway %d in shard %d: %d %v", i, id, code, o)
 						}
 						if how == "revoked" && !strings.Contains(message, "a test") {
@@ -126,43 +133,52 @@ func TestEndedSessions(t *testing.T) {
 					}
 					for _, l := range lost {
 						l := object(l.(map[string]any))
-						if held[l.text(t, "name")] != l.number(t, "token") || l["reason"] != how || how == "revoked" && (l["why"] != "a test" || l["by"] == "") {
+						if held[l.text(t, "name")] != l.number(t, "token") || l["reason"] != how ||
+							how == "revoked" && (l["why"] != "a test" || l["by"] == "") {
 							t.Errorf("lost at gateway %d: %v, held were %v", i, l, held)
 						}
 					}
 				}
 				for name, token := range held {
-					if code, o := call(t, g.HTTP, "Release", object{"session_id": s, "name": name, "token": token}); code == http.StatusOK {
+					if code, o := call(t, g.HTTP, "Release", object{"session_id": s, "name": name,
+						"token": token}); code == http.StatusOK {
 						t.Errorf("Release at gateway %d: %v", i, o)
 					}
 				}
 				// Cancel succeeds in a shard that has recorded the session's end, because that shard rejects
 				// any delayed acquire. Other shards cannot guarantee this and may return an error.
 				for name := range held {
-					if code, o := call(t, g.HTTP, "Cancel", object{"session_id": s, "name": name, "request_id": fmt.Sprintf("%032x", 99)}); code != http.StatusOK {
+					if code, o := call(t, g.HTTP, "Cancel", object{"session_id": s, "name": name,
+						"request_id": fmt.Sprintf("%032x", 99)}); code != http.StatusOK {
 						t.Errorf("Cancel of %s at gateway %d: %d %v", name, i, code, o)
 					}
 				}
-				code, o = call(t, g.HTTP, "Cancel", object{"session_id": s, "name": "ended/cancel", "request_id": fmt.Sprintf("%032x", 99)})
-				if e, field, _ := rejection(o); code != http.StatusOK && (e != "FAILED_PRECONDITION" || field != "session_id") {
+				code, o = call(t, g.HTTP, "Cancel", object{
+					"session_id": s, "name": "ended/cancel", "request_id": fmt.Sprintf("%032x", 99),
+				})
+				if e, field, _ := rejection(o); code != http.StatusOK &&
+					(e != "FAILED_PRECONDITION" || field != "session_id") {
 					t.Errorf("Cancel at gateway %d: %d %v", i, code, o)
 				}
 			}
-			if _, o := call(t, c.Servers[0].HTTP, "ListSessions", object{"client_prefix": client}); len(o["sessions"].([]any)) != 0 {
+			if _, o := call(t, c.Servers[0].HTTP,
+				"ListSessions", object{"client_prefix": client}); len(o["sessions"].([]any)) != 0 {
 				t.Errorf("the session is still listed: %v", o)
 			}
 		})
 	}
 
 	t.Run("any gateway renews", func(t *testing.T) {
-		s, idle := openHTTP(t, c.Servers[0].HTTP, "roaming", 2*time.Second), openHTTP(t, c.Servers[0].HTTP, "idle", 2*time.Second)
+		s, idle := openHTTP(t, c.Servers[0].HTTP, "roaming", 2*time.Second), openHTTP(t, c.Servers[0].HTTP,
+			"idle", 2*time.Second)
 		for id := range uint32(3) {
 			grantHTTP(t, c.Servers[id].HTTP, object{"session_id": s, "name": "roaming/" + names[id+1]})
 		}
 		for i := range 12 {
 			for _, s := range []string{s, idle} {
 				code, o := call(t, c.Servers[i%3].HTTP, "KeepAlive", object{"session_id": s})
-				if code != http.StatusOK || o["renewed"] != true || len(o["lost"].([]any)) != 0 || o.number(t, "lease_for_ms") < 1000 {
+				if code != http.StatusOK || o["renewed"] != true || len(o["lost"].([]any)) != 0 ||
+					o.number(t, "lease_for_ms") < 1000 {
 					t.Fatalf("KeepAlive %d: %d %v", i, code, o)
 				}
 			}
@@ -207,13 +223,16 @@ func TestRepeatedRequests(t *testing.T) {
 		"mode":          {"lock_delay_ms": 1000},
 	} {
 		code, o := acquire("repeat/counted", id(1), other)
-		if e, field, message := rejection(o); code != http.StatusBadRequest || e != "INVALID_ARGUMENT" || field != "request_id" || !strings.Contains(message, desc) {
+		if e, field, message := rejection(o); code != http.StatusBadRequest || e != "INVALID_ARGUMENT" ||
+			field != "request_id" || !strings.Contains(message, desc) {
 			t.Errorf("retry with a different %s: %d %v", desc, code, o)
 		}
 	}
 	for desc, end := range map[string]func(name string, n int, token uint64) (int, object){
 		"released": func(name string, n int, token uint64) (int, object) {
-			return call(t, dev.http, "Release", object{"session_id": s, "name": name, "token": token, "request_id": id(n)})
+			return call(t, dev.http, "Release", object{
+				"session_id": s, "name": name, "token": token, "request_id": id(n),
+			})
 		},
 		"cancelled": func(name string, n int, _ uint64) (int, object) {
 			return call(t, dev.http, "Cancel", object{"session_id": s, "name": name, "request_id": id(n)})
@@ -236,7 +255,8 @@ func TestRepeatedRequests(t *testing.T) {
 		}
 	}
 	// A cancel that arrives before its acquire.
-	if code, o := call(t, dev.http, "Cancel", object{"session_id": s, "name": "repeat/first", "request_id": id(30)}); code != http.StatusOK {
+	if code, o := call(t, dev.http, "Cancel", object{"session_id": s, "name": "repeat/first",
+		"request_id": id(30)}); code != http.StatusOK {
 		t.Errorf("Cancel: %d %v", code, o)
 	}
 	if code, o := acquire("repeat/first", id(30), nil); code != http.StatusConflict {
@@ -251,7 +271,8 @@ func TestReleaseByOtherSession(t *testing.T) {
 	token := grantHTTP(t, dev.http, object{"session_id": holder, "name": "stranger/lock"})
 	for range 2 { // the second time, the session is known to the lock's shard
 		code, o := call(t, dev.http, "Release", object{"session_id": foreign, "name": "stranger/lock", "token": token})
-		if e, field, _ := rejection(o); code != http.StatusBadRequest || e != "FAILED_PRECONDITION" || field != "session_id" {
+		if e, field, _ := rejection(o); code != http.StatusBadRequest || e != "FAILED_PRECONDITION" ||
+			field != "session_id" {
 			t.Errorf("release by another session: %d %v", code, o)
 		}
 	}
@@ -259,7 +280,8 @@ func TestReleaseByOtherSession(t *testing.T) {
 		t.Fatalf("another session freed the lock: %v", o)
 	}
 	for range 2 {
-		if code, o := call(t, dev.http, "Release", object{"session_id": holder, "name": "stranger/lock", "token": token}); code != http.StatusOK {
+		if code, o := call(t, dev.http, "Release", object{"session_id": holder, "name": "stranger/lock",
+			"token": token}); code != http.StatusOK {
 			t.Errorf("the owner's release: %d %v", code, o)
 		}
 	}
@@ -279,7 +301,8 @@ func TestForceReleaseIsReported(t *testing.T) {
 	kept := grantHTTP(t, dev.http, object{"session_id": s, "name": "forced/kept"})
 	code, o := call(t, dev.http, "ForceRelease", object{"name": "forced/lock", "reason": "stuck for hours"})
 	released, _ := o["released"].([]any)
-	if code != http.StatusOK || o.number(t, "holds_released") != 1 || len(released) != 1 || released[0].(map[string]any)["holder"] != "forced" {
+	if code != http.StatusOK || o.number(t, "holds_released") != 1 || len(released) != 1 ||
+		released[0].(map[string]any)["holder"] != "forced" {
 		t.Fatalf("ForceRelease: %d %v", code, o)
 	}
 	_, o = call(t, dev.http, "KeepAlive", object{"session_id": s})
@@ -288,7 +311,8 @@ func TestForceReleaseIsReported(t *testing.T) {
 		t.Fatalf("KeepAlive: %v", o)
 	}
 	l := object(lost[0].(map[string]any))
-	if l.text(t, "name") != "forced/lock" || l.number(t, "token") != token || l["reason"] != "forced" || l["why"] != "stuck for hours" || l["by"] == "" {
+	if l.text(t, "name") != "forced/lock" || l.number(t, "token") != token || l["reason"] != "forced" ||
+		l["why"] != "stuck for hours" || l["by"] == "" {
 		t.Errorf("lost: %v", l)
 	}
 	if o := describe(t, dev.http, "forced/lock"); o.number(t, "delayed_ms") != 0 {
@@ -305,11 +329,15 @@ func TestForceReleaseIsReported(t *testing.T) {
 func TestDescribeShowsAll(t *testing.T) {
 	dev := shared.use(t)
 	s, w := dev.session(t, "described"), dev.session(t, "queued")
-	grantHTTP(t, dev.http, object{"session_id": s, "name": "described/counted", "mode": "counted", "limit": 3, "permits": 2})
+	grantHTTP(t, dev.http, object{
+		"session_id": s, "name": "described/counted", "mode": "counted", "limit": 3, "permits": 2,
+	})
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
-		_, _, _ = tryCall(dev.http, "Acquire", object{"session_id": w, "name": "described/counted", "mode": "counted", "limit": 3, "permits": 2, "wait_ms": 2000})
+		_, _, _ = tryCall(dev.http, "Acquire", object{
+			"session_id": w, "name": "described/counted", "mode": "counted", "limit": 3, "permits": 2, "wait_ms": 2000,
+		})
 	}()
 	cluster.Eventually(t, 5*time.Second, "the queue", func() error {
 		o := describe(t, dev.http, "described/counted")
@@ -355,7 +383,8 @@ func TestRevokedSessionIsNotified(t *testing.T) {
 	awaitWaiters(t, dev.http, name, 2)
 	for _, client := range []string{"to-be-revoked-waiter", "to-be-revoked-holder"} {
 		id := sessionID(t, dev.http, client)
-		if code, o := call(t, dev.http, "RevokeSession", object{"id": id, "reason": "end-to-end test"}); code != http.StatusOK {
+		if code, o := call(t, dev.http, "RevokeSession", object{"id": id,
+			"reason": "end-to-end test"}); code != http.StatusOK {
 			t.Fatalf("revoke %s: %d %v", client, code, o)
 		}
 	}

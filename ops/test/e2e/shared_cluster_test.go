@@ -33,7 +33,8 @@ func (s *sharedDev) use(t *testing.T) *sharedDev {
 		s.grpc, s.http = cluster.FreeAddr(t), cluster.FreeAddr(t)
 		started := time.Now()
 		s.proc, s.err = cluster.Spawn("mortise dev", filepath.Join(s.dir, "log"),
-			exec.Command(cluster.Binary, "dev", "--data", filepath.Join(s.dir, "data"), "--grpc", s.grpc, "--http", s.http))
+			exec.Command(cluster.Binary, "dev", "--data", filepath.Join(s.dir, "data"), "--grpc", s.grpc,
+				"--http", s.http))
 		if s.err == nil {
 			s.proc.WaitLog(t, `\bready\b`, time.Minute)
 			s.startTime = time.Since(started)

@@ -74,7 +74,8 @@ func TestServersThatMustNotStart(t *testing.T) {
 	if err := os.WriteFile(file, nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	checkStartFails(t, "data directory cannot be created", c.AddNodes(cluster.NodeSpec{Name: "n5", DataDir: filepath.Join(file, "data")})[0].ConfigFile,
+	checkStartFails(t, "data directory cannot be created",
+		c.AddNodes(cluster.NodeSpec{Name: "n5", DataDir: filepath.Join(file, "data")})[0].ConfigFile,
 		regexp.QuoteMeta(file))
 
 	c.Kill(n3)
@@ -109,12 +110,15 @@ func TestAllConfigErrorsAreReported(t *testing.T) {
 	if status != 78 {
 		t.Errorf("exit status %d, want 78", status)
 	}
-	for _, want := range []string{file + ":1", "nmae", "name", file + ":2", "listen", file + ":4", "enabled", file + ":7", "streams"} {
+	for _, want := range []string{
+		file + ":1", "nmae", "name", file + ":2", "listen", file + ":4", "enabled", file + ":7", "streams",
+	} {
 		if !strings.Contains(errs, want) {
 			t.Errorf("the report does not contain %q:\n%s", want, errs)
 		}
 	}
-	if _, errs, status := cluster.CLI(t, nil, "server", "run", "--config", file); status != 78 || !strings.Contains(errs, file+":1") {
+	if _, errs, status := cluster.CLI(t, nil, "server", "run", "--config", file); status != 78 ||
+		!strings.Contains(errs, file+":1") {
 		t.Errorf("server run with that file: exit status %d\n%s", status, errs)
 	}
 }
@@ -135,7 +139,8 @@ func TestWrongKey(t *testing.T) {
 		t.Fatal(err)
 	}
 	other := filepath.Join(filepath.Dir(right), "wrong.yaml") // the log is written next to the config file
-	if err := os.WriteFile(other, []byte(strings.Replace(string(b), filepath.Join(c.Dir, "key"), wrong, 1)), 0o600); err != nil {
+	if err := os.WriteFile(other, []byte(strings.Replace(string(b), filepath.Join(c.Dir, "key"), wrong, 1)),
+		0o600); err != nil {
 		t.Fatal(err)
 	}
 	n3.ConfigFile = other
@@ -148,16 +153,20 @@ func TestWrongKey(t *testing.T) {
 		return nil
 	})
 	// The shards that n3 led need to elect new leaders first.
-	cluster.Eventually(t, 20*time.Second, "a node with the right key to be ready", func() error { return cluster.Ready(n1.HTTP) })
+	cluster.Eventually(t, 20*time.Second, "a node with the right key to be ready", func() error {
+		return cluster.Ready(n1.HTTP)
+	})
 	// The status must not be healthy, so that an admin stops a rolling restart here.
 	cluster.Eventually(t, 10*time.Second, "cluster status to name the node", func() error {
 		out, errs, status := cluster.CLI(t, nil, "cluster", "status", "--endpoints", n1.GRPC)
-		if status != 0 || !strings.Contains(out, "1 of 3 nodes are not ready: "+n3.Name) || !strings.Contains(out, "cluster_key_file") {
+		if status != 0 || !strings.Contains(out, "1 of 3 nodes are not ready: "+n3.Name) ||
+			!strings.Contains(out, "cluster_key_file") {
 			return fmt.Errorf("exit status %d: %s%s", status, out, errs)
 		}
 		return nil
 	})
-	if out, errs, status := cluster.CLI(t, nil, "node", "ls", "--endpoints", n1.GRPC); status != 0 || !strings.Contains(out, "unready") {
+	if out, errs, status := cluster.CLI(t, nil, "node", "ls", "--endpoints", n1.GRPC); status != 0 ||
+		!strings.Contains(out, "unready") {
 		t.Errorf("node ls: exit status %d: %s%s", status, out, errs)
 	}
 	c.Kill(n3)

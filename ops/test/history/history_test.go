@@ -45,7 +45,8 @@ func TestNames(t *testing.T) {
 		t.Error("an operation, mode or outcome has no name")
 	}
 	for _, p := range []struct{ got, want string }{
-		{Forced.String(), "forced"}, {CloseSession.String(), "close"}, {Revoke.String(), "revoke"}, {Counted.String(), "counted"}, {Lost.String(), "lost"}, {Kind(99).String(), "kind(99)"},
+		{Forced.String(), "forced"}, {CloseSession.String(), "close"}, {Revoke.String(), "revoke"},
+		{Counted.String(), "counted"}, {Lost.String(), "lost"}, {Kind(99).String(), "kind(99)"},
 	} {
 		if p.got != p.want {
 			t.Errorf("name %q, want %q", p.got, p.want)

@@ -3,7 +3,10 @@ package history
 import "fmt"
 
 var (
-	kindNames    = [...]string{"", "invoke", "return", "belief begins", "belief ends", "paused", "resumed", "client died", "session opened", "session over", "write", "applied", "fault", "healed", "served", "baseline", "waiting", "forced"}
+	kindNames = [...]string{
+		"", "invoke", "return", "belief begins", "belief ends", "paused", "resumed", "client died", "session opened",
+		"session over", "write", "applied", "fault", "healed", "served", "baseline", "waiting", "forced",
+	}
 	opNames      = [...]string{"", "acquire", "release", "cancel", "describe", "close", "force release", "revoke"}
 	modeNames    = [...]string{"", "exclusive", "shared", "counted"}
 	outcomeNames = [...]string{"unknown", "ok", "busy", "cancelled", "rejected", "lost"}

@@ -86,7 +86,8 @@ func TestPromisesHaveTests(t *testing.T) {
 			proved = proved || tests[c[1]] || checker.Checks[c[1]] != ""
 		}
 		if !proved {
-			t.Errorf("ARCHITECTURE.md: promise %s must name an existing test or check of ops/test/checker, or be marked as pending", m[1])
+			t.Errorf("ARCHITECTURE.md: promise %s must name an existing test or check of ops/test/checker, or be "+
+				"marked as pending", m[1])
 		}
 	}
 	if len(rows) != 11 {

@@ -23,7 +23,8 @@ func TestPackageComments(t *testing.T) {
 		with := comments[f.dir()]
 		if f.ast.Doc != nil {
 			with = append(with, f.path)
-			if text := f.ast.Doc.Text(); strings.Contains(text, "Copyright") || strings.Contains(text, "Licensed under") {
+			if text := f.ast.Doc.Text(); strings.Contains(text, "Copyright") ||
+				strings.Contains(text, "Licensed under") {
 				t.Errorf("%s: the package comment is a licence header; the licence is in LICENSE", f.path)
 			}
 		}
@@ -77,7 +78,9 @@ var sleepExceptions = map[string]string{
 
 func TestNoSleepInTests(t *testing.T) {
 	for _, f := range goFiles(t) {
-		if !f.test || slices.ContainsFunc(f.ast.Imports, func(i *ast.ImportSpec) bool { return i.Path.Value == `"testing/synctest"` }) {
+		if !f.test || slices.ContainsFunc(f.ast.Imports, func(i *ast.ImportSpec) bool {
+			return i.Path.Value == `"testing/synctest"`
+		}) {
 			continue // in a synctest bubble a sleep takes no time
 		}
 		if sleepExceptions[f.path] != "" || sleepExceptions[f.dir()] != "" {
@@ -85,14 +88,16 @@ func TestNoSleepInTests(t *testing.T) {
 		}
 		f.uses(func(name string, pos token.Pos) {
 			if name == "time.Sleep" {
-				t.Errorf("%s: time.Sleep makes tests slow and flaky: use testing/synctest or a fake clock, or wait for the event", position(pos))
+				t.Errorf("%s: time.Sleep makes tests slow and flaky: use testing/synctest or a fake clock, or wait "+
+					"for the event", position(pos))
 			}
 		})
 	}
 }
 
 // todoMarker matches markers of unfinished work. The words are split so that this file does not match.
-var todoMarker = regexp.MustCompile(`\b(` + strings.Join([]string{"TO" + "DO", "FIX" + "ME", "XX" + "X", "HA" + "CK"}, "|") + `)\b`)
+var todoMarker = regexp.MustCompile(`\b(` + strings.Join([]string{"TO" + "DO", "FIX" + "ME", "XX" + "X", "HA" + "CK"},
+	"|") + `)\b`)
 
 func TestNoTodoMarkers(t *testing.T) {
 	err := walk(func(p string, d fs.DirEntry) error {

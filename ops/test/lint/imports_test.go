@@ -15,13 +15,21 @@ type importRule struct {
 
 // importRules is keyed by top-level directory. The rules apply to tests too.
 var importRules = map[string]importRule{
-	"proto":     {nil, "the wire protocol must be usable on its own"},
-	"shard":     {nil, "the state machine must behave identically on all replicas, regardless of changes to other packages"},
+	"proto": {nil, "the wire protocol must be usable on its own"},
+	"shard": {
+		nil, "the state machine must behave identically on all replicas, regardless of changes to other packages",
+	},
 	"placement": {[]string{"proto", "shard"}, "planning must not depend on how nodes and gateways execute a plan"},
 	"node":      {[]string{"proto", "shard", "placement"}, "a node must not depend on its clients"},
-	"gateway":   {[]string{"proto", "shard", "placement", "sdk/redislock"}, "a gateway reaches nodes only through RPCs, so that it can run standalone"},
-	"sdk":       {[]string{"proto"}, "applications must not link the server"},
-	"ops":       {[]string{"proto", "shard", "placement", "node", "gateway", "sdk"}, "binaries and system tests assemble all other parts"},
+	"gateway": {
+		[]string{"proto", "shard", "placement", "sdk/redislock"},
+		"a gateway reaches nodes only through RPCs, so that it can run standalone",
+	},
+	"sdk": {[]string{"proto"}, "applications must not link the server"},
+	"ops": {
+		[]string{"proto", "shard", "placement", "node", "gateway", "sdk"},
+		"binaries and system tests assemble all other parts",
+	},
 }
 
 func TestImportRules(t *testing.T) {
@@ -37,8 +45,11 @@ func TestImportRules(t *testing.T) {
 				continue
 			}
 			dir := strings.TrimPrefix(to, module+"/")
-			if !slices.ContainsFunc(rule.allowed, func(m string) bool { return dir == m || strings.HasPrefix(dir, m+"/") }) {
-				t.Errorf("%s imports %s, but %s/ may import only %v from this module: %s", p.ImportPath, to, from, rule.allowed, rule.reason)
+			if !slices.ContainsFunc(rule.allowed, func(m string) bool {
+				return dir == m || strings.HasPrefix(dir, m+"/")
+			}) {
+				t.Errorf("%s imports %s, but %s/ may import only %v from this module: %s",
+					p.ImportPath, to, from, rule.allowed, rule.reason)
 			}
 		}
 	}
@@ -60,7 +71,8 @@ func TestSDKFootprint(t *testing.T) {
 			continue
 		}
 		if _, ok := sdkModules[p.Module.Path]; !ok {
-			t.Errorf("the SDK imports %s of module %s, which every application would inherit: remove the import, or justify it in sdkModules",
+			t.Errorf("the SDK imports %s of module %s, which every application would inherit: remove the import, or "+
+				"justify it in sdkModules",
 				p.ImportPath, p.Module.Path)
 		}
 	}

@@ -90,12 +90,14 @@ func TestPurePackages(t *testing.T) {
 			path := strings.Trim(im.Path.Value, `"`)
 			for b, instead := range impureImports {
 				if (path == b || strings.HasPrefix(path, b+"/")) && !allowedImports[path] {
-					t.Errorf("%s: package %s is pure and may not import %s: %s", position(im.Pos()), f.dir(), path, instead)
+					t.Errorf("%s: package %s is pure and may not import %s: %s",
+						position(im.Pos()), f.dir(), path, instead)
 				}
 			}
 			dir, ours := strings.CutPrefix(path, module+"/")
 			if ours && topDir(path) != "proto" && !slices.Contains(pure, dir) && !slices.Contains(contracts, dir) {
-				t.Errorf("%s: package %s is pure and may not import %s, which is listed in neither pure nor contracts", position(im.Pos()), f.dir(), dir)
+				t.Errorf("%s: package %s is pure and may not import %s, which is listed in neither pure nor contracts",
+					position(im.Pos()), f.dir(), dir)
 			}
 		}
 		f.uses(func(name string, pos token.Pos) {
@@ -103,15 +105,18 @@ func TestPurePackages(t *testing.T) {
 				t.Errorf("%s: package %s is pure and may not use %s: %s", position(pos), f.dir(), name, instead)
 			}
 			if strings.HasPrefix(name, "net.") && !slices.Contains(allowedNetFuncs, name) {
-				t.Errorf("%s: package %s is pure and may not use %s: return an effect and let the caller do the I/O", position(pos), f.dir(), name)
+				t.Errorf("%s: package %s is pure and may not use %s: return an effect and let the caller do the I/O",
+					position(pos), f.dir(), name)
 			}
 		})
 		ast.Inspect(f.ast, func(n ast.Node) bool {
 			switch n := n.(type) {
 			case *ast.GoStmt:
-				t.Errorf("%s: package %s is pure and may not start a goroutine: return an effect", position(n.Pos()), f.dir())
+				t.Errorf("%s: package %s is pure and may not start a goroutine: return an effect",
+					position(n.Pos()), f.dir())
 			case *ast.SelectStmt:
-				t.Errorf("%s: package %s is pure and may not use select: take events as arguments", position(n.Pos()), f.dir())
+				t.Errorf("%s: package %s is pure and may not use select: take events as arguments",
+					position(n.Pos()), f.dir())
 			}
 			return true
 		})

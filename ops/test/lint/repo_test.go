@@ -51,7 +51,8 @@ func topDir(importPath string) string {
 
 func goList(t *testing.T, args ...string) []goPackage {
 	t.Helper()
-	out := run(t, "go", append([]string{"list", "-e", "-json=ImportPath,Standard,Module,GoFiles,Imports,TestImports,XTestImports"}, args...)...)
+	out := run(t, "go", append([]string{"list", "-e",
+		"-json=ImportPath,Standard,Module,GoFiles,Imports,TestImports,XTestImports"}, args...)...)
 	var all []goPackage
 	for d := json.NewDecoder(strings.NewReader(out)); ; {
 		var p goPackage
@@ -127,7 +128,9 @@ var parseAll = sync.OnceValues(func() ([]goFile, error) {
 		if err != nil {
 			return err
 		}
-		files = append(files, goFile{path, info.Size(), strings.HasSuffix(path, "_test.go"), ast.IsGenerated(parsed), parsed})
+		files = append(files, goFile{
+			path, info.Size(), strings.HasSuffix(path, "_test.go"), ast.IsGenerated(parsed), parsed,
+		})
 		return nil
 	})
 	return files, err
@@ -154,7 +157,8 @@ func walk(f func(path string, d fs.DirEntry) error) error {
 		}
 		path = filepath.ToSlash(path)
 		if d.IsDir() {
-			if path != "." && (strings.HasPrefix(d.Name(), ".") && d.Name() != ".ci" || path == "bin" || d.Name() == "testdata") {
+			if path != "." && (strings.HasPrefix(d.Name(), ".") && d.Name() != ".ci" || path == "bin" ||
+				d.Name() == "testdata") {
 				return filepath.SkipDir
 			}
 			return nil

@@ -59,7 +59,8 @@ func TestGeneratedCodeIsFresh(t *testing.T) {
 	out := t.TempDir()
 	cmd := exec.Command(tool(t, "buf"), "generate", "-o", filepath.Join(out, "proto"))
 	cmd.Dir = filepath.Join(root, "proto")
-	cmd.Env = append(os.Environ(), "PATH="+filepath.Dir(tool(t, "protoc-gen-go"))+string(os.PathListSeparator)+os.Getenv("PATH"))
+	cmd.Env = append(os.Environ(), "PATH="+filepath.Dir(tool(t, "protoc-gen-go"))+string(os.PathListSeparator)+
+		os.Getenv("PATH"))
 	if msg, err := cmd.CombinedOutput(); err != nil {
 		t.Fatalf("buf generate: %v\n%s", err, msg)
 	}

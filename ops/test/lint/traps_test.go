@@ -21,7 +21,10 @@ var (
 	trapTests  = regexp.MustCompile("`([a-z0-9/]+)`( `(?:Test|Fuzz)[A-Za-z0-9_]+`(?:, `(?:Test|Fuzz)[A-Za-z0-9_]+`)*)")
 	trapLevels = []string{"model", "simulator", "crash layer", "process", "chaos"}
 	// levelOf maps a package to the level of its tests. The default is "model".
-	levelOf    = map[string]string{"ops/test/sim": "simulator", "ops/test/crash": "crash layer", "ops/test/e2e": "process", "ops/test/chaos": "chaos"}
+	levelOf = map[string]string{
+		"ops/test/sim": "simulator", "ops/test/crash": "crash layer", "ops/test/e2e": "process",
+		"ops/test/chaos": "chaos",
+	}
 	trapStates = []string{"covered", "partly", "open", "not built yet"}
 )
 
@@ -135,7 +138,8 @@ func TestTrapProblems(t *testing.T) {
 			t.Errorf("%s: got %q, want %q", row, got, want)
 		}
 	}
-	if got := trapProblems(1, "T1", strings.Split("k|||open|x", "|"), in); len(got) == 0 || !strings.Contains(got[0], "want T2") {
+	if got := trapProblems(1, "T1", strings.Split("k|||open|x", "|"), in); len(got) == 0 ||
+		!strings.Contains(got[0], "want T2") {
 		t.Errorf("misnumbered row: got %q, want a sequence error", got)
 	}
 }

@@ -109,7 +109,11 @@ func New(cfg Config) (*Cluster, error) {
 		c.cfg.Plan = planner.Make
 	}
 	for _, s := range m.Shards {
-		g := &group{id: s.Id, term: 1, leader: placement.PreferredLeader(s), names: names{owns: placement.Selectors(s), parts: []part{{s.Id, 1}}}}
+		g := &group{
+			id: s.Id, term: 1, leader: placement.PreferredLeader(s), names: names{
+				owns: placement.Selectors(s), parts: []part{{s.Id, 1}},
+			},
+		}
 		for _, r := range s.Replicas {
 			g.members = append(g.members, &member{replica: r.Id, node: r.Node, voter: true})
 		}
@@ -121,7 +125,9 @@ func New(cfg Config) (*Cluster, error) {
 }
 
 func info(region string, id int, zone string) placement.NodeInfo {
-	return placement.NodeInfo{ID: uint64(id), Name: fmt.Sprintf("n%d", id), Address: fmt.Sprintf("n%d:7422", id), Region: region, Zone: zone}
+	return placement.NodeInfo{
+		ID: uint64(id), Name: fmt.Sprintf("n%d", id), Address: fmt.Sprintf("n%d:7422", id), Region: region, Zone: zone,
+	}
 }
 
 // Map returns the current map, which must not be modified.
@@ -135,7 +141,9 @@ func (c *Cluster) syncWithMap() {
 	for id := uint32(len(c.groups)); id < c.Map().NextShardId; id++ {
 		g := &group{id: id, term: 1, electionStart: c.now}
 		if s := placement.ShardByID(c.Map(), id); s != nil {
-			g.members = []*member{{replica: s.BootstrapReplica, node: placement.ReplicaByID(s, s.BootstrapReplica).Node, voter: true}}
+			g.members = []*member{
+				{replica: s.BootstrapReplica, node: placement.ReplicaByID(s, s.BootstrapReplica).Node, voter: true},
+			}
 		}
 		c.groups, c.checkElections = append(c.groups, g), true
 	}

@@ -113,7 +113,10 @@ func (c *Cluster) report(t *load.Tracker) {
 	}
 	for _, n := range c.Map().Nodes {
 		if m := c.nodes[n.Id]; m.up && !m.mute {
-			t.Add(c.now, load.Report{Node: n.Id, Process: m.process, Clock: c.now - m.since + 1, MapGeneration: c.Map().Generation, Leads: leads[n.Id]})
+			t.Add(c.now, load.Report{
+				Node: n.Id, Process: m.process, Clock: c.now - m.since + 1, MapGeneration: c.Map().Generation,
+				Leads: leads[n.Id],
+			})
 		}
 	}
 }

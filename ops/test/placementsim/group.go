@@ -113,7 +113,8 @@ func (c *Cluster) setMembers(q *executor.SetMembers) executor.Response {
 			lag = uint64(min(m.ready-c.now, time.Hour) / time.Millisecond)
 		}
 		a.Members = append(a.Members, executor.Member{
-			Replica: m.replica, Node: m.node, Voter: m.voter, Replicating: lag == 0 && c.up(m.node), Active: c.up(m.node), Match: 1<<30 - lag, Lag: lag,
+			Replica: m.replica, Node: m.node, Voter: m.voter, Replicating: lag == 0 && c.up(m.node),
+			Active: c.up(m.node), Match: 1<<30 - lag, Lag: lag,
 		})
 	}
 	if g.changing {
@@ -167,7 +168,9 @@ func (c *Cluster) setMembers(q *executor.SetMembers) executor.Response {
 	}
 	same := len(desired) == len(g.members)
 	for _, m := range desired {
-		same = same && slices.ContainsFunc(g.members, func(o *member) bool { return o.replica == m.replica && o.voter == m.voter })
+		same = same && slices.ContainsFunc(g.members, func(o *member) bool {
+			return o.replica == m.replica && o.voter == m.voter
+		})
 	}
 	if same {
 		a.Rejected, a.Settled = "", true

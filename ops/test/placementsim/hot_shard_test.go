@@ -8,9 +8,10 @@ import (
 // TestQuietShardsStay checks that alternating hot shards do not make nodes trade their quiet shards back and
 // forth (T17 in docs/traps.md).
 func TestQuietShardsStay(t *testing.T) {
-	c := start(t, Config{Nodes: map[string]int{"eu": 10}, Shards: 50, Load: func(s uint32, now time.Duration, _ uint64, _ time.Duration) float64 {
-		return 100 + 5000*indicator((s == 1 || s == 2) && uint32(now/(20*time.Second))%2 == s-1)
-	}})
+	c := start(t, Config{Nodes: map[string]int{"eu": 10}, Shards: 50,
+		Load: func(s uint32, now time.Duration, _ uint64, _ time.Duration) float64 {
+			return 100 + 5000*indicator((s == 1 || s == 2) && uint32(now/(20*time.Second))%2 == s-1)
+		}})
 	c.Run(time.Hour)
 	if r := c.Result; r.Migrations == 0 || r.Transfers > 50 {
 		t.Errorf("%d migrations and %d transfers in the first hour", r.Migrations, r.Transfers)
@@ -24,9 +25,10 @@ func TestQuietShardsStay(t *testing.T) {
 
 // TestNoShardWithoutReplicas checks that no shard is split while too few nodes are up to host a new one.
 func TestNoShardWithoutReplicas(t *testing.T) {
-	c := start(t, Config{Nodes: map[string]int{"eu": 3}, Shards: 10, Load: func(s uint32, _ time.Duration, _ uint64, _ time.Duration) float64 {
-		return 100 + 5000*indicator(s == 1)
-	}})
+	c := start(t, Config{Nodes: map[string]int{"eu": 3}, Shards: 10,
+		Load: func(s uint32, _ time.Duration, _ uint64, _ time.Duration) float64 {
+			return 100 + 5000*indicator(s == 1)
+		}})
 	c.Kill(3)
 	c.Run(20 * time.Minute)
 	if c.Result.Migrations > 0 {

@@ -76,7 +76,12 @@ func (c *Cluster) driveMigration(q *executor.DriveMigration) executor.Response {
 	for _, s := range g.owns {
 		gone = shard.Without(gone, s)
 	}
-	return executor.Response{Moved: &executor.MigrationStatus{Leader: g.leader, Names: placement.EncodeSelectors(gone), Completed: h.Id <= g.sealed, Moved: g.moved, Found: g.moved + uint64(len(g.left))}}
+	return executor.Response{
+		Moved: &executor.MigrationStatus{
+			Leader: g.leader, Names: placement.EncodeSelectors(gone), Completed: h.Id <= g.sealed, Moved: g.moved,
+			Found: g.moved + uint64(len(g.left)),
+		},
+	}
 }
 
 // cut divides a selector into spans.
@@ -94,12 +99,15 @@ func cut(s shard.Selector) (out []shard.Selector) {
 func (c *Cluster) migrateSpans() {
 	for _, h := range c.Map().Migrations {
 		g := c.groups[h.FromShard]
-		if g.migration != h.Id || len(g.left) == 0 || g.leader == 0 || c.now-g.lastPoll >= driveTimeout || c.now < g.next || c.groups[g.to].leader == 0 {
+		if g.migration != h.Id || len(g.left) == 0 || g.leader == 0 || c.now-g.lastPoll >= driveTimeout ||
+			c.now < g.next || c.groups[g.to].leader == 0 {
 			continue
 		}
 		to := c.groups[g.to]
-		if has, wants := to.voters(), min(3, g.voters(), placement.SpreadOf(c.Map(), c.nodes[to.leader].Region, false).Replicas); has < wants {
-			c.violation("S4: shard %d has %d voters and gets names of shard %d, which has %d", to.id, has, g.id, g.voters())
+		if has, wants := to.voters(),
+			min(3, g.voters(), placement.SpreadOf(c.Map(), c.nodes[to.leader].Region, false).Replicas); has < wants {
+			c.violation("S4: shard %d has %d voters and gets names of shard %d, which has %d",
+				to.id, has, g.id, g.voters())
 		}
 		s := g.left[0]
 		g.left, g.next, g.moved = g.left[1:], c.now+spanDuration, g.moved+1
@@ -117,7 +125,8 @@ func (c *Cluster) measureParts(g *group) {
 		for _, b := range began {
 			size += float64(b.HashLast) - float64(b.HashFirst)
 			for _, s := range g.owns {
-				share += c.weight(s) * max(0, float64(min(b.HashLast, s.HashLast))-float64(max(b.HashFirst, s.HashFirst)))
+				share += c.weight(s) * max(0,
+					float64(min(b.HashLast, s.HashLast))-float64(max(b.HashFirst, s.HashFirst)))
 			}
 		}
 		if share > 0 {

@@ -103,7 +103,8 @@ func (c *Cluster) measure() {
 				}
 			}
 			if l := placement.ReplicaByID(s, m.replica); l == nil || l.Node != m.node {
-				c.violation("S1: shard %d has a member that the map does not list: replica %d on node %d", g.id, m.replica, m.node)
+				c.violation("S1: shard %d has a member that the map does not list: replica %d on node %d",
+					g.id, m.replica, m.node)
 			}
 		}
 		if voters%2 == 0 {

@@ -56,7 +56,9 @@ func (s *scenario) command(t *testing.T, d *datadriven.TestData) string {
 	}
 	switch d.Cmd {
 	case "cluster": // region=nodes ... shards=n
-		cfg := Config{Nodes: make(map[string]int), Seed: 1, Load: s.load, HotLocks: func(time.Duration) []HotLock { return s.hotLocks }}
+		cfg := Config{Nodes: make(map[string]int), Seed: 1, Load: s.load, HotLocks: func(time.Duration) []HotLock {
+			return s.hotLocks
+		}}
 		for _, a := range d.CmdArgs {
 			n, err := strconv.Atoi(a.Vals[0])
 			if err != nil {
@@ -101,14 +103,18 @@ func (s *scenario) command(t *testing.T, d *datadriven.TestData) string {
 		}
 	case "pin": // prefix=region ...; the input is the reason
 		for _, a := range d.CmdArgs {
-			if err := s.c.Apply(placement.SetPin{Prefix: a.Key, Region: a.Vals[0], Actor: "ann", Reason: strings.TrimSpace(d.Input)}); err != nil {
+			if err := s.c.Apply(placement.SetPin{Prefix: a.Key, Region: a.Vals[0], Actor: "ann",
+				Reason: strings.TrimSpace(d.Input)}); err != nil {
 				return err.Error() + "\n"
 			}
 		}
 	case "promote": // prefix=region, from all leaderless shards in other regions; "all" is the empty prefix
-		c := placement.PromotePin{Prefix: strings.TrimPrefix(d.CmdArgs[0].Key, "all"), Region: d.CmdArgs[0].Vals[0], Actor: "ann"}
+		c := placement.PromotePin{
+			Prefix: strings.TrimPrefix(d.CmdArgs[0].Key, "all"), Region: d.CmdArgs[0].Vals[0], Actor: "ann",
+		}
 		for _, g := range s.c.groups[1:] {
-			if x := placement.ShardByID(s.c.Map(), g.id); x != nil && g.leader == 0 && x.Region != c.Region && len(x.Owns) > 0 {
+			if x := placement.ShardByID(s.c.Map(), g.id); x != nil && g.leader == 0 && x.Region != c.Region &&
+				len(x.Owns) > 0 {
 				c.From = append(c.From, g.id)
 			}
 		}
@@ -159,9 +165,13 @@ func (s *scenario) command(t *testing.T, d *datadriven.TestData) string {
 	case "remove":
 		return s.each(d, func(id uint64) error { return s.c.Apply(placement.RemoveNode{Node: id}) })
 	case "cancel":
-		return s.each(d, func(id uint64) error { return s.c.Apply(placement.CancelOperator{Operator: id, Reason: "by hand"}) })
+		return s.each(d, func(id uint64) error {
+			return s.c.Apply(placement.CancelOperator{Operator: id, Reason: "by hand"})
+		})
 	case "pause":
-		return result(s.c.Apply(placement.UpdateBalance{PausedBy: new("ann"), PauseReason: new(strings.TrimSpace(d.Input))}))
+		return result(s.c.Apply(placement.UpdateBalance{
+			PausedBy: new("ann"), PauseReason: new(strings.TrimSpace(d.Input)),
+		}))
 	case "resume":
 		return result(s.c.Apply(placement.UpdateBalance{PausedBy: new("")}))
 	case "move": // shard replica node, as an admin request
@@ -169,9 +179,12 @@ func (s *scenario) command(t *testing.T, d *datadriven.TestData) string {
 		for i := range a {
 			a[i], _ = strconv.ParseUint(d.CmdArgs[i].Key, 10, 64)
 		}
-		return result(s.c.Apply(placement.BeginMove{Shard: uint32(a[0]), Leave: a[1:2], Join: a[2:3], Actor: "ann", Reason: "by hand"}))
+		return result(s.c.Apply(placement.BeginMove{
+			Shard: uint32(a[0]), Leave: a[1:2], Join: a[2:3], Actor: "ann", Reason: "by hand",
+		}))
 	case "plan": // a dry run
-		if out := planner.Make(s.c.driver.executor.ClusterState(s.c.now, s.c.Map(), s.c.driver.loads)).Describe(s.c.Map()); out != "" {
+		if out := planner.Make(s.c.driver.executor.ClusterState(s.c.now, s.c.Map(), s.c.driver.loads)).Describe(
+			s.c.Map()); out != "" {
 			return out
 		}
 		return "no changes planned\n"
@@ -197,7 +210,8 @@ func (s *scenario) command(t *testing.T, d *datadriven.TestData) string {
 					owns += " without " + strings.Join(o.Excluded, ", ")
 				}
 			}
-			return fmt.Errorf("shard %d, led by node %d with %.0f commands/s: replicas %s; names %s", id, s.c.groups[id].leader, s.c.groups[id].rate,
+			return fmt.Errorf("shard %d, led by node %d with %.0f commands/s: replicas %s; names %s",
+				id, s.c.groups[id].leader, s.c.groups[id].rate,
 				strings.Join(members, ", "), cmp.Or(strings.TrimPrefix(owns, ", "), "none"))
 		})
 	case "nodes":
@@ -244,7 +258,8 @@ func (c *Cluster) draw() string {
 		if !c.up(n.Id) {
 			state += ", down"
 		}
-		fmt.Fprintf(&b, "%s in %s/%s (%s): %d replicas, leads %d with %.0f commands/s\n", n.Name, n.Region, n.Zone, state, replicas[n.Id], leads[n.Id], work[n.Id])
+		fmt.Fprintf(&b, "%s in %s/%s (%s): %d replicas, leads %d with %.0f commands/s\n",
+			n.Name, n.Region, n.Zone, state, replicas[n.Id], leads[n.Id], work[n.Id])
 	}
 	if n := len(c.Map().Operators) + len(c.Map().Migrations); n > 0 {
 		fmt.Fprintf(&b, "%d operators in progress\n", n)

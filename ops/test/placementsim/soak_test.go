@@ -47,9 +47,10 @@ func soak(t *testing.T, seed uint64) {
 		return rate
 	}
 	var hotLocks []HotLock
-	c, err := New(Config{Nodes: map[string]int{"eu": 3 + rng.rand(5), "us": 3}, Shards: shards, Seed: seed, Load: load, ResponseLossPercent: 10,
-		Shares:   map[string]float64{"a/": 0.2, "b/": 0.4},
-		HotLocks: func(time.Duration) []HotLock { return hotLocks }})
+	c, err := New(Config{Nodes: map[string]int{"eu": 3 + rng.rand(5), "us": 3}, Shards: shards, Seed: seed, Load: load,
+		ResponseLossPercent: 10,
+		Shares:              map[string]float64{"a/": 0.2, "b/": 0.4},
+		HotLocks:            func(time.Duration) []HotLock { return hotLocks }})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -59,7 +60,8 @@ func soak(t *testing.T, seed uint64) {
 	}
 	defer func() {
 		if t.Failed() {
-			t.Logf("faults and commands:\n%s\n\nexecutor events:\n%s", strings.Join(history, "\n"), strings.Join(c.Events, "\n"))
+			t.Logf("faults and commands:\n%s\n\nexecutor events:\n%s",
+				strings.Join(history, "\n"), strings.Join(c.Events, "\n"))
 		}
 	}()
 	any := func() uint64 { return c.Map().Nodes[rng.rand(len(c.Map().Nodes))].Id }
@@ -101,7 +103,9 @@ func soak(t *testing.T, seed uint64) {
 			if rng.rand(3) == 0 {
 				record("unpin %q: %v", prefix, c.Apply(placement.RemovePin{Prefix: prefix}))
 			} else {
-				record("pin %q to %s: %v", prefix, region, c.Apply(placement.SetPin{Prefix: prefix, Region: region, Actor: "ann"}))
+				record("pin %q to %s: %v", prefix, region, c.Apply(placement.SetPin{
+					Prefix: prefix, Region: region, Actor: "ann",
+				}))
 			}
 		case 11, 12:
 			hotLocks = []HotLock{{fmt.Sprint("name", rng.rand(100)), float64(rng.rand(300))}}
@@ -150,11 +154,14 @@ func checkConverged(t *testing.T, c *Cluster) {
 		if got := placement.Selectors(s); !reflect.DeepEqual(got, g.owns) && len(got)+len(g.owns) > 0 {
 			t.Errorf("shard %d owns %+v, the map says %+v", g.id, g.owns, got)
 		}
-		if want := placement.SpreadOf(c.Map(), s.Region, s.Id == 0).Replicas; want != 0 && len(g.members) != want || len(s.Replicas) != len(g.members) {
-			t.Errorf("shard %d has %d members and the map lists %d, want %d", g.id, len(g.members), len(s.Replicas), want)
+		if want := placement.SpreadOf(c.Map(), s.Region, s.Id == 0).Replicas; want != 0 && len(g.members) != want ||
+			len(s.Replicas) != len(g.members) {
+			t.Errorf("shard %d has %d members and the map lists %d, want %d",
+				g.id, len(g.members), len(s.Replicas), want)
 		}
 		for _, m := range g.members {
-			if n := placement.NodeByID(c.Map(), m.node); !m.voter || n.State == placementv1.NodeState_NODE_STATE_DECOMMISSIONING {
+			if n := placement.NodeByID(c.Map(), m.node); !m.voter ||
+				n.State == placementv1.NodeState_NODE_STATE_DECOMMISSIONING {
 				t.Errorf("shard %d has %+v on %v", g.id, *m, n)
 			}
 		}

@@ -39,7 +39,9 @@ func TestHotShardsDontBounce(t *testing.T) {
 		// Limits with splitting enabled: total migrations, and transfers in the second hour.
 		migrations, later int
 	}{
-		{"one hot shard", func(s uint32, _ time.Duration, _ uint64, _ time.Duration) float64 { return hot * indicator(s == 1) }, 0, 0, 7, 0},
+		{"one hot shard", func(s uint32, _ time.Duration, _ uint64, _ time.Duration) float64 {
+			return hot * indicator(s == 1)
+		}, 0, 0, 7, 0},
 		{"two hot shards of one node", func(s uint32, _ time.Duration, _ uint64, _ time.Duration) float64 {
 			return hot * indicator(s == 1 || s == 2)
 		}, 1, 1, 14, 0},
@@ -49,13 +51,16 @@ func TestHotShardsDontBounce(t *testing.T) {
 		{"two that take turns every 10 min", func(s uint32, now time.Duration, _ uint64, _ time.Duration) float64 {
 			return hot * indicator((s == 1 || s == 2) && uint32(now/(10*time.Minute))%2 == s-1)
 		}, 0, 1, 14, 48},
-		{"load that appears a minute after a move", func(s uint32, _ time.Duration, _ uint64, since time.Duration) float64 {
-			return 100 + hot*indicator(s == 1 || s == 2) // replaced below: it needs the time since the move
-		}, 1, 1, 14, 0},
+		{"load that appears a minute after a move",
+			func(s uint32, _ time.Duration, _ uint64, since time.Duration) float64 {
+				return 100 + hot*indicator(s == 1 || s == 2) // replaced below: it needs the time since the move
+			}, 1, 1, 14, 0},
 		{"waves", func(s uint32, now time.Duration, _ uint64, _ time.Duration) float64 {
 			return 1000 + 300*math.Sin(now.Minutes()/3+float64(s))
 		}, 0, 20, 10, 20},
-		{"noise", func(s uint32, now time.Duration, _ uint64, _ time.Duration) float64 { return 1000 * noise(s, now) }, 0, 2, 0, 0},
+		{"noise", func(s uint32, now time.Duration, _ uint64, _ time.Duration) float64 {
+			return 1000 * noise(s, now)
+		}, 0, 2, 0, 0},
 	} {
 		t.Run(s.name, func(t *testing.T) {
 			cfg := Config{Nodes: map[string]int{"eu": 5}, Shards: 10, Load: s.rate}
@@ -71,8 +76,10 @@ func TestHotShardsDontBounce(t *testing.T) {
 			first := c.Result
 			c.Result.Reset()
 			c.Run(time.Hour)
-			if n := first.Migrations + c.Result.Migrations; n > s.migrations || c.Result.Transfers > s.later || len(c.Result.Violations) > 0 {
-				t.Errorf("got %d migrations and %d second-hour transfers, want at most %d and %d:\n%v", n, c.Result.Transfers, s.migrations, s.later, c.Events)
+			if n := first.Migrations + c.Result.Migrations; n > s.migrations || c.Result.Transfers > s.later ||
+				len(c.Result.Violations) > 0 {
+				t.Errorf("got %d migrations and %d second-hour transfers, want at most %d and %d:\n%v",
+					n, c.Result.Transfers, s.migrations, s.later, c.Events)
 			}
 
 			cfg.Plan = func(p planner.ClusterState) planner.Plan {
@@ -84,7 +91,8 @@ func TestHotShardsDontBounce(t *testing.T) {
 			colocateLeaders(c)
 			c.Run(time.Hour)
 			if n := c.Result.Transfers; n < s.from || n > s.to || c.Result.Moves > 0 {
-				t.Errorf("without splitting: got %d transfers and %d moves in an hour, want %d to %d transfers and no moves:\n%v", n, c.Result.Moves, s.from, s.to, c.Events)
+				t.Errorf("without splitting: got %d transfers and %d moves in an hour, want %d to %d transfers and "+
+					"no moves:\n%v", n, c.Result.Moves, s.from, s.to, c.Events)
 			}
 		})
 	}
@@ -100,9 +108,10 @@ func indicator(is bool) float64 {
 // TestRulesAgree checks that rules do not undo each other's changes, that leadership transfers do not wait
 // for replica moves, and that stale operators are canceled (T18).
 func TestRulesAgree(t *testing.T) {
-	c := start(t, Config{Nodes: map[string]int{"ap": 5, "eu": 5, "us": 5}, Shards: 20, Load: func(s uint32, _ time.Duration, _ uint64, _ time.Duration) float64 {
-		return float64(100 * s)
-	}})
+	c := start(t, Config{Nodes: map[string]int{"ap": 5, "eu": 5, "us": 5}, Shards: 20,
+		Load: func(s uint32, _ time.Duration, _ uint64, _ time.Duration) float64 {
+			return float64(100 * s)
+		}})
 	c.Run(10 * time.Minute)
 	home := []uint64{1, 2, 3, 4, 5}
 	c.Kill(home...)
@@ -145,7 +154,8 @@ func TestRulesAgree(t *testing.T) {
 	if !c.up(drained) {
 		drained = 3
 	}
-	if err := c.Apply(placement.SetNodeState{Node: drained, State: placementv1.NodeState_NODE_STATE_DRAINING}); err != nil {
+	if err := c.Apply(placement.SetNodeState{Node: drained, State: placementv1.NodeState_NODE_STATE_DRAINING}); err !=
+		nil {
 		t.Fatal(err)
 	}
 	c.Run(15 * time.Second)
@@ -204,9 +214,10 @@ func TestIneligibleTransferee(t *testing.T) {
 // TestDriverFailover fails the driver over ten times during a drain and a decommission. Settings must
 // persist, all changes must finish, and the node must not be reported safe to stop early (T20).
 func TestDriverFailover(t *testing.T) {
-	c := start(t, Config{Nodes: map[string]int{"eu": 7}, Shards: 200, Load: func(s uint32, _ time.Duration, _ uint64, _ time.Duration) float64 {
-		return indicator(s == 7) * 3000
-	}})
+	c := start(t, Config{Nodes: map[string]int{"eu": 7}, Shards: 200,
+		Load: func(s uint32, _ time.Duration, _ uint64, _ time.Duration) float64 {
+			return indicator(s == 7) * 3000
+		}})
 	c.Run(2 * time.Minute)
 	for _, cmd := range []placement.Command{
 		placement.UpdateBalance{ReplaceAfterMS: new(uint64(20 * 60_000))},
@@ -228,7 +239,8 @@ func TestDriverFailover(t *testing.T) {
 			for _, g := range c.groups {
 				led += int(indicator(g.leader == 3))
 			}
-			if ok, _ := planner.SafeToStop(c.driver.executor.ClusterState(c.now, c.Map(), c.driver.loads), 3); ok && led > 0 {
+			if ok, _ := planner.SafeToStop(c.driver.executor.ClusterState(c.now, c.Map(), c.driver.loads), 3); ok &&
+				led > 0 {
 				t.Fatalf("after %d steps node 3 is called safe to stop and leads %d shards", i, led)
 			}
 		}
@@ -269,7 +281,10 @@ func TestDriverFailover(t *testing.T) {
 // elections end (T22).
 func TestColdStart(t *testing.T) {
 	for _, staggered := range []time.Duration{0, 10 * time.Second} {
-		c := start(t, Config{Nodes: map[string]int{"eu": 5}, Shards: 1000, Load: func(uint32, time.Duration, uint64, time.Duration) float64 { return 1 }})
+		c := start(t, Config{Nodes: map[string]int{"eu": 5}, Shards: 1000,
+			Load: func(uint32, time.Duration, uint64, time.Duration) float64 {
+				return 1
+			}})
 		c.Run(time.Minute)
 		c.Kill(1, 2, 3, 4, 5)
 		c.Run(time.Minute)
@@ -302,7 +317,8 @@ func TestColdStart(t *testing.T) {
 			c.Run(time.Second)
 		}
 		even := c.now - began
-		t.Logf("nodes started every %v: all 1,001 shards led after %v, and within 20%% of even after %v, from one node leading all", staggered, elected, even)
+		t.Logf("nodes started every %v: all 1,001 shards led after %v, and within 20%% of even after %v, from one "+
+			"node leading all", staggered, elected, even)
 		if elected > 5*staggered+5*time.Second || even > 10*time.Minute {
 			t.Errorf("elections or rebalancing exceeded the time limit")
 		}

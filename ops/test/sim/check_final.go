@@ -35,7 +35,10 @@ func (fc *finalChecker) checkHistory() {
 	if len(fc.w.problems) > 0 {
 		return // the run stopped early, so the history is incomplete
 	}
-	for _, v := range checker.Check(fc.w.history, checker.Options{ServeWithin: history.Time(serveTimeout), Shards: fc.probed, FreeWithin: history.Time(freeTimeout), MaxViolations: 3}) {
+	for _, v := range checker.Check(fc.w.history, checker.Options{
+		ServeWithin: history.Time(serveTimeout), Shards: fc.probed, FreeWithin: history.Time(freeTimeout),
+		MaxViolations: 3,
+	}) {
 		fc.w.problems = append(fc.w.problems, Problem{Time(v.At), v.Promise, v.String() + fc.formatEvents(v.Events)})
 	}
 }
@@ -105,7 +108,8 @@ func (fc *finalChecker) checkShutdown() {
 		return !slices.ContainsFunc(sessions, func(s *Session) bool { return !s.closed })
 	}
 	if !w.Until(closeTimeout, allClosed) {
-		w.violateIfFirst("liveness", fmt.Sprintf("sessions did not close within %v in the healed cluster", closeTimeout))
+		w.violateIfFirst("liveness", fmt.Sprintf("sessions did not close within %v in the healed cluster",
+			closeTimeout))
 		return
 	}
 	w.every(second, func() { // scheduled even without a trace, so that tracing does not change the run
@@ -118,7 +122,8 @@ func (fc *finalChecker) checkShutdown() {
 		return
 	}
 	if !w.Until(quiesceTimeout, fc.placementQuiescent) {
-		w.violateIfFirst("placement", fmt.Sprintf("placement did not quiesce within %v: %s", quiesceTimeout, fc.pendingPlacement()))
+		w.violateIfFirst("placement", fmt.Sprintf("placement did not quiesce within %v: %s",
+			quiesceTimeout, fc.pendingPlacement()))
 		return
 	}
 	if !w.Until(10*second, fc.replicasEqual) {
@@ -184,7 +189,8 @@ func (fc *finalChecker) leakedState() string {
 			return true
 		})
 		if st.Holds != 0 || st.Waits != 0 || sessions != 0 || st.Pending != 0 || st.Queued != 0 || st.Waiters != 0 {
-			return fmt.Sprintf("shard %d has %d holds, %d waits, %d sessions, %d pending and %d queued commands, %d waiting callers",
+			return fmt.Sprintf("shard %d has %d holds, %d waits, %d sessions, %d pending and %d queued commands, %d "+
+				"waiting callers",
 				id, st.Holds, st.Waits, sessions, st.Pending, st.Queued, st.Waiters)
 		}
 	}
@@ -197,7 +203,8 @@ func (fc *finalChecker) leakedState() string {
 			for _, st := range g.order {
 				streams += fmt.Sprintf("(stream from %v, open at the client: %v) ", st.c.a, st.c.aOpen)
 			}
-			return streams + fmt.Sprintf("gateway %d has %d streams, %d calls, %d requests outstanding, %d locates, %d without a route",
+			return streams + fmt.Sprintf("gateway %d has %d streams, %d calls, %d requests outstanding, %d locates, "+
+				"%d without a route",
 				g.idx+1, s.Streams, s.Calls, s.Outstanding, s.Locates, s.Unrouted)
 		}
 	}
@@ -240,7 +247,8 @@ func (fc *finalChecker) replicasEqual() bool {
 			return false
 		}
 		if len(hashes) > 1 {
-			fc.w.violate("P9", fmt.Sprintf("replicas of shard %d differ at index %d", id, slices.Collect(maps.Keys(applied))[0]))
+			fc.w.violate("P9", fmt.Sprintf("replicas of shard %d differ at index %d",
+				id, slices.Collect(maps.Keys(applied))[0]))
 			return false
 		}
 	}

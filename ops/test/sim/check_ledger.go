@@ -64,7 +64,8 @@ func (s *Session) trackEvent(e *lockv1.SessionEvent) {
 			seq = e.Released.Seq
 		}
 	case *lockv1.SessionEvent_Ended:
-		if r := e.Ended.Reason; (r == lockv1.EndReason_END_REASON_BUSY || r == lockv1.EndReason_END_REASON_WAIT_TIMEOUT) && !s.resent[e.Ended.Seq] {
+		if r := e.Ended.Reason; (r == lockv1.EndReason_END_REASON_BUSY ||
+			r == lockv1.EndReason_END_REASON_WAIT_TIMEOUT) && !s.resent[e.Ended.Seq] {
 			seq = e.Ended.Seq
 		}
 	case *lockv1.SessionEvent_Waiting:
@@ -121,7 +122,8 @@ func (h *unaryHold) markCompleted() {
 func (w *World) checkHolders(name string, sentAt Time, holders []*lockv1.Holder) {
 	for _, h := range holders {
 		if entry := w.ledger[ledgerKey{h.Client, name}]; entry != nil && len(entry.open) == 0 && entry.last < sentAt {
-			w.violate("P6", fmt.Sprintf("Describe of %s sent at %v shows holder %s with token %d, but all its acquires had completed by %v",
+			w.violate("P6", fmt.Sprintf("Describe of %s sent at %v shows holder %s with token %d, but all its "+
+				"acquires had completed by %v",
 				name, sentAt, h.Client, h.Token, entry.last))
 		}
 	}

@@ -65,16 +65,19 @@ func (fc *finalChecker) staleMap() string {
 	}
 	newest := l.currentMap.Generation
 	if newest < fc.w.maps.acked {
-		return fmt.Sprintf("node %d, which leads the meta shard, has generation %d of the map; %d was acknowledged", l.id, newest, fc.w.maps.acked)
+		return fmt.Sprintf("node %d, which leads the meta shard, has generation %d of the map; %d was acknowledged",
+			l.id, newest, fc.w.maps.acked)
 	}
 	for _, n := range fc.w.nodes {
 		if n.running() && n.currentMap.Generation != newest {
-			return fmt.Sprintf("node %d uses generation %d of the map, node %d has %d", n.id, n.currentMap.Generation, l.id, newest)
+			return fmt.Sprintf("node %d uses generation %d of the map, node %d has %d",
+				n.id, n.currentMap.Generation, l.id, newest)
 		}
 	}
 	for _, g := range fc.w.gws {
 		if g.core != nil && g.generation != newest {
-			return fmt.Sprintf("gateway %d uses generation %d of the map, node %d has %d", g.idx+1, g.generation, l.id, newest)
+			return fmt.Sprintf("gateway %d uses generation %d of the map, node %d has %d",
+				g.idx+1, g.generation, l.id, newest)
 		}
 	}
 	return ""

@@ -36,8 +36,9 @@ type appliedHash struct {
 }
 
 func newOnlineChecker(w *World) *onlineChecker {
-	return &onlineChecker{w: w, beliefs: map[string][]*history.Event{}, granted: map[nameToken]uint64{}, applied: map[shardIndex]appliedHash{},
-		forces: map[string]int{}, forceReleased: map[nameToken]bool{}, forced: map[uint64]bool{}}
+	return &onlineChecker{w: w, beliefs: map[string][]*history.Event{}, granted: map[nameToken]uint64{},
+		applied: map[shardIndex]appliedHash{},
+		forces:  map[string]int{}, forceReleased: map[nameToken]bool{}, forced: map[uint64]bool{}}
 }
 
 func (k *onlineChecker) observe(e *history.Event) {
@@ -61,7 +62,8 @@ func (k *onlineChecker) observe(e *history.Event) {
 		}
 		t := nameToken{e.Name, e.Token}
 		if o, ok := k.granted[t]; ok && o != e.Call {
-			k.w.violate("P2", fmt.Sprintf("token %d of %s was granted to call %d and to call %d", e.Token, e.Name, o, e.Call))
+			k.w.violate("P2", fmt.Sprintf("token %d of %s was granted to call %d and to call %d",
+				e.Token, e.Name, o, e.Call))
 		}
 		k.granted[t] = e.Call
 	case history.Write:
@@ -71,14 +73,16 @@ func (k *onlineChecker) observe(e *history.Event) {
 		}
 		for _, b := range k.beliefs[e.Name] {
 			if b.Token == e.Token && b.Mode == history.Exclusive && !k.forced[b.Call] {
-				k.w.violate("P2", fmt.Sprintf("client %d relies on %s with token %d, and the store has seen a greater one", e.Client, e.Name, e.Token))
+				k.w.violate("P2", fmt.Sprintf("client %d relies on %s with token %d, and the store has seen a "+
+					"greater one", e.Client, e.Name, e.Token))
 			}
 		}
 	case history.Applied:
 		i := shardIndex{e.Shard, e.Index}
 		a, ok := k.applied[i]
 		if ok && a.hash != e.Hash {
-			k.w.violate("P9", fmt.Sprintf("shard %d at index %d: nodes %d and %d have different states", e.Shard, e.Index, a.node+1, e.Node+1))
+			k.w.violate("P9", fmt.Sprintf("shard %d at index %d: nodes %d and %d have different states",
+				e.Shard, e.Index, a.node+1, e.Node+1))
 		}
 		k.applied[i] = appliedHash{e.Hash, e.Node}
 	}
@@ -95,12 +99,14 @@ func (k *onlineChecker) checkExclusion(e *history.Event) {
 		}
 		permits += uint64(b.Permits)
 		if e.Mode == history.Exclusive || b.Mode == history.Exclusive || b.Mode != e.Mode {
-			k.w.violate("P1", fmt.Sprintf("client %d (%s, token %d) begins to hold %s while client %d (%s, token %d) relies on it",
-				e.Client, e.Session, e.Token, e.Name, b.Client, b.Session, b.Token))
+			k.w.violate("P1",
+				fmt.Sprintf("client %d (%s, token %d) begins to hold %s while client %d (%s, token %d) relies on it",
+					e.Client, e.Session, e.Token, e.Name, b.Client, b.Session, b.Token))
 		}
 	}
 	if e.Mode == history.Counted && permits > uint64(e.Limit) {
-		k.w.violate("P1", fmt.Sprintf("clients rely on %d permits of %s, but the limit is %d", permits, e.Name, e.Limit))
+		k.w.violate("P1", fmt.Sprintf("clients rely on %d permits of %s, but the limit is %d",
+			permits, e.Name, e.Limit))
 	}
 	copied := *e
 	k.beliefs[e.Name] = append(k.beliefs[e.Name], &copied)

@@ -134,7 +134,8 @@ func (oc *ownershipChecker) checkFreezeTime(k spanID, since Time) {
 	}
 	w.stats.MaxFreeze = max(w.stats.MaxFreeze, w.now-since)
 	if w.now-since > maxFreeze+10*w.maxWANRTT() {
-		w.violate("pause", fmt.Sprintf("span %d of migration %d of shard %d was frozen for %v without any fault", k.span, k.migration, k.from, w.now-since))
+		w.violate("pause", fmt.Sprintf("span %d of migration %d of shard %d was frozen for %v without any fault",
+			k.span, k.migration, k.from, w.now-since))
 	}
 }
 
@@ -150,7 +151,8 @@ func (oc *ownershipChecker) mismatch(m *placementv1.Map) string {
 			return func(x shard.Selector) bool { return !shard.Covers(of, x) }
 		}
 		if slices.ContainsFunc(listed, outside(o.serves)) || slices.ContainsFunc(o.owns, outside(listed)) {
-			return fmt.Sprintf("shard %d owns %+v, of which it serves %+v; the map says %+v", o.id, o.owns, o.serves, listed)
+			return fmt.Sprintf("shard %d owns %+v, of which it serves %+v; the map says %+v",
+				o.id, o.owns, o.serves, listed)
 		}
 	}
 	return ""

@@ -42,11 +42,13 @@ func (fc *finalChecker) pendingPlacement() string {
 				}
 				want = r.Id
 				if has && w.cfg.Driver && r.Learner != (st.Role == "LEARNER") {
-					return fmt.Sprintf("replica %d of shard %d has role %s, which contradicts the map", want, id, st.Role)
+					return fmt.Sprintf("replica %d of shard %d has role %s, which contradicts the map",
+						want, id, st.Role)
 				}
 			}
 			if has != (want != 0) || st.Replica != want {
-				return fmt.Sprintf("node %d has replica %d of shard %d, the map lists %d there", n.id, st.Replica, id, want)
+				return fmt.Sprintf("node %d has replica %d of shard %d, the map lists %d there",
+					n.id, st.Replica, id, want)
 			}
 		}
 		if !w.cfg.Driver {

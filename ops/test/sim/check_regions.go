@@ -31,7 +31,8 @@ func (rc regionChecker) run() {
 		w.Run(w.upTo(2 * second))
 	}
 	if !w.Until(rehomeTimeout, w.rehomed) {
-		w.violateIfFirst("home", fmt.Sprintf("names are still misplaced %v after the last pin change: %s", rehomeTimeout, w.final.pendingPlacement()))
+		w.violateIfFirst("home", fmt.Sprintf("names are still misplaced %v after the last pin change: %s",
+			rehomeTimeout, w.final.pendingPlacement()))
 		return
 	}
 	w.faultFree = false
@@ -67,7 +68,9 @@ func (rc regionChecker) probeLocalNames(c *Client, until, within Time) {
 		return
 	}
 	if o, name := rc.localName(c); name != "" && (c.unarySession == nil || c.unarySession.id != "") {
-		limit, sentAt, satisfied, q := within, w.now, false, core.Request{Name: name, Mode: lockv1.Mode_MODE_EXCLUSIVE, Wait: second}
+		limit, sentAt, satisfied, q := within, w.now, false, core.Request{
+			Name: name, Mode: lockv1.Mode_MODE_EXCLUSIVE, Wait: second,
+		}
 		granted := func() {
 			satisfied = true
 			w.stats.MaxLocalGrant = max(w.stats.MaxLocalGrant, w.now-sentAt)
@@ -88,7 +91,8 @@ func (rc regionChecker) probeLocalNames(c *Client, until, within Time) {
 		}
 		w.after(limit, func() {
 			if revoked := w.online.forces[session] > 0; !satisfied && !revoked && rc.routable(o, name, c) {
-				w.violate("region", fmt.Sprintf("no grant %v after client %d requested the free lock %s from shard %d in its own region %s",
+				w.violate("region", fmt.Sprintf("no grant %v after client %d requested the free lock %s from shard "+
+					"%d in its own region %s",
 					limit, c.Index, name, o.id, regionNames[c.p.region]))
 			}
 		})
@@ -100,7 +104,8 @@ func (rc regionChecker) probeLocalNames(c *Client, until, within Time) {
 func (rc regionChecker) localName(c *Client) (*shardOwnership, string) {
 	var local []*shardOwnership
 	for _, o := range rc.w.ownership.all {
-		if s := placement.ShardByID(rc.w.maps.newest, uint32(o.id)); s.GetRegion() == regionNames[c.p.region] && len(o.serves) > 0 {
+		if s := placement.ShardByID(rc.w.maps.newest, uint32(o.id)); s.GetRegion() == regionNames[c.p.region] &&
+			len(o.serves) > 0 {
 			local = append(local, o)
 		}
 	}

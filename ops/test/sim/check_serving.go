@@ -34,7 +34,8 @@ func (fc *finalChecker) checkServing() {
 		}
 	}
 	if !w.Until(serveTimeout, func() bool { return len(left) == 0 }) {
-		w.violateIfFirst("liveness", fmt.Sprintf("shards %d of %d granted no lock within %v in the healed cluster: %s", left, w.lockShards(), serveTimeout, w.clusterStatus()))
+		w.violateIfFirst("liveness", fmt.Sprintf("shards %d of %d granted no lock within %v in the healed cluster: %s",
+			left, w.lockShards(), serveTimeout, w.clusterStatus()))
 	}
 }
 
@@ -72,7 +73,8 @@ func (fc *finalChecker) probe(s *Session, id shard.ID, served func()) bool {
 	}
 	g.ended = func(g *Grant) {
 		if g.Outcome != history.OK {
-			fc.w.violateIfFirst("liveness", fmt.Sprintf("the probe of shard %d ended with %s", id, outcomeNames[g.Outcome]))
+			fc.w.violateIfFirst("liveness", fmt.Sprintf("the probe of shard %d ended with %s",
+				id, outcomeNames[g.Outcome]))
 		}
 	}
 	return true

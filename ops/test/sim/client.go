@@ -69,13 +69,18 @@ type clientStream struct {
 func (c *Client) Open(ttl Time) *Session {
 	w := c.w
 	c.sessions++
-	s := &Session{c: c, w: w, inc: c.p.inc, Name: fmt.Sprintf("c%d.%d", c.Index, c.sessions), streams: map[core.StreamID]*clientStream{},
-		grants: map[core.ID]*Grant{}, leases: map[core.Registration]*renewedLease{}, openAcquires: map[uint64]*ledgerEntry{}, resent: map[uint64]bool{}, waits: map[uint64]core.Registration{}}
-	s.core = core.New(core.Config{Client: s.Name, TTL: ttl, DriftPPM: 21_000, Endpoints: len(c.gws), First: w.rng.IntN(len(c.gws)),
+	s := &Session{c: c, w: w, inc: c.p.inc, Name: fmt.Sprintf("c%d.%d", c.Index, c.sessions),
+		streams: map[core.StreamID]*clientStream{},
+		grants:  map[core.ID]*Grant{}, leases: map[core.Registration]*renewedLease{},
+		openAcquires: map[uint64]*ledgerEntry{}, resent: map[uint64]bool{}, waits: map[uint64]core.Registration{}}
+	s.core = core.New(core.Config{Client: s.Name, TTL: ttl, DriftPPM: 21_000, Endpoints: len(c.gws),
+		First:     w.rng.IntN(len(c.gws)),
 		RetryBase: 25 * ms, RetryMax: 2 * second, Rand: w.rng.Uint64}, c.p.local())
 	c.Session = s
 	c.openSessions = append(c.openSessions, s)
-	w.record(history.Event{Kind: history.SessionOpened, Client: c.Index, Node: -1, Session: s.Name, TTL: history.Time(ttl)})
+	w.record(history.Event{
+		Kind: history.SessionOpened, Client: c.Index, Node: -1, Session: s.Name, TTL: history.Time(ttl),
+	})
 	s.do(func(now core.Time) { s.core.Tick(now, &s.out) })
 	return s
 }
@@ -194,7 +199,9 @@ func (s *Session) scheduleFlush() {
 	s.c.p.later(s.w.upTo(200*us), func() {
 		s.flushing = false
 		if st := s.cur; st != nil && len(st.pending) > 0 {
-			f := &lockv1.SessionRequest{EchoMs: st.echo, FirstIncompleteSeq: s.core.FirstIncompleteSeq(), Ops: st.pending}
+			f := &lockv1.SessionRequest{
+				EchoMs: st.echo, FirstIncompleteSeq: s.core.FirstIncompleteSeq(), Ops: st.pending,
+			}
 			st.pending = nil
 			if s.w.tracing() {
 				s.w.note(s.c.p, fmt.Sprintf("%s stream %d: sends %v", s.Name, st.id, f.Ops))
@@ -252,7 +259,10 @@ func (st *clientStream) ended(_ *conn, f *lockv1.Failure) {
 func (s *Session) ended() {
 	s.closed = true
 	if s.closeCall != 0 {
-		s.w.record(history.Event{Kind: history.Return, Client: s.c.Index, Node: -1, Op: history.CloseSession, Call: s.closeCall, Outcome: history.OK, Session: s.Name})
+		s.w.record(history.Event{
+			Kind: history.Return, Client: s.c.Index, Node: -1, Op: history.CloseSession, Call: s.closeCall,
+			Outcome: history.OK, Session: s.Name,
+		})
 	}
 	s.w.record(history.Event{Kind: history.SessionOver, Client: s.c.Index, Node: -1, Session: s.Name})
 	if i := slices.Index(s.c.openSessions, s); i >= 0 {
@@ -269,7 +279,9 @@ func (s *Session) Close() {
 		return
 	}
 	s.closeCall = s.w.newCall()
-	s.w.record(history.Event{Kind: history.Invoke, Client: s.c.Index, Node: -1, Op: history.CloseSession, Call: s.closeCall, Session: s.Name})
+	s.w.record(history.Event{
+		Kind: history.Invoke, Client: s.c.Index, Node: -1, Op: history.CloseSession, Call: s.closeCall, Session: s.Name,
+	})
 	if s.c.Session == s {
 		s.c.Session = nil
 	}

@@ -54,44 +54,47 @@ func (c *Client) List(prefix, token string) {
 	for _, n := range w.names {
 		id := w.newCall()
 		calls[n.name] = id
-		w.record(history.Event{Kind: history.Invoke, Client: c.Index, Node: -1, Op: history.Describe, Call: id, Name: n.name})
+		w.record(history.Event{
+			Kind: history.Invoke, Client: c.Index, Node: -1, Op: history.Describe, Call: id, Name: n.name,
+		})
 	}
-	c.unary(c.randomGateway(), &lockv1.ListRequest{Prefix: prefix, PageToken: token, PageSize: &size}, 3*second, func(resp any, f *lockv1.Failure) {
-		r, ok := resp.(*lockv1.ListResponse)
-		if !ok || f != nil {
-			return
-		}
-		if len(r.Locks) > int(size) {
-			w.violate("list", "a page exceeds the requested size")
-		}
-		listed := map[string]*lockv1.DescribeResponse{}
-		last := ""
-		for _, d := range r.Locks {
-			if d.Name <= last || !strings.HasPrefix(d.Name, prefix) {
-				w.violate("list", "a page is unsorted or has a name outside the prefix: "+d.Name+" after "+last)
+	c.unary(c.randomGateway(), &lockv1.ListRequest{Prefix: prefix, PageToken: token, PageSize: &size}, 3*second,
+		func(resp any, f *lockv1.Failure) {
+			r, ok := resp.(*lockv1.ListResponse)
+			if !ok || f != nil {
+				return
 			}
-			listed[d.Name], last = d, d.Name
-		}
-		from := pageStart(token)
-		for _, n := range w.names {
-			if n.name <= from || r.NextPageToken != "" && n.name > last || !strings.HasPrefix(n.name, prefix) {
-				continue
+			if len(r.Locks) > int(size) {
+				w.violate("list", "a page exceeds the requested size")
 			}
-			d := listed[n.name]
-			switch {
-			case d == nil && len(r.UnreachableShards) > 0:
-				continue // a partial page does not claim that the name is free
-			case d == nil:
-				d = &lockv1.DescribeResponse{Name: n.name}
-			case len(d.Holders) >= shard.MaxHoldersShown:
-				continue // the holder list may be truncated
+			listed := map[string]*lockv1.DescribeResponse{}
+			last := ""
+			for _, d := range r.Locks {
+				if d.Name <= last || !strings.HasPrefix(d.Name, prefix) {
+					w.violate("list", "a page is unsorted or has a name outside the prefix: "+d.Name+" after "+last)
+				}
+				listed[d.Name], last = d, d.Name
 			}
-			c.recordDescribe(calls[n.name], sentAt, n.name, d)
-		}
-		if r.NextPageToken != "" && !c.scripted {
-			c.List(prefix, r.NextPageToken)
-		}
-	})
+			from := pageStart(token)
+			for _, n := range w.names {
+				if n.name <= from || r.NextPageToken != "" && n.name > last || !strings.HasPrefix(n.name, prefix) {
+					continue
+				}
+				d := listed[n.name]
+				switch {
+				case d == nil && len(r.UnreachableShards) > 0:
+					continue // a partial page does not claim that the name is free
+				case d == nil:
+					d = &lockv1.DescribeResponse{Name: n.name}
+				case len(d.Holders) >= shard.MaxHoldersShown:
+					continue // the holder list may be truncated
+				}
+				c.recordDescribe(calls[n.name], sentAt, n.name, d)
+			}
+			if r.NextPageToken != "" && !c.scripted {
+				c.List(prefix, r.NextPageToken)
+			}
+		})
 }
 
 // ListSessions lists the live sessions and, on success, passes them to then, which may be nil.
@@ -104,7 +107,9 @@ func (c *Client) ListSessions(then func([]*lockv1.SessionInfo)) {
 		if !ok || f != nil {
 			return
 		}
-		if !slices.IsSortedFunc(r.Sessions, func(a, b *lockv1.SessionInfo) int { return strings.Compare(a.Client, b.Client) }) {
+		if !slices.IsSortedFunc(r.Sessions, func(a, b *lockv1.SessionInfo) int {
+			return strings.Compare(a.Client, b.Client)
+		}) {
 			w.violate("list", "sessions are not sorted by client name")
 		}
 		if then != nil {
@@ -123,9 +128,14 @@ func (c *Client) ForceRelease(name string, token uint64) {
 	if token != 0 {
 		q.Token = &token
 	}
-	w.record(history.Event{Kind: history.Invoke, Client: c.Index, Node: -1, Op: history.ForceRelease, Call: id, Name: name, Token: token})
+	w.record(history.Event{
+		Kind: history.Invoke, Client: c.Index, Node: -1, Op: history.ForceRelease, Call: id, Name: name, Token: token,
+	})
 	c.unary(c.randomGateway(), q, 3*second, func(resp any, f *lockv1.Failure) {
-		e := history.Event{Kind: history.Return, Client: c.Index, Node: -1, Op: history.ForceRelease, Call: id, Name: name, Token: token}
+		e := history.Event{
+			Kind: history.Return, Client: c.Index, Node: -1, Op: history.ForceRelease, Call: id, Name: name,
+			Token: token,
+		}
 		if r, ok := resp.(*lockv1.ForceReleaseResponse); ok && f == nil {
 			e.Outcome, e.Holders = history.OK, holdersOf(r.Released)
 		}
@@ -139,14 +149,19 @@ func (c *Client) Revoke(id, client string) {
 	w.stats.Ops++
 	w.stats.Forced++
 	call := w.newCall()
-	w.record(history.Event{Kind: history.Invoke, Client: c.Index, Node: -1, Op: history.Revoke, Call: call, Session: client})
-	c.unary(c.randomGateway(), &lockv1.RevokeSessionRequest{Id: id, Reason: "injected by simulator"}, 3*second, func(resp any, f *lockv1.Failure) {
-		e := history.Event{Kind: history.Return, Client: c.Index, Node: -1, Op: history.Revoke, Call: call, Session: client}
-		if f == nil && len(resp.(*lockv1.RevokeSessionResponse).UnreachableShards) == 0 {
-			e.Outcome = history.OK
-		}
-		w.record(e)
+	w.record(history.Event{
+		Kind: history.Invoke, Client: c.Index, Node: -1, Op: history.Revoke, Call: call, Session: client,
 	})
+	c.unary(c.randomGateway(), &lockv1.RevokeSessionRequest{Id: id, Reason: "injected by simulator"}, 3*second,
+		func(resp any, f *lockv1.Failure) {
+			e := history.Event{
+				Kind: history.Return, Client: c.Index, Node: -1, Op: history.Revoke, Call: call, Session: client,
+			}
+			if f == nil && len(resp.(*lockv1.RevokeSessionResponse).UnreachableShards) == 0 {
+				e.Outcome = history.OK
+			}
+			w.record(e)
+		})
 }
 
 // pageStart decodes a page token into the name after which the page begins.
@@ -161,7 +176,9 @@ func pageStart(token string) string {
 func holdersOf(hs []*lockv1.Holder) []history.Holder {
 	var all []history.Holder
 	for _, h := range hs {
-		all = append(all, history.Holder{Session: h.Client, Client: h.Client, Token: h.Token, Mode: modeOf(h.Mode), Permits: h.Permits})
+		all = append(all, history.Holder{
+			Session: h.Client, Client: h.Client, Token: h.Token, Mode: modeOf(h.Mode), Permits: h.Permits,
+		})
 	}
 	return all
 }

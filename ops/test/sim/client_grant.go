@@ -54,7 +54,8 @@ func (s *Session) Acquire(req core.Request) *Grant {
 	}
 	w := s.w
 	g := &Grant{s: s, Req: req, call: w.newCall()}
-	e := history.Event{Kind: history.Invoke, Client: s.c.Index, Node: -1, Op: history.Acquire, Call: g.call, Session: s.Name, Name: req.Name,
+	e := history.Event{Kind: history.Invoke, Client: s.c.Index, Node: -1, Op: history.Acquire, Call: g.call,
+		Session: s.Name, Name: req.Name,
 		Mode: modeOf(req.Mode), Permits: req.Permits, Limit: req.Limit, WaitFor: history.Time(req.Wait)}
 	w.record(e)
 	w.stats.Ops++
@@ -77,11 +78,13 @@ func (s *Session) handleResult(r *core.Result) {
 	switch r.Kind {
 	case core.ResultGranted:
 		if g.State != Pending {
-			s.w.violate("sdk", fmt.Sprintf("client %d: acquire %d of %s was granted in state %d", s.c.Index, g.call, g.Req.Name, g.State))
+			s.w.violate("sdk", fmt.Sprintf("client %d: acquire %d of %s was granted in state %d",
+				s.c.Index, g.call, g.Req.Name, g.State))
 			return
 		}
 		g.seq = r.Seq
-		g.State, g.Token, g.grantedUntil, g.capAt, g.lease = Held, r.Token, r.Deadline, r.MaxHoldAt, s.leaseOf(r.Registration)
+		g.State, g.Token, g.grantedUntil, g.capAt, g.lease = Held, r.Token, r.Deadline, r.MaxHoldAt,
+			s.leaseOf(r.Registration)
 		g.finish(history.OK)
 		s.w.stats.Grants++
 		g.beginBelief()
@@ -106,7 +109,10 @@ func (s *Session) handleResult(r *core.Result) {
 	case core.ResultQueued:
 		g.Queued = true
 		s.w.stats.Queued++
-		s.w.record(history.Event{Kind: history.Waiting, Client: s.c.Index, Node: -1, Call: g.call, Session: s.Name, Name: g.Req.Name, Seq: r.Seq})
+		s.w.record(history.Event{
+			Kind: history.Waiting, Client: s.c.Index, Node: -1, Call: g.call, Session: s.Name, Name: g.Req.Name,
+			Seq: r.Seq,
+		})
 	case core.ResultLost:
 		g.Lost = r.Lost
 		s.w.stats.LostBy[r.Lost]++
@@ -131,12 +137,15 @@ func (s *Session) handleResult(r *core.Result) {
 
 func (g *Grant) finish(o history.Outcome) {
 	g.Outcome = o
-	g.s.w.record(history.Event{Kind: history.Return, Client: g.s.c.Index, Node: -1, Op: history.Acquire, Call: g.call, Session: g.s.Name, Name: g.Req.Name,
-		Mode: modeOf(g.Req.Mode), Permits: g.Req.Permits, Limit: g.Req.Limit, Token: g.Token, Outcome: o, Seq: g.seq | g.requeuedBit})
+	g.s.w.record(history.Event{Kind: history.Return, Client: g.s.c.Index, Node: -1, Op: history.Acquire, Call: g.call,
+		Session: g.s.Name, Name: g.Req.Name,
+		Mode: modeOf(g.Req.Mode), Permits: g.Req.Permits, Limit: g.Req.Limit, Token: g.Token, Outcome: o,
+		Seq: g.seq | g.requeuedBit})
 }
 
 func (g *Grant) released(o history.Outcome) {
-	g.s.w.record(history.Event{Kind: history.Return, Client: g.s.c.Index, Node: -1, Op: history.Release, Call: g.relCall, Session: g.s.Name, Name: g.Req.Name,
+	g.s.w.record(history.Event{Kind: history.Return, Client: g.s.c.Index, Node: -1, Op: history.Release,
+		Call: g.relCall, Session: g.s.Name, Name: g.Req.Name,
 		Token: g.Token, Outcome: o})
 	g.relCall = 0
 }
@@ -174,7 +183,8 @@ func (g *Grant) beginBelief() {
 		return // the lease expired before the grant arrived
 	}
 	g.belief = true
-	s.w.record(history.Event{Kind: history.BeliefBegins, Client: s.c.Index, Node: -1, Call: g.call, Session: s.Name, Name: g.Req.Name,
+	s.w.record(history.Event{Kind: history.BeliefBegins, Client: s.c.Index, Node: -1, Call: g.call, Session: s.Name,
+		Name: g.Req.Name,
 		Mode: modeOf(g.Req.Mode), Permits: g.Req.Permits, Limit: g.Req.Limit, Token: g.Token})
 	s.w.q.push(s.c.p.at(g.deadline()), grantDeadline{g}, s.inc)
 }
@@ -185,7 +195,8 @@ func (g *Grant) endBelief() {
 	}
 	g.belief = false
 	s := g.s
-	s.w.record(history.Event{Kind: history.BeliefEnds, Client: s.c.Index, Node: -1, Call: g.call, Session: s.Name, Name: g.Req.Name, Token: g.Token,
+	s.w.record(history.Event{Kind: history.BeliefEnds, Client: s.c.Index, Node: -1, Call: g.call, Session: s.Name,
+		Name: g.Req.Name, Token: g.Token,
 		Mode: modeOf(g.Req.Mode)})
 }
 
@@ -234,7 +245,10 @@ func (g *Grant) Release() {
 	g.endBelief()
 	g.State, g.relCall = Releasing, s.w.newCall()
 	s.w.stats.Ops++
-	s.w.record(history.Event{Kind: history.Invoke, Client: s.c.Index, Node: -1, Op: history.Release, Call: g.relCall, Session: s.Name, Name: g.Req.Name, Token: g.Token})
+	s.w.record(history.Event{
+		Kind: history.Invoke, Client: s.c.Index, Node: -1, Op: history.Release, Call: g.relCall, Session: s.Name,
+		Name: g.Req.Name, Token: g.Token,
+	})
 	s.do(func(now core.Time) { s.core.Release(now, g.id, &s.out) })
 }
 
@@ -247,7 +261,10 @@ func (g *Grant) Cancel() {
 	s.w.stats.Ops++
 	s.w.stats.Cancels++
 	g.finish(history.Cancelled)
-	s.w.record(history.Event{Kind: history.Invoke, Client: s.c.Index, Node: -1, Op: history.Cancel, Call: s.w.newCall(), Of: g.call, Session: s.Name, Name: g.Req.Name})
+	s.w.record(history.Event{
+		Kind: history.Invoke, Client: s.c.Index, Node: -1, Op: history.Cancel, Call: s.w.newCall(), Of: g.call,
+		Session: s.Name, Name: g.Req.Name,
+	})
 	id := g.id
 	g.markDone()
 	s.do(func(now core.Time) { s.core.Cancel(now, id, &s.out) })

@@ -190,7 +190,8 @@ func (u *unarySession) request(req core.Request, ownID bool, polls int) *unaryHo
 	u.holds = append(u.holds, h)
 	w.stats.Ops++
 	w.stats.Unary++
-	w.record(history.Event{Kind: history.Invoke, Client: u.c.Index, Node: -1, Op: history.Acquire, Call: h.call, Session: u.Name, Name: r.Name,
+	w.record(history.Event{Kind: history.Invoke, Client: u.c.Index, Node: -1, Op: history.Acquire, Call: h.call,
+		Session: u.Name, Name: r.Name,
 		Mode: modeOf(req.Mode), Permits: req.Permits, Limit: req.Limit, WaitFor: history.Time(req.Wait)})
 	h.sendAcquire()
 	return h
@@ -200,7 +201,8 @@ func (h *unaryHold) sendAcquire() {
 	u := h.u
 	sent := u.c.p.local()
 	h.tries++
-	r := &lockv1.AcquireRequest{SessionId: h.req.SessionId, Name: h.req.Name, Mode: h.req.Mode, Permits: h.req.Permits, Limit: h.req.Limit,
+	r := &lockv1.AcquireRequest{SessionId: h.req.SessionId, Name: h.req.Name, Mode: h.req.Mode, Permits: h.req.Permits,
+		Limit:  h.req.Limit,
 		WaitMs: h.req.WaitMs, RequestId: h.req.RequestId, Poll: h.req.Poll}
 	slack := u.timeoutSlack
 	if slack == 0 {
@@ -230,11 +232,13 @@ func (h *unaryHold) handleResponse(sent Time, resp any, f *lockv1.Failure) {
 		h.finish(history.OK)
 		u.w.stats.Grants++
 		if u.w.tracing() {
-			u.w.note(u.c.p, fmt.Sprintf("call %d: lease of %d ms from %v ago", h.call, r.LeaseForMs, u.c.p.local()-sent))
+			u.w.note(u.c.p, fmt.Sprintf("call %d: lease of %d ms from %v ago",
+				h.call, r.LeaseForMs, u.c.p.local()-sent))
 		}
 		if u.c.p.local() < h.until {
 			h.belief = true
-			u.w.record(history.Event{Kind: history.BeliefBegins, Client: u.c.Index, Node: -1, Call: h.call, Session: u.Name, Name: h.req.Name,
+			u.w.record(history.Event{Kind: history.BeliefBegins, Client: u.c.Index, Node: -1, Call: h.call,
+				Session: u.Name, Name: h.req.Name,
 				Mode: modeOf(h.req.Mode), Permits: h.req.GetPermits(), Limit: h.req.GetLimit(), Token: h.token})
 			u.w.q.push(u.c.p.at(h.until), unaryDeadline{h}, u.inc)
 		}
@@ -250,7 +254,8 @@ func (h *unaryHold) handleResponse(sent Time, resp any, f *lockv1.Failure) {
 		h.finish(history.Lost)
 		u.drop(h)
 		u.end()
-	case codes.Code(f.Code) == codes.InvalidArgument || cause == reason.HoldEnded || cause == reason.Cancelled || codes.Code(f.Code) == codes.ResourceExhausted:
+	case codes.Code(f.Code) == codes.InvalidArgument || cause == reason.HoldEnded || cause == reason.Cancelled ||
+		codes.Code(f.Code) == codes.ResourceExhausted:
 		// This attempt was rejected, but an earlier one may have been granted.
 		o := history.Rejected
 		if h.tries > 1 || h.req.Poll || cause == reason.HoldEnded || cause == reason.Cancelled {
@@ -356,7 +361,8 @@ func (h *unaryHold) disconnectOnceLost(g *gateway, requestID string, sinceLost T
 
 func (h *unaryHold) finish(o history.Outcome) {
 	u := h.u
-	u.w.record(history.Event{Kind: history.Return, Client: u.c.Index, Node: -1, Op: history.Acquire, Call: h.call, Session: u.Name, Name: h.req.Name,
+	u.w.record(history.Event{Kind: history.Return, Client: u.c.Index, Node: -1, Op: history.Acquire, Call: h.call,
+		Session: u.Name, Name: h.req.Name,
 		Mode: modeOf(h.req.Mode), Permits: h.req.GetPermits(), Limit: h.req.GetLimit(), Token: h.token, Outcome: o})
 }
 
@@ -366,13 +372,17 @@ func (h *unaryHold) cancel(tries int) {
 	if !u.live() {
 		return
 	}
-	e := history.Event{Kind: history.Invoke, Client: u.c.Index, Node: -1, Op: history.Cancel, Of: h.call, Session: u.Name, Name: h.req.Name}
+	e := history.Event{
+		Kind: history.Invoke, Client: u.c.Index, Node: -1, Op: history.Cancel, Of: h.call, Session: u.Name,
+		Name: h.req.Name,
+	}
 	if tries == 0 {
 		h.cancelCall = u.w.newCall()
 		e.Call = h.cancelCall
 		u.w.record(e)
 	}
-	u.c.unary(u.gateway(), &lockv1.CancelRequest{SessionId: u.id, Name: h.req.Name, RequestId: h.req.RequestId}, 3*second,
+	u.c.unary(u.gateway(), &lockv1.CancelRequest{SessionId: u.id, Name: h.req.Name, RequestId: h.req.RequestId},
+		3*second,
 		func(resp any, f *lockv1.Failure) {
 			if f == nil && !u.c.dead {
 				e.Kind, e.Call, e.Outcome = history.Return, h.cancelCall, history.OK
@@ -401,7 +411,8 @@ func (h *unaryHold) endBelief() {
 	}
 	h.belief = false
 	u := h.u
-	u.w.record(history.Event{Kind: history.BeliefEnds, Client: u.c.Index, Node: -1, Call: h.call, Session: u.Name, Name: h.req.Name, Token: h.token,
+	u.w.record(history.Event{Kind: history.BeliefEnds, Client: u.c.Index, Node: -1, Call: h.call, Session: u.Name,
+		Name: h.req.Name, Token: h.token,
 		Mode: modeOf(h.req.Mode)})
 }
 
@@ -432,7 +443,10 @@ func (h *unaryHold) release() {
 	u.drop(h)
 	call := u.w.newCall()
 	u.w.stats.Ops++
-	u.w.record(history.Event{Kind: history.Invoke, Client: u.c.Index, Node: -1, Op: history.Release, Call: call, Session: u.Name, Name: h.req.Name, Token: h.token})
+	u.w.record(history.Event{
+		Kind: history.Invoke, Client: u.c.Index, Node: -1, Op: history.Release, Call: call, Session: u.Name,
+		Name: h.req.Name, Token: h.token,
+	})
 	h.sendRelease(call, 0)
 }
 
@@ -441,7 +455,8 @@ func (h *unaryHold) sendRelease(call uint64, tries int) {
 	if !u.live() {
 		return
 	}
-	u.c.unary(u.gateway(), &lockv1.ReleaseRequest{SessionId: u.id, Name: h.req.Name, Token: h.token, RequestId: h.req.RequestId}, 3*second,
+	u.c.unary(u.gateway(), &lockv1.ReleaseRequest{SessionId: u.id, Name: h.req.Name, Token: h.token,
+		RequestId: h.req.RequestId}, 3*second,
 		func(resp any, f *lockv1.Failure) {
 			if !u.live() {
 				return
@@ -449,7 +464,10 @@ func (h *unaryHold) sendRelease(call uint64, tries int) {
 			if u.w.tracing() && f != nil {
 				u.w.note(u.c.p, fmt.Sprintf("call %d: release of token %d failed: %v", call, h.token, f))
 			}
-			ret := history.Event{Kind: history.Return, Client: u.c.Index, Node: -1, Op: history.Release, Call: call, Session: u.Name, Name: h.req.Name, Token: h.token}
+			ret := history.Event{
+				Kind: history.Return, Client: u.c.Index, Node: -1, Op: history.Release, Call: call, Session: u.Name,
+				Name: h.req.Name, Token: h.token,
+			}
 			switch cause := f.GetDetail().GetReason(); {
 			case f == nil:
 				ret.Outcome = history.OK
@@ -497,7 +515,9 @@ func (u *unarySession) close() {
 	}
 	id := u.id
 	call := u.w.newCall()
-	u.w.record(history.Event{Kind: history.Invoke, Client: u.c.Index, Node: -1, Op: history.CloseSession, Call: call, Session: u.Name})
+	u.w.record(history.Event{
+		Kind: history.Invoke, Client: u.c.Index, Node: -1, Op: history.CloseSession, Call: call, Session: u.Name,
+	})
 	u.end()
 	if id != "" {
 		u.sendClose(id, call, 0)
@@ -510,7 +530,10 @@ func (u *unarySession) sendClose(id string, call uint64, tries int) {
 			return
 		}
 		if f == nil {
-			u.w.record(history.Event{Kind: history.Return, Client: u.c.Index, Node: -1, Op: history.CloseSession, Call: call, Outcome: history.OK, Session: u.Name})
+			u.w.record(history.Event{
+				Kind: history.Return, Client: u.c.Index, Node: -1, Op: history.CloseSession, Call: call,
+				Outcome: history.OK, Session: u.Name,
+			})
 			return
 		}
 		if tries < 20 {

@@ -174,7 +174,8 @@ func (c *Client) describe(name string, then func([]*lockv1.Holder)) {
 // recordDescribe adds a Describe response to the history and checks it against the ledger of completed
 // acquires.
 func (c *Client) recordDescribe(call uint64, sentAt Time, name string, r *lockv1.DescribeResponse) {
-	c.w.record(history.Event{Kind: history.Return, Client: c.Index, Node: -1, Op: history.Describe, Call: call, Name: name, Outcome: history.OK,
+	c.w.record(history.Event{Kind: history.Return, Client: c.Index, Node: -1, Op: history.Describe, Call: call,
+		Name: name, Outcome: history.OK,
 		Waiters: int(r.Waiters), Holders: holdersOf(r.Holders)})
 	c.w.checkHolders(name, sentAt, r.Holders)
 }

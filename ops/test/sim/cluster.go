@@ -70,7 +70,8 @@ func (w *World) clusterStatus() string {
 			if !ok {
 				continue
 			}
-			s += fmt.Sprintf("; shard %d: %s term %d leader %d ready %v applied %d of %d", id, st.Role, st.Term, st.Leader, st.Ready, st.Applied, st.LastIndex)
+			s += fmt.Sprintf("; shard %d: %s term %d leader %d ready %v applied %d of %d",
+				id, st.Role, st.Term, st.Leader, st.Ready, st.Applied, st.LastIndex)
 		}
 	}
 	return s
@@ -122,7 +123,8 @@ func (w *World) hasDeadReplica(s *placementv1.Shard) bool {
 // 64th event.
 func (w *World) rehomed() bool {
 	l := w.leader(0)
-	return w.stats.Events%64 == 0 && l != nil && len(l.currentMap.Migrations) == 0 && len(placement.MisplacedNames(l.currentMap)) == 0
+	return w.stats.Events%64 == 0 && l != nil && len(l.currentMap.Migrations) == 0 &&
+		len(placement.MisplacedNames(l.currentMap)) == 0
 }
 
 // maxNameAttempts bounds the search for a name in a given shard, which may own only one isolated name.

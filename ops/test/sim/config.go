@@ -124,11 +124,15 @@ type Stats struct {
 }
 
 func (s *Stats) add(o *Stats) {
-	for _, f := range []struct{ a, b *uint64 }{{&s.Events, &o.Events}, {&s.Steps, &o.Steps}, {&s.Ops, &o.Ops}, {&s.Grants, &o.Grants},
-		{&s.Queued, &o.Queued}, {&s.Cancels, &o.Cancels}, {&s.Unary, &o.Unary}, {&s.KeepAlives, &o.KeepAlives}, {&s.Describes, &o.Describes},
+	for _, f := range []struct{ a, b *uint64 }{{&s.Events, &o.Events}, {&s.Steps, &o.Steps}, {&s.Ops, &o.Ops},
+		{&s.Grants, &o.Grants},
+		{&s.Queued, &o.Queued}, {&s.Cancels, &o.Cancels}, {&s.Unary, &o.Unary}, {&s.KeepAlives, &o.KeepAlives},
+		{&s.Describes, &o.Describes},
 		{&s.Lists, &o.Lists}, {&s.Forced, &o.Forced},
-		{&s.Writes, &o.Writes}, {&s.WritesRejected, &o.WritesRejected}, {&s.Snapshots, &o.Snapshots}, {&s.Installed, &o.Installed},
-		{&s.Transfers, &o.Transfers}, {&s.Stalls, &o.Stalls}, {&s.Stale, &o.Stale}, {&s.CorruptDisks, &o.CorruptDisks}, {&s.MapChanges, &o.MapChanges}, {&s.Replies, &o.Replies}, {&s.Operators, &o.Operators}} {
+		{&s.Writes, &o.Writes}, {&s.WritesRejected, &o.WritesRejected}, {&s.Snapshots, &o.Snapshots},
+		{&s.Installed, &o.Installed},
+		{&s.Transfers, &o.Transfers}, {&s.Stalls, &o.Stalls}, {&s.Stale, &o.Stale}, {&s.CorruptDisks, &o.CorruptDisks},
+		{&s.MapChanges, &o.MapChanges}, {&s.Replies, &o.Replies}, {&s.Operators, &o.Operators}} {
 		*f.a += *f.b
 	}
 	s.MaxFreeze, s.MaxLocalGrant = max(s.MaxFreeze, o.MaxFreeze), max(s.MaxLocalGrant, o.MaxLocalGrant)

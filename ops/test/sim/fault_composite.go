@@ -152,7 +152,8 @@ func (in *injector) expireMigratedWaiter(faultArgs) bool {
 		w.after(300*ms+w.upTo(300*ms), func() {
 			l := w.leader(shard.ID(from.Id))
 			if in.phase == nil || l == nil || l == w.leader(shard.ID(to.Id)) || !w.propose(placement.BeginMigration{
-				From: from.Id, To: to.Id, Names: selectName(name), Kind: placementv1.MigrationKind_MIGRATION_KIND_ISOLATE,
+				From: from.Id, To: to.Id, Names: selectName(name),
+				Kind:   placementv1.MigrationKind_MIGRATION_KIND_ISOLATE,
 				Reason: "injected by simulator", Actor: "simadmin", StartedUnixMS: uint64(w.procs[0].wallMS())}, nil) {
 				return
 			}

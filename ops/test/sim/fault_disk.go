@@ -77,7 +77,8 @@ func (in *injector) randomCorruption(n *node) func([]logstore.ReplicaState) stri
 		// yet.
 		var used []*logstore.ReplicaState
 		for i := range states {
-			if s := &states[i]; s.Base.Snapshot != "" && placement.ReplicaByID(placement.ShardByID(n.storedMap, uint32(s.Shard)), s.Replica) != nil {
+			if s := &states[i]; s.Base.Snapshot != "" &&
+				placement.ReplicaByID(placement.ShardByID(n.storedMap, uint32(s.Shard)), s.Replica) != nil {
 				used = append(used, s)
 			}
 		}

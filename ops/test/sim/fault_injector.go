@@ -130,7 +130,8 @@ func (in *injector) heal() {
 		}
 	}
 	for _, n := range w.nodes {
-		n.disk.stalled, n.disk.low, n.disk.full, n.disk.extra, n.disk.failing, n.disk.corrupt = false, false, false, 0, false, nil
+		n.disk.stalled, n.disk.low, n.disk.full, n.disk.extra, n.disk.failing, n.disk.corrupt = false, false, false, 0,
+			false, nil
 		n.crashIn = 0
 		n.disk.unstall()
 	}

@@ -60,7 +60,9 @@ func (in *injector) tryMoveReplica() bool {
 			return false
 		}
 	}
-	return in.w.propose(placement.BeginMove{Shard: s.Id, Leave: []uint64{r.Id}, Join: []uint64{to.Id}, Actor: "simadmin", Reason: "injected by simulator"}, nil)
+	return in.w.propose(placement.BeginMove{
+		Shard: s.Id, Leave: []uint64{r.Id}, Join: []uint64{to.Id}, Actor: "simadmin", Reason: "injected by simulator",
+	}, nil)
 }
 
 func (in *injector) setNodeState(n *node, s placementv1.NodeState) {
@@ -123,13 +125,17 @@ func (in *injector) replaceNode(f faultArgs) bool {
 	f.node.crash(false)
 	f.node.dead = true
 	in.w.after(in.w.upTo(20*second), func() { in.w.addNode(f.node.p.region) })
-	in.w.after(in.w.upTo(60*second), func() { in.setNodeState(f.node, placementv1.NodeState_NODE_STATE_DECOMMISSIONING) })
+	in.w.after(in.w.upTo(60*second), func() {
+		in.setNodeState(f.node, placementv1.NodeState_NODE_STATE_DECOMMISSIONING)
+	})
 	return true
 }
 
 // pauseBalancer pauses automatic balancing and resumes it later.
 func (in *injector) pauseBalancer(f faultArgs) bool {
-	in.proposeWithRetry(0, placement.UpdateBalance{PausedBy: new("simadmin"), PauseReason: new("injected by simulator")})
+	in.proposeWithRetry(0, placement.UpdateBalance{
+		PausedBy: new("simadmin"), PauseReason: new("injected by simulator"),
+	})
 	in.undoAfter(f.duration, func() { in.proposeWithRetry(0, placement.UpdateBalance{PausedBy: new("")}) })
 	return true
 }

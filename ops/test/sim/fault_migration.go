@@ -28,7 +28,9 @@ func (in *injector) startMigration(f faultArgs) bool {
 		return false
 	}
 	from := pick(w, candidates)
-	c := placement.BeginMigration{From: from.Id, Reason: "injected by simulator", Actor: "simadmin", StartedUnixMS: uint64(w.procs[0].wallMS())}
+	c := placement.BeginMigration{
+		From: from.Id, Reason: "injected by simulator", Actor: "simadmin", StartedUnixMS: uint64(w.procs[0].wallMS()),
+	}
 	if f.kind == FaultIsolate {
 		name := w.randomName().name
 		i := slices.IndexFunc(candidates, func(s *placementv1.Shard) bool { return shard.ID(s.Id) == w.shardOf(name) })
@@ -38,7 +40,9 @@ func (in *injector) startMigration(f faultArgs) bool {
 		from = candidates[i]
 		c.From, c.Kind, c.Names = from.Id, placementv1.MigrationKind_MIGRATION_KIND_ISOLATE, selectName(name)
 	}
-	others := slices.DeleteFunc(candidates, func(s *placementv1.Shard) bool { return s == from || s.Region != from.Region })
+	others := slices.DeleteFunc(candidates, func(s *placementv1.Shard) bool {
+		return s == from || s.Region != from.Region
+	})
 	atLimit := len(w.lockShards()) >= w.cfg.Shards*w.cfg.Regions+maxExtraShards
 	switch f.kind {
 	case FaultSplit:
@@ -47,7 +51,8 @@ func (in *injector) startMigration(f faultArgs) bool {
 		if len(others) == 0 {
 			return false
 		}
-		c.Kind, c.Names, c.To = placementv1.MigrationKind_MIGRATION_KIND_MERGE, placement.Selectors(from), pick(w, others).Id
+		c.Kind, c.Names, c.To = placementv1.MigrationKind_MIGRATION_KIND_MERGE, placement.Selectors(from),
+			pick(w, others).Id
 		return w.propose(c, nil)
 	}
 	switch l := w.leader(shard.ID(c.From)); {
@@ -65,7 +70,8 @@ func (in *injector) startMigration(f faultArgs) bool {
 func (in *injector) cancelMigration(faultArgs) bool {
 	m := in.w.maps.newest
 	return len(m.Migrations) > 0 &&
-		in.w.propose(placement.CancelOperator{Operator: pick(in.w, m.Migrations).Id, Reason: "injected by simulator"}, nil)
+		in.w.propose(placement.CancelOperator{Operator: pick(in.w, m.Migrations).Id, Reason: "injected by simulator"},
+			nil)
 }
 
 // selectName returns the selectors that isolate one name.

@@ -158,7 +158,9 @@ var faultTable = [numFaults]struct {
 	FaultNoMetaQuorum:         {"region partition without meta quorum", needsRegions, (*injector).breakMetaQuorum},
 	FaultLossyWAN:             {"lossy inter-region link", needsRegions, (*injector).degradeWAN},
 	FaultPin:                  {"region pin change", needsRegions, (*injector).changePin},
-	FaultPinFailover:          {"driver failover after a region pin change", needsRegions, (*injector).changePinAndFailOver},
+	FaultPinFailover: {
+		"driver failover after a region pin change", needsRegions, (*injector).changePinAndFailOver,
+	},
 	FaultNewRegion:            {"new region", needsRegions, (*injector).addRegion},
 	FaultMigratedWaiterExpiry: {"source expiry of a migrated waiter", needsDriver, (*injector).expireMigratedWaiter},
 	FaultIdleAcquire:          {"acquire in an idle registration", needsNothing, (*injector).idleAcquire},

@@ -142,7 +142,8 @@ func (g *gateway) step() {
 func (g *gateway) finishStep() {
 	clear(g.batch)
 	g.w.stats.Steps++
-	g.w.mix(1<<63 ^ uint64(g.idx)<<56 ^ uint64(len(g.out.Nodes))<<40 ^ uint64(len(g.out.Streams))<<20 ^ uint64(len(g.out.Results)))
+	g.w.mix(1<<63 ^ uint64(g.idx)<<56 ^ uint64(len(g.out.Nodes))<<40 ^ uint64(len(g.out.Streams))<<20 ^ uint64(
+		len(g.out.Results)))
 	g.dispatch()
 	g.out.Reset()
 	if at, ok := g.core.Next(); ok {
@@ -311,7 +312,9 @@ func (g *gateway) respond(a *gwcore.CallResult) {
 // running, it returns all nodes, which stand in for the configured seeds.
 func (g *gateway) mapSources() []*node {
 	m := g.w.maps.of[g.generation]
-	all := slices.DeleteFunc(slices.Clone(g.w.nodes), func(n *node) bool { return placement.NodeByID(m, uint64(n.id)) == nil })
+	all := slices.DeleteFunc(slices.Clone(g.w.nodes), func(n *node) bool {
+		return placement.NodeByID(m, uint64(n.id)) == nil
+	})
 	if !slices.ContainsFunc(all, (*node).running) {
 		all = slices.Clone(g.w.nodes)
 	}

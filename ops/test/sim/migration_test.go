@@ -83,8 +83,14 @@ func TestMigrationsPreserveHoldsAndWaits(t *testing.T) {
 		{Kind: placementv1.MigrationKind_MIGRATION_KIND_MERGE, From: 1, To: 2},
 		{Kind: placementv1.MigrationKind_MIGRATION_KIND_MERGE, From: 2, To: 3},
 		{Kind: placementv1.MigrationKind_MIGRATION_KIND_MERGE, From: 3, To: 1},
-		{Kind: placementv1.MigrationKind_MIGRATION_KIND_ISOLATE, From: 1, Names: []shard.Selector{{Prefix: name, HashFirst: h, HashLast: h}}},
-		{Kind: placementv1.MigrationKind_MIGRATION_KIND_SPLIT, From: 1, Names: []shard.Selector{{HashFirst: 1 << 63, HashLast: 1<<64 - 1, Excluded: []string{name}}}},
+		{
+			Kind: placementv1.MigrationKind_MIGRATION_KIND_ISOLATE, From: 1,
+			Names: []shard.Selector{{Prefix: name, HashFirst: h, HashLast: h}},
+		},
+		{
+			Kind: placementv1.MigrationKind_MIGRATION_KIND_SPLIT, From: 1,
+			Names: []shard.Selector{{HashFirst: 1 << 63, HashLast: 1<<64 - 1, Excluded: []string{name}}},
+		},
 	} {
 		if c.Names == nil {
 			c.Names = all(c.From)
@@ -92,7 +98,9 @@ func TestMigrationsPreserveHoldsAndWaits(t *testing.T) {
 		c.Actor, c.BootstrapNode = "simadmin", uint64(w.leader(shard.ID(c.From)).id)
 		begun := w.maps.newest.NextOperatorId
 		w.faults.proposeWithRetry(0, c)
-		if !w.Until(60*second, func() bool { return w.maps.newest.NextOperatorId > begun && len(w.maps.newest.Migrations) == 0 }) {
+		if !w.Until(60*second, func() bool {
+			return w.maps.newest.NextOperatorId > begun && len(w.maps.newest.Migrations) == 0
+		}) {
 			t.Fatalf("migration %d: %s; %v", i, w.final.pendingPlacement(), w.problems)
 		}
 	}
@@ -106,12 +114,14 @@ func TestMigrationsPreserveHoldsAndWaits(t *testing.T) {
 			waiter := order[1][i]
 			g.Release()
 			if !w.Until(second, func() bool { return waiter.State == Held }) || waiter.Token <= g.Token {
-				t.Fatalf("%s: after token %d, the next waiter has state %d and token %d; want Held with a greater token", g.Req.Name, g.Token, waiter.State, waiter.Token)
+				t.Fatalf("%s: after token %d, the next waiter has state %d and token %d; want Held with a "+
+					"greater token", g.Req.Name, g.Token, waiter.State, waiter.Token)
 			}
 		}
 	}
 	if w.stats.MaxFreeze > 300*ms || w.stats.Spans[shard.SpanPurged] < 10 {
-		t.Errorf("got %d spans migrated and a longest freeze of %v, want at least 10 and at most 300ms", w.stats.Spans[shard.SpanPurged], w.stats.MaxFreeze)
+		t.Errorf("got %d spans migrated and a longest freeze of %v, want at least 10 and at most 300ms",
+			w.stats.Spans[shard.SpanPurged], w.stats.MaxFreeze)
 	}
 	end(t, w)
 }

@@ -173,7 +173,9 @@ func (l *loop) step() {
 func (l *loop) finishStep() {
 	n, in, out := l.n, l.spare, &l.out
 	n.w.stats.Steps++
-	n.w.mix(uint64(n.idx)<<56 ^ uint64(len(out.Messages))<<40 ^ uint64(len(out.Appends))<<24 ^ uint64(len(out.Replies))<<8 ^ uint64(len(out.Logs)))
+	n.w.mix(uint64(n.idx)<<56 ^ uint64(len(out.Messages))<<40 ^ uint64(len(out.Appends))<<24 ^
+		uint64(len(out.Replies))<<
+			8 ^ uint64(len(out.Logs)))
 	stage := -1
 	if n.crashIn > 0 {
 		if n.crashIn--; n.crashIn == 0 {
@@ -337,7 +339,9 @@ func (l *loop) sample() {
 		}
 		if at%32 == 0 && at > 0 && !l.n.w.cfg.NoHistory {
 			_, hash, _ := l.w.Hash(id)
-			l.n.w.record(history.Event{Kind: history.Applied, Client: -1, Node: l.n.idx, Shard: uint32(id), Index: at, Hash: hash})
+			l.n.w.record(history.Event{
+				Kind: history.Applied, Client: -1, Node: l.n.idx, Shard: uint32(id), Index: at, Hash: hash,
+			})
 		}
 	}
 }
@@ -382,7 +386,8 @@ func (n *node) deliver(b *raftBatch) {
 		l := n.loopOf(b.msgs[i].Shard)
 		l.in.Messages = append(l.in.Messages, b.msgs[i])
 		if len(l.in.Messages) == maxInboxMessages {
-			n.w.violate("liveness", fmt.Sprintf("%d messages are queued for one step of node %d", maxInboxMessages, n.id))
+			n.w.violate("liveness", fmt.Sprintf("%d messages are queued for one step of node %d",
+				maxInboxMessages, n.id))
 		}
 		l.wake()
 	}

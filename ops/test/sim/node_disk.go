@@ -222,7 +222,9 @@ func (t *snapTransfer) done(err error) {
 	}
 	t.from.p.whenAwake(false, func() {
 		l := t.from.loopOf(t.m.Shard)
-		l.in.SnapshotsSent = append(l.in.SnapshotsSent, worker.SnapshotSent{Shard: t.m.Shard, Replica: t.m.Msg.GetTo(), Err: err})
+		l.in.SnapshotsSent = append(l.in.SnapshotsSent, worker.SnapshotSent{
+			Shard: t.m.Shard, Replica: t.m.Msg.GetTo(), Err: err,
+		})
 		l.wake()
 	})
 }
@@ -300,7 +302,8 @@ func (t *snapTransfer) receive() {
 	m := t.m
 	m.SnapshotFile = name
 	if m.Restored, m.RestoredMap, err = lifecycle.Restore(lifecycleEnv{n}, m.Shard, name); err != nil {
-		w.violate("snapshot", fmt.Sprintf("node %d shard %d cannot restore a received snapshot: %v", n.id, m.Shard, err))
+		w.violate("snapshot", fmt.Sprintf("node %d shard %d cannot restore a received snapshot: %v",
+			n.id, m.Shard, err))
 		return
 	}
 	w.stats.Installed++

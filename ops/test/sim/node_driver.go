@@ -139,7 +139,9 @@ func (d *driver) execute(e executor.Effect) {
 	case e.Propose != nil:
 		d.n.propose(e.Propose, func(p worker.MapProposed) { done(nil, p.Err) })
 	case e.SetMembers != nil:
-		q := &nodev1.SetMembersRequest{Shard: e.SetMembers.Shard, Members: e.SetMembers.Members, Configuration: e.SetMembers.Configuration}
+		q := &nodev1.SetMembersRequest{
+			Shard: e.SetMembers.Shard, Members: e.SetMembers.Members, Configuration: e.SetMembers.Configuration,
+		}
 		d.call(e.SetMembers.Node, done, func(to *node, respond responder) {
 			id := to.registerCall(func(v any) { respond(peerrpc.SetMembersResponse(q, v.(worker.MembersSet))) })
 			in := to.inbox(shard.ID(q.Shard))
@@ -155,7 +157,9 @@ func (d *driver) execute(e executor.Effect) {
 	case e.DriveMigration != nil:
 		m := e.DriveMigration.Migration
 		d.call(e.DriveMigration.Node, done, func(to *node, respond responder) {
-			id := to.registerCall(func(v any) { respond(peerrpc.DriveMigrationResponse(m, v.(worker.MigrationProgress))) })
+			id := to.registerCall(func(v any) {
+				respond(peerrpc.DriveMigrationResponse(m, v.(worker.MigrationProgress)))
+			})
 			in := to.inbox(shard.ID(m.FromShard))
 			in.DriveMigration = append(in.DriveMigration, peerrpc.DriveMigrationInput(id, m))
 		})
@@ -186,11 +190,18 @@ type loadReport struct {
 }
 
 func (n *node) loadReport() *loadReport {
-	condition := lifecycle.Condition{Draining: n.draining, Removed: placement.NodeByID(n.currentMap, uint64(n.id)) == nil}
+	condition := lifecycle.Condition{
+		Draining: n.draining, Removed: placement.NodeByID(n.currentMap, uint64(n.id)) == nil,
+	}
 	if n.disk.pendingFor() > diskStallThreshold {
 		condition.DiskStall = "sync"
 	}
-	r := &loadReport{Report: load.Report{Node: uint64(n.id), Process: n.p.inc, Clock: n.p.local() - n.started + 1, MapGeneration: n.currentMap.Generation, NotReady: condition.Ineligible()}}
+	r := &loadReport{
+		Report: load.Report{
+			Node: uint64(n.id), Process: n.p.inc, Clock: n.p.local() - n.started + 1,
+			MapGeneration: n.currentMap.Generation, NotReady: condition.Ineligible(),
+		},
+	}
 	for _, l := range n.loops {
 		r.replicas += uint32(len(l.w.Shards()))
 		l.w.AddLoad(&r.Report)

@@ -28,8 +28,9 @@ func (n *node) acceptExchange(c *conn) (endpoint, *rejection) {
 		return nil, &rejection{&lockv1.Failure{Code: int32(codes.Unavailable), Message: "this node is stopping"}}
 	}
 	n.lastStream++
-	s := &nodeStream{n: n, c: c, id: n.lastStream, openedMS: n.uptimeMS(), heartbeatAt: n.p.local() + exchange.HeartbeatInterval,
-		outbox: exchange.NewOutbox(func() uint64 { return n.currentMap.Generation })}
+	s := &nodeStream{n: n, c: c, id: n.lastStream, openedMS: n.uptimeMS(),
+		heartbeatAt: n.p.local() + exchange.HeartbeatInterval,
+		outbox:      exchange.NewOutbox(func() uint64 { return n.currentMap.Generation })}
 	n.streams = append(n.streams, s)
 	s.outbox.PutLeaders(n.leaders.Hints())
 	s.flush(false)

@@ -15,7 +15,9 @@ import (
 )
 
 func (w *World) nodeInfo(idx, region int) placement.NodeInfo {
-	i := placement.NodeInfo{Name: fmt.Sprintf("n%d", idx+1), Address: fmt.Sprintf("127.0.0.1:%d", 7000+idx), Region: regionNames[region]}
+	i := placement.NodeInfo{
+		Name: fmt.Sprintf("n%d", idx+1), Address: fmt.Sprintf("127.0.0.1:%d", 7000+idx), Region: regionNames[region],
+	}
 	if w.cfg.Zones > 0 {
 		i.Zone = fmt.Sprintf("zone%d", min(idx-region*w.cfg.Nodes/w.cfg.Regions, w.cfg.Zones-1))
 	}
@@ -68,7 +70,8 @@ func (n *node) start() error {
 	}
 	limits := w.cfg.Limits
 	limits.SpanNames = w.cfg.SpanNames
-	workers, err := eventloop.NewWorkers(worker.Config{Node: n.id, Replicas: replicas, Snapshots: w.cfg.Snapshots, Limits: limits}, w.cfg.Workers)
+	workers, err := eventloop.NewWorkers(worker.Config{Node: n.id, Replicas: replicas, Snapshots: w.cfg.Snapshots,
+		Limits: limits}, w.cfg.Workers)
 	if err != nil {
 		return err
 	}
@@ -76,7 +79,9 @@ func (n *node) start() error {
 	n.pending, n.steps, n.leaders = map[uint64]func(any){}, peerrpc.NewStepRouter(n.id), exchange.NewLeaders(replicas)
 	n.setMap(lifecycle.StartupMap(n.storedMap, replicas))
 	for _, wk := range workers {
-		n.loops = append(n.loops, &loop{n: n, w: wk, in: new(worker.Input), spare: new(worker.Input), inc: n.p.inc, seen: map[shard.ID]uint64{}})
+		n.loops = append(n.loops, &loop{
+			n: n, w: wk, in: new(worker.Input), spare: new(worker.Input), inc: n.p.inc, seen: map[shard.ID]uint64{},
+		})
 	}
 	n.started, n.ticker.Last, n.pauses = n.p.local(), worker.Time(n.p.local()), eventloop.PauseDetector{}
 	n.pauses.Observe(n.ticker.Last)
@@ -225,7 +230,8 @@ func (n *node) join() {
 			if !l.running() {
 				return
 			}
-			l.propose(placement.AddNode{Nonce: n.nonce, Name: i.Name, Address: i.Address, Region: i.Region, Zone: i.Zone}, func(p worker.MapProposed) {
+			l.propose(placement.AddNode{Nonce: n.nonce, Name: i.Name, Address: i.Address, Region: i.Region,
+				Zone: i.Zone}, func(p worker.MapProposed) {
 				if p.Err == nil {
 					w.transmit(l.p, n.p, 0, func() { n.joined(p.Map) })
 				}

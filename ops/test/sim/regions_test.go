@@ -46,14 +46,17 @@ func TestPartitionedRegionServesLocalNames(t *testing.T) {
 		}
 		for i := range 25 {
 			for region, c := range []*Client{eu, us} {
-				if g := w.Lock(c.Session, exclusive(fmt.Sprintf("%s/%d", regionNames[region], i), 0), second); g.State != Held {
-					t.Fatalf("meta quorum %v: at %v, region %s did not grant a local lock", meta, w.Now(), regionNames[region])
+				if g := w.Lock(c.Session, exclusive(fmt.Sprintf("%s/%d", regionNames[region], i), 0),
+					second); g.State != Held {
+					t.Fatalf("meta quorum %v: at %v, region %s did not grant a local lock",
+						meta, w.Now(), regionNames[region])
 				}
 			}
 			w.Run(2 * second)
 		}
 		if far.Protected() || next.State != Held {
-			t.Errorf("meta quorum %v: got remote hold protected %v and waiter state %d, want false and Held", meta, far.Protected(), next.State)
+			t.Errorf("meta quorum %v: got remote hold protected %v and waiter state %d, want false and Held",
+				meta, far.Protected(), next.State)
 		}
 		if !near.Protected() {
 			t.Errorf("meta quorum %v: a local hold was lost: %v", meta, near.Lost)
@@ -75,7 +78,9 @@ func TestRehomingPreservesHoldsAndWaits(t *testing.T) {
 		do   func(w *World)
 	}{
 		{"no fault", func(*World) {}},
-		{"balancer paused", func(w *World) { w.faults.proposeWithRetry(0, placement.UpdateBalance{PausedBy: new("simadmin")}) }},
+		{"balancer paused", func(w *World) {
+			w.faults.proposeWithRetry(0, placement.UpdateBalance{PausedBy: new("simadmin")})
+		}},
 		{"driver crashes", func(w *World) {
 			for i := range 4 {
 				w.after(Time(i)*2500*ms, func() {
@@ -91,7 +96,8 @@ func TestRehomingPreservesHoldsAndWaits(t *testing.T) {
 		var held, next, last []*Grant
 		for k := range 12 {
 			for i, list := range []*[]*Grant{&held, &next, &last} {
-				*list = append(*list, w.Lock(w.AddClientIn((k+i)%2).Open(20*second), exclusive(fmt.Sprint("job/", k), Wait), second))
+				*list = append(*list, w.Lock(w.AddClientIn((k+i)%2).Open(20*second), exclusive(fmt.Sprint("job/", k),
+					Wait), second))
 			}
 		}
 		fault.do(w)
@@ -115,7 +121,8 @@ func TestRehomingPreservesHoldsAndWaits(t *testing.T) {
 				waiter := order[1][i]
 				g.Release()
 				if !w.Until(2*second, func() bool { return waiter.State == Held }) || waiter.Token <= g.Token {
-					t.Fatalf("%s: %s: after token %d, the next waiter has state %d and token %d; want Held with a greater token", fault.name, g.Req.Name, g.Token, waiter.State, waiter.Token)
+					t.Fatalf("%s: %s: after token %d, the next waiter has state %d and token %d; want Held with a "+
+						"greater token", fault.name, g.Req.Name, g.Token, waiter.State, waiter.Token)
 				}
 			}
 		}
@@ -138,7 +145,8 @@ func TestNewRegion(t *testing.T) {
 	w.awaitRehomed(t, 120*second)
 	s := placement.ShardByID(w.maps.newest, uint32(w.shardOf("job/1")))
 	if s.Region != "us" || len(s.Replicas) != 3 || !g.Protected() {
-		t.Errorf("got shard %d in %s with %d replicas, protected %v; want us, 3 replicas, true", s.Id, s.Region, len(s.Replicas), g.Protected())
+		t.Errorf("got shard %d in %s with %d replicas, protected %v; want us, 3 replicas, true",
+			s.Id, s.Region, len(s.Replicas), g.Protected())
 	}
 	for _, r := range s.Replicas {
 		if n := placement.NodeByID(w.maps.newest, r.Node); n.Region != "us" || !placement.Active(n) {

@@ -110,7 +110,8 @@ func (w *World) Holders(c *Client, name string, d Time) []history.Holder {
 	seen := false
 	w.Until(d, func() bool {
 		for ; from < len(w.history); from++ {
-			if e := &w.history[from]; e.Kind == history.Return && e.Op == history.Describe && e.Client == c.Index && e.Name == name {
+			if e := &w.history[from]; e.Kind == history.Return && e.Op == history.Describe && e.Client == c.Index &&
+				e.Name == name {
 				found, seen = e.Holders, true
 			}
 		}

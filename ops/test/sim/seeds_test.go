@@ -78,7 +78,8 @@ func failSeed(t *testing.T, seed uint64, r Result) {
 	if again.Hash != r.Hash {
 		same = "NONDETERMINISTIC: the rerun differed"
 	}
-	t.Fatalf("seed %d: %v\nreplay (%s): go test ./ops/test/sim -count=1 -run TestSeeds -args -replay %d -trace\nlast events:\n%s", seed, r.Problems[0], same, seed, last)
+	t.Fatalf("seed %d: %v\nreplay (%s): go test ./ops/test/sim -count=1 -run TestSeeds -args -replay %d "+
+		"-trace\nlast events:\n%s", seed, r.Problems[0], same, seed, last)
 }
 
 func TestSeeds(t *testing.T) {
@@ -124,17 +125,24 @@ func TestSeeds(t *testing.T) {
 		}
 		if time.Since(lastReport) > time.Minute {
 			lastReport = time.Now()
-			fmt.Printf("sim: %d of %d seeds from %d, %v simulated\n", seed-first+1, n, first, virtual.Round(time.Second))
+			fmt.Printf("sim: %d of %d seeds from %d, %v simulated\n",
+				seed-first+1, n, first, virtual.Round(time.Second))
 		}
 	}
 	took := time.Since(began)
-	fmt.Printf("sim: %d seeds from %d: %v simulated in %v (%.0f times real time), %d events (%.0f a second), %d operations, %d grants, %d describes, %d writes (%d rejected)\n",
-		ran, first, virtual.Round(time.Second), took.Round(time.Millisecond), virtual.Seconds()/took.Seconds(), sum.Events, float64(sum.Events)/took.Seconds(),
+	fmt.Printf("sim: %d seeds from %d: %v simulated in %v (%.0f times real time), %d events (%.0f a second), %d "+
+		"operations, %d grants, %d describes, %d writes (%d rejected)\n",
+		ran, first, virtual.Round(time.Second), took.Round(time.Millisecond), virtual.Seconds()/took.Seconds(),
+		sum.Events, float64(sum.Events)/took.Seconds(),
 		sum.Ops, sum.Grants, sum.Describes, sum.Writes, sum.WritesRejected)
-	fmt.Printf("sim: %d snapshots, %d installed, %d transfers, %d operators, %d process pauses, %d stale frames, %d corrupt disks detected; failed acquires by outcome %v; lost holds by reason %v\n",
-		sum.Snapshots, sum.Installed, sum.Transfers, sum.Operators, sum.Stalls, sum.Stale, sum.CorruptDisks, sum.Failed, sum.LostBy)
-	fmt.Printf("sim: %d migration spans purged, %d unfrozen, %d imported, %d rejected; longest fault-free freeze %v; slowest local grant in a partitioned region %v\n",
-		sum.Spans[shard.SpanPurged], sum.Spans[shard.SpanUnfrozen], sum.Spans[shard.SpanImported], sum.Spans[shard.SpanRejected], sum.MaxFreeze, sum.MaxLocalGrant)
+	fmt.Printf("sim: %d snapshots, %d installed, %d transfers, %d operators, %d process pauses, %d stale frames, %d "+
+		"corrupt disks detected; failed acquires by outcome %v; lost holds by reason %v\n",
+		sum.Snapshots, sum.Installed, sum.Transfers, sum.Operators, sum.Stalls, sum.Stale, sum.CorruptDisks, sum.Failed,
+		sum.LostBy)
+	fmt.Printf("sim: %d migration spans purged, %d unfrozen, %d imported, %d rejected; longest fault-free freeze "+
+		"%v; slowest local grant in a partitioned region %v\n",
+		sum.Spans[shard.SpanPurged], sum.Spans[shard.SpanUnfrozen], sum.Spans[shard.SpanImported],
+		sum.Spans[shard.SpanRejected], sum.MaxFreeze, sum.MaxLocalGrant)
 	var b strings.Builder
 	for f := range numFaults {
 		fmt.Fprintf(&b, "; %s %d in %d seeds", f, sum.Faults[f], with[f])

@@ -18,7 +18,9 @@ func Swarm(seed uint64) Config {
 		}
 		return limit * r.Float64()
 	}
-	c := Config{Seed: seed, Nodes: 3, Workers: 1 + r.IntN(2), Shards: 1 + r.IntN(4), Embedded: chance(0.4), Encode: chance(0.1)}
+	c := Config{
+		Seed: seed, Nodes: 3, Workers: 1 + r.IntN(2), Shards: 1 + r.IntN(4), Embedded: chance(0.4), Encode: chance(0.1),
+	}
 	if chance(0.4) {
 		c.Nodes = 5
 	}
@@ -69,14 +71,18 @@ func Swarm(seed uint64) Config {
 		c.Snapshots.KeepBytes = 1 + r.Int64N(5000)
 	}
 	if chance(0.1) {
-		c.Limits = worker.Limits{PendingCommands: 8 + r.IntN(50), InflightEntries: 1 + r.IntN(8), BatchCommands: 1 + r.IntN(16), ExpirePerEntry: 1 + r.IntN(4)}
+		c.Limits = worker.Limits{
+			PendingCommands: 8 + r.IntN(50), InflightEntries: 1 + r.IntN(8), BatchCommands: 1 + r.IntN(16),
+			ExpirePerEntry: 1 + r.IntN(4),
+		}
 		// Keep enough commands in flight for the workload. A permanently overloaded shard correctly keeps
 		// rejecting requests, which would fail the liveness checks (seed 90009594).
 		minInFlight := 4
 		if c.Latency+c.Jitter > 10*ms {
 			minInFlight = 16
 		}
-		c.Limits.BatchCommands = max(c.Limits.BatchCommands, (minInFlight+c.Limits.InflightEntries-1)/c.Limits.InflightEntries)
+		c.Limits.BatchCommands = max(c.Limits.BatchCommands,
+			(minInFlight+c.Limits.InflightEntries-1)/c.Limits.InflightEntries)
 	}
 	c.Load = swarmLoad(r, &c)
 	c.Faults = swarmFaults(r)
@@ -167,7 +173,9 @@ func swarmRegions(r *rand.Rand, c *Config) {
 		s.Weights[f] = r.Float64()
 	}
 	s.Weights[FaultPin], s.Weights[FaultNewRegion] = 1+2*r.Float64(), 0.1
-	for _, f := range []Fault{FaultDuringFreeze, FaultPausedBalance, FaultSplit, FaultMerge, FaultIsolate, FaultCancelMigration} {
+	for _, f := range []Fault{
+		FaultDuringFreeze, FaultPausedBalance, FaultSplit, FaultMerge, FaultIsolate, FaultCancelMigration,
+	} {
 		s.Weights[f] = max(0, r.Float64()-0.4)
 	}
 	for range 6 {
@@ -201,7 +209,10 @@ func swarmLoad(r *rand.Rand, c *Config) *Load {
 }
 
 func swarmFaults(r *rand.Rand) *FaultMix {
-	s := &FaultMix{Length: 120 * second, Interval: 300*ms + Time(r.Int64N(int64(8*second))), MaxDuration: second + Time(r.Int64N(int64(30*second)))}
+	s := &FaultMix{
+		Length: 120 * second, Interval: 300*ms + Time(r.Int64N(int64(8*second))),
+		MaxDuration: second + Time(r.Int64N(int64(30*second))),
+	}
 	if r.IntN(10) == 0 {
 		s.Interval = hour // practically no faults
 	}
@@ -216,7 +227,10 @@ func swarmFaults(r *rand.Rand) *FaultMix {
 	if r.IntN(6) == 0 {
 		clear(s.Weights[:])
 		s.Interval, s.MaxDuration = 500*ms+Time(r.Int64N(int64(2*second))), second+Time(r.Int64N(int64(5*second)))
-		for _, f := range []Fault{FaultLeaderChangeAtExpiry, FaultInheritedExpiry, FaultIsolatedHolder, FaultTransferThenCrash, FaultLateAcquire} {
+		for _, f := range []Fault{
+			FaultLeaderChangeAtExpiry, FaultInheritedExpiry, FaultIsolatedHolder, FaultTransferThenCrash,
+			FaultLateAcquire,
+		} {
 			s.Weights[f] = r.Float64()
 		}
 		s.Weights[r.IntN(int(numBasicFaults))] += 0.3

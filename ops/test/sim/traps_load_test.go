@@ -12,8 +12,9 @@ import (
 // leader crashes right afterwards and a follower missed them (trap T20).
 func TestMapOutlivesItsLeader(t *testing.T) {
 	for seed := range uint64(6) {
-		w := scenario(t, Config{Seed: 200 + seed, Shards: 4, Clients: 6, Snapshots: worker.SnapshotPolicy{Entries: 30, KeepEntries: 2},
-			Load: &Load{OpInterval: 300 * ms, HoldFor: 100 * ms, TTLs: []Time{5 * second}}})
+		w := scenario(t, Config{Seed: 200 + seed, Shards: 4, Clients: 6,
+			Snapshots: worker.SnapshotPolicy{Entries: 30, KeepEntries: 2},
+			Load:      &Load{OpInterval: 300 * ms, HoldFor: 100 * ms, TTLs: []Time{5 * second}}})
 		for _, c := range w.Clients {
 			c.runWorkload(w.cfg.Load)
 		}
@@ -23,7 +24,9 @@ func TestMapOutlivesItsLeader(t *testing.T) {
 			w.Crash(follower)
 			for k := range 20 {
 				before := w.stats.MapChanges
-				if !w.faults.changeMap(faultArgs{}) || !w.Until(2*second, func() bool { return w.stats.MapChanges > before }) {
+				if !w.faults.changeMap(faultArgs{}) || !w.Until(2*second, func() bool {
+					return w.stats.MapChanges > before
+				}) {
 					t.Fatalf("seed %d, round %d: change %d was not acknowledged", seed, round, k)
 				}
 			}
@@ -45,7 +48,10 @@ func TestMapOutlivesItsLeader(t *testing.T) {
 // TestSchedulingDelayCausesNoElections delays event loop steps by up to 150 ms, more than a Raft tick.
 // Leaders and holds must be unaffected (trap T15).
 func TestSchedulingDelayCausesNoElections(t *testing.T) {
-	w := scenario(t, Config{Seed: 210, Shards: 16, Clients: 20, Workers: 2, Load: &Load{OpInterval: 200 * ms, HoldFor: 100 * ms, TTLs: []Time{10 * second}}})
+	w := scenario(t, Config{
+		Seed: 210, Shards: 16, Clients: 20, Workers: 2,
+		Load: &Load{OpInterval: 200 * ms, HoldFor: 100 * ms, TTLs: []Time{10 * second}},
+	})
 	for _, c := range w.Clients {
 		c.runWorkload(w.cfg.Load)
 	}

@@ -46,7 +46,8 @@ func TestOneWayCuts(t *testing.T) {
 		before := w.term(1)
 		w.Run(60 * second)
 		if after := w.term(1); after > before+1 {
-			t.Errorf("links %v cut (0 is the old leader, node %d): the term grew from %d to %d in a minute", cut, l, before, after)
+			t.Errorf("links %v cut (0 is the old leader, node %d): the term grew from %d to %d in a minute",
+				cut, l, before, after)
 		}
 		for _, f := range heal {
 			f()
@@ -71,7 +72,8 @@ func TestReturningNode(t *testing.T) {
 		heal()
 		w.Run(10 * second)
 		if w.Leader(1) != l || w.term(1) != before {
-			t.Fatalf("seed %d: after node %d rejoined, got leader %d in term %d, want %d in term %d", seed, follower, w.Leader(1), w.term(1), l, before)
+			t.Fatalf("seed %d: after node %d rejoined, got leader %d in term %d, want %d in term %d",
+				seed, follower, w.Leader(1), w.term(1), l, before)
 		}
 		heal = w.Cut(w.Node(follower))
 		w.Run(30 * second)
@@ -102,7 +104,8 @@ func TestReleaseIsRetried(t *testing.T) {
 		w.Run(8 * second)
 		heal()
 		if !w.Until(25*second, func() bool { return next.State == Held && g.State == Done }) {
-			t.Fatalf("%s: got holder state %d and waiter state %d after 33 s, want Done and Held", kind, g.State, next.State)
+			t.Fatalf("%s: got holder state %d and waiter state %d after 33 s, want Done and Held",
+				kind, g.State, next.State)
 		}
 		end(t, w)
 	}
@@ -202,7 +205,9 @@ func TestLeaseClocks(t *testing.T) {
 // interrupts service for no longer than an election (trap T19).
 func TestTransferToIneligibleNode(t *testing.T) {
 	for _, up := range []bool{false, true} {
-		w := scenario(t, Config{Seed: 130, Snapshots: worker.SnapshotPolicy{Entries: 30, KeepEntries: 5}, SnapshotTime: 5 * second})
+		w := scenario(t, Config{
+			Seed: 130, Snapshots: worker.SnapshotPolicy{Entries: 30, KeepEntries: 5}, SnapshotTime: 5 * second,
+		})
 		s := w.AddClient().Open(30 * second)
 		l := w.Leader(1)
 		ineligible := l%3 + 1

@@ -72,7 +72,8 @@ func (s *script) lock(name string) *lockv1.HoldRef {
 
 func (s *script) release(h *lockv1.HoldRef) {
 	s.t.Helper()
-	if invoke[lockv1.ReleaseResponse](s, &lockv1.ReleaseRequest{SessionId: s.token, Name: h.Name, Token: h.Token}) == nil {
+	if invoke[lockv1.ReleaseResponse](s, &lockv1.ReleaseRequest{SessionId: s.token, Name: h.Name, Token: h.Token}) ==
+		nil {
 		s.t.Fatalf("Release %s: %v", h.Name, s.failure)
 	}
 }
@@ -105,8 +106,9 @@ func (s *script) expectHeld(name string, want bool) {
 
 // merge starts migrating all names of one shard to another.
 func (w *World) merge(from, to shard.ID) {
-	w.faults.proposeWithRetry(0, placement.BeginMigration{Kind: placementv1.MigrationKind_MIGRATION_KIND_MERGE, From: uint32(from),
-		To: uint32(to), Actor: "test", Names: placement.Selectors(placement.ShardByID(w.maps.newest, uint32(from)))})
+	w.faults.proposeWithRetry(0, placement.BeginMigration{Kind: placementv1.MigrationKind_MIGRATION_KIND_MERGE,
+		From: uint32(from),
+		To:   uint32(to), Actor: "test", Names: placement.Selectors(placement.ShardByID(w.maps.newest, uint32(from)))})
 }
 
 func (w *World) expectMerged(t *testing.T, id shard.ID) {
@@ -138,7 +140,8 @@ func TestUnaryLocalSessionIgnoresOtherRegion(t *testing.T) {
 		local := func(s *script, call string) {
 			t.Helper()
 			if s.failure != nil || s.latency > roundTrip/2 {
-				t.Errorf("region down %v: %s took %v (remote call: %v): %v", down, call, s.latency, roundTrip, s.failure)
+				t.Errorf("region down %v: %s took %v (remote call: %v): %v",
+					down, call, s.latency, roundTrip, s.failure)
 			}
 		}
 		local(s, "OpenSession")

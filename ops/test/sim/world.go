@@ -82,7 +82,8 @@ func (p Problem) String() string { return fmt.Sprintf("%v: %s: %s", p.At, p.Prom
 // New builds a world and starts its processes. It panics if cfg does not describe a valid cluster.
 func New(cfg Config) *World {
 	cfg.setDefaults()
-	w := &World{cfg: cfg, rng: rand.New(rand.NewPCG(cfg.Seed, 0x6d6f7274697365)), hash: 14695981039346656037, store: map[string]uint64{}, ledger: ledger{}, maps: mapsSeen{of: map[uint64]*placementv1.Map{}},
+	w := &World{cfg: cfg, rng: rand.New(rand.NewPCG(cfg.Seed, 0x6d6f7274697365)), hash: 14695981039346656037,
+		store: map[string]uint64{}, ledger: ledger{}, maps: mapsSeen{of: map[uint64]*placementv1.Map{}},
 		byID: map[worker.NodeID]*node{}}
 	w.faults = &injector{w: w, proposalGen: map[worker.NodeID]int{}, dropStepResults: map[shard.ID]bool{}}
 	w.final = &finalChecker{w: w}

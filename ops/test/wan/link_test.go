@@ -18,12 +18,17 @@ func TestLinkSchedule(t *testing.T) {
 		sent  []sent
 		count Stats
 	}{
-		"delay":    {Link{Delay: 40 * time.Millisecond}, []sent{{0, 0, 0, 40 * ms}, {ms, 0.9, 0.9, 41 * ms}}, Stats{}},
-		"in order": {Link{Jitter: 10 * time.Millisecond}, []sent{{0, 0, 0.5, 5 * ms}, {ms, 0, 0, 5 * ms}, {7 * ms, 0, 0, 7 * ms}}, Stats{}},
-		"reorder":  {Link{Jitter: 10 * time.Millisecond, Reorder: true}, []sent{{0, 0, 0.5, 5 * ms}, {ms, 0, 0, ms}}, Stats{}},
-		"loss":     {Link{Loss: 0.25}, []sent{{0, 0.2, 0, -1}, {0, 0.25, 0, 0}, {0, 0.9, 0, 0}}, Stats{Lost: 1}},
-		"cut":      {Link{Cut: true}, []sent{{0, 0.9, 0, -1}}, Stats{Lost: 1}},
-		"queue":    {Link{Queue: 2}, []sent{{0, 0, 0, 0}, {0, 0, 0, 0}, {0, 0, 0, -1}}, Stats{Overflowed: 1}},
+		"delay": {Link{Delay: 40 * time.Millisecond}, []sent{{0, 0, 0, 40 * ms}, {ms, 0.9, 0.9, 41 * ms}}, Stats{}},
+		"in order": {
+			Link{Jitter: 10 * time.Millisecond}, []sent{{0, 0, 0.5, 5 * ms}, {ms, 0, 0, 5 * ms},
+				{7 * ms, 0, 0, 7 * ms}}, Stats{},
+		},
+		"reorder": {
+			Link{Jitter: 10 * time.Millisecond, Reorder: true}, []sent{{0, 0, 0.5, 5 * ms}, {ms, 0, 0, ms}}, Stats{},
+		},
+		"loss":  {Link{Loss: 0.25}, []sent{{0, 0.2, 0, -1}, {0, 0.25, 0, 0}, {0, 0.9, 0, 0}}, Stats{Lost: 1}},
+		"cut":   {Link{Cut: true}, []sent{{0, 0.9, 0, -1}}, Stats{Lost: 1}},
+		"queue": {Link{Queue: 2}, []sent{{0, 0, 0, 0}, {0, 0, 0, 0}, {0, 0, 0, -1}}, Stats{Overflowed: 1}},
 	} {
 		w := linkState{Link: c.Link}
 		for i, s := range c.sent {

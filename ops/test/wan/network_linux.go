@@ -47,7 +47,8 @@ func (r *Region) addr(host int) string {
 // New creates one region per argument, with that many hosts. Links have no delay until Set is called.
 func New(hosts ...int) (*Network, error) {
 	if len(hosts) == 0 || len(hosts) > maxRegions || slices.Min(hosts) < 1 || slices.Max(hosts) > maxHosts {
-		return nil, fmt.Errorf("invalid host counts %v: want 1 to %d regions with 1 to %d hosts each", hosts, maxRegions, maxHosts)
+		return nil, fmt.Errorf("invalid host counts %v: want 1 to %d regions with 1 to %d hosts each",
+			hosts, maxRegions, maxHosts)
 	}
 	if err := netns.Sweep(); err != nil {
 		return nil, err
@@ -103,7 +104,8 @@ func (r *Region) open(all []*Region) (err error) {
 		return err
 	}
 	var local netns.Namespace
-	if err := errors.Join(r.Namespace.Connect(local, port), local.IP("addr add "+testAddr+"/24 dev "+port)); err != nil {
+	if err := errors.Join(r.Namespace.Connect(local, port),
+		local.IP("addr add "+testAddr+"/24 dev "+port)); err != nil {
 		return err
 	}
 	if err := r.Namespace.Do(func() (err error) {

@@ -134,7 +134,8 @@ func (r *relay) accept(p *packet, at int64) bool {
 
 // wake arms the writer's timer for an absolute monotonic time.
 func (r *relay) wake(at int64) {
-	if err := unix.TimerfdSettime(r.timerFD, unix.TFD_TIMER_ABSTIME, &unix.ItimerSpec{Value: unix.NsecToTimespec(at)}, nil); err != nil {
+	if err := unix.TimerfdSettime(r.timerFD, unix.TFD_TIMER_ABSTIME, &unix.ItimerSpec{Value: unix.NsecToTimespec(at)},
+		nil); err != nil {
 		panic(err) // unreachable with an open descriptor and a valid time
 	}
 }

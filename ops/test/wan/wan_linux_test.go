@@ -128,14 +128,16 @@ func TestRoundTrip(t *testing.T) {
 		t.Fatalf("got %d replies, want 400", len(rtts))
 	}
 	slices.Sort(rtts)
-	t.Logf("figure: configured RTT %v: min %v, p50 %v, p99 %v; %v of CPU per datagram, including the endpoints", 2*oneWay,
+	t.Logf("figure: configured RTT %v: min %v, p50 %v, p99 %v; %v of CPU per datagram, including the endpoints",
+		2*oneWay,
 		rtts[0], rtts[200], rtts[396], used/800)
 	// Check the minimum: machine load delays some packets, but an imprecise relay delays all.
 	if off := rtts[0] - 2*oneWay; off < 0 || *long && off > time.Millisecond {
 		t.Errorf("the minimum RTT is off by %v", off)
 	}
 	for _, near := range []*Region{nil, n.Regions[1]} {
-		if rtts, _ := ping(t, dial(t, near, "udp", at), 20, time.Millisecond, time.Second); len(rtts) != 20 || slices.Min(rtts) > oneWay {
+		if rtts, _ := ping(t, dial(t, near, "udp", at), 20, time.Millisecond, time.Second); len(rtts) != 20 ||
+			slices.Min(rtts) > oneWay {
 			t.Errorf("local RTTs are %v, want 20 without the link's delay", rtts)
 		}
 	}
@@ -191,7 +193,8 @@ func TestStreamThroughLoss(t *testing.T) {
 	if err != nil || !bytes.Equal(got, sent) {
 		t.Errorf("received %d of %d bytes: %v", len(got), len(sent), err)
 	}
-	t.Logf("figure: %d KiB in %v, packets there %+v, back %+v", len(got)>>10, time.Since(start).Round(time.Millisecond), n.Stats(b, a), n.Stats(a, b))
+	t.Logf("figure: %d KiB in %v, packets there %+v, back %+v", len(got)>>10, time.Since(start).Round(time.Millisecond),
+		n.Stats(b, a), n.Stats(a, b))
 	if n.Stats(b, a).Lost == 0 {
 		t.Error("the link dropped no packets")
 	}
@@ -214,7 +217,8 @@ func TestCut(t *testing.T) {
 	cut, local, relayed := replies(c), replies(dial(t, nil, "udp", at)), n.Stats(a, b).Relayed-before
 	n.Set(b, a, Link{Delay: time.Millisecond})
 	if back := replies(c); initial != 10 || cut != 0 || relayed != 10 || local != 10 || back != 10 {
-		t.Errorf("of 10 pings: %d replies before the cut; during it %d replies (want 0), %d requests relayed, %d local replies; %d replies after it", initial, cut, relayed, local, back)
+		t.Errorf("of 10 pings: %d replies before the cut; during it %d replies (want 0), %d requests relayed, %d "+
+			"local replies; %d replies after it", initial, cut, relayed, local, back)
 	}
 }
 

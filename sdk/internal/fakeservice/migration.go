@@ -62,7 +62,9 @@ func (m *Model) each(f func(h *Hold)) {
 // are unfrozen and on the same shard, other than to.
 func (m *Model) Freeze(names []string, to uint32, now Time) (started bool) {
 	t := &migration{names: names, from: m.shard(names[0]), to: to, remaining: map[*Session]Time{}}
-	if t.from == to || slices.ContainsFunc(names, func(n string) bool { return m.migrations[n] != nil || m.shard(n) != t.from }) {
+	if t.from == to || slices.ContainsFunc(names, func(n string) bool {
+		return m.migrations[n] != nil || m.shard(n) != t.from
+	}) {
 		return false
 	}
 	m.Tick(now)

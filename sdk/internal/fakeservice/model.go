@@ -90,7 +90,8 @@ type Model struct {
 
 // New returns a model with shards numbered from 1 that delivers its events through send.
 func New(shards uint32, send func(stream uint64, events ...*lockv1.SessionEvent)) *Model {
-	return &Model{Shards: shards, Send: send, sessions: map[string]*Session{}, streams: map[uint64]*Session{}, delayed: map[string]Time{}, next: 1000,
+	return &Model{Shards: shards, Send: send, sessions: map[string]*Session{}, streams: map[uint64]*Session{},
+		delayed: map[string]Time{}, next: 1000,
 		owners: map[string]uint32{}, migrations: map[string]*migration{}}
 }
 
@@ -128,11 +129,14 @@ func (m *Model) op(stream uint64, op *lockv1.SessionOp, now Time) {
 	switch o := op.Op.(type) {
 	case *lockv1.SessionOp_Open:
 		m.next++
-		s = &Session{ID: fmt.Sprintf("s_%d", m.next), Client: o.Open.Client, TTL: time.Duration(o.Open.GetTtlMs()) * time.Millisecond,
+		s = &Session{ID: fmt.Sprintf("s_%d", m.next), Client: o.Open.Client,
+			TTL:       time.Duration(o.Open.GetTtlMs()) * time.Millisecond,
 			streamGen: 1, stream: stream, regs: map[uint32]*registration{}, results: map[uint64]cachedResult{}}
 		m.sessions[s.ID], m.streams[stream] = s, s
 		m.order = append(m.order, s)
-		m.Send(stream, &lockv1.SessionEvent{Event: &lockv1.SessionEvent_Opened{Opened: &lockv1.OpenedEvent{SessionId: s.ID, TtlMs: o.Open.GetTtlMs()}}})
+		m.Send(stream, &lockv1.SessionEvent{
+			Event: &lockv1.SessionEvent_Opened{Opened: &lockv1.OpenedEvent{SessionId: s.ID, TtlMs: o.Open.GetTtlMs()}},
+		})
 	case *lockv1.SessionOp_Resume:
 		m.resume(stream, o.Resume, now)
 	case nil:
@@ -159,7 +163,9 @@ func (m *Model) resume(stream uint64, r *lockv1.ResumeOp, now Time) {
 	}
 	s.streamGen, s.stream = r.StreamGen, stream
 	m.streams[stream] = s
-	m.Send(stream, &lockv1.SessionEvent{Event: &lockv1.SessionEvent_Resumed{Resumed: &lockv1.ResumedEvent{TtlMs: uint64(s.TTL / time.Millisecond)}}})
+	m.Send(stream, &lockv1.SessionEvent{
+		Event: &lockv1.SessionEvent_Resumed{Resumed: &lockv1.ResumedEvent{TtlMs: uint64(s.TTL / time.Millisecond)}},
+	})
 }
 
 func (m *Model) sendFailed(stream uint64, code codes.Code, reason string) {
@@ -180,7 +186,9 @@ func (m *Model) sendInventory(s *Session, id uint32) {
 		return
 	}
 	r.attached = true
-	inv := &lockv1.InventoryEvent{Shard: id, Registration: r.number, Epoch: r.epoch, MovedToShards: m.movedToShards(s, id)}
+	inv := &lockv1.InventoryEvent{
+		Shard: id, Registration: r.number, Epoch: r.epoch, MovedToShards: m.movedToShards(s, id),
+	}
 	for _, h := range m.holds {
 		if h.Session == s && h.Shard == id && m.migrations[h.Name] == nil {
 			inv.Holds = append(inv.Holds, &lockv1.InventoryHold{Seq: h.Seq, Name: h.Name, Token: h.Token})
@@ -255,12 +263,17 @@ func (m *Model) sessionOp(s *Session, op *lockv1.SessionOp, now Time) {
 		m.register(s, m.shard(o.Cancel.Name), now)
 		m.cacheResult(s, o.Cancel.Seq, o.Cancel.Name, lockv1.EndReason_END_REASON_CANCELLED)
 		m.drop(s, o.Cancel.Seq, now)
-		m.Send(s.stream, &lockv1.SessionEvent{Event: &lockv1.SessionEvent_Cancelled{Cancelled: &lockv1.CancelledEvent{Seq: o.Cancel.Seq}}})
+		m.Send(s.stream, &lockv1.SessionEvent{
+			Event: &lockv1.SessionEvent_Cancelled{Cancelled: &lockv1.CancelledEvent{Seq: o.Cancel.Seq}},
+		})
 	case *lockv1.SessionOp_Release:
 		m.register(s, m.shard(o.Release.Name), now)
 		e := &lockv1.ReleasedEvent{Seq: o.Release.Seq}
 		if !m.drop(s, o.Release.Seq, now) && s.results[o.Release.Seq].cause != lockv1.EndReason_END_REASON_HOLD_ENDED {
-			e.Failure = &lockv1.Failure{Code: int32(codes.FailedPrecondition), Message: "not current", Detail: &lockv1.ErrorDetail{Reason: reason.TokenNotCurrent}}
+			e.Failure = &lockv1.Failure{
+				Code: int32(codes.FailedPrecondition), Message: "not current",
+				Detail: &lockv1.ErrorDetail{Reason: reason.TokenNotCurrent},
+			}
 		}
 		m.cacheResult(s, o.Release.Seq, o.Release.Name, lockv1.EndReason_END_REASON_HOLD_ENDED)
 		m.Send(s.stream, &lockv1.SessionEvent{Event: &lockv1.SessionEvent_Released{Released: e}})
@@ -320,8 +333,10 @@ func (m *Model) acquire(s *Session, a *lockv1.AcquireOp, now Time) {
 			return
 		}
 	}
-	w := &wait{Hold: Hold{Session: s, Shard: id, Reg: r.number, Seq: a.Seq, Name: a.Name, Mode: a.Mode, Permits: a.GetPermits(), Limit: a.GetLimit(),
-		delay: time.Duration(a.GetLockDelayMs()) * time.Millisecond}, until: now + time.Duration(a.GetWaitMs())*time.Millisecond}
+	w := &wait{Hold: Hold{Session: s, Shard: id, Reg: r.number, Seq: a.Seq, Name: a.Name, Mode: a.Mode,
+		Permits: a.GetPermits(), Limit: a.GetLimit(),
+		delay: time.Duration(a.GetLockDelayMs()) * time.Millisecond},
+		until: now + time.Duration(a.GetWaitMs())*time.Millisecond}
 	m.waits = append(m.waits, w)
 	m.grantWaiters(a.Name, now)
 	if !slices.Contains(m.waits, w) {
@@ -339,7 +354,9 @@ func (m *Model) acquire(s *Session, a *lockv1.AcquireOp, now Time) {
 func (m *Model) holders(name string) (list []*lockv1.Holder) {
 	for _, h := range m.holds {
 		if h.Name == name {
-			list = append(list, &lockv1.Holder{Client: h.Session.Client, Token: h.Token, Mode: h.Mode, Permits: max(h.Permits, 1)})
+			list = append(list, &lockv1.Holder{
+				Client: h.Session.Client, Token: h.Token, Mode: h.Mode, Permits: max(h.Permits, 1),
+			})
 		}
 	}
 	return list
@@ -360,13 +377,18 @@ func (m *Model) sendWaiting(w *wait) {
 			pos++
 		}
 	}
-	m.Send(w.Session.stream, &lockv1.SessionEvent{Event: &lockv1.SessionEvent_Waiting{Waiting: &lockv1.WaitingEvent{Seq: w.Seq, Position: uint64(pos),
-		Shard: w.Shard, Registration: w.Reg, Holders: m.holders(w.Name)}}})
+	m.Send(w.Session.stream,
+		&lockv1.SessionEvent{Event: &lockv1.SessionEvent_Waiting{Waiting: &lockv1.WaitingEvent{Seq: w.Seq,
+			Position: uint64(pos),
+			Shard:    w.Shard, Registration: w.Reg, Holders: m.holders(w.Name)}}})
 }
 
 func (m *Model) sendGranted(h *Hold, r *registration, now Time) {
-	m.Send(h.Session.stream, &lockv1.SessionEvent{Event: &lockv1.SessionEvent_Granted{Granted: &lockv1.GrantedEvent{Seq: h.Seq, Token: h.Token,
-		LeaseMs: uint64(max(r.deadline-now, 0) / time.Millisecond), Shard: h.Shard, Registration: r.number, Epoch: r.epoch}}})
+	m.Send(h.Session.stream,
+		&lockv1.SessionEvent{Event: &lockv1.SessionEvent_Granted{Granted: &lockv1.GrantedEvent{Seq: h.Seq,
+			Token:   h.Token,
+			LeaseMs: uint64(max(r.deadline-now, 0) / time.Millisecond), Shard: h.Shard, Registration: r.number,
+			Epoch: r.epoch}}})
 }
 
 // compatible reports whether w can be granted alongside the current holders.
@@ -445,7 +467,9 @@ func (m *Model) endRegistration(s *Session, id uint32, cause lockv1.LostReason, 
 			delete(s.results, seq)
 		}
 	}
-	m.waits = slices.DeleteFunc(m.waits, func(w *wait) bool { return w.Session == s && w.Shard == id && !m.markDeadIfFrozen(&w.Hold) })
+	m.waits = slices.DeleteFunc(m.waits, func(w *wait) bool {
+		return w.Session == s && w.Shard == id && !m.markDeadIfFrozen(&w.Hold)
+	})
 	var gone []*Hold
 	m.holds = slices.DeleteFunc(m.holds, func(h *Hold) bool {
 		if h.Session == s && h.Shard == id && !m.markDeadIfFrozen(h) {
@@ -454,8 +478,9 @@ func (m *Model) endRegistration(s *Session, id uint32, cause lockv1.LostReason, 
 		}
 		return false
 	})
-	m.Send(s.stream, &lockv1.SessionEvent{Event: &lockv1.SessionEvent_RegistrationEnded{RegistrationEnded: &lockv1.RegistrationEndedEvent{
-		Shard: id, Registration: r.number, Reason: cause, MovedToShards: movedTo}}})
+	m.Send(s.stream,
+		&lockv1.SessionEvent{Event: &lockv1.SessionEvent_RegistrationEnded{RegistrationEnded: &lockv1.RegistrationEndedEvent{
+			Shard: id, Registration: r.number, Reason: cause, MovedToShards: movedTo}}})
 	for _, h := range gone {
 		if h.delay > 0 && cause == lockv1.LostReason_LOST_REASON_EXPIRED {
 			m.delayed[h.Name] = now + h.delay
@@ -497,7 +522,11 @@ func (m *Model) Force(name string, now Time) {
 		lost := &lockv1.LostHold{Name: name, Token: h.Token, Seq: h.Seq, Reason: lockv1.LostReason_LOST_REASON_FORCED}
 		r.events = append(r.events, &lockv1.EpochEvent{Epoch: r.epoch, Kind: &lockv1.EpochEvent_Lost{Lost: lost}})
 		m.cacheResult(h.Session, h.Seq, name, lockv1.EndReason_END_REASON_HOLD_ENDED)
-		m.Send(h.Session.stream, &lockv1.SessionEvent{Event: &lockv1.SessionEvent_Lost{Lost: &lockv1.LostEvent{Shard: h.Shard, Registration: r.number, Epoch: r.epoch, Hold: lost}}})
+		m.Send(h.Session.stream, &lockv1.SessionEvent{
+			Event: &lockv1.SessionEvent_Lost{
+				Lost: &lockv1.LostEvent{Shard: h.Shard, Registration: r.number, Epoch: r.epoch, Hold: lost},
+			},
+		})
 		m.holds = slices.DeleteFunc(m.holds, func(x *Hold) bool { return x == h })
 	}
 	m.grantAllWaiters(now)

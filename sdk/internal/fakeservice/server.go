@@ -127,7 +127,9 @@ func (g *Gateway) Session(rpc grpc.BidiStreamingServer[lockv1.SessionRequest, lo
 	for {
 		select {
 		case e := <-out:
-			f := &lockv1.SessionResponse{ServerTimeMs: uint64(time.Since(s.start) / time.Millisecond), Events: []*lockv1.SessionEvent{e}}
+			f := &lockv1.SessionResponse{
+				ServerTimeMs: uint64(time.Since(s.start) / time.Millisecond), Events: []*lockv1.SessionEvent{e},
+			}
 			for len(out) > 0 && len(f.Events) < 1000 {
 				f.Events = append(f.Events, <-out)
 			}

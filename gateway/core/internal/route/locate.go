@@ -112,7 +112,9 @@ func (l *Locate) shouldQuery(node uint64) bool {
 // complete stops waiting for the shards that match or have left the map. If none remains, it finishes the search and
 // returns true.
 func (l *Locate) complete(match func(*Shard) bool) bool {
-	l.pending = slices.DeleteFunc(l.pending, func(id shard.ID) bool { return l.d.shards[id] == nil || match(l.d.shards[id]) })
+	l.pending = slices.DeleteFunc(l.pending, func(id shard.ID) bool {
+		return l.d.shards[id] == nil || match(l.d.shards[id])
+	})
 	if len(l.pending) == 0 {
 		l.Stop()
 		l.done()
@@ -139,11 +141,13 @@ func (q *locateQuery) OnResponse(resp *nodev1.Response) {
 		}
 		l.pending = slices.DeleteFunc(l.pending, func(id shard.ID) bool { return id == shard.ID(located.Shard) })
 	}
-	// The node sends a hint for each shard that it hosts but does not lead, so it has searched all its other shards. With
-	// a stale map the gateway cannot tell which shards the node still hosts.
+	// The node sends a hint for each shard that it hosts but does not lead, so it has searched all its other shards.
+	// With a stale map the gateway cannot tell which shards the node still hosts.
 	searched := func(s *Shard) bool {
 		return !staleMap && slices.Contains(s.Voters, q.to.ID) &&
-			!slices.ContainsFunc(result.LeaderHints, func(h *nodev1.LeaderHint) bool { return shard.ID(h.Shard) == s.ID })
+			!slices.ContainsFunc(result.LeaderHints, func(h *nodev1.LeaderHint) bool {
+				return shard.ID(h.Shard) == s.ID
+			})
 	}
 	if !l.complete(searched) {
 		l.scheduleRound()

@@ -114,8 +114,8 @@ func (s *Shard) onFrozen(r *Request, dest shard.ID) {
 	}
 }
 
-// delay adds r to the frozen queue. A migration to a remote shard takes longer, so the retry interval grows with the RTT
-// to the destination.
+// delay adds r to the frozen queue. A migration to a remote shard takes longer, so the retry interval grows with the
+// RTT to the destination.
 func (s *Shard) delay(r *Request) {
 	d, q := s.d, &s.frozen
 	r.delayed, q.requests = true, append(q.requests, r)
@@ -151,8 +151,8 @@ func (s *Shard) retryDelayed() {
 	}
 }
 
-// AssignmentObserver is an Owner that reacts when the map takes names from its request's shard without a migration. That
-// shard may be permanently lost, in which case it will never respond with MOVED.
+// AssignmentObserver is an Owner that reacts when the map takes names from its request's shard without a migration.
+// That shard may be permanently lost, in which case it will never respond with MOVED.
 type AssignmentObserver interface {
 	// OnAssignment calls s.Evict for the requests that may be affected.
 	OnAssignment(s *Shard)
@@ -167,8 +167,8 @@ func (s *Shard) notifyAssignment() {
 	}
 }
 
-// Evict reroutes r if the map assigns its name to a shard other than s, and reports whether it did. It may only be called
-// from OnAssignment. r need not be outstanding, but its owner must be a Rerouter.
+// Evict reroutes r if the map assigns its name to a shard other than s, and reports whether it did. It may only be
+// called from OnAssignment. r need not be outstanding, but its owner must be a Rerouter.
 func (s *Shard) Evict(r *Request) bool {
 	if id, ok := s.d.router.Route(r.Name); !ok || id == s.ID || r.Redirect.To != 0 && r.Redirect.To != s.ID {
 		return false

@@ -90,7 +90,8 @@ func (g *Group) Stop() {
 // InFlight reports whether an attempt has been sent and awaits its final response.
 func (r *Request) InFlight() bool { return r.node != nil }
 
-// Stop abandons the request, if it is outstanding, without notifying its owner. An attempt in flight may still be applied.
+// Stop abandons the request, if it is outstanding, without notifying its owner. An attempt in flight may still be
+// applied.
 func (r *Request) Stop() {
 	r.park()
 	if r.Shard == nil {

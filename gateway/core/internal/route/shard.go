@@ -70,8 +70,8 @@ func (s *Shard) Ready() bool { return !s.backoffTimer.Active() && s.Leader() != 
 // Connected reports whether the gateway has a stream to the shard's leader or to a quorum of its voters.
 func (s *Shard) Connected() bool { return s.Leader() != nil || 2*s.connectedVoters() > len(s.Voters) }
 
-// Skippable reports whether the shard owns no names yet and its only replica is unreachable. Fan-out queries skip such a
-// shard, because the map takes minutes to drop it if that replica is permanently lost.
+// Skippable reports whether the shard owns no names yet and its only replica is unreachable. Fan-out queries skip such
+// a shard, because the map takes minutes to drop it if that replica is permanently lost.
 func (s *Shard) Skippable() bool { return s.bootstrapping && s.connectedVoters() == 0 }
 
 func (s *Shard) connectedVoters() (n int) {
