@@ -163,7 +163,8 @@ func TestReleaseWithStaleRegistration(t *testing.T) {
 		rid := make([]byte, 16)
 		rid[15] = 4 // hexID(3)
 		resp := sh.apply(
-			&nodev1.Request{Op: &nodev1.Request_Acquire{Acquire: &nodev1.Acquire{Header: &nodev1.SessionHeader{Registration: sh.next},
+			&nodev1.Request{Op: &nodev1.Request_Acquire{Acquire: &nodev1.Acquire{Header: &nodev1.SessionHeader{
+				Registration: sh.next},
 				Id: &nodev1.AcquireId{RequestId: rid}, Name: "y", Mode: lockv1.Mode_MODE_EXCLUSIVE}}})
 		token := resp.GetAcquire().GetGranted().GetToken()
 		if token == 0 {

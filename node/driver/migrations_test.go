@@ -67,7 +67,8 @@ func TestManualMigrations(t *testing.T) {
 			t.Fatalf("after a minute the new shard is %v; %v", got, c.status(d))
 		}
 		if start(
-			&placementv1.StartMigrationRequest{Kind: &placementv1.StartMigrationRequest_Merge{Merge: &placementv1.MergeShards{FromShard: h.ToShard, ToShard: 1}}}); len(owns(1)) == 0 {
+			&placementv1.StartMigrationRequest{Kind: &placementv1.StartMigrationRequest_Merge{
+				Merge: &placementv1.MergeShards{FromShard: h.ToShard, ToShard: 1}}}); len(owns(1)) == 0 {
 			t.Fatal("the destination lost its names")
 		}
 		advance(10 * time.Second)

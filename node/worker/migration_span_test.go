@@ -90,7 +90,8 @@ func TestWhileFrozen(t *testing.T) {
 		}
 	}
 	inv := h.request(
-		&nodev1.Request{Op: &nodev1.Request_Inventory{Inventory: &nodev1.Inventory{Registration: h.c.reg}}}).GetInventory()
+		&nodev1.Request{Op: &nodev1.Request_Inventory{Inventory: &nodev1.Inventory{
+			Registration: h.c.reg}}}).GetInventory()
 	for _, x := range inv.GetHolds() {
 		if frozen(x.Name) {
 			t.Errorf("the inventory lists %s", x.Name)
@@ -374,7 +375,8 @@ func TestMigrationEventsRequireResync(t *testing.T) {
 			t.Errorf("%s: %v", when, last)
 		}
 		h.c.epoch = h.request(
-			&nodev1.Request{Op: &nodev1.Request_Inventory{Inventory: &nodev1.Inventory{Registration: h.c.reg}}}).GetInventory().GetEpoch()
+			&nodev1.Request{Op: &nodev1.Request_Inventory{Inventory: &nodev1.Inventory{
+				Registration: h.c.reg}}}).GetInventory().GetEpoch()
 	}
 	renew("at first", false)
 	h.freeze()

@@ -337,7 +337,8 @@ func TestLocate(t *testing.T) {
 		t.Fatalf("got %d locations and %d leader hints, want 1 and 6", found, hints)
 	}
 	inv := s.do(1, 1,
-		&nodev1.Request{Op: &nodev1.Request_Inventory{Inventory: &nodev1.Inventory{Registration: c.reg}}}).GetInventory()
+		&nodev1.Request{Op: &nodev1.Request_Inventory{Inventory: &nodev1.Inventory{
+			Registration: c.reg}}}).GetInventory()
 	if len(inv.GetHolds()) != 1 {
 		t.Fatalf("inventory %v", inv)
 	}
@@ -352,7 +353,8 @@ func TestLocate(t *testing.T) {
 	}
 	other := s.nameIn(2, 1)
 	if r := s.do(1, 1,
-		&nodev1.Request{Op: &nodev1.Request_Describe{Describe: &nodev1.Describe{Name: other}}}); r.GetFailure().GetDetail().GetReason() != reason.NotOwner {
+		&nodev1.Request{Op: &nodev1.Request_Describe{Describe: &nodev1.Describe{
+			Name: other}}}); r.GetFailure().GetDetail().GetReason() != reason.NotOwner {
 		t.Fatalf("describe of a foreign name: %v", r)
 	}
 }

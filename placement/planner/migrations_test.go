@@ -57,7 +57,8 @@ func TestHalve(t *testing.T) {
 
 // TestHotShard checks which load patterns on one shard cause a split, an isolation or no change.
 func TestHotShard(t *testing.T) {
-	const split, isolate = placementv1.MigrationKind_MIGRATION_KIND_SPLIT, placementv1.MigrationKind_MIGRATION_KIND_ISOLATE
+	const split, isolate = placementv1.MigrationKind_MIGRATION_KIND_SPLIT,
+		placementv1.MigrationKind_MIGRATION_KIND_ISOLATE
 	for _, c := range []struct {
 		name                 string
 		acquires, waits, one float64

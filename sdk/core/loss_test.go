@@ -20,8 +20,9 @@ func TestLossCarriesActorAndComment(t *testing.T) {
 		"renewal": {Event: &lockv1.SessionEvent_Renewed{Renewed: &lockv1.RenewedEvent{Number: 1,
 			Acks: []*lockv1.RenewAck{{Shard: 1, Registration: 7,
 				Epoch: 51, Events: []*lockv1.EpochEvent{{Epoch: 51, Kind: &lockv1.EpochEvent_Lost{Lost: hold}}}}}}}},
-		"revocation": {Event: &lockv1.SessionEvent_RegistrationEnded{RegistrationEnded: &lockv1.RegistrationEndedEvent{Shard: 1, Registration: 7,
-			Reason: lockv1.LostReason_LOST_REASON_REVOKED, Actor: "ops", Comment: "stuck"}}},
+		"revocation": {Event: &lockv1.SessionEvent_RegistrationEnded{
+			RegistrationEnded: &lockv1.RegistrationEndedEvent{Shard: 1, Registration: 7,
+				Reason: lockv1.LostReason_LOST_REASON_REVOKED, Actor: "ops", Comment: "stuck"}}},
 	} {
 		t.Run(source, func(t *testing.T) {
 			r := newHarness(t)
@@ -56,10 +57,11 @@ func TestSessionEndedInOneShard(t *testing.T) {
 	r.acquire("acquire 2")
 	r.out.Reset()
 	r.s.Frame(r.now, r.id,
-		&lockv1.SessionResponse{Events: []*lockv1.SessionEvent{{Event: &lockv1.SessionEvent_Ended{Ended: &lockv1.EndedEvent{Seq: 2,
-			Reason: lockv1.EndReason_END_REASON_REJECTED,
-			Failure: &lockv1.Failure{Code: 9, Message: "revoked",
-				Detail: &lockv1.ErrorDetail{Reason: reason.SessionEnded}}}}}}}, &r.out)
+		&lockv1.SessionResponse{Events: []*lockv1.SessionEvent{{Event: &lockv1.SessionEvent_Ended{
+			Ended: &lockv1.EndedEvent{Seq: 2,
+				Reason: lockv1.EndReason_END_REASON_REJECTED,
+				Failure: &lockv1.Failure{Code: 9, Message: "revoked",
+					Detail: &lockv1.ErrorDetail{Reason: reason.SessionEnded}}}}}}}, &r.out)
 	if !r.out.Closed || r.out.Failure.GetMessage() != "revoked" {
 		t.Fatalf("got effects %q, want the session to end", r.effects())
 	}

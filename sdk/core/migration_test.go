@@ -76,8 +76,9 @@ func TestHoldMigrates(t *testing.T) {
 			r.s.shards[1].inventoryPending, r.s.shards[1].requestedAt = true, second
 			r.event(inventoryEvent(1, 5, 62, nil, 1, 7))
 			r.checkLease(1, second+ttl, to)
-			r.event(&lockv1.SessionEvent{Event: &lockv1.SessionEvent_RegistrationEnded{RegistrationEnded: &lockv1.RegistrationEndedEvent{Shard: 1, Registration: 5,
-				Reason: lockv1.LostReason_LOST_REASON_IDLE, MovedToShards: []uint32{2}}}})
+			r.event(&lockv1.SessionEvent{Event: &lockv1.SessionEvent_RegistrationEnded{
+				RegistrationEnded: &lockv1.RegistrationEndedEvent{Shard: 1, Registration: 5,
+					Reason: lockv1.LostReason_LOST_REASON_IDLE, MovedToShards: []uint32{2}}}})
 			r.checkLease(1, second+ttl, to)
 		})
 	}
@@ -207,8 +208,9 @@ func TestDetachedHoldEndsWithItsLease(t *testing.T) {
 			r.s.shards[1].inventoryPending, r.s.shards[1].requestedAt = true, r.now
 			r.event(inventoryEvent(1, 5, 61, []uint32{2}))
 		} else {
-			r.event(&lockv1.SessionEvent{Event: &lockv1.SessionEvent_RegistrationEnded{RegistrationEnded: &lockv1.RegistrationEndedEvent{Shard: 1, Registration: 5,
-				Reason: lockv1.LostReason_LOST_REASON_EXPIRED, MovedToShards: []uint32{2}}}})
+			r.event(&lockv1.SessionEvent{Event: &lockv1.SessionEvent_RegistrationEnded{
+				RegistrationEnded: &lockv1.RegistrationEndedEvent{Shard: 1, Registration: 5,
+					Reason: lockv1.LostReason_LOST_REASON_EXPIRED, MovedToShards: []uint32{2}}}})
 		}
 		inventories, lost := 0, Time(0)
 		for lost == 0 && r.now < start+2*ttl {
@@ -245,8 +247,9 @@ func TestWaitMigrates(t *testing.T) {
 	r.now++
 	r.s.shards[1].inventoryPending, r.s.shards[1].requestedAt = true, r.now
 	r.event(inventoryEvent(1, 5, 61, []uint32{2}), "acquire 1")
-	r.event(&lockv1.SessionEvent{Event: &lockv1.SessionEvent_RegistrationEnded{RegistrationEnded: &lockv1.RegistrationEndedEvent{Shard: 1, Registration: 5,
-		Reason: lockv1.LostReason_LOST_REASON_IDLE, MovedToShards: []uint32{2}}}})
+	r.event(&lockv1.SessionEvent{Event: &lockv1.SessionEvent_RegistrationEnded{
+		RegistrationEnded: &lockv1.RegistrationEndedEvent{Shard: 1, Registration: 5,
+			Reason: lockv1.LostReason_LOST_REASON_IDLE, MovedToShards: []uint32{2}}}})
 	r.event(inventoryEvent(2, 6, 80, nil, 1, 0))
 	if a := r.s.bySeq[1]; a == nil || a.reg != (Registration{2, 6}) || a.due != 0 {
 		t.Fatalf("the wait is %+v", a)

@@ -19,7 +19,8 @@ func TestFatalErrorDisconnectsClients(t *testing.T) {
 		t.Fatal(err)
 	}
 	if err := stream.Send(
-		&lockv1.SessionRequest{Ops: []*lockv1.SessionOp{{Op: &lockv1.SessionOp_Open{Open: &lockv1.OpenOp{Client: "c"}}}}}); err != nil {
+		&lockv1.SessionRequest{Ops: []*lockv1.SessionOp{{Op: &lockv1.SessionOp_Open{Open: &lockv1.OpenOp{
+			Client: "c"}}}}}); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := stream.Recv(); err != nil {

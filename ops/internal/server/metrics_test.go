@@ -141,7 +141,8 @@ func described(t *testing.T, reg *prometheus.Registry) map[string]metric {
 	descs := make(chan *prometheus.Desc, 1000)
 	go func() { reg.Describe(descs); close(descs) }()
 	form := regexp.MustCompile(
-		`^Desc\{fqName: "([^"]*)", help: ("(?:[^"\\]|\\.)*"), (?:unit: "[^"]*", )?constLabels: \{(.*)\}, variableLabels: \{(.*)\}\}$`)
+		`^Desc\{fqName: "([^"]*)", help: ("(?:[^"\\]|\\.)*"), (?:unit: "[^"]*", )?constLabels: \{(.*)\},` +
+			` variableLabels: \{(.*)\}\}$`)
 	out := map[string]metric{}
 	for d := range descs {
 		m := form.FindStringSubmatch(d.String())

@@ -479,8 +479,9 @@ func (m *Model) endRegistration(s *Session, id uint32, cause lockv1.LostReason, 
 		return false
 	})
 	m.Send(s.stream,
-		&lockv1.SessionEvent{Event: &lockv1.SessionEvent_RegistrationEnded{RegistrationEnded: &lockv1.RegistrationEndedEvent{
-			Shard: id, Registration: r.number, Reason: cause, MovedToShards: movedTo}}})
+		&lockv1.SessionEvent{Event: &lockv1.SessionEvent_RegistrationEnded{
+			RegistrationEnded: &lockv1.RegistrationEndedEvent{
+				Shard: id, Registration: r.number, Reason: cause, MovedToShards: movedTo}}})
 	for _, h := range gone {
 		if h.delay > 0 && cause == lockv1.LostReason_LOST_REASON_EXPIRED {
 			m.delayed[h.Name] = now + h.delay
