@@ -124,7 +124,7 @@ func New(cfg Config) http.Handler {
 func plain(w http.ResponseWriter, code int, text string) {
 	w.Header().Set("Content-Type", "text/plain; charset=utf-8")
 	w.WriteHeader(code)
-	io.WriteString(w, text+"\n")
+	_, _ = io.WriteString(w, text+"\n")
 }
 
 func (h *handler) call(w http.ResponseWriter, r *http.Request) {
@@ -201,7 +201,7 @@ func writeJSON(w http.ResponseWriter, code int, v any) {
 	w.Header().Set("Content-Length", strconv.Itoa(len(b)))
 	w.Header().Set("Cache-Control", "no-store")
 	w.WriteHeader(code)
-	w.Write(b)
+	_, _ = w.Write(b)
 }
 
 // errorBody is the body of every rejection.

@@ -32,7 +32,7 @@ func (a *app) prompt(cmd *cobra.Command, question, flag string) (string, error) 
 		return "", usagef("rerun with "+flag, "%s requires confirmation, but standard input is not a terminal",
 			cmd.CommandPath())
 	}
-	a.Err.Write([]byte(question))
+	_, _ = a.Err.Write([]byte(question))
 	reply := make(chan string, 1)
 	go func() { // a terminal read cannot be cancelled
 		line, _ := bufio.NewReader(a.In).ReadString('\n')
@@ -44,7 +44,7 @@ func (a *app) prompt(cmd *cobra.Command, question, flag string) (string, error) 
 			return s, nil
 		case s := <-a.Signals:
 			if code := signalExitCode(s); code != 0 {
-				a.Err.Write([]byte("\n")) // terminate the prompt's line
+				_, _ = a.Err.Write([]byte("\n")) // terminate the prompt's line
 				return "", &Error{Kind: Interrupted, Code: code, Err: errNotConfirmed}
 			}
 		}

@@ -278,7 +278,7 @@ func (a *app) releaseAndClose(src lockSource, held heldLock, ttl time.Duration) 
 	closed := make(chan error, 1)
 	go func() { closed <- src.close(ctx) }() // like Release, it may outlast ctx
 	select {
-	case <-closed:
+	case <-closed: //nolint:errcheck // a session that fails to close expires
 	case <-ctx.Done(): // the session expires instead
 	}
 }

@@ -127,7 +127,7 @@ func Run(lease Lease, cmd *exec.Cmd, o Options) (Result, error) {
 	if err != nil {
 		return Result{}, fmt.Errorf("cannot track the command: becoming a child subreaper: %w", err)
 	}
-	defer setSubreaper(false)
+	defer func() { _ = setSubreaper(false) }()
 	// The guard starts first, so it receives every group signal that the witness sees before the command exists.
 	if r.guard, err = startGuard(cmd); err != nil {
 		return Result{}, fmt.Errorf("starting the guard process: %w", err)

@@ -6,6 +6,8 @@ linters:
   default: none
   enable: [errcheck, govet, ineffassign, lll, staticcheck, unused]
   settings:
+    errcheck:
+      exclude-functions: ["(*database/sql.Tx).Rollback", "(*github.com/cespare/xxhash/v2.Digest).Write"]
     lll:
       line-length: 120
       tab-width: 4

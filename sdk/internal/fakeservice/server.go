@@ -142,7 +142,7 @@ func (g *Gateway) Session(rpc grpc.BidiStreamingServer[lockv1.SessionRequest, lo
 			if e.GetClosed() != nil || e.GetFailed() != nil {
 				return nil
 			}
-		case <-ended:
+		case <-ended: //nolint:errcheck // the stream ends either way
 			return nil
 		case <-rpc.Context().Done():
 			return rpc.Context().Err()
