@@ -19,7 +19,7 @@ import (
 	"github.com/mortise-lock/mortise/gateway/core"
 	"github.com/mortise-lock/mortise/gateway/httpjson"
 	"github.com/mortise-lock/mortise/gateway/internal/grpcapi"
-	"github.com/mortise-lock/mortise/gateway/sessionid"
+	"github.com/mortise-lock/mortise/gateway/sessiontoken"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/promhttp"
@@ -142,7 +142,7 @@ func New(cfg Config) (*Gateway, error) {
 	}
 	g.ctx, g.cancel = context.WithCancel(context.Background())
 	g.core = core.New(core.Config{
-		Tokens: sessionid.New(cfg.ClusterKey),
+		Tokens: sessiontoken.New(cfg.ClusterKey),
 		Random: secureRandom(),
 		Limits: cfg.Limits,
 		Region: cfg.Region,

@@ -6,7 +6,7 @@ import (
 	"fmt"
 	"strings"
 
-	"github.com/mortise-lock/mortise/gateway/sessionid"
+	"github.com/mortise-lock/mortise/gateway/sessiontoken"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"github.com/mortise-lock/mortise/shard"
 	"github.com/spf13/cobra"
@@ -139,7 +139,7 @@ session ls' or 'mortise lock show', or a session token (s_...) from the HTTP API
 // errors.
 func parseSessionID(text string) (string, error) {
 	if strings.HasPrefix(text, "s_") {
-		id, err := sessionid.Public(text)
+		id, err := sessiontoken.Public(text)
 		if err != nil {
 			return "", usagef("mortise session ls", "invalid session token: %v", err)
 		}

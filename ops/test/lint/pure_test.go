@@ -38,7 +38,7 @@ var pure = []string{
 // each other.
 var contracts = []string{
 	"node/logstore",
-	"gateway/sessionid",
+	"gateway/sessiontoken",
 }
 
 // impureSymbols maps the symbols that pure packages must not use to the alternative.

@@ -5,7 +5,7 @@ import (
 	"math/rand/v2"
 	"time"
 
-	"github.com/mortise-lock/mortise/gateway/sessionid"
+	"github.com/mortise-lock/mortise/gateway/sessiontoken"
 	"github.com/mortise-lock/mortise/node/worker"
 	"github.com/mortise-lock/mortise/ops/test/history"
 	"github.com/mortise-lock/mortise/placement"
@@ -42,7 +42,7 @@ type World struct {
 	downHosts  []*proc
 
 	initialMap *placementv1.Map
-	codec      *sessionid.Codec
+	codec      *sessiontoken.Codec
 	names      []lockName
 
 	lastCall  uint64
@@ -105,7 +105,7 @@ func New(cfg Config) *World {
 	w.initialMap = m
 	w.observeMap(m)
 	w.ownership = newOwnershipChecker(w, m)
-	w.codec = sessionid.New([]byte("a cluster key of the simulator"))
+	w.codec = sessiontoken.New([]byte("a cluster key of the simulator"))
 	for i := range cfg.Nodes {
 		n := w.newNode(w.regionOf(i))
 		n.id, n.storedMap = worker.NodeID(i+1), m

@@ -1,4 +1,4 @@
-package sessionid
+package sessiontoken
 
 import (
 	"errors"

@@ -1,4 +1,4 @@
-// Package sessionid issues and verifies session tokens. A token is signed, so any gateway of the cluster can verify
+// Package sessiontoken issues and verifies session tokens. A token is signed, so any gateway of the cluster can verify
 // it without contacting a node.
 //
 // Format: "s_" + base64url(payload || MAC), without padding.
@@ -12,7 +12,7 @@
 //
 // The key is derived from the cluster key for domain separation. A token is a bearer credential and must not be
 // logged.
-package sessionid
+package sessiontoken
 
 import (
 	"crypto/hmac"
