@@ -112,8 +112,8 @@ func explainWrongPort(addr string, err error) error {
 			"HTTP addresses", addr)
 }
 
-// initCluster always uses the same node. That node persists the plan and its progress, whereas a retry at another
-// node would plan a second cluster.
+// initCluster forwards every Init call to the same node. That node persists the initial placement map and the
+// bootstrap progress, whereas a retry at another node would start a second cluster.
 func (p adminProxy) initCluster(ctx context.Context, req *placementv1.InitRequest) (proto.Message, error) {
 	ctx, cancel := context.WithTimeout(ctx, initTimeout)
 	defer cancel()

@@ -39,7 +39,8 @@ func (t *callTable) remove(id core.CallID) {
 }
 
 func (t *callTable) deliver(a *core.CallResult) {
-	// Sending under mu guarantees that a handler sees the result after remove returns. The channel is buffered.
+	// Sending under mu means that once remove has returned, the result is either in the channel or never
+	// sent. The channel is buffered, so the send does not block.
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if ch := t.calls[a.Call]; ch != nil {
@@ -59,7 +60,7 @@ func (b backend) lockCall(
 		rand.Read(id[:]) // never fails
 		acquire.RequestId, in.GeneratedID = hex.EncodeToString(id[:]), true
 	}
-	req.ProtoReflect().SetUnknown(nil) // a waiting call would retain them for up to a day
+	req.ProtoReflect().SetUnknown(nil) // a waiting call would retain unknown fields for up to a day
 	result, err := b.runInLoop(ctx, in, proto.Size(req))
 	if status.Code(err) == codes.Canceled && ctx.Err() != nil {
 		err = status.FromContextError(ctx.Err()).Err()

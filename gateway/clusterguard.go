@@ -62,7 +62,8 @@ func (c clusterGuard) stream(srv any, ss grpc.ServerStream, info *grpc.StreamSer
 	if id != "" {
 		_ = ss.SetHeader(metadata.Pairs(lockv1.ClusterIDHeader, id)) // fails only if the client is gone
 	} else if info.FullMethod == lockv1.LockService_Session_FullMethodName {
-		// The header precedes the first frame, so the client would never learn its session's cluster.
+		// The cluster ID is not known yet. Headers cannot be sent later, so the client would never learn
+		// which cluster its session belongs to.
 		return errClusterUnknown
 	}
 	return h(srv, ss)

@@ -108,7 +108,7 @@ type Gateway struct {
 
 	disconnected chan struct{}
 
-	service api.Service   // shared by all edges
+	service api.Service   // shared by the gRPC and HTTP servers
 	lastID  atomic.Uint64 // allocates stream and call IDs
 	clients clientTable
 	calls   callTable
@@ -177,11 +177,17 @@ func New(cfg Config) (*Gateway, error) {
 	healthpb.RegisterHealthServer(g.server, g.health)
 	reflection.Register(g.server)
 	handler := httpjson.CheckHost(g.httpHandler(), g.HTTPAddr(), cfg.HTTPHosts)
-	g.http = &http.Server{Handler: handler, ReadHeaderTimeout: 10 * time.Second, ReadTimeout: 30 * time.Second,
-		WriteTimeout: 2 * time.Minute, IdleTimeout: 2 * time.Minute, // the longest wait is 30 s
-		ConnState:      httpConns.ConnState,
-		ErrorLog:       slog.NewLogLogger(g.log.With("from", "net/http").Handler(), slog.LevelWarn),
-		MaxHeaderBytes: 64 << 10, TLSConfig: cfg.TLS}
+	g.http = &http.Server{
+		Handler:           handler,
+		ReadHeaderTimeout: 10 * time.Second,
+		ReadTimeout:       30 * time.Second,
+		WriteTimeout:      2 * time.Minute, // an acquire over HTTP waits at most 30 s
+		IdleTimeout:       2 * time.Minute,
+		ConnState:         httpConns.ConnState,
+		ErrorLog:          slog.NewLogLogger(g.log.With("from", "net/http").Handler(), slog.LevelWarn),
+		MaxHeaderBytes:    64 << 10,
+		TLSConfig:         cfg.TLS,
+	}
 	return g, nil
 }
 
@@ -314,9 +320,9 @@ func (g *Gateway) Shutdown(ctx context.Context) error {
 // loopState is a snapshot of the core's statistics for other goroutines.
 type loopState struct {
 	core.Stats
-	shards, led int
-	routes      uint64
-	at          time.Time
+	shards, led    int
+	routingVersion uint64
+	at             time.Time
 }
 
 // dispatch executes the core's output. Only the loop calls it.
@@ -351,7 +357,7 @@ func (g *Gateway) dispatch(out *core.Output, now core.Time) {
 	if out.WantMap {
 		g.maps.refresh(out.MapAt)
 	}
-	if st := g.state.Load(); st.routes != g.core.RoutingVersion() || time.Since(st.at) > 200*time.Millisecond {
+	if st := g.state.Load(); st.routingVersion != g.core.RoutingVersion() || time.Since(st.at) > 200*time.Millisecond {
 		g.publish()
 	}
 }
@@ -361,7 +367,7 @@ func (g *Gateway) publish() {
 	ok, shards, led := g.core.Ready()
 	ok = ok && !g.hasWrongKey()
 	g.state.Store(&loopState{
-		Stats: g.core.Stats(), shards: shards, led: led, routes: g.core.RoutingVersion(), at: time.Now(),
+		Stats: g.core.Stats(), shards: shards, led: led, routingVersion: g.core.RoutingVersion(), at: time.Now(),
 	})
 	if g.ctx.Err() == nil && g.ready.Swap(ok) != ok {
 		s := healthpb.HealthCheckResponse_NOT_SERVING

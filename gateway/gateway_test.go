@@ -148,7 +148,8 @@ func start(t testing.TB) (*Gateway, *fakeNode) {
 	return startCluster(t, clusterA)
 }
 
-// startCluster is start with a given cluster ID. It returns once the gateway is ready.
+// startCluster runs a fake node and a gateway with the given cluster ID. It returns once the gateway is
+// ready.
 func startCluster(t testing.TB, clusterID string) (*Gateway, *fakeNode) {
 	t.Helper()
 	lis, err := net.Listen("tcp", "127.0.0.1:0")

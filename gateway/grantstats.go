@@ -41,7 +41,7 @@ type sentAcquire struct {
 type nodeReport struct {
 	lastSent core.Time
 	samples  []*nodev1.CallerSample
-	byPrefix map[string]*nodev1.CallerSample // by prefix
+	byPrefix map[string]*nodev1.CallerSample // index of samples
 }
 
 func newGrantStats() *grantStats {

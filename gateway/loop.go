@@ -27,7 +27,7 @@ type loop struct {
 	mu       sync.Mutex
 	hasSpace sync.Cond // signalled when the inbox was emptied or the loop ended
 	inbox    []core.Input
-	bytes    int // of the large inputs in inbox
+	bytes    int // total size of the inputs in inbox that exceed smallInputBytes
 	closed   bool
 	wake     chan struct{}
 }
@@ -44,7 +44,7 @@ func (l *loop) now() core.Time { return bootclock.Now() - l.start }
 // post queues an input for the core. It is a no-op after the loop has stopped.
 func (l *loop) post(in core.Input) { l.postSized(in, 0) }
 
-// postSized is post for an input whose size, in bytes, a client controls.
+// postSized is like [loop.post] for a client's input, whose size in bytes counts against maxInboxBytes.
 func (l *loop) postSized(in core.Input, size int) {
 	if size <= smallInputBytes {
 		size = 0

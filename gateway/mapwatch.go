@@ -32,13 +32,13 @@ func (k *mapCache) get() (*placementv1.Map, <-chan struct{}) {
 	return k.m, k.changed
 }
 
-// refresh restarts the map watch on another node, at most once a second. If at is not 0, that node is known
-// to have a newer map and is preferred: in a partitioned region only some nodes may have received it.
-func (k *mapCache) refresh(at uint64) {
+// refresh restarts the map watch on another node, at most once a second. If nodeID is not 0, that node is
+// known to have a newer map and is preferred: in a partitioned region only some nodes may have received it.
+func (k *mapCache) refresh(nodeID uint64) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	if at != 0 {
-		k.preferred = at
+	if nodeID != 0 {
+		k.preferred = nodeID
 	}
 	if k.cancelWatch != nil && time.Since(k.lastRefresh) > time.Second {
 		k.lastRefresh = time.Now()
@@ -230,7 +230,7 @@ func writeMap(path string, m *placementv1.Map) error {
 	if err != nil {
 		return err
 	}
-	if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil { // a standalone gateway has no store to create it
+	if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil { // may not exist on a standalone gateway
 		return err
 	}
 	tmp, err := os.CreateTemp(filepath.Dir(path), filepath.Base(path)+".*")

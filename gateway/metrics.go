@@ -23,9 +23,10 @@ type metrics struct {
 
 var opNames = [...]string{"unknown", "open", "resume", "renew", "acquire", "cancel", "release", "close", "inventory"}
 
-var eventNames = [...]string{"unknown", "opened", "resumed", "renewed", "granted", "waiting", "ended", "cancelled",
-	"released",
-	"lost", "registration_ended", "inventory", "closed", "go_away", "failed"}
+var eventNames = [...]string{
+	"unknown", "opened", "resumed", "renewed", "granted", "waiting", "ended", "cancelled", "released", "lost",
+	"registration_ended", "inventory", "closed", "go_away", "failed",
+}
 
 const (
 	numOps    = len(opNames)
@@ -63,9 +64,7 @@ func newMetrics(g *Gateway, reg *prometheus.Registry) *metrics {
 	gauge("streams", "Open session streams.", func(s *loopState) int { return s.Streams })
 	gauge("calls", "Unary calls in progress.", func(s *loopState) int { return s.Calls })
 	gauge("outstanding_requests", "Accepted requests that have not completed, including waits.",
-		func(s *loopState) int {
-			return s.Outstanding
-		})
+		func(s *loopState) int { return s.Outstanding })
 	gauge("inflight_requests", "Requests in flight at a node.", func(s *loopState) int { return s.InFlight })
 	gauge("unary_sessions", "Cached unary sessions.", func(s *loopState) int { return s.UnarySessions })
 	gauge("nodes_connected", "Nodes whose stream is up.", func(s *loopState) int { return s.Nodes })

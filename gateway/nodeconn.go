@@ -23,8 +23,8 @@ type nodeConn struct {
 	cancel context.CancelFunc
 	out    *nodeOutbox
 	// done is closed after the connection has posted its last input. When a node changes its address, the new
-	// connection first waits for prevDone, because the core distinguishes connections to a node only by
-	// order.
+	// connection first waits for prevDone, the old connection's channel. Inputs carry only the node ID, so
+	// the old NodeDown must reach the core before the new NodeUp.
 	done, prevDone chan struct{}
 
 	// keyVote is 1 if the connected node has a different cluster key, -1 if it has the same, and 0 if
@@ -139,7 +139,7 @@ func (nc *nodeConn) run(ctx context.Context) {
 
 var errNodeTimeout = errors.New("timed out waiting for a frame from the node")
 
-// exchange runs one stream until it fails. up reports whether the node sent any frame.
+// exchange runs one stream until it fails. The boolean result reports whether the node sent any frame.
 func (nc *nodeConn) exchange(ctx context.Context, client nodev1.NodeServiceClient) (up bool, err error) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)

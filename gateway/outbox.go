@@ -131,7 +131,7 @@ type messageQueue[M proto.Message] struct {
 
 // push appends messages until the queue is full and returns the rest.
 func (q *messageQueue[M]) push(messages []M) (rejected []M) {
-	const overhead = 256 // of the decoded structs
+	const overhead = 256 // estimated bytes that a message takes in memory beyond its wire size
 	for i, m := range messages {
 		if q.bytes >= maxNodeQueueBytes {
 			return messages[i:]
@@ -178,7 +178,7 @@ func (o *nodeOutbox) put(s *core.NodeSend, callers []*nodev1.CallerSample) (reje
 	rejected = o.requests.push(s.Requests)
 	o.renew.push(s.Renew)
 	if len(o.callers) == 0 {
-		o.callers = callers // statistics; not worth queueing behind a slow stream
+		o.callers = callers // while one report is queued, later ones are dropped: they are only statistics
 	}
 	o.echo, o.pending = s.Echo, true
 	o.mu.Unlock()

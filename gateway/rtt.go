@@ -9,8 +9,8 @@ const (
 	// pingInterval is the minimum time between pings. Pings are piggybacked on other frames; an idle stream
 	// sends one every few seconds.
 	pingInterval = time.Second
-	// minRTTWindow is the number of samples per window. The minimum RTT covers the current and the previous
-	// window, so that it follows route changes.
+	// minRTTWindow is the number of consecutive RTT samples that form a window. The minimum RTT is taken over
+	// the current and the previous window only, so that it follows changes of the network path.
 	minRTTWindow = 64
 )
 
@@ -30,8 +30,8 @@ type rttEstimator struct {
 	lastSent  time.Duration // send time of the latest ping, relative to start
 	lastAcked time.Duration // send time of the latest acknowledged ping
 	smoothed  time.Duration
-	windowMin time.Duration // minimum of the current window, which has count samples
-	count     int
+	windowMin time.Duration // minimum of the current window
+	count     int           // samples in the current window
 	prevMin   time.Duration // minimum of the previous window, or 0
 }
 
@@ -54,7 +54,7 @@ func (p *rttEstimator) onPong(pong uint64) time.Duration {
 	defer p.mu.Unlock()
 	sent := time.Duration(pong)
 	if sent <= p.lastAcked || sent > p.lastSent {
-		return p.smoothed // absent, duplicate or invalid
+		return p.smoothed // the pong is absent, duplicate or invalid
 	}
 	rtt := max(time.Since(p.start)-sent, 1)
 	p.lastAcked = sent

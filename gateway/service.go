@@ -14,8 +14,8 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// newService assembles the middleware chain that all edges share, innermost first. Any policy on client requests,
-// such as authorization, quotas or auditing, belongs here.
+// newService assembles the middleware chain that the gRPC and HTTP servers share, innermost first. Any policy
+// on client requests, such as authorization, quotas or auditing, belongs here.
 func newService(g *Gateway) api.Service {
 	var s api.Service = backend{g}
 	s = quota.PerAddress(s, g.cfg.Limits, cmp.Or(g.cfg.AddressShare, quota.DefaultAddressShare))

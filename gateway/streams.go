@@ -101,7 +101,7 @@ func (b backend) serveSession(stream lockv1.LockService_SessionServer) error {
 		}
 	}()
 	began := time.Now()
-	var sending atomic.Int64 // start of the current Send in ns since began, or 0
+	var sending atomic.Int64 // start of the current Send in ns since the stream began, or 0
 	go func() {
 		for {
 			f, end, failure := out.take()

@@ -1,8 +1,9 @@
-// Package api defines the interface between a gateway's edges (gRPC and HTTP/JSON) and its backend. Every call and
-// stream of LockService and PlacementService passes through one Service, together with the caller's identity.
+// Package api defines the interface between a gateway's gRPC and HTTP/JSON servers and its backend. Every
+// call and stream of LockService and PlacementService passes through one Service, together with the caller's
+// identity.
 //
-// A policy that applies to all edges is middleware: a Service that wraps another. See gateway/internal/quota for an
-// example, and newService in package gateway for the chain.
+// A policy that applies to both protocols is middleware: a Service that wraps another. See
+// gateway/internal/quota for an example, and newService in package gateway for the chain.
 package api
 
 import (

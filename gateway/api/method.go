@@ -11,7 +11,8 @@ import (
 	"google.golang.org/protobuf/reflect/protoregistry"
 )
 
-// Method is a full gRPC method name, such as lockv1.LockService_Acquire_FullMethodName. All edges use these names.
+// Method is a full gRPC method name, such as lockv1.LockService_Acquire_FullMethodName. An HTTP/JSON request
+// is identified by the name of the equivalent gRPC method.
 type Method string
 
 // Name returns the method's name without its service, such as "Acquire".

@@ -21,11 +21,14 @@ import (
 )
 
 const (
-	// flushGrace protects a gRPC connection after a handler returns, because the response is written asynchronously.
+	// flushGrace delays the eviction of a gRPC connection after a handler returns, because the response is
+	// written asynchronously.
 	flushGrace = time.Second
-	// handshakeGrace protects a new connection until its first request, on a listener with few idle connections.
+	// handshakeGrace is how long a new connection is exempt from eviction while it has sent no request. It
+	// applies only if the listener has few idle connections.
 	handshakeGrace = time.Second
-	// sweepCost is a generous estimate of a sweep's duration per connection. It paces sweeps that free nothing.
+	// sweepCost is a generous estimate of the time to scan one connection. After a scan that frees nothing,
+	// new connections are rejected without a scan for sweepCost times the limit.
 	sweepCost    = time.Microsecond
 	warnInterval = time.Minute
 )
@@ -119,8 +122,9 @@ func (l *Limiter) evict(now time.Time) bool {
 			idle = append(idle, c)
 		}
 	}
-	// With few candidates, new connections would evict each other before any completes its handshake. With many,
-	// the eviction order protects them, and a grace period would let a flood of idle sockets block probes.
+	// With few idle connections, new ones would evict each other before any completes its handshake, so they
+	// get a grace period. With many, older ones are evicted first anyway, and a grace period would let a
+	// flood of idle sockets block health probes.
 	if len(idle) <= l.limit/16 {
 		idle = slices.DeleteFunc(idle, func(c *conn) bool { return !c.used && now.Sub(c.idleSince) < handshakeGrace })
 	}

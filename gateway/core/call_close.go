@@ -16,7 +16,8 @@ import (
 	"google.golang.org/grpc/codes"
 )
 
-// homeTimeout is how long CloseSession waits for the home's links before it searches all shards.
+// homeTimeout is how long CloseSession waits for the home shard to list the session's other shards. After
+// that, it searches all shards.
 const homeTimeout = time.Second
 
 func closeSession(cl *call, unary *unaryTable, r *lockv1.CloseSessionRequest) *lockv1.Failure {
@@ -38,7 +39,8 @@ func revokeSession(cl *call, r *lockv1.RevokeSessionRequest) *lockv1.Failure {
 	if !cl.routes.HasMap() {
 		return route.NoMap()
 	}
-	// The TTL and client name are used only for registrations that are closed at once.
+	// The session's real TTL and client name are unknown. Placeholders suffice, because any registration
+	// created with them is closed at once.
 	id := Identity{Session: session, TTL: DefaultTTL, Client: cl.caller}
 	return (&closer{env: cl.env, cl: cl, id: id, revoke: r}).start()
 }
@@ -52,22 +54,23 @@ type closer struct {
 	revoke *lockv1.RevokeSessionRequest // nil for CloseSession
 	unary  *unaryTable                  // nil for RevokeSession
 
-	search    *route.Locate // nil once the home is known or all shards have responded
+	search    *route.Locate // nil unless a search of all shards is running
 	steps     []*closeStep
 	timeout   timer.Timer
-	fallback  timer.Timer // starts the search if the home does not respond
+	fallback  timer.Timer // starts the search if the home shard does not respond
 	responded bool
 	total     lockv1.RevokeSessionResponse
 }
 
-// closeStep ends the session in one shard: Register unless the number is known, Close, then Probe for further shards.
-// Registering first leaves a record of the end, which rejects a Register or an import that is still in flight.
+// closeStep ends the session in one shard. It sends Register unless the registration number is known, then
+// Close, and then a Probe to find the session's other shards. Registering just to close leaves a record that
+// the session has ended, with which the shard rejects a Register or an import that is still in flight.
 type closeStep struct {
 	shard shard.ID
 	// source is the shard that migrated holds here, or 0. Each source gets its own step, because its import may
 	// have created a registration after an earlier step.
 	source   shard.ID
-	optional bool // the response does not wait for it
+	optional bool // the call's response does not wait for this step
 	rpc      *route.RPC
 	failure  *lockv1.Failure
 }
@@ -123,7 +126,7 @@ func (x *closer) add(s *closeStep, registration uint64) {
 
 func (x *closer) send(s *closeStep, q *nodev1.Request, next route.OwnerFunc) {
 	s.rpc = x.routes.Call(s.shard, q, func(resp *nodev1.Response) {
-		// A full shard rejects a Register only if the session has no registration there.
+		// LIMIT_REACHED means that there is nothing to close: a full shard rejects only new registrations.
 		if f := resp.Failure; f == nil || isRegistrationGone(f) || reason.Of(f) == reason.LimitReached {
 			next(resp)
 		} else {
@@ -154,7 +157,7 @@ func (x *closer) probe(s *closeStep) {
 	q := probeRequest(&nodev1.Probe{SessionId: x.id.Session[:]})
 	x.send(s, q, func(resp *nodev1.Response) {
 		p := resp.GetProbe()
-		if p.GetRegistration() != 0 { // created by an import after the previous one expired
+		if p.GetRegistration() != 0 { // a migration has created a new registration
 			x.close(s, p.Registration)
 		}
 		if len(p.GetLinks()) > 0 || s.shard == x.id.Home.Shard {
@@ -239,13 +242,14 @@ func (x *closer) respond() {
 		x.audit("revoke session", "session", x.revoke.Id, "client", t.Client, "by", x.cl.caller,
 			"reason", x.revoke.Reason, "holds_released", t.HoldsReleased, "waits_ended", t.WaitsEnded,
 			"shards", t.Shards, "lost", formatLost(t.Released), "unreachable_shards", unfinished)
-		// A copy, because optional steps may still add to the total while another goroutine encodes the response.
+		// Respond with a copy: optional steps may still add to x.total while another goroutine encodes the
+		// response.
 		x.cl.respond(&lockv1.RevokeSessionResponse{HoldsReleased: t.HoldsReleased, Client: t.Client, Shards: t.Shards,
 			WaitsEnded: t.WaitsEnded, Released: slices.Clone(t.Released), UnreachableShards: unfinished}, nil)
 	}
 }
 
-// formatLost lists the first lost holds with their tokens, for the audit log.
+// formatLost lists the first lost holds with their fencing tokens, for the audit log.
 func formatLost(lost []*lockv1.LostHold) string {
 	const maxListed = 50
 	var parts []string

@@ -12,14 +12,16 @@ import (
 )
 
 const (
-	// maxListingWindow bounds the rows that one listing has requested and not yet merged.
-	maxListingWindow = 1 << 17
-	// maxListingRows bounds the windows and pages of all listings together. A typical row takes 200 to 400 bytes.
+	// maxRowsInFlight bounds the rows that one listing has requested and not yet merged.
+	maxRowsInFlight = 1 << 17
+	// maxListingRows bounds the rows that all listings together have in flight or buffered in their pages. A
+	// typical row takes 200 to 400 bytes.
 	maxListingRows = 1 << 19
 	// listingGrace is how long a listing waits for a shard without a reachable leader. It outlasts most elections.
 	listingGrace        = 2 * time.Second
 	listingPollInterval = 250 * time.Millisecond
-	// maxImmediateRounds is how many rounds a listing runs before it suspects that the map is stale.
+	// maxImmediateRounds is the number of rounds with the result pageHasGap after which a listing waits for a
+	// newer placement map before it tries again.
 	maxImmediateRounds = 3
 )
 
@@ -31,7 +33,8 @@ type page interface {
 	quota(shards int) int
 	request(q *nodev1.Request, quota int)
 	add(from shard.ID, resp *nodev1.Response)
-	// endRound is called when every queried shard has responded. It gets all shards of the map.
+	// endRound is called when every queried shard has responded. Its argument lists all shards, queried or
+	// not.
 	endRound(shards []*route.Shard) roundResult
 	response(unreachable []uint32) any
 }
@@ -47,20 +50,20 @@ const (
 // listing runs a List or ListSessions call in rounds, each of which queries every relevant shard once.
 type listing struct {
 	*env
-	call  *call
-	page  page
-	timer timer.Timer
-	// window is the number of rows that may be in flight; reserved adds the page's own rows.
-	window, reserved int
-	gaps             int
-	responded        bool
+	call      *call
+	page      page
+	timer     timer.Timer
+	rowBudget int // limit of the rows in flight
+	reserved  int // rows counted in callTable.listingRows: rowBudget plus the page's buffer
+	gaps      int // rounds that ended with pageHasGap
+	responded bool
 
 	// State of the current round.
-	parts    []*listingPart
-	pending  map[*route.Shard]*listingPart // queued or in flight
-	queued   []*listingPart
-	inFlight map[uint64]int // by leader node
-	perNode  int            // limit of inFlight
+	parts      []*listingPart
+	pending    map[*route.Shard]*listingPart // queued or in flight
+	queued     []*listingPart
+	inFlight   map[uint64]int // number of requests, by leader node
+	maxPerNode int            // limit of each inFlight count, derived from rowBudget
 }
 
 // listingPart is a listing's request to one shard.
@@ -77,8 +80,8 @@ func startListing(cl *call, p page, size int) *lockv1.Failure {
 	}
 	l := &listing{env: cl.env, call: cl, page: p, pending: map[*route.Shard]*listingPart{}, inFlight: map[uint64]int{}}
 	shards := len(l.shards())
-	l.window = min(shards*p.quota(shards), maxListingWindow)
-	l.reserved = l.window + 2*size
+	l.rowBudget = min(shards*p.quota(shards), maxRowsInFlight)
+	l.reserved = l.rowBudget + 2*size
 	if cl.table.listingRows+l.reserved > maxListingRows {
 		return LimitReached("listing_rows", maxListingRows)
 	}
@@ -108,7 +111,8 @@ func (l *listing) cleanup() {
 	}
 }
 
-// timeoutFailure blames a shard that is migrating names, or else the first shard that has not responded.
+// timeoutFailure returns the error for a listing that timed out. It names a shard that is blocked by a
+// migration, or else the first shard that has not responded.
 func (l *listing) timeoutFailure() *lockv1.Failure {
 	i := slices.IndexFunc(l.parts, func(p *listingPart) bool { return p.Shard != nil && p.Frozen })
 	if i < 0 {
@@ -125,7 +129,7 @@ func (l *listing) shards() []*route.Shard {
 	if shards := slices.DeleteFunc(slices.Clone(l.routes.Shards), skip); len(shards) > 0 {
 		return shards
 	}
-	return l.routes.Shards // the map shows no owner, so it is stale
+	return l.routes.Shards // the map shows no owner of the prefix, so it is stale; query every shard
 }
 
 // Reroute starts a round with the current map.
@@ -135,10 +139,10 @@ func (l *listing) Reroute() {
 	}
 	shards := l.shards()
 	quota := l.page.quota(len(shards))
-	l.perNode = len(shards)
-	if quota*len(shards) > l.window {
-		// Each node gets its own share, of at least one request, so that an unresponsive node cannot starve the rest.
-		l.perNode = max(l.window/quota/max(len(l.routes.Nodes), 1), 1)
+	l.maxPerNode = len(shards)
+	if quota*len(shards) > l.rowBudget {
+		// Divide the row budget among the nodes, so that an unresponsive node cannot use all of it.
+		l.maxPerNode = max(l.rowBudget/quota/max(len(l.routes.Nodes), 1), 1)
 	}
 	l.parts = nil
 	for _, s := range shards {
@@ -151,13 +155,13 @@ func (l *listing) Reroute() {
 	l.send()
 }
 
-// send starts the queued requests that fit the window.
+// send starts queued requests, keeping at most maxPerNode in flight at each leader node.
 func (l *listing) send() {
 	// Reading a migration's source before its destination may show a name twice but never misses it. The order only
 	// saves rounds, since endRound detects gaps, so a destination does not wait long for an unresponsive source.
 	ordered := l.now() < (l.call.arrived+l.call.softDeadline)/2
 	l.queued = slices.DeleteFunc(l.queued, func(p *listingPart) bool {
-		if ordered && l.pending[p.to.MigrationSource] != nil || l.inFlight[p.to.LeaderID] >= l.perNode {
+		if ordered && l.pending[p.to.MigrationSource] != nil || l.inFlight[p.to.LeaderID] >= l.maxPerNode {
 			return false
 		}
 		p.leader = p.to.LeaderID
@@ -191,14 +195,15 @@ func (p *listingPart) OnResponse(resp *nodev1.Response) {
 			l.routes.AwaitMap(l)
 		}
 	case result == pageShort && l.now()-l.call.arrived < (l.call.softDeadline-l.call.arrived)/4:
-		// time for another round
+		// The page is not full, and there is enough time for another round.
 		l.Reroute()
 	default:
 		l.call.respond(l.page.response(nil), nil)
 	}
 }
 
-// finishPartial responds without the pending shards once none of them is worth waiting for.
+// finishPartial responds with a partial page if the soft deadline has passed, or if listingGrace has passed
+// and no pending shard has a reachable leader. At least one shard must have responded.
 func (l *listing) finishPartial() {
 	if !l.responded || len(l.pending) == 0 || l.now() < min(l.call.arrived+listingGrace, l.call.softDeadline) {
 		return

@@ -62,14 +62,14 @@ type lockPage struct {
 	after string
 	size  int
 	rows  map[string]*lockv1.DescribeResponse
-	// end is the last name that the page may include, or empty if no name was left out. A shard that has more rows
-	// lowers it to its last one, because the names after that are unknown.
+	// end is the last name that the page may include, or empty if no name was left out. A truncated response
+	// lowers end to the response's last name, because that shard's later names are unknown.
 	end string
-	// owned has the selectors that each shard owned when it responded for the current value of after.
+	// owned has the selectors that each shard reported owning in its responses since p.after last changed.
 	owned map[shard.ID][]shard.Selector
-	// short is set from the end of a short round to the next response, which reopens the page. Each such refill
-	// quadruples the quota.
-	short   bool
+	// short is set when a round ends with pageShort. The next response clears it and resets p.end.
+	short bool
+	// refills counts the rounds that ended with pageShort. Each quadruples the rows requested per shard.
 	refills int
 }
 
@@ -78,7 +78,8 @@ func newLockPage(prefix, after string, size int) *lockPage {
 		rows: map[string]*lockv1.DescribeResponse{}, owned: map[shard.ID][]shard.Selector{}}
 }
 
-// needs skips shards, and thus regions, that own no name with the prefix. endRound detects a wrong skip.
+// needs skips shards, and thus regions, that own no name with the prefix. If a stale map makes it skip an
+// owner, endRound reports a gap.
 func (p *lockPage) needs(s *route.Shard) bool {
 	return s.MigrationSource != nil || slices.ContainsFunc(s.Owns, p.names.Overlaps)
 }
@@ -158,8 +159,8 @@ func (p *lockPage) response(unreachable []uint32) any {
 	return resp
 }
 
-// sessionPage is the page of a ListSessions call. A session among the first size overall is among the first size of
-// each of its shards and is never trimmed, so its counts are exact.
+// sessionPage is the page of a ListSessions call. Its per-session counts are exact: a session that sorts into
+// the merged page also sorts into the page of each of its shards, so no shard omits it.
 type sessionPage struct {
 	prefix    string
 	size      int

@@ -21,7 +21,7 @@ import (
 // rows, because that shard's following names are unknown.
 func TestMergedListsSkipNothing(t *testing.T) {
 	for _, c := range []struct {
-		pages      []string // of shards: names, and + if more follow
+		pages      []string // one per shard: its names, and + if more follow
 		n          int
 		want, next string
 	}{

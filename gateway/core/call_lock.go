@@ -12,7 +12,7 @@ import (
 
 // This file handles the unary calls that concern one lock and no session.
 
-// forward sends msg to the shard that owns the lock, and passes the final response to done.
+// forward sends msg to the shard that owns the lock, and passes the final response to the callback.
 func (cl *call) forward(name string, msg *nodev1.Request, done func(*route.RPC, *nodev1.Response)) {
 	var rpc *route.RPC
 	rpc = cl.routes.CallByName(name, msg, func(resp *nodev1.Response) { done(rpc, resp) })
@@ -88,7 +88,7 @@ func forceRelease(cl *call, r *lockv1.ForceReleaseRequest) *lockv1.Failure {
 	return nil
 }
 
-// formatHolders lists client names with their tokens, for the audit log.
+// formatHolders lists client names with their fencing tokens, for the audit log.
 func formatHolders(holders []*lockv1.Holder) string {
 	var parts []string
 	for _, h := range holders {

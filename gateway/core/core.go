@@ -113,7 +113,7 @@ func (c *Core) startCall(cl *call, in *Input) *lockv1.Failure {
 		if c.stopping {
 			return shuttingDown()
 		}
-		load += c.unary.backgroundCancels // any acquire may turn into one, so this bounds them too
+		load += c.unary.backgroundCancels // any acquire may become a background cancel, so they share the limit
 	}
 	if limit := CallLimit(in.Request, c.cfg.Limits.Calls); load > limit {
 		return LimitReached("calls", limit)
@@ -151,7 +151,8 @@ func (c *Core) startCall(cl *call, in *Input) *lockv1.Failure {
 }
 
 func (c *Core) handleNodeFrame(n *route.Node, f *nodev1.ExchangeResponse) {
-	// Pushes come first: the push for an ended registration carries the reason, which the responses to its waits lack.
+	// Handle pushes before responses. When a registration ends, only the push says why; the responses to its
+	// queued acquires do not.
 	for _, p := range f.Pushes {
 		id, ok := sessionID(p.SessionId)
 		if st := c.streams.bySession[id]; ok && st != nil {
@@ -215,8 +216,9 @@ func (c *Core) Stats() Stats {
 // RoutingVersion returns a counter that increases whenever a routing change may have affected Ready.
 func (c *Core) RoutingVersion() uint64 { return c.routes.Version }
 
-// Ready reports whether the gateway has a map, is not shutting down, and is connected to the leader of every shard in
-// its region. shards counts the shards of all regions, and led those with a connected leader.
+// Ready reports whether the gateway has a map, is not shutting down, and is connected to the leader of every
+// shard in its region. It also returns the number of shards in all regions, and how many of them have a
+// connected leader.
 func (c *Core) Ready() (ok bool, shards, led int) {
 	ok = c.routes.HasMap() && !c.stopping
 	for _, s := range c.routes.Shards {

@@ -20,7 +20,8 @@
 //
 // A stream session registers in every destination that a push, an inventory or the end of a registration names
 // (stream.follow), and its client resyncs against the inventory from there. Unary sessions discover migrated holds with
-// each sweep. Closing a session of either kind also closes it in all destinations.
+// each sweep, a round of probes of all their shards. Closing a session of either kind also closes it in all
+// destinations.
 //
 // # Remote regions
 //

@@ -117,7 +117,7 @@ func (l *wan) flush() {
 	}
 }
 
-// run advances the simulation until the given time, or until done returns true.
+// run advances the simulation until the given time, or until done() returns true.
 func (l *wan) run(until Time, done func() bool) {
 	for l.flush(); l.now < until && !done(); l.flush() {
 		next := until

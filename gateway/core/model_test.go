@@ -65,9 +65,9 @@ type modelShard struct {
 	regs   map[uint64]*modelRegistration
 	locks  map[string]*modelLock
 	grants []string // "name token" in order, for FIFO checks
-	// waits that were granted or ended, and have not been reported yet
+	// resolved lists the waits that were granted or ended, and have not been reported yet.
 	resolved []*modelAcquire
-	// ended registrations, to be pushed
+	// ended lists the ended registrations that have not been pushed to the gateway yet.
 	ended    []*modelRegistration
 	clock    func() Time
 	migrator *migrator // nil unless migrations are enabled
@@ -369,7 +369,7 @@ type sim struct {
 	shards []*modelShard
 	nodes  []*modelNode
 	m      *placementv1.Map
-	// faults, per mille
+	// Fault probabilities, per thousand.
 	unknown, reorder, duplicate int
 	// reject, if set, intercepts requests to leaders. A non-nil result replaces the shard's response.
 	reject func(req *nodev1.Request) *nodev1.Response

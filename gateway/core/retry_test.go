@@ -198,8 +198,8 @@ func TestReleaseWithStaleRegistration(t *testing.T) {
 	}
 }
 
-// TestForceReleaseOnce loses the response to a ForceRelease. Without a token it must fail with
-// OUTCOME_UNKNOWN, because a retry could evict the next holder. With a token it is retried.
+// TestForceReleaseOnce loses the response to a ForceRelease. Without a fencing token the call must fail with
+// OUTCOME_UNKNOWN, because a retry could evict the next holder. With one it is retried.
 func TestForceReleaseOnce(t *testing.T) {
 	for _, how := range []string{"outcome unknown", "connection lost", "another leader"} {
 		for _, token := range []uint64{0, 7} {
@@ -255,7 +255,7 @@ func TestForceReleaseOnce(t *testing.T) {
 }
 
 // TestForceReleaseTimeout checks that a ForceRelease that times out fails with UNKNOWN, unless a retry is
-// safe because it has a token or was never sent.
+// safe because the request has a fencing token or was never sent.
 func TestForceReleaseTimeout(t *testing.T) {
 	for _, c := range []struct {
 		token uint64

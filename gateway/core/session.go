@@ -81,7 +81,7 @@ type registration struct {
 	shard *route.Shard
 	state regState
 	num   uint64
-	queue []operation // waiting for regLive
+	queue []operation // operations waiting for state regLive
 	streamRegistration
 }
 
@@ -103,15 +103,16 @@ func (q *regRequest) OnResponse(resp *nodev1.Response) {
 	}
 }
 
-// OnAssignment reroutes the queued operations whose names the shard has lost.
+// OnAssignment reroutes the queued operations whose lock names the map has assigned to another shard.
 func (q *regRequest) OnAssignment(s *route.Shard) {
 	q.reg.queue = slices.DeleteFunc(q.reg.queue, func(o operation) bool {
 		return !o.base().done && s.Evict(&o.base().Request)
 	})
 }
 
-// fail removes the registration after a permanent failure, and rejects its queued operations. If admission control
-// rejected a Register as new work, operations on existing state are resubmitted instead, and fail returns true.
+// fail removes the registration after a permanent failure, and rejects its queued operations. There is one
+// exception, for which it returns true: if admission control rejected a Register without HasState, the
+// operations that may concern an existing hold or wait are resubmitted, and register again with HasState.
 func (q *regRequest) fail(f *lockv1.Failure) (onlyNewWork bool) {
 	q.reg.remove()
 	onlyNewWork = route.IsNotAdmitted(f) && q.Msg.GetRegister() != nil && !q.Msg.GetRegister().HasState
@@ -130,9 +131,10 @@ func (q *regRequest) fail(f *lockv1.Failure) (onlyNewWork bool) {
 func (g *registration) register(hasState bool, handle func(*regRequest, *nodev1.Response)) {
 	g.state = regRegistering
 	s, q := g.sess, &regRequest{reg: g, handle: handle}
-	q.Msg.Op = &nodev1.Request_Register{Register: &nodev1.Register{SessionId: s.id[:], Client: s.client,
-		TtlMs:     millis(s.ttl),
-		StreamGen: s.streamGen, HasState: hasState || slices.ContainsFunc(g.queue, operation.mayHaveState)}}
+	q.Msg.Op = &nodev1.Request_Register{Register: &nodev1.Register{
+		SessionId: s.id[:], Client: s.client, TtlMs: millis(s.ttl), StreamGen: s.streamGen,
+		HasState: hasState || slices.ContainsFunc(g.queue, operation.mayHaveState),
+	}}
 	q.start()
 }
 
@@ -215,7 +217,7 @@ type op struct {
 	route.Request
 	kind   opKind
 	params acquireParams // opAcquire only
-	token  uint64        // opRelease only
+	token  uint64        // fencing token; opRelease only
 
 	reg    *registration
 	regNum uint64 // the registration number in the latest request; 0 if none was started
@@ -254,7 +256,7 @@ func (o *op) start(kind opKind, id *nodev1.AcquireId) {
 	o.reg.shard.Start(&o.Request)
 }
 
-// OnAssignment reroutes the operation if the shard has lost its name.
+// OnAssignment reroutes the operation if the map has assigned its lock name to another shard.
 func (o *op) OnAssignment(s *route.Shard) {
 	if !o.done {
 		s.Evict(&o.Request)

@@ -15,7 +15,8 @@ import (
 	"google.golang.org/grpc/codes"
 )
 
-// maxFrameAge is the age, judged by its echo of the gateway's clock, beyond which a client frame is not executed.
+// maxFrameAge is the age beyond which a client frame is not executed. The age is measured from the gateway
+// timestamp that the frame echoes.
 const maxFrameAge = 30 * time.Second
 
 // streamTable holds the session streams of a gateway.
@@ -37,7 +38,7 @@ type stream struct {
 	dropped bool
 
 	openedAt, lastReceived, lastSent Time
-	frameIndex                       int // in Output.Streams; stale after the Output is reset
+	frameIndex                       int // index in Output.Streams; stale after the Output is reset
 	pingTimer                        timer.Timer
 
 	halfClosed bool
@@ -74,7 +75,8 @@ func (t *streamTable) shutdown() {
 	}
 }
 
-// ping ends the stream of an idle client. Otherwise it ensures that the client has a recent timestamp to echo.
+// ping runs periodically. It ends the stream if the client has been silent for too long, and otherwise
+// ensures that the client has a recent gateway timestamp to echo.
 func (st *stream) ping() {
 	if st.now()-st.lastReceived > route.IdleTimeout {
 		st.end(fail(codes.DeadlineExceeded, reason.StreamIdleTimeout, "", "a frame at least every 30 s",

@@ -14,9 +14,8 @@ import (
 	"google.golang.org/grpc/codes"
 )
 
-// closeTimeout is how long closing a stream session waits for unresponsive shards, whose region may be permanently
-// lost.
-// The session's registrations in them expire, since they are no longer renewed.
+// closeTimeout is how long closing a stream session waits for unresponsive shards, whose region may be
+// permanently lost. The session's registrations in them expire, since they are no longer renewed.
 const closeTimeout = 30 * time.Second
 
 // streamCloser ends a stream's session in every shard in which it is registered.
@@ -37,7 +36,7 @@ func (st *stream) close(allListed bool) {
 		if sh := st.routes.Shard(shard.ID(k.Shard)); sh == nil {
 			allListed = false
 		} else if s.streamGen > 1 {
-			st.register(s.findOrAdd(sh)) // in case load postponed it
+			st.register(s.findOrAdd(sh)) // under load, the resume may not have registered here yet
 		}
 	}
 	if s.streamGen > 1 && !allListed {
@@ -121,9 +120,12 @@ func (x *streamCloser) closeRegistration(g *registration) {
 	g.shard.Start(r)
 }
 
-// registerInDestinations finds holds and waits that migrated during the close. Register returns the registration that
-// an import created, even in a shard that closed the session earlier. Without an import, such a shard rejects the
-// request, and any other shard creates a registration whose close leaves a record that the session has ended.
+// registerInDestinations sends Register to the shards to which holds or waits may have migrated during the
+// close, so that the session can be closed there too. There are three outcomes:
+//   - The shard has imported holds or waits. It returns their registration, even if it closed the session
+//     earlier.
+//   - The shard has closed the session and imported nothing since. It rejects the request.
+//   - Any other shard creates a registration. Closing that leaves a record that the session has ended.
 func (x *streamCloser) registerInDestinations() {
 	st, destinations := x.stream, x.destinations
 	x.destinations = nil

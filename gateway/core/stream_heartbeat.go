@@ -12,17 +12,21 @@ import (
 	"github.com/mortise-lock/mortise/shard"
 )
 
-// Renewals of stream sessions; see docs/design/stream-leases.md.
+// This file forwards the heartbeats of stream sessions. A heartbeat is a client's RenewOp. The gateway splits
+// it into one renewal message per leader node, and merges the shards' acks for the client. See
+// docs/design/stream-leases.md.
 
 const (
-	// renewBatchInterval is how long heartbeats, and the acknowledgements of one heartbeat, are batched.
+	// renewBatchInterval is how long the gateway collects client heartbeats before it forwards them to the
+	// nodes. It is also the lower bound of the timeout for collecting all acks of one heartbeat.
 	renewBatchInterval = 25 * time.Millisecond
 	// renewRetryInterval is the minimum delay before an unacknowledged heartbeat is resent to the same leader, which
 	// itself batches renewals for up to 200 ms.
 	renewRetryInterval = 400 * time.Millisecond
-	// maxUnknownShards bounds the entries of a RenewOp beyond the shards in this gateway's map.
+	// maxUnknownShards is how many more entries a RenewOp may have than this gateway's map has shards.
 	maxUnknownShards = 4096
-	// listCacheTTL is how long after its last use a node's cached renewal list may still be referred to by ID.
+	// listCacheTTL is how long after its last use the gateway assumes that a node still caches a session's
+	// list of registrations; see nodeLists.
 	listCacheTTL = 20 * time.Second
 	// maxAckDelay bounds the wait for the remaining acknowledgements of a heartbeat.
 	// The ReadIndex rounds of different nodes are up to 200 ms apart.
@@ -36,15 +40,16 @@ const (
 type heartbeat struct {
 	number  uint64
 	arrived Time
-	listed  []*lockv1.KnownEpoch // by the client, sorted by shard
+	listed  []*lockv1.KnownEpoch // the registrations that the client listed, sorted by shard
 	pending []renewTarget        // not acknowledged yet, sorted by shard
 	lists   []nodeLists
-	queued  bool // in heartbeats.streams
-	// unplanned is set while pending has not been computed; that happens at most once per batch.
-	unplanned bool
-	nextPlan  Time
-	nextScan  Time // when pending is next checked for timeouts
-	// routeVersion is the routing version at the last check. A leader change triggers another at once.
+	queued  bool // the stream is in heartbeats.streams
+	// needsTargets is set until computeTargets has filled h.pending for this heartbeat.
+	needsTargets bool
+	nextCompute  Time // until then, new heartbeats leave computeTargets to the batch timer
+	nextScan     Time // when h.pending is next checked for timeouts
+	// routeVersion is the routing version at the last check of h.pending. A new version, as after a leader
+	// change, triggers a check before nextScan.
 	routeVersion uint64
 
 	acks    *lockv1.RenewedEvent // not sent to the client yet
@@ -65,20 +70,21 @@ type renewTarget struct {
 	acked      bool
 }
 
-// nodeLists are the renewal lists of one session that one node may refer to.
+// nodeLists tracks the lists of one session's registrations that were sent to one node. The node caches each
+// list under an ID, so a renewal with an unchanged list carries only that ID.
 type nodeLists struct {
-	node   uint64
-	sentAt Time
-	// cached was the last list sent in full, abbreviated the last one sent by ID.
-	cached, abbreviated *nodev1.Renew
+	node        uint64
+	sentAt      Time
+	cached      *nodev1.Renew // the last list sent in full
+	abbreviated *nodev1.Renew // the last list for which only the ID was sent
 }
 
 func sameEntry(a, b *lockv1.KnownEpoch) bool {
 	return a.Shard == b.Shard && a.Registration == b.Registration && a.Epoch == b.Epoch && a.Checksum == b.Checksum
 }
 
-// setListed stores the client's entries without unknown fields, since they are
-// forwarded on streams that all clients share.
+// setListed stores the registrations that the client listed. It strips unknown protobuf fields, because the
+// entries are forwarded on node streams that all clients share.
 func (h *heartbeat) setListed(known []*lockv1.KnownEpoch) {
 	for _, k := range known {
 		k.ProtoReflect().SetUnknown(nil)
@@ -105,14 +111,16 @@ func (h *heartbeat) index(shard uint32) (int, bool) {
 	})
 }
 
-// include adds a shard in which the session may have state that the client does not know yet.
+// include extends the heartbeat to a shard that the client did not list, but in which the session may hold or
+// wait.
 func (h *heartbeat) include(shard uint32) {
 	if i, ok := h.index(shard); !ok && h.registration(shard) == 0 {
 		h.pending = slices.Insert(h.pending, i, renewTarget{KnownEpoch: &lockv1.KnownEpoch{Shard: shard}})
 	}
 }
 
-// registered repeats an attempt that may have reached the shard before the registration existed.
+// registered is called when a Register completes. It schedules the shard's renewal to be resent, because the
+// last attempt may have arrived before the registration existed.
 func (h *heartbeat) registered(shard uint32, registration uint64) {
 	if i, ok := h.index(shard); ok && h.pending[i].Registration != registration {
 		h.pending[i].node, h.nextScan = 0, 0
@@ -126,7 +134,7 @@ func (h *heartbeat) remove(shard uint32) {
 	}
 }
 
-func (h *heartbeat) stop() { h.pending, h.unplanned = nil, false }
+func (h *heartbeat) stop() { h.pending, h.needsTargets = nil, false }
 
 func (h *heartbeat) listsOf(node uint64) *nodeLists {
 	for i := range h.lists {
@@ -138,7 +146,7 @@ func (h *heartbeat) listsOf(node uint64) *nodeLists {
 	return &h.lists[len(h.lists)-1]
 }
 
-// expand returns a node's acknowledgements, including the abbreviated ones.
+// expand returns the acknowledgements in a node's response, including those encoded as bits of r.Unchanged.
 func (h *heartbeat) expand(node uint64, r *nodev1.Renewed) []*lockv1.RenewAck {
 	acks := r.Acks
 	list := h.listsOf(node).abbreviated
@@ -153,7 +161,8 @@ func (h *heartbeat) expand(node uint64, r *nodev1.Renewed) []*lockv1.RenewAck {
 	return acks
 }
 
-// takeAcks returns the gathered acknowledgements, abbreviated if they repeat the previous ones.
+// takeAcks returns and clears the batched acknowledgements. If they equal those of the previous event, the
+// returned event omits them and sets Unchanged.
 func (h *heartbeat) takeAcks() *lockv1.RenewedEvent {
 	e, last := h.acks, h.lastAcks
 	slices.SortStableFunc(e.Acks, func(a, b *lockv1.RenewAck) int { return cmp.Compare(a.Shard, b.Shard) })
@@ -170,7 +179,7 @@ func (h *heartbeat) takeAcks() *lockv1.RenewedEvent {
 // heartbeats forwards the heartbeats of all streams in batches.
 type heartbeats struct {
 	*env
-	streams  []*stream // with pending shards
+	streams  []*stream // streams whose heartbeat still awaits acks
 	timer    timer.Timer
 	lastList uint64
 }
@@ -185,28 +194,31 @@ func (b *heartbeats) receive(st *stream, r *lockv1.RenewOp) {
 	if !r.Unchanged {
 		h.setListed(r.Known)
 	}
-	h.number, h.arrived, h.pending, h.unplanned = r.Number, b.now(), h.pending[:0], true
-	if b.now() >= h.nextPlan { // otherwise fire plans it, so that a flood of heartbeats is cheap
-		b.plan(st)
+	h.number, h.arrived, h.pending, h.needsTargets = r.Number, b.now(), h.pending[:0], true
+	if b.now() >= h.nextCompute { // otherwise left to the batch timer, so that a flood of heartbeats is cheap
+		b.computeTargets(st)
 	}
 	b.schedule(st)
 }
 
-// plan determines the shards that must acknowledge the newest heartbeat.
-func (b *heartbeats) plan(st *stream) {
+// computeTargets determines the shards that must acknowledge the newest heartbeat.
+func (b *heartbeats) computeTargets(st *stream) {
 	s, h := &st.sess, &st.heartbeat
-	h.pending, h.unplanned, h.nextPlan = h.pending[:0], false, b.now()+renewBatchInterval
+	h.pending, h.needsTargets, h.nextCompute = h.pending[:0], false, b.now()+renewBatchInterval
 	for _, k := range h.listed {
 		h.pending = append(h.pending, renewTarget{KnownEpoch: k})
 		if sh := b.routes.Shard(shard.ID(k.Shard)); sh == nil {
 			b.out.WantMap = true
 		} else if s.streamGen > 1 && !b.routes.Busy() && !sh.Congested() {
-			// This fences the previous stream. No lease depends on it, so under load a later heartbeat does it.
+			// After a resume, Register installs the new stream generation, which fences the previous stream.
+			// No lease depends on that, so under load it is left to a later heartbeat.
 			st.register(s.findOrAdd(sh))
 		}
 	}
 	for _, q := range s.requests.Requests {
-		// A Register needs no lease, but an isolated gateway must not acknowledge by itself.
+		// An outstanding acquire may have created a hold, which needs renewal. An outstanding Register does
+		// not, but its shard is included if there is no other. Otherwise a gateway that is cut off from the
+		// nodes would acknowledge the heartbeat itself, and the client would not fail over.
 		if q.Msg.GetAcquire() != nil || q.Msg.GetRegister() != nil && len(h.pending) == 0 {
 			h.include(uint32(q.Shard.ID))
 		}
@@ -220,13 +232,13 @@ func (b *heartbeats) plan(st *stream) {
 	if len(h.pending) == 0 {
 		b.gather(st, h.number, nil)
 	} else if remote {
-		st.frame() // shows that the gateway is alive while remote acknowledgements are in flight
+		st.frame() // an empty frame shows the client that the gateway is alive while remote acks are in flight
 	}
 }
 
 func (b *heartbeats) schedule(st *stream) {
 	h := &st.heartbeat
-	if h.number == 0 || len(h.pending) == 0 && !h.unplanned {
+	if h.number == 0 || len(h.pending) == 0 && !h.needsTargets {
 		return
 	}
 	if h.nextScan = 0; !h.queued {
@@ -240,8 +252,8 @@ func (b *heartbeats) schedule(st *stream) {
 func (b *heartbeats) fire() {
 	b.streams = slices.DeleteFunc(b.streams, func(st *stream) bool {
 		h := &st.heartbeat
-		if h.unplanned {
-			b.plan(st)
+		if h.needsTargets {
+			b.computeTargets(st)
 		}
 		if h.queued = len(h.pending) > 0 && b.now()-h.arrived <= st.sess.ttl/3; !h.queued {
 			st.checkDrained()
@@ -256,8 +268,8 @@ func (b *heartbeats) fire() {
 	}
 }
 
-// forward sends each node one record with its due shards. A shard is due again
-// after a leader change, and otherwise with exponential backoff.
+// forward sends the stream's heartbeat to the unacknowledged shards, in one Renew message per node. A renewal
+// is resent at once after a leader change or reconnect, and otherwise with exponential backoff.
 func (b *heartbeats) forward(st *stream) {
 	type record struct {
 		node  *route.Node

@@ -21,10 +21,11 @@ type streamRegistration struct {
 	usedAt Time // when the last command was sent
 	// migrationDest is set if holds or waits of the session have migrated to this shard, or are about to.
 	migrationDest bool
-	// renewUntil is the time until which heartbeats include this migration destination even if the client does not list
-	// it.
+	// renewUntil is set for a migration destination. Until that time, heartbeats are forwarded to the shard
+	// even if the client does not list it.
 	renewUntil Time
-	// deferredPushes arrived before the registration was live. The client must get the inventory first.
+	// deferredPushes holds the shard's notifications that arrived before the registration was live. They are
+	// delayed because the client must get the inventory first.
 	deferredPushes []*nodev1.Push
 	// At most one Inventory is outstanding per registration. Further client requests coalesce into one follow-up.
 	inventoryPending, inventoryAgain bool
@@ -163,7 +164,7 @@ func (st *stream) resync(r *lockv1.InventoryOp) {
 		if g := st.sess.find(shard.ID(id)); g != nil && g.state == regLive {
 			if known.GetRegistration() != g.num {
 				g.sinceEpoch = 0
-			} else if !g.inventoryAgain { // otherwise the earlier request covers this one
+			} else if !g.inventoryAgain { // otherwise keep the earlier epoch of the follow-up that is already queued
 				g.sinceEpoch = known.GetEpoch()
 			}
 			st.requestInventory(g)

@@ -21,7 +21,7 @@ type client struct {
 	echo               uint64
 	read               int
 	names              map[uint64]string
-	tokens             map[uint64]uint64 // held
+	tokens             map[uint64]uint64 // fencing tokens of the current holds, by seq
 	pending            map[uint64]bool
 	firstIncompleteSeq uint64
 	acks               []*lockv1.RenewAck // of the last RenewedEvent

@@ -130,7 +130,7 @@ func (o *Output) Reset() {
 // TokenSigner signs and verifies session tokens.
 type TokenSigner interface {
 	Mint(Identity) string
-	// Verify decodes a token. It returns an error unless the token was minted with the cluster's key.
+	// Verify decodes a session token. It returns an error unless the token was minted with the cluster's key.
 	Verify(token string) (Identity, error)
 }
 

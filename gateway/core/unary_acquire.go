@@ -27,7 +27,7 @@ type acquireCall struct {
 	pollTimer timer.Timer      // responds to a poll that is still queued
 
 	grant    *lockv1.GrantedEvent
-	leaseEnd Time   // of the grant; set once its link is active
+	leaseEnd Time   // end of the grant's lease; set once the home shard's link to the lock's shard is active
 	sweep    *sweep // see confirmLease
 }
 
@@ -63,8 +63,8 @@ func (t *unaryTable) acquire(cl *call, r *lockv1.AcquireRequest, generatedID boo
 	// A retry replaces the earlier call, because the shard reports a grant only to the latest request.
 	if earlier := t.acquires[key]; earlier != nil {
 		if !earlier.op.params.matches(params) {
-			return fail(codes.InvalidArgument, reason.RequestIDReused,
-				"request_id", "must not be used for two acquires",
+			return fail(codes.InvalidArgument, reason.RequestIDReused, "request_id",
+				"must not be used for two acquires",
 				"request_id is in use by an acquire with different parameters (name, mode, permits, limit, wait_ms, "+
 					"lock_delay_ms, poll)")
 		}
@@ -86,9 +86,8 @@ func (t *unaryTable) acquire(cl *call, r *lockv1.AcquireRequest, generatedID boo
 // shutdown cancels the acquires with gateway-generated request IDs while the node streams are still open. Their callers
 // could not cancel them later.
 func (t *unaryTable) shutdown() {
-	for _, a := range slices.SortedFunc(maps.Values(t.acquires), func(a, b *acquireCall) int {
-		return cmp.Compare(a.id, b.id)
-	}) {
+	byID := func(a, b *acquireCall) int { return cmp.Compare(a.id, b.id) }
+	for _, a := range slices.SortedFunc(maps.Values(t.acquires), byID) {
 		if a.generatedID {
 			a.abort(shuttingDown())
 		}
@@ -126,20 +125,21 @@ func (a *acquireCall) onEnded(e *lockv1.EndedEvent) {
 	case lockv1.EndReason_END_REASON_BUSY, lockv1.EndReason_END_REASON_WAIT_TIMEOUT:
 		a.respond(&lockv1.AcquireResponse{Holders: e.Holders, Fenced: true}, nil)
 	case lockv1.EndReason_END_REASON_CANCELLED:
-		a.fail(fail(codes.Aborted, reason.Cancelled,
-			"request_id", "", "this acquire was cancelled; retry with a new request_id"))
+		a.fail(fail(codes.Aborted, reason.Cancelled, "request_id", "",
+			"this acquire was cancelled; retry with a new request_id"))
 	case lockv1.EndReason_END_REASON_HOLD_ENDED:
 		a.fail(fail(codes.FailedPrecondition, reason.HoldEnded, "request_id", "",
 			"this acquire was granted, but the hold has since ended; retry with a new request_id"))
 	case lockv1.EndReason_END_REASON_REGISTRATION_ENDED:
 		a.op.endRegistration()
 	default:
-		a.fail(cmp.Or(e.Failure, fail(codes.Internal, reason.Internal,
-			"", "", "the shard rejected the acquire without a reason")))
+		a.fail(cmp.Or(e.Failure, fail(codes.Internal, reason.Internal, "", "",
+			"the shard rejected the acquire without a reason")))
 	}
 }
 
-// onQueued activates the link to the wait's shard, so that renewals and CloseSession reach it.
+// onQueued activates the home shard's link to the lock's shard, so that renewals and CloseSession reach the
+// wait.
 func (a *acquireCall) onQueued(e *lockv1.WaitingEvent) {
 	a.queued, a.holders = true, e.Holders
 	a.op.link(nodev1.LinkOp_LINK_OP_ACTIVATE, func(Time) {
@@ -151,15 +151,16 @@ func (a *acquireCall) onQueued(e *lockv1.WaitingEvent) {
 	})
 }
 
-// endPoll responds that the acquire is still queued. If the request is being resent, it may collect a grant, so its
-// response decides instead.
+// endPoll responds to a polling call that its acquire is still queued. It does nothing while the acquire is
+// being resent, because that attempt may collect a grant, which the call must then return.
 func (a *acquireCall) endPoll() {
 	if a.op.Waiting && a.op.InFlight() {
 		a.respond(&lockv1.AcquireResponse{Queued: true, Holders: a.holders, Fenced: true}, nil)
 	}
 }
 
-// onGranted activates the link to the grant's shard before the caller learns of the grant.
+// onGranted activates the home shard's link to the lock's shard before the caller learns of the grant, so
+// that every later KeepAlive renews the hold.
 func (a *acquireCall) onGranted(grant *lockv1.GrantedEvent) {
 	o := a.op
 	o.check.Stop()
@@ -179,8 +180,10 @@ func (a *acquireCall) onGranted(grant *lockv1.GrantedEvent) {
 	})
 }
 
-// confirmLease obtains a longer lease for the grant. After a wait the client may be paused, so the call must not renew
-// its other holds; if it has any, the grant gets only the lease from the client's own KeepAlives.
+// confirmLease obtains a longer lease for the grant, and then responds. If the acquire had to wait, the
+// client may have stalled in the meantime, and the gateway must not keep its other holds alive. A session
+// with other holds is then not renewed, and the grant gets the lease that remains from the client's own
+// KeepAlives.
 func (a *acquireCall) confirmLease() {
 	s := a.sess
 	w := s.newSweep(renewAlways, &lockv1.HoldRef{Name: a.op.Name, Token: a.grant.Token})

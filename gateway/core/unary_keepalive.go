@@ -31,7 +31,7 @@ func (t *unaryTable) keepAlive(cl *call, r *lockv1.KeepAliveRequest) *lockv1.Fai
 	}
 	w := s.newSweep(renewAlways, r.Holds...)
 	w.done = func() { cl.respond(keepAliveResponse(w)) }
-	cl.cleanup, cl.timer.Fire = w.detach, w.done // the caller's deadline also gets the partial result
+	cl.cleanup, cl.timer.Fire = w.detach, w.done // at the call's deadline, respond with the partial result
 	w.start()
 	return nil
 }
@@ -84,8 +84,8 @@ func keepAliveResponse(w *sweep) (*lockv1.KeepAliveResponse, *lockv1.Failure) {
 	return resp, nil
 }
 
-// addFinalLosses reports the losses of an ended session for as long as the shards remember them. Holds that outlive
-// the home are about to expire, and are counted as lost.
+// addFinalLosses adds the lost holds of an ended session to resp, as far as the shards remember them. Holds
+// that still exist after the home registration has ended are about to expire, and are counted as lost.
 func addFinalLosses(resp *lockv1.KeepAliveResponse, shards map[shard.ID]*nodev1.ProbeResult) {
 	type key struct {
 		name  string
@@ -122,16 +122,17 @@ type lossLog struct {
 // lossCursor is the position up to which a shard's losses are in the log.
 type lossCursor struct{ registration, epoch, ended uint64 }
 
-// loss is one hold or, if hold is nil, a count of holds.
+// loss records one lost hold or, if the hold field is nil, a number of lost holds whose names are unknown.
 type loss struct {
 	shard      shard.ID
 	hold       *lockv1.LostHold
 	unnamed    uint64
 	reported   bool
-	reportedAt Time // the first time
+	reportedAt Time // time of the first report
 }
 
-// involuntary is false for a Release without a session, which holders use themselves.
+// involuntary reports whether the holder may be unaware of the loss. A Release by fencing token alone counts
+// as voluntary, because holders use that form themselves.
 func (l *loss) involuntary() bool {
 	return l.hold.GetReason() != lockv1.LostReason_LOST_REASON_RELEASED_BY_TOKEN
 }
@@ -170,7 +171,8 @@ func (g *lossLog) add(id shard.ID, p *nodev1.ProbeResult) {
 	g.trim()
 }
 
-// trim evicts all but the newest maxLosses entries. It keeps one count per shard of the involuntary ones.
+// trim evicts all but the newest maxLosses entries. Evicted involuntary losses are merged into one count per
+// shard.
 func (g *lossLog) trim() {
 	excess := max(len(g.losses)-maxLosses, 0)
 	var counts []loss
@@ -189,8 +191,8 @@ func (g *lossLog) trim() {
 	g.losses = slices.Replace(g.losses, 0, excess, counts...)
 }
 
-// due reports whether the shard has an involuntary loss that was not reported before cutoff. Its link must then stay
-// active, so that other gateways find the loss too.
+// due reports whether the shard has an involuntary loss that was not reported before cutoff. The home shard's
+// link to that shard must then stay active, so that other gateways find the loss too.
 func (g *lossLog) due(id shard.ID, cutoff Time) bool {
 	return slices.ContainsFunc(g.losses, func(l loss) bool {
 		return l.shard == id && l.involuntary() && (!l.reported || l.reportedAt >= cutoff)

@@ -17,7 +17,7 @@ import (
 type unaryOp struct {
 	op
 	sess      *unarySession
-	requestID []byte       // of the acquire; nil for a release by token alone
+	requestID []byte       // of the acquire; nil if a release does not supply it
 	call      *call        // nil for a background cancel
 	acquire   *acquireCall // set if call is an Acquire, even if this operation cancels it
 
@@ -157,13 +157,15 @@ func onUnaryRegisterResponse(q *regRequest, resp *nodev1.Response) {
 	}
 }
 
-// resubmit submits the operation again without relying on its earlier registration or admission.
+// resubmit submits the operation again, forgetting its registration and its permission to register
+// (o.admitted).
 func (o *unaryOp) resubmit() {
 	o.admitted, o.done, o.reg = 0, false, nil
 	o.submit()
 }
 
-// admit handles an operation on a shard in which this gateway knows no registration of the session (G10).
+// admit prepares an operation for a shard in which this gateway knows no registration of the session. Before
+// the session may register there, its home shard must link to that shard (G10).
 func (o *unaryOp) admit() {
 	s, sh := o.sess, o.reg.shard
 	o.admitted = 0
@@ -197,8 +199,8 @@ func (o *unaryOp) admit() {
 	})
 }
 
-// link adds or activates the home shard's link to the operation's shard, and rejects the operation if that fails. It
-// passes a lower bound of the home registration's deadline to done.
+// link adds or activates the home shard's link to the operation's shard, and rejects the operation if that
+// fails. On success, the callback receives a lower bound of the home registration's deadline.
 func (o *unaryOp) link(change nodev1.LinkOp, done func(homeDeadline Time)) {
 	s, sentAt := o.sess, o.sess.now()
 	o.check.Stop()
@@ -240,7 +242,7 @@ func (o *unaryOp) Reroute() {
 	}
 }
 
-// OnFrozen does nothing: unary sessions follow migrations in their sweeps.
+// OnFrozen does nothing: a unary session discovers migrations when it next probes its shards; see [sweep].
 func (o *unaryOp) OnFrozen(shard.ID) {}
 
 // OnRetryNotAdmitted cancels an acquire that has a gateway-generated request ID before it reports f. With a
@@ -319,7 +321,8 @@ func (o *unaryOp) endRegistration() {
 	}
 }
 
-// onRegistrationEnded retries where the cached registration number may merely have been stale.
+// onRegistrationEnded resubmits the operation if the cached registration number may merely have been stale,
+// and otherwise completes it.
 func (o *unaryOp) onRegistrationEnded() {
 	switch {
 	case o.kind == opAcquire && !o.acquire.queued && !o.retried:

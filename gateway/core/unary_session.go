@@ -33,7 +33,7 @@ type unarySession struct {
 	opCalls    int            // Release and Cancel calls in progress
 	evictTimer timer.Timer
 
-	// renewTimer schedules renewals on behalf of waiting acquires. None starts before nextRenewal.
+	// renewTimer schedules renewals on behalf of waiting acquires. No such renewal starts before nextRenewal.
 	renewTimer  timer.Timer
 	nextRenewal Time
 	// detached is the latest sweep that no call waits for. Keeping only one bounds the work left by finished calls.

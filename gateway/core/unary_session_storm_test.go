@@ -238,7 +238,8 @@ func homeStorm(t *testing.T, seed uint64, moving bool) {
 			}
 			keepAlive(s, k)
 			for hold := range s.lost {
-				// an import may replace the record of the expiry
+				// With migrations a loss may go unreported, because an import can replace the record of the
+				// expiry.
 				if !s.reported[0][hold] && !s.reported[1][hold] && !s.reported[2][hold] && !moving {
 					t.Errorf("no gateway reported the loss of %s", hold)
 				}
@@ -247,7 +248,7 @@ func homeStorm(t *testing.T, seed uint64, moving bool) {
 	}
 }
 
-// holdKey identifies a hold. A token alone is unique only within a shard.
+// holdKey identifies a hold. A fencing token alone is unique only within a shard.
 func holdKey(name string, token uint64) string { return fmt.Sprint(name, " ", token) }
 
 func ttlOf(s *stormSession) time.Duration {

@@ -117,8 +117,8 @@ func TestEndedSessionStaysEnded(t *testing.T) {
 						reason.SessionEnded {
 						t.Errorf("release: %v", a)
 					}
-					// A cancel must succeed in a shard whose record of the end prevents registration. Other
-					// shards cannot rule out a delayed acquire.
+					// A cancel must succeed in a shard that has recorded the session's end, because the
+					// session cannot register there again. Other shards cannot rule out a delayed acquire.
 					if a := call(g, &lockv1.CancelRequest{SessionId: s, Name: nameIn(w, 1),
 						RequestId: hexID(9)}); a.Failure != nil &&
 						(registered > 0 && remembered || reason.Of(a.Failure) != reason.SessionEnded) {
@@ -232,7 +232,8 @@ func TestKeepAliveReportsLosses(t *testing.T) {
 	}
 }
 
-// A link goes from active to idle to removed, and the session can use its shard again afterwards.
+// The home shard's link to another shard goes from active to idle to removed, and the session can use that
+// shard again afterwards.
 func TestLinkLifecycle(t *testing.T) {
 	w := newSim(23, 2, 3)
 	w.boot()

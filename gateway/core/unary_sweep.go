@@ -12,7 +12,8 @@ import (
 	"github.com/mortise-lock/mortise/shard"
 )
 
-// reconnectGrace is how long a sweep waits for disconnected shards. Waiting uses up the leases that it has renewed.
+// reconnectGrace is how long a sweep waits for disconnected shards. It is short because the leases already
+// renewed in other shards run down in the meantime.
 const reconnectGrace = 500 * time.Millisecond
 
 type sweepMode uint8
@@ -20,12 +21,14 @@ type sweepMode uint8
 const (
 	readOnly sweepMode = iota
 	renewAlways
-	// renewUnlessHolding reads first, and renews in a second pass if the session holds only the named holds. The
-	// gateway uses it on behalf of a client that may be frozen.
+	// renewUnlessHolding reads first, and renews in a second pass only if the session has no holds besides
+	// those in sweep.named. The gateway uses it to renew on behalf of a waiting client, which may have
+	// stalled.
 	renewUnlessHolding
 )
 
-// sweep probes a unary session's home and every shard that may have its holds. See docs/design/unary-sessions.md.
+// sweep reads, and optionally renews, a unary session in its home shard and in every shard that may have its
+// holds. Each such read is a probe. See docs/design/unary-sessions.md.
 type sweep struct {
 	*env
 	sess  *unarySession
@@ -45,8 +48,8 @@ type sweepPass struct {
 	failed   bool // a required request was rejected
 	finished bool
 
-	shards     map[shard.ID]*nodev1.ProbeResult // of the required probes
-	holds      []*nodev1.ProbeResult            // by index in named; nil without a response
+	shards     map[shard.ID]*nodev1.ProbeResult // results of the probes that the sweep waits for
+	holds      []*nodev1.ProbeResult            // parallel to sweep.named; nil without a response
 	migrations []migration                      // already followed
 	updates    []*nodev1.LinkUpdate             // not sent yet
 }
@@ -97,12 +100,13 @@ func (w *sweep) send(to shard.ID, q *nodev1.Request, done route.OwnerFunc) {
 
 func ignoreResponse(*nodev1.Response) {}
 
-// require makes the sweep wait for one more response, and passes it to succeeded unless it is a failure.
-func (w *sweep) require(succeeded route.OwnerFunc) route.OwnerFunc {
+// require makes the sweep wait for one more response. The returned handler calls onSuccess unless the request
+// failed.
+func (w *sweep) require(onSuccess route.OwnerFunc) route.OwnerFunc {
 	w.required++
 	return func(resp *nodev1.Response) {
 		if resp.Failure == nil {
-			succeeded(resp)
+			onSuccess(resp)
 		} else {
 			w.failed = true
 		}
@@ -115,7 +119,8 @@ func (w *sweep) require(succeeded route.OwnerFunc) route.OwnerFunc {
 	}
 }
 
-// probe sends a required probe and follows the migrations that it reports.
+// probe reads the session's state in a shard, and makes the sweep wait for the result. It extends the sweep
+// to the migration destinations that the shard reports.
 func (w *sweep) probe(id shard.ID, then func(*nodev1.ProbeResult)) {
 	s := w.sess
 	q := probeRequest(&nodev1.Probe{SessionId: s.id[:], Renew: w.renews(), LossesAfter: s.losses.cursor(id)})
@@ -158,7 +163,8 @@ func changeLink(l *nodev1.Link, op nodev1.LinkOp) *nodev1.LinkUpdate {
 	return &nodev1.LinkUpdate{Shard: l.Shard, Op: op, Version: l.Version}
 }
 
-// renewIdle renews the registration behind an idle link without waiting for it.
+// renewIdle renews the session in a linked shard in which the client has no holds or waits. The sweep does
+// not wait for the response. An old link to a shard without a registration is removed.
 func (w *sweep) renewIdle(l *nodev1.Link) {
 	s := w.sess
 	q := probeRequest(&nodev1.Probe{SessionId: s.id[:], Renew: true})
@@ -181,7 +187,8 @@ func (w *sweep) follow(m migration) {
 	}
 	w.probe(m.to, func(p *nodev1.ProbeResult) {
 		if s := w.sess; m.frozen && p.GetRegistration() == 0 && w.renews() {
-			// The frozen holds carry their old deadline. Only a registration that awaits them can extend it.
+			// Migrating holds keep the deadline that they had when they were frozen. To extend it, register
+			// and renew in the destination; the holds join that registration when they are imported.
 			registered := w.require(func(_ *nodev1.Response) {
 				w.probe(m.to, func(p *nodev1.ProbeResult) {
 					w.failed = w.failed || p.GetRegistration() == 0
@@ -192,7 +199,8 @@ func (w *sweep) follow(m migration) {
 	})
 }
 
-// flush sends all link updates in one command, so that a source is never idle before its destinations are active.
+// flush sends all link updates in one command, so that the link to a migration's source is never deactivated
+// before the links to its destinations are active.
 func (w *sweep) flush() {
 	if s := w.sess; len(w.updates) > 0 && s.ended == nil {
 		w.send(s.home.Shard, s.linkRequest(w.updates...), w.require(ignoreResponse))
@@ -216,7 +224,8 @@ func (w *sweep) finish() {
 	w.detach()
 }
 
-// holdsOnlyNamed ignores the linked shards that did not respond: a renewal would not reach their holds either.
+// holdsOnlyNamed reports whether the session has no more holds than w.named lists. It ignores shards that did
+// not respond, because a renewal would not reach their holds either.
 func (w *sweep) holdsOnlyNamed() bool {
 	holds := uint64(0)
 	for _, p := range w.shards {
@@ -225,7 +234,8 @@ func (w *sweep) holdsOnlyNamed() bool {
 	return len(w.shards) > 0 && holds <= uint64(len(w.named))
 }
 
-// detach lets the sweep, which may be nil, continue without a caller until its timeout or the next detach.
+// detach lets the sweep, which may be nil, continue in the background until it times out or another sweep of
+// the session is detached.
 func (w *sweep) detach() {
 	if w == nil {
 		return

@@ -411,7 +411,7 @@ func nameIn(w *sim, id uint32) string {
 	}
 }
 
-// A missing token gets its own message instead of a range error.
+// A missing fencing token gets its own message instead of a range error.
 func TestMissingToken(t *testing.T) {
 	for token, want := range map[uint64]string{0: "must be set", MaxToken + 1: "must be 1 to "} {
 		if f := checkToken(token); f == nil || !strings.HasPrefix(f.Detail.Rule, want) {

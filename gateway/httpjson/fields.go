@@ -25,7 +25,7 @@ type field func(v value) (rule string)
 // fields maps the field names of a request to their decoders.
 type fields map[string]field
 
-// value is a JSON value, or a query parameter (text set).
+// value is a request field before decoding: either raw JSON or, if text is not nil, a query parameter.
 type value struct {
 	raw  json.RawMessage
 	text *string
@@ -76,7 +76,7 @@ func hasLoneSurrogate(raw []byte) bool {
 }
 
 // bounds is an integer field's valid range, used only in error messages. This package rejects values that do
-// not fit the field's type; the core checks the range for all edges.
+// not fit the field's type; package core checks the range, for HTTP and gRPC alike.
 type bounds struct {
 	min, max uint64
 	note     string
@@ -279,10 +279,8 @@ func readQuery(r *http.Request, fs fields) error {
 		key, val, _ := strings.Cut(part, "=")
 		name, err := url.QueryUnescape(key)
 		if err != nil || !utf8.ValidString(name) {
-			return &fieldErr{
-				"", fmt.Sprintf("the query is malformed: the parameter name %q is not percent-encoded UTF-8",
-					clip(key)),
-			}
+			const format = "the query is malformed: the parameter name %q is not percent-encoded UTF-8"
+			return &fieldErr{"", fmt.Sprintf(format, clip(key))}
 		}
 		s, err := url.QueryUnescape(val)
 		if fs[name] != nil && (err != nil || !utf8.ValidString(s)) {

@@ -11,12 +11,13 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// CheckHost protects next, served at listener, against DNS rebinding. A web page whose own name resolves to the
-// listener passes every same-origin check; only the Host header gives it away.
+// CheckHost wraps a handler to protect it against DNS rebinding. A web page whose own name resolves to the
+// listener's address passes every same-origin check, and can be recognized only by the Host header.
 //
-// IP literals, localhost and the allowed names (host or host:port; the port is ignored) are accepted. Other names get
-// status 403: always on a loopback listener, and elsewhere only with an Origin header, because programs reach such a
-// listener under service names that it cannot know. Health probes are exempt.
+// IP literals, localhost and the allowed names (host or host:port; the port is ignored) are accepted. On a
+// loopback listener, other names get status 403. On other listeners they do so only if the request has an
+// Origin header, because non-browser clients use service names that the gateway cannot know. Health probes
+// are exempt.
 func CheckHost(next http.Handler, listener net.Addr, allowed []string) http.Handler {
 	tcp, ok := listener.(*net.TCPAddr)
 	loopback := ok && tcp.IP.IsLoopback()

@@ -1,4 +1,4 @@
-// Package httpjson is the gateway's HTTP/JSON edge. It serves the unary calls of LockService under
+// Package httpjson is the gateway's HTTP/JSON handler. It serves the unary calls of LockService under
 // /v1/LockService/, as well as /livez, /readyz and /metrics.
 //
 // Describe and List are GET requests with query parameters; the other calls are POST requests with a JSON
@@ -136,8 +136,8 @@ func (h *handler) call(w http.ResponseWriter, r *http.Request) {
 	e := endpoints[i]
 	if r.Method != e.httpMethod {
 		w.Header().Set("Allow", e.httpMethod)
-		writeErrorStatus(w, http.StatusMethodNotAllowed, status.Errorf(codes.Unimplemented,
-			"%s requires %s", r.URL.Path, e.httpMethod))
+		writeErrorStatus(w, http.StatusMethodNotAllowed,
+			status.Errorf(codes.Unimplemented, "%s requires %s", r.URL.Path, e.httpMethod))
 		return
 	}
 	// CSRF protection: a cross-origin page in an admin's browser must not acquire or release locks.
@@ -183,7 +183,7 @@ func (h *handler) invoke(w http.ResponseWriter, r *http.Request, e endpoint) (er
 		return status.FromContextError(ctx.Err()).Err()
 	}
 	if err == nil {
-		// A grant stands even if the write fails, because the client may have received its token.
+		// A grant is not undone if the write fails, because the client may have received the fencing token.
 		writeJSON(w, http.StatusOK, e.encode(req, resp.Message))
 	}
 	return err

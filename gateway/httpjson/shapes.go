@@ -28,11 +28,11 @@ func keepAliveIn(q *lockv1.KeepAliveRequest) fields {
 }
 
 type lostJSON struct {
-	Name   string `json:"name"`
-	Token  uint64 `json:"token"`
-	Reason string `json:"reason"`
-	By     string `json:"by"`
-	Why    string `json:"why"`
+	Name    string `json:"name"`
+	Token   uint64 `json:"token"`
+	Reason  string `json:"reason"`
+	Actor   string `json:"by"`
+	Comment string `json:"why"`
 }
 
 func lostOut(ls []*lockv1.LostHold) []lostJSON {
@@ -70,11 +70,18 @@ func closeSessionIn(q *lockv1.CloseSessionRequest) fields {
 }
 
 func acquireIn(q *lockv1.AcquireRequest) fields {
-	return fields{"session_id": text(&q.SessionId), "name": text(&q.Name), "mode": mode(&q.Mode), "tier": tier(&q.Tier),
-		"permits": optU32(&q.Permits, permitsBounds), "limit": optU32(&q.Limit, permitsBounds),
+	return fields{
+		"session_id":    text(&q.SessionId),
+		"name":          text(&q.Name),
+		"mode":          mode(&q.Mode),
+		"tier":          tier(&q.Tier),
+		"permits":       optU32(&q.Permits, permitsBounds),
+		"limit":         optU32(&q.Limit, permitsBounds),
 		"wait_ms":       optU64(&q.WaitMs, waitBounds),
-		"lock_delay_ms": optU64(&q.LockDelayMs, delayBounds), "request_id": text(&q.RequestId),
-		"poll": boolean(&q.Poll)}
+		"lock_delay_ms": optU64(&q.LockDelayMs, delayBounds),
+		"request_id":    text(&q.RequestId),
+		"poll":          boolean(&q.Poll),
+	}
 }
 
 func acquireOut(q *lockv1.AcquireRequest, a *lockv1.AcquireResponse) any {

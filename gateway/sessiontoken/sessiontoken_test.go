@@ -28,7 +28,7 @@ func TestRoundTripAndRejections(t *testing.T) {
 		if got, err := c.Verify(string(b)); err == nil {
 			t.Errorf("flipping a bit of byte %d was accepted: %+v", i, got)
 		} else if errors.Is(err, ErrForeign) && !strings.Contains(err.Error(), "corrupted") {
-			// corruption is the likelier cause, so the message must mention it
+			// A bad signature more often means corruption than another cluster, so the message must say so.
 			t.Errorf("flipping a bit of byte %d: %v", i, err)
 		}
 	}

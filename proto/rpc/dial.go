@@ -39,8 +39,9 @@ const (
 type NodeOptions struct {
 	// TLS is nil for plaintext.
 	TLS *tls.Config
-	// AckTimeout closes the connection when sent data or a keepalive ping stays unacknowledged this long. TCP
-	// retransmission alone can take as long again as a partition lasted to notice that it healed. Required.
+	// AckTimeout closes the connection when sent data or a keepalive ping stays unacknowledged this long.
+	// Without it, TCP's exponential backoff could stall the connection long after a partition has healed.
+	// Required.
 	AckTimeout time.Duration
 	// Dialer, if set, replaces TCP and name resolution.
 	Dialer func(ctx context.Context, address string) (net.Conn, error)

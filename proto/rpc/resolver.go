@@ -17,8 +17,9 @@ const (
 
 type lookupFunc func(ctx context.Context, host string) ([]string, error)
 
-// resolverBuilder resolves one host:port. Neither built-in resolver fits: "dns" waits at least 30 s between lookups,
-// several leases for a node that changed its IP, and "passthrough" cannot reconnect while DNS is slow or down.
+// resolverBuilder resolves one host:port. Neither built-in resolver fits. "dns" waits at least 30 s between
+// lookups, so leases would expire before a node's new IP address is found. "passthrough" cannot reconnect
+// while DNS is slow or down.
 type resolverBuilder struct {
 	address string
 	lookup  lookupFunc

@@ -1,5 +1,5 @@
-// Package grpcapi is the gateway's gRPC edge. It passes every method of LockService and PlacementService to an
-// api.Service, so a new RPC cannot bypass the middleware.
+// Package grpcapi is the gateway's gRPC server. It passes every method of LockService and PlacementService to
+// an api.Service, so a new RPC cannot bypass the middleware.
 package grpcapi
 
 import (
@@ -15,26 +15,28 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// NewServer returns a server for service. A nil config means plaintext. The given interceptors run first. Services
-// registered later, such as health checks, do not pass through service.
+// NewServer returns a gRPC server backed by an api.Service. A nil config means plaintext. The given
+// interceptors run first. gRPC services registered later, such as health checks, bypass the api.Service.
 func NewServer(service api.Service, config *tls.Config, interceptors ...grpc.ServerOption) *grpc.Server {
-	e := edge{service}
+	a := adapter{service}
 	server := rpc.NewGatewayServer(config,
-		append(interceptors, grpc.ChainUnaryInterceptor(e.unary), grpc.ChainStreamInterceptor(e.stream))...)
-	// Registration provides request decoding and reflection. The edge intercepts calls before they reach the stubs.
+		append(interceptors, grpc.ChainUnaryInterceptor(a.unary), grpc.ChainStreamInterceptor(a.stream))...)
+	// The stubs are registered only for request decoding and reflection. The adapter intercepts all calls to
+	// them.
 	lockv1.RegisterLockServiceServer(server, lockv1.UnimplementedLockServiceServer{})
 	placementv1.RegisterPlacementServiceServer(server, placementv1.UnimplementedPlacementServiceServer{})
 	return server
 }
 
-type edge struct{ service api.Service }
+// adapter provides the gRPC interceptors that divert calls to an api.Service.
+type adapter struct{ service api.Service }
 
-func (e edge) unary(ctx context.Context, req any, info *grpc.UnaryServerInfo, next grpc.UnaryHandler) (any, error) {
+func (a adapter) unary(ctx context.Context, req any, info *grpc.UnaryServerInfo, next grpc.UnaryHandler) (any, error) {
 	method := api.Method(info.FullMethod)
 	if method.ResponseType() == nil {
 		return next(ctx, req)
 	}
-	resp, err := e.service.Call(ctx, api.GRPCCaller(ctx), method, req.(proto.Message))
+	resp, err := a.service.Call(ctx, api.GRPCCaller(ctx), method, req.(proto.Message))
 	if err == nil && ctx.Err() != nil {
 		resp.Discard()
 		return nil, status.FromContextError(ctx.Err()).Err()
@@ -42,10 +44,10 @@ func (e edge) unary(ctx context.Context, req any, info *grpc.UnaryServerInfo, ne
 	return resp.Message, err
 }
 
-func (e edge) stream(srv any, stream grpc.ServerStream, info *grpc.StreamServerInfo, next grpc.StreamHandler) error {
+func (a adapter) stream(srv any, stream grpc.ServerStream, info *grpc.StreamServerInfo, next grpc.StreamHandler) error {
 	method := api.Method(info.FullMethod)
 	if method.ResponseType() == nil {
 		return next(srv, stream)
 	}
-	return e.service.Stream(api.GRPCCaller(stream.Context()), method, stream)
+	return a.service.Stream(api.GRPCCaller(stream.Context()), method, stream)
 }

@@ -32,7 +32,7 @@ func TestGrantIsUndoneOnlyAfterDisconnect(t *testing.T) {
 	info := &grpc.UnaryServerInfo{FullMethod: lockv1.LockService_Acquire_FullMethodName}
 	for _, disconnected := range []bool{false, true} {
 		s := &grantingService{}
-		_, err := edge{s}.unary(ctx, &lockv1.AcquireRequest{}, info, nil)
+		_, err := adapter{s}.unary(ctx, &lockv1.AcquireRequest{}, info, nil)
 		if s.undone != disconnected || (err != nil) != disconnected {
 			t.Errorf("disconnected = %v: got undone = %v, error %v", disconnected, s.undone, err)
 		}

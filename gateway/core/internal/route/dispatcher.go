@@ -20,7 +20,8 @@ type Router interface {
 	Route(name string) (shard.ID, bool)
 }
 
-// Output collects the effects that concern nodes and the placement map.
+// Output collects the actions on node streams and the placement map that the caller must perform after a
+// step.
 type Output struct {
 	// Nodes has at most one frame per node.
 	Nodes []NodeSend

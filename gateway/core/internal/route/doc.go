@@ -7,10 +7,12 @@
 // # Retries
 //
 // Each shard lists its outstanding requests in the order in which they were started. A request is either in flight at
-// one node or parked. A shard sends requests while its leader is known and connected and it is not backing off. When
-// a new leader becomes known, all requests that are not in flight there are sent to it in list order. Each attempt has
-// a fresh ID, and responses to earlier attempts are ignored. Resending is safe because requests are idempotent; the one
-// exception, a ForceRelease without a token, is not resent after an ambiguous attempt.
+// one node or parked, that is, waiting to be sent. Requests are sent while the shard's leader is known and connected
+// and no backoff is running. When a new leader becomes known, all requests that are not in flight there are sent to it
+// in list order.
+//
+// Each attempt has a fresh ID, and responses to earlier attempts are ignored. Resending is safe because requests are
+// idempotent; the one exception, a ForceRelease without a fencing token, is not resent after an ambiguous attempt.
 //
 // # Migrations
 //

@@ -60,7 +60,7 @@ func (s *Shard) TimeoutFailure(r *Request) *lockv1.Failure {
 func (s *Shard) outcomeUnknown() *lockv1.Failure {
 	return s.failure(codes.Unknown, reason.OutcomeUnknown, 0,
 		fmt.Sprintf("shard %d did not respond and may have released the lock; check its current holders and retry "+
-			"with a token", s.ID))
+			"with the fencing token of the hold to release", s.ID))
 }
 
 func (s *Shard) failure(code codes.Code, cause string, retryAfterMS uint64, message string) *lockv1.Failure {

@@ -13,8 +13,8 @@ import (
 type Locate struct {
 	d       *Dispatcher
 	session shard.SessionID
-	found   func(*nodev1.Located)
-	done    func()
+	onFound func(*nodev1.Located)
+	onDone  func()
 
 	started bool // pending has been initialized from a map
 	stopped bool
@@ -31,10 +31,10 @@ type locateQuery struct {
 	to     *Node
 }
 
-// Locate starts a search. It calls found at least once for each registration, and then done. It calls neither before it
-// returns.
-func (d *Dispatcher) Locate(id shard.SessionID, found func(*nodev1.Located), done func()) *Locate {
-	l := &Locate{d: d, session: id, found: found, done: done}
+// Locate starts a search. It calls onFound at least once for each registration, and finally onDone. Neither
+// callback runs before Locate returns.
+func (d *Dispatcher) Locate(id shard.SessionID, onFound func(*nodev1.Located), onDone func()) *Locate {
+	l := &Locate{d: d, session: id, onFound: onFound, onDone: onDone}
 	l.timer.Fire = l.runRound
 	d.locates = append(d.locates, l)
 	d.timers.After(&l.timer, 0)
@@ -117,7 +117,7 @@ func (l *Locate) complete(match func(*Shard) bool) bool {
 	})
 	if len(l.pending) == 0 {
 		l.Stop()
-		l.done()
+		l.onDone()
 	}
 	return l.stopped
 }
@@ -136,7 +136,7 @@ func (q *locateQuery) OnResponse(resp *nodev1.Response) {
 		d.Out.WantMap, d.Out.MapAt = true, q.to.ID
 	}
 	for _, located := range result.Located {
-		if l.found(located); l.stopped {
+		if l.onFound(located); l.stopped {
 			return
 		}
 		l.pending = slices.DeleteFunc(l.pending, func(id shard.ID) bool { return id == shard.ID(located.Shard) })

@@ -35,8 +35,8 @@ type Node struct {
 	lastReceived Time
 	lastPing     Time
 	rtt          Time // smoothed; 0 if unknown
-	minRTT       Time // the smallest rtt on this stream, which excludes queueing
-	frameIndex   int  // in Output.Nodes; stale after the Output is reset
+	minRTT       Time // the smallest value of rtt on this stream; approximates the RTT without queueing
+	frameIndex   int  // index in Output.Nodes; stale after the Output is reset
 	healthTimer  timer.Timer
 	congestion   congestion
 }

@@ -13,8 +13,8 @@ import (
 const (
 	// TargetLatency is the command latency, beyond network time, above which a response counts as slow.
 	TargetLatency = 200 * time.Millisecond
-	// MinInFlight is the number of requests in flight below which a gateway rejects
-	// no acquire: latency at low concurrency is not caused by its queueing.
+	// MinInFlight is the number of requests in flight below which a gateway sheds no acquires. With so few
+	// requests, the gateway's own traffic cannot be the cause of high latency.
 	MinInFlight = 256
 )
 
@@ -43,7 +43,7 @@ func (n *Node) observe(r *Request, resp *nodev1.Response, now Time) {
 	latency := now - r.sentAt
 	if latency > TargetLatency+2*n.minRTT || reason.Of(resp.Failure) == reason.Overloaded {
 		n.congestion.slow(max(latency, TargetLatency), now)
-	} else if r.Msg.GetAcquire() != nil && resp.Failure == nil { // other commands may overtake the queue
+	} else if r.Msg.GetAcquire() != nil && resp.Failure == nil { // other commands may bypass the node's queue
 		n.congestion = congestion{}
 	}
 }

@@ -18,7 +18,7 @@ const (
 
 // Redirect records the MOVED responses that a request has followed.
 type Redirect struct {
-	To    shard.ID // overrides the map unless 0
+	To    shard.ID // the shard named by the last MOVED; overrides the map unless 0
 	Count int
 }
 

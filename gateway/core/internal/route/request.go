@@ -134,7 +134,8 @@ func (r *Request) RefreshWait() {
 	}
 }
 
-// idempotent is false for a ForceRelease without a token: a retry could end holds granted after the first attempt.
+// idempotent is false only for a ForceRelease without a fencing token, whose retry could end holds granted
+// after the first attempt.
 func (r *Request) idempotent() bool {
 	f := r.Msg.GetForceRelease()
 	return f == nil || f.Token != 0

@@ -17,7 +17,8 @@ type RPC struct {
 	finished bool
 }
 
-// Call sends msg.Op to a shard, which need not be in the map yet. It never calls done before it returns.
+// Call sends msg.Op to a shard, which need not be in the map yet. The callback never runs before Call
+// returns.
 func (d *Dispatcher) Call(to shard.ID, msg *nodev1.Request, done OwnerFunc) *RPC {
 	return (&RPC{Target: to, d: d, done: done}).start(msg)
 }

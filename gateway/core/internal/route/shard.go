@@ -141,8 +141,9 @@ func (s *Shard) dispatch() {
 	}
 }
 
-// discoverLeader sends the first parked request to the next connected voter, which serves it or returns a leader hint.
-// If the previous discovery request comes first, it is resent instead, once it has timed out.
+// discoverLeader sends one request to the next connected voter, which serves it or returns a leader hint. It
+// picks the oldest request that is either not in flight or was used for the previous discovery attempt; the
+// latter is resent only after a timeout.
 func (s *Shard) discoverLeader() {
 	r := s.requests.first
 	for r != nil && r.InFlight() && r != s.discovery {

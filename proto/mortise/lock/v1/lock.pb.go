@@ -91,7 +91,7 @@ const (
 	Tier_TIER_UNSPECIFIED Tier = 0
 	// Replicated by Raft, with mutual exclusion and increasing fencing tokens.
 	Tier_TIER_STRICT Tier = 1
-	// Best effort: a lock may have two holders after a failover, and tokens are unique but not ordered.
+	// Best effort: a lock may have two holders after a failover, and fencing tokens are unique but not ordered.
 	Tier_TIER_FAST Tier = 2
 )
 
@@ -276,7 +276,7 @@ type HoldState int32
 
 const (
 	HoldState_HOLD_STATE_UNSPECIFIED HoldState = 0
-	// Renewed for lease_for_ms, even if renewed is false.
+	// The hold was renewed for lease_for_ms, even if KeepAliveResponse.renewed is false.
 	HoldState_HOLD_STATE_HELD HoldState = 1
 	// The session does not have this hold, or has ended.
 	HoldState_HOLD_STATE_LOST HoldState = 2
@@ -972,7 +972,7 @@ type RenewOp struct {
 	// The registrations to renew, at most one per shard. It must include every
 	// registration with a hold or a wait; an empty one needs no renewal.
 	Known []*KnownEpoch `protobuf:"bytes,2,rep,name=known,proto3" json:"known,omitempty"`
-	// known is omitted, and equal to that of the previous RenewOp on this stream.
+	// If set, the `known` field is omitted because it equals that of the previous RenewOp on this stream.
 	Unchanged     bool `protobuf:"varint,3,opt,name=unchanged,proto3" json:"unchanged,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1385,8 +1385,8 @@ type InventoryOp struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Shards to list; empty: all that this stream has used or resumed.
 	Shards []uint32 `protobuf:"varint,1,rep,packed,name=shards,proto3" json:"shards,omitempty"`
-	// For these registrations the changes after the given epoch are enough; see
-	// InventoryEvent.delta. Entries are in the order of shards.
+	// For these registrations, the client needs only the changes after the given epoch; see
+	// InventoryEvent.delta. Entries are in the same order as `shards`.
 	Since         []*KnownEpoch `protobuf:"bytes,2,rep,name=since,proto3" json:"since,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1871,7 +1871,7 @@ type RenewedEvent struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Number uint64                 `protobuf:"varint,1,opt,name=number,proto3" json:"number,omitempty"`
 	Acks   []*RenewAck            `protobuf:"bytes,2,rep,name=acks,proto3" json:"acks,omitempty"`
-	// acks is omitted, and equal to that of the previous RenewedEvent on this stream.
+	// If set, the `acks` field is omitted because it equals that of the previous RenewedEvent on this stream.
 	Unchanged     bool `protobuf:"varint,3,opt,name=unchanged,proto3" json:"unchanged,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1938,8 +1938,9 @@ type RenewAck struct {
 	// The events after KnownEpoch.epoch, oldest first. The client applies them before it extends the leases of
 	// the remaining holds.
 	Events []*EpochEvent `protobuf:"bytes,4,rep,name=events,proto3" json:"events,omitempty"`
-	// events is incomplete, because old events were discarded or holds migrated to or from another shard. The
-	// client must obtain an inventory of this epoch or later; the ack then applies to the holds listed there.
+	// The `events` field is incomplete, because old events were discarded or holds migrated to or from another
+	// shard. The client must obtain an inventory of this epoch or later; the ack then applies to the holds
+	// listed there.
 	EventsDropped bool `protobuf:"varint,5,opt,name=events_dropped,json=eventsDropped,proto3" json:"events_dropped,omitempty"`
 	// The shard's checksum minus KnownEpoch.checksum. Operations in flight cause
 	// transient differences; a stable one calls for an InventoryOp.
@@ -2687,7 +2688,7 @@ func (x *RegistrationEndedEvent) GetMovedToShards() []uint32 {
 // InventoryEvent is a consistent snapshot of one registration's holds and waits. A long inventory arrives in
 // ordered parts; the client resyncs after the last.
 //
-// Locks migrate between shards while in use. If a listed hold has the seq and token of a hold that the client
+// Locks migrate between shards while in use. If a listed hold has the seq and fencing token of a hold that the client
 // tracks under another registration, it now belongs to this one: it keeps the later of its lease deadlines
 // and is renewed by this registration's acks. A wait keeps its seq and queue position. Resending it with the
 // same seq is always safe, whereas a new seq joins the end of the queue.
@@ -2808,7 +2809,8 @@ func (x *InventoryEvent) GetDelta() *InventoryDelta {
 // InventoryDelta restricts an inventory to the seqs that epoch events affected.
 type InventoryDelta struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Ascending. A seq in scope that is not listed has left the registration.
+	// The affected seqs, ascending. If the inventory has no hold or wait for one of them, that acquire has left
+	// the registration.
 	Scope []uint64 `protobuf:"varint,1,rep,packed,name=scope,proto3" json:"scope,omitempty"`
 	// The checksum of the full inventory, as in KnownEpoch.
 	Checksum      uint64 `protobuf:"varint,2,opt,name=checksum,proto3" json:"checksum,omitempty"`
@@ -3262,7 +3264,7 @@ func (x *KeepAliveRequest) GetHolds() []*HoldRef {
 	return nil
 }
 
-// HoldRef identifies a hold by its lock's name and the token of its grant.
+// HoldRef identifies a hold by its lock name and fencing token.
 type HoldRef struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
@@ -3378,21 +3380,22 @@ func (x *HoldStatus) GetState() HoldState {
 
 type KeepAliveResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// True only if every hold granted before the request was sent is renewed or listed in lost, every named hold is
-	// HELD, and no loss is reported for the first time. A Release without session_id is listed in lost but does not
-	// clear this field, because holders use that form themselves; name a hold to detect it.
+	// True only if every hold granted before the request was sent is renewed or listed in `lost`, every hold in
+	// the request is HELD, and no loss is reported for the first time. A hold ended by a Release without
+	// session_id is listed in `lost` but does not clear this field, because holders use that form themselves.
+	// To make such a release clear it, list the hold in KeepAliveRequest.holds.
 	Renewed bool `protobuf:"varint,1,opt,name=renewed,proto3" json:"renewed,omitempty"`
 	// The shortest lease among the shards that renewed, measured from the time the request was sent; 0 if no
 	// shard renewed.
 	LeaseForMs uint64 `protobuf:"varint,2,opt,name=lease_for_ms,json=leaseForMs,proto3" json:"lease_for_ms,omitempty"`
 	// Holds that ended without the session's request. Since a response can be lost, each loss is repeated for
-	// at least one TTL after its first report; deduplicate by token.
+	// at least one TTL after its first report; deduplicate by fencing token.
 	//
 	// A live registration retains its last 128 losses. Losses caused by the end of a registration are retained
 	// for 15 minutes (see CloseSession). During that time KeepAlive on an ended session returns them with
-	// renewed set to false; if there are none, it fails with SESSION_ENDED.
+	// `renewed` set to false; if there are none, it fails with SESSION_ENDED.
 	Lost []*LostHold `protobuf:"bytes,3,rep,name=lost,proto3" json:"lost,omitempty"`
-	// The number of lost holds missing from lost. A registration that ends with more than 1,024 holds only
+	// The number of lost holds missing from `lost`. A registration that ends with more than 1,024 holds only
 	// counts them. Losses that are no longer retained count as at least one, and so does the recovery of a
 	// shard after quorum loss, which may have lost grants. Use KeepAliveRequest.holds to learn which holds
 	// remain.
@@ -3567,7 +3570,7 @@ type AcquireRequest struct {
 	// With a request_id, the acquire may still hold or wait after a disconnect or timeout, so the client must
 	// retry or cancel it. Without one, a disconnect cancels the acquire.
 	RequestId string `protobuf:"bytes,9,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
-	// Stay in the queue when wait_ms has passed, and respond with queued. Repeat the request to keep the position or
+	// Stay in the queue when wait_ms has passed, and respond with `queued`. Repeat the request to keep the position or
 	// collect the grant; only wait_ms may differ. Requires request_id. The wait, or an uncollected grant, ends one TTL
 	// after the last request's wait_ms has passed. A wait lasts at most a day.
 	Poll          bool `protobuf:"varint,10,opt,name=poll,proto3" json:"poll,omitempty"`
@@ -3685,7 +3688,7 @@ type AcquireResponse struct {
 	LeaseUntilUnixMs int64 `protobuf:"varint,4,opt,name=lease_until_unix_ms,json=leaseUntilUnixMs,proto3" json:"lease_until_unix_ms,omitempty"`
 	// The current holders, if the lock was not granted.
 	Holders []*Holder `protobuf:"bytes,5,rep,name=holders,proto3" json:"holders,omitempty"`
-	// Whether the token is ordered (strict tier).
+	// Whether the fencing token exceeds all earlier ones of the lock, as in the strict tier.
 	Fenced bool `protobuf:"varint,6,opt,name=fenced,proto3" json:"fenced,omitempty"`
 	// With poll: not granted yet, and still in the queue.
 	Queued        bool `protobuf:"varint,7,opt,name=queued,proto3" json:"queued,omitempty"`
@@ -4426,7 +4429,7 @@ func (x *CheckTokenResponse) GetCurrent() bool {
 type ForceReleaseRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// The hold to end; if unset, all holds of the lock. With a token the call is safe to retry. Without one a
+	// The hold to end; if unset, all holds of the lock. With a fencing token the call is safe to retry. Without one a
 	// retry could end a later holder's hold, so the gateway reports an ambiguous result as UNKNOWN with reason
 	// OUTCOME_UNKNOWN.
 	Token *uint64 `protobuf:"varint,2,opt,name=token,proto3,oneof" json:"token,omitempty"`

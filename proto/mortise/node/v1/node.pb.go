@@ -938,7 +938,7 @@ func (x *Register) GetHome() bool {
 	return false
 }
 
-// Acquire yields at most one AcquireResult with waiting, then exactly one with a final state. A duplicate
+// Acquire yields at most one AcquireResult with `waiting`, then exactly one with a final state. A duplicate
 // (same registration and AcquireId) supersedes the earlier request and receives all further responses.
 type Acquire struct {
 	state       protoimpl.MessageState `protogen:"open.v1"`
@@ -950,7 +950,8 @@ type Acquire struct {
 	Limit       uint32                 `protobuf:"varint,6,opt,name=limit,proto3" json:"limit,omitempty"`
 	WaitMs      uint64                 `protobuf:"varint,7,opt,name=wait_ms,json=waitMs,proto3" json:"wait_ms,omitempty"`
 	LockDelayMs uint64                 `protobuf:"varint,8,opt,name=lock_delay_ms,json=lockDelayMs,proto3" json:"lock_delay_ms,omitempty"`
-	// As in AcquireRequest. A grant that follows WAITING is uncollected until the request is sent again.
+	// As in AcquireRequest. A grant to a queued poll is provisional until the request is sent again to collect
+	// it.
 	Poll          bool `protobuf:"varint,12,opt,name=poll,proto3" json:"poll,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1441,7 +1442,7 @@ type Inventory struct {
 	Registration uint64                 `protobuf:"varint,1,opt,name=registration,proto3" json:"registration,omitempty"`
 	// The read may wait up to 200 ms to share the ReadIndex round of the shard's next Raft heartbeat.
 	Batchable bool `protobuf:"varint,2,opt,name=batchable,proto3" json:"batchable,omitempty"`
-	// If set, the changes after this epoch are enough.
+	// If not 0, the response may be limited to the changes after this epoch.
 	SinceEpoch    uint64 `protobuf:"varint,13,opt,name=since_epoch,json=sinceEpoch,proto3" json:"since_epoch,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2233,7 +2234,7 @@ func (*AcquireResult_Ended) isAcquireResult_State() {}
 type ListResult struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Locks []*v1.DescribeResponse `protobuf:"bytes,1,rep,name=locks,proto3" json:"locks,omitempty"`
-	// More locks follow. If set, locks is not empty, but may have fewer than List.max entries.
+	// More locks follow. If set, `locks` is not empty, but may have fewer than List.max entries.
 	More bool `protobuf:"varint,2,opt,name=more,proto3" json:"more,omitempty"`
 	// The names that the shard owned at the time of the read. The gateway uses it to detect a span that
 	// migrated between its reads of two shards and is missing from both results.
@@ -2365,7 +2366,7 @@ type EndedRegistration struct {
 	Reason       v1.LostReason          `protobuf:"varint,3,opt,name=reason,proto3,enum=mortise.lock.v1.LostReason" json:"reason,omitempty"`
 	Actor        string                 `protobuf:"bytes,4,opt,name=actor,proto3" json:"actor,omitempty"`
 	Comment      string                 `protobuf:"bytes,5,opt,name=comment,proto3" json:"comment,omitempty"`
-	// The number of lost holds; 0 after a close. lost lists them unless there were more than 1,024.
+	// The number of lost holds; 0 after a close. The `lost` field lists them unless there were more than 1,024.
 	Holds         uint64         `protobuf:"varint,7,opt,name=holds,proto3" json:"holds,omitempty"`
 	Lost          []*v1.LostHold `protobuf:"bytes,8,rep,name=lost,proto3" json:"lost,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -2453,7 +2454,9 @@ type Probe struct {
 	Renew bool `protobuf:"varint,2,opt,name=renew,proto3" json:"renew,omitempty"`
 	// Report lost holds, except those of this registration up to this epoch. Unset: report none.
 	LossesAfter *v1.KnownEpoch `protobuf:"bytes,3,opt,name=losses_after,json=lossesAfter,proto3" json:"losses_after,omitempty"`
-	// If set, check this hold and omit ended, losses, destinations and links. Fails with FROZEN or MOVED like a read.
+	// If set, the probe checks the hold with this lock name and fencing token. The result then omits `ended`,
+	// `losses`, `moved_to`, `frozen_to` and `links`. Like other reads of a lock, it can fail with FROZEN or
+	// MOVED.
 	Name          string `protobuf:"bytes,4,opt,name=name,proto3" json:"name,omitempty"`
 	Token         uint64 `protobuf:"varint,5,opt,name=token,proto3" json:"token,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -2539,7 +2542,8 @@ type ProbeResult struct {
 	// The session's last ended registration, if the shard remembers it.
 	Ended  *EndedRegistration `protobuf:"bytes,7,opt,name=ended,proto3" json:"ended,omitempty"`
 	Losses []*v1.EpochEvent   `protobuf:"bytes,8,rep,name=losses,proto3" json:"losses,omitempty"`
-	// Destinations of recent and of in-flight migrations of the live and the ended registration.
+	// Destination shards of recent migrations (moved_to) and of migrations in flight (frozen_to). Both lists
+	// include those of the session's ended registration.
 	MovedTo  []uint32 `protobuf:"varint,9,rep,packed,name=moved_to,json=movedTo,proto3" json:"moved_to,omitempty"`
 	FrozenTo []uint32 `protobuf:"varint,10,rep,packed,name=frozen_to,json=frozenTo,proto3" json:"frozen_to,omitempty"`
 	// Non-empty if this shard is the session's home, even after the session ended.
@@ -2664,7 +2668,7 @@ func (x *ProbeResult) GetUnnamedLossEpoch() uint64 {
 	return 0
 }
 
-// Link is a shard that a unary session uses.
+// Link is the home shard's record of another shard that a unary session uses.
 type Link struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Shard   uint32                 `protobuf:"varint,1,opt,name=shard,proto3" json:"shard,omitempty"`
@@ -2735,7 +2739,8 @@ func (x *Link) GetOld() bool {
 	return false
 }
 
-// UpdateLinks changes the links of a home registration, in order. It fails with SESSION_ENDED unless that is live.
+// UpdateLinks changes the links of a home registration, in order. It fails with SESSION_ENDED unless that
+// registration is live.
 type UpdateLinks struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	SessionId     []byte                 `protobuf:"bytes,1,opt,name=session_id,json=sessionId,proto3" json:"session_id,omitempty"`
@@ -2973,7 +2978,7 @@ func (x *Located) GetStreamGen() uint64 {
 
 type ListRegistrationsResult struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The first max matches, ordered by client name and then session ID.
+	// The first `max` matches, ordered by client name and then session ID.
 	Registrations []*RegistrationInfo `protobuf:"bytes,1,rep,name=registrations,proto3" json:"registrations,omitempty"`
 	// Further matches exist.
 	More          bool `protobuf:"varint,2,opt,name=more,proto3" json:"more,omitempty"`
@@ -3161,9 +3166,9 @@ type Renew struct {
 	Number    uint64           `protobuf:"varint,2,opt,name=number,proto3" json:"number,omitempty"`
 	StreamGen uint64           `protobuf:"varint,3,opt,name=stream_gen,json=streamGen,proto3" json:"stream_gen,omitempty"`
 	Known     []*v1.KnownEpoch `protobuf:"bytes,4,rep,name=known,proto3" json:"known,omitempty"`
-	// Only the shards in known are renewed, and the node caches known under this ID for at least 30 s after its
-	// last use. A later Renew with the same session and stream_gen on this stream may then omit known. An
-	// unknown ID is ignored.
+	// Only the shards listed in `known` are renewed. The node caches that list under this ID for at least 30 s
+	// after its last use. A later Renew with the same session and stream_gen on this stream may then send only
+	// the ID. An ID that is not cached is ignored.
 	ListId        uint64 `protobuf:"varint,15,opt,name=list_id,json=listId,proto3" json:"list_id,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3243,9 +3248,8 @@ type Renewed struct {
 	Acks        []*v1.RenewAck         `protobuf:"bytes,3,rep,name=acks,proto3" json:"acks,omitempty"`
 	LeaderHints []*LeaderHint          `protobuf:"bytes,4,rep,name=leader_hints,json=leaderHints,proto3" json:"leader_hints,omitempty"`
 	StreamGen   uint64                 `protobuf:"varint,5,opt,name=stream_gen,json=streamGen,proto3" json:"stream_gen,omitempty"`
-	// Set in response to a Renew that omitted known. Bit i%8 of unchanged[i/8]
-	// stands for a RenewAck with the shard, registration and epoch of entry i of
-	// that list, and no other field.
+	// Set in response to a Renew that sent only a list ID. Bit i%8 of unchanged[i/8] stands for a RenewAck with
+	// the shard, registration and epoch of entry i of the cached list, and no other field.
 	ListId        uint64 `protobuf:"varint,14,opt,name=list_id,json=listId,proto3" json:"list_id,omitempty"`
 	Unchanged     []byte `protobuf:"bytes,15,opt,name=unchanged,proto3" json:"unchanged,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -3560,7 +3564,7 @@ type RaftHello struct {
 	ClusterId string                 `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
 	FromNode  uint64                 `protobuf:"varint,2,opt,name=from_node,json=fromNode,proto3" json:"from_node,omitempty"`
 	ToNode    uint64                 `protobuf:"varint,3,opt,name=to_node,json=toNode,proto3" json:"to_node,omitempty"`
-	// CONTROL (heartbeats, votes) or APPEND.
+	// The traffic class: CONTROL (Raft heartbeats, votes) or APPEND.
 	Class         string `protobuf:"bytes,4,opt,name=class,proto3" json:"class,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -4281,8 +4285,9 @@ type SetMembersRequest struct {
 	// a departing voter is first demoted to learner. The leader must remain a voter, so transfer leadership
 	// first.
 	Members []*v11.Replica `protobuf:"bytes,3,rep,name=members,proto3" json:"members,omitempty"`
-	// The SetMembersResponse.configuration on which members is based. The request has no effect if the
-	// configuration has changed since, so a deposed driver or a delayed request cannot undo later changes.
+	// The SetMembersResponse.configuration on which `members` is based. The request has no effect if the
+	// configuration has changed since, so a deposed placement driver or a delayed request cannot undo later
+	// changes.
 	Configuration uint64 `protobuf:"fixed64,4,opt,name=configuration,proto3" json:"configuration,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -4887,8 +4892,8 @@ func (x *MigrationStepRequest) GetCommand() []byte {
 	return nil
 }
 
-// MigrationStepResponse is the command's result. status and span are the numeric values of package shard's
-// result status and span state.
+// MigrationStepResponse is the command's result; see shard.MigrationResult. `status` and `span` are the
+// numeric values of the result status and the span state, and `read` is the ExportIndex.
 type MigrationStepResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Status        uint32                 `protobuf:"varint,1,opt,name=status,proto3" json:"status,omitempty"`
@@ -5736,7 +5741,8 @@ func (x *JoinResponse) GetMap() *v11.Map {
 	return nil
 }
 
-// InitPlan is persisted by the node that coordinates Init, so that a retry resumes the same plan.
+// InitPlan is the initial placement map and the progress of bootstrapping it. The node that coordinates Init
+// persists it, so that a retry continues with the same map.
 type InitPlan struct {
 	state      protoimpl.MessageState `protogen:"open.v1"`
 	Map        *v11.Map               `protobuf:"bytes,1,opt,name=map,proto3" json:"map,omitempty"`

@@ -31,9 +31,9 @@ const (
 // NodeService is served by nodes to gateways.
 type NodeServiceClient interface {
 	// Exchange is the single stream between a gateway and a node. It multiplexes the commands and reads of all
-	// sessions and shards. Responses arrive in any order and carry the request's id; only an Acquire can have
-	// more than one. If the stream breaks, pending requests are ambiguous and the gateway resends them. All are
-	// idempotent except a ForceRelease without a token.
+	// sessions and shards. Responses arrive in any order and carry the request's id; only an Acquire or an
+	// Inventory can have more than one. If the stream breaks, pending requests are ambiguous and the gateway
+	// resends them. All are idempotent except a ForceRelease without a fencing token.
 	Exchange(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[ExchangeRequest, ExchangeResponse], error)
 }
 
@@ -65,9 +65,9 @@ type NodeService_ExchangeClient = grpc.BidiStreamingClient[ExchangeRequest, Exch
 // NodeService is served by nodes to gateways.
 type NodeServiceServer interface {
 	// Exchange is the single stream between a gateway and a node. It multiplexes the commands and reads of all
-	// sessions and shards. Responses arrive in any order and carry the request's id; only an Acquire can have
-	// more than one. If the stream breaks, pending requests are ambiguous and the gateway resends them. All are
-	// idempotent except a ForceRelease without a token.
+	// sessions and shards. Responses arrive in any order and carry the request's id; only an Acquire or an
+	// Inventory can have more than one. If the stream breaks, pending requests are ambiguous and the gateway
+	// resends them. All are idempotent except a ForceRelease without a fencing token.
 	Exchange(grpc.BidiStreamingServer[ExchangeRequest, ExchangeResponse]) error
 	mustEmbedUnimplementedNodeServiceServer()
 }
@@ -154,7 +154,7 @@ type PeerServiceClient interface {
 	Raft(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[RaftRequest, RaftResponse], error)
 	// Snapshot carries one state machine snapshot.
 	Snapshot(ctx context.Context, opts ...grpc.CallOption) (grpc.ClientStreamingClient[SnapshotRequest, SnapshotResponse], error)
-	// Bootstrap assigns an uninitialized node its identity and replicas. It is idempotent for the same plan. A
+	// Bootstrap assigns an uninitialized node its identity and replicas. Repeating the same request is safe. A
 	// node of another cluster rejects it.
 	Bootstrap(ctx context.Context, in *BootstrapRequest, opts ...grpc.CallOption) (*BootstrapResponse, error)
 	// Status returns this node's part of ClusterStatus.
@@ -166,11 +166,11 @@ type PeerServiceClient interface {
 	// it with FAILED_PRECONDITION.
 	Report(ctx context.Context, in *ReportRequest, opts ...grpc.CallOption) (*ReportResponse, error)
 	// SetMembers declares a shard's desired membership. Unless a conf change is pending, the leader proposes
-	// the next one towards it. It returns the current membership immediately; poll until converged is set. A
+	// the next one towards it. It returns the current membership immediately; poll until `converged` is set. A
 	// node that does not lead the shard returns FAILED_PRECONDITION with a LeaderHint in the status details.
 	SetMembers(ctx context.Context, in *SetMembersRequest, opts ...grpc.CallOption) (*SetMembersResponse, error)
 	// DriveMigration starts or continues a migration at the source shard's leader and immediately returns its
-	// progress. Poll at least every 5 s until completed is set; otherwise the migration pauses between spans.
+	// progress. Poll at least every 5 s until `completed` is set; otherwise the migration pauses between spans.
 	// Non-leaders reject it as for SetMembers.
 	DriveMigration(ctx context.Context, in *DriveMigrationRequest, opts ...grpc.CallOption) (*DriveMigrationResponse, error)
 	// CountNames counts a shard's locks, holds and waits that match the selectors. Non-leaders reject it as for
@@ -333,7 +333,7 @@ type PeerServiceServer interface {
 	Raft(grpc.BidiStreamingServer[RaftRequest, RaftResponse]) error
 	// Snapshot carries one state machine snapshot.
 	Snapshot(grpc.ClientStreamingServer[SnapshotRequest, SnapshotResponse]) error
-	// Bootstrap assigns an uninitialized node its identity and replicas. It is idempotent for the same plan. A
+	// Bootstrap assigns an uninitialized node its identity and replicas. Repeating the same request is safe. A
 	// node of another cluster rejects it.
 	Bootstrap(context.Context, *BootstrapRequest) (*BootstrapResponse, error)
 	// Status returns this node's part of ClusterStatus.
@@ -345,11 +345,11 @@ type PeerServiceServer interface {
 	// it with FAILED_PRECONDITION.
 	Report(context.Context, *ReportRequest) (*ReportResponse, error)
 	// SetMembers declares a shard's desired membership. Unless a conf change is pending, the leader proposes
-	// the next one towards it. It returns the current membership immediately; poll until converged is set. A
+	// the next one towards it. It returns the current membership immediately; poll until `converged` is set. A
 	// node that does not lead the shard returns FAILED_PRECONDITION with a LeaderHint in the status details.
 	SetMembers(context.Context, *SetMembersRequest) (*SetMembersResponse, error)
 	// DriveMigration starts or continues a migration at the source shard's leader and immediately returns its
-	// progress. Poll at least every 5 s until completed is set; otherwise the migration pauses between spans.
+	// progress. Poll at least every 5 s until `completed` is set; otherwise the migration pauses between spans.
 	// Non-leaders reject it as for SetMembers.
 	DriveMigration(context.Context, *DriveMigrationRequest) (*DriveMigrationResponse, error)
 	// CountNames counts a shard's locks, holds and waits that match the selectors. Non-leaders reject it as for

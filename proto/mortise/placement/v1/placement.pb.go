@@ -959,7 +959,7 @@ type Shard struct {
 	Region   string      `protobuf:"bytes,2,opt,name=region,proto3" json:"region,omitempty"`
 	Owns     []*Selector `protobuf:"bytes,3,rep,name=owns,proto3" json:"owns,omitempty"`
 	Replicas []*Replica  `protobuf:"bytes,4,rep,name=replicas,proto3" json:"replicas,omitempty"`
-	// Increases whenever owns changes.
+	// Increases whenever the `owns` field changes.
 	Generation uint64 `protobuf:"varint,5,opt,name=generation,proto3" json:"generation,omitempty"`
 	// The replica that starts the Raft group, with empty state and as its only voter; 0 for shards created by
 	// Init. Its node creates it on seeing this field. All other replicas join as learners.
@@ -1106,8 +1106,8 @@ func (x *Assignment) GetPeer() uint32 {
 	return 0
 }
 
-// Selector is the set of lock names that start with prefix, start with no entry of excluded, and hash into
-// [hash_first, hash_last].
+// Selector is the set of lock names that start with `prefix`, start with no entry of `excluded`, and hash
+// into [hash_first, hash_last].
 type Selector struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Prefix        string                 `protobuf:"bytes,1,opt,name=prefix,proto3" json:"prefix,omitempty"`
@@ -3264,7 +3264,7 @@ type Health struct {
 	// Totals over the shards that have a leader.
 	Holds uint64 `protobuf:"varint,13,opt,name=holds,proto3" json:"holds,omitempty"`
 	Waits uint64 `protobuf:"varint,14,opt,name=waits,proto3" json:"waits,omitempty"`
-	// Set only for the whole cluster. A pause does not affect state.
+	// Set only for the whole cluster. A paused balancer does not affect the health state.
 	BalancerPaused bool `protobuf:"varint,15,opt,name=balancer_paused,json=balancerPaused,proto3" json:"balancer_paused,omitempty"`
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
@@ -4366,7 +4366,7 @@ func (x *PlacementEvent) GetText() string {
 type NodePlacement struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Node  uint64                 `protobuf:"varint,1,opt,name=node,proto3" json:"node,omitempty"`
-	// The time since the node's last load report or, if reported is false, since the leader began polling it.
+	// The time since the node's last load report or, if `reported` is false, since the leader began polling it.
 	HeartbeatAgeMs uint64 `protobuf:"varint,2,opt,name=heartbeat_age_ms,json=heartbeatAgeMs,proto3" json:"heartbeat_age_ms,omitempty"`
 	Reported       bool   `protobuf:"varint,3,opt,name=reported,proto3" json:"reported,omitempty"`
 	// The number of shards that the node leads and of replicas on its disk, as of its last report.
@@ -5448,7 +5448,7 @@ func (x *PlanBalanceResponse) GetNotes() []string {
 	return nil
 }
 
-// PlannedChange is one change of a plan.
+// PlannedChange is one placement change that the planner has proposed.
 type PlannedChange struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Kind  PlannedKind            `protobuf:"varint,1,opt,name=kind,proto3,enum=mortise.placement.v1.PlannedKind" json:"kind,omitempty"`
@@ -5461,7 +5461,7 @@ type PlannedChange struct {
 	Operator uint64 `protobuf:"varint,5,opt,name=operator,proto3" json:"operator,omitempty"`
 	// The planner rule that proposed the change, such as drain, repair or balance.
 	Rule string `protobuf:"bytes,6,opt,name=rule,proto3" json:"rule,omitempty"`
-	// Human-readable descriptions of the problem and of the expected improvement. effect may be empty.
+	// Human-readable descriptions of the problem and of the expected improvement. `effect` may be empty.
 	Reason string `protobuf:"bytes,7,opt,name=reason,proto3" json:"reason,omitempty"`
 	Effect string `protobuf:"bytes,8,opt,name=effect,proto3" json:"effect,omitempty"`
 	// For MIGRATION: the destination shard, or 0 for a new one.

@@ -49,7 +49,7 @@ const (
 // PlacementService administers a cluster. Every node and gateway serves it, forwarding calls where necessary.
 type PlacementServiceClient interface {
 	// Init bootstraps a cluster from the nodes discovered by gossip. It is needed once; a retry after a partial
-	// failure resumes the same plan.
+	// failure continues with the same initial map.
 	Init(ctx context.Context, in *InitRequest, opts ...grpc.CallOption) (*InitResponse, error)
 	// GetMap returns the newest map that this process knows.
 	GetMap(ctx context.Context, in *GetMapRequest, opts ...grpc.CallOption) (*GetMapResponse, error)
@@ -318,7 +318,7 @@ func (c *placementServiceClient) RecoverShards(ctx context.Context, in *RecoverS
 // PlacementService administers a cluster. Every node and gateway serves it, forwarding calls where necessary.
 type PlacementServiceServer interface {
 	// Init bootstraps a cluster from the nodes discovered by gossip. It is needed once; a retry after a partial
-	// failure resumes the same plan.
+	// failure continues with the same initial map.
 	Init(context.Context, *InitRequest) (*InitResponse, error)
 	// GetMap returns the newest map that this process knows.
 	GetMap(context.Context, *GetMapRequest) (*GetMapResponse, error)
