@@ -26,7 +26,7 @@ type Client struct {
 	ns string
 }
 
-// clientState is shared by a Client and the namespace views that In derives from it.
+// clientState is shared by a Client and the namespace views that [Client.In] derives from it.
 type clientState struct {
 	cfg  Config
 	log  *slog.Logger
@@ -188,9 +188,9 @@ func (c *clientState) unary(ctx context.Context, call func(context.Context, lock
 		}
 		c.mu.Lock()
 		ep := c.preferred
-		over := c.closed
+		closed := c.closed
 		c.mu.Unlock()
-		if over {
+		if closed {
 			return errClientClosed
 		}
 		err := c.attempt(ctx, ep, call)
@@ -198,12 +198,12 @@ func (c *clientState) unary(ctx context.Context, call func(context.Context, lock
 			return nil
 		}
 		f := failureOf(err)
-		wait, again := c.retryAfter(f, try)
+		wait, retryable := c.retryAfter(f, try)
 		if f.GetDetail().GetReason() == reason.WrongCluster {
 			foreign[ep] = true
-			wait, again = c.cfg.Retry.Base, len(foreign) < len(c.cfg.Endpoints)
+			wait, retryable = c.cfg.Retry.Base, len(foreign) < len(c.cfg.Endpoints)
 		}
-		if !again {
+		if !retryable {
 			if ctx.Err() != nil {
 				return unavailableError(ctx, last)
 			}
@@ -261,7 +261,7 @@ func (c *clientState) retryAfter(f *lockv1.Failure, try int) (time.Duration, boo
 	return d + time.Duration(rand.Int64N(int64(d)+1)), true
 }
 
-// unavailableError returns the error for a unary call whose context ended. last is the previous attempt's
+// unavailableError returns the error for a unary call whose context ended. It includes the previous attempt's
 // error, if any.
 func unavailableError(ctx context.Context, last error) error {
 	if last == nil {
@@ -282,8 +282,7 @@ type Holder struct {
 
 func holderFromProto(h *lockv1.Holder) Holder {
 	return Holder{ClientName: h.GetClient(), Token: Token(h.GetToken()), Mode: Mode(h.GetMode()),
-		Permits: int(h.GetPermits()),
-		HeldFor: time.Duration(h.GetHeldForMs()) * time.Millisecond}
+		Permits: int(h.GetPermits()), HeldFor: time.Duration(h.GetHeldForMs()) * time.Millisecond}
 }
 
 // LockInfo is a snapshot of a lock's state.

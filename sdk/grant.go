@@ -135,10 +135,11 @@ func ParseSequencer(s string) (name string, mode Mode, token Token, err error) {
 // contexts and goroutines already blocked on Done may be notified later, when the session's timer fires.
 func (g *Grant) Context() context.Context { return &g.endState().ctx }
 
-// setLease attaches the grant to a registration's lease. own must not be earlier than the current deadline.
-func (g *Grant) setLease(own time.Duration, c *sharedLease) {
-	g.ownDeadline.Store(int64(own))
-	g.lease.Store(c)
+// setLease attaches the grant to a registration's lease. ownDeadline is the deadline without that lease's
+// extensions, and must not be earlier than the grant's current deadline.
+func (g *Grant) setLease(ownDeadline time.Duration, lease *sharedLease) {
+	g.ownDeadline.Store(int64(ownDeadline))
+	g.lease.Store(lease)
 }
 
 // deadline returns the current deadline on the session's clock.
@@ -193,8 +194,8 @@ func (g *Grant) lose(loss core.Loss) *LostError {
 		return nil
 	}
 	err := &LostError{
-		Name: g.name, Token: g.token, Reason: LostReason(loss.Reason), Actor: loss.Actor, Comment: loss.Comment,
-		At: time.Now(),
+		Name: g.name, Token: g.token, Reason: LostReason(loss.Reason),
+		Actor: loss.Actor, Comment: loss.Comment, At: time.Now(),
 	}
 	g.endState().cancel(err)
 	if g.cause() != error(err) {
@@ -240,8 +241,8 @@ const ackGrace = 2 * time.Second
 
 var errLeaseEnded = errors.New("the lease has ended")
 
-// awaitAck waits for acked to close. It fails once ctx ends or the remaining lease has passed,
-// but never before ackGrace.
+// awaitAck waits for the channel to be closed. It fails once ctx ends or the remaining lease has passed, but
+// always waits at least ackGrace.
 func awaitAck(ctx context.Context, acked <-chan struct{}, lease time.Duration) error {
 	select {
 	case <-acked:

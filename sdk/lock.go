@@ -157,7 +157,7 @@ var errTryLimit = fmt.Errorf("mortise: timed out after %v", TryLimit)
 type acquireCall struct {
 	startedAt     time.Duration
 	ready         chan struct{}
-	queuedChanged chan struct{} // capacity 1; signals an update of queued; nil without WithOnQueued
+	queuedChanged chan struct{} // capacity 1; signalled when the queued field changes; nil without WithOnQueued
 	failed        *core.Result  // nil if granted
 	queued        *core.Result  // the newest ResultQueued
 	rejection     *lockv1.Failure
@@ -212,7 +212,7 @@ func (s *Session) acquire(ctx context.Context, ns, name string, w acquireKind, o
 	} else {
 		req.Wait = 2 * core.MaxWait
 		if d, ok := ctx.Deadline(); ok {
-			// The server then times the wait out even if the cancel is lost.
+			// Pass the deadline to the server, so that the wait ends even if the client's cancel is lost.
 			req.Wait = min(req.Wait, max(time.Until(d), time.Millisecond))
 		}
 	}

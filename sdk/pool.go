@@ -22,8 +22,9 @@ type pool struct {
 
 	mu    sync.Mutex
 	conns []*conn // by endpoint; nil: none
-	// slow has, by endpoint, a connection that was replaced while still connecting. Sessions redial
-	// quickly to recover from packet loss; this lets a slow handshake finish nevertheless.
+	// slow holds, for each endpoint, a connection that was replaced while still connecting. Sessions redial
+	// quickly to recover from packet loss. Keeping the old attempt lets a handshake succeed even if it
+	// outlasts the dial timeout.
 	slow   []*conn
 	closed bool
 }
@@ -66,9 +67,10 @@ func (p *pool) options() []grpc.DialOption {
 	return append(opts, p.cfg.DialOptions...)
 }
 
-// get returns a connection to an endpoint, which the caller must return with put. With fresh, the pooled
-// connection is presumed dead and replaced, unless its handshake completed after its last user gave up.
-func (p *pool) get(endpoint int, fresh bool) (*conn, error) {
+// get returns a connection to an endpoint, which the caller must hand back to pool.put. If forceNew is set,
+// the pooled connection is presumed dead and replaced, unless its handshake completed after its last user
+// gave up.
+func (p *pool) get(endpoint int, forceNew bool) (*conn, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.closed {
@@ -82,12 +84,13 @@ func (p *pool) get(endpoint int, fresh bool) (*conn, error) {
 	case (*slow).is(connectivity.Ready):
 		p.retire(cur)
 		*cur, *slow = *slow, nil
-	case fresh && (*cur).is(connectivity.Connecting) && !(*slow).is(connectivity.Connecting):
+	case forceNew && (*cur).is(connectivity.Connecting) && !(*slow).is(connectivity.Connecting):
 		p.retire(slow)
 		*cur, *slow = nil, *cur
 	case (*cur).is(connectivity.Ready) && (*cur).abandoned:
-		// The connection is still unused. Replacing it would make slow handshakes cause more handshakes.
-	case fresh:
+		// The handshake finished after its dial timed out, so this connection is as good as new. Replacing it
+		// would add handshakes just when they are slow.
+	case forceNew:
 		p.retire(cur)
 	}
 	c := *cur
@@ -115,7 +118,8 @@ func (p *pool) newClient(endpoint int) (*grpc.ClientConn, error) {
 	return grpc.NewClient(target.String(), opts...)
 }
 
-// retire empties a slot of conns or slow; its connection closes with its last user. It requires mu.
+// retire clears an element of p.conns or p.slow. The connection is closed once it has no users. It requires
+// mu.
 func (p *pool) retire(slot **conn) {
 	if c := *slot; c != nil {
 		*slot, c.retired = nil, true

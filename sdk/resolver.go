@@ -32,7 +32,7 @@ type hostResolver struct {
 	mu       sync.Mutex
 	addrs    []string // host:port, sorted; from the last successful lookup
 	started  bool     // the first lookup finished, or firstLookupWait passed
-	offset   int      // into addrs, for the next connection
+	offset   int      // rotates addrs, so that each connection starts at a different address
 	watchers map[*addressWatcher]struct{}
 }
 
@@ -51,7 +51,7 @@ func (r *hostResolver) run(ctx context.Context) {
 	host, port, _ := net.SplitHostPort(r.endpoint)
 	for {
 		limited, cancel := context.WithTimeout(ctx, lookupTimeout)
-		ips, _ := r.lookup(limited, host) // dialing the host name reports a DNS error to the caller
+		ips, _ := r.lookup(limited, host) // on failure gRPC dials the host name itself, which reports the DNS error
 		cancel()
 		var addrs []string
 		for _, ip := range ips {
@@ -111,8 +111,8 @@ type addressWatcher struct {
 	offset int
 }
 
-// publish requires hostResolver.mu. The host name follows its addresses, for proxies and custom
-// dialers that resolve names themselves.
+// publish passes the cached addresses to gRPC. The unresolved host name comes last, for proxies and custom
+// dialers that resolve names themselves. It requires hostResolver.mu.
 func (w *addressWatcher) publish() {
 	var list []resolver.Address
 	for i := range w.r.addrs {

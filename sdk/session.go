@@ -69,17 +69,16 @@ type Session struct {
 
 func newSession(c *Client, ns string, ttl time.Duration) *Session {
 	s := &Session{c: c, ns: ns, clock: c.cfg.clock, grants: map[core.ID]*Grant{},
-		leases:  map[core.Registration]*sharedLease{},
-		streams: map[core.StreamID]*stream{}, done: make(chan struct{})}
+		leases: map[core.Registration]*sharedLease{}, streams: map[core.StreamID]*stream{}, done: make(chan struct{})}
 	s.core = core.New(core.Config{Client: c.cfg.ClientName, TTL: ttl, DriftPPM: c.cfg.DriftPPM,
-		Endpoints: len(c.cfg.Endpoints),
-		RetryBase: c.cfg.Retry.Base, RetryMax: c.cfg.Retry.Max, Rand: c.cfg.rand}, s.clock())
+		Endpoints: len(c.cfg.Endpoints), RetryBase: c.cfg.Retry.Base, RetryMax: c.cfg.Retry.Max,
+		Rand: c.cfg.rand}, s.clock())
 	s.step(func(c *core.Session, now core.Time, out *core.Output) { c.Tick(now, out) })
 	return s
 }
 
-// step calls fn on the state machine under mu and executes the resulting effects. Nothing blocks while mu is
-// held.
+// step calls fn on the state machine with mu held, and then performs the actions that fn added to the
+// core.Output. Nothing blocks while mu is held.
 func (s *Session) step(fn func(c *core.Session, now core.Time, out *core.Output)) {
 	s.mu.Lock()
 	now := s.clock()
@@ -93,7 +92,7 @@ func (s *Session) step(fn func(c *core.Session, now core.Time, out *core.Output)
 	}
 }
 
-// execute performs the effects in s.out and resets it. It requires mu.
+// execute performs the actions that the state machine requested in s.out, and resets s.out. It requires mu.
 func (s *Session) execute(now core.Time) {
 	out := &s.out
 	for _, m := range out.Moves {
@@ -134,18 +133,19 @@ func (s *Session) execute(now core.Time) {
 	out.Reset()
 }
 
-// leaseDuration returns the shared lease of r, creating it if needed. Detached holds use that of the zero
-// Registration, which is never extended.
+// leaseOf returns the shared lease of a registration, creating it if needed. A migrating hold whose new shard
+// is still unknown uses the lease of the zero Registration, which is never extended.
 func (s *Session) leaseOf(r core.Registration) *sharedLease {
-	c := s.leases[r]
-	if c == nil {
-		c = &sharedLease{}
-		s.leases[r] = c
+	lease := s.leases[r]
+	if lease == nil {
+		lease = &sharedLease{}
+		s.leases[r] = lease
 	}
-	return c
+	return lease
 }
 
-// arm sets the timer. Postponing it after an acknowledgement saves a wakeup per renewal.
+// arm schedules the next tick. It also postpones a timer that is set too early, as happens after each renewal
+// ack, to avoid a needless wakeup.
 func (s *Session) arm(wake, now core.Time) {
 	if s.timerAt == wake {
 		return
@@ -213,8 +213,8 @@ func (s *Session) applyResult(r *core.Result, now core.Time) {
 		go g.onSuspect(Suspect{Name: g.name, Token: g.token, Deadline: time.Now().Add(r.Deadline - now)})
 	case core.ResultLost:
 		delete(s.grants, r.ID)
-		if err := g.lose(core.Loss{Reason: r.Lost, Actor: r.Actor, Comment: r.Comment}); err != nil &&
-			s.logging(slog.LevelWarn) {
+		err := g.lose(core.Loss{Reason: r.Lost, Actor: r.Actor, Comment: r.Comment})
+		if err != nil && s.logging(slog.LevelWarn) {
 			s.logs = append(s.logs, func() { g.logLost(err) })
 		}
 		g.finishRelease(nil)

@@ -130,10 +130,11 @@ func (st *stream) send(rpc lockv1.LockService_SessionClient) {
 		}
 		st.s.mu.Lock()
 		ops, st.pending = st.pending, ops[:0]
-		done := st.s.core.FirstIncompleteSeq()
+		firstIncomplete := st.s.core.FirstIncompleteSeq()
 		st.s.mu.Unlock()
 		for batch := range slices.Chunk(ops, maxFrameOps) {
-			if rpc.Send(&lockv1.SessionRequest{EchoMs: st.echo.Load(), FirstIncompleteSeq: done, Ops: batch}) != nil {
+			req := &lockv1.SessionRequest{EchoMs: st.echo.Load(), FirstIncompleteSeq: firstIncomplete, Ops: batch}
+			if rpc.Send(req) != nil {
 				return // Recv returns the error
 			}
 		}

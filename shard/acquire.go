@@ -87,8 +87,8 @@ func (m *Machine) acquire(c *Command, res *Result) {
 		}
 	}
 	if x.waiters == 0 && m.grantable(l, x, c.Mode, c.Permits) {
-		// The acquire is shared or counted: a lock that has a record and no waiters is held or in a
-		// lock-delay.
+		// Only a shared or counted acquire gets here, to join the current holders. Free locks were handled
+		// above.
 		h := m.newAcquire(slot, c.Acquire)
 		m.setParams(h, c)
 		m.grant(lock, h, permitsOf(c))
@@ -221,7 +221,7 @@ func (m *Machine) reportDuplicate(h uint32, name string, hash uint64, res *Resul
 	}
 }
 
-// matchesName reports whether a is an acquire of the named lock. A cached result keeps only the name's hash.
+// matchesName reports whether the acquire is for the named lock. A cached result keeps only the name's hash.
 func (m *Machine) matchesName(a *acqRec, name string, hash uint64) bool {
 	if a.state() == acqCached {
 		return uint64(a.aux) == hash
@@ -229,7 +229,7 @@ func (m *Machine) matchesName(a *acqRec, name string, hash uint64) bool {
 	return string(m.nameOf(m.locks.At(a.lock))) == name
 }
 
-// maxExactPosition bounds the queue walk in position.
+// maxExactPosition bounds the number of waits that Machine.position traverses.
 const maxExactPosition = 100
 
 // position returns the number of waits ahead of wait h. Above maxExactPosition it is an upper bound, which

@@ -1,8 +1,9 @@
 package shard
 
-// A polled acquire stays queued between the client's calls. If the client stops polling, its KeepAlives would preserve
-// a grant that it never saw. So the wait has a deadline that each poll extends, and the grant inherits that deadline
-// until a poll collects it. KindWaitTimeout enforces both.
+// A polled acquire stays queued between the calls of its unary client, and may be granted between them. The
+// grant is "uncollected" until a poll returns it. If the client stopped polling, its KeepAlives would
+// preserve a grant that it never saw. So the wait has a deadline that each poll extends, and an uncollected
+// grant inherits that deadline. KindWaitTimeout enforces both.
 
 // pollDeadline returns the deadline of a polled wait or an uncollected grant, and 0 for any other acquire.
 func (s *state) pollDeadline(a *acqRec) int64 {
@@ -18,7 +19,8 @@ func (m *Machine) setPollDeadline(h uint32, at int64) {
 	}
 }
 
-// poll extends a wait or collects a grant.
+// poll handles a poll for acquire h. It extends the deadline of a wait, or marks a grant as seen by its
+// client.
 func (m *Machine) poll(h uint32, c *Command) {
 	a := m.acqs.At(h)
 	if a.state() != acqWaiting {
@@ -34,7 +36,8 @@ func (m *Machine) poll(h uint32, c *Command) {
 	m.waitTimers.set(uint32(a.aux), w.deadline)
 }
 
-// armCollection starts the timer of a hold if it is uncollected.
+// armCollection starts the timeout of a hold that its polling client has not seen yet. It ignores other
+// acquires.
 func (m *Machine) armCollection(h uint32) {
 	a := m.acqs.At(h)
 	if at := m.pollDeadline(a); at != 0 && a.state() == acqGranted && a.bits&flagRetained == 0 {

@@ -24,7 +24,7 @@ func (m *Machine) findAcquire(slot uint32, id AcquireID, name string, hash uint6
 	return h
 }
 
-// matchesID reports whether a has the given registration and ID.
+// matchesID reports whether the acquire has the given registration and ID.
 func (m *Machine) matchesID(a *acqRec, slot uint32, id AcquireID) bool {
 	if a.reg != slot {
 		return false
@@ -86,7 +86,8 @@ func (m *Machine) dropAcquire(h uint32) {
 	m.acqs.Remove(&m.cow, h)
 }
 
-// listOf returns the list of r that a belongs in, and the list's length counter if it has one.
+// listOf returns the registration's list for acquires in the given acquire's state, and that list's length
+// counter if it has one.
 func listOf(r *regRec, a *acqRec) (*list, *uint32) {
 	switch a.state() {
 	case acqGranted:

@@ -18,7 +18,7 @@ type Command struct {
 	Limit     uint32
 	Wait      int64 // ns of leader time; 0: do not queue
 	LockDelay int64 // ns of leader time
-	Poll      bool  // stay queued for Wait plus one TTL; a duplicate extends the wait or collects the grant
+	Poll      bool  // long poll: stay queued for Wait plus one TTL; see acquire_poll.go
 
 	// Token selects the hold for KindRelease and KindForceRelease (where 0 selects all holds). For
 	// KindEndLockDelay it is the token of the hold that started the delay.
@@ -81,7 +81,8 @@ type Result struct {
 	Reason         Reason // why the acquire, hold or session ended
 	Actor, Comment string
 	Position       int
-	// Activated is set if the acquire made an empty registration of a stream session non-empty.
+	// Activated is set if the acquire became the only hold or wait of a stream session's registration, which
+	// therefore needs a lease from now on.
 	Activated bool
 	// Holders lists up to MaxHoldersShown current holders if the acquire waits, timed out, or found the lock
 	// busy or in a conflicting mode.
@@ -149,7 +150,7 @@ type Event struct {
 	Token           Token
 	Reason          Reason
 	Actor, Comment  string // audit fields of a forced release or a revocation
-	TTL             int64  // EventRegistered
+	TTL             int64  // ns; set for EventRegistered
 	Holders         []HolderView
 	LeaseCheckpoint []LeaseRemainder
 	Selector        *Selector // read-only

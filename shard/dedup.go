@@ -47,8 +47,8 @@ func resultObsolete(seq, firstIncompleteSeq, token uint64, reason Reason) bool {
 	return seq != 0 && seq < firstIncompleteSeq && (token == 0 || isRelease(reason))
 }
 
-// resultIndexedByToken reports whether a is the cached result of a unary hold. These are indexed so that a
-// release by token is idempotent.
+// resultIndexedByToken reports whether the acquire is the cached result of a unary hold. These are indexed by
+// fencing token, so that a repeated release by token succeeds.
 func resultIndexedByToken(a *acqRec) bool {
 	return a.state() == acqCached && a.bits&flagRequestID != 0 && a.token != 0
 }
@@ -115,8 +115,8 @@ func (m *Machine) dropObsoleteResults(slot uint32, id AcquireID, firstIncomplete
 	}
 }
 
-// countResults returns the number of a registration's cached results. If the count reaches limit, it first
-// drops the expired ones, so that limit checks do not depend on GC progress (invariant 9).
+// countResults returns the number of a registration's cached results. If the count reaches the limit, it
+// first drops the expired ones, so that limit checks do not depend on GC progress (invariant 9).
 func (m *Machine) countResults(slot uint32, limit uint32) uint32 {
 	r := m.regs.At(slot)
 	if r.numResults[0]+r.numResults[1] < limit {

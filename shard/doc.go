@@ -32,6 +32,8 @@
 // the uncontended holds and cached results of ended registrations, expired cached results and tombstones, and
 // elapsed lock-delays without waiters.
 //
+// Records are stored in slabs and addressed by uint32 handles. A registration's handle is called its slot.
+//
 // # Invariants
 //
 // Tests run Machine.Check after every entry.

@@ -2,7 +2,7 @@ package shard
 
 import "slices"
 
-// gcBudget is the number of garbage records of each kind that one entry frees in the background.
+// gcBudget is the maximum number of garbage records of each kind that are freed after each log entry.
 type gcBudget struct {
 	holds      int // holds and cached results of ended registrations
 	results    int // expired cached results
@@ -17,7 +17,8 @@ type endedReg struct {
 	number Registration
 }
 
-// gc frees a bounded amount of garbage. Its progress is not observable (invariant 9).
+// gc frees a bounded number of logically deleted records. No result or read depends on how far it has
+// progressed (invariant 9).
 func (m *Machine) gc() {
 	m.changes.expire(m.time)
 	m.gcRegistrations(m.gcBudget.holds)
@@ -120,7 +121,7 @@ func (m *Machine) gcSelector(sel *Selector) {
 	}
 }
 
-// gcMovedSpan drops the registration list of the oldest moved span that still has one, after MovedRetention.
+// gcMovedSpan frees the registration list of at most one moved span that is older than MovedRetention.
 func (m *Machine) gcMovedSpan() {
 	if m.movedTrimmed == len(m.moved) || m.movedRecently(&m.moved[m.movedTrimmed]) {
 		return

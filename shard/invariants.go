@@ -218,8 +218,8 @@ func (k *checker) lock(h uint32, l *lockRec, name string, frozen bool) {
 			k.fail(4, "%q: the first waiter is grantable", name)
 		}
 	}
-	if holders+waiters == 0 && (x.delayUntil == 0 || l.mode != 0) || l.mode == Exclusive && holders == 1 &&
-		waiters == 0 {
+	if holders+waiters == 0 && (x.delayUntil == 0 || l.mode != 0) ||
+		l.mode == Exclusive && holders == 1 && waiters == 0 {
 		k.fail(5, "%q: unnecessary extension record", name)
 	}
 	if x.delayUntil != 0 && (!frozen || m.gcDelayTimers.has(l.ext) || m.delayTimers.has(l.ext)) {
@@ -320,9 +320,8 @@ func (k *checker) migrations() {
 	}
 	for i := range m.frozen {
 		f := &m.frozen[i]
-		if !Covers(m.owns, f.sel) || slices.ContainsFunc(m.frozen[:i], func(o frozenSpan) bool {
-			return o.sel.Overlaps(f.sel)
-		}) {
+		overlaps := func(o frozenSpan) bool { return o.sel.Overlaps(f.sel) }
+		if !Covers(m.owns, f.sel) || slices.ContainsFunc(m.frozen[:i], overlaps) {
 			k.fail(12, "span %d of migration %d is frozen but not owned, or overlaps another", f.span, f.migration)
 		}
 		again := frozenSpan{sel: f.sel}

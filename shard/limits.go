@@ -176,8 +176,8 @@ const (
 	MovedRetention = int64(10 * time.Minute)
 	// IdleTimeout is how long an empty registration must be unused before it is dropped.
 	IdleTimeout = 600_000_000_000 // 10 minutes; untyped because callers use their own time types
-	// MaxCounter bounds tokens, registration numbers and epochs: 2^53, exact
-	// in JSON and in a BIGINT.
+	// MaxCounter bounds fencing tokens, registration numbers and epochs, so that JSON numbers and SQL BIGINT
+	// columns represent them exactly.
 	MaxCounter = 1 << 53
 )
 
@@ -186,8 +186,7 @@ type Config struct {
 	ID ID
 	// Owns are the names that the shard owns.
 	Owns []Selector
-	// Floor is the first token, registration number and epoch: 1 or more,
-	// below 2^53. 0 means 1.
+	// Floor is the first fencing token, registration number and epoch. It must be below 2^53. Default: 1.
 	Floor uint64
 	// Index and Term are the Raft position of the initial snapshot.
 	Index uint64

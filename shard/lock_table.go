@@ -1,9 +1,11 @@
 package shard
 
-// A lock has a record while it has a holder, a waiter or a lock-delay. Code that removes a hold, wait or
-// delay must call settle afterwards to restore invariants 4 and 5.
+// A lock has a record while it has a holder, a waiter or a lock-delay. Code that removes one of these must
+// call Machine.settle afterwards, which grants the lock to unblocked waiters and frees unused records
+// (invariants 4 and 5).
 
-// findLock returns the handle of a lock's record, which may be garbage, or none.
+// findLock returns the handle of a lock's record, or none. The record may belong to a free lock that awaits
+// GC.
 func (m *Machine) findLock(name string, hash uint64) uint32 {
 	h32 := nameHash32(hash)
 	return m.byName.Find(h32, func(h uint32) bool {
@@ -12,7 +14,8 @@ func (m *Machine) findLock(name string, hash uint64) uint32 {
 	})
 }
 
-// findLiveLock frees a lock's garbage and returns its handle, or none if the lock is free.
+// findLiveLock is like findLock, but first removes a hold of an ended registration, or an elapsed lock-delay,
+// that awaits GC. It returns none if the lock is then free.
 func (m *Machine) findLiveLock(name string, hash uint64) uint32 {
 	h := m.findLock(name, hash)
 	if h == none {

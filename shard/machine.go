@@ -26,11 +26,11 @@ type Machine struct {
 	gcDelayTimers timerHeap // lock-delays without waiters, ended by GC
 	idleTimers    timerHeap // registrations, by the time of their next idle check
 
-	uncollected timerHeap // grants of polled acquires, by poll deadline
+	uncollected timerHeap // grants that their polling clients have not seen yet, by poll deadline
 
 	// gcQueue lists the ended registrations whose holds or cached results have not all been freed.
 	gcQueue          []endedReg
-	movedTrimmed     int // number of leading entries of moved whose registration lists were dropped
+	movedTrimmed     int // number of leading entries of state.moved whose registration lists were dropped
 	ownershipChanges []ownershipChange
 	changes          changeLog
 	restoredGen      uint64 // generation of the snapshot that this machine was restored from
@@ -98,9 +98,9 @@ func (m *Machine) Limits() Limits { return m.limits }
 // Selectors are the names that the shard owns. The caller must not change them.
 func (m *Machine) Selectors() []Selector { return m.owns }
 
-// Apply applies the log entry at index, which must be Applied()+1, and overwrites out. Empty data is a no-op
-// entry. On error the state is unchanged and the replica must stop, because skipping the entry would make it
-// diverge.
+// Apply applies the log entry at the given index, which must be Applied()+1, and overwrites *out with its
+// results and events. Empty data is a no-op entry. On error the state is unchanged and the replica must stop,
+// because skipping the entry would make it diverge.
 func (m *Machine) Apply(index, term uint64, data []byte, out *ApplyResult) error {
 	clear(out.Results)
 	clear(out.Events)

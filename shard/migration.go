@@ -29,8 +29,8 @@ type Migration struct {
 	ExportIndex uint64
 	Chunk       uint32
 	Data        string
-	// Owns is the shard's complete ownership after KindAssign. If the shard gains names, its later tokens
-	// exceed Floor.
+	// Owns is the shard's complete ownership after KindAssign. If the shard gains names, all fencing tokens
+	// that it issues afterwards are greater than Floor.
 	Owns  []Selector
 	Floor uint64
 }
@@ -80,7 +80,7 @@ type migrationRec struct {
 	id         uint64
 	peer       ID
 	incoming   bool        // this shard is the destination
-	lastActive int64       // leader time of the last Begin or Import
+	lastActive int64       // leader time of the last KindBeginMigration or KindImport
 	spans      []SpanState // indexed by span number minus 1
 }
 
@@ -125,7 +125,7 @@ type stagedSpan struct {
 	exportIndex uint64
 	bytes       uint64
 	chunks      []string
-	load        *loader // derived from chunks
+	load        *loader // the chunks, decoded into a staging machine
 }
 
 // valid checks the rules that all commands of a migration share.
@@ -136,14 +136,15 @@ func (h *Migration) valid(k Kind, self ID) bool {
 	return k != KindFreeze || len(h.Leases) <= MaxFreezeLeases && h.Selector.Validate() == nil
 }
 
-// Validate returns a *RuleError if shard self must not propose a migration command received from another
-// shard. An undecodable entry would stop every replica.
-func (h *Migration) Validate(k Kind, self ID) error {
+// Validate checks a migration command that the shard localShard received from another shard, and returns a
+// *RuleError if it is malformed. Call it before proposing the command: an undecodable entry would stop every
+// replica.
+func (h *Migration) Validate(k Kind, localShard ID) error {
 	if h == nil {
 		h = new(Migration)
 	}
 	switch {
-	case !h.valid(k, self):
+	case !h.valid(k, localShard):
 		return &RuleError{Field: "migration",
 			Rule: "must have an ID, a peer other than this shard, and a span number except in a begin command",
 			Got:  fmt.Sprintf("id %d, shard %d, span %d", h.ID, h.Peer, h.Span)}
@@ -187,15 +188,15 @@ func (m *Machine) applyMigration(c *Command, res *Result) {
 		return
 	case rec == nil && h.ID < m.completedBelow && c.Kind == KindRejectSpan:
 		return
-	case rec == nil && h.ID < m.completedBelow, rec != nil && rec.peer != h.Peer, c.Kind == KindImport &&
-		(rec == nil || !rec.incoming):
+	case rec == nil && h.ID < m.completedBelow, rec != nil && rec.peer != h.Peer,
+		c.Kind == KindImport && (rec == nil || !rec.incoming):
 		res.Status = StatusNoMigration
 		return
 	case h.Generation != m.generation:
 		res.Status = StatusWrongGeneration
 		return
-	case rec == nil && m.exceedsLimit(len(m.migrations)+1, limitMigrations, res), m.exceedsLimit(int(h.Span),
-		limitSpansPerMigration, res):
+	case rec == nil && m.exceedsLimit(len(m.migrations)+1, limitMigrations, res),
+		m.exceedsLimit(int(h.Span), limitSpansPerMigration, res):
 		return
 	}
 	switch c.Kind {

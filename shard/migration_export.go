@@ -16,7 +16,7 @@ const exportChunkSize = 192 << 10
 // replaces a partial earlier one. Only a leader that has applied an entry of its own term should export.
 type Export struct {
 	s            *Snapshot
-	ownsSnapshot bool // Close closes s
+	ownsSnapshot bool // Export.Close also closes the snapshot
 	f            *frozenSpan
 	c            coder
 	n            endRecord
@@ -88,11 +88,11 @@ const (
 	exportDone
 )
 
-// Next processes about limit records and returns the next command, or nil if no chunk is full yet. done is
-// true with the last command. The caller must set Migration.Generation, to the destination's, and
-// Migration.CompletedBelow.
-func (x *Export) Next(limit int) (c *Command, done bool) {
-	for ; limit > 0 && len(x.ready) == 0 && x.stage != exportDone; limit-- {
+// Next encodes about maxRecords records and returns the next command, or nil if no chunk is full yet. The
+// second result is true with the last command. In each command, the caller must set Migration.CompletedBelow,
+// and set Migration.Generation to the destination's generation.
+func (x *Export) Next(maxRecords int) (c *Command, done bool) {
+	for ; maxRecords > 0 && len(x.ready) == 0 && x.stage != exportDone; maxRecords-- {
 		x.step()
 	}
 	if len(x.ready) > 0 {

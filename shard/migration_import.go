@@ -99,8 +99,9 @@ func (m *Machine) canMerge(t *Machine, h *Migration, res *Result) bool {
 		sum := *r
 		if slot, ok := m.regBySession[r.session]; ok {
 			d := m.regs.At(slot)
-			sum.numHolds, sum.numWaits, sum.numContended = sum.numHolds+d.numHolds, sum.numWaits+d.numWaits,
-				sum.numContended+d.numContended
+			sum.numHolds += d.numHolds
+			sum.numWaits += d.numWaits
+			sum.numContended += d.numContended
 		} else {
 			fresh++
 		}
@@ -121,7 +122,7 @@ func (m *Machine) canMerge(t *Machine, h *Migration, res *Result) bool {
 		!m.exceedsLimit(len(With(m.owns, f.sel)), limitSelectors, res)
 }
 
-// importTarget is the destination's registration for an imported one.
+// importTarget is the registration at the destination into which a source registration is merged.
 type importTarget struct {
 	slot   uint32
 	fresh  bool // created by this import, so it has no conflicting cached results
@@ -132,7 +133,7 @@ type importTarget struct {
 type merger struct {
 	*Machine
 	from  *Machine
-	slots map[uint32]importTarget // by registration slot in from
+	slots map[uint32]importTarget // by registration slot in the staging machine
 	ended map[uint32]uint32       // acquires to end on arrival: staging handle to destination handle
 	load  loader
 }
@@ -161,13 +162,14 @@ func (m *Machine) merge(t *Machine) {
 			continue
 		}
 		left := r.ttl
-		if i, ok := slices.BinarySearchFunc(f.leases, r.number, func(x LeaseRemainder, n Registration) int {
+		i, ok := slices.BinarySearchFunc(f.leases, r.number, func(x LeaseRemainder, n Registration) int {
 			return cmp.Compare(x.Registration, n)
-		}); ok {
+		})
+		if ok {
 			left = f.leases[i].Remaining
 		}
-		m.addEpochEvent(in.slots[s].slot, f.seqs(r.number), EpochEvent{Change: ChangeImported, Selector: &sel,
-			Shard: t.id}, left)
+		m.addEpochEvent(in.slots[s].slot, f.seqs(r.number),
+			EpochEvent{Change: ChangeImported, Selector: &sel, Shard: t.id}, left)
 	}
 	var retained []spanMember
 	for _, x := range f.members {
@@ -202,8 +204,7 @@ func (in *merger) registrations() {
 			slot = in.regs.Add(&in.cow)
 			*in.regs.Mut(&in.cow, slot) = regRec{
 				number: Registration(in.nextReg), session: r.session, client: strings.Clone(r.client), ttl: r.ttl,
-				epoch:    in.firstEpoch,
-				lastUsed: in.time, state: regLive, dormant: true,
+				epoch: in.firstEpoch, lastUsed: in.time, state: regLive, dormant: true,
 			}
 			in.nextReg++
 			in.linkRegistration(slot)

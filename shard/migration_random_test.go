@@ -10,8 +10,8 @@ import (
 	"testing"
 )
 
-// world is a set of shards that migrate names under a random client workload. Migration drivers crash, and
-// commands may be delayed or duplicated.
+// world is a set of shards that migrate names under a random client workload. The leaders that run migrations
+// crash, and commands may be delayed or duplicated.
 type world struct {
 	t           testing.TB
 	rng         *rand.Rand
@@ -64,7 +64,7 @@ func newWorld(t testing.TB, seed int64) *world {
 		w.names = append(w.names, fmt.Sprintf("%s%d", []string{"a/", "a/b/", "c"}[i%3], i))
 	}
 	for i := range 3 {
-		// Equal floors make tokens collide across shards.
+		// Some shards start with the same token counter, so that their fencing tokens collide.
 		cfg := Config{ID: ID(i + 1), Floor: uint64(1000 * (1 + i*w.rng.Intn(2))), Index: 10, Term: 1}
 		s := &testShard{
 			w: w, id: cfg.ID, time: LeaderTime(i * 50e9), locks: map[string]*lockModel{},
@@ -103,8 +103,8 @@ func (w *world) owner(name string) *testShard {
 	return w.shards[i]
 }
 
-// apply applies a command to both replicas, calls updateModel with the result, and checks that all three
-// agree.
+// apply applies a command to both replicas, calls updateModel with the result, and checks that the replicas
+// and the model agree.
 func (s *testShard) apply(c Command, updateModel func(r Result)) Result {
 	t := s.w.t
 	b := Batch{Time: s.time, Commands: []Command{c}}

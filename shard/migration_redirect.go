@@ -51,22 +51,22 @@ func (m *Machine) recordOwnershipChange(sel Selector) {
 	m.ownershipChanges = append(m.ownershipChanges, ownershipChange{m.generation, sel})
 }
 
-// Listable reports whether a listing of prefix that started at generation since is complete: no matching name
-// is frozen or has changed owner. Otherwise the caller must wait for a frozen span if wait is set, or else
-// restart the listing.
-func (m *Machine) Listable(prefix string, since uint64) (ok, wait bool) {
+// Listable reports whether a listing of the prefix that started at shard generation startGen is complete: no
+// matching name is frozen or has changed owner. If it is incomplete, mustWait tells the caller whether to
+// wait for a frozen span or to restart the listing.
+func (m *Machine) Listable(prefix string, startGen uint64) (ok, mustWait bool) {
 	all := Selector{Prefix: prefix, HashLast: math.MaxUint64}
 	for _, c := range m.ownershipChanges {
-		if c.generation > since && c.sel.Overlaps(all) {
+		if c.generation > startGen && c.sel.Overlaps(all) {
 			return false, false
 		}
 	}
-	if len(m.ownershipChanges) == maxOwnershipChanges && m.ownershipChanges[0].generation > since+1 ||
-		m.restoredGen > since {
-		return false, false // the history does not reach back to since
+	if len(m.ownershipChanges) == maxOwnershipChanges && m.ownershipChanges[0].generation > startGen+1 ||
+		m.restoredGen > startGen {
+		return false, false // ownership changes after startGen may be missing from the history
 	}
-	wait = slices.ContainsFunc(m.frozen, func(f frozenSpan) bool { return f.sel.Overlaps(all) })
-	return !wait, wait
+	mustWait = slices.ContainsFunc(m.frozen, func(f frozenSpan) bool { return f.sel.Overlaps(all) })
+	return !mustWait, mustWait
 }
 
 // frozenSpanOf returns the frozen span that contains name, or nil.
@@ -105,8 +105,8 @@ func (m *Machine) movedName(name string, hash uint64) (ID, bool) {
 	return 0, false
 }
 
-// movedRecently reports whether v is within MovedRetention. After that it redirects only names, not
-// registrations.
+// movedRecently reports whether the span was purged within the last MovedRetention. An older span still
+// redirects requests by lock name, but no longer records which registrations had acquires in it.
 func (s *state) movedRecently(v *movedSpan) bool { return v.at > s.time-MovedRetention }
 
 // redirectUnregistered fills res for a command whose registration is not live. If its acquires were frozen or
@@ -170,7 +170,7 @@ func (m *Machine) Destinations(r Registration) (moved, frozen []ID) {
 	moved = m.MovedTo(r)
 	slot, live := m.regByNumber[r]
 	if live && len(m.moved) == int(m.limits.MovedSpans) && m.movedRecently(&m.moved[0]) {
-		// The limit may have evicted recent spans.
+		// Limits.MovedSpans may have evicted recent redirects, so consult the epoch events as well.
 		for _, e := range m.regs.At(slot).events {
 			if e.Change == ChangeMoved {
 				moved = append(moved, e.Shard)

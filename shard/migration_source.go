@@ -70,7 +70,7 @@ func (m *Machine) collectMembers(f *frozenSpan) {
 	m.eachLock(&f.sel, func(h uint32, l *lockRec) {
 		v, ok := m.logicalLock(l)
 		if !ok {
-			return // garbage, which GC may free while the span is frozen
+			return // skip a logically free lock: GC may free its record while the span is frozen
 		}
 		f.locks = append(f.locks, h)
 		for _, first := range []uint32{v.holder, v.waiter} {
@@ -157,8 +157,9 @@ func (m *Machine) notifyMembers(f *frozenSpan, change Change) {
 	}
 }
 
-// retainFrozen unlinks an ending registration's frozen holds and waits from it and flags them as retained.
-// They stay on their locks until the span is unfrozen or imported (invariant 13).
+// retainFrozen keeps an ending registration's frozen holds and waits, because a frozen span is immutable
+// (invariant 13). They are unlinked from the registration and flagged as retained, but stay on their locks
+// until the span is unfrozen or imported.
 func (m *Machine) retainFrozen(slot uint32) {
 	number := m.regs.At(slot).number
 	for i := range m.frozen {

@@ -44,8 +44,8 @@ func (m *Machine) ScanSplitter(x *Splitter, limit int) (done bool) {
 // Names returns the number of matching locks scanned so far.
 func (x *Splitter) Names() int { return x.names }
 
-// Spans partitions the selector, in hash order, into spans of at most limit locks. A span is larger only if
-// a single bucket is. limit must be positive.
+// Spans partitions the selector, in hash order, into spans whose lock count is within the limit, which must
+// be positive. A span exceeds the limit only if one histogram bucket alone does.
 func (x *Splitter) Spans(limit int) []Selector {
 	var out []Selector
 	rest, n := x.sel, 0

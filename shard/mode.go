@@ -2,8 +2,17 @@ package shard
 
 // Mode determines which holds of a lock may coexist.
 //
-// A new mode needs a constant and a case in each function of this file. Its stored form is validated in
-// snapshot_restore.go and invariants.go, and model_test.go has the reference semantics.
+// Adding a mode requires changes in these places:
+//   - This file: a constant, maxMode, validModeArgs, modesConflict and grantable.
+//   - This package: the validation in snapshot_restore.go and invariants.go, and the reference model in
+//     model_test.go.
+//   - The API: the Mode enum in proto/mortise/lock/v1/lock.proto, which must use the same number.
+//   - The gateway: gateway/core/validate.go, and the mode names in gateway/httpjson/fields.go.
+//   - The node: the validation in node/worker/requests.go, and the mode names in node/worker/convert.go.
+//   - The SDK: Mode and ParseSequencer in sdk/grant.go, the methods in sdk/lock.go, and
+//     sdk/internal/fakeservice.
+//   - The CLI: the lock commands in ops/internal/cli.
+//   - The simulator: ops/test/history, ops/test/checker and the workload in ops/test/sim.
 type Mode uint8
 
 // Lock modes. The values are used on the wire and persisted.
@@ -26,8 +35,11 @@ func validModeArgs(c *Command) bool {
 	return false
 }
 
-// modesConflict reports whether an acquire in mode b is rejected, rather than queued, on a lock in mode a.
-func modesConflict(a, b Mode) bool { return (a == Counted) != (b == Counted) }
+// modesConflict reports whether an acquire's mode can neither share a lock nor queue for it, given the lock's
+// current mode. Such an acquire is rejected.
+func modesConflict(current, requested Mode) bool {
+	return (current == Counted) != (requested == Counted)
+}
 
 // grantable reports whether the lock's holds and lock-delay permit one more hold. It does not check queue
 // order. A lock-delay with waiters lasts until KindEndLockDelay is applied.

@@ -101,19 +101,19 @@ func (m *Machine) Inventory(r Registration) (epoch uint64, holds []InventoryHold
 	return g.epoch, holds, waits, true
 }
 
-// Events returns a live registration's epoch events after since, oldest first; 0 requests all. dropped
-// reports that some of them were evicted.
-func (m *Machine) Events(r Registration, since uint64) (epoch uint64, events []EpochEvent, dropped bool, ok bool) {
+// Events returns a live registration's epoch events after sinceEpoch, oldest first; 0 requests all. The
+// dropped result is true if some of those events have been evicted.
+func (m *Machine) Events(r Registration, sinceEpoch uint64) (epoch uint64, events []EpochEvent, dropped bool, ok bool) {
 	slot, ok := m.regByNumber[r]
 	if !ok {
 		return 0, nil, false, false
 	}
 	g := m.regs.At(slot)
-	since = max(since, m.firstEpoch)
-	if since >= g.epoch {
+	sinceEpoch = max(sinceEpoch, m.firstEpoch)
+	if sinceEpoch >= g.epoch {
 		return g.epoch, nil, false, true
 	}
-	n := g.epoch - since
+	n := g.epoch - sinceEpoch
 	if n > uint64(len(g.events)) {
 		n, dropped = uint64(len(g.events)), true
 	}
@@ -173,7 +173,7 @@ func (m *Machine) registrationView(slot uint32) RegistrationView {
 	}
 }
 
-// CheckToken reports whether t is the token of a current hold of the lock.
+// CheckToken reports whether t is the fencing token of a current hold of the lock.
 func (m *Machine) CheckToken(name string, t Token) bool {
 	h := m.findLock(name, HashName(name))
 	if h == none || t == 0 {
@@ -217,7 +217,8 @@ func (m *Machine) UnlistedLossEpoch(r Registration) uint64 {
 	return 0
 }
 
-// Holds reports whether the live registration holds the name with that token, and has collected the grant.
+// Holds reports whether the live registration r holds the lock with fencing token t. A grant that its polling
+// client has not yet collected does not count.
 func (m *Machine) Holds(r Registration, name string, t Token) bool {
 	slot, live := m.regByNumber[r]
 	lock := m.findLock(name, HashName(name))

@@ -54,9 +54,9 @@ type Delta struct {
 	Checksum uint64
 }
 
-// InventorySince returns the changes of a live registration after an epoch, in time
-// proportional to their number. It returns false if they are no longer known, or if
-// they affect more than limit seqs or more than the full inventory has.
+// InventorySince returns the changes of a live registration after an epoch, in time proportional to their
+// number. It returns false if a full inventory is needed instead: the changes are no longer cached, or the
+// number of affected seqs exceeds either the limit or the size of the full inventory.
 func (m *Machine) InventorySince(r Registration, since uint64, limit int) (Delta, bool) {
 	slot, ok := m.regByNumber[r]
 	if !ok || since == 0 {

@@ -31,10 +31,10 @@ func (h *nameHeap) Pop() any {
 	return x
 }
 
-// NewListing returns a scan for the first max locks, in name order, that have the prefix and sort after the
-// given name. max must be positive.
-func NewListing(prefix, after string, max int) *Listing {
-	return &Listing{prefix: []byte(prefix), after: []byte(after), max: max, next: 1}
+// NewListing returns a scan for the first pageSize locks, in name order, that have the prefix and sort after
+// the given name. pageSize must be positive.
+func NewListing(prefix, after string, pageSize int) *Listing {
+	return &Listing{prefix: []byte(prefix), after: []byte(after), max: pageSize, next: 1}
 }
 
 // ScanListing advances x by up to limit lock records and reports whether the scan is complete. All calls for x must
@@ -71,14 +71,14 @@ func (m *Machine) ScanListing(x *Listing, limit int) (done bool) {
 	return x.next >= m.locks.End()
 }
 
-// ListingPage returns the current state of the locks that x found, and whether more follow last. Each has at most
-// MaxHoldersShown holders and no queue. Locks freed during the scan are omitted, so the page can be empty
-// although more is true; continue with x.After(last).
-func (m *Machine) ListingPage(x *Listing) (locks []LockView, last string, more bool) {
+// ListingPage returns the current state of the locks that the scan x found. Each has at most MaxHoldersShown
+// holders and no queue. If hasMore is true, x.After(lastName) scans for the next page. Locks freed during the
+// scan are omitted, so even an empty page may have a successor.
+func (m *Machine) ListingPage(x *Listing) (locks []LockView, lastName string, hasMore bool) {
 	slices.Sort(x.top)
 	x.top = slices.Compact(x.top) // a lock freed and recreated during the scan can appear twice
 	for _, name := range x.top {
-		last = name
+		lastName = name
 		h := m.findLock(name, HashName(name))
 		if h == none {
 			continue
@@ -87,7 +87,7 @@ func (m *Machine) ListingPage(x *Listing) (locks []LockView, last string, more b
 			locks = append(locks, m.describe(name, m.locks.At(h), MaxHoldersShown, 0))
 		}
 	}
-	return locks, last, x.more
+	return locks, lastName, x.more
 }
 
 // After returns a new scan with the same prefix and page size that starts after name.

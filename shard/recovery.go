@@ -8,26 +8,26 @@ const recoveryJump = 1 << 32
 // command and must be called before the replica starts.
 //
 // Lost entries may have issued tokens, registration numbers, epochs and generations. Each of these counters
-// therefore jumps by 2^32, and the first three to at least floor. Epoch events are discarded, which forces
+// therefore jumps by 2^32, and the first three to at least minCounter. Epoch events are discarded, which forces
 // sessions to resync.
 //
-// The replica may also have missed migrations, so its ownership is reset to owns, taken from the placement
-// map. Names in undecided, which the map shows as migrating, keep their local ownership.
-func (m *Machine) Recover(floor uint64, owns, undecided []Selector) {
+// The replica may also have missed migrations, so its ownership is reset to mapOwned, taken from the placement
+// map. Names in mapMigrating, which the map shows as migrating, keep their local ownership.
+func (m *Machine) Recover(minCounter uint64, mapOwned, mapMigrating []Selector) {
 	for _, c := range []*uint64{&m.nextToken, &m.nextReg, &m.firstEpoch} {
-		*c = min(max(*c+recoveryJump, floor), MaxCounter)
+		*c = min(max(*c+recoveryJump, minCounter), MaxCounter)
 	}
 	m.out, m.cmd = new(ApplyResult), new(Command) // events are discarded
 	for _, f := range m.frozen {
-		if !Covers(undecided, f.sel) { // the migration has completed, and its destination may no longer exist
+		if !Covers(mapMigrating, f.sel) { // the migration has completed, and its destination may no longer exist
 			m.unfreeze(&Migration{ID: f.migration, Span: f.span, Peer: f.to})
 		}
 	}
-	for _, s := range withoutAll(withoutAll(m.owns, owns), undecided) {
+	for _, s := range withoutAll(withoutAll(m.owns, mapOwned), mapMigrating) {
 		m.disown(s)
 	}
 	m.out, m.cmd = nil, nil
-	for _, s := range withoutAll(withoutAll(owns, m.owns), undecided) {
+	for _, s := range withoutAll(withoutAll(mapOwned, m.owns), mapMigrating) {
 		m.owns = With(m.owns, s)
 	}
 	m.generation += recoveryJump
@@ -38,8 +38,9 @@ func (m *Machine) Recover(floor uint64, owns, undecided []Selector) {
 	}
 }
 
-// RecoverLinks activates a link from every home registration to each of the shards, because the replica may have missed
-// activations. The session's next sweep deactivates the unused ones. Call it together with Recover.
+// RecoverLinks activates a link from every home registration to each of the shards, because the replica may
+// have missed activations. Gateways later deactivate the links that a session does not use. Call it together
+// with Recover.
 func (m *Machine) RecoverLinks(shards []ID) {
 	var updates []LinkUpdate
 	for _, id := range shards {

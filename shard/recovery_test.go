@@ -45,7 +45,7 @@ func TestRecover(t *testing.T) {
 // names.
 func TestRecoverOwnership(t *testing.T) {
 	quarter := func(i uint64) Selector { return Selector{HashFirst: i << 62, HashLast: i<<62 + 1<<62 - 1} }
-	const here, gone, frozen, moving = 0, 1, 2, 3 // by quarter of the hashes
+	const here, gone, frozen, moving = 0, 1, 2, 3 // each names a quarter of the hash range
 	p := newPair(t, Limits{})
 	r := p.src
 	reg, other := r.register(1), r.register(2)

@@ -33,8 +33,8 @@ func (m *Machine) reportRegistration(slot uint32, res *Result) {
 	res.Registration, res.Epoch, res.StreamGen = r.number, r.epoch, r.streamGen
 }
 
-// fromHolder reports whether c has an acquire ID and the current stream generation. The client then knows
-// that the hold ends, and needs no epoch event.
+// fromHolder reports whether a release or cancel came from the holder itself: it has an acquire ID and the
+// current stream generation. The client then knows that the hold ends, and needs no epoch event.
 func (m *Machine) fromHolder(slot uint32, c *Command) bool {
 	return c.Acquire != (AcquireID{}) && c.StreamGen == m.regs.At(slot).streamGen
 }
@@ -77,19 +77,21 @@ func (m *Machine) register(c *Command, res *Result) {
 	m.emitRegistered(slot, 0)
 }
 
-// emitRegistered emits EventRegistered. from is the source shard if an import created the registration, and
-// otherwise 0.
-func (m *Machine) emitRegistered(slot uint32, from ID) {
+// emitRegistered emits EventRegistered. If an import created the registration, sourceShard is the migration's
+// source; otherwise it is 0.
+func (m *Machine) emitRegistered(slot uint32, sourceShard ID) {
 	r := m.regs.At(slot)
 	m.emit(Event{
-		Kind: EventRegistered, Session: r.session, Registration: r.number, Epoch: r.epoch, TTL: r.ttl, Shard: from,
+		Kind: EventRegistered, Session: r.session, Registration: r.number, Epoch: r.epoch,
+		TTL: r.ttl, Shard: sourceShard,
 	})
 }
 
-// activateDormant makes a dormant registration visible and emits EventRegistered.
-func (m *Machine) activateDormant(slot uint32, from ID) {
+// activateDormant turns a dormant registration, which only stores imported cached results, into a regular one
+// and emits EventRegistered.
+func (m *Machine) activateDormant(slot uint32, sourceShard ID) {
 	m.regs.Mut(&m.cow, slot).dormant = false
-	m.emitRegistered(slot, from)
+	m.emitRegistered(slot, sourceShard)
 }
 
 // linkRegistration adds a registration to the live list and the indexes, and starts its idle timer.
@@ -108,9 +110,9 @@ func (m *Machine) linkRegistration(slot uint32) {
 	m.idleTimers.set(slot, r.lastUsed+IdleTimeout)
 }
 
-// addEpochEvent advances a registration's epoch, and records and emits e. seqs are the affected acquires.
-// left is the remaining lease, for ChangeImported.
-func (m *Machine) addEpochEvent(slot uint32, seqs []uint64, e EpochEvent, left int64) {
+// addEpochEvent advances a registration's epoch, and records and emits the event e. seqs identifies the
+// affected acquires. leaseRemaining is used only for ChangeImported.
+func (m *Machine) addEpochEvent(slot uint32, seqs []uint64, e EpochEvent, leaseRemaining int64) {
 	r := m.regs.Mut(&m.cow, slot)
 	r.epoch++
 	e.Epoch = r.epoch
@@ -125,13 +127,13 @@ func (m *Machine) addEpochEvent(slot uint32, seqs []uint64, e EpochEvent, left i
 		r.events = r.events[n:]
 	}
 	if e.forced() && r.streamGen == 0 {
-		r.lastUsed = m.time // an idle drop would discard the loss before the next KeepAlive
+		r.lastUsed = m.time // postpone the idle timeout, so that the next KeepAlive can still report the loss
 	}
 	m.emit(Event{
 		Kind:    [numChanges]EventKind{EventLost, EventFrozen, EventUnfrozen, EventMoved, EventImported}[e.Change],
 		Session: r.session, Registration: r.number, Epoch: r.epoch,
 		Acquire: e.Acquire, Name: e.Name, Token: e.Token, Reason: e.Reason, Actor: e.Actor, Comment: e.Comment,
-		Selector: e.Selector, Shard: e.Shard, LeaseRemaining: left,
+		Selector: e.Selector, Shard: e.Shard, LeaseRemaining: leaseRemaining,
 	})
 }
 
@@ -195,8 +197,7 @@ func (m *Machine) endRegistration(slot uint32, reason Reason) int {
 	})
 	m.putTombstone(tombstone{session: r.session, number: r.number, at: m.time, reason: reason, streamGen: r.streamGen,
 		actor: strings.Clone(m.cmd.Actor), comment: strings.Clone(m.cmd.Comment), holds: r.numHolds,
-		lost:  m.lostHolds(r, reason),
-		links: m.Links(r.session)})
+		lost: m.lostHolds(r, reason), links: m.Links(r.session)})
 	r.state, r.endedAt, r.reason = regEnded, m.time, reason
 	r.events = nil
 	m.numHolds -= uint64(r.numHolds)

@@ -18,7 +18,8 @@ type Link struct {
 // LinkOp is a change to a Link. The values are used on the wire and in the log.
 type LinkOp uint8
 
-// LinkAdd and LinkActivate create the link if needed. The other two have no effect unless the version matches.
+// LinkAdd and LinkActivate create the link if needed. LinkDeactivate and LinkRemove are ignored unless
+// LinkUpdate.Version equals the link's current version.
 const (
 	LinkAdd        LinkOp = 1
 	LinkActivate   LinkOp = 2
@@ -35,7 +36,8 @@ type LinkUpdate struct {
 
 func (r *regRec) isHome() bool { return len(r.links) > 0 }
 
-// ApplyLinkUpdates returns links, sorted by shard, after the updates. It does not modify links.
+// ApplyLinkUpdates returns a copy of the links with the updates applied. Input and result are sorted by
+// shard.
 func ApplyLinkUpdates(links []Link, updates []LinkUpdate, now LeaderTime) []Link {
 	links = slices.Clone(links)
 	for _, u := range updates {

@@ -17,8 +17,8 @@ type tombstone struct {
 	actor, comment string // audit fields of a revocation
 	holds          uint32 // number of holds at the end
 	lost           []LostHold
-	links          []Link // of a home registration, for a retried close
-	next           uint32 // links of the tombstone list, oldest first
+	links          []Link // a home registration's links, kept so that a retried close reaches those shards
+	next           uint32 // neighbours in state.tombstoneList
 	prev           uint32
 }
 

@@ -3,8 +3,8 @@ package shard
 import "strings"
 
 func (m *Machine) release(c *Command, res *Result) {
-	if ValidateName(c.Name) != nil || c.Acquire != (AcquireID{}) && !validID(c.Acquire) || c.Acquire != (AcquireID{}) &&
-		c.Registration == 0 {
+	if ValidateName(c.Name) != nil || c.Acquire != (AcquireID{}) && !validID(c.Acquire) ||
+		c.Acquire != (AcquireID{}) && c.Registration == 0 {
 		res.Status = StatusInvalid
 		return
 	}
@@ -35,7 +35,7 @@ func (m *Machine) release(c *Command, res *Result) {
 		res.Status = StatusNotHolder
 		return
 	}
-	// A unary session that releases its own hold by token needs no epoch event.
+	// A unary session (stream generation 0) that releases its own hold need not be notified of a loss.
 	if slot != none && c.StreamGen == 0 && m.regs.At(slot).streamGen == 0 {
 		m.endHold(h, hash, ReasonReleased, false)
 		return
@@ -62,7 +62,8 @@ func isRelease(reason Reason) bool {
 func (m *Machine) releaseByID(slot uint32, c *Command, hash uint64, res *Result) {
 	h := m.findAcquire(slot, c.Acquire, c.Name, hash)
 	if h == none {
-		// An unknown seq below the watermark has already ended, so its release succeeds.
+		// An unknown seq below the deduplication watermark has already ended, so its release succeeds. The
+		// release of any other unknown acquire fails.
 		if c.Acquire.Seq == 0 || c.Acquire.Seq >= m.regs.At(slot).firstIncompleteSeq {
 			res.Status = StatusTokenNotCurrent
 			if h := m.findHold(c.Name, hash, c.Token); h != none && m.acqs.At(h).reg != slot {

@@ -35,10 +35,10 @@ type Route struct {
 // Router finds the shard of a name. It is immutable and safe for concurrent use.
 type Router struct {
 	generation uint64
-	// cells maps each prefix and excluded prefix of any route to its sorted hash ranges. A name is routed by
-	// its longest matching prefix.
-	cells   map[string][]hashRange
-	lengths []int // distinct lengths of the cells' prefixes, longest first
+	// rangesByPrefix maps each prefix and excluded prefix of any route to its sorted hash ranges. A name is
+	// routed by its longest matching prefix.
+	rangesByPrefix map[string][]hashRange
+	lengths        []int // distinct key lengths of rangesByPrefix, longest first
 }
 
 // hashRange is an inclusive range of hashes that one shard owns.
@@ -49,39 +49,39 @@ type hashRange struct {
 
 // routeGroup holds the routes whose selectors differ only in their hash range. Most shards share a group.
 type routeGroup struct {
-	names Selector // the hash range is ignored
-	spans []hashRange
+	names  Selector // the hash range is ignored
+	ranges []hashRange
 }
 
-// NewRouter returns a router for a placement map generation. It returns an error, with the prefix and hashes,
-// unless every name is in exactly one route.
+// NewRouter returns a router for a placement map generation. Every name must be in exactly one route;
+// otherwise the error identifies the prefix and hashes of the gap or overlap.
 func NewRouter(generation uint64, routes []Route) (*Router, error) {
 	groups, prefixes, err := groupRoutes(routes)
 	if err != nil {
 		return nil, err
 	}
-	r := &Router{generation: generation, cells: make(map[string][]hashRange, len(prefixes))}
-	shared := make(map[string][]hashRange) // cells with the same groups share their ranges
+	r := &Router{generation: generation, rangesByPrefix: make(map[string][]hashRange, len(prefixes))}
+	shared := make(map[string][]hashRange) // prefixes that match the same groups share one slice
 	var key []byte
 	for _, p := range prefixes {
-		var spans []hashRange
+		var ranges []hashRange
 		key = key[:0]
 		for i := range groups {
 			if matchesPrefixes(&groups[i].names, p) {
 				key = binary.AppendUvarint(key, uint64(i))
-				spans = append(spans, groups[i].spans...)
+				ranges = append(ranges, groups[i].ranges...)
 			}
 		}
 		if known, ok := shared[string(key)]; ok {
-			spans = known
+			ranges = known
 		} else {
-			slices.SortFunc(spans, func(a, b hashRange) int { return cmp.Compare(a.first, b.first) })
-			if err := checkRanges(spans); err != nil {
+			slices.SortFunc(ranges, func(a, b hashRange) int { return cmp.Compare(a.first, b.first) })
+			if err := checkRanges(ranges); err != nil {
 				return nil, fmt.Errorf("routes: names that begin with %q: %w", p, err)
 			}
-			shared[string(key)] = spans
+			shared[string(key)] = ranges
 		}
-		r.cells[p] = spans
+		r.rangesByPrefix[p] = ranges
 		if !slices.Contains(r.lengths, len(p)) {
 			r.lengths = append(r.lengths, len(p))
 		}
@@ -115,16 +115,16 @@ func groupRoutes(routes []Route) (groups []routeGroup, prefixes []string, err er
 				cuts[x] = true
 			}
 		}
-		groups[g].spans = append(groups[g].spans, hashRange{s.HashFirst, s.HashLast, routes[i].Shard})
+		groups[g].ranges = append(groups[g].ranges, hashRange{s.HashFirst, s.HashLast, routes[i].Shard})
 	}
 	return groups, slices.Sorted(maps.Keys(cuts)), nil
 }
 
-func checkRanges(spans []hashRange) error {
+func checkRanges(ranges []hashRange) error {
 	next, full := uint64(0), false
-	for i, s := range spans {
+	for i, s := range ranges {
 		if full || s.first < next {
-			return fmt.Errorf("shards %d and %d both own hash %#x", spans[i-1].shard, s.shard, s.first)
+			return fmt.Errorf("shards %d and %d both own hash %#x", ranges[i-1].shard, s.shard, s.first)
 		}
 		if s.first > next {
 			return fmt.Errorf("no shard owns the hashes from %#x to %#x", next, s.first-1)
@@ -140,7 +140,7 @@ func checkRanges(spans []hashRange) error {
 // Generation returns the placement map generation passed to NewRouter.
 func (r *Router) Generation() uint64 { return r.generation }
 
-// Route returns the shard that owns name. It is false only for a nil router.
+// Route returns the shard that owns the name. The second result is false only for a nil router.
 func (r *Router) Route(name string) (ID, bool) {
 	if r == nil {
 		return 0, false
@@ -149,13 +149,13 @@ func (r *Router) Route(name string) (ID, bool) {
 		if n > len(name) {
 			continue
 		}
-		spans, ok := r.cells[name[:n]]
+		ranges, ok := r.rangesByPrefix[name[:n]]
 		if !ok {
 			continue
 		}
 		h := HashName(name)
-		i := sort.Search(len(spans), func(i int) bool { return spans[i].last >= h })
-		return spans[i].shard, true
+		i := sort.Search(len(ranges), func(i int) bool { return ranges[i].last >= h })
+		return ranges[i].shard, true
 	}
 	return 0, false
 }

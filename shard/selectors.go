@@ -8,7 +8,8 @@ import (
 )
 
 // This file implements set operations on selectors. They are conservative: an intersection or difference
-// counts as non-empty even if it contains no valid lock name. That can only cause a migration to be rejected.
+// counts as non-empty even if it contains no valid lock name. At worst, this rejects a migration that would
+// have been safe.
 
 // MaxSelector is the maximum total size of a selector's prefixes in bytes.
 const MaxSelector = 16 << 10
@@ -209,7 +210,7 @@ func Without(list []Selector, s Selector) []Selector {
 	return out
 }
 
-// Covers reports whether the list contains all of a selector.
+// Covers reports whether every name in s belongs to some selector in the list.
 func Covers(list []Selector, s Selector) bool {
 	rest := []Selector{s}
 	for _, o := range list {

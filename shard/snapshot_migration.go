@@ -210,11 +210,10 @@ func (l *loader) frozen(f *frozenSpan) error {
 
 func (l *loader) retainedRegistration(r *regRec) error {
 	m := l.m
-	if _, twice := l.retained[r.number]; twice || m.regByNumber[r.number] != none || r.number < 1 ||
-		uint64(r.number) >= m.nextReg ||
+	if _, twice := l.retained[r.number]; twice || m.regByNumber[r.number] != none ||
+		r.number < 1 || uint64(r.number) >= m.nextReg ||
 		validateText("client", r.client, MaxClient) != nil || r.endedAt < -maxTime || r.endedAt > m.time ||
-		r.reason == ReasonNone || r.reason > ReasonIdle ||
-		len(r.events) > 0 || r.dormant {
+		r.reason == ReasonNone || r.reason > ReasonIdle || len(r.events) > 0 || r.dormant {
 		return errors.New("invalid retained registration")
 	}
 	r.client = strings.Clone(r.client)

@@ -26,7 +26,8 @@ const (
 	recRetained recordKind = 15
 )
 
-// Snapshot records contain neither handles nor garbage, so they and their hash are equal on all replicas.
+// Snapshot records omit slab handles and state that awaits GC, since both differ between replicas. All
+// replicas therefore produce the same records and the same hash.
 
 type headerRecord struct {
 	id                                          uint64

@@ -71,8 +71,8 @@ func (l *loader) records(payload string) error {
 	return nil
 }
 
-// enterStage checks that kind k may follow the previous record, and finishes the current lock unless k
-// belongs to it.
+// enterStage checks that a record of kind k may follow the previous record. Any record but a hold or wait
+// also completes the lock being loaded, which is then validated.
 func (l *loader) enterStage(k recordKind) error {
 	if k == recHold || k == recWait {
 		if l.stage != recLock || l.current == none {
@@ -96,7 +96,7 @@ func (l *loader) enterStage(k recordKind) error {
 // rank returns the position of a record kind in snapshot order.
 func rank(k recordKind) int {
 	if k > recRetained {
-		return 0 // rejected as unknown
+		return 0 // the caller rejects the record
 	}
 	return [...]int{
 		recHeader: 1, recMigration: 2, recFrozen: 3, recLease: 3, recMoved: 4, recStaged: 5, recChunk: 5,
@@ -474,8 +474,8 @@ func (l *loader) tombstone(e *tombstone) error {
 	switch {
 	case e.number < 1 || uint64(e.number) >= m.nextReg || e.session == SessionID{}:
 		return errors.New("tombstone has an invalid session or registration number")
-	case e.at < 0 || e.at <= m.time-TombstoneRetention || e.at > m.time || m.tombstoneList.tail != none &&
-		m.tombstones.At(m.tombstoneList.tail).at > e.at:
+	case e.at < 0 || e.at <= m.time-TombstoneRetention || e.at > m.time ||
+		m.tombstoneList.tail != none && m.tombstones.At(m.tombstoneList.tail).at > e.at:
 		return errors.New("tombstone is out of order or expired")
 	case e.reason != ReasonClosed && e.reason != ReasonIdle && !isInvoluntary(e.reason):
 		return errors.New("tombstone has an invalid reason")

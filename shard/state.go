@@ -16,7 +16,7 @@ type lockRec struct {
 	ext     uint32
 	length  uint16 // name length; 0 marks a free record
 	mode    Mode   // mode of the holds, else of the first waiter, else 0
-	hashTop uint8  // top byte of HashName, a filter for span scans
+	hashTop uint8  // top byte of HashName; lets a hash range scan skip most names unhashed
 }
 
 // lockExt extends a lockRec with multiple holders, a wait queue and a lock-delay.
@@ -55,12 +55,13 @@ type acqRec struct {
 	at int64
 	// aux is a hold's wall-clock grant time in ms, a wait's waitRec handle, or a cached result's name hash.
 	aux int64
-	// lock is the lockRec handle, or none for a cached result.
+	// lock is the lockRec handle. It is 0 for a cached result.
 	lock uint32
 	reg  uint32
-	// next and prev link one of the registration's lists; see listOf.
+	// next and prev link the acquire into one of its registration's lists; listOf selects which.
 	next, prev uint32
-	// lnext and lprev link the lock's holds, the lock's queue, or the shard's cached results.
+	// lnext and lprev link the acquire into a second list: a hold into its lock's holders, a wait into its
+	// lock's queue, and a cached result into state.results.
 	lnext, lprev uint32
 	// permits is the number of permits. A cached result packs reason | status<<8 | limitCode<<16 here.
 	permits uint32
@@ -73,7 +74,7 @@ const (
 	stateMask     = 0x03
 	flagRequestID = 0x04 // id is a requestRec handle
 	flagContended = 0x08 // hold is in its registration's contended list
-	flagRetained  = 0x10 // frozen, and unlinked from its ended registration (invariant 13)
+	flagRetained  = 0x10 // the registration has ended, but the acquire is kept because its span is frozen
 )
 
 func (a *acqRec) state() acqState { return acqState(a.bits & stateMask) }
@@ -102,7 +103,7 @@ type waitRec struct {
 // requestRec holds the fields that only a unary acquire needs.
 type requestRec struct {
 	id [16]byte
-	// fingerprint is the fingerprintOf the request, or 0 if unknown.
+	// fingerprint is a hash of the request's parameters (see fingerprintOf), or 0 if they are unknown.
 	fingerprint uint32
 	// pollDeadline is set for a polled wait and its uncollected grant; see acquire_poll.go.
 	pollDeadline int64
@@ -123,7 +124,8 @@ type regState uint8
 const (
 	regFree regState = iota
 	regLive
-	// regEnded is an ended registration that garbage or retained acquires still refer to.
+	// regEnded is an ended registration whose record is still referenced, by acquires that await GC or are in
+	// a frozen span.
 	regEnded
 )
 
@@ -141,7 +143,7 @@ type regRec struct {
 	lastUsed           int64
 	endedAt            int64
 	events             []EpochEvent // oldest first; append-only, because snapshots share the array
-	links              []Link       // replaced, never modified: snapshots share it
+	links              []Link       // replaced, never modified, because snapshots share the array
 	uncontended        list         // exclusive holds without waiters, unordered
 	contended          list         // all other holds, unordered
 	waits              list         // in no particular order
@@ -195,7 +197,7 @@ type state struct {
 	numTombstones uint32
 	numLostHolds  uint64 // lost holds listed in all tombstones
 
-	numHolds uint64 // excludes garbage and retained holds
+	numHolds uint64 // of live registrations only
 	numWaits uint64
 	numRegs  uint64
 }
@@ -219,8 +221,8 @@ func (s *state) ownsName(name string, hash uint64) bool {
 	return false
 }
 
-// lockDelayEnd returns the end of the lock-delay for hold a of the ended registration r, or 0 if none is
-// running.
+// lockDelayEnd returns the leader time at which the lock-delay of a hold ends, given the hold's ended
+// registration r. It returns 0 if no delay applies or the delay has elapsed.
 func (s *state) lockDelayEnd(a *acqRec, r *regRec) int64 {
 	if a.delay == 0 || !isInvoluntary(r.reason) {
 		return 0

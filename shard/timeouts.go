@@ -1,26 +1,27 @@
 package shard
 
-// Due returns up to max KindWaitTimeout, KindEndLockDelay and KindDropIdle commands that are due at now, in
-// no particular order. A command stays due until it is applied, so the caller must track its in-flight
-// proposals. Due does not modify replicated state.
-func (m *Machine) Due(now LeaderTime, max int) []Command {
+// Due returns the timer commands (KindWaitTimeout, KindEndLockDelay and KindDropIdle) whose deadlines have
+// passed at the given time. It returns at most maxCommands of them, in no particular order. A command stays
+// due until it is applied, so the caller must track its in-flight proposals. Due does not modify replicated
+// state.
+func (m *Machine) Due(now LeaderTime, maxCommands int) []Command {
 	var out []Command
-	if max <= 0 {
+	if maxCommands <= 0 {
 		return nil
 	}
-	waitOver := func(h uint32) bool {
+	addWaitTimeout := func(h uint32) bool {
 		a := m.acqs.At(h)
 		out = append(out, Command{
 			Kind: KindWaitTimeout, Registration: m.regs.At(a.reg).number,
 			Acquire: m.acquireID(a), Name: string(m.nameOf(m.locks.At(a.lock))),
 		})
-		return len(out) < max
+		return len(out) < maxCommands
 	}
-	m.waitTimers.due(int64(now), func(w uint32) bool { return waitOver(m.waits.At(w).acq) })
-	if len(out) < max {
-		m.uncollected.due(int64(now), waitOver)
+	m.waitTimers.due(int64(now), func(w uint32) bool { return addWaitTimeout(m.waits.At(w).acq) })
+	if len(out) < maxCommands {
+		m.uncollected.due(int64(now), addWaitTimeout)
 	}
-	if len(out) >= max {
+	if len(out) >= maxCommands {
 		return out
 	}
 	m.delayTimers.due(int64(now), func(h uint32) bool {
@@ -28,11 +29,11 @@ func (m *Machine) Due(now LeaderTime, max int) []Command {
 		out = append(out, Command{
 			Kind: KindEndLockDelay, Name: string(m.nameOf(m.locks.At(x.lock))), Token: x.delayToken,
 		})
-		return len(out) < max
+		return len(out) < maxCommands
 	})
 	// Idle timers are not reset on each use, so they can fire early. Reschedule those that did.
-	var again []uint32
-	for len(out) < max {
+	var stillDue []uint32
+	for len(out) < maxCommands {
 		t, ok := m.idleTimers.first()
 		if !ok || t.at > int64(now) {
 			break
@@ -42,14 +43,14 @@ func (m *Machine) Due(now LeaderTime, max int) []Command {
 		case m.isIdle(r, int64(now)):
 			out = append(out, Command{Kind: KindDropIdle, Registration: r.number})
 			m.idleTimers.drop(t.h)
-			again = append(again, t.h)
+			stillDue = append(stillDue, t.h)
 		case r.numHolds == 0 && r.numWaits == 0 && !r.isHome():
 			m.idleTimers.set(t.h, r.lastUsed+IdleTimeout)
 		default:
 			m.idleTimers.set(t.h, int64(now)+IdleTimeout)
 		}
 	}
-	for _, h := range again {
+	for _, h := range stillDue {
 		m.idleTimers.set(h, m.regs.At(h).lastUsed+IdleTimeout)
 	}
 	return out
@@ -108,7 +109,8 @@ func (m *Machine) waitTimeout(c *Command, res *Result) {
 	res.Status = StatusOK
 }
 
-// endLockDelay ends an elapsed lock-delay, if c.Token is that of the hold that started it.
+// endLockDelay ends an elapsed lock-delay. c.Token must be the fencing token of the hold that started the
+// delay, so that a duplicate command cannot end a later one.
 func (m *Machine) endLockDelay(c *Command, res *Result) {
 	res.Status = StatusNoEffect
 	hash := HashName(c.Name)

@@ -33,11 +33,12 @@ const (
 	KindRegister Kind = 1
 	// KindAcquire grants, enqueues or rejects an acquire.
 	KindAcquire Kind = 3
-	// KindWaitTimeout ends a wait or an uncollected grant whose deadline has passed.
+	// KindWaitTimeout ends a wait whose deadline has passed, or a grant that its polling client did not
+	// collect in time.
 	KindWaitTimeout Kind = 4
 	// KindCancel ends an acquire in any state, even one that has not arrived yet.
 	KindCancel Kind = 5
-	// KindRelease releases a hold, identified by acquire ID or by token.
+	// KindRelease releases a hold, identified by acquire ID or by fencing token.
 	KindRelease Kind = 6
 	// KindExpire ends a registration whose lease has expired. Lock-delays apply.
 	KindExpire Kind = 7
@@ -73,7 +74,7 @@ const (
 	ReasonExpired           Reason = 1 // no renewal reached the leader in time
 	ReasonForced            Reason = 2 // an admin released the hold
 	ReasonRevoked           Reason = 3 // an admin ended the session
-	ReasonReleasedByToken   Reason = 4 // released other than by the session's current stream
+	ReasonReleasedByToken   Reason = 4 // released by a request from outside the holder's current stream
 	ReasonClosed            Reason = 5 // session closed
 	ReasonBusy              Reason = 6 // the lock was unavailable and the acquire did not wait
 	ReasonWaitTimeout       Reason = 7 // the wait timed out
@@ -94,14 +95,15 @@ const (
 	StatusNoRegistration Status = 1
 	// StatusOldStreamGen: the command came from a superseded stream.
 	StatusOldStreamGen Status = 2
-	// StatusStaleSeq: the acquire is below first_incomplete_seq.
+	// StatusStaleSeq: the acquire's seq is below the session's deduplication watermark, so it is a late
+	// duplicate.
 	StatusStaleSeq Status = 3
 	// StatusRequestMismatch: an acquire ID was reused with another name or mode, or a request ID with other
 	// parameters.
 	StatusRequestMismatch Status = 4
 	// StatusNotOwner: the shard does not own the name.
 	StatusNotOwner Status = 5
-	// StatusTokenNotCurrent: no current hold of the lock has the token.
+	// StatusTokenNotCurrent: no current hold of the lock has the given fencing token.
 	StatusTokenNotCurrent Status = 6
 	// StatusModeConflict: counted and non-counted acquires cannot share a lock.
 	StatusModeConflict Status = 7

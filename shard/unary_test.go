@@ -81,13 +81,13 @@ func TestEvictedLoss(t *testing.T) {
 			r.apply(Command{Kind: KindRelease, Name: "x", Token: r.holdUnary(reg, i+1)})
 		}
 		if r.reload(t); (r.m.UnlistedLossEpoch(reg) != 0) != (first == KindForceRelease) {
-			t.Errorf("kind %d: unnamed loss at epoch %d", first, r.m.UnlistedLossEpoch(reg))
+			t.Errorf("kind %d: unlisted loss at epoch %d", first, r.m.UnlistedLossEpoch(reg))
 		}
 	}
 }
 
-// TestUnaryLossIsKept checks that an unreported loss delays the idle drop of a registration unused for
-// IdleTimeout.
+// TestUnaryLossIsKept checks that a forced release restarts a unary registration's idle timeout, so that its
+// client can still learn of the loss.
 func TestUnaryLossIsKept(t *testing.T) {
 	for _, c := range []Command{
 		{Kind: KindForceRelease, Name: "x", Actor: "op", Comment: "test"},
@@ -118,6 +118,6 @@ func TestRecoverHome(t *testing.T) {
 		t.Errorf("links: %v", links)
 	}
 	if held, epoch := r.m.Holds(home, "x", token), r.m.UnlistedLossEpoch(home); !held || epoch == 0 {
-		t.Errorf("held %v, unnamed loss at epoch %d", held, epoch)
+		t.Errorf("held %v, unlisted loss at epoch %d", held, epoch)
 	}
 }

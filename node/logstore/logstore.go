@@ -72,11 +72,12 @@ type Store interface {
 	// node must not start.
 	Load() ([]ReplicaState, error)
 	// Submit queues appends without blocking on the disk. Once they are durable, the store passes them to its
-	// sync callback, in submission order and from one goroutine. A crash preserves a prefix of the appends, and
-	// never separates a replica's destruction from a directly following creation, which recovery relies on.
+	// sync callback, in submission order and from one goroutine. A crash preserves a prefix of the appends. A
+	// Destroy and a directly following append to the same shard survive together or not at all, so that shard
+	// recovery can replace a replica atomically.
 	Submit(appends []Append)
-	// Destroyed reports whether the shard's tombstone covers the replica ID. The tombstone may not be durable
-	// yet. Call it only after Load.
+	// Destroyed reports whether this replica of the shard, or one with a higher ID, was destroyed in this
+	// store. The destruction may not be durable yet. Call it only after Load.
 	Destroyed(s shard.ID, replica uint64) bool
 	// Close syncs all submitted appends and closes the store.
 	Close() error

@@ -89,8 +89,8 @@ func (f *Dir) sync(dir string) error {
 func CheckName(name string) error {
 	ok := strings.HasSuffix(name, suffix) && len(name) > len(suffix) && len(name) <= maxName && name[0] != '.'
 	for _, c := range []byte(name) {
-		ok = ok && (c >= 'a' && c <= 'z' || c >= 'A' && c <= 'Z' || c >= '0' && c <= '9' || c == '-' || c == '_' ||
-			c == '.')
+		ok = ok && (c >= 'a' && c <= 'z' || c >= 'A' && c <= 'Z' || c >= '0' && c <= '9' ||
+			c == '-' || c == '_' || c == '.')
 	}
 	if !ok {
 		return fmt.Errorf("%w: %.64q: want up to %d letters, digits, '-', '_' or '.', and %q at the end",
@@ -121,9 +121,9 @@ func (f *Dir) Names() ([]string, error) {
 	return all, nil
 }
 
-// RemoveUnused deletes abandoned temporary files and the snapshots not in keep, and returns their number. Call it
-// at startup with the snapshots that the log store refers to. If one of those is missing, it deletes nothing
-// and returns an error that wraps logstore.ErrCorrupt.
+// RemoveUnused deletes abandoned temporary files and all snapshots except the given ones, and returns the
+// number of deleted files. Call it at startup with the snapshots that the log store refers to. If one of
+// those is missing, it deletes nothing and returns an error that wraps logstore.ErrCorrupt.
 func (f *Dir) RemoveUnused(keep map[string]bool) (removed int, err error) {
 	all, err := f.fs.List(f.dir)
 	if err != nil {

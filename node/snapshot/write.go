@@ -177,7 +177,7 @@ func (w *Writer) Write(p []byte) (int, error) {
 func (w *Writer) Commit() (int64, error) {
 	b := binary.LittleEndian.AppendUint64(nil, uint64(w.size-headerLen))
 	if _, err := w.Write(b); err == nil {
-		_, _ = w.write(binary.LittleEndian.AppendUint32(nil, w.sum)) // commit returns its error
+		_, _ = w.write(binary.LittleEndian.AppendUint32(nil, w.sum)) // a write error is sticky; w.commit returns it
 	}
 	return w.size, w.commit(w.shard, w.index)
 }

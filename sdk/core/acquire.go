@@ -15,14 +15,15 @@ const (
 	phaseSent                     // sent; awaiting a response
 	phaseWaiting                  // queued at the shard
 	phaseBackoff                  // unsent; waiting for its timer or in the retryQueue
-	phaseUndelivered              // granted; withheld from the caller until a renewal ack or inventory confirms it
-	phaseHeld                     // delivered to the caller
+	phaseUndelivered              // granted; withheld from the application until a renewal ack or inventory confirms it
+	phaseHeld                     // delivered to the application
 	phaseLost                     // lost locally; cancelled after its lock-delay, or by the cancelQueue
 	phaseReleasing                // awaiting the ack of its release
 	phaseCancelling               // awaiting the ack of its cancel
 )
 
-// acquire tracks one request from its start until the server confirms its end. id is 0 if it has no caller.
+// acquire tracks one request from its start until the server confirms its end. Its id is 0 if the application
+// expects no further Results, as after a cancel.
 type acquire struct {
 	id            ID
 	seq           uint64
@@ -30,7 +31,7 @@ type acquire struct {
 	firstSent     Time
 	observedAt    Time // when it was first queued, granted, or found in reg after a migration
 	deliveredAt   Time // when ResultGranted was reported
-	ownLease      Time // lease end without reg's extensions and without the margin
+	ownLease      Time // lease end, ignoring the current registration's renewals and Session.Margin
 	maxHoldAt     Time
 	reg           Registration // zero until queued or granted, and while detached
 	token         uint64
@@ -70,14 +71,14 @@ func (s *Session) Acquire(now Time, req Request, out *Output) ID {
 	return id
 }
 
-// assignSeq adds a to bySeq under a new seq (K5).
+// assignSeq adds an acquire to bySeq under a new seq (invariant K5).
 func (s *Session) assignSeq(a *acquire) {
 	a.seq = s.nextSeq
 	s.nextSeq++
 	s.bySeq[a.seq] = a
 }
 
-// remove deletes an acquire for which the server has no hold or wait (K4).
+// remove deletes an acquire for which the server has no hold or wait (invariant K4).
 func (s *Session) remove(a *acquire) {
 	s.timers.set(a, 0)
 	s.removeUndelivered(a)
@@ -107,8 +108,8 @@ func (s *Session) advanceFirstIncomplete() {
 	}
 }
 
-// sendAcquire sends a, after any queued cancel of the same lock. Without a ready stream it leaves a for
-// sendIncomplete.
+// sendAcquire sends an acquire, after any queued cancel of the same lock. If no stream is ready,
+// sendIncomplete sends the acquire later.
 func (s *Session) sendAcquire(a *acquire, now Time, out *Output) {
 	if s.conn.dialNow(); !s.conn.ready() {
 		return
@@ -135,7 +136,7 @@ func (s *Session) sendAcquire(a *acquire, now Time, out *Output) {
 	out.send(&lockv1.SessionOp{Op: &lockv1.SessionOp_Acquire{Acquire: op}})
 }
 
-// retryWithNewSeq restarts a under a new seq after delay, or immediately if delay is 0. The old seq is
+// retryWithNewSeq restarts an acquire under a new seq after delay, or immediately if delay is 0. The old seq is
 // cancelled if cancelOld is set or if it was sent more than once, because a copy still in flight could be
 // applied under a future registration. Callers set cancelOld when the old seq may survive, for example on the
 // destination of a migration.
@@ -182,7 +183,7 @@ func (s *Session) Cancel(now Time, id ID, out *Output) {
 	s.finish(out)
 }
 
-// abandon unlinks a from its caller and cancels it if it was sent.
+// abandon stops reporting Results for an acquire, and cancels the acquire on the server if it was sent.
 func (s *Session) abandon(a *acquire, out *Output) {
 	delete(s.byID, a.id)
 	a.id = 0
@@ -232,7 +233,8 @@ func (s *Session) sendRelease(a *acquire, out *Output) {
 	}
 }
 
-// MarkLost marks a hold as lost. The driver calls it when it sees a deadline pass before the timer fires.
+// MarkLost marks a hold as lost. The caller uses it when it sees the hold's deadline pass before the next
+// Tick.
 func (s *Session) MarkLost(now Time, id ID, loss LostReason, out *Output) {
 	s.tick(now, out)
 	if a := s.byID[id]; a != nil && a.phase == phaseHeld {
@@ -243,7 +245,7 @@ func (s *Session) MarkLost(now Time, id ID, loss LostReason, out *Output) {
 }
 
 // loseLocally reports a loss detected by the local clock. The server may still have the hold, so it is
-// cancelled (K3), after its lock-delay if it has one.
+// cancelled (invariant K3), after its lock-delay if it has one.
 func (s *Session) loseLocally(a *acquire, loss LostReason, now Time, out *Output) {
 	out.Results = append(out.Results, Result{
 		ID: a.id, Kind: ResultLost, Token: a.token, Registration: a.reg, Lost: loss,
@@ -260,13 +262,13 @@ func (s *Session) loseLocally(a *acquire, loss LostReason, now Time, out *Output
 	s.abandon(a, out)
 }
 
-// handleServerLoss handles the server's report that the hold or wait of a has ended.
+// handleServerLoss handles the server's report that an acquire's hold or wait has ended.
 func (s *Session) handleServerLoss(a *acquire, loss Loss, now Time, out *Output) {
 	switch a.phase {
 	case phaseHeld:
 		out.Results = append(out.Results, Result{
-			ID: a.id, Kind: ResultLost, Token: a.token, Registration: a.reg, Lost: loss.Reason, Actor: loss.Actor,
-			Comment: loss.Comment,
+			ID: a.id, Kind: ResultLost, Token: a.token, Registration: a.reg,
+			Lost: loss.Reason, Actor: loss.Actor, Comment: loss.Comment,
 		})
 		s.remove(a)
 	case phaseReleasing:
@@ -276,11 +278,11 @@ func (s *Session) handleServerLoss(a *acquire, loss Loss, now Time, out *Output)
 	case phaseLost:
 		s.remove(a)
 	case phaseCancelling:
-		if loss.Reason != LostExpired { // after an expiry, wait for the cancel's ack (K4)
+		if loss.Reason != LostExpired { // an expired wait may have migrated, so only the cancel's ack ends it
 			s.remove(a)
 		}
 	case phaseSent, phaseWaiting, phaseUndelivered:
-		// The caller never saw a grant, so retry transparently.
+		// The application never saw a grant, so retry transparently.
 		s.retryWithNewSeq(a, loss.Reason == LostExpired, s.retryDelay(a.tries), now, out)
 	}
 }
@@ -294,7 +296,7 @@ func (s *Session) leaseEnd(a *acquire) Time {
 	return lease
 }
 
-// deadline returns the time until which the caller may rely on the hold.
+// deadline returns the time until which the application may rely on the hold.
 func (s *Session) deadline(a *acquire) Time {
 	d := s.leaseEnd(a) - s.Margin()
 	if a.maxHoldAt != 0 {

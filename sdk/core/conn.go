@@ -37,18 +37,19 @@ type stream struct {
 	endpoint     int
 	dialledAt    Time
 	dialDeadline Time // the dial times out at this time
-	awaitHeader  bool // the dial completes only when the gateway responds
+	awaitHeader  bool // Dial.AwaitHeader: the dial completes only when the gateway responds
 	rebalance    bool // requested with Dial.Rebalance
 	startedAt    Time // when the open or resume was sent
 	receivedAt   Time // when the last header or frame arrived
 	received     bool
 	established  bool   // an OpenedEvent or ResumedEvent arrived
 	goAway       bool   // the gateway sent GoAway
-	acked        uint64 // newest renewal acknowledged on this stream; initially the last one sent before it
+	acked        uint64 // number of the newest renewal that is acknowledged or predates this stream
 	renewed      bool   // a renewal was acknowledged on this stream
 	ready        bool   // operations may be sent
 
-	// The lists that an unchanged RenewOp and RenewedEvent refer to.
+	// The last full lists sent in a RenewOp and received in a RenewedEvent. A message with Unchanged set
+	// omits its list and refers to these.
 	listed []*lockv1.KnownEpoch
 	acks   []*lockv1.RenewAck
 }
@@ -68,8 +69,8 @@ func (m *connManager) ackDeadline() Time {
 	if m.renewals.last-first < renewalLogSize {
 		since = m.renewals.sentAt(first)
 	}
-	// On a slow link, allow twice the ack latency, and enough time for the next renewal's ack. Cap that at
-	// two intervals unless acks normally take longer.
+	// On a slow link, allow twice the ack latency, and enough time for the next renewal's ack. Cap the
+	// timeout at two renewal intervals, unless acks normally take longer than that.
 	timeout := max(m.cfg.baseInterval(), 100*time.Millisecond,
 		min(max(2*m.ackLatency, m.cfg.baseInterval()+4*m.gatewayRTT), max(2*m.cfg.baseInterval(), m.ackLatency*5/4)))
 	if !c.renewed {
@@ -78,7 +79,8 @@ func (m *connManager) ackDeadline() Time {
 		timeout += timeout * time.Duration(min(m.failedDials+m.flaps, 6)) / 2
 	}
 	if c.established && c.received && c.receivedAt > since {
-		// The gateway is responding, so the likely cause is a shard without a leader.
+		// The gateway is responding, so the ack is probably late because a shard has no leader. A failover
+		// would not help with that, so wait longer.
 		timeout = max(timeout, 2*m.cfg.baseInterval())
 	}
 	return since + timeout
@@ -102,7 +104,7 @@ func (m *connManager) unreachable(now Time) bool {
 func (m *connManager) tick(now Time, closing bool, out *Output) {
 	healthy := m.cur != nil && !m.needsFailover(now)
 	if m.dialing != nil && m.dialing.rebalance && (!healthy || closing || now >= m.dialing.dialDeadline) {
-		// A probe neither delays a failover nor counts as a failed dial.
+		// Drop the rebalancing probe. It must neither delay a failover nor count as a failed dial.
 		out.Drop = append(out.Drop, m.dialing.id)
 		m.dialing = nil
 	}
@@ -125,7 +127,8 @@ func (m *connManager) tick(now Time, closing bool, out *Output) {
 		return
 	}
 	ep := m.endpoint
-	// The current endpoint comes last, but is not skipped: only its connection may be broken.
+	// The current endpoint is tried last, on a new connection: the gateway may be healthy and only the
+	// connection broken.
 	fresh := m.cur != nil && ep == m.cur.endpoint
 	m.endpoint = (ep + 1) % m.cfg.Endpoints
 	m.dial(Dial{Endpoint: ep, Fresh: fresh || m.failedDials >= m.cfg.Endpoints}, now, out)
@@ -145,7 +148,7 @@ func (m *connManager) wake() Time {
 	return 0
 }
 
-// dial assigns a stream ID to d and requests the dial from the driver.
+// dial assigns a stream ID to d and appends it to out.Dial for the caller to perform.
 func (m *connManager) dial(d Dial, now Time, out *Output) {
 	m.lastStream++
 	m.dialDeferred = false
@@ -213,8 +216,8 @@ func (m *connManager) scheduleReconnect(c *stream, idle bool, renewAt, now Time)
 	}
 	if c.established {
 		m.dialAt = now + m.cfg.jitter(10*time.Millisecond)
-		// All clients of a failed gateway reconnect at once. An idle one needs no stream
-		// before its next renewal, which spreads their handshakes over a renewal interval.
+		// All clients of a failed gateway would reconnect at once. An idle session needs no stream before its
+		// next renewal, so it delays its dial. This spreads the handshakes over a renewal interval.
 		if m.dialDeferred = idle; idle {
 			m.dialAt = max(m.dialAt, min(renewAt, now+m.cfg.jitter(m.cfg.TTL)))
 		}
@@ -223,7 +226,7 @@ func (m *connManager) scheduleReconnect(c *stream, idle bool, renewAt, now Time)
 	m.dialFailed(now)
 }
 
-// dialNow ends the delay of a reconnect, because an operation needs the stream.
+// dialNow cancels an idle session's reconnect delay, because an operation needs the stream.
 func (m *connManager) dialNow() {
 	if m.dialDeferred {
 		m.dialAt, m.dialDeferred = 0, false
@@ -261,8 +264,8 @@ func (m *connManager) recordAck(number uint64, now Time) {
 	if number > m.cur.acked {
 		m.cur.acked, m.cur.renewed, m.flaps = number, true, 0
 		latency := now - m.renewals.sentAt(number)
-		m.ackLatency, m.gatewayRTT = min(max(latency, m.ackLatency-m.ackLatency/4), m.cfg.TTL),
-			min(m.gatewayRTT, latency)
+		m.ackLatency = min(max(latency, m.ackLatency-m.ackLatency/4), m.cfg.TTL)
+		m.gatewayRTT = min(m.gatewayRTT, latency)
 	}
 }
 

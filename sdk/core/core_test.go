@@ -35,7 +35,7 @@ func newHarness(t *testing.T) *harness {
 	return r
 }
 
-// step runs f and compares the resulting effects with want.
+// step runs f and checks the operations and results that the session outputs.
 func (r *harness) step(f func(), want ...string) {
 	r.t.Helper()
 	r.out.Reset()
@@ -114,7 +114,7 @@ func (r *harness) renewed(number uint64, c *lockv1.RenewAck, want ...string) {
 	r.event(&lockv1.SessionEvent{Event: &lockv1.SessionEvent_Renewed{Renewed: e}}, want...)
 }
 
-// tick advances the clock by d and checks the effects of Tick.
+// tick advances the clock by d and checks the output of Tick.
 func (r *harness) tick(d time.Duration, want ...string) {
 	r.t.Helper()
 	r.now += d
@@ -176,7 +176,7 @@ func TestLostBeforeItsGrant(t *testing.T) {
 	r.event(&lockv1.SessionEvent{Event: &lockv1.SessionEvent_Lost{Lost: &lockv1.LostEvent{Shard: 1, Registration: 5,
 		Epoch: 52,
 		Hold:  lostEvent(52, 2, 8).GetLost()}}}, "lost #1 5")
-	// duplicate event
+	// The ack repeats a loss that was already reported.
 	r.renewed(1, &lockv1.RenewAck{Registration: 5, Epoch: 52, Events: []*lockv1.EpochEvent{lostEvent(52, 2, 8)}})
 }
 

@@ -3,8 +3,10 @@
 //
 // It is exported only for the simulator (ops/test/sim) and has no compatibility guarantee.
 //
-// The package uses no clock, goroutine or I/O, and its randomness is injected. A driver (package sdk or the
-// simulator) passes the current time to each method and executes the effects appended to an [Output].
+// The package uses no clock, goroutine or I/O, and its randomness is injected. The caller (package sdk or the
+// simulator) passes the current time to each method and performs the actions appended to an [Output].
+// The application is the code that acquires locks through that caller. A grant is "delivered" once it has been
+// reported to the application.
 //
 // # Lease deadlines
 //
@@ -13,7 +15,7 @@
 //   - the acquire's first send time plus the lease time that remained when the leader proposed the grant;
 //   - the send time of the newest renewal that the hold's shard acknowledged, plus one TTL.
 //
-// The deadline that callers see is earlier by a margin: Config.DriftPPM of the TTL for clock drift, plus the
+// The deadline that the application sees is earlier by a margin: Config.DriftPPM of the TTL for clock drift, plus the
 // larger of 20 ms and 0.5% of the TTL for scheduling delay. docs/design/stream-leases.md describes which
 // registrations a renewal lists.
 //
@@ -40,7 +42,7 @@
 //     adopts the later of its own and the imported deadline. A listed hold is therefore protected by every
 //     ack that its registration has issued so far.
 //   - Each departure or arrival raises the registration's epoch and is reported as events_dropped, which
-//     defers later acks until the next inventory (K6).
+//     defers later acks until the next inventory (invariant K6).
 //   - A stale inventory of the source can temporarily reattach a hold there, but then applies only acks
 //     issued before the hold left.
 //
@@ -67,7 +69,7 @@
 //   - K7: The stream generation increases by one with every resume.
 //   - K8: With a stream, a renewal is due within TTL/3. Without one, a dial is in flight or due within a
 //     second; an idle session may defer its first dial until its next renewal.
-//   - K9: No effect depends on map iteration order.
+//   - K9: No output depends on map iteration order.
 //   - K10: A hold's lease is extended only by the registration that granted or last listed it, and not at all
 //     while the hold is detached.
 package core

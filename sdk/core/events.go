@@ -58,7 +58,7 @@ func (s *Session) handleEvent(e *lockv1.SessionEvent, now Time, out *Output) {
 		if r := s.observeRegistration(e.Lost.Shard, e.Lost.Registration, now, out); r != nil {
 			s.handleLostHold(e.Lost.Shard, e.Lost.Registration, e.Lost.Hold, now, out)
 			if r.knownEpoch != 0 && e.Lost.Epoch == r.knownEpoch+1 {
-				r.knownEpoch++ // after a gap, the next renewal ack carries the missing events (K6)
+				r.knownEpoch++ // only without a gap; otherwise the next renewal ack carries the missing events
 			}
 		}
 	case *lockv1.SessionEvent_RegistrationEnded:
@@ -132,13 +132,14 @@ func (s *Session) handleGranted(g *lockv1.GrantedEvent, now Time, out *Output) {
 	}
 	if s.observeRegistration(g.Shard, g.Registration, now, out) == nil {
 		if s.bySeq[g.Seq] == a && (a.phase == phaseSent || a.phase == phaseWaiting) {
-			// the registration ended, but the hold may have migrated
+			// The granting registration has ended. Retry, and cancel the old seq in case the hold has
+			// migrated.
 			s.retryWithNewSeq(a, true, s.retryDelay(a.tries), now, out)
 		}
 		return
 	}
 	if s.bySeq[g.Seq] != a || a.phase != phaseSent && a.phase != phaseWaiting {
-		return // observeRegistration ended the previous registration and retried a
+		return // observeRegistration ended the previous registration, which restarted this acquire
 	}
 	s.retries.admitted(s, a, now, out)
 	s.setRegistration(a, Registration{g.Shard, g.Registration})
@@ -160,16 +161,19 @@ func leaseDuration(ms uint64) time.Duration {
 }
 
 // deliverIfFresh delivers a grant that has at least TTL/3 of lease left; other grants wait for the next
-// renewal ack. A lease starts when the acquire is sent, so after a long wait that migrated to a shard with no
-// ack yet, the caller could otherwise lose the hold almost immediately.
+// renewal ack. Otherwise the application could lose the hold almost immediately. This matters when a long
+// wait has migrated: the new shard has acknowledged no renewal yet, so the lease counts from when the acquire
+// was sent.
 func (s *Session) deliverIfFresh(a *acquire, now Time, out *Output) {
 	if s.leaseEnd(a)-now >= s.cfg.TTL/3 {
 		s.deliver(a, now, out)
 	}
 }
 
-// deliver reports a grant to its caller, unless the hold is detached, its deadline has passed, or a dropped
-// event may have ended it. An inventory that lists the hold rules out the last case.
+// deliver reports a grant to the application, unless one of the following applies:
+//   - The hold is migrating and its shard is unknown.
+//   - Its deadline has passed.
+//   - The session missed epoch events that may have ended the hold, and no inventory has confirmed it.
 func (s *Session) deliver(a *acquire, now Time, out *Output) {
 	if a.phase != phaseUndelivered || a.isDetached() || !a.listed && s.shards[a.reg.Shard].deferredEpoch() > a.epoch ||
 		now >= s.deadline(a) {
@@ -182,8 +186,7 @@ func (s *Session) deliver(a *acquire, now Time, out *Output) {
 		a.maxHoldAt = now + min(a.req.MaxHold, math.MaxInt64-now)
 	}
 	out.Results = append(out.Results, Result{ID: a.id, Kind: ResultGranted, Seq: a.seq, Token: a.token,
-		Registration: a.reg,
-		Deadline:     a.ownLease - s.Margin(), MaxHoldAt: a.maxHoldAt})
+		Registration: a.reg, Deadline: a.ownLease - s.Margin(), MaxHoldAt: a.maxHoldAt})
 	s.scheduleHoldTimer(a)
 }
 
@@ -243,8 +246,8 @@ func (s *Session) handleEnded(e *lockv1.EndedEvent, now Time, out *Output) {
 		s.fail(a, e, out)
 	case lockv1.EndReason_END_REASON_REJECTED:
 		if e.Failure.GetDetail().GetReason() == reason.SessionEnded {
-			// The session was closed or revoked and the notification was lost. It must not continue on other
-			// shards either.
+			// The session was closed or revoked and the notification was lost. End the session, so that it
+			// does not continue on other shards.
 			s.end(Loss{Reason: LostSession}, e.Failure, out)
 			return
 		}
@@ -265,9 +268,10 @@ func (s *Session) handleEnded(e *lockv1.EndedEvent, now Time, out *Output) {
 	}
 }
 
-// survivesRegistrationEnd reports whether a is a hold that is detached or in a live registration.
-// RegistrationEnded precedes the Ended events that it causes, so for such a hold REGISTRATION_ENDED refers to
-// a duplicate sent to the source of a migration.
+// survivesRegistrationEnd reports whether the acquire is a hold that an EndedEvent with REGISTRATION_ENDED
+// does not end: one that is detached or in a live registration. If the hold's own registration had ended, a
+// RegistrationEndedEvent would have arrived first. So the event refers to a duplicate that was sent to the
+// source of a migration.
 func (s *Session) survivesRegistrationEnd(a *acquire) bool {
 	r := s.shards[a.reg.Shard]
 	return a.token != 0 && (a.reg.Number == 0 || r != nil && r.number == a.reg.Number)
@@ -286,8 +290,9 @@ func (s *Session) fail(a *acquire, e *lockv1.EndedEvent, out *Output) {
 	s.remove(a)
 }
 
-// isAmbiguous reports whether the request may have been applied despite f. A gateway returns UNAVAILABLE when
-// its own retry is rejected.
+// isAmbiguous reports whether a failed request may have been applied nevertheless. A gateway returns
+// UNAVAILABLE when it has resent a request and the resend was rejected, since the first copy may have
+// succeeded.
 func isAmbiguous(f *lockv1.Failure) bool { return codes.Code(f.GetCode()) == codes.Unavailable }
 
 func (s *Session) handleCancelled(c *lockv1.CancelledEvent, now Time) {

@@ -19,8 +19,10 @@ func (s *Session) suspectOrphan(shard uint32, now Time) {
 	}
 }
 
-// diverged takes the checksum difference of a renewal and reports whether it calls
-// for an inventory. Operations in flight do not cause the same difference twice.
+// diverged records the checksum difference in a renewal ack, and reports whether the client and the shard
+// disagree on the registration's holds and waits. Operations in flight cause differences too, but changing
+// ones. So a difference counts only if it repeats exactly, or if no checksum has matched for
+// checksumMismatchTimeout.
 func (r *registration) diverged(diff int64, number uint64, now Time) bool {
 	if number <= r.diffNumber {
 		return false
@@ -101,7 +103,7 @@ func (s *Session) handleInventory(e *lockv1.InventoryEvent, now Time, out *Outpu
 		}
 	}
 	// A missing hold that was granted after the request may be newer than the inventory, or already lost.
-	// Only the epoch events can distinguish the two, so the known epoch must not advance past them (K6).
+	// Only the epoch events can distinguish the two, so the known epoch must not advance past them (invariant K6).
 	complete := true
 	for _, a := range s.inScope(r, e.Delta) {
 		token, ok := listed[a.seq]
@@ -123,7 +125,7 @@ func (s *Session) handleInventory(e *lockv1.InventoryEvent, now Time, out *Outpu
 		}
 	}
 	if len(e.MovedToShards) > 0 {
-		s.searchShards(append([]uint32{e.Shard}, e.MovedToShards...)) // an aborted span returns to e.Shard
+		s.searchShards(append([]uint32{e.Shard}, e.MovedToShards...)) // an aborted migration leaves them on e.Shard
 	}
 	if complete {
 		r.knownEpoch = max(r.knownEpoch, e.Epoch)
@@ -159,7 +161,8 @@ func (s *Session) handleInventory(e *lockv1.InventoryEvent, now Time, out *Outpu
 	}
 }
 
-// inScope returns the members of r that an inventory reports on, in seq order.
+// inScope returns the registration's holds and waits that an inventory reports on, in seq order: all of them,
+// or only those in the scope of a delta.
 func (s *Session) inScope(r *registration, delta *lockv1.InventoryDelta) (members []*acquire) {
 	if delta == nil {
 		return r.sortedMembers()
@@ -173,8 +176,8 @@ func (s *Session) inScope(r *registration, delta *lockv1.InventoryDelta) (member
 }
 
 // applyDeferredAcks applies the deferred acks up to the inventory's epoch; newer ones wait for the next
-// inventory. Applying all or none would let every lease expire when inventories take longer than the renewal
-// interval.
+// inventory. If it waited for an inventory that is as new as every ack, leases would expire whenever
+// inventories take longer than the renewal interval.
 func (s *Session) applyDeferredAcks(e *lockv1.InventoryEvent, r *registration, complete bool, now Time, out *Output) {
 	if complete {
 		sent, ok := r.renewedAt, r.renewed

@@ -19,8 +19,8 @@ func (l *renewalLog) sentAt(number uint64) Time { return l.sent[number%renewalLo
 
 func (l *renewalLog) lastSentAt() Time { return l.sentAt(l.last) }
 
-// maxRenewInterval applies to long TTLs. Gateways close a stream that is idle for 30 s, and renewals also
-// detect a dead gateway.
+// maxRenewInterval caps the renewal interval of sessions with long TTLs. Gateways close a stream that is idle
+// for 30 s, and renewals also detect a dead gateway.
 const maxRenewInterval = 10 * time.Second
 
 // baseInterval returns the renewal interval and ack timeout for a low-latency link.
@@ -29,14 +29,14 @@ func (c *Config) baseInterval() time.Duration { return min(c.TTL/3, maxRenewInte
 // maxNetworkRTT is the longest acknowledgement latency that is attributed to the network rather than to queueing.
 const maxNetworkRTT = time.Second
 
-// renewInterval returns the time between renewals. If one renewal is lost, the next must be acknowledged before the
-// lease ends, even at twice the usual latency. Queueing delay does not shorten it: more renewals would lengthen the
-// queue.
+// renewInterval returns the time between renewals. If one renewal is lost, the next must be acknowledged
+// before the lease ends, even at twice the usual latency. Latency above maxNetworkRTT does not shorten the
+// interval further: it indicates overload, which more renewals would worsen.
 func (s *Session) renewInterval() time.Duration {
 	return min(s.cfg.baseInterval(), max((s.cfg.TTL-s.Margin()-2*min(s.conn.ackLatency, maxNetworkRTT))/2, s.cfg.TTL/5))
 }
 
-// renew sends a renewal and records its send time, from which the leases will be measured (K1).
+// renew sends a renewal and records its send time, from which the leases will be measured (invariant K1).
 func (s *Session) renew(now Time, out *Output) {
 	s.renewals.last++
 	s.renewals.sent[s.renewals.last%renewalLogSize] = now
@@ -52,8 +52,9 @@ func (s *Session) renew(now Time, out *Output) {
 	out.send(&lockv1.SessionOp{Op: &lockv1.SessionOp_Renew{Renew: op}})
 }
 
-// renewalList returns the registrations that need a lease. Without any it returns the
-// one used last, so that an idle session still detects a revocation or an isolated gateway.
+// renewalList returns the registrations that need a lease. If there are none, it returns the most recently
+// used registration, so that an idle session still detects a revocation or a gateway that is cut off from the
+// cluster.
 func (s *Session) renewalList() (list []*lockv1.KnownEpoch) {
 	add := func(id uint32, r *registration) {
 		r.listed = true
@@ -76,7 +77,7 @@ func (s *Session) renewalList() (list []*lockv1.KnownEpoch) {
 	return list
 }
 
-// renewBy advances the next renewal to at, but keeps renewals a tenth of a TTL apart.
+// renewBy brings the next renewal forward to the given time, but keeps renewals a tenth of a TTL apart.
 func (s *Session) renewBy(at Time) {
 	s.renewAt = min(s.renewAt, max(at, s.renewals.lastSentAt()+s.cfg.TTL/10))
 }

@@ -8,7 +8,7 @@ import (
 	"github.com/mortise-lock/mortise/proto/reason"
 )
 
-// Every event that reports a loss passes the admin's identity and comment to the caller.
+// Every event that reports a loss passes the admin's identity and comment to the application.
 func TestLossCarriesActorAndComment(t *testing.T) {
 	hold := &lockv1.LostHold{
 		Name: "n", Token: 9, Seq: 1, Reason: lockv1.LostReason_LOST_REASON_FORCED, Actor: "ops", Comment: "stuck",

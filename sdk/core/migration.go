@@ -2,18 +2,19 @@ package core
 
 import "slices"
 
-// See "Migration" in doc.go for the safety argument.
+// This file tracks holds and waits that migrate between shards. The section "Migration" of the package
+// comment explains why their leases remain safe.
 
-// isDetached reports whether a is a hold that left its registration and has not appeared in an inventory
-// since.
+// isDetached reports whether the acquire is a hold whose shard is unknown: it left its registration and has
+// not appeared in an inventory since.
 func (a *acquire) isDetached() bool {
-	return a.token != 0 && a.reg.Number == 0 && (a.phase == phaseHeld || a.phase == phaseUndelivered ||
-		a.phase == phaseLost)
+	return a.token != 0 && a.reg.Number == 0 &&
+		(a.phase == phaseHeld || a.phase == phaseUndelivered || a.phase == phaseLost)
 }
 
-// detach removes a from its registration because it may have migrated. A hold keeps its current lease. A wait
-// is resent under the same seq, which locates it without losing its queue position; if no response arrives
-// within its lease, it is retried under a new seq.
+// detach removes an acquire that may have migrated from its registration. A hold keeps its current lease. A
+// wait is resent under the same seq, which locates it without losing its queue position; if no response
+// arrives within its lease, it is retried under a new seq.
 func (s *Session) detach(a *acquire, now Time, out *Output) {
 	if a.phase == phaseWaiting {
 		a.ownLease = max(a.ownLease, a.firstSent+s.cfg.TTL)
@@ -59,7 +60,7 @@ func (s *Session) pruneDetached() bool {
 	return false
 }
 
-// attachWait records the registration in which a is queued, and stops the timer set by detach.
+// attachWait records the registration in which a wait is queued, and stops the timer that Session.detach set.
 func (s *Session) attachWait(a *acquire, reg Registration) {
 	s.setRegistration(a, reg)
 	a.ownLease = 0
@@ -70,7 +71,8 @@ func (s *Session) attachWait(a *acquire, reg Registration) {
 // triggered by renewal acks usually find them sooner.
 func (s *Session) scheduleSearch(now Time) { s.inventoryAt = earlier(s.inventoryAt, now+s.cfg.TTL/6) }
 
-// reassign moves a to reg, preserving its lease, and notifies the driver if the grant was delivered.
+// reassign moves an acquire to reg, preserving its lease. If the grant was already delivered, it reports the
+// change in Output.Moves.
 func (s *Session) reassign(a *acquire, reg Registration, now Time, out *Output) {
 	a.ownLease = s.leaseEnd(a)
 	s.setRegistration(a, reg)
@@ -80,7 +82,9 @@ func (s *Session) reassign(a *acquire, reg Registration, now Time, out *Output) 
 	s.scheduleHoldTimer(a)
 	m := Move{ID: a.id, Registration: reg, Deadline: a.ownLease - s.Margin()}
 	if a.deliveredAt == now {
-		for i := range out.Results { // Moves are applied before Results, so update a grant in the same Output in place
+		// The caller applies Moves before Results, so it would ignore a Move for a grant in the same Output.
+		// Update that grant instead.
+		for i := range out.Results {
 			if r := &out.Results[i]; r.ID == a.id && r.Kind == ResultGranted {
 				r.Registration, r.Deadline = m.Registration, m.Deadline
 				return

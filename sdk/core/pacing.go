@@ -10,23 +10,26 @@ import (
 // cancelBatch is the number of paced cancels that a session keeps in flight.
 const cancelBatch = 16
 
-// pausedPollInterval is how often paused acquires check whether they can be sent.
+// pausedPollInterval is how often the retry queue checks whether acquires are still paused; see
+// acquiresPaused.
 const pausedPollInterval = 250 * time.Millisecond
 
 // cancelQueue paces the cancels of holds whose deadline passed, and the cancels resent after a reconnect. All
 // holds of all clients may be lost at once, and unpaced cancels would keep the cluster overloaded.
 type cancelQueue struct {
 	queue  []*acquire          // in phaseLost or phaseCancelling, unless they have ended since
-	byName map[string]*acquire // the unsent entries of queue; at most one per lock name
+	byName map[string]*acquire // the queued cancels that are still unsent; at most one per lock name
 	batch  []*acquire          // in flight
-	// timeout keeps an unavailable shard from blocking the queue.
+	// timeout is the time at which the next batch is sent even if this one is incomplete, so that an
+	// unavailable shard cannot block the queue.
 	timeout Time
-	// firstDone and lastDone are when cancels of the current backlog first and last completed; 0 if none has.
+	// firstDone and lastDone are the times of the first and the latest cancel completion since the queue
+	// became non-empty. Both are 0 until a cancel completes.
 	firstDone, lastDone Time
 }
 
-// push unlinks a from its caller and queues its cancel. An earlier queued cancel of the same lock is sent
-// immediately.
+// push queues the cancel of an acquire, which reports no further Results. An earlier queued cancel of the
+// same lock is sent immediately.
 func (q *cancelQueue) push(s *Session, a *acquire, out *Output) {
 	q.expedite(s, a.req.Name, out)
 	delete(s.byID, a.id)
@@ -69,9 +72,11 @@ func (q *cancelQueue) expedite(s *Session, name string, out *Output) {
 	}
 }
 
-// advance replaces the cancels that have completed, or all of them after the timeout.
+// advance sends queued cancels to keep cancelBatch of them in flight. After the timeout, it stops waiting for
+// the outstanding ones and sends a new batch.
 func (q *cancelQueue) advance(s *Session, now Time, out *Output) {
-	// Prune even without a backlog, or these completions would count as progress of the next one.
+	// Drop completed cancels even if the queue is empty. Otherwise they would later count as progress of an
+	// unrelated backlog.
 	sent := len(q.batch)
 	q.batch = slices.DeleteFunc(q.batch, func(a *acquire) bool { return s.bySeq[a.seq] != a })
 	if len(q.queue) == 0 {
@@ -97,15 +102,18 @@ func (q *cancelQueue) advance(s *Session, now Time, out *Output) {
 	}
 }
 
-// draining reports whether a large backlog is making progress, for at most two TTLs.
+// draining reports whether many cancels are queued and some have completed recently. It turns false two TTLs
+// after the first completion, so that a backlog cannot pause acquires indefinitely.
 func (q *cancelQueue) draining(s *Session, now Time) bool {
 	return len(q.queue) > 4*cancelBatch && q.lastDone != 0 &&
 		now < min(q.lastDone+s.cfg.baseInterval(), q.firstDone+2*s.cfg.TTL)
 }
 
-// acquiresPaused reports whether blocking acquires wait in the retry queue. On an unresponsive stream they would pile
-// up, each followed by its cancel. After a mass loss they would renew registrations that otherwise expire in one log
-// entry, with all their lost holds.
+// acquiresPaused reports whether blocking acquires must wait in the retry queue instead of being sent. There
+// are two cases:
+//   - The stream is unresponsive. Acquires would pile up on it, each followed by its cancel.
+//   - Many lost holds are being cancelled. New acquires would keep the registrations of those holds alive,
+//     whereas an expiry frees all holds of a registration in one log entry.
 func (s *Session) acquiresPaused(now Time) bool {
 	return s.conn.unreachable(now) || s.cancels.draining(s, now)
 }
@@ -137,8 +145,9 @@ func (q *retryQueue) push(a *acquire, f *lockv1.Failure, backoff time.Duration, 
 	q.failures++
 }
 
-// holdBack queues a new blocking acquire without sending it while acquires are paused, or while the service rejects
-// all of the session's acquires, since a rejection costs almost as much as a grant.
+// holdBack puts a new blocking acquire in the retry queue instead of sending it, and reports whether it did.
+// It does so while acquires are paused, and after repeated overload rejections, since a rejection costs the
+// server almost as much as a grant.
 func (q *retryQueue) holdBack(s *Session, a *acquire, now Time, out *Output) bool {
 	switch {
 	case a.req.Wait == 0:
@@ -155,7 +164,8 @@ func (q *retryQueue) holdBack(s *Session, a *acquire, now Time, out *Output) boo
 	return true
 }
 
-// admitted records that the service has accepted an acquire.
+// admitted records that the server has granted or queued an acquire. If that acquire came from the retry
+// queue, two more are sent.
 func (q *retryQueue) admitted(s *Session, a *acquire, now Time, out *Output) {
 	if q.failures = 0; a.throttled {
 		a.throttled = false
@@ -168,7 +178,7 @@ func (q *retryQueue) tick(s *Session, now Time, out *Output) {
 	if len(q.queue) == 0 || now < q.next {
 		return
 	}
-	if s.acquiresPaused(now) { // cancelled acquires would accumulate behind a blocked head
+	if s.acquiresPaused(now) { // the queue is not advancing, so remove cancelled acquires to bound its size
 		q.queue = slices.DeleteFunc(q.queue, func(a *acquire) bool { return s.bySeq[a.seq] != a })
 	}
 	q.retry(s, 1+len(q.queue)/8, now, out)

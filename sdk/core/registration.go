@@ -14,27 +14,30 @@ import (
 type registration struct {
 	number     uint64
 	maxEnded   uint64 // highest registration number known to have ended
-	knownEpoch uint64 // newest epoch applied (K6); 0: none
+	knownEpoch uint64 // newest epoch applied (invariant K6); 0: none
 	renewedAt  Time   // send time of the newest renewal whose ack was applied
 	renewed    bool
-	// The members need timers of their own from lateAt, or with NoSuspect from
-	// deadline. Each is 0 once it has passed.
+	// Without a further ack, renewals count as late at lateAt, and the lease runs out at the deadline. Each
+	// field is reset to 0 once its time has passed. Holds get individual timers only from lateAt on or, with
+	// Request.NoSuspect, from the deadline on.
 	lateAt, deadline Time
 
 	members  []*acquire // holds and waits, in no particular order
 	checksum uint64     // sum of their seqs
-	used     bool       // a member joined since the last renewal
+	used     bool       // a hold or wait was added since the last renewal
 	listed   bool       // included in the last renewal
-	// mayHaveDetached is set for the source and the destinations of migrating holds.
+	// mayHaveDetached is set if a migrating hold whose shard is unknown may turn up on this shard, which is
+	// the migration's source or one of its destinations.
 	mayHaveDetached bool
 
-	// diff is the checksum difference reported for renewal diffNumber. No checksum has matched since diffSince.
+	// diff is the shard's checksum minus the client's, as reported in the ack of the renewal numbered
+	// diffNumber. diffSince is the time at which the checksums began to differ.
 	diff       int64
 	diffNumber uint64
 	diffSince  Time
 
 	// Inventories.
-	resync           bool // the shard may have an orphan
+	resync           bool // a full inventory is needed, because the shard may have an orphan
 	requestedAt      Time // when the pending inventory was first requested
 	inventoryPending bool
 	parts            *lockv1.InventoryEvent // the parts received so far, merged
@@ -42,8 +45,8 @@ type registration struct {
 	deferredAcks []deferredAck
 }
 
-// deferredAck is a renewal ack that extends leases only after an inventory of at least its epoch arrives
-// (K6).
+// deferredAck is a renewal ack that reports changes that the session has not seen. It extends leases
+// only after an inventory of that epoch or a later one shows which holds remain (invariant K6).
 type deferredAck struct {
 	epoch uint64
 	sent  Time // send time of the renewal
@@ -62,8 +65,8 @@ func (r *registration) deferredEpoch() (epoch uint64) {
 
 func (r *registration) deferAck(epoch uint64, sent Time) {
 	if len(r.deferredAcks) == maxDeferredAcks { // merge the oldest two; the result needs the later epoch
-		r.deferredAcks[1].epoch, r.deferredAcks[1].sent = max(r.deferredAcks[0].epoch, r.deferredAcks[1].epoch),
-			max(r.deferredAcks[0].sent, r.deferredAcks[1].sent)
+		r.deferredAcks[1].epoch = max(r.deferredAcks[0].epoch, r.deferredAcks[1].epoch)
+		r.deferredAcks[1].sent = max(r.deferredAcks[0].sent, r.deferredAcks[1].sent)
 		r.deferredAcks = r.deferredAcks[1:]
 	}
 	r.deferredAcks = append(r.deferredAcks, deferredAck{epoch, sent})
@@ -81,7 +84,7 @@ func (s *Session) shard(id uint32) *registration {
 	return r
 }
 
-// registrationOf returns the live registration of which a is a member, or nil.
+// registrationOf returns the live registration that the acquire belongs to, or nil.
 func (s *Session) registrationOf(a *acquire) *registration {
 	if r := s.shards[a.reg.Shard]; r != nil && r.number != 0 && r.number == a.reg.Number {
 		return r
@@ -89,7 +92,7 @@ func (s *Session) registrationOf(a *acquire) *registration {
 	return nil
 }
 
-// setRegistration sets a.reg and updates the members of both registrations.
+// setRegistration moves an acquire from its current registration, if any, to reg.
 func (s *Session) setRegistration(a *acquire, reg Registration) {
 	if r := s.registrationOf(a); r != nil {
 		last := len(r.members) - 1
@@ -156,8 +159,9 @@ func (s *Session) endRegistration(shard uint32, number uint64, loss Loss, fate h
 	}
 	reg := Registration{shard, number}
 	members := r.sortedMembers()
-	// Detached holds may keep their leases after an expiry, which never precedes an acknowledged lease. Any
-	// other end takes effect immediately on all shards.
+	// After an expiry, holds that may have migrated keep their leases, because a shard never expires a
+	// registration before a lease that it acknowledged has ended. Any other end, such as a close, applies to
+	// all shards immediately.
 	if loss.Reason != LostExpired {
 		fate = fateLost
 	}
@@ -183,9 +187,8 @@ func (s *Session) handleLostHold(shard uint32, number uint64, h *lockv1.LostHold
 	}
 	a := s.bySeq[h.Seq]
 	if a == nil && h.Seq == 0 {
-		for _, b := range s.sortedAcquires(func(b *acquire) bool {
-			return b.token == h.Token && b.req.Name == h.Name
-		}) {
+		sameHold := func(b *acquire) bool { return b.token == h.Token && b.req.Name == h.Name }
+		for _, b := range s.sortedAcquires(sameHold) {
 			a = b
 		}
 	}

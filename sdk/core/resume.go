@@ -25,11 +25,13 @@ func (s *Session) openOrResume(now Time, out *Output) {
 		ttl := uint64(s.cfg.TTL / time.Millisecond)
 		out.send(&lockv1.SessionOp{Op: &lockv1.SessionOp_Open{Open: &lockv1.OpenOp{Client: s.cfg.Client, TtlMs: &ttl}}})
 		s.renew(now, out)
-		return // acquires wait for OpenedEvent: without the session token, their holds would be orphans
+		return // send no acquires before OpenedEvent: without the session token, the session could not be resumed
 	}
 	s.streamGen++
 	for _, r := range s.shards {
-		r.used = r.used || len(r.members) > 0 // if it has ended, listing it saves the cancels of its lost holds
+		// List even a registration that has only lost holds in the next renewal. If the shard reports that it has
+		// ended, those holds need not be cancelled one by one.
+		r.used = r.used || len(r.members) > 0
 	}
 	out.send(&lockv1.SessionOp{
 		Op: &lockv1.SessionOp_Resume{Resume: &lockv1.ResumeOp{SessionId: s.id, StreamGen: s.streamGen}},

@@ -27,7 +27,7 @@ type Session struct {
 	byID               map[ID]*acquire
 	timers             timerHeap
 	undelivered        []*acquire // the acquires in phaseUndelivered
-	detached           []*acquire // may include holds that have been found or have ended
+	detached           []*acquire // migrating holds whose new shard is unknown; pruned lazily
 	cancels            cancelQueue
 	retries            retryQueue
 
@@ -38,7 +38,7 @@ type Session struct {
 	renewAt         Time   // time of the next renewal
 	inventoryAt     Time   // time of the next inventory request; 0 if none is scheduled
 	lastInventoryAt Time   // time of the previous inventory request
-	lateAt          Time   // at most the earliest lateAt or deadline of the registrations; 0: none
+	lateAt          Time   // when checkLateRenewals must run next; 0 for never
 	lastShard       uint32 // shard of the newest hold or wait
 }
 
@@ -75,7 +75,7 @@ func (s *Session) Margin() time.Duration {
 	return s.cfg.TTL*time.Duration(s.cfg.DriftPPM)/1_000_000 + max(minSchedulingMargin, s.cfg.TTL/200)
 }
 
-// Tick fires expired timers. The driver must call it at Output.Wake.
+// Tick fires expired timers. It must be called at the time given in Output.Wake.
 func (s *Session) Tick(now Time, out *Output) {
 	s.tick(now, out)
 	s.finish(out)
@@ -134,7 +134,8 @@ func earlier(a, b Time) Time {
 	return a
 }
 
-// sortedAcquires returns the matching acquires in seq order (K9).
+// sortedAcquires returns the matching acquires in seq order, so that outputs do not depend on map iteration
+// order (invariant K9).
 func (s *Session) sortedAcquires(match func(*acquire) bool) []*acquire {
 	var list []*acquire
 	for _, a := range s.bySeq {
@@ -167,7 +168,9 @@ func (s *Session) Close(now Time, out *Output) {
 	s.finish(out)
 }
 
-// allListed reports whether the current stream's gateway knows the shards of all acquires.
+// allListed reports whether the current gateway knows every shard on which the session may have an acquire.
+// That is so if each sent acquire is a hold with a known registration, or was first sent on the current
+// stream.
 func (s *Session) allListed() bool {
 	for _, a := range s.bySeq {
 		held := a.phase == phaseHeld && a.reg.Number != 0
@@ -178,14 +181,14 @@ func (s *Session) allListed() bool {
 	return true
 }
 
-// reportSessionEnd gives the caller of a its final Result when the session ends. A pending release is
-// reported as successful.
+// reportSessionEnd reports an acquire's final Result when the session ends. A pending release is reported as
+// successful.
 func (s *Session) reportSessionEnd(a *acquire, loss Loss, f *lockv1.Failure, out *Output) {
 	switch a.phase {
 	case phaseHeld:
 		out.Results = append(out.Results, Result{
-			ID: a.id, Kind: ResultLost, Token: a.token, Lost: loss.Reason, Actor: loss.Actor, Comment: loss.Comment,
-			Failure: f,
+			ID: a.id, Kind: ResultLost, Token: a.token,
+			Lost: loss.Reason, Actor: loss.Actor, Comment: loss.Comment, Failure: f,
 		})
 	case phaseReleasing:
 		out.Results = append(out.Results, Result{ID: a.id, Kind: ResultReleased})

@@ -28,7 +28,7 @@ func (h *timerHeap) Pop() any {
 	return a
 }
 
-// set starts or reschedules the timer of a, or stops it if due is 0.
+// set starts or reschedules an acquire's timer. A time of 0 stops it.
 func (h *timerHeap) set(a *acquire, due Time) {
 	switch a.due = due; {
 	case due != 0 && a.heapIndex < 0:

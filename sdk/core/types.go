@@ -19,7 +19,8 @@ const (
 	MaxLockDelay = 60 * time.Second
 	// minSchedulingMargin is the minimum allowance for scheduling delay in a hold's deadline.
 	minSchedulingMargin = 20 * time.Millisecond
-	// checksumMismatchTimeout is how long checksums may fail to match before an inventory is requested.
+	// checksumMismatchTimeout is how long the client's and the shard's checksums of a registration's seqs may
+	// differ before an inventory is requested.
 	checksumMismatchTimeout = 60 * time.Second
 	// minInventoryInterval rate-limits inventory requests. TTL/8 applies if shorter, because lease extensions
 	// depend on inventories during a migration.
@@ -46,7 +47,7 @@ type Config struct {
 // StreamID identifies a dial and the resulting stream. IDs are never reused.
 type StreamID uint64
 
-// ID identifies a caller's acquire. Unlike the seq, it is stable across retries.
+// ID identifies an acquire for the application. Unlike the seq, it is stable across retries.
 type ID uint64
 
 // Request holds the parameters of an acquire.
@@ -55,8 +56,8 @@ type Request struct {
 	Mode    lockv1.Mode
 	Permits uint32 // counted only
 	Limit   uint32 // counted only
-	// NoSuspect suppresses ResultSuspect. Late renewals then cost no timer per hold,
-	// work that would delay them further.
+	// NoSuspect suppresses ResultSuspect. The hold then needs no timer of its own when renewals are late.
+	// With many holds, setting those timers would delay the renewals further.
 	NoSuspect bool
 	Wait      time.Duration
 	LockDelay time.Duration
@@ -69,17 +70,18 @@ type Registration struct {
 	Number uint64
 }
 
-// Dial requests a stream to a gateway. The driver responds by calling Connected or Broken.
+// Dial asks the caller to open a stream to a gateway. The caller reports the outcome with [Session.Connected]
+// or [Session.Broken].
 type Dial struct {
 	Stream   StreamID
 	Endpoint int
 	// Fresh requests a new connection, because the pooled one may be dead.
 	Fresh bool
-	// AwaitHeader delays Connected until the gateway's response header arrives. It is set when the dial would
-	// replace an existing stream.
+	// AwaitHeader tells the caller to wait for the gateway's response header before it calls
+	// [Session.Connected]. It is set when the dial would replace an existing stream.
 	AwaitHeader bool
-	// Rebalance means that the current stream is healthy. The driver calls Connected only if the response
-	// header reports the gateway as ready, and Broken otherwise.
+	// Rebalance marks a dial that would move a healthy session to a preferred gateway. The caller must report
+	// it as failed unless the response header says that the gateway is ready.
 	Rebalance bool
 }
 
@@ -92,7 +94,8 @@ type LeaseExtension struct {
 // Move reassigns a hold to another registration. From then on, only that registration extends its deadline.
 type Move struct {
 	ID ID
-	// Registration is zero while the hold is detached.
+	// Registration is zero while the hold is detached: it has left one shard and has not been found on
+	// another yet.
 	Registration Registration
 	// Deadline is the hold's own deadline, including all extensions by its previous registration.
 	Deadline Time
@@ -168,8 +171,8 @@ type Result struct {
 	Seq          uint64
 	Token        uint64
 	Registration Registration
-	// Deadline excludes the registration's lease extensions for ResultGranted, and includes them for
-	// ResultSuspect.
+	// Deadline is the time at which the hold will be lost. For ResultGranted it ignores the registration's
+	// LeaseExtensions, which the caller tracks separately. For ResultSuspect it includes them.
 	Deadline       Time
 	MaxHoldAt      Time // when Request.MaxHold elapses; 0 if unlimited
 	Lost           LostReason
@@ -180,8 +183,8 @@ type Result struct {
 	Failure        *lockv1.Failure
 }
 
-// Output accumulates effects for the driver, which executes them and calls Reset. It must apply Moves first,
-// then lease extensions, then Results.
+// Output accumulates the actions that a Session requests. The caller performs them and then calls Reset. It
+// must apply the fields Moves, Extensions and Results in that order.
 type Output struct {
 	Dial       []Dial
 	Drop       []StreamID
@@ -191,7 +194,7 @@ type Output struct {
 	Moves      []Move
 	Extensions []LeaseExtension
 	Ended      []Registration // registrations whose leases will not be extended again
-	Late       int            // holds and waits whose renewals have just become late
+	Late       int            // number of holds and waits whose renewals have just become late
 	// Closed reports that the session has ended. Failure is nil unless the server reported an error.
 	Closed  bool
 	Failure *lockv1.Failure
@@ -206,7 +209,7 @@ func (o *Output) Reset() {
 	clear(o.Ops)
 	clear(o.Results)
 	if cap(o.Results) > 256 {
-		o.Results = nil // a mass loss has one result per hold
+		o.Results = nil // free the large buffer left after many holds were lost at once
 	}
 	*o = Output{Dial: o.Dial[:0], Drop: o.Drop[:0], Ops: o.Ops[:0], Results: o.Results[:0],
 		Moves: o.Moves[:0], Extensions: o.Extensions[:0], Ended: o.Ended[:0]}

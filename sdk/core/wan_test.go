@@ -15,7 +15,8 @@ type wanModel struct {
 	oneWay time.Duration
 	// localGateway puts the latency between the gateway and the leaders instead of before the gateway.
 	localGateway bool
-	// lossOneIn, if not 0, drops one in that many packets, which blocks the stream until the retransmission.
+	// lossOneIn is the inverse of the packet loss rate, or 0 for no loss. A lost packet blocks the stream
+	// until its retransmission.
 	lossOneIn int
 	// stall is an interval whose deliveries are delayed until its end.
 	stall [2]Time

@@ -192,17 +192,19 @@ func (t Table) run(ctx context.Context, db *sql.DB, resource string, tok mortise
 	return nil
 }
 
-// checkWithTimeouts is Check, and makes the database abort tx if the client stops responding.
+// checkWithTimeouts calls [Table.Check], and sets timeouts that make the database abort tx if the client
+// stops responding.
 func (t Table) checkWithTimeouts(ctx context.Context, tx *sql.Tx, resource string, tok mortise.Token, l lease) error {
-	// These must be in force before the row is locked. tcp_user_timeout covers a server that is
-	// blocked sending a result, which neither of the other timeouts interrupts.
+	// These two timeouts must be set before the row is locked. tcp_user_timeout applies when the server is
+	// blocked sending a result, which neither the idle timeout nor the statement timeout interrupts.
 	if err := t.limitToLease(ctx, tx, l, "'idle_in_transaction_session_timeout', 'tcp_user_timeout'"); err != nil {
 		return err
 	}
 	if err := t.Check(ctx, tx, resource, tok); err != nil {
 		return err
 	}
-	// Check is exempt, since it may have to wait for the previous holder's timeout.
+	// Set the statement timeout only after Check, which may have to wait until the previous holder's
+	// transaction times out.
 	return t.limitToLease(ctx, tx, l, "'statement_timeout'")
 }
 

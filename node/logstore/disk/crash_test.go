@@ -246,7 +246,7 @@ func flipBits(
 			b := append([]byte(nil), content...)
 			at := rng.IntN(len(b))
 			if i%3 == 0 {
-				// bias towards the tail, where damage resembles a torn write
+				// Favour the end of the file, where damage resembles a torn write.
 				at = len(b) - 1 - rng.IntN(min(len(b), 200))
 			}
 			b[at] ^= 1 << rng.IntN(8)

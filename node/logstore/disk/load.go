@@ -36,7 +36,7 @@ type loadedShard struct {
 	logstore.ReplicaState
 	truncated  uint64
 	hard, base bool
-	next       uint64 // tombstone, or 0
+	next       uint64 // from the tombstone: the lowest replica ID that may be created; 0 if none
 }
 
 func (s *Store) load() (_ []logstore.ReplicaState, err error) {

@@ -20,7 +20,7 @@ import (
 // Defaults and limits.
 const (
 	defaultMemTableSize = 64 << 20
-	// defaultLowSpace covers the WALs and flushes of two memtables.
+	// defaultLowSpace leaves enough space for the WALs and flushes of two memtables.
 	defaultLowSpace      = 256 << 20
 	defaultSlowThreshold = 500 * time.Millisecond
 	// defaultStallThreshold is well above the sync latency of a busy disk, about 100 ms.
@@ -28,8 +28,8 @@ const (
 	defaultProbeInterval  = 10 * time.Second
 	// defaultStallTimeout exceeds the 30 s that a controller reset or a network disk failover can take.
 	defaultStallTimeout = time.Minute
-	// maxBatchBytes caps a batch. Above half a memtable Pebble would have to
-	// rotate memtable and WAL for it.
+	// maxBatchBytes caps the size of a batch. A batch larger than half a memtable would make Pebble start a
+	// new memtable and WAL.
 	maxBatchBytes = 4 << 20
 )
 
@@ -89,7 +89,7 @@ type Store struct {
 	opts     Options
 	timed    vfs.FS // Options.FS with stall detection
 	stalls   *stallDetector
-	fs       vfs.FS // timed, with fail-stop on write errors
+	fs       vfs.FS // Options.FS with stall detection and fail-stop on write errors
 	lock     *pebble.Lock
 	db       *pebble.DB
 	log      *slog.Logger
@@ -102,7 +102,7 @@ type Store struct {
 	loaded atomic.Bool
 
 	mu      sync.Mutex
-	wake    sync.Cond // signals a change of queue or closing, or a failure
+	wake    sync.Cond // wakes the writer after a Submit, a Close or a failure
 	queue   []logstore.Append
 	closing bool
 
@@ -161,8 +161,8 @@ func Open(o Options) (*Store, error) {
 	return s, nil
 }
 
-// open locks, verifies and opens the directory. It must run under guard, because any step can block forever
-// on a failed disk.
+// open locks, verifies and opens the directory. It must be called through Store.guard, because any step can
+// block forever on a failed disk.
 func (s *Store) open() error {
 	o := &s.opts
 	if err := makeDir(s.timed, o.Dir); err != nil {

@@ -31,8 +31,8 @@ type writePlan struct {
 	base, hard bool
 }
 
-// plan validates an append and computes its effect. r is nil for a new replica. Errors wrap
-// logstore.ErrInvalid.
+// plan validates an append and computes the replica's next state and the keys to write. r is nil for a new
+// replica. Errors wrap logstore.ErrInvalid.
 func (r *replica) plan(a *logstore.Append) (p writePlan, err error) {
 	bad := func(format string, args ...any) (writePlan, error) {
 		return p, fmt.Errorf("%w: shard %d, replica %d: %s",

@@ -44,7 +44,7 @@ type stallDetector struct {
 	mu         sync.Mutex
 	ops        []*operation // in flight, oldest first
 	current    atomic.Pointer[Stall]
-	lastLogged time.Duration // stall duration at the last warning; owned by run
+	lastLogged time.Duration // stall duration at the last warning; used only by stallDetector.run
 
 	stop, done chan struct{}
 }
@@ -60,7 +60,7 @@ func newStallDetector(o *Options, fail func(error)) *stallDetector {
 		stop: make(chan struct{}), done: make(chan struct{})}
 }
 
-// begin registers an operation. The caller must pass the result to end.
+// begin registers a file operation. The caller must pass the result to stallDetector.end when it completes.
 func (p *stallDetector) begin(op, path string) *operation {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -145,7 +145,7 @@ func (p *stallDetector) publish(s *Stall) {
 	p.onStall(*s)
 }
 
-// close stops run and waits for it to return.
+// close stops the detector's goroutine and waits for it to exit.
 func (p *stallDetector) close() {
 	close(p.stop)
 	<-p.done

@@ -82,7 +82,7 @@ type usageCache struct {
 type measured struct {
 	used uint64 // size of the store's files
 	disk vfs.DiskUsage
-	err  error // error from measuring disk
+	err  error // error from GetDiskUsage
 }
 
 // cachedUsage returns the last measurement, and starts a refresh if it is stale.

@@ -24,10 +24,12 @@ const (
 	walMaxType    = 12
 )
 
-// A sync marker is a WAL record that is written only when all earlier records are durable, so damage before an intact
-// marker is not a torn write. Pebble's synced offset cannot prove that: it falls further behind with every block.
+// A sync marker is a WAL record that is written only when all earlier records are durable, so damage before
+// an intact marker is not a torn write. The synced offset in Pebble's chunk headers cannot serve this
+// purpose, because it lags further behind the true offset with every block.
 const (
-	// syncMarker follows the 8-byte sequence number of a batch: a count of zero keys, and empty log data.
+	// syncMarker is the encoding of a marker after its 8-byte sequence number: a Pebble batch with zero keys
+	// and one empty LogData record.
 	syncMarker     = "\x00\x00\x00\x00\x03\x00"
 	syncMarkerSize = 8 + len(syncMarker)
 )
@@ -38,9 +40,10 @@ type walWriter struct {
 	synced bool // the last write was synced
 }
 
-// write calls commit, which must write one batch to db and, if syncs is set, wait until it is durable. The marker
-// for the previous sync reaches the disk with that batch and needs no sync of its own.
-func (w *walWriter) write(db *pebble.DB, syncs bool, commit func() error) error {
+// write runs the commit callback, which must write one batch to db and, if isSync is set, wait until it is
+// durable. If the previous write was synced, a sync marker is written first. The marker reaches the disk with
+// the batch and needs no sync of its own.
+func (w *walWriter) write(db *pebble.DB, isSync bool, commit func() error) error {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if w.synced {
@@ -50,7 +53,7 @@ func (w *walWriter) write(db *pebble.DB, syncs bool, commit func() error) error 
 		}
 	}
 	err := commit()
-	w.synced = syncs && err == nil
+	w.synced = isSync && err == nil
 	return err
 }
 
@@ -92,8 +95,9 @@ func (s *Store) checkWAL(mustExist bool) error {
 	return nil
 }
 
-// walScan finds the first gap in a WAL's chunks and collects evidence from the chunks after it. A gap alone is
-// normal: preallocated and recycled files continue with zeros or with chunks of an older log.
+// walScan finds a WAL's first gap, the first offset without a valid chunk, and inspects the chunks after it
+// to tell a torn write from corruption. A gap alone is normal: preallocated and recycled files continue with
+// zeros or with chunks of an older log.
 type walScan struct {
 	logNum uint32
 	hasGap bool
@@ -102,7 +106,8 @@ type walScan struct {
 	torn bool
 	// gapWasSynced is set if a sync marker follows the gap.
 	gapWasSynced bool
-	// record is the current record so far, if it starts after the gap and is short enough to be a marker; else nil.
+	// record accumulates the chunks of a record after the gap. It is nil unless that record may be a sync
+	// marker.
 	record []byte
 }
 

@@ -16,7 +16,7 @@ import (
 // crashImages holds a store's files after a number of synced batches.
 type crashImages struct {
 	killed    map[string][]byte // with all unsynced data, as after kill -9
-	powerLoss map[string][]byte // with none
+	powerLoss map[string][]byte // without any unsynced data
 	wal       string
 	lastBatch int // offset in the WAL
 }
@@ -95,7 +95,7 @@ func TestDamagedWALIsRejected(t *testing.T) {
 			"power loss, deleted":     withoutWALs(c.powerLoss),
 		} {
 			fs := memFSWith(t, image)
-			for attempt := range 2 { // a rejected start must not repair the evidence
+			for attempt := range 2 { // a failed Open must leave the damage in place, so the second fails too
 				s, err := Open(testOptions(fs, newAcks()))
 				if err == nil {
 					mustClose(t, s)

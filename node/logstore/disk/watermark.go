@@ -22,7 +22,8 @@ const (
 	watermarkLen      = 13
 )
 
-// watermarks maintains the files that record the last durable batch; see the package comment.
+// watermarks maintains the files that record the last durable batch. Open uses them to detect that Pebble has
+// lost synced writes; see the package comment.
 type watermarks struct {
 	durable  atomic.Uint64 // number of the last batch whose sync returned
 	live     vfs.File      // liveWatermarkFile; owned by the writer goroutine
@@ -130,7 +131,7 @@ func (s *Store) readWatermarks() (mark uint64, used bool, err error) {
 		case errors.Is(err, fs.ErrNotExist):
 			continue
 		case errors.Is(err, errChecksum) && file == liveWatermarkFile:
-			// overwritten in place, so power loss can tear it
+			// The live file is overwritten in place, so power loss can tear it.
 			s.log.Warn("ignoring a torn watermark", "file", s.fs.PathJoin(s.opts.Dir, file))
 		case err != nil:
 			return 0, false, err
@@ -159,7 +160,8 @@ func (s *Store) readWatermark(file string) (uint64, error) {
 	return binary.LittleEndian.Uint64(b[5:]), nil
 }
 
-// checkWatermark loads the store's sequence number and returns ErrCorrupt if it is below mark.
+// checkWatermark loads the sequence number of the last stored batch, and returns ErrCorrupt if it is below
+// the given watermark.
 func (s *Store) checkWatermark(mark uint64) error {
 	seq, _, err := s.getNumber(keySeq)
 	if err != nil {

@@ -140,7 +140,7 @@ func (s *Store) nextBatch() []logstore.Append {
 		n-- // the last one did not fit
 	}
 	for n > 0 && n < len(s.queue) && s.queue[n-1].Destroy && s.queue[n].Shard == s.queue[n-1].Shard {
-		n++ // a replacement inherits the destroyed replica's state, so the two appends must be atomic
+		n++ // keep a Destroy and the replacement replica in one batch, or a crash could lose the shard's state
 	}
 	appends := slices.Clone(s.queue[:n])
 	s.queue = slices.Delete(s.queue, 0, n)
@@ -212,7 +212,7 @@ func (s *Store) closePebble() (err error) {
 	if s.Failed() != nil {
 		return s.Failed()
 	}
-	s.closeMu.Lock() // never unlocked
+	s.closeMu.Lock() // never unlocked, so that later calls cannot use the closed database
 	keep(s.marks.live.Close())
 	keep(s.db.Close())
 	keep(s.lock.Close())

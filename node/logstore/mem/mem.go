@@ -18,7 +18,7 @@ import (
 type Store struct {
 	onSynced func([]logstore.Append)
 	durable  map[shard.ID]state
-	// written is the durable state with pending applied. New appends are validated against it.
+	// written is the durable state plus all unsynced appends. New appends are validated against it.
 	written map[shard.ID]state
 	// pending holds the appends of each unsynced Submit call.
 	pending [][]logstore.Append
@@ -82,7 +82,7 @@ func (s *Store) Submit(appends []logstore.Append) {
 // Destroyed implements logstore.Store.
 func (s *Store) Destroyed(id shard.ID, replica uint64) bool { return replica < s.written[id].next }
 
-// Pending is the number of submits that are not durable.
+// Pending returns the number of Submit calls whose appends are not durable yet.
 func (s *Store) Pending() int { return len(s.pending) }
 
 // NeedSync reports whether a pending append requests a sync.
@@ -116,8 +116,8 @@ func (s *Store) persist(n int) []logstore.Append {
 	return appends
 }
 
-// Crash simulates power loss. A random prefix of the pending submits, empty if rng is nil, survives
-// unacknowledged. Crash returns its length.
+// Crash simulates power loss. A random prefix of the unsynced Submit calls becomes durable without being
+// acknowledged, and the rest are lost. If rng is nil, all are lost. Crash returns the number that survived.
 func (s *Store) Crash(rng *rand.Rand) int {
 	n := 0
 	if rng != nil {
@@ -139,13 +139,13 @@ func (s *Store) Close() error {
 	return nil
 }
 
-// apply validates an append and applies it to all.
-func apply(all map[shard.ID]state, a *logstore.Append) error {
+// apply validates an append and applies it to its shard's entry in the states map.
+func apply(states map[shard.ID]state, a *logstore.Append) error {
 	bad := func(format string, args ...any) error {
 		return fmt.Errorf("%w: shard %d, replica %d: %s",
 			logstore.ErrInvalid, a.Shard, a.Replica, fmt.Sprintf(format, args...))
 	}
-	st := all[a.Shard]
+	st := states[a.Shard]
 	known := st.replica != 0
 	switch {
 	case a.Replica == 0:
@@ -155,7 +155,7 @@ func apply(all map[shard.ID]state, a *logstore.Append) error {
 	case a.Destroy && st.replica != a.Replica:
 		return bad("cannot destroy: the stored replica is %d", st.replica)
 	case a.Destroy:
-		all[a.Shard] = state{next: a.Replica + 1}
+		states[a.Shard] = state{next: a.Replica + 1}
 		return nil
 	}
 	if !known || st.replica != a.Replica {
@@ -200,6 +200,6 @@ func apply(all map[shard.ID]state, a *logstore.Append) error {
 	if c := st.hard.Commit; c < st.base.Index || c > st.last() {
 		return bad("commit index %d not within base %d and last index %d", c, st.base.Index, st.last())
 	}
-	all[a.Shard] = st
+	states[a.Shard] = st
 	return nil
 }

@@ -58,13 +58,12 @@ func (m *Model) each(f func(h *Hold)) {
 	}
 }
 
-// Freeze starts migrating names to shard to; finish with Commit or Abort. It returns false unless all names
-// are unfrozen and on the same shard, other than to.
-func (m *Model) Freeze(names []string, to uint32, now Time) (started bool) {
-	t := &migration{names: names, from: m.shard(names[0]), to: to, remaining: map[*Session]Time{}}
-	if t.from == to || slices.ContainsFunc(names, func(n string) bool {
-		return m.migrations[n] != nil || m.shard(n) != t.from
-	}) {
+// Freeze starts migrating the named locks to destShard; finish with Commit or Abort. It returns false if a
+// lock is already frozen, if the locks are on different shards, or if they are already on destShard.
+func (m *Model) Freeze(names []string, destShard uint32, now Time) (started bool) {
+	t := &migration{names: names, from: m.shard(names[0]), to: destShard, remaining: map[*Session]Time{}}
+	ineligible := func(n string) bool { return m.migrations[n] != nil || m.shard(n) != t.from }
+	if t.from == destShard || slices.ContainsFunc(names, ineligible) {
 		return false
 	}
 	m.Tick(now)
@@ -80,7 +79,8 @@ func (m *Model) Freeze(names []string, to uint32, now Time) (started bool) {
 	return true
 }
 
-// bumpEpochs advances the epoch in shard of every session affected by t.
+// bumpEpochs advances the epoch of each registration on the given shard whose session is affected by the
+// migration.
 func (m *Model) bumpEpochs(t *migration, shard uint32) {
 	for _, s := range m.order {
 		if _, ok := t.remaining[s]; ok && s.regs[shard] != nil {
@@ -104,15 +104,15 @@ func (m *Model) unfreeze(t *migration, now Time) {
 	}
 }
 
-// Abort cancels the migration that includes name.
+// Abort cancels the migration that includes the named lock.
 func (m *Model) Abort(name string, now Time) {
 	t := m.migrations[name]
 	m.bumpEpochs(t, t.from)
 	m.unfreeze(t, now)
 }
 
-// Commit completes the migration that includes name. Holds and waits move to the destination, where the lease
-// time that remained at the freeze restarts from now.
+// Commit completes the migration that includes the named lock. Holds and waits move to the destination, where
+// each lease gets the time that it had left at the freeze.
 func (m *Model) Commit(name string, now Time) {
 	t := m.migrations[name]
 	for _, n := range t.names {

@@ -85,7 +85,7 @@ type Model struct {
 	holds      []*Hold
 	waits      []*wait
 	delayed    map[string]Time
-	next       uint64 // tokens, registrations, epochs
+	next       uint64 // one counter for session IDs, fencing tokens, registration numbers and epochs
 }
 
 // New returns a model with shards numbered from 1 that delivers its events through send.
@@ -142,7 +142,7 @@ func (m *Model) op(stream uint64, op *lockv1.SessionOp, now Time) {
 	case nil:
 	default:
 		if s == nil || s.stream != stream {
-			return // superseded
+			return // the stream is not the session's current one
 		}
 		m.sessionOp(s, op, now)
 	}
@@ -379,16 +379,14 @@ func (m *Model) sendWaiting(w *wait) {
 	}
 	m.Send(w.Session.stream,
 		&lockv1.SessionEvent{Event: &lockv1.SessionEvent_Waiting{Waiting: &lockv1.WaitingEvent{Seq: w.Seq,
-			Position: uint64(pos),
-			Shard:    w.Shard, Registration: w.Reg, Holders: m.holders(w.Name)}}})
+			Position: uint64(pos), Shard: w.Shard, Registration: w.Reg, Holders: m.holders(w.Name)}}})
 }
 
 func (m *Model) sendGranted(h *Hold, r *registration, now Time) {
 	m.Send(h.Session.stream,
 		&lockv1.SessionEvent{Event: &lockv1.SessionEvent_Granted{Granted: &lockv1.GrantedEvent{Seq: h.Seq,
-			Token:   h.Token,
-			LeaseMs: uint64(max(r.deadline-now, 0) / time.Millisecond), Shard: h.Shard, Registration: r.number,
-			Epoch: r.epoch}}})
+			Token: h.Token, LeaseMs: uint64(max(r.deadline-now, 0) / time.Millisecond),
+			Shard: h.Shard, Registration: r.number, Epoch: r.epoch}}})
 }
 
 // compatible reports whether w can be granted alongside the current holders.

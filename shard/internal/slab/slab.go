@@ -140,8 +140,8 @@ type Strings struct {
 	class [numClasses]sizeClass
 }
 
-// At returns a stored string without copying it. Outside a view, the bytes are valid until the cell is
-// removed.
+// At returns a stored string without copying it. The bytes are valid until the cell is removed or, when read
+// from a [Strings.View], until its Pin is closed.
 func (n *Strings) At(cell uint32, length uint16) []byte {
 	k := int(length-1) / sizeStep
 	size := (k + 1) * sizeStep

@@ -6,8 +6,8 @@ import (
 	"slices"
 )
 
-// drive takes one random step of a stateless migration driver: it delivers a delayed command, freezes a span,
-// or advances a frozen one.
+// drive takes one random migration step in the role of a source's leader: it delivers a delayed command,
+// freezes a span, or advances a frozen one.
 func (w *world) drive() {
 	switch n := w.rng.Intn(10); {
 	case n < 2 && len(w.late) > 0:
@@ -152,7 +152,7 @@ func (w *world) transfer(src, dst *testShard, f frozenSpan) SpanState {
 			return r.Migration.SpanState
 		}
 		if w.rng.Intn(40) == 0 {
-			return SpanUnknown // simulate a driver crash
+			return SpanUnknown // simulate a crash of the source's leader
 		}
 	}
 	return SpanUnknown
