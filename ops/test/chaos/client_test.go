@@ -36,8 +36,8 @@ type clientSpec struct {
 	Sessions  int
 	Names     []string
 	Store     string // Unix socket of the fenced store
-	// Probe replaces the load with a single pass: acquire a lock in each of Shards shards, describe all
-	// Names, and exit.
+	// Probe replaces the random load with a single pass: acquire one lock in every shard, call Describe on
+	// each lock in Names, and exit.
 	Probe  bool
 	Shards int
 }

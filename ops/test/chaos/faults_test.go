@@ -176,5 +176,5 @@ func (w *world) injectFaults(d time.Duration) {
 	}
 	heal(true)
 	pauseFor(time.Second)
-	w.cluster.Launch(w.cluster.Servers...) // nodes that exited because of a fault
+	w.cluster.Launch(w.cluster.Servers...) // restarts the nodes that exited because of a fault
 }

@@ -46,7 +46,7 @@ func (s *seqTracker) waiting(name string) uint64 {
 	return s.waits[name]
 }
 
-// ofGrant returns the seq of the acquire that was granted token.
+// ofGrant returns the seq of the acquire that was granted the given fencing token.
 func (s *seqTracker) ofGrant(name string, token uint64) uint64 {
 	s.mu.Lock()
 	defer s.mu.Unlock()

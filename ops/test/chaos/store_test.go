@@ -8,8 +8,8 @@ import (
 	"github.com/mortise-lock/mortise/ops/test/history"
 )
 
-// store is a fenced resource: it rejects a write if it has seen a greater token for the name. It runs in the
-// test process and listens on a Unix socket, which network faults do not affect.
+// store is a fenced resource: it rejects a write if it has seen a greater fencing token for the name. It runs in
+// the test process and listens on a Unix socket, which network faults do not affect.
 type store struct {
 	mu   sync.Mutex
 	seen map[string]uint64

@@ -15,8 +15,8 @@ func conflict(a, b history.Mode) bool {
 	return a == history.Exclusive || b == history.Exclusive || a != b
 }
 
-// beliefEnd returns the event up to which the client was entitled to act as holder: the end of its belief, or
-// an earlier forced release or revocation.
+// beliefEnd returns the event up to which the client was entitled to act as holder: the event at which it
+// stopped doing so, or an earlier forced release or revocation.
 func (x *index) beliefEnd(l *lock, b *belief) int {
 	end := b.end
 	if end == none {
@@ -37,47 +37,47 @@ func (x *index) time(i int) history.Time {
 	return x.ev[i].At
 }
 
-// active is a belief with its end time.
-type active struct {
+// activeBelief is an interval in which a client acts as holder, with the time of its [index.beliefEnd].
+type activeBelief struct {
 	*belief
 	until history.Time
 }
 
 // checkBeliefs reports clients that act as holders concurrently although their modes or the permit limit
-// forbid it. It sweeps the beliefs in start order and groups the active ones by mode, so that shared holders
-// are never compared with each other.
+// forbid it. It sweeps the intervals in which they do so (beliefs) in start order and groups the active ones
+// by mode, so that shared holders are never compared with each other.
 func (x *index) checkBeliefs(l *lock) {
-	var now [4][]active
+	var byMode [4][]activeBelief
 	for _, b := range l.beliefs {
 		begin, until := x.ev[b.begin].At, x.time(x.beliefEnd(l, b))
 		if until <= begin {
 			continue
 		}
 		alone := true
-		for m := range now {
+		for m := range byMode {
 			if alone && conflict(history.Mode(m), b.mode) {
-				now[m] = dropEnded(now[m], begin)
-				alone = x.checkOverlap(l, b, until, now[m])
+				byMode[m] = dropEnded(byMode[m], begin)
+				alone = x.checkOverlap(l, b, until, byMode[m])
 			}
 		}
 		if b.mode == history.Counted {
-			now[b.mode] = dropEnded(now[b.mode], begin)
-			x.checkPermits(l, b, until, now[b.mode])
+			byMode[b.mode] = dropEnded(byMode[b.mode], begin)
+			x.checkPermits(l, b, until, byMode[b.mode])
 		}
-		now[b.mode&3] = append(now[b.mode&3], active{b, until})
+		byMode[b.mode&3] = append(byMode[b.mode&3], activeBelief{b, until})
 	}
 }
 
-// dropEnded removes the beliefs that ended at or before the given time.
-func dropEnded(list []active, at history.Time) []active {
-	return slices.DeleteFunc(list, func(a active) bool { return a.until <= at })
+// dropEnded removes the entries whose clients stopped acting as holders at or before the given time.
+func dropEnded(list []activeBelief, at history.Time) []activeBelief {
+	return slices.DeleteFunc(list, func(a activeBelief) bool { return a.until <= at })
 }
 
-// checkOverlap reports the first of the conflicting beliefs that overlaps b. It returns true if there is
-// none.
-func (x *index) checkOverlap(l *lock, b *belief, until history.Time, now []active) bool {
+// checkOverlap reports a violation for the first entry of others whose client acts as holder at the same time
+// as b's client. All entries have modes that conflict with b's. It returns true if there is no violation.
+func (x *index) checkOverlap(l *lock, b *belief, until history.Time, others []activeBelief) bool {
 	begin := x.ev[b.begin].At
-	for _, a := range now {
+	for _, a := range others {
 		if x.allPaused(a.client, begin, min(a.until, until)) {
 			continue
 		}
@@ -92,10 +92,10 @@ func (x *index) checkOverlap(l *lock, b *belief, until history.Time, now []activ
 }
 
 // checkPermits reports b if it raises a semaphore's permits in use above the limit.
-func (x *index) checkPermits(l *lock, b *belief, until history.Time, now []active) {
+func (x *index) checkPermits(l *lock, b *belief, until history.Time, others []activeBelief) {
 	begin := x.ev[b.begin].At
 	sum, events := uint64(b.permits), []int{b.begin}
-	for _, a := range now {
+	for _, a := range others {
 		if !x.allPaused(a.client, begin, min(a.until, until)) {
 			sum += uint64(a.permits)
 			events = append(events, a.begin)
@@ -129,7 +129,7 @@ func (x *index) allPaused(client int, from, to history.Time) bool {
 			return true
 		}
 		if start := x.ev[p.from].At; start <= from && end > from {
-			from = end // a later pause may cover the remainder
+			from = end // a later pause may span the rest of the interval
 		}
 	}
 	return false

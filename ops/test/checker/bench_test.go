@@ -79,7 +79,7 @@ func deaths(clients int) []history.Event {
 	return events
 }
 
-// TestManyDeaths checks that indexing a ClientDied event visits only that client's sessions and beliefs.
+// TestManyDeaths checks that indexing a ClientDied event visits only the records of the client that died.
 func TestManyDeaths(t *testing.T) {
 	const clients = 3000
 	events := deaths(clients)

@@ -14,16 +14,17 @@ type Options struct {
 	// Shards lists the shards that must serve. Nil means all lock shards that appear in Applied events.
 	Shards []uint32
 	// FreeWithin is the time allowed, beyond the session's TTL and with no fault active, to free the holds of
-	// dead sessions and orphaned holds, and to grant a free lock to a waiter. It must cover an election, the
-	// latency of a cancel and the longest lock-delay in use. Zero disables these checks.
+	// dead sessions and orphaned holds, and to grant a free lock to a waiter. It must exceed the sum of an
+	// election, the latency of a cancel and the longest lock-delay in use. Zero disables these checks.
 	FreeWithin history.Time
 	// ForgivePaused treats a client as not acting as holder while it is paused. Set it if the observer cannot
 	// tell when a paused client's lease ran out and so records BeliefEnds only when the client resumes.
 	ForgivePaused bool
 	// MaxViolations limits the length of the result. The default is 20.
 	MaxViolations int
-	// MaxSteps limits the linearizability search in each window of a lock's history. A window that reaches
-	// the limit passes and is counted in Stats.Undecided. The default is 100,000.
+	// MaxSteps limits each linearizability search. A lock's history is cut into windows of consecutive
+	// operations, with one search per window. A search that reaches the limit passes and is counted in
+	// Stats.Undecided. The default is 100,000.
 	MaxSteps int
 	// Stats, if set, is filled in.
 	Stats *Stats
@@ -32,7 +33,7 @@ type Options struct {
 // Stats count the items that Check examined.
 type Stats struct {
 	Locks, Grants, Describes, Beliefs, Writes int
-	// Orphans are holds that appear in a describe but were returned by no acquire.
+	// Orphans are holds that appear in a Describe result but were returned by no acquire.
 	Orphans int
 	// Windows counts the linearizability searches, Undecided those that reached MaxSteps, and Steps their
 	// total steps.
@@ -90,16 +91,16 @@ func Check(events []history.Event, opts Options) []Violation {
 	x.checkCluster()
 	x.checkFencing()
 	for _, l := range x.order {
-		bad := len(x.found)
+		bad := len(x.violations)
 		x.checkBeliefs(l)
 		x.checkTokens(l)
 		x.checkFIFO(l)
 		x.checkOrphans(l)
 		x.checkStuckWaiters(l)
-		if len(x.found) == bad { // otherwise it would report the same violation again
+		if len(x.violations) == bad { // checkHolds would duplicate a violation that the checks above found
 			x.checkHolds(l)
 		}
 	}
-	slices.SortStableFunc(x.found, func(a, b Violation) int { return cmp.Compare(a.At, b.At) })
-	return x.found[:min(len(x.found), opts.MaxViolations)]
+	slices.SortStableFunc(x.violations, func(a, b Violation) int { return cmp.Compare(a.At, b.At) })
+	return x.violations[:min(len(x.violations), opts.MaxViolations)]
 }

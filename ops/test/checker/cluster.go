@@ -46,20 +46,20 @@ func (x *index) checkCluster() {
 	if x.opts.ServeWithin <= 0 || len(x.ev) == 0 {
 		return
 	}
-	must := x.opts.Shards
-	if must == nil {
-		must = slices.Sorted(maps.Keys(shards))
+	required := x.opts.Shards
+	if required == nil {
+		required = slices.Sorted(maps.Keys(shards))
 	}
 	for i := range x.ev {
 		if x.ev[i].Kind == history.Healed {
-			x.checkServes(i, must)
+			x.checkServes(i, required)
 		}
 	}
 }
 
 // checkServes requires a Served event for each shard within ServeWithin of a Healed event. It reports nothing
 // if another fault or the end of the history comes first.
-func (x *index) checkServes(healed int, must []uint32) {
+func (x *index) checkServes(healed int, required []uint32) {
 	limit := x.ev[healed].At + x.opts.ServeWithin
 	served := map[uint32]bool{}
 	i := healed + 1
@@ -74,7 +74,7 @@ func (x *index) checkServes(healed int, must []uint32) {
 	if i == len(x.ev) && x.ev[i-1].At < limit {
 		return
 	}
-	for _, s := range must {
+	for _, s := range required {
 		if !served[s] {
 			x.report("serve", "serve", min(i, len(x.ev)-1), []int{healed}, "shard %d granted no lock within %v "+
 				"after faults were healed at %s", s, when(x.opts.ServeWithin), x.at(healed))

@@ -11,7 +11,7 @@ import (
 
 func when(t history.Time) time.Duration { return time.Duration(t) }
 
-// at is the time of an event, as text.
+// at formats the time of event i.
 func (x *index) at(i int) string {
 	if i < 0 || i >= len(x.ev) {
 		return "the end"

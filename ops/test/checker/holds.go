@@ -11,22 +11,23 @@ import (
 // grantHi and ended between endLo and endHi. An index of len(events) means after the end of the history.
 type hold struct {
 	token                          uint64
-	acq                            *acquire // nil for an orphan, which only describes show
+	acq                            *acquire // nil for an orphan: a hold that appears only in Describe results
 	session                        string
 	mode                           history.Mode
 	permits, limit                 uint32
 	grantLo, grantHi, endLo, endHi int
 }
 
-// observation is a describe with the holds that it returned.
+// observation is a Describe call with the holds that it returned.
 type observation struct {
 	describe
 	shows []int // indexes of holds
 }
 
-// checkHolds narrows the bounds on the start and end of each hold, using acquires, beliefs, releases,
-// describes, token order and mutual exclusion. An empty interval is a violation. If there is none, it runs
-// the linearizability search.
+// checkHolds narrows the bounds on the start and end of each hold. It uses the acquire, release and Describe
+// calls, the times at which clients acted as holders, fencing token order and mutual exclusion. A lower bound
+// that reaches its upper bound is a violation. If the bounds are consistent, checkHolds runs the
+// linearizability search.
 func (x *index) checkHolds(l *lock) {
 	holds, seen := x.holdsOf(l)
 	for range 4 {
@@ -46,14 +47,16 @@ func (x *index) checkHolds(l *lock) {
 	x.checkLinearizable(l, holds, seen)
 }
 
-// holdsOf returns a lock's holds in token order, each bounded by its own events only, and the lock's
-// describes.
+// holdsOf returns a lock's holds in fencing token order and its Describe calls. The bounds of each hold
+// reflect only that hold's own events.
 func (x *index) holdsOf(l *lock) ([]hold, []observation) {
 	end := len(x.ev)
 	var holds []hold
 	for _, a := range l.granted {
-		h := hold{token: a.token, acq: a, session: a.session, mode: a.mode, permits: a.permits, limit: a.limit,
-			grantLo: a.invoke, grantHi: a.ret, endLo: a.invoke, endHi: end}
+		h := hold{
+			token: a.token, acq: a, session: a.session, mode: a.mode, permits: a.permits,
+			limit: a.limit, grantLo: a.invoke, grantHi: a.ret, endLo: a.invoke, endHi: end,
+		}
 		if b := a.belief; b != nil {
 			h.endLo = max(a.invoke, x.guaranteedUntil(l, b))
 		}
@@ -111,8 +114,8 @@ func (x *index) guaranteedUntil(l *lock, b *belief) int {
 	return end
 }
 
-// orphansOf returns the holds that appear only in describes. Each was granted no earlier than its session's
-// first acquire of the lock.
+// orphansOf returns the holds that appear only in Describe results. Each was granted no earlier than its
+// session's first acquire of the lock.
 func (x *index) orphansOf(l *lock, rank map[uint64]int) []hold {
 	var orphans []hold
 	known := map[uint64]bool{}
@@ -164,7 +167,7 @@ func (l *lock) limit() uint32 {
 	return n
 }
 
-// tighten propagates bounds between holds: grants occur in token order, and a hold ends before a later
+// tighten propagates bounds between holds: grants occur in fencing token order, and a hold ends before a later
 // conflicting hold is granted. It reports whether any bound changed.
 func tighten(holds []hold) bool {
 	moved := false
@@ -210,11 +213,11 @@ func tighten(holds []hold) bool {
 	return moved
 }
 
-// boundByAbsence lowers endHi using describes: a hold that was granted before a describe began and is absent
-// from its result ended before the describe returned.
+// boundByAbsence lowers the upper bound on each hold's end (endHi). A hold that was granted before a Describe
+// call began, and is absent from its result, ended before that call returned.
 func (x *index) boundByAbsence(holds []hold, seen []observation) {
 	var live []int                   // holds certainly granted and possibly not ended
-	shown := make([]int, len(holds)) // by hold: 1-based index of the last describe that shows it
+	shown := make([]int, len(holds)) // by hold: 1-based index of the last Describe call that shows it
 	next := 0
 	for n, s := range seen {
 		for _, i := range s.shows {
@@ -249,8 +252,8 @@ func (x *index) checkBounds(l *lock, holds []hold) bool {
 		}
 		reported[pair] = true
 		if badEnd {
-			x.report(x.violatedPromise(h.endLo, h.endHi), "held", h.endHi, []int{h.grantLo, h.grantHi, h.endLo,
-				h.endHi},
+			events := []int{h.grantLo, h.grantHi, h.endLo, h.endHi}
+			x.report(x.violatedPromise(h.endLo, h.endHi), "held", h.endHi, events,
 				"lock %q: contradictory end of a hold: %s held token %d (%s) until at least %s (%s), but the hold "+
 					"had ended earlier (%s)",
 				l.name, h.actor(), h.token, formatMode(h.mode, h.permits, h.limit), x.at(h.endLo), x.explain(h.endLo),
@@ -312,7 +315,7 @@ func (x *index) checkLimit(l *lock, holds []hold) bool {
 			steps = append(steps, step{h.grantHi, int64(h.permits), i}, step{h.endLo, -int64(h.permits), i})
 		}
 	}
-	// At the same event, ends sort before grants.
+	// At the same event, subtract the permits of ending holds before adding those of new ones.
 	slices.SortFunc(steps, func(a, b step) int { return cmp.Or(a.at-b.at, cmp.Compare(a.delta, b.delta)) })
 	sum := int64(0)
 	for _, s := range steps {

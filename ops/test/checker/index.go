@@ -15,27 +15,27 @@ const none = -1
 type acquire struct {
 	call       uint64
 	invoke     int
-	ret        int // the Return
+	ret        int // the Return event
 	outcome    history.Outcome
 	client     int
 	session    string
 	mode       history.Mode
 	permits    uint32
 	limit      uint32
-	token      uint64 // if OK
+	token      uint64 // fencing token, if the outcome is OK
 	seq        uint64
-	waiting    int // the last Waiting
+	waiting    int // the last Waiting event
 	waitingSeq uint64
 	belief     *belief
-	released   int    // the Return of a release that freed it
+	released   int    // the Return event of the release that freed the hold
 	cancelled  int    // the Return of a confirmed Cancel
-	floor      uint64 // greatest token observed before invoke
-	floorBy    int    // the event that showed floor
+	floor      uint64 // greatest fencing token of the lock observed before the call
+	floorEvent int    // the event in which that fencing token was observed
 }
 
 // belief is an interval in which a client acts as the holder of a lock.
 type belief struct {
-	begin, end int // end is none if the belief outlasts the history
+	begin, end int // event indexes; end is [none] if the interval outlasts the history
 	invoked    int // Invoke of its acquire
 	client     int
 	session    string
@@ -49,57 +49,60 @@ type describe struct{ invoke, ret int }
 
 // lock collects the events of one lock name.
 type lock struct {
-	name      string
-	acquires  []*acquire // by invoke
-	beliefs   []*belief  // by begin
-	describes []describe // successful ones, by invoke
-	granted   map[uint64]*acquire
-	forced    []force
-	ended     map[uint64]int // by token: the Return of the forced release that ended the hold
-	known     uint64         // greatest token seen so far, while indexing
-	knownBy   int
+	name          string
+	acquires      []*acquire // in order of invocation
+	beliefs       []*belief  // intervals in which clients act as holders, in start order
+	describes     []describe // successful Describe calls, in order of invocation
+	granted       map[uint64]*acquire
+	forced        []force
+	ended         map[uint64]int // by fencing token: the Return of the forced release that ended the hold
+	maxToken      uint64         // greatest fencing token seen so far, while indexing
+	maxTokenEvent int
 }
 
 type session struct {
-	client int
-	ttl    history.Time
-	// Event indexes, or none.
-	closing, ended int // Invoke of CloseSession; ClientDied or SessionOver
-	forced         []force
+	client  int
+	ttl     history.Time
+	closing int // index of the Invoke event of CloseSession, or none
+	ended   int // index of the ClientDied or SessionOver event, or none
+	forced  []force
 }
 
-type pause struct{ from, to int } // to is none if the client never resumed
+// pause is a pause of a client process, as a range of event indexes. Its end is [none] if the client never resumed.
+type pause struct{ from, to int }
 
 // index is a history grouped by lock, session and client, with the violations found so far.
 type index struct {
-	ev       []history.Event
-	opts     Options
-	found    []Violation
-	locks    map[string]*lock
-	order    []*lock // by first mention
-	sessions map[string]*session
-	clients  map[int][]*session
-	pauses   map[int][]pause
-	acquires map[uint64]*acquire
-	calls    map[uint64]int // Invoke of every operation
-	phases   []faultPhase
-	// visits counts the sessions and beliefs examined for ClientDied events. Only tests read it.
+	ev         []history.Event
+	opts       Options
+	violations []Violation
+	locks      map[string]*lock
+	order      []*lock // in order of first appearance in the history
+	sessions   map[string]*session
+	clients    map[int][]*session
+	pauses     map[int][]pause
+	acquires   map[uint64]*acquire
+	calls      map[uint64]int // index of each operation's Invoke event, by call ID
+	phases     []faultPhase
+	// visits counts the records that [index.died] has examined, so that a test can bound the cost of
+	// indexing.
 	visits int
 }
 
-// faultPhase starts at the event from. since is the time at which faults were healed, or -1 while one is
-// active.
+// faultPhase is a part of the history in which either some fault or no fault is active.
 type faultPhase struct {
-	from  int
-	since history.Time
+	from     int          // index of the first event
+	healedAt history.Time // time at which all faults were healed, or -1 if a fault is active
 }
 
 func newIndex(events []history.Event, opts Options) *index {
-	x := &index{ev: events, opts: opts, locks: map[string]*lock{}, sessions: map[string]*session{},
+	x := &index{
+		ev: events, opts: opts, locks: map[string]*lock{}, sessions: map[string]*session{},
 		clients: map[int][]*session{}, pauses: map[int][]pause{},
-		acquires: map[uint64]*acquire{}, calls: map[uint64]int{}, phases: []faultPhase{{0, 0}}}
+		acquires: map[uint64]*acquire{}, calls: map[uint64]int{}, phases: []faultPhase{{0, 0}},
+	}
 	believed := map[uint64]*belief{}
-	living := map[int][]*belief{} // by client; may include ended beliefs
+	living := map[int][]*belief{} // intervals as holder, by client; some may have ended
 	returned := map[uint64]bool{}
 	var cancels, forced []int
 	forceReturns := map[uint64]int{} // Returns of forced releases and revocations, by call
@@ -125,10 +128,11 @@ func newIndex(events []history.Event, opts Options) *index {
 				}
 			case history.Acquire:
 				l := x.lock(e.Name)
-				a := &acquire{call: e.Call, invoke: i, ret: none, client: e.Client, session: e.Session, mode: e.Mode,
-					permits: e.Permits,
-					limit:   e.Limit, waiting: none, released: none, cancelled: none, floor: l.known,
-					floorBy: l.knownBy}
+				a := &acquire{
+					call: e.Call, invoke: i, ret: none, client: e.Client, session: e.Session,
+					mode: e.Mode, permits: e.Permits, limit: e.Limit, waiting: none, released: none,
+					cancelled: none, floor: l.maxToken, floorEvent: l.maxTokenEvent,
+				}
 				l.acquires = append(l.acquires, a)
 				x.acquires[e.Call] = a
 			}
@@ -151,8 +155,8 @@ func newIndex(events []history.Event, opts Options) *index {
 					l := x.lock(events[inv].Name)
 					l.describes = append(l.describes, describe{inv, i})
 					for _, h := range e.Holders {
-						if h.Token > l.known {
-							l.known, l.knownBy = h.Token, i
+						if h.Token > l.maxToken {
+							l.maxToken, l.maxTokenEvent = h.Token, i
 						}
 					}
 					opts.Stats.Describes++
@@ -215,7 +219,7 @@ func newIndex(events []history.Event, opts Options) *index {
 		case history.Forced:
 			forced = append(forced, i)
 		case history.Fault:
-			if x.phases[len(x.phases)-1].since >= 0 {
+			if x.phases[len(x.phases)-1].healedAt >= 0 {
 				x.phases = append(x.phases, faultPhase{i, -1})
 			}
 		case history.Healed:
@@ -241,7 +245,7 @@ func newIndex(events []history.Event, opts Options) *index {
 func (x *index) lock(name string) *lock {
 	l := x.locks[name]
 	if l == nil {
-		l = &lock{name: name, granted: map[uint64]*acquire{}, ended: map[uint64]int{}, knownBy: none}
+		l = &lock{name: name, granted: map[uint64]*acquire{}, ended: map[uint64]int{}, maxTokenEvent: none}
 		x.locks[name] = l
 		x.order = append(x.order, l)
 	}
@@ -257,7 +261,7 @@ func (x *index) session(name string) *session {
 	return s
 }
 
-// acquireReturned records the Return of an acquire, and reports a token that is granted twice.
+// acquireReturned records the Return of an acquire, and reports a fencing token that is granted twice.
 func (x *index) acquireReturned(a *acquire, i int) {
 	e := &x.ev[i]
 	a.ret, a.outcome, a.seq = i, e.Outcome, e.Seq
@@ -273,12 +277,12 @@ func (x *index) acquireReturned(a *acquire, i int) {
 	} else {
 		l.granted[a.token] = a
 	}
-	if a.token > l.known {
-		l.known, l.knownBy = a.token, i
+	if a.token > l.maxToken {
+		l.maxToken, l.maxTokenEvent = a.token, i
 	}
 }
 
-// died ends a client's sessions and beliefs at event i.
+// died records that a client crashed at event i: its sessions end and it stops acting as holder.
 func (x *index) died(client, i int, living []*belief) {
 	x.visits += len(x.clients[client]) + len(living)
 	for _, s := range x.clients[client] {
@@ -322,7 +326,7 @@ func (x *index) report(promise, check string, at int, events []int, format strin
 	if at >= 0 && at < len(x.ev) {
 		v.At = x.ev[at].At
 	}
-	x.found = append(x.found, v)
+	x.violations = append(x.violations, v)
 }
 
 func (x *index) malformed(i int, format string, args ...any) {
@@ -338,6 +342,6 @@ func (x *index) healthySince(i int) (history.Time, bool) {
 	if !ok {
 		k--
 	}
-	since := x.phases[k].since
+	since := x.phases[k].healedAt
 	return since, since >= 0
 }

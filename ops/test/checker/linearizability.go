@@ -10,24 +10,25 @@ import (
 	"github.com/mortise-lock/mortise/ops/test/history"
 )
 
-// The linearizability search splits a lock's history into windows. A window ends at the first point with no
-// hold or describe in progress once it has targetWindowItems, or else at a maximum. Holds that span a split
-// belong to both windows, so splitting causes no false violations.
+// The linearizability search splits a lock's history into windows of consecutive holds and Describe calls.
+// Once a window has targetWindowItems, it ends at the next point with no hold or call in progress. It also
+// ends when it reaches maxWindowHolds or maxWindowDescribes. Holds that span a split belong to both windows,
+// so splitting causes no false violations.
 const (
 	targetWindowItems  = 24
-	maxWindowHolds     = 64 // bits of state.held
+	maxWindowHolds     = 64 // the width of the bit set state.held
 	maxWindowDescribes = 48
 )
 
-// item is a hold, from its grant to its end, or a describe.
+// item is a hold, from its grant to its end, or a Describe call.
 type item struct {
 	from, to int
-	hold     int // none for a describe
-	seen     int
+	hold     int // index of the hold, or none for a Describe call
+	seen     int // index of the Describe call, or none for a hold
 }
 
-// checkLinearizable searches for a valid order of a lock's grants, hold ends and describes. Without describes
-// or semaphores, the bounds of checkHolds are sufficient.
+// checkLinearizable searches for a valid order of a lock's grants, hold ends and Describe calls. Without
+// Describe calls or semaphores, the bounds of checkHolds are sufficient.
 func (x *index) checkLinearizable(l *lock, holds []hold, seen []observation) {
 	counted := false
 	for i := range holds {
@@ -62,6 +63,7 @@ func (x *index) checkLinearizable(l *lock, holds []hold, seen []observation) {
 	x.searchWindow(l, holds, seen, &w)
 }
 
+// window is a run of consecutive holds and Describe calls that is checked in one linearizability search.
 type window struct {
 	to    int
 	holds []int
@@ -77,7 +79,8 @@ func (w *window) add(it item) {
 	}
 }
 
-// cut starts the next window at the event from, keeping the holds that may not have ended.
+// cut resets w for the next search, which starts at the given event index. It keeps the holds that may not
+// have ended by then.
 func (w *window) cut(from int, holds []hold) {
 	w.holds = slices.DeleteFunc(w.holds, func(i int) bool { return holds[i].endHi < from })
 	w.seen, w.to = nil, from
@@ -86,7 +89,8 @@ func (w *window) cut(from int, holds []hold) {
 	}
 }
 
-// state is the model's state: a bit set of the window's current holds, and the number of grants so far.
+// state is the state of the sequential lock model: a bit set of the current holds, and the number of grants
+// so far. Both consider only the holds in the [window] being searched.
 type state struct {
 	held    uint64
 	granted int
@@ -95,8 +99,8 @@ type state struct {
 // step is an operation of the search.
 type step struct {
 	kind  stepKind
-	hold  int    // rank in the window
-	shows uint64 // for a describe: bit set of the holds it returned
+	hold  int    // position among the searched holds, in fencing token order
+	shows uint64 // for a Describe call: bit set of the holds it returned
 }
 
 type stepKind uint8
@@ -107,13 +111,13 @@ const (
 	stepDescribe
 )
 
-// searchWindow checks one window with porcupine. If it is not linearizable, it reports a violation and
-// returns false.
+// searchWindow runs the porcupine linearizability checker on the part w of a lock's history. If that part is
+// not linearizable, searchWindow reports a violation and returns false.
 func (x *index) searchWindow(l *lock, holds []hold, seen []observation, w *window) bool {
 	if len(w.seen) == 0 && len(w.holds) < 2 {
 		return true
 	}
-	// By token, which is the order of grants.
+	// Sorting the hold indexes gives fencing token order, which is the order of the grants.
 	ranked := slices.Sorted(slices.Values(w.holds))
 	rank := make(map[int]int, len(ranked))
 	for r, i := range ranked {
@@ -192,7 +196,8 @@ func (x *index) model(holds []hold, ranked []int, steps *int) porcupine.Model {
 	}
 }
 
-// compatible reports whether the hold of rank r can be granted alongside the holds in the bit set held.
+// compatible reports whether the hold ranked[r] can be granted alongside the current holds. Bit i of the
+// given bit set stands for ranked[i].
 func compatible(holds []hold, ranked []int, held uint64, r int) bool {
 	h := &holds[ranked[r]]
 	permits := uint64(h.permits)
@@ -239,8 +244,8 @@ func (x *index) reportNotLinearizable(
 	events := []int{int(ops[culprit].Call), int(ops[culprit].Return)}
 	for i, op := range ops {
 		st := op.Input.(step)
-		if i == culprit || st.kind == stepDescribe || op.Call > ops[culprit].Return || op.Return < ops[culprit].Call &&
-			len(around) > 0 {
+		if i == culprit || st.kind == stepDescribe || op.Call > ops[culprit].Return ||
+			op.Return < ops[culprit].Call && len(around) > 0 {
 			continue
 		}
 		if h := &holds[source[i]]; st.kind == stepGrant && len(around) < 6 {

@@ -6,11 +6,11 @@ import (
 	"github.com/mortise-lock/mortise/ops/test/history"
 )
 
-// checkOrphans examines the holders in describe results for holds that should have been freed: those of dead
+// checkOrphans examines the holders in Describe results for holds that should have been freed: those of dead
 // sessions, those that the client abandoned, and those whose grant the client received late or never.
 func (x *index) checkOrphans(l *lock) {
-	var candidates map[string][]*acquire // acquires by session; "" has all
-	first := map[uint64]int{}            // by token: the first describe that showed it
+	var candidates map[string][]*acquire // acquires by session; the key "" lists those of all sessions
+	first := map[uint64]int{}            // by fencing token: the first Describe call that showed it
 	reported := map[uint64]bool{}
 	for _, d := range l.describes {
 		for _, h := range x.ev[d.ret].Holders {
@@ -83,7 +83,7 @@ func (x *index) checkAbandoned(l *lock, d describe, a *acquire) bool {
 	if !ok || x.opts.FreeWithin <= 0 || a.seq == 0 {
 		return false
 	}
-	end := a.ret // without a belief, the grant was already lost when it arrived
+	end := a.ret // applies if the client never acted as holder, because the grant arrived already lost
 	if a.belief != nil {
 		end = a.belief.end
 	}
@@ -121,7 +121,7 @@ func (x *index) checkOrphan(l *lock, d describe, h history.Holder, acqs []*acqui
 		case end > d.invoke:
 			open = a
 		case a.outcome == history.OutcomeUnknown && a.cancelled == none:
-			return false // the caller may hold it for as long as its session lives
+			return false // after an ambiguous acquire, the hold may last as long as the session
 		case last == nil || x.ev[end].At > ends:
 			last, ends = a, x.ev[end].At
 		}
@@ -154,8 +154,8 @@ func (x *index) checkOrphan(l *lock, d describe, h history.Holder, acqs []*acqui
 	return true
 }
 
-// checkUndelivered reports a hold that describes have shown for longer than the TTL plus FreeWithin while its
-// acquire is still pending. It returns true on a violation.
+// checkUndelivered reports a hold that has appeared in Describe results for longer than the TTL plus
+// FreeWithin while its acquire is still pending. It returns true on a violation.
 func (x *index) checkUndelivered(l *lock, d describe, h history.Holder, a *acquire, first int) bool {
 	since, ok := x.healthySince(d.invoke)
 	if !ok || x.opts.FreeWithin <= 0 || a.invoke > first {
@@ -179,8 +179,8 @@ func (x *index) ttl(session string) history.Time {
 	return 0
 }
 
-// runningSince returns the end of the client's last pause before event i: 0 if there was none, and forever if
-// it is paused at i.
+// runningSince returns the end of the client's last pause before event i. It returns 0 if the client was
+// never paused, and [forever] if the client is paused at i.
 func (x *index) runningSince(client, i int) history.Time {
 	var t history.Time
 	for _, p := range x.pauses[client] {

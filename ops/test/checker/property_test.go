@@ -46,8 +46,9 @@ func TestDeterministic(t *testing.T) {
 	}
 }
 
-// mutation corrupts a correct history. do returns nil if it does not apply. atLeast is the required detection
-// rate in percent; it can be below 100 because some mutated histories are still valid.
+// mutation corrupts a correct history. Its function returns nil if the history offers nothing to corrupt.
+// atLeast is the required detection rate in percent, which can be below 100 because some mutated histories
+// are still valid.
 type mutation struct {
 	name    string
 	atLeast int
@@ -144,7 +145,7 @@ func granted(e *history.Event) bool {
 	return e.Kind == history.Return && e.Op == history.Acquire && e.Outcome == history.OK
 }
 
-// replaceToken changes a hold's token in all events of its client. Describe results keep the old token.
+// replaceToken changes a hold's fencing token in all events of its client. Describe results keep the old token.
 func replaceToken(events []history.Event, call, from, to uint64, name string) {
 	for i := range events {
 		e := &events[i]
@@ -246,7 +247,7 @@ func stretchBelief(r *rand.Rand, events []history.Event) []history.Event {
 			next = j
 		}
 	}
-	// End the belief just after the next one begins.
+	// Make this client act as holder until just after the next holder has started.
 	e.At = events[next].At + 1
 	for next+1 < len(events) && events[next+1].At < e.At {
 		next++
@@ -296,7 +297,7 @@ func believed(events []history.Event, token uint64, from, to int) bool {
 
 func missHolder(r *rand.Rand, events []history.Event) []history.Event {
 	i := pickEvent(r, events, func(i int, e *history.Event) bool {
-		// Choose a hold whose client acted as holder throughout the describe.
+		// Choose a hold whose client acted as holder throughout the Describe call.
 		return shown(e) && len(e.Holders) > 0 &&
 			believed(events, e.Holders[0].Token, slices.IndexFunc(events, func(o history.Event) bool {
 				return o.Call == e.Call
@@ -347,7 +348,7 @@ func flipWrite(r *rand.Rand, events []history.Event) []history.Event {
 	return events
 }
 
-// overtake swaps the tokens of a waiter and of an acquire invoked after the waiter was queued.
+// overtake swaps the fencing tokens of a waiter and of an acquire invoked after the waiter was queued.
 func overtake(r *rand.Rand, events []history.Event) []history.Event {
 	var a, b history.Event
 	i := pickEvent(r, events, func(_ int, e *history.Event) bool {

@@ -10,8 +10,8 @@ import (
 
 var span = regexp.MustCompile("`([^`\n]+)`")
 
-// TestReadmeMapsEveryPromise checks that the README's tables cover P1 to P10 and I1 to I8 and name exactly
-// the existing checks.
+// TestReadmeMapsEveryPromise checks that the README's tables list the promises P1 to P10 and the invariants
+// I1 to I8, and name exactly the existing checks.
 func TestReadmeMapsEveryPromise(t *testing.T) {
 	b, err := os.ReadFile("README.md")
 	if err != nil {

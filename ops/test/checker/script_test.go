@@ -166,7 +166,7 @@ func parse(text string) ([]history.Event, error) {
 		}
 		events = append(events, e)
 	}
-	// A described holder defaults to the mode of the acquire that was granted its token.
+	// A described holder defaults to the mode of the acquire that was granted its fencing token.
 	for i := range events {
 		for j := range events[i].Holders {
 			h := &events[i].Holders[j]

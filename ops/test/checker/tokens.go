@@ -2,8 +2,8 @@ package checker
 
 import "github.com/mortise-lock/mortise/ops/test/history"
 
-// checkTokens verifies that each token exceeds those observed before its acquire was invoked, and that
-// describes show each token with the session and mode of its grant.
+// checkTokens verifies that each fencing token exceeds those observed before its acquire was invoked, and
+// that Describe results list each token with the session and mode of its grant.
 func (x *index) checkTokens(l *lock) {
 	for _, a := range l.acquires {
 		if a.ret == none || a.outcome != history.OK {
@@ -13,10 +13,10 @@ func (x *index) checkTokens(l *lock) {
 		case a.token == 0:
 			x.report("P2", "token", a.ret, []int{a.ret}, "lock %q: at %s %s was granted without a token",
 				l.name, x.at(a.ret), a.actor())
-		case a.token <= a.floor && a.floorBy != none:
-			x.report("P2", "token", a.ret, []int{a.floorBy, a.invoke, a.ret}, "lock %q: token did not increase: %s "+
+		case a.token <= a.floor && a.floorEvent != none:
+			x.report("P2", "token", a.ret, []int{a.floorEvent, a.invoke, a.ret}, "lock %q: token did not increase: %s "+
 				"invoked an acquire at %s and was granted token %d at %s, but token %d was observed earlier (%s)",
-				l.name, a.actor(), x.at(a.invoke), a.token, x.at(a.ret), a.floor, x.explain(a.floorBy))
+				l.name, a.actor(), x.at(a.invoke), a.token, x.at(a.ret), a.floor, x.explain(a.floorEvent))
 		}
 	}
 	for _, d := range l.describes {
@@ -40,8 +40,8 @@ func (x *index) checkTokens(l *lock) {
 	}
 }
 
-// checkFIFO verifies that an acquire invoked after another was acknowledged as queued gets the greater token.
-// This applies to all modes, because a blocked waiter blocks those behind it. It skips waits that were
+// checkFIFO verifies that an acquire invoked after another was acknowledged as queued gets the greater fencing
+// token. This applies to all modes, because a blocked waiter blocks those behind it. It skips waits that were
 // requeued (a different Seq at the grant) or may have been (no Seq).
 func (x *index) checkFIFO(l *lock) {
 	var waits []*acquire
@@ -51,7 +51,7 @@ func (x *index) checkFIFO(l *lock) {
 		}
 	}
 	sortBy(waits, func(a *acquire) int { return a.waiting })
-	var ahead *acquire // of the waits acknowledged so far, the one with the greatest token
+	var ahead *acquire // of the waits acknowledged so far, the one with the greatest fencing token
 	for _, b := range l.acquires {
 		for len(waits) > 0 && waits[0].waiting < b.invoke {
 			if ahead == nil || waits[0].token > ahead.token {

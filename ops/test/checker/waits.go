@@ -34,7 +34,7 @@ func (x *index) checkStuckWaiters(l *lock) {
 	free := x.idleIntervals(l, bound)
 	for _, a := range waits {
 		from, to := x.ev[a.waiting].At, x.waitEnd(a)
-		// This loop is short, because every idle interval is longer than bound.
+		// There are few idle intervals, because each is longer than the TTL plus FreeWithin.
 		for _, f := range free {
 			since := max(f.from, from)
 			if min(f.to, to) <= since+bound {
@@ -70,9 +70,9 @@ func (x *index) waitEnd(a *acquire) history.Time {
 	return x.ev[end].At
 }
 
-// idleIntervals returns the intervals longer than bound in which nothing explains a delayed grant: no fault,
-// hold in use, ambiguous acquire or forced release, and no pause, cancel or session end of a client of the
-// lock.
+// idleIntervals returns the intervals, longer than the given bound, in which nothing explains a delayed
+// grant. Valid explanations are a fault, a hold in use, an ambiguous acquire, a forced release, and a pause,
+// cancel or session end of one of the lock's clients.
 func (x *index) idleIntervals(l *lock, bound history.Time) []interval {
 	last := x.ev[len(x.ev)-1].At
 	var busy []interval
@@ -129,7 +129,7 @@ func (x *index) idleIntervals(l *lock, bound history.Time) []interval {
 	}
 	force(l.forced)
 	for i, q := range x.phases {
-		if q.since < 0 {
+		if q.healedAt < 0 {
 			s := interval{x.ev[q.from].At, forever}
 			if i+1 < len(x.phases) {
 				s.to = x.ev[x.phases[i+1].from].At
@@ -155,7 +155,8 @@ func (x *index) idleIntervals(l *lock, bound history.Time) []interval {
 }
 
 // inUseUntil returns the time until which a hold may legitimately exist. The SDK releases a hold when the
-// belief ends. A unary client's hold (seq 0) lasts until it is released or cancelled or its session ends.
+// application stops acting as holder. A unary client's hold (seq 0) lasts until it is released or cancelled
+// or its session ends.
 func (x *index) inUseUntil(a *acquire) history.Time {
 	end := x.ev[a.ret].At
 	if b := a.belief; b != nil {

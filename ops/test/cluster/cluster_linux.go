@@ -66,7 +66,8 @@ func StartNodes(t *testing.T, specs ...NodeSpec) *Cluster {
 	c := New(t)
 	c.Launch(c.AddNodes(specs...)...)
 	c.Init()
-	// `server init` must not return before the cluster serves. Status 66 means that the lock is free.
+	// `server init` must not return before the cluster serves, so this read is not retried. Exit status 66
+	// means that the lock is free.
 	if out, errs, status := CLI(t, nil, "lock", "show", "--endpoints", c.GRPC, "free"); status != 66 {
 		t.Fatalf("lock show after init: exit status %d, want 66: %s%s", status, out, errs)
 	}
@@ -94,7 +95,8 @@ func (c *Cluster) Launch(servers ...*Server) {
 		if s.Proc != nil && s.Proc.Running() {
 			continue
 		}
-		// Unlike StartProcess, Spawn registers no cleanup, so a restarted server outlives the test's clients.
+		// Use Spawn, which registers no test cleanup. Cleanups run in reverse order, so that of StartProcess
+		// would kill a restarted server before the test's clients have closed.
 		p, err := Spawn(s.Name, filepath.Join(filepath.Dir(s.ConfigFile), "log"),
 			s.namespace.Command(Binary, "server", "run", "--config", s.ConfigFile))
 		if err != nil {

@@ -30,14 +30,14 @@ func StartDev(t *testing.T, nodes int, args ...string) *Cluster {
 		t.Fatalf("%d pid files under %s, want %d (%v)", len(pids), c.Dir, nodes, err)
 	}
 	for _, file := range pids {
-		folder := filepath.Dir(file)
+		dir := filepath.Dir(file)
 		pid, err := ReadPID(file)
 		if err != nil {
 			t.Fatal(err)
 		}
-		i := slices.IndexFunc(printed, func(cfg string) bool { return strings.HasPrefix(cfg, folder+"/") })
+		i := slices.IndexFunc(printed, func(cfg string) bool { return strings.HasPrefix(cfg, dir+"/") })
 		if i < 0 {
-			t.Fatalf("mortise dev printed no command line `… server run --config %s/…`; it printed:\n%s", folder, log)
+			t.Fatalf("mortise dev printed no command line `… server run --config %s/…`; it printed:\n%s", dir, log)
 		}
 		c.add(printed[i]).pid.Store(int64(pid))
 	}

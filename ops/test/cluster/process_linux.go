@@ -47,14 +47,14 @@ type Process struct {
 	Err  error         // result of exec.Cmd.Wait; valid once Done is closed
 }
 
-// starts runs functions on an OS thread that never exits. Pdeathsig fires when the parent thread exits, so
-// children started here are killed exactly when the test binary dies.
-var starts = make(chan func())
+// spawnQueue passes functions to an OS thread that never exits. Pdeathsig fires when the parent thread exits,
+// so children started on that thread are killed exactly when the test binary dies.
+var spawnQueue = make(chan func())
 
 func init() {
 	go func() {
 		runtime.LockOSThread()
-		for f := range starts {
+		for f := range spawnQueue {
 			f()
 		}
 	}()
@@ -76,8 +76,8 @@ func StartProcess(t *testing.T, name string, cmd *exec.Cmd) *Process {
 	return p
 }
 
-// Spawn starts cmd for a caller that manages the process's lifetime itself. Stderr, and stdout unless cmd
-// sets it, are appended to the file log.
+// Spawn starts cmd for a caller that manages the process's lifetime itself. It appends stderr to the given
+// log file, and stdout too unless cmd.Stdout is set.
 func Spawn(name, log string, cmd *exec.Cmd) (*Process, error) {
 	out, err := os.OpenFile(log, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
 	if err != nil {
@@ -90,7 +90,7 @@ func Spawn(name, log string, cmd *exec.Cmd) (*Process, error) {
 	cmd.Stderr = out
 	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 	started := make(chan error)
-	starts <- func() { started <- cmd.Start() }
+	spawnQueue <- func() { started <- cmd.Start() }
 	if err := <-started; err != nil {
 		return nil, fmt.Errorf("starting %s: %w", name, err)
 	}
@@ -176,7 +176,8 @@ func Alive(pid int) bool {
 	return len(after) > 1 && after[1] != 'Z' && after[1] != 'X'
 }
 
-// SignalPID sends sig to a process whose command line contains word. The check guards against PID reuse.
+// SignalPID sends sig to a process, provided that its command line contains the given word. The check guards
+// against PID reuse.
 func SignalPID(pid int, word string, sig syscall.Signal) error {
 	cmdline, err := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", pid))
 	if err != nil {

@@ -91,7 +91,8 @@ func (c *Cluster) Busiest() (*Server, []uint32) {
 	return most, led[most]
 }
 
-// SpreadLeaders distributes leaders round-robin over the servers. Kills concentrate them on the survivors.
+// SpreadLeaders distributes leaders round-robin over the servers. Tests call it after killing a node, which
+// leaves all leaders on the other nodes.
 func (c *Cluster) SpreadLeaders() {
 	c.T.Helper()
 	Eventually(c.T, 30*time.Second, "leaders on every server", func() error {
@@ -136,7 +137,7 @@ func (c *Cluster) WaitCaughtUp(within time.Duration) {
 	})
 }
 
-// WaitHolds waits until the shard leaders count exactly want holds and no waits.
+// WaitHolds waits until the shard leaders together report exactly the given number of holds and no waiters.
 func (c *Cluster) WaitHolds(t *testing.T, want int) {
 	t.Helper()
 	Eventually(t, time.Minute, fmt.Sprintf("the servers to count %d holds", want), func() error {
@@ -152,7 +153,7 @@ func (c *Cluster) WaitHolds(t *testing.T, want int) {
 		if leaders == len(st.Map.Shards) && holds == want && waits == 0 {
 			return nil
 		}
-		time.Sleep(100 * time.Millisecond) // a status request visits every replica
+		time.Sleep(100 * time.Millisecond) // poll slowly, because a status request visits every replica
 		return fmt.Errorf("%d holds, %d waits, %d leaders for %d shards", holds, waits, leaders, len(st.Map.Shards))
 	})
 }

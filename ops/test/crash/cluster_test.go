@@ -37,7 +37,7 @@ var snapshots = worker.SnapshotPolicy{Entries: 150, Bytes: 32 << 10, KeepEntries
 // are in memory.
 type cluster struct {
 	disks    []*vfs.MemFS
-	power    [nodes]sync.RWMutex // see disk
+	power    [nodes]sync.RWMutex // write-locking one blocks all syncs of that node's disk
 	endpoint string
 }
 
@@ -118,15 +118,17 @@ func start(t *testing.T, l *syncFault) *cluster {
 
 // crashImage is the disk contents after a simulated power loss, and the clients' view at that time.
 type crashImage struct {
-	// disks have lost unsynced data. lossless, if requested, are clones from the same time with all data.
+	// Both are clones of the nodes' disks from the same instant. The first set has lost unsynced data. The
+	// lossless set, which is optional, has all data.
 	disks, lossless []*vfs.MemFS
-	// before is the clients' view once all syncs were blocked: everything acknowledged in it must be durable.
-	// after is their view once the disks were cloned: nothing requested later can be on them.
+	// The clients' view before the clone was taken once all syncs were blocked: everything acknowledged in it
+	// must be durable. The view after the clone is an upper bound: nothing requested later can be on the
+	// disks.
 	before, after map[*attempt]attempt
 }
 
 // crash blocks syncs on one disk after another, in random order, and clones the disks, keeping the given
-// percentage of unsynced data. The remaining nodes can still commit between the first and second disk. The
+// percentage of unsynced data. While only one disk is blocked, the other two nodes can still commit. The
 // cluster resumes afterwards.
 func (c *cluster) crash(rng *rand.Rand, r *record, percent int, lossless bool) *crashImage {
 	out := &crashImage{}

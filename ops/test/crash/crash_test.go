@@ -18,8 +18,8 @@ var (
 	seed   = flag.Uint64("seed", 1, "seed that selects the surviving data; 0: random")
 )
 
-// TestPowerLoss cuts the power of all nodes at once. Every acknowledged hold, queue position and token must
-// survive and no lock may be granted twice, whichever node is elected leader afterwards.
+// TestPowerLoss cuts the power of all nodes at once. Every acknowledged hold, queue position and fencing token
+// must survive and no lock may be granted twice, whichever node is elected leader afterwards.
 func TestPowerLoss(t *testing.T) {
 	t.Parallel()
 	c := start(t, nil)
@@ -79,7 +79,7 @@ type summary struct {
 	restarts, leaders, rejected, fresh   int
 	measured                             int // crashes whose loss was measured
 	lost                                 loss
-	// largest is the largest token acknowledged in each shard before the crash.
+	// largest is the largest fencing token acknowledged in each shard before the crash.
 	largest map[shard.ID]uint64
 	found   []string
 }

@@ -9,16 +9,16 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
-// disk is a node's crashable file system. No sync completes while power is write-locked, so the node cannot
-// acknowledge data that a clone taken in that time lacks.
+// disk is a node's crashable file system. No sync completes while the mutex disk.power is write-locked, so
+// the node cannot acknowledge data that is missing from a clone taken in that time.
 type disk struct {
 	vfs.FS
 	power *sync.RWMutex
 	fault *syncFault
 }
 
-// syncFault, once enabled, breaks the syncs of matching paths. They are skipped or, if late is set, completed
-// asynchronously.
+// syncFault, once enabled, breaks the syncs of matching paths. They are skipped or, with syncFault.late,
+// completed asynchronously.
 type syncFault struct {
 	matches func(path string) bool
 	late    bool
@@ -73,7 +73,7 @@ func syncLatency() time.Duration {
 	return rand.N(3 * time.Millisecond)
 }
 
-// sync calls do, subject to the disk's syncFault.
+// sync runs the given sync function, subject to the disk's syncFault.
 func (f file) sync(do func() error) error {
 	l := f.disk.fault
 	faulty := l != nil && l.enabled.Load() && l.matches(f.path)

@@ -18,7 +18,7 @@ type state uint8
 const (
 	requested state = iota + 1
 	queued          // the wait was acknowledged
-	granted         // the client received its token
+	granted         // the client received its fencing token
 	ending          // a release, cancel or session close was requested
 	ended           // the release or session close was acknowledged
 )
@@ -90,7 +90,8 @@ func (r *record) copy() map[*attempt]attempt {
 // cause elections, and closing a session has taken 15 s.
 const timeout = time.Minute
 
-// progress waits for the given number of additional grants and, if warm is set, for at least 500 in total.
+// progress waits for the given number of additional grants. If a warm-up is requested, it also waits for at
+// least 500 grants in total.
 func (r *record) progress(ctx context.Context, warm bool, more int) error {
 	r.mu.Lock()
 	want := r.grants + more

@@ -9,8 +9,8 @@ import (
 	"github.com/mortise-lock/mortise/shard"
 )
 
-// checkRestart restarts the cluster from recovered state. It must have all acknowledged state, reject
-// acquires of held locks, and issue tokens above all earlier ones.
+// checkRestart restarts the cluster from recovered state. It must have all acknowledged state, reject acquires
+// of held locks, and issue fencing tokens above all earlier ones.
 func (v *verifier) checkRestart(all []*recovered) error {
 	c, err := restart(all)
 	if err != nil {

@@ -10,8 +10,8 @@ import (
 	"github.com/mortise-lock/mortise/shard"
 )
 
-// verifier compares recovered state with the clients' view. Operations acknowledged in before must be
-// present. Those that were only requested, or first appear in after, may or may not be.
+// verifier compares recovered state with the clients' view. Operations acknowledged in crashImage.before must
+// be present. Those that were only requested, or first appear in crashImage.after, may or may not be.
 type verifier struct {
 	*summary
 	before, after map[*attempt]attempt
@@ -103,7 +103,7 @@ func (v *verifier) checkShard(m *shard.Machine) error {
 	return nil
 }
 
-// checkNextToken applies an acquire to m and verifies the token that it is granted.
+// checkNextToken applies an acquire to m and verifies the fencing token that it is granted.
 func (v *verifier) checkNextToken(m *shard.Machine) error {
 	var out shard.ApplyResult
 	name := unusedName(m)
@@ -127,7 +127,7 @@ func (v *verifier) checkNextToken(m *shard.Machine) error {
 	return v.checkToken(m, uint64(out.Results[0].Token))
 }
 
-// checkToken verifies that a new token exceeds every token acknowledged in the shard.
+// checkToken verifies that a new fencing token exceeds every token acknowledged in the shard.
 func (v *verifier) checkToken(m *shard.Machine, token uint64) error {
 	for p, a := range v.before {
 		if a.token != 0 && m.Owns(p.name) {
@@ -162,7 +162,7 @@ func (v *verifier) checkLock(l shard.LockView, ps []*attempt) error {
 		return slices.IndexFunc(l.Queue, func(w shard.WaiterView) bool { return w.Client == client })
 	}
 	known := holder == nil
-	times := map[string]int{} // attempts per client; queue order is unambiguous only with one
+	times := map[string]int{} // attempts per client; queue order is checked only for clients with one
 	for _, p := range ps {
 		times[p.client]++
 	}

@@ -54,8 +54,8 @@ func TestLockRun(t *testing.T) {
 	}
 }
 
-// TestLockRunStopsItsCommand: when the lock is released by force, the command
-// is stopped and the exit status is 80.
+// TestLockRunStopsItsCommand checks that a forced release makes `lock run` stop its command and exit with
+// status 80.
 func TestLockRunStopsItsCommand(t *testing.T) {
 	dev := shared.use(t)
 	pidFile := filepath.Join(t.TempDir(), "pid")

@@ -130,7 +130,7 @@ type holder struct {
 	events chan holderEvent
 }
 
-// startHolder starts a client process, waits until it holds all its locks, and returns their tokens.
+// startHolder starts a client process, waits until it holds all its locks, and returns their fencing tokens.
 func startHolder(t *testing.T, s holderSpec) (*holder, map[string]uint64) {
 	t.Helper()
 	h := startHelper(t, s, nil)

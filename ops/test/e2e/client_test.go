@@ -128,7 +128,7 @@ func describe(t *testing.T, addr, name string) object {
 	return o
 }
 
-// awaitWaiters waits until exactly want acquires are queued for name.
+// awaitWaiters waits until the lock has exactly the given number of waiters.
 func awaitWaiters(t *testing.T, addr, name string, want int) {
 	t.Helper()
 	cluster.Eventually(t, 10*time.Second, "the queue of "+name, func() error {
@@ -177,7 +177,7 @@ func (o admin) try(line string) (string, error) {
 	return out, nil
 }
 
-// do runs a command that must succeed and whose stdout must contain want.
+// do runs a command that must succeed and print the given text to stdout.
 func (o admin) do(line, want string) string {
 	o.t.Helper()
 	started := time.Now()

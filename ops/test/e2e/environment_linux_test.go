@@ -32,7 +32,8 @@ func newSingleNode(t *testing.T) *singleNode {
 	return &singleNode{Config: s.Config, t: t, c: c, file: s.ConfigFile}
 }
 
-// start runs the shell command setup, then the server with the extra settings, and initializes the cluster.
+// start runs the given shell command, then starts the server with the extra settings and initializes the
+// cluster.
 func (n *singleNode) start(setup string, settings ...string) {
 	n.t.Helper()
 	cmd := exec.Command("sh", "-ec", setup+"\n"+`exec "$@"`, "sh", cluster.Binary, "server", "run", "--config", n.file)
@@ -47,7 +48,8 @@ func (n *singleNode) start(setup string, settings ...string) {
 	n.c.Init("--shards=1")
 }
 
-// httpStatus sends a request on a new connection. With a host, it has the headers of a web page of that host.
+// httpStatus sends a request on a new connection and returns the status code. If a host is given, the request
+// has the Host and Origin headers that a browser would send from a page of that host.
 func httpStatus(method, url, host, body string) (int, error) {
 	r, err := http.NewRequest(method, "http://"+url, strings.NewReader(body))
 	if err != nil {
@@ -83,13 +85,13 @@ func TestEnvGossipAdvertisesHostName(t *testing.T) {
 
 func TestEnvProxyIsIgnored(t *testing.T) {
 	n := newSingleNode(t)
-	// Only the lower-case spelling is exempt from proxying.
+	// Go never uses a proxy for "localhost". The upper-case spelling avoids that exemption.
 	n.start("unset NO_PROXY no_proxy; export HTTPS_PROXY=http://127.0.0.1:1",
 		"advertise="+withHost("LOCALHOST", n.Listen))
 }
 
 func TestEnvBrokenStderr(t *testing.T) {
-	// Descriptor 3 is a reader that never reads.
+	// Redirect stderr to a FIFO. Descriptor 3 keeps the FIFO open for reading but never reads.
 	const pipe = `mkfifo "$fifo"; exec 3<>"$fifo" 2>"$fifo"; `
 	for name, setup := range map[string]string{
 		"reader exited":  pipe + "exec 3<&-",

@@ -97,7 +97,7 @@ func (f *fleetCluster) fill(t *testing.T, cfg bench.Config) {
 	f.checkNoLoss(t, r)
 }
 
-// offer starts rate pairs per second for the duration.
+// offer starts acquire+release pairs at the given rate per second, for the given duration.
 func (f *fleetCluster) offer(t *testing.T, name string, rate int, duration time.Duration) bench.Result {
 	t.Helper()
 	r, err := f.fleet.Run(t.Context(), name, bench.Load{Rate: rate, Duration: duration})
@@ -105,8 +105,9 @@ func (f *fleetCluster) offer(t *testing.T, name string, rate int, duration time.
 	return r
 }
 
-// offerWithFault offers load for half of the duration, during the fault, and for the other half. The second half lasts
-// at least one TTL, so that every lease that the fault interrupted has time to run out.
+// offerWithFault offers load continuously: for half of the duration, then while fault() runs, then for the
+// other half. The second half lasts at least one TTL, so that every lease that the fault interrupted has time
+// to run out.
 func (f *fleetCluster) offerWithFault(
 	t *testing.T, name string, rate int, duration time.Duration, fault func(),
 ) (r bench.Result) {
@@ -117,7 +118,7 @@ func (f *fleetCluster) offerWithFault(
 		r, err = f.fleet.Run(ctx, name, bench.Load{Rate: rate, Duration: 1000 * time.Hour})
 		done <- err
 	}()
-	defer func() { // also if the fault ends the test
+	defer func() { // deferred, so that the load stops even if fault() calls t.Fatal
 		stop()
 		err := <-done
 		f.report(t, name, r, err)
@@ -177,7 +178,8 @@ func (f *fleetCluster) checkRecovered(t *testing.T, rate int) {
 	}
 }
 
-// unplannedLeaderChanges includes transfers away from a slow disk, which overload can provoke.
+// unplannedLeaderChanges counts the unplanned elections since startup. It adds disk stalls, which overload
+// can provoke and which make a node transfer its leaderships.
 func (f *fleetCluster) unplannedLeaderChanges(t *testing.T) int {
 	time.Sleep(1500 * time.Millisecond) // nodes refresh their metrics once per second
 	elections := f.sum(t, "mortise_node_unplanned_elections_total")

@@ -17,7 +17,8 @@ import (
 	mortise "github.com/mortise-lock/mortise/sdk"
 )
 
-// TestFleetThreeNodes runs the fleet workload on default settings. The subtests share one fill.
+// TestFleetThreeNodes runs the workload of bench.Fleet on default settings. The long-lived locks are acquired
+// once for all subtests.
 func TestFleetThreeNodes(t *testing.T) {
 	f := startFleetCluster(t, 3)
 	f.fill(t, bench.FleetConfig())
@@ -42,7 +43,8 @@ func TestFleetThreeNodes(t *testing.T) {
 			figure(t, "every shard served %v after the pause", took)
 			time.Sleep(time.Minute - took - f.cfg.TTL) // the cluster must recover under load
 		})
-		// The clients are still running, so expiry alone cannot remove a hold that its client has given up.
+		// The clients still renew their sessions, so a hold that they consider lost will not expire. They
+		// must release it.
 		f.WaitHolds(t, r.Held)
 		f.checkRecovered(t, rate/2)
 	})
@@ -56,7 +58,8 @@ func (f *fleetCluster) killClient(t *testing.T) {
 	}
 	successor := open(t, "successor", f.cfg.TTL, f.Endpoints()...)
 	victim, _ := startHolder(t, holderSpec{Endpoints: f.Endpoints(), Owner: "victim", TTL: f.cfg.TTL, Names: names})
-	// The successor queues first, so that admission control does not count towards the time.
+	// The successor queues for all locks before the kill, so that the measured time excludes delays from
+	// admission control.
 	var queued atomic.Int64
 	killed := make(chan time.Time, 1)
 	lockAll(t, successor, names, 3*time.Minute, mortise.WithOnQueued(func(mortise.Queued) {
@@ -98,7 +101,8 @@ func lockAll(
 	return took
 }
 
-// TestFleetFiveNodes injects faults that must not cost a lock. The subtests share one fill.
+// TestFleetFiveNodes injects faults during which no lock may be lost. The long-lived locks are acquired once
+// for all subtests.
 func TestFleetFiveNodes(t *testing.T) {
 	f := startFleetCluster(t, 5)
 	f.fill(t, bench.FleetConfig())
@@ -107,7 +111,7 @@ func TestFleetFiveNodes(t *testing.T) {
 	t.Run("NodeRestart", func(t *testing.T) {
 		f.checkNoLoss(t, f.offerWithFault(t, "node-restart", rate, duration, func() {
 			victim, _ := f.Busiest()
-			f.checkExpiries(t) // the restart resets the victim's counter
+			f.checkExpiries(t) // check now, because the restart resets the victim's expiry counter
 			f.Kill(victim)
 			time.Sleep(2 * f.cfg.TTL)
 			f.Restart(victim)
@@ -125,7 +129,8 @@ func TestFleetFiveNodes(t *testing.T) {
 func TestFleetOverload(t *testing.T) {
 	f := startFleetCluster(t, 3)
 	cfg := bench.FleetConfig()
-	// With a short deadline and a high cap, the excess reaches the cluster instead of being dropped by the generator.
+	// With a short timeout and a high MaxPending, the excess load reaches the cluster instead of being
+	// dropped by the load generator.
 	cfg.Locks, cfg.Timeout, cfg.MaxPending = 60_000, 2*time.Second, 1<<17
 	f.fill(t, cfg)
 	sustainable := *fleetSustainableFlag
@@ -145,7 +150,7 @@ func TestFleetOverload(t *testing.T) {
 	figure(t, "%d pairs/s are sustainable; %.0f completed at three times that rate", sustainable, r.PerSecond)
 	for _, n := range f.nodes {
 		early, late := f.usage.peakRSS(n, start.Add(duration*2/3)), f.usage.peakRSS(n, start.Add(duration))
-		if late > early+early/10+32<<20 { // the margin covers the phase of the garbage collector
+		if late > early+early/10+32<<20 { // the margin allows for heap growth between GC cycles
 			t.Errorf("%s: peak RSS grew from %d to %d MiB in the last third", n.Name, early>>20, late>>20)
 		}
 	}

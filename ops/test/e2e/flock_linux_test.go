@@ -20,7 +20,9 @@ import (
 // synchronize with the test through other files.
 var shellScripts = map[string]string{
 	"await": `until [ -e "$1" ]; do sleep 0.02; done`,
-	// started waits for a guard parent to leave the process group, which it does just after starting the command.
+	// "started" creates the file "ready". If the command's parent is the guard process of `lock run`, it
+	// first waits for the guard to leave the command's process group, which happens just after the command
+	// starts.
 	"started": `while grep -q '^lock-run-guard' /proc/$1/cmdline && [ $(cut -d' ' -f5 /proc/$1/stat) != $1 ]; do
 		sleep 0.02; done; : >ready`,
 	"job":      `started $PPID; await go; echo finished >>out`,
@@ -29,7 +31,8 @@ var shellScripts = map[string]string{
 	"worker":   `trap ': >stopping; await go; echo cleaned >>out; exit' TERM; : >ready; while :; do sleep 0.02; done`,
 	"stubborn": `trap '' TERM; echo $$ >pid; : >ready; exec sleep 600`,
 	"check":    `if kill -0 $(cat pid); then echo running; else echo stopped; fi >>out`,
-	// counter blocks in a builtin, so that its trap runs at once and a duplicate signal is not coalesced.
+	// "counter" records each signal that it receives. It blocks in a shell builtin, so that its trap runs at
+	// once and a duplicate signal is not coalesced.
 	"counter": `trap "echo $1 >>out; : >caught" $1; started $PPID & (trap '' $1; : >armed; await go; sleep 0.2) &
 		until wait; do :; done; : >counted`,
 }
@@ -62,10 +65,12 @@ func startShell(t *testing.T, tool string) *shell {
 	s.check(err)
 	defer tty.Close()
 
-	// env resets the signals that a test run under nohup or in the background would pass on as ignored.
+	// Under nohup or in the background, the test inherits ignored signals. env(1) restores their default
+	// actions.
 	cmd := exec.Command("env", "--default-signal", "bash", "--norc", "--noediting", "-i")
 	cmd.Env = []string{"PATH=" + s.dir + ":/usr/bin:/bin", "TMPDIR=" + s.dir, "HISTFILE=", "PS1=$ "}
-	// "@prompt" keeps a scenario from typing the next command while the job could still read it.
+	// bash creates the file "prompt" when it regains the terminal. A scenario waits for that with "@prompt",
+	// so that the previous job cannot read the next command.
 	cmd.Env = append(cmd.Env, "PROMPT_COMMAND=[ -e ready ] && : >prompt")
 	if tool == "flock" {
 		cmd.Env = append(cmd.Env, "L=flock lock", "TRY=flock -n lock true")
@@ -137,7 +142,8 @@ func (s *shell) run(c shellScenario) {
 				return err
 			})
 		default:
-			// A reader that has been signalled but not yet scheduled can still consume one byte.
+			// Start with an expendable space: a job that has been signalled but not yet scheduled can still
+			// consume one byte of input.
 			_, err = s.pty.WriteString(" " + step + "\n")
 		}
 		s.check(err)
@@ -211,7 +217,7 @@ func TestLockRunMatchesFlock(t *testing.T) {
 	}
 }
 
-// TestLockRunStopsAllWork covers behaviour that flock(1) lacks: forwarded signals and leases.
+// TestLockRunStopsAllWork tests behaviour that flock(1) lacks: forwarded signals and leases.
 func TestLockRunStopsAllWork(t *testing.T) {
 	parallelUnlessLong(t)
 	const (

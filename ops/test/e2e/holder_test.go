@@ -107,7 +107,7 @@ func TestFrozenHolder(t *testing.T) {
 	}
 	figure(t, "%d of %d grants of a holder frozen for %d ms (TTL %v) reported their loss at once",
 		e.Lost, len(names), e.AfterMS, ttl)
-	// The server must treat the first holder's token as stale.
+	// The server must treat the first holder's fencing token as stale.
 	code, o := call(t, c.HTTP, "CheckToken", object{"name": names[0], "token": tokens[names[0]]})
 	if code != http.StatusOK || o["current"] != false {
 		t.Errorf("CheckToken of the frozen holder's token: %d %v", code, o)

@@ -103,7 +103,8 @@ func limitCPU(t *testing.T, p *cluster.Process, share float64) {
 func TestHotLockIsIsolated(t *testing.T) {
 	c := cluster.Start(t, 3)
 	var others latencies
-	// About 100 pairs/s, far below the capacity of the machine that the nodes and clients share.
+	// About 100 acquire+release pairs per second, far below the capacity of the machine that the nodes and
+	// clients share.
 	l := startLoad(t, loadSpec{clients: 50, ttl: 10 * time.Second, think: 500 * time.Millisecond, names: 20,
 		timeout: 30 * time.Second,
 		observe: func(_ string, acquire, _ time.Duration) { others.add(acquire) }}, c.Endpoints()...)

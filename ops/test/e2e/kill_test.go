@@ -115,7 +115,7 @@ func killUnderLoad(t *testing.T, c *cluster.Cluster, rounds int, victims func() 
 	p50, worst := quantile(all, 0.5), quantile(all, 1)
 	figure(t, "kill to first grant per affected shard: p50 %v, worst %v of %d in %d kills; %d pairs meanwhile",
 		p50.Round(time.Millisecond), worst.Round(time.Millisecond), len(all), rounds, l.pairs.Load())
-	if 4*len(all) < len(names)*rounds { // a quarter of the shards per kill
+	if 4*len(all) < len(names)*rounds { // on average, a kill must hit the leaders of a quarter of the shards
 		t.Errorf("%d kills hit only %d leaders", rounds, len(all))
 	}
 	if *long && (p50 > maxFailoverP50 || worst > maxFailover) {
@@ -138,7 +138,7 @@ func failoverTimes(
 	return times
 }
 
-// untilGranted acquires and releases name, and returns the time from since to the grant.
+// untilGranted acquires and releases a lock, and returns the time from the given instant to the grant.
 func untilGranted(l *load, c *mortise.Client, name string, since time.Time) time.Duration {
 	ctx, cancel := context.WithTimeout(context.Background(), 20*time.Second)
 	defer cancel()

@@ -12,8 +12,8 @@ import (
 	mortise "github.com/mortise-lock/mortise/sdk"
 )
 
-// checkFIFO has the clients hold name in rotation until ctx ends. Each requeues after its release, and each
-// grant must go to the longest waiter.
+// checkFIFO has the clients take turns holding one lock until ctx ends. Each requeues after its release, and
+// each grant must go to the longest waiter.
 func (l *load) checkFIFO(ctx context.Context, name string, clients []*mortise.Client, hold, timeout time.Duration) {
 	type turn struct {
 		of  int
@@ -82,7 +82,8 @@ func (l *load) acquireMany(n int, name func(i int) string) []*mortise.Grant {
 	return held
 }
 
-// each calls do for 0 to n-1, with one goroutine per client. Any error fails the test.
+// each calls the given function for the indexes 0 to n-1, with one goroutine per client. Any error fails the
+// test.
 func (l *load) each(n int, do func(ctx context.Context, i int) error) {
 	l.t.Helper()
 	ctx, cancel := context.WithTimeout(l.t.Context(), 5*time.Minute)

@@ -95,7 +95,8 @@ func pause(ctx context.Context, d time.Duration) {
 	}
 }
 
-// pair acquires and releases name once and returns both latencies. Cancellation of stop is not a failure.
+// pair acquires and releases a lock once and returns both latencies. Cancellation of the context is not a
+// failure.
 func (l *load) pair(
 	stop context.Context, c *mortise.Client, owner, name string, timeout time.Duration,
 ) (acquire, release time.Duration, ok bool) {

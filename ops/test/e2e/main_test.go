@@ -30,7 +30,7 @@ func parallelUnlessLong(t *testing.T) {
 	}
 }
 
-// pick returns short, or its long form under -long.
+// pick returns its first argument by default, and its second under -long.
 func pick[T any](short, longForm T) T {
 	if *long {
 		return longForm

@@ -21,8 +21,8 @@ type queue struct {
 	won  []chan *mortise.Grant // receives each waiter's grant, in queue order
 }
 
-// TestMigrationsKeepHoldsAndQueues splits a shard, isolates a lock and merges shards through the CLI, and
-// kills the source's leader during a second split. Holds, tokens and queue order must be preserved, later
+// TestMigrationsKeepHoldsAndQueues splits a shard, isolates a lock and merges shards through the CLI, and kills
+// the source's leader during a second split. Holds, fencing tokens and queue order must be preserved, later
 // grants must have higher tokens, and a background load must see no error.
 func TestMigrationsKeepHoldsAndQueues(t *testing.T) {
 	parallelUnlessLong(t)

@@ -28,9 +28,9 @@ type mover struct {
 	*cluster.Cluster
 	api    placementv1.PlacementServiceClient
 	mu     sync.Mutex
-	names  [2]string        // the lock of each probe
+	names  [2]string        // locks that two background clients (probes) acquire in a loop
 	worst  [2]time.Duration // each probe's longest call since the change began
-	pairs  [2]int           // pairs completed by each probe
+	pairs  [2]int           // acquire+release pairs completed by each probe
 	pauses map[string][]time.Duration
 }
 
@@ -49,7 +49,7 @@ func (m *mover) probe(ctx context.Context, l *load, i int) {
 	}
 }
 
-// awaitProbes waits until every probe has completed the pair that it has in flight.
+// awaitProbes waits until every probe has completed its current acquire and release.
 func (m *mover) awaitProbes() {
 	m.T.Helper()
 	m.mu.Lock()
@@ -75,8 +75,8 @@ func (m *mover) retarget(names []string) {
 	m.awaitProbes()
 }
 
-// change starts a placement change and waits until the map shows it finished. It records the longest call of
-// each affected probe under kind.
+// change starts a placement change and waits until the map shows it finished. It appends the longest call of
+// each affected probe to m.pauses[kind].
 func (m *mover) change(kind string, do func(context.Context) error, finished func(*placementv1.Map) bool) {
 	m.T.Helper()
 	before := m.newestMap()

@@ -69,7 +69,7 @@ func TestReadme(t *testing.T) {
 	)
 	script := "set -euo pipefail\n"
 	var curls []block       // for each shell block, the expected JSON block, if any
-	about := map[int]bool{} // shell blocks that use the lock whose tokens are compared
+	about := map[int]bool{} // shell blocks that use the lock whose fencing tokens are compared
 	for i, b := range blocks {
 		if b.kind != "sh" {
 			continue
@@ -115,7 +115,7 @@ func TestReadme(t *testing.T) {
 			tokens = append(tokens, uint64(n))
 		}
 	}
-	// Acquire the same lock again to check that its token increases.
+	// Acquire the same lock again to check that its fencing token increases.
 	_, o := call(t, dev.http, "Acquire", object{
 		"session_id": dev.session(t, "again"), "name": "invoice/INV-55102", "wait_ms": 2000,
 	})

@@ -11,8 +11,8 @@ import (
 	mortise "github.com/mortise-lock/mortise/sdk"
 )
 
-// TestRecoverFromQuorumLoss kills two of three nodes and recovers all shards, including the meta shard, from
-// the third. Holds and waits must survive, and new tokens must exceed all old ones. The two nodes then
+// TestRecoverFromQuorumLoss kills two of three nodes and recovers all shards, including the meta shard, from the
+// third. Holds and waits must survive, and new fencing tokens must exceed all old ones. The two nodes then
 // restart together. Although they form a quorum of the old Raft groups, they must not serve stale state.
 func TestRecoverFromQuorumLoss(t *testing.T) {
 	parallelUnlessLong(t)
@@ -62,7 +62,7 @@ func TestRecoverFromQuorumLoss(t *testing.T) {
 		!strings.Contains(errs, "nothing was changed") {
 		t.Fatalf("with another cluster's id: exit status %d: %s", status, errs)
 	}
-	// rejected until the shards have been leaderless for 5 s
+	// Retry, because recovery is rejected until the shards have been leaderless for 5 s.
 	cluster.Eventually(t, 30*time.Second, "mortise recover", func() error {
 		out, errs, status := recover("--unsafe", "--yes", "--cluster", id[:8], "--reason", "test")
 		if status != 0 {

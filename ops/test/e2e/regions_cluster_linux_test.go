@@ -22,7 +22,8 @@ const roundTrip = 80 * time.Millisecond
 type regions struct {
 	*cluster.Cluster
 	net *wan.Network
-	// home are the nodes of "eu", which initially owns all lock names; far are those of "us".
+	// The nodes of the home region "eu", which initially owns all lock names, and those of the far region
+	// "us".
 	home, far []*cluster.Server
 }
 
@@ -163,7 +164,7 @@ type regionLoad struct {
 	took      latencies
 }
 
-// startLocalLoads starts a regionLoad in each region. The prefix "us/" must already be pinned to "us".
+// loads starts a regionLoad in each region. The prefix "us/" must already be pinned to "us".
 func (w *regions) loads(clients int, ttl time.Duration) []*regionLoad {
 	w.T.Helper()
 	out := []*regionLoad{

@@ -27,8 +27,8 @@ type caller struct {
 	took  []time.Duration // acquire latencies
 }
 
-// measure runs n pairs for each caller. It interleaves the callers in random order so that machine noise
-// affects them equally.
+// measure runs n acquire+release pairs for each caller. It interleaves the callers in random order so that
+// machine noise affects them equally.
 func measure(t *testing.T, n int, callers ...*caller) {
 	t.Helper()
 	for _, c := range callers {

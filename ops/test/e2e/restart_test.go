@@ -19,8 +19,8 @@ type queued struct {
 	waiters [2]chan *mortise.Grant
 }
 
-// TestEverythingKilledAndRestarted kills and restarts all nodes under load. Every acknowledged hold, token
-// and queue position must survive, and no lock may be granted twice.
+// TestEverythingKilledAndRestarted kills and restarts all nodes under load. Every acknowledged hold, fencing
+// token and queue position must survive, and no lock may be granted twice.
 func TestEverythingKilledAndRestarted(t *testing.T) {
 	c := cluster.Start(t, 3)
 	const ttl = 30 * time.Second

@@ -23,7 +23,7 @@ func openHTTP(t *testing.T, addr, client string, ttl time.Duration) string {
 	return o.text(t, "session_id")
 }
 
-// grantHTTP takes a free lock over HTTP and returns its token.
+// grantHTTP takes a free lock over HTTP and returns its fencing token.
 func grantHTTP(t *testing.T, addr string, fields object) uint64 {
 	t.Helper()
 	code, o := call(t, addr, "Acquire", fields)

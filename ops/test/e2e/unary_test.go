@@ -13,7 +13,8 @@ import (
 	"github.com/mortise-lock/mortise/ops/test/cluster"
 )
 
-// Callers half-close their socket at about the time of the grant. Exactly those that read a grant hold their lock.
+// TestHalfClosedAcquiresLeaveNoHolds has callers half-close their sockets at about the time of the grant. A
+// lock must be held afterwards if and only if its caller received the grant.
 func TestHalfClosedAcquiresLeaveNoHolds(t *testing.T) {
 	dev := shared.use(t)
 	s := openHTTP(t, dev.http, "half-closer", 10*time.Minute)

@@ -19,15 +19,15 @@ const (
 	// Invoke starts an operation. Fields: Op, Call, Session, Name; Mode, Permits, Limit and WaitFor for an
 	// acquire; Token for a release; Of for a cancel.
 	Invoke Kind = iota + 1
-	// Return ends an operation. Fields: Op, Call, Outcome, Name; Token and Seq for a grant; Holders and
-	// Waiters for a describe.
+	// Return ends an operation. Fields: Op, Call, Outcome, Name; Token and Seq for a grant; Holders and Waiters
+	// for a Describe call.
 	Return
 	// BeliefBegins marks when the client starts to act as the lock's holder. Fields: Call (of the acquire),
 	// Session, Name, Mode, Permits, Limit, Token.
 	BeliefBegins
-	// BeliefEnds marks the first time at which Grant.Err would return an error. For a paused client, that is
-	// when its clock passed the lease deadline, or when it resumed and received the notification. Fields:
-	// Call, Name, Token.
+	// BeliefEnds marks when the client stops acting as holder: the first time at which Grant.Err would return
+	// an error. For a paused client, that is when its clock passed the lease deadline, or when it resumed and
+	// was notified of the loss. Fields: Call, Name, Token.
 	BeliefEnds
 	// Paused and Resumed delimit a pause of a client's process.
 	Paused
@@ -38,8 +38,8 @@ const (
 	SessionOpened
 	// SessionOver means that the client knows its session has ended. Fields: Session.
 	SessionOver
-	// Write is a write to the fenced store. Fields: Name, Token, Accepted, and Unchecked if fencing was
-	// disabled.
+	// Write is a write to the fenced store, a test resource that rejects stale fencing tokens. Fields: Name,
+	// Token, Accepted, and Unchecked if fencing was disabled.
 	Write
 	// Applied records a replica's state hash after a log entry. Fields: Node, Shard, Index, Hash.
 	Applied
@@ -68,9 +68,10 @@ const (
 	Cancel
 	Describe
 	CloseSession
-	// ForceRelease is an admin's release of the hold Token of Name, or of all its holds if Token is 0. Its
-	// Return lists the released Holders. Revoke does the same for a whole Session.
+	// ForceRelease is an admin's release of a hold on the lock Event.Name. Event.Token selects the hold by
+	// fencing token; 0 selects all holds. The Return event lists the released holds in Event.Holders.
 	ForceRelease
+	// Revoke is an admin's termination of Event.Session, which releases all of its holds.
 	Revoke
 )
 
@@ -104,7 +105,7 @@ const (
 	Lost
 )
 
-// Holder is one holder in the result of a describe or forced release.
+// Holder is one holder in the result of a Describe call or forced release.
 type Holder struct {
 	Session string // empty if unknown
 	Client  string
@@ -123,7 +124,7 @@ type Event struct {
 	Op      Op
 	Call    uint64 // joins the events of one operation; never reused in a run
 	Outcome Outcome
-	// Of is, for a Cancel, the Call of the cancelled acquire.
+	// Of is set only for a Cancel. It is the call ID of the acquire being cancelled.
 	Of uint64
 	// Seq is the acquire's sequence number in its stream session, in Waiting and Return events; 0 if unknown.
 	// It changes when the SDK resubmits the acquire, which forfeits its queue position. A non-zero Seq also

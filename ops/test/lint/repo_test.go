@@ -167,7 +167,7 @@ func walk(f func(path string, d fs.DirEntry) error) error {
 	})
 }
 
-// uses calls each for every qualified identifier in the file, formatted as "import/path.Name".
+// uses invokes the callback for every qualified identifier in the file, formatted as "import/path.Name".
 func (f goFile) uses(each func(name string, pos token.Pos)) {
 	imports := map[string]string{}
 	for _, im := range f.ast.Imports {

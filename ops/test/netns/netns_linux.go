@@ -36,7 +36,8 @@ func New(label string) (Namespace, error) {
 	return ns, ns.IP("link set lo up")
 }
 
-// Connect creates a veth pair between the device eth0 in ns and the device port in peer, and brings both up.
+// Connect creates a veth pair and brings it up. Its end in ns is named eth0, and its end in the peer
+// namespace has the given port name.
 func (ns Namespace) Connect(peer Namespace, port string) error {
 	return errors.Join(
 		peer.IP(fmt.Sprintf("link add %s type veth peer name eth0 netns %s", port, ns), "link set "+port+" up"),
@@ -48,7 +49,8 @@ func (ns Namespace) Delete() error {
 	if ns == "" {
 		return nil
 	}
-	// The kernel destroys namespaces asynchronously. Deleting the pair, if any, frees the port's name at once.
+	// The kernel destroys namespaces asynchronously. Delete the veth pair first, if there is one, so that the
+	// name of its other end can be reused at once.
 	_ = ns.IP("link del eth0")
 	err := Namespace("").IP("netns del " + string(ns))
 	if _, statErr := os.Stat(filepath.Join(dir, string(ns))); statErr != nil {
@@ -91,7 +93,8 @@ func (ns Namespace) IP(commands ...string) error {
 func (ns Namespace) Do(f func() error) error {
 	done := make(chan error)
 	go func() {
-		// The thread stays locked, so it exits with this goroutine and runs no other.
+		// Never unlock the thread: it then exits with this goroutine, and no other goroutine runs in the
+		// namespace.
 		runtime.LockOSThread()
 		file, err := os.Open(filepath.Join(dir, string(ns)))
 		if err == nil {

@@ -29,20 +29,22 @@ type Config struct {
 	Nodes  map[string]int
 	Shards int // per region
 	Seed   uint64
-	// Load returns the commands/s on the names that a shard initially owned, given their current leader and
-	// the start of its term. Half are acquires, uniform over the hash range. Nil means no load.
+	// Load returns the commands/s on the lock names that the given shard initially owned. It also receives
+	// the node that now leads the shard owning those names, and the time at which that node became leader.
+	// Half of the commands are acquires, uniform over the hash range. Nil means no load.
 	Load func(shard uint32, now time.Duration, leader uint64, since time.Duration) float64
 	// Shares maps prefixes, which must not nest, to their fraction of all names and load. It may be nil.
 	Shares map[string]float64
 	// HotLocks returns the contended locks, whose load is added to Load. It may be nil.
 	HotLocks func(now time.Duration) []HotLock
-	// Plan overrides planner.Make if set.
+	// Plan, if set, replaces planner.Make as the scheduling policy.
 	Plan func(planner.ClusterState) planner.Plan
-	// ResponseLossPercent is the percentage of responses that are dropped.
+	// ResponseLossPercent is the percentage of responses to the placement driver's requests that are dropped.
 	ResponseLossPercent int
 }
 
-// HotLock is a contended lock with Acquires per second, all of which queue.
+// HotLock is a contended lock. It receives the given number of acquires per second, all of which have to
+// wait.
 type HotLock struct {
 	Name     string
 	Acquires float64
@@ -50,17 +52,17 @@ type HotLock struct {
 
 // Cluster is a simulated cluster. Create it with New, then alternate Run with faults and admin commands.
 type Cluster struct {
-	cfg     Config
-	now     time.Duration
-	random  uint64
-	machine *placement.Machine
-	nodes   map[uint64]*node
-	// groups holds every group ever created, by ID. initialNames holds the selectors of the initial ones.
-	groups       []*group
-	initialNames [][]shard.Selector
+	cfg          Config
+	now          time.Duration
+	random       uint64
+	machine      *placement.Machine
+	nodes        map[uint64]*node
+	groups       []*group           // every Raft group ever created, by shard ID
+	initialNames [][]shard.Selector // the names that each shard owned at bootstrap, by shard ID
 	driver       *driver
 	due          []event
-	// checkElections is set when a node or membership has changed or a group has no leader.
+	// checkElections makes the next tick look for groups that need a new leader. It is set when a node starts
+	// or stops, when a group's members change, and while a group has no leader.
 	checkElections bool
 	Result         Result
 	// Events are the executor's events with timestamps.
@@ -110,9 +112,8 @@ func New(cfg Config) (*Cluster, error) {
 	}
 	for _, s := range m.Shards {
 		g := &group{
-			id: s.Id, term: 1, leader: placement.PreferredLeader(s), names: names{
-				owns: placement.Selectors(s), parts: []part{{s.Id, 1}},
-			},
+			id: s.Id, term: 1, leader: placement.PreferredLeader(s),
+			ownership: ownership{owns: placement.Selectors(s), parts: []part{{s.Id, 1}}},
 		}
 		for _, r := range s.Replicas {
 			g.members = append(g.members, &member{replica: r.Id, node: r.Node, voter: true})
@@ -176,7 +177,7 @@ func (c *Cluster) Join(region, zone string) error {
 	return c.Apply(placement.AddNode{Nonce: n.ID, Name: n.Name, Address: n.Address, Region: region, Zone: zone})
 }
 
-// Kill stops nodes immediately. They keep their state for Start.
+// Kill stops nodes immediately. They keep their state, and [Cluster.Start] restarts them.
 func (c *Cluster) Kill(ids ...uint64) {
 	for _, id := range ids {
 		c.nodes[id].up = false
@@ -220,7 +221,7 @@ func (c *Cluster) Run(d time.Duration) {
 	}
 }
 
-// later schedules do to run after d.
+// later schedules a callback to run after d.
 func (c *Cluster) later(d time.Duration, do func()) {
 	c.due = append(c.due, event{c.now + d, do})
 }

@@ -3,7 +3,7 @@
 // nodes in seconds; ops/test/sim verifies the safety of Raft groups and locks. A seed determines each run.
 //
 // A model group has only members, a leader and learner progress, and handles SetMembers and DriveMigration
-// like a real leader. Nodes report once a second. The driver restarts with each term of the meta shard.
+// like a real leader. Nodes report once a second. The placement driver restarts with each term of the meta shard.
 //
 // Violations of these invariants are recorded in Result.Violations:
 //

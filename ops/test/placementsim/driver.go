@@ -48,14 +48,14 @@ func (c *Cluster) drive(second bool) {
 	}
 }
 
-// execute performs an effect and responds, unless the response is dropped. Requests to shards take effect
-// even if the driver has since been deposed.
+// execute performs a map proposal or shard request for the executor and delivers the response, unless that is
+// dropped. Requests to shards are applied even if the placement driver has since been deposed.
 func (c *Cluster) execute(d *driver, e executor.Effect) {
 	a := executor.Response{}
 	switch {
 	case e.Propose != nil:
 		if c.driver != d {
-			return // a deposed driver cannot propose
+			return // a deposed placement driver cannot propose
 		}
 		if err := c.Apply(e.Propose); err != nil {
 			a.Err = err.Error()
@@ -104,7 +104,7 @@ func (c *Cluster) report(t *load.Tracker) {
 		listed := placement.ShardByID(c.Map(), g.id).Replicas
 		r.PendingConfChange = g.changing || len(g.members) != len(listed)
 		for _, m := range g.members {
-			if m.voter && (!c.up(m.node) || m.ready > c.now) && !g.hideIneligible {
+			if m.voter && (!c.up(m.node) || m.caughtUpAt > c.now) && !g.hideIneligible {
 				r.Ineligible = append(r.Ineligible, m.node)
 			}
 			r.PendingConfChange = r.PendingConfChange || !m.voter

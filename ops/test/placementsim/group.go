@@ -23,15 +23,15 @@ type group struct {
 	hideIneligible bool
 	// removed is set once the shard has been removed from the map.
 	removed bool
-	work
-	names
+	loadCounters
+	ownership
 }
 
 type member struct {
 	replica, node uint64
 	voter         bool
-	// ready is the time at which the replica has caught up.
-	ready time.Duration
+	// caughtUpAt is the time from which the replica has the leader's whole log.
+	caughtUpAt time.Duration
 }
 
 func (g *group) voters() (n int) {
@@ -85,7 +85,7 @@ func (c *Cluster) elect() {
 		}
 		var able []uint64
 		for _, m := range g.members {
-			if m.voter && c.up(m.node) && m.ready <= c.now {
+			if m.voter && c.up(m.node) && m.caughtUpAt <= c.now {
 				able = append(able, m.node)
 			}
 		}
@@ -109,8 +109,8 @@ func (c *Cluster) setMembers(q *executor.SetMembers) executor.Response {
 	a := &executor.Group{Leader: g.leader}
 	for _, m := range g.members {
 		lag := uint64(0)
-		if m.ready > c.now {
-			lag = uint64(min(m.ready-c.now, time.Hour) / time.Millisecond)
+		if m.caughtUpAt > c.now {
+			lag = uint64(min(m.caughtUpAt-c.now, time.Hour) / time.Millisecond)
 		}
 		a.Members = append(a.Members, executor.Member{
 			Replica: m.replica, Node: m.node, Voter: m.voter, Replicating: lag == 0 && c.up(m.node),
@@ -132,15 +132,15 @@ func (c *Cluster) setMembers(q *executor.SetMembers) executor.Response {
 		case i < 0 && m.voter:
 			a.Rejected = fmt.Sprintf("replica %d must be a learner first", r.Id)
 		case i < 0:
-			m.ready = c.now + catchUpDelay
+			m.caughtUpAt = c.now + catchUpDelay
 			if !c.up(m.node) || c.nodes[m.node].slow {
-				m.ready = 1 << 62
+				m.caughtUpAt = 1 << 62
 			}
 		default:
-			m.ready = g.members[i].ready
+			m.caughtUpAt = g.members[i].caughtUpAt
 			if m.voter && !g.members[i].voter {
 				promoted++
-				if m.ready > c.now || !c.up(m.node) {
+				if m.caughtUpAt > c.now || !c.up(m.node) {
 					a.Rejected = fmt.Sprintf("replica %d has not caught up", r.Id)
 				}
 			} else if m.voter {
@@ -191,7 +191,7 @@ func (c *Cluster) transfer(q *executor.Transfer) string {
 	if g.leader != q.Node {
 		return "not the leader"
 	}
-	i := slices.IndexFunc(g.members, func(m *member) bool { return m.node == q.To && m.voter && m.ready <= c.now })
+	i := slices.IndexFunc(g.members, func(m *member) bool { return m.node == q.To && m.voter && m.caughtUpAt <= c.now })
 	if i < 0 || !c.up(q.To) {
 		return "the transferee is not eligible"
 	}

@@ -9,15 +9,13 @@ import (
 	"github.com/mortise-lock/mortise/shard"
 )
 
-// work holds a group's load counters.
-type work struct {
-	// rate is the current commands/s. count, acquires and waits are cumulative.
-	rate, count, acquires, waits float64
-	histogram                    [load.Buckets]float64
-	// hotLocks counts the last minute's acquires on contended locks, or is nil. minute is a ring of per-second
-	// acquire totals.
-	hotLocks *sketch.Window
-	minute   [60]float64
+// loadCounters holds the simulated load of a group.
+type loadCounters struct {
+	rate                      float64 // current commands/s
+	commands, acquires, waits float64 // cumulative
+	histogram                 [load.Buckets]float64
+	hotLocks                  *sketch.Window // the last minute's acquires per contended lock; may be nil
+	minute                    [60]float64    // ring buffer of the acquires in each second of the last minute
 }
 
 // generateLoad adds one second of load to each group that has a leader.
@@ -32,10 +30,10 @@ func (c *Cluster) generateLoad() {
 			continue
 		}
 		for _, p := range g.parts {
-			g.rate += p.share * c.cfg.Load(p.of, c.now, g.leader, g.since)
+			g.rate += p.share * c.cfg.Load(p.initialShard, c.now, g.leader, g.since)
 		}
 		if g.rate > 0 {
-			g.acquire(g.rate/2, c.now)
+			g.countAcquires(g.rate/2, c.now)
 			for i := range g.histogram {
 				g.histogram[i] += g.rate / 2 / load.Buckets
 			}
@@ -43,12 +41,12 @@ func (c *Cluster) generateLoad() {
 		for _, f := range hotLocks {
 			g.addHotLockLoad(f, c.now)
 		}
-		g.count += g.rate
+		g.commands += g.rate
 	}
 }
 
-// acquire counts a second's acquires.
-func (g *group) acquire(n float64, now time.Duration) {
+// countAcquires adds n acquires to the total and to the current second.
+func (g *group) countAcquires(n float64, now time.Duration) {
 	g.acquires += n
 	g.minute[int(now/time.Second)%len(g.minute)] += n
 }
@@ -66,7 +64,7 @@ func (g *group) addHotLockLoad(f HotLock, now time.Duration) {
 		g.hotLocks = sketch.NewWindow(time.Minute, 8, now)
 	}
 	g.hotLocks.Add(now, f.Name, uint64(f.Acquires))
-	g.acquire(f.Acquires, now)
+	g.countAcquires(f.Acquires, now)
 	g.histogram[load.BucketOf(first, last, shard.HashName(f.Name))] += f.Acquires
 	g.rate, g.waits = g.rate+2*f.Acquires, g.waits+f.Acquires
 }
@@ -74,7 +72,7 @@ func (g *group) addHotLockLoad(f HotLock, now time.Duration) {
 // fillReport copies the group's counters into r.
 func (g *group) fillReport(r *load.ShardReport, now time.Duration) {
 	r.CompletedBelow = g.completedBelow
-	r.Counters = load.Counters{Commands: uint64(g.count), Acquires: uint64(g.acquires), Waits: uint64(g.waits)}
+	r.Counters = load.Counters{Commands: uint64(g.commands), Acquires: uint64(g.acquires), Waits: uint64(g.waits)}
 	if g.acquires == 0 {
 		return
 	}

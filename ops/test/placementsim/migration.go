@@ -11,40 +11,40 @@ import (
 	"github.com/mortise-lock/mortise/shard"
 )
 
-// A source migrates one span per spanDuration, and suspends the migration if it is not polled for
-// driveTimeout.
+// A source shard migrates one span per spanDuration. It suspends the migration if it receives no
+// DriveMigration request for driveTimeout.
 const (
 	spanDuration     = 2 * Tick
 	driveTimeout     = 5 * time.Second
 	spansPerSelector = 4
 )
 
-// names holds a group's selectors and the state of its outgoing migration.
-type names struct {
+// ownership holds a group's lock names and the state of its outgoing migration.
+type ownership struct {
 	owns []shard.Selector
 	// parts holds the fraction of each initial shard's names that the group owns.
-	parts []part
-	// migration is the ID of the current migration and sealed that of the last completed one. left holds the
-	// remaining spans.
-	migration, sealed uint64
-	left              []shard.Selector
-	to                uint32
-	lastPoll, next    time.Duration
-	moved             uint64
+	parts         []part
+	migration     uint64           // ID of the current migration
+	lastCompleted uint64           // ID of the last completed migration
+	pendingSpans  []shard.Selector // spans that have yet to migrate
+	dest          uint32           // destination shard
+	lastPoll      time.Duration    // time of the last DriveMigration request
+	nextSpanAt    time.Duration    // earliest time at which the next span migrates
+	moved         uint64           // number of spans migrated so far
 	// completedBelow is one more than the ID of the last applied assignment.
 	completedBelow uint64
 }
 
 type part struct {
-	of    uint32
-	share float64
+	initialShard uint32
+	share        float64
 }
 
 // assign applies pending assignments in the groups that have a leader.
 func (c *Cluster) assign() {
 	for _, s := range c.Map().Shards {
 		if g := c.groups[s.Id]; s.Assignment != nil && g.leader != 0 && g.completedBelow <= s.Assignment.Id {
-			g.owns, g.migration, g.left, g.completedBelow = placement.Selectors(s), 0, nil, s.Assignment.Id+1
+			g.owns, g.migration, g.pendingSpans, g.completedBelow = placement.Selectors(s), 0, nil, s.Assignment.Id+1
 			c.measureParts(g)
 		}
 	}
@@ -58,18 +58,18 @@ func (c *Cluster) driveMigration(q *executor.DriveMigration) executor.Response {
 		return executor.Response{Err: "not the leader", Leader: g.leader}
 	}
 	all := placement.DecodeSelectors(h.Names)
-	if h.Id > g.sealed {
+	if h.Id > g.lastCompleted {
 		if g.migration != h.Id {
-			g.migration, g.to, g.moved, g.left = h.Id, h.ToShard, 0, nil
+			g.migration, g.dest, g.moved, g.pendingSpans = h.Id, h.ToShard, 0, nil
 			for _, s := range all {
-				g.left = append(g.left, cut(s)...)
+				g.pendingSpans = append(g.pendingSpans, splitIntoSpans(s)...)
 			}
 		}
 		if g.lastPoll = c.now; h.CancelReason != "" {
-			g.left = nil
+			g.pendingSpans = nil
 		}
-		if len(g.left) == 0 {
-			g.sealed = h.Id
+		if len(g.pendingSpans) == 0 {
+			g.lastCompleted = h.Id
 		}
 	}
 	gone := all
@@ -78,14 +78,14 @@ func (c *Cluster) driveMigration(q *executor.DriveMigration) executor.Response {
 	}
 	return executor.Response{
 		Moved: &executor.MigrationStatus{
-			Leader: g.leader, Names: placement.EncodeSelectors(gone), Completed: h.Id <= g.sealed, Moved: g.moved,
-			Found: g.moved + uint64(len(g.left)),
+			Leader: g.leader, Names: placement.EncodeSelectors(gone), Completed: h.Id <= g.lastCompleted,
+			Moved: g.moved, Found: g.moved + uint64(len(g.pendingSpans)),
 		},
 	}
 }
 
-// cut divides a selector into spans.
-func cut(s shard.Selector) (out []shard.Selector) {
+// splitIntoSpans divides a selector into spans.
+func splitIntoSpans(s shard.Selector) (out []shard.Selector) {
 	for step := (s.HashLast - s.HashFirst) / spansPerSelector; len(out) < spansPerSelector-1 && step > 0; {
 		o := s
 		o.HashLast = s.HashFirst + step - 1
@@ -99,18 +99,18 @@ func cut(s shard.Selector) (out []shard.Selector) {
 func (c *Cluster) migrateSpans() {
 	for _, h := range c.Map().Migrations {
 		g := c.groups[h.FromShard]
-		if g.migration != h.Id || len(g.left) == 0 || g.leader == 0 || c.now-g.lastPoll >= driveTimeout ||
-			c.now < g.next || c.groups[g.to].leader == 0 {
+		if g.migration != h.Id || len(g.pendingSpans) == 0 || g.leader == 0 || c.now-g.lastPoll >= driveTimeout ||
+			c.now < g.nextSpanAt || c.groups[g.dest].leader == 0 {
 			continue
 		}
-		to := c.groups[g.to]
-		if has, wants := to.voters(),
-			min(3, g.voters(), placement.SpreadOf(c.Map(), c.nodes[to.leader].Region, false).Replicas); has < wants {
+		to := c.groups[g.dest]
+		target := placement.SpreadOf(c.Map(), c.nodes[to.leader].Region, false).Replicas
+		if has := to.voters(); has < min(3, g.voters(), target) {
 			c.violation("S4: shard %d has %d voters and gets names of shard %d, which has %d",
 				to.id, has, g.id, g.voters())
 		}
-		s := g.left[0]
-		g.left, g.next, g.moved = g.left[1:], c.now+spanDuration, g.moved+1
+		s := g.pendingSpans[0]
+		g.pendingSpans, g.nextSpanAt, g.moved = g.pendingSpans[1:], c.now+spanDuration, g.moved+1
 		g.owns, to.owns = shard.Without(g.owns, s), shard.With(to.owns, s)
 		c.measureParts(g)
 		c.measureParts(to)
@@ -125,8 +125,8 @@ func (c *Cluster) measureParts(g *group) {
 		for _, b := range began {
 			size += float64(b.HashLast) - float64(b.HashFirst)
 			for _, s := range g.owns {
-				share += c.weight(s) * max(0,
-					float64(min(b.HashLast, s.HashLast))-float64(max(b.HashFirst, s.HashFirst)))
+				overlap := float64(min(b.HashLast, s.HashLast)) - float64(max(b.HashFirst, s.HashFirst))
+				share += c.weight(s) * max(0, overlap)
 			}
 		}
 		if share > 0 {
@@ -154,7 +154,8 @@ func (c *Cluster) weight(s shard.Selector) float64 {
 	return in
 }
 
-// checkNames verifies that each migration's destination owns the names that the map assigns to it (S3).
+// checkNames verifies that each migration's destination owns the names that the map assigns to it (invariant
+// S3 in the package comment).
 func (c *Cluster) checkNames() {
 	for _, h := range c.Map().Migrations {
 		for _, s := range placement.Selectors(placement.ShardByID(c.Map(), h.ToShard)) {

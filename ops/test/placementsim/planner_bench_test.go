@@ -37,7 +37,7 @@ func BenchmarkPass(b *testing.B) {
 	}
 	c.Run(2 * time.Minute)
 	pass("steady")
-	for i := range 100 { // each pin covers names in every shard of one region
+	for i := range 100 { // each pin matches names in every shard of one region
 		if err := c.Apply(placement.SetPin{Prefix: fmt.Sprintf("team-%d/", i),
 			Region: []string{"eu", "us"}[i%2]}); err != nil {
 			b.Fatal(err)

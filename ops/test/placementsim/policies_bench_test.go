@@ -11,8 +11,8 @@ import (
 	"github.com/mortise-lock/mortise/placement/planner"
 )
 
-// policies are the schedulers that BenchmarkPolicies compares. Every second, greedy transfers the busiest
-// node's busiest shard to its least loaded voter.
+// policies are the schedulers that BenchmarkPolicies compares. Once per second, the "greedy" policy transfers
+// the leadership of the busiest node's busiest shard to that shard's least loaded voter.
 var policies = []struct {
 	name string
 	plan func(planner.ClusterState) planner.Plan

@@ -12,19 +12,21 @@ import (
 // heaviest shard's load, whichever is higher.
 const maxImbalance = 1.25
 
-// baseLoad is the base load of every shard, in commands/s.
+// baseLoad is added to every shard's load when measuring balance, so that idle leaders count too. It is in
+// commands/s.
 const baseLoad = 10
 
 // Result holds the measurements of a run.
 type Result struct {
-	// Transfers counts completed leadership transfers; Moves and Migrations count started ones. LastChange is
-	// the time of the latest.
+	// Transfers counts completed leadership transfers. Moves and Migrations count started replica moves and
+	// migrations.
 	Transfers, Moves, Migrations int
-	LastChange                   time.Duration
-	// Worst is the peak ratio of the busiest node's load to its region's mean. sum accumulates that ratio
-	// each second.
-	Worst, sum float64
-	seconds    int
+	// LastChange is the time of the latest transfer, move or migration.
+	LastChange time.Duration
+	// Worst is the peak ratio of the busiest node's load to its region's mean.
+	Worst   float64
+	sum     float64 // of that ratio, sampled once per second
+	seconds int     // number of samples
 	// LastImbalance is the last moment at which a region was not balanced.
 	LastImbalance time.Duration
 	// LeaderlessSeconds counts shard-seconds without a leader.
@@ -50,9 +52,9 @@ func (c *Cluster) violation(format string, args ...any) {
 	c.Result.Violations = append(c.Result.Violations, fmt.Sprintf("%v ", c.now)+fmt.Sprintf(format, args...))
 }
 
-// share returns the highest ratio of a node's load to its region's mean, and whether all regions are
+// imbalance returns the highest ratio of a node's load to its region's mean, and whether all regions are
 // balanced.
-func (c *Cluster) share() (worst float64, balanced bool) {
+func (c *Cluster) imbalance() (worst float64, balanced bool) {
 	led, heaviest := make(map[uint64]float64), make(map[string]float64)
 	for _, g := range c.groups {
 		if g.leader != 0 {
@@ -82,7 +84,7 @@ func (c *Cluster) share() (worst float64, balanced bool) {
 
 func (c *Cluster) measure() {
 	r := &c.Result
-	share, balanced := c.share()
+	share, balanced := c.imbalance()
 	r.Worst, r.sum, r.seconds = max(r.Worst, share), r.sum+share, r.seconds+1
 	if !balanced {
 		r.LastImbalance = c.now

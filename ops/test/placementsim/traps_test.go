@@ -23,7 +23,7 @@ func start(t testing.TB, cfg Config) *Cluster {
 }
 
 // TestHotShardsDontBounce checks that hot shards and fluctuating load cause a bounded number of transfers and
-// migrations, both with and without splitting (T17).
+// migrations, both with and without splitting (T17 in docs/traps.md).
 func TestHotShardsDontBounce(t *testing.T) {
 	type rate = func(shard uint32, now time.Duration, leader uint64, since time.Duration) float64
 	const hot = 5000
@@ -35,7 +35,7 @@ func TestHotShardsDontBounce(t *testing.T) {
 	for _, s := range []struct {
 		name     string
 		rate     rate
-		from, to int // range of transfers in an hour with splitting disabled
+		from, to int // allowed range of leadership transfers in an hour with splitting disabled
 		// Limits with splitting enabled: total migrations, and transfers in the second hour.
 		migrations, later int
 	}{
@@ -53,7 +53,7 @@ func TestHotShardsDontBounce(t *testing.T) {
 		}, 0, 1, 14, 48},
 		{"load that appears a minute after a move",
 			func(s uint32, _ time.Duration, _ uint64, since time.Duration) float64 {
-				return 100 + hot*indicator(s == 1 || s == 2) // replaced below: it needs the time since the move
+				return 100 + hot*indicator(s == 1 || s == 2) // placeholder; the subtest overrides this function
 			}, 1, 1, 14, 0},
 		{"waves", func(s uint32, now time.Duration, _ uint64, _ time.Duration) float64 {
 			return 1000 + 300*math.Sin(now.Minutes()/3+float64(s))
@@ -105,8 +105,8 @@ func indicator(is bool) float64 {
 	return 0
 }
 
-// TestRulesAgree checks that rules do not undo each other's changes, that leadership transfers do not wait
-// for replica moves, and that stale operators are canceled (T18).
+// TestRulesAgree checks that rules do not undo each other's changes, that leadership transfers do not wait for
+// replica moves, and that stale operators are canceled (T18 in docs/traps.md).
 func TestRulesAgree(t *testing.T) {
 	c := start(t, Config{Nodes: map[string]int{"ap": 5, "eu": 5, "us": 5}, Shards: 20,
 		Load: func(s uint32, _ time.Duration, _ uint64, _ time.Duration) float64 {
@@ -172,7 +172,8 @@ func TestRulesAgree(t *testing.T) {
 	}
 }
 
-// TestIneligibleTransferee checks that a drain retries a failed leadership transfer with a different transferee (T19).
+// TestIneligibleTransferee checks that a drain retries a failed leadership transfer with a different transferee
+// (T19 in docs/traps.md).
 func TestIneligibleTransferee(t *testing.T) {
 	c := start(t, Config{Nodes: map[string]int{"eu": 5}, Shards: 10})
 	c.Run(2 * time.Minute)
@@ -188,7 +189,7 @@ func TestIneligibleTransferee(t *testing.T) {
 			// Simulate a disk stall: the node still reports but cannot take leadership.
 			for _, m := range c.groups[tr.Shard].members {
 				if m.node == tr.To && chosen[planner.Target{Shard: tr.Shard, Node: tr.To}] == 1 && len(chosen) <= 3 {
-					m.ready = c.now + time.Hour
+					m.caughtUpAt = c.now + time.Hour
 					c.groups[tr.Shard].hideIneligible = true
 				}
 			}
@@ -211,8 +212,9 @@ func TestIneligibleTransferee(t *testing.T) {
 	}
 }
 
-// TestDriverFailover fails the driver over ten times during a drain and a decommission. Settings must
-// persist, all changes must finish, and the node must not be reported safe to stop early (T20).
+// TestDriverFailover forces ten failovers of the placement driver during a drain and a decommission. Settings
+// must persist, all changes must finish, and the node must not be reported safe to stop early (T20 in
+// docs/traps.md).
 func TestDriverFailover(t *testing.T) {
 	c := start(t, Config{Nodes: map[string]int{"eu": 7}, Shards: 200,
 		Load: func(s uint32, _ time.Duration, _ uint64, _ time.Duration) float64 {
@@ -252,7 +254,7 @@ func TestDriverFailover(t *testing.T) {
 			}
 		}
 	}
-	// A new driver must not move replicas before the nodes have reported.
+	// A new placement driver must not move replicas before the nodes have reported.
 	for _, n := range c.Map().Nodes {
 		if n.Id != c.groups[0].leader {
 			c.nodes[n.Id].mute = true
@@ -277,8 +279,8 @@ func TestDriverFailover(t *testing.T) {
 	checkConverged(t, c)
 }
 
-// TestColdStart checks that leaders are balanced within minutes of a full cluster restart, however the
-// elections end (T22).
+// TestColdStart checks that leaders are balanced within minutes of a full cluster restart, however the elections
+// end (T22 in docs/traps.md).
 func TestColdStart(t *testing.T) {
 	for _, staggered := range []time.Duration{0, 10 * time.Second} {
 		c := start(t, Config{Nodes: map[string]int{"eu": 5}, Shards: 1000,

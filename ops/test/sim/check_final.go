@@ -12,12 +12,11 @@ import (
 	"github.com/mortise-lock/mortise/shard"
 )
 
-// Liveness bounds in a healed cluster: for every shard to grant a lock, for sessions to close, and for an
-// abandoned lock to become free.
+// Liveness bounds in a healed cluster.
 const (
-	serveTimeout = 20 * second
-	closeTimeout = 40 * second
-	freeTimeout  = 20 * second
+	serveTimeout = 20 * second // for every shard to grant a lock
+	closeTimeout = 40 * second // for sessions to close
+	freeTimeout  = 20 * second // for an abandoned lock to become free
 )
 
 // finalChecker performs the end-of-run checks on a healed cluster: liveness, leaks, convergence, and the analysis
@@ -35,10 +34,11 @@ func (fc *finalChecker) checkHistory() {
 	if len(fc.w.problems) > 0 {
 		return // the run stopped early, so the history is incomplete
 	}
-	for _, v := range checker.Check(fc.w.history, checker.Options{
-		ServeWithin: history.Time(serveTimeout), Shards: fc.probed, FreeWithin: history.Time(freeTimeout),
-		MaxViolations: 3,
-	}) {
+	opts := checker.Options{
+		ServeWithin: history.Time(serveTimeout), FreeWithin: history.Time(freeTimeout),
+		Shards: fc.probed, MaxViolations: 3,
+	}
+	for _, v := range checker.Check(fc.w.history, opts) {
 		fc.w.problems = append(fc.w.problems, Problem{Time(v.At), v.Promise, v.String() + fc.formatEvents(v.Events)})
 	}
 }
@@ -52,8 +52,8 @@ func (fc *finalChecker) formatEvents(events []int) string {
 	return s
 }
 
-// describeAll describes every lock of the workload and the composite faults, so that the history reveals
-// orphaned holds.
+// describeAll calls Describe on every lock that the workload or a composite fault has used, so that the
+// history reveals orphaned holds.
 func (fc *finalChecker) describeAll() {
 	c := fc.w.AddClient()
 	c.scripted = true
@@ -158,8 +158,8 @@ func (fc *finalChecker) establishedShards() []shard.ID {
 	})
 }
 
-// formatHolders describes the workload's locks and formats their holders for a violation message. It advances
-// virtual time.
+// formatHolders calls Describe on the workload's locks and formats their holders for a violation message. It
+// advances virtual time.
 func (fc *finalChecker) formatHolders() string {
 	s := ""
 	c := fc.w.AddClient()
@@ -183,7 +183,7 @@ func (fc *finalChecker) leakedState() string {
 		// Count only registrations with a lease. The others are idle or contain only migrated cached results.
 		sessions := 0
 		n.loopOf(id).w.Machine(id).Registrations(func(v shard.RegistrationView) bool {
-			if v.NeedsLease() { // TestIdleRegistrations covers the collection of the others
+			if v.NeedsLease() { // TestIdleRegistrations checks that the others are removed eventually
 				sessions++
 			}
 			return true

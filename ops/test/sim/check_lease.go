@@ -8,25 +8,27 @@ import (
 	"github.com/mortise-lock/mortise/shard"
 )
 
-// checkLease verifies that the shard that serves a hold honours the lease that its client relies on. Without this
-// check, a wrongly credited renewal shows only if the client is cut off right afterwards.
+// checkLease verifies that the lease at the shard that serves a hold lasts at least as long as the client
+// assumes. Without this check, a client that extends its lease without the shard's ack would be caught only
+// if it were partitioned right afterwards.
 func (w *World) checkLease(session shard.SessionID, name string, token uint64, promised Time) {
 	for _, s := range w.lockShards() {
 		m := w.currentState(s)
 		if m == nil || !m.CheckToken(name, shard.Token(token)) {
 			continue
 		}
-		place, _ := m.Locate(name)
+		location, _ := m.Locate(name)
 		left, ok := w.leader(s).loopOf(s).w.LeaseLeft(s, session)
-		if ok && place == shard.LocationLocal && Time(left) < promised {
+		if ok && location == shard.LocationLocal && Time(left) < promised {
 			w.violate("P7", fmt.Sprintf("the holder of %s (token %d) relies on a lease of %v, but shard %d has %v left",
 				name, token, promised, s, Time(left)))
 		}
 	}
 }
 
-// checkLink verifies that the session's home has an active link to a hold that never migrated. Idle links are
-// renewed too, so without this check a missing activation shows only if a partition follows.
+// checkLink verifies that a unary session's home shard has an active link to the shard of this hold. It skips
+// holds that may have migrated. Renewals also reach the shards of inactive links, so without this check a
+// missing activation would be caught only if a partition followed.
 func (h *unaryHold) checkLink() {
 	w := h.u.w
 	id, err := w.codec.Verify(h.u.id)
@@ -46,7 +48,8 @@ func (h *unaryHold) checkLink() {
 	}
 }
 
-// currentState returns the state of a shard's leader, or nil if there is no leader or it lags.
+// currentState returns the state machine of a shard's leader. It returns nil if there is no leader or another
+// replica has applied more entries.
 func (w *World) currentState(id shard.ID) *shard.Machine {
 	if n := w.leader(id); n != nil && n.loopOf(id).w.Machine(id).Applied() >= w.ownership.get(id).applied {
 		return n.loopOf(id).w.Machine(id)
@@ -56,8 +59,8 @@ func (w *World) currentState(id shard.ID) *shard.Machine {
 
 // checkLeaseLoss reports a violation if a lease expired before any fault was injected. Short TTLs are exempt,
 // because one latency spike can exhaust them.
-func (s *Session) checkLeaseLoss(why core.LostReason) {
-	if s.w.faultFree && why == core.LostDeadline && s.core.TTL() >= 3*second+5*s.w.maxWANRTT() {
+func (s *Session) checkLeaseLoss(cause core.LostReason) {
+	if s.w.faultFree && cause == core.LostDeadline && s.core.TTL() >= 3*second+5*s.w.maxWANRTT() {
 		s.w.violate("lease", fmt.Sprintf("session %s (TTL %v) lost its lease without any fault", s.Name, s.core.TTL()))
 	}
 }

@@ -95,8 +95,9 @@ func (s *Session) markRequeued() {
 	}
 }
 
-// trackGrant calls markRequeued if an acquire waited in one registration and was granted in another after the
-// first one's lease ran out. The SDK then may have requeued it with the same seq.
+// trackGrant exempts the session's waits from the FIFO check if an acquire waited in one registration and was
+// granted in another after the first registration's lease ran out. In that case the SDK may have resubmitted
+// the acquire with the same seq, at the end of the queue.
 func (s *Session) trackGrant(e *lockv1.GrantedEvent) {
 	was, waited := s.waits[e.Seq]
 	delete(s.waits, e.Seq)

@@ -13,18 +13,18 @@ import (
 // mapsSeen records all maps in use, to check that each generation is unique and that no acknowledged change
 // is lost.
 type mapsSeen struct {
-	of    map[uint64]*placementv1.Map // by generation
-	acked uint64                      // the highest acknowledged generation
+	byGeneration map[uint64]*placementv1.Map // by generation
+	acked        uint64                      // the highest acknowledged generation
 	// newest is the map with the highest generation that any process has used.
 	newest *placementv1.Map
-	router *shard.Router // for newest; built on demand
+	router *shard.Router // routes by the newest map; built on demand
 }
 
 // observeMap records a map that a process uses, and registers the nodes that joined with it.
 func (w *World) observeMap(m *placementv1.Map) {
-	o := w.maps.of[m.Generation]
+	o := w.maps.byGeneration[m.Generation]
 	if o == nil {
-		w.maps.of[m.Generation] = m
+		w.maps.byGeneration[m.Generation] = m
 		if m.Generation > w.maps.newest.GetGeneration() {
 			w.maps.newest = m
 		}

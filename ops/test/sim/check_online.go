@@ -11,11 +11,12 @@ import (
 type onlineChecker struct {
 	w       *World
 	beliefs map[string][]*history.Event // holds that clients currently rely on, by lock name
-	granted map[nameToken]uint64        // the call that received each token
+	granted map[nameToken]uint64        // the call that received each fencing token
 	applied map[shardIndex]appliedHash
-	// forces counts unresolved forced releases by lock name, and revocations by session name. Holds that they
-	// may have ended are left to package checker.
-	forces        map[string]int
+	// pendingForces counts the forced releases with no known outcome, by lock name, and all revocations, by
+	// session name. The online checks skip the holds that these calls may have ended; package checker
+	// examines them later.
+	pendingForces map[string]int
 	forceReleased map[nameToken]bool
 	forced        map[uint64]bool // holds that an admin call may have ended, by call ID
 }
@@ -36,9 +37,11 @@ type appliedHash struct {
 }
 
 func newOnlineChecker(w *World) *onlineChecker {
-	return &onlineChecker{w: w, beliefs: map[string][]*history.Event{}, granted: map[nameToken]uint64{},
-		applied: map[shardIndex]appliedHash{},
-		forces:  map[string]int{}, forceReleased: map[nameToken]bool{}, forced: map[uint64]bool{}}
+	return &onlineChecker{
+		w: w, beliefs: map[string][]*history.Event{}, granted: map[nameToken]uint64{},
+		applied: map[shardIndex]appliedHash{}, pendingForces: map[string]int{},
+		forceReleased: map[nameToken]bool{}, forced: map[uint64]bool{},
+	}
 }
 
 func (k *onlineChecker) observe(e *history.Event) {
@@ -89,7 +92,7 @@ func (k *onlineChecker) observe(e *history.Event) {
 }
 
 func (k *onlineChecker) checkExclusion(e *history.Event) {
-	if k.forces[e.Name] > 0 || k.forces[e.Session] > 0 || k.forceReleased[nameToken{e.Name, e.Token}] {
+	if k.pendingForces[e.Name] > 0 || k.pendingForces[e.Session] > 0 || k.forceReleased[nameToken{e.Name, e.Token}] {
 		return // an admin call may already have ended this hold
 	}
 	permits := uint64(e.Permits)
@@ -118,7 +121,7 @@ func (k *onlineChecker) observeAdminCall(e *history.Event) {
 	switch {
 	case e.Kind == history.Return && e.Outcome != history.OutcomeUnknown:
 		if e.Op == history.ForceRelease {
-			k.forces[key]-- // revocations stay counted, since the client may still receive an earlier grant
+			k.pendingForces[key]-- // revocations stay counted, since the client may still receive an earlier grant
 		}
 		if e.Token != 0 {
 			k.forceReleased[nameToken{e.Name, e.Token}] = true
@@ -127,7 +130,7 @@ func (k *onlineChecker) observeAdminCall(e *history.Event) {
 			k.forceReleased[nameToken{e.Name, h.Token}] = true
 		}
 	case e.Kind == history.Invoke:
-		k.forces[key]++
+		k.pendingForces[key]++
 		for _, alive := range k.beliefs {
 			for _, b := range alive {
 				if b.Name == e.Name || b.Session == e.Session {

@@ -12,9 +12,9 @@ import (
 // ownershipChecker tracks the names that each shard owns according to its most advanced replica. It checks
 // that no two shards serve the same name and that every name has an owner, possibly in a frozen span.
 type ownershipChecker struct {
-	w   *World
-	all []*shardOwnership // in order of first appearance
-	of  map[shard.ID]*shardOwnership
+	w       *World
+	all     []*shardOwnership // in order of first appearance
+	byShard map[shard.ID]*shardOwnership
 	// frozen maps each frozen span to the time at which it was frozen.
 	frozen map[spanID]Time
 	// healthyFrom is the time after which no fault is active and no delayed message is in flight.
@@ -28,7 +28,7 @@ type shardOwnership struct {
 	generation uint64
 	applied    uint64 // the highest index that any replica has applied
 	owns       []shard.Selector
-	serves     []shard.Selector // owns minus the frozen spans
+	serves     []shard.Selector // the owned names that are not in a frozen span
 	spans      map[uint64][]shard.SpanState
 }
 
@@ -38,12 +38,14 @@ type spanID struct {
 	span      uint32
 }
 
-// maxFreeze, plus ten WAN round trips, bounds how long a span may stay frozen in a healthy cluster. It covers
-// the source's one-second timeout and the abort that follows.
+// maxFreeze, plus ten WAN round trips, bounds how long a migration span may stay frozen in a healthy cluster.
+// It allows for the source shard's one-second timeout and the abort that follows.
 const maxFreeze = 3 * second
 
 func newOwnershipChecker(w *World, m *placementv1.Map) ownershipChecker {
-	o := ownershipChecker{w: w, of: map[shard.ID]*shardOwnership{}, frozen: map[spanID]Time{}, healthyFrom: 1<<63 - 1}
+	o := ownershipChecker{
+		w: w, byShard: map[shard.ID]*shardOwnership{}, frozen: map[spanID]Time{}, healthyFrom: 1<<63 - 1,
+	}
 	for _, s := range m.Shards[1:] {
 		x := o.get(shard.ID(s.Id))
 		x.owns = placement.Selectors(s)
@@ -53,10 +55,10 @@ func newOwnershipChecker(w *World, m *placementv1.Map) ownershipChecker {
 }
 
 func (oc *ownershipChecker) get(id shard.ID) *shardOwnership {
-	x := oc.of[id]
+	x := oc.byShard[id]
 	if x == nil {
 		x = &shardOwnership{id: id}
-		oc.of[id] = x
+		oc.byShard[id] = x
 		oc.all = append(oc.all, x)
 	}
 	return x

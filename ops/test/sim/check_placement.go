@@ -12,7 +12,7 @@ import (
 const quiesceTimeout = 600 * second
 
 // placementQuiescent reports whether the nodes' replicas and the Raft configurations match the map and the
-// driver has been idle for 5 s. To save time, it returns false except at every 256th event.
+// placement driver has been idle for 5 s. To save time, it returns false except at every 256th event.
 func (fc *finalChecker) placementQuiescent() bool {
 	return fc.w.stats.Events%256 == 0 && fc.pendingPlacement() == ""
 }
@@ -77,7 +77,7 @@ func (fc *finalChecker) pendingPlacement() string {
 	for _, x := range placement.MisplacedNames(m) {
 		return fmt.Sprintf("names of %q are in shard %d and belong in %s", x.Pin.Prefix, x.Shard, x.Region)
 	}
-	if ago := w.now - l.driver.lastEffect; ago < 5*second {
+	if ago := w.now - l.driver.lastActive; ago < 5*second {
 		return fmt.Sprintf("the placement driver was active %v ago", ago)
 	}
 	return ""

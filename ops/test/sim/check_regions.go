@@ -14,8 +14,9 @@ const (
 	// rehomeTimeout bounds the time from the last pin change until no name is misplaced.
 	rehomeTimeout = 60 * second
 	// localGrantTimeout bounds the latency of an uncontended local acquire in a partitioned region.
-	// electionAllowance is added if some of the region's nodes have just crashed.
-	localGrantTimeout, electionAllowance = 2 * second, 4 * second
+	localGrantTimeout = 2 * second
+	// electionAllowance is added to localGrantTimeout if some of the region's nodes have just crashed.
+	electionAllowance = 4 * second
 )
 
 // regionChecker checks a multi-region cluster before the fault phase: pinned names reach their home region in
@@ -40,9 +41,9 @@ func (rc regionChecker) run() {
 		w.faults.changePin(faultArgs{})
 		w.Run(w.upTo(4 * second))
 	}
-	duration, within, f := 2*second+w.upTo(w.upTo(30*second)), localGrantTimeout, FaultRegionCut
+	duration, maxLatency, f := 2*second+w.upTo(w.upTo(30*second)), localGrantTimeout, FaultRegionCut
 	if w.rng.IntN(4) == 0 {
-		f, within = FaultNoMetaQuorum, within+electionAllowance
+		f, maxLatency = FaultNoMetaQuorum, maxLatency+electionAllowance
 		w.faults.breakMetaQuorum(faultArgs{duration: duration})
 	} else {
 		w.faults.undoAfter(duration, w.CutRegion(w.rng.IntN(w.cfg.Regions), true, true))
@@ -54,23 +55,22 @@ func (rc regionChecker) run() {
 		a.scripted, b.scripted = true, true
 		a.Open(5 * second)
 		b.openUnary(5 * second)
-		rc.probeLocalNames(a, w.now+duration, within)
-		rc.probeLocalNames(b, w.now+duration, within)
+		rc.probeLocalNames(a, w.now+duration, maxLatency)
+		rc.probeLocalNames(b, w.now+duration, maxLatency)
 	}
 	w.Run(duration + w.upTo(5*second))
 }
 
 // probeLocalNames makes c acquire a fresh name of its own region every 500 ms, and reports a violation if a
-// grant takes longer than within.
-func (rc regionChecker) probeLocalNames(c *Client, until, within Time) {
+// grant takes longer than maxLatency.
+func (rc regionChecker) probeLocalNames(c *Client, until, maxLatency Time) {
 	w := rc.w
 	if w.now >= until || c.Session == nil && c.unarySession == nil {
 		return
 	}
 	if o, name := rc.localName(c); name != "" && (c.unarySession == nil || c.unarySession.id != "") {
-		limit, sentAt, satisfied, q := within, w.now, false, core.Request{
-			Name: name, Mode: lockv1.Mode_MODE_EXCLUSIVE, Wait: second,
-		}
+		limit, sentAt, satisfied := maxLatency, w.now, false
+		q := core.Request{Name: name, Mode: lockv1.Mode_MODE_EXCLUSIVE, Wait: second}
 		granted := func() {
 			satisfied = true
 			w.stats.MaxLocalGrant = max(w.stats.MaxLocalGrant, w.now-sentAt)
@@ -79,25 +79,26 @@ func (rc regionChecker) probeLocalNames(c *Client, until, within Time) {
 		if c.unarySession == nil {
 			session = c.Session.Name
 			q.Wait = Wait
-			c.Session.Acquire(q).granted = func(g *Grant) { granted(); g.Release() }
+			c.Session.Acquire(q).onGranted = func(g *Grant) { granted(); g.Release() }
 		} else {
 			session = c.unarySession.Name
 			limit += second
 			c.unarySession.timeoutSlack = limit
 			h := c.unarySession.acquire(q, true)
-			h.granted = func(h *unaryHold) { granted(); h.release() }
-			// A cancel this early means that the connection broke, which is not a violation.
+			h.onGranted = func(h *unaryHold) { granted(); h.release() }
+			// If the client cancels the acquire before half of its wait time, its connection broke. The
+			// missing grant is then not a violation.
 			w.after(q.Wait/2, func() { satisfied = satisfied || h.cancelCall != 0 })
 		}
 		w.after(limit, func() {
-			if revoked := w.online.forces[session] > 0; !satisfied && !revoked && rc.routable(o, name, c) {
+			if revoked := w.online.pendingForces[session] > 0; !satisfied && !revoked && rc.routable(o, name, c) {
 				w.violate("region", fmt.Sprintf("no grant %v after client %d requested the free lock %s from shard "+
 					"%d in its own region %s",
 					limit, c.Index, name, o.id, regionNames[c.p.region]))
 			}
 		})
 	}
-	c.p.later(500*ms, func() { rc.probeLocalNames(c, until, within) })
+	c.p.later(500*ms, func() { rc.probeLocalNames(c, until, maxLatency) })
 }
 
 // localName returns a fresh name and the shard in the client's region that serves it, or "" if it finds none.
@@ -128,7 +129,8 @@ func (rc regionChecker) routable(o *shardOwnership, name string, c *Client) bool
 	h := shard.HashName(name)
 	x := shard.Selector{Prefix: name, HashFirst: h, HashLast: h}
 	for _, g := range c.gws {
-		if !shard.Covers(placement.Selectors(placement.ShardByID(rc.w.maps.of[g.generation], uint32(o.id))), x) {
+		m := rc.w.maps.byGeneration[g.generation]
+		if !shard.Covers(placement.Selectors(placement.ShardByID(m, uint32(o.id))), x) {
 			return false
 		}
 	}

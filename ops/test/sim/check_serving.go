@@ -24,11 +24,11 @@ func (fc *finalChecker) checkServing() {
 	fc.probed = []uint32{}
 	for _, x := range w.maps.newest.Shards {
 		id := shard.ID(x.Id)
-		served := func() {
+		onServed := func() {
 			w.record(history.Event{Kind: history.Served, Client: c.Index, Node: -1, Shard: x.Id})
 			left = slices.DeleteFunc(left, func(o shard.ID) bool { return o == id })
 		}
-		if len(x.Owns) > 0 && fc.probe(s, id, served) {
+		if len(x.Owns) > 0 && fc.probe(s, id, onServed) {
 			left = append(left, id)
 			fc.probed = append(fc.probed, x.Id)
 		}
@@ -39,10 +39,10 @@ func (fc *finalChecker) checkServing() {
 	}
 }
 
-// probe acquires a fresh name of the shard and calls served on the grant, even if the name has migrated by
-// then. If the shard owns only isolated workload locks, which may be held, a Describe suffices. probe returns
-// false if it finds no name in the shard.
-func (fc *finalChecker) probe(s *Session, id shard.ID, served func()) bool {
+// probe acquires a fresh name of the shard and calls onServed on the grant, even if the name has migrated by
+// then. A shard created to isolate a workload lock has no fresh name, and that lock may be held, so there a
+// successful Describe suffices. probe returns false if it finds no name in the shard.
+func (fc *finalChecker) probe(s *Session, id shard.ID, onServed func()) bool {
 	name := fc.w.nameIn("probe", id, 0)
 	if name == "" {
 		i := slices.IndexFunc(fc.w.names, func(n lockName) bool { return fc.w.shardOf(n.name) == id })
@@ -58,7 +58,7 @@ func (fc *finalChecker) probe(s *Session, id shard.ID, served func()) bool {
 			s.c.describe(fc.w.names[i].name, func([]*lockv1.Holder) {
 				if !responded {
 					responded = true
-					served()
+					onServed()
 				}
 			})
 			s.c.p.later(second, poll)
@@ -67,11 +67,11 @@ func (fc *finalChecker) probe(s *Session, id shard.ID, served func()) bool {
 		return true
 	}
 	g := s.Acquire(core.Request{Name: name, Wait: 48 * hour})
-	g.granted = func(g *Grant) {
-		served()
+	g.onGranted = func(g *Grant) {
+		onServed()
 		g.Release()
 	}
-	g.ended = func(g *Grant) {
+	g.onEnded = func(g *Grant) {
 		if g.Outcome != history.OK {
 			fc.w.violateIfFirst("liveness", fmt.Sprintf("the probe of shard %d ended with %s",
 				id, outcomeNames[g.Outcome]))

@@ -25,7 +25,7 @@ type Client struct {
 	unarySession *unarySession
 	dead         bool
 	scripted     bool // does not run the random workload
-	reserved     bool // in use by a composite fault
+	reserved     bool // in use by a scripted multi-step fault (fault_composite.go)
 }
 
 // Session is a stream session. It drives sdk/core on virtual time, in place of package sdk.
@@ -46,10 +46,10 @@ type Session struct {
 	openAcquires map[uint64]*ledgerEntry
 	resent       map[uint64]bool
 	// waits maps the seq of each queued acquire to the registration in which it waits.
-	waits  map[uint64]core.Registration
-	wakeAt Time
-	flushing,
-	closed bool
+	waits     map[uint64]core.Registration
+	wakeAt    Time
+	flushing  bool
+	closed    bool
 	closeCall uint64
 }
 
@@ -69,13 +69,16 @@ type clientStream struct {
 func (c *Client) Open(ttl Time) *Session {
 	w := c.w
 	c.sessions++
-	s := &Session{c: c, w: w, inc: c.p.inc, Name: fmt.Sprintf("c%d.%d", c.Index, c.sessions),
-		streams: map[core.StreamID]*clientStream{},
-		grants:  map[core.ID]*Grant{}, leases: map[core.Registration]*renewedLease{},
-		openAcquires: map[uint64]*ledgerEntry{}, resent: map[uint64]bool{}, waits: map[uint64]core.Registration{}}
-	s.core = core.New(core.Config{Client: s.Name, TTL: ttl, DriftPPM: 21_000, Endpoints: len(c.gws),
-		First:     w.rng.IntN(len(c.gws)),
-		RetryBase: 25 * ms, RetryMax: 2 * second, Rand: w.rng.Uint64}, c.p.local())
+	s := &Session{
+		c: c, w: w, inc: c.p.inc, Name: fmt.Sprintf("c%d.%d", c.Index, c.sessions),
+		streams: map[core.StreamID]*clientStream{}, grants: map[core.ID]*Grant{},
+		leases: map[core.Registration]*renewedLease{}, openAcquires: map[uint64]*ledgerEntry{},
+		resent: map[uint64]bool{}, waits: map[uint64]core.Registration{},
+	}
+	s.core = core.New(core.Config{
+		Client: s.Name, TTL: ttl, DriftPPM: 21_000, Endpoints: len(c.gws),
+		First: w.rng.IntN(len(c.gws)), RetryBase: 25 * ms, RetryMax: 2 * second, Rand: w.rng.Uint64,
+	}, c.p.local())
 	c.Session = s
 	c.openSessions = append(c.openSessions, s)
 	w.record(history.Event{
@@ -105,7 +108,7 @@ func (s *Session) dispatch() {
 		s.handleResult(&out.Results[i])
 	}
 	for _, g := range s.list {
-		if len(out.Extensions) > 0 && g.belief && g.deadline() > s.c.p.local() {
+		if len(out.Extensions) > 0 && g.actsAsHolder && g.deadline() > s.c.p.local() {
 			s.w.checkLease(s.id, g.Req.Name, g.Token, g.deadline()-s.c.p.local())
 		}
 	}
@@ -295,8 +298,9 @@ func (s *Session) abandon() {
 	}
 }
 
-// Kill terminates the process permanently. With silent, the host goes down too and resets no connections.
-func (c *Client) Kill(silent bool) {
+// Kill terminates the process permanently. If hostDown is set, its host fails too, so peers receive no
+// connection resets.
+func (c *Client) Kill(hostDown bool) {
 	if c.dead {
 		return
 	}
@@ -314,7 +318,7 @@ func (c *Client) Kill(silent bool) {
 		name = c.Session.Name
 	}
 	c.dead = true
-	c.p.exit(silent)
+	c.p.exit(hostDown)
 	c.w.record(history.Event{Kind: history.ClientDied, Client: c.Index, Node: -1, Session: name})
 	for _, s := range c.openSessions {
 		s.closed = true

@@ -97,8 +97,8 @@ func (c *Client) List(prefix, token string) {
 		})
 }
 
-// ListSessions lists the live sessions and, on success, passes them to then, which may be nil.
-func (c *Client) ListSessions(then func([]*lockv1.SessionInfo)) {
+// ListSessions lists the live sessions and passes them to onSuccess, which may be nil.
+func (c *Client) ListSessions(onSuccess func([]*lockv1.SessionInfo)) {
 	w := c.w
 	w.stats.Ops++
 	w.stats.Lists++
@@ -107,18 +107,17 @@ func (c *Client) ListSessions(then func([]*lockv1.SessionInfo)) {
 		if !ok || f != nil {
 			return
 		}
-		if !slices.IsSortedFunc(r.Sessions, func(a, b *lockv1.SessionInfo) int {
-			return strings.Compare(a.Client, b.Client)
-		}) {
+		byClient := func(a, b *lockv1.SessionInfo) int { return strings.Compare(a.Client, b.Client) }
+		if !slices.IsSortedFunc(r.Sessions, byClient) {
 			w.violate("list", "sessions are not sorted by client name")
 		}
-		if then != nil {
-			then(r.Sessions)
+		if onSuccess != nil {
+			onSuccess(r.Sessions)
 		}
 	})
 }
 
-// ForceRelease force-releases the hold with the given token, or all holds of the lock if token is 0.
+// ForceRelease force-releases the hold with the given fencing token, or all holds of the lock if token is 0.
 func (c *Client) ForceRelease(name string, token uint64) {
 	w := c.w
 	w.stats.Ops++
@@ -168,7 +167,7 @@ func (c *Client) Revoke(id, client string) {
 func pageStart(token string) string {
 	b, err := base64.RawURLEncoding.DecodeString(token)
 	if err != nil {
-		panic(err) // tokens come only from the service
+		panic(err) // page tokens come only from the service
 	}
 	return string(b)
 }

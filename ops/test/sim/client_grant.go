@@ -35,14 +35,14 @@ type Grant struct {
 	seq          uint64
 	requeuedBit  uint64
 	grantedUntil Time
-	capAt        Time
+	maxHoldAt    Time
 	lease        *renewedLease
-	// belief is set while the application believes that it holds the lock.
-	belief bool
-	// granted, if set, is called when the application receives the grant.
-	granted func(*Grant)
-	// ended, if set, is called when the state becomes Done.
-	ended func(*Grant)
+	// actsAsHolder is set while the application considers itself the lock's holder.
+	actsAsHolder bool
+	// onGranted, if set, is called when the application receives the grant.
+	onGranted func(*Grant)
+	// onEnded, if set, is called when the state becomes Done.
+	onEnded func(*Grant)
 }
 
 func modeOf(m lockv1.Mode) history.Mode { return history.Mode(m) }
@@ -54,15 +54,17 @@ func (s *Session) Acquire(req core.Request) *Grant {
 	}
 	w := s.w
 	g := &Grant{s: s, Req: req, call: w.newCall()}
-	e := history.Event{Kind: history.Invoke, Client: s.c.Index, Node: -1, Op: history.Acquire, Call: g.call,
-		Session: s.Name, Name: req.Name,
-		Mode: modeOf(req.Mode), Permits: req.Permits, Limit: req.Limit, WaitFor: history.Time(req.Wait)}
+	e := history.Event{
+		Kind: history.Invoke, Client: s.c.Index, Node: -1, Op: history.Acquire,
+		Call: g.call, Session: s.Name, Name: req.Name, Mode: modeOf(req.Mode),
+		Permits: req.Permits, Limit: req.Limit, WaitFor: history.Time(req.Wait),
+	}
 	w.record(e)
 	w.stats.Ops++
 	s.list = append(s.list, g)
 	s.do(func(now core.Time) {
 		// Register the grant before dispatch, because the core may produce a result immediately.
-		req.NoSuspect = len(s.list)%4 != 0 // exercise holds with and without a suspect timer
+		req.NoSuspect = len(s.list)%4 != 0 // one in four holds gets the SDK's early warning of lease loss
 		g.id = s.core.Acquire(now, req, &s.out)
 		s.grants[g.id] = g
 	})
@@ -83,15 +85,15 @@ func (s *Session) handleResult(r *core.Result) {
 			return
 		}
 		g.seq = r.Seq
-		g.State, g.Token, g.grantedUntil, g.capAt, g.lease = Held, r.Token, r.Deadline, r.MaxHoldAt,
-			s.leaseOf(r.Registration)
+		g.State, g.Token, g.grantedUntil, g.maxHoldAt = Held, r.Token, r.Deadline, r.MaxHoldAt
+		g.lease = s.leaseOf(r.Registration)
 		g.finish(history.OK)
 		s.w.stats.Grants++
 		g.beginBelief()
-		if g.granted != nil {
+		if g.onGranted != nil {
 			s.c.p.later(s.w.upTo(ms), func() {
 				if g.State == Held {
-					g.granted(g)
+					g.onGranted(g)
 				}
 			})
 		}
@@ -137,16 +139,18 @@ func (s *Session) handleResult(r *core.Result) {
 
 func (g *Grant) finish(o history.Outcome) {
 	g.Outcome = o
-	g.s.w.record(history.Event{Kind: history.Return, Client: g.s.c.Index, Node: -1, Op: history.Acquire, Call: g.call,
-		Session: g.s.Name, Name: g.Req.Name,
-		Mode: modeOf(g.Req.Mode), Permits: g.Req.Permits, Limit: g.Req.Limit, Token: g.Token, Outcome: o,
-		Seq: g.seq | g.requeuedBit})
+	g.s.w.record(history.Event{
+		Kind: history.Return, Client: g.s.c.Index, Node: -1, Op: history.Acquire, Call: g.call,
+		Session: g.s.Name, Name: g.Req.Name, Mode: modeOf(g.Req.Mode), Permits: g.Req.Permits,
+		Limit: g.Req.Limit, Token: g.Token, Outcome: o, Seq: g.seq | g.requeuedBit,
+	})
 }
 
 func (g *Grant) released(o history.Outcome) {
-	g.s.w.record(history.Event{Kind: history.Return, Client: g.s.c.Index, Node: -1, Op: history.Release,
-		Call: g.relCall, Session: g.s.Name, Name: g.Req.Name,
-		Token: g.Token, Outcome: o})
+	g.s.w.record(history.Event{
+		Kind: history.Return, Client: g.s.c.Index, Node: -1, Op: history.Release,
+		Call: g.relCall, Session: g.s.Name, Name: g.Req.Name, Token: g.Token, Outcome: o,
+	})
 	g.relCall = 0
 }
 
@@ -160,54 +164,58 @@ func (g *Grant) markDone() {
 	if i := slices.Index(s.list, g); i >= 0 {
 		s.list = slices.Delete(s.list, i, i+1)
 	}
-	if g.ended != nil {
-		g.ended(g)
+	if g.onEnded != nil {
+		g.onEnded(g)
 	}
 }
 
 // Protected reports whether the application may currently act as the lock's holder.
-func (g *Grant) Protected() bool { return g.belief }
+func (g *Grant) Protected() bool { return g.actsAsHolder }
 
 // deadline returns the time, on the client's clock, until which the hold is valid.
 func (g *Grant) deadline() Time {
 	d := max(g.grantedUntil, g.lease.deadline)
-	if g.capAt != 0 {
-		d = min(d, g.capAt)
+	if g.maxHoldAt != 0 {
+		d = min(d, g.maxHoldAt)
 	}
 	return d
 }
 
+// beginBelief records that the application starts to act as holder, and schedules the check of its deadline.
 func (g *Grant) beginBelief() {
 	s := g.s
 	if s.c.p.local() >= g.deadline() {
 		return // the lease expired before the grant arrived
 	}
-	g.belief = true
-	s.w.record(history.Event{Kind: history.BeliefBegins, Client: s.c.Index, Node: -1, Call: g.call, Session: s.Name,
-		Name: g.Req.Name,
-		Mode: modeOf(g.Req.Mode), Permits: g.Req.Permits, Limit: g.Req.Limit, Token: g.Token})
+	g.actsAsHolder = true
+	s.w.record(history.Event{
+		Kind: history.BeliefBegins, Client: s.c.Index, Node: -1, Call: g.call, Session: s.Name,
+		Name: g.Req.Name, Mode: modeOf(g.Req.Mode), Permits: g.Req.Permits, Limit: g.Req.Limit, Token: g.Token,
+	})
 	s.w.q.push(s.c.p.at(g.deadline()), grantDeadline{g}, s.inc)
 }
 
+// endBelief records that the application stops acting as holder.
 func (g *Grant) endBelief() {
-	if !g.belief {
+	if !g.actsAsHolder {
 		return
 	}
-	g.belief = false
+	g.actsAsHolder = false
 	s := g.s
-	s.w.record(history.Event{Kind: history.BeliefEnds, Client: s.c.Index, Node: -1, Call: g.call, Session: s.Name,
-		Name: g.Req.Name, Token: g.Token,
-		Mode: modeOf(g.Req.Mode)})
+	s.w.record(history.Event{
+		Kind: history.BeliefEnds, Client: s.c.Index, Node: -1, Call: g.call,
+		Session: s.Name, Name: g.Req.Name, Token: g.Token, Mode: modeOf(g.Req.Mode),
+	})
 }
 
-// grantDeadline is the event that ends a client's belief in a hold at its deadline. It fires even while the
-// process is paused, because the SDK reads the clock whenever the application checks a hold.
+// grantDeadline is the event that makes a client stop acting as holder at the hold's deadline. It fires even
+// while the process is paused, because the SDK reads the clock whenever the application checks a hold.
 type grantDeadline struct{ *Grant }
 
 func (b grantDeadline) fire(inc uint64) {
 	g := b.Grant
 	p := g.s.c.p
-	if !g.belief || p.inc != inc {
+	if !g.actsAsHolder || p.inc != inc {
 		return
 	}
 	if p.local() < g.deadline() {
@@ -217,11 +225,11 @@ func (b grantDeadline) fire(inc uint64) {
 	g.endBelief()
 	// Sometimes the application checks the hold before the SDK's timer fires.
 	if !p.paused && !g.s.closed && p.w.rng.IntN(2) == 0 {
-		why := core.LostDeadline
-		if g.capAt != 0 && p.local() >= g.capAt {
-			why = core.LostMaxHold
+		cause := core.LostDeadline
+		if g.maxHoldAt != 0 && p.local() >= g.maxHoldAt {
+			cause = core.LostMaxHold
 		}
-		g.s.do(func(now core.Time) { g.s.core.MarkLost(now, g.id, why, &g.s.out) })
+		g.s.do(func(now core.Time) { g.s.core.MarkLost(now, g.id, cause, &g.s.out) })
 	}
 }
 
@@ -231,10 +239,10 @@ func (g *Grant) Release() {
 	if g.State != Held || s.closed {
 		return
 	}
-	if g.belief && s.c.p.local() >= g.deadline() {
+	if g.actsAsHolder && s.c.p.local() >= g.deadline() {
 		g.endBelief() // the SDK checks the deadline on release
 	}
-	if !g.belief {
+	if !g.actsAsHolder {
 		// The lease expired locally, but the service may still have the hold.
 		s.do(func(now core.Time) {
 			s.core.MarkLost(now, g.id, core.LostDeadline, &s.out)

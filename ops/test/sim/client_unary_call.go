@@ -33,8 +33,8 @@ type responseBody struct {
 // deadlineExceeded is the failure of a call that timed out at the client.
 var deadlineExceeded = &lockv1.Failure{Code: 4, Message: "deadline exceeded"}
 
-// unary starts a call. done is called at most once. After a timeout or connection reset, the outcome is
-// ambiguous.
+// unary starts a unary call and invokes the callback at most once with its result. After a timeout or
+// connection reset, the outcome is ambiguous.
 func (c *Client) unary(g *gateway, req any, timeout Time, done func(resp any, f *lockv1.Failure)) {
 	u := &unaryCall{c: c, g: g, req: req, timeout: timeout, done: done, inc: c.p.inc}
 	w := c.w

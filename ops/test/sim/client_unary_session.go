@@ -25,9 +25,9 @@ type unarySession struct {
 	ended bool
 	gw    int
 	roams bool // sends each KeepAlive to the next gateway
-	// released is the lock that the workload released last. The next KeepAlive races with an acquire in its
-	// shard.
-	released string
+	// lastReleased is the lock that the workload released last, or "". If it is set, the next KeepAlive is
+	// raced against a new acquire in that lock's shard; see reacquire.
+	lastReleased string
 	// timeoutSlack is added to an acquire's wait to form the call's timeout. If 0, it is random for each
 	// call.
 	timeoutSlack Time
@@ -42,19 +42,19 @@ type unaryHold struct {
 	req  *lockv1.AcquireRequest
 	call uint64
 	// cancelCall is the history's call ID of the Cancel, or 0.
-	cancelCall  uint64
-	migrations  int // number of ownership changes in the cluster before the request
-	wait        Time
-	tries       int
-	token       uint64
-	until       Time // lease deadline, on the client's clock
-	grantedAt   Time // time of the grant, on the client's clock
-	named       bool // listed explicitly in KeepAlive requests
-	polls       int  // left before the client stops polling without a Cancel
-	belief      bool
-	done        bool // released or cancelled; later responses are ignored
-	granted     func(*unaryHold)
-	ledgerEntry *ledgerEntry
+	cancelCall   uint64
+	migrations   int // number of ownership changes in the cluster before the request
+	wait         Time
+	tries        int
+	token        uint64
+	until        Time // lease deadline, on the client's clock
+	grantedAt    Time // time of the grant, on the client's clock
+	named        bool // listed explicitly in KeepAlive requests
+	polls        int  // polls remaining until the client abandons the wait without a Cancel
+	actsAsHolder bool
+	done         bool // released or cancelled; later responses are ignored
+	onGranted    func(*unaryHold)
+	ledgerEntry  *ledgerEntry
 }
 
 func (u *unarySession) live() bool { return !u.ended && u.c.p.inc == u.inc && !u.c.dead }
@@ -75,8 +75,9 @@ func (u *unarySession) open() {
 	// An attempt without a response may have opened a session too, so each gets its own name.
 	u.c.sessions++
 	u.Name = fmt.Sprintf("u%d.%d", u.c.Index, u.c.sessions)
-	u.w.record(history.Event{Kind: history.SessionOpened, Client: u.c.Index, Node: -1, Session: u.Name,
-		TTL: history.Time(u.ttl)})
+	u.w.record(history.Event{
+		Kind: history.SessionOpened, Client: u.c.Index, Node: -1, Session: u.Name, TTL: history.Time(u.ttl),
+	})
 	q := &lockv1.OpenSessionRequest{Client: u.Name, TtlMs: new(uint64(u.ttl / ms))}
 	u.c.unary(u.gateway(), q, 2*second, func(resp any, f *lockv1.Failure) {
 		if !u.live() {
@@ -113,7 +114,7 @@ func (u *unarySession) keepAlive() {
 			named, q.Holds = append(named, h), append(q.Holds, &lockv1.HoldRef{Name: h.req.Name, Token: h.token})
 		}
 	}
-	if u.released != "" {
+	if u.lastReleased != "" {
 		u.c.p.later(u.w.upTo(10*ms), u.reacquire)
 	}
 	if u.roams {
@@ -168,7 +169,8 @@ func (u *unarySession) acquire(req core.Request, ownID bool) *unaryHold {
 	return u.request(req, ownID, 0)
 }
 
-// request is acquire with up to the given number of polls; 0 does not poll.
+// request is like [unarySession.acquire], but polls for the grant up to the given number of times. With 0
+// polls, it waits in a single call.
 func (u *unarySession) request(req core.Request, ownID bool, polls int) *unaryHold {
 	w := u.w
 	r := &lockv1.AcquireRequest{SessionId: u.id, Name: req.Name, Mode: req.Mode, Poll: polls > 0}
@@ -190,9 +192,11 @@ func (u *unarySession) request(req core.Request, ownID bool, polls int) *unaryHo
 	u.holds = append(u.holds, h)
 	w.stats.Ops++
 	w.stats.Unary++
-	w.record(history.Event{Kind: history.Invoke, Client: u.c.Index, Node: -1, Op: history.Acquire, Call: h.call,
-		Session: u.Name, Name: r.Name,
-		Mode: modeOf(req.Mode), Permits: req.Permits, Limit: req.Limit, WaitFor: history.Time(req.Wait)})
+	w.record(history.Event{
+		Kind: history.Invoke, Client: u.c.Index, Node: -1, Op: history.Acquire,
+		Call: h.call, Session: u.Name, Name: r.Name, Mode: modeOf(req.Mode),
+		Permits: req.Permits, Limit: req.Limit, WaitFor: history.Time(req.Wait),
+	})
 	h.sendAcquire()
 	return h
 }
@@ -201,9 +205,10 @@ func (h *unaryHold) sendAcquire() {
 	u := h.u
 	sent := u.c.p.local()
 	h.tries++
-	r := &lockv1.AcquireRequest{SessionId: h.req.SessionId, Name: h.req.Name, Mode: h.req.Mode, Permits: h.req.Permits,
-		Limit:  h.req.Limit,
-		WaitMs: h.req.WaitMs, RequestId: h.req.RequestId, Poll: h.req.Poll}
+	r := &lockv1.AcquireRequest{
+		SessionId: h.req.SessionId, Name: h.req.Name, Mode: h.req.Mode, Permits: h.req.Permits,
+		Limit: h.req.Limit, WaitMs: h.req.WaitMs, RequestId: h.req.RequestId, Poll: h.req.Poll,
+	}
 	slack := u.timeoutSlack
 	if slack == 0 {
 		slack = 2*second + u.w.upTo(4*second)
@@ -236,14 +241,16 @@ func (h *unaryHold) handleResponse(sent Time, resp any, f *lockv1.Failure) {
 				h.call, r.LeaseForMs, u.c.p.local()-sent))
 		}
 		if u.c.p.local() < h.until {
-			h.belief = true
-			u.w.record(history.Event{Kind: history.BeliefBegins, Client: u.c.Index, Node: -1, Call: h.call,
-				Session: u.Name, Name: h.req.Name,
-				Mode: modeOf(h.req.Mode), Permits: h.req.GetPermits(), Limit: h.req.GetLimit(), Token: h.token})
+			h.actsAsHolder = true
+			u.w.record(history.Event{
+				Kind: history.BeliefBegins, Client: u.c.Index, Node: -1, Call: h.call,
+				Session: u.Name, Name: h.req.Name, Mode: modeOf(h.req.Mode),
+				Permits: h.req.GetPermits(), Limit: h.req.GetLimit(), Token: h.token,
+			})
 			u.w.q.push(u.c.p.at(h.until), unaryDeadline{h}, u.inc)
 		}
 		h.checkLink()
-		h.granted(h)
+		h.onGranted(h)
 		return
 	}
 	if u.w.tracing() {
@@ -289,18 +296,19 @@ func (h *unaryHold) handleResponse(sent Time, resp any, f *lockv1.Failure) {
 
 // extend moves the hold's deadline forward after a renewal and checks it against the shard's lease.
 func (h *unaryHold) extend(until Time) {
-	if h.until = max(h.until, until); h.belief {
+	if h.until = max(h.until, until); h.actsAsHolder {
 		id, _ := h.u.w.codec.Verify(h.u.id)
 		h.u.w.checkLease(id.Session, h.req.Name, h.token, until-h.u.c.p.local())
 	}
 }
 
-// reacquire races an acquire with the KeepAlive that deactivates the link of the lock released last.
+// reacquire acquires a new lock in the shard of the lock released last. This races with the concurrent
+// KeepAlive, which may find no hold in that shard and deactivate the home shard's link to it.
 func (u *unarySession) reacquire() {
-	if u.live() && u.released != "" && !u.w.workloadStopped {
-		h := u.acquire(exclusive(u.w.neighbour(u.released), 0), true)
-		h.granted = func(*unaryHold) { u.c.p.later(second, h.release) }
-		u.released = ""
+	if u.live() && u.lastReleased != "" && !u.w.workloadStopped {
+		h := u.acquire(exclusive(u.w.neighbour(u.lastReleased), 0), true)
+		h.onGranted = func(*unaryHold) { u.c.p.later(second, h.release) }
+		u.lastReleased = ""
 	}
 }
 
@@ -324,11 +332,12 @@ func (h *unaryHold) queued() {
 	}
 }
 
-// hang permanently stops the session's KeepAlives while a call waits for a lock that the session itself
-// holds. The connection stays open, so the hold expires only if the wait does not renew it.
+// hang models a client that deadlocks on itself: it requests a lock that it already holds and stops sending
+// KeepAlives. The waiting call's connection stays open. The service must let the hold expire rather than
+// treat that call as a renewal.
 func (h *unaryHold) hang() {
 	u := h.u
-	if u.live() && h.belief {
+	if u.live() && h.actsAsHolder {
 		wait := u.acquire(exclusive(h.req.Name, hour), true)
 		h.disconnectOnceLost(u.gateway(), wait.req.RequestId, 0)
 		u.end()
@@ -361,9 +370,11 @@ func (h *unaryHold) disconnectOnceLost(g *gateway, requestID string, sinceLost T
 
 func (h *unaryHold) finish(o history.Outcome) {
 	u := h.u
-	u.w.record(history.Event{Kind: history.Return, Client: u.c.Index, Node: -1, Op: history.Acquire, Call: h.call,
-		Session: u.Name, Name: h.req.Name,
-		Mode: modeOf(h.req.Mode), Permits: h.req.GetPermits(), Limit: h.req.GetLimit(), Token: h.token, Outcome: o})
+	u.w.record(history.Event{
+		Kind: history.Return, Client: u.c.Index, Node: -1, Op: history.Acquire,
+		Call: h.call, Session: u.Name, Name: h.req.Name, Mode: modeOf(h.req.Mode),
+		Permits: h.req.GetPermits(), Limit: h.req.GetLimit(), Token: h.token, Outcome: o,
+	})
 }
 
 // cancel cancels an acquire with an ambiguous outcome, with retries, so that it leaves no hold.
@@ -381,39 +392,39 @@ func (h *unaryHold) cancel(tries int) {
 		e.Call = h.cancelCall
 		u.w.record(e)
 	}
-	u.c.unary(u.gateway(), &lockv1.CancelRequest{SessionId: u.id, Name: h.req.Name, RequestId: h.req.RequestId},
-		3*second,
-		func(resp any, f *lockv1.Failure) {
-			if f == nil && !u.c.dead {
-				e.Kind, e.Call, e.Outcome = history.Return, h.cancelCall, history.OK
-				u.w.record(e)
-				h.markCompleted()
-			}
-			if !u.live() || f == nil {
-				return
-			}
-			if tries > 50 {
-				u.orphans++ // out of retries; a hold may remain
-				return
-			}
-			if f.GetDetail().GetReason() == reason.SessionEnded {
-				u.end() // renewals stop, so a late grant will expire
-				return
-			}
-			u.gw++
-			u.c.p.later(u.w.upTo(500*ms), func() { h.cancel(tries + 1) })
-		})
+	req := &lockv1.CancelRequest{SessionId: u.id, Name: h.req.Name, RequestId: h.req.RequestId}
+	u.c.unary(u.gateway(), req, 3*second, func(resp any, f *lockv1.Failure) {
+		if f == nil && !u.c.dead {
+			e.Kind, e.Call, e.Outcome = history.Return, h.cancelCall, history.OK
+			u.w.record(e)
+			h.markCompleted()
+		}
+		if !u.live() || f == nil {
+			return
+		}
+		if tries > 50 {
+			u.orphans++ // out of retries; a hold may remain
+			return
+		}
+		if f.GetDetail().GetReason() == reason.SessionEnded {
+			u.end() // renewals stop, so a late grant will expire
+			return
+		}
+		u.gw++
+		u.c.p.later(u.w.upTo(500*ms), func() { h.cancel(tries + 1) })
+	})
 }
 
 func (h *unaryHold) endBelief() {
-	if !h.belief {
+	if !h.actsAsHolder {
 		return
 	}
-	h.belief = false
+	h.actsAsHolder = false
 	u := h.u
-	u.w.record(history.Event{Kind: history.BeliefEnds, Client: u.c.Index, Node: -1, Call: h.call, Session: u.Name,
-		Name: h.req.Name, Token: h.token,
-		Mode: modeOf(h.req.Mode)})
+	u.w.record(history.Event{
+		Kind: history.BeliefEnds, Client: u.c.Index, Node: -1, Call: h.call,
+		Session: u.Name, Name: h.req.Name, Token: h.token, Mode: modeOf(h.req.Mode),
+	})
 }
 
 type unaryDeadline struct{ *unaryHold }
@@ -421,7 +432,7 @@ type unaryDeadline struct{ *unaryHold }
 func (b unaryDeadline) fire(inc uint64) {
 	h := b.unaryHold
 	p := h.u.c.p
-	if !h.belief || p.inc != inc {
+	if !h.actsAsHolder || p.inc != inc {
 		return
 	}
 	if p.local() < h.until {
@@ -455,34 +466,33 @@ func (h *unaryHold) sendRelease(call uint64, tries int) {
 	if !u.live() {
 		return
 	}
-	u.c.unary(u.gateway(), &lockv1.ReleaseRequest{SessionId: u.id, Name: h.req.Name, Token: h.token,
-		RequestId: h.req.RequestId}, 3*second,
-		func(resp any, f *lockv1.Failure) {
-			if !u.live() {
-				return
-			}
-			if u.w.tracing() && f != nil {
-				u.w.note(u.c.p, fmt.Sprintf("call %d: release of token %d failed: %v", call, h.token, f))
-			}
-			ret := history.Event{
-				Kind: history.Return, Client: u.c.Index, Node: -1, Op: history.Release, Call: call, Session: u.Name,
-				Name: h.req.Name, Token: h.token,
-			}
-			switch cause := f.GetDetail().GetReason(); {
-			case f == nil:
-				ret.Outcome = history.OK
-				u.w.record(ret)
-				h.markCompleted()
-			case cause == reason.SessionEnded || cause == reason.TokenNotCurrent || cause == reason.HoldEnded:
-				ret.Outcome = history.Lost
-				u.w.record(ret)
-			case tries < 50:
-				u.gw++
-				u.c.p.later(u.w.upTo(500*ms), func() { h.sendRelease(call, tries+1) })
-			default:
-				u.orphans++
-			}
-		})
+	req := &lockv1.ReleaseRequest{SessionId: u.id, Name: h.req.Name, Token: h.token, RequestId: h.req.RequestId}
+	u.c.unary(u.gateway(), req, 3*second, func(resp any, f *lockv1.Failure) {
+		if !u.live() {
+			return
+		}
+		if u.w.tracing() && f != nil {
+			u.w.note(u.c.p, fmt.Sprintf("call %d: release of token %d failed: %v", call, h.token, f))
+		}
+		ret := history.Event{
+			Kind: history.Return, Client: u.c.Index, Node: -1, Op: history.Release, Call: call, Session: u.Name,
+			Name: h.req.Name, Token: h.token,
+		}
+		switch cause := f.GetDetail().GetReason(); {
+		case f == nil:
+			ret.Outcome = history.OK
+			u.w.record(ret)
+			h.markCompleted()
+		case cause == reason.SessionEnded || cause == reason.TokenNotCurrent || cause == reason.HoldEnded:
+			ret.Outcome = history.Lost
+			u.w.record(ret)
+		case tries < 50:
+			u.gw++
+			u.c.p.later(u.w.upTo(500*ms), func() { h.sendRelease(call, tries+1) })
+		default:
+			u.orphans++
+		}
+	})
 }
 
 // end ends the session on the client side: it stops renewing and relying on its holds.
@@ -508,7 +518,7 @@ func (u *unarySession) killed() {
 	u.ended = true
 }
 
-// close ends the session.
+// close ends the session on the client side and sends CloseSession to the service.
 func (u *unarySession) close() {
 	if u.ended {
 		return

@@ -104,7 +104,7 @@ func (c *Client) randomOp(l *Load) {
 			return
 		}
 		g := s.Acquire(w.randomRequest(l))
-		g.granted = func(g *Grant) { c.useLock(g, l) }
+		g.onGranted = func(g *Grant) { c.useLock(g, l) }
 		if w.chance(l.Cancel) {
 			c.p.later(w.exp(second), g.Cancel)
 		}
@@ -121,7 +121,7 @@ func (c *Client) useLock(g *Grant, l *Load) {
 	if g.Req.Mode == lockv1.Mode_MODE_EXCLUSIVE {
 		for range w.rng.IntN(3) {
 			c.p.later(w.upTo(hold), func() {
-				if g.belief && c.p.local() < g.deadline() {
+				if g.actsAsHolder && c.p.local() < g.deadline() {
 					c.write(g.Req.Name, g.Token)
 				}
 			})
@@ -130,8 +130,8 @@ func (c *Client) useLock(g *Grant, l *Load) {
 	c.p.later(hold, g.Release)
 }
 
-// write sends a write to the fenced store, which accepts it unless it has seen a greater token. One write in
-// twenty is delayed by up to 5 s.
+// write sends a write to the fenced store, which accepts it unless it has seen a greater fencing token. One
+// write in twenty is delayed by up to 5 s.
 func (c *Client) write(name string, token uint64) {
 	w := c.w
 	d := w.cfg.Latency + w.upTo(w.cfg.Jitter)
@@ -153,7 +153,7 @@ func (c *Client) write(name string, token uint64) {
 // Describe requests the holders of a lock and records the response in the history.
 func (c *Client) Describe(name string) { c.describe(name, nil) }
 
-func (c *Client) describe(name string, then func([]*lockv1.Holder)) {
+func (c *Client) describe(name string, onSuccess func([]*lockv1.Holder)) {
 	w := c.w
 	id, sentAt := w.newCall(), w.now
 	w.stats.Ops++
@@ -165,8 +165,8 @@ func (c *Client) describe(name string, then func([]*lockv1.Holder)) {
 			return
 		}
 		c.recordDescribe(id, sentAt, name, r)
-		if then != nil {
-			then(r.Holders)
+		if onSuccess != nil {
+			onSuccess(r.Holders)
 		}
 	})
 }
@@ -174,9 +174,10 @@ func (c *Client) describe(name string, then func([]*lockv1.Holder)) {
 // recordDescribe adds a Describe response to the history and checks it against the ledger of completed
 // acquires.
 func (c *Client) recordDescribe(call uint64, sentAt Time, name string, r *lockv1.DescribeResponse) {
-	c.w.record(history.Event{Kind: history.Return, Client: c.Index, Node: -1, Op: history.Describe, Call: call,
-		Name: name, Outcome: history.OK,
-		Waiters: int(r.Waiters), Holders: holdersOf(r.Holders)})
+	c.w.record(history.Event{
+		Kind: history.Return, Client: c.Index, Node: -1, Op: history.Describe, Call: call,
+		Name: name, Outcome: history.OK, Waiters: int(r.Waiters), Holders: holdersOf(r.Holders),
+	})
 	c.w.checkHolders(name, sentAt, r.Holders)
 }
 
@@ -198,14 +199,14 @@ func (c *Client) randomUnaryOp(l *Load) {
 		}
 		h := u.request(r, ownID, polls)
 		h.named = w.rng.IntN(3) == 0
-		h.granted = func(h *unaryHold) {
+		h.onGranted = func(h *unaryHold) {
 			hold := w.exp(l.HoldFor)
 			if w.chance(l.LongHold) {
 				hold += 2 * u.ttl
 			}
 			if h.req.Mode == lockv1.Mode_MODE_EXCLUSIVE {
 				c.p.later(w.upTo(hold), func() {
-					if h.belief && c.p.local() < h.until {
+					if h.actsAsHolder && c.p.local() < h.until {
 						c.write(h.req.Name, h.token)
 					}
 				})
@@ -216,7 +217,7 @@ func (c *Client) randomUnaryOp(l *Load) {
 			}
 			c.p.later(hold, func() {
 				h.release()
-				u.released = h.req.Name
+				u.lastReleased = h.req.Name
 			})
 		}
 	}

@@ -90,8 +90,8 @@ func (w *World) shardOf(name string) shard.ID {
 	return id
 }
 
-// propose proposes a map change at the meta shard's leader, and returns false if there is none. done may be
-// nil, and is not called if the leader crashes.
+// propose proposes a map change at the meta shard's leader, and returns false if there is no leader. The
+// callback may be nil, and is not called if the leader crashes.
 func (w *World) propose(c placement.Command, done func(worker.MapProposed)) bool {
 	l := w.leader(0)
 	if l == nil {
@@ -112,7 +112,8 @@ func (n *node) propose(c placement.Command, done func(worker.MapProposed)) {
 }
 
 // hasDeadReplica reports whether the shard has a replica on a permanently lost node. The map lists such a
-// replica until a replacement node exists, even if Raft has demoted it, so the two may never agree.
+// replica until a replacement node exists, even if Raft has demoted it, so the map and the Raft configuration
+// may never agree.
 func (w *World) hasDeadReplica(s *placementv1.Shard) bool {
 	return slices.ContainsFunc(s.GetReplicas(), func(r *placementv1.Replica) bool {
 		return slices.ContainsFunc(w.nodes, func(n *node) bool { return n.dead && uint64(n.id) == r.Node })
@@ -146,7 +147,8 @@ func (w *World) nameIn(prefix string, id shard.ID, k int) string {
 	return ""
 }
 
-// neighbour derives another name from name, in the same shard if possible.
+// neighbour returns a different lock name that starts with the given one and, if possible, belongs to the
+// same shard.
 func (w *World) neighbour(name string) string {
 	return cmp.Or(w.nameIn(name+"/kept", w.shardOf(name), 0), name+"/kept")
 }

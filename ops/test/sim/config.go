@@ -6,12 +6,13 @@ import "github.com/mortise-lock/mortise/node/worker"
 // disables that fault.
 type Config struct {
 	// Seed determines all random choices of the simulator.
-	Seed uint64
-	// Nodes [3], Workers per node [1], lock Shards [1], Gateways [Nodes],
-	// Clients [0].
-	Nodes, Workers, Shards, Gateways, Clients int
-	// Regions is the number of regions [1]. Nodes, gateways and clients are spread over them, and Shards
-	// counts per region.
+	Seed     uint64
+	Nodes    int // in all regions together [3 per region]
+	Workers  int // per node [1]
+	Shards   int // lock shards per region [1]
+	Gateways int // in all regions together [one per node]
+	Clients  int // in all regions together [0]
+	// Regions is the number of regions [1]. Nodes, gateways and clients are spread over them.
 	Regions int
 	// WANLatency is the additional one-way latency by source and destination region [40 ms]. WANJitter is the
 	// maximum random addition to it.
@@ -28,11 +29,11 @@ type Config struct {
 	// up to 400 ms longer.
 	Latency, Jitter Time
 	Spikes          float64
-	// Sync is the mean fsync latency [1 ms], StepTime the maximum scheduling delay of an event loop step [50
-	// us], and SnapshotTime the maximum time to write or send a snapshot [200 ms].
-	Sync, StepTime, SnapshotTime Time
-	// CPUCost multiplies the CPU time that steps of workers and gateways take: 1 is the calibrated core of cpu.go, 4 a
-	// quarter of that core. With 0, steps take no time.
+	Sync            Time // mean fsync latency [1 ms]
+	StepTime        Time // maximum scheduling delay of an event loop step [50 us]
+	SnapshotTime    Time // maximum time to write or send a snapshot [200 ms]
+	// CPUCost multiplies the CPU time that steps of workers and gateways take. 1 applies the costs in cpu.go,
+	// and 4 models a CPU that is four times slower. With 0, steps take no time.
 	CPUCost float64
 	// Replicas per lock shard, 3 or 5 [as in a real cluster].
 	Replicas int
@@ -41,18 +42,19 @@ type Config struct {
 	// RaftDrop and RaftDup are the fractions of Raft frames that are dropped and duplicated. SnapCorruption
 	// is the fraction of snapshots that are corrupted in transit.
 	RaftDrop, RaftDup, SnapCorruption float64
-	// Driver enables the placement driver. ReplaceAfter is the downtime after which a node's replicas are
-	// replaced [production default]. CallLoss is the fraction of the driver's RPCs that are lost or delayed.
-	Driver       bool
+	// Driver enables the placement driver.
+	Driver bool
+	// ReplaceAfter is the downtime after which a node's replicas are replaced [production default].
 	ReplaceAfter Time
-	CallLoss     float64
-	// StepLoss is the fraction of migration steps that are lost, delayed or duplicated. SpanNames is the
-	// number of locks per migration span [production default].
-	StepLoss  float64
+	// CallLoss is the fraction of the placement driver's RPCs that are lost or delayed.
+	CallLoss float64
+	// StepLoss is the fraction of MigrationStep RPCs between shards that are lost, delayed or duplicated.
+	StepLoss float64
+	// SpanNames is the number of locks per migration span [production default].
 	SpanNames int
 	// Encode deep-copies or re-encodes network messages, so that sender and receiver share no memory.
 	Encode bool
-	// Snapshots and Limits of the workers.
+	// Snapshots and Limits are passed to the configuration of every worker.
 	Snapshots worker.SnapshotPolicy
 	Limits    worker.Limits
 	// Names is the number of locks in the workload [8].
@@ -98,9 +100,11 @@ type Load struct {
 	// OpInterval is the mean time between two operations of a client, and HoldFor the mean duration of a
 	// hold.
 	OpInterval, HoldFor Time
-	// Fractions of operations that are unary acquires, describes, admin calls (list, force-release, revoke)
-	// and session reopens. The remainder are stream acquires, of which the fraction Cancel is cancelled.
-	Unary, Describe, Admin, Reopen, Cancel float64
+	// Fractions of operations that are unary acquires, Describe calls, admin calls (list, force-release, revoke)
+	// and session reopens. The remaining operations are stream acquires.
+	Unary, Describe, Admin, Reopen float64
+	// Cancel is the fraction of stream acquires that the client tries to cancel.
+	Cancel float64
 	// Fractions of acquires that set a lock-delay, set a maximum hold time, and hold for more than two TTLs.
 	LockDelay, MaxHold, LongHold float64
 	// TTLs are the session TTLs to choose from.
@@ -109,12 +113,12 @@ type Load struct {
 
 // Stats holds the counters of a run.
 type Stats struct {
-	Events, Steps, Ops, Grants, Queued, Cancels, Unary, KeepAlives, Describes, Lists, Forced, Writes  uint64
-	WritesRejected, Snapshots, Installed, Transfers, Stalls, Stale, CorruptDisks, MapChanges, Replies uint64
-	Operators                                                                                         uint64
-	// Spans counts the state transitions of migration spans, by new state. MaxFreeze is the longest time that
-	// a span was frozen in a fault-free period.
-	Spans     [6]uint64
+	Events, Steps, Ops, Grants, Queued, Cancels, Unary, KeepAlives, Describes, Lists, Forced, Writes         uint64
+	WritesRejected, Snapshots, Installed, Transfers, ProcessPauses, Stale, CorruptDisks, MapChanges, Replies uint64
+	Operators                                                                                                uint64
+	// Spans counts the state transitions of migration spans, by new state.
+	Spans [6]uint64
+	// MaxFreeze is the longest time that a migration span was frozen in a fault-free period.
 	MaxFreeze Time
 	// MaxLocalGrant is the highest latency of an uncontended local acquire during a region partition.
 	MaxLocalGrant Time
@@ -124,15 +128,15 @@ type Stats struct {
 }
 
 func (s *Stats) add(o *Stats) {
-	for _, f := range []struct{ a, b *uint64 }{{&s.Events, &o.Events}, {&s.Steps, &o.Steps}, {&s.Ops, &o.Ops},
-		{&s.Grants, &o.Grants},
-		{&s.Queued, &o.Queued}, {&s.Cancels, &o.Cancels}, {&s.Unary, &o.Unary}, {&s.KeepAlives, &o.KeepAlives},
-		{&s.Describes, &o.Describes},
-		{&s.Lists, &o.Lists}, {&s.Forced, &o.Forced},
-		{&s.Writes, &o.Writes}, {&s.WritesRejected, &o.WritesRejected}, {&s.Snapshots, &o.Snapshots},
-		{&s.Installed, &o.Installed},
-		{&s.Transfers, &o.Transfers}, {&s.Stalls, &o.Stalls}, {&s.Stale, &o.Stale}, {&s.CorruptDisks, &o.CorruptDisks},
-		{&s.MapChanges, &o.MapChanges}, {&s.Replies, &o.Replies}, {&s.Operators, &o.Operators}} {
+	for _, f := range []struct{ a, b *uint64 }{
+		{&s.Events, &o.Events}, {&s.Steps, &o.Steps}, {&s.Ops, &o.Ops}, {&s.Grants, &o.Grants},
+		{&s.Queued, &o.Queued}, {&s.Cancels, &o.Cancels}, {&s.Unary, &o.Unary},
+		{&s.KeepAlives, &o.KeepAlives}, {&s.Describes, &o.Describes}, {&s.Lists, &o.Lists},
+		{&s.Forced, &o.Forced}, {&s.Writes, &o.Writes}, {&s.WritesRejected, &o.WritesRejected},
+		{&s.Snapshots, &o.Snapshots}, {&s.Installed, &o.Installed}, {&s.Transfers, &o.Transfers},
+		{&s.ProcessPauses, &o.ProcessPauses}, {&s.Stale, &o.Stale}, {&s.CorruptDisks, &o.CorruptDisks},
+		{&s.MapChanges, &o.MapChanges}, {&s.Replies, &o.Replies}, {&s.Operators, &o.Operators},
+	} {
 		*f.a += *f.b
 	}
 	s.MaxFreeze, s.MaxLocalGrant = max(s.MaxFreeze, o.MaxFreeze), max(s.MaxLocalGrant, o.MaxLocalGrant)

@@ -9,7 +9,8 @@ import (
 // CPU time per unit of work at a Config.CPUCost of 1. docs/scale.md describes the calibration.
 const (
 	costStep = 8 * us // waking a loop
-	// costByte applies to all traffic of gateways. It makes a list or a renewal cost in proportion to its records.
+	// costByte is charged per encoded byte that a gateway exchanges with clients and nodes, so that large
+	// listings and renewal batches cost more than small ones.
 	costByte Time = 10
 
 	costRaftMessage = 4 * us  // sent or received
@@ -24,11 +25,11 @@ const (
 	costGatewayRequest = 14 * us // sent to a node, including the handling of its response
 )
 
-// cpu is the core on which one worker or gateway loop runs. The outputs of a step are withheld until its cost has
-// elapsed, and the inputs that arrive in the meantime form the next step.
+// cpu is the CPU core on which one worker or gateway loop runs. The outputs of a step are withheld until its
+// cost has elapsed, and the inputs that arrive in the meantime form the next step.
 type cpu struct {
 	busy  bool
-	woken bool // while busy
+	woken bool // input arrived during the current step
 	used  Time
 }
 
@@ -38,8 +39,8 @@ func (c *cpu) deferWake() bool {
 	return c.busy
 }
 
-// spend occupies the core for a step's cost, scaled by Config.CPUCost, and then calls finish, unless the
-// process has died.
+// spend occupies the CPU for a step's cost, scaled by Config.CPUCost. It then calls finish(), preceded by
+// wake() if input arrived in the meantime. It calls neither if the process has died.
 func (c *cpu) spend(p *proc, cost Time, finish, wake func()) {
 	cost = Time(float64(cost) * p.w.cfg.CPUCost)
 	c.busy, c.woken = true, false

@@ -2,7 +2,8 @@ package sim
 
 import "testing"
 
-// TestCPUCostLimitsThroughput also checks that an overloaded run is reproducible and keeps the safety promises.
+// TestCPUCostLimitsThroughput checks that slow simulated CPUs lower the throughput, and that an overloaded
+// run is reproducible and keeps the safety promises.
 func TestCPUCostLimitsThroughput(t *testing.T) {
 	const rate = 2000
 	run := func(cost float64) (goodput int, hash uint64) {
@@ -14,7 +15,7 @@ func TestCPUCostLimitsThroughput(t *testing.T) {
 		}
 		return goodput, w.Hash()
 	}
-	if goodput, _ := run(1); goodput < rate*3/4 { // a slow sync can delay the last pairs
+	if goodput, _ := run(1); goodput < rate*3/4 { // a slow sync can delay the last operations
 		t.Errorf("fast CPUs completed %d of %d pairs/s", goodput, rate)
 	}
 	goodput, hash := run(50)

@@ -1,7 +1,7 @@
 package sim
 
-// handler is the target of an event. arg is the value given to push, usually an incarnation that identifies
-// stale events.
+// handler is the target of an event. arg is the value given to [queue.push]. It is usually the process's
+// incarnation number, with which the handler ignores events scheduled before a restart.
 type handler interface{ fire(arg uint64) }
 
 // event is a scheduled call of a handler. Events with equal times fire in scheduling order.

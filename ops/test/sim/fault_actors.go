@@ -7,12 +7,12 @@ import (
 	"github.com/mortise-lock/mortise/sdk/core"
 )
 
-// maxActors is the number of actors: clients with short TTLs that run no workload and are scripted by
-// composite faults.
-
+// maxActors is the number of actors. An actor is a client with a short TTL that runs no random workload and is
+// scripted by the multi-step faults in fault_composite.go.
 const maxActors = 6
 
-// pickActors returns up to k random actors that are running, connected and not reserved by another fault.
+// pickActors returns up to k random scripted clients (actors) that are running, connected and not reserved by
+// another fault.
 func (in *injector) pickActors(k int) []*Client {
 	if len(in.actors) == 0 {
 		for range maxActors {
@@ -59,14 +59,14 @@ func exclusive(name string, wait Time) core.Request {
 	return core.Request{Name: name, Mode: lockv1.Mode_MODE_EXCLUSIVE, Wait: wait}
 }
 
-// acquireAs makes actor c acquire a lock and release it after hold. If the grant arrives during the fault
-// phase, it calls f, which may be nil.
+// acquireAs makes client c acquire a lock and hold it for the given time. If the grant arrives during the
+// fault phase, it calls f, which may be nil.
 func (in *injector) acquireAs(c *Client, name string, hold Time, f func(*Grant)) *Grant {
 	if c.dead || c.p.paused || c.Session == nil {
 		return nil
 	}
 	g := c.Session.Acquire(exclusive(name, 60*second))
-	g.granted = func(g *Grant) {
+	g.onGranted = func(g *Grant) {
 		c.p.later(hold, g.Release)
 		if in.phase != nil && f != nil {
 			f(g)
@@ -75,8 +75,8 @@ func (in *injector) acquireAs(c *Client, name string, hold Time, f func(*Grant))
 	return g
 }
 
-// withContendedLock makes one actor hold a fresh lock for six TTLs and another wait for it, and then calls f
-// with the hold. It returns false if too few actors are available.
+// withContendedLock makes one scripted client hold a fresh lock for six TTLs and another wait for it, and
+// then calls f with the hold. It returns false if too few scripted clients are available.
 func (in *injector) withContendedLock(f func(g *Grant)) bool {
 	cs := in.pickActors(3)
 	if len(cs) < 2 {
@@ -100,7 +100,7 @@ func (in *injector) withContendedLock(f func(g *Grant)) bool {
 	return true
 }
 
-// reserve excludes an actor from other composite faults for d.
+// reserve keeps other faults from scripting this client for the duration d.
 func (c *Client) reserve(d Time) {
 	c.reserved = true
 	c.w.after(d, func() { c.reserved = false })

@@ -64,11 +64,11 @@ func (in *injector) crashSwingVoter(faultArgs) bool {
 	}
 	w.rng.Shuffle(len(others), func(i, j int) { others[i], others[j] = others[j], others[i] })
 	half := len(others) / 2
-	cut := func(by int16) {
+	cut := func(delta int16) {
 		for _, a := range others[:half] {
 			for _, b := range others[half:] {
-				w.net.cutOneWay(a.p.id, b.p.id, by)
-				w.net.cutOneWay(b.p.id, a.p.id, by)
+				w.net.cutOneWay(a.p.id, b.p.id, delta)
+				w.net.cutOneWay(b.p.id, a.p.id, delta)
 			}
 		}
 	}
@@ -82,9 +82,9 @@ func (in *injector) crashSwingVoter(faultArgs) bool {
 	return true
 }
 
-// whenElected calls f as soon as a running node leads the shard, or at time until.
-func (in *injector) whenElected(id shard.ID, until Time, f func()) {
-	elected := in.w.now >= until
+// whenElected calls f as soon as a running node leads the shard, or at the deadline.
+func (in *injector) whenElected(id shard.ID, deadline Time, f func()) {
+	elected := in.w.now >= deadline
 	for _, n := range in.w.nodes {
 		if n.running() {
 			st, ok := n.loopOf(id).w.Status(id)
@@ -95,7 +95,7 @@ func (in *injector) whenElected(id shard.ID, until Time, f func()) {
 		f()
 		return
 	}
-	in.w.after(5*ms, func() { in.whenElected(id, until, f) })
+	in.w.after(5*ms, func() { in.whenElected(id, deadline, f) })
 }
 
 // findExpiry returns the shard of the first Expire command in the entries of msgs.
@@ -119,8 +119,8 @@ func findExpiry(msgs []worker.RaftMessage) (shard.ID, bool) {
 	return 0, false
 }
 
-// expireMigratedWaiter migrates a lock for which an actor waits, drops the destination's responses to the
-// source, and blocks renewals at the source. The actor's registration expires at the source, but its wait
+// expireMigratedWaiter migrates a lock for which a client waits, drops the destination's responses to the
+// source, and blocks renewals at the source. The client's registration expires at the source, but its wait
 // must survive at the destination.
 func (in *injector) expireMigratedWaiter(faultArgs) bool {
 	w := in.w
@@ -151,16 +151,18 @@ func (in *injector) expireMigratedWaiter(faultArgs) bool {
 		in.acquireAs(c, name, second, nil)
 		w.after(300*ms+w.upTo(300*ms), func() {
 			l := w.leader(shard.ID(from.Id))
-			if in.phase == nil || l == nil || l == w.leader(shard.ID(to.Id)) || !w.propose(placement.BeginMigration{
+			isolate := placement.BeginMigration{
 				From: from.Id, To: to.Id, Names: selectName(name),
-				Kind:   placementv1.MigrationKind_MIGRATION_KIND_ISOLATE,
-				Reason: "injected by simulator", Actor: "simadmin", StartedUnixMS: uint64(w.procs[0].wallMS())}, nil) {
+				Kind: placementv1.MigrationKind_MIGRATION_KIND_ISOLATE, Reason: "injected by simulator",
+				Actor: "simadmin", StartedUnixMS: uint64(w.procs[0].wallMS()),
+			}
+			if in.phase == nil || l == nil || l == w.leader(shard.ID(to.Id)) || !w.propose(isolate, nil) {
 				return
 			}
-			cutFromGateways := func(by int16) {
+			cutFromGateways := func(delta int16) {
 				for _, g := range w.gws {
 					if g.p != l.p {
-						w.net.cutOneWay(g.p.id, l.p.id, by)
+						w.net.cutOneWay(g.p.id, l.p.id, delta)
 					}
 				}
 			}
@@ -175,8 +177,9 @@ func (in *injector) expireMigratedWaiter(faultArgs) bool {
 	return true
 }
 
-// idleAcquire lets a registration become idle and then acquires in it. While the acquire
-// is in flight, a leader transfer starts or the client dies.
+// idleAcquire lets a session's registration in a shard become idle (empty and no longer renewed), and then
+// acquires a lock in that shard. While the acquire is in flight, a leadership transfer starts or the client
+// dies.
 func (in *injector) idleAcquire(faultArgs) bool {
 	w := in.w
 	cs, name, other := in.pickActors(2), in.freshName(), in.freshName()
@@ -201,7 +204,8 @@ func (in *injector) idleAcquire(faultArgs) bool {
 		}
 	}
 	in.acquireAs(c, name, ms, func(*Grant) {
-		in.acquireAs(c, other, ms, nil) // a session keeps renewing the registration that it used last
+		// Use another shard too, because the registration that a session used last never becomes idle.
+		in.acquireAs(c, other, ms, nil)
 		w.after(2*ttl, func() {
 			if in.phase == nil {
 				return
@@ -231,7 +235,7 @@ func (in *injector) isolateHolder(faultArgs) bool {
 		}
 		gw := g.s.cur.c.b
 		if gw.node >= 0 && gw != l.p && in.w.cfg.Nodes/in.w.cfg.Regions < 5 {
-			return // the two nodes could form a quorum
+			return // the leader and the gateway's node could form a quorum
 		}
 		in.undoAfter(2*second+in.w.upTo(3*g.s.core.TTL()), in.w.Cut(l.p.id, gw.id, c.p.id))
 	})
@@ -260,9 +264,10 @@ func (in *injector) transferThenCrash(faultArgs) bool {
 	})
 }
 
-// inheritExpiry pauses a waiter across its grant until the leader proposes to expire it. The leader crashes
-// after sending that entry, and the client resumes as soon as a new leader is elected. That leader must not
-// acknowledge a renewal before it has applied the inherited expiry.
+// inheritExpiry pauses a waiting client, which is granted the lock during the pause, until the leader
+// proposes to expire its registration. The leader crashes after sending that entry, and the client resumes as
+// soon as a new leader is elected. The new leader must not acknowledge a renewal before it has applied the
+// inherited expiry entry.
 func (in *injector) inheritExpiry(faultArgs) bool {
 	cs := in.pickActors(3)
 	if len(cs) < 3 {
@@ -317,7 +322,7 @@ func (in *injector) crashOnExpiry(id shard.ID, d Time, f func()) {
 }
 
 // lateAcquire delays an acquire between gateway and leader while the client cancels it through another
-// gateway. A second actor describes the lock to check that the delayed request creates no hold.
+// gateway. A second client calls Describe to check that the delayed request creates no hold.
 func (in *injector) lateAcquire(faultArgs) bool {
 	cs := in.pickActors(2)
 	if len(cs) < 2 || len(cs[0].gws) < 2 {
@@ -342,20 +347,20 @@ func (in *injector) lateAcquire(faultArgs) bool {
 	return true
 }
 
-// delayToNodes adds a latency of d to the frames that p sends to other nodes during the next window.
-func (in *injector) delayToNodes(p *proc, d, window Time) {
+// delayToNodes adds a latency of d to the frames that p sends to other nodes, for the given duration.
+func (in *injector) delayToNodes(p *proc, d, duration Time) {
 	for _, n := range in.w.nodes {
 		if n.p != p {
-			in.undoAfter(window, in.w.Slow(p.id, n.p.id, d))
+			in.undoAfter(duration, in.w.Slow(p.id, n.p.id, d))
 		}
 	}
 }
 
 func (in *injector) lateStreamAcquire(c *Client, name string, d Time) {
-	// Hold another lock in the shard first. That registers the session and pins its first incomplete seq,
-	// which would otherwise suffice to reject the late acquire.
+	// Hold another lock in the shard first. That registers the session and keeps its deduplication watermark
+	// (first incomplete seq) from advancing. Otherwise the watermark alone would reject the late acquire.
 	first := c.Session.Acquire(exclusive(in.w.neighbour(name), 0))
-	first.granted = func(g *Grant) {
+	first.onGranted = func(g *Grant) {
 		s := g.s
 		c.p.later(d+10*second, g.Release)
 		if s.cur == nil || s.closed || in.phase == nil {
@@ -383,7 +388,7 @@ func (in *injector) lateUnaryAcquire(c *Client, name string, d Time) {
 		return
 	}
 	kept := u.acquire(exclusive(in.w.neighbour(name), 0), true)
-	kept.granted = func(k *unaryHold) {
+	kept.onGranted = func(k *unaryHold) {
 		c.p.later(d+10*second, k.release)
 		if in.phase == nil {
 			return
@@ -391,7 +396,7 @@ func (in *injector) lateUnaryAcquire(c *Client, name string, d Time) {
 		transit := 5*ms + in.w.cfg.Latency + in.w.cfg.Jitter + in.w.cfg.StepTime + in.w.upTo(20*ms)
 		in.delayToNodes(u.gateway().p, d, transit+50*ms)
 		h := u.acquire(exclusive(name, 0), true)
-		h.granted = func(h *unaryHold) { h.release() }
+		h.onGranted = func(h *unaryHold) { h.release() }
 		c.p.later(transit, func() {
 			if slices.Contains(u.holds, h) && h.token == 0 && u.live() { // no response yet
 				h.done = true

@@ -27,7 +27,7 @@ func (in *injector) failSync(f faultArgs) bool {
 	if f.node.p.up {
 		f.node.disk.failing = true
 	}
-	return false // counted when it fails
+	return false // the fault is counted later, when the sync fails
 }
 
 // lowDiskSpace makes a node reject new work for lack of disk space.
@@ -73,8 +73,8 @@ func (in *injector) wipeDisk(f faultArgs) bool {
 func (in *injector) randomCorruption(n *node) func([]logstore.ReplicaState) string {
 	kind, x := in.w.rng.IntN(3), in.w.rng.Uint64()
 	return func(states []logstore.ReplicaState) string {
-		// Skip replicas that the start does not read: those absent from the map and those without a snapshot
-		// yet.
+		// Skip replicas that a restarting node does not read: those absent from the map and those without a
+		// snapshot yet.
 		var used []*logstore.ReplicaState
 		for i := range states {
 			if s := &states[i]; s.Base.Snapshot != "" &&

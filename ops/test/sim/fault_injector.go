@@ -23,14 +23,16 @@ type FaultMix struct {
 type injector struct {
 	w     *World
 	phase *faultPhase // nil outside the fault phase
-	// actors are the clients that composite faults script, and freshNames counts the locks created for them.
-	actors     []*Client
+	// actors are the clients that the faults in fault_composite.go script.
+	actors []*Client
+	// freshNames counts the lock names that freshName has generated for those faults.
 	freshNames int
 	// proposalGen counts the proposeWithRetry calls for each key. Only the latest call keeps retrying.
 	proposalGen map[worker.NodeID]int
 	// onFrozen, if set, is called once when the next migration span is frozen.
 	onFrozen func(from, to shard.ID)
-	// dropStepResults has the source shards whose migration steps, except Begin, get no response.
+	// dropStepResults is the set of source shards whose MigrationStep RPCs get no response. The step that
+	// begins a migration is exempt.
 	dropStepResults map[shard.ID]bool
 }
 
@@ -130,8 +132,8 @@ func (in *injector) heal() {
 		}
 	}
 	for _, n := range w.nodes {
-		n.disk.stalled, n.disk.low, n.disk.full, n.disk.extra, n.disk.failing, n.disk.corrupt = false, false, false, 0,
-			false, nil
+		n.disk.stalled, n.disk.low, n.disk.full, n.disk.failing = false, false, false, false
+		n.disk.extra, n.disk.corrupt = 0, nil
 		n.crashIn = 0
 		n.disk.unstall()
 	}

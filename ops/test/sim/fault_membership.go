@@ -98,7 +98,8 @@ func (in *injector) drainNode(f faultArgs) bool {
 	return true
 }
 
-// decommissionNode decommissions an expendable node if its region has more than three.
+// decommissionNode decommissions a node if the cluster stays available without it and its region has more
+// than three nodes.
 func (in *injector) decommissionNode(f faultArgs) bool {
 	if in.countNodes(f.node.p.region) <= 3 || !in.expendable(f.node) {
 		return false

@@ -51,8 +51,8 @@ func (in *injector) startMigration(f faultArgs) bool {
 		if len(others) == 0 {
 			return false
 		}
-		c.Kind, c.Names, c.To = placementv1.MigrationKind_MIGRATION_KIND_MERGE, placement.Selectors(from),
-			pick(w, others).Id
+		c.Kind, c.Names = placementv1.MigrationKind_MIGRATION_KIND_MERGE, placement.Selectors(from)
+		c.To = pick(w, others).Id
 		return w.propose(c, nil)
 	}
 	switch l := w.leader(shard.ID(c.From)); {
@@ -69,9 +69,9 @@ func (in *injector) startMigration(f faultArgs) bool {
 // cancelMigration cancels a random migration in progress.
 func (in *injector) cancelMigration(faultArgs) bool {
 	m := in.w.maps.newest
-	return len(m.Migrations) > 0 &&
-		in.w.propose(placement.CancelOperator{Operator: pick(in.w, m.Migrations).Id, Reason: "injected by simulator"},
-			nil)
+	return len(m.Migrations) > 0 && in.w.propose(placement.CancelOperator{
+		Operator: pick(in.w, m.Migrations).Id, Reason: "injected by simulator",
+	}, nil)
 }
 
 // selectName returns the selectors that isolate one name.
@@ -158,5 +158,5 @@ func (in *injector) disruptMigration(faultArgs) bool {
 		})
 	}
 	in.undoAfter(20*second, func() { in.onFrozen = nil })
-	return false // counted when it fires
+	return false // the fault is counted later, when onFrozen fires
 }

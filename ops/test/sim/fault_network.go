@@ -40,10 +40,10 @@ func (in *injector) isolateProcess(f faultArgs) bool {
 		p = pick(w, w.Clients).p
 	}
 	size := len(w.procs)
-	cut := func(by int16) {
+	cut := func(delta int16) {
 		for o := range size {
-			w.net.cutOneWay(p.id, o, by)
-			w.net.cutOneWay(o, p.id, by)
+			w.net.cutOneWay(p.id, o, delta)
+			w.net.cutOneWay(o, p.id, delta)
 		}
 	}
 	cut(1)
@@ -63,7 +63,7 @@ func (in *injector) breakStream(faultArgs) bool {
 		in.w.countFault(FaultStreamBreak)
 		pick(in.w, p.conns).abort()
 	}
-	return false // counted above; not recorded in the history
+	return false // the fault is counted above and is not recorded in the history
 }
 
 // isolateLeader partitions a leader, a gateway and about half of the clients from the rest.

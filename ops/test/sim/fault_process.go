@@ -15,13 +15,14 @@ func (in *injector) crashNode(f faultArgs) bool {
 	return true
 }
 
-// crashInStep arms a crash between two output stages of one of the node's next 40 steps.
+// crashInStep schedules a crash in one of the node's next 40 worker steps, when only a part of the step's
+// output (messages, log appends, replies) has been dispatched.
 func (in *injector) crashInStep(f faultArgs) bool {
 	if !f.node.p.up || f.node.crashIn > 0 {
 		return false
 	}
 	f.node.crashIn, f.node.crashStage = 1+in.w.rng.IntN(40), in.w.rng.IntN(stages)
-	return false // counted when it happens
+	return false // the fault is counted later, at the crash
 }
 
 // powerLoss crashes all nodes at once.

@@ -7,8 +7,9 @@ import (
 	"github.com/mortise-lock/mortise/placement"
 )
 
-// changePin sets or removes a random pin. The prefix covers all names, the composite faults' names, or some
-// of the workload's. A quarter of the new pins are automatic.
+// changePin sets or removes a random pin. The prefix matches all lock names, those that composite faults
+// create, or some of the workload's. A quarter of the new pins are marked as automatic rather than set by an
+// admin.
 func (in *injector) changePin(faultArgs) bool {
 	w := in.w
 	m := w.maps.newest
@@ -84,7 +85,7 @@ func (in *injector) addRegion(faultArgs) bool {
 }
 
 // breakMetaQuorum partitions all regions from each other for the fault's duration. If one region has a quorum
-// of the meta shard's voters, it also keeps enough of them down.
+// of the meta shard's voters, it also crashes enough of those voters to break that quorum.
 func (in *injector) breakMetaQuorum(f faultArgs) bool {
 	byRegion := make([][]*node, maxRegions)
 	voters := 0

@@ -81,7 +81,7 @@ type precondition uint8
 const (
 	needsNothing precondition = iota
 	needsDriver               // the placement driver is enabled
-	needsMember               // the driver is enabled, and the target node has joined and is not permanently down
+	needsMember               // like needsDriver, and the target node has joined and is not permanently down
 	needsRegions              // the cluster has several regions
 )
 

@@ -20,7 +20,7 @@ type fleet struct {
 	w        *World
 	sessions []*Session
 	locks    int
-	serial   int // of the last name
+	serial   int // number in the most recently generated lock name
 }
 
 // newFleet opens sessions with a TTL of 10 s, spread over one renewal interval, and acquires their long-lived locks.
@@ -36,7 +36,7 @@ func newFleet(t *testing.T, w *World, sessions, locksPerSession int) *fleet {
 	var next func()
 	next = func() {
 		if f.serial < f.locks {
-			f.acquire(Wait).granted = func(*Grant) { granted++; next() }
+			f.acquire(Wait).onGranted = func(*Grant) { granted++; next() }
 		}
 	}
 	for range inFlight {
@@ -77,7 +77,7 @@ func (f *fleet) offer(rate int, duration Time) (counts bench.Counts, goodput int
 	for end := w.now + duration; w.now < end && len(w.problems) == 0; w.Run(w.exp(second / Time(rate))) {
 		counts.Offered++
 		g := f.acquire(pairTimeout)
-		g.granted, g.ended = (*Grant).Release, ended
+		g.onGranted, g.onEnded = (*Grant).Release, ended
 		w.after(pairTimeout, g.Cancel)
 	}
 	goodput = int(float64(counts.Completed) / duration.Seconds())

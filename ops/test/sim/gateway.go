@@ -19,28 +19,27 @@ type gateway struct {
 	p   *proc
 	idx int
 
-	core    *gwcore.Core
-	out     gwcore.Output
-	inbox   []gwcore.Input
-	batch   []gwcore.Input
-	cpu     cpu
-	armed   bool
-	wakeAt  Time
-	started Time // on the monotonic clock
-	inc     uint64
-	lastID  uint64
-	nodes   map[uint64]*nodeConn
-	streams map[gwcore.StreamID]*gwStream
-	calls   map[gwcore.CallID]*gwCall
-	order   []*gwStream // open client streams, oldest first
-	// generation is that of the placement map in use. mapSource is the round-robin index of the node that is
-	// polled for maps; mapAt, if set, overrides it for one poll. When the core requests a newer map,
-	// mapSource advances and mapAt takes the core's mapHint, at most once per second.
-	generation     uint64
+	core       *gwcore.Core
+	out        gwcore.Output
+	inbox      []gwcore.Input
+	batch      []gwcore.Input
+	cpu        cpu
+	armed      bool
+	wakeAt     Time
+	started    Time // on the monotonic clock
+	inc        uint64
+	lastID     uint64
+	nodes      map[uint64]*nodeConn
+	streams    map[gwcore.StreamID]*gwStream
+	calls      map[gwcore.CallID]*gwCall
+	order      []*gwStream // open client streams, oldest first
+	generation uint64      // of the placement map in use
+	// mapSource is the round-robin index of the node that is polled for maps. It advances when that node is
+	// unreachable or the core requests a newer map.
 	mapSource      int
-	mapAt          worker.NodeID
-	mapHint        worker.NodeID
-	lastMapRequest Time
+	mapAt          worker.NodeID // if set, the node to poll next instead of mapSource
+	mapHint        worker.NodeID // a node that has a newer map; becomes mapAt at the core's next request
+	lastMapRequest Time          // limits the core's map requests to one per second
 }
 
 type (
@@ -72,9 +71,9 @@ func (g *gateway) start() {
 }
 
 // crash kills a standalone gateway.
-func (g *gateway) crash(silent bool) {
+func (g *gateway) crash(hostDown bool) {
 	g.w.note(g.p, "gateway crashed")
-	g.p.exit(silent)
+	g.p.exit(hostDown)
 	g.teardown()
 }
 
@@ -142,8 +141,8 @@ func (g *gateway) step() {
 func (g *gateway) finishStep() {
 	clear(g.batch)
 	g.w.stats.Steps++
-	g.w.mix(1<<63 ^ uint64(g.idx)<<56 ^ uint64(len(g.out.Nodes))<<40 ^ uint64(len(g.out.Streams))<<20 ^ uint64(
-		len(g.out.Results)))
+	g.w.mix(1<<63 ^ uint64(g.idx)<<56 ^ uint64(len(g.out.Nodes))<<40 ^ uint64(len(g.out.Streams))<<20 ^
+		uint64(len(g.out.Results)))
 	g.dispatch()
 	g.out.Reset()
 	if at, ok := g.core.Next(); ok {
@@ -309,9 +308,9 @@ func (g *gateway) respond(a *gwcore.CallResult) {
 }
 
 // mapSources returns the nodes in the gateway's map, those in its own region first. If none of them is
-// running, it returns all nodes, which stand in for the configured seeds.
+// running, it returns all nodes, as a real gateway falls back to its configured seed addresses.
 func (g *gateway) mapSources() []*node {
-	m := g.w.maps.of[g.generation]
+	m := g.w.maps.byGeneration[g.generation]
 	all := slices.DeleteFunc(slices.Clone(g.w.nodes), func(n *node) bool {
 		return placement.NodeByID(m, uint64(n.id)) == nil
 	})

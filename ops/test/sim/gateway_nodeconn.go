@@ -23,8 +23,8 @@ type nodeConn struct {
 	backoff  Time
 	gen      uint64
 	removed  bool // the node is no longer in the map
-	// lastPing is the stream's age when the latest ping was sent. rtt is the smoothed round-trip time.
-	lastPing, rtt Time
+	lastPing Time // the stream's age when the latest ping was sent
+	rtt      Time // smoothed round-trip time
 }
 
 // syncNodeConns opens and closes node connections to match the map.

@@ -28,22 +28,22 @@ func (n *network) isCut(from, to int) bool {
 	return n.cut[from][to] > 0 || n.wanCuts > 0 && n.wan[n.w.procs[from].region][n.w.procs[to].region].cuts > 0
 }
 
-// cutOneWay adds (by = 1) or removes (by = -1) a one-way partition between two hosts.
-func (n *network) cutOneWay(from, to int, by int16) {
+// cutOneWay adds (delta = 1) or removes (delta = -1) a one-way partition between two hosts.
+func (n *network) cutOneWay(from, to int, delta int16) {
 	if from == to {
 		return
 	}
-	n.cut[from][to] += by
-	if by < 0 && !n.isCut(from, to) {
+	n.cut[from][to] += delta
+	if delta < 0 && !n.isCut(from, to) {
 		n.release(func(p *pipe) bool { return p.from.id == from && p.to.id == to })
 	}
 }
 
-// isolate adds (by = 1) or removes (by = -1) a two-way partition between a host and all others.
-func (n *network) isolate(id int, by int16) {
+// isolate adds (delta = 1) or removes (delta = -1) a two-way partition between a host and all others.
+func (n *network) isolate(id int, delta int16) {
 	for o := range n.cut {
-		n.cutOneWay(id, o, by)
-		n.cutOneWay(o, id, by)
+		n.cutOneWay(id, o, delta)
+		n.cutOneWay(o, id, delta)
 	}
 }
 
@@ -154,9 +154,10 @@ func (n *network) expireBlocked() {
 	}
 }
 
-// transmit runs f on process to after the network delay plus late. Like TCP, it outlasts a short partition.
-func (w *World) transmit(from, to *proc, late Time, f func()) {
-	until := w.now + late + 13*second
+// transmit models one message: it runs f on the receiving process after the network delay plus extraDelay.
+// Like TCP, it retries during a partition, for up to 13 s.
+func (w *World) transmit(from, to *proc, extraDelay Time, f func()) {
+	until := w.now + extraDelay + 13*second
 	var arrive func()
 	arrive = func() {
 		if !w.net.isCut(from.id, to.id) {
@@ -165,5 +166,5 @@ func (w *World) transmit(from, to *proc, late Time, f func()) {
 			w.after(100*ms+w.upTo(200*ms), arrive)
 		}
 	}
-	w.after(late+w.net.delay(from, to), arrive)
+	w.after(extraDelay+w.net.delay(from, to), arrive)
 }

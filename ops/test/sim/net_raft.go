@@ -13,8 +13,8 @@ const (
 	classes
 )
 
-// raftLink is one node's stream to a peer for one class. While it is down,
-// messages are dropped, as the transport does.
+// raftLink is one node's stream to a peer for one class of Raft traffic. Like the real transport, it drops
+// messages while the stream is down.
 type raftLink struct {
 	n            *node
 	to           *node

@@ -34,11 +34,11 @@ func (n *network) initWAN() {
 	}
 }
 
-// cutWAN adds (by = 1) or removes (by = -1) a one-way partition between two regions.
-func (n *network) cutWAN(from, to, by int) {
+// cutWAN adds (delta = 1) or removes (delta = -1) a one-way partition between two regions.
+func (n *network) cutWAN(from, to, delta int) {
 	link := &n.wan[from][to]
-	link.cuts += by
-	n.wanCuts += by
+	link.cuts += delta
+	n.wanCuts += delta
 	if link.cuts == 0 {
 		n.release(func(p *pipe) bool {
 			return p.from.region == from && p.to.region == to && !n.isCut(p.from.id, p.to.id)
@@ -48,13 +48,13 @@ func (n *network) cutWAN(from, to, by int) {
 
 // CutRegion blocks a region's outbound traffic, inbound traffic or both until heal is called.
 func (w *World) CutRegion(region int, outbound, inbound bool) (heal func()) {
-	set := func(by int) {
+	set := func(delta int) {
 		for o := range maxRegions {
 			if o != region && outbound {
-				w.net.cutWAN(region, o, by)
+				w.net.cutWAN(region, o, delta)
 			}
 			if o != region && inbound {
-				w.net.cutWAN(o, region, by)
+				w.net.cutWAN(o, region, delta)
 			}
 		}
 	}

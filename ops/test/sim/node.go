@@ -26,11 +26,10 @@ type node struct {
 	disk *disk
 	dead bool // permanently down: it lost its disk or left the cluster
 	// leaving is set once the node is chosen for decommissioning.
-	leaving bool
-	// currentMap is the map in use and storedMap the one on disk. persisting is set while a write of the map
-	// is scheduled.
-	currentMap, storedMap *placementv1.Map
-	persisting            bool
+	leaving    bool
+	currentMap *placementv1.Map // the placement map in use
+	storedMap  *placementv1.Map // the placement map on disk
+	persisting bool             // a write of currentMap to disk is scheduled
 	// pending has the callbacks of the calls in flight to the workers, by call ID.
 	pending map[uint64]func(result any)
 	steps   *peerrpc.StepRouter
@@ -154,7 +153,7 @@ func (l *loop) step() {
 	in.Now, in.WallMS = worker.Time(n.p.local()), n.p.wallMS()
 	if total := n.pauses.Observe(in.Now); total > l.paused {
 		in.ProcessPause, l.paused = int64(total-l.paused), total
-		n.w.stats.Stalls++
+		n.w.stats.ProcessPauses++
 	}
 	in.Ticks = min(in.Ticks, eventloop.MaxTicksPerStep)
 	in.Draining = n.draining
@@ -174,8 +173,7 @@ func (l *loop) finishStep() {
 	n, in, out := l.n, l.spare, &l.out
 	n.w.stats.Steps++
 	n.w.mix(uint64(n.idx)<<56 ^ uint64(len(out.Messages))<<40 ^ uint64(len(out.Appends))<<24 ^
-		uint64(len(out.Replies))<<
-			8 ^ uint64(len(out.Logs)))
+		uint64(len(out.Replies))<<8 ^ uint64(len(out.Logs)))
 	stage := -1
 	if n.crashIn > 0 {
 		if n.crashIn--; n.crashIn == 0 {
@@ -197,7 +195,7 @@ func (l *loop) finishStep() {
 func (l *loop) setTimer(at Time) {
 	at = max(at, l.n.w.now)
 	if l.wakeAt != 0 && l.wakeAt <= at {
-		return // the earlier timer's step sets the next one
+		return // an earlier timer is pending, and its step will set the timer again
 	}
 	l.wakeAt = at
 	l.n.w.q.push(at, wakeEvent{l}, l.inc)
@@ -212,18 +210,19 @@ const (
 	stages
 )
 
-// dispatch executes a step's output in the same order as node/host, and crashes after stage dieAfter if there
-// is one.
-func (l *loop) dispatch(out *worker.Output, dieAfter int) {
+// dispatch executes a step's output in the same order as node/host. It crashes the node after the stage
+// crashAfter, unless that is -1.
+func (l *loop) dispatch(out *worker.Output, crashAfter int) {
 	n := l.n
 	die := func(stage int) bool {
-		if stage != dieAfter {
+		if stage != crashAfter {
 			return false
 		}
 		n.w.countFault(FaultCrashInStep)
 		n.crash(false)
 		if n.w.faults.phase != nil {
-			// Schedule the restart only now: a pause may have delayed the crash by more than the downtime.
+			// Schedule the restart here rather than when the fault was armed. A process pause can delay the
+			// crash, and the restart must not come first.
 			n.w.faults.undoAfter(ms+n.w.upTo(n.w.faults.phase.mix.MaxDuration), n.restart)
 		}
 		return true

@@ -108,12 +108,11 @@ func (d *disk) synced() {
 	})
 }
 
-// Disk health thresholds, as in node/logstore/disk: the latency at which the disk counts as stalled, the
-// latency at which the node exits, and the interval at which an idle disk is probed.
+// Disk health thresholds, as in node/logstore/disk.
 const (
-	diskStallThreshold = 2 * second
-	diskFatalTimeout   = 60 * second
-	diskProbeInterval  = 10 * second
+	diskStallThreshold = 2 * second  // sync latency at which the disk counts as stalled
+	diskFatalTimeout   = 60 * second // sync latency at which the node exits
+	diskProbeInterval  = 10 * second // interval at which an idle disk is probed
 )
 
 // pendingFor returns the age of the sync or idle probe in progress. It is not positive if there is none.
@@ -248,19 +247,19 @@ func (n *node) sendSnapshot(m worker.RaftMessage) {
 	w.after(w.net.delay(n.p, to.p)+ms+w.upTo(w.cfg.SnapshotTime), func() { t.arrive(w.now + 13*second) })
 }
 
-// arrive delivers the snapshot. During a partition it retries, and fails the transfer at time until.
-func (t *snapTransfer) arrive(until Time) {
+// arrive delivers the snapshot. During a partition it retries, and fails the transfer at the deadline.
+func (t *snapTransfer) arrive(deadline Time) {
 	w := t.from.w
 	switch {
 	case t.from.p.inc != t.inc:
-	case w.net.isCut(t.from.p.id, t.to.p.id) && w.now < until:
-		w.after(100*ms+w.upTo(100*ms), func() { t.arrive(until) })
-	case w.now >= until || !t.to.running() || t.to.p.inc != t.toInc:
+	case w.net.isCut(t.from.p.id, t.to.p.id) && w.now < deadline:
+		w.after(100*ms+w.upTo(100*ms), func() { t.arrive(deadline) })
+	case w.now >= deadline || !t.to.running() || t.to.p.inc != t.toInc:
 		t.done(errors.New("peer unreachable"))
 	default:
 		t.to.p.whenAwake(false, t.receive)
 		// Time out if the receiver stays paused.
-		w.after(until-w.now, func() { t.done(errors.New("snapshot transfer timed out")) })
+		w.after(deadline-w.now, func() { t.done(errors.New("snapshot transfer timed out")) })
 	}
 }
 

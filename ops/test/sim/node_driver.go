@@ -16,25 +16,27 @@ import (
 	"github.com/mortise-lock/mortise/shard"
 )
 
-// driver is the simulated counterpart of node/driver. It runs one controller on virtual time.
+// driver is the simulated placement driver, the counterpart of node/driver. It runs one controller on virtual
+// time.
 type driver struct {
 	n   *node
 	ctl *controller.Controller
 
 	timer uint64 // generation of the current timer; older timers are ignored
-	armed bool   // wake has scheduled a step
-	// lastEffect is the world time of the latest effect, for the quiescence check.
-	lastEffect Time
+	armed bool   // a step is already scheduled
+	// lastActive is the world time of the latest map proposal or request to a shard. The end-of-run check
+	// uses it to decide whether placement is idle.
+	lastActive Time
 }
 
-// updateDriver discards a stale driver, and starts a new one if the node leads the meta shard.
+// updateDriver discards a stale placement driver, and starts a new one if the node leads the meta shard.
 func (n *node) updateDriver() {
 	term := n.leaders.MetaTerm()
 	if n.driver != nil && n.driver.ctl.Stale(term, n.p.mono()) {
 		n.driver = nil
 	}
 	if n.w.cfg.Driver && term != 0 && n.driver == nil {
-		n.driver = &driver{n: n, ctl: controller.New(term, n.p.mono()), lastEffect: n.w.now}
+		n.driver = &driver{n: n, ctl: controller.New(term, n.p.mono()), lastActive: n.w.now}
 		n.w.note(n.p, fmt.Sprintf("placement driver started in term %d", term))
 		n.driver.round()
 	}
@@ -69,7 +71,7 @@ func (d *driver) step(round bool) {
 	}
 	out := d.ctl.Step(now, uint64(n.p.wallMS()), n.currentMap, round)
 	for _, p := range out.Proposals {
-		d.lastEffect = n.w.now
+		d.lastActive = n.w.now
 		n.propose(p.Command, nil)
 	}
 	for _, id := range out.Poll {
@@ -95,8 +97,9 @@ func (d *driver) step(round bool) {
 // responder completes a simulated RPC.
 type responder func(response any, err error)
 
-// call models an RPC: serve runs on node id, and done on the driver's node unless the driver has stopped. With
-// probability CallLoss, the response is lost or the request is delayed, possibly beyond the driver's term.
+// call models an RPC from the placement driver to the node with the given ID. serve() runs on that node, and
+// done() runs on the caller's node unless the placement driver has stopped. With probability CallLoss, the
+// response is lost or the request is delayed, possibly until after a failover.
 func (d *driver) call(id uint64, done responder, serve func(to *node, respond responder)) {
 	from, to, w := d.n, d.n.w.byID[worker.NodeID(id)], d.n.w
 	late, lost := Time(0), false
@@ -125,11 +128,12 @@ func (d *driver) call(id uint64, done responder, serve func(to *node, respond re
 	})
 }
 
-// execute performs an effect and passes its result to the controller.
+// execute performs a map proposal or shard request for the controller and reports the result back.
 func (d *driver) execute(e executor.Effect) {
-	// Polling a shard that has a dead replica may continue forever, so it does not prevent quiescence.
+	// SetMembers requests for a shard that has a dead replica may repeat forever, so they do not count as
+	// activity.
 	if e.SetMembers == nil || !d.n.w.hasDeadReplica(placement.ShardByID(d.ctl.Map, e.SetMembers.Shard)) {
-		d.lastEffect = d.n.w.now
+		d.lastActive = d.n.w.now
 	}
 	done := func(response any, err error) {
 		d.ctl.EffectDone(peerrpc.EffectResult(e.ID, response, err))

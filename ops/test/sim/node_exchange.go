@@ -16,7 +16,7 @@ type nodeStream struct {
 	n           *node
 	c           *conn
 	id          worker.StreamID
-	openedMS    uint64 // node uptime
+	openedMS    uint64 // the node's uptime when the stream was opened
 	outbox      *exchange.Outbox
 	heartbeatAt Time // on the local clock
 }
@@ -28,9 +28,10 @@ func (n *node) acceptExchange(c *conn) (endpoint, *rejection) {
 		return nil, &rejection{&lockv1.Failure{Code: int32(codes.Unavailable), Message: "this node is stopping"}}
 	}
 	n.lastStream++
-	s := &nodeStream{n: n, c: c, id: n.lastStream, openedMS: n.uptimeMS(),
-		heartbeatAt: n.p.local() + exchange.HeartbeatInterval,
-		outbox:      exchange.NewOutbox(func() uint64 { return n.currentMap.Generation })}
+	s := &nodeStream{
+		n: n, c: c, id: n.lastStream, openedMS: n.uptimeMS(), heartbeatAt: n.p.local() + exchange.HeartbeatInterval,
+		outbox: exchange.NewOutbox(func() uint64 { return n.currentMap.Generation }),
+	}
 	n.streams = append(n.streams, s)
 	s.outbox.PutLeaders(n.leaders.Hints())
 	s.flush(false)
@@ -121,7 +122,7 @@ func (s *nodeStream) received(_ *conn, body any) {
 // reply sends replies on their streams.
 func (n *node) reply(rs []worker.Reply) {
 	n.w.stats.Replies += uint64(len(rs))
-	for _, s := range slices.Backward(n.streams) { // fail removes s
+	for _, s := range slices.Backward(n.streams) { // backwards, because s.fail removes s from n.streams
 		for i := range rs {
 			if rs[i].Stream != s.id {
 				continue

@@ -70,8 +70,9 @@ func (n *node) start() error {
 	}
 	limits := w.cfg.Limits
 	limits.SpanNames = w.cfg.SpanNames
-	workers, err := eventloop.NewWorkers(worker.Config{Node: n.id, Replicas: replicas, Snapshots: w.cfg.Snapshots,
-		Limits: limits}, w.cfg.Workers)
+	workers, err := eventloop.NewWorkers(worker.Config{
+		Node: n.id, Replicas: replicas, Snapshots: w.cfg.Snapshots, Limits: limits,
+	}, w.cfg.Workers)
 	if err != nil {
 		return err
 	}
@@ -99,15 +100,15 @@ func (n *node) start() error {
 	return nil
 }
 
-// crash kills the process and discards unsynced writes. With silent, the host goes down too and resets no
-// connections.
-func (n *node) crash(silent bool) {
+// crash kills the process and discards unsynced writes. If hostDown is set, its host fails too, so peers
+// receive no connection resets.
+func (n *node) crash(hostDown bool) {
 	if !n.p.up {
 		return
 	}
 	w := n.w
 	w.note(n.p, "crash")
-	n.p.exit(silent)
+	n.p.exit(hostDown)
 	n.teardown()
 	n.disk.crash(w.rng)
 }
@@ -230,8 +231,8 @@ func (n *node) join() {
 			if !l.running() {
 				return
 			}
-			l.propose(placement.AddNode{Nonce: n.nonce, Name: i.Name, Address: i.Address, Region: i.Region,
-				Zone: i.Zone}, func(p worker.MapProposed) {
+			add := placement.AddNode{Nonce: n.nonce, Name: i.Name, Address: i.Address, Region: i.Region, Zone: i.Zone}
+			l.propose(add, func(p worker.MapProposed) {
 				if p.Err == nil {
 					w.transmit(l.p, n.p, 0, func() { n.joined(p.Map) })
 				}

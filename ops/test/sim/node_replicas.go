@@ -13,15 +13,17 @@ import (
 	"github.com/mortise-lock/mortise/shard"
 )
 
-// initialTokenFloor is the token floor of a simulated cluster.
+// initialTokenFloor is the value above which the fencing tokens of a simulated cluster start.
 const initialTokenFloor = 1000
 
 // lifecycleEnv implements lifecycle.Storage, lifecycle.Workers and lifecycle.Logger for a simulated node.
 type lifecycleEnv struct{ n *node }
 
 func (n *node) replicaManager() *lifecycle.Manager {
-	return &lifecycle.Manager{Node: uint64(n.id), Storage: lifecycleEnv{n}, Logger: lifecycleEnv{n},
-		WallClock: func() time.Time { return time.UnixMilli(n.p.wallMS()) }}
+	return &lifecycle.Manager{
+		Node: uint64(n.id), Storage: lifecycleEnv{n}, Logger: lifecycleEnv{n},
+		WallClock: func() time.Time { return time.UnixMilli(n.p.wallMS()) },
+	}
 }
 
 func (e lifecycleEnv) OpenSnapshot(name string) (io.ReadCloser, error) {
@@ -114,7 +116,7 @@ func (n *node) persistMap() {
 	}
 }
 
-// canFetchMap reports whether peer is reachable and has a map that supersedes current.
+// canFetchMap reports whether the peer is reachable and has a placement map that supersedes the given one.
 func (n *node) canFetchMap(peer *node, current *placementv1.Map) bool {
 	return peer.running() && !peer.p.paused && !n.w.net.isCut(n.p.id, peer.p.id) && !n.w.net.isCut(peer.p.id, n.p.id) &&
 		lifecycle.Supersedes(peer.currentMap, current)
@@ -134,8 +136,9 @@ func (n *node) pullMap() {
 	n.p.later(lifecycle.MapPollInterval, n.pullMap)
 }
 
-// catchUpMap stores the newest map that a peer could return in time to a restarting node. It takes no virtual time.
-// In a quarter of the restarts all calls fail, to keep starts with a stale map frequent.
+// catchUpMap models a restarting node's request for its peers' placement maps. It stores the newest map that
+// would arrive before the timeout, but takes no virtual time. In a quarter of the restarts all requests fail,
+// so that nodes often start with a stale map.
 func (n *node) catchUpMap() {
 	if n.w.chance(0.25) {
 		return

@@ -27,7 +27,8 @@ type proc struct {
 	pausedAt     Time // start of the pause, on the local clock
 	suspendedFor Time // total suspended time of this incarnation
 	deferred     []deferredEvent
-	// client and node are the indices for the history, -1 for none.
+	// The process's client index and node index in history events. Each is -1 if the process is not of that
+	// kind.
 	client, node int
 
 	conns []*conn // open streams, oldest first
@@ -37,8 +38,8 @@ type proc struct {
 
 // deferredEvent is a timer or I/O event that became due while the process was paused.
 type deferredEvent struct {
-	timer bool
-	run   func()
+	isTimer bool
+	run     func()
 }
 
 func (w *World) newProc(name string, region int) *proc {
@@ -63,7 +64,8 @@ func (p *proc) localAt(t Time) Time { return p.offset + t + t*Time(p.ppm)/1_000_
 // mono returns the process's CLOCK_MONOTONIC, which excludes suspended time.
 func (p *proc) mono() Time { return p.local() - p.suspendedFor }
 
-// at returns the world time at which the local clock reaches local, or the current time if it already has.
+// at converts a reading of the local clock to world time. For a reading in the past, it returns the current
+// time.
 func (p *proc) at(local Time) Time {
 	d := local - p.local()
 	if d <= 0 {
@@ -94,17 +96,17 @@ func (p *proc) later(d Time, f func()) {
 	})
 }
 
-// whenAwake runs f immediately or, if the process is paused, when it resumes. timer distinguishes timers from
-// I/O.
-func (p *proc) whenAwake(timer bool, f func()) {
+// whenAwake runs f immediately or, if the process is paused, when it resumes. isTimer distinguishes timers
+// from I/O events, because a resuming process runs all events of one kind before those of the other.
+func (p *proc) whenAwake(isTimer bool, f func()) {
 	if !p.paused {
 		f()
 		return
 	}
-	p.deferred = append(p.deferred, deferredEvent{timer, f})
+	p.deferred = append(p.deferred, deferredEvent{isTimer, f})
 }
 
-// pause stops the process. With suspended, its monotonic clock stops too.
+// pause stops the process. If the pause is a host suspend, the process's monotonic clock stops too.
 func (p *proc) pause(suspended bool) {
 	if !p.up || p.paused {
 		return
@@ -134,22 +136,22 @@ func (p *proc) resume() {
 	first := p.w.rng.IntN(2) == 0
 	for _, timers := range []bool{first, !first} {
 		for _, l := range deferred {
-			if l.timer == timers && p.inc == inc {
+			if l.isTimer == timers && p.inc == inc {
 				p.whenAwake(timers, l.run)
 			}
 		}
 	}
 }
 
-// exit ends this incarnation and resets its connections. With silent, the host goes down too, and peers see
-// the resets only when it is back.
-func (p *proc) exit(silent bool) {
+// exit ends this incarnation of the process and resets its connections. If hostDown is set, its host fails
+// too, and peers see the resets only after the host has rebooted.
+func (p *proc) exit(hostDown bool) {
 	if !p.up {
 		return
 	}
 	p.up, p.paused, p.deferred = false, false, nil
 	p.inc++
-	if silent {
+	if hostDown {
 		p.w.net.isolate(p.id, 1)
 		p.w.downHosts = append(p.w.downHosts, p)
 	}

@@ -30,7 +30,7 @@ func scaleScenario(t *testing.T, c Config) *World {
 	if !*scaleFlag {
 		t.Skip("takes minutes: run make sim-scale")
 	}
-	previous := debug.SetGCPercent(200) // the setting of TestMain assumes small worlds
+	previous := debug.SetGCPercent(200) // TestMain's higher setting would use too much memory here
 	t.Cleanup(func() { debug.SetGCPercent(previous) })
 	c.Seed, c.Embedded, c.NoHistory = *scaleSeedFlag, true, true
 	return scenario(t, c)
@@ -142,7 +142,8 @@ func TestScaleNodes(t *testing.T) {
 	}
 }
 
-// nodeLoad is the work of one node. Bytes of appends and Raft messages of all types count both sent and received.
+// nodeLoad is the work of one node. It counts the bytes of Raft appends and the number of Raft messages of
+// any type, in both directions.
 type nodeLoad struct{ commands, bytes, messages, renewals int }
 
 // busiestNodeLoad returns the maximum over the nodes of each quantity, per second.

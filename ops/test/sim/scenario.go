@@ -58,11 +58,11 @@ func (w *World) Cut(hosts ...int) (heal func()) {
 		in[h] = true
 	}
 	size := len(w.procs)
-	set := func(by int16) {
+	set := func(delta int16) {
 		for a := range size {
 			for b := range size {
 				if in[a] != in[b] {
-					w.net.cutOneWay(a, b, by)
+					w.net.cutOneWay(a, b, delta)
 				}
 			}
 		}

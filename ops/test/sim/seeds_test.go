@@ -137,7 +137,8 @@ func TestSeeds(t *testing.T) {
 		sum.Ops, sum.Grants, sum.Describes, sum.Writes, sum.WritesRejected)
 	fmt.Printf("sim: %d snapshots, %d installed, %d transfers, %d operators, %d process pauses, %d stale frames, %d "+
 		"corrupt disks detected; failed acquires by outcome %v; lost holds by reason %v\n",
-		sum.Snapshots, sum.Installed, sum.Transfers, sum.Operators, sum.Stalls, sum.Stale, sum.CorruptDisks, sum.Failed,
+		sum.Snapshots, sum.Installed, sum.Transfers, sum.Operators, sum.ProcessPauses, sum.Stale, sum.CorruptDisks,
+		sum.Failed,
 		sum.LostBy)
 	fmt.Printf("sim: %d migration spans purged, %d unfrozen, %d imported, %d rejected; longest fault-free freeze "+
 		"%v; slowest local grant in a partitioned region %v\n",

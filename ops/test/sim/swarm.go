@@ -37,7 +37,7 @@ func Swarm(seed uint64) Config {
 	}
 	c.Gateways = 1 + r.IntN(c.Nodes)
 	if c.Embedded {
-		c.Gateways = c.Nodes // a gateway may be lost permanently with its node
+		c.Gateways = c.Nodes // one per node, so that some remain when nodes are lost permanently
 	}
 	if chance(0.5) {
 		c.Driver = true
@@ -134,12 +134,13 @@ func Swarm(seed uint64) Config {
 		c.Faults.Weights[FaultIdleAcquire] = 2
 	}
 	if small := rand.New(rand.NewPCG(seed, 0x73746570)); small.IntN(4) == 0 {
-		c.Limits.StepRequests = 1 + small.IntN(4) // requests queue, overtake each other and are shed
+		c.Limits.StepRequests = 1 + small.IntN(4) // so few per step that requests are queued, reordered and shed
 	}
 	return c
 }
 
-// swarmRegions turns c into a cluster of two or three regions that costs about as much to simulate.
+// swarmRegions turns c into a cluster of two or three regions. It shrinks the workload and the fault phase,
+// so that the run takes about as long as a single-region one.
 func swarmRegions(r *rand.Rand, c *Config) {
 	between := func(a, b Time) Time { return a + Time(r.Int64N(int64(b-a)+1)) }
 	c.Regions = 2

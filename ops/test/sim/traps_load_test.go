@@ -9,7 +9,7 @@ import (
 )
 
 // TestMapOutlivesItsLeader checks that acknowledged map changes reach all processes even if the meta shard's
-// leader crashes right afterwards and a follower missed them (trap T20).
+// leader crashes right afterwards and a follower missed them (T20 in docs/traps.md).
 func TestMapOutlivesItsLeader(t *testing.T) {
 	for seed := range uint64(6) {
 		w := scenario(t, Config{Seed: 200 + seed, Shards: 4, Clients: 6,
@@ -45,8 +45,8 @@ func TestMapOutlivesItsLeader(t *testing.T) {
 	}
 }
 
-// TestSchedulingDelayCausesNoElections delays event loop steps by up to 150 ms, more than a Raft tick.
-// Leaders and holds must be unaffected (trap T15).
+// TestSchedulingDelayCausesNoElections delays event loop steps by up to 150 ms, more than a Raft tick. Leaders
+// and holds must be unaffected (T15 in docs/traps.md).
 func TestSchedulingDelayCausesNoElections(t *testing.T) {
 	w := scenario(t, Config{
 		Seed: 210, Shards: 16, Clients: 20, Workers: 2,
@@ -78,8 +78,8 @@ func TestSchedulingDelayCausesNoElections(t *testing.T) {
 	end(t, w)
 }
 
-// TestReleaseWakesOne checks that a release causes no more replies with 4,000 waiters than with two (trap
-// T32).
+// TestReleaseWakesOne checks that a release causes no more replies with 4,000 waiters than with two (T32 in
+// docs/traps.md).
 func TestReleaseWakesOne(t *testing.T) {
 	messages := func(waiters int) uint64 {
 		w := scenario(t, Config{Seed: 220})
@@ -121,7 +121,7 @@ func TestReleaseWakesOne(t *testing.T) {
 }
 
 // TestLogStaysShort checks that logs are compacted while a follower is down, and that the follower catches up
-// from a snapshot (trap T43).
+// from a snapshot (T43 in docs/traps.md).
 func TestLogStaysShort(t *testing.T) {
 	policy := worker.SnapshotPolicy{Entries: 200, KeepEntries: 50}
 	w := scenario(t, Config{Seed: 230, Shards: 2, Clients: 8, Snapshots: policy, SnapshotTime: 2 * second,
@@ -165,7 +165,7 @@ func TestLogStaysShort(t *testing.T) {
 }
 
 // TestThousandIdle keeps 1,200 sessions with three locks each idle for 30 minutes. No lock may be lost, and
-// renewals must write no log entries (trap T33).
+// renewals must write no log entries (T33 in docs/traps.md).
 func TestThousandIdle(t *testing.T) {
 	const sessions, locks = 1200, 3
 	w := scenario(t, Config{Seed: 240, Shards: 16, Jitter: ms, ClockPPM: 10_000})

@@ -24,7 +24,7 @@ func (w *World) term(id shard.ID) uint64 {
 }
 
 // TestOneWayCuts checks that a shard keeps serving and its term stabilizes under asymmetric partitions,
-// including the loss of all of the leader's inbound or outbound traffic (trap T28).
+// including the loss of all of the leader's inbound or outbound traffic (T28 in docs/traps.md).
 func TestOneWayCuts(t *testing.T) {
 	type link struct{ from, to int } // 0 is the leader; 1 and 2 are the followers
 	for k, cut := range [][]link{{{0, 1}}, {{1, 0}}, {{1, 2}}, {{1, 0}, {2, 0}}, {{0, 1}, {0, 2}}} {
@@ -56,8 +56,8 @@ func TestOneWayCuts(t *testing.T) {
 	}
 }
 
-// TestReturningNode checks that a node that rejoins after a long partition does not depose a healthy leader,
-// and that an election succeeds if the leader crashes at that time (trap T27).
+// TestReturningNode checks that a node that rejoins after a long partition does not depose a healthy leader, and
+// that an election succeeds if the leader crashes at that time (T27 in docs/traps.md).
 func TestReturningNode(t *testing.T) {
 	for seed := range uint64(5) {
 		w := scenario(t, Config{Seed: 90 + seed})
@@ -87,8 +87,8 @@ func TestReturningNode(t *testing.T) {
 	}
 }
 
-// TestReleaseIsRetried checks that a release completes well before the TTL if its request or response is
-// blocked or the leader crashes (trap T8).
+// TestReleaseIsRetried checks that a release completes well before the TTL if its request or response is blocked
+// or the leader crashes (T8 in docs/traps.md).
 func TestReleaseIsRetried(t *testing.T) {
 	for kind, fault := range map[string]func(w *World, a *Client) (heal func()){
 		"request lost":  func(w *World, a *Client) func() { return w.cutGateways(a, true) },
@@ -129,7 +129,7 @@ func (w *World) cutGateways(c *Client, outbound bool) (heal func()) {
 }
 
 // TestMassExpiry kills 300 clients at once and crashes the leader during their expiry. All must expire within
-// two TTLs and an election, and a live session must keep its lock (trap T29).
+// two TTLs and an election, and a live session must keep its lock (T29 in docs/traps.md).
 func TestMassExpiry(t *testing.T) {
 	w := scenario(t, Config{Seed: 110})
 	var dead []*Client
@@ -170,8 +170,8 @@ func TestMassExpiry(t *testing.T) {
 	end(t, w)
 }
 
-// TestLeaseClocks checks that wall clock jumps expire nothing, that expiry follows the holder's TTL rather
-// than the waiter's, and that a suspended holder detects the loss on resuming (trap T30).
+// TestLeaseClocks checks that wall clock jumps expire nothing, that expiry follows the holder's TTL rather than
+// the waiter's, and that a suspended holder detects the loss on resuming (T30 in docs/traps.md).
 func TestLeaseClocks(t *testing.T) {
 	w := scenario(t, Config{Seed: 120})
 	a, b := w.AddClient(), w.AddClient()
@@ -202,7 +202,7 @@ func TestLeaseClocks(t *testing.T) {
 }
 
 // TestTransferToIneligibleNode checks that a leadership transfer to a node that is down or needs a snapshot
-// interrupts service for no longer than an election (trap T19).
+// interrupts service for no longer than an election (T19 in docs/traps.md).
 func TestTransferToIneligibleNode(t *testing.T) {
 	for _, up := range []bool{false, true} {
 		w := scenario(t, Config{
@@ -232,9 +232,9 @@ func TestTransferToIneligibleNode(t *testing.T) {
 	}
 }
 
-// TestSlowLinkReconnects briefly adds a minute of latency between the only two live nodes. They must
-// reconnect within the transport's timeout instead of waiting for the delayed frames (trap T28). Seed
-// 70001745 found this bug in the network model.
+// TestSlowLinkReconnects briefly adds a minute of latency between the only two live nodes. They must reconnect
+// within the transport's timeout instead of waiting for the delayed frames (T28 in docs/traps.md). Seed 70001745
+// found this bug in the network model.
 func TestSlowLinkReconnects(t *testing.T) {
 	w := scenario(t, Config{Seed: 9})
 	a := w.AddClient()

@@ -226,9 +226,9 @@ func TestUnaryNoGrantAfterHomeExpired(t *testing.T) {
 	w := scenario(t, Config{Seed: 1, Shards: 2, Gateways: 2})
 	s := openScript(t, w.AddClient(), 10*second)
 	name := w.NameIn(3-s.Home.Shard, 0)
-	s.via = s.c.gws[1] // the expiry is pushed to the other gateway
+	s.via = s.c.gws[1] // switch gateways, so that the one in use is not notified of the expiry
 	w.Run(4 * second)
-	s.release(s.lock(name)) // this registration expires 4 s after the home
+	s.release(s.lock(name)) // this shard's registration expires 4 s after the home shard's
 	w.Run(7 * second)
 	if r := s.acquire(name, 0); s.failure.GetDetail().GetReason() != reason.SessionEnded {
 		t.Fatalf("Acquire: %v, %v", r, s.failure)

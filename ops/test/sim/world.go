@@ -54,7 +54,7 @@ type World struct {
 	batches   []*raftBatch
 	outbox    [][classes][]worker.RaftMessage
 	online    *onlineChecker
-	store     map[string]uint64 // the fenced store: highest token by lock name
+	store     map[string]uint64 // the fenced store: highest fencing token by lock name
 	ledger    ledger
 	maps      mapsSeen
 	ownership ownershipChecker
@@ -82,9 +82,11 @@ func (p Problem) String() string { return fmt.Sprintf("%v: %s: %s", p.At, p.Prom
 // New builds a world and starts its processes. It panics if cfg does not describe a valid cluster.
 func New(cfg Config) *World {
 	cfg.setDefaults()
-	w := &World{cfg: cfg, rng: rand.New(rand.NewPCG(cfg.Seed, 0x6d6f7274697365)), hash: 14695981039346656037,
-		store: map[string]uint64{}, ledger: ledger{}, maps: mapsSeen{of: map[uint64]*placementv1.Map{}},
-		byID: map[worker.NodeID]*node{}}
+	w := &World{
+		cfg: cfg, rng: rand.New(rand.NewPCG(cfg.Seed, 0x6d6f7274697365)), hash: 14695981039346656037,
+		store: map[string]uint64{}, ledger: ledger{},
+		maps: mapsSeen{byGeneration: map[uint64]*placementv1.Map{}}, byID: map[worker.NodeID]*node{},
+	}
 	w.faults = &injector{w: w, proposalGen: map[worker.NodeID]int{}, dropStepResults: map[shard.ID]bool{}}
 	w.final = &finalChecker{w: w}
 	w.net.w = w
@@ -253,8 +255,8 @@ func cloneAny(m any) any {
 
 func pick[T any](w *World, list []T) T { return list[w.rng.IntN(len(list))] }
 
-// violateIfFirst records a violation unless there already is one. It is for timeouts, since any violation
-// makes Until fail.
+// violateIfFirst records a violation unless there already is one. Use it to report a timeout of
+// [World.Until], which also returns false after any other violation.
 func (w *World) violateIfFirst(promise, text string) {
 	if len(w.problems) == 0 {
 		w.violate(promise, text)

@@ -104,11 +104,11 @@ func (r *Region) open(all []*Region) (err error) {
 		return err
 	}
 	var local netns.Namespace
-	if err := errors.Join(r.Namespace.Connect(local, port),
-		local.IP("addr add "+testAddr+"/24 dev "+port)); err != nil {
+	err = errors.Join(r.Namespace.Connect(local, port), local.IP("addr add "+testAddr+"/24 dev "+port))
+	if err != nil {
 		return err
 	}
-	if err := r.Namespace.Do(func() (err error) {
+	err = r.Namespace.Do(func() (err error) {
 		// Use Reno regardless of the machine's default. BBR nearly stops sending for 200 ms every ten seconds
 		// to probe the RTT, and CUBIC is not permitted in namespaces on every machine.
 		if err := os.WriteFile("/proc/sys/net/ipv4/tcp_congestion_control", []byte("reno"), 0); err != nil {
@@ -116,7 +116,8 @@ func (r *Region) open(all []*Region) (err error) {
 		}
 		r.device, err = openDevice("wan")
 		return err
-	}); err != nil {
+	})
+	if err != nil {
 		return err
 	}
 	lines := []string{fmt.Sprintf("link set wan mtu %d txqueuelen %d up", mtu, DefaultQueue)}

@@ -61,8 +61,10 @@ func newRelay(regions []*Region) (*relay, error) {
 	if err != nil {
 		return nil, fmt.Errorf("creating a timerfd: %w", err)
 	}
-	r := &relay{regions: regions, timer: os.NewFile(uintptr(fd), "timer"), timerFD: fd,
-		pool: sync.Pool{New: func() any { return new(packet) }}}
+	r := &relay{
+		regions: regions, timer: os.NewFile(uintptr(fd), "timer"),
+		timerFD: fd, pool: sync.Pool{New: func() any { return new(packet) }},
+	}
 	for range regions {
 		r.links = append(r.links, make([]linkState, len(regions)))
 	}
@@ -134,8 +136,8 @@ func (r *relay) accept(p *packet, at int64) bool {
 
 // wake arms the writer's timer for an absolute monotonic time.
 func (r *relay) wake(at int64) {
-	if err := unix.TimerfdSettime(r.timerFD, unix.TFD_TIMER_ABSTIME, &unix.ItimerSpec{Value: unix.NsecToTimespec(at)},
-		nil); err != nil {
+	spec := unix.ItimerSpec{Value: unix.NsecToTimespec(at)}
+	if err := unix.TimerfdSettime(r.timerFD, unix.TFD_TIMER_ABSTIME, &spec, nil); err != nil {
 		panic(err) // unreachable with an open descriptor and a valid time
 	}
 }

@@ -6,7 +6,7 @@ import "github.com/mortise-lock/mortise/ops/test/history"
 // events.
 type force struct {
 	from, to int    // event indexes; to is len(events) if the outcome is unknown
-	token    uint64 // the affected hold, or 0 for all
+	token    uint64 // fencing token of the affected hold, or 0 for all holds
 }
 
 // indexForces attaches forced releases to their locks and revocations to their sessions.
@@ -35,13 +35,14 @@ func (x *index) indexForces(invoked []int, returns map[uint64]int) {
 	}
 }
 
-// forcedFrom returns the earliest event at which one of fs may have ended a hold whose acquire was invoked at
-// the given event, or end if that is earlier. The result can precede the grant's arrival at the client.
-func forcedFrom(fs []force, token uint64, invoked, end int) int {
+// forcedFrom returns the earliest event at which one of fs may have ended the hold with the given fencing
+// token, whose acquire was invoked at event invokeIdx. The result is at most endIdx. It can precede the
+// grant's arrival at the client.
+func forcedFrom(fs []force, token uint64, invokeIdx, endIdx int) int {
 	for _, f := range fs {
-		if (f.token == 0 || f.token == token) && f.to >= invoked {
-			end = min(end, max(f.from, invoked))
+		if (f.token == 0 || f.token == token) && f.to >= invokeIdx {
+			endIdx = min(endIdx, max(f.from, invokeIdx))
 		}
 	}
-	return end
+	return endIdx
 }
