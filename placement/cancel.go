@@ -4,8 +4,8 @@ import (
 	"fmt"
 )
 
-// CancelCause is the reason for an automatic cancellation of an operator or migration. Its text is stable and starts
-// the cancel reason in the map, so scripts and alerts may match it.
+// CancelCause is the cause of an automatic cancellation of an operator or migration. The CancelReason
+// recorded in the map begins with this text, which is stable so that scripts and alerts can match it.
 type CancelCause string
 
 // Causes of automatic cancellations.

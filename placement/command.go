@@ -33,8 +33,9 @@ func DecodeCommand(data []byte) (Command, error) {
 	if err := proto.Unmarshal(data, &msg); err != nil {
 		return nil, fmt.Errorf("placement command is corrupt: %w", err)
 	}
-	// The conversion drops unknown fields at any depth, which shrinks the encoding. Sizes are compared rather than
-	// bytes because protobuf does not guarantee the same field order across versions.
+	// Detect unknown fields at any depth: converting to a Command and back drops them, which shrinks the
+	// encoding. Sizes are compared rather than bytes because protobuf does not guarantee the same field order
+	// across versions.
 	c := commandFromProto(&msg)
 	if c == nil || proto.Size(c.toProto()) != len(data) {
 		return nil, errors.New("placement command has unknown or redundant fields: run the build that wrote it, or " +
@@ -121,118 +122,148 @@ func commandFromProto(msg *placementv1.Command) Command {
 }
 
 func (c UpdateNode) toProto() *placementv1.Command {
-	return &placementv1.Command{Kind: &placementv1.Command_UpdateNode{
-		UpdateNode: &placementv1.UpdateNodeCommand{
-			Node: c.Node, Address: c.Address, HttpAddress: c.HTTPAddress,
-			GatewayAddress: c.GatewayAddress, Zone: c.Zone,
+	return &placementv1.Command{
+		Kind: &placementv1.Command_UpdateNode{
+			UpdateNode: &placementv1.UpdateNodeCommand{
+				Node: c.Node, Address: c.Address, HttpAddress: c.HTTPAddress,
+				GatewayAddress: c.GatewayAddress, Zone: c.Zone,
+			},
 		},
-	}}
+	}
 }
 
 func (c AddNode) toProto() *placementv1.Command {
-	return &placementv1.Command{Kind: &placementv1.Command_AddNode{
-		AddNode: &placementv1.AddNodeCommand{
-			Nonce: c.Nonce, Name: c.Name, Address: c.Address,
-			HttpAddress: c.HTTPAddress, GatewayAddress: c.GatewayAddress, Region: c.Region,
-			Zone: c.Zone,
+	return &placementv1.Command{
+		Kind: &placementv1.Command_AddNode{
+			AddNode: &placementv1.AddNodeCommand{
+				Nonce: c.Nonce, Name: c.Name, Address: c.Address,
+				HttpAddress: c.HTTPAddress, GatewayAddress: c.GatewayAddress, Region: c.Region,
+				Zone: c.Zone,
+			},
 		},
-	}}
+	}
 }
 
 func (c RemoveNode) toProto() *placementv1.Command {
-	return &placementv1.Command{Kind: &placementv1.Command_RemoveNode{
-		RemoveNode: &placementv1.RemoveNodeCommand{Node: c.Node},
-	}}
+	return &placementv1.Command{
+		Kind: &placementv1.Command_RemoveNode{
+			RemoveNode: &placementv1.RemoveNodeCommand{Node: c.Node},
+		},
+	}
 }
 
 func (c SetNodeState) toProto() *placementv1.Command {
-	return &placementv1.Command{Kind: &placementv1.Command_SetNodeState{
-		SetNodeState: &placementv1.SetNodeStateCommand{Node: c.Node, State: c.State},
-	}}
+	return &placementv1.Command{
+		Kind: &placementv1.Command_SetNodeState{
+			SetNodeState: &placementv1.SetNodeStateCommand{Node: c.Node, State: c.State},
+		},
+	}
 }
 
 func (c BeginMove) toProto() *placementv1.Command {
-	return &placementv1.Command{Kind: &placementv1.Command_BeginMove{
-		BeginMove: &placementv1.BeginMoveCommand{
-			Shard: c.Shard, RemoveReplicas: c.Leave, AddNodes: c.Join,
-			Actor: c.Actor, Reason: c.Reason, StartedUnixMs: c.StartedUnixMS,
+	return &placementv1.Command{
+		Kind: &placementv1.Command_BeginMove{
+			BeginMove: &placementv1.BeginMoveCommand{
+				Shard: c.Shard, RemoveReplicas: c.Leave, AddNodes: c.Join,
+				Actor: c.Actor, Reason: c.Reason, StartedUnixMs: c.StartedUnixMS,
+			},
 		},
-	}}
+	}
 }
 
 func (c EndMove) toProto() *placementv1.Command {
-	return &placementv1.Command{Kind: &placementv1.Command_EndMove{
-		EndMove: &placementv1.EndMoveCommand{Operator: c.Operator, RemovedReplicas: c.Removed},
-	}}
+	return &placementv1.Command{
+		Kind: &placementv1.Command_EndMove{
+			EndMove: &placementv1.EndMoveCommand{Operator: c.Operator, RemovedReplicas: c.Removed},
+		},
+	}
 }
 
 func (c CancelOperator) toProto() *placementv1.Command {
-	return &placementv1.Command{Kind: &placementv1.Command_CancelOperator{
-		CancelOperator: &placementv1.CancelOperatorCommand{Operator: c.Operator, Reason: c.Reason},
-	}}
+	return &placementv1.Command{
+		Kind: &placementv1.Command_CancelOperator{
+			CancelOperator: &placementv1.CancelOperatorCommand{Operator: c.Operator, Reason: c.Reason},
+		},
+	}
 }
 
 func (c UpdateBalance) toProto() *placementv1.Command {
-	return &placementv1.Command{Kind: &placementv1.Command_UpdateBalance{
-		UpdateBalance: &placementv1.UpdateBalanceCommand{
-			PausedBy: c.PausedBy, PauseReason: c.PauseReason, ReplaceAfterMs: c.ReplaceAfterMS,
-			MaxIncomingPerNode: c.MaxIncomingPerNode, MaxOperators: c.MaxOperators, Replicas: c.Replicas,
+	return &placementv1.Command{
+		Kind: &placementv1.Command_UpdateBalance{
+			UpdateBalance: &placementv1.UpdateBalanceCommand{
+				PausedBy: c.PausedBy, PauseReason: c.PauseReason, ReplaceAfterMs: c.ReplaceAfterMS,
+				MaxIncomingPerNode: c.MaxIncomingPerNode, MaxOperators: c.MaxOperators, Replicas: c.Replicas,
+			},
 		},
-	}}
+	}
 }
 
 func (c BeginMigration) toProto() *placementv1.Command {
-	return &placementv1.Command{Kind: &placementv1.Command_BeginMigration{
-		BeginMigration: &placementv1.BeginMigrationCommand{
-			Kind: c.Kind, FromShard: c.From, ToShard: c.To,
-			Names: selectorsToProto(c.Names), BootstrapNode: c.BootstrapNode, Actor: c.Actor,
-			Reason: c.Reason, StartedUnixMs: c.StartedUnixMS,
+	return &placementv1.Command{
+		Kind: &placementv1.Command_BeginMigration{
+			BeginMigration: &placementv1.BeginMigrationCommand{
+				Kind: c.Kind, FromShard: c.From, ToShard: c.To,
+				Names: selectorsToProto(c.Names), BootstrapNode: c.BootstrapNode, Actor: c.Actor,
+				Reason: c.Reason, StartedUnixMs: c.StartedUnixMS,
+			},
 		},
-	}}
+	}
 }
 
 func (c RecordMigration) toProto() *placementv1.Command {
-	return &placementv1.Command{Kind: &placementv1.Command_RecordMigration{
-		RecordMigration: &placementv1.RecordMigrationCommand{
-			Migration: c.Migration, Moved: selectorsToProto(c.Moved), Completed: c.Completed,
+	return &placementv1.Command{
+		Kind: &placementv1.Command_RecordMigration{
+			RecordMigration: &placementv1.RecordMigrationCommand{
+				Migration: c.Migration, Moved: selectorsToProto(c.Moved), Completed: c.Completed,
+			},
 		},
-	}}
+	}
 }
 
 func (c RecoverShard) toProto() *placementv1.Command {
-	return &placementv1.Command{Kind: &placementv1.Command_RecoverShard{
-		RecoverShard: &placementv1.RecoverShardCommand{Shard: c.Shard, Replica: c.Replica},
-	}}
+	return &placementv1.Command{
+		Kind: &placementv1.Command_RecoverShard{
+			RecoverShard: &placementv1.RecoverShardCommand{Shard: c.Shard, Replica: c.Replica},
+		},
+	}
 }
 
 func (c SetPin) toProto() *placementv1.Command {
-	return &placementv1.Command{Kind: &placementv1.Command_SetPin{
-		SetPin: &placementv1.SetPinCommand{
-			Prefix: c.Prefix, Region: c.Region, Fallbacks: regionsToProto(c.Fallbacks),
-			Automatic: c.Automatic, Actor: c.Actor, Reason: c.Reason,
+	return &placementv1.Command{
+		Kind: &placementv1.Command_SetPin{
+			SetPin: &placementv1.SetPinCommand{
+				Prefix: c.Prefix, Region: c.Region, Fallbacks: regionsToProto(c.Fallbacks),
+				Automatic: c.Automatic, Actor: c.Actor, Reason: c.Reason,
+			},
 		},
-	}}
+	}
 }
 
 func (c RemovePin) toProto() *placementv1.Command {
-	return &placementv1.Command{Kind: &placementv1.Command_RemovePin{
-		RemovePin: &placementv1.RemovePinCommand{Prefix: c.Prefix},
-	}}
+	return &placementv1.Command{
+		Kind: &placementv1.Command_RemovePin{
+			RemovePin: &placementv1.RemovePinCommand{Prefix: c.Prefix},
+		},
+	}
 }
 
 func (c PromotePin) toProto() *placementv1.Command {
-	return &placementv1.Command{Kind: &placementv1.Command_PromotePin{
-		PromotePin: &placementv1.PromotePinCommand{
-			Prefix: c.Prefix, Region: c.Region, FromShards: c.From,
-			Actor: c.Actor, Reason: c.Reason,
+	return &placementv1.Command{
+		Kind: &placementv1.Command_PromotePin{
+			PromotePin: &placementv1.PromotePinCommand{
+				Prefix: c.Prefix, Region: c.Region, FromShards: c.From,
+				Actor: c.Actor, Reason: c.Reason,
+			},
 		},
-	}}
+	}
 }
 
 func (c EndAssignment) toProto() *placementv1.Command {
-	return &placementv1.Command{Kind: &placementv1.Command_EndAssignment{
-		EndAssignment: &placementv1.EndAssignmentCommand{Shard: c.Shard, Assignment: c.Assignment},
-	}}
+	return &placementv1.Command{
+		Kind: &placementv1.Command_EndAssignment{
+			EndAssignment: &placementv1.EndAssignmentCommand{Shard: c.Shard, Assignment: c.Assignment},
+		},
+	}
 }
 
 func selectorsToProto(list []shard.Selector) (out []*placementv1.CommandSelector) {
@@ -264,5 +295,5 @@ func regionsFromProto(msg *placementv1.CommandRegions) []string {
 	if msg == nil {
 		return nil
 	}
-	return append([]string{}, msg.Regions...) // non-nil even if empty
+	return append([]string{}, msg.Regions...) // non-nil even if empty: nil means "leave unchanged"
 }

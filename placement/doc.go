@@ -1,6 +1,10 @@
 // Package placement implements the placement map: the meta shard's state machine and commands, the initial
 // layout of a cluster, the constraints on replica spread, and the conversion of a map to a router. It uses no
-// clock, randomness or I/O. Package planner decides on changes and package executor performs them.
+// clock, randomness or I/O.
+//
+// The placement driver changes the map. Package planner decides on changes, package executor performs them step by
+// step, and package controller combines the two into a control loop. Package node/driver gives that loop timers and
+// RPCs. "The balancer" is the placement driver acting on its own, as opposed to on an admin's request.
 //
 // # The map
 //
@@ -23,7 +27,7 @@
 //
 // The commands maintain these as well:
 //
-//   - M11. A replica is listed from before it is created until its Raft group has removed it or is dropped.
+//   - M11. A replica is listed from before its creation until it leaves its Raft group or the shard is dropped.
 //     Every replica that can exist is therefore in the map, and its node never changes.
 //   - M12. A replica is added only on an active node in the right region, and never makes zone spread worse.
 //     A successful operator leaves an odd number of replicas.

@@ -46,7 +46,7 @@ func MisplacedNames(m *placementv1.Map) []Misplaced {
 // different hash ranges of the same prefixes.
 type MisplacedFinder struct {
 	m      *placementv1.Map
-	pinned []shard.Selector // indexed like m.Pins
+	pinned []shard.Selector // the names that each pin governs, indexed like m.Pins
 	cache  map[string][]int // pin indexes, keyed by region and a selector's prefixes
 }
 
@@ -55,7 +55,8 @@ func NewMisplacedFinder(m *placementv1.Map) *MisplacedFinder {
 	return &MisplacedFinder{m, pinnedNames(m), make(map[string][]int)}
 }
 
-// Of lists the misplaced names of s whose home region satisfies to, sorted by prefix.
+// Of lists the misplaced names of shard s, sorted by prefix. It skips home regions for which the filter
+// returns false.
 func (x *MisplacedFinder) Of(s *placementv1.Shard, to func(region string) bool) []Misplaced {
 	var out []Misplaced
 	for _, owned := range Selectors(s) {
@@ -96,7 +97,7 @@ func (x *MisplacedFinder) pins(region string, s *shard.Selector) []int {
 	return pins
 }
 
-// MisplacedAmong lists the misplaced subset of names.
+// MisplacedAmong is like [MisplacedNames], restricted to the given selector.
 func MisplacedAmong(m *placementv1.Map, names shard.Selector) []Misplaced {
 	out := MisplacedNames(m)
 	for i := range out {
@@ -138,7 +139,7 @@ func pinnedNames(m *placementv1.Map) []shard.Selector {
 	return out
 }
 
-// BelongTo reports whether region is the home region of all names.
+// BelongTo reports whether all the given names have region as their home region.
 func BelongTo(m *placementv1.Map, region string, names []shard.Selector) bool {
 	for i, pinned := range pinnedNames(m) {
 		if m.Pins[i].Region != region && slices.ContainsFunc(names, pinned.Overlaps) {
@@ -154,8 +155,9 @@ type Home struct {
 	HashFirst, HashLast uint64
 }
 
-// Homes divides the hash space evenly among a region's lock shards, in order of ID. Shards created for a
-// migration already carry their own load, so they are used only if the region has no others.
+// Homes returns the destinations for names that migrate into a region: it divides the hash space evenly among
+// the region's lock shards, in order of ID. Shards created for a migration already carry their own load, so
+// they are used only if the region has no others.
 func Homes(m *placementv1.Map, region string) []Home {
 	var first, made []uint32
 	for _, s := range m.GetShards() {

@@ -10,12 +10,12 @@ import (
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 )
 
-// DefaultShards returns the default number of lock shards per region: two per node of the largest region, and at
-// least four.
+// DefaultShards returns the default number of lock shards per region: two per node of the largest region, and
+// at least four.
 //
-// Every additional shard makes batches smaller, so the count is low. A multiple of the node count gives every node
-// the same load, two per node let two survivors share a failed node's load, and four shards hold two million locks
-// at half the size at which the planner splits them.
+// The count is low because every additional shard makes Raft batches smaller. A multiple of the node count
+// lets every node lead equally many shards. With two each, a failed node's load can be divided between two
+// other nodes. Four shards hold two million locks at half the size at which the planner splits a shard.
 func DefaultShards(nodes []NodeInfo) int {
 	sizes, largest := make(map[string]int), 0
 	for _, n := range nodes {

@@ -79,7 +79,7 @@ func balanceLeaders(m *placementv1.Map) {
 	}
 	for shiftLeader(m.Nodes, m.Shards, leads) {
 	}
-	// The meta shard carries no lock traffic, so the lock shards must also be even without it.
+	// The meta shard carries no lock traffic, so balance again, counting only the leaders of lock shards.
 	leads[PreferredLeader(m.Shards[0])]--
 	for shiftLeader(m.Nodes, m.Shards[1:], leads) {
 	}
@@ -94,7 +94,8 @@ func setPreferredLeader(s *placementv1.Shard, i int, leads map[uint64]int) {
 	leads[s.Replicas[0].Node]++
 }
 
-// shiftLeader shifts leaders along one augmenting path, or returns false if there is none.
+// shiftLeader finds a chain of leader moves (an augmenting path) that takes one leader from a node and adds
+// one to a node with at least two fewer, and applies it. It returns false if there is no such chain.
 func shiftLeader(nodes []*placementv1.Node, shards []*placementv1.Shard, leads map[uint64]int) bool {
 	led := make(map[uint64][]*placementv1.Shard)
 	for _, s := range shards {
@@ -103,8 +104,8 @@ func shiftLeader(nodes []*placementv1.Node, shards []*placementv1.Shard, leads m
 	from := slices.Clone(nodes)
 	slices.SortStableFunc(from, func(a, b *placementv1.Node) int { return cmp.Compare(leads[b.Id], leads[a.Id]) })
 	for _, start := range from {
-		// via[n] is the search edge into node n: the shard whose leader would move to n, and its current
-		// node.
+		// via[n] records how the breadth-first search reached node n: the shard whose leader would move to n,
+		// and the node that leads it now.
 		type step struct {
 			shard *placementv1.Shard
 			from  uint64

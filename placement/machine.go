@@ -47,7 +47,7 @@ type Result struct {
 	Rejected error
 }
 
-// NewMachine returns a machine whose state at index applied is m. It takes ownership of m.
+// NewMachine returns a machine with map m and the given applied index. It takes ownership of m.
 func NewMachine(m *placementv1.Map, applied uint64) (*Machine, error) {
 	if err := Validate(m); err != nil {
 		return nil, err
@@ -191,7 +191,8 @@ func Restore(r io.Reader) (*Machine, error) {
 func marshal(m proto.Message) []byte {
 	b, err := proto.MarshalOptions{Deterministic: true}.Marshal(m)
 	if err != nil {
-		// Only invalid UTF-8 can fail. Validate rejects it in maps, and command.proto permits it.
+		// Only invalid UTF-8 makes Marshal fail. Validate keeps it out of maps, and command.proto disables
+		// the check for commands.
 		panic(fmt.Sprintf("placement: marshal %T: %v", m, err))
 	}
 	return b

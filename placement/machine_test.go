@@ -230,7 +230,7 @@ func FuzzRestore(f *testing.F) {
 	})
 }
 
-// migration returns a migration of all names of shard from.
+// migration returns a migration of all names that the source shard owns.
 func migration(m *placementv1.Map, id uint64, from, to uint32) *placementv1.Migration {
 	return &placementv1.Migration{Id: id, FromShard: from, ToShard: to, Names: ShardByID(m, from).Owns}
 }

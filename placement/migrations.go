@@ -10,7 +10,7 @@ import (
 // Limits of migrations.
 const (
 	// MaxMigrations bounds all migrations in progress, and MaxAutoMigrations those that the balancer started.
-	// The lower limit bounds the freezes that balancing causes and reserves capacity for admins.
+	// The latter limits how many locks balancing can freeze at once, and reserves capacity for admins.
 	MaxMigrations     = 64
 	MaxAutoMigrations = 8
 	// MaxSelectors bounds the selectors of one migration and of one shard.
@@ -20,15 +20,15 @@ const (
 // BeginMigration records the start of a migration.
 type BeginMigration struct {
 	Kind placementv1.MigrationKind
-	// From must own all of Names. To is another shard in the same region or, for a rehoming, in the names'
-	// home region. If To is 0, a spare shard is used or a new one created. Neither shard may be in another
-	// migration.
+	// From is the source shard, which must own all the names. To is the destination: another shard in the
+	// same region or, for a rehoming, in the names' home region. A destination of 0 selects a spare shard
+	// (see [SpareOf]) or creates a new one. Neither shard may be in another migration.
 	From, To uint32
 	// Names are at most MaxSelectors disjoint selectors.
 	Names []shard.Selector
-	// BootstrapNode is the node that hosts the bootstrap replica if a shard is created. It must be active and,
-	// within a region, host a replica of From. For a rehoming with To 0, it also determines the destination
-	// region.
+	// BootstrapNode hosts the bootstrap replica if a shard is created. The node must be active and, except in
+	// a rehoming, host a replica of the source shard. In a rehoming that names no destination shard, the
+	// node's region is the destination region.
 	BootstrapNode uint64
 	// Reason, Actor and StartedUnixMS are as in BeginMove.
 	Reason, Actor string
@@ -58,7 +58,7 @@ func SpareOf(m *placementv1.Map, region string) *placementv1.Shard {
 // before receiving names: the source's count, capped by the target count of the destination's region.
 func DestinationVoters(m *placementv1.Map, mig *placementv1.Migration) (has, wants int) {
 	from, to := ShardByID(m, mig.FromShard), ShardByID(m, mig.ToShard)
-	wants = voters(from) | 1 // a canceled operator may have left an even count
+	wants = voters(from) | 1 // round up to odd: a canceled operator may have left an even count
 	if n := SpreadOf(m, to.Region, false).Replicas; n != 0 {
 		wants = min(wants, n)
 	}
@@ -163,9 +163,8 @@ func (c BeginMigration) destination(m *mutableMap, from *placementv1.Shard) (uin
 		return 0, noSuchNode(c.BootstrapNode)
 	case !Active(n):
 		return 0, ruleErrorf("bootstrap_node", "must be active to receive a replica; %s is %s", n.Name, StateName(n))
-	case region == from.Region && !slices.ContainsFunc(from.Replicas, func(r *placementv1.Replica) bool {
-		return r.Node == n.Id
-	}):
+	case region == from.Region &&
+		!slices.ContainsFunc(from.Replicas, func(r *placementv1.Replica) bool { return r.Node == n.Id }):
 		return 0, ruleErrorf("bootstrap_node", "must have a replica of shard %d; %s has none", c.From, n.Name)
 	case len(m.Shards) >= MaxShards:
 		return 0, ruleErrorf("shards", "must be at most %d: merge some", MaxShards)
@@ -180,8 +179,8 @@ func (c BeginMigration) destination(m *mutableMap, from *placementv1.Shard) (uin
 	return s.Id, nil
 }
 
-// checkLimits enforces MaxMigrations on all migrations, and the pause and MaxAutoMigrations on automatic
-// ones.
+// checkLimits enforces MaxMigrations. It also rejects an automatic migration while the balancer is paused or
+// has reached MaxAutoMigrations.
 func (c BeginMigration) checkLimits(m *placementv1.Map) error {
 	if len(m.Migrations) >= MaxMigrations {
 		return ruleErrorf("migrations", "in progress must not exceed %d: wait for one to finish or cancel one",
@@ -247,10 +246,10 @@ func (c RecordMigration) apply(m *mutableMap) (bool, error) {
 	return moved || c.Completed, nil
 }
 
-// dropUnusedShard drops a shard that was created for a migration but received neither names nor a second voter. If
-// its only node is permanently lost, nothing else could remove it, and the next migration would pick it as a
-// spare. It must not be called for a shard that needs only one voter, because sessions may already have
-// registered there.
+// dropUnusedShard drops a shard that was created for a migration but received neither names nor a second
+// voter. Otherwise, if its only node were permanently lost, the shard would stay in the map and be picked as
+// the next migration's destination. Do not call this if one voter was enough for the migration to start,
+// because sessions may then have registered in the shard.
 func (m *mutableMap) dropUnusedShard(s *placementv1.Shard) {
 	bootstrap := ReplicaByID(s, s.BootstrapReplica)
 	if len(s.Owns) > 0 || voters(s) != 1 || bootstrap == nil || bootstrap.Learner {
@@ -291,10 +290,8 @@ func validateMigrations(m *placementv1.Map) error {
 	}
 	last, busy := uint64(0), make(map[uint32]bool, 2*len(m.Migrations))
 	for _, mig := range m.Migrations {
-		if mig.GetId() <= last || mig.GetId() >= m.NextOperatorId ||
-			slices.ContainsFunc(m.Operators, func(o *placementv1.Operator) bool {
-				return o.Id == mig.Id
-			}) {
+		usedByOperator := func(o *placementv1.Operator) bool { return o.Id == mig.Id }
+		if mig.GetId() <= last || mig.GetId() >= m.NextOperatorId || slices.ContainsFunc(m.Operators, usedByOperator) {
 			return ruleErrorf("migrations",
 				"must have increasing ids in [1, next_operator_id=%d) that no operator uses", m.NextOperatorId)
 		}
@@ -315,9 +312,8 @@ func validateMigrations(m *placementv1.Map) error {
 			return err
 		}
 		owned := slices.Concat(Selectors(from), Selectors(to))
-		if len(names) == 0 || slices.ContainsFunc(names, func(s shard.Selector) bool {
-			return !shard.Covers(owned, s)
-		}) {
+		unowned := func(s shard.Selector) bool { return !shard.Covers(owned, s) }
+		if len(names) == 0 || slices.ContainsFunc(names, unowned) {
 			return ruleErrorf("migrations",
 				"must cover only names that their source or destination owns; migration %d does not", mig.Id)
 		}

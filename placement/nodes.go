@@ -9,14 +9,14 @@ import (
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 )
 
-// AddNode adds a node to a running cluster under the next ID, which NodeByNonce then finds. It is idempotent
-// per Nonce. A different nonce means a different node and is rejected while the name or address is in use, so
-// a node with a wiped disk can never vote under its old ID.
+// AddNode adds a node to a running cluster and assigns it the next ID; use [NodeByNonce] to look that up. It
+// is idempotent per Nonce. A different nonce means a different node and is rejected while the name or address
+// is in use, so a node with a wiped disk can never vote under its old ID.
 type AddNode struct {
 	// Nonce is a random number that the node keeps on its disk; never 0.
 	Nonce uint64
 	Name  string
-	// Address, HTTPAddress and GatewayAddress as in UpdateNode.
+	// Address, HTTPAddress and GatewayAddress are as in [UpdateNode].
 	Address        string
 	HTTPAddress    string
 	GatewayAddress string

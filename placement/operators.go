@@ -6,8 +6,8 @@ import (
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 )
 
-// BeginMove records an operator and lists its new replicas as learners. It is validated at apply time, so a
-// stale plan is rejected.
+// BeginMove records an operator and lists its new replicas as learners. It is validated at apply time, so it
+// is rejected if the map has changed in a conflicting way since it was planned.
 type BeginMove struct {
 	Shard uint32
 	// Leave lists the replica IDs to remove and Join the node IDs that receive a replica. A change swaps one
@@ -16,8 +16,8 @@ type BeginMove struct {
 	Join  []uint64
 	// Reason is shown to admins. It has at most MaxReasonBytes.
 	Reason string
-	// Actor is the requesting admin, at most MaxLabelBytes. It is empty for the balancer, which is subject to
-	// the pause and limits in Balance.
+	// Actor names the requesting admin, in at most MaxLabelBytes. It is empty for automatic changes, which
+	// are subject to the settings in [Balance].
 	Actor string
 	// StartedUnixMS is wall-clock time, for display only.
 	StartedUnixMS uint64
@@ -78,9 +78,8 @@ func (c BeginMove) apply(m *mutableMap) (bool, error) {
 		case s.Id != 0 && n.Region != s.Region:
 			return false, ruleErrorf("node", "must be in the shard's region %s; %s is in %s",
 				s.Region, n.Name, n.Region)
-		case slices.ContainsFunc(s.Replicas, func(r *placementv1.Replica) bool {
-			return r.Node == id
-		}), slices.Contains(after[len(before)-len(c.Leave):], n):
+		case slices.ContainsFunc(s.Replicas, func(r *placementv1.Replica) bool { return r.Node == id }),
+			slices.Contains(after[len(before)-len(c.Leave):], n):
 			return false, ruleErrorf("node", "must not have a replica of shard %d; %s has one", s.Id, n.Name)
 		}
 		after = append(after, n)
@@ -127,7 +126,8 @@ func kindOfMove(leave, join int) placementv1.OperatorKind {
 	return placementv1.OperatorKind_OPERATOR_KIND_UNSPECIFIED
 }
 
-// checkLimits enforces MaxOperators on all operators, and the pause and limits in Balance on automatic ones.
+// checkLimits enforces MaxOperators. It also rejects an automatic operator while the balancer is paused or
+// has reached a limit in [Balance].
 func (c BeginMove) checkLimits(m *placementv1.Map) error {
 	if len(m.Operators) >= MaxOperators {
 		return ruleErrorf("operators", "in progress must not exceed %d: wait for one to finish or cancel one",

@@ -15,8 +15,9 @@ type SetPin struct {
 	Prefix string
 	// Region must have nodes.
 	Region string
-	// Fallbacks are at most MaxFallbacks other regions with nodes. If it is nil, an existing pin keeps its
-	// list, with the old home replacing the new home in it.
+	// Fallbacks lists the regions to promote if the home region is lost: at most MaxFallbacks other regions
+	// with nodes. If it is nil, an existing pin keeps its fallbacks; should one of them become the home, the
+	// old home takes its place.
 	Fallbacks []string
 	// Automatic lets the balancer change the home region. If it is nil, the setting is unchanged.
 	Automatic *bool

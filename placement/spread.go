@@ -45,8 +45,8 @@ func SpreadOf(m *placementv1.Map, region string, meta bool) Spread {
 // faultTolerance returns the number of replicas that a group can lose without losing quorum, but at least 1.
 func faultTolerance(replicas int) int { return max(1, (replicas-1)/2) }
 
-// Excess counts the replicas on nodes that exceed the per-zone and per-region limits. It is 0 for a valid
-// layout, and is comparable between layouts of equal size.
+// Excess returns how many replicas exceed the per-zone and per-region limits if a shard is placed on the
+// given nodes. It is 0 for a valid layout, and is comparable between layouts of equal size.
 func (s Spread) Excess(nodes []*placementv1.Node) int {
 	bound, excess := faultTolerance(len(nodes)), 0
 	// Shards have few replicas: comparing each with those before it is faster
@@ -76,7 +76,8 @@ type spreadRule struct {
 	perZone, perRegion int
 }
 
-// replicationFactor returns the replica count for a region's shards, at most limit, and the per-zone bound.
+// replicationFactor returns the replica count for a region's shards, capped by limit, and the bound on
+// replicas per zone.
 func replicationFactor(region string, nodes []NodeInfo, limit int) (int, spreadRule, error) {
 	zones := make(map[string]int)
 	for _, n := range nodes {
@@ -148,7 +149,7 @@ func metaFactor(nodes []NodeInfo) (int, spreadRule, error) {
 	return factor, spreadRule{factor, factor}, nil
 }
 
-// fits reports whether factor nodes can be chosen within the rule's bounds.
+// fits reports whether a shard with the given replication factor can be placed within the rule's bounds.
 func fits(nodes []NodeInfo, factor int, rule spreadRule) bool {
 	zones, regions := make(map[string]int), make(map[string]int)
 	fit := 0

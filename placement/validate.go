@@ -242,8 +242,8 @@ func checkNode(name, address, httpAddress, gatewayAddress, region, zone string) 
 
 // CheckActor validates the actor and reason recorded with a change: printable text of at most MaxLabelBytes
 // and MaxReasonBytes. The error is a *RuleError.
-func CheckActor(by, reason string) error {
-	if err := checkText("actor", by, MaxLabelBytes); err != nil {
+func CheckActor(actor, reason string) error {
+	if err := checkText("actor", actor, MaxLabelBytes); err != nil {
 		return err
 	}
 	return checkText("reason", reason, MaxReasonBytes)

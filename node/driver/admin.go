@@ -64,9 +64,11 @@ func (d *Driver) UpdateBalance(
 		}
 		return new(uint64(*v))
 	}
-	m, err := d.env.Propose(ctx, placement.UpdateBalance{PausedBy: q.PausedBy, PauseReason: q.PauseReason,
-		ReplaceAfterMS:     q.ReplaceAfterMs,
-		MaxIncomingPerNode: wide(q.MaxIncomingPerNode), MaxOperators: wide(q.MaxOperators), Replicas: wide(q.Replicas)})
+	m, err := d.env.Propose(ctx, placement.UpdateBalance{
+		PausedBy: q.PausedBy, PauseReason: q.PauseReason, ReplaceAfterMS: q.ReplaceAfterMs,
+		MaxIncomingPerNode: wide(q.MaxIncomingPerNode), MaxOperators: wide(q.MaxOperators),
+		Replicas: wide(q.Replicas),
+	})
 	if err != nil {
 		return nil, err
 	}
@@ -97,9 +99,10 @@ func (d *Driver) MoveReplica(
 		return nil, status.Errorf(codes.InvalidArgument, "from_node: %s has no replica of shard %d",
 			placement.NodeName(m, q.FromNode), q.Shard)
 	}
-	m, err := d.env.Propose(ctx, placement.BeginMove{Shard: q.Shard, Leave: []uint64{s.Replicas[i].Id},
-		Join:   []uint64{q.ToNode},
-		Reason: q.Reason, Actor: q.Actor, StartedUnixMS: unixMS()})
+	m, err := d.env.Propose(ctx, placement.BeginMove{
+		Shard: q.Shard, Leave: []uint64{s.Replicas[i].Id}, Join: []uint64{q.ToNode}, Reason: q.Reason,
+		Actor: q.Actor, StartedUnixMS: unixMS(),
+	})
 	if err != nil {
 		return nil, err
 	}
@@ -122,9 +125,10 @@ func (d *Driver) CancelOperator(
 
 // Join adds a node to the map and returns its ID. It is idempotent by the request's nonce.
 func (d *Driver) Join(ctx context.Context, q *nodev1.JoinRequest) (*nodev1.JoinResponse, error) {
-	m, err := d.env.Propose(ctx, placement.AddNode{Nonce: q.Nonce, Name: q.Name, Address: q.Address,
-		HTTPAddress:    q.HttpAddress,
-		GatewayAddress: q.GatewayAddress, Region: q.Region, Zone: q.Zone})
+	m, err := d.env.Propose(ctx, placement.AddNode{
+		Nonce: q.Nonce, Name: q.Name, Address: q.Address, HTTPAddress: q.HttpAddress,
+		GatewayAddress: q.GatewayAddress, Region: q.Region, Zone: q.Zone,
+	})
 	if err != nil {
 		return nil, err
 	}

@@ -16,17 +16,20 @@ func addCallers(r *placementv1.ListPinsResponse, p locality.ClusterState) {
 		x := &placementv1.PrefixCallers{Prefix: t.Prefix, Region: t.Region}
 		for j := range t.From {
 			c := &t.From[j]
-			x.From = append(x.From, &placementv1.RegionCallers{Region: c.Region, Acquires: c.Rate, ErrorBound: c.Error,
+			x.From = append(x.From, &placementv1.RegionCallers{
+				Region: c.Region, Acquires: c.Rate, ErrorBound: c.Error,
 				P50Us: uint64(c.Latency.Quantile(0.5) / time.Microsecond),
-				P99Us: uint64(c.Latency.Quantile(0.99) / time.Microsecond)})
+				P99Us: uint64(c.Latency.Quantile(0.99) / time.Microsecond),
+			})
 		}
 		r.Callers = append(r.Callers, x)
 	}
 	for _, s := range locality.Suggest(p) {
-		r.Suggestions = append(r.Suggestions, &placementv1.PinSuggestion{Prefix: s.Prefix, FromRegion: s.From,
-			ToRegion:   s.To,
-			FasterRate: s.Faster, SlowerRate: s.Slower, CurrentLatencyMs: s.Current.Seconds() * 1e3,
-			ProjectedLatencyMs: s.Projected.Seconds() * 1e3, Text: s.Text()})
+		r.Suggestions = append(r.Suggestions, &placementv1.PinSuggestion{
+			Prefix: s.Prefix, FromRegion: s.From, ToRegion: s.To, FasterRate: s.Faster, SlowerRate: s.Slower,
+			CurrentLatencyMs: s.Current.Seconds() * 1e3, ProjectedLatencyMs: s.Projected.Seconds() * 1e3,
+			Text: s.Text(),
+		})
 	}
 	for w, rtt := range p.RTTs {
 		for _, x := range [][2]string{{w.From, w.To}, {w.To, w.From}} {

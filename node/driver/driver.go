@@ -30,12 +30,15 @@ type Env struct {
 	// Load, SetMembers, DriveMigration, CountNames and Transfer call the given node, which may be the local
 	// one.
 	Load       func(ctx context.Context, node uint64) (*nodev1.LoadResponse, error)
-	SetMembers func(ctx context.Context, node uint64, q *nodev1.SetMembersRequest) (*nodev1.SetMembersResponse,
-		error)
-	DriveMigration func(ctx context.Context, node uint64,
-		q *nodev1.DriveMigrationRequest) (*nodev1.DriveMigrationResponse, error)
-	CountNames func(ctx context.Context, node uint64, q *nodev1.CountNamesRequest) (*nodev1.CountNamesResponse,
-		error)
+	SetMembers func(
+		ctx context.Context, node uint64, q *nodev1.SetMembersRequest,
+	) (*nodev1.SetMembersResponse, error)
+	DriveMigration func(
+		ctx context.Context, node uint64, q *nodev1.DriveMigrationRequest,
+	) (*nodev1.DriveMigrationResponse, error)
+	CountNames func(
+		ctx context.Context, node uint64, q *nodev1.CountNamesRequest,
+	) (*nodev1.CountNamesResponse, error)
 	Transfer func(ctx context.Context, node uint64, shard uint32, to uint64) error
 	// Now is a monotonic clock. The default is the time since New.
 	Now func() time.Duration
@@ -57,7 +60,7 @@ type Driver struct {
 	lastPlanID int
 }
 
-// New returns a driver, which is inactive until Run is called.
+// New returns a [Driver], which is inactive until Run is called.
 func New(env Env) *Driver {
 	if env.Now == nil {
 		start := time.Now()
@@ -78,7 +81,7 @@ func (d *Driver) Wake() {
 	}
 }
 
-// Run runs the driver until ctx is canceled and all its calls have returned. It must be called at most once.
+// Run runs the placement driver until ctx is canceled and all its calls have returned. It must be called at most once.
 func (d *Driver) Run(ctx context.Context) {
 	round := time.NewTicker(d.env.RoundInterval)
 	defer round.Stop()
@@ -114,8 +117,8 @@ func (d *Driver) endTerm() {
 	}
 }
 
-// step starts or ends a term as needed and steps its controller. If active is true, step must be called again
-// within wait.
+// step creates or discards the controller as this node gains or loses the meta shard's leadership, and steps
+// it. While a controller is active, step must be called again within the returned duration.
 func (d *Driver) step(ctx context.Context, m *placementv1.Map, round bool) (wait time.Duration, active bool) {
 	term := d.env.Term()
 	d.mu.Lock()
@@ -144,7 +147,7 @@ func (d *Driver) withTerm(f func(*leaderTerm) error) error {
 	if d.term == nil || d.env.Term() != d.term.ctl.Term {
 		return status.Error(codes.Unavailable, "this node does not lead the meta shard; try again")
 	}
-	m, _ := d.env.Map() // a caller must see its own completed map changes
+	m, _ := d.env.Map() // refresh the map, so that an admin request sees the changes of earlier ones
 	d.term.ctl.SetMap(m)
 	return f(d.term)
 }

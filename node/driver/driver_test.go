@@ -201,7 +201,7 @@ func (c *cluster) count(kind string) int {
 	return c.calls[kind]
 }
 
-// run runs a test against a driver and a fake cluster, in virtual time.
+// run runs a test against a placement driver and a fake cluster, in virtual time.
 func run(t *testing.T, nodes, shards int, test func(*cluster, *Driver)) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, nodes, shards)
@@ -250,7 +250,7 @@ func TestBalancedClusterIsIdle(t *testing.T) {
 	})
 }
 
-// The driver is active only while its node leads the meta shard, and restarts in each term.
+// The placement driver is active only while its node leads the meta shard, and restarts in each term.
 func TestLeaderTerms(t *testing.T) {
 	run(t, 4, 2, func(c *cluster, d *Driver) {
 		advance(time.Second)
@@ -320,7 +320,7 @@ func TestDownNodeIsReplaced(t *testing.T) {
 	})
 }
 
-// After a cluster-wide pause, a node that resumes slightly later than the driver is not replaced.
+// After a cluster-wide pause, a node that resumes slightly later than the placement driver is not replaced.
 func TestProcessPause(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, 4, 6)

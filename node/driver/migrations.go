@@ -44,24 +44,25 @@ func (d *Driver) StartMigration(
 	if err != nil {
 		return nil, err
 	}
-	h := placement.MigrationOf(m, c.From)
-	if h == nil { // m already includes later changes
+	mig := placement.MigrationOf(m, c.From)
+	if mig == nil { // m already includes later changes
 		return nil, status.Errorf(codes.Aborted,
 			"shard %d: the migration started and has already ended; see mortise shard balance history", c.From)
 	}
-	text := fmt.Sprintf("started a migration to shard %d", h.ToShard)
+	text := fmt.Sprintf("started a migration to shard %d", mig.ToShard)
 	if name := q.GetIsolate().GetName(); name != "" {
-		text = fmt.Sprintf("started isolating lock %s in shard %d", name, h.ToShard)
+		text = fmt.Sprintf("started isolating lock %s in shard %d", name, mig.ToShard)
 	}
-	d.recordAction(&c.From, h.Id, q.Actor, text, q.Reason)
-	return &placementv1.StartMigrationResponse{Migration: h}, nil
+	d.recordAction(&c.From, mig.Id, q.Actor, text, q.Reason)
+	return &placementv1.StartMigrationResponse{Migration: mig}, nil
 }
 
 func invalid(field, format string, args ...any) error {
 	return status.Error(codes.InvalidArgument, field+": "+fmt.Sprintf(format, args...))
 }
 
-// sourceShard returns the shard with the given ID, or an error for field unless it exists and owns names.
+// sourceShard returns the shard with the given ID. If the shard does not exist or owns no names, it returns
+// INVALID_ARGUMENT for the named request field.
 func (lt *leaderTerm) sourceShard(field string, id uint32) (*placementv1.Shard, error) {
 	s := placement.ShardByID(lt.ctl.Map, id)
 	switch {
@@ -87,10 +88,9 @@ func (lt *leaderTerm) split(q *placementv1.SplitShard) (c placement.BeginMigrati
 	}
 	if q.AtHash != nil {
 		owned := placement.Selectors(s)
-		if names = placement.SelectFrom(owned, *q.AtHash); len(names) == 0 ||
-			slices.EqualFunc(names, owned, func(a, b shard.Selector) bool {
-				return a.HashFirst == b.HashFirst
-			}) {
+		names = placement.SelectFrom(owned, *q.AtHash)
+		sameStart := func(a, b shard.Selector) bool { return a.HashFirst == b.HashFirst }
+		if len(names) == 0 || slices.EqualFunc(names, owned, sameStart) {
 			return c, invalid("at_hash", "must lie inside the hash range of shard %d; %016x does not", s.Id, *q.AtHash)
 		}
 	}

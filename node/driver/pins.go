@@ -20,8 +20,8 @@ const (
 	// calls in flight.
 	countTimeout        = 3 * time.Second
 	maxConcurrentCounts = 64
-	// The estimated pause for a caller in the old home region is pauseRTTs round trips (span import,
-	// registration in the new shard, and the request itself) plus pauseCommitTime.
+	// While a lock migrates, a client in the old home region is delayed by an estimated pauseRTTs round trips
+	// (span import, registration in the new shard, and the request itself) plus pauseCommitTime.
 	pauseRTTs, pauseCommitTime = 3, 30 * time.Millisecond
 )
 
@@ -58,8 +58,8 @@ func describePrefix(prefix string) string {
 	return fmt.Sprintf("%q", prefix)
 }
 
-// changePin counts the names that c would move and then, unless dry is set, proposes c. It returns the map
-// generation and the counts.
+// changePin counts the names that command c would move and then, unless this is a dry run, proposes c. It
+// returns the map generation and the counts.
 func (d *Driver) changePin(
 	ctx context.Context, c placement.Command, prefix, actor, reason string, dry bool, text string,
 ) (uint64, *placementv1.Rehoming, error) {
@@ -161,7 +161,8 @@ func (d *Driver) countAtLeader(
 	return nil, err
 }
 
-// ListPins returns all pins with their misplaced shards, and the caller statistics.
+// ListPins returns all pins, the shards that still own their names outside the home region, and the acquire
+// traffic by client region.
 func (d *Driver) ListPins(context.Context, *placementv1.ListPinsRequest) (r *placementv1.ListPinsResponse, err error) {
 	err = d.withTerm(func(lt *leaderTerm) error {
 		r = new(placementv1.ListPinsResponse)

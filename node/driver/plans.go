@@ -52,14 +52,14 @@ func (d *Driver) PlanBalance(
 		r = &placementv1.PlanBalanceResponse{Id: p.id, MapGeneration: p.generation, Notes: p.Notes}
 		for _, c := range p.Cancels {
 			shard := uint32(0)
-			if i := slices.IndexFunc(m.Operators, func(op *placementv1.Operator) bool {
-				return op.Id == c.Operator
-			}); i >= 0 {
+			i := slices.IndexFunc(m.Operators, func(op *placementv1.Operator) bool { return op.Id == c.Operator })
+			if i >= 0 {
 				shard = m.Operators[i].Shard
 			}
-			r.Changes = append(r.Changes, &placementv1.PlannedChange{Kind: placementv1.PlannedKind_PLANNED_KIND_CANCEL,
-				Shard:    shard,
-				Operator: c.Operator, Rule: "stale", Reason: c.Reason})
+			r.Changes = append(r.Changes, &placementv1.PlannedChange{
+				Kind: placementv1.PlannedKind_PLANNED_KIND_CANCEL, Shard: shard, Operator: c.Operator,
+				Rule: "stale", Reason: c.Reason,
+			})
 		}
 		for _, t := range p.Transfers {
 			r.Changes = append(r.Changes, transferOf(t))
@@ -69,9 +69,9 @@ func (d *Driver) PlanBalance(
 			c.FromNodes, c.ToNodes = lt.nodesOf(mv.Shard, mv.Leave), mv.Join
 			r.Changes = append(r.Changes, c)
 		}
-		for _, h := range p.Migrations {
-			c := plannedOf(placementv1.PlannedKind_PLANNED_KIND_MIGRATION, h.From, h.Explanation)
-			c.ToShard = h.To
+		for _, mig := range p.Migrations {
+			c := plannedOf(placementv1.PlannedKind_PLANNED_KIND_MIGRATION, mig.From, mig.Explanation)
+			c.ToShard = mig.To
 			r.Changes = append(r.Changes, c)
 		}
 		return nil
@@ -122,9 +122,9 @@ func (d *Driver) ApplyPlan(
 		mv.BeginMove.Actor, mv.StartedUnixMS = q.Actor, unixMS()
 		propose(mv.BeginMove, fmt.Sprintf("change members of shard %d", mv.Shard))
 	}
-	for _, h := range p.Migrations {
-		h.BeginMigration.Actor, h.StartedUnixMS = q.Actor, unixMS()
-		propose(h.BeginMigration, fmt.Sprintf("migrate names from shard %d", h.From))
+	for _, mig := range p.Migrations {
+		mig.BeginMigration.Actor, mig.StartedUnixMS = q.Actor, unixMS()
+		propose(mig.BeginMigration, fmt.Sprintf("migrate names from shard %d", mig.From))
 	}
 	return r, nil
 }

@@ -16,15 +16,18 @@ func decodeCounters(c *nodev1.LoadCounters) load.Counters {
 }
 
 func decodeReport(r *nodev1.LoadResponse) load.Report {
-	out := load.Report{Node: r.Node, Process: r.Process, Clock: time.Duration(r.ClockUs) * time.Microsecond,
+	out := load.Report{
+		Node: r.Node, Process: r.Process, Clock: time.Duration(r.ClockUs) * time.Microsecond,
 		MapGeneration: r.MapGeneration, NotReady: r.NotReady, Total: decodeCounters(r.Total),
-		Leads: make([]load.ShardReport, len(r.LedShards))}
+		Leads: make([]load.ShardReport, len(r.LedShards)),
+	}
 	for i, s := range r.LedShards {
-		out.Leads[i] = load.ShardReport{Shard: s.Shard, Term: s.Term, Counters: decodeCounters(s.Counters),
-			Histogram:  s.Histogram,
-			Ineligible: s.IneligibleNodes, PendingConfChange: s.ConfChangePending, CompletedBelow: s.CompletedBelow,
-			Holds: s.Holds,
-			Busy:  load.Busy{Window: time.Duration(s.WindowMs) * time.Millisecond, Counted: s.WindowAcquires}}
+		out.Leads[i] = load.ShardReport{
+			Shard: s.Shard, Term: s.Term, Counters: decodeCounters(s.Counters), Histogram: s.Histogram,
+			Ineligible: s.IneligibleNodes, PendingConfChange: s.ConfChangePending,
+			CompletedBelow: s.CompletedBelow, Holds: s.Holds,
+			Busy: load.Busy{Window: time.Duration(s.WindowMs) * time.Millisecond, Counted: s.WindowAcquires},
+		}
 		for _, b := range s.HotNames {
 			out.Leads[i].Busiest = append(out.Leads[i].Busiest, sketch.Item{
 				Name: b.Name, Count: b.Count, Error: b.ErrorBound,
@@ -42,17 +45,19 @@ func encodeCounters(c load.Counters) *nodev1.LoadCounters {
 
 // EncodeReport converts a node's load report to its wire form. replicas is the number of replicas that the node stores.
 func EncodeReport(r load.Report, replicas int) *nodev1.LoadResponse {
-	out := &nodev1.LoadResponse{Node: r.Node, Process: r.Process, ClockUs: uint64(r.Clock / time.Microsecond),
-		MapGeneration: r.MapGeneration,
-		NotReady:      r.NotReady, Replicas: uint32(replicas), Total: encodeCounters(r.Total),
-		LedShards: make([]*nodev1.ShardLoadReport, len(r.Leads))}
+	out := &nodev1.LoadResponse{
+		Node: r.Node, Process: r.Process, ClockUs: uint64(r.Clock / time.Microsecond),
+		MapGeneration: r.MapGeneration, NotReady: r.NotReady, Replicas: uint32(replicas),
+		Total: encodeCounters(r.Total), LedShards: make([]*nodev1.ShardLoadReport, len(r.Leads)),
+	}
 	out.Overloaded = r.Overloaded
 	for i, s := range r.Leads {
-		out.LedShards[i] = &nodev1.ShardLoadReport{Shard: s.Shard, Term: s.Term, Counters: encodeCounters(s.Counters),
-			Histogram: s.Histogram,
-			WindowMs:  uint64(s.Window / time.Millisecond), WindowAcquires: s.Counted, IneligibleNodes: s.Ineligible,
-			ConfChangePending: s.PendingConfChange, CompletedBelow: s.CompletedBelow,
-			Holds: s.Holds}
+		out.LedShards[i] = &nodev1.ShardLoadReport{
+			Shard: s.Shard, Term: s.Term, Counters: encodeCounters(s.Counters), Histogram: s.Histogram,
+			WindowMs: uint64(s.Window / time.Millisecond), WindowAcquires: s.Counted,
+			IneligibleNodes: s.Ineligible, ConfChangePending: s.PendingConfChange,
+			CompletedBelow: s.CompletedBelow, Holds: s.Holds,
+		}
 		for _, b := range s.Busiest {
 			out.LedShards[i].HotNames = append(out.LedShards[i].HotNames, &nodev1.HotName{
 				Name: b.Name, Count: b.Count, ErrorBound: b.Error,
@@ -68,9 +73,11 @@ func encodeCallers(out *nodev1.LoadResponse, r *load.Report) {
 	out.CallersWindowMs = uint64(r.Callers.Window / time.Millisecond)
 	for i := range r.Callers.Counts {
 		c := &r.Callers.Counts[i]
-		out.Callers = append(out.Callers, &nodev1.CallerCount{Prefix: c.Prefix, Region: c.Region, Acquires: c.Acquires,
-			ErrorBound:     c.Error,
-			LatencyBuckets: locality.Trim(c.Latency.Counts[:]), LatencySumUs: uint64(c.Latency.Sum / time.Microsecond)})
+		out.Callers = append(out.Callers, &nodev1.CallerCount{
+			Prefix: c.Prefix, Region: c.Region, Acquires: c.Acquires, ErrorBound: c.Error,
+			LatencyBuckets: locality.Trim(c.Latency.Counts[:]),
+			LatencySumUs:   uint64(c.Latency.Sum / time.Microsecond),
+		})
 	}
 	for _, region := range slices.Sorted(maps.Keys(r.RTTs)) {
 		out.Rtts = append(out.Rtts, &nodev1.RegionRTT{Region: region, RttUs: uint64(r.RTTs[region] / time.Microsecond)})

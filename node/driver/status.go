@@ -19,17 +19,18 @@ func (d *Driver) PlacementStatus(
 ) (r *placementv1.PlacementStatusResponse, err error) {
 	err = d.withTerm(func(lt *leaderTerm) error {
 		now := d.env.Now()
-		r = &placementv1.PlacementStatusResponse{LeaderNode: d.env.Node,
-			LeaderUptimeMs: uint64((now - lt.ctl.Loads.Since()) / time.Millisecond),
-			MapGeneration:  lt.ctl.Map.Generation, Balance: balanceSettings(lt.ctl.Map),
-			Notes: slices.Clone(lt.ctl.Notes), Events: slices.Clone(lt.events)}
+		r = &placementv1.PlacementStatusResponse{
+			LeaderNode: d.env.Node, LeaderUptimeMs: uint64((now - lt.ctl.Loads.Since()) / time.Millisecond),
+			MapGeneration: lt.ctl.Map.Generation, Balance: balanceSettings(lt.ctl.Map),
+			Notes: slices.Clone(lt.ctl.Notes), Events: slices.Clone(lt.events),
+		}
 		for _, op := range lt.ctl.Map.Operators {
 			r.Operators = append(r.Operators, lt.operatorStatus(op))
 		}
 		for _, h := range lt.ctl.Map.Migrations {
 			p := lt.ctl.Executor.MigrationProgress(lt.ctl.Map, h)
 			r.Migrations = append(r.Migrations, &placementv1.MigrationStatus{
-				Migration: h, Step: p.Step, NamesMoved: p.Moved, Names: p.Found,
+				Migration: h, Step: p.Step, NamesMoved: p.NamesMoved, Names: p.NamesTotal,
 			})
 		}
 		for _, t := range lt.ctl.Executor.Transfers() {
@@ -61,17 +62,19 @@ func (lt *leaderTerm) currentLoad(id uint32, now time.Duration) load.Shard {
 // balanceSettings returns the effective balancer settings, with defaults filled in.
 func balanceSettings(m *placementv1.Map) *placementv1.Balance {
 	b := placement.BalanceOf(m)
-	return &placementv1.Balance{PausedBy: b.PausedBy, PauseReason: b.PauseReason,
-		ReplaceAfterMs:     uint64(b.ReplaceAfter.Milliseconds()),
+	return &placementv1.Balance{
+		PausedBy: b.PausedBy, PauseReason: b.PauseReason, ReplaceAfterMs: uint64(b.ReplaceAfter.Milliseconds()),
 		MaxIncomingPerNode: uint32(b.MaxIncomingPerNode), MaxOperators: uint32(b.MaxOperators),
-		Replicas: uint32(b.Replicas)}
+		Replicas: uint32(b.Replicas),
+	}
 }
 
 func (lt *leaderTerm) operatorStatus(op *placementv1.Operator) *placementv1.OperatorStatus {
 	p := lt.ctl.Executor.Progress(lt.ctl.Map, op)
-	s := &placementv1.OperatorStatus{Operator: op, FromNodes: lt.nodesOf(op.Shard, op.OldReplicas),
-		ToNodes: lt.nodesOf(op.Shard, op.NewReplicas),
-		Step:    p.Step, LagEntries: p.Lag}
+	s := &placementv1.OperatorStatus{
+		Operator: op, FromNodes: lt.nodesOf(op.Shard, op.OldReplicas),
+		ToNodes: lt.nodesOf(op.Shard, op.NewReplicas), Step: p.Step, LagEntries: p.Lag,
+	}
 	if p.Match > 0 {
 		s.CaughtUpPercent = uint32(100 * float64(p.Match) / float64(p.Match+p.Lag))
 	}
@@ -88,19 +91,21 @@ func (lt *leaderTerm) nodesOf(shard uint32, replicas []uint64) (nodes []uint64) 
 
 // nodeStatuses returns each node's liveness, its replica and leader counts, and whether it is safe to stop.
 func (lt *leaderTerm) nodeStatuses(now time.Duration) []*placementv1.NodePlacement {
-	picture := lt.ctl.Executor.ClusterState(now, lt.ctl.Map, lt.ctl.Loads)
+	state := lt.ctl.Executor.ClusterState(now, lt.ctl.Map, lt.ctl.Loads)
 	listed, leads := lt.ctl.ListedReplicas(), make(map[uint64]uint32)
 	for _, s := range lt.ctl.Map.Shards {
 		leads[lt.currentLoad(s.Id, now).Leader]++
 	}
 	out := make([]*placementv1.NodePlacement, len(lt.ctl.Map.Nodes))
 	for i, n := range lt.ctl.Map.Nodes {
-		safe, why := planner.SafeToStop(picture, n.Id)
-		out[i] = &placementv1.NodePlacement{Node: n.Id, HeartbeatAgeMs: uint64(lt.ctl.Loads.HeartbeatAge(n.Id,
-			now) / time.Millisecond), Reported: lt.ctl.Loads.Node(n.Id).Reported,
-			Leaders: leads[n.Id], Replicas: lt.ctl.StoredReplicas[n.Id], ReplicasListed: listed[n.Id], SafeToStop: safe,
+		safe, why := planner.SafeToStop(state, n.Id)
+		out[i] = &placementv1.NodePlacement{
+			Node: n.Id, HeartbeatAgeMs: uint64(lt.ctl.Loads.HeartbeatAge(n.Id, now) / time.Millisecond),
+			Reported: lt.ctl.Loads.Node(n.Id).Reported, Leaders: leads[n.Id],
+			Replicas: lt.ctl.StoredReplicas[n.Id], ReplicasListed: listed[n.Id], SafeToStop: safe,
 			UnsafeReason: strings.Join(why, "; "),
-			Down:         lt.ctl.Loads.HeartbeatAge(n.Id, now) >= load.HeartbeatTimeout}
+			Down:         lt.ctl.Loads.HeartbeatAge(n.Id, now) >= load.HeartbeatTimeout,
+		}
 	}
 	return out
 }
@@ -123,11 +128,11 @@ func (d *Driver) Loads(_ context.Context, q *placementv1.LoadsRequest) (r *place
 		for _, n := range lt.ctl.Map.Nodes {
 			l := lt.ctl.Loads.Node(n.Id)
 			if now-l.LastReport >= load.HeartbeatTimeout {
-				l = load.Node{} // averages do not decay without reports
+				l = load.Node{} // show no load: without reports the averages keep their last values
 			}
-			r.Nodes = append(r.Nodes, &placementv1.NodeLoad{Node: n.Id, Recent: ratesOf(l.Fast),
-				Minute:    ratesOf(l.Slow),
-				Reporting: l.Reported})
+			r.Nodes = append(r.Nodes, &placementv1.NodeLoad{
+				Node: n.Id, Recent: ratesOf(l.Fast), Minute: ratesOf(l.Slow), Reporting: l.Reported,
+			})
 		}
 		for _, s := range lt.ctl.Map.Shards {
 			l, owned := lt.currentLoad(s.Id, now), placement.Selectors(s)
@@ -142,11 +147,12 @@ func (d *Driver) Loads(_ context.Context, q *placementv1.LoadsRequest) (r *place
 				if _, ok := placement.SelectName(owned, b.Name); !ok {
 					continue // a name stays in its former shard's counts for a minute after a migration
 				}
-				// A very short window would inflate the rates.
+				// Dividing by a period shorter than a second would inflate the rates.
 				per := 1 / max(l.Window, time.Second).Seconds()
-				r.Names = append(r.Names, &placementv1.NameLoad{Name: b.Name, Shard: s.Id, Rate: float64(b.Count) * per,
-					ErrorBound: float64(b.Error) * per,
-					Share:      float64(b.Count) / float64(max(l.Counted, b.Count))})
+				r.Names = append(r.Names, &placementv1.NameLoad{
+					Name: b.Name, Shard: s.Id, Rate: float64(b.Count) * per, ErrorBound: float64(b.Error) * per,
+					Share: float64(b.Count) / float64(max(l.Counted, b.Count)),
+				})
 			}
 		}
 		return nil

@@ -12,13 +12,13 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// Limits on the history that a term retains for admins.
+// Limits on the events and the PlanBalance results that are kept in memory for admins.
 const (
 	maxEvents = 200
 	maxPlans  = 16
 )
 
-// leaderTerm is the driver's state while one controller is active. Driver.mu guards it.
+// leaderTerm is the placement driver's state while one controller is active. Driver.mu guards it.
 type leaderTerm struct {
 	d      *Driver
 	ctl    *controller.Controller
@@ -77,7 +77,7 @@ func (lt *leaderTerm) poll(ctx context.Context, node uint64) {
 	}
 }
 
-// execute performs an effect and passes its result to the controller.
+// execute makes an RPC or proposal that the executor requested, and passes the result to the controller.
 func (lt *leaderTerm) execute(ctx context.Context, clusterID string, e executor.Effect) {
 	var response any
 	var err error

@@ -1,6 +1,7 @@
-// Package peerrpc implements the unary calls between nodes without I/O. It converts between PeerService messages and
-// the types of the worker and the executor, and routes migration steps to the leader of their destination shard. Both
-// node/host and the simulator use it.
+// Package peerrpc holds the I/O-free logic of the unary calls between nodes. It converts between PeerService
+// messages and the types of node/worker and placement/executor. It also routes migration steps, the commands
+// that a migration's source sends to its destination shard, to that shard's leader. Both node/host and the
+// simulator use it.
 package peerrpc
 
 import (
@@ -64,19 +65,21 @@ func SetMembersResponse(q *nodev1.SetMembersRequest, res worker.MembersSet) (*no
 		RejectReason: res.Rejected, Configuration: res.Configuration,
 	}
 	for _, m := range res.Members {
-		r.Members = append(r.Members, &nodev1.MemberStatus{Replica: m.Replica, Node: uint64(m.Node), Voter: m.Voter,
-			Learner:     m.Learner,
+		r.Members = append(r.Members, &nodev1.MemberStatus{
+			Replica: m.Replica, Node: uint64(m.Node), Voter: m.Voter, Learner: m.Learner,
 			Replicating: m.Replicating, Active: m.Active, Match: m.Match, LagEntries: m.Lag,
-			NeedsSnapshot: m.NeedsSnapshot})
+			NeedsSnapshot: m.NeedsSnapshot,
+		})
 	}
 	return r, nil
 }
 
-// DriveMigrationInput converts a migration to the input, with the given call ID, for the source shard's worker.
+// DriveMigrationInput converts a migration to an input for the source shard's worker. id identifies the call.
 func DriveMigrationInput(id uint64, m *placementv1.Migration) worker.DriveMigration {
-	return worker.DriveMigration{ID: id, Shard: shard.ID(m.GetFromShard()), Migration: m.GetId(),
-		To:    shard.ID(m.GetToShard()),
-		Names: placement.DecodeSelectors(m.GetNames()), Stop: m.GetCancelReason() != ""}
+	return worker.DriveMigration{
+		ID: id, Shard: shard.ID(m.GetFromShard()), Migration: m.GetId(), To: shard.ID(m.GetToShard()),
+		Names: placement.DecodeSelectors(m.GetNames()), Stop: m.GetCancelReason() != "",
+	}
 }
 
 // DriveMigrationResponse converts a worker's result for m to a response or a gRPC error.
@@ -89,13 +92,14 @@ func DriveMigrationResponse(
 	case res.Err != nil:
 		return nil, status.Error(codes.Unavailable, res.Err.Error())
 	}
-	return &nodev1.DriveMigrationResponse{LeaderNode: uint64(res.Leader), Term: res.Term,
-		Moved: placement.EncodeSelectors(res.Moved), Completed: res.Completed,
-		NamesMoved: res.NamesMoved, Names: res.NamesTotal, BlockedOn: res.BlockedReason}, nil
+	return &nodev1.DriveMigrationResponse{
+		LeaderNode: uint64(res.Leader), Term: res.Term, Moved: placement.EncodeSelectors(res.Moved),
+		Completed: res.Completed, NamesMoved: res.NamesMoved, Names: res.NamesTotal, BlockedOn: res.BlockedReason,
+	}, nil
 }
 
-// EffectResult converts the response to an executor's effect. Only the responses to SetMembers and DriveMigration
-// carry data; any other is ignored.
+// EffectResult converts the outcome of the [executor.Effect] with the given ID to an executor.Response. Only
+// the responses to SetMembers and DriveMigration carry data; any other response value is ignored.
 func EffectResult(id uint64, response any, err error) executor.Response {
 	if err != nil {
 		return executor.Response{ID: id, Err: status.Convert(err).Message(), Leader: LeaderHint(err)}
@@ -108,13 +112,15 @@ func EffectResult(id uint64, response any, err error) executor.Response {
 			Configuration: r.Configuration,
 		}
 		for _, m := range r.Members {
-			g.Members = append(g.Members, executor.Member{Replica: m.Replica, Node: m.Node, Voter: m.Voter,
-				Replicating: m.Replicating, Active: m.Active, Match: m.Match, Lag: m.LagEntries})
+			g.Members = append(g.Members, executor.Member{
+				Replica: m.Replica, Node: m.Node, Voter: m.Voter, Replicating: m.Replicating, Active: m.Active,
+				Match: m.Match, Lag: m.LagEntries,
+			})
 		}
 		res.Group = g
 	case *nodev1.DriveMigrationResponse:
-		res.Moved = &executor.MigrationStatus{
-			Leader: r.LeaderNode, Names: r.Moved, Completed: r.Completed, Moved: r.NamesMoved, Found: r.Names,
+		res.Migration = &executor.MigrationStatus{
+			Leader: r.LeaderNode, Moved: r.Moved, Completed: r.Completed, NamesMoved: r.NamesMoved, NamesTotal: r.Names,
 			BlockedOn: r.BlockedOn,
 		}
 	}
@@ -131,8 +137,8 @@ func EncodeStep(clusterID string, s worker.MigrationStep) *nodev1.MigrationStepR
 // send.
 func DecodeStep(q *nodev1.MigrationStepRequest) (worker.MigrationStep, error) {
 	b, err := shard.DecodeBatch(q.Command)
-	if err != nil || len(b.Commands) != 1 || !slices.Contains([]shard.Kind{shard.KindBeginMigration, shard.KindImport,
-		shard.KindRejectSpan}, b.Commands[0].Kind) {
+	allowed := []shard.Kind{shard.KindBeginMigration, shard.KindImport, shard.KindRejectSpan}
+	if err != nil || len(b.Commands) != 1 || !slices.Contains(allowed, b.Commands[0].Kind) {
 		return worker.MigrationStep{}, status.Errorf(codes.InvalidArgument,
 			"command must be exactly one Begin, Import or Reject in a supported format (decode error: %v)", err)
 	}
@@ -141,7 +147,8 @@ func DecodeStep(q *nodev1.MigrationStepRequest) (worker.MigrationStep, error) {
 	}, nil
 }
 
-// EncodeStepResult converts the result of a step on shard id to a response or a gRPC error.
+// EncodeStepResult converts the destination shard's result for a migration step to a response or a gRPC
+// error.
 func EncodeStepResult(id shard.ID, d worker.MigrationStepDone) (*nodev1.MigrationStepResponse, error) {
 	switch {
 	case errors.Is(d.Err, worker.ErrNotLeader):
@@ -152,20 +159,24 @@ func EncodeStepResult(id shard.ID, d worker.MigrationStepDone) (*nodev1.Migratio
 		return nil, status.Error(codes.Unavailable, d.Err.Error())
 	}
 	m := d.Result.Migration
-	return &nodev1.MigrationStepResponse{Status: uint32(d.Result.Status), Generation: m.Generation,
-		Span: uint32(m.SpanState), Read: m.ExportIndex, Chunks: m.Chunks,
-		LimitName: d.Result.LimitName, LimitValue: d.Result.LimitValue}, nil
+	return &nodev1.MigrationStepResponse{
+		Status: uint32(d.Result.Status), Generation: m.Generation, Span: uint32(m.SpanState), Read: m.ExportIndex,
+		Chunks: m.Chunks, LimitName: d.Result.LimitName, LimitValue: d.Result.LimitValue,
+	}, nil
 }
 
 // DecodeStepResult is the inverse of EncodeStepResult. Transport errors become worker.ErrOutcomeUnknown.
 func DecodeStepResult(r *nodev1.MigrationStepResponse, err error) worker.MigrationStepDone {
 	switch status.Code(err) {
 	case codes.OK:
-		return worker.MigrationStepDone{Result: shard.Result{Status: shard.Status(r.Status), LimitName: r.LimitName,
-			LimitValue: r.LimitValue,
-			Migration: &shard.MigrationResult{
-				Generation: r.Generation, SpanState: shard.SpanState(r.Span), ExportIndex: r.Read, Chunks: r.Chunks,
-			}}}
+		return worker.MigrationStepDone{
+			Result: shard.Result{
+				Status: shard.Status(r.Status), LimitName: r.LimitName, LimitValue: r.LimitValue,
+				Migration: &shard.MigrationResult{
+					Generation: r.Generation, SpanState: shard.SpanState(r.Span), ExportIndex: r.Read, Chunks: r.Chunks,
+				},
+			},
+		}
 	case codes.FailedPrecondition:
 		return worker.MigrationStepDone{Err: worker.ErrNotLeader, Leader: worker.NodeID(LeaderHint(err))}
 	case codes.ResourceExhausted:

@@ -52,7 +52,7 @@ type Delivery struct {
 	region   string
 	rtt      time.Duration // 0 within the node's own region
 	deadline time.Duration
-	sentAt   time.Duration // of the current attempt
+	sentAt   time.Duration // start of the current attempt
 	hint     worker.NodeID // the presumed leader
 	tried    []worker.NodeID
 	done     bool
@@ -67,8 +67,10 @@ func (r *StepRouter) Start(
 		return &Delivery{Result: worker.MigrationStepDone{ID: s.ID, Err: worker.ErrOverloaded}, done: true}
 	}
 	r.inFlight++
-	d := &Delivery{Result: worker.MigrationStepDone{ID: s.ID, Err: worker.ErrNotLeader}, router: r, shard: s.Shard,
-		region: placement.ShardByID(m, uint32(s.Shard)).GetRegion(), hint: cmp.Or(leader, r.leaders[s.Shard])}
+	d := &Delivery{
+		Result: worker.MigrationStepDone{ID: s.ID, Err: worker.ErrNotLeader}, router: r, shard: s.Shard,
+		region: placement.ShardByID(m, uint32(s.Shard)).GetRegion(), hint: cmp.Or(leader, r.leaders[s.Shard]),
+	}
 	if d.region != placement.NodeByID(m, uint64(r.node)).GetRegion() {
 		d.rtt = cmp.Or(r.rtts[d.region], defaultRTT)
 	}

@@ -1,14 +1,18 @@
-// Package controller is the placement driver's control loop, without clocks or I/O. It polls the nodes for their load,
-// runs the planner and the executor, removes decommissioned nodes and moves automatic pins. Both node/driver and the
-// simulator run it.
+// Package controller is the deterministic core of the placement driver, the scheduler that runs on the meta
+// shard's leader. It decides when to poll the nodes for their load, runs the planner and the executor,
+// removes decommissioned nodes and changes the home regions of automatic pins.
 //
-// A Controller lives for at most one term of the meta shard's leader. State that must survive a failover is in the
-// placement map. Locks never depend on the controller.
+// The controller has no clock and does no I/O. [Controller.Step] returns the RPCs and map proposals to make,
+// and the caller makes them and reports their results. In a server that caller is package node/driver, the
+// other half of the placement driver. The simulator runs the same controller over its virtual network.
 //
-//	V1. An effect may complete after its controller has been discarded. Effects are idempotent,
-//	    and the map and the Raft groups reject stale ones.
-//	V2. A node is removed from the map only if it is decommissioning, the map lists no replica on
-//	    it, and it either reported that it stores none or is down.
+// A Controller lives for at most one term of the meta shard's leader. State that must survive a failover is
+// in the placement map. Lock requests never depend on the controller.
+//
+//   - V1. An RPC or proposal ([executor.Effect]) may complete after its controller has been discarded. Each
+//     is idempotent, and the map and the Raft groups reject stale ones.
+//   - V2. A node is removed from the map only if it is decommissioning, the map lists no replica on it, and
+//     it either reported that it stores none or is down.
 package controller
 
 import (
@@ -38,21 +42,22 @@ type Controller struct {
 	Map      *placementv1.Map
 	Loads    *load.Tracker
 	Executor *executor.Executor
-	// Notes are those of the latest plan.
+	// Notes are the planner's latest explanations, for admins, of why needed changes are blocked.
 	Notes []string
 	// StoredReplicas is the replica count in each node's latest report.
 	StoredReplicas map[uint64]uint32
 
 	lastStep time.Duration
 
-	// The executor runs when it has input, when the map is newer than executedGeneration, or at executorDue.
+	// Between rounds, Step runs the executor only if results or transfers are queued, the map is newer than
+	// executedGeneration, or executorDue has been reached.
 	results            []executor.Response
 	transfers          []planner.Transfer
 	executedGeneration uint64
 	executorDue        time.Duration
 
 	polling         map[uint64]bool          // nodes with a poll in flight
-	removalProposed map[uint64]time.Duration // by node
+	removalProposed map[uint64]time.Duration // when each node's removal was last proposed
 
 	pins    locality.Chooser
 	pinsDue time.Duration
@@ -60,8 +65,8 @@ type Controller struct {
 
 // Output is the work that results from a Step.
 type Output struct {
-	// Output has the executor's events and effects, and the latest time for the next Step. The result of each effect
-	// goes to EffectDone.
+	// The embedded Output holds the executor's events, the RPCs and proposals that it requests (Effects), and
+	// the deadline for the next Step. The caller must pass the result of each Effect to EffectDone.
 	executor.Output
 	// Proposals are map changes whose results the controller does not need.
 	Proposals []Proposal
@@ -77,9 +82,10 @@ type Proposal struct {
 
 // New returns the controller for a term.
 func New(term uint64, now time.Duration) *Controller {
-	return &Controller{Term: term, Loads: load.NewTracker(now), Executor: executor.New(),
-		StoredReplicas: map[uint64]uint32{},
-		lastStep:       now, polling: map[uint64]bool{}, removalProposed: map[uint64]time.Duration{}}
+	return &Controller{
+		Term: term, Loads: load.NewTracker(now), Executor: executor.New(), StoredReplicas: map[uint64]uint32{},
+		lastStep: now, polling: map[uint64]bool{}, removalProposed: map[uint64]time.Duration{},
+	}
 }
 
 // Stale reports whether c must be discarded. term is the term in which the node leads the meta shard, or 0. A
@@ -96,8 +102,9 @@ func (c *Controller) SetMap(m *placementv1.Map) {
 	}
 }
 
-// Step advances the controller. Call it with round set at the start and every RoundInterval, and without it after a
-// map change, EffectDone or AddTransfers, and at Output.Next. unixMS is only recorded for display.
+// Step advances the controller. If round is true, it also polls the nodes and runs the planner; pass true on
+// the first call and then every RoundInterval. Call Step with round false after a map change, EffectDone or
+// AddTransfers, and when Output.Next is reached. unixMS is wall-clock time, for display only.
 func (c *Controller) Step(now time.Duration, unixMS uint64, m *placementv1.Map, round bool) (out Output) {
 	c.lastStep = now
 	c.SetMap(m)
@@ -124,7 +131,7 @@ func (c *Controller) Step(now time.Duration, unixMS uint64, m *placementv1.Map, 
 	return out
 }
 
-// EffectDone queues the result of an effect for the next Step.
+// EffectDone queues the result of an RPC or proposal from Output.Effects for the next Step.
 func (c *Controller) EffectDone(result executor.Response) { c.results = append(c.results, result) }
 
 // AddTransfers queues leadership transfers that an admin requested for the next Step.
@@ -132,8 +139,8 @@ func (c *Controller) AddTransfers(transfers []planner.Transfer) {
 	c.transfers = append(c.transfers, transfers...)
 }
 
-// PollDone records a node's load report and the number of replicas that it stores. It ignores the report if another
-// node responded, or if the node has been removed since.
+// PollDone records a node's load report and the number of replicas that the node stores. It ignores a report
+// that carries a different node ID than the one polled, or whose node is no longer in the map.
 func (c *Controller) PollDone(now time.Duration, node uint64, report load.Report, replicas uint32) {
 	delete(c.polling, node)
 	if report.Node == node && placement.NodeByID(c.Map, node) != nil {

@@ -13,8 +13,8 @@ import (
 // pinCheckInterval is the time between two evaluations of the automatic pins.
 const pinCheckInterval = 10 * time.Second
 
-// Callers returns the traffic by prefix and caller region, the RTTs between regions, and the regions that are eligible
-// as home regions.
+// Callers returns the input for choosing home regions: the acquire traffic by prefix and client region, the
+// RTTs between regions, and the candidate regions.
 func (c *Controller) Callers(now time.Duration) locality.ClusterState {
 	traffic, rtts := c.Loads.Callers(now, c.Map)
 	p := locality.ClusterState{Pins: c.Map.Pins, Traffic: traffic, RTTs: rtts}
@@ -25,7 +25,8 @@ func (c *Controller) Callers(now time.Duration) locality.ClusterState {
 	}
 	slices.Sort(p.Regions)
 	p.Regions = slices.Compact(p.Regions)
-	// Exclude regions that would lower the replication factor, such as a single tiebreaker node for the meta shard.
+	// Exclude regions too small to replicate locks as well as the others, such as a region whose only node is
+	// a tiebreaker for the meta shard's quorum.
 	replicas := make(map[string]int)
 	best := 0
 	for _, region := range p.Regions {
@@ -36,7 +37,7 @@ func (c *Controller) Callers(now time.Duration) locality.ClusterState {
 	return p
 }
 
-// moveAutomaticPins proposes to move automatic pins to the regions of their callers.
+// moveAutomaticPins proposes home regions closer to the clients for the pins that allow automatic changes.
 func (c *Controller) moveAutomaticPins(now time.Duration) (proposals []Proposal) {
 	if now < c.pinsDue {
 		return nil

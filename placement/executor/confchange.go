@@ -50,15 +50,16 @@ type step struct {
 	blocked string
 }
 
-// nextStep computes the next step from g, which must not be joint, towards to.
-func nextStep(g *Group, to targetConfig) step {
+// nextStep computes the next step of group g towards the target configuration. g must not be in a joint
+// configuration.
+func nextStep(g *Group, target targetConfig) step {
 	present := make([]*placementv1.Replica, len(g.Members))
 	for i, m := range g.Members {
 		present[i] = &placementv1.Replica{Id: m.Replica, Node: m.Node, Learner: !m.Voter}
 	}
 	// Add new members as learners first, which does not affect the quorum.
 	desired := slices.Clone(present)
-	for _, r := range to {
+	for _, r := range target {
 		if g.member(r.Id) == nil {
 			desired = append(desired, &placementv1.Replica{Id: r.Id, Node: r.Node, Learner: true})
 		}
@@ -73,12 +74,12 @@ func nextStep(g *Group, to targetConfig) step {
 	for i := range g.Members {
 		m := &g.Members[i]
 		switch {
-		case !m.Voter && to.voter(m.Replica):
+		case !m.Voter && target.voter(m.Replica):
 			if !m.caughtUp() {
 				return step{members: present, blocked: StepCatchUp}
 			}
 			promote = append(promote, m)
-		case m.Voter && to.voter(m.Replica):
+		case m.Voter && target.voter(m.Replica):
 			stay++
 		case m.Voter:
 			demote = append(demote, m)
@@ -89,7 +90,7 @@ func nextStep(g *Group, to targetConfig) step {
 		return step{transfer: true}
 	}
 	if leads {
-		demote = nil // no current voter remains, so promote a transferee first
+		demote = nil // all voters are leaving: first promote a learner that can take over leadership
 	}
 	// Demote inactive voters first to preserve fault tolerance.
 	slices.SortStableFunc(demote, func(a, b *Member) int {
@@ -101,8 +102,8 @@ func nextStep(g *Group, to targetConfig) step {
 		}
 		return 0
 	})
-	// Swap one voter, or add or remove two at once. Growing from three to five must skip four voters, where
-	// the loss of a zone with two would lose quorum.
+	// Swap one voter, or add or remove two at once. Growing from three voters to five must skip four, because
+	// losing a zone that hosts two of four voters would lose quorum.
 	if len(promote) > 0 && len(demote) > 0 {
 		promote, demote = promote[:1], demote[:1]
 	}
@@ -126,7 +127,7 @@ func nextStep(g *Group, to targetConfig) step {
 		}
 		return step{members: desired}
 	}
-	desired = slices.DeleteFunc(desired, func(r *placementv1.Replica) bool { return !to.has(r.Id) })
+	desired = slices.DeleteFunc(desired, func(r *placementv1.Replica) bool { return !target.has(r.Id) })
 	if len(desired) < len(present) {
 		return step{members: desired}
 	}

@@ -1,22 +1,23 @@
 // Package executor performs the planner's changes step by step. It is a pure state machine: its inputs are
-// the time, the map, load reports and responses, and its outputs are effects.
+// the time, the map, load reports and responses, and its outputs are effects: the RPCs and map
+// proposals that the caller must perform.
 //
 // # Usage
 //
-// The placement driver creates a load.Tracker and an Executor for each term in which its node leads the meta
+// The caller (package controller) creates a load.Tracker and an Executor for each term in which its node leads the meta
 // shard. It calls Step with the latest applied map when Output.Next is reached, a response arrives or the map
 // changes, and passes a new plan from planner.Make about once a second. All calls belong on one goroutine,
 // and not on a worker's: a pass takes tens of milliseconds in the largest clusters.
 //
-// The driver starts each Effect asynchronously and returns its response, under the same ID, in a later Step.
+// The caller starts each Effect asynchronously and returns its response, under the same ID, in a later Step.
 // Responses may be lost: effects are idempotent and are retried after a timeout if still needed.
 //
-// On step-down the driver discards all this state. Its successor finds the operators and migrations in the
+// On step-down the caller discards all this state. Its successor finds the operators and migrations in the
 // map, queries the shard leaders and resumes.
 //
 // # Invariants
 //
-//   - X1. The map covers every requested conf change: a replica is listed before it is added, and unlisted
+//   - X1. The map lists every possible group member: a replica is listed before it is added, and unlisted
 //     only after the leader reports a stable configuration without it.
 //   - X2. Each step is derived from the leader's latest response, never from the assumed result of an earlier
 //     step.
@@ -29,5 +30,5 @@
 //   - X6. A shard receives names only once it has the voters that placement.DestinationVoters requires, or
 //     three if no more can be placed.
 //   - X7. The executor removes a migration from the map only after the source reports completion. This
-//     includes one canceled before any recorded progress, because an earlier driver may have started it.
+//     includes one canceled before any recorded progress, because an earlier placement driver may have started it.
 package executor

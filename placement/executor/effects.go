@@ -11,13 +11,13 @@ import (
 
 // Input holds the current state and the responses received since the last Step.
 type Input struct {
-	// Now is the driver's monotonic time.
+	// Now is the caller's monotonic time.
 	Now   time.Duration
 	Map   *placementv1.Map
 	Loads *load.Tracker
-	// Responses holds the responses to earlier effects, in any order.
+	// Responses holds the results of the Effects that earlier Steps returned, in any order.
 	Responses []Response
-	// Plan holds the changes to start. It may be empty.
+	// Plan holds the changes that the planner has chosen to start. It may be empty.
 	Plan planner.Plan
 	// UnixMS is wall-clock time, for display only.
 	UnixMS uint64
@@ -32,7 +32,8 @@ type Output struct {
 	Next time.Duration
 }
 
-// Effect is an action for the driver to perform. Exactly one field besides ID is set.
+// Effect is an RPC or a map proposal that the caller must perform for the executor. Exactly one field besides
+// ID is set.
 type Effect struct {
 	ID uint64
 	// Propose is a command to propose to the meta shard.
@@ -42,9 +43,9 @@ type Effect struct {
 	DriveMigration *DriveMigration
 }
 
-// SetMembers requests that Node, the shard's presumed leader, change the Raft group to Members. Without
-// Members it only queries the group. The leader makes no change unless its configuration still matches
-// Configuration.
+// SetMembers requests that Node, the shard's presumed leader, change the Raft group's membership to Members.
+// If Members is empty, the request only queries the group. Configuration is the last Group.Configuration
+// seen; the leader makes no change unless that is still current.
 type SetMembers struct {
 	Node          uint64
 	Shard         uint32
@@ -52,7 +53,8 @@ type SetMembers struct {
 	Configuration uint64
 }
 
-// Transfer requests that Node transfer the shard's leadership to node To.
+// Transfer requests a transfer of the shard's leadership. Node is the current leader's node and To the
+// transferee's.
 type Transfer struct {
 	Node  uint64
 	Shard uint32
@@ -66,27 +68,28 @@ type DriveMigration struct {
 	Migration *placementv1.Migration
 }
 
-// Response is the response to the effect with the same ID.
+// Response is the result of the [Effect] with the same ID.
 type Response struct {
 	ID uint64
-	// Err describes a failed or ambiguous effect. It is empty on success.
+	// Err describes the failure, or is empty on success. A request that failed may still have been applied.
 	Err string
 	// Leader is a leader hint from a node that is not the leader, or 0.
 	Leader uint64
-	// Group is set for SetMembers and Moved for DriveMigration.
+	// Group is the result of a SetMembers request.
 	Group *Group
-	Moved *MigrationStatus
+	// Migration is the result of a DriveMigration request.
+	Migration *MigrationStatus
 }
 
 // MigrationStatus is the progress of a migration as reported by the source's leader.
 type MigrationStatus struct {
 	Leader uint64
-	// Names is the subset of the migration's names that the source no longer owns.
-	Names []*placementv1.Selector
+	// Moved is the subset of the migration's names that the source no longer owns.
+	Moved []*placementv1.Selector
 	// Completed means that the migration has ended at the source: no span is or will be frozen.
 	Completed bool
-	// Moved and Found count the locks that this leader has migrated and that it found to migrate.
-	Moved, Found uint64
+	// NamesMoved counts the locks that this leader has migrated, out of an estimated NamesTotal.
+	NamesMoved, NamesTotal uint64
 	// BlockedOn describes why the migration is blocked, or is empty.
 	BlockedOn string
 }

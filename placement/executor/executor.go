@@ -13,26 +13,27 @@ import (
 )
 
 const (
-	// ResponseTimeout is how long the executor waits for the response to an effect.
+	// ResponseTimeout is how long the executor waits for the result of an RPC or proposal.
 	ResponseTimeout = 10 * time.Second
 	// An operator or migration is canceled after StallTimeout without progress or OperatorTimeout in total.
 	StallTimeout    = 2 * time.Minute
 	OperatorTimeout = 30 * time.Minute
 
-	// A leader is polled every fastPollInterval during a conf change and every slowPollInterval while a task
-	// is blocked.
+	// A shard's leader is polled every fastPollInterval during a conf change, and every slowPollInterval
+	// while the change is blocked.
 	fastPollInterval = 50 * time.Millisecond
 	slowPollInterval = time.Second
 	// maxBackoff caps the exponential backoff after failed requests.
 	maxBackoff = 15 * time.Second
-	// maxReconcileTasks bounds the concurrent tasks for groups that have no operator but differ from the map.
+	// maxReconcileTasks bounds how many Raft groups are corrected at once because their membership differs
+	// from the map although no operator is running.
 	maxReconcileTasks = 16
-	// reviewDelay is the time from a balancing change to the event that compares predicted and measured load.
-	// Changes beyond maxReviews pending reviews get no such event.
+	// A review is an event, emitted reviewDelay after a balancing change, that compares the predicted and the
+	// measured load. A change gets no review if maxReviews are already pending.
 	reviewDelay = time.Minute
 	maxReviews  = 32
-	// transferReportTimeout is how long a successful leadership transfer counts as in flight unless a load report
-	// confirms it.
+	// transferReportTimeout bounds the wait for a load report from the new leader after a successful
+	// leadership transfer. The transfer counts as in flight during that wait.
 	transferReportTimeout = 5 * time.Second
 )
 
@@ -53,7 +54,7 @@ type Executor struct {
 type proposal struct {
 	at    time.Duration
 	shard uint32
-	// begins is set for BeginMove and BeginMigration.
+	// begins is true if the command starts a change, that is, for BeginMove and BeginMigration.
 	begins bool
 }
 
@@ -66,9 +67,11 @@ type review struct {
 // New returns an executor with no changes in flight.
 func New() *Executor {
 	return &Executor{
-		history: planner.History{LastBalanced: make(map[uint32]time.Duration),
-			LastTransferred: make(map[uint32]time.Duration), LastFailed: make(map[planner.Target]time.Duration),
-			LastMigrated: make(map[uint32]time.Duration), ColdSince: make(map[uint32]time.Duration)},
+		history: planner.History{
+			LastBalanced: make(map[uint32]time.Duration), LastTransferred: make(map[uint32]time.Duration),
+			LastFailed: make(map[planner.Target]time.Duration), LastMigrated: make(map[uint32]time.Duration),
+			ColdSince: make(map[uint32]time.Duration),
+		},
 		tasks:      make(map[uint32]*task),
 		migrations: make(map[uint64]*migration),
 		proposals:  make(map[uint64]*proposal),
@@ -84,7 +87,7 @@ func (e *Executor) ClusterState(now time.Duration, m *placementv1.Map, loads *lo
 	return planner.ClusterState{Now: now, Map: m, Loads: loads, History: e.history}
 }
 
-// Step processes the input and returns the effects to perform.
+// Step processes the input and returns the RPCs and proposals that the caller must perform.
 func (e *Executor) Step(in Input) Output {
 	e.in, e.out = in, Output{Next: in.Now + slowPollInterval}
 	for _, a := range in.Responses {
@@ -114,7 +117,7 @@ func (e *Executor) event(shard uint32, operator uint64, format string, args ...a
 	e.out.Events = append(e.out.Events, Event{shard, operator, fmt.Sprintf(format, args...)})
 }
 
-// wake schedules a Step no later than at.
+// wake ensures that the next Step is due no later than the given time.
 func (e *Executor) wake(at time.Duration) { e.out.Next = min(e.out.Next, max(at, e.in.Now)) }
 
 func (e *Executor) propose(c placement.Command, p proposal) uint64 {
@@ -203,17 +206,18 @@ func (e *Executor) handleResponse(a Response) {
 	}
 }
 
-// startCooldown starts the shard's cooldown and schedules a review if the change is for load balancing.
-func (e *Executor) startCooldown(shard uint32, why planner.Explanation) {
-	if why.Influence == nil {
+// startCooldown records a load-balancing change, so that the planner does not rebalance the shard again too
+// soon, and schedules the event that reports the resulting load. It ignores changes made for other reasons.
+func (e *Executor) startCooldown(shard uint32, explanation planner.Explanation) {
+	if explanation.Influence == nil {
 		return
 	}
 	e.history.LastBalanced[shard] = e.in.Now
-	if why.Influence.Leaders {
+	if explanation.Influence.Leaders {
 		e.history.LastTransferred[shard] = e.in.Now
 	}
 	if len(e.reviews) < maxReviews {
-		e.reviews = append(e.reviews, review{e.in.Now + reviewDelay, shard, why.Influence})
+		e.reviews = append(e.reviews, review{e.in.Now + reviewDelay, shard, explanation.Influence})
 	}
 }
 
@@ -225,7 +229,7 @@ func (e *Executor) expireProposals() {
 	}
 }
 
-// review emits the events that compare the predicted and measured effects of balancing changes.
+// review emits the due events that compare the predicted and the measured node load after a balancing change.
 func (e *Executor) review() {
 	n := 0
 	var due []*planner.Influence
@@ -241,7 +245,8 @@ func (e *Executor) review() {
 	e.reviews = e.reviews[n:]
 }
 
-// updateHistory expires cooldowns and tracks how long shards have been cold.
+// updateHistory expires cooldowns and tracks how long shards have been nearly idle, which qualifies them for
+// a merge.
 func (e *Executor) updateHistory() {
 	for _, s := range e.in.Map.Shards {
 		if s.BootstrapReplica == 0 {

@@ -14,7 +14,7 @@ import (
 // map.
 type task struct {
 	poller
-	// group is the leader's latest response, or nil if it must be queried.
+	// group is the membership that the leader last reported, or nil if the leader must be queried again.
 	group *Group
 	// requested is the membership last requested.
 	requested []*placementv1.Replica
@@ -93,13 +93,12 @@ func (e *Executor) driveTask(t *task) {
 
 // votersChanged reports whether o has changed a voter, after which it cannot be rolled back.
 func votersChanged(o *placementv1.Operator, g *Group) bool {
-	return slices.ContainsFunc(o.NewReplicas, g.voter) || slices.ContainsFunc(o.OldReplicas, func(id uint64) bool {
-		return !g.voter(id)
-	})
+	return slices.ContainsFunc(o.NewReplicas, g.voter) ||
+		slices.ContainsFunc(o.OldReplicas, func(id uint64) bool { return !g.voter(id) })
 }
 
-// targetConfigOf returns the group's target configuration: the map's replicas with o, if any, either completed
-// or rolled back.
+// targetConfigOf returns the membership that the group should reach: the shard's replicas in the map, as they
+// will be once operator o has completed or been rolled back. o may be nil.
 func targetConfigOf(s *placementv1.Shard, o *placementv1.Operator, g *Group) targetConfig {
 	if o == nil {
 		return s.Replicas
@@ -118,8 +117,9 @@ func targetConfigOf(s *placementv1.Shard, o *placementv1.Operator, g *Group) tar
 				to = append(to, r)
 			}
 		default:
-			// A delayed request may have demoted a replica that the map lists as a voter. Do not wait for it
-			// to catch up: it may be down, and no operator can replace it until this one ends.
+			// A delayed request may have demoted a replica that the map lists as a voter. Leave it a learner
+			// rather than wait for it to catch up: its node may be down, and it cannot be replaced until the
+			// current operator ends.
 			if m := g.member(r.Id); m != nil && !m.Voter && !r.Learner && !m.caughtUp() {
 				r = &placementv1.Replica{Id: r.Id, Node: r.Node, Learner: true}
 			}
@@ -134,21 +134,21 @@ func (e *Executor) endOperator(t *task, o *placementv1.Operator, to targetConfig
 	if e.proposing(t.shard) {
 		return
 	}
-	var gone []uint64
+	var removed []uint64
 	for _, id := range slices.Concat(o.NewReplicas, o.OldReplicas) {
 		if !to.has(id) {
-			gone = append(gone, id)
+			removed = append(removed, id)
 		}
 	}
 	s := placement.ShardByID(e.in.Map, t.shard)
 	for _, id := range o.NewReplicas {
 		if !to.has(id) {
-			e.history.LastFailed[planner.Target{Shard: t.shard,
-				Node: placement.ReplicaByID(s, id).GetNode()}] = e.in.Now
+			target := planner.Target{Shard: t.shard, Node: placement.ReplicaByID(s, id).GetNode()}
+			e.history.LastFailed[target] = e.in.Now
 		}
 	}
 	e.reportEnd(&t.poller, o.CancelReason)
-	e.propose(placement.EndMove{Operator: o.Id, Removed: gone}, proposal{shard: t.shard})
+	e.propose(placement.EndMove{Operator: o.Id, Removed: removed}, proposal{shard: t.shard})
 	t.due = e.in.Now + slowPollInterval
 }
 

@@ -18,9 +18,9 @@ const (
 	// recordInterval is how often partial progress is recorded in the map. Until then, requests for migrated
 	// names cost gateways a redirect.
 	recordInterval = 2 * time.Second
-	// A migration starts with only minDestinationVoters if the destination gains no voter for
-	// upReplicationTimeout. Three voters tolerate one failure, and more may be impossible to place while a
-	// node is down.
+	// If the destination gains no voter for upReplicationTimeout, the migration proceeds as long as the
+	// destination has minDestinationVoters. Three voters tolerate one failure, and more may be impossible to
+	// place while a node is down.
 	minDestinationVoters = 3
 	upReplicationTimeout = 15 * time.Second
 )
@@ -31,10 +31,12 @@ type migration struct {
 	to uint32
 	// status is the source's latest response, or nil.
 	status *MigrationStatus
-	// recorded and record are the time and effect ID of the latest RecordMigration proposal.
-	recorded time.Duration
-	record   uint64
-	// reached holds the progress counters: destination voters and locks migrated.
+	// recordedAt is when the latest RecordMigration was proposed, and recordID is the Effect.ID of that
+	// proposal.
+	recordedAt time.Duration
+	recordID   uint64
+	// reached holds the last observed numbers of destination voters and of migrated locks. A change in either
+	// counts as progress.
 	reached [2]uint64
 }
 
@@ -108,42 +110,42 @@ func (t *migration) noteProgress(now time.Duration, voters, names uint64) {
 }
 
 func (e *Executor) handleMigrationResponse(t *migration, a Response) {
-	if a.Err != "" || a.Moved == nil {
+	if a.Err != "" || a.Migration == nil {
 		e.backOff(&t.poller, a.Leader)
 		return
 	}
 	if t.status == nil {
-		t.recorded = e.in.Now // so that a short migration needs only one record
+		t.recordedAt = e.in.Now // delay the first RecordMigration, so that a short migration needs only one
 	}
-	t.inFlight, t.failures, t.status, t.leader = 0, 0, a.Moved, a.Moved.Leader
-	t.noteProgress(e.in.Now, t.reached[0], a.Moved.Moved)
+	t.inFlight, t.failures, t.status, t.leader = 0, 0, a.Migration, a.Migration.Leader
+	t.noteProgress(e.in.Now, t.reached[0], a.Migration.NamesMoved)
 	switch {
-	case a.Moved.Completed:
+	case a.Migration.Completed:
 		t.due = e.in.Now
-	case a.Moved.BlockedOn != "":
+	case a.Migration.BlockedOn != "":
 		t.due = e.in.Now + slowPollInterval
-		e.reportStatus(&t.poller, StepBlocked+": "+a.Moved.BlockedOn)
+		e.reportStatus(&t.poller, StepBlocked+": "+a.Migration.BlockedOn)
 	default:
 		t.due = e.in.Now + migrationPollInterval
 	}
 }
 
-// recordMoved proposes the source's progress to the map when due, and reports whether the source has
-// finished.
+// recordMoved proposes a RecordMigration with the source's progress if one is due, and reports whether the
+// source has finished the migration.
 func (e *Executor) recordMoved(t *migration, mig *placementv1.Migration) bool {
 	if t.status == nil {
 		return false
 	}
-	if _, proposed := e.proposals[t.record]; proposed {
+	if _, proposed := e.proposals[t.recordID]; proposed {
 		return t.status.Completed
 	}
-	batch, all := unrecorded(e.in.Map, mig, t.status.Names)
-	if !t.status.Completed && (len(batch) == 0 || e.in.Now < t.recorded+recordInterval) {
+	batch, all := unrecorded(e.in.Map, mig, t.status.Moved)
+	if !t.status.Completed && (len(batch) == 0 || e.in.Now < t.recordedAt+recordInterval) {
 		return false
 	}
 	c := placement.RecordMigration{Migration: mig.Id, Moved: batch, Completed: t.status.Completed && all}
-	t.recorded = e.in.Now
-	t.record = e.propose(c, proposal{shard: t.shard})
+	t.recordedAt = e.in.Now
+	t.recordID = e.propose(c, proposal{shard: t.shard})
 	if c.Completed {
 		t.due = e.in.Now + slowPollInterval
 		e.reportEnd(&t.poller, mig.CancelReason)
@@ -151,8 +153,8 @@ func (e *Executor) recordMoved(t *migration, mig *placementv1.Migration) bool {
 	return t.status.Completed
 }
 
-// unrecorded returns as many migrated but unrecorded selectors as fit in one command, and whether those are
-// all.
+// unrecorded returns the selectors that have migrated but that the map does not show at the destination yet,
+// as many as fit in one command. The second result is false if some did not fit.
 func unrecorded(
 	m *placementv1.Map, mig *placementv1.Migration, moved []*placementv1.Selector,
 ) (batch []shard.Selector, all bool) {

@@ -21,7 +21,7 @@ type migrationHarness struct {
 	responses []Response
 
 	leader uint64
-	left   int // eighths
+	left   int // eighths of the names still to migrate
 	since  time.Duration
 	// lose is the number of requests still to drop.
 	lose  int
@@ -68,7 +68,8 @@ func (w *migrationHarness) grow() {
 	w.apply(placement.EndMove{Operator: 2})
 }
 
-// run advances time by d and replaces the executor at intervals of change, unless that is 0.
+// run advances time by d. A non-zero second argument is the interval at which the executor is replaced, as in
+// a failover.
 func (w *migrationHarness) run(d, change time.Duration) {
 	w.t.Helper()
 	began := w.now
@@ -114,21 +115,22 @@ func (w *migrationHarness) driveMigration(q *DriveMigration) (Response, bool) {
 		w.left = min(w.left, max(0, 8-int((w.now-w.since)/time.Second)))
 	}
 	a := &MigrationStatus{
-		Leader: w.leader, Completed: w.left == 0 || q.Migration.CancelReason != "", Moved: uint64(8 - w.left), Found: 8,
-		BlockedOn: w.waits,
+		Leader: w.leader, Completed: w.left == 0 || q.Migration.CancelReason != "", NamesMoved: uint64(8 - w.left),
+		NamesTotal: 8,
+		BlockedOn:  w.waits,
 	}
 	if w.left < 8 {
 		all.HashLast = all.HashFirst + (all.HashLast-all.HashFirst)/8*uint64(8-w.left)
 		if w.left == 0 {
 			all = placement.DecodeSelectors(q.Migration.Names)[0]
 		}
-		a.Names = placement.EncodeSelectors([]shard.Selector{all})
+		a.Moved = placement.EncodeSelectors([]shard.Selector{all})
 	}
-	return Response{Moved: a}, true
+	return Response{Migration: a}, true
 }
 
 // TestMigration checks that a migration waits for the destination's replicas, records progress periodically,
-// and keeps polling the source across driver failovers.
+// and keeps polling the source across placement driver failovers.
 func TestMigration(t *testing.T) {
 	for _, change := range []time.Duration{0, 300 * time.Millisecond, 2500 * time.Millisecond} {
 		t.Run(fmt.Sprint("new driver every ", change), func(t *testing.T) {

@@ -15,7 +15,7 @@ type poller struct {
 	// began and progressed are the times of the start and of the latest progress.
 	began, progressed time.Duration
 
-	// inFlight is the ID of the effect in flight, or 0. sentAt is when the latest one was issued.
+	// inFlight is the Effect.ID of the request in flight, or 0. sentAt is when the latest request was issued.
 	inFlight uint64
 	sentAt   time.Duration
 	// leader is the presumed leader's node, or 0. failures counts consecutive failed requests, and due is the
@@ -23,8 +23,9 @@ type poller struct {
 	leader   uint64
 	failures int
 	due      time.Duration
-	// nextReplica is the round-robin index used while the leader is unknown. It is separate from failures because
-	// stale leader hints also cause failures, so indexing by that count could skip some replicas forever.
+	// nextReplica selects the replica to contact, round-robin, while the leader is unknown. The failure count
+	// cannot serve as this index: requests that follow stale leader hints also raise it, so some replicas
+	// might never be tried.
 	nextReplica int
 	// lastStatus is the last status emitted as an event.
 	lastStatus string

@@ -35,9 +35,9 @@ type Progress struct {
 	Step string
 	// Match and Lag are the match index and the lag, in entries, of an operator's slowest new replica.
 	Match, Lag uint64
-	// Moved and Found count the locks that the source's current leader has migrated and that it found to
-	// migrate.
-	Moved, Found uint64
+	// NamesMoved counts the locks that the source's current leader has migrated, out of an estimated
+	// NamesTotal.
+	NamesMoved, NamesTotal uint64
 }
 
 // Transfers returns a copy of the leadership transfers in flight.
@@ -49,7 +49,7 @@ func (e *Executor) Transfers() []planner.Transfer {
 	return out
 }
 
-// Progress returns the status of operator o of m.
+// Progress returns the status of an operator that is listed in the map.
 func (e *Executor) Progress(m *placementv1.Map, o *placementv1.Operator) Progress {
 	t := e.tasks[o.Shard]
 	switch {
@@ -92,7 +92,7 @@ func (e *Executor) Progress(m *placementv1.Map, o *placementv1.Operator) Progres
 	return p
 }
 
-// MigrationProgress returns the status of migration h of m.
+// MigrationProgress returns the status of a migration that is listed in the map.
 func (e *Executor) MigrationProgress(m *placementv1.Map, mig *placementv1.Migration) Progress {
 	t := e.migrations[mig.Id]
 	if t == nil {
@@ -100,7 +100,7 @@ func (e *Executor) MigrationProgress(m *placementv1.Map, mig *placementv1.Migrat
 	}
 	var p Progress
 	if t.status != nil {
-		p.Moved, p.Found = t.status.Moved, t.status.Found
+		p.NamesMoved, p.NamesTotal = t.status.NamesMoved, t.status.NamesTotal
 	}
 	has, wants := placement.DestinationVoters(m, mig)
 	grows := mig.CancelReason == "" && t.status == nil && has < wants && !hasMigratedNames(m, mig)

@@ -16,8 +16,10 @@ import (
 // reports must have been taken within 3 s of each other, or an up-to-date replica can appear to lag. The result
 // references the arguments and does not modify them.
 func Evaluate(m *placementv1.Map, nodes []*placementv1.NodeStatus) *placementv1.ClusterStatusResponse {
-	c := cluster{m: m, nodes: make(map[uint64]*placementv1.NodeStatus),
-		replicas: make(map[replicaKey]*placementv1.ReplicaStatus)}
+	c := cluster{
+		m: m, nodes: make(map[uint64]*placementv1.NodeStatus),
+		replicas: make(map[replicaKey]*placementv1.ReplicaStatus),
+	}
 	for _, n := range nodes {
 		c.nodes[n.Node] = n
 		for _, r := range n.Replicas {
@@ -72,7 +74,7 @@ func (c *cluster) leader(s *placementv1.Shard) (leader *placementv1.ReplicaStatu
 	return leader, node
 }
 
-// evaluateShard classifies a shard that should have target voters.
+// evaluateShard returns the health of a shard. target is the number of voters that the shard should have.
 func (c *cluster) evaluateShard(s *placementv1.Shard, target int) *placementv1.ShardHealth {
 	leader, node := c.leader(s)
 	h := &placementv1.ShardHealth{Shard: s.Id, LeaderNode: node}

@@ -9,7 +9,7 @@ import (
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 )
 
-// maxListed bounds the shards or nodes that one finding of a summary names.
+// maxListed bounds the shards or nodes that the summary lists for one problem.
 const maxListed = 20
 
 // summarize returns the health of a region's nodes and lock shards, or of the whole cluster if region is empty.
@@ -27,7 +27,7 @@ func (c *cluster) summarize(region string, shards []*placementv1.ShardHealth) *p
 	lockOutage := slices.ContainsFunc(outage, func(id uint32) bool { return id != 0 })
 	switch {
 	case lockOutage:
-		notReady = nil // a consequence of the outage
+		notReady = nil // omit unready nodes, which are only a symptom of the outage
 	case len(outage) > 0:
 		findings = append(findings, "locks are served, but placement cannot change without the meta shard (0)")
 	case len(findings) > 0:

@@ -12,7 +12,7 @@ const (
 	Long = 5 * time.Minute
 )
 
-// Rates are per second.
+// Rates holds the per-second rates of the [Counters].
 type Rates struct {
 	Commands, Acquires, Waits, Bytes float64
 }

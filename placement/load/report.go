@@ -13,15 +13,15 @@ const Buckets = 64
 
 // Counters are cumulative over the lifetime of a process.
 type Counters struct {
-	// Commands counts applied commands and Bytes the bytes written to logs. Only leaders count Acquires and
-	// Waits, the acquires that had to queue.
+	// Commands counts applied commands, and Bytes the bytes written to Raft logs. Acquires counts all
+	// acquires, and Waits those that had to queue; only leaders count these two.
 	Commands, Acquires, Waits, Bytes uint64
 }
 
 // Report is a node's periodic load report, which also serves as its heartbeat.
 type Report struct {
 	Node uint64
-	// Process changes each time the node restarts.
+	// Process identifies the node's process. It changes each time the node restarts.
 	Process uint64
 	// Clock is the process's uptime when the counters were read. Rates use it so that network delay cannot
 	// distort them.
@@ -32,14 +32,15 @@ type Report struct {
 	NotReady string
 	// Overloaded is true if the node rejected requests for a capacity limit since its previous report.
 	Overloaded bool
-	// Total covers the node's work as both leader and follower.
+	// Total counts the node's work as both leader and follower.
 	Total Counters
 	// Leads must list every shard that the node leads. Omitting a shard means that the node no longer leads
 	// it.
 	Leads []ShardReport
-	// Callers holds the acquire counts received from gateways, and Distances the RTTs to gateways by region.
+	// Callers holds the recent acquire counts that gateways reported, by name prefix and gateway region.
 	Callers locality.Report
-	RTTs    map[string]time.Duration
+	// RTTs holds the round-trip times between this node and gateways, by gateway region.
+	RTTs map[string]time.Duration
 }
 
 // ShardReport is a leader's report on its shard.
@@ -48,8 +49,8 @@ type ShardReport struct {
 	// Term in which the node leads.
 	Term uint64
 	Counters
-	// Histogram counts acquires by BucketOf the name's hash. It has Buckets elements, or is nil for an idle
-	// shard.
+	// Histogram counts acquires by hash bucket (see [BucketOf]). It has [Buckets] elements, or is nil for an
+	// idle shard.
 	Histogram []uint64
 	Busy
 	// Ineligible lists the nodes whose voters cannot take leadership because they are inactive, lag or need a
@@ -65,9 +66,11 @@ type ShardReport struct {
 
 // Busy lists a shard's most frequently acquired names.
 type Busy struct {
-	// Busiest counts acquires per name over the last Window. Counted is the total over all names.
+	// Busiest holds the estimated acquire counts of the most acquired names.
 	Busiest []sketch.Item
-	Window  time.Duration
+	// Window is the length of the recent period in which the acquires were counted.
+	Window time.Duration
+	// Counted is the number of acquires of all names in that period.
 	Counted uint64
 }
 

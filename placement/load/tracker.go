@@ -11,7 +11,7 @@ import (
 
 // Node is the tracked state of a node.
 type Node struct {
-	// LastReport is the driver's time at the latest report. It is valid only if the node has ever reported.
+	// LastReport is when the tracker received the node's latest report. It is valid only if Reported is true.
 	LastReport time.Duration
 	Reported   bool
 	// Since is the time of the first report after the node's latest restart or outage. Probation is how long
@@ -22,7 +22,7 @@ type Node struct {
 	NotReady      string
 	// Fast and Slow are moving averages of the node's total load.
 	Fast, Slow Rates
-	// OverloadedUntil is OverloadCooldown after the latest report of overload, or 0.
+	// OverloadedUntil is when the node stops counting as overloaded, or 0 if it has never reported overload.
 	OverloadedUntil time.Duration
 }
 
@@ -31,11 +31,12 @@ type Shard struct {
 	// Leader is the leader's node, or 0 if no node reports leading the shard.
 	Leader uint64
 	Term   uint64
-	// LastReport is the driver's time at the latest report from a leader.
+	// LastReport is when the tracker last received a report from the shard's leader.
 	LastReport time.Duration
-	// Fast, Slow and Long are moving averages with those time constants. Seen is the time that they cover.
+	// Fast, Slow and Long are moving averages of the load, with the time constants of the same names.
 	Fast, Slow, Long Rates
-	Seen             time.Duration
+	// Seen is the total duration of the samples in the averages.
+	Seen time.Duration
 	// The remaining fields come from the leader's latest ShardReport.
 	Ineligible        []uint64
 	PendingConfChange bool
@@ -73,15 +74,16 @@ type node struct {
 	total    Counters
 	averages averages
 	leads    []uint32
-	// callers and distances come from the latest report.
-	callers   locality.Report
-	distances map[string]time.Duration
+	// callers and rtts come from the latest report.
+	callers locality.Report
+	rtts    map[string]time.Duration
 }
 
 type shard struct {
 	Shard
 	averages averages
-	// last and histogram are the baseline for the next report from the same term and process.
+	// last and histogram hold the previous report's counters. Rates are computed against them if the next
+	// report comes from the same term and process.
 	last        Counters
 	histogram   []uint64
 	process     uint64
@@ -173,7 +175,7 @@ func (t *Tracker) Add(now time.Duration, r Report) {
 	}
 	n.LastReport, n.Reported, n.MapGeneration, n.NotReady = now, true, r.MapGeneration, r.NotReady
 	n.process, n.clock, n.total = r.Process, r.Clock, r.Total
-	n.callers, n.distances = r.Callers, r.RTTs
+	n.callers, n.rtts = r.Callers, r.RTTs
 	if r.Overloaded {
 		n.OverloadedUntil = now + OverloadCooldown
 	}
@@ -208,14 +210,14 @@ func (t *Tracker) addShard(now time.Duration, r *Report, sr *ShardReport) bool {
 	if s.Leader == r.Node && s.Term == sr.Term && s.process == r.Process {
 		if rates, ok := ratesBetween(s.last, sr.Counters, interval); ok {
 			s.averages.add(rates, interval)
-			s.Fast, s.Slow, s.Long, s.Seen = s.averages.fast.value(), s.averages.slow.value(), s.averages.long.value(),
-				s.averages.seen
+			s.Fast, s.Slow, s.Long = s.averages.fast.value(), s.averages.slow.value(), s.averages.long.value()
+			s.Seen = s.averages.seen
 			s.addHistogram(sr.Histogram, interval)
 		}
 	}
 	s.Leader, s.Term, s.LastReport = r.Node, sr.Term, now
-	s.Ineligible, s.PendingConfChange, s.CompletedBelow, s.Holds, s.Busy = sr.Ineligible, sr.PendingConfChange,
-		sr.CompletedBelow, sr.Holds, sr.Busy
+	s.Ineligible, s.PendingConfChange, s.CompletedBelow = sr.Ineligible, sr.PendingConfChange, sr.CompletedBelow
+	s.Holds, s.Busy = sr.Holds, sr.Busy
 	s.last, s.histogram, s.process, s.clock = sr.Counters, sr.Histogram, r.Process, r.Clock
 	s.report = t.added
 	return true
@@ -236,18 +238,18 @@ func (s *shard) addHistogram(h []uint64, interval time.Duration) {
 // nodes of m that are up.
 func (t *Tracker) Callers(now time.Duration, m *placementv1.Map) ([]locality.Traffic, locality.RTTs) {
 	var sources []locality.Source
-	distances := make(locality.RTTs)
+	rtts := make(locality.RTTs)
 	for _, x := range m.GetNodes() {
 		n := t.nodes[x.Id]
 		if n == nil || now-n.LastReport >= HeartbeatTimeout {
 			continue
 		}
 		sources = append(sources, locality.Source{Region: x.Region, Report: n.callers})
-		for region, rtt := range n.distances {
-			distances.Add(region, x.Region, rtt)
+		for region, rtt := range n.rtts {
+			rtts.Add(region, x.Region, rtt)
 		}
 	}
-	return locality.Gather(sources), distances
+	return locality.Gather(sources), rtts
 }
 
 // HeartbeatAge returns the time since the node's latest report, or since the tracker started if there was none.

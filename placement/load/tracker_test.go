@@ -162,8 +162,8 @@ func TestDownNodeTrafficExpires(t *testing.T) {
 	for now, want := range map[time.Duration][2]float64{
 		time.Second: {3, 2}, HeartbeatTimeout: {2, 1}, HeartbeatTimeout + time.Second: {0, 0},
 	} {
-		traffic, distances := tr.Callers(now, m)
-		got := [2]float64{0, float64(len(distances))}
+		traffic, rtts := tr.Callers(now, m)
+		got := [2]float64{0, float64(len(rtts))}
 		if len(traffic) > 0 {
 			got[0] = traffic[0].From[0].Rate
 		}

@@ -4,7 +4,7 @@ import "time"
 
 // Thresholds for changing a pin's home region automatically (C4).
 const (
-	// MinBetterDuration is how long the new home must have been continuously better.
+	// MinBetterDuration is how long a region must continuously promise lower latency than the current home.
 	MinBetterDuration = 10 * time.Minute
 	// MoveCooldown is the minimum time between any change of a pin's home and an automatic one.
 	MoveCooldown = time.Hour
@@ -28,8 +28,8 @@ type pinState struct {
 	better map[string]time.Duration
 }
 
-// Choose returns the pin changes that are due at now. A change that the caller does not apply must qualify
-// again from the start.
+// Choose returns the pin changes that are due. If the caller does not apply a change, it is returned again
+// only after another MinBetterDuration.
 func (c *Chooser) Choose(now time.Duration, p ClusterState) (due []Suggestion) {
 	pins, known := NewPins(p.Pins), c.pins
 	c.pins = make(map[string]*pinState, len(p.Pins))

@@ -19,7 +19,7 @@ type Traffic struct {
 	Prefix string
 	// Region is the region whose shards served most of the load.
 	Region string
-	// From is sorted by region.
+	// From holds the load from each client region, sorted by region.
 	From []Caller
 }
 
@@ -42,25 +42,24 @@ func (t *Traffic) minRate() (rate float64) {
 	return rate
 }
 
-// Gather sums the nodes' reports and returns the busiest prefixes in descending order, as many as one report
-// can list.
+// Gather sums the nodes' reports and returns up to MaxPairs prefixes, busiest first.
 func Gather(sources []Source) []Traffic {
 	type pair struct{ prefix, region string }
 	type total struct {
 		Caller
-		listed float64 // the part of missing contributed by nodes that did list this pair
+		listed float64 // the part of maxUnlisted that comes from nodes that did list this pair
 	}
 	pairs := make(map[pair]*total)
 	served := make(map[pair]float64) // by prefix and serving region
-	missing := 0.                    // upper bound on the rate of a pair that no node lists
+	maxUnlisted := 0.                // upper bound on the rate of a pair that no node lists
 	for _, s := range sources {
-		// A window shorter than a second would inflate the rates.
+		// Dividing by a period shorter than a second would inflate the rates.
 		per := 1 / max(s.Window, time.Second).Seconds()
 		least := 0.
 		if len(s.Counts) >= MaxPairs {
 			least = float64(s.Counts[len(s.Counts)-1].Acquires) * per
 		}
-		missing += least
+		maxUnlisted += least
 		for i := range s.Counts {
 			c := &s.Counts[i]
 			p := pairs[pair{c.Prefix, c.Region}]
@@ -83,7 +82,7 @@ func Gather(sources []Source) []Traffic {
 			byPrefix[at.prefix] = t
 		}
 		// A node that did not list the pair may have seen up to its lowest listed count.
-		unlisted := max(missing-p.listed, 0)
+		unlisted := max(maxUnlisted-p.listed, 0)
 		p.Rate, p.Error = p.Rate+unlisted, p.Error+unlisted
 		t.From = append(t.From, p.Caller)
 	}

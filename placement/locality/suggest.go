@@ -24,9 +24,10 @@ type Suggestion struct {
 	// Prefix identifies an existing or proposed pin.
 	Prefix   string
 	From, To string
-	// Faster and Slower are the acquires/s whose latency would and would not decrease.
+	// Faster is the rate, in acquires/s, of the acquires whose latency would decrease. Slower is the rate of
+	// the rest.
 	Faster, Slower float64
-	// Current and Projected are the current and projected mean acquire latencies.
+	// Current is the mean acquire latency now, and Projected the estimate with the new home region.
 	Current, Projected time.Duration
 }
 
@@ -66,8 +67,9 @@ func (p *ClusterState) compare(prefix, from, to string, traffic []*Traffic) (Sug
 			}
 			// A move changes only the RTT component of the latency.
 			latency := max(c.Latency.Mean(), oldRTT)
-			known, current, projected = known+rate, current+rate*float64(latency),
-				projected+rate*float64(latency-oldRTT+newRTT)
+			known += rate
+			current += rate * float64(latency)
+			projected += rate * float64(latency-oldRTT+newRTT)
 			if newRTT < oldRTT {
 				s.Faster += rate
 			} else {

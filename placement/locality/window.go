@@ -15,20 +15,20 @@ type Count struct {
 	Prefix, Region string
 	// Acquires is at least the true count, and at most Error above it (C2).
 	Acquires, Error uint64
-	// Latency holds the latencies. It may cover only some of the acquires.
+	// Latency is the latency distribution. It may include only some of the counted acquires.
 	Latency Histogram
 }
 
 // Report holds one node's recent acquire counts.
 type Report struct {
-	// Window is the period that the counts cover.
+	// Window is the length of the recent period in which the acquires were counted.
 	Window time.Duration
-	// Counts lists the busiest pairs. It is complete unless it has the maximum length.
+	// Counts lists the busiest (prefix, region) pairs. With fewer than MaxPairs elements, it lists all pairs.
 	Counts []Count
 }
 
-// Window counts acquires by prefix and calling region in bounded memory, over a period between half its
-// length and its full length. It is not safe for concurrent use.
+// Window counts recent acquires by prefix and client region in bounded memory. It is a sliding time window
+// that advances in steps of half its length, like [sketch.Window]. It is not safe for concurrent use.
 type Window struct {
 	half   time.Duration
 	began  time.Duration
@@ -55,9 +55,9 @@ func NewWindow(length, now time.Duration) *Window {
 const separator = "\x00"
 
 // Add records acquires on prefix from region.
-func (w *Window) Add(now time.Duration, prefix, region string, took *Histogram) {
+func (w *Window) Add(now time.Duration, prefix, region string, latency *Histogram) {
 	pair := prefix + separator + region
-	w.counts.Add(now, pair, took.Total())
+	w.counts.Add(now, pair, latency.Total())
 	h := w.latencies[pair]
 	if h == nil {
 		if len(w.latencies) >= 2*MaxPairs {
@@ -67,7 +67,7 @@ func (w *Window) Add(now time.Duration, prefix, region string, took *Histogram) 
 		w.latencies[pair] = h
 	}
 	h.slide(w.halfAt(now))
-	h.current.Add(took)
+	h.current.Add(latency)
 }
 
 func (w *Window) halfAt(now time.Duration) int64 { return int64((now - w.began) / w.half) }

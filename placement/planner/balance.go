@@ -13,8 +13,8 @@ type regionLoad struct {
 	lowest scores
 }
 
-// regionLoads returns the load statistics of each region's steady nodes.
-func (ps *planState) regionLoads(of func(*node) scores) map[string]regionLoad {
+// regionLoads returns each region's load statistics, counting only the nodes that take part in balancing.
+func (ps *planState) regionLoads(loadOf func(*node) scores) map[string]regionLoad {
 	levels, count := make(map[string]regionLoad), make(map[string]float64)
 	for i := range ps.nodes {
 		n := &ps.nodes[i]
@@ -22,10 +22,10 @@ func (ps *planState) regionLoads(of func(*node) scores) map[string]regionLoad {
 			continue
 		}
 		l := levels[n.Region]
-		if s := of(n); count[n.Region] == 0 || s.slow < l.lowest.slow {
+		if s := loadOf(n); count[n.Region] == 0 || s.slow < l.lowest.slow {
 			l.lowest = s
 		}
-		l.mean = l.mean.plus(of(n))
+		l.mean = l.mean.plus(loadOf(n))
 		count[n.Region]++
 		levels[n.Region] = l
 	}
@@ -36,11 +36,11 @@ func (ps *planState) regionLoads(of func(*node) scores) map[string]regionLoad {
 	return levels
 }
 
-// above reports whether s exceeds the mean by more than the fraction by on all time scales. A large imbalance
-// qualifies within a minute; a small one takes several, which filters out fluctuations.
-func above(s, mean scores, by float64) bool { return mean.times(1 + by).isBelow(s) }
+// above reports whether load s exceeds the mean by more than the given fraction in all three moving averages.
+// A large imbalance qualifies within a minute; a small one takes several, which filters out fluctuations.
+func above(s, mean scores, fraction float64) bool { return mean.times(1 + fraction).isBelow(s) }
 
-func below(s, mean scores, by float64) bool { return s.isBelow(mean.times(1 - by)) }
+func below(s, mean scores, fraction float64) bool { return s.isBelow(mean.times(1 - fraction)) }
 
 // improvesBalance reports whether moving work leaves the target clearly below the source's previous load. The margin
 // provides hysteresis: the reverse move never qualifies, nor does a move that would only swap the imbalance.
@@ -64,7 +64,7 @@ func percent(s, mean scores) int { return int(100 * s.slow / mean.slow) }
 // explainBalance explains a balancing change by its effect on both nodes' load.
 func explainBalance(leaders bool, from, to *node, mean, work scores) Explanation {
 	f := &Influence{Leaders: leaders, From: from.Id, To: to.Id}
-	a, b := f.of(from), f.of(to)
+	a, b := f.loadOf(from), f.loadOf(to)
 	return Explanation{
 		Reason: fmt.Sprintf("%s has above-average %s", from.Name, f.metric()),
 		Effect: fmt.Sprintf("%s goes from %d%% to %d%% of the region average, %s from %d%% to %d%%",
@@ -74,15 +74,18 @@ func explainBalance(leaders bool, from, to *node, mean, work scores) Explanation
 	}
 }
 
-// mostLoaded returns the indexes of the steady nodes above their region's mean, in descending order of load.
-func (ps *planState) mostLoaded(levels map[string]regionLoad, of func(*node) scores) []int {
+// mostLoaded returns the indexes of the nodes that take part in balancing and are above their region's mean
+// load, most loaded first.
+func (ps *planState) mostLoaded(levels map[string]regionLoad, loadOf func(*node) scores) []int {
 	var full []int
 	for i := range ps.nodes {
-		if n := &ps.nodes[i]; n.steady && above(of(n), levels[n.Region].mean, 0) {
+		if n := &ps.nodes[i]; n.steady && above(loadOf(n), levels[n.Region].mean, 0) {
 			full = append(full, i)
 		}
 	}
-	slices.SortStableFunc(full, func(i, j int) int { return cmp.Compare(of(&ps.nodes[j]).slow, of(&ps.nodes[i]).slow) })
+	slices.SortStableFunc(full, func(i, j int) int {
+		return cmp.Compare(loadOf(&ps.nodes[j]).slow, loadOf(&ps.nodes[i]).slow)
+	})
 	return full
 }
 

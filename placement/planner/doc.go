@@ -10,7 +10,7 @@
 // # Invariants
 //
 //   - B1. Every planned move passes the validation of placement.BeginMove on the same map.
-//   - B2. A new driver measures a node's downtime from its own start. It decommissions, resizes and balances
+//   - B2. A new placement driver measures a node's downtime from its own start. It decommissions, resizes and balances
 //     only after all nodes have reported or FirstReportTimeout has passed. Balancing uses only nodes that
 //     have been up for a minute, or longer if they flap.
 //   - B3. A balancing change must clearly reduce the higher of the two nodes' loads on all time scales, and
@@ -20,10 +20,10 @@
 //   - B4. Changes in flight count as completed.
 //   - B5. A transferee is a voter that the leader reports as eligible, on a node that is up, ready and
 //     active. A failed target is not retried for FailureBackoff.
-//   - B6. While the balancer is paused, only stale, drain and meta-leader act, plus up-replicate and rehome
-//     for admin requests.
-//   - B7. Only drain, repair, decommission and up-replicate change a migrating shard. After a migration, a
-//     shard is not split or merged until its averages reflect its new names.
+//   - B6. While the balancer is paused, only the rules "stale", "drain" and "meta-leader" act, plus
+//     "up-replicate" and "rehome" for admin requests.
+//   - B7. Only the rules "drain", "repair", "decommission" and "up-replicate" change a migrating shard. After a
+//     migration, a shard is not split or merged until its load averages reflect its new names.
 //   - B8. Names change region only to follow their pin. Splits, isolations and merges stay within a region.
 //   - B9. Only shards created for a migration are merged automatically, after being cold for MergeDelay, and
 //     only if the result is far below the split threshold. Intermittent load thus migrates a name at most

@@ -19,13 +19,14 @@ const (
 	// hotThreshold is the lowest heat at which a name is isolated: 500 acquires/s, or 24 that queue. Below that,
 	// another Raft group costs more than it saves.
 	hotThreshold = 500
-	// hotShare is the fraction of the region's mean heat per node that a hot shard must also reach.
-	// Leadership transfers can balance smaller shards.
+	// hotShare is a second threshold: a hot shard must also have this fraction of the heat that an average
+	// node of its region leads. Leadership transfers can balance smaller shards.
 	hotShare = 0.5
 	// coldThreshold is the heat below which a shard may be merged. The wide gap to hotThreshold prevents oscillation.
 	coldThreshold = hotThreshold / 10
-	// minSustainedRatio is the ratio of the slow to the fast average 17 s after load appears, and minObservation the
-	// time that both must cover. Shorter bursts do not justify a migration.
+	// Short bursts do not justify a migration. The slow moving average must have reached minSustainedRatio of
+	// the fast one, which takes 17 s of constant load, and the shard must have been observed for
+	// minObservation.
 	minSustainedRatio = 0.3
 	minObservation    = 15 * time.Second
 	// minMigratedShare is the smallest fraction of a shard's load that justifies a migration.
@@ -46,7 +47,8 @@ func (s *shard) heat() scores {
 	return scores{heatOf(s.load.Fast), heatOf(s.load.Slow), heatOf(s.load.Long)}
 }
 
-// heatByLeader returns the heat that each node leads, by index.
+// heatByLeader returns, by node index, the total heat (weighted acquire rate) of the shards that the node
+// leads.
 func (ps *planState) heatByLeader() []scores {
 	shares := make([]scores, len(ps.nodes))
 	for i := range ps.shards {

@@ -8,10 +8,11 @@ import (
 
 // Influence is the predicted load of the two nodes of a balancing change.
 type Influence struct {
-	// Leaders selects leader load rather than replica load.
+	// Leaders is true if the prediction is of leader load, and false if it is of replica load.
 	Leaders  bool
 	From, To uint64
-	// FromShare and ToShare are percentages of the region's mean after all changes in the plan.
+	// FromShare and ToShare are the loads of the source and the target node once all planned changes are
+	// complete, as percentages of the region's mean.
 	FromShare, ToShare int
 }
 
@@ -22,8 +23,8 @@ func (f *Influence) metric() string {
 	return "replica load"
 }
 
-// of returns the leader or replica load of n, whichever f predicts.
-func (f *Influence) of(n *node) scores {
+// loadOf returns the node's leader load or replica load, whichever f predicts.
+func (f *Influence) loadOf(n *node) scores {
 	if f.Leaders {
 		return n.leaderLoad
 	}
@@ -48,13 +49,13 @@ func (ps *planState) predictInfluence() {
 
 // shares returns both nodes' load as percentages of the region's mean, or 0 for a removed node.
 func (ps *planState) shares(f *Influence) (from, to int) {
-	levels := ps.regionLoads(f.of)
+	levels := ps.regionLoads(f.loadOf)
 	share := func(id uint64) int {
 		i, ok := ps.nodeIndex[id]
 		if !ok || levels[ps.nodes[i].Region].mean.slow == 0 {
 			return 0
 		}
-		return percent(f.of(&ps.nodes[i]), levels[ps.nodes[i].Region].mean)
+		return percent(f.loadOf(&ps.nodes[i]), levels[ps.nodes[i].Region].mean)
 	}
 	return share(f.From), share(f.To)
 }

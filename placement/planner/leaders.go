@@ -34,7 +34,7 @@ func (ps *planState) mayLead(s *shard, r *placementv1.Replica, n *node) bool {
 	return !r.Learner && n.ready && s.load.Eligible(n.Id) && !ps.recentlyFailed(s.Id, n.Id)
 }
 
-// transfer plans a leadership transfer to the node with index to and updates the node loads.
+// transfer plans a leadership transfer to the node with the given index and updates the node loads.
 func (ps *planState) transfer(s *shard, to int, why Explanation) {
 	why.Rule = ps.rule
 	from := &ps.nodes[s.leader]

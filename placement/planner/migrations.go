@@ -16,8 +16,8 @@ func SplitAt(loads *load.Tracker, m *placementv1.Map, id uint32) []lock.Selector
 	return names
 }
 
-// halve splits owned at the bucket boundary that divides the load most evenly. It returns the upper part and
-// the lighter part's fraction of the load.
+// halve splits a shard's selectors at the hash bucket boundary that divides the load most evenly. It returns
+// the selectors above the boundary, and the fraction of the load on the less loaded side.
 func halve(owned []lock.Selector, rates [load.Buckets]float64) (upper []lock.Selector, lighter float64) {
 	first, last := uint64(math.MaxUint64), uint64(0)
 	for _, s := range owned {
@@ -46,8 +46,8 @@ func (ps *planState) inMigrationCooldown(s *shard) bool {
 	return s.migrating || (ok && ps.Now-at < MigrationCooldown)
 }
 
-// bootstrapNode returns the node on which to bootstrap a shard split from s: its leader's if ready, otherwise
-// another eligible voter's, or 0.
+// bootstrapNode returns the node on which to bootstrap a shard split from s. That is the node that leads s if
+// it is ready, otherwise the node of another eligible voter, or 0 if there is none.
 func (ps *planState) bootstrapNode(s *shard) uint64 {
 	if n := &ps.nodes[s.leader]; n.ready {
 		return n.Id
@@ -109,13 +109,13 @@ func (ps *planState) splitDestination(s *shard) (uint32, bool) {
 }
 
 // migrate plans a migration and marks both shards as migrating.
-func (ps *planState) migrate(s *shard, h placement.BeginMigration, why Explanation) {
+func (ps *planState) migrate(s *shard, mig placement.BeginMigration, why Explanation) {
 	why.Rule = ps.rule
-	h.Reason = why.short()
-	ps.plan.Migrations = append(ps.plan.Migrations, Migration{h, why})
+	mig.Reason = why.short()
+	ps.plan.Migrations = append(ps.plan.Migrations, Migration{mig, why})
 	s.migrating = true
-	if h.To != 0 {
-		ps.shards[ps.index(h.To)].migrating = true
+	if mig.To != 0 {
+		ps.shards[ps.index(mig.To)].migrating = true
 	}
 	ps.migrations++
 }

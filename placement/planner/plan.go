@@ -12,12 +12,12 @@ import (
 
 // Timeouts and thresholds shared by the rules.
 const (
-	// FirstReportTimeout is how long a new driver waits for every node's first report.
+	// FirstReportTimeout is how long a new placement driver waits for every node's first report.
 	FirstReportTimeout = time.Minute
 	// drainingGraceFactor multiplies ReplaceAfter for a draining node, which is presumably under maintenance.
 	drainingGraceFactor = 6
-	// BalanceCooldown is the minimum time between balancing changes of a shard. For leadership, only earlier transfers
-	// count, so that it can follow a replica to a new node.
+	// BalanceCooldown is the minimum time between balancing changes of a shard. A replica move does not delay
+	// a leadership transfer, so a replica that has just moved to a new node can become the leader.
 	BalanceCooldown = 5 * time.Minute
 	// FailureBackoff is how long a node is not chosen again for a shard after a failed move or transfer.
 	FailureBackoff = 2 * time.Minute
@@ -26,7 +26,7 @@ const (
 	// mean. Replicas get more slack because they cost less to host and more to move.
 	leaderTolerance  = 0.15
 	replicaTolerance = 0.25
-	// baseLoad is the base load of every shard, in commands/s.
+	// baseLoad is added to every shard's load, in commands/s, so that idle shards are spread evenly too.
 	baseLoad = 10
 )
 
@@ -91,7 +91,7 @@ type Migration struct {
 type Explanation struct {
 	// Rule is the name of the rule that planned the change.
 	Rule string
-	// Reason describes the problem and the optional Effect the expected improvement.
+	// Reason describes the problem. Effect, which may be empty, describes the expected improvement.
 	Reason, Effect string
 	// Influence is set only for load-balancing changes.
 	Influence *Influence
@@ -136,9 +136,9 @@ func (p Plan) Describe(m *placementv1.Map) string {
 		}
 		fmt.Fprintf(&b, "shard %d: %s (%s)\n", mv.Shard, strings.Join(steps, ", "), mv.Explanation)
 	}
-	for _, h := range p.Migrations {
+	for _, mig := range p.Migrations {
 		subject, to := "half of its load", "a new shard"
-		switch h.Kind {
+		switch mig.Kind {
 		case placementv1.MigrationKind_MIGRATION_KIND_MERGE:
 			subject = "all its names"
 		case placementv1.MigrationKind_MIGRATION_KIND_ISOLATE:
@@ -146,10 +146,10 @@ func (p Plan) Describe(m *placementv1.Map) string {
 		case kindRehome:
 			subject = "misplaced names"
 		}
-		if h.To != 0 {
-			to = fmt.Sprintf("shard %d", h.To)
+		if mig.To != 0 {
+			to = fmt.Sprintf("shard %d", mig.To)
 		}
-		fmt.Fprintf(&b, "shard %d: migrate %s to %s (%s)\n", h.From, subject, to, h.Explanation)
+		fmt.Fprintf(&b, "shard %d: migrate %s to %s (%s)\n", mig.From, subject, to, mig.Explanation)
 	}
 	for _, n := range p.Notes {
 		fmt.Fprintf(&b, "note: %s\n", n)

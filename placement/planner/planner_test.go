@@ -21,9 +21,11 @@ type fatal interface {
 	Fatal(...any)
 }
 
-// cluster generates ClusterStates from per-second node reports. lead and rate give a shard's leader and
-// commands/s. heat gives its acquires/s, queued acquires/s and the fraction on the name "hot". silent gives
-// the time at which a node stops reporting.
+// cluster generates ClusterStates from per-second node reports. These fields describe the reports:
+//
+//   - lead, rate: a shard's leader and its commands/s
+//   - heat: a shard's acquires/s, its queued acquires/s and the fraction that goes to the name "hot"
+//   - silent: the time at which a node stops reporting
 type cluster struct {
 	nodes, shards int
 	lead          func(*placementv1.Shard) uint64
@@ -61,7 +63,7 @@ func (c cluster) state(t fatal, length time.Duration, commands ...placement.Comm
 	return c.watch(t, machine.Map(), length)
 }
 
-// watch returns the state after the nodes of m have reported for length.
+// watch returns the state after the nodes of m have reported for the given duration.
 func (c cluster) watch(t fatal, m *placementv1.Map, length time.Duration) ClusterState {
 	t.Helper()
 	p := ClusterState{Map: m, Loads: load.NewTracker(0)}
@@ -213,8 +215,8 @@ func TestInFlightCounts(t *testing.T) {
 	}
 }
 
-// TestPartialPartitionCausesNoRepair checks that a node keeps its replicas if it is partitioned from the driver but not
-// from the shard leaders.
+// TestPartialPartitionCausesNoRepair checks that a node keeps its replicas if it is partitioned from the placement
+// driver but not from the shard leaders.
 func TestPartialPartitionCausesNoRepair(t *testing.T) {
 	c := cluster{nodes: 9, shards: 9, silent: map[uint64]time.Duration{9: time.Minute}}
 	c.lead = func(s *placementv1.Shard) uint64 {

@@ -9,23 +9,25 @@ import (
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 )
 
-// replace moves replicas off the nodes that satisfy from, starting with the shards that have the fewest
-// healthy replicas. If only is not nil, it filters the replicas.
-func (ps *planState) replace(from func(*node) bool, only func(*shard, *node) bool, reason func(*node) string) {
+// replace moves replicas off the nodes that nodeFilter selects, starting with the shards that have the fewest
+// healthy replicas. If replicaFilter is not nil, only the replicas that it selects are moved.
+func (ps *planState) replace(
+	nodeFilter func(*node) bool, replicaFilter func(*shard, *node) bool, reason func(*node) string,
+) {
 	type candidate struct {
-		shard, fit int
-		replica    uint64
-		node       *node
+		shard, healthy int
+		replica        uint64
+		node           *node
 	}
 	var candidates []candidate
 	for i := range ps.nodes {
 		n := &ps.nodes[i]
-		if !from(n) {
+		if !nodeFilter(n) {
 			continue
 		}
 		for _, j := range n.hosted {
 			s := &ps.shards[j]
-			if s.busy || s.leader < 0 || (only != nil && !only(s, n)) {
+			if s.busy || s.leader < 0 || (replicaFilter != nil && !replicaFilter(s, n)) {
 				continue
 			}
 			for _, r := range s.Replicas {
@@ -36,7 +38,7 @@ func (ps *planState) replace(from func(*node) bool, only func(*shard, *node) boo
 		}
 	}
 	slices.SortStableFunc(candidates, func(a, b candidate) int {
-		return cmp.Or(cmp.Compare(a.fit, b.fit), cmp.Compare(a.shard, b.shard))
+		return cmp.Or(cmp.Compare(a.healthy, b.healthy), cmp.Compare(a.shard, b.shard))
 	})
 	stuck := make(map[*node]int)
 	for _, w := range candidates {
@@ -67,7 +69,7 @@ func (ps *planState) replace(from func(*node) bool, only func(*shard, *node) boo
 	}
 }
 
-// grow plans up to two more replicas towards want, or returns false if they cannot be placed.
+// grow plans up to two more replicas towards the wanted count, or returns false if they cannot be placed.
 func (ps *planState) grow(s *shard, want int, why Explanation) bool {
 	join, ok := ps.pickTargets(s, min(want, len(s.Replicas)+1+len(s.Replicas)%2))
 	if ok {
@@ -76,11 +78,13 @@ func (ps *planState) grow(s *shard, want int, why Explanation) bool {
 	return ok
 }
 
-// pickTargets returns the indexes of the nodes to add for s to have want replicas with a valid spread.
+// pickTargets returns the indexes of the nodes that bring s to the wanted replica count, and whether the
+// result respects the per-zone and per-region limits.
 func (ps *planState) pickTargets(s *shard, want int) (join []int, ok bool) {
 	members := ps.members(s)
 	for len(members) < want {
-		// Only the final spread must be valid, so intermediate excess is allowed.
+		// Only the final layout must respect the per-zone and per-region limits, so they are not enforced
+		// here.
 		to := ps.pickTarget(s, members, len(members)+1, math.MaxFloat64, nil)
 		if to < 0 {
 			return nil, false
@@ -104,7 +108,7 @@ func (ps *planState) spreadOf(s *shard) placement.Spread {
 	return spread
 }
 
-// members returns the nodes that host the shard's replicas, except for the replica IDs in leave.
+// members returns the nodes that host the shard's replicas, omitting the replicas with the given IDs.
 func (ps *planState) members(s *shard, leave ...uint64) []*placementv1.Node {
 	members := make([]*placementv1.Node, 0, 8)
 	for _, r := range s.Replicas {
@@ -115,8 +119,9 @@ func (ps *planState) members(s *shard, leave ...uint64) []*placementv1.Node {
 	return members
 }
 
-// pickTarget returns the index of the best node for a replica in addition to members, or -1. It minimizes spread
-// excess and then replica load, subject to maxExcess, maxLoad and the optional filter.
+// pickTarget returns the index of the best node for one more replica alongside members, or -1. It minimizes
+// first the violation of the zone and region limits ([placement.Spread.Excess]) and then the node's replica
+// load, subject to maxExcess, maxLoad and the optional filter.
 func (ps *planState) pickTarget(
 	s *shard, members []*placementv1.Node, maxExcess int, maxLoad float64, filter func(*node) bool,
 ) int {
@@ -137,9 +142,8 @@ func (ps *planState) pickTarget(
 			}
 			if !n.ready || n.incoming >= ps.settings.MaxIncomingPerNode || slices.Contains(members, n.Node) ||
 				ps.recentlyFailed(s.Id, n.Id) ||
-				slices.ContainsFunc(s.Replicas, func(r *placementv1.Replica) bool {
-					return r.Node == n.Id
-				}) || (filter != nil && !filter(n)) {
+				slices.ContainsFunc(s.Replicas, func(r *placementv1.Replica) bool { return r.Node == n.Id }) ||
+				(filter != nil && !filter(n)) {
 				continue
 			}
 			if excess < least || n.replicaLoad.slow < ps.nodes[best].replicaLoad.slow {
@@ -151,7 +155,8 @@ func (ps *planState) pickTarget(
 	return best
 }
 
-// move plans an operator and updates the node loads. leave holds replica IDs and join node indexes.
+// move plans an operator and updates the node loads. The replicas to remove are given by ID, and the nodes
+// that receive a replica by index.
 func (ps *planState) move(s *shard, leave []uint64, join []int, why Explanation) {
 	why.Rule = ps.rule
 	m := Move{BeginMove: placement.BeginMove{Shard: s.Id, Leave: leave, Reason: why.short()}, Explanation: why}

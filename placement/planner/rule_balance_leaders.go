@@ -28,9 +28,9 @@ func (ps *planState) balanceLeaders() {
 					best = k
 				}
 			}
-			if best < 0 || !improvesBalance(n.leaderLoad, ps.nodes[best].leaderLoad, s.leaderLoad, l.mean,
-				leaderTolerance) || !imbalanced(n.leaderLoad, ps.nodes[best].leaderLoad, l.mean, leaderTolerance,
-				started) {
+			if best < 0 ||
+				!improvesBalance(n.leaderLoad, ps.nodes[best].leaderLoad, s.leaderLoad, l.mean, leaderTolerance) ||
+				!imbalanced(n.leaderLoad, ps.nodes[best].leaderLoad, l.mean, leaderTolerance, started) {
 				continue
 			}
 			o := &ps.nodes[best]

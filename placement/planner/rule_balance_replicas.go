@@ -36,9 +36,8 @@ func (ps *planState) balanceReplicas() {
 			excess := ps.spreadOf(s).Excess(ps.members(s))
 			k := ps.pickTarget(s, ps.members(s, replica), excess, n.replicaLoad.slow-s.replicaLoad.slow,
 				func(o *node) bool {
-					return o.steady && !o.overloaded && improvesBalance(n.replicaLoad, o.replicaLoad, s.replicaLoad,
-						l.mean,
-						replicaTolerance) &&
+					return o.steady && !o.overloaded &&
+						improvesBalance(n.replicaLoad, o.replicaLoad, s.replicaLoad, l.mean, replicaTolerance) &&
 						imbalanced(n.replicaLoad, o.replicaLoad, l.mean, replicaTolerance, started)
 				})
 			if k < 0 {

@@ -28,11 +28,10 @@ func (ps *planState) mergeColdShard() {
 			ps.migrate(s, placement.BeginMigration{
 				Kind: placementv1.MigrationKind_MIGRATION_KIND_MERGE, From: s.Id, To: to.Id,
 				Names: placement.Selectors(s.Shard),
-			},
-				Explanation{
-					Reason: "the shard has been nearly idle for " + formatDuration(ps.Now-since),
-					Effect: "merging frees it for reuse",
-				})
+			}, Explanation{
+				Reason: "the shard has been nearly idle for " + formatDuration(ps.Now-since),
+				Effect: "merging frees it for reuse",
+			})
 			return
 		}
 	}

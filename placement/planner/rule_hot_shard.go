@@ -52,8 +52,8 @@ func (ps *planState) splitOrIsolate(s *shard, led []scores) {
 		if !ok {
 			continue // the name has migrated away
 		}
-		if share := s.shareOf(float64(it.Count-it.Error) / float64(max(1, s.load.Counted))); share >= max(lighter,
-			minMigratedShare) {
+		share := s.shareOf(float64(it.Count-it.Error) / float64(max(1, s.load.Counted)))
+		if share >= max(lighter, minMigratedShare) {
 			h.Kind, h.Names = placementv1.MigrationKind_MIGRATION_KIND_ISOLATE, append(h.Names[:0], name)
 			why = Explanation{
 				Reason: fmt.Sprintf("lock %.24q causes %.0f%% of the shard's load", it.Name, 100*share),
@@ -85,8 +85,9 @@ func (s *shard) shareOf(part float64) float64 {
 	return heatOf(name) / heatOf(r)
 }
 
-// splitHelps reports whether the given fraction of the load of s could move to a node with spare capacity, while
-// a transfer of its leadership would not even out the load. led is the heat that each node leads, by index.
+// splitHelps reports whether splitting s is worthwhile: transferring the whole shard's leadership would not
+// even out the load, but some node has capacity for the given fraction of it. led is the result of
+// heatByLeader.
 func (ps *planState) splitHelps(s *shard, fraction float64, led []scores) bool {
 	heat, from := s.heat(), led[s.leader]
 	if min(heat.fast, heat.slow) < minSplitHeat {
@@ -94,7 +95,8 @@ func (ps *planState) splitHelps(s *shard, fraction float64, led []scores) bool {
 	}
 	fits := func(i int, work scores) bool { return improvesBalance(from, led[i], work, from, leaderTolerance) }
 	for _, r := range s.Replicas {
-		// Nodes that are down or draining count until they are replaced, so a restart does not cause a split.
+		// A node that is down or draining counts as a possible leader until its replicas are due for
+		// replacement, so that a restart does not cause a split.
 		if i := ps.nodeIndex[r.Node]; !ps.dead(&ps.nodes[i]) && fits(i, heat) {
 			return false
 		}

@@ -22,8 +22,10 @@ func (ps *planState) splitLargeShard() {
 			continue
 		}
 		if to, ok := ps.splitDestination(s); ok {
-			h := placement.BeginMigration{Kind: placementv1.MigrationKind_MIGRATION_KIND_SPLIT, From: s.Id, To: to,
-				Names: upper, BootstrapNode: ps.bootstrapNode(s)}
+			h := placement.BeginMigration{
+				Kind: placementv1.MigrationKind_MIGRATION_KIND_SPLIT, From: s.Id, To: to, Names: upper,
+				BootstrapNode: ps.bootstrapNode(s),
+			}
 			reason := fmt.Sprintf("%d holds are too many to snapshot and move quickly", s.load.Holds)
 			ps.migrate(s, h, Explanation{Reason: reason})
 		}

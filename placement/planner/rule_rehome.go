@@ -15,17 +15,18 @@ const maxRehomingsPerRegionPair = 4
 
 const kindRehome = placementv1.MigrationKind_MIGRATION_KIND_HOME
 
-// rehome migrates misplaced names to their home region, and cancels rehomings whose pin has changed. It acts
-// on behalf of the pin's actor, so an admin's pin takes effect even while the balancer is paused.
+// rehome migrates misplaced names to their home region, and cancels such migrations if their pin has changed.
+// A migration is attributed to the admin who set the pin, if any, and then runs even while the balancer is
+// paused.
 func (ps *planState) rehome() {
 	inFlight := make(map[[2]string]int)
-	for _, h := range ps.Map.Migrations {
-		if h.Kind != kindRehome || h.CancelReason != "" {
+	for _, mig := range ps.Map.Migrations {
+		if mig.Kind != kindRehome || mig.CancelReason != "" {
 			continue
 		}
-		from, to := placement.ShardByID(ps.Map, h.FromShard).Region, placement.ShardByID(ps.Map, h.ToShard).Region
-		if !placement.BelongTo(ps.Map, to, placement.DecodeSelectors(h.Names)) {
-			ps.cancel(h.Id, placement.CancelPinChanged.With("the names are no longer pinned to %s", to))
+		from, to := placement.ShardByID(ps.Map, mig.FromShard).Region, placement.ShardByID(ps.Map, mig.ToShard).Region
+		if !placement.BelongTo(ps.Map, to, placement.DecodeSelectors(mig.Names)) {
+			ps.cancel(mig.Id, placement.CancelPinChanged.With("the names are no longer pinned to %s", to))
 		}
 		inFlight[[2]string{from, to}]++
 	}
@@ -39,19 +40,19 @@ func (ps *planState) rehome() {
 			return inFlight[[2]string{s.Region, region}] < maxRehomingsPerRegionPair
 		})
 		for j, x := range found {
-			h := placement.BeginMigration{Kind: kindRehome, From: s.Id, Actor: pinActor(x.Pin)}
-			if h.Actor == "" && (ps.settings.PausedBy != "" || ps.migrations >= placement.MaxAutoMigrations ||
+			mig := placement.BeginMigration{Kind: kindRehome, From: s.Id, Actor: pinActor(x.Pin)}
+			if mig.Actor == "" && (ps.settings.PausedBy != "" || ps.migrations >= placement.MaxAutoMigrations ||
 				ps.overloaded(s)) {
 				continue
 			}
 			// Batch the names of other pins with the same region and actor.
 			for _, o := range found[j+1:] {
-				if o.Region == x.Region && pinActor(o.Pin) == h.Actor {
+				if o.Region == x.Region && pinActor(o.Pin) == mig.Actor {
 					x.Names = append(x.Names, o.Names...)
 				}
 			}
-			if ps.findHome(&h, x) {
-				ps.migrate(s, h, Explanation{
+			if ps.findHome(&mig, x) {
+				ps.migrate(s, mig, Explanation{
 					Reason: fmt.Sprintf("%s belong in region %s", describePrefix(x.Pin.Prefix), x.Region),
 					Effect: x.Pin.Reason,
 				})
@@ -63,8 +64,9 @@ func (ps *planState) rehome() {
 	}
 }
 
-// pinActor returns the actor for migrations that enforce p. The initial pin has none, but names return to it
-// only when an admin changes another pin, so those migrations must not count as automatic.
+// pinActor returns the Actor for migrations that enforce pin p. The cluster's initial pin has no actor, but
+// names return to its region only when an admin changes another pin, so those migrations must not count as
+// automatic.
 func pinActor(p *placementv1.Pin) string {
 	if p.Actor == "" && !p.Automatic {
 		return "init"
@@ -79,16 +81,16 @@ func describePrefix(prefix string) string {
 	return fmt.Sprintf("names that begin with %.24q", prefix)
 }
 
-// findHome fills in h with a destination shard and the part of x that it should receive, or with a bootstrap
-// node if the home region has no shards. It returns false if neither is available.
-func (ps *planState) findHome(h *placement.BeginMigration, x placement.Misplaced) bool {
+// findHome completes mig with a destination shard and that shard's part of the misplaced names, or with a
+// bootstrap node if the home region has no shards. It returns false if neither is available.
+func (ps *planState) findHome(mig *placement.BeginMigration, x placement.Misplaced) bool {
 	homes, led := placement.Homes(ps.Map, x.Region), false
 	for _, home := range homes {
 		to := &ps.shards[ps.index(home.Shard)]
 		led = led || to.leader >= 0
 		names := placement.SelectBetween(x.Names, home.HashFirst, home.HashLast)
-		if len(names) > 0 && !to.migrating && !to.busy && to.leader >= 0 && (h.Actor != "" || !ps.overloaded(to)) {
-			h.To, h.Names = to.Id, names[:placement.FitInCommand(names)]
+		if len(names) > 0 && !to.migrating && !to.busy && to.leader >= 0 && (mig.Actor != "" || !ps.overloaded(to)) {
+			mig.To, mig.Names = to.Id, names[:placement.FitInCommand(names)]
 			return true
 		}
 	}
@@ -106,6 +108,6 @@ func (ps *planState) findHome(h *placement.BeginMigration, x placement.Misplaced
 	if bootstrap < 0 {
 		return false
 	}
-	h.BootstrapNode, h.Names = ps.nodes[bootstrap].Id, x.Names[:placement.FitInCommand(x.Names)]
+	mig.BootstrapNode, mig.Names = ps.nodes[bootstrap].Id, x.Names[:placement.FitInCommand(x.Names)]
 	return true
 }

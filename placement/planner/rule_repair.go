@@ -6,8 +6,8 @@ import (
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 )
 
-// repair replaces the replicas of dead nodes. The shard's leader must also report the replica as ineligible,
-// because the node may only be partitioned from the driver.
+// repair replaces the replicas of dead nodes. The shard's leader must also report the replica as inactive or
+// lagging, because the node may only be partitioned from the placement driver.
 func (ps *planState) repair() {
 	ps.replace(ps.dead, func(s *shard, n *node) bool { return !s.load.Eligible(n.Id) },
 		func(n *node) string {

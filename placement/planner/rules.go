@@ -35,7 +35,7 @@ const (
 	always precondition = iota
 	// unpaused requires that the balancer is not paused.
 	unpaused
-	// warmedUp also requires that all nodes have reported to this driver or FirstReportTimeout has passed.
+	// warmedUp also requires that all nodes have reported to this placement driver or FirstReportTimeout has passed.
 	warmedUp
 )
 

@@ -37,11 +37,12 @@ type node struct {
 	// A ready node may receive replicas and leaders. A steady node has also passed its probation and takes
 	// part in balancing.
 	ready, steady bool
-	// overloaded nodes recently rejected requests for a capacity limit.
+	// overloaded is true if the node recently rejected requests because of a capacity limit.
 	overloaded bool
 	zone       int
-	// incoming counts replicas being added. hosted and led are shard indexes as of the start of the pass.
-	incoming    int
+	// incoming counts the replicas being added to the node.
+	incoming int
+	// hosted and led hold the indexes of the shards that the node hosts and leads at the start of the pass.
 	hosted, led []int
 	// replicaLoad and leaderLoad sum the load of the shards that the node hosts and leads.
 	replicaLoad, leaderLoad scores
@@ -58,11 +59,11 @@ type shard struct {
 	load load.Shard
 	// leader is the index of the leader's node, or -1.
 	leader int
-	// leaderLoad is the shard's load. replicaLoad is the same capped at twice the average: followers do little of a
-	// hot shard's work, so moving other replicas away from them would gain little.
+	// leaderLoad is the shard's load. replicaLoad is that load capped at twice the average of all shards:
+	// followers do little of a hot shard's work, so moving other replicas off their nodes would gain little.
 	leaderLoad, replicaLoad scores
-	// busy is set if an operator or leadership transfer is in flight or planned, and migrating if a migration
-	// or assignment is.
+	// busy is true if an operator or leadership transfer is in flight or planned. migrating is true if the
+	// shard is part of a running or planned migration, or has a pending assignment.
 	busy, migrating bool
 }
 
@@ -88,10 +89,10 @@ func newPlanState(p ClusterState) *planState {
 			ps.zones = append(ps.zones, zone{region: n.Region, name: n.Zone})
 		}
 		l := p.Loads.Node(n.Id)
-		silent := p.Loads.HeartbeatAge(n.Id, p.Now)
-		ready := placement.Active(n) && l.Reported && silent < load.HeartbeatTimeout && l.NotReady == ""
+		age := p.Loads.HeartbeatAge(n.Id, p.Now)
+		ready := placement.Active(n) && l.Reported && age < load.HeartbeatTimeout && l.NotReady == ""
 		ps.nodes[i] = node{
-			Node: n, heartbeatAge: silent, ready: ready, steady: ready && p.Now-l.Since >= l.Probation, zone: z,
+			Node: n, heartbeatAge: age, ready: ready, steady: ready && p.Now-l.Since >= l.Probation, zone: z,
 		}
 		ps.nodes[i].overloaded = p.Now < l.OverloadedUntil
 		ps.zones[z].nodes = append(ps.zones[z].nodes, i)
@@ -124,8 +125,8 @@ func (ps *planState) computeLoads() {
 		most = most.plus(s.leaderLoad)
 	}
 	most = most.times(2 / float64(len(ps.shards)))
-	for _, h := range ps.Map.Migrations {
-		ps.shards[ps.index(h.FromShard)].migrating, ps.shards[ps.index(h.ToShard)].migrating = true, true
+	for _, mig := range ps.Map.Migrations {
+		ps.shards[ps.index(mig.FromShard)].migrating, ps.shards[ps.index(mig.ToShard)].migrating = true, true
 	}
 	for i, ms := range ps.Map.Shards {
 		s := &ps.shards[i]
@@ -185,7 +186,7 @@ func (ps *planState) note(format string, args ...any) {
 	ps.plan.Notes = append(ps.plan.Notes, ps.rule+": "+fmt.Sprintf(format, args...))
 }
 
-// unreportedNodes lists the names of the nodes that have not reported to a new driver. It returns "" after
+// unreportedNodes lists the names of the nodes that have not reported to a new placement driver. It returns "" after
 // FirstReportTimeout.
 func (ps *planState) unreportedNodes() string {
 	if ps.Now-ps.Loads.Since() >= FirstReportTimeout {
@@ -208,8 +209,9 @@ func (ps *planState) recentlyFailed(shard uint32, node uint64) bool {
 	return ok && ps.Now-at < FailureBackoff
 }
 
-// inBalanceCooldown reports whether the shard is migrating or its time in balanced is within BalanceCooldown.
-func (ps *planState) inBalanceCooldown(s *shard, balanced map[uint32]time.Duration) bool {
-	at, ok := balanced[s.Id]
+// inBalanceCooldown reports whether the shard is migrating, or its entry in lastChange is less than
+// BalanceCooldown old.
+func (ps *planState) inBalanceCooldown(s *shard, lastChange map[uint32]time.Duration) bool {
+	at, ok := lastChange[s.Id]
 	return s.migrating || (ok && ps.Now-at < BalanceCooldown)
 }

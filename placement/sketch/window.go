@@ -2,7 +2,8 @@ package sketch
 
 import "time"
 
-// Window is a sketch of a sliding period that varies between half its length and its full length.
+// Window is a sketch over a sliding time window. It drops old counts half a window at a time, so the period
+// counted varies between half the window's length and its full length.
 type Window struct {
 	half              time.Duration
 	size              int

@@ -3,8 +3,8 @@ package bench
 // Sustained reports whether rejections, failures and drops together stayed below 1% of the offered operations.
 func (c Counts) Sustained() bool { return (c.Rejections+c.Failed+c.Dropped)*100 < c.Offered }
 
-// SustainableRate returns the highest rate for which probe succeeds, to within an eighth, or 0 if there is none. It
-// doubles the rate from first, which must be positive, until a probe fails, and then bisects.
+// SustainableRate returns the highest rate for which probe succeeds, to within an eighth, or 0 if there is
+// none. It doubles the initial rate, which must be positive, until a probe fails, and then bisects.
 func SustainableRate(first int, probe func(rate int) bool) int {
 	low, high := 0, first
 	for probe(high) {

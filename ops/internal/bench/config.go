@@ -17,9 +17,10 @@ type Config struct {
 	NameBytes int           // length of every lock name, at least MinNameBytes
 	Locks     int           // long-lived locks that Fill acquires
 	InFlight  int           // concurrent acquires during Fill, at least Processes
-	// MaxPending caps the open-loop pairs in flight; at least Processes. A pair that is due at the cap is dropped.
+	// MaxPending caps the acquire+release pairs in flight under a fixed-rate load. Pairs that fall due while
+	// the cap is reached are dropped. It must be at least Processes.
 	MaxPending int
-	// Timeout is the deadline of one pair, counted from its intended start.
+	// Timeout is the deadline of one acquire+release pair, counted from its scheduled start.
 	Timeout time.Duration
 	// ProfileDir, if not empty, receives a CPU profile and a heap profile for each load process and phase.
 	ProfileDir string

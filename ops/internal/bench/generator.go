@@ -30,16 +30,16 @@ const (
 	heldSample = 256
 )
 
-// generator is the load of one process.
+// generator runs the clients of one load process.
 type generator struct {
 	assignment
 	clients []*mortise.Client
-	serial  atomic.Int64 // of the last fresh name
+	serial  atomic.Int64 // counter that makes lock names unique
 	// rejections is not guarded by mu: waiting for mu in a stream's receiver would delay its renewals.
 	rejections atomic.Int64
 
 	mu         sync.Mutex
-	tally      *tally // since the last report
+	tally      *tally // measurements since the last report
 	held       []*mortise.Grant
 	start, end time.Time     // of the phase; end is zero while it runs
 	cpu        time.Duration // process CPU time that has been accounted for
@@ -94,7 +94,8 @@ func (g *generator) name(suffix string) string {
 	return "bench/" + g.Run + "/" + suffix + "/" + strings.Repeat("x", max(0, padding))
 }
 
-// fresh returns an unused name and the client to use. Clients take turns with burst names each.
+// fresh returns an unused lock name and the client to acquire it. burst is the number of consecutive names
+// that go to the same client.
 func (g *generator) fresh(burst int) (*mortise.Client, string) {
 	n := g.serial.Add(1)
 	return g.clients[(n-1)/int64(burst)%int64(len(g.clients))], g.name(fmt.Sprintf("%d/%d", g.Index, n))

@@ -51,7 +51,8 @@ type Result struct {
 	PerSecond float64 `json:"completed_per_s"`
 	// Held is the number of long-lived locks still held at the end of the phase.
 	Held int `json:"held"`
-	// Acquire counts from the intended start and includes failed acquires, so a stall cannot hide its own effect.
+	// Acquire is measured from each operation's scheduled start, which avoids coordinated omission. It
+	// includes failed acquires.
 	Acquire Latency `json:"acquire"`
 	Release Latency `json:"release"`
 	// Fairness is Jain's index of the pairs per closed-loop worker: 1 if all completed equally many.

@@ -16,7 +16,7 @@ import (
 	"github.com/mortise-lock/mortise/ops/internal/gctuner"
 )
 
-// reportInterval is the longest time that a request waits for the phase to finish before it is answered.
+// reportInterval is how long a load process waits for the phase to finish before it sends an interim report.
 const reportInterval = time.Second
 
 // assignment is the first message to a load process.
@@ -54,8 +54,8 @@ type report struct {
 	Done    bool
 }
 
-// Serve runs one load process of a Fleet. It returns after closing its sessions, when in ends or at the first request
-// after ctx has ended.
+// Serve runs one load process of a Fleet. It closes its sessions and returns when its input ends, or at the
+// first request after ctx is done.
 func Serve(ctx context.Context, in io.Reader, out io.Writer) error {
 	requests, reports := json.NewDecoder(in), json.NewEncoder(out)
 	var a assignment

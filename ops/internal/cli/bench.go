@@ -162,7 +162,7 @@ func (b *benchmark) configure() error {
 		return err
 	}
 	cfg.Endpoints, cfg.Timeout, cfg.Progress = b.endpoints, b.timeout, b.Err
-	cfg.Processes = min(cfg.Processes, cfg.Clients, cfg.InFlight, cfg.MaxPending) // each process needs a share of all
+	cfg.Processes = min(cfg.Processes, cfg.Clients, cfg.InFlight, cfg.MaxPending) // each process needs one of each
 	if cfg.ProfileDir != "" {
 		if err := os.MkdirAll(cfg.ProfileDir, 0o755); err != nil {
 			return fmt.Errorf("--profile-dir must be a writable directory: %w", err)

@@ -18,9 +18,9 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// call tries do on each endpoint in turn until one returns a definitive response, so do must be safe to
-// repeat. If all endpoints fail, it returns the most informative error. A signal cancels the call. op names
-// the operation in error messages.
+// call runs an RPC against each endpoint in turn until one returns a definitive response, so the RPC must be
+// safe to repeat. If all endpoints fail, it returns the most informative error. A signal cancels the call. op
+// names the operation in error messages.
 func call[R any](
 	ctx context.Context, a *app, op string, do func(context.Context, *grpc.ClientConn) (R, error),
 ) (R, error) {
@@ -56,7 +56,7 @@ func call[R any](
 			break
 		}
 	}
-	if responseRank(err) == rankUnavailable { // a missing init explains any other reason
+	if responseRank(err) == rankUnavailable { // if the cluster is uninitialised, report that as the root cause
 		if cause := notReadyCause(ctx, at[0]); needsInit(cause) {
 			err = cause
 		}

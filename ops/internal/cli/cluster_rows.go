@@ -75,13 +75,14 @@ func statusRows(st *placementv1.ClusterStatusResponse) (nodes []nodeRow, shards 
 	for _, n := range st.Map.Nodes {
 		nodesByID[n.Id] = n
 		s := statuses[n.Id]
-		r := nodeRow{ID: n.Id, Name: n.Name, Region: n.Region, Zone: n.Zone, Address: n.Address,
-			GatewayAddress: n.GatewayAddress, HTTPAddress: n.HttpAddress,
-			Reachable: s.GetReachable(), Error: s.GetError(), Version: s.GetVersion(), PID: s.GetPid(),
-			UptimeMS: s.GetUptimeMs(),
+		r := nodeRow{
+			ID: n.Id, Name: n.Name, Region: n.Region, Zone: n.Zone, Address: n.Address,
+			GatewayAddress: n.GatewayAddress, HTTPAddress: n.HttpAddress, Reachable: s.GetReachable(),
+			Error: s.GetError(), Version: s.GetVersion(), PID: s.GetPid(), UptimeMS: s.GetUptimeMs(),
 			Replicas: len(s.GetReplicas()), DiskBytes: s.GetDiskBytes(), LowOnSpace: s.GetLowOnSpace(),
 			NotReady: s.GetNotReady(), FsyncP50US: s.GetFsyncP50Us(), FsyncP99US: s.GetFsyncP99Us(),
-			AdminState: stateName(n.State)}
+			AdminState: stateName(n.State),
+		}
 		switch {
 		case !r.Reachable:
 			r.State = "down"

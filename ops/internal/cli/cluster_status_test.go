@@ -13,8 +13,8 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// statusOf returns the status of three nodes that replicate two shards. n1 leads the shards in leads, and the
-// nodes in down are unreachable.
+// statusOf returns the status of three nodes that replicate two shards. The arguments are the shards that n1
+// leads and the nodes that are unreachable.
 func statusOf(leads map[uint32]bool, down map[uint64]bool) *placementv1.ClusterStatusResponse {
 	st := &placementv1.ClusterStatusResponse{Map: &placementv1.Map{ClusterId: "c1", Generation: 1}}
 	for n := uint64(1); n <= 3; n++ {

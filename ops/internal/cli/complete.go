@@ -67,10 +67,12 @@ func (a *app) nodeNames(ctx context.Context, _ string) (names []string, err erro
 }
 
 func (a *app) sessionIDs(ctx context.Context, _ string) (ids []string, err error) {
-	r, err := call(ctx, a, "session ls", func(ctx context.Context, cc *grpc.ClientConn) (*lockv1.ListSessionsResponse,
-		error) {
-		return lockClient(cc).ListSessions(ctx, &lockv1.ListSessionsRequest{MaxSessions: new(uint32(maxCompletions))})
-	})
+	r, err := call(ctx, a, "session ls",
+		func(ctx context.Context, cc *grpc.ClientConn) (*lockv1.ListSessionsResponse, error) {
+			return lockClient(cc).ListSessions(ctx, &lockv1.ListSessionsRequest{
+				MaxSessions: new(uint32(maxCompletions)),
+			})
+		})
 	for _, s := range r.GetSessions() {
 		ids = append(ids, s.Id+"\t"+s.Client) // shells show the text after the tab as a description
 	}

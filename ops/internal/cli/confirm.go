@@ -12,9 +12,9 @@ import (
 
 var errNotConfirmed = errors.New("aborted; nothing was changed")
 
-// confirm prints plan and, unless yes is set, prompts for confirmation.
-func (a *app) confirm(cmd *cobra.Command, yes bool, plan string) error {
-	a.logf("%s", plan)
+// confirm prints the description of a change and, unless --yes was given, prompts for confirmation.
+func (a *app) confirm(cmd *cobra.Command, yes bool, description string) error {
+	a.logf("%s", description)
 	if yes {
 		return nil
 	}
@@ -25,8 +25,8 @@ func (a *app) confirm(cmd *cobra.Command, yes bool, plan string) error {
 	return err
 }
 
-// prompt prints question and returns the reply in lower case. If stdin is not a terminal, it returns a usage
-// error that suggests flag.
+// prompt prints a question and returns the reply in lower case. If stdin is not a terminal, it returns a
+// usage error that suggests the given flag instead.
 func (a *app) prompt(cmd *cobra.Command, question, flag string) (string, error) {
 	if _, err := unix.IoctlGetWinsize(int(a.In.Fd()), unix.TIOCGWINSZ); err != nil {
 		return "", usagef("rerun with "+flag, "%s requires confirmation, but standard input is not a terminal",
@@ -54,21 +54,22 @@ func (a *app) prompt(cmd *cobra.Command, question, flag string) (string, error) 
 // confirmDigits is the length of the cluster ID prefix that confirms an unsafe operation.
 const confirmDigits = 8
 
-// confirmCluster requires a prefix of the cluster ID, which guards against confirming out of habit. It
-// prompts if given is empty. next is the command to suggest after a mismatch.
+// confirmCluster makes the user enter a prefix of the cluster ID, which guards against confirming out of
+// habit. It prompts unless --cluster supplied the prefix. next is the command to suggest after a mismatch.
 func (a *app) confirmCluster(cmd *cobra.Command, id, given, next string) error {
 	digits := id[:min(confirmDigits, len(id))]
 	if given == "" {
 		var err error
-		if given, err = a.prompt(cmd, fmt.Sprintf("To accept the data loss, type the cluster ID prefix (%s): ",
-			digits), "--cluster "+digits); err != nil {
+		question := fmt.Sprintf("To accept the data loss, type the cluster ID prefix (%s): ", digits)
+		if given, err = a.prompt(cmd, question, "--cluster "+digits); err != nil {
 			return err
 		}
 	}
 	if len(given) < len(digits) || !strings.HasPrefix(id, strings.ToLower(given)) {
 		return &Error{
-			Kind: Failed, Err: fmt.Errorf("cluster ID mismatch (expected %s, got %q): %w",
-				digits, given, errNotConfirmed), Next: next,
+			Kind: Failed,
+			Err:  fmt.Errorf("cluster ID mismatch (expected %s, got %q): %w", digits, given, errNotConfirmed),
+			Next: next,
 		}
 	}
 	return nil

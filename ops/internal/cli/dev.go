@@ -149,8 +149,8 @@ func (a *app) dev(ctx context.Context, f *devFlags) (err error) {
 	}
 	// Start the gateway first, to fail early if another dev cluster is using its ports.
 	gw := config.Default()
-	gw.Mode, gw.Region, gw.DataDir, gw.ClusterKey = config.ModeGateway, f.regions[0], filepath.Join(f.data, "gateway"),
-		key
+	gw.Mode, gw.Region, gw.DataDir = config.ModeGateway, f.regions[0], filepath.Join(f.data, "gateway")
+	gw.ClusterKey = key
 	gw.Gateway.GRPC, gw.Gateway.HTTP, gw.Log.Level = f.grpc, f.http, "warn"
 	for _, n := range nodes {
 		gw.Gateway.Seeds = append(gw.Gateway.Seeds, n.loaded.Listen)
@@ -184,7 +184,7 @@ func (a *app) dev(ctx context.Context, f *devFlags) (err error) {
 	var ended <-chan error
 	if f.processes {
 		defer func() { stopProcesses(nodes) }()
-		err = a.startProcesses(nodes, f.pprof) // ended stays nil: users may kill and restart nodes
+		err = a.startProcesses(nodes, f.pprof) // exits are not watched: users may kill and restart nodes
 	} else {
 		var running []*server.Server
 		defer func() {
@@ -269,7 +269,7 @@ func (a *app) devInit(
 			if status.Code(last) == codes.InvalidArgument {
 				return &Error{Err: fmt.Errorf("cannot initialise the cluster: %s", status.Convert(last).Message())}
 			}
-		case gateway.Ready(): // covers only the gateway's region
+		case gateway.Ready(): // Ready checks only the gateway's region, so check all shards too
 			st, last = api.ClusterStatus(one, &placementv1.ClusterStatusRequest{})
 			cancel()
 			if led = last == nil && len(st.Health.GetShardsWithoutLeader()) == 0; led {

@@ -126,7 +126,7 @@ func (f *devFlags) matchExisting(nodes []*devNode) error {
 			regions = append(regions, n.loaded.Region)
 		}
 	}
-	// The order may differ; it only selects the gateway's region.
+	// Ignore the order of --regions, which on a restart only selects the gateway's region.
 	if f.regionsSet && !slices.Equal(slices.Sorted(slices.Values(f.regions)), slices.Sorted(slices.Values(regions))) {
 		return usagef("mortise dev --data "+f.data,
 			"--regions is %s, but the cluster in %s has %s; omit --regions or use another directory",

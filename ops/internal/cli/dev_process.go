@@ -18,8 +18,8 @@ import (
 func (a *app) startProcesses(nodes []*devNode, pprof bool) error {
 	for _, n := range nodes {
 		var err error
-		if n.log, err = os.OpenFile(filepath.Join(n.dir, "server.log"), os.O_CREATE|os.O_APPEND|os.O_WRONLY,
-			0o600); err != nil {
+		n.log, err = os.OpenFile(filepath.Join(n.dir, "server.log"), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
+		if err != nil {
 			return err
 		}
 		n.cmd = exec.Command(a.Self, "server", "run", "--config", n.file)
@@ -28,7 +28,8 @@ func (a *app) startProcesses(nodes []*devNode, pprof bool) error {
 			if err != nil {
 				return err
 			}
-			// A flag, so that the stored configuration does not enable profiling in later runs.
+			// Use a flag rather than the stored configuration, so that later runs do not have profiling
+			// enabled.
 			n.cmd.Args = append(n.cmd.Args, "--set", "pprof_listen="+address)
 		}
 		n.cmd.Stderr, n.cmd.Stdout = n.log, n.log

@@ -33,14 +33,14 @@ const (
 	BadConfig
 	// LockLost: the lock was lost while held.
 	LockLost
-	// NotStarted: mortise failed before it could start the command.
+	// NotStarted: lock run failed before it could start the user's command.
 	NotStarted
 	// CantExecute, NoCommand: the command is not executable, or was not found.
 	CantExecute
 	NoCommand
 	// Degraded: cluster status --wait timed out on a cluster that is available but not healthy.
 	Degraded
-	// CommandStatus: the command's own status, in Code; nothing is printed.
+	// CommandStatus: lock run passes on the exit status of the user's command, in Code. Nothing is printed.
 	CommandStatus
 	// Interrupted: a signal cancelled the operation. Code is 128 plus the signal number.
 	Interrupted
@@ -74,8 +74,8 @@ func usagef(next, format string, args ...any) error {
 	return &Error{Kind: Usage, Err: fmt.Errorf(format, args...), Next: next}
 }
 
-// sdkText formats an SDK error without its "mortise:" prefixes, which main adds, and without a leading
-// context error, which each command describes itself.
+// sdkText formats an SDK error for display. It strips "mortise:" prefixes, because package main adds one, and
+// a leading context error, because each command has its own wording for timeouts and interruptions.
 func sdkText(err error) string {
 	text := strings.ReplaceAll(": "+err.Error(), ": mortise: ", ": ")
 	for _, cause := range []error{context.DeadlineExceeded, context.Canceled} {

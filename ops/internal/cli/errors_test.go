@@ -17,7 +17,7 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// peer listens on a free loopback port and passes each connection to treat.
+// peer listens on a free loopback port and calls the handler for each connection.
 func peer(t *testing.T, handle func(net.Conn)) string {
 	t.Helper()
 	lis, err := net.Listen("tcp", "127.0.0.1:0")

@@ -16,7 +16,7 @@ func newHot(a *app) *cobra.Command {
 		newHotNames(a), newHotShards(a), newHotNodes(a))
 }
 
-// Thresholds for hints.
+// Thresholds for the advice in the HINT column.
 const (
 	// minHintRate is the rate, in acquires or commands per second, below which no hint is shown.
 	minHintRate = 100
@@ -65,8 +65,8 @@ func balancerHint(m *placementv1.Map) string {
 	return "wait for the balancer"
 }
 
-// minShare returns a lower bound on a lock's share of its shard's acquires, allowing for the sketch's
-// overcount.
+// minShare returns a lower bound on a lock's share of its shard's acquires. The reported rate is an estimate
+// that may be too high by ErrorBound.
 func minShare(n *placementv1.NameLoad) float64 {
 	if n.Rate <= 0 {
 		return 0

@@ -64,8 +64,9 @@ type heldLock interface {
 
 // openSDK returns a lockSource backed by the SDK.
 func openSDK(ctx context.Context, c lockConfig) (lockSource, error) {
-	client, err := mortise.Open(ctx, mortise.Config{Endpoints: c.endpoints, ClusterID: c.clusterID,
-		ClientName: c.owner, SessionTTL: c.ttl})
+	client, err := mortise.Open(ctx, mortise.Config{
+		Endpoints: c.endpoints, ClusterID: c.clusterID, ClientName: c.owner, SessionTTL: c.ttl,
+	})
 	if err != nil {
 		return nil, err
 	}
@@ -113,7 +114,7 @@ type sdkGrant struct{ *mortise.Grant }
 // Lost returns a channel that is closed when the hold ends.
 func (g sdkGrant) Lost() <-chan struct{} { return g.Context().Done() }
 
-// acquireFlags are shared by run and hold.
+// acquireFlags holds the flags shared by "lock run" and "lock hold".
 type acquireFlags struct {
 	try       bool
 	timeout   time.Duration
@@ -243,14 +244,14 @@ func (a *app) warnIfUnavailable(ctx context.Context, f *acquireFlags) error {
 	return cause
 }
 
-// Cleanup timeouts with and without a lock to release.
+// releaseAndClose takes at most releaseTimeout if it has a lock to release, and closeTimeout otherwise.
 const (
 	releaseTimeout = 3 * time.Second
 	closeTimeout   = 300 * time.Millisecond
 )
 
-// releaseAndClose releases held, which may be nil, and closes the session. It returns within releaseTimeout or ttl,
-// whichever is shorter. If it fails, session expiry frees the lock.
+// releaseAndClose releases the lock, if there is one, and closes the session. It returns within
+// releaseTimeout or ttl, whichever is shorter. If it fails, session expiry frees the lock.
 func (a *app) releaseAndClose(src lockSource, held heldLock, ttl time.Duration) {
 	timeout := releaseTimeout
 	if held == nil {
@@ -295,7 +296,7 @@ func (a *app) sdkError(err error, f *acquireFlags, name string, healthErr error)
 			e.Err = fmt.Errorf("lock %s was not acquired within %v%s", name, f.timeout, heldBy(held))
 		}
 	case errors.Is(err, mortise.ErrInvalid):
-		e.Kind, e.Next = Usage, "mortise help names" // the flags are already validated
+		e.Kind, e.Next = Usage, "mortise help names" // the flags are already validated, so the name is at fault
 	case errors.Is(err, mortise.ErrWrongCluster):
 		e.Next = wrongClusterHint
 	case errors.Is(err, mortise.ErrDenied), errors.Is(err, mortise.ErrQuota):
@@ -366,7 +367,8 @@ func interrupted(name string, err error) error {
 
 // acquireUntilSignal acquires the lock. A terminating signal cancels the wait.
 func (a *app) acquireUntilSignal(ctx context.Context, f *acquireFlags, r lockRequest) (lockSource, heldLock, error) {
-	// Dying of SIGPIPE would leave the lock held for a TTL. Unlike Ignore, Notify is not inherited by the command.
+	// Catch SIGPIPE, because dying of it would leave the lock held for a TTL. signal.Ignore would also work,
+	// but the user's command would inherit it.
 	signal.Notify(make(chan os.Signal, 1), syscall.SIGPIPE)
 	ctx, release := a.interruptible(ctx)
 	src, held, err := a.acquire(ctx, f, r)

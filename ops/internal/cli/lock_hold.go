@@ -68,7 +68,8 @@ func (a *app) lockHold(ctx context.Context, f *acquireFlags, r lockRequest) erro
 			_, _ = io.Copy(io.Discard, a.In)
 		}()
 	}
-	// Poll Err as well, because the timer behind Lost can fire late after a process pause.
+	// Poll held.Err as well, because the timer that closes the held.Lost channel can fire late after a
+	// process pause.
 	ticker := time.NewTicker(100 * time.Millisecond)
 	defer ticker.Stop()
 	for {

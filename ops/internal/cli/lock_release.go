@@ -64,14 +64,17 @@ with audit=true.
 		}
 		if len(targets) == 0 {
 			return &Error{
-				Kind: NotFound, Err: fmt.Errorf("no hold of %s has token %d; current tokens: %s",
-					name, token, strings.Join(tokens, ", ")), Next: "mortise lock show " + name,
+				Kind: NotFound,
+				Err: fmt.Errorf("no hold of %s has token %d; current tokens: %s",
+					name, token, strings.Join(tokens, ", ")),
+				Next: "mortise lock show " + name,
 			}
 		}
 		if err := a.confirm(cmd, yes, plan+"; the holder may still be running"); err != nil {
 			return err
 		}
-		// Release by token, so that a retry after a lost response cannot release the next holder's lock.
+		// Release by fencing token, so that a retry after a lost response cannot release the next holder's
+		// lock.
 		ended := 0
 		for _, t := range targets {
 			req := &lockv1.ForceReleaseRequest{Name: name, Token: &t, Reason: withUser(reason)}

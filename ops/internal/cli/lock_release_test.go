@@ -5,7 +5,7 @@ import (
 	"testing"
 )
 
-// A forced release of an unknown token fails before the prompt and lists the current tokens.
+// A forced release of an unknown fencing token fails before the prompt and lists the current tokens.
 func TestReleaseOfAnotherToken(t *testing.T) {
 	s := run(t, serveFake(t, &fakeCluster{}),
 		strings.Fields("lock release --force --reason x --token 5 --yes job/1")...)
@@ -18,8 +18,8 @@ func TestReleaseOfAnotherToken(t *testing.T) {
 	}
 }
 
-// A forced release names each hold by token, so that a retry cannot release the next holder. A hold that has
-// already ended is an error only if --token selected it.
+// A forced release names each hold by fencing token, so that a retry cannot release the next holder. A hold
+// that has already ended is an error only if --token selected it.
 func TestReleaseNamesTokens(t *testing.T) {
 	f := &fakeCluster{}
 	endpoint := serveFake(t, f)

@@ -117,7 +117,7 @@ func (a *app) lockRun(ctx context.Context, f *acquireFlags, r lockRequest, argv 
 	// A full pipe or a paused terminal must delay neither stopping the command nor releasing the lock.
 	stderr, messages := asFile(a.Err), server.NewLogSink(config.Log{}, a.Err)
 	defer messages.Close()
-	env := *a.Env // the original belongs to the caller of Run
+	env := *a.Env // copy, because the original belongs to the caller of Run
 	env.Err, a.Env = messages, &env
 	src, held, err := a.acquireUntilSignal(ctx, f, r)
 	if err != nil {

@@ -149,8 +149,8 @@ PREFIX, lists only names that start with it.
 		var unreachable []uint32
 		page, more := "", true
 		for more && len(rows) < limit {
-			r, err := call(cmd.Context(), a,
-				"lock ls", func(ctx context.Context, cc *grpc.ClientConn) (*lockv1.ListResponse, error) {
+			r, err := call(cmd.Context(), a, "lock ls",
+				func(ctx context.Context, cc *grpc.ClientConn) (*lockv1.ListResponse, error) {
 					return lockClient(cc).List(ctx, &lockv1.ListRequest{
 						Prefix: prefix, PageToken: page, PageSize: new(uint32(min(limit-len(rows), 1000))),
 					})

@@ -25,9 +25,10 @@ type migrationRow struct {
 	Reason    string `json:"reason"`
 	StartedAt string `json:"started_at"`
 	Step      string `json:"step"`
-	// NamesMoved counts the migrated locks, out of NamesFound in use at the start.
+	// NamesMoved counts the locks that the source's current leader has migrated, out of an estimated
+	// NamesTotal.
 	NamesMoved uint64 `json:"names_moved"`
-	NamesFound uint64 `json:"names_found"`
+	NamesTotal uint64 `json:"names_found"`
 	// CancelReason is empty unless the migration is being cancelled.
 	CancelReason string `json:"cancel_reason"`
 }
@@ -36,10 +37,12 @@ func (p placementState) migrations() []migrationRow {
 	rows := []migrationRow{}
 	for _, s := range p.PlacementStatusResponse.Migrations {
 		h := s.Migration
-		rows = append(rows, migrationRow{ID: h.Id, Kind: strings.ToLower(strings.TrimPrefix(h.Kind.String(),
-			"MIGRATION_KIND_")), FromShard: h.FromShard, ToShard: h.ToShard,
-			Names: selectorRows(h.Names), Actor: h.Actor, Reason: h.Reason, StartedAt: formatTime(h.StartedUnixMs),
-			Step: s.Step, NamesMoved: s.NamesMoved, NamesFound: s.Names, CancelReason: h.CancelReason})
+		rows = append(rows, migrationRow{
+			ID: h.Id, Kind: strings.ToLower(strings.TrimPrefix(h.Kind.String(), "MIGRATION_KIND_")),
+			FromShard: h.FromShard, ToShard: h.ToShard, Names: selectorRows(h.Names), Actor: h.Actor,
+			Reason: h.Reason, StartedAt: formatTime(h.StartedUnixMs), Step: s.Step, NamesMoved: s.NamesMoved,
+			NamesTotal: s.Names, CancelReason: h.CancelReason,
+		})
 	}
 	return rows
 }
@@ -47,8 +50,8 @@ func (p placementState) migrations() []migrationRow {
 // cells returns a table row for operatorHeader.
 func (h migrationRow) cells() []string {
 	done := "-"
-	if h.NamesFound > 0 {
-		done = fmt.Sprintf("%d%%", 100*min(h.NamesMoved, h.NamesFound)/h.NamesFound)
+	if h.NamesTotal > 0 {
+		done = fmt.Sprintf("%d%%", 100*min(h.NamesMoved, h.NamesTotal)/h.NamesTotal)
 	}
 	return changeCells(h.ID, h.FromShard, fmt.Sprintf("shard %d", h.FromShard), fmt.Sprintf("shard %d", h.ToShard),
 		h.Actor, done, h.Step, h.Reason, h.CancelReason)
@@ -104,10 +107,12 @@ type migrationResult struct {
 	Moved     bool   `json:"moved"`
 }
 
-// run confirms plan, starts the migration and, with --wait, waits for it to finish. next is the command to
-// suggest if the request is rejected.
-func (n *migrationCommand) run(cmd *cobra.Command, op, plan, next string, q *placementv1.StartMigrationRequest) error {
-	if err := n.confirm(cmd, n.yes, plan); err != nil {
+// run has the user confirm the described change, starts the migration and, with --wait, waits for it to
+// finish. next is the command to suggest if the request is rejected.
+func (n *migrationCommand) run(
+	cmd *cobra.Command, op, description, next string, q *placementv1.StartMigrationRequest,
+) error {
+	if err := n.confirm(cmd, n.yes, description); err != nil {
 		return err
 	}
 	q.Actor, q.Reason = currentUser(), n.reason

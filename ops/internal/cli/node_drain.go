@@ -88,8 +88,8 @@ replicas again, and the balancer moves load back to it within a few minutes.
 			return err
 		}
 		if stateName(node.State) != "active" {
-			if err := a.confirm(cmd, n.yes, "this will return "+node.Name+" to service; it is currently "+
-				stateName(node.State)); err != nil {
+			description := "this will return " + node.Name + " to service; it is currently " + stateName(node.State)
+			if err := a.confirm(cmd, n.yes, description); err != nil {
 				return err
 			}
 			if err := n.set(cmd.Context(), op, node, placementv1.NodeState_NODE_STATE_ACTIVE); err != nil {

@@ -14,13 +14,14 @@ type nodePlacementRow struct {
 	Name string `json:"name"`
 	// State is active, draining, decommissioning or removed.
 	State string `json:"state"`
-	// HeartbeatAgeMS is the time since the last report or, if Reported is false, since the driver began to
+	// HeartbeatAgeMS is the time since the last report or, if Reported is false, since the placement driver began to
 	// expect one.
 	HeartbeatAgeMS uint64 `json:"heartbeat_age_ms"`
 	Reported       bool   `json:"reported"`
 	// Down is true after 5 s without a report.
 	Down bool `json:"down"`
-	// Leaders and Replicas come from the node's last report, and Listed from the placement map.
+	// Leaders and Replicas are the counts that the node last reported. Listed is the number of its replicas
+	// in the placement map.
 	Leaders  uint32 `json:"leaders"`
 	Replicas uint32 `json:"replicas"`
 	Listed   uint32 `json:"replicas_listed"`
@@ -86,8 +87,7 @@ func (n *nodeStateCommand) find(ctx context.Context, op, name string) (*placemen
 func (n *nodeStateCommand) set(ctx context.Context, op string, node *placementv1.Node, s placementv1.NodeState) error {
 	_, err := callPlacement(ctx, n.app, op, &placementv1.SetNodeStateRequest{
 		Node: node.Id, State: s, Actor: currentUser(), Reason: n.reason,
-	},
-		placementv1.PlacementServiceClient.SetNodeState)
+	}, placementv1.PlacementServiceClient.SetNodeState)
 	return err
 }
 

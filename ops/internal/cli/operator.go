@@ -40,11 +40,12 @@ type operatorRow struct {
 func (p placementState) operators() []operatorRow {
 	rows := []operatorRow{}
 	for _, o := range p.PlacementStatusResponse.Operators {
-		rows = append(rows, operatorRow{ID: o.Operator.Id, Shard: o.Operator.Shard,
-			From: nodeNamesOf(p.Map, o.FromNodes), To: nodeNamesOf(p.Map, o.ToNodes),
-			Actor: o.Operator.Actor, Reason: o.Operator.Reason, StartedAt: formatTime(o.Operator.StartedUnixMs),
-			Step:            o.Step,
-			CaughtUpPercent: o.CaughtUpPercent, LagEntries: o.LagEntries, CancelReason: o.Operator.CancelReason})
+		rows = append(rows, operatorRow{
+			ID: o.Operator.Id, Shard: o.Operator.Shard, From: nodeNamesOf(p.Map, o.FromNodes),
+			To: nodeNamesOf(p.Map, o.ToNodes), Actor: o.Operator.Actor, Reason: o.Operator.Reason,
+			StartedAt: formatTime(o.Operator.StartedUnixMs), Step: o.Step, CaughtUpPercent: o.CaughtUpPercent,
+			LagEntries: o.LagEntries, CancelReason: o.Operator.CancelReason,
+		})
 	}
 	return rows
 }

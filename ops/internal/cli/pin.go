@@ -132,27 +132,28 @@ func (p *pinCommand) add(c *cobra.Command) {
 	p.waitOptions.next = "mortise pin ls"
 }
 
-// run previews the change with a dry run, asks for confirmation, and applies it. send issues the RPC,
-// and plan describes the change.
+// run previews the described pin change with a dry run, asks for confirmation, and applies it. send issues
+// the RPC.
 func (p *pinCommand) run(
-	cmd *cobra.Command, op, plan, prefix, region string, send func(dry bool) (*placementv1.Rehoming, error),
+	cmd *cobra.Command, op, description, prefix, region string, send func(dry bool) (*placementv1.Rehoming, error),
 ) error {
 	row := func(dry bool) (rehomingRow, error) {
 		m, err := send(dry)
-		return rehomingRow{Prefix: prefix, Region: region, DryRun: dry, Names: m.GetNames(), Holds: m.GetHolds(),
-			Waits:      m.GetWaits(),
-			FromShards: append([]uint32{}, m.GetFromShards()...), UncountedShards: append([]uint32{},
-				m.GetUncountedShards()...), PauseMS: m.GetPauseMs()}, withHint(err, "mortise pin ls")
+		return rehomingRow{
+			Prefix: prefix, Region: region, DryRun: dry, Names: m.GetNames(), Holds: m.GetHolds(),
+			Waits: m.GetWaits(), FromShards: append([]uint32{}, m.GetFromShards()...),
+			UncountedShards: append([]uint32{}, m.GetUncountedShards()...), PauseMS: m.GetPauseMs(),
+		}, withHint(err, "mortise pin ls")
 	}
 	r, err := row(true)
 	if err != nil {
 		return err
 	}
-	plan += "\n" + r.effect()
+	description += "\n" + r.effect()
 	if p.dryRun {
-		return p.printResult(r, plan+"\ndry run: nothing was changed")
+		return p.printResult(r, description+"\ndry run: nothing was changed")
 	}
-	if err := p.confirm(cmd, p.yes, plan); err != nil {
+	if err := p.confirm(cmd, p.yes, description); err != nil {
 		return err
 	}
 	if r, err = row(false); err != nil {

@@ -17,7 +17,8 @@ type pinRow struct {
 	Region    string   `json:"region"`
 	Fallbacks []string `json:"fallbacks"`
 	Automatic bool     `json:"automatic"`
-	// Actor and Reason describe the last change. They are empty for a pin created at initialisation.
+	// Actor and Reason describe the last change. Actor is empty for the initial pin and after an automatic
+	// change.
 	Actor  string `json:"actor"`
 	Reason string `json:"reason"`
 	// MisplacedShards still own some of the pin's names outside the home region.

@@ -25,7 +25,7 @@ type promotionRow struct {
 	// FromShards lose ownership of the names. FromRegions are their regions.
 	FromShards  []uint32 `json:"from_shards"`
 	FromRegions []string `json:"from_regions"`
-	// UnreachableNodes lists the unreachable nodes in FromRegions, out of Nodes in total.
+	// UnreachableNodes lists the unreachable nodes in FromRegions. Nodes counts all nodes in those regions.
 	UnreachableNodes []string `json:"unreachable_nodes"`
 	Nodes            int      `json:"nodes"`
 }
@@ -59,10 +59,12 @@ func planPromotion(st *placementv1.ClusterStatusResponse, prefix, region string)
 		r.Region = p.Fallbacks[i]
 	}
 	if r.Region == "" && reachable(p.Region) {
-		return r, &Error{Kind: Failed,
+		return r, &Error{
+			Kind: Failed,
 			Err: fmt.Errorf("%s are in region %s, which is reachable; migrate them instead, without data loss",
 				describePrefix(prefix), p.Region),
-			Next: "mortise pin set " + shellQuote(prefix) + " REGION"}
+			Next: "mortise pin set " + shellQuote(prefix) + " REGION",
+		}
 	}
 	if r.Region == "" {
 		return r, usagef("mortise pin promote "+shellQuote(prefix)+" REGION",
@@ -79,10 +81,12 @@ func planPromotion(st *placementv1.ClusterStatusResponse, prefix, region string)
 		}
 	}
 	if all[0].Leader == "" {
-		return r, &Error{Kind: Unreachable,
+		return r, &Error{
+			Kind: Unreachable,
 			Err: errors.New("promotion requires the meta shard, which has no leader; if it has permanently lost " +
 				"quorum, recover it first"),
-			Next: "mortise recover --shard 0"}
+			Next: "mortise recover --shard 0",
+		}
 	}
 	available := map[string]bool{}
 	for _, s := range all[1:] {
@@ -98,10 +102,12 @@ func planPromotion(st *placementv1.ClusterStatusResponse, prefix, region string)
 	}
 	if len(r.FromShards) == 0 {
 		i := slices.IndexFunc(all, func(s shardRow) bool { return slices.Contains(have, s.ID) })
-		return r, &Error{Kind: Failed,
+		return r, &Error{
+			Kind: Failed,
 			Err: fmt.Errorf("%s are in region %s, which is reachable; migrate them instead, without data loss",
 				describePrefix(prefix), all[i].Region),
-			Next: "mortise pin set " + shellQuote(prefix) + " " + shellQuote(r.Region)}
+			Next: "mortise pin set " + shellQuote(prefix) + " " + shellQuote(r.Region),
+		}
 	}
 	for _, n := range nodes {
 		if slices.Contains(r.FromRegions, n.Region) {
@@ -184,8 +190,8 @@ Asks for confirmation and then for the cluster ID. In scripts, pass --yes and
 		if err := a.confirm(cmd, yes, r.String()); err != nil {
 			return err
 		}
-		if err := a.confirmCluster(cmd, st.Map.ClusterId, cluster, "mortise pin promote "+shellQuote(prefix)+
-			" --dry-run"); err != nil {
+		next := "mortise pin promote " + shellQuote(prefix) + " --dry-run"
+		if err := a.confirmCluster(cmd, st.Map.ClusterId, cluster, next); err != nil {
 			return err
 		}
 		done, err := a.promote(cmd.Context(), op, &placementv1.PromotePinRequest{

@@ -13,8 +13,8 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// newFakeRegions returns a two-region cluster. Shard 3 in us owns jobs/, and shards 1 and 2 in eu own all
-// other names. Nodes in the region lost are unreachable.
+// newFakeRegions returns a two-region cluster. Shard 3 in region "us" owns jobs/, and shards 1 and 2 in "eu"
+// own all other names. The nodes of the given region, if any, are unreachable.
 func newFakeRegions(t *testing.T, lost string) *fakePlacement {
 	t.Helper()
 	var nodes []placement.NodeInfo

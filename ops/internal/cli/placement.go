@@ -44,7 +44,7 @@ type placementState struct {
 	*placementv1.Map
 }
 
-// placement fetches the driver's status, then waits up to the request timeout for a map that is at least as
+// placement fetches the placement driver's status, then waits up to the request timeout for a map that is at least as
 // recent.
 func (a *app) placement(ctx context.Context, op string) (placementState, error) {
 	st, err := callPlacement(ctx, a, op, &placementv1.PlacementStatusRequest{},

@@ -87,8 +87,7 @@ rejoins.
 			return a.print(recoveryPreview{
 				ClusterID: st.Map.ClusterId, LostShards: r.lost, WithoutReplica: r.noSurvivor,
 				UnreachableNodes: r.unreachable, Survivors: r.survivors,
-			},
-				"SHARD NODE REPLICA LAST-TERM LAST-INDEX LEADERLESS-FOR SELECTED", r.table())
+			}, "SHARD NODE REPLICA LAST-TERM LAST-INDEX LEADERLESS-FOR SELECTED", r.table())
 		}
 		if err := a.confirmRecovery(cmd, st.Map.ClusterId, r, yes, cluster); err != nil {
 			return err

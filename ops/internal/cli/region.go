@@ -29,8 +29,9 @@ func (a *app) regions(ctx context.Context, _ string) ([]string, error) {
 func checkRegion(m *placementv1.Map, region string) error {
 	if all := regionsOf(m); !slices.Contains(all, region) {
 		return &Error{
-			Kind: NotFound, Err: fmt.Errorf("region %s not found; known regions: %s",
-				shellQuote(region), strings.Join(all, ", ")), Next: "mortise node ls",
+			Kind: NotFound,
+			Err:  fmt.Errorf("region %s not found; known regions: %s", shellQuote(region), strings.Join(all, ", ")),
+			Next: "mortise node ls",
 		}
 	}
 	return nil

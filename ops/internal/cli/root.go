@@ -253,9 +253,10 @@ func groupOnly(cmd *cobra.Command, args []string) error {
 
 // group returns a command that only contains subcommands.
 func group(use, short, id, examples string, children ...*cobra.Command) *cobra.Command {
-	c := &cobra.Command{Use: use, Short: short, Long: example(examples) + short + ".\n", GroupID: id, RunE: groupOnly,
-		Args:                       cobra.ArbitraryArgs,
-		SuggestionsMinimumDistance: maxSuggestionDistance}
+	c := &cobra.Command{
+		Use: use, Short: short, Long: example(examples) + short + ".\n", GroupID: id, RunE: groupOnly,
+		Args: cobra.ArbitraryArgs, SuggestionsMinimumDistance: maxSuggestionDistance,
+	}
 	c.AddCommand(children...)
 	return c
 }

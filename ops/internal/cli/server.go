@@ -168,7 +168,8 @@ flags. Flags override the environment, which overrides the file.
 	return c
 }
 
-// withLogSink runs a server such that no state of stderr can block, suspend or kill it.
+// withLogSink runs a server with its logs queued in memory, so that a blocked or closed stderr cannot stall,
+// suspend or kill it.
 func (a *app) withLogSink(c config.Log, run func() error) error {
 	if a.Err == os.Stderr {
 		// A write raises SIGPIPE once the reader has exited, and SIGTTOU in a background job under `stty tostop`.

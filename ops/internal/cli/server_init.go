@@ -3,7 +3,6 @@ package cli
 import (
 	"context"
 	"fmt"
-	"strings"
 	"time"
 
 	"github.com/mortise-lock/mortise/placement"
@@ -62,9 +61,9 @@ node by name; use 'mortise pin set' to move them.
 		if shards != 0 {
 			req.Shards, layout = &shards, plural(int(shards), "shard")
 		}
-		if err := a.confirm(cmd, yes,
-			fmt.Sprintf("this will initialise a cluster of at least %s with %s per region, through %s",
-				plural(int(nodes), "node"), layout, strings.Join(a.endpoints, ","))); err != nil {
+		description := fmt.Sprintf("this will initialise a cluster of at least %s with %s per region, through %s",
+			plural(int(nodes), "node"), layout, a.endpoints[0])
+		if err := a.confirm(cmd, yes, description); err != nil {
 			return err
 		}
 		if floor != 0 {
@@ -73,8 +72,8 @@ node by name; use 'mortise pin set' to move them.
 		// Never fail over: Init on two different nodes could create two clusters.
 		a.endpoints = a.endpoints[:1]
 		var rpcErr error
-		r, err := call(cmd.Context(), a,
-			"server init", func(ctx context.Context, cc *grpc.ClientConn) (r *placementv1.InitResponse, _ error) {
+		r, err := call(cmd.Context(), a, "server init",
+			func(ctx context.Context, cc *grpc.ClientConn) (r *placementv1.InitResponse, _ error) {
 				r, rpcErr = placementv1.NewPlacementServiceClient(cc).Init(ctx, req)
 				return r, rpcErr
 			})
@@ -94,8 +93,8 @@ node by name; use 'mortise pin set' to move them.
 
 // checkExistingCluster returns the map of an already initialised cluster, or an error if it conflicts with q.
 func (a *app) checkExistingCluster(cmd *cobra.Command, q *placementv1.InitRequest) (*placementv1.Map, error) {
-	r, err := call(cmd.Context(), a,
-		"server init", func(ctx context.Context, cc *grpc.ClientConn) (*placementv1.GetMapResponse, error) {
+	r, err := call(cmd.Context(), a, "server init",
+		func(ctx context.Context, cc *grpc.ClientConn) (*placementv1.GetMapResponse, error) {
 			return placementv1.NewPlacementServiceClient(cc).GetMap(ctx, &placementv1.GetMapRequest{})
 		})
 	if err != nil {
@@ -114,10 +113,12 @@ func (a *app) checkExistingCluster(cmd *cobra.Command, q *placementv1.InitReques
 		cause = "--token-floor can no longer be set"
 	}
 	if cause != "" {
-		return nil, &Error{Kind: Failed,
+		return nil, &Error{
+			Kind: Failed,
 			Err: fmt.Errorf("server init: cluster %s is already initialised and was not changed: %s",
 				m.ClusterId, cause),
-			Next: "mortise cluster status --endpoints " + a.endpoints[0]}
+			Next: "mortise cluster status --endpoints " + a.endpoints[0],
+		}
 	}
 	a.logf("the cluster is already initialised; nothing was changed")
 	return m, nil
@@ -141,10 +142,12 @@ func (a *app) waitServing(ctx context.Context, cluster string) error {
 		}
 		select {
 		case <-ctx.Done():
-			return &Error{Kind: Unreachable,
+			return &Error{
+				Kind: Unreachable,
 				Err: fmt.Errorf("cluster %s is initialised, but some shards have no leader reachable from %s",
 					cluster, a.endpoints[0]),
-				Next: "mortise cluster status --endpoints " + a.endpoints[0]}
+				Next: "mortise cluster status --endpoints " + a.endpoints[0],
+			}
 		case <-notice.C:
 			a.logf("waiting until every shard has a leader")
 		case <-time.After(100 * time.Millisecond):

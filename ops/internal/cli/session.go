@@ -61,8 +61,8 @@ registered.
 		if limit < 1 || limit > maxSessions {
 			return usagef("mortise session ls --limit 1000", "--limit must be 1 to %d, got %d", maxSessions, limit)
 		}
-		r, err := call(cmd.Context(), a,
-			"session ls", func(ctx context.Context, cc *grpc.ClientConn) (*lockv1.ListSessionsResponse, error) {
+		r, err := call(cmd.Context(), a, "session ls",
+			func(ctx context.Context, cc *grpc.ClientConn) (*lockv1.ListSessionsResponse, error) {
 				return lockClient(cc).ListSessions(ctx, &lockv1.ListSessionsRequest{
 					ClientPrefix: client, MaxSessions: &limit,
 				})
@@ -112,22 +112,25 @@ session ls' or 'mortise lock show', or a session token (s_...) from the HTTP API
 		if err != nil {
 			return err
 		}
-		if err := a.confirm(cmd, yes, "this will revoke session "+id+
-			" and release all its locks; the client may still be running"); err != nil {
+		description := "this will revoke session " + id + " and release all its locks; the client may still be running"
+		if err := a.confirm(cmd, yes, description); err != nil {
 			return err
 		}
-		r, err := call(cmd.Context(), a,
-			"session revoke", func(ctx context.Context, cc *grpc.ClientConn) (*lockv1.RevokeSessionResponse, error) {
+		r, err := call(cmd.Context(), a, "session revoke",
+			func(ctx context.Context, cc *grpc.ClientConn) (*lockv1.RevokeSessionResponse, error) {
 				return lockClient(cc).RevokeSession(ctx, &lockv1.RevokeSessionRequest{Id: id, Reason: withUser(reason)})
 			})
 		if err != nil {
 			return err
 		}
 		if len(r.UnreachableShards) > 0 {
-			return &Error{Kind: Unreachable, Next: "retry when those shards are available",
+			return &Error{
+				Kind: Unreachable,
+				Next: "retry when those shards are available",
 				Err: fmt.Errorf("session partially revoked: %s released, but shards %v did not respond and "+
 					"may have more",
-					plural(int(r.HoldsReleased), "hold"), r.UnreachableShards)}
+					plural(int(r.HoldsReleased), "hold"), r.UnreachableShards),
+			}
 		}
 		a.logf("session revoked; %s released", plural(int(r.HoldsReleased), "hold"))
 		return nil

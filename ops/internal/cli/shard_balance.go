@@ -80,8 +80,8 @@ still move off draining nodes.
 		if reason == "" {
 			return usagef("mortise shard balance pause --reason TEXT", "--reason is required")
 		}
-		if err := a.confirm(cmd, yes, "this will pause load balancing and dead node replacement until 'mortise "+
-			"shard balance resume'"); err != nil {
+		description := "this will pause load balancing and dead node replacement until 'mortise shard balance resume'"
+		if err := a.confirm(cmd, yes, description); err != nil {
 			return err
 		}
 		return a.updateBalance(cmd, "shard balance pause", &placementv1.UpdateBalanceRequest{

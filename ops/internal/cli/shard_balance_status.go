@@ -72,10 +72,11 @@ func newBalanceStatus(a *app) *cobra.Command {
 			append([]string{}, p.Notes...)
 		operators, migrations := p.operators(), p.migrations()
 		if a.output == "json" {
-			return a.printJSON(balanceStatusResult{Leader: leader, LeaderUptimeMS: p.LeaderUptimeMs,
-				MapGeneration: p.MapGeneration, Balance: balance,
-				Nodes: nodes, Operators: operators, Migrations: migrations, Transfers: p.changes(p.Transfers),
-				Notes: notes}, "  ")
+			return a.printJSON(balanceStatusResult{
+				Leader: leader, LeaderUptimeMS: p.LeaderUptimeMs, MapGeneration: p.MapGeneration,
+				Balance: balance, Nodes: nodes, Operators: operators, Migrations: migrations,
+				Transfers: p.changes(p.Transfers), Notes: notes,
+			}, "  ")
 		}
 		fmt.Fprintf(a.Out, "%s\nmeta shard leader: %s, map generation %d\n", balance, leader, p.MapGeneration)
 		for _, n := range notes {
@@ -146,8 +147,9 @@ those nodes' logs.
 				time.UnixMilli(int64(e.UnixMs)).Format(time.DateTime), shard, operator, e.Text,
 			})
 		}
-		return a.print(historyResult{Events: rows, Leader: nodeName(p.Map, p.LeaderNode),
-			LeaderUptimeMS: p.LeaderUptimeMs}, "TIME SHARD OPERATOR EVENT", table)
+		return a.print(historyResult{
+			Events: rows, Leader: nodeName(p.Map, p.LeaderNode), LeaderUptimeMS: p.LeaderUptimeMs,
+		}, "TIME SHARD OPERATOR EVENT", table)
 	}
 	return a.watchable(c)
 }

@@ -63,14 +63,13 @@ that.
 		case target == nil:
 			return noNode(to)
 		}
-		if err := a.confirm(cmd, yes, fmt.Sprintf("this will move the replica of shard %d from %s to %s",
-			id, source.Name, target.Name)); err != nil {
+		description := fmt.Sprintf("this will move the replica of shard %d from %s to %s", id, source.Name, target.Name)
+		if err := a.confirm(cmd, yes, description); err != nil {
 			return err
 		}
 		r, err := callPlacement(cmd.Context(), a, op, &placementv1.MoveReplicaRequest{
 			Shard: id, FromNode: source.Id, ToNode: target.Id, Actor: currentUser(), Reason: reason,
-		},
-			placementv1.PlacementServiceClient.MoveReplica)
+		}, placementv1.PlacementServiceClient.MoveReplica)
 		if err != nil {
 			return withHint(err, "mortise shard show "+args[0])
 		}
@@ -88,8 +87,9 @@ that.
 			}
 			if !moved {
 				return &Error{
-					Kind: Failed, Err: fmt.Errorf("%s: the replica was not moved: %s",
-						op, orDash(p.lastEvent(r.Operator))), Next: "mortise shard balance history",
+					Kind: Failed,
+					Err:  fmt.Errorf("%s: the replica was not moved: %s", op, orDash(p.lastEvent(r.Operator))),
+					Next: "mortise shard balance history",
 				}
 			}
 		}
@@ -135,12 +135,12 @@ lagging, the transfer is retried for up to 5s.
 		if node == nil {
 			return noNode(to)
 		}
-		if err := a.confirm(cmd, yes, fmt.Sprintf("this will transfer the leadership of shard %d to %s",
-			id, node.Name)); err != nil {
+		description := fmt.Sprintf("this will transfer the leadership of shard %d to %s", id, node.Name)
+		if err := a.confirm(cmd, yes, description); err != nil {
 			return err
 		}
-		if err := a.transfer(cmd.Context(), &placementv1.TransferLeaderRequest{Shard: id, ToNode: node.Id}); err !=
-			nil {
+		q := &placementv1.TransferLeaderRequest{Shard: id, ToNode: node.Id}
+		if err := a.transfer(cmd.Context(), q); err != nil {
 			return err
 		}
 		a.logf("%s is now the leader of shard %d", node.Name, id)

@@ -8,8 +8,8 @@ import (
 	"syscall"
 )
 
-// ignoredAtStart records the inherited dispositions before main installs its handlers. The Go runtime preserves them
-// only for these two signals.
+// ignoredAtStart records which signals the process inherited as ignored, before main installs its handlers.
+// The Go runtime preserves that state only for these two signals.
 var ignoredAtStart = map[syscall.Signal]bool{
 	syscall.SIGHUP: signal.Ignored(syscall.SIGHUP),
 	syscall.SIGINT: signal.Ignored(syscall.SIGINT),

@@ -104,8 +104,8 @@ func nextPoll(start time.Time, limit time.Duration) time.Duration {
 // stallThreshold is how long --wait may see no progress before it prints the planner's notes on blocked changes.
 const stallThreshold = 15 * time.Second
 
-// waitFor polls the placement state until done returns true, and prints done's progress message whenever it
-// changes. A timeout or signal does not cancel the operation in the cluster.
+// waitFor polls the placement state until the callback returns true, and prints the callback's progress
+// message whenever it changes. A timeout or signal does not cancel the operation in the cluster.
 func (a *app) waitFor(
 	ctx context.Context, w *waitOptions, op string, done func(placementState) (bool, string),
 ) (placementState, error) {
@@ -139,10 +139,12 @@ func (a *app) waitFor(
 		}
 		pause := nextPoll(w.start, w.limit)
 		if pause == 0 {
-			return p, &Error{Kind: Failed,
+			return p, &Error{
+				Kind: Failed,
 				Err: fmt.Errorf("%s: timed out after %v: %s; the operation continues in the background",
 					op, w.limit, left),
-				Next: cmp.Or(w.next, "mortise shard balance status")}
+				Next: cmp.Or(w.next, "mortise shard balance status"),
+			}
 		}
 		if err := a.sleep(ctx, pause); err != nil {
 			return p, err

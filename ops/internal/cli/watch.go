@@ -62,6 +62,6 @@ func (a *app) withTimestamp(shown []byte) string {
 	if a.output != "json" || json.Compact(&line, shown) != nil {
 		return time.Now().Format(time.TimeOnly) + "\n" + string(shown)
 	}
-	return fmt.Sprintf(`{"at":%q,%s`+"\n", time.Now().UTC().Format(time.RFC3339Nano), strings.TrimPrefix(line.String(),
-		"{"))
+	return fmt.Sprintf(`{"at":%q,%s`+"\n", time.Now().UTC().Format(time.RFC3339Nano),
+		strings.TrimPrefix(line.String(), "{"))
 }

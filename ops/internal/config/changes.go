@@ -25,7 +25,7 @@ func (c Change) Apply(to, from *Config) {
 	v.Set(reflect.ValueOf(c.field.get(from)))
 }
 
-// Changes lists the settings that differ, in the order of the reference.
+// Changes lists the settings that differ, in the order of the fields of [Config].
 func Changes(old, updated *Loaded) []Change {
 	var out []Change
 	for _, f := range fields() {

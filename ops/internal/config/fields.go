@@ -121,8 +121,9 @@ func nearest(key string, candidates []string) string {
 	return best
 }
 
-// Misspelt returns the known environment variable within two edits of variable, or "" if there is none or
-// variable is itself known. The known variables are those of all settings, plus also.
+// Misspelt returns the known environment variable within two edits of the given one, or "" if there is none
+// or the given one is itself known. The known variables are those of all settings, plus any further
+// arguments.
 func Misspelt(variable string, also ...string) string {
 	if !strings.HasPrefix(variable, "MORT") {
 		return ""

@@ -27,7 +27,7 @@ type Sources struct {
 	// Env is in the format of os.Environ. Unknown MORTISE_* variables are ignored, because service discovery
 	// and `lock run` set some.
 	Env []string
-	// Set are flags of the form key=value.
+	// Set holds the values of the --set flags, each of the form key=value.
 	Set []string
 }
 

@@ -16,7 +16,8 @@ import (
 // keyBytes is the length of a cluster key.
 const keyBytes = 32
 
-// maxTokenFloor leaves headroom for tokens to grow while staying below 2^53.
+// maxTokenFloor leaves headroom for fencing tokens to grow while staying below 2^53, where a float64 is
+// exact.
 const maxTokenFloor = 1 << 52
 
 func (l *loader) check() {

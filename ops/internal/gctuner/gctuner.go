@@ -58,6 +58,7 @@ func (t *tuner) poll() {
 	}
 }
 
-// headroom returns the bytes that may be allocated between two collections. A collection costs in proportion to the
-// scanned bytes, and lock tables have no pointers, so a heap that consists of them need not double.
+// headroom returns the bytes that may be allocated between two collections. The cost of a collection is
+// proportional to the bytes scanned. Lock tables have no pointers and are not scanned, so a heap that
+// consists mostly of them is cheap to collect and is not allowed to double.
 func headroom(live, scanned uint64) uint64 { return max(minHeadroom, min(2*scanned, live), live/4) }

@@ -5,14 +5,15 @@ import (
 	"syscall"
 )
 
-// connLimits are the connection limits per listener. They are separate so that a full listener cannot block probes at
-// another one.
+// connLimits are the connection limits per listener. They are separate so that a full listener cannot block
+// health checks on another one.
 type connLimits struct {
 	grpc, http int
 	admin      int // each of metrics_listen and pprof_listen
 }
 
-// maxReservedDescriptors covers the log store's files and about a dozen connections to each of 300 peers.
+// maxReservedDescriptors caps the file descriptors withheld from client connections. It is enough for the log
+// store's files and about a dozen connections to each of 300 peers.
 const maxReservedDescriptors = 4096
 
 // readConnLimits divides the process's file descriptors, after a reserve for storage, peers and gossip.

@@ -29,8 +29,8 @@ func RouteGRPCLogs(log *slog.Logger) { grpcLog.log.Store(log.With("from", "grpc"
 // grpcLogger implements grpclog.LoggerV2. gRPC's info level traces connection states, so it maps to debug.
 type grpcLogger struct{ log atomic.Pointer[slog.Logger] }
 
-// routineWarnings are demoted to debug. gRPC repeats them for every failed dial or lookup, whose caller logs the
-// outage once, and for every client that disconnects during a call.
+// routineWarnings are demoted to debug. gRPC repeats them for every failed dial or DNS lookup, although
+// Mortise already logs such an outage once, and for every client that disconnects during a call.
 var routineWarnings = []string{"createTransport failed", "ccResolverWrapper", "failed to write status"}
 
 func (g *grpcLogger) emit(level slog.Level, message string) {

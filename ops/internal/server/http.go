@@ -41,8 +41,8 @@ func (s *Server) serveHTTP(setting, address string, maxConns int, hosts []string
 	return nil
 }
 
-// ignoreBody stops net/http from waiting for a request body. No handler reads one, and the connection cannot be
-// evicted during the wait.
+// ignoreBody stops net/http from waiting for a request body. No handler reads one, and during the wait the
+// connection limiter could not evict the connection to admit a new one.
 func ignoreBody(h http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.ContentLength != 0 {

@@ -143,14 +143,15 @@ func openNode(h host.Config, deadline time.Time) (*host.Node, error) {
 }
 
 func (s *Server) start(c *config.Loaded, version string, reg *prometheus.Registry, deadline time.Time) error {
-	g := gateway.Config{ClusterKey: c.Key, KeyCheck: c.KeyCheck(), Seeds: c.Gateway.Seeds, Region: c.Region,
-		Listen: c.Gateway.GRPC, HTTPListen: c.Gateway.HTTP,
-		Logger: s.log.With("part", "gateway"), Registry: reg,
+	g := gateway.Config{
+		ClusterKey: c.Key, KeyCheck: c.KeyCheck(), Seeds: c.Gateway.Seeds, Region: c.Region,
+		Listen: c.Gateway.GRPC, HTTPListen: c.Gateway.HTTP, Logger: s.log.With("part", "gateway"), Registry: reg,
 		Limits: core.Limits{
 			Streams: c.Limits.Streams, StreamOps: c.Limits.StreamOps, Calls: c.Limits.Calls,
 			UnarySessions: c.Limits.UnarySessions, Ops: c.Limits.Ops,
 		},
-		AddressShare: c.Limits.AddressShare}
+		AddressShare: c.Limits.AddressShare,
+	}
 	conns, err := readConnLimits()
 	if err != nil {
 		return err

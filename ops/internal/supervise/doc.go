@@ -27,7 +27,7 @@
 //
 // # Processes that outlive the command
 //
-// If the command exits undisturbed, remaining processes are assumed to be daemons: Run warns and returns. If it was
+// If the command exits on its own, remaining processes are assumed to be daemons: Run warns and returns. If it was
 // interrupted, they are unfinished work: Run waits for them, and after each grace period sends TERM to those that
 // have not yet received it and have no running ancestor that has. They are killed only when the lease or
 // MaxHold ends.

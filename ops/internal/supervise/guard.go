@@ -13,15 +13,17 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// sendTimeout bounds a write to the guard, which blocks only if the guard has been stopped for many renewals.
+// sendTimeout bounds a write to the guard process. A write blocks only if the guard has been suspended for so
+// many lease renewals that the socket buffer is full.
 const sendTimeout = time.Second
 
 // schedule is the supervisor's message to the guard. The first one starts the command.
 type schedule struct {
 	KillAt time.Duration // on the clock of bootTime
 	Grace  time.Duration
-	// Command is the path followed by argv, in the first message only. In the guard's own arguments it would make
-	// `pkill -f` for the command match the guard. JSON strings would corrupt invalid UTF-8.
+	// Command is the path followed by argv, in the first message only. It is not passed as arguments to the
+	// guard, because `pkill -f` aimed at the command would then match the guard too. It is bytes because JSON
+	// strings would corrupt invalid UTF-8.
 	Command [][]byte
 }
 
@@ -57,7 +59,7 @@ func runGuard(conn *os.File) {
 	signals, childExited := notifyForwarded(), make(chan os.Signal, 1)
 	signal.Notify(childExited, syscall.SIGCHLD)
 	schedules := receive[schedule](conn)
-	report := func(s jobState) { _ = json.NewEncoder(conn).Encode(s) } // a dead supervisor closes schedules
+	report := func(s jobState) { _ = json.NewEncoder(conn).Encode(s) } // a dead supervisor is detected on read
 	current, ok := <-schedules
 	if !ok || bootTime() >= current.KillAt {
 		report(jobState{Expired: true, Done: true, Status: syscall.WaitStatus(syscall.SIGKILL)})
@@ -99,7 +101,9 @@ func runGuard(conn *os.File) {
 		case <-time.After(wait):
 		case <-childExited:
 		case s := <-signals:
-			// A signal sent to every process of this program reaches the witness, so the supervisor drops it.
+			// A signal sent to all of this program's processes also reaches the witness process. The
+			// supervisor then assumes that the command's process group has it too, so the guard must forward
+			// it.
 			j.forward(s.(syscall.Signal), group, false)
 		case next, ok := <-schedules:
 			if ok {
@@ -163,12 +167,13 @@ func startGuard(c *exec.Cmd) (*guard, error) {
 }
 
 func (g *guard) schedule(killAt time.Time, grace time.Duration) {
-	// A long command line can exceed the socket buffer, and the guard cannot start without all of it.
+	// The first message has no write deadline: a long command line can exceed the socket buffer, and the
+	// guard needs all of it to start the command.
 	if g.command == nil {
 		_ = g.conn.SetWriteDeadline(time.Now().Add(sendTimeout))
 	}
 	message := schedule{bootTime() + time.Until(killAt), grace, g.command}
-	_ = json.NewEncoder(g.conn).Encode(message) // a dead guard closes states
+	_ = json.NewEncoder(g.conn).Encode(message) // a dead guard is detected when g.states closes
 	g.command = nil
 }
 
@@ -181,7 +186,7 @@ func (g *guard) stop() {
 	}
 }
 
-// bootTime is a clock that both processes read.
+// bootTime reads a system-wide monotonic clock, so the supervisor and the guard can exchange its values.
 func bootTime() time.Duration {
 	var ts unix.Timespec
 	if err := unix.ClockGettime(bootClock, &ts); err != nil {

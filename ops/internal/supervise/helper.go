@@ -16,8 +16,9 @@ const (
 	witnessName = "lock-run-witness"
 )
 
-// Helpers run during initialization for two reasons: main has not yet changed the inherited signal dispositions,
-// and the goroutine is locked to the main thread, which the witness and the parent-death signal rely on.
+// The helper processes (guard and witness) run inside init for two reasons. First, main has not yet changed
+// the inherited signal dispositions. Second, init is locked to the main thread, which runWitness and the
+// command's parent-death signal rely on.
 func init() {
 	if len(os.Args) < 2 || os.Args[0] != guardName && os.Args[0] != witnessName {
 		return
@@ -42,8 +43,8 @@ func startHelper(cmd *exec.Cmd, name string) (_ *os.File, err error) {
 	if cmd.Path, err = ownProgram(); err != nil {
 		return nil, err
 	}
-	// The helper inherits its end under the same number. ExtraFiles would overwrite descriptor 3, which the caller
-	// may have opened for the command.
+	// The helper inherits its end of the socket under the same descriptor number. ExtraFiles would overwrite
+	// descriptor 3, which the user may have opened for the command.
 	fds, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_STREAM, 0)
 	if err != nil {
 		return nil, err

@@ -5,14 +5,14 @@ import "syscall"
 // processID identifies a process even after its PID has been reused.
 type processID struct {
 	pid   int
-	start int64 // in a unit that depends on the operating system
+	start int64 // start time, in a unit that depends on the operating system
 }
 
 // process is an entry of the process table.
 type process struct {
 	processID
 	parent, group int
-	exited        bool // but not yet reaped
+	exited        bool // a zombie: exited but not yet reaped
 }
 
 // job finds and signals the command and its descendants.
@@ -71,8 +71,9 @@ func (j *job) track() {
 	}
 }
 
-// forward delivers TERM to every member. Other signals have meanings specific to a program, so they skip the process
-// groups that the command created for its children. If sentToGroup is set, members of group already have the signal.
+// forward delivers a signal to the job. TERM goes to every member. Other signals have program-specific
+// meanings, so they skip the process groups that the command created for its children. sentToGroup means that
+// the given process group has already received the signal, so its members are skipped.
 func (j *job) forward(s syscall.Signal, group int, sentToGroup bool) {
 	for _, p := range j.members(processTable()) {
 		if p.group == group && sentToGroup {
@@ -93,8 +94,9 @@ func (j *job) terminate() {
 	j.terminateRemaining()
 }
 
-// terminateRemaining is terminate for the members that have not received TERM, such as one forked during a scan.
-// It spares the descendants of a running member that has, because they may be performing its cleanup.
+// terminateRemaining sends TERM and CONT to the members that have not received TERM, such as one forked
+// during a scan. It spares the descendants of a member that received TERM and is still running, because they
+// may be performing its cleanup.
 func (j *job) terminateRemaining() {
 	terminated, spared := map[processID]bool{}, map[int]bool{}
 	for _, p := range j.members(processTable()) {

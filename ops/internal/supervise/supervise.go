@@ -31,7 +31,7 @@ const (
 	// the process table.
 	scanCost    = 30 * time.Microsecond
 	maxScanCost = 300 * time.Millisecond
-	// guardDelay is how much later than the supervisor the guard sends KILL.
+	// guardDelay postpones the guard process's KILL, which is only a backup, past the supervisor's.
 	guardDelay = killLead / 2
 )
 
@@ -95,8 +95,8 @@ func Find(name string) (string, error) {
 		return path, nil
 	}
 	return "", &StartError{
-		errors.Is(err, exec.ErrNotFound) || errors.Is(err, os.ErrNotExist), fmt.Errorf("command %s: %w", name,
-			errors.Unwrap(err)),
+		errors.Is(err, exec.ErrNotFound) || errors.Is(err, os.ErrNotExist),
+		fmt.Errorf("command %s: %w", name, errors.Unwrap(err)),
 	}
 }
 
@@ -123,12 +123,13 @@ func Run(lease Lease, cmd *exec.Cmd, o Options) (Result, error) {
 	for _, p := range table {
 		r.job.foreign[p.processID] = true
 	}
-	err := setSubreaper(true) // for guardDied
+	err := setSubreaper(true) // so that this process adopts the job if the guard dies
 	if err != nil {
 		return Result{}, fmt.Errorf("cannot track the command: becoming a child subreaper: %w", err)
 	}
 	defer func() { _ = setSubreaper(false) }()
-	// The guard starts first, so it receives every group signal that the witness sees before the command exists.
+	// Start the guard before the witness. The supervisor does not forward signals that the witness saw, so
+	// the guard must be there to catch any that arrive before the command exists.
 	if r.guard, err = startGuard(cmd); err != nil {
 		return Result{}, fmt.Errorf("starting the guard process: %w", err)
 	}
@@ -137,7 +138,7 @@ func Run(lease Lease, cmd *exec.Cmd, o Options) (Result, error) {
 		return Result{}, fmt.Errorf("starting the witness process: %w", err)
 	}
 	defer r.witness.stop()
-	r.witness.take(0) // wait for its signal handlers
+	r.witness.take(0) // returns once the witness has installed its signal handlers
 
 	r.start()
 	if err := r.state.StartError; err != 0 {
@@ -171,7 +172,7 @@ type runner struct {
 	deadline time.Time
 	received signalSet
 	stop     Stop
-	// killAt is set once TERM was sent.
+	// killAt is when KILL is due. It is zero until the supervisor begins to stop the job.
 	killAt time.Time
 	killed bool
 }
@@ -197,7 +198,7 @@ func (r *runner) publishDeadline() {
 	r.guard.schedule(r.deadline.Add(guardDelay-r.lead), r.o.Grace)
 }
 
-// wait returns when the job has exited, or when the command has exited undisturbed.
+// wait returns when all processes of the job have exited, or when the command has exited of its own accord.
 func (r *runner) wait() {
 	var tooLong, lingering, lingeredForGrace, rescan <-chan time.Time
 	if r.o.MaxHold > 0 {
@@ -246,8 +247,8 @@ func (r *runner) wait() {
 	}
 }
 
-// undisturbed reports whether the command exited without being asked or forced to. The witness covers a group signal
-// that has not reached Options.Signals yet.
+// undisturbed reports whether the command exited of its own accord. It also queries the witness process, in
+// case a signal to the process group has not reached Options.Signals yet.
 func (r *runner) undisturbed() bool {
 	return r.stop == NotStopped && !r.state.Expired && !r.state.Status.Signaled() &&
 		r.received&interrupts == 0 && !r.witness.take(interrupts)

@@ -26,7 +26,8 @@ func setSubreaper(on bool) error {
 	return unix.Prctl(unix.PR_SET_CHILD_SUBREAPER, arg, 0, 0, 0)
 }
 
-// commandAttributes kills at least the command if the guard and the supervisor are killed together.
+// commandAttributes makes the kernel kill the command, though not its descendants, when the guard dies. This
+// matters if the supervisor is killed at the same time.
 func commandAttributes() *syscall.SysProcAttr {
 	return &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 }

@@ -77,9 +77,9 @@ func (c *Cluster) driveMigration(q *executor.DriveMigration) executor.Response {
 		gone = shard.Without(gone, s)
 	}
 	return executor.Response{
-		Moved: &executor.MigrationStatus{
-			Leader: g.leader, Names: placement.EncodeSelectors(gone), Completed: h.Id <= g.lastCompleted,
-			Moved: g.moved, Found: g.moved + uint64(len(g.pendingSpans)),
+		Migration: &executor.MigrationStatus{
+			Leader: g.leader, Moved: placement.EncodeSelectors(gone), Completed: h.Id <= g.lastCompleted,
+			NamesMoved: g.moved, NamesTotal: g.moved + uint64(len(g.pendingSpans)),
 		},
 	}
 }

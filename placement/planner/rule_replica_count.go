@@ -33,7 +33,7 @@ func explainResize(s *shard, want int) Explanation {
 	return Explanation{Reason: fmt.Sprintf("the shard has %d replicas and the target is %d", len(s.Replicas), want)}
 }
 
-// shrink plans the removal of up to two replicas towards want.
+// shrink plans the removal of up to two replicas towards the wanted count.
 func (ps *planState) shrink(s *shard, want int) {
 	members := ps.members(s)
 	var leave []uint64

@@ -9,7 +9,8 @@ import (
 	"time"
 )
 
-// witnessTimeout bounds a query, which blocks the supervisor if the witness alone has been stopped.
+// witnessTimeout bounds a query to the witness process, so that a suspended witness cannot block the
+// supervisor indefinitely.
 const witnessTimeout = 2 * time.Second
 
 // signalSet has bit n set for signal n.
@@ -18,9 +19,10 @@ type signalSet uint64
 // interrupts are the signals that ask a job to exit.
 const interrupts signalSet = 1<<syscall.SIGHUP | 1<<syscall.SIGINT | 1<<syscall.SIGQUIT | 1<<syscall.SIGTERM
 
-// witness is an idle process in the supervisor's process group. A signal that it also received, such as Ctrl-C, went
-// to the whole group and must not be forwarded: many programs abandon their cleanup on a second interrupt. The
-// supervisor cannot determine this alone, because kill(2) does not tell the recipient how it was addressed.
+// witness is an idle helper process that detects signals sent to the supervisor's whole process group, such
+// as Ctrl-C. The command has already received such a signal, so it must not be forwarded: many programs
+// abandon their cleanup on a second interrupt. kill(2) does not reveal how a signal was addressed, so the
+// supervisor checks whether the witness, which shares its group, received the signal too.
 //
 // If the witness fails, every signal is forwarded.
 type witness struct {
@@ -35,11 +37,12 @@ func startWitness() (w *witness, err error) {
 	return w, err
 }
 
-// take reports whether the witness received any of the signals since they were last taken.
+// take reports whether the witness has received any of the given signals, and clears the record of those
+// signals.
 func (w *witness) take(signals signalSet) bool {
 	var received signalSet
 	_ = w.conn.SetDeadline(time.Now().Add(witnessTimeout))
-	_, _ = w.conn.Write([]byte{0}) // the read fails too
+	_, _ = w.conn.Write([]byte{0}) // if the write fails, so does the read below
 	if binary.Read(w.conn, binary.NativeEndian, &received) != nil {
 		w.conn.Close() // a late response would be mistaken for the next one
 	}

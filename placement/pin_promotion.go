@@ -16,7 +16,8 @@ import (
 type PromotePin struct {
 	// Prefix identifies an existing pin.
 	Prefix string
-	// Region is the new home. It needs a shard that is not in a migration with a live shard.
+	// Region is the new home region. At least one of its shards must be free to receive the names: in no
+	// migration, or only in one with a lost shard.
 	Region string
 	// From lists the lost shards, which must be outside Region.
 	From []uint32
@@ -24,7 +25,7 @@ type PromotePin struct {
 	Actor, Reason string
 }
 
-// OwnsOrMigrates reports whether s owns any of names or is in a migration that includes any.
+// OwnsOrMigrates reports whether shard s owns, or takes part in a migration of, any of the given names.
 func OwnsOrMigrates(m *placementv1.Map, s *placementv1.Shard, names shard.Selector) bool {
 	mig := MigrationOf(m, s.Id)
 	return slices.ContainsFunc(Selectors(s), names.Overlaps) ||
@@ -56,9 +57,9 @@ func (c PromotePin) apply(m *mutableMap) (bool, error) {
 		m.shard(s).Assignment = &placementv1.Assignment{Id: id, Peer: peer}
 		m.shard(s).Generation++
 	}
-	// A migration with a lost shard cannot finish, so ownership stays as recorded. The exception is a live
-	// destination: it may have imported names that the map has not recorded and still be renewing their
-	// holders, so it receives all names of the migration.
+	// A migration to or from a lost shard cannot finish, so it is dropped and ownership stays as the map
+	// records it. A surviving destination, however, receives all names of the migration: it may have imported
+	// more than the map shows, and still be renewing the leases of their holders.
 	var reassignErr error
 	m.Migrations = slices.DeleteFunc(m.Migrations, func(mig *placementv1.Migration) bool {
 		lost := slices.Contains(c.From, mig.FromShard) || slices.Contains(c.From, mig.ToShard)
@@ -96,7 +97,8 @@ func (c PromotePin) apply(m *mutableMap) (bool, error) {
 	return true, nil
 }
 
-// reassign reassigns the subset of names that shard from owns to shard to, and reports whether it was non-empty.
+// reassign gives the destination shard those of the names that the source shard owns, and reports whether
+// there were any.
 func (m *mutableMap) reassign(from, to uint32, names []shard.Selector) (bool, error) {
 	left, owns := Selectors(m.shard(from)), Selectors(m.shard(to))
 	var gone []shard.Selector

@@ -15,8 +15,8 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// regionLostTimeout is how long no shard leader of a region must have reported before its pins can be
-// promoted.
+// A region counts as lost, and its pins can be promoted, once none of its shard leaders has reported for
+// regionLostTimeout.
 const regionLostTimeout = 10 * time.Second
 
 // PromotePin gives a pin a new home region after the old one is permanently lost. Holds and waits in the lost
