@@ -22,7 +22,7 @@ const (
 // WorkerOf returns the index of the worker that runs a shard.
 func WorkerOf(id shard.ID, workers int) int { return int(id) % workers }
 
-// NewWorkers distributes cfg.Replicas over count new workers. It sets cfg.Tick.
+// NewWorkers distributes cfg.Replicas over the given number of new workers. It sets cfg.Tick.
 func NewWorkers(cfg worker.Config, count int) (workers []*worker.Worker, err error) {
 	byWorker := make([][]worker.Replica, count)
 	for _, r := range cfg.Replicas {
@@ -39,7 +39,7 @@ func NewWorkers(cfg worker.Config, count int) (workers []*worker.Worker, err err
 	return workers, nil
 }
 
-// ResetInput empties in for reuse. It keeps the capacity of the frequently used slices.
+// ResetInput empties a worker's input for reuse. It keeps the capacity of the frequently used slices.
 func ResetInput(in *worker.Input) {
 	clear(in.Messages)
 	clear(in.Requests)
@@ -50,7 +50,7 @@ func ResetInput(in *worker.Input) {
 		StreamsClosed: in.StreamsClosed[:0], Synced: in.Synced[:0]}
 }
 
-// Ticker converts clock readings to Raft ticks, so that late timers lose none.
+// Ticker converts clock readings to Raft ticks, so that no tick is lost when a timer fires late.
 type Ticker struct {
 	// Last is the time of the last tick. Initialize it to the current time.
 	Last worker.Time

@@ -44,21 +44,21 @@ func (l Leaders) Hints() (hints []*nodev1.LeaderHint) {
 	return hints
 }
 
-// Counts returns the number of lock shards, the number of those that have a leader, and the number of shards (the meta
-// shard included) whose leader is on this node and ready.
-func (l Leaders) Counts() (known, led, ready int) {
+// Counts returns the number of lock shards on this node (hosted) and how many of those have a known leader
+// (withLeader). readyLeaders counts the shards, including the meta shard, whose leader is on this node and ready.
+func (l Leaders) Counts() (hosted, withLeader, readyLeaders int) {
 	for id, c := range l {
 		if id != 0 {
-			known++
+			hosted++
 			if c.Leader != 0 {
-				led++
+				withLeader++
 			}
 		}
 		if c.Ready {
-			ready++
+			readyLeaders++
 		}
 	}
-	return known, led, ready
+	return hosted, withLeader, readyLeaders
 }
 
 func hintOf(c worker.LeaderChange) *nodev1.LeaderHint {

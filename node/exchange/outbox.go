@@ -87,7 +87,7 @@ func (o *Outbox) PutLeaders(hints []*nodev1.LeaderHint) {
 // PutPong queues the response to a ping, replacing any unsent one.
 func (o *Outbox) PutPong(ping uint64) { o.queued.pong = ping }
 
-// Take empties the outbox. With heartbeat, the batch yields a frame even if nothing was queued.
+// Take empties the outbox. If heartbeat is set, the batch yields a frame even if nothing was queued.
 func (o *Outbox) Take(heartbeat bool) Batch {
 	b := o.queued
 	b.heartbeat, o.queued, o.bytes = heartbeat, Batch{}, 0
@@ -149,8 +149,9 @@ type Batch struct {
 	heartbeat bool
 }
 
-// NextFrame removes and returns the next frame, or nil if none is left. The caller sets NodeTimeMs. A pong is sent
-// first and without replies, so that they do not inflate the measured RTT.
+// NextFrame removes and returns the next frame, or nil if none is left. The caller sets NodeTimeMs. A pong goes in the
+// first frame, which then carries no replies, because their transmission would inflate the RTT that the gateway
+// measures.
 func (b *Batch) NextFrame() *nodev1.ExchangeResponse {
 	if len(b.replies) == 0 && len(b.leaders) == 0 && b.pong == 0 && !b.heartbeat {
 		return nil

@@ -17,12 +17,13 @@ import (
 const (
 	// HeartbeatInterval is how often a node sends a frame even if it has nothing queued.
 	HeartbeatInterval = 2 * time.Second
-	// maxFrameAge is the age above which a request frame is rejected without effect.
+	// maxFrameAge is the age above which a request frame is rejected before any of its requests is processed.
 	maxFrameAge = 30 * time.Second
 )
 
-// CheckAge returns DEADLINE_EXCEEDED if the node time that f echoes is too old; the caller must then close the stream.
-// Both arguments are node uptimes. openedMS, the start of the stream, applies until the gateway has a time to echo.
+// CheckAge returns DEADLINE_EXCEEDED if frame f is older than maxFrameAge; the caller must then close the stream. A
+// gateway echoes the latest node uptime that it has received, which bounds the age of its frames. Until it has received
+// one, the age counts from openedMS, the node's uptime when the stream opened. nowMS is the current uptime.
 func CheckAge(f *nodev1.ExchangeRequest, openedMS, nowMS uint64) error {
 	if age := int64(nowMS) - int64(max(f.EchoMs, openedMS)); age > maxFrameAge.Milliseconds() {
 		return status.Errorf(codes.DeadlineExceeded, "stale frame rejected: it is %d ms old, and the limit is %d ms",
@@ -42,7 +43,8 @@ type Routed struct {
 	Rejected []worker.Reply
 }
 
-// Route assigns a frame's requests to workers. With lowOnSpace, it rejects those that would grow the state.
+// Route assigns a frame's requests to workers. If the disk is nearly full (lowOnSpace), it rejects acquires and new
+// sessions.
 func Route(stream worker.StreamID, requests []*nodev1.Request, workers int, lowOnSpace bool) Routed {
 	out := Routed{ByWorker: make([][]worker.Request, workers)}
 	for _, q := range requests {

@@ -27,17 +27,19 @@ type bootstrapper struct {
 }
 
 // bootstrap creates this node's replicas of a new cluster and starts them. It is idempotent. The identity is written
-// last: after an earlier crash the node is still empty, no replica has voted, and a retry overwrites the partial state.
+// last: if the node crashes before that, it still counts as empty, no replica has voted, and a retry overwrites the
+// partial state.
 func (b *bootstrapper) bootstrap(q *nodev1.BootstrapRequest) error {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	m := q.Map
 	if err := placement.Validate(m); err != nil {
-		return status.Errorf(codes.InvalidArgument, "invalid init plan: %v", err)
+		return status.Errorf(codes.InvalidArgument, "the new cluster's placement map is invalid: %v", err)
 	}
 	self := placement.NodeByID(m, q.Node)
 	if self == nil || self.Name != b.proc.cfg.Name {
-		return status.Errorf(codes.InvalidArgument, "node %d of the plan is %s, this one is %s",
+		return status.Errorf(codes.InvalidArgument,
+			"the new cluster's placement map lists node %d as %q, but this node is named %q",
 			q.Node, self.GetName(), b.proc.cfg.Name)
 	}
 	want := disk.Identity{ClusterID: m.ClusterId, NodeID: q.Node}

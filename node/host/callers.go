@@ -21,7 +21,8 @@ const (
 	unknownRegion = "unknown"
 )
 
-// callerCounts aggregates the acquires that gateways report, by prefix and region. It is safe for concurrent use.
+// callerCounts aggregates the acquires that gateways report, by lock name prefix and by the gateway's region. It is
+// safe for concurrent use.
 type callerCounts struct {
 	mu     sync.Mutex
 	window *locality.Window

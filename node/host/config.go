@@ -23,8 +23,8 @@ type Config struct {
 	// peers and gateways dial, by default the listener's.
 	Listen, Advertise string
 	Gossip            GossipConfig
-	// Unready, if set, returns a reason outside the node, such as its gateway, why the process is not ready, or "". It
-	// must be safe for concurrent use.
+	// Unready, if set, reports on other parts of the process, such as the embedded gateway. It returns the reason why
+	// they are not ready, or "" if they are. It must be safe for concurrent use.
 	Unready func() string
 	// KeyCheck is a fingerprint of the cluster key. Gateways and joining nodes must have the same one.
 	KeyCheck string

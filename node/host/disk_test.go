@@ -96,7 +96,7 @@ func metric(t *testing.T, n *Node, name string) float64 {
 	return 0
 }
 
-// A node with a stalled disk becomes unready, gives up its leaderships, and recovers with the disk (T12).
+// A node with a stalled disk becomes unready, gives up its leaderships, and recovers with the disk (trap T12).
 func TestDiskStall(t *testing.T) {
 	t.Parallel()
 	c, m, i, d := withStalledDisk(t, time.Hour)

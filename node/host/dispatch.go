@@ -19,7 +19,7 @@ func (n *Node) dispatch(l *loop, out *worker.Output) {
 		mb.transport.Send(out.Messages)
 	}
 	if len(out.Appends) > 0 {
-		// The store retains the slice, and the worker reuses it.
+		// Clone the slice, because the worker reuses it in its next step.
 		n.storage.log.Submit(slices.Clone(out.Appends))
 	}
 	if len(out.Replies) > 0 {

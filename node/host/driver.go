@@ -34,8 +34,8 @@ func newDriver(n *Node, id disk.Identity) *driver.Driver {
 				_, err := n.member.Load().workers.transferLeader(ctx, q)
 				return err
 			}
-			_, err := placementv1.NewPlacementServiceClient(n.peers.connByID(node)).TransferLeader(markForwarded(ctx),
-				q)
+			client := placementv1.NewPlacementServiceClient(n.peers.connByID(node))
+			_, err := client.TransferLeader(markForwarded(ctx), q)
 			return err
 		},
 		Logger: n.proc.log,
@@ -46,14 +46,15 @@ func newDriver(n *Node, id disk.Identity) *driver.Driver {
 	return driver.New(env)
 }
 
-// peerCall returns a function that calls one PeerService method on any node: local on this one, remote on the others.
-func peerCall[Q, R any](n *Node, local func(peerService, context.Context, Q) (R, error),
-	remote func(nodev1.PeerServiceClient, context.Context, Q, ...grpc.CallOption) (R, error),
+// peerCall returns a function that calls one PeerService method on any node. It uses localCall for this node and
+// remoteCall, over gRPC, for the others.
+func peerCall[Q, R any](n *Node, localCall func(peerService, context.Context, Q) (R, error),
+	remoteCall func(nodev1.PeerServiceClient, context.Context, Q, ...grpc.CallOption) (R, error),
 ) func(context.Context, uint64, Q) (R, error) {
 	return func(ctx context.Context, node uint64, q Q) (R, error) {
 		if worker.NodeID(node) == n.member.Load().node {
-			return local(peerService{n: n}, ctx, q)
+			return localCall(peerService{n: n}, ctx, q)
 		}
-		return remote(nodev1.NewPeerServiceClient(n.peers.connByID(node)), ctx, q)
+		return remoteCall(nodev1.NewPeerServiceClient(n.peers.connByID(node)), ctx, q)
 	}
 }

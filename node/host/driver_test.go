@@ -19,7 +19,8 @@ import (
 )
 
 // driverClock is a virtual clock for the placement driver. It advances by a second whenever all nodes have
-// been polled and no effect is in flight, so tests do not depend on the machine's speed.
+// been polled and no map proposal, conf change or leadership transfer is in flight, so tests do not depend on the
+// machine's speed.
 type driverClock struct {
 	mu     sync.Mutex
 	now    time.Duration
@@ -71,7 +72,7 @@ func (p *driverClock) install(env *driver.Env) {
 	}
 }
 
-// newBalancingCluster starts n nodes whose drivers run on a driverClock.
+// newBalancingCluster starts n nodes whose placement drivers run on a driverClock.
 func newBalancingCluster(t *testing.T, n int) *testCluster {
 	c := newTestClusterOf(t, n, func(_ int, cfg *Config) {
 		cfg.driverHook = (&driverClock{polled: make(map[uint64]bool)}).install
@@ -231,7 +232,7 @@ func TestDeadNodeIsReplaced(t *testing.T) {
 	check()
 }
 
-// Manual replica moves complete while the meta shard's leadership, and with it the driver, changes nodes.
+// Manual replica moves complete while the meta shard's leadership, and with it the placement driver, changes nodes.
 func TestMoveSurvivesDriverFailover(t *testing.T) {
 	t.Parallel()
 	c := newBalancingCluster(t, 4)

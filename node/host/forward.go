@@ -25,18 +25,18 @@ func markForwarded(ctx context.Context) context.Context {
 	return metadata.AppendToOutgoingContext(ctx, forwardedKey, "1")
 }
 
-// callMetaLeader serves a call with local if this node runs the placement driver. Otherwise it forwards the call with
-// remote to all other nodes that host the meta shard, of which only the leader executes it.
+// callMetaLeader runs a request on the meta shard's leader. If that is this node, it uses localCall. Otherwise it
+// forwards the request with remoteCall to all other nodes that host the meta shard; only the leader executes it.
 func callMetaLeader[Q, R, C any](ctx context.Context, n *Node, q Q,
-	local func(*driver.Driver, context.Context, Q) (R, error),
-	client func(grpc.ClientConnInterface) C, remote func(C, context.Context, Q, ...grpc.CallOption) (R, error)) (zero R,
-	_ error) {
+	localCall func(*driver.Driver, context.Context, Q) (R, error),
+	client func(grpc.ClientConnInterface) C, remoteCall func(C, context.Context, Q, ...grpc.CallOption) (R, error),
+) (zero R, _ error) {
 	mb := n.member.Load()
 	if mb == nil {
 		return zero, n.peers.noClusterError()
 	}
 	if mb.driver.Leads() {
-		return local(mb.driver, ctx, q)
+		return localCall(mb.driver, ctx, q)
 	}
 	err := status.Error(codes.Unavailable, "the meta shard has no leader: "+
 		"placement is unavailable; mortise cluster status shows whether lock shards are affected")
@@ -62,7 +62,7 @@ func callMetaLeader[Q, R, C any](ctx context.Context, n *Node, q Q,
 	results := make(chan result, len(nodes))
 	for _, to := range nodes {
 		go func() {
-			v, e := remote(client(n.peers.connByID(to.Node)), ctx, q)
+			v, e := remoteCall(client(n.peers.connByID(to.Node)), ctx, q)
 			results <- result{v, e}
 		}()
 	}
@@ -83,10 +83,11 @@ func callMetaLeader[Q, R, C any](ctx context.Context, n *Node, q Q,
 type placementClient = placementv1.PlacementServiceClient
 
 // callDriver is callMetaLeader for the methods of PlacementService.
-func callDriver[Q, R any](ctx context.Context, n *Node, q Q, local func(*driver.Driver, context.Context, Q) (R, error),
-	remote func(placementClient, context.Context, Q, ...grpc.CallOption) (R, error),
+func callDriver[Q, R any](ctx context.Context, n *Node, q Q,
+	localCall func(*driver.Driver, context.Context, Q) (R, error),
+	remoteCall func(placementClient, context.Context, Q, ...grpc.CallOption) (R, error),
 ) (R, error) {
-	return callMetaLeader(ctx, n, q, local, placementv1.NewPlacementServiceClient, remote)
+	return callMetaLeader(ctx, n, q, localCall, placementv1.NewPlacementServiceClient, remoteCall)
 }
 
 // PlacementStatus implements PlacementService.

@@ -12,9 +12,11 @@ import (
 )
 
 const (
-	// cloneProbeTimeout is short because it delays the start of a node whose previous address drops packets.
+	// cloneProbeTimeout bounds checkClone at startup. It is short because the check delays the start of a node whose
+	// previous address drops packets.
 	cloneProbeTimeout = 500 * time.Millisecond
-	// backgroundCloneProbeTimeout allows for a slow or distant original. It delays only the report of a new address.
+	// backgroundCloneProbeTimeout bounds checkClone on a running node. It is long enough to reach a slow or distant
+	// process, since the check then delays only the report of a new address.
 	backgroundCloneProbeTimeout = 10 * time.Second
 	// checkSeeds runs every seedCheckInterval during the first seedCheckPeriod of uptime.
 	seedCheckInterval = 100 * time.Millisecond
@@ -30,7 +32,8 @@ type identityChecker struct {
 }
 
 // checkClone returns an error if an earlier process with this node's identity responds at address. Uptimes decide
-// which one is earlier, so clock offsets do not matter; within one RTT the caller yields.
+// which one is earlier, so clock offsets do not matter. If the two started within one RTT of each other, this process
+// may count as the clone.
 func (c *identityChecker) checkClone(address string, timeout time.Duration) error {
 	// A failed probe must not leave a shared connection to this node's own address in backoff.
 	conns := connPool{tls: c.proc.cfg.ClientTLS}
@@ -77,8 +80,8 @@ func (c *identityChecker) checkName() error {
 	return nil
 }
 
-// checkSeeds stops a newly started node whose configured gossip seeds belong to another cluster. Other foreign members
-// are ignored, so that only the misconfigured node exits.
+// checkSeeds stops a newly started node whose configured gossip seeds belong to another cluster. Nodes of another
+// cluster that are not seeds are ignored, so that only the misconfigured node exits.
 func (c *identityChecker) checkSeeds() {
 	for c.proc.uptime() < seedCheckPeriod && receive(c.proc.ctx, time.After(seedCheckInterval)) {
 		for _, g := range c.peers.gossip.Members() {
@@ -87,9 +90,8 @@ func (c *identityChecker) checkSeeds() {
 				continue
 			}
 			c.proc.fatal(fmt.Errorf("data directory %s belongs to cluster %s, but gossip.join names %s (node %s) of "+
-				"another cluster, %s: "+
-				"correct gossip.join, or use an empty data directory", c.proc.cfg.DataDir, c.maps.get().ClusterId,
-				g.Gossip, g.Name, g.ClusterID))
+				"another cluster, %s: correct gossip.join, or use an empty data directory",
+				c.proc.cfg.DataDir, c.maps.get().ClusterId, g.Gossip, g.Name, g.ClusterID))
 			return
 		}
 	}

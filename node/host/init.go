@@ -19,7 +19,8 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// initializer coordinates `mortise server init`: it plans a new cluster and bootstraps its nodes.
+// initializer coordinates `mortise server init`: it plans a new cluster and bootstraps its nodes. The init plan holds
+// the cluster's first placement map, the lower bound for its fencing tokens, and the nodes bootstrapped so far.
 type initializer struct {
 	proc    *process
 	storage *storage
@@ -32,9 +33,10 @@ type initializer struct {
 
 // run creates a cluster, or resumes an unfinished init.
 //
-// The plan is persisted before any node is contacted, and again after each bootstrap. So a retry uses the same plan and
-// never bootstraps a node twice, which would be unsafe if it has lost its disk since. The node with the lowest ID must
-// succeed before any other is contacted: it arbitrates between concurrent inits, and the loser changes nothing.
+// The init plan is persisted before any node is contacted, and again after each bootstrap. So a retry uses the same
+// plan and never bootstraps a node twice, which would be unsafe if that node has lost its disk since. The node with the
+// lowest ID must succeed before any other is contacted: it arbitrates between concurrent inits, and the loser changes
+// nothing.
 func (in *initializer) run(ctx context.Context, q *placementv1.InitRequest) (*placementv1.InitResponse, error) {
 	in.mu.Lock()
 	defer in.mu.Unlock()
@@ -81,7 +83,7 @@ func (in *initializer) run(ctx context.Context, q *placementv1.InitRequest) (*pl
 			failures = append(failures, fmt.Sprintf("node %s (%s): %s", p.Name, p.Address,
 				status.Convert(err).Message()))
 			if len(plan.BootstrappedNodes) == 0 {
-				break // the first node has not accepted this plan
+				break // the first node has not accepted this init, so no other may be contacted
 			}
 		}
 	}
@@ -94,7 +96,7 @@ func (in *initializer) run(ctx context.Context, q *placementv1.InitRequest) (*pl
 	return &placementv1.InitResponse{Map: plan.Map}, nil
 }
 
-// abort ends an init after finding that node p belongs to another cluster. It discards the plan unless a node has
+// abort ends an init after finding that node p belongs to another cluster. It discards the init plan unless a node has
 // already been bootstrapped from it.
 func (in *initializer) abort(plan *nodev1.InitPlan, p *placementv1.Node, err error) error {
 	if len(plan.BootstrappedNodes) > 0 {
@@ -114,7 +116,7 @@ func (in *initializer) abort(plan *nodev1.InitPlan, p *placementv1.Node, err err
 		status.Convert(err).Message())
 }
 
-// checkRetry returns ABORTED if the parameters of a retried init contradict the stored plan.
+// checkRetry returns ABORTED if the parameters of a retried init contradict the stored init plan.
 func checkRetry(p *nodev1.InitPlan, q *placementv1.InitRequest) error {
 	regions := map[string]bool{}
 	for _, n := range p.Map.Nodes {
@@ -154,7 +156,7 @@ func (in *initializer) savePlan(p *nodev1.InitPlan) error {
 	return in.storage.log.PutMeta(metaInit, b)
 }
 
-// loadPlan returns nil if no plan is stored.
+// loadPlan returns nil if no init plan is stored.
 func (in *initializer) loadPlan() (*nodev1.InitPlan, error) {
 	b, err := in.storage.log.Meta(metaInit)
 	if len(b) == 0 || err != nil {
@@ -167,7 +169,7 @@ func (in *initializer) loadPlan() (*nodev1.InitPlan, error) {
 	return p, nil
 }
 
-// newPlan plans a cluster of the current gossip members.
+// newPlan returns the init plan for a cluster of the current gossip members.
 func (in *initializer) newPlan(q *placementv1.InitRequest) (*nodev1.InitPlan, error) {
 	want, shards := uint32(3), int(q.GetShards())
 	if q.Nodes != nil {
@@ -201,8 +203,7 @@ func (in *initializer) newPlan(q *placementv1.InitRequest) (*nodev1.InitPlan, er
 		if g.ClusterID != "" {
 			return nil, status.Errorf(codes.FailedPrecondition,
 				"node %s (%s) already belongs to cluster %s; rerun an unfinished init against the node where "+
-					"it started, "+
-					"or stop the nodes of the other cluster", g.Name, g.Address, g.ClusterID)
+					"it started, or stop the nodes of the other cluster", g.Name, g.Address, g.ClusterID)
 		}
 		infos = append(infos, placement.NodeInfo{
 			Name: g.Name, Address: g.Address, HTTPAddress: g.HTTPAddress, GatewayAddress: g.GatewayAddress,

@@ -133,7 +133,7 @@ func planAt(t *testing.T, n *Node) *nodev1.InitPlan {
 	return p
 }
 
-// Of two stored plans, only the first to be resumed succeeds, and only with its original parameters.
+// Of two stored init plans, only the first to be resumed succeeds, and only with its original parameters.
 func TestConflictingInitPlans(t *testing.T) {
 	t.Parallel()
 	c := newTestCluster(t, 3)
@@ -166,7 +166,7 @@ func TestConflictingInitPlans(t *testing.T) {
 	c.ready()
 }
 
-// No node is bootstrapped until the first one has accepted the plan.
+// No node is bootstrapped until the first one has accepted the init plan.
 func TestInitStopsAtTheFirstNode(t *testing.T) {
 	c := newTestCluster(t, 3)
 	c.allJoined()
@@ -222,7 +222,7 @@ func mapOf(t *testing.T, cluster string) *placementv1.Map {
 	return m
 }
 
-// Late completions from an attempt that timed out do not complete its retry.
+// Log writes of a bootstrap that timed out may become durable late. They must not count towards its retry.
 func TestSyncCounter(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var f syncCounter

@@ -102,7 +102,8 @@ func TestCloneDoesNotStart(t *testing.T) {
 	mustNotOpen(t, c.copyNode(2), "already running at "+c.nodes[2].proc.address)
 }
 
-// The clone's map is too old to lead it to the original, so both run until it receives a newer one.
+// The copied directory's map has an outdated address for the original node, so both run until the copy receives a newer
+// map.
 func TestLaterCloneExits(t *testing.T) {
 	t.Parallel()
 	c := newTestCluster(t, 1)

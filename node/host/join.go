@@ -25,7 +25,7 @@ const (
 )
 
 // discover joins an empty node to the cluster that it finds through gossip. It stops the node if that cluster already
-// has a node of this name, whose replicas must not return without their votes.
+// has a node of this name: that node's replicas must not run again on an empty disk, having forgotten their votes.
 func (b *bootstrapper) discover() {
 	var conflictSince time.Time
 	lastError := ""
@@ -70,8 +70,8 @@ func (b *bootstrapper) nameConflictError(cluster string) error {
 		}
 	}
 	return fmt.Errorf("data directory %s is empty, but cluster %s has a node named %s: a node that lost its disk "+
-		"has forgotten its votes, "+
-		"so it must not rejoin under its old name or from a backup; if the disk is only unmounted, mount it; "+
+		"has forgotten its votes, so it must not rejoin under its old name or from a backup; "+
+		"if the disk is only unmounted, mount it; "+
 		"otherwise start this node under a new name, then run: mortise node decommission %s "+
 		"(if mortise server init did not finish, rerun it against the same node, then restart this one)",
 		cfg.DataDir, cluster, cfg.Name, cfg.Name)
@@ -113,10 +113,11 @@ func (b *bootstrapper) joinNonce() (uint64, error) {
 
 // join obtains a node ID from the cluster and starts the node.
 func (b *bootstrapper) join(cluster string, nonce uint64) error {
-	q := &nodev1.JoinRequest{ClusterId: cluster, Nonce: nonce, KeyCheck: b.proc.cfg.KeyCheck, Name: b.proc.cfg.Name,
-		Address:        b.proc.address,
-		GatewayAddress: b.proc.cfg.GatewayAddress, HttpAddress: b.proc.cfg.HTTPAddress, Region: b.proc.cfg.Region,
-		Zone: b.proc.cfg.Zone}
+	q := &nodev1.JoinRequest{
+		ClusterId: cluster, Nonce: nonce, KeyCheck: b.proc.cfg.KeyCheck,
+		Name: b.proc.cfg.Name, Region: b.proc.cfg.Region, Zone: b.proc.cfg.Zone,
+		Address: b.proc.address, GatewayAddress: b.proc.cfg.GatewayAddress, HttpAddress: b.proc.cfg.HTTPAddress,
+	}
 	var r *nodev1.JoinResponse
 	err := status.Error(codes.Unavailable, "no node of the cluster is reachable")
 	for _, g := range b.peers.gossip.Members() {

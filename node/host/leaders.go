@@ -45,7 +45,7 @@ func (t *leaderTable) hints() []*nodev1.LeaderHint {
 	return t.known.Hints()
 }
 
-func (t *leaderTable) counts() (known, led, ready int) {
+func (t *leaderTable) counts() (hosted, withLeader, readyLeaders int) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return t.known.Counts()

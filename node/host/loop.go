@@ -45,7 +45,8 @@ func newLoop(w *worker.Worker) *loop {
 	return l
 }
 
-// post lets add modify the input of the next step. It does nothing after the loop has ended.
+// post calls the given function, under the lock, to add events to the input of the next step. It does nothing after the
+// loop has ended.
 func (l *loop) post(add func(*worker.Input)) {
 	l.mu.Lock()
 	if !l.ended {
@@ -68,8 +69,8 @@ func (l *loop) postRequests(rs []worker.Request) {
 	notify(l.wake)
 }
 
-// postRenewals queues renewals, and blocks while the inbox is full. Blocking costs nothing extra, since a worker that
-// far behind acknowledges no renewals.
+// postRenewals queues renewals, and blocks while the inbox is full. Blocking harms no lease, since a worker with such a
+// backlog is not acknowledging renewals anyway.
 func (l *loop) postRenewals(r worker.Renewals) {
 	l.mu.Lock()
 	for len(l.inbox.Renewals) >= maxInboxRenewalBatches && !l.ended {
@@ -151,7 +152,7 @@ func (l *loop) run(proc *process, dispatch func(*loop, *worker.Output), stepSeco
 		eventloop.ResetInput(in)
 		spare = in
 		if out.Next != 0 {
-			// avoids readClock, which is a system call
+			// Measure the step's duration with time.Since, because readClock costs a system call.
 			timer.Reset(max(time.Duration(out.Next-now)-time.Since(wall), 0))
 		}
 	}

@@ -81,8 +81,8 @@ func (f *mapFollower) pull(current *placementv1.Map) {
 func (f *mapFollower) connectPeers(m *placementv1.Map) {
 	f.member.transport.KeepPeers(func(id worker.NodeID) bool { return placement.NodeByID(m, uint64(id)) != nil })
 	for _, p := range m.Nodes {
-		if err := f.member.transport.SetPeer(worker.NodeID(p.Id), f.peers.addressOf(p)); err != nil &&
-			f.proc.ctx.Err() == nil {
+		err := f.member.transport.SetPeer(worker.NodeID(p.Id), f.peers.addressOf(p))
+		if err != nil && f.proc.ctx.Err() == nil {
 			f.proc.log.Warn("failed to connect to peer", "peer", p.Name, "address", p.Address, "error", err)
 		}
 	}

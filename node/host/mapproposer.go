@@ -66,12 +66,14 @@ func (p *mapProposer) updateAddresses(ctx context.Context, q *nodev1.ReportReque
 	return &nodev1.ReportResponse{Generation: m.Generation}, nil
 }
 
-// reclaimAddress frees an address for node (0 for a joining node) if the map lists another node there and a probe
-// confirms that node now has it. This happens when a wiped machine rejoins or container addresses are reused. The
-// previous owner gets a placeholder until it reports its new address.
-func (p *mapProposer) reclaimAddress(ctx context.Context, address string, node uint64) {
+// reclaimAddress removes an address from the node that the map lists there, if a probe confirms that the claimant now
+// listens on it. The claimant is a node ID, or 0 for a joining node. This happens when a wiped machine rejoins or
+// container addresses are reused. The previous owner gets a placeholder until it reports its new address.
+func (p *mapProposer) reclaimAddress(ctx context.Context, address string, claimant uint64) {
 	m := p.maps.get()
-	i := slices.IndexFunc(m.GetNodes(), func(o *placementv1.Node) bool { return o.Address == address && o.Id != node })
+	i := slices.IndexFunc(m.GetNodes(), func(o *placementv1.Node) bool {
+		return o.Address == address && o.Id != claimant
+	})
 	if i < 0 {
 		return
 	}
@@ -79,7 +81,7 @@ func (p *mapProposer) reclaimAddress(ctx context.Context, address string, node u
 	probeCtx, cancel := context.WithTimeout(ctx, time.Second)
 	defer cancel()
 	r, err := nodev1.NewPeerServiceClient(p.peers.conns.get(address)).Status(probeCtx, &nodev1.StatusRequest{})
-	if err != nil || r.Status.GetNode() != node {
+	if err != nil || r.Status.GetNode() != claimant {
 		return // the proposal will be rejected as a duplicate address
 	}
 	_, err = p.propose(ctx, placement.UpdateNode{

@@ -17,7 +17,7 @@ type mapStore struct {
 	current atomic.Pointer[placementv1.Map]
 
 	mu      sync.Mutex    // serializes updates
-	changed chan struct{} // closed and replaced when current changes
+	changed chan struct{} // closed and replaced when the map changes
 }
 
 // get returns the current map, or nil until the node belongs to a cluster.

@@ -117,12 +117,12 @@ func (m *metrics) register() {
 	}
 	m.add("span_freeze_seconds_total", "Total time for which migrated spans were frozen.",
 		func() float64 {
-			return m.sum(func(s *workerSample) uint64 { return s.PauseSum }) / float64(time.Second)
+			return m.sum(func(s *workerSample) uint64 { return s.FreezeTimeSum }) / float64(time.Second)
 		})
 	m.add("span_freeze_max_seconds", "Longest freeze of a migrated span since the process started.",
 		func() (longest float64) {
 			for _, s := range m.latest.Load().workers {
-				longest = max(longest, time.Duration(s.PauseLongest).Seconds())
+				longest = max(longest, time.Duration(s.FreezeTimeMax).Seconds())
 			}
 			return longest
 		})
@@ -168,7 +168,7 @@ func boolValue(b bool) float64 {
 	return 0
 }
 
-// metricDef defines a metric whose value is read from an S.
+// metricDef defines a metric whose value is read from a statistics struct of type S.
 type metricDef[S any] struct {
 	name, help string
 	value      func(*S) uint64

@@ -164,7 +164,7 @@ func fill(t *testing.T, leader *Node, id uint32, names []string, reg uint64) {
 }
 
 // A lagging replica gets its snapshot even if the first transfer is cut or corrupted, or either node restarts
-// during it (T24).
+// during it (trap T24).
 func TestSnapshotInterrupted(t *testing.T) {
 	t.Parallel()
 	const half = 500 << 10 // of a state of more than 1 MB
@@ -254,7 +254,7 @@ func TestSnapshotInterrupted(t *testing.T) {
 	}
 }
 
-// Nodes that consider each other dead in gossip still serve locks and transfer leaderships (T41).
+// Nodes that consider each other dead in gossip still serve locks and transfer leaderships (trap T41).
 func TestGossipPartition(t *testing.T) {
 	t.Parallel()
 	cl, _ := newProxiedCluster(t)

@@ -98,7 +98,8 @@ func (n *Node) open() error {
 	if err != nil {
 		return err
 	}
-	// Before gossip starts: a clone that joins and leaves would announce the original's departure.
+	// Check for a copied data directory before gossip starts. A copy that joined gossip and then exited would announce
+	// the departure of the original node.
 	if err := n.identity.checkStoredAddress(); err != nil {
 		return err
 	}
@@ -113,18 +114,22 @@ func (n *Node) open() error {
 		return fmt.Errorf("listen for nodes and gateways on %s: %w", n.proc.cfg.Listen, err)
 	}
 	n.proc.address = cmp.Or(n.proc.cfg.Advertise, n.lis.Addr().String())
-	// Not earlier: callers retry Open with the same registry while the directory is in use.
+	// Register the metrics only now. While another process has the directory locked, callers retry Open with the same
+	// registry, and a second registration would panic.
 	n.metrics.register()
-	self := gossip.Member{Name: n.proc.cfg.Name, Address: n.proc.address, GatewayAddress: n.proc.cfg.GatewayAddress,
-		HTTPAddress: n.proc.cfg.HTTPAddress,
-		Region:      n.proc.cfg.Region, Zone: n.proc.cfg.Zone}
+	self := gossip.Member{
+		Name: n.proc.cfg.Name, Region: n.proc.cfg.Region, Zone: n.proc.cfg.Zone,
+		Address: n.proc.address, GatewayAddress: n.proc.cfg.GatewayAddress, HTTPAddress: n.proc.cfg.HTTPAddress,
+	}
 	id, known := n.storage.log.Identity()
 	if known {
 		self.ClusterID, self.Node = id.ClusterID, id.NodeID
 	}
-	if n.peers.gossip, err = gossip.Start(gossip.Config{Self: self, Listen: n.proc.cfg.Gossip.Listen,
-		Advertise: n.proc.cfg.Gossip.Advertise,
-		Join:      n.proc.cfg.Gossip.Join, Key: n.proc.cfg.Gossip.Key, Logger: n.proc.log}); err != nil {
+	n.peers.gossip, err = gossip.Start(gossip.Config{
+		Self: self, Listen: n.proc.cfg.Gossip.Listen, Advertise: n.proc.cfg.Gossip.Advertise,
+		Join: n.proc.cfg.Gossip.Join, Key: n.proc.cfg.Gossip.Key, Logger: n.proc.log,
+	})
+	if err != nil {
 		return err
 	}
 	n.serve()

@@ -204,7 +204,7 @@ func (ns *nodeService) route(s *stream, f *nodev1.ExchangeRequest, loops []*loop
 	}
 }
 
-// recordCallers records the region, the RTT and the caller samples that a frame reports.
+// recordCallers records the region, the RTT and the acquire statistics that a gateway reports in a frame.
 func (ns *nodeService) recordCallers(s *stream, f *nodev1.ExchangeRequest) {
 	if f.Region != "" || f.RttUs != 0 {
 		s.mu.Lock()

@@ -22,7 +22,8 @@ import (
 const (
 	// latestMapTimeout bounds the wait for the meta shard's leader before the local map is used.
 	latestMapTimeout = time.Second
-	// statusTimeout bounds the wait for a node's status. It must be below worker.CommitSampleInterval.
+	// statusTimeout bounds the wait for a node's status. It must be below worker.CommitSampleInterval, or a follower
+	// whose status was read long before its leader's could appear to lag.
 	statusTimeout = 2 * time.Second
 	// resampleDelay allows a leader transfer to complete between two samples of the cluster's status.
 	resampleDelay = 200 * time.Millisecond
@@ -52,7 +53,8 @@ func (a placementService) GetMap(
 		ctx, cancel := context.WithTimeout(ctx, latestMapTimeout)
 		defer cancel()
 		r, err := callDriver(ctx, a.n, q, (*driver.Driver).GetMap, placementClient.GetMap)
-		// Only the forwarding node may fall back to its own copy, because it treats any response as the leader's.
+		// A forwarded call must not fall back to this node's copy of the map, because the node that forwarded it treats
+		// any successful response as the leader's.
 		if isForwarded(ctx) {
 			return r, err
 		}
@@ -120,29 +122,29 @@ func confirmOutage(
 	}
 }
 
-// refreshStatus stores the status of m.Nodes[i] in all[i]. It skips nodes that have already failed, so that each
+// refreshStatus stores the status of m.Nodes[i] in statuses[i]. It skips nodes that have already failed, so that each
 // costs at most one timeout.
-func (a placementService) refreshStatus(ctx context.Context, m *placementv1.Map, all []*placementv1.NodeStatus) {
+func (a placementService) refreshStatus(ctx context.Context, m *placementv1.Map, statuses []*placementv1.NodeStatus) {
 	ctx, cancel := context.WithTimeout(ctx, statusTimeout)
 	defer cancel()
 	var wg sync.WaitGroup
 	for i, p := range m.Nodes {
-		if all[i] != nil && !all[i].Reachable {
+		if statuses[i] != nil && !statuses[i].Reachable {
 			continue
 		}
 		wg.Go(func() {
 			if worker.NodeID(p.Id) == a.n.member.Load().node {
-				all[i] = a.n.status(false)
+				statuses[i] = a.n.status(false)
 				return
 			}
 			r, err := nodev1.NewPeerServiceClient(a.n.peers.conn(p)).Status(ctx, &nodev1.StatusRequest{})
 			switch {
 			case err != nil:
-				all[i] = &placementv1.NodeStatus{Node: p.Id, Error: status.Convert(err).Message()}
+				statuses[i] = &placementv1.NodeStatus{Node: p.Id, Error: status.Convert(err).Message()}
 			case r.ClusterId != m.ClusterId || r.Status.GetNode() != p.Id:
-				all[i] = &placementv1.NodeStatus{Node: p.Id, Error: "a different node is running at its address"}
+				statuses[i] = &placementv1.NodeStatus{Node: p.Id, Error: "a different node is running at its address"}
 			default:
-				all[i] = r.Status
+				statuses[i] = r.Status
 			}
 		})
 	}
@@ -165,7 +167,8 @@ func (a placementService) TransferLeader(
 	voter := false
 	var hosts []string
 	for _, r := range s.Replicas {
-		// The map lists an incoming replica as a learner until its operator ends, so the leader has to decide.
+		// The map lists an incoming replica as a learner until the whole replica move (its operator) ends. It may
+		// already be a voter, which only the shard's leader knows.
 		voter = voter || (r.Node == q.ToNode && (!r.Learner || placement.OperatorOf(m, s.Id) != nil))
 		hosts = append(hosts, fmt.Sprint(r.Node))
 	}

@@ -23,7 +23,7 @@ type process struct {
 	address string // advertised
 	started worker.Time
 
-	// ctx is canceled when the node stops. work tracks the goroutines to wait for then.
+	// ctx is canceled when the node stops. The node then waits for the goroutines in the work group.
 	ctx    context.Context
 	cancel context.CancelFunc
 	work   sync.WaitGroup
@@ -66,7 +66,8 @@ func (p *process) readClock() (worker.Time, time.Duration) {
 
 func (p *process) uptime() time.Duration { return time.Duration(p.cfg.now() - p.started) }
 
-// uptimeMS is the node time that gateways echo. It is never 0, which on the wire means "none".
+// uptimeMS returns the uptime that the node sends to gateways, which echo it to date their frames. It is never 0, which
+// on the wire means "none".
 func (p *process) uptimeMS() uint64 { return uint64(p.uptime().Milliseconds()) + 1 }
 
 // every calls f at each interval until the node stops.

@@ -34,7 +34,7 @@ func (q *quarantine) check() error {
 	return errors.Join(q.explain(errors.New(string(reason))), err, f.Close())
 }
 
-// impose marks the directory durably and returns reason with the remedy. It is safe for concurrent use.
+// impose marks the directory durably and returns the given error with the remedy added. It is safe for concurrent use.
 func (q *quarantine) impose(reason error) error {
 	var err error
 	q.once.Do(func() { err = q.write(reason.Error()) })

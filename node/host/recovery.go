@@ -96,7 +96,7 @@ func (a placementService) checkRecoverable(
 	return st.Map, nil
 }
 
-// recoverMeta recovers the meta shard from the local replica and waits until that is the leader.
+// recoverMeta recovers the meta shard from the local replica and waits until the recovered replica is the leader.
 func (a placementService) recoverMeta(
 	ctx context.Context, q *placementv1.RecoverShardsRequest,
 ) (*placementv1.RecoverShardsResponse, error) {
@@ -118,7 +118,7 @@ func (a placementService) recoverMeta(
 	if err != nil {
 		return nil, status.Errorf(codes.Internal, "the state of the meta shard cannot be read: %v", err)
 	}
-	// Any node's map is committed, and may be newer than the survivor's log.
+	// Nodes hold only committed maps, and a peer's map may be newer than the last one in the survivor's log.
 	newest := n.peers.newestMap(m)
 	if meta.Map().Generation > newest.Generation {
 		newest = meta.Map()

@@ -59,7 +59,7 @@ func TestRecoveryFromSingleSurvivor(t *testing.T) {
 		t.Fatalf("unexpected map after the recovery: %v", m)
 	}
 
-	// The driver is disabled. Persist the recovery map directly and crash before it is applied.
+	// The placement driver is disabled. Persist the recovery map directly and crash before it is applied.
 	next := proto.CloneOf(m)
 	next.Generation++
 	next.Shards[1].Replicas = []*placementv1.Replica{{Id: next.NextReplicaId, Node: 1, RecoveredFrom: old(1)}}

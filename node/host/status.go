@@ -27,8 +27,9 @@ func (n *Node) Unready() string {
 	if cause := n.condition().Ineligible(); cause != "" {
 		return cause
 	}
-	if known, led, _ := n.leaders.counts(); led < known {
-		return fmt.Sprintf("%d of the %d lock shards with a replica on this node have no leader", known-led, known)
+	if hosted, withLeader, _ := n.leaders.counts(); withLeader < hosted {
+		return fmt.Sprintf("%d of the %d lock shards with a replica on this node have no leader",
+			hosted-withLeader, hosted)
 	}
 	return ""
 }
@@ -43,7 +44,7 @@ func (n *Node) condition() lifecycle.Condition {
 	return c
 }
 
-// updateHealth publishes Ready through the gRPC health service.
+// updateHealth publishes the node's readiness through the gRPC health service.
 func (n *Node) updateHealth() {
 	s := healthpb.HealthCheckResponse_NOT_SERVING
 	if n.Ready() {
@@ -65,32 +66,33 @@ func (n *Node) onDiskStall(s disk.Stall) {
 // status returns the status of the node and its replicas, with their state hashes if requested.
 func (n *Node) status(hashes bool) *placementv1.NodeStatus {
 	st := n.storage.log.Stats()
-	s := &placementv1.NodeStatus{Reachable: true, Version: n.proc.cfg.Version, UptimeMs: n.proc.uptimeMS(),
-		Pid:       uint64(os.Getpid()),
-		DiskBytes: st.DiskUsage, FsyncP50Us: uint64(st.P50 / time.Microsecond),
-		FsyncP99Us: uint64(st.P99 / time.Microsecond),
-		LowOnSpace: n.storage.log.LowOnSpace(), NotReady: n.Unready()}
+	s := &placementv1.NodeStatus{
+		Reachable: true, Version: n.proc.cfg.Version, UptimeMs: n.proc.uptimeMS(), Pid: uint64(os.Getpid()),
+		FsyncP50Us: uint64(st.P50 / time.Microsecond), FsyncP99Us: uint64(st.P99 / time.Microsecond),
+		DiskBytes: st.DiskUsage, LowOnSpace: n.storage.log.LowOnSpace(), NotReady: n.Unready(),
+	}
 	if s.NotReady == "" && n.proc.cfg.Unready != nil {
 		s.NotReady = n.proc.cfg.Unready()
 	}
-	r := n.member.Load()
-	if r == nil {
+	mb := n.member.Load()
+	if mb == nil {
 		return s
 	}
-	s.Node = uint64(r.node)
-	for _, l := range r.workers.loops {
+	s.Node = uint64(mb.node)
+	for _, l := range mb.workers.loops {
 		l.call(func(w *worker.Worker) {
 			for _, id := range w.Shards() {
 				x, ok := w.Status(id)
 				if !ok {
 					continue
 				}
-				rep := &placementv1.ReplicaStatus{Shard: uint32(id), Replica: x.Replica, Role: x.Role, Term: x.Term,
-					LeaderNode:  uint64(x.Leader),
-					CommitIndex: x.Commit, AppliedIndex: x.Applied, Holds: uint64(x.Holds), Waits: uint64(x.Waits),
-					Registrations: uint64(x.Sessions),
-					FirstIndex:    x.FirstIndex, LastIndex: x.LastIndex, LastTerm: x.LastTerm,
-					LeaderlessMs: uint64(x.LeaderlessMS)}
+				rep := &placementv1.ReplicaStatus{
+					Shard: uint32(id), Replica: x.Replica, Role: x.Role, Term: x.Term,
+					LeaderNode: uint64(x.Leader), LeaderlessMs: uint64(x.LeaderlessMS),
+					CommitIndex: x.Commit, AppliedIndex: x.Applied,
+					FirstIndex: x.FirstIndex, LastIndex: x.LastIndex, LastTerm: x.LastTerm,
+					Holds: uint64(x.Holds), Waits: uint64(x.Waits), Registrations: uint64(x.Sessions),
+				}
 				rep.PastCommitIndex, rep.Voters = x.PastCommit, voterProgress(w.Members(id))
 				if hashes {
 					rep.AppliedIndex, rep.StateHash, _ = w.Hash(id)
@@ -116,12 +118,12 @@ func voterProgress(members []worker.Member) (voters []*placementv1.VoterProgress
 
 // loadReport returns the node's report for the placement driver. The node must belong to a cluster.
 func (n *Node) loadReport() *nodev1.LoadResponse {
-	r := n.member.Load()
-	report := load.Report{Node: uint64(r.node), Process: n.proc.id, Clock: n.proc.uptime() + 1,
+	mb := n.member.Load()
+	report := load.Report{Node: uint64(mb.node), Process: n.proc.id, Clock: n.proc.uptime() + 1,
 		MapGeneration: n.maps.get().GetGeneration(), NotReady: n.condition().Ineligible(),
 		Callers: n.gateways.callers.report(n.proc.uptime()), RTTs: n.gateways.regionRTTs()}
 	replicas := 0
-	for _, l := range r.workers.loops {
+	for _, l := range mb.workers.loops {
 		l.call(func(w *worker.Worker) {
 			replicas += len(w.Shards())
 			w.AddLoad(&report)

@@ -23,8 +23,8 @@ const (
 // Keys of the node's metadata in the log store.
 const (
 	metaMap  = "map"       // the newest known placement map
-	metaInit = "init-plan" // the plan of an init started on this node
-	metaJoin = "join"      // the join nonce
+	metaInit = "init-plan" // the progress of a `mortise server init` started on this node
+	metaJoin = "join"      // the idempotency key of this node's join request
 )
 
 // startupSyncTimeout bounds the wait for the writes of a bootstrap or a recovery.
@@ -86,7 +86,7 @@ func (s *storage) Append(writes []logstore.Append, wait bool) error {
 type syncCounter struct {
 	mu                sync.Mutex
 	submitted, synced int
-	changed           chan struct{} // closed when synced rises; nil without a waiter
+	changed           chan struct{} // created by wait; closed and cleared when writes become durable
 }
 
 // submit records k writes and returns the count at which they are all durable.

@@ -17,7 +17,7 @@ import (
 )
 
 // A host suspension advances only the boot clock. It expires no lease, and frames sent before it are rejected
-// (T30).
+// (trap T30).
 func TestSuspendedHost(t *testing.T) {
 	var slept [3]atomic.Int64
 	c := newTestClusterOf(t, 3, func(i int, cfg *Config) {

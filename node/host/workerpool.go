@@ -57,9 +57,9 @@ func (p *workerPool) tick() {
 	})
 }
 
-// deliverTicks passes ticks to the workers. A timer's goroutine runs ahead of the scheduler's queue, in which Raft
-// messages wait behind thousands of client connections. Yielding makes ticks wait there too, so that local
-// scheduling delay is not mistaken for a failed peer.
+// deliverTicks passes ticks to the workers. The Go scheduler runs a goroutine woken by a timer ahead of its run queue,
+// where the readers of Raft messages may wait behind thousands of client connections. Yielding puts the ticks in that
+// queue too, so that local scheduling delay is not mistaken for a failed peer.
 func (p *workerPool) deliverTicks(due <-chan int) {
 	for ticks := range due {
 		runtime.Gosched()
@@ -160,8 +160,9 @@ func (p *workerPool) migrationStep(ctx context.Context, s worker.MigrationStep) 
 	return done
 }
 
-// callWorker lets add queue an input under a new call ID at a shard's worker, and waits for the output with that ID,
-// which must have type R. It fails, with a gRPC status error, only if ctx ends.
+// callWorker makes a request to a shard's worker. The given function adds the request to the worker's input under a new
+// call ID. callWorker waits for the output with that ID, which must have type R. It fails, with a gRPC status error,
+// only if ctx ends.
 func callWorker[R any](
 	ctx context.Context, p *workerPool, s shard.ID, add func(id uint64, in *worker.Input),
 ) (zero R, _ error) {

@@ -1,14 +1,17 @@
 // Package lease tracks the deadlines of one shard's registrations in the memory of the shard's leader. It is
 // pure: the caller supplies the time and proposes the expiries. All durations are in nanoseconds.
 //
+// A registration is in one of three states. It is armed while its deadline is watched, expiring while its expiry is
+// in flight, and idle if its deadline passed while it protected no lock. An idle registration does not expire.
+//
 // # Invariants
 //
 //	L1  Renew, Activate, Extend and Shift only raise deadlines. Grant and Cap may lower
 //	    them, and are used only when a term or a registration starts.
 //	L2  The heap and the map hold the same registrations. A heap key is never later
 //	    than the deadline, unless the registration is expiring or idle.
-//	L3  Expired returns a registration once. It does so again only after CancelExpiry,
-//	    or after Suspend followed by Renew, Activate or Extend.
+//	L3  Table.Expired reports an overdue registration once. It reports it again only after
+//	    CancelExpiry, or after Suspend followed by Renew, Activate or Extend.
 //
 // The heap is updated lazily, when an outdated key reaches the top. A renewal therefore costs one map access,
 // and a registration one heap operation per TTL.
@@ -38,11 +41,11 @@ type entry struct {
 	reg      shard.Registration
 	ttl      int64
 	deadline Time
-	renewed  Time // time of the last Renew, or never
+	renewed  Time // time of the last Renew; the constant never before the first one
 	key      Time // heap key; math.MaxInt64 while expiring or idle
 	pos      int  // index in the heap
 	expiring bool
-	// recorded is set if Checkpoint may have written the deadline to the log since the last Renew.
+	// recorded is set if a lease checkpoint has included this deadline since the last renewal.
 	recorded bool
 }
 
@@ -72,49 +75,50 @@ func (t *Table) Grant(reg shard.Registration, ttl int64, now Time) {
 	heap.Push(&t.heap, e)
 }
 
-// Cap lowers the deadline to at most now+left. A new leader uses it to restore a lease checkpoint.
-func (t *Table) Cap(reg shard.Registration, left int64, now Time) {
+// Cap lowers the deadline to at most now+remaining. A new leader uses it to restore a lease checkpoint.
+func (t *Table) Cap(reg shard.Registration, remaining int64, now Time) {
 	e := t.entries[reg]
 	if e == nil {
 		return
 	}
-	if d := now - t.shift + max(left, 0); d < e.deadline {
+	if d := now - t.shift + max(remaining, 0); d < e.deadline {
 		e.deadline = d
 		t.setKey(e, d)
 	}
 }
 
-// Extend raises the deadline to at least now+min(left, TTL). A migration's destination uses it to honour the
-// lease that remained at the source.
-func (t *Table) Extend(reg shard.Registration, left int64, now Time) {
+// Extend raises the deadline to at least now+min(remaining, TTL). A migration's destination uses it to honour the lease
+// that remained at the source.
+func (t *Table) Extend(reg shard.Registration, remaining int64, now Time) {
 	if e := t.entries[reg]; e != nil {
-		e.deadline = max(e.deadline, now-t.shift+min(left, e.ttl))
+		e.deadline = max(e.deadline, now-t.shift+min(remaining, e.ttl))
 		t.arm(e)
 	}
 }
 
-// Activate raises the deadline of a registration that became non-empty to a full
-// TTL from the time at which the acquire was proposed. While the result of Checkpoint
-// is in flight (recording), a deadline that it contains stays unchanged.
-func (t *Table) Activate(reg shard.Registration, proposed Time, recording bool) {
+// Activate is called when an acquire gives a registration its first hold or wait. It raises the deadline to one TTL
+// after proposedAt, the time at which the acquire was proposed. If checkpointInFlight is set and that checkpoint
+// includes the registration, the deadline stays unchanged, because the next leader may restore the recorded one.
+func (t *Table) Activate(reg shard.Registration, proposedAt Time, checkpointInFlight bool) {
 	e := t.entries[reg]
 	if e == nil {
 		return
 	}
-	if e.recorded = e.recorded && recording; !e.recorded {
-		e.deadline = max(e.deadline, proposed-t.shift+e.ttl)
+	if e.recorded = e.recorded && checkpointInFlight; !e.recorded {
+		e.deadline = max(e.deadline, proposedAt-t.shift+e.ttl)
 	}
 	t.arm(e)
 }
 
-// Suspend makes a registration that Expired returned idle instead of expiring.
+// Suspend changes an expiring registration to idle. The caller uses it when [Table.Expired] reports a registration that
+// protects no lock and therefore need not end. An idle registration stays in the table but cannot expire.
 func (t *Table) Suspend(reg shard.Registration) {
 	if e := t.entries[reg]; e != nil {
 		e.expiring, e.recorded = false, false
 	}
 }
 
-// Idle reports whether the registration is suspended.
+// Idle reports whether the registration is exempt from expiry because of [Table.Suspend].
 func (t *Table) Idle(reg shard.Registration) bool {
 	e := t.entries[reg]
 	return e != nil && e.idle()
@@ -140,8 +144,8 @@ func (t *Table) Renew(reg shard.Registration, now Time) bool {
 	return true
 }
 
-// Expired appends at most limit registrations whose deadline has passed to dst, the
-// longest overdue first, and marks them as expiring.
+// Expired marks overdue registrations as expiring and appends them to dst, the longest overdue first. The limit bounds
+// their number.
 func (t *Table) Expired(now Time, limit int, dst []shard.Registration) []shard.Registration {
 	now -= t.shift
 	for limit > 0 && len(t.heap) > 0 && t.heap[0].key <= now {
@@ -174,7 +178,7 @@ func (t *Table) Expiring(reg shard.Registration) bool {
 
 // Remaining returns the time until the deadline, clamped to [0, TTL]; ok is false if reg is unknown. It is 0
 // for an expiring registration, because a late renewal raises the deadline but cannot stop the expiry.
-func (t *Table) Remaining(reg shard.Registration, now Time) (left int64, ok bool) {
+func (t *Table) Remaining(reg shard.Registration, now Time) (remaining int64, ok bool) {
 	e := t.entries[reg]
 	if e == nil {
 		return 0, false
@@ -208,24 +212,25 @@ func (t *Table) Forget(reg shard.Registration) {
 	}
 }
 
-// Left is the remaining lease time of a registration.
-type Left struct {
+// Remainder is the remaining lease time of a registration.
+type Remainder struct {
 	Registration shard.Registration
-	Left         int64
+	Remaining    int64
 }
 
-// Checkpoint returns the remaining times, ordered by registration, of the registrations that include accepts
-// and that were not renewed within a third of their TTL. It marks them as recorded; see Activate.
-func (t *Table) Checkpoint(now Time, include func(shard.Registration) bool) []Left {
+// Checkpoint returns the remaining lease times for a lease checkpoint, ordered by registration. It omits a registration
+// that was renewed within the last third of its TTL, or for which include(reg) is false. The others are marked as
+// recorded; see [Table.Activate].
+func (t *Table) Checkpoint(now Time, include func(shard.Registration) bool) []Remainder {
 	now -= t.shift
-	var s []Left
+	var s []Remainder
 	for _, e := range t.heap {
 		if (e.renewed == never || now-e.renewed > e.ttl/3) && include(e.reg) {
 			e.recorded = true
-			s = append(s, Left{e.reg, max(e.deadline-now, 0)})
+			s = append(s, Remainder{e.reg, max(e.deadline-now, 0)})
 		}
 	}
-	slices.SortFunc(s, func(a, b Left) int { return cmp.Compare(a.Registration, b.Registration) })
+	slices.SortFunc(s, func(a, b Remainder) int { return cmp.Compare(a.Registration, b.Registration) })
 	return s
 }
 

@@ -55,7 +55,7 @@ func TestCheckpointAndCap(t *testing.T) {
 	tab.Renew(1, 3*sec)
 	tab.Renew(2, 1*sec)
 	got := tab.Checkpoint(5*sec, func(shard.Registration) bool { return true })
-	want := []Left{{2, 5 * sec}, {3, 4 * sec}}
+	want := []Remainder{{2, 5 * sec}, {3, 4 * sec}}
 	if !slices.Equal(got, want) {
 		t.Fatalf("checkpoint = %v, want %v", got, want)
 	}
@@ -64,7 +64,7 @@ func TestCheckpointAndCap(t *testing.T) {
 		next.Grant(reg+1, 9*sec, 100*sec)
 	}
 	for _, l := range got {
-		next.Cap(l.Registration, l.Left, 100*sec)
+		next.Cap(l.Registration, l.Remaining, 100*sec)
 	}
 	if exp := next.Expired(105*sec, 9, nil); !slices.Equal(exp, []shard.Registration{3, 2}) {
 		t.Fatalf("expired %v, want [3 2]", exp)

@@ -19,7 +19,7 @@ const (
 )
 
 // Bootstrap durably creates this node's replicas of a new cluster and returns their states. floor is the lower bound
-// for fencing tokens. It may be repeated as long as no replica has run.
+// for fencing tokens. The call may be repeated as long as no replica has run.
 func (mg *Manager) Bootstrap(m *placementv1.Map, floor uint64) ([]logstore.ReplicaState, error) {
 	var states []logstore.ReplicaState
 	var writes []logstore.Append
@@ -45,7 +45,8 @@ func (mg *Manager) bootstrapShard(
 		return nil, nil
 	}
 	singleVoter := &placementv1.Shard{Id: s.Id, Replicas: []*placementv1.Replica{{Id: r.Id, Node: r.Node}}}
-	replica, err := mg.initialReplica(m, singleVoter, r.Id, 0) // imported spans raise the token floor
+	// The lower bound for fencing tokens starts at 0. Each span that the shard imports raises it.
+	replica, err := mg.initialReplica(m, singleVoter, r.Id, 0)
 	if err != nil {
 		return nil, fmt.Errorf("bootstrap shard %d: %w", s.Id, err)
 	}

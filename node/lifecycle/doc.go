@@ -2,8 +2,8 @@
 // and the contents of the node's disk. Both node/host and the simulator run it: storage, workers and the wall clock
 // are injected, and it starts no goroutines.
 //
-// A node persists a map before it acts on it, so a crash in between is repaired at the next start. By the kind of
-// replica that the map lists on the node:
+// A node persists a map before it acts on it, so a crash in between is repaired at the next start. Each replica that
+// the map lists on the node is handled according to its kind:
 //
 //   - A voter must be on disk. If it is missing, its votes are lost and the node must not start.
 //   - A learner is created empty by its worker and initialized by a snapshot from the leader.

@@ -21,10 +21,10 @@ type Storage interface {
 	OpenSnapshot(name string) (io.ReadCloser, error)
 	// WriteSnapshot durably writes a snapshot file, replacing any file of that name.
 	WriteSnapshot(name string, id shard.ID, index uint64, content io.WriterTo) error
-	// CollectSnapshots removes all snapshot files except those in keep.
+	// CollectSnapshots removes all snapshot files except those in the given set.
 	CollectSnapshots(keep map[string]bool) error
-	// Append submits writes to the log store; with wait, it returns once they are durable. It is called only before
-	// the workers start.
+	// Append submits writes to the log store. If wait is set, it returns once they are durable. It is called only
+	// before the workers start.
 	Append(writes []logstore.Append, wait bool) error
 	// Destroyed reports whether the log store has a tombstone for the replica.
 	Destroyed(id shard.ID, replica uint64) bool
@@ -50,7 +50,7 @@ type Manager struct {
 	Node    uint64
 	Storage Storage
 	Logger  Logger
-	// WallClock is used only for token floors.
+	// WallClock is used only to derive lower bounds for fencing tokens; see [TokenFloor].
 	WallClock func() time.Time
 }
 
@@ -112,7 +112,8 @@ func (mg *Manager) destroyUnlisted(m *placementv1.Map, states []logstore.Replica
 }
 
 // Place returns, for each worker, the input that makes it host the replicas in m. The map must already be durable.
-// After an error the caller must retry, because a survivor may have been disconnected from its peers.
+// After an error the caller must retry, because an unfinished recovery may have left its surviving replica disconnected
+// from its peers.
 func (mg *Manager) Place(m *placementv1.Map, workers Workers) ([]*worker.Placement, error) {
 	byWorker := make([]*worker.Placement, workers.Count())
 	for i := range byWorker {
@@ -152,7 +153,8 @@ func (mg *Manager) Place(m *placementv1.Map, workers Workers) ([]*worker.Placeme
 // as shards have issued fewer than 2^20 tokens per second and the wall clock has not gone back.
 func TokenFloor(now time.Time) uint64 { return uint64(now.Unix()) << 20 }
 
-// Restore reads a snapshot file. It returns meta for shard 0 and lock for any other shard.
+// Restore reads a snapshot file. It returns a placement state machine for the meta shard and a lock state machine for
+// any other shard; the other result is nil.
 func Restore(storage Storage, id shard.ID, file string) (lock *shard.Machine, meta *placement.Machine, err error) {
 	r, err := storage.OpenSnapshot(file)
 	if err != nil {

@@ -20,9 +20,10 @@ func Supersedes(fetched, current *placementv1.Map) bool {
 
 // CatchUpTimeout returns how long a starting node in region waits for its peers' maps.
 //
-// A node must catch up before it runs any replica. Its shards may have been recovered while it was down, and two such
-// nodes with stale maps could form a quorum of a group that no longer exists. Multi-region clusters wait longer: a
-// connection takes three RTTs to set up, and a promotion may be known only in other regions.
+// A node must fetch the newest map before it runs any replica. Its shards may have been recovered while it was down,
+// and two such nodes with stale maps could form a quorum of a group that no longer exists. Multi-region clusters wait
+// longer: a connection takes three RTTs to set up, and the promotion of a new home region for a pin may be known only
+// in other regions.
 func CatchUpTimeout(m *placementv1.Map, region string) time.Duration {
 	if slices.ContainsFunc(m.Nodes, func(n *placementv1.Node) bool { return n.Region != region }) {
 		return 3 * time.Second
@@ -31,7 +32,7 @@ func CatchUpTimeout(m *placementv1.Map, region string) time.Duration {
 }
 
 // StartupMap returns the newer of the persisted map and the map in the meta replica's snapshot. The two are written
-// independently, and the entries that a snapshot covers are not applied again.
+// independently, and the entries that a snapshot includes are not applied again.
 func StartupMap(persisted *placementv1.Map, replicas []worker.Replica) *placementv1.Map {
 	for _, r := range replicas {
 		if r.Meta != nil && r.Meta.Map().Generation > persisted.Generation {

@@ -30,8 +30,8 @@ const (
 	minLeaderless = 5 * time.Second
 )
 
-// recoverRunning builds r from its running survivor, which it disconnects from its peers. It returns nil if the
-// survivor has already been replaced.
+// recoverRunning builds the recovered replica r from the surviving replica, which is still running on this node. It
+// first disconnects the survivor from its peers. It returns nil if the survivor has already been replaced.
 func (mg *Manager) recoverRunning(
 	m *placementv1.Map, s *placementv1.Shard, r *placementv1.Replica, workers Workers,
 ) (*worker.Replica, error) {
@@ -51,7 +51,7 @@ func (mg *Manager) recoverRunning(
 	return mg.recoverReplica(m, s, r, survivor)
 }
 
-// recoverStored replaces survivors with their recovered replicas, in the log store and in states.
+// recoverStored replaces survivors with their recovered replicas, in the log store and in the states slice.
 func (mg *Manager) recoverStored(m *placementv1.Map, states []logstore.ReplicaState) error {
 	var writes []logstore.Append
 	for _, s := range m.Shards {
@@ -99,7 +99,8 @@ func (mg *Manager) recoverReplica(
 	return recovered, nil
 }
 
-// migratingNames returns the names of the shard's migration that the map does not yet assign to the destination.
+// migratingNames returns the lock names in the shard's current migration that the map does not yet assign to the
+// destination.
 func migratingNames(m *placementv1.Map, id uint32) []shard.Selector {
 	h := placement.MigrationOf(m, id)
 	if h == nil {
@@ -112,8 +113,8 @@ func migratingNames(m *placementv1.Map, id uint32) []shard.Selector {
 	return names
 }
 
-// Replay restores a survivor's snapshot and applies its entire log. It returns meta for shard 0 and lock otherwise.
-// Entries beyond the commit index are applied with a later term, which voids expiries proposed by a deposed leader.
+// Replay restores a survivor's snapshot and applies its entire log. Its results are as for [Restore]. Entries beyond
+// the commit index are applied with a later term, which voids expiries proposed by a deposed leader.
 func (mg *Manager) Replay(survivor logstore.ReplicaState) (lock *shard.Machine, meta *placement.Machine, err error) {
 	if survivor.Base.Index == 0 {
 		return nil, nil, errors.New("the replica never received its first snapshot")
@@ -154,8 +155,8 @@ func shardsWithNames(m *placementv1.Map) (ids []shard.ID) {
 	return ids
 }
 
-// CheckRecoverable returns an error unless shard s has lost its quorum and replica chosen has the most up-to-date log
-// among the reachable ones. statuses[i] is the status of s.Replicas[i], or nil if that replica is unreachable.
+// CheckRecoverable returns an error unless shard s has lost its quorum and the chosen replica has the most up-to-date
+// log among the reachable ones. statuses[i] is the status of s.Replicas[i], or nil if that replica is unreachable.
 func CheckRecoverable(
 	m *placementv1.Map, s *placementv1.Shard, chosen uint64, statuses []*placementv1.ReplicaStatus,
 ) error {
@@ -192,8 +193,8 @@ func CheckRecoverable(
 	case leaderless < uint64(minLeaderless.Milliseconds()):
 		return fmt.Errorf("it had a leader less than %v ago; try again shortly", minLeaderless)
 	case candidate.LastTerm != best.LastTerm || candidate.LastIndex != best.LastIndex:
-		return fmt.Errorf("replica %d has a more recent log than replica %d (index %d, term %d against index "+
-			"%d, term %d)",
+		return fmt.Errorf("replica %d has a more recent log than replica %d "+
+			"(index %d, term %d against index %d, term %d)",
 			best.Replica, chosen, best.LastIndex, best.LastTerm, candidate.LastIndex, candidate.LastTerm)
 	}
 	return nil

@@ -17,8 +17,9 @@ type earlyCampaign struct {
 	attempts int // remaining
 }
 
-// ReportDown handles a broken connection to a node. If the leader is there, a follower forgets it. The first
-// live voter in Peers then campaigns immediately, and the others at staggered times. budget is as for Tick.
+// ReportDown handles a broken connection to a node. If the leader is on that node, a follower forgets the leader. The
+// first live voter in Peers then campaigns immediately, and the others at staggered times. A campaign decrements
+// *budget, as in [Group.Tick].
 func (g *Group) ReportDown(n NodeID, budget *int) {
 	if g.leader != nil || g.Lead == raft.None || g.LeaderNode() != n || g.early.active {
 		return

@@ -192,7 +192,7 @@ func (l *Leader) CheckMembers(target []Peer) string {
 			return fmt.Sprintf("members must have different ids and nodes; replica %d on node %d is invalid or "+
 				"a duplicate", p.Replica, p.Node)
 		case l.g.node(p.Replica) == 0 && m.Replica == 0:
-			// Only new members must be listed. A delayed request can re-add a replica that the map has
+			// Only new members must be in the placement map. A delayed request can re-add a replica that the map has
 			// dropped, and that replica must not block later changes.
 			return fmt.Sprintf("the placement map at the leader does not list replica %d (yet)", p.Replica)
 		case l.g.node(p.Replica) != p.Node && l.g.node(p.Replica) != 0:

@@ -2,8 +2,9 @@
 // provides the in-memory log, message validation, early elections, conf changes and ReadIndex batching, and
 // does not interpret the content of normal entries.
 //
-// The package is pure: time and effects go through a Host. No type is safe for concurrent use. Numbers such
-// as W2 refer to the invariants of package worker, whose simulated clusters also test this package.
+// The package is pure: it reads the time, writes to disk and sends messages only through a [Host]. No type is safe for
+// concurrent use. Numbers such as W2 refer to the invariants of package worker, whose simulated clusters also test this
+// package.
 package raftgroup
 
 import (
@@ -26,11 +27,12 @@ type NodeID uint64
 type Peer struct {
 	Replica uint64
 	Node    NodeID
-	// Learner is the listed or requested role. The group's applied configuration determines the actual one.
+	// Learner is the role in the placement map or in a membership request. The group's applied configuration determines
+	// the actual one.
 	Learner bool
 }
 
-// Host supplies a Group with the time and executes its effects.
+// Host supplies a Group with the time and performs its disk writes, sends and logging.
 type Host interface {
 	Now() Time
 	// NodeDown reports whether the connection to a node failed recently.
@@ -138,11 +140,11 @@ func (g *Group) Ready() raft.Ready {
 }
 
 // Append handles a MsgStorageAppend. If it carries a snapshot, the caller must already have reset Log to it.
-// Its responses are withheld until Synced (W1).
+// Its responses are withheld until [Group.Synced] reports the write as durable (W1).
 func (g *Group) Append(m *raftpb.Message) {
 	a := logstore.Append{Entries: m.GetEntries(), Responses: m.GetResponses(), NeedSync: len(m.GetResponses()) > 0}
 	if m.Term != nil || m.Vote != nil || m.Commit != nil || len(a.Entries) > 0 && g.Log.Hard.Commit > g.stored.Commit {
-		a.HardState = new(g.Log.Hard) // W12
+		a.HardState = new(g.Log.Hard) // entries are stored with the current commit index (W12)
 	}
 	if !raft.IsEmptySnap(m.GetSnapshot()) {
 		a.Base, a.ResetLog, a.NeedSync = new(g.Log.Base), true, true

@@ -22,7 +22,8 @@ type Log struct {
 	Conf *raftpb.ConfState
 	// Bytes is the sum of EntrySize over all entries.
 	Bytes int64
-	// SnapshotStale is set if raft needs a snapshot but Base predates a member. The host must write a new one.
+	// SnapshotStale is set if raft needs a snapshot but the newest one was taken before a current member joined. The
+	// host must write a new one.
 	SnapshotStale bool
 
 	prevIndex, prevTerm uint64 // of the entry before entries[0]
@@ -36,7 +37,8 @@ func newLog(s *logstore.ReplicaState) *Log {
 	}
 	es := s.Entries
 	if len(es) > 0 && es[0].GetIndex() <= s.Base.Index {
-		// The term of the last compacted entry is not stored, so the first stored entry takes that role.
+		// The term of the last compacted entry is not stored, so the first stored entry is treated as compacted and
+		// supplies prevIndex and prevTerm.
 		l.prevIndex, l.prevTerm = es[0].GetIndex(), es[0].GetTerm()
 		es = es[1:]
 	}
@@ -62,9 +64,9 @@ func (l *Log) append(es []*raftpb.Entry) {
 	for i := first; i <= l.Last(); i++ {
 		l.Bytes -= EntrySize(l.at(i))
 	}
-	if keep := int(first - l.prevIndex - 1); keep < len(l.entries) {
+	if keepEntries := int(first - l.prevIndex - 1); keepEntries < len(l.entries) {
 		// Force a copy: queued messages may still reference the replaced suffix through Entries.
-		l.entries = l.entries[:keep:keep]
+		l.entries = l.entries[:keepEntries:keepEntries]
 	}
 	l.entries = append(l.entries, es...)
 	for _, e := range es {
@@ -95,11 +97,11 @@ func (l *Log) Reset(base logstore.Base) {
 	l.Base, l.Conf = base, base.ConfState
 }
 
-// CompactionIndex returns the argument for Compact that retains at most keep entries and keepBytes bytes at
-// or below the snapshot index base.
-func (l *Log) CompactionIndex(base uint64, keep uint64, keepBytes int64) uint64 {
+// CompactionIndex returns the argument for Compact that retains at most keepEntries entries and keepBytes bytes at or
+// below the snapshot's index.
+func (l *Log) CompactionIndex(base uint64, keepEntries uint64, keepBytes int64) uint64 {
 	i := base
-	for i > l.prevIndex && base-i < keep {
+	for i > l.prevIndex && base-i < keepEntries {
 		if keepBytes -= EntrySize(l.at(i)); keepBytes < 0 {
 			break
 		}
@@ -169,7 +171,7 @@ func (l *Log) Snapshot() (*raftpb.Snapshot, error) {
 		ConfState: l.Base.ConfState, Index: new(l.Base.Index), Term: new(l.Base.Term)}}, nil
 }
 
-// containsMembers reports whether every member of b is a member of a.
+// containsMembers reports whether configuration a includes every member of configuration b.
 func containsMembers(a, b *raftpb.ConfState) bool {
 	for _, ids := range [][]uint64{b.Voters, b.VotersOutgoing, b.Learners, b.LearnersNext} {
 		for _, id := range ids {

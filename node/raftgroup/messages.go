@@ -15,11 +15,11 @@ func (g *Group) Valid(from NodeID, m *raftpb.Message) bool {
 	}
 	switch m.GetType() {
 	case raftpb.MsgVote, raftpb.MsgPreVote:
-		return g.Initialized() // W13
+		return g.Initialized() // a replica does not vote before its first snapshot (W13)
 	case raftpb.MsgVoteResp, raftpb.MsgPreVoteResp, raftpb.MsgTimeoutNow, raftpb.MsgHeartbeat:
 		return true
 	case raftpb.MsgHeartbeatResp:
-		return len(m.GetContext()) == 0 || m.GetTerm() < g.Term || g.lastRead.covers(m)
+		return len(m.GetContext()) == 0 || m.GetTerm() < g.Term || g.lastRead.validEcho(m)
 	case raftpb.MsgAppResp:
 		return m.GetReject() || m.GetTerm() < g.Term || m.GetIndex() <= g.Log.Last()
 	case raftpb.MsgSnap:
@@ -63,7 +63,8 @@ func (g *Group) Step(m *raftpb.Message) {
 	_ = g.Raft.Step(m) // an error means that raft ignored the message
 }
 
-// Send passes an outbound message to the host, unless it is redundant or the leader is muted.
+// Send passes an outbound message to the host, unless it is redundant or a resigning leader has stopped sending (see
+// [Leader.Resign]).
 func (g *Group) Send(m *raftpb.Message) {
 	// Raft forwards a MsgReadIndex if it has just stepped down. Those reads fail locally instead.
 	if m.GetType() == raftpb.MsgReadIndex || g.leader != nil && g.leader.suppress(m) {
@@ -88,8 +89,9 @@ func (g *Group) ReportUnreachable(n NodeID) {
 	}
 }
 
-// readPosition is the newest ReadIndex position sent in a heartbeat's context. Raft uses the position that
-// followers echo as a slice bound without checking it.
+// readPosition is the newest position in raft's queue of ReadIndex requests that a heartbeat's context has carried.
+// Followers echo the position, and raft uses it as a slice bound without checking it, so [Group.Valid] rejects a
+// position that was never sent.
 type readPosition struct{ term, position uint64 }
 
 func (p *readPosition) sent(heartbeat *raftpb.Message) {
@@ -98,7 +100,7 @@ func (p *readPosition) sent(heartbeat *raftpb.Message) {
 	}
 }
 
-func (p *readPosition) covers(response *raftpb.Message) bool {
+func (p *readPosition) validEcho(response *raftpb.Message) bool {
 	c := response.GetContext()
 	return len(c) == 8 && response.GetTerm() == p.term && binary.LittleEndian.Uint64(c) <= p.position
 }

@@ -11,7 +11,7 @@ import (
 // flight, and an item only joins a round that starts after it was added. The zero value is ready to use.
 type ReadQueue[T any] struct {
 	next   []T
-	urgent bool // the round for next is due
+	urgent bool // Flush has requested a round for the queued items
 
 	inflight []T
 	id       uint64 // context of the round in flight, or 0
@@ -71,7 +71,7 @@ func (q *ReadQueue[T]) Confirm(states []raft.ReadState) {
 	}
 }
 
-// Release removes the confirmed items whose read index is at most applied and passes them to f, oldest first.
+// Release removes the confirmed items whose read index is at most the applied index and passes them to f, oldest first.
 func (q *ReadQueue[T]) Release(applied uint64, f func(*T)) {
 	for len(q.confirmed) > 0 && q.confirmed[0].index <= applied {
 		items := q.confirmed[0].items

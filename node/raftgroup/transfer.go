@@ -55,8 +55,8 @@ func (g *Group) HasReachableVoter() bool {
 func (l *Leader) Transferring() bool { return l.g.Raft.BasicStatus().LeadTransferee != raft.None }
 
 // Resign gives up leadership without writing to the local disk. Call it on every tick. It attempts transfers
-// for one election timeout. Then it mutes the leader, so that the followers hold an election and CheckQuorum
-// forces a step-down.
+// for one election timeout. Then the leader stops sending appends and heartbeats, so that the followers hold an
+// election and CheckQuorum forces a step-down.
 func (l *Leader) Resign() {
 	now := l.g.host.Now()
 	if !l.Resigning() {

@@ -9,11 +9,12 @@ import (
 const (
 	// Each lower priority is guaranteed 1/minShare of the requests of a step.
 	minShare = 16
-	// recordsPerRequest converts Limits.StepRequests to the number of applied commands
-	// and listed holds after which a step defers follower applies and inventories.
+	// A step's work budget is recordsPerRequest times Limits.StepRequests. Each applied command and each hold or wait
+	// in an inventory uses one unit. Once the budget is spent, inventories and applying on followers wait for the next
+	// step.
 	recordsPerRequest = 4
 	// maxQueueDelay is the time that an acquire may wait for its proposal before it is
-	// rejected. It exceeds the gateways' latency target, since rejecting there is cheaper.
+	// rejected. It exceeds the gateways' latency target, since rejecting at a gateway is cheaper.
 	maxQueueDelay = Time(500 * time.Millisecond)
 )
 
@@ -92,7 +93,7 @@ func (a *admission) push(q arrival) {
 	a.queues[p] = append(a.queues[p], q)
 }
 
-// pop passes up to limit requests to serve, highest priority first.
+// pop dequeues requests up to the limit, highest priority first, and calls the given function on each.
 func (a *admission) pop(limit int, serve func(*arrival)) {
 	left := limit
 	for p, queue := range a.queues {
@@ -128,7 +129,7 @@ func (w *Worker) admit(requests []Request) {
 	}
 	for _, q := range requests {
 		if p := q.Req.GetProbe(); p.GetRenew() && p.Name == "" {
-			w.request(&arrival{q, w.now}) // an expiry would overtake a queued renewal
+			w.request(&arrival{q, w.now}) // a renewal skips the queue, or its lease could expire there
 		} else {
 			w.admission.push(arrival{q, w.now})
 		}

@@ -68,7 +68,7 @@ type Limits struct {
 	ExpirePerEntry int
 	// Transfers bounds the concurrent leadership transfers of a drain. Default: 8.
 	Transfers int
-	// Campaigns bounds the early campaigns started per tick. Default: 64.
+	// Campaigns bounds the elections per tick that start early because the connection to a leader broke. Default: 64.
 	Campaigns int
 	// SpanNames is the approximate number of locks in one span of a migration. Default: 5,000.
 	SpanNames int
@@ -183,8 +183,8 @@ func (r *Replica) validate(node NodeID) error {
 	last := s.Base.Index
 	if n := len(s.Entries); n > 0 {
 		last = s.Entries[n-1].GetIndex()
-		if first := s.Entries[0].GetIndex(); last != first+uint64(n)-1 || first > s.Base.Index+1 ||
-			last < s.Base.Index {
+		first := s.Entries[0].GetIndex()
+		if last != first+uint64(n)-1 || first > s.Base.Index+1 || last < s.Base.Index {
 			return fmt.Errorf("%d stored entries %d to %d are not contiguous with the snapshot at %d: the "+
 				"log is damaged", n, first, last, s.Base.Index)
 		}

@@ -1,6 +1,7 @@
 // Package worker is the event loop of a node. It drives many Raft replicas, at most one per shard, as a
-// function from events (Input) to effects (Output). It reads no clock, does no I/O, starts no goroutine, and
-// uses no randomness except raft's election jitter, so the same code runs in production and in simulation.
+// function from events (Input) to writes, messages and replies (Output), which its caller, the host, carries out. It
+// reads no clock, does no I/O, starts no goroutine, and uses no randomness except raft's election jitter, so the same
+// code runs in production and in simulation.
 //
 // # Structure
 //
@@ -57,6 +58,8 @@
 //
 // # Invariants
 //
+// Comments cite these by number. A log's base is the snapshot that the log starts from.
+//
 //	W1  The responses of a write are delivered in order, and only after it and all
 //	    earlier writes of its shard are durable.
 //	W2  The in-memory log holds every uncompacted entry that raft has emitted. It may
@@ -75,7 +78,7 @@
 //	    of its term. Otherwise every registration gets a full TTL.
 //	W8  Every admitted request gets a response: its result, NOT_LEADER if it was never
 //	    proposed, or OUTCOME_UNKNOWN.
-//	W9  No effect depends on map iteration order.
+//	W9  No output depends on map iteration order.
 //	W10 The snapshot file of the log's base exists. A superseded file is removed only
 //	    after its successor's base is durable, and not while it is being sent.
 //	W11 The stored commit index may lag, which raft allows and which saves a write.
@@ -96,11 +99,11 @@
 //	W17 A migration is reported as completed only after an entry has applied that
 //	    makes any later Freeze of that migration fail.
 //	W18 After a Freeze, Unfreeze, Purge or Import affects a registration, its renewal
-//	    acks cover no hold until the client resyncs. The inventory omits frozen names
-//	    and lists their destinations.
+//	    acks extend no hold's lease until the client resyncs. The inventory omits frozen
+//	    names and lists their destinations.
 //	W19 A recovered replica is created in the step that destroys the survivor, which has
 //	    exchanged no messages since its state was read.
-//	W20 Every registration with a hold or a wait has an armed deadline. An acquire
+//	W20 Every registration with a hold or a wait expires at its deadline. An acquire
 //	    raises a deadline only if it makes the registration non-empty, and no
 //	    LeaseCheckpoint or Freeze in flight records that deadline.
 //	W21 Commands of one registration and name are proposed in order of arrival.

@@ -46,8 +46,8 @@ func (r *replica) rejectOverloaded(s StreamID, id uint64, limit string, value in
 	r.w.counters.Rejected++
 	f := fail(codes.ResourceExhausted, reason.ShardOverloaded, "shard %d has reached the limit %s of %d; retry later",
 		r.shard, limit, value)
-	f.Detail.Shard, f.Detail.LimitName, f.Detail.LimitValue, f.Detail.RetryAfterMs = uint32(r.shard), limit,
-		uint64(value), 100
+	f.Detail.Shard, f.Detail.RetryAfterMs = uint32(r.shard), 100
+	f.Detail.LimitName, f.Detail.LimitValue = limit, uint64(value)
 	r.w.reject(s, id, f, nil)
 }
 

@@ -12,7 +12,7 @@ import (
 // inventoryPartBytes is the approximate size of one message of an inventory.
 const inventoryPartBytes = 256 << 10
 
-// serveInventories serves at least one waiting inventory, and more while the step's budget lasts.
+// serveInventories serves at least one waiting inventory, and more while the step's work budget lasts.
 func (rd *reader) serveInventories() {
 	for len(rd.inventories) > 0 {
 		rd.serve(&rd.inventories[0])
@@ -24,7 +24,7 @@ func (rd *reader) serveInventories() {
 }
 
 // inventory sends a registration's holds and waits in parts, and leaves the last part in resp. It omits
-// frozen names, which this shard's renewals no longer cover (W18).
+// frozen names, because a renewal in this shard no longer extends the leases of their holds (W18).
 func (rd *reader) inventory(s StreamID, q *nodev1.Inventory, resp *nodev1.Response) {
 	reg := shard.Registration(q.Registration)
 	delta, isDelta := rd.r.m.InventorySince(reg, q.SinceEpoch, inventoryPartBytes/binary.MaxVarintLen64)

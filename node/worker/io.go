@@ -57,7 +57,7 @@ type Renewals struct {
 	Batch  *nodev1.RenewBatch
 }
 
-// SnapshotWritten reports the end of a WriteSnapshot effect.
+// SnapshotWritten reports the result of a [WriteSnapshot].
 type SnapshotWritten struct {
 	Shard shard.ID
 	File  string
@@ -89,9 +89,9 @@ type TransferDone struct {
 	Err    error
 }
 
-// Placement is the part of the placement map that covers all of this worker's shards. Unlisted local replicas
-// are destroyed, and missing learners are created. The host must persist the map first, so that a restart
-// does not revert it. Old generations are ignored.
+// Placement is the part of the placement map that describes all of this worker's shards. Unlisted local replicas are
+// destroyed, and missing learners are created. The host must persist the map first, so that a restart does not revert
+// it. Old generations are ignored.
 type Placement struct {
 	Generation uint64
 	Shards     []PlacedShard
@@ -110,8 +110,8 @@ type PlacedShard struct {
 }
 
 // SetMembers requests a membership for a shard. The leader proposes the next conf change towards it, unless
-// one is pending, and reports the current members in Output.MembersSet. Repeat the request until the response
-// is Settled.
+// one is pending, and reports the current members in Output.MembersSet. Repeat the request until [MembersSet.Settled]
+// is set.
 type SetMembers struct {
 	ID      uint64
 	Shard   shard.ID
@@ -145,10 +145,10 @@ type MembersSet struct {
 type DriveMigration struct {
 	ID    uint64
 	Shard shard.ID
-	// Migration is the migration's ID and To its destination. A shard takes part in one migration at a time,
-	// so its migrations with lower IDs are completed.
+	// Migration is the migration's ID. A shard takes part in one migration at a time, so its migrations with lower IDs
+	// are completed.
 	Migration uint64
-	To        shard.ID
+	To        shard.ID // the destination
 	// Names must be disjoint.
 	Names []shard.Selector
 	// Stop completes the migration without starting further spans.
@@ -166,14 +166,14 @@ type MigrationProgress struct {
 	Moved []shard.Selector
 	// Completed is set once no span of the migration is frozen and no delayed command can freeze one.
 	Completed bool
-	// NamesMoved counts the locks that this leader has migrated, out of an estimated total of Names.
+	// NamesMoved counts the locks that this leader has migrated. NamesTotal estimates that count at completion.
 	NamesMoved, NamesTotal uint64
 	// BlockedReason describes why the migration is blocked, or is empty.
 	BlockedReason string
 }
 
 // MigrationStep is a Begin, Import or Reject command for a migration's destination. The host delivers it from
-// the source leader's Output to the Input of the leader of Shard. The source resends lost steps.
+// the source leader's Output to the Input of the destination's leader. The source resends lost steps.
 type MigrationStep struct {
 	// ID is unique among the steps of one worker since its start.
 	ID        uint64
@@ -213,7 +213,7 @@ type Input struct {
 	// WallMS is the Unix time in milliseconds. It is used for display only.
 	WallMS int64
 	// Ticks is how many raft ticks (100 ms) have passed since the last step;
-	// the caller caps it at the election timeout.
+	// the caller keeps it below the election timeout.
 	Ticks int
 	// ProcessPause is the length of a detected process pause, in nanoseconds. Lease deadlines are extended by it.
 	ProcessPause  int64
@@ -287,9 +287,9 @@ type Log struct {
 	Args    []any
 }
 
-// Output holds the effects of a step. The caller submits Appends to the log store and sends Messages without
-// waiting for the disk. The next Step reuses the slices, but never modifies the values that their elements
-// point to.
+// Output holds the work that a step leaves to the caller. The caller submits Appends to the log store and sends
+// Messages without waiting for the disk. The next Step reuses the slices, but never modifies the values that their
+// elements point to.
 type Output struct {
 	Appends           []logstore.Append
 	Messages          []RaftMessage

@@ -10,9 +10,10 @@ import (
 )
 
 // leader holds the state of one term of leadership. It is created on election and dropped on step-down, so no
-// field needs resetting. The meta shard uses only raft, ready, proposer and reads.
+// field needs resetting. The meta shard uses only the fields raft, ready, proposer and reads.
 //
-// It still exists while the Ready that deposes it is handled. The group's Term may then already be the successor's.
+// The struct still exists while the Ready that deposes it is handled. The group's Term may then already be the
+// successor's.
 type leader struct {
 	w    *Worker
 	r    *replica
@@ -39,15 +40,15 @@ type owners struct {
 	l *leader
 }
 
-// leaderClock maps the node's clock to leader time, which was base at node time at.
+// leaderClock maps the node's clock to leader time. It holds simultaneous readings of the two.
 type leaderClock struct {
-	base shard.LeaderTime
-	at   Time
+	base     shard.LeaderTime
+	nodeTime Time
 }
 
 // leaderTime returns the current leader time, which continues from the largest time in the log.
 func (l *leader) leaderTime() shard.LeaderTime {
-	return l.clock.base + shard.LeaderTime(l.w.now-l.clock.at)
+	return l.clock.base + shard.LeaderTime(l.w.now-l.clock.nodeTime)
 }
 
 // becomeLeader creates the leader state. entries are those of the Ready that reported the election.
@@ -58,7 +59,7 @@ func (r *replica) becomeLeader(entries []*raftpb.Entry) {
 		w:         r.w,
 		r:         r,
 		raft:      r.group.BecomeLeader(entries),
-		clock:     leaderClock{base: r.sm.Time(), at: r.w.now},
+		clock:     leaderClock{base: r.sm.Time(), nodeTime: r.w.now},
 		proposer:  proposer{owners: o, lastProposed: r.w.now},
 		responder: responder{owners: o, waiters: map[waitKey]waiter{}, streams: map[shard.Registration]StreamID{}},
 		leases:    lessor{owners: o},
@@ -95,7 +96,7 @@ func (l *leader) maybeBecomeReady(e *raftpb.Entry) {
 	}
 	l.ready = true
 	if t := l.r.sm.Time(); t > l.leaderTime() {
-		l.clock = leaderClock{base: t, at: l.w.now}
+		l.clock = leaderClock{base: t, nodeTime: l.w.now}
 	}
 	if l.servesLocks() {
 		l.leases.start()
@@ -123,7 +124,7 @@ func (l *leader) advance() {
 	}
 }
 
-// nextDeadline returns the next time at which advance has work without new input, or 0.
+// nextDeadline returns the next time at which [leader.advance] has work without new input, or 0.
 func (l *leader) nextDeadline() Time {
 	if !l.servesLocks() {
 		return 0
@@ -173,9 +174,8 @@ func (l *leader) applied(e *raftpb.Entry, size int, out *shard.ApplyResult) {
 	if l.ready {
 		p = l.proposer.take(e)
 	}
-	if p.index != 0 && slices.ContainsFunc(out.Events, func(ev shard.Event) bool {
-		return ev.Kind == shard.EventGranted
-	}) {
+	isGrant := func(ev shard.Event) bool { return ev.Kind == shard.EventGranted }
+	if p.index != 0 && slices.ContainsFunc(out.Events, isGrant) {
 		l.throttle.granted(l.w.now, p.at, l.w.counters.AppliedCommands-l.stats.Commands)
 	}
 	for i := range p.ops {

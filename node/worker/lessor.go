@@ -6,15 +6,15 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 )
 
-// maxIdleRegistrations is the shard size from which empty registrations expire, so that those of dead clients
-// cannot exhaust shard.Limits.Registrations.
+// maxIdleRegistrations is the number of registrations in a shard from which even those without holds or waits expire,
+// so that those of dead clients cannot exhaust shard.Limits.Registrations.
 const maxIdleRegistrations = 150_000
 
 // lessor renews and expires the leases of a lock shard during one term.
 type lessor struct {
 	owners
 	table *lease.Table // nil until the leader is ready
-	// barrier is non-zero while a lease checkpoint or a Freeze has recorded the deadlines. Renewals are
+	// barrier is a log index, or 0. It is set when a lease checkpoint or a Freeze records the deadlines. Renewals are
 	// blocked until an entry of this term with a greater index applies (W6).
 	barrier uint64
 	// deferred holds the renewals that wait for the leader to become ready (W3) or for the barrier.
@@ -50,7 +50,7 @@ func (ls *lessor) start() {
 // blocked reports whether renewals must not move deadlines now (W3, W6).
 func (ls *lessor) blocked() bool { return ls.table == nil || ls.barrier != 0 }
 
-// maybeUnblock lifts the barrier if the applied entry e is beyond it (W6).
+// maybeUnblock resumes renewals if the applied entry e is of this term and follows the barrier index (W6).
 func (ls *lessor) maybeUnblock(e *raftpb.Entry) {
 	if ls.barrier != 0 && e.GetTerm() == ls.r.group.Term && e.GetIndex() > ls.barrier {
 		ls.table.Shift(ls.deferredPause)
@@ -94,7 +94,7 @@ func (ls *lessor) observe(ev *shard.Event) {
 	}
 }
 
-// activate starts the lease of a registration that an acquire made non-empty (W20).
+// activate starts the lease of a registration to which an acquire gave its first hold or wait (W20).
 func (ls *lessor) activate(reg shard.Registration, proposed Time) {
 	ls.table.Activate(reg, int64(proposed), ls.barrier != 0)
 }
@@ -112,9 +112,9 @@ func (ls *lessor) expire() {
 		case !ok:
 			ls.table.Forget(reg)
 		case !v.NeedsLease() && ls.table.Len() < maxIdleRegistrations && len(m.MovedTo(reg)) == 0:
-			// An empty registration goes idle, unless it is the source of a recent migration. That one
-			// expires, so that a client that missed the migration learns that its waits may have lost their
-			// positions.
+			// A stream session's registration without holds or waits goes idle instead of expiring, unless its locks
+			// migrated recently. In that case it expires, so that a client that missed the migration learns that its
+			// waits may have lost their queue positions.
 			ls.table.Suspend(reg)
 		default:
 			p.enqueueInternal(shard.Command{
@@ -125,7 +125,8 @@ func (ls *lessor) expire() {
 }
 
 // checkpoint returns the remaining lease times of the registrations that were not renewed within a third of
-// their TTL. It omits empty registrations, so that an acquire in flight can still raise their deadlines.
+// their TTL. It omits stream registrations without holds or waits, so that an acquire in flight can still raise their
+// deadlines.
 func (ls *lessor) checkpoint() []shard.LeaseRemainder {
 	left := ls.table.Checkpoint(int64(ls.w.now), func(reg shard.Registration) bool {
 		v, ok := ls.r.m.Get(reg)
@@ -134,7 +135,9 @@ func (ls *lessor) checkpoint() []shard.LeaseRemainder {
 	out := make([]shard.LeaseRemainder, 0, len(left))
 	for _, l := range left {
 		if v, ok := ls.r.m.Get(l.Registration); ok {
-			out = append(out, shard.LeaseRemainder{Registration: l.Registration, Epoch: v.Epoch, Remaining: l.Left})
+			out = append(out, shard.LeaseRemainder{
+				Registration: l.Registration, Epoch: v.Epoch, Remaining: l.Remaining,
+			})
 		}
 	}
 	return out

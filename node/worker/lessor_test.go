@@ -200,7 +200,7 @@ func TestNewStreamGen(t *testing.T) {
 	}
 }
 
-// A leader that was deposed during a process pause serves no stale read (T11).
+// A leader that was deposed during a process pause serves no stale read (trap T11).
 func TestStaleReadAfterPause(t *testing.T) {
 	for seed := range uint64(8) {
 		s := newSim(t, seed, 3, 1)

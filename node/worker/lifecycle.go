@@ -33,10 +33,11 @@ func (w *Worker) applyPlacement(p *Placement) {
 		peers := listed[r.shard]
 		if !slices.ContainsFunc(peers, func(p Peer) bool { return p.Replica == r.group.ID }) {
 			w.destroy(r)
-			if i := slices.IndexFunc(p.Shards, func(s PlacedShard) bool {
-				return s.Shard == r.shard
-			}); i >= 0 && p.Shards[i].Bootstrap != nil {
-				w.bootstrap(&p.Shards[i]) // adjacent writes, so that the log store commits both or neither (W19)
+			i := slices.IndexFunc(p.Shards, func(s PlacedShard) bool { return s.Shard == r.shard })
+			if i >= 0 && p.Shards[i].Bootstrap != nil {
+				// This is a recovery. The writes that destroy the survivor and create its replacement must be
+				// adjacent, so that the log store commits both or neither (W19).
+				w.bootstrap(&p.Shards[i])
 			}
 			continue
 		}
@@ -158,8 +159,8 @@ func (w *Worker) destroy(r *replica) {
 // loss. The recovered group starts from it under a new replica ID, which fences messages and votes of the old
 // group.
 //
-// With isolate, the replica stops exchanging messages, so that the state is final (W19). Survivor returns
-// false if the replica is absent, uninitialized or the leader. Call it only between steps.
+// If isolate is set, the replica stops exchanging messages, so that the state is final (W19). Survivor returns false if
+// the replica is absent, uninitialized or the leader. Call it only between steps.
 func (w *Worker) Survivor(id shard.ID, replica uint64, isolate bool) (logstore.ReplicaState, bool) {
 	r := w.byShard[id]
 	if r == nil || r.group.ID != replica || r.leader != nil || !r.group.Initialized() {

@@ -69,7 +69,7 @@ func (ls *lister) checkOwnership(x *listing) bool {
 	return ok
 }
 
-// scan advances the oldest list by one step's share.
+// scan advances the oldest List request by scanPerStep lock records.
 func (ls *lister) scan() {
 	if len(ls.active) > 0 && ls.r.m.ScanListing(ls.active[0].cursor, scanPerStep) && ls.finish(&ls.active[0]) {
 		ls.active = slices.Delete(ls.active, 0, 1)
@@ -108,8 +108,8 @@ func (ls *lister) failAll() {
 	}
 }
 
-// listRegistrations returns the first matches in the order in which gateways merge them, so that a session on
-// the merged page is reported by every shard where it is registered. It buffers at most two pages.
+// listRegistrations returns one page of matching registrations, in the order in which gateways merge them, so that a
+// session on the merged page is reported by every shard where it is registered. It buffers at most two pages.
 func listRegistrations(
 	all iter.Seq[shard.RegistrationView], q *nodev1.ListRegistrations,
 ) *nodev1.ListRegistrationsResult {

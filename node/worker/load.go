@@ -9,7 +9,8 @@ import (
 	"github.com/mortise-lock/mortise/shard"
 )
 
-// A leader tracks its trackedNames busiest lock names over namesWindow and reports the top reportedNames.
+// A leader counts the acquires of its busiest lock names over a sliding time window. It tracks more names than it
+// reports to the placement driver.
 const (
 	trackedNames  = 64
 	reportedNames = 32
@@ -44,7 +45,7 @@ func (t *loadStats) recordAdmitted(hash uint64) {
 	}
 }
 
-// hashRange returns the smallest hash range that covers all selectors.
+// hashRange returns the smallest hash range that contains all selectors.
 func hashRange(owned []shard.Selector) (first, last uint64) {
 	for i, s := range owned {
 		if i == 0 || s.HashFirst < first {
@@ -55,8 +56,8 @@ func hashRange(owned []shard.Selector) (first, last uint64) {
 	return first, last
 }
 
-// AddLoad adds this worker's share to a node's load report and starts a new overload interval. Call it only
-// between steps.
+// AddLoad adds this worker's share to a node's load report. The node counts as overloaded if requests were rejected for
+// lack of capacity since the previous call. Call it only between steps.
 func (w *Worker) AddLoad(r *load.Report) {
 	c := w.Counters()
 	r.Leads = append(r.Leads, w.Loads()...)

@@ -91,7 +91,7 @@ func TestDestroyRemovesSnapshotFiles(t *testing.T) {
 }
 
 // The leader crashes before a learner learns of its promotion, and the election needs that learner's vote
-// (T26).
+// (trap T26).
 func TestPromotedLearnerVotes(t *testing.T) {
 	for seed := range uint64(8) {
 		s := newSim(t, seed, 4, 1, withSpare(1))
@@ -116,7 +116,7 @@ func TestPromotedLearnerVotes(t *testing.T) {
 }
 
 // The leader, or every node, crashes at each point of a conf change. All replicas must agree on the result,
-// also after another restart (T26).
+// also after another restart (trap T26).
 func TestCrashDuringConfChange(t *testing.T) {
 	for at := range Time(24) {
 		for _, all := range []bool{false, true} {
@@ -151,7 +151,7 @@ func TestCrashDuringConfChange(t *testing.T) {
 	}
 }
 
-// An unreachable learner is not promoted, does not block commits, and can be removed (T26).
+// An unreachable learner is not promoted, does not block commits, and can be removed (trap T26).
 func TestLearnerThatNeverCatchesUp(t *testing.T) {
 	s := newSim(t, 5, 4, 1, withSpare(1))
 	s.waitLeader(1)
@@ -196,7 +196,7 @@ func TestLearnerNeedsASnapshotOfItsOwn(t *testing.T) {
 	s.checkReplicas()
 }
 
-// A follower that missed a conf change takes the configuration from a later snapshot (T26).
+// A follower that missed a conf change takes the configuration from a later snapshot (trap T26).
 func TestConfChangeArrivesInSnapshot(t *testing.T) {
 	s := newSim(t, 6, 5, 1, withSpare(1), func(s *sim) { s.policy = SnapshotPolicy{Entries: 20, KeepEntries: 2} })
 	lead := s.waitLeader(1)
@@ -253,7 +253,7 @@ func TestRejectedMembers(t *testing.T) {
 			t.Errorf("%v: %+v, want %q", c.target, a, c.want)
 		}
 	}
-	// A change that would leave a majority of the voters down.
+	// A change is rejected if it would leave a majority of the voters down.
 	s.nodes[others[0].Node-1].crash()
 	s.run(1500 * milli)
 	id := s.setMembers(n, 1, []Peer{lead, others[0], four})
@@ -329,7 +329,7 @@ func TestSilentRejection(t *testing.T) {
 }
 
 // A voter that missed its own removal cannot disrupt the leader by campaigning. Its messages are dropped once
-// the map no longer lists it (T25).
+// the map no longer lists it (trap T25).
 func TestRemovedVoterCannotDisruptLeader(t *testing.T) {
 	s := newSim(t, 9, 4, 1, withSpare(1))
 	s.waitLeader(1)
@@ -394,7 +394,7 @@ func TestRemovedVoterCannotDisruptLeader(t *testing.T) {
 	}
 }
 
-// An uninitialized replica follows the leader's term but does not vote, also after a restart (W13, T25).
+// An uninitialized replica follows the leader's term but does not vote, also after a restart (W13, trap T25).
 func TestNoVoteWithoutState(t *testing.T) {
 	s := newSim(t, 10, 4, 1, withSpare(1))
 	s.snapshotOK = func(NodeID) bool { return false }

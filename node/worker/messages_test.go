@@ -57,7 +57,7 @@ func TestRaftLogReachesOutput(t *testing.T) {
 	}
 }
 
-// Malformed and misdirected messages are counted and dropped without a panic (T42).
+// Malformed and misdirected messages are counted and dropped without a panic (trap T42).
 func TestInvalidMessages(t *testing.T) {
 	for seed := range uint64(40) {
 		s := newSim(t, seed, 3, 1)

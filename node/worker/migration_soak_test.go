@@ -44,8 +44,8 @@ type migratingClient struct {
 	token     uint64
 	grantAt   Time
 	grant     Time // end of the grant's lease
-	covered   Time // send time of the newest renewal that covered the hold
-	// owner is the shard known to have the hold as of epoch, or 0 during a migration.
+	covered   Time // send time of the newest renewal that extended the hold's lease
+	// owner is the shard known to have the hold as of the epoch below, or 0 during a migration.
 	owner shard.ID
 	epoch uint64
 }
@@ -55,14 +55,14 @@ type shardSession struct {
 	reg, known  uint64
 	requestID   uint64 // ID of the Register or Inventory in flight
 	requestedAt Time
-	needsResync bool // acks cover no hold until the inventory has been read
+	needsResync bool // acks extend no lease until the inventory has been read
 }
 
 type migrationSoak struct {
 	*sim
 	rs       []*migratingClient
 	tokens   map[string]uint64
-	released map[uint64]bool // tokens whose release was acknowledged, by name's hash and token
+	released map[uint64]bool // holds whose release was acknowledged, by holdID
 	reads    map[uint64]migrationRead
 	counts   map[string]int
 }
@@ -369,7 +369,7 @@ func (r *migratingClient) handleResponse(resp *nodev1.Response) {
 	}
 }
 
-// read sends a CheckToken for a held or released token to a random shard.
+// read sends a CheckToken for a held or released fencing token to a random shard.
 func (k *migrationSoak) read() {
 	r := k.rs[k.rng.IntN(len(k.rs))]
 	n := k.nodes[k.rng.IntN(len(k.nodes))]
@@ -434,7 +434,7 @@ func (k *migrationSoak) driveMigrations(m *migrationDriver, last uint64) *migrat
 }
 
 // TestMigrationSoak migrates names between three shards under load, with transfers, crashes, pauses,
-// partitions, and message loss and duplication. It checks mutual exclusion, increasing tokens, linearizable
+// partitions, and message loss and duplication. It checks mutual exclusion, increasing fencing tokens, linearizable
 // reads and unique ownership.
 func TestMigrationSoak(t *testing.T) {
 	for seed := range uint64(*migrationSeeds) {
@@ -553,11 +553,11 @@ func runMigrationSoak(t *testing.T, seed uint64, opts ...func(*sim)) {
 		x := n.w.Counters()
 		c.SpansMoved += x.SpansMoved
 		c.SpansUnfrozen += x.SpansUnfrozen
-		c.PauseLongest = max(c.PauseLongest, x.PauseLongest)
+		c.FreezeTimeMax = max(c.FreezeTimeMax, x.FreezeTimeMax)
 	}
 	if testing.Verbose() {
 		t.Logf("seed %d: %d spans migrated, %d unfrozen, longest pause %d ms, %v",
-			seed, c.SpansMoved, c.SpansUnfrozen, c.PauseLongest/1e6, k.counts)
+			seed, c.SpansMoved, c.SpansUnfrozen, c.FreezeTimeMax/1e6, k.counts)
 	}
 	if k.counts["grants"] < 100 || k.counts["migrations"] < 8 || k.counts["migrated holds"] == 0 {
 		t.Errorf("seed %d: too few grants, migrations or migrated holds", seed)

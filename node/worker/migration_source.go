@@ -14,10 +14,10 @@ const (
 	// destinationLiveness is how long a destination is assumed to have a quorum, measured from the sending of
 	// a step that it committed (W15).
 	destinationLiveness = Time(time.Second)
-	// A destination whose RTT is at least remoteRTT gets spans of about remoteSpanNames locks, because a
-	// cold, shared connection has a small congestion window. Each fast import doubles the number of spans
-	// that are frozen together, up to maxSpanWindow, which still fits in one chunk.
-	remoteSpanNames, maxSpanWindow, remoteRTT = 50, 32, Time(10 * time.Millisecond)
+	// A destination whose RTT is at least remoteRTT gets spans of about remoteSpanNames locks, because a mostly idle
+	// TCP connection has a small congestion window. Each fast import doubles the number of spans that are frozen
+	// together, up to maxSpansPerFreeze; that many still fit in one Import chunk.
+	remoteSpanNames, maxSpansPerFreeze, remoteRTT = 50, 32, Time(10 * time.Millisecond)
 	// maxRTT caps the RTT estimate of a slow destination.
 	maxRTT = Time(time.Second)
 	// driveTimeout is the time after the last DriveMigration request during which new spans may start.
@@ -36,12 +36,12 @@ const (
 type migrationSource struct {
 	owners
 	job migrationJob
-	// span may belong to a migration other than job, if an earlier leader froze it.
+	// span may belong to a migration other than the current job's, if an earlier leader froze it.
 	span frozenSpan
 
 	freezeDue      bool // the next proposal should start with a Freeze
 	commandPending bool // a Freeze, Purge, Unfreeze or Assign has not applied yet
-	// frozeAt is the proposal time of a Freeze that has applied but is not yet tracked in span, or 0.
+	// frozeAt is the proposal time of a Freeze that has applied but that advanceSpan has not seen yet, or 0.
 	frozeAt Time
 
 	call           *stepCall // the request in flight to the destination, or nil
@@ -54,12 +54,12 @@ type migrationJob struct {
 	requestedAt Time
 	completed   bool // no further span can be frozen (W17)
 
-	unsplit      []shard.Selector // not yet divided into spans
-	splitter     *shard.Splitter  // scan of unsplit[0]
-	spans        []shard.Selector // not yet frozen
-	total, moved uint64           // lock counts
-	// window is the number of spans that one Freeze may combine, and freezing the number in the last Freeze.
-	window, freezing int
+	unsplit        []shard.Selector // not yet divided into spans
+	splitter       *shard.Splitter  // scan of unsplit[0]
+	spans          []shard.Selector // not yet frozen
+	total, moved   uint64           // lock counts
+	spansPerFreeze int              // how many spans one Freeze may combine
+	freezing       int              // how many spans the last Freeze combined
 
 	rtt    Time // latency of the last Begin, including its commit; 0 if unknown
 	liveAt Time // send time of the last step that the destination committed, or 0
@@ -75,10 +75,10 @@ func (j *migrationJob) is(id uint64) bool { return j.req != nil && j.req.Migrati
 // timeout returns d plus four RTTs to the destination.
 func (j *migrationJob) timeout(d Time) Time { return d + 4*j.rtt }
 
-// nextSpan merges up to window adjacent spans into the selector for the next Freeze.
+// nextSpan merges up to spansPerFreeze adjacent spans into the selector for the next Freeze.
 func (j *migrationJob) nextSpan() shard.Selector {
 	sel := j.spans[0]
-	for j.freezing = 1; j.freezing < min(j.window, len(j.spans)); j.freezing++ {
+	for j.freezing = 1; j.freezing < min(j.spansPerFreeze, len(j.spans)); j.freezing++ {
 		merged := shard.With([]shard.Selector{sel}, j.spans[j.freezing])
 		if len(merged) > 1 {
 			break // not adjacent
@@ -88,14 +88,15 @@ func (j *migrationJob) nextSpan() shard.Selector {
 	return sel
 }
 
-// adjustWindow adapts the window to the latency of an import at a remote destination.
-func (j *migrationJob) adjustWindow(latency Time) {
+// adjustSpansPerFreeze doubles spansPerFreeze after a fast import at a remote destination, and halves it after a slow
+// one.
+func (j *migrationJob) adjustSpansPerFreeze(latency Time) {
 	switch {
 	case j.rtt < remoteRTT:
 	case latency < j.rtt*3/2:
-		j.window = min(2*max(j.window, 1), maxSpanWindow)
+		j.spansPerFreeze = min(2*max(j.spansPerFreeze, 1), maxSpansPerFreeze)
 	case latency > 2*j.rtt:
-		j.window /= 2
+		j.spansPerFreeze /= 2
 	}
 }
 
@@ -105,16 +106,16 @@ func (j *migrationJob) backOff(now Time, reason string) {
 	j.notBefore, j.blockedReason = now+j.backoff, reason
 }
 
-// split does one step's share of dividing the names into spans of about size locks.
-func (j *migrationJob) split(m *shard.Machine, size int) {
+// split does one step's share of dividing the names into spans of about locksPerSpan locks.
+func (j *migrationJob) split(m *shard.Machine, locksPerSpan int) {
 	if j.splitter == nil {
 		j.splitter = shard.NewSplitter(j.unsplit[0])
 	}
 	if m.ScanSplitter(j.splitter, scanPerStep) {
 		if j.rtt >= remoteRTT {
-			size = min(size, remoteSpanNames)
+			locksPerSpan = min(locksPerSpan, remoteSpanNames)
 		}
-		j.spans = append(j.spans, j.splitter.Spans(size)...)
+		j.spans = append(j.spans, j.splitter.Spans(locksPerSpan)...)
 		j.total += uint64(j.splitter.Names())
 		j.unsplit, j.splitter = j.unsplit[1:], nil
 	}
@@ -157,7 +158,7 @@ func (s *migrationSource) drive(q *DriveMigration) {
 	s.w.out.MigrationProgress = append(s.w.out.MigrationProgress, resp)
 }
 
-// subtract returns the names that are in a but not in b.
+// subtract returns the lock names of the first set that are not in the second.
 func subtract(a, b []shard.Selector) []shard.Selector {
 	for _, sel := range b {
 		a = shard.Without(a, sel)
@@ -227,7 +228,7 @@ func (s *migrationSource) advanceJob() {
 		s.call = nil
 	case s.call != nil:
 		s.maybeSend()
-	case j.rtt != 0 && len(j.unsplit) > 0: // scan is splitting the names; the span size depends on the RTT
+	case j.rtt != 0 && len(j.unsplit) > 0: // wait until s.scan has divided the names into spans
 	case j.rtt == 0 || j.liveAt == 0 || now-j.liveAt >= destinationLiveness+j.rtt:
 		s.startCall(req.To, shard.KindBeginMigration, &shard.Migration{
 			ID: req.Migration, CompletedBelow: req.Migration, Peer: s.r.shard,
@@ -259,8 +260,8 @@ func (s *migrationSource) scan() {
 	}
 }
 
-// takeFreeze returns the Freeze that advance has scheduled, or nil. The caller must propose it in this step
-// or discard it (W15).
+// takeFreeze returns the Freeze that [migrationSource.advance] has scheduled, or nil. The caller must propose it in
+// this step or discard it (W15).
 func (s *migrationSource) takeFreeze() *shard.Migration {
 	if !s.freezeDue {
 		return nil
@@ -268,8 +269,7 @@ func (s *migrationSource) takeFreeze() *shard.Migration {
 	s.freezeDue = false
 	req := s.job.req
 	m := &shard.Migration{ID: req.Migration, CompletedBelow: req.Migration, Span: 1, Peer: req.To,
-		Generation: s.r.m.Generation(),
-		Selector:   s.job.nextSpan(), Leases: s.l.leases.checkpoint()}
+		Generation: s.r.m.Generation(), Selector: s.job.nextSpan(), Leases: s.l.leases.checkpoint()}
 	if len(m.Leases) > shard.MaxFreezeLeases {
 		// Keep the shortest leases. Omitted registrations get a full TTL.
 		slices.SortStableFunc(m.Leases, func(a, b shard.LeaseRemainder) int {
@@ -302,7 +302,7 @@ func (s *migrationSource) applied(o *op, res *shard.Result, proposed Time) {
 		s.call, j.req, s.r.assign = nil, nil, nil
 		s.r.Log(raftgroup.LevelWarn, "applied ownership assignment from the placement map",
 			"assignment", m.ID, "status", res.Status)
-	case res.Status == shard.StatusWrongGeneration: // advance retries with the current generation
+	case res.Status == shard.StatusWrongGeneration: // s.advance retries with the current generation
 	case m.Span == sealSpan:
 		if current {
 			j.completed = true

@@ -9,8 +9,8 @@ import (
 	"github.com/mortise-lock/mortise/shard"
 )
 
-// Half of a shard's names migrate with their holds and waits. Tokens are preserved, and waiters are
-// redirected and stay queued.
+// Half of a shard's names migrate with their holds and waits. Fencing tokens are preserved, and waiters are redirected
+// and stay queued.
 func TestMigration(t *testing.T) {
 	s := newSim(t, 41, 3, 2)
 	n := s.waitLeader(1)
@@ -62,10 +62,10 @@ func TestMigration(t *testing.T) {
 		t.Fatalf("%d names moved, %+v", moved, m.last)
 	}
 	c := n.w.Counters()
-	if c.SpansMoved != 1 || c.NamesMoved != uint64(moved) || c.PauseLongest == 0 {
+	if c.SpansMoved != 1 || c.NamesMoved != uint64(moved) || c.FreezeTimeMax == 0 {
 		t.Errorf("unexpected result: %+v", c)
 	}
-	t.Logf("spans were frozen for %d µs", c.PauseLongest/1000)
+	t.Logf("spans were frozen for %d µs", c.FreezeTimeMax/1000)
 	s.checkReplicas()
 }
 
@@ -118,11 +118,11 @@ func TestMigrationToRemoteShard(t *testing.T) {
 	m.finish(30 * second)
 	k, steps := n.w.Counters(), s.stepNet.sent
 	t.Logf("%d names in %d spans after %d ms; spans were frozen for %d ms at most; steps %v",
-		held, k.SpansMoved, (s.now-begun)/milli, k.PauseLongest/uint64(milli), steps)
+		held, k.SpansMoved, (s.now-begun)/milli, k.FreezeTimeMax/uint64(milli), steps)
 	if held != names || k.NamesMoved != names || k.SpansUnfrozen > 0 {
 		t.Errorf("of %d names %d have moved: %+v", held, k.NamesMoved, k)
 	}
-	if pause := Time(k.PauseLongest); pause < 2*away || pause > 3*away {
+	if pause := Time(k.FreezeTimeMax); pause < 2*away || pause > 3*away {
 		t.Errorf("spans were frozen for %d ms, %d round trips", pause/milli, pause/(2*away))
 	}
 	if steps[shard.KindImport] != int(k.SpansMoved) || steps[shard.KindRejectSpan] > 0 ||

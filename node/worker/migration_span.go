@@ -40,7 +40,7 @@ func (f *frozenSpan) closeExport() {
 	}
 }
 
-// advanceSpan purges or unfreezes a span once the destination has decided (W16). Until then it handles
+// advanceSpan purges or unfreezes a span once the destination has imported or rejected it (W16). Until then it handles
 // retries and the timeout.
 func (s *migrationSource) advanceSpan(frozen *shard.FrozenSpan) {
 	f, now := &s.span, s.w.now
@@ -98,10 +98,10 @@ func (s *migrationSource) handleSpanResult(c *stepCall, res *shard.Result) {
 	case m.SpanState == shard.SpanImported:
 		f.closeExport()
 		f.outcome = m.SpanState
-		s.job.adjustWindow(s.w.now - f.sentAt)
-		pause := uint64(s.w.now - f.frozenAt)
-		s.w.counters.PauseSum += pause
-		s.w.counters.PauseLongest = max(s.w.counters.PauseLongest, pause)
+		s.job.adjustSpansPerFreeze(s.w.now - f.sentAt)
+		frozenFor := uint64(s.w.now - f.frozenAt)
+		s.w.counters.FreezeTimeSum += frozenFor
+		s.w.counters.FreezeTimeMax = max(s.w.counters.FreezeTimeMax, frozenFor)
 	case m.SpanState == shard.SpanRejected:
 		f.closeExport()
 		f.outcome = m.SpanState

@@ -46,7 +46,7 @@ func (h *migrationFixture) frozen() []shard.FrozenSpan {
 	return nil
 }
 
-// checkHeldAt checks that all locks are held in the given shard, with their original tokens.
+// checkHeldAt checks that all locks are held in the given shard, with their original fencing tokens.
 func (h *migrationFixture) checkHeldAt(at shard.ID) {
 	h.t.Helper()
 	h.checkOwnership()
@@ -426,13 +426,13 @@ func TestManySpans(t *testing.T) {
 	if x.SpansMoved < 6 || x.SpansMoved > 8 || x.NamesMoved != locks || x.SpansUnfrozen != 0 {
 		t.Errorf("unexpected result: %+v", x)
 	}
-	if x.PauseLongest > uint64(50*milli) {
-		t.Errorf("a span was frozen for %d ms, want at most 50", Time(x.PauseLongest)/milli)
+	if x.FreezeTimeMax > uint64(50*milli) {
+		t.Errorf("a span was frozen for %d ms, want at most 50", Time(x.FreezeTimeMax)/milli)
 	}
 	if lists == 0 {
 		t.Error("no list completed during the migration")
 	}
 	t.Logf("%d spans in %d ms; spans were frozen for %d ms, at most %d",
-		x.SpansMoved, (s.now-begun)/milli, Time(x.PauseSum/x.SpansMoved)/milli, Time(x.PauseLongest)/milli)
+		x.SpansMoved, (s.now-begun)/milli, Time(x.FreezeTimeSum/x.SpansMoved)/milli, Time(x.FreezeTimeMax)/milli)
 	s.checkReplicas()
 }

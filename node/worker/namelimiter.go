@@ -29,7 +29,7 @@ const (
 // while its shard has neither other load nor a backlog. The zero value is ready to use.
 type nameLimiter struct {
 	names []nameBucket
-	// current and previous count the admitted acquires in the last two one-second windows.
+	// Admitted acquires are counted per second. windowStart is the start of the current one-second interval.
 	windowStart       Time
 	current, previous int
 }
@@ -73,7 +73,7 @@ func (b *nameLimiter) charge(
 	return 0, 0
 }
 
-// rotateWindow starts a new window if the current one is a second old.
+// rotateWindow starts a new counting interval if the current one is a second old.
 func (b *nameLimiter) rotateWindow(at Time) {
 	elapsed := at - b.windowStart
 	if elapsed < Time(time.Second) {

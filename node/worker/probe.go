@@ -8,10 +8,12 @@ import (
 	"google.golang.org/grpc/codes"
 )
 
-// admitProbe moves the deadline, if requested, and queues the probe for the next ReadIndex round.
+// admitProbe handles a Probe, which reads a unary session's state in one shard. It renews the lease, if requested, and
+// queues the probe for the next ReadIndex round.
 func (r *replica) admitProbe(s StreamID, req *nodev1.Request) {
 	q := req.GetProbe()
-	// Plain reads and named probes, of which one KeepAlive sends many, must not crowd out renewals.
+	// A probe without a lock name may renew the lease, so it gets a higher limit. Plain reads and probes of single
+	// holds, of which one KeepAlive sends many, then cannot crowd out renewals.
 	limit := r.w.cfg.Limits.Reads
 	if q.Name == "" {
 		limit *= 2
@@ -39,14 +41,15 @@ func retryProbe() *lockv1.Failure {
 	return fail(codes.Unavailable, reason.Frozen, "a change to the session's lease is in flight; retry")
 }
 
-// serveProbe responds to a confirmed probe. admitted is the registration that was live when the probe arrived, or 0.
-func (ls *lessor) serveProbe(q *nodev1.Probe, admitted shard.Registration, resp *nodev1.Response) {
+// serveProbe responds to a probe after its ReadIndex round. regAtArrival is the registration that was live when the
+// probe arrived, or 0.
+func (ls *lessor) serveProbe(q *nodev1.Probe, regAtArrival shard.Registration, resp *nodev1.Response) {
 	if q.Name != "" && ls.r.failUnlessServed(q.Name, resp) {
 		return
 	}
 	session := shard.SessionID(q.SessionId)
 	v, live := ls.r.m.Lookup(session)
-	if live && (v.Registration != admitted || ls.table.Expiring(admitted)) {
+	if live && (v.Registration != regAtArrival || ls.table.Expiring(regAtArrival)) {
 		resp.Failure = retryProbe()
 		return
 	}

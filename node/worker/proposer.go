@@ -20,9 +20,9 @@ const (
 type proposer struct {
 	owners
 	queue    []queued // client commands
-	internal []queued // expiry, timer and migration commands; proposed before queue
+	internal []queued // expiry, timer and migration commands; proposed before client commands
 	inflight []proposal
-	// pendingCommands and pendingBytes are totals over queue, internal and inflight.
+	// pendingCommands and pendingBytes are totals over both queues and the proposals in flight.
 	pendingCommands, pendingBytes int
 	pendingTimers                 int // unapplied commands from Machine.Due
 
@@ -77,12 +77,13 @@ func (p *proposer) account(commands, bytes int) {
 	p.pendingBytes += bytes
 }
 
-// admit queues or rejects a client command. waited is the time that it spent in the admission queue.
-func (p *proposer) admit(stream StreamID, id uint64, c *shard.Command, waited Time) {
+// admit queues or rejects a client command. admissionDelay is the time that it spent in the admission queue.
+func (p *proposer) admit(stream StreamID, id uint64, c *shard.Command, admissionDelay Time) {
 	r, limits := p.r, &p.w.cfg.Limits
 	commands, bytes := limits.PendingCommands, limits.PendingBytes
-	late := waited+p.queueDelay() > maxQueueDelay
-	// Rejecting a resent wait would cost it its queue position, here or at its destination.
+	late := admissionDelay+p.queueDelay() > maxQueueDelay
+	// Rejecting a resent wait would cost it its queue position, in this shard or in the one that its lock is migrating
+	// to.
 	sheddable := c.Kind == shard.KindAcquire && (late || p.pendingCommands >= commands || p.pendingBytes >= bytes) &&
 		r.m.Owns(c.Name) && !r.m.HasAcquire(c.Registration, c.Acquire, c.Name)
 	if !sheddable {
@@ -138,8 +139,8 @@ func (p *proposer) enqueueTimers() {
 
 // entryDue reports whether an entry is needed regardless of client commands.
 func (p *proposer) entryDue() bool {
-	return len(p.internal) > 0 || p.needEntry || p.l.ready && p.w.now-p.lastProposed >= timeEntryInterval &&
-		p.r.m.HasClientTimers()
+	return len(p.internal) > 0 || p.needEntry ||
+		p.l.ready && p.w.now-p.lastProposed >= timeEntryInterval && p.r.m.HasClientTimers()
 }
 
 // nextDeadline returns the next time at which a proposal becomes due, or 0.
@@ -149,7 +150,7 @@ func (p *proposer) nextDeadline() Time {
 		at = earliest(at, p.lastProposed+timeEntryInterval)
 	}
 	if due, ok := p.r.m.NextDue(); ok && p.pendingTimers == 0 {
-		at = earliest(at, max(p.l.clock.at+Time(due-p.l.clock.base), 1))
+		at = earliest(at, max(p.l.clock.nodeTime+Time(due-p.l.clock.base), 1))
 	}
 	return at
 }
@@ -192,6 +193,7 @@ func (p *proposer) proposeFreeze(m *shard.Migration) {
 	}
 	p.account(1, commandSize(&q.cmd))
 	p.l.source.commandPending = true
+	// Block renewals until the Freeze has applied.
 	p.l.leases.barrier = before // W6
 }
 
@@ -236,14 +238,15 @@ func (p *proposer) flush() bool {
 	return true
 }
 
-// compact moves left, a suffix of all, to the front of all. It releases a large buffer once it is empty.
-func compact(all, left []queued) []queued {
-	n := copy(all, left)
-	clear(all[n:])
-	if n == 0 && cap(all) > 4096 {
+// compact moves the given suffix of buf to the front of buf and drops the rest. It releases a large buffer once it is
+// empty.
+func compact(buf, suffix []queued) []queued {
+	n := copy(buf, suffix)
+	clear(buf[n:])
+	if n == 0 && cap(buf) > 4096 {
 		return nil
 	}
-	return all[:n]
+	return buf[:n]
 }
 
 // proposeEntry proposes an entry with one encoded command, and returns false if raft drops it. The caller

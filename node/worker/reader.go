@@ -16,7 +16,8 @@ import (
 type reader struct {
 	owners
 	queue raftgroup.ReadQueue[readItem]
-	// inventories are confirmed and wait for a step with budget left.
+	// inventories holds the Inventory requests that have passed their ReadIndex round and wait for a step with work
+	// budget left.
 	inventories []readItem
 }
 
@@ -119,7 +120,7 @@ func (rd *reader) dispatch(it *readItem) {
 	}
 }
 
-// serve responds to a gateway's confirmed read.
+// serve responds to a gateway's read after its ReadIndex round.
 func (rd *reader) serve(it *readItem) {
 	rd.w.counters.Reads++
 	r, resp := rd.r, &nodev1.Response{Id: it.req.Id}
@@ -179,8 +180,8 @@ func (l *leader) describe(v shard.LockView) *lockv1.DescribeResponse {
 	}
 	v.Delayed -= elapsed
 	d := &lockv1.DescribeResponse{Name: v.Name, Holders: holders(v.Holders), Waiters: uint64(v.Waiters),
-		Mode:  lockv1.Mode(v.Mode),
-		Limit: v.Limit, Shard: uint32(l.r.shard), DelayedMs: uint64((max(v.Delayed, 0) + ms - 1) / ms)}
+		Mode: lockv1.Mode(v.Mode), Limit: v.Limit, Shard: uint32(l.r.shard),
+		DelayedMs: uint64((max(v.Delayed, 0) + ms - 1) / ms)}
 	for i, h := range v.Holders {
 		d.Holders[i].Session = hex.EncodeToString(h.Session[:])
 	}
@@ -221,7 +222,7 @@ func (w *Worker) locate(s StreamID, id uint64, q *nodev1.Locate) {
 	c.done(w)
 }
 
-// done decrements pending and responds when it reaches zero.
+// done records that one shard has finished, and responds after the last one.
 func (c *locateCall) done(w *Worker) {
 	if c.pending--; c.pending == 0 {
 		w.respond(c.stream, &nodev1.Response{Id: c.id, Result: &nodev1.Response_Locate{Locate: c.result}})

@@ -25,7 +25,7 @@ func (w *Worker) renew(b *Renewals) {
 				reply.LeaderHints = append(reply.LeaderHints, r.leaderHint())
 			}
 		}
-		x.flush(w.out) // leader hints
+		x.flush(w.out) // send the leader hints now; acks follow after the ReadIndex round
 	}
 }
 
@@ -71,8 +71,8 @@ func superseded(n *nodev1.Renew, v *shard.RegistrationView) bool {
 }
 
 // acknowledge acks a renewal whose ReadIndex round, started after the deadline moved, has completed in this
-// term. It checks the rest of W4: no barrier is set, the registration is live, and no expiry of it is in
-// flight.
+// term. It checks the rest of W4: no lease checkpoint or Freeze is in flight, the registration is live, and no expiry
+// of it is in flight.
 func (ls *lessor) acknowledge(it *readItem) {
 	if ls.barrier != 0 {
 		ls.deferred = append(ls.deferred, *it)
@@ -98,7 +98,8 @@ func (ls *lessor) acknowledge(it *readItem) {
 		ChecksumDiff: int64(diff)}
 	for _, e := range events {
 		if e.Change != shard.ChangeLost {
-			// A migration changed the registration. The client must resync to learn which holds the ack covers (W18).
+			// A migration changed the registration. The client must resync to learn which of its holds this shard still
+			// renews (W18).
 			c.EventsDropped = true
 			continue
 		}

@@ -8,7 +8,8 @@ import (
 	"github.com/mortise-lock/mortise/shard"
 )
 
-// listRetention is the minimum time for which an unused renewal list stays cached.
+// listRetention is the minimum time for which an unused renewal list stays cached. A renewal list (Renew.known) names
+// the registrations that a session renews; later heartbeats refer to it by ID.
 const listRetention = Time(30 * time.Second)
 
 // renewal is one heartbeat of one session. It collects the acknowledgements of
@@ -57,14 +58,14 @@ type listKey struct {
 // renewalTable caches each session's renewal list and tracks partly acknowledged
 // renewals. The zero value is ready to use.
 type renewalTable struct {
-	// recent and old hold the last Renew that carried a list. Every listRetention
-	// recent replaces old, which evicts the lists that were not used.
+	// These two maps hold each session's last Renew that carried a list. Every listRetention, t.recent replaces t.old,
+	// which evicts the lists that were not used in that time.
 	recent, old map[listKey]*nodev1.Renew
 	rotated     Time
 	partial     []*renewal
 }
 
-// begin returns nil if req is malformed or refers to a list that is not cached.
+// begin starts tracking a heartbeat. It returns nil if req is malformed or refers to a list that is not cached.
 func (t *renewalTable) begin(stream StreamID, req *nodev1.Renew) *renewal {
 	if len(req.SessionId) != len(shard.SessionID{}) {
 		return nil

@@ -66,7 +66,7 @@ func (r *replica) Now() Time { return r.w.now }
 
 func (r *replica) NodeDown(n NodeID) bool { return r.w.downUntil[n] != 0 }
 
-// Wake schedules a call of run in this step, or in the next one if no step is running.
+// Wake schedules [replica.run] for this step, or for the next one if no step is running.
 func (r *replica) Wake() {
 	if !r.dirty {
 		r.dirty = true
@@ -74,7 +74,7 @@ func (r *replica) Wake() {
 	}
 }
 
-// yield schedules a call of run in the next step, to continue long-running work.
+// yield schedules [replica.run] for the next step, to continue long-running work.
 func (r *replica) yield() { r.w.yielded = append(r.w.yielded, r) }
 
 func (r *replica) Log(level int, msg string, args ...any) {
@@ -97,8 +97,8 @@ func (r *replica) Send(to NodeID, m *raftpb.Message) {
 // receive steps an inbound raft message. Invalid messages are counted and dropped.
 func (w *Worker) receive(m *RaftMessage) {
 	r := w.byShard[m.Shard]
-	if r == nil || m.Msg == nil || !r.group.Valid(m.Peer, m.Msg) || m.Msg.GetType() == raftpb.MsgSnap &&
-		!m.hasRestoredState() {
+	if r == nil || m.Msg == nil || !r.group.Valid(m.Peer, m.Msg) ||
+		m.Msg.GetType() == raftpb.MsgSnap && !m.hasRestoredState() {
 		w.counters.Misdirected++
 		if m.SnapshotFile != "" {
 			w.out.RemoveFiles = append(w.out.RemoveFiles, m.SnapshotFile)
@@ -147,8 +147,8 @@ func (r *replica) run() {
 	for {
 		switch {
 		case r.group.Joint() && rn.HasReady():
-		// Raft may have proposed to leave the joint configuration. The index of the next proposal is unknown
-		// until this Ready has been handled.
+			// Propose nothing yet. Raft may have proposed to leave the joint configuration, so the index of the next
+			// proposal is unknown until this Ready has been handled.
 		case r.leader != nil:
 			r.leader.advance()
 		default:
@@ -161,7 +161,8 @@ func (r *replica) run() {
 			return
 		}
 		if r.w.budget <= 0 && r.leader == nil && rn.HasReady() {
-			// A follower's backlog has no bound; a leader's is bounded by admission.
+			// Continue in the next step, because a follower may have any number of entries to apply. A leader need not
+			// yield: admission control bounds its backlog.
 			r.yield()
 			break
 		}

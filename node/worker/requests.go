@@ -128,8 +128,8 @@ func command(req *nodev1.Request, c *shard.Command) *lockv1.Failure {
 		}
 		return acquireID(q.Id, c, false)
 	case *nodev1.Request_Close:
-		c.Kind, c.Registration, c.StreamGen = shard.KindClose, shard.Registration(op.Close.Registration),
-			op.Close.StreamGen
+		c.Kind = shard.KindClose
+		c.Registration, c.StreamGen = shard.Registration(op.Close.Registration), op.Close.StreamGen
 		switch op.Close.Reason {
 		case lockv1.LostReason_LOST_REASON_REVOKED:
 			c.Reason = shard.ReasonRevoked
@@ -145,8 +145,8 @@ func command(req *nodev1.Request, c *shard.Command) *lockv1.Failure {
 		return checkRegistration(c)
 	case *nodev1.Request_ForceRelease:
 		q := op.ForceRelease
-		c.Kind, c.Name, c.Token, c.Actor, c.Comment = shard.KindForceRelease, q.Name, shard.Token(q.Token), q.Actor,
-			q.Reason
+		c.Kind, c.Name, c.Token = shard.KindForceRelease, q.Name, shard.Token(q.Token)
+		c.Actor, c.Comment = q.Actor, q.Reason
 		if q.Token > maxToken {
 			return invalid("token", "must be at most 9007199254740991")
 		}
@@ -199,8 +199,8 @@ func acquireCommand(q *nodev1.Acquire, c *shard.Command) *lockv1.Failure {
 }
 
 func copyHeader(a *nodev1.SessionHeader, c *shard.Command) {
-	c.Registration, c.StreamGen, c.FirstIncompleteSeq = shard.Registration(a.GetRegistration()), a.GetStreamGen(),
-		a.GetFirstIncompleteSeq()
+	c.Registration = shard.Registration(a.GetRegistration())
+	c.StreamGen, c.FirstIncompleteSeq = a.GetStreamGen(), a.GetFirstIncompleteSeq()
 }
 
 func acquireID(id *nodev1.AcquireId, c *shard.Command, required bool) *lockv1.Failure {

@@ -34,7 +34,7 @@ type waiter struct {
 }
 
 // respond sends the result of a client command that was proposed at the given time.
-func (rs *responder) respond(o *op, res *shard.Result, proposed Time) {
+func (rs *responder) respond(o *op, res *shard.Result, proposedAt Time) {
 	if o.kind == shard.KindAcquire && res.Status == shard.StatusNoRegistration {
 		rs.sendAcquire(o.stream, o.id, acquireEnded(o.acq, shard.ReasonRegistrationEnded, nil))
 		return
@@ -52,22 +52,25 @@ func (rs *responder) respond(o *op, res *shard.Result, proposed Time) {
 	case shard.KindCancel, shard.KindRelease:
 		resp.Result = &nodev1.Response_Done{Done: &nodev1.Done{}}
 	case shard.KindUpdateLinks:
-		left, _ := rs.l.leases.table.Remaining(o.reg, int64(proposed))
+		left, _ := rs.l.leases.table.Remaining(o.reg, int64(proposedAt))
 		resp.Result = &nodev1.Response_UpdateLinks{UpdateLinks: &nodev1.UpdateLinksResult{LeaseMs: uint64(left / ms)}}
 	case shard.KindClose:
-		resp.Result = &nodev1.Response_Close{Close: &nodev1.CloseResult{HoldsReleased: uint64(res.NumEnded),
-			Client: res.Client, WaitsEnded: uint64(res.Waits), Lost: lostHolds(res.Lost, shard.ReasonRevoked, res.Actor,
-				res.Comment),
-			MovedToShards: shardIDs(res.MigrationTargets)}}
+		resp.Result = &nodev1.Response_Close{Close: &nodev1.CloseResult{
+			HoldsReleased: uint64(res.NumEnded),
+			Client:        res.Client,
+			WaitsEnded:    uint64(res.Waits),
+			Lost:          lostHolds(res.Lost, shard.ReasonRevoked, res.Actor, res.Comment),
+			MovedToShards: shardIDs(res.MigrationTargets),
+		}}
 	case shard.KindForceRelease:
 		resp.Result = &nodev1.Response_ForceRelease{ForceRelease: &lockv1.ForceReleaseResponse{
 			Released: holders(res.EndedHolds), HoldsReleased: uint64(res.NumEnded)}}
 	case shard.KindAcquire:
 		rs.bindStream(o.reg, o.stream)
 		if res.Activated {
-			rs.l.leases.activate(o.reg, proposed)
+			rs.l.leases.activate(o.reg, proposedAt)
 		}
-		resp.Result = &nodev1.Response_Acquire{Acquire: rs.trackAcquire(o, res, proposed)}
+		resp.Result = &nodev1.Response_Acquire{Acquire: rs.trackAcquire(o, res, proposedAt)}
 	}
 	rs.w.respond(o.stream, resp)
 }
@@ -79,9 +82,9 @@ func (rs *responder) bindStream(reg shard.Registration, s StreamID) {
 	}
 }
 
-// trackAcquire updates waiters and returns the acquire's current state. A retry replaces the earlier request
-// as the recipient of the final result.
-func (rs *responder) trackAcquire(o *op, res *shard.Result, proposed Time) *nodev1.AcquireResult {
+// trackAcquire records whether the acquire is waiting, and returns the acquire's current state. A retry replaces the
+// earlier request as the recipient of the final result.
+func (rs *responder) trackAcquire(o *op, res *shard.Result, proposedAt Time) *nodev1.AcquireResult {
 	key := waitKey{o.reg, o.acq}
 	if res.State == shard.AcquireWaiting {
 		rs.l.stats.Waits++
@@ -95,7 +98,7 @@ func (rs *responder) trackAcquire(o *op, res *shard.Result, proposed Time) *node
 	}
 	delete(rs.waiters, key)
 	if res.State == shard.AcquireGranted {
-		return rs.granted(o.reg, o.acq, res.Token, res.Epoch, proposed)
+		return rs.granted(o.reg, o.acq, res.Token, res.Epoch, proposedAt)
 	}
 	return acquireEnded(o.acq, res.Reason, res.Holders)
 }
@@ -104,17 +107,17 @@ func (rs *responder) sendAcquire(s StreamID, id uint64, res *nodev1.AcquireResul
 	rs.w.respond(s, &nodev1.Response{Id: id, Result: &nodev1.Response_Acquire{Acquire: res}})
 }
 
-// granted builds a grant with the lease time that remained when its entry was proposed. proposed is 0 for
-// another leader's entry; the grant then carries no lease, and the client needs a renewal ack.
+// granted builds a grant with the lease time that remained when its entry was proposed. proposedAt is 0 for another
+// leader's entry; the grant then carries no lease, and the client needs a renewal ack.
 //
 // Any successor honours this lease: it grants either a full TTL from a later time, or the time in a lease
 // checkpoint, after which no deadline moves (W6). If an expiry is in flight, the lease is 0.
 func (rs *responder) granted(
-	reg shard.Registration, acq shard.AcquireID, token shard.Token, epoch uint64, proposed Time,
+	reg shard.Registration, acq shard.AcquireID, token shard.Token, epoch uint64, proposedAt Time,
 ) *nodev1.AcquireResult {
 	var left int64
-	if proposed != 0 && rs.l.leases.table != nil {
-		left, _ = rs.l.leases.table.Remaining(reg, int64(proposed))
+	if proposedAt != 0 && rs.l.leases.table != nil {
+		left, _ = rs.l.leases.table.Remaining(reg, int64(proposedAt))
 	}
 	return &nodev1.AcquireResult{State: &nodev1.AcquireResult_Granted{Granted: &lockv1.GrantedEvent{
 		Seq: acq.Seq, Token: uint64(token), LeaseMs: uint64(left / ms), Shard: uint32(rs.r.shard),
@@ -127,11 +130,11 @@ func acquireEnded(acq shard.AcquireID, reason shard.Reason, hs []shard.HolderVie
 }
 
 // notify delivers a state machine event to the affected waiter or registration.
-func (rs *responder) notify(ev *shard.Event, proposed Time) {
+func (rs *responder) notify(ev *shard.Event, proposedAt Time) {
 	switch r := rs.r; ev.Kind {
 	case shard.EventGranted:
 		if w, ok := rs.takeWaiter(ev); ok {
-			rs.sendAcquire(w.stream, w.id, rs.granted(ev.Registration, ev.Acquire, ev.Token, ev.Epoch, proposed))
+			rs.sendAcquire(w.stream, w.id, rs.granted(ev.Registration, ev.Acquire, ev.Token, ev.Epoch, proposedAt))
 		}
 	case shard.EventWaitEnded:
 		w, ok := rs.takeWaiter(ev)
@@ -149,8 +152,7 @@ func (rs *responder) notify(ev *shard.Event, proposed Time) {
 		rs.push(ev, &nodev1.Push{Event: &nodev1.Push_Lost{Lost: &lockv1.LostEvent{
 			Shard: uint32(r.shard), Registration: uint64(ev.Registration), Epoch: ev.Epoch,
 			Hold: &lockv1.LostHold{Name: ev.Name, Token: uint64(ev.Token), Seq: ev.Acquire.Seq,
-				Reason: lostReason(ev.Reason),
-				Actor:  ev.Actor, Comment: ev.Comment}}}})
+				Reason: lostReason(ev.Reason), Actor: ev.Actor, Comment: ev.Comment}}}})
 	case shard.EventRegistrationEnded:
 		rs.push(ev, &nodev1.Push{Event: &nodev1.Push_RegistrationEnded{
 			RegistrationEnded: &lockv1.RegistrationEndedEvent{Shard: uint32(r.shard),

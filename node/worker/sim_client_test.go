@@ -53,7 +53,7 @@ func (s *sim) send(n *simNode, stream StreamID, id shard.ID, req *nodev1.Request
 	return req.Id
 }
 
-// do retries a request across leader changes and returns its first other response.
+// do retries a request until the response is neither NOT_LEADER nor OUTCOME_UNKNOWN, and returns that response.
 func (s *sim) do(id shard.ID, stream StreamID, req *nodev1.Request) *nodev1.Response {
 	s.t.Helper()
 	for end := s.now + 30*second; s.now < end; {
@@ -92,7 +92,7 @@ func (c *client) acquire(name string, waitMS uint64) *nodev1.Response {
 	return c.s.do(c.shard, c.stream, c.acquireReq(c.seq, name, waitMS))
 }
 
-// mustAcquire returns the token.
+// mustAcquire acquires a lock and returns its fencing token.
 func (c *client) mustAcquire(name string) uint64 {
 	c.s.t.Helper()
 	resp := c.acquire(name, 0)

@@ -49,7 +49,7 @@ type move struct {
 	stop        moveStep
 	requestID   uint64
 	requestedAt Time
-	rejected    string // the last reason
+	rejected    string // why the leader last rejected the change
 }
 
 type moveStep int
@@ -177,8 +177,7 @@ func (m *move) until(step moveStep) {
 	m.stop = 0
 }
 
-// checkChanges checks that a stored conf change implies a stored commit index that covers the previous one
-// (W12).
+// checkChanges checks that a replica that has stored a conf change has also stored the previous one as committed (W12).
 func (n *simNode) checkChanges(d *logstore.ReplicaState) {
 	var last uint64
 	for _, e := range d.Entries {

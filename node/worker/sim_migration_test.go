@@ -53,7 +53,7 @@ func (m *stepNetwork) delay(s *sim) Time {
 	return m.extraDelay + milli/5 + Time(s.rng.Int64N(int64(s.delayMax)))
 }
 
-// take collects the migration effects of a worker's step.
+// take collects the migration steps and responses in a worker's output.
 func (m *stepNetwork) take(s *sim, n *simNode, o *Output) {
 	if m.from == nil {
 		m.from, m.moved, m.sent = map[uint64]sender{}, map[uint64]MigrationProgress{}, map[shard.Kind]int{}

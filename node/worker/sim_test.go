@@ -59,7 +59,7 @@ type sim struct {
 	snapshotTime Time
 	diskFull     bool // snapshots can't be written
 
-	// spare is the number of nodes, at the end of nodes, that start without replicas.
+	// spare is the number of nodes, the last in the cluster, that start without replicas.
 	spare int
 	// placed is the newest placement map.
 	placed      *Placement
@@ -408,7 +408,7 @@ func (s *sim) run(d Time) {
 	}
 }
 
-// until runs until ok returns true, and fails the test after d.
+// until runs the cluster until the condition holds, and fails the test after d.
 func (s *sim) until(d Time, desc string, ok func() bool) {
 	s.t.Helper()
 	for end := s.now + d; !ok(); {

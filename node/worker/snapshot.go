@@ -13,7 +13,8 @@ import (
 )
 
 const (
-	// maxSnapshotDistance caps the log size, in bytes, that a large previous snapshot justifies.
+	// The log may grow to the size of the previous snapshot before the next one is taken. maxSnapshotDistance caps that
+	// allowance, in bytes.
 	maxSnapshotDistance = 64 << 20
 	// snapshotRetryInterval is the backoff after a failed write of a snapshot that a new member needs.
 	snapshotRetryInterval = Time(5 * time.Second)
@@ -143,7 +144,8 @@ func (s *snapshotter) setBase(base logstore.Base) {
 	log.Base, log.SnapshotStale = base, false
 }
 
-// baseDurable releases all files older than a base that the log store has synced.
+// baseDurable is called when the log store has durably switched to a new snapshot. Older snapshot files may then be
+// deleted.
 func (s *snapshotter) baseDurable(base *logstore.Base) {
 	for i := 0; i < len(s.obsolete) && s.obsolete[i].name != base.Snapshot; i++ {
 		s.obsolete[i].successorDurable = true
@@ -153,9 +155,8 @@ func (s *snapshotter) baseDurable(base *logstore.Base) {
 
 func (s *snapshotter) removeObsolete() {
 	s.obsolete = slices.DeleteFunc(s.obsolete, func(o obsoleteFile) bool {
-		if !o.successorDurable || slices.ContainsFunc(s.sending, func(x outgoingSnapshot) bool {
-			return x.file == o.name
-		}) {
+		usesFile := func(x outgoingSnapshot) bool { return x.file == o.name }
+		if !o.successorDurable || slices.ContainsFunc(s.sending, usesFile) {
 			return false
 		}
 		s.w.out.RemoveFiles = append(s.w.out.RemoveFiles, o.name)
@@ -166,9 +167,8 @@ func (s *snapshotter) removeObsolete() {
 // attachFile sets the file of an outbound MsgSnap. It returns false if the message must be dropped.
 func (s *snapshotter) attachFile(m *RaftMessage) bool {
 	to, index := m.Msg.GetTo(), m.Msg.GetSnapshot().GetMetadata().GetIndex()
-	if index != s.r.group.Log.Base.Index || slices.ContainsFunc(s.sending, func(x outgoingSnapshot) bool {
-		return x.replica == to
-	}) {
+	sameRecipient := func(x outgoingSnapshot) bool { return x.replica == to }
+	if index != s.r.group.Log.Base.Index || slices.ContainsFunc(s.sending, sameRecipient) {
 		// The snapshot was superseded in this step, or an earlier one is still in flight. Raft will retry.
 		s.r.group.Raft.ReportSnapshot(to, raft.SnapshotFailure)
 		return false
@@ -178,7 +178,7 @@ func (s *snapshotter) attachFile(m *RaftMessage) bool {
 	return true
 }
 
-// sent reports the result of sending a snapshot to raft, which pauses replication to the recipient until then.
+// sent informs raft of the result of a snapshot transfer. Raft pauses replication to the recipient until then.
 func (s *snapshotter) sent(res *SnapshotSent) {
 	i := slices.IndexFunc(s.sending, func(x outgoingSnapshot) bool { return x.replica == res.Replica })
 	if i < 0 {

@@ -51,11 +51,11 @@ type soak struct {
 	*sim
 	cs       []*soaker
 	byID     map[uint64]*soaker
-	tokens   map[string]uint64 // newest granted token per name
+	tokens   map[string]uint64 // newest fencing token per name
 	grants   int
 	reads    map[uint64]soakRead
 	served   int
-	released map[uint64]bool // tokens whose release was acknowledged
+	released map[uint64]bool // fencing tokens whose release was acknowledged
 	move     *move           // replica move in progress
 	moves    int
 }
@@ -88,7 +88,7 @@ func (k *soak) advanceMove() {
 	}
 }
 
-// soakRead is a CheckToken in flight. When it was sent, the token was either held by c or released.
+// soakRead is a CheckToken in flight. When it was sent, the fencing token was either held by c or released.
 type soakRead struct {
 	c        *soaker
 	token    uint64
@@ -277,7 +277,7 @@ func (c *soaker) act() {
 }
 
 // TestSoak runs clients under random crashes, partitions, pauses, transfers, replica moves, slow disks and
-// message loss. It checks mutual exclusion, increasing tokens, linearizable reads and replica convergence.
+// message loss. It checks mutual exclusion, increasing fencing tokens, linearizable reads and replica convergence.
 func TestSoak(t *testing.T) {
 	for seed := range uint64(*soakSeeds) {
 		runSoak(t, seed)

@@ -27,11 +27,13 @@ type Status struct {
 	LogBytes               int64
 	Holds, Waits, Sessions int
 	MachineBytes           int64
-	// Pending counts entries in flight, Queued commands not yet proposed, and Waiters requests that await a grant.
-	Pending, Queued, Waiters int
+	Pending                int // entries in flight
+	Queued                 int // commands not yet proposed
+	Waiters                int // requests that await a grant
 	// StalledNS is how long the oldest append has waited for its sync.
 	StalledNS int64
-	// PastCommit is the commit index of one to two CommitSampleInterval ago; 0 just after a start.
+	// PastCommit is an earlier commit index, whose age is one to two times CommitSampleInterval. It is 0 just after a
+	// start.
 	PastCommit uint64
 }
 
@@ -88,8 +90,8 @@ func (w *Worker) Status(id shard.ID) (Status, bool) {
 	}
 	if r.m != nil {
 		st := r.m.Stats()
-		s.Holds, s.Waits, s.Sessions, s.MachineBytes = int(st.Holds), int(st.Waits), int(st.Registrations),
-			int64(st.Bytes)
+		s.Holds, s.Waits, s.Sessions = int(st.Holds), int(st.Waits), int(st.Registrations)
+		s.MachineBytes = int64(st.Bytes)
 	}
 	return s, true
 }
@@ -136,16 +138,18 @@ func (w *Worker) Hash(id shard.ID) (applied, hash uint64, ok bool) {
 
 // Counters holds a worker's cumulative statistics since New.
 type Counters struct {
-	// Proposals counts proposed entries, and Commands the commands in them.
+	// Proposals counts proposed entries, and Commands counts the commands in them.
 	Proposals, Commands uint64
 	// The applied counts include both leaders and followers.
 	AppliedEntries, AppliedCommands, AppliedBytes uint64
-	// Acquires counts admitted acquires, and Waits those that had to queue.
+	// Acquires counts admitted acquires, and Waits counts those that had to queue.
 	Acquires, Waits uint64
 	// Expired counts the registration expiries applied by leaders.
 	Expired uint64
-	// Renewals counts acknowledged renewals, Reads served reads, and ReadIndexRounds started ReadIndex rounds.
-	Renewals, Reads, ReadIndexRounds uint64
+
+	Renewals        uint64 // renewals acknowledged
+	Reads           uint64 // reads served
+	ReadIndexRounds uint64 // rounds started
 	// Rejected counts requests rejected by any limit, and NameRejected those rejected by the per-name rate limit.
 	Rejected, NameRejected uint64
 	// Misdirected counts raft messages dropped as malformed or for an unknown shard, sender or recipient.
@@ -154,7 +158,7 @@ type Counters struct {
 	OutcomeUnknown uint64
 	// LeaderChanges counts the elections won by local replicas.
 	LeaderChanges uint64
-	// UnplannedElections counts those caused by neither a leadership transfer nor a bootstrap.
+	// UnplannedElections counts the elections won that were caused by neither a leadership transfer nor a bootstrap.
 	UnplannedElections uint64
 	// SnapshotErrors counts failed writes.
 	SnapshotsWritten, SnapshotsInstalled, SnapshotErrors uint64
@@ -165,7 +169,7 @@ type Counters struct {
 	DiskStalls uint64
 	// These count the spans migrated to other shards, the locks in them, and the spans whose import was aborted.
 	SpansMoved, NamesMoved, SpansUnfrozen uint64
-	// PauseSum and PauseLongest measure how long migrated spans were unavailable, in nanoseconds, from the
+	// FreezeTimeSum and FreezeTimeMax measure how long migrated spans were unavailable, in nanoseconds, from the
 	// proposal of the Freeze to the response to the last Import.
-	PauseSum, PauseLongest uint64
+	FreezeTimeSum, FreezeTimeMax uint64
 }

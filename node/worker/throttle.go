@@ -30,9 +30,9 @@ type hotLockThrottle struct {
 	otherCommands uint64 // applied in other shards as of sampledAt
 }
 
-// delayUntil returns the earliest time at which to propose a non-empty queue. It delays acquires that can
-// only enqueue and, if other shards have load, commands on hot locks. inflight is the number of proposed,
-// unapplied commands.
+// delayUntil returns the earliest time at which to propose the queued commands, of which there must be at least one. It
+// delays acquires that can only join a lock's wait queue. If other shards have load, it also delays commands on hot
+// locks. inflight is the number of proposed, unapplied commands.
 func (t *hotLockThrottle) delayUntil(m *shard.Machine, queue []queued, inflight int) (until Time) {
 	if len(queue) > maxThrottledCommands {
 		return 0

@@ -2,7 +2,7 @@ package worker
 
 import "testing"
 
-// Repeated leadership transfers neither keep a dead session alive (T10) nor expire a live one.
+// Repeated leadership transfers neither keep a dead session alive (trap T10) nor expire a live one.
 func TestTransfersDoNotExtendLeases(t *testing.T) {
 	s := newSim(t, 7, 3, 1)
 	s.waitLeader(1)
@@ -39,7 +39,7 @@ func TestTransfersDoNotExtendLeases(t *testing.T) {
 	}
 }
 
-// Every request that arrives during a transfer gets exactly one response (T23).
+// Every request that arrives during a transfer gets exactly one response (trap T23).
 func TestTransferUnderLoad(t *testing.T) {
 	s := newSim(t, 8, 3, 1)
 	s.waitLeader(1)

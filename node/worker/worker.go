@@ -22,7 +22,7 @@ type Worker struct {
 
 	now   Time
 	ticks uint64
-	// in and out are nil between steps.
+	// The input and output of the current step. Both are nil between steps.
 	in  *Input
 	out *Output
 	// logs buffers Output.Logs, because raft also logs outside Step, in New.
@@ -31,7 +31,7 @@ type Worker struct {
 	dirty   []*replica // to run in this step
 	yielded []*replica // to run in the next step
 	timers  timerHeap
-	// budget is the number of records that this step may still apply or list.
+	// budget is the work left for this step, counted in applied commands and in holds and waits of inventories.
 	budget int
 
 	admission admission
@@ -55,7 +55,7 @@ type Worker struct {
 	counters Counters
 	// reportedRejections is the number of capacity rejections at the previous AddLoad.
 	reportedRejections uint64
-	// gatewayShed is set if a gateway has rejected acquires for a shard here since then.
+	// gatewayShed is set if a gateway has rejected acquires for a shard of this worker since the previous AddLoad.
 	gatewayShed bool
 }
 
@@ -76,8 +76,8 @@ func New(cfg Config) (*Worker, error) {
 	for i := range cfg.Replicas {
 		r, err := newReplica(w, &cfg.Replicas[i])
 		if err != nil {
-			return nil, fmt.Errorf("worker: shard %d replica %d: %w", cfg.Replicas[i].Shard, cfg.Replicas[i].Replica,
-				err)
+			return nil, fmt.Errorf("worker: shard %d replica %d: %w",
+				cfg.Replicas[i].Shard, cfg.Replicas[i].Replica, err)
 		}
 		w.replicas = append(w.replicas, r)
 		w.byShard[r.shard] = r
@@ -90,8 +90,8 @@ func New(cfg Config) (*Worker, error) {
 	return w, nil
 }
 
-// Step processes in and overwrites out with the resulting effects, reusing the slices of out. After a step
-// has set Output.Fatal, further steps have no effects.
+// Step processes the input and overwrites *out with the resulting work, reusing its slices. After a step has set
+// Output.Fatal, further steps do nothing.
 func (w *Worker) Step(in *Input, out *Output) {
 	out.reset()
 	if w.failed {
@@ -107,7 +107,7 @@ func (w *Worker) Step(in *Input, out *Output) {
 	w.yielded = w.yielded[:0]
 	w.drain()
 	w.timers.fire(w.now)
-	for i := 0; i < len(w.dirty) && !w.failed; i++ { // run may append to dirty
+	for i := 0; i < len(w.dirty) && !w.failed; i++ { // running a replica may append to w.dirty
 		w.dirty[i].dirty = false
 		w.dirty[i].run()
 	}

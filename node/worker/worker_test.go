@@ -33,7 +33,7 @@ func TestElectionAndFirstGrant(t *testing.T) {
 			if tok := c2.mustAcquire(name); tok <= g.Token {
 				t.Fatalf("token %d after %d", tok, g.Token)
 			}
-			// Busy.
+			// A try-lock of a held lock fails and reports the holder.
 			if e := c.acquire(name, 0).GetAcquire().GetEnded(); e == nil || len(e.Holders) != 1 {
 				t.Fatal("a held lock must be rejected with its holder")
 			}
@@ -177,8 +177,8 @@ func TestExpiry(t *testing.T) {
 	}
 }
 
-// A partitioned leader acks no renewal (T5), serves no read (T11), and expires no session after the partition
-// heals (T4).
+// A partitioned leader acks no renewal (trap T5), serves no read (T11), and expires no session after the partition
+// heals (trap T4).
 func TestDeposedLeader(t *testing.T) {
 	s := newSim(t, 5, 3, 1)
 	n := s.waitLeader(1)
@@ -228,7 +228,7 @@ func TestDeposedLeader(t *testing.T) {
 }
 
 // A process pause of the leader expires no renewing session, whether or not the leader is deposed meanwhile
-// (T4).
+// (trap T4).
 func TestLeaderPause(t *testing.T) {
 	for _, stall := range []Time{800 * milli, 6 * second} {
 		s := newSim(t, 6, 3, 1)
@@ -310,7 +310,7 @@ func TestRestartOfAll(t *testing.T) {
 	}
 }
 
-// TestLocate also covers inventories, lists and reads of names owned by another shard.
+// TestLocate also tests inventories, lists and reads of names owned by another shard.
 func TestLocate(t *testing.T) {
 	s := newSim(t, 14, 3, 3)
 	for _, id := range s.shards {
@@ -347,7 +347,8 @@ func TestLocate(t *testing.T) {
 		t.Fatalf("list %v", ls)
 	}
 	rs := s.do(1, 1,
-		&nodev1.Request{Op: &nodev1.Request_ListRegistrations{ListRegistrations: &nodev1.ListRegistrations{}}}).GetListRegistrations()
+		&nodev1.Request{Op: &nodev1.Request_ListRegistrations{ListRegistrations: &nodev1.ListRegistrations{}}},
+	).GetListRegistrations()
 	if len(rs.GetRegistrations()) != 1 || rs.Registrations[0].Holds != 1 {
 		t.Fatalf("registrations %v", rs)
 	}

@@ -166,7 +166,7 @@ func (g *Gossip) keepJoined(ctx context.Context, join []string) {
 	}
 }
 
-// missing returns the addresses of dead members and from join that have no live member.
+// missing returns the seed addresses and the addresses of dead members, except those at which a member is alive.
 func (g *Gossip) missing(join []string) []string {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -304,8 +304,7 @@ func (w *logWriter) logKeyMismatch(line string) {
 	if due {
 		_, from, _ := strings.Cut(line, "from=")
 		w.log.Error("cannot decrypt gossip from a node with a different cluster key: give all nodes and "+
-			"gateways the same "+
-			"cluster_key_file, and restart the misconfigured process", "from", from)
+			"gateways the same cluster_key_file, and restart the misconfigured process", "from", from)
 	}
 }
 

@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-// eventually polls ok for up to 20 s, since gossip has no convergence signal.
+// eventually polls a condition for up to 20 s, since gossip has no convergence signal.
 func eventually(t *testing.T, desc string, ok func() bool) {
 	t.Helper()
 	deadline := time.NewTimer(20 * time.Second)

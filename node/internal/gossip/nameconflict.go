@@ -21,8 +21,8 @@ type NameConflict struct {
 // maxSuspects bounds the unconfirmed name conflicts.
 const maxSuspects = 64
 
-// NameConflicts returns the confirmed name conflicts, sorted by name. In a conflict over this node's name, Known
-// is this node.
+// NameConflicts returns the confirmed name conflicts, sorted by name. In a conflict over this node's name,
+// [NameConflict.Known] is this node.
 func (g *Gossip) NameConflicts() []NameConflict {
 	g.mu.Lock()
 	defer g.mu.Unlock()

@@ -23,7 +23,7 @@ const (
 // maxContext bounds Message.Context. Raft uses it for an 8-byte ReadIndex context or a short campaign type.
 const maxContext = 256
 
-// Costs that the cost function charges in addition to entry data.
+// The estimated overhead of a message and of an entry, in bytes. A message's cost is its overhead plus its entry data.
 const (
 	messageCost = 64
 	entryCost   = 16
@@ -90,7 +90,7 @@ func appendMessage(dst []byte, m *worker.RaftMessage) []byte {
 		md := p.GetSnapshot().GetMetadata()
 		conf, err := proto.Marshal(md.GetConfState())
 		if err != nil {
-			// unreachable: it has no strings or required fields
+			// Marshalling cannot fail, because ConfState has no strings or required fields.
 			panic(fmt.Sprintf("transport: marshalling ConfState: %v", err))
 		}
 		dst = binary.AppendUvarint(dst, md.GetIndex())
@@ -103,24 +103,24 @@ func appendMessage(dst []byte, m *worker.RaftMessage) []byte {
 
 var errMalformed = errors.New("transport: malformed raft message")
 
-// decoder consumes fields from b. Errors are sticky and recorded in bad.
+// decoder consumes fields from b. The first error sets the malformed flag, which stays set.
 type decoder struct {
-	b    []byte
-	bad  bool
-	cost uint64
+	b         []byte
+	malformed bool
+	cost      uint64
 }
 
 // charge accounts for an allocation before it is made, and reports whether decoding may continue.
 func (d *decoder) charge(cost uint64) bool {
 	d.cost += cost
-	d.bad = d.bad || d.cost > maxFrameCost
-	return !d.bad
+	d.malformed = d.malformed || d.cost > maxFrameCost
+	return !d.malformed
 }
 
 func (d *decoder) uvarint() uint64 {
 	v, n := binary.Uvarint(d.b)
 	if n <= 0 {
-		d.bad, d.b = true, nil
+		d.malformed, d.b = true, nil
 		return 0
 	}
 	d.b = d.b[n:]
@@ -129,7 +129,7 @@ func (d *decoder) uvarint() uint64 {
 
 func (d *decoder) byte() byte {
 	if len(d.b) == 0 {
-		d.bad = true
+		d.malformed = true
 		return 0
 	}
 	v := d.b[0]
@@ -140,7 +140,7 @@ func (d *decoder) byte() byte {
 func (d *decoder) bytes() []byte {
 	n := d.uvarint()
 	if n > uint64(len(d.b)) {
-		d.bad, d.b = true, nil
+		d.malformed, d.b = true, nil
 		return nil
 	}
 	v := d.b[:n]
@@ -184,7 +184,7 @@ func (d *decoder) message() (worker.RaftMessage, bool) {
 	}
 	if flags&flagContext != 0 {
 		if c := d.bytes(); len(c) > maxContext {
-			d.bad = true
+			d.malformed = true
 		} else {
 			p.Context = append([]byte(nil), c...)
 		}
@@ -197,11 +197,11 @@ func (d *decoder) message() (worker.RaftMessage, bool) {
 			Index: new(d.uvarint()), Term: new(d.uvarint()), ConfState: new(raftpb.ConfState),
 		}
 		if conf := d.bytes(); !d.charge(uint64(len(conf))*entryCost) || proto.Unmarshal(conf, md.ConfState) != nil {
-			d.bad = true
+			d.malformed = true
 		}
 		p.Snapshot = &raftpb.Snapshot{Metadata: md}
 	}
-	if d.bad || (typ == raftpb.MsgSnap) != (flags&flagSnapshot != 0) {
+	if d.malformed || (typ == raftpb.MsgSnap) != (flags&flagSnapshot != 0) {
 		return worker.RaftMessage{}, false
 	}
 	return worker.RaftMessage{Shard: shard.ID(id), Msg: p}, true
@@ -211,7 +211,7 @@ func (d *decoder) message() (worker.RaftMessage, bool) {
 func (d *decoder) entries(logTerm, index uint64) []*raftpb.Entry {
 	count := d.uvarint()
 	if count == 0 || count > uint64(len(d.b)) || !d.charge(count*entryCost) {
-		d.bad = true
+		d.malformed = true
 		return nil
 	}
 	type scalars struct {
@@ -230,7 +230,7 @@ func (d *decoder) entries(logTerm, index uint64) []*raftpb.Entry {
 		if data := d.bytes(); len(data) > 0 {
 			e.Data = data[:len(data):len(data)]
 		}
-		if d.bad {
+		if d.malformed {
 			return nil
 		}
 		out[i] = e

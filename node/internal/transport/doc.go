@@ -43,10 +43,10 @@
 //
 // # Invariants
 //
-//	T1  A stream carries messages of one cluster, from one node to another.
+//	TR1 A stream carries messages of one cluster, from one node to another.
 //	    The receiver verifies this in the handshake.
-//	T2  Messages of one class between two nodes may be lost but are never
+//	TR2 Messages of one class between two nodes may be lost but are never
 //	    reordered, even while frames of a broken stream are still in flight.
-//	T3  Every snapshot passed to Send results in exactly one SnapshotSent call.
-//	T4  Only complete snapshots are installed; partial files are removed.
+//	TR3 Every snapshot passed to Send results in exactly one SnapshotSent call.
+//	TR4 Only complete snapshots are installed; partial files are removed.
 package transport

@@ -26,7 +26,7 @@ func outgoingContext(ctx context.Context) context.Context {
 	return metadata.AppendToOutgoingContext(ctx, versionHeader, strconv.Itoa(wireVersion))
 }
 
-// checkHandshake rejects a stream that is misaddressed (T1) or has an unsupported version. Its errors are
+// checkHandshake rejects a stream that is misaddressed (invariant TR1) or has an unsupported version. Its errors are
 // written for admins.
 func (t *Transport) checkHandshake(ctx context.Context, cluster string, from, to uint64) error {
 	err := t.checkVersion(ctx, from)
@@ -64,12 +64,12 @@ type handshake interface {
 	GetToNode() uint64
 }
 
-// admit receives and checks a stream's handshake; kind names it in errors. On success the caller must call
-// t.work.Done.
+// admit receives and checks a stream's handshake. frameName is the name of the expected first frame, for error
+// messages. On success the caller must call t.work.Done.
 func admit[Q any, O handshake](t *Transport, s interface {
 	Context() context.Context
 	Recv() (*Q, error)
-}, opened func(*Q) O, kind string) (o O, err error) {
+}, handshakeOf func(*Q) O, frameName string) (o O, err error) {
 	if !t.startWork() {
 		return o, errClosing
 	}
@@ -83,8 +83,8 @@ func admit[Q any, O handshake](t *Transport, s interface {
 		return o, err
 	}
 	var none O
-	if o = opened(first); o == none {
-		return o, status.Errorf(codes.InvalidArgument, "the first frame must be a %s", kind)
+	if o = handshakeOf(first); o == none {
+		return o, status.Errorf(codes.InvalidArgument, "the first frame must be a %s", frameName)
 	}
 	return o, t.checkHandshake(s.Context(), o.GetClusterId(), o.GetFromNode(), o.GetToNode())
 }

@@ -191,7 +191,7 @@ func (n *node) openFolder() {
 	n.dir = d
 }
 
-// start runs the node, until stop or the end of the test.
+// start runs the node, until it is stopped or the test ends.
 func (n *node) start() *node {
 	n.tr = New(Config{ClusterID: n.cluster, Node: n.id, Dial: n.net.dial, Files: testFiles{n},
 		Logger: slog.New(slog.NewTextHandler(&n.logs, nil)),

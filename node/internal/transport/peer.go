@@ -87,8 +87,8 @@ func (o *outbox) take(spare []worker.RaftMessage) []worker.RaftMessage {
 	return q
 }
 
-// setUp records whether the stream is established. If it is not, setUp drops the queue and returns its
-// length.
+// setUp records whether the stream is established. If it is not, setUp drops the queue and returns the number of
+// dropped messages.
 func (o *outbox) setUp(up bool) (lost int) {
 	o.mu.Lock()
 	defer o.mu.Unlock()

@@ -13,8 +13,8 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// streamFence orders the inbound streams of one peer and class. Only the latest stream may deliver, so that
-// buffered frames of a broken stream cannot follow those of its successor (T2).
+// streamFence orders the inbound streams of one peer and class. Only the latest stream may deliver, so that buffered
+// frames of a broken stream cannot follow those of its successor (invariant TR2).
 type streamFence struct {
 	mu      sync.Mutex
 	current uint64 // sequence number of the latest stream

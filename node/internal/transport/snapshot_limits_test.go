@@ -178,7 +178,8 @@ func TestDeadPeerGetsFewSnapshots(t *testing.T) {
 	})
 }
 
-// T3 holds for unknown and unreachable peers, missing files and a closed transport.
+// SnapshotSent is called exactly once (invariant TR3), even for unknown and unreachable peers, missing files and a
+// closed transport.
 func TestEverySnapshotIsReported(t *testing.T) {
 	inBubble(t, func(t *testing.T, net *network, a, b *node) {
 		put(t, a, 1, snapSize)

@@ -19,8 +19,8 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// slotTimeout is how long an inbound snapshot waits for a slot. Flow control blocks the sender in the
-// meantime.
+// slotTimeout is how long an inbound snapshot waits while maxSnapshots others are being received. Flow control blocks
+// the sender in the meantime.
 const slotTimeout = 10 * time.Second
 
 // incoming limits the concurrency and disk usage of inbound snapshots.
@@ -37,7 +37,8 @@ func (in *incoming) init() {
 	in.slots, in.shards = make(chan struct{}, maxSnapshots), map[shard.ID]bool{}
 }
 
-// acquireSlot waits for a slot. On success the caller must call release.
+// acquireSlot waits until fewer than maxSnapshots snapshots are being received. It fails at once if one of them is for
+// the same shard. On success the caller must call the returned function.
 func (in *incoming) acquireSlot(ctx context.Context, s shard.ID) (release func(), err error) {
 	in.mu.Lock()
 	busy := in.shards[s]
@@ -64,7 +65,7 @@ func (in *incoming) acquireSlot(ctx context.Context, s shard.ID) (release func()
 	return nil, err
 }
 
-// reserve reserves size bytes of disk space.
+// reserve sets aside disk space for a snapshot of the given size, in bytes.
 func (in *incoming) reserve(f Files, size uint64) error {
 	in.mu.Lock()
 	defer in.mu.Unlock()

@@ -48,7 +48,7 @@ var (
 type snapshotFailures struct {
 	mu          sync.Mutex
 	consecutive map[shard.ID]int
-	// Log state, shared by all shards.
+	// These fields rate-limit the log messages about failures, over all shards.
 	failing  bool
 	logged   time.Time
 	unlogged int
@@ -69,8 +69,7 @@ func (f *snapshotFailures) log(t *Transport, p *peer, s *worker.SnapshotSent) {
 	f.unlogged++
 	if now := time.Now(); f.logged.IsZero() || now.Sub(f.logged) >= logInterval {
 		t.log.Warn("failed to send snapshots to peer; retrying", "peer", uint64(p.node), "address", p.address,
-			"failures", f.unlogged,
-			"last_shard", uint32(s.Shard), "last_error", s.Err)
+			"failures", f.unlogged, "last_shard", uint32(s.Shard), "last_error", s.Err)
 		f.logged, f.unlogged = now, 0
 	}
 }
@@ -92,7 +91,7 @@ func (f *snapshotFailures) nextBackoff(s shard.ID, failed bool) time.Duration {
 	return pause/2 + rand.N(pause/2)
 }
 
-// sendSnapshot sends a snapshot asynchronously and reports the result exactly once (T3).
+// sendSnapshot sends a snapshot asynchronously and reports the result exactly once (invariant TR3).
 func (t *Transport) sendSnapshot(p *peer, m worker.RaftMessage) {
 	done := worker.SnapshotSent{Shard: m.Shard, Replica: m.Msg.GetTo(), Err: errNoPeer}
 	if p == nil {
@@ -189,8 +188,8 @@ func (p *peer) streamSnapshot(m *worker.RaftMessage) error {
 
 // causeOr returns ctx's cause if its cancellation produced err, and otherwise err.
 func causeOr(ctx context.Context, err error) error {
-	if c := status.Code(err); err != nil && ctx.Err() != nil && (c == codes.Canceled || c == codes.DeadlineExceeded ||
-		c == codes.Unknown) {
+	c := status.Code(err)
+	if err != nil && ctx.Err() != nil && (c == codes.Canceled || c == codes.DeadlineExceeded || c == codes.Unknown) {
 		return context.Cause(ctx)
 	}
 	return err

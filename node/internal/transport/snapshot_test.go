@@ -27,7 +27,7 @@ import (
 
 const (
 	snapIndex = 300
-	// snapSize exceeds the burst and ends in a small chunk, so a fault at 99% fires while the pacer still
+	// snapSize exceeds the pacer's burst and ends in a small chunk, so a fault at 99% fires while the pacer still
 	// delays that chunk.
 	snapSize = snapshotBurst + chunkSize + 12345
 )
@@ -40,7 +40,7 @@ func pattern(size int) []byte {
 	return b
 }
 
-// put writes a snapshot of a shard into a node's folder.
+// put writes a snapshot of a shard into a node's snapshot directory.
 func put(t *testing.T, n *node, s shard.ID, size int) {
 	t.Helper()
 	w, err := n.dir.Create(fileName(s), s, snapIndex)
@@ -92,7 +92,7 @@ func checkInstalled(t *testing.T, n *node, s shard.ID, size int) {
 	}
 }
 
-// hookedFile calls hook once, after left bytes have been written.
+// hookedFile calls its hook once, after a set number of bytes has been written.
 type hookedFile struct {
 	File
 	left int
@@ -108,7 +108,7 @@ func (w *hookedFile) Write(b []byte) (int, error) {
 	return n, err
 }
 
-// corruptingReader flips a bit at offset at.
+// corruptingReader flips a bit at a set offset.
 type corruptingReader struct {
 	io.ReadCloser
 	at int
@@ -123,7 +123,7 @@ func (s *corruptingReader) Read(b []byte) (int, error) {
 	return n, err
 }
 
-// failingReader fails after left bytes.
+// failingReader fails after a set number of bytes.
 type failingReader struct {
 	io.ReadCloser
 	left int
@@ -251,7 +251,7 @@ func (f *fullDisk) Write(b []byte) (int, error) {
 	return f.File.Write(b)
 }
 
-// rawSnapshot sends a snapshot without a Transport, passing each chunk through change.
+// rawSnapshot sends a snapshot without a Transport, passing each chunk through a function that may corrupt it.
 func rawSnapshot(
 	n *network, b *node, change func(i int, q *nodev1.SnapshotRequest) []*nodev1.SnapshotRequest, file []byte,
 	header *nodev1.SnapshotHeader,

@@ -124,9 +124,10 @@ func New(cfg Config) *Transport {
 	if cfg.Logger == nil {
 		cfg.Logger = slog.New(slog.DiscardHandler)
 	}
-	t := &Transport{cfg: cfg, log: cfg.Logger, peers: map[worker.NodeID]*peer{},
-		fences:   map[worker.NodeID]*peerFences{},
-		outgoing: make(chan struct{}, maxSnapshots), pacer: NewPacer(snapshotRate, snapshotBurst)}
+	t := &Transport{
+		cfg: cfg, log: cfg.Logger, peers: map[worker.NodeID]*peer{}, fences: map[worker.NodeID]*peerFences{},
+		outgoing: make(chan struct{}, maxSnapshots), pacer: NewPacer(snapshotRate, snapshotBurst),
+	}
 	t.incoming.init()
 	t.ctx, t.cancel = context.WithCancel(context.Background())
 	return t
@@ -175,7 +176,7 @@ func (t *Transport) setPeer(node worker.NodeID, address string) (moved bool, err
 	return old != nil, nil
 }
 
-// KeepPeers removes the peers for which listed returns false. Nodes that have left the cluster must not be
+// KeepPeers removes the peers for which the predicate returns false. Nodes that have left the cluster must not be
 // redialed, since their addresses may be reused.
 func (t *Transport) KeepPeers(listed func(worker.NodeID) bool) {
 	t.mu.Lock()
