@@ -22,6 +22,7 @@ func (m *Machine) assign(h *Migration, res *Result) {
 		f := &m.frozen[0]
 		m.unfreeze(&Migration{ID: f.migration, Span: f.span, Peer: f.to})
 	}
+	m.generation++ // first, so that a listing that began in the old generation sees the ownership changes
 	for i, s := range withoutAll(m.owns, h.Owns) {
 		f := frozenSpan{migration: h.ID, span: uint32(i + 1), to: h.Peer, sel: s}
 		m.gcSelector(&f.sel)
@@ -37,7 +38,6 @@ func (m *Machine) assign(h *Migration, res *Result) {
 		}
 		m.nextToken = min(max(m.nextToken, h.Floor)+assignTokenJump, MaxCounter)
 	}
-	m.generation++
 	m.dropMigrationsBelow(h.ID + 1)
 }
 
@@ -47,7 +47,7 @@ func (m *Machine) reportDiscarded(f *frozenSpan) {
 	for _, x := range f.members {
 		if a := m.acqs.At(x.acq); !x.waits && a.bits&flagRequestID != 0 {
 			m.addEpochEvent(a.reg, nil, EpochEvent{Name: string(m.nameOf(m.locks.At(a.lock))), Token: Token(a.token),
-				Acquire: m.acquireID(a), Reason: ReasonForced, Actor: "operator",
+				Acquire: m.acquireID(a), Reason: ReasonForced, Actor: "admin",
 				Comment: "promoted to another region"}, 0)
 		}
 	}

@@ -84,3 +84,12 @@ func TestAssign(t *testing.T) {
 		r.reload(t)
 	}
 }
+
+func TestAssignRestartsListings(t *testing.T) {
+	r := newPair(t, Limits{}).src
+	start := r.m.generation
+	r.apply(Command{Kind: KindAssign, Migration: &Migration{ID: 5, CompletedBelow: 5, Peer: 3}})
+	if ok, _ := r.m.Listable("", start); ok {
+		t.Error("a listing that spans an assignment was reported complete")
+	}
+}
