@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"os"
 	"os/signal"
+	"strconv"
 	"syscall"
 
 	"github.com/mortise-lock/mortise/ops/internal/config"
@@ -27,9 +28,10 @@ func (a *app) sources(c *cobra.Command) *config.Sources {
 	c.Flags().StringVar(&s.File, "config", "", "configuration file (YAML)")
 	_ = c.MarkFlagFilename("config", "yaml", "yml") // fails only for unknown flags
 	c.Flags().StringArrayVar(&s.Set, "set", nil, "override a setting as key=value; repeatable")
-	c.Flags().BoolFunc("insecure", "allow non-loopback listeners without TLS", func(string) error {
-		s.Set = append(s.Set, "insecure=true")
-		return nil
+	c.Flags().BoolFunc("insecure", "allow non-loopback listeners without TLS", func(value string) error {
+		on, err := strconv.ParseBool(value)
+		s.Set = append(s.Set, "insecure="+strconv.FormatBool(on))
+		return err
 	})
 	return s
 }

@@ -200,3 +200,13 @@ func TestKindsOfFailure(t *testing.T) {
 		}
 	}
 }
+
+func TestInsecureFlagHonorsItsValue(t *testing.T) {
+	for flag, want := range map[string]string{"--insecure": "insecure: true", "--insecure=false": "insecure: false"} {
+		env := []string{"MORTISE_CLUSTER_KEY=" + strings.Repeat("0123456789abcdef", 4)}
+		r := run(t, env, "server", "print-config", "--set", "name=n1", flag)
+		if !strings.Contains(r.out, want) {
+			t.Errorf("%s: got %q (%v), want %q", flag, r.out, r.err, want)
+		}
+	}
+}
