@@ -3,7 +3,6 @@ package host
 import (
 	"context"
 	"errors"
-	"runtime"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -45,31 +44,12 @@ func (p *workerPool) start(dispatch func(*loop, *worker.Output), stepSeconds pro
 
 // tick generates Raft ticks until the node stops. It drops ticks while deliverTicks is behind.
 func (p *workerPool) tick() {
-	ticker, due := eventloop.Ticker{Last: p.proc.cfg.now()}, make(chan int, 1)
-	defer close(due)
-	go p.deliverTicks(due)
+	ticker := eventloop.Ticker{Last: p.proc.cfg.now()}
 	p.proc.every(eventloop.TickInterval, func() {
 		now, _ := p.proc.readClock()
-		select {
-		case due <- ticker.Advance(now):
-		default:
-		}
-	})
-}
-
-// deliverTicks passes ticks to the workers. The Go scheduler runs a goroutine woken by a timer ahead of its run queue,
-// where the readers of Raft messages may wait behind thousands of client connections. Yielding puts the ticks in that
-// queue too, so that local scheduling delay is not mistaken for a failed peer.
-func (p *workerPool) deliverTicks(due <-chan int) {
-	for ticks := range due {
-		runtime.Gosched()
-		select {
-		case more := <-due:
-			ticks += more
-		default:
-		}
+		ticks := ticker.Advance(now)
 		p.postAll(func(in *worker.Input) { in.Ticks += ticks })
-	}
+	})
 }
 
 func (p *workerPool) Count() int { return len(p.loops) }
