@@ -239,7 +239,7 @@ func (x *closer) respond() {
 		x.cl.fail(fail(codes.NotFound, reason.SessionEnded, "id", "must be a live session",
 			"no shard has a live session with this id"))
 	default:
-		x.audit("revoke session", "session", x.revoke.Id, "client", t.Client, "by", x.cl.caller,
+		x.audit("revoke session", "session", x.revoke.Id, "client", t.Client, "actor", x.cl.caller,
 			"reason", x.revoke.Reason, "holds_released", t.HoldsReleased, "waits_ended", t.WaitsEnded,
 			"shards", t.Shards, "lost", formatLost(t.Released), "unreachable_shards", unfinished)
 		// Respond with a copy: optional steps may still add to x.total while another goroutine encodes the

@@ -79,7 +79,7 @@ func forceRelease(cl *call, r *lockv1.ForceReleaseRequest) *lockv1.Failure {
 			result, f = &lockv1.ForceReleaseResponse{}, nil
 		}
 		if f == nil {
-			cl.audit("force release", "name", r.Name, "token", r.GetToken(), "by", cl.caller, "reason", r.Reason,
+			cl.audit("force release", "name", r.Name, "token", r.GetToken(), "actor", cl.caller, "reason", r.Reason,
 				"released", result.GetHoldsReleased(), "holders", formatHolders(result.GetReleased()),
 				"shard", uint32(rpc.Target))
 		}

@@ -31,8 +31,8 @@ type lostJSON struct {
 	Name    string `json:"name"`
 	Token   uint64 `json:"token"`
 	Reason  string `json:"reason"`
-	Actor   string `json:"by"`
-	Comment string `json:"why"`
+	Actor   string `json:"actor"`
+	Comment string `json:"comment"`
 }
 
 func lostOut(ls []*lockv1.LostHold) []lostJSON {

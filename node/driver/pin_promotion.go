@@ -36,7 +36,8 @@ func (d *Driver) PromotePin(
 		return nil, err
 	}
 	d.env.Logger.Warn("pin promoted after the loss of its home region",
-		"audit", true, "by", q.Actor, "reason", q.Reason, "prefix", q.Prefix, "region", c.Region, "from_shards", c.From)
+		"audit", true, "actor", q.Actor, "reason", q.Reason, "prefix", q.Prefix, "region", c.Region,
+		"from_shards", c.From)
 	d.recordAction(nil, 0, q.Actor, fmt.Sprintf("promoted %s to %s, discarding the state of the lost shards %v",
 		describePrefix(q.Prefix), c.Region, c.From), q.Reason)
 	d.Wake()

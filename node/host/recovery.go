@@ -128,7 +128,7 @@ func (a placementService) recoverMeta(
 		return nil, status.Errorf(codes.FailedPrecondition, "the meta shard cannot be recovered: %v", err)
 	}
 	n.proc.log.Warn("meta shard lost its quorum; recovering it from the local replica",
-		"audit", true, "by", q.Actor, "reason", q.Reason,
+		"audit", true, "actor", q.Actor, "reason", q.Reason,
 		"replica", replica, "map_generation", newest.Generation, "next_generation", next.Generation)
 	n.maps.set(next)
 	for !n.leaders.get(0).Ready {

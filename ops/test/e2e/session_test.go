@@ -134,7 +134,7 @@ func TestEndedSessions(t *testing.T) {
 					for _, l := range lost {
 						l := object(l.(map[string]any))
 						if held[l.text(t, "name")] != l.number(t, "token") || l["reason"] != how ||
-							how == "revoked" && (l["why"] != "a test" || l["by"] == "") {
+							how == "revoked" && (l["comment"] != "a test" || l["actor"] == "") {
 							t.Errorf("lost at gateway %d: %v, held were %v", i, l, held)
 						}
 					}
@@ -312,7 +312,7 @@ func TestForceReleaseIsReported(t *testing.T) {
 	}
 	l := object(lost[0].(map[string]any))
 	if l.text(t, "name") != "forced/lock" || l.number(t, "token") != token || l["reason"] != "forced" ||
-		l["why"] != "stuck for hours" || l["by"] == "" {
+		l["comment"] != "stuck for hours" || l["actor"] == "" {
 		t.Errorf("lost: %v", l)
 	}
 	if o := describe(t, dev.http, "forced/lock"); o.number(t, "delayed_ms") != 0 {
