@@ -19,7 +19,9 @@ func (m *Machine) Recover(minCounter uint64, mapOwned, mapMigrating []Selector) 
 	}
 	m.out, m.cmd = new(ApplyResult), new(Command) // events are discarded
 	for _, f := range m.frozen {
-		if !Covers(mapMigrating, f.sel) { // the migration has completed, and its destination may no longer exist
+		// If the migration has completed, a purge would redirect clients to a destination that may no longer
+		// exist. Unfreeze the span instead; the next loop drops the names that the map gives to other shards.
+		if !Covers(mapMigrating, f.sel) {
 			m.unfreeze(&Migration{ID: f.migration, Span: f.span, Peer: f.to})
 		}
 	}

@@ -73,7 +73,7 @@ type acqRec struct {
 const (
 	stateMask     = 0x03
 	flagRequestID = 0x04 // id is a requestRec handle
-	flagContended = 0x08 // hold is in its registration's contended list
+	flagContended = 0x08 // hold is shared, counted or has waiters, so it is in its registration's contended list
 	flagRetained  = 0x10 // the registration has ended, but the acquire is kept because its span is frozen
 )
 

@@ -49,7 +49,7 @@ func (t *unaryTable) acquire(cl *call, r *lockv1.AcquireRequest, generatedID boo
 		return f
 	}
 	if params.poll = r.Poll; params.poll && generatedID {
-		return invalid("request_id", "must be set when poll is")
+		return invalid("request_id", "is required with poll")
 	}
 	if s.ended != nil {
 		return s.ended

@@ -2,7 +2,6 @@ package host
 
 import (
 	"context"
-	"fmt"
 	"strings"
 	"sync"
 	"time"
@@ -170,11 +169,11 @@ func (a placementService) TransferLeader(
 		// The map lists an incoming replica as a learner until the whole replica move (its operator) ends. It may
 		// already be a voter, which only the shard's leader knows.
 		voter = voter || (r.Node == q.ToNode && (!r.Learner || placement.OperatorOf(m, s.Id) != nil))
-		hosts = append(hosts, fmt.Sprint(r.Node))
+		hosts = append(hosts, placement.NodeName(m, r.Node))
 	}
 	if !voter {
-		return nil, status.Errorf(codes.InvalidArgument, "to_node: node %d has no voter of shard %d; its replicas "+
-			"are on nodes %s", q.ToNode, q.Shard, strings.Join(hosts, ", "))
+		return nil, status.Errorf(codes.InvalidArgument, "to_node: %s has no voter of shard %d; its replicas are on %s",
+			placement.NodeName(m, q.ToNode), q.Shard, strings.Join(hosts, ", "))
 	}
 	lead := a.n.leaders.get(shard.ID(q.Shard))
 	if lead.Leader == a.n.member.Load().node {

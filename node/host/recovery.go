@@ -33,7 +33,7 @@ func (a placementService) RecoverShards(
 	case q.Actor == "":
 		return nil, status.Error(codes.InvalidArgument, "actor must not be empty")
 	case len(q.Survivors) == 0:
-		return nil, status.Error(codes.InvalidArgument, "survivors must name a replica")
+		return nil, status.Error(codes.InvalidArgument, "survivors must not be empty")
 	case meta && len(q.Survivors) > 1:
 		return nil, status.Error(codes.InvalidArgument,
 			"survivors: the meta shard must be recovered first, in a separate request")

@@ -194,7 +194,7 @@ func (l *Leader) CheckMembers(target []Peer) string {
 		case l.g.node(p.Replica) == 0 && m.Replica == 0:
 			// Only new members must be in the placement map. A delayed request can re-add a replica that the map has
 			// dropped, and that replica must not block later changes.
-			return fmt.Sprintf("the placement map at the leader does not list replica %d (yet)", p.Replica)
+			return fmt.Sprintf("the leader is waiting for a placement map that lists replica %d", p.Replica)
 		case l.g.node(p.Replica) != p.Node && l.g.node(p.Replica) != 0:
 			return fmt.Sprintf("replica %d is on node %d, not %d", p.Replica, l.g.node(p.Replica), p.Node)
 		case p.Learner:

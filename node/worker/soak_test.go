@@ -73,7 +73,7 @@ func (k *soak) advanceMove() {
 	if k.rng.IntN(100) != 0 {
 		return
 	}
-	id := shard.ID(min(k.rng.IntN(4), 1)) // the meta shard, too
+	id := shard.ID(min(k.rng.IntN(4), 1)) // the meta shard one time in four, otherwise shard 1
 	ps := k.listed(id)
 	if i := slices.IndexFunc(ps, func(p Peer) bool { return p.Learner }); i >= 0 {
 		k.move = &move{s: k.sim, id: id, from: ps[i], step: moveRemove}

@@ -20,7 +20,7 @@ const (
 	RequestIDReused = "REQUEST_ID_REUSED"
 	// SeqReused means that the sequence number already identifies an acquire with different parameters.
 	SeqReused = "SEQ_REUSED"
-	// FastTierOff means that the request selects the fast tier, which is not enabled.
+	// FastTierOff means that the request selects the best-effort fast tier, which is not implemented.
 	FastTierOff = "FAST_TIER_OFF"
 	// Unimplemented means that the server does not support the operation.
 	Unimplemented = "UNIMPLEMENTED"

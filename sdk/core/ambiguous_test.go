@@ -109,8 +109,8 @@ func TestRegistrationEndsAfterResend(t *testing.T) {
 	r.event(waiting(1, 8), "inventory 1")
 }
 
-// A resent acquire that fails with BUSY or WAIT_TIMEOUT is also cancelled: after a migration, the other copy
-// may reach a shard that has not cached the result.
+// A resent acquire that fails with BUSY or WAIT_TIMEOUT is also cancelled: after a migration, the original
+// request may reach a shard without the cached result and be granted.
 func TestAmbiguousFailureIsCancelled(t *testing.T) {
 	for _, reason := range []lockv1.EndReason{
 		lockv1.EndReason_END_REASON_BUSY, lockv1.EndReason_END_REASON_WAIT_TIMEOUT,

@@ -30,7 +30,7 @@ func (a *app) confirm(cmd *cobra.Command, yes bool, description string) error {
 func (a *app) prompt(cmd *cobra.Command, question, flag string) (string, error) {
 	if _, err := unix.IoctlGetWinsize(int(a.In.Fd()), unix.TIOCGWINSZ); err != nil {
 		return "", usagef("rerun with "+flag, "%s requires confirmation, but standard input is not a terminal",
-			cmd.CommandPath())
+			strings.TrimPrefix(cmd.CommandPath(), "mortise "))
 	}
 	_, _ = a.Err.Write([]byte(question))
 	reply := make(chan string, 1)

@@ -152,27 +152,31 @@ func (f *acquireFlags) acquireTimeout() time.Duration {
 // request validates the flags and builds the request.
 func (f *acquireFlags) request(cmd *cobra.Command, name string) (lockRequest, error) {
 	r := lockRequest{name: name, try: f.try, shared: f.shared, lockDelay: f.lockDelay}
-	path := cmd.CommandPath()
+	operands := " NAME"
+	if cmd.Name() == "run" {
+		operands += " -- COMMAND"
+	}
+	hint := func(flag string) string { return cmd.CommandPath() + " " + flag + operands }
 	switch {
 	case f.try && f.timeout > 0:
-		return r, usagef(path+" --timeout "+f.timeout.String()+" NAME", "--try and --timeout are mutually exclusive")
+		return r, usagef(hint("--timeout "+f.timeout.String()), "--try and --timeout are mutually exclusive")
 	case f.timeout < 0:
-		return r, usagef(path+" --timeout 30s NAME", "--timeout must not be negative, got %v", f.timeout)
+		return r, usagef(hint("--timeout 30s"), "--timeout must not be negative, got %v", f.timeout)
 	case f.lockDelay < 0:
-		return r, usagef(path+" --lock-delay 5s NAME", "--lock-delay must not be negative, got %v", f.lockDelay)
+		return r, usagef(hint("--lock-delay 5s"), "--lock-delay must not be negative, got %v", f.lockDelay)
 	case f.ttl < time.Second || f.ttl > 10*time.Minute:
-		return r, usagef(path+" --ttl 10s NAME", "--ttl must be 1s to 10m, got %v", f.ttl)
+		return r, usagef(hint("--ttl 10s"), "--ttl must be 1s to 10m, got %v", f.ttl)
 	case cmd.Flags().Changed("busy-code") && (f.busyCode < 1 || f.busyCode > 255):
-		return r, usagef(path+" -E 75 NAME", "-E must be 1 to 255, got %d", f.busyCode)
+		return r, usagef(hint("-E 75"), "-E must be 1 to 255, got %d", f.busyCode)
 	case f.shared && f.permits != "":
-		return r, usagef(path+" --shared NAME", "--shared and --permits are mutually exclusive")
+		return r, usagef(hint("--shared"), "--shared and --permits are mutually exclusive")
 	}
 	if f.permits != "" {
 		take, of, ok := strings.Cut(f.permits, "/")
 		t, err1 := strconv.Atoi(take)
 		n, err2 := strconv.Atoi(of)
 		if !ok || err1 != nil || err2 != nil || t < 1 || n < t {
-			return r, usagef(path+" --permits 2/10 NAME", "--permits must be TAKE/OF with 1 <= TAKE <= OF, got %q",
+			return r, usagef(hint("--permits 2/10"), "--permits must be TAKE/OF with 1 <= TAKE <= OF, got %q",
 				f.permits)
 		}
 		r.permits = mortise.Permits{Take: t, Of: n}

@@ -24,7 +24,7 @@ type Locate struct {
 	timer   timer.Timer // starts the next round
 }
 
-// locateQuery is a Locate's request to one node.
+// locateQuery asks one node for the session's registrations.
 type locateQuery struct {
 	Request
 	locate *Locate
