@@ -240,7 +240,7 @@ func TestRejectedMembers(t *testing.T) {
 		{"there must be a voter", []Peer{four}},
 		{"transfer the leadership first", append(slices.Clone(others), four)},
 		{"at most two voters may change", []Peer{lead, promoted}},
-		{"does not list replica 77", append(slices.Clone(voters), Peer{Replica: 77, Node: 5, Learner: true})},
+		{"map that lists replica 77", append(slices.Clone(voters), Peer{Replica: 77, Node: 5, Learner: true})},
 		{"is on node 4, not 5", append(slices.Clone(voters), Peer{Replica: four.Replica, Node: 5})},
 		{"different ids and nodes", append(slices.Clone(voters), promoted, promoted)},
 		{"", append(slices.Clone(voters), four)},
