@@ -16,6 +16,9 @@ const (
 	maxInboxRenewalBatches = 1 << 10
 )
 
+// slowStep is the duration above which a worker step is logged. It is half of the election timeout.
+const slowStep = 500 * time.Millisecond
+
 // loop runs one worker in a goroutine. Its methods are safe for concurrent use, but those that block must not be called
 // from that goroutine.
 type loop struct {
@@ -148,7 +151,13 @@ func (l *loop) run(proc *process, dispatch func(*loop, *worker.Output), stepSeco
 		for _, f := range calls {
 			f(l.w)
 		}
-		stepSeconds.Observe(time.Since(wall).Seconds())
+		elapsed := time.Since(wall)
+		stepSeconds.Observe(elapsed.Seconds())
+		if elapsed > slowStep {
+			proc.log.Warn("slow worker step delayed Raft heartbeats; the node may be short of CPU",
+				"duration", elapsed.Round(time.Millisecond), "requests", len(in.Requests), "messages", len(in.Messages),
+				"snapshots", len(out.Snapshots))
+		}
 		eventloop.ResetInput(in)
 		spare = in
 		if out.Next != 0 {
