@@ -120,7 +120,7 @@ chaos: build ## Inject faults into real processes for DURATION (5m) and check th
 
 .PHONY: sim-mutants
 sim-mutants: ## Check that the simulator detects each mutant (or those matching MUTANT) within 2,000 seeds
-	go test ./ops/test/mutants -v -count=1 -timeout 0 -run 'TestMutants/$(MUTANT)' -args -seeds 2000
+	go test ./ops/test/mutants -v -count=1 -timeout 0 -run 'TestMutants/($(MUTANT))' -args -seeds 2000
 
 .PHONY: placement-sim
 placement-sim: ## Benchmark the planner against no balancing and a greedy policy on modeled clusters

@@ -5,6 +5,7 @@ import (
 
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"github.com/mortise-lock/mortise/sdk/core"
+	"github.com/mortise-lock/mortise/shard"
 )
 
 // ledger tracks the acquires that the service has not yet reported as completed. A completed acquire must
@@ -126,6 +127,34 @@ func (w *World) checkHolders(name string, sentAt Time, holders []*lockv1.Holder)
 			w.violate("P6", fmt.Sprintf("Describe of %s sent at %v shows holder %s with token %d, but all its "+
 				"acquires had completed by %v",
 				name, sentAt, h.Client, h.Token, entry.last))
+		}
+	}
+}
+
+// checkAbandonedWaits reports a wait that is still queued although the SDK considers it completed. A later inventory
+// usually cancels such an orphan before it is granted, so the history rarely shows it.
+func (s *Session) checkAbandonedWaits() {
+	watermark := s.core.FirstIncompleteSeq()
+	abandoned := false
+	for seq := range s.waits {
+		abandoned = abandoned || s.checkedBelow <= seq && seq < watermark
+	}
+	if s.checkedBelow = watermark; !abandoned || s.closeCall != 0 || s.out.Closed {
+		return
+	}
+	for _, id := range s.w.lockShards() {
+		m := s.w.currentState(id)
+		if m == nil {
+			continue
+		}
+		reg, _ := m.Lookup(s.id)
+		_, _, waits, _ := m.Inventory(reg.Registration)
+		for _, x := range waits {
+			if place, _ := m.Locate(x.Name); place == shard.LocationLocal && x.Acquire.Seq < watermark {
+				s.w.violate("P6",
+					fmt.Sprintf("%s considers acquire %d completed, but it still waits for %s in shard %d",
+						s.Name, x.Acquire.Seq, x.Name, id))
+			}
 		}
 	}
 }

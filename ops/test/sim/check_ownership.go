@@ -159,3 +159,22 @@ func (oc *ownershipChecker) mismatch(m *placementv1.Map) string {
 	}
 	return ""
 }
+
+// watchFrozenQueue checks that a frozen lock's queue does not change until its span is purged or unfrozen. The
+// destination may already have imported the queue.
+func (w *World) watchFrozenQueue(id shard.ID, name string) {
+	m := w.currentState(id)
+	if m == nil {
+		return
+	}
+	if place, _ := m.Locate(name); place != shard.LocationFrozen {
+		return
+	}
+	generation, waiters := m.Generation(), m.Describe(name).Waiters
+	w.after(200*ms, func() {
+		if now := m.Describe(name).Waiters; m.Generation() == generation && now != waiters {
+			w.violate("P5", fmt.Sprintf("frozen lock %s went from %d to %d waiters", name, waiters, now))
+		}
+		w.watchFrozenQueue(id, name)
+	})
+}

@@ -46,11 +46,12 @@ type Session struct {
 	openAcquires map[uint64]*ledgerEntry
 	resent       map[uint64]bool
 	// waits maps the seq of each queued acquire to the registration in which it waits.
-	waits     map[uint64]core.Registration
-	wakeAt    Time
-	flushing  bool
-	closed    bool
-	closeCall uint64
+	waits        map[uint64]core.Registration
+	checkedBelow uint64 // the first incomplete seq at the last checkAbandonedWaits
+	wakeAt       Time
+	flushing     bool
+	closed       bool
+	closeCall    uint64
 }
 
 // renewedLease is the deadline, on the client's clock, to which renewals have extended the holds of one
@@ -107,14 +108,12 @@ func (s *Session) dispatch() {
 	for i := range out.Results {
 		s.handleResult(&out.Results[i])
 	}
-	for _, g := range s.list {
-		if len(s.list) > maxCheckedGrants {
-			break
-		}
-		if len(out.Extensions) > 0 && g.actsAsHolder && g.deadline() > s.c.p.local() {
-			s.w.checkLease(s.id, g.Req.Name, g.Token, g.deadline()-s.c.p.local())
+	if len(out.Extensions) > 0 && len(s.list) <= maxCheckedGrants {
+		for _, g := range s.list {
+			g.checkLease()
 		}
 	}
+	s.checkAbandonedWaits()
 	for _, r := range out.Ended {
 		delete(s.leases, r)
 	}
@@ -336,3 +335,9 @@ func (c *Client) Resume() { c.p.resume() }
 // maxCheckedGrants exempts the large sessions of the scale scenarios from checkLease, which visits every shard for
 // each grant and renewal.
 const maxCheckedGrants = 64
+
+func (g *Grant) checkLease() {
+	if p := g.s.c.p; g.actsAsHolder && g.s.inc == p.inc && g.deadline() > p.local() {
+		g.s.w.checkLease(g.s.id, g.Req.Name, g.Token, g.deadline()-p.local())
+	}
+}

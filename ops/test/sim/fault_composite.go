@@ -168,6 +168,7 @@ func (in *injector) expireMigratedWaiter(faultArgs) bool {
 			}
 			in.dropStepResults[shard.ID(from.Id)] = true
 			cutFromGateways(1)
+			w.after(ttl/2, func() { w.watchFrozenQueue(shard.ID(from.Id), name) })
 			in.undoAfter(ttl+second+w.upTo(ttl), func() {
 				delete(in.dropStepResults, shard.ID(from.Id))
 				cutFromGateways(-1)
@@ -259,6 +260,9 @@ func (in *injector) transferThenCrash(faultArgs) bool {
 			if l := w.leader(id); l != nil && in.phase != nil {
 				l.crash(false)
 				in.undoAfter(second+w.upTo(2*second), l.restart)
+				for d := Time(0); d < 3*second; d += 20 * ms { // the next renewal would hide a shortened lease
+					w.after(d, g.checkLease)
+				}
 			}
 		})
 	})
