@@ -1,7 +1,7 @@
 // Package gctuner schedules the garbage collections of a latency-sensitive process.
 //
 // By default the runtime starts a collection just before the heap reaches its goal, and makes allocating goroutines
-// assist if it falls behind. On a saturated machine that stalls a Raft worker for longer than an election timeout.
+// assist if it falls behind. On a saturated machine that can stall a Raft worker and delay its heartbeats.
 // The tuner starts each collection halfway to the goal, so that the background workers have time to finish it.
 package gctuner
 
