@@ -8,6 +8,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/mortise-lock/mortise/gateway/api"
 	"github.com/mortise-lock/mortise/gateway/core"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"google.golang.org/grpc/codes"
@@ -97,7 +98,11 @@ func (b backend) serveSession(stream lockv1.LockService_SessionServer) error {
 			}
 			g.metrics.received(f.Ops)
 			out.waitForSpace()
-			g.loop.postSized(core.Input{Kind: core.StreamFrame, Stream: id, Frame: f}, frameMemory(f))
+			in := core.Input{Kind: core.StreamFrame, Stream: id, Frame: f}
+			if len(f.Ops) <= core.MaxFrameOps { // the core rejects a larger frame as a whole
+				in.Rejections = api.Rejections(stream, f.Ops)
+			}
+			g.loop.postSized(in, frameMemory(f))
 		}
 	}()
 	began := time.Now()

@@ -66,7 +66,7 @@ func (c *Core) Step(in *Input, now Time, out *Output) {
 		c.streams.open(in.Stream)
 	case StreamFrame:
 		if st := c.streams.byID[in.Stream]; st != nil {
-			st.handleFrame(in.Frame)
+			st.handleFrame(in.Frame, in.Rejections)
 		}
 	case StreamHalfClosed:
 		if st := c.streams.byID[in.Stream]; st != nil {

@@ -168,15 +168,21 @@ func (st *stream) owns(w route.Rerouter) bool {
 	return isOp && o.stream == st || f.stream == st
 }
 
-func (st *stream) handleFrame(frame *lockv1.SessionRequest) {
+func (st *stream) handleFrame(frame *lockv1.SessionRequest, rejections []*lockv1.Failure) {
 	f := st.checkFrame(frame)
 	st.lastReceived = st.now()
 	for i := 0; i < len(frame.Ops) && f == nil && !st.dropped; i++ {
+		var rejection *lockv1.Failure
+		if rejections != nil {
+			rejection = rejections[i]
+		}
 		if st.sess.streamGen == 0 {
-			f = st.handleFirstOp(frame.Ops[i], frame.Ops[i+1:])
+			if f = rejection; f == nil {
+				f = st.handleFirstOp(frame.Ops[i], frame.Ops[i+1:])
+			}
 		} else if st.closer == nil { // operations after Close are ignored
 			st.sess.firstIncompleteSeq = max(st.sess.firstIncompleteSeq, frame.FirstIncompleteSeq)
-			f = st.handleOp(frame.Ops[i])
+			f = st.handleOp(frame.Ops[i], rejection)
 		}
 	}
 	if f != nil {
@@ -245,24 +251,37 @@ func (st *stream) bind(id Identity, streamGen uint64) {
 	st.table.bySession[id.Session] = st
 }
 
-// handleOp executes an operation of an open session. A returned failure ends the stream; an invalid acquire, cancel or
-// release is only rejected individually.
-func (st *stream) handleOp(msg *lockv1.SessionOp) *lockv1.Failure {
+// handleOp executes an operation of an open session, unless the middleware has rejected it. A returned failure ends the
+// stream; an acquire, cancel or release is only rejected individually.
+func (st *stream) handleOp(msg *lockv1.SessionOp, rejection *lockv1.Failure) *lockv1.Failure {
+	switch o := msg.GetOp().(type) {
+	case *lockv1.SessionOp_Acquire:
+		st.acquire(o.Acquire, rejection)
+	case *lockv1.SessionOp_Cancel:
+		r := o.Cancel
+		st.accept(&streamOp{op: op{kind: opCancel}, seq: r.Seq}, r.Name,
+			cmp.Or(checkSeq(r.Seq), checkName(r.Name), rejection))
+	case *lockv1.SessionOp_Release:
+		r := o.Release
+		st.accept(&streamOp{op: op{kind: opRelease, token: r.Token}, seq: r.Seq}, r.Name,
+			cmp.Or(checkSeq(r.Seq), checkName(r.Name), checkToken(r.Token), rejection))
+	default:
+		if rejection != nil {
+			return rejection
+		}
+		return st.handleSessionOp(msg)
+	}
+	return nil
+}
+
+// handleSessionOp executes an operation that concerns the session as a whole. A returned failure ends the stream.
+func (st *stream) handleSessionOp(msg *lockv1.SessionOp) *lockv1.Failure {
 	switch o := msg.GetOp().(type) {
 	case *lockv1.SessionOp_Renew:
 		if o.Renew.Number <= st.heartbeat.number {
 			return protocolError("number", "must increase with each renew op")
 		}
 		st.table.heartbeats.receive(st, o.Renew)
-	case *lockv1.SessionOp_Acquire:
-		st.acquire(o.Acquire)
-	case *lockv1.SessionOp_Cancel:
-		r := o.Cancel
-		st.accept(&streamOp{op: op{kind: opCancel}, seq: r.Seq}, r.Name, cmp.Or(checkSeq(r.Seq), checkName(r.Name)))
-	case *lockv1.SessionOp_Release:
-		r := o.Release
-		st.accept(&streamOp{op: op{kind: opRelease, token: r.Token}, seq: r.Seq}, r.Name,
-			cmp.Or(checkSeq(r.Seq), checkName(r.Name), checkToken(r.Token)))
 	case *lockv1.SessionOp_Close:
 		st.close(o.Close.GetAllListed())
 	case *lockv1.SessionOp_Inventory:

@@ -20,7 +20,7 @@ type streamOp struct {
 	waitReported bool
 }
 
-func (st *stream) acquire(a *lockv1.AcquireOp) {
+func (st *stream) acquire(a *lockv1.AcquireOp, rejection *lockv1.Failure) {
 	params, f := checkAcquire(a, a.Permits, a.Limit)
 	f = cmp.Or(checkSeq(a.Seq), f)
 	switch existing := st.acquires[a.Seq]; {
@@ -36,6 +36,10 @@ func (st *stream) acquire(a *lockv1.AcquireOp) {
 		existing.waitReported = false
 		existing.RefreshWait()
 		return
+	case rejection != nil && a.Resent:
+		f = ambiguousAcquire(rejection)
+	case rejection != nil:
+		f = rejection
 	case !a.Resent:
 		f = st.shed(params.name)
 	}

@@ -27,7 +27,7 @@ type Kind uint8
 const (
 	// StreamOpened reports a new session stream (Stream).
 	StreamOpened Kind = iota + 1
-	// StreamFrame delivers a frame from a client (Stream, Frame).
+	// StreamFrame delivers a frame from a client (Stream, Frame, Rejections).
 	StreamFrame
 	// StreamHalfClosed reports that the client has finished sending. The stream ends with OK once all its operations
 	// have completed (Stream).
@@ -64,6 +64,10 @@ type Input struct {
 	Call     CallID
 	Request  any  // a *lockv1.XxxRequest
 	Deadline Time // 0 if the call has none
+	// Rejections is nil, or has the middleware's verdict on each operation of Frame, where nil admits the operation.
+	// A duplicate of an incomplete acquire is never rejected. A resent acquire may already hold or wait, so its
+	// rejection is reported as ambiguous.
+	Rejections []*lockv1.Failure
 	// Caller identifies the client of a unary call. It is recorded as the actor of a forced release or revocation.
 	Caller string
 	// GeneratedID is set if the gateway generated the acquire's request ID because the caller supplied none.

@@ -1,0 +1,50 @@
+package core
+
+import (
+	"testing"
+
+	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+	"google.golang.org/grpc/codes"
+)
+
+// sendRejected sends an operation that the middleware has rejected, and returns the resulting events.
+func (c *client) sendRejected(op *lockv1.SessionOp, f *lockv1.Failure) []*lockv1.SessionEvent {
+	c.poll()
+	c.w.step(Input{
+		Kind: StreamFrame, Stream: c.id, Rejections: []*lockv1.Failure{f},
+		Frame: &lockv1.SessionRequest{EchoMs: millis(c.w.now), Ops: []*lockv1.SessionOp{op}},
+	})
+	return c.poll()
+}
+
+func TestMiddlewareRejections(t *testing.T) {
+	w := newSim(1, 1, 1)
+	w.boot()
+	c := w.open(1)
+	denied := &lockv1.Failure{Code: int32(codes.PermissionDenied)}
+	acquire := func(seq uint64, resent bool) *lockv1.SessionOp {
+		return &lockv1.SessionOp{Op: &lockv1.SessionOp_Acquire{
+			Acquire: &lockv1.AcquireOp{Seq: seq, Name: "a", Resent: resent},
+		}}
+	}
+	for resent, want := range map[bool]codes.Code{false: codes.PermissionDenied, true: codes.Unavailable} {
+		events := c.sendRejected(acquire(9, resent), denied)
+		if len(events) != 1 || codes.Code(events[0].GetEnded().GetFailure().GetCode()) != want {
+			t.Errorf("acquire with resent=%v: got %v, want code %v", resent, events, want)
+		}
+	}
+	c.send(acquire(10, false))
+	if events := c.sendRejected(acquire(10, false), denied); len(events) > 0 {
+		t.Errorf("duplicate of an incomplete acquire: got %v", events)
+	}
+	cancel := &lockv1.SessionOp{Op: &lockv1.SessionOp_Cancel{Cancel: &lockv1.CancelOp{Seq: 10, Name: "a"}}}
+	if events := c.sendRejected(cancel, denied); len(events) != 1 || events[0].GetCancelled().GetFailure() != denied {
+		t.Errorf("cancel: got %v", events)
+	}
+	if w.streamEnded[c.id] {
+		t.Fatal("the rejection of a lock operation ended the stream")
+	}
+	if c.sendRejected(c.renewOp(), denied); w.streamStatus[c.id] != denied {
+		t.Errorf("renew: the stream's status is %v", w.streamStatus[c.id])
+	}
+}
