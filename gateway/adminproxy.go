@@ -109,7 +109,7 @@ func explainWrongPort(addr string, err error) error {
 	}
 	return status.Errorf(codes.Unavailable,
 		"%s does not serve gRPC; gateway.seeds must contain the nodes' listen addresses, not their gossip or "+
-			"HTTP addresses", addr)
+			"HTTP addresses, and all servers or none must use TLS", addr)
 }
 
 // initCluster forwards every Init call to the same node. That node persists the initial placement map and the

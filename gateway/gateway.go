@@ -167,6 +167,10 @@ func New(cfg Config) (*Gateway, error) {
 			}
 			return nil, fmt.Errorf("gateway: listen for HTTP: %w", err)
 		}
+		if cfg.TLS != nil {
+			// HTTP/2 is not offered, so that the connection limit also bounds the requests in flight.
+			g.httpLis = tls.NewListener(g.httpLis, cfg.TLS)
+		}
 	}
 	guard := clusterGuard{g.clusterID}
 	g.server = grpcapi.NewServer(g.service, cfg.TLS, append([]grpc.ServerOption{
@@ -184,9 +188,8 @@ func New(cfg Config) (*Gateway, error) {
 		WriteTimeout:      2 * time.Minute, // an acquire over HTTP waits at most 30 s
 		IdleTimeout:       2 * time.Minute,
 		ConnState:         httpConns.ConnState,
-		ErrorLog:          slog.NewLogLogger(g.log.With("from", "net/http").Handler(), slog.LevelWarn),
+		ErrorLog:          httpjson.ErrorLog(g.log),
 		MaxHeaderBytes:    64 << 10,
-		TLSConfig:         cfg.TLS,
 	}
 	return g, nil
 }
@@ -259,13 +262,7 @@ func (g *Gateway) Serve(ctx context.Context) error {
 	}
 	if g.httpLis != nil {
 		go func() {
-			var err error
-			if g.cfg.TLS != nil {
-				err = g.http.ServeTLS(g.httpLis, "", "")
-			} else {
-				err = g.http.Serve(g.httpLis)
-			}
-			if !errors.Is(err, http.ErrServerClosed) {
+			if err := g.http.Serve(g.httpLis); !errors.Is(err, http.ErrServerClosed) {
 				errs <- err
 			}
 		}()

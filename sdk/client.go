@@ -14,6 +14,7 @@ import (
 
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"github.com/mortise-lock/mortise/proto/reason"
+	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 )
 
@@ -55,6 +56,13 @@ func Open(ctx context.Context, cfg Config) (*Client, error) {
 	endpoints := slices.Clone(cfg.Endpoints)
 	rand.Shuffle(len(endpoints), func(i, j int) { endpoints[i], endpoints[j] = endpoints[j], endpoints[i] })
 	cfg.Endpoints, cfg.DialOptions = endpoints, slices.Clone(cfg.DialOptions)
+	if cfg.TLSFiles != nil {
+		creds, err := newFileCredentials(*cfg.TLSFiles, cfg.Logger)
+		if err != nil {
+			return nil, fmt.Errorf("%w: config: TLSFiles: %w", ErrInvalid, err)
+		}
+		cfg.DialOptions = slices.Insert(cfg.DialOptions, 0, grpc.WithTransportCredentials(creds))
+	}
 	c := &Client{ns: cfg.Namespace,
 		clientState: &clientState{cfg: cfg, log: cfg.Logger, pool: newPool(cfg), sessions: map[*Session]struct{}{}}}
 	if _, err := c.session(); err != nil {

@@ -53,7 +53,10 @@ type Config struct {
 	// ClientName identifies this client to admins and waiters. It need not be unique. It is at most 256 bytes of
 	// UTF-8 without control or invisible characters. Default: "hostname/pid".
 	ClientName string
-	// TLS configures transport security. If nil, connections are plaintext unless DialOptions set
+	// TLSFiles enables TLS. The files are read again for every new connection, so certificates and CAs can be
+	// rotated without a restart. While they are invalid, their last valid version is used.
+	TLSFiles *TLSFiles
+	// TLS is an alternative to TLSFiles. If both are nil, connections are plaintext unless DialOptions set
 	// credentials.
 	TLS *tls.Config
 	// Credentials, if set, are attached to every RPC.
@@ -66,8 +69,8 @@ type Config struct {
 	DriftPPM int
 	// Retry configures the backoff after transient rejections.
 	Retry RetryPolicy
-	// Logger receives stream failures (Debug), grants and releases (Info), late renewals and lost locks
-	// (Warn), and rejected sessions (Error). Default: no logging.
+	// Logger receives stream failures (Debug), grants and releases (Info), late renewals, lost locks and invalid
+	// TLSFiles (Warn), and rejected sessions (Error). Default: no logging.
 	Logger *slog.Logger
 	// DialOptions are applied after the SDK's own options and can override them.
 	DialOptions []grpc.DialOption
@@ -132,6 +135,9 @@ func (c Config) Validate() error {
 	}
 	if err := lockv1.ValidateClusterID(c.ClusterID); err != nil && c.ClusterID != "" {
 		bad("ClusterID %v", err)
+	}
+	if c.TLS != nil && c.TLSFiles != nil {
+		bad("TLS and TLSFiles must not both be set")
 	}
 	for i, o := range c.DialOptions {
 		if o == nil {

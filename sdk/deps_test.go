@@ -14,6 +14,7 @@ func TestDependencies(t *testing.T) {
 		"github.com/mortise-lock/mortise/proto/reason":       "error reason codes",
 		"github.com/mortise-lock/mortise/proto/rpc":          "dial options",
 		"github.com/mortise-lock/mortise/proto/bootclock":    "the lease clock",
+		"github.com/mortise-lock/mortise/proto/pki":          "parsing of certificates",
 		"google.golang.org/grpc":                             "the transport",
 		"google.golang.org/protobuf":                         "the encoding",
 		"google.golang.org/genproto/googleapis/rpc":          "status details, imported by grpc",

@@ -75,11 +75,11 @@ func newClient(address string, o NodeOptions, lookup lookupFunc) (*grpc.ClientCo
 	)
 }
 
-// DialGateway returns a plaintext connection to a gateway (host:port) for short-lived admin calls.
-func DialGateway(endpoint string) (*grpc.ClientConn, error) {
+// DialGateway returns a connection to a gateway (host:port) for short-lived admin calls. A nil config means plaintext.
+func DialGateway(endpoint string, config *tls.Config) (*grpc.ClientConn, error) {
 	// With the DNS resolver gRPC races a host's addresses, so one that hangs does not block the call.
 	return grpc.NewClient("dns:///"+url.PathEscape(endpoint), grpc.WithDisableServiceConfig(),
-		grpc.WithTransportCredentials(insecure.NewCredentials()),
+		withTLS(config),
 		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(MaxMessageBytes)))
 }
 

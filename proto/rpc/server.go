@@ -15,7 +15,6 @@ func NewNodeServer(config *tls.Config) *grpc.Server {
 		grpc.MaxRecvMsgSize(16<<20), grpc.MaxConcurrentStreams(10_000),
 		grpc.StaticStreamWindowSize(nodeStreamWindow), grpc.StaticConnWindowSize(nodeConnWindow),
 		grpc.WriteBufferSize(nodeWriteBuffer),
-		grpc.ConnectionTimeout(10*time.Second), // by default a stalled handshake holds a descriptor for two minutes
 	)
 }
 
@@ -31,9 +30,11 @@ func NewGatewayServer(config *tls.Config, interceptors ...grpc.ServerOption) *gr
 
 func newServer(config *tls.Config, opts ...grpc.ServerOption) *grpc.Server {
 	if config != nil {
-		opts = append(opts, grpc.Creds(credentials.NewTLS(config)))
+		// TLS buffers whole records already. gRPC's own read buffer would add 32 KiB to every idle connection.
+		opts = append(opts, grpc.Creds(credentials.NewTLS(config)), grpc.ReadBufferSize(0))
 	}
 	return grpc.NewServer(append(opts,
+		grpc.ConnectionTimeout(10*time.Second), // by default a stalled handshake holds a descriptor for two minutes
 		// Pings detect a dead client host, whose waiting unary acquire would otherwise keep its session alive.
 		grpc.KeepaliveParams(keepalive.ServerParameters{Time: 10 * time.Second, Timeout: 5 * time.Second}),
 		grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{

@@ -3,6 +3,8 @@ package bench
 import (
 	"io"
 	"time"
+
+	mortise "github.com/mortise-lock/mortise/sdk"
 )
 
 // MinNameBytes leaves room for the prefix and the counters that make lock names unique.
@@ -10,13 +12,14 @@ const MinNameBytes = 32
 
 // Config describes the clients of a Fleet. Counts are totals over all load processes.
 type Config struct {
-	Endpoints []string      // gateways, host:port
-	Processes int           // load processes, at least 1
-	Clients   int           // SDK clients with one connection and session each, at least Processes
-	TTL       time.Duration // session TTL
-	NameBytes int           // length of every lock name, at least MinNameBytes
-	Locks     int           // long-lived locks that Fill acquires
-	InFlight  int           // concurrent acquires during Fill, at least Processes
+	Endpoints []string          // gateways, host:port
+	TLSFiles  *mortise.TLSFiles // nil means plaintext
+	Processes int               // load processes, at least 1
+	Clients   int               // SDK clients with one connection and session each, at least Processes
+	TTL       time.Duration     // session TTL
+	NameBytes int               // length of every lock name, at least MinNameBytes
+	Locks     int               // long-lived locks that Fill acquires
+	InFlight  int               // concurrent acquires during Fill, at least Processes
 	// MaxPending caps the acquire+release pairs in flight under a fixed-rate load. Pairs that fall due while
 	// the cap is reached are dropped. It must be at least Processes.
 	MaxPending int

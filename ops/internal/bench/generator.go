@@ -49,6 +49,7 @@ func (g *generator) connect(ctx context.Context) error {
 	for i := range g.share(g.Clients) {
 		c, err := mortise.Open(ctx, mortise.Config{
 			Endpoints:   g.Endpoints,
+			TLSFiles:    g.TLSFiles,
 			ClientName:  fmt.Sprintf("bench-%s-%d-%d", g.Run, g.Index, i),
 			SessionTTL:  g.TTL,
 			DialOptions: []grpc.DialOption{grpc.WithChainStreamInterceptor(g.intercept)},

@@ -176,6 +176,11 @@ func (b *benchmark) run(cmd *cobra.Command, flagErrors ...error) error {
 	if err := cmp.Or(append(flagErrors, b.configure())...); err != nil {
 		return usagef(cmd.CommandPath()+" --help", "%w", err)
 	}
+	client, err := b.sdkConfig()
+	if err != nil {
+		return err
+	}
+	b.cfg.TLSFiles = client.TLSFiles
 	op := "bench " + cmd.Name()
 	b.timeout = max(b.timeout, 10*time.Second) // a short deadline for pairs must not fail the status requests
 	before, err := b.clusterStatus(cmd.Context(), op)

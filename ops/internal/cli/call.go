@@ -10,7 +10,6 @@ import (
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/proto/reason"
-	"github.com/mortise-lock/mortise/proto/rpc"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	healthpb "google.golang.org/grpc/health/grpc_health_v1"
@@ -35,7 +34,7 @@ func call[R any](
 	var err error
 	var at []string // the endpoints that failed with err
 	for i, endpoint := range a.endpoints {
-		cc, failed := rpc.DialGateway(endpoint)
+		cc, failed := a.dial(endpoint)
 		if failed == nil {
 			// A dead gateway may hang, so leave time for the remaining endpoints.
 			one, stop := ctx, context.CancelFunc(func() {})
@@ -57,7 +56,7 @@ func call[R any](
 		}
 	}
 	if responseRank(err) == rankUnavailable { // if the cluster is uninitialised, report that as the root cause
-		if cause := notReadyCause(ctx, at[0]); needsInit(cause) {
+		if cause := a.notReadyCause(ctx, at[0]); needsInit(cause) {
 			err = cause
 		}
 	}
@@ -92,8 +91,8 @@ func responseRank(err error) int {
 }
 
 // checkHealth runs the gRPC health check. An error means that the endpoint is unreachable.
-func checkHealth(ctx context.Context, endpoint string) (serving bool, err error) {
-	cc, err := rpc.DialGateway(endpoint)
+func (a *app) checkHealth(ctx context.Context, endpoint string) (serving bool, err error) {
+	cc, err := a.dial(endpoint)
 	if err != nil {
 		return false, err
 	}
@@ -105,9 +104,9 @@ func checkHealth(ctx context.Context, endpoint string) (serving bool, err error)
 }
 
 // notReadyCause returns the reason why a reachable gateway is not ready.
-func notReadyCause(ctx context.Context, endpoint string) error {
+func (a *app) notReadyCause(ctx context.Context, endpoint string) error {
 	fallback := errors.New("gateway " + endpoint + " cannot reach every shard's leader")
-	cc, err := rpc.DialGateway(endpoint)
+	cc, err := a.dial(endpoint)
 	if err != nil {
 		return fallback
 	}

@@ -27,6 +27,7 @@ type devFlags struct {
 	regions    []string
 	processes  bool
 	pprof      bool
+	secure     bool
 	data       string
 	grpc, http string
 	strictOnly []string
@@ -42,6 +43,7 @@ func newDev(a *app) *cobra.Command {
 		Long: example(`
 			mortise dev                                  # three nodes in one process
 			mortise dev --processes --nodes 5 --data d   # five processes, data kept in d
+			mortise dev --secure                         # with TLS and generated certificates
 			mortise dev --regions eu,us                  # three nodes in each of two regions`) +
 			`Runs a cluster on loopback and prints a line containing "ready" once it serves
 requests. Without --data, all data is deleted on exit. If the --data directory
@@ -52,6 +54,9 @@ PID is in DATA/NODE/pid and its command line is printed. Nodes are not restarted
 automatically. The gateway at --grpc and --http runs in the dev process and stays
 up. SIGINT, SIGTERM or SIGHUP stops all nodes, including manually restarted ones. On
 Linux, the nodes that dev started also exit if it is killed.
+
+With --secure, all listeners use TLS. The CA and certificates are in DATA/certs, and
+the environment variables that configure a client are printed.
 
 With several --regions, each has --nodes nodes and --shards shards. The first region
 hosts the gateway and owns all locks until 'mortise pin set' moves some. To act as a
@@ -70,6 +75,7 @@ client in another region, use a gateway from 'mortise node ls'.
 	fl.Uint32Var(&f.shards, "shards", 0, shardsUsage)
 	fl.StringSliceVar(&f.regions, "regions", []string{"main"}, "comma-separated region names")
 	fl.BoolVar(&f.processes, "processes", false, "run each node as a separate process")
+	fl.BoolVar(&f.secure, "secure", false, "use TLS, with a generated CA and certificates")
 	fl.BoolVar(&f.pprof, "pprof", false,
 		"serve Go profiles of each process on a free loopback port, and print the URLs")
 	fl.StringVar(&f.data, "data", "", "data directory (default: a temporary directory, removed on exit)")
@@ -139,7 +145,7 @@ func (a *app) dev(ctx context.Context, f *devFlags) (err error) {
 		return err
 	}
 	defer release()
-	nodes, key, err := f.loadOrCreate()
+	nodes, err := f.loadOrCreate()
 	var cliErr *Error
 	if errors.As(err, &cliErr) {
 		return err
@@ -148,15 +154,14 @@ func (a *app) dev(ctx context.Context, f *devFlags) (err error) {
 		return &Error{Err: err, Next: "mortise dev --data with an empty directory"}
 	}
 	// Start the gateway first, to fail early if another dev cluster is using its ports.
-	gw := config.Default()
+	gw := f.serverConfig()
 	gw.Mode, gw.Region, gw.DataDir = config.ModeGateway, f.regions[0], filepath.Join(f.data, "gateway")
-	gw.ClusterKey = key
 	gw.Gateway.GRPC, gw.Gateway.HTTP, gw.Log.Level = f.grpc, f.http, "warn"
 	for _, n := range nodes {
 		gw.Gateway.Seeds = append(gw.Gateway.Seeds, n.loaded.Listen)
 	}
 	if f.pprof {
-		if gw.PprofListen, err = a.pprofAddress("dev"); err != nil {
+		if gw.PprofListen, err = a.pprofAddress(f, "dev"); err != nil {
 			return &Error{Err: err}
 		}
 	}
@@ -184,7 +189,7 @@ func (a *app) dev(ctx context.Context, f *devFlags) (err error) {
 	var ended <-chan error
 	if f.processes {
 		defer func() { stopProcesses(nodes) }()
-		err = a.startProcesses(nodes, f.pprof) // exits are not watched: users may kill and restart nodes
+		err = a.startProcesses(f, nodes) // exits are not watched: users may kill and restart nodes
 	} else {
 		var running []*server.Server
 		defer func() {
@@ -210,7 +215,10 @@ func (a *app) dev(ctx context.Context, f *devFlags) (err error) {
 		}
 	}
 	warn(slog.LevelWarn)
-	fmt.Fprintf(a.Out, "mortise is ready: gRPC %s, HTTP http://%s, %s, data in %s (%v)\n", f.grpc, f.http,
+	if f.secure {
+		f.printClientEnv(a.Out)
+	}
+	fmt.Fprintf(a.Out, "mortise is ready: gRPC %s, HTTP %s://%s, %s, data in %s (%v)\n", f.grpc, f.scheme(), f.http,
 		f.summary(nodes), f.data, time.Since(start).Round(time.Millisecond))
 	select {
 	case <-ctx.Done():
@@ -247,7 +255,11 @@ func (a *app) devInit(
 	ctx context.Context, f *devFlags, first *devNode, gateway *server.Server, ended <-chan error,
 ) error {
 	deadline := time.Now().Add(time.Minute)
-	cc, err := rpc.DialGateway(first.loaded.Listen)
+	peer, err := peerTLS(first.loaded.TLS)
+	if err != nil {
+		return &Error{Err: err}
+	}
+	cc, err := rpc.DialGateway(first.loaded.Listen, peer)
 	if err != nil {
 		return &Error{Err: err}
 	}

@@ -56,41 +56,45 @@ func (f *devFlags) checkRegions() error {
 	return nil
 }
 
-// loadOrCreate loads the node configurations and the cluster key from the data directory, or creates them.
-func (f *devFlags) loadOrCreate() (nodes []*devNode, key string, err error) {
-	keyFile := filepath.Join(f.data, "key")
+// loadOrCreate loads the node configurations from the data directory, or creates them and the cluster key.
+func (f *devFlags) loadOrCreate() (nodes []*devNode, err error) {
 	if err := os.MkdirAll(f.data, 0o700); err != nil {
-		return nil, "", err
+		return nil, err
 	}
 	old, err := filepath.Glob(filepath.Join(f.data, "n*", "config.yaml"))
 	if err != nil {
-		return nil, "", err
+		return nil, err
+	}
+	if len(old) > 0 && f.secure && !f.certs().has("ca") {
+		return nil, usagef("mortise dev --data "+f.data,
+			"the cluster in %s was created without --secure; omit --secure or use another directory", f.data)
+	}
+	if f.secure = f.secure || len(old) > 0 && f.certs().has("ca"); f.secure {
+		if err := f.issueCerts(); err != nil {
+			return nil, err
+		}
 	}
 	if len(old) > 0 {
 		for i := range old {
 			n := f.node(i)
 			if n.loaded, err = config.Load(config.Sources{File: n.file}); err != nil {
-				return nil, "", err
+				return nil, err
 			}
 			nodes = append(nodes, n)
 		}
-		if err := f.matchExisting(nodes); err != nil {
-			return nil, "", err
-		}
-		b, err := os.ReadFile(keyFile)
-		return nodes, strings.TrimSpace(string(b)), err
+		return nodes, f.matchExisting(nodes)
 	}
 	var random [32]byte
 	if _, err := rand.Read(random[:]); err != nil {
-		return nil, "", err
+		return nil, err
 	}
-	key = hex.EncodeToString(random[:])
-	if err := os.WriteFile(keyFile, []byte(key+"\n"), 0o600); err != nil {
-		return nil, "", err
+	key := hex.EncodeToString(random[:])
+	if err := os.WriteFile(f.serverConfig().ClusterKeyFile, []byte(key+"\n"), 0o600); err != nil {
+		return nil, err
 	}
 	at, err := loopback.Addrs(4 * f.totalNodes())
 	if err != nil {
-		return nil, "", err
+		return nil, err
 	}
 	var gossip []string
 	for i := range f.totalNodes() {
@@ -98,24 +102,24 @@ func (f *devFlags) loadOrCreate() (nodes []*devNode, key string, err error) {
 	}
 	for i := range f.totalNodes() {
 		n := f.node(i)
-		c := config.Default()
+		c := f.serverConfig()
 		// Init pins all locks to the region of the first node by name, so n1 must be in the first region.
 		c.Name, c.Region, c.Zone = n.name, f.regions[i/f.nodes], string(rune('a'+i%f.nodes%3))
-		c.DataDir, c.PIDFile, c.ClusterKeyFile = filepath.Join(n.dir, "data"), filepath.Join(n.dir, "pid"), keyFile
+		c.DataDir, c.PIDFile = filepath.Join(n.dir, "data"), filepath.Join(n.dir, "pid")
 		c.Listen, c.Gossip.Listen, c.Gateway.GRPC, c.Gateway.HTTP = at[4*i], at[4*i+1], at[4*i+2], at[4*i+3]
 		c.Gossip.Join = gossip
 		if f.nodes < 3 {
 			c.Zone = "" // zone-aware placement needs three zones
 		}
 		if err := os.MkdirAll(n.dir, 0o700); err != nil {
-			return nil, "", err
+			return nil, err
 		}
 		if n.loaded, err = f.writeConfig(n.file, c); err != nil {
-			return nil, "", err
+			return nil, err
 		}
 		nodes = append(nodes, n)
 	}
-	return nodes, key, nil
+	return nodes, nil
 }
 
 // matchExisting checks explicit flags against an existing cluster and fills in the others from it.

@@ -11,7 +11,7 @@ func TestDevRegionLayout(t *testing.T) {
 	dir := t.TempDir()
 	plan := func(f devFlags) (string, string, error) {
 		f.data = dir
-		nodes, _, err := f.loadOrCreate()
+		nodes, err := f.loadOrCreate()
 		var where []string
 		for _, n := range nodes {
 			where = append(where, n.name+"="+n.loaded.Region+"/"+n.loaded.Zone)

@@ -15,7 +15,7 @@ import (
 )
 
 // startProcesses starts each node as a child process that logs to a file in its directory.
-func (a *app) startProcesses(nodes []*devNode, pprof bool) error {
+func (a *app) startProcesses(f *devFlags, nodes []*devNode) error {
 	for _, n := range nodes {
 		var err error
 		n.log, err = os.OpenFile(filepath.Join(n.dir, "server.log"), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
@@ -23,8 +23,8 @@ func (a *app) startProcesses(nodes []*devNode, pprof bool) error {
 			return err
 		}
 		n.cmd = exec.Command(a.Self, "server", "run", "--config", n.file)
-		if pprof {
-			address, err := a.pprofAddress(n.name)
+		if f.pprof {
+			address, err := a.pprofAddress(f, n.name)
 			if err != nil {
 				return err
 			}
@@ -46,12 +46,12 @@ func (a *app) startProcesses(nodes []*devNode, pprof bool) error {
 }
 
 // pprofAddress picks a free address for the named process's pprof listener and prints its URL.
-func (a *app) pprofAddress(process string) (string, error) {
+func (a *app) pprofAddress(f *devFlags, process string) (string, error) {
 	at, err := loopback.Addrs(1)
 	if err != nil {
 		return "", err
 	}
-	fmt.Fprintf(a.Out, "pprof %s: http://%s/debug/pprof/\n", process, at[0])
+	fmt.Fprintf(a.Out, "pprof %s: %s://%s/debug/pprof/\n", process, f.scheme(), at[0])
 	return at[0], nil
 }
 

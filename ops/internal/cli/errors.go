@@ -112,7 +112,18 @@ func simplifyTransportError(text string) string {
 	case strings.Contains(text, "server preface") && (strings.Contains(text, "closed network connection") ||
 		strings.Contains(text, "deadline exceeded")):
 		return timedOut // gRPC timed out waiting for the HTTP/2 preface
-	case strings.Contains(text, "frame too large"), strings.Contains(text, "server preface"):
+	case strings.Contains(text, "does not look like a TLS handshake"):
+		return "the endpoint does not use TLS; omit the TLS flags and their environment variables"
+	case strings.Contains(text, "x509: "):
+		_, cause, _ := strings.Cut(strings.TrimSuffix(text, `"`), "x509: ")
+		return "the gateway's certificate is not trusted (see --ca-file and --server-name): " + cause
+	case strings.Contains(text, "remote error: tls: "):
+		_, cause, _ := strings.Cut(strings.TrimSuffix(text, `"`), "remote error: tls: ")
+		return "the gateway rejected the TLS handshake (see --cert-file): " + cause
+	case strings.Contains(text, "server preface: EOF"), strings.Contains(text, "connection reset"):
+		return closedByPeer
+	case strings.Contains(text, "frame too large"), strings.Contains(text, "server preface"),
+		strings.Contains(text, "missing selected ALPN"):
 		return "not a gRPC server; is this the HTTP port? The default gRPC port is 7420"
 	case strings.Contains(text, "no such host"), strings.Contains(text, "produced zero addresses"):
 		return "no such host"
@@ -123,9 +134,8 @@ func simplifyTransportError(text string) string {
 	case text == context.DeadlineExceeded.Error(), text == context.Canceled.Error(), text == "",
 		strings.Contains(text, "while waiting for connections to become ready"), strings.Contains(text, "i/o timeout"):
 		return timedOut
-	case strings.Contains(text, "connection reset"), strings.Contains(text, "broken pipe"),
-		strings.HasSuffix(text, "EOF"):
-		return "connection closed by the peer; the endpoint must serve plaintext gRPC"
+	case strings.Contains(text, "broken pipe"), strings.HasSuffix(text, "EOF"):
+		return closedByPeer
 	}
 	return text
 }
@@ -133,7 +143,10 @@ func simplifyTransportError(text string) string {
 // isGatewayMessage reports whether a status message came from a gateway rather than from the gRPC transport.
 func isGatewayMessage(text string) bool { return text != "" && simplifyTransportError(text) == text }
 
-const timedOut = "timed out"
+const (
+	timedOut     = "timed out"
+	closedByPeer = "connection closed by the peer; if the endpoint uses TLS, check --ca-file and --cert-file"
+)
 
 // noResponseError returns the error for endpoints that did not respond.
 func noResponseError(op, at, cause string) error {

@@ -138,11 +138,10 @@ func TestAcquireTimeoutMessages(t *testing.T) {
 		{func(e error) error {
 			return fmt.Errorf("%w: %w: %w", e, mortise.ErrUnavailable,
 				errors.New("h:1: rpc error: code = Unavailable desc = error reading from server: EOF"))
-		}, Unreachable, "lock x: no response from 127.0.0.1:1: connection closed by the peer; the endpoint must " +
-			"serve plaintext gRPC"},
+		}, Unreachable, "lock x: no response from 127.0.0.1:1: connection closed by the peer; if the endpoint uses TLS"},
 	} {
 		env := &Env{In: in, Out: io.Discard, Err: io.Discard, Signals: make(chan os.Signal),
-			openLock: func(context.Context, lockConfig) (lockSource, error) {
+			openLock: func(context.Context, mortise.Config) (lockSource, error) {
 				return failing{&unresponsiveCluster{t: t, lost: make(chan struct{})}, c.err}, nil
 			}}
 		err := Run(context.Background(), env, []string{
@@ -172,7 +171,7 @@ func TestAcquireReportsUnavailableShard(t *testing.T) {
 	f := leaderlessShard{&fakeCluster{}}
 	at := strings.TrimPrefix(serve(t, f, f.fakeCluster)[0], "MORTISE_ENDPOINTS=")
 	env := &Env{In: in, Out: io.Discard, Err: io.Discard, Signals: make(chan os.Signal),
-		openLock: func(context.Context, lockConfig) (lockSource, error) {
+		openLock: func(context.Context, mortise.Config) (lockSource, error) {
 			return failing{&unresponsiveCluster{t: t, lost: make(chan struct{})}, func(e error) error {
 				return fmt.Errorf("%w: %w", e, mortise.ErrUnavailable)
 			}}, nil

@@ -12,7 +12,6 @@ import (
 	"time"
 
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
-	"github.com/mortise-lock/mortise/proto/rpc"
 	mortise "github.com/mortise-lock/mortise/sdk"
 	"github.com/spf13/cobra"
 )
@@ -24,14 +23,6 @@ func newLock(a *app) *cobra.Command {
 		mortise lock show invoice/7
 		mortise lock ls invoice/`,
 		newLockRun(a), newLockHold(a), newLockLs(a), newLockShow(a), newLockWatch(a), newLockRelease(a))
-}
-
-// lockConfig configures the session of lock run and lock hold.
-type lockConfig struct {
-	endpoints []string
-	clusterID string
-	owner     string
-	ttl       time.Duration
 }
 
 // lockSource is the part of the SDK client that the CLI uses. Tests substitute a fake.
@@ -63,10 +54,8 @@ type heldLock interface {
 }
 
 // openSDK returns a lockSource backed by the SDK.
-func openSDK(ctx context.Context, c lockConfig) (lockSource, error) {
-	client, err := mortise.Open(ctx, mortise.Config{
-		Endpoints: c.endpoints, ClusterID: c.clusterID, ClientName: c.owner, SessionTTL: c.ttl,
-	})
+func openSDK(ctx context.Context, cfg mortise.Config) (lockSource, error) {
+	client, err := mortise.Open(ctx, cfg)
 	if err != nil {
 		return nil, err
 	}
@@ -186,7 +175,12 @@ func (f *acquireFlags) request(cmd *cobra.Command, name string) (lockRequest, er
 
 // acquire opens a session and acquires the lock. On success the caller must call releaseAndClose.
 func (a *app) acquire(ctx context.Context, f *acquireFlags, r lockRequest) (lockSource, heldLock, error) {
-	src, err := a.openLock(ctx, lockConfig{a.endpoints, a.clusterID, f.owner, f.ttl})
+	cfg, err := a.sdkConfig()
+	if err != nil {
+		return nil, nil, err
+	}
+	cfg.ClientName, cfg.SessionTTL = f.owner, f.ttl
+	src, err := a.openLock(ctx, cfg)
 	if err != nil {
 		return nil, nil, a.sdkError(err, f, r.name, nil)
 	}
@@ -227,12 +221,12 @@ func (a *app) warnIfUnavailable(ctx context.Context, f *acquireFlags) error {
 	}
 	var cause error
 	for _, endpoint := range a.endpoints {
-		state, err := checkHealth(ctx, endpoint)
+		state, err := a.checkHealth(ctx, endpoint)
 		switch {
 		case err == nil && state:
 			return nil
 		case err == nil:
-			cause = notReadyCause(ctx, endpoint)
+			cause = a.notReadyCause(ctx, endpoint)
 		case cause == nil:
 			cause = err
 		}
@@ -338,7 +332,7 @@ func (a *app) shardUnavailableCause(name string) string {
 	ctx, cancel := context.WithTimeout(context.Background(), 500*time.Millisecond)
 	defer cancel()
 	for _, endpoint := range a.endpoints {
-		cc, err := rpc.DialGateway(endpoint)
+		cc, err := a.dial(endpoint)
 		if err != nil {
 			continue
 		}

@@ -98,7 +98,7 @@ func TestExitsWhenClusterUnreachable(t *testing.T) {
 			g := &unresponsiveCluster{t: t, deadline: time.Now().Add(c.lease), lost: make(chan struct{})}
 			var out, errs bytes.Buffer
 			env := &Env{In: in, Out: &out, Err: &errs, Environ: os.Environ(), Signals: make(chan os.Signal),
-				openLock: func(context.Context, lockConfig) (lockSource, error) { return g, nil }}
+				openLock: func(context.Context, mortise.Config) (lockSource, error) { return g, nil }}
 			err = Run(context.Background(), env, c.args)
 			var e *Error
 			switch {
@@ -149,7 +149,7 @@ func TestWarnsWhenNoGatewayReachable(t *testing.T) {
 	g := &unresponsiveCluster{t: t, lost: make(chan struct{})}
 	signals := make(chan os.Signal, 1)
 	env := &Env{In: in, Out: io.Discard, Err: write, Signals: signals,
-		openLock: func(context.Context, lockConfig) (lockSource, error) { return blockingSource{g}, nil }}
+		openLock: func(context.Context, mortise.Config) (lockSource, error) { return blockingSource{g}, nil }}
 	done := make(chan error, 1)
 	go func() {
 		done <- Run(context.Background(), env, []string{"lock", "run", "--endpoints", at, "x", "--", "true"})
@@ -180,7 +180,7 @@ func TestNotAcquiredWithin(t *testing.T) {
 	}
 	defer in.Close()
 	env := &Env{In: in, Out: io.Discard, Err: io.Discard, Signals: make(chan os.Signal),
-		openLock: func(context.Context, lockConfig) (lockSource, error) {
+		openLock: func(context.Context, mortise.Config) (lockSource, error) {
 			return blockingSource{&unresponsiveCluster{t: t, lost: make(chan struct{})}}, nil
 		}}
 	err = Run(context.Background(), env, []string{"lock", "hold", "--timeout", "20ms", "-E", "9", "x"})
@@ -227,7 +227,7 @@ func TestHoldInTheBackground(t *testing.T) {
 	signals, done := make(chan os.Signal), make(chan error, 1)
 	g := &unresponsiveCluster{t: t, deadline: time.Now().Add(time.Hour), lost: make(chan struct{})}
 	env := &Env{In: in, Out: write, Err: io.Discard, Signals: signals,
-		openLock: func(context.Context, lockConfig) (lockSource, error) { return g, nil }}
+		openLock: func(context.Context, mortise.Config) (lockSource, error) { return g, nil }}
 	go func() {
 		done <- Run(context.Background(), env, []string{"lock", "hold", "--ttl", "1s", "x"})
 		write.Close()
@@ -254,7 +254,7 @@ func TestRunWithoutDeadlineFile(t *testing.T) {
 	var errs bytes.Buffer
 	env := &Env{In: os.Stdin, Out: io.Discard, Err: &errs,
 		Environ: append(os.Environ(), "MORTISE_DEADLINE_FILE=/another"), Signals: make(chan os.Signal),
-		openLock: func(context.Context, lockConfig) (lockSource, error) { return g, nil }}
+		openLock: func(context.Context, mortise.Config) (lockSource, error) { return g, nil }}
 	err := Run(context.Background(), env, []string{
 		"lock", "run", "--ttl", "1s", "x", "--", "sh", "-c", `test -z "${MORTISE_DEADLINE_FILE+set}" && exit 7`,
 	})
@@ -275,7 +275,7 @@ func TestReleaseTimeout(t *testing.T) {
 	ended.Close()
 	var errs bytes.Buffer
 	env := &Env{In: in, Out: io.Discard, Err: &errs, Environ: os.Environ(), Signals: make(chan os.Signal),
-		openLock: func(context.Context, lockConfig) (lockSource, error) {
+		openLock: func(context.Context, mortise.Config) (lockSource, error) {
 			return &unresponsiveCluster{t: t, deadline: time.Now().Add(time.Minute), lost: make(chan struct{})}, nil
 		}}
 	if err := Run(context.Background(), env, []string{"lock", "hold", "--ttl", "5s", "x"}); err != nil {

@@ -12,6 +12,7 @@ import (
 
 	"github.com/mortise-lock/mortise/ops/internal/config"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+	mortise "github.com/mortise-lock/mortise/sdk"
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 )
@@ -32,7 +33,7 @@ type Env struct {
 	Signals  <-chan os.Signal
 	Self     string // path of this executable, for starting child processes
 	Version  string // if empty, the version in the Go build info is used
-	openLock func(ctx context.Context, c lockConfig) (lockSource, error)
+	openLock func(ctx context.Context, c mortise.Config) (lockSource, error)
 }
 
 func (e *Env) getenv(name string) string {
@@ -58,6 +59,7 @@ type app struct {
 	*Env
 	endpoints []string
 	clusterID string // expected cluster; "" accepts any
+	tls       tlsFlags
 	output    string
 	timeout   time.Duration
 }
@@ -107,6 +109,7 @@ order of precedence. Durations require a unit: 500ms, 30s, 1h30m.
 		"comma-separated gateway addresses (default $MORTISE_ENDPOINTS or "+
 			defaultEndpoint+")")
 	f.StringVar(&a.clusterID, "cluster-id", "", "use only gateways of this cluster (default $MORTISE_CLUSTER_ID)")
+	a.tls.register(f)
 	root.PersistentPreRunE = func(cmd *cobra.Command, _ []string) error { return a.prepare(cmd) }
 	root.SetFlagErrorFunc(flagError)
 	root.AddGroup(
@@ -117,7 +120,7 @@ order of precedence. Durations require a unit: 500ms, 30s, 1h30m.
 	root.AddCommand(
 		newLock(a), newSession(a),
 		newCluster(a), newNode(a), newShard(a), newPin(a), newOperator(a), newHot(a),
-		newDev(a), newServer(a), newRecover(a), newBench(a),
+		newDev(a), newServer(a), newCert(a), newRecover(a), newBench(a),
 		newVersion(a), newExitCodes(), newNames(),
 	)
 	root.Version = a.build().Version
@@ -138,7 +141,7 @@ func (a *app) prepare(cmd *cobra.Command) error {
 	}
 	for _, kv := range a.Environ {
 		name, _, _ := strings.Cut(kv, "=")
-		if near := config.Misspelt(name, "MORTISE_ENDPOINTS", "MORTISE_CLUSTER_ID"); near != "" {
+		if near := config.Misspelt(name, clientVariables...); near != "" {
 			a.logf("ignoring unknown environment variable %s; did you mean %s?", name, near)
 		}
 	}
@@ -173,7 +176,7 @@ func (a *app) prepare(cmd *cobra.Command) error {
 		return usagef(cmd.CommandPath()+" --request-timeout 10s", "--request-timeout must be positive, got %v",
 			a.timeout)
 	}
-	return nil
+	return a.tls.resolve(cmd.Flags(), a.getenv)
 }
 
 // customizeBuiltins gives cobra's built-in help and completion commands the style and error handling of the other

@@ -133,7 +133,7 @@ func (a *app) waitServing(ctx context.Context, cluster string) error {
 	notice := time.NewTimer(2 * time.Second)
 	defer notice.Stop()
 	for {
-		if serving, err := checkHealth(ctx, a.endpoints[0]); err == nil && serving {
+		if serving, err := a.checkHealth(ctx, a.endpoints[0]); err == nil && serving {
 			if st, err := a.clusterStatus(ctx, "server init"); err == nil &&
 				len(st.Health.GetShardsWithoutLeader()) == 0 {
 				a.logf("all shards are ready")

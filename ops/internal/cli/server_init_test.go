@@ -129,7 +129,7 @@ func TestTryBeforeInit(t *testing.T) {
 	at := serveUnreadyGateway(t)
 	errs := &firstLine{line: make(chan struct{})}
 	env := &Env{In: in, Out: io.Discard, Err: errs, Signals: make(chan os.Signal),
-		openLock: func(context.Context, lockConfig) (lockSource, error) {
+		openLock: func(context.Context, mortise.Config) (lockSource, error) {
 			return failAfterWarning{&unresponsiveCluster{t: t, lost: make(chan struct{})}, errs.line}, nil
 		}}
 	err = Run(context.Background(), env, []string{"lock", "run", "--try", "--endpoints", at, "x", "--", "true"})

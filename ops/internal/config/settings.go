@@ -1,5 +1,12 @@
 package config
 
+import (
+	"cmp"
+
+	"github.com/mortise-lock/mortise/ops/internal/servertls"
+	"github.com/mortise-lock/mortise/proto/pki"
+)
+
 // Modes of a process.
 const (
 	// ModeNode hosts replicas.
@@ -56,12 +63,16 @@ type Config struct {
 	// The client-facing API.
 	Gateway Gateway `yaml:"gateway"`
 
+	// TLS for all listeners except gossip, which the cluster key encrypts. It must be on for all servers of a
+	// cluster or for none. The files are reloaded within a second of a change; see docs/security.md.
+	TLS TLS `yaml:"tls"`
+
 	// An optional HTTP listen address, host:port, that serves only /metrics, /livez and /readyz. A gateway
 	// also serves these on `gateway.http`.
 	MetricsListen string `yaml:"metrics_listen"`
 
-	// An optional HTTP listen address, host:port, for Go runtime profiles under /debug/pprof/. It has no
-	// authentication, and profiling costs CPU, so keep it on loopback.
+	// An optional HTTP listen address, host:port, for Go runtime profiles under /debug/pprof/. With TLS
+	// it requires a node's certificate. Without TLS it has no authentication, so keep it on loopback.
 	PprofListen string `yaml:"pprof_listen"`
 
 	// Host names, without a port, that the HTTP listeners accept in the Host
@@ -72,8 +83,8 @@ type Config struct {
 	// send with every POST. /livez and /readyz accept any name.
 	HTTPHosts []string `yaml:"http_hosts"`
 
-	// Allows non-loopback listeners, although traffic is unencrypted and clients are not authenticated. Any
-	// client that can connect can acquire and release any lock.
+	// Allows non-loopback listeners without TLS. Anyone who can connect can then read all traffic, act as a
+	// node, and acquire and release any lock.
 	Insecure bool `yaml:"insecure"`
 
 	// The lower bound for fencing tokens in a cluster that is initialised through this node; at most 2^52. 0
@@ -127,6 +138,38 @@ type Gateway struct {
 	Seeds []string `yaml:"seeds"`
 }
 
+// TLS configures transport security.
+type TLS struct {
+	// This server's certificate in PEM, followed by any intermediate CAs. Setting it enables TLS. It must be
+	// valid for server and client authentication, and name one of `tls.peer_names` as well as the hosts that
+	// clients dial. `mortise cert create-node` creates one.
+	CertFile string `yaml:"cert_file"`
+
+	// The private key of `tls.cert_file`, in PEM and not encrypted.
+	KeyFile string `yaml:"key_file"`
+
+	// The CAs that issue the certificates of nodes and gateways, in PEM. Required with `tls.cert_file`.
+	CAFile string `yaml:"ca_file"`
+
+	// The CAs that issue the certificates of clients, in PEM. Defaults to `tls.ca_file`.
+	ClientCAFile string `yaml:"client_ca_file"`
+
+	// The DNS names or URIs, such as SPIFFE IDs, that identify nodes and gateways. The internal listener accepts
+	// only certificates that have one of them as a subject alternative name. Wildcards do not match.
+	PeerNames []string `yaml:"peer_names"`
+}
+
+// Enabled reports whether the server uses TLS.
+func (t TLS) Enabled() bool { return t.CertFile != "" }
+
+// Files returns the settings with their defaults applied.
+func (t TLS) Files() servertls.Files {
+	return servertls.Files{
+		Cert: t.CertFile, Key: t.KeyFile, CA: t.CAFile, ClientCA: cmp.Or(t.ClientCAFile, t.CAFile),
+		PeerNames: t.PeerNames,
+	}
+}
+
 // Log configures logging.
 type Log struct {
 	// `debug`, `info`, `warn` or `error`.
@@ -168,6 +211,7 @@ func Default() Config {
 		Listen:  "127.0.0.1:7422",
 		Gossip:  Gossip{Listen: "127.0.0.1:7423"},
 		Gateway: Gateway{Enabled: true, GRPC: "127.0.0.1:7420", HTTP: "127.0.0.1:7421"},
+		TLS:     TLS{PeerNames: []string{pki.PeerName}},
 		Log:     Log{Level: "info", Format: "text"},
 		Limits: Limits{
 			Streams: 20_000, StreamOps: 65_536, Calls: 20_000, UnarySessions: 100_000, Ops: 262_144, AddressShare: 50,

@@ -35,6 +35,7 @@ func (l *loader) check() {
 	l.checkOneOf("log.format", c.Log.Format, "text", "json")
 	l.checkLabel("region", c.Region, false)
 	l.loadKey()
+	l.checkTLS()
 	l.checkLimit("limits.streams", c.Limits.Streams, 1_000_000)
 	l.checkLimit("limits.stream_ops", c.Limits.StreamOps, 1_000_000)
 	l.checkLimit("limits.calls", c.Limits.Calls, 1_000_000)
@@ -111,6 +112,33 @@ func (l *loader) checkGateway() {
 	}
 }
 
+func (l *loader) checkTLS() {
+	t, before := &l.TLS, len(l.problems)
+	for _, f := range []struct {
+		path     string
+		value    *string
+		required bool
+	}{
+		{"tls.cert_file", &t.CertFile, true}, {"tls.key_file", &t.KeyFile, true}, {"tls.ca_file", &t.CAFile, true},
+		{"tls.client_ca_file", &t.ClientCAFile, false},
+	} {
+		switch *f.value = l.resolvePath(f.path, *f.value); {
+		case t.Enabled() && f.required && *f.value == "":
+			l.errorAtSetting("tls.cert_file", "tls.cert_file requires %s", f.path)
+		case !t.Enabled() && *f.value != "":
+			l.errorAtSetting(f.path, "%s requires tls.cert_file", f.path)
+		}
+	}
+	if len(t.PeerNames) == 0 {
+		l.errorAtSetting("tls.peer_names", "tls.peer_names must list at least one name")
+	}
+	if t.Enabled() && len(l.problems) == before {
+		if err := t.Files().Check(); err != nil {
+			l.errorAtSetting("tls.cert_file", "tls: %v", err)
+		}
+	}
+}
+
 // checkListeners checks the listen addresses for syntax, port conflicts and insecure non-loopback use.
 func (l *loader) checkListeners() {
 	c := &l.Config
@@ -136,10 +164,11 @@ func (l *loader) checkListeners() {
 				n.path, n.address, taken[i].path, taken[i].address)
 		}
 		taken = append(taken, n)
-		if host, _, _ := net.SplitHostPort(n.address); !IsLoopback(host) && !c.Insecure {
+		if host, _, _ := net.SplitHostPort(n.address); !IsLoopback(host) && !c.Insecure && !c.TLS.Enabled() {
 			l.errorAtSetting(n.path, "%s is not a loopback address (%s) and has no TLS, so any client that can "+
 				"connect can acquire and release any lock; "+
-				"listen on 127.0.0.1, or accept the risk with insecure: true (--insecure)", n.path, n.address)
+				"set tls.cert_file, listen on 127.0.0.1, or accept the risk with insecure: true (--insecure)",
+				n.path, n.address)
 		}
 	}
 }

@@ -1,9 +1,9 @@
 package server
 
 import (
+	"crypto/tls"
 	"errors"
 	"fmt"
-	"log/slog"
 	"net/http"
 	"net/http/pprof"
 	"time"
@@ -13,8 +13,11 @@ import (
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 )
 
-// serveHTTP serves h at the address of the named setting. An empty address disables the listener.
-func (s *Server) serveHTTP(setting, address string, maxConns int, hosts []string, h http.Handler) error {
+// serveHTTP serves h at the address of the named setting. An empty address disables the listener, and a nil config
+// means plaintext.
+func (s *Server) serveHTTP(
+	setting, address string, config *tls.Config, maxConns int, hosts []string, h http.Handler,
+) error {
 	if address == "" {
 		return nil
 	}
@@ -23,13 +26,17 @@ func (s *Server) serveHTTP(setting, address string, maxConns int, hosts []string
 	if err != nil {
 		return &PortError{setting, address, err}
 	}
+	if config != nil {
+		lis = tls.NewListener(lis, config)
+	}
 	srv := &http.Server{
-		Handler:      ignoreBody(httpjson.CheckHost(h, lis.Addr(), hosts)),
-		ReadTimeout:  10 * time.Second,
-		WriteTimeout: 10 * time.Second, // pprof adds the duration of a profile
-		IdleTimeout:  2 * time.Minute,
-		ConnState:    conns.ConnState,
-		ErrorLog:     slog.NewLogLogger(s.log.With("from", "net/http").Handler(), slog.LevelWarn),
+		Handler:        ignoreBody(httpjson.CheckHost(h, lis.Addr(), hosts)),
+		ReadTimeout:    10 * time.Second,
+		WriteTimeout:   10 * time.Second, // pprof adds the duration of a profile
+		IdleTimeout:    2 * time.Minute,
+		ConnState:      conns.ConnState,
+		ErrorLog:       httpjson.ErrorLog(s.log),
+		MaxHeaderBytes: 64 << 10,
 	}
 	s.http = append(s.http, srv)
 	s.serve(func() error {

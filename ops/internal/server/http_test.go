@@ -17,7 +17,7 @@ func TestMissingBodyDoesNotHoldConnection(t *testing.T) {
 		t.Fatal(err)
 	}
 	s := &Server{log: slog.New(slog.DiscardHandler), served: make(chan error, 1)}
-	if err := s.serveHTTP("metrics_listen", at[0], 4, nil, s.probeHandler()); err != nil {
+	if err := s.serveHTTP("metrics_listen", at[0], nil, 4, nil, s.probeHandler()); err != nil {
 		t.Fatal(err)
 	}
 	defer s.closeHTTP()

@@ -21,7 +21,7 @@ import (
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 	"github.com/prometheus/client_golang/prometheus"
 	"google.golang.org/grpc"
-	"google.golang.org/grpc/credentials/insecure"
+	"google.golang.org/grpc/credentials"
 )
 
 var rewrite = flag.Bool("rewrite", false, "rewrite the tables in docs/metrics.md")
@@ -34,6 +34,8 @@ var labels = map[string]string{
 	"code":          "the 17 codes of gRPC, such as `OK` and `Unavailable`",
 	"op":            "the kinds of operations on a session stream, 8 and `unknown`",
 	"event":         "the kinds of events on a session stream, 14 and `unknown`",
+	"file":          "`cert_file`, `ca_file` and `client_ca_file`",
+	"setting":       "`tls` and `cluster_key_file`",
 	"version":       "the one version of the process",
 }
 
@@ -41,6 +43,7 @@ var labels = map[string]string{
 var units = map[string]string{
 	"mortise_cluster_state":            "1 to 3",
 	"mortise_cluster_balancer_paused":  "0 or 1",
+	"mortise_reload_failed":            "0 or 1",
 	"mortise_node_info":                "always 1",
 	"mortise_node_low_on_space":        "0 or 1",
 	"mortise_node_placement_is_leader": "0 or 1",
@@ -55,9 +58,9 @@ func startOne(t *testing.T) (*Server, *grpc.ClientConn) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	l, err := config.Load(config.Sources{Set: []string{"name=n1", "data_dir=" + t.TempDir(),
-		"cluster_key=" + strings.Repeat("ab", 32),
-		"listen=" + at[0], "gossip.listen=" + at[1], "gateway.grpc=" + at[2], "gateway.http=" + at[3]}})
+	l, err := config.Load(config.Sources{Set: append(tlsSettings(t), "name=n1", "data_dir="+t.TempDir(),
+		"cluster_key="+strings.Repeat("ab", 32),
+		"listen="+at[0], "gossip.listen="+at[1], "gateway.grpc="+at[2], "gateway.http="+at[3])})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -70,8 +73,9 @@ func startOne(t *testing.T) (*Server, *grpc.ClientConn) {
 		cancel() // skip the graceful shutdown
 		s.Stop(ctx)
 	})
+	creds := credentials.NewTLS(clientTLS(nodePair))
 	dial := func(to string) *grpc.ClientConn {
-		cc, err := grpc.NewClient("passthrough:///"+to, grpc.WithTransportCredentials(insecure.NewCredentials()))
+		cc, err := grpc.NewClient("passthrough:///"+to, grpc.WithTransportCredentials(creds))
 		if err != nil {
 			t.Fatal(err)
 		}

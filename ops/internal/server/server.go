@@ -21,6 +21,7 @@ import (
 	"github.com/mortise-lock/mortise/node/logstore/disk"
 	"github.com/mortise-lock/mortise/ops/internal/config"
 	"github.com/mortise-lock/mortise/ops/internal/gctuner"
+	"github.com/mortise-lock/mortise/ops/internal/servertls"
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/collectors"
 )
@@ -34,6 +35,7 @@ type Server struct {
 	fatal   chan error
 	served  chan error // results of the serving goroutines
 	running int
+	watcher *watcher
 	// registry backs /metrics.
 	registry *prometheus.Registry
 }
@@ -44,6 +46,7 @@ func Start(c *config.Loaded, version string, log *slog.Logger) (*Server, error) 
 	reg := prometheus.NewRegistry()
 	s := &Server{log: log, fatal: make(chan error, 1), served: make(chan error, 3), registry: reg}
 	reg.MustRegister(collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
+	s.watcher = newWatcher(log, reg)
 	deadline := time.Now().Add(busyTimeout)
 	if err := awaitPorts(c, deadline); err != nil {
 		return nil, err
@@ -143,7 +146,12 @@ func openNode(h host.Config, deadline time.Time) (*host.Node, error) {
 }
 
 func (s *Server) start(c *config.Loaded, version string, reg *prometheus.Registry, deadline time.Time) error {
+	certs, err := s.openTLS(c.TLS)
+	if err != nil {
+		return err
+	}
 	g := gateway.Config{
+		TLS: certs.ClientListener(), NodeTLS: certs.PeerDialer(),
 		ClusterKey: c.Key, KeyCheck: c.KeyCheck(), Seeds: c.Gateway.Seeds, Region: c.Region,
 		Listen: c.Gateway.GRPC, HTTPListen: c.Gateway.HTTP, Logger: s.log.With("part", "gateway"), Registry: reg,
 		Limits: core.Limits{
@@ -164,7 +172,7 @@ func (s *Server) start(c *config.Loaded, version string, reg *prometheus.Registr
 	var own atomic.Pointer[gateway.Gateway]
 	if c.Mode == config.ModeNode {
 		h := host.Config{Name: c.Name, Region: c.Region, Zone: c.Zone, DataDir: c.DataDir, Listen: c.Listen,
-			Advertise: c.Advertise,
+			Advertise: c.Advertise, ServerTLS: certs.PeerListener(), ClientTLS: certs.PeerDialer(),
 			Gossip: host.GossipConfig{
 				Listen: c.Gossip.Listen, Advertise: c.Gossip.Advertise, Join: c.Gossip.Join, Key: c.Key,
 			},
@@ -198,10 +206,25 @@ func (s *Server) start(c *config.Loaded, version string, reg *prometheus.Registr
 		own.Store(s.gateway)
 		s.serve(func() error { return s.gateway.Serve(context.Background()) })
 	}
-	if err := s.serveHTTP("metrics_listen", c.MetricsListen, conns.admin, hosts, s.probeHandler()); err != nil {
+	err = s.serveHTTP("metrics_listen", c.MetricsListen, certs.ClientListener(), conns.admin, hosts, s.probeHandler())
+	if err != nil {
 		return err
 	}
-	return s.serveHTTP("pprof_listen", c.PprofListen, conns.admin, hosts, pprofHandler())
+	return s.serveHTTP("pprof_listen", c.PprofListen, certs.PeerListener(), conns.admin, hosts, pprofHandler())
+}
+
+// openTLS loads and watches the TLS files. It returns nil for plaintext.
+func (s *Server) openTLS(c config.TLS) (*servertls.Source, error) {
+	if !c.Enabled() {
+		return nil, nil
+	}
+	certs, err := servertls.Open(c.Files(), s.log)
+	if err != nil {
+		return nil, fmt.Errorf("tls: %w", err)
+	}
+	s.registry.MustRegister(certs)
+	s.watcher.watch("tls", certs.Reload)
+	return certs, nil
 }
 
 func (s *Server) serve(f func() error) {
@@ -273,6 +296,7 @@ const gatewayGrace = 2 * time.Second
 
 // Stop shuts down gracefully: it drains the gateway's clients, transfers leaderships, and closes storage.
 func (s *Server) Stop(ctx context.Context) error {
+	defer s.watcher.stop()
 	var errs []error
 	if s.gateway != nil {
 		grace, cancel := context.WithTimeout(ctx, gatewayGrace)
@@ -292,6 +316,7 @@ func (s *Server) Stop(ctx context.Context) error {
 
 // abandon releases the resources of a failed Start.
 func (s *Server) abandon() {
+	s.watcher.stop()
 	_ = s.closeHTTP()
 	if s.gateway != nil && s.running > 0 {
 		ctx, cancel := context.WithCancel(context.Background())

@@ -11,11 +11,26 @@ import (
 	"time"
 
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/credentials/insecure"
 )
 
 // Dial returns a gRPC connection to addr. It is cached per test and closed when the test ends.
 func Dial(t *testing.T, addr string) *grpc.ClientConn {
+	t.Helper()
+	return dial(t, addr, func() credentials.TransportCredentials { return insecure.NewCredentials() })
+}
+
+// Dial is like the function Dial, and connects to a secure cluster as Admin.
+func (c *Cluster) Dial(addr string) *grpc.ClientConn {
+	c.T.Helper()
+	if c.CA == nil {
+		return Dial(c.T, addr)
+	}
+	return dial(c.T, addr, func() credentials.TransportCredentials { return credentials.NewTLS(c.clientTLS(Admin)) })
+}
+
+func dial(t *testing.T, addr string, creds func() credentials.TransportCredentials) *grpc.ClientConn {
 	t.Helper()
 	conns.Lock()
 	defer conns.Unlock()
@@ -23,7 +38,7 @@ func Dial(t *testing.T, addr string) *grpc.ClientConn {
 	if c := conns.open[key]; c != nil {
 		return c
 	}
-	c, err := grpc.NewClient("passthrough:///"+addr, grpc.WithTransportCredentials(insecure.NewCredentials()))
+	c, err := grpc.NewClient("passthrough:///"+addr, grpc.WithTransportCredentials(creds()))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -49,8 +64,12 @@ var conns = struct {
 
 // Get fetches a path from an HTTP address, with a timeout of two seconds.
 func Get(addr, path string) (code int, body string, err error) {
-	client := http.Client{Timeout: 2 * time.Second}
-	r, err := client.Get("http://" + addr + path)
+	return get(http.Client{}, "http://"+addr+path)
+}
+
+func get(client http.Client, url string) (code int, body string, err error) {
+	client.Timeout = 2 * time.Second
+	r, err := client.Get(url)
 	if err != nil {
 		return 0, "", err
 	}
@@ -60,8 +79,9 @@ func Get(addr, path string) (code int, body string, err error) {
 }
 
 // Ready returns nil if /readyz succeeds at an HTTP address. Otherwise the error includes the response body.
-func Ready(addr string) error {
-	code, body, err := Get(addr, "/readyz")
+func Ready(addr string) error { return readiness(Get(addr, "/readyz")) }
+
+func readiness(code int, body string, err error) error {
 	if err == nil && code != http.StatusOK {
 		return fmt.Errorf("status %d: %s", code, strings.TrimSpace(body))
 	}

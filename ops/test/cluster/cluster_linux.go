@@ -11,6 +11,7 @@ import (
 
 	"github.com/mortise-lock/mortise/ops/internal/config"
 	"github.com/mortise-lock/mortise/ops/test/netns"
+	"github.com/mortise-lock/mortise/proto/pki"
 )
 
 // Server is a node or a standalone gateway, run by `mortise server run`.
@@ -38,6 +39,8 @@ type Cluster struct {
 	GRPC, HTTP string
 	// StartTimeout is how long WaitReady waits for one server.
 	StartTimeout time.Duration
+	// CA issues the certificates of a secure cluster. It is nil for plaintext.
+	CA *pki.CA
 
 	gossipAddrs []string
 }
@@ -63,12 +66,17 @@ func Start(t *testing.T, nodes int) *Cluster { return StartNodes(t, NodeSpecs(no
 // StartNodes starts a cluster of the given nodes and waits until all are ready.
 func StartNodes(t *testing.T, specs ...NodeSpec) *Cluster {
 	t.Helper()
-	c := New(t)
+	return New(t).start(specs)
+}
+
+func (c *Cluster) start(specs []NodeSpec) *Cluster {
+	t := c.T
+	t.Helper()
 	c.Launch(c.AddNodes(specs...)...)
 	c.Init()
 	// `server init` must not return before the cluster serves, so this read is not retried. Exit status 66
 	// means that the lock is free.
-	if out, errs, status := CLI(t, nil, "lock", "show", "--endpoints", c.GRPC, "free"); status != 66 {
+	if out, errs, status := CLI(t, c.ClientEnv(Admin), "lock", "show", "free"); status != 66 {
 		t.Fatalf("lock show after init: exit status %d, want 66: %s%s", status, out, errs)
 	}
 	c.WaitReady(c.Servers...)
@@ -81,7 +89,9 @@ func (c *Cluster) Init(flags ...string) {
 	c.T.Helper()
 	args := []string{"server", "init", "--endpoints", c.GRPC, "--nodes", fmt.Sprint(len(c.gossipAddrs)), "--yes"}
 	Eventually(c.T, time.Minute, "mortise server init", func() error {
-		if out, err := c.Servers[0].namespace.Command(Binary, append(args, flags...)...).CombinedOutput(); err != nil {
+		cmd := c.Servers[0].namespace.Command(Binary, append(args, flags...)...)
+		cmd.Env = append(cmd.Environ(), c.ClientEnv(Admin)...)
+		if out, err := cmd.CombinedOutput(); err != nil {
 			return fmt.Errorf("%w: %s", err, out)
 		}
 		return nil
@@ -115,7 +125,7 @@ func (c *Cluster) WaitReady(servers ...*Server) {
 			if s.Proc != nil && !s.Proc.Running() {
 				c.T.Fatalf("%s exited: %v", s.Name, s.Proc.Err)
 			}
-			return Ready(s.HTTP)
+			return readiness(c.Get(s.HTTP, "/readyz"))
 		})
 	}
 }

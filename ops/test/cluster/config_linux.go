@@ -93,9 +93,10 @@ func (c *Cluster) writeConfig(name, dataDir, text string) string {
 	c.T.Helper()
 	dir, key := filepath.Join(c.Dir, name), filepath.Join(c.Dir, "key")
 	file := filepath.Join(dir, "mortise.yaml")
-	text = fmt.Sprintf("name: %s\ndata_dir: %s\ncluster_key_file: %s\n%s",
-		name, cmp.Or(dataDir, filepath.Join(dir, "data")), key, text)
-	err := errors.Join(os.MkdirAll(dir, 0o700), os.WriteFile(file, []byte(text), 0o600))
+	c.must(os.MkdirAll(dir, 0o700))
+	text = fmt.Sprintf("name: %s\ndata_dir: %s\ncluster_key_file: %s\n%s%s",
+		name, cmp.Or(dataDir, filepath.Join(dir, "data")), key, c.provision(name), text)
+	err := os.WriteFile(file, []byte(text), 0o600)
 	if len(c.Servers) == 0 {
 		err = errors.Join(err, os.WriteFile(key, []byte(strings.Repeat("0123456789abcdef", 4)), 0o600))
 	}

@@ -14,7 +14,7 @@ import (
 
 // Placement returns a client of the placement service at c.GRPC.
 func (c *Cluster) Placement() placementv1.PlacementServiceClient {
-	return placementv1.NewPlacementServiceClient(Dial(c.T, c.GRPC))
+	return placementv1.NewPlacementServiceClient(c.Dial(c.GRPC))
 }
 
 // Status returns the placement map and the report of every node, retrying on errors.
@@ -174,7 +174,7 @@ func (c *Cluster) NamePerShard(prefix string) map[uint32]string {
 		}
 		name := fmt.Sprintf("%s%d", prefix, i)
 		ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
-		d, err := lockv1.NewLockServiceClient(Dial(c.T, c.GRPC)).Describe(ctx, &lockv1.DescribeRequest{Name: name})
+		d, err := lockv1.NewLockServiceClient(c.Dial(c.GRPC)).Describe(ctx, &lockv1.DescribeRequest{Name: name})
 		cancel()
 		if err != nil {
 			c.T.Fatal(err)

@@ -92,9 +92,12 @@ func tryCall(addr, method string, body any) (int, object, error) {
 // open returns an SDK client that is closed at the end of the test.
 func open(t *testing.T, owner string, ttl time.Duration, endpoints ...string) *mortise.Client {
 	t.Helper()
-	c, err := mortise.Open(context.Background(), mortise.Config{
-		Endpoints: endpoints, ClientName: owner, SessionTTL: ttl,
-	})
+	return openWith(t, mortise.Config{Endpoints: endpoints, ClientName: owner, SessionTTL: ttl})
+}
+
+func openWith(t *testing.T, cfg mortise.Config) *mortise.Client {
+	t.Helper()
+	c, err := mortise.Open(context.Background(), cfg)
 	if err != nil {
 		t.Fatal(err)
 	}

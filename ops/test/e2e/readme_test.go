@@ -141,14 +141,18 @@ func TestReadme(t *testing.T) {
 	}
 }
 
-// TestDocumentedConfig validates the node configuration in the operations guide.
+// TestDocumentedConfig creates the credentials and validates the node configuration as in the operations guide.
 func TestDocumentedConfig(t *testing.T) {
 	b, dir := codeBlocks(t, "docs/operations.md", "yaml")[0], t.TempDir()
-	config := strings.NewReplacer("/etc/mortise", dir, "/var/lib", dir).Replace(b.text)
-	for name, text := range map[string]string{"n1.yaml": config, "key": strings.Repeat("0123456789abcdef", 4)} {
-		if err := os.WriteFile(filepath.Join(dir, name), []byte(text), 0o600); err != nil {
-			t.Fatal(err)
-		}
+	script := codeBlocks(t, "docs/operations.md", "sh")[0]
+	create := exec.Command("bash", "-ec", strings.ReplaceAll(script.text, "mortise ", cluster.Binary+" "))
+	create.Dir = dir
+	if out, err := create.CombinedOutput(); err != nil {
+		t.Fatalf("%s: %v\n%s", script.pos, err, out)
+	}
+	config := strings.NewReplacer("/etc/mortise", filepath.Join(dir, "certs"), "/var/lib", dir).Replace(b.text)
+	if err := os.WriteFile(filepath.Join(dir, "n1.yaml"), []byte(config), 0o600); err != nil {
+		t.Fatal(err)
 	}
 	check := exec.Command(cluster.Binary, "server", "check-config", "--config", filepath.Join(dir, "n1.yaml"))
 	if out, err := check.CombinedOutput(); err != nil {

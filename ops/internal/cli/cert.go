@@ -1,0 +1,206 @@
+package cli
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"path"
+	"path/filepath"
+	"time"
+
+	"github.com/mortise-lock/mortise/ops/internal/config"
+	"github.com/mortise-lock/mortise/proto/pki"
+	"github.com/spf13/cobra"
+)
+
+// Default validity periods.
+const (
+	day          = 24 * time.Hour
+	caDays       = 3650
+	leafDays     = 365
+	maxValidDays = 36500
+)
+
+func newCert(a *app) *cobra.Command {
+	return group("cert", "Create a CA and certificates for TLS", "run", `
+		mortise cert create-ca
+		mortise cert create-node n1 n1.example.com 10.0.0.1
+		mortise cert create-client payouts`,
+		newCertCA(a), newCertNode(a), newCertClient(a))
+}
+
+// certDir is a directory with a CA, in ca.crt and ca.key, and the certificates that it has issued.
+type certDir string
+
+// files returns the paths of a certificate and its key.
+func (d certDir) files(base string) (cert, key string) {
+	return filepath.Join(string(d), base+".crt"), filepath.Join(string(d), base+".key")
+}
+
+func (d certDir) has(base string) bool {
+	cert, key := d.files(base)
+	_, certErr := os.Lstat(cert)
+	_, keyErr := os.Lstat(key)
+	return certErr == nil || keyErr == nil
+}
+
+func (d certDir) write(base string, pair pki.Pair) error {
+	if err := os.MkdirAll(string(d), 0o700); err != nil {
+		return err
+	}
+	return pair.Write(d.files(base))
+}
+
+func (d certDir) loadCA() (*pki.CA, error) {
+	certFile, keyFile := d.files("ca")
+	cert, err := pki.ReadFile(certFile)
+	if err != nil {
+		return nil, err
+	}
+	key, err := pki.ReadFile(keyFile)
+	if err != nil {
+		return nil, err
+	}
+	ca, err := pki.ParseCA(pki.Pair{Cert: cert, Key: key})
+	if err != nil {
+		return nil, fmt.Errorf("%s: %w", certFile, err)
+	}
+	return ca, nil
+}
+
+// certFlags holds the flags that the cert commands share.
+type certFlags struct {
+	dir       certDir
+	days      int
+	overwrite bool
+}
+
+func addCertFlags(c *cobra.Command, days int) *certFlags {
+	f := &certFlags{}
+	c.Flags().StringVar((*string)(&f.dir), "dir", "certs", "directory of the CA and the new files")
+	_ = c.MarkFlagDirname("dir") // fails only for unknown flags
+	c.Flags().IntVar(&f.days, "days", days, "validity period in days")
+	c.PreRunE = func(cmd *cobra.Command, _ []string) error {
+		if f.days < 1 || f.days > maxValidDays {
+			return usagef(cmd.CommandPath()+" --help", "--days must be 1 to %d, got %d", maxValidDays, f.days)
+		}
+		return nil
+	}
+	return f
+}
+
+func addLeafFlags(c *cobra.Command) *certFlags {
+	f := addCertFlags(c, leafDays)
+	c.Flags().BoolVar(&f.overwrite, "overwrite", false, "replace an existing certificate and key")
+	return f
+}
+
+func (f *certFlags) validity() time.Duration { return time.Duration(f.days) * day }
+
+func newCertCA(a *app) *cobra.Command {
+	c := &cobra.Command{
+		Use:   "create-ca",
+		Short: "Create a certificate authority",
+		Long: example("mortise cert create-ca --dir certs") +
+			`Writes ca.crt and ca.key. Copy ca.crt to all servers and clients. Keep ca.key off
+the servers: it can issue a certificate for any node or client. An existing CA is
+never replaced; to rotate it, create the new one in another directory and follow
+docs/security.md.
+` + exitCodesHelp(78),
+		Args: exactArgs(0, "no arguments"),
+	}
+	f := addCertFlags(c, caDays)
+	c.RunE = func(*cobra.Command, []string) error {
+		if f.dir.has("ca") {
+			return &Error{Err: fmt.Errorf("%s already contains a CA", f.dir), Next: "mortise cert create-ca --dir NEW"}
+		}
+		// The time tells CAs apart in a bundle.
+		ca, err := pki.NewCA("Mortise CA "+time.Now().UTC().Format(time.RFC3339), f.validity())
+		if err != nil {
+			return &Error{Err: err}
+		}
+		return a.saveCert(f.dir, "ca", ca.Pair)
+	}
+	return c
+}
+
+func newCertNode(a *app) *cobra.Command {
+	c := &cobra.Command{
+		Use:   "create-node NAME HOST...",
+		Short: "Create the certificate of a node or gateway",
+		Long: example(`
+			mortise cert create-node n1 n1.example.com 10.0.0.1
+			mortise cert create-node n1 n1.example.com --overwrite   # renew`) +
+			`Writes node-NAME.crt and node-NAME.key, for the settings tls.cert_file and
+tls.key_file. List every host name and IP address at which clients reach the server,
+including that of a load balancer. The certificate gives full access to the cluster.
+` + exitCodesHelp(78),
+		Args: func(cmd *cobra.Command, args []string) error {
+			return exactArgs(max(len(args), 2), "a name and at least one host")(cmd, args)
+		},
+	}
+	f := addLeafFlags(c)
+	c.RunE = func(cmd *cobra.Command, args []string) error {
+		if !config.IsLabel(args[0]) {
+			return usagef(cmd.CommandPath()+" --help",
+				"NAME must be 1 to 64 letters, digits, dots, underscores and hyphens, got %q", args[0])
+		}
+		return a.issueCert(cmd, f, "node-"+args[0], func(ca *pki.CA) (pki.Pair, error) {
+			return ca.IssueNode(args[0], args[1:], f.validity())
+		})
+	}
+	return c
+}
+
+func newCertClient(a *app) *cobra.Command {
+	c := &cobra.Command{
+		Use:   "create-client NAME",
+		Short: "Create the certificate of a client",
+		Long: example(`
+			mortise cert create-client payouts
+			mortise cert create-client spiffe://example.com/team/payouts --days 30`) +
+			`Writes client-NAME.crt and client-NAME.key, for --cert-file and --key-file. NAME is
+the client's identity: a DNS name, an email address or a URI. The files of a URI are
+named after its last path segment. Nodes never accept the certificate as a peer.
+` + exitCodesHelp(78),
+		Args: exactArgs(1, "a name"),
+	}
+	f := addLeafFlags(c)
+	c.RunE = func(cmd *cobra.Command, args []string) error {
+		return a.issueCert(cmd, f, "client-"+path.Base(args[0]), func(ca *pki.CA) (pki.Pair, error) {
+			return ca.IssueClient(args[0], f.validity())
+		})
+	}
+	return c
+}
+
+func (a *app) issueCert(cmd *cobra.Command, f *certFlags, base string, issue func(*pki.CA) (pki.Pair, error)) error {
+	ca, err := f.dir.loadCA()
+	if errors.Is(err, os.ErrNotExist) {
+		return &Error{Kind: BadConfig, Err: err, Next: "mortise cert create-ca --dir " + string(f.dir)}
+	}
+	if err != nil {
+		return &Error{Kind: BadConfig, Err: err}
+	}
+	pair, err := issue(ca)
+	if err != nil {
+		return usagef(cmd.CommandPath()+" --help", "%v", err)
+	}
+	if f.dir.has(base) && !f.overwrite {
+		return &Error{Err: fmt.Errorf("%s already contains %s", f.dir, base), Next: "add --overwrite to replace it"}
+	}
+	return a.saveCert(f.dir, base, pair)
+}
+
+func (a *app) saveCert(dir certDir, base string, pair pki.Pair) error {
+	_, chain, err := pair.Parse(time.Now()) // fails if the CA has expired
+	if err == nil {
+		err = dir.write(base, pair)
+	}
+	if err != nil {
+		return &Error{Err: err}
+	}
+	cert, key := dir.files(base)
+	_, err = fmt.Fprintf(a.Out, "wrote %s and %s, valid until %s\n", cert, key, chain[0].NotAfter.Format(time.DateOnly))
+	return err
+}

@@ -1,0 +1,89 @@
+package cli
+
+import (
+	"cmp"
+	"crypto/tls"
+	"fmt"
+	"strconv"
+
+	"github.com/mortise-lock/mortise/proto/rpc"
+	mortise "github.com/mortise-lock/mortise/sdk"
+	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
+	"google.golang.org/grpc"
+)
+
+// clientVariables are the environment variables that configure the connection to a cluster.
+var clientVariables = []string{
+	"MORTISE_ENDPOINTS", "MORTISE_CLUSTER_ID",
+	"MORTISE_TLS", "MORTISE_CA_FILE", "MORTISE_CERT_FILE", "MORTISE_KEY_FILE", "MORTISE_SERVER_NAME",
+}
+
+// tlsFlags holds the TLS options of commands that connect to a cluster.
+type tlsFlags struct {
+	enabled bool
+	files   mortise.TLSFiles
+}
+
+func (t *tlsFlags) register(f *pflag.FlagSet) {
+	f.StringVar(&t.files.CA, "ca-file", "", "use TLS and trust these CAs (default $MORTISE_CA_FILE)")
+	f.StringVar(&t.files.Cert, "cert-file", "", "client certificate (default $MORTISE_CERT_FILE)")
+	f.StringVar(&t.files.Key, "key-file", "", "private key of --cert-file (default $MORTISE_KEY_FILE)")
+	f.StringVar(&t.files.ServerName, "server-name", "",
+		"name in the gateways' certificates (default $MORTISE_SERVER_NAME or the host)")
+	f.BoolVar(&t.enabled, "tls", false, "use TLS, by default with the system's CAs (default $MORTISE_TLS)")
+	for _, name := range []string{"ca-file", "cert-file", "key-file"} {
+		_ = cobra.MarkFlagFilename(f, name) // fails only for unknown flags
+	}
+}
+
+// resolve fills in unset flags from the environment. Any TLS option enables TLS.
+func (t *tlsFlags) resolve(f *pflag.FlagSet, getenv func(string) string) (err error) {
+	for flag, variable := range map[string]string{
+		"ca-file": "MORTISE_CA_FILE", "cert-file": "MORTISE_CERT_FILE", "key-file": "MORTISE_KEY_FILE",
+		"server-name": "MORTISE_SERVER_NAME",
+	} {
+		if !f.Changed(flag) {
+			_ = f.Lookup(flag).Value.Set(getenv(variable)) // any string is valid
+		}
+	}
+	if text := getenv("MORTISE_TLS"); !f.Changed("tls") {
+		if t.enabled, err = strconv.ParseBool(cmp.Or(text, "false")); err != nil {
+			return usagef("mortise help", "MORTISE_TLS must be true or false, got %q", text)
+		}
+	}
+	t.enabled = t.enabled || t.files != mortise.TLSFiles{}
+	return nil
+}
+
+// load returns nil for plaintext. Commands that do not connect never read the files.
+func (t *tlsFlags) load() (*tls.Config, error) {
+	if !t.enabled {
+		return nil, nil
+	}
+	config, err := t.files.Load()
+	if err != nil {
+		return nil, &Error{Kind: BadConfig, Err: fmt.Errorf("TLS: %w", err),
+			Next: "check --ca-file, --cert-file and --key-file, or their environment variables"}
+	}
+	return config, nil
+}
+
+// dial returns a connection to a gateway for short-lived calls.
+func (a *app) dial(endpoint string) (*grpc.ClientConn, error) {
+	config, err := a.tls.load()
+	if err != nil {
+		return nil, err
+	}
+	return rpc.DialGateway(endpoint, config)
+}
+
+// sdkConfig returns the SDK configuration with which commands open sessions.
+func (a *app) sdkConfig() (mortise.Config, error) {
+	cfg := mortise.Config{Endpoints: a.endpoints, ClusterID: a.clusterID}
+	if a.tls.enabled {
+		cfg.TLSFiles = &a.tls.files
+	}
+	_, err := a.tls.load()
+	return cfg, err
+}

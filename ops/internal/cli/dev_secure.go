@@ -1,0 +1,93 @@
+package cli
+
+import (
+	"crypto/tls"
+	"fmt"
+	"io"
+	"log/slog"
+	"net"
+	"path/filepath"
+	"strings"
+
+	"github.com/mortise-lock/mortise/ops/internal/config"
+	"github.com/mortise-lock/mortise/ops/internal/servertls"
+	"github.com/mortise-lock/mortise/proto/pki"
+)
+
+// devClient is the name in the client certificate of a secure dev cluster.
+const devClient = "admin"
+
+func (f *devFlags) certs() certDir { return certDir(filepath.Join(f.data, "certs")) }
+
+// scheme returns the URL scheme of the cluster's HTTP listeners.
+func (f *devFlags) scheme() string {
+	if f.secure {
+		return "https"
+	}
+	return "http"
+}
+
+// issueCerts creates the CA of a secure cluster if there is none. It issues new leaf certificates on every start, so
+// that they never expire and always match --grpc and --http. All servers share one.
+func (f *devFlags) issueCerts() error {
+	dir := f.certs()
+	if !dir.has("ca") {
+		ca, err := pki.NewCA("Mortise development CA", caDays*day)
+		if err != nil {
+			return err
+		}
+		if err := dir.write("ca", ca.Pair); err != nil {
+			return err
+		}
+	}
+	ca, err := dir.loadCA()
+	if err != nil {
+		return err
+	}
+	hosts := []string{"localhost", "127.0.0.1", "::1"}
+	for _, address := range []string{f.grpc, f.http} {
+		host, _, _ := net.SplitHostPort(address) // validated by check
+		hosts = append(hosts, host)
+	}
+	node, err := ca.IssueNode("dev", hosts, leafDays*day)
+	if err != nil {
+		return err
+	}
+	client, err := ca.IssueClient(devClient, leafDays*day)
+	if err != nil {
+		return err
+	}
+	if err := dir.write("node-dev", node); err != nil {
+		return err
+	}
+	return dir.write("client-"+devClient, client)
+}
+
+// serverConfig returns the settings that all servers of the cluster share.
+func (f *devFlags) serverConfig() config.Config {
+	c := config.Default()
+	c.ClusterKeyFile = filepath.Join(f.data, "key")
+	if f.secure {
+		c.TLS.CAFile, _ = f.certs().files("ca")
+		c.TLS.CertFile, c.TLS.KeyFile = f.certs().files("node-dev")
+	}
+	return c
+}
+
+// peerTLS returns the configuration with which to dial a node's internal listener, or nil for plaintext.
+func peerTLS(c config.TLS) (*tls.Config, error) {
+	if !c.Enabled() {
+		return nil, nil
+	}
+	source, err := servertls.Open(c.Files(), slog.New(slog.DiscardHandler))
+	return source.PeerDialer(), err
+}
+
+// printClientEnv prints the shell commands that configure a client of a secure cluster.
+func (f *devFlags) printClientEnv(w io.Writer) {
+	ca, _ := f.certs().files("ca")
+	cert, key := f.certs().files("client-" + devClient)
+	for _, v := range [][2]string{{"ENDPOINTS", f.grpc}, {"CA_FILE", ca}, {"CERT_FILE", cert}, {"KEY_FILE", key}} {
+		fmt.Fprintf(w, "export MORTISE_%s='%s'\n", v[0], strings.ReplaceAll(v[1], "'", `'\''`))
+	}
+}

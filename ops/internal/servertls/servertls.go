@@ -1,0 +1,186 @@
+// Package servertls provides the TLS configurations of a node or gateway, from files that can change while it runs.
+//
+// Invariants:
+//
+//  1. Every handshake uses one validated version of all files. An invalid version is never used.
+//  2. A peer's certificate chains to the peer CAs, is valid for both server and client authentication, and has one of
+//     the peer names. Both ends check this; neither checks the address, so nodes can change addresses.
+//  3. Sessions are never resumed, so every connection is verified against the current CAs.
+//  4. An accepted connection is closed once the CA of its certificate is no longer trusted.
+package servertls
+
+import (
+	"crypto/tls"
+	"crypto/x509"
+	"log/slog"
+	"maps"
+	"net"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+	"golang.org/x/time/rate"
+)
+
+// Source holds the last valid version of a server's Files. It is safe for concurrent use. A nil Source stands for
+// plaintext, and returns nil configurations.
+type Source struct {
+	files     Files
+	log       *slog.Logger
+	current   atomic.Pointer[material]
+	rejectLog rate.Sometimes
+
+	mu       sync.Mutex
+	accepted map[*net.TCPConn]credential
+}
+
+// credential records how an accepted connection was authenticated.
+type credential struct {
+	root *x509.Certificate
+	peer bool
+}
+
+// Open loads the files. Its errors are those of Files.Check.
+func Open(files Files, log *slog.Logger) (*Source, error) {
+	s := &Source{
+		files: files, log: log, rejectLog: rate.Sometimes{Interval: 10 * time.Second},
+		accepted: map[*net.TCPConn]credential{},
+	}
+	if _, err := s.Reload(); err != nil {
+		return nil, err
+	}
+	return s, nil
+}
+
+// Reload reads the files and reports whether a new version took effect. After an error, the previous version stays in
+// use. Call it periodically and from one goroutine: it also closes distrusted connections and forgets closed ones.
+func (s *Source) Reload() (changed bool, err error) {
+	defer s.sweep()
+	text, err := s.files.read()
+	if old := s.current.Load(); err != nil || old != nil && old.text == text {
+		return false, err
+	}
+	m, err := s.files.parse(text)
+	if err != nil {
+		return false, err
+	}
+	s.current.Store(m)
+	return true, nil
+}
+
+// ClientListener returns the configuration of a listener for clients. A client certificate is optional, and verified if
+// presented.
+func (s *Source) ClientListener() *tls.Config {
+	return s.listener(func(c *tls.Config, m *material, conn net.Conn) {
+		c.MinVersion, c.ClientAuth, c.ClientCAs = tls.VersionTLS12, tls.VerifyClientCertIfGiven, m.clients.pool
+		c.VerifyConnection = func(state tls.ConnectionState) error {
+			if len(state.VerifiedChains) > 0 {
+				s.track(conn, credential{root: rootOf(state.VerifiedChains)})
+			}
+			return nil
+		}
+	})
+}
+
+// PeerListener returns the configuration of a listener that accepts only nodes and gateways.
+func (s *Source) PeerListener() *tls.Config {
+	return s.listener(func(c *tls.Config, m *material, conn net.Conn) {
+		c.MinVersion, c.ClientAuth = tls.VersionTLS13, tls.RequireAnyClientCert
+		c.VerifyConnection = func(state tls.ConnectionState) error {
+			root, err := m.verifyPeer(state.PeerCertificates)
+			if err != nil {
+				s.logRejection(err, "from", conn.RemoteAddr().String())
+				return err
+			}
+			s.track(conn, credential{root: root, peer: true})
+			return nil
+		}
+	})
+}
+
+// listener returns a configuration that calls customize for each handshake.
+func (s *Source) listener(customize func(*tls.Config, *material, net.Conn)) *tls.Config {
+	if s == nil {
+		return nil
+	}
+	return &tls.Config{
+		SessionTicketsDisabled: true,
+		GetConfigForClient: func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
+			m := s.current.Load()
+			c := &tls.Config{Certificates: []tls.Certificate{m.cert}, SessionTicketsDisabled: true}
+			customize(c, m, hello.Conn)
+			return c, nil
+		},
+	}
+}
+
+// PeerDialer returns the configuration for connections to nodes.
+func (s *Source) PeerDialer() *tls.Config {
+	if s == nil {
+		return nil
+	}
+	return &tls.Config{
+		MinVersion: tls.VersionTLS13,
+		GetClientCertificate: func(*tls.CertificateRequestInfo) (*tls.Certificate, error) {
+			return &s.current.Load().cert, nil
+		},
+		// The built-in verification has fixed CAs and checks the address. VerifyConnection replaces it.
+		InsecureSkipVerify: true,
+		VerifyConnection: func(state tls.ConnectionState) error {
+			_, err := s.current.Load().verifyPeer(state.PeerCertificates)
+			if err != nil {
+				s.logRejection(err)
+			}
+			return err
+		},
+	}
+}
+
+func (s *Source) logRejection(err error, attrs ...any) {
+	s.rejectLog.Do(func() { s.log.Warn("rejected the certificate of a peer", append(attrs, "error", err)...) })
+}
+
+func (s *Source) track(conn net.Conn, c credential) {
+	if tcp, ok := conn.(*net.TCPConn); ok {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		s.accepted[tcp] = c
+	}
+}
+
+// sweep checks all connections, even if the CAs are unchanged, because a handshake can finish after a reload.
+func (s *Source) sweep() {
+	m, distrusted := s.current.Load(), 0
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	maps.DeleteFunc(s.accepted, func(conn *net.TCPConn, c credential) bool {
+		if c.peer && m.peers.trusts(c.root) || !c.peer && m.clients.trusts(c.root) {
+			raw, err := conn.SyscallConn()
+			return err != nil || raw.Control(func(uintptr) {}) != nil // fails once the connection is closed
+		}
+		if conn.Close() == nil {
+			distrusted++
+		}
+		return true
+	})
+	if distrusted > 0 {
+		s.log.Info("closed connections whose CA is no longer trusted", "connections", distrusted)
+	}
+}
+
+var expiryDesc = prometheus.NewDesc("mortise_tls_expiry_timestamp_seconds",
+	"Unix time at which the first certificate in the loaded version of a file expires.", []string{"file"}, nil)
+
+// Describe implements prometheus.Collector.
+func (s *Source) Describe(ch chan<- *prometheus.Desc) { ch <- expiryDesc }
+
+// Collect implements prometheus.Collector.
+func (s *Source) Collect(ch chan<- prometheus.Metric) {
+	m := s.current.Load()
+	for file, at := range map[string]time.Time{
+		"cert_file": m.expiry, "ca_file": m.peers.expiry, "client_ca_file": m.clients.expiry,
+	} {
+		ch <- prometheus.MustNewConstMetric(expiryDesc, prometheus.GaugeValue, float64(at.Unix()), file)
+	}
+}

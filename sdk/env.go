@@ -1,0 +1,42 @@
+package mortise
+
+import (
+	"cmp"
+	"fmt"
+	"os"
+	"strconv"
+	"strings"
+)
+
+// ConfigFromEnv returns a Config from the environment variables that the mortise command also reads:
+//
+//	MORTISE_ENDPOINTS     Endpoints, separated by commas; default 127.0.0.1:7420
+//	MORTISE_CLUSTER_ID    ClusterID
+//	MORTISE_CA_FILE       TLSFiles.CA
+//	MORTISE_CERT_FILE     TLSFiles.Cert
+//	MORTISE_KEY_FILE      TLSFiles.Key
+//	MORTISE_SERVER_NAME   TLSFiles.ServerName
+//	MORTISE_TLS           "true" enables TLS even if none of the four variables above is set
+//
+// The error wraps [ErrInvalid] if MORTISE_TLS is not a boolean. [Open] validates the other values.
+func ConfigFromEnv() (Config, error) {
+	cfg := Config{ClusterID: os.Getenv("MORTISE_CLUSTER_ID")}
+	for e := range strings.SplitSeq(cmp.Or(os.Getenv("MORTISE_ENDPOINTS"), "127.0.0.1:7420"), ",") {
+		if e = strings.TrimSpace(e); e != "" {
+			cfg.Endpoints = append(cfg.Endpoints, e)
+		}
+	}
+	enabled, err := strconv.ParseBool(cmp.Or(os.Getenv("MORTISE_TLS"), "false"))
+	if err != nil {
+		return Config{}, fmt.Errorf("%w: MORTISE_TLS must be true or false (got %q)", ErrInvalid,
+			os.Getenv("MORTISE_TLS"))
+	}
+	files := TLSFiles{
+		CA: os.Getenv("MORTISE_CA_FILE"), Cert: os.Getenv("MORTISE_CERT_FILE"), Key: os.Getenv("MORTISE_KEY_FILE"),
+		ServerName: os.Getenv("MORTISE_SERVER_NAME"),
+	}
+	if enabled || files != (TLSFiles{}) {
+		cfg.TLSFiles = &files
+	}
+	return cfg, nil
+}
