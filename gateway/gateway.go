@@ -211,6 +211,9 @@ func (g *Gateway) HTTPAddr() net.Addr {
 // region.
 func (g *Gateway) Ready() bool { return g.ready.Load() }
 
+// MapGeneration returns the generation of the gateway's placement map, or 0 if it has none.
+func (g *Gateway) MapGeneration() uint64 { return g.generation() }
+
 const noMapText = "this gateway has no placement map yet; if the cluster is new, run mortise server init"
 
 // Unready returns why the gateway is not ready, or "" if it is.

@@ -31,6 +31,9 @@ type backend struct{ g *Gateway }
 func (b backend) Call(
 	ctx context.Context, caller api.Caller, method api.Method, req proto.Message,
 ) (api.Response, error) {
+	if method == lockv1.LockService_ListStrictOnly_FullMethodName {
+		return b.listStrictOnly()
+	}
 	if method.IsLockService() {
 		return b.lockCall(ctx, caller, method, req)
 	}

@@ -84,6 +84,9 @@ func commandFromProto(msg *placementv1.Command) Command {
 			PausedBy: c.PausedBy, PauseReason: c.PauseReason, ReplaceAfterMS: c.ReplaceAfterMs,
 			MaxIncomingPerNode: c.MaxIncomingPerNode, MaxOperators: c.MaxOperators, Replicas: c.Replicas,
 		}
+	case *placementv1.Command_UpdateSettings:
+		c := kind.UpdateSettings
+		return UpdateSettings{Sections: withoutUnknownFields(c.Sections), ExpectedVersion: c.ExpectedVersion}
 	case *placementv1.Command_BeginMigration:
 		c := kind.BeginMigration
 		return BeginMigration{
@@ -193,6 +196,16 @@ func (c UpdateBalance) toProto() *placementv1.Command {
 			UpdateBalance: &placementv1.UpdateBalanceCommand{
 				PausedBy: c.PausedBy, PauseReason: c.PauseReason, ReplaceAfterMs: c.ReplaceAfterMS,
 				MaxIncomingPerNode: c.MaxIncomingPerNode, MaxOperators: c.MaxOperators, Replicas: c.Replicas,
+			},
+		},
+	}
+}
+
+func (c UpdateSettings) toProto() *placementv1.Command {
+	return &placementv1.Command{
+		Kind: &placementv1.Command_UpdateSettings{
+			UpdateSettings: &placementv1.UpdateSettingsCommand{
+				Sections: c.Sections, ExpectedVersion: c.ExpectedVersion,
 			},
 		},
 	}

@@ -23,7 +23,7 @@
 //   - M8. Node names, node addresses and join nonces are unique.
 //   - M9. Operators are strictly sorted by ID, below NextOperatorId, and at most one per shard. The shard
 //     lists all replicas that its operator refers to, the new ones as learners.
-//   - M10. Settings are within their bounds.
+//   - M10. The balancer's settings and the cluster-wide settings are within their bounds.
 //
 // The commands maintain these as well:
 //

@@ -26,6 +26,7 @@ func edit(m *placementv1.Map) *mutableMap {
 		NextOperatorId: m.NextOperatorId,
 		Balance:        m.Balance,
 		Migrations:     slices.Clone(m.Migrations),
+		Settings:       m.Settings,
 	}
 	next.ProtoReflect().SetUnknown(m.ProtoReflect().GetUnknown())
 	return &mutableMap{next}

@@ -136,6 +136,9 @@ func Validate(m *placementv1.Map) error {
 	if err := validateBalance(m.Balance); err != nil {
 		return err
 	}
+	if err := validateSettings(m.Settings); err != nil {
+		return err
+	}
 	return validatePins(m, regions)
 }
 

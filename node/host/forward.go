@@ -109,6 +109,13 @@ func (a placementService) SetNodeState(
 	return callDriver(ctx, a.n, q, (*driver.Driver).SetNodeState, placementClient.SetNodeState)
 }
 
+// UpdateSettings implements PlacementService.
+func (a placementService) UpdateSettings(
+	ctx context.Context, q *placementv1.UpdateSettingsRequest,
+) (*placementv1.UpdateSettingsResponse, error) {
+	return callDriver(ctx, a.n, q, (*driver.Driver).UpdateSettings, placementClient.UpdateSettings)
+}
+
 // UpdateBalance implements PlacementService.
 func (a placementService) UpdateBalance(
 	ctx context.Context, q *placementv1.UpdateBalanceRequest,

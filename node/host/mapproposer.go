@@ -26,7 +26,8 @@ type mapProposer struct {
 }
 
 // propose commits c and returns the resulting map. It returns FAILED_PRECONDITION if this node is not the leader,
-// INVALID_ARGUMENT if c violates a placement rule, and UNAVAILABLE after overload or an ambiguous result.
+// INVALID_ARGUMENT if c violates a placement rule, ABORTED if it expects other settings, and UNAVAILABLE after
+// overload or an ambiguous result.
 func (p *mapProposer) propose(ctx context.Context, c placement.Command) (*placementv1.Map, error) {
 	if !p.leaders.get(0).Ready {
 		return nil, status.Error(codes.FailedPrecondition, "this node does not lead the meta shard")
@@ -51,6 +52,8 @@ func (p *mapProposer) propose(ctx context.Context, c placement.Command) (*placem
 		return nil, status.Error(codes.FailedPrecondition, done.Err.Error())
 	case errors.Is(done.Err, worker.ErrOutcomeUnknown), errors.Is(done.Err, worker.ErrOverloaded):
 		return nil, status.Error(codes.Unavailable, done.Err.Error())
+	case errors.Is(done.Err, placement.ErrSettingsChanged):
+		return nil, status.Error(codes.Aborted, done.Err.Error())
 	default:
 		return nil, status.Error(codes.InvalidArgument, done.Err.Error())
 	}

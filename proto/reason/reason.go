@@ -22,6 +22,8 @@ const (
 	SeqReused = "SEQ_REUSED"
 	// FastTierOff means that the request selects the best-effort fast tier, which is not implemented.
 	FastTierOff = "FAST_TIER_OFF"
+	// StrictOnly means that the request selects the fast tier for a name that matches a strict-only pattern.
+	StrictOnly = "STRICT_ONLY"
 	// Unimplemented means that the server does not support the operation.
 	Unimplemented = "UNIMPLEMENTED"
 )

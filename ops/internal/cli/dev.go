@@ -76,7 +76,7 @@ client in another region, use a gateway from 'mortise node ls'.
 	fl.StringVar(&f.grpc, "grpc", defaultEndpoint, "gRPC listen address; must be loopback")
 	fl.StringVar(&f.http, "http", "127.0.0.1:7421", "HTTP/JSON listen address; must be loopback")
 	fl.StringSliceVar(&f.strictOnly, "strict-only", nil,
-		"name patterns that may not use the fast tier (no effect: that tier is not implemented)")
+		"add patterns of names that cannot use the fast tier, such as 'ledger/*'; see 'mortise strict-only'")
 	return c
 }
 
@@ -106,7 +106,7 @@ func (f *devFlags) check() error {
 	case !onLoopback(f.http):
 		return usagef("mortise dev --http 127.0.0.1:7421", notLoopbackFormat, "--http", f.http)
 	}
-	return nil
+	return checkPatterns(f.strictOnly)
 }
 
 // A dev cluster has no access control, so it must not be reachable from other hosts.
@@ -120,9 +120,6 @@ func onLoopback(address string) bool {
 func (a *app) dev(ctx context.Context, f *devFlags) (err error) {
 	if err := f.check(); err != nil {
 		return err
-	}
-	if len(f.strictOnly) > 0 {
-		a.logf("--strict-only has no effect yet: there is no fast tier, and every lock is strict")
 	}
 	ctx, stop := a.untilSignal(ctx, nil)
 	defer stop()
@@ -303,5 +300,33 @@ func (a *app) devInit(
 			f.shards, f.data, have, f.perRegionSuffix())
 	}
 	f.shards = have
-	return nil
+	return f.addStrictOnly(ctx, api, st.Map.Settings, gateway)
+}
+
+// addStrictOnly adds the patterns of --strict-only to those that the cluster has, and waits until the gateway enforces
+// them.
+func (f *devFlags) addStrictOnly(
+	ctx context.Context, api placementv1.PlacementServiceClient, current *placementv1.Settings, gateway *server.Server,
+) error {
+	if len(f.strictOnly) == 0 {
+		return nil
+	}
+	patterns, _ := addPatterns(current.GetStrictOnly().GetPatterns(), f.strictOnly)
+	q := &placementv1.UpdateSettingsRequest{
+		Settings: &placementv1.Settings{StrictOnly: &placementv1.StrictOnly{Patterns: patterns}},
+		Actor:    currentUser(), Reason: "mortise dev --strict-only",
+	}
+	limited, cancel := context.WithTimeout(ctx, 30*time.Second)
+	defer cancel()
+	for {
+		// The update is idempotent, so one loop covers both the meta shard's election and the gateway's lag.
+		r, err := api.UpdateSettings(limited, q)
+		switch {
+		case ctx.Err() != nil, err == nil && gateway.MapGeneration() >= r.MapGeneration:
+			return nil
+		case err != nil && status.Code(err) != codes.Unavailable:
+			return &Error{Err: fmt.Errorf("cannot apply --strict-only: %s", status.Convert(err).Message())}
+		}
+		time.Sleep(10 * time.Millisecond)
+	}
 }

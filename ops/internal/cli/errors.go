@@ -21,7 +21,7 @@ const (
 	Failed Kind = iota
 	// Usage: the command line is wrong.
 	Usage
-	// NotFound: no such lock, session, shard, node, region or pin.
+	// NotFound: no such lock, session, shard, node, region, pin or pattern.
 	NotFound
 	// Unreachable: the cluster is unreachable or has no quorum.
 	Unreachable

@@ -18,7 +18,7 @@ var exitCodes = []struct {
 	{1, "general failure"},
 	{2, "invalid usage"},
 	{3, "cluster degraded (cluster status --wait)"},
-	{66, "no such lock, session, shard, node, region or pin"},
+	{66, "no such lock, session, shard, node, region, pin or pattern"},
 	{69, "cluster unreachable or without quorum"},
 	{75, "lock not acquired: busy with --try, or --timeout expired (override with -E)"},
 	{77, "permission denied or limit exceeded"},

@@ -214,6 +214,9 @@ func (s *Server) Ready() bool {
 	return (s.node == nil || s.node.Ready()) && (s.gateway == nil || s.gateway.Ready())
 }
 
+// MapGeneration returns the generation of the gateway's placement map. The server must have a gateway.
+func (s *Server) MapGeneration() uint64 { return s.gateway.MapGeneration() }
+
 // unready returns the reason why Ready is false.
 func (s *Server) unready() string {
 	if s.node != nil {

@@ -4426,6 +4426,96 @@ func (x *CheckTokenResponse) GetCurrent() bool {
 	return false
 }
 
+type ListStrictOnlyRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListStrictOnlyRequest) Reset() {
+	*x = ListStrictOnlyRequest{}
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[57]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListStrictOnlyRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListStrictOnlyRequest) ProtoMessage() {}
+
+func (x *ListStrictOnlyRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[57]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListStrictOnlyRequest.ProtoReflect.Descriptor instead.
+func (*ListStrictOnlyRequest) Descriptor() ([]byte, []int) {
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{57}
+}
+
+type ListStrictOnlyResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// A pattern matches a whole name, and * matches any bytes, including slashes.
+	Patterns []string `protobuf:"bytes,1,rep,name=patterns,proto3" json:"patterns,omitempty"`
+	// Increases with every change. Of two responses, the one with the higher version is newer.
+	Version       uint64 `protobuf:"varint,2,opt,name=version,proto3" json:"version,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListStrictOnlyResponse) Reset() {
+	*x = ListStrictOnlyResponse{}
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[58]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListStrictOnlyResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListStrictOnlyResponse) ProtoMessage() {}
+
+func (x *ListStrictOnlyResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[58]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListStrictOnlyResponse.ProtoReflect.Descriptor instead.
+func (*ListStrictOnlyResponse) Descriptor() ([]byte, []int) {
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{58}
+}
+
+func (x *ListStrictOnlyResponse) GetPatterns() []string {
+	if x != nil {
+		return x.Patterns
+	}
+	return nil
+}
+
+func (x *ListStrictOnlyResponse) GetVersion() uint64 {
+	if x != nil {
+		return x.Version
+	}
+	return 0
+}
+
 type ForceReleaseRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
@@ -4441,7 +4531,7 @@ type ForceReleaseRequest struct {
 
 func (x *ForceReleaseRequest) Reset() {
 	*x = ForceReleaseRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[57]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4453,7 +4543,7 @@ func (x *ForceReleaseRequest) String() string {
 func (*ForceReleaseRequest) ProtoMessage() {}
 
 func (x *ForceReleaseRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[57]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4466,7 +4556,7 @@ func (x *ForceReleaseRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForceReleaseRequest.ProtoReflect.Descriptor instead.
 func (*ForceReleaseRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{57}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *ForceReleaseRequest) GetName() string {
@@ -4502,7 +4592,7 @@ type ForceReleaseResponse struct {
 
 func (x *ForceReleaseResponse) Reset() {
 	*x = ForceReleaseResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[58]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4514,7 +4604,7 @@ func (x *ForceReleaseResponse) String() string {
 func (*ForceReleaseResponse) ProtoMessage() {}
 
 func (x *ForceReleaseResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[58]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4527,7 +4617,7 @@ func (x *ForceReleaseResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForceReleaseResponse.ProtoReflect.Descriptor instead.
 func (*ForceReleaseResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{58}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *ForceReleaseResponse) GetReleased() []*Holder {
@@ -4556,7 +4646,7 @@ type ListSessionsRequest struct {
 
 func (x *ListSessionsRequest) Reset() {
 	*x = ListSessionsRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[59]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4568,7 +4658,7 @@ func (x *ListSessionsRequest) String() string {
 func (*ListSessionsRequest) ProtoMessage() {}
 
 func (x *ListSessionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[59]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4581,7 +4671,7 @@ func (x *ListSessionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSessionsRequest.ProtoReflect.Descriptor instead.
 func (*ListSessionsRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{59}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *ListSessionsRequest) GetClientPrefix() string {
@@ -4612,7 +4702,7 @@ type ListSessionsResponse struct {
 
 func (x *ListSessionsResponse) Reset() {
 	*x = ListSessionsResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[60]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4624,7 +4714,7 @@ func (x *ListSessionsResponse) String() string {
 func (*ListSessionsResponse) ProtoMessage() {}
 
 func (x *ListSessionsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[60]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4637,7 +4727,7 @@ func (x *ListSessionsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSessionsResponse.ProtoReflect.Descriptor instead.
 func (*ListSessionsResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{60}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *ListSessionsResponse) GetSessions() []*SessionInfo {
@@ -4677,7 +4767,7 @@ type SessionInfo struct {
 
 func (x *SessionInfo) Reset() {
 	*x = SessionInfo{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[61]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4689,7 +4779,7 @@ func (x *SessionInfo) String() string {
 func (*SessionInfo) ProtoMessage() {}
 
 func (x *SessionInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[61]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4702,7 +4792,7 @@ func (x *SessionInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SessionInfo.ProtoReflect.Descriptor instead.
 func (*SessionInfo) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{61}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *SessionInfo) GetId() string {
@@ -4759,7 +4849,7 @@ type RevokeSessionRequest struct {
 
 func (x *RevokeSessionRequest) Reset() {
 	*x = RevokeSessionRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[62]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4771,7 +4861,7 @@ func (x *RevokeSessionRequest) String() string {
 func (*RevokeSessionRequest) ProtoMessage() {}
 
 func (x *RevokeSessionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[62]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4784,7 +4874,7 @@ func (x *RevokeSessionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeSessionRequest.ProtoReflect.Descriptor instead.
 func (*RevokeSessionRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{62}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *RevokeSessionRequest) GetId() string {
@@ -4819,7 +4909,7 @@ type RevokeSessionResponse struct {
 
 func (x *RevokeSessionResponse) Reset() {
 	*x = RevokeSessionResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[63]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4831,7 +4921,7 @@ func (x *RevokeSessionResponse) String() string {
 func (*RevokeSessionResponse) ProtoMessage() {}
 
 func (x *RevokeSessionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[63]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4844,7 +4934,7 @@ func (x *RevokeSessionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeSessionResponse.ProtoReflect.Descriptor instead.
 func (*RevokeSessionResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{63}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *RevokeSessionResponse) GetHoldsReleased() uint64 {
@@ -5200,7 +5290,11 @@ const file_mortise_lock_v1_lock_proto_rawDesc = "" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05token\x18\x02 \x01(\x04R\x05token\".\n" +
 	"\x12CheckTokenResponse\x12\x18\n" +
-	"\acurrent\x18\x01 \x01(\bR\acurrent\"f\n" +
+	"\acurrent\x18\x01 \x01(\bR\acurrent\"\x17\n" +
+	"\x15ListStrictOnlyRequest\"N\n" +
+	"\x16ListStrictOnlyResponse\x12\x1a\n" +
+	"\bpatterns\x18\x01 \x03(\tR\bpatterns\x12\x18\n" +
+	"\aversion\x18\x02 \x01(\x04R\aversion\"f\n" +
 	"\x13ForceReleaseRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x19\n" +
 	"\x05token\x18\x02 \x01(\x04H\x00R\x05token\x88\x01\x01\x12\x16\n" +
@@ -5265,7 +5359,7 @@ const file_mortise_lock_v1_lock_proto_rawDesc = "" +
 	"\x16HOLD_STATE_UNSPECIFIED\x10\x00\x12\x13\n" +
 	"\x0fHOLD_STATE_HELD\x10\x01\x12\x13\n" +
 	"\x0fHOLD_STATE_LOST\x10\x02\x12\x16\n" +
-	"\x12HOLD_STATE_UNKNOWN\x10\x032\xd8\b\n" +
+	"\x12HOLD_STATE_UNKNOWN\x10\x032\xbb\t\n" +
 	"\vLockService\x12P\n" +
 	"\aSession\x12\x1f.mortise.lock.v1.SessionRequest\x1a .mortise.lock.v1.SessionResponse(\x010\x01\x12X\n" +
 	"\vOpenSession\x12#.mortise.lock.v1.OpenSessionRequest\x1a$.mortise.lock.v1.OpenSessionResponse\x12R\n" +
@@ -5277,7 +5371,8 @@ const file_mortise_lock_v1_lock_proto_rawDesc = "" +
 	"\bDescribe\x12 .mortise.lock.v1.DescribeRequest\x1a!.mortise.lock.v1.DescribeResponse\x12C\n" +
 	"\x04List\x12\x1c.mortise.lock.v1.ListRequest\x1a\x1d.mortise.lock.v1.ListResponse\x12U\n" +
 	"\n" +
-	"CheckToken\x12\".mortise.lock.v1.CheckTokenRequest\x1a#.mortise.lock.v1.CheckTokenResponse\x12[\n" +
+	"CheckToken\x12\".mortise.lock.v1.CheckTokenRequest\x1a#.mortise.lock.v1.CheckTokenResponse\x12a\n" +
+	"\x0eListStrictOnly\x12&.mortise.lock.v1.ListStrictOnlyRequest\x1a'.mortise.lock.v1.ListStrictOnlyResponse\x12[\n" +
 	"\fForceRelease\x12$.mortise.lock.v1.ForceReleaseRequest\x1a%.mortise.lock.v1.ForceReleaseResponse\x12[\n" +
 	"\fListSessions\x12$.mortise.lock.v1.ListSessionsRequest\x1a%.mortise.lock.v1.ListSessionsResponse\x12^\n" +
 	"\rRevokeSession\x12%.mortise.lock.v1.RevokeSessionRequest\x1a&.mortise.lock.v1.RevokeSessionResponseB>Z<github.com/mortise-lock/mortise/proto/mortise/lock/v1;lockv1b\x06proto3"
@@ -5295,7 +5390,7 @@ func file_mortise_lock_v1_lock_proto_rawDescGZIP() []byte {
 }
 
 var file_mortise_lock_v1_lock_proto_enumTypes = make([]protoimpl.EnumInfo, 5)
-var file_mortise_lock_v1_lock_proto_msgTypes = make([]protoimpl.MessageInfo, 64)
+var file_mortise_lock_v1_lock_proto_msgTypes = make([]protoimpl.MessageInfo, 66)
 var file_mortise_lock_v1_lock_proto_goTypes = []any{
 	(Mode)(0),                      // 0: mortise.lock.v1.Mode
 	(Tier)(0),                      // 1: mortise.lock.v1.Tier
@@ -5359,13 +5454,15 @@ var file_mortise_lock_v1_lock_proto_goTypes = []any{
 	(*ListResponse)(nil),           // 59: mortise.lock.v1.ListResponse
 	(*CheckTokenRequest)(nil),      // 60: mortise.lock.v1.CheckTokenRequest
 	(*CheckTokenResponse)(nil),     // 61: mortise.lock.v1.CheckTokenResponse
-	(*ForceReleaseRequest)(nil),    // 62: mortise.lock.v1.ForceReleaseRequest
-	(*ForceReleaseResponse)(nil),   // 63: mortise.lock.v1.ForceReleaseResponse
-	(*ListSessionsRequest)(nil),    // 64: mortise.lock.v1.ListSessionsRequest
-	(*ListSessionsResponse)(nil),   // 65: mortise.lock.v1.ListSessionsResponse
-	(*SessionInfo)(nil),            // 66: mortise.lock.v1.SessionInfo
-	(*RevokeSessionRequest)(nil),   // 67: mortise.lock.v1.RevokeSessionRequest
-	(*RevokeSessionResponse)(nil),  // 68: mortise.lock.v1.RevokeSessionResponse
+	(*ListStrictOnlyRequest)(nil),  // 62: mortise.lock.v1.ListStrictOnlyRequest
+	(*ListStrictOnlyResponse)(nil), // 63: mortise.lock.v1.ListStrictOnlyResponse
+	(*ForceReleaseRequest)(nil),    // 64: mortise.lock.v1.ForceReleaseRequest
+	(*ForceReleaseResponse)(nil),   // 65: mortise.lock.v1.ForceReleaseResponse
+	(*ListSessionsRequest)(nil),    // 66: mortise.lock.v1.ListSessionsRequest
+	(*ListSessionsResponse)(nil),   // 67: mortise.lock.v1.ListSessionsResponse
+	(*SessionInfo)(nil),            // 68: mortise.lock.v1.SessionInfo
+	(*RevokeSessionRequest)(nil),   // 69: mortise.lock.v1.RevokeSessionRequest
+	(*RevokeSessionResponse)(nil),  // 70: mortise.lock.v1.RevokeSessionResponse
 }
 var file_mortise_lock_v1_lock_proto_depIdxs = []int32{
 	6,  // 0: mortise.lock.v1.Failure.detail:type_name -> mortise.lock.v1.ErrorDetail
@@ -5429,7 +5526,7 @@ var file_mortise_lock_v1_lock_proto_depIdxs = []int32{
 	0,  // 58: mortise.lock.v1.Waiter.mode:type_name -> mortise.lock.v1.Mode
 	56, // 59: mortise.lock.v1.ListResponse.locks:type_name -> mortise.lock.v1.DescribeResponse
 	7,  // 60: mortise.lock.v1.ForceReleaseResponse.released:type_name -> mortise.lock.v1.Holder
-	66, // 61: mortise.lock.v1.ListSessionsResponse.sessions:type_name -> mortise.lock.v1.SessionInfo
+	68, // 61: mortise.lock.v1.ListSessionsResponse.sessions:type_name -> mortise.lock.v1.SessionInfo
 	26, // 62: mortise.lock.v1.RevokeSessionResponse.released:type_name -> mortise.lock.v1.LostHold
 	8,  // 63: mortise.lock.v1.LockService.Session:input_type -> mortise.lock.v1.SessionRequest
 	41, // 64: mortise.lock.v1.LockService.OpenSession:input_type -> mortise.lock.v1.OpenSessionRequest
@@ -5441,24 +5538,26 @@ var file_mortise_lock_v1_lock_proto_depIdxs = []int32{
 	55, // 70: mortise.lock.v1.LockService.Describe:input_type -> mortise.lock.v1.DescribeRequest
 	58, // 71: mortise.lock.v1.LockService.List:input_type -> mortise.lock.v1.ListRequest
 	60, // 72: mortise.lock.v1.LockService.CheckToken:input_type -> mortise.lock.v1.CheckTokenRequest
-	62, // 73: mortise.lock.v1.LockService.ForceRelease:input_type -> mortise.lock.v1.ForceReleaseRequest
-	64, // 74: mortise.lock.v1.LockService.ListSessions:input_type -> mortise.lock.v1.ListSessionsRequest
-	67, // 75: mortise.lock.v1.LockService.RevokeSession:input_type -> mortise.lock.v1.RevokeSessionRequest
-	19, // 76: mortise.lock.v1.LockService.Session:output_type -> mortise.lock.v1.SessionResponse
-	42, // 77: mortise.lock.v1.LockService.OpenSession:output_type -> mortise.lock.v1.OpenSessionResponse
-	46, // 78: mortise.lock.v1.LockService.KeepAlive:output_type -> mortise.lock.v1.KeepAliveResponse
-	48, // 79: mortise.lock.v1.LockService.CloseSession:output_type -> mortise.lock.v1.CloseSessionResponse
-	50, // 80: mortise.lock.v1.LockService.Acquire:output_type -> mortise.lock.v1.AcquireResponse
-	52, // 81: mortise.lock.v1.LockService.Release:output_type -> mortise.lock.v1.ReleaseResponse
-	54, // 82: mortise.lock.v1.LockService.Cancel:output_type -> mortise.lock.v1.CancelResponse
-	56, // 83: mortise.lock.v1.LockService.Describe:output_type -> mortise.lock.v1.DescribeResponse
-	59, // 84: mortise.lock.v1.LockService.List:output_type -> mortise.lock.v1.ListResponse
-	61, // 85: mortise.lock.v1.LockService.CheckToken:output_type -> mortise.lock.v1.CheckTokenResponse
-	63, // 86: mortise.lock.v1.LockService.ForceRelease:output_type -> mortise.lock.v1.ForceReleaseResponse
-	65, // 87: mortise.lock.v1.LockService.ListSessions:output_type -> mortise.lock.v1.ListSessionsResponse
-	68, // 88: mortise.lock.v1.LockService.RevokeSession:output_type -> mortise.lock.v1.RevokeSessionResponse
-	76, // [76:89] is the sub-list for method output_type
-	63, // [63:76] is the sub-list for method input_type
+	62, // 73: mortise.lock.v1.LockService.ListStrictOnly:input_type -> mortise.lock.v1.ListStrictOnlyRequest
+	64, // 74: mortise.lock.v1.LockService.ForceRelease:input_type -> mortise.lock.v1.ForceReleaseRequest
+	66, // 75: mortise.lock.v1.LockService.ListSessions:input_type -> mortise.lock.v1.ListSessionsRequest
+	69, // 76: mortise.lock.v1.LockService.RevokeSession:input_type -> mortise.lock.v1.RevokeSessionRequest
+	19, // 77: mortise.lock.v1.LockService.Session:output_type -> mortise.lock.v1.SessionResponse
+	42, // 78: mortise.lock.v1.LockService.OpenSession:output_type -> mortise.lock.v1.OpenSessionResponse
+	46, // 79: mortise.lock.v1.LockService.KeepAlive:output_type -> mortise.lock.v1.KeepAliveResponse
+	48, // 80: mortise.lock.v1.LockService.CloseSession:output_type -> mortise.lock.v1.CloseSessionResponse
+	50, // 81: mortise.lock.v1.LockService.Acquire:output_type -> mortise.lock.v1.AcquireResponse
+	52, // 82: mortise.lock.v1.LockService.Release:output_type -> mortise.lock.v1.ReleaseResponse
+	54, // 83: mortise.lock.v1.LockService.Cancel:output_type -> mortise.lock.v1.CancelResponse
+	56, // 84: mortise.lock.v1.LockService.Describe:output_type -> mortise.lock.v1.DescribeResponse
+	59, // 85: mortise.lock.v1.LockService.List:output_type -> mortise.lock.v1.ListResponse
+	61, // 86: mortise.lock.v1.LockService.CheckToken:output_type -> mortise.lock.v1.CheckTokenResponse
+	63, // 87: mortise.lock.v1.LockService.ListStrictOnly:output_type -> mortise.lock.v1.ListStrictOnlyResponse
+	65, // 88: mortise.lock.v1.LockService.ForceRelease:output_type -> mortise.lock.v1.ForceReleaseResponse
+	67, // 89: mortise.lock.v1.LockService.ListSessions:output_type -> mortise.lock.v1.ListSessionsResponse
+	70, // 90: mortise.lock.v1.LockService.RevokeSession:output_type -> mortise.lock.v1.RevokeSessionResponse
+	77, // [77:91] is the sub-list for method output_type
+	63, // [63:77] is the sub-list for method input_type
 	63, // [63:63] is the sub-list for extension type_name
 	63, // [63:63] is the sub-list for extension extendee
 	0,  // [0:63] is the sub-list for field type_name
@@ -5503,15 +5602,15 @@ func file_mortise_lock_v1_lock_proto_init() {
 	file_mortise_lock_v1_lock_proto_msgTypes[36].OneofWrappers = []any{}
 	file_mortise_lock_v1_lock_proto_msgTypes[44].OneofWrappers = []any{}
 	file_mortise_lock_v1_lock_proto_msgTypes[53].OneofWrappers = []any{}
-	file_mortise_lock_v1_lock_proto_msgTypes[57].OneofWrappers = []any{}
 	file_mortise_lock_v1_lock_proto_msgTypes[59].OneofWrappers = []any{}
+	file_mortise_lock_v1_lock_proto_msgTypes[61].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_mortise_lock_v1_lock_proto_rawDesc), len(file_mortise_lock_v1_lock_proto_rawDesc)),
 			NumEnums:      5,
-			NumMessages:   64,
+			NumMessages:   66,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

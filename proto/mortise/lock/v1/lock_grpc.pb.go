@@ -24,19 +24,20 @@ import (
 const _ = grpc.SupportPackageIsVersion9
 
 const (
-	LockService_Session_FullMethodName       = "/mortise.lock.v1.LockService/Session"
-	LockService_OpenSession_FullMethodName   = "/mortise.lock.v1.LockService/OpenSession"
-	LockService_KeepAlive_FullMethodName     = "/mortise.lock.v1.LockService/KeepAlive"
-	LockService_CloseSession_FullMethodName  = "/mortise.lock.v1.LockService/CloseSession"
-	LockService_Acquire_FullMethodName       = "/mortise.lock.v1.LockService/Acquire"
-	LockService_Release_FullMethodName       = "/mortise.lock.v1.LockService/Release"
-	LockService_Cancel_FullMethodName        = "/mortise.lock.v1.LockService/Cancel"
-	LockService_Describe_FullMethodName      = "/mortise.lock.v1.LockService/Describe"
-	LockService_List_FullMethodName          = "/mortise.lock.v1.LockService/List"
-	LockService_CheckToken_FullMethodName    = "/mortise.lock.v1.LockService/CheckToken"
-	LockService_ForceRelease_FullMethodName  = "/mortise.lock.v1.LockService/ForceRelease"
-	LockService_ListSessions_FullMethodName  = "/mortise.lock.v1.LockService/ListSessions"
-	LockService_RevokeSession_FullMethodName = "/mortise.lock.v1.LockService/RevokeSession"
+	LockService_Session_FullMethodName        = "/mortise.lock.v1.LockService/Session"
+	LockService_OpenSession_FullMethodName    = "/mortise.lock.v1.LockService/OpenSession"
+	LockService_KeepAlive_FullMethodName      = "/mortise.lock.v1.LockService/KeepAlive"
+	LockService_CloseSession_FullMethodName   = "/mortise.lock.v1.LockService/CloseSession"
+	LockService_Acquire_FullMethodName        = "/mortise.lock.v1.LockService/Acquire"
+	LockService_Release_FullMethodName        = "/mortise.lock.v1.LockService/Release"
+	LockService_Cancel_FullMethodName         = "/mortise.lock.v1.LockService/Cancel"
+	LockService_Describe_FullMethodName       = "/mortise.lock.v1.LockService/Describe"
+	LockService_List_FullMethodName           = "/mortise.lock.v1.LockService/List"
+	LockService_CheckToken_FullMethodName     = "/mortise.lock.v1.LockService/CheckToken"
+	LockService_ListStrictOnly_FullMethodName = "/mortise.lock.v1.LockService/ListStrictOnly"
+	LockService_ForceRelease_FullMethodName   = "/mortise.lock.v1.LockService/ForceRelease"
+	LockService_ListSessions_FullMethodName   = "/mortise.lock.v1.LockService/ListSessions"
+	LockService_RevokeSession_FullMethodName  = "/mortise.lock.v1.LockService/RevokeSession"
 )
 
 // LockServiceClient is the client API for LockService service.
@@ -82,6 +83,9 @@ type LockServiceClient interface {
 	List(ctx context.Context, in *ListRequest, opts ...grpc.CallOption) (*ListResponse, error)
 	// CheckToken reports whether a fencing token belongs to a current hold.
 	CheckToken(ctx context.Context, in *CheckTokenRequest, opts ...grpc.CallOption) (*CheckTokenResponse, error)
+	// ListStrictOnly returns the patterns of the names that must not be acquired in the fast tier, as this gateway
+	// knows them. Gateways enforce the patterns; a client that bypasses them to use Redis directly must do so itself.
+	ListStrictOnly(ctx context.Context, in *ListStrictOnlyRequest, opts ...grpc.CallOption) (*ListStrictOnlyResponse, error)
 	// ForceRelease lets an admin end another session's hold. It is written to the audit log and does not
 	// advance the fencing token. The former holder may still be running; only fencing stops its writes. It
 	// starts no lock-delay, and does not shorten one that an earlier expiry started.
@@ -205,6 +209,16 @@ func (c *lockServiceClient) CheckToken(ctx context.Context, in *CheckTokenReques
 	return out, nil
 }
 
+func (c *lockServiceClient) ListStrictOnly(ctx context.Context, in *ListStrictOnlyRequest, opts ...grpc.CallOption) (*ListStrictOnlyResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ListStrictOnlyResponse)
+	err := c.cc.Invoke(ctx, LockService_ListStrictOnly_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *lockServiceClient) ForceRelease(ctx context.Context, in *ForceReleaseRequest, opts ...grpc.CallOption) (*ForceReleaseResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(ForceReleaseResponse)
@@ -278,6 +292,9 @@ type LockServiceServer interface {
 	List(context.Context, *ListRequest) (*ListResponse, error)
 	// CheckToken reports whether a fencing token belongs to a current hold.
 	CheckToken(context.Context, *CheckTokenRequest) (*CheckTokenResponse, error)
+	// ListStrictOnly returns the patterns of the names that must not be acquired in the fast tier, as this gateway
+	// knows them. Gateways enforce the patterns; a client that bypasses them to use Redis directly must do so itself.
+	ListStrictOnly(context.Context, *ListStrictOnlyRequest) (*ListStrictOnlyResponse, error)
 	// ForceRelease lets an admin end another session's hold. It is written to the audit log and does not
 	// advance the fencing token. The former holder may still be running; only fencing stops its writes. It
 	// starts no lock-delay, and does not shorten one that an earlier expiry started.
@@ -327,6 +344,9 @@ func (UnimplementedLockServiceServer) List(context.Context, *ListRequest) (*List
 }
 func (UnimplementedLockServiceServer) CheckToken(context.Context, *CheckTokenRequest) (*CheckTokenResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method CheckToken not implemented")
+}
+func (UnimplementedLockServiceServer) ListStrictOnly(context.Context, *ListStrictOnlyRequest) (*ListStrictOnlyResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ListStrictOnly not implemented")
 }
 func (UnimplementedLockServiceServer) ForceRelease(context.Context, *ForceReleaseRequest) (*ForceReleaseResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method ForceRelease not implemented")
@@ -527,6 +547,24 @@ func _LockService_CheckToken_Handler(srv interface{}, ctx context.Context, dec f
 	return interceptor(ctx, in, info, handler)
 }
 
+func _LockService_ListStrictOnly_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ListStrictOnlyRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(LockServiceServer).ListStrictOnly(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: LockService_ListStrictOnly_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(LockServiceServer).ListStrictOnly(ctx, req.(*ListStrictOnlyRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _LockService_ForceRelease_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(ForceReleaseRequest)
 	if err := dec(in); err != nil {
@@ -623,6 +661,10 @@ var LockService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "CheckToken",
 			Handler:    _LockService_CheckToken_Handler,
+		},
+		{
+			MethodName: "ListStrictOnly",
+			Handler:    _LockService_ListStrictOnly_Handler,
 		},
 		{
 			MethodName: "ForceRelease",

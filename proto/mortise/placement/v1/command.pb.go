@@ -45,6 +45,7 @@ type Command struct {
 	//	*Command_RemovePin
 	//	*Command_PromotePin
 	//	*Command_EndAssignment
+	//	*Command_UpdateSettings
 	Kind          isCommand_Kind `protobuf_oneof:"kind"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -222,6 +223,15 @@ func (x *Command) GetEndAssignment() *EndAssignmentCommand {
 	return nil
 }
 
+func (x *Command) GetUpdateSettings() *UpdateSettingsCommand {
+	if x != nil {
+		if x, ok := x.Kind.(*Command_UpdateSettings); ok {
+			return x.UpdateSettings
+		}
+	}
+	return nil
+}
+
 type isCommand_Kind interface {
 	isCommand_Kind()
 }
@@ -286,6 +296,10 @@ type Command_EndAssignment struct {
 	EndAssignment *EndAssignmentCommand `protobuf:"bytes,15,opt,name=end_assignment,json=endAssignment,oneof"`
 }
 
+type Command_UpdateSettings struct {
+	UpdateSettings *UpdateSettingsCommand `protobuf:"bytes,16,opt,name=update_settings,json=updateSettings,oneof"`
+}
+
 func (*Command_UpdateNode) isCommand_Kind() {}
 
 func (*Command_AddNode) isCommand_Kind() {}
@@ -315,6 +329,8 @@ func (*Command_RemovePin) isCommand_Kind() {}
 func (*Command_PromotePin) isCommand_Kind() {}
 
 func (*Command_EndAssignment) isCommand_Kind() {}
+
+func (*Command_UpdateSettings) isCommand_Kind() {}
 
 // UpdateNodeCommand changes a node's addresses or zone.
 type UpdateNodeCommand struct {
@@ -860,6 +876,59 @@ func (x *UpdateBalanceCommand) GetReplicas() uint64 {
 	return 0
 }
 
+// UpdateSettingsCommand replaces sections of the cluster-wide settings.
+type UpdateSettingsCommand struct {
+	state           protoimpl.MessageState `protogen:"open.v1"`
+	Sections        *Settings              `protobuf:"bytes,1,opt,name=sections" json:"sections,omitempty"`
+	ExpectedVersion *uint64                `protobuf:"varint,2,opt,name=expected_version,json=expectedVersion" json:"expected_version,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
+}
+
+func (x *UpdateSettingsCommand) Reset() {
+	*x = UpdateSettingsCommand{}
+	mi := &file_mortise_placement_v1_command_proto_msgTypes[9]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *UpdateSettingsCommand) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*UpdateSettingsCommand) ProtoMessage() {}
+
+func (x *UpdateSettingsCommand) ProtoReflect() protoreflect.Message {
+	mi := &file_mortise_placement_v1_command_proto_msgTypes[9]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use UpdateSettingsCommand.ProtoReflect.Descriptor instead.
+func (*UpdateSettingsCommand) Descriptor() ([]byte, []int) {
+	return file_mortise_placement_v1_command_proto_rawDescGZIP(), []int{9}
+}
+
+func (x *UpdateSettingsCommand) GetSections() *Settings {
+	if x != nil {
+		return x.Sections
+	}
+	return nil
+}
+
+func (x *UpdateSettingsCommand) GetExpectedVersion() uint64 {
+	if x != nil && x.ExpectedVersion != nil {
+		return *x.ExpectedVersion
+	}
+	return 0
+}
+
 // BeginMigrationCommand starts a migration.
 type BeginMigrationCommand struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -877,7 +946,7 @@ type BeginMigrationCommand struct {
 
 func (x *BeginMigrationCommand) Reset() {
 	*x = BeginMigrationCommand{}
-	mi := &file_mortise_placement_v1_command_proto_msgTypes[9]
+	mi := &file_mortise_placement_v1_command_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -889,7 +958,7 @@ func (x *BeginMigrationCommand) String() string {
 func (*BeginMigrationCommand) ProtoMessage() {}
 
 func (x *BeginMigrationCommand) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_command_proto_msgTypes[9]
+	mi := &file_mortise_placement_v1_command_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -902,7 +971,7 @@ func (x *BeginMigrationCommand) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BeginMigrationCommand.ProtoReflect.Descriptor instead.
 func (*BeginMigrationCommand) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_command_proto_rawDescGZIP(), []int{9}
+	return file_mortise_placement_v1_command_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *BeginMigrationCommand) GetKind() MigrationKind {
@@ -973,7 +1042,7 @@ type RecordMigrationCommand struct {
 
 func (x *RecordMigrationCommand) Reset() {
 	*x = RecordMigrationCommand{}
-	mi := &file_mortise_placement_v1_command_proto_msgTypes[10]
+	mi := &file_mortise_placement_v1_command_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -985,7 +1054,7 @@ func (x *RecordMigrationCommand) String() string {
 func (*RecordMigrationCommand) ProtoMessage() {}
 
 func (x *RecordMigrationCommand) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_command_proto_msgTypes[10]
+	mi := &file_mortise_placement_v1_command_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -998,7 +1067,7 @@ func (x *RecordMigrationCommand) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecordMigrationCommand.ProtoReflect.Descriptor instead.
 func (*RecordMigrationCommand) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_command_proto_rawDescGZIP(), []int{10}
+	return file_mortise_placement_v1_command_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *RecordMigrationCommand) GetMigration() uint64 {
@@ -1033,7 +1102,7 @@ type RecoverShardCommand struct {
 
 func (x *RecoverShardCommand) Reset() {
 	*x = RecoverShardCommand{}
-	mi := &file_mortise_placement_v1_command_proto_msgTypes[11]
+	mi := &file_mortise_placement_v1_command_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1045,7 +1114,7 @@ func (x *RecoverShardCommand) String() string {
 func (*RecoverShardCommand) ProtoMessage() {}
 
 func (x *RecoverShardCommand) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_command_proto_msgTypes[11]
+	mi := &file_mortise_placement_v1_command_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1058,7 +1127,7 @@ func (x *RecoverShardCommand) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecoverShardCommand.ProtoReflect.Descriptor instead.
 func (*RecoverShardCommand) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_command_proto_rawDescGZIP(), []int{11}
+	return file_mortise_placement_v1_command_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *RecoverShardCommand) GetShard() uint32 {
@@ -1090,7 +1159,7 @@ type SetPinCommand struct {
 
 func (x *SetPinCommand) Reset() {
 	*x = SetPinCommand{}
-	mi := &file_mortise_placement_v1_command_proto_msgTypes[12]
+	mi := &file_mortise_placement_v1_command_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1102,7 +1171,7 @@ func (x *SetPinCommand) String() string {
 func (*SetPinCommand) ProtoMessage() {}
 
 func (x *SetPinCommand) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_command_proto_msgTypes[12]
+	mi := &file_mortise_placement_v1_command_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1115,7 +1184,7 @@ func (x *SetPinCommand) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetPinCommand.ProtoReflect.Descriptor instead.
 func (*SetPinCommand) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_command_proto_rawDescGZIP(), []int{12}
+	return file_mortise_placement_v1_command_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *SetPinCommand) GetPrefix() string {
@@ -1170,7 +1239,7 @@ type RemovePinCommand struct {
 
 func (x *RemovePinCommand) Reset() {
 	*x = RemovePinCommand{}
-	mi := &file_mortise_placement_v1_command_proto_msgTypes[13]
+	mi := &file_mortise_placement_v1_command_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1182,7 +1251,7 @@ func (x *RemovePinCommand) String() string {
 func (*RemovePinCommand) ProtoMessage() {}
 
 func (x *RemovePinCommand) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_command_proto_msgTypes[13]
+	mi := &file_mortise_placement_v1_command_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1195,7 +1264,7 @@ func (x *RemovePinCommand) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemovePinCommand.ProtoReflect.Descriptor instead.
 func (*RemovePinCommand) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_command_proto_rawDescGZIP(), []int{13}
+	return file_mortise_placement_v1_command_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *RemovePinCommand) GetPrefix() string {
@@ -1219,7 +1288,7 @@ type PromotePinCommand struct {
 
 func (x *PromotePinCommand) Reset() {
 	*x = PromotePinCommand{}
-	mi := &file_mortise_placement_v1_command_proto_msgTypes[14]
+	mi := &file_mortise_placement_v1_command_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1231,7 +1300,7 @@ func (x *PromotePinCommand) String() string {
 func (*PromotePinCommand) ProtoMessage() {}
 
 func (x *PromotePinCommand) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_command_proto_msgTypes[14]
+	mi := &file_mortise_placement_v1_command_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1244,7 +1313,7 @@ func (x *PromotePinCommand) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PromotePinCommand.ProtoReflect.Descriptor instead.
 func (*PromotePinCommand) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_command_proto_rawDescGZIP(), []int{14}
+	return file_mortise_placement_v1_command_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *PromotePinCommand) GetPrefix() string {
@@ -1293,7 +1362,7 @@ type EndAssignmentCommand struct {
 
 func (x *EndAssignmentCommand) Reset() {
 	*x = EndAssignmentCommand{}
-	mi := &file_mortise_placement_v1_command_proto_msgTypes[15]
+	mi := &file_mortise_placement_v1_command_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1305,7 +1374,7 @@ func (x *EndAssignmentCommand) String() string {
 func (*EndAssignmentCommand) ProtoMessage() {}
 
 func (x *EndAssignmentCommand) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_command_proto_msgTypes[15]
+	mi := &file_mortise_placement_v1_command_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1318,7 +1387,7 @@ func (x *EndAssignmentCommand) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EndAssignmentCommand.ProtoReflect.Descriptor instead.
 func (*EndAssignmentCommand) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_command_proto_rawDescGZIP(), []int{15}
+	return file_mortise_placement_v1_command_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *EndAssignmentCommand) GetShard() uint32 {
@@ -1348,7 +1417,7 @@ type CommandSelector struct {
 
 func (x *CommandSelector) Reset() {
 	*x = CommandSelector{}
-	mi := &file_mortise_placement_v1_command_proto_msgTypes[16]
+	mi := &file_mortise_placement_v1_command_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1360,7 +1429,7 @@ func (x *CommandSelector) String() string {
 func (*CommandSelector) ProtoMessage() {}
 
 func (x *CommandSelector) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_command_proto_msgTypes[16]
+	mi := &file_mortise_placement_v1_command_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1373,7 +1442,7 @@ func (x *CommandSelector) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CommandSelector.ProtoReflect.Descriptor instead.
 func (*CommandSelector) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_command_proto_rawDescGZIP(), []int{16}
+	return file_mortise_placement_v1_command_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *CommandSelector) GetPrefix() string {
@@ -1414,7 +1483,7 @@ type CommandRegions struct {
 
 func (x *CommandRegions) Reset() {
 	*x = CommandRegions{}
-	mi := &file_mortise_placement_v1_command_proto_msgTypes[17]
+	mi := &file_mortise_placement_v1_command_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1426,7 +1495,7 @@ func (x *CommandRegions) String() string {
 func (*CommandRegions) ProtoMessage() {}
 
 func (x *CommandRegions) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_command_proto_msgTypes[17]
+	mi := &file_mortise_placement_v1_command_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1439,7 +1508,7 @@ func (x *CommandRegions) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CommandRegions.ProtoReflect.Descriptor instead.
 func (*CommandRegions) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_command_proto_rawDescGZIP(), []int{17}
+	return file_mortise_placement_v1_command_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *CommandRegions) GetRegions() []string {
@@ -1453,7 +1522,7 @@ var File_mortise_placement_v1_command_proto protoreflect.FileDescriptor
 
 const file_mortise_placement_v1_command_proto_rawDesc = "" +
 	"\n" +
-	"\"mortise/placement/v1/command.proto\x12\x14mortise.placement.v1\x1a$mortise/placement/v1/placement.proto\"\xa7\t\n" +
+	"\"mortise/placement/v1/command.proto\x12\x14mortise.placement.v1\x1a$mortise/placement/v1/placement.proto\"\xff\t\n" +
 	"\aCommand\x12J\n" +
 	"\vupdate_node\x18\x01 \x01(\v2'.mortise.placement.v1.UpdateNodeCommandH\x00R\n" +
 	"updateNode\x12A\n" +
@@ -1475,7 +1544,8 @@ const file_mortise_placement_v1_command_proto_rawDesc = "" +
 	"remove_pin\x18\r \x01(\v2&.mortise.placement.v1.RemovePinCommandH\x00R\tremovePin\x12J\n" +
 	"\vpromote_pin\x18\x0e \x01(\v2'.mortise.placement.v1.PromotePinCommandH\x00R\n" +
 	"promotePin\x12S\n" +
-	"\x0eend_assignment\x18\x0f \x01(\v2*.mortise.placement.v1.EndAssignmentCommandH\x00R\rendAssignmentB\x06\n" +
+	"\x0eend_assignment\x18\x0f \x01(\v2*.mortise.placement.v1.EndAssignmentCommandH\x00R\rendAssignment\x12V\n" +
+	"\x0fupdate_settings\x18\x10 \x01(\v2+.mortise.placement.v1.UpdateSettingsCommandH\x00R\x0eupdateSettingsB\x06\n" +
 	"\x04kind\"\xbd\x01\n" +
 	"\x11UpdateNodeCommand\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\x04R\x04node\x12\x1f\n" +
@@ -1515,7 +1585,10 @@ const file_mortise_placement_v1_command_proto_rawDesc = "" +
 	"\x10replace_after_ms\x18\x03 \x01(\x04B\x05\xaa\x01\x02\b\x01R\x0ereplaceAfterMs\x128\n" +
 	"\x15max_incoming_per_node\x18\x04 \x01(\x04B\x05\xaa\x01\x02\b\x01R\x12maxIncomingPerNode\x12*\n" +
 	"\rmax_operators\x18\x05 \x01(\x04B\x05\xaa\x01\x02\b\x01R\fmaxOperators\x12!\n" +
-	"\breplicas\x18\x06 \x01(\x04B\x05\xaa\x01\x02\b\x01R\breplicas\"\xc4\x02\n" +
+	"\breplicas\x18\x06 \x01(\x04B\x05\xaa\x01\x02\b\x01R\breplicas\"\x85\x01\n" +
+	"\x15UpdateSettingsCommand\x12:\n" +
+	"\bsections\x18\x01 \x01(\v2\x1e.mortise.placement.v1.SettingsR\bsections\x120\n" +
+	"\x10expected_version\x18\x02 \x01(\x04B\x05\xaa\x01\x02\b\x01R\x0fexpectedVersion\"\xc4\x02\n" +
 	"\x15BeginMigrationCommand\x127\n" +
 	"\x04kind\x18\x01 \x01(\x0e2#.mortise.placement.v1.MigrationKindR\x04kind\x12\x1d\n" +
 	"\n" +
@@ -1575,7 +1648,7 @@ func file_mortise_placement_v1_command_proto_rawDescGZIP() []byte {
 	return file_mortise_placement_v1_command_proto_rawDescData
 }
 
-var file_mortise_placement_v1_command_proto_msgTypes = make([]protoimpl.MessageInfo, 18)
+var file_mortise_placement_v1_command_proto_msgTypes = make([]protoimpl.MessageInfo, 19)
 var file_mortise_placement_v1_command_proto_goTypes = []any{
 	(*Command)(nil),                // 0: mortise.placement.v1.Command
 	(*UpdateNodeCommand)(nil),      // 1: mortise.placement.v1.UpdateNodeCommand
@@ -1586,17 +1659,19 @@ var file_mortise_placement_v1_command_proto_goTypes = []any{
 	(*EndMoveCommand)(nil),         // 6: mortise.placement.v1.EndMoveCommand
 	(*CancelOperatorCommand)(nil),  // 7: mortise.placement.v1.CancelOperatorCommand
 	(*UpdateBalanceCommand)(nil),   // 8: mortise.placement.v1.UpdateBalanceCommand
-	(*BeginMigrationCommand)(nil),  // 9: mortise.placement.v1.BeginMigrationCommand
-	(*RecordMigrationCommand)(nil), // 10: mortise.placement.v1.RecordMigrationCommand
-	(*RecoverShardCommand)(nil),    // 11: mortise.placement.v1.RecoverShardCommand
-	(*SetPinCommand)(nil),          // 12: mortise.placement.v1.SetPinCommand
-	(*RemovePinCommand)(nil),       // 13: mortise.placement.v1.RemovePinCommand
-	(*PromotePinCommand)(nil),      // 14: mortise.placement.v1.PromotePinCommand
-	(*EndAssignmentCommand)(nil),   // 15: mortise.placement.v1.EndAssignmentCommand
-	(*CommandSelector)(nil),        // 16: mortise.placement.v1.CommandSelector
-	(*CommandRegions)(nil),         // 17: mortise.placement.v1.CommandRegions
-	(NodeState)(0),                 // 18: mortise.placement.v1.NodeState
-	(MigrationKind)(0),             // 19: mortise.placement.v1.MigrationKind
+	(*UpdateSettingsCommand)(nil),  // 9: mortise.placement.v1.UpdateSettingsCommand
+	(*BeginMigrationCommand)(nil),  // 10: mortise.placement.v1.BeginMigrationCommand
+	(*RecordMigrationCommand)(nil), // 11: mortise.placement.v1.RecordMigrationCommand
+	(*RecoverShardCommand)(nil),    // 12: mortise.placement.v1.RecoverShardCommand
+	(*SetPinCommand)(nil),          // 13: mortise.placement.v1.SetPinCommand
+	(*RemovePinCommand)(nil),       // 14: mortise.placement.v1.RemovePinCommand
+	(*PromotePinCommand)(nil),      // 15: mortise.placement.v1.PromotePinCommand
+	(*EndAssignmentCommand)(nil),   // 16: mortise.placement.v1.EndAssignmentCommand
+	(*CommandSelector)(nil),        // 17: mortise.placement.v1.CommandSelector
+	(*CommandRegions)(nil),         // 18: mortise.placement.v1.CommandRegions
+	(NodeState)(0),                 // 19: mortise.placement.v1.NodeState
+	(*Settings)(nil),               // 20: mortise.placement.v1.Settings
+	(MigrationKind)(0),             // 21: mortise.placement.v1.MigrationKind
 }
 var file_mortise_placement_v1_command_proto_depIdxs = []int32{
 	1,  // 0: mortise.placement.v1.Command.update_node:type_name -> mortise.placement.v1.UpdateNodeCommand
@@ -1607,23 +1682,25 @@ var file_mortise_placement_v1_command_proto_depIdxs = []int32{
 	6,  // 5: mortise.placement.v1.Command.end_move:type_name -> mortise.placement.v1.EndMoveCommand
 	7,  // 6: mortise.placement.v1.Command.cancel_operator:type_name -> mortise.placement.v1.CancelOperatorCommand
 	8,  // 7: mortise.placement.v1.Command.update_balance:type_name -> mortise.placement.v1.UpdateBalanceCommand
-	9,  // 8: mortise.placement.v1.Command.begin_migration:type_name -> mortise.placement.v1.BeginMigrationCommand
-	10, // 9: mortise.placement.v1.Command.record_migration:type_name -> mortise.placement.v1.RecordMigrationCommand
-	11, // 10: mortise.placement.v1.Command.recover_shard:type_name -> mortise.placement.v1.RecoverShardCommand
-	12, // 11: mortise.placement.v1.Command.set_pin:type_name -> mortise.placement.v1.SetPinCommand
-	13, // 12: mortise.placement.v1.Command.remove_pin:type_name -> mortise.placement.v1.RemovePinCommand
-	14, // 13: mortise.placement.v1.Command.promote_pin:type_name -> mortise.placement.v1.PromotePinCommand
-	15, // 14: mortise.placement.v1.Command.end_assignment:type_name -> mortise.placement.v1.EndAssignmentCommand
-	18, // 15: mortise.placement.v1.SetNodeStateCommand.state:type_name -> mortise.placement.v1.NodeState
-	19, // 16: mortise.placement.v1.BeginMigrationCommand.kind:type_name -> mortise.placement.v1.MigrationKind
-	16, // 17: mortise.placement.v1.BeginMigrationCommand.names:type_name -> mortise.placement.v1.CommandSelector
-	16, // 18: mortise.placement.v1.RecordMigrationCommand.moved:type_name -> mortise.placement.v1.CommandSelector
-	17, // 19: mortise.placement.v1.SetPinCommand.fallbacks:type_name -> mortise.placement.v1.CommandRegions
-	20, // [20:20] is the sub-list for method output_type
-	20, // [20:20] is the sub-list for method input_type
-	20, // [20:20] is the sub-list for extension type_name
-	20, // [20:20] is the sub-list for extension extendee
-	0,  // [0:20] is the sub-list for field type_name
+	10, // 8: mortise.placement.v1.Command.begin_migration:type_name -> mortise.placement.v1.BeginMigrationCommand
+	11, // 9: mortise.placement.v1.Command.record_migration:type_name -> mortise.placement.v1.RecordMigrationCommand
+	12, // 10: mortise.placement.v1.Command.recover_shard:type_name -> mortise.placement.v1.RecoverShardCommand
+	13, // 11: mortise.placement.v1.Command.set_pin:type_name -> mortise.placement.v1.SetPinCommand
+	14, // 12: mortise.placement.v1.Command.remove_pin:type_name -> mortise.placement.v1.RemovePinCommand
+	15, // 13: mortise.placement.v1.Command.promote_pin:type_name -> mortise.placement.v1.PromotePinCommand
+	16, // 14: mortise.placement.v1.Command.end_assignment:type_name -> mortise.placement.v1.EndAssignmentCommand
+	9,  // 15: mortise.placement.v1.Command.update_settings:type_name -> mortise.placement.v1.UpdateSettingsCommand
+	19, // 16: mortise.placement.v1.SetNodeStateCommand.state:type_name -> mortise.placement.v1.NodeState
+	20, // 17: mortise.placement.v1.UpdateSettingsCommand.sections:type_name -> mortise.placement.v1.Settings
+	21, // 18: mortise.placement.v1.BeginMigrationCommand.kind:type_name -> mortise.placement.v1.MigrationKind
+	17, // 19: mortise.placement.v1.BeginMigrationCommand.names:type_name -> mortise.placement.v1.CommandSelector
+	17, // 20: mortise.placement.v1.RecordMigrationCommand.moved:type_name -> mortise.placement.v1.CommandSelector
+	18, // 21: mortise.placement.v1.SetPinCommand.fallbacks:type_name -> mortise.placement.v1.CommandRegions
+	22, // [22:22] is the sub-list for method output_type
+	22, // [22:22] is the sub-list for method input_type
+	22, // [22:22] is the sub-list for extension type_name
+	22, // [22:22] is the sub-list for extension extendee
+	0,  // [0:22] is the sub-list for field type_name
 }
 
 func init() { file_mortise_placement_v1_command_proto_init() }
@@ -1648,6 +1725,7 @@ func file_mortise_placement_v1_command_proto_init() {
 		(*Command_RemovePin)(nil),
 		(*Command_PromotePin)(nil),
 		(*Command_EndAssignment)(nil),
+		(*Command_UpdateSettings)(nil),
 	}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
@@ -1655,7 +1733,7 @@ func file_mortise_placement_v1_command_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_mortise_placement_v1_command_proto_rawDesc), len(file_mortise_placement_v1_command_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   18,
+			NumMessages:   19,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

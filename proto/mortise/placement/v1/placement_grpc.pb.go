@@ -30,6 +30,7 @@ const (
 	PlacementService_Loads_FullMethodName           = "/mortise.placement.v1.PlacementService/Loads"
 	PlacementService_SetNodeState_FullMethodName    = "/mortise.placement.v1.PlacementService/SetNodeState"
 	PlacementService_UpdateBalance_FullMethodName   = "/mortise.placement.v1.PlacementService/UpdateBalance"
+	PlacementService_UpdateSettings_FullMethodName  = "/mortise.placement.v1.PlacementService/UpdateSettings"
 	PlacementService_MoveReplica_FullMethodName     = "/mortise.placement.v1.PlacementService/MoveReplica"
 	PlacementService_CancelOperator_FullMethodName  = "/mortise.placement.v1.PlacementService/CancelOperator"
 	PlacementService_PlanBalance_FullMethodName     = "/mortise.placement.v1.PlacementService/PlanBalance"
@@ -70,6 +71,9 @@ type PlacementServiceClient interface {
 	SetNodeState(ctx context.Context, in *SetNodeStateRequest, opts ...grpc.CallOption) (*SetNodeStateResponse, error)
 	// UpdateBalance pauses or resumes the balancer, or changes its limits.
 	UpdateBalance(ctx context.Context, in *UpdateBalanceRequest, opts ...grpc.CallOption) (*UpdateBalanceResponse, error)
+	// UpdateSettings replaces sections of Map.settings; GetMap reads them. It returns once the change is committed.
+	// Each gateway applies it when it receives the new map.
+	UpdateSettings(ctx context.Context, in *UpdateSettingsRequest, opts ...grpc.CallOption) (*UpdateSettingsResponse, error)
 	// MoveReplica moves a shard's replica from one node to another. It returns when
 	// the operator is recorded.
 	MoveReplica(ctx context.Context, in *MoveReplicaRequest, opts ...grpc.CallOption) (*MoveReplicaResponse, error)
@@ -211,6 +215,16 @@ func (c *placementServiceClient) UpdateBalance(ctx context.Context, in *UpdateBa
 	return out, nil
 }
 
+func (c *placementServiceClient) UpdateSettings(ctx context.Context, in *UpdateSettingsRequest, opts ...grpc.CallOption) (*UpdateSettingsResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(UpdateSettingsResponse)
+	err := c.cc.Invoke(ctx, PlacementService_UpdateSettings_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *placementServiceClient) MoveReplica(ctx context.Context, in *MoveReplicaRequest, opts ...grpc.CallOption) (*MoveReplicaResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(MoveReplicaResponse)
@@ -339,6 +353,9 @@ type PlacementServiceServer interface {
 	SetNodeState(context.Context, *SetNodeStateRequest) (*SetNodeStateResponse, error)
 	// UpdateBalance pauses or resumes the balancer, or changes its limits.
 	UpdateBalance(context.Context, *UpdateBalanceRequest) (*UpdateBalanceResponse, error)
+	// UpdateSettings replaces sections of Map.settings; GetMap reads them. It returns once the change is committed.
+	// Each gateway applies it when it receives the new map.
+	UpdateSettings(context.Context, *UpdateSettingsRequest) (*UpdateSettingsResponse, error)
 	// MoveReplica moves a shard's replica from one node to another. It returns when
 	// the operator is recorded.
 	MoveReplica(context.Context, *MoveReplicaRequest) (*MoveReplicaResponse, error)
@@ -407,6 +424,9 @@ func (UnimplementedPlacementServiceServer) SetNodeState(context.Context, *SetNod
 }
 func (UnimplementedPlacementServiceServer) UpdateBalance(context.Context, *UpdateBalanceRequest) (*UpdateBalanceResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method UpdateBalance not implemented")
+}
+func (UnimplementedPlacementServiceServer) UpdateSettings(context.Context, *UpdateSettingsRequest) (*UpdateSettingsResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method UpdateSettings not implemented")
 }
 func (UnimplementedPlacementServiceServer) MoveReplica(context.Context, *MoveReplicaRequest) (*MoveReplicaResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method MoveReplica not implemented")
@@ -610,6 +630,24 @@ func _PlacementService_UpdateBalance_Handler(srv interface{}, ctx context.Contex
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(PlacementServiceServer).UpdateBalance(ctx, req.(*UpdateBalanceRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _PlacementService_UpdateSettings_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(UpdateSettingsRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(PlacementServiceServer).UpdateSettings(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: PlacementService_UpdateSettings_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(PlacementServiceServer).UpdateSettings(ctx, req.(*UpdateSettingsRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -832,6 +870,10 @@ var PlacementService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "UpdateBalance",
 			Handler:    _PlacementService_UpdateBalance_Handler,
+		},
+		{
+			MethodName: "UpdateSettings",
+			Handler:    _PlacementService_UpdateSettings_Handler,
 		},
 		{
 			MethodName: "MoveReplica",
