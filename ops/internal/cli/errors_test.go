@@ -138,7 +138,8 @@ func TestAcquireTimeoutMessages(t *testing.T) {
 		{func(e error) error {
 			return fmt.Errorf("%w: %w: %w", e, mortise.ErrUnavailable,
 				errors.New("h:1: rpc error: code = Unavailable desc = error reading from server: EOF"))
-		}, Unreachable, "lock x: no response from 127.0.0.1:1: connection closed by the peer; if the endpoint uses TLS"},
+		}, Unreachable, "lock x: no response from 127.0.0.1:1: connection closed by the peer; if the endpoint uses " +
+			"TLS, check --ca-file and --cert-file"},
 	} {
 		env := &Env{In: in, Out: io.Discard, Err: io.Discard, Signals: make(chan os.Signal),
 			openLock: func(context.Context, mortise.Config) (lockSource, error) {
