@@ -10,6 +10,7 @@ import (
 	"github.com/mortise-lock/mortise/gateway/api"
 	"github.com/mortise-lock/mortise/gateway/core"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+	"github.com/mortise-lock/mortise/shard"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
@@ -55,6 +56,7 @@ func (b backend) lockCall(
 ) (api.Response, error) {
 	arrived := time.Now()
 	in := core.Input{Kind: core.CallStarted, Caller: caller.String(), Request: req}
+	in.Owner = shard.OwnerOf(caller.Identity)
 	if acquire, ok := req.(*lockv1.AcquireRequest); ok && acquire.RequestId == "" {
 		var id [16]byte
 		rand.Read(id[:]) // never fails

@@ -38,10 +38,10 @@ func (b backend) Call(
 	return api.Response{Message: resp}, err
 }
 
-func (b backend) Stream(_ api.Caller, method api.Method, stream grpc.ServerStream) error {
+func (b backend) Stream(caller api.Caller, method api.Method, stream grpc.ServerStream) error {
 	switch method {
 	case lockv1.LockService_Session_FullMethodName:
-		return b.serveSession(
+		return b.serveSession(caller,
 			&grpc.GenericServerStream[lockv1.SessionRequest, lockv1.SessionResponse]{ServerStream: stream})
 	case placementv1.PlacementService_WatchMap_FullMethodName:
 		return adminProxy(b).watchMap(stream)

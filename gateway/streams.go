@@ -11,6 +11,7 @@ import (
 	"github.com/mortise-lock/mortise/gateway/api"
 	"github.com/mortise-lock/mortise/gateway/core"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+	"github.com/mortise-lock/mortise/shard"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
@@ -71,7 +72,7 @@ const writeTimeout = 20 * time.Second
 
 // serveSession runs a session stream with one reader and one writer goroutine. The handler itself does no blocking
 // I/O, so it can always return, which makes gRPC unblock both goroutines.
-func (b backend) serveSession(stream lockv1.LockService_SessionServer) error {
+func (b backend) serveSession(caller api.Caller, stream lockv1.LockService_SessionServer) error {
 	g := b.g
 	ready := g.Ready() && g.clients.count() < g.cfg.Limits.Streams
 	header := metadata.Pairs(lockv1.ReadyHeader, strconv.FormatBool(ready))
@@ -82,7 +83,7 @@ func (b backend) serveSession(stream lockv1.LockService_SessionServer) error {
 	out := g.clients.add(id)
 	defer g.clients.remove(id)
 	defer out.close()
-	g.loop.post(core.Input{Kind: core.StreamOpened, Stream: id})
+	g.loop.post(core.Input{Kind: core.StreamOpened, Stream: id, Owner: shard.OwnerOf(caller.Identity)})
 	defer g.loop.post(core.Input{Kind: core.StreamClosed, Stream: id})
 	ended := make(chan error, 2)
 	go func() {

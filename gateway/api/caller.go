@@ -2,41 +2,78 @@ package api
 
 import (
 	"context"
+	"crypto/tls"
+	"crypto/x509"
 	"net"
 	"net/http"
 	"net/netip"
+	"strings"
 
+	"google.golang.org/grpc/credentials"
+	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/peer"
 )
 
-// Caller identifies the client of a request. Clients are not authenticated, so the identity is the peer's address.
+// Caller identifies the client of a request.
 type Caller struct {
 	// Addr is the peer's IP address. It is the zero value if the request did not arrive over TCP.
 	Addr netip.Addr
+	// Credential is the input of authentication, which clears it and sets Identity.
+	Credential Credential
+	// Identity is the name of the caller's entry in the access policy. It is empty if the cluster has no access
+	// control, and does not change during a stream.
+	Identity string
+}
+
+// Credential is the proof of identity that a client presented. The zero value means none.
+type Credential struct {
+	// Certificate is the client certificate, if the TLS handshake verified one.
+	Certificate *x509.Certificate
+	// Authorization is the unverified Authorization header, with repeated values joined by commas. It must not be
+	// logged.
+	Authorization string
 }
 
 // GRPCCaller returns the caller of the gRPC request that ctx belongs to.
 func GRPCCaller(ctx context.Context) Caller {
+	var c Caller
+	c.Credential.Authorization = strings.Join(metadata.ValueFromIncomingContext(ctx, "authorization"), ",")
 	if p, ok := peer.FromContext(ctx); ok {
 		if tcp, ok := p.Addr.(*net.TCPAddr); ok {
-			return callerAt(tcp.AddrPort())
+			c.Addr = hostOf(tcp.AddrPort())
+		}
+		if info, ok := p.AuthInfo.(credentials.TLSInfo); ok {
+			c.Credential.Certificate = verifiedLeaf(&info.State)
 		}
 	}
-	return Caller{}
+	return c
 }
 
 // HTTPCaller returns the caller of an HTTP request. Forwarding headers are ignored, since clients can forge them.
 func HTTPCaller(r *http.Request) Caller {
 	remote, _ := netip.ParseAddrPort(r.RemoteAddr) // the zero value on error
-	return callerAt(remote)
+	return Caller{Addr: hostOf(remote), Credential: Credential{
+		Certificate: verifiedLeaf(r.TLS), Authorization: strings.Join(r.Header.Values("Authorization"), ","),
+	}}
 }
 
-func callerAt(remote netip.AddrPort) Caller { return Caller{Addr: remote.Addr().Unmap().WithZone("")} }
+func hostOf(remote netip.AddrPort) netip.Addr { return remote.Addr().Unmap().WithZone("") }
 
-// String returns the identity that is recorded as the actor of a forced release or revocation. It is never empty.
-func (c Caller) String() string {
-	if !c.Addr.IsValid() {
-		return "local"
+func verifiedLeaf(s *tls.ConnectionState) *x509.Certificate {
+	if s == nil || len(s.VerifiedChains) == 0 {
+		return nil
 	}
-	return c.Addr.String()
+	return s.VerifiedChains[0][0]
+}
+
+// String returns the actor that is recorded for a forced release or revocation: the identity, or without one the
+// address. It is never empty.
+func (c Caller) String() string {
+	switch {
+	case c.Identity != "":
+		return c.Identity
+	case c.Addr.IsValid():
+		return c.Addr.String()
+	}
+	return "local"
 }

@@ -7,6 +7,7 @@ import (
 	"github.com/mortise-lock/mortise/gateway/core/internal/timer"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"github.com/mortise-lock/mortise/proto/reason"
+	"github.com/mortise-lock/mortise/shard"
 	"google.golang.org/grpc/codes"
 )
 
@@ -31,6 +32,7 @@ type call struct {
 	table   *callTable
 	id      CallID
 	caller  string
+	owner   shard.Owner
 	arrived Time
 	// deadline is the latest time for the response. softDeadline is up to a second earlier, which leaves time to cancel
 	// an acquire or to return a partial result.
@@ -58,7 +60,8 @@ func CallLimit(request any, limit int) int {
 
 func (t *callTable) add(in *Input) *call {
 	now := t.now()
-	cl := &call{env: t.env, table: t, id: in.Call, caller: in.Caller, arrived: now, deadline: now + callTimeout}
+	cl := &call{env: t.env, table: t, id: in.Call, caller: in.Caller, owner: in.Owner, arrived: now,
+		deadline: now + callTimeout}
 	if a, ok := in.Request.(*lockv1.AcquireRequest); ok && a.GetWaitMs() <= MaxWaitMS {
 		cl.deadline += fromMillis(a.GetWaitMs())
 	}

@@ -63,7 +63,7 @@ func (c *Core) Step(in *Input, now Time, out *Output) {
 	c.timers.FireDue()
 	switch in.Kind {
 	case StreamOpened:
-		c.streams.open(in.Stream)
+		c.streams.open(in.Stream, in.Owner)
 	case StreamFrame:
 		if st := c.streams.byID[in.Stream]; st != nil {
 			st.handleFrame(in.Frame, in.Rejections)

@@ -33,6 +33,7 @@ type stream struct {
 	*env
 	table   *streamTable
 	id      StreamID
+	owner   shard.Owner   // of a session that the stream opens
 	sess    session       // zero until Open or Resume
 	closer  *streamCloser // nil until Close
 	dropped bool
@@ -49,9 +50,9 @@ type stream struct {
 	ops       int                  // incomplete operations of all kinds
 }
 
-func (t *streamTable) open(id StreamID) {
-	st := &stream{env: t.env, table: t, id: id, openedAt: t.now(), lastReceived: t.now(), lastSent: t.now(),
-		acquires: map[uint64]*streamOp{}}
+func (t *streamTable) open(id StreamID, owner shard.Owner) {
+	st := &stream{env: t.env, table: t, id: id, owner: owner, openedAt: t.now(), lastReceived: t.now(),
+		lastSent: t.now(), acquires: map[uint64]*streamOp{}}
 	t.byID[id] = st
 	st.pingTimer.Fire, st.drainTimer.Fire = st.ping, st.endIfDrained
 	st.heartbeat.acksDue.Fire = func() {
@@ -208,7 +209,7 @@ func (st *stream) checkFrame(f *lockv1.SessionRequest) *lockv1.Failure {
 func (st *stream) handleFirstOp(first *lockv1.SessionOp, following []*lockv1.SessionOp) *lockv1.Failure {
 	switch o := first.GetOp().(type) {
 	case *lockv1.SessionOp_Open:
-		id, f := st.newIdentity(o.Open.GetClient(), o.Open.TtlMs)
+		id, f := st.newIdentity(st.owner, o.Open.GetClient(), o.Open.TtlMs)
 		if f == nil {
 			st.bind(id, 1)
 			st.emit(&lockv1.SessionEvent{Event: &lockv1.SessionEvent_Opened{Opened: &lockv1.OpenedEvent{

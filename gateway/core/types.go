@@ -25,7 +25,7 @@ type Kind uint8
 
 // Kinds of input. Each comment ends with the fields of Input that the kind uses.
 const (
-	// StreamOpened reports a new session stream (Stream).
+	// StreamOpened reports a new session stream (Stream, Owner).
 	StreamOpened Kind = iota + 1
 	// StreamFrame delivers a frame from a client (Stream, Frame, Rejections).
 	StreamFrame
@@ -34,7 +34,7 @@ const (
 	StreamHalfClosed
 	// StreamClosed reports that the client cancelled the stream or the connection failed (Stream).
 	StreamClosed
-	// CallStarted reports a new unary call (Call, Caller, Request, Deadline, GeneratedID).
+	// CallStarted reports a new unary call (Call, Caller, Owner, Request, Deadline, GeneratedID).
 	CallStarted
 	// CallDisconnected reports that the caller disconnected. A call that has no response yet fails with CANCELLED
 	// (Call).
@@ -70,6 +70,8 @@ type Input struct {
 	Rejections []*lockv1.Failure
 	// Caller identifies the client of a unary call. It is recorded as the actor of a forced release or revocation.
 	Caller string
+	// Owner is the digest of the client's identity, or 0. It becomes part of the ID of a new session.
+	Owner shard.Owner
 	// GeneratedID is set if the gateway generated the acquire's request ID because the caller supplied none.
 	GeneratedID bool
 	Node        uint64

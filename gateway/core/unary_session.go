@@ -42,7 +42,7 @@ type unarySession struct {
 
 // open handles OpenSession by registering a new session in its home shard.
 func (t *unaryTable) open(cl *call, r *lockv1.OpenSessionRequest) *lockv1.Failure {
-	id, f := t.newIdentity(r.Client, r.TtlMs)
+	id, f := t.newIdentity(cl.owner, r.Client, r.TtlMs)
 	if f != nil {
 		return f
 	}

@@ -2,7 +2,6 @@ package core
 
 import (
 	"encoding/base64"
-	"encoding/binary"
 	"encoding/hex"
 	"errors"
 	"fmt"
@@ -194,7 +193,7 @@ func checkSessionHex(s string) (id shard.SessionID, f *lockv1.Failure) {
 }
 
 // newIdentity validates a request to open a session and returns the session's identity.
-func (e *env) newIdentity(client string, ttlMS *uint64) (Identity, *lockv1.Failure) {
+func (e *env) newIdentity(owner shard.Owner, client string, ttlMS *uint64) (Identity, *lockv1.Failure) {
 	if f := checkText("client", client, MaxClientBytes); f != nil {
 		return Identity{}, f
 	}
@@ -205,13 +204,8 @@ func (e *env) newIdentity(client string, ttlMS *uint64) (Identity, *lockv1.Failu
 	if !e.routes.HasMap() {
 		return Identity{}, route.NoMap()
 	}
-	return Identity{Cluster: e.routes.ClusterID, Session: e.newSessionID(), TTL: ttl, Client: client}, nil
-}
-
-func (e *env) newSessionID() (id shard.SessionID) {
-	binary.LittleEndian.PutUint64(id[:8], e.cfg.Random())
-	binary.LittleEndian.PutUint64(id[8:], e.cfg.Random())
-	return id
+	session := shard.NewSessionID(owner, e.cfg.Random(), e.cfg.Random())
+	return Identity{Cluster: e.routes.ClusterID, Session: session, TTL: ttl, Client: client}, nil
 }
 
 // verify authenticates a session token and checks that this cluster issued it.

@@ -1,0 +1,33 @@
+package shard
+
+import (
+	"crypto/sha256"
+	"encoding/binary"
+)
+
+// Owner is a 48-bit digest of the name of the identity that opened a session, or 0 if there was no access control at
+// the time. It is the last six bytes of the SessionID, so it accompanies the session through every token, registration,
+// snapshot and migration at no cost in memory. The other 80 bits of the ID are random.
+type Owner uint64
+
+const ownerMask = 1<<48 - 1
+
+// OwnerOf returns the Owner of an identity's sessions. It is 0 only for the empty name. An access policy is invalid if
+// two of its identities have the same Owner.
+func OwnerOf(identity string) Owner {
+	if identity == "" {
+		return 0
+	}
+	sum := sha256.Sum256([]byte(identity))
+	return max(Owner(binary.BigEndian.Uint64(sum[:])&ownerMask), 1)
+}
+
+// NewSessionID returns a session ID of the owner, given 128 random bits.
+func NewSessionID(owner Owner, random1, random2 uint64) (id SessionID) {
+	binary.LittleEndian.PutUint64(id[:8], random1)
+	binary.BigEndian.PutUint64(id[8:], random2&^ownerMask|uint64(owner))
+	return id
+}
+
+// Owner returns the owner that was passed to NewSessionID.
+func (id SessionID) Owner() Owner { return Owner(binary.BigEndian.Uint64(id[8:]) & ownerMask) }
